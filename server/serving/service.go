@@ -17,6 +17,9 @@ const (
 	progressDefault = 30 * time.Minute
 )
 
+// coldFor is how long a replica that has got ready has less in its caches than others.
+const coldFor = 30 * time.Second
+
 // startsMost bounds the replicas that one decision starts, retires or stops.
 const startsMost = 256
 
@@ -224,7 +227,7 @@ func (d *decision) retire(from []*Replica, n int) {
 }
 
 // byLoss orders replicas by what is lost with them: nothing with those that do not answer, then the
-// requests that they have. Of equals the one goes that helps the cluster most, then the youngest.
+// caches of who has just got ready, such as a stand-in for one that was silent for a moment, then the requests that they have. Of equals the one goes that helps the cluster most, then the youngest.
 func (d *decision) byLoss(a, b *Replica, eases map[string]int) int {
 	rank := func(r *Replica) int {
 		switch {
@@ -242,7 +245,8 @@ func (d *decision) byLoss(a, b *Replica, eases map[string]int) int {
 		}
 		return 1
 	}
-	return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(middle(a), middle(b)),
+	cold := func(r *Replica) int64 { return max(r.Job.GetReplica().GetReadyMs(), d.NowMS-coldFor.Milliseconds()) }
+	return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(middle(a), middle(b)), cmp.Compare(cold(b), cold(a)),
 		cmp.Compare(d.Traffic.Of(a.Job.GetId()).Outstanding, d.Traffic.Of(b.Job.GetId()).Outstanding),
 		cmp.Compare(eases[b.Job.GetId()], eases[a.Job.GetId()]), cmp.Compare(b.Job.GetSubmitIndex(), a.Job.GetSubmitIndex()), cmp.Compare(b.Job.GetSubmitOrdinal(), a.Job.GetSubmitOrdinal()))
 }
