@@ -11,7 +11,6 @@ import (
 	"llmos/server/gateway/balance"
 	"llmos/server/gateway/http1"
 	"llmos/server/gateway/openai"
-	"llmos/server/gateway/suspects"
 	"llmos/server/gateway/tally"
 )
 
@@ -83,7 +82,7 @@ var bodies = sync.Pool{New: func() any { b := make([]byte, 0, bodySize); return 
 func (x *exchange) serve() (keep bool) {
 	x.who, x.way, x.allowances, x.api, x.keeps, x.seeks, x.prefix, x.ask = caller{}, nil, x.allowances[:0], false, false, false, nil, openai.Ask{}
 	x.body, x.whole, x.unfolded, x.want, x.helped, x.failed = nil, false, false, balance.Request{}, false, nil
-	x.tries, x.broken, x.ends, x.deaths, x.want.Marked, x.printed, x.tried, x.first = 0, 0, 0, 0, false, 0, x.tried[:0], time.Time{}
+	x.tries, x.broken, x.ends, x.deaths, x.printed, x.tried, x.first, x.fell = 0, 0, 0, 0, 0, x.tried[:0], time.Time{}, x.c.began
 	x.sent, x.ended, x.status, x.buffered = false, false, 0, x.buffered[:0]
 	x.arrived = x.c.began
 	err := x.route()
@@ -213,8 +212,8 @@ func (x *exchange) forward() error {
 		x.deaths, x.want.Marked = s.suspects.Deaths(x.print(), x.arrived), s.suspects.Marked(x.print())
 	}
 	for {
-		if x.deaths >= suspects.DeathsMost {
-			return suspects.Refusal(x.deaths)
+		if err := x.appeal(); err != nil {
+			return err
 		}
 		r, err := x.way.svc.acquire(x)
 		if err != nil {

@@ -15,27 +15,8 @@ import (
 	"llmos/server/gateway/suspects"
 )
 
-const (
-	// outlives is how long a replica must have outlived a suspect before it gets another one: engines die of a request
-	// when they read it.
-	outlives = time.Second
-	// soonDies is how long after it was sent a request that ends a replica has done so.
-	soonDies = time.Second
-	// atOnce is within what time requests count as sent together: nobody knows which of them a replica read first.
-	atOnce = 10 * time.Millisecond
-	// lastWords is how long before a replica's end it may have answered 500 to the request that ends it: vLLM's front
-	// tells so that its engine is dead, and then ends too.
-	lastWords = 10 * time.Second
-)
-
-// downfall is what is known of the end of a replica's process.
-type downfall struct {
-	last    suspects.Fall
-	since   time.Time // who was sent later than this before it is a suspect
-	trial   time.Time // when the replica was last given a suspect
-	faulted uint64    // request that it last answered with 500
-	faultAt time.Time
-}
+// appealEvery is how often the leader is asked whether another gateway knows the cause of a death.
+const appealEvery = 100 * time.Millisecond
 
 // refusedDial says that nobody listens at a replica's address: its process has ended, not just a connection.
 func refusedDial(err error) bool { return errors.Is(err, syscall.ECONNREFUSED) }
@@ -53,7 +34,7 @@ func (x *exchange) print() uint64 {
 
 // judge takes in what the end of a try says about the request and the replica, and whether that one's process has ended.
 func (x *exchange) judge(r *replica, f *failure, failed bool) (ended bool) {
-	s, status := x.way.svc, x.status
+	s, status, now := x.way.svc, x.status, time.Now()
 	if f != nil {
 		status = f.status
 	}
@@ -63,31 +44,26 @@ func (x *exchange) judge(r *replica, f *failure, failed bool) (ended bool) {
 	case f == nil && !failed && !x.first.IsZero() && !s.suspects.Empty():
 		s.acquit(r, x)
 	case f != nil && f.died && r.pool.ended():
-		if x.ends++; !x.sent && x.repeatable() && (s.fell(r, x.want, x.deaths > 0) || x.deaths == 0 && x.ends > 1) {
-			x.deaths, x.fell = s.deaths(r, x.print()), x.want.Now
+		if x.ends++; !x.sent && x.repeatable() && (s.fell(r, x.want, x.deaths > 0, now) || x.deaths == 0 && x.ends > 1) {
+			x.deaths, x.fell = s.deaths(r, x.print(), now.Sub(x.want.Now)), x.want.Now
 		}
 		return true
 	case f != nil && refusedDial(f.err):
-		s.found(r, time.Now())
+		s.found(r, now)
 		return true
 	}
 	return false
 }
 
 // fell notes that the replica ended while it had the request, and says whether the request is a suspect: engines die of
-// a request early in its life, so the youngest quarter of those that it had are, and who came with them; of those that were in doubt before
-// only the one that it was given last.
-func (s *service) fell(r *replica, want balance.Request, doubt bool) bool {
+// a request early in its life, so the youngest that it had are.
+func (s *service) fell(r *replica, want balance.Request, doubt bool, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if r.fall.last.At.IsZero() || want.Now.After(r.fall.last.At) && !s.group.Fails(r.id) { // else another request has noticed this end
-		r.fall.last = suspects.Fall{Replica: r.id, At: time.Now()}
-		r.fall.since = s.group.Youngest(r.id, r.fall.last.At.Add(-soonDies)).Add(-atOnce)
+	if last := r.fall.Ended(); last.IsZero() || want.Now.After(last) && !s.group.Fails(r.id) { // else another request has noticed this end
+		r.fall.End(now, s.group.Youngest(r.id, now.Add(-suspects.SoonDies)))
 	}
-	if doubt {
-		return want.Now.Equal(r.fall.trial)
-	}
-	return !want.Now.Before(r.fall.since)
+	return r.fall.Accuses(want.Now, doubt)
 }
 
 // line puts a suspect among those that wait: who came to its replica last is the likeliest to have ended it, and is tried first. Once the
@@ -108,18 +84,30 @@ func (s *service) acquit(r *replica, x *exchange) {
 	if x.deaths > 0 {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if r.fall.trial.Equal(x.want.Now) {
-			r.fall.trial = time.Time{}
-		}
+		r.fall.Outlived(x.want.Now)
 	}
 }
 
-// deaths blames the replica's last end on the request, and gives how many it is blamed for.
-func (s *service) deaths(r *replica, request uint64) int {
+// deaths blames the replica's last end on a request that it had for some time, and gives how many it is blamed for.
+func (s *service) deaths(r *replica, request uint64, had time.Duration) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.wake() // other gateways are to know of it
-	return s.suspects.Blame(request, r.fall.last)
+	return s.suspects.Blame(request, suspects.Fall{Replica: r.id, At: r.fall.Ended(), After: had})
+}
+
+// appeal has a request that was just found guilty wait for what other gateways know, and gives the refusal if that does not free it.
+func (x *exchange) appeal() error {
+	s := x.way.svc
+	for x.deaths >= suspects.DeathsMost {
+		left := s.suspects.Hearing(x.print(), time.Now())
+		if x.deaths = s.suspects.Deaths(x.print(), time.Now()); left == 0 && x.deaths >= suspects.DeathsMost {
+			return suspects.Refusal(x.deaths)
+		}
+		s.wake()
+		time.Sleep(min(left, appealEvery))
+	}
+	return nil
 }
 
 // blames says whether a request that a replica failed is better given to another one: when the replica has failed the one before
@@ -137,7 +125,7 @@ func (s *service) blames(r *replica, tried []string) bool {
 func (s *service) faulted(r *replica, request uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	r.fall.faulted, r.fall.faultAt = request, time.Now()
+	r.fall.Fault(request, time.Now())
 }
 
 // found notes that a replica has ended while nobody looked.
@@ -149,23 +137,22 @@ func (s *service) found(r *replica, now time.Time) {
 
 // convict blames the end of a replica on what it failed last, if that was just before; the caller holds the lock.
 func (r *replica) convict(s *service, now time.Time) {
-	if r.fall.faulted != 0 && now.Sub(r.fall.faultAt) < lastWords {
-		s.suspects.Blame(r.fall.faulted, suspects.Fall{Replica: r.id, At: now})
+	if request, ok := r.fall.LastWords(now); ok {
+		s.suspects.Blame(request, suspects.Fall{Replica: r.id, At: now})
 	}
-	r.fall.faulted = 0
 }
 
 // onTrial gives the replicas that a suspect must not have: those it has tried, and those of trials. false: it must have none, since
 // at most one answers. The caller holds the lock.
 func (s *service) onTrial(now time.Time, tried []string) ([]string, bool) {
-	return s.trials(now, tried), s.group.Sound() > 1
+	return s.trials(now, tried), s.group.Sound(now) > 1
 }
 
 // trials adds those that got another suspect a moment ago, so that it is known who ended them; the caller holds the lock.
 func (s *service) trials(now time.Time, tried []string) []string {
 	out := slices.Clone(tried)
 	for id, r := range s.replicas { // unordered: a set
-		if now.Sub(r.fall.trial) < outlives {
+		if r.fall.Tries(now) {
 			out = append(out, id)
 		}
 	}

@@ -21,7 +21,7 @@ type second struct {
 	link *link        // guarded by the exchange's lock until done
 	over bool         // so is this: nobody needs it any more
 	won  atomic.Int32 // who began first: nobody yet, or one of these
-	gone bool         // its replica's process ended; known when done
+	gone time.Time    // when its replica's process ended, if it did; known when done
 	done chan struct{}
 }
 
@@ -47,8 +47,8 @@ func (x *exchange) hedgeTime() time.Time {
 
 // Times at which a request that waits looks whether its replica answers others.
 const (
-	lookEvery = 250 * time.Millisecond
-	lookShare = 4 // of the time that it has waited; less is not worth a look
+	lookEvery = 125 * time.Millisecond
+	lookShare = 8 // of the time that it has waited; less is not worth a look
 )
 
 // silent says that the replica has said nothing yet. Of a model's answer the head is none: some engines send it before they
@@ -108,7 +108,9 @@ func (s *second) claim(who int32) bool { return s.won.Load() == who || s.won.Com
 func (x *exchange) askAnother(first net.Conn, stuck bool) {
 	s := &second{want: x.want, done: make(chan struct{})}
 	s.want.Now = time.Now()
-	if s.r = x.way.svc.spare(s.want, stuck, append(x.tried, x.by.id)); s.r == nil {
+	want := s.want
+	want.Again, want.Stuck = true, stuck
+	if s.r = x.way.svc.spare(want, append(x.tried, x.by.id)); s.r == nil {
 		return
 	}
 	x.race(s)
@@ -135,7 +137,9 @@ func (x *exchange) askAnother(first net.Conn, stuck bool) {
 		if l.w, _ = l.nc.Read(l.buf); l.w > 0 && s.won.CompareAndSwap(0, secondWon) {
 			_ = first.Close() // who waits for it learns it so
 		}
-		s.gone = l.w == 0 && s.r.pool.ended() // now: the next one may get the same port
+		if now := time.Now(); l.w == 0 && s.r.pool.ended() { // at once: the next one may get the same port
+			s.gone = now
+		}
 	}()
 }
 
@@ -178,8 +182,8 @@ func (x *exchange) lost(s *second) balance.Outcome {
 	if s.over || s.won.Load() == firstWon {
 		return o
 	}
-	if o.Failed, o.Gone = true, s.gone; o.Gone && v.fell(s.r, s.want, false) {
-		x.deaths, x.fell = v.deaths(s.r, x.print()), s.want.Now
+	if o.Failed, o.Gone = true, !s.gone.IsZero(); o.Gone && v.fell(s.r, s.want, false, s.gone) {
+		x.deaths, x.fell = v.deaths(s.r, x.print(), s.gone.Sub(s.want.Now)), s.want.Now
 	}
 	return o
 }
@@ -218,14 +222,13 @@ func (x *exchange) settle(err error) error {
 }
 
 // spare gives another replica than some, if there is room at once.
-func (s *service) spare(want balance.Request, stuck bool, than []string) *replica {
+func (s *service) spare(want balance.Request, than []string) *replica {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for e := s.waiting.Front(); e != nil && !stuck; e = e.Next() {
+	for e := s.waiting.Front(); e != nil && !want.Stuck; e = e.Next() {
 		if !e.Value.(*waiter).doubt { // suspects wait for something else than room
 			return nil
 		}
 	}
-	want.Again, want.Stuck = true, stuck
 	return s.pick(want, than, false)
 }

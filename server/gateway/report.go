@@ -114,7 +114,7 @@ func (r *reporter) send(ctx context.Context, leaves bool) {
 	r.last = nil
 	r.g.allowances.hear(time.Now(), resp.GetSpent())
 	for _, s := range r.g.all() {
-		s.suspects.Hear(s.id, resp.GetDeaths(), time.Now())
+		s.suspects.Hear(s.id, resp, time.Now())
 	}
 }
 

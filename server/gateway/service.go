@@ -61,7 +61,7 @@ type replica struct {
 	well   bool // it has passed its check at this address
 	busy   int  // requests that it has
 	counts counts
-	fall   downfall
+	fall   suspects.Replica
 
 	metricsAddr string
 	metrics     metrics
@@ -242,7 +242,8 @@ func (s *service) await(x *exchange, w *waiter, place *list.Element) (*replica, 
 			if w.doubt { // it waits for time, and until the guilty one is known
 				x.deaths = s.suspects.Deaths(x.print(), time.Now())
 				w.doubt = x.deaths > 0
-				again.Reset(againAfter)
+				again.Reset(appealEvery)
+				s.wake() // another gateway may know by now
 			}
 			s.dispatch(time.Now())
 			s.mu.Unlock()
@@ -306,7 +307,7 @@ func (s *service) pick(want balance.Request, tried []string, doubt bool) *replic
 	r := s.replicas[chosen.ID]
 	r.busy++
 	if doubt || want.Marked { // a marked one that finds no other place spoils the trial of who is there
-		r.fall.trial = want.Now
+		r.fall.Try(want.Now)
 	}
 	return r
 }

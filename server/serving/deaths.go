@@ -1,6 +1,7 @@
 package serving
 
 import (
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -24,22 +25,23 @@ type death struct {
 }
 
 func (d *deaths) take(r *pb.ReportTrafficRequest, now time.Duration) {
-	kept := *d
-	for len(kept) > 0 && now-kept[0].at >= deathsKept {
-		kept = kept[1:]
-	}
+	kept := slices.DeleteFunc(*d, func(x death) bool { // a death has many suspects, which must not crowd out the guilty
+		return now-x.at >= deathsKept || x.told.Before == nil && now-x.at >= deathsTold
+	})
 	for _, told := range r.Deaths[:min(len(r.Deaths), deathsMost-len(kept))] {
 		kept = append(kept, death{r.GatewayId, told, now})
 	}
 	*d = kept
 }
 
-// others gives what a gateway may not have heard of yet. One that has just started hears of all.
+// others gives what a gateway may not have heard of yet. One that has just started hears of all the guilty.
 func (d deaths) others(r *pb.ReportTrafficRequest, now time.Duration) (out []*pb.Death) {
 	for _, x := range d {
 		if x.gateway != r.GatewayId && (r.Seq <= 1 || now-x.at < deathsTold) {
 			told := proto.CloneOf(x.told)
-			told.AgoMs = max(0, told.AgoMs) + (now - x.at).Milliseconds()
+			for one := told; one != nil; one = one.Before {
+				one.AgoMs = max(0, one.AgoMs) + (now - x.at).Milliseconds()
+			}
 			out = append(out, told)
 		}
 	}

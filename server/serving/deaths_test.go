@@ -9,17 +9,17 @@ import (
 )
 
 // TestDeathsAreToldToOthers: gateways hear of the requests that ended replicas through others, with their age, and one that has just
-// started of all that count.
+// started of all that are guilty.
 func TestDeathsAreToldToOthers(t *testing.T) {
 	traffic := serving.NewTraffic(0)
 	report := func(gateway string, seq uint64, at time.Duration, deaths ...*pb.Death) []*pb.Death {
 		return traffic.Report(&pb.ReportTrafficRequest{GatewayId: gateway, Seq: seq, Deaths: deaths}, at).Deaths
 	}
 	report("b", 1, 0)
-	if own := report("a", 1, time.Second, &pb.Death{JobId: "chat", Replica: "r-1", Request: 7, AgoMs: 100}); len(own) > 0 {
+	if own := report("a", 1, time.Second, &pb.Death{JobId: "chat", Replica: "r-1", Request: 7, AgoMs: 100, Before: &pb.Death{AgoMs: 500}}, &pb.Death{Request: 8}); len(own) > 0 {
 		t.Errorf("a gateway hears what it has told: %v", own)
 	}
-	if heard := report("b", 2, 2*time.Second); len(heard) != 1 || heard[0].Request != 7 || heard[0].AgoMs != 1100 {
+	if heard := report("b", 2, 2*time.Second); len(heard) != 2 || heard[0].Request != 7 || heard[0].AgoMs != 1100 || heard[0].Before.AgoMs != 1500 {
 		t.Errorf("the other one hears %v", heard)
 	}
 	if heard := report("b", 3, time.Minute); len(heard) > 0 {

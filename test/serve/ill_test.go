@@ -20,9 +20,16 @@ const (
 )
 
 // TestThreeOfFourAreIll: one replica hangs, one fails at once and one dies of a request that comes again and again. All others' requests
-// through the same gateway are answered. It says how long the slowest took, beside the slowest of a service that is well.
+// are answered, through one gateway and through three. It says how long the slowest took, beside the slowest of a service that is well.
 func TestThreeOfFourAreIll(t *testing.T) {
+	for _, doors := range []int{1, 3} {
+		t.Run(fmt.Sprint(doors, " gateways"), func(t *testing.T) { threeOfFourAreIll(t, doors) })
+	}
+}
+
+func threeOfFourAreIll(t *testing.T, doors int) {
 	s, ills := newSite(t), t.TempDir()
+	s.doors = s.doors[:doors]
 	job := s.countJob(20 * time.Millisecond)
 	text, err := os.ReadFile(job)
 	if err != nil {
@@ -44,8 +51,8 @@ func TestThreeOfFourAreIll(t *testing.T) {
 	poisoner.Go(func() {
 		again := time.NewTicker(500 * time.Millisecond)
 		defer again.Stop()
-		for ctx.Err() == nil {
-			_ = s.whole(ctx, poison) // whatever becomes of it
+		for n := 0; ctx.Err() == nil; n++ {
+			_ = s.whole(ctx, n, poison) // whatever becomes of it
 			<-again.C
 		}
 	})
@@ -66,7 +73,7 @@ func (s *site) slowestOf(name string, rounds int) time.Duration {
 		clients.Go(func() {
 			for n := 0; n < rounds && !s.t.Failed(); n++ {
 				began := time.Now()
-				if err := s.whole(s.ctx, fmt.Sprint(name, "-", i, "-", n)); err != nil {
+				if err := s.whole(s.ctx, i, fmt.Sprint(name, "-", i, "-", n)); err != nil {
 					s.t.Errorf("request %d of client %d: %v", n, i, err)
 				}
 				slowest[i] = max(slowest[i], time.Since(began))
@@ -78,9 +85,9 @@ func (s *site) slowestOf(name string, rounds int) time.Duration {
 }
 
 // whole asks for an answer that is no stream: a stream that has begun ends with its replica, whatever a gateway does.
-func (s *site) whole(ctx context.Context, user string) error {
+func (s *site) whole(ctx context.Context, door int, user string) error {
 	body := fmt.Sprintf(`{"model":"count","max_tokens":%d,"user":%q,"messages":[{"role":"user","content":"Count"}]}`, illNumbers, user)
-	req, err := http.NewRequestWithContext(ctx, http.MethodPost, s.doors[0]+"/v1/chat/completions", strings.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, s.doors[door%len(s.doors)]+"/v1/chat/completions", strings.NewReader(body))
 	if err != nil {
 		return err
 	}

@@ -2065,6 +2065,8 @@ type Death struct {
 	Replica       string                 `protobuf:"bytes,601,opt,name=replica,proto3" json:"replica,omitempty"`          // its job ID
 	Request       uint64                 `protobuf:"fixed64,602,opt,name=request,proto3" json:"request,omitempty"`        // by which gateways know one that comes again
 	AgoMs         int64                  `protobuf:"varint,603,opt,name=ago_ms,json=agoMs,proto3" json:"ago_ms,omitempty"`
+	AfterUs       int64                  `protobuf:"varint,604,opt,name=after_us,json=afterUs,proto3" json:"after_us,omitempty"` // that the replica had the request; 0: unknown
+	Before        *Death                 `protobuf:"bytes,605,opt,name=before,proto3" json:"before,omitempty"`                   // set: it is the request's second, so that it is guilty
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2125,6 +2127,20 @@ func (x *Death) GetAgoMs() int64 {
 		return x.AgoMs
 	}
 	return 0
+}
+
+func (x *Death) GetAfterUs() int64 {
+	if x != nil {
+		return x.AfterUs
+	}
+	return 0
+}
+
+func (x *Death) GetBefore() *Death {
+	if x != nil {
+		return x.Before
+	}
+	return nil
 }
 
 // ServiceTraffic is one service's since the report before.
@@ -2332,7 +2348,7 @@ type ReportTrafficResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Gateways      int32                  `protobuf:"varint,1,opt,name=gateways,proto3" json:"gateways,omitempty"`                                                                    // that have reported lately
 	Spent         map[string]*RateLimit  `protobuf:"bytes,2,rep,name=spent,proto3" json:"spent,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by key ID and queue: what others have used in the last minute
-	Deaths        []*Death               `protobuf:"bytes,600,rep,name=deaths,proto3" json:"deaths,omitempty"`                                                                       // that others have told of lately; all that count, for the first report
+	Deaths        []*Death               `protobuf:"bytes,600,rep,name=deaths,proto3" json:"deaths,omitempty"`                                                                       // that others have told of lately; all of the guilty, for the first report
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2655,12 +2671,14 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\n" +
 	"SpentEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
-	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"m\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\xb3\x01\n" +
 	"\x05Death\x12\x16\n" +
 	"\x06job_id\x18\xd8\x04 \x01(\tR\x05jobId\x12\x19\n" +
 	"\areplica\x18\xd9\x04 \x01(\tR\areplica\x12\x19\n" +
 	"\arequest\x18\xda\x04 \x01(\x06R\arequest\x12\x16\n" +
-	"\x06ago_ms\x18\xdb\x04 \x01(\x03R\x05agoMs\"\xd3\x01\n" +
+	"\x06ago_ms\x18\xdb\x04 \x01(\x03R\x05agoMs\x12\x1a\n" +
+	"\bafter_us\x18\xdc\x04 \x01(\x03R\aafterUs\x12(\n" +
+	"\x06before\x18\xdd\x04 \x01(\v2\x0f.llmos.v1.DeathR\x06before\"\xd3\x01\n" +
 	"\x0eServiceTraffic\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\x05R\awaiting\x12&\n" +
@@ -2778,17 +2796,18 @@ var file_llmos_v1_service_proto_depIdxs = []int32{
 	14, // 19: llmos.v1.ReportTrafficRequest.charges:type_name -> llmos.v1.TokenCharge
 	34, // 20: llmos.v1.ReportTrafficRequest.spent:type_name -> llmos.v1.ReportTrafficRequest.SpentEntry
 	28, // 21: llmos.v1.ReportTrafficRequest.deaths:type_name -> llmos.v1.Death
-	30, // 22: llmos.v1.ServiceTraffic.replicas:type_name -> llmos.v1.ReplicaTraffic
-	35, // 23: llmos.v1.ReportTrafficResponse.spent:type_name -> llmos.v1.ReportTrafficResponse.SpentEntry
-	28, // 24: llmos.v1.ReportTrafficResponse.deaths:type_name -> llmos.v1.Death
-	10, // 25: llmos.v1.ServiceRoutes.QueuesEntry.value:type_name -> llmos.v1.RateLimit
-	10, // 26: llmos.v1.ReportTrafficRequest.SpentEntry.value:type_name -> llmos.v1.RateLimit
-	10, // 27: llmos.v1.ReportTrafficResponse.SpentEntry.value:type_name -> llmos.v1.RateLimit
-	28, // [28:28] is the sub-list for method output_type
-	28, // [28:28] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	28, // 22: llmos.v1.Death.before:type_name -> llmos.v1.Death
+	30, // 23: llmos.v1.ServiceTraffic.replicas:type_name -> llmos.v1.ReplicaTraffic
+	35, // 24: llmos.v1.ReportTrafficResponse.spent:type_name -> llmos.v1.ReportTrafficResponse.SpentEntry
+	28, // 25: llmos.v1.ReportTrafficResponse.deaths:type_name -> llmos.v1.Death
+	10, // 26: llmos.v1.ServiceRoutes.QueuesEntry.value:type_name -> llmos.v1.RateLimit
+	10, // 27: llmos.v1.ReportTrafficRequest.SpentEntry.value:type_name -> llmos.v1.RateLimit
+	10, // 28: llmos.v1.ReportTrafficResponse.SpentEntry.value:type_name -> llmos.v1.RateLimit
+	29, // [29:29] is the sub-list for method output_type
+	29, // [29:29] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_service_proto_init() }

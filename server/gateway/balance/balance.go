@@ -225,10 +225,11 @@ func (g *Group) Working() (n int) {
 	return n
 }
 
-// Sound returns how many replicas answer, as far as is known: one that was given requests and has answered none does not yet.
-func (g *Group) Sound() (n int) {
+// Sound returns how many replicas answer, as far as is known: a new one does until its first answer is late.
+func (g *Group) Sound(now time.Time) (n int) {
 	for _, m := range g.members {
-		if c := &m.circuit; c.open == 0 && c.failures == 0 && m.silence.row == 0 && (c.proven || m.outstanding == 0) {
+		late := !m.circuit.proven && len(m.prompts) > 0 && now.UnixNano()-m.prompts[0].at >= int64(g.slowest)
+		if m.circuit.open == 0 && m.circuit.failures == 0 && m.silence.row == 0 && !late {
 			n++
 		}
 	}

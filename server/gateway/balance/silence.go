@@ -14,15 +14,14 @@ const (
 	triesOver = 50
 	// slowFade is what a new answer leaves of the time that the slowest took.
 	slowFade = 0.98
-	// slower is how many times as long as the slowest answer a request waits, and slowLeast besides, until its replica may be mute.
-	slower    = 2
+	// slowLeast is how much longer than the slowest answer a request waits at least until its replica may be mute, and else half as long again.
 	slowLeast = 400 * time.Millisecond
 	// slowMost is a wait that is long enough to say something, however long answers take.
 	slowMost = time.Second
 	// slowEnd is how many times as long, and as many seconds, a request waits until its replica counts as mute without any other sign.
 	slowEnd = 10
-	// muteFew is how many requests must wait so long where the replica has answered before: one may be a long story.
-	muteFew = 3
+	// muteFew is how many times as long its late requests must have waited together where the replica has answered before: one may be a long story.
+	muteFew = 2
 	// unheardTokens is what each request that was given up in vain adds to a replica's cost: a second of reading.
 	unheardTokens = 5000
 )
@@ -61,7 +60,7 @@ func (g *Group) unlike(m *member) bool {
 // answers take, the replica has answered nothing that was sent since, and another one has; or the replica left the one before unanswered; or the wait is very much longer.
 func (g *Group) Mute(id string, r Request, now time.Time) bool {
 	m := g.byID[id]
-	least := slower*g.slowest + slowLeast
+	least := g.slowest + max(g.slowest/2, slowLeast)
 	sent := r.Now.UnixNano()
 	if m == nil || now.Sub(r.Now) < least || m.silence.good >= sent {
 		return false
@@ -69,13 +68,13 @@ func (g *Group) Mute(id string, r Request, now time.Time) bool {
 	if m.silence.row > 0 || now.Sub(r.Now) >= slowEnd*(g.slowest+time.Second) {
 		return true
 	}
-	waiting := 0
+	var waited time.Duration
 	for _, p := range m.prompts {
-		if now.UnixNano()-p.at >= int64(least) {
-			waiting++
+		if age := time.Duration(now.UnixNano() - p.at); age > g.slowest {
+			waited += age
 		}
 	}
-	if waiting < muteFew && m.circuit.proven && m.circuit.open == 0 {
+	if waited < muteFew*least && m.circuit.proven && m.circuit.open == 0 {
 		return false
 	}
 	for _, o := range g.members {

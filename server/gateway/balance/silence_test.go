@@ -80,3 +80,28 @@ func TestAReplicaThatAnswersAgainComesBack(t *testing.T) {
 		t.Errorf("a answers again, and is left out: %v", g.Mutes("a"))
 	}
 }
+
+// TestFewWaitLongerForHelp: behind many gateways a replica has only one or two requests of each, and those are not left to it.
+func TestFewWaitLongerForHelp(t *testing.T) {
+	const usual = time.Second
+	for waiting, helped := range map[int]time.Duration{1: 3 * usual, 2: 3 * usual / 2} {
+		g := New(Policy{})
+		g.Set([]Replica{{ID: "a"}, {ID: "b"}})
+		answer := func(id, other string, at time.Time) {
+			g.Pick(Request{Now: at}, other)
+			g.Done(id, Request{Now: at}, Outcome{Took: usual, First: usual, Began: true})
+		}
+		answer("a", "b", t0)
+		stuck := Request{Now: t0.Add(usual)}
+		for range waiting {
+			g.Pick(stuck, "b")
+		}
+		if g.Mute("a", stuck, stuck.Now.Add(helped)) {
+			t.Errorf("%d wait: it is mute although no other one has answered since", waiting)
+		}
+		answer("b", "a", stuck.Now.Add(1))
+		if early, then := g.Mute("a", stuck, stuck.Now.Add(helped-1)), g.Mute("a", stuck, stuck.Now.Add(helped)); early || !then {
+			t.Errorf("%d wait: mute before %v: %v, and then: %v", waiting, helped, early, then)
+		}
+	}
+}

@@ -10,7 +10,7 @@ func TestSound(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	g := New(Policy{})
 	g.Set([]Replica{{ID: "a"}, {ID: "b"}, {ID: "c"}})
-	if n := g.Sound(); n != 3 {
+	if n := g.Sound(now.Add(2 * time.Second)); n != 3 {
 		t.Errorf("%d are taken to answer that were asked nothing", n)
 	}
 	given := map[string]Request{}
@@ -19,13 +19,16 @@ func TestSound(t *testing.T) {
 		to, _ := g.Pick(r)
 		given[to.ID] = r
 	}
-	if n := g.Sound(); n != 0 || len(given) != 3 {
+	if n := g.Sound(now.Add(2 * time.Second)); n != 0 || len(given) != 3 {
 		t.Errorf("%d answer before anybody has, of %d that were asked", n, len(given))
 	}
-	g.Done("a", given["a"], Outcome{Took: time.Second, Began: true})
+	g.Done("a", given["a"], Outcome{Took: time.Second, First: time.Second, Began: true})
 	g.Done("b", given["b"], Outcome{Took: time.Second, Failed: true, Gone: true})
-	if n := g.Sound(); n != 1 {
+	if n := g.Sound(now.Add(2 * time.Second)); n != 1 {
 		t.Errorf("%d answer, not one", n)
+	}
+	if n := g.Sound(now.Add(time.Second / 2)); n != 2 {
+		t.Errorf("%d answer while the first answer of a new one is not late yet", n)
 	}
 	later := now.Add(time.Hour) // the one that has ended may be tried again
 	for range 8 {

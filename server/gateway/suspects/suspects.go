@@ -28,20 +28,23 @@ const (
 type Fall struct {
 	Replica string
 	At      time.Time
+	After   time.Duration // that it had the request which is blamed; 0: unknown
 }
 
 // Book is what one service's replicas may have died of. Its zero value is empty, and it is safe for concurrent use.
 type Book struct {
-	some atomic.Bool
-	mu   sync.Mutex
-	by   map[uint64]*record
-	news []death // that other gateways have not been told of
+	some   atomic.Bool
+	mu     sync.Mutex
+	by     map[uint64]*record
+	news   []news // that other gateways have not been told of
+	others bool   // there are such gateways
 }
 
 type record struct {
 	falls   [DeathsMost]Fall
 	n       int
-	answers int // since the last of them
+	answers int  // since the last of them
+	own     bool // this gateway has seen one of them
 }
 
 // had says whether the fall is one of those known. Each gateway notices one at a moment of its own.
@@ -78,36 +81,53 @@ func (b *Book) Marked(request uint64) bool {
 func (b *Book) Blame(request uint64, f Fall) int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	return b.accuse(request, f)
+}
+
+// accuse blames, and has other gateways told; the caller holds the lock.
+func (b *Book) accuse(request uint64, f Fall) int {
 	n, isNew := b.blame(request, f)
-	if isNew && n == DeathsMost && len(b.news) < booked {
-		for _, f := range b.by[request].falls {
-			b.news = append(b.news, death{request, f})
-		}
+	if r := b.by[request]; isNew && len(b.news) < booked {
+		r.own = true
+		b.news = append(b.news, news{request, *r})
 	}
 	return n
 }
 
+// guiltyOf gives who, beside some request, is known to have caused a fall; the caller holds the lock.
+func (b *Book) guiltyOf(f Fall, beside uint64) (uint64, *record) {
+	for request, r := range b.by { // unordered: there is one at most
+		if request != beside && r.n == DeathsMost && r.had(f) {
+			return request, r
+		}
+	}
+	return 0, nil
+}
+
+// keep books a record if there is room; the caller holds the lock.
+func (b *Book) keep(request uint64, r *record) bool {
+	if b.by[request] == nil && len(b.by) >= booked {
+		return false
+	}
+	if b.by == nil {
+		b.by = map[uint64]*record{}
+	}
+	b.by[request] = r
+	b.some.Store(true)
+	return true
+}
+
 // blame does it; the caller holds the lock.
 func (b *Book) blame(request uint64, f Fall) (n int, isNew bool) {
+	if _, other := b.guiltyOf(f, request); other != nil {
+		return 0, false
+	}
 	r := b.by[request]
-	for _, other := range b.by { // unordered: any one decides
-		if other != r && other.n == DeathsMost && other.had(f) {
-			return 0, false
-		}
-	}
-	if r != nil && f.At.Sub(r.last()) > KnownTime {
-		r.n = 0
-	}
-	if r == nil {
-		if b.forget(f.At); len(b.by) >= booked {
+	if r == nil || f.At.Sub(r.last()) > KnownTime {
+		r = &record{}
+		if b.forget(f.At); !b.keep(request, r) {
 			return 1, false
 		}
-		if b.by == nil {
-			b.by = map[uint64]*record{}
-		}
-		r = &record{}
-		b.by[request] = r
-		b.some.Store(true)
 	}
 	if r.had(f) {
 		return r.n, false

@@ -7,7 +7,6 @@ import (
 
 func TestOneDeathIsADoubtAndTwoAreKnown(t *testing.T) {
 	var b Book
-	t0 := time.Unix(1_800_000_000, 0)
 	first := Fall{Replica: "a", At: t0}
 	if n := b.Blame(7, first); n != 1 || b.Empty() {
 		t.Errorf("%d deaths, empty %v", n, b.Empty())
@@ -36,7 +35,6 @@ func TestOneDeathIsADoubtAndTwoAreKnown(t *testing.T) {
 // TestTheGuiltyOneExplains frees all others that a replica may have died of, also those that notice its end later.
 func TestTheGuiltyOneExplains(t *testing.T) {
 	var b Book
-	t0 := time.Unix(1_800_000_000, 0)
 	first, second := Fall{Replica: "a", At: t0}, Fall{Replica: "b", At: t0.Add(time.Second)}
 	for request := range uint64(4) {
 		b.Blame(request, first)
@@ -62,32 +60,5 @@ func TestTheGuiltyOneExplains(t *testing.T) {
 	}
 	if n := b.Blame(7, Fall{Replica: "d", At: t0}); n != 1 {
 		t.Errorf("what is answered all the time counts %d deaths", n)
-	}
-}
-
-// TestGatewaysShareDeaths: a request that has ended two replicas through one gateway is refused by the other one, which hears of no
-// mere suspect, and does not add up what both have noticed.
-func TestGatewaysShareDeaths(t *testing.T) {
-	var a, b Book
-	now := time.Now()
-	share := func() {
-		told := a.Tell("chat", now)
-		b.Hear("chat", told, now)
-		b.Hear("other", told, now)
-		a.Hear("chat", b.Tell("chat", now), now)
-	}
-	a.Blame(7, Fall{"r-1", now})
-	b.Blame(8, Fall{"r-1", now.Add(time.Second)})
-	share()
-	if at, of := a.Deaths(8, now), b.Deaths(7, now); at+of != 0 {
-		t.Errorf("suspects are told: %d and %d", at, of)
-	}
-	a.Blame(7, Fall{"r-2", now.Add(2 * time.Second)})
-	share()
-	if at, of := a.Deaths(7, now), b.Deaths(7, now); at != DeathsMost || of != DeathsMost || b.Deaths(8, now) != 0 {
-		t.Errorf("the guilty one has %d and %d deaths, and the other one %d", at, of, b.Deaths(8, now))
-	}
-	if told := append(a.Tell("chat", now), b.Tell("chat", now)...); len(told) > 0 {
-		t.Errorf("told again: %v", told)
 	}
 }
