@@ -34,7 +34,11 @@ func measureLong(ctx context.Context, cluster *rig.Cluster, leader *rig.Process,
 	f := longFigures{Queue: queue}
 	followers := slices.DeleteFunc(slices.Clone(cluster.Servers), func(p *rig.Process) bool { return p == leader })
 	ticks := serverTicks(cluster)
-	time.Sleep(idleFor)
+	select {
+	case <-time.After(idleFor):
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 	f.IdleCores = float64(serverTicks(cluster)-ticks) / ticksPerMs / float64(idleFor.Milliseconds())
 	var took []time.Duration
 	for range 5 {

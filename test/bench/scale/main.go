@@ -50,7 +50,8 @@ type figures struct {
 	OthersMs  float64 `json:"follower_ms_per_submit"`
 	LeaderMiB float64 `json:"leader_mib"`
 	Together  float64 `json:"submits_per_entry"`
-	ListMs    float64 `json:"list_ms"` // of 1,000 jobs
+	ListMs    float64 `json:"list_ms"`          // of 1,000 jobs
+	CallsPS   float64 `json:"bare_calls_per_s"` // over as many connections, that read one record and write nothing
 }
 
 func main() {
@@ -147,7 +148,10 @@ func submit(ctx context.Context, cluster *rig.Cluster, leader *rig.Process, o op
 	led, total := leader.CPUTicks(), serverTicks(cluster)
 	watched := profiled(ctx, cluster, o, f.Queue)
 	began := time.Now()
-	took, entries, err := submitted(ctx, cluster, o)
+	took, entries, err := called(cluster, o, func(c *client.Client) (uint64, error) {
+		resp, err := c.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: waiting()})
+		return resp.GetIndex(), err
+	})
 	if err != nil {
 		return err
 	}
@@ -170,12 +174,20 @@ func submit(ctx context.Context, cluster *rig.Cluster, leader *rig.Process, o op
 	defer c.Close()
 	began = time.Now()
 	_, err = c.ListJobs(ctx, &pb.ListJobsRequest{Limit: 1000, Brief: true})
-	f.ListMs = ms(time.Since(began))
+	if f.ListMs = ms(time.Since(began)); err != nil {
+		return err
+	}
+	began = time.Now()
+	took, _, err = called(cluster, o, func(c *client.Client) (uint64, error) {
+		_, err := c.ListQueues(ctx, &pb.ListQueuesRequest{Stale: true})
+		return 0, err
+	})
+	f.CallsPS = float64(len(took)) / time.Since(began).Seconds()
 	return err
 }
 
-// submitted gives how long each submit took, and how many entries of the log they shared.
-func submitted(ctx context.Context, cluster *rig.Cluster, o options) (took []time.Duration, entries int, err error) {
+// called gives how long each call took, and how many entries of the log they shared.
+func called(cluster *rig.Cluster, o options, call func(*client.Client) (index uint64, err error)) (took []time.Duration, entries int, err error) {
 	clients := make([]*client.Client, o.conns)
 	for i := range clients {
 		if clients[i], err = cluster.Client(); err != nil {
@@ -190,10 +202,10 @@ func submitted(ctx context.Context, cluster *rig.Cluster, o options) (took []tim
 		all.Go(func() {
 			for range o.submits / o.conns {
 				began := time.Now()
-				resp, failed := c.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: waiting()})
+				index, failed := call(c)
 				mu.Lock()
 				took = append(took, time.Since(began))
-				indexes[resp.GetIndex()] = true
+				indexes[index] = true
 				if failed != nil {
 					err = failed
 				}
