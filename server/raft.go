@@ -36,6 +36,7 @@ const (
 	applyEnqueueWait  = 2 * time.Second  // wait for Raft's main loop to take an entry
 	configurationWait = 10 * time.Second // the same for a change of the configuration
 	notifyQueueMax    = 64               // leadership changes that wait for the drain
+	entriesCached     = 16               // the newest, which each follower is sent and the state machine is given
 	raftShutdownWait  = 15 * time.Second
 	verifyPause       = time.Millisecond // before a quorum is asked again
 )
@@ -86,7 +87,11 @@ func openConsensus(c consensusConfig, machine *fsm.FSM) (n *consensus, err error
 		return nil, raftstore.DiskFault(c.dataDir, "making the Raft folder", err)
 	}
 	n = &consensus{id: c.id, notify: make(chan bool, notifyQueueMax), poison: raftstore.NewPoison(c.dataDir, c.fatal)}
-	n.fsm = &fsmAdapter{fsm: machine, audit: c.audit, fatal: c.fatal, raised: c.raised}
+	n.fsm = &fsmAdapter{fsm: machine, audit: c.audit, fatal: c.fatal, raised: c.raised, heavy: func() {
+		if r := n.live.Load(); r != nil {
+			go r.Snapshot()
+		}
+	}}
 	logger := raftlog.New(c.log)
 	snaps, err := raftstore.OpenSnapshots(dir, n.poison, logger, n.fsm.reader.Check)
 	if err != nil {
@@ -157,7 +162,11 @@ func (n *consensus) start(c consensusConfig, logger hclog.Logger, stable *raftst
 			return err
 		}
 	}
-	n.raft, err = raft.NewRaft(conf, n.fsm, n.logs, stable, snaps, n.trans)
+	cached, err := raft.NewLogCache(entriesCached, n.logs)
+	if err != nil {
+		return err
+	}
+	n.raft, err = raft.NewRaft(conf, n.fsm, cached, stable, snaps, n.trans)
 	if err != nil {
 		return datadir.Corrupt(c.dataDir, "the Raft state", err)
 	}

@@ -27,6 +27,8 @@ type fsmAdapter struct {
 	fatal  func(error)
 	halted atomic.Bool
 	reader raftstore.Once
+	due    raftstore.Due
+	heavy  func() // asks for a snapshot, and does not wait for it
 }
 
 // Apply applies one committed entry and gives its []*pb.Result, nil when this server has halted.
@@ -39,6 +41,9 @@ func (a *fsmAdapter) Apply(l *raft.Log) any {
 		a.halted.Store(true)
 		a.fatal(err)
 		return nil
+	}
+	if a.due.Applied(len(l.Data)) {
+		a.heavy()
 	}
 	return results
 }
@@ -96,7 +101,7 @@ func (a *fsmAdapter) Snapshot() (raft.FSMSnapshot, error) {
 	if a.halted.Load() {
 		return nil, fmt.Errorf("this server has stopped applying")
 	}
-	return &stateSnapshot{a.fsm.State(), a.audit}, nil
+	return &stateSnapshot{a.fsm.State(), a.audit, &a.due}, nil
 }
 
 // Restore replaces the state with a snapshot's.
@@ -124,12 +129,13 @@ func (a *fsmAdapter) Restore(r io.ReadCloser) error {
 type stateSnapshot struct {
 	state *state.State
 	audit *audit.Log
+	due   *raftstore.Due
 }
 
 // Persist writes the snapshot.
 func (s *stateSnapshot) Persist(sink raft.SnapshotSink) error {
 	s.audit.Settle() // the entries may go after this
-	if err := fsm.Write(sink, s.state); err != nil {
+	if err := fsm.Write(s.due.Writing(sink), s.state); err != nil {
 		sink.Cancel()
 		return fmt.Errorf("write the snapshot: %w", err)
 	}
