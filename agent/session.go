@@ -166,6 +166,7 @@ type link struct {
 	heard     time.Time     // when the server last said something
 	toldTime  time.Time     // when it was last told what this host's clock shows
 	acked     uint64        // sequence it acknowledged last
+	lull      time.Duration // see seek.Lull
 	ackedAt   time.Time     // when it did, or when nothing waited for it
 
 	toldTransfers time.Time
@@ -306,12 +307,12 @@ func (l *link) beat(now time.Time) error {
 	}
 	quiet := now.Sub(l.heard)
 	switch {
-	case quiet > l.patience():
+	case quiet > l.patience()+l.lull:
 		return fmt.Errorf("%w for %s", errSilent, quiet.Round(time.Millisecond))
 	case now.Sub(l.ackedAt) > ackTimeout:
 		return fmt.Errorf("%w with reports that are not acknowledged", errSilent)
 	}
-	ask := quiet+l.every > l.silence*3/5
+	ask := quiet+l.every > l.silence*3/5+l.lull
 	if !ask || now.Sub(l.toldTime) >= timeEvery {
 		l.toldTime = now
 		if err := l.send(&pb.AgentMessage{Message: &pb.AgentMessage_Heartbeat{Heartbeat: &pb.Heartbeat{TimeMs: now.UnixMilli()}}}); err != nil || !ask {
@@ -374,7 +375,7 @@ func (l *link) take(m *pb.ServerMessage) error {
 		// A little more often than asked: a late heartbeat must not look like silence.
 		l.every = max(time.Duration(w.GetHeartbeatMs())*time.Millisecond*2/3, heartbeatMin)
 		l.heartbeat.Reset(l.every)
-		l.ackedAt = l.heard
+		l.ackedAt, l.lull = l.heard, seek.Lull(w.GetNodes())
 		l.log.Info("session open", "leader", w.GetLeaderId(), "addr", l.addr)
 		if protocol.Common(w.GetProtocol()) < protocol.Version {
 			l.log.Warn("the servers are of an older release than this agent: upgrade them first", "leader", w.GetLeaderId())

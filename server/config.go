@@ -91,7 +91,8 @@ type Timing struct {
 	HeartbeatTimeout time.Duration
 	// ElectionTimeout is how long a candidate waits for votes; at least HeartbeatTimeout.
 	ElectionTimeout time.Duration
-	// LeaderLease is how long a leader goes on without a quorum; at most HeartbeatTimeout.
+	// LeaderLease is how long a leader goes on without a quorum; at most HeartbeatTimeout. Reads do not rest on it, and
+	// a leader that gives up sends all agents away.
 	LeaderLease time.Duration
 	// CommitTimeout is how soon followers learn a commit when nothing else is sent.
 	CommitTimeout time.Duration
@@ -122,7 +123,7 @@ type Timing struct {
 func LAN() Timing {
 	return Timing{
 		HeartbeatTimeout: 700 * time.Millisecond, ElectionTimeout: 700 * time.Millisecond,
-		LeaderLease: 500 * time.Millisecond, CommitTimeout: 50 * time.Millisecond,
+		LeaderLease: 700 * time.Millisecond, CommitTimeout: 50 * time.Millisecond,
 		SnapshotThreshold: 8192, SnapshotEvery: 60 * time.Second, TrailingLogs: 10240,
 		AgentHeartbeat: 4 * time.Second, SilentAfter: 10 * time.Second,
 		HealthEvery: time.Second, StableAfter: 10 * time.Second, DeadAfter: 10 * time.Minute,

@@ -205,7 +205,7 @@ func (s *Server) serve(context.Context) error {
 	services := &direct.Services{}
 	services.Guard(calls.Interceptors(s.audit, s))
 	services.Guard(api.Interceptors(s, s.log))
-	s.grpc = grpc.NewServer(slices.Concat(transport.ServerOptions(), services.Options())...)
+	s.grpc = grpc.NewServer(slices.Concat(transport.ServerOptions(), transport.SteadyWindows(), services.Options())...)
 	api.Register(services.Beside(s.grpc), s, s.log)
 	pb.RegisterSessionServiceServer(s.grpc, &sessionService{server: s})
 	operate.Register(s.grpc, s)

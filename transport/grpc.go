@@ -25,6 +25,9 @@ const (
 	keepaliveTimeout = 10 * time.Second // for the answer; then the connection is dead
 	keepaliveMinTime = 10 * time.Second // the server's bound on a client's pings
 
+	streamWindowBytes = 4 << 20 // 40 MB/s to the other end of the world
+	connWindowBytes   = 16 << 20
+
 	readBufferBytes = 1 << 10  // of a server, for each connection, as long as it stands: TLS has read whole records into its own
 	streamsMax      = 4096     // concurrent calls of one connection
 	headerBytesMax  = 64 << 10 // of one call's headers
@@ -90,6 +93,12 @@ func ServerOptions() []grpc.ServerOption {
 		grpc.MaxHeaderListSize(headerBytesMax),
 		grpc.ConnectionTimeout(connectTimeout),
 	}
+}
+
+// SteadyWindows are for a server with many small messages. By itself gRPC measures each connection for its flow control, which
+// costs a ping for every message: nearly half of what an idle agent costs the leader.
+func SteadyWindows() []grpc.ServerOption {
+	return []grpc.ServerOption{grpc.StaticStreamWindowSize(streamWindowBytes), grpc.StaticConnWindowSize(connWindowBytes)}
 }
 
 // clientOptions are the other half of ServerOptions.

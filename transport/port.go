@@ -34,6 +34,7 @@ type Port struct {
 	web     atomic.Bool                // HTTP is served too
 	shown   atomic.Pointer[tls.Config] // see ShowWeb
 	refused refusals
+	turn    turn // of clients of gRPC
 
 	mu           sync.Mutex
 	listeners    map[string]*listener

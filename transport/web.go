@@ -32,13 +32,14 @@ func speaksWeb(offered []string) bool {
 // config is for the handshake of one connection, which tells web whether the client speaks HTTP.
 func (p *Port) config(web *bool) *tls.Config {
 	cfg := serverConfig(p.creds, *p.protos.Load())
-	if p.web.Load() {
-		cfg.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-			if *web = speaksWeb(hello.SupportedProtos); *web {
-				return p.named(webConfig(p.creds)), nil
-			}
-			return nil, nil
+	cfg.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if *web = p.web.Load() && speaksWeb(hello.SupportedProtos); *web {
+			return p.named(webConfig(p.creds)), nil
 		}
+		if slices.Contains(hello.SupportedProtos, ProtoGRPC) {
+			p.turn.wait()
+		}
+		return nil, nil
 	}
 	return cfg
 }

@@ -65,6 +65,13 @@ const (
 // Spread is the time within which the agents of so many nodes come back to a new leader.
 func Spread(nodes uint32) time.Duration { return min(time.Duration(nodes)*spreadEach, spreadMax) }
 
+// lullMax bounds Lull, well within the time for which a new leader waits for as many nodes.
+const lullMax = 10 * time.Second
+
+// Lull is how much longer the leader of so many nodes may be silent: a second for each thousand. Its answers to all who ask whether it
+// lives would take half of its time, and if all left it because it is slow, the next one would be slower.
+func Lull(nodes uint32) time.Duration { return min(time.Duration(nodes/1000)*time.Second, lullMax) }
+
 // LeaderOf gives the leader's address that a NOT_LEADER fault names.
 func LeaderOf(err error) string {
 	if err == nil {

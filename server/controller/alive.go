@@ -5,6 +5,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 
+	"llmos/fsm/state"
 	"llmos/server/liveness"
 )
 
@@ -13,13 +14,32 @@ type aliveness struct {
 	*liveness.Watch
 	lane   lane
 	scanAt time.Duration // when a look at all nodes is due
+	rested time.Duration // before it there is none, whatever is due: each of thousands of nodes that come back would ask for one
 	cutAt  time.Duration // when one at the nodes without a connection is; 0: not before the state changes
 	since  time.Duration // when this leader began to wait for the nodes; a silent one has SilentAfter to find it before its replicas are replaced
 	paused bool          // nobody was judged when last looked: an operator is still bringing the nodes back
 }
 
 // livenessCommandsMax bounds one proposal; the rest follows in the next.
-const livenessCommandsMax = 256
+const livenessCommandsMax = 1024
+
+// For each thousand nodes: the pause between two looks at all of them, and how much longer a new leader waits for them to find it.
+const (
+	restPerThousand   = 50 * time.Millisecond
+	returnPerThousand = 2 * time.Second
+)
+
+func newAliveness(cfg Config, st *state.State, now time.Duration) aliveness {
+	nodes := 0
+	for range st.Nodes() {
+		nodes++
+	}
+	since := now + time.Duration(nodes/1000)*returnPerThousand
+	return aliveness{Watch: liveness.New(liveness.Rules{SilentAfter: cfg.SilentAfter, LostAfter: cfg.DefaultLostAfter}, since), scanAt: now, since: since}
+}
+
+// due gives when all nodes are looked at next.
+func (l *aliveness) due() time.Duration { return max(l.scanAt, l.rested) }
 
 // missed says whether a node is away for longer than a leader that has just begun waits for it.
 func (c *Controller) missed(node string) bool {
@@ -52,7 +72,7 @@ func (c *Controller) watchLiveness() {
 		}
 	}
 	cut := l.cutAt > 0 && c.now >= l.cutAt
-	if !cut && c.now < l.scanAt || !l.lane.ready(c, true) {
+	if !cut && c.now < l.due() || !l.lane.ready(c, true) {
 		return
 	}
 	if cut {
@@ -62,7 +82,7 @@ func (c *Controller) watchLiveness() {
 			return
 		}
 	}
-	if c.now < l.scanAt {
+	if c.now < l.due() {
 		return
 	}
 	next := c.now + c.cfg.SilentAfter
@@ -79,7 +99,7 @@ func (c *Controller) watchLiveness() {
 			next = min(next, due)
 		}
 	}
-	l.scanAt = next
+	l.scanAt, l.rested = next, c.now+time.Duration(len(c.world.order)/1000)*restPerThousand
 	if len(commands) > 0 {
 		c.propose(&l.lane, commands)
 	}

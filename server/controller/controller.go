@@ -26,7 +26,6 @@ import (
 
 	"llmos/server/controller/leaving"
 	"llmos/server/demand"
-	"llmos/server/liveness"
 	"llmos/server/scheduler"
 	"llmos/server/scheduler/predict"
 	"llmos/server/scheduler/rank"
@@ -132,7 +131,7 @@ func New(cfg Config, st *state.State, now time.Duration) *Controller {
 		world: newProjection(), sessions: map[string]*session{}, astray: map[string]bool{}, gates: map[string]bool{}, history: &predict.History{}}
 	c.recall(st)
 	c.planning.refused = map[string]*refusal{}
-	c.liveness = aliveness{Watch: liveness.New(liveness.Rules{SilentAfter: c.cfg.SilentAfter, LostAfter: c.cfg.DefaultLostAfter}, now), scanAt: now, since: now}
+	c.liveness = newAliveness(c.cfg, st, now)
 	c.services = newServices(now)
 	c.house = housekeeping{verifiedAt: now, verified: st.Index(), quiet: st.Index(), collectAt: now + c.cfg.CollectEvery}
 	return c
@@ -220,7 +219,7 @@ func (c *Controller) catchUp() {
 // before; call it after Ready. What is due already waits for a proposal in flight, and its
 // outcome is an event. ok is false when there is no such time.
 func (c *Controller) NextTick() (at time.Duration, ok bool) {
-	due := []time.Duration{c.liveness.scanAt, c.liveness.cutAt, c.liveness.LapseAt(), c.house.collectAt, c.planning.nextRetry(), c.planning.at,
+	due := []time.Duration{c.liveness.due(), c.liveness.cutAt, c.liveness.LapseAt(), c.house.collectAt, c.planning.nextRetry(), c.planning.at,
 		c.times.at, c.contentCopies.next(), c.logs.at, c.logs.lane.retryAt, c.leaving.Next(),
 		c.planning.lane.retryAt, c.reports.lane.retryAt, c.liveness.lane.retryAt, c.house.lane.retryAt, c.times.lane.retryAt, c.contentCopies.lane.retryAt}
 	if c.planning.wanted {

@@ -32,7 +32,9 @@ func (c *Controller) heardOf(s *session, r *pb.TaskReport) {
 	}
 	if job, _, ok := strings.Cut(r.TaskId, ".e"); ok && (!k.ready || !proto.Equal(k.image, r.Image)) {
 		k.ready, k.image = true, r.Image
-		c.gates[job] = true
+		if t := c.st.Task(r.TaskId); t == nil || t.State == pb.TaskState_TASK_STATE_ASSIGNED { // else its gang has not waited for it
+			c.gates[job] = true
+		}
 	}
 }
 
@@ -51,7 +53,7 @@ func (c *Controller) openGates() {
 	for id := range c.gates { // unordered: each stands for itself, and the sessions that it marks are sorted
 		j := c.st.Job(id)
 		delete(c.gates, id)
-		if j == nil || c.st.Attempt(id, j.Epoch).GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE || len(c.unready(j)) > 0 || !c.oneImage(j) {
+		if j == nil || c.st.Attempt(id, j.Epoch).GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE || len(c.unready(j, 1)) > 0 || !c.oneImage(j) {
 			continue
 		}
 		for t := range c.st.JobTasks(id, j.Epoch) {
@@ -98,14 +100,16 @@ func imageOf(j *pb.Job, role string) string {
 	return ""
 }
 
-// unready gives the tasks of a job's newest attempt that are not known to be ready, by rank.
-func (c *Controller) unready(j *pb.Job) (tasks []*pb.Task) {
+// unready gives the tasks of a job's newest attempt that are not known to be ready, by rank, up to a number.
+func (c *Controller) unready(j *pb.Job, most int) (tasks []*pb.Task) {
 	for t := range c.st.JobTasks(j.Id, j.Epoch) {
 		if t.State != pb.TaskState_TASK_STATE_ASSIGNED {
 			continue
 		}
 		if s := c.sessions[t.NodeId]; s == nil || s.known[t.Id] == nil || !s.known[t.Id].ready {
-			tasks = append(tasks, t)
+			if tasks = append(tasks, t); len(tasks) == most {
+				break
+			}
 		}
 	}
 	return tasks
@@ -122,7 +126,7 @@ func (c *Controller) explainHeld(j *pb.Job) *pb.Explanation {
 	if a.GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE || a.GetWorldSize() < 2 {
 		return nil
 	}
-	late := c.unready(j)
+	late := c.unready(j, int(a.WorldSize))
 	if len(late) == 0 {
 		return nil
 	}

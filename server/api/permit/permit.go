@@ -78,6 +78,8 @@ type Pass struct {
 	fresh  bool   // see Fresh
 	now    atomic.Pointer[standing]
 
+	reviewed *access.Table // by which its stream was last looked at; guarded by the book's lock
+
 	mu    sync.Mutex
 	asked []question // what was allowed, which has to stay so while a stream is open
 }

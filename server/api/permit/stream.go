@@ -85,6 +85,9 @@ func (b *Book) look() bool {
 		return false
 	}
 	for p, cancel := range b.streams {
+		if !p.mayEnd() {
+			continue
+		}
 		if err := p.again(); err != nil {
 			cancel(err)
 		}
@@ -92,11 +95,16 @@ func (b *Book) look() bool {
 	return true
 }
 
+// mayEnd says whether a look is worth its time. Sessions are thousands, and only a new table ends one.
+func (p *Pass) mayEnd() bool {
+	return p.caller.Role != pb.MemberRole_MEMBER_ROLE_AGENT || p.behalf || p.task != "" || p.fresh || p.reviewed != p.book.table()
+}
+
 // again asks anew what was allowed. The time is looked at too: a token may have expired.
 func (p *Pass) again() error {
 	p.now.Store(nil)
 	now := p.standing()
-	if now.ended != nil {
+	if p.reviewed = now.table; now.ended != nil {
 		return now.ended
 	}
 	if p.fresh {

@@ -156,6 +156,7 @@ func (h *host) connect(ctx context.Context, addr string) (welcomed bool, err err
 			patience.Stop()
 			come()
 			h.leader, h.spread, s.every = addr, seek.Spread(w.Nodes), time.Duration(w.HeartbeatMs)*time.Millisecond*2/3
+			s.lull = seek.Lull(w.Nodes)
 			go s.beat(ctx)
 		}
 		s.obey(m)
@@ -167,6 +168,7 @@ type session struct {
 	*host
 	addr   string
 	every  time.Duration
+	lull   time.Duration
 	heard  atomic.Int64 // when the server last said something, as UnixNano
 	seq    uint64
 	mu     sync.Mutex // a stream has one sender at a time
@@ -211,7 +213,7 @@ func (s *session) beat(ctx context.Context) {
 		select {
 		case now := <-beat.C:
 			m = &pb.AgentMessage{Message: &pb.AgentMessage_Heartbeat{Heartbeat: &pb.Heartbeat{TimeMs: now.UnixMilli()}}}
-			if now.UnixNano()-s.heard.Load() > int64(askAfter-s.every) {
+			if now.UnixNano()-s.heard.Load() > int64(askAfter+s.lull-s.every) {
 				m = &pb.AgentMessage{Message: &pb.AgentMessage_Reports{Reports: &pb.Reports{}}}
 			}
 		case <-look.C:

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"runtime/debug"
 	"strings"
 	"syscall"
 	"time"
@@ -20,9 +21,10 @@ import (
 )
 
 const (
-	ticksPerS = 100
-	mib       = 1 << 20
-	jobTasks  = 1000 // of one job, at most
+	ticksPerS  = 100
+	mib        = 1 << 20
+	heapGrowth = 400  // percent: the agents' garbage is not to take the servers' cores
+	jobTasks   = 1000 // of one job, at most
 )
 
 type options struct {
@@ -41,6 +43,7 @@ func main() {
 	flag.DurationVar(&o.idle, "idle", 20*time.Second, "how long the idle servers are watched")
 	flag.StringVar(&o.profile, "profile", "", "folder for profiles of the leader; they are taken while it is watched, and cost a little")
 	flag.Parse()
+	debug.SetGCPercent(heapGrowth)
 	if err := run(o); err != nil {
 		fmt.Fprintln(os.Stderr, "bench-agents:", err)
 		os.Exit(1)
