@@ -269,7 +269,7 @@ func (k *contained) identify() (Identity, error) {
 	s := k.shim
 	id := Identity{TaskID: s.spec.TaskID, BootID: proc.BootID(), Container: k.id, StartedMS: s.now().UnixMilli(),
 		PID: k.pid, Ticks: k.ticks, Cgroup: k.cgroup}
-	return id, writeJSON(s.dir, identityFile, id, syncFile)
+	return id, writeJSON(s.dir, identityFile, id, syncNone)
 }
 
 // follow waits until the container has ended, and passes on what is asked of it.

@@ -20,8 +20,7 @@ type durability int
 
 const (
 	syncNone durability = iota
-	syncFile            // the content: a file that is there after a crash of the machine is whole
-	syncAll             // its name too
+	syncAll             // the content and the name
 )
 
 // writeAtomic replaces dir/name by data: all of it or none.
@@ -30,9 +29,8 @@ func writeAtomic(dir, name string, data []byte, sync durability) error {
 	if err != nil {
 		return fmt.Errorf("write %s: %w", name, err)
 	}
-	defer os.Remove(f.Name())
 	_, err = f.Write(data)
-	if err == nil && sync >= syncFile {
+	if err == nil && sync == syncAll {
 		err = f.Sync()
 	}
 	if cerr := f.Close(); err == nil {
@@ -41,10 +39,11 @@ func writeAtomic(dir, name string, data []byte, sync durability) error {
 	if err == nil {
 		err = os.Rename(f.Name(), filepath.Join(dir, name))
 	}
-	if err == nil && sync >= syncAll {
+	if err == nil && sync == syncAll {
 		err = syncDir(dir)
 	}
 	if err != nil {
+		_ = os.Remove(f.Name())
 		return fmt.Errorf("write %s: %w", name, err)
 	}
 	return nil

@@ -199,7 +199,7 @@ func (s *shim) execute() Exit {
 	stat, err := proc.Read(s.tree.pid)
 	id := Identity{TaskID: s.spec.TaskID, BootID: proc.BootID(), PID: s.tree.pid, Ticks: stat.Ticks, Cgroup: s.spec.Cgroup, StartedMS: s.now().UnixMilli()}
 	if err == nil {
-		err = writeJSON(s.dir, identityFile, id, syncFile)
+		err = writeJSON(s.dir, identityFile, id, syncNone)
 	}
 	if err != nil {
 		// Without an identity the task could not be recognised later: it may not run.
