@@ -156,8 +156,8 @@ bench-inputs: build ## time and memory of the command line at 1, 10 and 100 time
 bench-scale: build ## submits beside long queues: a second, for the processor, in memory (QUEUES=a,b; STATE=n: one server alone)
 	@go build -o $(BIN)/bench-scale ./test/bench/scale && $(BIN)/bench-scale -bin $(BIN) $(if $(QUEUES),-queues $(QUEUES)) $(if $(STATE),-state $(STATE))
 
-bench-soak: build ## jobs and requests at full speed for an hour: do memory, descriptors, goroutines and files level off? (FOR=TIME PROFILES=FOLDER)
-	@go build -o $(BIN)/bench-soak ./test/bench/soak && $(BIN)/bench-soak -bin $(BIN) $(if $(FOR),-for $(FOR)) $(if $(PROFILES),-profiles "$(PROFILES)")
+bench-soak: build ## jobs and requests at full speed for an hour: do memory, descriptors, goroutines and files level off? (FOR=TIME AGENTS=n PROFILES=FOLDER)
+	@go build -o $(BIN)/bench-soak ./test/bench/soak && $(BIN)/bench-soak -bin $(BIN) $(if $(FOR),-for $(FOR)) $(if $(AGENTS),-agents $(AGENTS)) $(if $(PROFILES),-profiles "$(PROFILES)")
 
 bench-model: build ## push, pull and read a model in Hugging Face's cache layout, beside cp and sha256sum (GIB=5, IN=FOLDER on the disk)
 	@go build -o $(BIN)/bench-model ./test/bench/model && $(BIN)/bench-model -bin $(BIN) $(if $(GIB),-gib $(GIB)) $(if $(IN),-in "$(IN)")

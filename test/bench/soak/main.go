@@ -1,4 +1,4 @@
-// Command soak keeps three servers with their gateways and three agents at full speed, with trivial jobs and requests, and shows
+// Command soak keeps three servers with their gateways and some agents at full speed, with trivial jobs and requests, and shows
 // how what they hold grows meanwhile: memory, descriptors, goroutines and files. It fails only where a job or a request does.
 // `make bench-soak` runs it.
 package main
@@ -29,6 +29,7 @@ const (
 type options struct {
 	bin      string
 	span     time.Duration
+	agents   int
 	profiles string
 }
 
@@ -38,6 +39,7 @@ func main() {
 	flag.StringVar(&o.bin, "bin", "bin", "folder of the built programs")
 	flag.DurationVar(&o.span, "for", time.Hour, "how long the cluster works")
 	flag.StringVar(&o.profiles, "profiles", "", "folder for each process's profiles of memory and goroutines at the last look; empty: none is kept")
+	flag.IntVar(&o.agents, "agents", 3, "how many; each keeps the files of 100,000 tasks, so that those of one level off sooner")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	err := run(ctx, o)
@@ -65,7 +67,7 @@ func run(ctx context.Context, o options) error {
 		}
 		gateways[i] = fmt.Sprintf("127.0.0.1:%d", port)
 	}
-	cluster, end, err := rig.StartBrief(ctx, o.bin, rig.Config{Servers: len(gateways), Agents: 3, Devices: "8xH100-80GB",
+	cluster, end, err := rig.StartBrief(ctx, o.bin, rig.Config{Servers: len(gateways), Agents: o.agents, Devices: "8xH100-80GB",
 		ServerArgs: func(i int) []string { return []string{"--gateway", gateways[i]} }})
 	if err != nil {
 		return err
