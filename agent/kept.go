@@ -31,6 +31,13 @@ func (n taskParked) take(v *supervisor) {
 	}
 }
 
+// take has the servers told, who make a gang's spares only then.
+func (n taskListens) take(v *supervisor) {
+	if t := v.tasks[n.id]; t != nil && t.assignment.GetTask().GetRank() == 0 {
+		t.listens, t.unreported = true, t.unreported || t.phase == reconcile.Running
+	}
+}
+
 func (n taskLeft) take(v *supervisor) {
 	if t := v.tasks[n.id]; t != nil {
 		t.parked = nil

@@ -66,6 +66,8 @@ type (
 		exit   exec.Exit
 		handle *exec.Handle
 	}
+	// taskListens says that the program would wait for the next attempt.
+	taskListens struct{ id string }
 	// taskLeft says that those have gone.
 	taskLeft struct{ id string }
 	// taskEnded is the task's end, also when it never started.

@@ -51,6 +51,7 @@ type task struct {
 	standing   probe.Standing // of a replica's first task: how it answers
 	image      *images.Found  // held, in a container: of this; nil: not yet, or in none
 	seat       *parking.Seat  // by which its program is called back; nil: its processes end with it
+	listens    bool           // it is rank 0, and its program has come there
 	calledAt   time.Time      // when it was
 	parked     *exec.Handle   // of its processes, which wait for the next attempt; nil: none do
 	said       *pb.Progress   // what the servers are told of its progress and demand; nil: nothing yet
@@ -61,7 +62,7 @@ func (t *task) id() string { return t.assignment.GetTask().GetId() }
 // report gives what the servers are told of the task.
 func (t *task) report() *pb.TaskReport {
 	r := &pb.TaskReport{TaskId: t.id(), Epoch: t.assignment.GetTask().GetEpoch(),
-		State: pb.TaskState_TASK_STATE_RUNNING, StartedMs: t.startedMS, Answers: t.answers()}
+		State: pb.TaskState_TASK_STATE_RUNNING, StartedMs: t.startedMS, Answers: t.answers(), Listens: t.listens && t.phase == reconcile.Running}
 	if !r.Answers && asked(t.assignment) {
 		r.Reason = t.whyUnready()
 	}
@@ -286,10 +287,13 @@ func (r runner) follow(ctx context.Context, a *pb.Assignment, h *exec.Handle, so
 	if !r.post(taskAttached{id, h}) {
 		return
 	}
-	for {
+	for taken := r.seat.Taken(); ; {
 		select {
 		case <-ctx.Done():
 			return
+		case <-taken:
+			taken = nil
+			r.post(taskListens{id})
 		case end := <-r.seat.Parks():
 			saves = r.saver(ctx, a, saves)
 			leaseEnd()

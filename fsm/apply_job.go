@@ -207,6 +207,11 @@ func (a *applier) finishJob(job *pb.Job, final pb.JobState, exitCode int32, reas
 		return f
 	}
 	a.event(finalEvents[final], job.Id, "", "", "%s", job.Reason)
+	if job.Standby != nil {
+		if f := a.standbyEnded(job); f != nil {
+			return f
+		}
+	}
 	if job.Parent != "" {
 		return a.copyEnded(job)
 	}

@@ -45,6 +45,11 @@ func (a *applier) reportTask(task *pb.Task, report *pb.TaskReport) (bool, *pb.Fa
 	if !state.TaskLive(task.State) {
 		return false, nil
 	}
+	if report.Listens && task.Desired == pb.TaskDesired_TASK_DESIRED_RUN {
+		if f := a.makeSpares(a.txn.Job(task.JobId)); f != nil {
+			return false, f
+		}
+	}
 	next := state.CopyTask(task)
 	if report.StartedMs > 0 {
 		next.StartedMs = min(report.StartedMs, timeMSMax)

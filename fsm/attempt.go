@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 
 	"llmos/fsm/state"
@@ -97,7 +98,7 @@ func (a *applier) concludeAttempt(jobID string, epoch uint64) *pb.Fault {
 	case job.Replica.GetRetireMs() > 0: // it was to be stopped anyway
 		return a.dismiss(job, attempt.Cause)
 	case attempt.Preempted:
-		return a.requeueEvicted(job, attempt)
+		return cmp.Or(a.requeueEvicted(job, attempt), a.stopSpares(job))
 	case attempt.Lost && a.stranded(job):
 		return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, attempt.Cause)
 	case attempt.Lost || attempt.Blameless:
@@ -121,5 +122,5 @@ func (a *applier) requeue(job *pb.Job, attempt *pb.Attempt) *pb.Fault {
 		return f
 	}
 	a.event("job.requeued", job.Id, attempt.CauseTask, "", "%s; %d retries left", job.Reason, job.RetriesLeft)
-	return nil
+	return a.callSpares(job, attempt)
 }

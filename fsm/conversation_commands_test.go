@@ -171,6 +171,9 @@ func submitCommand(w words) *pb.Command {
 	if w.set["secret"] != "" {
 		spec.Roles[0].Secrets = []*pb.SecretUse{{Name: "TOKEN", Secret: w.set["secret"]}}
 	}
+	if spec.Spares = w.n32("spares", 0); spec.Spares > 0 {
+		spec.OnFailure = pb.OnFailure_ON_FAILURE_REPLACE
+	}
 	waitFor(w, spec)
 	resumeOf(w, spec)
 	filesOf(w, spec)
@@ -221,7 +224,8 @@ func reportCommand(w words) *pb.Command {
 		}
 		c.Reports = append(c.Reports, &pb.TaskReport{TaskId: id, Epoch: uint64(epoch), State: pb.TaskState(pb.TaskState_value["TASK_STATE_"+w.args[1]]),
 			ExitCode: w.n32("exit", 0), Signal: w.n32("signal", 0), Reason: w.set["reason"], StartedMs: w.n("started", 0), EndedMs: w.n("ended", 0),
-			ResumeFailed: w.set["resumefailed"] != "", Answers: w.set["answers"] != "", Blameless: w.set["blameless"] != "", Unkept: w.set["unkept"]})
+			ResumeFailed: w.set["resumefailed"] != "", Answers: w.set["answers"] != "", Blameless: w.set["blameless"] != "", Unkept: w.set["unkept"],
+			Listens: w.set["listens"] != ""})
 	}
 	return &pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: c}}
 }

@@ -48,6 +48,8 @@ func drawSubmit(t *rapid.T, s *state.State) *pb.Command {
 	}
 	if chance(t, 30) {
 		w.set["ports"] = "http"
+	} else if w.set["retries"] == "2" {
+		w.set["spares"] = "2"
 	}
 	if chance(t, 40) {
 		w.set["ranks"] = rapid.SampledFrom([]string{"unspecified", "first", "each"}).Draw(t, "ranks")
@@ -141,7 +143,7 @@ func drawReport(t *rapid.T, s *state.State) *pb.Command {
 		}
 		c.Reports = append(c.Reports, &pb.TaskReport{TaskId: task.Id, Epoch: task.Epoch,
 			State:        states[rapid.IntRange(0, len(states)-1).Draw(t, "state")],
-			ResumeFailed: chance(t, 50), Answers: chance(t, 70),
+			ResumeFailed: chance(t, 50), Answers: chance(t, 70), Listens: s.Cluster().GetStateVersion() > versionReleased,
 			ExitCode: int32(rapid.IntRange(0, 2).Draw(t, "exit")), Signal: int32(rapid.IntRange(0, 1).Draw(t, "signal") * 9)})
 	}
 	return &pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: c}}

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 
 	"llmos/fsm/state"
@@ -81,17 +82,7 @@ func (a *applier) repaired(job *pb.Job, g *pb.GangPlacement) {
 	if job.Claim.GetKind() != pb.ClaimKind_CLAIM_KIND_REPAIR {
 		return
 	}
-	left := map[string]int{}
-	for _, slot := range job.Claim.Slots {
-		left[slot.NodeId]++
-	}
-	kept := 0
-	for _, p := range g.Tasks {
-		if left[p.GetNodeId()] > 0 {
-			left[p.NodeId]--
-			kept++
-		}
-	}
+	kept := parked.Regained(job.Claim, g.Tasks)
 	a.event("job.repaired", job.Id, "", "", "attempt %d keeps the room of %d of %s, and has %d elsewhere", g.Epoch, kept,
 		tasksPhrase(len(job.Claim.Slots)), len(g.Tasks)-kept)
 }
@@ -106,7 +97,7 @@ func (a *applier) lapseClaims(c *pb.LapseClaims) *pb.Fault {
 		if job.GetClaim() == nil || job.Claim.UntilMs > a.txn.TimeMS() {
 			continue
 		}
-		if f := a.putClaim(job, nil); f != nil {
+		if f := cmp.Or(a.putClaim(job, nil), a.stopSpares(job)); f != nil {
 			return f
 		}
 		a.event("job.claim_lapsed", id, "", "", "the room that was kept for %s is given up", tasksPhrase(len(job.Claim.Slots)))

@@ -38,7 +38,7 @@ func (l *Lot) Open(id, record string, join time.Duration) *Seat {
 	if l == nil {
 		return nil
 	}
-	s := &Seat{id: id, record: record, join: join, over: newFlag(), refused: newFlag(), handed: newFlag(), given: newFlag(),
+	s := &Seat{id: id, record: record, join: join, over: newFlag(), refused: newFlag(), handed: newFlag(), given: newFlag(), taken: newFlag(),
 		parks: make(chan exec.Exit, 1), late: make(chan struct{})}
 	l.seats.Store(id, s)
 	return s
@@ -83,7 +83,7 @@ type Seat struct {
 
 	over, refused, handed, given *flag
 	listeners                    atomic.Int32
-	taken                        atomic.Bool // the program knows that it is this task
+	taken                        *flag // the program knows that it is this task
 	left                         sync.Once
 	parks                        chan exec.Exit
 	late                         chan struct{}
@@ -111,9 +111,18 @@ func (s *Seat) Watch(ctx context.Context, as string) error {
 
 // took notes that the program has taken up this task.
 func (s *Seat) took() {
-	if !s.taken.Swap(true) {
+	if !s.taken.raised() {
+		s.taken.raise()
 		_ = os.Remove(filepath.Join(s.record, wordFile))
 	}
+}
+
+// Taken is closed when the program has first shown that it would wait for the next attempt.
+func (s *Seat) Taken() <-chan struct{} {
+	if s == nil {
+		return nil
+	}
+	return s.taken.up
 }
 
 // Next is the program, which has left the attempt of the task as, waiting for the variables of another. why is the error that it met.
@@ -253,7 +262,7 @@ func (s *Seat) Sees(status exec.Status, inherited bool) (seen exec.Status, ok bo
 	if inherited && status.Identity != nil && !s.given.raised() && s.offered() {
 		s.given.raise()
 		time.AfterFunc(s.join, func() {
-			if !s.taken.Load() {
+			if !s.taken.raised() {
 				close(s.late)
 			}
 		})

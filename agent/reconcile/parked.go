@@ -65,16 +65,18 @@ func (o Observed) waits() bool {
 	return o.Phase == Ended && o.Parked && !o.Spoilt && !o.Killed && o.StopAt.IsZero()
 }
 
-// precedes reports whether a task is of an attempt before another one's.
+// precedes reports whether a task is of an attempt before another one's, or a spare of its job.
 func precedes(old, next *pb.Assignment) bool {
-	return old.GetTask().GetJobId() == next.GetTask().GetJobId() && old.GetTask().GetEpoch() < next.GetTask().GetEpoch()
+	job := next.GetTask().GetJobId()
+	return old.GetSpareOf() != "" && old.GetSpareOf() == job && next.GetTask().GetDesired() == pb.TaskDesired_TASK_DESIRED_RUN ||
+		old.GetTask().GetJobId() == job && old.GetTask().GetEpoch() < next.GetTask().GetEpoch()
 }
 
 // Differs names what keeps the processes of one task from being another's; empty: nothing does. All of it is fixed at their start.
 func Differs(old, next *pb.Assignment) string {
 	was, is := old.GetAllocation(), next.GetAllocation()
 	switch {
-	case !next.GetKeep() || !proto.Equal(program(old), program(next)):
+	case !next.GetKeep() || !proto.Equal(program(old), program(next)) || old.GetSpareOf() == "" && old.GetLease() != next.GetLease():
 		return "command or settings"
 	case !slices.EqualFunc(old.GetInputs(), next.GetInputs(), sameInput):
 		return "inputs"
@@ -94,7 +96,7 @@ func program(a *pb.Assignment) *pb.Assignment {
 		role.Count, role.CountMin = 0, 0
 	}
 	return &pb.Assignment{Role: role, Framework: a.GetFramework(), Checkpoint: a.GetCheckpoint(), Queue: a.GetQueue(), Standing: a.GetStanding(),
-		Network: a.GetNetwork(), Reachable: a.GetReachable(), Lease: a.GetLease()}
+		Network: a.GetNetwork(), Reachable: a.GetReachable()}
 }
 
 func sameInput(a, b *pb.AssignedInput) bool {

@@ -10,6 +10,9 @@ func TestParked(t *testing.T) {
 	listens := func(o *Observed) { o.Listens = true }
 	called := func(o *Observed) { o.CalledAt = epoch0 }
 	parked := func(o *Observed) { o.Parked = true }
+	spareOf := func(job string) func(*Observed) {
+		return func(o *Observed) { o.Parked, o.Assignment.SpareOf = true, job }
+	}
 	const older = "task a.e1.r0 of an older attempt has not ended yet"
 	for _, c := range []struct {
 		name       string
@@ -37,6 +40,9 @@ func TestParked(t *testing.T) {
 			get: "dismiss a.e1.r0\nwait a.e2.r0: " + older},
 		{name: "not after an error of its device", want: []string{"a.e2.r0 keep"}, seen: []string{"ended a.e1.r0"}, as: func(o *Observed) { o.Parked, o.Spoilt = true, true },
 			get: "dismiss a.e1.r0\nwait a.e2.r0: " + older},
+		{name: "a gang gets its spare", want: []string{"b.e1.r2 keep dev=g1"}, seen: []string{"ended a.e1.r0 dev=g1"}, as: spareOf("b"), get: "start b.e1.r2", from: "a.e1.r0"},
+		{name: "and no other's", want: []string{"b.e1.r2 keep dev=g1"}, seen: []string{"ended a.e1.r0 dev=g1"}, as: spareOf("c"),
+			get: "wait b.e1.r2: task a.e1.r0 still holds device g1"},
 		{name: "another job waits until it has gone", want: []string{"b.e1.r0 keep dev=g1"}, seen: []string{"ended a.e1.r0 dev=g1"}, as: parked, forget: "a.e1.r0",
 			get: "dismiss a.e1.r0\nwait b.e1.r0: task a.e1.r0 still holds device g1"},
 	} {

@@ -71,6 +71,9 @@ func (s Site) environment(a *pb.Assignment, localWorld int) []string {
 	set("LLMOS_EPOCH", strconv.FormatUint(task.GetEpoch(), 10))
 	set("LLMOS_ROLE", task.GetRole())
 	set("LLMOS_ROLE_INDEX", strconv.Itoa(int(task.GetIndex())))
+	if of := a.GetSpareOf(); of != "" {
+		set("LLMOS_SPARE_OF", of)
+	}
 	setArray(a, set)
 	s.setFramework(a, port, set)
 	set("LLMOS_NODE_ID", s.NodeID)

@@ -1,6 +1,7 @@
 package taskenv
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -22,7 +23,7 @@ func (s Site) jobDir(a *pb.Assignment) string {
 	if s.SharedDir == "" {
 		return ""
 	}
-	return filepath.Join(s.SharedDir, a.GetTask().GetJobId())
+	return filepath.Join(s.SharedDir, cmp.Or(a.GetSpareOf(), a.GetTask().GetJobId()))
 }
 
 // makeJobDir makes the folder when it is absent. ours says that it belongs to the agent: it

@@ -101,7 +101,7 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 		MemoryBytes: a.GetAllocation().GetMemoryBytes(), CPUMilli: a.GetAllocation().GetCpuMilli(), LogMaxBytes: role.GetLogMaxBytes(),
 		DiskBytes: res.GetDiskBytes(), PIDs: int(res.GetPids()), JobDir: s.jobDir(a),
 		Allowed: s.Allowed, Hidden: s.Hidden, NodeID: s.NodeID, Confined: a.GetStanding().GetConfined(), Hosts: s.hosts(a),
-		Cache: cacheIn(dir), Short: s.short(dir), Record: record, Leased: a.GetLease() != pb.LeaseMode_LEASE_MODE_UNSPECIFIED,
+		Cache: cacheIn(dir), Short: s.short(dir), Record: record, Leased: a.GetLease() != pb.LeaseMode_LEASE_MODE_UNSPECIFIED || a.GetSpareOf() != "",
 	}
 	if Contained(a) {
 		if err := s.contain(a, &spec); err != nil {

@@ -163,7 +163,7 @@ func CopyJob(j *pb.Job) *pb.Job {
 		FiredMs: j.FiredMs, Preemptions: j.Preemptions, Resizes: j.Resizes, GpuMilliMs: j.GpuMilliMs, ReadyMs: j.ReadyMs,
 		RunMs: j.RunMs, Claim: j.Claim, Avoid: j.Avoid, SavedMs: j.SavedMs, SavedStep: j.SavedStep, SavingRanks: j.SavingRanks,
 		Serving: j.Serving, Replica: j.Replica, Fruitless: j.Fruitless, RetryMs: j.RetryMs, Unkept: j.Unkept,
-		Held: j.Held, FirstIndex: j.FirstIndex}
+		Held: j.Held, FirstIndex: j.FirstIndex, Standby: j.Standby}
 }
 
 // PutJob writes a job, new or changed. An illegal transition is refused.

@@ -21,6 +21,7 @@ const (
 	Tasks           = 4096        // fsm: of all roles together
 	Priority        = 100         // fsm
 	Retries         = 1000        // fsm
+	Spares          = 64          // fsm; of one job
 	Dependencies    = 64          // fsm: jobs that it waits for
 	ArrayCopies     = 10_000      // fsm
 	ArrayIndex      = 999_999_999 // fsm: the highest of a copy

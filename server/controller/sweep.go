@@ -153,6 +153,9 @@ func (p *projection) sweepJob(st *state.State, was, is *pb.Job, found *changes) 
 		for t := range st.JobTasks(j.Id, was.Epoch) {
 			found.nodes = append(found.nodes, t.NodeId)
 		}
+		for _, slot := range was.Claim.GetSlots() { // those of spares
+			found.nodes = append(found.nodes, slot.NodeId)
+		}
 	}
 	e := p.jobs[j.Id]
 	if lined {

@@ -3,6 +3,7 @@ package jobspec
 import (
 	"slices"
 
+	"llmos/proto/bound"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -13,6 +14,7 @@ func (d *decoder) failureRules(s *pb.JobSpec) []rule {
 		{"hung_after", d.amount(&s.HungAfterMs, ParseDuration)},
 		{"lease", func(n *node, field string) { s.Lease = pb.LeaseMode(d.numbered(n, field, "report", "act", "off")) }},
 		{"on_failure", func(n *node, field string) { s.OnFailure = pb.OnFailure(d.numbered(n, field, "restart", "replace")) }},
+		{"spares", d.integer(&s.Spares)},
 	}
 }
 
@@ -35,5 +37,23 @@ func (c *checker) failures(s *pb.JobSpec) {
 	}
 	if s.OnFailure < 0 || s.OnFailure > pb.OnFailure_ON_FAILURE_REPLACE {
 		c.add("on_failure", "%d is not known", s.OnFailure).Hint("use restart or replace")
+	}
+	if c.between("spares", int64(s.Spares), 0, bound.Spares); s.Spares > 0 {
+		c.spares(s)
+	}
+}
+
+func (c *checker) spares(s *pb.JobSpec) {
+	switch {
+	case s.OnFailure != pb.OnFailure_ON_FAILURE_REPLACE:
+		c.add("spares", "a spare joins ranks whose processes are kept").Hint("add on_failure: replace")
+	case len(s.Roles) != 1 || s.Array != nil || s.Cron != nil:
+		c.add("spares", "spares are for a single job with one role").Hint("leave spares out")
+	case s.Roles[0].GetImage() != "" || len(s.Roles[0].GetPorts()) > 0:
+		c.add("spares", "processes in an image, or with named ports, cannot become another task").Hint("leave spares out")
+	case s.Roles[0].GetIdleAfterMs() > 0:
+		c.add("spares", "idle_after would end a spare, which only waits").Hint("leave idle_after out; hung_after ends a training that takes no steps")
+	case s.GetPlacement().GetWithin() != "" || s.GetPlacement().GetSpread() != "":
+		c.add("spares", "a spare is placed by itself, and could not keep to within or spread").Hint("name the nodes by where, or use prefer_within")
 	}
 }

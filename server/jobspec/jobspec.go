@@ -26,6 +26,7 @@
 //	hung_after: 10m             # without a new step for so long it is stopped, and goes on from its checkpoint; left out: never
 //	lease: act                  # a silent host's ranks are replaced within seconds; report, the default, only says so; off
 //	on_failure: replace         # the other ranks' processes are kept when one is lost; restart, the default: all begin again
+//	spares: 1                   # with replace: so many more have started, and wait to take a lost rank's place
 //	labels: {team: nlp}
 //	framework: pytorch          # or tensorflow, jax, mpi, none: how the ranks find each other
 //	after: [prepare, {job: check, on: any}]   # waits for them: on ok (default), any, failed or each

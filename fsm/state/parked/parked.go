@@ -6,24 +6,35 @@
 package parked
 
 import (
+	"slices"
+
 	pb "llmos/proto/llmos/v1"
 )
 
 // Keeps reports whether the processes of a job's tasks may outlive them.
 func Keeps(job *pb.Job) bool { return job.GetSpec().GetOnFailure() == pb.OnFailure_ON_FAILURE_REPLACE }
 
-// Waits reports whether the processes of a task that ends are to wait: room is kept for the attempt after its own.
-func Waits(job *pb.Job, task *pb.Task) bool {
+// Waits reports whether the processes of a task that ends are to wait: room is kept for the attempt after its own, or for that of the gang
+// whose spare it is. jobs gives one by its ID.
+func Waits(jobs func(id string) *pb.Job, task *pb.Task) bool {
+	job := jobs(task.JobId)
+	if of := job.GetStandby().GetOf(); of != "" && job.StopRequested {
+		claim := jobs(of).GetClaim()
+		return claim.GetKind() == pb.ClaimKind_CLAIM_KIND_REPAIR && slices.ContainsFunc(claim.Slots, func(s *pb.ClaimSlot) bool { return s.NodeId == task.NodeId })
+	}
 	return Keeps(job) && job.Epoch == task.Epoch && !job.StopRequested && job.Claim.GetKind() == pb.ClaimKind_CLAIM_KIND_REPAIR
 }
 
 // Slot gives the room of a task as a part of its job's claim. A rank whose process may be kept comes back to the same.
 func Slot(job *pb.Job, task *pb.Task, held *pb.Allocation) *pb.ClaimSlot {
-	slot := &pb.ClaimSlot{NodeId: held.NodeId, CpuMilli: held.CpuMilli, MemoryBytes: held.MemoryBytes, DiskBytes: held.DiskBytes, Devices: held.Devices}
 	if Keeps(job) {
-		slot.Place = task.Rank + 1
+		return slotOf(held, task.Rank+1)
 	}
-	return slot
+	return slotOf(held, 0)
+}
+
+func slotOf(held *pb.Allocation, place int32) *pb.ClaimSlot {
+	return &pb.ClaimSlot{NodeId: held.NodeId, CpuMilli: held.CpuMilli, MemoryBytes: held.MemoryBytes, DiskBytes: held.DiskBytes, Devices: held.Devices, Place: place}
 }
 
 // Reason says why room is kept for a gang.
@@ -32,4 +43,19 @@ func Reason(job *pb.Job) string {
 		return "its gang lost a rank, and the processes of the others wait"
 	}
 	return "its gang lost a node"
+}
+
+// Regained counts the slots of a claim on whose nodes its gang is placed again.
+func Regained(claim *pb.Claim, tasks []*pb.TaskPlacement) (kept int) {
+	left := map[string]int{}
+	for _, slot := range claim.Slots {
+		left[slot.NodeId]++
+	}
+	for _, p := range tasks {
+		if left[p.GetNodeId()] > 0 {
+			left[p.NodeId]--
+			kept++
+		}
+	}
+	return kept
 }

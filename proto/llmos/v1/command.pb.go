@@ -1715,6 +1715,7 @@ type TaskReport struct {
 	Unkept        string                 `protobuf:"bytes,130,opt,name=unkept,proto3" json:"unkept,omitempty"`                                // state is SUCCEEDED, and this of its results could not be kept: what, why, and where it stays
 	Answers       bool                   `protobuf:"varint,60,opt,name=answers,proto3" json:"answers,omitempty"`                              // state is RUNNING, of a service's replica: its probes are good. Sent again whenever it changes
 	Image         *FoundImage            `protobuf:"bytes,250,opt,name=image,proto3" json:"image,omitempty"`                                  // ready, in a container: of this image. Never in the log
+	Listens       bool                   `protobuf:"varint,831,opt,name=listens,proto3" json:"listens,omitempty"`                             // state is RUNNING, of rank 0: its program would wait for the next attempt
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1845,6 +1846,13 @@ func (x *TaskReport) GetImage() *FoundImage {
 		return x.Image
 	}
 	return nil
+}
+
+func (x *TaskReport) GetListens() bool {
+	if x != nil {
+		return x.Listens
+	}
+	return false
 }
 
 // LoseTasks declares tasks of a silent node lost. Their allocations stay until the node answers.
@@ -3655,7 +3663,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05ports\x18\x03 \x03(\x05R\x05ports\"V\n" +
 	"\vReportTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
-	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xb8\x03\n" +
+	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xd9\x03\n" +
 	"\n" +
 	"TaskReport\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x14\n" +
@@ -3673,7 +3681,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\tblameless\x18d \x01(\bB\x04\xc0\xf3\x18\x06R\tblameless\x12\x1d\n" +
 	"\x06unkept\x18\x82\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x06unkept\x12\x18\n" +
 	"\aanswers\x18< \x01(\bR\aanswers\x121\n" +
-	"\x05image\x18\xfa\x01 \x01(\v2\x14.llmos.v1.FoundImageB\x04\xc0\xf3\x18\x06R\x05image\"W\n" +
+	"\x05image\x18\xfa\x01 \x01(\v2\x14.llmos.v1.FoundImageB\x04\xc0\xf3\x18\x06R\x05image\x12\x1f\n" +
+	"\alistens\x18\xbf\x06 \x01(\bB\x04\xc0\xf3\x18\x06R\alistens\"W\n" +
 	"\tLoseTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x19\n" +
 	"\btask_ids\x18\x02 \x03(\tR\ataskIds\x12\x16\n" +

@@ -1312,6 +1312,7 @@ type Assignment struct {
 	Lease            LeaseMode              `protobuf:"varint,820,opt,name=lease,proto3,enum=llmos.v1.LeaseMode" json:"lease,omitempty"`                      // REPORT or ACT; unspecified: it has none, as in a gang on one host
 	Keep             bool                   `protobuf:"varint,830,opt,name=keep,proto3" json:"keep,omitempty"`                                                // its processes may outlive it, and go on as a task of the next attempt
 	Park             bool                   `protobuf:"varint,831,opt,name=park,proto3" json:"park,omitempty"`                                                // it is to stop, and room is kept here for the next attempt: processes that can wait for it do
+	SpareOf          string                 `protobuf:"bytes,832,opt,name=spare_of,json=spareOf,proto3" json:"spare_of,omitempty"`                            // ID of the job whose next attempt its processes wait for; empty: it is no spare
 	Standing         *Standing              `protobuf:"bytes,523,opt,name=standing,proto3" json:"standing,omitempty"`                                         // absent, from an older server: neither
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -1541,6 +1542,13 @@ func (x *Assignment) GetPark() bool {
 		return x.Park
 	}
 	return false
+}
+
+func (x *Assignment) GetSpareOf() string {
+	if x != nil {
+		return x.SpareOf
+	}
+	return ""
 }
 
 func (x *Assignment) GetStanding() *Standing {
@@ -3071,7 +3079,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x04tier\x18\xaa\x06 \x01(\x0e2\x0e.llmos.v1.TierR\x04tierJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xf7\b\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\x93\t\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -3110,7 +3118,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x05owner\x18\x9c\x04 \x01(\tR\x05owner\x12*\n" +
 	"\x05lease\x18\xb4\x06 \x01(\x0e2\x13.llmos.v1.LeaseModeR\x05lease\x12\x13\n" +
 	"\x04keep\x18\xbe\x06 \x01(\bR\x04keep\x12\x13\n" +
-	"\x04park\x18\xbf\x06 \x01(\bR\x04park\x12/\n" +
+	"\x04park\x18\xbf\x06 \x01(\bR\x04park\x12\x1a\n" +
+	"\bspare_of\x18\xc0\x06 \x01(\tR\aspareOf\x12/\n" +
 	"\bstanding\x18\x8b\x04 \x01(\v2\x12.llmos.v1.StandingR\bstanding\"?\n" +
 	"\bStanding\x12\x1a\n" +
 	"\bconfined\x18\x01 \x01(\bR\bconfined\x12\x17\n" +

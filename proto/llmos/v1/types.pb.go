@@ -1199,6 +1199,7 @@ type JobSpec struct {
 	Shared            bool                   `protobuf:"varint,540,opt,name=shared,proto3" json:"shared,omitempty"`                                // members of its queue may enter its tasks as its owner may
 	May               []string               `protobuf:"bytes,520,rep,name=may,proto3" json:"may,omitempty"`                                       // what its tasks may do beside their own affairs: "submit" to its queue, as its owner
 	OnFailure         OnFailure              `protobuf:"varint,830,opt,name=on_failure,json=onFailure,proto3,enum=llmos.v1.OnFailure" json:"on_failure,omitempty"`
+	Spares            int32                  `protobuf:"varint,831,opt,name=spares,proto3" json:"spares,omitempty"` // jobs of one task whose programs wait to take the place of a lost rank
 	Lease             LeaseMode              `protobuf:"varint,820,opt,name=lease,proto3,enum=llmos.v1.LeaseMode" json:"lease,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -1444,11 +1445,71 @@ func (x *JobSpec) GetOnFailure() OnFailure {
 	return OnFailure_ON_FAILURE_UNSPECIFIED
 }
 
+func (x *JobSpec) GetSpares() int32 {
+	if x != nil {
+		return x.Spares
+	}
+	return 0
+}
+
 func (x *JobSpec) GetLease() LeaseMode {
 	if x != nil {
 		return x.Lease
 	}
 	return LeaseMode_LEASE_MODE_UNSPECIFIED
+}
+
+// Standby ties a gang and its spares together.
+type Standby struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Spares        []string               `protobuf:"bytes,1,rep,name=spares,proto3" json:"spares,omitempty"` // of a gang: their IDs; some may have ended
+	Of            string                 `protobuf:"bytes,2,opt,name=of,proto3" json:"of,omitempty"`         // of a spare: the gang's ID
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Standby) Reset() {
+	*x = Standby{}
+	mi := &file_llmos_v1_types_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Standby) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Standby) ProtoMessage() {}
+
+func (x *Standby) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Standby.ProtoReflect.Descriptor instead.
+func (*Standby) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Standby) GetSpares() []string {
+	if x != nil {
+		return x.Spares
+	}
+	return nil
+}
+
+func (x *Standby) GetOf() string {
+	if x != nil {
+		return x.Of
+	}
+	return ""
 }
 
 // CheckpointSpec says where finished checkpoints are found and how many are kept.
@@ -1465,7 +1526,7 @@ type CheckpointSpec struct {
 
 func (x *CheckpointSpec) Reset() {
 	*x = CheckpointSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[2]
+	mi := &file_llmos_v1_types_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1477,7 +1538,7 @@ func (x *CheckpointSpec) String() string {
 func (*CheckpointSpec) ProtoMessage() {}
 
 func (x *CheckpointSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[2]
+	mi := &file_llmos_v1_types_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1490,7 +1551,7 @@ func (x *CheckpointSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckpointSpec.ProtoReflect.Descriptor instead.
 func (*CheckpointSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{2}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *CheckpointSpec) GetPath() string {
@@ -1539,7 +1600,7 @@ type ResumeSpec struct {
 
 func (x *ResumeSpec) Reset() {
 	*x = ResumeSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[3]
+	mi := &file_llmos_v1_types_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1551,7 +1612,7 @@ func (x *ResumeSpec) String() string {
 func (*ResumeSpec) ProtoMessage() {}
 
 func (x *ResumeSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[3]
+	mi := &file_llmos_v1_types_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1564,7 +1625,7 @@ func (x *ResumeSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumeSpec.ProtoReflect.Descriptor instead.
 func (*ResumeSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{3}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ResumeSpec) GetJob() string {
@@ -1593,7 +1654,7 @@ type Dependency struct {
 
 func (x *Dependency) Reset() {
 	*x = Dependency{}
-	mi := &file_llmos_v1_types_proto_msgTypes[4]
+	mi := &file_llmos_v1_types_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1605,7 +1666,7 @@ func (x *Dependency) String() string {
 func (*Dependency) ProtoMessage() {}
 
 func (x *Dependency) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[4]
+	mi := &file_llmos_v1_types_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1618,7 +1679,7 @@ func (x *Dependency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependency.ProtoReflect.Descriptor instead.
 func (*Dependency) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{4}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Dependency) GetJob() string {
@@ -1656,7 +1717,7 @@ type ArraySpec struct {
 
 func (x *ArraySpec) Reset() {
 	*x = ArraySpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[5]
+	mi := &file_llmos_v1_types_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1668,7 +1729,7 @@ func (x *ArraySpec) String() string {
 func (*ArraySpec) ProtoMessage() {}
 
 func (x *ArraySpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[5]
+	mi := &file_llmos_v1_types_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1681,7 +1742,7 @@ func (x *ArraySpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArraySpec.ProtoReflect.Descriptor instead.
 func (*ArraySpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{5}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *ArraySpec) GetCount() int32 {
@@ -1724,7 +1785,7 @@ type CronSpec struct {
 
 func (x *CronSpec) Reset() {
 	*x = CronSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[6]
+	mi := &file_llmos_v1_types_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1736,7 +1797,7 @@ func (x *CronSpec) String() string {
 func (*CronSpec) ProtoMessage() {}
 
 func (x *CronSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[6]
+	mi := &file_llmos_v1_types_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1749,7 +1810,7 @@ func (x *CronSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CronSpec.ProtoReflect.Descriptor instead.
 func (*CronSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{6}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *CronSpec) GetSchedule() string {
@@ -1789,7 +1850,7 @@ type PlacementSpec struct {
 
 func (x *PlacementSpec) Reset() {
 	*x = PlacementSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[7]
+	mi := &file_llmos_v1_types_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1801,7 +1862,7 @@ func (x *PlacementSpec) String() string {
 func (*PlacementSpec) ProtoMessage() {}
 
 func (x *PlacementSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[7]
+	mi := &file_llmos_v1_types_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1814,7 +1875,7 @@ func (x *PlacementSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementSpec.ProtoReflect.Descriptor instead.
 func (*PlacementSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{7}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PlacementSpec) GetWhere() *Expr {
@@ -1882,7 +1943,7 @@ type Expr struct {
 
 func (x *Expr) Reset() {
 	*x = Expr{}
-	mi := &file_llmos_v1_types_proto_msgTypes[8]
+	mi := &file_llmos_v1_types_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1894,7 +1955,7 @@ func (x *Expr) String() string {
 func (*Expr) ProtoMessage() {}
 
 func (x *Expr) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[8]
+	mi := &file_llmos_v1_types_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1907,7 +1968,7 @@ func (x *Expr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Expr.ProtoReflect.Descriptor instead.
 func (*Expr) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{8}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Expr) GetExpr() isExpr_Expr {
@@ -1990,7 +2051,7 @@ type ExprList struct {
 
 func (x *ExprList) Reset() {
 	*x = ExprList{}
-	mi := &file_llmos_v1_types_proto_msgTypes[9]
+	mi := &file_llmos_v1_types_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2002,7 +2063,7 @@ func (x *ExprList) String() string {
 func (*ExprList) ProtoMessage() {}
 
 func (x *ExprList) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[9]
+	mi := &file_llmos_v1_types_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2015,7 +2076,7 @@ func (x *ExprList) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExprList.ProtoReflect.Descriptor instead.
 func (*ExprList) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{9}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ExprList) GetOf() []*Expr {
@@ -2037,7 +2098,7 @@ type ExprMatch struct {
 
 func (x *ExprMatch) Reset() {
 	*x = ExprMatch{}
-	mi := &file_llmos_v1_types_proto_msgTypes[10]
+	mi := &file_llmos_v1_types_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2049,7 +2110,7 @@ func (x *ExprMatch) String() string {
 func (*ExprMatch) ProtoMessage() {}
 
 func (x *ExprMatch) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[10]
+	mi := &file_llmos_v1_types_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2062,7 +2123,7 @@ func (x *ExprMatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExprMatch.ProtoReflect.Descriptor instead.
 func (*ExprMatch) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{10}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ExprMatch) GetKey() string {
@@ -2108,7 +2169,7 @@ type RoleSpec struct {
 
 func (x *RoleSpec) Reset() {
 	*x = RoleSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[11]
+	mi := &file_llmos_v1_types_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2120,7 +2181,7 @@ func (x *RoleSpec) String() string {
 func (*RoleSpec) ProtoMessage() {}
 
 func (x *RoleSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[11]
+	mi := &file_llmos_v1_types_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2133,7 +2194,7 @@ func (x *RoleSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RoleSpec.ProtoReflect.Descriptor instead.
 func (*RoleSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{11}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RoleSpec) GetName() string {
@@ -2289,7 +2350,7 @@ type SecretUse struct {
 
 func (x *SecretUse) Reset() {
 	*x = SecretUse{}
-	mi := &file_llmos_v1_types_proto_msgTypes[12]
+	mi := &file_llmos_v1_types_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2301,7 +2362,7 @@ func (x *SecretUse) String() string {
 func (*SecretUse) ProtoMessage() {}
 
 func (x *SecretUse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[12]
+	mi := &file_llmos_v1_types_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2314,7 +2375,7 @@ func (x *SecretUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretUse.ProtoReflect.Descriptor instead.
 func (*SecretUse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{12}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SecretUse) GetName() string {
@@ -2357,7 +2418,7 @@ type MountSpec struct {
 
 func (x *MountSpec) Reset() {
 	*x = MountSpec{}
-	mi := &file_llmos_v1_types_proto_msgTypes[13]
+	mi := &file_llmos_v1_types_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2369,7 +2430,7 @@ func (x *MountSpec) String() string {
 func (*MountSpec) ProtoMessage() {}
 
 func (x *MountSpec) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[13]
+	mi := &file_llmos_v1_types_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2382,7 +2443,7 @@ func (x *MountSpec) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountSpec.ProtoReflect.Descriptor instead.
 func (*MountSpec) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{13}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *MountSpec) GetSource() string {
@@ -2426,7 +2487,7 @@ type Resources struct {
 
 func (x *Resources) Reset() {
 	*x = Resources{}
-	mi := &file_llmos_v1_types_proto_msgTypes[14]
+	mi := &file_llmos_v1_types_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2438,7 +2499,7 @@ func (x *Resources) String() string {
 func (*Resources) ProtoMessage() {}
 
 func (x *Resources) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[14]
+	mi := &file_llmos_v1_types_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2451,7 +2512,7 @@ func (x *Resources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resources.ProtoReflect.Descriptor instead.
 func (*Resources) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{14}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Resources) GetCpuMilli() int64 {
@@ -2574,13 +2635,14 @@ type Job struct {
 	Unkept           string                 `protobuf:"bytes,130,opt,name=unkept,proto3" json:"unkept,omitempty"`                                     // it succeeded, and this of its results could not be kept: what, why, and where it stays
 	Held             bool                   `protobuf:"varint,600,opt,name=held,proto3" json:"held,omitempty"`                                        // it starts only once somebody releases it
 	FirstIndex       uint64                 `protobuf:"varint,601,opt,name=first_index,json=firstIndex,proto3" json:"first_index,omitempty"`          // Raft index at which it was moved before its owner's other jobs; 0: never
+	Standby          *Standby               `protobuf:"bytes,831,opt,name=standby,proto3" json:"standby,omitempty"`                                   // of a spare, and of a job that has had some
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Job) Reset() {
 	*x = Job{}
-	mi := &file_llmos_v1_types_proto_msgTypes[15]
+	mi := &file_llmos_v1_types_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2592,7 +2654,7 @@ func (x *Job) String() string {
 func (*Job) ProtoMessage() {}
 
 func (x *Job) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[15]
+	mi := &file_llmos_v1_types_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2605,7 +2667,7 @@ func (x *Job) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Job.ProtoReflect.Descriptor instead.
 func (*Job) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{15}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Job) GetId() string {
@@ -2888,6 +2950,13 @@ func (x *Job) GetFirstIndex() uint64 {
 	return 0
 }
 
+func (x *Job) GetStandby() *Standby {
+	if x != nil {
+		return x.Standby
+	}
+	return nil
+}
+
 // JobChange is what somebody changes of a job that was submitted. What is not set stays.
 type JobChange struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2904,7 +2973,7 @@ type JobChange struct {
 
 func (x *JobChange) Reset() {
 	*x = JobChange{}
-	mi := &file_llmos_v1_types_proto_msgTypes[16]
+	mi := &file_llmos_v1_types_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2916,7 +2985,7 @@ func (x *JobChange) String() string {
 func (*JobChange) ProtoMessage() {}
 
 func (x *JobChange) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[16]
+	mi := &file_llmos_v1_types_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2929,7 +2998,7 @@ func (x *JobChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JobChange.ProtoReflect.Descriptor instead.
 func (*JobChange) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{16}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *JobChange) GetPriority() int32 {
@@ -2991,7 +3060,7 @@ type Dependencies struct {
 
 func (x *Dependencies) Reset() {
 	*x = Dependencies{}
-	mi := &file_llmos_v1_types_proto_msgTypes[17]
+	mi := &file_llmos_v1_types_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3003,7 +3072,7 @@ func (x *Dependencies) String() string {
 func (*Dependencies) ProtoMessage() {}
 
 func (x *Dependencies) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[17]
+	mi := &file_llmos_v1_types_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3016,7 +3085,7 @@ func (x *Dependencies) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Dependencies.ProtoReflect.Descriptor instead.
 func (*Dependencies) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{17}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Dependencies) GetAfter() []*Dependency {
@@ -3044,7 +3113,7 @@ type ServiceStatus struct {
 
 func (x *ServiceStatus) Reset() {
 	*x = ServiceStatus{}
-	mi := &file_llmos_v1_types_proto_msgTypes[18]
+	mi := &file_llmos_v1_types_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3056,7 +3125,7 @@ func (x *ServiceStatus) String() string {
 func (*ServiceStatus) ProtoMessage() {}
 
 func (x *ServiceStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[18]
+	mi := &file_llmos_v1_types_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3069,7 +3138,7 @@ func (x *ServiceStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServiceStatus.ProtoReflect.Descriptor instead.
 func (*ServiceStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{18}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ServiceStatus) GetReplicas() int32 {
@@ -3163,7 +3232,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	mi := &file_llmos_v1_types_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3175,7 +3244,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[19]
+	mi := &file_llmos_v1_types_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3188,7 +3257,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{19}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Checkpoint) GetJobId() string {
@@ -3314,7 +3383,7 @@ type ResumePoint struct {
 
 func (x *ResumePoint) Reset() {
 	*x = ResumePoint{}
-	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	mi := &file_llmos_v1_types_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3326,7 +3395,7 @@ func (x *ResumePoint) String() string {
 func (*ResumePoint) ProtoMessage() {}
 
 func (x *ResumePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[20]
+	mi := &file_llmos_v1_types_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3339,7 +3408,7 @@ func (x *ResumePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ResumePoint.ProtoReflect.Descriptor instead.
 func (*ResumePoint) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{20}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ResumePoint) GetEpoch() uint64 {
@@ -3367,7 +3436,7 @@ type AvoidedNode struct {
 
 func (x *AvoidedNode) Reset() {
 	*x = AvoidedNode{}
-	mi := &file_llmos_v1_types_proto_msgTypes[21]
+	mi := &file_llmos_v1_types_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3379,7 +3448,7 @@ func (x *AvoidedNode) String() string {
 func (*AvoidedNode) ProtoMessage() {}
 
 func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[21]
+	mi := &file_llmos_v1_types_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3392,7 +3461,7 @@ func (x *AvoidedNode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AvoidedNode.ProtoReflect.Descriptor instead.
 func (*AvoidedNode) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *AvoidedNode) GetNodeId() string {
@@ -3424,7 +3493,7 @@ type Claim struct {
 
 func (x *Claim) Reset() {
 	*x = Claim{}
-	mi := &file_llmos_v1_types_proto_msgTypes[22]
+	mi := &file_llmos_v1_types_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3436,7 +3505,7 @@ func (x *Claim) String() string {
 func (*Claim) ProtoMessage() {}
 
 func (x *Claim) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[22]
+	mi := &file_llmos_v1_types_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3449,7 +3518,7 @@ func (x *Claim) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Claim.ProtoReflect.Descriptor instead.
 func (*Claim) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Claim) GetKind() ClaimKind {
@@ -3502,7 +3571,7 @@ type ClaimSlot struct {
 
 func (x *ClaimSlot) Reset() {
 	*x = ClaimSlot{}
-	mi := &file_llmos_v1_types_proto_msgTypes[23]
+	mi := &file_llmos_v1_types_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3514,7 +3583,7 @@ func (x *ClaimSlot) String() string {
 func (*ClaimSlot) ProtoMessage() {}
 
 func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[23]
+	mi := &file_llmos_v1_types_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3527,7 +3596,7 @@ func (x *ClaimSlot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClaimSlot.ProtoReflect.Descriptor instead.
 func (*ClaimSlot) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ClaimSlot) GetNodeId() string {
@@ -3600,7 +3669,7 @@ type Attempt struct {
 
 func (x *Attempt) Reset() {
 	*x = Attempt{}
-	mi := &file_llmos_v1_types_proto_msgTypes[24]
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3612,7 +3681,7 @@ func (x *Attempt) String() string {
 func (*Attempt) ProtoMessage() {}
 
 func (x *Attempt) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[24]
+	mi := &file_llmos_v1_types_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3625,7 +3694,7 @@ func (x *Attempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attempt.ProtoReflect.Descriptor instead.
 func (*Attempt) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{24}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Attempt) GetJobId() string {
@@ -3775,7 +3844,7 @@ type FoundImage struct {
 
 func (x *FoundImage) Reset() {
 	*x = FoundImage{}
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3787,7 +3856,7 @@ func (x *FoundImage) String() string {
 func (*FoundImage) ProtoMessage() {}
 
 func (x *FoundImage) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[25]
+	mi := &file_llmos_v1_types_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3800,7 +3869,7 @@ func (x *FoundImage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FoundImage.ProtoReflect.Descriptor instead.
 func (*FoundImage) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *FoundImage) GetId() string {
@@ -3861,7 +3930,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3873,7 +3942,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[26]
+	mi := &file_llmos_v1_types_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3886,7 +3955,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Task) GetId() string {
@@ -4054,7 +4123,7 @@ type Device struct {
 
 func (x *Device) Reset() {
 	*x = Device{}
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4066,7 +4135,7 @@ func (x *Device) String() string {
 func (*Device) ProtoMessage() {}
 
 func (x *Device) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[27]
+	mi := &file_llmos_v1_types_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4079,7 +4148,7 @@ func (x *Device) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Device.ProtoReflect.Descriptor instead.
 func (*Device) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Device) GetId() string {
@@ -4244,7 +4313,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4256,7 +4325,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[28]
+	mi := &file_llmos_v1_types_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4269,7 +4338,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Node) GetId() string {
@@ -4571,7 +4640,7 @@ type Stray struct {
 
 func (x *Stray) Reset() {
 	*x = Stray{}
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4583,7 +4652,7 @@ func (x *Stray) String() string {
 func (*Stray) ProtoMessage() {}
 
 func (x *Stray) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[29]
+	mi := &file_llmos_v1_types_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4596,7 +4665,7 @@ func (x *Stray) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Stray.ProtoReflect.Descriptor instead.
 func (*Stray) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Stray) GetTaskId() string {
@@ -4625,7 +4694,7 @@ type HostFolder struct {
 
 func (x *HostFolder) Reset() {
 	*x = HostFolder{}
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4637,7 +4706,7 @@ func (x *HostFolder) String() string {
 func (*HostFolder) ProtoMessage() {}
 
 func (x *HostFolder) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[30]
+	mi := &file_llmos_v1_types_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4650,7 +4719,7 @@ func (x *HostFolder) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HostFolder.ProtoReflect.Descriptor instead.
 func (*HostFolder) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *HostFolder) GetPath() string {
@@ -4690,7 +4759,7 @@ type ContainerEngine struct {
 
 func (x *ContainerEngine) Reset() {
 	*x = ContainerEngine{}
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4702,7 +4771,7 @@ func (x *ContainerEngine) String() string {
 func (*ContainerEngine) ProtoMessage() {}
 
 func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[31]
+	mi := &file_llmos_v1_types_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4715,7 +4784,7 @@ func (x *ContainerEngine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContainerEngine.ProtoReflect.Descriptor instead.
 func (*ContainerEngine) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ContainerEngine) GetKind() string {
@@ -4780,7 +4849,7 @@ type NetworkInterface struct {
 
 func (x *NetworkInterface) Reset() {
 	*x = NetworkInterface{}
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4792,7 +4861,7 @@ func (x *NetworkInterface) String() string {
 func (*NetworkInterface) ProtoMessage() {}
 
 func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[32]
+	mi := &file_llmos_v1_types_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4805,7 +4874,7 @@ func (x *NetworkInterface) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkInterface.ProtoReflect.Descriptor instead.
 func (*NetworkInterface) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *NetworkInterface) GetName() string {
@@ -4847,7 +4916,7 @@ type HugePages struct {
 
 func (x *HugePages) Reset() {
 	*x = HugePages{}
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4859,7 +4928,7 @@ func (x *HugePages) String() string {
 func (*HugePages) ProtoMessage() {}
 
 func (x *HugePages) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[33]
+	mi := &file_llmos_v1_types_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4872,7 +4941,7 @@ func (x *HugePages) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HugePages.ProtoReflect.Descriptor instead.
 func (*HugePages) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *HugePages) GetPageBytes() int64 {
@@ -4902,7 +4971,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4914,7 +4983,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[34]
+	mi := &file_llmos_v1_types_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4927,7 +4996,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -4973,7 +5042,7 @@ type DeviceAccount struct {
 
 func (x *DeviceAccount) Reset() {
 	*x = DeviceAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4985,7 +5054,7 @@ func (x *DeviceAccount) String() string {
 func (*DeviceAccount) ProtoMessage() {}
 
 func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[35]
+	mi := &file_llmos_v1_types_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4998,7 +5067,7 @@ func (x *DeviceAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceAccount.ProtoReflect.Descriptor instead.
 func (*DeviceAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *DeviceAccount) GetDeviceId() string {
@@ -5066,7 +5135,7 @@ type NodeAccount struct {
 
 func (x *NodeAccount) Reset() {
 	*x = NodeAccount{}
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5078,7 +5147,7 @@ func (x *NodeAccount) String() string {
 func (*NodeAccount) ProtoMessage() {}
 
 func (x *NodeAccount) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[36]
+	mi := &file_llmos_v1_types_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5091,7 +5160,7 @@ func (x *NodeAccount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeAccount.ProtoReflect.Descriptor instead.
 func (*NodeAccount) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *NodeAccount) GetNodeId() string {
@@ -5197,7 +5266,7 @@ type DeviceGrant struct {
 
 func (x *DeviceGrant) Reset() {
 	*x = DeviceGrant{}
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5209,7 +5278,7 @@ func (x *DeviceGrant) String() string {
 func (*DeviceGrant) ProtoMessage() {}
 
 func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[37]
+	mi := &file_llmos_v1_types_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5222,7 +5291,7 @@ func (x *DeviceGrant) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceGrant.ProtoReflect.Descriptor instead.
 func (*DeviceGrant) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{37}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DeviceGrant) GetDeviceId() string {
@@ -5267,7 +5336,7 @@ type Allocation struct {
 
 func (x *Allocation) Reset() {
 	*x = Allocation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5279,7 +5348,7 @@ func (x *Allocation) String() string {
 func (*Allocation) ProtoMessage() {}
 
 func (x *Allocation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[38]
+	mi := &file_llmos_v1_types_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5292,7 +5361,7 @@ func (x *Allocation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Allocation.ProtoReflect.Descriptor instead.
 func (*Allocation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{38}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Allocation) GetTaskId() string {
@@ -5403,7 +5472,7 @@ type Queue struct {
 
 func (x *Queue) Reset() {
 	*x = Queue{}
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5415,7 +5484,7 @@ func (x *Queue) String() string {
 func (*Queue) ProtoMessage() {}
 
 func (x *Queue) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[39]
+	mi := &file_llmos_v1_types_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5428,7 +5497,7 @@ func (x *Queue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Queue.ProtoReflect.Descriptor instead.
 func (*Queue) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{39}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Queue) GetName() string {
@@ -5548,7 +5617,7 @@ type LogBounds struct {
 
 func (x *LogBounds) Reset() {
 	*x = LogBounds{}
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5560,7 +5629,7 @@ func (x *LogBounds) String() string {
 func (*LogBounds) ProtoMessage() {}
 
 func (x *LogBounds) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[40]
+	mi := &file_llmos_v1_types_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5573,7 +5642,7 @@ func (x *LogBounds) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogBounds.ProtoReflect.Descriptor instead.
 func (*LogBounds) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{40}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *LogBounds) GetKeepMs() int64 {
@@ -5605,7 +5674,7 @@ type QuotaLimit struct {
 
 func (x *QuotaLimit) Reset() {
 	*x = QuotaLimit{}
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5617,7 +5686,7 @@ func (x *QuotaLimit) String() string {
 func (*QuotaLimit) ProtoMessage() {}
 
 func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[41]
+	mi := &file_llmos_v1_types_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5630,7 +5699,7 @@ func (x *QuotaLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QuotaLimit.ProtoReflect.Descriptor instead.
 func (*QuotaLimit) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{41}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *QuotaLimit) GetResource() string {
@@ -5680,7 +5749,7 @@ type UsageDay struct {
 
 func (x *UsageDay) Reset() {
 	*x = UsageDay{}
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5692,7 +5761,7 @@ func (x *UsageDay) String() string {
 func (*UsageDay) ProtoMessage() {}
 
 func (x *UsageDay) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[42]
+	mi := &file_llmos_v1_types_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5705,7 +5774,7 @@ func (x *UsageDay) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageDay.ProtoReflect.Descriptor instead.
 func (*UsageDay) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{42}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *UsageDay) GetQueue() string {
@@ -5793,7 +5862,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5805,7 +5874,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[43]
+	mi := &file_llmos_v1_types_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5818,7 +5887,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{43}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Reservation) GetName() string {
@@ -5934,7 +6003,7 @@ type SchedulerConfig struct {
 
 func (x *SchedulerConfig) Reset() {
 	*x = SchedulerConfig{}
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5946,7 +6015,7 @@ func (x *SchedulerConfig) String() string {
 func (*SchedulerConfig) ProtoMessage() {}
 
 func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[44]
+	mi := &file_llmos_v1_types_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5959,7 +6028,7 @@ func (x *SchedulerConfig) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulerConfig.ProtoReflect.Descriptor instead.
 func (*SchedulerConfig) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{44}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *SchedulerConfig) GetOrder() string {
@@ -6063,7 +6132,7 @@ type JoinToken struct {
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6075,7 +6144,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[45]
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6088,7 +6157,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{45}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *JoinToken) GetId() string {
@@ -6164,7 +6233,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6176,7 +6245,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6189,7 +6258,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -6271,7 +6340,7 @@ type ClusterMeta struct {
 
 func (x *ClusterMeta) Reset() {
 	*x = ClusterMeta{}
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6283,7 +6352,7 @@ func (x *ClusterMeta) String() string {
 func (*ClusterMeta) ProtoMessage() {}
 
 func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6296,7 +6365,7 @@ func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMeta.ProtoReflect.Descriptor instead.
 func (*ClusterMeta) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ClusterMeta) GetClusterId() string {
@@ -6412,7 +6481,7 @@ type RequestRecord struct {
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6424,7 +6493,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6437,7 +6506,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *RequestRecord) GetRequestId() string {
@@ -6501,7 +6570,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6513,7 +6582,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6526,7 +6595,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *Progress) GetTaskId() string {
@@ -6619,7 +6688,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6631,7 +6700,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6644,7 +6713,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Sample) GetTimeMs() int64 {
@@ -6735,7 +6804,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6747,7 +6816,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6760,7 +6829,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Rate) GetInBytesPerS() int64 {
@@ -6794,7 +6863,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6806,7 +6875,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6819,7 +6888,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *NodeSample) GetTimeMs() int64 {
@@ -6884,7 +6953,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6896,7 +6965,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6909,7 +6978,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *LinkSample) GetNodeId() string {
@@ -6952,7 +7021,7 @@ type InterfaceSample struct {
 
 func (x *InterfaceSample) Reset() {
 	*x = InterfaceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6964,7 +7033,7 @@ func (x *InterfaceSample) String() string {
 func (*InterfaceSample) ProtoMessage() {}
 
 func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6977,7 +7046,7 @@ func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceSample.ProtoReflect.Descriptor instead.
 func (*InterfaceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *InterfaceSample) GetName() string {
@@ -7018,7 +7087,7 @@ type DeviceSample struct {
 
 func (x *DeviceSample) Reset() {
 	*x = DeviceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7030,7 +7099,7 @@ func (x *DeviceSample) String() string {
 func (*DeviceSample) ProtoMessage() {}
 
 func (x *DeviceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7043,7 +7112,7 @@ func (x *DeviceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSample.ProtoReflect.Descriptor instead.
 func (*DeviceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DeviceSample) GetDeviceId() string {
@@ -7113,7 +7182,7 @@ type XIDActions struct {
 
 func (x *XIDActions) Reset() {
 	*x = XIDActions{}
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7125,7 +7194,7 @@ func (x *XIDActions) String() string {
 func (*XIDActions) ProtoMessage() {}
 
 func (x *XIDActions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7138,7 +7207,7 @@ func (x *XIDActions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDActions.ProtoReflect.Descriptor instead.
 func (*XIDActions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *XIDActions) GetXids() []*XIDAction {
@@ -7167,7 +7236,7 @@ type XIDAction struct {
 
 func (x *XIDAction) Reset() {
 	*x = XIDAction{}
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7179,7 +7248,7 @@ func (x *XIDAction) String() string {
 func (*XIDAction) ProtoMessage() {}
 
 func (x *XIDAction) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7192,7 +7261,7 @@ func (x *XIDAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDAction.ProtoReflect.Descriptor instead.
 func (*XIDAction) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *XIDAction) GetCode() uint32 {
@@ -7235,7 +7304,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x12\n" +
 	"\x04line\x18\x05 \x01(\x05R\x04line\x12\x1f\n" +
 	"\vleader_addr\x18\x06 \x01(\tR\n" +
-	"leaderAddr\"\xf8\t\n" +
+	"leaderAddr\"\x97\n" +
+	"\n" +
 	"\aJobSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
 	"\rgenerate_name\x18\x02 \x01(\tR\fgenerateName\x12%\n" +
@@ -7275,11 +7345,15 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06shared\x18\x9c\x04 \x01(\bB\x04\xc0\xf3\x18\x06R\x06shared\x12\x17\n" +
 	"\x03may\x18\x88\x04 \x03(\tB\x04\xc0\xf3\x18\x06R\x03may\x129\n" +
 	"\n" +
-	"on_failure\x18\xbe\x06 \x01(\x0e2\x13.llmos.v1.OnFailureB\x04\xc0\xf3\x18\x06R\tonFailure\x120\n" +
+	"on_failure\x18\xbe\x06 \x01(\x0e2\x13.llmos.v1.OnFailureB\x04\xc0\xf3\x18\x06R\tonFailure\x12\x1d\n" +
+	"\x06spares\x18\xbf\x06 \x01(\x05B\x04\xc0\xf3\x18\x06R\x06spares\x120\n" +
 	"\x05lease\x18\xb4\x06 \x01(\x0e2\x13.llmos.v1.LeaseModeB\x04\xc0\xf3\x18\x06R\x05lease\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xb0\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"1\n" +
+	"\aStandby\x12\x16\n" +
+	"\x06spares\x18\x01 \x03(\tR\x06spares\x12\x0e\n" +
+	"\x02of\x18\x02 \x01(\tR\x02of\"\xb0\x01\n" +
 	"\x0eCheckpointSpec\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04keep\x18\x02 \x01(\x05R\x04keep\x12/\n" +
@@ -7373,7 +7447,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xa9\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xdd\n" +
 	"\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
@@ -7424,7 +7498,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06unkept\x18\x82\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x06unkept\x12\x19\n" +
 	"\x04held\x18\xd8\x04 \x01(\bB\x04\xc0\xf3\x18\x06R\x04held\x12&\n" +
 	"\vfirst_index\x18\xd9\x04 \x01(\x04B\x04\xc0\xf3\x18\x06R\n" +
-	"firstIndex\"\xbc\x02\n" +
+	"firstIndex\x122\n" +
+	"\astandby\x18\xbf\x06 \x01(\v2\x11.llmos.v1.StandbyB\x04\xc0\xf3\x18\x06R\astandby\"\xbc\x02\n" +
 	"\tJobChange\x12 \n" +
 	"\bpriority\x18\xd8\x04 \x01(\x05H\x00R\bpriority\x88\x01\x01\x12\x1a\n" +
 	"\x05queue\x18\xd9\x04 \x01(\tH\x01R\x05queue\x88\x01\x01\x12(\n" +
@@ -8026,7 +8101,7 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
-var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 62)
+var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),           // 0: llmos.v1.ErrorKind
 	(JobKind)(0),             // 1: llmos.v1.JobKind
@@ -8049,158 +8124,160 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(MemberRole)(0),          // 18: llmos.v1.MemberRole
 	(*Fault)(nil),            // 19: llmos.v1.Fault
 	(*JobSpec)(nil),          // 20: llmos.v1.JobSpec
-	(*CheckpointSpec)(nil),   // 21: llmos.v1.CheckpointSpec
-	(*ResumeSpec)(nil),       // 22: llmos.v1.ResumeSpec
-	(*Dependency)(nil),       // 23: llmos.v1.Dependency
-	(*ArraySpec)(nil),        // 24: llmos.v1.ArraySpec
-	(*CronSpec)(nil),         // 25: llmos.v1.CronSpec
-	(*PlacementSpec)(nil),    // 26: llmos.v1.PlacementSpec
-	(*Expr)(nil),             // 27: llmos.v1.Expr
-	(*ExprList)(nil),         // 28: llmos.v1.ExprList
-	(*ExprMatch)(nil),        // 29: llmos.v1.ExprMatch
-	(*RoleSpec)(nil),         // 30: llmos.v1.RoleSpec
-	(*SecretUse)(nil),        // 31: llmos.v1.SecretUse
-	(*MountSpec)(nil),        // 32: llmos.v1.MountSpec
-	(*Resources)(nil),        // 33: llmos.v1.Resources
-	(*Job)(nil),              // 34: llmos.v1.Job
-	(*JobChange)(nil),        // 35: llmos.v1.JobChange
-	(*Dependencies)(nil),     // 36: llmos.v1.Dependencies
-	(*ServiceStatus)(nil),    // 37: llmos.v1.ServiceStatus
-	(*Checkpoint)(nil),       // 38: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),      // 39: llmos.v1.ResumePoint
-	(*AvoidedNode)(nil),      // 40: llmos.v1.AvoidedNode
-	(*Claim)(nil),            // 41: llmos.v1.Claim
-	(*ClaimSlot)(nil),        // 42: llmos.v1.ClaimSlot
-	(*Attempt)(nil),          // 43: llmos.v1.Attempt
-	(*FoundImage)(nil),       // 44: llmos.v1.FoundImage
-	(*Task)(nil),             // 45: llmos.v1.Task
-	(*Device)(nil),           // 46: llmos.v1.Device
-	(*Node)(nil),             // 47: llmos.v1.Node
-	(*Stray)(nil),            // 48: llmos.v1.Stray
-	(*HostFolder)(nil),       // 49: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),  // 50: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil), // 51: llmos.v1.NetworkInterface
-	(*HugePages)(nil),        // 52: llmos.v1.HugePages
-	(*Drain)(nil),            // 53: llmos.v1.Drain
-	(*DeviceAccount)(nil),    // 54: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),      // 55: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),      // 56: llmos.v1.DeviceGrant
-	(*Allocation)(nil),       // 57: llmos.v1.Allocation
-	(*Queue)(nil),            // 58: llmos.v1.Queue
-	(*LogBounds)(nil),        // 59: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),       // 60: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),         // 61: llmos.v1.UsageDay
-	(*Reservation)(nil),      // 62: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),  // 63: llmos.v1.SchedulerConfig
-	(*JoinToken)(nil),        // 64: llmos.v1.JoinToken
-	(*Event)(nil),            // 65: llmos.v1.Event
-	(*ClusterMeta)(nil),      // 66: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),    // 67: llmos.v1.RequestRecord
-	(*Progress)(nil),         // 68: llmos.v1.Progress
-	(*Sample)(nil),           // 69: llmos.v1.Sample
-	(*Rate)(nil),             // 70: llmos.v1.Rate
-	(*NodeSample)(nil),       // 71: llmos.v1.NodeSample
-	(*LinkSample)(nil),       // 72: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),  // 73: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),     // 74: llmos.v1.DeviceSample
-	(*XIDActions)(nil),       // 75: llmos.v1.XIDActions
-	(*XIDAction)(nil),        // 76: llmos.v1.XIDAction
-	nil,                      // 77: llmos.v1.JobSpec.LabelsEntry
-	nil,                      // 78: llmos.v1.RoleSpec.EnvEntry
-	nil,                      // 79: llmos.v1.Node.LabelsEntry
-	nil,                      // 80: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),      // 81: llmos.v1.ServiceSpec
-	(*InputSpec)(nil),        // 82: llmos.v1.InputSpec
-	(*OutputSpec)(nil),       // 83: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),    // 84: llmos.v1.ReplicaStatus
-	(RolloutState)(0),        // 85: llmos.v1.RolloutState
-	(*RateLimit)(nil),        // 86: llmos.v1.RateLimit
-	(*KeyRing)(nil),          // 87: llmos.v1.KeyRing
-	(Doing)(0),               // 88: llmos.v1.Doing
+	(*Standby)(nil),          // 21: llmos.v1.Standby
+	(*CheckpointSpec)(nil),   // 22: llmos.v1.CheckpointSpec
+	(*ResumeSpec)(nil),       // 23: llmos.v1.ResumeSpec
+	(*Dependency)(nil),       // 24: llmos.v1.Dependency
+	(*ArraySpec)(nil),        // 25: llmos.v1.ArraySpec
+	(*CronSpec)(nil),         // 26: llmos.v1.CronSpec
+	(*PlacementSpec)(nil),    // 27: llmos.v1.PlacementSpec
+	(*Expr)(nil),             // 28: llmos.v1.Expr
+	(*ExprList)(nil),         // 29: llmos.v1.ExprList
+	(*ExprMatch)(nil),        // 30: llmos.v1.ExprMatch
+	(*RoleSpec)(nil),         // 31: llmos.v1.RoleSpec
+	(*SecretUse)(nil),        // 32: llmos.v1.SecretUse
+	(*MountSpec)(nil),        // 33: llmos.v1.MountSpec
+	(*Resources)(nil),        // 34: llmos.v1.Resources
+	(*Job)(nil),              // 35: llmos.v1.Job
+	(*JobChange)(nil),        // 36: llmos.v1.JobChange
+	(*Dependencies)(nil),     // 37: llmos.v1.Dependencies
+	(*ServiceStatus)(nil),    // 38: llmos.v1.ServiceStatus
+	(*Checkpoint)(nil),       // 39: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),      // 40: llmos.v1.ResumePoint
+	(*AvoidedNode)(nil),      // 41: llmos.v1.AvoidedNode
+	(*Claim)(nil),            // 42: llmos.v1.Claim
+	(*ClaimSlot)(nil),        // 43: llmos.v1.ClaimSlot
+	(*Attempt)(nil),          // 44: llmos.v1.Attempt
+	(*FoundImage)(nil),       // 45: llmos.v1.FoundImage
+	(*Task)(nil),             // 46: llmos.v1.Task
+	(*Device)(nil),           // 47: llmos.v1.Device
+	(*Node)(nil),             // 48: llmos.v1.Node
+	(*Stray)(nil),            // 49: llmos.v1.Stray
+	(*HostFolder)(nil),       // 50: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),  // 51: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil), // 52: llmos.v1.NetworkInterface
+	(*HugePages)(nil),        // 53: llmos.v1.HugePages
+	(*Drain)(nil),            // 54: llmos.v1.Drain
+	(*DeviceAccount)(nil),    // 55: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),      // 56: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),      // 57: llmos.v1.DeviceGrant
+	(*Allocation)(nil),       // 58: llmos.v1.Allocation
+	(*Queue)(nil),            // 59: llmos.v1.Queue
+	(*LogBounds)(nil),        // 60: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),       // 61: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),         // 62: llmos.v1.UsageDay
+	(*Reservation)(nil),      // 63: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),  // 64: llmos.v1.SchedulerConfig
+	(*JoinToken)(nil),        // 65: llmos.v1.JoinToken
+	(*Event)(nil),            // 66: llmos.v1.Event
+	(*ClusterMeta)(nil),      // 67: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),    // 68: llmos.v1.RequestRecord
+	(*Progress)(nil),         // 69: llmos.v1.Progress
+	(*Sample)(nil),           // 70: llmos.v1.Sample
+	(*Rate)(nil),             // 71: llmos.v1.Rate
+	(*NodeSample)(nil),       // 72: llmos.v1.NodeSample
+	(*LinkSample)(nil),       // 73: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),  // 74: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),     // 75: llmos.v1.DeviceSample
+	(*XIDActions)(nil),       // 76: llmos.v1.XIDActions
+	(*XIDAction)(nil),        // 77: llmos.v1.XIDAction
+	nil,                      // 78: llmos.v1.JobSpec.LabelsEntry
+	nil,                      // 79: llmos.v1.RoleSpec.EnvEntry
+	nil,                      // 80: llmos.v1.Node.LabelsEntry
+	nil,                      // 81: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),      // 82: llmos.v1.ServiceSpec
+	(*InputSpec)(nil),        // 83: llmos.v1.InputSpec
+	(*OutputSpec)(nil),       // 84: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),    // 85: llmos.v1.ReplicaStatus
+	(RolloutState)(0),        // 86: llmos.v1.RolloutState
+	(*RateLimit)(nil),        // 87: llmos.v1.RateLimit
+	(*KeyRing)(nil),          // 88: llmos.v1.KeyRing
+	(Doing)(0),               // 89: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,  // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,  // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
-	30, // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	77, // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
-	23, // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
-	24, // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
-	25, // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
-	26, // 7: llmos.v1.JobSpec.placement:type_name -> llmos.v1.PlacementSpec
-	21, // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
-	22, // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
+	31, // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
+	78, // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	24, // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
+	25, // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
+	26, // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
+	27, // 7: llmos.v1.JobSpec.placement:type_name -> llmos.v1.PlacementSpec
+	22, // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
+	23, // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	5,  // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	81, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	82, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,  // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,  // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
 	4,  // 14: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
 	6,  // 15: llmos.v1.Dependency.kind:type_name -> llmos.v1.DependencyKind
 	7,  // 16: llmos.v1.CronSpec.overlap:type_name -> llmos.v1.CronOverlap
-	27, // 17: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
-	28, // 18: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
-	28, // 19: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
-	27, // 20: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
-	29, // 21: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
-	27, // 22: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	78, // 23: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
-	33, // 24: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	82, // 25: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	83, // 26: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
-	32, // 27: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
-	31, // 28: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
+	28, // 17: llmos.v1.PlacementSpec.where:type_name -> llmos.v1.Expr
+	29, // 18: llmos.v1.Expr.all:type_name -> llmos.v1.ExprList
+	29, // 19: llmos.v1.Expr.any:type_name -> llmos.v1.ExprList
+	28, // 20: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
+	30, // 21: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
+	28, // 22: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
+	79, // 23: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	34, // 24: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
+	83, // 25: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	84, // 26: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	33, // 27: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
+	32, // 28: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
 	20, // 29: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
 	8,  // 30: llmos.v1.Job.state:type_name -> llmos.v1.JobState
-	41, // 31: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
-	40, // 32: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
-	37, // 33: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	84, // 34: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
-	36, // 35: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	23, // 36: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	20, // 37: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	85, // 38: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	9,  // 39: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	42, // 40: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	56, // 41: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	10, // 42: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	11, // 43: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	39, // 44: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	13, // 45: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	12, // 46: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	14, // 47: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	15, // 48: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	46, // 49: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	79, // 50: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	53, // 51: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	51, // 52: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	52, // 53: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	50, // 54: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	49, // 55: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	48, // 56: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	54, // 57: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	56, // 58: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	60, // 59: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	59, // 60: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	86, // 61: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	16, // 62: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	17, // 63: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	27, // 64: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	18, // 65: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	87, // 66: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	80, // 67: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	69, // 68: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	70, // 69: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	70, // 70: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	88, // 71: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	52, // 72: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	73, // 73: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	74, // 74: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	72, // 75: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	76, // 76: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	77, // [77:77] is the sub-list for method output_type
-	77, // [77:77] is the sub-list for method input_type
-	77, // [77:77] is the sub-list for extension type_name
-	77, // [77:77] is the sub-list for extension extendee
-	0,  // [0:77] is the sub-list for field type_name
+	42, // 31: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
+	41, // 32: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
+	38, // 33: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
+	85, // 34: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	21, // 35: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
+	37, // 36: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	24, // 37: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	20, // 38: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	86, // 39: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	9,  // 40: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	43, // 41: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	57, // 42: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	10, // 43: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	11, // 44: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	40, // 45: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	13, // 46: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	12, // 47: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	14, // 48: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	15, // 49: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	47, // 50: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	80, // 51: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	54, // 52: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	52, // 53: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	53, // 54: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	51, // 55: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	50, // 56: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	49, // 57: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	55, // 58: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	57, // 59: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	61, // 60: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	60, // 61: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	87, // 62: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	16, // 63: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	17, // 64: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	28, // 65: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	18, // 66: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	88, // 67: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	81, // 68: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	70, // 69: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	71, // 70: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	71, // 71: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	89, // 72: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	53, // 73: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	74, // 74: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	75, // 75: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	73, // 76: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	77, // 77: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	78, // [78:78] is the sub-list for method output_type
+	78, // [78:78] is the sub-list for method input_type
+	78, // [78:78] is the sub-list for extension type_name
+	78, // [78:78] is the sub-list for extension extendee
+	0,  // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -8214,20 +8291,20 @@ func file_llmos_v1_types_proto_init() {
 	file_llmos_v1_service_proto_init()
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_watch_proto_init()
-	file_llmos_v1_types_proto_msgTypes[8].OneofWrappers = []any{
+	file_llmos_v1_types_proto_msgTypes[9].OneofWrappers = []any{
 		(*Expr_All)(nil),
 		(*Expr_Any)(nil),
 		(*Expr_Not)(nil),
 		(*Expr_Match)(nil),
 	}
-	file_llmos_v1_types_proto_msgTypes[16].OneofWrappers = []any{}
+	file_llmos_v1_types_proto_msgTypes[17].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
 			NumEnums:      19,
-			NumMessages:   62,
+			NumMessages:   63,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -20,6 +20,9 @@ const (
 	pauseMax = time.Second
 )
 
+// spareOf is set in a process that has no rank yet.
+const spareOf = "LLMOS_SPARE_OF"
+
 // ErrOver is the cause of the end of an attempt's context when llmos has ended the attempt and keeps the process.
 var ErrOver = errors.New("the attempt is over")
 
@@ -28,6 +31,11 @@ var ErrOver = errors.New("the attempt is over")
 func Run(ctx context.Context, train func(context.Context) error, lost func(error) bool, leaves func(error)) error {
 	if os.Getenv("LLMOS_API") == "" {
 		return train(ctx)
+	}
+	if task := os.Getenv("LLMOS_TASK_ID"); os.Getenv(spareOf) != "" {
+		if status, _ := ask(ctx, "watch", task, ""); status != http.StatusNoContent || !next(ctx, task, "") {
+			return errors.New("this spare is not needed any more")
+		}
 	}
 	for {
 		if again, err := attempt(ctx, train, lost, leaves); !again {
@@ -69,7 +77,7 @@ func next(ctx context.Context, task, why string) bool {
 		return false
 	}
 	for _, v := range os.Environ() {
-		if name, _, _ := strings.Cut(v, "="); strings.HasPrefix(name, "LLMOS_RESUME") {
+		if name, _, _ := strings.Cut(v, "="); strings.HasPrefix(name, "LLMOS_RESUME") || name == spareOf {
 			_ = os.Unsetenv(name)
 		}
 	}

@@ -19,6 +19,7 @@ from . import _task
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+_SPARE = "LLMOS_SPARE_OF"
 _AGAIN_S = 0.02  # until an agent that does not answer is asked again
 _AGAIN_MAX_S = 1.0
 _CUT_EVERY_S = 0.5  # while a program has not left an attempt that is over
@@ -33,10 +34,13 @@ def restartable(function: F) -> F:
 
     Its local variables and all process groups are dropped in between, so make the model, its
     wrappers and the optimizer in it. An error of its own ends the process as ever. Outside such a
-    job, and below a launcher such as torchrun, the function is called once."""
+    job, and below a launcher such as torchrun, the function is called once. In a spare it is first
+    called when the process has become a rank."""
 
     @functools.wraps(function)
     def again(*args: Any, **kwargs: Any) -> Any:
+        if os.environ.get(_SPARE):
+            _stand_by()
         if not _may_be_kept():
             return function(*args, **kwargs)
         while True:
@@ -48,6 +52,14 @@ def restartable(function: F) -> F:
                         raise
 
     return cast(F, again)
+
+
+def _stand_by() -> None:
+    """Returns when this process has become a rank, and ends it when it never will."""
+    print(f"llmos: waits to take the place of a lost rank of {os.environ[_SPARE]}", file=sys.stderr, flush=True)
+    status, _ = _Question("/v1/attempt/watch").ask()
+    if status != 204 or not _take_next(""):
+        raise SystemExit("llmos: this spare is not needed any more")
 
 
 def _may_be_kept() -> bool:
@@ -136,7 +148,7 @@ def _take_next(why: str) -> bool:
     status, body = _Question("/v1/attempt/next", error=why).ask()
     if status != 200:
         return False
-    for name in [name for name in os.environ if name.startswith("LLMOS_RESUME")]:
+    for name in [name for name in os.environ if name.startswith(("LLMOS_RESUME", _SPARE))]:
         del os.environ[name]
     os.environ.update(json.loads(body)["variables"])
     _task.forget()

@@ -1,0 +1,56 @@
+package e2e
+
+import (
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// spare waits until the nth spare of a gang stands by, and gives its process number.
+func (d *desk) spare(name string, n int) string {
+	d.t.Helper()
+	id, said := fmt.Sprintf("%s-spare-%d", name, n), regexp.MustCompile(`process (\d+) has started`)
+	var found []string
+	waitFor(d.t, id+" to stand by", func() bool {
+		log := llmos(d.t, d.c, "logs", id)
+		found = said.FindStringSubmatch(log.out)
+		return found != nil && strings.Contains(log.err, "waits to take the place")
+	})
+	return found[1]
+}
+
+// TestSpares: the process of a spare goes on as a rank that has failed, and as one whose host is lost. Another spare follows where there
+// is room, and ends with the gang.
+func TestSpares(t *testing.T) {
+	d := sit(t, 4, "1xH100-80GB")
+	spec := d.replacing("warm", 2)
+	spec.Spares = 1
+	spec.Roles[0].Command[2] = strings.Replace(keptRank, "\ntrain()", "\nprint('process', os.getpid(), 'has started', flush=True)\ntrain()", 1)
+	id := d.submit(spec)
+	want := d.processes(id, 1, "nothing")
+
+	want[1] = d.spare("warm", 1)
+	d.save("warm", id, 10, 2)
+	d.killRank(id, 1)
+	if got := d.processes(id, 2, "step 10"); !slices.Equal(got, want) {
+		t.Fatalf("after a rank was killed the processes are %v, want %v: %v", got, want, d.view(id).Events)
+	}
+
+	want[0] = d.spare("warm", 2)
+	d.save("warm", id, 20, 2)
+	lost, _ := d.host(id, 0)
+	lost.KillHost()
+	if got := d.processes(id, 3, "step 20"); !slices.Equal(got, want) {
+		t.Fatalf("after a host was killed the processes are %v, want %v: %v", got, want, d.view(id).Events)
+	}
+
+	d.spare("warm", 3)
+	d.end("warm")
+	d.seeDone(id)
+	d.see("warm-spare-3", "stopped", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })
+	d.noProcessIsLeft()
+}
