@@ -130,8 +130,8 @@ func (j *judge) submits(jobs map[string]*pb.JobView) []string {
 	var out []string
 	byRequest := map[string][]string{}
 	for id, view := range jobs {
-		if view.Job.Parent != "" {
-			continue // a copy is there by its parent's request
+		if view.Job.Parent != "" || view.Job.GetStandby().GetOf() != "" {
+			continue // a copy is there by its parent's request, and a spare by its gang's
 		}
 		byRequest[view.Job.RequestId] = append(byRequest[view.Job.RequestId], id)
 	}

@@ -149,6 +149,7 @@ type report struct {
 	Trainings     int            `json:"trainings"`  // that have reached their last step
 	Resumed       int            `json:"resumed"`    // ranks that went on from a checkpoint
 	Kept          int            `json:"kept"`       // ranks that went on in the same process
+	Spares        int            `json:"spares"`     // that were called to a rank's place
 	Settled       float64        `json:"settled_s"`
 	Violations    []string       `json:"violations"`
 }

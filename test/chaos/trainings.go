@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	pb "llmos/proto/llmos/v1"
 )
@@ -12,7 +13,7 @@ const trainingName = "training"
 // training is a gang with all that a job file can say of failures.
 func (l *load) training() *pb.JobSpec {
 	return &pb.JobSpec{GenerateName: trainingName, Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 70, Retries: 1000, RepairMs: repairMS,
-		LostAfterMs: lostAfterMS, HungAfterMs: 10_000, Lease: pb.LeaseMode_LEASE_MODE_ACT, OnFailure: pb.OnFailure_ON_FAILURE_REPLACE,
+		LostAfterMs: lostAfterMS, HungAfterMs: 10_000, Lease: pb.LeaseMode_LEASE_MODE_ACT, OnFailure: pb.OnFailure_ON_FAILURE_REPLACE, Spares: 1,
 		Checkpoint: &pb.CheckpointSpec{Keep: 2, MemoryEveryMs: 1000, Ranks: pb.CheckpointRanks_CHECKPOINT_RANKS_EACH}, CheckpointEveryMs: 3000,
 		Roles: []*pb.RoleSpec{{Name: "worker", Count: gangMax, Command: []string{l.self, "train", l.dir}, GraceMs: 1000,
 			Resources: &pb.Resources{CpuMilli: 50, MemoryBytes: 2 * taskMemory, Gpus: 1}}}}
@@ -39,6 +40,8 @@ func (l *load) hasEnded(ctx context.Context, job string) bool {
 func trainings(jobs map[string]*pb.JobView, lines []line, r *report) (out []string) {
 	for id, view := range jobs {
 		switch {
+		case strings.HasPrefix(view.Job.Reason, "it has become a rank"):
+			r.Spares++
 		case view.Job.Spec.GetGenerateName() != trainingName:
 		case view.Job.State == pb.JobState_JOB_STATE_SUCCEEDED:
 			r.Trainings++
