@@ -68,8 +68,7 @@ func (o Observed) waits() bool {
 // precedes reports whether a task is of an attempt before another one's, or a spare of its job.
 func precedes(old, next *pb.Assignment) bool {
 	job := next.GetTask().GetJobId()
-	return old.GetSpareOf() != "" && old.GetSpareOf() == job && next.GetTask().GetDesired() == pb.TaskDesired_TASK_DESIRED_RUN ||
-		old.GetTask().GetJobId() == job && old.GetTask().GetEpoch() < next.GetTask().GetEpoch()
+	return old.GetSpareOf() != "" && old.GetSpareOf() == job || old.GetTask().GetJobId() == job && old.GetTask().GetEpoch() < next.GetTask().GetEpoch()
 }
 
 // Differs names what keeps the processes of one task from being another's; empty: nothing does. All of it is fixed at their start.
@@ -117,7 +116,10 @@ func (p *planner) dismiss(o Observed) {
 		return
 	}
 	why, due := "", p.wanted.Heard.Add(HoldMax)
-	next := slices.IndexFunc(p.wanted.Assignments, func(a *pb.Assignment) bool { return precedes(o.Assignment, a) })
+	next := slices.IndexFunc(p.wanted.Assignments, func(a *pb.Assignment) bool {
+		_, seen := p.byID[taskID(a)]
+		return precedes(o.Assignment, a) && !(seen && o.Assignment.GetSpareOf() != "") // the rank that a spare is to replace may lie here still
+	})
 	switch {
 	case !o.waits():
 		why = "they were told to stop, or their device has failed"

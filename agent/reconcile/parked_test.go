@@ -41,6 +41,12 @@ func TestParked(t *testing.T) {
 		{name: "not after an error of its device", want: []string{"a.e2.r0 keep"}, seen: []string{"ended a.e1.r0"}, as: func(o *Observed) { o.Parked, o.Spoilt = true, true },
 			get: "dismiss a.e1.r0\nwait a.e2.r0: " + older},
 		{name: "a gang gets its spare", want: []string{"b.e1.r2 keep dev=g1"}, seen: []string{"ended a.e1.r0 dev=g1"}, as: spareOf("b"), get: "start b.e1.r2", from: "a.e1.r0"},
+		{name: "which waits beside the rank that has failed", want: []string{"b.e1.r2 keep dev=g2"}, seen: []string{"ended a.e1.r0 dev=g1", "ended b.e1.r2 dev=g2"},
+			as: func(o *Observed) {
+				if o.Assignment.Task.JobId == "a" {
+					spareOf("b")(o)
+				}
+			}},
 		{name: "and no other's", want: []string{"b.e1.r2 keep dev=g1"}, seen: []string{"ended a.e1.r0 dev=g1"}, as: spareOf("c"),
 			get: "wait b.e1.r2: task a.e1.r0 still holds device g1"},
 		{name: "another job waits until it has gone", want: []string{"b.e1.r0 keep dev=g1"}, seen: []string{"ended a.e1.r0 dev=g1"}, as: parked, forget: "a.e1.r0",
