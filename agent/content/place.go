@@ -31,10 +31,10 @@ type saveFolder struct {
 }
 
 // place puts what a task goes on from into the folder in which it saves itself, if a framework has written it, and
-// moves aside what earlier attempts have left there half written.
+// moves aside what earlier attempts have left there half written. What a spare finds there is its gang's.
 func (v *Vault) place(ctx context.Context, a *pb.Assignment) {
 	task, name := a.GetTask(), a.GetResume().GetCheckpoint().GetName()
-	if a.GetCheckpoint() == nil || task.GetEpoch() < 2 && name == "" {
+	if a.GetCheckpoint() == nil || a.GetSpareOf() != "" || task.GetEpoch() < 2 && name == "" {
 		return
 	}
 	err := v.placeIn(ctx, a, name)

@@ -62,10 +62,11 @@ type Saver struct {
 	saved func(name string) string // the path on this node of a checkpoint that the task names
 }
 
-// NewSaver gives the saver of a task, running; nil when the job has asked for none.
+// NewSaver gives the saver of a task, running; nil when the job has asked for none. A spare has none: what lies in a working
+// directory that it shares is its gang's.
 func (v *Vault) NewSaver(ctx context.Context, a *pb.Assignment) *Saver {
 	spec, task := a.GetCheckpoint(), a.GetTask()
-	if spec == nil {
+	if spec == nil || a.GetSpareOf() != "" {
 		return nil
 	}
 	ctx, cancel := context.WithCancel(ctx)

@@ -49,6 +49,7 @@ func TestSpares(t *testing.T) {
 	}
 
 	d.spare("warm", 3)
+	d.save("warm", id, 30, 2) // by a process that began as a spare
 	d.end("warm")
 	d.seeDone(id)
 	d.see("warm-spare-3", "stopped", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })

@@ -1,0 +1,35 @@
+package content
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// TestSpareLeavesAlone: in a working directory that it shares with its gang, a spare neither takes checkpoints nor clears up what is being written.
+func TestSpareLeavesAlone(t *testing.T) {
+	v, _ := aVault(t, oneKey, "x")
+	v.site.TasksDir = t.TempDir()
+	for spareOf, stays := range map[string]bool{"gang-1": true, "": false} {
+		shared := t.TempDir()
+		writing := filepath.Join(shared, "out", "checkpoint-20")
+		if err := os.MkdirAll(writing, 0o755); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(filepath.Join(writing, "model.safetensors"), []byte("half"), 0o644); err != nil {
+			t.Fatal(err)
+		}
+		a := &pb.Assignment{Task: &pb.Task{Id: "j-1.e2.r0", JobId: "j-1", Epoch: 2}, Role: &pb.RoleSpec{Workdir: shared}, SpareOf: spareOf,
+			Checkpoint: &pb.CheckpointSpec{Path: "out"}, Resume: &pb.Holding{Checkpoint: &pb.Checkpoint{JobId: "j-1", Epoch: 1, SavedMs: 1}}}
+		v.place(t.Context(), a)
+		if _, err := os.Stat(writing); (err == nil) != stays {
+			t.Errorf("spare of %q: what is being written stays: %v", spareOf, err == nil)
+		}
+		saver := v.NewSaver(t.Context(), a)
+		if saver.Stop(); (saver == nil) != stays {
+			t.Errorf("spare of %q: it takes checkpoints: %v", spareOf, saver != nil)
+		}
+	}
+}
