@@ -71,8 +71,8 @@ func (a *applier) reachable(job *pb.Job) *pb.Fault {
 // not promise.
 func (a *applier) outputOf(task *pb.Task, name string) (author, string, *pb.Fault) {
 	job := a.txn.Job(task.JobId)
-	for out, called := range a.promised(job, task) {
-		if called == name {
+	for out, names := range a.promised(job, task) {
+		if slices.Contains(names, name) {
 			by := author{user: job.User, queue: state.JobQueue(job.Spec), scope: state.JobQueue(job.Spec)}
 			if by.scope == state.DefaultQueue {
 				by.scope = "" // nobody has set jobs apart

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"slices"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
@@ -88,27 +89,26 @@ func (a *applier) unkept(jobID string, epoch uint64) string {
 
 // missingOutput names an artifact that a task has promised and not left; empty when all are there.
 func (a *applier) missingOutput(task *pb.Task) string {
-	for _, name := range a.promised(a.txn.Job(task.JobId), task) {
-		if a.leftBy(name, task.JobId, task.Epoch, task.Rank) == nil {
-			return name
+	for _, names := range a.promised(a.txn.Job(task.JobId), task) {
+		if !slices.ContainsFunc(names, func(name string) bool { return a.leftBy(name, task.JobId, task.Epoch, task.Rank) != nil }) {
+			return names[0]
 		}
 	}
 	return ""
 }
 
-// promised walks what a task leaves when it succeeds, each with the name of its artifact.
-func (a *applier) promised(job *pb.Job, task *pb.Task) func(func(*pb.OutputSpec, string) bool) {
+// promised walks what a task leaves when it succeeds, each with the names that its artifact may have: the one of
+// today, then the one without the copy's index, which a task was told if it began before the state version rose.
+func (a *applier) promised(job *pb.Job, task *pb.Task) func(func(*pb.OutputSpec, []string) bool) {
 	index := int32(state.NoCopy)
 	if a.version() >= versionResults {
 		index = job.GetArrayIndex()
 	}
-	return func(yield func(*pb.OutputSpec, string) bool) {
+	return func(yield func(*pb.OutputSpec, []string) bool) {
 		for _, role := range job.GetSpec().GetRoles() {
 			for _, out := range role.Outputs {
-				if role.Name != task.Role || task.Index > 0 && out.Ranks != pb.OutputRanks_OUTPUT_RANKS_EACH {
-					continue
-				}
-				if !yield(out, state.OutputName(out, index, task.Index)) {
+				leaves := role.Name == task.Role && (task.Index == 0 || out.Ranks == pb.OutputRanks_OUTPUT_RANKS_EACH)
+				if leaves && !yield(out, []string{state.OutputName(out, index, task.Index), state.OutputName(out, state.NoCopy, task.Index)}) {
 					return
 				}
 			}
