@@ -177,12 +177,12 @@ func (c *Controller) workOutCopies() {
 		prune, due := &pb.PruneCheckpoints{JobId: last}, false
 		if j := c.st.Job(last); j.GetSpec().GetCheckpoint().GetMemoryEveryMs() > 0 {
 			prune.Steps = c.copyTiers(tiers.Scene{Job: j, Attempt: c.st.Attempt(last, j.Epoch), Steps: steps, NowMS: c.wallMS(),
-				Copies: wanted, Gang: gang, Give: able.give, Hold: able.hold, Node: c.st.Node})
+				Copies: wanted, Gang: gang, Spares: c.nodesOfSpares(j), Give: able.give, Hold: able.hold, Node: c.st.Node})
 			due = len(prune.Steps) > 0
 		} else {
 			for i := range steps {
 				for _, part := range steps[i].Ranks {
-					c.hold(part, tiers.CopyTarget(part, able.give, able.hold, gang, wanted), pb.Tier_TIER_UNSPECIFIED)
+					c.hold(part, pb.Tier_TIER_UNSPECIFIED, tiers.CopyTarget(part, able.give, able.hold, gang, wanted))
 				}
 			}
 			due = c.prunes(last, steps, able)
@@ -237,11 +237,19 @@ func (c *Controller) nodesOf(j *pb.Job) (ids []string) {
 	return ids
 }
 
+// nodesOfSpares gives the nodes on which the spares of a gang wait.
+func (c *Controller) nodesOfSpares(gang *pb.Job) (ids []string) {
+	for _, id := range gang.GetStandby().GetSpares() {
+		ids = append(ids, c.nodesOf(c.st.Job(id))...)
+	}
+	return ids
+}
+
 // copyTiers carries out the plan for a job that saves in memory, and gives the steps that are to be forgotten.
 func (c *Controller) copyTiers(scene tiers.Scene) []*pb.ResumePoint {
 	plan, k := tiers.Decide(scene), &c.contentCopies
 	for _, o := range plan.Orders {
-		c.hold(o.Part, o.Copy, o.Tier)
+		c.hold(o.Part, o.Tier, o.Copies...)
 	}
 	if at := c.now + plan.Within; plan.Within > 0 && (k.again == 0 || at < k.again) {
 		k.again = at
@@ -249,11 +257,13 @@ func (c *Controller) copyTiers(scene tiers.Scene) []*pb.ResumePoint {
 	return plan.Forget
 }
 
-// hold adds what a checkpoint means to the nodes that hold it, and to the one that is to hold another copy.
-func (c *Controller) hold(part *pb.Checkpoint, target string, tier pb.Tier) {
+// hold adds what a checkpoint means to the nodes that hold it, and to those that are to hold another copy.
+func (c *Controller) hold(part *pb.Checkpoint, tier pb.Tier, targets ...string) {
 	k := &c.contentCopies
-	if target != "" {
-		k.by[target] = append(k.by[target], &pb.Holding{Checkpoint: part, Sources: c.sources(part, target), Tier: tier})
+	for _, target := range targets {
+		if target != "" {
+			k.by[target] = append(k.by[target], &pb.Holding{Checkpoint: part, Sources: c.sources(part, target), Tier: tier})
+		}
 	}
 	for _, id := range part.NodeIds {
 		k.by[id] = append(k.by[id], &pb.Holding{Checkpoint: part, Held: true, Sources: c.sources(part, id), Tier: tier})

@@ -7,13 +7,13 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// holdersMax is how many nodes are known to hold one checkpoint.
-const holdersMax = 16
+// HoldersMax is how many nodes are known to hold one checkpoint.
+const HoldersMax = 16
 
 // Held gives the record of a checkpoint after a node has said that it holds it, in memory alone or on its disk; nil: it stays as it is.
 func Held(have *pb.Checkpoint, node string, inMemory bool) *pb.Checkpoint {
 	known := slices.Contains(have.NodeIds, node)
-	if known && slices.Contains(have.MemoryNodeIds, node) == inMemory || !known && len(have.NodeIds) >= holdersMax {
+	if known && slices.Contains(have.MemoryNodeIds, node) == inMemory || !known && len(have.NodeIds) >= HoldersMax {
 		return nil
 	}
 	next := Lost(have, node)

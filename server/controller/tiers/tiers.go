@@ -30,6 +30,7 @@ type Scene struct {
 	NowMS   int64
 	Copies  int      // nodes that should hold each part
 	Gang    []string // nodes on which it runs
+	Spares  []string // nodes on which its spares wait
 	Give    []string // nodes that answer, ascending
 	Hold    []string // those of them that are not drained: copies that count are there
 	Node    func(id string) *pb.Node
@@ -37,9 +38,9 @@ type Scene struct {
 
 // Order says how the nodes that hold a part of a step keep it.
 type Order struct {
-	Part *pb.Checkpoint
-	Tier pb.Tier
-	Copy string // one more node that is to hold it; empty: none
+	Part   *pb.Checkpoint
+	Tier   pb.Tier
+	Copies []string // more nodes that are to hold it
 }
 
 // Plan is what is to become of a job's steps.
@@ -58,7 +59,7 @@ func AsItLies(part *pb.Checkpoint) pb.Tier {
 }
 
 // fate is what is wanted of one step.
-type fate struct{ memory, disk, copied bool }
+type fate struct{ memory, disk, copied, ahead bool }
 
 // planner works out one plan.
 type planner struct {
@@ -106,7 +107,7 @@ func (p *planner) past(ms int64) bool {
 func (p *planner) want(s *state.SavedStep, f fate) {
 	if s != nil {
 		had := p.fates[s]
-		p.fates[s] = fate{memory: had.memory || f.memory, disk: had.disk || f.disk, copied: had.copied || f.copied}
+		p.fates[s] = fate{memory: had.memory || f.memory, disk: had.disk || f.disk, copied: had.copied || f.copied, ahead: had.ahead || f.ahead}
 	}
 }
 
@@ -157,6 +158,26 @@ func (p *planner) keepTwice(rests bool) {
 	if next != nil && !rests {
 		p.want(next, fate{memory: !written(next), copied: true})
 	}
+	if next == nil && !rests { // the copy that outlives a host has the links first
+		p.want(safe, fate{ahead: true})
+	}
+}
+
+// readers gives the nodes that lack a part which every rank would go on from, as where rank 0 saves for all. They get it now, so that no
+// restart waits for it. That asks no more of each than a gang does of which every rank saves: one part for each step. A gang too wide for
+// the record of holders gets nothing, for it would wait for its last node all the same.
+func (p *planner) readers(s *state.SavedStep, part *pb.Checkpoint) []string {
+	if len(s.Needed) != 1 || s.Needed[0] != part.Rank || p.Copies < 2 {
+		return nil
+	}
+	ids := slices.DeleteFunc(slices.Concat(p.Gang, p.Spares), func(id string) bool {
+		return slices.Contains(part.NodeIds, id) || Among([]string{id}, p.Hold) == 0
+	})
+	slices.Sort(ids)
+	if ids = slices.Compact(ids); len(ids)+len(part.NodeIds) > retention.HoldersMax {
+		return nil
+	}
+	return ids
 }
 
 // after gives the newest usable step that is done, and the one to do next: the first that was saved gapMS after it, or the newest once
@@ -192,7 +213,11 @@ func (p *planner) plan() Plan {
 				if near == nil {
 					near = newPeers(p.Scene)
 				}
-				o.Copy = near.of(part)
+				if id := near.of(part); id != "" {
+					o.Copies = []string{id}
+				}
+			} else if f.ahead {
+				o.Copies = p.readers(s, part)
 			}
 			out.Orders = append(out.Orders, o)
 		}

@@ -35,8 +35,10 @@ func (w *world) obey(copies bool) Plan {
 	plan := Decide(w.Scene)
 	for i, o := range plan.Orders {
 		part := o.Part
-		if o.Copy != "" && copies {
-			part, w.sent = retention.Held(part, o.Copy, true), append(w.sent, part.Step)
+		for _, id := range o.Copies {
+			if copies {
+				part, w.sent = retention.Held(part, id, true), append(w.sent, part.Step)
+			}
 		}
 		if o.Tier != pb.Tier_TIER_MEMORY && len(part.MemoryNodeIds) > 0 {
 			part = state.CopyCheckpoint(part)
@@ -146,6 +148,34 @@ func TestWhatALostHostHeldIsCopiedAgain(t *testing.T) {
 	w.Give, w.Hold = []string{"b", "c"}, []string{"b", "c"}
 	w.train(1000, 1)
 	w.is(t, "4 memory [a], 2 memory [a b c]")
+}
+
+// TestWhatAllRanksReadGoesAhead: a step that one rank has saved for all goes to its peer first, then to all that would wait for it.
+func TestWhatAllRanksReadGoesAhead(t *testing.T) {
+	wide := strings.Fields("a b c d e f g h i j k l m n o p q")
+	for _, c := range []struct {
+		name   string
+		change func(*world)
+		want   string
+	}{
+		{"gang and spare", func(*world) {}, "[a b c e]"},
+		{"a drained node", func(w *world) { w.Hold = []string{"a", "b", "d", "e"} }, "[a b e]"},
+		{"copies: 1", func(w *world) { w.Copies = 1 }, "[a]"},
+		{"too wide", func(w *world) { w.Gang, w.Give, w.Hold = wide, wide, wide }, "[a b]"},
+		{"another rank has a part of its own", func(w *world) { w.Steps[0].Needed = []int32{0, 1} }, "[a b]"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			w := newWorld()
+			w.Gang, w.Spares, w.Give, w.Hold = []string{"a", "b", "c", "c"}, []string{"e"}, wide[:5], wide[:5]
+			w.save()
+			c.change(w)
+			if w.obey(true); len(w.sent) > 1 {
+				t.Errorf("the peer shares the links with %d others", len(w.sent)-1)
+			}
+			w.obey(true)
+			w.is(t, "0 memory "+c.want)
+		})
+	}
 }
 
 // TestPeers: each node of a gang holds the copy of one other, of another rack where there is one.

@@ -87,6 +87,7 @@ func (st story) report() string {
 	longer, percent := st.saving()
 	fmt.Fprintf(&b, "  steps that count: %.1f %% of %v\n", 100*float64(parts[goodput.Counting])/float64(held), (time.Duration(held) * time.Millisecond).Round(time.Second))
 	fmt.Fprintf(&b, "  a step with a save takes %.3f s longer: %.2f %% of the time\n", longer.Seconds(), percent)
+	fmt.Fprintf(&b, "  a save is on a second host after %.2f s (median of %d)\n", middle(st.copies).Seconds(), len(st.copies))
 	return b.String()
 }
 

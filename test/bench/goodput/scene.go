@@ -21,7 +21,8 @@ type story struct {
 	stateMiB int
 	met      []encounter
 	steps    []training.Line
-	load     string // of the machine, at its end
+	copies   []time.Duration // from each save until a second host had it
+	load     string          // of the machine, at its end
 }
 
 // encounter is a failure that the training has met.
@@ -48,6 +49,11 @@ func goThrough(ctx context.Context, s setup, save time.Duration, stateMiB int, f
 	if err != nil {
 		return st, err
 	}
+	watched, err := c.watchCopies(ctx)
+	if err != nil {
+		return st, err
+	}
+	defer func() { st.copies = watched() }()
 	for i, f := range failures {
 		// By the golden ratio the failures of each kind are spread evenly over the time between two saves.
 		_, phase := math.Modf(float64(i+1) * math.Phi)

@@ -37,10 +37,16 @@ func replaces(spec *pb.JobSpec, save time.Duration) {
 	spec.OnFailure = pb.OnFailure_ON_FAILURE_REPLACE
 }
 
+func hasSpare(spec *pb.JobSpec, save time.Duration) {
+	replaces(spec, save)
+	spec.Spares = 1
+}
+
 // chosen gives the setups that the options ask for.
 func (o options) chosen(ctx context.Context) ([]setup, error) {
 	all := []setup{{model.Restart, o.bin, "this tree with hung_after: 10s, lease: act, checkpoints in memory", restarts},
-		{model.Replace, o.bin, "this tree with hung_after: 10s, lease: act, checkpoints in memory, on_failure: replace", replaces}}
+		{model.Replace, o.bin, "this tree with hung_after: 10s, lease: act, checkpoints in memory, on_failure: replace", replaces},
+		{model.Spare, o.bin, "this tree with hung_after: 10s, lease: act, checkpoints in memory, on_failure: replace, spares: 1", hasSpare}}
 	if o.base != "" {
 		folder, err := earlier(ctx, o.base)
 		if err != nil {
@@ -55,7 +61,7 @@ func (o options) chosen(ctx context.Context) ([]setup, error) {
 	for name := range strings.SplitSeq(o.setups, ",") {
 		i := slices.IndexFunc(all, func(s setup) bool { return s.name == name })
 		if i < 0 {
-			return nil, fmt.Errorf("-setups: there is no %q; there are restart, replace and, with -base, release", name)
+			return nil, fmt.Errorf("-setups: there is no %q; there are restart, replace, spare and, with -base, release", name)
 		}
 		chosen = append(chosen, all[i])
 	}

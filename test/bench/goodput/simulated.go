@@ -87,12 +87,17 @@ func record(st story) error {
 	if err != nil {
 		return err
 	}
-	for _, kind := range kinds {
-		if c := st.costOf(kind.name); c.stood > 0 {
-			how := fmt.Sprintf("median of %d, %s, %d cores at load %s: %s", c.times, time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), st.load, st.setup.says)
-			parts = parts.With(model.Part{Setup: st.setup.name, Failure: kind.name, StateMiB: st.stateMiB, Seconds: c.stood.Seconds(), How: how})
+	add := func(what string, took time.Duration, times int) {
+		if took > 0 {
+			how := fmt.Sprintf("median of %d, %s, %d cores at load %s: %s", times, time.Now().UTC().Format(time.DateOnly), runtime.NumCPU(), st.load, st.setup.says)
+			parts = parts.With(model.Part{Setup: st.setup.name, Failure: what, StateMiB: st.stateMiB, Seconds: took.Seconds(), How: how})
 		}
 	}
+	for _, kind := range kinds {
+		c := st.costOf(kind.name)
+		add(kind.name, c.stood, c.times)
+	}
+	add(model.Copy, middle(st.copies), len(st.copies))
 	return os.WriteFile(path, []byte(parts.String()), 0o644)
 }
 

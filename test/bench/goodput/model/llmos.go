@@ -22,7 +22,7 @@ var steps = []step{
 	}},
 	{"checkpoint: {memory: 30s}", func(s *System, m *asker, size Size) {
 		s.Stands[Process] = m.seconds(Restart, "device error", SmallState) + size.Leader
-		s.Restore = stateMoves(m, Restart, size)
+		s.Restore = stateMoves(m, size)
 		s.SaveEvery, s.SafeAfter = memoryEvery, s.Restore // a copy takes as long to go as to come back
 	}},
 	{"hung_after: 30s", func(s *System, m *asker, size Size) { s.Stands[Hang] = hangEnds(m, Restart, size) }},
@@ -30,23 +30,25 @@ var steps = []step{
 		s.Stands[Silence] = m.seconds(Restart, "host silent", SmallState) + size.Leader
 	}},
 	{"on_failure: replace, and hosts that stand by", func(s *System, m *asker, size Size) {
-		s.Stands[Process] = m.seconds(Replace, "device error", SmallState) + size.Leader
-		s.Stands[Silence] = m.seconds(Replace, "host silent", SmallState) + size.Leader
-		s.Restore = stateMoves(m, Replace, size)
-		s.SafeAfter = s.Restore
-		s.Stands[Hang], s.Spares = hangEnds(m, Replace, size), size.SpareHosts()*HostDevices
+		keeps(s, m, Replace, size)
+		s.Spares = size.SpareHosts() * HostDevices
+	}},
+	{"spares, which warm up before they wait", func(s *System, m *asker, size Size) {
+		keeps(s, m, Spare, size)
+		s.Start = makeGroups
 	}},
 }
 
-// warm is the last step where a process that has computed before takes the lost rank's place. Nothing of that is measured.
-func warm(s System) System {
-	s.Start = makeGroups
-	return s
+// keeps has a training stand as long as one of a setup did whose processes are kept.
+func keeps(s *System, m *asker, setup string, size Size) {
+	s.Stands[Process] = m.seconds(setup, "device error", SmallState) + size.Leader
+	s.Stands[Silence] = m.seconds(setup, "host silent", SmallState) + size.Leader
+	s.Stands[Hang] = hangEnds(m, setup, size)
 }
 
-// stateMoves takes all of a recovery with 1 GiB for the time of each GiB that a host has.
-func stateMoves(m *asker, setup string, size Size) float64 {
-	return m.seconds(setup, "host killed", LargeState) * stateGiB / float64(size.Hosts())
+// stateMoves gives how long a host's part of the state takes to another, at the pace at which 1 GiB was summed and sent.
+func stateMoves(m *asker, size Size) float64 {
+	return m.seconds(Restart, Copy, LargeState) * stateGiB / float64(size.Hosts())
 }
 
 func hangEnds(m *asker, setup string, size Size) float64 {
@@ -60,6 +62,9 @@ type doubt struct {
 }
 
 var doubts = []doubt{
+	{"llmos itself takes no time at all", func(s *System, _ *Scene) {
+		s.Stands, s.Restore, s.SafeAfter = [kinds]float64{Hang: hangSteps * stepSeconds}, 0, 0
+	}},
 	{"groups are made in 20 s, TrainMover's whole stop", func(s *System, _ *Scene) { s.Start = 20 }},
 	{"groups take twice as long", func(s *System, _ *Scene) { s.Start += makeGroups }},
 	{"state moves at 5 GiB/s, as between GPU hosts", func(s *System, c *Scene) {

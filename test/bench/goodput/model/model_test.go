@@ -71,7 +71,7 @@ func TestPrintSaysWhatIsNotSo(t *testing.T) {
 			for _, failure := range []string{"device error", "host silent", "rank hung"} {
 				parts = parts.With(Part{setup, failure, SmallState, 100, "made up"})
 			}
-			parts = parts.With(Part{setup, "host killed", LargeState, 1, "made up"})
+			parts = parts.With(Part{setup, Copy, LargeState, 1, "made up"})
 		}
 		var b strings.Builder
 		Print(&b, parts, []Size{{Scene: Llama(llamaDevices), Target: 98.8}})
@@ -80,7 +80,7 @@ func TestPrintSaysWhatIsNotSo(t *testing.T) {
 	if text := printed(Release, Restart); !strings.Contains(text, `nobody has measured "device error" with 64 MiB in the setup replace`) || strings.Contains(text, "The target") {
 		t.Error(text)
 	}
-	if text := printed(Replace); !strings.Contains(text, "The target of 98.8 % is missed by") {
+	if text := printed(Replace, Spare); !strings.Contains(text, "The target of 98.8 % is missed by") {
 		t.Error(text)
 	}
 	if p := (published{goodput: 97}); !p.met(97.9) || p.met(98.1) || p.met(95.9) || (published{}).met(0.5) {

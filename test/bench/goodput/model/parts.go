@@ -14,6 +14,7 @@ const (
 	Release = "release" // an earlier program, with a job file that says nothing of failures
 	Restart = "restart" // this one, with hung_after, checkpoints in memory and a lease that acts
 	Replace = "replace" // and only lost ranks are replaced
+	Spare   = "spare"   // and a spare waits
 )
 
 // The sizes of state, in MiB, with which the model's parts are measured, and the job's hung_after in seconds.
@@ -22,6 +23,9 @@ const (
 	LargeState = 1024
 	HungAfter  = 10
 )
+
+// Copy stands in the place of a failure, for the time from a save until a second host has it.
+const Copy = "none: a copy"
 
 // Part is how long a training stood after a kind of failure.
 type Part struct {

@@ -35,10 +35,7 @@ func printSize(w io.Writer, measured *asker, size Size) {
 		}
 		goodput = printRow(w, step.name, s, size.Scene, goodput)
 	}
-	fmt.Fprintf(w, "  The target of %.1f %% is %s. Not measured:\n", size.Target, size.verdict(goodput))
-	s = warm(s)
-	goodput = printRow(w, "if spares have had their slow steps before", s, size.Scene, goodput)
-	fmt.Fprintf(w, "  Then it is %s. That line again, if also\n", size.verdict(goodput))
+	fmt.Fprintf(w, "  The target of %.1f %% is %s. The last line again, if\n", size.Target, size.verdict(goodput))
 	for _, d := range doubts {
 		other, scene := s, size.Scene
 		d.change(&other, &scene)

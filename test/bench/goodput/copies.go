@@ -1,0 +1,40 @@
+package main
+
+import (
+	"context"
+	"time"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+const copiesLooks = 50 * time.Millisecond
+
+// watchCopies notes how long each checkpoint takes from the script's rename until a second host has it, summed and sent. The function that
+// it gives ends that.
+func (c *cluster) watchCopies(ctx context.Context) (end func() []time.Duration, err error) {
+	cl, err := c.Client()
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	done := make(chan []time.Duration, 1)
+	go func() {
+		defer cl.Close()
+		var took []time.Duration
+		for newest := int64(0); ; {
+			list, _ := cl.ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: "training"}) // the next look makes up for it
+			for _, step := range list.GetCheckpoints() {
+				if len(step.NodeNames) > 1 && step.SavedMs > newest {
+					newest, took = step.SavedMs, append(took, time.Since(time.UnixMilli(step.SavedMs)))
+				}
+			}
+			select {
+			case <-ctx.Done():
+				done <- took
+				return
+			case <-time.After(copiesLooks):
+			}
+		}
+	}()
+	return func() []time.Duration { cancel(); return <-done }, nil
+}
