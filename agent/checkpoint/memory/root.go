@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -16,7 +17,11 @@ import (
 // Place is the tmpfs that hosts have for such things. /run is one too, and has a tenth of the memory where this has half.
 const Place = "/dev/shm"
 
-const rootPrefix = "llmos-checkpoints-"
+const (
+	rootPrefix = "llmos-checkpoints-"
+	mountsLink = "mounts"  // in an agent's folder: names the mount namespace in which its owner link means something
+	unseenFor  = time.Hour // without a change, after which the folder of another namespace counts as left
+)
 
 // root is the folder of one agent in a tmpfs, locked while the agent runs.
 type root struct {
@@ -45,7 +50,8 @@ func makeRoot(place, link string) (*root, error) {
 		return nil, errors.Join(fmt.Errorf("%s cannot be locked", dir), os.Remove(dir))
 	}
 	_ = os.Remove(link) // to what has gone with the host's last start
-	if err := cmp.Or(os.Chmod(dir, 0o711), os.Symlink(dir, link), os.Symlink(link, filepath.Join(dir, ownerLink))); err != nil {
+	if err := cmp.Or(os.Chmod(dir, 0o711), os.Symlink(dir, link), os.Symlink(mounts(), filepath.Join(dir, mountsLink)),
+		os.Symlink(link, filepath.Join(dir, ownerLink))); err != nil {
 		r.remove(link)
 		return nil, err
 	}
@@ -98,12 +104,34 @@ func owned(dir string) bool {
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
+// mounts names this process's view of the file systems.
+func mounts() string {
+	name, _ := os.Readlink("/proc/self/ns/mnt")
+	return cmp.Or(name, "unknown")
+}
+
+// usedElsewhere reports whether a folder is of an agent whose data folder cannot be seen from here, as in another container, and has changed
+// lately: that agent may be starting again, while its tasks go on saving.
+func usedElsewhere(dir string) (used bool) {
+	if theirs, err := os.Readlink(filepath.Join(dir, mountsLink)); err != nil || theirs == mounts() {
+		return false
+	}
+	_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error { // what cannot be read says nothing
+		if info, err := os.Lstat(path); err == nil && time.Since(info.ModTime()) < unseenFor {
+			used = true
+			return fs.SkipAll
+		}
+		return nil
+	})
+	return used
+}
+
 // clearOrphans removes the folders of this user's agents that do not run and whose data folders have gone.
 func clearOrphans(place string) {
 	place, _ = filepath.EvalSymlinks(place)
 	dirs, _ := filepath.Glob(filepath.Join(place, rootPrefix+"*", ownerLink)) // without that link it is only just being made
 	for _, dir := range dirs {
-		if dir = filepath.Dir(dir); owned(dir) {
+		if dir = filepath.Dir(dir); owned(dir) || usedElsewhere(dir) {
 			continue
 		}
 		if r := lockRoot(dir); r != nil {
