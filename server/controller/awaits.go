@@ -56,6 +56,9 @@ func (c *Controller) awaits(j *pb.Job) *awaited {
 			break
 		}
 	}
+	if saver := c.st.Attempt(j.Id, newest.Epoch); w.older != nil && saver.GetResume().GetStep() == w.older.Step {
+		since = max(since, saver.GetPlacedMs()) // until then the job stood, or did what was lost already
+	}
 	w.untilMS = max(j.ReadyMs, last.EndedMs) + min(max(newest.RegisteredMS()-since, 0), awaitMax.Milliseconds())
 	// What lay in the memory of a host that is gone is most likely gone too, and the job has said how much it can lose.
 	if w.untilMS <= c.wallMS() || newest.RegisteredMS()-since < 2*j.Spec.GetCheckpoint().GetMemoryEveryMs() {
