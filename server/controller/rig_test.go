@@ -271,6 +271,8 @@ func submit(t testing.TB, words []string) *pb.Command {
 			spec.LostAfterMs = n
 		case "replace":
 			spec.OnFailure = pb.OnFailure_ON_FAILURE_REPLACE
+		case "spares":
+			spec.Spares = int32(n)
 		case "retries":
 			spec.Retries = int32(n)
 		case "keep":
