@@ -51,7 +51,7 @@ func Assumptions() []string {
 		fmt.Sprintf("A start takes %.0f s to read from storage, %.0f s to make the groups and %.0f s for the first, slow steps, at both sizes. These are TrainMover's figures "+
 			"for 8,192 GPUs (arXiv 2412.12636) at second hand: its text was not read.", loadFromStorage, makeGroups, warmUp),
 		"Processes that are kept make all their groups again. The one that replaces a lost rank has its slow steps, and all wait for it, " +
-			"unless it is a spare: its script has had them on made-up samples before it waits.",
+			"unless it is a spare: its script has had them on made-up samples before it waits. After a hang no process is kept.",
 		fmt.Sprintf("The state is %.0f GiB, 405 billion parameters of 14 bytes, evenly on all hosts. It moves as slowly as it was measured to.", stateGiB),
 		fmt.Sprintf("Checkpoints go to storage every %d s, or to a peer's memory every %d s. Either takes %.1f %% of the time, which needs a script that saves behind its steps.",
 			diskEvery, memoryEvery, 100*savingShare),

@@ -36,6 +36,7 @@ var steps = []step{
 	{"spares, which warm up before they wait", func(s *System, m *asker, size Size) {
 		keeps(s, m, Spare, size)
 		s.Start = makeGroups
+		s.Stands[Hang] += warmUp // after a hang all processes begin anew
 	}},
 }
 
@@ -63,7 +64,7 @@ type doubt struct {
 
 var doubts = []doubt{
 	{"llmos itself takes no time at all", func(s *System, _ *Scene) {
-		s.Stands, s.Restore, s.SafeAfter = [kinds]float64{Hang: hangSteps * stepSeconds}, 0, 0
+		s.Stands, s.Restore, s.SafeAfter = [kinds]float64{Hang: hangSteps*stepSeconds + warmUp}, 0, 0
 	}},
 	{"groups are made in 20 s, TrainMover's whole stop", func(s *System, _ *Scene) { s.Start = 20 }},
 	{"groups take twice as long", func(s *System, _ *Scene) { s.Start += makeGroups }},
