@@ -13,7 +13,7 @@ func (v *supervisor) askToStop(t *task) {
 		t.handle.StopHung()
 		return
 	}
-	if cause := attempt.GetCauseTask(); cause != "" && cause != t.id() {
+	if cause := attempt.GetCauseTask(); cause != "" && cause != t.id() && !attempt.GetPreempted() {
 		t.handle.StopBereft()
 		return
 	}

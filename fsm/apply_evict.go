@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -9,24 +10,6 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// forOthers are the evictions that a job which may not be preempted is spared.
-var forOthers = map[pb.EvictionKind]bool{
-	pb.EvictionKind_EVICTION_KIND_PRIORITY: true,
-	pb.EvictionKind_EVICTION_KIND_RECLAIM:  true,
-	pb.EvictionKind_EVICTION_KIND_FAIR:     true,
-}
-
-// evictionWords say in a sentence why an attempt was ended.
-var evictionWords = map[pb.EvictionKind]string{
-	pb.EvictionKind_EVICTION_KIND_PRIORITY: "preempted by a higher priority",
-	pb.EvictionKind_EVICTION_KIND_RECLAIM:  "preempted: a queue took back its quota",
-	pb.EvictionKind_EVICTION_KIND_RESIZE:   "stopped to run with another number of tasks",
-	pb.EvictionKind_EVICTION_KIND_DRAIN:    "stopped because its node is drained or reserved",
-	pb.EvictionKind_EVICTION_KIND_FAIR:     "preempted: its turn was over",
-	pb.EvictionKind_EVICTION_KIND_FORECAST: "stopped before it ran out of memory or disk",
-	pb.EvictionKind_EVICTION_KIND_HUNG:     "stopped because it hung",
-}
-
 // evict ends a live attempt whole. Its tasks are stopped with their grace; when the last has ended
 // its job waits again.
 func (a *applier) evict(e *pb.Eviction) *pb.Fault {
@@ -34,7 +17,7 @@ func (a *applier) evict(e *pb.Eviction) *pb.Fault {
 	if job == nil {
 		return state.Refuse(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "plan again", "there is no job %q", cut(e.GetJobId()))
 	}
-	words := evictionWords[e.Kind]
+	words := state.EvictionWords(e.Kind)
 	if words == "" {
 		return invalid("kind", "%d is no reason to end an attempt", e.Kind)
 	}
@@ -47,7 +30,7 @@ func (a *applier) evict(e *pb.Eviction) *pb.Fault {
 		return state.Refuse(pb.ErrorKind_ERROR_KIND_CONFLICT, "plan again", "attempt %d of job %s is %s already", e.Epoch, job.Id,
 			state.Word(attempt.State))
 	}
-	if job.Spec.NoPreempt && forOthers[e.Kind] {
+	if job.Spec.NoPreempt && state.EvictsForOthers(e.Kind) {
 		return state.Refuse(pb.ErrorKind_ERROR_KIND_CONFLICT, "choose another job", "job %s may not be stopped for another one", job.Id)
 	}
 	if e.ForJob != "" && e.ForJob != job.Id {
@@ -60,7 +43,7 @@ func (a *applier) evict(e *pb.Eviction) *pb.Fault {
 	if e.Reason != "" {
 		words += ": " + e.Reason
 	}
-	if f := a.endAttempt(attempt, ending{cause: words, eviction: e}); f != nil {
+	if f := a.endEvicted(attempt, words, e); f != nil {
 		return f
 	}
 	kind := "job.preempted"
@@ -69,6 +52,15 @@ func (a *applier) evict(e *pb.Eviction) *pb.Fault {
 	}
 	a.event(kind, job.Id, "", "", "attempt %d is %s", e.Epoch, cut(words))
 	return nil
+}
+
+// endEvicted ends an attempt for an eviction, and has its job avoid the node of the task that is to blame for it, if one is.
+func (a *applier) endEvicted(attempt *pb.Attempt, cause string, e *pb.Eviction) *pb.Fault {
+	task := a.txn.Task(e.TaskId)
+	if task.GetJobId() != attempt.JobId || task.GetEpoch() != attempt.Epoch {
+		return a.endAttempt(attempt, ending{cause: cause, eviction: e})
+	}
+	return cmp.Or(a.endAttempt(attempt, ending{cause: cause, task: task, eviction: e}), a.avoid(task.JobId, task.NodeId, task.Epoch))
 }
 
 // requeueEvicted makes an evicted job wait at its old place, with all its retries; the job is the

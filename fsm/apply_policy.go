@@ -91,14 +91,15 @@ func policyWord(p protoreflect.Message, f protoreflect.FieldDescriptor) string {
 }
 
 // avoid makes a job avoid the node on which its task failed by itself, for a while. The nodes of an attempt that has saved a step
-// are good, and elsewhere the next one would first have to fetch it.
+// are good, and elsewhere the next one would first have to fetch it, unless one of them is why it was evicted.
 func (a *applier) avoid(jobID, nodeID string, epoch uint64) *pb.Fault {
 	forMS := a.txn.SchedulerConfig().AvoidMs
 	if forMS == 0 {
 		forMS = avoidMSDefault
 	}
-	saved := a.version() >= versionPauses && a.txn.Job(jobID).GetSavedMs() > a.txn.Attempt(jobID, epoch).GetPlacedMs()
-	if forMS < 0 || saved || !a.keepsTimes() {
+	attempt := a.txn.Attempt(jobID, epoch)
+	saved := a.version() >= versionPauses && a.txn.Job(jobID).GetSavedMs() > attempt.GetPlacedMs()
+	if forMS < 0 || saved && attempt.GetEviction() != pb.EvictionKind_EVICTION_KIND_SLOW || !a.keepsTimes() {
 		return nil
 	}
 	next := state.CopyJob(a.txn.Job(jobID))

@@ -60,7 +60,8 @@ func planCommand(w words) *pb.Command {
 		switch part.arg(0) {
 		case "evict":
 			plan.Evictions = append(plan.Evictions, &pb.Eviction{JobId: part.arg(1), Epoch: uint64(part.number("", 0, part.arg(2))),
-				Kind: pb.EvictionKind(pb.EvictionKind_value["EVICTION_KIND_"+part.arg(3)]), ForJob: part.set["for"], Reason: part.set["reason"]})
+				Kind: pb.EvictionKind(pb.EvictionKind_value["EVICTION_KIND_"+part.arg(3)]), ForJob: part.set["for"], Reason: part.set["reason"],
+				TaskId: part.set["task"]})
 		case "claim":
 			plan.Claims = append(plan.Claims, claimOf(part))
 		default:

@@ -110,12 +110,16 @@ func (d *due) jobs() {
 // soon be killed for its memory.
 func (d *due) evictions() {
 	plan := &pb.ApplyPlan{}
-	evict := func(e *jobEntry, kind pb.EvictionKind, reason string) {
+	evictFor := func(e *jobEntry, why *pb.Eviction) {
 		if e == nil || e.attempt.GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE || e.job.StopRequested || d.evicted[e.job.Id] {
 			return
 		}
 		d.evicted[e.job.Id] = true
-		plan.Evictions = append(plan.Evictions, &pb.Eviction{JobId: e.job.Id, Epoch: e.job.Epoch, Kind: kind, Reason: reason})
+		why.JobId, why.Epoch = e.job.Id, e.job.Epoch
+		plan.Evictions = append(plan.Evictions, why)
+	}
+	evict := func(e *jobEntry, kind pb.EvictionKind, reason string) {
+		evictFor(e, &pb.Eviction{Kind: kind, Reason: reason})
 	}
 	for _, e := range d.c.world.order {
 		drain := e.node.Drain
@@ -130,6 +134,9 @@ func (d *due) evictions() {
 		d.commands = append(d.commands, e.hang.Remarks()...)
 		if why := e.hang.Hung(e.job.Epoch); why != "" {
 			evict(e, pb.EvictionKind_EVICTION_KIND_HUNG, why)
+		}
+		if task, why := e.hang.Slow(e.job.Epoch); task != "" {
+			evictFor(e, &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_SLOW, Reason: why, TaskId: task})
 		}
 		if e.demand != nil && e.demand.alarm != "" && e.demand.epoch == e.job.Epoch {
 			evict(e, pb.EvictionKind_EVICTION_KIND_FORECAST, e.demand.alarm)

@@ -1,5 +1,5 @@
 // Package hang says of a running attempt whether it hangs or has a straggler, because of which rank, and why. It is told what nodes say
-// of their tasks. It is pure; package controller asks it, and stops what has hung for as long as its job allows.
+// of their tasks. It is pure; package controller asks it, and stops what has hung or been held up for as long as its job allows.
 //
 // The witness of a standstill is the node of the lowest rank that tells steps, by its own clock: a node that cannot be heard proves
 // nothing. A standstill is no hang while a debugger holds a rank, while one has said that it saves or evaluates, while one reads or
@@ -66,7 +66,7 @@ type Now struct {
 	WallMS int64
 }
 
-// Note takes in what a node says of a task of the newest attempt. true: there is something new for Hung or Remarks.
+// Note takes in what a node says of a task of the newest attempt. true: there is something new for Hung, Slow or Remarks.
 func (w *Watch) Note(st *state.State, t *pb.Task, p *pb.Progress, now Now) bool {
 	if w.epoch != t.Epoch {
 		*w = Watch{epoch: t.Epoch}
@@ -89,7 +89,8 @@ func (w *Watch) Note(st *state.State, t *pb.Task, p *pb.Progress, now Now) bool 
 	}
 	w.judge(st, t, p.Sample.TimeMs, now)
 	w.compare(st, t, now.Own)
-	return w.hung != "" || len(w.remarks) > 0
+	w.leave(st, t.JobId)
+	return w.hung != "" || w.slow.left != "" || len(w.remarks) > 0
 }
 
 func (w *Watch) rank(n int32) *rank {
@@ -228,7 +229,7 @@ func (w *Watch) Explain(j *pb.Job) *pb.Explanation {
 	case w.standing != "":
 		return &pb.Explanation{Reason: w.standing}
 	case w.slow.sentence != "":
-		return &pb.Explanation{Reason: w.slow.sentence, Remedy: "llmos drain has the job go on without that node"}
+		return &pb.Explanation{Reason: w.slow.sentence, Remedy: w.slow.remedy(j)}
 	}
 	return nil
 }

@@ -29,30 +29,50 @@ type gang struct {
 	step    int64
 	toldMS  int64
 	remarks []string
+	epoch   uint64
 }
 
 func newGang(t *testing.T, hungAfter time.Duration) *gang {
+	return newGangOf(t, &pb.JobSpec{HungAfterMs: hungAfter.Milliseconds()})
+}
+
+// newGangOf completes a spec that says what is to be done about failures.
+func newGangOf(t *testing.T, spec *pb.JobSpec) *gang {
 	g := &gang{t: t, log: fsm.New(), now: time.Minute, doing: [4]pb.Doing{waiting, waiting, waiting, waiting}}
 	g.apply(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: "c-1", StateVersion: fsm.StateVersion}}}})
-	placed := &pb.GangPlacement{JobId: "train-1", Epoch: 1}
-	for i := range 4 {
+	for i := range 5 {
 		id := fmt.Sprint("n-", i)
 		g.apply(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: id, Name: id, Addr: id + ":7301",
 			CpuMilli: 4000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20009}}}})
-		placed.Tasks = append(placed.Tasks, &pb.TaskPlacement{NodeId: id})
 	}
-	placed.Tasks[0].Ports = []int32{20000}
-	g.apply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: "r", User: "u", Spec: &pb.JobSpec{Name: "train", Kind: pb.JobKind_JOB_KIND_BATCH,
-		HungAfterMs: hungAfter.Milliseconds(), Roles: []*pb.RoleSpec{{Name: "w", Count: 4, Command: []string{"x"}, Resources: &pb.Resources{}}}}}}})
-	g.apply(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{placed}}}})
-	for i := range 4 {
-		g.apply(&pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: &pb.ReportTasks{NodeId: fmt.Sprint("n-", i),
-			Reports: []*pb.TaskReport{{TaskId: taskID(i), Epoch: 1, State: pb.TaskState_TASK_STATE_RUNNING}}}}})
-	}
+	spec.Name, spec.Kind = "train", pb.JobKind_JOB_KIND_BATCH
+	spec.Roles = []*pb.RoleSpec{{Name: "w", Count: 4, Command: []string{"x"}, Resources: &pb.Resources{}}}
+	g.apply(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: "r", User: "u", Spec: spec}}})
+	g.begin("n-0", "n-1", "n-2", "n-3")
 	return g
 }
 
-func taskID(rank int) string { return fmt.Sprint("train-1.e1.r", rank) }
+// begin has the next attempt run on these nodes.
+func (g *gang) begin(nodes ...string) {
+	g.epoch++
+	placed := &pb.GangPlacement{JobId: "train-1", Epoch: g.epoch}
+	for _, id := range nodes {
+		placed.Tasks = append(placed.Tasks, &pb.TaskPlacement{NodeId: id})
+	}
+	placed.Tasks[0].Ports = []int32{20000}
+	g.apply(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{placed}}}})
+	g.report(pb.TaskState_TASK_STATE_RUNNING)
+}
+
+// report has all ranks' nodes tell the same of them.
+func (g *gang) report(is pb.TaskState) {
+	for i := range 4 {
+		g.apply(&pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: &pb.ReportTasks{NodeId: g.log.State().Task(g.taskID(i)).NodeId,
+			Reports: []*pb.TaskReport{{TaskId: g.taskID(i), Epoch: g.epoch, State: is}}}}})
+	}
+}
+
+func (g *gang) taskID(rank int) string { return fmt.Sprint("train-1.e", g.epoch, ".r", rank) }
 
 func (g *gang) apply(c *pb.Command) {
 	g.t.Helper()
@@ -75,14 +95,14 @@ func (g *gang) run(d time.Duration, steps int64) time.Duration {
 				p.Step, p.TimeMs = g.step, g.toldMS
 			}
 			if !g.mute[i] {
-				g.watch.Note(g.log.State(), g.log.State().Task(taskID(i)), p, Now{g.now, g.now.Milliseconds()})
+				g.watch.Note(g.log.State(), g.log.State().Task(g.taskID(i)), p, Now{g.now, g.now.Milliseconds()})
 			}
 		}
 		for _, c := range g.watch.Remarks() {
 			g.apply(c)
 			g.remarks = append(g.remarks, c.GetRemark().TaskId+": "+c.GetRemark().Message)
 		}
-		if g.watch.Hung(1) != "" {
+		if g.watch.Hung(g.epoch) != "" {
 			return g.now - began
 		}
 	}
@@ -114,10 +134,11 @@ func TestHangsAreNamed(t *testing.T) {
 }
 
 func TestWhoIsBehindIsNamed(t *testing.T) {
-	st := newGang(t, 0).log.State()
+	g := newGang(t, 0)
+	st := g.log.State()
 	var all []Seen
 	for i, step := range []int64{8, 8, 7, 8} {
-		all = append(all, Seen{st.Task(taskID(i)), &pb.Progress{Step: step, Sample: &pb.Sample{Doing: waiting}}})
+		all = append(all, Seen{st.Task(g.taskID(i)), &pb.Progress{Step: step, Sample: &pb.Sample{Doing: waiting}}})
 	}
 	if said, who := Cause(st, all); said != "rank 2 on n-2 sleeps; the others wait for it" || who.GetRank() != 2 {
 		t.Errorf("%q, of %v", said, who)

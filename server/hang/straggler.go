@@ -48,6 +48,10 @@ type stragglers struct {
 	suspect  int32
 	windows  int    // in a row, in which it was the suspect
 	sentence string // empty: nobody is named
+
+	dueSavedMS int64  // when the job had last saved as its patience ended; 0: that has not
+	stays      string // why the job does not leave the node all the same; empty: it may
+	left       string // ID of the task whose node the attempt is to leave; empty: none
 }
 
 // compare ends a window when it is time, and names who was slowest in several.
@@ -64,7 +68,7 @@ func (w *Watch) compare(st *state.State, lead *pb.Task, now time.Duration) {
 		}
 		culprit, sentence := w.slowest(st, all, pace)
 		if culprit == nil || culprit.Rank != s.suspect {
-			s.windows, s.sentence = 0, ""
+			s.windows, s.sentence, s.dueSavedMS, s.stays, s.left = 0, "", 0, "", ""
 		}
 		if culprit != nil {
 			if s.suspect, s.windows = culprit.Rank, s.windows+1; s.windows == windowsNamed {
@@ -79,6 +83,60 @@ func (w *Watch) compare(st *state.State, lead *pb.Task, now time.Duration) {
 	for _, seen := range all {
 		w.ranks[seen.Task.Rank].work = [2]mean{}
 	}
+}
+
+// leave decides whether an attempt leaves the node of its straggler: once it has had him for as long as its job allows, and has saved since,
+// so that few steps are done again.
+func (w *Watch) leave(st *state.State, jobID string) {
+	s, j := &w.slow, st.Job(jobID)
+	after := millis(j.GetSpec().GetSlowAfterMs())
+	if after == 0 || s.sentence == "" || time.Duration(s.windows)*window < after {
+		return
+	}
+	task := st.Task(state.TaskID(j.Id, w.epoch, s.suspect))
+	if s.stays = useless(st, task); s.stays != "" {
+		return
+	}
+	if s.dueSavedMS == 0 {
+		s.dueSavedMS = max(j.SavedMs, 1)
+	} else if j.SavedMs > s.dueSavedMS {
+		s.left = task.Id
+	}
+}
+
+// useless says why it would not help to leave the node of a task, as the attempt before has shown; empty: it may.
+func useless(st *state.State, task *pb.Task) string {
+	before := st.Attempt(task.JobId, task.Epoch-1)
+	switch was := st.Task(before.GetCauseTask()); {
+	case before.GetEviction() != pb.EvictionKind_EVICTION_KIND_SLOW || was == nil:
+	case was.NodeId == task.NodeId:
+		return "the job has left that node once and found no other; llmos drain has it wait for one"
+	case was.Rank == task.Rank:
+		return "the rank was slow on another node too, so the job stays; look at what the program gives it to do"
+	}
+	return ""
+}
+
+// remedy says what becomes of a job with a straggler, or what its owner can do.
+func (s *stragglers) remedy(j *pb.Job) string {
+	after := millis(j.GetSpec().GetSlowAfterMs())
+	switch {
+	case after == 0:
+		return "llmos drain has the job go on without that node; a job that says slow_after leaves it by itself"
+	case s.stays != "":
+		return s.stays
+	case s.dueSavedMS > 0:
+		return "the job leaves that node at its next checkpoint"
+	}
+	return fmt.Sprintf("the job leaves that node at the first checkpoint after %s of this", after)
+}
+
+// Slow gives the task whose node an attempt is to leave, and why; empty: none.
+func (w *Watch) Slow(epoch uint64) (taskID, why string) {
+	if w.epoch != epoch || w.slow.sentence == "" {
+		return "", ""
+	}
+	return w.slow.left, w.slow.sentence
 }
 
 // slowest gives the straggler of a window in which steps took so many milliseconds; nil: it had none.

@@ -12,6 +12,7 @@ func (d *decoder) failureRules(s *pb.JobSpec) []rule {
 	return []rule{
 		{"lost_after", d.amount(&s.LostAfterMs, ParseDuration)},
 		{"hung_after", d.amount(&s.HungAfterMs, ParseDuration)},
+		{"slow_after", d.amount(&s.SlowAfterMs, ParseDuration)},
 		{"lease", func(n *node, field string) { s.Lease = pb.LeaseMode(d.numbered(n, field, "report", "act", "off")) }},
 		{"on_failure", func(n *node, field string) { s.OnFailure = pb.OnFailure(d.numbered(n, field, "restart", "replace")) }},
 		{"spares", d.integer(&s.Spares)},
@@ -31,6 +32,9 @@ func (c *checker) failures(s *pb.JobSpec) {
 	}
 	if s.HungAfterMs != 0 {
 		c.duration("hung_after", s.HungAfterMs, HungAfterMSMin, LostAfterMSMax)
+	}
+	if s.SlowAfterMs != 0 {
+		c.duration("slow_after", s.SlowAfterMs, SlowAfterMSMin, LostAfterMSMax)
 	}
 	if s.Lease < 0 || s.Lease > pb.LeaseMode_LEASE_MODE_OFF {
 		c.add("lease", "%d is not known", s.Lease).Hint("use report, act or off")

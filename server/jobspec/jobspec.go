@@ -24,6 +24,7 @@
 //	retries: 3                  # how often a gang whose task failed is started again; default 0
 //	lost_after: 60s             # silence of a node after which its tasks are replaced
 //	hung_after: 10m             # without a new step for so long it is stopped, and goes on from its checkpoint; left out: never
+//	slow_after: 15m             # with a straggler for so long it leaves that node at its next checkpoint; left out: never
 //	lease: act                  # a silent host's ranks are replaced within seconds; report, the default, only says so; off
 //	on_failure: replace         # the other ranks' processes are kept when one is lost; restart, the default: all begin again
 //	spares: 1                   # with replace: so many more have started, and wait to take a lost rank's place
@@ -167,7 +168,8 @@ const (
 	LogBytesMax      = 64 << 30
 	LostAfterMSMin   = 100
 	LostAfterMSMax   = 7 * 24 * 3600 * 1000
-	HungAfterMSMin   = 10_000 // nodes say every ten seconds how their tasks are
+	HungAfterMSMin   = 10_000  // nodes say every ten seconds how their tasks are
+	SlowAfterMSMin   = 180_000 // so long are ranks compared before one is named
 	GraceMSMax       = 24 * 3600 * 1000
 	IdleAfterMSMin   = 1000 // of a role whose tasks end when nobody uses them
 	IdleAfterMSMax   = 30 * 24 * 3600 * 1000

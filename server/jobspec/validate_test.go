@@ -52,6 +52,7 @@ func TestValidate(t *testing.T) {
 		{"priority: -1 is negative", func(s *pb.JobSpec) { s.Priority = -1 }},
 		{"retries: 1001 is out of range", func(s *pb.JobSpec) { s.Retries = 1001 }},
 		{"lost_after: 1ms is out of range", func(s *pb.JobSpec) { s.LostAfterMs = 1 }},
+		{"slow_after: 1m is out of range", func(s *pb.JobSpec) { s.SlowAfterMs = 60_000 }},
 		{"hung_after: 9s is out of range", func(s *pb.JobSpec) { s.HungAfterMs = 9000 }},
 		{`labels.-: "-" is not a label's name`, func(s *pb.JobSpec) { s.Labels = map[string]string{"-": ""} }},
 		{"roles: the job has no role", func(s *pb.JobSpec) { s.Roles = nil }},

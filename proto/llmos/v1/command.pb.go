@@ -1386,7 +1386,8 @@ type Eviction struct {
 	Epoch         uint64                 `protobuf:"varint,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Kind          EvictionKind           `protobuf:"varint,3,opt,name=kind,proto3,enum=llmos.v1.EvictionKind" json:"kind,omitempty"`
 	ForJob        string                 `protobuf:"bytes,4,opt,name=for_job,json=forJob,proto3" json:"for_job,omitempty"`
-	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"` // one sentence
+	Reason        string                 `protobuf:"bytes,5,opt,name=reason,proto3" json:"reason,omitempty"`                 // one sentence
+	TaskId        string                 `protobuf:"bytes,550,opt,name=task_id,json=taskId,proto3" json:"task_id,omitempty"` // that is to blame, and whose node the job avoids then; empty: none
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1452,6 +1453,13 @@ func (x *Eviction) GetForJob() string {
 func (x *Eviction) GetReason() string {
 	if x != nil {
 		return x.Reason
+	}
+	return ""
+}
+
+func (x *Eviction) GetTaskId() string {
+	if x != nil {
+		return x.TaskId
 	}
 	return ""
 }
@@ -3641,13 +3649,14 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\tApplyPlan\x12-\n" +
 	"\x05gangs\x18\x01 \x03(\v2\x17.llmos.v1.GangPlacementR\x05gangs\x120\n" +
 	"\tevictions\x18\x02 \x03(\v2\x12.llmos.v1.EvictionR\tevictions\x12*\n" +
-	"\x06claims\x18\x03 \x03(\v2\x12.llmos.v1.SetClaimR\x06claims\"\x94\x01\n" +
+	"\x06claims\x18\x03 \x03(\v2\x12.llmos.v1.SetClaimR\x06claims\"\xb4\x01\n" +
 	"\bEviction\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12*\n" +
 	"\x04kind\x18\x03 \x01(\x0e2\x16.llmos.v1.EvictionKindR\x04kind\x12\x17\n" +
 	"\afor_job\x18\x04 \x01(\tR\x06forJob\x12\x16\n" +
-	"\x06reason\x18\x05 \x01(\tR\x06reason\"H\n" +
+	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x1e\n" +
+	"\atask_id\x18\xa6\x04 \x01(\tB\x04\xc0\xf3\x18\x06R\x06taskId\"H\n" +
 	"\bSetClaim\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12%\n" +
 	"\x05claim\x18\x02 \x01(\v2\x0f.llmos.v1.ClaimR\x05claim\"\x9b\x01\n" +

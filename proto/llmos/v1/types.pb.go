@@ -654,6 +654,7 @@ const (
 	EvictionKind_EVICTION_KIND_FAIR        EvictionKind = 5 // its turn is over; another of equal priority is next
 	EvictionKind_EVICTION_KIND_FORECAST    EvictionKind = 6 // it would have run out of memory or disk
 	EvictionKind_EVICTION_KIND_HUNG        EvictionKind = 7 // it made no progress, and its job had said for how long it may not
+	EvictionKind_EVICTION_KIND_SLOW        EvictionKind = 8 // one of its ranks held the others up, and its job had said for how long it may
 )
 
 // Enum value maps for EvictionKind.
@@ -667,6 +668,7 @@ var (
 		5: "EVICTION_KIND_FAIR",
 		6: "EVICTION_KIND_FORECAST",
 		7: "EVICTION_KIND_HUNG",
+		8: "EVICTION_KIND_SLOW",
 	}
 	EvictionKind_value = map[string]int32{
 		"EVICTION_KIND_UNSPECIFIED": 0,
@@ -677,6 +679,7 @@ var (
 		"EVICTION_KIND_FAIR":        5,
 		"EVICTION_KIND_FORECAST":    6,
 		"EVICTION_KIND_HUNG":        7,
+		"EVICTION_KIND_SLOW":        8,
 	}
 )
 
@@ -1196,6 +1199,7 @@ type JobSpec struct {
 	Framework         Framework              `protobuf:"varint,30,opt,name=framework,proto3,enum=llmos.v1.Framework" json:"framework,omitempty"`   // whose variables its tasks find, beside the plain ones
 	Service           *ServiceSpec           `protobuf:"bytes,60,opt,name=service,proto3" json:"service,omitempty"`                                // of a service, and of its replicas
 	HungAfterMs       int64                  `protobuf:"varint,550,opt,name=hung_after_ms,json=hungAfterMs,proto3" json:"hung_after_ms,omitempty"` // an attempt whose tasks have told steps, and none for so long, is stopped and started again; 0: never
+	SlowAfterMs       int64                  `protobuf:"varint,551,opt,name=slow_after_ms,json=slowAfterMs,proto3" json:"slow_after_ms,omitempty"` // an attempt with the same straggler for so long is stopped at its next checkpoint, and goes on without that node; 0: never
 	Shared            bool                   `protobuf:"varint,540,opt,name=shared,proto3" json:"shared,omitempty"`                                // members of its queue may enter its tasks as its owner may
 	May               []string               `protobuf:"bytes,520,rep,name=may,proto3" json:"may,omitempty"`                                       // what its tasks may do beside their own affairs: "submit" to its queue, as its owner
 	OnFailure         OnFailure              `protobuf:"varint,830,opt,name=on_failure,json=onFailure,proto3,enum=llmos.v1.OnFailure" json:"on_failure,omitempty"`
@@ -1420,6 +1424,13 @@ func (x *JobSpec) GetService() *ServiceSpec {
 func (x *JobSpec) GetHungAfterMs() int64 {
 	if x != nil {
 		return x.HungAfterMs
+	}
+	return 0
+}
+
+func (x *JobSpec) GetSlowAfterMs() int64 {
+	if x != nil {
+		return x.SlowAfterMs
 	}
 	return 0
 }
@@ -7304,7 +7315,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05field\x18\x04 \x01(\tR\x05field\x12\x12\n" +
 	"\x04line\x18\x05 \x01(\x05R\x04line\x12\x1f\n" +
 	"\vleader_addr\x18\x06 \x01(\tR\n" +
-	"leaderAddr\"\x97\n" +
+	"leaderAddr\"\xc2\n" +
 	"\n" +
 	"\aJobSpec\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12#\n" +
@@ -7341,7 +7352,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06resume\x18\x18 \x01(\v2\x14.llmos.v1.ResumeSpecR\x06resume\x121\n" +
 	"\tframework\x18\x1e \x01(\x0e2\x13.llmos.v1.FrameworkR\tframework\x12/\n" +
 	"\aservice\x18< \x01(\v2\x15.llmos.v1.ServiceSpecR\aservice\x12)\n" +
-	"\rhung_after_ms\x18\xa6\x04 \x01(\x03B\x04\xc0\xf3\x18\x06R\vhungAfterMs\x12\x1d\n" +
+	"\rhung_after_ms\x18\xa6\x04 \x01(\x03B\x04\xc0\xf3\x18\x06R\vhungAfterMs\x12)\n" +
+	"\rslow_after_ms\x18\xa7\x04 \x01(\x03B\x04\xc0\xf3\x18\x06R\vslowAfterMs\x12\x1d\n" +
 	"\x06shared\x18\x9c\x04 \x01(\bB\x04\xc0\xf3\x18\x06R\x06shared\x12\x17\n" +
 	"\x03may\x18\x88\x04 \x03(\tB\x04\xc0\xf3\x18\x06R\x03may\x129\n" +
 	"\n" +
@@ -8038,7 +8050,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x19ATTEMPT_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12ATTEMPT_STATE_LIVE\x10\x01\x12\x18\n" +
 	"\x14ATTEMPT_STATE_ENDING\x10\x02\x12\x17\n" +
-	"\x13ATTEMPT_STATE_ENDED\x10\x03*\xe3\x01\n" +
+	"\x13ATTEMPT_STATE_ENDED\x10\x03*\xfb\x01\n" +
 	"\fEvictionKind\x12\x1d\n" +
 	"\x19EVICTION_KIND_UNSPECIFIED\x10\x00\x12\x1a\n" +
 	"\x16EVICTION_KIND_PRIORITY\x10\x01\x12\x19\n" +
@@ -8047,7 +8059,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x13EVICTION_KIND_DRAIN\x10\x04\x12\x16\n" +
 	"\x12EVICTION_KIND_FAIR\x10\x05\x12\x1a\n" +
 	"\x16EVICTION_KIND_FORECAST\x10\x06\x12\x16\n" +
-	"\x12EVICTION_KIND_HUNG\x10\a*\xb6\x01\n" +
+	"\x12EVICTION_KIND_HUNG\x10\a\x12\x16\n" +
+	"\x12EVICTION_KIND_SLOW\x10\b*\xb6\x01\n" +
 	"\tTaskState\x12\x1a\n" +
 	"\x16TASK_STATE_UNSPECIFIED\x10\x00\x12\x17\n" +
 	"\x13TASK_STATE_ASSIGNED\x10\x01\x12\x16\n" +

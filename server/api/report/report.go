@@ -149,6 +149,8 @@ func Ended(a *pb.Attempt) string {
 		return "was stopped to run with another number of tasks"
 	case a.Eviction == pb.EvictionKind_EVICTION_KIND_HUNG:
 		return "hung"
+	case a.Eviction == pb.EvictionKind_EVICTION_KIND_SLOW:
+		return "left a slow node"
 	case a.Preempted && a.EvictedFor != "":
 		return "was preempted for " + a.EvictedFor
 	case a.Preempted:
