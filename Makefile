@@ -176,7 +176,7 @@ bench-lend: programs ## a service and an elastic training on the same devices: u
 bench-recovery: programs ## from the kill of a host or a rank to the training's next step (ROUNDS=n)
 	@go build -o $(BIN)/recovery ./test/bench/recovery && $(BIN)/recovery -bin $(BIN) $(if $(ROUNDS),-rounds $(ROUNDS))
 
-bench-goodput: programs ## the share of steps that count: through real failures, and simulated on 16,384 devices (PARTS=real,large,loss,simulated BASE=COMMIT TIMES=5 WRITE=1 PYTHON=PROGRAM)
+bench-goodput: programs ## the share of steps that count: through real failures, and simulated on 16,384 devices (PARTS=real,large,loss,slow,simulated BASE=COMMIT TIMES=5 WRITE=1 PYTHON=PROGRAM)
 	@go build -o $(BIN)/goodput ./test/bench/goodput && $(BIN)/goodput -bin $(BIN) $(if $(PARTS),-parts $(PARTS)) $(if $(BASE),-base $(BASE)) $(if $(TIMES),-times $(TIMES)) \
 	  $(if $(WRITE),-write) $(if $(PYTHON),-python "$(PYTHON)") $(if $(SETUPS),-setups $(SETUPS)) $(if $(FAILURES),-failures "$(FAILURES)") $(if $(SAVE),-save $(SAVE))
 

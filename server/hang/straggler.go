@@ -45,8 +45,8 @@ type stragglers struct {
 	began    time.Duration // the window
 	step, ms int64         // the lead's then; 0: no window has begun
 	best     float64       // milliseconds of a step
-	suspect  int32
-	windows  int    // in a row, in which it was the suspect
+	suspect  *pb.Task
+	windows  int    // in a row, in which the suspect was of its node: the ranks of a slow host take turns at being the slowest
 	sentence string // empty: nobody is named
 
 	dueSavedMS int64  // when the job had last saved as its patience ended; 0: that has not
@@ -67,11 +67,11 @@ func (w *Watch) compare(st *state.State, lead *pb.Task, now time.Duration) {
 			s.best = pace
 		}
 		culprit, sentence := w.slowest(st, all, pace)
-		if culprit == nil || culprit.Rank != s.suspect {
+		if culprit == nil || culprit.NodeId != s.suspect.GetNodeId() {
 			s.windows, s.sentence, s.dueSavedMS, s.stays, s.left = 0, "", 0, "", ""
 		}
 		if culprit != nil {
-			if s.suspect, s.windows = culprit.Rank, s.windows+1; s.windows == windowsNamed {
+			if s.suspect, s.windows = culprit, s.windows+1; s.windows == windowsNamed {
 				w.remark(st, culprit, "task.slow", sentence)
 			}
 			if s.windows >= windowsNamed {
@@ -93,14 +93,13 @@ func (w *Watch) leave(st *state.State, jobID string) {
 	if after == 0 || s.sentence == "" || time.Duration(s.windows)*window < after {
 		return
 	}
-	task := st.Task(state.TaskID(j.Id, w.epoch, s.suspect))
-	if s.stays = useless(st, task); s.stays != "" {
+	if s.stays = useless(st, s.suspect); s.stays != "" {
 		return
 	}
 	if s.dueSavedMS == 0 {
 		s.dueSavedMS = max(j.SavedMs, 1)
 	} else if j.SavedMs > s.dueSavedMS {
-		s.left = task.Id
+		s.left = s.suspect.Id
 	}
 }
 

@@ -58,6 +58,19 @@ func TestWhoMayStay(t *testing.T) {
 	}
 }
 
+// TestRanksOfASlowHostTakeTurns: it is named though the slowest is another one in each minute.
+func TestRanksOfASlowHostTakeTurns(t *testing.T) {
+	g := slowGang(t)
+	g.report(pb.TaskState_TASK_STATE_LOST)
+	g.begin("n-0", "n-0", "n-1", "n-1")
+	for i := range 6 {
+		g.slowFor(window, 2+i%2)
+	}
+	if !strings.Contains(g.why(), " on n-1 is slow") {
+		t.Errorf("it says %q", g.why())
+	}
+}
+
 // TestWhatDidNotHelpIsNotDoneAgain: rank 2 has left n-2, and somebody is slow in the next attempt.
 func TestWhatDidNotHelpIsNotDoneAgain(t *testing.T) {
 	for _, c := range []struct {

@@ -4,6 +4,7 @@
 //     quiet for a short while only; each recovery takes as long as it takes. With -base the program of another commit goes through the same.
 //   - large: ranks and hosts are killed under a training with 1 GiB of state.
 //   - loss: does a model that is trained through the list learn what one learns without failures? This part fails if not.
+//   - slow: does a training leave a host that has become slow? This part fails if not.
 //   - simulated: 54 days on thousands of devices, by package model, with what real and large have written to parts.txt.
 //
 // `make bench-goodput` runs it.
@@ -42,7 +43,7 @@ func main() {
 	} else {
 		var o options
 		flag.StringVar(&o.bin, "bin", "bin", "folder of the built programs")
-		flag.StringVar(&o.parts, "parts", "real,simulated", "which of real, large, loss and simulated")
+		flag.StringVar(&o.parts, "parts", "real,simulated", "which of real, large, loss, slow and simulated")
 		flag.StringVar(&o.base, "base", "", "a commit whose program goes through the same")
 		flag.StringVar(&o.setups, "setups", "", "only these of release, restart, replace and spare")
 		flag.StringVar(&o.failures, "failures", "", "file with a failure on each line, in place of the recorded list")
@@ -71,11 +72,12 @@ func run(o options) error {
 		"real":      func() error { return measure(ctx, o, failures, model.SmallState) },
 		"large":     func() error { return measure(ctx, o, killings, model.LargeState) },
 		"loss":      func() error { return compareLosses(ctx, o, failures) },
+		"slow":      func() error { return leaveSlowHost(ctx, o) },
 		"simulated": func() error { return simulated(ctx) },
 	}
 	names := strings.Split(o.parts, ",")
 	if i := slices.IndexFunc(names, func(name string) bool { return parts[name] == nil }); i >= 0 {
-		return fmt.Errorf("-parts: there is no %q; there are real, large, loss and simulated", names[i])
+		return fmt.Errorf("-parts: there is no %q; there are real, large, loss, slow and simulated", names[i])
 	}
 	if o.save < time.Second {
 		return fmt.Errorf("-save: %v is too short; write 1s or more", o.save)

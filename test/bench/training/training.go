@@ -27,6 +27,7 @@ const (
 	Diary = "TRAINING_DIARY" // file to which rank 0 writes a line for each step
 	Bytes = "TRAINING_BYTES" // of the state that it saves
 	Every = "TRAINING_EVERY" // time between two saves, such as 30s; without it one save in each attempt
+	Slow  = "TRAINING_SLOW"  // file that may name a node, on which a step takes half as long again; with it all ranks tell their work
 )
 
 const (
@@ -126,7 +127,7 @@ func attempt(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
-		case <-time.After(stepTime):
+		case <-time.After(r.work()):
 		}
 		if err := group.AllReduce(ctx, data); err != nil {
 			return err
@@ -173,8 +174,23 @@ func (r *rank) load() (err error) {
 	return nil
 }
 
+// work is how long the rank's own part of a step takes.
+func (r *rank) work() time.Duration {
+	if path := os.Getenv(Slow); path != "" {
+		if node, err := os.ReadFile(path); err == nil && string(node) == os.Getenv("LLMOS_NODE_NAME") {
+			return stepTime * 3 / 2
+		}
+	}
+	return stepTime
+}
+
 func (r *rank) step() error {
 	r.Step++
+	if os.Getenv(Slow) != "" {
+		if _, err := fmt.Printf("@llmos step=%d work=%v\n", r.Step, r.work().Seconds()); err != nil {
+			return err
+		}
+	}
 	if !r.leads {
 		return nil
 	}

@@ -1,0 +1,65 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	pb "llmos/proto/llmos/v1"
+	"llmos/test/bench/training"
+)
+
+const (
+	slowAfter    = 3 * time.Minute // the least that a job may say
+	slowPatience = 3 * slowAfter
+	paceSteps    = 200 // of which a pace is the median
+)
+
+// leaveSlowHost makes the ranks of one host slow for good, and fails unless the training goes on without that host, and at its old pace.
+func leaveSlowHost(ctx context.Context, o options) error {
+	c, err := startCluster(ctx, o.bin)
+	if err != nil {
+		return err
+	}
+	defer c.end()
+	named := filepath.Join(c.Dir, "slow")
+	run, err := training.Submit(ctx, c.Cluster, 1<<20, func(spec *pb.JobSpec) {
+		spec.Roles[0].Env[training.Every], spec.Roles[0].Env[training.Slow] = o.save.String(), named
+		restarts(spec, o.save)
+		spec.SlowAfterMs = slowAfter.Milliseconds()
+	})
+	if err != nil {
+		return err
+	}
+	well, err := run.Await(ctx, patience, func(l training.Line) bool { return l.Step > paceSteps })
+	if err != nil {
+		return err
+	}
+	_, host, err := run.LastRank(ctx)
+	if err != nil {
+		return err
+	}
+	if err := os.WriteFile(named, []byte(host.Name), 0o644); err != nil {
+		return err
+	}
+	if _, err := run.Await(ctx, slowPatience, func(l training.Line) bool { return l.Epoch > well.Epoch && l.Step > l.Resumed+paceSteps }); err != nil {
+		return fmt.Errorf("%w%s", err, c.why(ctx))
+	}
+	view, err := run.Job(ctx)
+	steps, readErr := training.All(run.Diary)
+	if err = errors.Join(err, readErr); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(view.Tasks, func(t *pb.Task) bool { return t.Epoch == view.Job.Epoch && host.Runs(t.Id) }) {
+		return fmt.Errorf("the training runs on %s again%s", host.Name, c.why(ctx))
+	}
+	next := slices.IndexFunc(steps, func(l training.Line) bool { return l.Epoch > well.Epoch })
+	fmt.Printf("%s is slow, with slow_after: %v. The training leaves it after %.0f s, stands for %.2f s and does %d steps again. A step takes %v before, %v there, and %v then.\n",
+		host.Name, slowAfter, float64(steps[next-1].AtMS-well.AtMS)/1000, float64(steps[next].AtMS-steps[next-1].AtMS)/1000, story{steps: steps}.again(well.Epoch),
+		usualStep(steps[:paceSteps]), usualStep(steps[next-paceSteps:next]), usualStep(steps[next:]))
+	return nil
+}
