@@ -153,7 +153,7 @@ bench-files: build ## keep, pull and go on from results of 10,000 to 1,000,000 f
 bench-inputs: build ## time and memory of the command line at 1, 10 and 100 times the usual input, and beyond each limit (ONLY=WORD)
 	@go build -o $(BIN)/bench-inputs ./test/bench/inputs && $(BIN)/bench-inputs -bin $(BIN) $(if $(ONLY),-only "$(ONLY)")
 
-bench-scale: build ## submits beside long queues: a second, for the processor, in memory (QUEUES=a,b; STATE=n: one server alone)
+bench-scale: build ## submits beside long queues: a second, for the processor, in memory (QUEUES=a,b; STATE=n: one server alone; NOMAD=PROGRAM)
 	@go build -o $(BIN)/bench-scale ./test/bench/scale && $(BIN)/bench-scale -bin $(BIN) $(if $(QUEUES),-queues $(QUEUES)) $(if $(STATE),-state $(STATE))
 
 bench-soak: build ## jobs and requests at full speed for an hour: do memory, descriptors, goroutines and files level off? (FOR=TIME AGENTS=n PROFILES=FOLDER)

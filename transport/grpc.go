@@ -96,7 +96,7 @@ func ServerOptions() []grpc.ServerOption {
 }
 
 // SteadyWindows are for a server with many small messages. By itself gRPC measures each connection for its flow control, which
-// costs a ping for every message: nearly half of what an idle agent costs the leader.
+// costs a ping for every message, and so for every heartbeat of an idle agent.
 func SteadyWindows() []grpc.ServerOption {
 	return []grpc.ServerOption{grpc.StaticStreamWindowSize(streamWindowBytes), grpc.StaticConnWindowSize(connWindowBytes)}
 }

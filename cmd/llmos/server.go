@@ -153,7 +153,7 @@ func (a *app) serverConfig(o *serverFlags) (server.Config, error) {
 
 func (a *app) runServer(ctx context.Context, cfg server.Config, whenReady func()) error {
 	syscall.Umask(umask)
-	defer ballast.Take(100)()
+	defer ballast.Take(ballast.Usual)()
 	for {
 		s, err := server.New(ctx, cfg)
 		if err != nil {

@@ -19,6 +19,9 @@ const (
 	lookEvery  = 2 * time.Second
 )
 
+// Usual is the percent by which Go lets a heap grow between two collections.
+const Usual = 100
+
 // Take takes it on board until the function that it gives is called. usual is the percent by which the process lets a small heap grow.
 func Take(usual int) (leave func()) {
 	done := make(chan struct{})

@@ -2,7 +2,7 @@
 // Nomad is as it ships: no TLS, its own timing, and tasks by raw_exec, which confines least. But it talks to itself alone: by default it
 // would look for clouds, Docker, Consul and newer versions of itself.
 //
-// It brings no Nomad along and judges nothing. The benchmark of the control path calls it.
+// It brings no Nomad along and judges nothing. The benchmarks of the control path and of long queues call it.
 package nomad
 
 import (
@@ -129,10 +129,9 @@ func (c *Cluster) PIDs() (pids []int) {
 	return pids
 }
 
-// Run submits jobs of one task over several connections, and gives how long it took until all had succeeded.
-func (c *Cluster) Run(ctx context.Context, jobs, conns int, command string) (time.Duration, error) {
-	prefix := fmt.Sprintf("round%d-", c.jobs.Add(1))
-	began := time.Now()
+// Register submits jobs of one task over several connections, and gives what their IDs begin with.
+func (c *Cluster) Register(ctx context.Context, jobs, conns int, command string) (prefix string, err error) {
+	prefix = fmt.Sprintf("round%d-", c.jobs.Add(1))
 	errs := make([]error, conns)
 	var next atomic.Int64
 	var running sync.WaitGroup
@@ -144,10 +143,17 @@ func (c *Cluster) Run(ctx context.Context, jobs, conns int, command string) (tim
 		})
 	}
 	running.Wait()
-	if err := errors.Join(errs...); err != nil {
+	return prefix, errors.Join(errs...)
+}
+
+// Run registers jobs, and gives how long it took until all had succeeded.
+func (c *Cluster) Run(ctx context.Context, jobs, conns int, command string) (time.Duration, error) {
+	began := time.Now()
+	prefix, err := c.Register(ctx, jobs, conns, command)
+	if err != nil {
 		return 0, err
 	}
-	err := c.until(ctx, "its jobs have not ended", func() (bool, error) {
+	err = c.until(ctx, "its jobs have not ended", func() (bool, error) {
 		var list []struct {
 			Status     string
 			JobSummary struct {

@@ -37,6 +37,7 @@ type options struct {
 	conns   int
 	profile string
 	leader  string // its ID
+	nomad   string // its program; empty: it is left out
 }
 
 // figures are those of one length of the queue; the names hold the units.
@@ -61,6 +62,7 @@ func main() {
 	flag.IntVar(&o.submits, "submits", 5000, "jobs that are submitted one by one at each")
 	flag.IntVar(&o.conns, "conns", 64, "connections that submit")
 	flag.StringVar(&o.profile, "profile", "", "folder for profiles of the leader, taken during the submits and after them; empty: none")
+	flag.StringVar(&o.nomad, "nomad", os.Getenv("NOMAD"), "program of Nomad, which takes as many jobs at the end")
 	alone := flag.Int("state", 0, "jobs that wait, of which to measure only what they cost one server's state and the leader; 0: start servers")
 	flag.Parse()
 	work := func() error { return run(o) }
@@ -113,6 +115,12 @@ func run(o options) error {
 			return err
 		}
 		fmt.Println(string(line))
+	}
+	if o.nomad != "" {
+		more, err := besideNomad(ctx, cluster, o)
+		if has += more; err != nil {
+			return err
+		}
 	}
 	return measureLong(ctx, cluster, leader, has)
 }

@@ -1,0 +1,54 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"time"
+
+	"llmos/proto/client"
+	pb "llmos/proto/llmos/v1"
+	"llmos/test/bench/nomad"
+	"llmos/test/rig"
+)
+
+const besideConns = 8
+
+// besideNomad has each system take as many jobs that have to wait, one after the other, and gives how many llmos has got.
+func besideNomad(ctx context.Context, cluster *rig.Cluster, o options) (jobs int, err error) {
+	o.conns = besideConns
+	began := time.Now()
+	took, _, err := called(cluster, o, func(c *client.Client) (uint64, error) {
+		answer, err := c.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: waiting()})
+		return answer.GetIndex(), err
+	})
+	if err != nil {
+		return 0, err
+	}
+	ours := float64(len(took)) / time.Since(began).Seconds()
+	theirs, err := registrations(ctx, o.nomad, len(cluster.Servers), len(took))
+	if err != nil {
+		return 0, err
+	}
+	line, err := json.Marshal(map[string]float64{"connections": besideConns, "submits_per_s": ours, "nomad_per_s": theirs, "over_nomad": ours / theirs})
+	fmt.Println(string(line))
+	return len(took), err
+}
+
+// registrations gives how many jobs a second the servers of a Nomad without clients take.
+func registrations(ctx context.Context, program string, servers, jobs int) (float64, error) {
+	dir, err := os.MkdirTemp("", "llmos-nomad-")
+	if err != nil {
+		return 0, err
+	}
+	defer os.RemoveAll(dir)
+	peer, err := nomad.Start(ctx, program, dir, servers, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer peer.Close()
+	began := time.Now()
+	_, err = peer.Register(ctx, jobs, besideConns, "/bin/true")
+	return float64(jobs) / time.Since(began).Seconds(), err
+}
