@@ -186,13 +186,8 @@ func (r *rank) work() time.Duration {
 
 func (r *rank) step() error {
 	r.Step++
-	if os.Getenv(Slow) != "" {
-		if _, err := fmt.Printf("@llmos step=%d work=%v\n", r.Step, r.work().Seconds()); err != nil {
-			return err
-		}
-	}
 	if !r.leads {
-		return nil
+		return r.tell()
 	}
 	if r.since.IsZero() {
 		r.since = time.Now()
@@ -203,7 +198,7 @@ func (r *rank) step() error {
 			return err
 		}
 	}
-	if _, err := fmt.Printf("@llmos step=%d\n", r.Step); err != nil {
+	if err := r.tell(); err != nil {
 		return err
 	}
 	r.AtMS = time.Now().UnixMilli()
@@ -212,6 +207,16 @@ func (r *rank) step() error {
 		return err
 	}
 	_, err = r.diary.Write(append(text, '\n'))
+	return err
+}
+
+// tell tells llmos of a step: rank 0 does, and every rank where their work is compared.
+func (r *rank) tell() (err error) {
+	if os.Getenv(Slow) != "" {
+		_, err = fmt.Printf("@llmos step=%d work=%v\n", r.Step, r.work().Seconds())
+	} else if r.leads {
+		_, err = fmt.Printf("@llmos step=%d\n", r.Step)
+	}
 	return err
 }
 
