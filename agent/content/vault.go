@@ -12,8 +12,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"path/filepath"
+	"slices"
 	"sort"
 	"sync"
 	"time"
@@ -143,6 +145,11 @@ func (v *Vault) SetWanted(h *pb.Holdings) {
 	for _, one := range h.GetHoldings() {
 		v.wanted[KeyOf(one.GetCheckpoint())] = one
 	}
+	if len(v.retry) > 0 {
+		maps.DeleteFunc(v.retry, func(d checkpoint.Digest, _ pause) bool {
+			return !slices.ContainsFunc(h.GetHoldings(), func(one *pb.Holding) bool { return isOf(one, d) })
+		})
+	}
 	v.acks.judge()
 	v.mu.Unlock()
 	v.adopt(h.GetHoldings())
@@ -224,12 +231,12 @@ func (v *Vault) fulfil(ctx context.Context) (next time.Time) {
 		if err != nil {
 			continue
 		}
-		if v.has(one, d) {
+		v.mu.Lock()
+		wait, wanted := v.retry[d], isOf(v.wanted[KeyOf(one.GetCheckpoint())], d) // the fetch before may have taken long
+		v.mu.Unlock()
+		if !wanted || v.has(one, d) {
 			continue
 		}
-		v.mu.Lock()
-		wait := v.retry[d]
-		v.mu.Unlock()
 		if v.now().Before(wait.until) {
 			next = earlier(next, wait.until)
 			continue

@@ -99,6 +99,28 @@ func TestHoldings(t *testing.T) {
 	}
 }
 
+// TestWhatIsNotWantedAnyMoreIsNotFetched: the list changes during a fetch, and nothing is remembered of copies that have left it.
+func TestWhatIsNotWantedAnyMoreIsNotFetched(t *testing.T) {
+	v := newRig(t).vault
+	_, older := aVault(t, oneKey, "older")
+	_, newer := aVault(t, checkpoint.Key{Job: "j-1", Epoch: 1, Step: 6}, "newer")
+	newer.SavedMs = older.SavedMs + 1
+	both := []*pb.Holding{{Checkpoint: newer, Sources: sources("n-gone")}, {Checkpoint: older, Sources: sources("n-gone")}}
+	fetches := 0
+	v.bring = func(context.Context, Parcel) error {
+		fetches++
+		v.SetWanted(&pb.Holdings{Holdings: both[:1]})
+		return errNoSource
+	}
+	v.SetWanted(&pb.Holdings{Holdings: both})
+	if v.fulfil(t.Context()); fetches != 1 || len(v.retry) != 1 {
+		t.Errorf("%d fetches, of which %d are to be tried again", fetches, len(v.retry))
+	}
+	if v.SetWanted(&pb.Holdings{}); len(v.retry) != 0 {
+		t.Errorf("it remembers %v", v.retry)
+	}
+}
+
 // TestListOlderThanAnswer: memory is also tidied by the clock, which may strike between the servers' answer to a save and the list that
 // knows of it.
 func TestListOlderThanAnswer(t *testing.T) {
