@@ -273,9 +273,6 @@ func (c *Controller) pauses(j *pb.Job) bool {
 func (c *Controller) pendingJob(e *jobEntry, nowMS int64) scheduler.Job {
 	job := c.users.Hold(c.st, e.value, e.job.Spec)
 	job.Avoid = avoided(e.job, nowMS)
-	if gang := e.job.GetStandby().GetOf(); gang != "" { // a spare that goes with a rank's host replaces nobody
-		job.Avoid = append(job.Avoid, c.nodesOf(c.st.Job(gang))...)
-	}
 	job.WaitedMS = max(0, nowMS-max(e.job.SubmittedMs, e.job.ReadyMs))
 	c.predictPending(e, &job)
 	return job

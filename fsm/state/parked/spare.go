@@ -16,13 +16,17 @@ const (
 	nameMost    = 48 // bytes of the gang's name that a spare's begins with
 )
 
-// SpareSpec gives the spec of a gang's spares: what makes its processes, and nothing of when it starts or ends.
+// SpareSpec gives the spec of a gang's spares: what makes its processes, and nothing of when it starts or ends. They keep apart from it:
+// beside a rank a spare could replace nobody, and would be lost with it.
 func SpareSpec(gang *pb.JobSpec, name string) *pb.JobSpec {
 	role := proto.CloneOf(gang.Roles[0])
 	role.Count, role.CountMin = 1, 0
+	placement := &pb.PlacementSpec{}
+	proto.Merge(placement, gang.Placement)
+	placement.Apart = append(placement.Apart, name)
 	return &pb.JobSpec{GenerateName: name[:min(len(name), nameMost)] + spareSuffix, Kind: gang.Kind, Queue: gang.Queue, Priority: gang.Priority,
 		Roles: []*pb.RoleSpec{role}, Retries: gang.Retries, LostAfterMs: gang.LostAfterMs, Labels: gang.Labels, NoPreempt: gang.NoPreempt,
-		Placement: gang.Placement, Reservation: gang.Reservation, Checkpoint: gang.Checkpoint, Framework: gang.Framework, Shared: gang.Shared,
+		Placement: placement, Reservation: gang.Reservation, Checkpoint: gang.Checkpoint, Framework: gang.Framework, Shared: gang.Shared,
 		May: gang.May, OnFailure: gang.OnFailure}
 }
 
