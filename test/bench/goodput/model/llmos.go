@@ -64,7 +64,7 @@ type doubt struct {
 
 var doubts = []doubt{
 	{"llmos itself takes no time at all", func(s *System, _ *Scene) {
-		s.Stands, s.Restore, s.SafeAfter = [kinds]float64{Hang: hangSteps*stepSeconds + warmUp}, 0, 0
+		s.Stands, s.Restore, s.SafeAfter = [kinds]float64{Hang: hangSteps * stepSeconds}, 0, 0
 	}},
 	{"groups are made in 20 s, TrainMover's whole stop", func(s *System, _ *Scene) { s.Start = 20 }},
 	{"groups take twice as long", func(s *System, _ *Scene) { s.Start += makeGroups }},
