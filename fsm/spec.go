@@ -31,8 +31,6 @@ func checkSpec(s *pb.JobSpec) *pb.Fault {
 		return invalid("retries", "%d retries are not 0 to %d", s.Retries, retriesMax)
 	case !quantity(s.LostAfterMs) || !quantity(s.HungAfterMs):
 		return invalid("lost_after", "%d ms and %d ms cannot both be waited", s.LostAfterMs, s.HungAfterMs)
-	case !quantity(s.SlowAfterMs):
-		return invalid("slow_after", "%d ms cannot be waited", s.SlowAfterMs)
 	case len(s.Roles) == 0:
 		return invalid("roles", "the job has no role, so nothing to run")
 	case len(s.Roles) > rolesMax:

@@ -90,7 +90,7 @@ func (w *Watch) compare(st *state.State, lead *pb.Task, now time.Duration) {
 func (w *Watch) leave(st *state.State, jobID string) {
 	s, j := &w.slow, st.Job(jobID)
 	after := millis(j.GetSpec().GetSlowAfterMs())
-	if after == 0 || s.sentence == "" || time.Duration(s.windows)*window < after {
+	if after <= 0 || s.sentence == "" || time.Duration(s.windows)*window < after {
 		return
 	}
 	if s.stays = useless(st, s.suspect); s.stays != "" {
@@ -120,7 +120,7 @@ func useless(st *state.State, task *pb.Task) string {
 func (s *stragglers) remedy(j *pb.Job) string {
 	after := millis(j.GetSpec().GetSlowAfterMs())
 	switch {
-	case after == 0:
+	case after <= 0:
 		return "llmos drain has the job go on without that node; a job that says slow_after leaves it by itself"
 	case s.stays != "":
 		return s.stays
