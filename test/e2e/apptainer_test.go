@@ -59,9 +59,10 @@ func TestImageFileJob(t *testing.T) {
 	if v := d.seeRunning(id); v.Job.Epoch != 1 {
 		t.Errorf("the task was started again: %v", v.Job)
 	}
-	if s := llmos(t, d.c, "exec", id, "--", "sh", "-c", `echo $FROM; touch "$LLMOS_JOB_DIR/end"`); s.code != 0 || s.out != "image\n" {
+	if s := llmos(t, d.c, "exec", id, "--", "sh", "-c", `echo $FROM`); s.code != 0 || s.out != "image\n" {
 		t.Errorf("exec: %+v", s)
 	}
+	llmos(t, d.c, "exec", id, "--", "sh", "-c", `touch "$LLMOS_JOB_DIR/end"`) // the task's end may kill it before it ends by itself
 	d.seeDone(id)
 	if s := llmos(t, d.c, "logs", id); s.out != "from image\nend\n" {
 		t.Errorf("logs: %+v", s)
