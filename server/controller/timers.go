@@ -110,7 +110,7 @@ func (d *due) jobs() {
 // soon be killed for its memory.
 func (d *due) evictions() {
 	plan := &pb.ApplyPlan{}
-	evictFor := func(e *jobEntry, why *pb.Eviction) {
+	evict := func(e *jobEntry, why *pb.Eviction) {
 		if e == nil || e.attempt.GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE || e.job.StopRequested || d.evicted[e.job.Id] {
 			return
 		}
@@ -118,28 +118,25 @@ func (d *due) evictions() {
 		why.JobId, why.Epoch = e.job.Id, e.job.Epoch
 		plan.Evictions = append(plan.Evictions, why)
 	}
-	evict := func(e *jobEntry, kind pb.EvictionKind, reason string) {
-		evictFor(e, &pb.Eviction{Kind: kind, Reason: reason})
-	}
 	for _, e := range d.c.world.order {
 		drain := e.node.Drain
 		if drain == nil || drain.StopAtMs == 0 || len(e.value.Holdings) == 0 || !d.reached(drain.StopAtMs) {
 			continue
 		}
 		for _, h := range e.value.Holdings {
-			evict(d.c.world.jobs[h.JobID], pb.EvictionKind_EVICTION_KIND_DRAIN, fmt.Sprintf("node %s is drained", e.node.Name))
+			evict(d.c.world.jobs[h.JobID], &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_DRAIN, Reason: fmt.Sprintf("node %s is drained", e.node.Name)})
 		}
 	}
 	for _, e := range d.c.world.running {
 		d.commands = append(d.commands, e.hang.Remarks()...)
 		if why := e.hang.Hung(e.job.Epoch); why != "" {
-			evict(e, pb.EvictionKind_EVICTION_KIND_HUNG, why)
+			evict(e, &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_HUNG, Reason: why})
 		}
 		if task, why := e.hang.Slow(e.job.Epoch); task != "" {
-			evictFor(e, &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_SLOW, Reason: why, TaskId: task})
+			evict(e, &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_SLOW, Reason: why, TaskId: task})
 		}
 		if e.demand != nil && e.demand.alarm != "" && e.demand.epoch == e.job.Epoch {
-			evict(e, pb.EvictionKind_EVICTION_KIND_FORECAST, e.demand.alarm)
+			evict(e, &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_FORECAST, Reason: e.demand.alarm})
 		}
 	}
 	if len(plan.Evictions) > 0 {

@@ -19,7 +19,7 @@ const (
 	paceSteps    = 200 // of which a pace is the median
 )
 
-// leaveSlowHost makes the ranks of one host slow for good, and fails unless the training goes on without that host, and at its old pace.
+// leaveSlowHost makes the ranks of one host slow for good, and fails unless the training goes on without that host. It prints the paces.
 func leaveSlowHost(ctx context.Context, o options) error {
 	c, err := startCluster(ctx, o.bin)
 	if err != nil {

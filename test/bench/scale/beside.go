@@ -7,8 +7,6 @@ import (
 	"os"
 	"time"
 
-	"llmos/proto/client"
-	pb "llmos/proto/llmos/v1"
 	"llmos/test/bench/nomad"
 	"llmos/test/rig"
 )
@@ -19,10 +17,7 @@ const besideConns = 8
 func besideNomad(ctx context.Context, cluster *rig.Cluster, o options) (jobs int, err error) {
 	o.conns = besideConns
 	began := time.Now()
-	took, _, err := called(cluster, o, func(c *client.Client) (uint64, error) {
-		answer, err := c.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: waiting()})
-		return answer.GetIndex(), err
-	})
+	took, _, err := submitted(ctx, cluster, o)
 	if err != nil {
 		return 0, err
 	}

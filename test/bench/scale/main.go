@@ -156,10 +156,7 @@ func submit(ctx context.Context, cluster *rig.Cluster, leader *rig.Process, o op
 	led, total := leader.CPUTicks(), serverTicks(cluster)
 	watched := profiled(ctx, cluster, o, f.Queue)
 	began := time.Now()
-	took, entries, err := called(cluster, o, func(c *client.Client) (uint64, error) {
-		resp, err := c.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: waiting()})
-		return resp.GetIndex(), err
-	})
+	took, entries, err := submitted(ctx, cluster, o)
 	if err != nil {
 		return err
 	}
@@ -192,6 +189,14 @@ func submit(ctx context.Context, cluster *rig.Cluster, leader *rig.Process, o op
 	})
 	f.CallsPS = float64(len(took)) / time.Since(began).Seconds()
 	return err
+}
+
+// submitted submits jobs that wait, one by one, and gives what called does.
+func submitted(ctx context.Context, cluster *rig.Cluster, o options) (took []time.Duration, entries int, err error) {
+	return called(cluster, o, func(c *client.Client) (uint64, error) {
+		resp, err := c.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: waiting()})
+		return resp.GetIndex(), err
+	})
 }
 
 // called gives how long each call took, and how many entries of the log they shared.
