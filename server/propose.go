@@ -12,6 +12,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/together"
 )
 
 // Limits of proposing.
@@ -46,6 +47,7 @@ type proposer struct {
 	queue  chan *proposal
 	bytes  atomic.Int64
 
+	writers together.Writers
 	slots   chan struct{} // one for each entry in flight
 	flights chan flight
 	stop    chan struct{}
@@ -70,6 +72,7 @@ type proposal struct {
 // flight is an entry that Raft has been given, with the proposals in it.
 type flight struct {
 	pending   pendingApply
+	began     time.Time
 	proposals []*proposal
 }
 
@@ -92,6 +95,8 @@ func (p *proposer) Propose(ctx context.Context, commands ...*pb.Command) ([]*pb.
 		err     error
 	}
 	ch := make(chan outcome, 1)
+	p.writers.Come()
+	defer p.writers.Go()
 	pr, err := p.Enqueue(commands, func(r []*pb.Result, err error) { ch <- outcome{r, err} })
 	if err != nil {
 		return nil, err
@@ -184,11 +189,11 @@ func (p *proposer) batch() {
 	}
 }
 
-// gather claims proposals, beginning with first, until the entry is full or none waits.
+// gather claims proposals, beginning with first, until the entry is full or none waits or is about to come.
 // rest is one that did not fit. What was queued in an earlier term is refused: it was
 // decided on a state that another leader may have left behind since.
 func (p *proposer) gather(first *proposal) (taken []*proposal, rest *proposal) {
-	commands, bytes, term := 0, 0, p.raft.Term()
+	commands, bytes := 0, 0
 	for pr := first; pr != nil; {
 		full := commands > 0 && (commands+len(pr.commands) > entryCommandsMax || bytes+pr.bytes > entryBytesMax)
 		if full {
@@ -196,17 +201,13 @@ func (p *proposer) gather(first *proposal) (taken []*proposal, rest *proposal) {
 		}
 		p.bytes.Add(-int64(pr.bytes))
 		claimed := pr.state.CompareAndSwap(proposalWaiting, proposalClaimed)
-		if claimed && pr.term != term {
+		if claimed && pr.term != p.raft.Term() {
 			pr.done(nil, p.notLeader())
 		} else if claimed {
 			taken = append(taken, pr)
 			commands, bytes = commands+len(pr.commands), bytes+pr.bytes
 		}
-		select {
-		case pr = <-p.queue:
-		default:
-			pr = nil
-		}
+		pr = together.Next(&p.writers, len(taken), p.queue)
 	}
 	return taken, nil
 }
@@ -230,7 +231,7 @@ func (p *proposer) launch(taken []*proposal) {
 		<-p.slots
 		return
 	}
-	p.flights <- flight{pending: p.raft.Apply(data), proposals: taken}
+	p.flights <- flight{began: time.Now(), pending: p.raft.Apply(data), proposals: taken}
 }
 
 // settle waits for entries in order and splits their results among the proposals.
@@ -238,6 +239,7 @@ func (p *proposer) settle() {
 	defer p.ended.Done()
 	for f := range p.flights {
 		out, err := f.pending.Wait()
+		p.writers.Settled(time.Since(f.began), time.Now())
 		<-p.slots
 		p.split(f.proposals, out, err)
 	}
