@@ -92,6 +92,7 @@ func (h *home) makeFolders() error {
 			return datadir.Unusable(h.Path(), err)
 		}
 	}
+	datadir.Apart(h.Path(tasksFolder))
 	return nil
 }
 

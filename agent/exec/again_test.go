@@ -161,6 +161,18 @@ func TestAShimRunsAnother(t *testing.T) {
 	}
 }
 
+// TestATaskHasNothingOfItsShimsCalm: its timers are as punctual as others', and a program in Go has all processors.
+func TestATaskHasNothingOfItsShimsCalm(t *testing.T) {
+	d := testDriver(t)
+	dir := taskDir(t, d)
+	if e := awaitExit(t, start(t, d, dir, shell(dir, `cat /proc/self/timerslack_ns; echo "procs=$GOMAXPROCS"`))); e.State != Succeeded {
+		t.Fatalf("got %+v: %s", e, output(t, dir))
+	}
+	if got := output(t, dir); got != "50000\nprocs=\n" {
+		t.Errorf("the task finds %q", got)
+	}
+}
+
 // TestAnOrderThatComesTooLate is not for the shim's next task.
 func TestAnOrderThatComesTooLate(t *testing.T) {
 	d := testDriver(t)

@@ -176,7 +176,10 @@ func (b *board) show(c net.Conn, gone <-chan struct{}) {
 		}
 		sent := time.Now()
 		_ = c.SetWriteDeadline(sent.Add(hangupTimeout))
-		if _, err := c.Write(append(line, '\n')); err != nil || closing {
+		if len(line) > len("{}") { // else there is nothing to wake an agent for
+			_, err = c.Write(append(line, '\n'))
+		}
+		if err != nil || closing {
 			return
 		}
 		select {

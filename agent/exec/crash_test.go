@@ -24,7 +24,7 @@ func TestPowerLossLeavesATaskThatDoesNotRun(t *testing.T) {
 		name    string
 		content []byte
 	}{{"empty", nil}, {"zeros", bytes.Repeat([]byte{0}, 80)}} {
-		for _, file := range []string{claimFile, specFile, identityFile} {
+		for _, file := range []string{claimFile, specFile, identityFile, exitFile} {
 			t.Run(damage.name+" "+file, func(t *testing.T) {
 				dir := t.TempDir()
 				for name, v := range map[string]any{specFile: shell(dir, "true"), claimFile: claim{BootID: "earlier", PID: 1 << 21},

@@ -27,6 +27,7 @@ import (
 	"llmos/agent/exec/logins"
 	"llmos/agent/exec/proc"
 	"llmos/agent/exec/sharing"
+	"llmos/agent/exec/spawn"
 	"llmos/agent/exec/standby"
 )
 
@@ -114,10 +115,10 @@ func (d *Driver) spawn() (*standby.Shim, error) {
 		slot = cgroup.First(fmt.Sprintf("%s/%s/%s-%d", d.base, d.cfg.NodeID, d.run, d.slots.Add(1)))
 	}
 	cmd := d.command(cmp.Or(d.cfg.Small, d.cfg.Self), slot, theirs)
-	err = cmd.Start()
+	err = spawn.Calm(cmd.Start)
 	if err != nil && d.cfg.Small != "" { // somebody has removed it
 		cmd = d.command(d.cfg.Self, slot, theirs)
-		err = cmd.Start()
+		err = spawn.Calm(cmd.Start)
 	}
 	if err != nil {
 		conn.Close()
@@ -137,7 +138,7 @@ func reap(cmd *osexec.Cmd) {
 // command is a shim by one of its programs.
 func (d *Driver) command(path, slot string, agent *os.File) *osexec.Cmd {
 	cmd := osexec.Command(path, append(slices.Clone(d.cfg.Args), cgroup.Flag+slot, againWord)...)
-	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH")}, d.cfg.Env...)
+	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), spawn.OneAtATime}, d.cfg.Env...)
 	cmd.Dir = "/"
 	cmd.Stdin = agent
 	if d.errLog != nil {

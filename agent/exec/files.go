@@ -100,6 +100,9 @@ func damaged(err error) bool {
 func ReadExit(dir string) (*Exit, error) {
 	var e Exit
 	found, err := readJSON(dir, exitFile, &e)
+	if damaged(err) { // of a short task, whose end was not on the disk yet
+		return nil, nil
+	}
 	if err != nil || !found {
 		return nil, err
 	}
@@ -118,10 +121,14 @@ func recordEnd(dir string, e Exit) error {
 	if errors.Is(err, os.ErrNotExist) {
 		return writeAtomic(dir, exitFile, data, syncAll)
 	}
-	if err == nil {
-		err = syncDir(dir)
-	}
 	return err
+}
+
+// settleEnd puts the end of a short task on the disk. Once the servers have it, its agent deletes the spec (Shrink).
+func settleEnd(dir string) {
+	if unix.Access(filepath.Join(dir, specFile), unix.F_OK) == nil {
+		_ = lastword.Sync(dir, exitFile) // it has been told, and nobody is left to hear
+	}
 }
 
 // WriteExit records durably how the task of dir ended. Agents use it for tasks that have

@@ -22,17 +22,18 @@ type forker struct {
 	group *cgroup.Group
 	work  chan func()
 	ready chan struct{}
-	over  chan struct{} // closed when the group has been deleted, and the thread ends
+	over  chan struct{} // closed when the thread is to end
 	score int           // how early what it forks is killed when the node's memory runs out
 }
 
-// newForker makes the group called name and moves the forking thread into it, in the
+// newForker has a group made and moves the forking thread into it, in the
 // background; what it needs is waited for by start.
-func newForker(h cgroup.Hierarchies, name string) *forker {
+func newForker(group func() *cgroup.Group) *forker {
 	f := &forker{work: make(chan func()), ready: make(chan struct{}), over: make(chan struct{})}
 	go spawn.OffMainThread(func() {
-		f.group = cgroup.Make(h, name)
+		f.group = group()
 		f.group.Enter()
+		spawn.Punctual()
 		_ = unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
 		close(f.ready)
 		for {
@@ -113,6 +114,13 @@ func (f *forker) fork(l launch, files []*os.File, terminal bool) (pid int, err e
 func (f *forker) leave() {
 	<-f.ready
 	f.do(f.group.Leave)
+}
+
+// next is remove, and gives the forker of the shim's next task, in a group called name.
+func (f *forker) next(name string) *forker {
+	f.leave()
+	close(f.over)
+	return newForker(func() *cgroup.Group { return f.group.Succeed(name) })
 }
 
 // remove deletes the group and ends the thread, and with it all that it was held to.

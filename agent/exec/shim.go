@@ -65,22 +65,25 @@ func ShimMain(args []string) int {
 		return &shim{dir: dir, board: newBoard(), children: children, begin: make(chan struct{}, 1), image: make(chan images.Found, 1),
 			stop: make(chan struct{}, 1), kill: make(chan struct{}, 1), end: make(chan order, 1), now: time.Now}
 	})
-	h, group := cgroup.Find(), strings.Clone(*slot) // Tell changes what it was read from
-	f := newForker(h, group)
+	group := strings.Clone(*slot) // Tell changes what it was read from
+	f := newForker(func() *cgroup.Group { return cgroup.Make(cgroup.Find(), group) })
+	unsynced := &lastword.Later{Settle: settleEnd}
+	defer unsynced.Flush()
+	defer func() { f.remove() }()
 	for n := 1; ; n++ {
 		s, told := <-d.tasks
 		if !told {
-			f.remove()
 			return 0
 		}
 		s.forker = f
-		code, free := s.run(d)
+		code, free := s.run(d, unsynced)
 		if !free || flags.Arg(0) != againWord || n == tasksMost {
 			return code
 		}
+		<-f.ready
 		group = cgroup.Next(group)
 		cgroup.Tell(group)
-		f = newForker(h, group)
+		f = f.next(group)
 		<-f.ready
 		d.free()
 	}
@@ -115,7 +118,7 @@ type shim struct {
 // run takes the task, runs it and records its end. Whatever happens, the record is
 // written before the shim ends, or the claim is left without a lock. free says that nothing of
 // the task is left here, so that this process may run another.
-func (s *shim) run(agent *desk) (code int, free bool) {
+func (s *shim) run(agent *desk, unsynced *lastword.Later) (code int, free bool) {
 	// The socket stands before the claim: who sees the claim locked can connect.
 	listener, err := listenIn(s.dir, "unix", socketFile)
 	if err != nil {
@@ -131,10 +134,15 @@ func (s *shim) run(agent *desk) (code int, free bool) {
 	defer held.Close()
 	s.board.tell(agent.conn, agent.gone, func() {})
 	go s.accept(listener)
+	began := time.Now()
 	exit := s.execute()
 	s.spec.Secrets.Remove()
 	exit.TaskID = s.spec.TaskID
-	err = recordEnd(s.dir, exit)
+	if err = recordEnd(s.dir, exit); err == nil && time.Since(began) < lastword.Short {
+		unsynced.Add(s.dir)
+	} else if err == nil {
+		err = lastword.Sync(s.dir, exitFile)
+	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "shim:", err)
 	}
@@ -142,7 +150,6 @@ func (s *shim) run(agent *desk) (code int, free bool) {
 	s.board.close()
 	listener.Close()
 	_ = os.Remove(filepath.Join(s.dir, socketFile))
-	s.forker.remove()
 	return 0, err == nil && s.spec.Image == "" && s.spec.Secrets.Folder == ""
 }
 
@@ -159,7 +166,6 @@ func (s *shim) refuse(agent *desk, why string) int {
 	s.board.set(true, func(st *Status) { st.Refused = why })
 	s.board.tell(agent.conn, agent.gone, func() {})
 	s.board.close()
-	s.forker.remove()
 	return ExitCannotStart
 }
 

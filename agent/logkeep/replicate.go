@@ -151,12 +151,22 @@ func exists(dir string) bool {
 func (l *Replicator) copy(s shipment) {
 	data, err := json.Marshal(s)
 	if err == nil {
-		err = os.WriteFile(filepath.Join(l.shipping, s.Log.TaskID), data, 0o600)
+		err = l.note(s.Log, data)
 	}
 	if err != nil {
 		l.Log.Warn("a restart of the agent would not go on copying a log", "task", s.Log.TaskID, "error", err)
 	}
 	l.begin(s)
+}
+
+// note writes what a restart must know of a log. The file is made in the task's folder and moved, so it is never seen in part; and
+// a file is made faster there, see datadir.Apart.
+func (l *Replicator) note(of Log, data []byte) error {
+	fresh, path := filepath.Join(of.task(), shippingFolder), filepath.Join(l.shipping, of.TaskID)
+	if os.WriteFile(fresh, data, 0o600) == nil && os.Rename(fresh, path) == nil {
+		return nil
+	}
+	return os.WriteFile(path, data, 0o600) // the tasks have a file system of their own
 }
 
 // Ended has the rest of a log copied at once.

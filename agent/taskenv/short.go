@@ -93,6 +93,7 @@ func (s Site) Refresh() {
 	for _, id := range s.unfinished() {
 		s.shorten(s.Dir(id))
 	}
+	_ = s.layPython()
 	links, _ := os.ReadDir(s.ShortDir)
 	for _, l := range links {
 		path := filepath.Join(s.ShortDir, l.Name())

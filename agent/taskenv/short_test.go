@@ -4,6 +4,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -90,13 +91,34 @@ func TestShortLinks(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.Refresh()
-	if entries, err := os.ReadDir(s.ShortDir); err != nil || len(entries) != 1 || entries[0].Name() != "stranger" {
-		t.Errorf("after the end there are %v (%v), want the other agent's alone", entries, err)
+	if entries, err := os.ReadDir(s.ShortDir); err != nil || len(entries) != 2 || entries[0].Name() != nodePythonName || entries[1].Name() != "stranger" {
+		t.Errorf("after the end there are %v (%v), want Python's folder and the other agent's alone", entries, err)
 	}
 	if err := os.Symlink(s.TasksDir, link); err != nil {
 		t.Fatal(err)
 	}
 	if s.shorten(dir); s.short(dir) != dir {
 		t.Error("another task's link was taken")
+	}
+}
+
+// TestTasksShareThePythonFolder: it is made again when somebody has deleted it, and no task is given it as its own.
+func TestTasksShareThePythonFolder(t *testing.T) {
+	s := shortSite(t)
+	for _, id := range []string{first, "j-1.e1.r2"} {
+		spec, err := s.Prepare(shellTask(t, id, "true"), 1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		folder := lookup.Variable(spec.Env, pythonPath)
+		if text, err := os.ReadFile(filepath.Join(folder, pythonFile)); string(text) != string(forPython) || folder != s.nodePython() {
+			t.Errorf("%s imports %d bytes from %s: %v", id, len(text), folder, err)
+		}
+		if slices.Contains(spec.Owned, folder) {
+			t.Errorf("%s could change what all import", id)
+		}
+		if err := os.RemoveAll(folder); err != nil {
+			t.Fatal(err)
+		}
 	}
 }

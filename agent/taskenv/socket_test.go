@@ -34,6 +34,14 @@ func TestSocketIsReached(t *testing.T) {
 		t.Errorf("the container sees %v, want %v", spec.Mounts, want)
 	}
 
+	const process = "j-1.e1.r2"
+	if spec, err = s.Prepare(shellTask(t, process, "true"), 1); err != nil {
+		t.Fatal(err)
+	}
+	if got := s.Long(process, lookup.Variable(spec.Env, "LLMOS_API")); got != s.Socket(process) {
+		t.Errorf("a process is told %s, and the agent listens at %s", got, s.Socket(process))
+	}
+
 	s.ShortDir = ""
 	if spec, err = s.Prepare(shellTask(t, "j-1.e1.r1", "true"), 1); err != nil {
 		t.Fatal(err)

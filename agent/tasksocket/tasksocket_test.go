@@ -130,7 +130,7 @@ func (n *node) client(id string) *http.Client {
 			return nil, err
 		}
 		defer folder.Close()
-		return (&net.Dialer{}).DialContext(ctx, "unix", fmt.Sprintf("/proc/self/fd/%d/sock", folder.Fd()))
+		return (&net.Dialer{}).DialContext(ctx, "unix", fmt.Sprintf("/proc/self/fd/%d/%s", folder.Fd(), filepath.Base(n.sockets.Site.Socket(id))))
 	}}
 	n.t.Cleanup(transport.CloseIdleConnections)
 	return &http.Client{Transport: transport}

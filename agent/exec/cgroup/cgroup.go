@@ -7,6 +7,7 @@ package cgroup
 import (
 	"bufio"
 	"errors"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -301,24 +302,30 @@ func (g *Group) Members() []int {
 }
 
 // Remove deletes the group, whose processes are gone, and the node's when it was the last.
-// A group that the kernel still calls busy is tried again for a little while and then left
-// to the next Driver's sweep.
 func (g *Group) Remove() {
-	const tries, pause = 20, 5 * time.Millisecond
-	dirs := []string{}
+	for _, dir := range g.dirs() {
+		removeEmpty(dir)
+		_ = unix.Rmdir(filepath.Dir(dir)) // refused while it holds another group
+	}
+}
+
+// dirs gives the group's folder in each hierarchy.
+func (g *Group) dirs() []string {
+	dirs := slices.Collect(maps.Values(g.V1))
 	if g.Dir != "" {
 		dirs = append(dirs, g.Dir)
 	}
-	for _, dir := range g.V1 {
-		dirs = append(dirs, dir)
-	}
-	for _, dir := range dirs {
-		for range tries {
-			if err := unix.Rmdir(dir); !errors.Is(err, unix.EBUSY) {
-				break
-			}
-			time.Sleep(pause)
+	return dirs
+}
+
+// removeEmpty deletes the folder of a group. One that the kernel still calls busy is tried again for a little while and then left
+// to the next Driver's sweep.
+func removeEmpty(dir string) {
+	const tries, pause = 20, 5 * time.Millisecond
+	for range tries {
+		if err := unix.Rmdir(dir); !errors.Is(err, unix.EBUSY) {
+			return
 		}
-		_ = unix.Rmdir(filepath.Dir(dir)) // refused while it holds another group
+		time.Sleep(pause)
 	}
 }

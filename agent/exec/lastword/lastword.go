@@ -30,7 +30,7 @@ func Reserve(dir string) error {
 	return nil
 }
 
-// Write makes dir/name hold the record, on the disk, in the room that was reserved. It gives an error that wraps
+// Write makes dir/name hold the record, in the room that was reserved; Sync puts it on the disk. It gives an error that wraps
 // os.ErrNotExist when there is none, or too little.
 func Write(dir, name string, record []byte) error {
 	if len(record) > Bytes {
@@ -43,9 +43,6 @@ func Write(dir, name string, record []byte) error {
 	}
 	if _, err = f.Write(record); err == nil {
 		err = f.Truncate(int64(len(record)))
-	}
-	if err == nil {
-		err = f.Sync()
 	}
 	if cerr := f.Close(); err == nil {
 		err = cerr

@@ -29,10 +29,11 @@ func Into(group, path string, argv []string, attr *syscall.ProcAttr) (pid int, e
 		return 0, fmt.Errorf("enter its cgroup: %v", err) // not as an error of the program, which may lack a file as well
 	}
 	defer dir.Close()
-	if direct() {
-		attr.Sys.UseCgroupFD, attr.Sys.CgroupFD = true, int(dir.Fd())
-		return syscall.ForkExec(path, argv, attr)
+	attr.Sys.UseCgroupFD, attr.Sys.CgroupFD = true, int(dir.Fd())
+	if pid, err = syscall.ForkExec(path, argv, attr); err == nil || direct() {
+		return pid, err
 	}
+	attr.Sys.UseCgroupFD = false
 	return traced(group, path, argv, attr)
 }
 

@@ -37,7 +37,7 @@ type Shims struct {
 	log   *slog.Logger
 
 	mu       sync.Mutex
-	waiting  []*Shim
+	waiting  []*Shim // the last is taken first
 	starting int
 	resting  map[*Shim]bool // their tasks have ended, and they are not free yet
 	wanted   []chan *Shim   // of tasks that wait for one of those, at most as many
@@ -83,17 +83,18 @@ func (s *Shims) Fill() {
 				s.log.Warn("no shim could be made ready", "error", err)
 				return
 			}
-			s.add(w)
+			s.add(w, 0)
 		})
 	}
 }
 
-// Take gives the one that has waited longest, one that comes back, or a new one.
+// Take gives the one that has had a task last, for its memory is at hand; else the one that has waited longest, one that comes
+// back, or a new one.
 func (s *Shims) Take() (*Shim, error) {
 	s.mu.Lock()
-	if len(s.waiting) > 0 {
-		w := s.waiting[0]
-		s.waiting = s.waiting[1:]
+	if last := len(s.waiting) - 1; last >= 0 {
+		w := s.waiting[last]
+		s.waiting = s.waiting[:last]
 		s.mu.Unlock()
 		return w, nil
 	}
@@ -149,7 +150,7 @@ func (s *Shims) Return(w *Shim, lines *bufio.Scanner, group string) {
 		defer s.mu.Unlock()
 		delete(s.resting, w)
 		if free && w.Conn.SetDeadline(time.Time{}) == nil { // that of an order to its last task
-			s.add(&Shim{Conn: w.Conn, Group: group, Again: true})
+			s.add(&Shim{Conn: w.Conn, Group: group, Again: true}, len(s.waiting))
 			return
 		}
 		w.Conn.Close()
@@ -160,8 +161,8 @@ func (s *Shims) Return(w *Shim, lines *bufio.Scanner, group string) {
 	})
 }
 
-// add gives one to a task that waits, or has it wait, for a while when there are enough; the caller holds the lock.
-func (s *Shims) add(w *Shim) {
+// add gives one to a task that waits, or has it wait at a place, for a while when there are enough; the caller holds the lock.
+func (s *Shims) add(w *Shim, at int) {
 	if len(s.wanted) > 0 {
 		s.wanted[0] <- w
 		s.wanted = s.wanted[1:]
@@ -171,7 +172,7 @@ func (s *Shims) add(w *Shim) {
 		w.Conn.Close()
 		return
 	}
-	if s.waiting = append(s.waiting, w); len(s.waiting) > s.least {
+	if s.waiting = slices.Insert(s.waiting, at, w); len(s.waiting) > s.least {
 		time.AfterFunc(linger, s.trim)
 	}
 }

@@ -156,7 +156,7 @@ func TestBounds(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.mu.Lock()
-		s.add(w)
+		s.add(w, 0)
 		s.mu.Unlock()
 	}
 	if s.Count() != most || !letGo(h.ends[most]) {
