@@ -27,6 +27,7 @@ import (
 	"llmos/agent/shimfile"
 	"llmos/agent/taskenv"
 	"llmos/agent/tasksocket"
+	"llmos/agent/warm"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
@@ -105,8 +106,8 @@ func (a *Agent) assemble(ctx context.Context, port *transport.Port, addr string,
 	devices.Held = func() int64 { u := kept.Store.Usage(); return sup.held.Load() + u.Bytes - u.Pinned }
 	door := &reach.Door{Creds: home.creds, Node: devices.Record, Network: cfg.TaskNetwork, Log: cfg.Log}
 	connection := &sessions{
-		connected: door.Ask,
-		clusterID: home.id.ClusterID, place: home.place, obeys: home.obeys, dial: home.dialSession, book: book, supervisor: sup, content: kept, logs: logs,
+		connected: door.Ask, conns: &warm.Conns{Dial: home.dialSession, Shown: home.creds.All},
+		clusterID: home.id.ClusterID, place: home.place, obeys: home.obeys, book: book, supervisor: sup, content: kept, logs: logs,
 		outbox: box, node: devices.Record, silence: silenceMin, log: cfg.Log,
 		keys: make(chan *pb.MemberKeys, 1), expel: port.ShutOut,
 	}

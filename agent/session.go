@@ -21,6 +21,7 @@ import (
 	"llmos/agent/nodestatus"
 	"llmos/agent/outbox"
 	"llmos/agent/seek"
+	"llmos/agent/warm"
 	"llmos/proto/fault"
 	"llmos/proto/generation"
 	pb "llmos/proto/llmos/v1"
@@ -49,7 +50,7 @@ type sessions struct {
 	clusterID  string
 	place      identity.Place
 	obeys      *allegiance.Allegiance
-	dial       func(addr string) (*grpc.ClientConn, error)
+	conns      *warm.Conns
 	book       *addressBook
 	supervisor *supervisor
 	content    *content.Vault
@@ -80,6 +81,7 @@ var errClosed = errors.New("the server closed it")
 
 // run keeps a session until ctx ends, gives errAnew, or says that the servers know another host by this node's identity.
 func (s *sessions) run(ctx context.Context) error {
+	defer s.conns.Drop()
 	s.supervisor.ready(ctx)
 	pause := reconnectMin
 	for ctx.Err() == nil {
@@ -113,7 +115,7 @@ func (s *sessions) round(ctx context.Context) (lasted bool, final error) {
 	if len(candidates) == 0 {
 		s.log.Warn("no server is known; name one with --join")
 	}
-	asked := seek.New(candidates)
+	asked := seek.New(s.conns.First(candidates))
 	for addr, bereft, ok := asked.Next(); ok && ctx.Err() == nil; addr, bereft, ok = asked.Next() {
 		began := time.Now()
 		asking := ctx
@@ -176,12 +178,12 @@ type link struct {
 func (s *sessions) connect(parent context.Context, addr string) (welcomed bool, err error) {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
-	conn, err := s.dial(addr)
+	conn, err := s.conns.Take(addr)
 	if err != nil {
 		return false, fmt.Errorf("dial %s: %w", addr, err)
 	}
 	defer conn.Close()
-	patience := time.AfterFunc(welcomeTimeout, cancel)
+	patience := time.AfterFunc(welcomeTimeout, func() { s.conns.Doubt(conn); cancel() })
 	defer patience.Stop()
 	stream, err := pb.NewSessionServiceClient(conn).Connect(ctx)
 	if err != nil {
@@ -372,6 +374,7 @@ func (l *link) take(m *pb.ServerMessage) error {
 		l.lost, l.spread = seek.Outage{}, seek.Spread(w.GetNodes())
 		l.book.setLeader(l.addr)
 		l.book.learn(w.GetServerAddrs())
+		go l.conns.Keep(l.stream.Context(), w.GetServerAddrs(), l.addr, w.GetNodes())
 		// A little more often than asked: a late heartbeat must not look like silence.
 		l.every = max(time.Duration(w.GetHeartbeatMs())*time.Millisecond*2/3, heartbeatMin)
 		l.heartbeat.Reset(l.every)

@@ -14,6 +14,7 @@ import (
 
 	"llmos/agent/allegiance"
 	"llmos/agent/nodestatus"
+	"llmos/agent/warm"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/protocol"
@@ -154,9 +155,9 @@ func connected(t *testing.T, r *rig, book *addressBook, silence ...time.Duration
 	}
 	s := &sessions{clusterID: "c-1", obeys: &allegiance.Allegiance{}, silence: append(silence, silenceMin)[0], book: book, supervisor: r.supervisor, content: r.vault, outbox: r.outbox, log: quiet,
 		node: nodestatus.NewRecord(&pb.Node{Id: "n-agenttest", Name: "n1"}),
-		dial: func(addr string) (*grpc.ClientConn, error) {
+		conns: &warm.Conns{Dial: func(addr string) (*grpc.ClientConn, error) {
 			return grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
-		}}
+		}}}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() { defer close(done); s.run(ctx) }()

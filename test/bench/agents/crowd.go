@@ -6,10 +6,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"sync"
+	"strings"
 	"sync/atomic"
 	"time"
 
+	"llmos/agent/warm"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/ca"
 	"llmos/server/keyring"
@@ -19,7 +20,7 @@ import (
 
 const (
 	gpus      = 8 // of a node
-	pollEvery = 50 * time.Millisecond
+	pollEvery = 100 * time.Millisecond
 	patience  = 5 * time.Minute
 	perSecond = 200 // agents that come for the first time
 	comingMax = 128 // at a time: hosts have processors of their own, and these agents would all run out of time together
@@ -28,18 +29,24 @@ const (
 // authority signs the agents' certificates, as the servers do when an agent joins: how fast hosts may join is not measured here.
 type authority struct{ ca *ca.CA }
 
-func openAuthority(c *rig.Cluster) (authority, error) {
-	dir := c.Servers[0].DataDir
-	key, err := pemOf(filepath.Join(dir, keyring.CAKeyFile))
-	if err != nil {
-		return authority{}, err
+// startFleet starts the processes of the agents, without any yet.
+func startFleet(ctx context.Context, c *rig.Cluster) (f fleet, err error) {
+	s := setting{Servers: strings.Split(c.ServerAddrs(), ",")}
+	if s.Key, err = pemOf(filepath.Join(c.Servers[0].DataDir, keyring.CAKeyFile)); err != nil {
+		return nil, err
 	}
-	cert, err := pemOf(filepath.Join(c.ClientDir(), "tls", transport.CAFile))
-	if err != nil {
-		return authority{}, err
+	if s.Cert, err = pemOf(filepath.Join(c.ClientDir(), "tls", transport.CAFile)); err != nil {
+		return nil, err
 	}
-	made, err := ca.Load(key, cert)
-	return authority{made}, err
+	for s.Number = range parts {
+		p, err := startPart(ctx, s)
+		if err != nil {
+			f.close()
+			return nil, err
+		}
+		f = append(f, p)
+	}
+	return f, nil
 }
 
 func pemOf(path string) ([]byte, error) {
@@ -71,62 +78,47 @@ func (a authority) credentials(node string) (*transport.Credentials, error) {
 	return transport.NewCredentials(cert, key, a.ca.CertificateDER())
 }
 
-// crowd is all agents.
+// crowd is the agents of one process.
 type crowd struct {
+	setting
 	authority authority
-	servers   []string
 	hosts     []*host
-	running   sync.WaitGroup
 	coming    chan struct{} // holds one for each agent that opens a session now
-	asked     atomic.Int64  // connections for sessions
-	refused   atomic.Int64  // of them, that gave none
+	asked     atomic.Int64  // servers, for a session
 }
 
-// grow has further agents come until there are so many, and waits until all have their desired set.
+func newCrowd(s setting) (*crowd, error) {
+	made, err := ca.Load(s.Key, s.Cert)
+	return &crowd{setting: s, authority: authority{made}, coming: make(chan struct{}, comingMax/parts)}, err
+}
+
+// grow has further agents come until this process has its share of so many.
 func (c *crowd) grow(ctx context.Context, agents int) error {
-	pace := time.NewTicker(time.Second / perSecond)
+	pace := time.NewTicker(parts * time.Second / perSecond)
 	defer pace.Stop()
-	for i := len(c.hosts); i < agents; i++ {
+	for i := len(c.hosts)*parts + c.Number; i < agents; i += parts {
 		h, err := newHost(c, i)
 		if err != nil {
 			return err
 		}
 		c.hosts = append(c.hosts, h)
-		c.running.Go(func() { h.run(ctx) })
+		go h.run(ctx)
 		<-pace.C
 	}
-	return c.await(ctx, "agents to be told what to run", func() int { return c.settled("") }, agents)
+	return nil
 }
 
-// settled counts the agents with a session whose desired set has come from a leader other than one.
-func (c *crowd) settled(not string) (n int) {
+// count says how the agents stand; a desired set of one leader does not count.
+func (c *crowd) count(not string) tally {
+	t := tally{Asked: int(c.asked.Load())}
 	for _, h := range c.hosts {
 		if at := h.at.Load(); at != nil && *at != not {
-			n++
+			t.Settled++
 		}
-	}
-	return n
-}
-
-func (c *crowd) tasks() (n int) {
-	for _, h := range c.hosts {
-		n += int(h.runs.Load())
-	}
-	return n
-}
-
-// await waits until count gives as many as wanted.
-func (c *crowd) await(ctx context.Context, what string, count func() int, want int) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
-	tick := time.NewTicker(pollEvery)
-	defer tick.Stop()
-	for count() < want {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return fmt.Errorf("waited for %s: %d of %d: %w", what, count(), want, ctx.Err())
+		if not == "" && (h.nodes.Load() < warm.NodesLeast || len(h.conns.Addrs()) == len(c.Servers)-1) {
+			t.Warm++
 		}
+		t.Tasks += int(h.runs.Load())
 	}
-	return nil
+	return t
 }

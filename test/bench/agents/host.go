@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"llmos/agent/seek"
+	"llmos/agent/warm"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/protocol"
 	"llmos/transport"
@@ -35,6 +36,7 @@ const (
 type host struct {
 	crowd  *crowd
 	creds  *transport.Credentials
+	conns  *warm.Conns
 	node   *pb.Node
 	sample *pb.NodeSample
 	leader string
@@ -42,6 +44,7 @@ type host struct {
 
 	tasks map[string]*pb.TaskReport // that run, by their ID
 	at    atomic.Pointer[string]    // the leader whose whole desired set has come; nil: none
+	nodes atomic.Uint32             // of the cluster, as it was told last
 	runs  atomic.Int64              // tasks
 }
 
@@ -67,7 +70,10 @@ func newHost(c *crowd, number int) (*host, error) {
 		node.Devices = append(node.Devices, &pb.Device{Id: gpu, Kind: "gpu", Vendor: "nvidia", Model: "H100-80GB", MemoryBytes: 80 << 30, Health: pb.DeviceHealth_DEVICE_HEALTH_OK, Index: int32(i), NumaNode: -1})
 		sample.Devices = append(sample.Devices, &pb.DeviceSample{DeviceId: gpu, Percent: int32(90 + i), MemoryUsedBytes: 70 << 30, Celsius: 64, Milliwatt: 612_000})
 	}
-	return &host{crowd: c, creds: creds, node: node, sample: sample, tasks: map[string]*pb.TaskReport{}}, nil
+	conns := &warm.Conns{Shown: creds.Certificate, Dial: func(addr string) (*grpc.ClientConn, error) {
+		return transport.NewClient(addr, creds, pb.MemberRole_MEMBER_ROLE_SERVER, grpc.WithStaticStreamWindowSize(windowBytes), grpc.WithStaticConnWindowSize(windowBytes))
+	}}
+	return &host{crowd: c, creds: creds, conns: conns, node: node, sample: sample, tasks: map[string]*pb.TaskReport{}}, nil
 }
 
 // run keeps a session until ctx ends.
@@ -86,7 +92,7 @@ func (h *host) run(ctx context.Context) {
 }
 
 func (h *host) round(ctx context.Context) (lasted bool) {
-	asked := seek.New(h.candidates())
+	asked := seek.New(h.conns.First(h.candidates()))
 	for addr, bereft, ok := asked.Next(); ok && ctx.Err() == nil; addr, bereft, ok = asked.Next() {
 		asking := ctx
 		if len(bereft) > 0 {
@@ -101,7 +107,6 @@ func (h *host) round(ctx context.Context) (lasted bool) {
 			}
 			return time.Since(began) >= reconnectMax
 		}
-		h.crowd.refused.Add(1)
 		if next := asked.Refused(addr, err); next != "" {
 			h.leader = next
 		}
@@ -114,8 +119,8 @@ func (h *host) candidates() (addrs []string) {
 	if h.leader != "" {
 		addrs = []string{h.leader}
 	}
-	for _, i := range rand.Perm(len(h.crowd.servers)) {
-		if addr := h.crowd.servers[i]; addr != h.leader {
+	for _, i := range rand.Perm(len(h.crowd.Servers)) {
+		if addr := h.crowd.Servers[i]; addr != h.leader {
 			addrs = append(addrs, addr)
 		}
 	}
@@ -129,12 +134,12 @@ func (h *host) connect(ctx context.Context, addr string) (welcomed bool, err err
 	defer come()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	conn, err := transport.NewClient(addr, h.creds, pb.MemberRole_MEMBER_ROLE_SERVER, grpc.WithStaticStreamWindowSize(windowBytes), grpc.WithStaticConnWindowSize(windowBytes))
+	conn, err := h.conns.Take(addr)
 	if err != nil {
 		return false, err
 	}
 	defer conn.Close()
-	patience := time.AfterFunc(welcomeTimeout, cancel)
+	patience := time.AfterFunc(welcomeTimeout, func() { h.conns.Doubt(conn); cancel() })
 	defer patience.Stop()
 	h.crowd.asked.Add(1)
 	stream, err := pb.NewSessionServiceClient(conn).Connect(ctx)
@@ -157,7 +162,9 @@ func (h *host) connect(ctx context.Context, addr string) (welcomed bool, err err
 			come()
 			h.leader, h.spread, s.every = addr, seek.Spread(w.Nodes), time.Duration(w.HeartbeatMs)*time.Millisecond*2/3
 			s.lull = seek.Lull(w.Nodes)
+			h.nodes.Store(w.Nodes)
 			go s.beat(ctx)
+			go h.conns.Keep(ctx, w.ServerAddrs, addr, w.Nodes)
 		}
 		s.obey(m)
 	}

@@ -1,6 +1,6 @@
 // Command agents measures what agents cost the servers: while they idle, while each runs ten tasks, and when the leader is lost.
-// Three servers run as real processes. The agents are all in this one, run nothing, and speak to the servers as real ones do: each
-// has an address, a certificate and a connection of its own. It measures a tenth of the agents first, to show how each cost grows, and
+// Three servers run as real processes. The agents are in two others, run nothing, and speak to the servers as real ones do: each
+// has an address, a certificate and connections of its own. It measures a tenth of the agents first, to show how each cost grows, and
 // judges nothing. `make bench-agents` runs it.
 package main
 
@@ -12,7 +12,6 @@ import (
 	"os"
 	"os/signal"
 	"runtime/debug"
-	"strings"
 	"syscall"
 	"time"
 
@@ -43,8 +42,12 @@ func main() {
 	flag.DurationVar(&o.idle, "idle", 20*time.Second, "how long the idle servers are watched")
 	flag.StringVar(&o.profile, "profile", "", "folder for profiles of the leader; they are taken while it is watched, and cost a little")
 	flag.Parse()
-	debug.SetGCPercent(heapGrowth)
-	if err := run(o); err != nil {
+	work := func() error { return run(o) }
+	if flag.Arg(0) == partVerb {
+		debug.SetGCPercent(heapGrowth)
+		work = actAsPart
+	}
+	if err := work(); err != nil {
 		fmt.Fprintln(os.Stderr, "bench-agents:", err)
 		os.Exit(1)
 	}
@@ -58,15 +61,12 @@ func run(o options) error {
 		return err
 	}
 	defer end()
-	made, err := openAuthority(cluster)
+	agents, err := startFleet(ctx, cluster)
 	if err != nil {
 		return err
 	}
-	c := &crowd{authority: made, coming: make(chan struct{}, comingMax), servers: strings.Split(cluster.ServerAddrs(), ",")}
-	ctx, leave := context.WithCancel(ctx)
-	defer c.running.Wait()
-	defer leave()
-	m := &meter{o: o, cluster: cluster, crowd: c}
+	defer agents.close()
+	m := &meter{o: o, cluster: cluster, fleet: agents}
 	var all []figures
 	for _, agents := range []int{max(1, o.agents/10), o.agents} {
 		f, err := m.measure(ctx, agents)
@@ -83,15 +83,15 @@ func run(o options) error {
 	return err
 }
 
-// fill has every agent run as many tasks as it should.
-func (m *meter) fill(ctx context.Context) error {
+// fill has every agent run as many tasks as it should, where so many run.
+func (m *meter) fill(ctx context.Context, running int) error {
 	cl, err := m.cluster.Client()
 	if err != nil {
 		return err
 	}
 	defer cl.Close()
-	want := len(m.crowd.hosts) * m.o.tasks
-	for missing := want - m.crowd.tasks(); missing > 0; missing -= jobTasks {
+	want := m.agents * m.o.tasks
+	for missing := want - running; missing > 0; missing -= jobTasks {
 		m.jobs++
 		_, err := cl.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: fmt.Sprint("agents-", m.jobs), Spec: &pb.JobSpec{GenerateName: "bench", Kind: pb.JobKind_JOB_KIND_BATCH,
 			Roles: []*pb.RoleSpec{{Name: "task", Count: int32(min(missing, jobTasks)), Command: []string{"sleep", "100000"},
@@ -100,5 +100,6 @@ func (m *meter) fill(ctx context.Context) error {
 			return err
 		}
 	}
-	return m.crowd.await(ctx, "tasks to run", m.crowd.tasks, want)
+	_, err = m.fleet.await(ctx, "tasks to run", question{}, func(t tally) bool { return t.Tasks >= want })
+	return err
 }

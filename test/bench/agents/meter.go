@@ -17,6 +17,7 @@ type figures struct {
 	IdleCPU    float64 `json:"idle_leader_cores"`
 	OthersCPU  float64 `json:"idle_follower_cores"`
 	IdleMiB    float64 `json:"idle_leader_mib"`
+	OthersMiB  float64 `json:"idle_follower_mib"`
 	FillS      float64 `json:"tasks_started_s"`
 	FillCPU    float64 `json:"tasks_started_leader_cpu_s"`
 	TasksCPU   float64 `json:"tasks_leader_cores"`
@@ -25,14 +26,15 @@ type figures struct {
 	BackS      float64 `json:"all_back_s"`
 	BackCPU    float64 `json:"all_back_leader_cpu_s"`
 	OtherCPU   float64 `json:"all_back_follower_cpu_s"`
-	Asked      float64 `json:"connections_per_agent"`
+	Asked      float64 `json:"servers_asked_per_agent"`
 	FollowsMiB float64 `json:"new_leader_mib"`
 }
 
 type meter struct {
 	o       options
 	cluster *rig.Cluster
-	crowd   *crowd
+	fleet   fleet
+	agents  int
 	jobs    int
 }
 
@@ -72,7 +74,7 @@ func (m *meter) idle(ctx context.Context, name string) (leader, other, mem float
 	}
 	w := m.watch(p)
 	if m.o.profile != "" {
-		if err := m.profile(ctx, fmt.Sprintf("%s-%d", name, len(m.crowd.hosts))); err != nil {
+		if err := m.profile(ctx, fmt.Sprintf("%s-%d", name, m.agents)); err != nil {
 			return 0, 0, 0, err
 		}
 	}
@@ -101,8 +103,10 @@ func (m *meter) profile(ctx context.Context, name string) error {
 }
 
 func (m *meter) measure(ctx context.Context, agents int) (f figures, err error) {
-	f.Agents = agents
-	if err = m.crowd.grow(ctx, agents); err != nil {
+	f.Agents, m.agents = agents, agents
+	there, err := m.fleet.await(ctx, "agents to be told what to run, and to connect to the other servers", question{Agents: agents},
+		func(t tally) bool { return t.Settled == agents && t.Warm == agents })
+	if err != nil {
 		return f, err
 	}
 	fmt.Fprintf(os.Stderr, "%d agents are there\n", agents)
@@ -114,13 +118,18 @@ func (m *meter) measure(ctx context.Context, agents int) (f figures, err error) 
 	if err != nil {
 		return f, err
 	}
+	for _, s := range m.cluster.Servers {
+		if s != leader {
+			f.OthersMiB = max(f.OthersMiB, float64(s.MemoryRSS())/mib)
+		}
+	}
 	w := m.watch(leader)
-	if err = m.fill(ctx); err != nil {
+	if err = m.fill(ctx, there.Tasks); err != nil {
 		return f, err
 	}
 	f.FillS = time.Since(w.at).Seconds()
 	f.FillCPU, _ = w.seconds()
-	fmt.Fprintf(os.Stderr, "%d tasks run\n", m.crowd.tasks())
+	fmt.Fprintf(os.Stderr, "%d tasks run\n", agents*m.o.tasks)
 	if f.TasksCPU, _, f.TasksMiB, err = m.idle(ctx, "tasks"); err != nil {
 		return f, err
 	}
@@ -129,7 +138,10 @@ func (m *meter) measure(ctx context.Context, agents int) (f figures, err error) 
 
 // lose kills the leader, and measures until every agent is told by another one what to run.
 func (m *meter) lose(ctx context.Context, leader *rig.Process, f *figures) error {
-	asked := m.crowd.asked.Load()
+	before, err := m.fleet.ask(question{})
+	if err != nil {
+		return err
+	}
 	leader.Kill()
 	w := m.watch(nil)
 	if m.o.profile != "" {
@@ -141,16 +153,17 @@ func (m *meter) lose(ctx context.Context, leader *rig.Process, f *figures) error
 			}
 		})
 	}
-	back := func() int { return m.crowd.settled(leader.Addr) }
-	if err := m.crowd.await(ctx, "half of the agents to come back", back, f.Agents/2); err != nil {
+	back := question{Not: leader.Addr}
+	if _, err := m.fleet.await(ctx, "half of the agents to come back", back, func(t tally) bool { return t.Settled >= f.Agents/2 }); err != nil {
 		return err
 	}
 	f.BackHalfS = time.Since(w.at).Seconds()
-	if err := m.crowd.await(ctx, "all agents to come back", back, f.Agents); err != nil {
+	after, err := m.fleet.await(ctx, "all agents to come back", back, func(t tally) bool { return t.Settled == f.Agents })
+	if err != nil {
 		return err
 	}
 	f.BackS = time.Since(w.at).Seconds()
-	f.Asked = float64(m.crowd.asked.Load()-asked) / float64(f.Agents)
+	f.Asked = float64(after.Asked-before.Asked) / float64(f.Agents)
 	next, err := m.cluster.Leader(ctx)
 	if err != nil {
 		return err
@@ -174,6 +187,7 @@ func show(few, many figures) {
 		{"idle: processor time of the leader", "cores", few.IdleCPU, many.IdleCPU},
 		{"idle: processor time of another server", "cores", few.OthersCPU, many.OthersCPU},
 		{"idle: memory of the leader", "MiB", few.IdleMiB, many.IdleMiB},
+		{"idle: memory of another server", "MiB", few.OthersMiB, many.OthersMiB},
 		{"until all tasks run", "s", few.FillS, many.FillS},
 		{"processor time of the leader for that", "s", few.FillCPU, many.FillCPU},
 		{"beside tasks: processor time of the leader", "cores", few.TasksCPU, many.TasksCPU},
@@ -182,7 +196,7 @@ func show(few, many figures) {
 		{"leader killed: all agents are back after", "s", few.BackS, many.BackS},
 		{"processor time of the new leader for that", "s", few.BackCPU, many.BackCPU},
 		{"processor time of the other server for that", "s", few.OtherCPU, many.OtherCPU},
-		{"connections of each agent for that", "", few.Asked, many.Asked},
+		{"servers that each agent asks for that", "", few.Asked, many.Asked},
 		{"memory of the new leader", "MiB", few.FollowsMiB, many.FollowsMiB},
 	} {
 		fmt.Printf("%-52s %10.3g %10.3g   %5.1f x   %s\n", row.what, row.few, row.many, row.many/max(row.few, 1e-9), row.unit)

@@ -1,0 +1,138 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"sync"
+	"time"
+)
+
+// The agents are divided among a few processes: with a connection to each server, they are more than one may have open.
+const (
+	parts    = 2
+	partVerb = "part"
+)
+
+// setting is what a part is told first.
+type setting struct {
+	Number    int
+	Servers   []string
+	Key, Cert []byte // of the authority
+}
+
+// question has a part's agents grow to their share of so many, and asks how they stand.
+type question struct {
+	Agents int
+	Not    string // a leader whose desired set does not count
+}
+
+// tally is the answer.
+type tally struct {
+	Settled int // agents with a session whose desired set has come
+	Warm    int // that have all the connections that they want
+	Tasks   int
+	Asked   int // servers, for a session
+}
+
+// actAsPart runs some agents until its input ends.
+func actAsPart() error {
+	in, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
+	var s setting
+	if err := in.Decode(&s); err != nil {
+		return err
+	}
+	c, err := newCrowd(s)
+	for err == nil {
+		var q question
+		if err = in.Decode(&q); err == nil {
+			err = c.grow(context.Background(), q.Agents)
+		}
+		if err == nil {
+			err = out.Encode(c.count(q.Not))
+		}
+	}
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
+}
+
+// part is such a process.
+type part struct {
+	cmd *exec.Cmd
+	in  io.WriteCloser
+	out *json.Decoder
+}
+
+func startPart(ctx context.Context, s setting) (*part, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	p := &part{cmd: exec.CommandContext(ctx, self, partVerb)}
+	p.cmd.Stderr = os.Stderr
+	if p.in, err = p.cmd.StdinPipe(); err != nil {
+		return nil, err
+	}
+	out, err := p.cmd.StdoutPipe()
+	if err != nil {
+		return nil, err
+	}
+	p.out = json.NewDecoder(out)
+	if err := p.cmd.Start(); err != nil {
+		return nil, err
+	}
+	return p, json.NewEncoder(p.in).Encode(s)
+}
+
+// fleet is all agents.
+type fleet []*part
+
+func (f fleet) close() {
+	for _, p := range f {
+		_ = p.in.Close()
+		_ = p.cmd.Wait() // what went wrong it has said itself
+	}
+}
+
+// ask adds up the answers of all parts.
+func (f fleet) ask(q question) (sum tally, err error) {
+	answers, errs := make([]tally, len(f)), make([]error, len(f))
+	var asking sync.WaitGroup
+	for i, p := range f {
+		asking.Go(func() {
+			if errs[i] = json.NewEncoder(p.in).Encode(q); errs[i] == nil {
+				errs[i] = p.out.Decode(&answers[i])
+			}
+		})
+	}
+	asking.Wait()
+	for _, a := range answers {
+		sum = tally{sum.Settled + a.Settled, sum.Warm + a.Warm, sum.Tasks + a.Tasks, sum.Asked + a.Asked}
+	}
+	return sum, errors.Join(errs...)
+}
+
+// await asks until the answer is good.
+func (f fleet) await(ctx context.Context, what string, q question, good func(tally) bool) (tally, error) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	tick := time.NewTicker(pollEvery)
+	defer tick.Stop()
+	for {
+		t, err := f.ask(q)
+		if err != nil || good(t) {
+			return t, err
+		}
+		select {
+		case <-tick.C:
+		case <-ctx.Done():
+			return t, fmt.Errorf("waited for %s: %+v: %w", what, t, ctx.Err())
+		}
+	}
+}
