@@ -182,7 +182,7 @@ func (s *sessions) connect(parent context.Context, addr string) (welcomed bool, 
 	if err != nil {
 		return false, fmt.Errorf("dial %s: %w", addr, err)
 	}
-	defer conn.Close()
+	defer func() { s.conns.Return(conn, err) }()
 	patience := time.AfterFunc(welcomeTimeout, func() { s.conns.Doubt(conn); cancel() })
 	defer patience.Stop()
 	stream, err := pb.NewSessionServiceClient(conn).Connect(ctx)
@@ -193,7 +193,7 @@ func (s *sessions) connect(parent context.Context, addr string) (welcomed bool, 
 		return false, errAnew
 	}
 	if s.connected != nil {
-		s.connected(ctx, conn)
+		s.connected(ctx, conn.ClientConn)
 	}
 	l := &link{sessions: s, stream: stream, addr: addr, heartbeat: time.NewTicker(time.Hour)}
 	defer l.heartbeat.Stop()

@@ -155,7 +155,7 @@ func connected(t *testing.T, r *rig, book *addressBook, silence ...time.Duration
 	}
 	s := &sessions{clusterID: "c-1", obeys: &allegiance.Allegiance{}, silence: append(silence, silenceMin)[0], book: book, supervisor: r.supervisor, content: r.vault, outbox: r.outbox, log: quiet,
 		node: nodestatus.NewRecord(&pb.Node{Id: "n-agenttest", Name: "n1"}),
-		conns: &warm.Conns{Dial: func(addr string) (*grpc.ClientConn, error) {
+		conns: &warm.Conns{Shown: func() []byte { return nil }, Dial: func(addr string) (*grpc.ClientConn, error) {
 			return grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 		}}}
 	ctx, cancel := context.WithCancel(context.Background())

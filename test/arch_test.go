@@ -335,7 +335,7 @@ var layers = map[string][]string{
 	"agent/ration":                {},
 	"agent/outbox":                {"proto", "agent/content"},
 	"agent/reconcile":             {"proto/llmos"},
-	"agent/warm":                  {},
+	"agent/warm":                  {"proto"},
 	"agent/seek":                  {"proto"},
 	"agent/folder":                {},
 	"agent/fullness":              {},

@@ -15,13 +15,16 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
 )
 
 const (
 	// NodesLeast is the cluster from which on it pays: fewer are back within two seconds as it is, and a new connection is never
 	// one that the network has forgotten.
 	NodesLeast  = 500
-	pauseEach   = 3 * time.Millisecond // for each node: longer than all take to come back
+	pauseEach   = 4 * time.Millisecond // for each node: longer than all take to come back
 	pauseLeast  = 5 * time.Second
 	connectTime = 5 * time.Second
 	serversMost = 8
@@ -32,32 +35,56 @@ type Conns struct {
 	Dial  func(addr string) (*grpc.ClientConn, error)
 	Shown func() []byte // the certificates that a new connection would show
 
-	mu   sync.Mutex
-	kept map[string]conn
+	mu    sync.Mutex
+	kept  map[string]*Conn
+	large bool // the cluster, when it was last told
 }
 
-type conn struct {
+// Conn is a connection to a server.
+type Conn struct {
 	*grpc.ClientConn
+	addr  string
 	shown []byte
 }
 
-// Take gives a connection to a server, which the caller closes: the one that was kept, if it stands, or a new one.
-func (c *Conns) Take(addr string) (*grpc.ClientConn, error) {
+// Take gives a connection to a server, until Return: the one that was kept, if it stands, or a new one.
+func (c *Conns) Take(addr string) (*Conn, error) {
 	c.mu.Lock()
 	c.prune()
-	old, kept := c.kept[addr]
+	old := c.kept[addr]
 	delete(c.kept, addr)
 	c.mu.Unlock()
-	if kept {
-		return old.ClientConn, nil
+	if old != nil {
+		return old, nil
 	}
-	return c.Dial(addr)
+	shown := c.Shown()
+	fresh, err := c.Dial(addr)
+	return &Conn{fresh, addr, shown}, err
+}
+
+// Return ends the use of a connection, with what has ended its session. It is kept if the server has only said that it does not
+// lead: it may be asked again in a moment.
+func (c *Conns) Return(conn *Conn, why error) {
+	c.put(conn, why != nil && fault.Kind(why) == pb.ErrorKind_ERROR_KIND_NOT_LEADER)
+}
+
+func (c *Conns) put(conn *Conn, good bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !good || !c.large || c.kept[conn.addr] != nil {
+		_ = conn.Close()
+		return
+	}
+	if c.kept == nil {
+		c.kept = map[string]*Conn{}
+	}
+	c.kept[conn.addr] = conn
 }
 
 // prune closes those that have broken, and those by which the servers would take this node for what it was before new
 // certificates. The caller holds the lock.
 func (c *Conns) prune() {
-	maps.DeleteFunc(c.kept, func(_ string, old conn) bool {
+	maps.DeleteFunc(c.kept, func(_ string, old *Conn) bool {
 		if old.GetState() == connectivity.Ready && bytes.Equal(old.shown, c.Shown()) {
 			return false
 		}
@@ -92,7 +119,7 @@ func (c *Conns) First(candidates []string) []string {
 
 // Doubt is told that a server has not answered in time. If its connection seems to stand, the network may have forgotten it and
 // the others too: they are closed, for each would be waited for as long.
-func (c *Conns) Doubt(silent *grpc.ClientConn) {
+func (c *Conns) Doubt(silent *Conn) {
 	if silent.GetState() == connectivity.Ready {
 		c.Drop()
 	}
@@ -104,7 +131,7 @@ func (c *Conns) Drop() { c.keepOnly(nil) }
 func (c *Conns) keepOnly(addrs []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.kept, func(addr string, old conn) bool {
+	maps.DeleteFunc(c.kept, func(addr string, old *Conn) bool {
 		if slices.Contains(addrs, addr) {
 			return false
 		}
@@ -115,6 +142,9 @@ func (c *Conns) keepOnly(addrs []string) {
 
 // Keep sees to connections with all servers but the leader, until ctx ends, which is the end of the session. They stay then.
 func (c *Conns) Keep(ctx context.Context, servers []string, leader string, nodes uint32) {
+	c.mu.Lock()
+	c.large = nodes >= NodesLeast
+	c.mu.Unlock()
 	if nodes < NodesLeast {
 		c.Drop()
 		return
@@ -127,35 +157,22 @@ func (c *Conns) Keep(ctx context.Context, servers []string, leader string, nodes
 			return
 		case <-time.After(pause + rand.N(2*pause)):
 		}
-		kept := c.Addrs()
 		for _, addr := range others {
-			if !slices.Contains(kept, addr) {
-				c.open(ctx, addr)
-			}
+			c.open(ctx, addr)
 		}
 	}
 }
 
-// open tries once to connect. By itself gRPC would try a server that is away every two seconds, for each of the thousands.
+// open tries once to connect, unless a connection stands. By itself gRPC would try a server that is away every two seconds, for each of the thousands.
 func (c *Conns) open(ctx context.Context, addr string) {
-	shown := c.Shown()
-	fresh, err := c.Dial(addr)
+	conn, err := c.Take(addr)
 	if err != nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, connectTime)
 	defer cancel()
-	fresh.Connect()
-	fresh.WaitForStateChange(ctx, connectivity.Idle)
-	fresh.WaitForStateChange(ctx, connectivity.Connecting)
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if _, there := c.kept[addr]; there || ctx.Err() != nil || fresh.GetState() != connectivity.Ready {
-		_ = fresh.Close()
-		return
-	}
-	if c.kept == nil {
-		c.kept = map[string]conn{}
-	}
-	c.kept[addr] = conn{fresh, shown}
+	conn.Connect()
+	conn.WaitForStateChange(ctx, connectivity.Idle)
+	conn.WaitForStateChange(ctx, connectivity.Connecting)
+	c.put(conn, ctx.Err() == nil && conn.GetState() == connectivity.Ready)
 }

@@ -14,6 +14,9 @@ import (
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/test/bufconn"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
 )
 
 // scene is an agent and servers a, b and c in memory, of which a leads. Server d is away.
@@ -65,7 +68,7 @@ func (s *scene) stands(t *testing.T, addr string) bool {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer conn.Close()
+	defer s.Return(conn, nil)
 	return conn.GetState() == connectivity.Ready
 }
 
@@ -116,9 +119,24 @@ func TestOneThatIsSilentTakesTheOthersAlong(t *testing.T) {
 				t.Fatal(err)
 			}
 			s.Doubt(conn)
-			_ = conn.Close()
+			s.Return(conn, context.Canceled)
 			s.after(t, 0, c.left...)
 		}
+	})
+}
+
+func TestAServerThatDoesNotLeadIsAskedAgainByTheSameConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, NodesLeast)
+		s.after(t, round, "b", "c")
+		for addr, kind := range map[string]pb.ErrorKind{"b": pb.ErrorKind_ERROR_KIND_NOT_LEADER, "c": pb.ErrorKind_ERROR_KIND_DENIED} {
+			conn, err := s.Take(addr)
+			if err != nil {
+				t.Fatal(err)
+			}
+			s.Return(conn, fault.New(kind, "no session"))
+		}
+		s.after(t, 0, "b")
 	})
 }
 

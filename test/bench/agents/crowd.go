@@ -22,7 +22,7 @@ const (
 	gpus      = 8 // of a node
 	pollEvery = 100 * time.Millisecond
 	patience  = 5 * time.Minute
-	perSecond = 200 // agents that come for the first time
+	perSecond = 125 // agents that come for the first time
 	comingMax = 128 // at a time: hosts have processors of their own, and these agents would all run out of time together
 )
 

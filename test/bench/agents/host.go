@@ -138,7 +138,7 @@ func (h *host) connect(ctx context.Context, addr string) (welcomed bool, err err
 	if err != nil {
 		return false, err
 	}
-	defer conn.Close()
+	defer func() { h.conns.Return(conn, err) }()
 	patience := time.AfterFunc(welcomeTimeout, func() { h.conns.Doubt(conn); cancel() })
 	defer patience.Stop()
 	h.crowd.asked.Add(1)

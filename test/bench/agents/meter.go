@@ -138,7 +138,10 @@ func (m *meter) measure(ctx context.Context, agents int) (f figures, err error) 
 
 // lose kills the leader, and measures until every agent is told by another one what to run.
 func (m *meter) lose(ctx context.Context, leader *rig.Process, f *figures) error {
-	before, err := m.fleet.ask(question{})
+	before, err := m.fleet.ask(question{Not: leader.Addr})
+	if err == nil && before.Settled > 0 {
+		err = fmt.Errorf("%d agents are with another server: the leader was lost before it could be killed", before.Settled)
+	}
 	if err != nil {
 		return err
 	}
