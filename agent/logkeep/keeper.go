@@ -26,10 +26,12 @@ const (
 	openLogsMax    = 4096    // logs that are written to; others are looked up again
 	segmentsMost   = 200_000 // of one queue on a node's disk: logs of a line each would never reach its size
 	segmentPattern = "%016x"
+	wholeSuffix    = "+whole" // in no task's ID
 )
 
 // Keeper holds copies of logs. Each log is a few segments, objects that are named by the offset of
-// their first byte: <node>/<queue>/<task>/<offset>. Safe for concurrent use.
+// their first byte: <node>/<queue>/<task>/<offset>. On a node's disk one that comes whole in its first piece, as
+// those of short tasks do, needs no folder: <node>/<queue>/<task>+whole. Safe for concurrent use.
 type Keeper struct {
 	store object.Store
 	disk  string // the folder of the store, when it is this node's own: pieces are appended there
@@ -68,6 +70,9 @@ func Outside(store object.Store) *Keeper {
 func place(node, queue, task string) string {
 	return node + "/" + queuePart(queue) + "/" + task + "/"
 }
+
+// wholeOf names the one segment of a log that came whole.
+func wholeOf(at string) string { return strings.TrimSuffix(at, "/") + wholeSuffix }
 
 func queuePart(queue string) string {
 	if queue == "" {
@@ -168,6 +173,9 @@ func (k *Keeper) write(ctx context.Context, at string, l *kept, p *pb.LogPiece) 
 	}
 	name := at + fmt.Sprintf(segmentPattern, l.starts[len(l.starts)-1])
 	if k.disk != "" {
+		if n == 0 && p.After == 0 && p.End {
+			name = wholeOf(at)
+		}
 		err = k.extend(name, l.size, add)
 	} else {
 		l.open = append(l.open, add...)
@@ -219,12 +227,18 @@ func (k *Keeper) segments(ctx context.Context, at string) (starts []int64, err e
 			starts = append(starts, start)
 		}
 	}
+	if len(starts) == 0 && k.disk != "" && exists(filepath.Join(k.disk, wholeOf(at))) {
+		return []int64{0}, nil
+	}
 	return starts, nil
 }
 
 // read gives a segment whole.
 func (k *Keeper) read(ctx context.Context, at string, start int64) ([]byte, error) {
 	r, err := k.store.Get(ctx, at+fmt.Sprintf(segmentPattern, start), 0, -1)
+	if start == 0 && k.disk != "" && errors.Is(err, object.ErrAbsent) {
+		r, err = k.store.Get(ctx, wholeOf(at), 0, -1)
+	}
 	if err != nil {
 		return nil, err
 	}

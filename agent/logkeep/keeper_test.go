@@ -215,3 +215,29 @@ func TestTidy(t *testing.T) {
 		}
 	}
 }
+
+// TestALogThatComesWhole is one file, which a restart finds, a repeated piece leaves as it is, and tidying deletes.
+func TestALogThatComesWhole(t *testing.T) {
+	dir, ctx := t.TempDir(), context.Background()
+	const text = "one\ntwo\n"
+	for range 2 {
+		if next, err := keepers(t, dir)["disk"].Keep(ctx, "n-1", pieceOf(t, 0, text, true)); err != nil || next != int64(len(text)) {
+			t.Fatalf("kept up to %d: %v", next, err)
+		}
+	}
+	if files, err := os.ReadDir(filepath.Join(dir, "disk", "n-1", "a+b")); err != nil || len(files) != 1 || files[0].IsDir() {
+		t.Errorf("the queue's folder holds %v: %v", files, err)
+	}
+	k := keepers(t, dir)["disk"]
+	for from, want := range map[Place]string{{}: text, {TailLines: 1}: "two\n", {Offset: 2}: text[2:]} {
+		if got, ended, err := readAll(k, from); got != want || !ended || err != nil {
+			t.Errorf("from %+v: %q, ended %t: %v", from, got, ended, err)
+		}
+	}
+	if gone, err := k.Tidy(ctx, &pb.LogRules{}, time.Now().Add(2*DefaultKeep), 0); gone != 1 || err != nil {
+		t.Errorf("%d went: %v", gone, err)
+	}
+	if _, _, err := readAll(k, Place{}); !errors.Is(err, object.ErrAbsent) {
+		t.Errorf("after its time: %v", err)
+	}
+}

@@ -115,7 +115,7 @@ func toFree(segments []aged, need int64) (last int64) {
 		if need <= 0 {
 			break
 		}
-		last, need = s.modifiedNS, need-s.bytes-fullness.BlockBytes // a short log has a folder to itself
+		last, need = s.modifiedNS, need-s.bytes-fullness.BlockBytes // a short log takes a block too
 	}
 	return last
 }
@@ -123,6 +123,9 @@ func toFree(segments []aged, need int64) (last int64) {
 // drop deletes a segment. Its log is looked up again before anything is added to it.
 func (k *Keeper) drop(ctx context.Context, name string) error {
 	at := name[:strings.LastIndexByte(name, '/')+1]
+	if log, whole := strings.CutSuffix(name, wholeSuffix); whole {
+		at = log + "/"
+	}
 	l := k.log(at)
 	l.mu.Lock()
 	defer l.mu.Unlock()
