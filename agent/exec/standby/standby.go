@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	most     = 32                     // that wait at a time; others are let go
+	most     = 64                     // that wait at a time; others are let go
 	linger   = 10 * time.Second       // that one more than the least waits: the next of many short tasks takes it
 	patience = 100 * time.Millisecond // of a task, with a shim that comes back
 	restMost = 10 * time.Second       // from a task's end until its shim is free: one that somebody has suspended is let go
@@ -173,16 +173,16 @@ func (s *Shims) add(w *Shim, at int) {
 		return
 	}
 	if s.waiting = slices.Insert(s.waiting, at, w); len(s.waiting) > s.least {
-		time.AfterFunc(linger, s.trim)
+		time.AfterFunc(linger, func() { s.trim(w) })
 	}
 }
 
-// trim lets one go if there are more than the least. It is called once for each that was one more.
-func (s *Shims) trim() {
+// trim lets one go that has waited for long, if there are more than the least. One that has had a task since is another by now.
+func (s *Shims) trim(w *Shim) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.waiting) > s.least {
-		s.waiting[0].Conn.Close()
-		s.waiting = s.waiting[1:]
+	if i := slices.Index(s.waiting, w); i >= 0 && len(s.waiting) > s.least {
+		w.Conn.Close()
+		s.waiting = slices.Delete(s.waiting, i, i+1)
 	}
 }

@@ -150,32 +150,37 @@ func TestATaskWaitsForOneThatComesBack(t *testing.T) {
 func TestBounds(t *testing.T) {
 	h := newHouse(t)
 	s := h.shims()
+	var made []*Shim
 	for range most + 1 {
 		w, err := h.start()
 		if err != nil {
 			t.Fatal(err)
 		}
+		made = append(made, w)
 		s.mu.Lock()
-		s.add(w, 0)
+		s.add(w, len(s.waiting))
 		s.mu.Unlock()
 	}
 	if s.Count() != most || !letGo(h.ends[most]) {
 		t.Errorf("%d wait, want %d", s.Count(), most)
 	}
-	s.trim()
+	s.trim(made[0])
 	if s.Count() != most-1 || !letGo(h.ends[0]) {
 		t.Errorf("%d wait after one has waited long enough", s.Count())
 	}
 	w, err := s.Take()
-	if err != nil {
-		t.Fatal(err)
+	if err != nil || w != made[most-1] {
+		t.Fatalf("got %+v, %v; want the one that has come last", w, err)
+	}
+	if s.trim(w); s.Count() != most-2 {
+		t.Errorf("%d wait: another was let go in place of one that has a task", s.Count())
 	}
 	s.Close()
-	if !letGo(h.ends[most-1]) {
+	if !letGo(h.ends[1]) {
 		t.Error("one that waits does not hear of the end")
 	}
 	s.Return(w, bufio.NewScanner(w.Conn), "late")
-	if !letGo(h.ends[1]) {
+	if !letGo(h.ends[most-1]) {
 		t.Error("one that comes back later does not hear of the end")
 	}
 }
