@@ -58,6 +58,8 @@ type figures struct {
 	SubmitP99      float64 `json:"submit_p99_ms"`
 	StartP50       float64 `json:"start_p50_ms"`
 	StartP99       float64 `json:"start_p99_ms"`
+	QuietP50       float64 `json:"quiet_start_p50_ms"`
+	QuietP99       float64 `json:"quiet_start_p99_ms"`
 	JobsPerS       float64 `json:"jobs_per_s"`
 	FailoverP50    float64 `json:"failover_p50_ms"`
 	FailoverMax    float64 `json:"failover_max_ms"`

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"llmos/proto/client"
+	pb "llmos/proto/llmos/v1"
 	"llmos/test/bench/trivial"
 	"llmos/test/rig"
 )
@@ -19,6 +20,7 @@ const (
 	pollEvery    = 5 * time.Millisecond
 	roundTimeout = 3 * time.Minute
 	ticksPerS    = 100
+	warmUp       = 3 // jobs of a series that do not count
 )
 
 // meter takes the measurements on one cluster.
@@ -63,42 +65,72 @@ func (m *meter) idle(f *figures) error {
 	return nil
 }
 
-// starts submits one job at a time and compares the submit's time with the task's own.
+// starts submits one job at a time and compares the submit's time with the task's own: while the job before it ends, and on a
+// cluster that has nothing else to do.
 func (m *meter) starts(f *figures) error {
 	file := filepath.Join(m.dir, "starts")
-	var acks, latencies []float64
 	before := effortOf(m.cluster)
-	for i := range m.o.starts + 3 {
-		began := time.Now()
-		id, err := trivial.Submit(m.ctx, m.client, m.stamp, file)
-		if err != nil {
-			return err
-		}
-		ack := time.Since(began)
-		at, err := m.await(file, id)
-		if err != nil {
-			return err
-		}
-		if i < 3 { // warm-up
-			continue
-		}
-		acks = append(acks, float64(ack.Microseconds())/1000)
-		latencies = append(latencies, float64(at-began.UnixNano())/1e6)
+	acks, latencies, err := m.series(file, func(string) error { return nil })
+	if err != nil {
+		return err
 	}
 	cost := effortOf(m.cluster).since(before)
+	_, quiet, err := m.series(file, m.awaitEnd)
+	if err != nil {
+		return err
+	}
 	bare, err := m.alone(file)
 	if err != nil {
 		return err
 	}
 	show("one at a time: submit acknowledged", "ms", acks)
 	show("one at a time: submit to first instruction", "ms", latencies)
-	show("one at a time: processor for each", "ms", []float64{float64(cost.servers+cost.agents+cost.shims) * 1000 / ticksPerS / float64(m.o.starts+3)})
+	show("one at a time: processor for each", "ms", []float64{float64(cost.servers+cost.agents+cost.shims) * 1000 / ticksPerS / float64(m.o.starts+warmUp)})
+	show("each after the last has ended: to the same", "ms", quiet)
 	show("forked alone, to its first instruction", "ms", bare)
-	s := sorted(latencies)
+	s, q, a := sorted(latencies), sorted(quiet), sorted(acks)
 	f.StartP50, f.StartP99 = quantile(s, 0.5), quantile(s, 0.99)
-	a := sorted(acks)
+	f.QuietP50, f.QuietP99 = quantile(q, 0.5), quantile(q, 0.99)
 	f.AloneSubmitP50, f.AloneSubmitP99 = quantile(a, 0.5), quantile(a, 0.99)
 	return nil
+}
+
+// series submits a job whenever the last one has begun and between has returned. It gives the milliseconds until each was
+// acknowledged, and until its first instruction.
+func (m *meter) series(file string, between func(job string) error) (acks, latencies []float64, err error) {
+	for range m.o.starts + warmUp {
+		began := time.Now()
+		id, err := trivial.Submit(m.ctx, m.client, m.stamp, file)
+		if err != nil {
+			return nil, nil, err
+		}
+		acks = append(acks, float64(time.Since(began).Microseconds())/1000)
+		at, err := m.await(file, id)
+		if err == nil {
+			err = between(id)
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+		latencies = append(latencies, float64(at-began.UnixNano())/1e6)
+	}
+	return acks[warmUp:], latencies[warmUp:], nil
+}
+
+// awaitEnd waits until a job has succeeded, and for one look more, in which its node clears it away.
+func (m *meter) awaitEnd(job string) error {
+	ctx, cancel := context.WithTimeout(m.ctx, roundTimeout)
+	defer cancel()
+	for {
+		view, err := m.client.GetJob(ctx, &pb.GetJobRequest{JobId: job})
+		if err != nil {
+			return err
+		}
+		<-time.After(pollEvery)
+		if view.GetJob().GetState() == pb.JobState_JOB_STATE_SUCCEEDED {
+			return nil
+		}
+	}
 }
 
 // await reads the file until the job's line is there and gives its time in nanoseconds.
