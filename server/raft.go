@@ -114,7 +114,7 @@ func openConsensus(c consensusConfig, machine *fsm.FSM) (n *consensus, err error
 		bolt.Close()
 		return nil, err
 	}
-	n.trans = raftwire.New(raftwire.Config{ID: c.id, Advertise: c.advertise, Listener: c.listener, Dial: c.dial, Locate: c.locate, Archive: n.archive, Dir: dir}, logger, n.leads)
+	n.trans = raftwire.New(raftwire.Config{ID: c.id, Advertise: c.advertise, Listener: c.listener, Dial: c.dial, Locate: c.locate, Archive: n.archive, Dir: dir, Stored: logs.Stored}, logger, n.leads)
 	if err := n.start(c, logger, stable, &travel.Store{SnapshotStore: snaps, Archive: n.archive}); err != nil {
 		n.trans.Close()
 		bolt.Close()
@@ -171,6 +171,7 @@ func (n *consensus) start(c consensusConfig, logger hclog.Logger, stable *raftst
 		return datadir.Corrupt(c.dataDir, "the Raft state", err)
 	}
 	n.live.Store(n.raft)
+	n.logs.Lead(n.raft)
 	n.trans.Succeed(n.raft)
 	return n.returnTo(c)
 }
@@ -381,5 +382,5 @@ func (n *consensus) Close() error {
 		n.trans.Close()
 		return errors.New("stop Raft: it did not stop in time; its files stay open until the process ends")
 	}
-	return errors.Join(err, n.trans.Close(), n.bolt.Close(), n.archive.Close())
+	return errors.Join(err, n.trans.Close(), n.logs.Settle(), n.bolt.Close(), n.archive.Close())
 }

@@ -44,7 +44,7 @@ func Open(dir string, p *Poison, snapshotIndex uint64) (*Logs, *Stable, *raftbol
 	if err != nil {
 		return nil, nil, nil, openFault(p.dir, err)
 	}
-	logs := &Logs{LogStore: bolt, poison: p}
+	logs := NewLogs(bolt, p)
 	if err := checkEntries(bolt, snapshotIndex); err != nil {
 		bolt.Close()
 		return nil, nil, nil, datadir.Corrupt(p.dir, "the Raft log", err)

@@ -15,6 +15,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"github.com/hashicorp/go-hclog"
@@ -102,12 +103,18 @@ func entrySum(l *raft.Log) uint32 {
 type Logs struct {
 	raft.LogStore
 	poison *Poison
+
+	raft    atomic.Pointer[raft.Raft] // see Lead
+	writing atomic.Pointer[writing]   // the last; nil: every one was waited for
 }
+
+// NewLogs wraps a log store.
+func NewLogs(store raft.LogStore, p *Poison) *Logs { return &Logs{LogStore: store, poison: p} }
 
 // StoreLog stores one entry.
 func (s *Logs) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
 
-// StoreLogs stores entries with their checksums; all or none.
+// StoreLogs stores entries with their checksums; all or none. A leader's may not be on the disk yet, see Stored.
 func (s *Logs) StoreLogs(logs []*raft.Log) error {
 	sealed := make([]*raft.Log, len(logs))
 	for i, l := range logs {
@@ -115,17 +122,23 @@ func (s *Logs) StoreLogs(logs []*raft.Log) error {
 		c.Extensions = binary.LittleEndian.AppendUint32(nil, entrySum(l))
 		sealed[i] = &c
 	}
-	return s.poison.Write("appending to the Raft log", func() error { return s.LogStore.StoreLogs(sealed) })
+	return s.store(sealed)
 }
 
 // DeleteRange removes the entries from min to max, inclusive.
 func (s *Logs) DeleteRange(min, max uint64) error {
+	if err := s.Settle(); err != nil {
+		return err
+	}
 	return s.poison.Write("truncating the Raft log", func() error { return s.LogStore.DeleteRange(min, max) })
 }
 
 // GetLog reads an entry and verifies it. An entry that fails is fatal: this server must
 // neither apply nor replicate it.
 func (s *Logs) GetLog(index uint64, l *raft.Log) error {
+	if err := s.Stored(index); err != nil {
+		return err
+	}
 	if err := s.LogStore.GetLog(index, l); err != nil {
 		return err
 	}

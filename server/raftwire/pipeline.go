@@ -23,18 +23,21 @@ func (w *Wire) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddress) 
 		return nil, err
 	}
 	p := &pipeline{AppendPipeline: inner, answers: make(chan raft.AppendFuture), closed: make(chan struct{})}
-	go p.pass()
+	go p.pass(w.await)
 	return p, nil
 }
 
 // pass hands answers on, up to the last one that Raft reads. A call that has failed has an empty one, which refuses.
-func (p *pipeline) pass() {
+func (p *pipeline) pass(await func(*raft.AppendEntriesRequest) error) {
 	defer p.Close()
 	for {
 		var call raft.AppendFuture
 		select {
 		case call = <-p.AppendPipeline.Consumer():
 		case <-p.closed:
+			return
+		}
+		if await(call.Request()) != nil {
 			return
 		}
 		last := !call.Response().Success || call.Response().Term > call.Request().Term

@@ -106,7 +106,10 @@ func (w *Wire) Heard(id string, begun time.Time, follows bool) {
 func (w *Wire) AppendEntries(id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if !isHeartbeat(args) {
 		w.reach.await(id)
-		return w.NetworkTransport.AppendEntries(id, addr, args, resp)
+		if err := w.NetworkTransport.AppendEntries(id, addr, args, resp); err != nil {
+			return err
+		}
+		return w.await(args)
 	}
 	begun := time.Now()
 	err := w.NetworkTransport.AppendEntries(id, addr, args, resp)

@@ -30,6 +30,15 @@ type Wire struct {
 	Gate    *comeback.Gate   // what this server may do in elections
 	archive *archive.Archive // goes with snapshots
 	dir     string           // where there is room to copy it
+	stored  func(index uint64) error
+}
+
+// await holds the answer to a call back until this server has the call's entries on its own disk; see raftstore.Logs.Stored.
+func (w *Wire) await(call *raft.AppendEntriesRequest) error {
+	if n := len(call.Entries); n > 0 {
+		return w.stored(call.Entries[n-1].Index)
+	}
+	return nil
 }
 
 // SetHeartbeatHandler ignores the handler, as raft.Transport allows; see Wire.
@@ -76,6 +85,7 @@ type Config struct {
 	Locate    func(id string) (addr string, ok bool)                       // newest known address of a server
 	Archive   *archive.Archive                                             // that goes with snapshots
 	Dir       string                                                       // where there is room to copy it
+	Stored    func(index uint64) error                                     // waits until this server's log is on its disk so far
 }
 
 // Limits of the connections.
@@ -93,7 +103,7 @@ func New(c Config, logger hclog.Logger, leads func(term uint64) bool) *Wire {
 		_, known := c.Locate(id)
 		return known && leads(term)
 	}
-	return &Wire{archive: c.Archive, dir: c.Dir, stream: stream, Gate: comeback.NewGate(), reach: newReach(matters), NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+	return &Wire{archive: c.Archive, dir: c.Dir, stored: c.Stored, stream: stream, Gate: comeback.NewGate(), reach: newReach(matters), NetworkTransport: raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		ServerAddressProvider: known,
 		Logger:                logger,
 		Stream:                stream,
