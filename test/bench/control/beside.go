@@ -14,14 +14,9 @@ import (
 const plain = "/bin/true" // does nothing, and is on every host
 
 // beside compares jobs a second with what the same program reaches without a scheduler, by as many workers as connections, and with
-// Nomad where it is there. They take turns, so that what else the machine does meets all of them.
+// Nomad where it is there. The first two take turns, so that what else the machine does meets both.
 func (m *meter) beside(f *figures) error {
-	peer, end, err := m.startNomad()
-	if err != nil {
-		return err
-	}
-	defer end()
-	var ours, bare, theirs, ofBare, overNomad []float64
+	var ours, bare, ofBare []float64
 	for range m.o.rounds {
 		took, err := m.plainRound()
 		if err != nil {
@@ -39,11 +34,21 @@ func (m *meter) beside(f *figures) error {
 	show("forked, executed and awaited alone", "/s", bare)
 	show("llmos reaches of that", "", ofBare)
 	f.TrueJobsPerS, f.BarePerS, f.OfBare = quantile(sorted(ours), 0.5), quantile(sorted(bare), 0.5), quantile(sorted(ofBare), 0.5)
-	if peer == nil {
+	if m.o.nomad == "" {
 		fmt.Println("  Nomad is left out: $NOMAD names no program")
 		return nil
 	}
-	var cost []float64
+	return m.besideNomad(f)
+}
+
+// besideNomad starts Nomad only when llmos has had its rounds: it works on long after its last job has ended.
+func (m *meter) besideNomad(f *figures) error {
+	peer, end, err := m.startNomad()
+	if err != nil {
+		return err
+	}
+	defer end()
+	var cost, theirs, overNomad []float64
 	for range m.o.peerRounds {
 		before := effortOfTree(peer.PIDs())
 		took, err := peer.Run(m.ctx, m.o.jobs, m.o.conns, plain)
@@ -52,11 +57,7 @@ func (m *meter) beside(f *figures) error {
 		}
 		cost = append(cost, float64(effortOfTree(peer.PIDs())-before)*1000/ticksPerS/float64(m.o.jobs))
 		theirs = append(theirs, float64(m.o.jobs)/took.Seconds())
-		near, err := m.plainRound()
-		if err != nil {
-			return err
-		}
-		overNomad = append(overNomad, near*took.Seconds()/float64(m.o.jobs))
+		overNomad = append(overNomad, f.TrueJobsPerS*took.Seconds()/float64(m.o.jobs))
 	}
 	show("the same jobs by Nomad", "/s", theirs)
 	show("processor for each, Nomad with its tasks", "ms", cost)
@@ -65,11 +66,8 @@ func (m *meter) beside(f *figures) error {
 	return nil
 }
 
-// startNomad gives no cluster where there is no program.
+// startNomad starts a cluster of as many processes, and gives what ends it.
 func (m *meter) startNomad() (*nomad.Cluster, func(), error) {
-	if m.o.nomad == "" {
-		return nil, func() {}, nil
-	}
 	dir, err := os.MkdirTemp("", "llmos-nomad-")
 	if err != nil {
 		return nil, nil, err
