@@ -90,9 +90,13 @@ func raiseWeights(mount, name string) {
 }
 
 // Unheld names the limits that tasks below a group cannot be held to on this host.
-func (h Hierarchies) Unheld(base string) (limits []string) {
+func (h Hierarchies) Unheld(base string) []string {
 	g := Make(h, path.Join(base, "probe", "limits"))
 	defer g.Remove()
+	return g.unheld()
+}
+
+func (g *Group) unheld() (limits []string) {
 	for _, l := range []struct{ controller, file, name string }{{"memory", "memory.max", "memory"}, {"cpu", "cpu.weight", "cpu"}, {"pids", "pids.max", "pids"}} {
 		if g.V1[l.controller] == "" && (g.Dir == "" || !exists(g.Dir, l.file)) {
 			limits = append(limits, l.name)

@@ -7,7 +7,8 @@ import (
 )
 
 // Succeed makes the group called name beside this one, whose processes are gone, and deletes this one. It is made first, so the
-// groups above stay as Make has set them. Where that fails it is made as the first one was.
+// groups above stay as Make has set them. Where that fails, or somebody has taken a controller from them since, as systemd may
+// at a reload, it is made as the first one was.
 func (g *Group) Succeed(name string) *Group {
 	next, whole := &Group{name: name, h: g.h, V1: map[string]string{}}, len(g.dirs()) > 0
 	beside := func(old string) string {
@@ -24,7 +25,7 @@ func (g *Group) Succeed(name string) *Group {
 	for _, dir := range g.dirs() {
 		removeEmpty(dir)
 	}
-	if !whole {
+	if !whole || len(next.unheld()) > 0 {
 		return Make(g.h, name)
 	}
 	return next

@@ -1,0 +1,26 @@
+package cgroup
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// TestControllersAreHandedDownAgain: plain folders stand for a hierarchy in which somebody has taken them from the node's group.
+func TestControllersAreHandedDownAgain(t *testing.T) {
+	h := Hierarchies{Unified: t.TempDir()}
+	first := Make(h, First(Root+"/n-1/slot"))
+	node := filepath.Dir(first.Dir)
+	for name, text := range map[string]string{"cgroup.controllers": "memory", "cgroup.subtree_control": ""} {
+		if err := os.WriteFile(filepath.Join(node, name), []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	next := first.Succeed(Next(first.name))
+	if isDir(first.Dir) || !isDir(next.Dir) || filepath.Dir(next.Dir) != node {
+		t.Errorf("after %s comes %s", first.Dir, next.Dir)
+	}
+	if told, err := os.ReadFile(filepath.Join(node, "cgroup.subtree_control")); string(told) != "+memory" {
+		t.Errorf("the node's group was told %q: %v", told, err)
+	}
+}
