@@ -38,7 +38,7 @@ func (s Site) pythonDir(a *pb.Assignment) string {
 	default:
 		return ""
 	}
-	if s.ShortDir != "" && !Contained(a) {
+	if s.ShortDir != "" && !Contained(a) && s.layPython() == nil { // where /run is full a task has its own
 		return s.nodePython()
 	}
 	return filepath.Join(s.Dir(a.GetTask().GetId()), pythonFolder)
@@ -57,7 +57,8 @@ func (s Site) layPython() error {
 	if os.Chtimes(file, now, time.Time{}) == nil {
 		return nil
 	}
-	if err := cmp.Or(os.MkdirAll(dir, 0o755), os.Chmod(dir, 0o755)); err != nil {
+	_ = os.Mkdir(dir, 0o755) // it may be there
+	if err := os.Chmod(dir, 0o755); err != nil {
 		return err
 	}
 	fresh := file + "." + rand.Text() // no Python imports half of it
@@ -83,11 +84,7 @@ func (s Site) setPython(a *pb.Assignment, set func(name, value string)) {
 // makePython makes the folder, if it is wanted, and gives its path where it is the task's own.
 func (s Site) makePython(a *pb.Assignment) (string, error) {
 	dir := s.pythonDir(a)
-	if dir == "" {
-		return "", nil
-	}
-	if dir == s.nodePython() {
-		_ = s.layPython() // as a short link: a full /run starts every task still
+	if dir == "" || dir == s.nodePython() {
 		return "", nil
 	}
 	if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {

@@ -121,4 +121,9 @@ func TestTasksShareThePythonFolder(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	s.ShortDir = filepath.Join(s.ShortDir, "gone")
+	spec, err := s.Prepare(shellTask(t, "j-1.e1.r3", "true"), 1)
+	if _, found := os.Stat(filepath.Join(lookup.Variable(spec.Env, pythonPath), pythonFile)); err != nil || found != nil {
+		t.Errorf("where there can be no folder for all: %v, %v", err, found)
+	}
 }
