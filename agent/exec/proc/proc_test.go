@@ -5,6 +5,7 @@ import (
 	osexec "os/exec"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -45,9 +46,29 @@ func TestSignalHitsNobodyElse(t *testing.T) {
 	}
 }
 
+// runApart runs the calling test again as the first process of a PID namespace, with its own /proc.
+func runApart(t *testing.T) {
+	t.Helper()
+	cmd := osexec.Command("unshare", "--pid", "--fork", "--mount-proc", os.Args[0], "-test.v", "-test.run", "^"+t.Name()+"$")
+	cmd.Env = append(os.Environ(), apart+"=1")
+	out, err := cmd.CombinedOutput()
+	if said := string(out); !strings.Contains(said, "=== RUN") || strings.Contains(said, "--- SKIP") {
+		t.Skipf("%v: %s", err, out)
+	}
+	if err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+}
+
+const apart = "LLMOS_TEST_APART"
+
 // TestNumberThatIsGivenAgain: where there are no pidfds, a process that gets the number between the check and the signal
-// is not hit.
+// is not hit. One that gets it within the same tick is, so no other test's processes may be among these numbers.
 func TestNumberThatIsGivenAgain(t *testing.T) {
+	if os.Getenv(apart) == "" {
+		runApart(t)
+		return
+	}
 	const last, tries = "/proc/sys/kernel/ns_last_pid", 200
 	for range tries {
 		old := osexec.Command("sleep", "1000")
