@@ -40,22 +40,13 @@ func writeAtomic(dir, name string, data []byte, sync durability) error {
 		err = os.Rename(f.Name(), filepath.Join(dir, name))
 	}
 	if err == nil && sync == syncAll {
-		err = syncDir(dir)
+		err = lastword.SyncPath(dir)
 	}
 	if err != nil {
 		_ = os.Remove(f.Name())
 		return fmt.Errorf("write %s: %w", name, err)
 	}
 	return nil
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	defer d.Close()
-	return d.Sync()
 }
 
 func writeJSON(dir, name string, v any, sync durability) error {

@@ -80,7 +80,7 @@ func ShimMain(args []string) int {
 		if !free || flags.Arg(0) != againWord || n == tasksMost {
 			return code
 		}
-		<-f.ready
+		<-f.ready // the first forker has read group
 		group = cgroup.Next(group)
 		cgroup.Tell(group)
 		f = f.next(group)

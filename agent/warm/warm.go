@@ -1,5 +1,5 @@
 // Package warm keeps a connection to each server that does not lead, in a large cluster. When the leader is lost, all agents come
-// to the next one at a time, and their TLS handshakes were most of its work then. These are made beforehand, spread over minutes.
+// to the next one at a time, and their TLS handshakes were two fifths of its work then. These are made beforehand, spread over minutes.
 //
 // Nothing is said on such a connection until a session takes it. Package agent calls this, and so do measurements with agents of their own.
 package warm
@@ -84,13 +84,19 @@ func (c *Conns) put(conn *Conn, good bool) {
 // prune closes those that have broken, and those by which the servers would take this node for what it was before new
 // certificates. The caller holds the lock.
 func (c *Conns) prune() {
-	maps.DeleteFunc(c.kept, func(_ string, old *Conn) bool {
-		if old.GetState() == connectivity.Ready && bytes.Equal(old.shown, c.Shown()) {
-			return false
-		}
-		_ = old.Close()
-		return true
+	c.closeWhere(func(old *Conn) bool {
+		return old.GetState() != connectivity.Ready || !bytes.Equal(old.shown, c.Shown())
 	})
+}
+
+// closeWhere closes and forgets some; the caller holds the lock.
+func (c *Conns) closeWhere(goes func(*Conn) bool) {
+	for addr, old := range c.kept {
+		if goes(old) {
+			_ = old.Close()
+			delete(c.kept, addr)
+		}
+	}
 }
 
 // Addrs gives the servers to which a connection stands, in no order.
@@ -131,13 +137,7 @@ func (c *Conns) Drop() { c.keepOnly(nil) }
 func (c *Conns) keepOnly(addrs []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	maps.DeleteFunc(c.kept, func(addr string, old *Conn) bool {
-		if slices.Contains(addrs, addr) {
-			return false
-		}
-		_ = old.Close()
-		return true
-	})
+	c.closeWhere(func(old *Conn) bool { return !slices.Contains(addrs, old.addr) })
 }
 
 // Keep sees to connections with all servers but the leader, until ctx ends, which is the end of the session. They stay then.

@@ -14,10 +14,11 @@ const Short = time.Second
 
 // Sync puts the record dir/name on the disk, with its name.
 func Sync(dir, name string) error {
-	return errors.Join(syncPath(filepath.Join(dir, name)), syncPath(dir))
+	return errors.Join(SyncPath(filepath.Join(dir, name)), SyncPath(dir))
 }
 
-func syncPath(path string) error {
+// SyncPath puts a file on the disk, or the names in a folder.
+func SyncPath(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
