@@ -122,6 +122,7 @@ func (ss *sessionService) send(stream sessions.Stream, s *sessions.Session) erro
 	m, rotated := ss.server.home.keys.ForAgents()
 	for {
 		if m != nil {
+			ss.server.port.AwaitTurn()
 			if err := stream.Send(m); err != nil {
 				return err
 			}

@@ -34,7 +34,9 @@ type Port struct {
 	web     atomic.Bool                // HTTP is served too
 	shown   atomic.Pointer[tls.Config] // see ShowWeb
 	refused refusals
-	turn    turn // of clients of gRPC
+
+	greetings turn // handshakes of clients of gRPC
+	messages  turn // of agents, and to them
 
 	mu           sync.Mutex
 	listeners    map[string]*listener
@@ -265,6 +267,9 @@ func (p *Port) route(c *Conn, raw net.Conn, alpn string) error {
 	}
 	if c.known {
 		p.conns[raw] = c.ConnectionState().PeerCertificates[0]
+		if alpn == ProtoGRPC && c.peer.Role == pb.MemberRole_MEMBER_ROLE_AGENT {
+			c.turn = &p.messages
+		}
 	} else if alpn == ProtoHTTP {
 		if err := p.limitWeb(c, raw); err != nil {
 			return err

@@ -157,6 +157,7 @@ type Conn struct {
 	issuer  []byte // of the peer's certificate; see PeerIssuer
 	budget  int64  // bytes that may still be read; -1 is no limit
 	onClose func() // may be nil; called once or more
+	turn    *turn  // for which what has been read waits; nil: none
 }
 
 // Peer says who is at the other end; false when it showed no certificate.
@@ -164,6 +165,9 @@ func (c *Conn) Peer() (Identity, bool) { return c.peer, c.known }
 
 // Read is the connection's Read, within the byte budget of a peer without a certificate.
 func (c *Conn) Read(b []byte) (int, error) {
+	if c.turn != nil {
+		defer c.turn.wait(messagesInTurn)
+	}
 	if c.budget < 0 {
 		return c.Conn.Read(b)
 	}

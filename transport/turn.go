@@ -5,13 +5,26 @@ import (
 	"sync"
 )
 
-// turn lets handshakes begin as fast as the process has time for them. Go runs its goroutines one after the other, without
-// priorities: behind the handshakes of all agents that have lost their leader, Raft's heartbeats would wait until the next one is lost too.
-type turn struct{ mu sync.Mutex }
+// messagesInTurn is how many messages of agents, or to them, go before everything else has run once.
+const messagesInTurn = 16
 
-// wait returns when those before have begun, and everything else that could run has run once since.
-func (t *turn) wait() {
+// turn lets work begin as fast as the process has time for it. Go runs its goroutines one after the other, without priorities, and
+// Raft's heartbeats would wait until the leader is lost: behind the handshakes of all agents that have lost the last one, and behind
+// thousands of sessions during a collection, when each that allocates has to mark its share of the heap first.
+type turn struct {
+	mu    sync.Mutex
+	begun int // since everything else last ran
+}
+
+// wait returns when those before have begun. After each so many, everything else that could run has run once.
+func (t *turn) wait(many int) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	runtime.Gosched()
+	if t.begun++; t.begun >= many {
+		t.begun = 0
+		runtime.Gosched()
+	}
 }
+
+// AwaitTurn is for who is about to send to one of many agents. What they send waits for its turn by itself.
+func (p *Port) AwaitTurn() { p.messages.wait(messagesInTurn) }

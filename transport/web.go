@@ -37,7 +37,7 @@ func (p *Port) config(web *bool) *tls.Config {
 			return p.named(webConfig(p.creds)), nil
 		}
 		if slices.Contains(hello.SupportedProtos, ProtoGRPC) {
-			p.turn.wait()
+			p.greetings.wait(1)
 		}
 		return nil, nil
 	}
