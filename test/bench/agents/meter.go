@@ -20,6 +20,7 @@ type figures struct {
 	OthersMiB  float64 `json:"idle_follower_mib"`
 	FillS      float64 `json:"tasks_started_s"`
 	FillCPU    float64 `json:"tasks_started_leader_cpu_s"`
+	TaskMS     float64 `json:"task_leader_cpu_ms"`
 	TasksCPU   float64 `json:"tasks_leader_cores"`
 	TasksMiB   float64 `json:"tasks_leader_mib"`
 	BackHalfS  float64 `json:"half_back_s"`
@@ -102,6 +103,19 @@ func (m *meter) profile(ctx context.Context, name string) error {
 	return nil
 }
 
+// profileBeside keeps profiles of what happens next, if any are wanted.
+func (m *meter) profileBeside(ctx context.Context, name string) (wait func()) {
+	var profiled sync.WaitGroup
+	if m.o.profile != "" {
+		profiled.Go(func() {
+			if err := m.profile(ctx, fmt.Sprintf("%s-%d", name, m.agents)); err != nil {
+				fmt.Fprintln(os.Stderr, err)
+			}
+		})
+	}
+	return profiled.Wait
+}
+
 func (m *meter) measure(ctx context.Context, agents int) (f figures, err error) {
 	f.Agents, m.agents = agents, agents
 	there, err := m.fleet.await(ctx, "agents to be told what to run, and to connect to the other servers", question{Agents: agents},
@@ -123,12 +137,14 @@ func (m *meter) measure(ctx context.Context, agents int) (f figures, err error) 
 			f.OthersMiB = max(f.OthersMiB, float64(s.MemoryRSS())/mib)
 		}
 	}
-	w := m.watch(leader)
+	w, profiled := m.watch(leader), m.profileBeside(ctx, "fill")
 	if err = m.fill(ctx, there.Tasks); err != nil {
 		return f, err
 	}
 	f.FillS = time.Since(w.at).Seconds()
 	f.FillCPU, _ = w.seconds()
+	f.TaskMS = 1000 * (f.FillCPU - f.IdleCPU*f.FillS) / float64(agents*m.o.tasks-there.Tasks)
+	profiled()
 	fmt.Fprintf(os.Stderr, "%d tasks run\n", agents*m.o.tasks)
 	if f.TasksCPU, _, f.TasksMiB, err = m.idle(ctx, "tasks"); err != nil {
 		return f, err
@@ -147,15 +163,7 @@ func (m *meter) lose(ctx context.Context, leader *rig.Process, f *figures) error
 	}
 	leader.Kill()
 	w := m.watch(nil)
-	if m.o.profile != "" {
-		var profiled sync.WaitGroup
-		defer profiled.Wait()
-		profiled.Go(func() {
-			if err := m.profile(ctx, fmt.Sprintf("back-%d", f.Agents)); err != nil {
-				fmt.Fprintln(os.Stderr, err)
-			}
-		})
-	}
+	defer m.profileBeside(ctx, "back")()
 	back := question{Not: leader.Addr}
 	if _, err := m.fleet.await(ctx, "half of the agents to come back", back, func(t tally) bool { return t.Settled >= f.Agents/2 }); err != nil {
 		return err
@@ -193,6 +201,7 @@ func show(few, many figures) {
 		{"idle: memory of another server", "MiB", few.OthersMiB, many.OthersMiB},
 		{"until all tasks run", "s", few.FillS, many.FillS},
 		{"processor time of the leader for that", "s", few.FillCPU, many.FillCPU},
+		{"for each task, less what idle agents take meanwhile", "ms", few.TaskMS, many.TaskMS},
 		{"beside tasks: processor time of the leader", "cores", few.TasksCPU, many.TasksCPU},
 		{"beside tasks: memory of the leader", "MiB", few.TasksMiB, many.TasksMiB},
 		{"leader killed: half of the agents are back after", "s", few.BackHalfS, many.BackHalfS},
