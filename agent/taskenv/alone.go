@@ -66,12 +66,21 @@ func (a *Alone) Port(task string) int {
 		}
 		a.takeBack(port)
 		if a.give(port, task) && free(port) {
-			_ = os.Symlink(task, a.link(port)) // without it, the next run of the agent does not know
+			a.note(port, task)
 			return port
 		}
 		a.takeBack(port)
 	}
 	return 0
+}
+
+// note makes the link without which the next run of the agent does not know whose a port is. It is made in the task's directory
+// and moved, for where many come and go ext4 looks long for an inode; see datadir.Apart.
+func (a *Alone) note(port int, task string) {
+	fresh := filepath.Join(a.tasks, task, "port")
+	if os.Symlink(task, fresh) != nil || os.Rename(fresh, a.link(port)) != nil {
+		_ = os.Symlink(task, a.link(port)) // the tasks have a file system of their own
+	}
 }
 
 // recall reads what earlier runs of the agent have given, and forgets from time to time what ended tasks had.
