@@ -28,6 +28,7 @@ type figures struct {
 	BackCPU    float64 `json:"all_back_leader_cpu_s"`
 	OtherCPU   float64 `json:"all_back_follower_cpu_s"`
 	Asked      float64 `json:"servers_asked_per_agent"`
+	Elections  float64 `json:"needless_elections"`
 	FollowsMiB float64 `json:"new_leader_mib"`
 }
 
@@ -116,7 +117,22 @@ func (m *meter) profileBeside(ctx context.Context, name string) (wait func()) {
 	return profiled.Wait
 }
 
-func (m *meter) measure(ctx context.Context, agents int) (f figures, err error) {
+// measure takes the figures of so many agents, and counts the elections that the killing of the leader does not account for.
+func (m *meter) measure(ctx context.Context, agents int) (figures, error) {
+	before, err := m.cluster.Status(ctx)
+	if err != nil {
+		return figures{}, err
+	}
+	f, err := m.play(ctx, agents)
+	if err != nil {
+		return f, err
+	}
+	after, err := m.cluster.Status(ctx)
+	f.Elections = float64(after.GetTerm()) - float64(before.Term) - 1
+	return f, err
+}
+
+func (m *meter) play(ctx context.Context, agents int) (f figures, err error) {
 	f.Agents, m.agents = agents, agents
 	there, err := m.fleet.await(ctx, "agents to be told what to run, and to connect to the other servers", question{Agents: agents},
 		func(t tally) bool { return t.Settled == agents && t.Warm == agents })
@@ -210,6 +226,7 @@ func show(few, many figures) {
 		{"processor time of the other server for that", "s", few.OtherCPU, many.OtherCPU},
 		{"servers that each agent asks for that", "", few.Asked, many.Asked},
 		{"memory of the new leader", "MiB", few.FollowsMiB, many.FollowsMiB},
+		{"elections that no kill has caused", "", few.Elections, many.Elections},
 	} {
 		fmt.Printf("%-52s %10.3g %10.3g   %5.1f x   %s\n", row.what, row.few, row.many, row.many/max(row.few, 1e-9), row.unit)
 	}
