@@ -15,9 +15,13 @@ const besideConns = 8
 
 // besideNomad has each system take as many jobs that have to wait, one after the other, and gives how many llmos has got.
 func besideNomad(ctx context.Context, cluster *rig.Cluster, o options) (jobs int, err error) {
-	o.conns = besideConns
+	clients, err := connect(ctx, cluster, besideConns)
+	if err != nil {
+		return 0, err
+	}
+	defer clients.close()
 	began := time.Now()
-	took, _, err := submitted(ctx, cluster, o)
+	took, _, err := clients.submit(ctx, o.submits)
 	if err != nil {
 		return 0, err
 	}

@@ -15,7 +15,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
@@ -153,10 +152,15 @@ func fill(ctx context.Context, cluster *rig.Cluster, n int, f *figures) error {
 
 // submit measures submits one by one, over many connections at a time.
 func submit(ctx context.Context, cluster *rig.Cluster, leader *rig.Process, o options, f *figures) error {
+	clients, err := connect(ctx, cluster, o.conns)
+	if err != nil {
+		return err
+	}
+	defer clients.close()
 	led, total := leader.CPUTicks(), serverTicks(cluster)
 	watched := profiled(ctx, cluster, o, f.Queue)
 	began := time.Now()
-	took, entries, err := submitted(ctx, cluster, o)
+	took, entries, err := clients.submit(ctx, o.submits)
 	if err != nil {
 		return err
 	}
@@ -172,65 +176,18 @@ func submit(ctx context.Context, cluster *rig.Cluster, leader *rig.Process, o op
 	slices.Sort(took)
 	ms := func(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 	f.P50, f.P99 = ms(took[len(took)/2]), ms(took[len(took)*99/100])
-	c, err := cluster.Client()
-	if err != nil {
-		return err
-	}
-	defer c.Close()
 	began = time.Now()
-	_, err = c.ListJobs(ctx, &pb.ListJobsRequest{Limit: 1000, Brief: true})
+	_, err = clients[0].ListJobs(ctx, &pb.ListJobsRequest{Limit: 1000, Brief: true})
 	if f.ListMs = ms(time.Since(began)); err != nil {
 		return err
 	}
 	began = time.Now()
-	took, _, err = called(cluster, o, func(c *client.Client) (uint64, error) {
+	took, _, err = clients.call(o.submits, func(c *client.Client) (uint64, error) {
 		_, err := c.ListQueues(ctx, &pb.ListQueuesRequest{Stale: true})
 		return 0, err
 	})
 	f.CallsPS = float64(len(took)) / time.Since(began).Seconds()
 	return err
-}
-
-// submitted submits jobs that wait, one by one, and gives what called does.
-func submitted(ctx context.Context, cluster *rig.Cluster, o options) (took []time.Duration, entries int, err error) {
-	return called(cluster, o, func(c *client.Client) (uint64, error) {
-		resp, err := c.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: waiting()})
-		return resp.GetIndex(), err
-	})
-}
-
-// called gives how long each call took, and how many entries of the log they shared.
-func called(cluster *rig.Cluster, o options, call func(*client.Client) (index uint64, err error)) (took []time.Duration, entries int, err error) {
-	clients := make([]*client.Client, o.conns)
-	for i := range clients {
-		if clients[i], err = cluster.Client(); err != nil {
-			return nil, 0, err
-		}
-		defer clients[i].Close()
-	}
-	var mu sync.Mutex
-	var all sync.WaitGroup
-	indexes := map[uint64]bool{}
-	for _, c := range clients {
-		all.Go(func() {
-			for range o.submits / o.conns {
-				began := time.Now()
-				index, failed := call(c)
-				mu.Lock()
-				took = append(took, time.Since(began))
-				indexes[index] = true
-				if failed != nil {
-					err = failed
-				}
-				mu.Unlock()
-				if failed != nil {
-					return
-				}
-			}
-		})
-	}
-	all.Wait()
-	return took, len(indexes), err
 }
 
 // profiled takes a profile of the leader's processor during what follows. The function that it gives waits for that, and takes
