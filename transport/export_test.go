@@ -56,3 +56,10 @@ func Open(p *Port) int {
 	defer p.mu.Unlock()
 	return len(p.conns)
 }
+
+// MessagesBegun counts the messages that have had their turn since everything else last ran.
+func MessagesBegun(p *Port) int {
+	p.messages.mu.Lock()
+	defer p.messages.mu.Unlock()
+	return p.messages.begun
+}
