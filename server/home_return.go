@@ -11,6 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/comeback"
 	"llmos/server/doubt"
+	"llmos/server/heir"
 	"llmos/transport"
 	"llmos/transport/datadir"
 )
@@ -99,12 +100,7 @@ func (n *consensus) returnTo(c consensusConfig) error {
 	if err != nil {
 		return err
 	}
-	var others []string
-	for _, m := range members {
-		if m.Voter && m.ID != c.id {
-			others = append(others, m.ID)
-		}
-	}
+	others := heir.Candidates(members, c.id)
 	if c.first != "" || len(others) == 0 {
 		n.trans.Gate.Free()
 		return nil

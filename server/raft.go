@@ -353,8 +353,13 @@ func (n *consensus) RemoveMember(id string, prev uint64) error {
 	return n.raft.RemoveServer(raft.ServerID(id), prev, configurationWait).Error()
 }
 
-// Transfer hands leadership to the most advanced follower.
-func (n *consensus) Transfer() error { return n.raft.LeadershipTransfer().Error() }
+// Transfer hands leadership to a voter; without an ID, to the one with the longest log.
+func (n *consensus) Transfer(id string) error {
+	if id == "" {
+		return n.raft.LeadershipTransfer().Error()
+	}
+	return n.raft.LeadershipTransferToServer(raft.ServerID(id), "").Error() // the wire knows its address
+}
 
 // Snapshot takes a snapshot now.
 func (n *consensus) Snapshot() error { return n.raft.Snapshot().Error() }

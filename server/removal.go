@@ -127,7 +127,7 @@ func (m *membership) member(id string) bool {
 func (m *membership) handTo(ctx context.Context, req *pb.RemoveServerRequest) (*pb.RemoveServerResponse, error) {
 	s := m.server
 	s.settleUsage()
-	if err := s.raft.Transfer(); err != nil {
+	if err := s.transfer(); err != nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s leads and could not hand over: %w; nothing was changed", s.ServerID(), err).Hint("try again in a moment")
 	}
 	for {

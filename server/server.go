@@ -27,6 +27,7 @@ import (
 	"llmos/server/comeback"
 	"llmos/server/direct"
 	"llmos/server/gateway"
+	"llmos/server/heir"
 	"llmos/server/invariants"
 	"llmos/server/operate"
 	"llmos/server/secrets"
@@ -396,17 +397,11 @@ func (s *Server) handOver() {
 		return
 	}
 	s.settleUsage()
-	voters := 0
-	for _, m := range members {
-		if m.Voter {
-			voters++
-		}
-	}
-	if voters < 2 {
+	if len(heir.Candidates(members, s.ServerID())) == 0 {
 		return
 	}
 	done := make(chan error, 1)
-	go func() { done <- s.raft.Transfer() }()
+	go func() { done <- s.transfer() }()
 	select {
 	case err := <-done:
 		if err != nil {
@@ -415,6 +410,12 @@ func (s *Server) handOver() {
 	case <-time.After(transferWait):
 		s.log.Warn("leadership was not handed over in time; the others will elect")
 	}
+}
+
+// transfer hands leadership to the voter that can begin soonest.
+func (s *Server) transfer() error {
+	members, _, _ := s.raft.Members() // without them Raft chooses
+	return s.raft.Transfer(heir.Choose(heir.Candidates(members, s.ServerID()), s.fsm.State().Index(), heir.Asking(s.clocks().Dial)))
 }
 
 // notLeader is the fault that says who leads. One that knows nobody else because it is stopping says that.
