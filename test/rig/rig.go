@@ -22,7 +22,7 @@ import (
 const (
 	startTimeout   = 30 * time.Second
 	pollEvery      = 20 * time.Millisecond
-	lastWordsBytes = 2 << 10 // of a log, in an error
+	lastWordsBytes = 4 << 10 // of a log, in an error: room for a panic from its first line
 )
 
 // Config says what cluster to start.

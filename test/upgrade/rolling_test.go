@@ -27,6 +27,7 @@ type rolling struct {
 	ctx      context.Context
 	c        *rig.Cluster
 	old, now string // the programs
+	upgraded map[*rig.Process]bool
 	load     *load
 }
 
@@ -50,7 +51,7 @@ func TestRollingUpgrade(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	r := &rolling{t: t, ctx: ctx, c: c, old: filepath.Join(old, "llmos"), now: filepath.Join(bin, "llmos")}
+	r := &rolling{t: t, ctx: ctx, c: c, old: filepath.Join(old, "llmos"), now: filepath.Join(bin, "llmos"), upgraded: map[*rig.Process]bool{}}
 	c.Bin = bin // people's own program first
 	r.load = startLoad(r)
 	r.replaceAll()
@@ -93,6 +94,7 @@ func (r *rolling) replace(p *rig.Process, program string) {
 	if err := p.Replace(program); err != nil {
 		r.t.Fatal(err)
 	}
+	r.upgraded[p] = program == r.now
 	how := "stopped"
 	if rand.IntN(2) == 0 {
 		how = "killed"
@@ -109,7 +111,7 @@ func (r *rolling) start(p *rig.Process) {
 	if err := p.Start(); err != nil {
 		r.t.Fatal(err)
 	}
-	if err := r.c.WaitReady(r.ctx); err != nil {
+	if err := r.ready(); err != nil {
 		r.t.Fatalf("after %s: %v", p.Name, err)
 	}
 }
