@@ -193,9 +193,8 @@ func Caller(ctx context.Context) (id transport.Identity, ok bool) {
 // identify reads the peer's certificate and, from a server alone, the forwarded caller.
 func identify(ctx context.Context, peerOf func(context.Context) (transport.Identity, bool)) (call, error) {
 	peer, known := peerOf(ctx)
-	md, _ := metadata.FromIncomingContext(ctx)
-	c := call{caller: peer, known: known, peer: peer, protocol: protocol.Told(md.Get(protocol.MetadataKey))}
-	told := md.Get(callerKey)
+	c := call{caller: peer, known: known, peer: peer, protocol: protocol.Told(metadata.ValueFromIncomingContext(ctx, protocol.MetadataKey))}
+	told := metadata.ValueFromIncomingContext(ctx, callerKey)
 	if len(told) == 0 {
 		return c, nil
 	}

@@ -129,15 +129,19 @@ func (s *series) add(lines []*Line) (out []byte, err error) {
 	if err := s.ready(); err != nil {
 		return nil, err
 	}
-	before := s.before
+	size := 0
+	for _, l := range lines {
+		size += len(l.Request) + lineBytesUsual
+	}
+	out, before := make([]byte, 0, size), s.before
 	for _, l := range lines {
 		l.Before = before
-		text, err := l.encode()
-		if err != nil {
+		from := len(out)
+		if out, err = l.appendTo(out); err != nil {
 			return nil, err
 		}
-		before = Sum(text)
-		out = append(append(out, text...), '\n')
+		before = Sum(out[from:])
+		out = append(out, '\n')
 	}
 	if _, err := s.file.Write(out); err != nil {
 		return nil, errors.Join(err, s.file.Truncate(s.size), seek(s.file, s.size))

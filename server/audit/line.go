@@ -18,6 +18,7 @@ import (
 const (
 	requestBytesMax = 64 << 10 // of a request in a line; a larger one is left out
 	textBytesMax    = 4 << 10  // of anything else that callers choose
+	lineBytesUsual  = 320      // of a line without its request
 	sumDigits       = 32       // of a line's hash
 	searchDepth     = 3        // of messages in which the object of a change is looked for
 )
@@ -82,15 +83,6 @@ func Sum(line []byte) string {
 	return hex.EncodeToString(sum[:])[:sumDigits]
 }
 
-// encode writes a line without its line break.
-func (l *Line) encode() ([]byte, error) {
-	var out bytes.Buffer
-	e := json.NewEncoder(&out)
-	e.SetEscapeHTML(false)
-	err := e.Encode(l)
-	return bytes.TrimSuffix(out.Bytes(), []byte("\n")), err
-}
-
 func stamp(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z07:00") }
 
 // TimeMS gives the line's time; 0 when it has none that can be read.
@@ -146,13 +138,14 @@ func RoleName(role pb.MemberRole) string {
 
 // find gives the first text that a message has under a name, looking into itself before the messages in it.
 func find(m protoreflect.Message, name protoreflect.Name, depth int) string {
-	fields := m.Descriptor().Fields()
-	if f := fields.ByName(name); f != nil && f.Kind() == protoreflect.StringKind && !f.IsList() && m.Get(f).String() != "" {
+	if f := m.Descriptor().Fields().ByName(name); f != nil && f.Kind() == protoreflect.StringKind && !f.IsList() && m.Get(f).String() != "" {
 		return m.Get(f).String()
 	}
-	for i := 0; depth > 1 && i < fields.Len(); i++ {
-		f := fields.Get(i)
-		if f.Message() == nil || f.IsList() || f.IsMap() || !m.Has(f) {
+	if depth == 1 {
+		return ""
+	}
+	for f := range setFields(m) {
+		if f.Message() == nil || f.IsList() || f.IsMap() {
 			continue
 		}
 		if text := find(m.Get(f).Message(), name, depth-1); text != "" {

@@ -148,9 +148,9 @@ func value(f protoreflect.FieldDescriptor) protoreflect.Value {
 		return protoreflect.ValueOfFloat64(0.05)
 	case protoreflect.Int32Kind:
 		return protoreflect.ValueOfInt32(-7)
-	case protoreflect.Uint32Kind:
+	case protoreflect.Uint32Kind, protoreflect.Fixed32Kind:
 		return protoreflect.ValueOfUint32(7)
-	case protoreflect.Uint64Kind:
+	case protoreflect.Uint64Kind, protoreflect.Fixed64Kind:
 		return protoreflect.ValueOfUint64(1 << 60)
 	}
 	return protoreflect.ValueOfInt64(-1 << 60)

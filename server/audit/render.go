@@ -7,7 +7,6 @@ import (
 	"math"
 	"slices"
 	"strconv"
-	"sync"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
@@ -21,47 +20,12 @@ func Sensitive(f protoreflect.FieldDescriptor) bool {
 	return marked
 }
 
-// secrets gives the fields that are marked: asking the descriptor costs as much as a field's text. They are found when a server first
-// writes a line, for the same program starts every task.
-var secrets = sync.OnceValue(sensitiveFields)
-
-func sensitiveFields() map[protoreflect.FullName]bool {
-	found, seen := map[protoreflect.FullName]bool{}, map[protoreflect.FullName]bool{}
-	var walk func(protoreflect.MessageDescriptor)
-	walk = func(m protoreflect.MessageDescriptor) {
-		if seen[m.FullName()] {
-			return
-		}
-		seen[m.FullName()] = true
-		for i := range m.Fields().Len() {
-			f := m.Fields().Get(i)
-			if Sensitive(f) {
-				found[f.FullName()] = true
-			}
-			if f.Message() != nil {
-				walk(f.Message())
-			}
-		}
-	}
-	for _, file := range []protoreflect.FileDescriptor{pb.File_llmos_v1_command_proto, pb.File_llmos_v1_api_proto, pb.File_llmos_v1_recovery_proto, pb.File_llmos_v1_session_proto, pb.File_llmos_v1_login_proto} {
-		for i := range file.Messages().Len() {
-			walk(file.Messages().Get(i))
-		}
-	}
-	return found
-}
-
 // render writes a message as protojson does, with the names of the proto files and without what is secret or unknown. It is
 // written for each change on each server, and takes a fraction of what copying, clearing and protojson would.
 func render(out []byte, m protoreflect.Message) []byte {
 	out = append(out, '{')
-	fields, secret := m.Descriptor().Fields(), secrets()
 	first := true
-	for i := range fields.Len() {
-		f := fields.Get(i)
-		if !m.Has(f) || secret[f.FullName()] {
-			continue
-		}
+	for f := range setFields(m) {
 		if !first {
 			out = append(out, ',')
 		}
@@ -70,11 +34,12 @@ func render(out []byte, m protoreflect.Message) []byte {
 		switch v := m.Get(f); {
 		case f.IsList():
 			out = append(out, '[')
-			for k := range v.List().Len() {
+			list := v.List()
+			for k := range list.Len() {
 				if k > 0 {
 					out = append(out, ',')
 				}
-				out = renderValue(out, f, v.List().Get(k))
+				out = renderValue(out, f, list.Get(k))
 			}
 			out = append(out, ']')
 		case f.IsMap():
@@ -134,11 +99,9 @@ func renderValue(out []byte, f protoreflect.FieldDescriptor, v protoreflect.Valu
 
 // renderText writes a string of JSON.
 func renderText(out []byte, text string) []byte {
-	for i := range len(text) {
-		if c := text[i]; c < ' ' || c == '"' || c == '\\' || c >= 0x7f {
-			quoted, _ := json.Marshal(text) // a string always has one
-			return append(out, quoted...)
-		}
+	if !plain(text) {
+		quoted, _ := json.Marshal(text) // a string always has one
+		return append(out, quoted...)
 	}
 	return append(append(append(out, '"'), text...), '"')
 }

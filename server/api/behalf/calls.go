@@ -47,11 +47,10 @@ func May(method string) error {
 
 // Task gives the ID of the task that a call by an agent is from; empty: it is the agent's own, or no agent's.
 func Task(ctx context.Context, caller transport.Identity) string {
-	md, _ := metadata.FromIncomingContext(ctx)
 	if caller.Role != pb.MemberRole_MEMBER_ROLE_AGENT {
 		return ""
 	}
-	return strings.Join(md.Get(protocol.TaskKey), "")
+	return strings.Join(metadata.ValueFromIncomingContext(ctx, protocol.TaskKey), "")
 }
 
 // Admit turns the pass of an agent into that of a task on its node. A refusal is DENIED where a server that is behind may be wrong.

@@ -1,0 +1,89 @@
+package audit
+
+import (
+	"encoding/json"
+	"math"
+	"reflect"
+	"slices"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protoreflect"
+	"google.golang.org/protobuf/reflect/protoregistry"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// TestLinesAreWhatJSONMakes sets every two fields of a line. Servers of several releases compare their lines byte by byte.
+func TestLinesAreWhatJSONMakes(t *testing.T) {
+	request, _ := request(submit(1))
+	for _, text := range []string{"train-1", "<a> & \"b\"\\\n\x7f é \u2028 \xff"} {
+		values := map[reflect.Type]any{}
+		for _, v := range []any{text, uint64(math.MaxUint64), -7, int32(7), 0.25, new(int32), []string{text}, request, &Gap{From: 1, Why: text}} {
+			values[reflect.TypeOf(v)] = v
+		}
+		fields := reflect.TypeFor[Line]().NumField()
+		for pair := range fields * fields {
+			var l Line
+			for _, i := range []int{pair / fields, pair % fields} {
+				f := reflect.ValueOf(&l).Elem().Field(i)
+				f.Set(reflect.ValueOf(values[f.Type()]))
+			}
+			want, _ := appendJSON([]byte("before\n"), &l)
+			got, err := l.appendTo([]byte("before\n"))
+			if err != nil || string(got) != string(want) || !json.Valid(got[len("before\n"):]) {
+				t.Fatalf("got  %s, %v\nwant %s", got, err, want)
+			}
+		}
+	}
+}
+
+// TestSetFields sets each field of each message alone.
+func TestSetFields(t *testing.T) {
+	tried := 0
+	protoregistry.GlobalTypes.RangeMessages(func(kind protoreflect.MessageType) bool {
+		if kind.Descriptor().ParentFile().Package() != pb.File_llmos_v1_command_proto.Package() {
+			return true
+		}
+		for i := range kind.Descriptor().Fields().Len() {
+			f, m := kind.Descriptor().Fields().Get(i), kind.New()
+			setAlone(m, f)
+			want := []protoreflect.FieldDescriptor{f}
+			if Sensitive(f) {
+				want = nil
+			}
+			if got := slices.Collect(setFields(m)); !slices.Equal(got, want) {
+				t.Errorf("%s is set, and %d fields are found", f.FullName(), len(got))
+			}
+			tried++
+		}
+		return true
+	})
+	if tried < 500 {
+		t.Errorf("only %d fields were tried", tried)
+	}
+	for _, empty := range []proto.Message{(*pb.JobSpec)(nil), &pb.RoleSpec{Command: []string{}}} {
+		if got := slices.Collect(setFields(empty.ProtoReflect())); len(got) > 0 {
+			t.Errorf("%s is found in an empty message", got[0].FullName())
+		}
+	}
+}
+
+func setAlone(m protoreflect.Message, f protoreflect.FieldDescriptor) {
+	switch {
+	case f.IsMap():
+		entries := m.Mutable(f).Map()
+		entries.Set(f.MapKey().Default().MapKey(), entries.NewValue())
+	case f.IsList():
+		list := m.Mutable(f).List()
+		list.Append(list.NewElement())
+	case f.HasPresence():
+		m.Set(f, m.NewField(f))
+	case f.Kind() == protoreflect.DoubleKind:
+		m.Set(f, protoreflect.ValueOfFloat64(math.Copysign(0, -1)))
+	case f.Kind() == protoreflect.FloatKind:
+		m.Set(f, protoreflect.ValueOfFloat32(1))
+	default:
+		m.Set(f, value(f))
+	}
+}
