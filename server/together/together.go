@@ -31,9 +31,9 @@ func (w *Writers) Come() { w.waiting.Add(1) }
 func (w *Writers) Go() { w.waiting.Add(-1) }
 
 // Settled is told that an entry has its outcome after so long, before its writers are. As many as wait now are expected in the
-// next one, for at most as long again.
+// next one, for at most twice as long: they are answered one after the other, and one who misses an entry costs a whole one more.
 func (w *Writers) Settled(took time.Duration, now time.Time) {
-	w.expected.Store(&expectation{writers: int(w.waiting.Load()), until: now.Add(min(took, waitMost))})
+	w.expected.Store(&expectation{writers: int(w.waiting.Load()), until: now.Add(min(2*took, waitMost))})
 }
 
 // Next gives the next write of a queue for an entry that has so many; nil: none waits, and none is about to come. Nobody else

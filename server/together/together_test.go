@@ -15,9 +15,9 @@ func TestWait(t *testing.T) {
 	}{
 		{"a writer alone comes back", 1, 1, 2 * ms, 0, 0},
 		{"the plan for the job of a writer alone", 1, 0, 2 * ms, 0, 0},
-		{"three of eight are back", 8, 3, 2 * ms, ms / 2, 3 * ms / 2},
+		{"three of eight are back", 8, 3, ms, ms / 2, 3 * ms / 2},
 		{"all eight are", 8, 8, 2 * ms, ms, 0},
-		{"five have not come back in time", 8, 3, 2 * ms, 3 * ms, 0},
+		{"five have not come back in time", 8, 3, ms, 3 * ms, 0},
 		{"the disk is slow", 8, 3, time.Second, 0, waitMost},
 	} {
 		var w Writers
