@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/comeback"
 	"llmos/server/doubt"
-	"llmos/server/heir"
+	"llmos/server/steward"
 	"llmos/transport"
 	"llmos/transport/datadir"
 )
@@ -100,7 +100,7 @@ func (n *consensus) returnTo(c consensusConfig) error {
 	if err != nil {
 		return err
 	}
-	others := heir.Candidates(members, c.id)
+	others := steward.OtherVoters(members, c.id)
 	if c.first != "" || len(others) == 0 {
 		n.trans.Gate.Free()
 		return nil

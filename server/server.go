@@ -32,6 +32,7 @@ import (
 	"llmos/server/operate"
 	"llmos/server/secrets"
 	"llmos/server/shutnodes"
+	"llmos/server/steward"
 	"llmos/server/telemetry"
 	"llmos/server/web"
 	"llmos/server/whereto"
@@ -397,7 +398,7 @@ func (s *Server) handOver() {
 		return
 	}
 	s.settleUsage()
-	if len(heir.Candidates(members, s.ServerID())) == 0 {
+	if len(steward.OtherVoters(members, s.ServerID())) == 0 {
 		return
 	}
 	done := make(chan error, 1)
@@ -415,7 +416,7 @@ func (s *Server) handOver() {
 // transfer hands leadership to the voter that can begin soonest.
 func (s *Server) transfer() error {
 	members, _, _ := s.raft.Members() // without them Raft chooses
-	return s.raft.Transfer(heir.Choose(heir.Candidates(members, s.ServerID()), s.fsm.State().Index(), heir.Asking(s.clocks().Dial)))
+	return s.raft.Transfer(heir.Choose(steward.OtherVoters(members, s.ServerID()), s.fsm.State().Index(), s.clocks().Status))
 }
 
 // notLeader is the fault that says who leads. One that knows nobody else because it is stopping says that.

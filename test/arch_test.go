@@ -411,7 +411,7 @@ var layers = map[string][]string{
 	"transport/place":             {},
 	"transport/whereabouts":       {"proto", "transport"},
 	"server/steward":              {},
-	"server/heir":                 {"proto", "server/steward"},
+	"server/heir":                 {"proto/llmos"},
 	"cmd/llmos/profileverb":       {"proto", "cmd/llmos/rescue"},
 	"cmd/llmos/auditlog":          {"proto", "cmd/llmos/rescue", "server/audit", "server/jobspec"},
 	"server/audit":                {"proto/llmos"},

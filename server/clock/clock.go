@@ -69,6 +69,15 @@ type Servers struct {
 	Dial func(id string) (*grpc.ClientConn, error)
 }
 
+// Status asks one of them how it is itself.
+func (s Servers) Status(ctx context.Context, id string) (*pb.ClusterStatus, error) {
+	conn, err := s.Dial(id)
+	if err != nil {
+		return nil, err
+	}
+	return pb.NewClusterServiceClient(conn).GetStatus(ctx, &pb.GetStatusRequest{Local: true})
+}
+
 // Begin starts a leadership after an entry of the given time. Only where this host's wall clock is far from that,
 // because nothing was written for a while or because it is wrong, the others are asked first.
 func (c *Clock) Begin(ctx context.Context, newestMS int64, others Servers) {
@@ -122,11 +131,7 @@ func (c *Clock) ask(ctx context.Context, others Servers) {
 }
 
 func (c *Clock) askOne(ctx context.Context, id string, others Servers) bool {
-	conn, err := others.Dial(id)
-	if err != nil {
-		return false
-	}
-	status, err := pb.NewClusterServiceClient(conn).GetStatus(ctx, &pb.GetStatusRequest{Local: true})
+	status, err := others.Status(ctx, id)
 	c.Heard(id, status.GetClockMs())
 	return err == nil
 }

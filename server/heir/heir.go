@@ -8,10 +8,7 @@ import (
 	"context"
 	"time"
 
-	"google.golang.org/grpc"
-
 	pb "llmos/proto/llmos/v1"
-	"llmos/server/steward"
 )
 
 const (
@@ -19,19 +16,9 @@ const (
 	askWait    = 500 * time.Millisecond
 )
 
-// Candidates gives the IDs of the voters beside one.
-func Candidates(members []steward.Member, beside string) (others []string) {
-	for _, m := range members {
-		if m.Voter && m.ID != beside {
-			others = append(others, m.ID)
-		}
-	}
-	return others
-}
-
 // Choose gives the first candidate that says that it has applied about as much as the leader, or else the one that has applied most.
 // It is empty when none has answered in time.
-func Choose(candidates []string, leaders uint64, applied func(ctx context.Context, id string) (uint64, error)) string {
+func Choose(candidates []string, leaders uint64, ask func(ctx context.Context, id string) (*pb.ClusterStatus, error)) string {
 	ctx, cancel := context.WithTimeout(context.Background(), askWait)
 	defer cancel()
 	type answer struct {
@@ -42,8 +29,8 @@ func Choose(candidates []string, leaders uint64, applied func(ctx context.Contex
 	answers := make(chan answer, len(candidates))
 	for _, id := range candidates {
 		go func() {
-			index, err := applied(ctx, id)
-			answers <- answer{id, index, err}
+			status, err := ask(ctx, id)
+			answers <- answer{id, status.GetAppliedIndex(), err}
 		}()
 	}
 	var best answer
@@ -55,16 +42,4 @@ func Choose(candidates []string, leaders uint64, applied func(ctx context.Contex
 		}
 	}
 	return best.of
-}
-
-// Asking gives what asks a server for its applied index, over the connections of dial.
-func Asking(dial func(id string) (*grpc.ClientConn, error)) func(context.Context, string) (uint64, error) {
-	return func(ctx context.Context, id string) (uint64, error) {
-		conn, err := dial(id)
-		if err != nil {
-			return 0, err
-		}
-		status, err := pb.NewClusterServiceClient(conn).GetStatus(ctx, &pb.GetStatusRequest{Local: true})
-		return status.GetAppliedIndex(), err
-	}
 }

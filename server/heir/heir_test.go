@@ -3,20 +3,12 @@ package heir
 import (
 	"context"
 	"errors"
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"llmos/server/steward"
+	pb "llmos/proto/llmos/v1"
 )
-
-func TestCandidates(t *testing.T) {
-	members := []steward.Member{{ID: "leader", Voter: true}, {ID: "joins"}, {ID: "votes", Voter: true}}
-	if got := Candidates(members, "leader"); !slices.Equal(got, []string{"votes"}) {
-		t.Errorf("got %v, want the other voter alone", got)
-	}
-}
 
 // says is what a server answers, and when; without an index it refuses.
 type says struct {
@@ -42,7 +34,7 @@ func TestChoose(t *testing.T) {
 		t.Run(c.why, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				began := time.Now()
-				got := Choose([]string{"a", "b"}, leaders, func(ctx context.Context, id string) (uint64, error) {
+				got := Choose([]string{"a", "b"}, leaders, func(ctx context.Context, id string) (*pb.ClusterStatus, error) {
 					return map[string]says{"a": c.a, "b": c.b}[id].answer(ctx)
 				})
 				if took := time.Since(began); got != c.want || took != c.after {
@@ -53,14 +45,14 @@ func TestChoose(t *testing.T) {
 	}
 }
 
-func (s says) answer(ctx context.Context) (uint64, error) {
+func (s says) answer(ctx context.Context) (*pb.ClusterStatus, error) {
 	select {
 	case <-ctx.Done():
-		return 0, ctx.Err()
+		return nil, ctx.Err()
 	case <-time.After(s.after):
 	}
 	if s.index == 0 {
-		return 0, errors.New("connection refused")
+		return nil, errors.New("connection refused")
 	}
-	return s.index, nil
+	return &pb.ClusterStatus{AppliedIndex: s.index}, nil
 }

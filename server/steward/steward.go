@@ -22,6 +22,16 @@ type Member struct {
 	Voter    bool
 }
 
+// OtherVoters gives the IDs of the voters beside one.
+func OtherVoters(members []Member, beside string) (others []string) {
+	for _, m := range members {
+		if m.Voter && m.ID != beside {
+			others = append(others, m.ID)
+		}
+	}
+	return others
+}
+
 // Health is what the leader knows of another server's condition.
 type Health struct {
 	OK      bool          // its last status came in time, from the right certificate

@@ -2,6 +2,7 @@ package steward
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -86,4 +87,11 @@ func told(c *Change) string {
 		return fmt.Sprintf("set %s %s nonvoter", c.Set.ID, c.Set.Addr)
 	}
 	return "remove " + c.Remove
+}
+
+func TestOtherVoters(t *testing.T) {
+	members := []Member{{ID: "leader", Voter: true}, {ID: "joins"}, {ID: "votes", Voter: true}}
+	if got := OtherVoters(members, "leader"); !slices.Equal(got, []string{"votes"}) {
+		t.Errorf("got %v, want the other voter alone", got)
+	}
 }
