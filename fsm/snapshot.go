@@ -3,7 +3,6 @@ package fsm
 import (
 	"bufio"
 	"bytes"
-	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
@@ -83,7 +82,12 @@ func minReaderOf(s *state.State) uint32 {
 // Read reads a state that Write wrote. Every corruption is an error: the frames, the count, the
 // checksum and the state hash are all checked, and nothing may follow the trailer.
 func Read(r io.Reader) (*state.State, error) {
-	in := &frameReader{frames.Reader{R: bufio.NewReaderSize(r, snapshotBuffer)}}
+	return ReadBy(r, func(all frames.Records) frames.Records { return all })
+}
+
+// ReadBy is Read with the records passed through way, which may decode them beside the building of the state.
+func ReadBy(r io.Reader, way func(frames.Records) frames.Records) (*state.State, error) {
+	in := &frames.Reader{R: bufio.NewReaderSize(r, snapshotBuffer)}
 	magic, err := in.Bytes(len(snapshotMagic))
 	if err != nil {
 		return nil, fmt.Errorf("read the snapshot: %w", err)
@@ -91,21 +95,18 @@ func Read(r io.Reader) (*state.State, error) {
 	if string(magic) != snapshotMagic {
 		return nil, fmt.Errorf("this is not a snapshot of llmos: it begins with %q", magic)
 	}
-	header, err := in.header()
+	header, err := readHeader(in)
 	if err != nil {
 		return nil, fmt.Errorf("read the snapshot's header: %w", err)
 	}
-	s, err := in.records(header)
+	s, err := restore(header, way(specs.Shared(in.Records)))
 	if err != nil {
 		return nil, fmt.Errorf("read the snapshot of index %d: %w", header.Index, err)
 	}
 	return s, nil
 }
 
-// frameReader reads a snapshot.
-type frameReader struct{ frames.Reader }
-
-func (f *frameReader) header() (*pb.SnapshotHeader, error) {
+func readHeader(f *frames.Reader) (*pb.SnapshotHeader, error) {
 	kind, payload, err := f.Next()
 	if err != nil {
 		return nil, err
@@ -130,58 +131,20 @@ func (f *frameReader) header() (*pb.SnapshotHeader, error) {
 	return header, nil
 }
 
-func (f *frameReader) records(header *pb.SnapshotHeader) (*state.State, error) {
-	restorer, known, count := state.NewRestorer(), specs.Known{}, uint64(0)
-	for {
-		sum := f.Sum
-		kind, payload, err := f.Next()
+func restore(header *pb.SnapshotHeader, records frames.Records) (*state.State, error) {
+	restorer, count := state.NewRestorer(), 0
+	for rec, err := range records {
 		if err != nil {
 			return nil, err
 		}
-		switch kind {
-		case frames.Record:
-			rec := &pb.SnapshotRecord{}
-			if err := proto.Unmarshal(payload, rec); err != nil {
-				return nil, fmt.Errorf("record %d: %w", count, err)
-			}
-			known.Share(rec.GetJob())
-			if err := restorer.Add(rec); err != nil {
-				return nil, fmt.Errorf("record %d: %w", count, err)
-			}
-			count++
-		case frames.Trailer:
-			if err := f.trailer(payload, count, sum); err != nil {
-				return nil, err
-			}
-			s := restorer.Finish(header.Index, header.TimeMs)
-			if hash := s.Hash(); !bytes.Equal(hash[:], header.StateHash) {
-				return nil, fmt.Errorf("the state hash is %x, and the header says %x", hash, header.StateHash)
-			}
-			return s, nil
-		default:
-			return nil, fmt.Errorf("a part of kind %q is not known", kind)
+		if err := restorer.Add(rec); err != nil {
+			return nil, fmt.Errorf("record %d: %w", count, err)
 		}
+		count++
 	}
-}
-
-func (f *frameReader) trailer(payload []byte, count uint64, sum uint32) error {
-	trailer := &pb.SnapshotTrailer{}
-	if err := proto.Unmarshal(payload, trailer); err != nil {
-		return fmt.Errorf("the trailer: %w", err)
+	s := restorer.Finish(header.Index, header.TimeMs)
+	if hash := s.Hash(); !bytes.Equal(hash[:], header.StateHash) {
+		return nil, fmt.Errorf("the state hash is %x, and the header says %x", hash, header.StateHash)
 	}
-	if again, err := frames.Marshal.Marshal(trailer); err != nil || !bytes.Equal(again, payload) {
-		return errors.New("the trailer is not as it was written") // it has no checksum of its own
-	}
-	if trailer.Crc32C != sum {
-		return fmt.Errorf("the checksum is %08x, and the trailer says %08x", sum, trailer.Crc32C)
-	}
-	if trailer.Records != count {
-		return fmt.Errorf("there are %d records, and the trailer says %d", count, trailer.Records)
-	}
-	if _, err := f.R.ReadByte(); err == nil {
-		return errors.New("something follows the trailer")
-	} else if !errors.Is(err, io.EOF) {
-		return err
-	}
-	return nil
+	return s, nil
 }

@@ -24,6 +24,7 @@ var purePackages = []string{
 	"fsm",
 	"fsm/access",
 	"fsm/cluster",
+	"fsm/frames",
 	"fsm/granting",
 	"fsm/secret",
 	"fsm/state",

@@ -23,7 +23,7 @@ type Once struct {
 func (o *Once) Check(r io.Reader) (err error) {
 	in, head := headOf(r)
 	o.head = head
-	o.state, err = fsm.Read(in)
+	o.state, err = fsm.ReadBy(in, decodeBeside)
 	return err
 }
 
@@ -34,7 +34,7 @@ func (o *Once) Read(r io.Reader) (*state.State, error) {
 	if *o = (Once{}); kept.state != nil && bytes.Equal(head, kept.head) {
 		return kept.state, nil
 	}
-	return fsm.Read(in)
+	return fsm.ReadBy(in, decodeBeside)
 }
 
 func headOf(r io.Reader) (all io.Reader, head []byte) {

@@ -4,6 +4,7 @@ package specs
 
 import (
 	"crypto/sha256"
+	"iter"
 
 	"google.golang.org/protobuf/proto"
 
@@ -39,6 +40,19 @@ func (k *Known) Same(spec *pb.JobSpec, hash [32]byte, size int) *pb.JobSpec {
 	}
 	k.recent[hash] = spec
 	return spec
+}
+
+// Shared has the jobs among the records of a snapshot share what is equal.
+func Shared(records iter.Seq2[*pb.SnapshotRecord, error]) iter.Seq2[*pb.SnapshotRecord, error] {
+	return func(yield func(*pb.SnapshotRecord, error) bool) {
+		var known Known
+		for rec, err := range records {
+			known.Share(rec.GetJob())
+			if !yield(rec, err) {
+				return
+			}
+		}
+	}
 }
 
 // Share gives a job that was just read, and that nobody else has yet, the spec that others have, and the words of the job

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
@@ -16,6 +15,7 @@ import (
 	"llmos/fsm"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/controller"
+	"llmos/server/raftstore"
 )
 
 // comeMany is how many jobs come one by one.
@@ -155,7 +155,7 @@ func (m *machine) snapshot(f *stateFigures) error {
 		return err
 	}
 	began = time.Now()
-	_, err = fsm.Read(bufio.NewReader(file))
+	_, err = new(raftstore.Once).Read(file)
 	f.ReadS = time.Since(began).Seconds()
 	return err
 }

@@ -1,0 +1,70 @@
+package frames
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// Records are those of a snapshot as they are decoded. Nothing follows an error.
+type Records = iter.Seq2[*pb.SnapshotRecord, error]
+
+// Records reads what follows the header. It ends without an error only behind a trailer that fits all that was read.
+func (f *Reader) Records(yield func(*pb.SnapshotRecord, error) bool) {
+	for count := uint64(0); ; count++ {
+		rec, err := f.record(count)
+		if err != nil {
+			yield(nil, err)
+		}
+		if rec == nil || !yield(rec, nil) {
+			return
+		}
+	}
+}
+
+// record reads the record that follows count others; nil: a sound trailer does.
+func (f *Reader) record(count uint64) (*pb.SnapshotRecord, error) {
+	sum := f.Sum
+	kind, payload, err := f.Next()
+	switch {
+	case err != nil:
+		return nil, err
+	case kind == Trailer:
+		return nil, f.trailer(payload, count, sum)
+	case kind != Record:
+		return nil, fmt.Errorf("a part of kind %q is not known", kind)
+	}
+	rec := &pb.SnapshotRecord{}
+	if err := proto.Unmarshal(payload, rec); err != nil {
+		return nil, fmt.Errorf("record %d: %w", count, err)
+	}
+	return rec, nil
+}
+
+func (f *Reader) trailer(payload []byte, count uint64, sum uint32) error {
+	trailer := &pb.SnapshotTrailer{}
+	if err := proto.Unmarshal(payload, trailer); err != nil {
+		return fmt.Errorf("the trailer: %w", err)
+	}
+	if again, err := Marshal.Marshal(trailer); err != nil || !bytes.Equal(again, payload) {
+		return errors.New("the trailer is not as it was written") // it has no checksum of its own
+	}
+	if trailer.Crc32C != sum {
+		return fmt.Errorf("the checksum is %08x, and the trailer says %08x", sum, trailer.Crc32C)
+	}
+	if trailer.Records != count {
+		return fmt.Errorf("there are %d records, and the trailer says %d", count, trailer.Records)
+	}
+	if _, err := f.R.ReadByte(); err == nil {
+		return errors.New("something follows the trailer")
+	} else if !errors.Is(err, io.EOF) {
+		return err
+	}
+	return nil
+}
