@@ -99,7 +99,7 @@ func ReadBy(r io.Reader, way func(frames.Records) frames.Records) (*state.State,
 	if err != nil {
 		return nil, fmt.Errorf("read the snapshot's header: %w", err)
 	}
-	s, err := restore(header, way(specs.Shared(in.Records)))
+	s, err := restore(header, way(in.Records(new(specs.Known).Decode)))
 	if err != nil {
 		return nil, fmt.Errorf("read the snapshot of index %d: %w", header.Index, err)
 	}

@@ -1,5 +1,5 @@
 // Package frames cuts a stream of messages into frames: one byte of kind, a length of four bytes (big endian)
-// and so many bytes. It decodes the records of a snapshot, and leaves what they mean to package fsm.
+// and so many bytes. It finds the records of a snapshot, and leaves what they mean to package fsm.
 package frames
 
 import (

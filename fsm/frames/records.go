@@ -15,21 +15,26 @@ import (
 // Records are those of a snapshot as they are decoded. Nothing follows an error.
 type Records = iter.Seq2[*pb.SnapshotRecord, error]
 
-// Records reads what follows the header. It ends without an error only behind a trailer that fits all that was read.
-func (f *Reader) Records(yield func(*pb.SnapshotRecord, error) bool) {
-	for count := uint64(0); ; count++ {
-		rec, err := f.record(count)
-		if err != nil {
-			yield(nil, err)
-		}
-		if rec == nil || !yield(rec, nil) {
-			return
+// Decoder decodes the payload of one.
+type Decoder func(payload []byte) (*pb.SnapshotRecord, error)
+
+// Records reads what follows the header. They end without an error only behind a trailer that fits all that was read.
+func (f *Reader) Records(decode Decoder) Records {
+	return func(yield func(*pb.SnapshotRecord, error) bool) {
+		for count := uint64(0); ; count++ {
+			rec, err := f.record(count, decode)
+			if err != nil {
+				yield(nil, err)
+			}
+			if rec == nil || !yield(rec, nil) {
+				return
+			}
 		}
 	}
 }
 
 // record reads the record that follows count others; nil: a sound trailer does.
-func (f *Reader) record(count uint64) (*pb.SnapshotRecord, error) {
+func (f *Reader) record(count uint64, decode Decoder) (*pb.SnapshotRecord, error) {
 	sum := f.Sum
 	kind, payload, err := f.Next()
 	switch {
@@ -40,8 +45,8 @@ func (f *Reader) record(count uint64) (*pb.SnapshotRecord, error) {
 	case kind != Record:
 		return nil, fmt.Errorf("a part of kind %q is not known", kind)
 	}
-	rec := &pb.SnapshotRecord{}
-	if err := proto.Unmarshal(payload, rec); err != nil {
+	rec, err := decode(payload)
+	if err != nil {
 		return nil, fmt.Errorf("record %d: %w", count, err)
 	}
 	return rec, nil

@@ -2,14 +2,7 @@
 // nothing, and what it forgets costs memory alone. Packages fsm and fsm/state use it for what they store.
 package specs
 
-import (
-	"crypto/sha256"
-	"iter"
-
-	"google.golang.org/protobuf/proto"
-
-	pb "llmos/proto/llmos/v1"
-)
+import pb "llmos/proto/llmos/v1"
 
 // Limits of what is remembered.
 const (
@@ -20,8 +13,7 @@ const (
 // Known are specs that were stored lately. The zero value knows none. It belongs to one goroutine.
 type Known struct {
 	recent, older        map[[32]byte]*pb.JobSpec
-	text                 []byte // a buffer
-	user, reason, parent string // of the job that was shared last
+	user, reason, parent string // of the job that was decoded last
 }
 
 // Same gives the stored spec that is equal to one, or that one, which is stored now. It is told by the hash of its encoding.
@@ -40,40 +32,4 @@ func (k *Known) Same(spec *pb.JobSpec, hash [32]byte, size int) *pb.JobSpec {
 	}
 	k.recent[hash] = spec
 	return spec
-}
-
-// Shared has the jobs among the records of a snapshot share what is equal.
-func Shared(records iter.Seq2[*pb.SnapshotRecord, error]) iter.Seq2[*pb.SnapshotRecord, error] {
-	return func(yield func(*pb.SnapshotRecord, error) bool) {
-		var known Known
-		for rec, err := range records {
-			known.Share(rec.GetJob())
-			if !yield(rec, err) {
-				return
-			}
-		}
-	}
-}
-
-// Share gives a job that was just read, and that nobody else has yet, the spec that others have, and the words of the job
-// before it; nil: there is none.
-func (k *Known) Share(job *pb.Job) {
-	if job.GetSpec() == nil {
-		return
-	}
-	share(&job.User, &k.user)
-	share(&job.Reason, &k.reason)
-	share(&job.Parent, &k.parent)
-	text, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(k.text[:0], job.Spec)
-	if k.text = text; err == nil {
-		job.Spec = k.Same(job.Spec, sha256.Sum256(text), len(text))
-	}
-}
-
-// share has a text be the very same as the last one, if they are equal.
-func share(text, last *string) {
-	if *text != *last {
-		*last = *text
-	}
-	*text = *last
 }

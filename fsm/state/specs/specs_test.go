@@ -26,18 +26,3 @@ func TestSame(t *testing.T) {
 		t.Error("a large spec is remembered")
 	}
 }
-
-// TestShare: jobs that are read with equal specs have one.
-func TestShare(t *testing.T) {
-	var k Known
-	read := func(name string) *pb.Job {
-		j := &pb.Job{Spec: &pb.JobSpec{Name: name, Labels: map[string]string{"a": "1", "b": "2"}}}
-		k.Share(j)
-		return j
-	}
-	a, b, other := read("a"), read("a"), read("b")
-	if a.Spec != b.Spec || a.Spec == other.Spec || other.Spec.Name != "b" {
-		t.Errorf("the specs are %p, %p and, of another job, %p", a.Spec, b.Spec, other.Spec)
-	}
-	k.Share(nil)
-}
