@@ -18,7 +18,7 @@ type decoded struct {
 	err    error
 }
 
-// decodeBeside decodes the records of a snapshot on a goroutine of their own, which is two fifths of the work of reading it.
+// decodeBeside decodes the records of a snapshot on a goroutine of their own, while the caller builds the state.
 // Nothing is read any more once the caller's loop has ended.
 func decodeBeside(records frames.Records) frames.Records {
 	return func(yield func(*pb.SnapshotRecord, error) bool) {

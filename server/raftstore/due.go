@@ -6,8 +6,8 @@ import (
 )
 
 const (
-	replayLeast = 32 << 20 // bytes of entries that are applied again in a few seconds
-	replayPart  = 8        // of the last snapshot's size: an entry takes longer than as many bytes of a snapshot
+	replayLeast = 16 << 20 // bytes of entries that are applied again in a few seconds
+	replayPart  = 16       // of the last snapshot's size: an entry takes longer than as many bytes of a snapshot
 )
 
 // Due says when entries have become so heavy that a snapshot should take their place. Raft goes by their number alone, and one may
