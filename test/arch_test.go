@@ -249,7 +249,7 @@ var layers = map[string][]string{
 	"proto/textfile":              {"proto/fault", "proto/llmos", "proto/pattern", "proto/textfile"},
 	"proto/launcher":              {"proto/pattern"},
 	"proto/variable":              {"proto/pattern"},
-	"fsm/frames":                  {"proto"},
+	"fsm/frames":                  {"proto/llmos"},
 	"fsm/sums":                    {},
 	"fsm/tree":                    {},
 	"fsm/access":                  {"proto/llmos", "fsm/state"},

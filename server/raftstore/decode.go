@@ -8,7 +8,7 @@ import (
 )
 
 const (
-	batchRecords = 256 // that are handed over at a time: one by one that takes as long as decoding
+	batchRecords = 256 // that are handed over at a time, so that the two goroutines seldom wake each other
 	batchesAhead = 16
 )
 
