@@ -16,7 +16,8 @@ import (
 )
 
 // load is what a cluster does while it is upgraded: a gang learns from this repository's documents, two replicas
-// answer, a cron job fires each minute, and short jobs come without a pause. None of it may be started twice.
+// answer, a task stays on each node, a cron job fires each minute, and short jobs come without a pause. None of it may
+// be started twice.
 type load struct {
 	r        *rolling
 	client   *client.Client
@@ -46,6 +47,11 @@ func startLoad(r *rolling) *load {
 	must(r.t, r.c, "run", "--name", "train", "-n", "4", "--gpus", "1", "--cpu", "100m", "--workdir", root, "--",
 		filepath.Join(r.c.Bin, "charlm"), "-steps", fmt.Sprint(trainSteps), "-batch", "256", "-corpus", corpus, "-sample", "0", "-checkpoint", r.c.SharedDir())
 	must(r.t, r.c, "run", "--name", "minutely", "--cron", "* * * * *", "--workdir", "/", "--", "true")
+	// A released leader retires the replica that leaves a node empty, even one that came back beside its own stand-in.
+	// Where no node can become empty it retires the stand-in, as this program always does.
+	for _, agent := range r.c.Agents {
+		must(r.t, r.c, "run", "--name", "stays-"+agent.Name, "--cpu", "10m", "--where", "node = "+agent.Name, "--workdir", "/", "--", "sleep", "100000")
+	}
 	must(r.t, r.c, "serve", "--name", "files", "--replicas", "2", "--gpus", "0", "--workdir", "/", "--", "sh", "-c", "exec python3 -m http.server $LLMOS_PORT_HTTP")
 	l.replicas = l.running("files")
 	l.ended.Go(func() { l.submit(ctx) })
