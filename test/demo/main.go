@@ -173,7 +173,7 @@ func (s *story) killLeader(ctx context.Context) error {
 		now, err := s.cluster.Leader(callCtx)
 		cancel()
 		if err == nil && now.Addr != s.killed {
-			fmt.Printf("\x1b[32m  %s at %s leads after %.1f s; the ranks never stopped\x1b[0m\n\n", now.Name, now.Addr, time.Since(began).Seconds())
+			fmt.Printf("\x1b[32m  %s at %s leads after %d ms; the ranks never stopped\x1b[0m\n\n", now.Name, now.Addr, time.Since(began).Milliseconds())
 			return nil
 		}
 		if ctx.Err() != nil {
