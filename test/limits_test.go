@@ -22,7 +22,7 @@ var units = map[string]int64{"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 
 
 // TestLimits checks that each documented limit equals the constants that its row names.
 func TestLimits(t *testing.T) {
-	text, err := os.ReadFile("../deploy/guide/limits.md")
+	text, err := os.ReadFile("../docs/limits.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -144,7 +144,7 @@ func TestRecordedHosts(t *testing.T) {
 	}
 }
 
-const guide = "../../deploy/guide/gpuhost.md"
+const guide = "../../docs/gpuhost.md"
 
 // replace writes a golden file, and puts its text in place of the old one in the guide.
 func replace(t *testing.T, golden, text string) {

@@ -1,7 +1,7 @@
 # Counts the words of an artifact of texts, each of three tasks in its part, and leaves what it found
 # as new artifacts: word-counts-0, word-counts-1 and word-counts-2.
 #
-#   llmos data push deploy texts
+#   llmos data push docs texts
 #   llmos run --wait words.yaml
 #   llmos data pull word-counts-0
 name: words

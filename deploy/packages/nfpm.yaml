@@ -19,7 +19,7 @@ overrides:
 contents:
   - {src: "${TREE}/bin/llmos", dst: /usr/bin/llmos, expand: true}
   - {src: "${TREE}/bin/charlm", dst: /usr/lib/llmos/bin/charlm, expand: true}
-  - {src: "${TREE}/deploy/guide", dst: /usr/lib/llmos/deploy/guide, type: tree, expand: true}
+  - {src: "${TREE}/docs", dst: /usr/lib/llmos/docs, type: tree, expand: true}
   - {src: "${TREE}/deploy/jobs", dst: /usr/lib/llmos/deploy/jobs, type: tree, expand: true}
   - {src: "${TREE}/deploy/watch", dst: /usr/lib/llmos/deploy/watch, type: tree, expand: true}
   - {src: "${TREE}/README.md", dst: /usr/lib/llmos/README.md, expand: true}

@@ -21,7 +21,7 @@ def version() -> str:
 
 
 class ProgramHook(BuildHookInterface):
-    """Adds the program as a script, and jobs, guide and units below lib/llmos, where README.md finds them."""
+    """Adds the program as a script, and jobs, docs and units below lib/llmos, where README.md finds them."""
 
     def initialize(self, _version: str, build_data: dict) -> None:
         tree = os.environ.get("LLMOS_TREE") or self.build()
@@ -29,7 +29,7 @@ class ProgramHook(BuildHookInterface):
         build_data["pure_python"] = False
         build_data["tag"] = f"py3-none-{platform}"
         build_data["shared_scripts"][os.path.join(tree, "bin", "llmos")] = "llmos"
-        for name in ("README.md", "bin/charlm", "deploy"):
+        for name in ("README.md", "bin/charlm", "deploy", "docs"):
             build_data["shared_data"][os.path.join(tree, name)] = f"lib/llmos/{name}"
 
     def build(self) -> str:

@@ -38,7 +38,7 @@ func TestGuideAPI(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := newShell(t)
-	page, err := os.ReadFile(filepath.Join(s.root, "deploy", "guide", "api.md"))
+	page, err := os.ReadFile(filepath.Join(s.root, "docs", "api.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

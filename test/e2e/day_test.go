@@ -76,7 +76,7 @@ func TestGuideDay(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	page, err := os.ReadFile(filepath.Join(root, "deploy/guide/day.md"))
+	page, err := os.ReadFile(filepath.Join(root, "docs/day.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

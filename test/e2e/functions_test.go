@@ -34,7 +34,7 @@ func TestGuideFunctions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	page, err := os.ReadFile(filepath.Join(source, "../../../../deploy/guide/functions.md"))
+	page, err := os.ReadFile(filepath.Join(source, "../../../../docs/functions.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

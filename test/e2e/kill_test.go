@@ -22,7 +22,7 @@ const trainSteps = 160
 
 func trainArgs(root string) []string {
 	var corpus []string
-	for _, name := range []string{"README.md", "CONTRIBUTING.md", "proto", "deploy"} {
+	for _, name := range []string{"README.md", "CONTRIBUTING.md", "proto", "docs"} {
 		corpus = append(corpus, filepath.Join(root, name))
 	}
 	return []string{"-steps", fmt.Sprint(trainSteps), "-batch", "512", "-corpus", strings.Join(corpus, ","), "-checkpoint-every", "10", "-sample", "0"}

@@ -25,7 +25,7 @@ type block struct {
 // readmeBlocks gives the shell blocks of the README and then those of the guide's pages, by name.
 func readmeBlocks(t *testing.T, root string) []block {
 	t.Helper()
-	pages, err := filepath.Glob(filepath.Join(root, "deploy", "guide", "*.md"))
+	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -199,7 +199,7 @@ func TestCharlmIsKept(t *testing.T) {
 	}
 	train := func(name string, ranks, gpus int32) (id string, losses func() []string) {
 		spec, log := d.job(name, ranks, gpus), filepath.Join(d.dir, name+".csv")
-		spec.Roles[0].Command = []string{filepath.Join(d.c.Bin, "charlm"), "-corpus", filepath.Join(root, "deploy", "guide"), "-steps", "100000000", "-batch", "64",
+		spec.Roles[0].Command = []string{filepath.Join(d.c.Bin, "charlm"), "-corpus", filepath.Join(root, "docs"), "-steps", "100000000", "-batch", "64",
 			"-lanes", "2", "-loss-log", log}
 		spec.Roles[0].Resources.MemoryBytes, spec.OnFailure, spec.Retries = 256<<20, pb.OnFailure_ON_FAILURE_REPLACE, 1
 		return d.submit(spec), func() []string { text, _ := os.ReadFile(log); return strings.Fields(string(text)) }

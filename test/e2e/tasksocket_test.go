@@ -116,7 +116,7 @@ func TestGuideOfTaskSocket(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	page, err := os.ReadFile(filepath.Join(root, "deploy", "guide", "jobs.md"))
+	page, err := os.ReadFile(filepath.Join(root, "docs", "jobs.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

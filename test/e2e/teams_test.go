@@ -26,7 +26,7 @@ func TestThreeTeams(t *testing.T) {
 	}
 	s.background(bin+dev, "dev")
 	s.until(bin+"/llmos nodes", "ready")
-	page, err := os.ReadFile(filepath.Join(s.root, "deploy", "guide", "access.md"))
+	page, err := os.ReadFile(filepath.Join(s.root, "docs", "access.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

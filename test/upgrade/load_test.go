@@ -43,7 +43,7 @@ func startLoad(r *rolling) *load {
 	}
 	ctx, cancel := context.WithCancel(r.ctx)
 	l := &load{r: r, client: cl, cancel: cancel, started: time.Now(), ran: filepath.Join(r.c.SharedDir(), "ran")}
-	corpus := strings.Join([]string{filepath.Join(root, "README.md"), filepath.Join(root, "proto"), filepath.Join(root, "deploy")}, ",")
+	corpus := strings.Join([]string{filepath.Join(root, "README.md"), filepath.Join(root, "proto"), filepath.Join(root, "docs")}, ",")
 	must(r.t, r.c, "run", "--name", "train", "-n", "4", "--gpus", "1", "--cpu", "100m", "--workdir", root, "--",
 		filepath.Join(r.c.Bin, "charlm"), "-steps", fmt.Sprint(trainSteps), "-batch", "256", "-corpus", corpus, "-sample", "0", "-checkpoint", r.c.SharedDir())
 	must(r.t, r.c, "run", "--name", "minutely", "--cron", "* * * * *", "--workdir", "/", "--", "true")

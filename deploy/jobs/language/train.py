@@ -19,8 +19,8 @@ import llmos
 import llmos.torch
 
 TEXT = (
-    "README.md", "CONTRIBUTING.md", "deploy/guide/jobs.md", "deploy/guide/data.md", "deploy/guide/frameworks.md", "deploy/guide/queues.md",
-    "deploy/guide/cluster.md", "agent/exec/DESIGN.md", "server/controller/DESIGN.md", "proto/llmos/v1/types.proto", "proto/llmos/v1/api.proto",
+    "README.md", "CONTRIBUTING.md", "docs/jobs.md", "docs/data.md", "docs/frameworks.md", "docs/queues.md",
+    "docs/cluster.md", "agent/exec/DESIGN.md", "server/controller/DESIGN.md", "proto/llmos/v1/types.proto", "proto/llmos/v1/api.proto",
 )
 
 

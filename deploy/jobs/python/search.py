@@ -1,6 +1,6 @@
 """Finds the paragraph of this repository's documentation that answers a question best.
 
-    {"text": "how do I empty a node?"}  ->  {"file": "deploy/guide/queues.md", "line": 57, "text": "...", "score": 0.31}
+    {"text": "how do I empty a node?"}  ->  {"file": "docs/queues.md", "line": 57, "text": "...", "score": 0.31}
 
 A model small enough to read: words are weighed by how rare they are, and a paragraph and a question are
 as near as the angle between them.
@@ -46,7 +46,7 @@ def stem(word: str) -> str:
 
 
 def load() -> Model:
-    pages = [*sorted(Path().glob("*.md")), *sorted(Path("deploy/guide").glob("*.md"))]
+    pages = [*sorted(Path().glob("*.md")), *sorted(Path("docs").rglob("*.md"))]
     paragraphs = [p for page in pages for p in split(page)]
     found = Counter(w for p in paragraphs for w in {stem(w) for w in WORD.findall(p.text.lower())})
     model = Model(paragraphs, {w: math.log(len(paragraphs) / n) for w, n in found.items()})

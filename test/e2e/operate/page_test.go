@@ -1,4 +1,4 @@
-// Package operate runs the commands of deploy/guide/operate.md as they stand, on servers and an agent that are real processes.
+// Package operate runs the commands of docs/operate.md as they stand, on servers and an agent that are real processes.
 //
 // Each host of the page is a loopback address and a folder. What a test has not, systemd and a package manager, is taken by
 // stand-ins on the PATH (standin_test.go) and by the room that starts and ends processes in their place (room_test.go).
@@ -16,7 +16,7 @@ import (
 	"llmos/test/rig"
 )
 
-const page = "deploy/guide/operate.md"
+const page = "docs/operate.md"
 
 // scenes is what happens before the commands of a section, by its heading.
 var scenes = map[string]func(*room){
