@@ -15,21 +15,29 @@ import (
 
 // accessCommand returns the `llmos access` command.
 func (a *app) accessCommand() *cobra.Command {
-	return newParentCommand("access", "Say who may do what, as one file", a.accessApplyCommand(), a.accessShowCommand(), a.accessCloseCommand())
+	return newParentCommand("access", "Manage the access policy (RBAC and SSO) as a file", a.accessApplyCommand(), a.accessShowCommand(), a.accessCloseCommand())
 }
 
 func (a *app) accessApplyCommand() *cobra.Command {
 	var dry, giveUp bool
-	cmd := &cobra.Command{Use: "apply FILE", Short: "Put a file in the place of all grants", Args: requireArgCount(1, 1, "one file, or - for standard input"),
-		Long: "Put a file in the place of all grants, and say who gains and who loses by it. A file that cannot be read,\n" +
-			"whose tests fail, that names nobody or that leaves no administrator is refused, and nothing changes.\n" +
-			"llmos access show prints the grants in force as such a file.",
+	cmd := &cobra.Command{Use: "apply FILE", Short: "Replace the access policy with a policy file", Args: requireArgCount(1, 1, "one file, or - for standard input"),
+		Long: `Replace the cluster's access policy with a YAML file, and print which users gain or lose
+permissions. The access policy contains all role grants and the single sign-on (OIDC) settings. Use
+- as FILE to read standard input.
+
+llmos rejects the file and changes nothing in these cases:
+  - The file is invalid.
+  - A permission test in the file's "tests" section fails.
+  - The file grants a role to no user or to an unknown user.
+  - The file leaves the cluster without an administrator.
+
+Run "llmos access show" to print the current policy in the same format.`,
 		Example: "  llmos access apply access.yaml --dry-run\n  llmos access apply access.yaml"}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
-	cmd.Flags().BoolVar(&dry, "dry-run", false, "only say who would gain and who would lose")
+	cmd.Flags().BoolVar(&dry, "dry-run", false, "print which users would gain or lose permissions, without changing the policy")
 	addGiveUpAdminFlag(cmd, &giveUp)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		src, err := a.readAccessPolicy(cmd.Context(), args[0])
@@ -63,7 +71,7 @@ func (a *app) readAccessPolicy(ctx context.Context, name string) ([]byte, error)
 }
 
 func (a *app) accessShowCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "show", Short: "Print the grants in force as a file", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos access show > access.yaml"}
+	cmd := &cobra.Command{Use: "show", Short: "Print the current access policy as YAML", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos access show > access.yaml"}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)
@@ -86,15 +94,18 @@ func (a *app) accessShowCommand() *cobra.Command {
 
 func (a *app) accessCloseCommand() *cobra.Command {
 	var dry bool
-	cmd := &cobra.Command{Use: "close", Short: "Let only those in of whom the cluster knows", Args: requireArgCount(0, 0, "no arguments"),
-		Long: "Let only those in of whom the cluster knows: people whose certificates are older than roles and who have not\n" +
-			"called since need a new token afterwards. Those on llmos user ls keep what they may do.",
+	cmd := &cobra.Command{Use: "close", Short: "Reject old user certificates that belong to no known user", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Reject user certificates that do not belong to a user listed by "llmos user ls".
+
+Until you run this command, a certificate that was issued before the cluster used roles has
+administrator access. Afterwards, users who are not listed need a new token to log in. Listed users
+keep their roles. Every new user token must then name a user (llmos token create --for NAME).`,
 		Example: "  llmos access close --dry-run\n  llmos access close"}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
-	cmd.Flags().BoolVar(&dry, "dry-run", false, "only say what would change")
+	cmd.Flags().BoolVar(&dry, "dry-run", false, "print the changes without applying them")
 	cmd.RunE = func(*cobra.Command, []string) error {
 		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 			resp, err := pb.NewAccessServiceClient(s).CloseAccess(ctx, &pb.CloseAccessRequest{DryRun: dry})

@@ -53,21 +53,26 @@ type agentFlags struct {
 // Go default saves 5 MiB with 200 tasks and adds 10% to the agent's small CPU usage.
 const agentGCPercent = 50
 
-const agentLong = `Run the agent of this host: it finds the devices, runs the tasks that the servers assign
-and keeps them running while it or the servers restart.
+const agentLong = `Run the llmos agent, which makes this host a node of the cluster. The agent detects the host's GPUs
+and runs the tasks that the servers assign to the node. Tasks keep running while the agent or the
+servers restart.
 
-The first start needs --join and a token (llmos token create --role agent); later ones
-need neither. --devices pretends to devices, to try gangs and queues without a GPU.
+The first start requires --join and --token. Create the token with
+"llmos token create --role agent". Later starts need neither flag.
 
-With --check it says what this host lacks for its first job, and what to do about it. It then joins
-and starts nothing; the exit code is 0 when jobs could run on what the host has.`
+If the agent runs as root, set --user to an unprivileged Unix account. Otherwise, tasks run as root,
+and the node accepts only jobs from users who have the operator or admin role for the whole cluster.
+
+Use --check to verify the host's drivers and configuration without starting the agent. The check
+prints each problem with a suggested fix. The exit code is 0 if the host can run jobs.`
 
 func (a *app) agentCommand() *cobra.Command {
 	o := &agentFlags{}
 	cmd := &cobra.Command{
-		Use: "agent", Short: "Run this host's agent", Long: agentLong, Args: requireArgCount(0, 0, "no arguments"),
+		Use: "agent", Short: "Run the agent that executes tasks on this host", Long: agentLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos agent --join 10.0.0.1:7300 --token TOKEN --shared-dir /srv/shared\n" +
-			"  llmos agent --join 10.0.0.1:7300 --token TOKEN --devices 4xH100-80GB\n" +
+			"  sudo llmos agent --join 10.0.0.1:7300 --token TOKEN --user train\n" +
+			"  llmos agent --join 10.0.0.1:7300 --token TOKEN --devices 4xH100-80GB   # simulate four GPUs\n" +
 			"  llmos agent --check",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			file, err := o.loadSettingsFile(a, cmd, "agent")
@@ -93,8 +98,8 @@ func (a *app) agentCommand() *cobra.Command {
 	o.addFlags(cmd)
 	o.format.addFlag(cmd)
 	f := cmd.Flags()
-	f.Lookup("output").Usage = "of --check: " + f.Lookup("output").Usage
-	f.BoolVar(&o.check, "check", false, "say what this host lacks for its first job, and do nothing else")
+	f.Lookup("output").Usage = "output `FORMAT` of the --check report: table or json"
+	f.BoolVar(&o.check, "check", false, "check whether this host is ready to run jobs, print any problems, and exit")
 	daemonconfig.MarkActionFlags(f, "output", "check")
 	shown := &agentFlags{}
 	cmd.AddCommand(a.processConfigCommand("agent", &shown.processFlags, shown.addFlags))
@@ -105,30 +110,30 @@ func (a *app) agentCommand() *cobra.Command {
 func (o *agentFlags) addFlags(cmd *cobra.Command) {
 	o.processFlags.addFlags(cmd, "agent", agent.DefaultListen)
 	f := cmd.Flags()
-	f.StringVar(&o.devices, "devices", "", "pretend to `DEVICES`: 4xH100-80GB, a YAML file, or none (default: those that are there)")
-	f.StringVar(&o.taskNetwork, "task-network", "", "`NETWORK` over which ranks meet: an interface, an address or 10.9.0.0/16 (default: where the agent is reached)")
-	f.StringVar(&o.sharedDir, "shared-dir", "", "`FOLDER` that every host sees, for checkpoints; each job gets its own in it")
-	f.StringVar(&o.logStore, "log-store", "", "`PLACE` for copies of tasks' logs: a folder that outlives this host, or s3://BUCKET/PREFIX?endpoint=URL (default: two other agents)")
-	f.StringArrayVar(&o.labels, "label", nil, "`NAME=VALUE` that describes this host; may be repeated")
-	f.StringVar(&o.user, "user", "", "`USER` that runs tasks which name none (default: the agent's)")
-	f.StringArrayVar(&o.allowedDevices, "allow-device", nil, "device `FILE` that every task may use, such as /dev/fuse; may be repeated")
-	f.StringArrayVar(&o.allowedMounts, "allow-mount", nil, "`[NAME=]FOLDER[:ro]` of this host that tasks may mount into containers; may be repeated")
-	f.StringVar(&o.runtimeSocket, "engine", "", "`SOCKET` of the container engine (default: Docker's or Podman's)")
-	f.BoolVar(&o.noLandlock, "no-landlock", false, "let tasks of other users mount file systems; keep them apart by file modes alone")
-	f.StringVar(&o.portRange, "port-range", "20000-29999", "ports (`FIRST-LAST`) to give to tasks")
-	f.StringVar(&o.cpu, "cpu", "", "`CORES` to offer, such as 8 (default: all)")
-	f.StringVar(&o.memory, "memory", "", "memory (`SIZE`) to offer, such as 64Gi (default: all)")
-	f.StringVar(&o.disk, "disk", "", "disk (`SIZE`) to offer to tasks that name a limit (default: what the caches and a tenth leave of that of the data folder)")
-	f.StringVar(&o.linkLimit, "link-limit", "", "content (`SIZE`) to send to one other node in a second, such as 100M (default: no limit)")
-	f.StringVar(&o.memoryDir, "memory-dir", "", "a tmpfs (`FOLDER`) for the checkpoints of jobs that save in memory (default: /dev/shm)")
-	f.StringVar(&o.cacheDir, "cache-dir", "", "`FOLDER` for what tasks download and compile, such as models, or none (default: in the data folder)")
-	f.StringVar(&o.cacheSize, "cache-size", "", "`SIZE` that it may hold (default: a tenth of its disk)")
-	f.StringVar(&o.xidActions, "xid-actions", "", "what to do about errors of GPUs: a `FILE`, or 79=drain node,31=ignore (default: as llmos xid shows)")
-	f.StringVar(&o.memoryOverrun, "memory-overrun", agent.OverrunEnd, "`WHAT` becomes of a task that holds more of a shared device than it was granted: end, warn or off")
-	f.StringVar(&o.foreignMemory, "stranger-memory", "", "`SIZE` of a device's memory that processes of no task may hold before it takes no new work, or off (default: 512Mi)")
-	f.BoolVar(&o.allowMIG, "allow-mig", false, "let llmos mig make and destroy the MIG slices of this host's GPUs")
-	f.BoolVar(&o.noGossip, "no-gossip", false, "find servers by --join alone")
-	f.StringVar(&o.timing, "timing", "lan", "`PROFILE`: lan, or fast for tests on one host")
+	f.StringVar(&o.devices, "devices", "", "simulate GPUs as described by `SPEC`: a count and model such as 4xH100-80GB, a YAML file, or none for no GPUs (default: detect the real GPUs)")
+	f.StringVar(&o.taskNetwork, "task-network", "", "`NETWORK` for traffic between the ranks of a job: an interface such as ib0, an IP address, or a CIDR range (default: the agent's own address)")
+	f.StringVar(&o.sharedDir, "shared-dir", "", "`DIR` on a filesystem that all nodes share, such as NFS; each job gets its own subdirectory, named in $LLMOS_JOB_DIR")
+	f.StringVar(&o.logStore, "log-store", "", "copy task logs to this `LOCATION`: a directory on durable storage, or s3://BUCKET/PREFIX?endpoint=URL (default: copy logs to two other nodes)")
+	f.StringArrayVar(&o.labels, "label", nil, "add a node label as `NAME=VALUE`, such as rack=r7, for use in placement constraints (repeatable)")
+	f.StringVar(&o.user, "user", "", "run tasks as this Unix `USER` unless the job specifies a user (default: the user that runs the agent)")
+	f.StringArrayVar(&o.allowedDevices, "allow-device", nil, "allow all tasks to open this device `FILE`, such as /dev/fuse (repeatable)")
+	f.StringArrayVar(&o.allowedMounts, "allow-mount", nil, "allow jobs to mount a host directory into containers, given as `[NAME=]DIR[:ro]`, such as datasets=/mnt/datasets:ro (repeatable)")
+	f.StringVar(&o.runtimeSocket, "engine", "", "path to the container runtime's `SOCKET` (default: detect Docker or Podman)")
+	f.BoolVar(&o.noLandlock, "no-landlock", false, "disable the Landlock sandbox, so that tasks can mount filesystems and only Unix file permissions isolate tasks from each other")
+	f.StringVar(&o.portRange, "port-range", "20000-29999", "range of ports that the agent assigns to tasks, as `FIRST-LAST`")
+	f.StringVar(&o.cpu, "cpu", "", "number of CPU `CORES` that tasks can use on this node, such as 8 (default: all cores)")
+	f.StringVar(&o.memory, "memory", "", "total memory `SIZE` that tasks can use on this node, such as 64Gi (default: all memory minus a system reserve)")
+	f.StringVar(&o.disk, "disk", "", "total disk `SIZE` that tasks can request on this node, such as 500Gi (default: 90% of the data directory's disk, minus --cache-size)")
+	f.StringVar(&o.linkLimit, "link-limit", "", "limit artifact and checkpoint transfers to each other node to `SIZE` bytes per second, such as 100M (default: no limit)")
+	f.StringVar(&o.memoryDir, "memory-dir", "", "tmpfs `DIR` that stores in-memory checkpoints (default: /dev/shm)")
+	f.StringVar(&o.cacheDir, "cache-dir", "", "`DIR` that caches task downloads (Hugging Face, pip) and compiled kernels, or none to disable the cache (default: inside the data directory)")
+	f.StringVar(&o.cacheSize, "cache-size", "", "maximum `SIZE` of the download cache in --cache-dir, such as 200Gi (default: 10% of the disk)")
+	f.StringVar(&o.xidActions, "xid-actions", "", "override the responses to NVIDIA Xid errors with `RULES`: a file, or a list such as '79=drain node,31=ignore' (default: see \"llmos xid\")")
+	f.StringVar(&o.memoryOverrun, "memory-overrun", agent.OverrunEnd, "`ACTION` to take when a task on a shared GPU exceeds its GPU memory allocation: end (kill the task), warn or off")
+	f.StringVar(&o.foreignMemory, "stranger-memory", "", "stop scheduling tasks on a GPU when processes outside llmos use more than `SIZE` of its memory; off disables the check (default: 512Mi)")
+	f.BoolVar(&o.allowMIG, "allow-mig", false, `allow "llmos mig" to create and delete MIG instances on this node's GPUs`)
+	f.BoolVar(&o.noGossip, "no-gossip", false, "disable server discovery through gossip, and find servers only through --join")
+	f.StringVar(&o.timing, "timing", "lan", "gossip timing `PROFILE`: lan for production, or fast for single-host tests")
 	bindFlagToEnv(f, "engine", "LLMOS_ENGINE")
 	bindFlagToEnv(f, "devices", "LLMOS_DEVICES_SPEC")
 	bindFlagToEnv(f, "shared-dir", "LLMOS_SHARED_DIR")

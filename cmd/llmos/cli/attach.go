@@ -10,10 +10,13 @@ import (
 // attachCommand returns the `llmos attach` command, which reconnects to a detached terminal.
 func (a *app) attachCommand() *cobra.Command {
 	c := &connectionFlags{}
-	cmd := &cobra.Command{Use: "attach [JOB[.RANK]]", Short: "Come back to a shell that goes on", Args: requireArgCount(0, 1, "one job, or none for your newest shell"),
-		Long: "Come back to the terminal of a command that llmos shell or llmos exec has started, and that goes\n" +
-			"on since its window was closed or its connection broke. Who shows it at the moment loses it.\n" +
-			"llmos exec JOB opens another one.",
+	cmd := &cobra.Command{Use: "attach [JOB[.RANK]]", Short: "Reconnect to a detached shell session", Args: requireArgCount(0, 1, "one job, or none for your newest shell"),
+		Long: `Reconnect to a terminal session that "llmos shell" or "llmos exec" started. A terminal session keeps
+running after you close the window or lose the connection. Without JOB, the command reconnects to
+your most recent "llmos shell" job.
+
+If another client is attached to the session, llmos disconnects that client. To open an additional
+terminal instead, run "llmos exec JOB".`,
 		Example: "  llmos attach\n  llmos attach train-1.3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.openSession(cmd.Context(), c)

@@ -23,28 +23,32 @@ import (
 // This file implements `llmos audit`. The servers merge and compare their audit logs, and the CLI
 // only prints the result.
 
-const auditLong = `Show who did what, oldest first: every change that somebody asked for, and denied calls, commands and
-connections in tasks, and who read the logs of other people's jobs.
+const auditLong = `Show the audit log, oldest entry first. The audit log records:
+  - every change that a user requested
+  - denied requests
+  - commands run in tasks, and connections forwarded to tasks
+  - reads of another user's job logs
 
-Every server is asked. Which one does not answer is told on standard error, and so is one whose lines about
-changes are not those of the others: somebody may have changed its files.`
+The command queries every server and compares their logs. The command prints a warning to standard
+error if a server is unreachable. The command also warns if one server's record of changes differs
+from the other servers' records, which can indicate tampering.`
 
 // auditCommand returns the `llmos audit` command.
 func (a *app) auditCommand() *cobra.Command {
 	var req pb.ListAuditRequest
 	var since string
 	var raw bool
-	cmd := &cobra.Command{Use: "audit", Short: "Show who did what", Long: auditLong, Args: requireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "audit", Short: "Show the audit log", Long: auditLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos audit --since 2d\n  llmos audit --who ann --method StopJob\n  llmos audit --job train --json"}
 	var c connectionFlags
 	c.addFlags(cmd)
 	f := cmd.Flags()
-	f.StringVar(&req.Who, "who", "", "calls of this `PERSON` alone, by name, or of this member, such as s-3f9c02d1a4be")
-	f.StringVar(&since, "since", "", "not older than this `TIME`, such as 2d or 90m")
-	f.StringVar(&req.Method, "method", "", "calls of this `METHOD` alone, such as StopJob")
-	f.StringVar(&req.Job, "job", "", "about this `JOB` alone: an ID, or a name for all jobs so called")
-	f.Int32Var(&req.Limit, "limit", 1000, "the newest `N` lines")
-	f.BoolVar(&raw, "json", false, "print the lines as the servers wrote them, with what was asked for")
+	f.StringVar(&req.Who, "who", "", "show only requests from this `USER`, or from a server or agent ID such as s-3f9c02d1a4be")
+	f.StringVar(&since, "since", "", "show only entries newer than `DURATION`, such as 2d or 90m")
+	f.StringVar(&req.Method, "method", "", "show only calls to this API `METHOD`, such as StopJob")
+	f.StringVar(&req.Job, "job", "", "show only entries about this `JOB`, given as a job ID or name")
+	f.Int32Var(&req.Limit, "limit", 1000, "show at most the `N` most recent entries")
+	f.BoolVar(&raw, "json", false, "print each entry as one line of JSON, including the request parameters")
 	cmd.RunE = func(*cobra.Command, []string) error {
 		if req.Limit <= 0 {
 			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d lines are none", req.Limit).At("--limit", 0).Hint("leave it out for 1000")

@@ -13,22 +13,25 @@ import (
 
 const backupTimeout = 10 * time.Minute
 
-const backupLong = `Save the cluster to a file: its jobs, queues, nodes and all else that the servers replicate,
-and their keys, sealed with the recovery key. The file is read back before it counts.
+const backupLong = `Save a backup of the cluster state to a file, and verify the file by reading it back.
 
-Checkpoints, artifacts and logs lie on the nodes and are not in it. A new cluster is made of it by
-llmos server restore. Each server also keeps one of every 6 hours in the folder backups of its data folder.`
+The backup contains jobs, queues, nodes and all other state that the servers replicate. The backup
+also contains the cluster's private keys, encrypted with the recovery key (see "llmos backup key").
+Checkpoints, artifacts and logs are stored on the nodes and are not included.
+
+To restore a backup, run "llmos server restore". Each server also writes an automatic backup every 6
+hours to the "backups" subdirectory of its data directory.`
 
 // backupCommand returns the `llmos backup` command.
 func (a *app) backupCommand() *cobra.Command {
 	var stale, force bool
-	cmd := &cobra.Command{Use: "backup FILE", Short: "Save the cluster to a file", Long: backupLong, Args: requireArgCount(1, 1, "the file to write"),
+	cmd := &cobra.Command{Use: "backup FILE", Short: "Back up the cluster state to a file", Long: backupLong, Args: requireArgCount(1, 1, "the file to write"),
 		Example: "  llmos backup /mnt/safe/llmos.backup\n  llmos backup key"}
 	var c connectionFlags
 	c.addFlags(cmd)
 	c.setDefaultTimeout(cmd, backupTimeout)
-	cmd.Flags().BoolVar(&stale, "stale", false, "save what the asked server has: also when none leads")
-	cmd.Flags().BoolVar(&force, "force", false, "replace the file")
+	cmd.Flags().BoolVar(&stale, "stale", false, "back up the contacted server's local state, which works without a leader but may be out of date")
+	cmd.Flags().BoolVar(&force, "force", false, "overwrite the backup file if it exists")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		saved, err := backup.SaveAndVerify(args[0], force, func(w io.Writer) error { return a.withSession(cmd, &c, downloadBackup(w, stale)) })
 		if err != nil {
@@ -61,13 +64,18 @@ func downloadBackup(w io.Writer, stale bool) func(context.Context, *session) err
 // backupKeyCommand returns the `llmos backup key` command.
 func (a *app) backupKeyCommand() *cobra.Command {
 	var renew bool
-	cmd := &cobra.Command{Use: "key", Short: "Show the recovery key, which opens the keys in backups", Args: requireArgCount(0, 0, "no arguments"),
-		Long: "Show the recovery key. Keep it apart from the backups: who has both has the cluster's authority.\n" +
-			"The data folder of any server opens the backups as well. After --new the old key opens the old backups alone.",
+	cmd := &cobra.Command{Use: "key", Short: "Print the recovery key that is needed to restore backups", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Print the recovery key, which encrypts the cluster's private keys inside backups.
+
+Store the recovery key separately from your backups. Anyone who has both the recovery key and a
+backup controls the cluster's certificate authority (CA). If you lose the recovery key,
+"llmos server restore --key" also accepts the data directory of any server.
+
+After --new, the previous recovery key decrypts only the backups that were taken before the change.`,
 		Example: "  llmos backup key\n  llmos backup key --new"}
 	var c connectionFlags
 	c.addFlags(cmd)
-	cmd.Flags().BoolVar(&renew, "new", false, "make another for the backups to come")
+	cmd.Flags().BoolVar(&renew, "new", false, "generate a new recovery key for future backups")
 	cmd.RunE = func(*cobra.Command, []string) error {
 		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 			key, err := pb.NewRecoveryServiceClient(s).GetRecoveryKey(ctx, &pb.GetRecoveryKeyRequest{Renew: renew})

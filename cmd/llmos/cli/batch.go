@@ -35,23 +35,29 @@ type batchFlags struct {
 	concurrency int
 }
 
-const batchLong = `Have a file of requests answered by models that are served, in the format of OpenAI's batch API.
-Each line of the file is a request, each line of the file of answers an answer with its custom_id:
+const batchLong = `Send a file of inference requests to deployed models, and write the responses to a file. Both files
+use the JSONL format of the OpenAI Batch API.
 
+Each input line is one request. Each output line is one response with the request's custom_id. This
+example request is wrapped for readability:
   {"custom_id": "1", "method": "POST", "url": "/v1/chat/completions",
    "body": {"model": "chat", "messages": [{"role": "user", "content": "Hello!"}]}}
 
-Requests are spread over the replicas, as many at a time as there is room for: others who ask the
-same models go first. Nothing is sent before the whole file is found to be right.
+llmos validates the whole input file before sending any request. Batch requests use the spare
+capacity of the model's replicas, so other clients' requests take priority.
 
-It can be stopped and killed at any moment: the same command goes on where it was, and asks again
-what could not be answered for the fault of a replica. Exit codes: 0 every request has a good answer;
-1 some have not, and the file of answers says why; 2 the file has lines that are no requests.`
+You can interrupt a batch at any time. Run the same command again to resume the batch and to retry
+the requests that failed because of a replica failure.
+
+Exit codes:
+  0  All requests succeeded.
+  1  Some requests failed. The output file contains the errors.
+  2  The input file contains invalid requests.`
 
 func (a *app) batchCommand() *cobra.Command {
 	o := &batchFlags{}
 	cmd := &cobra.Command{
-		Use: "batch FILE", Short: "Have a file of requests answered by a model", Long: batchLong, Args: requireArgCount(1, 1, "one file of requests"),
+		Use: "batch FILE", Short: "Run batch inference on a file of requests", Long: batchLong, Args: requireArgCount(1, 1, "one file of requests"),
 		Example: "  llmos batch requests.jsonl\n  llmos batch requests.jsonl --model smollm2 --answers answers.jsonl",
 		RunE:    func(cmd *cobra.Command, args []string) error { return a.runBatch(cmd, o, args[0]) },
 	}
@@ -59,11 +65,11 @@ func (a *app) batchCommand() *cobra.Command {
 	o.output.addFlag(cmd)
 	f := cmd.Flags()
 	f.SortFlags = false
-	f.StringVar(&o.model, "model", "", "ask `MODEL`, whatever the requests say")
-	f.StringVar(&o.answersPath, "answers", "", "`FILE` of answers (default: FILE.answers.jsonl)")
-	f.IntVar(&o.concurrency, "at-once", 0, fmt.Sprintf("at most `N` requests at a time (default: as there is room, up to %d)", batch.DefaultMaxConcurrency))
-	f.StringSliceVar(&o.gateways, "gateway", nil, "`URL` of a gateway, such as http://10.0.0.1:7380 (default: those of the cluster)")
-	f.StringVar(&o.key, "key", "", "access `KEY` to show to gateways (default: one that is made for this, and removed)")
+	f.StringVar(&o.model, "model", "", "send all requests to `MODEL`, overriding the model in each request")
+	f.StringVar(&o.answersPath, "answers", "", "write the responses to `FILE` (default: requests.answers.jsonl for the input file requests.jsonl)")
+	f.IntVar(&o.concurrency, "at-once", 0, fmt.Sprintf("send at most `N` concurrent requests (default: adapt to the spare capacity, up to %d)", batch.DefaultMaxConcurrency))
+	f.StringSliceVar(&o.gateways, "gateway", nil, "send requests to the gateway at `URL`, such as http://10.0.0.1:7380 (default: the cluster's gateways)")
+	f.StringVar(&o.key, "key", "", "API `KEY` for the gateway (default: create a temporary API key for this batch)")
 	bindFlagToEnv(f, "key", "LLMOS_API_KEY")
 	return cmd
 }

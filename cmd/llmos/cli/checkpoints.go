@@ -16,14 +16,22 @@ func (a *app) checkpointsCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "checkpoints JOB", Short: "List what a job has saved", Args: requireArgCount(1, 1, "the name or ID of one job"),
-		Long: "List the checkpoints of a job, the newest first: which step, how many of its ranks have saved it, and\n" +
-			"which nodes hold it, on disk or in memory. A job that is started again goes on from the newest good one;\n" +
-			"another job does with llmos run --resume JOB@STEP.\n\n" +
-			"A job says that it saves itself by checkpoint: {path: out, keep: 3} in its file. What Hugging Face's\n" +
-			"Trainer, Accelerate and Lightning save there is kept by the cluster once it is whole, and what tasks\n" +
-			"rename to its name, mark by a file .done in a folder of its own, or announce by a line\n" +
-			"@llmos checkpoint step=N path=P. What was not taken is listed with the reason.",
+		Use: "checkpoints JOB", Short: "List a job's checkpoints", Args: requireArgCount(1, 1, "the name or ID of one job"),
+		Long: `List a job's checkpoints, newest first. Each row shows the training step, the number of ranks that
+saved the step, and the nodes that store the checkpoint on disk or in memory. Rejected checkpoints
+are listed with the reason.
+
+A restarted job resumes from its newest valid checkpoint. To start a different job from a
+checkpoint, run "llmos run --resume JOB@STEP".
+
+To enable checkpoints, add this line to the job file:
+  checkpoint: {path: out, keep: 3}
+
+llmos detects complete checkpoints that Hugging Face Trainer, Accelerate and Lightning write to the
+checkpoint path. Other programs can mark a checkpoint as complete in one of these ways:
+  - Write the checkpoint under a temporary name, and then rename it to its final name.
+  - Create a file named .done in the checkpoint's directory.
+  - Print the line "@llmos checkpoint step=N path=PATH".`,
 		Example: "  llmos checkpoints train\n  llmos run --resume train-1@1200 train.yaml",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {

@@ -12,8 +12,11 @@ import (
 
 func (a *app) configCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "config", Short: "Show and change the scheduling policy", Args: requireArgCount(0, 0, "one of the verbs get and set"),
-		Long:    "Show and change the cluster's scheduling policy. It is kept by the servers and holds from the next decision on.",
+		Use: "config", Short: "Show or change scheduler settings", Args: requireArgCount(0, 0, "one of the verbs get and set"),
+		Long: `Show or change the cluster-wide scheduler settings, such as backfill and preemption. The servers
+store the settings. A change applies from the next scheduling decision, without a restart.
+
+To show the settings of a daemon, run "llmos server config" or "llmos agent config".`,
 		Example: "  llmos config get\n  llmos config set scheduler.backfill=conservative",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -25,8 +28,9 @@ func (a *app) configGetCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "get [KEY...]", Short: "Show settings", Args: requireArgCount(0, -1, "keys"),
-		Long:    "Show all settings with their meaning, or the values of some alone.",
+		Use: "get [KEY...]", Short: "Show scheduler settings", Args: requireArgCount(0, -1, "keys"),
+		Long: `List all scheduler settings with their values and descriptions. If you name one or more settings,
+the command prints only their values.`,
 		Example: "  llmos config get\n  llmos config get scheduler.backfill",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			asked, err := lookupSchedulerSettings(args)
@@ -84,8 +88,11 @@ func (a *app) configSetCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "set KEY=VALUE...", Short: "Change settings", Args: requireArgCount(1, -1, "one or more KEY=VALUE"),
-		Long:    "Change settings, all of them or none. The value default sets one back. llmos config get lists them.",
+		Use: "set KEY=VALUE...", Short: "Change scheduler settings", Args: requireArgCount(1, -1, "one or more KEY=VALUE"),
+		Long: `Change one or more scheduler settings. If any value is invalid, no setting changes. Use KEY=default
+to reset a setting. The "scheduler." prefix of a key is optional.
+
+Run "llmos config get" to list the available settings.`,
 		Example: "  llmos config set scheduler.backfill=conservative\n  llmos config set hold_after=1m preemption=off\n  llmos config set order=default",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			for _, assignment := range args { // validate before contacting a server

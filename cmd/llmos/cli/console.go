@@ -15,11 +15,14 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-const consoleLong = `Open the web console: print a link for your browser, and let it in with your own credentials
-until Ctrl-C. The link works once, within 10 minutes; the browser stays signed in for 12 hours.
+const consoleLong = `Serve the web console on this machine, and print a login link for your browser. The console uses
+your CLI credentials and runs until you press Ctrl-C.
 
-The console answers on this machine alone. From a host that you reach by ssh, take its port
-along: ssh -L 7382:127.0.0.1:7382 HOST llmos console`
+The login link works once and expires after 10 minutes. The browser stays signed in for 12 hours.
+
+The console listens only on the loopback interface. To use the console from a remote host, forward
+its port over SSH:
+  ssh -L 7382:127.0.0.1:7382 HOST llmos console`
 
 // consoleCommand returns the `llmos console` command.
 func (a *app) consoleCommand() *cobra.Command {
@@ -28,8 +31,8 @@ func (a *app) consoleCommand() *cobra.Command {
 		Example: "  llmos console\n  llmos console --read-only"}
 	var c connectionFlags
 	c.addFlags(cmd)
-	cmd.Flags().StringVar(&listen, "listen", "", "answer at `HOST:PORT` of this machine's loopback (default 127.0.0.1:"+consoleproxy.DefaultPort+", or a free port)")
-	cmd.Flags().BoolVar(&readOnly, "read-only", false, "only show things: nothing can be changed, and no shell be opened")
+	cmd.Flags().StringVar(&listen, "listen", "", "serve the console on this loopback `HOST:PORT` (default: 127.0.0.1:"+consoleproxy.DefaultPort+", or a free port if that port is in use)")
+	cmd.Flags().BoolVar(&readOnly, "read-only", false, "serve a read-only console that cannot change the cluster or open shells")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		return a.withReachableCluster(cmd.Context(), &c, func(s *session) error {
 			l, err := consoleproxy.ListenLoopback(listen)
@@ -46,13 +49,17 @@ func (a *app) consoleCommand() *cobra.Command {
 }
 
 const (
-	consoleLinkLong = `Print a link that opens the console in the browser of somebody who has no llmos. It works once, within
-10 minutes or --ttl, and lets them in as guest, who may look at everything and change nothing, for 12 hours.
---for names them, so that what they do stands under their name. They keep the roles that they have, and
-somebody new needs a --role.
+	consoleLinkLong = `Print a web console login link for a user who does not have the llmos CLI. The link works once and
+expires after 10 minutes, unless you set --ttl. The browser stays signed in for 12 hours.
 
-The link leads to a server. Behind a proxy, or where others know the servers by another name, say --at.
-llmos user revoke guest shuts all guests out at once.`
+By default, the link signs in as the user "guest", who has read-only access to the whole cluster. To
+end all guest sessions, run "llmos user revoke guest".
+
+Use --for to sign in as a named user, so that llmos attributes their actions to that name. An
+existing user keeps their roles. A new user requires --role.
+
+The link points to a server. If users reach the servers through a proxy or by a different hostname,
+set that URL with --at.`
 
 	maxConsoleLinkTTL = 24 * time.Hour
 )
@@ -66,15 +73,15 @@ type consoleLinkFlags struct {
 // consoleLinkCommand returns the `llmos console link` command.
 func (a *app) consoleLinkCommand() *cobra.Command {
 	o := &consoleLinkFlags{}
-	cmd := &cobra.Command{Use: "link", Short: "Let somebody without the program open the console", Long: consoleLinkLong, Args: requireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "link", Short: "Create a console login link for a user without the CLI", Long: consoleLinkLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos console link\n  llmos console link --for alice --role member --queue vision\n  llmos console link --at https://llmos.example.com"}
 	var c connectionFlags
 	c.addFlags(cmd)
-	cmd.Flags().StringVar(&o.name, "for", "guest", "`NAME` of the person")
-	cmd.Flags().StringVar(&o.role, "role", "viewer", "their `ROLE`: viewer, member, operator or admin; with --for the one they have")
-	cmd.Flags().StringVar(&o.queue, "queue", "/", "`QUEUE` at which they hold it, or / for all")
-	cmd.Flags().DurationVar(&o.ttl, "ttl", 10*time.Minute, "how long (`TIME`) the link can be used")
-	cmd.Flags().StringVar(&o.baseURL, "at", "", "`URL` by which they reach a server (default: the first that is known here)")
+	cmd.Flags().StringVar(&o.name, "for", "guest", "`NAME` of the user that the link signs in as")
+	cmd.Flags().StringVar(&o.role, "role", "viewer", "`ROLE` to grant: viewer, member, operator or admin; if you set --for without --role, the user keeps their current roles")
+	cmd.Flags().StringVar(&o.queue, "queue", "/", "`QUEUE` in which the role applies, or / for all queues")
+	cmd.Flags().DurationVar(&o.ttl, "ttl", 10*time.Minute, "`DURATION` after which the login link expires, at most 24h")
+	cmd.Flags().StringVar(&o.baseURL, "at", "", "base `URL` of the login link, such as https://llmos.example.com (default: the address of the first known server)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if cmd.Flags().Changed("for") && !cmd.Flags().Changed("role") {
 			o.role, o.queue = "", ""

@@ -14,20 +14,25 @@ import (
 	"llmos/transport/clienttransfer"
 )
 
-const dataLong = `Push, pull and list artifacts: models, data sets and other files by a name. Every push makes a new
-version; its files never change. NAME means the newest version, NAME:TAG the one with a tag, NAME@7
-the seventh, NAME@sha256:... the one with these files.
+const dataLong = `Manage artifacts. An artifact is a named, versioned file or directory that the cluster stores, such
+as a model or a dataset. Every push creates a new, immutable version.
 
-Jobs take artifacts in, and leave new ones:
+Refer to a version in one of these ways:
+  NAME              the latest version
+  NAME:TAG          the version that has the tag
+  NAME@7            version number 7
+  NAME@sha256:HASH  the version that has the content hash
 
-  inputs: [llama:v3, {artifact: corpus, shard: by-rank}]   # found in $LLMOS_INPUTS/llama and /corpus
+A job file declares the artifacts that the job reads and creates:
+  inputs: [llama:v3, {artifact: corpus, shard: by-rank}]   # in $LLMOS_INPUTS/llama and $LLMOS_INPUTS/corpus
   outputs: [{path: out, artifact: my-model}]
 
-An artifact that was pushed with --queue is for the jobs of that queue and those below it.`
+If you push an artifact with --queue, only jobs in that queue and its child queues can use the
+artifact.`
 
 func (a *app) dataCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "data", Short: "Push, pull and list artifacts: models, data sets", Long: dataLong,
+		Use: "data", Short: "Manage artifacts (versioned models and datasets)", Long: dataLong,
 		Args:    requireArgCount(0, 0, "one of the verbs push, pull, ls, tag, pin, unpin, share, rm and du"),
 		Example: "  llmos data push ./llama llama:v3\n  llmos data ls\n  llmos data pull my-model",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
@@ -41,7 +46,7 @@ func (a *app) dataCommand() *cobra.Command {
 type asQueueFlag struct{ queue string }
 
 func (q *asQueueFlag) addFlag(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&q.queue, "as-queue", "", "work as jobs of this `QUEUE` do (default \"default\")")
+	cmd.Flags().StringVar(&q.queue, "as-queue", "", "access artifacts with the permissions of jobs in `QUEUE` (default: the queue named \"default\")")
 	bindFlagToEnv(cmd.Flags(), "as-queue", "LLMOS_QUEUE")
 }
 
@@ -50,8 +55,8 @@ func (a *app) dataListCommand() *cobra.Command {
 	var f outputFormat
 	var as asQueueFlag
 	cmd := &cobra.Command{
-		Use: "ls [NAME]", Short: "List artifacts, or the versions of one", Args: requireArgCount(0, 1, "the name of one artifact, or none"),
-		Long:    "List the artifacts that you may use, or the versions of one, the newest first.",
+		Use: "ls [NAME]", Short: "List artifacts, or the versions of an artifact", Args: requireArgCount(0, 1, "the name of one artifact, or none"),
+		Long:    "List the artifacts that you can access. With NAME, list the versions of that artifact, newest first.",
 		Example: "  llmos data ls\n  llmos data ls llama",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
@@ -97,8 +102,9 @@ func (a *app) dataTagCommand() *cobra.Command {
 	var as asQueueFlag
 	var drop bool
 	cmd := &cobra.Command{
-		Use: "tag NAME[:TAG|@VERSION] TAG...", Short: "Give a version tags, or take them off", Args: requireArgCount(2, -1, "an artifact and at least one tag"),
-		Long:    "Give a version tags; another version that has one of them loses it. With --drop the tags go.",
+		Use: "tag NAME[:TAG|@VERSION] TAG...", Short: "Add or remove tags on an artifact version", Args: requireArgCount(2, -1, "an artifact and at least one tag"),
+		Long: `Add tags to an artifact version. If another version of the artifact has the same tag, the tag moves
+to the version that you name. Use --drop to remove tags.`,
 		Example: "  llmos data tag llama@7 prod\n  llmos data tag --drop llama old",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			change, done := &pb.ChangeArtifact{AsQueue: as.queue, Tags: args[1:]}, "is tagged "+joinWithAnd(args[1:])
@@ -111,7 +117,7 @@ func (a *app) dataTagCommand() *cobra.Command {
 	c.addFlags(cmd)
 	f.addFlag(cmd)
 	as.addFlag(cmd)
-	cmd.Flags().BoolVar(&drop, "drop", false, "take the tags off")
+	cmd.Flags().BoolVar(&drop, "drop", false, "remove the tags instead of adding them")
 	return cmd
 }
 
@@ -122,8 +128,9 @@ func (a *app) dataPinCommand() *cobra.Command {
 	var copies int32
 	var reason string
 	cmd := &cobra.Command{
-		Use: "pin NAME[:TAG|@VERSION]", Short: "Keep a version from being removed", Args: requireArgCount(1, 1, "one artifact"),
-		Long:    "Keep a version from being removed, by anybody, until llmos data unpin. --copies says on how many nodes it lies.",
+		Use: "pin NAME[:TAG|@VERSION]", Short: "Protect an artifact version from deletion", Args: requireArgCount(1, 1, "one artifact"),
+		Long: `Pin an artifact version. No user can delete a pinned version until you run "llmos data unpin". Use
+--copies to set how many nodes store the version.`,
 		Example: "  llmos data pin llama:v3 --copies 3 --reason \"in production\"",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			change := &pb.ChangeArtifact{AsQueue: as.queue, Pin: &pb.ArtifactPin{Reason: reason}, Copies: copies}
@@ -133,8 +140,8 @@ func (a *app) dataPinCommand() *cobra.Command {
 	c.addFlags(cmd)
 	f.addFlag(cmd)
 	as.addFlag(cmd)
-	cmd.Flags().Int32Var(&copies, "copies", 0, "`NUMBER` of nodes that hold it (default 2)")
-	cmd.Flags().StringVar(&reason, "reason", "", "`TEXT` for those who would remove it")
+	cmd.Flags().Int32Var(&copies, "copies", 0, "store the artifact version on `N` nodes (default: 2)")
+	cmd.Flags().StringVar(&reason, "reason", "", "`TEXT` that explains the pin to users who try to delete the version")
 	return cmd
 }
 
@@ -143,7 +150,7 @@ func (a *app) dataUnpinCommand() *cobra.Command {
 	var f outputFormat
 	var as asQueueFlag
 	cmd := &cobra.Command{
-		Use: "unpin NAME[:TAG|@VERSION]", Short: "Let a version be removed again", Args: requireArgCount(1, 1, "one artifact"),
+		Use: "unpin NAME[:TAG|@VERSION]", Short: "Allow a pinned artifact version to be deleted", Args: requireArgCount(1, 1, "one artifact"),
 		Example: "  llmos data unpin llama:v3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.changeArtifact(cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.queue, Unpin: true}, args[0], "may be removed")
@@ -161,8 +168,10 @@ func (a *app) dataShareCommand() *cobra.Command {
 	var as asQueueFlag
 	var queue string
 	cmd := &cobra.Command{
-		Use: "share NAME", Short: "Say which queue's jobs use an artifact", Args: requireArgCount(1, 1, "one artifact"),
-		Long:    "Give an artifact to the jobs of a queue and those below it; without --queue to all jobs.",
+		Use: "share NAME", Short: "Set which queue's jobs can use an artifact", Args: requireArgCount(1, 1, "one artifact"),
+		Long: `Set which jobs can use an artifact. With --queue, only jobs in that queue and its child queues can
+use the artifact. Without --queue, all jobs can use the artifact. The setting applies to all
+versions.`,
 		Example: "  llmos data share my-model\n  llmos data share my-model --queue vision",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			done := "and all other versions are for all jobs"
@@ -175,7 +184,7 @@ func (a *app) dataShareCommand() *cobra.Command {
 	c.addFlags(cmd)
 	f.addFlag(cmd)
 	as.addFlag(cmd)
-	cmd.Flags().StringVar(&queue, "queue", "", "the `QUEUE`; left out: all jobs")
+	cmd.Flags().StringVar(&queue, "queue", "", "restrict the artifact to jobs in `QUEUE` and its child queues (default: allow all jobs)")
 	return cmd
 }
 
@@ -185,9 +194,11 @@ func (a *app) dataRemoveCommand() *cobra.Command {
 	var as asQueueFlag
 	var all bool
 	cmd := &cobra.Command{
-		Use: "rm NAME[:TAG|@VERSION]", Short: "Remove a version, or an artifact with all of them", Args: requireArgCount(1, 1, "one artifact"),
-		Long: "Remove a version with its tags; the nodes drop its files. One that is pinned, or that an unfinished\n" +
-			"job takes in, is refused. With --all every version goes, and the name.",
+		Use: "rm NAME[:TAG|@VERSION]", Short: "Delete an artifact version or a whole artifact", Args: requireArgCount(1, 1, "one artifact"),
+		Long: `Delete an artifact version, its tags, and its files on the nodes. Use --all to delete the artifact
+with all its versions.
+
+You cannot delete a version that is pinned or that is an input of an unfinished job.`,
 		Example: "  llmos data rm llama@3\n  llmos data rm --all llama",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ref, err := jobspec.ParseArtifact(args[0])
@@ -215,7 +226,7 @@ func (a *app) dataRemoveCommand() *cobra.Command {
 	c.addFlags(cmd)
 	f.addFlag(cmd)
 	as.addFlag(cmd)
-	cmd.Flags().BoolVar(&all, "all", false, "every version, and the name")
+	cmd.Flags().BoolVar(&all, "all", false, "delete the artifact and all its versions")
 	return cmd
 }
 
@@ -223,9 +234,11 @@ func (a *app) dataUsageCommand() *cobra.Command {
 	var c connectionFlags
 	var as asQueueFlag
 	cmd := &cobra.Command{
-		Use: "du", Short: "Show how much artifacts take, by artifact and by node", Args: requireArgCount(0, 0, "no arguments"),
-		Long: "Show how much the artifacts that you may use take, by artifact and by node. Equal files count once:\n" +
-			"those of one artifact alone as its own, and those that another one has, too, as shared.",
+		Use: "du", Short: "Show the disk usage of artifacts", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Show the disk usage of the artifacts that you can access, by artifact and by node.
+
+Identical files are stored and counted once. Files that belong to a single artifact count as that
+artifact's own usage. Files that several artifacts contain count as shared usage.`,
 		Example: "  llmos data du",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {

@@ -40,13 +40,22 @@ func (a *app) dataPushCommand() *cobra.Command {
 	var f outputFormat
 	var p dataPushFlags
 	cmd := &cobra.Command{
-		Use: "push PATH NAME[:TAG]", Short: "Make a new version of an artifact from a file or folder",
-		Long: "Make a new version of an artifact from a file or folder of this machine. The files go to a node with\n" +
-			"room, and from there to another one. What broke off goes on where it was, with the same command;\n" +
-			"files that the cluster has already are not sent. Symbolic links are followed.\n\n" +
-			"With --from a node fetches them: one file by http or https, or what lies below a prefix of a bucket,\n" +
-			"by the node's own credentials (s3://BUCKET/PREFIX?endpoint=https://HOST:PORT).",
-		Example: "  llmos data push ./llama llama:v3\n  llmos data push --from https://host/corpus.txt --sha256 9f86d0... corpus",
+		Use: "push PATH NAME[:TAG]", Short: "Upload a file or directory as a new artifact version",
+		Long: `Upload a local file or directory as a new version of an artifact. llmos stores the files on a node
+that has free disk space, and then replicates the files to a second node.
+
+The upload skips files that the cluster already has, and follows symbolic links. To resume an
+interrupted upload, run the same command again.
+
+With --from, omit PATH. A node then downloads the data directly from one of these sources:
+  https://HOST/FILE                               a single file, over HTTP or HTTPS
+  s3://BUCKET/PREFIX?endpoint=https://HOST:PORT   all objects under an S3 prefix
+
+S3 downloads use the node's credentials if you are an operator of the whole cluster. For other
+users, the S3 objects must be public.`,
+		Example: "  llmos data push ./llama llama:v3\n" +
+			"  llmos data push ./corpus corpus --exclude '*.log'\n" +
+			"  llmos data push --from https://example.com/corpus.txt corpus",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if p.sourceURL != "" && len(p.exclude) > 0 {
 				return invalidInputf("--exclude is for files of this machine, and --from has a node fetch them").Hint("name a longer prefix")
@@ -61,11 +70,11 @@ func (a *app) dataPushCommand() *cobra.Command {
 	c.addFlags(cmd)
 	f.addFlag(cmd)
 	p.addFlag(cmd)
-	cmd.Flags().StringVar(&p.queue, "queue", "", "a new artifact is for jobs of this `QUEUE` and below; left out: for all")
-	cmd.Flags().StringVar(&p.sourceURL, "from", "", "let a node fetch it from this `ADDRESS`")
-	cmd.Flags().StringVar(&p.sha256, "sha256", "", "with --from: the `SUM` that the file must have")
-	cmd.Flags().Int32Var(&p.replicaCount, "copies", 0, "`NUMBER` of nodes that hold it (default 2)")
-	cmd.Flags().StringArrayVar(&p.exclude, "exclude", nil, "leave out what this `PATTERN` names, as in a .gitignore; repeatable")
+	cmd.Flags().StringVar(&p.queue, "queue", "", "restrict a new artifact to jobs in `QUEUE` and its child queues (default: allow all jobs)")
+	cmd.Flags().StringVar(&p.sourceURL, "from", "", "download the data from an HTTP, HTTPS or S3 `URL` on a node, instead of uploading local files")
+	cmd.Flags().StringVar(&p.sha256, "sha256", "", "expected SHA-256 `CHECKSUM` of the file that --from downloads")
+	cmd.Flags().Int32Var(&p.replicaCount, "copies", 0, "store the artifact version on `N` nodes (default: 2)")
+	cmd.Flags().StringArrayVar(&p.exclude, "exclude", nil, "skip files that match `PATTERN`, in .gitignore syntax (repeatable)")
 	return cmd
 }
 
@@ -170,11 +179,13 @@ func (a *app) dataPullCommand() *cobra.Command {
 	var c connectionFlags
 	var p dataPullFlags
 	cmd := &cobra.Command{
-		Use: "pull NAME[:TAG|@VERSION] [FOLDER]", Short: "Fetch an artifact into a folder of this machine", Args: requireArgCount(1, 2, "an artifact, and perhaps a folder"),
-		Long: "Fetch an artifact into a folder of this machine, the working directory if none is named: the file or\n" +
-			"folder that was pushed is there whole afterwards, or not at all. What broke off goes on where it was.\n\n" +
-			"With --force one that is there already is brought up to date: only what differs is sent, and overwritten.\n" +
-			"What the artifact does not have stays, unless --delete is given.",
+		Use: "pull NAME[:TAG|@VERSION] [DIR]", Short: "Download an artifact to this machine", Args: requireArgCount(1, 2, "an artifact, and perhaps a folder"),
+		Long: `Download an artifact into the directory DIR, or into the current directory if you omit DIR. The
+downloaded file or directory appears only after the download is complete. To resume an interrupted
+download, run the same command again.
+
+Use --force to update an existing local copy. llmos then downloads and overwrites only the files
+that differ. Local files that are not part of the artifact are kept, unless you also set --delete.`,
 		Example: "  llmos data pull my-model\n  llmos data pull llama:v3 /models\n  llmos data pull --force llama /models",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ref, err := jobspec.ParseArtifact(args[0])
@@ -196,8 +207,8 @@ func (a *app) dataPullCommand() *cobra.Command {
 	}
 	c.addFlags(cmd)
 	p.addFlag(cmd)
-	cmd.Flags().BoolVar(&p.force, "force", false, "overwrite what differs in a folder that is there already")
-	cmd.Flags().BoolVar(&p.delete, "delete", false, "with --force: remove from it what the artifact does not have")
+	cmd.Flags().BoolVar(&p.force, "force", false, "update an existing local copy by overwriting the files that differ")
+	cmd.Flags().BoolVar(&p.delete, "delete", false, "with --force, delete local files that are not part of the artifact")
 	return cmd
 }
 

@@ -21,8 +21,8 @@ const profileTimeout = 2 * time.Minute // longer than the maximum profile durati
 
 // debugCommand returns the `llmos debug` command.
 func (a *app) debugCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "debug", Short: "Look into a server or an agent", Args: requireArgCount(0, 0, "the verb profile"),
-		Long: "Look into a server or an agent while it works.", Example: "  llmos debug profile gpu-7",
+	cmd := &cobra.Command{Use: "debug", Short: "Debug a running server or agent", Args: requireArgCount(0, 0, "the verb profile"),
+		Long: "Collect diagnostic data from a running server or agent.", Example: "  llmos debug profile gpu-7",
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
 	cmd.AddCommand(a.debugProfileCommand())
 	return cmd
@@ -32,17 +32,19 @@ func (a *app) debugProfileCommand() *cobra.Command {
 	var span time.Duration
 	var out string
 	req := &pb.TakeProfileRequest{}
-	cmd := &cobra.Command{Use: "profile [SERVER|NODE]", Short: "Fetch a profile, as Go's tools read it", Args: requireArgCount(0, 1, "one server or node, or none for a server that answers"),
-		Long: "Fetch what a server or an agent does with its processor, or another profile of Go's runtime. The file is for\n" +
-			"go tool pprof, and for whoever develops llmos: it has the names of functions, and nothing of jobs.",
+	cmd := &cobra.Command{Use: "profile [SERVER|NODE]", Short: "Save a Go pprof profile of a server or agent", Args: requireArgCount(0, 1, "one server or node, or none for a server that answers"),
+		Long: `Save a CPU profile or another Go runtime profile of an llmos server or agent. Open the file with "go
+tool pprof". If you name no server or node, llmos profiles the server that receives the request.
+
+The profile contains function names of llmos and no job data.`,
 		Example: "  llmos debug profile\n  llmos debug profile gpu-7 --kind heap --out gpu-7.pprof"}
 	var c connectionFlags
 	c.addFlags(cmd)
 	c.setDefaultTimeout(cmd, profileTimeout)
 	f := cmd.Flags()
-	f.StringVar(&req.Kind, "kind", "cpu", "`KIND`: cpu, heap, allocs, goroutine, block or mutex")
-	f.DurationVar(&span, "for", 0, "watch it for this `TIME`, at most 1m (default 10s)")
-	f.StringVar(&out, "out", "", "`FILE` for the profile (default: KIND.pprof)")
+	f.StringVar(&req.Kind, "kind", "cpu", "profile `TYPE`: cpu, heap, allocs, goroutine, block or mutex")
+	f.DurationVar(&span, "for", 0, "collect the profile for `DURATION`, at most 1m (default: 10s)")
+	f.StringVar(&out, "out", "", "write the profile to `FILE` (default: named after the profile type, such as cpu.pprof)")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		if len(args) > 0 {
 			req.Member = args[0]

@@ -57,18 +57,22 @@ type devFlags struct {
 	gatewayIfFree bool // --gateway was not set, so an address in use is not an error
 }
 
-const devLong = `Run a cluster of this machine alone: a server and an agent in one process, over loopback,
-with mutual TLS and no questions asked. Your credentials are written, so that the other
-verbs work at once in another shell. What the cluster knows is kept in its data folder.
+const devLong = `Run a single-machine cluster for development and testing. The command starts a server and an agent
+in one process. Both listen on the loopback interface and use mutual TLS.
 
-Without a GPU the node pretends to have four, so that gangs and queues can be tried. Ctrl-C
-stops the jobs and then the cluster; --keep-tasks leaves the tasks running, and the next
-llmos dev finds them again.`
+The command saves your credentials, so other llmos commands work immediately in another terminal.
+The cluster state persists in the data directory.
+
+If the machine has no NVIDIA GPU, the agent simulates four GPUs so that you can try multi-GPU jobs
+and queues.
+
+Ctrl-C stops all jobs and then the cluster. With --keep-tasks, tasks keep running, and the next
+"llmos dev" resumes managing them.`
 
 func (a *app) devCommand() *cobra.Command {
 	o := &devFlags{}
 	cmd := &cobra.Command{
-		Use: "dev", Short: "Run a cluster of this machine alone", Long: devLong, Args: requireArgCount(0, 0, "no arguments"),
+		Use: "dev", Short: "Run a single-machine cluster for development", Long: devLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos dev\n  llmos dev --devices 8xA100-40GB",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o.gatewayIfFree = !cmd.Flags().Changed("gateway")
@@ -76,16 +80,16 @@ func (a *app) devCommand() *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.dataDir, "data-dir", "", "`FOLDER` for everything it keeps (default ~/.local/share/llmos/dev)")
-	f.StringVar(&o.clientDir, "client-dir", "", "`FOLDER` to write your credentials to (default ~/.config/llmos)")
-	f.StringVar(&o.devices, "devices", "", "pretend to `DEVICES`, or none (default: those that are there, else "+devSimulatedDevices+")")
-	f.StringVar(&o.listen, "listen", devServerAddr, "address of the server, `HOST:PORT`")
-	f.StringVar(&o.agentListen, "agent-listen", devAgentAddr, "address of the agent, `HOST:PORT`")
-	f.StringVar(&o.gateway, "gateway", devGatewayAddr, "take requests to services at `HOST:PORT`, from this machine without a key; none: nowhere")
-	f.StringVar(&o.console, "console", "", "answer browsers at `HOST:PORT` of loopback; none: nowhere (default 127.0.0.1:"+consoleproxy.DefaultPort+", or a free port)")
-	f.StringVar(&o.runtimeSocket, "engine", "", "`SOCKET` of the container engine (default: Docker's or Podman's)")
-	f.StringVar(&o.user, "user", "", "`USER` that runs the tasks that name none (default: this program's own)")
-	f.BoolVar(&o.keepTasks, "keep-tasks", false, "leave the tasks running when this ends")
+	f.StringVar(&o.dataDir, "data-dir", "", "`DIR` that stores the cluster's state and log (default: ~/.local/share/llmos/dev)")
+	f.StringVar(&o.clientDir, "client-dir", "", "`DIR` in which to save your credentials (default: ~/.config/llmos)")
+	f.StringVar(&o.devices, "devices", "", "simulate GPUs as described by `SPEC`, such as 8xA100-40GB, or none for no GPUs (default: the real GPUs, or "+devSimulatedDevices+" if none is found)")
+	f.StringVar(&o.listen, "listen", devServerAddr, "`HOST:PORT` on which the server listens")
+	f.StringVar(&o.agentListen, "agent-listen", devAgentAddr, "`HOST:PORT` on which the agent listens")
+	f.StringVar(&o.gateway, "gateway", devGatewayAddr, "`HOST:PORT` on which the model gateway listens, or none to disable the gateway; local clients need no API key")
+	f.StringVar(&o.console, "console", "", "loopback `HOST:PORT` for the web console, or none to disable the console (default: 127.0.0.1:"+consoleproxy.DefaultPort+", or a free port)")
+	f.StringVar(&o.runtimeSocket, "engine", "", "path to the container runtime's `SOCKET` (default: detect Docker or Podman)")
+	f.StringVar(&o.user, "user", "", "run tasks as this Unix `USER` unless the job specifies a user (default: the current user)")
+	f.BoolVar(&o.keepTasks, "keep-tasks", false, `leave tasks running when "llmos dev" exits`)
 	bindFlagToEnv(f, "engine", "LLMOS_ENGINE")
 	bindFlagToEnv(f, "data-dir", "LLMOS_DEV_DIR")
 	bindFlagToEnv(f, "client-dir", "LLMOS_CLIENT_DIR")

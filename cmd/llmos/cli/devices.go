@@ -18,9 +18,10 @@ func (a *app) devicesCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "devices [NODE]", Short: "List devices, how they are and who holds them", Args: requireArgCount(0, 1, "the name or ID of one node, or nothing"),
-		Long: "List the devices of all nodes, or of one: what is granted of each, how busy and how hot it is, the memory in use,\n" +
-			"errors of its memory (corrected/uncorrected), and the tasks that hold it.",
+		Use: "devices [NODE]", Short: "List GPUs with their health and usage", Args: requireArgCount(0, 1, "the name or ID of one node, or nothing"),
+		Long: `List the GPUs and other accelerators of all nodes, or of one node. Each row shows a device's health,
+allocated share (GRANTED), utilization (BUSY), memory usage, temperature, power and tasks. The ECC
+column shows the number of corrected and uncorrected memory errors.`,
 		Example: "  llmos devices\n  llmos devices gpu-17",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {

@@ -15,9 +15,15 @@ func (a *app) drainCommand() *cobra.Command {
 	var undo, now bool
 	var stopAfter, reason string
 	cmd := &cobra.Command{
-		Use: "drain NODE", Short: "Keep new work off a node", Args: requireArgCount(1, 1, "the name or ID of one node"),
-		Long: "Keep new work off a node. What runs there goes on to its end; with --stop-after it is stopped after that\n" +
-			"time, with --now at once, and its jobs are placed again elsewhere without losing a retry.",
+		Use: "drain NODE", Short: "Stop scheduling new tasks on a node", Args: requireArgCount(1, 1, "the name or ID of one node"),
+		Long: `Stop scheduling new tasks on a node, for example before maintenance. By default, running tasks
+continue until they finish.
+
+Use --stop-after to stop the remaining tasks after a delay, or --now to stop the tasks immediately.
+llmos reschedules the affected jobs on other nodes. A restart caused by a drain does not count
+toward a job's retry limit.
+
+Use --undo to return the node to service.`,
 		Example: "  llmos drain gpu-17 --reason 'new fan'\n  llmos drain gpu-17 --stop-after 30m\n  llmos drain gpu-17 --undo",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &pb.DrainNodeRequest{NodeId: args[0], Undo: undo, Reason: reason}
@@ -46,10 +52,10 @@ func (a *app) drainCommand() *cobra.Command {
 	}
 	c.addFlags(cmd)
 	f.addFlag(cmd)
-	cmd.Flags().BoolVar(&undo, "undo", false, "the node takes work again")
-	cmd.Flags().BoolVar(&now, "now", false, "stop what runs there at once")
-	cmd.Flags().StringVar(&stopAfter, "stop-after", "", "stop what still runs there after `TIME`, such as 10m")
-	cmd.Flags().StringVar(&reason, "reason", "", "`TEXT` for those who ask later")
+	cmd.Flags().BoolVar(&undo, "undo", false, "end the drain, so that the node accepts new tasks again")
+	cmd.Flags().BoolVar(&now, "now", false, "stop the node's running tasks immediately and reschedule their jobs")
+	cmd.Flags().StringVar(&stopAfter, "stop-after", "", "stop the tasks that are still running on the node after `DURATION`, such as 10m")
+	cmd.Flags().StringVar(&reason, "reason", "", "`TEXT` that explains the drain, shown by \"llmos nodes\"")
 	return cmd
 }
 

@@ -27,12 +27,19 @@ type execFlags struct {
 func (a *app) execCommand() *cobra.Command {
 	e := &execFlags{}
 	cmd := &cobra.Command{
-		Use: "exec JOB[.RANK] [-- COMMAND [ARGUMENT...]]", Short: "Run a command beside a running task",
-		Long: "Run a command beside a running task: as its user, in its directory, with its environment, devices and limits.\n" +
-			"Without a command it is a shell. It ends with the task; the exit code is the command's.\n" +
-			"Without a terminal it also ends when this program does. On one it goes on when the window is\n" +
-			"closed or the connection breaks, and llmos attach comes back to it.\n" +
-			"It reads standard input to its end, and so what a loop around it has yet to read: -n keeps it from that.",
+		Use: "exec JOB[.RANK] [-- COMMAND [ARGUMENT...]]", Short: "Run a command or a shell inside a running task",
+		Long: `Run a command inside a running task of a job. The command has the task's user, working directory,
+environment variables, GPUs and resource limits. Without COMMAND, llmos starts a shell. Without
+RANK, llmos uses rank 0.
+
+"llmos exec" exits with the command's exit code. The command is stopped when the task ends.
+
+An interactive terminal session keeps running after you close the window or lose the connection.
+Reconnect to the session with "llmos attach". A command without a terminal is stopped when
+"llmos exec" exits.
+
+"llmos exec" forwards all standard input to the command. In a shell loop that reads standard input,
+use -n so that the command does not consume the loop's input.`,
 		Example: "  llmos exec train-1\n  llmos exec train-1.3 -- nvidia-smi\n  tar c code | llmos exec train-1 -- tar x",
 		Args:    validateExecArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -56,8 +63,8 @@ func (a *app) execCommand() *cobra.Command {
 		},
 	}
 	e.conn.addFlags(cmd)
-	cmd.Flags().BoolVarP(&e.noTerminal, "no-terminal", "T", false, "no terminal for the command, even if this is one")
-	cmd.Flags().BoolVarP(&e.noInput, "no-input", "n", false, "no input for the command; standard input is left alone")
+	cmd.Flags().BoolVarP(&e.noTerminal, "no-terminal", "T", false, "do not allocate a terminal (TTY) for the command")
+	cmd.Flags().BoolVarP(&e.noInput, "no-input", "n", false, "do not forward standard input to the command")
 	return cmd
 }
 

@@ -23,13 +23,16 @@ const (
 	forecastBandPoints = 200 // number of points in a plotted prediction band
 )
 
-const forecastLong = `Fit how a job's demand grows with its training time T, and predict it with an interval:
-compute C = C0 + a*T, data D = D0 + b*T, scheduling work R = R0 + g*T. A slope counts only
-where it is significant; elsewhere the level is predicted.
+const forecastLong = `Predict a running job's future resource usage from the job's usage so far.
 
-The leader's samples of a running job are fitted: agents measure every few seconds.
---samples reads measurements from a CSV file of seconds, resource and value; the resources
-are cpu (cores), memory, gpu_memory, disk (bytes) and scheduling. --example needs no job.`
+llmos fits a linear trend to the samples of each resource, and prints the expected usage with a 98%
+prediction interval. If a trend is not statistically significant, llmos predicts constant usage.
+Agents collect the samples every few seconds.
+
+Use --samples to read the samples from a CSV file instead. The CSV columns are seconds, resource and
+value. The resources are cpu (in cores), memory, gpu_memory and disk (in bytes), and scheduling.
+
+Use --example to see a forecast for synthetic data, without a job or a cluster.`
 
 // forecastFlags holds the flags of `llmos forecast`.
 type forecastFlags struct {
@@ -44,7 +47,7 @@ func (a *app) forecastCommand() *cobra.Command {
 	var o forecastFlags
 	var c connectionFlags
 	cmd := &cobra.Command{
-		Use: "forecast [JOB]", Short: "Predict what a job will need as it goes on", Long: forecastLong,
+		Use: "forecast [JOB]", Short: "Predict a job's future resource usage", Long: forecastLong,
 		Args:    requireArgCount(0, 1, "the ID or name of one job, or --example"),
 		Example: "  llmos forecast train-1\n  llmos forecast train-1 --ahead 6h --out plots\n  llmos forecast train-1 --samples usage.csv\n  llmos forecast --example",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -66,10 +69,10 @@ func (a *app) forecastCommand() *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVar(&o.example, "example", false, "the worked example: T = 100, from samples of the first 60 hours")
-	f.StringVar(&o.samples, "samples", "", "CSV `FILE` of seconds, resource, value")
-	f.StringVar(&o.out, "out", "", "also draw each fit as SVG and PNG into this `DIR`ectory")
-	f.DurationVar(&o.ahead, "ahead", 0, "how far beyond the last sample to predict (default: half of the time seen)")
+	f.BoolVar(&o.example, "example", false, "show a demo that predicts usage at 100 hours from 60 hours of synthetic samples")
+	f.StringVar(&o.samples, "samples", "", "read usage samples from a CSV `FILE` with the columns seconds, resource and value")
+	f.StringVar(&o.out, "out", "", "also save the forecast charts as SVG and PNG files in `DIR`")
+	f.DurationVar(&o.ahead, "ahead", 0, "predict usage this `DURATION` after the last sample, such as 6h (default: half of the sampled period)")
 	c.addFlags(cmd)
 	o.format.addFlag(cmd)
 	return cmd

@@ -17,11 +17,14 @@ func (a *app) forwardCommand() *cobra.Command {
 	var c connectionFlags
 	address := "127.0.0.1"
 	cmd := &cobra.Command{
-		Use: "forward JOB[.RANK] [LOCAL:]PORT...", Short: "Reach a port of a running task from here",
-		Long: "Listen here and join each connection to a port on which a process of the task listens:\n" +
-			"a notebook, TensorBoard, a server. It ends with the job, with its exit code, or when it is\n" +
-			"interrupted, and stays while the cluster cannot be reached or the job is started again.\n" +
-			"LOCAL 0 chooses a free port.",
+		Use: "forward JOB[.RANK] [LOCAL_PORT:]PORT...", Short: "Forward local ports to a running task",
+		Long: `Forward local ports to ports of a running task, for example to reach TensorBoard or Jupyter. Without
+RANK, llmos uses rank 0. Without LOCAL_PORT, the local port equals the task's port. Set LOCAL_PORT
+to 0 to use any free local port.
+
+The command keeps listening while the job restarts or the cluster is unreachable. The command runs
+until you press Ctrl-C or the job ends. When the job ends, the command exits with the job's exit
+code.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) < 2 {
 				return invalidInputf("%s takes a job and at least one port", cmd.CommandPath()).Hint("llmos forward notebook-1 8888")
@@ -34,7 +37,7 @@ func (a *app) forwardCommand() *cobra.Command {
 		},
 	}
 	c.addFlags(cmd)
-	cmd.Flags().StringVar(&address, "address", address, "listen on this `ADDRESS` of this machine")
+	cmd.Flags().StringVar(&address, "address", address, "local IP `ADDRESS` to listen on")
 	return cmd
 }
 

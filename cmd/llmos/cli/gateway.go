@@ -40,12 +40,12 @@ type gatewayFlags struct {
 // suffix of the address flag.
 func (o *gatewayFlags) addFlags(cmd *cobra.Command, name, listen, more string) {
 	f := cmd.Flags()
-	f.StringVar(&o.listen, name, listen, "take requests to services at `HOST:PORT`"+more)
-	f.StringVar(&o.cert, "gateway-cert", "", "`FILE` (PEM) with the certificate that those who send them are shown (default: plain HTTP)")
-	f.StringVar(&o.key, "gateway-key", "", "`FILE` (PEM) with its private key")
-	f.DurationVar(&o.drainTimeout, "gateway-drain", 30*time.Second, "how long (`TIME`) such requests may go on when this is stopped")
-	f.StringSliceVar(&o.origins, "gateway-origins", []string{gateway.AnyOrigin}, "whose pages in browsers may ask with a key: `ORIGINS` such as https://chat.example.org, or none")
-	f.StringVar(&o.memory, "gateway-memory", "", "`SIZE` of all requests together that are kept while they are answered (default: 256Mi)")
+	f.StringVar(&o.listen, name, listen, "`HOST:PORT` on which the model gateway listens"+more)
+	f.StringVar(&o.cert, "gateway-cert", "", "PEM `FILE` with the gateway's TLS certificate (default: serve plain HTTP)")
+	f.StringVar(&o.key, "gateway-key", "", "PEM `FILE` with the private key for --gateway-cert")
+	f.DurationVar(&o.drainTimeout, "gateway-drain", 30*time.Second, "on shutdown, wait up to `DURATION` for in-flight gateway requests to finish")
+	f.StringSliceVar(&o.origins, "gateway-origins", []string{gateway.AnyOrigin}, "comma-separated `ORIGINS` from which browsers can call the gateway (CORS), such as https://chat.example.org, or none")
+	f.StringVar(&o.memory, "gateway-memory", "", "total memory `SIZE` that the gateway can use to buffer request bodies (default: 256Mi)")
 	bindFlagToEnv(f, name, "LLMOS_GATEWAY")
 }
 
@@ -64,16 +64,20 @@ func (o *gatewayFlags) buildConfig(log *slog.Logger) (gateway.Config, error) {
 	return cfg, err
 }
 
-const gatewayLong = `Run a gateway alone: a door for requests to services, beside those that every server has.
-It needs the credentials of llmos login, or of llmos dev, and no data folder.
+const gatewayLong = `Run a standalone model gateway. A gateway is an OpenAI-compatible HTTP proxy that routes requests to
+the replicas of services. Every server already includes a gateway, so you need this command only to
+run additional gateways.
 
-It goes by what the servers last said while none of them answers, and asks another one when
-its server is gone.`
+The gateway uses the credentials that "llmos login" or "llmos dev" saved, and needs no data
+directory.
+
+If the gateway loses its server, the gateway connects to another server. While no server is
+reachable, the gateway keeps using the last known routes.`
 
 func (a *app) gatewayCommand() *cobra.Command {
 	c, o, p := &connectionFlags{}, &gatewayFlags{}, &processFlags{}
 	cmd := &cobra.Command{
-		Use: "gateway", Short: "Run a gateway for requests to services", Long: gatewayLong, Args: requireArgCount(0, 0, "no arguments"),
+		Use: "gateway", Short: "Run a standalone gateway that routes requests to services", Long: gatewayLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos gateway --listen 0.0.0.0:80\n  llmos gateway --listen :443 --gateway-cert chain.pem --gateway-key key.pem",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			log, err := p.newLogger(a.errOut)

@@ -10,9 +10,12 @@ import (
 
 // giveCommand returns the `llmos give` command.
 func (a *app) giveCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "give JOB PERSON", Short: "Make somebody else the owner of a job", Args: requireArgCount(2, 2, "a job, and the name of a person"),
-		Long: "Make somebody else the owner of a job, a service or a schedule, with its copies and those still to come. The owner\n" +
-			"can do it, and who operates the job's queue; the new one must be a member there. The job runs on.",
+	cmd := &cobra.Command{Use: "give JOB USER", Short: "Transfer ownership of a job to another user", Args: requireArgCount(2, 2, "a job, and the name of a person"),
+		Long: `Transfer ownership of a job, a service or a cron job to another user. The transfer includes the jobs
+of an array, and the current and future runs of a cron job. Running jobs are not interrupted.
+
+You must be the job's owner or an operator of the job's queue. The new owner must be a member of
+that queue.`,
 		Example: "  llmos give train-1 bob"}
 	var c connectionFlags
 	var output outputFormat

@@ -14,8 +14,8 @@ import (
 
 func (a *app) historyCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "history", Short: "What has run, for programs", Args: requireArgCount(0, 0, "the verb export"),
-		Long:    "The history of finished jobs, of a year unless there are too many.",
+		Use: "history", Short: "Export the history of finished jobs", Args: requireArgCount(0, 0, "the verb export"),
+		Long:    "Export the history of finished jobs. The servers keep finished jobs for up to one year.",
 		Example: "  llmos history export > history.jsonl",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -27,9 +27,11 @@ func (a *app) historyExportCommand() *cobra.Command {
 	var c connectionFlags
 	kind := "json"
 	cmd := &cobra.Command{
-		Use: "export", Short: "Print the finished jobs, one a line", Args: requireArgCount(0, 0, "no arguments"),
-		Long: "Print every job that has finished within a year, the oldest first: lines of JSON, or CSV.\n" +
-			"Times are seconds since 1970. llmos simulate replays the file.",
+		Use: "export", Short: "Print all finished jobs as JSON Lines or CSV", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Print the jobs that finished within the last year, oldest first. Timestamps are Unix time in
+seconds.
+
+You can replay the exported file with "llmos simulate --trace".`,
 		Example: "  llmos history export > history.jsonl\n  llmos history export --format csv > history.csv",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if kind != "json" && kind != "csv" {
@@ -52,7 +54,7 @@ func (a *app) historyExportCommand() *cobra.Command {
 		},
 	}
 	c.addFlags(cmd)
-	cmd.Flags().StringVar(&kind, "format", kind, "`FORMAT`: json (one object a line) or csv")
+	cmd.Flags().StringVar(&kind, "format", kind, "output `FORMAT`: json (one object per line) or csv")
 	return cmd
 }
 

@@ -11,13 +11,16 @@ import (
 	"llmos/server/jobspec"
 )
 
-const keyLong = `Make and remove the keys with which programs use services. Clients of OpenAI's API take one as
-their API key; others send it as "Authorization: Bearer KEY". What is asked with it is charged to
-the user who made it, and to its queue.`
+const keyLong = `Manage the API keys that clients use to call services through the model gateway.
+
+OpenAI clients accept the key as their API key. Other HTTP clients send the header "Authorization:
+Bearer KEY". llmos attributes a key's usage to the key's queue and to the user who created the key.
+
+To manage the cluster's internal CA and gossip keys, see "llmos keys".`
 
 func (a *app) keyCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "key", Short: "Make and remove keys for clients of services", Long: keyLong, Args: requireArgCount(0, 0, "one of the verbs create, ls and rm"),
+		Use: "key", Short: "Manage API keys for clients of the model gateway", Long: keyLong, Args: requireArgCount(0, 0, "one of the verbs create, ls and rm"),
 		Example: "  llmos key create --name web\n  llmos key ls\n  llmos key rm web",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -38,8 +41,9 @@ type keyCreateFlags struct {
 func (a *app) keyCreateCommand() *cobra.Command {
 	o := &keyCreateFlags{}
 	cmd := &cobra.Command{
-		Use: "create", Short: "Make a key", Args: requireArgCount(0, 0, "no arguments"),
-		Long: "Make a key. It is shown this once: the cluster keeps a hash of it alone.",
+		Use: "create", Short: "Create an API key", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Create an API key and print the key to standard output. You cannot display the key again, because
+the cluster stores only its hash.`,
 		Example: "  llmos key create --name web\n" +
 			"  llmos key create --name notebook --queue vision --expires 30d --requests-per-min 60 --tokens-per-min 100k\n" +
 			"  export OPENAI_API_KEY=$(llmos key create -q)",
@@ -66,12 +70,12 @@ func (a *app) keyCreateCommand() *cobra.Command {
 	o.output.addFlag(cmd)
 	f := cmd.Flags()
 	f.SortFlags = false
-	f.StringVar(&o.name, "name", "", "`NAME` by which people know it, such as that of the program")
-	f.StringVar(&o.queue, "queue", "", "for the services of `QUEUE` and of those below it alone (default: all)")
-	f.StringVar(&o.expires, "expires", "", "`TIME` after which it opens nothing any more, such as 30d (default: never)")
-	f.StringVar(&o.requestsPerMin, "requests-per-min", "", "at most `N` requests a minute (default: no bound)")
-	f.StringVar(&o.tokensPerMin, "tokens-per-min", "", "at most `N` tokens a minute, such as 100k, of prompts and answers (default: no bound)")
-	f.BoolVarP(&o.quiet, "quiet", "q", false, "print the key alone")
+	f.StringVar(&o.name, "name", "", "`NAME` that identifies the API key, such as the name of the client application")
+	f.StringVar(&o.queue, "queue", "", "restrict the API key to services in `QUEUE` and its child queues (default: all services)")
+	f.StringVar(&o.expires, "expires", "", "`DURATION` after which the API key expires, such as 30d (default: never)")
+	f.StringVar(&o.requestsPerMin, "requests-per-min", "", "limit the API key to `N` requests per minute (default: no limit)")
+	f.StringVar(&o.tokensPerMin, "tokens-per-min", "", "limit the API key to `N` prompt and completion tokens per minute, such as 100k (default: no limit)")
+	f.BoolVarP(&o.quiet, "quiet", "q", false, "print only the API key")
 	return cmd
 }
 
@@ -117,8 +121,8 @@ func (a *app) keyListCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "ls", Short: "List the keys", Args: requireArgCount(0, 0, "no arguments"),
-		Long:    "List the keys, without their secrets.",
+		Use: "ls", Short: "List API keys", Args: requireArgCount(0, 0, "no arguments"),
+		Long:    "List API keys with their queues, expiry times and rate limits. The secret key values are not shown.",
 		Example: "  llmos key ls\n  llmos key ls -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
@@ -174,8 +178,9 @@ func formatRateLimit(l *pb.RateLimit) string {
 func (a *app) keyRemoveCommand() *cobra.Command {
 	var c connectionFlags
 	cmd := &cobra.Command{
-		Use: "rm KEY...", Short: "Remove keys", Args: requireArgCount(1, -1, "the IDs or names of one or more keys"),
-		Long:    "Remove keys. Gateways refuse them from then on; what they had begun to answer goes on.",
+		Use: "rm KEY...", Short: "Revoke API keys", Args: requireArgCount(1, -1, "the IDs or names of one or more keys"),
+		Long: `Revoke API keys by name or ID. Gateways reject new requests that use a revoked key. Requests that
+are already in progress continue.`,
 		Example: "  llmos key rm web\n  llmos key rm 3f9a12bc04de",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {

@@ -13,14 +13,17 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-const keysLong = `Show the keys by which the members of the cluster know each other, and how far a rotation is.
+const keysLong = `Show the age and fingerprint of the cluster's internal keys, and the progress of any key rotation.
 
-ca is the certificate authority, which signs the certificates of servers, agents and people. gossip is the key that
-encrypts what servers and agents tell each other of who is there.`
+The cluster has two internal keys:
+  ca      The certificate authority (CA), which signs the certificates of servers, agents and users.
+  gossip  The key that encrypts the membership messages between servers and agents.
+
+To manage API keys for clients of the model gateway, see "llmos key".`
 
 // keysCommand returns the `llmos keys` command.
 func (a *app) keysCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "keys", Short: "Show the cluster's own keys, or replace them", Long: keysLong, Args: requireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "keys", Short: "Show or rotate the cluster's CA and gossip keys", Long: keysLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos keys\n  llmos keys rotate gossip --dry-run"}
 	var c connectionFlags
 	c.addFlags(cmd)
@@ -37,12 +40,16 @@ func (a *app) keysCommand() *cobra.Command {
 	return cmd
 }
 
-const keysRotateLong = `Replace a key while the cluster runs. Nothing stops: all members know the new key before anybody uses it,
-and the old one goes when nobody needs it any more. llmos keys shows how far it is, and who is waited for.
+const keysRotateLong = `Rotate the cluster's certificate authority (ca) or gossip encryption key (gossip) without downtime.
+llmos distributes the new key before using it, and removes the old key last. Run "llmos keys" to see
+the progress, and the servers or agents that the rotation is waiting for.
 
-The old ca goes when every server and agent has a certificate of the new one. People's programs get
-theirs when they are used in the meantime; who comes later logs in again with a token. With --now that time
-is two and a half minutes, and an agent that was away is started with a new token.`
+llmos removes the old CA after every server and agent has a new certificate and the --keep period
+has passed. A user's certificate renews automatically when the user runs an llmos command during the
+rotation. Users who miss the rotation must log in again with a new token.
+
+If a key is compromised, use --now. Users then have 2.5 minutes to renew their certificates. Agents
+that are offline during the rotation must rejoin with a new token.`
 
 // defaultOldCARetention is how long the old CA stays trusted after a rotation. A week lets users
 // who are away for a few days renew their certificates.
@@ -53,13 +60,13 @@ var keyKindNames = map[pb.KeyKind]string{pb.KeyKind_KEY_KIND_GOSSIP: "gossip", p
 
 func (a *app) keysRotateCommand() *cobra.Command {
 	req, keep := &pb.RotateKeyRequest{}, time.Duration(0)
-	cmd := &cobra.Command{Use: "rotate KEY", Short: "Replace a key while the cluster runs", Long: keysRotateLong, Args: requireArgCount(1, 1, "the key: ca or gossip"),
+	cmd := &cobra.Command{Use: "rotate (ca | gossip)", Short: "Rotate the CA or the gossip key without downtime", Long: keysRotateLong, Args: requireArgCount(1, 1, "the key: ca or gossip"),
 		Example: "  llmos keys rotate ca --dry-run\n  llmos keys rotate ca\n  llmos keys rotate gossip"}
 	var c connectionFlags
 	c.addFlags(cmd)
-	cmd.Flags().BoolVar(&req.DryRun, "dry-run", false, "show the steps and who is missing, and change nothing")
-	cmd.Flags().BoolVar(&req.Now, "now", false, "after a leak: wait for nobody who is away, and drop the old ca within minutes")
-	cmd.Flags().DurationVar(&keep, "keep", defaultOldCARetention, "keep the old ca for at least this `TIME`: who does not use the cluster meanwhile needs a token")
+	cmd.Flags().BoolVar(&req.DryRun, "dry-run", false, "print the rotation steps and any unreachable servers or agents, without rotating the key")
+	cmd.Flags().BoolVar(&req.Now, "now", false, "emergency rotation: do not wait for offline servers or agents, and remove the old CA within minutes")
+	cmd.Flags().DurationVar(&keep, "keep", defaultOldCARetention, "trust the old CA for at least `DURATION`; users who run no llmos command in that period need a new token")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		for kind, word := range keyKindNames {
 			if word == args[0] {

@@ -21,10 +21,14 @@ func (a *app) linksCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "links", Short: "Show how fast bytes move between nodes", Args: requireArgCount(0, 0, "no arguments"),
-		Long: "Show how fast bytes move between nodes, in bytes a second: from what moves anyway, or else from a short\n" +
-			"probe every ten minutes or so, which is marked ~. Placement prefers to fetch over fast links.\n" +
-			"Of many nodes the slowest links are listed.",
+		Use: "links", Short: "Show the network bandwidth between nodes", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Show the network bandwidth between nodes, in bytes per second. For clusters with more than 12 nodes,
+the command lists the slowest links first instead of a full matrix.
+
+llmos measures bandwidth during regular data transfers. Idle links are measured with a short probe
+about every 10 minutes. The matrix marks probe results with ~.
+
+The scheduler prefers placements that download a job's data over fast links.`,
 		Example: "  llmos links",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {

@@ -24,22 +24,26 @@ const (
 	loginTimeout      = 30 * time.Second
 )
 
-const loginLong = `Enter a cluster, and keep the credentials in the client folder.
+const loginLong = `Log in to a cluster and save your credentials on this machine.
 
-With the address that llmos status prints, HOST:PORT#FINGERPRINT, you log in through the cluster's identity provider: in
-any browser, so that it works over SSH. The login lasts 12 hours; then llmos login alone begins the next one.
+To log in with a token, pass the token and --server. An administrator creates the token with
+"llmos user add" or "llmos token create --role user".
 
-With a token of role user (llmos token create --role user) you need no provider.
+To log in with single sign-on (OIDC), pass the HOST:PORT#FINGERPRINT address that "llmos status"
+prints. You can complete the login in a browser on any machine, so single sign-on also works over
+SSH. A single sign-on session lasts 12 hours. To start a new session, run "llmos login" without
+arguments.
 
-A folder that belongs to another cluster is left alone: name another with LLMOS_CLIENT_DIR, or replace it with --force,
-which keeps a copy.`
+The command does not overwrite the credentials of a different cluster. To use several clusters, set
+a separate --client-dir or LLMOS_CLIENT_DIR for each cluster. To replace the existing credentials,
+use --force.`
 
 // loginCommand returns the `llmos login` command.
 func (a *app) loginCommand() *cobra.Command {
 	var dir string
 	e := &loginFlow{a: a}
 	cmd := &cobra.Command{
-		Use: "login [HOST:PORT#FINGERPRINT | TOKEN]", Short: "Enter a cluster", Args: requireArgCount(0, 1, "one address or token"), Long: loginLong,
+		Use: "login [HOST:PORT#FINGERPRINT | TOKEN]", Short: "Log in to a cluster", Args: requireArgCount(0, 1, "one address or token"), Long: loginLong,
 		Example: "  llmos login 10.0.0.1:7300#FINGERPRINT\n  llmos login TOKEN --server 10.0.0.1:7300\n  llmos login",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if e.clientDir, err = credentials.ResolveClientDir(a.getenv, dir); err != nil {
@@ -54,9 +58,9 @@ func (a *app) loginCommand() *cobra.Command {
 			return e.loginWithToken(cmd.Context(), args[0])
 		},
 	}
-	cmd.Flags().StringVar(&dir, "client-dir", "", "`FOLDER` to keep the credentials in (default ~/.config/llmos)")
-	cmd.Flags().StringSliceVar(&e.servers, "server", nil, "server to enter by, `HOST:PORT`")
-	cmd.Flags().BoolVar(&e.force, "force", false, "replace the credentials of another cluster, keeping a copy")
+	cmd.Flags().StringVar(&dir, "client-dir", "", "`DIR` in which to save your credentials (default: ~/.config/llmos)")
+	cmd.Flags().StringSliceVar(&e.servers, "server", nil, "`HOST:PORT` of a server to log in to; required when you log in with a token")
+	cmd.Flags().BoolVar(&e.force, "force", false, "back up and replace the existing credentials, even if they belong to a different cluster")
 	bindFlagToEnv(cmd.Flags(), "client-dir", "LLMOS_CLIENT_DIR")
 	bindFlagToEnv(cmd.Flags(), "server", "LLMOS_SERVER")
 	return cmd

@@ -16,18 +16,23 @@ import (
 
 const allRanks = -1 // selects every task of a job
 
-const logsLong = `Print what the tasks of a job print: their standard output to standard output, their standard error to standard error.
-Of several tasks every line begins with its rank, and the ranks are merged by time. Of a service it is what its
-replicas print, each line with the number of its replica; of an array what its copies print, a copy after the
-other, with the index of the copy; --failed shows those that failed. A progress bar is one line, as it stood last.
+const logsLong = `Print the output of a job's tasks. The tasks' standard output goes to standard output, and their
+standard error goes to standard error.
 
-With -f it goes on until the job has ended, over its attempts, and exits with the job's exit code: 0 only when
-the job has succeeded. Progress bars move, and a line is shown before it ends. Nodes, agents and servers may go
-meanwhile; what is said of it goes to standard error.
+The output depends on the type of job:
+  Multi-task job  Lines from all ranks are merged by time and prefixed with the rank.
+  Service         Each line is prefixed with the replica number.
+  Job array       The array's jobs are printed one after another, prefixed with the array index.
+  Cron job        Only the latest run is printed.
 
--t shows when each line was written, and --since leaves out what is older.
+With --follow, the command streams the logs until the job ends, and then exits with the job's exit
+code. Streaming continues across job restarts and across node, agent and server failures. llmos
+reports these interruptions on standard error.
 
--o json prints an object for each line, and now and then one with a cursor: --cursor goes on behind it.`
+Without --follow, a progress bar appears as a single line in its last state.
+
+With -o json, each log line is a JSON object. Some objects contain a cursor. Pass a cursor to
+--cursor to continue reading from that position.`
 
 func (a *app) logsCommand() *cobra.Command {
 	var c connectionFlags
@@ -37,7 +42,7 @@ func (a *app) logsCommand() *cobra.Command {
 	var times logTimeFlags
 	req := &pb.ReadLogsRequest{}
 	cmd := &cobra.Command{
-		Use: "logs JOB", Short: "Print what a job's tasks print", Args: requireArgCount(1, 1, "the ID or name of one job"), Long: logsLong,
+		Use: "logs JOB", Short: "Print a job's logs", Args: requireArgCount(1, 1, "the ID or name of one job"), Long: logsLong,
 		Example: "  llmos logs train-1\n  llmos logs -f --rank 0 train-1\n  llmos logs --tail 20 train\n  llmos logs --failed sweep\n  llmos logs -t --since 10m train\n  llmos logs -o json --cursor 1.5120.4800 train-1",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
@@ -61,14 +66,14 @@ func (a *app) logsCommand() *cobra.Command {
 	c.addFlags(cmd)
 	f.addFlag(cmd)
 	flags := cmd.Flags()
-	flags.BoolVarP(&req.Follow, "follow", "f", false, "go on until the job has ended, and exit with its code")
-	flags.Int32Var(&req.Rank, "rank", allRanks, "of rank `N` alone (-1: all)")
-	flags.Int64Var(&req.TailLines, "tail", 0, "begin `N` lines before the end (0: at the beginning)")
+	flags.BoolVarP(&req.Follow, "follow", "f", false, "stream the logs until the job ends, and exit with the job's exit code")
+	flags.Int32Var(&req.Rank, "rank", allRanks, "show only the logs of rank `N`, or -1 for all ranks")
+	flags.Int64Var(&req.TailLines, "tail", 0, "show only the last `N` lines (default: all lines)")
 	times.addFlags(flags)
-	flags.BoolVar(&failed, "failed", false, "of an array: of the copies alone that ended and did not succeed")
-	flags.Uint64Var(&req.Epoch, "attempt", 0, "of attempt `N` (0: the newest)")
-	flags.BoolVar(&raw, "raw", false, "every byte as one rank wrote it, with each state of its progress bars")
-	flags.StringVar(&cursor, "cursor", "", "go on behind `CURSOR`, which -o json has printed")
+	flags.BoolVar(&failed, "failed", false, "for a job array, show only the logs of jobs that ended without succeeding")
+	flags.Uint64Var(&req.Epoch, "attempt", 0, "show the logs of attempt `N`, where each restart of the job is a new attempt (default: the latest attempt)")
+	flags.BoolVar(&raw, "raw", false, "print one rank's output byte for byte, including every progress bar update")
+	flags.StringVar(&cursor, "cursor", "", "continue reading the logs from a `CURSOR` that an earlier \"llmos logs -o json\" printed")
 	return cmd
 }
 

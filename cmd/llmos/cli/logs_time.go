@@ -23,8 +23,8 @@ type logTimeFlags struct {
 
 // addFlags registers --since and --timestamps.
 func (f *logTimeFlags) addFlags(flags *pflag.FlagSet) {
-	flags.StringVar(&f.since, "since", "", "lines alone that are not older than `TIME`, such as 10m, or 2026-12-01 09:30 here")
-	flags.BoolVarP(&f.timestamps, "timestamps", "t", false, "each line behind its time, by the clock of its node")
+	flags.StringVar(&f.since, "since", "", "show only lines newer than `TIME`: a duration such as 10m, or a local time such as '2026-12-01 09:30'")
+	flags.BoolVarP(&f.timestamps, "timestamps", "t", false, "prefix each line with a timestamp from the node's clock")
 }
 
 // parseTimeOptions parses the flags. Durations are relative to now, and times are in zone.

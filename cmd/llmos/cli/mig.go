@@ -19,9 +19,15 @@ func (a *app) migCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "mig NODE GPU PROFILES", Short: "Divide a GPU into MIG slices, or make it whole", Args: requireArgCount(3, 3, "a node, one of its GPUs and profiles"),
-		Long: "Make MIG slices of a GPU, given by its UUID or index, in place of those it has. PROFILES are such as 1g.10gb,3g.40gb\n" +
-			"or 7x1g.10gb; the word whole turns MIG off. No task may hold the GPU, and its agent must run with --allow-mig.",
+		Use: "mig NODE GPU PROFILES", Short: "Partition a GPU into MIG instances, or disable MIG", Args: requireArgCount(3, 3, "a node, one of its GPUs and profiles"),
+		Long: `Partition an NVIDIA GPU into Multi-Instance GPU (MIG) instances. The new instances replace the GPU's
+existing instances.
+
+GPU is the GPU's index or UUID. PROFILES is a comma-separated list of MIG profiles, such as
+1g.10gb,3g.40gb. A count prefix repeats a profile, as in 7x1g.10gb. Set PROFILES to "whole" to
+disable MIG.
+
+The GPU must not be allocated to a task. The node's agent must run with --allow-mig.`,
 		Example: "  llmos mig gpu-17 0 7x1g.10gb\n  llmos mig gpu-17 0 3g.40gb,2g.20gb\n  llmos mig gpu-17 0 whole",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &pb.DivideGPURequest{NodeId: args[0], DeviceId: args[1]}

@@ -21,9 +21,12 @@ func (a *app) nodesCommand() *cobra.Command {
 	var f outputFormat
 	var stale bool
 	cmd := &cobra.Command{
-		Use: "nodes [NODE]", Short: "List nodes and what they hold", Args: requireArgCount(0, 1, "the name or ID of one node, or nothing"),
-		Long: "List the nodes with what is taken of their CPUs, memory, disks and devices. ENGINE runs tasks with an image;\n" +
-			"-o json has its version and whether it knows CDI. Of one node also its newest events are shown.",
+		Use: "nodes [NODE]", Short: "List nodes and their allocated resources", Args: requireArgCount(0, 1, "the name or ID of one node, or nothing"),
+		Long: `List nodes with their allocated and total CPU, memory, disk and GPUs. If you name a node, the
+command also shows that node's recent events.
+
+The ENGINE column shows the node's container runtime. Use -o json to see the runtime's version and
+whether the runtime supports the Container Device Interface (CDI).`,
 		Example: "  llmos nodes\n  llmos nodes gpu-17\n  llmos nodes rm gpu-17",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := cmp.Or(args...)
@@ -41,7 +44,7 @@ func (a *app) nodesCommand() *cobra.Command {
 	}
 	c.addFlags(cmd)
 	f.addFlag(cmd)
-	cmd.Flags().BoolVar(&stale, "stale", false, "what the asked server knows, without asking the leader")
+	cmd.Flags().BoolVar(&stale, "stale", false, "read from the contacted server instead of the leader; the result may be out of date")
 	cmd.AddCommand(a.nodesRemoveCommand())
 	return cmd
 }
@@ -219,13 +222,17 @@ func fetchNodeNames(ctx context.Context, s *session) map[string]string {
 // nodesRemoveCommand returns the `llmos nodes rm` command.
 func (a *app) nodesRemoveCommand() *cobra.Command {
 	var revoke bool
-	cmd := &cobra.Command{Use: "rm NODE", Short: "Forget a node whose host is gone", Args: requireArgCount(1, 1, "the name or ID of one node"),
-		Long: "Forget a node. You vouch that its host is gone: what its lost tasks still held is given free. A node that holds live\n" +
-			"tasks is refused. Its agent may come back, unless --revoke shuts it out: then it needs a new token to join again.",
+	cmd := &cobra.Command{Use: "rm NODE", Short: "Remove a node from the cluster", Args: requireArgCount(1, 1, "the name or ID of one node"),
+		Long: `Remove a node from the cluster, and release the resources that are still allocated to its lost
+tasks. Run this command only after the host is shut down or permanently lost. You cannot remove a
+node that has running tasks.
+
+A removed node rejoins the cluster if its agent reconnects. To prevent the node from rejoining
+without a new token, use --revoke.`,
 		Example: "  llmos nodes rm gpu-17\n  llmos nodes rm gpu-17 --revoke"}
 	var c connectionFlags
 	c.addFlags(cmd)
-	cmd.Flags().BoolVar(&revoke, "revoke", false, "its host is in foreign hands: its agent's certificate opens nothing any more")
+	cmd.Flags().BoolVar(&revoke, "revoke", false, "also revoke the agent's certificate, for example because the host is compromised")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 			if _, err := s.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: args[0], Revoke: revoke}); err != nil {

@@ -30,12 +30,16 @@ const (
 //go:embed jupyter.sh
 var jupyterStartScript string
 
-const notebookLong = `Start a job that runs JupyterLab, wait until it answers, and join it to a port of this machine. The address that
-is printed has its token; a browser opens it where there is a display.
+const notebookLong = `Start JupyterLab as a job on the cluster, and forward a local port to JupyterLab. The command prints
+a URL that includes the Jupyter token. If a display is available, the command also opens the URL in
+your browser.
 
-Ctrl-C ends the way to it, and neither the job nor what its kernels compute: llmos notebook JOB comes back.
-Its notebooks are in the folder from which it was started, as far as the node has that. What is typed in them may
-submit jobs, from Python by llmos.submit.`
+Ctrl-C stops only the port forwarding. The job and its kernels keep running. Reconnect with
+"llmos notebook JOB", and stop the job with "llmos stop JOB".
+
+JupyterLab must be installed in your active Python environment or in the container image that
+--image names. JupyterLab starts in your current directory if that directory exists on the node.
+Code in a notebook can submit jobs with the llmos Python SDK.`
 
 // notebookSession holds the state of one run of `llmos notebook`.
 type notebookSession struct {
@@ -52,7 +56,7 @@ type notebookSession struct {
 // notebookCommand returns the `llmos notebook` command.
 func (a *app) notebookCommand() *cobra.Command {
 	v := &notebookSession{a: a}
-	cmd := &cobra.Command{Use: "notebook [JOB]", Short: "Get JupyterLab on a node, with devices of its own", Long: notebookLong,
+	cmd := &cobra.Command{Use: "notebook [JOB]", Short: "Start JupyterLab on a cluster node", Long: notebookLong,
 		Example: "  llmos notebook --gpus 1 --memory 32Gi\n  llmos notebook notebook-1",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 || cmd.ArgsLenAtDash() >= 0 {
@@ -74,9 +78,9 @@ func (a *app) notebookCommand() *cobra.Command {
 			return s.diagnoseError(v.connectToExisting(cmd.Context()))
 		}}
 	cmd.Flags().SortFlags = false
-	cmd.Flags().IntVar(&v.port, "port", 0, "answer at port `N` of this machine (default 8888, or a free one)")
-	cmd.Flags().BoolVar(&v.noBrowser, "no-browser", false, "open no browser, and print the address alone")
-	cmd.Flags().DurationVar(&v.idleTimeout, "idle", 0, "end a new one when nobody has used it for `TIME`, whatever its kernels do (default: never)")
+	cmd.Flags().IntVar(&v.port, "port", 0, "local `PORT` for JupyterLab (default: 8888, or a free port if 8888 is in use)")
+	cmd.Flags().BoolVar(&v.noBrowser, "no-browser", false, "print the JupyterLab URL without opening a browser")
+	cmd.Flags().DurationVar(&v.idleTimeout, "idle", 0, "stop a new notebook job after `DURATION` without user activity, even if kernels are busy (default: never)")
 	v.flags.conn.addFlags(cmd)
 	v.flags.spec.addFlags(cmd.Flags())
 	return cmd

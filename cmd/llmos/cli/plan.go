@@ -21,9 +21,13 @@ func (a *app) planCommand() *cobra.Command {
 	var f outputFormat
 	var spec specFlags
 	cmd := &cobra.Command{
-		Use: "plan (FILE | -- COMMAND [ARGUMENT...])", Short: "Say what would happen to a job, without submitting it",
-		Long: "Say what would happen if a job were submitted now: where it would start and whom it would stop, or why\n" +
-			"it would wait, and for how long. Nothing is submitted. It takes the files and flags of llmos run.",
+		Use: "plan (FILE | -- COMMAND [ARGUMENT...])", Short: "Preview how a job would be scheduled, without submitting it",
+		Long: `Show what the scheduler would do if you submitted a job now. The job is not submitted.
+
+If the job could start, the command shows the nodes that the job would use and the jobs that would
+be preempted. If the job would be pending, the command shows the reason and the expected start time.
+
+The command accepts the same job file and job flags as "llmos run".`,
 		Example: "  llmos plan train.yaml\n  llmos plan -n 8 --gpus 1 -- python train.py",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.ArgsLenAtDash() < 0 && len(args) > 1 {

@@ -35,14 +35,14 @@ type processFlags struct {
 
 func (p *processFlags) addFlags(cmd *cobra.Command, what, listen string) {
 	f := cmd.Flags()
-	f.StringVar(&p.config, "config", "", "`FILE` of settings, such as name: gpu-1 (default /etc/llmos/"+what+".yaml, or config.yaml in the data folder)")
-	f.BoolVar(&p.save, "save", false, "keep the flags of this start for the next ones; those of the first are kept without it")
-	f.StringVar(&p.dataDir, "data-dir", "", "`FOLDER` for everything it keeps (default /var/lib/llmos/"+what+", or ~/.local/share/llmos/"+what+" when not root)")
-	f.StringVar(&p.listen, "listen", listen, "address of its one port, `HOST:PORT`, TCP and UDP")
-	f.StringVar(&p.advertise, "advertise", "", "`ADDRESS` that others reach it at, host:port or host (default: that of --listen, or this machine's)")
-	f.StringSliceVar(&p.join, "join", nil, "servers to join through, `HOST:PORT`,...")
-	f.StringVar(&p.token, "token", "", "join `TOKEN`; used at the first start alone")
-	f.StringVar(&p.name, "name", "", "`NAME` that people call it by (default: the host's)")
+	f.StringVar(&p.config, "config", "", "read settings from this YAML `FILE` (default: /etc/llmos/"+what+".yaml if it exists, otherwise config.yaml in the data directory)")
+	f.BoolVar(&p.save, "save", false, "save this command's flags to the settings file for later starts; the first start saves its flags automatically")
+	f.StringVar(&p.dataDir, "data-dir", "", "`DIR` that stores the "+what+"'s state (default: /var/lib/llmos/"+what+" for root, otherwise ~/.local/share/llmos/"+what+")")
+	f.StringVar(&p.listen, "listen", listen, "`HOST:PORT` on which the "+what+" listens for cluster traffic (TCP and UDP)")
+	f.StringVar(&p.advertise, "advertise", "", "`HOST[:PORT]` that other hosts use to reach this "+what+" (default: the --listen address, or this host's detected address)")
+	f.StringSliceVar(&p.join, "join", nil, "comma-separated `HOST:PORT` addresses of servers in the cluster to join")
+	f.StringVar(&p.token, "token", "", "join `TOKEN` from \"llmos token create\", required only when the "+what+" first joins the cluster")
+	f.StringVar(&p.name, "name", "", "`NAME` of this "+what+" in the cluster (default: the hostname)")
 	for _, name := range []string{"data-dir", "listen", "advertise", "join", "token", "name"} {
 		bindFlagToEnv(f, name, "LLMOS_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_")))
 	}
@@ -60,8 +60,10 @@ func (p *processFlags) loadSettingsFile(a *app, cmd *cobra.Command, what string)
 // server or an agent. flags registers the flags of that process.
 func (a *app) processConfigCommand(what string, p *processFlags, flags func(cmd *cobra.Command)) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "config", Short: "Show its settings, and where each comes from", Args: requireArgCount(0, 0, "no arguments"),
-		Long:    "Show the settings that llmos " + what + " would start with, and where each comes from:\na flag, a variable, the file that is in force, or the default.",
+		Use: "config", Short: "Show the " + what + "'s effective settings", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Show the settings that "llmos ` + what + `" would start with on this host, and the source of each value.
+
+Flags override environment variables. Environment variables override the settings file.`,
 		Example: "  llmos " + what + " config",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if _, err := p.loadSettingsFile(a, cmd, what); err != nil {
@@ -82,8 +84,8 @@ func (a *app) processConfigCommand(what string, p *processFlags, flags func(cmd 
 // addLogFlags registers the logging flags that all daemons share.
 func (p *processFlags) addLogFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringVar(&p.logFormat, "log-format", "text", "`FORMAT`: text or json")
-	f.StringVar(&p.logLevel, "log-level", "info", "`LEVEL`: debug, info, warn or error")
+	f.StringVar(&p.logFormat, "log-format", "text", "log `FORMAT`: text or json")
+	f.StringVar(&p.logLevel, "log-level", "info", "minimum log `LEVEL`: debug, info, warn or error")
 	bindFlagToEnv(f, "log-format", "LLMOS_LOG_FORMAT")
 	bindFlagToEnv(f, "log-level", "LLMOS_LOG_LEVEL")
 }

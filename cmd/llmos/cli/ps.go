@@ -33,10 +33,12 @@ func (a *app) psCommand() *cobra.Command {
 	o := &psFlags{}
 	cmd := &cobra.Command{
 		Use: "ps", Short: "List jobs and services", Args: requireArgCount(0, 0, "no arguments"),
-		Long: "List the jobs that wait or run, with what they do or why they wait; -a lists finished ones too, the newest last.\n" +
-			"A service shows how many of the replicas that it should have are ready, and how much is asked of it.\n" +
-			"An array or a service is one line, unless --copies asks for each of its copies or replicas; a cron job\n" +
-			"says when its next copy starts.",
+		Long: `List pending and running jobs and services. Each row shows a job's progress, and either its nodes or
+the reason why the job is pending. Use -a to include finished jobs, with the newest job last.
+
+A service's row shows the number of ready and desired replicas, and the request rate. A cron job's
+row shows the time of the next run. A job array or a service appears as one row unless you set
+--copies.`,
 		Example: "  llmos ps\n  llmos ps -a\n  llmos ps --copies\n  llmos ps -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
@@ -50,10 +52,10 @@ func (a *app) psCommand() *cobra.Command {
 	}
 	o.conn.addFlags(cmd)
 	o.output.addFlag(cmd)
-	cmd.Flags().BoolVarP(&o.all, "all", "a", false, "finished jobs too")
-	cmd.Flags().BoolVar(&o.copies, "copies", false, "every copy of an array and every replica of a service")
-	cmd.Flags().BoolVar(&o.stale, "stale", false, "what the asked server knows, without asking the leader")
-	cmd.Flags().Int32VarP(&o.limit, "limit", "n", 0, "at most `N` jobs (0: 1000)")
+	cmd.Flags().BoolVarP(&o.all, "all", "a", false, "include finished jobs")
+	cmd.Flags().BoolVar(&o.copies, "copies", false, "list each job of a job array and each replica of a service in a separate row")
+	cmd.Flags().BoolVar(&o.stale, "stale", false, "read from the contacted server instead of the leader; the result may be out of date")
+	cmd.Flags().Int32VarP(&o.limit, "limit", "n", 0, "list at most `N` jobs (default: 1000)")
 	return cmd
 }
 

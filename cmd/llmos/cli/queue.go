@@ -11,30 +11,33 @@ import (
 	"llmos/server/jobspec"
 )
 
-const queueLong = `Show and change the queue tree. Jobs go to its leaves (llmos run --queue vision/detection);
-without a queue they go to "default". A queue's quota is guaranteed to it; what it does not
-use is lent to its siblings and taken back when it needs it. What nobody is guaranteed is
-divided by weight, past usage counting less as it grows older.
+const queueLong = `Manage the queues through which teams share the cluster.
 
-A queue file, for llmos queue apply:
+Queues form a tree. You submit jobs to leaf queues, as in "llmos run --queue vision/detection". Jobs
+that specify no queue go to the queue named "default".
 
+A queue's quota is guaranteed capacity. Sibling queues can borrow unused quota, and the scheduler
+reclaims borrowed quota when the owning queue needs it. The scheduler divides the remaining capacity
+between queues by weight and recent usage (fair share).
+
+Example queue file for "llmos queue apply":
   queues:
     - name: vision
       weight: 3
       quota: {gpu: 16}
       children:
-        - name: detection            # its jobs say queue: vision/detection
+        - name: detection              # full queue name: vision/detection
           quota: {gpu: {nominal: 8, borrow: 4, lend: all}}
         - name: tracking
     - name: language
       quota: {gpu: 16, cpu: 256, memory: 2Ti}
-      user_gpus_max: 8
-      held: true                       # what runs goes on, and nothing new starts
-      requests: {per_min: 600, tokens_per_min: 1M}   # to its services`
+      user_gpus_max: 8                 # GPU limit per user
+      held: true                       # running jobs continue, but no new job starts
+      requests: {per_min: 600, tokens_per_min: 1M}   # rate limits for the queue's services`
 
 func (a *app) queueCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "queue", Short: "Show and change the queue tree", Long: queueLong, Args: requireArgCount(0, 0, "one of the verbs apply, ls, rm and usage"),
+		Use: "queue", Short: "Manage queues and quotas", Long: queueLong, Args: requireArgCount(0, 0, "one of the verbs apply, ls, rm and usage"),
 		Example: "  llmos queue apply queues.yaml\n  llmos queue ls\n  llmos queue usage",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -47,9 +50,12 @@ func (a *app) queueApplyCommand() *cobra.Command {
 	var f outputFormat
 	var prune bool
 	cmd := &cobra.Command{
-		Use: "apply FILE", Short: "Set the queues of a file", Args: requireArgCount(1, 1, "one queue file"),
-		Long: "Set the queues of a file: each is made or replaced, all of them or none. Queues that the file\n" +
-			"does not name stay; with --prune they go, unless they have unfinished jobs.",
+		Use: "apply FILE", Short: "Create or update queues from a YAML file", Args: requireArgCount(1, 1, "one queue file"),
+		Long: `Create or replace the queues that a YAML file defines. If any queue is invalid, no queue changes.
+Run "llmos queue --help" to see an example file.
+
+Existing queues that are not in the file are kept, unless you set --prune. A queue that has
+unfinished jobs cannot be pruned.`,
 		Example: "  llmos queue apply queues.yaml\n  llmos queue apply --prune queues.yaml",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			queues, err := a.readQueueFile(cmd.Context(), args[0])
@@ -79,7 +85,7 @@ func (a *app) queueApplyCommand() *cobra.Command {
 	}
 	c.addFlags(cmd)
 	f.addFlag(cmd)
-	cmd.Flags().BoolVar(&prune, "prune", false, "remove the queues that the file does not name")
+	cmd.Flags().BoolVar(&prune, "prune", false, "delete the queues that are not in the file")
 	return cmd
 }
 
@@ -125,10 +131,13 @@ func (a *app) queueListCommand() *cobra.Command {
 	var f outputFormat
 	var stale bool
 	cmd := &cobra.Command{
-		Use: "ls", Short: "List the queues and how they stand", Args: requireArgCount(0, 0, "no arguments"),
-		Long: "List the queue tree. SHARE is what a queue and those below it hold of the cluster's scarcest resource\n" +
-			"now, beside the fair share that it is due; QUOTA what they hold of what they are guaranteed; PAST the\n" +
-			"past usage that counts against them, in GPU hours.",
+		Use: "ls", Short: "List queues with their quotas and usage", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `List the queue tree. The values for a queue include its child queues.
+
+Columns:
+  SHARE  The queue's current share of the cluster's scarcest resource, and the queue's fair share.
+  QUOTA  The queue's allocated resources, compared with its guaranteed quota.
+  PAST   The queue's past usage that counts toward fair share, in GPU hours.`,
 		Example: "  llmos queue ls\n  llmos queue ls -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
@@ -142,15 +151,16 @@ func (a *app) queueListCommand() *cobra.Command {
 	}
 	c.addFlags(cmd)
 	f.addFlag(cmd)
-	cmd.Flags().BoolVar(&stale, "stale", false, "what the asked server knows, without the leader's shares")
+	cmd.Flags().BoolVar(&stale, "stale", false, "read from the contacted server instead of the leader; the result omits fair shares and may be out of date")
 	return cmd
 }
 
 func (a *app) queueRemoveCommand() *cobra.Command {
 	var c connectionFlags
 	cmd := &cobra.Command{
-		Use: "rm NAME...", Short: "Remove queues that have no unfinished jobs", Args: requireArgCount(1, -1, "the names of one or more queues"),
-		Long:    "Remove queues. All of them go or none: a queue that has unfinished jobs, or queues below it that stay, is refused.",
+		Use: "rm NAME...", Short: "Delete queues", Args: requireArgCount(1, -1, "the names of one or more queues"),
+		Long: `Delete one or more queues. You cannot delete a queue that has unfinished jobs. To delete a parent
+queue, also name all its child queues. If any queue cannot be deleted, no queue is deleted.`,
 		Example: "  llmos queue rm vision/old",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {

@@ -23,10 +23,11 @@ func (a *app) queueUsageCommand() *cobra.Command {
 	var f outputFormat
 	var days int64
 	cmd := &cobra.Command{
-		Use: "usage", Short: "Show the GPU hours and tokens of queues and users", Args: requireArgCount(0, 0, "no arguments"),
-		Long: "Show what queues and users have used: GPU hours, CPU core hours and jobs that ended, and what was asked\n" +
-			"of services in their name: requests, and tokens of prompts and answers. Running jobs are counted up to\n" +
-			"the last end of a day, UTC.",
+		Use: "usage", Short: "Show GPU hours and token usage by queue and user", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Show resource usage by queue and user: GPU hours, CPU core hours and the number of finished jobs.
+For services, the table also shows the number of requests, prompt tokens and completion tokens.
+
+The usage of running jobs is counted up to the most recent midnight UTC.`,
 		Example: "  llmos queue usage\n  llmos queue usage --days 7\n  llmos queue usage -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if days < 0 {
@@ -47,7 +48,7 @@ func (a *app) queueUsageCommand() *cobra.Command {
 	}
 	c.addFlags(cmd)
 	f.addFlag(cmd)
-	cmd.Flags().Int64Var(&days, "days", 0, "only the last `N` days, today included (default: all that is kept, 400)")
+	cmd.Flags().Int64Var(&days, "days", 0, "include only the last `N` days, including today (default: all retained data, up to 400 days)")
 	return cmd
 }
 

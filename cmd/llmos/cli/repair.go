@@ -13,10 +13,14 @@ func (a *app) repairCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "repair NODE [DEVICE]", Short: "Say that a device or a node is repaired", Args: requireArgCount(1, 2, "a node, and perhaps one of its devices"),
-		Long: "Say that a device, by its ID or index, or all of a node is repaired: what XID errors held against it is\n" +
-			"forgotten and it takes work again. A restart of the host does the same. Reset the GPU first if it needs that.\n" +
-			"A test that the node has failed is forgotten too when no device is named.",
+		Use: "repair NODE [DEVICE]", Short: "Return a repaired node or GPU to service", Args: requireArgCount(1, 2, "a node, and perhaps one of its devices"),
+		Long: `Mark a node or one of its GPUs as repaired, so that the scheduler uses the hardware again. DEVICE is
+a GPU's index or ID.
+
+The command clears the recorded NVIDIA Xid errors. Rebooting the host also clears Xid errors. If you
+omit DEVICE, the command also clears a failed "llmos test" result.
+
+The command does not reset the GPU. If the GPU needs a reset, reset the GPU first.`,
 		Example: "  llmos repair gpu-17\n  llmos repair gpu-17 3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &pb.RepairNodeRequest{NodeId: args[0]}

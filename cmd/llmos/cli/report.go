@@ -17,11 +17,12 @@ import (
 // This file implements `llmos report`, which shows how a training job spent its time. The servers
 // compute the breakdown, and the CLI formats it.
 
-const reportLong = `Say where the time went for which a job held its devices: how much of it was steps that count, and
-what the rest was. A step that was done again after a failure counts once.
+const reportLong = `Show how a training job spent the time during which its GPUs were allocated. The report separates
+useful training steps from overhead, such as startup, checkpointing, stalls and steps that were
+repeated after a failure. The breakdown excludes the time that the job was pending.
 
-Steps are known of tasks that tell them: a line such as "@llmos step=120" on their standard output, or what the
-SDK and the frameworks' callbacks write. Waiting for devices is not a part of the time that is divided.`
+The report requires tasks to report their training steps. A task can print lines such as "@llmos
+step=120" to standard output, or use the llmos Python SDK or its framework callbacks.`
 
 // reportPartDescriptions describes the time categories of a report, in display order.
 var reportPartDescriptions = []struct{ part, means string }{
@@ -38,7 +39,7 @@ var reportPartDescriptions = []struct{ part, means string }{
 
 // reportCommand returns the `llmos report` command.
 func (a *app) reportCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "report JOB", Short: "Say where a training's time went", Args: requireArgCount(1, 1, "the ID or name of one job"), Long: reportLong,
+	cmd := &cobra.Command{Use: "report JOB", Short: "Break down a job's run time into training and overhead", Args: requireArgCount(1, 1, "the ID or name of one job"), Long: reportLong,
 		Example: "  llmos report train-1\n  llmos report -o json train"}
 	var c connectionFlags
 	var output outputFormat

@@ -30,14 +30,18 @@ type reserveFlags struct {
 	dryRun      bool
 }
 
-const reserveLong = `Set nodes or devices aside for a span of time. Jobs that say reservation: NAME run there, and
-those of --queue; others run there only if they will surely have ended before it starts. With
---maintenance nobody runs there. Times without a zone are local.`
+const reserveLong = `Reserve nodes or GPUs for a period of time.
+
+A job can use the reserved capacity if you submit the job with --reservation NAME, or to the queue
+that --queue names. Other jobs start on the reserved capacity only if they are certain to finish
+before the reservation begins. With --maintenance, no job can run on the reserved capacity.
+
+Times without a time zone use your local time zone.`
 
 func (a *app) reserveCommand() *cobra.Command {
 	o := &reserveFlags{}
 	cmd := &cobra.Command{
-		Use: "reserve NAME", Short: "Set nodes aside for a span of time", Long: reserveLong, Args: requireArgCount(1, 1, "the name of one reservation"),
+		Use: "reserve NAME", Short: "Reserve nodes or GPUs for a period of time", Long: reserveLong, Args: requireArgCount(1, 1, "the name of one reservation"),
 		Example: "  llmos reserve friday --start 2026-11-27T08:00 --for 4h --nodes 4\n" +
 			"  llmos reserve demo --for 2h --gpus 32 --where 'gpu_model = H100-80GB' --queue vision\n" +
 			"  llmos reserve cooling --start 2026-11-28T06:00 --for 1h --node gpu-1,gpu-2 --maintenance",
@@ -75,16 +79,16 @@ func (a *app) reserveCommand() *cobra.Command {
 	o.conn.addFlags(cmd)
 	o.output.addFlag(cmd)
 	f := cmd.Flags()
-	f.StringVar(&o.start, "start", "now", "`TIME` when it starts, such as 2026-11-25T08:00")
-	f.StringVar(&o.duration, "for", "", "how long (`TIME`) it lasts, such as 2h or 3d")
-	f.Int32Var(&o.nodeCount, "nodes", 0, "`N` whole nodes, which the scheduler finds")
-	f.Int32Var(&o.gpus, "gpus", 0, "`N` devices, on as few nodes as can be")
-	f.StringSliceVar(&o.nodeNames, "node", nil, "these `NODES`, whole, by name or ID")
-	f.StringVar(&o.where, "where", "", "among the nodes that meet this `CONDITION`")
-	f.StringVar(&o.queue, "queue", "", "jobs of this `QUEUE` may run there without naming it")
-	f.BoolVar(&o.maintenance, "maintenance", false, "nobody runs there")
-	f.StringVar(&o.reason, "reason", "", "`TEXT` for those who ask later")
-	f.BoolVar(&o.dryRun, "dry-run", false, "say which jobs it would stop, and reserve nothing")
+	f.StringVar(&o.start, "start", "now", "start `TIME` of the reservation, such as 2026-11-25T08:00")
+	f.StringVar(&o.duration, "for", "", "`DURATION` of the reservation, such as 2h or 3d (required)")
+	f.Int32Var(&o.nodeCount, "nodes", 0, "reserve `N` whole nodes, selected by the scheduler")
+	f.Int32Var(&o.gpus, "gpus", 0, "reserve `N` GPUs on as few nodes as possible")
+	f.StringSliceVar(&o.nodeNames, "node", nil, "reserve these `NODES`, given as a comma-separated list of names or IDs")
+	f.StringVar(&o.where, "where", "", "reserve only nodes that match `EXPRESSION`, such as 'gpu_model = H100-80GB'")
+	f.StringVar(&o.queue, "queue", "", "allow all jobs in `QUEUE` to use the reservation without specifying --reservation")
+	f.BoolVar(&o.maintenance, "maintenance", false, "create a maintenance reservation, in which no job can run")
+	f.StringVar(&o.reason, "reason", "", "`TEXT` that explains the reservation, shown by \"llmos reserve ls\"")
+	f.BoolVar(&o.dryRun, "dry-run", false, "print the jobs that the reservation would stop, without creating the reservation")
 	cmd.AddCommand(a.reserveListCommand(), a.reserveRemoveCommand())
 	return cmd
 }
@@ -140,8 +144,9 @@ func (a *app) reserveListCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "ls", Short: "List the reservations", Args: requireArgCount(0, 0, "no arguments"),
-		Long:    "List the reservations that run or are to come, by their start, in local time.",
+		Use: "ls", Short: "List reservations", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `List active and upcoming reservations, ordered by start time. Times are shown in your local time
+zone.`,
 		Example: "  llmos reserve ls",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
@@ -221,7 +226,7 @@ const maxNamedReservationNodes = 4 // a reservation with more nodes shows only t
 func (a *app) reserveRemoveCommand() *cobra.Command {
 	var c connectionFlags
 	cmd := &cobra.Command{
-		Use: "rm NAME", Short: "Give the room of a reservation free", Args: requireArgCount(1, 1, "the name of one reservation"),
+		Use: "rm NAME", Short: "Delete a reservation and release its capacity", Args: requireArgCount(1, 1, "the name of one reservation"),
 		Example: "  llmos reserve rm friday",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {

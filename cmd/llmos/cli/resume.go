@@ -10,21 +10,24 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-const resumeLong = `Have a restored cluster place work again.
+const resumeLong = `Resume scheduling after you restore a cluster with "llmos server restore".
 
-What has ended since the backup is unknown to it, so it places nothing at first. --look shows which jobs
-ran when the backup was made and which run now: those that do not are started again by llmos resume, unless
-you stop them before. Tasks that the backup does not know are left alone, and their devices count as taken;
-llmos stop --stray ends them.`
+A restored cluster starts with scheduling paused, because the cluster has no record of jobs that
+finished after the backup. Run "llmos resume --look" first to compare the jobs in the backup with
+the tasks that are running now. "llmos resume" restarts every job that was running at the time of
+the backup and is no longer running. Stop any job that must not run again before you resume.
+
+Tasks that started after the backup keep running, and their GPUs stay allocated. To stop those
+tasks, run "llmos stop --stray".`
 
 // resumeCommand returns the `llmos resume` command.
 func (a *app) resumeCommand() *cobra.Command {
 	var dryRun bool
-	cmd := &cobra.Command{Use: "resume", Short: "Place work again after a restore", Long: resumeLong, Args: requireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "resume", Short: "Resume scheduling after restoring from a backup", Long: resumeLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos resume --look\n  llmos resume"}
 	var c connectionFlags
 	c.addFlags(cmd)
-	cmd.Flags().BoolVar(&dryRun, "look", false, "change nothing")
+	cmd.Flags().BoolVar(&dryRun, "look", false, "show which jobs would restart, without resuming scheduling")
 	cmd.RunE = func(*cobra.Command, []string) error {
 		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 			found, err := pb.NewRecoveryServiceClient(s).Resume(ctx, &pb.ResumeRequest{Look: dryRun})

@@ -14,9 +14,12 @@ import (
 func (a *app) rollbackCommand() *cobra.Command {
 	o := &serveFlags{}
 	cmd := &cobra.Command{
-		Use: "rollback SERVICE", Short: "Give a service the version back that it had before", Args: requireArgCount(1, 1, "one service"), Example: "  llmos rollback chat",
-		Long: "Give a service the version back that it had before the newest one. While that one is still taking over, the old replicas\n" +
-			"stay and only the new ones go; later they are replaced as by llmos serve, without a request being cut.",
+		Use: "rollback SERVICE", Short: "Roll back a service to its previous revision", Args: requireArgCount(1, 1, "one service"), Example: "  llmos rollback chat",
+		Long: `Roll back a service to the revision that ran before the last "llmos serve" update.
+
+If the update is still in progress, llmos keeps the old replicas and removes the new replicas. If
+the update is complete, llmos replaces the replicas in a rolling update. In-flight requests finish
+before a replica stops.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.openSession(cmd.Context(), &o.conn)
 			if err != nil {

@@ -16,28 +16,52 @@ type commandFactory struct {
 	build func() *cobra.Command
 }
 
-// commandsByGroup returns the top-level commands by help group.
+// commandGroups lists the sections of the top-level help, in display order.
+var commandGroups = []cobra.Group{
+	{ID: "run", Title: "Run jobs:"},
+	{ID: "inspect", Title: "Inspect jobs:"},
+	{ID: "serve", Title: "Serve models:"},
+	{ID: "data", Title: "Data:"},
+	{ID: "admin", Title: "Administer the cluster:"},
+	{ID: "daemons", Title: "Daemons:"},
+	{}, // cobra lists commands without a group under "Additional Commands"
+}
+
+// commandsByGroup returns the top-level commands by the ID of their help group.
 func (a *app) commandsByGroup() map[string][]commandFactory {
 	return map[string][]commandFactory{
-		"jobs": {{"run", a.runCommand}, {"serve", a.serveCommand}, {"rollback", a.rollbackCommand}, {"scale", a.scaleCommand}, {"batch", a.batchCommand},
-			{"plan", a.planCommand}, {"ps", a.psCommand}, {"top", a.topCommand}, {"logs", a.logsCommand}, {"wait", a.waitCommand}, {"why", a.whyCommand},
-			{"report", a.reportCommand},
-			{"checkpoints", a.checkpointsCommand}, {"data", a.dataCommand}, {"forecast", a.forecastCommand}, {"stop", a.stopCommand},
-			{"signal", a.signalCommand}, {"update", a.updateCommand},
-			{"give", a.giveCommand}, {"exec", a.execCommand}, {"shell", a.shellCommand}, {"attach", a.attachCommand},
-			{"notebook", a.notebookCommand}, {"forward", a.forwardCommand},
-			{"ssh-config", a.sshConfigCommand}, {"ssh-proxy", a.sshProxyCommand}, {"sftp-server", a.sftpServerCommand}},
-		"cluster": {{"console", a.consoleCommand}, {"nodes", a.nodesCommand}, {"links", a.linksCommand},
-			{"devices", a.devicesCommand}, {"transfers", a.transfersCommand}, {"drain", a.drainCommand}, {"repair", a.repairCommand},
-			{"test", a.testCommand}, {"mig", a.migCommand},
-			{"xid", a.xidCommand}, {"queue", a.queueCommand}, {"reserve", a.reserveCommand}, {"config", a.configCommand}, {"status", a.statusCommand},
-			{"upgrade", a.upgradeCommand}, {"backup", a.backupCommand}, {"resume", a.resumeCommand}, {"keys", a.keysCommand},
-			{"audit", a.auditCommand}, {"simulate", a.simulateCommand}, {"history", a.historyCommand},
-			{"key", a.keyCommand}, {"user", a.userCommand}, {"access", a.accessCommand}, {"token", a.tokenCommand},
-			{"secret", a.secretCommand}, {"login", a.loginCommand}},
-		"processes": {{"dev", a.devCommand}, {"server", a.serverCommand}, {"agent", a.agentCommand}, {"gateway", a.gatewayCommand},
-			{"service", a.serviceCommand}, {"debug", a.debugCommand}},
-		"": {{"version", a.versionCommand}},
+		"run": {
+			{"run", a.runCommand}, {"plan", a.planCommand}, {"stop", a.stopCommand}, {"update", a.updateCommand},
+			{"wait", a.waitCommand}, {"signal", a.signalCommand}, {"give", a.giveCommand}, {"shell", a.shellCommand},
+			{"notebook", a.notebookCommand}, {"exec", a.execCommand}, {"attach", a.attachCommand}, {"forward", a.forwardCommand},
+			{"ssh-config", a.sshConfigCommand}, {"ssh-proxy", a.sshProxyCommand}, {"sftp-server", a.sftpServerCommand},
+		},
+		"inspect": {
+			{"ps", a.psCommand}, {"logs", a.logsCommand}, {"why", a.whyCommand}, {"top", a.topCommand},
+			{"report", a.reportCommand}, {"forecast", a.forecastCommand}, {"history", a.historyCommand}, {"console", a.consoleCommand},
+		},
+		"serve": {
+			{"serve", a.serveCommand}, {"scale", a.scaleCommand}, {"rollback", a.rollbackCommand}, {"batch", a.batchCommand},
+			{"key", a.keyCommand},
+		},
+		"data": {
+			{"data", a.dataCommand}, {"checkpoints", a.checkpointsCommand}, {"secret", a.secretCommand}, {"transfers", a.transfersCommand},
+		},
+		"admin": {
+			{"status", a.statusCommand}, {"nodes", a.nodesCommand}, {"devices", a.devicesCommand}, {"links", a.linksCommand},
+			{"drain", a.drainCommand}, {"repair", a.repairCommand}, {"test", a.testCommand}, {"mig", a.migCommand},
+			{"xid", a.xidCommand}, {"queue", a.queueCommand}, {"reserve", a.reserveCommand}, {"config", a.configCommand},
+			{"simulate", a.simulateCommand}, {"user", a.userCommand}, {"access", a.accessCommand}, {"token", a.tokenCommand},
+			{"keys", a.keysCommand}, {"audit", a.auditCommand}, {"upgrade", a.upgradeCommand}, {"backup", a.backupCommand},
+			{"resume", a.resumeCommand},
+		},
+		"daemons": {
+			{"dev", a.devCommand}, {"server", a.serverCommand}, {"agent", a.agentCommand}, {"gateway", a.gatewayCommand},
+			{"service", a.serviceCommand}, {"debug", a.debugCommand},
+		},
+		"": {
+			{"login", a.loginCommand}, {"version", a.versionCommand},
+		},
 	}
 }
 
@@ -46,13 +70,13 @@ func (a *app) commandsByGroup() map[string][]commandFactory {
 func (a *app) addSubcommands(root *cobra.Command, args []string) {
 	commands := a.commandsByGroup()
 	for _, only := range []bool{true, false} {
-		for _, group := range []string{"jobs", "cluster", "processes", ""} {
-			for _, v := range commands[group] {
+		for _, group := range commandGroups {
+			for _, v := range commands[group.ID] {
 				if only && (len(args) == 0 || args[0] != v.name) {
 					continue
 				}
 				c := v.build()
-				c.GroupID = group
+				c.GroupID = group.ID
 				root.AddCommand(c)
 			}
 		}
@@ -73,21 +97,32 @@ func (a *app) run(ctx context.Context, args []string) int {
 	return a.reportError(ctx, err)
 }
 
-const rootLong = `llmos turns a room of hosts into one computer that trains models.
+const rootLong = `llmos runs training jobs and serves models on a cluster of GPU hosts.
 
-A first job, on this machine alone:
-  llmos dev                        # in one shell: a cluster of one machine
-  llmos run --wait -- echo hello   # in another
+To run a first job on this machine:
+  llmos dev                          # terminal 1: start a single-machine cluster
+  llmos run --follow -- echo hello   # terminal 2: run a job and print its output
 
-Exit codes: 0 done; 1 failed; 2 bad usage or input; 3 not found; 4 denied;
-5 unavailable or timed out; 6 conflict; 7 a limit was met; 78 this program is
-too old; 130 interrupted.
-With --wait or --follow, llmos run gives the job's own exit code.`
+Exit codes:
+  0    Success
+  1    General failure
+  2    Invalid usage or input
+  3    Job, node or other object not found
+  4    Permission denied
+  5    Cluster unavailable, or request timed out
+  6    Conflict with the cluster's current state
+  7    Limit or capacity exceeded
+  78   The llmos binary is too old, or the server was removed from the cluster
+  124  "llmos wait" reached its --timeout
+  130  Interrupted
+
+Commands that wait for a job exit with the job's own exit code. Examples are "llmos run --wait",
+"llmos run --follow", "llmos logs --follow" and "llmos wait".`
 
 // rootCommand returns the root command, with the subcommands that args requires.
 func (a *app) rootCommand(args ...string) *cobra.Command {
 	root := &cobra.Command{
-		Use: "llmos", Short: "An operating system for large-model work", Long: rootLong,
+		Use: "llmos", Short: "Run training jobs and serve models on a GPU cluster", Long: rootLong,
 		Example:       "  llmos run train.yaml\n  llmos ps\n  llmos why train-1",
 		SilenceErrors: true, SilenceUsage: true, SuggestionsMinimumDistance: 2,
 		Args: func(cmd *cobra.Command, args []string) error {
@@ -109,8 +144,11 @@ func (a *app) rootCommand(args ...string) *cobra.Command {
 		return invalidInputf("%s", strings.TrimPrefix(err.Error(), "pflag: ")).Hint("%s --help lists the flags", cmd.CommandPath())
 	})
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error { return a.applyEnvToFlags(cmd) }
-	root.AddGroup(&cobra.Group{ID: "jobs", Title: "Jobs:"}, &cobra.Group{ID: "cluster", Title: "The cluster:"},
-		&cobra.Group{ID: "processes", Title: "Its processes:"})
+	for _, group := range commandGroups {
+		if group.ID != "" {
+			root.AddGroup(&group)
+		}
+	}
 	a.addSubcommands(root, args)
 	return root
 }

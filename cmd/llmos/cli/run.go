@@ -27,33 +27,39 @@ type runFlags struct {
 	spec      specFlags
 }
 
-const runLong = `Submit a job: from a job file, or from a command behind --. Several files are submitted
-so that each comes after those that it names in "after".
+const runLong = `Submit a job from a YAML job file, or from a command that follows "--". If you pass several job
+files, llmos submits the files in the order of their "after" dependencies.
 
-With --wait the verb stays until the job has ended and exits with its code; --follow also
-prints what its tasks print. Ctrl-C then leaves the job running and says how to stop it.
+By default, "llmos run" exits as soon as the job is submitted. With --wait or --follow, "llmos run"
+waits for the job to end and exits with the job's exit code. Ctrl-C stops waiting but leaves the job
+running.
 
-With --again a job that the cluster still knows runs once more as it was, with what other flags
-change of it; of an array only the copies that failed, were stopped or were lost, under their
-old indices.
+--again resubmits an earlier job with the same settings. Any other flags override those settings.
+For a job array, --again resubmits only the indices that failed, were stopped or were lost.
 
---array 100 makes copies 0 to 99; 3,7,10 and 1-5,8,10-20:2 name them, :2 being the step of a range.
-At most 4 at a time is %4 behind any of these, or :4 behind a number: 100:4, 3,7,10:4.
+--array accepts these formats:
+  100        indices 0 to 99
+  3,7,10     the listed indices
+  1-5,8      indices 1 to 5, and index 8
+  10-20:2    indices 10 to 20 in steps of 2
+  0-99%4     indices 0 to 99, with at most 4 jobs running at a time
+  100:4      the same as 0-99%4 (after a single number, a colon sets the concurrency limit)
 
-A job file is YAML. This is all of it for one role; a job of several roles lists them
-under "roles:", each with a name.
-
-  name: train                # left out: made from the file's name
+Example job file:
+  name: train                # default: derived from the file name
   command: [python, train.py]
-  count: 4                   # tasks that start together or not at all
-  workdir: .                 # seen from the job file
+  count: 4                   # number of tasks, started together; a range such as 2..8 is elastic
+  workdir: .                 # relative to the job file
   env: {EPOCHS: 10}
   retries: 2
-  resources: {cpu: 4, memory: 32Gi, gpus: 1}
+  resources: {cpu: 4, memory: 32Gi, gpus: 1}   # per task
 
-And, where they are needed: queue, priority, after, array, cron, time_limit, expected,
-deadline, preemptible, checkpoint, resume, where, within, spread, near, apart, reservation, may;
-count: 2..8 makes the role elastic.`
+Other job file fields include queue, priority, after, array, cron, time_limit, expected, deadline,
+preemptible, checkpoint, resume, where, within, spread, near, apart, reservation and may. To run
+different commands in one job, define each command as a named entry under "roles".
+
+llmos does not upload your code. The code must be on a filesystem that the nodes share, or in a
+container image.`
 
 func (a *app) runCommand() *cobra.Command {
 	r := &runFlags{}
@@ -83,10 +89,10 @@ func (a *app) runCommand() *cobra.Command {
 	r.output.addFlag(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	flags.BoolVarP(&r.wait, "wait", "w", false, "stay until the job has ended and exit with its code")
-	flags.BoolVarP(&r.follow, "follow", "f", false, "--wait, and print what the tasks print")
-	flags.StringVar(&r.again, "again", "", "run `JOB` again; of an array the copies that did not succeed")
-	flags.StringVar(&r.requestID, "request-id", "", "`KEY` under which a repeated submit is the same job (default: a new one)")
+	flags.BoolVarP(&r.wait, "wait", "w", false, "wait for the job to end, and exit with the job's exit code")
+	flags.BoolVarP(&r.follow, "follow", "f", false, "stream the job's logs until the job ends, and exit with the job's exit code")
+	flags.StringVar(&r.again, "again", "", "resubmit an earlier `JOB`; for a job array, resubmit only the indices that did not succeed")
+	flags.StringVar(&r.requestID, "request-id", "", "idempotency `KEY`: submitting again with the same key does not create a second job (default: a random key)")
 	r.spec.addFlags(flags)
 	return cmd
 }

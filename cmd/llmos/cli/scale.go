@@ -14,9 +14,13 @@ func (a *app) scaleCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "scale SERVICE REPLICAS", Short: "Change how many replicas a service has", Args: requireArgCount(2, 2, "a service, and how many replicas it is to have"),
-		Long: "Change how many replicas a service has: 4 always, or 1..8 as its load asks for; with 0..8 it sleeps while\n" +
-			"nobody asks, and a request wakes it. Replicas that go finish their requests first.",
+		Use: "scale SERVICE REPLICAS", Short: "Set a service's replica count or autoscaling range", Args: requireArgCount(2, 2, "a service, and how many replicas it is to have"),
+		Long: `Set the number of replicas of a service. REPLICAS is a fixed count or an autoscaling range:
+  4     Always run 4 replicas.
+  1..8  Autoscale between 1 and 8 replicas, based on load.
+  0..8  Autoscale, and scale to zero when idle. The next request starts a replica.
+
+When a service scales down, each replica finishes its in-flight requests before it stops.`,
 		Example: "  llmos scale chat 4\n  llmos scale chat 1..8",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			low, high, err := jobspec.ParseReplicas(args[1])

@@ -30,17 +30,28 @@ const secretExample = "  llmos secret set vision/hf-token < ~/.cache/huggingface
 
 // secretCommand returns the `llmos secret` command.
 func (a *app) secretCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "secret", Short: "Keep tokens and keys for the jobs of a queue", Args: requireArgCount(0, 0, "a verb"), Example: secretExample,
+	cmd := &cobra.Command{Use: "secret", Short: "Manage secrets, such as access tokens, for jobs", Args: requireArgCount(0, 0, "a verb"), Example: secretExample,
+		Long: `Manage secrets, such as access tokens and passwords. A secret belongs to a queue, and jobs in that
+queue and its child queues can use the secret. The servers store secrets encrypted.
+
+To pass a secret to a job, use "llmos run --secret" or the "secrets" field of the job file.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
 	cmd.AddCommand(a.secretSetCommand(), a.secretListCommand(), a.secretRemoveCommand())
 	return cmd
 }
 
 func (a *app) secretSetCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "set QUEUE/NAME", Short: "Keep what standard input holds", Args: requireArgCount(1, 1, "one secret, such as vision/hf-token"), Example: secretExample,
-		Long: "Keep what standard input holds, for the jobs of a queue and of those below it; /NAME is for all jobs, and NAME\n" +
-			"alone for those of your own queue. Nobody can read it again, only tasks are given it. The end of a single\n" +
-			"line is left out. One that is there already is replaced: tasks that run go on with the old one."}
+	cmd := &cobra.Command{Use: "set QUEUE/NAME", Short: "Create or update a secret from standard input", Args: requireArgCount(1, 1, "one secret, such as vision/hf-token"), Example: secretExample,
+		Long: `Create or update a secret with the value from standard input. If the value is a single line, llmos
+removes the trailing newline.
+
+The secret's path determines which jobs can use the secret:
+  QUEUE/NAME  jobs in QUEUE and its child queues
+  /NAME       all jobs
+  NAME        jobs in your own queue
+
+No command displays a secret's value. Only tasks that request the secret receive the value. After an
+update, running tasks keep the previous value.`}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)
@@ -103,7 +114,7 @@ func trimSingleLineNewline(value []byte) []byte {
 }
 
 func (a *app) secretListCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "ls [QUEUE]", Short: "List secrets, and which jobs use them", Args: requireArgCount(0, 1, "one queue, or none for all"), Example: "  llmos secret ls"}
+	cmd := &cobra.Command{Use: "ls [QUEUE]", Short: "List secrets and the jobs that use them", Args: requireArgCount(0, 1, "one queue, or none for all"), Example: "  llmos secret ls"}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)
@@ -139,9 +150,11 @@ func (a *app) showSecrets(all []*pb.SecretView) {
 }
 
 func (a *app) secretRemoveCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "rm QUEUE/NAME", Short: "Remove a secret", Args: requireArgCount(1, 1, "one secret, such as vision/hf-token"), Example: "  llmos secret rm vision/hf-token",
-		Long: "Remove a secret. Tasks that run keep what they were given, and tasks that are to start with it fail. Revoke\n" +
-			"what has leaked where it came from as well."}
+	cmd := &cobra.Command{Use: "rm QUEUE/NAME", Short: "Delete a secret", Args: requireArgCount(1, 1, "one secret, such as vision/hf-token"), Example: "  llmos secret rm vision/hf-token",
+		Long: `Delete a secret. Running tasks keep their copy of the value. New tasks that require the secret fail
+to start.
+
+If the secret has leaked, also revoke the credential with the provider that issued it.`}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)

@@ -28,35 +28,37 @@ type serveFlags struct {
 var jobFlagsForServices = []string{"name", "tasks", "gpus", "gpu-model", "gpu-share", "gpu-memory", "cpu", "memory", "disk", "image", "mount", "env", "workdir", "user",
 	"no-environment", "queue", "priority", "reservation", "where", "within"}
 
-const serveLong = `Serve a model, or any program that speaks HTTP: from a job file, or from a command behind --.
-A service that runs under the name gets the file as its next revision, and its replicas are
-replaced without a request being cut.
+const serveLong = `Deploy a model server or another HTTP server as a service. A service is a long-running job whose
+replicas receive requests through the model gateway. Describe the service in a YAML file, or pass a
+command after "--".
 
-The verb stays until every replica is ready, and says how clients reach it. Ctrl-C leaves the
-service as it is.
+If a service with the same name exists, llmos replaces its replicas in a rolling update. In-flight
+requests finish before a replica stops.
 
-Of vLLM, SGLang, llama.cpp and TGI the command is enough: llmos adds the port, and knows when
-they are ready. Other programs listen on the port that they find in $LLMOS_PORT_HTTP, or that
-the command gives them as ${LLMOS_PORT_HTTP}:
+"llmos serve" waits until all replicas are ready, and then prints the service's URL. Ctrl-C stops
+waiting but does not cancel the deployment.
 
+For vLLM, SGLang, llama.cpp and TGI, llmos sets the port and the readiness check automatically. Any
+other server must listen on the port in the environment variable LLMOS_PORT_HTTP.
+
+Example service file:
   kind: service
   command: [my-server, --port, "${LLMOS_PORT_HTTP}"]
   resources: {gpus: 1}
-
-And, where they are needed:
-
-  service:
-    replicas: 1..8           # as its load asks for; 0..8: it sleeps while nobody asks
-    models: [chat]           # names for OpenAI's clients (default: the service's)
-    health: /health          # answers well once it takes requests
+  service:                       # all fields in this section are optional
+    replicas: 1..8               # autoscaling range; 0..8 scales to zero when idle
+    models: [chat]               # model names for OpenAI clients (default: the service name)
+    health: /health              # HTTP path of the readiness check
     rollout: {canary: 1, canary_time: 5m}
-    scale: {outstanding: 8}  # requests of a replica at a time
-    traffic: {concurrency: 16}`
+    scale: {outstanding: 8}      # autoscaling target: concurrent requests per replica
+    traffic: {concurrency: 16}
+
+To install the llmos server or agent as a systemd unit, see "llmos service".`
 
 func (a *app) serveCommand() *cobra.Command {
 	o := &serveFlags{}
 	cmd := &cobra.Command{
-		Use: "serve (FILE | -- COMMAND [ARGUMENT...])", Short: "Serve a model or another program, or change how it is served", Long: serveLong,
+		Use: "serve (FILE | -- COMMAND [ARGUMENT...])", Short: "Deploy or update a model service", Long: serveLong,
 		Example: "  llmos serve chat.yaml\n" +
 			"  llmos serve --gpus 1 -- vllm serve Qwen/Qwen3-0.6B\n" +
 			"  llmos serve --name smollm2 --replicas 1..4 -- llama-server -m /models/smollm2.gguf\n" +
@@ -74,7 +76,7 @@ func (a *app) serveCommand() *cobra.Command {
 	jobs := pflag.NewFlagSet("", pflag.ContinueOnError)
 	jobs.SortFlags = false
 	o.spec.addFlags(jobs)
-	jobs.Lookup("tasks").Usage = "start `N` equal tasks for each replica, together or not at all"
+	jobs.Lookup("tasks").Usage = "run `N` tasks in each replica, started together, for example to serve a model across nodes"
 	jobs.VisitAll(func(f *pflag.Flag) {
 		if slices.Contains(jobFlagsForServices, f.Name) {
 			flags.AddFlag(f)
@@ -89,9 +91,9 @@ func (o *serveFlags) addFlags(cmd *cobra.Command) *pflag.FlagSet {
 	o.output.addFlag(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	flags.BoolVar(&o.noWait, "no-wait", false, "do not stay until it is ready")
-	flags.BoolVar(&o.stopFirst, "stop-first", false, "stop the only replica first where no second one finds a place: nobody answers meanwhile")
-	flags.StringVar(&o.requestID, "request-id", "", "`KEY` under which a repeated submit is the same one (default: a new one)")
+	flags.BoolVar(&o.noWait, "no-wait", false, "exit without waiting for the replicas to become ready")
+	flags.BoolVar(&o.stopFirst, "stop-first", false, "if the cluster has no capacity for a second replica, stop the service's only replica before starting the new one (causes downtime)")
+	flags.StringVar(&o.requestID, "request-id", "", "idempotency `KEY`: submitting again with the same key does not repeat the deployment (default: a random key)")
 	return flags
 }
 

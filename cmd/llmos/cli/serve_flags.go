@@ -20,10 +20,10 @@ type serviceSpecFlags struct {
 // addServiceSpecFlags registers the service-specific flags in f.
 func addServiceSpecFlags(f *pflag.FlagSet) *serviceSpecFlags {
 	s := &serviceSpecFlags{}
-	f.StringVar(&s.replicas, "replicas", "", "keep `N` replicas; 1..8 as the load asks for; with 0..8 it sleeps while nobody asks (default: 1)")
-	f.StringSliceVar(&s.models, "model", nil, "`NAME` by which OpenAI's clients find it; may be repeated (default: the service's name)")
-	f.StringVar(&s.health, "health", "", "`PATH` that answers well once it takes requests, such as /health (default: its port is open)")
-	f.StringVar(&s.engine, "engine", "", "`ENGINE` that it runs: vllm, sglang, llama.cpp, tgi, triton or none (default: told by the command)")
+	f.StringVar(&s.replicas, "replicas", "", "run `N` replicas, or autoscale within a range such as 1..8; 0..8 scales to zero when idle (default: 1, or the current count on an update)")
+	f.StringSliceVar(&s.models, "model", nil, "model `NAME` that OpenAI clients use to select this service (repeatable; default: the service name)")
+	f.StringVar(&s.health, "health", "", "HTTP `PATH` of the readiness check, such as /health (default: the inference engine's own check, or an open port)")
+	f.StringVar(&s.engine, "engine", "", "inference `ENGINE` that the command runs: vllm, sglang, llama.cpp, tgi, triton or none (default: detected from the command)")
 	return s
 }
 

@@ -32,17 +32,21 @@ type serverFlags struct {
 	moved             bool
 }
 
-const serverLong = `Run a server. Three or five of them replicate the cluster's state; one is enough to begin.
+const serverLong = `Run an llmos server. Servers form the control plane: they store the cluster state and schedule jobs.
+One server is enough to start. For high availability, run three or five servers.
 
-The first server of a cluster starts with --bootstrap, which makes the cluster, its
-certificate authority and your credentials. The others start with --join and a token
-(llmos token create --role server). Every later start needs neither: what the server is
-was written to its data folder.`
+Start the first server with --bootstrap. Bootstrapping creates the cluster, the certificate
+authority (CA) and your administrator credentials.
+
+Start each additional server with --join and --token. Create the token with
+"llmos token create --role server".
+
+Later starts need none of these flags, because the server stores its identity in its data directory.`
 
 func (a *app) serverCommand() *cobra.Command {
 	o := &serverFlags{}
 	cmd := &cobra.Command{
-		Use: "server", Short: "Run a server of a cluster", Long: serverLong, Args: requireArgCount(0, 0, "no arguments"),
+		Use: "server", Short: "Run a control plane server", Long: serverLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos server --bootstrap --listen 10.0.0.1:7300\n" +
 			"  llmos server --listen 10.0.0.2:7300 --join 10.0.0.1:7300 --token TOKEN",
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -71,22 +75,22 @@ func (a *app) serverCommand() *cobra.Command {
 func (o *serverFlags) addFlags(cmd *cobra.Command) {
 	o.processFlags.addFlags(cmd, "server", server.DefaultListen)
 	f := cmd.Flags()
-	f.BoolVar(&o.bootstrap, "bootstrap", false, "make a new cluster in an empty data folder")
-	f.StringVar(&o.clusterName, "cluster-name", "llmos", "`NAME` that people call the cluster by; with --bootstrap")
-	f.StringVar(&o.clientDir, "client-dir", "", "`FOLDER` where --bootstrap leaves your credentials (default ~/.config/llmos)")
-	f.StringVar(&o.timing, "timing", "lan", "`PROFILE`: lan, or fast for tests on one host")
-	f.Uint64Var(&o.snapshotThreshold, "snapshot-threshold", 0, "`N` log entries behind the last snapshot that make a new one (default: that of --timing)")
-	f.StringVar(&o.metricsAddr, "metrics", "", "show figures to Prometheus at `HOST:PORT`/metrics, in plain HTTP (default: nowhere)")
-	f.StringVar(&o.auditTo, "audit-to", "", "add the lines of the audit log to this `FILE` too, or to journald")
-	f.StringVar(&o.bulkEncryption, "bulk-seal", "aes", "`HOW` content is protected between nodes: aes, or none where the network is trusted")
-	o.gateway.addFlags(cmd, "gateway", ":"+defaultGatewayPort, "; none: not at this server")
-	f.BoolVar(&o.rejoin, "rejoin", false, "come back as a new server of the same cluster; the old log is kept beside")
-	f.BoolVar(&o.moved, "moved", false, "the data folder was moved here, and there is no other copy")
+	f.BoolVar(&o.bootstrap, "bootstrap", false, "create a new cluster; the data directory must be empty")
+	f.StringVar(&o.clusterName, "cluster-name", "llmos", "`NAME` of the new cluster that --bootstrap creates")
+	f.StringVar(&o.clientDir, "client-dir", "", "`DIR` in which --bootstrap saves your administrator credentials (default: ~/.config/llmos)")
+	f.StringVar(&o.timing, "timing", "lan", "`PROFILE` for heartbeat and election timeouts: lan for production, or fast for single-host tests")
+	f.Uint64Var(&o.snapshotThreshold, "snapshot-threshold", 0, "take a Raft snapshot after `N` new log entries (default: 8192, or 512 with --timing fast)")
+	f.StringVar(&o.metricsAddr, "metrics", "", "serve Prometheus metrics at http://`HOST:PORT`/metrics (default: disabled)")
+	f.StringVar(&o.auditTo, "audit-to", "", "also write audit log entries to `DESTINATION`: a file path, or journald")
+	f.StringVar(&o.bulkEncryption, "bulk-seal", "aes", "encryption `MODE` for artifact and checkpoint transfers between nodes: aes, or none for trusted networks")
+	o.gateway.addFlags(cmd, "gateway", ":"+defaultGatewayPort, ", or none to disable this server's gateway")
+	f.BoolVar(&o.rejoin, "rejoin", false, `rejoin the cluster as a new server, for example after "llmos server rm"; the old Raft log is kept as a backup`)
+	f.BoolVar(&o.moved, "moved", false, "confirm that the data directory was moved rather than copied, so that the server keeps its identity")
 	bindFlagToEnv(f, "client-dir", "LLMOS_CLIENT_DIR")
 	bindFlagToEnv(f, "timing", "LLMOS_TIMING")
 	daemonconfig.MarkTransient(f, "bootstrap", "cluster-name", "client-dir", "rejoin", "moved")
-	f.StringVar(&o.webCert, "web-cert", "", "`FILE` (PEM) with a certificate for browsers that come by a name in it (default: they are shown the cluster's)")
-	f.StringVar(&o.webKey, "web-key", "", "`FILE` (PEM) with its private key")
+	f.StringVar(&o.webCert, "web-cert", "", "PEM `FILE` with a TLS certificate for browsers that open the web console (default: a certificate from the cluster's CA)")
+	f.StringVar(&o.webKey, "web-key", "", "PEM `FILE` with the private key for --web-cert")
 	daemonconfig.MarkPathFlags(f, "gateway-cert", "gateway-key", "web-cert", "web-key")
 }
 

@@ -20,11 +20,13 @@ func (a *app) serverRemoveCommand() *cobra.Command {
 	var c connectionFlags
 	compromised := false
 	cmd := &cobra.Command{
-		Use: "rm SERVER", Short: "Take a server out of the cluster for good", Args: requireArgCount(1, 1, "the ID, name or address of one server"),
-		Long: `Take a server out of the cluster for good, whether it runs or not. SERVER is its ID, name or address.
+		Use: "rm SERVER", Short: "Permanently remove a server from the cluster", Args: requireArgCount(1, 1, "the ID, name or address of one server"),
+		Long: `Permanently remove a running or stopped server from the cluster. SERVER is the server's ID, name or
+address.
 
-Its vote goes, so the others need fewer of them to decide. A server that runs ends with a sentence, and is
-not started again by its unit. It is refused when the servers that remain could not decide anything.`,
+The removed server no longer counts toward quorum. If the removed server is running, the server
+exits with code 78, and systemd does not restart it. llmos rejects the removal if the remaining
+servers would not have quorum.`,
 		Example: "  llmos server rm s-1f0c9a7be2d4\n  llmos server rm rack3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if compromised {
@@ -41,17 +43,19 @@ not started again by its unit. It is refused when the servers that remain could 
 		},
 	}
 	c.addFlags(cmd)
-	cmd.Flags().BoolVar(&compromised, "compromised", false, "its host is in foreign hands: says what that means")
+	cmd.Flags().BoolVar(&compromised, "compromised", false, "print what to do if the server's host is compromised, without removing the server")
 	return cmd
 }
 
 func (a *app) serverReplaceCommand() *cobra.Command {
 	var c connectionFlags
 	cmd := &cobra.Command{
-		Use: "replace SERVER", Short: "Remove a server as soon as a new one votes in its place", Args: requireArgCount(1, 1, "the ID, name or address of one server"),
-		Long: `Wait until a server that has joined votes, then take the old one out of the cluster for good.
+		Use: "replace SERVER", Short: "Remove a server after its replacement has joined", Args: requireArgCount(1, 1, "the ID, name or address of one server"),
+		Long: `Wait until a new server has joined the cluster as a voting member, and then permanently remove the
+old server. SERVER is the old server's ID, name or address.
 
-Start the new server before this or while it waits; llmos token create --role server makes its token.`,
+Start the new server before you run this command, or while the command waits. Create the new
+server's join token with "llmos token create --role server".`,
 		Example: "  llmos server replace rack3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(_ context.Context, s *session) error {

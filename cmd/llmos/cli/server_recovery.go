@@ -13,26 +13,30 @@ import (
 	"llmos/server/raftrecovery"
 )
 
-const restoreLong = `Make a server of a backup, in an empty data folder: the same cluster, in its next generation, with this
-server alone. Agents come back by themselves, their tasks run on, and nothing is placed until llmos resume.
+const restoreLong = `Restore a cluster from a backup file into an empty data directory. The restored cluster has a single
+server. llmos rejects the restore if a server of the original cluster is still reachable, unless you
+set --cluster-name.
 
-It is refused while a server of the cluster answers. Start the server afterwards with llmos server and the
-same --data-dir and --listen; further servers join with tokens.`
+After the restore:
+  1. Start the server with "llmos server", using the same --data-dir and --listen values.
+  2. Wait for the agents to reconnect automatically. Their tasks keep running.
+  3. Run "llmos resume" to resume scheduling.
+  4. Add more servers with new join tokens.`
 
 // serverRestoreCommand returns the `llmos server restore` command.
 func (a *app) serverRestoreCommand() *cobra.Command {
 	var cfg server.RestoreConfig
 	var dataDir, clientDir string
-	cmd := &cobra.Command{Use: "restore FILE", Short: "Make a server of a backup, in an empty data folder", Long: restoreLong, Args: requireArgCount(1, 1, "the backup"),
+	cmd := &cobra.Command{Use: "restore FILE", Short: "Restore a cluster from a backup file", Long: restoreLong, Args: requireArgCount(1, 1, "the backup"),
 		Example: "  llmos server restore /mnt/safe/llmos.backup --listen 10.0.0.9:7300"}
 	f := cmd.Flags()
-	f.StringVar(&dataDir, "data-dir", "", "`FOLDER` of the new server, empty or absent")
-	f.StringVar(&clientDir, "client-dir", "", "`FOLDER` of your credentials, which learn the new address")
-	f.StringVar(&cfg.Listen, "listen", server.DefaultListen, "`HOST:PORT` that the server will be started with")
-	f.StringVar(&cfg.Advertise, "advertise", "", "`ADDRESS` that others will reach it at")
-	f.StringVar(&cfg.KeyPath, "key", "", "`PATH` of a file with the recovery key, or of any data folder of a server of the cluster; else LLMOS_RECOVERY_KEY holds it")
-	f.StringVar(&cfg.ConfirmClusterName, "cluster-name", "", "`NAME` of the cluster, to restore though its servers answer")
-	f.BoolVar(&cfg.AsNew, "as-new", false, "make another cluster of it, for trying things: new keys, no nodes, and everybody logs in anew")
+	f.StringVar(&dataDir, "data-dir", "", "empty or new data `DIR` for the restored server (default: the same directory as for \"llmos server\")")
+	f.StringVar(&clientDir, "client-dir", "", "`DIR` with your credentials, which llmos updates with the restored server's address (default: ~/.config/llmos)")
+	f.StringVar(&cfg.Listen, "listen", server.DefaultListen, "`HOST:PORT` on which the restored server will listen")
+	f.StringVar(&cfg.Advertise, "advertise", "", "`HOST[:PORT]` that other hosts will use to reach the restored server")
+	f.StringVar(&cfg.KeyPath, "key", "", "`PATH` to a file with the recovery key, or to the data directory of any server of the cluster (default: read $LLMOS_RECOVERY_KEY, or prompt)")
+	f.StringVar(&cfg.ConfirmClusterName, "cluster-name", "", "restore even if servers of the original cluster are reachable; `NAME` must match the cluster's name as confirmation")
+	f.BoolVar(&cfg.AsNew, "as-new", false, "restore into a separate test cluster that has new keys and no nodes; users must log in again")
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		if cfg.File = args[0]; !cfg.AsNew {
 			cfg.Key = a.promptRecoveryKey(cfg.KeyPath)
@@ -67,24 +71,31 @@ func (a *app) serverRestoreCommand() *cobra.Command {
 	return cmd
 }
 
-const recoverLong = `Go on with one server where the majority is lost for good.
+const recoverLong = `Recover a cluster that has permanently lost quorum. The command turns one surviving server into a
+single-server cluster.
 
-Stop the servers that are left and run llmos server recover --look on each. The one whose position is
-highest holds all that was acknowledged: run llmos server recover there, with --seen for the positions of the
-others, and start it. It is the only server of the cluster's next generation. Agents come back by themselves,
-their tasks run on, and the old log is kept beside the new one. Further servers join with tokens and empty folders.`
+To recover the cluster:
+  1. Stop all surviving servers.
+  2. Run "llmos server recover --look" on each surviving server to print its Raft log position.
+  3. Run "llmos server recover" on the server that has the highest position.
+     Pass the positions of the other surviving servers with --seen.
+  4. Start the recovered server.
+  5. Add more servers with new join tokens and empty data directories.
+
+Agents reconnect automatically, and their tasks keep running. The recovered server keeps its old
+Raft log as a backup.`
 
 // serverRecoverCommand returns the `llmos server recover` command.
 func (a *app) serverRecoverCommand() *cobra.Command {
 	var dataDir string
 	var dryRun bool
 	var seen []string
-	cmd := &cobra.Command{Use: "recover", Short: "Go on alone after the majority of the servers is lost", Long: recoverLong, Args: requireArgCount(0, 0, "no arguments"),
+	cmd := &cobra.Command{Use: "recover", Short: "Recover the cluster after a permanent loss of quorum", Long: recoverLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos server recover --look\n  llmos server recover --seen 7/1234"}
 	f := cmd.Flags()
-	f.StringVar(&dataDir, "data-dir", "", "`FOLDER` of the server")
-	f.BoolVar(&dryRun, "look", false, "show how far its log goes, and change nothing")
-	f.StringSliceVar(&seen, "seen", nil, "`POSITION` that --look has shown on another server that is left")
+	f.StringVar(&dataDir, "data-dir", "", "data `DIR` of the surviving server (default: the same directory as for \"llmos server\")")
+	f.BoolVar(&dryRun, "look", false, "print this server's Raft log position without changing anything")
+	f.StringSliceVar(&seen, "seen", nil, "Raft log `POSITION` that --look printed on another surviving server, such as 7/1234 (repeatable)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var others []raftrecovery.LastLogPosition
 		for _, text := range seen {

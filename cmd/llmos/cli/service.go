@@ -16,11 +16,19 @@ func (a *app) serviceCommand() *cobra.Command {
 	const agentExample = "agent --join 10.0.0.1:7300 --token TOKEN"
 	noArgs := requireArgCount(0, 0, "no arguments")
 	example := "  llmos service install " + agentExample
-	top := &cobra.Command{Use: "service", Short: "Have systemd keep a server or an agent running", Args: noArgs, Example: example}
+	top := &cobra.Command{Use: "service", Short: "Install the llmos server or agent as a systemd unit", Args: noArgs, Example: example,
+		Long: `Install the llmos server or agent as a systemd unit, so that the daemon starts at boot and restarts
+after a failure.
+
+To deploy a model as a service on the cluster, see "llmos serve".`}
 	install := &cobra.Command{
-		Use: "install", Short: "Start one for the first time, and have systemd keep it running",
-		Long: `Start a server or an agent with the flags that its first start needs. Once it is ready, systemd
-keeps it running and starts it with this host. Its flags are kept in its data folder.`,
+		Use: "install", Short: "Install and start a systemd unit for the server or agent",
+		Long: `Install the llmos server or agent as a systemd unit that starts at boot. You must run this command
+as root.
+
+Pass the same flags as for the first start of "llmos server" or "llmos agent". llmos starts the
+daemon once and saves the flags in the daemon's data directory. If that first start succeeds, llmos
+enables and starts the unit.`,
 		Args: noArgs, Example: example,
 	}
 	top.AddCommand(install)
@@ -33,7 +41,7 @@ keeps it running and starts it with this host. Its flags are kept in its data fo
 // serviceInstallCommand returns the `llmos service install server` or `llmos service install agent`
 // command. addFlags registers the flags of that process.
 func (a *app) serviceInstallCommand(kind, example string, p *processFlags, addFlags func(*cobra.Command)) *cobra.Command {
-	cmd := &cobra.Command{Use: kind, Short: "Install the " + kind + " of this host", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos service install " + example}
+	cmd := &cobra.Command{Use: kind, Short: "Install and start the llmos-" + kind + " systemd unit", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos service install " + example}
 	addFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if os.Geteuid() != 0 {

@@ -33,9 +33,9 @@ type connectionFlags struct {
 
 func (c *connectionFlags) addFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&c.clientDir, "client-dir", "", "`FOLDER` of your credentials (default ~/.config/llmos)")
-	flags.StringSliceVar(&c.servers, "server", nil, "ask these servers instead of those known, `HOST:PORT`,...")
-	flags.DurationVar(&c.timeout, "timeout", defaultCallTimeout, "how long (`TIME`) to try")
+	flags.StringVar(&c.clientDir, "client-dir", "", "`DIR` that contains your cluster credentials (default: ~/.config/llmos)")
+	flags.StringSliceVar(&c.servers, "server", nil, "connect to these comma-separated `HOST:PORT` server addresses instead of the addresses saved at login")
+	flags.DurationVar(&c.timeout, "timeout", defaultCallTimeout, "maximum `DURATION` to wait for the cluster to respond")
 	bindFlagToEnv(flags, "client-dir", "LLMOS_CLIENT_DIR")
 	bindFlagToEnv(flags, "server", "LLMOS_SERVER")
 }

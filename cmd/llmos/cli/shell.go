@@ -30,10 +30,15 @@ type shellFlags struct {
 func (a *app) shellCommand() *cobra.Command {
 	f := &shellFlags{}
 	cmd := &cobra.Command{
-		Use: "shell [-- COMMAND [ARGUMENT...]]", Short: "Get a shell on a node, with devices of its own",
-		Long: "Start a job that does nothing, and a shell beside it. The job holds the devices until the shell ends;\n" +
-			"one that nobody has used, and in which nothing has run, for --idle is ended. Closing the window or\n" +
-			"losing the connection leaves all of it running: llmos attach comes back.",
+		Use: "shell [-- COMMAND [ARGUMENT...]]", Short: "Start an interactive shell on a cluster node",
+		Long: `Start a job with the requested resources, and open an interactive shell in the job. If you pass a
+command after "--", llmos runs that command instead of a shell.
+
+The job keeps its GPUs until you exit the shell. llmos also stops the job after the --idle period
+passes with no user, CPU or GPU activity.
+
+If you close the window or lose the connection, the shell keeps running. Reconnect with
+"llmos attach".`,
 		Example: "  llmos shell --gpus 1\n  llmos shell --gpus 1 --memory 32Gi -- python\n  llmos shell --keep --gpus 1",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if dash := cmd.ArgsLenAtDash(); len(args) > 0 && dash != 0 {
@@ -46,8 +51,8 @@ func (a *app) shellCommand() *cobra.Command {
 	f.run.conn.addFlags(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	flags.DurationVar(&f.idle, "idle", defaultShellIdleTimeout, "end it when nobody has used it and nothing has run in it for `TIME`")
-	flags.BoolVar(&f.keep, "keep", false, "leave the job running when the shell ends")
+	flags.DurationVar(&f.idle, "idle", defaultShellIdleTimeout, "stop the shell's job after `DURATION` with no user, CPU or GPU activity")
+	flags.BoolVar(&f.keep, "keep", false, "keep the job running after the shell exits")
 	f.run.spec.addFlags(flags)
 	return cmd
 }

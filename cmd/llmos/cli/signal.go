@@ -19,16 +19,20 @@ import (
 func (a *app) signalCommand() *cobra.Command {
 	req, name := &pb.SignalJobRequest{}, ""
 	cmd := &cobra.Command{Use: "signal JOB[.RANK] SIGNAL", Short: "Send a signal to a running job", Args: requireArgCount(1, 2, "a job and a signal"),
-		Long: "Send a signal to the programs of a running job that handle it, in all its ranks or in one; the job\n" +
-			"goes on. A shell or a launcher in front of a training is passed by. Where no program handles it\n" +
-			"nothing is sent: it would end them.",
+		Long: `Send a Unix signal to a running job, for example to trigger a checkpoint. JOB signals all ranks, and
+JOB.RANK signals one rank.
+
+llmos sends the signal only to processes that have a handler for the signal, so the job keeps
+running. The signal reaches the training process even if a shell script or a launcher such as
+torchrun started the process. If no process handles the signal, llmos sends nothing unless you set
+--force.`,
 		Example: "  llmos signal train USR1\n  llmos signal train.0 --signal SIGUSR2"}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
-	cmd.Flags().StringVarP(&name, "signal", "s", "", "`SIGNAL`: a name, with or without SIG, or a number")
-	cmd.Flags().BoolVar(&req.Force, "force", false, "send it also where no program handles it")
+	cmd.Flags().StringVarP(&name, "signal", "s", "", "`SIGNAL` to send, as a name or number, such as USR1, SIGUSR1 or 10")
+	cmd.Flags().BoolVar(&req.Force, "force", false, "send the signal even if no process handles it, which can terminate the job")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		job, err := parseSignalArgs(req, name, args)
 		if err != nil {

@@ -37,26 +37,33 @@ func (a *app) simulateCommand() *cobra.Command {
 		names = append(names, fmt.Sprintf("  %-18s %s", p.Name, p.Description))
 	}
 	cmd := &cobra.Command{
-		Use: "simulate --nodes NODES --trace FILE", Short: "Replay a recorded workload on a cluster of your choice", Args: requireArgCount(0, 0, "no arguments"),
-		Long: "Replay a recorded workload in virtual time on a cluster that need not exist, and compare scheduling policies.\n" +
-			"The decisions are those of the real scheduler. Times are in seconds unless they say otherwise.\n\n" +
-			"A trace is a file of llmos history export, or one of the public traces openb, Philly or Pollux; its header\n" +
-			"says which. Nodes are a list as openb's (sn,cpu_milli,memory_mib,gpu,model) or a shape: nodes x devices x model.\n\n" +
-			"Policies:\n" + strings.Join(names, "\n"),
+		Use: "simulate --nodes NODES --trace FILE", Short: "Simulate scheduling policies on a recorded workload", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Replay a recorded workload on a simulated cluster to compare scheduling policies or cluster sizes.
+The simulation runs the real llmos scheduler in simulated time and needs no running cluster. Times
+are in seconds unless a unit is shown.
+
+--trace accepts the output of "llmos history export", or a public trace in the openb, Philly or
+Pollux format. llmos detects the format from the file's header.
+
+--nodes accepts a cluster size such as 64x8xH100-80GB (64 nodes with 8 H100-80GB GPUs each), or a
+CSV file with the columns sn,cpu_milli,memory_mib,gpu,model.
+
+Policies:
+` + strings.Join(names, "\n"),
 		Example: "  llmos simulate --nodes 64x8xH100-80GB --trace history.jsonl --policy fifo+easy,fair\n" +
 			"  llmos simulate --nodes nodes.csv --trace pods.csv --scale-nodes 1.2 --out plots",
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.runSimulation(cmd.Context(), &s) },
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&s.nodes, "nodes", "", "`FILE` with a list of nodes, or a shape such as 64x8xH100-80GB")
-	flags.StringVar(&s.trace, "trace", "", "`FILE` with the jobs; - reads standard input")
-	flags.StringSliceVar(&s.policies, "policy", []string{simulate.DefaultPolicy}, "`POLICIES` to compare, separated by commas")
-	flags.Float64Var(&s.scale, "scale-nodes", 1, "make the cluster so many times as large")
-	flags.StringVar(&s.out, "out", "", "`FOLDER` for the drawings, as SVG and PNG")
-	flags.IntVar(&s.maxJobs, "jobs", 0, "only the first `N` jobs (0: all)")
-	flags.Int64Var(&s.seed, "seed", 0, "order of jobs that are submitted at one time (0: as in the file)")
-	flags.DurationVar(&s.checkpoint, "checkpoint", simulate.DefaultCheckpointInterval, "work between two checkpoints; a stop loses what lies behind the last (negative: nothing)")
-	flags.DurationVar(&s.restart, "restart", simulate.DefaultRestartOverhead, "what a job that goes on spends before its first useful step (negative: nothing)")
+	flags.StringVar(&s.nodes, "nodes", "", "simulated `NODES`: a size such as 64x8xH100-80GB (nodes x GPUs per node x model), or a CSV file that lists the nodes")
+	flags.StringVar(&s.trace, "trace", "", "trace `FILE` with the jobs to replay, or - for standard input")
+	flags.StringSliceVar(&s.policies, "policy", []string{simulate.DefaultPolicy}, "comma-separated scheduling `POLICIES` to compare")
+	flags.Float64Var(&s.scale, "scale-nodes", 1, "multiply the number of simulated nodes by `FACTOR`, such as 1.2")
+	flags.StringVar(&s.out, "out", "", "save charts of the results as SVG and PNG files in `DIR`")
+	flags.IntVar(&s.maxJobs, "jobs", 0, "replay only the first `N` jobs of the trace (default: all jobs)")
+	flags.Int64Var(&s.seed, "seed", 0, "random `SEED` for shuffling jobs that have the same submit time (default: keep the order of the trace)")
+	flags.DurationVar(&s.checkpoint, "checkpoint", simulate.DefaultCheckpointInterval, "`DURATION` between the checkpoints of simulated jobs; with a negative value, preempted jobs lose no work")
+	flags.DurationVar(&s.restart, "restart", simulate.DefaultRestartOverhead, "`DURATION` that a simulated job needs to restart after preemption; a negative value means no delay")
 	s.format.addFlag(cmd)
 	return cmd
 }

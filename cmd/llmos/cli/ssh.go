@@ -19,10 +19,14 @@ import (
 func (a *app) sshConfigCommand() *cobra.Command {
 	var c connectionFlags
 	write := false
-	cmd := &cobra.Command{Use: "ssh-config [JOB[.RANK]...]", Short: "Let ssh, scp and editors into running jobs", Args: requireArgCount(0, -1, "jobs, or nothing"),
-		Long: "Print an entry for ~/.ssh/config by which ssh JOB" + taskattach.SSHHostSuffix + " is in a running job, as llmos exec is, and\n" +
-			"JOB.RANK" + taskattach.SSHHostSuffix + " in one of its ranks. scp, sftp, rsync and editors that work over ssh go the same way.\n" +
-			"Jobs that are named here need no " + taskattach.SSHHostSuffix + " behind them.",
+	cmd := &cobra.Command{Use: "ssh-config [JOB[.RANK]...]", Short: "Set up SSH access to running jobs", Args: requireArgCount(0, -1, "jobs, or nothing"),
+		Long: `Print an OpenSSH configuration that lets ssh, scp, sftp, rsync and remote editors connect to running
+jobs. Use --write to install the configuration.
+
+Connect to the host JOB` + taskattach.SSHHostSuffix + ` for rank 0, or to JOB.RANK` + taskattach.SSHHostSuffix + ` for another rank.
+SSH connections have the same permissions as "llmos exec".
+
+If you pass job names as arguments, you can also connect to those jobs without the ` + taskattach.SSHHostSuffix + ` suffix.`,
 		Example: "  llmos ssh-config --write\n  ssh train-1.llmos",
 		RunE: func(_ *cobra.Command, args []string) error {
 			self, err := os.Executable()
@@ -48,7 +52,7 @@ func (a *app) sshConfigCommand() *cobra.Command {
 			return err
 		}}
 	c.addFlags(cmd)
-	cmd.Flags().BoolVar(&write, "write", false, "write it to ~/.ssh/"+taskattach.SSHConfigFileName+", which ~/.ssh/config is made to include")
+	cmd.Flags().BoolVar(&write, "write", false, "write the configuration to ~/.ssh/"+taskattach.SSHConfigFileName+" and include that file from ~/.ssh/config")
 	return cmd
 }
 
@@ -56,7 +60,7 @@ func (a *app) sshConfigCommand() *cobra.Command {
 // ProxyCommand.
 func (a *app) sshProxyCommand() *cobra.Command {
 	var c connectionFlags
-	cmd := &cobra.Command{Use: "ssh-proxy HOST", Short: "Speak SSH for a running task", Hidden: true, Example: "  llmos ssh-proxy train-1.llmos", Args: requireArgCount(1, 1, "a host's name"),
+	cmd := &cobra.Command{Use: "ssh-proxy HOST", Short: "Connect an SSH client to a running task (used internally as ProxyCommand)", Hidden: true, Example: "  llmos ssh-proxy train-1.llmos", Args: requireArgCount(1, 1, "a host's name"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			job, number, ranked := strings.Cut(strings.TrimSuffix(args[0], taskattach.SSHHostSuffix), ".")
 			rank, err := strconv.ParseInt("0"+number, 10, 32)
@@ -82,7 +86,7 @@ func (a *app) sshProxyCommand() *cobra.Command {
 // sftpServerCommand returns the hidden `llmos sftp-server` command, which runs inside a task and
 // serves the task's files to scp and sftp.
 func (a *app) sftpServerCommand() *cobra.Command {
-	return &cobra.Command{Use: "sftp-server", Short: "Serve files over standard input and output", Hidden: true, Example: "  llmos sftp-server", Args: requireArgCount(0, 0, "no arguments"),
+	return &cobra.Command{Use: "sftp-server", Short: "Serve SFTP on standard input and output (used internally by scp and sftp)", Hidden: true, Example: "  llmos sftp-server", Args: requireArgCount(0, 0, "no arguments"),
 		RunE: func(*cobra.Command, []string) error {
 			return taskattach.ServeSFTP(a.in, a.out)
 		}}

@@ -18,8 +18,10 @@ func (a *app) statusCommand() *cobra.Command {
 	var f outputFormat
 	var local, events bool
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show the servers and the cluster's sums", Args: requireArgCount(0, 0, "no arguments"),
-		Long:    "Show who leads, every server, and how many nodes, devices and jobs there are.\nExits with 1 when an invariant of the state does not hold.",
+		Use: "status", Short: "Show the cluster's health and servers", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Show the cluster's leader, the state of each server, and the number of nodes, GPUs and jobs.
+
+The exit code is 1 if the cluster state fails an internal consistency check.`,
 		Example: "  llmos status\n  llmos status --local --server 10.0.0.2:7300",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
@@ -43,8 +45,8 @@ func (a *app) statusCommand() *cobra.Command {
 	}
 	c.addFlags(cmd)
 	f.addFlag(cmd)
-	cmd.Flags().BoolVar(&local, "local", false, "of the asked server, without asking the leader")
-	cmd.Flags().BoolVar(&events, "events", false, "also the cluster's newest events, such as keys, queues and reservations that were changed")
+	cmd.Flags().BoolVar(&local, "local", false, "show the contacted server's own view of the cluster, which works without a leader")
+	cmd.Flags().BoolVar(&events, "events", false, "also show recent cluster events, such as changes to API keys, queues and reservations")
 	return cmd
 }
 

@@ -15,14 +15,17 @@ func (a *app) stopCommand() *cobra.Command {
 	var reason string
 	var orphans bool
 	cmd := &cobra.Command{
-		Use: "stop JOB...", Short: "Stop jobs", Args: func(cmd *cobra.Command, args []string) error {
+		Use: "stop JOB...", Short: "Stop jobs or services", Args: func(cmd *cobra.Command, args []string) error {
 			if orphans {
 				return requireArgCount(0, 0, "no jobs with --stray")(cmd, args)
 			}
 			return requireArgCount(1, -1, "the IDs or names of one or more jobs")(cmd, args)
 		},
-		Long: "Stop jobs: a waiting one is cancelled, a running one's tasks get their stop signal and, after their grace, SIGKILL.\n" +
-			"Stopping a job that has ended changes nothing.",
+		Long: `Stop jobs or services. A pending job is cancelled. The tasks of a running job receive their stop
+signal (SIGTERM by default). Tasks that are still running after the grace period (10s by default)
+receive SIGKILL.
+
+Stopping a finished job has no effect.`,
 		Example: "  llmos stop train-1\n  llmos stop first second --reason 'wrong data'",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if f.json && len(args) > 1 {
@@ -47,8 +50,8 @@ func (a *app) stopCommand() *cobra.Command {
 	}
 	c.addFlags(cmd)
 	f.addFlag(cmd)
-	cmd.Flags().StringVar(&reason, "reason", "", "`TEXT` for those who ask later")
-	cmd.Flags().BoolVar(&orphans, "stray", false, "stop the tasks that a restored cluster does not know")
+	cmd.Flags().StringVar(&reason, "reason", "", "`TEXT` to record as the reason for stopping the job")
+	cmd.Flags().BoolVar(&orphans, "stray", false, "after a restore from backup, stop the running tasks that are not in the backup")
 	return cmd
 }
 

@@ -18,18 +18,24 @@ import (
 // This file implements `llmos test`. The node's agent runs the hardware tests, and the CLI prints
 // the results.
 
-const nodeTestLong = `Have a node test itself, for a minute at most: products with known results on each processor and
-GPU, patterns in their memory, and the link to a neighbour. A node that computes wrongly takes no new
-work until llmos repair; one that is far too slow, until a test passes.
+const nodeTestLong = `Run hardware tests on a node. The tests take at most one minute and cover:
+  - matrix multiplications with known results on each CPU and NVIDIA GPU
+  - pattern tests of system memory and GPU memory
+  - the network bandwidth from a neighboring node
 
-Tasks that run there are left alone, with their GPUs, and speeds are judged only when none runs. New
-tasks wait for the test. A node does the same by itself after a failure that nothing explains.`
+A node that computes a wrong result accepts no new tasks until you run "llmos repair". A node that
+is much too slow accepts no new tasks until a later test passes.
+
+The tests do not interrupt running tasks, and skip the GPUs that tasks are using. Speed is evaluated
+only on an idle node. New tasks wait until the tests finish.
+
+llmos also tests a node automatically after an unexplained task crash.`
 
 const nodeTestTimeout = 90 * time.Second
 
 // testCommand returns the `llmos test` command.
 func (a *app) testCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "test NODE", Short: "Test a node's processors, memory, link and GPUs", Args: requireArgCount(1, 1, "one node"), Long: nodeTestLong,
+	cmd := &cobra.Command{Use: "test NODE", Short: "Run hardware tests on a node", Args: requireArgCount(1, 1, "one node"), Long: nodeTestLong,
 		Example: "  llmos test gpu-17\n  llmos test -o json gpu-17"}
 	var c connectionFlags
 	var output outputFormat

@@ -67,28 +67,33 @@ func (o *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 
 // tokenCommand returns the `llmos token` command.
 func (a *app) tokenCommand() *cobra.Command {
-	return newParentCommand("token", "Make join tokens", a.tokenCreateCommand())
+	return newParentCommand("token", "Create join tokens for servers, agents and users", a.tokenCreateCommand())
 }
 
 func (a *app) tokenCreateCommand() *cobra.Command {
 	o := &tokenFlags{}
 	cmd := &cobra.Command{
-		Use: "create", Short: "Make a token that admits one member, once, or a program", Args: requireArgCount(0, 0, "no arguments"),
-		Long: "Make a join token. It admits one server, agent or user, once, and names the authority that the\n" +
-			"newcomer must meet. The token goes to standard output, how to use it to standard error.\n\n" +
-			"With --for it is for a person or a program of that name, who gets a role with it. It serves one\n" +
-			"llmos login, or as LLMOS_TOKEN in the environment of a program until it expires.",
+		Use: "create", Short: "Create a join token for a server, agent or user", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Create a join token. A join token lets one server, agent or user join the cluster once. The token
+also identifies the cluster's certificate authority (CA), so the new member can verify the cluster.
+The command prints the token to standard output and usage instructions to standard error.
+
+With --for, the token belongs to a named user or service account, and --role sets that account's
+RBAC role. A user passes the token to "llmos login" once. A script can instead set the token in the
+environment variable LLMOS_TOKEN, and reuse the token until it expires.
+
+To create an API key for the model gateway, see "llmos key create".`,
 		Example: "  llmos token create --role agent\n  llmos token create --for bob --role member --queue vision\n  llmos token create --for ci --role member --queue vision --ttl 90d\n  TOKEN=$(llmos token create --role server --quiet)",
 	}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
-	cmd.Flags().StringVar(&o.role, "role", "agent", "`ROLE` of the newcomer: server, agent or user; with --for viewer, member, operator, admin or gateway")
-	cmd.Flags().StringVar(&o.name, "for", "", "`NAME` of the person or the program that it admits")
-	cmd.Flags().StringVar(&o.queue, "queue", "", "`QUEUE` at which they hold the role, or / for all")
-	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "how long (`TIME`) the token can be used, such as 90d")
-	cmd.Flags().BoolVarP(&o.quiet, "quiet", "q", false, "the token alone")
+	cmd.Flags().StringVar(&o.role, "role", "agent", "`ROLE` that the token grants: server, agent or user; with --for, one of viewer, member, operator, admin or gateway")
+	cmd.Flags().StringVar(&o.name, "for", "", "create the token for the user or service account `NAME`")
+	cmd.Flags().StringVar(&o.queue, "queue", "", "with --for, the `QUEUE` in which the role applies, or / for all queues")
+	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "`DURATION` after which the token expires, at most 30d (366d with --for)")
+	cmd.Flags().BoolVarP(&o.quiet, "quiet", "q", false, "print only the token")
 	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions([]string{"server", "agent", "user", "viewer", "member", "operator", "admin", "gateway"}, cobra.ShellCompDirectiveNoFileComp))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if o.name != "" && !cmd.Flags().Changed("role") {

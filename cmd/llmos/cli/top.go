@@ -22,10 +22,17 @@ type topFlags struct {
 func (a *app) topCommand() *cobra.Command {
 	o := &topFlags{}
 	cmd := &cobra.Command{
-		Use: "top", Short: "Watch what jobs and nodes use", Args: requireArgCount(0, 0, "no arguments"),
-		Long: "Watch the cluster: what its nodes and jobs really use of CPU, memory and devices, how far jobs are,\n" +
-			"and which ranks make no progress. Keys: up and down choose a job, enter shows its ranks, s sorts, q ends.\n" +
-			"Where there is no terminal, or with --once, it prints one look and ends.",
+		Use: "top", Short: "Show live resource usage of jobs and nodes", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Show a live dashboard of the CPU, memory and GPU usage of nodes and jobs. The dashboard also shows
+each job's progress and any stalled ranks.
+
+Keys:
+  Up, Down  Select a job.
+  Enter     Show the ranks of the selected job.
+  s         Change the sort order.
+  q         Quit.
+
+With --once, or if the output is not a terminal, the command prints one snapshot and exits.`,
 		Example: "  llmos top\n  llmos top --once",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := a.openSession(cmd.Context(), &o.conn)
@@ -37,8 +44,8 @@ func (a *app) topCommand() *cobra.Command {
 		},
 	}
 	o.conn.addFlags(cmd)
-	cmd.Flags().BoolVar(&o.once, "once", false, "print one look and end")
-	cmd.Flags().DurationVar(&o.interval, "every", defaultTopInterval, "look again after `TIME`")
+	cmd.Flags().BoolVar(&o.once, "once", false, "print one snapshot and exit")
+	cmd.Flags().DurationVar(&o.interval, "every", defaultTopInterval, "refresh the display every `DURATION`")
 	return cmd
 }
 

@@ -16,10 +16,14 @@ func (a *app) transfersCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "transfers", Short: "List what nodes fetch from each other", Args: requireArgCount(0, 0, "no arguments"),
-		Long: "List the checkpoints and other content on their way between nodes: how far they are, how fast, what\n" +
-			"part of their size travels, from which nodes, and why they are encoded as they are. Transfers in the\n" +
-			"background yield to those that a task waits for.",
+		Use: "transfers", Short: "List active data transfers between nodes", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `List the checkpoints and artifacts that nodes are currently copying from each other. Each row shows
+a transfer's source and destination nodes, progress and speed.
+
+The WIRE column shows the bytes sent over the network as a percentage of the original size. The WHY
+column explains the choice of compression.
+
+Transfers that a task is waiting for take priority over background transfers.`,
 		Example: "  llmos transfers",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {

@@ -28,10 +28,15 @@ type updateFlags struct {
 // updateCommand returns the `llmos update` command.
 func (a *app) updateCommand() *cobra.Command {
 	t := &updateFlags{}
-	cmd := &cobra.Command{Use: "update JOB...", Short: "Change jobs that were submitted", Args: requireArgCount(1, -1, "one or more jobs"),
-		Long: "Change jobs that were submitted: all that are named, or none. They keep their place in the queue and their work.\n" +
-			"An array stands for its copies that have not ended. Who submitted a job can do it, and who operates its queue.\n" +
-			"Of a job that runs, its priority, its time limit and its deadline can be changed. llmos serve changes services.",
+	cmd := &cobra.Command{Use: "update JOB...", Short: "Change the priority, queue or limits of submitted jobs", Args: requireArgCount(1, -1, "one or more jobs"),
+		Long: `Change the scheduling settings of submitted jobs. The jobs keep their queue position and their
+progress. If any of the named jobs cannot be changed, no job changes.
+
+For a running job, you can change only the priority, the time limit and the deadline. For a job
+array, the change applies to all unfinished jobs of the array. To update a service, use
+"llmos serve".
+
+You must be the job's owner or an operator of the job's queue.`,
 		Example: "  llmos update train --priority high\n  llmos update sweep eval --queue vision --time-limit 2h --dry-run\n" +
 			"  llmos update train --hold\n  llmos update train --release --first"}
 	var c connectionFlags
@@ -40,15 +45,15 @@ func (a *app) updateCommand() *cobra.Command {
 	output.addFlag(cmd)
 	f := cmd.Flags()
 	f.SortFlags = false
-	f.StringVar(&t.priority, "priority", "", "`PRIORITY`: low, normal, high, urgent, or 0 to 100")
-	f.StringVar(&t.queue, "queue", "", "wait in `QUEUE` instead")
-	f.StringVar(&t.timeLimit, "time-limit", "", "stop it after `TIME`, such as 2h, counted from its start; none for no limit")
-	f.StringVar(&t.deadline, "deadline", "", "`TIME` by which it should be done, such as 2026-12-01T08:00; none for no deadline")
-	f.StringArrayVar(&t.after, "after", nil, "wait for `JOB` instead of those that it waited for, as in llmos run; may be repeated; none to wait for nobody")
-	f.BoolVar(&t.hold, "hold", false, "let it wait until it is released")
-	f.BoolVar(&t.release, "release", false, "let a held job start when its turn comes")
-	f.BoolVar(&t.first, "first", false, "put it before your other jobs of its queue and priority")
-	f.BoolVar(&t.dryRun, "dry-run", false, "say what would come of it, and change nothing")
+	f.StringVar(&t.priority, "priority", "", "new scheduling `PRIORITY`: low, normal, high, urgent, or a number from 0 to 100")
+	f.StringVar(&t.queue, "queue", "", "move a pending job to `QUEUE`")
+	f.StringVar(&t.timeLimit, "time-limit", "", "new time limit as a `DURATION` from the job's start, such as 2h, or none to remove the limit")
+	f.StringVar(&t.deadline, "deadline", "", "new `TIME` by which the job should finish, such as 2026-12-01T08:00, or none to remove the deadline")
+	f.StringArrayVar(&t.after, "after", nil, "replace the job's dependencies with `JOB`, or none to remove all dependencies (repeatable; same format as in \"llmos run --after\")")
+	f.BoolVar(&t.hold, "hold", false, "hold a pending job, so that the job does not start until you use --release")
+	f.BoolVar(&t.release, "release", false, "release a held job, so that the scheduler can start the job")
+	f.BoolVar(&t.first, "first", false, "move the job ahead of your other pending jobs that have the same queue and priority")
+	f.BoolVar(&t.dryRun, "dry-run", false, "print the effects of the update without applying it")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		change, err := t.buildJobChange(cmd.Flags().Changed, a.location)
 		if err != nil {

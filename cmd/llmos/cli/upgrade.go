@@ -12,15 +12,24 @@ import (
 	"llmos/server/jobspec"
 )
 
-const upgradeLong = `Show how far the upgrade of the servers is.
+const upgradeLong = `Show the progress of a rolling upgrade of the cluster.
 
-Servers are upgraded one after the other, then the agents; nothing stops meanwhile. Until the upgrade is
-finished, what came with the new version is refused, and each server can go back to the old program. It
-is finished 24 hours after the last server was upgraded, or at once by llmos upgrade finish.`
+To upgrade, install the new llmos binary and restart the servers one at a time. Then upgrade the
+agents in the same way. Jobs keep running during the upgrade.
+
+Until the upgrade is finalized, new features are disabled and you can roll back any server to the
+previous binary. llmos finalizes the upgrade 24 hours after the last server was upgraded. To
+finalize the upgrade immediately, run "llmos upgrade finish".`
+
+const upgradeFinishLong = `Finalize the upgrade and enable the features of the new version. All servers must already run the
+new binary. After you finalize the upgrade, you cannot roll back a server to the previous binary.`
+
+const upgradeHoldLong = `Prevent llmos from finalizing the upgrade automatically after 24 hours. You can roll back servers to
+the previous binary until you run "llmos upgrade finish".`
 
 // upgradeCommand returns the `llmos upgrade` command and the subcommands finish and hold.
 func (a *app) upgradeCommand() *cobra.Command {
-	cmd := a.newUpgradeSubcommand("upgrade", "Show how far an upgrade is, finish or hold it", upgradeLong, "  llmos upgrade\n  llmos upgrade finish", func(ctx context.Context, s *session) (*pb.Upgrade, error) {
+	cmd := a.newUpgradeSubcommand("upgrade", "Show, finalize or hold a rolling upgrade", upgradeLong, "  llmos upgrade\n  llmos upgrade finish", func(ctx context.Context, s *session) (*pb.Upgrade, error) {
 		status, err := s.GetStatus(ctx, &pb.GetStatusRequest{})
 		if err == nil && status.Upgrade == nil {
 			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the leading server %s runs llmos %s, which knows nothing of this upgrade", status.LeaderId, status.Version).
@@ -28,16 +37,16 @@ func (a *app) upgradeCommand() *cobra.Command {
 		}
 		return status.GetUpgrade(), err
 	})
-	finish := a.newUpgradeSubcommand("finish", "Make use of the new version now: no server can go back to the old program",
-		"", "  llmos upgrade finish", func(ctx context.Context, s *session) (*pb.Upgrade, error) {
+	finish := a.newUpgradeSubcommand("finish", "Finalize the upgrade now and enable new features",
+		upgradeFinishLong, "  llmos upgrade finish", func(ctx context.Context, s *session) (*pb.Upgrade, error) {
 			return s.FinishUpgrade(ctx, &pb.FinishUpgradeRequest{})
 		})
 	var release bool
-	hold := a.newUpgradeSubcommand("hold", "Keep the way back to the old program until you finish the upgrade yourself",
-		"", "  llmos upgrade hold\n  llmos upgrade hold --release", func(ctx context.Context, s *session) (*pb.Upgrade, error) {
+	hold := a.newUpgradeSubcommand("hold", "Prevent the upgrade from being finalized automatically",
+		upgradeHoldLong, "  llmos upgrade hold\n  llmos upgrade hold --release", func(ctx context.Context, s *session) (*pb.Upgrade, error) {
 			return s.HoldUpgrade(ctx, &pb.HoldUpgradeRequest{Release: release})
 		})
-	hold.Flags().BoolVar(&release, "release", false, "let the upgrade finish by itself again")
+	hold.Flags().BoolVar(&release, "release", false, "remove the hold, so that llmos finalizes the upgrade automatically")
 	cmd.AddCommand(finish, hold)
 	return cmd
 }

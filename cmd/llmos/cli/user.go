@@ -15,11 +15,11 @@ import (
 
 // userCommand returns the `llmos user` command.
 func (a *app) userCommand() *cobra.Command {
-	return newParentCommand("user", "List people, give them roles, shut them out", a.userListCommand(), a.userRoleCommand(), a.userRevokeCommand(), a.userAddCommand())
+	return newParentCommand("user", "Manage users and their roles", a.userListCommand(), a.userRoleCommand(), a.userRevokeCommand(), a.userAddCommand())
 }
 
 func (a *app) userListCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "ls", Short: "List people and programs with their roles", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos user ls"}
+	cmd := &cobra.Command{Use: "ls", Short: "List users and service accounts with their roles", Args: requireArgCount(0, 0, "no arguments"), Example: "  llmos user ls"}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)
@@ -78,28 +78,31 @@ func formatUserRoles(v *pb.PersonView) string {
 	return strings.Join(out, ", ")
 }
 
-const userRoleLong = `Give somebody a role at a queue, and so at all queues below it, in place of the one that they hold there.
+const userRoleLong = `Set a user's role in a queue. The role also applies to the queue's child queues, and replaces the
+user's previous role in that queue. NAME is a user name from "llmos user ls", or a user ID.
 
-  viewer    sees jobs, logs, reasons and usage
-  member    also submits, and does everything to their own jobs
-  operator  does it to everybody's, changes queues below, and admits members and viewers; at / also nodes
-  admin     for the whole cluster: people, servers, backups, versions
-  gateway   for the whole cluster: a program that routes requests to services
-  none      takes the role away
+Roles:
+  viewer    Can view jobs, logs, pending reasons and usage.
+  member    Has viewer permissions, and can submit jobs and manage their own jobs.
+  operator  Has member permissions, and can manage all jobs, change child queues, and add members and viewers.
+            An operator of the root queue (/) can also manage nodes.
+  admin     Can manage the whole cluster, including users, servers, backups and upgrades.
+  gateway   Can route requests to services. Use this role for "llmos gateway".
+  none      Removes the user's role in the queue.
 
-NAME is a name of llmos user ls, or the ID that stands in jobs.`
+The admin and gateway roles always apply to the whole cluster.`
 
 func (a *app) userRoleCommand() *cobra.Command {
 	var queue, name string
 	var giveUp bool
-	cmd := &cobra.Command{Use: "role NAME [ROLE]", Short: "Give somebody a role, or another name", Long: userRoleLong, Args: requireArgCount(1, 2, "a name and a role"),
+	cmd := &cobra.Command{Use: "role NAME [ROLE]", Short: "Set a user's role, or rename a user", Long: userRoleLong, Args: requireArgCount(1, 2, "a name and a role"),
 		Example: "  llmos user role bob member --queue vision\n  llmos user role bob none --queue vision\n  llmos user role u-1f0c9a7be2d4 admin --name ann"}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
-	cmd.Flags().StringVar(&queue, "queue", "", "where: a `QUEUE`, or / for all")
-	cmd.Flags().StringVar(&name, "name", "", "call them `NAME` from now on")
+	cmd.Flags().StringVar(&queue, "queue", "", "`QUEUE` in which the role applies, or / for all queues")
+	cmd.Flags().StringVar(&name, "name", "", "rename the user to `NAME`")
 	addGiveUpAdminFlag(cmd, &giveUp)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		change := &pb.SetRole{Person: args[0], Name: name, Queue: queue}
@@ -126,20 +129,21 @@ func (a *app) userRoleCommand() *cobra.Command {
 }
 
 func addGiveUpAdminFlag(cmd *cobra.Command, giveUp *bool) {
-	cmd.Flags().BoolVar(giveUp, "give-up-admin", false, "do it also when you are no administrator afterwards")
+	cmd.Flags().BoolVar(giveUp, "give-up-admin", false, "apply the change even if it removes your own admin role")
 }
 
 func (a *app) userRevokeCommand() *cobra.Command {
 	var stop bool
-	cmd := &cobra.Command{Use: "revoke NAME", Short: "Shut somebody out at once", Args: requireArgCount(1, 1, "one name"),
-		Long: "Shut a person or a program out at once, with every certificate and token of theirs. What they have open, such as\n" +
-			"a shell or a log, ends within a second. Their jobs run on unless --stop-jobs is given.",
+	cmd := &cobra.Command{Use: "revoke NAME", Short: "Revoke a user's access immediately", Args: requireArgCount(1, 1, "one name"),
+		Long: `Revoke all certificates and tokens of a user or service account. The user's open shells, port
+forwards and log streams close within one second. The user's jobs keep running unless you set
+--stop-jobs.`,
 		Example: "  llmos user revoke bob\n  llmos user revoke ci --stop-jobs"}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
-	cmd.Flags().BoolVar(&stop, "stop-jobs", false, "stop their jobs too")
+	cmd.Flags().BoolVar(&stop, "stop-jobs", false, "also stop the user's jobs")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 			resp, err := pb.NewAccessServiceClient(s).RevokeAccess(ctx, &pb.RevokeAccessRequest{Person: args[0], StopJobs: stop})
@@ -163,20 +167,22 @@ func (a *app) userRevokeCommand() *cobra.Command {
 // userAddCommand returns the `llmos user add` command.
 func (a *app) userAddCommand() *cobra.Command {
 	o, dir := &tokenFlags{}, ""
-	cmd := &cobra.Command{Use: "add NAME", Short: "Admit a person with a role", Args: requireArgCount(1, 1, "one name"),
-		Long: "Admit a person with a role, and print the token with which they log in.\n\n" +
-			"When no administrator is left, --as-server makes one: it speaks with the certificate of a server on\n" +
-			"this host, which may do everything. It takes the right to read that server's data folder.",
+	cmd := &cobra.Command{Use: "add NAME", Short: "Add a user and print a login token", Args: requireArgCount(1, 1, "one name"),
+		Long: `Add a user with a role, and print the token that the user passes to "llmos login".
+
+If the cluster has no administrator left, run this command on a server host with --as-server and
+--server. The command then authenticates with the server's certificate, which has all permissions.
+You need read access to the server's data directory.`,
 		Example: "  llmos user add bob --role member --queue vision\n  sudo llmos user add ann --role admin --as-server /var/lib/llmos/server --server 10.0.0.1:7300"}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
-	cmd.Flags().StringVar(&o.role, "role", "", "their `ROLE`: viewer, member, operator, admin or gateway")
-	cmd.Flags().StringVar(&o.queue, "queue", "", "`QUEUE` at which they hold it, or / for all")
-	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "how long (`TIME`) the token can be used")
-	cmd.Flags().BoolVarP(&o.quiet, "quiet", "q", false, "the token alone")
-	cmd.Flags().StringVar(&dir, "as-server", "", "ask as the server whose data `FOLDER` this is")
+	cmd.Flags().StringVar(&o.role, "role", "", "`ROLE` to grant: viewer, member, operator, admin or gateway")
+	cmd.Flags().StringVar(&o.queue, "queue", "", "`QUEUE` in which the role applies, or / for all queues")
+	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "`DURATION` after which the login token expires, at most 366d")
+	cmd.Flags().BoolVarP(&o.quiet, "quiet", "q", false, "print only the token")
+	cmd.Flags().StringVar(&dir, "as-server", "", "authenticate with the certificate in a server's data `DIR`, to recover lost administrator access")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		o.name = args[0]
 		if dir != "" {

@@ -42,7 +42,7 @@ func readBuildInfo(version string) buildInfo {
 func (a *app) versionCommand() *cobra.Command {
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "version", Short: "Print what this program is", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "version", Short: "Print the llmos version", Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos version\n  llmos version -o json",
 		RunE: func(*cobra.Command, []string) error {
 			b := readBuildInfo(version)

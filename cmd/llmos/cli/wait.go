@@ -11,11 +11,15 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-const waitLong = `Stay until jobs have ended; an array has with its last copy. A service is waited for until it is ready.
-Ctrl-C leaves them running. -o json prints how each ended.
+const waitLong = `Wait for jobs to finish. For a job array, the command waits for all jobs of the array. For a
+service, the command waits until the service is ready. Ctrl-C stops waiting but leaves the jobs
+running.
 
-The exit code is 0 when all have succeeded, and else that of the first that failed; with --any it is that of the
-first that ended. It is 124 when --timeout has passed before.`
+The exit code is 0 if all jobs succeeded. If a job failed, the command exits with the exit code of
+the first job that failed. With --any, the command exits with the exit code of the first job that
+finished. If --timeout expires, the exit code is 124.
+
+Use -o json to print the final state of each job.`
 
 // waitCommand returns the `llmos wait` command, which does for existing jobs what `run --wait` does
 // for new jobs.
@@ -24,7 +28,7 @@ func (a *app) waitCommand() *cobra.Command {
 	var f outputFormat
 	var first bool
 	cmd := &cobra.Command{
-		Use: "wait JOB...", Short: "Stay until jobs have ended", Args: requireArgCount(1, -1, "the IDs or names of jobs"), Long: waitLong,
+		Use: "wait JOB...", Short: "Wait for jobs to finish", Args: requireArgCount(1, -1, "the IDs or names of jobs"), Long: waitLong,
 		Example: "  llmos wait train-1\n  llmos wait prepare train evaluate\n  llmos wait --any --timeout 1h train-1 train-2",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.openSession(cmd.Context(), &c)
@@ -59,8 +63,8 @@ func (a *app) waitCommand() *cobra.Command {
 	}
 	c.addFlags(cmd)
 	f.addFlag(cmd)
-	cmd.Flags().BoolVar(&first, "any", false, "until the first of them has ended")
-	cmd.Flags().Lookup("timeout").Usage = "give up after `TIME` with exit code 124"
+	cmd.Flags().BoolVar(&first, "any", false, "stop waiting as soon as any one of the jobs finishes")
+	cmd.Flags().Lookup("timeout").Usage = "stop waiting after `DURATION` and exit with code 124; by default, wait indefinitely"
 	cmd.Flags().Lookup("timeout").DefValue = "0s"
 	return cmd
 }

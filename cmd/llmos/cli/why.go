@@ -18,9 +18,11 @@ func (a *app) whyCommand() *cobra.Command {
 	var f outputFormat
 	var verbose bool
 	cmd := &cobra.Command{
-		Use: "why JOB", Short: "Say why a job waits, runs or ended", Args: requireArgCount(1, 1, "the ID or name of one job"),
-		Long: "Say why a job is in its state: of a waiting one the dominant reason, with what it would start now, when\n" +
-			"it is expected to start and what would change that. -v adds every reason and what happened to it.",
+		Use: "why JOB", Short: "Explain why a job is pending, running or finished", Args: requireArgCount(1, 1, "the ID or name of one job"),
+		Long: `Explain why a job is in its current state.
+
+For a pending job, the command shows the main reason, the expected start time, and the changes that
+would let the job start sooner. Use -v to show all reasons and the job's recent events.`,
 		Example: "  llmos why train-1\n  llmos why -v train-1",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
@@ -34,7 +36,7 @@ func (a *app) whyCommand() *cobra.Command {
 	}
 	c.addFlags(cmd)
 	f.addFlag(cmd)
-	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "every reason, and what happened")
+	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "show all reasons and the job's recent events")
 	return cmd
 }
 

@@ -10,23 +10,28 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-const xidLong = `Show what agents do about the errors (XID) that NVIDIA's driver reports of a GPU.
+const xidLong = `Show the action that agents take for each Xid error, which is a GPU error that the NVIDIA driver
+reports.
 
-  ignore        the task's own affair: nothing is done
-  stop task     the task's own doing: it is stopped and has failed, unless several share the device
-  restart task  the tasks on the device are stopped and start again, without losing a retry
-  drain device  the device takes no new work; the tasks on it run on
-  needs reset   both: the tasks are stopped, and the device takes no new work until it is reset
-  drain node    that, and the whole node takes no new work; its other tasks run on
+Actions:
+  ignore        Take no action, because the error concerns only the application.
+  stop task     Stop the task and mark the task as failed, unless several tasks share the GPU.
+  restart task  Restart the tasks on the GPU. The restart does not count toward the retry limit.
+  drain device  Schedule no new tasks on the GPU. Running tasks continue.
+  needs reset   Stop the tasks on the GPU, and schedule no new tasks on the GPU until it is reset.
+  drain node    Stop the tasks on the GPU, and schedule no new tasks on the node. Tasks on other GPUs continue.
 
-What is drained takes work again after llmos repair or a restart of the host. An agent does otherwise with
---xid-actions: a file with a line such as "79: needs reset" for each code, or "unknown: ignore" for the rest.`
+A drained GPU or node returns to service after "llmos repair" or a reboot of the host.
+
+To override the actions, start the agent with --xid-actions FILE. Each line of the file sets the
+action for one code, such as "79: needs reset". The line "unknown: ignore" sets the action for all
+unlisted codes.`
 
 func (a *app) xidCommand() *cobra.Command {
 	var actions string
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "xid [CODE]", Short: "Show what is done about errors of GPUs", Long: xidLong, Args: requireArgCount(0, 1, "one code, or nothing"),
+		Use: "xid [CODE]", Short: "Show how agents respond to NVIDIA Xid errors", Long: xidLong, Args: requireArgCount(0, 1, "one code, or nothing"),
 		Example: "  llmos xid\n  llmos xid 79\n  llmos xid --xid-actions /etc/llmos/xid.yaml",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			t, err := xid.ParseOverrides(cmd.Context(), actions)
@@ -49,7 +54,7 @@ func (a *app) xidCommand() *cobra.Command {
 		},
 	}
 	f.addFlag(cmd)
-	cmd.Flags().StringVar(&actions, "xid-actions", "", "the agents' `FILE` of actions, or 79=drain node,31=ignore")
+	cmd.Flags().StringVar(&actions, "xid-actions", "", "show the actions after applying override `RULES`: a file, or a list such as '79=drain node,31=ignore'")
 	return cmd
 }
 
