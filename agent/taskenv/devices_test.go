@@ -38,7 +38,8 @@ func TestNumbersOfDevices(t *testing.T) {
 		{"intel-1", levelZeroMaskEnvVar, nil, "0"},
 		{"GPU-1", cudaVisibleEnvVar, func(_ *Site, a *pb.Assignment) { a.Role.Env = map[string]string{cudaOrderEnvVar: "FASTEST_FIRST"} }, "GPU-1"},
 		{"GPU-1", cudaVisibleEnvVar, func(s *Site, a *pb.Assignment) {
-			s.MPSPipeDir = func() string { return "/mps" }
+			dir := control(t)
+			s.MPSPipeDir = func() string { return dir }
 			a.Allocation.Devices[0].ShareMilli = 500
 		}, "GPU-1"},
 	} {

@@ -1,7 +1,6 @@
 package taskenv
 
 import (
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -108,9 +107,9 @@ func (s Site) DetachProcessDir(id string) string {
 // and returns a spec with the per-attempt environment variables. It does not write to directories
 // that the processes own, because they may have placed symlinks there.
 func (s Site) PrepareInherited(a *pb.Assignment, localWorld int) (exec.Spec, error) {
-	key := filepath.Join(s.TaskDir(a.GetTask().GetId()), attemptKeyFile)
-	if err := errors.Join(os.RemoveAll(key), os.WriteFile(key, []byte(hex.EncodeToString(a.GetAttemptKey())), 0o400)); err != nil {
-		return exec.Spec{}, fmt.Errorf("write the attempt's key: %w", err)
+	key, err := s.writeAttemptKey(a)
+	if err != nil {
+		return exec.Spec{}, err
 	}
 	env := slices.DeleteFunc(s.buildEnv(a, localWorld), func(v string) bool { return !isPerAttemptEnvVar(v) })
 	return exec.Spec{Env: env, OwnedPaths: []string{key}}, nil

@@ -56,6 +56,20 @@ func ExpandEnvReferences(spec *exec.Spec) {
 	}
 }
 
+// writeAttemptKey writes the attempt key to a read-only file in the task directory and returns the
+// file's path. It removes an existing file first, because only root can overwrite a read-only file.
+func (s Site) writeAttemptKey(a *pb.Assignment) (string, error) {
+	path := filepath.Join(s.TaskDir(a.GetTask().GetId()), attemptKeyFile)
+	err := os.RemoveAll(path)
+	if err == nil {
+		err = os.WriteFile(path, []byte(hex.EncodeToString(a.GetAttemptKey())), 0o400)
+	}
+	if err != nil {
+		return "", fmt.Errorf("write the attempt's key: %w", err)
+	}
+	return path, nil
+}
+
 // Prepare creates the task directory, the attempt key file and the job's shared directory, and
 // returns the spec for the shim.
 func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
@@ -67,9 +81,9 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 	if err := s.MakeTaskDir(a.GetTask().GetId()); err != nil {
 		return exec.Spec{}, err
 	}
-	key := filepath.Join(dir, attemptKeyFile)
-	if err := os.WriteFile(key, []byte(hex.EncodeToString(a.GetAttemptKey())), 0o400); err != nil {
-		return exec.Spec{}, fmt.Errorf("write the attempt's key: %w", err)
+	key, err := s.writeAttemptKey(a)
+	if err != nil {
+		return exec.Spec{}, err
 	}
 	s.ensureShortLink(dir)
 	s.attachCache(a)

@@ -185,6 +185,7 @@ func TestLack(t *testing.T) {
 	if h.ran != nil {
 		t.Errorf("one who is not root has run %v", h.ran)
 	}
+	needsMknod(t)
 	p.isRoot = true
 	want("the module nvidia-uvm, without which CUDA does not start, is not loaded: " + modprobeHint + " (there is neither nvidia-modprobe nor modprobe)")
 }
