@@ -23,17 +23,17 @@ const DefaultPolicy = "fair"
 // Policies returns the policies that can be simulated, simplest first.
 func Policies() []Policy {
 	return []Policy{
-		{"fifo", "by submit time; none passes a blocked job", &pb.SchedulerConfig{Order: "fifo", Backfill: "none", NoPreempt: true},
+		{"fifo", "Start jobs in submission order, without backfill.", &pb.SchedulerConfig{Order: "fifo", Backfill: "none", NoPreempt: true},
 			scheduler.Policy{Order: scheduler.OrderFIFO, Backfill: scheduler.BackfillNone, NoPreempt: true}},
-		{"fifo+easy", "by submit time; others may pass the first blocked job if that does not delay it",
+		{"fifo+easy", "Use submission order, and backfill jobs that do not delay the first blocked job.",
 			&pb.SchedulerConfig{Order: "fifo", Backfill: "easy", NoPreempt: true},
 			scheduler.Policy{Order: scheduler.OrderFIFO, Backfill: scheduler.BackfillEASY, NoPreempt: true}},
-		{"fifo+conservative", "by submit time; others may pass blocked jobs if that delays none of them",
+		{"fifo+conservative", "Use submission order, and backfill jobs that do not delay any blocked job.",
 			&pb.SchedulerConfig{Order: "fifo", Backfill: "conservative", NoPreempt: true},
 			scheduler.Policy{Order: scheduler.OrderFIFO, Backfill: scheduler.BackfillConservative, NoPreempt: true}},
-		{"fair", "by fair share over the queues, with EASY backfill", &pb.SchedulerConfig{Order: "fair", Backfill: "easy"},
+		{"fair", "Use fair share between queues, with EASY backfill.", &pb.SchedulerConfig{Order: "fair", Backfill: "easy"},
 			scheduler.Policy{Order: scheduler.OrderFair, Backfill: scheduler.BackfillEASY}},
-		{"las", "by fair share over the queues, then by what jobs are expected to need still; long ones give way",
+		{"las", "Use fair share between queues, then favor the jobs with the least expected remaining work.",
 			&pb.SchedulerConfig{Order: "las", Backfill: "easy"},
 			scheduler.Policy{Order: scheduler.OrderIndex, Backfill: scheduler.BackfillEASY}},
 	}

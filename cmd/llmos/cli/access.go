@@ -22,8 +22,9 @@ func (a *app) accessApplyCommand() *cobra.Command {
 	var dry, giveUp bool
 	cmd := &cobra.Command{Use: "apply FILE", Short: "Replace the access policy with a policy file", Args: requireArgCount(1, 1, "one file, or - for standard input"),
 		Long: `Replace the cluster's access policy with a YAML file, and print which users gain or lose
-permissions. The access policy contains all role grants and the single sign-on (OIDC) settings. Use
-- as FILE to read standard input.
+permissions. The access policy contains all role grants and the single sign-on (OIDC) settings.
+
+If FILE is "-", the command reads standard input.
 
 llmos rejects the file and changes nothing in these cases:
   - The file is invalid.

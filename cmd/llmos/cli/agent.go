@@ -60,8 +60,9 @@ servers restart.
 The first start requires --join and --token. Create the token with
 "llmos token create --role agent". Later starts need neither flag.
 
-If the agent runs as root, set --user to an unprivileged Unix account. Otherwise, tasks run as root,
-and the node accepts only jobs from users who have the operator or admin role for the whole cluster.
+If the agent runs as root, set --user to an unprivileged Unix account. Without --user, tasks run as
+root by default. Only cluster operators and administrators can run tasks as root, so other users'
+jobs stay pending.
 
 Use --check to verify the host's drivers and configuration without starting the agent. The check
 prints each problem with a suggested fix. The exit code is 0 if the host can run jobs.`
@@ -111,8 +112,8 @@ func (o *agentFlags) addFlags(cmd *cobra.Command) {
 	o.processFlags.addFlags(cmd, "agent", agent.DefaultListen)
 	f := cmd.Flags()
 	f.StringVar(&o.devices, "devices", "", "simulate GPUs as described by `SPEC`: a count and model such as 4xH100-80GB, a YAML file, or none for no GPUs (default: detect the real GPUs)")
-	f.StringVar(&o.taskNetwork, "task-network", "", "`NETWORK` for traffic between the ranks of a job: an interface such as ib0, an IP address, or a CIDR range (default: the agent's own address)")
-	f.StringVar(&o.sharedDir, "shared-dir", "", "`DIR` on a filesystem that all nodes share, such as NFS; each job gets its own subdirectory, named in $LLMOS_JOB_DIR")
+	f.StringVar(&o.taskNetwork, "task-network", "", "send traffic between the ranks of a job over `NETWORK`: an interface such as ib0, an IP address, or a CIDR range (default: the agent's own address)")
+	f.StringVar(&o.sharedDir, "shared-dir", "", "give each job a subdirectory ($LLMOS_JOB_DIR) in `DIR`, which must be on a filesystem that all nodes share, such as NFS")
 	f.StringVar(&o.logStore, "log-store", "", "copy task logs to this `LOCATION`: a directory on durable storage, or s3://BUCKET/PREFIX?endpoint=URL (default: copy logs to two other nodes)")
 	f.StringArrayVar(&o.labels, "label", nil, "add a node label as `NAME=VALUE`, such as rack=r7, for use in placement constraints (repeatable)")
 	f.StringVar(&o.user, "user", "", "run tasks as this Unix `USER` unless the job specifies a user (default: the user that runs the agent)")
@@ -126,10 +127,10 @@ func (o *agentFlags) addFlags(cmd *cobra.Command) {
 	f.StringVar(&o.disk, "disk", "", "total disk `SIZE` that tasks can request on this node, such as 500Gi (default: 90% of the data directory's disk, minus --cache-size)")
 	f.StringVar(&o.linkLimit, "link-limit", "", "limit artifact and checkpoint transfers to each other node to `SIZE` bytes per second, such as 100M (default: no limit)")
 	f.StringVar(&o.memoryDir, "memory-dir", "", "tmpfs `DIR` that stores in-memory checkpoints (default: /dev/shm)")
-	f.StringVar(&o.cacheDir, "cache-dir", "", "`DIR` that caches task downloads (Hugging Face, pip) and compiled kernels, or none to disable the cache (default: inside the data directory)")
+	f.StringVar(&o.cacheDir, "cache-dir", "", "cache task downloads (Hugging Face, pip) and compiled kernels in `DIR`; none disables the cache (default: inside the data directory)")
 	f.StringVar(&o.cacheSize, "cache-size", "", "maximum `SIZE` of the download cache in --cache-dir, such as 200Gi (default: 10% of the disk)")
 	f.StringVar(&o.xidActions, "xid-actions", "", "override the responses to NVIDIA Xid errors with `RULES`: a file, or a list such as '79=drain node,31=ignore' (default: see \"llmos xid\")")
-	f.StringVar(&o.memoryOverrun, "memory-overrun", agent.OverrunEnd, "`ACTION` to take when a task on a shared GPU exceeds its GPU memory allocation: end (kill the task), warn or off")
+	f.StringVar(&o.memoryOverrun, "memory-overrun", agent.OverrunEnd, "take this `ACTION` when a task on a shared GPU exceeds its GPU memory allocation: end (kill the task), warn or off")
 	f.StringVar(&o.foreignMemory, "stranger-memory", "", "stop scheduling tasks on a GPU when processes outside llmos use more than `SIZE` of its memory; off disables the check (default: 512Mi)")
 	f.BoolVar(&o.allowMIG, "allow-mig", false, `allow "llmos mig" to create and delete MIG instances on this node's GPUs`)
 	f.BoolVar(&o.noGossip, "no-gossip", false, "disable server discovery through gossip, and find servers only through --join")

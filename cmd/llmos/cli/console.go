@@ -77,10 +77,10 @@ func (a *app) consoleLinkCommand() *cobra.Command {
 		Example: "  llmos console link\n  llmos console link --for alice --role member --queue vision\n  llmos console link --at https://llmos.example.com"}
 	var c connectionFlags
 	c.addFlags(cmd)
-	cmd.Flags().StringVar(&o.name, "for", "guest", "`NAME` of the user that the link signs in as")
-	cmd.Flags().StringVar(&o.role, "role", "viewer", "`ROLE` to grant: viewer, member, operator or admin; if you set --for without --role, the user keeps their current roles")
-	cmd.Flags().StringVar(&o.queue, "queue", "/", "`QUEUE` in which the role applies, or / for all queues")
-	cmd.Flags().DurationVar(&o.ttl, "ttl", 10*time.Minute, "`DURATION` after which the login link expires, at most 24h")
+	cmd.Flags().StringVar(&o.name, "for", "guest", "create the link for the user `NAME`")
+	cmd.Flags().StringVar(&o.role, "role", "viewer", "grant the user this `ROLE`: viewer, member, operator or admin; with --for but no --role, the user keeps their current roles")
+	cmd.Flags().StringVar(&o.queue, "queue", "/", "grant the role in `QUEUE` and its child queues; / means all queues")
+	cmd.Flags().DurationVar(&o.ttl, "ttl", 10*time.Minute, "make the login link expire after `DURATION`, at most 24h")
 	cmd.Flags().StringVar(&o.baseURL, "at", "", "base `URL` of the login link, such as https://llmos.example.com (default: the address of the first known server)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if cmd.Flags().Changed("for") && !cmd.Flags().Changed("role") {

@@ -141,7 +141,7 @@ func (a *app) dataPinCommand() *cobra.Command {
 	f.addFlag(cmd)
 	as.addFlag(cmd)
 	cmd.Flags().Int32Var(&copies, "copies", 0, "store the artifact version on `N` nodes (default: 2)")
-	cmd.Flags().StringVar(&reason, "reason", "", "`TEXT` that explains the pin to users who try to delete the version")
+	cmd.Flags().StringVar(&reason, "reason", "", "record `TEXT` as the reason for the pin, for users who try to delete the version")
 	return cmd
 }
 

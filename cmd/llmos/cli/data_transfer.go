@@ -71,7 +71,7 @@ users, the S3 objects must be public.`,
 	f.addFlag(cmd)
 	p.addFlag(cmd)
 	cmd.Flags().StringVar(&p.queue, "queue", "", "restrict a new artifact to jobs in `QUEUE` and its child queues (default: allow all jobs)")
-	cmd.Flags().StringVar(&p.sourceURL, "from", "", "download the data from an HTTP, HTTPS or S3 `URL` on a node, instead of uploading local files")
+	cmd.Flags().StringVar(&p.sourceURL, "from", "", "have a node download the data from this HTTP, HTTPS or S3 `URL` instead of uploading local files")
 	cmd.Flags().StringVar(&p.sha256, "sha256", "", "expected SHA-256 `CHECKSUM` of the file that --from downloads")
 	cmd.Flags().Int32Var(&p.replicaCount, "copies", 0, "store the artifact version on `N` nodes (default: 2)")
 	cmd.Flags().StringArrayVar(&p.exclude, "exclude", nil, "skip files that match `PATTERN`, in .gitignore syntax (repeatable)")

@@ -33,8 +33,8 @@ func (a *app) debugProfileCommand() *cobra.Command {
 	var out string
 	req := &pb.TakeProfileRequest{}
 	cmd := &cobra.Command{Use: "profile [SERVER|NODE]", Short: "Save a Go pprof profile of a server or agent", Args: requireArgCount(0, 1, "one server or node, or none for a server that answers"),
-		Long: `Save a CPU profile or another Go runtime profile of an llmos server or agent. Open the file with "go
-tool pprof". If you name no server or node, llmos profiles the server that receives the request.
+		Long: `Save a CPU profile or another Go runtime profile of an llmos server or agent. Open the file with
+"go tool pprof". If you name no server or node, llmos profiles the server that receives the request.
 
 The profile contains function names of llmos and no job data.`,
 		Example: "  llmos debug profile\n  llmos debug profile gpu-7 --kind heap --out gpu-7.pprof"}

@@ -80,12 +80,12 @@ func (a *app) devCommand() *cobra.Command {
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&o.dataDir, "data-dir", "", "`DIR` that stores the cluster's state and log (default: ~/.local/share/llmos/dev)")
-	f.StringVar(&o.clientDir, "client-dir", "", "`DIR` in which to save your credentials (default: ~/.config/llmos)")
+	f.StringVar(&o.dataDir, "data-dir", "", "store the cluster's state and log in `DIR` (default: ~/.local/share/llmos/dev)")
+	f.StringVar(&o.clientDir, "client-dir", "", "save your credentials in `DIR` (default: ~/.config/llmos)")
 	f.StringVar(&o.devices, "devices", "", "simulate GPUs as described by `SPEC`, such as 8xA100-40GB, or none for no GPUs (default: the real GPUs, or "+devSimulatedDevices+" if none is found)")
-	f.StringVar(&o.listen, "listen", devServerAddr, "`HOST:PORT` on which the server listens")
-	f.StringVar(&o.agentListen, "agent-listen", devAgentAddr, "`HOST:PORT` on which the agent listens")
-	f.StringVar(&o.gateway, "gateway", devGatewayAddr, "`HOST:PORT` on which the model gateway listens, or none to disable the gateway; local clients need no API key")
+	f.StringVar(&o.listen, "listen", devServerAddr, "run the server on `HOST:PORT`")
+	f.StringVar(&o.agentListen, "agent-listen", devAgentAddr, "run the agent on `HOST:PORT`")
+	f.StringVar(&o.gateway, "gateway", devGatewayAddr, "run the model gateway on `HOST:PORT`, or none to disable the gateway; local clients need no API key")
 	f.StringVar(&o.console, "console", "", "loopback `HOST:PORT` for the web console, or none to disable the console (default: 127.0.0.1:"+consoleproxy.DefaultPort+", or a free port)")
 	f.StringVar(&o.runtimeSocket, "engine", "", "path to the container runtime's `SOCKET` (default: detect Docker or Podman)")
 	f.StringVar(&o.user, "user", "", "run tasks as this Unix `USER` unless the job specifies a user (default: the current user)")

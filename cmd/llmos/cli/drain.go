@@ -55,7 +55,7 @@ Use --undo to return the node to service.`,
 	cmd.Flags().BoolVar(&undo, "undo", false, "end the drain, so that the node accepts new tasks again")
 	cmd.Flags().BoolVar(&now, "now", false, "stop the node's running tasks immediately and reschedule their jobs")
 	cmd.Flags().StringVar(&stopAfter, "stop-after", "", "stop the tasks that are still running on the node after `DURATION`, such as 10m")
-	cmd.Flags().StringVar(&reason, "reason", "", "`TEXT` that explains the drain, shown by \"llmos nodes\"")
+	cmd.Flags().StringVar(&reason, "reason", "", "record `TEXT` as the reason for the drain, shown by \"llmos nodes\"")
 	return cmd
 }
 

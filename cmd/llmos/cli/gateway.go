@@ -40,7 +40,7 @@ type gatewayFlags struct {
 // suffix of the address flag.
 func (o *gatewayFlags) addFlags(cmd *cobra.Command, name, listen, more string) {
 	f := cmd.Flags()
-	f.StringVar(&o.listen, name, listen, "`HOST:PORT` on which the model gateway listens"+more)
+	f.StringVar(&o.listen, name, listen, "run the model gateway on `HOST:PORT`"+more)
 	f.StringVar(&o.cert, "gateway-cert", "", "PEM `FILE` with the gateway's TLS certificate (default: serve plain HTTP)")
 	f.StringVar(&o.key, "gateway-key", "", "PEM `FILE` with the private key for --gateway-cert")
 	f.DurationVar(&o.drainTimeout, "gateway-drain", 30*time.Second, "on shutdown, wait up to `DURATION` for in-flight gateway requests to finish")

@@ -13,8 +13,9 @@ import (
 
 const keyLong = `Manage the API keys that clients use to call services through the model gateway.
 
-OpenAI clients accept the key as their API key. Other HTTP clients send the header "Authorization:
-Bearer KEY". llmos attributes a key's usage to the key's queue and to the user who created the key.
+OpenAI clients accept the key as their API key. Other HTTP clients send the header
+"Authorization: Bearer KEY". llmos attributes a key's usage to the key's queue and to the user who
+created the key.
 
 To manage the cluster's internal CA and gossip keys, see "llmos keys".`
 
@@ -70,9 +71,9 @@ the cluster stores only its hash.`,
 	o.output.addFlag(cmd)
 	f := cmd.Flags()
 	f.SortFlags = false
-	f.StringVar(&o.name, "name", "", "`NAME` that identifies the API key, such as the name of the client application")
+	f.StringVar(&o.name, "name", "", "give the API key a `NAME`, such as the name of the client application")
 	f.StringVar(&o.queue, "queue", "", "restrict the API key to services in `QUEUE` and its child queues (default: all services)")
-	f.StringVar(&o.expires, "expires", "", "`DURATION` after which the API key expires, such as 30d (default: never)")
+	f.StringVar(&o.expires, "expires", "", "make the API key expire after `DURATION`, such as 30d (default: never)")
 	f.StringVar(&o.requestsPerMin, "requests-per-min", "", "limit the API key to `N` requests per minute (default: no limit)")
 	f.StringVar(&o.tokensPerMin, "tokens-per-min", "", "limit the API key to `N` prompt and completion tokens per minute, such as 100k (default: no limit)")
 	f.BoolVarP(&o.quiet, "quiet", "q", false, "print only the API key")

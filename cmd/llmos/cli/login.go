@@ -27,7 +27,7 @@ const (
 const loginLong = `Log in to a cluster and save your credentials on this machine.
 
 To log in with a token, pass the token and --server. An administrator creates the token with
-"llmos user add" or "llmos token create --role user".
+"llmos user add" or "llmos token create".
 
 To log in with single sign-on (OIDC), pass the HOST:PORT#FINGERPRINT address that "llmos status"
 prints. You can complete the login in a browser on any machine, so single sign-on also works over
@@ -58,8 +58,8 @@ func (a *app) loginCommand() *cobra.Command {
 			return e.loginWithToken(cmd.Context(), args[0])
 		},
 	}
-	cmd.Flags().StringVar(&dir, "client-dir", "", "`DIR` in which to save your credentials (default: ~/.config/llmos)")
-	cmd.Flags().StringSliceVar(&e.servers, "server", nil, "`HOST:PORT` of a server to log in to; required when you log in with a token")
+	cmd.Flags().StringVar(&dir, "client-dir", "", "save your credentials in `DIR` (default: ~/.config/llmos)")
+	cmd.Flags().StringSliceVar(&e.servers, "server", nil, "log in through the server at `HOST:PORT`; required when you log in with a token")
 	cmd.Flags().BoolVar(&e.force, "force", false, "back up and replace the existing credentials, even if they belong to a different cluster")
 	bindFlagToEnv(cmd.Flags(), "client-dir", "LLMOS_CLIENT_DIR")
 	bindFlagToEnv(cmd.Flags(), "server", "LLMOS_SERVER")

@@ -23,7 +23,7 @@ func (a *app) migCommand() *cobra.Command {
 		Long: `Partition an NVIDIA GPU into Multi-Instance GPU (MIG) instances. The new instances replace the GPU's
 existing instances.
 
-GPU is the GPU's index or UUID. PROFILES is a comma-separated list of MIG profiles, such as
+The GPU argument is a GPU index or UUID. PROFILES is a comma-separated list of MIG profiles, such as
 1g.10gb,3g.40gb. A count prefix repeats a profile, as in 7x1g.10gb. Set PROFILES to "whole" to
 disable MIG.
 

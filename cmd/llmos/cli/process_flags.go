@@ -37,12 +37,12 @@ func (p *processFlags) addFlags(cmd *cobra.Command, what, listen string) {
 	f := cmd.Flags()
 	f.StringVar(&p.config, "config", "", "read settings from this YAML `FILE` (default: /etc/llmos/"+what+".yaml if it exists, otherwise config.yaml in the data directory)")
 	f.BoolVar(&p.save, "save", false, "save this command's flags to the settings file for later starts; the first start saves its flags automatically")
-	f.StringVar(&p.dataDir, "data-dir", "", "`DIR` that stores the "+what+"'s state (default: /var/lib/llmos/"+what+" for root, otherwise ~/.local/share/llmos/"+what+")")
-	f.StringVar(&p.listen, "listen", listen, "`HOST:PORT` on which the "+what+" listens for cluster traffic (TCP and UDP)")
-	f.StringVar(&p.advertise, "advertise", "", "`HOST[:PORT]` that other hosts use to reach this "+what+" (default: the --listen address, or this host's detected address)")
+	f.StringVar(&p.dataDir, "data-dir", "", "store the "+what+"'s state in `DIR` (default: /var/lib/llmos/"+what+" for root, otherwise ~/.local/share/llmos/"+what+")")
+	f.StringVar(&p.listen, "listen", listen, "listen for cluster traffic (TCP and UDP) on `HOST:PORT`")
+	f.StringVar(&p.advertise, "advertise", "", "advertise `HOST[:PORT]` as the address at which other hosts reach this "+what+" (default: the --listen address, or this host's detected address)")
 	f.StringSliceVar(&p.join, "join", nil, "comma-separated `HOST:PORT` addresses of servers in the cluster to join")
 	f.StringVar(&p.token, "token", "", "join `TOKEN` from \"llmos token create\", required only when the "+what+" first joins the cluster")
-	f.StringVar(&p.name, "name", "", "`NAME` of this "+what+" in the cluster (default: the hostname)")
+	f.StringVar(&p.name, "name", "", "register this "+what+" in the cluster as `NAME` (default: the hostname)")
 	for _, name := range []string{"data-dir", "listen", "advertise", "join", "token", "name"} {
 		bindFlagToEnv(f, name, "LLMOS_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_")))
 	}

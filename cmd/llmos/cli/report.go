@@ -21,8 +21,8 @@ const reportLong = `Show how a training job spent the time during which its GPUs
 useful training steps from overhead, such as startup, checkpointing, stalls and steps that were
 repeated after a failure. The breakdown excludes the time that the job was pending.
 
-The report requires tasks to report their training steps. A task can print lines such as "@llmos
-step=120" to standard output, or use the llmos Python SDK or its framework callbacks.`
+The report requires tasks to report their training steps. A task can print lines such as
+"@llmos step=120" to standard output, or use the llmos Python SDK or its framework callbacks.`
 
 // reportPartDescriptions describes the time categories of a report, in display order.
 var reportPartDescriptions = []struct{ part, means string }{

@@ -112,7 +112,7 @@ Exit codes:
   5    Cluster unavailable, or request timed out
   6    Conflict with the cluster's current state
   7    Limit or capacity exceeded
-  78   The llmos binary is too old, or the server was removed from the cluster
+  78   The llmos binary is too old, or this server was removed from the cluster
   124  "llmos wait" reached its --timeout
   130  Interrupted
 

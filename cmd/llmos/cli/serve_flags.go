@@ -22,7 +22,7 @@ func addServiceSpecFlags(f *pflag.FlagSet) *serviceSpecFlags {
 	s := &serviceSpecFlags{}
 	f.StringVar(&s.replicas, "replicas", "", "run `N` replicas, or autoscale within a range such as 1..8; 0..8 scales to zero when idle (default: 1, or the current count on an update)")
 	f.StringSliceVar(&s.models, "model", nil, "model `NAME` that OpenAI clients use to select this service (repeatable; default: the service name)")
-	f.StringVar(&s.health, "health", "", "HTTP `PATH` of the readiness check, such as /health (default: the inference engine's own check, or an open port)")
+	f.StringVar(&s.health, "health", "", "check replica readiness with HTTP requests to `PATH`, such as /health (default: the inference engine's health path, otherwise check that the port is open)")
 	f.StringVar(&s.engine, "engine", "", "inference `ENGINE` that the command runs: vllm, sglang, llama.cpp, tgi, triton or none (default: detected from the command)")
 	return s
 }

@@ -31,10 +31,10 @@ func (a *app) serverRestoreCommand() *cobra.Command {
 		Example: "  llmos server restore /mnt/safe/llmos.backup --listen 10.0.0.9:7300"}
 	f := cmd.Flags()
 	f.StringVar(&dataDir, "data-dir", "", "empty or new data `DIR` for the restored server (default: the same directory as for \"llmos server\")")
-	f.StringVar(&clientDir, "client-dir", "", "`DIR` with your credentials, which llmos updates with the restored server's address (default: ~/.config/llmos)")
-	f.StringVar(&cfg.Listen, "listen", server.DefaultListen, "`HOST:PORT` on which the restored server will listen")
-	f.StringVar(&cfg.Advertise, "advertise", "", "`HOST[:PORT]` that other hosts will use to reach the restored server")
-	f.StringVar(&cfg.KeyPath, "key", "", "`PATH` to a file with the recovery key, or to the data directory of any server of the cluster (default: read $LLMOS_RECOVERY_KEY, or prompt)")
+	f.StringVar(&clientDir, "client-dir", "", "update the credentials in `DIR` with the restored server's address (default: ~/.config/llmos)")
+	f.StringVar(&cfg.Listen, "listen", server.DefaultListen, "the `HOST:PORT` on which the restored server will listen")
+	f.StringVar(&cfg.Advertise, "advertise", "", "the `HOST[:PORT]` that other hosts will use to reach the restored server")
+	f.StringVar(&cfg.KeyPath, "key", "", "read the recovery key from `PATH`: a key file, or the data directory of any server of the cluster (default: use $LLMOS_RECOVERY_KEY, or prompt)")
 	f.StringVar(&cfg.ConfirmClusterName, "cluster-name", "", "restore even if servers of the original cluster are reachable; `NAME` must match the cluster's name as confirmation")
 	f.BoolVar(&cfg.AsNew, "as-new", false, "restore into a separate test cluster that has new keys and no nodes; users must log in again")
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {

@@ -33,9 +33,9 @@ type connectionFlags struct {
 
 func (c *connectionFlags) addFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&c.clientDir, "client-dir", "", "`DIR` that contains your cluster credentials (default: ~/.config/llmos)")
+	flags.StringVar(&c.clientDir, "client-dir", "", "read your cluster credentials from `DIR` (default: ~/.config/llmos)")
 	flags.StringSliceVar(&c.servers, "server", nil, "connect to these comma-separated `HOST:PORT` server addresses instead of the addresses saved at login")
-	flags.DurationVar(&c.timeout, "timeout", defaultCallTimeout, "maximum `DURATION` to wait for the cluster to respond")
+	flags.DurationVar(&c.timeout, "timeout", defaultCallTimeout, "wait at most `DURATION` for the cluster to respond")
 	bindFlagToEnv(flags, "client-dir", "LLMOS_CLIENT_DIR")
 	bindFlagToEnv(flags, "server", "LLMOS_SERVER")
 }

@@ -31,7 +31,7 @@ torchrun started the process. If no process handles the signal, llmos sends noth
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
-	cmd.Flags().StringVarP(&name, "signal", "s", "", "`SIGNAL` to send, as a name or number, such as USR1, SIGUSR1 or 10")
+	cmd.Flags().StringVarP(&name, "signal", "s", "", "send this `SIGNAL`, given as a name or number, such as USR1, SIGUSR1 or 10")
 	cmd.Flags().BoolVar(&req.Force, "force", false, "send the signal even if no process handles it, which can terminate the job")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		job, err := parseSignalArgs(req, name, args)

@@ -62,8 +62,8 @@ Policies:
 	flags.StringVar(&s.out, "out", "", "save charts of the results as SVG and PNG files in `DIR`")
 	flags.IntVar(&s.maxJobs, "jobs", 0, "replay only the first `N` jobs of the trace (default: all jobs)")
 	flags.Int64Var(&s.seed, "seed", 0, "random `SEED` for shuffling jobs that have the same submit time (default: keep the order of the trace)")
-	flags.DurationVar(&s.checkpoint, "checkpoint", simulate.DefaultCheckpointInterval, "`DURATION` between the checkpoints of simulated jobs; with a negative value, preempted jobs lose no work")
-	flags.DurationVar(&s.restart, "restart", simulate.DefaultRestartOverhead, "`DURATION` that a simulated job needs to restart after preemption; a negative value means no delay")
+	flags.DurationVar(&s.checkpoint, "checkpoint", simulate.DefaultCheckpointInterval, "assume that simulated jobs save a checkpoint every `DURATION`; with a negative value, preempted jobs lose no work")
+	flags.DurationVar(&s.restart, "restart", simulate.DefaultRestartOverhead, "assume that a simulated job needs `DURATION` to restart after preemption; a negative value means no delay")
 	s.format.addFlag(cmd)
 	return cmd
 }

@@ -47,7 +47,7 @@ type specFlags struct {
 type changedFlags interface{ Changed(name string) bool }
 
 func (s *specFlags) addFlags(f *pflag.FlagSet) {
-	f.StringVar(&s.name, "name", "", "`NAME` of the job, which must be unique among unfinished jobs (default: derived from the command or file name)")
+	f.StringVar(&s.name, "name", "", "job `NAME`, which must be unique among unfinished jobs (default: generated automatically)")
 	f.StringVarP(&s.tasks, "tasks", "n", "1", "run `N` identical tasks that start together; a range such as 2..8 runs as many tasks as the free capacity allows")
 	f.StringVar(&s.gpus, "gpus", "", "allocate `N` GPUs to each task; a range such as 2..8 runs an elastic job of 2 to 8 tasks with one GPU each")
 	f.StringVar(&s.gpuModel, "gpu-model", "", "required GPU `MODEL`, such as H100-80GB; separate alternatives with |, as in 'A100-80GB|H100-80GB'")
@@ -64,8 +64,8 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&s.user, "user", "", "run the tasks as this Unix `USER` (default: the user that the agent's --user flag sets)")
 	f.Int32Var(&s.retries, "retries", 0, "restart the job up to `N` times after a failure (default: 0)")
 	f.StringVar(&s.framework, "framework", "", "set up distributed training for `FRAMEWORK`: pytorch, tensorflow, jax, mpi or none (default: detected from the command)")
-	f.StringVar(&s.grace, "grace", "", "`DURATION` that a task has to exit after the stop signal before llmos kills the task, such as 2m (default: 10s)")
-	f.StringVar(&s.stopSignal, "stop-signal", "", "`SIGNAL` that llmos sends to stop a task gracefully, such as SIGINT (default: SIGTERM)")
+	f.StringVar(&s.grace, "grace", "", "after the stop signal, give each task `DURATION` to exit before killing the task, such as 2m (default: 10s)")
+	f.StringVar(&s.stopSignal, "stop-signal", "", "stop tasks gracefully with `SIGNAL`, such as SIGINT (default: SIGTERM)")
 	f.BoolVar(&s.shared, "shared", false, `allow all members of the job's queue to use "llmos exec" and "llmos forward" on the job`)
 	f.BoolVar(&s.noEnvironment, "no-environment", false, "do not activate your current Python virtual environment or conda environment in the tasks")
 	bindFlagToEnv(f, "no-environment", "LLMOS_NO_ENVIRONMENT")

@@ -50,7 +50,7 @@ Stopping a finished job has no effect.`,
 	}
 	c.addFlags(cmd)
 	f.addFlag(cmd)
-	cmd.Flags().StringVar(&reason, "reason", "", "`TEXT` to record as the reason for stopping the job")
+	cmd.Flags().StringVar(&reason, "reason", "", "record `TEXT` as the reason for stopping the job")
 	cmd.Flags().BoolVar(&orphans, "stray", false, "after a restore from backup, stop the running tasks that are not in the backup")
 	return cmd
 }

@@ -78,6 +78,8 @@ func (a *app) tokenCreateCommand() *cobra.Command {
 also identifies the cluster's certificate authority (CA), so the new member can verify the cluster.
 The command prints the token to standard output and usage instructions to standard error.
 
+A token with --role user and no --for grants administrator access. To limit access, use --for.
+
 With --for, the token belongs to a named user or service account, and --role sets that account's
 RBAC role. A user passes the token to "llmos login" once. A script can instead set the token in the
 environment variable LLMOS_TOKEN, and reuse the token until it expires.
@@ -89,10 +91,10 @@ To create an API key for the model gateway, see "llmos key create".`,
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
-	cmd.Flags().StringVar(&o.role, "role", "agent", "`ROLE` that the token grants: server, agent or user; with --for, one of viewer, member, operator, admin or gateway")
+	cmd.Flags().StringVar(&o.role, "role", "agent", "create the token for this `ROLE`: server, agent or user; with --for, one of viewer, member, operator, admin or gateway")
 	cmd.Flags().StringVar(&o.name, "for", "", "create the token for the user or service account `NAME`")
-	cmd.Flags().StringVar(&o.queue, "queue", "", "with --for, the `QUEUE` in which the role applies, or / for all queues")
-	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "`DURATION` after which the token expires, at most 30d (366d with --for)")
+	cmd.Flags().StringVar(&o.queue, "queue", "", "with --for, grant the role in `QUEUE` and its child queues; / means all queues")
+	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "make the token expire after `DURATION`: at most 30d, or 366d with --for")
 	cmd.Flags().BoolVarP(&o.quiet, "quiet", "q", false, "print only the token")
 	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions([]string{"server", "agent", "user", "viewer", "member", "operator", "admin", "gateway"}, cobra.ShellCompDirectiveNoFileComp))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {

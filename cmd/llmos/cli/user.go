@@ -101,7 +101,7 @@ func (a *app) userRoleCommand() *cobra.Command {
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
-	cmd.Flags().StringVar(&queue, "queue", "", "`QUEUE` in which the role applies, or / for all queues")
+	cmd.Flags().StringVar(&queue, "queue", "", "grant the role in `QUEUE` and its child queues; / means all queues")
 	cmd.Flags().StringVar(&name, "name", "", "rename the user to `NAME`")
 	addGiveUpAdminFlag(cmd, &giveUp)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
@@ -178,9 +178,9 @@ You need read access to the server's data directory.`,
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
-	cmd.Flags().StringVar(&o.role, "role", "", "`ROLE` to grant: viewer, member, operator, admin or gateway")
-	cmd.Flags().StringVar(&o.queue, "queue", "", "`QUEUE` in which the role applies, or / for all queues")
-	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "`DURATION` after which the login token expires, at most 366d")
+	cmd.Flags().StringVar(&o.role, "role", "", "grant the user this `ROLE`: viewer, member, operator, admin or gateway")
+	cmd.Flags().StringVar(&o.queue, "queue", "", "grant the role in `QUEUE` and its child queues; / means all queues")
+	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "make the login token expire after `DURATION`, at most 366d")
 	cmd.Flags().BoolVarP(&o.quiet, "quiet", "q", false, "print only the token")
 	cmd.Flags().StringVar(&dir, "as-server", "", "authenticate with the certificate in a server's data `DIR`, to recover lost administrator access")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
