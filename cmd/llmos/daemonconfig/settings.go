@@ -38,7 +38,7 @@ func flagAnnotation(f *pflag.Flag, kind string) string { return strings.Join(f.A
 // BindEnv makes an environment variable the default of a flag, and mentions the variable in the
 // flag's help.
 func BindEnv(flags *pflag.FlagSet, name, envVar string) {
-	flags.Lookup(name).Usage += " [$" + envVar + "]"
+	flags.Lookup(name).Usage += " [env: " + envVar + "]"
 	annotateFlags(flags, envVarAnnotation, envVar, name)
 }
 
