@@ -24,25 +24,19 @@ func withCloudpickle(t *testing.T) string {
 	return python
 }
 
-// TestGuideFunctions runs the examples of the guide's page on functions as one notebook, on a real cluster. Each prints what
-// the comment behind it says.
+// TestGuideFunctions runs the Python examples of the manual's page on functions as one notebook, on a real cluster. Each
+// example must print the text of its comment.
 func TestGuideFunctions(t *testing.T) {
 	slow(t)
 	python := withCloudpickle(t)
 	ctx, c := start(t, 1, 1, "")
-	source, err := sdk()
-	if err != nil {
-		t.Fatal(err)
-	}
-	page, err := os.ReadFile(filepath.Join(source, "../../../../docs/functions.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
 	notebook, want := "", ""
-	for _, b := range strings.Split(string(page), "```python\n")[1:] {
-		cell, _, _ := strings.Cut(b, "```")
-		notebook += cell
-		for line := range strings.Lines(cell) {
+	for _, block := range readBlocks(t, "docs/jobs/python-functions.md") {
+		if block.Language != "python" {
+			continue
+		}
+		notebook += block.Text
+		for line := range strings.Lines(block.Text) {
 			if _, said, found := strings.Cut(line, "  # "); found {
 				want += said
 			}

@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
-	"llmos/test/rig"
 )
 
 // curl has a process of the task make a request of the socket whose path is given, as the shell reads it, and gives the answer.
@@ -106,22 +105,13 @@ func TestTaskSocket(t *testing.T) {
 	d.seeDone(line)
 }
 
-// TestGuideOfTaskSocket runs what the guide has a task type, as it is printed.
+// TestGuideOfTaskSocket runs the manual's examples of the task API inside a task.
 func TestGuideOfTaskSocket(t *testing.T) {
 	slow(t)
 	if _, err := exec.LookPath("curl"); err != nil {
 		t.Skip("tasks speak by curl here, and there is none")
 	}
-	root, err := rig.Root()
-	if err != nil {
-		t.Fatal(err)
-	}
-	page, err := os.ReadFile(filepath.Join(root, "docs", "jobs.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, section, _ := strings.Cut(string(page), "## What a task asks of the cluster\n")
-	section, _, _ = strings.Cut(section, "\n## ")
+	examples := readExamples(t, "docs/jobs/task-api.md", "task")
 	d := sit(t, 1, "none")
 	spec := d.job("pipeline", 1, 0)
 	spec.May = []string{"submit"}
@@ -143,11 +133,9 @@ func TestGuideOfTaskSocket(t *testing.T) {
 	}
 	within(`for name in step evaluate; do printf 'name: %s\ncommand: ["true"]\n' $name > $name.yaml; done`)
 	said := ""
-	for i, fence := range strings.Split(section, "\n```\n") {
-		for line := range strings.Lines(fence) {
-			if i%2 == 1 {
-				said += within(line)
-			}
+	for _, block := range examples {
+		for line := range strings.Lines(block.Text) {
+			said += within(line)
 		}
 	}
 	for _, want := range []string{`"job_name":"pipeline"`, `"job_id":"step-1"`, `"state":`, "evaluate-1"} {
