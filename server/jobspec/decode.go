@@ -25,6 +25,9 @@ type decoder struct {
 	relativeWorkdirs []relativeWorkdir // workdirs resolved against the file's directory
 	sharedInputs     []*pb.InputSpec   // top-level inputs, which apply to all roles
 	hasReplicas      bool              // the file sets the service's replica count
+
+	// onMapping, if set, receives the rules of every mapping. Tests use it to list the known fields.
+	onMapping func(prefix string, rules []fieldRule)
 }
 
 // nestedSection describes a mapping-valued field, for suggestions about misplaced fields.
@@ -112,6 +115,9 @@ func hasRule(rules []fieldRule, name string) bool {
 
 // decodeMapping decodes each entry of n with the matching rule, and reports unknown fields.
 func (d *decoder) decodeMapping(n *yamlNode, prefix string, rules []fieldRule) {
+	if d.onMapping != nil {
+		d.onMapping(prefix, rules)
+	}
 	for _, e := range n.fields {
 		field := prefix + e.key
 		i := slices.IndexFunc(rules, func(r fieldRule) bool { return r.name == e.key })

@@ -16,28 +16,8 @@ const (
 	quotaUnbounded    = -1 // for borrow, no limit; for lend, the whole quota
 )
 
-// ParseQueues parses and validates a queue file, as used by `llmos queue apply`:
-//
-//	queues:
-//	  - name: vision
-//	    weight: 3                  # share of the capacity that is not guaranteed; default 1
-//	    quota:                     # guaranteed amounts; other resources have no guarantee or limit
-//	      gpu: 16                  # GPUs of any model; may borrow unused quota from siblings
-//	      # borrow: any (default), none or an amount; lend: all (default), none or an amount
-//	      gpu:H100-80GB: {nominal: 8, borrow: 4, lend: none}
-//	      cpu: 256                 # cores
-//	      memory: 2Ti
-//	    held: true                 # no new jobs start; same as running_max: 0
-//	    running_max: 20            # limit on running jobs; pending_max limits pending jobs
-//	    user_running_max: 4        # limit on running jobs per user
-//	    user_gpus_max: 8           # limit on allocated GPUs per user
-//	    priority_max: high         # highest priority that a job may have
-//	    run_as: [train, eval]      # node users that tasks may run as; default: inherited, or any
-//	    network: cluster           # none (tasks reach only each other), cluster or all; default: inherited
-//	    logs: {keep: 7d, size: 10Gi}   # log retention time, and size limit per storage location
-//	    requests: {per_min: 600, tokens_per_min: 1M}   # total for services in this queue and below
-//	    children:                  # child queues, with full names such as vision/detection
-//	      - name: detection
+// ParseQueues parses and validates a queue file, as used by `llmos queue apply`. Package
+// llmos/server/jobspec/fields describes the fields.
 //
 // A child queue may also appear at the top level under its full name, such as vision/detection, if
 // its parent is in the file or already exists. A returned error is an ErrorList with line numbers.

@@ -44,12 +44,12 @@ const (
 
 // SchedulerSettings lists all scheduler settings, in documentation order.
 var SchedulerSettings = []*SchedulerSetting{
-	newEnumSetting("order", "whose turn is next: fair share, the order of submission, or least attained service",
+	newEnumSetting("order", "order of pending jobs: by fair share, by submission time, or by least attained service",
 		func(c *pb.SchedulerConfig) *string { return &c.Order }, "fair", "fifo", "las"),
-	newEnumSetting("backfill", "who may go ahead of a job that waits for room",
+	newEnumSetting("backfill", "backfill policy, which decides when a job may start ahead of a blocked job",
 		func(c *pb.SchedulerConfig) *string { return &c.Backfill }, "easy", "conservative", "none"),
-	newDurationSetting("hold_after", "30s", "wait after which a blocked job gets a reservation", false, func(c *pb.SchedulerConfig) *int64 { return &c.HoldAfterMs }),
-	{Key: settingPrefix + "reservations_max", Default: "1 (easy), 100 (conservative)", Description: "blocked jobs that have a reservation at a time",
+	newDurationSetting("hold_after", "30s", "how long a job is blocked before the scheduler reserves capacity for it", false, func(c *pb.SchedulerConfig) *int64 { return &c.HoldAfterMs }),
+	{Key: settingPrefix + "reservations_max", Default: "1 (easy), 100 (conservative)", Description: "maximum number of blocked jobs that have capacity reserved",
 		get: func(c *pb.SchedulerConfig) string {
 			if c.GetReservationsMax() == 0 {
 				return ""
@@ -65,9 +65,9 @@ var SchedulerSettings = []*SchedulerSetting{
 			return nil
 		},
 		clear: func(c *pb.SchedulerConfig) { c.ReservationsMax = 0 }},
-	newDurationSetting("usage_half_life", "7d", "after which past usage counts half in fair share; off: it does not count", true,
+	newDurationSetting("usage_half_life", "7d", "half-life of past usage in fair share; off ignores past usage", true,
 		func(c *pb.SchedulerConfig) *int64 { return &c.UsageHalfLifeMs }),
-	{Key: settingPrefix + "preemption", Default: "on", Description: "whether jobs are ever stopped for other ones",
+	{Key: settingPrefix + "preemption", Default: "on", Description: "whether the scheduler may stop a job to start another job (on, off)",
 		get: func(c *pb.SchedulerConfig) string {
 			if c.GetNoPreempt() {
 				return settingValueOff
@@ -82,11 +82,11 @@ var SchedulerSettings = []*SchedulerSetting{
 			return nil
 		},
 		clear: func(c *pb.SchedulerConfig) { c.NoPreempt = false }},
-	newDurationSetting("min_run", "1m", "how long a job runs before it may be stopped for another one; off: not at all", true, func(c *pb.SchedulerConfig) *int64 { return &c.MinRunMs }),
-	newDurationSetting("restart", "30s", "assumed cost of a restart", false, func(c *pb.SchedulerConfig) *int64 { return &c.RestartMs }),
-	newDurationSetting("elastic_every", "1m", "between looks at the sizes of elastic jobs; off: they keep theirs", true, func(c *pb.SchedulerConfig) *int64 { return &c.ElasticEveryMs }),
-	newDurationSetting("avoid", "1h", "how long a job avoids a node on which it failed; off: it does not", true, func(c *pb.SchedulerConfig) *int64 { return &c.AvoidMs }),
-	newDurationSetting("claim", "2m", "how long room is kept for a job that preempts", false, func(c *pb.SchedulerConfig) *int64 { return &c.ClaimMs }),
+	newDurationSetting("min_run", "1m", "minimum run time before a job can be preempted; off means no minimum", true, func(c *pb.SchedulerConfig) *int64 { return &c.MinRunMs }),
+	newDurationSetting("restart", "30s", "restart time that the scheduler assumes when it estimates the cost of a preemption", false, func(c *pb.SchedulerConfig) *int64 { return &c.RestartMs }),
+	newDurationSetting("elastic_every", "1m", "interval at which elastic jobs are resized; off disables resizing", true, func(c *pb.SchedulerConfig) *int64 { return &c.ElasticEveryMs }),
+	newDurationSetting("avoid", "1h", "how long a job avoids a node on which it failed; off disables avoidance", true, func(c *pb.SchedulerConfig) *int64 { return &c.AvoidMs }),
+	newDurationSetting("claim", "2m", "how long capacity freed by preemption stays reserved for the preempting job", false, func(c *pb.SchedulerConfig) *int64 { return &c.ClaimMs }),
 }
 
 // newEnumSetting returns a setting whose value is one of known. The first value is the default.

@@ -1,0 +1,119 @@
+package fields
+
+import "slices"
+
+// JobFile is the type of a job or service file. A file with one role can have the role's fields at
+// the top level.
+var JobFile = mapping(slices.Concat(General, Scheduling, Placement, Failures, Role)...)
+
+// General lists the top-level fields that identify a job and define its structure.
+var General = []Field{
+	{"name", text, "derived from the file name", "train",
+		"The name of the job. A name has lowercase letters, digits and `-`, and starts with a letter. Two unfinished jobs in one queue cannot have the same name."},
+	{"kind", enum("batch", "service"), "`batch`, or `service` if the file has a `service` field", "service",
+		"A `batch` job runs until its command exits. A `service` keeps running and handles requests."},
+	{"queue", text, "`default`", "vision/detection",
+		"The queue that the job is submitted to. The queue determines the job's quota and which users can see the job."},
+	{"labels", mapOf(scalar), "none", "{team: nlp}",
+		"Key-value metadata that is stored with the job. Job labels do not affect scheduling."},
+	{"framework", enum("pytorch", "tensorflow", "jax", "mpi", "none"), "detected from the command", "pytorch",
+		"The distributed training framework. llmos sets the environment variables that the framework's processes use to find each other. `none` disables detection."},
+	{"shared", boolean, "`false`", "true",
+		"If `true`, all members of the job's queue can open shells in the job's tasks, forward ports and read the job's environment variables."},
+	{"may", oneOrList(enum("submit")), "none", "[submit]",
+		"Extra permissions for the job's tasks. `submit` lets a task submit more jobs to the same queue without logging in."},
+	{"roles", listOf(mapping(append([]Field{roleName}, Role...)...)), "one role, defined by the top-level fields", "[{name: trainer, command: ./train.sh}, {name: ps, command: ./ps.sh}]",
+		"The roles of a job that runs several different commands. Each entry has a `name` and the role fields. All roles start together."},
+	{"service", anyOf(span, service), "none", "{replicas: 2}",
+		"Makes the job a service. A number or a range is short for `service.replicas`."},
+}
+
+var roleName = Field{"name", text, "`worker` if the job has only one role", "trainer", "The name of the role, which must be unique within the job."}
+
+// Scheduling lists the top-level fields that control when and for how long a job runs.
+var Scheduling = []Field{
+	{"priority", priority, "`normal`", "high",
+		"The scheduling priority, from 0 to 100. Jobs with a higher priority start first and can preempt jobs with a lower priority. `low` is 25, `normal` is 50, `high` is 75 and `urgent` is 90."},
+	{"preemptible", boolean, "`true`", "false",
+		"If `false`, the scheduler never stops this job to start another job. Such a job cannot borrow quota from other queues."},
+	{"min_run", duration, "the setting `scheduler.min_run`", "10m", "How long the job runs before the scheduler may preempt the job."},
+	{"time_limit", duration, "no limit", "6h", "The maximum run time of one attempt. If an attempt runs longer, llmos stops the tasks and the job fails."},
+	{"expected", duration, "none", "4h", "Your estimate of the run time. The scheduler uses the estimate for backfill. A job that runs longer is not stopped."},
+	{"deadline", named("timestamp", text), "none", "2030-12-01T08:00Z",
+		"The time by which the job should finish. A job that is about to miss its deadline starts before your other jobs of the same priority. A missed deadline does not stop the job."},
+	{"reservation", text, "none", "friday", "Runs the job on the nodes of a reservation that an operator created with `llmos reserve`."},
+	{"after", oneOrList(anyOf(text, dependency)), "none", "[prepare, {job: check, on: any}]",
+		"The jobs that this job depends on. The job stays pending until every dependency is satisfied. A plain job name means that the named job must succeed."},
+	{"array", named("integer, index list or mapping", anyOf(arrayIndices, array)), "none", "100",
+		"Makes the job an array job, which runs once for each index. `100` means the indices 0 to 99. An index list uses Slurm's syntax, such as `1-5,8,10-20:2%4`."},
+	{"cron", anyOf(text, cron), "none", `"0 3 * * *"`,
+		"Runs the job on a schedule. A string is short for `cron.schedule`. A cron job cannot use `after`, `array`, `deadline` or `resume`."},
+}
+
+var dependency = mapping(
+	Field{"job", text, Required, "prepare", "The name or ID of the job to wait for."},
+	Field{"on", enum("ok", "any", "failed", "each"), "`ok`", "any",
+		"The result to wait for: success (`ok`), any result (`any`) or failure (`failed`). With `each`, every index of an array job waits for the same index of the other array job to succeed."},
+)
+
+var arrayIndices = named("index list", anyOf(textOrNumber("string"), listOf(scalar)))
+
+var array = mapping(
+	Field{"count", integer, "none", "100", "The number of indices, which start at 0. Set either `count` or `indices`."},
+	Field{"indices", arrayIndices, "none", "[1-5, 8, 10-20:2]", "The indices to run. `10-20:2` means every second index from 10 to 20."},
+	Field{"parallel", integer, "no limit", "4", "The maximum number of indices that run at the same time."},
+)
+
+var cron = mapping(
+	Field{"schedule", text, Required, `"30 2 * * mon-fri"`, "A cron expression with five fields, a shortcut such as `@daily`, or an interval such as `@every 6h`."},
+	Field{"time_zone", text, "`UTC`", "Europe/Berlin", "The IANA time zone of the schedule."},
+	Field{"overlap", enum("skip", "allow", "replace"), "`skip`", "replace",
+		"The action when a run is due while the previous run is unfinished. `skip` omits the new run, `allow` runs both, and `replace` stops the previous run."},
+)
+
+// Placement lists the top-level fields that constrain on which nodes a job runs.
+var Placement = []Field{
+	{"where", text, "any node", "gpu_model in (A100-80GB, H100-80GB) and not rack = r7",
+		"A condition that selects the eligible nodes. The condition can test node labels, `node`, `gpu_model`, `cpu_model` and `os`. The operators are `=`, `!=`, `in`, `not in`, `exists`, `and`, `or` and `not`."},
+	{"within", text, "none", "rack", "Places all tasks on nodes that have the same value of this node label. `node` places all tasks on one node."},
+	{"prefer_within", text, "none", "rack", "Like `within`, but only a preference. The job also starts if its tasks do not fit on nodes with one value of the label."},
+	{"spread", text, "none", "rack", "Spreads the tasks of each role evenly across the values of this node label. `node` spreads the tasks across nodes."},
+	{"spread_skew", integer, "`1`", "2", "With `spread`, the largest allowed difference in task count between two values of the label."},
+	{"near", oneOrList(text), "none", "[cache]", "Affinity: the job runs only on the nodes where the named jobs are running."},
+	{"apart", oneOrList(text), "none", "[noisy]", "Anti-affinity: the job is never placed on a node where any of the named jobs is running."},
+}
+
+// Failures lists the top-level fields for retries, checkpoints and failure detection.
+var Failures = []Field{
+	{"retries", integer, "`0`", "3",
+		"How many times llmos restarts the job after a task fails. A restart after preemption or a node failure does not count as a retry."},
+	{"checkpoint", anyOf(duration, checkpoint), "none", "{path: out, keep: 3}",
+		"Stores the checkpoints that the job writes, and restores the latest checkpoint when the job restarts. A plain duration is short for `checkpoint.every`, which alone does not store checkpoints."},
+	{"resume", text, "none", "train-1@1200", "Starts the job from a checkpoint of another job, given as `JOB@STEP`. Omit `@STEP` to use that job's latest checkpoint."},
+	{"lost_after", duration, "`60s`", "5m", "How long a node can be unreachable before llmos restarts the job without that node."},
+	{"repair", anyOf(duration, enum("none")), "`2m`", "5m",
+		"How long the job keeps its resources on the surviving nodes while the scheduler looks for a replacement for a lost node. `none` releases the resources immediately."},
+	{"hung_after", duration, "disabled", "10m", "Restarts a job that has reported training steps and then reports no new step for this long. The minimum is `10s`."},
+	{"slow_after", duration, "disabled", "15m",
+		"If one rank slows down the other ranks for this long, llmos moves the job off that rank's node after the next checkpoint. The minimum is `3m`."},
+	{"lease", enum("report", "act", "off"), "`report`", "act",
+		"Fast detection of failed nodes, through heartbeats between the job's nodes. `act` replaces a failed node without waiting for `lost_after`. `report` only records what `act` would have done."},
+	{"on_failure", enum("restart", "replace"), "`restart`", "replace",
+		"The action when a rank fails. `restart` restarts all ranks. `replace` restarts only the failed rank, and requires a script that uses `llmos.restartable`."},
+	{"spares", integer, "`0`", "1",
+		"The number of standby tasks that are started in advance to replace a failed rank. Requires `on_failure: replace` and a job with one role."},
+}
+
+var checkpoint = mapping(
+	Field{"path", text, "a private directory for each task", "out",
+		"The directory to which the job writes checkpoints, relative to the working directory. With an `image`, the path can also be an absolute path in the container. Tasks find the path in `$LLMOS_CHECKPOINT_DIR`."},
+	Field{"keep", integer, "`3`", "5", "The number of most recent checkpoints to keep."},
+	Field{"copies", integer, "`2`", "3", "The number of nodes that store each checkpoint, including the node that wrote the checkpoint."},
+	Field{"ranks", enum("first", "each"), "every rank that has saved before", "each",
+		"The ranks that must save a step before the checkpoint is complete. With `first`, rank 0 saves for all ranks. With `each`, every rank saves its own shard."},
+	Field{"every", duration, "unknown; `10m` with `memory`", "10m",
+		"How often your script saves a checkpoint. The scheduler uses this value to estimate the work that a preemption would lose. With `memory`, this is the interval at which llmos writes a checkpoint to disk."},
+	Field{"memory", duration, "disabled", "30s", "Keeps the checkpoint directory in memory, and copies a checkpoint to another node's memory at this interval."},
+	Field{"restart", duration, "the setting `scheduler.restart`", "2m",
+		"How long the job takes from a restart to its first training step. The scheduler uses this value to estimate the cost of a preemption."},
+)

@@ -1,0 +1,42 @@
+package fields
+
+// QueueFile is the type of a queue file.
+var QueueFile = mapping(Field{"queues", listOf(mapping(Queue...)), Required, "[{name: vision}]", "The queues to create or update."})
+
+// Queue lists the fields of one queue.
+var Queue = []Field{
+	{"name", text, Required, "vision", "The name of the queue. A name with slashes, such as `vision/detection`, defines a child of the queue `vision`."},
+	{"children", Type{Name: "list", JSONTypes: []string{"array"}}, "none", "[{name: detection}]", "The child queues, which have the same fields as this queue."},
+	{"weight", integer, "`1`", "3", "The fair-share weight, from 1 to 10,000. Sibling queues divide the capacity that no quota guarantees in proportion to their weights."},
+	{"quota", mapOf(anyOf(amount, quota)), "none", "{gpu: 16, memory: 2Ti}",
+		"The resources that are guaranteed to the queue. Each key is `gpu`, `gpu:MODEL`, `cpu` or `memory`. A plain amount is short for `nominal`. A resource that is not listed has no guarantee and no limit."},
+	{"held", boolean, "`false`", "true", "If `true`, no new job starts in this queue or its child queues. Running jobs continue."},
+	{"running_max", integer, "no limit", "20", "The maximum number of running jobs. `0` has the same effect as `held: true`."},
+	{"pending_max", integer, "no limit", "1000", "The maximum number of pending jobs. llmos rejects further submissions."},
+	{"user_running_max", integer, "no limit", "4", "The maximum number of running jobs for each user."},
+	{"user_gpus_max", decimal, "no limit", "8", "The maximum number of GPUs that can be allocated to each user."},
+	{"priority_max", priority, "no limit", "high", "The highest priority that a job in this queue can have. Child queues do not inherit this limit."},
+	{"run_as", listOf(scalar), "inherited from the parent queue", "[train, eval]", "The Unix users that jobs in this queue can select with the `user` field."},
+	{"network", enum("all", "cluster", "none"), "inherited from the parent queue, otherwise `all`", "cluster",
+		"The hosts that tasks can connect to: any host (`all`), the nodes of the cluster (`cluster`), or only the other tasks of the same job (`none`)."},
+	{"logs", logRetention, "the default of each field", "{keep: 30d}", "The retention of task logs."},
+	{"requests", rateLimit, "no limit", "{per_min: 600}", "The rate limit for requests to all services in this queue and its child queues together."},
+}
+
+var amount = textOrNumber("amount")
+
+var quota = mapping(
+	Field{"nominal", amount, "`0`", "8", "The guaranteed amount of the resource."},
+	Field{"borrow", named("amount, `any` or `none`", amount), "`any`", "4", "How much the queue can use above `nominal` by borrowing unused quota from its sibling queues."},
+	Field{"lend", named("amount, `all` or `none`", amount), "`all`", "none", "How much of the queue's unused quota its sibling queues can borrow."},
+)
+
+var logRetention = mapping(
+	Field{"keep", duration, "`7d`", "30d", "How long llmos keeps a log after the log was written."},
+	Field{"size", size, "`10Gi`", "20Gi", "The maximum total size of the queue's logs on each node, and in an external log store."},
+)
+
+var rateLimit = mapping(
+	Field{"per_min", textOrNumber("count"), "no limit", "600", "The maximum number of requests per minute."},
+	Field{"tokens_per_min", textOrNumber("count"), "no limit", "1M", "The maximum number of prompt and completion tokens per minute."},
+)

@@ -1,0 +1,56 @@
+package reference
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"llmos/server/jobspec/fields"
+)
+
+// fieldTables returns a table of the fields, followed by a section for each nested mapping. The
+// sections of the fields in elsewhere are omitted.
+func fieldTables(mapping []fields.Field, prefix string, elsewhere ...string) string {
+	var rows [][]string
+	var sections strings.Builder
+	for _, f := range mapping {
+		rows = append(rows, []string{code(prefix + f.Name), f.Type.Name, f.Default, f.Description + " Example: " + code(f.Name+": "+f.Example)})
+		if step, nested := f.Type.Nested(); nested != nil && !slices.Contains(elsewhere, f.Name) {
+			sections.WriteString("\n### " + code(prefix+f.Name) + "\n\n" + fieldTables(nested, prefix+f.Name+step+".", elsewhere...))
+		}
+	}
+	return table([]string{"Field", "Type", "Default", "Description"}, rows) + sections.String()
+}
+
+// nestedFields returns the fields within a general field of a job file.
+func nestedFields(name string) []fields.Field {
+	i := slices.IndexFunc(fields.General, func(f fields.Field) bool { return f.Name == name })
+	_, nested := fields.General[i].Type.Nested()
+	return nested
+}
+
+func TestJobFile(t *testing.T) {
+	const page = "job-file.md"
+	checkRegion(t, page, "general", fieldTables(fields.General, "", "roles", "service"))
+	checkRegion(t, page, "role", fieldTables(fields.Role, ""))
+	checkRegion(t, page, "roles", fieldTables(nestedFields("roles")[:1], "roles[]."))
+	checkRegion(t, page, "scheduling", fieldTables(fields.Scheduling, ""))
+	checkRegion(t, page, "placement", fieldTables(fields.Placement, ""))
+	checkRegion(t, page, "failures", fieldTables(fields.Failures, ""))
+	checkRegion(t, page, "service", fieldTables(nestedFields("service"), "service.", "startup", "ready", "live"))
+	checkRegion(t, page, "probe", fieldTables(fields.Probe, ""))
+}
+
+func TestQueueFile(t *testing.T) {
+	checkRegion(t, "queue-file.md", "queue", fieldTables(fields.Queue, ""))
+}
+
+func TestSchemas(t *testing.T) {
+	for name, root := range map[string]fields.Type{"job": fields.JobFile, "queue": fields.QueueFile} {
+		schema, err := fields.JSONSchema("llmos "+name+" file", root)
+		if err != nil {
+			t.Fatal(err)
+		}
+		checkFile(t, name+".schema.json", string(schema))
+	}
+}
