@@ -67,13 +67,17 @@ $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle:
 
 # test/isolate gives each test binary its own namespaces, with no network except loopback.
 # Targets whose tests download packages must not use GO_TEST. `make test-all` and `make check` run vet.
+# TEST_WRAPPER is an optional command that runs each test binary inside those namespaces.
 GO_TEST = MAKEFLAGS= LLMOS_TEST_BIN=$(CURDIR)/$(BIN) RAPID_SEED=$(SEED) \
-  go test -count=1 -timeout 25m -vet=off -exec $(CURDIR)/test/isolate
+  go test -count=1 -timeout 25m -vet=off -exec '$(CURDIR)/test/isolate $(TEST_WRAPPER)'
 
 # A test that takes more than a few seconds skips itself when testing.Short() is true.
 # test/e2e is listed first so that it starts first: it is the longest package.
 test: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle ## run the fast tests, including a leader kill in a three-server cluster (SEED=n for property tests)
 	@$(GO_TEST) -short -p 3 ./test/e2e ./...
+
+test-unprivileged: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle ## like make test, but run the test binaries as the user nobody; needs root
+	@test/unprivileged
 
 # The tests in test/e2e run one at a time and mostly wait, so two halves run next to the other packages.
 E2E_HALF := '^Test[A-K]'
@@ -90,6 +94,9 @@ test-e2e-2:
 
 test-others:
 	@$(GO_TEST) $(filter-out %/test/e2e,$(PACKAGES))
+
+test-docs: ## run the examples of the manual with the binaries in bin (PAGES=docs/jobs selects pages by prefix)
+	@LLMOS_TEST_PAGES=$(PAGES) $(GO_TEST) -v -run TestManualExamples ./test/e2e
 
 properties: ## run the packages that have property tests, with DRAWS random cases per property
 	@go test -count=1 -timeout 60m $(PROPERTIES) -rapid.checks=$(DRAWS)
@@ -116,9 +123,13 @@ check: $(RUFF)/bin/ruff $(MYPY)/bin/mypy ## run ruff, tsc, mypy, oxlint, vet, st
 # These packages only drive the binaries in bin/, which are built without the race detector.
 BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/chaos
 
+# A pure package starts no goroutines (test/purity_test.go). If its tests start none either, it cannot have a data race.
+PURE       = $(shell sed -n '/^var purePackages/,/^}/s/.*"\(.*\)",/\1/p' test/purity_test.go)
+SEQUENTIAL = $(foreach dir,$(PURE),$(if $(shell grep -lsE '(^|[{;:])\s*go |[.](Go|Parallel|RunParallel|AfterFunc)\b' $(dir)/*_test.go),,llmos/$(dir)))
+
 # atexit_sleep_ms=0 removes the race detector's one-second sleep at process exit, which slows tests that start many processes.
 race: programs ## run the tests under the race detector
-	@GORACE=atexit_sleep_ms=0 $(GO_TEST) -race -p 3 $(filter-out $(BLACK_BOX),$(PACKAGES))
+	@GORACE=atexit_sleep_ms=0 $(GO_TEST) -race -p 3 $(filter-out $(BLACK_BOX) $(SEQUENTIAL),$(PACKAGES))
 
 fuzz: ## run every fuzz target for FUZZTIME each
 	@set -e; for file in $$(git grep -l '^func Fuzz' -- '*_test.go'); do \
@@ -275,7 +286,7 @@ e2e-serve: programs ## test services and SmolLM2-135M with clients, a browser an
 	@deploy/jobs/engines.sh --clients
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINES=1 go test -count=1 -v -timeout $(if $(SEQUENCES),2h,15m) ./test/serve
 
-e2e-upgrade: programs ## build the latest release, 16a3ba5, and upgrade a running cluster of it (BASE=5384be4: the first release)
+e2e-upgrade: programs ## build the latest release, 047f661, and upgrade a running cluster of it (BASE=16a3ba5 or BASE=5384be4 for an earlier release)
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_BASE=$(BASE) LLMOS_TEST_UPGRADE=1 go test -count=1 -v -timeout 20m ./test/upgrade
 
 e2e-cgroup2: ## test task limits on an emulated kernel that has only cgroup v2 (TESTS=PATTERN ACCEL=kvm)
@@ -285,6 +296,9 @@ e2e-packages: ## install the .deb and the wheel into empty root file systems, ru
 	rm -rf $(BIN)/packages
 	$(MAKE) packages ARCHES=amd64
 	LLMOS_TEST_PACKAGES=$(CURDIR)/$(BIN)/packages go test -count=1 -v -timeout 15m ./test/packages
+
+docs: ## regenerate the generated parts of docs/reference
+	go test ./test/manual/reference -rewrite
 
 proto: ## regenerate the Go code of proto/llmos/v1
 	go run ./proto/generate

@@ -18,13 +18,14 @@ import (
 type release struct {
 	commit       string
 	stateVersion uint32
-	embedsShim   bool // make build embeds cmd/shim in the llmos binary
+	shimDir      string // directory from which the llmos binary embeds the shim; empty if the release has no separate shim
 }
 
 var (
 	firstRelease  = release{commit: "5384be4", stateVersion: 5}
-	latestRelease = release{commit: "16a3ba5", stateVersion: 6, embedsShim: true}
-	releases      = []release{firstRelease, latestRelease}
+	secondRelease = release{commit: "16a3ba5", stateVersion: 6, shimDir: "agent/shimfile/program"}
+	latestRelease = release{commit: "047f661", stateVersion: 6, shimDir: "agent/shimbinary/program"}
+	releases      = []release{firstRelease, secondRelease, latestRelease}
 )
 
 // baseEnv selects a release by its commit. make e2e-upgrade sets it from BASE.
@@ -64,8 +65,8 @@ func (r release) build(ctx context.Context, t *testing.T) string {
 	}
 	const replay = "test/upgrade/replay/main.go"
 	added := map[string]string{replay: filepath.Join(root, replay)}
-	if r.embedsShim {
-		added["agent/shimfile/program/"+runtime.GOARCH+".gz"] = buildShim(ctx, t, commit) // the path in the released tree
+	if r.shimDir != "" {
+		added[filepath.Join(r.shimDir, runtime.GOARCH+".gz")] = buildShim(ctx, t, commit)
 	}
 	bin, err := commit.BinDir(ctx, rig.BuildConfig{Name: "upgrade", Overlay: added,
 		Packages: []string{"./cmd/llmos", "./deploy/jobs/charlm", "./test/upgrade/replay"}})
