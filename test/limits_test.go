@@ -22,13 +22,13 @@ var units = map[string]int64{"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 
 
 // TestLimits checks that each documented limit equals the constants that its row names.
 func TestLimits(t *testing.T) {
-	text, err := os.ReadFile("../docs/limits.md")
+	text, err := os.ReadFile("../docs/reference/limits.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	all, rows := newConstants(t), 0
 	for line := range strings.Lines(string(text)) {
-		if !strings.HasPrefix(line, "| ") || strings.HasPrefix(line, "| what |") {
+		if !strings.HasPrefix(line, "| ") || strings.HasPrefix(line, "| Limit |") {
 			continue
 		}
 		row := limitRow.FindStringSubmatch(line)
@@ -38,19 +38,19 @@ func TestLimits(t *testing.T) {
 		}
 		rows++
 		number, unit, _ := strings.Cut(strings.ReplaceAll(row[2], ",", ""), " ")
-		told, err := strconv.ParseInt(number, 10, 64)
+		documented, err := strconv.ParseInt(number, 10, 64)
 		if err != nil || units[unit] == 0 {
-			t.Errorf("%s: %q is no limit", row[1], row[2])
+			t.Errorf("%s: cannot parse the limit %q", row[1], row[2])
 			continue
 		}
 		for name := range strings.FieldsSeq(row[3]) {
-			if is := all.value(t, name); is != told*units[unit] {
-				t.Errorf("%s: the guide says %s, which is %d; %s is %d", row[1], row[2], told*units[unit], name, is)
+			if is := all.value(t, name); is != documented*units[unit] {
+				t.Errorf("%s: the documented limit is %s (%d), but %s is %d", row[1], row[2], documented*units[unit], name, is)
 			}
 		}
 	}
 	if rows < 40 {
-		t.Errorf("the table has %d rows: it is read wrongly", rows)
+		t.Errorf("parsed only %d rows, want at least 40", rows)
 	}
 }
 

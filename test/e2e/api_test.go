@@ -30,7 +30,7 @@ import (
 	"llmos/test/rig"
 )
 
-// TestGuideAPI runs the commands of the guide's page on the HTTP API.
+// TestGuideAPI runs the examples of the HTTP API reference.
 func TestGuideAPI(t *testing.T) {
 	slow(t)
 	bin, err := rig.BinDir()
@@ -38,10 +38,7 @@ func TestGuideAPI(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := newShell(t)
-	page, err := os.ReadFile(filepath.Join(s.root, "docs", "api.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	examples := readExamples(t, "docs/reference/http-api.md", "api")
 	var addrs []any
 	for range 2 {
 		port, err := rig.FreePort()
@@ -51,7 +48,7 @@ func TestGuideAPI(t *testing.T) {
 		addrs = append(addrs, fmt.Sprintf("127.0.0.1:%d", port))
 	}
 	dev := "/llmos dev --gateway none --listen %s --agent-listen %s"
-	if os.Geteuid() == 0 { // the tasks of who operates no nodes do not run as root
+	if os.Geteuid() == 0 { // a member's tasks cannot run as root
 		dev += " --user nobody"
 		if err := os.Chmod(filepath.Dir(strings.TrimPrefix(s.env[0], "HOME=")), 0o755); err != nil {
 			t.Fatal(err)
@@ -60,21 +57,22 @@ func TestGuideAPI(t *testing.T) {
 	s.background(bin+fmt.Sprintf(dev, addrs...), "dev")
 	s.until(bin+"/llmos nodes", "ready")
 	s.root, s.env = t.TempDir(), append(s.env, "PATH="+bin+":"+os.Getenv("PATH"), "SERVER="+addrs[0].(string))
-	said := ""
-	blocks := strings.Split(string(page), "```bash\n")[1:]
-	for _, b := range blocks {
-		commands, _, _ := strings.Cut(b, "```")
-		if err := os.WriteFile(filepath.Join(s.root, "script"), []byte("set -e\n"+commands), 0o600); err != nil {
+	output := ""
+	for _, example := range examples {
+		if err := os.WriteFile(filepath.Join(s.root, "script"), []byte("set -e\n"+example.Text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		said += s.run("sh script")
+		output += s.run("sh script")
 	}
-	if len(blocks) != 7 || strings.Contains(said, `{"error"`) {
-		t.Errorf("of %d blocks not every request was answered", len(blocks))
+	if len(examples) != 7 {
+		t.Errorf("the page has %d examples, want 7", len(examples))
+	}
+	if strings.Contains(output, `{"error"`) {
+		t.Error("a request in the examples returned an error")
 	}
 	for _, want := range []string{`"nodes_ready":1`, `"devices":[`, `"starts_now":true`, `"job_id":"hello-1"`, `"state":"JOB_STATE_SUCCEEDED"`, "step 1\nstep 2\nstep 3\n@llmos step=3 loss=0.25\nstep 2\n", `"name":"loss"`, `"value":[0.25]`, `"queues":true`, "submitted by ci with 1 task", `"job_id":"nap-1"`} {
-		if !strings.Contains(said, want) {
-			t.Errorf("nobody said %s", want)
+		if !strings.Contains(output, want) {
+			t.Errorf("the output of the examples does not contain %q", want)
 		}
 	}
 }
