@@ -29,7 +29,7 @@ var sources = map[string]string{
 	"NCCL_SOCKET_IFNAME":                         "NVIDIA, NCCL, Environment Variables: a name after = is taken whole",
 	"OMP_NUM_THREADS":                            "OpenMP 5.2, 21.1.2; PyTorch, torchrun sets 1 for several processes; Slurm, srun --cpus-per-task",
 	"NVIDIA_VISIBLE_DEVICES":                     "NVIDIA, Container Toolkit, Environment variables: void leaves the devices to CDI",
-	"LLMOS_*":                                    "docs/frameworks.md",
+	"LLMOS_*":                                    "docs/reference/environment.md",
 	"which files: the task's own GPUs and those of its attempt":  "NVIDIA/nccl#324, #1647: without the device file CUDA cannot open the memory of another process",
 	"which files: those of a slice, and no neighbour's":          "NVIDIA, Multi-Instance GPU User Guide: no GPU to GPU P2P",
 	"device 0 is the task's own, and the others are not visible": "NCCL, src/transport/p2p.cc: from CUDA 10.1 on peers need not be visible",

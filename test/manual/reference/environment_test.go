@@ -1,0 +1,366 @@
+package reference
+
+import (
+	"go/ast"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"llmos/cmd/llmos/cli"
+	"llmos/proto/taskconventions"
+	"llmos/test/manual"
+)
+
+// An envRow describes environment variables. names is separated by spaces. when is the condition
+// under which a task receives the variables, or the programs that read the variables.
+type envRow struct{ names, when, description string }
+
+const (
+	inEveryTask   = "Always."
+	inArray       = "The job belongs to a job array."
+	whenResuming  = "The task resumes from a checkpoint that llmos stores."
+	inPyTorch     = "The framework is `pytorch`."
+	inPyTorchGang = "The framework is `pytorch`, and the job has several tasks."
+	inJAX         = "The framework is `jax`."
+	withCache     = "The task has a cache."
+	withCacheXDG  = "The task has a cache, and the job does not set `XDG_CACHE_HOME`."
+)
+
+// taskVariables describes the environment variables of a task, by the page's region.
+var taskVariables = map[string][]envRow{
+	"job": {
+		{"LLMOS_JOB_ID", inEveryTask, "The ID of the job, such as `train-1`."},
+		{"LLMOS_JOB_NAME", inEveryTask, "The name of the job, such as `train`."},
+		{"LLMOS_TASK_ID", inEveryTask, "The ID of the task. Every attempt has new task IDs."},
+		{"LLMOS_EPOCH", inEveryTask, "The number of the job's current attempt, starting at 1. The value is unrelated to training epochs."},
+		{"LLMOS_ROLE", inEveryTask, "The name of the task's role."},
+		{"LLMOS_ROLE_INDEX", inEveryTask, "The index of the task within its role, starting at 0."},
+		{"LLMOS_NODE_ID", inEveryTask, "The ID of the node that runs the task."},
+		{"LLMOS_NODE_NAME", inEveryTask, "The name of the node that runs the task."},
+		{"LLMOS_IMAGE", "The task runs in a container.", "The container image of the task."},
+		{"LLMOS_FRAMEWORK", "The job sets `framework`, or llmos detects the framework from the command.", "The job's framework: `pytorch`, `tensorflow`, `jax`, `mpi` or `none`."},
+		{"LLMOS_SPARE_OF", "The task is a [warm spare](../jobs/fault-tolerance.md#warm-spares).", "The ID of the job in which the spare can replace a failed rank."},
+		{"LLMOS_ARRAY_INDEX", inArray, "The array index of this job."},
+		{"LLMOS_ARRAY_COUNT", inArray, "The number of indices in the job array."},
+		{"LLMOS_ARRAY_MIN LLMOS_ARRAY_MAX", inArray, "The lowest and the highest index of the job array."},
+	},
+	"ranks": {
+		{"RANK", inEveryTask, "The rank of the task among all tasks of the job, starting at 0."},
+		{"WORLD_SIZE", inEveryTask, "The number of tasks in the current attempt. In an elastic job, the number can change between attempts."},
+		{"NODE_RANK", inEveryTask, "The same value as `RANK`. Frameworks treat each task as one node."},
+		{"LOCAL_RANK LOCAL_WORLD_SIZE", "The task has at most one GPU, or the framework is `pytorch`, `tensorflow`, `jax` or `mpi`.",
+			"Always `0` and `1`, because each task sees only its own GPUs. See [When LOCAL_RANK is not set](#when-local_rank-is-not-set)."},
+		{"LLMOS_LOCAL_RANK", inEveryTask, "The index of the task among the job's tasks on the same node, starting at 0. Do not use this index to select a GPU."},
+		{"LLMOS_LOCAL_WORLD_SIZE", inEveryTask, "The number of the job's tasks on the same node."},
+		{"MASTER_ADDR", inEveryTask, "The address of the node that runs rank 0."},
+		{"MASTER_PORT PET_MASTER_PORT", "Always, unless a job with one task finds no free port on its node.", "A free port on which rank 0 can listen for the other ranks. `torchrun` reads `PET_MASTER_PORT`."},
+	},
+	"network": {
+		{"LLMOS_HOST", inEveryTask, "The address on which the task must listen to be reachable from other nodes. The value is the host in the agent's `--listen` setting, or `0.0.0.0`."},
+		{"LLMOS_PORT_NAME", "The role has a named port. Services, TensorFlow jobs and MPI jobs get a named port automatically.",
+			"The port number that llmos allocated. `NAME` is the port's name in uppercase, with `_` for each character that is not a letter or digit. A service's default port is in `LLMOS_PORT_HTTP`."},
+		{"GLOO_SOCKET_IFNAME NCCL_SOCKET_IFNAME", "The job has several tasks, and a network interface has the node's advertised address.",
+			"The network interface through which other ranks reach the node. If the agent's own environment sets the variable, every job with several tasks gets the agent's value instead."},
+		{"LLMOS_API", "Always, unless the socket's path would be longer than 107 bytes.", "The path of the Unix socket that serves the [task API](../jobs/task-api.md)."},
+	},
+	"files": {
+		{"LLMOS_TASK_DIR", inEveryTask, "The task's private directory on the node."},
+		{"LLMOS_JOB_DIR", "The agent runs with `--shared-dir`.", "The job's directory on the shared filesystem. All tasks and attempts of the job use the same directory."},
+		{"LLMOS_INPUTS", "The role has `inputs`.", "The directory that contains the task's [input artifacts](../jobs/data.md)."},
+		{"LLMOS_SECRETS", "The role has `secrets`.", "The directory that contains one file for each [secret](../jobs/secrets.md)."},
+		{"LLMOS_PROGRAM", inEveryTask, "The path of the `llmos` binary."},
+		{"LLMOS_ATTEMPT_KEY_FILE", inEveryTask, "The path of a file with a secret key that all tasks of the attempt share. The ranks use the key to authenticate each other."},
+		{"LLMOS_CHECKPOINT_DIR", "The job sets `checkpoint`.", "The directory in which the task must save its [checkpoints](../jobs/checkpoints.md)."},
+		{"LLMOS_CHECKPOINT_SECONDS", "The job sets `checkpoint.memory`.", "The requested interval between in-memory checkpoints, in seconds."},
+		{"LLMOS_RESUME", whenResuming, "The local path of the checkpoint to load."},
+		{"LLMOS_RESUME_STEP", whenResuming, "The training step of the checkpoint in `LLMOS_RESUME`."},
+		{"LLMOS_RESUME_RANK", whenResuming, "The rank that saved the checkpoint in `LLMOS_RESUME`."},
+		{"LLMOS_RESUME_WORLD_SIZE", whenResuming, "The number of tasks that the job had when the checkpoint was saved."},
+	},
+	"gpus": {
+		{"LLMOS_DEVICES", inEveryTask, "The comma-separated IDs of the task's GPUs. The ID of an NVIDIA GPU is its UUID. The value is empty in a task without GPUs."},
+		{"CUDA_VISIBLE_DEVICES", "Always, unless the task has only AMD GPUs.",
+			"The task's NVIDIA GPUs as numeric indices, or as UUIDs for MIG instances and with CUDA MPS. The task's first GPU is always `cuda:0`. The value is empty in a task without NVIDIA GPUs."},
+		{"CUDA_DEVICE_ORDER", "The task has NVIDIA GPUs.", "`PCI_BUS_ID`. If the job sets a different value, `CUDA_VISIBLE_DEVICES` contains UUIDs."},
+		{"NVIDIA_VISIBLE_DEVICES", "The task runs in a Docker or Podman container, and the container has no NVIDIA GPUs or gets them through the Container Device Interface (CDI).", "`void`, which stops the NVIDIA container runtime from adding other GPUs."},
+		{"CUDA_MPS_PIPE_DIRECTORY", "The node runs [CUDA MPS](../jobs/environment.md#cuda-mps), and the task uses MPS or is a GPU task that runs as root.",
+			"The pipe directory of the node's MPS daemon. A root task that may not use the node's daemon gets a private directory instead."},
+		{"CUDA_MPS_PINNED_DEVICE_MEM_LIMIT", "The task uses MPS and has a GPU memory allocation.", "The GPU memory limit for each process of the task."},
+		{"CUDA_MPS_ACTIVE_THREAD_PERCENTAGE", "The task uses MPS and has a fraction of a GPU.", "The task's share of the GPU's compute capacity, in percent."},
+		{"ROCR_VISIBLE_DEVICES", "The node has AMD GPUs.", "The UUIDs of the task's AMD GPUs, or indices for GPUs that have no UUID. The value is empty in a task without AMD GPUs."},
+		{"HIP_VISIBLE_DEVICES", "The task has AMD GPUs.", "The indices of the task's AMD GPUs, starting at 0."},
+		{"ZE_AFFINITY_MASK", "The task has Intel GPUs.", "The indices of the task's Intel GPUs."},
+		{"TPU_VISIBLE_CHIPS", "The task has Google TPUs.", "The indices of the task's TPU chips."},
+	},
+	"system": {
+		{"PATH", "The task does not run in a container. A container uses the image's `PATH`.", code(taskconventions.DefaultPath) + ". If the job sets `PATH`, `${PATH}` in the job's value expands to the default."},
+		{"HOME", inEveryTask, "A private directory of the task, or the Unix user's own home directory. See [HOME](#home)."},
+		{"USER", inEveryTask, "The name of the Unix user that runs the task."},
+		{"LANG", inEveryTask, "`C.UTF-8`."},
+		{"TMPDIR", inEveryTask, "A private temporary directory of the task. In a container, the value is `/tmp`."},
+		{"TERM", "Only in a command that `llmos exec` or `llmos shell` starts with a terminal.", "The value of `TERM` in your local terminal."},
+		{"OMP_NUM_THREADS", "The task has GPUs or the job has several tasks. In addition, the task must request at least one CPU core or share its node with another task of the job.",
+			"The number of requested CPU cores, divided by the task's number of GPUs if the task has several GPUs. The minimum is 1."},
+		{"PYTHONUNBUFFERED", inEveryTask, "`1`, so that Python output appears in the log immediately."},
+		{"PYTHONPATH", "The framework is `jax`, or the job has no framework and no container image.", "The job's own `PYTHONPATH`, followed by a directory with a `sitecustomize.py` that configures multi-node JAX."},
+		{"VIRTUAL_ENV VIRTUAL_ENV_PROMPT", "You submit the job from an [active virtual environment](../jobs/environment.md#python-environment).", "The values from your shell."},
+		{"CONDA_PREFIX CONDA_DEFAULT_ENV PIXI_PROJECT_ROOT PIXI_PROJECT_MANIFEST PIXI_ENVIRONMENT_NAME", "You submit the job from an active conda or pixi environment.",
+			"The values from your shell. llmos also copies the variables that the environment's activation scripts export."},
+	},
+	"caches": {
+		{"XDG_CACHE_HOME", withCache, "The cache directory. pip, uv and many other tools use this variable."},
+		{"HF_HUB_CACHE", "The task has a cache, and the job sets none of `XDG_CACHE_HOME`, `HF_HOME` and `HUGGINGFACE_HUB_CACHE`.", "`huggingface/hub` in the cache directory."},
+		{"HF_TOKEN_PATH", "The task has a cache, and the job sets neither `XDG_CACHE_HOME` nor `HF_HOME`.", "`.cache/huggingface/token` in `HOME`, which keeps your Hugging Face token out of the shared cache."},
+		{"TORCH_HOME", withCacheXDG, "`torch` in the cache directory."},
+		{"TORCH_EXTENSIONS_DIR", withCacheXDG, "A private directory of the task. PyTorch extensions are not cached, because a killed build leaves a lock file that blocks later builds."},
+		{"TORCHINDUCTOR_CACHE_DIR", withCache, "`inductor` in the cache directory."},
+		{"TRITON_CACHE_DIR", "The task has a cache, and the job sets neither `TRITON_HOME` nor `TORCHINDUCTOR_CACHE_DIR`.", "`triton` in the cache directory."},
+		{"VLLM_CACHE_ROOT", withCacheXDG, "`vllm` in the cache directory."},
+		{"CUDA_CACHE_PATH", withCache, "`cuda` in the cache directory."},
+	},
+	"pytorch": {
+		{"GROUP_RANK GROUP_WORLD_SIZE", inPyTorch, "The same values as `RANK` and `WORLD_SIZE`."},
+		{"ROLE_NAME ROLE_RANK", inPyTorch, "The same values as `LLMOS_ROLE` and `LLMOS_ROLE_INDEX`."},
+		{"ROLE_WORLD_SIZE", "The framework is `pytorch`, and the job has one role or the task's role has a fixed size.", "The number of tasks in the task's role."},
+		{"TORCHELASTIC_RUN_ID", inPyTorch, "The ID of the job."},
+		{"TORCHELASTIC_RESTART_COUNT", inPyTorch, "The number of earlier attempts of the job."},
+		{"TORCHELASTIC_USE_AGENT_STORE", inPyTorch, "`False`, so that rank 0 hosts the rendezvous store."},
+		{"PET_NPROC_PER_NODE", inPyTorch, "The task's number of GPUs, or 1 in a task without GPUs."},
+		{"PET_MAX_RESTARTS", inPyTorch, "`0`, because llmos restarts failed jobs itself."},
+		{"PET_STANDALONE", "The framework is `pytorch`, and the job has one task.", "`1`, so that `torchrun` selects a free port."},
+		{"PET_NNODES PET_NODE_RANK PET_MASTER_ADDR", inPyTorchGang, "The same values as `WORLD_SIZE`, `RANK` and `MASTER_ADDR`."},
+		{"PET_RDZV_BACKEND", inPyTorchGang, "`static`."},
+		{"PET_RDZV_ENDPOINT", inPyTorchGang, "The rendezvous address, `MASTER_ADDR:MASTER_PORT`."},
+		{"PET_RDZV_ID", inPyTorchGang, "A rendezvous ID that consists of the job ID and the attempt number."},
+	},
+	"frameworks": {
+		{"TF_CONFIG", "The framework is `tensorflow`.", "The TensorFlow cluster description in JSON: the addresses of the tasks by role, and this task's role and index."},
+		{"JAX_COORDINATOR_ADDRESS", inJAX, "The coordinator's address, `MASTER_ADDR:MASTER_PORT`."},
+		{"JAX_NUM_PROCESSES JAX_PROCESS_ID", inJAX, "The same values as `WORLD_SIZE` and `RANK`."},
+		{"LLMOS_MPI_PEERS", "The framework is `mpi`.", "The comma-separated `HOST:PORT` addresses of all tasks, in rank order."},
+		{"OMPI_MCA_hwloc_base_binding_policy PRTE_MCA_hwloc_default_binding_policy", "The job has no framework, or the framework is `mpi`.", "`none`, so that Open MPI does not bind the ranks of different jobs to the same CPU core."},
+		{"OMPI_ALLOW_RUN_AS_ROOT OMPI_ALLOW_RUN_AS_ROOT_CONFIRM PRTE_ALLOW_RUN_AS_ROOT PRTE_ALLOW_RUN_AS_ROOT_CONFIRM",
+			"The task runs as root. In addition, the framework must be `mpi`, or the job must have no framework and run `mpirun` or `mpiexec` as its command.", "`1`, which allows Open MPI to run as root."},
+		{"OMPI_MCA_plm_rsh_agent OMPI_MCA_plm_rsh_no_tree_spawn OMPI_MCA_orte_leave_session_attached PRTE_MCA_plm_ssh_agent PRTE_MCA_plm_ssh_no_tree_spawn PRTE_MCA_prte_leave_session_attached",
+			"The framework is `mpi`.", "Settings that make `mpirun` start the other ranks through llmos instead of SSH."},
+		{"OMPI_MCA_orte_fork_agent PRTE_MCA_odls_base_exec_agent", "The framework is `mpi`, and the command runs `mpirun` directly.", "A wrapper through which llmos records the exit code of each rank."},
+		{"OMPI_MCA_orte_default_hostfile PRTE_MCA_prte_default_hostfile", "The framework is `mpi`, and the job has several tasks.", "The path of a host file that lists the job's tasks."},
+		{"OMPI_MCA_coll_han_priority", "The framework is `mpi`.", "`0`, which disables the hierarchical collectives of Open MPI 5. Those collectives compute wrong results when tasks share a node."},
+		{"OMPI_MCA_btl OMPI_MCA_btl_tcp_if_include OMPI_MCA_oob_tcp_if_include", "The framework is `mpi`, and all tasks have loopback addresses, as in `llmos dev`.", "Settings that make Open MPI use TCP on the loopback interface."},
+	},
+}
+
+// jobVariables describes the variables that change the behavior of llmos when a job sets them.
+var jobVariables = []envRow{
+	{"OMP_PROC_BIND OMP_PLACES GOMP_CPU_AFFINITY KMP_AFFINITY", "", "llmos does not pin the task to the CPUs that are closest to the task's GPUs."},
+	{"HF_HOME HUGGINGFACE_HUB_CACHE TRITON_HOME", "", "llmos does not redirect that library to the [shared cache](#caches)."},
+}
+
+// programVariables describes the variables that llmos programs read directly, not through a flag.
+var programVariables = []envRow{
+	{"LLMOS_TOKEN", "CLI, Python SDK", "A user token that replaces saved credentials, for example in CI. You must also set `LLMOS_SERVER`. Servers and agents read the same variable as their join token."},
+	{"LLMOS_SERVER", "CLI, Python SDK", "Comma-separated `HOST:PORT` server addresses that replace the addresses saved at login."},
+	{"LLMOS_CLIENT_DIR", "CLI, Python SDK", "The directory that stores your credentials. Use a separate directory for each cluster."},
+	{"LLMOS_API", "CLI, Python SDK", "The task API socket. Inside a task, the CLI and the SDK use the socket if they find no other credentials."},
+	{"LLMOS_PROGRAM", "Python SDK", "The path of the `llmos` binary. By default, the SDK searches `PATH`."},
+	{"LLMOS_RECOVERY_KEY", "CLI", "The recovery key that decrypts a backup during [disaster recovery](../admin/recovery.md)."},
+	{"XDG_CONFIG_HOME", "CLI, Python SDK", "If `LLMOS_CLIENT_DIR` is not set, credentials are stored in `$XDG_CONFIG_HOME/llmos`. The default is `~/.config/llmos`."},
+	{"XDG_DATA_HOME", "server, agent, `llmos dev`", "The default data directories of a user other than root are in `$XDG_DATA_HOME/llmos`. The default is `~/.local/share/llmos`."},
+	{"HOME", "all", "The base of the default directories for credentials and data."},
+	{"PATH VIRTUAL_ENV CONDA_PREFIX", "CLI", "The CLI detects your active Python environment from these variables and activates that environment in the job's tasks."},
+	{"PYTHONPATH", "Python SDK", "`llmos.submit` and `llmos.map` pass your `PYTHONPATH` to the remote function."},
+	{"OMPI_COMM_WORLD_RANK OMPI_COMM_WORLD_SIZE", "Python SDK", "If `mpirun` starts several ranks inside a job's only task, the SDK reads the rank and the world size from these variables."},
+	{"NO_COLOR", "CLI", "Any non-empty value disables colored output."},
+	{"TERM", "CLI", "The value `dumb` disables colored output."},
+	{"DISPLAY WAYLAND_DISPLAY", "CLI", "On Linux, `llmos notebook` opens a browser only if one of these variables is set."},
+	{"DOCKER_CONFIG REGISTRY_AUTH_FILE", "agent", "The locations of the node's [container registry credentials](../jobs/containers.md), as for Docker and Podman."},
+	{"XDG_RUNTIME_DIR", "agent", "The agent searches this directory for Podman's registry credentials. An agent that cannot write to `/run` can also store task secrets in this directory."},
+	{"GLOO_SOCKET_IFNAME NCCL_SOCKET_IFNAME", "agent", "The network interface for all jobs with several tasks on this node. By default, the agent detects the interface."},
+	{"CUDA_MPS_PIPE_DIRECTORY", "agent", "The pipe directory of the node's CUDA MPS daemon. The default is `/tmp/nvidia-mps`."},
+	{"LD_LIBRARY_PATH", "agent", "Additional directories in which GPU detection and node tests search for the NVIDIA libraries."},
+	{"GOGC", "all", "The garbage collection target of the Go runtime. Setting this variable disables the garbage collector tuning of llmos."},
+	{"NOTIFY_SOCKET", "server, agent", "The socket on which the process reports readiness to systemd. systemd sets this variable."},
+	{"container KUBERNETES_SERVICE_HOST", "server, agent", "If either variable is set, the process assumes that it runs in a container when it checks whether its data directory was copied."},
+}
+
+// undocumentedNames lists the names that the scan finds but that the page omits.
+var undocumentedNames = strings.Fields(strings.Join([]string{
+	// Variables that one llmos process passes to another.
+	"LLMOS_MPI_STATE LLMOS_MPI_OUT OMPI_COMM_WORLD_LOCAL_SIZE GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL",
+	// Suffixes of the variables that configure Apptainer.
+	"PREPEND_PATH APPEND_PATH DOCKER_USERNAME DOCKER_PASSWORD",
+	// An instance of LLMOS_PORT_NAME.
+	"LLMOS_PORT_MPI",
+	// Strings that are not environment variables.
+	"PRETTY_NAME PCI_CLASS PCI_ID SIF_MAGIC SYSLOG_IDENTIFIER F8_E4M3 F8_E5M2 READY STOPPING",
+	"JOB_KIND_SERVICE JOB_STATE_CANCELLED JOB_STATE_SCHEDULED JOB_STATE_SUCCEEDED PCI_BUS_ID",
+}, " "))
+
+var (
+	// envLiteral matches a string that is probably a variable's name or an assignment to a variable.
+	envLiteral    = regexp.MustCompile(`^([A-Z][A-Z0-9]*(?:_[A-Za-z0-9]+)+)$|^([A-Z][A-Z0-9]+(?:_[A-Za-z0-9]+)*)=`)
+	envFunction   = regexp.MustCompile(`^(set|env|[gG]etenv|[lL]ookupEnv)$`)
+	pythonEnvName = regexp.MustCompile(`"([A-Z][A-Z0-9]*(?:_[A-Z0-9]+)+)"|(?:environ|env)(?:\.get\(|\.pop\(|\[|, )["']([A-Z]+)["']`)
+)
+
+// goEnvNames returns the names of the environment variables that the Go code in paths mentions.
+func goEnvNames(t *testing.T, paths ...string) map[string]bool {
+	t.Helper()
+	names := map[string]bool{}
+	inspectSource(t, func(_ string, n ast.Node) {
+		switch n := n.(type) {
+		case *ast.BasicLit:
+			if match := envLiteral.FindStringSubmatch(stringLiteral(n)); match != nil {
+				names[match[1]+match[2]] = true
+			}
+		case *ast.CallExpr:
+			if len(n.Args) > 0 && envFunction.MatchString(identifier(n.Fun)) && stringLiteral(n.Args[0]) != "" {
+				names[stringLiteral(n.Args[0])] = true
+			}
+		case *ast.ValueSpec:
+			if len(n.Values) == 1 && strings.HasSuffix(n.Names[0].Name, "EnvVar") && stringLiteral(n.Values[0]) != "" {
+				names[stringLiteral(n.Values[0])] = true
+			}
+		case *ast.BinaryExpr:
+			if suffix := stringLiteral(n.Y); identifier(n.X) == "EnvPrefix" {
+				if strings.HasSuffix(suffix, "_") {
+					suffix += "NAME"
+				}
+				names[taskconventions.EnvPrefix+suffix] = true
+			}
+		}
+	}, paths...)
+	return names
+}
+
+// pythonEnvNames returns the names of the environment variables that the Python SDK mentions.
+func pythonEnvNames(t *testing.T) map[string]bool {
+	t.Helper()
+	files, err := filepath.Glob(filepath.Join(repository, "agent/sdk/python/src/llmos/*.py"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	names := map[string]bool{}
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, match := range pythonEnvName.FindAllStringSubmatch(string(text), -1) {
+			names[match[1]+match[2]] = true
+		}
+	}
+	return names
+}
+
+// flagVariables returns, for each variable that is bound to a flag, the commands by the flag's name.
+// A subcommand is represented by its top-level command.
+func flagVariables() map[string]map[string][]string {
+	bound := map[string]map[string][]string{}
+	var visit func(cmd *cobra.Command, top string)
+	visit = func(cmd *cobra.Command, top string) {
+		cmd.Flags().VisitAll(func(f *pflag.Flag) {
+			if match := envSuffix.FindStringSubmatch(f.Usage); match != nil {
+				if bound[match[1]] == nil {
+					bound[match[1]] = map[string][]string{}
+				}
+				bound[match[1]][f.Name] = append(bound[match[1]][f.Name], top)
+			}
+		})
+		for _, sub := range cmd.Commands() {
+			visit(sub, top)
+		}
+	}
+	for _, cmd := range cli.CommandTree().Commands() {
+		visit(cmd, cmd.CommandPath())
+	}
+	return bound
+}
+
+func envNames(rows ...[]envRow) map[string]bool {
+	names := map[string]bool{}
+	for _, row := range slices.Concat(rows...) {
+		for name := range strings.FieldsSeq(row.names) {
+			names[name] = true
+		}
+	}
+	return names
+}
+
+func TestEveryEnvironmentVariableIsDescribed(t *testing.T) {
+	inTasks := envNames(append(slices.Collect(maps.Values(taskVariables)), jobVariables)...)
+	described := envNames(programVariables, []envRow{{names: strings.Join(undocumentedNames, " ")}})
+	maps.Copy(described, inTasks)
+	inCode := goEnvNames(t, "agent", "cmd", "proto", "server", "transport")
+	maps.Copy(inCode, pythonEnvNames(t))
+	for name := range flagVariables() { // the flag's help is the description
+		inCode[name], described[name] = true, true
+	}
+	checkDescribed(t, "environment variable", inCode, described)
+
+	// Programs also read some variables of a task, so check the code that sets them separately.
+	for _, name := range missingFrom(inTasks, goEnvNames(t, "agent/taskenv")) {
+		if !slices.Contains(undocumentedNames, name) {
+			t.Errorf("agent/taskenv uses %s, but taskVariables does not describe it", name)
+		}
+	}
+	for _, name := range missingFrom(goEnvNames(t, "agent", "proto/taskconventions", "cmd/llmos/submit"), inTasks) {
+		t.Errorf("tasks no longer receive %s; delete it from taskVariables", name)
+	}
+}
+
+func TestEnvironment(t *testing.T) {
+	const page = "environment.md"
+	var reserved []string
+	for region, variables := range taskVariables {
+		var rows [][]string
+		for _, v := range variables {
+			rows = append(rows, []string{codeList(strings.Fields(v.names)), v.description, v.when})
+		}
+		checkRegion(t, page, region, table([]string{"Variable", "Value", "Set when"}, rows))
+		for name := range envNames(variables) {
+			if taskconventions.IsReservedEnv(name) && !strings.HasPrefix(name, taskconventions.EnvPrefix) {
+				reserved = append(reserved, name)
+			}
+		}
+	}
+	slices.Sort(reserved)
+	checkRegion(t, page, "reserved", "All names that start with "+code(taskconventions.EnvPrefix)+" are reserved. These names are also reserved:\n"+codeList(reserved)+".")
+
+	var rows [][]string
+	for _, v := range jobVariables {
+		rows = append(rows, []string{codeList(strings.Fields(v.names)), v.description})
+	}
+	checkRegion(t, page, "job settings", table([]string{"Variable", "Effect if the job sets the variable"}, rows))
+
+	rows = nil
+	for _, v := range programVariables {
+		rows = append(rows, []string{codeList(strings.Fields(v.names)), v.when, v.description})
+	}
+	checkRegion(t, page, "programs", table([]string{"Variable", "Read by", "Description"}, rows))
+
+	const maxCommandsListed = 6
+	rows = nil
+	bound := flagVariables()
+	for _, name := range slices.Sorted(maps.Keys(bound)) {
+		for _, flag := range slices.Sorted(maps.Keys(bound[name])) {
+			commands := slices.Compact(slices.Sorted(slices.Values(bound[name][flag])))
+			list := "Every command that has the flag"
+			if len(commands) <= maxCommandsListed {
+				for i, command := range commands {
+					commands[i] = "[" + code(command) + "](cli.md#" + manual.Anchor(command) + ")"
+				}
+				list = strings.Join(commands, ", ")
+			}
+			rows = append(rows, []string{code(name), code("--" + flag), list})
+		}
+	}
+	checkRegion(t, page, "flags", table([]string{"Variable", "Flag", "Commands"}, rows))
+}
