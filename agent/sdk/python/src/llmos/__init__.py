@@ -1,12 +1,12 @@
-"""What a task of llmos says to its cluster, and how to submit a job from Python.
+"""Report progress and save checkpoints from a training script, and submit jobs to an llmos cluster.
 
-In a training program::
+A typical training loop resumes from a checkpoint, reports every step and saves before it stops::
 
     import llmos
 
-    llmos.init()                                # SIGTERM now asks, by should_stop()
+    llmos.init()                                # after SIGTERM, should_stop() returns True
     start = llmos.resume_step()
-    ...                                         # load llmos.resume_path(), if there is one
+    ...                                         # load llmos.resume_path(), unless it is None
     for step in range(start, steps):
         loss = train_one_step()
         llmos.report(step=step + 1, steps=steps, loss=loss)
@@ -16,10 +16,11 @@ In a training program::
         if llmos.should_stop():
             break
 
-``llmos.torch``, ``llmos.tensorflow`` and ``llmos.jax`` join the ranks of those frameworks, and
-``llmos.collective`` sums their arrays. ``llmos.run`` submits a job, and ``llmos.submit`` a function.
-Nothing here but functions needs more than the standard library, and outside llmos the same
-program runs as a job of one rank.
+Outside an llmos cluster, the same script runs as a job with one rank.
+
+`llmos.run` submits a command or a job file, and `llmos.submit` submits a Python function. The modules `llmos.torch`,
+`llmos.tensorflow` and `llmos.jax` initialize distributed training. The module `llmos.collective` provides collective
+operations.
 """
 
 from __future__ import annotations

@@ -22,7 +22,10 @@ _TEMPORARY = {"tmp", "temp", "partial", "incomplete", "inprogress"}
 
 
 class StaleAttemptError(RuntimeError):
-    """A newer attempt of the job has saved already: this one has been replaced."""
+    """Raised when a process tries to save a checkpoint after a newer attempt of the job has saved one.
+
+    The process belongs to an attempt that llmos has replaced, so the process should exit.
+    """
 
 
 @dataclass(frozen=True)
@@ -48,10 +51,15 @@ _pace = _Pace()
 
 
 def should_save(*, share: float = 0.005) -> bool:
-    """Whether it is time for the next saving(): as often as `checkpoint.memory` in the job file
-    says, else every 10 minutes, and so much less often that saving takes at most `share` of the
-    time. A saving() in a thread of its own takes none. Each rank goes by its own clock: where
-    several save, llmos.torch.any_should_save() gives all one answer."""
+    """Return `True` if the next checkpoint is due.
+
+    The interval is the job's `checkpoint.memory` setting, or 10 minutes by default. The SDK lengthens the interval so
+    that `llmos.saving` takes at most the fraction `share` of the run time (default: 0.5%). Saving in a background
+    thread does not count toward that fraction.
+
+    Each rank uses its own clock. If several ranks save checkpoints, use `llmos.torch.any_should_save()`, which returns
+    the same result on all ranks.
+    """
     if not 0 < share <= 1:
         raise ValueError(f"share {share} is not above 0 and at most 1")
     now = time.monotonic()
@@ -74,8 +82,11 @@ def _shared() -> Optional[Path]:
 
 
 def checkpoint_dir() -> Path:
-    """Where saving() puts checkpoints: the folder from which llmos keeps them, else a folder of
-    the job that all nodes share, else one of the working directory."""
+    """Return the directory in which `llmos.saving` stores checkpoints.
+
+    If the job sets `checkpoint`, the directory is `$LLMOS_CHECKPOINT_DIR`. Otherwise, the directory is `checkpoints` in
+    the job's shared directory. Without a shared directory, the function returns `checkpoints` in the working directory.
+    """
     kept, shared = _kept(), _shared()
     if kept is not None:
         return kept
@@ -84,9 +95,20 @@ def checkpoint_dir() -> Path:
 
 @contextmanager
 def saving(step: int, *, suffix: str = "", keep: int = 3) -> Iterator[Path]:
-    """Gives a path to write the checkpoint of a step to, as a file or a folder. When the block
-    ends it is moved into place whole and announced, and all but the newest `keep` of this rank
-    go; when it raises, nothing is left. Of data-parallel ranks one, rank 0, saves for all."""
+    """Return a context manager that saves the checkpoint of a step atomically.
+
+    The context manager yields a temporary path. Write a file or a directory to that path::
+
+        with llmos.saving(step, suffix=".pt") as path:
+            torch.save(model.state_dict(), path)
+
+    When the block ends, the SDK renames the path and registers the checkpoint with llmos. If the block raises an
+    exception, the SDK deletes the partial checkpoint. In data-parallel training, save only on rank 0.
+
+    - `suffix`: A file extension for the checkpoint's name.
+    - `keep`: The number of this rank's latest checkpoints to keep on disk. The SDK deletes older checkpoints only if the
+      job sets `checkpoint` or has a shared directory.
+    """
     me, folder = task(), checkpoint_dir()
     folder.mkdir(parents=True, exist_ok=True)
     name = f"{_beginning(me.rank)}{step}{suffix}"
@@ -127,8 +149,11 @@ def _remove(path: Path) -> None:
 
 
 def checkpoint_saved(path: Union[str, "os.PathLike[str]"], step: int) -> None:
-    """Announces a finished checkpoint of this rank, so that the job goes on from it after a
-    failure. Raises StaleAttemptError when a newer attempt has saved already."""
+    """Register a complete checkpoint that this rank wrote without `llmos.saving`.
+
+    After a failure, the job can resume from the checkpoint. The function raises `StaleAttemptError` if a newer attempt
+    has already saved a checkpoint in the job's shared directory.
+    """
     where = Path(path)
     if not where.exists():
         raise FileNotFoundError(f"there is no checkpoint {where}")
@@ -250,9 +275,11 @@ def _is_temporary(name: str) -> bool:
 
 
 def resume_path() -> Optional[Path]:
-    """What to go on from: $LLMOS_RESUME, which llmos has fetched to this node; of a job without
-    `checkpoint:` the newest checkpoint in $LLMOS_JOB_DIR that every rank which saves has finished;
-    None: begin anew."""
+    """Return the path of the checkpoint to resume from, or `None` if training must start from the beginning.
+
+    If the job sets `checkpoint`, the path is `$LLMOS_RESUME`, which llmos has copied to this node. Otherwise, the
+    function searches `llmos.checkpoint_dir()` for the latest step that all saving ranks have completed.
+    """
     given = os.environ.get("LLMOS_RESUME", "")
     if given:
         return Path(given)
@@ -261,7 +288,7 @@ def resume_path() -> Optional[Path]:
 
 
 def resume_step() -> int:
-    """The step of resume_path(): how many steps are done; 0: none."""
+    """Return the step of the checkpoint at `llmos.resume_path()`, or 0 if there is no checkpoint."""
     if os.environ.get("LLMOS_RESUME", ""):
         text = os.environ.get("LLMOS_RESUME_STEP", "")
         if text.isdigit():

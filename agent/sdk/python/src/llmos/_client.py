@@ -25,44 +25,60 @@ _PathLike = Union[str, "os.PathLike[str]"]
 
 @dataclass(frozen=True)
 class Result:
-    """How a job ended."""
+    """The outcome of a finished job. `Job.wait` returns this object."""
 
     job_id: str
-    state: str  # "succeeded", "failed" or "cancelled"
-    exit_code: int  # 0 on success; of the first task that failed
-    reason: str  # one sentence, such as "rank 3: exit 1"
+    """The ID of the job."""
+    state: str
+    """The final state: `"succeeded"`, `"failed"` or `"cancelled"`."""
+    exit_code: int
+    """The exit code of the first task that failed. The value is 0 for a job that succeeded or was cancelled."""
+    reason: str
+    """A message that explains why the job ended."""
     attempts: int
+    """The number of times that llmos started the job."""
 
     @property
     def ok(self) -> bool:
-        """Whether the job succeeded."""
+        """`True` if the job succeeded."""
         return self.state == "succeeded"
 
 
 @dataclass(frozen=True)
 class Job:
-    """A submitted job."""
+    """A handle to a submitted job. `llmos.run` and `llmos.submit` return this object.
+
+    To get a handle to an existing job, pass the job's ID, as in `llmos.Job("train-1")`.
+    """
 
     id: str
+    """The ID of the job."""
 
     @property
     def job_id(self) -> str:
-        """The same, as submitit calls it."""
+        """An alias of `id`, for compatibility with submitit."""
         return self.id
 
     def logs(self, *, rank: Optional[int] = None, tail: int = 0, attempt: int = 0, failed: bool = False) -> str:
-        """What its tasks have printed to standard output and standard error, of the newest
-        attempt unless told another. Of several ranks every line begins with its rank, of an
-        array with the index of the copy; failed leaves out the copies that succeeded."""
+        """Return the job's standard output, followed by its standard error.
+
+        If the job has several ranks, each line starts with the rank. In a job array, each line starts with the array
+        index.
+
+        - `rank`: Return only the output of this rank.
+        - `tail`: Return only this number of lines from the end. The default, 0, returns all lines.
+        - `attempt`: Return the output of this attempt. The default, 0, selects the latest attempt.
+        - `failed`: For a job array, omit the indices that succeeded.
+        """
         done = self._printed(self._logs(rank, tail, attempt) + ["--failed"] * failed)
         return _for_people(done.stdout + done.stderr)
 
     def stdout(self) -> str:
-        """What it has printed to standard output."""
+        """Return the standard output of the job's latest attempt."""
         return _for_people(self._printed(self._logs(None, 0, 0)).stdout)
 
     def stderr(self) -> str:
-        """What it has printed to standard error."""
+        """Return the standard error of the job's latest attempt."""
         return _for_people(self._printed(self._logs(None, 0, 0)).stderr)
 
     def _printed(self, arguments: Sequence[str]) -> "subprocess.CompletedProcess[str]":
@@ -72,7 +88,10 @@ class Job:
         return done
 
     def follow(self, *, rank: Optional[int] = None, tail: int = 0, attempt: int = 0) -> Iterator[str]:
-        """Its lines as they come, without their line breaks, until the job has ended."""
+        """Yield the job's log lines as they are written, until the job finishes.
+
+        The lines have no trailing newline. The arguments have the same meaning as in `Job.logs`.
+        """
         with lines([*self._logs(rank, tail, attempt), "--follow"]) as printed:
             for line in printed:
                 if not is_raised(line):
@@ -90,26 +109,33 @@ class Job:
 
     @property
     def state(self) -> str:
-        """How far it is, asked now: "pending", "running", "succeeded", "failed", "cancelled" and others."""
+        """The current state of the job. Every access queries the cluster.
+
+        The value is `"pending"`, `"running"`, `"stopping"`, `"succeeded"`, `"failed"`, `"cancelled"`, or `"scheduled"`
+        for a cron job.
+        """
         servers = known()
         said = view(servers, self.id)["job"] if servers else self._explanation()
         return _word(str(said.get("state", "")))
 
     def done(self) -> bool:
-        """Whether it has ended, asked now."""
+        """Return `True` if the job has succeeded, has failed or was cancelled. The call does not wait for the job."""
         return self.state in ENDED
 
     def running(self) -> bool:
-        """Whether it runs, asked now."""
+        """Return `True` if the job is running or stopping."""
         return self.state in ("running", "stopping")
 
     def cancelled(self) -> bool:
-        """Whether it was stopped before it had ended by itself, asked now."""
+        """Return `True` if the job was cancelled."""
         return self.state == "cancelled"
 
     def wait(self, timeout: Optional[float] = None) -> Result:
-        """Stays until the job has ended. Raises TimeoutError after so many seconds; the job
-        then goes on."""
+        """Block until the job finishes, and return its `Result`.
+
+        A failed job does not raise an exception, so check `Result.ok`. If `timeout` seconds pass first, the call raises
+        `TimeoutError` and the job keeps running.
+        """
         servers = known()
         if servers:
             end = ended(servers, self.id, timeout)
@@ -126,31 +152,44 @@ class Job:
         return _result(json.loads(done.stdout))
 
     def result(self, timeout: Optional[float] = None) -> Any:
-        """Of a function that llmos.submit has started: its value, or else its exception is raised. Stays until it has
-        ended, and raises TimeoutError after so many seconds."""
+        """Wait for a function that `llmos.submit` started, and return the function's return value.
+
+        If the function raised an exception, this method raises that exception. If the job was cancelled, this method
+        raises `concurrent.futures.CancelledError`. If `timeout` seconds pass first, the call raises `TimeoutError` and
+        the job keeps running.
+        """
         return outcome(self.id, timeout)
 
     def exception(self, timeout: Optional[float] = None) -> Optional[BaseException]:
-        """The exception that result() would raise once the job has ended; None: it succeeded. Of a job that was cancelled it
-        is raised here too."""
+        """Wait for the job, and return the exception that `Job.result` would raise, or `None` if the job succeeded.
+
+        If the job was cancelled, this method raises `concurrent.futures.CancelledError`. If `timeout` seconds pass
+        first, the call raises `TimeoutError` and the job keeps running.
+        """
         return raised(self.id, timeout)
 
     def add_done_callback(self, function: Callable[[Job], object]) -> None:
-        """Has the function called with this job when that has ended, in another thread; at once if it has. What it raises is
-        logged."""
+        """Call `function(job)` in a background thread when the job finishes.
+
+        If the job has already finished, the callback runs immediately. The SDK logs any exception that the callback
+        raises.
+        """
         call_when_done(self, function)
 
     def future(self) -> "Future[Any]":
-        """This job for what takes the futures of Python alone, such as concurrent.futures.wait and asyncio.wrap_future. To
-        cancel that is to cancel the job."""
+        """Return a `concurrent.futures.Future` for the job.
+
+        Use the future with functions such as `concurrent.futures.wait` and `asyncio.wrap_future`. Cancelling the future
+        cancels the job.
+        """
         return future_of(self)
 
     def why(self) -> str:
-        """One sentence: why the job waits, runs or ended."""
+        """Return a message that explains the state of the job, such as the reason why the job is pending."""
         return str(self._explanation().get("reason", ""))
 
     def failed_indices(self) -> List[int]:
-        """Of an array: the indices of the copies that ended and did not succeed, ascending."""
+        """Return the indices of a job array that failed or were cancelled, in ascending order."""
         return list(_indices(str(self._explanation().get("failed_indices", ""))))
 
     def _explanation(self) -> Dict[str, Any]:
@@ -161,7 +200,7 @@ class Job:
         return explanation
 
     def stop(self) -> None:
-        """Stops the job."""
+        """Stop the job. The call does not wait for the tasks to exit."""
         servers = known()
         if servers:
             servers.ask("POST", f"/jobs/{quote(self.id, safe='')}:stop", b"{}", {"Content-Type": "application/json"})
@@ -169,7 +208,7 @@ class Job:
             checked(["stop", self.id])
 
     def cancel(self) -> bool:
-        """Stops the job, unless it has ended: then this is False."""
+        """Stop the job and return `True`. If the job has already finished, return `False`."""
         if self.done():
             return False
         self.stop()
@@ -222,22 +261,32 @@ def run(
     options: Sequence[str] = (),
     request_id: Optional[str] = None,
 ) -> Job:
-    """Submits a job and returns at once: a job file by its path, or a command by its words::
+    """Submit a job file or a command, and return a `Job` without waiting for the job to start.
+
+    The function runs the `llmos` binary, which must be in `PATH` or in the environment variable `LLMOS_PROGRAM`. Pass
+    the path of a job file, or a command as a list of arguments::
 
         llmos.run("train.yaml")
         llmos.run(["python", "train.py"], tasks=4, gpus=1, framework="pytorch")
 
-    tasks and gpus may be spans such as "2..8". options are further flags of `llmos run`.
+    Each keyword argument sets the `llmos run` flag of the same name. These arguments need more explanation:
 
-    array is a number of copies, or the indices of those to run: [3, 7, 10], or "1-5,8,10-20:2%4"
-    for at most 4 at a time. after names jobs that have to succeed before; "align:each" lets every
-    copy wait for the one of its index alone. again runs a job once more, with what else is given
-    changed, and of an array only the copies that did not succeed::
+    - `tasks`, `gpus`: A number, or a range such as `"2..8"`.
+    - `array`: The number of jobs in a job array, a list of indices such as `[3, 7, 10]`, or a string such as
+      `"1-5,8,10-20:2%4"`. The suffix `%4` runs at most 4 jobs at the same time.
+    - `after`: The jobs that must succeed before this job starts. With `"JOB:each"`, each array index waits only for the
+      same index of the array `JOB`.
+    - `again`: An earlier job to submit again. The other arguments override the settings of the earlier job. For a job
+      array, only the indices that did not succeed run again.
+    - `options`: Additional command-line arguments for `llmos run`.
+
+    This example runs two dependent job arrays, and retries failed indices with more memory::
 
         align = llmos.run(["python", "align.py"], array=[3, 7, 10])
         count = llmos.run(["python", "count.py"], array=[3, 7, 10], after=f"{align.id}:each")
         if not align.wait().ok:
-            llmos.run(again=align, memory="32Gi")"""
+            llmos.run(again=align, memory="32Gi")
+    """
     arguments = ["run", "-o", "json"]
     if array is not None and not isinstance(array, (int, str)):
         array = f"[{','.join(map(str, array))}]"  # the brackets tell copy 5 alone from 5 copies

@@ -6,12 +6,16 @@ from typing import Any, Tuple
 
 
 class LlmosError(RuntimeError):
-    """What llmos refused, or why it failed. code is the exit code of the llmos program: 2 bad input,
-    3 not found, 4 denied, 5 unavailable or timed out, 6 conflict, 7 a limit was met."""
+    """Raised when llmos rejects a request or an operation fails."""
 
     def __init__(self, message: str, code: int) -> None:
         super().__init__(message)
         self.code = code
+        """The exit code that the `llmos` CLI uses for the error.
+
+        The common codes are 2 (invalid input), 3 (not found), 4 (permission denied), 5 (unavailable or timed out), 6
+        (conflict) and 7 (limit reached).
+        """
 
     def __reduce__(self) -> Tuple[Any, ...]:
         return type(self), (str(self), self.code)

@@ -39,13 +39,20 @@ def submit(
     time_limit: Optional[str] = None,
     **kwargs: Any,
 ) -> Job:
-    """Calls function(*args, **kwargs) on a node, and returns at once with a Job whose result() is its value::
+    """Run `function(*args, **kwargs)` on the cluster, and return a `Job` without waiting.
+
+    `Job.result` returns the function's return value::
 
         job = llmos.submit(train, "data.csv", lr=0.1, gpus=1, memory="16Gi")
         print(job.result())
 
-    It runs in the Python environment and the folder from which it was sent, where the node has them, and has one core unless
-    told more. The words that say where it runs are llmos.run's. A function that has an argument of such a name takes it by functools.partial."""
+    This function requires the `cloudpickle` package. The remote call uses your current Python environment, which must
+    exist at the same path on the node. The call runs in your current directory if the node has that directory.
+
+    The arguments `gpus`, `cpu`, `memory`, `name`, `queue` and `time_limit` configure the job, like the flags of `llmos
+    run`. The job gets 1 CPU core by default. If your function has a parameter with one of those names, pass its value
+    with `functools.partial`.
+    """
     options = _options(function, gpus=gpus, cpu=cpu, memory=memory, name=name, queue=queue, time_limit=time_limit)
     return Job(f"{_start(function, [(args, kwargs)], options)[0]}_0")
 
@@ -61,23 +68,32 @@ def map(  # as concurrent.futures calls it
     queue: Optional[str] = None,
     time_limit: Optional[str] = None,
 ) -> Results:
-    """Calls the function for each input, all as copies of one job, and returns at once. The results are iterated in the
-    order of the inputs, and fetched as they are asked for. With several inputs the function takes one of each::
+    """Run `function` on the cluster once for each input, and return a `Results` sequence without waiting.
+
+    The calls run as one job array, with at most 10,000 inputs. The results are in the order of the inputs::
 
         for score in llmos.map(evaluate, checkpoints, gpus=1):
-            print(score)"""
+            print(score)
+
+    If you pass several iterables, each call receives one item from each iterable, as with the built-in `map`. The
+    keyword arguments apply to each call and have the same meaning as in `llmos.submit`.
+    """
     options = _options(function, gpus=gpus, cpu=cpu, memory=memory, name=name, queue=queue, time_limit=time_limit)
     some = itertools.islice(zip(*inputs), _COPIES_MOST + 1)  # there may be no end of them
     return Results(*_start(function, ((one, {}) for one in some), options))
 
 
 class Results(Sequence[Any]):
-    """The values of llmos.map, in the order of its inputs. None is kept here: each is fetched when it is asked for, and what
-    the function raised is raised then."""
+    """The return values of `llmos.map`, in the order of the inputs.
+
+    The sequence supports iteration, indexing, slicing and `len`. Reading an item waits for that call and fetches its
+    value from the cluster. Values are not cached. If the call raised an exception, reading the item raises that
+    exception.
+    """
 
     def __init__(self, job: str, count: int) -> None:
         self.job = Job(job)
-        """All calls together, to wait for, look at or stop."""
+        """The job array that contains all calls. Use this `Job` to wait for all calls or to stop them."""
         self._count = count
 
     def __len__(self) -> int:
@@ -98,7 +114,7 @@ class Results(Sequence[Any]):
 
     @property
     def jobs(self) -> List[Job]:
-        """The calls one by one."""
+        """A list with one `Job` for each call."""
         return [self._one(i) for i in range(self._count)]
 
     def _one(self, i: int) -> Job:

@@ -33,11 +33,12 @@ _LEAVE_S = 1.0
 
 
 class RankError(RuntimeError):
-    """A collective cannot go on. rank says whose fault it was; None: nobody's in particular."""
+    """Raised when a collective operation cannot complete, for example because another rank died."""
 
     def __init__(self, text: str, rank: Optional[int] = None) -> None:
         super().__init__(text)
         self.rank = rank
+        """The rank that caused the failure, or `None` if no single rank is responsible."""
 
 
 @dataclass

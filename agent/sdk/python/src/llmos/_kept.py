@@ -27,15 +27,20 @@ _GLOO = re.compile(r"gloo.*(Connection (closed|reset|refused)|(Read|Write) error
 
 
 def restartable(function: F) -> F:
-    """Has a training go on in the same process when another rank is lost, in a job with
-    `on_failure: replace`. The function is called again, with the same arguments, as a rank of the
-    next attempt: it joins the others, loads resume_path() and trains, as at a start. What was
-    imported, compiled and read before it stays.
+    """Decorate a training function, so that the process survives the failure of another rank.
 
-    Its local variables and all process groups are dropped in between, so make the model, its
-    wrappers and the optimizer in it. An error of its own ends the process as ever. Outside such a
-    job, and below a launcher such as torchrun, the function is called once. In a spare it is first
-    called when the process has become a rank."""
+    The decorator takes effect in a job that sets `on_failure: replace`. After another rank fails, the SDK calls the
+    function again with the same arguments, as a rank of the next attempt. The function must then initialize distributed
+    training again and load `llmos.resume_path()`. Imported modules, compiled code and data that you loaded outside the
+    function stay in memory.
+
+    The SDK discards the function's local variables and all process groups between calls. Create the model, its wrappers
+    and the optimizer inside the function. If the function raises an exception that is unrelated to another rank's
+    failure, the exception propagates as usual.
+
+    The function is called only once in other jobs and under a launcher such as `torchrun`. In a warm spare, the first
+    call waits until the spare replaces a failed rank.
+    """
 
     @functools.wraps(function)
     def again(*args: Any, **kwargs: Any) -> Any:

@@ -23,14 +23,24 @@ def say(text: str) -> None:
 
 
 def evaluating() -> None:
-    """Says that the next step will be late, by up to an hour, and that this is no hang. Say it again
-    where it takes longer."""
+    """Announce a pause of up to 1 hour before the next step, so that hang detection does not restart the job.
+
+    For a longer pause, call the function again within the hour.
+    """
     say("evaluating")
 
 
 def report(*, step: int, steps: Optional[int] = None, loss: Optional[Number] = None, **values: Number) -> None:
-    """Tells how far the task is: `llmos ps` and `llmos top` show it. Any number can be told
-    beside the loss, also one in a tensor of one element; what is not finite is left out."""
+    """Report training progress, which appears in `llmos ps` and `llmos top`.
+
+    - `step`: The number of completed steps.
+    - `steps`: The total number of steps, if you know the total.
+    - `loss`: The current loss.
+    - `values`: Other metrics, such as `tokens_per_s=5400`.
+
+    A metric can be a number or a tensor with one element. The SDK omits NaN and infinite values. One call can report at
+    most 32 metrics, including the loss.
+    """
     if step < 0 or (steps is not None and steps < 0):
         raise ValueError(f"step {step} of {steps}: steps count from 0")
     words = [f"step={int(step)}"]

@@ -19,33 +19,52 @@ _LOCAL_WORLD_SIZE = "LLMOS_LOCAL_WORLD_SIZE"
 
 @dataclass(frozen=True)
 class Task:
-    """One rank of one attempt at running a job."""
+    """The identity of this process within its job. `llmos.task` and `llmos.init` return this object."""
 
     job_id: str = ""
+    """The ID of the job, or an empty string outside llmos."""
     job_name: str = ""
+    """The name of the job."""
     task_id: str = ""
+    """The ID of the task."""
     role: str = "worker"
+    """The name of the task's role."""
     role_index: int = 0
+    """The index of the task within its role, starting at 0."""
     rank: int = 0
+    """The global rank of this process, starting at 0."""
     world_size: int = 1
+    """The number of ranks in the current attempt."""
     local_rank: int = 0
+    """The index of this process among the processes that a launcher started in this task."""
     local_world_size: int = 1
-    node_index: int = 0  # among the ranks of the attempt on the same node
-    node_ranks: int = 1  # how many they are
+    """The number of processes that a launcher started in this task."""
+    node_index: int = 0
+    """The index of this process among the job's ranks on the same node."""
+    node_ranks: int = 1
+    """The number of the job's ranks on the same node."""
     epoch: int = 0
+    """The number of the job's current attempt, starting at 1. The value is 0 outside llmos."""
     master_addr: str = "127.0.0.1"
+    """The address of the node that runs rank 0."""
     master_port: Optional[int] = None
+    """The rendezvous port of rank 0, or `None` if `MASTER_PORT` is not set."""
     framework: str = ""
+    """The framework of the job, such as `"pytorch"`, or an empty string."""
     job_dir: Optional[Path] = None
+    """The job's directory on the shared filesystem, or `None` if the node has no shared directory."""
 
     @property
     def inside(self) -> bool:
-        """Whether llmos started this process."""
+        """`True` if this process runs in an llmos job."""
         return self.job_id != ""
 
     @classmethod
     def from_environment(cls, env: Mapping[str, str]) -> Task:
-        """Reads the variables that the agent sets. Without them: a job of one rank."""
+        """Create a `Task` from a mapping of environment variables.
+
+        If the mapping has no llmos variables, the result describes a job with one rank.
+        """
         shared = env.get("LLMOS_JOB_DIR", "")
         world, number = _number(env, "WORLD_SIZE", 1), _number(env, "RANK", 0)
         if world == 1:  # mpirun may have started several ranks in one task, and tells them their numbers
@@ -96,9 +115,14 @@ _state = _State()
 
 
 def init() -> Task:
-    """Takes this process's place in its job. From now on SIGTERM does not end it: it makes
-    should_stop() true, and the program has the job's grace to save and end by itself. May be
-    called again; the first call must be in the main thread for the signal to be taken."""
+    """Enable graceful stops, and return this process's `Task`.
+
+    After this call, `SIGTERM` no longer terminates the process. The signal makes `llmos.should_stop()` return `True`
+    instead. The process then has the job's `grace` period to save a checkpoint and exit.
+
+    Call this function from the main thread, because Python can install a signal handler only there. Repeated calls are
+    safe.
+    """
     now = task()
     if _state.handler is None and threading.current_thread() is threading.main_thread():
         before = signal.getsignal(signal.SIGTERM)
@@ -122,7 +146,7 @@ def take_signal_back() -> None:
 
 
 def task() -> Task:
-    """The place of this process in its job."""
+    """Return the `Task` that describes this process. Unlike `llmos.init`, this function installs no signal handler."""
     if _state.task is None:
         _state.task = Task.from_environment(os.environ)
     return _state.task
@@ -134,36 +158,44 @@ def forget() -> None:
 
 
 def rank() -> int:
-    """Number of this task among all of its attempt, from 0."""
+    """Return the global rank of this process, starting at 0."""
     return task().rank
 
 
 def world_size() -> int:
-    """How many tasks the attempt has. An elastic job may have another number next time."""
+    """Return the number of ranks in the current attempt. In an elastic job, the number can change between attempts."""
     return task().world_size
 
 
 def local_rank() -> int:
-    """Number of this process among those that its task has started, by which it chooses its device:
-    0 unless a launcher such as torchrun has started several."""
+    """Return the index of this process within its task, which you can use to select a GPU.
+
+    The value is 0 unless a launcher such as `torchrun` started several processes in the task.
+    """
     return task().local_rank
 
 
 def local_world_size() -> int:
-    """How many processes a launcher has started in this task."""
+    """Return the number of processes that a launcher started in this task, or 1 without a launcher."""
     return task().local_world_size
 
 
 def epoch() -> int:
-    """Number of the attempt, from 1; 0 outside llmos."""
+    """Return the number of the job's current attempt, starting at 1, or 0 outside llmos.
+
+    The value is unrelated to training epochs.
+    """
     return task().epoch
 
 
 def job_dir() -> Optional[Path]:
-    """The job's folder in the directory that all nodes share; None when there is none."""
+    """Return the job's directory on the shared filesystem, or `None` if the node has no shared directory."""
     return task().job_dir
 
 
 def should_stop() -> bool:
-    """Whether llmos has asked the task to save and end: true after SIGTERM."""
+    """Return `True` if the process has received `SIGTERM` and must save a checkpoint and exit.
+
+    The function always returns `False` unless you have called `llmos.init()`.
+    """
     return _state.stop.is_set()

@@ -15,8 +15,11 @@ _PAGE = 1000  # jobs in one answer
 
 
 def as_completed(jobs: Iterable[Job], timeout: Optional[float] = None) -> Iterator[Job]:
-    """Gives each job once, as soon as it has ended. Raises TimeoutError after so many seconds; those that have not ended
-    go on."""
+    """Yield each job as soon as that job finishes.
+
+    If `timeout` seconds pass before all jobs finish, the iterator raises `TimeoutError`. The unfinished jobs keep
+    running.
+    """
     until = None if timeout is None else time.monotonic() + timeout
     waiting = list(dict.fromkeys(jobs))
     pause = _LOOK_S
@@ -35,7 +38,10 @@ def as_completed(jobs: Iterable[Job], timeout: Optional[float] = None) -> Iterat
 
 
 def wait_any(jobs: Iterable[Job], timeout: Optional[float] = None) -> Job:
-    """Stays until one of the jobs has ended, and gives it. Raises TimeoutError after so many seconds."""
+    """Block until one of the jobs finishes, and return that job.
+
+    If `timeout` seconds pass first, the call raises `TimeoutError`. The jobs keep running.
+    """
     for job in as_completed(jobs, timeout):
         return job
     raise ValueError("there is no job to wait for")

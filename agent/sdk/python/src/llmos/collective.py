@@ -1,12 +1,16 @@
-"""Collectives of the ranks: sums, copies and meetings, by shared memory on one host and by the
-network between hosts::
+"""Collective operations for NumPy arrays and PyTorch tensors::
 
     import llmos.collective as collective
-    collective.all_reduce(gradients, op="mean")    # a numpy array or torch tensor, in place
+    collective.all_reduce(gradients, op="mean")    # modifies the array or tensor in place
 
-Every rank must call the same functions in the same order. Where a rank has died or does not
-come, all others get a RankError that names it. Vectors that lie in memory from shared() are
-not copied; of others, each rank copies its own into such memory and back."""
+Ranks on the same node communicate through shared memory. Ranks on different nodes communicate over the network. The
+module works only on Linux, and every node needs the `llmos` binary.
+
+Every rank must call the same functions in the same order. If a rank dies or does not call the function in time, all
+other ranks raise a `RankError` that identifies that rank.
+
+Each operation copies the array to shared memory and back. To avoid those copies, allocate the array with `shared`.
+"""
 
 from __future__ import annotations
 
@@ -31,11 +35,11 @@ _SLOTS = 4
 
 
 class NoProgramError(RankError):
-    """The llmos program, which does the collectives, is not on every host."""
+    """Raised when a rank cannot find the `llmos` binary, which performs the collective operations."""
 
 
 class Store(Protocol):
-    """What ranks can leave messages in: torch.distributed.Store is one."""
+    """A key-value store through which ranks can find each other, such as `torch.distributed.Store`."""
 
     def set(self, key: str, value: str) -> None: ...
 
@@ -59,10 +63,17 @@ def _program() -> Optional[str]:
 
 
 def join(store: Optional[Store] = None, patience_s: float = 1800) -> _hub.Hub:
-    """Joins the ranks; the other functions do so by themselves. With a store, which needs the
-    MASTER_PORT for itself, the ranks find each other through it, also outside llmos. A rank that
-    lets the others wait for longer than patience_s is named, and the collective ends; one that
-    has died is named at once."""
+    """Connect this process to the other ranks.
+
+    The other functions in this module connect automatically, so call `join` only to pass these arguments:
+
+    - `store`: A key-value store with `set` and `get` methods, such as `torch.distributed.Store`, through which the
+      ranks find each other. Pass a store outside llmos, or if another library already listens on `MASTER_PORT`.
+    - `patience_s`: The number of seconds that an operation waits for a late rank before it raises `RankError`. A dead
+      rank causes the error immediately.
+
+    The return value is an internal object.
+    """
     with _state.lock:
         if _state.hub is None:
             me = task()
@@ -141,7 +152,7 @@ def interrupt() -> None:
 
 
 def close() -> None:
-    """Leaves the other ranks. At the end of the program this is done by itself."""
+    """Disconnect from the other ranks. The SDK calls this function automatically when the process exits."""
     with _state.lock:
         if _state.hub is not None:
             _state.hub.close()
@@ -149,8 +160,10 @@ def close() -> None:
 
 
 def shared(count: int) -> memoryview[float]:
-    """Memory of count float32 zeros for vectors that are reduced where they lie:
-    numpy.frombuffer(shared(n), "f4") or torch.frombuffer(shared(n), dtype=torch.float32)."""
+    """Allocate `count` float32 zeros in shared memory, on which collective operations work without copying.
+
+    Wrap the result with `numpy.frombuffer(shared(n), "f4")` or `torch.frombuffer(shared(n), dtype=torch.float32)`.
+    """
     if task().world_size == 1:
         return memoryview(bytearray(4 * count)).cast("f")
     memory = join().allocate(4 * count)
@@ -159,8 +172,11 @@ def shared(count: int) -> memoryview[float]:
 
 
 def share(tensor: Any) -> Any:
-    """Moves a torch tensor of the CPU, with all its views, into memory like that of shared(), where
-    it stays until the end. Arrays of numpy that were made from it are cut off. Gives the tensor."""
+    """Move a PyTorch CPU tensor and all its views to shared memory, and return the tensor.
+
+    Collective operations then work on the tensor without copying. NumPy arrays that you created from the tensor earlier
+    no longer share its memory.
+    """
     if task().world_size > 1:
         with _state.lock:
             hub = join()
@@ -173,11 +189,22 @@ def share(tensor: Any) -> Any:
 
 
 def all_reduce(array: Any, op: str = "sum", compress: str = "none") -> Any:
-    """Replaces the array, on every rank, by the sum or mean of all ranks', with the same bits
-    everywhere. float32 and the half-precision types are summed in float32. compress says how it
-    travels between hosts: "none" (exact), "bf16", "int8", "topk", or "auto", which picks one of
-    the first three by the measured link; what they lose here is lost (llmos.torch.ddp_hook
-    keeps it). Gives the array."""
+    """Replace `array` in place with the sum or the mean over all ranks, and return the array.
+
+    `op` is `"sum"` or `"mean"`. The result is bitwise identical on all ranks. The operation sums float32 and
+    half-precision values in float32.
+
+    `compress` selects the compression between nodes:
+
+    - `"none"`: No compression. The result is exact.
+    - `"bf16"`: Sends half as many bytes.
+    - `"int8"`: Sends a quarter as many bytes.
+    - `"topk"`: Sends only the largest values, about 1/90 of the bytes.
+    - `"auto"`: Selects `"none"`, `"bf16"` or `"int8"` from the measured network speed.
+
+    Compression loses precision. Unlike `llmos.torch.ddp_hook`, this function does not carry the error over to the next
+    call.
+    """
     if op not in ("sum", "mean"):
         raise ValueError(f"op is {op!r}, want sum or mean")
     if compress not in _hub.CODECS:
@@ -192,7 +219,7 @@ def all_reduce(array: Any, op: str = "sum", compress: str = "none") -> Any:
 
 
 def broadcast(array: Any, root: int = 0) -> Any:
-    """Replaces the array, of any type, by the root's. Gives the array."""
+    """Replace `array` in place with the array of rank `root`, and return the array. Any data type is allowed."""
     if task().world_size > 1:
         lib = library(array)
         row = lib.words(array)
@@ -202,7 +229,7 @@ def broadcast(array: Any, root: int = 0) -> Any:
 
 
 def all_gather(array: Any) -> List[Any]:
-    """Gives the arrays of all ranks, by rank. They must be alike."""
+    """Return a list of the arrays of all ranks, in rank order. All arrays must have the same shape and data type."""
     me, lib = task(), library(array)
     row = lib.words(array)
     count = len(row)
@@ -215,8 +242,11 @@ def all_gather(array: Any) -> List[Any]:
 
 
 def reduce_scatter(array: Any) -> Any:
-    """Divides the array along its first dimension into one equal part for each rank, and gives
-    this rank's part of the sum of all ranks' arrays."""
+    """Sum `array` over all ranks, and return this rank's part of the sum.
+
+    The sum is split into equal parts along the first dimension. The length of that dimension must be divisible by the
+    number of ranks.
+    """
     check_sum(array)
     me, lib = task(), library(array)
     if len(array) % me.world_size:
@@ -232,7 +262,7 @@ def reduce_scatter(array: Any) -> Any:
 
 
 def barrier() -> None:
-    """Returns once every rank has called it."""
+    """Block until every rank has called `barrier`."""
     if task().world_size > 1:
         hub = join()
         hub.wait(hub.ask(_hub.BARRIER))

@@ -1,9 +1,9 @@
-"""JAX: the ranks of the attempt as one computer, in two lines::
+"""Initialize multi-process JAX in an llmos job::
 
     import llmos.jax
     llmos.jax.init()
 
-After that jax.devices() are those of all ranks, and jax.process_index() is the rank.
+After the call, `jax.devices()` returns the devices of all ranks, and `jax.process_index()` returns this process's rank.
 """
 
 from __future__ import annotations
@@ -15,8 +15,10 @@ from ._task import take_signal_back
 
 
 def init() -> None:
-    """Joins the coordinator of the attempt. Call it before anything else of JAX is used. With
-    one rank there is nothing to join."""
+    """Call `llmos.init()`, and connect this process to the job's JAX coordinator.
+
+    Call this function before any other JAX function. A job with one rank does not use a coordinator.
+    """
     me = _init()
     if me.world_size == 1:
         return

@@ -1,9 +1,9 @@
-"""PyTorch: the ranks of the attempt as a process group, in two lines::
+"""Initialize PyTorch distributed training in an llmos job::
 
     import llmos.torch
     device = llmos.torch.init()
 
-and their gradients by llmos' own collectives, in a third::
+To compress the gradients of a `DistributedDataParallel` model, register a communication hook::
 
     model.register_comm_hook(None, llmos.torch.ddp_hook("int8"))
 """
@@ -20,8 +20,11 @@ from ._task import init as _init
 
 
 def init(backend: Optional[str] = None) -> Any:
-    """Joins the process group of the attempt and gives this rank's torch.device. The backend is
-    nccl when the task has a GPU, else gloo. With one rank no group is made."""
+    """Call `llmos.init()`, initialize the default process group, and return this rank's `torch.device`.
+
+    The device is `cuda:0` if the task has a GPU, and the CPU otherwise. The default `backend` is `"nccl"` with a GPU
+    and `"gloo"` without a GPU. In a job with one rank, the function creates no process group.
+    """
     me = _init()
     cuda = bool(torch.cuda.is_available())
     device = torch.device("cuda", 0) if cuda else torch.device("cpu")
@@ -40,14 +43,25 @@ def init(backend: Optional[str] = None) -> Any:
 
 
 def ddp_hook(compress: str = "none") -> Any:
-    """A communication hook for DistributedDataParallel's register_comm_hook: the ranks of a host
-    add up their gradients in shared memory, and one of them speaks for all to the other hosts.
+    """Return a communication hook for `DistributedDataParallel.register_comm_hook`.
 
-    compress says how gradients travel between hosts. "none" is exact; "bf16" halves them; "int8"
-    makes them a quarter and "topk" a ninetieth, and what these two leave out is sent with the next
-    step's. "auto" picks one of the first three by the measured link. Rank 0 says on stderr what is
-    done. Each model needs a hook of its own. Gradients of a GPU go through pinned host memory, which has not been tried on one yet:
-    within a host, and on fast networks, NCCL without a hook is the better choice for them."""
+    The ranks on a node sum their gradients in shared memory. One rank on each node then exchanges the sum with the
+    other nodes. Create a separate hook for each model.
+
+    `compress` selects the compression of gradients between nodes:
+
+    - `"none"`: No compression. The result is exact.
+    - `"bf16"`: Sends half as many bytes.
+    - `"int8"`: Sends a quarter as many bytes.
+    - `"topk"`: Sends only the largest values, about 1/90 of the bytes.
+    - `"auto"`: Selects `"none"`, `"bf16"` or `"int8"` from the measured network speed.
+
+    With `"int8"` and `"topk"`, the hook adds the compression error to the next step's gradients (error feedback). Rank
+    0 prints the selected mode to standard error.
+
+    The hook copies GPU gradients through pinned host memory. That path has never been tested on a real GPU. For GPUs on
+    a single node or on a fast network, use NCCL without a hook.
+    """
     from ._ddp import Reducer
 
     reducer = Reducer(compress)
@@ -59,16 +73,22 @@ def ddp_hook(compress: str = "none") -> Any:
 
 
 def any_should_stop() -> bool:
-    """Whether any rank was asked to stop. Every rank gets the same answer at the same step, so
-    that none leaves the others alone in a collective; every rank must call it."""
+    """Return `True` on all ranks if `llmos.should_stop()` is `True` on any rank.
+
+    All ranks therefore stop at the same step, and no rank blocks in a collective operation. Every rank must call this
+    function at the same point.
+    """
     from ._task import should_stop
 
     return _any(should_stop())
 
 
 def any_should_save() -> bool:
-    """Whether it is time to save for any rank, of ranks that each save a part: all then save the
-    same step. Every rank must call it."""
+    """Return `True` on all ranks if `llmos.should_save()` is `True` on any rank.
+
+    Use this function for sharded checkpoints, so that all ranks save the same step. Every rank must call this function
+    at the same point.
+    """
     return _any(should_save())
 
 
@@ -83,7 +103,10 @@ def _any(mine: bool) -> bool:
 
 
 def save(step: int, **state: Any) -> None:
-    """Saves a checkpoint by rank 0: state_dicts and values by name. The other ranks do nothing."""
+    """Save a checkpoint on rank 0 with `torch.save`. On other ranks, the function saves nothing.
+
+    Pass the state as keyword arguments, as in `llmos.torch.save(step, model=model.state_dict())`.
+    """
     if _init().rank != 0:
         return
     with saving(step, suffix=".pt") as path:
@@ -91,6 +114,10 @@ def save(step: int, **state: Any) -> None:
 
 
 def load(map_location: Any = "cpu") -> Optional[Any]:
-    """What save() saved last, with its "step"; None: begin anew."""
+    """Load the checkpoint at `llmos.resume_path()`, or return `None` if there is no checkpoint.
+
+    The result is a dictionary with the keyword arguments of `llmos.torch.save` and the key `"step"`. The function
+    passes `map_location` to `torch.load`.
+    """
     path = resume_path()
     return None if path is None else torch.load(path, map_location=map_location)
