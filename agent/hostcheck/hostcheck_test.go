@@ -144,7 +144,7 @@ func TestRecordedHosts(t *testing.T) {
 	}
 }
 
-const guide = "../../docs/gpuhost.md"
+const guide = "../../docs/admin/nodes.md"
 
 // replace writes a golden file, and puts its text in place of the old one in the guide.
 func replace(t *testing.T, golden, text string) {
@@ -167,7 +167,7 @@ func TestGuideShowsWhatIsPrinted(t *testing.T) {
 	}
 	for _, host := range []string{"h100", "neglected"} {
 		printed, err := os.ReadFile(filepath.Join("testdata", host+".golden"))
-		if err != nil || !strings.Contains(string(page), "\n```\n"+string(printed)+"```\n") {
+		if err != nil || !strings.Contains(string(page), "\n```text\n"+string(printed)+"```\n") {
 			t.Errorf("the page does not show what is said of the host %s (%v):\n%s", host, err, printed)
 		}
 	}

@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"encoding/json"
-	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,7 +11,8 @@ import (
 	"llmos/test/rig"
 )
 
-// TestThreeTeams runs the commands of the guide's page on teams, and then holds the people that they make to their roles.
+// TestThreeTeams runs the commands of docs/admin/users.md, and then checks that each user has only
+// the permissions of their role. The user dave is logged in on the host laptop.
 func TestThreeTeams(t *testing.T) {
 	slow(t)
 	bin, err := rig.BinDir()
@@ -26,16 +26,9 @@ func TestThreeTeams(t *testing.T) {
 	}
 	s.background(bin+dev, "dev")
 	s.until(bin+"/llmos nodes", "ready")
-	page, err := os.ReadFile(filepath.Join(s.root, "docs", "access.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	blocks := strings.Split(string(page), "```bash\n")[1:]
-	if len(blocks) != 2 {
-		t.Fatalf("the page has %d blocks to run, want 2", len(blocks))
-	}
-	queues, work := filepath.Join(s.root, "deploy"), t.TempDir()
-	if err := errors.Join(os.Symlink(queues, filepath.Join(work, "deploy")), os.Chmod(filepath.Dir(work), 0o755)); err != nil { // tasks work there as nobody
+	blocks := testBlocks(t, "docs/admin/users.md", "teams")
+	work := t.TempDir()
+	if err := os.Chmod(filepath.Dir(work), 0o755); err != nil { // tasks run there as nobody
 		t.Fatal(err)
 	}
 	home := strings.TrimPrefix(s.env[0], "HOME=")
@@ -56,13 +49,20 @@ func TestThreeTeams(t *testing.T) {
 		return s.run("sh script")
 	}
 	for _, b := range blocks {
-		commands, _, _ := strings.Cut(b, "```")
-		script(commands)
+		commands := strings.ReplaceAll(b.Text, "10.0.0.1:7300", file.Servers[0])
+		switch {
+		case b.Has("file"):
+			s.writeFile(filepath.Join(work, b.Attributes["file"]), b.Text)
+		case b.Has("host"): // another machine, which does not have the administrator's credentials
+			script("export LLMOS_CLIENT_DIR=" + b.Attributes["host"] + "\n" + commands)
+		default:
+			script(commands)
+		}
 	}
 	refused := script(`
-! LLMOS_CLIENT_DIR=dave llmos run --queue language -- true
-! LLMOS_CLIENT_DIR=dave llmos drain dev
-! LLMOS_CLIENT_DIR=dave llmos run --queue vision/detection --user root -- true
+! LLMOS_CLIENT_DIR=laptop llmos run --queue language -- true
+! LLMOS_CLIENT_DIR=laptop llmos drain dev
+! LLMOS_CLIENT_DIR=laptop llmos run --queue vision/detection --user root -- true
 ! LLMOS_TOKEN="$(cat ci.token)" LLMOS_SERVER="$SERVER" llmos user revoke bob
 `)
 	for _, want := range []string{"dave may not submit jobs: it takes the role member in queue language", "dave may not handle nodes", "may not run as \"root\": who operates no nodes may not choose a user", "ci may not administer the cluster"} {
@@ -71,7 +71,7 @@ func TestThreeTeams(t *testing.T) {
 		}
 	}
 	if out := script(`
-LLMOS_CLIENT_DIR=dave llmos run --queue vision/detection --follow -- grep Seccomp: /proc/self/status
+LLMOS_CLIENT_DIR=laptop llmos run --queue vision/detection --follow -- grep Seccomp: /proc/self/status
 llmos run --queue vision/detection --follow -- grep Seccomp: /proc/self/status
 `); !strings.Contains(out, "Seccomp:\t2") || !strings.Contains(out, "Seccomp:\t0") {
 		t.Errorf("a member's task is not confined, or an administrator's is: %s", out)

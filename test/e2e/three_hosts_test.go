@@ -3,33 +3,38 @@ package e2e
 import (
 	"fmt"
 	"os"
+	"os/user"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
+	"llmos/test/manual"
 	"llmos/test/rig"
 )
 
-// TestReadmeThreeHosts runs the three-host page on three loopback addresses.
+// TestReadmeThreeHosts runs the foreground commands of the cluster setup page on loopback addresses.
 func TestReadmeThreeHosts(t *testing.T) {
 	bin, err := rig.BinDir()
 	if err != nil {
 		t.Fatal(err)
 	}
 	third := 10 + os.Getpid()%200
-	addresses := strings.NewReplacer("10.0.0.", fmt.Sprintf("127.7.%d.", third))
+	self, err := user.Current() // replaces the page's task user, because the test creates no Unix users
+	if err != nil {
+		t.Fatal(err)
+	}
+	addresses := strings.NewReplacer("10.0.0.", fmt.Sprintf("127.7.%d.", third), "--user train", "--user "+self.Username)
 	shared := t.TempDir()
 	s := newShell(t)
 	base := s.env
 	tokens := map[string]string{}
-	for _, b := range readmeBlocks(t, s.root) {
-		if b.host == "" {
-			continue
-		}
-		for _, line := range b.lines {
+	for _, b := range testBlocks(t, "docs/admin/high-availability.md", "foreground") {
+		host := b.Attributes["host"]
+		for _, line := range strings.Split(strings.TrimSpace(b.Text), "\n") {
 			verb := strings.Fields(line)[1]
-			s.env = append(append([]string{}, base...), "LLMOS_DATA_DIR="+filepath.Join(shared, b.host, verb))
-			if b.host == "laptop" { // somebody else's, with no credentials yet
+			s.env = append(append([]string{}, base...), "LLMOS_DATA_DIR="+filepath.Join(shared, host, verb))
+			if host == "laptop" { // somebody else's, with no credentials yet
 				s.env = append(s.env, "HOME="+filepath.Join(shared, "laptop"))
 			}
 			local := addresses.Replace(strings.Replace(line, "llmos ", bin+"/llmos ", 1))
@@ -38,11 +43,13 @@ func TestReadmeThreeHosts(t *testing.T) {
 				local = strings.ReplaceAll(local, name, token)
 			}
 			switch {
+			case strings.Contains(line, "token create --for"):
+				tokens["$USER_TOKEN"] = s.token(local)
 			case strings.Contains(line, "token create"):
 				role := line[strings.LastIndex(line, " ")+1:]
 				tokens["$"+strings.ToUpper(role)+"_TOKEN"] = s.token(local)
 			case strings.HasPrefix(line, "llmos server") || strings.HasPrefix(line, "llmos agent"):
-				s.background(local, b.host)
+				s.background(local, host)
 				if strings.Contains(line, "--bootstrap") {
 					s.until(bin+"/llmos status", "leader")
 				}
@@ -59,6 +66,20 @@ func TestReadmeThreeHosts(t *testing.T) {
 	}
 }
 
+// testBlocks returns the blocks of a page that have the attribute test=name.
+func testBlocks(t *testing.T, path, name string) []manual.Block {
+	t.Helper()
+	page, err := manual.Read(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	blocks := slices.DeleteFunc(page.Blocks, func(b manual.Block) bool { return b.Attributes["test"] != name })
+	if len(blocks) == 0 {
+		t.Fatalf("%s has no block with the attribute test=%s", path, name)
+	}
+	return blocks
+}
+
 // token makes a join token as printed for people, and takes it out of the text.
 func (s *shell) token(line string) string {
 	s.t.Helper()
@@ -67,6 +88,6 @@ func (s *shell) token(line string) string {
 			return word
 		}
 	}
-	s.t.Fatalf("README: %s printed no token", line)
+	s.t.Fatalf("%s printed no token", line)
 	return ""
 }

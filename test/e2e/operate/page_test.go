@@ -1,132 +1,98 @@
-// Package operate runs the commands of docs/operate.md as they stand, on servers and an agent that are real processes.
+// Package operate runs the commands of the administration pages in docs/admin, on servers and agents
+// that are real processes. It runs every block that has a host attribute and no test attribute.
 //
-// Each host of the page is a loopback address and a folder. What a test has not, systemd and a package manager, is taken by
-// stand-ins on the PATH (standin_test.go) and by the room that starts and ends processes in their place (room_test.go).
+// Each host is a loopback address and a directory. Stand-ins on the PATH (standin_test.go) replace
+// systemctl and the package manager, and the room (room_test.go) starts and stops the services.
 package operate
 
 import (
 	"fmt"
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
+	"llmos/test/manual"
 	"llmos/test/rig"
 )
 
-const page = "docs/operate.md"
+const (
+	setupPage      = "docs/admin/high-availability.md"
+	recoveryPage   = "docs/admin/recovery.md"
+	monitoringPage = "docs/admin/monitoring.md"
+	auditPage      = "docs/admin/audit.md"
+)
 
-// scenes is what happens before the commands of a section, by its heading.
-var scenes = map[string]func(*room){
-	"Install":                                nothing,
-	"Upgrade":                                nothing,
-	"Back up":                                nothing,
-	"Watch":                                  nothing,
-	"Who did what":                           nothing,
-	"Replace the cluster's keys":             nothing,
-	"Replace a server":                       func(r *room) { r.allVote(); r.lose("10.0.0.3") },
-	"Two of three servers are lost for good": func(r *room) { r.lose("10.0.0.2"); r.lose("10.0.0.4") },
-	"All servers are lost":                   func(r *room) { r.lose("10.0.0.1") },
+// step is a section of a page whose blocks the test runs.
+type step struct {
+	page, section string
+	before        func(*room) // prepares the hosts; may be nil
+	output        string      // regular expression that the output of the blocks must match
 }
 
-func nothing(*room) {}
-
-// tells is what the commands of a section have to say, by its heading.
-var tells = map[string]*regexp.Regexp{
-	"Install":                                regexp.MustCompile(`(?s)10\.0\.0\.1:7300.*10\.0\.0\.2:7300.*10\.0\.0\.3:7300.* ready `),
-	"Upgrade":                                regexp.MustCompile(`state version \d`),
-	"Watch":                                  regexp.MustCompile(`(?m)^llmos_server_applied_index [1-9]`),
-	"Replace the cluster's keys":             regexp.MustCompile(`(?s)ca would be rotated.*gossip is being rotated.*FINGERPRINT`),
-	"Who did what":                           regexp.MustCompile(`SubmitJob`),
-	"Two of three servers are lost for good": regexp.MustCompile(`goes on alone`),
-	"All servers are lost":                   regexp.MustCompile(`(?s)is restored.*the cluster places work again`),
+// steps lists the sections in the order in which they run, all on the same cluster.
+var steps = []step{
+	{page: setupPage, section: "Set up the cluster", before: func(r *room) { r.install("workstation") },
+		output: `(?s)10\.0\.0\.1:7300.*10\.0\.0\.2:7300.*10\.0\.0\.3:7300.*gpu-1 +ready .*gpu-2 +ready `},
+	{page: recoveryPage, section: "Upgrade the cluster", output: `state version \d`},
+	{page: recoveryPage, section: "Back up the cluster"},
+	{page: monitoringPage, section: "Prometheus metrics", output: `(?m)^llmos_server_applied_index [1-9]`},
+	{page: setupPage, section: "Replace a failed server", before: func(r *room) { r.allVote(); r.lose("10.0.0.3") }},
+	{page: auditPage, section: "Search the audit log", output: `SubmitJob`},
+	{page: auditPage, section: "Rotate the cluster's keys", output: `(?s)ca would be rotated.*gossip is being rotated.*FINGERPRINT`},
+	{page: recoveryPage, section: "Recover from quorum loss", before: func(r *room) { r.lose("10.0.0.2"); r.lose("10.0.0.4") }, output: `goes on alone`},
+	{page: recoveryPage, section: "Restore from a backup", before: func(r *room) { r.lose("10.0.0.1") }, output: `(?s)is restored.*the cluster places work again`},
 }
 
-// block is a fenced piece of shell, with the hosts that it is typed on, one after the other.
-type block struct {
-	section string
-	line    int
-	hosts   []string
-	text    string
+func (s step) contains(b manual.Block) bool { return b.Page == s.page && b.Section == s.section }
+
+// hostBlocks returns the blocks of a page that this test runs.
+func hostBlocks(page *manual.Page) []manual.Block {
+	return slices.DeleteFunc(slices.Clone(page.Blocks), func(b manual.Block) bool { return !b.Has("host") || b.Has("test") })
 }
 
-var fence = regexp.MustCompile("^```(\\w*)(?: host=([0-9.,]+))?$")
-
-// blocks reads the commands of the page. Blocks in another language than a shell's are files.
-func blocks(text string) (out []block, err error) {
-	section, language := "", ""
-	for i, line := range strings.Split(strings.TrimSuffix(text, "\n"), "\n") {
-		opens := fence.FindStringSubmatch(line)
-		switch {
-		case language == "" && opens != nil:
-			if language = opens[1]; language == "" {
-				language = "bash"
-			}
-			if language == "bash" {
-				hosts := strings.Split(opens[2], ",")
-				if opens[2] == "" {
-					hosts = []string{"10.0.0.1"}
-				}
-				out = append(out, block{section: section, line: i + 2, hosts: hosts})
-			}
-		case language == "" && strings.HasPrefix(line, "```"):
-			return nil, fmt.Errorf("%s:%d: the block begins by %q: write ```bash host=10.0.0.1, with the hosts that it is typed on", page, i+1, line)
-		case line == "```":
-			language = ""
-		case language == "bash":
-			out[len(out)-1].text += line + "\n"
-		case language == "" && strings.HasPrefix(line, "## "):
-			section = strings.TrimPrefix(line, "## ")
-		}
-	}
-	return out, nil
-}
-
-// unprepared says what this test lacks for the blocks of a page, and what to add; nil: nothing.
-func unprepared(all []block) error {
-	used := map[string]bool{}
+// checkBlocks returns an error that explains what to add if the test cannot run every block, or if
+// a step has no blocks.
+func checkBlocks(all []manual.Block) error {
 	for _, b := range all {
-		if used[b.section] = true; scenes[b.section] == nil {
-			return fmt.Errorf("%s:%d: nobody has said what the commands under %q need. Add that heading to scenes in test/e2e/operate/page_test.go, with what happens before them: "+
-				"`nothing`, if the cluster that the page has made so far is enough", page, b.line, b.section)
+		if b.Language != "sh" || b.Attributes["host"] == "" {
+			return fmt.Errorf("%s: start the block with ```sh host=10.0.0.1, and list the hosts that run it", b.Position())
 		}
-		for _, m := range path.FindAllStringSubmatch(b.text, -1) {
+		if !slices.ContainsFunc(steps, func(s step) bool { return s.contains(b) }) {
+			return fmt.Errorf("%s: no step runs the section %q. Add the section to steps in test/e2e/operate/page_test.go", b.Position(), b.Section)
+		}
+		for _, m := range path.FindAllStringSubmatch(b.Text, -1) {
 			known := func(p string) bool { return strings.HasPrefix(m[1], p) }
 			if !slices.ContainsFunc(places, known) && !slices.ContainsFunc(shared, known) {
-				return fmt.Errorf("%s:%d: nobody has said where %s is in a test. Add its folder to places in test/e2e/operate/room_test.go, or to shared if all hosts see it", page, b.line, m[1])
+				return fmt.Errorf("%s: the test hosts have no path %s. Add its directory to places in test/e2e/operate/room_test.go, or to shared if all hosts mount it", b.Position(), m[1])
 			}
 		}
 	}
-	for section := range scenes {
-		if !used[section] {
-			return fmt.Errorf("%s has no commands under %q: take that heading out of scenes in test/e2e/operate/page_test.go", page, section)
+	for _, s := range steps {
+		if !slices.ContainsFunc(all, s.contains) {
+			return fmt.Errorf("%s has no commands under %q. Remove the section from steps in test/e2e/operate/page_test.go", s.page, s.section)
 		}
 	}
 	return nil
 }
 
-// TestNewBlocksSayWhatToAdd gives the page a block that this test knows nothing of.
+// TestNewBlocksSayWhatToAdd checks the error messages for blocks that the test cannot run.
 func TestNewBlocksSayWhatToAdd(t *testing.T) {
 	for text, want := range map[string]string{
-		"## Rotate keys\n\n```\nllmos keys\n```\n":             `:4: nobody has said what the commands under "Rotate keys" need. Add that heading to scenes`,
-		"## Install\n\n```bash\ncat /etc/passwd\n```\n":        ":4: nobody has said where /etc/passwd is in a test. Add its folder to places",
-		"## Install\n\n```sh at 10.0.0.1\nllmos status\n```\n": ":3: the block begins by",
-		"## Install\n\n```yaml\nrule_files: []\n```\n":         "has no commands under",
+		"## Rotate keys\n\n```sh host=10.0.0.1\nllmos keys\n```\n":             `:4: no step runs the section "Rotate keys". Add the section to steps`,
+		"## Set up the cluster\n\n```sh host=10.0.0.1\ncat /etc/passwd\n```\n": ":4: the test hosts have no path /etc/passwd. Add its directory to places",
+		"## Set up the cluster\n\n```sh host 10.0.0.1\nllmos status\n```\n":    ":4: start the block with",
+		"## Set up the cluster\n\n```yaml\nrule_files: []\n```\n":              "has no commands under",
 	} {
-		all, err := blocks(text)
-		if err == nil {
-			err = unprepared(all)
-		}
+		err := checkBlocks(hostBlocks(manual.Parse(setupPage, []byte(text))))
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q gives %v, want %s", text, err, want)
 		}
 	}
 }
 
-// TestCommandsOfThePage types the page from its beginning to its end. After each section the cluster runs a new job, and the task that was
-// started first has never been stopped.
+// TestCommandsOfThePage runs all steps. After each step, the cluster must run a new job, and the
+// first task must never have been restarted.
 func TestCommandsOfThePage(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
@@ -135,35 +101,34 @@ func TestCommandsOfThePage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := os.ReadFile(filepath.Join(root, page))
-	if err != nil {
-		t.Fatal(err)
+	var all []manual.Block
+	for _, name := range []string{setupPage, recoveryPage, monitoringPage, auditPage} {
+		page, err := manual.Read(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		all = append(all, hostBlocks(page)...)
 	}
-	all, err := blocks(string(text))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := unprepared(all); err != nil {
+	if err := checkBlocks(all); err != nil {
 		t.Fatal(err)
 	}
 	r := newRoom(t, root)
-	for len(all) > 0 {
-		section := all[0].section
-		end := slices.IndexFunc(all, func(b block) bool { return b.section != section })
-		if end < 0 {
-			end = len(all)
+	for _, s := range steps {
+		if s.before != nil {
+			s.before(r)
 		}
-		scenes[section](r)
-		said, last := "", ""
-		for _, b := range all[:end] {
-			for _, last = range b.hosts {
-				said += r.host(last).types(b)
+		output, last := "", ""
+		for _, b := range all {
+			if !s.contains(b) {
+				continue
+			}
+			for _, last = range strings.Split(b.Attributes["host"], ",") {
+				output += r.host(last).types(b)
 			}
 		}
-		if want := tells[section]; want != nil && !want.MatchString(said) {
-			t.Errorf("%s: the commands under %q do not say what they should, like %s, but:\n%s", page, section, want, said)
+		if !regexp.MustCompile(s.output).MatchString(output) {
+			t.Errorf("%s: the output of the section %q does not match %s:\n%s", s.page, s.section, s.output, output)
 		}
-		r.host(last).works(section)
-		all = all[end:]
+		r.host(last).works(s.section)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"os/user"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -19,6 +20,7 @@ import (
 	"time"
 
 	"llmos/cmd/llmos/daemonutil"
+	"llmos/test/manual"
 	"llmos/test/rig"
 )
 
@@ -61,6 +63,9 @@ var (
 	path   = regexp.MustCompile(`(?:^|[\s=>"])(/[a-z][\w./-]*)`)
 )
 
+// tokenFlags maps each token variable of the pages to the flags of `llmos token create`.
+var tokenFlags = map[string]string{"SERVER_TOKEN": "--role server", "AGENT_TOKEN": "--role agent", "USER_TOKEN": "--for ann"}
+
 func newRoom(t *testing.T, root string) *room {
 	t.Helper()
 	bin, err := rig.BinDir()
@@ -69,7 +74,11 @@ func newRoom(t *testing.T, root string) *room {
 	}
 	r := &room{t: t, dir: t.TempDir(), bin: bin, hosts: map[string]*host{}}
 	net := fmt.Sprintf("127.%d.%d.", 8+os.Getpid()/250%200, os.Getpid()%250) // two runs side by side do not meet
-	names := []string{"10.0.0.", net}
+	self, err := user.Current()
+	if err != nil {
+		t.Fatal(err)
+	}
+	names := []string{"10.0.0.", net, "--user " + taskUser, "--user " + self.Username} // the test creates no Unix users
 	for _, s := range shared {
 		if err := os.MkdirAll(r.dir+s, 0o700); err != nil {
 			t.Fatal(err)
@@ -106,6 +115,11 @@ func (r *room) host(addr string) *host {
 		r.hosts[addr] = h
 	}
 	return r.hosts[addr]
+}
+
+// install installs the package on a host for which the pages show no installation command.
+func (r *room) install(addr string) {
+	r.host(addr).types(manual.Block{Text: "dpkg -i llmos_VERSION_amd64.deb\n"})
 }
 
 // lose breaks a host for good: nothing runs there, and nothing is left of its disk.
@@ -148,18 +162,18 @@ func (h *host) environ(more ...string) []string {
 }
 
 // types has a shell of the host run a block, and gives what it says.
-func (h *host) types(b block) string {
+func (h *host) types(b manual.Block) string {
 	t := h.room.t
 	t.Helper()
-	text := h.room.names.Replace(b.text)
+	text := h.room.names.Replace(b.Text)
 	for _, p := range places {
 		text = strings.ReplaceAll(text, p, h.dir+p)
 	}
 	env := []string{"PATH=" + filepath.Join(h.dir, "path"), pathVariable + "=" + os.Getenv("PATH"), hostVariable + "=" + h.addr, dirVariable + "=" + h.dir,
 		roomVariable + "=" + filepath.Join(h.room.dir, "s")}
-	for _, role := range []string{"server", "agent"} {
-		if name := strings.ToUpper(role) + "_TOKEN"; strings.Contains(text, "$"+name) {
-			env = append(env, name+"="+strings.TrimSpace(h.room.host("10.0.0.1").llmos("token", "create", "--quiet", "--role", role)))
+	for name, flags := range tokenFlags {
+		if strings.Contains(text, "$"+name) {
+			env = append(env, name+"="+strings.TrimSpace(h.room.host("10.0.0.1").llmos(strings.Fields("token create --quiet "+flags)...)))
 		}
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -168,13 +182,13 @@ func (h *host) types(b block) string {
 	cmd.Dir, cmd.Env = filepath.Join(h.dir, "root"), h.environ(env...)
 	out, err := cmd.CombinedOutput()
 	said := h.room.back.Replace(string(out))
-	h.room.typed = append(h.room.typed, fmt.Sprintf("%s:%d, at %s:\n%s%s", page, b.line, h.addr, b.text, said))
+	h.room.typed = append(h.room.typed, fmt.Sprintf("%s, at %s:\n%s%s", b.Position(), h.addr, b.Text, said))
 	if err != nil {
 		hint := ""
 		if strings.Contains(said, "not found") {
 			hint = ". A command that hosts of this test do not have gets a stand-in in test/e2e/operate/standin_test.go, or a place in tools there"
 		}
-		t.Fatalf("%s:%d: at %s the commands end with %v%s:\n%s", page, b.line, h.addr, err, hint, said)
+		t.Fatalf("%s: at %s the commands end with %v%s:\n%s", b.Position(), h.addr, err, hint, said)
 	}
 	return said
 }

@@ -29,7 +29,7 @@ const (
 )
 
 // standIns are the commands that a host of the page has and a test has not.
-var standIns = map[string]func([]string) error{"dpkg": dpkg, "systemctl": systemctl, "llmos": llmos, "curl": curl}
+var standIns = map[string]func([]string) error{"dpkg": dpkg, "systemctl": systemctl, "llmos": llmos, "curl": curl, "useradd": useradd}
 
 // tools are the machine's own that hosts have as well.
 var tools = []string{"cat", "cp", "date", "grep", "mkdir"}
@@ -85,6 +85,17 @@ func dpkg(args []string) error {
 	}
 	if err := os.Symlink(self, filepath.Join(dir, "path/llmos")); !errors.Is(err, os.ErrExist) {
 		return err
+	}
+	return nil
+}
+
+// taskUser is the Unix user that the pages create for tasks.
+const taskUser = "train"
+
+// useradd checks its arguments and creates no user. The room starts agents with the test's own user.
+func useradd(args []string) error {
+	if !slices.Equal(args, []string{"-m", taskUser}) {
+		return fmt.Errorf("the test's useradd accepts only -m %s, but got %q", taskUser, args)
 	}
 	return nil
 }
