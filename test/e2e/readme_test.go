@@ -1,8 +1,6 @@
 package e2e
 
 import (
-	"bufio"
-	"bytes"
 	"context"
 	"os"
 	"os/exec"
@@ -12,55 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"llmos/test/manual"
 	"llmos/test/rig"
 )
-
-// block is a fenced piece of shell in the README or the guide; host is set by ```sh host=ADDRESS.
-type block struct {
-	host  string
-	lines []string
-}
-
-// readmeBlocks gives the shell blocks of the README and then those of the guide's pages, by name.
-func readmeBlocks(t *testing.T, root string) []block {
-	t.Helper()
-	pages, err := filepath.Glob(filepath.Join(root, "docs", "*.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	var out []block
-	for _, page := range append([]string{filepath.Join(root, "README.md")}, pages...) {
-		src, err := os.ReadFile(page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		out = append(out, shellBlocks(src)...)
-	}
-	if len(out) < 12 {
-		t.Fatalf("found only %d shell blocks in the README and the guide", len(out))
-	}
-	return out
-}
-
-func shellBlocks(src []byte) []block {
-	var out []block
-	open := false
-	for scanner := bufio.NewScanner(bytes.NewReader(src)); scanner.Scan(); {
-		text := scanner.Text()
-		switch {
-		case !open && strings.HasPrefix(text, "```sh"):
-			open = true
-			host := strings.TrimPrefix(strings.TrimSpace(strings.TrimPrefix(text, "```sh")), "host=")
-			out = append(out, block{host: host})
-		case open && text == "```":
-			open = false
-		case open && strings.TrimSpace(text) != "":
-			last := &out[len(out)-1]
-			last.lines = append(last.lines, text)
-		}
-	}
-	return out
-}
 
 // shell runs README commands in one sandbox: a home of its own, and the built program.
 type shell struct {
@@ -159,8 +111,8 @@ func newShell(t *testing.T) *shell {
 	return &shell{t: t, root: root, env: []string{"HOME=" + home, "XDG_CONFIG_HOME=", "XDG_DATA_HOME=", "LLMOS_CLIENT_DIR="}}
 }
 
-// TestReadmeFirstMinute runs the commands of "A first job in a minute", each as it is
-// printed but for the path of the program.
+// TestReadmeFirstMinute runs the commands of the README and the quickstart that are marked with
+// test=readme. The commands run in the repository, where the example job finds its training text.
 func TestReadmeFirstMinute(t *testing.T) {
 	slow(t)
 	bin, err := rig.BinDir()
@@ -168,23 +120,35 @@ func TestReadmeFirstMinute(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := newShell(t)
-	for _, b := range readmeBlocks(t, s.root) {
-		if b.host != "" {
-			continue
+	s.env = append(s.env, "PATH="+bin+":"+os.Getenv("PATH"))
+	output := ""
+	for _, path := range []string{"README.md", "docs/get-started/quickstart.md"} {
+		page, err := manual.Read(path)
+		if err != nil {
+			t.Fatal(err)
 		}
-		for _, line := range b.lines {
-			local := strings.ReplaceAll(line, "bin/llmos", bin+"/llmos")
-			switch {
-			case line == "make build":
-				s.run("make -n build")
-			case strings.HasSuffix(line, "llmos dev"):
-				s.background(local, "dev")
-				s.until(bin+"/llmos nodes", "ready")
-			case strings.Contains(line, " why "):
-				s.until(local, "GPU")
-			default:
-				s.run(local)
+		for _, block := range page.Blocks {
+			if block.Attributes["test"] != "readme" {
+				continue
 			}
+			for line := range strings.Lines(block.Text) {
+				switch line = strings.TrimPrefix(strings.TrimSpace(line), "bin/"); {
+				case line == "make build":
+					s.run("make -n build")
+				case line == "llmos dev":
+					s.background(line, "dev")
+					s.until("llmos nodes", "ready")
+				case strings.HasPrefix(line, "llmos why "):
+					output += s.until(line, "GPU")
+				default:
+					output += s.run(line)
+				}
+			}
+		}
+	}
+	for _, want := range []string{"charlm-1 succeeded", "rank 0 has GPU 0", "second-1 is pending"} {
+		if !strings.Contains(output, want) {
+			t.Errorf("the output lacks %q", want)
 		}
 	}
 }

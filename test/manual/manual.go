@@ -7,7 +7,9 @@
 //	```sh host=10.0.0.1      A test of several hosts runs the block on that host.
 //	```sh test=NAME          A test that needs a special setup selects the block by this name.
 //	```yaml file=train.yaml  The block is written to that file before later blocks run.
-//	```yaml kind=queues      The block is a queue file. A YAML block without a kind is a job file.
+//	```yaml kind=queues      The block is a queue file. Other kinds are access, agent and server.
+//
+// A YAML block without a kind is a job file, or a Prometheus configuration if it has scrape_configs.
 package manual
 
 import (

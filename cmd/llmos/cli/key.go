@@ -14,7 +14,7 @@ import (
 const keyLong = `Manage the API keys that clients use to call services through the model gateway.
 
 OpenAI clients accept the key as their API key. Other HTTP clients send the header
-"Authorization: Bearer KEY". llmos attributes a key's usage to the key's queue and to the user who
+"Authorization: Bearer KEY". llmos attributes usage to the service's queue and to the user who
 created the key.
 
 To manage the cluster's internal CA and gossip keys, see "llmos keys".`

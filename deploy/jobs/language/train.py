@@ -19,8 +19,8 @@ import llmos
 import llmos.torch
 
 TEXT = (
-    "README.md", "CONTRIBUTING.md", "docs/jobs.md", "docs/data.md", "docs/frameworks.md", "docs/queues.md",
-    "docs/cluster.md", "agent/exec/DESIGN.md", "server/controller/DESIGN.md", "proto/llmos/v1/types.proto", "proto/llmos/v1/api.proto",
+    "README.md", "CONTRIBUTING.md", "docs/jobs/environment.md", "docs/jobs/data.md", "docs/jobs/fault-tolerance.md", "docs/admin/queues.md",
+    "docs/admin/nodes.md", "agent/exec/DESIGN.md", "server/controller/DESIGN.md", "proto/llmos/v1/types.proto", "proto/llmos/v1/api.proto",
 )
 
 

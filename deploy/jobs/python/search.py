@@ -1,6 +1,6 @@
 """Finds the paragraph of this repository's documentation that answers a question best.
 
-    {"text": "how do I empty a node?"}  ->  {"file": "docs/queues.md", "line": 57, "text": "...", "score": 0.31}
+    {"text": "how do I drain a node?"}  ->  {"file": "docs/admin/nodes.md", "line": 57, "text": "...", "score": 0.31}
 
 A model small enough to read: words are weighed by how rare they are, and a paragraph and a question are
 as near as the angle between them.
