@@ -225,6 +225,9 @@ func goEnvNames(t *testing.T, paths ...string) map[string]bool {
 				names[stringLiteral(n.Args[0])] = true
 			}
 		case *ast.ValueSpec:
+			if name := n.Names[0].Name; name == "perAttemptEnvPrefixes" || name == "conventionalEnvVars" {
+				n.Values = nil // these lists repeat names, which would hide the removal of a variable
+			}
 			if len(n.Values) == 1 && strings.HasSuffix(n.Names[0].Name, "EnvVar") && stringLiteral(n.Values[0]) != "" {
 				names[stringLiteral(n.Values[0])] = true
 			}
