@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -29,10 +30,12 @@ func TestManualExamples(t *testing.T) {
 	}
 	for _, page := range pages {
 		t.Run(page.Path, func(t *testing.T) {
-			s := newExampleShell(t)
-			s.background("llmos dev", "dev")
+			t.Parallel()
+			s, gateway := newExampleShell(t), freeAddress(t)
+			s.background("llmos dev --console none --gateway "+gateway+" --listen "+freeAddress(t)+" --agent-listen "+freeAddress(t), "dev")
 			s.until("llmos nodes", "ready")
 			for _, block := range page.Blocks {
+				block.Text = strings.ReplaceAll(block.Text, "127.0.0.1:7380", gateway)
 				if name := block.Attributes["file"]; name != "" {
 					s.writeFile(filepath.Join(s.root, name), block.Text)
 				}
@@ -66,6 +69,15 @@ func newExampleShell(t *testing.T) *shell {
 	s.env = append(s.env, "PATH="+bin+":"+os.Getenv("PATH"),
 		"PYTHONPATH="+filepath.Join(repository, "agent/sdk/python/src")+":"+os.Getenv("LLMOS_TEST_CLOUDPICKLE"))
 	return s
+}
+
+func freeAddress(t *testing.T) string {
+	t.Helper()
+	port, err := rig.FreePort()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return fmt.Sprintf("127.0.0.1:%d", port)
 }
 
 func (s *shell) writeFile(path, text string) {
