@@ -99,8 +99,9 @@ func (a *app) accessCloseCommand() *cobra.Command {
 		Long: `Reject user certificates that do not belong to a user listed by "llmos user ls".
 
 Until you run this command, a certificate that was issued before the cluster used roles has
-administrator access. Afterwards, users who are not listed need a new token to log in. Listed users
-keep their roles. Every new user token must then name a user (llmos token create --for NAME).`,
+administrator access. After you run this command, users who are not listed need a new token to log
+in. Listed users keep their roles. After you run this command, every new user token must name a user
+(llmos token create --for NAME).`,
 		Example: "  llmos access close --dry-run\n  llmos access close"}
 	var c connectionFlags
 	var output outputFormat

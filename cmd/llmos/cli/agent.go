@@ -58,14 +58,15 @@ and runs the tasks that the servers assign to the node. Tasks keep running while
 servers restart.
 
 The first start requires --join and --token. Create the token with
-"llmos token create --role agent". Later starts need neither flag.
+"llmos token create --role agent". Later starts need neither --join nor --token.
 
 If the agent runs as root, set --user to an unprivileged Unix account. Without --user, tasks run as
 root by default. Only cluster operators and administrators can run tasks as root, so other users'
-jobs stay pending.
+jobs stay pending if no agent sets --user.
 
 Use --check to verify the host's drivers and configuration without starting the agent. The check
-prints each problem with a suggested fix. The exit code is 0 if the host can run jobs.`
+prints each problem with a suggested fix. With --check, the command exits with code 0 if the host
+can run jobs.`
 
 func (a *app) agentCommand() *cobra.Command {
 	o := &agentFlags{}
@@ -127,7 +128,7 @@ func (o *agentFlags) addFlags(cmd *cobra.Command) {
 	f.StringVar(&o.disk, "disk", "", "total disk `SIZE` that tasks can request on this node, such as 500Gi (default: 90% of the data directory's disk, minus --cache-size)")
 	f.StringVar(&o.linkLimit, "link-limit", "", "limit artifact and checkpoint transfers to each other node to `SIZE` bytes per second, such as 100M (default: no limit)")
 	f.StringVar(&o.memoryDir, "memory-dir", "", "tmpfs `DIR` that stores in-memory checkpoints (default: /dev/shm)")
-	f.StringVar(&o.cacheDir, "cache-dir", "", "cache task downloads (Hugging Face, pip) and compiled kernels in `DIR`; none disables the cache (default: inside the data directory)")
+	f.StringVar(&o.cacheDir, "cache-dir", "", "cache task downloads (Hugging Face, pip) and compiled kernels in `DIR`; none disables the cache (default: a cache inside the data directory)")
 	f.StringVar(&o.cacheSize, "cache-size", "", "maximum `SIZE` of the download cache in --cache-dir, such as 200Gi (default: 10% of the disk)")
 	f.StringVar(&o.xidActions, "xid-actions", "", "override the responses to NVIDIA Xid errors with `RULES`: a file, or a list such as '79=drain node,31=ignore' (default: see \"llmos xid\")")
 	f.StringVar(&o.memoryOverrun, "memory-overrun", agent.OverrunEnd, "take this `ACTION` when a task on a shared GPU exceeds its GPU memory allocation: end (kill the task), warn or off")

@@ -16,7 +16,7 @@ running after you close the window or lose the connection. Without JOB, the comm
 your most recent "llmos shell" job.
 
 If another client is attached to the session, llmos disconnects that client. To open an additional
-terminal instead, run "llmos exec JOB".`,
+terminal without disconnecting another client, run "llmos exec JOB".`,
 		Example: "  llmos attach\n  llmos attach train-1.3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.openSession(cmd.Context(), c)

@@ -35,8 +35,8 @@ type batchFlags struct {
 	concurrency int
 }
 
-const batchLong = `Send a file of inference requests to deployed models, and write the responses to a file. Both files
-use the JSONL format of the OpenAI Batch API.
+const batchLong = `Send a file of inference requests to deployed models, and write the responses to a file. The input
+and output files use the JSONL format of the OpenAI Batch API.
 
 Each input line is one request. Each output line is one response with the request's custom_id. This
 example request is wrapped for readability:

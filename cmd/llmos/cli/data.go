@@ -170,8 +170,8 @@ func (a *app) dataShareCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "share NAME", Short: "Set which queue's jobs can use an artifact", Args: requireArgCount(1, 1, "one artifact"),
 		Long: `Set which jobs can use an artifact. With --queue, only jobs in that queue and its child queues can
-use the artifact. Without --queue, all jobs can use the artifact. The setting applies to all
-versions.`,
+use the artifact. Without --queue, all jobs can use the artifact. The sharing setting applies to all
+versions of the artifact.`,
 		Example: "  llmos data share my-model\n  llmos data share my-model --queue vision",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			done := "and all other versions are for all jobs"

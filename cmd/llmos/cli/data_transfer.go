@@ -47,12 +47,12 @@ that has free disk space, and then replicates the files to a second node.
 The upload skips files that the cluster already has, and follows symbolic links. To resume an
 interrupted upload, run the same command again.
 
-With --from, omit PATH. A node then downloads the data directly from one of these sources:
+With --from, you omit PATH, and a node downloads the data directly from one of these sources:
   https://HOST/FILE                               a single file, over HTTP or HTTPS
   s3://BUCKET/PREFIX?endpoint=https://HOST:PORT   all objects under an S3 prefix
 
-S3 downloads use the node's credentials if you are an operator of the whole cluster. For other
-users, the S3 objects must be public.`,
+S3 downloads use the node's credentials if you are an operator of the whole cluster. If you are not
+a cluster operator, the S3 objects must be public.`,
 		Example: "  llmos data push ./llama llama:v3\n" +
 			"  llmos data push ./corpus corpus --exclude '*.log'\n" +
 			"  llmos data push --from https://example.com/corpus.txt corpus",
@@ -184,8 +184,9 @@ func (a *app) dataPullCommand() *cobra.Command {
 downloaded file or directory appears only after the download is complete. To resume an interrupted
 download, run the same command again.
 
-Use --force to update an existing local copy. llmos then downloads and overwrites only the files
-that differ. Local files that are not part of the artifact are kept, unless you also set --delete.`,
+Use --force to update an existing local copy. With --force, llmos downloads and overwrites only the
+files that differ. Local files that are not part of the artifact are kept, unless you also set
+--delete.`,
 		Example: "  llmos data pull my-model\n  llmos data pull llama:v3 /models\n  llmos data pull --force llama /models",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ref, err := jobspec.ParseArtifact(args[0])

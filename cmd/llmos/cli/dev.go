@@ -58,7 +58,7 @@ type devFlags struct {
 }
 
 const devLong = `Run a single-machine cluster for development and testing. The command starts a server and an agent
-in one process. Both listen on the loopback interface and use mutual TLS.
+in one process. The server and the agent listen on the loopback interface and use mutual TLS.
 
 The command saves your credentials, so other llmos commands work immediately in another terminal.
 The cluster state persists in the data directory.

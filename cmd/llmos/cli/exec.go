@@ -28,11 +28,11 @@ func (a *app) execCommand() *cobra.Command {
 	e := &execFlags{}
 	cmd := &cobra.Command{
 		Use: "exec JOB[.RANK] [-- COMMAND [ARGUMENT...]]", Short: "Run a command or a shell inside a running task",
-		Long: `Run a command inside a running task of a job. The command has the task's user, working directory,
+		Long: `Run a command inside a running task of a job. COMMAND runs with the task's user, working directory,
 environment variables, GPUs and resource limits. Without COMMAND, llmos starts a shell. Without
 RANK, llmos uses rank 0.
 
-"llmos exec" exits with the command's exit code. The command is stopped when the task ends.
+"llmos exec" exits with the command's exit code. llmos stops COMMAND when the task ends.
 
 An interactive terminal session keeps running after you close the window or lose the connection.
 Reconnect to the session with "llmos attach". A command without a terminal is stopped when

@@ -27,10 +27,11 @@ const forecastLong = `Predict a running job's future resource usage from the job
 
 llmos fits a linear trend to the samples of each resource, and prints the expected usage with a 98%
 prediction interval. If a trend is not statistically significant, llmos predicts constant usage.
-Agents collect the samples every few seconds.
+Agents collect usage samples every few seconds.
 
-Use --samples to read the samples from a CSV file instead. The CSV columns are seconds, resource and
-value. The resources are cpu (in cores), memory, gpu_memory and disk (in bytes), and scheduling.
+Use --samples to read usage samples from a CSV file instead of the cluster. The CSV columns are
+seconds, resource and value. The resources are cpu (in cores), memory, gpu_memory and disk (in
+bytes), and scheduling.
 
 Use --example to see a forecast for synthetic data, without a job or a cluster.`
 

@@ -11,11 +11,12 @@ import (
 // giveCommand returns the `llmos give` command.
 func (a *app) giveCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "give JOB USER", Short: "Transfer ownership of a job to another user", Args: requireArgCount(2, 2, "a job, and the name of a person"),
-		Long: `Transfer ownership of a job, a service or a cron job to another user. The transfer includes the jobs
-of an array, and the current and future runs of a cron job. Running jobs are not interrupted.
+		Long: `Transfer ownership of a job, a service or a cron job to another user. The ownership change includes
+the jobs of an array, and the current and future runs of a cron job. Running jobs are not
+interrupted.
 
-You must be the job's owner or an operator of the job's queue. The new owner must be a member of
-that queue.`,
+You must be the job's owner or an operator of the job's queue. The new owner must be a member of the
+job's queue.`,
 		Example: "  llmos give train-1 bob"}
 	var c connectionFlags
 	var output outputFormat

@@ -46,10 +46,11 @@ the progress, and the servers or agents that the rotation is waiting for.
 
 llmos removes the old CA after every server and agent has a new certificate and the --keep period
 has passed. A user's certificate renews automatically when the user runs an llmos command during the
-rotation. Users who miss the rotation must log in again with a new token.
+rotation. Users who run no llmos command before the old CA is removed must log in again with a new
+token.
 
-If a key is compromised, use --now. Users then have 2.5 minutes to renew their certificates. Agents
-that are offline during the rotation must rejoin with a new token.`
+If a key is compromised, use --now. With --now, users have 2.5 minutes to renew their certificates.
+Agents that are offline during a rotation with --now must rejoin with a new token.`
 
 // defaultOldCARetention is how long the old CA stays trusted after a rotation. A week lets users
 // who are away for a few days renew their certificates.

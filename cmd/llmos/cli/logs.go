@@ -27,12 +27,12 @@ The output depends on the type of job:
 
 With --follow, the command streams the logs until the job ends, and then exits with the job's exit
 code. Streaming continues across job restarts and across node, agent and server failures. llmos
-reports these interruptions on standard error.
+reports job restarts and failures on standard error.
 
-Without --follow, a progress bar appears as a single line in its last state.
+Without --follow, a progress bar in the logs appears as a single line in its last state.
 
-With -o json, each log line is a JSON object. Some objects contain a cursor. Pass a cursor to
---cursor to continue reading from that position.`
+With -o json, each log line is a JSON object. Some JSON log lines contain a cursor, which marks a
+position in the log. Pass a cursor to --cursor to continue reading from that position.`
 
 func (a *app) logsCommand() *cobra.Command {
 	var c connectionFlags

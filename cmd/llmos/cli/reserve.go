@@ -33,8 +33,9 @@ type reserveFlags struct {
 const reserveLong = `Reserve nodes or GPUs for a period of time.
 
 A job can use the reserved capacity if you submit the job with --reservation NAME, or to the queue
-that --queue names. Other jobs start on the reserved capacity only if they are certain to finish
-before the reservation begins. With --maintenance, no job can run on the reserved capacity.
+that --queue names. Jobs outside the reservation start on the reserved capacity only if they are
+certain to finish before the reservation begins. With --maintenance, no job can run on the reserved
+capacity.
 
 Times without a time zone use your local time zone.`
 

@@ -17,8 +17,8 @@ finished after the backup. Run "llmos resume --look" first to compare the jobs i
 the tasks that are running now. "llmos resume" restarts every job that was running at the time of
 the backup and is no longer running. Stop any job that must not run again before you resume.
 
-Tasks that started after the backup keep running, and their GPUs stay allocated. To stop those
-tasks, run "llmos stop --stray".`
+Tasks that started after the backup keep running, and their GPUs stay allocated. To stop the tasks
+that are not in the backup, run "llmos stop --stray".`
 
 // resumeCommand returns the `llmos resume` command.
 func (a *app) resumeCommand() *cobra.Command {

@@ -34,8 +34,9 @@ By default, "llmos run" exits as soon as the job is submitted. With --wait or --
 waits for the job to end and exits with the job's exit code. Ctrl-C stops waiting but leaves the job
 running.
 
---again resubmits an earlier job with the same settings. Any other flags override those settings.
-For a job array, --again resubmits only the indices that failed, were stopped or were lost.
+--again resubmits an earlier job with the same settings. Flags that you pass with --again override
+the earlier job's settings. For a job array, --again resubmits only the indices that failed, were
+stopped or were lost.
 
 --array accepts these formats:
   100        indices 0 to 99

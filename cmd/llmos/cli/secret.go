@@ -50,8 +50,8 @@ The secret's path determines which jobs can use the secret:
   /NAME       all jobs
   NAME        jobs in your own queue
 
-No command displays a secret's value. Only tasks that request the secret receive the value. After an
-update, running tasks keep the previous value.`}
+No command displays a secret's value. Only tasks that request the secret receive the value. After
+you update a secret, running tasks keep the previous value.`}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)

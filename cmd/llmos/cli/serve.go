@@ -38,8 +38,9 @@ requests finish before a replica stops.
 "llmos serve" waits until all replicas are ready, and then prints the service's URL. Ctrl-C stops
 waiting but does not cancel the deployment.
 
-For vLLM, SGLang, llama.cpp and TGI, llmos sets the port and the readiness check automatically. Any
-other server must listen on the port in the environment variable LLMOS_PORT_HTTP.
+For vLLM, SGLang, llama.cpp and TGI, llmos sets the port and the readiness check automatically. A
+server that llmos does not configure automatically must listen on the port in the environment
+variable LLMOS_PORT_HTTP.
 
 Example service file:
   kind: service

@@ -41,7 +41,8 @@ authority (CA) and your administrator credentials.
 Start each additional server with --join and --token. Create the token with
 "llmos token create --role server".
 
-Later starts need none of these flags, because the server stores its identity in its data directory.`
+Later starts do not need --bootstrap, --join or --token, because the server stores its identity in
+its data directory.`
 
 func (a *app) serverCommand() *cobra.Command {
 	o := &serverFlags{}

@@ -19,7 +19,7 @@ set --cluster-name.
 
 After the restore:
   1. Start the server with "llmos server", using the same --data-dir and --listen values.
-  2. Wait for the agents to reconnect automatically. Their tasks keep running.
+  2. Wait for the agents to reconnect automatically. The agents' tasks keep running.
   3. Run "llmos resume" to resume scheduling.
   4. Add more servers with new join tokens.`
 

@@ -27,8 +27,8 @@ To deploy a model as a service on the cluster, see "llmos serve".`}
 as root.
 
 Pass the same flags as for the first start of "llmos server" or "llmos agent". llmos starts the
-daemon once and saves the flags in the daemon's data directory. If that first start succeeds, llmos
-enables and starts the unit.`,
+daemon once and saves the flags in the daemon's data directory. If the daemon starts successfully,
+llmos enables and starts the unit.`,
 		Args: noArgs, Example: example,
 	}
 	top.AddCommand(install)

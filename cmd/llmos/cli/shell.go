@@ -34,7 +34,7 @@ func (a *app) shellCommand() *cobra.Command {
 		Long: `Start a job with the requested resources, and open an interactive shell in the job. If you pass a
 command after "--", llmos runs that command instead of a shell.
 
-The job keeps its GPUs until you exit the shell. llmos also stops the job after the --idle period
+The job keeps its GPUs until you exit the shell. llmos stops the shell's job after the --idle period
 passes with no user, CPU or GPU activity.
 
 If you close the window or lose the connection, the shell keeps running. Reconnect with

@@ -49,7 +49,7 @@ type changedFlags interface{ Changed(name string) bool }
 func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&s.name, "name", "", "job `NAME`, which must be unique among unfinished jobs (default: generated automatically)")
 	f.StringVarP(&s.tasks, "tasks", "n", "1", "run `N` identical tasks that start together; a range such as 2..8 runs as many tasks as the free capacity allows")
-	f.StringVar(&s.gpus, "gpus", "", "allocate `N` GPUs to each task; a range such as 2..8 runs an elastic job of 2 to 8 tasks with one GPU each")
+	f.StringVar(&s.gpus, "gpus", "", "allocate `N` GPUs to each task; --gpus 2..8 is shorthand for --tasks 2..8 --gpus 1")
 	f.StringVar(&s.gpuModel, "gpu-model", "", "required GPU `MODEL`, such as H100-80GB; separate alternatives with |, as in 'A100-80GB|H100-80GB'")
 	f.StringVar(&s.gpuShare, "gpu-share", "", "allocate a `FRACTION` of one GPU to each task, such as 0.25")
 	f.StringVar(&s.gpuMemory, "gpu-memory", "", "GPU memory `SIZE` that each task needs per GPU, such as 40Gi")

@@ -26,7 +26,7 @@ jobs. Use --write to install the configuration.
 Connect to the host JOB` + taskattach.SSHHostSuffix + ` for rank 0, or to JOB.RANK` + taskattach.SSHHostSuffix + ` for another rank.
 SSH connections have the same permissions as "llmos exec".
 
-If you pass job names as arguments, you can also connect to those jobs without the ` + taskattach.SSHHostSuffix + ` suffix.`,
+If you pass job names as arguments, you can connect to the named jobs without the ` + taskattach.SSHHostSuffix + ` suffix.`,
 		Example: "  llmos ssh-config --write\n  ssh train-1.llmos",
 		RunE: func(_ *cobra.Command, args []string) error {
 			self, err := os.Executable()

@@ -81,8 +81,8 @@ The command prints the token to standard output and usage instructions to standa
 A token with --role user and no --for grants administrator access. To limit access, use --for.
 
 With --for, the token belongs to a named user or service account, and --role sets that account's
-RBAC role. A user passes the token to "llmos login" once. A script can instead set the token in the
-environment variable LLMOS_TOKEN, and reuse the token until it expires.
+RBAC role. A user passes the token to "llmos login" once. A script can skip the login by setting the
+token in the environment variable LLMOS_TOKEN, and can reuse the token until it expires.
 
 To create an API key for the model gateway, see "llmos key create".`,
 		Example: "  llmos token create --role agent\n  llmos token create --for bob --role member --queue vision\n  llmos token create --for ci --role member --queue vision --ttl 90d\n  TOKEN=$(llmos token create --role server --quiet)",

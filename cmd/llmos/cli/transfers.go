@@ -23,7 +23,8 @@ a transfer's source and destination nodes, progress and speed.
 The WIRE column shows the bytes sent over the network as a percentage of the original size. The WHY
 column explains the choice of compression.
 
-Transfers that a task is waiting for take priority over background transfers.`,
+If a task is waiting for a checkpoint or an artifact, that transfer takes priority over background
+transfers.`,
 		Example: "  llmos transfers",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {

@@ -14,8 +14,8 @@ import (
 
 const upgradeLong = `Show the progress of a rolling upgrade of the cluster.
 
-To upgrade, install the new llmos binary and restart the servers one at a time. Then upgrade the
-agents in the same way. Jobs keep running during the upgrade.
+To upgrade, install the new llmos binary and restart the servers one at a time. After the servers,
+upgrade and restart the agents one at a time. Jobs keep running during the upgrade.
 
 Until the upgrade is finalized, new features are disabled and you can roll back any server to the
 previous binary. llmos finalizes the upgrade 24 hours after the last server was upgraded. To

@@ -12,7 +12,7 @@ var Queue = []Field{
 		"The resources that are guaranteed to the queue. Each key is `gpu`, `gpu:MODEL`, `cpu` or `memory`. A plain amount is short for `nominal`. A resource that is not listed has no guarantee and no limit."},
 	{"held", boolean, "`false`", "true", "If `true`, no new job starts in this queue or its child queues. Running jobs continue."},
 	{"running_max", integer, "no limit", "20", "The maximum number of running jobs. `0` has the same effect as `held: true`."},
-	{"pending_max", integer, "no limit", "1000", "The maximum number of pending jobs. llmos rejects further submissions."},
+	{"pending_max", integer, "no limit", "1000", "The maximum number of pending jobs. When the queue has this many pending jobs, llmos rejects new submissions."},
 	{"user_running_max", integer, "no limit", "4", "The maximum number of running jobs for each user."},
 	{"user_gpus_max", decimal, "no limit", "8", "The maximum number of GPUs that can be allocated to each user."},
 	{"priority_max", priority, "no limit", "high", "The highest priority that a job in this queue can have. Child queues do not inherit this limit."},

@@ -26,7 +26,7 @@ var Role = []Field{
 	{"ports", listOf(text), "none", "[http]",
 		"Names of the TCP ports to allocate for each task. For the name `http`, the task finds its port number in `$LLMOS_PORT_HTTP`."},
 	{"stop_signal", text, "`SIGTERM`", "SIGUSR1", "The signal that llmos sends to stop a task."},
-	{"grace", duration, "`10s`", "2m", "How long a task has to exit after the stop signal. llmos then kills the task with `SIGKILL`."},
+	{"grace", duration, "`10s`", "2m", "How long a task has to exit after the stop signal. When the grace period ends, llmos kills the task with `SIGKILL`."},
 	{"idle_after", duration, "disabled", "30m", "Stops a task that has had no CPU or GPU activity, and no use through `llmos exec` or `llmos forward`, for this long."},
 	{"log_max", size, "`64Mi`", "1Gi", "The maximum size of the stored log of each task."},
 }
@@ -34,11 +34,11 @@ var Role = []Field{
 var resources = mapping(
 	Field{"cpu", cores, "no reservation", "4", "The CPU cores to reserve. A task can use more CPU while the node has idle cores."},
 	Field{"memory", size, "the memory that other tasks have not reserved", "32Gi", "The memory to reserve. A task that exceeds this amount is killed."},
-	Field{"gpus", span, "`0`", "8", "The number of GPUs for each task. A range such as `2..8` is short for `count: 2..8` with one GPU for each task."},
+	Field{"gpus", span, "`0`", "8", "The number of GPUs for each task. As a shorthand, `gpus: 2..8` means `count: 2..8` with `gpus: 1`, which is an elastic job of 2 to 8 tasks."},
 	Field{"gpu_model", oneOrList(text), "any model", "[A100-80GB, H100-80GB]", "The acceptable GPU models, named as in `llmos devices`."},
 	Field{"gpu_share", decimal, "whole GPUs", "0.25", "Requests a fraction of one GPU, from 0.001 to 0.999. Other tasks can use the rest of the GPU."},
 	Field{"gpu_memory", size, "none", "20Gi", "With `gpu_share`, the task's limit for GPU memory. With whole GPUs, the minimum memory that each GPU must have."},
-	Field{"mig", text, "whole GPUs", "1g.10gb", "Requests NVIDIA MIG instances with this profile instead of whole GPUs. `gpus` is then the number of instances."},
+	Field{"mig", text, "whole GPUs", "1g.10gb", "Requests NVIDIA MIG instances with this profile instead of whole GPUs. With `mig`, `gpus` is the number of MIG instances."},
 	Field{"numa", boolean, "`false`", "true", "If `true`, all GPUs of a task must be attached to the same NUMA node."},
 	Field{"disk", size, "no limit", "100Gi", "The disk space for the task's private directories. A task that exceeds this amount is stopped."},
 	Field{"pids", integer, "`16384`", "512", "The maximum number of processes and threads in a task."},

@@ -62,8 +62,8 @@ var rollout = mapping(
 )
 
 var traffic = mapping(
-	Field{"concurrency", integer, "the limit of a known engine, otherwise no limit", "16", "The maximum number of concurrent requests for each replica. Further requests wait in the gateway."},
-	Field{"queue", integer, "`1000`", "100", "The maximum number of requests that wait in the gateway. The gateway rejects further requests."},
+	Field{"concurrency", integer, "the limit of a known engine, otherwise no limit", "16", "The maximum number of concurrent requests for each replica. When all replicas are at the concurrency limit, new requests wait in the gateway."},
+	Field{"queue", integer, "`1000`", "100", "The maximum number of requests that wait in the gateway. When the gateway's queue is full, the gateway rejects new requests."},
 	Field{"queue_time", duration, "`1m`; `15m` if the service can scale to zero", "5m", "How long a request can wait in the gateway for a free replica."},
 	Field{"request_time", duration, "`1h`", "10m", "The timeout of a request, until the end of the response."},
 	Field{"body", size, "`64Mi`", "256Mi", "The maximum size of a request body."},

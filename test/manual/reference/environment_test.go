@@ -67,7 +67,7 @@ var taskVariables = map[string][]envRow{
 		{"LLMOS_PORT_NAME", "The role has a named port. Services, TensorFlow jobs and MPI jobs get a named port automatically.",
 			"The port number that llmos allocated. `NAME` is the port's name in uppercase, with `_` for each character that is not a letter or digit. A service's default port is in `LLMOS_PORT_HTTP`."},
 		{"GLOO_SOCKET_IFNAME NCCL_SOCKET_IFNAME", "The job has several tasks, and a network interface has the node's advertised address.",
-			"The network interface through which other ranks reach the node. If the agent's own environment sets the variable, every job with several tasks gets the agent's value instead."},
+			"The network interface through which other ranks reach the node. If the agent's own environment sets the variable, every job with several tasks gets the agent's value instead of the detected interface."},
 		{"LLMOS_API", "Always, unless the socket's path would be longer than 107 bytes.", "The path of the Unix socket that serves the [task API](../jobs/task-api.md)."},
 	},
 	"files": {
@@ -106,7 +106,7 @@ var taskVariables = map[string][]envRow{
 		{"LANG", inEveryTask, "`C.UTF-8`."},
 		{"TMPDIR", inEveryTask, "A private temporary directory of the task. In a container, the value is `/tmp`."},
 		{"TERM", "Only in a command that `llmos exec` or `llmos shell` starts with a terminal.", "The value of `TERM` in your local terminal."},
-		{"OMP_NUM_THREADS", "The task has GPUs or the job has several tasks. In addition, the task must request at least one CPU core or share its node with another task of the job.",
+		{"OMP_NUM_THREADS", "The task has GPUs or the job has several tasks. llmos sets the variable only for a task that requests at least one CPU core or shares its node with another task of the job.",
 			"The number of requested CPU cores, divided by the task's number of GPUs if the task has several GPUs. The minimum is 1."},
 		{"PYTHONUNBUFFERED", inEveryTask, "`1`, so that Python output appears in the log immediately."},
 		{"PYTHONPATH", "The framework is `jax`, or the job has no framework and no container image.", "The job's own `PYTHONPATH`, followed by a directory with a `sitecustomize.py` that configures multi-node JAX."},
@@ -152,7 +152,7 @@ var taskVariables = map[string][]envRow{
 			"The framework is `mpi`.", "Settings that make `mpirun` start the other ranks through llmos instead of SSH."},
 		{"OMPI_MCA_orte_fork_agent PRTE_MCA_odls_base_exec_agent", "The framework is `mpi`, and the command runs `mpirun` directly.", "A wrapper through which llmos records the exit code of each rank."},
 		{"OMPI_MCA_orte_default_hostfile PRTE_MCA_prte_default_hostfile", "The framework is `mpi`, and the job has several tasks.", "The path of a host file that lists the job's tasks."},
-		{"OMPI_MCA_coll_han_priority", "The framework is `mpi`.", "`0`, which disables the hierarchical collectives of Open MPI 5. Those collectives compute wrong results when tasks share a node."},
+		{"OMPI_MCA_coll_han_priority", "The framework is `mpi`.", "`0`, which disables the hierarchical collectives of Open MPI 5. The hierarchical collectives compute wrong results when tasks share a node."},
 		{"OMPI_MCA_btl OMPI_MCA_btl_tcp_if_include OMPI_MCA_oob_tcp_if_include", "The framework is `mpi`, and all tasks have loopback addresses, as in `llmos dev`.", "Settings that make Open MPI use TCP on the loopback interface."},
 	},
 }
@@ -160,7 +160,7 @@ var taskVariables = map[string][]envRow{
 // jobVariables describes the variables that change the behavior of llmos when a job sets them.
 var jobVariables = []envRow{
 	{"OMP_PROC_BIND OMP_PLACES GOMP_CPU_AFFINITY KMP_AFFINITY", "", "llmos does not pin the task to the CPUs that are closest to the task's GPUs."},
-	{"HF_HOME HUGGINGFACE_HUB_CACHE TRITON_HOME", "", "llmos does not redirect that library to the [shared cache](#caches)."},
+	{"HF_HOME HUGGINGFACE_HUB_CACHE TRITON_HOME", "", "llmos does not redirect the variable's library (Hugging Face or Triton) to the [shared cache](#caches)."},
 }
 
 // programVariables describes the variables that llmos programs read directly, not through a flag.

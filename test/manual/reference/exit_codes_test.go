@@ -78,7 +78,7 @@ var schedulerReasons = []pendingReason{
 	{"CauseVictims", "Preemption in progress", "llmos is stopping other jobs to free resources for this job.", "No action is needed."},
 	{"CauseQuota", "Quota or queue limit", "The job would exceed a quota or a limit of its queue.", "See [Quota reasons](#quota-reasons)."},
 	{"CauseArray", "Array limit", "The job array already runs its maximum number of jobs at the same time.", "Wait, or raise `array.parallel`."},
-	{"CauseReserved", "Reservation", "The job could overlap a reservation of the nodes that it needs. Alternatively, the job's own `reservation` has not started or does not exist.", "Set a `time_limit` that ends before the reservation starts, or check the job's `reservation` field."},
+	{"CauseReserved", "Reservation", "The job could overlap a reservation of the nodes that it needs. This reason also appears if the job's own `reservation` has not started or does not exist.", "Set a `time_limit` that ends before the reservation starts, or check the job's `reservation` field."},
 	{"CauseConstraint", "Placement constraint", "No node with enough free resources satisfies the job's `where`, `within`, `spread`, `near` or `apart` constraint.", "Check the node labels, or relax the constraint."},
 	{"CauseRepair", "Waiting for a replacement node", "The job lost a node. The job keeps its resources on the other nodes until the `repair` period ends (default: 2 minutes).", "No action is needed."},
 	{"CauseNotReady", "Nodes unavailable", "The job fits only if it uses unreachable nodes, drained nodes, unhealthy nodes or unhealthy GPUs.", "Run `llmos nodes` to find the problem. End a drain with `llmos drain NODE --undo`."},

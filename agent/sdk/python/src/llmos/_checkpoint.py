@@ -55,10 +55,10 @@ def should_save(*, share: float = 0.005) -> bool:
 
     The interval is the job's `checkpoint.memory` setting, or 10 minutes by default. The SDK lengthens the interval so
     that `llmos.saving` takes at most the fraction `share` of the run time (default: 0.5%). Saving in a background
-    thread does not count toward that fraction.
+    thread does not count as time spent saving.
 
-    Each rank uses its own clock. If several ranks save checkpoints, use `llmos.torch.any_should_save()`, which returns
-    the same result on all ranks.
+    Each rank times the interval with its own clock, so ranks can get different results. If several ranks save
+    checkpoints, use `llmos.torch.any_should_save()`, which returns the same result on all ranks.
     """
     if not 0 < share <= 1:
         raise ValueError(f"share {share} is not above 0 and at most 1")
@@ -84,8 +84,9 @@ def _shared() -> Optional[Path]:
 def checkpoint_dir() -> Path:
     """Return the directory in which `llmos.saving` stores checkpoints.
 
-    If the job sets `checkpoint`, the directory is `$LLMOS_CHECKPOINT_DIR`. Otherwise, the directory is `checkpoints` in
-    the job's shared directory. Without a shared directory, the function returns `checkpoints` in the working directory.
+    If the job sets `checkpoint`, the directory is `$LLMOS_CHECKPOINT_DIR`. If the job does not set `checkpoint`, the
+    directory is `checkpoints` in the job's shared directory. Without a shared directory, the function returns
+    `checkpoints` in the working directory.
     """
     kept, shared = _kept(), _shared()
     if kept is not None:
@@ -277,8 +278,9 @@ def _is_temporary(name: str) -> bool:
 def resume_path() -> Optional[Path]:
     """Return the path of the checkpoint to resume from, or `None` if training must start from the beginning.
 
-    If the job sets `checkpoint`, the path is `$LLMOS_RESUME`, which llmos has copied to this node. Otherwise, the
-    function searches `llmos.checkpoint_dir()` for the latest step that all saving ranks have completed.
+    If the job sets `checkpoint`, the path is `$LLMOS_RESUME`, which llmos has copied to this node. If the job does not
+    set `checkpoint`, the function searches `llmos.checkpoint_dir()` for the latest step that is complete on every rank
+    that saves checkpoints.
     """
     given = os.environ.get("LLMOS_RESUME", "")
     if given:

@@ -50,8 +50,8 @@ def submit(
     exist at the same path on the node. The call runs in your current directory if the node has that directory.
 
     The arguments `gpus`, `cpu`, `memory`, `name`, `queue` and `time_limit` configure the job, like the flags of `llmos
-    run`. The job gets 1 CPU core by default. If your function has a parameter with one of those names, pass its value
-    with `functools.partial`.
+    run`. The job gets 1 CPU core by default. If your function has a parameter with the same name as a job argument,
+    pass its value with `functools.partial`.
     """
     options = _options(function, gpus=gpus, cpu=cpu, memory=memory, name=name, queue=queue, time_limit=time_limit)
     return Job(f"{_start(function, [(args, kwargs)], options)[0]}_0")

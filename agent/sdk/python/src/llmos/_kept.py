@@ -30,16 +30,16 @@ def restartable(function: F) -> F:
     """Decorate a training function, so that the process survives the failure of another rank.
 
     The decorator takes effect in a job that sets `on_failure: replace`. After another rank fails, the SDK calls the
-    function again with the same arguments, as a rank of the next attempt. The function must then initialize distributed
-    training again and load `llmos.resume_path()`. Imported modules, compiled code and data that you loaded outside the
-    function stay in memory.
+    function again with the same arguments, as a rank of the next attempt. On each new call, the function must
+    initialize distributed training again and load `llmos.resume_path()`. Imported modules, compiled code and data that
+    you loaded outside the function stay in memory.
 
     The SDK discards the function's local variables and all process groups between calls. Create the model, its wrappers
     and the optimizer inside the function. If the function raises an exception that is unrelated to another rank's
     failure, the exception propagates as usual.
 
-    The function is called only once in other jobs and under a launcher such as `torchrun`. In a warm spare, the first
-    call waits until the spare replaces a failed rank.
+    The function is called only once in a job without `on_failure: replace`, and under a launcher such as `torchrun`. In
+    a warm spare, the first call waits until the spare replaces a failed rank.
     """
 
     @functools.wraps(function)

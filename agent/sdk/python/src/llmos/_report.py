@@ -25,7 +25,7 @@ def say(text: str) -> None:
 def evaluating() -> None:
     """Announce a pause of up to 1 hour before the next step, so that hang detection does not restart the job.
 
-    For a longer pause, call the function again within the hour.
+    For a pause longer than 1 hour, call the function again within the hour.
     """
     say("evaluating")
 

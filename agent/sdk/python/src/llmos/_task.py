@@ -117,8 +117,8 @@ _state = _State()
 def init() -> Task:
     """Enable graceful stops, and return this process's `Task`.
 
-    After this call, `SIGTERM` no longer terminates the process. The signal makes `llmos.should_stop()` return `True`
-    instead. The process then has the job's `grace` period to save a checkpoint and exit.
+    After this call, `SIGTERM` no longer terminates the process. `SIGTERM` makes `llmos.should_stop()` return `True`.
+    After `SIGTERM`, the process has the job's `grace` period to save a checkpoint and exit.
 
     Call this function from the main thread, because Python can install a signal handler only there. Repeated calls are
     safe.

@@ -9,7 +9,7 @@ module works only on Linux, and every node needs the `llmos` binary.
 Every rank must call the same functions in the same order. If a rank dies or does not call the function in time, all
 other ranks raise a `RankError` that identifies that rank.
 
-Each operation copies the array to shared memory and back. To avoid those copies, allocate the array with `shared`.
+Each operation copies the array to shared memory and back. To avoid copying an array, allocate the array with `shared`.
 """
 
 from __future__ import annotations
@@ -174,7 +174,7 @@ def shared(count: int) -> memoryview[float]:
 def share(tensor: Any) -> Any:
     """Move a PyTorch CPU tensor and all its views to shared memory, and return the tensor.
 
-    Collective operations then work on the tensor without copying. NumPy arrays that you created from the tensor earlier
+    Collective operations work on a shared tensor without copying. NumPy arrays that you created from the tensor earlier
     no longer share its memory.
     """
     if task().world_size > 1:
@@ -202,8 +202,8 @@ def all_reduce(array: Any, op: str = "sum", compress: str = "none") -> Any:
     - `"topk"`: Sends only the largest values, about 1/90 of the bytes.
     - `"auto"`: Selects `"none"`, `"bf16"` or `"int8"` from the measured network speed.
 
-    Compression loses precision. Unlike `llmos.torch.ddp_hook`, this function does not carry the error over to the next
-    call.
+    Compression loses precision. Unlike `llmos.torch.ddp_hook`, this function does not carry the compression error over
+    to the next call.
     """
     if op not in ("sum", "mean"):
         raise ValueError(f"op is {op!r}, want sum or mean")

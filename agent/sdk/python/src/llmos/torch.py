@@ -45,8 +45,8 @@ def init(backend: Optional[str] = None) -> Any:
 def ddp_hook(compress: str = "none") -> Any:
     """Return a communication hook for `DistributedDataParallel.register_comm_hook`.
 
-    The ranks on a node sum their gradients in shared memory. One rank on each node then exchanges the sum with the
-    other nodes. Create a separate hook for each model.
+    The ranks on a node sum their gradients in shared memory. One rank on each node exchanges the node's gradient sum
+    with the other nodes. Create a separate hook for each model.
 
     `compress` selects the compression of gradients between nodes:
 
@@ -59,8 +59,8 @@ def ddp_hook(compress: str = "none") -> Any:
     With `"int8"` and `"topk"`, the hook adds the compression error to the next step's gradients (error feedback). Rank
     0 prints the selected mode to standard error.
 
-    The hook copies GPU gradients through pinned host memory. That path has never been tested on a real GPU. For GPUs on
-    a single node or on a fast network, use NCCL without a hook.
+    The hook copies GPU gradients through pinned host memory. Copying GPU gradients has never been tested on a real GPU.
+    For GPUs on a single node or on a fast network, use NCCL without a hook.
     """
     from ._ddp import Reducer
 
@@ -75,8 +75,8 @@ def ddp_hook(compress: str = "none") -> Any:
 def any_should_stop() -> bool:
     """Return `True` on all ranks if `llmos.should_stop()` is `True` on any rank.
 
-    All ranks therefore stop at the same step, and no rank blocks in a collective operation. Every rank must call this
-    function at the same point.
+    With this function, all ranks stop at the same step, and no rank blocks in a collective operation. Every rank must
+    call this function at the same point.
     """
     from ._task import should_stop
 
