@@ -67,7 +67,7 @@ func TestKilledWhileSaving(t *testing.T) {
 				return saved != nil && refused != nil
 			})
 			if saved.Step != 10 || saved.Name != "checkpoint-10" || int(saved.Files) != len(files) || refused.Name != "checkpoint-20" ||
-				!strings.HasPrefix(refused.Fault, "it is not whole: ") && !strings.HasPrefix(refused.Fault, "the task ended while it was written") {
+				!strings.HasPrefix(refused.Fault, "it is not whole: ") && !strings.HasPrefix(refused.Fault, "the task ended before it was clear") {
 				t.Errorf("saved %v, refused %v", saved, refused)
 			}
 			next := shellTask("j-1.e2.r0", `test "$(ls out)" = checkpoint-10 && grep -q global_step out/checkpoint-10/trainer_state.json`)

@@ -113,6 +113,8 @@ func (r taskRunner) startWithParkedProcesses(ctx, stagingCtx context.Context, a 
 		err = r.site.ChownToTaskUser(a, spec.OwnedPaths)
 	}
 	if err == nil {
+		r.renames = r.content.WatchCheckpointDir(a)
+		defer r.renames.Close()
 		err = r.parking.WriteNextAttemptEnv(spec.Env)
 	}
 	if err != nil && ctx.Err() == nil {

@@ -7,6 +7,7 @@ import (
 	"net"
 	"time"
 
+	"llmos/agent/checkpoint"
 	"llmos/agent/content"
 	"llmos/agent/exec"
 	"llmos/agent/exec/starterror"
@@ -35,6 +36,8 @@ type taskRunner struct {
 	devices *nodestatus.Monitor  // nil disables device, disk and firewall checks
 	taskAPI *taskapi.Server      // nil disables the task's API socket
 	parking *taskapi.ParkingSlot // nil if the task's processes cannot be parked
+
+	renames *checkpoint.RenameWatcher // watches the checkpoint directory since before the task started; may be nil
 }
 
 // startTask prepares a journaled task, passes it to a shim and monitors it. No other function
@@ -62,6 +65,8 @@ func (r taskRunner) startTask(ctx, stagingCtx context.Context, a *pb.Assignment,
 			spec.NodeMemory = r.devices.AllocatableMemory()
 			spec.FallbackMemoryLimit = resourcepolicy.DefaultMemoryLimit(spec.NodeMemory, limits)
 		}
+		r.renames = r.content.WatchCheckpointDir(a)
+		defer r.renames.Close()
 		h, err = r.driver.StartTask(r.site.TaskDir(id), spec)
 		if err = starterror.Wrap(starterror.Node, false, err); err != nil { // no shim could be started
 			spec.Secrets.Remove()
@@ -256,7 +261,7 @@ func (r taskRunner) ensureCheckpointSaver(ctx context.Context, a *pb.Assignment,
 	if existing != nil {
 		return existing
 	}
-	return r.content.StartCheckpointSaver(ctx, a)
+	return r.content.StartCheckpointSaver(ctx, a, r.renames)
 }
 
 // saveOutputs stores the declared outputs of a successful task. It returns the task's exit, which

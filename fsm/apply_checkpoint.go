@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"fmt"
 	"slices"
@@ -25,7 +24,7 @@ const (
 // first such report. New checkpoints are fenced by epoch: once a newer attempt is placed, only the
 // checkpoints of that attempt are accepted.
 func (a *applier) registerCheckpoint(c *pb.RegisterCheckpoint) *pb.Fault {
-	input, inMemory := c.GetCheckpoint(), c.InMemory && a.stateVersion() >= versionRetryBackoff
+	input, inMemory := a.checkpointAtStateVersion(c.GetCheckpoint()), c.InMemory && a.stateVersion() >= versionRetryBackoff
 	if !a.supportsCheckpoints() {
 		return conflictError("upgrade every server", "this cluster's state version does not know checkpoints yet")
 	}
@@ -41,12 +40,12 @@ func (a *applier) registerCheckpoint(c *pb.RegisterCheckpoint) *pb.Fault {
 		if f := checkCheckpoint(input); f != nil {
 			return f
 		}
-		if existing := a.txn.Checkpoint(input); existing != nil && bytes.Equal(existing.ManifestSha256, input.ManifestSha256) {
+		if existing := a.txn.CheckpointWithContent(input); existing != nil {
 			if next := state.WithCheckpointHolder(existing, c.NodeId, inMemory); next != nil {
 				a.txn.PutCheckpoint(next)
 			}
 			return nil
-		} else if existing != nil && existing.SavedMs >= input.SavedMs {
+		} else if existing = a.txn.Checkpoint(input); existing != nil && existing.SavedMs >= input.SavedMs {
 			return nil // repeated report of an older checkpoint of this step
 		}
 	}
@@ -60,6 +59,17 @@ func (a *applier) registerCheckpoint(c *pb.RegisterCheckpoint) *pb.Fault {
 		return nil
 	}
 	return a.storeCheckpoint(job, c.NodeId, input, inMemory)
+}
+
+// checkpointAtStateVersion returns a reported checkpoint without the fields that the cluster's state
+// version lacks.
+func (a *applier) checkpointAtStateVersion(c *pb.Checkpoint) *pb.Checkpoint {
+	if a.stateVersion() >= versionRevisions || c.GetRevision() == 0 && c.GetFallbackLevel() == 0 {
+		return c
+	}
+	c = state.CopyCheckpoint(c)
+	c.Revision, c.FallbackLevel = 0, 0
+	return c
 }
 
 // findReportingTask returns the task that saved a checkpoint. It returns an error unless the
@@ -97,7 +107,8 @@ func checkCheckpoint(c *pb.Checkpoint) *pb.Fault {
 	return nil
 }
 
-// storeCheckpoint stores a new checkpoint, replacing any older record for the same step and rank.
+// storeCheckpoint stores a new checkpoint, replacing any older record for the same step, revision
+// and rank.
 func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoint, inMemory bool) *pb.Fault {
 	if a.txn.CheckpointCount(job.Id, maxCheckpointsPerJob) >= maxCheckpointsPerJob {
 		if f := a.pruneJobCheckpoints(job, nil); f != nil {
@@ -110,6 +121,7 @@ func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoi
 	next := state.CopyCheckpoint(input)
 	next.NodeIds, next.MemoryNodeIds, next.RegisteredMs, next.Fault, next.Origin = nil, nil, a.txn.TimeMS(), "", ""
 	next.WorldSize = a.txn.Attempt(job.Id, input.Epoch).WorldSize
+	next.FirstOfJob = len(job.SavingRanks) == 0 && a.stateVersion() >= versionRevisions
 	next.SavedMs = min(max(next.SavedMs, 0), maxTimeMS)
 	a.txn.PutCheckpoint(state.WithCheckpointHolder(next, nodeID, inMemory))
 	return a.refreshSavedStep(job.Id, next.Rank)
@@ -151,8 +163,8 @@ func (a *applier) refreshSavedStep(jobID string, ranks ...int32) *pb.Fault {
 
 // loseCheckpoint records that a node no longer has a valid replica of a checkpoint.
 func (a *applier) loseCheckpoint(c *pb.LoseCheckpoint) *pb.Fault {
-	existing := a.txn.Checkpoint(c.GetCheckpoint())
-	if existing == nil || !bytes.Equal(existing.ManifestSha256, c.Checkpoint.ManifestSha256) || !slices.Contains(existing.NodeIds, c.NodeId) {
+	existing := a.txn.CheckpointWithContent(a.checkpointAtStateVersion(c.GetCheckpoint()))
+	if existing == nil || !slices.Contains(existing.NodeIds, c.NodeId) {
 		return nil
 	}
 	a.addEvent("checkpoint.copy_lost", existing.JobId, "", c.NodeId, "node %s has no good copy of rank %d's step %d: %s", a.nodeName(c.NodeId), existing.Rank, existing.Step, truncateText(c.Reason))

@@ -83,6 +83,9 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 	if f := a.txn.PutAttempt(next); f != nil {
 		return f
 	}
+	if f := a.rejectStepWithUnknownShards(attempt); f != nil {
+		return f
+	}
 	job := state.CopyJob(a.txn.Job(jobID))
 	if attempt.RunningMs > 0 {
 		job.RunMs += a.txn.TimeMS() - attempt.RunningMs

@@ -25,13 +25,14 @@ func init() {
 	shows["saved"] = showSaved
 }
 
-// checkpointOf reads `NODE TASK STEP saved= as=CONTENT size= name= fault=`; of the task the epoch
+// checkpointOf reads `NODE TASK STEP saved= as=CONTENT size= name= fault= revision= level=`; of the task the epoch
 // may be 0.
 func checkpointOf(w words) *pb.Checkpoint {
 	jobID, rest, _ := strings.Cut(w.arg(1), ".e")
 	epoch, rank, _ := strings.Cut(rest, ".r")
 	c := &pb.Checkpoint{JobId: jobID, Epoch: uint64(w.number("", 0, epoch)), Rank: int32(w.number("", 0, rank)), Step: w.number("", 0, w.arg(2)),
-		SizeBytes: w.n("size", 100), Files: 1, SavedMs: w.n("saved", 1), Name: w.set["name"], Fault: w.set["fault"]}
+		SizeBytes: w.n("size", 100), Files: 1, SavedMs: w.n("saved", 1), Name: w.set["name"], Fault: w.set["fault"],
+		Revision: uint32(w.n("revision", 0)), FallbackLevel: uint32(w.n("level", 0))}
 	if c.Name == "" {
 		c.Name = "step-" + strconv.FormatInt(c.Step, 10)
 	}
@@ -66,7 +67,7 @@ func showSaved(s *state.State, w words) string {
 	}
 	out := fmt.Sprintf("%s saved step %d at %d, ranks %v", j.Id, j.SavedStep, j.SavedMs, j.SavingRanks)
 	if r := s.Attempt(j.Id, j.Epoch).GetResume(); r != nil {
-		out += fmt.Sprintf("; attempt %d goes on from %d.%d", j.Epoch, r.Epoch, r.Step)
+		out += fmt.Sprintf("; attempt %d goes on from %d.%d", j.Epoch, r.Epoch, r.Step) + revisionText(r.Revision)
 	}
 	out += "\n"
 	for _, step := range s.SavedSteps(j.Id) {
@@ -77,7 +78,7 @@ func showSaved(s *state.State, w words) string {
 		if step.FailureReason() != "" {
 			word = "broken: " + step.FailureReason()
 		}
-		out += fmt.Sprintf("  %d.%d %s:", step.Epoch, step.Step, word)
+		out += fmt.Sprintf("  %d.%d%s %s:", step.Epoch, step.Step, revisionText(step.Revision), word)
 		for _, c := range step.Ranks {
 			out += fmt.Sprintf(" r%d on %s", c.Rank, strings.Join(c.NodeIds, "+"))
 			if c.Origin != "" {
@@ -87,6 +88,13 @@ func showSaved(s *state.State, w words) string {
 		out += "\n"
 	}
 	return out
+}
+
+func revisionText(revision uint32) string {
+	if revision == 0 {
+		return ""
+	}
+	return fmt.Sprintf(" revision %d", revision)
 }
 
 // drawCheckpoint registers, loses or prunes: mostly what a running task may have saved, sometimes
@@ -110,6 +118,8 @@ func drawCheckpoint(t *rapid.T, s *state.State) *pb.Command {
 	w := words{args: []string{node, state.TaskID(j.Id, epoch, rank), fmt.Sprint(rapid.IntRange(1, 5).Draw(t, "step"))}, set: map[string]string{}}
 	w.set["saved"] = fmt.Sprint(rapid.IntRange(1, 3).Draw(t, "saved"))
 	w.set["as"] = rapid.SampledFrom([]string{"", "", "", "other"}).Draw(t, "as")
+	w.set["revision"] = rapid.SampledFrom([]string{"0", "0", "0", "1"}).Draw(t, "revision")
+	w.set["level"] = rapid.SampledFrom([]string{"0", "0", "0", "1"}).Draw(t, "level")
 	verb := "save"
 	if chance(t, 15) {
 		verb = "unsave"

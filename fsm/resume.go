@@ -22,7 +22,7 @@ func (a *applier) chooseResumePoint(job *pb.Job) (*pb.ResumePoint, *pb.Fault) {
 	}
 	for i := range steps {
 		if steps[i].Usable && steps[i].IsReachable(a.txn.Node) {
-			return &pb.ResumePoint{Epoch: steps[i].Epoch, Step: steps[i].Step}, nil
+			return steps[i].ResumePoint(), nil
 		}
 	}
 	if job.Spec.Resume != nil {
@@ -42,16 +42,54 @@ func (a *applier) markResumeStepBroken(task *pb.Task, reason string) *pb.Fault {
 	if step == nil || step.FailureReason() != "" || a.stateVersion() >= versionRetryBackoff && !step.IsReachable(a.txn.Node) {
 		return nil
 	}
-	for _, c := range step.Ranks {
-		next := state.CopyCheckpoint(c)
-		next.Fault = truncateText(fmt.Sprintf("rank %d could not go on from it: %s", task.Rank, reason))
-		if reason == "" {
-			next.Fault = fmt.Sprintf("rank %d could not go on from it", task.Rank)
-		}
-		a.txn.PutCheckpoint(next)
+	if reason == "" {
+		a.setStepFault(step, fmt.Sprintf("rank %d could not go on from it", task.Rank))
+	} else {
+		a.setStepFault(step, fmt.Sprintf("rank %d could not go on from it: %s", task.Rank, reason))
 	}
 	a.addEvent("checkpoint.broken", task.JobId, task.Id, task.NodeId, "rank %d could not go on from step %d: %s", task.Rank, step.Step, truncateText(reason))
 	return a.refreshSavedStep(task.JobId)
+}
+
+// setStepFault records why no attempt may resume from a step.
+func (a *applier) setStepFault(step *state.SavedStep, fault string) {
+	for _, c := range step.Ranks {
+		next := state.CopyCheckpoint(c)
+		next.Fault = truncateText(fault)
+		a.txn.PutCheckpoint(next)
+	}
+}
+
+// shardWaitMS is how long a rank must outlive a job's first checkpoint without saving, to show that
+// the rank saves no shard.
+const shardWaitMS = 10_000
+
+// rejectStepWithUnknownShards marks a job's first step as unusable if the step may lack a shard. A
+// job that does not set checkpoint.ranks reveals its saving ranks only by saving. A rank that was
+// killed right after another rank's first save may have been about to save its own shard.
+func (a *applier) rejectStepWithUnknownShards(attempt *pb.Attempt) *pb.Fault {
+	job := a.txn.Job(attempt.JobId)
+	if a.stateVersion() < versionRevisions || len(job.SavingRanks) == 0 || attempt.Preempted || job.StopRequested ||
+		job.Spec.GetCheckpoint().GetRanks() != pb.CheckpointRanks_CHECKPOINT_RANKS_UNSPECIFIED {
+		return nil
+	}
+	step := state.NewestUsableStep(a.txn.SavedSteps(job.Id))
+	if step == nil || step.Epoch != attempt.Epoch || !slices.ContainsFunc(step.Ranks, (*pb.Checkpoint).GetFirstOfJob) ||
+		a.txn.TimeMS() >= step.RegisteredMS()+shardWaitMS {
+		return nil
+	}
+	for _, task := range a.txn.JobTasks(job.Id, attempt.Epoch) {
+		exitedCleanly := task.State != pb.TaskState_TASK_STATE_LOST && task.ExitCode == 0 && task.Signal == 0
+		if exitedCleanly || slices.Contains(job.SavingRanks, task.Rank) {
+			continue
+		}
+		fault := fmt.Sprintf("rank %d was interrupted before it could save a shard of this first checkpoint; "+
+			"if rank 0 saves for all ranks, set checkpoint: {ranks: first}", task.Rank)
+		a.setStepFault(step, fault)
+		a.addEvent("checkpoint.partial", job.Id, task.Id, task.NodeId, "step %d is not used: %s", step.Step, fault)
+		return a.refreshSavedStep(job.Id)
+	}
+	return nil
 }
 
 // hasLostResumeCheckpoint reports whether a job was submitted to resume another job's checkpoint

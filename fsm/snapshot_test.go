@@ -146,8 +146,8 @@ func TestSnapshotRefusals(t *testing.T) {
 		want string
 	}{
 		{"foreign", []byte("PK\x03\x04 something else"), "this is not a snapshot of llmos"},
-		{"newer", forge(t, &pb.SnapshotHeader{Version: 9, MinReaderVersion: 7}),
-			"the snapshot has format 9, which needs a reader of format 7; this llmos reads up to 6: upgrade this llmos"},
+		{"newer", forge(t, &pb.SnapshotHeader{Version: 99, MinReaderVersion: 97}),
+			"the snapshot has format 99, which needs a reader of format 97; this llmos reads up to 7: upgrade this llmos"},
 		{"none", forge(t, &pb.SnapshotHeader{}), "a format 0 for readers of 0 cannot be"},
 		{"odd", forge(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, TimeMs: -1}), "the time -1 cannot be"},
 		{"hash", forge(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, StateHash: empty[1:]}), "the state hash is"},

@@ -16,7 +16,7 @@ import (
 //
 // To change what a command writes, raise this number and keep the old behavior for older versions.
 // Mark new commands and fields in the proto files with the version that adds them.
-const StateVersion = 6
+const StateVersion = 7
 
 // versionFirstRelease is the state version of the first release. Later releases always set the
 // version explicitly in InitCluster.
@@ -47,6 +47,9 @@ const (
 	versionStopIsNotFailure = 6 // a stopped job does not satisfy a "failed" dependency
 	versionGPUCharging      = 6 // tasks are charged for GPU capacity that they make unusable
 	versionAccess           = access.MinStateVersion
+	// versionRevisions added checkpoint revisions and fallback levels, and stopped jobs from resuming
+	// from a first step that may lack shards.
+	versionRevisions = 7
 )
 
 // versionDevices added the BLOCKED device health, unfit nodes, and node reports of network

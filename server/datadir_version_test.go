@@ -68,7 +68,7 @@ func TestDirectoryOfANewerProgram(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = openDataDir(context.Background(), cfg)
-	want := "the state in data directory " + cfg.DataDir + " has version 99, and this llmos knows up to 6; nothing was changed (hint: start llmos 1.5 or a newer one)"
+	want := "the state in data directory " + cfg.DataDir + " has version 99, and this llmos knows up to 7; nothing was changed (hint: start llmos 1.5 or a newer one)"
 	if err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}

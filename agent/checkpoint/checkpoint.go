@@ -28,11 +28,15 @@ type Key struct {
 	Epoch uint64 `json:"epoch"`
 	Step  int64  `json:"step"`
 	Rank  int32  `json:"rank"`
+
+	Revision uint32 `json:"revision,omitempty"` // number of earlier saves of the step by the same task
 }
 
 // String returns a description such as "step 1200 of rank 0 of train-1".
 func (k Key) String() string {
 	switch {
+	case k.Revision > 0:
+		return fmt.Sprintf("save %d of step %d of rank %d of %s", k.Revision+1, k.Step, k.Rank, k.Job)
 	case k.Artifact == "":
 		return fmt.Sprintf("step %d of rank %d of %s", k.Step, k.Rank, k.Job)
 	case k.Job == "":
@@ -49,6 +53,8 @@ type Ref struct {
 	Size    int64  `json:"size"`
 	Files   int    `json:"files"`
 	SavedMS int64  `json:"saved_ms"`
+
+	FallbackLevel uint32 `json:"fallback_level,omitempty"` // see LevelNumbered
 }
 
 // These errors are aliases of errors in package chunk. Test for them with errors.Is.

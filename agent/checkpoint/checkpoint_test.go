@@ -16,31 +16,65 @@ import (
 func TestFinished(t *testing.T) {
 	base := time.Unix(1_000_000, 0)
 	at := func(s int) time.Time { return base.Add(time.Duration(s) * time.Second) }
+	file := Entry{Name: "step-1.pt", ChangeTime: at(8), WriteTime: at(8), Shape: Shape{1, 1000}}
+	dir := Entry{Name: "step-1", IsDir: true, ChangeTime: at(7), WriteTime: at(8), Shape: Shape{3, 1000}}
+	with := func(s Entry, change func(*Entry)) Entry { change(&s); return s }
+	unnumbered, moved := with(file, func(s *Entry) { s.Name = "last.pt" }), with(file, func(s *Entry) { s.WriteTime = at(7) })
+	complete := with(dir, func(s *Entry) { s.Complete = true })
+	overwriting := with(complete, func(s *Entry) { s.Overwriting = true })
+	open := func() bool { return true }
 	for _, c := range []struct {
-		name  string
-		seen  Entry
-		now   int
-		ended bool
-		want  bool
+		name     string
+		seen     Entry
+		evidence Evidence
+		want     bool
 	}{
-		{"told", Entry{Name: ".hidden", Announced: true, ChangeTime: at(9), NewestModTime: at(9)}, 9, false, true},
-		{"marked", Entry{Name: "step-1", IsDir: true, HasDoneMarker: true, ChangeTime: at(1), NewestModTime: at(9)}, 9, false, true},
-		{"a marked temporary", Entry{Name: "step-1.tmp", IsDir: true, HasDoneMarker: true}, 9, true, false},
-		{"seen to be renamed", Entry{Name: "step-1.pt", Renamed: true, ChangeTime: at(9), NewestModTime: at(9)}, 9, false, true},
-		{"being written", Entry{Name: "step-1.pt", ChangeTime: at(8), NewestModTime: at(8)}, 9, false, false},
-		{"being written when the task ended", Entry{Name: "step-1.pt", ChangeTime: at(8), NewestModTime: at(8)}, 9, true, false},
-		{"renamed before the task ended", Entry{Name: "step-1.pt", ChangeTime: at(8), NewestModTime: at(7)}, 9, true, true},
-		{"settled", Entry{Name: "step-1.pt", ChangeTime: at(8), NewestModTime: at(8)}, 18, false, true},
-		{"not settled", Entry{Name: "step-1.pt", ChangeTime: at(8), NewestModTime: at(8)}, 17, false, false},
-		{"renamed, it seems", Entry{Name: "step-1.pt", ChangeTime: at(8), NewestModTime: at(7)}, 10, false, true},
-		{"renamed or copied just now", Entry{Name: "step-1.pt", ChangeTime: at(8), NewestModTime: at(7)}, 9, false, false},
-		{"a folder in which something is written", Entry{Name: "step-1", IsDir: true, ChangeTime: at(7), NewestModTime: at(8)}, 17, true, false},
-		{"a folder that is still", Entry{Name: "step-1", IsDir: true, ChangeTime: at(7), NewestModTime: at(8)}, 18, false, true},
-		{"a folder without a number", Entry{Name: "runs", IsDir: true, ChangeTime: at(7), NewestModTime: at(8)}, 99, false, false},
-		{"a folder that lacks something", Entry{Name: "step-1", IsDir: true, ChangeTime: at(7), NewestModTime: at(8), IncompleteReason: "x"}, 99, false, false},
+		{"announced", with(file, func(s *Entry) { s.Name = ".hidden" }), Evidence{Now: at(8), Announced: true}, true},
+		{"announced but truncated", with(file, func(s *Entry) { s.Truncated = true }), Evidence{Now: at(99), Announced: true}, false},
+		{"announced, shrunk and killed", file, Evidence{Task: TaskInterrupted, Now: at(8), Announced: true, Reused: true, Previous: Shape{1, 2000}}, false},
+		{"announced, shrunk and settled", file, Evidence{Now: at(10), Announced: true, Reused: true, Previous: Shape{1, 2000}}, true},
+		{"marked", with(dir, func(s *Entry) { s.HasDoneMarker = true }), Evidence{Now: at(8)}, true},
+		{"marked but temporary", Entry{Name: "step-1.tmp", IsDir: true, HasDoneMarker: true}, Evidence{Task: TaskSucceeded}, false},
+		{"renamed", file, Evidence{Now: at(8), Renamed: true}, true},
+		{"renamed unobserved before a kill", moved, Evidence{Task: TaskInterrupted, Now: at(9)}, true},
+		{"renamed unobserved", moved, Evidence{Now: at(10)}, true},
+		{"renamed or copied just now", moved, Evidence{Now: at(9)}, false},
+		{"file not settled", file, Evidence{Now: at(17)}, false},
+		{"file settled", file, Evidence{Now: at(18)}, true},
+		{"file still open", file, Evidence{Now: at(99), IsOpenForWriting: open}, false},
+		{"file closed without another write", file, Evidence{Now: at(99), WasLeftOpen: true}, false},
+		{"file of a killed task", file, Evidence{Task: TaskInterrupted, Now: at(99)}, false},
+		{"file of a killed task, with a successor", file, Evidence{Task: TaskInterrupted, Now: at(9), HasSuccessor: true}, true},
+		{"file of a task that announces", file, Evidence{Now: at(99), TaskAnnounces: true}, false},
+		{"file of a successful task", file, Evidence{Task: TaskSucceeded, Now: at(8), Previous: Shape{1, 2000}}, true},
+		{"file of a stopped task", file, Evidence{Task: TaskStopped, Now: at(8), Previous: Shape{1, 1005}}, true},
+		{"shrunk file of a stopped task", file, Evidence{Task: TaskStopped, Now: at(8), Previous: Shape{1, 2000}}, false},
+		{"shrunk file", file, Evidence{Now: at(99), Previous: Shape{1, 2000}}, false},
+		{"shrunk file without a step, early", unnumbered, Evidence{Now: at(50), Previous: Shape{1, 2000}}, false},
+		{"shrunk file without a step, late", unnumbered, Evidence{Now: at(53), Previous: Shape{1, 2000}}, true},
+		{"first directory", dir, Evidence{Now: at(99)}, false},
+		{"first directory with a successor", dir, Evidence{Now: at(10), HasSuccessor: true}, true},
+		{"directory like the previous one, not settled", dir, Evidence{Now: at(17), Previous: Shape{3, 1000}}, false},
+		{"directory like the previous one", dir, Evidence{Now: at(18), Previous: Shape{3, 1000}}, true},
+		{"directory with fewer files", dir, Evidence{Now: at(99), Previous: Shape{4, 1000}}, false},
+		{"reused directory", dir, Evidence{Now: at(99), Reused: true, Previous: Shape{3, 1000}}, false},
+		{"directory without a step", with(dir, func(s *Entry) { s.Name = "runs" }), Evidence{Task: TaskSucceeded}, false},
+		{"incomplete directory", with(dir, func(s *Entry) { s.IncompleteReason = "x" }), Evidence{Task: TaskSucceeded}, false},
+		{"framework directory", complete, Evidence{Now: at(10), Reused: true}, true},
+		{"framework directory that is being overwritten", overwriting, Evidence{Now: at(99), Reused: true}, false},
+		{"framework directory to which the script added weights", overwriting, Evidence{Now: at(10)}, true},
 	} {
-		if got := IsFinished(c.seen, at(c.now), c.ended); got != c.want {
+		if c.evidence.IsOpenForWriting == nil {
+			c.evidence.IsOpenForWriting = func() bool { return false }
+		}
+		if got := IsFinished(c.seen, c.evidence); got != c.want {
 			t.Errorf("%s: %v, want %v", c.name, got, c.want)
+		}
+	}
+	for name, want := range map[string]uint32{"step-1.pt": LevelNumbered, "best-5.pt": LevelNumbered, "5.bin": LevelNumbered, "step-5.json": LevelNumbered,
+		"last.pt": LevelLatest, "model.safetensors": LevelLatest, "metrics-5.json": LevelNumberedText, "best.pt": LevelOther, "metrics.json": LevelOther} {
+		if got := (Entry{Name: name}).FallbackLevel(); got != want {
+			t.Errorf("%s has fallback level %d, want %d", name, got, want)
 		}
 	}
 	for name, want := range map[string]bool{"step-1.pt": false, "step-1.pt.tmp": true, "step-1.tmp.x8f2": true, ".step-1": true, "tmpabc": true,
@@ -205,8 +239,6 @@ func TestThereAndBack(t *testing.T) {
 	}
 }
 
-func unknown(string, string) bool { return false }
-
 // TestRefused names what cannot be a checkpoint in whole sentences, and leaves nothing of it.
 func TestRefused(t *testing.T) {
 	k := newTask(t)
@@ -242,16 +274,16 @@ func TestRefused(t *testing.T) {
 	if _, err := k.take("ckpt/d"); !errors.Is(err, ErrChanged) {
 		t.Errorf("a link to nothing: %v", err)
 	}
-	if _, err := ScanDir(k.root, "out", unknown); !errors.Is(err, ErrRejected) {
+	if _, err := ScanDir(k.root, "out", nil); !errors.Is(err, ErrRejected) {
 		t.Errorf("the folder leads out: %v", err)
 	}
-	if _, err := ScanDir(k.root, "ckpt/a/good", unknown); !errors.Is(err, ErrRejected) || !strings.Contains(err.Error(), "ckpt/a/good is no folder; checkpoint.path names") {
+	if _, err := ScanDir(k.root, "ckpt/a/good", nil); !errors.Is(err, ErrRejected) || !strings.Contains(err.Error(), "ckpt/a/good is no folder; checkpoint.path names") {
 		t.Errorf("a file in place of the folder: %v", err)
 	}
 	if err := os.Mkdir(filepath.Join(k.dir, "shut"), 0); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := ScanDir(k.root, "shut", unknown); os.Getuid() > 0 && (!errors.Is(err, ErrRejected) || !strings.Contains(err.Error(), "the folder shut may not be read; chmod u+rwx opens it")) {
+	if _, err := ScanDir(k.root, "shut", nil); os.Getuid() > 0 && (!errors.Is(err, ErrRejected) || !strings.Contains(err.Error(), "the folder shut may not be read; chmod u+rwx opens it")) {
 		t.Errorf("a folder that may not be read: %v", err)
 	}
 	for _, pipe := range []string{"ckpt/step-7", "ckpt/commands"} { // only one is called as a checkpoint
@@ -262,10 +294,10 @@ func TestRefused(t *testing.T) {
 	if w, err := WatchRenames(k.root, "ckpt/step-7"); err == nil { // neither waits for who writes into the pipe
 		w.Close()
 	}
-	if _, err := ScanDir(k.root, "ckpt/step-7", unknown); !errors.Is(err, ErrRejected) {
+	if _, err := ScanDir(k.root, "ckpt/step-7", nil); !errors.Is(err, ErrRejected) {
 		t.Errorf("a pipe in place of the folder: %v", err)
 	}
-	seen, err := ScanDir(k.root, "ckpt", unknown)
+	seen, err := ScanDir(k.root, "ckpt", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -383,23 +415,23 @@ func TestWatch(t *testing.T) {
 		if err := os.Rename(temporary, finished); err != nil {
 			t.Fatal(err)
 		}
-		if !w.RenamedNames()["step-1"] {
+		if w.Renames()["step-1"].IsZero() {
 			t.Fatal("what was renamed is not among what was")
 		}
 		if err := os.Rename(finished, temporary); err != nil {
 			t.Fatal(err)
 		}
-		if moved := w.RenamedNames(); moved["step-1"] {
+		if moved := w.Renames(); !moved["step-1"].IsZero() {
 			t.Fatalf("renamed are %v", moved)
 		}
 	}
-	if err := os.Rename(temporary, finished); err != nil || !w.RenamedNames()["step-1"] {
-		t.Fatal(err, w.RenamedNames())
+	if err := os.Rename(temporary, finished); err != nil || w.Renames()["step-1"].IsZero() {
+		t.Fatal(err, w.Renames())
 	}
 	if err := os.Remove(finished); err != nil {
 		t.Fatal(err)
 	}
-	if moved := w.RenamedNames(); moved["step-1"] {
+	if moved := w.Renames(); !moved["step-1"].IsZero() {
 		t.Errorf("renamed are %v, and it was removed", moved)
 	}
 	select {

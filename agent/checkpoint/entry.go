@@ -1,6 +1,8 @@
 package checkpoint
 
 import (
+	"path"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -11,65 +13,55 @@ import (
 // doneMarker is the name of a file that marks its directory as a finished checkpoint.
 const doneMarker = ".done"
 
-// SettleDelay is how long an entry must be unchanged to count as finished when there is no other
-// evidence. A directory also needs a step number, because other directories may contain anything.
-const SettleDelay = 10 * time.Second
-
-// renameSettleDelay replaces SettleDelay for an entry that looks complete or renamed, meaning that
-// its ctime is later than the newest mtime of its content. A delay is still needed, because a copy
-// in progress that preserves mtimes looks the same as a rename.
-const renameSettleDelay = 2 * time.Second
-
 // Entry is a snapshot of one entry in a task's checkpoint directory.
 type Entry struct {
 	Name          string
 	IsDir         bool
-	HasDoneMarker bool      // the entry is a directory that contains doneMarker
-	Renamed       bool      // a rename to this name was observed
-	Announced     bool      // the task announced the entry as a checkpoint
+	HasDoneMarker bool      // the entry is a directory, and doneMarker was written after all other files
 	ChangeTime    time.Time // ctime of the entry itself
-	NewestModTime time.Time // newest mtime of the entry or anything under it
-	Fingerprint   string    // changes whenever the entry changes
-	RejectReason  string    // why the entry cannot be stored, if known
+	WriteTime     time.Time // time of the latest write to the entry or to anything under it
+	OldestChange  time.Time // oldest ctime of the files in a directory; zero for a file
+	Fingerprint   Fingerprint
+	Shape         Shape
+	RejectReason  string // why the entry cannot be stored, if known
 
 	// The remaining fields come from inspecting the files, to evaluate checkpoints written in
 	// place.
 	Complete         bool   // the last file is present and no file is truncated
 	MayGrow          bool   // the entry is complete, but the script may add files
+	Overwriting      bool   // a file that the framework writes early is newer than the last file
+	Truncated        bool   // the format of a file shows that the file is cut short
 	IncompleteReason string // why the entry is incomplete, if known
 	HasWeights       bool   // the entry is a directory that contains model weight files
 	HasCheckpoints   bool   // the entry is a directory that contains a framework's checkpoints
 	Step             int64  // step recorded inside the checkpoint; 0 if none
 }
 
-// IsFinished reports whether an entry is a finished checkpoint: announced, marked with doneMarker,
-// renamed into place, or completely written in place. An unobserved rename is inferred from a ctime
-// later than the newest mtime of the content. now is the latest time at which the task could write.
-// ended is true if the task has ended, possibly in the middle of a save.
-func IsFinished(s Entry, now time.Time, ended bool) bool {
-	switch {
-	case s.Announced:
-		return true
-	case IsTemporaryName(s.Name):
-		return false
-	case s.IsDir && s.HasDoneMarker, s.Renamed:
-		return true
+// Fingerprint changes when a file of an entry is added, removed, replaced or written. It does not
+// change when the store adds a hard link to a file.
+type Fingerprint struct {
+	Top  string // covers only the entry itself
+	Tree string // covers everything under a directory; empty for a file
+}
+
+// Shape is the number of files and the total size of a checkpoint.
+type Shape struct {
+	Files int
+	Bytes int64
+}
+
+// isSmallerThan reports whether s has fewer files than other, or over 1% fewer bytes. The sizes of
+// consecutive saves differ slightly, because metadata such as the loss is stored as text.
+func (s Shape) isSmallerThan(other Shape) bool {
+	return s.Files < other.Files || s.Bytes < other.Bytes-other.Bytes/100
+}
+
+// LastChange returns the time of the latest write or rename.
+func (s Entry) LastChange() time.Time {
+	if s.WriteTime.After(s.ChangeTime) {
+		return s.WriteTime
 	}
-	unchangedFor := now.Sub(s.ChangeTime)
-	if s.NewestModTime.After(s.ChangeTime) {
-		unchangedFor = now.Sub(s.NewestModTime)
-	}
-	switch {
-	case s.ChangeTime.After(s.NewestModTime):
-		return ended || unchangedFor >= renameSettleDelay
-	case s.IncompleteReason != "":
-		return false
-	case s.Complete && s.MayGrow:
-		return unchangedFor >= renameSettleDelay
-	case s.Complete:
-		return ended || unchangedFor >= renameSettleDelay
-	}
-	return unchangedFor >= SettleDelay && (!s.IsDir || s.HasStep())
+	return s.ChangeTime
 }
 
 // HasStep reports whether the entry's name or content contains a step number.
@@ -82,6 +74,43 @@ func (s Entry) StepOrTime(saved time.Time) int64 {
 	}
 	return StepFromName(s.Name, saved)
 }
+
+// Succeeds reports whether s is a later save in the same series as earlier, such as step-200 after
+// step-100, and was written after the last write to earlier.
+func (s Entry) Succeeds(earlier Entry) bool {
+	return earlier.HasStep() && s.StepOrTime(time.Unix(-1, 0)) > earlier.StepOrTime(time.Time{}) && !s.WriteTime.Before(earlier.WriteTime) &&
+		digitsRE().ReplaceAllString(s.Name, "0") == digitsRE().ReplaceAllString(earlier.Name, "0")
+}
+
+// Fallback levels order the kinds of entries that a script saves side by side. A job resumes from an
+// entry only if the job has no usable checkpoint with a lower level.
+const (
+	LevelNumbered     uint32 = iota // step-100.pt
+	LevelLatest                     // last.pt
+	LevelNumberedText               // metrics-100.json
+	LevelOther                      // best.pt, metrics.json
+)
+
+// FallbackLevel returns the fallback level of an entry that the task has not announced with a step.
+func (s Entry) FallbackLevel() uint32 {
+	name := strings.ToLower(s.Name)
+	isText := !s.IsDir && slices.Contains([]string{".json", ".txt", ".yaml", ".yml"}, path.Ext(name))
+	switch {
+	case s.HasStep() && isText && !IsCheckpointName(name):
+		return LevelNumberedText
+	case s.HasStep():
+		return LevelNumbered
+	case strings.Contains(name, "best"):
+		return LevelOther
+	case s.IsDir || weightsFileRE().MatchString(name) || latestNameRE().MatchString(name):
+		return LevelLatest
+	}
+	return LevelOther
+}
+
+// IsLogOrImage reports whether the entry is a kind of file that scripts write next to checkpoints,
+// and that is never a checkpoint itself.
+func (s Entry) IsLogOrImage() bool { return !s.IsDir && logOrImageRE().MatchString(s.Name) }
 
 // IsTemporaryName reports whether name looks like that of a temporary or unfinished file.
 func IsTemporaryName(name string) bool {
@@ -104,7 +133,12 @@ func IsTemporaryName(name string) bool {
 // maxStepDigits ensures that a step fits in an int64.
 const maxStepDigits = 18
 
-var trailingNumberRE = lazyregexp.New(`([0-9]+)(\.[A-Za-z][A-Za-z0-9]*)*$`)
+var (
+	trailingNumberRE = lazyregexp.New(`([0-9]+)(\.[A-Za-z][A-Za-z0-9]*)*$`)
+	digitsRE         = lazyregexp.New(`[0-9]+`)
+	latestNameRE     = lazyregexp.New(`last|latest|checkpoint|ckpt`)
+	logOrImageRE     = lazyregexp.New(`(?i)\.(log|err|csv|jsonl|png|jpe?g|gif|svg|wav|mp4|html)$|\.tfevents\.`)
+)
 
 // StepFromName returns the number at the end of name, ignoring extensions such as .pt. If there is
 // no number, it returns saved as Unix seconds.

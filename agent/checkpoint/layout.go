@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"llmos/proto/lazyregexp"
 	"llmos/transport/chunk"
@@ -39,6 +40,9 @@ var frameworkLayouts = []frameworkLayout{
 	{"Orbax", "", []string{orbaxMetadataFile}, orbaxMetadataFile, true},
 }
 
+// earlyFilePatterns match the files that every framework writes before its last file.
+var earlyFilePatterns = []string{"config.json", "model*.safetensors", "pytorch_model*", "adapter_model*", "optimizer*", "scheduler*", "*.distcp"}
+
 const trainerStateFile, orbaxMetadataFile = "trainer_state.json", "_CHECKPOINT_METADATA"
 
 var (
@@ -51,7 +55,7 @@ var (
 // IsCheckpointParentDir reports whether an entry is a directory in which a framework keeps
 // checkpoints, rather than a checkpoint.
 func IsCheckpointParentDir(s Entry) bool {
-	return s.IsDir && !s.HasDoneMarker && !s.Renamed && !s.Announced && checkpointParentDirRE().MatchString(s.Name)
+	return s.IsDir && !s.HasDoneMarker && checkpointParentDirRE().MatchString(s.Name)
 }
 
 // IsCheckpointName reports whether name looks like the name of a checkpoint.
@@ -63,7 +67,7 @@ func IsPartiallyWritten(s Entry) bool {
 	if s.HasDoneMarker || IsTemporaryName(s.Name) {
 		return false
 	}
-	return s.IncompleteReason != "" || s.MayGrow || !s.Complete && s.IsDir && numberedDirRE().MatchString(s.Name)
+	return s.IncompleteReason != "" || s.MayGrow || s.Overwriting || !s.Complete && s.IsDir && numberedDirRE().MatchString(s.Name)
 }
 
 // inspectDir identifies the framework that wrote dir and records in s whether the checkpoint is
@@ -78,21 +82,44 @@ func (s *Entry) inspectDir(root *os.Root, dir string) {
 	at := slices.IndexFunc(frameworkLayouts, func(l frameworkLayout) bool {
 		return strings.HasSuffix(s.Name, l.dirSuffix) && matchesAnyPattern(l.markerPatterns, names)
 	})
+	for _, name := range names {
+		if weightsFileRE().MatchString(name) && isTruncatedZip(readHeadAndTail(root, path.Join(dir, name))) {
+			s.Truncated, s.IncompleteReason = true, fmt.Sprintf("%s in it is cut off", name)
+		}
+	}
 	if at < 0 {
 		return
 	}
 	l := frameworkLayouts[at]
-	if !matchesAnyPattern([]string{l.lastFilePattern}, names) {
+	lastFileWritten := newestWrite(root, dir, names, l.lastFilePattern)
+	if lastFileWritten.IsZero() {
 		s.IncompleteReason = fmt.Sprintf("%s, which %s writes last, is not in it", strings.TrimPrefix(l.lastFilePattern, "*"), l.framework)
 		return
 	}
 	s.Complete, s.MayGrow = true, l.mayGrow
+	s.Overwriting = newestWrite(root, dir, names, earlyFilePatterns...).After(lastFileWritten)
 	for _, name := range names {
 		if isTruncatedFile(root, path.Join(dir, name)) {
 			s.Complete, s.IncompleteReason = false, fmt.Sprintf("%s in it is cut off", name)
 			return
 		}
 	}
+}
+
+// newestWrite returns the time of the latest write to a file that matches a pattern, or the zero time
+// if no file matches.
+func newestWrite(root *os.Root, dir string, names []string, patterns ...string) (newest time.Time) {
+	for _, name := range names {
+		if !matchesAnyPattern(patterns, []string{name}) {
+			continue
+		}
+		if info, err := root.Lstat(path.Join(dir, name)); err == nil {
+			if written := writeTime(info.Sys().(*syscall.Stat_t)); written.After(newest) {
+				newest = written
+			}
+		}
+	}
+	return newest
 }
 
 // matchesAnyPattern reports whether any name matches any pattern.
@@ -112,7 +139,7 @@ func (s *Entry) inspectFile(root *os.Root, name string) {
 	head, end := readHeadAndTail(root, name)
 	switch {
 	case isTruncatedFile(root, name):
-		s.IncompleteReason = "its end is missing"
+		s.IncompleteReason, s.Truncated = "its end is missing", isTruncatedZip(head, end)
 	case bytes.HasPrefix(head, zipHeaderMagic):
 		s.Complete, s.Step = hasZipEndRecord(end), parseLightningStep(head)
 	}
@@ -131,6 +158,12 @@ func isTruncatedFile(root *os.Root, name string) bool {
 		// only the outermost closing brace is at the start of a line
 		return !bytes.HasSuffix(bytes.TrimSpace(end), []byte("\n}"))
 	}
+	return isTruncatedZip(head, end)
+}
+
+// isTruncatedZip reports whether a file with the given first and last bytes is a zip archive without
+// its end record.
+func isTruncatedZip(head, end []byte) bool {
 	return bytes.HasPrefix(head, zipHeaderMagic) && !hasZipEndRecord(end)
 }
 

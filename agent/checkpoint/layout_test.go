@@ -32,19 +32,16 @@ func tensors(t testing.TB, pickle string) string {
 // one looks at the only entry of a folder.
 func (k *task) one(dir string) Entry {
 	k.t.Helper()
-	seen, err := ScanDir(k.root, dir, unknown)
+	seen, err := ScanDir(k.root, dir, nil)
 	if err != nil || len(seen) != 1 {
 		k.t.Fatalf("%s has %v: %v", dir, seen, err)
 	}
 	return seen[0]
 }
 
-// wrote gives the time of the last change of an entry.
-func (s Entry) wrote() time.Time {
-	if s.NewestModTime.After(s.ChangeTime) {
-		return s.NewestModTime
-	}
-	return s.ChangeTime
+// killedAfter returns the evidence for a task that was killed a given time after the entry's last change.
+func killedAfter(s Entry, d time.Duration) Evidence {
+	return Evidence{Task: TaskInterrupted, Now: s.LastChange().Add(d)}
 }
 
 // TestKilledInTheMiddle writes a checkpoint file after file, as each framework does, and kills the task in the middle of
@@ -61,10 +58,10 @@ func TestKilledInTheMiddle(t *testing.T) {
 		{"Trainer", "checkpoint-10", 10, []string{"config.json", "generation_config.json", "model.safetensors", "tokenizer.json", "training_args.bin",
 			"optimizer.pt", "scheduler.pt", "rng_state.pth", "trainer_state.json"}, 0},
 		{"Trainer, the model alone", "checkpoint-10", 10, []string{"config.json", "model.safetensors", "training_args.bin", "trainer_state.json"}, 0},
-		{"Accelerate", "checkpoint_3", 3, []string{"model.safetensors", "optimizer.bin", "scheduler.bin", "sampler.bin", "random_states_0.pkl"}, renameSettleDelay},
-		{"Accelerate, with an object of the script", "checkpoint_3", 3, []string{"model.safetensors", "optimizer.bin", "random_states_0.pkl", "custom_checkpoint_0.pkl"}, renameSettleDelay},
+		{"Accelerate", "checkpoint_3", 3, []string{"model.safetensors", "optimizer.bin", "scheduler.bin", "sampler.bin", "random_states_0.pkl"}, shortSettleDelay},
+		{"Accelerate, with an object of the script", "checkpoint_3", 3, []string{"model.safetensors", "optimizer.bin", "random_states_0.pkl", "custom_checkpoint_0.pkl"}, shortSettleDelay},
 		{"Lightning, in shards", "epoch=0-step=7.ckpt", 7, []string{"__0_0.distcp", ".metadata", "meta.pt"}, 0},
-		{"PyTorch, in shards", "checkpoint-7", 7, []string{"__0_0.distcp", "__1_0.distcp", ".metadata"}, renameSettleDelay},
+		{"PyTorch, in shards", "checkpoint-7", 7, []string{"__0_0.distcp", "__1_0.distcp", ".metadata"}, shortSettleDelay},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			k := newTask(t)
@@ -76,16 +73,16 @@ func TestKilledInTheMiddle(t *testing.T) {
 				path := fmt.Sprintf("ckpt/%s/%s", c.folder, name)
 				for _, size := range []int{0, 1, len(content) / 2, len(content) - 2} {
 					k.write(path, content[:size])
-					if s := k.one("ckpt"); IsFinished(s, s.wrote(), true) || IsPartiallyWritten(s) != (c.folder[0] == 'c' || s.IncompleteReason != "") {
+					if s := k.one("ckpt"); IsFinished(s, killedAfter(s, 0)) || IsPartiallyWritten(s) != (c.folder[0] == 'c' || s.IncompleteReason != "") {
 						t.Errorf("killed after %d bytes of %s: taken, or left for a framework to find: %+v", size, name, s)
 					}
 				}
 				k.write(path, content)
 				s, last := k.one("ckpt"), i == len(c.files)-1
-				if IsFinished(s, s.wrote(), true) != (last && c.after == 0) {
+				if IsFinished(s, killedAfter(s, 0)) != (last && c.after == 0) {
 					t.Errorf("killed behind %s: taken is %v, lacks %q", name, !last, s.IncompleteReason)
 				}
-				if last && (!IsFinished(s, s.wrote().Add(c.after), true) || IsPartiallyWritten(s) != (c.after > 0) || s.StepOrTime(time.Time{}) != c.step) {
+				if last && (!IsFinished(s, killedAfter(s, c.after)) || IsPartiallyWritten(s) != (c.after > 0) || s.StepOrTime(time.Time{}) != c.step) {
 					t.Errorf("the whole checkpoint is not taken: %+v", s)
 				}
 			}
@@ -111,13 +108,13 @@ func TestFilesInPlace(t *testing.T) {
 		k := newTask(t)
 		for _, size := range []int{0, 3, len(c.content) / 2, len(c.content) - 1} {
 			k.write("ckpt/"+c.name, c.content[:size])
-			if s := k.one("ckpt"); IsFinished(s, s.wrote().Add(time.Hour), true) || s.IncompleteReason == "" {
+			if s := k.one("ckpt"); IsFinished(s, killedAfter(s, time.Hour)) || s.IncompleteReason == "" {
 				t.Errorf("%s is taken with %d bytes of %d", c.name, size, len(c.content))
 			}
 		}
 		k.write("ckpt/"+c.name, c.content)
 		s := k.one("ckpt")
-		if step := s.StepOrTime(time.Unix(77, 0)); !IsFinished(s, s.wrote(), true) || step != c.step {
+		if step := s.StepOrTime(time.Unix(77, 0)); !IsFinished(s, killedAfter(s, 0)) || step != c.step {
 			t.Errorf("%s is not taken, or as step %d and not %d: %+v", c.name, step, c.step, s)
 		}
 	}

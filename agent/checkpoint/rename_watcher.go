@@ -8,6 +8,7 @@ import (
 	"os"
 	"sync"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -21,7 +22,7 @@ type RenameWatcher struct {
 	done    sync.WaitGroup
 
 	mu      sync.Mutex
-	renamed map[string]bool
+	renamed map[string]time.Time
 	buf     [inotifyBufferBytes]byte
 }
 
@@ -44,7 +45,7 @@ func WatchRenames(root *os.Root, dir string) (*RenameWatcher, error) {
 	if err != nil {
 		return nil, fmt.Errorf("watch for checkpoints: %w", err)
 	}
-	w := &RenameWatcher{events: os.NewFile(uintptr(fd), "inotify"), changed: make(chan struct{}, 1), renamed: map[string]bool{}}
+	w := &RenameWatcher{events: os.NewFile(uintptr(fd), "inotify"), changed: make(chan struct{}, 1), renamed: map[string]time.Time{}}
 	// Watch through the file descriptor, because the name may refer to a different directory by
 	// now.
 	path := fmt.Sprintf("/proc/self/fd/%d", dirFile.Fd())
@@ -67,18 +68,21 @@ func WatchRenames(root *os.Root, dir string) (*RenameWatcher, error) {
 // Changed returns a channel that is signaled when the directory may have changed.
 func (w *RenameWatcher) Changed() <-chan struct{} { return w.changed }
 
-// RenamedNames returns the names of the existing entries that were renamed into place.
-func (w *RenameWatcher) RenamedNames() map[string]bool {
+// Renames returns the existing entries that were renamed into place, each with the time at which the
+// watcher learned of the rename.
+func (w *RenameWatcher) Renames() map[string]time.Time {
 	_ = w.raw.Control(func(fd uintptr) { w.drainEvents(fd) })
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return maps.Clone(w.renamed)
 }
 
-// Close stops the watcher.
+// Close stops the watcher. It does nothing if w is nil or already closed.
 func (w *RenameWatcher) Close() {
-	w.events.Close()
-	w.done.Wait()
+	if w != nil {
+		w.events.Close()
+		w.done.Wait()
+	}
 }
 
 // drainEvents processes pending inotify events and reports whether there were any.
@@ -112,7 +116,7 @@ func (w *RenameWatcher) parseEvents(buf []byte) {
 		name := string(bytes.TrimRight(buf[unix.SizeofInotifyEvent:end], "\x00"))
 		switch {
 		case mask&unix.IN_MOVED_TO != 0 && len(w.renamed) < maxScanEntries:
-			w.renamed[name] = true
+			w.renamed[name] = time.Now()
 		case mask&(unix.IN_MOVED_FROM|unix.IN_DELETE|unix.IN_CREATE) != 0:
 			delete(w.renamed, name)
 		}

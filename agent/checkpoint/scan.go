@@ -1,9 +1,12 @@
 package checkpoint
 
 import (
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
+	"math"
 	"os"
 	"path"
 	"syscall"
@@ -19,10 +22,12 @@ const (
 )
 
 // ScanDir returns the entries of dir under root, sorted by name. It returns no entries if dir does
-// not exist. Symlinks within root and entries for which shouldSkip returns true are omitted. A
-// symlink that leads out of root gets a RejectReason. If dir itself is such a symlink, the error
-// wraps ErrRejected.
-func ScanDir(root *os.Root, dir string, shouldSkip func(name, fingerprint string) bool) ([]Entry, error) {
+// not exist. Symlinks within root are omitted. A symlink that leads out of root gets a
+// RejectReason. If dir itself is such a symlink, the error wraps ErrRejected.
+//
+// If known is not nil, an entry is omitted while it has the fingerprint that known returns for its
+// name. If that fingerprint has no Tree, the files under the entry are not examined.
+func ScanDir(root *os.Root, dir string, known func(name string) Fingerprint) ([]Entry, error) {
 	names, err := chunk.ReadDirNames(root, dir, maxScanEntries)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -38,100 +43,150 @@ func ScanDir(root *os.Root, dir string, shouldSkip func(name, fingerprint string
 	}
 	var out []Entry
 	for _, name := range names {
-		if s, ok := scanEntry(root, path.Join(dir, name), shouldSkip); ok {
+		var skip Fingerprint
+		if known != nil {
+			skip = known(name)
+		}
+		if s, ok := ScanEntry(root, path.Join(dir, name), skip); ok {
 			out = append(out, s)
 		}
 	}
 	return out, nil
 }
 
-// scanEntry inspects one entry. It returns false if the entry should be omitted.
-func scanEntry(root *os.Root, name string, shouldSkip func(name, fingerprint string) bool) (Entry, bool) {
+// ScanEntry inspects one entry. It returns false if the entry does not exist, should be omitted, or
+// has the fingerprint skip.
+func ScanEntry(root *os.Root, name string, skip Fingerprint) (Entry, bool) {
 	s := Entry{Name: path.Base(name)}
 	info, err := root.Lstat(name)
 	if err != nil {
 		return s, false // the entry was removed
 	}
-	if info.Mode()&fs.ModeSymlink != 0 {
-		if _, err := root.Stat(name); chunk.IsSymlinkEscape(root, name, err) {
-			s.RejectReason = "it is a symbolic link out of the working directory"
-			s.ChangeTime, s.Fingerprint = changeTime(info), fingerprint(info)
-			return s, !shouldSkip(s.Name, s.Fingerprint)
-		}
+	stat := info.Sys().(*syscall.Stat_t)
+	s.IsDir, s.ChangeTime, s.WriteTime, s.Fingerprint.Top = info.IsDir(), time.Unix(stat.Ctim.Unix()), writeTime(stat), fingerprint(stat)
+	switch {
+	case s.Fingerprint == skip:
 		return s, false
-	}
-	s.IsDir, s.ChangeTime, s.NewestModTime, s.Fingerprint = info.IsDir(), changeTime(info), info.ModTime(), fingerprint(info)
-	if !s.IsDir {
-		if shouldSkip(s.Name, s.Fingerprint) {
-			return s, false
-		}
-		if !info.Mode().IsRegular() { // for example, a socket or FIFO
-			s.RejectReason = "it is neither a file nor a folder"
-			return s, IsCheckpointName(s.Name)
-		}
+	case info.Mode()&fs.ModeSymlink != 0:
+		s.RejectReason = "it is a symbolic link out of the working directory"
+		_, err := root.Stat(name)
+		return s, chunk.IsSymlinkEscape(root, name, err)
+	case info.Mode().IsRegular():
+		s.Shape = Shape{Files: 1, Bytes: info.Size()}
 		s.inspectFile(root, name)
 		return s, true
+	case !s.IsDir: // for example, a socket or FIFO
+		s.RejectReason = "it is neither a file nor a folder"
+		return s, IsCheckpointName(s.Name)
 	}
-	if mark, err := root.Lstat(path.Join(name, doneMarker)); err == nil {
-		s.HasDoneMarker, s.Fingerprint = true, s.Fingerprint+fingerprint(mark)
-		return s, !shouldSkip(s.Name, s.Fingerprint)
+	if s.summarizeTree(root, name, maxScanEntries); s.Fingerprint == skip {
+		return s, false
 	}
-	if shouldSkip(s.Name, s.Fingerprint) {
-		return s, false // avoid walking the directory
+	if !s.HasDoneMarker {
+		s.inspectDir(root, name)
 	}
-	s.inspectDir(root, name)
-	remaining := maxScanEntries
-	s.NewestModTime = newestModTime(root, name, s.NewestModTime, maxScanDepth, &remaining)
 	return s, true
 }
 
-// newestModTime returns the latest mtime under dir, or newest if that is later.
-func newestModTime(root *os.Root, dir string, newest time.Time, depth int, remaining *int) time.Time {
-	names, err := chunk.ReadDirNames(root, dir, maxScanEntries)
-	if err != nil || depth == 0 {
-		return newest
-	}
-	for _, name := range names {
-		if *remaining--; *remaining < 0 {
-			return newest
+// summarizeTree sets the fields of s that depend on the files under dir. It examines at most limit
+// entries.
+func (s *Entry) summarizeTree(root *os.Root, dir string, limit int) {
+	marker := path.Join(dir, doneMarker)
+	var markedAt, lastFileWrite time.Time
+	digest := sha256.New()
+	walkTree(root, dir, limit, func(name string, stat *syscall.Stat_t) {
+		_, _ = io.WriteString(digest, name+"\x00"+fingerprint(stat)) // a hash returns no errors
+		written := writeTime(stat)
+		if written.After(s.WriteTime) {
+			s.WriteTime = written
 		}
-		info, err := root.Lstat(path.Join(dir, name))
+		if name == marker || stat.Mode&syscall.S_IFMT == syscall.S_IFDIR {
+			return
+		}
+		s.Shape = Shape{Files: s.Shape.Files + 1, Bytes: s.Shape.Bytes + stat.Size}
+		if written.After(lastFileWrite) {
+			lastFileWrite = written
+		}
+		if changed := time.Unix(stat.Ctim.Unix()); s.OldestChange.IsZero() || changed.Before(s.OldestChange) {
+			s.OldestChange = changed
+		}
+	})
+	// Read the marker separately, because the walk can reach its limit first.
+	if info, err := root.Lstat(marker); err == nil {
+		stat := info.Sys().(*syscall.Stat_t)
+		markedAt = time.Unix(stat.Ctim.Unix()) // the marker may have been renamed into place
+		_, _ = io.WriteString(digest, fingerprint(stat))
+	}
+	s.HasDoneMarker = !markedAt.IsZero() && !lastFileWrite.After(markedAt)
+	s.Fingerprint.Tree = string(digest.Sum(nil))
+}
+
+// walkTree calls visit for name and for everything under name, without following symlinks. It stops
+// after limit entries.
+func walkTree(root *os.Root, name string, limit int, visit func(name string, stat *syscall.Stat_t)) {
+	var walk func(name string, depth int)
+	walk = func(name string, depth int) {
+		info, err := root.Lstat(name)
 		if err != nil {
-			continue
+			return
 		}
-		if t := info.ModTime(); t.After(newest) {
-			newest = t
+		limit--
+		visit(name, info.Sys().(*syscall.Stat_t))
+		if !info.IsDir() || depth == 0 || limit <= 0 {
+			return
 		}
-		if info.IsDir() {
-			newest = newestModTime(root, path.Join(dir, name), newest, depth-1, remaining)
+		children, _ := chunk.ReadDirNames(root, name, limit) // storing the entry reports an unreadable directory
+		for _, child := range children {
+			if limit > 0 {
+				walk(path.Join(name, child), depth-1)
+			}
 		}
 	}
-	return newest
+	walk(name, maxScanDepth)
 }
 
-func changeTime(info fs.FileInfo) time.Time {
-	if st, ok := info.Sys().(*syscall.Stat_t); ok {
-		return time.Unix(st.Ctim.Unix())
+// WatchForChanges returns a function that fails with ErrChanged if the entry at name differs from
+// the snapshot s. Unlike a scan, the function covers every file of a very large directory.
+func WatchForChanges(root *os.Root, name string, s Entry) (verify func() error) {
+	current := func(limit int) (e Entry) {
+		if info, err := root.Lstat(name); err == nil {
+			if e.Fingerprint.Top = fingerprint(info.Sys().(*syscall.Stat_t)); info.IsDir() {
+				e.summarizeTree(root, name, limit)
+			}
+		}
+		return e
 	}
-	return info.ModTime()
-}
-
-// fingerprint returns a string that changes when the file's inode, size or ctime changes.
-func fingerprint(info fs.FileInfo) string {
-	st, ok := info.Sys().(*syscall.Stat_t)
-	if !ok {
-		return fmt.Sprintf("%d.%d;", info.Size(), info.ModTime().UnixNano())
+	want, limit := s.Fingerprint, maxScanEntries
+	if s.Shape.Files > maxScanEntries/2 { // the scan may have reached its limit
+		if whole := current(math.MaxInt32); current(limit).Fingerprint == want {
+			want, limit = whole.Fingerprint, math.MaxInt32
+		}
 	}
-	return fmt.Sprintf("%d.%d.%d;", st.Ino, info.Size(), changeTime(info).UnixNano())
+	return func() error {
+		if current(limit).Fingerprint != want {
+			return fmt.Errorf("%w: %s was written while it was copied", ErrChanged, s.Name)
+		}
+		return nil
+	}
 }
 
-// ContentFingerprint returns a string that changes when the entry's inode, size or mtime changes,
-// but not when hard links are added or removed. It returns "" if the entry does not exist.
-func ContentFingerprint(root *os.Root, name string) string {
+// writeTime returns the time at which a file was last written. A program can set the mtime to any
+// value, but a write is never later than the ctime.
+func writeTime(stat *syscall.Stat_t) time.Time {
+	return time.Unix(0, min(stat.Mtim.Nano(), stat.Ctim.Nano()))
+}
+
+// fingerprint returns a string that changes when a file is replaced or written, or gets another
+// owner or mode. It omits the ctime, which changes with every hard link.
+func fingerprint(stat *syscall.Stat_t) string {
+	return fmt.Sprintf("%d.%d.%d.%d.%o;", stat.Ino, stat.Size, stat.Mtim.Nano(), stat.Uid, stat.Mode)
+}
+
+// TopFingerprint returns the Fingerprint.Top of an entry, or "" if the entry does not exist.
+func TopFingerprint(root *os.Root, name string) string {
 	info, err := root.Lstat(name)
 	if err != nil {
 		return ""
 	}
-	st, _ := info.Sys().(*syscall.Stat_t)
-	return fmt.Sprintf("%d.%d.%d", st.Ino, info.Size(), info.ModTime().UnixNano())
+	return fingerprint(info.Sys().(*syscall.Stat_t))
 }

@@ -92,7 +92,7 @@ func readRef(path string) (Ref, error) {
 	return f.Ref, err
 }
 
-// Refs returns all Refs, sorted by artifact, job, epoch, step and rank.
+// Refs returns all Refs, sorted by artifact, job, epoch, step, revision and rank.
 func (s *Store) Refs() []Ref {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -111,6 +111,8 @@ func (s *Store) Refs() []Ref {
 			return a.Epoch < b.Epoch
 		case a.Step != b.Step:
 			return a.Step < b.Step
+		case a.Revision != b.Revision:
+			return a.Revision < b.Revision
 		}
 		return a.Rank < b.Rank
 	})
@@ -133,17 +135,20 @@ type Source struct {
 	TaskExited bool     // the task has exited, so the files no longer change
 	// The files are never rewritten, so the store may hard-link them instead of copying.
 	HardLink bool
+	Verify   func() error // see chunk.Source.Verify
+
+	FallbackLevel uint32 // see Ref.FallbackLevel
 }
 
 // AddCheckpoint copies a task's checkpoint into the store under key. The checkpoint becomes visible
 // only after all of it is on disk. The error may wrap ErrRejected, ErrChanged or ErrNoSpace.
 func (s *Store) AddCheckpoint(ctx context.Context, src Source, key Key, savedMS int64) (Ref, error) {
-	m, err := s.Add(ctx, chunk.Source{Root: src.Root, Path: src.Path, OwnerUID: src.Owner, SkipName: doneMarker, Quiescent: src.TaskExited, HardLink: src.HardLink})
+	m, err := s.Add(ctx, chunk.Source{Root: src.Root, Path: src.Path, OwnerUID: src.Owner, SkipName: doneMarker, Quiescent: src.TaskExited, HardLink: src.HardLink, Verify: src.Verify})
 	if err != nil {
 		return Ref{}, err
 	}
 	defer s.Unpin(m.Digest())
-	ref := Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles(), SavedMS: savedMS}
+	ref := Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles(), SavedMS: savedMS, FallbackLevel: src.FallbackLevel}
 	return ref, s.PutRef(ref)
 }
 
@@ -203,6 +208,9 @@ func (s *Store) PutRef(r Ref) error {
 
 func (s *Store) refPath(k Key) string {
 	name := fmt.Sprintf("%s.e%d.s%d.r%d", url.PathEscape(k.Job), k.Epoch, k.Step, k.Rank)
+	if k.Revision > 0 {
+		name += fmt.Sprintf(".v%d", k.Revision)
+	}
 	if k.Artifact != "" { // hash the artifact name, which may be too long for a file name
 		name = fmt.Sprintf("%x.%s", sha256.Sum256([]byte(k.Artifact)), name)
 	}

@@ -65,14 +65,12 @@ func (v *Manager) placeResumeCheckpoint(ctx context.Context, a *pb.Assignment, n
 		return errors.Join(err, openErr)
 	}
 	defer from.Close()
-	if staged, scanErr := checkpoint.ScanDir(from, ".", neverSkip); scanErr != nil || len(staged) != 1 || !staged[0].Complete {
+	if staged, scanErr := checkpoint.ScanDir(from, ".", nil); scanErr != nil || len(staged) != 1 || !staged[0].Complete {
 		// Not a framework checkpoint; the task finds it through its environment.
 		return errors.Join(err, scanErr)
 	}
 	return errors.Join(err, d.installCheckpoint(ctx, from, name))
 }
-
-func neverSkip(string, string) bool { return false }
 
 // locateCheckpointDir returns the task's checkpoint directory as a base (the task's home or working
 // directory) and a relative path. Both are empty if another task prepares the directory, or if the
@@ -131,7 +129,7 @@ func (v *Manager) partialWritesSince(a *pb.Assignment) (since time.Time) {
 		return since
 	}
 	if c := a.GetResume().GetCheckpoint(); c.GetJobId() == task.GetJobId() && c.GetEpoch() > 0 {
-		return time.UnixMilli(c.GetSavedMs())
+		return time.UnixMilli(c.GetSavedMs() + 1)
 	}
 	earlier, _ := filepath.Glob(v.site.TaskDir(fmt.Sprintf("%s.e%d.r*", task.GetJobId(), task.GetEpoch()-1)))
 	for _, dir := range earlier {
@@ -157,7 +155,7 @@ const incompleteSuffix = ".incomplete"
 // moveIncompleteAside renames the partial checkpoints in dir, so that a framework does not resume
 // from them.
 func (d *checkpointDir) moveIncompleteAside(dir, keep string, since time.Time) error {
-	entries, err := checkpoint.ScanDir(d.root, dir, neverSkip)
+	entries, err := checkpoint.ScanDir(d.root, dir, nil)
 	if err != nil || len(entries) == 0 {
 		return err
 	}
@@ -175,7 +173,7 @@ func (d *checkpointDir) moveIncompleteAside(dir, keep string, since time.Time) e
 				return err
 			}
 		}
-		if s.Name == keep && s.IncompleteReason == "" || !s.ChangeTime.After(since) || !checkpoint.IsPartiallyWritten(s) {
+		if s.Name == keep && s.IncompleteReason == "" && !s.Overwriting || !s.LastChange().After(since) || !checkpoint.IsPartiallyWritten(s) {
 			continue
 		}
 		to := path.Join(asideDir, "."+s.Name+incompleteSuffix)

@@ -66,7 +66,7 @@ func removeInheritedCheckpoints(memoryDir string) error {
 	}
 	defer root.Close()
 	for _, dir := range []string{checkpoint.SavesDirName, path.Join(checkpoint.SavesDirName, accelerateDirName)} {
-		entries, _ := checkpoint.ScanDir(root, dir, neverSkip)
+		entries, _ := checkpoint.ScanDir(root, dir, nil)
 		for _, s := range entries {
 			if s.HasStep() && !checkpoint.IsTemporaryName(s.Name) {
 				// On failure, the files are removed when the processes exit.

@@ -23,18 +23,19 @@ func newContentReporter(store *checkpoint.Store, memory *checkpoint.MemoryTier, 
 
 // KeyFromProto returns the store key of a checkpoint or artifact.
 func KeyFromProto(c *pb.Checkpoint) checkpoint.Key {
-	return checkpoint.Key{Artifact: c.GetArtifact(), Job: c.GetJobId(), Epoch: c.GetEpoch(), Step: c.GetStep(), Rank: c.GetRank()}
+	return checkpoint.Key{Artifact: c.GetArtifact(), Job: c.GetJobId(), Epoch: c.GetEpoch(), Step: c.GetStep(), Rank: c.GetRank(), Revision: c.GetRevision()}
 }
 
 // refFromProto converts a checkpoint record from the servers to a Ref.
 func refFromProto(c *pb.Checkpoint, d checkpoint.Digest) checkpoint.Ref {
-	return checkpoint.Ref{Key: KeyFromProto(c), Name: c.GetName(), Digest: d, Size: c.GetSizeBytes(), Files: int(c.GetFiles()), SavedMS: c.GetSavedMs()}
+	return checkpoint.Ref{Key: KeyFromProto(c), Name: c.GetName(), Digest: d, Size: c.GetSizeBytes(), Files: int(c.GetFiles()), SavedMS: c.GetSavedMs(),
+		FallbackLevel: c.GetFallbackLevel()}
 }
 
 // refToProto converts a Ref to the record that the servers store.
 func refToProto(r checkpoint.Ref) *pb.Checkpoint {
 	return &pb.Checkpoint{Artifact: r.Artifact, JobId: r.Job, Epoch: r.Epoch, Step: r.Step, Rank: r.Rank, Name: r.Name, ManifestSha256: r.Digest[:],
-		SizeBytes: r.Size, Files: clampFileCount(r.Files), SavedMs: r.SavedMS}
+		SizeBytes: r.Size, Files: clampFileCount(r.Files), SavedMs: r.SavedMS, Revision: r.Revision, FallbackLevel: r.FallbackLevel}
 }
 
 // clampFileCount limits a file count to 1,048,576, the maximum that the servers record.

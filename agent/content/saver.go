@@ -2,7 +2,6 @@ package content
 
 import (
 	"context"
-	"errors"
 	"os"
 	"path"
 	"path/filepath"
@@ -35,6 +34,7 @@ type CheckpointSaver struct {
 	taskID       string
 	baseKey      checkpoint.Key // key of the task's checkpoints, without the step
 	perRank      bool           // every rank saves its own shard
+	useRevisions bool           // the servers keep each save of a step separately
 	workDir      string         // the task's working directory
 	homeDir      string         // the task's private directory; empty if it is workDir
 	scanDir      string         // saver path of the checkpoint directory; empty disables scanning
@@ -52,36 +52,87 @@ type CheckpointSaver struct {
 	homeRoot         *os.Root // root for homeDir
 	watcher          *checkpoint.RenameWatcher
 	lastAnnouncement int64 // sequence number of the last announcement processed
-	// Announced step by path; negative means the step comes from the name.
-	announcedSteps map[string]int64
-	handled        map[string]string // fingerprint of each stored or rejected entry, by path
-	storedSteps    map[string]int64  // step under which each entry was stored, by path
-	skipReasons    map[string]string // skip reason last reported to the user, by path
-	retryAt        map[string]time.Time
-	newest         checkpoint.Key // key of the stored checkpoint with the highest step
-	hasStored      bool
+	paths            map[string]*pathState
+	announces        bool           // the task has announced a checkpoint
+	recentlyStored   []string       // the last maxDeepScans paths that were stored
+	resume           *pb.Checkpoint // the checkpoint that the task resumed from; may be nil
+	newest           checkpoint.Ref // the stored checkpoint that the job would resume from
+	hasStored        bool
 
 	memorySaveState
 
 	hostPath func(name string) string // maps a path as the task sees it to a host path
 }
 
-// StartCheckpointSaver starts a saver for the task. It returns nil if the job does not use
-// checkpoints. It also returns nil for a spare, because the content of a shared working directory
-// belongs to the running gang.
-func (v *Manager) StartCheckpointSaver(ctx context.Context, a *pb.Assignment) *CheckpointSaver {
-	spec, task := a.GetCheckpoint(), a.GetTask()
-	if spec == nil || a.GetSpareOf() != "" {
+// pathState is what a saver knows about one path.
+type pathState struct {
+	handled    checkpoint.Fingerprint // the entry is ignored while it has this fingerprint
+	stored     checkpoint.Fingerprint // fingerprint of the last save that was stored; zero if none
+	storedStep int64
+	seenOpen   checkpoint.Fingerprint // the entry had this fingerprint while a file was open for writing
+	renameUsed time.Time              // the rename that finished the last stored save
+	// The latest announcement, until it is stored or rejected.
+	announcement *exec.CheckpointNotice
+	wasAnnounced bool   // the path was announced before, so later saves need an announcement too
+	skipReason   string // skip reason last reported to the user
+	retryAt      time.Time
+}
+
+func (s pathState) wasStored() bool { return s.stored != checkpoint.Fingerprint{} }
+
+// state returns the state of a path, creating it if necessary.
+func (sv *CheckpointSaver) state(p string) *pathState {
+	if sv.paths[p] == nil {
+		sv.paths[p] = &pathState{}
+	}
+	return sv.paths[p]
+}
+
+// peekState returns a copy of the state of a path, and creates no state.
+func (sv *CheckpointSaver) peekState(p string) pathState {
+	if state := sv.paths[p]; state != nil {
+		return *state
+	}
+	return pathState{}
+}
+
+// WatchCheckpointDir starts watching a task's checkpoint directory before the task starts, so that
+// the task's first rename is not missed. It returns nil if there is nothing to watch yet.
+func (v *Manager) WatchCheckpointDir(a *pb.Assignment) *checkpoint.RenameWatcher {
+	if a.GetCheckpoint() == nil || a.GetSpareOf() != "" {
 		return nil
 	}
+	d, err := v.openCheckpointDir(a)
+	if d == nil || err != nil {
+		return nil
+	}
+	defer d.root.Close()
+	watcher, _ := checkpoint.WatchRenames(d.root, d.dir) // the saver tries again
+	return watcher
+}
+
+// StartCheckpointSaver starts a saver for the task. It returns nil if the job does not use
+// checkpoints. It also returns nil for a spare, because the content of a shared working directory
+// belongs to the running gang. watcher is nil or the result of WatchCheckpointDir.
+func (v *Manager) StartCheckpointSaver(ctx context.Context, a *pb.Assignment, watcher *checkpoint.RenameWatcher) *CheckpointSaver {
+	if a.GetCheckpoint() == nil || a.GetSpareOf() != "" {
+		return nil
+	}
+	sv := v.newCheckpointSaver(ctx, a, watcher)
+	go sv.run()
+	return sv
+}
+
+func (v *Manager) newCheckpointSaver(ctx context.Context, a *pb.Assignment, watcher *checkpoint.RenameWatcher) *CheckpointSaver {
+	spec, task := a.GetCheckpoint(), a.GetTask()
 	ctx, cancel := context.WithCancel(ctx)
 	sv := &CheckpointSaver{manager: v, ctx: ctx, cancel: cancel, workDir: v.site.Workdir(a), ownerUID: -1, scanInterval: checkpointScanInterval,
 		startedAt: v.site.PreparedAt(task.GetId()),
-		taskID:    task.GetId(), perRank: savesPerRank(spec),
+		taskID:    task.GetId(), perRank: savesPerRank(spec), useRevisions: a.GetCheckpointRevisions(),
 		baseKey:       checkpoint.Key{Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()},
 		hostPath:      func(name string) string { return v.site.CheckpointHostPath(a, name) },
 		announcements: make(chan []exec.CheckpointNotice, 1), ending: make(chan struct{}), done: make(chan struct{}),
-		announcedSteps: map[string]int64{}, handled: map[string]string{}, storedSteps: map[string]int64{}, skipReasons: map[string]string{}, retryAt: map[string]time.Time{}}
+		watcher: watcher, paths: map[string]*pathState{}, resume: a.GetResume().GetCheckpoint()}
 	if uid, _, err := v.site.OwnerIDs(a); err == nil {
 		sv.ownerUID = uid
 	}
@@ -104,7 +155,6 @@ func (v *Manager) StartCheckpointSaver(ctx context.Context, a *pb.Assignment) *C
 		sv.scanDir = rel
 	}
 	sv.initMemoryState(a)
-	go sv.run()
 	return sv
 }
 
@@ -138,7 +188,7 @@ func (sv *CheckpointSaver) Finish() {
 	defer cancel()
 	if sv.hasStored {
 		sv.flushLastCheckpoint(ctx)
-		sv.manager.acks.wait(ctx, sv.newest)
+		sv.manager.acks.wait(ctx, sv.newest.Key)
 	}
 }
 
@@ -181,9 +231,7 @@ func (sv *CheckpointSaver) run() {
 }
 
 func (sv *CheckpointSaver) close() {
-	if sv.watcher != nil {
-		sv.watcher.Close()
-	}
+	sv.watcher.Close()
 	for _, root := range []*os.Root{sv.workRoot, sv.homeRoot, sv.memoryRoot} {
 		if root != nil {
 			root.Close()
@@ -225,16 +273,14 @@ func (sv *CheckpointSaver) rootAndRelPath(p string) (*os.Root, string) {
 // restoreFromStoredRefs initializes the saver from the checkpoints that a previous agent process
 // stored for this task.
 func (sv *CheckpointSaver) restoreFromStoredRefs() {
-	for _, ref := range append(sv.manager.Store.Refs(), sv.manager.memory.Refs()...) {
-		if ref.Job == sv.baseKey.Job && ref.Epoch == sv.baseKey.Epoch && ref.Rank == sv.baseKey.Rank {
-			// Entries in the tmpfs are stored again, so that the saver can track when to free them.
-			if at := time.UnixMilli(ref.SavedMS).Add(time.Millisecond); at.After(sv.startedAt) && sv.memoryLink == "" {
-				sv.startedAt = at
-			}
-			if !sv.hasStored || ref.Step > sv.newest.Step {
-				sv.newest, sv.hasStored = ref.Key, true
-			}
+	for _, ref := range sv.storedRefs() {
+		// Entries that are older than a numbered checkpoint need no second look. Entries in the tmpfs
+		// are stored again, so that the saver can track when to free them.
+		at := time.UnixMilli(ref.SavedMS).Add(time.Millisecond)
+		if at.After(sv.startedAt) && ref.FallbackLevel == checkpoint.LevelNumbered && sv.memoryLink == "" {
+			sv.startedAt = at
 		}
+		sv.noteStored(ref)
 	}
 }
 
@@ -261,10 +307,8 @@ func (sv *CheckpointSaver) applyAnnouncements(announced []exec.CheckpointNotice)
 			sv.manager.reportRejected(sv.baseKey, path.Base(t.Path), "the task called it finished, and "+t.Path+" "+reason)
 			continue
 		}
-		sv.announcedSteps[rel] = t.Step
-		if as, taken := sv.storedSteps[rel]; !taken || as != t.Step && t.Step >= 0 || path.Dir(rel) != sv.scanDir {
-			delete(sv.handled, rel)
-		}
+		state := sv.state(rel)
+		state.announcement, state.wasAnnounced, state.retryAt, sv.announces = &t, true, time.Time{}, true
 	}
 }
 
@@ -275,23 +319,23 @@ func (sv *CheckpointSaver) scanAndStore(ended bool) {
 		return
 	}
 	defer sv.freeDroppedCheckpoints()
-	until := sv.lastPossibleWriteTime(ended)
+	task, until := sv.taskState(ended)
 	all := append(sv.listCandidates(), sv.listAnnouncedCandidates()...)
 	slices.SortStableFunc(all, func(a, b checkpointCandidate) int {
 		if ended {
-			return b.ChangeTime.Compare(a.ChangeTime)
+			return b.LastChange().Compare(a.LastChange())
 		}
-		return a.ChangeTime.Compare(b.ChangeTime)
+		return a.LastChange().Compare(b.LastChange())
 	})
 	for _, f := range all {
 		if sv.ctx.Err() != nil {
 			return
 		}
-		if sv.isReadyToStore(f, until, ended) {
+		evidence := sv.gatherEvidence(f, all, task, until)
+		if sv.isReadyToStore(f, evidence) {
 			sv.storeCandidate(f, ended)
-		} else if reason := sv.unreportedSkipReason(f, until, ended); reason != "" {
-			sv.skipReasons[f.path] = reason
-			sv.manager.reportRejected(sv.baseKey, f.Name, reason)
+		} else {
+			sv.reportSkipped(f, evidence)
 		}
 	}
 }
@@ -326,51 +370,4 @@ func (sv *CheckpointSaver) openDirs() bool {
 		}
 	}
 	return true
-}
-
-// storeCandidate stores an entry or reports why it was rejected.
-func (sv *CheckpointSaver) storeCandidate(f checkpointCandidate, ended bool) {
-	key := sv.baseKey
-	key.Step = f.StepOrTime(f.ChangeTime)
-	if step, announced := sv.announcedSteps[f.path]; announced && step >= 0 {
-		key.Step = step
-	}
-	if f.RejectReason != "" {
-		sv.handled[f.path] = f.Fingerprint
-		sv.manager.reportRejected(key, f.Name, f.RejectReason)
-		return
-	}
-	if sv.isDuplicateStep(f, key.Step) {
-		sv.handled[f.path] = f.Fingerprint
-		return
-	}
-	root, rel := sv.rootAndRelPath(f.path)
-	start := sv.manager.now()
-	ref, err := sv.storeInMemoryOrOnDisk(f, checkpoint.Source{Root: root, Path: rel, Owner: sv.ownerUID, TaskExited: ended}, key)
-	switch {
-	case err == nil:
-		sv.handled[f.path], sv.storedSteps[f.path] = f.Fingerprint, key.Step
-		sv.manager.log.Info("a checkpoint is taken", "checkpoint", key, "bytes", ref.Size, "took", sv.manager.now().Sub(start))
-		sv.manager.reportStored(ref)
-		if !sv.hasStored || key.Step >= sv.newest.Step {
-			sv.newest, sv.hasStored = key, true
-		}
-	case sv.ctx.Err() != nil:
-	case errors.Is(err, checkpoint.ErrChanged) && !ended:
-	case errors.Is(err, checkpoint.ErrNoSpace):
-		sv.retryAt[f.path] = sv.manager.now().Add(diskFullRetryDelay)
-		reason := err.Error()
-		if ended {
-			reason += "; " + sv.retainUnstoredCheckpoint(f.path)
-		}
-		sv.manager.reportRejected(key, f.Name, reason)
-	default:
-		sv.handled[f.path] = f.Fingerprint
-		sv.manager.reportRejected(key, f.Name, rejectionReason(err)+"; "+sv.retainUnstoredCheckpoint(f.path))
-	}
-}
-
-// rejectionReason returns the text of err without the ErrRejected prefix.
-func rejectionReason(err error) string {
-	return strings.TrimPrefix(err.Error(), checkpoint.ErrRejected.Error()+": ")
 }

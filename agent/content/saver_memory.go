@@ -91,36 +91,49 @@ func (sv *CheckpointSaver) resolveMemoryPath(name string) (string, bool) {
 
 // storeInMemoryOrOnDisk stores an entry in the memory tier if the job uses that tier and there is
 // space, and otherwise on disk.
-func (sv *CheckpointSaver) storeInMemoryOrOnDisk(f checkpointCandidate, src checkpoint.Source, key checkpoint.Key) (ref checkpoint.Ref, err error) {
-	inMemory, savedMS := strings.HasPrefix(f.path, memoryPathPrefix), f.ChangeTime.UnixMilli()
-	_, alreadyStored := sv.storedSteps[f.path]
-	nameHasStep := checkpoint.StepFromName(f.Name, time.Unix(-1, 0)) == key.Step && !alreadyStored
-	if err = checkpoint.ErrNoSpace; inMemory || sv.memoryDir != "" && sv.manager.memory.NoSpaceReason(0) == "" {
+func (sv *CheckpointSaver) storeInMemoryOrOnDisk(f checkpointCandidate, src checkpoint.Source, key checkpoint.Key, savedMS int64) (ref checkpoint.Ref, err error) {
+	if err = checkpoint.ErrNoSpace; isInTmpfs(f) || sv.memoryDir != "" && sv.manager.memory.NoSpaceReason(0) == "" {
 		if store, release, acquireErr := sv.manager.memory.AcquireStore(key.Job); acquireErr == nil {
 			defer release()
 			memorySrc := src
-			// Copy other entries, because a script may rewrite a file such as last.pt in place.
-			memorySrc.HardLink = inMemory && (f.Renamed || nameHasStep)
+			memorySrc.HardLink = sv.isHardLinked(f)
 			ref, err = store.AddCheckpoint(sv.ctx, memorySrc, key, savedMS)
 		}
 	}
 	if errors.Is(err, checkpoint.ErrNoSpace) {
 		ref, err = sv.manager.Store.AddCheckpoint(sv.ctx, src, key, savedMS)
 	}
-	if err == nil && inMemory {
-		sv.shared[f.path] = sharedEntry{key: key, fingerprint: checkpoint.ContentFingerprint(src.Root, src.Path), removable: nameHasStep || f.Announced && !alreadyStored && f.HasStep()}
-	}
 	return ref, err
 }
 
-// isStoredAndUnchanged reports whether a stored file still has the same content. Entry.Fingerprint
-// cannot show this, because ctime changes whenever the store adds or removes a hard link.
-func (sv *CheckpointSaver) isStoredAndUnchanged(f checkpointCandidate) bool {
-	l, is := sv.shared[f.path]
-	if step, announced := sv.announcedSteps[f.path]; !is || f.IsDir || announced && step >= 0 && step != l.key.Step {
-		return false
+func isInTmpfs(f checkpointCandidate) bool { return strings.HasPrefix(f.path, memoryPathPrefix) }
+
+// isHardLinked reports whether the memory tier links the files of an entry that is being stored.
+// Other entries are copied, because a script may rewrite a file such as last.pt in place.
+func (sv *CheckpointSaver) isHardLinked(f checkpointCandidate) bool {
+	return isInTmpfs(f) && (sv.wasRenamed(f) || sv.isNamedAfterStep(f))
+}
+
+// wasRenamed reports whether the entry got its name by a rename, even if the entry was also announced.
+func (sv *CheckpointSaver) wasRenamed(f checkpointCandidate) bool {
+	if f.announcement == nil || sv.watcher == nil || path.Dir(f.path) != sv.scanDir {
+		return !f.renamedAt.IsZero()
 	}
-	return l.fingerprint == checkpoint.ContentFingerprint(sv.rootAndRelPath(f.path))
+	at, renamed := sv.watcher.Renames()[f.Name]
+	return renamed && !sv.isWrittenAfter(f, at)
+}
+
+// isNamedAfterStep reports whether the entry's name has its step and was not used for an earlier save.
+func (sv *CheckpointSaver) isNamedAfterStep(f checkpointCandidate) bool {
+	return checkpoint.StepFromName(f.Name, time.Unix(-1, 0)) == f.step() && !sv.peekState(f.path).wasStored()
+}
+
+// trackInMemory records an entry of the tmpfs that is being stored under key, to free it later.
+func (sv *CheckpointSaver) trackInMemory(f checkpointCandidate, key checkpoint.Key) {
+	if isInTmpfs(f) {
+		removable := sv.isNamedAfterStep(f) || f.announcement != nil && !sv.peekState(f.path).wasStored() && f.HasStep()
+		sv.shared[f.path] = sharedEntry{key: key, fingerprint: f.Fingerprint.Top, removable: removable}
+	}
 }
 
 // freeDroppedCheckpoints removes checkpoints that the memory tier has dropped from the task's tmpfs
@@ -130,11 +143,11 @@ func (sv *CheckpointSaver) freeDroppedCheckpoints() {
 		return
 	}
 	for p, l := range sv.shared {
-		if _, kept := sv.manager.memory.Ref(l.key); kept || l.key == sv.newest {
+		if _, kept := sv.manager.memory.Ref(l.key); kept || l.key == sv.newest.Key {
 			continue
 		}
 		root, rel := sv.rootAndRelPath(p)
-		if l.removable && l.fingerprint == checkpoint.ContentFingerprint(root, rel) && root.RemoveAll(rel) != nil {
+		if l.removable && l.fingerprint == checkpoint.TopFingerprint(root, rel) && root.RemoveAll(rel) != nil {
 			continue
 		}
 		if isMissing(root, rel) {
@@ -143,7 +156,7 @@ func (sv *CheckpointSaver) freeDroppedCheckpoints() {
 	}
 	if len(sv.resumePaths) > 0 && sv.isResumeCheckpointObsolete() {
 		for _, rel := range sv.resumePaths {
-			if _, saved := sv.storedSteps[memoryPathPrefix+rel]; !saved && (path.Dir(rel) == resumeDirName || sv.isPlacedResumeEntry(rel)) {
+			if !sv.peekState(memoryPathPrefix+rel).wasStored() && (path.Dir(rel) == resumeDirName || sv.isPlacedResumeEntry(rel)) {
 				_ = sv.memoryRoot.RemoveAll(rel) // on failure, the files are removed with the task
 			}
 		}
@@ -154,10 +167,7 @@ func (sv *CheckpointSaver) freeDroppedCheckpoints() {
 // forgetPath removes all state for a path. A month of training can produce 100,000 paths.
 func (sv *CheckpointSaver) forgetPath(p string) {
 	delete(sv.shared, p)
-	delete(sv.handled, p)
-	delete(sv.announcedSteps, p)
-	delete(sv.storedSteps, p)
-	delete(sv.skipReasons, p)
+	delete(sv.paths, p)
 }
 
 // isResumeCheckpointObsolete reports whether the task has certainly finished reading its resume
@@ -181,7 +191,7 @@ func (sv *CheckpointSaver) isPlacedResumeEntry(rel string) bool {
 // flush, so that the next attempt is not delayed.
 func (sv *CheckpointSaver) flushLastCheckpoint(ctx context.Context) {
 	end, err := exec.ReadExit(sv.manager.site.TaskDir(sv.taskID))
-	if ref, kept := sv.manager.memory.Ref(sv.newest); kept && err == nil && end != nil && end.State == exec.Succeeded {
+	if ref, kept := sv.manager.memory.Ref(sv.newest.Key); kept && err == nil && end != nil && end.State == exec.Succeeded {
 		if err := sv.manager.flushToDisk(ctx, ref); err != nil {
 			sv.manager.log.Warn("a task's last checkpoint stays in memory", "checkpoint", ref.Key, "error", err)
 		}

@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -27,85 +28,117 @@ const stalledWriteTimeout = time.Minute
 type checkpointCandidate struct {
 	path string
 	checkpoint.Entry
+	announcement *exec.CheckpointNotice // nil unless the task announced this save
+	renamedAt    time.Time              // zero unless a rename finished this save
 }
 
-// listCandidates returns the entries of the checkpoint directory that belong to this task.
+// step returns the step under which the candidate is stored.
+func (f checkpointCandidate) step() int64 {
+	if f.announcement != nil && f.announcement.Step >= 0 {
+		return f.announcement.Step
+	}
+	return f.StepOrTime(f.LastChange())
+}
+
+func (f checkpointCandidate) fallbackLevel() uint32 {
+	if f.announcement != nil && f.announcement.Step >= 0 {
+		return checkpoint.LevelNumbered
+	}
+	return f.FallbackLevel()
+}
+
+// listCandidates returns the entries of the checkpoint directory that belong to this task, except
+// for entries that were just announced.
 func (sv *CheckpointSaver) listCandidates() (out []checkpointCandidate) {
 	if sv.scanDir == "" {
 		return nil
 	}
-	var moved map[string]bool
-	entries, err := sv.scanUnhandledEntries(sv.scanDir)
+	var renames map[string]time.Time
+	entries, err := sv.scanChangedEntries(sv.scanDir)
 	if err != nil {
-		if errors.Is(err, checkpoint.ErrRejected) && sv.handled[sv.scanDir] == "" {
-			sv.handled[sv.scanDir] = "refused"
-			sv.manager.reportRejected(sv.baseKey, path.Base(sv.scanDir), rejectionReason(err))
+		if state := sv.state(sv.scanDir); errors.Is(err, checkpoint.ErrRejected) && state.skipReason == "" {
+			state.skipReason = rejectionReason(err)
+			sv.manager.reportRejected(sv.baseKey, path.Base(sv.scanDir), state.skipReason)
 		}
 		return nil
 	}
 	if sv.watcher != nil {
-		moved = sv.watcher.RenamedNames()
+		renames = sv.watcher.Renames()
 	}
 	for _, s := range entries {
-		p := path.Join(sv.scanDir, s.Name)
-		_, s.Announced = sv.announcedSteps[p]
-		s.Renamed = moved[s.Name]
+		f := checkpointCandidate{path: path.Join(sv.scanDir, s.Name), Entry: s}
+		at, wasRenamed := renames[s.Name]
+		if wasRenamed && !at.Equal(sv.peekState(f.path).renameUsed) && !sv.isWrittenAfter(f, at) {
+			f.renamedAt = at
+		}
+		renamed := !f.renamedAt.IsZero()
 		switch {
-		case checkpoint.IsCheckpointParentDir(s):
-			out = append(out, sv.listNestedCandidates(p, maxNestedDirDepth)...)
-		case !s.Announced && !s.Renamed && s.ChangeTime.Before(sv.startedAt):
-		case sv.scanDir == "." && !s.Announced && !s.HasDoneMarker && !s.HasCheckpoints && !checkpoint.IsCheckpointName(s.Name) && !(s.Renamed && s.IsDir && s.HasStep()):
+		case checkpoint.IsCheckpointParentDir(s) && !wasRenamed && !sv.peekState(f.path).wasAnnounced:
+			out = append(out, sv.listNestedCandidates(f.path, maxNestedDirDepth)...)
+		case !renamed && s.LastChange().Before(sv.startedAt), s.IsLogOrImage():
+		case sv.scanDir == "." && !s.HasDoneMarker && !s.HasCheckpoints && !checkpoint.IsCheckpointName(s.Name) && !(renamed && s.IsDir && s.HasStep()):
 			// The working directory contains many files that are not checkpoints.
 		default:
-			out = append(out, checkpointCandidate{p, s})
+			out = append(out, f)
 		}
 	}
 	return out
 }
 
-// scanUnhandledEntries returns the entries of dir that are new or have changed since they were
-// handled.
-func (sv *CheckpointSaver) scanUnhandledEntries(dir string) ([]checkpoint.Entry, error) {
+// isWrittenAfter reports whether the task wrote to an entry after a time on this host's clock.
+func (sv *CheckpointSaver) isWrittenAfter(f checkpointCandidate, at time.Time) bool {
+	return f.WriteTime.After(at) && f.WriteTime.After(at.Add(checkpoint.ClockTolerance(sv.rootAndRelPath(f.path))))
+}
+
+// scanChangedEntries returns the entries of dir that are new or have changed since they were
+// handled. It omits entries that were just announced.
+func (sv *CheckpointSaver) scanChangedEntries(dir string) ([]checkpoint.Entry, error) {
 	root, rel := sv.rootAndRelPath(dir)
-	return checkpoint.ScanDir(root, rel, func(name, fingerprint string) bool { return sv.handled[path.Join(dir, name)] == fingerprint })
+	entries, err := checkpoint.ScanDir(root, rel, func(name string) checkpoint.Fingerprint { return sv.peekState(path.Join(dir, name)).handled })
+	return slices.DeleteFunc(entries, func(s checkpoint.Entry) bool { return sv.peekState(path.Join(dir, s.Name)).announcement != nil }), err
 }
 
 // listNestedCandidates returns the candidates in a framework's checkpoint parent directory.
 func (sv *CheckpointSaver) listNestedCandidates(dir string, depth int) (out []checkpointCandidate) {
-	entries, err := sv.scanUnhandledEntries(dir)
+	entries, err := sv.scanChangedEntries(dir)
 	if err != nil || depth == 0 {
 		return nil
 	}
 	for _, s := range entries {
 		p := path.Join(dir, s.Name)
-		_, announced := sv.announcedSteps[p]
 		switch {
 		case checkpoint.IsCheckpointParentDir(s):
 			out = append(out, sv.listNestedCandidates(p, depth-1)...)
-		case !announced && !s.ChangeTime.Before(sv.startedAt) && (s.HasDoneMarker || checkpoint.IsCheckpointName(s.Name)):
-			out = append(out, checkpointCandidate{p, s})
+		case !s.LastChange().Before(sv.startedAt) && !s.IsLogOrImage() && (s.HasDoneMarker || checkpoint.IsCheckpointName(s.Name)):
+			out = append(out, checkpointCandidate{path: p, Entry: s})
 		}
 	}
 	return out
 }
 
-// listAnnouncedCandidates returns the announced checkpoints that listCandidates does not cover.
+// listAnnouncedCandidates returns the entries that were announced and not handled yet. An
+// announcement applies only to the state of the entry at that time, so it is discarded if the task
+// has written to the entry since.
 func (sv *CheckpointSaver) listAnnouncedCandidates() (out []checkpointCandidate) {
-	for p := range sv.announcedSteps {
-		if sv.scanDir != "" && path.Dir(p) == sv.scanDir {
-			if root, rel := sv.rootAndRelPath(p); !isMissing(root, rel) {
-				continue // listCandidates includes this entry
-			}
-		}
-		if sv.handled[p] != "" {
+	for p, state := range sv.paths {
+		if state.announcement == nil {
 			continue
 		}
-		f := checkpointCandidate{p, checkpoint.Entry{Name: path.Base(p), Announced: true, Fingerprint: "told", ChangeTime: sv.manager.now()}}
+		f := checkpointCandidate{path: p, announcement: state.announcement}
 		root, rel := sv.rootAndRelPath(p)
-		if info, err := root.Stat(rel); err == nil {
-			f.ChangeTime = info.ModTime()
+		var exists bool
+		if f.Entry, exists = checkpoint.ScanEntry(root, rel, checkpoint.Fingerprint{}); !exists {
+			// The store follows a symlink, and reports a missing entry.
+			f.Entry = checkpoint.Entry{Name: path.Base(p), ChangeTime: sv.manager.now(), Complete: true}
 		}
-		out = append(out, f)
+		if at := f.announcement.TimeNS; at == 0 || !sv.isWrittenAfter(f, time.Unix(0, at)) {
+			out = append(out, f)
+			continue
+		}
+		state.announcement = nil
+		if _, stored := sv.latestSaveOf(f.step()); !stored {
+			sv.manager.reportRejected(sv.baseKey, f.Name, "the task wrote to it after announcing it and before llmos had copied it; save each step under a new name")
+		}
 	}
 	return out
 }
@@ -116,93 +149,128 @@ func isMissing(root *os.Root, name string) bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// lastPossibleWriteTime returns the latest time at which the task could write: its exit time, or
-// now if it is running. An entry that had not settled by then may be truncated, no matter how long
-// ago that was. After a clean exit, the result is advanced by SettleDelay so that every entry
-// counts as settled.
-func (sv *CheckpointSaver) lastPossibleWriteTime(ended bool) time.Time {
+// taskState returns the state of the task and the latest time at which the task could write: its
+// exit time, or now if it is running.
+func (sv *CheckpointSaver) taskState(ended bool) (checkpoint.TaskState, time.Time) {
 	end, err := exec.ReadExit(sv.manager.site.TaskDir(sv.taskID))
 	switch {
-	case err == nil && end != nil && end.Code == 0 && end.Signal == 0 && !end.LeftoverTree:
-		return time.UnixMilli(end.EndedMS).Add(checkpoint.SettleDelay)
-	case err == nil && end != nil:
-		return time.UnixMilli(end.EndedMS)
-	case ended:
-		return time.Time{} // the exit time is unknown
+	case (err != nil || end == nil) && ended:
+		return checkpoint.TaskInterrupted, time.Time{} // the exit time is unknown
+	case err != nil || end == nil:
+		return checkpoint.TaskRunning, sv.manager.now()
+	case end.Code != 0 || end.Signal != 0 || end.LeftoverTree || end.State == exec.Lost:
+		return checkpoint.TaskInterrupted, time.UnixMilli(end.EndedMS)
+	case end.State == exec.Succeeded:
+		return checkpoint.TaskSucceeded, time.UnixMilli(end.EndedMS)
 	}
-	return sv.manager.now()
+	return checkpoint.TaskStopped, time.UnixMilli(end.EndedMS)
+}
+
+// gatherEvidence returns what the saver knows about a candidate. all lists every candidate.
+func (sv *CheckpointSaver) gatherEvidence(f checkpointCandidate, all []checkpointCandidate, task checkpoint.TaskState, until time.Time) checkpoint.Evidence {
+	return checkpoint.Evidence{
+		Task: task, Now: until, Previous: sv.previousShape(f), TaskAnnounces: sv.announces,
+		Announced: f.announcement != nil, Renamed: !f.renamedAt.IsZero(),
+		Reused: sv.peekState(f.path).wasStored() || f.Name == sv.newest.Name || !f.OldestChange.IsZero() && f.OldestChange.Before(sv.startedAt),
+		HasSuccessor: slices.ContainsFunc(all, func(next checkpointCandidate) bool {
+			return path.Dir(next.path) == path.Dir(f.path) && next.Succeeds(f.Entry)
+		}),
+		WasLeftOpen: sv.peekState(f.path).seenOpen == f.Fingerprint,
+		IsOpenForWriting: func() bool {
+			open := checkpoint.IsOpenForWriting(sv.rootAndRelPath(f.path))
+			if open {
+				sv.state(f.path).seenOpen = f.Fingerprint
+			}
+			return open
+		},
+	}
+}
+
+// previousShape returns the shape of the job's previous save of the same kind as f, if there is one.
+func (sv *CheckpointSaver) previousShape(f checkpointCandidate) checkpoint.Shape {
+	switch level := f.fallbackLevel(); {
+	case sv.hasStored && sv.newest.FallbackLevel == level:
+		return checkpoint.Shape{Files: sv.newest.Files, Bytes: sv.newest.Size}
+	case sv.resume.GetEpoch() > 0 && sv.resume.FallbackLevel == level: // epoch 0 is another job's checkpoint
+		return checkpoint.Shape{Files: int(sv.resume.Files), Bytes: sv.resume.SizeBytes}
+	}
+	return checkpoint.Shape{}
 }
 
 // isReadyToStore reports whether an entry should be stored or rejected now.
-func (sv *CheckpointSaver) isReadyToStore(f checkpointCandidate, until time.Time, ended bool) bool {
-	now := sv.manager.now()
-	if sv.handled[f.path] == f.Fingerprint || now.Before(sv.retryAt[f.path]) || sv.isStoredAndUnchanged(f) {
+func (sv *CheckpointSaver) isReadyToStore(f checkpointCandidate, e checkpoint.Evidence) bool {
+	state, now := sv.peekState(f.path), sv.manager.now()
+	switch {
+	case now.Before(state.retryAt) && e.Task == checkpoint.TaskRunning:
 		return false
-	}
-	if f.RejectReason != "" {
+	case f.RejectReason != "":
 		return true
-	}
-	if f.HasCheckpoints && !f.Announced && !f.HasDoneMarker && !f.Renamed {
+	case e.Announced:
+	case state.wasAnnounced, sv.isOutranked(f, e), f.HasCheckpoints && !f.HasDoneMarker && !e.Renamed:
 		return false
+	case !f.HasStep() && e.Task == checkpoint.TaskRunning && now.Sub(f.LastChange()) < stepAnnounceDelay:
+		return false // the task may still announce the step
 	}
-	if !f.Announced && !f.HasStep() {
-		// The step is unknown. Give the task time to announce it. If the task announces other
-		// checkpoints, ignore this entry.
-		if len(sv.announcedSteps) > 0 || !ended && now.Sub(f.ChangeTime) < stepAnnounceDelay {
-			return false
-		}
-		// Once checkpoints have been stored, ignore entries written in place without a step, such
-		// as configuration files or the best model.
-		if len(sv.storedSteps) > 0 && !f.HasDoneMarker && !f.Renamed && !f.ChangeTime.After(f.NewestModTime) {
-			return false
-		}
-	}
-	return checkpoint.IsFinished(f.Entry, until, ended)
+	return checkpoint.IsFinished(f.Entry, e)
 }
 
-// isDuplicateStep reports whether another file with the same embedded step was already stored, as
-// happens with Lightning's last.ckpt.
-func (sv *CheckpointSaver) isDuplicateStep(f checkpointCandidate, step int64) bool {
-	if f.Step == 0 || f.Announced {
-		return false
+// isOutranked reports whether an unannounced entry is a by-product of the task's checkpoints, such as
+// a configuration file or the best model. The job would never resume from such an entry.
+func (sv *CheckpointSaver) isOutranked(f checkpointCandidate, e checkpoint.Evidence) bool {
+	switch level := f.FallbackLevel(); {
+	case !f.HasStep() && sv.announces:
+		return true
+	case !sv.hasStored || level != sv.newest.FallbackLevel:
+		return sv.hasStored && level > sv.newest.FallbackLevel
 	}
-	for p, as := range sv.storedSteps {
-		if as == step && p != f.path {
-			return true
-		}
-	}
-	return false
+	inPlace := !f.HasDoneMarker && !e.Renamed && !f.ChangeTime.After(f.WriteTime)
+	return inPlace && !f.HasStep() && f.Name != sv.newest.Name
 }
 
-// unreportedSkipReason returns why an entry that looks like a checkpoint is not being stored. It
-// returns "" if the entry may still be stored, is not a checkpoint, or was already reported with
-// the same reason.
-func (sv *CheckpointSaver) unreportedSkipReason(f checkpointCandidate, until time.Time, ended bool) string {
-	stalled := until.Sub(f.ChangeTime) >= stalledWriteTimeout && until.Sub(f.NewestModTime) >= stalledWriteTimeout
+// reportSkipped tells the user why an entry that looks like a checkpoint is not stored. It reports
+// nothing while the entry may still be stored soon, and it reports each reason once.
+func (sv *CheckpointSaver) reportSkipped(f checkpointCandidate, e checkpoint.Evidence) {
+	state := sv.peekState(f.path)
+	waiting := e.Task == checkpoint.TaskRunning && e.Now.Sub(f.LastChange()) < stalledWriteTimeout && !f.HasCheckpoints
 	switch {
-	case f.Announced, sv.handled[f.path] == f.Fingerprint, sv.isStoredAndUnchanged(f), !sv.retryAt[f.path].IsZero(), checkpoint.IsTemporaryName(f.Name), !ended && !stalled && !f.HasCheckpoints:
-		return ""
-	case sv.baseKey.Rank > 0 && !sv.perRank:
-		// this rank writes only part of a checkpoint that rank 0 finishes
-		return ""
+	case waiting, sv.manager.now().Before(state.retryAt):
+		return
+	case e.Announced || state.wasAnnounced:
+	case checkpoint.IsTemporaryName(f.Name), !f.HasCheckpoints && sv.isOutranked(f, e):
+		return
+	case sv.baseKey.Rank > 0 && !sv.perRank: // this rank writes only part of a checkpoint that rank 0 finishes
+		return
 	}
-	reason := ""
+	if reason := sv.skipReason(f, e); reason != "" && reason != state.skipReason {
+		sv.state(f.path).skipReason = reason
+		sv.manager.reportRejected(sv.baseKey, f.Name, reason)
+	}
+}
+
+// skipReason returns why an entry is not stored, or "" if the entry does not look like a checkpoint.
+func (sv *CheckpointSaver) skipReason(f checkpointCandidate, e checkpoint.Evidence) string {
+	fix := "; rename it when it is finished, or print @llmos checkpoint step=N path=" + f.Name
 	switch {
-	case f.HasCheckpoints && strings.HasPrefix(f.path, homePathPrefix):
-		reason = "it holds checkpoints, and is none itself; save them in $LLMOS_CHECKPOINT_DIR, and in no folder below it"
-	case f.HasCheckpoints:
-		reason = "it holds checkpoints, and is none itself; write checkpoint: {path: " + f.path + "}"
 	case f.IncompleteReason != "":
-		reason = "it is not whole: " + f.IncompleteReason
-	case f.IsDir && f.HasWeights && !f.HasStep() && len(sv.storedSteps) == 0:
-		reason = "it was written in place, and its name has no number; rename it when it is finished, or print @llmos checkpoint step=N path=" + f.Name
-	case ended && f.HasStep() && checkpoint.IsCheckpointName(f.Name):
-		reason = "the task ended while it was written, or within " + checkpoint.SettleDelay.String() + " after that"
-	}
-	if sv.skipReasons[f.path] == reason {
+		return "it is not whole: " + f.IncompleteReason
+	case e.Announced:
+		return "it is smaller than the previous save, and the task may have been writing the next save"
+	case sv.peekState(f.path).wasAnnounced:
+		return "it has changed since the task last announced it"
+	case f.HasCheckpoints && strings.HasPrefix(f.path, homePathPrefix):
+		return "it holds checkpoints, and is none itself; save them in $LLMOS_CHECKPOINT_DIR, and in no folder below it"
+	case f.HasCheckpoints:
+		return "it holds checkpoints, and is none itself; write checkpoint: {path: " + f.path + "}"
+	case f.IsDir && (f.Overwriting || e.Reused):
+		return "it was overwritten in place, so it may mix two saves" + fix
+	case f.IsDir && !f.HasStep() && f.HasWeights && !sv.hasStored:
+		return "it was written in place, and its name has no number" + fix
+	case f.IsDir && !f.HasStep(), !e.Reused && !checkpoint.IsCheckpointName(f.Name):
 		return ""
+	case e.Task != checkpoint.TaskRunning:
+		return "the task ended before it was clear that the save was complete" + fix
 	}
-	return reason
+	return "it was written in place, and llmos cannot tell whether the save is complete" + fix
 }
 
 // savesPerRank reports whether each rank of the job saves its own shard.

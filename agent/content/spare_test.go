@@ -27,7 +27,7 @@ func TestSpareLeavesAlone(t *testing.T) {
 		if _, err := os.Stat(writing); (err == nil) != stays {
 			t.Errorf("spare of %q: what is being written stays: %v", spareOf, err == nil)
 		}
-		saver := v.StartCheckpointSaver(t.Context(), a)
+		saver := v.StartCheckpointSaver(t.Context(), a, nil)
 		if saver.Stop(); (saver == nil) != stays {
 			t.Errorf("spare of %q: it takes checkpoints: %v", spareOf, saver != nil)
 		}

@@ -41,7 +41,8 @@ func TestToldReachesTheAgent(t *testing.T) {
 	for s := range h.Updates() {
 		last = s
 	}
-	if n := len(last.Checkpoints); n != maxCheckpointNotices || last.Checkpoints[0].Number != 3 || last.Checkpoints[n-1] != (CheckpointNotice{Number: 10, Step: 10, Path: "ckpt/10"}) {
+	if n := len(last.Checkpoints); n != maxCheckpointNotices || last.Checkpoints[0].Number != 3 || last.Checkpoints[n-1].TimeNS == 0 ||
+		last.Checkpoints[n-1] != (CheckpointNotice{Number: 10, Step: 10, Path: "ckpt/10", TimeNS: last.Checkpoints[n-1].TimeNS}) {
 		t.Errorf("told: %+v", last.Checkpoints)
 	}
 	if last.Progress == nil || last.Progress.Steps != 9 {

@@ -335,6 +335,7 @@ func (s *shim) publishProgress(p Progress) {
 
 // publishCheckpoint adds a completed checkpoint to the task's status.
 func (s *shim) publishCheckpoint(t CheckpointNotice) {
+	t.TimeNS = s.now().UnixNano()
 	s.status.update(true, func(st *Status) {
 		if p := st.Progress; p != nil && p.Pause == taskconventions.PhaseSaving {
 			st.Progress = &Progress{Step: p.Step, Steps: p.Steps, Values: p.Values, TimeMS: p.TimeMS}

@@ -209,6 +209,8 @@ type CheckpointNotice struct {
 	Number int64  `json:"number"` // sequence number within the task, starting at 1
 	Step   int64  `json:"step"`   // negative if the task reported no step
 	Path   string `json:"path"`   // exactly as the task reported it
+	// Unix time in nanoseconds at which the shim read the report. Shims of earlier releases omit it.
+	TimeNS int64 `json:"time_ns,omitempty"`
 }
 
 // Status is a shim's report on a task. Each Status replaces the previous Status.

@@ -1,9 +1,12 @@
 package state
 
 import (
+	"bytes"
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"iter"
+	"math"
 	"slices"
 
 	pb "llmos/proto/llmos/v1"
@@ -12,13 +15,24 @@ import (
 // EventCheckpointRefused is the event kind for a checkpoint that could not be stored.
 const EventCheckpointRefused = "checkpoint.refused"
 
-// SavedStep groups the per-rank checkpoints of one training step in one attempt.
+// SavedStep groups the per-rank checkpoints of one save of a training step in one attempt.
 type SavedStep struct {
 	Epoch         uint64
 	Step          int64
+	Revision      uint32           // number of earlier saves of the step
 	Ranks         []*pb.Checkpoint // sorted by rank
 	RequiredRanks []int32          // ranks that must save the step, in ascending order
 	Usable        bool             // every required rank saved the step, and the step is not marked broken
+}
+
+// ResumePoint returns the identity of the step.
+func (s *SavedStep) ResumePoint() *pb.ResumePoint {
+	return &pb.ResumePoint{Epoch: s.Epoch, Step: s.Step, Revision: s.Revision}
+}
+
+// Is reports whether at identifies the step.
+func (s *SavedStep) Is(at *pb.ResumePoint) bool {
+	return at != nil && s.Epoch == at.Epoch && s.Step == at.Step && s.Revision == at.Revision
 }
 
 // FailureReason returns the reason that the step was marked as broken, or "" if the step is intact.
@@ -52,6 +66,11 @@ func (s *SavedStep) RequiredCheckpoints() (out []*pb.Checkpoint) {
 
 func checkpointKey(c *pb.Checkpoint) []byte {
 	key := binary.BigEndian.AppendUint64(attemptKey(c.GetJobId(), c.GetEpoch()), uint64(c.GetStep()))
+	// A rank is below 2^31, so the marker sorts each later revision after all ranks of revision 0.
+	// The keys of revision 0 are the same as in state version 6.
+	if c.GetRevision() > 0 {
+		key = binary.BigEndian.AppendUint32(append(key, 0xff), c.Revision)
+	}
 	return binary.BigEndian.AppendUint32(key, uint32(c.GetRank()))
 }
 
@@ -59,7 +78,7 @@ func nodeCheckpointKey(nodeID string, key []byte) []byte {
 	return append(nulTerminatedKey(nodeID), key...)
 }
 
-// Checkpoints iterates over all checkpoints, ordered by job, epoch, step and rank.
+// Checkpoints iterates over all checkpoints, ordered by job, epoch, step, revision and rank.
 func (s *State) Checkpoints() iter.Seq[*pb.Checkpoint] { return recordsWithPrefix(s.checkpoints, nil) }
 
 // HasCheckpoints reports whether any checkpoint exists.
@@ -100,8 +119,8 @@ func (t *Txn) SavedStep(jobID string, at *pb.ResumePoint) *SavedStep {
 }
 
 func findStep(steps []SavedStep, at *pb.ResumePoint) *SavedStep {
-	i := slices.IndexFunc(steps, func(s SavedStep) bool { return s.Epoch == at.GetEpoch() && s.Step == at.GetStep() })
-	if at == nil || i < 0 {
+	i := slices.IndexFunc(steps, func(s SavedStep) bool { return s.Is(at) })
+	if i < 0 {
 		return nil
 	}
 	return &steps[i]
@@ -117,12 +136,13 @@ func NewestUsableStep(steps []SavedStep) *SavedStep {
 	return nil
 }
 
-// groupBySavedStep groups checkpoints by epoch and step, and returns the steps newest first. The
-// checkpoints must be in key order.
+// groupBySavedStep groups checkpoints by epoch, step and revision, and returns the steps newest
+// first. A step counts as older than every step with a lower fallback level. The checkpoints must
+// be in key order.
 func groupBySavedStep(j *pb.Job, all iter.Seq[*pb.Checkpoint]) (steps []SavedStep) {
 	for c := range all {
-		if n := len(steps); n == 0 || steps[n-1].Epoch != c.Epoch || steps[n-1].Step != c.Step {
-			steps = append(steps, SavedStep{Epoch: c.Epoch, Step: c.Step})
+		if n := len(steps); n == 0 || steps[n-1].Epoch != c.Epoch || steps[n-1].Step != c.Step || steps[n-1].Revision != c.Revision {
+			steps = append(steps, SavedStep{Epoch: c.Epoch, Step: c.Step, Revision: c.Revision})
 		}
 		last := &steps[len(steps)-1]
 		last.Ranks = append(last.Ranks, c)
@@ -133,7 +153,33 @@ func groupBySavedStep(j *pb.Job, all iter.Seq[*pb.Checkpoint]) (steps []SavedSte
 		s.Usable = s.FailureReason() == "" && s.hasRequiredRanks()
 	}
 	slices.Reverse(steps)
+	sortByFallbackLevel(steps)
 	return steps
+}
+
+// sortByFallbackLevel moves steps with higher fallback levels to the end, and otherwise keeps the
+// order. A step that was inherited from another job stays last.
+func sortByFallbackLevel(steps []SavedStep) {
+	var lowest uint32
+	for i := range steps {
+		if level := steps[i].Ranks[0].FallbackLevel; level > 0 && (lowest == 0 || level < lowest) {
+			lowest = level
+		}
+	}
+	if lowest == 0 {
+		return
+	}
+	level := func(s SavedStep) uint32 {
+		switch c := s.Ranks[0]; {
+		case s.Epoch == 0:
+			return math.MaxUint32
+		case c.FallbackLevel == 0 && c.Step == c.SavedMs/1000:
+			return lowest // an unnumbered checkpoint from a release without fallback levels
+		default:
+			return c.FallbackLevel
+		}
+	}
+	slices.SortStableFunc(steps, func(a, b SavedStep) int { return cmp.Compare(level(a), level(b)) })
 }
 
 // hasRequiredRanks reports whether every required rank has saved the step.
@@ -171,7 +217,27 @@ func requiredRanks(j *pb.Job, world int32) []int32 {
 	return saving[:n]
 }
 
-// Checkpoint returns the stored checkpoint with the same job, epoch, step and rank as c, or nil.
+// CheckpointWithContent returns the stored checkpoint that has the same job, epoch, step, rank and
+// content as c, or nil. If c has revision 0, any revision matches, because agents of earlier releases
+// omit the revision when they report a replica.
+func (t *Txn) CheckpointWithContent(c *pb.Checkpoint) *pb.Checkpoint {
+	if exact := t.Checkpoint(c); exact != nil && bytes.Equal(exact.ManifestSha256, c.GetManifestSha256()) {
+		return exact
+	}
+	if c.GetRevision() > 0 {
+		return nil
+	}
+	laterRevisions := append(binary.BigEndian.AppendUint64(attemptKey(c.GetJobId(), c.GetEpoch()), uint64(c.GetStep())), 0xff)
+	for r := range valuesWithPrefix(t.checkpoints.Root(), laterRevisions) {
+		if r.rec.Rank == c.GetRank() && bytes.Equal(r.rec.ManifestSha256, c.GetManifestSha256()) {
+			return r.rec
+		}
+	}
+	return nil
+}
+
+// Checkpoint returns the stored checkpoint with the same job, epoch, step, revision and rank as c,
+// or nil.
 func (t *Txn) Checkpoint(c *pb.Checkpoint) *pb.Checkpoint {
 	return t.checkpoints.record(checkpointKey(c))
 }
@@ -191,7 +257,8 @@ func (t *Txn) NodeCheckpoints(nodeID string) []*pb.Checkpoint {
 func CopyCheckpoint(c *pb.Checkpoint) *pb.Checkpoint {
 	return &pb.Checkpoint{JobId: c.JobId, Epoch: c.Epoch, Step: c.Step, Rank: c.Rank, Name: c.Name, ManifestSha256: c.ManifestSha256,
 		SizeBytes: c.SizeBytes, Files: c.Files, SavedMs: c.SavedMs, RegisteredMs: c.RegisteredMs, WorldSize: c.WorldSize,
-		NodeIds: c.NodeIds, MemoryNodeIds: c.MemoryNodeIds, Fault: c.Fault, Origin: c.Origin, Artifact: c.Artifact}
+		NodeIds: c.NodeIds, MemoryNodeIds: c.MemoryNodeIds, Fault: c.Fault, Origin: c.Origin, Artifact: c.Artifact,
+		Revision: c.Revision, FallbackLevel: c.FallbackLevel, FirstOfJob: c.FirstOfJob}
 }
 
 // PutCheckpoint creates or updates a checkpoint record.

@@ -41,7 +41,7 @@ func PrunableSteps(job *pb.Job, newest *pb.Attempt, steps []SavedStep) (out []Sa
 			partial++
 			keeps = good == 0 && partial <= RetainedPartialSteps
 		}
-		if !keeps && !(resume != nil && resume.Epoch == s.Epoch && resume.Step == s.Step) {
+		if !keeps && !s.Is(resume) {
 			out = append(out, s)
 		}
 	}
@@ -56,7 +56,7 @@ func PrunableAmong(named []*pb.ResumePoint, newest *pb.Attempt, steps []SavedSte
 	good, needed := NewestUsableStep(steps), StepInUse(newest, steps)
 	for i := range steps {
 		s := &steps[i]
-		if s != good && s != needed && slices.ContainsFunc(named, func(at *pb.ResumePoint) bool { return isResumePoint(s, at) }) {
+		if s != good && s != needed && slices.ContainsFunc(named, s.Is) {
 			out = append(out, *s)
 		}
 	}
@@ -69,16 +69,7 @@ func StepInUse(a *pb.Attempt, steps []SavedStep) *SavedStep {
 	if good := NewestUsableStep(steps); a.GetResume() == nil || a.State == pb.AttemptState_ATTEMPT_STATE_ENDED || good != nil && good.Epoch == a.Epoch {
 		return nil
 	}
-	for i := range steps {
-		if isResumePoint(&steps[i], a.Resume) {
-			return &steps[i]
-		}
-	}
-	return nil
-}
-
-func isResumePoint(s *SavedStep, at *pb.ResumePoint) bool {
-	return s.Epoch == at.GetEpoch() && s.Step == at.GetStep()
+	return findStep(steps, a.Resume)
 }
 
 // DescribeIncompleteStep explains why the newest step of a job's last attempt cannot be resumed, if

@@ -219,7 +219,7 @@ func (p *tierPlanner) buildPlan() tierPlan {
 		s := &p.Steps[i]
 		f, kept := p.retention[s]
 		if !kept {
-			out.Prune = append(out.Prune, &pb.ResumePoint{Epoch: s.Epoch, Step: s.Step})
+			out.Prune = append(out.Prune, s.ResumePoint())
 		}
 		for _, part := range s.Ranks {
 			o := tierAssignment{Part: part, Tier: f.tier()}

@@ -36,7 +36,7 @@ func (c *Controller) checkpointWaitFor(j *pb.Job) *checkpointWait {
 	if newest == nil || newest.IsReachable(c.st.Node) {
 		return nil
 	}
-	if at := last.GetResume(); last.Epoch > newest.Epoch && (at.GetEpoch() != newest.Epoch || at.GetStep() != newest.Step) {
+	if last.Epoch > newest.Epoch && !newest.Is(last.GetResume()) {
 		return nil
 	}
 	w := &checkpointWait{step: newest.Step}

@@ -289,6 +289,7 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 		a.Standing = c.guard.TaskPrivileges(c.st, j, a.Role, c.st.Node(t.NodeId))
 		a.Network, a.Reachable = c.guard.NetworkAccess(c.st, t, a.Queue)
 		a.Checkpoint, a.Resume = effectiveCheckpointSpec(j.GetSpec()), c.resumeCheckpoint(t, a.Attempt)
+		a.CheckpointRevisions = a.Checkpoint != nil && c.st.Cluster().GetStateVersion() >= stateVersionRevisions
 		a.Keep, a.Park = state.ParksProcesses(j), k.sentDesired == pb.TaskDesired_TASK_DESIRED_STOP && state.IsTaskLive(t.State) && state.ShouldParkTask(c.st.Job, t)
 		a.Inputs, a.Outputs = c.taskInputs(t, j, a.Attempt), c.taskOutputs(t, j, a.Role)
 		if a.SpareOf = j.GetStandby().GetOf(); a.SpareOf != "" {

@@ -56,8 +56,11 @@ func (c *Controller) supportedCheckpointReports(reports []*pb.CheckpointReport) 
 	})
 }
 
-// stateVersionCheckpoints is the state version that added checkpoints.
-const stateVersionCheckpoints = 3
+// The state versions that added checkpoints and checkpoint revisions.
+const (
+	stateVersionCheckpoints = 3
+	stateVersionRevisions   = 7
+)
 
 func checkpointReportCommand(node string, r *pb.CheckpointReport) *pb.Command {
 	if r.Checkpoint.Artifact != "" {

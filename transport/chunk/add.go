@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path"
 	"path/filepath"
@@ -47,6 +48,7 @@ func (s *Store) addPacked(ctx context.Context, src Source) (*Manifest, error) {
 		return nil, err
 	}
 	defer packs.Root.Close()
+	packs.Verify = src.Verify
 	m := &Manifest{}
 	if err := packs.buildManifestEntries(m); err != nil && !errors.Is(err, errTooManyEntries) {
 		return nil, err
@@ -70,6 +72,11 @@ func (s *Store) addListedFiles(ctx context.Context, a *addOperation) (*Manifest,
 			return nil, err
 		}
 		sums = append(sums, of...)
+	}
+	if a.src.Verify != nil {
+		if err := a.src.Verify(); err != nil {
+			return nil, err
+		}
 	}
 	if err := a.finalizeManifest(sums); err != nil {
 		return nil, unsupportedSourceError("%v", err)
@@ -238,8 +245,10 @@ func copyAndHashChunks(ctx context.Context, from, out *os.File, spans []codec.Sp
 			return nil
 		}
 		buf = buf[:k.Size]
-		if _, err := from.ReadAt(buf, k.Offset); err != nil {
+		if _, err := from.ReadAt(buf, k.Offset); errors.Is(err, io.EOF) {
 			return fmt.Errorf("%w: %w", ErrSourceChanged, err)
+		} else if err != nil {
+			return err
 		}
 		sums[i] = chunkHashes{manifestV3.hashChunk(buf), computeChecksum(buf)}
 		if from == out {

@@ -30,6 +30,10 @@ type Source struct {
 	SkipName  string   // name of a top-level entry of the directory to omit
 	Quiescent bool     // all writers have finished, so a dangling link is not waiting for its target to be written
 	HardLink  bool     // hard-link files into the store where possible; a later write to such a file corrupts the content
+
+	// Verify, if set, is called after all files have been read. An error discards the copy. Add
+	// detects a change only to the file that it is reading, so Verify must check the other files.
+	Verify func() error
 }
 
 func unsupportedSourceError(format string, args ...any) error {

@@ -1390,9 +1390,12 @@ type Assignment struct {
 	SpareOf string `protobuf:"bytes,832,opt,name=spare_of,json=spareOf,proto3" json:"spare_of,omitempty"`
 	// Privileges of the job's owner on the node. Older servers leave the field unset, which means
 	// that both flags are false.
-	Standing      *Standing `protobuf:"bytes,523,opt,name=standing,proto3" json:"standing,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Standing *Standing `protobuf:"bytes,523,opt,name=standing,proto3" json:"standing,omitempty"`
+	// If true, the servers record Checkpoint.revision. If false, another save of a step replaces the
+	// earlier save.
+	CheckpointRevisions bool `protobuf:"varint,900,opt,name=checkpoint_revisions,json=checkpointRevisions,proto3" json:"checkpoint_revisions,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
@@ -1633,6 +1636,13 @@ func (x *Assignment) GetStanding() *Standing {
 		return x.Standing
 	}
 	return nil
+}
+
+func (x *Assignment) GetCheckpointRevisions() bool {
+	if x != nil {
+		return x.CheckpointRevisions
+	}
+	return false
 }
 
 // Standing describes the privileges of a job's owner on the node that runs a task.
@@ -3218,7 +3228,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x04tier\x18\xaa\x06 \x01(\x0e2\x0e.llmos.v1.TierR\x04tierJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\x93\t\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xc7\t\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -3259,7 +3269,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x04keep\x18\xbe\x06 \x01(\bR\x04keep\x12\x13\n" +
 	"\x04park\x18\xbf\x06 \x01(\bR\x04park\x12\x1a\n" +
 	"\bspare_of\x18\xc0\x06 \x01(\tR\aspareOf\x12/\n" +
-	"\bstanding\x18\x8b\x04 \x01(\v2\x12.llmos.v1.StandingR\bstanding\"?\n" +
+	"\bstanding\x18\x8b\x04 \x01(\v2\x12.llmos.v1.StandingR\bstanding\x122\n" +
+	"\x14checkpoint_revisions\x18\x84\a \x01(\bR\x13checkpointRevisions\"?\n" +
 	"\bStanding\x12\x1a\n" +
 	"\bconfined\x18\x01 \x01(\bR\bconfined\x12\x17\n" +
 	"\aat_home\x18\x02 \x01(\bR\x06atHome\"\x8e\x01\n" +

@@ -3381,7 +3381,15 @@ type Checkpoint struct {
 	MemoryNodeIds []string `protobuf:"bytes,810,rep,name=memory_node_ids,json=memoryNodeIds,proto3" json:"memory_node_ids,omitempty"`
 	// If set, the message describes a version of this artifact instead of a checkpoint. Used only
 	// between agents and servers.
-	Artifact      string `protobuf:"bytes,20,opt,name=artifact,proto3" json:"artifact,omitempty"`
+	Artifact string `protobuf:"bytes,20,opt,name=artifact,proto3" json:"artifact,omitempty"`
+	// Number of earlier saves of the same step by the same task. Each save has its own record.
+	Revision uint32 `protobuf:"varint,900,opt,name=revision,proto3" json:"revision,omitempty"`
+	// Ranks a checkpoint that is not a numbered training step, such as best.pt. A job resumes from a
+	// checkpoint with a higher value only if no checkpoint with a lower value is usable. 0 for a
+	// numbered step.
+	FallbackLevel uint32 `protobuf:"varint,901,opt,name=fallback_level,json=fallbackLevel,proto3" json:"fallback_level,omitempty"`
+	// True for the first checkpoint that any rank of the job saved. Set by the state machine.
+	FirstOfJob    bool `protobuf:"varint,902,opt,name=first_of_job,json=firstOfJob,proto3" json:"first_of_job,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3528,12 +3536,34 @@ func (x *Checkpoint) GetArtifact() string {
 	return ""
 }
 
+func (x *Checkpoint) GetRevision() uint32 {
+	if x != nil {
+		return x.Revision
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetFallbackLevel() uint32 {
+	if x != nil {
+		return x.FallbackLevel
+	}
+	return 0
+}
+
+func (x *Checkpoint) GetFirstOfJob() bool {
+	if x != nil {
+		return x.FirstOfJob
+	}
+	return false
+}
+
 // ResumePoint identifies the checkpoint step from which all ranks of an attempt resume.
 type ResumePoint struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Number of the attempt that saved the step. 0 if the step was inherited from another job.
 	Epoch         uint64 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	Step          int64  `protobuf:"varint,2,opt,name=step,proto3" json:"step,omitempty"`
+	Revision      uint32 `protobuf:"varint,900,opt,name=revision,proto3" json:"revision,omitempty"` // See Checkpoint.revision.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3578,6 +3608,13 @@ func (x *ResumePoint) GetEpoch() uint64 {
 func (x *ResumePoint) GetStep() int64 {
 	if x != nil {
 		return x.Step
+	}
+	return 0
+}
+
+func (x *ResumePoint) GetRevision() uint32 {
+	if x != nil {
+		return x.Revision
 	}
 	return 0
 }
@@ -7806,7 +7843,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x10rollout_since_ms\x18\x06 \x01(\x03R\x0erolloutSinceMs\x12\x16\n" +
 	"\x06reason\x18\a \x01(\tR\x06reason\x12\x1b\n" +
 	"\tscaled_ms\x18\b \x01(\x03R\bscaledMs\x12'\n" +
-	"\x0ffailed_revision\x18\t \x01(\x04R\x0efailedRevision\"\xc6\x03\n" +
+	"\x0ffailed_revision\x18\t \x01(\x04R\x0efailedRevision\"\xc0\x04\n" +
 	"\n" +
 	"Checkpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
@@ -7827,10 +7864,15 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x05fault\x18\r \x01(\tR\x05fault\x12\x16\n" +
 	"\x06origin\x18\x0e \x01(\tR\x06origin\x12-\n" +
 	"\x0fmemory_node_ids\x18\xaa\x06 \x03(\tB\x04\xc0\xf3\x18\x06R\rmemoryNodeIds\x12\x1a\n" +
-	"\bartifact\x18\x14 \x01(\tR\bartifact\"7\n" +
+	"\bartifact\x18\x14 \x01(\tR\bartifact\x12!\n" +
+	"\brevision\x18\x84\a \x01(\rB\x04\xc0\xf3\x18\aR\brevision\x12,\n" +
+	"\x0efallback_level\x18\x85\a \x01(\rB\x04\xc0\xf3\x18\aR\rfallbackLevel\x12'\n" +
+	"\ffirst_of_job\x18\x86\a \x01(\bB\x04\xc0\xf3\x18\aR\n" +
+	"firstOfJob\"Z\n" +
 	"\vResumePoint\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
-	"\x04step\x18\x02 \x01(\x03R\x04step\"A\n" +
+	"\x04step\x18\x02 \x01(\x03R\x04step\x12!\n" +
+	"\brevision\x18\x84\a \x01(\rB\x04\xc0\xf3\x18\aR\brevision\"A\n" +
 	"\vAvoidedNode\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x19\n" +
 	"\buntil_ms\x18\x02 \x01(\x03R\auntilMs\"\xa6\x01\n" +

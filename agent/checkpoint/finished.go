@@ -1,0 +1,105 @@
+package checkpoint
+
+import "time"
+
+// This file decides whether an entry is a finished save.
+
+// SettleDelay is how long an entry in an unknown format must be unchanged before it can count as
+// finished.
+const SettleDelay = 10 * time.Second
+
+// shortSettleDelay replaces SettleDelay if there is other evidence that the entry is finished.
+const shortSettleDelay = 2 * time.Second
+
+// shrunkSettleDelay replaces SettleDelay for a file that is smaller than the previous save. The delay
+// exceeds the time for which a launcher such as torchrun outlives a killed worker.
+const shrunkSettleDelay = 45 * time.Second
+
+// TaskState describes the task that writes a checkpoint directory.
+type TaskState int
+
+// The states of a task.
+const (
+	TaskRunning     TaskState = iota
+	TaskInterrupted           // the task failed or was killed, possibly in the middle of a save
+	TaskStopped               // the task exited with code 0 after the stop signal
+	TaskSucceeded             // the task exited with code 0 by itself
+)
+
+// Evidence is what is known about an entry besides its files.
+type Evidence struct {
+	Task TaskState
+	Now  time.Time // the latest time at which the task could write
+
+	Announced bool // the task announced the entry, and has not written to the entry since
+	Renamed   bool // the entry was renamed into place, and was not written since
+
+	TaskAnnounces bool  // the task has announced some checkpoint
+	HasSuccessor  bool  // the task has begun the next save of the same series
+	Reused        bool  // the entry held an earlier save
+	WasLeftOpen   bool  // a file was seen open for writing, and nothing was written since
+	Previous      Shape // shape of the previous finished save; zero if there is none
+
+	// IsOpenForWriting reports whether a process can still write to a file of the entry. The call is
+	// expensive, so IsFinished makes it last.
+	IsOpenForWriting func() bool
+}
+
+// IsFinished reports whether an entry is one complete save. If the evidence is insufficient, the
+// result is false, and the job keeps its previous checkpoint.
+func IsFinished(s Entry, e Evidence) bool {
+	ended := e.Task != TaskRunning
+	// settled reports whether the task lived for the delay after the last change, and has closed
+	// the files.
+	settled := func(delay time.Duration) bool {
+		return e.Task >= TaskStopped || e.Now.Sub(s.LastChange()) >= delay && (ended || !e.IsOpenForWriting())
+	}
+	switch {
+	case s.Truncated:
+		return false
+	case e.Announced:
+		// The task may begin its next save before the announcement is read. The entry is then
+		// smaller than the previous save.
+		return s.Complete || !e.Reused || !s.Shape.isSmallerThan(e.Previous) || settled(shortSettleDelay)
+	case IsTemporaryName(s.Name):
+		return false
+	case s.HasDoneMarker, e.Renamed:
+		return true
+	case s.ChangeTime.After(s.WriteTime): // an unobserved rename, or a copy that preserves times
+		return ended || settled(shortSettleDelay)
+	case s.IncompleteReason != "", s.Overwriting && (e.Reused || !s.HasStep()):
+		return false
+	case s.Complete:
+		return ended && !s.MayGrow || settled(shortSettleDelay)
+	}
+	return isUnknownFormatFinished(s, e, settled)
+}
+
+// isUnknownFormatFinished implements IsFinished for an entry that was written in place, and whose
+// files do not show whether they are complete.
+func isUnknownFormatFinished(s Entry, e Evidence, settled func(time.Duration) bool) bool {
+	looksWhole := !s.Shape.isSmallerThan(e.Previous)
+	switch {
+	case s.IsDir && !s.HasStep(): // such a directory may contain anything
+		return false
+	case e.Task == TaskSucceeded:
+		return true
+	case s.IsDir && e.Reused: // some files may still be from the earlier save
+		return false
+	case e.Task == TaskStopped: // the signal handler may have exited in the middle of a save
+		return looksWhole && !e.WasLeftOpen || e.HasSuccessor
+	case e.TaskAnnounces: // the task will announce the entry when the entry is finished
+		return false
+	case e.HasSuccessor:
+		return e.Task == TaskInterrupted || settled(shortSettleDelay)
+	case e.Task == TaskInterrupted, e.WasLeftOpen: // the writer may have been killed with a file open
+		return false
+	case s.IsDir: // a script can pause between two files
+		return e.Previous.Files > 0 && looksWhole && settled(SettleDelay)
+	}
+	if looksWhole {
+		return settled(SettleDelay)
+	}
+	// A file without a step never gets a successor, so it must be accepted eventually.
+	return !s.HasStep() && settled(shrunkSettleDelay)
+}
