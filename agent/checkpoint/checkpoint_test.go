@@ -62,7 +62,8 @@ func TestFinished(t *testing.T) {
 		{"incomplete directory", with(dir, func(s *Entry) { s.IncompleteReason = "x" }), Evidence{Task: TaskSucceeded}, false},
 		{"framework directory", complete, Evidence{Now: at(10), Reused: true}, true},
 		{"framework directory that is being overwritten", overwriting, Evidence{Now: at(99), Reused: true}, false},
-		{"framework directory to which the script added weights", overwriting, Evidence{Now: at(10)}, true},
+		{"framework directory to which the script added weights", with(overwriting, func(s *Entry) { s.Extended = true }), Evidence{Now: at(10)}, true},
+		{"new framework directory that is being overwritten", overwriting, Evidence{Now: at(99)}, false},
 	} {
 		if c.evidence.IsOpenForWriting == nil {
 			c.evidence.IsOpenForWriting = func() bool { return false }

@@ -30,6 +30,7 @@ type Entry struct {
 	Complete         bool   // the last file is present and no file is truncated
 	MayGrow          bool   // the entry is complete, but the script may add files
 	Overwriting      bool   // a file that the framework writes early is newer than the last file
+	Extended         bool   // a file was added after the last file
 	Truncated        bool   // the format of a file shows that the file is cut short
 	IncompleteReason string // why the entry is incomplete, if known
 	HasWeights       bool   // the entry is a directory that contains model weight files

@@ -67,7 +67,11 @@ func IsFinished(s Entry, e Evidence) bool {
 		return true
 	case s.ChangeTime.After(s.WriteTime): // an unobserved rename, or a copy that preserves times
 		return ended || settled(shortSettleDelay)
-	case s.IncompleteReason != "", s.Overwriting && (e.Reused || !s.HasStep()):
+	case s.IncompleteReason != "":
+		return false
+	case s.Overwriting && !e.HasSuccessor && (e.Reused || !s.HasStep() || !s.Extended):
+		// Newer weights are harmless only if the script added them to a new checkpoint, as
+		// save_pretrained does after save_state.
 		return false
 	case s.Complete:
 		return ended && !s.MayGrow || settled(shortSettleDelay)

@@ -98,6 +98,7 @@ func (s *Entry) inspectDir(root *os.Root, dir string) {
 	}
 	s.Complete, s.MayGrow = true, l.mayGrow
 	s.Overwriting = newestWrite(root, dir, names, earlyFilePatterns...).After(lastFileWritten)
+	s.Extended = s.ChangeTime.After(lastFileWritten)
 	for _, name := range names {
 		if isTruncatedFile(root, path.Join(dir, name)) {
 			s.Complete, s.IncompleteReason = false, fmt.Sprintf("%s in it is cut off", name)

@@ -222,7 +222,11 @@ func (r *rolling) refuseOldProgram() {
 	if err := p.ReplaceBinary(r.old); err != nil {
 		r.t.Fatal(err)
 	}
-	r.refused(p, "belongs to a newer version of llmos, so upgrade this program", 6, "lock")
+	if r.base == firstRelease {
+		r.refused(p, "belongs to a newer version of llmos, so upgrade this program", 6, "lock")
+	} else {
+		r.refused(p, fmt.Sprintf("has version %d, and this llmos knows up to %d; nothing was changed", fsm.StateVersion, r.base.stateVersion), 78, "")
+	}
 	r.replace(p, r.now)
 }
 
@@ -238,7 +242,7 @@ func (r *rolling) refuseNewerFolder() {
 	if err := os.WriteFile(identity, []byte(later), 0o600); err != nil || later == string(text) {
 		r.t.Fatalf("%s: %v", text, err)
 	}
-	r.refused(p, "has version 99, and this llmos knows up to 6; nothing was changed", 78, "")
+	r.refused(p, fmt.Sprintf("has version 99, and this llmos knows up to %d; nothing was changed", fsm.StateVersion), 78, "")
 }
 
 // refused starts a process that has to end by itself with a sentence, leaving its folder as it was but for one file.
