@@ -98,10 +98,10 @@ func (a *app) accessCloseCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "close", Short: "Reject old user certificates that belong to no known user", Args: requireArgCount(0, 0, "no arguments"),
 		Long: `Reject user certificates that do not belong to a user listed by "llmos user ls".
 
-Until you run this command, a certificate that was issued before the cluster used roles has
-administrator access. After you run this command, users who are not listed need a new token to log
-in. Listed users keep their roles. After you run this command, every new user token must name a user
-(llmos token create --for NAME).`,
+User certificates from releases without role-based access control have administrator access. This
+command ends that access. After you run this command, users who are not listed need a new token to
+log in. Listed users keep their roles. After you run this command, every new user token must name a
+user (llmos token create --for NAME).`,
 		Example: "  llmos access close --dry-run\n  llmos access close"}
 	var c connectionFlags
 	var output outputFormat

@@ -58,8 +58,8 @@ end all guest sessions, run "llmos user revoke guest".
 Use --for to sign in as a named user, so that llmos attributes their actions to that name. An
 existing user keeps their roles. A new user requires --role.
 
-The link points to a server. If users reach the servers through a proxy or by a different hostname,
-set that URL with --at.`
+By default, the sign-in link contains the network address of an llmos server. If users open the
+console through a proxy or by a different hostname, set that URL with --at.`
 
 	maxConsoleLinkTTL = 24 * time.Hour
 )

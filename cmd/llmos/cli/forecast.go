@@ -71,7 +71,7 @@ func (a *app) forecastCommand() *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.BoolVar(&o.example, "example", false, "show a demo that predicts usage at 100 hours from 60 hours of synthetic samples")
-	f.StringVar(&o.samples, "samples", "", "read usage samples from a CSV `FILE` with the columns seconds, resource and value")
+	f.StringVar(&o.samples, "samples", "", "read the job's measured usage of CPU, memory and disk from a CSV `FILE` with the columns seconds, resource and value")
 	f.StringVar(&o.out, "out", "", "also save the forecast charts as SVG and PNG files in `DIR`")
 	f.DurationVar(&o.ahead, "ahead", 0, "predict usage up to `DURATION` after the last sample, such as 6h (default: half of the sampled period)")
 	c.addFlags(cmd)

@@ -26,8 +26,9 @@ const nodeTestLong = `Run hardware tests on a node. The tests take at most one m
 A node that computes a wrong result accepts no new tasks until you run "llmos repair". A node that
 is much too slow accepts no new tasks until a later test passes.
 
-The tests do not interrupt running tasks, and skip the GPUs that tasks are using. The tests evaluate
-a node's speed only if the node is idle. New tasks wait until the tests finish.
+The hardware tests do not interrupt running tasks, and skip the GPUs that tasks are using. llmos
+evaluates a node's speed only if the node is idle. A node starts no new tasks while its hardware is
+being tested.
 
 llmos tests a node automatically after an unexplained task crash.`
 

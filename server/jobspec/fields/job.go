@@ -76,7 +76,7 @@ var Placement = []Field{
 	{"where", text, "any node", "gpu_model in (A100-80GB, H100-80GB) and not rack = r7",
 		"A condition that selects the eligible nodes. The condition can test node labels, `node`, `gpu_model`, `cpu_model` and `os`. The operators are `=`, `!=`, `in`, `not in`, `exists`, `and`, `or` and `not`."},
 	{"within", text, "none", "rack", "Places all tasks on nodes that have the same value of this node label. `node` places all tasks on one node."},
-	{"prefer_within", text, "none", "rack", "Like `within`, but only a preference. The job starts even if its tasks do not fit on nodes that share one value of the label."},
+	{"prefer_within", text, "none", "rack", "A node label, such as `rack`. llmos tries to place all tasks on nodes that have the same value for the label, and starts the job on other nodes if the tasks do not fit."},
 	{"spread", text, "none", "rack", "Spreads the tasks of each role evenly across the values of this node label. `node` spreads the tasks across nodes."},
 	{"spread_skew", integer, "`1`", "2", "With `spread`, the largest allowed difference in task count between two values of the label."},
 	{"near", oneOrList(text), "none", "[cache]", "Affinity: the job runs only on the nodes where the named jobs are running."},
