@@ -17,6 +17,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
+	"llmos/transport/swarm"
 )
 
 // savingTask is a task that saves itself below its private working directory.
@@ -199,9 +200,9 @@ func TestResume(t *testing.T) {
 		r.others["n-bad"] = truncated(t)
 		r.desire(resumes(c, "n-bad"))
 		report := r.await("j-1.e2.r0", pb.TaskState_TASK_STATE_STOPPED)
-		want := fmt.Sprintf("its checkpoint cannot be had: step 5 of rank 0: no good copy: read chunk 0 of %x: "+
+		want := fmt.Sprintf("its checkpoint cannot be had: step 5 of rank 0: no source gives it\nno good copy: read chunk 0 of %x: "+
 			"its content is not what its digest says: a file has 1 of 7 bytes", c.ManifestSha256)
-		if !report.ResumeFailed || report.Reason != want {
+		if !report.ResumeFailed || report.Reason != want || !slices.Contains(report.BadCopyNodeIds, "n-bad") {
 			t.Errorf("reported: %v", report)
 		}
 		if entries, err := os.ReadDir(filepath.Join(r.site.TaskDir("j-1.e2.r0"), "resume")); err == nil {
@@ -252,6 +253,9 @@ func (r *rig) fromOthers(ctx context.Context, p content.FetchRequest) error {
 			return nil
 		}
 		errs = append(errs, err)
+	}
+	if !slices.ContainsFunc(errs, func(err error) bool { return fault.Kind(err) == pb.ErrorKind_ERROR_KIND_UNAVAILABLE }) {
+		errs = slices.Insert(errs, 0, swarm.ErrAllSourcesRejected)
 	}
 	return errors.Join(errs...)
 }

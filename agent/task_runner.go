@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"strings"
 	"time"
 
 	"llmos/agent/checkpoint"
@@ -81,11 +82,12 @@ func (r taskRunner) startTask(ctx, stagingCtx context.Context, a *pb.Assignment,
 
 // reportStartFailure records the exit of a task that err prevented from starting.
 func (r taskRunner) reportStartFailure(ctx, stagingCtx context.Context, id string, err error) {
+	noCopy, resumeFailed := errors.AsType[*content.NoIntactCopyError](err)
 	switch {
 	case ctx.Err() != nil:
 		// The agent is shutting down. The next agent process detects that the task never started.
-	case errors.Is(err, content.ErrResumeFailed):
-		r.recordAndPostExit(id, exec.Exit{State: exec.Stopped, ResumeFailed: true, Reason: err.Error()})
+	case resumeFailed:
+		r.recordAndPostExit(id, exec.Exit{State: exec.Stopped, ResumeFailed: true, NoIntactCopy: true, BadCopyNodes: strings.Join(noCopy.SourceIDs, " "), Reason: err.Error()})
 	case stagingCtx.Err() != nil:
 		r.recordAndPostExit(id, exec.Exit{State: exec.Stopped, Reason: "stopped before it was started"})
 	default:

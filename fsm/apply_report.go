@@ -80,7 +80,7 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 			next.EndedMs = min(report.EndedMs, maxTimeMS)
 		}
 		if report.ResumeFailed {
-			if f := a.markResumeStepBroken(task, next.Reason); f != nil {
+			if f := a.markResumeStepBroken(task, next.Reason, report.BadCopyNodeIds); f != nil {
 				return false, f
 			}
 		}

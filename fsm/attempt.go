@@ -104,7 +104,7 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 		return a.cancelRetiredReplica(job, attempt.Cause)
 	case attempt.Preempted:
 		return cmp.Or(a.requeueEvicted(job, attempt), a.stopSpares(job))
-	case attempt.Lost && a.hasLostResumeCheckpoint(job):
+	case (attempt.Lost || attempt.Blameless && a.stateVersion() >= versionDurableContent) && a.hasLostResumeCheckpoint(job):
 		return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, attempt.Cause)
 	case attempt.Lost || attempt.Blameless:
 		if why := a.giveUpReason(job, attempt); why != "" {

@@ -124,7 +124,7 @@ func (m *savedModel) again(t *rapid.T, k *talk, broken bool) {
 	if broken {
 		r := k.fsm.State().Attempt("train-1", m.epoch).Resume
 		m.broken[savedAt{r.Epoch, r.Step}] = true
-		more = " resumefailed=1"
+		more = " resumefailed=1 badcopies=n-1,n-2,n-3"
 	}
 	k.line(fmt.Sprintf("report n-1 STOPPED train-1.e%d.r0%s", m.epoch, more))
 	k.line(fmt.Sprintf("report n-2 STOPPED train-1.e%d.r1", m.epoch))

@@ -35,11 +35,17 @@ func (a *applier) chooseResumePoint(job *pb.Job) (*pb.ResumePoint, *pb.Fault) {
 }
 
 // markResumeStepBroken marks the step that an attempt failed to resume from, so that the next
-// attempt uses an earlier step. A step is not marked if its nodes are merely unreachable.
-func (a *applier) markResumeStepBroken(task *pb.Task, reason string) *pb.Fault {
+// attempt uses an earlier step. A step is not marked if its nodes are merely unreachable. From
+// versionDurableContent, badCopyNodes must include every holder of the rank's checkpoint. Agents of
+// earlier releases name no nodes, and also report a failed resume after a timeout.
+func (a *applier) markResumeStepBroken(task *pb.Task, reason string, badCopyNodes []string) *pb.Fault {
 	attempt := a.txn.Attempt(task.JobId, task.Epoch)
 	step := a.txn.SavedStep(task.JobId, attempt.GetResume())
 	if step == nil || step.FailureReason() != "" || a.stateVersion() >= versionRetryBackoff && !step.IsReachable(a.txn.Node) {
+		return nil
+	}
+	mayBeIntact := func(holder string) bool { return !slices.Contains(badCopyNodes, holder) }
+	if a.stateVersion() >= versionDurableContent && slices.ContainsFunc(step.CheckpointForRank(task.Rank).NodeIds, mayBeIntact) {
 		return nil
 	}
 	if reason == "" {

@@ -50,6 +50,9 @@ const (
 	// versionRevisions added checkpoint revisions and fallback levels, and stopped jobs from resuming
 	// from a first step that may lack shards.
 	versionRevisions = 7
+	// versionDurableContent requires a definite answer from every holder before a step is marked as
+	// broken, keeps the last replicated step, and adopts content after a restore.
+	versionDurableContent = 7
 )
 
 // versionDevices added the BLOCKED device health, unfit nodes, and node reports of network

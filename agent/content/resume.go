@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"llmos/agent/checkpoint"
+	"llmos/agent/exec/starterror"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -25,12 +26,29 @@ const (
 	maxResumeRetryDelay = 2 * time.Second
 )
 
-// ErrResumeFailed indicates that no replica of a task's resume checkpoint is usable.
-var ErrResumeFailed = errors.New("its checkpoint cannot be had")
+// NoIntactCopyError reports that every node that was asked for a task's resume checkpoint gave a
+// definite answer: the node's copy is corrupt or missing.
+type NoIntactCopyError struct {
+	SourceIDs []string // the nodes that were asked, other than this node
+	err       error
+}
+
+func (e *NoIntactCopyError) Error() string { return "its checkpoint cannot be had: " + e.err.Error() }
+func (e *NoIntactCopyError) Unwrap() error { return e.err }
+
+func newNoIntactCopyError(holding *pb.Holding, cause error) error {
+	c := holding.GetCheckpoint()
+	e := &NoIntactCopyError{err: fmt.Errorf("step %d of rank %d: %w", c.GetStep(), c.GetRank(), cause)}
+	for _, source := range holding.GetSources() {
+		e.SourceIDs = append(e.SourceIDs, source.GetNodeId())
+	}
+	return e
+}
 
 // stageResumeCheckpoint stages the task's resume checkpoint and returns the environment variables
 // that describe it. If a replica does not match its digest, the next replica is tried. The error
-// wraps ErrResumeFailed if no replica is usable, and the job then falls back to the previous step.
+// is a NoIntactCopyError if no replica is intact. A timeout or a local error is the node's fault,
+// and the next attempt resumes from the same step.
 func (v *Manager) stageResumeCheckpoint(ctx context.Context, a *pb.Assignment) ([]string, error) {
 	holding := a.GetResume()
 	if holding == nil {
@@ -39,7 +57,7 @@ func (v *Manager) stageResumeCheckpoint(ctx context.Context, a *pb.Assignment) (
 	c := holding.GetCheckpoint()
 	d, err := checkpoint.ParseDigest(c.GetManifestSha256())
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrResumeFailed, err)
+		return nil, newNoIntactCopyError(holding, err)
 	}
 	uid, gid, err := v.site.OwnerIDs(a)
 	if err != nil {
@@ -66,11 +84,12 @@ func (v *Manager) stageResumeCheckpoint(ctx context.Context, a *pb.Assignment) (
 		if err == nil {
 			return resumeEnv(c, path), nil
 		}
-		if ctx.Err() != nil || errors.Is(err, checkpoint.ErrNoSpace) {
+		if _, definite := errors.AsType[*NoIntactCopyError](err); definite || ctx.Err() != nil || errors.Is(err, checkpoint.ErrNoSpace) {
 			return nil, err
 		}
-		if isPermanentFetchError(err) || v.now().After(deadline) {
-			return nil, fmt.Errorf("%w: step %d of rank %d: %w", ErrResumeFailed, c.GetStep(), c.GetRank(), err)
+		if v.now().After(deadline) {
+			return nil, starterror.Wrap(starterror.Node, false, fmt.Errorf("checkpoint step %d of rank %d could not be fetched or read, "+
+				"and the next attempt tries the same step again: %w", c.GetStep(), c.GetRank(), err))
 		}
 		if err := ctxtime.Sleep(ctx, wait); err != nil {
 			return nil, err
@@ -89,10 +108,31 @@ func (v *Manager) stageOrFetch(ctx context.Context, holding *pb.Holding, d check
 		corruptErr = fmt.Errorf("this node's copy: %w", err)
 		v.ReportCorrupt(d, err.Error())
 	}
-	if err := v.fetchHolding(ctx, holding, d, false); err != nil {
+	asksSources := v.memory.FindStoreWith(d) == nil
+	switch err := v.fetchHolding(ctx, holding, d, false); {
+	case err == nil:
+		return stage()
+	case asksSources && provesNoIntactCopy(err):
+		return "", newNoIntactCopyError(holding, errors.Join(corruptErr, err))
+	default:
 		return "", errors.Join(corruptErr, err)
 	}
-	return stage()
+}
+
+// provesNoIntactCopy reports whether a fetch failed because every source sent corrupt data or said
+// that it lacks the content. A timeout, a denied request and an answer from the leader prove nothing.
+func provesNoIntactCopy(err error) bool {
+	for e := err; e != nil; e = errors.Unwrap(e) {
+		if joined, ok := e.(interface{ Unwrap() []error }); ok && errors.Is(e, swarm.ErrAllSourcesRejected) {
+			return !slices.ContainsFunc(joined.Unwrap(), func(e error) bool { return e != swarm.ErrAllSourcesRejected && !isBadCopyAnswer(e) })
+		}
+	}
+	return errors.Is(err, errNoSource)
+}
+
+// isBadCopyAnswer reports whether one source's error means that its copy is corrupt or missing.
+func isBadCopyAnswer(err error) bool {
+	return errors.Is(err, checkpoint.ErrCorrupt) || errors.Is(err, swarm.ErrContentUnavailable) || fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND
 }
 
 // isPermanentFetchError reports whether retrying is pointless because every source is corrupt,

@@ -189,10 +189,12 @@ type Exit struct {
 	StartedMS      int64     `json:"started_ms"` // 0 if the task never started
 	EndedMS        int64     `json:"ended_ms"`
 	LogDropped     int64     `json:"log_dropped_bytes"`
-	LeftoverTree   bool      `json:"leftover_tree"`           // processes outlived the first process and were killed
-	Blameless      bool      `json:"blameless,omitempty"`     // the node, container runtime or network caused the failure
-	ResumeFailed   bool      `json:"resume_failed,omitempty"` // not started, because the checkpoint to resume from was unavailable
-	UnsavedResults string    `json:"unkept,omitempty"`        // which results could not be stored, why, and where they remain
+	LeftoverTree   bool      `json:"leftover_tree"`            // processes outlived the first process and were killed
+	Blameless      bool      `json:"blameless,omitempty"`      // the node, container runtime or network caused the failure
+	ResumeFailed   bool      `json:"resume_failed,omitempty"`  // not started, because the checkpoint to resume from was unavailable
+	NoIntactCopy   bool      `json:"no_intact_copy,omitempty"` // with ResumeFailed: the failure is definite; earlier releases also failed after a timeout
+	BadCopyNodes   string    `json:"bad_copy_nodes,omitempty"` // with NoIntactCopy: space-separated IDs of the other nodes that have no intact copy
+	UnsavedResults string    `json:"unkept,omitempty"`         // which results could not be stored, why, and where they remain
 }
 
 // Progress is the latest progress that a task has reported.

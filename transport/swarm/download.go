@@ -197,7 +197,7 @@ func (in *downloadConn) readFrame() (h frameHeader, frame []byte, err error) {
 			return h, nil, err
 		}
 		if h.kind == kindUnavailable {
-			return h, nil, errContentUnavailable
+			return h, nil, ErrContentUnavailable
 		}
 		if h.length == 0 && h.kind != kindKeepalive {
 			return h, nil, fmt.Errorf("%w: a source sends none of kind %d", errInvalidFrame, h.kind)

@@ -354,5 +354,5 @@ func isPermanentError(err error) bool {
 	case pb.ErrorKind_ERROR_KIND_DENIED, pb.ErrorKind_ERROR_KIND_INVALID:
 		return true
 	}
-	return errors.Is(err, errContentUnavailable)
+	return errors.Is(err, ErrContentUnavailable)
 }

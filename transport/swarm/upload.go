@@ -204,7 +204,7 @@ func (o *uploadConn) nextAvailableChunk(ctx context.Context) (int, error) {
 		case <-arrived:
 		case <-time.After(unavailableTimeout):
 			if waiting && !o.swarm.isFetching(o.grant.content) {
-				return 0, errContentUnavailable
+				return 0, ErrContentUnavailable
 			}
 		case <-ctx.Done():
 			return 0, ctx.Err()
@@ -212,21 +212,21 @@ func (o *uploadConn) nextAvailableChunk(ctx context.Context) (int, error) {
 	}
 }
 
-// errContentUnavailable means that a source lacks a requested chunk and is not fetching the
+// ErrContentUnavailable means that a source lacks a requested chunk and is not fetching the
 // content.
-var errContentUnavailable = errors.New("the source will not have all of it")
+var ErrContentUnavailable = errors.New("the source will not have all of it")
 
 func (o *uploadConn) frameKeyFor(i int) frameKey {
 	return frameKey{content: o.grant.content, key: o.grant.key, index: i}
 }
 
 // encodeLoop builds a frame for each requested chunk and sends the frame to ready. A nil frame
-// signals errContentUnavailable.
+// signals ErrContentUnavailable.
 func (o *uploadConn) encodeLoop(ctx context.Context, ready chan<- *frame) error {
 	enc := &frameEncoder{upload: o}
 	for {
 		i, err := o.nextAvailableChunk(ctx)
-		if errors.Is(err, errContentUnavailable) {
+		if errors.Is(err, ErrContentUnavailable) {
 			select {
 			case ready <- nil:
 			case <-ctx.Done():
@@ -283,7 +283,7 @@ func (o *uploadConn) sendLoop(ctx context.Context, ready <-chan *frame) error {
 		select {
 		case f := <-ready:
 			if quiet = false; f == nil {
-				return errors.Join(errContentUnavailable, o.sendControlFrame(kindUnavailable))
+				return errors.Join(ErrContentUnavailable, o.sendControlFrame(kindUnavailable))
 			}
 			if err := o.writeFrameBatch(ctx, f, ready); err != nil {
 				return err
@@ -349,7 +349,7 @@ gather:
 		select {
 		case more := <-ready:
 			if more == nil {
-				return errContentUnavailable
+				return ErrContentUnavailable
 			}
 			frames, out, bytes = append(frames, more), append(out, more.bytes), bytes+len(more.bytes)
 		default:

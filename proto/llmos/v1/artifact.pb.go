@@ -311,7 +311,9 @@ type ArtifactVersion struct {
 	Rank int32 `protobuf:"varint,15,opt,name=rank,proto3" json:"rank,omitempty"`
 	// ID of the array job, if an index of an array job produced the version. Such a version is
 	// retained in addition to the newest versions.
-	Array         string `protobuf:"bytes,130,opt,name=array,proto3" json:"array,omitempty"`
+	Array string `protobuf:"bytes,130,opt,name=array,proto3" json:"array,omitempty"`
+	// True if the version was missing from a restored state and was recovered from a node.
+	Adopted       bool `protobuf:"varint,910,opt,name=adopted,proto3" json:"adopted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -456,6 +458,13 @@ func (x *ArtifactVersion) GetArray() string {
 		return x.Array
 	}
 	return ""
+}
+
+func (x *ArtifactVersion) GetAdopted() bool {
+	if x != nil {
+		return x.Adopted
+	}
+	return false
 }
 
 // ArtifactPin protects an artifact version from removal.
@@ -841,8 +850,13 @@ type HoldArtifact struct {
 	ManifestSha256 []byte                 `protobuf:"bytes,4,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"`
 	Lost           bool                   `protobuf:"varint,5,opt,name=lost,proto3" json:"lost,omitempty"`    // True if the node no longer stores the version.
 	Reason         string                 `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"` // Why the copy was lost.
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The name, size, file count and creation time of the content. Used only if the state lacks the
+	// version.
+	Content *ArtifactVersion `protobuf:"bytes,910,opt,name=content,proto3" json:"content,omitempty"`
+	// Unset if the node stored the version without a provenance.
+	Provenance    *ArtifactProvenance `protobuf:"bytes,911,opt,name=provenance,proto3" json:"provenance,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HoldArtifact) Reset() {
@@ -915,6 +929,20 @@ func (x *HoldArtifact) GetReason() string {
 		return x.Reason
 	}
 	return ""
+}
+
+func (x *HoldArtifact) GetContent() *ArtifactVersion {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+func (x *HoldArtifact) GetProvenance() *ArtifactProvenance {
+	if x != nil {
+		return x.Provenance
+	}
+	return nil
 }
 
 // ChangeArtifact updates an artifact's metadata. Unset fields leave the metadata unchanged.
@@ -2757,6 +2785,92 @@ func (x *FetchProgress) GetManifestSha256() []byte {
 	return nil
 }
 
+// ArtifactProvenance is stored with each copy of an artifact version. A restored cluster uses the
+// provenance to adopt a version that was created after the backup.
+type ArtifactProvenance struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Generation    uint64                 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"` // Cluster generation in which the servers last listed the version.
+	Owner         string                 `protobuf:"bytes,2,opt,name=owner,proto3" json:"owner,omitempty"`            // See Artifact.owner.
+	Queue         string                 `protobuf:"bytes,3,opt,name=queue,proto3" json:"queue,omitempty"`            // See Artifact.queue.
+	User          string                 `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`              // See ArtifactVersion.user.
+	Source        string                 `protobuf:"bytes,5,opt,name=source,proto3" json:"source,omitempty"`          // See ArtifactVersion.source.
+	Copies        int32                  `protobuf:"varint,6,opt,name=copies,proto3" json:"copies,omitempty"`         // See ArtifactVersion.copies.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ArtifactProvenance) Reset() {
+	*x = ArtifactProvenance{}
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ArtifactProvenance) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ArtifactProvenance) ProtoMessage() {}
+
+func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ArtifactProvenance.ProtoReflect.Descriptor instead.
+func (*ArtifactProvenance) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
+}
+
+func (x *ArtifactProvenance) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *ArtifactProvenance) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *ArtifactProvenance) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
+func (x *ArtifactProvenance) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *ArtifactProvenance) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
+}
+
+func (x *ArtifactProvenance) GetCopies() int32 {
+	if x != nil {
+		return x.Copies
+	}
+	return 0
+}
+
 var File_llmos_v1_artifact_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_artifact_proto_rawDesc = "" +
@@ -2774,7 +2888,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04made\x18\b \x01(\x04R\x04made\";\n" +
 	"\vArtifactTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\xcd\x03\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\xee\x03\n" +
 	"\x0fArtifactVersion\x12\x1a\n" +
 	"\bartifact\x18\x01 \x01(\tR\bartifact\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12'\n" +
@@ -2794,7 +2908,8 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x06job_id\x18\r \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05epoch\x18\x0e \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04rank\x18\x0f \x01(\x05R\x04rank\x12\x1b\n" +
-	"\x05array\x18\x82\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x05array\"R\n" +
+	"\x05array\x18\x82\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x05array\x12\x1f\n" +
+	"\aadopted\x18\x8e\a \x01(\bB\x04\xc0\xf3\x18\aR\aadopted\"R\n" +
 	"\vArtifactPin\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x17\n" +
 	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs\x12\x16\n" +
@@ -2823,14 +2938,18 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x03tag\x18\x03 \x01(\tR\x03tag\x12\x12\n" +
 	"\x04user\x18\x04 \x01(\tR\x04user\x12\x19\n" +
 	"\bas_queue\x18\x05 \x01(\tR\aasQueue\x12\x14\n" +
-	"\x05queue\x18\x06 \x01(\tR\x05queue\"\xb2\x01\n" +
+	"\x05queue\x18\x06 \x01(\tR\x05queue\"\xb3\x02\n" +
 	"\fHoldArtifact\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1a\n" +
 	"\bartifact\x18\x02 \x01(\tR\bartifact\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\x04R\aversion\x12'\n" +
 	"\x0fmanifest_sha256\x18\x04 \x01(\fR\x0emanifestSha256\x12\x12\n" +
 	"\x04lost\x18\x05 \x01(\bR\x04lost\x12\x16\n" +
-	"\x06reason\x18\x06 \x01(\tR\x06reason\"\xa9\x02\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\x12:\n" +
+	"\acontent\x18\x8e\a \x01(\v2\x19.llmos.v1.ArtifactVersionB\x04\xc0\xf3\x18\aR\acontent\x12C\n" +
+	"\n" +
+	"provenance\x18\x8f\a \x01(\v2\x1c.llmos.v1.ArtifactProvenanceB\x04\xc0\xf3\x18\aR\n" +
+	"provenance\"\xa9\x02\n" +
 	"\x0eChangeArtifact\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x19\n" +
@@ -2951,7 +3070,16 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\vbytes_total\x18\x02 \x01(\x03R\n" +
 	"bytesTotal\x12+\n" +
 	"\x05whole\x18\x03 \x01(\v2\x15.llmos.v1.ContentStatR\x05whole\x12'\n" +
-	"\x0fmanifest_sha256\x18\x04 \x01(\fR\x0emanifestSha256*B\n" +
+	"\x0fmanifest_sha256\x18\x04 \x01(\fR\x0emanifestSha256\"\xa4\x01\n" +
+	"\x12ArtifactProvenance\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x01 \x01(\x04R\n" +
+	"generation\x12\x14\n" +
+	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
+	"\x05queue\x18\x03 \x01(\tR\x05queue\x12\x12\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\x12\x16\n" +
+	"\x06source\x18\x05 \x01(\tR\x06source\x12\x16\n" +
+	"\x06copies\x18\x06 \x01(\x05R\x06copies*B\n" +
 	"\n" +
 	"InputShard\x12\x1b\n" +
 	"\x17INPUT_SHARD_UNSPECIFIED\x10\x00\x12\x17\n" +
@@ -2974,7 +3102,7 @@ func file_llmos_v1_artifact_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_artifact_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
+var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
 var file_llmos_v1_artifact_proto_goTypes = []any{
 	(InputShard)(0),                 // 0: llmos.v1.InputShard
 	(OutputRanks)(0),                // 1: llmos.v1.OutputRanks
@@ -3014,6 +3142,7 @@ var file_llmos_v1_artifact_proto_goTypes = []any{
 	(*ContentFiles)(nil),            // 35: llmos.v1.ContentFiles
 	(*FetchContentRequest)(nil),     // 36: llmos.v1.FetchContentRequest
 	(*FetchProgress)(nil),           // 37: llmos.v1.FetchProgress
+	(*ArtifactProvenance)(nil),      // 38: llmos.v1.ArtifactProvenance
 }
 var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	3,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
@@ -3022,30 +3151,32 @@ var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	0,  // 3: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
 	1,  // 4: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
 	4,  // 5: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
-	6,  // 6: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	5,  // 7: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
-	12, // 8: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
-	6,  // 9: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	16, // 10: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
-	2,  // 11: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
-	4,  // 12: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
-	11, // 13: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
-	6,  // 14: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	26, // 15: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
-	30, // 16: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
-	28, // 17: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
-	31, // 18: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
-	29, // 19: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
-	6,  // 20: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	28, // 21: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
-	30, // 22: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
-	35, // 23: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
-	31, // 24: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	25, // [25:25] is the sub-list for method output_type
-	25, // [25:25] is the sub-list for method input_type
-	25, // [25:25] is the sub-list for extension type_name
-	25, // [25:25] is the sub-list for extension extendee
-	0,  // [0:25] is the sub-list for field type_name
+	4,  // 6: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
+	38, // 7: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
+	6,  // 8: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	5,  // 9: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
+	12, // 10: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
+	6,  // 11: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	16, // 12: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
+	2,  // 13: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
+	4,  // 14: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
+	11, // 15: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
+	6,  // 16: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	26, // 17: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
+	30, // 18: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
+	28, // 19: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
+	31, // 20: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
+	29, // 21: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
+	6,  // 22: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	28, // 23: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
+	30, // 24: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
+	35, // 25: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
+	31, // 26: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
+	27, // [27:27] is the sub-list for method output_type
+	27, // [27:27] is the sub-list for method input_type
+	27, // [27:27] is the sub-list for extension type_name
+	27, // [27:27] is the sub-list for extension extendee
+	0,  // [0:27] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
@@ -3075,7 +3206,7 @@ func file_llmos_v1_artifact_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_artifact_proto_rawDesc), len(file_llmos_v1_artifact_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   36,
+			NumMessages:   37,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

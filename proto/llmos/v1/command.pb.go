@@ -1743,8 +1743,8 @@ type TaskReport struct {
 	Reason    string    `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	StartedMs int64     `protobuf:"varint,7,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
 	EndedMs   int64     `protobuf:"varint,8,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`
-	// The task never ran, because the checkpoint to resume from could not be fetched. No later
-	// attempt resumes from that step.
+	// The task never ran, because the checkpoint to resume from could not be fetched. See
+	// bad_copy_node_ids.
 	ResumeFailed bool `protobuf:"varint,9,opt,name=resume_failed,json=resumeFailed,proto3" json:"resume_failed,omitempty"`
 	// With state ASSIGNED: the task is prepared and waits until all tasks of the attempt are
 	// prepared. Never written to the Raft log.
@@ -1763,9 +1763,12 @@ type TaskReport struct {
 	Image *FoundImage `protobuf:"bytes,250,opt,name=image,proto3" json:"image,omitempty"`
 	// With state RUNNING, for rank 0: the task's program can leave a failed attempt and wait for the
 	// next attempt without exiting. Warm spares are created only after this report.
-	Listens       bool `protobuf:"varint,831,opt,name=listens,proto3" json:"listens,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Listens bool `protobuf:"varint,831,opt,name=listens,proto3" json:"listens,omitempty"`
+	// With resume_failed: the nodes that gave a definite answer that they have no intact copy. From
+	// state version 7, a step is marked as broken only if this list includes every holder.
+	BadCopyNodeIds []string `protobuf:"bytes,910,rep,name=bad_copy_node_ids,json=badCopyNodeIds,proto3" json:"bad_copy_node_ids,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *TaskReport) Reset() {
@@ -1901,6 +1904,13 @@ func (x *TaskReport) GetListens() bool {
 		return x.Listens
 	}
 	return false
+}
+
+func (x *TaskReport) GetBadCopyNodeIds() []string {
+	if x != nil {
+		return x.BadCopyNodeIds
+	}
+	return nil
 }
 
 // LoseTasks marks tasks on an unreachable node as lost. The allocations of the tasks remain until
@@ -3737,7 +3747,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05ports\x18\x03 \x03(\x05R\x05ports\"V\n" +
 	"\vReportTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
-	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xd9\x03\n" +
+	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\x8b\x04\n" +
 	"\n" +
 	"TaskReport\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x14\n" +
@@ -3756,7 +3766,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x06unkept\x18\x82\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x06unkept\x12\x18\n" +
 	"\aanswers\x18< \x01(\bR\aanswers\x121\n" +
 	"\x05image\x18\xfa\x01 \x01(\v2\x14.llmos.v1.FoundImageB\x04\xc0\xf3\x18\x06R\x05image\x12\x1f\n" +
-	"\alistens\x18\xbf\x06 \x01(\bB\x04\xc0\xf3\x18\x06R\alistens\"W\n" +
+	"\alistens\x18\xbf\x06 \x01(\bB\x04\xc0\xf3\x18\x06R\alistens\x120\n" +
+	"\x11bad_copy_node_ids\x18\x8e\a \x03(\tB\x04\xc0\xf3\x18\aR\x0ebadCopyNodeIds\"W\n" +
 	"\tLoseTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x19\n" +
 	"\btask_ids\x18\x02 \x03(\tR\ataskIds\x12\x16\n" +

@@ -277,9 +277,15 @@ type ResumeResponse struct {
 	// Orphaned tasks, sorted by node.
 	Strays []*NodeStray `protobuf:"bytes,293,rep,name=strays,proto3" json:"strays,omitempty"`
 	// Names of the nodes that have not reconnected yet.
-	Silent        []string `protobuf:"bytes,294,rep,name=silent,proto3" json:"silent,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Silent []string `protobuf:"bytes,294,rep,name=silent,proto3" json:"silent,omitempty"`
+	// Artifact versions that were recovered from nodes after a restore, as NAME@VERSION.
+	AdoptedArtifacts []string `protobuf:"bytes,910,rep,name=adopted_artifacts,json=adoptedArtifacts,proto3" json:"adopted_artifacts,omitempty"`
+	// Content that the connected nodes have quarantined, sorted by node.
+	Quarantined []*QuarantinedContent `protobuf:"bytes,911,rep,name=quarantined,proto3" json:"quarantined,omitempty"`
+	// Names of the connected nodes whose quarantine could not be listed.
+	QuarantineUnlisted []string `protobuf:"bytes,912,rep,name=quarantine_unlisted,json=quarantineUnlisted,proto3" json:"quarantine_unlisted,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *ResumeResponse) Reset() {
@@ -347,13 +353,36 @@ func (x *ResumeResponse) GetSilent() []string {
 	return nil
 }
 
+func (x *ResumeResponse) GetAdoptedArtifacts() []string {
+	if x != nil {
+		return x.AdoptedArtifacts
+	}
+	return nil
+}
+
+func (x *ResumeResponse) GetQuarantined() []*QuarantinedContent {
+	if x != nil {
+		return x.Quarantined
+	}
+	return nil
+}
+
+func (x *ResumeResponse) GetQuarantineUnlisted() []string {
+	if x != nil {
+		return x.QuarantineUnlisted
+	}
+	return nil
+}
+
 // ResumedJob is a job that was running when the state was saved.
 type ResumedJob struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	JobId         string                 `protobuf:"bytes,290,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
-	Tasks         int32                  `protobuf:"varint,291,opt,name=tasks,proto3" json:"tasks,omitempty"`     // Number of tasks that were running when the state was saved.
-	Running       int32                  `protobuf:"varint,292,opt,name=running,proto3" json:"running,omitempty"` // Number of tasks that are running now.
-	Unknown       int32                  `protobuf:"varint,293,opt,name=unknown,proto3" json:"unknown,omitempty"` // Number of tasks on nodes that have not reconnected yet.
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	JobId   string                 `protobuf:"bytes,290,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	Tasks   int32                  `protobuf:"varint,291,opt,name=tasks,proto3" json:"tasks,omitempty"`     // Number of tasks that were running when the state was saved.
+	Running int32                  `protobuf:"varint,292,opt,name=running,proto3" json:"running,omitempty"` // Number of tasks that are running now.
+	Unknown int32                  `protobuf:"varint,293,opt,name=unknown,proto3" json:"unknown,omitempty"` // Number of tasks on nodes that have not reconnected yet.
+	// Newest usable checkpoint step, including steps saved after the backup. Unset if there is none.
+	SavedStep     *int64 `protobuf:"varint,910,opt,name=saved_step,json=savedStep,proto3,oneof" json:"saved_step,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -412,6 +441,13 @@ func (x *ResumedJob) GetRunning() int32 {
 func (x *ResumedJob) GetUnknown() int32 {
 	if x != nil {
 		return x.Unknown
+	}
+	return 0
+}
+
+func (x *ResumedJob) GetSavedStep() int64 {
+	if x != nil && x.SavedStep != nil {
+		return *x.SavedStep
 	}
 	return 0
 }
@@ -477,11 +513,161 @@ func (x *NodeStray) GetDevices() []string {
 	return nil
 }
 
+type ListQuarantineRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListQuarantineRequest) Reset() {
+	*x = ListQuarantineRequest{}
+	mi := &file_llmos_v1_recovery_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListQuarantineRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListQuarantineRequest) ProtoMessage() {}
+
+func (x *ListQuarantineRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_recovery_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListQuarantineRequest.ProtoReflect.Descriptor instead.
+func (*ListQuarantineRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_recovery_proto_rawDescGZIP(), []int{8}
+}
+
+type ListQuarantineResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Contents      []*QuarantinedContent  `protobuf:"bytes,1,rep,name=contents,proto3" json:"contents,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListQuarantineResponse) Reset() {
+	*x = ListQuarantineResponse{}
+	mi := &file_llmos_v1_recovery_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListQuarantineResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListQuarantineResponse) ProtoMessage() {}
+
+func (x *ListQuarantineResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_recovery_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListQuarantineResponse.ProtoReflect.Descriptor instead.
+func (*ListQuarantineResponse) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_recovery_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ListQuarantineResponse) GetContents() []*QuarantinedContent {
+	if x != nil {
+		return x.Contents
+	}
+	return nil
+}
+
+// QuarantinedContent is a checkpoint or an artifact version that a node keeps although the servers
+// have no record of the content.
+type QuarantinedContent struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Content       *Checkpoint            `protobuf:"bytes,1,opt,name=content,proto3" json:"content,omitempty"`
+	ExpiresMs     int64                  `protobuf:"varint,2,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // When the node deletes the content.
+	NodeId        string                 `protobuf:"bytes,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Node          string                 `protobuf:"bytes,4,opt,name=node,proto3" json:"node,omitempty"` // Node name.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QuarantinedContent) Reset() {
+	*x = QuarantinedContent{}
+	mi := &file_llmos_v1_recovery_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QuarantinedContent) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QuarantinedContent) ProtoMessage() {}
+
+func (x *QuarantinedContent) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_recovery_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QuarantinedContent.ProtoReflect.Descriptor instead.
+func (*QuarantinedContent) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_recovery_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *QuarantinedContent) GetContent() *Checkpoint {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
+func (x *QuarantinedContent) GetExpiresMs() int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
+}
+
+func (x *QuarantinedContent) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *QuarantinedContent) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
 var File_llmos_v1_recovery_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_recovery_proto_rawDesc = "" +
 	"\n" +
-	"\x17llmos/v1/recovery.proto\x12\bllmos.v1\"&\n" +
+	"\x17llmos/v1/recovery.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\"&\n" +
 	"\rBackupRequest\x12\x15\n" +
 	"\x05stale\x18\xa2\x02 \x01(\bR\x05stale\"\"\n" +
 	"\vBackupChunk\x12\x13\n" +
@@ -494,7 +680,7 @@ const file_llmos_v1_recovery_proto_rawDesc = "" +
 	"\rResumeRequest\x12\x13\n" +
 	"\x04look\x18\xa2\x02 \x01(\bR\x04look\x12 \n" +
 	"\vstop_strays\x18\xa3\x02 \x01(\bR\n" +
-	"stopStrays\"\xbc\x01\n" +
+	"stopStrays\"\xdd\x02\n" +
 	"\x0eResumeResponse\x12\x1f\n" +
 	"\n" +
 	"generation\x18\xa2\x02 \x01(\x04R\n" +
@@ -502,17 +688,32 @@ const file_llmos_v1_recovery_proto_rawDesc = "" +
 	"\x06paused\x18\xa3\x02 \x01(\bR\x06paused\x12)\n" +
 	"\x04jobs\x18\xa4\x02 \x03(\v2\x14.llmos.v1.ResumedJobR\x04jobs\x12,\n" +
 	"\x06strays\x18\xa5\x02 \x03(\v2\x13.llmos.v1.NodeStrayR\x06strays\x12\x17\n" +
-	"\x06silent\x18\xa6\x02 \x03(\tR\x06silent\"q\n" +
+	"\x06silent\x18\xa6\x02 \x03(\tR\x06silent\x12,\n" +
+	"\x11adopted_artifacts\x18\x8e\a \x03(\tR\x10adoptedArtifacts\x12?\n" +
+	"\vquarantined\x18\x8f\a \x03(\v2\x1c.llmos.v1.QuarantinedContentR\vquarantined\x120\n" +
+	"\x13quarantine_unlisted\x18\x90\a \x03(\tR\x12quarantineUnlisted\"\xa5\x01\n" +
 	"\n" +
 	"ResumedJob\x12\x16\n" +
 	"\x06job_id\x18\xa2\x02 \x01(\tR\x05jobId\x12\x15\n" +
 	"\x05tasks\x18\xa3\x02 \x01(\x05R\x05tasks\x12\x19\n" +
 	"\arunning\x18\xa4\x02 \x01(\x05R\arunning\x12\x19\n" +
-	"\aunknown\x18\xa5\x02 \x01(\x05R\aunknown\"U\n" +
+	"\aunknown\x18\xa5\x02 \x01(\x05R\aunknown\x12#\n" +
+	"\n" +
+	"saved_step\x18\x8e\a \x01(\x03H\x00R\tsavedStep\x88\x01\x01B\r\n" +
+	"\v_saved_step\"U\n" +
 	"\tNodeStray\x12\x13\n" +
 	"\x04node\x18\xa2\x02 \x01(\tR\x04node\x12\x18\n" +
 	"\atask_id\x18\xa3\x02 \x01(\tR\x06taskId\x12\x19\n" +
-	"\adevices\x18\xa4\x02 \x03(\tR\adevices2\xd4\x01\n" +
+	"\adevices\x18\xa4\x02 \x03(\tR\adevices\"\x17\n" +
+	"\x15ListQuarantineRequest\"R\n" +
+	"\x16ListQuarantineResponse\x128\n" +
+	"\bcontents\x18\x01 \x03(\v2\x1c.llmos.v1.QuarantinedContentR\bcontents\"\x90\x01\n" +
+	"\x12QuarantinedContent\x12.\n" +
+	"\acontent\x18\x01 \x01(\v2\x14.llmos.v1.CheckpointR\acontent\x12\x1d\n" +
+	"\n" +
+	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\x12\x17\n" +
+	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x12\x12\n" +
+	"\x04node\x18\x04 \x01(\tR\x04node2\xd4\x01\n" +
 	"\x0fRecoveryService\x12:\n" +
 	"\x06Backup\x12\x17.llmos.v1.BackupRequest\x1a\x15.llmos.v1.BackupChunk0\x01\x12H\n" +
 	"\x0eGetRecoveryKey\x12\x1f.llmos.v1.GetRecoveryKeyRequest\x1a\x15.llmos.v1.RecoveryKey\x12;\n" +
@@ -530,31 +731,38 @@ func file_llmos_v1_recovery_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_recovery_proto_rawDescData
 }
 
-var file_llmos_v1_recovery_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
+var file_llmos_v1_recovery_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
 var file_llmos_v1_recovery_proto_goTypes = []any{
-	(*BackupRequest)(nil),         // 0: llmos.v1.BackupRequest
-	(*BackupChunk)(nil),           // 1: llmos.v1.BackupChunk
-	(*GetRecoveryKeyRequest)(nil), // 2: llmos.v1.GetRecoveryKeyRequest
-	(*RecoveryKey)(nil),           // 3: llmos.v1.RecoveryKey
-	(*ResumeRequest)(nil),         // 4: llmos.v1.ResumeRequest
-	(*ResumeResponse)(nil),        // 5: llmos.v1.ResumeResponse
-	(*ResumedJob)(nil),            // 6: llmos.v1.ResumedJob
-	(*NodeStray)(nil),             // 7: llmos.v1.NodeStray
+	(*BackupRequest)(nil),          // 0: llmos.v1.BackupRequest
+	(*BackupChunk)(nil),            // 1: llmos.v1.BackupChunk
+	(*GetRecoveryKeyRequest)(nil),  // 2: llmos.v1.GetRecoveryKeyRequest
+	(*RecoveryKey)(nil),            // 3: llmos.v1.RecoveryKey
+	(*ResumeRequest)(nil),          // 4: llmos.v1.ResumeRequest
+	(*ResumeResponse)(nil),         // 5: llmos.v1.ResumeResponse
+	(*ResumedJob)(nil),             // 6: llmos.v1.ResumedJob
+	(*NodeStray)(nil),              // 7: llmos.v1.NodeStray
+	(*ListQuarantineRequest)(nil),  // 8: llmos.v1.ListQuarantineRequest
+	(*ListQuarantineResponse)(nil), // 9: llmos.v1.ListQuarantineResponse
+	(*QuarantinedContent)(nil),     // 10: llmos.v1.QuarantinedContent
+	(*Checkpoint)(nil),             // 11: llmos.v1.Checkpoint
 }
 var file_llmos_v1_recovery_proto_depIdxs = []int32{
-	6, // 0: llmos.v1.ResumeResponse.jobs:type_name -> llmos.v1.ResumedJob
-	7, // 1: llmos.v1.ResumeResponse.strays:type_name -> llmos.v1.NodeStray
-	0, // 2: llmos.v1.RecoveryService.Backup:input_type -> llmos.v1.BackupRequest
-	2, // 3: llmos.v1.RecoveryService.GetRecoveryKey:input_type -> llmos.v1.GetRecoveryKeyRequest
-	4, // 4: llmos.v1.RecoveryService.Resume:input_type -> llmos.v1.ResumeRequest
-	1, // 5: llmos.v1.RecoveryService.Backup:output_type -> llmos.v1.BackupChunk
-	3, // 6: llmos.v1.RecoveryService.GetRecoveryKey:output_type -> llmos.v1.RecoveryKey
-	5, // 7: llmos.v1.RecoveryService.Resume:output_type -> llmos.v1.ResumeResponse
-	5, // [5:8] is the sub-list for method output_type
-	2, // [2:5] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	6,  // 0: llmos.v1.ResumeResponse.jobs:type_name -> llmos.v1.ResumedJob
+	7,  // 1: llmos.v1.ResumeResponse.strays:type_name -> llmos.v1.NodeStray
+	10, // 2: llmos.v1.ResumeResponse.quarantined:type_name -> llmos.v1.QuarantinedContent
+	10, // 3: llmos.v1.ListQuarantineResponse.contents:type_name -> llmos.v1.QuarantinedContent
+	11, // 4: llmos.v1.QuarantinedContent.content:type_name -> llmos.v1.Checkpoint
+	0,  // 5: llmos.v1.RecoveryService.Backup:input_type -> llmos.v1.BackupRequest
+	2,  // 6: llmos.v1.RecoveryService.GetRecoveryKey:input_type -> llmos.v1.GetRecoveryKeyRequest
+	4,  // 7: llmos.v1.RecoveryService.Resume:input_type -> llmos.v1.ResumeRequest
+	1,  // 8: llmos.v1.RecoveryService.Backup:output_type -> llmos.v1.BackupChunk
+	3,  // 9: llmos.v1.RecoveryService.GetRecoveryKey:output_type -> llmos.v1.RecoveryKey
+	5,  // 10: llmos.v1.RecoveryService.Resume:output_type -> llmos.v1.ResumeResponse
+	8,  // [8:11] is the sub-list for method output_type
+	5,  // [5:8] is the sub-list for method input_type
+	5,  // [5:5] is the sub-list for extension type_name
+	5,  // [5:5] is the sub-list for extension extendee
+	0,  // [0:5] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_recovery_proto_init() }
@@ -562,13 +770,15 @@ func file_llmos_v1_recovery_proto_init() {
 	if File_llmos_v1_recovery_proto != nil {
 		return
 	}
+	file_llmos_v1_types_proto_init()
+	file_llmos_v1_recovery_proto_msgTypes[6].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_recovery_proto_rawDesc), len(file_llmos_v1_recovery_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   8,
+			NumMessages:   11,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

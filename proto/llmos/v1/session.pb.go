@@ -1852,8 +1852,11 @@ func (x *Peer) GetPort() int32 {
 
 // Acknowledge confirms that the Reports message with this sequence number is committed.
 type Acknowledge struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Seq           uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Seq   uint64                 `protobuf:"varint,1,opt,name=seq,proto3" json:"seq,omitempty"`
+	// Reported content that the servers did not record and have no reason to discard. The agent moves
+	// this content to its quarantine.
+	Unknown       []*Checkpoint `protobuf:"bytes,910,rep,name=unknown,proto3" json:"unknown,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1893,6 +1896,13 @@ func (x *Acknowledge) GetSeq() uint64 {
 		return x.Seq
 	}
 	return 0
+}
+
+func (x *Acknowledge) GetUnknown() []*Checkpoint {
+	if x != nil {
+		return x.Unknown
+	}
+	return nil
 }
 
 // SummonRequest contains the leader's address and cluster generation.
@@ -3135,7 +3145,7 @@ var File_llmos_v1_session_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x17llmos/v1/transfer.proto\x1a\x14llmos/v1/watch.proto\"&\n" +
+	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x17llmos/v1/transfer.proto\x1a\x14llmos/v1/watch.proto\"&\n" +
 	"\x0fCallBackRequest\x12\x13\n" +
 	"\x04addr\x18\x8e\x02 \x01(\tR\x04addr\"1\n" +
 	"\x10CallBackResponse\x12\x1d\n" +
@@ -3284,9 +3294,10 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x05R\x05index\x12\x12\n" +
 	"\x04host\x18\x03 \x01(\tR\x04host\x12\x12\n" +
-	"\x04port\x18\x04 \x01(\x05R\x04port\"\x1f\n" +
+	"\x04port\x18\x04 \x01(\x05R\x04port\"P\n" +
 	"\vAcknowledge\x12\x10\n" +
-	"\x03seq\x18\x01 \x01(\x04R\x03seq\"m\n" +
+	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12/\n" +
+	"\aunknown\x18\x8e\a \x03(\v2\x14.llmos.v1.CheckpointR\aunknown\"m\n" +
 	"\rSummonRequest\x12\x13\n" +
 	"\x04addr\x18\xa2\x02 \x01(\tR\x04addr\x12\x1f\n" +
 	"\n" +
@@ -3389,7 +3400,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tTIER_BOTH\x10\x022\x93\x01\n" +
 	"\x0eSessionService\x12>\n" +
 	"\aConnect\x12\x16.llmos.v1.AgentMessage\x1a\x17.llmos.v1.ServerMessage(\x010\x01\x12A\n" +
-	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse2\xb5\a\n" +
+	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse2\x8a\b\n" +
 	"\fAgentService\x12;\n" +
 	"\bReadLogs\x12\x19.llmos.v1.ReadLogsRequest\x1a\x12.llmos.v1.LogChunk0\x01\x125\n" +
 	"\x04Exec\x12\x13.llmos.v1.ExecInput\x1a\x14.llmos.v1.ExecOutput(\x010\x01\x12>\n" +
@@ -3398,7 +3409,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"SignalTask\x12\x1b.llmos.v1.SignalTaskRequest\x1a\x1c.llmos.v1.SignalTaskResponse\x12J\n" +
 	"\vSendContent\x12\x1a.llmos.v1.SendContentInput\x1a\x1b.llmos.v1.SendContentOutput(\x010\x01\x12D\n" +
 	"\vReadContent\x12\x1c.llmos.v1.ReadContentRequest\x1a\x15.llmos.v1.ContentPart0\x01\x12B\n" +
-	"\vStatContent\x12\x1c.llmos.v1.StatContentRequest\x1a\x15.llmos.v1.ContentStat\x12H\n" +
+	"\vStatContent\x12\x1c.llmos.v1.StatContentRequest\x1a\x15.llmos.v1.ContentStat\x12S\n" +
+	"\x0eListQuarantine\x12\x1f.llmos.v1.ListQuarantineRequest\x1a .llmos.v1.ListQuarantineResponse\x12H\n" +
 	"\fFetchContent\x12\x1d.llmos.v1.FetchContentRequest\x1a\x17.llmos.v1.FetchProgress0\x01\x126\n" +
 	"\x05Probe\x12\x16.llmos.v1.ProbeRequest\x1a\x13.llmos.v1.ProbeData0\x01\x12D\n" +
 	"\tDivideGPU\x12\x1a.llmos.v1.DivideGPURequest\x1a\x1b.llmos.v1.DivideGPUResponse\x12G\n" +
@@ -3427,88 +3439,90 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_llmos_v1_session_proto_goTypes = []any{
-	(Tier)(0),                   // 0: llmos.v1.Tier
-	(*CallBackRequest)(nil),     // 1: llmos.v1.CallBackRequest
-	(*CallBackResponse)(nil),    // 2: llmos.v1.CallBackResponse
-	(*AgentMessage)(nil),        // 3: llmos.v1.AgentMessage
-	(*Hello)(nil),               // 4: llmos.v1.Hello
-	(*Reports)(nil),             // 5: llmos.v1.Reports
-	(*CheckpointReport)(nil),    // 6: llmos.v1.CheckpointReport
-	(*Heartbeat)(nil),           // 7: llmos.v1.Heartbeat
-	(*Telemetry)(nil),           // 8: llmos.v1.Telemetry
-	(*ServerMessage)(nil),       // 9: llmos.v1.ServerMessage
-	(*ShutNodes)(nil),           // 10: llmos.v1.ShutNodes
-	(*Welcome)(nil),             // 11: llmos.v1.Welcome
-	(*Desired)(nil),             // 12: llmos.v1.Desired
-	(*LogRules)(nil),            // 13: llmos.v1.LogRules
-	(*Holdings)(nil),            // 14: llmos.v1.Holdings
-	(*Holding)(nil),             // 15: llmos.v1.Holding
-	(*CheckpointSource)(nil),    // 16: llmos.v1.CheckpointSource
-	(*Assignment)(nil),          // 17: llmos.v1.Assignment
-	(*Standing)(nil),            // 18: llmos.v1.Standing
-	(*AssignedInput)(nil),       // 19: llmos.v1.AssignedInput
-	(*Peer)(nil),                // 20: llmos.v1.Peer
-	(*Acknowledge)(nil),         // 21: llmos.v1.Acknowledge
-	(*SummonRequest)(nil),       // 22: llmos.v1.SummonRequest
-	(*SummonResponse)(nil),      // 23: llmos.v1.SummonResponse
-	(*KeepLogsRequest)(nil),     // 24: llmos.v1.KeepLogsRequest
-	(*LogPiece)(nil),            // 25: llmos.v1.LogPiece
-	(*KeepLogsResponse)(nil),    // 26: llmos.v1.KeepLogsResponse
-	(*ProbeRequest)(nil),        // 27: llmos.v1.ProbeRequest
-	(*ProbeData)(nil),           // 28: llmos.v1.ProbeData
-	(*DivideGPURequest)(nil),    // 29: llmos.v1.DivideGPURequest
-	(*DivideGPUResponse)(nil),   // 30: llmos.v1.DivideGPUResponse
-	(*RepairNodeRequest)(nil),   // 31: llmos.v1.RepairNodeRequest
-	(*RepairNodeResponse)(nil),  // 32: llmos.v1.RepairNodeResponse
-	(*ReadLogsRequest)(nil),     // 33: llmos.v1.ReadLogsRequest
-	(*LogChunk)(nil),            // 34: llmos.v1.LogChunk
-	(*JoinRequest)(nil),         // 35: llmos.v1.JoinRequest
-	(*JoinResponse)(nil),        // 36: llmos.v1.JoinResponse
-	(*RenewRequest)(nil),        // 37: llmos.v1.RenewRequest
-	(*RenewLapsedRequest)(nil),  // 38: llmos.v1.RenewLapsedRequest
-	(*RenewResponse)(nil),       // 39: llmos.v1.RenewResponse
-	nil,                         // 40: llmos.v1.LogRules.QueuesEntry
-	(*Node)(nil),                // 41: llmos.v1.Node
-	(*Transfers)(nil),           // 42: llmos.v1.Transfers
-	(*TaskReport)(nil),          // 43: llmos.v1.TaskReport
-	(*Checkpoint)(nil),          // 44: llmos.v1.Checkpoint
-	(*Progress)(nil),            // 45: llmos.v1.Progress
-	(*NodeSample)(nil),          // 46: llmos.v1.NodeSample
-	(*LeaseReport)(nil),         // 47: llmos.v1.LeaseReport
-	(*Route)(nil),               // 48: llmos.v1.Route
-	(*MemberKeys)(nil),          // 49: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),          // 50: llmos.v1.LeaseOrder
-	(*ShutNode)(nil),            // 51: llmos.v1.ShutNode
-	(*Task)(nil),                // 52: llmos.v1.Task
-	(*RoleSpec)(nil),            // 53: llmos.v1.RoleSpec
-	(*Allocation)(nil),          // 54: llmos.v1.Allocation
-	(*Attempt)(nil),             // 55: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),      // 56: llmos.v1.CheckpointSpec
-	(Framework)(0),              // 57: llmos.v1.Framework
-	(*OutputSpec)(nil),          // 58: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),         // 59: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),          // 60: llmos.v1.FoundImage
-	(NetworkReach)(0),           // 61: llmos.v1.NetworkReach
-	(LeaseMode)(0),              // 62: llmos.v1.LeaseMode
-	(*Device)(nil),              // 63: llmos.v1.Device
-	(MemberRole)(0),             // 64: llmos.v1.MemberRole
-	(*LogBounds)(nil),           // 65: llmos.v1.LogBounds
-	(*ExecInput)(nil),           // 66: llmos.v1.ExecInput
-	(*ForwardInput)(nil),        // 67: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),   // 68: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),    // 69: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),  // 70: llmos.v1.ReadContentRequest
-	(*StatContentRequest)(nil),  // 71: llmos.v1.StatContentRequest
-	(*FetchContentRequest)(nil), // 72: llmos.v1.FetchContentRequest
-	(*TestNodeRequest)(nil),     // 73: llmos.v1.TestNodeRequest
-	(*ExecOutput)(nil),          // 74: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),       // 75: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),  // 76: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),   // 77: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),         // 78: llmos.v1.ContentPart
-	(*ContentStat)(nil),         // 79: llmos.v1.ContentStat
-	(*FetchProgress)(nil),       // 80: llmos.v1.FetchProgress
-	(*TestNodeResponse)(nil),    // 81: llmos.v1.TestNodeResponse
+	(Tier)(0),                      // 0: llmos.v1.Tier
+	(*CallBackRequest)(nil),        // 1: llmos.v1.CallBackRequest
+	(*CallBackResponse)(nil),       // 2: llmos.v1.CallBackResponse
+	(*AgentMessage)(nil),           // 3: llmos.v1.AgentMessage
+	(*Hello)(nil),                  // 4: llmos.v1.Hello
+	(*Reports)(nil),                // 5: llmos.v1.Reports
+	(*CheckpointReport)(nil),       // 6: llmos.v1.CheckpointReport
+	(*Heartbeat)(nil),              // 7: llmos.v1.Heartbeat
+	(*Telemetry)(nil),              // 8: llmos.v1.Telemetry
+	(*ServerMessage)(nil),          // 9: llmos.v1.ServerMessage
+	(*ShutNodes)(nil),              // 10: llmos.v1.ShutNodes
+	(*Welcome)(nil),                // 11: llmos.v1.Welcome
+	(*Desired)(nil),                // 12: llmos.v1.Desired
+	(*LogRules)(nil),               // 13: llmos.v1.LogRules
+	(*Holdings)(nil),               // 14: llmos.v1.Holdings
+	(*Holding)(nil),                // 15: llmos.v1.Holding
+	(*CheckpointSource)(nil),       // 16: llmos.v1.CheckpointSource
+	(*Assignment)(nil),             // 17: llmos.v1.Assignment
+	(*Standing)(nil),               // 18: llmos.v1.Standing
+	(*AssignedInput)(nil),          // 19: llmos.v1.AssignedInput
+	(*Peer)(nil),                   // 20: llmos.v1.Peer
+	(*Acknowledge)(nil),            // 21: llmos.v1.Acknowledge
+	(*SummonRequest)(nil),          // 22: llmos.v1.SummonRequest
+	(*SummonResponse)(nil),         // 23: llmos.v1.SummonResponse
+	(*KeepLogsRequest)(nil),        // 24: llmos.v1.KeepLogsRequest
+	(*LogPiece)(nil),               // 25: llmos.v1.LogPiece
+	(*KeepLogsResponse)(nil),       // 26: llmos.v1.KeepLogsResponse
+	(*ProbeRequest)(nil),           // 27: llmos.v1.ProbeRequest
+	(*ProbeData)(nil),              // 28: llmos.v1.ProbeData
+	(*DivideGPURequest)(nil),       // 29: llmos.v1.DivideGPURequest
+	(*DivideGPUResponse)(nil),      // 30: llmos.v1.DivideGPUResponse
+	(*RepairNodeRequest)(nil),      // 31: llmos.v1.RepairNodeRequest
+	(*RepairNodeResponse)(nil),     // 32: llmos.v1.RepairNodeResponse
+	(*ReadLogsRequest)(nil),        // 33: llmos.v1.ReadLogsRequest
+	(*LogChunk)(nil),               // 34: llmos.v1.LogChunk
+	(*JoinRequest)(nil),            // 35: llmos.v1.JoinRequest
+	(*JoinResponse)(nil),           // 36: llmos.v1.JoinResponse
+	(*RenewRequest)(nil),           // 37: llmos.v1.RenewRequest
+	(*RenewLapsedRequest)(nil),     // 38: llmos.v1.RenewLapsedRequest
+	(*RenewResponse)(nil),          // 39: llmos.v1.RenewResponse
+	nil,                            // 40: llmos.v1.LogRules.QueuesEntry
+	(*Node)(nil),                   // 41: llmos.v1.Node
+	(*Transfers)(nil),              // 42: llmos.v1.Transfers
+	(*TaskReport)(nil),             // 43: llmos.v1.TaskReport
+	(*Checkpoint)(nil),             // 44: llmos.v1.Checkpoint
+	(*Progress)(nil),               // 45: llmos.v1.Progress
+	(*NodeSample)(nil),             // 46: llmos.v1.NodeSample
+	(*LeaseReport)(nil),            // 47: llmos.v1.LeaseReport
+	(*Route)(nil),                  // 48: llmos.v1.Route
+	(*MemberKeys)(nil),             // 49: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),             // 50: llmos.v1.LeaseOrder
+	(*ShutNode)(nil),               // 51: llmos.v1.ShutNode
+	(*Task)(nil),                   // 52: llmos.v1.Task
+	(*RoleSpec)(nil),               // 53: llmos.v1.RoleSpec
+	(*Allocation)(nil),             // 54: llmos.v1.Allocation
+	(*Attempt)(nil),                // 55: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),         // 56: llmos.v1.CheckpointSpec
+	(Framework)(0),                 // 57: llmos.v1.Framework
+	(*OutputSpec)(nil),             // 58: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),            // 59: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),             // 60: llmos.v1.FoundImage
+	(NetworkReach)(0),              // 61: llmos.v1.NetworkReach
+	(LeaseMode)(0),                 // 62: llmos.v1.LeaseMode
+	(*Device)(nil),                 // 63: llmos.v1.Device
+	(MemberRole)(0),                // 64: llmos.v1.MemberRole
+	(*LogBounds)(nil),              // 65: llmos.v1.LogBounds
+	(*ExecInput)(nil),              // 66: llmos.v1.ExecInput
+	(*ForwardInput)(nil),           // 67: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),      // 68: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),       // 69: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),     // 70: llmos.v1.ReadContentRequest
+	(*StatContentRequest)(nil),     // 71: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),  // 72: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),    // 73: llmos.v1.FetchContentRequest
+	(*TestNodeRequest)(nil),        // 74: llmos.v1.TestNodeRequest
+	(*ExecOutput)(nil),             // 75: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),          // 76: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),     // 77: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),      // 78: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),            // 79: llmos.v1.ContentPart
+	(*ContentStat)(nil),            // 80: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil), // 81: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),          // 82: llmos.v1.FetchProgress
+	(*TestNodeResponse)(nil),       // 83: llmos.v1.TestNodeResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	4,  // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
@@ -3558,53 +3572,56 @@ var file_llmos_v1_session_proto_depIdxs = []int32{
 	62, // 44: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
 	18, // 45: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
 	15, // 46: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	25, // 47: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	63, // 48: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	64, // 49: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	65, // 50: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	3,  // 51: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	1,  // 52: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	33, // 53: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	66, // 54: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	67, // 55: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	68, // 56: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	69, // 57: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	70, // 58: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	71, // 59: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	72, // 60: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	27, // 61: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	29, // 62: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	31, // 63: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	73, // 64: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	24, // 65: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	22, // 66: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	35, // 67: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	37, // 68: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	38, // 69: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	9,  // 70: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	2,  // 71: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	34, // 72: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	74, // 73: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	75, // 74: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	76, // 75: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	77, // 76: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	78, // 77: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	79, // 78: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	80, // 79: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	28, // 80: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	30, // 81: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	32, // 82: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	81, // 83: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	26, // 84: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	23, // 85: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	36, // 86: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	39, // 87: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	39, // 88: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	70, // [70:89] is the sub-list for method output_type
-	51, // [51:70] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	44, // 47: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	25, // 48: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	63, // 49: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	64, // 50: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	65, // 51: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	3,  // 52: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	1,  // 53: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	33, // 54: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	66, // 55: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	67, // 56: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	68, // 57: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	69, // 58: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	70, // 59: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	71, // 60: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	72, // 61: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	73, // 62: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	27, // 63: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	29, // 64: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	31, // 65: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	74, // 66: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	24, // 67: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	22, // 68: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	35, // 69: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	37, // 70: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	38, // 71: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	9,  // 72: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	2,  // 73: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	34, // 74: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	75, // 75: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	76, // 76: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	77, // 77: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	78, // 78: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	79, // 79: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	80, // 80: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	81, // 81: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	82, // 82: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	28, // 83: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	30, // 84: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	32, // 85: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	83, // 86: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	26, // 87: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	23, // 88: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	36, // 89: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	39, // 90: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	39, // 91: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	72, // [72:92] is the sub-list for method output_type
+	52, // [52:72] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -3618,6 +3635,7 @@ func file_llmos_v1_session_proto_init() {
 	file_llmos_v1_command_proto_init()
 	file_llmos_v1_interactive_proto_init()
 	file_llmos_v1_keys_proto_init()
+	file_llmos_v1_recovery_proto_init()
 	file_llmos_v1_selftest_proto_init()
 	file_llmos_v1_service_proto_init()
 	file_llmos_v1_transfer_proto_init()

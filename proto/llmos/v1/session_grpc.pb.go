@@ -169,20 +169,21 @@ var SessionService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	AgentService_ReadLogs_FullMethodName     = "/llmos.v1.AgentService/ReadLogs"
-	AgentService_Exec_FullMethodName         = "/llmos.v1.AgentService/Exec"
-	AgentService_Forward_FullMethodName      = "/llmos.v1.AgentService/Forward"
-	AgentService_SignalTask_FullMethodName   = "/llmos.v1.AgentService/SignalTask"
-	AgentService_SendContent_FullMethodName  = "/llmos.v1.AgentService/SendContent"
-	AgentService_ReadContent_FullMethodName  = "/llmos.v1.AgentService/ReadContent"
-	AgentService_StatContent_FullMethodName  = "/llmos.v1.AgentService/StatContent"
-	AgentService_FetchContent_FullMethodName = "/llmos.v1.AgentService/FetchContent"
-	AgentService_Probe_FullMethodName        = "/llmos.v1.AgentService/Probe"
-	AgentService_DivideGPU_FullMethodName    = "/llmos.v1.AgentService/DivideGPU"
-	AgentService_RepairNode_FullMethodName   = "/llmos.v1.AgentService/RepairNode"
-	AgentService_TestNode_FullMethodName     = "/llmos.v1.AgentService/TestNode"
-	AgentService_KeepLogs_FullMethodName     = "/llmos.v1.AgentService/KeepLogs"
-	AgentService_Summon_FullMethodName       = "/llmos.v1.AgentService/Summon"
+	AgentService_ReadLogs_FullMethodName       = "/llmos.v1.AgentService/ReadLogs"
+	AgentService_Exec_FullMethodName           = "/llmos.v1.AgentService/Exec"
+	AgentService_Forward_FullMethodName        = "/llmos.v1.AgentService/Forward"
+	AgentService_SignalTask_FullMethodName     = "/llmos.v1.AgentService/SignalTask"
+	AgentService_SendContent_FullMethodName    = "/llmos.v1.AgentService/SendContent"
+	AgentService_ReadContent_FullMethodName    = "/llmos.v1.AgentService/ReadContent"
+	AgentService_StatContent_FullMethodName    = "/llmos.v1.AgentService/StatContent"
+	AgentService_ListQuarantine_FullMethodName = "/llmos.v1.AgentService/ListQuarantine"
+	AgentService_FetchContent_FullMethodName   = "/llmos.v1.AgentService/FetchContent"
+	AgentService_Probe_FullMethodName          = "/llmos.v1.AgentService/Probe"
+	AgentService_DivideGPU_FullMethodName      = "/llmos.v1.AgentService/DivideGPU"
+	AgentService_RepairNode_FullMethodName     = "/llmos.v1.AgentService/RepairNode"
+	AgentService_TestNode_FullMethodName       = "/llmos.v1.AgentService/TestNode"
+	AgentService_KeepLogs_FullMethodName       = "/llmos.v1.AgentService/KeepLogs"
+	AgentService_Summon_FullMethodName         = "/llmos.v1.AgentService/Summon"
 )
 
 // AgentServiceClient is the client API for AgentService service.
@@ -206,6 +207,8 @@ type AgentServiceClient interface {
 	ReadContent(ctx context.Context, in *ReadContentRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ContentPart], error)
 	// StatContent returns the name, size and file count of stored content.
 	StatContent(ctx context.Context, in *StatContentRequest, opts ...grpc.CallOption) (*ContentStat, error)
+	// ListQuarantine lists the content that the node keeps although the servers have no record of it.
+	ListQuarantine(ctx context.Context, in *ListQuarantineRequest, opts ...grpc.CallOption) (*ListQuarantineResponse, error)
 	// FetchContent downloads content from a URL and streams the progress.
 	FetchContent(ctx context.Context, in *FetchContentRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchProgress], error)
 	// Probe streams data to another agent, which measures the network path.
@@ -327,6 +330,16 @@ func (c *agentServiceClient) StatContent(ctx context.Context, in *StatContentReq
 	return out, nil
 }
 
+func (c *agentServiceClient) ListQuarantine(ctx context.Context, in *ListQuarantineRequest, opts ...grpc.CallOption) (*ListQuarantineResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListQuarantineResponse)
+	err := c.cc.Invoke(ctx, AgentService_ListQuarantine_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *agentServiceClient) FetchContent(ctx context.Context, in *FetchContentRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[FetchProgress], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &AgentService_ServiceDesc.Streams[5], AgentService_FetchContent_FullMethodName, cOpts...)
@@ -436,6 +449,8 @@ type AgentServiceServer interface {
 	ReadContent(*ReadContentRequest, grpc.ServerStreamingServer[ContentPart]) error
 	// StatContent returns the name, size and file count of stored content.
 	StatContent(context.Context, *StatContentRequest) (*ContentStat, error)
+	// ListQuarantine lists the content that the node keeps although the servers have no record of it.
+	ListQuarantine(context.Context, *ListQuarantineRequest) (*ListQuarantineResponse, error)
 	// FetchContent downloads content from a URL and streams the progress.
 	FetchContent(*FetchContentRequest, grpc.ServerStreamingServer[FetchProgress]) error
 	// Probe streams data to another agent, which measures the network path.
@@ -480,6 +495,9 @@ func (UnimplementedAgentServiceServer) ReadContent(*ReadContentRequest, grpc.Ser
 }
 func (UnimplementedAgentServiceServer) StatContent(context.Context, *StatContentRequest) (*ContentStat, error) {
 	return nil, status.Error(codes.Unimplemented, "method StatContent not implemented")
+}
+func (UnimplementedAgentServiceServer) ListQuarantine(context.Context, *ListQuarantineRequest) (*ListQuarantineResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListQuarantine not implemented")
 }
 func (UnimplementedAgentServiceServer) FetchContent(*FetchContentRequest, grpc.ServerStreamingServer[FetchProgress]) error {
 	return status.Error(codes.Unimplemented, "method FetchContent not implemented")
@@ -598,6 +616,24 @@ func _AgentService_StatContent_Handler(srv interface{}, ctx context.Context, dec
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AgentServiceServer).StatContent(ctx, req.(*StatContentRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AgentService_ListQuarantine_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListQuarantineRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServiceServer).ListQuarantine(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AgentService_ListQuarantine_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServiceServer).ListQuarantine(ctx, req.(*ListQuarantineRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -728,6 +764,10 @@ var AgentService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "StatContent",
 			Handler:    _AgentService_StatContent_Handler,
+		},
+		{
+			MethodName: "ListQuarantine",
+			Handler:    _AgentService_ListQuarantine_Handler,
 		},
 		{
 			MethodName: "DivideGPU",

@@ -3389,7 +3389,9 @@ type Checkpoint struct {
 	// numbered step.
 	FallbackLevel uint32 `protobuf:"varint,901,opt,name=fallback_level,json=fallbackLevel,proto3" json:"fallback_level,omitempty"`
 	// True for the first checkpoint that any rank of the job saved. Set by the state machine.
-	FirstOfJob    bool `protobuf:"varint,902,opt,name=first_of_job,json=firstOfJob,proto3" json:"first_of_job,omitempty"`
+	FirstOfJob bool `protobuf:"varint,902,opt,name=first_of_job,json=firstOfJob,proto3" json:"first_of_job,omitempty"`
+	// Set together with artifact. Used only between agents and servers.
+	Provenance    *ArtifactProvenance `protobuf:"bytes,910,opt,name=provenance,proto3" json:"provenance,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3555,6 +3557,13 @@ func (x *Checkpoint) GetFirstOfJob() bool {
 		return x.FirstOfJob
 	}
 	return false
+}
+
+func (x *Checkpoint) GetProvenance() *ArtifactProvenance {
+	if x != nil {
+		return x.Provenance
+	}
+	return nil
 }
 
 // ResumePoint identifies the checkpoint step from which all ranks of an attempt resume.
@@ -6281,10 +6290,12 @@ type SchedulerConfig struct {
 	ElasticEveryMs int64 `protobuf:"varint,9,opt,name=elastic_every_ms,json=elasticEveryMs,proto3" json:"elastic_every_ms,omitempty"`
 	AvoidMs        int64 `protobuf:"varint,10,opt,name=avoid_ms,json=avoidMs,proto3" json:"avoid_ms,omitempty"` // How long a job avoids a node after failing there. Default 3,600,000.
 	// How long capacity stays reserved for a job that preempts other jobs. Default 120,000.
-	ClaimMs       int64  `protobuf:"varint,11,opt,name=claim_ms,json=claimMs,proto3" json:"claim_ms,omitempty"`
-	ModifyIndex   uint64 `protobuf:"varint,12,opt,name=modify_index,json=modifyIndex,proto3" json:"modify_index,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	ClaimMs     int64  `protobuf:"varint,11,opt,name=claim_ms,json=claimMs,proto3" json:"claim_ms,omitempty"`
+	ModifyIndex uint64 `protobuf:"varint,12,opt,name=modify_index,json=modifyIndex,proto3" json:"modify_index,omitempty"`
+	// How long a finished job that has checkpoints is kept. Default 604,800,000 (7 days).
+	CheckpointRetentionMs int64 `protobuf:"varint,910,opt,name=checkpoint_retention_ms,json=checkpointRetentionMs,proto3" json:"checkpoint_retention_ms,omitempty"`
+	unknownFields         protoimpl.UnknownFields
+	sizeCache             protoimpl.SizeCache
 }
 
 func (x *SchedulerConfig) Reset() {
@@ -6397,6 +6408,13 @@ func (x *SchedulerConfig) GetClaimMs() int64 {
 func (x *SchedulerConfig) GetModifyIndex() uint64 {
 	if x != nil {
 		return x.ModifyIndex
+	}
+	return 0
+}
+
+func (x *SchedulerConfig) GetCheckpointRetentionMs() int64 {
+	if x != nil {
+		return x.CheckpointRetentionMs
 	}
 	return 0
 }
@@ -7843,7 +7861,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x10rollout_since_ms\x18\x06 \x01(\x03R\x0erolloutSinceMs\x12\x16\n" +
 	"\x06reason\x18\a \x01(\tR\x06reason\x12\x1b\n" +
 	"\tscaled_ms\x18\b \x01(\x03R\bscaledMs\x12'\n" +
-	"\x0ffailed_revision\x18\t \x01(\x04R\x0efailedRevision\"\xc0\x04\n" +
+	"\x0ffailed_revision\x18\t \x01(\x04R\x0efailedRevision\"\x85\x05\n" +
 	"\n" +
 	"Checkpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
@@ -7868,7 +7886,10 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\brevision\x18\x84\a \x01(\rB\x04\xc0\xf3\x18\aR\brevision\x12,\n" +
 	"\x0efallback_level\x18\x85\a \x01(\rB\x04\xc0\xf3\x18\aR\rfallbackLevel\x12'\n" +
 	"\ffirst_of_job\x18\x86\a \x01(\bB\x04\xc0\xf3\x18\aR\n" +
-	"firstOfJob\"Z\n" +
+	"firstOfJob\x12C\n" +
+	"\n" +
+	"provenance\x18\x8e\a \x01(\v2\x1c.llmos.v1.ArtifactProvenanceB\x04\xc0\xf3\x18\aR\n" +
+	"provenance\"Z\n" +
 	"\vResumePoint\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04step\x18\x02 \x01(\x03R\x04step\x12!\n" +
@@ -8154,7 +8175,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06reason\x18\v \x01(\tR\x06reason\x12\x1d\n" +
 	"\n" +
 	"created_ms\x18\f \x01(\x03R\tcreatedMs\x12!\n" +
-	"\fmodify_index\x18\r \x01(\x04R\vmodifyIndex\"\x9e\x03\n" +
+	"\fmodify_index\x18\r \x01(\x04R\vmodifyIndex\"\xdd\x03\n" +
 	"\x0fSchedulerConfig\x12\x14\n" +
 	"\x05order\x18\x01 \x01(\tR\x05order\x12\x1a\n" +
 	"\bbackfill\x18\x02 \x01(\tR\bbackfill\x12\"\n" +
@@ -8171,7 +8192,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\bavoid_ms\x18\n" +
 	" \x01(\x03R\aavoidMs\x12\x19\n" +
 	"\bclaim_ms\x18\v \x01(\x03R\aclaimMs\x12!\n" +
-	"\fmodify_index\x18\f \x01(\x04R\vmodifyIndex\"\xff\x01\n" +
+	"\fmodify_index\x18\f \x01(\x04R\vmodifyIndex\x12=\n" +
+	"\x17checkpoint_retention_ms\x18\x8e\a \x01(\x03B\x04\xc0\xf3\x18\aR\x15checkpointRetentionMs\"\xff\x01\n" +
 	"\tJoinToken\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12)\n" +
 	"\rsecret_sha256\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\fsecretSha256\x12(\n" +
@@ -8427,96 +8449,97 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
 var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
 var file_llmos_v1_types_proto_goTypes = []any{
-	(ErrorKind)(0),           // 0: llmos.v1.ErrorKind
-	(JobKind)(0),             // 1: llmos.v1.JobKind
-	(OnFailure)(0),           // 2: llmos.v1.OnFailure
-	(LeaseMode)(0),           // 3: llmos.v1.LeaseMode
-	(CheckpointRanks)(0),     // 4: llmos.v1.CheckpointRanks
-	(Framework)(0),           // 5: llmos.v1.Framework
-	(DependencyKind)(0),      // 6: llmos.v1.DependencyKind
-	(CronOverlap)(0),         // 7: llmos.v1.CronOverlap
-	(JobState)(0),            // 8: llmos.v1.JobState
-	(ClaimKind)(0),           // 9: llmos.v1.ClaimKind
-	(AttemptState)(0),        // 10: llmos.v1.AttemptState
-	(EvictionKind)(0),        // 11: llmos.v1.EvictionKind
-	(TaskState)(0),           // 12: llmos.v1.TaskState
-	(TaskDesired)(0),         // 13: llmos.v1.TaskDesired
-	(DeviceHealth)(0),        // 14: llmos.v1.DeviceHealth
-	(NodeState)(0),           // 15: llmos.v1.NodeState
-	(NetworkReach)(0),        // 16: llmos.v1.NetworkReach
-	(ReservationKind)(0),     // 17: llmos.v1.ReservationKind
-	(MemberRole)(0),          // 18: llmos.v1.MemberRole
-	(*Fault)(nil),            // 19: llmos.v1.Fault
-	(*JobSpec)(nil),          // 20: llmos.v1.JobSpec
-	(*Standby)(nil),          // 21: llmos.v1.Standby
-	(*CheckpointSpec)(nil),   // 22: llmos.v1.CheckpointSpec
-	(*ResumeSpec)(nil),       // 23: llmos.v1.ResumeSpec
-	(*Dependency)(nil),       // 24: llmos.v1.Dependency
-	(*ArraySpec)(nil),        // 25: llmos.v1.ArraySpec
-	(*CronSpec)(nil),         // 26: llmos.v1.CronSpec
-	(*PlacementSpec)(nil),    // 27: llmos.v1.PlacementSpec
-	(*Expr)(nil),             // 28: llmos.v1.Expr
-	(*ExprList)(nil),         // 29: llmos.v1.ExprList
-	(*ExprMatch)(nil),        // 30: llmos.v1.ExprMatch
-	(*RoleSpec)(nil),         // 31: llmos.v1.RoleSpec
-	(*SecretUse)(nil),        // 32: llmos.v1.SecretUse
-	(*MountSpec)(nil),        // 33: llmos.v1.MountSpec
-	(*Resources)(nil),        // 34: llmos.v1.Resources
-	(*Job)(nil),              // 35: llmos.v1.Job
-	(*JobChange)(nil),        // 36: llmos.v1.JobChange
-	(*Dependencies)(nil),     // 37: llmos.v1.Dependencies
-	(*ServiceStatus)(nil),    // 38: llmos.v1.ServiceStatus
-	(*Checkpoint)(nil),       // 39: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),      // 40: llmos.v1.ResumePoint
-	(*AvoidedNode)(nil),      // 41: llmos.v1.AvoidedNode
-	(*Claim)(nil),            // 42: llmos.v1.Claim
-	(*ClaimSlot)(nil),        // 43: llmos.v1.ClaimSlot
-	(*Attempt)(nil),          // 44: llmos.v1.Attempt
-	(*FoundImage)(nil),       // 45: llmos.v1.FoundImage
-	(*Task)(nil),             // 46: llmos.v1.Task
-	(*Device)(nil),           // 47: llmos.v1.Device
-	(*Node)(nil),             // 48: llmos.v1.Node
-	(*Stray)(nil),            // 49: llmos.v1.Stray
-	(*HostFolder)(nil),       // 50: llmos.v1.HostFolder
-	(*ContainerEngine)(nil),  // 51: llmos.v1.ContainerEngine
-	(*NetworkInterface)(nil), // 52: llmos.v1.NetworkInterface
-	(*HugePages)(nil),        // 53: llmos.v1.HugePages
-	(*Drain)(nil),            // 54: llmos.v1.Drain
-	(*DeviceAccount)(nil),    // 55: llmos.v1.DeviceAccount
-	(*NodeAccount)(nil),      // 56: llmos.v1.NodeAccount
-	(*DeviceGrant)(nil),      // 57: llmos.v1.DeviceGrant
-	(*Allocation)(nil),       // 58: llmos.v1.Allocation
-	(*Queue)(nil),            // 59: llmos.v1.Queue
-	(*LogBounds)(nil),        // 60: llmos.v1.LogBounds
-	(*QuotaLimit)(nil),       // 61: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),         // 62: llmos.v1.UsageDay
-	(*Reservation)(nil),      // 63: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),  // 64: llmos.v1.SchedulerConfig
-	(*JoinToken)(nil),        // 65: llmos.v1.JoinToken
-	(*Event)(nil),            // 66: llmos.v1.Event
-	(*ClusterMeta)(nil),      // 67: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),    // 68: llmos.v1.RequestRecord
-	(*Progress)(nil),         // 69: llmos.v1.Progress
-	(*Sample)(nil),           // 70: llmos.v1.Sample
-	(*Rate)(nil),             // 71: llmos.v1.Rate
-	(*NodeSample)(nil),       // 72: llmos.v1.NodeSample
-	(*LinkSample)(nil),       // 73: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),  // 74: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),     // 75: llmos.v1.DeviceSample
-	(*XIDActions)(nil),       // 76: llmos.v1.XIDActions
-	(*XIDAction)(nil),        // 77: llmos.v1.XIDAction
-	nil,                      // 78: llmos.v1.JobSpec.LabelsEntry
-	nil,                      // 79: llmos.v1.RoleSpec.EnvEntry
-	nil,                      // 80: llmos.v1.Node.LabelsEntry
-	nil,                      // 81: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),      // 82: llmos.v1.ServiceSpec
-	(*InputSpec)(nil),        // 83: llmos.v1.InputSpec
-	(*OutputSpec)(nil),       // 84: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),    // 85: llmos.v1.ReplicaStatus
-	(RolloutState)(0),        // 86: llmos.v1.RolloutState
-	(*RateLimit)(nil),        // 87: llmos.v1.RateLimit
-	(*KeyRing)(nil),          // 88: llmos.v1.KeyRing
-	(Doing)(0),               // 89: llmos.v1.Doing
+	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
+	(JobKind)(0),               // 1: llmos.v1.JobKind
+	(OnFailure)(0),             // 2: llmos.v1.OnFailure
+	(LeaseMode)(0),             // 3: llmos.v1.LeaseMode
+	(CheckpointRanks)(0),       // 4: llmos.v1.CheckpointRanks
+	(Framework)(0),             // 5: llmos.v1.Framework
+	(DependencyKind)(0),        // 6: llmos.v1.DependencyKind
+	(CronOverlap)(0),           // 7: llmos.v1.CronOverlap
+	(JobState)(0),              // 8: llmos.v1.JobState
+	(ClaimKind)(0),             // 9: llmos.v1.ClaimKind
+	(AttemptState)(0),          // 10: llmos.v1.AttemptState
+	(EvictionKind)(0),          // 11: llmos.v1.EvictionKind
+	(TaskState)(0),             // 12: llmos.v1.TaskState
+	(TaskDesired)(0),           // 13: llmos.v1.TaskDesired
+	(DeviceHealth)(0),          // 14: llmos.v1.DeviceHealth
+	(NodeState)(0),             // 15: llmos.v1.NodeState
+	(NetworkReach)(0),          // 16: llmos.v1.NetworkReach
+	(ReservationKind)(0),       // 17: llmos.v1.ReservationKind
+	(MemberRole)(0),            // 18: llmos.v1.MemberRole
+	(*Fault)(nil),              // 19: llmos.v1.Fault
+	(*JobSpec)(nil),            // 20: llmos.v1.JobSpec
+	(*Standby)(nil),            // 21: llmos.v1.Standby
+	(*CheckpointSpec)(nil),     // 22: llmos.v1.CheckpointSpec
+	(*ResumeSpec)(nil),         // 23: llmos.v1.ResumeSpec
+	(*Dependency)(nil),         // 24: llmos.v1.Dependency
+	(*ArraySpec)(nil),          // 25: llmos.v1.ArraySpec
+	(*CronSpec)(nil),           // 26: llmos.v1.CronSpec
+	(*PlacementSpec)(nil),      // 27: llmos.v1.PlacementSpec
+	(*Expr)(nil),               // 28: llmos.v1.Expr
+	(*ExprList)(nil),           // 29: llmos.v1.ExprList
+	(*ExprMatch)(nil),          // 30: llmos.v1.ExprMatch
+	(*RoleSpec)(nil),           // 31: llmos.v1.RoleSpec
+	(*SecretUse)(nil),          // 32: llmos.v1.SecretUse
+	(*MountSpec)(nil),          // 33: llmos.v1.MountSpec
+	(*Resources)(nil),          // 34: llmos.v1.Resources
+	(*Job)(nil),                // 35: llmos.v1.Job
+	(*JobChange)(nil),          // 36: llmos.v1.JobChange
+	(*Dependencies)(nil),       // 37: llmos.v1.Dependencies
+	(*ServiceStatus)(nil),      // 38: llmos.v1.ServiceStatus
+	(*Checkpoint)(nil),         // 39: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 40: llmos.v1.ResumePoint
+	(*AvoidedNode)(nil),        // 41: llmos.v1.AvoidedNode
+	(*Claim)(nil),              // 42: llmos.v1.Claim
+	(*ClaimSlot)(nil),          // 43: llmos.v1.ClaimSlot
+	(*Attempt)(nil),            // 44: llmos.v1.Attempt
+	(*FoundImage)(nil),         // 45: llmos.v1.FoundImage
+	(*Task)(nil),               // 46: llmos.v1.Task
+	(*Device)(nil),             // 47: llmos.v1.Device
+	(*Node)(nil),               // 48: llmos.v1.Node
+	(*Stray)(nil),              // 49: llmos.v1.Stray
+	(*HostFolder)(nil),         // 50: llmos.v1.HostFolder
+	(*ContainerEngine)(nil),    // 51: llmos.v1.ContainerEngine
+	(*NetworkInterface)(nil),   // 52: llmos.v1.NetworkInterface
+	(*HugePages)(nil),          // 53: llmos.v1.HugePages
+	(*Drain)(nil),              // 54: llmos.v1.Drain
+	(*DeviceAccount)(nil),      // 55: llmos.v1.DeviceAccount
+	(*NodeAccount)(nil),        // 56: llmos.v1.NodeAccount
+	(*DeviceGrant)(nil),        // 57: llmos.v1.DeviceGrant
+	(*Allocation)(nil),         // 58: llmos.v1.Allocation
+	(*Queue)(nil),              // 59: llmos.v1.Queue
+	(*LogBounds)(nil),          // 60: llmos.v1.LogBounds
+	(*QuotaLimit)(nil),         // 61: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),           // 62: llmos.v1.UsageDay
+	(*Reservation)(nil),        // 63: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),    // 64: llmos.v1.SchedulerConfig
+	(*JoinToken)(nil),          // 65: llmos.v1.JoinToken
+	(*Event)(nil),              // 66: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 67: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 68: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 69: llmos.v1.Progress
+	(*Sample)(nil),             // 70: llmos.v1.Sample
+	(*Rate)(nil),               // 71: llmos.v1.Rate
+	(*NodeSample)(nil),         // 72: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 73: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 74: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 75: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 76: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 77: llmos.v1.XIDAction
+	nil,                        // 78: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 79: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 80: llmos.v1.Node.LabelsEntry
+	nil,                        // 81: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 82: llmos.v1.ServiceSpec
+	(*InputSpec)(nil),          // 83: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 84: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 85: llmos.v1.ReplicaStatus
+	(RolloutState)(0),          // 86: llmos.v1.RolloutState
+	(*ArtifactProvenance)(nil), // 87: llmos.v1.ArtifactProvenance
+	(*RateLimit)(nil),          // 88: llmos.v1.RateLimit
+	(*KeyRing)(nil),            // 89: llmos.v1.KeyRing
+	(Doing)(0),                 // 90: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,  // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
@@ -8559,49 +8582,50 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	24, // 37: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
 	20, // 38: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
 	86, // 39: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	9,  // 40: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	43, // 41: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	57, // 42: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	10, // 43: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	11, // 44: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	40, // 45: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	13, // 46: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	12, // 47: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	14, // 48: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	15, // 49: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	47, // 50: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	80, // 51: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	54, // 52: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	52, // 53: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	53, // 54: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	51, // 55: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	50, // 56: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	49, // 57: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	55, // 58: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	57, // 59: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	61, // 60: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	60, // 61: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	87, // 62: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	16, // 63: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	17, // 64: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	28, // 65: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	18, // 66: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	88, // 67: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	81, // 68: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	70, // 69: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	71, // 70: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	71, // 71: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	89, // 72: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	53, // 73: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	74, // 74: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	75, // 75: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	73, // 76: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	77, // 77: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	78, // [78:78] is the sub-list for method output_type
-	78, // [78:78] is the sub-list for method input_type
-	78, // [78:78] is the sub-list for extension type_name
-	78, // [78:78] is the sub-list for extension extendee
-	0,  // [0:78] is the sub-list for field type_name
+	87, // 40: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	9,  // 41: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	43, // 42: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	57, // 43: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	10, // 44: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	11, // 45: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	40, // 46: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	13, // 47: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	12, // 48: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	14, // 49: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	15, // 50: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	47, // 51: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	80, // 52: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	54, // 53: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	52, // 54: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	53, // 55: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	51, // 56: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	50, // 57: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	49, // 58: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	55, // 59: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	57, // 60: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	61, // 61: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	60, // 62: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	88, // 63: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	16, // 64: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	17, // 65: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	28, // 66: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	18, // 67: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	89, // 68: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	81, // 69: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	70, // 70: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	71, // 71: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	71, // 72: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	90, // 73: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	53, // 74: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	74, // 75: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	75, // 76: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	73, // 77: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	77, // 78: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	79, // [79:79] is the sub-list for method output_type
+	79, // [79:79] is the sub-list for method input_type
+	79, // [79:79] is the sub-list for extension type_name
+	79, // [79:79] is the sub-list for extension extendee
+	0,  // [0:79] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }

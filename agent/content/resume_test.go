@@ -1,0 +1,47 @@
+package content
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"syscall"
+	"testing"
+	"time"
+
+	"llmos/agent/checkpoint"
+	"llmos/agent/exec/starterror"
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport/swarm"
+)
+
+func TestOnlyDefiniteAnswersFailAResume(t *testing.T) {
+	notFound := fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "not found")
+	fetchError := func(errs ...error) error { return fmt.Errorf("fetch: %w", errors.Join(errs...)) }
+	for name, c := range map[string]struct {
+		err      error
+		definite bool
+	}{
+		"corrupt and missing":   {fetchError(swarm.ErrAllSourcesRejected, checkpoint.ErrCorrupt, notFound, swarm.ErrContentUnavailable), true},
+		"one source denies":     {fetchError(swarm.ErrAllSourcesRejected, checkpoint.ErrCorrupt, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "expired")), false},
+		"one source is silent":  {fetchError(swarm.ErrStalled, checkpoint.ErrCorrupt), false},
+		"leader has no sources": {notFound, false},
+		"no leader":             {errNoRoute, false},
+		"local disk error":      {syscall.EIO, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			v, now := newRig(t).vault, time.Now()
+			v.now = func() time.Time { return now }
+			v.fetchContent = func(context.Context, FetchRequest) error {
+				now = now.Add(2 * resumeFetchTimeout)
+				return c.err
+			}
+			_, saved := aVault(t, oneKey, "weights")
+			_, err := v.stageResumeCheckpoint(t.Context(), &pb.Assignment{Resume: &pb.Holding{Checkpoint: saved, Sources: sources("n-a")}})
+			_, definite := errors.AsType[*NoIntactCopyError](err)
+			if definite != c.definite || !definite && starterror.Classify(err).Source != starterror.Node {
+				t.Errorf("definite is %v for the error %v", definite, err)
+			}
+		})
+	}
+}
