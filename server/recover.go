@@ -133,6 +133,8 @@ type RestoreConfig struct {
 	Advertise          string // as in Config
 	ClientDir          string // directory for the administrator's credentials; empty to skip them
 	AsNew              bool   // create a separate cluster without nodes; needs no recovery key
+	// ReportDamage is called for each damaged block of the job history. It may be nil.
+	ReportDamage func(error)
 }
 
 // RestoreBackup creates a server's data directory from a backup. The server is the only member of
@@ -193,7 +195,13 @@ func RestoreBackup(ctx context.Context, cfg RestoreConfig) (meta backup.Metadata
 	if err := raftrecovery.ReplaceRaftDir(h.Path(), next, 1, raftrecovery.SoleServer{ID: h.id.MemberID, Addr: addr}, func() error { return nil }); err != nil {
 		return meta, err
 	}
-	err = file.ReadPart(archiveBackupPart, func(r io.Reader) error { return archive.ImportToFile(h.Path("raft", archive.DBFile), r) })
+	err = file.ReadPart(archiveBackupPart, func(r io.Reader) error {
+		return archive.ImportToFile(h.Path("raft", archive.DBFile), r, func(damage error) {
+			if cfg.ReportDamage != nil {
+				cfg.ReportDamage(damage)
+			}
+		})
+	})
 	if err != nil && !errors.Is(err, backup.ErrNoPart) {
 		return meta, fmt.Errorf("read the ended jobs of the backup: %w", err)
 	}

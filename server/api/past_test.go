@@ -15,9 +15,9 @@ import (
 // archived gives the rig an archive.
 func (r *rig) archived() {
 	r.t.Helper()
-	a, broken, err := archive.Open(filepath.Join(r.t.TempDir(), "archive.db"), archive.DefaultRetention)
-	if err != nil || broken != nil {
-		r.t.Fatal(err, broken)
+	a, err := archive.Open(filepath.Join(r.t.TempDir(), "archive.db"), archive.DefaultRetention, func(damage error) { r.t.Error(damage) })
+	if err != nil {
+		r.t.Fatal(err)
 	}
 	r.t.Cleanup(func() { a.Close() })
 	r.archive = a

@@ -1,17 +1,14 @@
 package archive
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
-	"runtime/debug"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/bbolt"
-	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
@@ -31,109 +28,70 @@ var DefaultRetention = RetentionLimits{MaxAge: 365 * 24 * time.Hour, MaxBytes: 1
 const (
 	boltLockTimeout = 2 * time.Second // for bbolt's file lock; the server already holds the data directory lock
 	initialMmapSize = 64 << 20        // bytes of address space; growing the mapping waits for open readers
-	corruptSuffix   = ".broken"       // appended to the name of an unreadable file
+	corruptSuffix   = ".broken"       // appended to the name of a damaged file
+	partialSuffix   = ".part"         // appended to the name of a file that is being rebuilt
+	receivedSuffix  = ".received"     // appended to the name of the file that holds a staged import
 )
 
-// Archive stores the finished jobs that have left the state. A nil Archive reads as empty. Reads
-// are safe for concurrent use. Only one goroutine at a time may call AddFinishedJobs, StageImport
-// or Close.
+// Archive stores the finished jobs that have left the state. A nil Archive reads as empty. An
+// Archive is safe for concurrent use, but only one import may be in progress.
 type Archive struct {
 	path   string
 	limits RetentionLimits
+	report func(damage error)
+	db     atomic.Pointer[bbolt.DB] // replaced by rebuild
+	staged *stagedImport
 
-	mu sync.RWMutex // write-locked while the file is replaced
-	db *bbolt.DB
+	writeMu        sync.Mutex // held while the file is written or replaced
+	closed         bool
+	repairFailedAt time.Time
 }
 
 // DBFile is the name of the archive file in a server's Raft directory.
 const DBFile = "archive.db"
 
-// Open opens or creates the archive at path. A corrupt file is renamed and replaced with an empty
-// archive, so that lost history does not stop the server. In that case corruptErr describes the
-// corruption.
-func Open(path string, limits RetentionLimits) (a *Archive, corruptErr, err error) {
-	a = &Archive{path: path, limits: limits}
-	if err := os.Remove(path + partialSuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, nil, fmt.Errorf("remove an unfinished archive: %w", err)
+// Open opens or creates the archive at path. Damage is not an error, because lost history must not
+// stop the server. Open and all later operations repair the archive, omit the damaged blocks and
+// call report.
+func Open(path string, limits RetentionLimits, report func(damage error)) (*Archive, error) {
+	a := &Archive{path: path, limits: limits, report: report}
+	if err := errors.Join(removeIfExists(path+partialSuffix), removeIfExists(path+receivedSuffix)); err != nil {
+		return nil, fmt.Errorf("remove an unfinished archive: %w", err)
 	}
-	if a.db, err = openDB(path); err == nil {
-		return a, nil, nil
+	err := verifyPath(path)
+	switch {
+	case err == nil:
+		var db *bbolt.DB
+		db, err = openDB(path)
+		a.db.Store(db)
+	case errors.Is(err, errDamaged):
+		err = a.rebuild(nil, err)
+	case errors.Is(err, errUnsealed), errors.Is(err, fs.ErrNotExist):
+		err = a.rebuild(nil, nil)
 	}
-	if errors.Is(err, fs.ErrPermission) || errors.Is(err, os.ErrDeadlineExceeded) {
-		return nil, nil, err
+	if err != nil {
+		if db := a.db.Load(); db != nil {
+			err = errors.Join(err, db.Close())
+		}
+		return nil, err
 	}
-	corruptErr = err
-	if err := os.Rename(path, path+corruptSuffix); err != nil {
-		return nil, corruptErr, errors.Join(corruptErr, err)
-	}
-	a.db, err = openDB(path)
-	return a, corruptErr, err
+	return a, nil
 }
 
-// openDB opens the database and checks the header. bbolt panics on corrupt files, and openDB
-// converts the panics to errors.
-func openDB(path string) (db *bbolt.DB, err error) {
-	defer recoverAsError(&err)
-	db, err = bbolt.Open(path, 0o600, &bbolt.Options{Timeout: boltLockTimeout, FreelistType: bbolt.FreelistMapType, InitialMmapSize: initialMmapSize})
+func openDB(path string) (*bbolt.DB, error) {
+	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: boltLockTimeout, FreelistType: bbolt.FreelistMapType, InitialMmapSize: initialMmapSize})
 	if err != nil {
 		return nil, fmt.Errorf("open the archive %s: %w", path, err)
-	}
-	err = db.Update(func(tx *bbolt.Tx) error {
-		for _, name := range buckets {
-			if _, err := tx.CreateBucketIfNotExists(name); err != nil {
-				return err
-			}
-		}
-		_, err := readHeader(tx)
-		return err
-	})
-	if err != nil {
-		return nil, errors.Join(fmt.Errorf("read the archive %s: %w", path, err), db.Close())
 	}
 	return db, nil
 }
 
-// recoverAsError converts a bbolt panic, or a memory fault caused by a truncated file, to an error.
-// It must be deferred.
-func recoverAsError(err *error) {
-	if r := recover(); r != nil {
-		*err = fmt.Errorf("the archive is damaged: %v", r)
-	}
-}
-
 // Close closes the archive file.
 func (a *Archive) Close() error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.db.Close()
-}
-
-// view calls read in a read-only transaction. It does nothing if a is nil.
-func (a *Archive) view(read func(*bbolt.Tx) error) (err error) {
-	if a == nil {
-		return nil
-	}
-	a.mu.RLock()
-	defer a.mu.RUnlock()
-	defer recoverAsError(&err)
-	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
-	return a.db.View(read)
-}
-
-func readHeader(tx *bbolt.Tx) (*pb.ArchiveHeader, error) {
-	h := &pb.ArchiveHeader{}
-	if err := proto.Unmarshal(tx.Bucket(bucketHeader).Get(bucketHeader), h); err != nil {
-		return nil, fmt.Errorf("the archive's header: %w", err)
-	}
-	return h, nil
-}
-
-func writeHeader(tx *bbolt.Tx, h *pb.ArchiveHeader) error {
-	text, err := deterministicMarshal.Marshal(h)
-	if err != nil {
-		return fmt.Errorf("encode the archive's header: %w", err)
-	}
-	return tx.Bucket(bucketHeader).Put(bucketHeader, text)
+	a.writeMu.Lock()
+	defer a.writeMu.Unlock()
+	a.closed = true
+	return a.db.Load().Close()
 }
 
 // Header returns the archive's header, which holds the last archived log index, the block range and
@@ -141,99 +99,63 @@ func writeHeader(tx *bbolt.Tx, h *pb.ArchiveHeader) error {
 func (a *Archive) Header() (h *pb.ArchiveHeader, err error) {
 	h = &pb.ArchiveHeader{}
 	err = a.view(func(tx *bbolt.Tx) error {
-		h, err = readHeader(tx)
+		h, _, err = readHeader(tx)
 		return err
 	})
 	return h, err
 }
 
+// errAlreadyArchived rolls back the transaction of a replayed log entry.
+var errAlreadyArchived = errors.New("the log entry is already archived")
+
 // AddFinishedJobs stores the jobs that the log entry at index removed from the state. The jobs are
 // durable when the call returns. An entry that was already archived, as during replay after a
 // restart, is ignored.
-func (a *Archive) AddFinishedJobs(index uint64, ended []state.ArchivedJob) (err error) {
-	a.mu.RLock()
-	defer a.mu.RUnlock()
-	defer recoverAsError(&err)
-	return a.db.Update(func(tx *bbolt.Tx) error {
-		h, err := readHeader(tx)
-		if err != nil || index <= h.Index {
-			return err
-		}
-		h.Index = index
-		p := &blockBuilder{}
-		for i := range ended {
-			if err := p.addJob(&ended[i]); err != nil {
+func (a *Archive) AddFinishedJobs(index uint64, ended []state.ArchivedJob) error {
+	a.writeMu.Lock()
+	defer a.writeMu.Unlock()
+	add := func() error {
+		return update(a.db.Load(), func(w *writeTx) error {
+			if index <= w.header.Index {
+				return errAlreadyArchived
+			}
+			if err := w.appendJobs(index, ended); err != nil {
 				return err
 			}
-			h.NewestMs = max(h.NewestMs, ended[i].Job.FinishedMs)
-			if p.rawBytes < targetBlockBytes && i < len(ended)-1 {
-				continue
-			}
-			if err := flushBlock(tx, h, p); err != nil {
-				return err
-			}
-			p = &blockBuilder{}
+			return w.enforceRetention(a.limits)
+		})
+	}
+	err := catchDamage(add)
+	if errors.Is(err, errDamaged) {
+		if err = a.rebuild(nil, err); err == nil {
+			err = catchDamage(add)
 		}
-		if err := a.enforceRetention(tx, h); err != nil {
+	}
+	if errors.Is(err, errAlreadyArchived) {
+		return nil
+	}
+	return err
+}
+
+// appendJobs splits the jobs of a log entry into blocks and appends the blocks.
+func (w *writeTx) appendJobs(index uint64, ended []state.ArchivedJob) error {
+	p, newestMS := &blockBuilder{}, int64(0)
+	for i := range ended {
+		if err := p.addJob(&ended[i]); err != nil {
 			return err
 		}
-		return writeHeader(tx, h)
-	})
-}
-
-// flushBlock compresses the block in p and appends the block to the archive.
-func flushBlock(tx *bbolt.Tx, h *pb.ArchiveHeader, p *blockBuilder) error {
-	data, err := p.compress()
-	if err != nil {
-		return err
-	}
-	return appendBlock(tx, h, h.Index, data, blockSummary{p.runs, p.rawBytes, len(p.block.Jobs), 0})
-}
-
-// appendBlock appends a compressed block for the given log entry, and updates the indexes and h.
-func appendBlock(tx *bbolt.Tx, h *pb.ArchiveHeader, entry uint64, data []byte, l blockSummary) error {
-	if err := tx.Bucket(bucketBlocks).Put(uint64Key(h.Next), append(uint64Key(entry), data...)); err != nil {
-		return fmt.Errorf("write a block: %w", err)
-	}
-	if err := updateIndexes(tx, h.Next, l.runs, false); err != nil {
-		return err
-	}
-	h.Next, h.RawBytes, h.Jobs = h.Next+1, h.RawBytes+int64(l.rawBytes), h.Jobs+int64(l.jobs)
-	return nil
-}
-
-// enforceRetention deletes the oldest blocks until the archive is within the retention limits. The
-// newest block is always kept.
-func (a *Archive) enforceRetention(tx *bbolt.Tx, h *pb.ArchiveHeader) error {
-	for h.First+1 < h.Next {
-		_, b, err := readBlock(tx, h.First)
+		newestMS = max(newestMS, ended[i].Job.FinishedMs)
+		if p.rawBytes < targetBlockBytes && i < len(ended)-1 {
+			continue
+		}
+		data, err := p.compress()
 		if err != nil {
 			return err
 		}
-		l, err := b.summarize()
-		if err != nil {
+		if err := w.appendBlock(index, data, blockSummary{p.runs, p.rawBytes, len(p.block.Jobs), newestMS}); err != nil {
 			return err
 		}
-		if h.RawBytes <= a.limits.MaxBytes && l.newestMS >= h.NewestMs-a.limits.MaxAge.Milliseconds() {
-			return nil
-		}
-		if err := updateIndexes(tx, h.First, l.runs, true); err != nil {
-			return err
-		}
-		if err := tx.Bucket(bucketBlocks).Delete(uint64Key(h.First)); err != nil {
-			return fmt.Errorf("delete a block: %w", err)
-		}
-		h.First, h.RawBytes, h.Jobs = h.First+1, h.RawBytes-int64(l.rawBytes), h.Jobs-int64(l.jobs)
+		p = &blockBuilder{}
 	}
 	return nil
-}
-
-// readBlock returns a decoded block and the index of the log entry that produced the block.
-func readBlock(tx *bbolt.Tx, number uint64) (entry uint64, b *decodedBlock, err error) {
-	stored := tx.Bucket(bucketBlocks).Get(uint64Key(number))
-	if len(stored) < 8 {
-		return 0, nil, fmt.Errorf("block %d of the archive is missing", number)
-	}
-	b, err = decodeBlock(stored[8:])
-	return binary.BigEndian.Uint64(stored), b, err
 }

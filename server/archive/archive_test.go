@@ -3,9 +3,9 @@ package archive
 import (
 	"bufio"
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
-	"os"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -20,11 +20,15 @@ import (
 
 func open(t testing.TB, l RetentionLimits) *Archive {
 	t.Helper()
-	a, corruptErr, err := Open(filepath.Join(t.TempDir(), "archive.db"), l)
-	if err != nil || corruptErr != nil {
-		t.Fatal(err, corruptErr)
+	a, err := Open(filepath.Join(t.TempDir(), "archive.db"), l, failOnDamage(t))
+	if err != nil {
+		t.Fatal(err)
 	}
-	t.Cleanup(func() { a.Close() })
+	t.Cleanup(func() {
+		if err := errors.Join(a.Close(), verifyPath(a.path)); err != nil {
+			t.Error(err)
+		}
+	})
 	return a
 }
 
@@ -100,9 +104,9 @@ func TestFindAsTheStateDoes(t *testing.T) {
 func TestEntryAgainChangesNothing(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "archive.db")
 	for range 2 {
-		a, corruptErr, err := Open(path, DefaultRetention)
-		if err != nil || corruptErr != nil {
-			t.Fatal(err, corruptErr)
+		a, err := Open(path, DefaultRetention, failOnDamage(t))
+		if err != nil {
+			t.Fatal(err)
 		}
 		for i := range uint64(5) {
 			add(t, a, 10+i, ended(fmt.Sprintf("mine-%d", i), i+1, 0, 7))
@@ -193,13 +197,14 @@ func TestBoundByBytes(t *testing.T) {
 	}
 }
 
-// TestCarriedUpToAnEntry gives another archive what belongs to a state, and damaged or cut off nothing at all.
+// TestCarriedUpToAnEntry gives another archive what belongs to a state, and cut off nothing at all.
 func TestCarriedUpToAnEntry(t *testing.T) {
 	from, to := open(t, DefaultRetention), open(t, DefaultRetention)
+	add(t, from, 5, ended("old-1", 0, 0, 9))
 	add(t, from, 10, array("sweep-1", 1, 2000)...)
 	add(t, from, 11, ended("mine-1", 2, 0, 9))
 	add(t, from, 12, ended("later-1", 3, 0, 9))
-	add(t, to, 5, ended("old-1", 1, 0, 9))
+	add(t, to, 5, ended("old-1", 0, 0, 9))
 	var sent bytes.Buffer
 	if err := from.Export(&sent, 11); err != nil {
 		t.Fatal(err)
@@ -209,9 +214,7 @@ func TestCarriedUpToAnEntry(t *testing.T) {
 		t.Fatalf("it begins with %q", whole[:8])
 	}
 	rest := whole[len(magic):]
-	flipped := slices.Clone(rest)
-	flipped[len(rest)/2] ^= 4
-	for name, bad := range map[string][]byte{"cut off": rest[:len(rest)-3], "flipped": flipped, "empty": nil} {
+	for name, bad := range map[string][]byte{"cut off": rest[:len(rest)-3], "empty": nil} {
 		if err := to.StageImport(bufio.NewReader(bytes.NewReader(bad))); err == nil {
 			t.Errorf("%s: it was taken", name)
 		}
@@ -230,7 +233,7 @@ func TestCarriedUpToAnEntry(t *testing.T) {
 	if err := to.CommitImport(); err != nil {
 		t.Fatal(err)
 	}
-	if find(t, to, "old") != "" || find(t, to, "mine") != "mine-1" || find(t, to, "sweep_2000") != "sweep-1_2000" || find(t, to, "later") != "" {
+	if find(t, to, "old") != "old-1" || find(t, to, "mine") != "mine-1" || find(t, to, "sweep_2000") != "sweep-1_2000" || find(t, to, "later") != "" {
 		t.Error("the other archive does not have what this one had at entry 11")
 	}
 	add(t, to, 11, ended("mine-1", 2, 0, 9))
@@ -239,26 +242,6 @@ func TestCarriedUpToAnEntry(t *testing.T) {
 	h2, err2 := to.Header()
 	if err1 != nil || err2 != nil || !proto.Equal(h1, h2) {
 		t.Errorf("the archives differ: %v %v (%v %v)", h1, h2, err1, err2)
-	}
-}
-
-// TestBrokenFileIsPutAside starts with what a disk has spoilt.
-func TestBrokenFileIsPutAside(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "archive.db")
-	if err := os.WriteFile(path, bytes.Repeat([]byte("x"), 64<<10), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	a, corruptErr, err := Open(path, DefaultRetention)
-	if err != nil || corruptErr == nil {
-		t.Fatal(err, corruptErr)
-	}
-	defer a.Close()
-	if _, err := os.Stat(path + corruptSuffix); err != nil {
-		t.Error(err)
-	}
-	add(t, a, 1, ended("mine-1", 2, 0, 9))
-	if find(t, a, "mine") != "mine-1" {
-		t.Error("the new archive keeps nothing")
 	}
 }
 

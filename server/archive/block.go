@@ -134,8 +134,8 @@ func decodeBlock(data []byte) (*decodedBlock, error) {
 // jobAt decodes the job at the given index in the block. Attempts, tasks and events are decoded
 // only if withRecords is true.
 func (b *decodedBlock) jobAt(at int, withRecords bool) (*state.ArchivedJob, error) {
-	if at >= len(b.Jobs) {
-		return nil, fmt.Errorf("a block has %d jobs, and number %d is looked for", len(b.Jobs), at)
+	if at < 0 || at >= len(b.Jobs) {
+		return nil, damagef("a block has %d jobs, and number %d is looked for", len(b.Jobs), at)
 	}
 	var j pb.ArchivedJob
 	if err := proto.Unmarshal(b.Jobs[at], &j); err != nil {

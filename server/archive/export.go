@@ -2,33 +2,31 @@ package archive
 
 import (
 	"bufio"
-	"encoding/binary"
+	"bytes"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 
 	"go.etcd.io/bbolt"
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/snapshotframes"
 	pb "llmos/proto/llmos/v1"
-	"llmos/transport"
 )
 
 // magic starts an exported archive. It is followed by one frame per ArchiveSegment and a trailer
 // frame with an ArchiveHeader.
 const magic = "llmos\x00a\n"
 
-const (
-	partialSuffix     = ".part" // appended to the name of a file that is being imported
-	receiveBatchBytes = 4 << 20 // bytes of blocks imported per transaction
-)
-
 // Export writes the jobs archived up to log index upTo, so the export matches the state at that
-// index. No transaction is open during writes to w, so a slow writer does not block the archive.
+// index. Export verifies the archive and omits damaged blocks. No transaction is open during writes
+// to w, so a slow writer does not block the archive.
 func (a *Archive) Export(w io.Writer, upTo uint64) error {
+	if err := a.scrub(); err != nil {
+		return fmt.Errorf("verify the archive: %w", err)
+	}
 	h, err := a.Header()
 	if err != nil {
 		return err
@@ -39,15 +37,13 @@ func (a *Archive) Export(w io.Writer, upTo uint64) error {
 	}
 	out := &snapshotframes.Writer{W: buffered}
 	end := &pb.ArchiveHeader{Index: min(h.Index, upTo), NewestMs: h.NewestMs}
-	for n := h.First; n < h.Next; n++ {
-		s, err := a.readSegment(n)
+	c := &exportCursor{archive: a, sent: map[[sha256.Size]byte]bool{}}
+	for {
+		s, err := c.nextSegment()
 		if err != nil {
 			return err
 		}
-		if s == nil { // deleted by retention during the export
-			continue
-		}
-		if s.Index > upTo {
+		if s == nil || s.Index > end.Index {
 			break
 		}
 		if err := out.Write(snapshotframes.KindRecord, s); err != nil {
@@ -64,25 +60,74 @@ func (a *Archive) Export(w io.Writer, upTo uint64) error {
 	return nil
 }
 
-// readSegment returns a copy of a stored block, or nil if the block has been deleted.
-func (a *Archive) readSegment(number uint64) (s *pb.ArchiveSegment, err error) {
-	err = a.view(func(tx *bbolt.Tx) error {
-		if stored := tx.Bucket(bucketBlocks).Get(uint64Key(number)); len(stored) >= 8 {
-			s = &pb.ArchiveSegment{Index: binary.BigEndian.Uint64(stored), Block: append([]byte(nil), stored[8:]...)}
-		}
-		return nil
-	})
-	return s, err
+// exportCursor iterates over the intact blocks. A rebuild renumbers the blocks, so the cursor then
+// restarts and skips the blocks that it has already returned.
+type exportCursor struct {
+	archive   *Archive
+	db        *bbolt.DB // the file that next and end refer to
+	next, end uint64
+	entry     uint64                     // log index of the last returned block
+	sent      map[[sha256.Size]byte]bool // returned blocks of that log entry
 }
 
-// ImportToFile creates an archive at path from the output of Export, including the magic.
-func ImportToFile(path string, r io.Reader) error {
+// nextSegment returns a copy of the next block, or nil after the last block.
+func (c *exportCursor) nextSegment() (*pb.ArchiveSegment, error) {
+	for {
+		var s *pb.ArchiveSegment
+		err := c.archive.view(func(tx *bbolt.Tx) (err error) {
+			s, err = c.readSegment(tx)
+			return err
+		})
+		if errors.Is(err, errDamaged) && c.next < c.end { // the repair failed
+			c.archive.report(fmt.Errorf("%w; the export omits block %d", err, c.next))
+			c.next++
+			continue
+		}
+		if err != nil || s == nil {
+			return nil, err
+		}
+		c.next++
+		if s.Index > c.entry {
+			c.entry = s.Index
+			clear(c.sent)
+		}
+		if digest := sha256.Sum256(s.Block); s.Index == c.entry && !c.sent[digest] {
+			c.sent[digest] = true
+			return s, nil
+		}
+	}
+}
+
+func (c *exportCursor) readSegment(tx *bbolt.Tx) (*pb.ArchiveSegment, error) {
+	h, _, err := readHeader(tx)
+	if err != nil {
+		return nil, err
+	}
+	if c.db != tx.DB() {
+		c.db, c.next = tx.DB(), 0
+	}
+	if c.next, c.end = max(c.next, h.First), h.Next; c.next >= c.end { // retention advances h.First
+		return nil, nil
+	}
+	entry, data, err := storedBlock(tx, c.next)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := decodeBlock(data); err != nil {
+		return nil, damagef("block %d: %w", c.next, err)
+	}
+	return &pb.ArchiveSegment{Index: entry, Block: bytes.Clone(data)}, nil
+}
+
+// ImportToFile creates an archive at path from the output of Export, including the magic. It calls
+// report for each damaged block.
+func ImportToFile(path string, r io.Reader, report func(damage error)) error {
 	in := bufio.NewReader(r)
 	head := make([]byte, len(magic))
 	if _, err := io.ReadFull(in, head); err != nil || string(head) != magic {
 		return errors.Join(errors.New("it begins with other bytes than an archive"), err)
 	}
-	a, _, err := Open(path, DefaultRetention)
+	a, err := Open(path, DefaultRetention, report)
 	if err != nil {
 		return err
 	}
@@ -92,100 +137,83 @@ func ImportToFile(path string, r io.Reader) error {
 	return errors.Join(err, a.Close())
 }
 
-// StageImport reads the output of Export into a temporary file and validates every block. r must be
-// positioned after the magic. CommitImport then replaces the archive with the temporary file.
-func (a *Archive) StageImport(r *bufio.Reader) (err error) {
-	part := a.path + partialSuffix
-	if err := os.Remove(part); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("remove an unfinished archive: %w", err)
-	}
-	db, err := openDB(part)
-	if err != nil {
-		return err
-	}
-	db.NoSync = true // synced once at the end
-	in := &snapshotframes.Reader{R: r}
-	h := &pb.ArchiveHeader{}
-	for more := true; more && err == nil; {
-		err = db.Update(func(tx *bbolt.Tx) error {
-			if more, err = importBatch(tx, in, h); err != nil {
-				return err
-			}
-			return writeHeader(tx, h)
-		})
-	}
+// stagedImport holds received blocks in a temporary file.
+type stagedImport struct {
+	file   *os.File
+	blocks []blockRef
+}
+
+// StageImport reads the output of Export into a temporary file. r must be positioned after the
+// magic. StageImport omits and reports damaged blocks, which earlier releases export.
+func (a *Archive) StageImport(r *bufio.Reader) error {
+	a.discardImport()
+	f, err := os.OpenFile(a.path+receivedSuffix, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err == nil {
-		err = db.Sync()
+		a.staged = &stagedImport{file: f, blocks: []blockRef{}}
+		err = a.staged.receive(&snapshotframes.Reader{R: r}, a.report)
 	}
-	if err = errors.Join(err, db.Close()); err != nil {
-		return errors.Join(fmt.Errorf("receive the archive: %w", err), os.Remove(part))
+	if err != nil {
+		a.discardImport()
+		return fmt.Errorf("receive the archive: %w", err)
 	}
 	return nil
 }
 
-// importBatch imports about receiveBatchBytes of blocks. more is false once the trailer has been
-// read.
-func importBatch(tx *bbolt.Tx, in *snapshotframes.Reader, h *pb.ArchiveHeader) (more bool, err error) {
-	for size := 0; size < receiveBatchBytes; {
+func (i *stagedImport) receive(in *snapshotframes.Reader, report func(error)) error {
+	for count, offset := uint64(0), int64(0); ; count++ {
 		kind, payload, err := in.NextFrame()
 		if err != nil {
-			return false, err
+			return err
 		}
 		if kind == snapshotframes.KindTrailer {
 			end := &pb.ArchiveHeader{}
 			if err := proto.Unmarshal(payload, end); err != nil {
-				return false, err
+				return err
 			}
-			if h.Next != end.Next || h.Index > end.Index {
-				return false, fmt.Errorf("it has %d blocks up to entry %d, and should have %d up to %d", h.Next, h.Index, end.Next, end.Index)
+			if count != end.Next {
+				return fmt.Errorf("the export has %d blocks instead of %d", count, end.Next)
 			}
-			h.Index, h.NewestMs = end.Index, max(h.NewestMs, end.NewestMs)
-			return false, nil
+			limitEntries(i.blocks, end.Index)
+			return nil
 		}
 		s := &pb.ArchiveSegment{}
 		if kind != snapshotframes.KindRecord {
-			return false, fmt.Errorf("a part of kind %q is not known", kind)
+			return fmt.Errorf("a part of kind %q is not known", kind)
 		} else if err := proto.Unmarshal(payload, s); err != nil {
-			return false, err
+			return err
 		}
-		if err := importSegment(tx, h, s); err != nil {
-			return false, fmt.Errorf("block %d: %w", h.Next, err)
+		if _, err := decodeBlock(s.Block); err != nil {
+			report(damagef("the import omits block %d: %w", count, err))
+			continue
 		}
-		size += len(s.Block)
+		if _, err := i.file.Write(s.Block); err != nil {
+			return err
+		}
+		i.blocks = append(i.blocks, blockRef{file: i.file, offset: offset, size: int64(len(s.Block)), entry: s.Index})
+		offset += int64(len(s.Block))
 	}
-	return true, nil
 }
 
-func importSegment(tx *bbolt.Tx, h *pb.ArchiveHeader, s *pb.ArchiveSegment) error {
-	if s.Index < h.Index {
-		return fmt.Errorf("it is of entry %d, and comes behind one of entry %d", s.Index, h.Index)
-	}
-	b, err := decodeBlock(s.Block)
-	if err != nil {
-		return err
-	}
-	l, err := b.summarize()
-	if err != nil {
-		return err
-	}
-	h.Index, h.NewestMs = s.Index, max(h.NewestMs, l.newestMS)
-	return appendBlock(tx, h, s.Index, s.Block, l)
-}
-
-// CommitImport replaces the archive with the file written by StageImport.
+// CommitImport atomically merges the staged blocks into the archive. The archive keeps its own
+// blocks, because the sender may have lost some.
 func (a *Archive) CommitImport() error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if err := a.db.Close(); err != nil {
-		return fmt.Errorf("close the archive: %w", err)
+	if a.staged == nil {
+		return errors.New("no import of the archive is staged")
 	}
-	err := os.Rename(a.path+partialSuffix, a.path)
-	if err == nil {
-		err = transport.SyncDir(filepath.Dir(a.path))
+	defer a.discardImport()
+	a.writeMu.Lock()
+	defer a.writeMu.Unlock()
+	if a.closed {
+		return os.ErrClosed
 	}
-	db, reopenErr := openDB(a.path)
-	if reopenErr == nil {
-		a.db = db
+	return a.rebuild(a.staged.blocks, nil)
+}
+
+// discardImport deletes the staged import, if there is one. Open deletes a file that remains.
+func (a *Archive) discardImport() {
+	if a.staged != nil {
+		_ = a.staged.file.Close()
+		_ = os.Remove(a.staged.file.Name())
+		a.staged = nil
 	}
-	return errors.Join(err, reopenErr)
 }

@@ -1,13 +1,12 @@
 package archive
 
 import (
+	"bytes"
 	"encoding/binary"
-	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
-
-	"go.etcd.io/bbolt"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
@@ -25,6 +24,10 @@ var (
 )
 
 var buckets = [][]byte{bucketHeader, bucketBlocks, bucketOrder, bucketChildren, bucketJobs, bucketNames}
+
+func isBucket(name []byte) bool {
+	return slices.ContainsFunc(buckets, func(b []byte) bool { return bytes.Equal(b, name) })
+}
 
 // jobRun is a sequence of jobs that are adjacent in a block and were submitted consecutively,
 // usually the jobs of an array. A run needs one index entry instead of one entry per job.
@@ -61,7 +64,7 @@ func (r *jobRun) encode() []byte {
 	return append(b, 0)
 }
 
-var errCorruptIndex = errors.New("an entry of the index is broken")
+var errCorruptIndex = damagef("an entry of the index is broken")
 
 func decodeJobRun(b []byte) (jobRun, error) {
 	var n [3]uint64
@@ -125,7 +128,7 @@ func (r *jobRun) indexEntries() ([]indexEntry, error) {
 }
 
 // updateIndexes adds a block's runs to the indexes, or deletes the runs if remove is true.
-func updateIndexes(tx *bbolt.Tx, block uint64, runs []jobRun, remove bool) error {
+func (w *writeTx) updateIndexes(block uint64, runs []jobRun, remove bool) error {
 	for _, r := range runs {
 		r.block = block
 		entries, err := r.indexEntries()
@@ -133,13 +136,11 @@ func updateIndexes(tx *bbolt.Tx, block uint64, runs []jobRun, remove bool) error
 			return err
 		}
 		for _, e := range entries {
-			if b := tx.Bucket(e.bucket); remove {
-				err = b.Delete(e.key)
-			} else {
-				err = b.Put(e.key, e.value)
+			if remove {
+				e.value = nil
 			}
-			if err != nil {
-				return fmt.Errorf("write the index: %w", err)
+			if err := w.set(e.bucket, e.key, e.value); err != nil {
+				return err
 			}
 		}
 	}

@@ -20,7 +20,7 @@ type blockReader struct {
 
 func (r *blockReader) loadBlock(number uint64) (*decodedBlock, error) {
 	if r.block == nil || r.number != number {
-		_, b, err := readBlock(r.tx, number)
+		b, err := readBlock(r.tx, number)
 		if err != nil {
 			return nil, err
 		}
@@ -72,7 +72,11 @@ func (r *blockReader) findByID(id string) (*state.ArchivedJob, error) {
 		if err != nil {
 			return nil, err
 		}
-		return b.jobAt(at.offset, true)
+		e, err := b.jobAt(at.offset, true)
+		if err == nil && e.Job.Id != id {
+			return nil, errCorruptIndex
+		}
+		return e, err
 	}
 	parent, n, ok := ParseChildJobID(id)
 	if !ok {
@@ -112,6 +116,14 @@ func (r *blockReader) findByID(id string) (*state.ArchivedJob, error) {
 // ForEachChildJob calls visit for each archived child of parent, in numerical order, until visit
 // returns false. Attempts, tasks and events are not loaded.
 func (a *Archive) ForEachChildJob(parent string, visit func(*pb.Job) bool) error {
+	var last *pb.Job
+	visitOnce := func(e *state.ArchivedJob) bool { // a repair restarts the iteration
+		if last != nil && childNumber(e.Job) <= childNumber(last) {
+			return true
+		}
+		last = e.Job
+		return visit(e.Job)
+	}
 	return a.view(func(tx *bbolt.Tx) error {
 		r := &blockReader{tx: tx}
 		prefix := append([]byte(parent), 0)
@@ -121,12 +133,17 @@ func (a *Archive) ForEachChildJob(parent string, visit func(*pb.Job) bool) error
 			if err != nil {
 				return err
 			}
-			if more, err := r.forEachInRun(at, false, false, func(e *state.ArchivedJob) bool { return visit(e.Job) }); !more || err != nil {
+			if more, err := r.forEachInRun(at, false, false, visitOnce); !more || err != nil {
 				return err
 			}
 		}
 		return nil
 	})
+}
+
+func childNumber(j *pb.Job) int32 {
+	_, n, _ := ParseChildJobID(j.Id)
+	return n
 }
 
 // forEachInRun calls visit for each job of a run. more is false if visit stopped the iteration.
@@ -160,6 +177,7 @@ type ListOptions struct {
 // archive.
 func (a *Archive) ListJobs(p ListOptions) (jobs []*state.ArchivedJob, err error) {
 	err = a.view(func(tx *bbolt.Tx) error {
+		jobs = nil // a repair restarts the listing
 		r := &blockReader{tx: tx}
 		c := tx.Bucket(bucketOrder).Cursor()
 		var from []byte

@@ -146,6 +146,8 @@ func (s *splittingSink) Close() error {
 		if err = errors.Join(err, <-s.done); err == nil {
 			err = s.archive.CommitImport()
 		}
+		s.pipe = nil // a later Cancel must not wait for the import again
+		s.archive.discardImport()
 		if err != nil {
 			return errors.Join(err, s.SnapshotSink.Cancel())
 		}
@@ -158,6 +160,7 @@ func (s *splittingSink) Cancel() error {
 	if s.pipe != nil {
 		_ = s.pipe.CloseWithError(errCancelled) // never fails
 		<-s.done
+		s.archive.discardImport()
 	}
 	return s.SnapshotSink.Cancel()
 }

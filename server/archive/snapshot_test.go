@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"fmt"
 	"io"
-	"path/filepath"
 	"testing"
 
 	"github.com/hashicorp/raft"
@@ -12,16 +11,6 @@ import (
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
-
-func openTempArchive(t *testing.T) *Archive {
-	t.Helper()
-	a, corruptErr, err := Open(filepath.Join(t.TempDir(), "archive.db"), DefaultRetention)
-	if err != nil || corruptErr != nil {
-		t.Fatal(err, corruptErr)
-	}
-	t.Cleanup(func() { a.Close() })
-	return a
-}
 
 func addFinishedJob(t *testing.T, a *Archive, index uint64, name string) {
 	t.Helper()
@@ -36,7 +25,7 @@ func TestSnapshotArrivesWithItsArchive(t *testing.T) {
 	for _, filled := range []bool{false, true} {
 		for _, piece := range []int{1, 7, 1000} {
 			for _, sent := range []string{"whole", "cut off", "given up"} {
-				from, to, dir := openTempArchive(t), openTempArchive(t), t.TempDir()
+				from, to, dir := open(t, DefaultRetention), open(t, DefaultRetention), t.TempDir()
 				if filled {
 					addFinishedJob(t, from, 5, "mine")
 					addFinishedJob(t, from, 9, "later")
@@ -78,7 +67,7 @@ func TestSnapshotArrivesWithItsArchive(t *testing.T) {
 				old, _ := to.FindJob("old")
 				mine, _ := to.FindJob("mine")
 				later, _ := to.FindJob("later")
-				if came := filled && sent == "whole"; (mine != nil) != came || (old == nil) != came || later != nil {
+				if came := filled && sent == "whole"; (mine != nil) != came || old == nil || later != nil {
 					t.Errorf("%s: old %v, mine %v, later %v", name, old, mine, later)
 				}
 				if sent != "whole" {

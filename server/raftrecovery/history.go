@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 
@@ -87,7 +88,7 @@ func ReadRaftHistory(dataDir string) (h *RaftHistory, err error) {
 		h.Last = LastLogPosition{Term: list[0].Term, Index: list[0].Index}
 		h.setServers(list[0].Configuration)
 	}
-	ended, _, err := archive.Open(filepath.Join(dir, archive.DBFile), archive.DefaultRetention)
+	ended, err := archive.Open(filepath.Join(dir, archive.DBFile), archive.DefaultRetention, archive.LogDamage(slog.Default()))
 	if err != nil {
 		return nil, err
 	}

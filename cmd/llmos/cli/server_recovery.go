@@ -50,6 +50,7 @@ func (a *app) serverRestoreCommand() *cobra.Command {
 		if cfg.AsNew && !cmd.Flags().Changed("client-dir") {
 			cfg.ClientDir = filepath.Join(cfg.DataDir, "client") // the default directory holds the real cluster's credentials
 		}
+		cfg.ReportDamage = func(err error) { a.eprintf("llmos: warning: some finished jobs are not restored: %v\n", err) }
 		about, err := server.RestoreBackup(cmd.Context(), cfg)
 		if running := fault.From(err); err != nil && running.Fault.Kind == pb.ErrorKind_ERROR_KIND_CONFLICT && cfg.ConfirmClusterName == "" && about.Name != "" && a.errTTY {
 			a.eprintf("%s\ntype the cluster's name to restore all the same: ", running.Fault.Message)

@@ -58,7 +58,8 @@ type archiveDigest struct {
 }
 
 func readDigest(path string) (k archiveDigest, err error) {
-	a, broken, err := archive.Open(path, archive.DefaultRetention)
+	var broken error
+	a, err := archive.Open(path, archive.DefaultRetention, func(damage error) { broken = damage })
 	if err = errors.Join(err, broken); err != nil {
 		return k, err
 	}
