@@ -24,7 +24,6 @@ import (
 	"sync"
 	"time"
 
-	"llmos/agent/journal"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
@@ -117,7 +116,7 @@ func (a *Agent) runUntilRestart(ctx context.Context) error {
 		return err
 	}
 	defer port.Close()
-	j, err := journal.Open(a.dataDir.Path(journalDirName))
+	j, err := openJournal(a.dataDir.Path(), a.cfg.Log)
 	if err != nil {
 		return err
 	}

@@ -93,6 +93,10 @@ func (h *dataDir) createSubdirs() error {
 			return datadir.UnusableError(h.Path(), err)
 		}
 	}
+	// A synced file survives a power loss only if the entries of its directories are synced too.
+	if err := transport.SyncDir(h.Path()); err != nil {
+		return datadir.UnusableError(h.Path(), err)
+	}
 	datadir.SpreadSubdirs(h.Path(tasksDirName))
 	return nil
 }

@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"slices"
+
 	"llmos/agent/exec"
 	"llmos/agent/health"
 	"llmos/agent/probe"
@@ -159,4 +161,11 @@ func (n usageLogCreatedEvent) apply(v *supervisor) {
 	if t := v.tasks[n.id]; t != nil && t.phase != reconcile.Ended {
 		v.logs.ReplicateTaskLogs(t.assignment)
 	}
+}
+
+// unjournaledTaskEndedEvent reports that the kill of a task without a journal entry is complete.
+type unjournaledTaskEndedEvent struct{ id string }
+
+func (n unjournaledTaskEndedEvent) apply(v *supervisor) {
+	v.unjournaled = slices.DeleteFunc(v.unjournaled, func(id string) bool { return id == n.id })
 }

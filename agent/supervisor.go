@@ -61,6 +61,7 @@ type supervisor struct {
 	toForget map[string]bool
 	// IDs of tasks that keep running although they are not in the desired state.
 	orphans             map[string]bool
+	unjournaled         []string // IDs of tasks without a journal entry that are being killed
 	hasFullDesiredState bool
 	index               uint64
 	pendingReasons      map[string]string
@@ -108,9 +109,7 @@ func (v *supervisor) run(ctx context.Context) {
 		r := v.newTaskRunner(v.tasks[id])
 		v.work.Go(func() { r.adoptTask(ctx, a, thisBoot) })
 	}
-	for _, id := range v.endedTasks.LoadEndedTasks(assignments) {
-		v.work.Go(func() { v.runner.killUnjournaledTask(ctx, id) })
-	}
+	v.killUnjournaledTasks(ctx, v.endedTasks.LoadEndedTasks(assignments))
 	v.markAdoptionsDone(0)
 	v.startMonitors(ctx)
 	timer := time.NewTimer(0)
@@ -329,7 +328,7 @@ func (v *supervisor) setPhase(t *task, phase reconcile.Phase) {
 // zero time if there is no deadline.
 func (v *supervisor) reconcileOnce(ctx context.Context) time.Time {
 	v.needsReconcile = false
-	desired := reconcile.DesiredState{Complete: v.hasFullDesiredState, Forget: v.toForget, Orphans: v.orphans, LastServerContact: *v.lastServerContact.Load(), Assignments: sortedAssignments(v.desired)}
+	desired := reconcile.DesiredState{Complete: v.hasFullDesiredState, Forget: v.toForget, Orphans: v.orphans, Unjournaled: v.unjournaled, LastServerContact: *v.lastServerContact.Load(), Assignments: sortedAssignments(v.desired)}
 	seen := make([]reconcile.ObservedTask, 0, len(v.tasks))
 	for _, id := range sortedTaskIDs(v.tasks) {
 		seen = append(seen, v.tasks[id].observedState())

@@ -135,12 +135,6 @@ func (r taskRunner) adoptTask(ctx context.Context, a *pb.Assignment, thisBoot bo
 	}
 }
 
-// killUnjournaledTask kills a task that has a directory but no journal entry.
-func (r taskRunner) killUnjournaledTask(ctx context.Context, id string) {
-	r.warn("killing a task that the journal does not know", "task", id)
-	r.killAndWait(ctx, id)
-}
-
 // killAndWait kills the processes of an unmonitored task and waits for them to exit.
 func (r taskRunner) killAndWait(ctx context.Context, id string) {
 	h, err := r.driver.AdoptTask(ctx, r.site.TaskDir(id))

@@ -179,6 +179,12 @@ func isClaimLocked(dir string) (bool, error) {
 	return false, nil
 }
 
+// IsRunning reports whether a shim holds the claim of the task in dir and has recorded no exit.
+func IsRunning(dir string) bool {
+	held, _ := isClaimLocked(dir)
+	return held && !HasExited(dir)
+}
+
 // IsClaimedByOtherHost reports whether any task under the directory tasks has a locked claim with a
 // different boot ID. Such a claim means that another host uses the same directory.
 func IsClaimedByOtherHost(tasks string) bool {

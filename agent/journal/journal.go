@@ -3,16 +3,15 @@
 // and never starts one twice. A task's status is stored in the task's directory, not in the
 // journal.
 //
-// The journal is a single file of records. Each record has a length, a checksum, a kind and a body.
-// [Open] truncates a torn final record and rejects corruption anywhere else.
+// The journal is a single file of frames, one for each write. format.go describes the frames.
+// [Open] truncates a write that a crash has torn and rejects all other damage. replay.go explains
+// how the two differ.
 package journal
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -29,40 +28,41 @@ import (
 
 const (
 	journalFile        = "log"
-	recordHeaderBytes  = 8       // 4-byte length and 4-byte CRC32C, both covering kind and body
-	maxRecordBytes     = 4 << 20 // size limit for kind and body
 	minCompactionBytes = 1 << 20 // a smaller journal is never compacted
 	compactionFactor   = 4       // compact when the file is this many times the size of its live records
 )
 
-// Kinds of journal records.
-const (
-	kindAssigned = 1 // body: pb.Assignment
-	kindRemoved  = 2 // body: task ID
-	kindIndex    = 3 // body: index of the latest desired state, as a uvarint
-)
-
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
-
 // Journal is an open journal file. It is safe for concurrent use.
 type Journal struct {
-	mu    sync.Mutex
-	path  string
-	file  *os.File
-	size  int64 // total size of the complete records
-	tasks map[string]*pb.Assignment
-	index uint64
-	err   error // first unrecoverable error, such as a failed sync; all later writes fail with it
+	mu     sync.Mutex
+	path   string
+	file   *os.File
+	size   int64 // total size of the complete records
+	synced int64 // size of the file at the last sync
+	tasks  map[string]*pb.Assignment
+	index  uint64
+	err    error // first unrecoverable error, such as a failed sync; all later writes fail with it
 }
 
-// Open opens the journal in dir, creating it if necessary, and truncates a torn final record.
+// Open opens the journal in dir, creating it if necessary, and truncates a torn write.
 func Open(dir string) (*Journal, error) {
+	return OpenChecked(dir, func([]*pb.Assignment) error { return nil })
+}
+
+// OpenChecked is like Open, but calls confirmTorn with the remaining assignments before it
+// truncates the file. Corruption that zeroes the last write looks like a torn write. If confirmTorn
+// returns evidence of such corruption, OpenChecked fails and leaves the file unchanged.
+func OpenChecked(dir string, confirmTorn func(kept []*pb.Assignment) error) (*Journal, error) {
 	j := &Journal{path: filepath.Join(dir, journalFile), tasks: map[string]*pb.Assignment{}}
 	data, err := os.ReadFile(j.path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, datadir.UnusableError(dir, err)
 	}
-	if j.size, err = j.replay(data); err != nil {
+	if j.size, err = j.replay(data); err == nil && j.size < int64(len(data)) {
+		kept, _ := j.Assignments()
+		err = confirmTorn(kept)
+	}
+	if err != nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the journal %s is damaged: %w", j.path, err).
 			Hint("stop this node's tasks, remove the journal folder and start the agent again; the tasks' jobs are then restarted")
 	}
@@ -78,76 +78,8 @@ func Open(dir string) (*Journal, error) {
 	if err != nil {
 		return nil, errors.Join(datadir.UnusableError(dir, err), j.file.Close())
 	}
+	j.synced = j.size
 	return j, nil
-}
-
-// replay applies the records in data and returns the total size of the complete records.
-func (j *Journal) replay(data []byte) (validBytes int64, err error) {
-	for rest := data; len(rest) > 0; {
-		n, record, ok := parseRecord(rest)
-		if !ok {
-			if n < len(rest) && !isAllZero(rest) {
-				return 0, fmt.Errorf("a record at byte %d of %d does not fit its checksum", validBytes, len(data))
-			}
-			return validBytes, nil
-		}
-		if err := j.applyRecord(record); err != nil {
-			return 0, fmt.Errorf("the record at byte %d: %w", validBytes, err)
-		}
-		rest = rest[n:]
-		validBytes += int64(n)
-	}
-	return validBytes, nil
-}
-
-// parseRecord parses the first record in data. If the record is invalid, n is its claimed size,
-// which for a torn record reaches or exceeds the end of data.
-func parseRecord(data []byte) (n int, record []byte, ok bool) {
-	if len(data) < recordHeaderBytes {
-		return len(data), nil, false
-	}
-	length := binary.LittleEndian.Uint32(data)
-	if length == 0 || length > maxRecordBytes {
-		return recordHeaderBytes, nil, false
-	}
-	n = recordHeaderBytes + int(length)
-	if n > len(data) {
-		return n, nil, false
-	}
-	record = data[recordHeaderBytes:n]
-	return n, record, crc32.Checksum(record, castagnoli) == binary.LittleEndian.Uint32(data[4:])
-}
-
-func isAllZero(data []byte) bool { return len(bytes.Trim(data, "\x00")) == 0 }
-
-func (j *Journal) applyRecord(record []byte) error {
-	body := record[1:]
-	switch record[0] {
-	case kindAssigned:
-		a := &pb.Assignment{}
-		if err := proto.Unmarshal(body, a); err != nil {
-			return fmt.Errorf("read an assignment: %w", err)
-		}
-		j.tasks[a.GetTask().GetId()] = a
-	case kindRemoved:
-		delete(j.tasks, string(body))
-	case kindIndex:
-		index, n := binary.Uvarint(body)
-		if n <= 0 {
-			return errors.New("read an index: it is cut")
-		}
-		j.index = max(j.index, index)
-	default:
-		return fmt.Errorf("its kind %d is unknown: a newer llmos wrote it", record[0])
-	}
-	return nil
-}
-
-func appendRecord(buf []byte, kind byte, body []byte) []byte {
-	record := append([]byte{kind}, body...)
-	buf = binary.LittleEndian.AppendUint32(buf, uint32(len(record)))
-	buf = binary.LittleEndian.AppendUint32(buf, crc32.Checksum(record, castagnoli))
-	return append(buf, record...)
 }
 
 // RecordAssignments durably records the assignments and the index of their desired state, with one
@@ -205,16 +137,18 @@ func (j *Journal) writeAndSync(buf []byte, done func()) error {
 		j.err = fmt.Errorf("sync the journal: %w", err)
 		return j.err
 	}
+	j.synced = j.size
 	done()
 	return nil
 }
 
-// writeRecords appends buf. If the write fails, for example on a full disk, it truncates the
-// partial data.
+// writeRecords appends the records in buf as one frame. If the write fails, for example on a full
+// disk, it truncates the partial data.
 func (j *Journal) writeRecords(buf []byte) error {
 	if j.err != nil {
 		return j.err
 	}
+	buf = encodeFrame(buf, j.synced)
 	if _, err := j.file.WriteAt(buf, j.size); err != nil {
 		if terr := j.file.Truncate(j.size); terr != nil {
 			j.err = fmt.Errorf("repair the journal: %w", terr)
@@ -247,6 +181,7 @@ func (j *Journal) compactIfNeeded() error {
 	if j.size < int64(len(buf))*compactionFactor {
 		return nil
 	}
+	buf = encodeFrame(buf, int64(frameHeaderBytes+len(buf))) // the file appears only after its sync
 	if err := transport.WriteFileAtomic(j.path, buf, 0o600); err != nil {
 		return fmt.Errorf("compact the journal: %w", err)
 	}
@@ -256,7 +191,7 @@ func (j *Journal) compactIfNeeded() error {
 		return j.err
 	}
 	_ = j.file.Close()
-	j.file, j.size = f, int64(len(buf))
+	j.file, j.size, j.synced = f, int64(len(buf)), int64(len(buf))
 	return nil
 }
 

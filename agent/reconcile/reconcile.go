@@ -17,6 +17,7 @@ package reconcile
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	pb "llmos/proto/llmos/v1"
@@ -80,6 +81,8 @@ type DesiredState struct {
 	// IDs of unassigned tasks that keep running because a restored cluster has no record of them.
 	Orphans           map[string]bool
 	LastServerContact time.Time // time of the last server message, or else the agent's start time
+	// IDs of tasks without a journal entry that are being killed. Their allocations are unknown.
+	Unjournaled []string
 }
 
 // ActionKind is the type of an Action.
@@ -298,6 +301,12 @@ func (p *planner) supersedingEpoch(a *pb.Assignment) uint64 {
 
 // startBlockedReason returns why a task cannot start yet, or "" if it can.
 func (p *planner) startBlockedReason(a *pb.Assignment) string {
+	exclusive := len(a.GetAllocation().GetDevices()) > 0 || len(a.GetAllocation().GetPorts()) > 0
+	for _, id := range p.desired.Unjournaled {
+		if exclusive || strings.HasPrefix(id, a.GetTask().GetJobId()+".") {
+			return fmt.Sprintf("task %s has no journal entry and has not ended yet", id)
+		}
+	}
 	shares := map[string]int32{}
 	check := func(other *pb.Assignment) string {
 		if a.GetTask().GetJobId() == other.GetTask().GetJobId() && a.GetTask().GetEpoch() > other.GetTask().GetEpoch() {

@@ -392,3 +392,12 @@ func TestPlanIsSteady(t *testing.T) {
 		}
 	}
 }
+
+func TestUnjournaledTaskDelaysPossibleConflicts(t *testing.T) {
+	for text, starts := range map[string]bool{"b.e1.r0 dev=g1:500": false, "b.e1.r0 port=20001": false, "a.e2.r0": false, "ab.e1.r0": true} {
+		desired := DesiredState{Complete: true, Assignments: []*pb.Assignment{want(text)}, Unjournaled: []string{"a.e1.r0"}}
+		if got := Plan(desired, nil, epoch0); (len(got.Actions) == 1) != starts {
+			t.Errorf("%s: the plan is %+v", text, got)
+		}
+	}
+}

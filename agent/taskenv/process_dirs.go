@@ -73,9 +73,19 @@ func (s Site) RestoreProcessDir(a *pb.Assignment) {
 	if !s.CanParkProcesses(a) {
 		return
 	}
-	if target, err := os.Readlink(filepath.Join(s.RecordDir(a.GetTask().GetId()), processDirLink)); err == nil {
-		s.ProcessDirs.names.Store(a.GetTask().GetId(), filepath.Base(target))
+	if name := s.LinkedProcessDir(a.GetTask().GetId()); name != "" {
+		s.ProcessDirs.names.Store(a.GetTask().GetId(), name)
 	}
+}
+
+// LinkedProcessDir returns the name of the task's separate process directory, or "" if the task has
+// no such directory.
+func (s Site) LinkedProcessDir(id string) string {
+	target, err := os.Readlink(filepath.Join(s.RecordDir(id), processDirLink))
+	if err != nil {
+		return ""
+	}
+	return filepath.Base(target)
 }
 
 // TransferProcessDir transfers the process directory from one task to another.

@@ -48,7 +48,7 @@ type Dir struct {
 
 // Open locks the data directory at path, creating the directory with the given mode if necessary.
 func Open(path string, mode fs.FileMode) (*Dir, error) {
-	if err := os.MkdirAll(path, mode); err != nil {
+	if err := transport.MkdirAllSynced(path, mode); err != nil {
 		return nil, UnusableError(path, err)
 	}
 	path, err := filepath.Abs(path)
