@@ -14,6 +14,7 @@ import (
 	"sort"
 	"sync"
 
+	"llmos/transport"
 	"llmos/transport/chunk"
 )
 
@@ -56,7 +57,7 @@ func OpenStore(dir string) (*Store, error) {
 // loadRefs loads the Refs and deletes any that are corrupt or whose content is missing.
 func (s *Store) loadRefs() error {
 	dir := filepath.Join(s.dir, refsDirName)
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := transport.MkdirAllSynced(dir, 0o700); err != nil {
 		return err
 	}
 	files, err := os.ReadDir(dir)
