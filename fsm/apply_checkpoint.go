@@ -216,6 +216,9 @@ func (a *applier) pruneJobCheckpoints(job *pb.Job, named []*pb.ResumePoint) *pb.
 	if job.Spec.GetCheckpoint().GetMemoryEveryMs() > 0 && a.stateVersion() >= versionRetryBackoff {
 		over = state.PrunableAmong(named, newest, steps)
 	}
+	if a.stateVersion() >= versionDurableContent {
+		over = state.WithoutLastReplicatedStep(job, steps, over)
+	}
 	for _, s := range over {
 		for _, c := range s.Ranks {
 			a.txn.DeleteCheckpoint(c)

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -17,6 +18,46 @@ const DefaultRetainedCheckpoints = 3
 // RetainedPartialSteps is the maximum number of incomplete steps kept that are newer than the
 // newest usable step.
 const RetainedPartialSteps = 4
+
+// DefaultReplicaCount is the default number of nodes that store a checkpoint or artifact version.
+const DefaultReplicaCount = 2
+
+// CheckpointReplicaCount returns the number of nodes that should store each checkpoint of a job.
+func CheckpointReplicaCount(job *pb.Job) int {
+	return cmp.Or(int(max(job.GetSpec().GetCheckpoint().GetCopies(), 0)), DefaultReplicaCount)
+}
+
+// LastReplicatedStep returns the newest usable step that has the wanted number of recorded replicas.
+// If no step has that many, it returns the newest of the steps with the most replicas. The result
+// does not depend on which nodes are reachable, so a leader change or an agent restart cannot alter
+// it. steps must be sorted newest first.
+func LastReplicatedStep(steps []SavedStep, wanted int) (last *SavedStep) {
+	most := 0
+	for i := 0; i < len(steps) && most < wanted; i++ {
+		if !steps[i].Usable {
+			continue
+		}
+		replicas := wanted
+		for _, part := range steps[i].RequiredCheckpoints() {
+			replicas = min(replicas, len(part.NodeIds))
+		}
+		if replicas > most {
+			last, most = &steps[i], replicas
+		}
+	}
+	return last
+}
+
+// WithoutLastReplicatedStep removes a job's LastReplicatedStep from prunable. That step stays until
+// a successor is replicated, so a job keeps at most one step more than its retention policy allows.
+func WithoutLastReplicatedStep(job *pb.Job, steps, prunable []SavedStep) []SavedStep {
+	last := LastReplicatedStep(steps, CheckpointReplicaCount(job))
+	if last == nil {
+		return prunable
+	}
+	at := last.ResumePoint()
+	return slices.DeleteFunc(slices.Clone(prunable), func(s SavedStep) bool { return s.Is(at) })
+}
 
 // PrunableSteps returns the steps that a job's retention policy does not keep: usable steps beyond
 // the configured number, and unusable steps that are older than a usable step or exceed

@@ -59,7 +59,7 @@ func (c *Controller) planArtifactHoldings(eligible replicationNodes) map[string]
 		}
 		wanted := int(v.Copies)
 		if wanted == 0 {
-			wanted = defaultReplicaCount
+			wanted = state.DefaultReplicaCount
 		}
 		content := artifactAsCheckpoint(v)
 		if countInSorted(v.NodeIds, eligible.sources) > 0 && !eligible.hasEnoughReplicas(v.NodeIds, wanted) {

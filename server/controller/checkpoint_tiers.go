@@ -84,6 +84,7 @@ func planCheckpointTiers(input tierPlanInput) tierPlan {
 	p.retainNewestSteps(idle)
 	p.retainDiskSteps(idle)
 	p.retainReplicatedStep(idle)
+	p.retainUnconfirmedSteps(idle)
 	return p.buildPlan()
 }
 
@@ -170,6 +171,28 @@ func (p *tierPlanner) retainReplicatedStep(idle bool) {
 	}
 	if next == nil && !idle { // prefetch only if no replication needs the bandwidth
 		p.retainStep(safe, stepRetention{prefetch: true})
+	}
+}
+
+// retainUnconfirmedSteps retains steps that the other rules miss because they count only connected
+// nodes. One is the last step that had its replicas. The others are on ready nodes that have no
+// session, as after a leader change. Such a node soon connects or becomes unreachable.
+func (p *tierPlanner) retainUnconfirmedSteps(idle bool) {
+	last := state.LastReplicatedStep(p.Steps, p.ReplicaCount)
+	isConnecting := func(id string) bool {
+		return countInSorted([]string{id}, p.Sources) == 0 && p.Node(id).GetState() == pb.NodeState_NODE_STATE_READY
+	}
+	for i := range p.Steps {
+		s := &p.Steps[i]
+		if _, kept := p.retention[s]; kept {
+			continue
+		}
+		if s == last {
+			toDisk := idle || isStepOnDisk(s)
+			p.retainStep(s, stepRetention{memory: !toDisk, disk: toDisk})
+		} else if s.Usable && allNeededParts(s, func(part *pb.Checkpoint) bool { return slices.ContainsFunc(part.NodeIds, isConnecting) }) {
+			p.retainStep(s, stepRetention{memory: true})
+		}
 	}
 }
 

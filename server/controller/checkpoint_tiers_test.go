@@ -205,3 +205,32 @@ func peersOf(gang, others string) (out []string) {
 	}
 	return out
 }
+
+func TestLastReplicatedStepSurvivesMissingSessions(t *testing.T) {
+	for _, connected := range [][]string{nil, {"a"}, {"b"}, {"a", "c"}} {
+		w := newWorld()
+		w.train(2, 4)
+		w.Sources, w.Targets = connected, connected
+		for range 100 {
+			w.NowMS += 1000
+			w.save()
+			w.obey(false)
+		}
+		if got := w.String(); !strings.Contains(got, "2 memory [a b]") || len(w.Steps) > 4 {
+			t.Errorf("with sessions of %v, the job keeps %s", connected, got)
+		}
+	}
+}
+
+func TestNewLeaderPrunesNoStepBeforeNodesConnect(t *testing.T) {
+	w := newWorld()
+	for range 3 {
+		w.NowMS += 1000
+		w.save()
+	}
+	w.Sources, w.Targets = nil, nil
+	w.Node = func(string) *pb.Node { return &pb.Node{State: pb.NodeState_NODE_STATE_READY} }
+	if plan := w.obey(false); len(plan.Prune) > 0 {
+		t.Errorf("the leader prunes %v", plan.Prune)
+	}
+}

@@ -30,7 +30,6 @@ type replicationLoop struct {
 }
 
 const (
-	defaultReplicaCount  = 2 // default total number of replicas of a checkpoint or artifact
 	replicationInterval  = 100 * time.Millisecond
 	maxPrunesPerProposal = 64 // jobs pruned per proposal
 	maxDeferredPrunes    = 2  // surplus steps kept while the newest step is still being replicated
@@ -56,10 +55,12 @@ func (c *Controller) supportedCheckpointReports(reports []*pb.CheckpointReport) 
 	})
 }
 
-// The state versions that added checkpoints and checkpoint revisions.
+// The state versions that added checkpoints, checkpoint revisions, and the retention and adoption
+// of content.
 const (
-	stateVersionCheckpoints = 3
-	stateVersionRevisions   = 7
+	stateVersionCheckpoints    = 3
+	stateVersionRevisions      = 7
+	stateVersionDurableContent = 7
 )
 
 func checkpointReportCommand(node string, r *pb.CheckpointReport) *pb.Command {
@@ -180,7 +181,7 @@ func (c *Controller) planReplication() {
 			continue
 		}
 		last = one.JobId
-		steps, wanted, gang := c.st.SavedSteps(last), checkpointReplicaCount(c.st.Job(last)), c.activeNodeIDs(c.st.Job(last))
+		steps, wanted, gang := c.st.SavedSteps(last), state.CheckpointReplicaCount(c.st.Job(last)), c.activeNodeIDs(c.st.Job(last))
 		prune, due := &pb.PruneCheckpoints{JobId: last}, false
 		if j := c.st.Job(last); j.GetSpec().GetCheckpoint().GetMemoryEveryMs() > 0 {
 			prune.Steps = c.applyTierPlan(tierPlanInput{Job: j, Attempt: c.st.Attempt(last, j.Epoch), Steps: steps, NowMS: c.wallClockMS(),
@@ -219,14 +220,6 @@ func (c *Controller) listReplicationNodes() (eligible replicationNodes) {
 		}
 	}
 	return eligible
-}
-
-// checkpointReplicaCount returns the number of nodes that should hold each checkpoint of a job.
-func checkpointReplicaCount(j *pb.Job) int {
-	if n := j.GetSpec().GetCheckpoint().GetCopies(); n > 0 {
-		return int(n)
-	}
-	return defaultReplicaCount
 }
 
 // hasEnoughReplicas reports whether the holders in nodeIDs include wanted target nodes, or every
@@ -281,17 +274,20 @@ func (c *Controller) addCheckpointHoldings(part *pb.Checkpoint, tier pb.Tier, ta
 }
 
 // shouldPruneCheckpoints reports whether a job's surplus steps should be deleted now. Up to
-// maxDeferredPrunes surplus steps are kept until the newest usable step is fully replicated.
+// maxDeferredPrunes surplus steps are kept until the newest usable step is fully replicated, which
+// gives running transfers time to finish.
 func (c *Controller) shouldPruneCheckpoints(jobID string, steps []state.SavedStep, eligible replicationNodes) bool {
 	j := c.st.Job(jobID)
 	over := state.PrunableSteps(j, c.st.Attempt(jobID, j.GetEpoch()), steps)
-	if len(over) == 0 {
-		return false
+	expendable := state.WithoutLastReplicatedStep(j, steps, over)
+	if c.st.Cluster().GetStateVersion() >= stateVersionDurableContent {
+		over = expendable // the state machine keeps the last replicated step
 	}
-	if good := state.NewestUsableStep(steps); good != nil && len(over) <= maxDeferredPrunes {
-		return !slices.ContainsFunc(good.RequiredCheckpoints(), func(part *pb.Checkpoint) bool {
-			return !eligible.hasEnoughReplicas(part.NodeIds, checkpointReplicaCount(j))
-		})
+	good := state.NewestUsableStep(steps)
+	if len(over) == 0 || len(over) > maxDeferredPrunes || good == nil {
+		return len(over) > 0
 	}
-	return true
+	return len(over) == len(expendable) && allNeededParts(good, func(part *pb.Checkpoint) bool {
+		return eligible.hasEnoughReplicas(part.NodeIds, state.CheckpointReplicaCount(j)) && countInSorted(part.NodeIds, eligible.sources) > 0
+	})
 }
