@@ -90,7 +90,7 @@ func (m *MemoryTier) openJobStore(id string) (err error) {
 	if err != nil {
 		return err
 	}
-	store.Reserve = tmpfsReserveBytes
+	store.Reserve, store.InMemory = tmpfsReserveBytes, true
 	m.jobs[id] = &memoryJob{store: store}
 	return nil
 }

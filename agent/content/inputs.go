@@ -71,9 +71,13 @@ func (v *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInput,
 	}
 	defer v.pinDigest(d)()
 	deadline := v.now().Add(inputFetchTimeout)
+	damaged := false
 	for wait := minStageRetryDelay; ; wait = min(2*wait, maxInputRetryDelay) {
 		if err = v.stageInputOnce(ctx, in, d, dir, uid, gid); err == nil {
 			return nil
+		}
+		if damaged = damaged || errors.Is(err, errTryAnotherReplica); damaged && isPermanentFetchError(err) {
+			return fmt.Errorf("input %s is corrupt on this node, and no other node has an intact copy; push the same files again with llmos data push: %w", in.GetName(), err)
 		}
 		if ctx.Err() != nil || errors.Is(err, checkpoint.ErrNoSpace) || isPermanentFetchError(err) {
 			return fmt.Errorf("input %s cannot be had: %w", in.GetName(), err)
@@ -91,14 +95,13 @@ func (v *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d ch
 			return err
 		}
 	}
-	wanted, err := v.shardFileFilter(in, d)
-	if err != nil {
-		return err
-	}
 	// Stage under a temporary name, because the parent directories of the final path may not exist
 	// yet.
-	tmp := filepath.Join(dir, ".staged-"+strings.ReplaceAll(in.GetPath(), "/", "%"))
-	path, err := v.Store.StageSubset(ctx, d, tmp, uid, gid, chunk.ReadOnly, wanted)
+	path, tmp := "", filepath.Join(dir, ".staged-"+strings.ReplaceAll(in.GetPath(), "/", "%"))
+	wanted, err := v.shardFileFilter(in, d)
+	if err == nil {
+		path, err = v.Store.StageSubset(ctx, d, tmp, uid, gid, chunk.ReadOnly, wanted)
+	}
 	if errors.Is(err, checkpoint.ErrCorrupt) {
 		v.ReportCorrupt(d, err.Error())
 		return errors.Join(err, errTryAnotherReplica)

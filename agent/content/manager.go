@@ -56,6 +56,8 @@ type Manager struct {
 	fetchContent func(context.Context, FetchRequest) error // see ManagerOptions.Fetch
 	now          func() time.Time
 
+	repairMu sync.Mutex // orders the report of a damaged copy before the report of its repair
+
 	mu sync.Mutex
 	// Latest holdings list from the servers; nil until the first arrives.
 	wanted       map[checkpoint.Key]*pb.Holding
@@ -113,6 +115,8 @@ func (v *Manager) Run(ctx context.Context) {
 	var work sync.WaitGroup
 	work.Go(func() { v.runFetchLoop(ctx) })
 	work.Go(func() { v.runTrimLoop(ctx) })
+	work.Go(func() { v.runScrubLoop(ctx) })
+	work.Go(func() { v.runRepairLoop(ctx) })
 	work.Go(func() { v.flushMemoryTier(ctx) })
 	work.Wait()
 	v.memory.Close()

@@ -56,7 +56,15 @@ func (s *Service) SendContent(stream grpc.BidiStreamingServer[pb.SendContentInpu
 	if err != nil {
 		return err
 	}
-	m, err := clienttransfer.ReceiveContent(stream, first.GetStart(), s.manager.Store.Store)
+	d, err := checkpoint.ParseDigest(first.GetStart().GetManifestSha256())
+	if err != nil {
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%w", err)
+	}
+	var m *chunk.Manifest
+	err = s.manager.repairFromUpload(stream.Context(), d, func() (err error) {
+		m, err = clienttransfer.ReceiveContent(stream, first.GetStart(), s.manager.Store.Store)
+		return err
+	})
 	if err != nil {
 		return s.toAPIError(err)
 	}
@@ -104,6 +112,9 @@ func (s *Service) StatContent(ctx context.Context, req *pb.StatContentRequest) (
 	d, err := checkpoint.ParseDigest(req.GetManifestSha256())
 	if err != nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%w", err)
+	}
+	if req.GetVerify() {
+		s.manager.Store.MarkSuspect(d)
 	}
 	if !s.manager.Store.Has(d) {
 		return nil, s.toAPIError(chunk.ErrNotFound)

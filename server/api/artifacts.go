@@ -180,6 +180,7 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 	if err != nil {
 		return nil, fault.Crossed(err, false)
 	}
+	before := s.b.LocalState()
 	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{
 		NodeId: node.Id, Tag: req.Tag, User: callerUserID(ctx), AsQueue: queue, Queue: auth.QueueForNewArtifact(ctx, req.Queue, queue),
 		Version: &pb.ArtifactVersion{Artifact: req.Name, ManifestSha256: req.ManifestSha256, ContentName: stat.Name, SizeBytes: stat.SizeBytes,
@@ -187,6 +188,7 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 	if err != nil {
 		return nil, err
 	}
+	s.verifyOtherCopies(ctx, before, req.Name, req.ManifestSha256, node.Id)
 	return &pb.PublishArtifactResponse{Index: res.Index, Version: res.Version}, nil
 }
 

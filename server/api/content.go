@@ -50,12 +50,11 @@ func (s *clusterService) FetchContent(req *pb.FetchContentRequest, caller grpc.S
 	if err != nil {
 		return fault.Crossed(err, false)
 	}
-	_, err = copyServerStream(stream, caller)
-	return err
+	return copyServerStream(stream, caller)
 }
 
 // ReadContent streams an artifact version from a node that stores it. If a node is unreachable or
-// has no intact replica, ReadContent tries the next node, provided that no data has been sent yet.
+// has no intact replica, ReadContent requests the remaining chunks from the next node.
 func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.ServerStreamingServer[pb.ContentPart]) error {
 	ctx, cancel := s.cancelOnShutdown(caller.Context())
 	defer cancel()
@@ -78,41 +77,42 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 		if st.Node(id).GetState() != pb.NodeState_NODE_STATE_READY {
 			continue
 		}
-		started, err := s.streamContentFromNode(ctx, id, requested, caller)
-		if err == nil || started || ctx.Err() != nil {
-			return err
+		relay := &contentRelay{ServerStreamingServer: caller}
+		last = s.streamContentFromNode(ctx, id, requested, relay)
+		if last == nil || ctx.Err() != nil {
+			return last
 		}
-		last = err
+		if requested = relay.remainingRequest(requested); requested == nil {
+			return last
+		}
 	}
 	return last
 }
 
-func (s *clusterService) streamContentFromNode(ctx context.Context, nodeID string, requested *pb.ReadContentRequest, caller grpc.ServerStreamingServer[pb.ContentPart]) (started bool, err error) {
+func (s *clusterService) streamContentFromNode(ctx context.Context, nodeID string, requested *pb.ReadContentRequest, caller grpc.ServerStreamingServer[pb.ContentPart]) error {
 	agent, _, err := s.agentClientByName(s.b.LocalState(), nodeID)
 	if err != nil {
-		return false, err
+		return err
 	}
 	stream, err := agent.ReadContent(ctx, requested)
 	if err != nil {
-		return false, fault.Crossed(err, false)
+		return fault.Crossed(err, false)
 	}
 	return copyServerStream(stream, caller)
 }
 
-// copyServerStream relays an agent's stream to the client until the stream ends. started reports
-// whether any message was received.
-func copyServerStream[Out any](from grpc.ServerStreamingClient[Out], to grpc.ServerStreamingServer[Out]) (started bool, err error) {
+// copyServerStream relays an agent's stream to the client until the stream ends.
+func copyServerStream[Out any](from grpc.ServerStreamingClient[Out], to grpc.ServerStreamingServer[Out]) error {
 	for {
 		m, err := from.Recv()
 		if errors.Is(err, io.EOF) {
-			return started, nil
+			return nil
 		}
 		if err != nil {
-			return started, fault.Crossed(err, false)
+			return fault.Crossed(err, false)
 		}
-		started = true
 		if err := to.Send(m); err != nil {
-			return started, err
+			return err
 		}
 	}
 }

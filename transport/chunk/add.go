@@ -289,6 +289,11 @@ func (a *addOperation) commitToStore(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// Verification marks the corrupt chunks of an existing copy as missing, so the new copy
+	// replaces those chunks.
+	if err := s.verifyContent(ctx, m.digest, time.Now().Add(-s.reuseTrustPeriod())); err != nil && !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrNotFound) {
+		return err
+	}
 	s.mu.Lock()
 	o := s.objects[m.digest]
 	if o == nil {
@@ -296,7 +301,7 @@ func (a *addOperation) commitToStore(ctx context.Context) error {
 			s.mu.Unlock()
 			return err
 		}
-		o = &contentRecord{digest: m.digest, size: m.TotalSize(), complete: true, lastUsed: time.Now(), verifications: checks, checksums: a.checksums}
+		o = &contentRecord{digest: m.digest, size: m.TotalSize(), complete: true, lastUsed: time.Now(), scrubbedAt: time.Now(), verifications: checks, checksums: a.checksums}
 		s.objects[m.digest] = o
 	}
 	if o.checksums == nil { // the content was stored by an earlier process

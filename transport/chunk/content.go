@@ -52,7 +52,9 @@ type openContentState struct {
 
 // Open opens complete or incomplete content. The error wraps ErrNotFound if the store does not have
 // the content.
-func (s *Store) Open(d Digest) (*Content, error) {
+func (s *Store) Open(d Digest) (*Content, error) { return s.open(d, true) }
+
+func (s *Store) open(d Digest, updatesLastUsed bool) (*Content, error) {
 	s.mu.Lock()
 	o := s.objects[d]
 	if o == nil || o.removed {
@@ -60,7 +62,7 @@ func (s *Store) Open(d Digest) (*Content, error) {
 		return nil, fmt.Errorf("open %s: %w", d, ErrNotFound)
 	}
 	c := s.openLocked(o)
-	c.updatesLastUsed = true
+	c.updatesLastUsed = updatesLastUsed
 	s.mu.Unlock()
 	return c.ensureLoaded()
 }
@@ -85,6 +87,7 @@ func (c *Content) ensureLoaded() (*Content, error) {
 		c.store.mu.Lock()
 		c.object.removed = true
 		c.store.mu.Unlock()
+		c.store.notifySuspects()
 	}
 	return nil, errors.Join(fmt.Errorf("open %s: %w", c.object.digest, c.loadErr), c.Close())
 }

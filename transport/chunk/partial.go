@@ -67,7 +67,7 @@ func (s *Store) tryOpenForWrite(ctx context.Context, m *Manifest) (*Content, err
 	if err := s.createPartialDir(m); err != nil {
 		return nil, err
 	}
-	o = &contentRecord{digest: m.digest, size: m.TotalSize()}
+	o = &contentRecord{digest: m.digest, size: m.TotalSize(), scrubbedAt: time.Now()}
 	s.mu.Lock()
 	s.objects[m.digest] = o
 	c := s.openLocked(o)
@@ -310,6 +310,7 @@ func (c *Content) handleCorruption(file int, r Range) error {
 	if changed || c.manifest.version == manifestV1 {
 		r = c.manifest.chunksOf(file)
 	}
+	defer c.store.MarkSuspect(c.object.digest)
 	return errors.Join(err, c.persistMissingChunks(r))
 }
 
@@ -326,10 +327,13 @@ func (c *Content) persistMissingChunks(r Range) error {
 	have := slices.Clone(c.present)
 	c.mu.Unlock()
 	d := c.object.digest
-	if err := WriteSynced(filepath.Join(c.store.contentDir(d, was), bitmapFile), have.encode()); err != nil || !was {
+	err := WriteSynced(filepath.Join(c.store.contentDir(d, was), bitmapFile), have.encode())
+	if !was {
 		return err
 	}
-	return c.store.renameContentDir(c.object, c.store.contentDir(d, true), c.store.contentDir(d, false), false)
+	// The content is incomplete even if a full disk has no space for the bitmap. The next fetch
+	// then finds the intact chunks by their hashes.
+	return errors.Join(err, c.store.renameContentDir(c.object, c.store.contentDir(d, true), c.store.contentDir(d, false), false))
 }
 
 // clearChunks marks the chunks r as missing in memory and reports whether any was present. c.syncMu

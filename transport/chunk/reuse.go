@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -201,7 +202,7 @@ func filesHaveSameSums(a *Manifest, i int, b *Manifest, k int) bool {
 // with a hard link to that file. It reports success. Linking can fail, for example at the file
 // system's limit on links per file.
 func (c *Content) linkVerifiedFileTo(ctx context.Context, file int, root *os.Root, dstPath int) bool {
-	return c.verifyFile(ctx, file) == nil && replaceWithHardLink(c.root, dataFileName(file), root, dataFileName(dstPath)) == nil
+	return c.verifyFile(ctx, file, time.Now().Add(-c.store.reuseTrustPeriod())) == nil && replaceWithHardLink(c.root, dataFileName(file), root, dataFileName(dstPath)) == nil
 }
 
 // replaceWithHardLink atomically replaces dstPath in to with a hard link to name in from.

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -48,8 +49,16 @@ func (s *Store) StageSubset(ctx context.Context, d Digest, dst string, uid, gid 
 	defer c.Close()
 	st := &stageOperation{content: c, dir: tmp, uid: uid, gid: gid, wanted: include, linked: map[int]bool{}, shared: access == Shared,
 		link: access == ReadOnly && uid > 0 && uid != os.Geteuid()}
+	start := time.Now()
+	st.trustSince = start.Add(-s.stagingTrustPeriod(st.stagedSize()))
 	if err = st.stageAll(ctx); err == nil {
 		err = os.Rename(tmp, dst)
+	}
+	if errors.Is(err, ErrNotFound) { // a concurrent reader found the corruption
+		err = fmt.Errorf("%w: a part of it is missing", ErrCorrupt)
+	}
+	if errors.Is(err, ErrCorrupt) {
+		_ = s.verifyContent(ctx, d, start) // find all damage, so that one fetch repairs the content
 	}
 	if err != nil {
 		return "", errors.Join(fmt.Errorf("stage %s: %w", d, wrapNoSpace(err)), os.RemoveAll(tmp))
@@ -66,6 +75,18 @@ type stageOperation struct {
 	link     bool
 	shared   bool
 	linked   map[int]bool // hard-linked files that stay owned by the store
+	// An unmodified file that was verified after this time is linked without being read.
+	trustSince time.Time
+}
+
+// stagedSize returns the total size of the selected files.
+func (t *stageOperation) stagedSize() (size int64) {
+	for i, e := range t.content.manifest.Entries {
+		if !e.Dir && t.wantsFile(i) {
+			size += e.Size
+		}
+	}
+	return size
 }
 
 // stageAll creates all entries so that only the agent can access them. It then sets the final modes
@@ -137,7 +158,7 @@ func (t *stageOperation) setModeAndOwner(path string, mode fs.FileMode) error {
 func (t *stageOperation) stageFile(ctx context.Context, i int) error {
 	c := t.content
 	if t.link || t.shared {
-		if err := c.verifyFile(ctx, i); err != nil {
+		if err := c.verifyFile(ctx, i, t.trustSince); err != nil {
 			return err
 		}
 		if t.shared && os.Link(filepath.Join(c.store.contentDir(c.object.digest, true), dataFileName(i)), t.entryPath(i)) == nil || t.link && t.tryHardLink(i) {
@@ -187,21 +208,13 @@ func (t *stageOperation) copyFile(ctx context.Context, i int, out *os.File) erro
 		err = unix.IoctlFileClone(int(out.Fd()), int(in.Fd()))
 		in.Close()
 		if err == nil {
-			return c.verifyFile(ctx, i)
+			return c.verifyFile(ctx, i, t.trustSince)
 		}
 	}
 	if err := c.store.allocateOutsideStore(c.manifest.fileDiskUsage(i), func() error { return c.manifest.allocateFile(out, i) }); err != nil {
 		return err
 	}
-	if written, err := c.verifyAndCopyFile(ctx, i, out); written || err != nil {
-		return err
-	}
-	err := c.copyFileTo(ctx, i, out)
-	if errors.Is(err, unix.EIO) { // the earlier verification is stale; verify again to find the bad chunk
-		c.store.recordVerification(c.object, i, len(c.manifest.Entries), fileVerification{})
-		_, err = c.verifyAndCopyFile(ctx, i, out)
-	}
-	return err
+	return c.readAndVerifyFile(ctx, i, out)
 }
 
 // storeFileXattr is an extended attribute on the store files that are hard-linked into a task's

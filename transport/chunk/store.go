@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"llmos/transport"
 )
 
 // Directory and file names in a store.
@@ -31,7 +33,11 @@ type Limits struct {
 // time. A Store is safe for concurrent use.
 type Store struct {
 	Limits // must not change while the store is in use
-	dir    string
+	// InMemory is true for a store in a tmpfs, whose files are verified less often. InMemory must
+	// not change while the store is in use.
+	InMemory        bool
+	dir             string
+	suspectsChanged chan struct{}
 
 	spaceMu       sync.Mutex // held while space is freed and allocated
 	mu            sync.Mutex // never held while file data is read or written
@@ -47,6 +53,8 @@ type contentRecord struct {
 	complete      bool
 	pins          int
 	lastUsed      time.Time
+	scrubbedAt    time.Time // end of the last scrub; persisted as the directory's modification time
+	suspect       bool      // see MarkSuspect
 	openCount     int
 	state         *openContentState  // nil unless the content is open
 	verifications []fileVerification // by manifest entry; nil if no file has been verified
@@ -58,9 +66,9 @@ type contentRecord struct {
 // additions are deleted. Partially fetched content is kept so that OpenForWrite can resume the
 // fetch.
 func OpenStore(dir string, limits Limits) (*Store, error) {
-	s := &Store{dir: dir, Limits: limits, objects: map[Digest]*contentRecord{}}
+	s := &Store{dir: dir, Limits: limits, objects: map[Digest]*contentRecord{}, suspectsChanged: make(chan struct{}, 1)}
 	for _, name := range []string{objectsDir, partialDir} {
-		if err := os.MkdirAll(filepath.Join(dir, name), 0o700); err != nil {
+		if err := transport.MkdirAllSynced(filepath.Join(dir, name), 0o700); err != nil {
 			return nil, fmt.Errorf("open the content store: %w", err)
 		}
 		if err := s.loadObjects(name); err != nil {
@@ -89,6 +97,9 @@ func (s *Store) loadObjects(dir string) error {
 			continue
 		}
 		s.objects[d] = &contentRecord{digest: d, size: contentDirSize(path), complete: dir == objectsDir, lastUsed: info.ModTime()}
+		if dirInfo, err := e.Info(); err == nil {
+			s.objects[d].scrubbedAt = dirInfo.ModTime()
+		}
 	}
 	return nil
 }

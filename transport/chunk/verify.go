@@ -1,6 +1,7 @@
 package chunk
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -8,16 +9,44 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"sync/atomic"
 	"time"
 )
 
 const (
-	// verificationTTL is how long an unmodified file can be staged without being verified again.
-	// Verification expires because disks can corrupt data silently.
-	verificationTTL = 24 * time.Hour
+	// Staging verifies every file if the staged files have at most this total size. The limit is
+	// lower in memory, because recovery from memory must be fast and no disk can corrupt the data.
+	alwaysVerifyDiskBytes   = 4 << 30
+	alwaysVerifyMemoryBytes = 16 << 20
+	// trustPerGiB is how long a verification of larger content on disk stays valid, per GiB.
+	// Verification then takes about 1% of the time, however often tasks stage the content.
+	trustPerGiB = time.Minute
+	// maxTrustPeriod is the longest time that a verification stays valid.
+	maxTrustPeriod = 24 * time.Hour
 	// mtimeGranularity is an upper bound on the resolution of file modification times.
 	mtimeGranularity = time.Second
 )
+
+// stagingTrustPeriod returns how long an earlier verification stays valid when files with the
+// given total size are staged without being read.
+func (s *Store) stagingTrustPeriod(size int64) time.Duration {
+	switch {
+	case s.InMemory && size > alwaysVerifyMemoryBytes:
+		return maxTrustPeriod
+	case s.InMemory || size <= alwaysVerifyDiskBytes:
+		return 0
+	}
+	return min(time.Duration(size>>30)*trustPerGiB, maxTrustPeriod)
+}
+
+// reuseTrustPeriod returns how long an earlier verification stays valid when stored data is about
+// to take the place of an intact copy.
+func (s *Store) reuseTrustPeriod() time.Duration {
+	if s.InMemory {
+		return maxTrustPeriod
+	}
+	return 0
+}
 
 // fileVerification records when a file was verified and the file's modification time at that point.
 type fileVerification struct {
@@ -33,7 +62,7 @@ func (c *Content) verifyChunk(i int, k Chunk, raw []byte) error {
 		if !c.IsComplete() {
 			return nil
 		}
-		return c.verifyFile(context.Background(), k.File)
+		return c.verifyFile(context.Background(), k.File, time.Now().Add(-maxTrustPeriod))
 	}
 	checksum := computeChecksum(raw)
 	if c.checksums.matches(i, checksum) {
@@ -46,48 +75,97 @@ func (c *Content) verifyChunk(i int, k Chunk, raw []byte) error {
 	return nil
 }
 
-// verifyFile verifies a whole file, unless the file was verified recently and has not been modified
-// since.
-func (c *Content) verifyFile(ctx context.Context, file int) error {
-	_, err := c.verifyAndCopyFile(ctx, file, nil)
-	return err
+// Verify reads all present chunks of content and marks every corrupt chunk as missing. The error
+// wraps ErrCorrupt if Verify found damage, and ErrNotFound if the store does not have the content.
+// Verify does not affect the eviction order.
+func (s *Store) Verify(ctx context.Context, d Digest) error {
+	return s.verifyContent(ctx, d, time.Now())
 }
 
-// verifyAndCopyFile is like verifyFile but also writes the data that it reads to out, if out is not
-// nil. It reports whether the file had to be read. Calls are serialized, so concurrent callers
-// share one verification.
-func (c *Content) verifyAndCopyFile(ctx context.Context, file int, out *os.File) (had bool, err error) {
+// verifyContent is like Verify but skips unmodified files that were verified after since.
+func (s *Store) verifyContent(ctx context.Context, d Digest, since time.Time) error {
+	c, err := s.open(d, false)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	var corrupt error
+	for i, e := range c.manifest.Entries {
+		if e.Dir {
+			continue
+		}
+		if err := c.verifyFile(ctx, i, since); errors.Is(err, ErrCorrupt) {
+			corrupt = fmt.Errorf("%s: %w", e.Path, err)
+		} else if err != nil && !errors.Is(err, ErrNotFound) {
+			return errors.Join(corrupt, err)
+		}
+	}
+	return corrupt
+}
+
+// verifyFile verifies a whole file, unless the file was verified after since and has not been
+// modified. Calls are serialized, so concurrent callers share one verification.
+func (c *Content) verifyFile(ctx context.Context, file int, since time.Time) error {
 	c.verifyMu.Lock()
 	defer c.verifyMu.Unlock()
-	r := c.manifest.chunksOf(file)
-	info, err := c.checkFileSize(file)
-	if errors.Is(err, ErrCorrupt) {
-		err = errors.Join(err, c.handleCorruption(file, r))
+	if info, err := c.checkFileSize(file); err == nil && c.store.isVerifiedSince(c.object, file, info.ModTime(), since) {
+		return nil
 	}
-	if err != nil || c.store.isRecentlyVerified(c.object, file, info.ModTime()) {
-		return false, err
+	return c.readAndVerifyFile(ctx, file, nil)
+}
+
+// readAndVerifyFile verifies a whole file and copies the data to out, if out is not nil. All corrupt
+// chunks of the file are marked as missing, so that one fetch repairs the file. The error wraps
+// ErrNotFound if chunks were already missing and the other chunks are intact.
+func (c *Content) readAndVerifyFile(ctx context.Context, file int, out *os.File) error {
+	r := c.manifest.chunksOf(file)
+	if _, err := c.checkFileSize(file); errors.Is(err, ErrCorrupt) {
+		return errors.Join(err, c.handleCorruption(file, r))
+	} else if err != nil {
+		return err
 	}
 	modified, err := backdateRecentMtime(c.root, file)
 	if err != nil {
-		return false, err
+		return err
 	}
-	if c.manifest.version == manifestV1 {
+	switch {
+	case c.manifest.version != manifestV1:
+		err = c.readAndVerifyChunks(ctx, r, out)
+	case r.From < r.To && !c.HasChunk(r.From):
+		err = ErrNotFound
+	default:
 		if err = c.verifyV1File(ctx, file, out); errors.Is(err, ErrCorrupt) {
 			err = errors.Join(err, c.handleCorruption(file, r))
 		}
-	} else {
-		err = forEachParallel(ctx, r.To-r.From, func(i int, buf []byte) error {
-			raw, err := c.ReadChunk(r.From+i, buf)
-			if err == nil && out != nil && !c.manifest.isZeroChunk(r.From+i) {
-				_, err = out.WriteAt(raw, c.manifest.Chunk(r.From+i).Offset)
-			}
-			return err
-		})
 	}
 	if err == nil {
 		c.store.recordVerification(c.object, file, len(c.manifest.Entries), fileVerification{time.Now(), modified})
 	}
-	return true, err
+	return err
+}
+
+// readAndVerifyChunks reads the chunks r and copies them to out, if out is not nil. It continues
+// after a corrupt or missing chunk.
+func (c *Content) readAndVerifyChunks(ctx context.Context, r Range, out *os.File) error {
+	var corrupt, missing atomic.Pointer[error]
+	err := forEachParallel(ctx, r.To-r.From, func(i int, buf []byte) error {
+		raw, err := c.ReadChunk(r.From+i, buf)
+		switch {
+		case errors.Is(err, ErrCorrupt):
+			corrupt.Store(new(err))
+			return nil
+		case errors.Is(err, ErrNotFound):
+			missing.Store(new(err))
+			return nil
+		case err == nil && out != nil && !c.manifest.isZeroChunk(r.From+i):
+			_, err = out.WriteAt(raw, c.manifest.Chunk(r.From+i).Offset)
+		}
+		return err
+	})
+	if found := cmp.Or(corrupt.Load(), missing.Load()); found != nil && err == nil {
+		return *found
+	}
+	return err
 }
 
 // checkFileSize stats a data file. The error wraps ErrCorrupt if the file is missing or has the
@@ -102,30 +180,6 @@ func (c *Content) checkFileSize(file int) (fs.FileInfo, error) {
 		err = fmt.Errorf("%w: a file has %d of %d bytes", ErrCorrupt, info.Size(), size)
 	}
 	return info, err
-}
-
-// copyFileTo copies an already verified file to out, skipping the holes.
-func (c *Content) copyFileTo(ctx context.Context, file int, out *os.File) error {
-	const step = 64 * MaxSize
-	in, err := c.root.Open(dataFileName(file))
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	return c.manifest.forEachDataExtent(file, func(at, size int64) error {
-		for _, f := range []*os.File{in, out} {
-			if _, err := f.Seek(at, io.SeekStart); err != nil {
-				return err
-			}
-		}
-		for size > 0 && ctx.Err() == nil {
-			n, err := io.CopyN(out, in, min(size, step)) // copies inside the kernel
-			if size -= n; err != nil {
-				return err
-			}
-		}
-		return ctx.Err()
-	})
 }
 
 // backdateRecentMtime returns a file's modification time, after moving a very recent time back by
@@ -166,10 +220,10 @@ func (c *Content) verifyV1File(ctx context.Context, file int, out *os.File) erro
 	return nil
 }
 
-func (s *Store) isRecentlyVerified(o *contentRecord, file int, modified time.Time) bool {
+func (s *Store) isVerifiedSince(o *contentRecord, file int, modified, since time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return o.verifications != nil && o.verifications[file].modified.Equal(modified) && time.Since(o.verifications[file].verifiedAt) < verificationTTL
+	return o.verifications != nil && o.verifications[file].modified.Equal(modified) && o.verifications[file].verifiedAt.After(since)
 }
 
 func (s *Store) recordVerification(o *contentRecord, file, files int, c fileVerification) {

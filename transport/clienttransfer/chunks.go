@@ -92,6 +92,9 @@ type encodedChunk struct {
 	recycle chan<- []byte
 }
 
+// errSkipChunk is the error with which a read function makes sendChunks omit one chunk.
+var errSkipChunk = errors.New("the chunk is skipped")
+
 // sendChunks encodes the chunks in ranges in parallel and calls send for one chunk at a time.
 func sendChunks(ctx context.Context, m *chunk.Manifest, ranges []chunk.Range, read func(i int, dst []byte) ([]byte, error), t *progressTracker,
 	send func(*pb.ContentChunk) error) error {
@@ -148,7 +151,9 @@ func encodeChunks(ctx context.Context, m *chunk.Manifest, indexes <-chan int, re
 	for i := range indexes {
 		k := m.Chunk(i)
 		var err error
-		if raw, err = read(i, raw); err != nil {
+		if raw, err = read(i, raw); errors.Is(err, errSkipChunk) {
+			continue
+		} else if err != nil {
 			return err
 		}
 		selected, err := chooser.Select(t.linkStats(), k.DType, nil, raw)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"slices"
+	"sync/atomic"
 
 	"google.golang.org/grpc"
 
@@ -14,7 +15,8 @@ import (
 )
 
 // ServeContent serves a ReadContentRequest from store. It sends the manifest, the file fingerprints
-// and the chunks, each only if requested.
+// and the chunks, each only if requested. If chunks are corrupt or missing, ServeContent sends all
+// intact chunks before it returns the error, so that another node needs to supply only the rest.
 func ServeContent(ctx context.Context, store *chunk.Store, req *pb.ReadContentRequest, send func(*pb.ContentPart) error) error {
 	d, err := chunk.DigestFromBytes(req.GetManifestSha256())
 	if err != nil {
@@ -41,9 +43,22 @@ func ServeContent(ctx context.Context, store *chunk.Store, req *pb.ReadContentRe
 		}
 	}
 	wanted := rangesFromProto(m, req.GetChunks())
-	return sendChunks(ctx, m, wanted, c.ReadChunk, newProgressTracker(m, wanted, nil), func(k *pb.ContentChunk) error {
+	var damage atomic.Pointer[error]
+	read := func(i int, dst []byte) ([]byte, error) {
+		raw, err := c.ReadChunk(i, dst)
+		if errors.Is(err, chunk.ErrCorrupt) || errors.Is(err, chunk.ErrNotFound) {
+			damage.CompareAndSwap(nil, new(err))
+			return dst, errSkipChunk
+		}
+		return raw, err
+	}
+	err = sendChunks(ctx, m, wanted, read, newProgressTracker(m, wanted, nil), func(k *pb.ContentChunk) error {
 		return send(&pb.ContentPart{Part: &pb.ContentPart_Chunk{Chunk: k}})
 	})
+	if found := damage.Load(); found != nil && err == nil {
+		return *found
+	}
+	return err
 }
 
 // OpenStreamFunc opens a read stream for content that the function has already identified. The

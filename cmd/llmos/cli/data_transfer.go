@@ -131,9 +131,8 @@ func (a *app) uploadLocalFiles(ctx context.Context, s *session, p *dataPushFlags
 		if err != nil {
 			return err
 		}
-		if req.NodeId = to.NodeId; to.Held {
-			return nil
-		}
+		// A node that already stores the content verifies its copy and requests only the corrupt chunks.
+		req.NodeId = to.NodeId
 		stream, err := s.SendContent(ctx)
 		if err != nil {
 			return err

@@ -2295,8 +2295,10 @@ func (x *DrainNodeRequest) GetReason() string {
 }
 
 type DrainNodeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"` // State index at which the change was committed.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Index uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"` // State index at which the change was committed.
+	// Content of the node that has no copy yet on another node that is ready and not drained.
+	ToCopy        *ContentSummary `protobuf:"bytes,920,opt,name=to_copy,json=toCopy,proto3" json:"to_copy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2336,6 +2338,13 @@ func (x *DrainNodeResponse) GetIndex() uint64 {
 		return x.Index
 	}
 	return 0
+}
+
+func (x *DrainNodeResponse) GetToCopy() *ContentSummary {
+	if x != nil {
+		return x.ToCopy
+	}
+	return nil
 }
 
 type ListCheckpointsRequest struct {
@@ -3866,7 +3875,10 @@ type NodeView struct {
 	Allocations []*Allocation `protobuf:"bytes,5,rep,name=allocations,proto3" json:"allocations,omitempty"`
 	// The node's most recent events that concern no job, oldest first. Set only if the request names
 	// the node.
-	Events        []*Event `protobuf:"bytes,110,rep,name=events,proto3" json:"events,omitempty"`
+	Events []*Event `protobuf:"bytes,110,rep,name=events,proto3" json:"events,omitempty"`
+	// Content of this node that has no copy on another node that is ready and not drained. Set only
+	// for a drained node. A drain is complete when tasks is 0 and this field is absent.
+	ToCopy        *ContentSummary `protobuf:"bytes,920,opt,name=to_copy,json=toCopy,proto3" json:"to_copy,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3943,6 +3955,13 @@ func (x *NodeView) GetEvents() []*Event {
 	return nil
 }
 
+func (x *NodeView) GetToCopy() *ContentSummary {
+	if x != nil {
+		return x.ToCopy
+	}
+	return nil
+}
+
 type ListNodesResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Nodes         []*NodeView            `protobuf:"bytes,1,rep,name=nodes,proto3" json:"nodes,omitempty"`  // Sorted by ID.
@@ -4007,7 +4026,11 @@ type RemoveNodeRequest struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// Also revoke the agent's certificates, so that the agent needs a new token to rejoin.
-	Revoke        bool `protobuf:"varint,540,opt,name=revoke,proto3" json:"revoke,omitempty"`
+	Revoke bool `protobuf:"varint,540,opt,name=revoke,proto3" json:"revoke,omitempty"`
+	// Remove the node even if no other ready node has a copy of some of the node's checkpoints or
+	// artifact versions. Without force, such a request fails with a conflict, but revoke still takes
+	// effect.
+	Force         bool `protobuf:"varint,920,opt,name=force,proto3" json:"force,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4056,8 +4079,18 @@ func (x *RemoveNodeRequest) GetRevoke() bool {
 	return false
 }
 
+func (x *RemoveNodeRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
+	}
+	return false
+}
+
 type RemoveNodeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Content that the removed node stored and that no other ready node stores. Set only if the
+	// request sets force.
+	LastCopies    *ContentSummary `protobuf:"bytes,920,opt,name=last_copies,json=lastCopies,proto3" json:"last_copies,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4092,6 +4125,157 @@ func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
 	return file_llmos_v1_api_proto_rawDescGZIP(), []int{59}
 }
 
+func (x *RemoveNodeResponse) GetLastCopies() *ContentSummary {
+	if x != nil {
+		return x.LastCopies
+	}
+	return nil
+}
+
+// ContentSummary describes a set of artifact versions and checkpoints. Each rank's part of a step
+// counts as one checkpoint.
+type ContentSummary struct {
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	ArtifactVersions int32                  `protobuf:"varint,1,opt,name=artifact_versions,json=artifactVersions,proto3" json:"artifact_versions,omitempty"`
+	Checkpoints      int32                  `protobuf:"varint,2,opt,name=checkpoints,proto3" json:"checkpoints,omitempty"`
+	SizeBytes        int64                  `protobuf:"varint,3,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// Names of up to 10 members of the set. Set only for a caller who may manage nodes.
+	Names         []string `protobuf:"bytes,4,rep,name=names,proto3" json:"names,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ContentSummary) Reset() {
+	*x = ContentSummary{}
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContentSummary) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContentSummary) ProtoMessage() {}
+
+func (x *ContentSummary) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContentSummary.ProtoReflect.Descriptor instead.
+func (*ContentSummary) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
+}
+
+func (x *ContentSummary) GetArtifactVersions() int32 {
+	if x != nil {
+		return x.ArtifactVersions
+	}
+	return 0
+}
+
+func (x *ContentSummary) GetCheckpoints() int32 {
+	if x != nil {
+		return x.Checkpoints
+	}
+	return 0
+}
+
+func (x *ContentSummary) GetSizeBytes() int64 {
+	if x != nil {
+		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *ContentSummary) GetNames() []string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
+}
+
+// ContentHealth lists the content that has fewer copies than requested. An empty set is omitted.
+type ContentHealth struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Artifact versions that no node stores.
+	Lost *ContentSummary `protobuf:"bytes,1,opt,name=lost,proto3" json:"lost,omitempty"`
+	// Content whose copies are all on nodes that are not ready.
+	Unavailable *ContentSummary `protobuf:"bytes,2,opt,name=unavailable,proto3" json:"unavailable,omitempty"`
+	// Content that has a copy on a ready node, but fewer copies than requested.
+	UnderReplicated *ContentSummary `protobuf:"bytes,3,opt,name=under_replicated,json=underReplicated,proto3" json:"under_replicated,omitempty"`
+	// Number of checkpoints on disk whose last copy was lost since the cluster was created.
+	CheckpointsLost int64 `protobuf:"varint,4,opt,name=checkpoints_lost,json=checkpointsLost,proto3" json:"checkpoints_lost,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
+}
+
+func (x *ContentHealth) Reset() {
+	*x = ContentHealth{}
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContentHealth) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContentHealth) ProtoMessage() {}
+
+func (x *ContentHealth) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContentHealth.ProtoReflect.Descriptor instead.
+func (*ContentHealth) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
+}
+
+func (x *ContentHealth) GetLost() *ContentSummary {
+	if x != nil {
+		return x.Lost
+	}
+	return nil
+}
+
+func (x *ContentHealth) GetUnavailable() *ContentSummary {
+	if x != nil {
+		return x.Unavailable
+	}
+	return nil
+}
+
+func (x *ContentHealth) GetUnderReplicated() *ContentSummary {
+	if x != nil {
+		return x.UnderReplicated
+	}
+	return nil
+}
+
+func (x *ContentHealth) GetCheckpointsLost() int64 {
+	if x != nil {
+		return x.CheckpointsLost
+	}
+	return 0
+}
+
 type GetStatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Local         bool                   `protobuf:"varint,1,opt,name=local,proto3" json:"local,omitempty"`     // Return the receiving server's own status without contacting the leader.
@@ -4102,7 +4286,7 @@ type GetStatusRequest struct {
 
 func (x *GetStatusRequest) Reset() {
 	*x = GetStatusRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4114,7 +4298,7 @@ func (x *GetStatusRequest) String() string {
 func (*GetStatusRequest) ProtoMessage() {}
 
 func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[60]
+	mi := &file_llmos_v1_api_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4127,7 +4311,7 @@ func (x *GetStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetStatusRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{60}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *GetStatusRequest) GetLocal() bool {
@@ -4171,7 +4355,7 @@ type ServerStatus struct {
 
 func (x *ServerStatus) Reset() {
 	*x = ServerStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4183,7 +4367,7 @@ func (x *ServerStatus) String() string {
 func (*ServerStatus) ProtoMessage() {}
 
 func (x *ServerStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[61]
+	mi := &file_llmos_v1_api_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4196,7 +4380,7 @@ func (x *ServerStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ServerStatus.ProtoReflect.Descriptor instead.
 func (*ServerStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{61}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ServerStatus) GetId() string {
@@ -4345,14 +4529,16 @@ type ClusterStatus struct {
 	// Number of audit log entries that the responding server failed to write since startup.
 	AuditLost uint64 `protobuf:"varint,400,opt,name=audit_lost,json=auditLost,proto3" json:"audit_lost,omitempty"`
 	// Revision of the cluster's key ring that the responding server has loaded.
-	KeysRevision  uint64 `protobuf:"varint,440,opt,name=keys_revision,json=keysRevision,proto3" json:"keys_revision,omitempty"`
+	KeysRevision uint64 `protobuf:"varint,440,opt,name=keys_revision,json=keysRevision,proto3" json:"keys_revision,omitempty"`
+	// Lost and under-replicated checkpoints and artifacts. Not set if the request sets local.
+	Content       *ContentHealth `protobuf:"bytes,920,opt,name=content,proto3" json:"content,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ClusterStatus) Reset() {
 	*x = ClusterStatus{}
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4364,7 +4550,7 @@ func (x *ClusterStatus) String() string {
 func (*ClusterStatus) ProtoMessage() {}
 
 func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[62]
+	mi := &file_llmos_v1_api_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4377,7 +4563,7 @@ func (x *ClusterStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterStatus.ProtoReflect.Descriptor instead.
 func (*ClusterStatus) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{62}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ClusterStatus) GetClusterId() string {
@@ -4646,6 +4832,13 @@ func (x *ClusterStatus) GetKeysRevision() uint64 {
 	return 0
 }
 
+func (x *ClusterStatus) GetContent() *ContentHealth {
+	if x != nil {
+		return x.Content
+	}
+	return nil
+}
+
 // Upgrade is the progress of raising the state version, which is the version of the replicated
 // state's format. The state version can be raised after every server's binary supports a newer
 // version.
@@ -4669,7 +4862,7 @@ type Upgrade struct {
 
 func (x *Upgrade) Reset() {
 	*x = Upgrade{}
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4681,7 +4874,7 @@ func (x *Upgrade) String() string {
 func (*Upgrade) ProtoMessage() {}
 
 func (x *Upgrade) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[63]
+	mi := &file_llmos_v1_api_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4694,7 +4887,7 @@ func (x *Upgrade) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Upgrade.ProtoReflect.Descriptor instead.
 func (*Upgrade) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{63}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *Upgrade) GetStateVersion() uint32 {
@@ -4740,7 +4933,7 @@ type FinishUpgradeRequest struct {
 
 func (x *FinishUpgradeRequest) Reset() {
 	*x = FinishUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4752,7 +4945,7 @@ func (x *FinishUpgradeRequest) String() string {
 func (*FinishUpgradeRequest) ProtoMessage() {}
 
 func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[64]
+	mi := &file_llmos_v1_api_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4765,7 +4958,7 @@ func (x *FinishUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*FinishUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{64}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
 }
 
 // RemoveServerRequest permanently removes a server from the cluster.
@@ -4787,7 +4980,7 @@ type RemoveServerRequest struct {
 
 func (x *RemoveServerRequest) Reset() {
 	*x = RemoveServerRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4799,7 +4992,7 @@ func (x *RemoveServerRequest) String() string {
 func (*RemoveServerRequest) ProtoMessage() {}
 
 func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[65]
+	mi := &file_llmos_v1_api_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4812,7 +5005,7 @@ func (x *RemoveServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerRequest.ProtoReflect.Descriptor instead.
 func (*RemoveServerRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{65}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RemoveServerRequest) GetServer() string {
@@ -4858,7 +5051,7 @@ type RemoveServerResponse struct {
 
 func (x *RemoveServerResponse) Reset() {
 	*x = RemoveServerResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4870,7 +5063,7 @@ func (x *RemoveServerResponse) String() string {
 func (*RemoveServerResponse) ProtoMessage() {}
 
 func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[66]
+	mi := &file_llmos_v1_api_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4883,7 +5076,7 @@ func (x *RemoveServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveServerResponse.ProtoReflect.Descriptor instead.
 func (*RemoveServerResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{66}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *RemoveServerResponse) GetServerId() string {
@@ -4917,7 +5110,7 @@ type HoldUpgradeRequest struct {
 
 func (x *HoldUpgradeRequest) Reset() {
 	*x = HoldUpgradeRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4929,7 +5122,7 @@ func (x *HoldUpgradeRequest) String() string {
 func (*HoldUpgradeRequest) ProtoMessage() {}
 
 func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[67]
+	mi := &file_llmos_v1_api_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4942,7 +5135,7 @@ func (x *HoldUpgradeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HoldUpgradeRequest.ProtoReflect.Descriptor instead.
 func (*HoldUpgradeRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{67}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *HoldUpgradeRequest) GetRelease() bool {
@@ -4977,7 +5170,7 @@ type CreateJoinTokenRequest struct {
 
 func (x *CreateJoinTokenRequest) Reset() {
 	*x = CreateJoinTokenRequest{}
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4989,7 +5182,7 @@ func (x *CreateJoinTokenRequest) String() string {
 func (*CreateJoinTokenRequest) ProtoMessage() {}
 
 func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[68]
+	mi := &file_llmos_v1_api_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5002,7 +5195,7 @@ func (x *CreateJoinTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{68}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *CreateJoinTokenRequest) GetRole() MemberRole {
@@ -5050,7 +5243,7 @@ type CreateJoinTokenResponse struct {
 
 func (x *CreateJoinTokenResponse) Reset() {
 	*x = CreateJoinTokenResponse{}
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5062,7 +5255,7 @@ func (x *CreateJoinTokenResponse) String() string {
 func (*CreateJoinTokenResponse) ProtoMessage() {}
 
 func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_api_proto_msgTypes[69]
+	mi := &file_llmos_v1_api_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5075,7 +5268,7 @@ func (x *CreateJoinTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateJoinTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateJoinTokenResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_api_proto_rawDescGZIP(), []int{69}
+	return file_llmos_v1_api_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *CreateJoinTokenResponse) GetToken() string {
@@ -5251,9 +5444,10 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
 	"\x04undo\x18\x02 \x01(\bR\x04undo\x12\"\n" +
 	"\rstop_after_ms\x18\x03 \x01(\x03R\vstopAfterMs\x12\x16\n" +
-	"\x06reason\x18\x04 \x01(\tR\x06reason\")\n" +
+	"\x06reason\x18\x04 \x01(\tR\x06reason\"]\n" +
 	"\x11DrainNodeResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\"E\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\x122\n" +
+	"\ato_copy\x18\x98\a \x01(\v2\x18.llmos.v1.ContentSummaryR\x06toCopy\"E\n" +
 	"\x16ListCheckpointsRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
 	"\x05stale\x18\x02 \x01(\bR\x05stale\"\xae\x01\n" +
@@ -5370,22 +5564,37 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06detail\x18\x02 \x01(\bR\x06detail\x12\x12\n" +
 	"\x04node\x18n \x01(\tR\x04node\x12\x15\n" +
 	"\x05limit\x18\xb5\x04 \x01(\x05R\x05limit\x12\x15\n" +
-	"\x05after\x18\xb6\x04 \x01(\tR\x05after\"\x84\x02\n" +
+	"\x05after\x18\xb6\x04 \x01(\tR\x05after\"\xb8\x02\n" +
 	"\bNodeView\x12\"\n" +
 	"\x04node\x18\x01 \x01(\v2\x0e.llmos.v1.NodeR\x04node\x12/\n" +
 	"\aaccount\x18\x02 \x01(\v2\x15.llmos.v1.NodeAccountR\aaccount\x12\x14\n" +
 	"\x05tasks\x18\x03 \x01(\x05R\x05tasks\x12,\n" +
 	"\x06sample\x18\x04 \x01(\v2\x14.llmos.v1.NodeSampleR\x06sample\x126\n" +
 	"\vallocations\x18\x05 \x03(\v2\x14.llmos.v1.AllocationR\vallocations\x12'\n" +
-	"\x06events\x18n \x03(\v2\x0f.llmos.v1.EventR\x06events\"h\n" +
+	"\x06events\x18n \x03(\v2\x0f.llmos.v1.EventR\x06events\x122\n" +
+	"\ato_copy\x18\x98\a \x01(\v2\x18.llmos.v1.ContentSummaryR\x06toCopy\"h\n" +
 	"\x11ListNodesResponse\x12(\n" +
 	"\x05nodes\x18\x01 \x03(\v2\x12.llmos.v1.NodeViewR\x05nodes\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x13\n" +
-	"\x04more\x18\xb5\x04 \x01(\bR\x04more\"E\n" +
+	"\x04more\x18\xb5\x04 \x01(\bR\x04more\"\\\n" +
 	"\x11RemoveNodeRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x17\n" +
-	"\x06revoke\x18\x9c\x04 \x01(\bR\x06revoke\"\x14\n" +
-	"\x12RemoveNodeResponse\"@\n" +
+	"\x06revoke\x18\x9c\x04 \x01(\bR\x06revoke\x12\x15\n" +
+	"\x05force\x18\x98\a \x01(\bR\x05force\"P\n" +
+	"\x12RemoveNodeResponse\x12:\n" +
+	"\vlast_copies\x18\x98\a \x01(\v2\x18.llmos.v1.ContentSummaryR\n" +
+	"lastCopies\"\x94\x01\n" +
+	"\x0eContentSummary\x12+\n" +
+	"\x11artifact_versions\x18\x01 \x01(\x05R\x10artifactVersions\x12 \n" +
+	"\vcheckpoints\x18\x02 \x01(\x05R\vcheckpoints\x12\x1d\n" +
+	"\n" +
+	"size_bytes\x18\x03 \x01(\x03R\tsizeBytes\x12\x14\n" +
+	"\x05names\x18\x04 \x03(\tR\x05names\"\xe9\x01\n" +
+	"\rContentHealth\x12,\n" +
+	"\x04lost\x18\x01 \x01(\v2\x18.llmos.v1.ContentSummaryR\x04lost\x12:\n" +
+	"\vunavailable\x18\x02 \x01(\v2\x18.llmos.v1.ContentSummaryR\vunavailable\x12C\n" +
+	"\x10under_replicated\x18\x03 \x01(\v2\x18.llmos.v1.ContentSummaryR\x0funderReplicated\x12)\n" +
+	"\x10checkpoints_lost\x18\x04 \x01(\x03R\x0fcheckpointsLost\"@\n" +
 	"\x10GetStatusRequest\x12\x14\n" +
 	"\x05local\x18\x01 \x01(\bR\x05local\x12\x16\n" +
 	"\x06events\x18n \x01(\bR\x06events\"\xc1\x02\n" +
@@ -5401,7 +5610,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\tunreached\x18\x8e\x02 \x01(\tR\tunreached\x12\x13\n" +
 	"\x04name\x18\xb6\x02 \x01(\tR\x04name\x12\x1e\n" +
 	"\n" +
-	"audit_lost\x18\x90\x03 \x01(\x04R\tauditLost\"\xc7\n" +
+	"audit_lost\x18\x90\x03 \x01(\x04R\tauditLost\"\xfb\n" +
 	"\n" +
 	"\rClusterStatus\x12\x1d\n" +
 	"\n" +
@@ -5452,7 +5661,8 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x0egeneration_tag\x18\xbc\x02 \x01(\tR\rgenerationTag\x12\x1e\n" +
 	"\n" +
 	"audit_lost\x18\x90\x03 \x01(\x04R\tauditLost\x12$\n" +
-	"\rkeys_revision\x18\xb8\x03 \x01(\x04R\fkeysRevision\"\xad\x01\n" +
+	"\rkeys_revision\x18\xb8\x03 \x01(\x04R\fkeysRevision\x122\n" +
+	"\acontent\x18\x98\a \x01(\v2\x17.llmos.v1.ContentHealthR\acontent\"\xad\x01\n" +
 	"\aUpgrade\x12#\n" +
 	"\rstate_version\x18\x01 \x01(\rR\fstateVersion\x12,\n" +
 	"\x12state_version_next\x18\x02 \x01(\rR\x10stateVersionNext\x12\x1e\n" +
@@ -5568,7 +5778,7 @@ func file_llmos_v1_api_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_api_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
+var file_llmos_v1_api_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_llmos_v1_api_proto_goTypes = []any{
 	(CheckpointState)(0),               // 0: llmos.v1.CheckpointState
 	(*SubmitJobRequest)(nil),           // 1: llmos.v1.SubmitJobRequest
@@ -5631,249 +5841,258 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*ListNodesResponse)(nil),          // 58: llmos.v1.ListNodesResponse
 	(*RemoveNodeRequest)(nil),          // 59: llmos.v1.RemoveNodeRequest
 	(*RemoveNodeResponse)(nil),         // 60: llmos.v1.RemoveNodeResponse
-	(*GetStatusRequest)(nil),           // 61: llmos.v1.GetStatusRequest
-	(*ServerStatus)(nil),               // 62: llmos.v1.ServerStatus
-	(*ClusterStatus)(nil),              // 63: llmos.v1.ClusterStatus
-	(*Upgrade)(nil),                    // 64: llmos.v1.Upgrade
-	(*FinishUpgradeRequest)(nil),       // 65: llmos.v1.FinishUpgradeRequest
-	(*RemoveServerRequest)(nil),        // 66: llmos.v1.RemoveServerRequest
-	(*RemoveServerResponse)(nil),       // 67: llmos.v1.RemoveServerResponse
-	(*HoldUpgradeRequest)(nil),         // 68: llmos.v1.HoldUpgradeRequest
-	(*CreateJoinTokenRequest)(nil),     // 69: llmos.v1.CreateJoinTokenRequest
-	(*CreateJoinTokenResponse)(nil),    // 70: llmos.v1.CreateJoinTokenResponse
-	(*JobSpec)(nil),                    // 71: llmos.v1.JobSpec
-	(*Fault)(nil),                      // 72: llmos.v1.Fault
-	(*Job)(nil),                        // 73: llmos.v1.Job
-	(*Attempt)(nil),                    // 74: llmos.v1.Attempt
-	(*Task)(nil),                       // 75: llmos.v1.Task
-	(*Allocation)(nil),                 // 76: llmos.v1.Allocation
-	(*Progress)(nil),                   // 77: llmos.v1.Progress
-	(*Event)(nil),                      // 78: llmos.v1.Event
-	(*ServiceView)(nil),                // 79: llmos.v1.ServiceView
-	(JobState)(0),                      // 80: llmos.v1.JobState
-	(*ReplicaStatus)(nil),              // 81: llmos.v1.ReplicaStatus
-	(*Queue)(nil),                      // 82: llmos.v1.Queue
-	(*QuotaLimit)(nil),                 // 83: llmos.v1.QuotaLimit
-	(*UsageDay)(nil),                   // 84: llmos.v1.UsageDay
-	(*Reservation)(nil),                // 85: llmos.v1.Reservation
-	(*SchedulerConfig)(nil),            // 86: llmos.v1.SchedulerConfig
-	(*Checkpoint)(nil),                 // 87: llmos.v1.Checkpoint
-	(*JobChange)(nil),                  // 88: llmos.v1.JobChange
-	(*Node)(nil),                       // 89: llmos.v1.Node
-	(*NodeAccount)(nil),                // 90: llmos.v1.NodeAccount
-	(*NodeSample)(nil),                 // 91: llmos.v1.NodeSample
-	(MemberRole)(0),                    // 92: llmos.v1.MemberRole
-	(AccessRole)(0),                    // 93: llmos.v1.AccessRole
-	(*SignalJobRequest)(nil),           // 94: llmos.v1.SignalJobRequest
-	(*ReadLogsRequest)(nil),            // 95: llmos.v1.ReadLogsRequest
-	(*ExecInput)(nil),                  // 96: llmos.v1.ExecInput
-	(*ForwardInput)(nil),               // 97: llmos.v1.ForwardInput
-	(*ListTransfersRequest)(nil),       // 98: llmos.v1.ListTransfersRequest
-	(*ListArtifactsRequest)(nil),       // 99: llmos.v1.ListArtifactsRequest
-	(*PreparePushRequest)(nil),         // 100: llmos.v1.PreparePushRequest
-	(*PublishArtifactRequest)(nil),     // 101: llmos.v1.PublishArtifactRequest
-	(*SendContentInput)(nil),           // 102: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 103: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 104: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 105: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 106: llmos.v1.RemoveArtifactRequest
-	(*DivideGPURequest)(nil),           // 107: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 108: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 109: llmos.v1.TestNodeRequest
-	(*ScaleServiceRequest)(nil),        // 110: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 111: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 112: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 113: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 114: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 115: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 116: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 117: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 118: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 119: llmos.v1.ForwardOutput
-	(*ListTransfersResponse)(nil),      // 120: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 121: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 122: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 123: llmos.v1.PublishArtifactResponse
-	(*SendContentOutput)(nil),          // 124: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 125: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 126: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 127: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 128: llmos.v1.RemoveArtifactResponse
-	(*DivideGPUResponse)(nil),          // 129: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 130: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 131: llmos.v1.TestNodeResponse
-	(*ScaleServiceResponse)(nil),       // 132: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 133: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 134: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 135: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 136: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 137: llmos.v1.ReportTrafficResponse
+	(*ContentSummary)(nil),             // 61: llmos.v1.ContentSummary
+	(*ContentHealth)(nil),              // 62: llmos.v1.ContentHealth
+	(*GetStatusRequest)(nil),           // 63: llmos.v1.GetStatusRequest
+	(*ServerStatus)(nil),               // 64: llmos.v1.ServerStatus
+	(*ClusterStatus)(nil),              // 65: llmos.v1.ClusterStatus
+	(*Upgrade)(nil),                    // 66: llmos.v1.Upgrade
+	(*FinishUpgradeRequest)(nil),       // 67: llmos.v1.FinishUpgradeRequest
+	(*RemoveServerRequest)(nil),        // 68: llmos.v1.RemoveServerRequest
+	(*RemoveServerResponse)(nil),       // 69: llmos.v1.RemoveServerResponse
+	(*HoldUpgradeRequest)(nil),         // 70: llmos.v1.HoldUpgradeRequest
+	(*CreateJoinTokenRequest)(nil),     // 71: llmos.v1.CreateJoinTokenRequest
+	(*CreateJoinTokenResponse)(nil),    // 72: llmos.v1.CreateJoinTokenResponse
+	(*JobSpec)(nil),                    // 73: llmos.v1.JobSpec
+	(*Fault)(nil),                      // 74: llmos.v1.Fault
+	(*Job)(nil),                        // 75: llmos.v1.Job
+	(*Attempt)(nil),                    // 76: llmos.v1.Attempt
+	(*Task)(nil),                       // 77: llmos.v1.Task
+	(*Allocation)(nil),                 // 78: llmos.v1.Allocation
+	(*Progress)(nil),                   // 79: llmos.v1.Progress
+	(*Event)(nil),                      // 80: llmos.v1.Event
+	(*ServiceView)(nil),                // 81: llmos.v1.ServiceView
+	(JobState)(0),                      // 82: llmos.v1.JobState
+	(*ReplicaStatus)(nil),              // 83: llmos.v1.ReplicaStatus
+	(*Queue)(nil),                      // 84: llmos.v1.Queue
+	(*QuotaLimit)(nil),                 // 85: llmos.v1.QuotaLimit
+	(*UsageDay)(nil),                   // 86: llmos.v1.UsageDay
+	(*Reservation)(nil),                // 87: llmos.v1.Reservation
+	(*SchedulerConfig)(nil),            // 88: llmos.v1.SchedulerConfig
+	(*Checkpoint)(nil),                 // 89: llmos.v1.Checkpoint
+	(*JobChange)(nil),                  // 90: llmos.v1.JobChange
+	(*Node)(nil),                       // 91: llmos.v1.Node
+	(*NodeAccount)(nil),                // 92: llmos.v1.NodeAccount
+	(*NodeSample)(nil),                 // 93: llmos.v1.NodeSample
+	(MemberRole)(0),                    // 94: llmos.v1.MemberRole
+	(AccessRole)(0),                    // 95: llmos.v1.AccessRole
+	(*SignalJobRequest)(nil),           // 96: llmos.v1.SignalJobRequest
+	(*ReadLogsRequest)(nil),            // 97: llmos.v1.ReadLogsRequest
+	(*ExecInput)(nil),                  // 98: llmos.v1.ExecInput
+	(*ForwardInput)(nil),               // 99: llmos.v1.ForwardInput
+	(*ListTransfersRequest)(nil),       // 100: llmos.v1.ListTransfersRequest
+	(*ListArtifactsRequest)(nil),       // 101: llmos.v1.ListArtifactsRequest
+	(*PreparePushRequest)(nil),         // 102: llmos.v1.PreparePushRequest
+	(*PublishArtifactRequest)(nil),     // 103: llmos.v1.PublishArtifactRequest
+	(*SendContentInput)(nil),           // 104: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 105: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 106: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 107: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 108: llmos.v1.RemoveArtifactRequest
+	(*DivideGPURequest)(nil),           // 109: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 110: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 111: llmos.v1.TestNodeRequest
+	(*ScaleServiceRequest)(nil),        // 112: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 113: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 114: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 115: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 116: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 117: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 118: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 119: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 120: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 121: llmos.v1.ForwardOutput
+	(*ListTransfersResponse)(nil),      // 122: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 123: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 124: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 125: llmos.v1.PublishArtifactResponse
+	(*SendContentOutput)(nil),          // 126: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 127: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 128: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 129: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 130: llmos.v1.RemoveArtifactResponse
+	(*DivideGPUResponse)(nil),          // 131: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 132: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 133: llmos.v1.TestNodeResponse
+	(*ScaleServiceResponse)(nil),       // 134: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 135: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 136: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 137: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 138: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 139: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
-	71,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
+	73,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
 	1,   // 1: llmos.v1.SubmitJobsRequest.jobs:type_name -> llmos.v1.SubmitJobRequest
 	5,   // 2: llmos.v1.SubmitJobsResponse.jobs:type_name -> llmos.v1.SubmittedJob
 	2,   // 3: llmos.v1.SubmittedJob.job:type_name -> llmos.v1.SubmitJobResponse
-	72,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
-	73,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
-	74,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
-	75,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
-	76,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
-	77,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
-	78,  // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
-	79,  // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
+	74,  // 4: llmos.v1.SubmittedJob.refused:type_name -> llmos.v1.Fault
+	75,  // 5: llmos.v1.JobView.job:type_name -> llmos.v1.Job
+	76,  // 6: llmos.v1.JobView.attempt:type_name -> llmos.v1.Attempt
+	77,  // 7: llmos.v1.JobView.tasks:type_name -> llmos.v1.Task
+	78,  // 8: llmos.v1.JobView.allocations:type_name -> llmos.v1.Allocation
+	79,  // 9: llmos.v1.JobView.progress:type_name -> llmos.v1.Progress
+	80,  // 10: llmos.v1.JobView.events:type_name -> llmos.v1.Event
+	81,  // 11: llmos.v1.JobView.service:type_name -> llmos.v1.ServiceView
 	8,   // 12: llmos.v1.JobView.replicas:type_name -> llmos.v1.ReplicaView
 	9,   // 13: llmos.v1.JobView.stalls:type_name -> llmos.v1.Stall
-	80,  // 14: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
-	81,  // 15: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
-	80,  // 16: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
+	82,  // 14: llmos.v1.ReplicaView.state:type_name -> llmos.v1.JobState
+	83,  // 15: llmos.v1.ReplicaView.status:type_name -> llmos.v1.ReplicaStatus
+	82,  // 16: llmos.v1.ListJobsRequest.state:type_name -> llmos.v1.JobState
 	7,   // 17: llmos.v1.ListJobsResponse.jobs:type_name -> llmos.v1.JobView
-	80,  // 18: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
-	78,  // 19: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
-	71,  // 20: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
+	82,  // 18: llmos.v1.Explanation.state:type_name -> llmos.v1.JobState
+	80,  // 19: llmos.v1.Explanation.events:type_name -> llmos.v1.Event
+	73,  // 20: llmos.v1.PlanJobRequest.spec:type_name -> llmos.v1.JobSpec
 	18,  // 21: llmos.v1.PlanJobResponse.tasks:type_name -> llmos.v1.PlannedTask
 	15,  // 22: llmos.v1.PlanJobResponse.explanation:type_name -> llmos.v1.Explanation
 	21,  // 23: llmos.v1.ListQueuesResponse.queues:type_name -> llmos.v1.QueueView
-	82,  // 24: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
-	83,  // 25: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
-	82,  // 26: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
-	84,  // 27: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
-	85,  // 28: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
-	85,  // 29: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
-	86,  // 30: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
-	39,  // 31: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
-	78,  // 32: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
-	0,   // 33: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
-	87,  // 34: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
-	42,  // 35: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
-	43,  // 36: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
-	43,  // 37: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
-	88,  // 38: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
-	7,   // 39: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
-	50,  // 40: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
-	53,  // 41: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
-	54,  // 42: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
-	53,  // 43: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
-	89,  // 44: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
-	90,  // 45: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
-	91,  // 46: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
-	76,  // 47: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
-	78,  // 48: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
-	57,  // 49: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
-	62,  // 50: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
-	64,  // 51: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
-	78,  // 52: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
-	92,  // 53: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
-	93,  // 54: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
-	1,   // 55: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
-	3,   // 56: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
-	6,   // 57: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
-	10,  // 58: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
-	12,  // 59: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
-	94,  // 60: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
-	46,  // 61: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
-	14,  // 62: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
-	55,  // 63: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
-	44,  // 64: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
-	95,  // 65: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	48,  // 66: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
-	51,  // 67: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
-	96,  // 68: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
-	97,  // 69: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
-	56,  // 70: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
-	59,  // 71: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
-	61,  // 72: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
-	69,  // 73: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
-	16,  // 74: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
-	19,  // 75: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
-	22,  // 76: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
-	24,  // 77: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
-	26,  // 78: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
-	28,  // 79: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
-	30,  // 80: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
-	32,  // 81: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
-	33,  // 82: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
-	35,  // 83: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
-	98,  // 84: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
-	37,  // 85: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
-	99,  // 86: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
-	100, // 87: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
-	101, // 88: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	102, // 89: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	103, // 90: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	104, // 91: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	105, // 92: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	106, // 93: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	40,  // 94: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	107, // 95: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	108, // 96: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	109, // 97: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	110, // 98: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	111, // 99: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	112, // 100: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	113, // 101: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	65,  // 102: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	68,  // 103: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	66,  // 104: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	114, // 105: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	115, // 106: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	2,   // 107: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	4,   // 108: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	7,   // 109: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	11,  // 110: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	13,  // 111: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	116, // 112: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	47,  // 113: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	15,  // 114: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	7,   // 115: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	45,  // 116: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	117, // 117: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	49,  // 118: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	52,  // 119: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	118, // 120: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	119, // 121: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	58,  // 122: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	60,  // 123: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	63,  // 124: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	70,  // 125: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	17,  // 126: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	20,  // 127: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	23,  // 128: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	25,  // 129: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	27,  // 130: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	29,  // 131: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	31,  // 132: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	86,  // 133: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	34,  // 134: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	36,  // 135: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	120, // 136: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	38,  // 137: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	121, // 138: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	122, // 139: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	123, // 140: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	124, // 141: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	125, // 142: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	126, // 143: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	127, // 144: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	128, // 145: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	41,  // 146: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	129, // 147: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	130, // 148: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	131, // 149: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	132, // 150: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	133, // 151: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	134, // 152: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	135, // 153: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	64,  // 154: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	64,  // 155: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	67,  // 156: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	136, // 157: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	137, // 158: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	107, // [107:159] is the sub-list for method output_type
-	55,  // [55:107] is the sub-list for method input_type
-	55,  // [55:55] is the sub-list for extension type_name
-	55,  // [55:55] is the sub-list for extension extendee
-	0,   // [0:55] is the sub-list for field type_name
+	84,  // 24: llmos.v1.QueueView.queue:type_name -> llmos.v1.Queue
+	85,  // 25: llmos.v1.QueueView.used:type_name -> llmos.v1.QuotaLimit
+	84,  // 26: llmos.v1.SetQueuesRequest.queues:type_name -> llmos.v1.Queue
+	86,  // 27: llmos.v1.ListUsageResponse.days:type_name -> llmos.v1.UsageDay
+	87,  // 28: llmos.v1.CreateReservationRequest.reservation:type_name -> llmos.v1.Reservation
+	87,  // 29: llmos.v1.ListReservationsResponse.reservations:type_name -> llmos.v1.Reservation
+	88,  // 30: llmos.v1.SetSchedulerConfigRequest.config:type_name -> llmos.v1.SchedulerConfig
+	61,  // 31: llmos.v1.DrainNodeResponse.to_copy:type_name -> llmos.v1.ContentSummary
+	39,  // 32: llmos.v1.ListCheckpointsResponse.checkpoints:type_name -> llmos.v1.CheckpointView
+	80,  // 33: llmos.v1.ListCheckpointsResponse.refused:type_name -> llmos.v1.Event
+	0,   // 34: llmos.v1.CheckpointView.state:type_name -> llmos.v1.CheckpointState
+	89,  // 35: llmos.v1.CheckpointView.ranks:type_name -> llmos.v1.Checkpoint
+	42,  // 36: llmos.v1.Forecast.series:type_name -> llmos.v1.ForecastSeries
+	43,  // 37: llmos.v1.ForecastSeries.samples:type_name -> llmos.v1.ForecastPoint
+	43,  // 38: llmos.v1.ForecastSeries.band:type_name -> llmos.v1.ForecastPoint
+	90,  // 39: llmos.v1.UpdateJobsRequest.change:type_name -> llmos.v1.JobChange
+	7,   // 40: llmos.v1.UpdateJobsResponse.jobs:type_name -> llmos.v1.JobView
+	50,  // 41: llmos.v1.GetSeriesResponse.series:type_name -> llmos.v1.Series
+	53,  // 42: llmos.v1.JobReport.parts:type_name -> llmos.v1.TimePart
+	54,  // 43: llmos.v1.JobReport.losses:type_name -> llmos.v1.TimeLoss
+	53,  // 44: llmos.v1.TimeLoss.parts:type_name -> llmos.v1.TimePart
+	91,  // 45: llmos.v1.NodeView.node:type_name -> llmos.v1.Node
+	92,  // 46: llmos.v1.NodeView.account:type_name -> llmos.v1.NodeAccount
+	93,  // 47: llmos.v1.NodeView.sample:type_name -> llmos.v1.NodeSample
+	78,  // 48: llmos.v1.NodeView.allocations:type_name -> llmos.v1.Allocation
+	80,  // 49: llmos.v1.NodeView.events:type_name -> llmos.v1.Event
+	61,  // 50: llmos.v1.NodeView.to_copy:type_name -> llmos.v1.ContentSummary
+	57,  // 51: llmos.v1.ListNodesResponse.nodes:type_name -> llmos.v1.NodeView
+	61,  // 52: llmos.v1.RemoveNodeResponse.last_copies:type_name -> llmos.v1.ContentSummary
+	61,  // 53: llmos.v1.ContentHealth.lost:type_name -> llmos.v1.ContentSummary
+	61,  // 54: llmos.v1.ContentHealth.unavailable:type_name -> llmos.v1.ContentSummary
+	61,  // 55: llmos.v1.ContentHealth.under_replicated:type_name -> llmos.v1.ContentSummary
+	64,  // 56: llmos.v1.ClusterStatus.servers:type_name -> llmos.v1.ServerStatus
+	66,  // 57: llmos.v1.ClusterStatus.upgrade:type_name -> llmos.v1.Upgrade
+	80,  // 58: llmos.v1.ClusterStatus.events:type_name -> llmos.v1.Event
+	62,  // 59: llmos.v1.ClusterStatus.content:type_name -> llmos.v1.ContentHealth
+	94,  // 60: llmos.v1.CreateJoinTokenRequest.role:type_name -> llmos.v1.MemberRole
+	95,  // 61: llmos.v1.CreateJoinTokenRequest.access_role:type_name -> llmos.v1.AccessRole
+	1,   // 62: llmos.v1.ClusterService.SubmitJob:input_type -> llmos.v1.SubmitJobRequest
+	3,   // 63: llmos.v1.ClusterService.SubmitJobs:input_type -> llmos.v1.SubmitJobsRequest
+	6,   // 64: llmos.v1.ClusterService.GetJob:input_type -> llmos.v1.GetJobRequest
+	10,  // 65: llmos.v1.ClusterService.ListJobs:input_type -> llmos.v1.ListJobsRequest
+	12,  // 66: llmos.v1.ClusterService.StopJob:input_type -> llmos.v1.StopJobRequest
+	96,  // 67: llmos.v1.ClusterService.SignalJob:input_type -> llmos.v1.SignalJobRequest
+	46,  // 68: llmos.v1.ClusterService.UpdateJobs:input_type -> llmos.v1.UpdateJobsRequest
+	14,  // 69: llmos.v1.ClusterService.ExplainJob:input_type -> llmos.v1.ExplainJobRequest
+	55,  // 70: llmos.v1.ClusterService.WatchJob:input_type -> llmos.v1.WatchJobRequest
+	44,  // 71: llmos.v1.ClusterService.WatchChanges:input_type -> llmos.v1.WatchChangesRequest
+	97,  // 72: llmos.v1.ClusterService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	48,  // 73: llmos.v1.ClusterService.GetSeries:input_type -> llmos.v1.GetSeriesRequest
+	51,  // 74: llmos.v1.ClusterService.GetReport:input_type -> llmos.v1.GetReportRequest
+	98,  // 75: llmos.v1.ClusterService.Exec:input_type -> llmos.v1.ExecInput
+	99,  // 76: llmos.v1.ClusterService.Forward:input_type -> llmos.v1.ForwardInput
+	56,  // 77: llmos.v1.ClusterService.ListNodes:input_type -> llmos.v1.ListNodesRequest
+	59,  // 78: llmos.v1.ClusterService.RemoveNode:input_type -> llmos.v1.RemoveNodeRequest
+	63,  // 79: llmos.v1.ClusterService.GetStatus:input_type -> llmos.v1.GetStatusRequest
+	71,  // 80: llmos.v1.ClusterService.CreateJoinToken:input_type -> llmos.v1.CreateJoinTokenRequest
+	16,  // 81: llmos.v1.ClusterService.PlanJob:input_type -> llmos.v1.PlanJobRequest
+	19,  // 82: llmos.v1.ClusterService.ListQueues:input_type -> llmos.v1.ListQueuesRequest
+	22,  // 83: llmos.v1.ClusterService.SetQueues:input_type -> llmos.v1.SetQueuesRequest
+	24,  // 84: llmos.v1.ClusterService.ListUsage:input_type -> llmos.v1.ListUsageRequest
+	26,  // 85: llmos.v1.ClusterService.CreateReservation:input_type -> llmos.v1.CreateReservationRequest
+	28,  // 86: llmos.v1.ClusterService.RemoveReservation:input_type -> llmos.v1.RemoveReservationRequest
+	30,  // 87: llmos.v1.ClusterService.ListReservations:input_type -> llmos.v1.ListReservationsRequest
+	32,  // 88: llmos.v1.ClusterService.GetSchedulerConfig:input_type -> llmos.v1.GetSchedulerConfigRequest
+	33,  // 89: llmos.v1.ClusterService.SetSchedulerConfig:input_type -> llmos.v1.SetSchedulerConfigRequest
+	35,  // 90: llmos.v1.ClusterService.DrainNode:input_type -> llmos.v1.DrainNodeRequest
+	100, // 91: llmos.v1.ClusterService.ListTransfers:input_type -> llmos.v1.ListTransfersRequest
+	37,  // 92: llmos.v1.ClusterService.ListCheckpoints:input_type -> llmos.v1.ListCheckpointsRequest
+	101, // 93: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
+	102, // 94: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
+	103, // 95: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
+	104, // 96: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	105, // 97: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	106, // 98: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	107, // 99: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	108, // 100: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	40,  // 101: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	109, // 102: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	110, // 103: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	111, // 104: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	112, // 105: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	113, // 106: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	114, // 107: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	115, // 108: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	67,  // 109: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	70,  // 110: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	68,  // 111: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	116, // 112: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	117, // 113: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	2,   // 114: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	4,   // 115: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	7,   // 116: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	11,  // 117: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	13,  // 118: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	118, // 119: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	47,  // 120: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	15,  // 121: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	7,   // 122: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	45,  // 123: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	119, // 124: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	49,  // 125: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	52,  // 126: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	120, // 127: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	121, // 128: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	58,  // 129: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	60,  // 130: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	65,  // 131: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	72,  // 132: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	17,  // 133: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	20,  // 134: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	23,  // 135: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	25,  // 136: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	27,  // 137: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	29,  // 138: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	31,  // 139: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	88,  // 140: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	34,  // 141: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	36,  // 142: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	122, // 143: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	38,  // 144: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	123, // 145: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	124, // 146: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	125, // 147: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	126, // 148: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	127, // 149: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	128, // 150: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	129, // 151: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	130, // 152: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	41,  // 153: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	131, // 154: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	132, // 155: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	133, // 156: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	134, // 157: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	135, // 158: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	136, // 159: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	137, // 160: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	66,  // 161: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	66,  // 162: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	69,  // 163: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	138, // 164: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	139, // 165: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	114, // [114:166] is the sub-list for method output_type
+	62,  // [62:114] is the sub-list for method input_type
+	62,  // [62:62] is the sub-list for extension type_name
+	62,  // [62:62] is the sub-list for extension extendee
+	0,   // [0:62] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_api_proto_init() }
@@ -5896,7 +6115,7 @@ func file_llmos_v1_api_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_api_proto_rawDesc), len(file_llmos_v1_api_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   70,
+			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -2348,8 +2348,10 @@ func (x *ContentStat) GetFiles() int32 {
 type StatContentRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	ManifestSha256 []byte                 `protobuf:"bytes,1,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Also verify the node's copy in the background. The node reports a corrupt copy as lost.
+	Verify        bool `protobuf:"varint,920,opt,name=verify,proto3" json:"verify,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatContentRequest) Reset() {
@@ -2387,6 +2389,13 @@ func (x *StatContentRequest) GetManifestSha256() []byte {
 		return x.ManifestSha256
 	}
 	return nil
+}
+
+func (x *StatContentRequest) GetVerify() bool {
+	if x != nil {
+		return x.Verify
+	}
+	return false
 }
 
 // ReadContentRequest reads content from a node that stores the content. A server relays the request
@@ -3041,9 +3050,10 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\x12\x14\n" +
-	"\x05files\x18\x03 \x01(\x05R\x05files\"=\n" +
+	"\x05files\x18\x03 \x01(\x05R\x05files\"V\n" +
 	"\x12StatContentRequest\x12'\n" +
-	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\"\x84\x02\n" +
+	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12\x17\n" +
+	"\x06verify\x18\x98\a \x01(\bR\x06verify\"\x84\x02\n" +
 	"\x12ReadContentRequest\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x19\n" +
 	"\bas_queue\x18\x02 \x01(\tR\aasQueue\x12\x14\n" +

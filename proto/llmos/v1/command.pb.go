@@ -1289,10 +1289,12 @@ func (x *SetNodeState) GetReason() string {
 // RemoveNode removes a node that has no active tasks. The allocations of lost tasks on the node are
 // released, because the operator guarantees that the host is gone.
 type RemoveNode struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	NodeId        string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	NodeId string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	// Reject the removal if the node stores content that no other ready node stores.
+	KeepLastCopies bool `protobuf:"varint,920,opt,name=keep_last_copies,json=keepLastCopies,proto3" json:"keep_last_copies,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RemoveNode) Reset() {
@@ -1330,6 +1332,13 @@ func (x *RemoveNode) GetNodeId() string {
 		return x.NodeId
 	}
 	return ""
+}
+
+func (x *RemoveNode) GetKeepLastCopies() bool {
+	if x != nil {
+		return x.KeepLastCopies
+	}
+	return false
 }
 
 // ApplyPlan commits the scheduler's decisions. Evictions and claims are applied before placements.
@@ -3717,10 +3726,11 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\fSetNodeState\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12)\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x13.llmos.v1.NodeStateR\x05state\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"%\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\"V\n" +
 	"\n" +
 	"RemoveNode\x12\x17\n" +
-	"\anode_id\x18\x01 \x01(\tR\x06nodeId\"\x98\x01\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12/\n" +
+	"\x10keep_last_copies\x18\x98\a \x01(\bB\x04\xc0\xf3\x18\aR\x0ekeepLastCopies\"\x98\x01\n" +
 	"\tApplyPlan\x12-\n" +
 	"\x05gangs\x18\x01 \x03(\v2\x17.llmos.v1.GangPlacementR\x05gangs\x120\n" +
 	"\tevictions\x18\x02 \x03(\v2\x12.llmos.v1.EvictionR\tevictions\x12*\n" +

@@ -6652,8 +6652,10 @@ type ClusterMeta struct {
 	JobsCancelled int64    `protobuf:"varint,462,opt,name=jobs_cancelled,json=jobsCancelled,proto3" json:"jobs_cancelled,omitempty"`
 	SavedMs       int64    `protobuf:"varint,463,opt,name=saved_ms,json=savedMs,proto3" json:"saved_ms,omitempty"` // When the last backup was taken. 0 means never.
 	Keys          *KeyRing `protobuf:"bytes,440,opt,name=keys,proto3" json:"keys,omitempty"`                       // Unset if no key has ever been rotated.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Number of checkpoints on disk whose last copy was lost.
+	CheckpointsLost int64 `protobuf:"varint,920,opt,name=checkpoints_lost,json=checkpointsLost,proto3" json:"checkpoints_lost,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ClusterMeta) Reset() {
@@ -6782,6 +6784,13 @@ func (x *ClusterMeta) GetKeys() *KeyRing {
 		return x.Keys
 	}
 	return nil
+}
+
+func (x *ClusterMeta) GetCheckpointsLost() int64 {
+	if x != nil {
+		return x.CheckpointsLost
+	}
+	return 0
 }
 
 // RequestRecord stores the outcome of a request under the request's idempotency key.
@@ -8213,7 +8222,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06job_id\x18\x05 \x01(\tR\x05jobId\x12\x17\n" +
 	"\atask_id\x18\x06 \x01(\tR\x06taskId\x12\x17\n" +
 	"\anode_id\x18\a \x01(\tR\x06nodeId\x12\x18\n" +
-	"\amessage\x18\b \x01(\tR\amessage\"\x9e\x04\n" +
+	"\amessage\x18\b \x01(\tR\amessage\"\xd0\x04\n" +
 	"\vClusterMeta\x12\x1d\n" +
 	"\n" +
 	"cluster_id\x18\x01 \x01(\tR\tclusterId\x12\x12\n" +
@@ -8234,7 +8243,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"jobsFailed\x12,\n" +
 	"\x0ejobs_cancelled\x18\xce\x03 \x01(\x03B\x04\xc0\xf3\x18\x06R\rjobsCancelled\x12 \n" +
 	"\bsaved_ms\x18\xcf\x03 \x01(\x03B\x04\xc0\xf3\x18\x06R\asavedMs\x12,\n" +
-	"\x04keys\x18\xb8\x03 \x01(\v2\x11.llmos.v1.KeyRingB\x04\xc0\xf3\x18\x06R\x04keys\"\xb1\x01\n" +
+	"\x04keys\x18\xb8\x03 \x01(\v2\x11.llmos.v1.KeyRingB\x04\xc0\xf3\x18\x06R\x04keys\x120\n" +
+	"\x10checkpoints_lost\x18\x98\a \x01(\x03B\x04\xc0\xf3\x18\aR\x0fcheckpointsLost\"\xb1\x01\n" +
 	"\rRequestRecord\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x14\n" +

@@ -1,0 +1,124 @@
+package chunk
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+)
+
+// corruptSilently changes one bit in each of the given chunks of a file, and keeps the file's
+// modification time, as a failing disk does.
+func corruptSilently(t *testing.T, s *Store, m *Manifest, file int, chunks ...int64) {
+	t.Helper()
+	path := filepath.Join(s.contentDir(m.Digest(), true), dataFileName(file))
+	info, err := os.Stat(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, i := range chunks {
+		flip(t, path, i*MaxSize+7)
+	}
+	if err := os.Chtimes(path, time.Time{}, info.ModTime()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestStagingFindsAllSilentCorruption(t *testing.T) {
+	good := newStore(t, t.TempDir())
+	m := addFiles(t, good, "s", map[string][]byte{"a": noise(1, 3<<20), "b": noise(2, 1<<20)})
+	for _, access := range []AccessMode{ReadWrite, ReadOnly, Shared} {
+		s := newStore(t, t.TempDir())
+		s.InMemory = access == Shared
+		fetch(t, s, good, m)
+		stage := func() error {
+			_, err := s.Stage(context.Background(), m.Digest(), filepath.Join(t.TempDir(), "in"), -1, -1, access)
+			return err
+		}
+		if err := stage(); err != nil {
+			t.Fatal(err)
+		}
+		corruptSilently(t, s, m, 1, 0, 2)
+		corruptSilently(t, s, m, 2, 0)
+		if err := stage(); !errors.Is(err, ErrCorrupt) {
+			t.Fatalf("access %d: staging returned %v, want ErrCorrupt", access, err)
+		}
+		if written := fetch(t, s, good, m); !slices.Equal(written, []int{0, 2, 3}) {
+			t.Errorf("access %d: the repair fetched chunks %v", access, written)
+		}
+		if err := stage(); err != nil {
+			t.Errorf("access %d: staging after the repair: %v", access, err)
+		}
+	}
+}
+
+func TestStagingTrustPeriod(t *testing.T) {
+	for _, c := range []struct {
+		inMemory bool
+		size     int64
+		want     time.Duration
+	}{{false, 4 << 30, 0}, {false, 60 << 30, time.Hour}, {false, 10 << 40, 24 * time.Hour}, {true, 16 << 20, 0}, {true, 17 << 20, 24 * time.Hour}} {
+		if got := (&Store{InMemory: c.inMemory}).stagingTrustPeriod(c.size); got != c.want {
+			t.Errorf("%d bytes, in memory %v: got %s, want %s", c.size, c.inMemory, got, c.want)
+		}
+	}
+}
+
+// An intact file must replace a corrupt stored file, and must not be deduplicated against one.
+func TestAddDoesNotKeepCorruptData(t *testing.T) {
+	files := map[string][]byte{"a": noise(1, 2<<20)}
+	for _, name := range []string{"same", "other"} {
+		s := newStore(t, t.TempDir())
+		corruptSilently(t, s, addFiles(t, s, "same", files), 1, 1)
+		m := addFiles(t, s, name, files)
+		if err := s.Verify(context.Background(), m.Digest()); err != nil || !s.Has(m.Digest()) {
+			t.Errorf("content %q is not intact after Add: %v", name, err)
+		}
+	}
+}
+
+func TestScrub(t *testing.T) {
+	ctx, dir := context.Background(), t.TempDir()
+	s := newStore(t, dir)
+	intact := addFiles(t, s, "intact", map[string][]byte{"a": make([]byte, scrubStepBytes+MaxSize)})
+	bad := addFiles(t, s, "bad", map[string][]byte{"a": noise(1, 3<<20)})
+	corruptSilently(t, s, bad, 1, 0, 2)
+	scrub := func(s *Store, now time.Time) (total int64, corrupt int) {
+		for b := NewScrubber(s); ; {
+			cost, err := b.Step(ctx, now)
+			if errors.Is(err, ErrCorrupt) {
+				corrupt++
+			} else if err != nil || cost > scrubStepBytes {
+				t.Fatalf("a step read %d bytes: %v", cost, err)
+			}
+			if total += cost; cost == 0 {
+				return total, corrupt
+			}
+		}
+	}
+	if total, _ := scrub(s, time.Now()); total != 0 {
+		t.Errorf("the scrub read %d bytes of new content", total)
+	}
+	later := time.Now().Add(scrubInterval)
+	if total, corrupt := scrub(s, later); total < intact.TotalSize() || corrupt != 1 || s.Has(bad.Digest()) || !s.Has(intact.Digest()) {
+		t.Fatalf("the scrub read %d bytes and found %d corrupt contents", total, corrupt)
+	}
+	<-s.SuspectsChanged()
+	if err := s.VerifySuspects(ctx); err != nil {
+		t.Fatal(err)
+	}
+	c, err := s.Open(bad.Digest())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if got := c.MissingChunks(); !slices.Equal(got, []Range{{0, 1}, {2, 3}}) {
+		t.Errorf("the missing chunks are %v", got)
+	}
+	if total, _ := scrub(newStore(t, dir), later); total != 0 {
+		t.Errorf("the scrub read %d bytes again after a restart", total)
+	}
+}

@@ -1,0 +1,50 @@
+package chunk
+
+import (
+	"context"
+	"errors"
+)
+
+// MarkSuspect selects content for the next call to VerifySuspects. The store itself marks content
+// in which a read has found a corrupt chunk, because other chunks may be corrupt too.
+func (s *Store) MarkSuspect(d Digest) {
+	s.mu.Lock()
+	if o := s.objects[d]; o != nil {
+		o.suspect = true
+	}
+	s.mu.Unlock()
+	s.notifySuspects()
+}
+
+func (s *Store) notifySuspects() {
+	select {
+	case s.suspectsChanged <- struct{}{}:
+	default:
+	}
+}
+
+// SuspectsChanged returns a channel that is signaled when content becomes suspect, or is removed
+// because its manifest is corrupt.
+func (s *Store) SuspectsChanged() <-chan struct{} { return s.suspectsChanged }
+
+// VerifySuspects verifies all suspect content. Corrupt content becomes incomplete. The error
+// describes the reads that failed for other reasons.
+func (s *Store) VerifySuspects(ctx context.Context) (failed error) {
+	var suspects []*contentRecord
+	s.mu.Lock()
+	for _, o := range s.objects {
+		if o.suspect {
+			suspects = append(suspects, o)
+		}
+	}
+	s.mu.Unlock()
+	for _, o := range suspects {
+		if err := s.Verify(ctx, o.digest); !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrNotFound) {
+			failed = errors.Join(failed, err)
+		}
+		s.mu.Lock()
+		o.suspect = false
+		s.mu.Unlock()
+	}
+	return failed
+}
