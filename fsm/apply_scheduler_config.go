@@ -26,14 +26,16 @@ const (
 
 // setSchedulerConfig validates and replaces the scheduler configuration.
 func (a *applier) setSchedulerConfig(c *pb.SetSchedulerConfig) *pb.Fault {
-	next, old := c.GetConfig(), a.txn.SchedulerConfig()
+	next, old := proto.CloneOf(c.GetConfig()), a.txn.SchedulerConfig()
+	if next != nil && a.stateVersion() < versionDurableContent {
+		next.CheckpointRetentionMs = 0
+	}
 	if f := checkSchedulerConfig(next); f != nil {
 		return f
 	}
 	if len(c.User) > state.MaxIDBytes {
 		return invalidFieldError("user", "the user's name is %d bytes long, at most %d", len(c.User), state.MaxIDBytes)
 	}
-	next = proto.CloneOf(next)
 	next.ModifyIndex = old.ModifyIndex
 	changes := describeConfigChanges(old, next)
 	if len(changes) == 0 {
@@ -62,6 +64,7 @@ func checkSchedulerConfig(p *pb.SchedulerConfig) *pb.Fault {
 	}{
 		{"hold_after_ms", p.HoldAfterMs, false}, {"usage_half_life_ms", p.UsageHalfLifeMs, true}, {"min_run_ms", p.MinRunMs, true},
 		{"restart_ms", p.RestartMs, false}, {"elastic_every_ms", p.ElasticEveryMs, true}, {"avoid_ms", p.AvoidMs, true}, {"claim_ms", p.ClaimMs, false},
+		{"checkpoint_retention_ms", p.CheckpointRetentionMs, false},
 	} {
 		if d.ms > maxPolicyDurationMS || d.ms < -maxPolicyDurationMS || d.ms < 0 && !d.negative {
 			return withHint(invalidFieldError("config."+d.name, "%d ms are not possible", d.ms), "0 means the default, and a year is the most")

@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -58,12 +59,12 @@ func (c *Controller) runHousekeeping() {
 	}
 	if due {
 		h.collectAt = c.now + c.cfg.CollectInterval
-		before, old, arrays := c.findExpiredJobs()
+		before, old, named := c.findExpiredJobs()
 		h.finishedJobs, h.moreToCollect = finished, old > maxRecordsPerCollect
 		overdue := index > h.quietIndex && c.now-h.lastCollectAt >= c.cfg.VerifyInterval
 		if old > 0 || verify || overdue {
 			h.lastCollectAt = c.now
-			commands = append(commands, &pb.Command{Op: &pb.Command_Collect{Collect: c.buildCollectCommand(before, arrays)}})
+			commands = append(commands, &pb.Command{Op: &pb.Command_Collect{Collect: c.buildCollectCommand(before, named)}})
 		}
 	}
 	if len(commands) > 0 {
@@ -72,41 +73,64 @@ func (c *Controller) runHousekeeping() {
 }
 
 // findExpiredJobs applies the age and count limits to finished jobs. It returns the finish-time
-// cutoff for deletion, the total number of jobs to delete, and the array jobs to delete regardless
-// of age. Array tasks have a separate count limit, so that one user's large array does not displace
-// other users' job history.
+// cutoff for deletion, the total number of jobs to delete, and the jobs to delete regardless of the
+// cutoff. Array tasks have a separate count limit, so that one user's large array does not displace
+// other users' job history. Jobs with checkpoints have their own limits; see findCheckpointedJobs.
 //
 // Expired idempotency keys and tokens are not searched for here. They are deleted by every Collect,
 // which runs at least once per VerifyInterval on an active log.
-func (c *Controller) findExpiredJobs() (beforeMS int64, old int, arrays []string) {
+func (c *Controller) findExpiredJobs() (beforeMS int64, old int, named []string) {
 	before := c.wallClockMS() - c.cfg.JobRetention.Milliseconds()
 	apart := c.st.Cluster().GetStateVersion() >= stateVersionArrayCollection
 	capacity, arrayCapacity, newest := c.cfg.MaxRetainedJobs, c.cfg.MaxRetainedJobs, true
-	for _, j := range slices.Backward(slices.Collect(c.st.FinishedJobs())) {
-		n := int(j.Spec.GetArray().GetCount()) + 1
-		overLimit := false
-		if apart && n > 1 { // the newest array is kept regardless of its size
+	finished := slices.Collect(c.st.FinishedJobs())
+	var retained map[string]bool
+	if apart {
+		retained = c.findCheckpointedJobs(finished)
+	}
+	var expired []*pb.Job // newest first
+	oldestRetainedMS := int64(math.MaxInt64)
+	for _, j := range slices.Backward(finished) {
+		n := jobRecordCount(j)
+		keep, hasCheckpoints := retained[j.Id]
+		overLimit := hasCheckpoints
+		switch {
+		case keep:
+			oldestRetainedMS = j.FinishedMs
+			continue
+		case hasCheckpoints:
+		case apart && n > 1: // the newest array is kept regardless of its size
 			arrayCapacity -= n
-			if overLimit, newest = arrayCapacity < 0 && !newest, false; overLimit {
-				arrays = append(arrays, j.Id)
+			overLimit, newest = arrayCapacity < 0 && !newest, false
+		default:
+			if capacity -= n; capacity < 0 {
+				before = max(before, j.FinishedMs+1)
 			}
-		} else if capacity -= n; capacity < 0 {
-			before = max(before, j.FinishedMs+1)
 		}
 		if overLimit || j.FinishedMs < before {
 			old += n
+			expired = append(expired, j)
 		}
 	}
-	slices.Reverse(arrays)
-	return before, old, arrays[:min(len(arrays), maxRecordsPerCollect)]
+	// The cutoff must not pass a retained job, so the expired jobs after that job are named.
+	before = min(before, oldestRetainedMS)
+	for _, j := range slices.Backward(expired) {
+		if j.FinishedMs >= before && len(named) < maxRecordsPerCollect {
+			named = append(named, j.Id)
+		}
+	}
+	return before, old, named
 }
 
-func (c *Controller) buildCollectCommand(beforeMS int64, arrays []string) *pb.Collect {
+// jobRecordCount returns the number of job records that a job and its array tasks occupy.
+func jobRecordCount(j *pb.Job) int { return int(j.Spec.GetArray().GetCount()) + 1 }
+
+func (c *Controller) buildCollectCommand(beforeMS int64, named []string) *pb.Collect {
 	keys := int32(maxIdempotencyKeys)
 	if c.st.Cluster().GetStateVersion() < stateVersionArrayCollection {
 		keys = 0
 	}
-	return &pb.Collect{RequestsMost: keys, JobsFinishedBeforeMs: beforeMS, JobIds: arrays, RequestsBeforeMs: c.wallClockMS() - c.cfg.RequestRetention.Milliseconds(),
+	return &pb.Collect{RequestsMost: keys, JobsFinishedBeforeMs: beforeMS, JobIds: named, RequestsBeforeMs: c.wallClockMS() - c.cfg.RequestRetention.Milliseconds(),
 		TokensExpiredBeforeMs: c.wallClockMS(), Limit: maxRecordsPerCollect,
 		UsageBeforeDay: c.wallClockMS()/dayMS - usageRetentionDays, ReservationsEndedBeforeMs: c.wallClockMS()}
 }

@@ -87,6 +87,7 @@ var SchedulerSettings = []*SchedulerSetting{
 	newDurationSetting("elastic_every", "1m", "interval at which elastic jobs are resized; off disables resizing", true, func(c *pb.SchedulerConfig) *int64 { return &c.ElasticEveryMs }),
 	newDurationSetting("avoid", "1h", "how long a job avoids a node on which it failed; off disables avoidance", true, func(c *pb.SchedulerConfig) *int64 { return &c.AvoidMs }),
 	newDurationSetting("claim", "2m", "how long capacity freed by preemption stays reserved for the preempting job", false, func(c *pb.SchedulerConfig) *int64 { return &c.ClaimMs }),
+	newDurationSetting("checkpoint_retention", "7d", "how long the checkpoints of a finished job are kept", false, func(c *pb.SchedulerConfig) *int64 { return &c.CheckpointRetentionMs }),
 }
 
 // newEnumSetting returns a setting whose value is one of known. The first value is the default.
