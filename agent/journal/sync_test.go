@@ -1,0 +1,39 @@
+package journal
+
+import (
+	"errors"
+	"os"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	pb "llmos/proto/llmos/v1"
+	"llmos/test/synctrace"
+)
+
+// The agent starts a task as soon as RecordAssignments returns without an error.
+func TestAssignmentsAreSyncedBeforeTheyCount(t *testing.T) {
+	j, err := Open(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer j.Close()
+	record := func(n int) func() error {
+		return func() error { return j.RecordAssignments(uint64(n), []*pb.Assignment{numbered(n)}) }
+	}
+	var durable []byte
+	if err := synctrace.Run(t, record(1), func(path string) unix.Errno { durable, _ = os.ReadFile(path); return 0 }); err != nil {
+		t.Fatal(err)
+	}
+	afterPowerLoss, err := reopen(t, durable)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer afterPowerLoss.Close()
+	if got := names(afterPowerLoss); got != "j-1 @1" {
+		t.Errorf("the synced data holds %q", got)
+	}
+	if err := synctrace.Run(t, record(2), func(string) unix.Errno { return unix.EIO }); !errors.Is(err, unix.EIO) || names(j) != "j-1 @1" {
+		t.Errorf("after a failed sync, the journal holds %q (%v)", names(j), err)
+	}
+}

@@ -1,0 +1,48 @@
+package transport
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"llmos/test/synctrace"
+)
+
+func TestWriteFileAtomicSyncsBeforeAndAfterTheRename(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(path, []byte("old"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	write := func() error { return WriteFileAtomic(path, []byte("new"), 0o600) }
+	if err := synctrace.Run(t, write, func(string) unix.Errno { return unix.EIO }); !errors.Is(err, unix.EIO) {
+		t.Errorf("a failed sync returned %v", err)
+	}
+	var syncs []string
+	err := synctrace.Run(t, write, func(synced string) unix.Errno {
+		content, _ := os.ReadFile(synced) // empty for the directory
+		visible, _ := os.ReadFile(path)
+		syncs = append(syncs, fmt.Sprintf("synced %q while the file held %q", content, visible))
+		return 0
+	})
+	want := []string{`synced "new" while the file held "old"`, `synced "" while the file held "new"`}
+	if syncs = slices.Compact(syncs); err != nil || !slices.Equal(syncs, want) {
+		t.Errorf("got %q (%v), want %q", syncs, err, want)
+	}
+}
+
+func TestMkdirAllSyncedSyncsEachParent(t *testing.T) {
+	root := t.TempDir()
+	var syncs []string
+	err := synctrace.Run(t, func() error { return MkdirAllSynced(filepath.Join(root, "a", "b"), 0o700) }, func(path string) unix.Errno {
+		syncs = append(syncs, filepath.Base(path))
+		return 0
+	})
+	if syncs = slices.Compact(syncs); err != nil || !slices.Equal(syncs, []string{"a", filepath.Base(root)}) {
+		t.Errorf("synced %q (%v)", syncs, err)
+	}
+}
