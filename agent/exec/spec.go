@@ -195,6 +195,8 @@ type Exit struct {
 	NoIntactCopy   bool      `json:"no_intact_copy,omitempty"` // with ResumeFailed: the failure is definite; earlier releases also failed after a timeout
 	BadCopyNodes   string    `json:"bad_copy_nodes,omitempty"` // with NoIntactCopy: space-separated IDs of the other nodes that have no intact copy
 	UnsavedResults string    `json:"unkept,omitempty"`         // which results could not be stored, why, and where they remain
+
+	LogEnd tasklog.End `json:"log_end,omitzero"` // zero if no shim recorded the end of the log
 }
 
 // Progress is the latest progress that a task has reported.

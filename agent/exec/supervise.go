@@ -220,7 +220,7 @@ func (s *shim) finalizeExit(id TaskIdentity, o stopCause, end exitInfo) Exit {
 		s.log.WriteNotice(e.EndedMS, "ended: "+o.failReason)
 	}
 	s.closeLog()
-	e.LogDropped = s.log.DroppedBytes()
+	e.LogDropped, e.LogEnd = s.log.DroppedBytes(), s.log.End()
 	switch {
 	case o.stopRequested:
 		e.State = Stopped

@@ -159,7 +159,8 @@ func (c *replicaSender) sendBatch(ctx context.Context, due []*logCursor) (sent i
 		}
 		p, n, err := g.readNextPiece()
 		switch {
-		case errors.Is(err, fs.ErrNotExist):
+		case errors.Is(err, fs.ErrNotExist), errors.Is(err, errOutputLost):
+			g.close()
 			if c.removeLog(g.log.TaskID) {
 				c.shipper.markReplicaComplete(g.log.TaskID)
 			}
@@ -257,6 +258,10 @@ func (g *logCursor) close() {
 	}
 }
 
+// errOutputLost means that all remaining output of an incomplete log was sent. The replica gets no
+// end marker, so readers do not take the replica for complete.
+var errOutputLost = errors.New("the end of the log was lost")
+
 // readNextPiece returns the next piece of the log, or nil if there is no new output. The error is
 // fs.ErrNotExist if the task directory was deleted.
 func (g *logCursor) readNextPiece() (p *pb.LogPiece, n int64, err error) {
@@ -288,6 +293,11 @@ func (g *logCursor) readNextPiece() (p *pb.LogPiece, n int64, err error) {
 		p.Next, p.TimeMs = c.Offset+int64(len(c.Data)), c.TimeMS
 	}
 	p.End = exit != nil && !g.hasMore
+	if p.End && g.log.Dir == g.log.taskDir() && describeLostOutput(g.log.Dir, exit, p.Next) != "" {
+		if p.End = false; len(chunks) == 0 {
+			return nil, 0, errOutputLost
+		}
+	}
 	if p.Chunks, err = compressChunks(chunks); err != nil || len(chunks) == 0 && !p.End {
 		return nil, 0, err
 	}

@@ -2,6 +2,7 @@ package logstore
 
 import (
 	"bytes"
+	"fmt"
 	"strings"
 
 	"google.golang.org/grpc"
@@ -50,7 +51,7 @@ func (s *Service) ReadLogs(req *pb.ReadLogsRequest, stream grpc.ServerStreamingS
 		log = tasklog.UsageDir(dir)
 	}
 	t := &logStreamer{dir: dir, taskID: req.GetTaskId(), rank: rankFromTaskID(req.GetTaskId(), req.GetRank()), send: withProgressFilter(req, stream.Send), stream: stream,
-		reader: tasklog.NewReader(log, req.GetOffset())}
+		reader: tasklog.NewReader(log, req.GetOffset()), reportLoss: !isUse && !req.GetProgress()}
 	defer t.reader.Close()
 	if req.GetTailLines() > 0 {
 		if err := t.reader.SeekTail(req.GetTailLines()); err != nil {
@@ -88,6 +89,7 @@ type logStreamer struct {
 	send        func(*pb.LogChunk) error // sends output chunks, applying the progress filter
 	stream      grpc.ServerStreamingServer[pb.LogChunk]
 	reader      *tasklog.Reader
+	reportLoss  bool // the last chunk gets a note if output was lost
 }
 
 // run streams the log. It checks for the task's exit before each read, because all output is on
@@ -107,7 +109,11 @@ func (t *logStreamer) run(follow bool) error {
 			return err
 		}
 		if exit != nil {
-			return t.stream.Send(&pb.LogChunk{TaskId: t.taskID, Rank: t.rank, Offset: t.reader.Offset(), TimeMs: exit.EndedMS, End: true})
+			end := &pb.LogChunk{TaskId: t.taskID, Rank: t.rank, Offset: t.reader.Offset(), TimeMs: exit.EndedMS, End: true}
+			if lost := describeLostOutput(t.dir, exit, end.Offset); lost != "" && t.reportLoss {
+				end.Note = fmt.Sprintf("the log of rank %d %s", t.rank, lost)
+			}
+			return t.stream.Send(end)
 		}
 		if !follow {
 			return nil

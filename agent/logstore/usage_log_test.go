@@ -22,12 +22,14 @@ type chunks struct {
 	grpc.ServerStreamingServer[pb.LogChunk]
 	text string
 	next int64
+	note string
 }
 
 func (c *chunks) Context() context.Context { return context.Background() }
 
 func (c *chunks) Send(chunk *pb.LogChunk) error {
 	c.text += string(chunk.Data)
+	c.note += chunk.Note
 	c.next = chunk.Offset + int64(len(chunk.Data))
 	return nil
 }

@@ -33,6 +33,7 @@ type taskOutput struct {
 	text  string
 	gone  int64 // bytes at its beginning that are no longer kept
 	ended bool
+	note  string // sent with the last chunk
 }
 
 func (r *rig) agent(id string) *fakeAgent {
@@ -99,6 +100,9 @@ func (a *fakeAgent) ReadLogs(req *pb.ReadLogsRequest, s grpc.ServerStreamingServ
 			}
 			next = next + int64(len(chunk.Data))
 			chunk.End = out.ended && next == int64(len(out.text))
+			if chunk.End {
+				chunk.Note = out.note
+			}
 			if len(chunk.Data) > 0 && a.cuts > 0 {
 				a.cuts--
 				cut, chunk.End = true, false

@@ -54,6 +54,22 @@ func (t *taskLogReader) readFromReplicas(ctx context.Context) (found bool) {
 	return found
 }
 
+// finishShortLog ends a log whose end the task's node has lost. A replica may have the missing
+// output. If no replica is complete, the client receives the node's note.
+func (t *taskLogReader) finishShortLog(ctx context.Context) error {
+	end := t.lostEnd
+	t.lostEnd = nil
+	if t.readFromReplicas(ctx); t.done {
+		return nil
+	}
+	t.done = true
+	offset := max(t.nextOffset, end.Offset)
+	if err := t.emit(&pb.LogChunk{TaskId: t.task.Id, Rank: t.task.Rank, Offset: offset, TimeMs: end.TimeMs, Note: end.Note}); err != nil {
+		return err
+	}
+	return t.emit(&pb.LogChunk{TaskId: t.task.Id, Rank: t.task.Rank, Offset: offset, TimeMs: end.TimeMs, End: true})
+}
+
 // reportIncomplete handles a task log that could not be read completely from the task's node. If a
 // replica was read (copied), at most a few seconds of output are missing, so it sends a note and
 // returns "". Otherwise it returns the reason, which the caller records as a gap.

@@ -314,3 +314,27 @@ func TestLogsRefused(t *testing.T) {
 		wantKind(t, name, <-r.read(c, x.req).done, x.kind)
 	}
 }
+
+func TestLogsAfterAPowerLoss(t *testing.T) {
+	const keeper, note = "n-000000000002", "the log of rank 0 is incomplete"
+	r := newRig(t)
+	leader := r.server("s-000000000001")
+	own, other := r.agent(testNode), r.agent(keeper)
+	r.node(testNode, "a", own.addr, 0)
+	r.node(keeper, "b", other.addr, 0)
+	id := r.submit("x", 1)
+	r.place(id, testNode)
+	r.reportAll(id, testNode, taskRunning)
+	task, c := taskID(id, 1, 0), r.client("jane", leader)
+	own.update(func() { own.output[task] = &taskOutput{text: "one\n", ended: true, note: note} })
+	for _, replica := range []*taskOutput{{text: "one\ntwo\n"}, {text: "one\ntwo\nthree\n", ended: true}} {
+		other.update(func() { other.copies[task] = replica })
+		tr, want := r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: allRanks}), note
+		if replica.ended {
+			want = ""
+		}
+		if err := <-tr.done; err != nil || tr.text[task] != replica.text || strings.Join(tr.notes, ";") != want {
+			t.Errorf("got %q with the notes %q (%v)", tr.text, tr.notes, err)
+		}
+	}
+}

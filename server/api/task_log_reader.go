@@ -25,6 +25,8 @@ type taskLogReader struct {
 	done       bool // the last chunk was sent
 	emit       func(*pb.LogChunk) error
 
+	lostEnd *pb.LogChunk // last chunk of a log whose end the task's node has lost; not sent yet
+
 	progressOnly bool // read only the task's progress lines
 
 	chunkCount atomic.Uint64 // chunks received
@@ -146,10 +148,14 @@ func (t *taskLogReader) readFromOwnNode(ctx context.Context, armed <-chan struct
 	if node == nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s is not registered", t.task.NodeId)
 	}
-	return t.readFromNode(ctx, armed, node, &pb.ReadLogsRequest{
+	err := t.readFromNode(ctx, armed, node, &pb.ReadLogsRequest{
 		JobId: t.task.JobId, Rank: t.task.Rank, TaskId: t.task.Id, Epoch: t.task.Epoch,
 		Follow: follow, Offset: t.nextOffset, TailLines: t.tail, SinceMs: t.r.since, Progress: t.progressOnly,
 	})
+	if err == nil && t.lostEnd != nil {
+		return t.finishShortLog(ctx)
+	}
+	return err
 }
 
 // readFromNode reads one stream from node's agent. It returns errAgentIdle after an idle timeout.
@@ -183,6 +189,10 @@ func (t *taskLogReader) receiveChunks(ctx context.Context, conn *grpc.ClientConn
 			return err
 		}
 		t.chunkCount.Add(1)
+		if chunk.End && chunk.Note != "" {
+			t.lostEnd = chunk
+			return nil
+		}
 		if err := t.forwardChunk(chunk); err != nil {
 			return err
 		}

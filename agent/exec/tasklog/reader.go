@@ -36,6 +36,7 @@ type Reader struct {
 	recordOffset int64    // stream offset of the record at pos
 	pos          int64    // file position of the next record
 	window       []byte   // buffered file contents starting at pos
+	zeroTail     bool     // the current segment has zeros at pos
 }
 
 // NewReader returns a Reader for the log in the task directory dir, starting at the given stream
@@ -104,6 +105,11 @@ func (r *Reader) peekRecord() (record, int, error) {
 	if err := r.fillWindow(recordHeaderBytes); err != nil {
 		return record{}, 0, err
 	}
+	// A power loss can leave zeros in place of unsynced data. The zeros end the segment.
+	if r.zeroTail = [recordHeaderBytes]byte(r.window) == [recordHeaderBytes]byte{}; r.zeroTail {
+		r.window = nil
+		return record{}, 0, errTruncatedRecord
+	}
 	rec, length, err := decodeRecordHeader(r.window)
 	if err != nil {
 		return record{}, 0, fmt.Errorf("%s: %w", r.file.Name(), err)
@@ -170,7 +176,7 @@ func (r *Reader) openNextSegment() (bool, error) {
 	if err != nil {
 		return false, fmt.Errorf("read the log: %w", err)
 	}
-	if r.file != nil {
+	if r.file != nil && !r.zeroTail {
 		// The writer may have appended to the old segment since the last read. Read those records
 		// first.
 		if info, err := r.file.Stat(); err == nil && info.Size() > r.pos+int64(len(r.window)) {
@@ -180,7 +186,7 @@ func (r *Reader) openNextSegment() (bool, error) {
 		}
 	}
 	r.Close()
-	r.file, r.segmentStart, r.recordOffset, r.pos = f, start, start, 0
+	r.file, r.segmentStart, r.recordOffset, r.pos, r.zeroTail = f, start, start, 0, false
 	r.offset = max(r.offset, start)
 	return true, nil
 }

@@ -3,6 +3,7 @@ package tasklog
 import (
 	"fmt"
 	"io"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -25,6 +26,7 @@ type Writer struct {
 	pipes   sync.WaitGroup
 	store   *segmentWriter
 	now     func() time.Time
+	end     atomic.Pointer[End]    // nil until the last record is written
 	nextDir atomic.Pointer[string] // log directory to switch to, set by SwitchDir
 	lagging atomic.Bool            // enqueue timed out, and the queue has not emptied since
 }
@@ -109,6 +111,7 @@ func (w *Writer) writeLoop() {
 		w.dropped.Add(w.store.appendRecords(batch))
 	}
 	w.store.close()
+	w.end.Store(&End{Task: filepath.Base(filepath.Dir(w.store.dir)), Offset: w.store.offset})
 }
 
 // Finish waits up to timeout for the pipes to reach EOF, and calls closePipes if the timeout
@@ -135,6 +138,20 @@ func (w *Writer) Finish(timeout time.Duration, closePipes func()) {
 // WriteNotice queues a line from llmos itself on the task's stderr stream.
 func (w *Writer) WriteNotice(timeMS int64, text string) {
 	w.enqueue(record{stderr: true, timeMS: timeMS, data: []byte("llmos: " + text + "\n")})
+}
+
+// End is the end of a complete log. A reader that stops before Offset has lost output.
+type End struct {
+	Task   string `json:"task"` // name of the directory that contains the log; see SwitchDir
+	Offset int64  `json:"offset"`
+}
+
+// End returns the end of the log after Finish. The result is zero if Finish timed out.
+func (w *Writer) End() End {
+	if end := w.end.Load(); end != nil {
+		return *end
+	}
+	return End{}
 }
 
 // DroppedBytes returns the number of output bytes that could not be written.
