@@ -406,7 +406,7 @@ func (l *leaderSession) handleServerMessage(m *pb.ServerMessage) error {
 			l.ackedSeq, l.ackedAt = seq, l.lastReceived
 		}
 		tasks, saved := l.outbox.Acknowledge(l.ackedSeq)
-		l.content.MarkAcked(saved)
+		l.content.MarkAcked(saved, m.Acknowledge.GetUnknown()...)
 		if len(tasks) > 0 {
 			l.supervisor.post(reportsAckedEvent{tasks})
 		}
@@ -427,6 +427,9 @@ func (l *leaderSession) handleDesiredState(d *pb.Desired) error {
 	l.logs.SetRetentionRules(d.GetLogRules())
 	l.supervisor.post(desiredStateEvent{d})
 	if h := d.GetHoldings(); h != nil {
+		if d.GetFull() {
+			l.content.ReportUnlisted(h)
+		}
 		l.content.SetWantedHoldings(h)
 	}
 	return nil

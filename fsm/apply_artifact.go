@@ -69,7 +69,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 		return f
 	}
 	artifact = state.CopyArtifact(a.reloadArtifact(artifact))
-	artifact.Made++
+	artifact.Made = a.nextArtifactVersion(artifact)
 	artifact.Newest, next.Version, next.CreatedMs = artifact.Made, artifact.Made, a.txn.TimeMS()
 	a.txn.PutArtifactVersion(next)
 	r.Version = next.Version
@@ -193,11 +193,18 @@ func setTag(artifact *pb.Artifact, tag string, version uint64) *pb.Fault {
 	return nil
 }
 
-// updateArtifactHolder records that a node has stored or lost a version. A report about an unknown
-// version is ignored, because the node is later instructed to delete that version.
+// updateArtifactHolder records that a node has stored or lost a version. For a report about an unknown
+// version, see adoptArtifactVersion.
 func (a *applier) updateArtifactHolder(c *pb.HoldArtifact) *pb.Fault {
 	existing := a.txn.ArtifactVersion(c.Artifact, c.Version)
-	if existing == nil || !bytes.Equal(existing.ManifestSha256, c.ManifestSha256) || a.txn.Node(c.NodeId) == nil {
+	known := existing != nil && bytes.Equal(existing.ManifestSha256, c.ManifestSha256)
+	if a.txn.Node(c.NodeId) == nil {
+		return nil
+	}
+	if !known {
+		if !c.Lost && a.stateVersion() >= versionDurableContent {
+			return a.adoptArtifactVersion(c)
+		}
 		return nil
 	}
 	if !c.Lost {

@@ -22,7 +22,8 @@ const (
 
 // registerCheckpoint records that a node holds a checkpoint. A checkpoint counts as saved from the
 // first such report. New checkpoints are fenced by epoch: once a newer attempt is placed, only the
-// checkpoints of that attempt are accepted.
+// checkpoints of that attempt are accepted. For the exception after a restore, see
+// canAdoptCheckpoint.
 func (a *applier) registerCheckpoint(c *pb.RegisterCheckpoint) *pb.Fault {
 	input, inMemory := a.checkpointAtStateVersion(c.GetCheckpoint()), c.InMemory && a.stateVersion() >= versionRetryBackoff
 	if !a.supportsCheckpoints() {
@@ -47,6 +48,8 @@ func (a *applier) registerCheckpoint(c *pb.RegisterCheckpoint) *pb.Fault {
 			return nil
 		} else if existing = a.txn.Checkpoint(input); existing != nil && existing.SavedMs >= input.SavedMs {
 			return nil // repeated report of an older checkpoint of this step
+		} else if existing == nil && a.canAdoptCheckpoint(job, input) {
+			return a.storeCheckpoint(job, c.NodeId, input, inMemory)
 		}
 	}
 	task, f := a.findReportingTask(job, c.NodeId, input)
@@ -121,7 +124,7 @@ func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoi
 	next := state.CopyCheckpoint(input)
 	next.NodeIds, next.MemoryNodeIds, next.RegisteredMs, next.Fault, next.Origin = nil, nil, a.txn.TimeMS(), "", ""
 	next.Provenance = nil
-	next.WorldSize = a.txn.Attempt(job.Id, input.Epoch).WorldSize
+	next.WorldSize = a.savingWorldSize(job, input)
 	next.FirstOfJob = len(job.SavingRanks) == 0 && a.stateVersion() >= versionRevisions
 	next.SavedMs = min(max(next.SavedMs, 0), maxTimeMS)
 	a.txn.PutCheckpoint(state.WithCheckpointHolder(next, nodeID, inMemory))

@@ -124,7 +124,7 @@ func (a *applier) fireCron(c *pb.FireCron, r *pb.Result) *pb.Fault {
 		a.addEvent("cron.skipped", job.Id, "", "", "no copy was started for %s: %s", formatTime(c.DueMs), why)
 		return nil
 	}
-	created, f := a.createChildJob(job, spec, job.Copies, nil)
+	created, f := a.createChildJob(job, spec, a.nextChildNumber(job), nil)
 	if f != nil {
 		return f
 	}

@@ -145,7 +145,7 @@ func (a *applier) startReplicas(service *pb.Job, spec *pb.JobSpec, revision uint
 		} else if f != nil {
 			return f
 		}
-		replica := a.newChildJob(service, spec, service.Copies, nil)
+		replica := a.newChildJob(service, spec, a.nextChildNumber(service), nil)
 		replica.Replica = &pb.ReplicaStatus{Revision: revision}
 		if f := a.txn.PutJob(replica); f != nil {
 			return f

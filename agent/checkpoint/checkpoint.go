@@ -55,6 +55,20 @@ type Ref struct {
 	SavedMS int64  `json:"saved_ms"`
 
 	FallbackLevel uint32 `json:"fallback_level,omitempty"` // see LevelNumbered
+
+	// A restored cluster needs these fields to adopt the content. Earlier releases did not store them.
+	WorldSize  int32      `json:"world_size,omitempty"` // number of tasks of the attempt that saved the checkpoint
+	Provenance Provenance `json:"provenance,omitzero"`
+}
+
+// Provenance holds the ownership of an artifact version, as the servers last listed it.
+type Provenance struct {
+	Generation uint64 `json:"generation"` // the cluster's generation; 0 means that the provenance is unknown
+	Owner      string `json:"owner"`
+	Queue      string `json:"queue"`
+	User       string `json:"user"`
+	Source     string `json:"source"`
+	Copies     int32  `json:"copies"`
 }
 
 // These errors are aliases of errors in package chunk. Test for them with errors.Is.

@@ -37,7 +37,8 @@ type Store struct {
 // storedRef is the on-disk form of a Ref.
 type storedRef struct {
 	Ref
-	Digest string `json:"digest"`
+	Digest    string `json:"digest"`
+	ExpiresMS int64  `json:"expires_ms,omitempty"` // set only in the quarantine
 }
 
 // OpenStore opens the store in dir, creating it if necessary, and cleans up after interrupted
@@ -48,15 +49,16 @@ func OpenStore(dir string) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{Store: content, dir: dir, refs: map[Key]Ref{}}
-	if err := s.loadRefs(); err != nil {
+	if err := s.loadRefs(refsDirName, func(f storedRef) { s.refs[f.Key] = f.Ref }); err != nil {
 		return nil, fmt.Errorf("open the store of checkpoints: %w", err)
 	}
 	return s, nil
 }
 
-// loadRefs loads the Refs and deletes any that are corrupt or whose content is missing.
-func (s *Store) loadRefs() error {
-	dir := filepath.Join(s.dir, refsDirName)
+// loadRefs pins the content of the Refs in a subdirectory and passes each Ref to add. It deletes
+// Refs that are corrupt or whose content is missing. A file that cannot be read is left in place.
+func (s *Store) loadRefs(subdir string, add func(storedRef)) error {
+	dir := filepath.Join(s.dir, subdir)
 	if err := transport.MkdirAllSynced(dir, 0o700); err != nil {
 		return err
 	}
@@ -66,9 +68,12 @@ func (s *Store) loadRefs() error {
 	}
 	for _, f := range files {
 		path := filepath.Join(dir, f.Name())
-		ref, err := readRef(path)
-		if err == nil && s.Has(ref.Digest) && s.Pin(ref.Digest) == nil {
-			s.refs[ref.Key] = ref
+		data, err := os.ReadFile(path)
+		if err != nil {
+			continue
+		}
+		if ref, err := decodeRef(data); err == nil && s.Has(ref.Ref.Digest) && s.Pin(ref.Ref.Digest) == nil {
+			add(ref)
 			continue
 		}
 		_ = os.Remove(path)
@@ -76,21 +81,19 @@ func (s *Store) loadRefs() error {
 	return nil
 }
 
-func readRef(path string) (Ref, error) {
-	data, err := os.ReadFile(path)
-	if err != nil || len(data) > maxRefFileBytes {
-		return Ref{}, errors.New("unreadable")
+func decodeRef(data []byte) (f storedRef, err error) {
+	if len(data) > maxRefFileBytes {
+		return f, errors.New("the file is too large")
 	}
-	var f storedRef
 	if err := json.Unmarshal(data, &f); err != nil {
-		return Ref{}, err
+		return f, err
 	}
 	raw, err := hex.DecodeString(f.Digest)
 	if err != nil {
-		return Ref{}, err
+		return f, err
 	}
 	f.Ref.Digest, err = ParseDigest(raw)
-	return f.Ref, err
+	return f, err
 }
 
 // Refs returns all Refs, sorted by artifact, job, epoch, step, revision and rank.
@@ -139,6 +142,7 @@ type Source struct {
 	Verify   func() error // see chunk.Source.Verify
 
 	FallbackLevel uint32 // see Ref.FallbackLevel
+	WorldSize     int32  // see Ref.WorldSize
 }
 
 // AddCheckpoint copies a task's checkpoint into the store under key. The checkpoint becomes visible
@@ -149,7 +153,7 @@ func (s *Store) AddCheckpoint(ctx context.Context, src Source, key Key, savedMS 
 		return Ref{}, err
 	}
 	defer s.Unpin(m.Digest())
-	ref := Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles(), SavedMS: savedMS, FallbackLevel: src.FallbackLevel}
+	ref := Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles(), SavedMS: savedMS, FallbackLevel: src.FallbackLevel, WorldSize: src.WorldSize}
 	return ref, s.PutRef(ref)
 }
 
@@ -207,7 +211,9 @@ func (s *Store) PutRef(r Ref) error {
 	return nil
 }
 
-func (s *Store) refPath(k Key) string {
+func (s *Store) refPath(k Key) string { return filepath.Join(s.dir, refsDirName, refFileName(k)) }
+
+func refFileName(k Key) string {
 	name := fmt.Sprintf("%s.e%d.s%d.r%d", url.PathEscape(k.Job), k.Epoch, k.Step, k.Rank)
 	if k.Revision > 0 {
 		name += fmt.Sprintf(".v%d", k.Revision)
@@ -215,7 +221,7 @@ func (s *Store) refPath(k Key) string {
 	if k.Artifact != "" { // hash the artifact name, which may be too long for a file name
 		name = fmt.Sprintf("%x.%s", sha256.Sum256([]byte(k.Artifact)), name)
 	}
-	return filepath.Join(s.dir, refsDirName, name)
+	return name
 }
 
 // unpinAndDrop releases one pin of d and removes the content if no pin remains.

@@ -22,6 +22,8 @@ type reportAck struct {
 
 	// A holdings list arrived after the acknowledgment; guarded by ackTracker.mu.
 	coveredByHoldings bool
+	// The servers have no record of the content; guarded by ackTracker.mu.
+	unknown bool
 }
 
 func (a *reportAck) isResolved() bool {
@@ -55,6 +57,23 @@ func (s *ackTracker) markAcked(key checkpoint.Key) {
 	if a := s.byKey[key]; !a.isResolved() {
 		close(a.done)
 	}
+}
+
+// markUnknown records that the servers have no record of key. It must precede markAcked.
+func (s *ackTracker) markUnknown(key checkpoint.Key) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if a := s.byKey[key]; a != nil {
+		a.unknown = true
+	}
+}
+
+// evidence returns what the servers have answered about key.
+func (s *ackTracker) evidence(key checkpoint.Key) Evidence {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	a := s.byKey[key]
+	return Evidence{Answered: a != nil && a.coveredByHoldings, Unknown: a != nil && a.unknown}
 }
 
 // markLost records that the content for key is gone and wakes any waiters.

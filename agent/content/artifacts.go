@@ -19,7 +19,7 @@ func (v *Manager) linkHeldArtifacts(all []*pb.Holding) {
 			continue
 		}
 		ref := refFromProto(c, d)
-		if err := v.Store.PutRef(ref); err != nil {
+		if err := v.putRef(ref); err != nil {
 			v.log.Warn("an artifact could not be named", "artifact", ref.Key, "error", err)
 			continue
 		}
@@ -33,5 +33,18 @@ func (v *Manager) makeSpareEvictable(holding *pb.Holding, d checkpoint.Digest) {
 	v.Store.RemoveRefKeepContent(KeyFromProto(holding.GetCheckpoint()))
 	if !v.Store.Has(d) {
 		v.send(&pb.CheckpointReport{Checkpoint: holding.GetCheckpoint(), Lost: true, Reason: "its room was needed, and there are other copies"})
+	}
+}
+
+// updateProvenance stores the provenance that the servers list for an artifact version, if the
+// provenance has changed.
+func (v *Manager) updateProvenance(ref checkpoint.Ref, holding *pb.Holding) {
+	listed := provenanceFromProto(holding.GetCheckpoint().GetProvenance())
+	if listed.Generation == 0 || listed == ref.Provenance {
+		return
+	}
+	ref.Provenance = listed
+	if err := v.Store.PutRef(ref); err != nil {
+		v.log.Warn("the owner of an artifact version could not be stored", "artifact", ref.Key, "error", err)
 	}
 }

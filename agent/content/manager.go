@@ -50,6 +50,7 @@ type Manager struct {
 	*contentReporter
 	dir          string
 	tiers        *tieredStore
+	quarantine   *checkpoint.Quarantine
 	site         taskenv.Site
 	swarm        *swarm.Swarm
 	Fetcher      *Fetcher
@@ -81,6 +82,10 @@ func NewManager(o ManagerOptions) (*Manager, error) {
 	if err != nil {
 		return nil, datadir.UnusableError(o.Dir, err)
 	}
+	quarantine, err := checkpoint.OpenQuarantine(store)
+	if err != nil {
+		return nil, datadir.UnusableError(o.Dir, err)
+	}
 	removePartialDownloads(o.Dir)
 	tiers := &tieredStore{disk: store, memory: checkpoint.OpenMemoryTier(filepath.Join(o.Dir, memoryLinkName), o.MemoryDir), memoryTargets: map[*memoryTarget]bool{}}
 	reporter := newContentReporter(store, tiers.memory, o.Report, o.Log)
@@ -91,7 +96,7 @@ func NewManager(o ManagerOptions) (*Manager, error) {
 	if fetchContent == nil {
 		fetchContent = fetcher.fetch
 	}
-	v := &Manager{contentReporter: reporter, dir: o.Dir, tiers: tiers, site: o.Site, swarm: exchange, Fetcher: fetcher, fetchContent: fetchContent, now: time.Now,
+	v := &Manager{contentReporter: reporter, dir: o.Dir, tiers: tiers, quarantine: quarantine, site: o.Site, swarm: exchange, Fetcher: fetcher, fetchContent: fetchContent, now: time.Now,
 		diskOnlyJobs: map[string]bool{}, pins: map[checkpoint.Digest]int{}, retry: map[checkpoint.Digest]fetchBackoff{},
 		wakeFetch: make(chan struct{}, 1), wakeFlush: make(chan struct{}, 1)}
 	for _, ref := range store.Refs() {
@@ -125,7 +130,8 @@ func (v *Manager) Run(ctx context.Context) {
 // ServePeers serves content to other nodes until ctx is canceled or the listener fails.
 func (v *Manager) ServePeers(ctx context.Context, l net.Listener) error { return v.swarm.Serve(ctx, l) }
 
-// runTrimLoop periodically evicts unpinned content if tasks need the disk space.
+// runTrimLoop periodically deletes expired content, and evicts unpinned content if tasks need the
+// disk space.
 func (v *Manager) runTrimLoop(ctx context.Context) {
 	tick := time.NewTicker(storeTrimInterval)
 	defer tick.Stop()
@@ -134,9 +140,32 @@ func (v *Manager) runTrimLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
+			v.expireQuarantine()
 			v.Store.EvictIfDiskLow()
 		}
 	}
+}
+
+// ReportUnlisted reports the acknowledged content again that the first holdings list of a session
+// omits. An acknowledgment from an earlier session does not show that the servers still know the
+// content: the node may have been removed, or the cluster restored. It must precede
+// SetWantedHoldings.
+func (v *Manager) ReportUnlisted(h *pb.Holdings) {
+	listed := holdingsByKey(h)
+	for _, ref := range append(v.Store.Refs(), v.memory.Refs()...) {
+		isOutput := ref.Artifact != "" && ref.Job != "" // only StoreOutputs reports an output
+		if !isOutput && !holdingHasDigest(listed[ref.Key], ref.Digest) && v.acks.isAcked(ref.Key) {
+			v.reportStored(ref)
+		}
+	}
+}
+
+func holdingsByKey(h *pb.Holdings) map[checkpoint.Key]*pb.Holding {
+	byKey := make(map[checkpoint.Key]*pb.Holding, len(h.GetHoldings()))
+	for _, holding := range h.GetHoldings() {
+		byKey[KeyFromProto(holding.GetCheckpoint())] = holding
+	}
+	return byKey
 }
 
 // SetWantedHoldings sets the content that the servers want on this node and drops acknowledged
@@ -144,10 +173,7 @@ func (v *Manager) runTrimLoop(ctx context.Context) {
 // arrived before it.
 func (v *Manager) SetWantedHoldings(h *pb.Holdings) {
 	v.mu.Lock()
-	v.wanted = make(map[checkpoint.Key]*pb.Holding, len(h.GetHoldings()))
-	for _, holding := range h.GetHoldings() {
-		v.wanted[KeyFromProto(holding.GetCheckpoint())] = holding
-	}
+	v.wanted = holdingsByKey(h)
 	if len(v.retry) > 0 {
 		maps.DeleteFunc(v.retry, func(d checkpoint.Digest, _ fetchBackoff) bool {
 			return !slices.ContainsFunc(h.GetHoldings(), func(holding *pb.Holding) bool { return holdingHasDigest(holding, d) })
@@ -156,6 +182,7 @@ func (v *Manager) SetWantedHoldings(h *pb.Holdings) {
 	v.acks.markCoveredByHoldings()
 	v.mu.Unlock()
 	v.linkHeldArtifacts(h.GetHoldings())
+	v.releaseAdopted(h.GetHoldings())
 	v.collectGarbage()
 	for _, loop := range []chan struct{}{v.wakeFetch, v.wakeFlush} {
 		select {
@@ -165,26 +192,39 @@ func (v *Manager) SetWantedHoldings(h *pb.Holdings) {
 	}
 }
 
-// collectGarbage drops disk content that the servers have recorded and no longer want on this node.
+// collectGarbage drops or quarantines the disk content that the servers do not want on this node.
 func (v *Manager) collectGarbage() {
 	for _, ref := range v.Store.Refs() {
-		v.mu.Lock()
 		_, inBothTiers := v.memory.Ref(ref.Key)
-		drop := v.releaseIfUnwanted(ref, inBothTiers)
-		v.mu.Unlock()
-		if drop {
+		if v.releaseIfUnwanted(context.Background(), ref, inBothTiers) {
 			v.Store.DropRef(ref.Key)
 		}
 	}
 }
 
-// releaseIfUnwanted reports whether ref can be dropped. If so, it also discards the acknowledgment,
-// unless the key is stored both in memory and on disk. v.mu must be held.
-func (v *Manager) releaseIfUnwanted(ref checkpoint.Ref, inBothTiers bool) bool {
-	if v.wanted == nil || holdingHasDigest(v.wanted[ref.Key], ref.Digest) || v.pins[ref.Digest] > 0 {
+// releaseIfUnwanted reports whether ref can be dropped, after quarantining the content if necessary.
+// If so, it also discards the acknowledgment, unless the key is stored both in memory and on disk.
+func (v *Manager) releaseIfUnwanted(ctx context.Context, ref checkpoint.Ref, inBothTiers bool) bool {
+	v.mu.Lock()
+	d := v.disposition(ref)
+	v.mu.Unlock()
+	if d == Keep || d == Quarantine && v.addToQuarantine(ctx, ref) != nil {
 		return false
 	}
-	return v.acks.releaseIfCovered(ref.Key, inBothTiers)
+	if d == Quarantine {
+		_, inMemory := v.memory.Ref(ref.Key)
+		inBothTiers = inMemory && v.isOnDisk(ref)
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.disposition(ref) == d && v.acks.releaseIfCovered(ref.Key, inBothTiers)
+}
+
+// disposition decides what to do with ref. v.mu must be held.
+func (v *Manager) disposition(ref checkpoint.Ref) Disposition {
+	e := v.acks.evidence(ref.Key)
+	e.Listed, e.InUse = holdingHasDigest(v.wanted[ref.Key], ref.Digest), v.pins[ref.Digest] > 0
+	return e.Disposition()
 }
 
 // holdingHasDigest reports whether holding refers to the content d.
@@ -299,6 +339,7 @@ func (v *Manager) reconcileHolding(holding *pb.Holding, d checkpoint.Digest) boo
 		if !holding.GetHeld() && v.acks.isAcked(key) {
 			v.reportStored(ref)
 		}
+		v.updateProvenance(ref, holding)
 		return true
 	}
 	if v.Store.Has(d) && v.linkAndReport(holding, d) == nil {
@@ -316,7 +357,7 @@ func (v *Manager) reconcileHolding(holding *pb.Holding, d checkpoint.Digest) boo
 // linkAndReport adds a Ref for content that is already on disk and reports it to the servers.
 func (v *Manager) linkAndReport(holding *pb.Holding, d checkpoint.Digest) error {
 	ref := refFromProto(holding.GetCheckpoint(), d)
-	if err := v.Store.PutRef(ref); err != nil {
+	if err := v.putRef(ref); err != nil {
 		return err
 	}
 	v.reportStored(ref)

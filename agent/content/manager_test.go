@@ -135,11 +135,11 @@ func TestListOlderThanAnswer(t *testing.T) {
 	v.reportStored(takeInto(t, store, oneKey, "mine"))
 	release()
 	r.said()
-	if v.collectMemoryGarbage(); len(v.memory.Refs()) != 1 {
+	if v.collectMemoryGarbage(t.Context()); len(v.memory.Refs()) != 1 {
 		t.Error("it went by a list that could not know of it")
 	}
 	v.SetWantedHoldings(&pb.Holdings{})
-	if v.collectMemoryGarbage(); len(v.memory.Refs()) != 0 {
+	if v.collectMemoryGarbage(t.Context()); len(v.memory.Refs()) != 0 {
 		t.Error("it stays, though it is not wanted")
 	}
 	v.memory.CollectGarbage()

@@ -33,7 +33,7 @@ func (v *Manager) flushMemoryTier(ctx context.Context) {
 		if v.now().After(retryAt) && !v.flushWantedToDisk(ctx) {
 			retryAt = v.now().Add(diskFullRetryDelay)
 		}
-		v.collectMemoryGarbage()
+		v.collectMemoryGarbage(ctx)
 		v.memory.CollectGarbage()
 	}
 }
@@ -100,15 +100,15 @@ func (v *Manager) linkInWantedTier(ctx context.Context, holding *pb.Holding, d c
 	return v.flushToDisk(ctx, ref)
 }
 
-// collectMemoryGarbage drops in-memory checkpoints that the servers have recorded and no longer
+// collectMemoryGarbage drops or quarantines the in-memory checkpoints that the servers do not
 // want here, unless the content is still needed for another key.
-func (v *Manager) collectMemoryGarbage() {
+func (v *Manager) collectMemoryGarbage(ctx context.Context) {
 	for _, ref := range v.memory.Refs() {
 		v.mu.Lock()
 		_, inBothTiers := v.Store.Ref(ref.Key)
-		drop := !v.isNeededByOtherKey(ref) && v.releaseIfUnwanted(ref, inBothTiers)
+		needed := v.isNeededByOtherKey(ref)
 		v.mu.Unlock()
-		if drop {
+		if !needed && v.releaseIfUnwanted(ctx, ref, inBothTiers) {
 			v.memory.DropRef(ref.Key)
 		}
 	}

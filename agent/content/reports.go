@@ -29,13 +29,25 @@ func KeyFromProto(c *pb.Checkpoint) checkpoint.Key {
 // refFromProto converts a checkpoint record from the servers to a Ref.
 func refFromProto(c *pb.Checkpoint, d checkpoint.Digest) checkpoint.Ref {
 	return checkpoint.Ref{Key: KeyFromProto(c), Name: c.GetName(), Digest: d, Size: c.GetSizeBytes(), Files: int(c.GetFiles()), SavedMS: c.GetSavedMs(),
-		FallbackLevel: c.GetFallbackLevel()}
+		FallbackLevel: c.GetFallbackLevel(), WorldSize: c.GetWorldSize(), Provenance: provenanceFromProto(c.GetProvenance())}
+}
+
+func provenanceFromProto(p *pb.ArtifactProvenance) checkpoint.Provenance {
+	return checkpoint.Provenance{Generation: p.GetGeneration(), Owner: p.GetOwner(), Queue: p.GetQueue(), User: p.GetUser(), Source: p.GetSource(), Copies: p.GetCopies()}
+}
+
+func provenanceToProto(p checkpoint.Provenance) *pb.ArtifactProvenance {
+	if p.Generation == 0 {
+		return nil
+	}
+	return &pb.ArtifactProvenance{Generation: p.Generation, Owner: p.Owner, Queue: p.Queue, User: p.User, Source: p.Source, Copies: p.Copies}
 }
 
 // refToProto converts a Ref to the record that the servers store.
 func refToProto(r checkpoint.Ref) *pb.Checkpoint {
 	return &pb.Checkpoint{Artifact: r.Artifact, JobId: r.Job, Epoch: r.Epoch, Step: r.Step, Rank: r.Rank, Name: r.Name, ManifestSha256: r.Digest[:],
-		SizeBytes: r.Size, Files: clampFileCount(r.Files), SavedMs: r.SavedMS, Revision: r.Revision, FallbackLevel: r.FallbackLevel}
+		SizeBytes: r.Size, Files: clampFileCount(r.Files), SavedMs: r.SavedMS, Revision: r.Revision, FallbackLevel: r.FallbackLevel,
+		WorldSize: r.WorldSize, Provenance: provenanceToProto(r.Provenance)}
 }
 
 // clampFileCount limits a file count to 1,048,576, the maximum that the servers record.
@@ -92,8 +104,12 @@ func (r *contentReporter) ReportCorrupt(d checkpoint.Digest, reason string) {
 	}
 }
 
-// MarkAcked records that the servers have committed the given reports.
-func (r *contentReporter) MarkAcked(recorded []*pb.CheckpointReport) {
+// MarkAcked records that the servers have committed the given reports. unknown lists the reported
+// content that the servers did not record.
+func (r *contentReporter) MarkAcked(recorded []*pb.CheckpointReport, unknown ...*pb.Checkpoint) {
+	for _, c := range unknown {
+		r.acks.markUnknown(KeyFromProto(c))
+	}
 	for _, report := range recorded {
 		// Reports of lost or rejected content have no pending acknowledgment.
 		if !report.GetLost() && len(report.GetCheckpoint().GetManifestSha256()) > 0 {

@@ -32,6 +32,7 @@ type CheckpointSaver struct {
 	ctx          context.Context
 	cancel       context.CancelFunc
 	taskID       string
+	worldSize    int32
 	baseKey      checkpoint.Key // key of the task's checkpoints, without the step
 	perRank      bool           // every rank saves its own shard
 	useRevisions bool           // the servers keep each save of a step separately
@@ -128,7 +129,7 @@ func (v *Manager) newCheckpointSaver(ctx context.Context, a *pb.Assignment, watc
 	ctx, cancel := context.WithCancel(ctx)
 	sv := &CheckpointSaver{manager: v, ctx: ctx, cancel: cancel, workDir: v.site.Workdir(a), ownerUID: -1, scanInterval: checkpointScanInterval,
 		startedAt: v.site.PreparedAt(task.GetId()),
-		taskID:    task.GetId(), perRank: savesPerRank(spec), useRevisions: a.GetCheckpointRevisions(),
+		taskID:    task.GetId(), worldSize: a.GetAttempt().GetWorldSize(), perRank: savesPerRank(spec), useRevisions: a.GetCheckpointRevisions(),
 		baseKey:       checkpoint.Key{Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()},
 		hostPath:      func(name string) string { return v.site.CheckpointHostPath(a, name) },
 		announcements: make(chan []exec.CheckpointNotice, 1), ending: make(chan struct{}), done: make(chan struct{}),

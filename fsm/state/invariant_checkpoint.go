@@ -3,13 +3,15 @@ package state
 import (
 	"slices"
 
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 )
 
 func checkCheckpoints(c *invariantChecker) {
 	for k := range c.s.Checkpoints() {
 		j := c.s.Job(k.JobId)
-		if j == nil || k.Epoch > j.Epoch || k.Epoch == 0 && j.Spec.GetResume() == nil {
+		adopted := compat.ClusterGeneration(c.s.Cluster()).IsEarlierEpoch(k.Epoch)
+		if j == nil || k.Epoch > j.Epoch && !adopted || k.Epoch == 0 && j.Spec.GetResume() == nil {
 			c.fail("a checkpoint is of attempt %d of job %q, which is at %d", k.Epoch, k.JobId, j.GetEpoch())
 			continue
 		}

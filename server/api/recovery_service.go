@@ -41,6 +41,8 @@ type AdminBackend interface {
 	KeyManager() *keyring.Manager
 	// IsNodeConnected reports whether the node has a session with this server as the leader.
 	IsNodeConnected(nodeID string) bool
+	// AgentConn returns a connection to a node's agent.
+	AgentConn(node *pb.Node) (*grpc.ClientConn, error)
 }
 
 type recoveryService struct {

@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"fmt"
 
 	"llmos/fsm/state"
 	"llmos/proto/compat"
@@ -18,6 +19,7 @@ func (s *recoveryService) Resume(ctx context.Context, req *pb.ResumeRequest) (*p
 	out := buildResumeReport(now, s.server.IsNodeConnected)
 	switch {
 	case req.GetLook():
+		s.listQuarantines(ctx, now, out)
 		return out, nil
 	case req.GetStopStrays():
 		return out, s.proposeClusterChange(ctx, &pb.ChangeCluster{StopStrays: true})
@@ -58,14 +60,22 @@ func buildResumeReport(s *state.State, connected func(node string) bool) *pb.Res
 		}
 		entry := jobs[j.Id]
 		attempt := s.Attempt(j.Id, j.Epoch)
-		if entry == nil && attempt == nil {
+		if entry == nil && attempt == nil && j.SavedMs == 0 {
 			continue // the job was pending at backup time
 		}
 		if entry == nil {
 			entry = &pb.ResumedJob{JobId: j.Id}
 		}
 		entry.Tasks = attempt.GetWorldSize()
+		if j.SavedMs > 0 {
+			entry.SavedStep = new(j.SavedStep)
+		}
 		out.Jobs = append(out.Jobs, entry)
+	}
+	for v := range s.ArtifactVersions("") {
+		if v.Adopted && len(out.AdoptedArtifacts) < maxListedContent {
+			out.AdoptedArtifacts = append(out.AdoptedArtifacts, fmt.Sprintf("%s@%d", v.Artifact, v.Version))
+		}
 	}
 	return out
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
+	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 )
@@ -22,6 +23,17 @@ func artifactAsCheckpoint(v *pb.ArtifactVersion) *pb.Checkpoint {
 		Files: v.Files, SavedMs: v.CreatedMs}
 }
 
+// artifactWithProvenance is like artifactAsCheckpoint, and adds the provenance that a holder stores
+// with the version.
+func (c *Controller) artifactWithProvenance(v *pb.ArtifactVersion) *pb.Checkpoint {
+	content := artifactAsCheckpoint(v)
+	if a := c.st.Artifact(v.Artifact); a != nil {
+		content.Provenance = &pb.ArtifactProvenance{Generation: compat.ClusterGeneration(c.st.Cluster()).Number, Owner: a.Owner, Queue: a.Queue,
+			User: v.User, Source: v.Source, Copies: v.Copies}
+	}
+	return content
+}
+
 // artifactReportCommand converts an agent's artifact report to a command. The report either
 // publishes a task's output, or records that the node has stored or lost a version.
 func artifactReportCommand(node string, r *pb.CheckpointReport) *pb.Command {
@@ -31,8 +43,11 @@ func artifactReportCommand(node string, r *pb.CheckpointReport) *pb.Command {
 			Artifact: k.Artifact, ManifestSha256: k.ManifestSha256, ContentName: k.Name, SizeBytes: k.SizeBytes, Files: k.Files,
 			JobId: k.JobId, Epoch: k.Epoch, Rank: k.Rank}}}}
 	}
-	return &pb.Command{Op: &pb.Command_HoldArtifact{HoldArtifact: &pb.HoldArtifact{NodeId: node, Artifact: k.Artifact, Version: k.Epoch,
-		ManifestSha256: k.ManifestSha256, Lost: r.Lost, Reason: r.Reason}}}
+	hold := &pb.HoldArtifact{NodeId: node, Artifact: k.Artifact, Version: k.Epoch, ManifestSha256: k.ManifestSha256, Lost: r.Lost, Reason: r.Reason}
+	if k.Provenance != nil && !r.Lost {
+		hold.Provenance, hold.Content = k.Provenance, &pb.ArtifactVersion{ContentName: k.Name, SizeBytes: k.SizeBytes, Files: k.Files, CreatedMs: k.SavedMs}
+	}
+	return &pb.Command{Op: &pb.Command_HoldArtifact{HoldArtifact: hold}}
 }
 
 // artifactHoldingsCache caches the artifact versions that each node should hold. Artifacts can be
@@ -61,7 +76,7 @@ func (c *Controller) planArtifactHoldings(eligible replicationNodes) map[string]
 		if wanted == 0 {
 			wanted = state.DefaultReplicaCount
 		}
-		content := artifactAsCheckpoint(v)
+		content := c.artifactWithProvenance(v)
 		if countInSorted(v.NodeIds, eligible.sources) > 0 && !eligible.hasEnoughReplicas(v.NodeIds, wanted) {
 			target := pickHolderByHash(v.ManifestSha256, v.NodeIds, eligible.targets)
 			h.byNode[target] = append(h.byNode[target], &pb.Holding{Checkpoint: content, Sources: c.readySources(v.NodeIds, target)})
@@ -107,7 +122,7 @@ func (c *Controller) taskInputs(t *pb.Task, j *pb.Job, a *pb.Attempt) (out []*pb
 			if v == nil {
 				v = &pb.ArtifactVersion{Artifact: ref.GetName(), Version: ref.GetVersion(), ManifestSha256: ref.GetManifestSha256()}
 			}
-			assigned.Content = &pb.Holding{Checkpoint: artifactAsCheckpoint(v), Held: slices.Contains(v.NodeIds, t.NodeId), Sources: c.readySources(v.NodeIds, t.NodeId)}
+			assigned.Content = &pb.Holding{Checkpoint: c.artifactWithProvenance(v), Held: slices.Contains(v.NodeIds, t.NodeId), Sources: c.readySources(v.NodeIds, t.NodeId)}
 			out = append(out, assigned)
 		}
 	}

@@ -28,8 +28,9 @@ type session struct {
 	dirty         bool   // the node's assignments may have changed
 	tasks         map[string]*agentTask
 
-	holdings       *pb.Holdings // checkpoint and artifact holdings last sent to the agent
-	resendHoldings bool         // send holdings even if unchanged; see replicationLoop
+	holdings       *pb.Holdings     // checkpoint and artifact holdings last sent to the agent
+	resendHoldings bool             // send holdings even if unchanged; see replicationLoop
+	unknownContent []*pb.Checkpoint // content to name in the next acknowledgment; see findUnknownContent
 
 	mayRunStaleTasks bool     // the agent may run tasks without allocations; see hasStaleTasks
 	orphans          []string // IDs of orphan tasks that the agent was instructed to keep running

@@ -50,7 +50,14 @@ func (c *Controller) supportedCheckpointReports(reports []*pb.CheckpointReport) 
 	if c.st.Cluster().GetStateVersion() < stateVersionCheckpoints {
 		return nil
 	}
-	return slices.DeleteFunc(slices.Clone(reports), func(r *pb.CheckpointReport) bool {
+	reports = slices.Clone(reports)
+	for i, r := range reports {
+		if r.GetCheckpoint().GetProvenance() != nil && c.st.Cluster().GetStateVersion() < stateVersionDurableContent {
+			reports[i] = proto.CloneOf(r)
+			reports[i].Checkpoint.Provenance = nil
+		}
+	}
+	return slices.DeleteFunc(reports, func(r *pb.CheckpointReport) bool {
 		return r.GetCheckpoint() == nil || r.Checkpoint.Artifact != "" && c.st.Cluster().GetStateVersion() < stateVersionArtifacts
 	})
 }
@@ -145,7 +152,7 @@ func (c *Controller) currentHoldings(node string) *pb.Holdings {
 		held.Holdings = append(held.Holdings, &pb.Holding{Checkpoint: part, Held: true, Sources: c.checkpointSources(part, node), Tier: currentTier(part)})
 	}
 	for v := range c.st.NodeArtifacts(node) {
-		held.Holdings = append(held.Holdings, &pb.Holding{Checkpoint: artifactAsCheckpoint(v), Held: true, Sources: c.readySources(v.NodeIds, node)})
+		held.Holdings = append(held.Holdings, &pb.Holding{Checkpoint: c.artifactWithProvenance(v), Held: true, Sources: c.readySources(v.NodeIds, node)})
 	}
 	return held
 }

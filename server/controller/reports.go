@@ -75,7 +75,8 @@ func (c *Controller) handleReports(ev ReportsReceived) {
 }
 
 func (c *Controller) ackReports(s *session) {
-	c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Acknowledge{Acknowledge: &pb.Acknowledge{Seq: s.ackedSeq}}})
+	c.sendToAgent(s, &pb.ServerMessage{Message: &pb.ServerMessage_Acknowledge{Acknowledge: &pb.Acknowledge{Seq: s.ackedSeq, Unknown: s.unknownContent}}})
+	s.unknownContent = nil
 }
 
 // proposeReports batches the queued reports into one proposal.
@@ -161,6 +162,7 @@ func (c *Controller) handleReportsCommitted(ev ProposalDone, applied bool) {
 			s.ackedSeq = max(s.ackedSeq, e.seq)
 			if len(e.checkpoints) > 0 {
 				s.resendHoldings, c.replication.sendPending = true, true
+				s.unknownContent = append(s.unknownContent, findUnknownContent(c.st, e.checkpoints, own[n-len(e.checkpoints):])...)
 			}
 			if !slices.Contains(acked, s) {
 				acked = append(acked, s)

@@ -38,7 +38,7 @@ func (a *app) dataCommand() *cobra.Command {
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(a.dataPushCommand(), a.dataPullCommand(), a.dataListCommand(), a.dataTagCommand(), a.dataPinCommand(), a.dataUnpinCommand(),
-		a.dataShareCommand(), a.dataRemoveCommand(), a.dataUsageCommand())
+		a.dataShareCommand(), a.dataRemoveCommand(), a.dataUsageCommand(), a.dataQuarantineCommand(), a.dataAdoptCommand())
 	return cmd
 }
 

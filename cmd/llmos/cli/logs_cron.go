@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
+	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -42,5 +44,14 @@ func (a *app) resolveLatestCronRun(ctx context.Context, s *session, view *pb.Job
 		}
 	}
 	newest, err := s.FindJob(ctx, fmt.Sprintf("%s_%d", job.GetId(), job.GetCopies()-1))
+	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND { // run numbers skip ahead after a restore
+		list, _ := s.ListJobs(ctx, &pb.ListJobsRequest{All: true, Newest: true, Brief: true, Name: job.GetSpec().GetName(), User: job.GetUser()})
+		for _, run := range slices.Backward(list.GetJobs()) {
+			if run.GetJob().GetParent() == job.GetId() {
+				newest, err = s.FindJob(ctx, run.Job.Id)
+				break
+			}
+		}
+	}
 	return newest, s.diagnoseError(err)
 }

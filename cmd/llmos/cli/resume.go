@@ -17,6 +17,10 @@ finished after the backup. Run "llmos resume --look" first to compare the jobs i
 the tasks that are running now. "llmos resume" restarts every job that was running at the time of
 the backup and is no longer running. Stop any job that must not run again before you resume.
 
+The cluster adopts the checkpoints and artifact versions that the nodes stored after the backup.
+"llmos resume --look" shows each job's newest checkpoint, the adopted artifact versions and the
+quarantined content.
+
 Tasks that started after the backup keep running, and their GPUs stay allocated. To stop the tasks
 that are not in the backup, run "llmos stop --stray".`
 
@@ -53,7 +57,19 @@ func formatResumeResult(f *pb.ResumeResponse, dryRun bool) string {
 		case j.Running < j.Tasks:
 			state = fmt.Sprintf("runs with %d of %d tasks", j.Running, j.Tasks)
 		}
+		if j.SavedStep != nil {
+			state += fmt.Sprintf("; its newest checkpoint is step %d", *j.SavedStep)
+		}
 		fmt.Fprintf(&b, "%s  %s\n", j.JobId, state)
+	}
+	for _, version := range f.AdoptedArtifacts {
+		fmt.Fprintf(&b, "artifact %s  was missing from the backup and was adopted from a node\n", version)
+	}
+	for _, q := range f.Quarantined {
+		fmt.Fprintf(&b, "%s  is quarantined on node %s; see llmos data quarantine\n", describeQuarantined(q.Content), q.Node)
+	}
+	if len(f.QuarantineUnlisted) > 0 {
+		fmt.Fprintf(&b, "the quarantine of these nodes could not be listed completely: %s\n", strings.Join(f.QuarantineUnlisted, ", "))
 	}
 	for _, s := range f.Strays {
 		fmt.Fprintf(&b, "%s  is not in the backup, and runs on at node %s with %d devices\n", s.TaskId, s.Node, len(s.Devices))

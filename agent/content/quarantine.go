@@ -1,0 +1,80 @@
+package content
+
+import (
+	"context"
+
+	"llmos/agent/checkpoint"
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport"
+)
+
+// maxListedQuarantine is the maximum number of entries in a ListQuarantine response.
+const maxListedQuarantine = 5000
+
+// addToQuarantine keeps ref's content on disk for quarantineRetention. The caller must keep ref if
+// the result is an error.
+func (v *Manager) addToQuarantine(ctx context.Context, ref checkpoint.Ref) (err error) {
+	if from := v.memory.FindStoreWith(ref.Digest); from != nil && !v.Store.Has(ref.Digest) {
+		err = v.Store.CopyFrom(ctx, from, ref) // the next collection drops the Ref that CopyFrom adds
+	}
+	if err == nil {
+		err = v.quarantine.Add(checkpoint.QuarantinedRef{Ref: ref, ExpiresMS: v.now().Add(quarantineRetention).UnixMilli()})
+	}
+	if err != nil {
+		v.log.Warn("content could not be quarantined and stays in the store", "content", ref.Key, "error", err)
+		return err
+	}
+	v.log.Warn("content is quarantined because the servers have no record of it; see llmos data quarantine", "content", ref.Key, "bytes", ref.Size)
+	return nil
+}
+
+// expireQuarantine deletes the quarantined content that has expired.
+func (v *Manager) expireQuarantine() {
+	for _, ref := range ExpiredRefs(v.quarantine.Refs(), v.now().UnixMilli()) {
+		v.log.Info("quarantined content has expired", "content", ref.Key, "bytes", ref.Size)
+		v.quarantine.Remove(ref)
+	}
+}
+
+// releaseAdopted removes content from the quarantine once the servers have recorded this node's
+// copy, as an artifact version or under the original key.
+func (v *Manager) releaseAdopted(all []*pb.Holding) {
+	byDigest := map[string][]checkpoint.Ref{}
+	for _, r := range v.quarantine.Refs() {
+		byDigest[string(r.Digest[:])] = append(byDigest[string(r.Digest[:])], r.Ref)
+	}
+	for _, holding := range all {
+		for _, r := range byDigest[string(holding.GetCheckpoint().GetManifestSha256())] {
+			key := KeyFromProto(holding.GetCheckpoint())
+			if holding.GetHeld() && (key == r.Key || key.Artifact != "") && v.isOnDisk(checkpoint.Ref{Key: key, Digest: r.Digest}) {
+				v.quarantine.Remove(r)
+			}
+		}
+	}
+}
+
+// putRef adds a Ref that the servers have listed. If an earlier generation of the cluster used the
+// key for other content, putRef first quarantines that content.
+func (v *Manager) putRef(ref checkpoint.Ref) error {
+	if old, ok := v.Store.Ref(ref.Key); ok && old.Digest != ref.Digest && old.Provenance.Generation != ref.Provenance.Generation {
+		if err := v.addToQuarantine(context.Background(), old); err != nil {
+			return err
+		}
+	}
+	return v.Store.PutRef(ref)
+}
+
+// ListQuarantine lists the content in the node's quarantine.
+func (s *Service) ListQuarantine(ctx context.Context, _ *pb.ListQuarantineRequest) (*pb.ListQuarantineResponse, error) {
+	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can list a node's quarantine").Hint("run llmos data quarantine")
+	}
+	out := &pb.ListQuarantineResponse{}
+	for _, r := range s.manager.quarantine.Refs() {
+		if len(out.Contents) < maxListedQuarantine && s.manager.Store.Has(r.Digest) {
+			out.Contents = append(out.Contents, &pb.QuarantinedContent{Content: refToProto(r.Ref), ExpiresMs: r.ExpiresMS})
+		}
+	}
+	return out, nil
+}

@@ -1,0 +1,126 @@
+package cli
+
+import (
+	"context"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/jobspec"
+)
+
+// quarantineIDDigits is the number of digits of the content's digest that identify quarantined
+// content.
+const quarantineIDDigits = 12
+
+func (a *app) dataQuarantineCommand() *cobra.Command {
+	var c connectionFlags
+	var f outputFormat
+	cmd := &cobra.Command{
+		Use: "quarantine", Short: "List content on nodes that the servers have no record of", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `List the checkpoints and artifact versions that nodes have quarantined. A node quarantines content
+that the servers have no record of, for example after a restore from a backup. The node deletes
+quarantined content after 14 days. To keep the content, run "llmos data adopt".
+
+Only administrators can list quarantined content.`,
+		Example: "  llmos data quarantine",
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+				found, err := pb.NewRecoveryServiceClient(s).Resume(ctx, &pb.ResumeRequest{Look: true})
+				if err != nil {
+					return err
+				}
+				return a.printResult(&f, &pb.ListQuarantineResponse{Contents: found.Quarantined}, func() { a.showQuarantine(found) })
+			})
+		},
+	}
+	c.addFlags(cmd)
+	f.addFlag(cmd)
+	return cmd
+}
+
+func (a *app) showQuarantine(found *pb.ResumeResponse) {
+	t := &table{header: []string{"ID", "NODE", "CONTENT", "OWNER", "QUEUE", "SIZE", "EXPIRES"}}
+	for _, q := range found.Quarantined {
+		c := q.GetContent()
+		t.addRow(plainCell(quarantineID(q)), plainCell(q.Node), plainCell(describeQuarantined(c)), plainCell(c.GetProvenance().GetOwner()),
+			plainCell(c.GetProvenance().GetQueue()), plainCell(formatMeasuredSize(c.GetSizeBytes())), plainCell(a.formatFutureTime(q.ExpiresMs)))
+	}
+	if len(found.Quarantined) == 0 {
+		a.printf("no content is quarantined\n")
+	} else {
+		a.printTable(t)
+	}
+	if missing := slices.Concat(found.Silent, found.QuarantineUnlisted); len(missing) > 0 {
+		a.printf("the list may lack content of these nodes: %s\n", strings.Join(missing, ", "))
+	}
+}
+
+func quarantineID(q *pb.QuarantinedContent) string {
+	digest := hex.EncodeToString(q.GetContent().GetManifestSha256())
+	return digest[:min(len(digest), quarantineIDDigits)]
+}
+
+func describeQuarantined(c *pb.Checkpoint) string {
+	switch {
+	case c.GetArtifact() == "":
+		return fmt.Sprintf("checkpoint %s@%d, rank %d", c.GetJobId(), c.GetStep(), c.GetRank())
+	case c.JobId == "":
+		return fmt.Sprintf("artifact %s@%d", c.Artifact, c.Epoch)
+	}
+	return fmt.Sprintf("output %s of job %s", c.Artifact, c.JobId)
+}
+
+func (a *app) dataAdoptCommand() *cobra.Command {
+	var c connectionFlags
+	var f outputFormat
+	var queue string
+	cmd := &cobra.Command{
+		Use: "adopt ID NAME[:TAG]", Short: "Store quarantined content as an artifact version", Args: requireArgCount(2, 2, "an ID and an artifact name"),
+		Long: `Store quarantined content as a new version of the artifact NAME. "llmos data quarantine" lists the
+IDs. You become the owner of a new artifact. To delete quarantined content before it expires, adopt
+the content and then run "llmos data rm".
+
+Only administrators can adopt quarantined content.`,
+		Example: "  llmos data adopt 3fa9c2d41b07 rescued-model --queue vision",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ref, err := jobspec.ParseArtifact(args[1])
+			if err != nil {
+				return err
+			}
+			if ref.Version != 0 || len(ref.ManifestSha256) > 0 {
+				return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the artifact name %s includes a version", args[1]).Hint("omit the version; llmos numbers the new version")
+			}
+			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+				found, err := pb.NewRecoveryServiceClient(s).Resume(ctx, &pb.ResumeRequest{Look: true})
+				if err != nil {
+					return err
+				}
+				i := slices.IndexFunc(found.Quarantined, func(q *pb.QuarantinedContent) bool { return quarantineID(q) == args[0] })
+				if i < 0 {
+					return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "no connected node has quarantined content with the ID %s", fault.Quoted(args[0])).
+						Hint("llmos data quarantine lists the IDs")
+				}
+				q := found.Quarantined[i]
+				if queue == "" {
+					queue = q.Content.GetProvenance().GetQueue()
+				}
+				resp, err := s.PublishArtifact(ctx, &pb.PublishArtifactRequest{Name: ref.Name, Tag: ref.Tag, Queue: queue, NodeId: q.NodeId,
+					ManifestSha256: q.Content.ManifestSha256, Source: "quarantined " + describeQuarantined(q.Content)})
+				if err != nil {
+					return err
+				}
+				return a.printResult(&f, resp, func() { a.printf("%s@%d\n", ref.Name, resp.Version) })
+			})
+		},
+	}
+	c.addFlags(cmd)
+	f.addFlag(cmd)
+	cmd.Flags().StringVar(&queue, "queue", "", "restrict a new artifact to jobs in `QUEUE` and its child queues (default: the queue that llmos data quarantine shows)")
+	return cmd
+}

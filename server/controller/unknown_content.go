@@ -1,0 +1,36 @@
+package controller
+
+import (
+	"slices"
+
+	"llmos/fsm/state"
+	"llmos/proto/compat"
+	pb "llmos/proto/llmos/v1"
+)
+
+// findUnknownContent returns the reported content that the node must quarantine instead of deleting.
+// results holds the state machine's result for each report.
+func findUnknownContent(st *state.State, reports []*pb.CheckpointReport, results []*pb.Result) (unknown []*pb.Checkpoint) {
+	for i, r := range reports {
+		if k := r.Checkpoint; results[i].GetFault() != nil && !r.Lost && len(k.ManifestSha256) > 0 && !isObsolete(st, k) {
+			unknown = append(unknown, k)
+		}
+	}
+	return unknown
+}
+
+// isObsolete reports whether the state proves that nobody needs content whose report was refused.
+// That is the case for a checkpoint if its job has expired or has a usable step that is at least as
+// advanced. A missing job proves nothing if a restore may have lost the job.
+func isObsolete(st *state.State, k *pb.Checkpoint) bool {
+	if k.Artifact != "" {
+		return false
+	}
+	if st.Job(k.JobId) == nil {
+		return !compat.ClusterGeneration(st.Cluster()).IsEarlierEpoch(k.Epoch)
+	}
+	return slices.ContainsFunc(st.SavedSteps(k.JobId), func(s state.SavedStep) bool {
+		level := s.Ranks[0].FallbackLevel
+		return s.Usable && (level < k.FallbackLevel || level == k.FallbackLevel && s.Step >= k.Step)
+	})
+}
