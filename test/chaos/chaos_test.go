@@ -43,15 +43,16 @@ func TestShortRun(t *testing.T) {
 
 // TestTooLittle: a run that saw too little must not pass for a good one.
 func TestTooLittle(t *testing.T) {
+	o := options{minutes: fullRunMinutes, isolated: true}
 	full := func() *report {
 		r := &report{AckedOps: 500, LeaderChanges: 5, TasksStarted: 1, TasksReplaced: 9, Faults: map[string]int{},
-			Preemptions: 100, Claims: 30, Copies: 100, Dependents: 50, Looks: 200, Trainings: 1, Resumed: 1, Kept: 1, Acked: map[string]int{"drain": 20, "policy": 20, "queues": 20}}
-		for _, k := range faultKinds(true) {
+			Preemptions: 100, Claims: 30, Copies: 100, Dependents: 50, Looks: 200, Reads: 500, Artifacts: 1, Replicated: 1, Trainings: 1, Resumed: 1, Kept: 1, Acked: map[string]int{"drain": 20, "policy": 20, "queues": 20}}
+		for _, k := range faultKinds(o) {
 			r.Faults[k.name] = fullRunFaults
 		}
 		return r
 	}
-	if got := checkCoverage(full(), fullRunMinutes, true); len(got) != 0 {
+	if got := checkCoverage(full(), o); len(got) != 0 {
 		t.Errorf("a full run is refused: %v", got)
 	}
 	for name, spoil := range map[string]func(*report){
@@ -68,7 +69,7 @@ func TestTooLittle(t *testing.T) {
 	} {
 		r := full()
 		spoil(r)
-		if got := checkCoverage(r, fullRunMinutes, true); len(got) != 1 || !strings.Contains(got[0], name) {
+		if got := checkCoverage(r, o); len(got) != 1 || !strings.Contains(got[0], name) {
 			t.Errorf("%s: got %v", name, got)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sort"
 	"time"
 
@@ -55,8 +56,9 @@ func newChecker(c *rig.Cluster, cl *client.Client, e *journal, l *workload) *che
 	return &checker{cluster: c, client: cl, journal: e, load: l}
 }
 
-// checkAll runs every check and returns the violations in check order.
-func (j *checker) checkAll(ctx context.Context, r *report) []string {
+// checkAll runs every check and returns the violations in check order. damaged contains the digests
+// of the content in which a bit was flipped.
+func (j *checker) checkAll(ctx context.Context, r *report, damaged map[string]bool) []string {
 	var out []string
 	jobs, err := j.listJobs(ctx)
 	if err != nil {
@@ -72,6 +74,8 @@ func (j *checker) checkAll(ctx context.Context, r *report) []string {
 	out = append(out, j.checkScheduling(jobs, lines, r)...)
 	out = append(out, j.checkResourceFaults(jobs, lines)...)
 	out = append(out, checkTrainingJobs(jobs, lines, r)...)
+	out = append(out, checkResumedSteps(j.load.replicated, lines, damaged)...)
+	out = append(out, checkLinearizability(slices.Concat(j.load.history, j.load.reads))...)
 	broken, err := j.checkEvents(ctx, jobs, r)
 	out = append(out, broken...)
 	if err != nil {

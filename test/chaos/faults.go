@@ -18,15 +18,16 @@ type faultKind struct {
 	name         string
 	needsNetwork bool // requires a network namespace per process
 	needsLimits  bool // requires cgroups that enforce memory limits
+	needsDisks   bool // requires a full run, in which each process has an ext4 disk
 	long         bool // sometimes lasts long enough for the node's tasks to be declared lost
 	inject       func(b *injector) (mend func() error, err error)
 }
 
 // faultKinds returns the faults that this environment supports.
-func faultKinds(isolated bool) []faultKind {
+func faultKinds(o options) []faultKind {
 	var out []faultKind
 	for _, k := range allFaults {
-		if (isolated || !k.needsNetwork) && (!k.needsLimits || canEnforceLimits()) {
+		if (o.isolated || !k.needsNetwork) && (o.isolated && o.isFullRun() || !k.needsDisks) && (!k.needsLimits || canEnforceLimits()) {
 			out = append(out, k)
 		}
 	}
@@ -48,6 +49,13 @@ var allFaults = []faultKind{
 	{name: "memory_taken", needsNetwork: true, needsLimits: true, inject: func(b *injector) (func() error, error) { return b.exhaustMemory(b.randomAgent()) }},
 	{name: "rotate_keys", inject: (*injector).rotateKeys},
 	{name: "restart_starting", inject: func(b *injector) (func() error, error) { return b.restartDuringTaskStart(b.randomAgent()) }},
+	{name: "power_cut_agent", needsDisks: true, long: true, inject: func(b *injector) (func() error, error) { return b.cutPower(b.randomAgent()) }},
+	{name: "power_cut_cluster", needsDisks: true, inject: func(b *injector) (func() error, error) {
+		return b.cutPower(slices.Concat(b.cluster.Servers, b.cluster.Agents)...)
+	}},
+	{name: "flip_in_content", needsDisks: true, inject: func(b *injector) (func() error, error) { return b.flipBitInContent(b.randomAgent()) }},
+	{name: "flip_in_journal", needsDisks: true, inject: func(b *injector) (func() error, error) { return b.flipBitInJournal(b.randomAgent()) }},
+	{name: "flip_in_archive", needsDisks: true, inject: func(b *injector) (func() error, error) { return b.flipBitInArchive(b.randomServer()) }},
 }
 
 const (
@@ -68,12 +76,13 @@ type injector struct {
 	kinds     []faultKind
 	remaining []faultKind // kinds left in the current round; a round has each kind once
 
-	requests   int // number of jobs that faults have submitted
+	damaged    map[string]bool // digests of the content in which a bit was flipped
+	requests   int             // number of jobs that faults have submitted
 	violations []string
 }
 
-func newInjector(c *rig.Cluster, n *network, l *workload, rng *rand.Rand) *injector {
-	return &injector{cluster: c, net: n, load: l, rng: rng, counts: map[string]int{}, kinds: faultKinds(n.isolated)}
+func newInjector(c *rig.Cluster, n *network, l *workload, rng *rand.Rand, kinds []faultKind) *injector {
+	return &injector{cluster: c, net: n, load: l, rng: rng, counts: map[string]int{}, damaged: map[string]bool{}, kinds: kinds}
 }
 
 func (b *injector) addViolation(format string, args ...any) {

@@ -24,11 +24,8 @@ import (
 
 // Resource sizes and timeouts for the simulated agent hosts of an isolated run.
 const (
-	hostDisk         = 64 << 20  // size of the agent's data directory
-	checkpointDisk   = 300 << 20 // size of the checkpoint directory; the checkpoint store keeps 256 MiB free
-	hostMemory       = 1 << 30   // value of the agent's --memory flag
-	hogMemory        = 64 << 20  // memory limit of a task that deliberately exceeds the limit
-	fillBlock        = 64 << 10
+	hostMemory       = 1 << 30  // value of the agent's --memory flag
+	hogMemory        = 64 << 20 // memory limit of a task that deliberately exceeds the limit
 	cloneTimeout     = 60 * time.Second
 	nodeReadyTimeout = 10 * time.Second
 )
@@ -44,35 +41,6 @@ func hostArgs(isolated bool) func(int) []string {
 // checkpointDir is the checkpoint directory, relative to an agent's data directory.
 const checkpointDir = "checkpoints"
 
-// mountDisks mounts a small tmpfs on each agent's data directory. If the run has training jobs, it
-// mounts another on the checkpoint directory. The mounts disappear with the mount namespace.
-func mountDisks(dir string, o options) (err error) {
-	for i := 0; i < agents && o.isolated && err == nil; i++ {
-		folder := filepath.Join(dir, fmt.Sprintf("agent%d", i+1))
-		if err = mountDisk(folder, hostDisk); err == nil && o.hasTrainingJobs() {
-			err = mountDisk(filepath.Join(folder, checkpointDir), checkpointDisk)
-		}
-	}
-	return err
-}
-
-func mountDisk(folder string, size int) error {
-	if err := os.MkdirAll(folder, 0o711); err != nil {
-		return err
-	}
-	if err := syscall.Mount("chaos", folder, "tmpfs", 0, fmt.Sprintf("size=%d,mode=711", size)); err != nil {
-		return fmt.Errorf("mount %s: %w", folder, err)
-	}
-	return nil
-}
-
-// unmountDisks undoes mountDisks so that the working directory can be deleted.
-func unmountDisks(dir string) {
-	for i := range agents {
-		_ = syscall.Unmount(filepath.Join(dir, fmt.Sprintf("agent%d", i+1)), syscall.MNT_DETACH) // fails harmlessly if nothing is mounted
-	}
-}
-
 // canEnforceLimits reports whether cgroups can enforce task limits on this machine.
 func canEnforceLimits() bool {
 	return len(cgroup.DetectHierarchies().UnenforcedLimits(cgroup.RootName)) == 0
@@ -82,16 +50,14 @@ func canEnforceLimits() bool {
 // case it sometimes also kills the agent and restarts it on the full disk.
 func (b *injector) fillDisk(p *rig.Process) (func() error, error) {
 	if b.rng.IntN(3) == 0 {
-		b.load.submit(context.Background(), b.nextRequestID(), b.load.hogSpec(p.Name, "disk", 2*hostDisk), "")
+		b.load.submit(context.Background(), b.nextRequestID(), b.load.hogSpec(p.Name, "disk", 0), "")
 		return noopHeal, nil
 	}
 	file := filepath.Join(p.DataDir, "left-by-somebody")
-	if err := fillFile(file, 2*hostDisk); !errors.Is(err, syscall.ENOSPC) {
-		return nil, errors.Join(err, os.Remove(file), errors.New("the disk was not full"))
+	free := func() error { return os.Remove(file) }
+	if err := fillDiskWith(file); err != nil {
+		return nil, errors.Join(err, free())
 	}
-	beside := filepath.Join(p.DataDir, checkpointDir, "left-by-somebody")
-	_ = fillFile(beside, hostDisk) // leaves no space for checkpoints; fails if they share the full disk
-	free := func() error { return errors.Join(os.Remove(file), os.RemoveAll(beside)) }
 	if b.rng.IntN(2) == 0 {
 		p.Kill()
 		if err := p.Start(); err != nil {
@@ -99,22 +65,6 @@ func (b *injector) fillDisk(p *rig.Process) (func() error, error) {
 		}
 	}
 	return free, nil
-}
-
-// fillFile writes the given number of bytes to path. It returns an error if the disk fills up
-// first.
-func fillFile(path string, bytes int) error {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	for block := make([]byte, fillBlock); bytes > 0; bytes -= len(block) {
-		if _, err := f.Write(block); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // exhaustMemory submits a task that exceeds its memory limit, or a task without a limit that

@@ -5,7 +5,7 @@
 // It submits and stops many kinds of jobs: gangs, arrays, dependency chains, elastic jobs and
 // training jobs, with several priorities and in queues with quotas. It also changes the scheduler
 // policy and the queue tree, and drains nodes. Meanwhile it kills, pauses, restarts and partitions
-// processes at random.
+// processes at random. A full run also pushes artifacts, cuts the power and flips bits on disk.
 //
 // Finally, the command heals all faults and checks three sources for violations: the responses that
 // clients received, the state observed during the faults, and the journal that the tasks wrote.
@@ -47,9 +47,9 @@ type options struct {
 	isolated bool
 }
 
-// hasTrainingJobs reports whether the run includes training jobs. A short run ends before the
-// timeouts for leases, hangs and parked processes would expire.
-func (o options) hasTrainingJobs() bool { return o.minutes >= fullRunMinutes }
+// isFullRun reports whether the run includes training jobs, artifacts and storage faults. A short run
+// ends before the timeouts for leases, hangs and parked processes would expire.
+func (o options) isFullRun() bool { return o.minutes >= fullRunMinutes }
 
 func main() {
 	if len(os.Args) > 1 && os.Args[1] == "task" {
@@ -100,7 +100,7 @@ func run(o options) error {
 		return err
 	}
 	cluster, err := rig.Start(ctx, rig.Config{Bin: o.bin, Dir: dir, Servers: servers, Agents: agents, Devices: devices,
-		Timing: "fast", Host: net.hostFunc(), AgentArgs: hostArgs(o.isolated), ExtraServerArgs: []string{"--snapshot-threshold", "200"}})
+		Timing: "fast", Host: net.hostFunc(dir), AgentArgs: hostArgs(o.isolated), ExtraServerArgs: []string{"--snapshot-threshold", "200"}})
 	if err != nil {
 		return fmt.Errorf("start the cluster: %w", err)
 	}
@@ -155,6 +155,9 @@ type report struct {
 	Resumed       int            `json:"resumed"`    // ranks that resumed from a checkpoint
 	Kept          int            `json:"kept"`       // ranks that restarted in the same process
 	Spares        int            `json:"spares"`     // spares that replaced a rank
+	Reads         int            `json:"reads"`      // reads in the linearizability check
+	Replicated    int            `json:"replicated"` // training steps that were seen on two disks
+	Artifacts     int            `json:"artifacts"`  // acknowledged pushes
 	Settled       float64        `json:"settled_s"`
 	Violations    []string       `json:"violations"`
 }
@@ -177,15 +180,28 @@ func injectAndCheck(ctx context.Context, o options, cluster *rig.Cluster, net *n
 	if err := load.prepare(ctx); err != nil {
 		return nil, err
 	}
-	breaker := newInjector(cluster, net, load, rand.New(rand.NewPCG(o.seed, 1)))
+	breaker := newInjector(cluster, net, load, rand.New(rand.NewPCG(o.seed, 1)), faultKinds(o))
 	watch := watchLeader(ctx, cluster)
 	observer := startObserver(ctx, client)
 
 	long := time.Duration(o.minutes * float64(time.Minute))
 	runCtx, cancel := context.WithTimeout(ctx, 3*long) // a round of faults can overrun on a slow machine
 	load.start(runCtx, clients)
-	if o.hasTrainingJobs() {
+	for i, server := range cluster.Servers {
+		reader, err := cluster.ClientOf(server)
+		if err != nil {
+			cancel()
+			return nil, err
+		}
+		defer reader.Close()
+		load.wg.Go(func() {
+			load.runReader(runCtx, reader.ClusterServiceClient, rand.New(rand.NewPCG(o.seed, uint64(200+i))))
+		})
+	}
+	artifacts := &artifactClient{cluster: cluster}
+	if o.isFullRun() {
 		load.wg.Go(func() { load.runTrainingClient(runCtx) })
+		load.wg.Go(func() { artifacts.run(runCtx) })
 	}
 	breaker.run(runCtx, long, scaledMinimum(fullRunFaults, o.minutes))
 	cancel()
@@ -206,11 +222,12 @@ func injectAndCheck(ctx context.Context, o options, cluster *rig.Cluster, net *n
 	judge := newChecker(cluster, client, evidence, load)
 	judgeCtx, cancelJudge := context.WithTimeout(ctx, checkTimeout) // a separate timeout, so that the checks run even if settling timed out
 	defer cancelJudge()
-	r.Violations = append(r.Violations, judge.checkAll(judgeCtx, r)...)
+	r.Violations = append(r.Violations, judge.checkAll(judgeCtx, r, breaker.damaged)...)
+	r.Violations = append(r.Violations, artifacts.check(judgeCtx, r)...)
 	if settled != nil {
 		r.Violations = append(r.Violations, "did not settle: "+settled.Error())
 	}
-	r.Violations = append(r.Violations, checkCoverage(r, o.minutes, o.isolated)...)
+	r.Violations = append(r.Violations, checkCoverage(r, o)...)
 	if len(r.Violations) > 0 {
 		return r, fmt.Errorf("%d violations (seed %d, folder %s kept): %s", len(r.Violations), o.seed, cluster.Dir, r.Violations[0])
 	}
@@ -224,9 +241,9 @@ func scaledMinimum(n int, minutes float64) int {
 
 // checkCoverage returns violations if the run exercised too little to be meaningful. The minimums
 // are scaled down for a short run.
-func checkCoverage(r *report, minutes float64, isolated bool) []string {
-	share := min(1, minutes/fullRunMinutes)
-	least := func(n int) int { return scaledMinimum(n, minutes) }
+func checkCoverage(r *report, o options) []string {
+	share := min(1, o.minutes/fullRunMinutes)
+	least := func(n int) int { return scaledMinimum(n, o.minutes) }
 	var out []string
 	if r.AckedOps < least(500) {
 		out = append(out, fmt.Sprintf("only %d acknowledged operations, want %d", r.AckedOps, least(500)))
@@ -234,7 +251,7 @@ func checkCoverage(r *report, minutes float64, isolated bool) []string {
 	if r.LeaderChanges < least(5) {
 		out = append(out, fmt.Sprintf("only %d leader changes, want %d", r.LeaderChanges, least(5)))
 	}
-	for _, kind := range faultKinds(isolated) {
+	for _, kind := range faultKinds(o) {
 		if r.Faults[kind.name] < least(fullRunFaults) {
 			out = append(out, fmt.Sprintf("only %d faults of kind %s, want %d", r.Faults[kind.name], kind.name, least(fullRunFaults)))
 		}
@@ -249,7 +266,7 @@ func checkCoverage(r *report, minutes float64, isolated bool) []string {
 	}{
 		{"preemptions", r.Preemptions, 100}, {"claims", r.Claims, 30}, {"copies of arrays", r.Copies, 100}, {"dependents", r.Dependents, 50},
 		{"drains", r.Acked["drain"], 20}, {"changes of the policy", r.Acked["policy"], 20}, {"changes of the queues", r.Acked["queues"], 20},
-		{"looks", r.Looks, 200},
+		{"looks", r.Looks, 200}, {"reads", r.Reads, 500},
 	}
 	for _, s := range seen {
 		if s.got < least(s.full) {
@@ -258,6 +275,9 @@ func checkCoverage(r *report, minutes float64, isolated bool) []string {
 	}
 	if share == 1 && min(r.Trainings, r.Resumed, r.Kept) == 0 {
 		out = append(out, fmt.Sprintf("only %d trainings ended, %d ranks resumed and %d were kept, want some of each", r.Trainings, r.Resumed, r.Kept))
+	}
+	if share == 1 && min(r.Artifacts, r.Replicated) == 0 {
+		out = append(out, fmt.Sprintf("only %d artifacts were pushed and %d steps were replicated, want some of each", r.Artifacts, r.Replicated))
 	}
 	if r.TasksStarted == 0 {
 		out = append(out, "no task wrote that it started: the checks saw nothing")

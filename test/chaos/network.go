@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"path/filepath"
 
 	"llmos/test/rig/wires"
 )
@@ -56,12 +57,16 @@ func hostIP(kind string, i int) string {
 }
 
 // hostFunc returns the value for rig.Config.Host.
-func (n *network) hostFunc() func(kind string, i int) ([]string, string) {
+func (n *network) hostFunc(dir string) func(kind string, i int) ([]string, string) {
 	if !n.isolated {
 		return nil
 	}
 	return func(kind string, i int) ([]string, string) {
-		return wires.CommandPrefix(hostName(kind, i)), hostIP(kind, i)
+		prefix := wires.CommandPrefix(hostName(kind, i))
+		if kind == "agent" {
+			prefix = append(prefix, bootIDPrefix(filepath.Join(dir, fmt.Sprint(kind, i+1)))...)
+		}
+		return prefix, hostIP(kind, i)
 	}
 }
 

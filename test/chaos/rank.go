@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"math/rand/v2"
@@ -87,10 +88,13 @@ func runSteps(ctx context.Context, e journal) error {
 
 // checkpointData returns the deterministic checkpoint contents for a rank of this job at a step.
 func checkpointData(rank, step int) []byte {
-	var seed [32]byte
-	copy(seed[:], fmt.Sprint(rank, step, os.Getenv("LLMOS_JOB_ID")))
+	return pseudoRandomData(fmt.Sprint(rank, step, os.Getenv("LLMOS_JOB_ID")))
+}
+
+// pseudoRandomData returns checkpointBytes bytes that depend only on name.
+func pseudoRandomData(name string) []byte {
 	b := make([]byte, checkpointBytes)
-	_, _ = rand.NewChaCha8(seed).Read(b) // never fails
+	_, _ = rand.NewChaCha8(sha256.Sum256([]byte(name))).Read(b) // never fails
 	return b
 }
 
@@ -108,6 +112,7 @@ func save(rank, step int) error {
 func resume(e journal, rank int) int {
 	path := os.Getenv("LLMOS_RESUME")
 	if path == "" {
+		e.write("resumed", "0")
 		return 0
 	}
 	step, _ := strconv.Atoi(os.Getenv("LLMOS_RESUME_STEP")) // a parse error shows up as a content mismatch

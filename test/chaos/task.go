@@ -2,7 +2,6 @@ package main
 
 import (
 	"bufio"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -135,10 +134,7 @@ func consume(what, amount string) (memory []byte, err error) {
 		return nil, err
 	}
 	if what == "disk" {
-		if err := fillFile(filepath.Join(os.TempDir(), "taken"), bytes); !errors.Is(err, syscall.ENOSPC) {
-			return nil, fmt.Errorf("the disk was not full: %w", err)
-		}
-		return nil, nil
+		return nil, fillDiskWith(filepath.Join(os.TempDir(), "taken"))
 	}
 	memory = make([]byte, bytes)
 	for i := 0; i < len(memory); i += os.Getpagesize() {

@@ -2,7 +2,10 @@ package main
 
 import (
 	"context"
+	"encoding/hex"
 	"fmt"
+	"slices"
+	"strconv"
 	"strings"
 
 	"llmos/proto/ctxtime"
@@ -24,17 +27,68 @@ func (l *workload) trainingSpec() *pb.JobSpec {
 func (l *workload) runTrainingClient(ctx context.Context) {
 	for n := 0; ctx.Err() == nil; n++ {
 		job := l.submit(ctx, fmt.Sprintf("chaos-%d-training-%d", l.seed, n), l.trainingSpec(), "")
-		for _ = ctxtime.Sleep(ctx, maxThinkTime); job != "" && ctx.Err() == nil && !l.hasEnded(ctx, job); {
-			_ = ctxtime.Sleep(ctx, maxThinkTime)
+		for ctxtime.Sleep(ctx, maxThinkTime) == nil && job != "" {
+			if ended := l.pollTraining(ctx, job); ended {
+				break
+			}
 		}
 	}
 }
 
-func (l *workload) hasEnded(ctx context.Context, job string) bool {
+// replicatedStep is a step of a job's current attempt that was seen on two disks.
+type replicatedStep struct {
+	job     string
+	epoch   uint64
+	step    int64
+	digests []string
+}
+
+// pollTraining records the newest replicated step of a job, and reports whether the job has ended.
+func (l *workload) pollTraining(ctx context.Context, job string) (ended bool) {
 	ctx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
+	list, _ := l.client.ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: job}) // empty during an outage
 	view, err := l.client.GetJob(ctx, &pb.GetJobRequest{JobId: job})
-	return err == nil && view.Job.FinishedMs != 0
+	if err != nil {
+		return false
+	}
+	for _, c := range list.GetCheckpoints() {
+		seen := replicatedStep{job: job, epoch: c.Epoch, step: c.Step}
+		for _, shard := range c.Ranks {
+			if len(shard.NodeIds)-len(shard.MemoryNodeIds) >= 2 {
+				seen.digests = append(seen.digests, hex.EncodeToString(shard.ManifestSha256))
+			}
+		}
+		// A step of an earlier attempt may have been replicated after the next attempt began.
+		if c.Epoch == view.Job.Epoch && len(seen.digests) == maxGangSize {
+			l.mu.Lock()
+			if n := len(l.replicated); n == 0 || !slices.Equal(l.replicated[n-1].digests, seen.digests) {
+				l.replicated = append(l.replicated, seen)
+			}
+			l.mu.Unlock()
+			break
+		}
+	}
+	return view.Job.FinishedMs != 0
+}
+
+// checkResumedSteps verifies that no rank resumed from a step older than a step that an earlier
+// attempt had replicated. A step with a damaged copy does not count as replicated.
+func checkResumedSteps(replicated []replicatedStep, lines []journalEntry, damaged map[string]bool) (out []string) {
+	for _, l := range lines {
+		if l.kind != "resumed" {
+			continue
+		}
+		epoch, _ := strconv.ParseUint(l.epoch, 10, 64) // the rank wrote both numbers
+		step, _ := strconv.ParseInt(l.extra, 10, 64)
+		for _, r := range slices.Backward(replicated) {
+			if r.job == l.job && r.epoch < epoch && r.step > step && !slices.ContainsFunc(r.digests, func(d string) bool { return damaged[d] }) {
+				out = append(out, fmt.Sprintf("%s resumed from step %d, although step %d of attempt %d was on two disks", l.attempt(), step, r.step, r.epoch))
+				break
+			}
+		}
+	}
+	return out
 }
 
 // checkTrainingJobs verifies that every training job reached its last step, that its ranks stayed
@@ -54,7 +108,9 @@ func checkTrainingJobs(jobs map[string]*pb.JobView, lines []journalEntry, r *rep
 	for _, l := range lines {
 		switch l.kind {
 		case "resumed":
-			r.Resumed++
+			if l.extra != "0" {
+				r.Resumed++
+			}
 		case "kept":
 			r.Kept++
 		case "wrong":

@@ -31,13 +31,16 @@ const (
 
 // op is an entry in the history of client operations.
 type op struct {
-	kind        string // submit, stop, or an operator action: policy, queues, drain
+	kind        string // submit, stop, get, or an operator action: policy, queues, drain
 	request     string // request ID of a submit
 	job         string
 	world       int
 	wantFailure string // expected failure reason; empty if the job need not fail
 	outcome     outcome
 	err         string
+	read        jobState // result of a get
+	calledAt    time.Time
+	returnedAt  time.Time
 }
 
 // workload submits and stops jobs and records the result of every operation.
@@ -48,8 +51,10 @@ type workload struct {
 	seed   uint64
 	wg     sync.WaitGroup
 
-	mu      sync.Mutex
-	history []op
+	mu         sync.Mutex
+	history    []op // writes
+	reads      []op
+	replicated []replicatedStep
 }
 
 func newWorkload(c *client.Client, self, dir string, seed uint64) *workload {
@@ -78,6 +83,7 @@ func (l *workload) api() pb.ClusterServiceClient { return pb.NewClusterServiceCl
 func (l *workload) record(o op) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	o.returnedAt = time.Now()
 	l.history = append(l.history, o)
 }
 
@@ -117,8 +123,8 @@ func (l *workload) throttle(ctx context.Context) {
 func (l *workload) submit(ctx context.Context, request string, spec *pb.JobSpec, ends string) string {
 	opCtx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
+	o := op{kind: "submit", request: request, world: int(spec.Roles[0].Count), wantFailure: ends, calledAt: time.Now()}
 	answer, err := l.client.SubmitJob(opCtx, &pb.SubmitJobRequest{RequestId: request, Spec: spec})
-	o := op{kind: "submit", request: request, world: int(spec.Roles[0].Count), wantFailure: ends}
 	o.outcome, o.err = classifyOutcome(err)
 	if err == nil {
 		o.job = answer.JobId
@@ -130,8 +136,8 @@ func (l *workload) submit(ctx context.Context, request string, spec *pb.JobSpec,
 func (l *workload) stop(ctx context.Context, job string) {
 	opCtx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
+	o := op{kind: "stop", job: job, calledAt: time.Now()}
 	_, err := l.client.StopJob(opCtx, &pb.StopJobRequest{JobId: job, Reason: "chaos"})
-	o := op{kind: "stop", job: job}
 	o.outcome, o.err = classifyOutcome(err)
 	l.record(o)
 }
@@ -153,6 +159,7 @@ func classifyOutcome(err error) (outcome, string) {
 func (l *workload) addCounts(r *report) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	r.Reads, r.Replicated = len(l.reads), len(l.replicated)
 	for _, o := range l.history {
 		switch o.outcome {
 		case acked:

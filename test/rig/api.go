@@ -23,6 +23,9 @@ func (c *Cluster) Client() (*client.Client, error) {
 	return c.clientOf(c.addrs()...)
 }
 
+// ClientOf returns a client that sends its first request to the given server.
+func (c *Cluster) ClientOf(server *Process) (*client.Client, error) { return c.clientOf(server.Addr) }
+
 func (c *Cluster) addrs() []string {
 	out := make([]string, len(c.Servers))
 	for i, s := range c.Servers {
