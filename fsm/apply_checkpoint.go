@@ -190,6 +190,9 @@ func (a *applier) removeCheckpointHolder(existing *pb.Checkpoint, nodeID string)
 		return nil
 	}
 	a.txn.DeleteCheckpoint(existing)
+	if a.stateVersion() >= VersionLastCopies && !slices.Contains(existing.MemoryNodeIds, nodeID) {
+		a.txn.CountLostCheckpoint()
+	}
 	a.addEvent("checkpoint.lost", existing.JobId, "", nodeID, "step %d of rank %d is lost: no node holds it any more", existing.Step, existing.Rank)
 	return a.refreshSavedStep(existing.JobId)
 }

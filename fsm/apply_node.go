@@ -210,6 +210,11 @@ func (a *applier) removeNode(c *pb.RemoveNode) *pb.Fault {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "stop its agent first, and wait until the node is silent",
 			"node %s is connected", n.Name)
 	}
+	if c.KeepLastCopies && a.stateVersion() >= VersionLastCopies {
+		if last := a.txn.LastCopies(n.Id); last != nil {
+			return state.LastCopiesFault(n, last)
+		}
+	}
 	for _, task := range tasks {
 		a.releaseAndCharge(task)
 		a.addEvent("task.released", task.JobId, task.Id, n.Id, "node %s was removed; what rank %d held is gone with it", n.Name, task.Rank)

@@ -55,6 +55,9 @@ const (
 	versionDurableContent = 7
 )
 
+// VersionLastCopies added RemoveNode.keep_last_copies and the count of lost checkpoints.
+const VersionLastCopies = 7
+
 // versionDevices added the BLOCKED device health, unfit nodes, and node reports of network
 // interfaces, huge pages and disks. Under an older state version, these fields are dropped from the
 // reports of newer agents, and the controller reports BLOCKED as FAILED. Servers are upgraded

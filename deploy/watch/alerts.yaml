@@ -87,6 +87,35 @@ groups:
         annotations:
           summary: "Device {{ $labels.device }} of node {{ $labels.node }} is {{ $labels.health }}"
           description: "It takes no work. llmos nodes {{ $labels.node }} says what happened."
+  - name: llmos-data
+    rules:
+      - alert: LlmosArtifactsLost
+        expr: max(llmos_artifact_versions_degraded{state="lost"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} artifact versions have no copy"
+          description: "llmos status lists the versions. Push the same files again, or remove the versions with llmos data rm."
+      - alert: LlmosCheckpointsLost
+        expr: max(llmos_checkpoints_lost_total) - min(min_over_time(llmos_checkpoints_lost_total[1h])) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} checkpoints lost their last copy in the last hour"
+          description: "A copy was corrupt, or its node was removed. Run llmos checkpoints JOB to see the steps that a job still has."
+      - alert: LlmosDataUnavailable
+        expr: max(llmos_artifact_versions_degraded{state="unavailable"}) + max(llmos_checkpoints_degraded{state="unavailable"}) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} artifact versions and checkpoints are only on unreachable nodes"
+          description: "llmos status lists the data, and llmos nodes lists the unreachable nodes. Bring one of those nodes back."
+      - alert: LlmosDataUnderReplicated
+        expr: max(llmos_artifact_versions_degraded{state="under_replicated"}) + max(llmos_checkpoints_degraded{state="under_replicated"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} artifact versions and checkpoints have fewer copies than requested"
+          description: "llmos status lists the data, and llmos transfers shows the replication. Check for unreachable nodes and full disks."
   - name: llmos-work
     rules:
       - alert: LlmosJobsFail

@@ -72,33 +72,13 @@ func (s *clusterService) buildNodeView(ctx context.Context, st *state.State, n *
 			v.Allocations = append(v.Allocations, auth.RedactAllocation(ctx, st, a))
 		}
 	}
+	if n.Drain != nil {
+		v.ToCopy = redactContentNames(ctx, st.ContentToCopy(n.Id))
+	}
 	if detail {
 		v.Sample = s.b.NodeSample(n.Id)
 	}
 	return v
-}
-
-// RemoveNode removes a node, given by ID or name. The node must have no live tasks unless
-// req.Revoke is set.
-func (s *clusterService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest) (*pb.RemoveNodeResponse, error) {
-	st, err := s.b.ConsistentState(ctx)
-	if err != nil {
-		return nil, err
-	}
-	node, err := findNode(st, req.GetNodeId())
-	if err != nil {
-		return nil, err
-	}
-	if req.GetRevoke() {
-		err = revokeAndRemoveNode(ctx, s.b, st, node)
-	} else {
-		_, err = s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: node.Id}}})
-	}
-	if err != nil {
-		return nil, err
-	}
-	s.log.Info("node removed", "node", node.Id, "name", node.Name, "user", callerUserID(ctx))
-	return &pb.RemoveNodeResponse{}, nil
 }
 
 // RemoveServer permanently removes a server from the cluster.
@@ -114,10 +94,25 @@ func (s *clusterService) GetStatus(ctx context.Context, req *pb.GetStatusRequest
 	}
 	status := s.b.ClusterStatus(ctx, req.GetLocal())
 	fillStatusCounts(st, status)
+	if !req.GetLocal() { // members and clients poll the local status, which must stay cheap
+		status.Content = st.ContentHealth()
+		for _, set := range []*pb.ContentSummary{status.Content.Lost, status.Content.Unavailable, status.Content.UnderReplicated} {
+			redactContentNames(ctx, set)
+		}
+	}
 	if req.GetEvents() {
 		status.Events = auth.FilterVisibleEvents(ctx, st.ClusterEvents())
 	}
 	return status, nil
+}
+
+// redactContentNames removes the names from a summary, which may be nil, unless the caller may
+// manage nodes. The names can belong to any team.
+func redactContentNames(ctx context.Context, s *pb.ContentSummary) *pb.ContentSummary {
+	if s != nil && !auth.FromContext(ctx).IsAllowed(access.ManageNodes, access.RootQueue, "") {
+		s.Names = nil
+	}
+	return s
 }
 
 // fillStatusCounts sets the node, device and job counts in status.
@@ -172,26 +167,4 @@ func (s *clusterService) CreateJoinToken(ctx context.Context, req *pb.CreateJoin
 	}
 	s.log.Info("join token made", "token", record.Id, "role", transport.RoleName(role), "user", callerUserID(ctx), "life", ttl)
 	return &pb.CreateJoinTokenResponse{Token: shown, ExpiresMs: record.ExpiresMs}, nil
-}
-
-// revokeAndRemoveNode removes a compromised node, even if the node's agent is connected. It revokes
-// the agent's certificate and marks the node's tasks as lost, which frees their allocations. The
-// caller must already be authorized to manage nodes.
-func revokeAndRemoveNode(ctx context.Context, b Backend, st *state.State, node *pb.Node) error {
-	const why = "its agent was shut out"
-	cmds := accessChangeCommands(ctx, &pb.ChangeAccess{Change: &pb.ChangeAccess_ShutNode{ShutNode: node.Id}})
-	if node.State == pb.NodeState_NODE_STATE_READY {
-		cmds = append(cmds, &pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: node.Id, State: pb.NodeState_NODE_STATE_SILENT, Reason: why}}})
-	}
-	lost := &pb.LoseTasks{NodeId: node.Id, Reason: why}
-	for t := range st.NodeTasks(node.Id) {
-		if state.IsTaskLive(t.State) {
-			lost.TaskIds = append(lost.TaskIds, t.Id)
-		}
-	}
-	if len(lost.TaskIds) > 0 {
-		cmds = append(cmds, &pb.Command{Op: &pb.Command_LoseTasks{LoseTasks: lost}})
-	}
-	_, err := commitAccessCommands(ctx, b, append(cmds, &pb.Command{Op: &pb.Command_RemoveNode{RemoveNode: &pb.RemoveNode{NodeId: node.Id}}}))
-	return err
 }

@@ -87,7 +87,11 @@ func (s *clusterService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest
 		return nil, err
 	}
 	s.log.Info("node drained", "node", node.Id, "name", node.Name, "undone", req.GetUndo(), "user", callerUserID(ctx))
-	return &pb.DrainNodeResponse{Index: res.Index}, nil
+	resp := &pb.DrainNodeResponse{Index: res.Index}
+	if !req.GetUndo() {
+		resp.ToCopy = redactContentNames(ctx, st.ContentToCopy(node.Id))
+	}
+	return resp, nil
 }
 
 // PlanJob predicts the outcome of submitting the job now, without changing anything. For a service,

@@ -79,5 +79,5 @@ func (w *checkpointWait) explain(nowMS int64) *pb.Explanation {
 	}
 	left := (time.Duration(w.untilMS-nowMS) * time.Millisecond).Round(time.Second)
 	return &pb.Explanation{Reason: fmt.Sprintf("waits for node %s, which alone has checkpoint %d and does not answer", w.node.Name, w.step),
-		Remedy: fmt.Sprintf("%s in %s unless the node is back; at once after llmos nodes rm %s", otherwise, left, w.node.Name), ExpectedStartMs: w.untilMS}
+		Remedy: fmt.Sprintf("%s in %s unless the node is back; at once after llmos nodes rm %s --force, which gives up the checkpoint", otherwise, left, w.node.Name), ExpectedStartMs: w.untilMS}
 }

@@ -2,8 +2,10 @@ package keyring
 
 import (
 	"context"
+	"iter"
 	"time"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -38,7 +40,7 @@ func AdvanceRotation(ctx context.Context, c RotationBackend) error {
 		return nil
 	}
 	servers, err := c.ServerKeyStatuses()
-	if err != nil || len(pendingMembers(ring, servers, st.Nodes(), c.Now().UnixMilli())) > 0 {
+	if err != nil || len(pendingMembers(ring, servers, rotationNodes(st), c.Now().UnixMilli())) > 0 {
 		return err
 	}
 	return proposeKeyRing(ctx, c, ringAtNextStep(ring, c.Now().UnixMilli()), "")
@@ -77,7 +79,7 @@ func (k *Manager) StartRotation(ctx context.Context, c RotationBackend, st *stat
 		return nil, err
 	}
 	if req.GetDryRun() {
-		return &pb.Keys{Keys: k.keyViews(st.Cluster()), Missing: rotationBlockers(kind, servers, st.Nodes())}, nil
+		return &pb.Keys{Keys: k.keyViews(st.Cluster()), Missing: rotationBlockers(kind, servers, rotationNodes(st))}, nil
 	}
 	next := (*pb.KeyRing)(nil)
 	if force {
@@ -96,7 +98,7 @@ func (k *Manager) StartRotation(ctx context.Context, c RotationBackend, st *stat
 	if err := proposeKeyRing(ctx, c, next, user); err != nil {
 		return nil, err
 	}
-	return &pb.Keys{Keys: k.keyViews(&pb.ClusterMeta{Keys: next, CreatedMs: st.Cluster().CreatedMs}), Rotation: next.Rotation, Missing: pendingMembers(next, servers, st.Nodes(), now.UnixMilli())}, nil
+	return &pb.Keys{Keys: k.keyViews(&pb.ClusterMeta{Keys: next, CreatedMs: st.Cluster().CreatedMs}), Rotation: next.Rotation, Missing: pendingMembers(next, servers, rotationNodes(st), now.UnixMilli())}, nil
 }
 
 // generateNextKey generates a new key of the given kind. It returns the current key and the new
@@ -142,7 +144,7 @@ func (k *Manager) RotationStatus(c RotationBackend, st *state.State) (*pb.Keys, 
 		return nil, err
 	}
 	ring := st.Cluster().GetKeys()
-	return &pb.Keys{Keys: k.keyViews(st.Cluster()), Rotation: ring.GetRotation(), Missing: pendingMembers(ring, servers, st.Nodes(), c.Now().UnixMilli())}, nil
+	return &pb.Keys{Keys: k.keyViews(st.Cluster()), Rotation: ring.GetRotation(), Missing: pendingMembers(ring, servers, rotationNodes(st), c.Now().UnixMilli())}, nil
 }
 
 func (k *Manager) keyViews(cluster *pb.ClusterMeta) (out []*pb.KeyView) {
@@ -161,4 +163,16 @@ func (k *Manager) keyViews(cluster *pb.ClusterMeta) (out []*pb.KeyView) {
 	add(pb.KeyKind_KEY_KIND_GOSSIP, cluster.GetKeys().GetGossip(), &pb.KeyView{Kind: pb.KeyKind_KEY_KIND_GOSSIP,
 		CreatedMs: cluster.GetCreatedMs(), Fingerprint: gossipFingerprint(h.gossip[0])})
 	return out
+}
+
+// rotationNodes iterates over the nodes that take part in a rotation. A revoked node stays in the
+// state while it has last copies, and must not delay the rotation that follows its revocation.
+func rotationNodes(st *state.State) iter.Seq[*pb.Node] {
+	return func(yield func(*pb.Node) bool) {
+		for n := range st.Nodes() {
+			if access.CheckNodeRevoked(st.AccessPolicy(), n.Id, nil) == nil && !yield(n) {
+				return
+			}
+		}
+	}
 }

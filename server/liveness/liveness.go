@@ -11,6 +11,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 )
 
@@ -86,7 +87,8 @@ func (w *Monitor) EvaluateNode(st *state.State, n *pb.Node, connected bool, now 
 	sinceHeard := w.timeSinceHeard(n.Id, now)
 	heardAt := now - sinceHeard
 	if sinceHeard < w.timeouts.UnreachableAfter {
-		if n.State != pb.NodeState_NODE_STATE_READY && connected {
+		// The session of a revoked node can outlive the revocation for a moment.
+		if n.State != pb.NodeState_NODE_STATE_READY && connected && access.CheckNodeRevoked(st.AccessPolicy(), n.Id, nil) == nil {
 			commands = append(commands, setNodeStateCommand(n.Id, pb.NodeState_NODE_STATE_READY, "it answers again"))
 		}
 		return commands, heardAt + w.timeouts.UnreachableAfter

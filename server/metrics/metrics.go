@@ -119,6 +119,10 @@ var (
 	nodeUnfitDesc    = newDesc("node_unfit", "1 for each node whose agent reports that the node cannot accept tasks, for example because the disk is full. Other nodes have no series.", "node")
 	deviceFaultDesc  = newDesc("device_fault", "1 for each unhealthy GPU. Healthy GPUs have no series.", "node", "device", "model", "health")
 
+	artifactsDegradedDesc   = newDesc("artifact_versions_degraded", "Number of artifact versions that have fewer copies than requested, by state: lost (no copy), unavailable (all copies are on unreachable nodes) or under_replicated.", "state")
+	checkpointsDegradedDesc = newDesc("checkpoints_degraded", "Number of checkpoints that have fewer copies than requested, by state: unavailable (all copies are on unreachable nodes) or under_replicated. Each rank's part of a step counts as one checkpoint.", "state")
+	checkpointsLostDesc     = newDesc("checkpoints_lost_total", "Number of checkpoints on disk whose last copy was corrupt, missing or on a removed node.")
+
 	jobsDesc          = newDesc("jobs", "Number of unfinished jobs by queue and state: pending, running, stopping or scheduled (a cron job).", "queue", "state")
 	jobsEndedDesc     = newDesc("jobs_ended_total", "Number of jobs that have finished in this cluster, including jobs that are no longer in the job history. Each index of a job array and each service replica counts as one job. The array or service itself is not counted.", "outcome")
 	oldestPendingDesc = newDesc("oldest_pending_seconds", "Longest current wait of any pending job in a queue. A queue without pending jobs has no series.", "queue")
@@ -170,6 +174,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	if at.IsLeader {
 		sc.collectClusterTotals()
 		sc.collectNodes()
+		sc.collectContentHealth()
 		sc.collectJobs(at.NowMS)
 	}
 }

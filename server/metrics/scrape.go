@@ -118,6 +118,17 @@ func (l *scrape) collectNodes() {
 	}
 }
 
+// collectContentHealth emits the counts of lost and under-replicated content.
+func (l *scrape) collectContentHealth() {
+	h := l.st.ContentHealth()
+	l.emitGauge(artifactsDegradedDesc, float64(h.Lost.GetArtifactVersions()), "lost")
+	l.emitGauge(artifactsDegradedDesc, float64(h.Unavailable.GetArtifactVersions()), "unavailable")
+	l.emitGauge(artifactsDegradedDesc, float64(h.UnderReplicated.GetArtifactVersions()), "under_replicated")
+	l.emitGauge(checkpointsDegradedDesc, float64(h.Unavailable.GetCheckpoints()), "unavailable")
+	l.emitGauge(checkpointsDegradedDesc, float64(h.UnderReplicated.GetCheckpoints()), "under_replicated")
+	l.out <- prometheus.MustNewConstMetric(checkpointsLostDesc, prometheus.CounterValue, float64(h.CheckpointsLost))
+}
+
 // queueStateKey holds the labels of the llmos_jobs metric.
 type queueStateKey struct{ queue, state string }
 

@@ -5,6 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -22,6 +23,9 @@ continue until they finish.
 Use --stop-after to stop the remaining tasks after a delay, or --now to stop the tasks immediately.
 llmos reschedules the affected jobs on other nodes. A restart caused by a drain does not count
 toward a job's retry limit.
+
+llmos copies the node's checkpoints and artifacts to other nodes. The drain is complete when the
+node has no tasks and nothing is left to copy. "llmos nodes" shows the progress.
 
 Use --undo to return the node to service.`,
 		Example: "  llmos drain gpu-17 --reason 'new fan'\n  llmos drain gpu-17 --stop-after 30m\n  llmos drain gpu-17 --undo",
@@ -46,7 +50,12 @@ Use --undo to return the node to service.`,
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() { a.printf("%s\n", formatDrainResult(req)) })
+				return a.printResult(&f, resp, func() {
+					a.printf("%s\n", formatDrainResult(req))
+					if resp.ToCopy != nil {
+						a.printf("%s\nkeep the node running until llmos nodes %s shows that the drain is complete\n", formatContentToCopy(args[0], resp.ToCopy), args[0])
+					}
+				})
 			})
 		},
 	}
@@ -57,6 +66,11 @@ Use --undo to return the node to service.`,
 	cmd.Flags().StringVar(&stopAfter, "stop-after", "", "stop the tasks that are still running on the node after `DURATION`, such as 10m")
 	cmd.Flags().StringVar(&reason, "reason", "", "record `TEXT` as the reason for the drain, shown by \"llmos nodes\"")
 	return cmd
+}
+
+// formatContentToCopy describes the content that keeps the drain of a node from being complete.
+func formatContentToCopy(node string, content *pb.ContentSummary) string {
+	return node + ": still to be copied to a ready node that is not drained: " + sanitizeLine(humanize.Content(content))
 }
 
 func formatDrainResult(r *pb.DrainNodeRequest) string {

@@ -92,7 +92,9 @@ func nodeTable(nodes *pb.ListNodesResponse) *table {
 		node, acct := n.GetNode(), n.GetAccount()
 		state := enumDisplayName(node.GetState().String(), "NODE_STATE_")
 		shown := tableCell{state, stateColor(state)}
-		if node.GetDrain() != nil {
+		if n.GetToCopy() != nil {
+			shown = tableCell{state + ", draining", colorYellow}
+		} else if node.GetDrain() != nil {
 			shown = tableCell{state + ", drained", colorYellow}
 		} else if node.GetUnfit() != "" {
 			shown = tableCell{state + ", unfit", colorYellow}
@@ -133,7 +135,7 @@ func formatLabels(labels map[string]string) string {
 }
 
 // formatNodeDrain describes a drained node: who drained it, why, and what happens to the remaining
-// tasks.
+// tasks and content.
 func (a *app) formatNodeDrain(n *pb.NodeView) string {
 	d := n.GetNode().GetDrain()
 	text := fmt.Sprintf("%s: drained since %s", n.Node.Name, a.formatLocalTime(d.SinceMs))
@@ -148,6 +150,11 @@ func (a *app) formatNodeDrain(n *pb.NodeView) string {
 		text += fmt.Sprintf("; its %s are stopped at %s", humanize.Plural(int(n.Tasks), "task"), a.formatLocalTime(d.StopAtMs))
 	case n.Tasks > 0:
 		text += fmt.Sprintf("; %s still there", humanize.Plural(int(n.Tasks), "task"))
+	case n.ToCopy == nil:
+		text += "; the drain is complete"
+	}
+	if n.ToCopy != nil {
+		text += "\n" + formatContentToCopy(n.Node.Name, n.ToCopy)
 	}
 	return text
 }
@@ -221,24 +228,33 @@ func fetchNodeNames(ctx context.Context, s *session) map[string]string {
 
 // nodesRemoveCommand returns the `llmos nodes rm` command.
 func (a *app) nodesRemoveCommand() *cobra.Command {
-	var revoke bool
+	var revoke, force bool
 	cmd := &cobra.Command{Use: "rm NODE", Short: "Remove a node from the cluster", Args: requireArgCount(1, 1, "the name or ID of one node"),
 		Long: `Remove a node from the cluster, and release the resources that are still allocated to its lost
 tasks. Run this command only after the host is shut down or permanently lost. You cannot remove a
 node that has running tasks.
 
+If no other ready node has a copy of one of the node's checkpoints or artifacts, the command lists
+that data and does not remove the node. Use --force to remove the node and accept the loss.
+
 A removed node rejoins the cluster if its agent reconnects. To prevent the node from rejoining
-without a new token, use --revoke.`,
-		Example: "  llmos nodes rm gpu-17\n  llmos nodes rm gpu-17 --revoke"}
+without a new token, use --revoke. The revocation takes effect immediately, even if the removal
+needs --force.`,
+		Example: "  llmos nodes rm gpu-17\n  llmos nodes rm gpu-17 --force\n  llmos nodes rm gpu-17 --revoke"}
 	var c connectionFlags
 	c.addFlags(cmd)
 	cmd.Flags().BoolVar(&revoke, "revoke", false, "also revoke the agent's certificate, for example because the host is compromised")
+	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if it has the last copy of a checkpoint or artifact")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
-			if _, err := s.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: args[0], Revoke: revoke}); err != nil {
+			resp, err := s.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: args[0], Revoke: revoke, Force: force})
+			if err != nil {
 				return err
 			}
 			a.printf("node %s is forgotten\n", args[0])
+			if resp.LastCopies != nil {
+				a.eprintf("no ready node has a copy of %s\n", sanitizeLine(humanize.Content(resp.LastCopies)))
+			}
 			if revoke {
 				a.eprintf("its agent is shut out until it joins with a new token: llmos token create --role agent\n")
 			} else {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 )
@@ -20,6 +21,7 @@ func (a *app) statusCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "Show the cluster's health and servers", Args: requireArgCount(0, 0, "no arguments"),
 		Long: `Show the cluster's leader, the state of each server, and the number of nodes, GPUs and jobs.
+The command also lists checkpoints and artifacts that are lost, unavailable or under-replicated.
 
 The exit code is 1 if the cluster state fails an internal consistency check.`,
 		Example: "  llmos status\n  llmos status --local --server 10.0.0.2:7300",
@@ -72,6 +74,18 @@ func (a *app) showStatus(s *pb.ClusterStatus) {
 	line("nodes", fmt.Sprintf("%d of %d ready", s.NodesReady, s.NodesTotal))
 	line("devices", fmt.Sprintf("%d of %d free", s.DevicesFree, s.DevicesTotal))
 	line("jobs", fmt.Sprintf("%d running, %d waiting", s.JobsRunning, s.JobsPending))
+	if lost := s.GetContent().GetLost(); lost != nil {
+		line("data", t.colorize(colorRed, "lost: "+sanitizeLine(humanize.Content(lost))+"; push the same files again, or run llmos data rm"))
+	}
+	if away := s.GetContent().GetUnavailable(); away != nil {
+		line("data", t.colorize(colorRed, "unavailable, all copies are on unreachable nodes: "+sanitizeLine(humanize.Content(away))))
+	}
+	if few := s.GetContent().GetUnderReplicated(); few != nil {
+		line("data", t.colorize(colorYellow, "under-replicated: "+sanitizeLine(humanize.Content(few))))
+	}
+	if n := s.GetContent().GetCheckpointsLost(); n > 0 {
+		line("data", humanize.Plural(n, "checkpoint")+" lost since the cluster was created")
+	}
 	if u := s.Upgrade; u != nil && (u.WaitsFor != "" || u.StateVersionNext > u.StateVersion) {
 		line("upgrade", formatUpgradeStatus(u))
 	}

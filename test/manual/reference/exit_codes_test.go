@@ -107,7 +107,7 @@ var otherReasons = []pendingReason{
 	{"fsm/state", "Queue on hold", "The job's queue or a parent queue is on hold, so no new jobs start in the queue.", "Ask the queue's operator to remove `held` from the queue file and run `llmos queue apply FILE`."},
 	{"server/controller", "Cluster paused", "The cluster was restored from a backup and does not start jobs yet.", "Ask an administrator to run `llmos resume`."},
 	{"server/controller", "Retry backoff", "Several consecutive attempts of the job failed without making progress. llmos delays the next attempt by up to 5 minutes.", "Run `llmos logs JOB` to find the cause of the failures."},
-	{"server/controller", "Checkpoint unreachable", "The only copy of the job's latest checkpoint is on an unreachable node. llmos waits up to 30 minutes before the job restarts without that checkpoint.", "Bring the node back. If the node is permanently lost, run `llmos nodes rm NODE` to end the wait."},
+	{"server/controller", "Checkpoint unreachable", "The only copy of the job's latest checkpoint is on an unreachable node. llmos waits up to 30 minutes before the job restarts without that checkpoint.", "Bring the node back. If the node is permanently lost, run `llmos nodes rm NODE --force` to give up the checkpoint and end the wait."},
 	{"server/controller", "Placement rejected", "The scheduler selected nodes for the job, but the servers rejected that placement. llmos tries again within 1 minute.", "If the reason persists, fix the cause that `llmos why` reports."},
 	{"server/controller", "Not yet scheduled", "The scheduler has not processed the job yet.", "No action is needed."},
 }

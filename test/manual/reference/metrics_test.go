@@ -33,6 +33,7 @@ var metricLabels = map[string]string{
 var metricSections = []struct{ title, prefixes string }{
 	{"Servers", "server_ authority_ backup_"},
 	{"Nodes and GPUs", "node device cpu_ memory_"},
+	{"Checkpoints and artifacts", "artifact_ checkpoints_"},
 	{"Jobs and queues", "job oldest_pending_ queue_"},
 	{"Tasks", "task"},
 	{"Services", "service_"},

@@ -1,0 +1,174 @@
+package state
+
+import (
+	"cmp"
+	"fmt"
+	"iter"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"llmos/proto/humanize"
+	pb "llmos/proto/llmos/v1"
+)
+
+// This file counts the copies of artifact versions and checkpoints.
+
+// maxSummaryNames is the maximum number of names in a ContentSummary.
+const maxSummaryNames = 10
+
+// storedContent is an artifact version or one rank's checkpoint. Exactly one of the fields is set.
+type storedContent struct {
+	version *pb.ArtifactVersion
+	part    *pb.Checkpoint
+}
+
+func (c storedContent) holders() []string {
+	if c.version != nil {
+		return c.version.NodeIds
+	}
+	return c.part.NodeIds
+}
+
+// isInMemoryOn reports whether the copy on a node is not on disk.
+func (c storedContent) isInMemoryOn(nodeID string) bool {
+	return slices.Contains(c.part.GetMemoryNodeIds(), nodeID)
+}
+
+// addTo adds the content to a summary, which may be nil, and returns the summary.
+func (c storedContent) addTo(s *pb.ContentSummary) *pb.ContentSummary {
+	if s == nil {
+		s = &pb.ContentSummary{}
+	}
+	if c.version != nil {
+		s.ArtifactVersions++
+	} else {
+		s.Checkpoints++
+	}
+	s.SizeBytes += c.version.GetSizeBytes() + c.part.GetSizeBytes()
+	switch {
+	case len(s.Names) == maxSummaryNames:
+	case c.version != nil:
+		s.Names = append(s.Names, fmt.Sprintf("artifact %s@%d", c.version.Artifact, c.version.Version))
+	default:
+		s.Names = append(s.Names, fmt.Sprintf("checkpoint %s@%d rank %d", c.part.JobId, c.part.Step, c.part.Rank))
+	}
+	return s
+}
+
+// contentReader is implemented by State and Txn.
+type contentReader interface {
+	Node(id string) *pb.Node
+	SavedSteps(jobID string) []SavedStep
+}
+
+// neededContent returns the versions, followed by the checkpoints from which the jobs of parts can
+// resume. parts must be grouped by job. A checkpoint that is only in memory counts only if it
+// belongs to the job's newest usable step, because older steps in memory are about to be deleted.
+func neededContent(r contentReader, versions iter.Seq[*pb.ArtifactVersion], parts iter.Seq[*pb.Checkpoint]) (all []storedContent) {
+	for v := range versions {
+		all = append(all, storedContent{version: v})
+	}
+	job := ""
+	for part := range parts {
+		if part.JobId == job {
+			continue
+		}
+		job = part.JobId
+		steps := r.SavedSteps(job)
+		newest := NewestUsableStep(steps)
+		for i := range steps {
+			for _, c := range steps[i].RequiredCheckpoints() {
+				if steps[i].Usable && (&steps[i] == newest || isOnDisk(c)) {
+					all = append(all, storedContent{part: c})
+				}
+			}
+		}
+	}
+	return all
+}
+
+func isOnDisk(c *pb.Checkpoint) bool { return len(c.NodeIds) > len(c.MemoryNodeIds) }
+
+// withoutOtherCopy summarizes the content of a node that has no copy on another node that satisfies
+// counts. A copy in memory does not replace a copy on disk. The result is nil for an empty set.
+func withoutOtherCopy(r contentReader, all []storedContent, nodeID string, counts func(*pb.Node) bool) (s *pb.ContentSummary) {
+	for _, c := range all {
+		replaces := func(id string) bool {
+			return id != nodeID && counts(r.Node(id)) && (!c.isInMemoryOn(id) || c.isInMemoryOn(nodeID))
+		}
+		if slices.Contains(c.holders(), nodeID) && !slices.ContainsFunc(c.holders(), replaces) {
+			s = c.addTo(s)
+		}
+	}
+	return s
+}
+
+func isNodeReady(n *pb.Node) bool { return n.GetState() == pb.NodeState_NODE_STATE_READY }
+
+// ContentToCopy summarizes the content of a node that has no copy on another node that is ready and
+// not drained. A drain is not complete until the result is nil.
+func (s *State) ContentToCopy(nodeID string) *pb.ContentSummary {
+	all := neededContent(s, s.NodeArtifacts(nodeID), s.NodeCheckpoints(nodeID))
+	return withoutOtherCopy(s, all, nodeID, func(n *pb.Node) bool { return isNodeReady(n) && n.Drain == nil })
+}
+
+// LastCopies summarizes the content of a node that no other ready node stores, or returns nil. A
+// copy on an unreachable node does not count, because that node may never return.
+func (s *State) LastCopies(nodeID string) *pb.ContentSummary {
+	return withoutOtherCopy(s, neededContent(s, s.NodeArtifacts(nodeID), s.NodeCheckpoints(nodeID)), nodeID, isNodeReady)
+}
+
+// LastCopies is like State.LastCopies.
+func (t *Txn) LastCopies(nodeID string) *pb.ContentSummary {
+	all := neededContent(t, slices.Values(t.NodeArtifacts(nodeID)), slices.Values(t.NodeCheckpoints(nodeID)))
+	return withoutOtherCopy(t, all, nodeID, isNodeReady)
+}
+
+// LastCopiesFault returns the error that rejects the removal of a node with the given last copies.
+func LastCopiesFault(n *pb.Node, last *pb.ContentSummary) *pb.Fault {
+	return NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT,
+		fmt.Sprintf("start the agent of a node that has a copy, and wait until llmos status shows no under-replicated data; or accept the loss with llmos nodes rm %s --force", n.Name),
+		"node %s was not removed, because no other ready node has a copy of %s", n.Name, humanize.Content(last))
+}
+
+// ContentHealth summarizes the content that has fewer copies than requested. A cluster that has
+// fewer nodes in service than the requested number of copies needs only one copy per node.
+func (s *State) ContentHealth() *pb.ContentHealth {
+	h := &pb.ContentHealth{CheckpointsLost: s.Cluster().GetCheckpointsLost()}
+	inService := 0
+	for n := range s.Nodes() {
+		if n.Drain == nil {
+			inService++
+		}
+	}
+	for _, c := range neededContent(s, s.ArtifactVersions(""), s.Checkpoints()) {
+		ready, wanted := 0, c.version.GetCopies()
+		for _, id := range c.holders() {
+			if isNodeReady(s.Node(id)) {
+				ready++
+			}
+		}
+		if c.part != nil {
+			wanted = s.Job(c.part.JobId).GetSpec().GetCheckpoint().GetCopies()
+		}
+		switch {
+		case len(c.holders()) == 0:
+			h.Lost = c.addTo(h.Lost)
+		case ready == 0:
+			h.Unavailable = c.addTo(h.Unavailable)
+		case c.part != nil && !isOnDisk(c.part): // by design, only some steps in memory are replicated
+		case ready < min(cmp.Or(int(wanted), DefaultReplicaCount), inService):
+			h.UnderReplicated = c.addTo(h.UnderReplicated)
+		}
+	}
+	return h
+}
+
+// CountLostCheckpoint records that the last copy of a checkpoint was lost. The checkpoint's own
+// record is deleted, so only this count remains.
+func (t *Txn) CountLostCheckpoint() {
+	next := proto.CloneOf(t.Cluster())
+	next.CheckpointsLost++
+	t.PutCluster(next)
+}

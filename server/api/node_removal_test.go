@@ -1,0 +1,129 @@
+package api
+
+import (
+	"bytes"
+	"context"
+	"testing"
+
+	"llmos/fsm/access"
+	"llmos/proto/fault"
+	"llmos/proto/humanize"
+	pb "llmos/proto/llmos/v1"
+)
+
+const nodeA, nodeB, nodeC = "n-00000000000a", "n-00000000000b", "n-00000000000c"
+
+// newLastCopyRig returns three nodes, of which a and b store the artifact weights@1.
+func newLastCopyRig(t *testing.T) (*rig, pb.ClusterServiceClient) {
+	r := newRig(t)
+	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
+	for _, id := range []string{nodeA, nodeB, nodeC} {
+		r.node(id, id[len(id)-1:], "127.0.0.1:1", 8)
+	}
+	r.storeWeights(nodeA)
+	r.storeWeights(nodeB)
+	return r, api
+}
+
+func (r *rig) storeWeights(node string) {
+	r.must(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: node, User: "jane",
+		Version: &pb.ArtifactVersion{Artifact: "weights", ManifestSha256: bytes.Repeat([]byte{7}, 32), ContentName: "w", SizeBytes: 5, Files: 1}}}})
+}
+
+func (r *rig) disconnect(node string) {
+	r.must(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: node, State: pb.NodeState_NODE_STATE_SILENT}}})
+}
+
+func wantContent(t *testing.T, what string, got *pb.ContentSummary, want string) {
+	t.Helper()
+	text := ""
+	if got != nil {
+		text = humanize.Content(got)
+	}
+	if text != want {
+		t.Errorf("%s: got %q, want %q", what, text, want)
+	}
+}
+
+const weightsSummary = "1 artifact version (5 bytes): artifact weights@1"
+
+func TestDrainReportsContentToCopy(t *testing.T) {
+	r, api := newLastCopyRig(t)
+	for _, c := range []struct{ node, want string }{{"a", ""}, {"b", weightsSummary}} {
+		resp, err := api.DrainNode(testContext(t), &pb.DrainNodeRequest{NodeId: c.node})
+		if err != nil {
+			t.Fatal(err)
+		}
+		wantContent(t, "drain of "+c.node, resp.ToCopy, c.want)
+	}
+	for _, want := range []string{weightsSummary, ""} {
+		nodes, err := api.ListNodes(testContext(t), &pb.ListNodesRequest{Node: "a"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		wantContent(t, "node a", nodes.Nodes[0].ToCopy, want)
+		r.storeWeights(nodeC)
+	}
+}
+
+func TestRemovalOfLastCopyNeedsForce(t *testing.T) {
+	r, api := newLastCopyRig(t)
+	ctx := testContext(t)
+	health := func() *pb.ContentHealth {
+		status, err := api.GetStatus(ctx, &pb.GetStatusRequest{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return status.Content
+	}
+	wantContent(t, "under-replicated with two copies", health().UnderReplicated, "")
+	r.disconnect(nodeA)
+	wantContent(t, "under-replicated", health().UnderReplicated, weightsSummary)
+	if _, err := api.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: "a"}); err != nil {
+		t.Fatal(err)
+	}
+
+	job := r.submit("train", 1)
+	r.place(job, nodeB)
+	r.must(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: nodeB, Checkpoint: &pb.Checkpoint{
+		JobId: job, Epoch: 1, Step: 10, Name: "s", SizeBytes: 50, Files: 1, SavedMs: 100, ManifestSha256: bytes.Repeat([]byte{1}, 32)}}}})
+	both := "1 artifact version and 1 checkpoint (55 bytes): artifact weights@1, checkpoint " + job + "@10 rank 0"
+	_, err := api.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: "b", Revoke: true})
+	want := "the certificate is revoked, but node b was not removed, because no other ready node has a copy of " + both +
+		" (hint: start the agent of a node that has a copy, and wait until llmos status shows no under-replicated data; or accept the loss with llmos nodes rm b --force)"
+	if err = fault.Crossed(err, false); err == nil || err.Error() != want {
+		t.Errorf("got %v, want %s", err, want)
+	}
+	if st := r.f.State(); access.CheckNodeRevoked(st.AccessPolicy(), nodeB, nil) == nil || st.Node(nodeB).GetState() != pb.NodeState_NODE_STATE_SILENT {
+		t.Errorf("node b is not revoked and unreachable: %v", st.Node(nodeB))
+	}
+	wantContent(t, "unavailable", health().Unavailable, both)
+	_, err = api.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: "b"})
+	wantKind(t, "removal without force", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
+
+	resp, err := api.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: "b", Force: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantContent(t, "forced removal", resp.LastCopies, both)
+	wantContent(t, "lost", health().Lost, weightsSummary)
+	if got := health().CheckpointsLost; got != 1 {
+		t.Errorf("%d checkpoints count as lost, want 1", got)
+	}
+}
+
+// The other copy is lost after the server's check and before the removal is applied.
+func TestRemovalRacesWithLossOfOtherCopy(t *testing.T) {
+	r, api := newLastCopyRig(t)
+	r.disconnect(nodeA)
+	r.script(func(_ context.Context, apply func() []*pb.Result) ([]*pb.Result, error) {
+		r.apply(&pb.Command{Op: &pb.Command_HoldArtifact{HoldArtifact: &pb.HoldArtifact{NodeId: nodeB, Artifact: "weights", Version: 1,
+			ManifestSha256: bytes.Repeat([]byte{7}, 32), Lost: true}}})
+		return apply(), nil
+	})
+	_, err := api.RemoveNode(testContext(t), &pb.RemoveNodeRequest{NodeId: "a"})
+	wantKind(t, "removal", err, pb.ErrorKind_ERROR_KIND_CONFLICT)
+	if r.f.State().Node(nodeA) == nil {
+		t.Error("the node with the last copy was removed")
+	}
+}

@@ -1,0 +1,33 @@
+package e2e
+
+import (
+	"strings"
+	"testing"
+)
+
+// TestLastCopyNeedsForce retires the only node that stores an artifact.
+func TestLastCopyNeedsForce(t *testing.T) {
+	slow(t)
+	_, c := start(t, 1, 1, "1xH100-80GB")
+	node := c.Agents[0].Name
+	dir, _ := dataSet(t, "weights", 100)
+	must(t, c, "data", "push", dir, "weights")
+	const weights = "1 artifact version (100 bytes): artifact weights@1"
+	expect := func(code int, want string, args ...string) {
+		t.Helper()
+		if s := llmos(t, c, args...); s.code != code || !strings.Contains(s.out+s.err, want) {
+			t.Errorf("llmos %v: exit code %d, output %q; want %d and %q", args, s.code, s.out+s.err, code, want)
+		}
+	}
+	const toCopy, exitConflict = ": still to be copied to a ready node that is not drained: " + weights, 6
+	expect(0, node+toCopy, "drain", node)
+	expect(0, node+toCopy, "nodes")
+	expect(exitConflict, "the certificate is revoked, but node "+node+" was not removed, because no other ready node has a copy of "+weights, "nodes", "rm", node, "--revoke")
+	expect(0, "unavailable, all copies are on unreachable nodes: "+weights, "status")
+	if got := must(t, c, "keys", "rotate", "ca", "--dry-run"); strings.Contains(got, node) {
+		t.Errorf("a key rotation would wait for the revoked node: %s", got)
+	}
+	expect(exitConflict, weights, "nodes", "rm", node)
+	expect(0, "no ready node has a copy of "+weights, "nodes", "rm", node, "--force")
+	expect(0, "lost: "+weights, "status")
+}
