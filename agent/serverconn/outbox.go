@@ -1,6 +1,7 @@
 package serverconn
 
 import (
+	"fmt"
 	"sort"
 	"sync"
 
@@ -69,7 +70,7 @@ func (o *Outbox) PutTaskReport(r *pb.TaskReport) {
 // PutCheckpointReport queues a report, replacing any older report for the same checkpoint.
 func (o *Outbox) PutCheckpointReport(r *pb.CheckpointReport) {
 	c := r.GetCheckpoint()
-	key := content.KeyFromProto(c).String()
+	key := fmt.Sprintf("%s, epoch %d", content.KeyFromProto(c), c.GetEpoch()) // two attempts can save the same step
 	// A rejected checkpoint has no digest and is identified by name.
 	if len(c.GetManifestSha256()) == 0 {
 		key += " refused " + c.GetName()

@@ -93,3 +93,13 @@ func TestOutboxLimitsWhatIsUnacknowledged(t *testing.T) {
 		t.Fatal("the sequence has been upset")
 	}
 }
+
+func TestReportsOfTheSameStepFromTwoAttemptsAreBothSent(t *testing.T) {
+	o := NewOutbox()
+	for epoch := range uint64(2) {
+		o.PutCheckpointReport(&pb.CheckpointReport{Checkpoint: &pb.Checkpoint{JobId: "train-1", Epoch: epoch + 1, Step: 100, ManifestSha256: []byte{1}}})
+	}
+	if got := o.TakeReports().GetCheckpoints(); len(got) != 2 {
+		t.Errorf("got the reports %v, want one for each attempt", got)
+	}
+}
