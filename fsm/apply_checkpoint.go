@@ -123,7 +123,7 @@ func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoi
 	}
 	next := state.CopyCheckpoint(input)
 	next.NodeIds, next.MemoryNodeIds, next.RegisteredMs, next.Fault, next.Origin = nil, nil, a.txn.TimeMS(), "", ""
-	next.Provenance = nil
+	next.Provenance, next.PeakCopies = nil, 0
 	next.WorldSize = a.savingWorldSize(job, input)
 	next.FirstOfJob = len(job.SavingRanks) == 0 && a.stateVersion() >= versionRevisions
 	next.SavedMs = min(max(next.SavedMs, 0), maxTimeMS)
@@ -186,6 +186,9 @@ func (a *applier) nodeName(id string) string {
 // checkpoint if no holder remains.
 func (a *applier) removeCheckpointHolder(existing *pb.Checkpoint, nodeID string) *pb.Fault {
 	if next := state.WithoutCheckpointHolder(existing, nodeID); len(next.NodeIds) > 0 {
+		if a.stateVersion() >= versionDurableContent {
+			next.PeakCopies = max(next.PeakCopies, int32(len(existing.NodeIds)))
+		}
 		a.txn.PutCheckpoint(next)
 		return nil
 	}

@@ -258,7 +258,7 @@ func CopyCheckpoint(c *pb.Checkpoint) *pb.Checkpoint {
 	return &pb.Checkpoint{JobId: c.JobId, Epoch: c.Epoch, Step: c.Step, Rank: c.Rank, Name: c.Name, ManifestSha256: c.ManifestSha256,
 		SizeBytes: c.SizeBytes, Files: c.Files, SavedMs: c.SavedMs, RegisteredMs: c.RegisteredMs, WorldSize: c.WorldSize,
 		NodeIds: c.NodeIds, MemoryNodeIds: c.MemoryNodeIds, Fault: c.Fault, Origin: c.Origin, Artifact: c.Artifact,
-		Revision: c.Revision, FallbackLevel: c.FallbackLevel, FirstOfJob: c.FirstOfJob, Provenance: c.Provenance}
+		Revision: c.Revision, FallbackLevel: c.FallbackLevel, FirstOfJob: c.FirstOfJob, PeakCopies: c.PeakCopies, Provenance: c.Provenance}
 }
 
 // PutCheckpoint creates or updates a checkpoint record.

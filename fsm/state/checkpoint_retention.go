@@ -27,25 +27,31 @@ func CheckpointReplicaCount(job *pb.Job) int {
 	return cmp.Or(int(max(job.GetSpec().GetCheckpoint().GetCopies(), 0)), DefaultReplicaCount)
 }
 
-// LastReplicatedStep returns the newest usable step that has the wanted number of recorded replicas.
-// If no step has that many, it returns the newest of the steps with the most replicas. The result
-// does not depend on which nodes are reachable, so a leader change or an agent restart cannot alter
-// it. steps must be sorted newest first.
+// LastReplicatedStep returns the newest usable step that has reached the wanted number of recorded
+// replicas, even if it has lost replicas since. If no step has reached that many, it returns the
+// newest of the steps with the most replicas. The result does not depend on which nodes are
+// reachable, so a leader change or an agent restart cannot alter it. steps must be sorted newest
+// first.
 func LastReplicatedStep(steps []SavedStep, wanted int) (last *SavedStep) {
 	most := 0
 	for i := 0; i < len(steps) && most < wanted; i++ {
 		if !steps[i].Usable {
 			continue
 		}
-		replicas := wanted
-		for _, part := range steps[i].RequiredCheckpoints() {
-			replicas = min(replicas, len(part.NodeIds))
-		}
-		if replicas > most {
+		if replicas := steps[i].PeakReplicas(wanted); replicas > most {
 			last, most = &steps[i], replicas
 		}
 	}
 	return last
+}
+
+// PeakReplicas returns the number of replicas, up to limit, that every required checkpoint of the
+// step has had.
+func (s *SavedStep) PeakReplicas(limit int) int {
+	for _, part := range s.RequiredCheckpoints() {
+		limit = min(limit, max(len(part.NodeIds), int(part.PeakCopies)))
+	}
+	return limit
 }
 
 // WithoutLastReplicatedStep removes a job's LastReplicatedStep from prunable. That step stays until

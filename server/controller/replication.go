@@ -202,13 +202,24 @@ func (c *Controller) planReplication() {
 			}
 			due = c.shouldPruneCheckpoints(last, steps, eligible)
 		}
-		if len(prunes) < maxPrunesPerProposal && due {
+		if len(prunes) < maxPrunesPerProposal && due && !c.isAwaitingAdoption(steps, wanted) {
 			prunes = append(prunes, &pb.Command{Op: &pb.Command_PruneCheckpoints{PruneCheckpoints: prune}})
 		}
 	}
 	if len(prunes) > 0 && k.proposal.canPropose(c, true) {
 		c.propose(&k.proposal, prunes)
 	}
+}
+
+// isAwaitingAdoption reports whether a restored cluster must keep all steps of a job. The nodes report
+// their copies one after another, so an older step may be replicated although the state does not
+// show that yet.
+func (c *Controller) isAwaitingAdoption(steps []state.SavedStep, wanted int) bool {
+	if !c.st.Cluster().GetPaused() {
+		return false
+	}
+	newest := state.NewestUsableStep(steps)
+	return newest == nil || newest.PeakReplicas(wanted) < wanted
 }
 
 // replicationNodes lists the nodes that can currently take part in replication, sorted by ID.

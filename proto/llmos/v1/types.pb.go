@@ -3390,6 +3390,9 @@ type Checkpoint struct {
 	FallbackLevel uint32 `protobuf:"varint,901,opt,name=fallback_level,json=fallbackLevel,proto3" json:"fallback_level,omitempty"`
 	// True for the first checkpoint that any rank of the job saved. Set by the state machine.
 	FirstOfJob bool `protobuf:"varint,902,opt,name=first_of_job,json=firstOfJob,proto3" json:"first_of_job,omitempty"`
+	// The highest number of copies that the checkpoint had before it lost a copy. 0 if no copy was
+	// lost. Set by the state machine.
+	PeakCopies int32 `protobuf:"varint,903,opt,name=peak_copies,json=peakCopies,proto3" json:"peak_copies,omitempty"`
 	// Set together with artifact. Used only between agents and servers.
 	Provenance    *ArtifactProvenance `protobuf:"bytes,910,opt,name=provenance,proto3" json:"provenance,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -3557,6 +3560,13 @@ func (x *Checkpoint) GetFirstOfJob() bool {
 		return x.FirstOfJob
 	}
 	return false
+}
+
+func (x *Checkpoint) GetPeakCopies() int32 {
+	if x != nil {
+		return x.PeakCopies
+	}
+	return 0
 }
 
 func (x *Checkpoint) GetProvenance() *ArtifactProvenance {
@@ -7870,7 +7880,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x10rollout_since_ms\x18\x06 \x01(\x03R\x0erolloutSinceMs\x12\x16\n" +
 	"\x06reason\x18\a \x01(\tR\x06reason\x12\x1b\n" +
 	"\tscaled_ms\x18\b \x01(\x03R\bscaledMs\x12'\n" +
-	"\x0ffailed_revision\x18\t \x01(\x04R\x0efailedRevision\"\x85\x05\n" +
+	"\x0ffailed_revision\x18\t \x01(\x04R\x0efailedRevision\"\xad\x05\n" +
 	"\n" +
 	"Checkpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
@@ -7895,7 +7905,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\brevision\x18\x84\a \x01(\rB\x04\xc0\xf3\x18\aR\brevision\x12,\n" +
 	"\x0efallback_level\x18\x85\a \x01(\rB\x04\xc0\xf3\x18\aR\rfallbackLevel\x12'\n" +
 	"\ffirst_of_job\x18\x86\a \x01(\bB\x04\xc0\xf3\x18\aR\n" +
-	"firstOfJob\x12C\n" +
+	"firstOfJob\x12&\n" +
+	"\vpeak_copies\x18\x87\a \x01(\x05B\x04\xc0\xf3\x18\aR\n" +
+	"peakCopies\x12C\n" +
 	"\n" +
 	"provenance\x18\x8e\a \x01(\v2\x1c.llmos.v1.ArtifactProvenanceB\x04\xc0\xf3\x18\aR\n" +
 	"provenance\"Z\n" +
