@@ -145,6 +145,10 @@ test-console: build ## test the web console in Chromium against real clusters an
 chaos: programs ## inject faults into a real cluster for MINUTES and check its invariants
 	$(BIN)/chaos -bin $(BIN) -minutes $(MINUTES)
 
+simulate: ## run the deterministic simulation of checkpoints and artifacts with random seeds for MINUTES, or print the trace of one seed (ONLY=seed)
+	go test -count=1 -timeout 0 -v ./agent/content -run 'TestSimulation$$' $(if $(ONLY),-simulation.seed=$(ONLY),-simulation.duration=$(MINUTES)m) | \
+		awk '/^FAIL/ { failed = 1 } !/=== RUN|--- PASS/; END { exit failed }'
+
 healthy: build ## check that partitions, paused agents, lost servers, slow disks, debuggers and evaluations never stop a healthy gang; needs root (RUNS=200 ILLS=n ONLY=NAME)
 	@go build -o $(BIN)/healthy ./test/healthy && $(BIN)/healthy -bin $(BIN) -seed $(SEED) $(if $(RUNS),-runs $(RUNS)) $(if $(ILLS),-ills $(ILLS)) -only "$(ONLY)"
 

@@ -1,0 +1,99 @@
+//go:build !race
+
+package content_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"llmos/agent/content"
+	"llmos/transport/chunk"
+	"llmos/transport/swarm"
+)
+
+const fetchStallTimeout = 20 * time.Second
+
+// fetch is a transfer between nodes whose caller is blocked until the simulation decides the result.
+type fetch struct {
+	content.FetchRequest
+	ctx    context.Context
+	since  time.Time
+	result chan error
+}
+
+func (a *agent) queueFetch(ctx context.Context, request content.FetchRequest) error {
+	f := &fetch{FetchRequest: request, ctx: ctx, since: time.Now(), result: make(chan error, 1)}
+	a.fetches = append(a.fetches, f)
+	select {
+	case err := <-f.result:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// advanceFetches ends some of the node's transfers, with the errors that package swarm returns.
+func (n *node) advanceFetches() {
+	for _, f := range slices.Clone(n.fetches) {
+		if f.ctx.Err() == nil {
+			if !n.w.every(time.Second) {
+				continue
+			}
+			err := n.tryFetch(f)
+			if errors.Is(err, swarm.ErrStalled) && time.Since(f.since) < fetchStallTimeout {
+				continue
+			}
+			f.result <- err
+			settle()
+		}
+		n.fetches = slices.DeleteFunc(n.fetches, func(other *fetch) bool { return other == f })
+	}
+}
+
+func (n *node) tryFetch(f *fetch) error {
+	errs := []error{swarm.ErrAllSourcesRejected}
+	for _, source := range f.FallbackSources {
+		from := n.w.node(source.NodeId)
+		if from.agent == nil || n.w.faults.cutLinks[linkName(n, from)] > 0 {
+			errs[0] = swarm.ErrStalled
+			continue
+		}
+		err := n.copyFrom(from, f.Digest)
+		if err == nil {
+			n.w.logf("copy %s from %s to %s", f.Name, from.id, n.id)
+			return nil
+		}
+		if errors.Is(err, chunk.ErrCorrupt) {
+			from.manager.ReportCorrupt(f.Digest, "a chunk does not match its digest")
+		} else if errors.Is(err, chunk.ErrNotFound) {
+			err = swarm.ErrContentUnavailable
+		}
+		errs = append(errs, err)
+	}
+	return fmt.Errorf("fetch: %w", errors.Join(errs...))
+}
+
+func (n *node) copyFrom(from *node, d chunk.Digest) error {
+	source, err := from.manager.Tiers().Open(d)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	data, err := source.ReadChunk(0, nil) // all simulated content has one chunk
+	if err != nil {
+		return err
+	}
+	target, err := n.manager.Tiers().OpenForWrite(n.ctx, source.Manifest())
+	if err != nil {
+		return err
+	}
+	if !target.IsComplete() {
+		err = target.WriteChunk(0, data)
+	}
+	return errors.Join(err, target.Close())
+}
+
+func linkName(a, b *node) string { return min(a.id, b.id) + "|" + max(a.id, b.id) }

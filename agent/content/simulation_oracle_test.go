@@ -1,0 +1,257 @@
+//go:build !race
+
+package content_test
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+
+	"llmos/agent/checkpoint"
+	"llmos/agent/content"
+	"llmos/agent/reconcile"
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
+)
+
+// oracle checks the durability guarantees against the files on the nodes. The cluster owes its users
+// each job's last replicated step and every published artifact, until faults destroy all copies.
+type oracle struct {
+	w          *world
+	replicated map[string]*state.SavedStep // last replicated step, by job ID
+	artifacts  map[string]chunk.Digest     // by NAME@VERSION
+	versions   map[string]bool             // every NAME@VERSION that was published
+	announced  map[string]bool             // every NAME@VERSION that a holder was told about
+	lastSeenAt map[chunk.Digest]string     // a file that recently had an intact copy
+	saves      map[string][]checkpoint.Key // by job ID
+	jobIDs     map[string]bool
+	started    map[string]bool   // by task ID
+	resumed    map[string]string // the step that the ranks resumed from, by attempt
+	unlisted   map[string]bool   // IDs of the jobs whose last replicated step a restore removed from the state
+}
+
+func newOracle(w *world) *oracle {
+	return &oracle{w: w, replicated: map[string]*state.SavedStep{}, artifacts: map[string]chunk.Digest{}, versions: map[string]bool{},
+		announced: map[string]bool{}, lastSeenAt: map[chunk.Digest]string{},
+		saves:  map[string][]checkpoint.Key{},
+		jobIDs: map[string]bool{}, started: map[string]bool{}, resumed: map[string]string{}, unlisted: map[string]bool{}}
+}
+
+func compareSteps(a, b *pb.ResumePoint) int {
+	return cmp.Or(cmp.Compare(a.GetEpoch(), b.GetEpoch()), cmp.Compare(a.GetStep(), b.GetStep()), cmp.Compare(a.GetRevision(), b.GetRevision()))
+}
+
+func stepName(p *pb.ResumePoint) string {
+	return fmt.Sprintf("step %d.%d of attempt %d", p.GetStep(), p.GetRevision(), p.GetEpoch())
+}
+
+func (o *oracle) checkSubmit(result *pb.Result) {
+	if result.Fault == nil && o.jobIDs[result.JobId] {
+		o.w.failf("the job ID %s is used twice", result.JobId)
+	}
+	o.jobIDs[result.JobId] = true
+}
+
+func (o *oracle) checkPublish(name string, d chunk.Digest) {
+	for v := range o.w.servers.state().ArtifactVersions(name) {
+		if id := fmt.Sprint(name, "@", v.Version); bytes.Equal(v.ManifestSha256, d[:]) {
+			if o.versions[id] {
+				o.w.failf("%s is used for different content", id)
+			}
+			o.w.logf("publish %s", id)
+			o.versions[id], o.artifacts[id] = true, d
+		}
+	}
+}
+
+// checkStart checks a task whose program starts, and returns the step that the task resumes from.
+func (o *oracle) checkStart(n *node, t *task) int64 {
+	if o.started[t.id()] {
+		o.w.failf("task %s starts twice", t.id())
+	}
+	o.started[t.id()] = true
+	for _, other := range n.tasks {
+		if other.Phase == reconcile.Running && slices.ContainsFunc(t.devices(), func(id string) bool { return slices.Contains(other.devices(), id) }) {
+			o.w.failf("tasks %s and %s use the same device", t.id(), other.id())
+		}
+	}
+	c := t.Assignment.GetResume().GetCheckpoint()
+	name := stepName(&pb.ResumePoint{Epoch: c.GetEpoch(), Step: c.GetStep(), Revision: c.GetRevision()})
+	if first, ok := o.resumed[t.attempt()]; ok && first != name {
+		o.w.failf("%s resumes from %s, and another rank from %s", t.id(), name, first)
+	}
+	if o.resumed[t.attempt()] = name; c == nil {
+		return 0
+	}
+	o.w.logf("resume %s from %s", t.id(), name)
+	got, err := os.ReadFile(t.env["LLMOS_RESUME"])
+	if want := o.w.checkpointData(content.KeyFromProto(c)); string(got) != want || t.env["LLMOS_RESUME_STEP"] != fmt.Sprint(c.Step) {
+		o.w.failf("%s reads %q (%v) as step %s, want %q", t.id(), got, err, t.env["LLMOS_RESUME_STEP"], want)
+	}
+	return c.Step
+}
+
+// checkTransition checks the effect of one log entry.
+func (o *oracle) checkTransition(before, after *state.State) {
+	if o.w.oneIn(20) {
+		o.w.must(state.CheckInvariants(after))
+	}
+	for job := range after.Jobs() {
+		steps := after.SavedSteps(job.Id)
+		for i := range steps {
+			last := o.replicated[job.Id]
+			if s := &steps[i]; s.Usable && (last == nil || compareSteps(s.ResumePoint(), last.ResumePoint()) > 0) && o.isReplicated(s) {
+				o.w.logf("replicated %s %s", job.Id, stepName(s.ResumePoint()))
+				o.replicated[job.Id] = s
+			}
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(o.replicated)) {
+		point := o.replicated[id].ResumePoint()
+		listed := after.SavedStep(id, point)
+		if listed != nil && listed.Usable {
+			delete(o.unlisted, id)
+		} else if last := before.SavedStep(id, point); last != nil && last.Usable && !o.hasIntactRecordedShards(last) {
+			delete(o.replicated, id) // the servers had no record of the remaining copies
+			continue
+		} else if !o.unlisted[id] && !o.hasRecordedSuccessor(after, id) {
+			o.w.failf("the servers gave up %s of %s, its last replicated step, although intact copies exist", stepName(point), id)
+		}
+		// A job may skip a step whose holders are all unreachable, after the documented wait.
+		if job := after.Job(id); job.GetEpoch() > before.Job(id).GetEpoch() && (listed == nil && o.unlisted[id] || listed != nil && listed.IsReachable(after.Node)) {
+			if resume := after.Attempt(id, job.Epoch).GetResume(); compareSteps(resume, point) < 0 {
+				o.w.failf("attempt %d of %s falls back to %s, although %s was replicated", job.Epoch, id, stepName(resume), stepName(point))
+			}
+		}
+	}
+}
+
+// isReplicated reports whether the state lists two holders for each shard, and the shards exist.
+func (o *oracle) isReplicated(s *state.SavedStep) bool {
+	return !slices.ContainsFunc(s.RequiredCheckpoints(), func(c *pb.Checkpoint) bool { return len(c.NodeIds) < 2 }) && o.hasIntactShards(s)
+}
+
+// hasRecordedSuccessor reports whether the state lists a newer step that had two holders. The servers
+// cannot know if a fault has just destroyed that step.
+func (o *oracle) hasRecordedSuccessor(st *state.State, job string) bool {
+	for _, s := range st.SavedSteps(job) {
+		if s.Usable && compareSteps(s.ResumePoint(), o.replicated[job].ResumePoint()) > 0 && s.PeakReplicas(2) == 2 {
+			return true
+		}
+	}
+	return false
+}
+
+func (o *oracle) noteRestore() {
+	clear(o.started) // a task that had not started at the time of the backup runs again
+	for id := range o.replicated {
+		o.unlisted[id] = true
+	}
+	// A node can report a version only after the servers have told the node the version's number.
+	maps.DeleteFunc(o.artifacts, func(id string, _ chunk.Digest) bool { return !o.announced[id] })
+}
+
+func (o *oracle) noteHoldings(h *pb.Holdings) {
+	for _, holding := range h.Holdings {
+		if c := holding.Checkpoint; c.Artifact != "" && holding.Held {
+			o.announced[fmt.Sprint(c.Artifact, "@", c.Epoch)] = true
+		}
+	}
+}
+
+func (o *oracle) hasIntactShards(s *state.SavedStep) bool {
+	return !slices.ContainsFunc(s.RequiredCheckpoints(), func(c *pb.Checkpoint) bool { return !o.hasIntactCopy(chunk.Digest(c.ManifestSha256)) })
+}
+
+func (o *oracle) hasIntactRecordedShards(s *state.SavedStep) bool {
+	return !slices.ContainsFunc(s.RequiredCheckpoints(), func(c *pb.Checkpoint) bool {
+		return !slices.ContainsFunc(c.NodeIds, func(id string) bool { return o.findIntactCopy(o.w.node(id), chunk.Digest(c.ManifestSha256)) })
+	})
+}
+
+func (o *oracle) hasIntactCopy(d chunk.Digest) bool {
+	_, err := os.Stat(o.lastSeenAt[d])
+	return err == nil || slices.ContainsFunc(o.w.nodes, func(n *node) bool { return o.findIntactCopy(n, d) })
+}
+
+func (o *oracle) findIntactCopy(n *node, d chunk.Digest) bool {
+	for _, file := range n.contentFiles(d.String()) {
+		if data, err := os.ReadFile(file); err == nil && data[0]&damagedBit == 0 {
+			o.lastSeenAt[d] = file
+			return true
+		}
+	}
+	return false
+}
+
+// checkContent checks that the cluster has not deleted the last intact copy of anything that it owes.
+func (o *oracle) checkContent() {
+	if !o.w.oneIn(8) {
+		return
+	}
+	o.requireContent()
+}
+
+func (o *oracle) requireContent() {
+	for id, s := range o.replicated {
+		if !o.hasIntactShards(s) && !o.exceedsQuarantine(id) {
+			o.w.failf("the nodes deleted %s of %s, its last replicated step", stepName(s.ResumePoint()), id)
+		}
+	}
+	for id, d := range o.artifacts {
+		if !o.hasIntactCopy(d) {
+			o.w.failf("the nodes deleted %s", id)
+		}
+	}
+}
+
+// exceedsQuarantine reports whether the quarantine may have replaced a job's last replicated step with
+// later saves. The quarantine keeps a limited number of steps, and does not replicate them.
+func (o *oracle) exceedsQuarantine(job string) bool {
+	later := map[int32]int{}
+	for _, key := range o.saves[job] {
+		if compareSteps(&pb.ResumePoint{Epoch: key.Epoch, Step: key.Step, Revision: key.Revision}, o.replicated[job].ResumePoint()) > 0 {
+			later[key.Rank]++
+		}
+	}
+	return o.unlisted[job] && slices.ContainsFunc(slices.Collect(maps.Values(later)), func(n int) bool { return n >= content.MaxQuarantinedSteps })
+}
+
+// destroy runs a fault that destroys files. The cluster no longer owes content without an intact copy.
+func (o *oracle) destroy(fault func()) {
+	o.requireContent()
+	fault()
+	clear(o.lastSeenAt)
+	maps.DeleteFunc(o.replicated, func(_ string, s *state.SavedStep) bool { return !o.hasIntactShards(s) })
+	maps.DeleteFunc(o.artifacts, func(_ string, d chunk.Digest) bool { return !o.hasIntactCopy(d) })
+}
+
+// checkFinalState checks a cluster that has been idle and free of faults.
+func (o *oracle) checkFinalState() {
+	st := o.w.servers.state()
+	o.w.must(state.CheckInvariants(st))
+	o.requireContent()
+	for a := range st.Allocations() {
+		o.w.failf("the ledger still has the allocation %v", a)
+	}
+	for job := range st.Jobs() {
+		if job.State != pb.JobState_JOB_STATE_SUCCEEDED {
+			o.w.failf("job %s is %s: %s", job.Id, job.State, job.Reason)
+		}
+	}
+	listed := map[string]*pb.ArtifactVersion{}
+	for a := range st.Artifacts() {
+		for v := range st.ArtifactVersions(a.Name) {
+			listed[fmt.Sprint(a.Name, "@", v.Version)] = v
+		}
+	}
+	for id, d := range o.artifacts {
+		if v := listed[id]; !bytes.Equal(v.GetManifestSha256(), d[:]) || len(v.NodeIds) < 2 {
+			o.w.failf("%s has an intact copy, but the state does not list two holders: %v", id, v)
+		}
+	}
+}

@@ -1,0 +1,174 @@
+//go:build !race
+
+package content_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"llmos/agent/checkpoint"
+	"llmos/agent/content"
+	"llmos/agent/exec"
+	"llmos/agent/reconcile"
+	pb "llmos/proto/llmos/v1"
+)
+
+const (
+	lastStep     = 30
+	saveInterval = 5 * time.Second
+)
+
+// task simulates the process of one rank. A task of a job without checkpoints exits at once.
+type task struct {
+	reconcile.ObservedTask
+	exit          *pb.TaskReport
+	cancelStaging context.CancelFunc
+	env           map[string]string
+	step          int64
+	revision      uint32
+}
+
+func (t *task) id() string { return t.Assignment.Task.Id }
+
+func (t *task) attempt() string {
+	return fmt.Sprint(t.Assignment.Task.JobId, "/", t.Assignment.Task.Epoch)
+}
+
+func (t *task) devices() (ids []string) {
+	for _, grant := range t.Assignment.Allocation.Devices {
+		ids = append(ids, grant.DeviceId)
+	}
+	return ids
+}
+
+func (t *task) setPhase(phase reconcile.Phase) {
+	t.Phase, t.Unreported, t.Acknowledged = phase, true, false
+}
+
+func (t *task) end(exit *pb.TaskReport) {
+	exit.TaskId, exit.Epoch, t.exit = t.id(), t.Assignment.Task.Epoch, exit
+	t.setPhase(reconcile.Ended)
+	if t.cancelStaging != nil {
+		t.cancelStaging()
+		settle()
+	}
+}
+
+func (t *task) report() *pb.TaskReport {
+	r := &pb.TaskReport{TaskId: t.id(), Epoch: t.Assignment.Task.Epoch, State: pb.TaskState_TASK_STATE_RUNNING}
+	switch {
+	case t.exit != nil:
+		return t.exit
+	case t.Assignment.Hold && !t.Released:
+		r.State, r.Ready = pb.TaskState_TASK_STATE_ASSIGNED, t.Phase == reconcile.Ready
+	}
+	return r
+}
+
+func (n *node) taskDir(t *task) string { return filepath.Join(n.dir, "tasks", t.id()) }
+
+func (n *node) addTask(a *pb.Assignment) *task {
+	t := &task{ObservedTask: reconcile.ObservedTask{Assignment: a, Phase: reconcile.Starting}}
+	n.tasks[t.id()] = t
+	return t
+}
+
+// stageTask stages the task's checkpoint in the background, as the agent's task runner does.
+func (n *node) stageTask(t *task) {
+	n.w.must(errors.Join(os.RemoveAll(n.taskDir(t)), os.MkdirAll(n.taskDir(t), 0o755)))
+	ctx, cancel := context.WithCancel(n.ctx)
+	t.cancelStaging = cancel
+	go func(manager *content.Manager) {
+		var spec exec.Spec
+		err := manager.StageTaskContent(ctx, t.Assignment, &spec)
+		if t.cancelStaging = nil; ctx.Err() != nil {
+			return
+		}
+		defer cancel()
+		if noCopy, ok := errors.AsType[*content.NoIntactCopyError](err); ok {
+			t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_STOPPED, ResumeFailed: true, BadCopyNodeIds: append(noCopy.SourceIDs, n.id)})
+		} else if err != nil {
+			t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_FAILED, ExitCode: exec.ExitCannotStart, Blameless: true, Reason: "staging failed"})
+		} else {
+			t.env = map[string]string{}
+			for _, variable := range spec.Env {
+				name, value, _ := strings.Cut(variable, "=")
+				t.env[name] = value
+			}
+		}
+	}(n.manager)
+	settle()
+}
+
+func (n *node) startProgram(t *task) {
+	t.step = n.w.oracle.checkStart(n, t)
+	t.setPhase(reconcile.Running)
+	if n.w.saves[t.attempt()] == nil {
+		n.w.saves[t.attempt()] = make([]int, t.Assignment.GetRole().GetCount())
+	}
+}
+
+func (n *node) runTasks() {
+	for _, t := range n.sortedTasks() {
+		switch {
+		case n.agent == nil: // a save waits in the task's directory until the agent is back
+		case t.Phase == reconcile.Starting && t.env != nil && t.Assignment.Hold:
+			t.setPhase(reconcile.Ready)
+		case t.Phase == reconcile.Starting && t.env != nil:
+			n.startProgram(t)
+		case t.Phase != reconcile.Running:
+		case t.Assignment.Checkpoint == nil || t.step >= lastStep:
+			t.end(&pb.TaskReport{State: pb.TaskState_TASK_STATE_SUCCEEDED})
+		case n.w.every(saveInterval):
+			n.saveNextStep(t)
+		}
+	}
+}
+
+// saveNextStep saves the next step unless the rank is ahead of another rank. Every seventh step is
+// saved twice.
+func (n *node) saveNextStep(t *task) {
+	saves, rank := n.w.saves[t.attempt()], t.Assignment.Task.Rank
+	if saves[rank] > slices.Min(saves) {
+		return
+	}
+	if t.step%7 == 3 && t.revision == 0 && saves[rank] > 0 {
+		t.revision++
+	} else {
+		t.step, t.revision = t.step+1, 0
+	}
+	saves[rank]++
+	spec := t.Assignment.Checkpoint
+	if rank > 0 && spec.Ranks == pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST {
+		return
+	}
+	key := checkpoint.Key{Job: t.Assignment.Task.JobId, Epoch: t.Assignment.Task.Epoch, Step: t.step, Revision: t.revision, Rank: rank}
+	root := n.writeSource(n.w.checkpointData(key))
+	defer root.Close()
+	_, err := n.manager.AddFinishedSave(n.ctx, checkpoint.Source{Root: root, Path: sourceName, Owner: -1, TaskExited: true, WorldSize: int32(len(saves))}, key, spec.MemoryEveryMs > 0)
+	n.w.must(err)
+	n.w.oracle.saves[key.Job] = append(n.w.oracle.saves[key.Job], key)
+	n.w.logf("save %s, attempt %d, on %s", key, key.Epoch, n.id)
+}
+
+// checkpointData returns the content of a save. With half of the seeds, a repeated step has the same
+// content in every attempt.
+func (w *world) checkpointData(key checkpoint.Key) string {
+	return fmt.Sprintf("%s, attempt %d", key, key.Epoch*uint64(w.seed%2))
+}
+
+const sourceName = "data"
+
+// writeSource returns a directory that contains the file sourceName with the given data.
+func (n *node) writeSource(data string) *os.Root {
+	root, err := os.OpenRoot(n.dir)
+	n.w.must(err)
+	n.w.must(errors.Join(root.RemoveAll(sourceName), root.WriteFile(sourceName, []byte(data), 0o644)))
+	return root
+}
