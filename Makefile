@@ -156,6 +156,9 @@ copies: programs ## test servers with copied or rolled-back data directories: RU
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) RUNS=$(or $(RUNS),20) go test -count=1 -timeout 60m -v ./test/copies
 	go test -count=1 -timeout 20m ./server/raftrecovery -rejoin.runs=10000 -rejoin.seed=0
 
+mutants: ## apply known faults with go test -overlay and fail unless the unit tests detect each fault; needs root (ONLY=NAME)
+	@RAPID_SEED=$(SEED) go run ./test/mutants -only "$(ONLY)"
+
 bench: ## run the Go benchmarks of every package
 	go test -run '^$$' -bench . -benchmem ./...
 

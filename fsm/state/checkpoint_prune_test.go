@@ -1,0 +1,26 @@
+package state
+
+import (
+	"slices"
+	"testing"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+func TestResumeStepIsNotPrunedUntilTheAttemptEnds(t *testing.T) {
+	job := &pb.Job{Spec: &pb.JobSpec{Checkpoint: &pb.CheckpointSpec{Keep: 1}}}
+	steps := []SavedStep{{Epoch: 2, Step: 30, Usable: true}, {Epoch: 1, Step: 20, Usable: true}, {Epoch: 1, Step: 10, Usable: true}}
+	for attemptState, want := range map[pb.AttemptState][]int64{
+		pb.AttemptState_ATTEMPT_STATE_LIVE:  {10},
+		pb.AttemptState_ATTEMPT_STATE_ENDED: {20, 10},
+	} {
+		attempt := &pb.Attempt{Epoch: 2, State: attemptState, Resume: steps[1].ResumePoint()}
+		var got []int64
+		for _, s := range PrunableSteps(job, attempt, steps) {
+			got = append(got, s.Step)
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("%s: the prunable steps are %v, want %v", attemptState, got, want)
+		}
+	}
+}

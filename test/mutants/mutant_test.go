@@ -1,0 +1,45 @@
+package main
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// TestMutantsMatchTheSource checks that each mutant still applies and names an existing test.
+func TestMutantsMatchTheSource(t *testing.T) {
+	const root = "../.."
+	all, err := loadMutants(root)
+	if err != nil || len(all) == 0 {
+		t.Fatalf("loaded %d mutants: %v", len(all), err)
+	}
+	for _, m := range all {
+		if _, err := m.mutatedSource(root); err != nil {
+			t.Errorf("%s: %v", m.name, err)
+		}
+		files, _ := filepath.Glob(filepath.Join(root, m.pkg, "*_test.go"))
+		if !slices.ContainsFunc(files, func(file string) bool {
+			text, _ := os.ReadFile(file)
+			return strings.Contains(string(text), "\nfunc "+m.test+"(")
+		}) {
+			t.Errorf("%s: package %s has no test %s", m.name, m.pkg, m.test)
+		}
+	}
+}
+
+func TestClassify(t *testing.T) {
+	for output, want := range map[string]outcome{
+		"=== RUN   TestA\n--- PASS: TestA (0.00s)\n":                                  passed,
+		"=== RUN   TestA\n--- FAIL: TestA (0.00s)\n    --- PASS: TestA/b (0.00s)\n":   failed,
+		"=== RUN   TestA\n--- SKIP: TestA (0.00s)\nPASS\n":                            skipped,
+		"=== RUN   TestA\npanic: test timed out after 10s\n":                          timedOut,
+		"./a.go:1:1: undefined: b\nFAIL\tllmos/a [build failed]\n":                    notRun,
+		"testing: warning: no tests to run\nPASS\nok  \tllmos/a\t[no tests to run]\n": notRun,
+	} {
+		if got := classify("TestA", output); got != want {
+			t.Errorf("output %q: got %q, want %q", output, got, want)
+		}
+	}
+}
