@@ -32,7 +32,7 @@ func (v *Manager) linkHeldArtifacts(all []*pb.Holding) {
 func (v *Manager) makeSpareEvictable(holding *pb.Holding, d checkpoint.Digest) {
 	v.Store.RemoveRefKeepContent(KeyFromProto(holding.GetCheckpoint()))
 	if !v.Store.Has(d) {
-		v.send(&pb.CheckpointReport{Checkpoint: holding.GetCheckpoint(), Lost: true, Reason: "its room was needed, and there are other copies"})
+		v.reportMissing(holding.GetCheckpoint(), d, "its room was needed, and there are other copies")
 	}
 }
 

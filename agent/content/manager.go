@@ -349,7 +349,7 @@ func (v *Manager) reconcileHolding(holding *pb.Holding, d checkpoint.Digest) boo
 		return false // the content is in memory under a different key
 	}
 	if holding.GetHeld() { // the servers list a replica that this node does not have
-		v.send(&pb.CheckpointReport{Checkpoint: holding.GetCheckpoint(), Lost: true, Reason: "the node has no trace of it"})
+		v.reportMissing(holding.GetCheckpoint(), d, "the node has no trace of it")
 	}
 	return len(holding.GetSources()) == 0
 }

@@ -2,10 +2,14 @@ package content
 
 import (
 	"log/slog"
+	"sync"
 
 	"llmos/agent/checkpoint"
 	pb "llmos/proto/llmos/v1"
 )
+
+// corruptCopyPrefix starts the reason of every report of a corrupt replica.
+const corruptCopyPrefix = "the copy is corrupt: "
 
 // contentReporter reports the node's checkpoints and artifacts to the servers and tracks the
 // acknowledgments. It is safe for concurrent use.
@@ -15,6 +19,10 @@ type contentReporter struct {
 	send   func(*pb.CheckpointReport) // queues a report for the servers
 	log    *slog.Logger
 	acks   ackTracker
+
+	// Held from the removal of corrupt content's Refs until the reports are queued. reportMissing
+	// therefore cannot report the removed Refs first.
+	lossMu sync.Mutex
 }
 
 func newContentReporter(store *checkpoint.Store, memory *checkpoint.MemoryTier, send func(*pb.CheckpointReport), log *slog.Logger) *contentReporter {
@@ -89,6 +97,12 @@ func (r *contentReporter) reportRejected(key checkpoint.Key, name, reason string
 // ReportCorrupt removes the Refs to corrupt content and reports them as lost, unless the other tier
 // has an intact copy.
 func (r *contentReporter) ReportCorrupt(d checkpoint.Digest, reason string) {
+	r.lossMu.Lock()
+	defer r.lossMu.Unlock()
+	// The caller may have seen only the chunks that an earlier reader marked as missing.
+	if damage := r.Store.Damage(d); damage != nil {
+		reason = damage.Error()
+	}
 	lost := r.memory.DropCorrupt(d)
 	if len(lost) == 0 || !r.Store.Has(d) {
 		lost = append(lost, r.Store.RemoveRefsTo(d)...)
@@ -100,8 +114,19 @@ func (r *contentReporter) ReportCorrupt(d checkpoint.Digest, reason string) {
 		}
 		r.acks.markLost(ref.Key)
 		r.log.Warn("a checkpoint is lost", "checkpoint", ref.Key, "reason", reason)
-		r.send(&pb.CheckpointReport{Checkpoint: refToProto(ref), Lost: true, Reason: reason})
+		r.send(&pb.CheckpointReport{Checkpoint: refToProto(ref), Lost: true, Reason: corruptCopyPrefix + reason})
 	}
+}
+
+// reportMissing reports that the node lacks a replica that the servers list. reason applies unless
+// the store has found the content d to be corrupt.
+func (r *contentReporter) reportMissing(c *pb.Checkpoint, d checkpoint.Digest, reason string) {
+	r.lossMu.Lock()
+	defer r.lossMu.Unlock()
+	if damage := r.Store.Damage(d); damage != nil {
+		reason = corruptCopyPrefix + damage.Error()
+	}
+	r.send(&pb.CheckpointReport{Checkpoint: c, Lost: true, Reason: reason})
 }
 
 // MarkAcked records that the servers have committed the given reports. unknown lists the reported

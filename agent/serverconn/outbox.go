@@ -1,6 +1,7 @@
 package serverconn
 
 import (
+	"bytes"
 	"fmt"
 	"sort"
 	"sync"
@@ -67,7 +68,8 @@ func (o *Outbox) PutTaskReport(r *pb.TaskReport) {
 	o.wake()
 }
 
-// PutCheckpointReport queues a report, replacing any older report for the same checkpoint.
+// PutCheckpointReport queues a report, replacing any older report for the same checkpoint. A
+// repeated report of a loss is discarded, because the first report has the cause of the loss.
 func (o *Outbox) PutCheckpointReport(r *pb.CheckpointReport) {
 	c := r.GetCheckpoint()
 	key := fmt.Sprintf("%s, epoch %d", content.KeyFromProto(c), c.GetEpoch()) // two attempts can save the same step
@@ -76,9 +78,15 @@ func (o *Outbox) PutCheckpointReport(r *pb.CheckpointReport) {
 		key += " refused " + c.GetName()
 	}
 	o.mu.Lock()
-	o.checkpoints[key] = &pendingCheckpointReport{report: r}
+	if old := o.checkpoints[key]; old == nil || !isSameLoss(old.report, r) {
+		o.checkpoints[key] = &pendingCheckpointReport{report: r}
+	}
 	o.mu.Unlock()
 	o.wake()
+}
+
+func isSameLoss(a, b *pb.CheckpointReport) bool {
+	return a.GetLost() && b.GetLost() && bytes.Equal(a.GetCheckpoint().GetManifestSha256(), b.GetCheckpoint().GetManifestSha256())
 }
 
 // PutProgress queues a task's latest progress.

@@ -103,3 +103,19 @@ func TestReportsOfTheSameStepFromTwoAttemptsAreBothSent(t *testing.T) {
 		t.Errorf("got the reports %v, want one for each attempt", got)
 	}
 }
+
+func TestOutboxKeepsTheFirstReasonForALoss(t *testing.T) {
+	lost := func(digest, reason string) *pb.CheckpointReport {
+		return &pb.CheckpointReport{Checkpoint: &pb.Checkpoint{JobId: "j-1", ManifestSha256: []byte(digest)}, Lost: true, Reason: reason}
+	}
+	first, again, otherContent := lost("a", "corrupt"), lost("a", "missing"), lost("b", "missing")
+	repaired := &pb.CheckpointReport{Checkpoint: first.Checkpoint}
+	for next, want := range map[*pb.CheckpointReport]*pb.CheckpointReport{again: first, otherContent: otherContent, repaired: repaired} {
+		o := NewOutbox()
+		o.PutCheckpointReport(first)
+		o.PutCheckpointReport(next)
+		if got := o.TakeReports().GetCheckpoints(); len(got) != 1 || got[0] != want {
+			t.Errorf("after %v, the outbox has %v; want %v", next, got, want)
+		}
+	}
+}

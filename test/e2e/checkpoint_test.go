@@ -149,7 +149,7 @@ func TestTruncatedCheckpoint(t *testing.T) {
 	victim.KillHost()
 	v = d.runsAgain(id, 3)
 	d.began(id, 0, 10)
-	if !happened(v, "checkpoint.copy_lost", "step 20") || v.Job.RetriesLeft != v.Job.Spec.Retries {
+	if !happened(v, "checkpoint.copy_lost", "step 20", "the copy is corrupt", "7 of 100000 bytes") || v.Job.RetriesLeft != v.Job.Spec.Retries {
 		t.Errorf("events %v", v.Events)
 	}
 	// The third attempt may have saved its own step 20 by now, which takes the broken one's place.

@@ -186,7 +186,7 @@ func (c *Content) ReadChunk(i int, dst []byte) ([]byte, error) {
 		err = wrapIOErrorAsCorrupt(err)
 	}
 	if errors.Is(err, ErrCorrupt) {
-		err = errors.Join(err, c.handleCorruption(k.File, Range{i, i + 1}))
+		err = errors.Join(err, c.handleCorruption(k.File, Range{i, i + 1}, err))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read chunk %d of %s: %w", i, c.object.digest, err)

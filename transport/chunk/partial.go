@@ -295,6 +295,9 @@ func (s *Store) renameContentDir(o *contentRecord, from, to string, complete boo
 	err := os.Rename(from, to)
 	if err == nil {
 		o.complete = complete
+		if complete {
+			o.damage = nil
+		}
 	}
 	s.mu.Unlock()
 	if err != nil {
@@ -305,7 +308,8 @@ func (s *Store) renameContentDir(o *contentRecord, from, to string, complete boo
 
 // handleCorruption marks the chunks r of a corrupt file as missing. All chunks of the file are
 // marked if the file has the wrong size or has no chunk hashes.
-func (c *Content) handleCorruption(file int, r Range) error {
+func (c *Content) handleCorruption(file int, r Range, cause error) error {
+	c.store.recordDamage(c.object, cause)
 	changed, err := c.repairFileSize(file)
 	if changed || c.manifest.version == manifestV1 {
 		r = c.manifest.chunksOf(file)

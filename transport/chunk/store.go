@@ -55,6 +55,7 @@ type contentRecord struct {
 	lastUsed      time.Time
 	scrubbedAt    time.Time // end of the last scrub; persisted as the directory's modification time
 	suspect       bool      // see MarkSuspect
+	damage        error     // see Damage
 	openCount     int
 	state         *openContentState  // nil unless the content is open
 	verifications []fileVerification // by manifest entry; nil if no file has been verified

@@ -16,6 +16,25 @@ func (s *Store) MarkSuspect(d Digest) {
 	s.notifySuspects()
 }
 
+// Damage returns the first corruption that a read found in the content d. The result is nil after
+// the content is repaired or removed, and after the store is reopened.
+func (s *Store) Damage(d Digest) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if o := s.objects[d]; o != nil {
+		return o.damage
+	}
+	return nil
+}
+
+func (s *Store) recordDamage(o *contentRecord, cause error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if o.damage == nil {
+		o.damage = cause
+	}
+}
+
 func (s *Store) notifySuspects() {
 	select {
 	case s.suspectsChanged <- struct{}{}:

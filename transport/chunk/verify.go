@@ -120,7 +120,7 @@ func (c *Content) verifyFile(ctx context.Context, file int, since time.Time) err
 func (c *Content) readAndVerifyFile(ctx context.Context, file int, out *os.File) error {
 	r := c.manifest.chunksOf(file)
 	if _, err := c.checkFileSize(file); errors.Is(err, ErrCorrupt) {
-		return errors.Join(err, c.handleCorruption(file, r))
+		return errors.Join(err, c.handleCorruption(file, r, err))
 	} else if err != nil {
 		return err
 	}
@@ -135,7 +135,7 @@ func (c *Content) readAndVerifyFile(ctx context.Context, file int, out *os.File)
 		err = ErrNotFound
 	default:
 		if err = c.verifyV1File(ctx, file, out); errors.Is(err, ErrCorrupt) {
-			err = errors.Join(err, c.handleCorruption(file, r))
+			err = errors.Join(err, c.handleCorruption(file, r, err))
 		}
 	}
 	if err == nil {
