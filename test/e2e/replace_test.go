@@ -55,7 +55,7 @@ func (d *desk) replacing(name string, count int32) *pb.JobSpec {
 	spec := d.job(name, count, 1)
 	role := spec.Roles[0]
 	role.Command, role.Env["PYTHONPATH"], role.Env["PYTHONDONTWRITEBYTECODE"], role.Resources.MemoryBytes = []string{python, "-c", keptRank}, source, "1", 256<<20
-	spec.Checkpoint, spec.OnFailure, spec.Retries = &pb.CheckpointSpec{Keep: 3}, pb.OnFailure_ON_FAILURE_REPLACE, 10
+	spec.Checkpoint, spec.OnFailure, spec.Retries = &pb.CheckpointSpec{Keep: 3, Ranks: pb.CheckpointRanks_CHECKPOINT_RANKS_FIRST}, pb.OnFailure_ON_FAILURE_REPLACE, 10
 	return spec
 }
 
