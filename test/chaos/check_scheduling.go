@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"sort"
+	"strconv"
 	"strings"
 
 	pb "llmos/proto/llmos/v1"
@@ -46,7 +47,10 @@ func checkDependencies(jobs map[string]*pb.JobView, lines []journalEntry, r *rep
 		if _, seen := first[l.job]; !seen && l.kind == "start" {
 			first[l.job] = i
 		}
-		last[l.job] = i
+		// A paused or partitioned node can run a replaced attempt until the node reconnects.
+		if epoch, err := strconv.ParseUint(l.epoch, 10, 64); err != nil || epoch >= jobs[l.job].GetJob().GetEpoch() {
+			last[l.job] = i
+		}
 	}
 	for id, view := range jobs {
 		for _, d := range view.Job.Spec.After {

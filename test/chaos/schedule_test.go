@@ -46,7 +46,7 @@ func TestJudgeSchedule(t *testing.T) {
 	put("unmet", ok, after("bad", pb.DependencyKind_DEPENDENCY_KIND_OK, 100))
 	put("fine", ok, after("bad", pb.DependencyKind_DEPENDENCY_KIND_FAILED, 100))
 	lines := []journalEntry{{kind: "start", job: "good"}, {kind: "start", job: "early"}, {kind: "end", job: "good"},
-		{kind: "start", job: "clock"}, {kind: "start", job: "unmet"}, {kind: "start", job: "fine"}}
+		{kind: "start", job: "clock"}, {kind: "start", job: "unmet"}, {kind: "start", job: "fine"}, {kind: "start", job: "good", epoch: "1"}}
 	r := &report{}
 	wantSeen(t, (&checker{}).checkScheduling(jobs, lines, r), "kept has ended, and room is still kept", "gone was stopped 1 times",
 		"array array ended with 1 copies unfinished", "array array ended before its copy array_0", "early started (line 2 of the diary) before good",
