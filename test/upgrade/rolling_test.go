@@ -139,7 +139,9 @@ func (r *rolling) killLeader() {
 func (r *rolling) refusedFinish(says string) {
 	r.t.Helper()
 	out, err := r.c.Run(r.ctx, "upgrade", "finish", "--timeout", "30s")
-	if err == nil || !strings.Contains(err.Error(), says) || !strings.Contains(err.Error(), "hint: ") {
+	// A leader of the old release knows no newer version, so it has nothing to finish.
+	oldLeader := err == nil && strings.Contains(out, fmt.Sprintf("state version %d, the newest that the servers know", r.base.stateVersion))
+	if !oldLeader && (err == nil || !strings.Contains(err.Error(), says) || !strings.Contains(err.Error(), "hint: ")) {
 		r.t.Errorf("llmos upgrade finish: %s%v, want %q and a hint", out, err, says)
 	}
 	r.atVersion(r.base.stateVersion)
