@@ -148,8 +148,8 @@ func (v *Manager) runTrimLoop(ctx context.Context) {
 
 // ReportUnlisted reports the acknowledged content again that the first holdings list of a session
 // omits. An acknowledgment from an earlier session does not show that the servers still know the
-// content: the node may have been removed, or the cluster restored. It must precede
-// SetWantedHoldings.
+// content: the node may have been removed, or the cluster restored. It also reports the quarantined
+// content. It must precede SetWantedHoldings.
 func (v *Manager) ReportUnlisted(h *pb.Holdings) {
 	listed := holdingsByKey(h)
 	for _, ref := range append(v.Store.Refs(), v.memory.Refs()...) {
@@ -158,6 +158,7 @@ func (v *Manager) ReportUnlisted(h *pb.Holdings) {
 			v.reportStored(ref)
 		}
 	}
+	v.reportQuarantined()
 }
 
 func holdingsByKey(h *pb.Holdings) map[checkpoint.Key]*pb.Holding {

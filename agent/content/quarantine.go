@@ -29,6 +29,19 @@ func (v *Manager) addToQuarantine(ctx context.Context, ref checkpoint.Ref) (err 
 	return nil
 }
 
+// reportQuarantined reports the quarantined checkpoints and artifact versions again, because a
+// cluster that was restored from another backup may adopt them. The content stays in the quarantine
+// with its expiry until the servers record it.
+func (v *Manager) reportQuarantined() {
+	for _, r := range v.quarantine.Refs() {
+		_, onDisk := v.Store.Ref(r.Key)
+		_, inMemory := v.memory.Ref(r.Key)
+		if isOutput := r.Artifact != "" && r.Job != ""; !isOutput && !onDisk && !inMemory && v.Store.PutRef(r.Ref) == nil {
+			v.reportStored(r.Ref)
+		}
+	}
+}
+
 // expireQuarantine deletes the quarantined content that has expired.
 func (v *Manager) expireQuarantine() {
 	for _, ref := range ExpiredRefs(v.quarantine.Refs(), v.now().UnixMilli()) {

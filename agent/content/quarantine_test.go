@@ -84,3 +84,17 @@ func TestQuarantineKeepsTheNewestStepsOfARank(t *testing.T) {
 		t.Errorf("the quarantine has %v", refs)
 	}
 }
+
+func TestNewSessionReportsQuarantinedContent(t *testing.T) {
+	r := newRig(t)
+	ref := takeInto(t, r.vault.Store, oneKey, "weights")
+	r.refuse(ref)
+	r.vault.ReportUnlisted(&pb.Holdings{})
+	if sent := r.said(); len(sent) != 1 || KeyFromProto(sent[0].Checkpoint) != oneKey {
+		t.Fatalf("the node reported %v, want the quarantined checkpoint", sent)
+	}
+	r.vault.SetWantedHoldings(&pb.Holdings{Holdings: []*pb.Holding{{Held: true, Checkpoint: refToProto(ref)}}})
+	if len(r.vault.quarantine.Refs()) != 0 || !r.vault.isOnDisk(ref) {
+		t.Errorf("after the adoption, the store has %v and the quarantine has %v", r.vault.Store.Refs(), r.vault.quarantine.Refs())
+	}
+}

@@ -113,12 +113,19 @@ func (o *oracle) checkTransition(before, after *state.State) {
 	for _, id := range slices.Sorted(maps.Keys(o.replicated)) {
 		point := o.replicated[id].ResumePoint()
 		listed := after.SavedStep(id, point)
-		if listed != nil && listed.Usable {
+		last := before.SavedStep(id, point)
+		switch {
+		case listed != nil && listed.Usable:
+
 			delete(o.unlisted, id)
-		} else if last := before.SavedStep(id, point); last != nil && last.Usable && !o.hasIntactRecordedShards(last) {
-			delete(o.replicated, id) // the servers had no record of the remaining copies
+		case o.hasRecordedSuccessor(after, id, 2),
+			// The servers had no record of the remaining copies.
+			last != nil && last.Usable && !o.hasIntactRecordedShards(last),
+			// A restore erased the record of the second copy, and that copy was not reported again.
+			last != nil && last.PeakReplicas(2) < 2 && !after.Cluster().Paused && o.hasRecordedSuccessor(after, id, 1):
+			delete(o.replicated, id)
 			continue
-		} else if !o.unlisted[id] && !o.hasRecordedSuccessor(after, id) {
+		case !o.unlisted[id]:
 			o.w.failf("the servers gave up %s of %s, its last replicated step, although intact copies exist", stepName(point), id)
 		}
 		// A job may skip a step whose holders are all unreachable, after the documented wait.
@@ -132,14 +139,14 @@ func (o *oracle) checkTransition(before, after *state.State) {
 
 // isReplicated reports whether the state lists two holders for each shard, and the shards exist.
 func (o *oracle) isReplicated(s *state.SavedStep) bool {
-	return !slices.ContainsFunc(s.RequiredCheckpoints(), func(c *pb.Checkpoint) bool { return len(c.NodeIds) < 2 }) && o.hasIntactShards(s)
+	return !slices.ContainsFunc(s.RequiredCheckpoints(), func(c *pb.Checkpoint) bool { return len(c.NodeIds) < 2 }) && o.hasIntactRecordedShards(s)
 }
 
-// hasRecordedSuccessor reports whether the state lists a newer step that had two holders. The servers
-// cannot know if a fault has just destroyed that step.
-func (o *oracle) hasRecordedSuccessor(st *state.State, job string) bool {
+// hasRecordedSuccessor reports whether the state lists a newer step that had the given number of
+// holders. The servers cannot know if a fault has just destroyed that step.
+func (o *oracle) hasRecordedSuccessor(st *state.State, job string, holders int) bool {
 	for _, s := range st.SavedSteps(job) {
-		if s.Usable && compareSteps(s.ResumePoint(), o.replicated[job].ResumePoint()) > 0 && s.PeakReplicas(2) == 2 {
+		if s.Usable && compareSteps(s.ResumePoint(), o.replicated[job].ResumePoint()) > 0 && s.PeakReplicas(holders) == holders {
 			return true
 		}
 	}
@@ -221,12 +228,13 @@ func (o *oracle) exceedsQuarantine(job string) bool {
 	return o.unlisted[job] && slices.ContainsFunc(slices.Collect(maps.Values(later)), func(n int) bool { return n >= content.MaxQuarantinedSteps })
 }
 
-// destroy runs a fault that destroys files. The cluster no longer owes content without an intact copy.
+// destroy runs a fault that destroys files. The cluster no longer owes an artifact without an intact
+// copy, or a step whose holders have no intact copy.
 func (o *oracle) destroy(fault func()) {
 	o.requireContent()
 	fault()
 	clear(o.lastSeenAt)
-	maps.DeleteFunc(o.replicated, func(_ string, s *state.SavedStep) bool { return !o.hasIntactShards(s) })
+	maps.DeleteFunc(o.replicated, func(_ string, s *state.SavedStep) bool { return !o.hasIntactRecordedShards(s) })
 	maps.DeleteFunc(o.artifacts, func(_ string, d chunk.Digest) bool { return !o.hasIntactCopy(d) })
 }
 
@@ -252,6 +260,26 @@ func (o *oracle) checkFinalState() {
 	for id, d := range o.artifacts {
 		if v := listed[id]; !bytes.Equal(v.GetManifestSha256(), d[:]) || len(v.NodeIds) < 2 {
 			o.w.failf("%s has an intact copy, but the state does not list two holders: %v", id, v)
+		}
+	}
+}
+
+// traceCopies adds the recorded steps and the real copies of the last replicated steps to the trace.
+func (o *oracle) traceCopies() {
+	for _, id := range slices.Sorted(maps.Keys(o.replicated)) {
+		for _, s := range o.w.servers.state().SavedSteps(id) {
+			var holders [][]string
+			for _, c := range s.Ranks {
+				holders = append(holders, c.NodeIds)
+			}
+			o.w.logf("state %s %s: usable %t, holders %v", id, stepName(s.ResumePoint()), s.Usable, holders)
+		}
+		for _, c := range o.replicated[id].Ranks {
+			for _, n := range o.w.nodes {
+				if o.findIntactCopy(n, chunk.Digest(c.ManifestSha256)) {
+					o.w.logf("intact %s rank %d on %s", id, c.Rank, n.id)
+				}
+			}
 		}
 	}
 }

@@ -187,9 +187,10 @@ func (w *world) logf(format string, args ...any) {
 
 func (w *world) failf(format string, args ...any) {
 	w.t.Helper()
+	w.oracle.traceCopies()
 	lines := w.trace
 	if *simulationSeed < 0 {
-		lines = lines[max(0, len(lines)-15):]
+		lines = lines[max(0, len(lines)-30):]
 	}
 	w.t.Fatalf("%s\nviolation at %.2f: %s\nreproduce with: make simulate ONLY=%d", strings.Join(lines, "\n"), w.now().Seconds(), fmt.Sprintf(format, args...), w.seed)
 }
