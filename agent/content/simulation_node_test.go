@@ -203,7 +203,7 @@ func (n *node) receive(m *pb.ServerMessage) {
 			n.manager.ReportUnlisted(d.Holdings)
 		}
 		n.manager.SetWantedHoldings(d.Holdings)
-		n.w.oracle.noteHoldings(d.Holdings)
+		n.w.oracle.noteHoldings(n, d.Holdings)
 	}
 }
 

@@ -26,6 +26,7 @@ type oracle struct {
 	artifacts  map[string]chunk.Digest     // by NAME@VERSION
 	versions   map[string]bool             // every NAME@VERSION that was published
 	announced  map[string]bool             // every NAME@VERSION that a holder was told about
+	surplus    map[[2]string]bool          // whether a node was last told that its copy of NAME@VERSION is surplus
 	lastSeenAt map[chunk.Digest]string     // a file that recently had an intact copy
 	saves      map[string][]checkpoint.Key // by job ID
 	jobIDs     map[string]bool
@@ -36,7 +37,7 @@ type oracle struct {
 
 func newOracle(w *world) *oracle {
 	return &oracle{w: w, replicated: map[string]*state.SavedStep{}, artifacts: map[string]chunk.Digest{}, versions: map[string]bool{},
-		announced: map[string]bool{}, lastSeenAt: map[chunk.Digest]string{},
+		announced: map[string]bool{}, surplus: map[[2]string]bool{}, lastSeenAt: map[chunk.Digest]string{},
 		saves:  map[string][]checkpoint.Key{},
 		jobIDs: map[string]bool{}, started: map[string]bool{}, resumed: map[string]string{}, unlisted: map[string]bool{}}
 }
@@ -162,10 +163,11 @@ func (o *oracle) noteRestore() {
 	maps.DeleteFunc(o.artifacts, func(id string, _ chunk.Digest) bool { return !o.announced[id] })
 }
 
-func (o *oracle) noteHoldings(h *pb.Holdings) {
+func (o *oracle) noteHoldings(n *node, h *pb.Holdings) {
 	for _, holding := range h.Holdings {
 		if c := holding.Checkpoint; c.Artifact != "" && holding.Held {
-			o.announced[fmt.Sprint(c.Artifact, "@", c.Epoch)] = true
+			id := fmt.Sprint(c.Artifact, "@", c.Epoch)
+			o.announced[id], o.surplus[[2]string{n.id, id}] = true, holding.Spare
 		}
 	}
 }
@@ -258,7 +260,9 @@ func (o *oracle) checkFinalState() {
 		}
 	}
 	for id, d := range o.artifacts {
-		if v := listed[id]; !bytes.Equal(v.GetManifestSha256(), d[:]) || len(v.NodeIds) < 2 {
+		// A surplus copy is only a cache, so a restored cluster does not learn of that copy.
+		isStored := slices.ContainsFunc(o.w.nodes, func(n *node) bool { return !o.surplus[[2]string{n.id, id}] && o.findIntactCopy(n, d) })
+		if v := listed[id]; isStored && (!bytes.Equal(v.GetManifestSha256(), d[:]) || len(v.NodeIds) < 2) {
 			o.w.failf("%s has an intact copy, but the state does not list two holders: %v", id, v)
 		}
 	}
