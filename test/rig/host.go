@@ -24,8 +24,11 @@ func (p *Process) KillHost() {
 		if len(left) == 0 {
 			return
 		}
-		for _, pid := range left {
-			_ = syscall.Kill(pid, syscall.SIGKILL)
+		// Stop all processes first. Otherwise a shim could outlive its task and record a failure.
+		for _, sig := range []syscall.Signal{syscall.SIGSTOP, syscall.SIGKILL} {
+			for _, pid := range left {
+				_ = syscall.Kill(pid, sig)
+			}
 		}
 	}
 }
