@@ -187,14 +187,19 @@ func (o *oracle) hasIntactCopy(d chunk.Digest) bool {
 	return err == nil || slices.ContainsFunc(o.w.nodes, func(n *node) bool { return o.findIntactCopy(n, d) })
 }
 
+// findIntactCopy reports whether a node has the content without damage. The node's files in memory and
+// on disk count as one copy, because the node deletes the file in memory after writing the other.
 func (o *oracle) findIntactCopy(n *node, d chunk.Digest) bool {
-	for _, file := range n.contentFiles(d.String()) {
-		if data, err := os.ReadFile(file); err == nil && data[0]&damagedBit == 0 {
-			o.lastSeenAt[d] = file
-			return true
+	files := n.contentFiles(d.String())
+	for _, file := range files {
+		if data, err := os.ReadFile(file); err != nil || data[0]&damagedBit != 0 {
+			return false
 		}
 	}
-	return false
+	if len(files) > 0 {
+		o.lastSeenAt[d] = files[0]
+	}
+	return len(files) > 0
 }
 
 // checkContent checks that the cluster has not deleted the last intact copy of anything that it owes.
