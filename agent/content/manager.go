@@ -101,7 +101,7 @@ func NewManager(o ManagerOptions) (*Manager, error) {
 		wakeFetch: make(chan struct{}, 1), wakeFlush: make(chan struct{}, 1)}
 	for _, ref := range store.Refs() {
 		// A task output is stored and reported again by StoreOutputs if it was not recorded.
-		if ref.Artifact != "" && ref.Job != "" {
+		if isTaskOutput(ref.Key) {
 			store.RemoveRefKeepContent(ref.Key)
 			continue
 		}
@@ -153,13 +153,15 @@ func (v *Manager) runTrimLoop(ctx context.Context) {
 func (v *Manager) ReportUnlisted(h *pb.Holdings) {
 	listed := holdingsByKey(h)
 	for _, ref := range append(v.Store.Refs(), v.memory.Refs()...) {
-		isOutput := ref.Artifact != "" && ref.Job != "" // only StoreOutputs reports an output
-		if !isOutput && !holdingHasDigest(listed[ref.Key], ref.Digest) && v.acks.isAcked(ref.Key) {
+		if !isTaskOutput(ref.Key) && !holdingHasDigest(listed[ref.Key], ref.Digest) && v.acks.isAcked(ref.Key) {
 			v.reportStored(ref)
 		}
 	}
 	v.reportQuarantined()
 }
+
+// isTaskOutput reports whether key names a task's output, which only StoreOutputs may report.
+func isTaskOutput(key checkpoint.Key) bool { return key.Artifact != "" && key.Job != "" }
 
 func holdingsByKey(h *pb.Holdings) map[checkpoint.Key]*pb.Holding {
 	byKey := make(map[checkpoint.Key]*pb.Holding, len(h.GetHoldings()))

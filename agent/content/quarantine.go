@@ -36,7 +36,7 @@ func (v *Manager) reportQuarantined() {
 	for _, r := range v.quarantine.Refs() {
 		_, onDisk := v.Store.Ref(r.Key)
 		_, inMemory := v.memory.Ref(r.Key)
-		if isOutput := r.Artifact != "" && r.Job != ""; !isOutput && !onDisk && !inMemory && v.Store.PutRef(r.Ref) == nil {
+		if !isTaskOutput(r.Key) && !onDisk && !inMemory && v.Store.PutRef(r.Ref) == nil {
 			v.reportStored(r.Ref)
 		}
 	}

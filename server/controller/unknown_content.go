@@ -19,9 +19,9 @@ func findUnknownContent(st *state.State, reports []*pb.CheckpointReport, results
 	return unknown
 }
 
-// isObsolete reports whether the state proves that nobody needs content whose report was refused.
-// That is the case for a checkpoint if its job has expired or has a usable step that is at least as
-// advanced. A missing job proves nothing if a restore may have lost the job.
+// isObsolete reports whether a node can delete content that the state machine refused to record. A
+// checkpoint is obsolete if its job has expired or has a usable step that is at least as advanced. A
+// missing job does not count as expired if a restore may have lost the job.
 func isObsolete(st *state.State, k *pb.Checkpoint) bool {
 	if k.Artifact != "" {
 		return false
