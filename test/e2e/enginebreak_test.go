@@ -143,7 +143,8 @@ func (w *work) begin() {
 	w.t.Helper()
 	train := w.job("train", 2, 1)
 	train.Roles[0].Image, train.Roles[0].Command = rig.EngineImage, []string{"sh", "-c", steps}
-	train.Checkpoint = &pb.CheckpointSpec{Path: "ckpt", Keep: 3}
+	// Both ranks save. Without Ranks, the first step is listed as good once the faster rank has saved it.
+	train.Checkpoint = &pb.CheckpointSpec{Path: "ckpt", Keep: 3, Ranks: pb.CheckpointRanks_CHECKPOINT_RANKS_EACH}
 	w.training = w.submit(train)
 	if s := llmos(w.t, w.c, "serve", "--name", "site", "--image", rig.EngineImage, "--cpu", "10m", "--memory", "16Mi", "--",
 		"sh", "-c", `echo hello > word; exec busybox httpd -f -p $LLMOS_PORT_HTTP`); s.code != 0 {
