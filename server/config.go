@@ -118,11 +118,12 @@ func lanTiming() Timing {
 	}
 }
 
-// FastTiming returns the timing for tests over loopback.
+// FastTiming returns the timing for tests over loopback. It keeps the election timeouts and the
+// leader lease of lanTiming. Raft heartbeats queue behind a follower's disk writes, and one write
+// can take several hundred milliseconds on a busy host. A shorter lease would then expire.
 func FastTiming() Timing {
 	t := lanTiming()
-	t.HeartbeatTimeout, t.ElectionTimeout = 300*time.Millisecond, 300*time.Millisecond
-	t.LeaderLease, t.CommitTimeout = 250*time.Millisecond, 10*time.Millisecond
+	t.CommitTimeout = 10 * time.Millisecond
 	t.SnapshotThreshold, t.SnapshotInterval, t.TrailingLogs = 512, 5*time.Second, 256
 	t.AgentHeartbeatInterval, t.UnreachableAfter = 200*time.Millisecond, 1500*time.Millisecond
 	t.HealthInterval, t.StableAfter, t.DeadAfter = 100*time.Millisecond, 300*time.Millisecond, 5*time.Second

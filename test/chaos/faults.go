@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -16,10 +17,10 @@ import (
 // heals it.
 type faultKind struct {
 	name         string
-	needsNetwork bool // requires a network namespace per process
-	needsLimits  bool // requires cgroups that enforce memory limits
-	needsDisks   bool // requires a full run, in which each process has an ext4 disk
-	long         bool // sometimes lasts long enough for the node's tasks to be declared lost
+	needsNetwork bool          // requires a network namespace per process
+	needsLimits  bool          // requires cgroups that enforce memory limits
+	needsDisks   bool          // requires a full run, in which each process has an ext4 disk
+	maxDuration  time.Duration // if zero, maxFaultDuration applies
 	inject       func(b *injector) (mend func() error, err error)
 }
 
@@ -37,19 +38,19 @@ func faultKinds(o options) []faultKind {
 var allFaults = []faultKind{
 	{name: "kill_leader", inject: func(b *injector) (func() error, error) { return b.kill(b.leader()) }},
 	{name: "kill_server", inject: func(b *injector) (func() error, error) { return b.kill(b.randomServer()) }},
-	{name: "pause_server", inject: func(b *injector) (func() error, error) { return b.pause(b.randomServer()) }},
+	{name: "pause_server", maxDuration: maxServerOutage, inject: func(b *injector) (func() error, error) { return b.pause(b.randomServer()) }},
 	{name: "restart_server", inject: func(b *injector) (func() error, error) { return b.restart(b.randomServer()) }},
-	{name: "kill_agent", long: true, inject: func(b *injector) (func() error, error) { return b.kill(b.randomAgent()) }},
-	{name: "pause_agent", long: true, inject: func(b *injector) (func() error, error) { return b.pause(b.randomAgent()) }},
-	{name: "lose_host", long: true, inject: func(b *injector) (func() error, error) { return b.loseHost(b.randomAgent()) }},
-	{name: "isolate_leader", needsNetwork: true, inject: func(b *injector) (func() error, error) { return b.isolate(b.leader()) }},
-	{name: "one_way_partition", needsNetwork: true, inject: func(b *injector) (func() error, error) { return b.partitionOneWay() }},
+	{name: "kill_agent", maxDuration: maxLongFaultDuration, inject: func(b *injector) (func() error, error) { return b.kill(b.randomAgent()) }},
+	{name: "pause_agent", maxDuration: maxLongFaultDuration, inject: func(b *injector) (func() error, error) { return b.pause(b.randomAgent()) }},
+	{name: "lose_host", maxDuration: maxLongFaultDuration, inject: func(b *injector) (func() error, error) { return b.loseHost(b.randomAgent()) }},
+	{name: "isolate_leader", needsNetwork: true, maxDuration: maxServerOutage, inject: func(b *injector) (func() error, error) { return b.isolate(b.leader()) }},
+	{name: "one_way_partition", needsNetwork: true, maxDuration: maxServerOutage, inject: func(b *injector) (func() error, error) { return b.partitionOneWay() }},
 	{name: "full_disk", needsNetwork: true, inject: func(b *injector) (func() error, error) { return b.fillDisk(b.randomAgent()) }},
 	{name: "copied_host", needsNetwork: true, inject: func(b *injector) (func() error, error) { return b.cloneHost(b.randomAgent()) }},
 	{name: "memory_taken", needsNetwork: true, needsLimits: true, inject: func(b *injector) (func() error, error) { return b.exhaustMemory(b.randomAgent()) }},
 	{name: "rotate_keys", inject: (*injector).rotateKeys},
 	{name: "restart_starting", inject: func(b *injector) (func() error, error) { return b.restartDuringTaskStart(b.randomAgent()) }},
-	{name: "power_cut_agent", needsDisks: true, long: true, inject: func(b *injector) (func() error, error) { return b.cutPower(b.randomAgent()) }},
+	{name: "power_cut_agent", needsDisks: true, maxDuration: maxLongFaultDuration, inject: func(b *injector) (func() error, error) { return b.cutPower(b.randomAgent()) }},
 	{name: "power_cut_cluster", needsDisks: true, inject: func(b *injector) (func() error, error) {
 		return b.cutPower(slices.Concat(b.cluster.Servers, b.cluster.Agents)...)
 	}},
@@ -61,7 +62,8 @@ var allFaults = []faultKind{
 const (
 	minFaultDuration     = 300 * time.Millisecond
 	maxFaultDuration     = 1800 * time.Millisecond
-	maxLongFaultDuration = 7 * time.Second // longer than lostAfterMS
+	maxServerOutage      = 4200 * time.Millisecond // six election timeouts, so most outages of a leader cause an election
+	maxLongFaultDuration = 7 * time.Second         // longer than lostAfterMS, so the node's tasks are sometimes declared lost
 	minPause             = 200 * time.Millisecond
 	maxPause             = 900 * time.Millisecond
 )
@@ -125,11 +127,7 @@ func (b *injector) run(ctx context.Context, long time.Duration, least int) {
 			continue
 		}
 		b.counts[kind.name]++
-		longest := maxFaultDuration
-		if kind.long {
-			longest = maxLongFaultDuration
-		}
-		_ = ctxtime.Sleep(ctx, b.randomDuration(minFaultDuration, longest))
+		_ = ctxtime.Sleep(ctx, b.randomDuration(minFaultDuration, cmp.Or(kind.maxDuration, maxFaultDuration)))
 		if err := mend(); err != nil {
 			fmt.Printf("chaos: mend %s: %v\n", kind.name, err)
 		}

@@ -79,7 +79,7 @@ func (o *serverFlags) addFlags(cmd *cobra.Command) {
 	f.BoolVar(&o.bootstrap, "bootstrap", false, "create a new cluster; the data directory must be empty")
 	f.StringVar(&o.clusterName, "cluster-name", "llmos", "with --bootstrap, give the new cluster this `NAME`")
 	f.StringVar(&o.clientDir, "client-dir", "", "with --bootstrap, save your administrator credentials in `DIR` (default: ~/.config/llmos)")
-	f.StringVar(&o.timing, "timing", "lan", "timing `PROFILE` for heartbeats and leader elections: lan for production, or fast for single-host tests")
+	f.StringVar(&o.timing, "timing", "lan", "timing `PROFILE` for agent heartbeats, health checks and gossip: lan for production, or fast for single-host tests")
 	f.Uint64Var(&o.snapshotThreshold, "snapshot-threshold", 0, "take a Raft snapshot after `N` new log entries (default: 8192, or 512 with --timing fast)")
 	f.StringVar(&o.metricsAddr, "metrics", "", "serve Prometheus metrics at http://`HOST:PORT`/metrics (default: disabled)")
 	f.StringVar(&o.auditTo, "audit-to", "", "also write audit log entries to `DESTINATION`: a file path, or journald")
