@@ -275,7 +275,8 @@ func TestAPIIsAsDescribed(t *testing.T) {
 			if reflect.DeepEqual(a, b) {
 				break
 			}
-			if to[0] != "GET" || again == 0 {
+			// PlanJob changes nothing, and omits suggestions when its search runs out of time.
+			if readOnly := to[0] == "GET" || r.operation == "PlanJob"; !readOnly || again == 0 {
 				t.Errorf("%s: by HTTP\n%v\nby gRPC\n%v", r.operation, a, b)
 				break
 			}
