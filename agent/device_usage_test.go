@@ -135,6 +135,8 @@ func TestExcessEndsATaskAsFailed(t *testing.T) {
 	a.Allocation.Devices = []*pb.DeviceGrant{part("g", gib)}
 	r.desire(a)
 	r.await(first, running)
+	// The supervisor sends the report before it publishes the snapshot that the monitor reads.
+	eventually(t, "the task is a sample target", func() bool { return len(r.supervisor.sampleTargets()) == 1 })
 	pid := 0
 	eventually(t, "the child's number", func() bool {
 		text, err := os.ReadFile(pidFile)

@@ -3,6 +3,7 @@ package agent
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -56,7 +57,9 @@ func TestReadinessOutlivesTheAgent(t *testing.T) {
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
 	}
-	if report := again.awaitAnswers(first, false); !strings.HasPrefix(report.GetReason(), "readiness: command `test -e ") || !strings.HasSuffix(report.GetReason(), "ended with 1 twice") {
+	// The probe keeps failing, so the latest report can count more than the two required failures.
+	wantReason := regexp.MustCompile("^readiness: command `test -e .* ended with 1 (twice|[a-z0-9]+ times)$")
+	if report := again.awaitAnswers(first, false); !wantReason.MatchString(report.GetReason()) {
 		t.Fatalf("unready because %q", report.GetReason())
 	}
 	if err := os.WriteFile(file, nil, 0o644); err != nil {

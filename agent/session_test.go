@@ -199,6 +199,11 @@ func TestSessionRunsATaskAndRepeatsUntilAcknowledged(t *testing.T) {
 		return false
 	})
 	p.report(t, first, failed) // not acknowledged
+	// The supervisor sends the report before it publishes the snapshot for the next hello.
+	eventually(t, "the snapshot contains the failure", func() bool {
+		reports := r.supervisor.taskReports()
+		return len(reports) == 1 && reports[0].GetState() == failed
+	})
 	p.end <- fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "going down")
 	p = opened(t, server)
 	if len(p.hello.GetTasks()) != 1 || p.hello.GetTasks()[0].GetState() != failed || p.hello.GetSeenIndex() != 102 {
