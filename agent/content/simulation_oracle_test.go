@@ -117,7 +117,6 @@ func (o *oracle) checkTransition(before, after *state.State) {
 		last := before.SavedStep(id, point)
 		switch {
 		case listed != nil && listed.Usable:
-
 			delete(o.unlisted, id)
 		case o.hasRecordedSuccessor(after, id, 2),
 			// The servers had no record of the remaining copies.

@@ -116,7 +116,8 @@ func (h *history) round() {
 		h.must(lagging.Start())
 		h.must(twin.Start())
 		defer twin.Kill()
-		// Watch for 10 election timeouts. The servers restrict their votes for 12.
+		// A restarted server restricts its votes for 12 election timeouts (8.4 s). The wait must
+		// end before that restriction expires.
 		rig.AwaitChange(h.c.Dir, 7*time.Second, func() bool { return h.leader() != "" })
 		if id := h.leader(); id != "" {
 			h.Errorf("%s leads with one who has forgotten", id)
