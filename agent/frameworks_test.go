@@ -119,7 +119,7 @@ func TestWorkdirForCheckpoints(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	files := []string{"training_args.bin", "trainer_state.json"}
 	a := shellTask("j-1.e1.r0", asFrameworks+`echo x > log.txt; echo x > .m; mv .m metrics.json; mkdir runs run-7; touch runs/events run-7/log
-save checkpoint-10; mkdir final; touch final/weights final/.done; save out/checkpoint-20`)
+save checkpoint-10; for d in final run-8; do mkdir $d; touch $d/weights $d/.done; done; save out/checkpoint-20`)
 	a.Role.Env = map[string]string{"FILES": strings.Join(files, " "), "PARTS": written(t, files)}
 	a.Checkpoint = &pb.CheckpointSpec{Path: "."}
 	r.desire(a)
@@ -138,7 +138,8 @@ save checkpoint-10; mkdir final; touch final/weights final/.done; save out/check
 		}
 		return false
 	})
-	if len(names) != 3 || !names["checkpoint-10"] || !names["final"] ||
+	// The marker makes run-8 a checkpoint. final has no step, so the numbered checkpoints outrank it.
+	if len(names) != 3 || !names["checkpoint-10"] || !names["run-8"] ||
 		!names["outit holds checkpoints, and is none itself; write checkpoint: {path: out}"] {
 		t.Errorf("checkpoints are %v", names)
 	}

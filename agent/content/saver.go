@@ -1,6 +1,7 @@
 package content
 
 import (
+	"cmp"
 	"context"
 	"os"
 	"path"
@@ -313,8 +314,9 @@ func (sv *CheckpointSaver) applyAnnouncements(announced []exec.CheckpointNotice)
 	}
 }
 
-// scanAndStore stores all finished checkpoints, oldest first. After the task has ended, time is
-// limited, so the newest goes first.
+// scanAndStore stores all finished checkpoints. Lower fallback levels go first, because a stored
+// entry outranks the entries of higher levels. Within a level, the oldest goes first. After the task
+// has ended, time is limited, so the newest goes first.
 func (sv *CheckpointSaver) scanAndStore(ended bool) {
 	if !sv.openDirs() {
 		return
@@ -323,10 +325,11 @@ func (sv *CheckpointSaver) scanAndStore(ended bool) {
 	task, until := sv.taskState(ended)
 	all := append(sv.listCandidates(), sv.listAnnouncedCandidates()...)
 	slices.SortStableFunc(all, func(a, b checkpointCandidate) int {
+		byTime := a.LastChange().Compare(b.LastChange())
 		if ended {
-			return b.LastChange().Compare(a.LastChange())
+			byTime = -byTime
 		}
-		return a.LastChange().Compare(b.LastChange())
+		return cmp.Or(cmp.Compare(a.fallbackLevel(), b.fallbackLevel()), byTime)
 	})
 	for _, f := range all {
 		if sv.ctx.Err() != nil {

@@ -1,0 +1,66 @@
+package content
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"llmos/agent/exec"
+	"llmos/agent/taskenv"
+	pb "llmos/proto/llmos/v1"
+)
+
+// TestScanStoresOnlyTheLowestFinishedLevel checks that the result of a scan depends neither on the
+// order of the saves nor on whether the scan is the saver's last.
+func TestScanStoresOnlyTheLowestFinishedLevel(t *testing.T) {
+	for _, c := range []struct {
+		files []string
+		want  string
+	}{
+		{[]string{"step-10/.done", "final/.done", "best/.done"}, "step-10"},
+		{[]string{"best/.done", "final/.done", "step-10/.done"}, "step-10"},
+		{[]string{"final/.done", "best/.done"}, "final"},
+		{[]string{"best/.done", "final/.done"}, "final"},
+		{[]string{"final/.done", "step-10/unfinished"}, "final"},
+	} {
+		for _, lastScan := range []bool{false, true} {
+			t.Run(fmt.Sprintf("%v last=%t", c.files, lastScan), func(t *testing.T) {
+				var stored []string
+				site, workdir := taskenv.Site{TasksDir: t.TempDir()}, t.TempDir()
+				manager, err := NewManager(ManagerOptions{Dir: t.TempDir(), Site: site, Log: quiet, Report: func(r *pb.CheckpointReport) {
+					if r.Checkpoint.Fault == "" {
+						stored = append(stored, r.Checkpoint.Name)
+					}
+				}})
+				if err != nil {
+					t.Fatal(err)
+				}
+				manager.Store.Reserve = 0
+				task := &pb.Task{Id: "j-1.e1.r0", JobId: "j-1", Epoch: 1}
+				taskDir := site.TaskDir(task.Id)
+				err = os.MkdirAll(exec.HomeDir(taskDir), 0o755)
+				saver := manager.newCheckpointSaver(t.Context(),
+					&pb.Assignment{Task: task, Role: &pb.RoleSpec{Workdir: workdir}, Checkpoint: &pb.CheckpointSpec{Path: "out"}}, nil)
+				defer saver.close()
+				for _, name := range c.files {
+					awaitNextTick()
+					file := filepath.Join(workdir, "out", name)
+					dir := filepath.Dir(file)
+					err = errors.Join(err, os.MkdirAll(dir, 0o755),
+						os.WriteFile(filepath.Join(dir, "weights"), []byte(name), 0o644), os.WriteFile(file, nil, 0o644))
+				}
+				if err = errors.Join(err, exec.WriteExit(taskDir, exec.Exit{State: exec.Failed, Code: 1})); err != nil {
+					t.Fatal(err)
+				}
+
+				saver.scanAndStore(lastScan)
+				if !slices.Equal(stored, []string{c.want}) {
+					t.Errorf("stored %v, want only %s", stored, c.want)
+				}
+			})
+		}
+	}
+}
