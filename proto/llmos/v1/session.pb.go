@@ -1394,8 +1394,11 @@ type Assignment struct {
 	// If true, the servers record Checkpoint.revision. If false, another save of a step replaces the
 	// earlier save.
 	CheckpointRevisions bool `protobuf:"varint,900,opt,name=checkpoint_revisions,json=checkpointRevisions,proto3" json:"checkpoint_revisions,omitempty"`
-	unknownFields       protoimpl.UnknownFields
-	sizeCache           protoimpl.SizeCache
+	// The nearest queue with Queue.isolated, among the job's queue and its ancestors. Tasks on a host
+	// can connect to each other only if they have the same value. Empty if no such queue exists.
+	IsolatedQueue string `protobuf:"bytes,930,opt,name=isolated_queue,json=isolatedQueue,proto3" json:"isolated_queue,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Assignment) Reset() {
@@ -1643,6 +1646,13 @@ func (x *Assignment) GetCheckpointRevisions() bool {
 		return x.CheckpointRevisions
 	}
 	return false
+}
+
+func (x *Assignment) GetIsolatedQueue() string {
+	if x != nil {
+		return x.IsolatedQueue
+	}
+	return ""
 }
 
 // Standing describes the privileges of a job's owner on the node that runs a task.
@@ -3238,7 +3248,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x04tier\x18\xaa\x06 \x01(\x0e2\x0e.llmos.v1.TierR\x04tierJ\x04\b\x04\x10\x05\"?\n" +
 	"\x10CheckpointSource\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
-	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xc7\t\n" +
+	"\x04addr\x18\x02 \x01(\tR\x04addr\"\xef\t\n" +
 	"\n" +
 	"Assignment\x12\"\n" +
 	"\x04task\x18\x01 \x01(\v2\x0e.llmos.v1.TaskR\x04task\x12&\n" +
@@ -3280,7 +3290,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x04park\x18\xbf\x06 \x01(\bR\x04park\x12\x1a\n" +
 	"\bspare_of\x18\xc0\x06 \x01(\tR\aspareOf\x12/\n" +
 	"\bstanding\x18\x8b\x04 \x01(\v2\x12.llmos.v1.StandingR\bstanding\x122\n" +
-	"\x14checkpoint_revisions\x18\x84\a \x01(\bR\x13checkpointRevisions\"?\n" +
+	"\x14checkpoint_revisions\x18\x84\a \x01(\bR\x13checkpointRevisions\x12&\n" +
+	"\x0eisolated_queue\x18\xa2\a \x01(\tR\risolatedQueue\"?\n" +
 	"\bStanding\x12\x1a\n" +
 	"\bconfined\x18\x01 \x01(\bR\bconfined\x12\x17\n" +
 	"\aat_home\x18\x02 \x01(\bR\x06atHome\"\x8e\x01\n" +

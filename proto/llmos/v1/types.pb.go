@@ -4567,8 +4567,10 @@ type Node struct {
 	KeysRevision uint64 `protobuf:"varint,441,opt,name=keys_revision,json=keysRevision,proto3" json:"keys_revision,omitempty"`
 	// Whether the node can enforce a queue's network policy (NetworkReach) on tasks.
 	BoundsNetwork bool `protobuf:"varint,522,opt,name=bounds_network,json=boundsNetwork,proto3" json:"bounds_network,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Whether the node can run the tasks of an isolated queue. See Queue.isolated.
+	IsolatesQueues bool `protobuf:"varint,930,opt,name=isolates_queues,json=isolatesQueues,proto3" json:"isolates_queues,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
@@ -4884,6 +4886,13 @@ func (x *Node) GetKeysRevision() uint64 {
 func (x *Node) GetBoundsNetwork() bool {
 	if x != nil {
 		return x.BoundsNetwork
+	}
+	return false
+}
+
+func (x *Node) GetIsolatesQueues() bool {
+	if x != nil {
+		return x.IsolatesQueues
 	}
 	return false
 }
@@ -5752,7 +5761,10 @@ type Queue struct {
 	// ancestor queue with a policy, and defaults to ALL.
 	Network NetworkReach `protobuf:"varint,521,opt,name=network,proto3,enum=llmos.v1.NetworkReach" json:"network,omitempty"`
 	// If true, no job starts in this queue or in descendant queues. Running jobs continue.
-	Held          bool `protobuf:"varint,600,opt,name=held,proto3" json:"held,omitempty"`
+	Held bool `protobuf:"varint,600,opt,name=held,proto3" json:"held,omitempty"`
+	// If true, the tasks of this queue and of descendant queues get a private /tmp and /dev/shm, and
+	// cannot exchange connections with the tasks of other queues on the same host.
+	Isolated      bool `protobuf:"varint,930,opt,name=isolated,proto3" json:"isolated,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5888,6 +5900,13 @@ func (x *Queue) GetNetwork() NetworkReach {
 func (x *Queue) GetHeld() bool {
 	if x != nil {
 		return x.Held
+	}
+	return false
+}
+
+func (x *Queue) GetIsolated() bool {
+	if x != nil {
+		return x.Isolated
 	}
 	return false
 }
@@ -8007,7 +8026,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"migProfile\x12\x16\n" +
 	"\x06parent\x18\x0e \x01(\tR\x06parent\x12\x1b\n" +
 	"\tpcie_path\x18\x0f \x01(\tR\bpciePath\x12\x18\n" +
-	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\"\x97\f\n" +
+	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\"\xc7\f\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -8058,7 +8077,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06folder\x18\xe4\x02 \x01(\tB\x04\xc0\xf3\x18\x06R\x06folder\x12\"\n" +
 	"\ttask_user\x18\xa4\x03 \x01(\tB\x04\xc0\xf3\x18\x06R\btaskUser\x12*\n" +
 	"\rkeys_revision\x18\xb9\x03 \x01(\x04B\x04\xc0\xf3\x18\x06R\fkeysRevision\x12,\n" +
-	"\x0ebounds_network\x18\x8a\x04 \x01(\bB\x04\xc0\xf3\x18\x06R\rboundsNetwork\x1a9\n" +
+	"\x0ebounds_network\x18\x8a\x04 \x01(\bB\x04\xc0\xf3\x18\x06R\rboundsNetwork\x12.\n" +
+	"\x0fisolates_queues\x18\xa2\a \x01(\bB\x04\xc0\xf3\x18\aR\x0eisolatesQueues\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"A\n" +
@@ -8139,7 +8159,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	" \x01(\x03R\tgrantedMs\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\v \x01(\x03R\tdiskBytes\x12,\n" +
-	"\x12gpus_blocked_milli\x18\f \x01(\x03R\x10gpusBlockedMilli\"\xa4\x04\n" +
+	"\x12gpus_blocked_milli\x18\f \x01(\x03R\x10gpusBlockedMilli\"\xc7\x04\n" +
 	"\x05Queue\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x16\n" +
@@ -8158,7 +8178,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\brequests\x18< \x01(\v2\x13.llmos.v1.RateLimitR\brequests\x12\x1c\n" +
 	"\x06run_as\x18\xa4\x03 \x03(\tB\x04\xc0\xf3\x18\x06R\x05runAs\x127\n" +
 	"\anetwork\x18\x89\x04 \x01(\x0e2\x16.llmos.v1.NetworkReachB\x04\xc0\xf3\x18\x06R\anetwork\x12\x19\n" +
-	"\x04held\x18\xd8\x04 \x01(\bB\x04\xc0\xf3\x18\x06R\x04held\"C\n" +
+	"\x04held\x18\xd8\x04 \x01(\bB\x04\xc0\xf3\x18\x06R\x04held\x12!\n" +
+	"\bisolated\x18\xa2\a \x01(\bB\x04\xc0\xf3\x18\aR\bisolated\"C\n" +
 	"\tLogBounds\x12\x17\n" +
 	"\akeep_ms\x18\x01 \x01(\x03R\x06keepMs\x12\x1d\n" +
 	"\n" +
