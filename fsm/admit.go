@@ -63,16 +63,30 @@ func (a *applier) admitToQueue(spec *pb.JobSpec, pending int) *pb.Fault {
 		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "leave queue out, or use "+a.formatLeafQueues(""), "there is no queue %q", name), "queue")
 	case a.txn.IsInnerQueue(name):
 		return withField(withHint(invalidFieldError("queue", "queue %s has queues below it, which take its jobs", name), "use %s", a.formatLeafQueues(name)), "queue")
-	case queue.GetPriorityMax() > 0 && spec.Priority > queue.PriorityMax:
-		return withHint(invalidFieldError("priority", "priority %d is more than queue %s allows", spec.Priority, name), "at most %d", queue.PriorityMax)
 	}
-	return a.checkPendingLimit(queue, pending)
+	// Earlier state versions ignore the limits of ancestor queues.
+	for ; queue != nil; queue = a.txn.Queue(queue.Parent) {
+		if queue.PriorityMax > 0 && spec.Priority > queue.PriorityMax {
+			return withHint(invalidFieldError("priority", "priority %d is more than queue %s allows", spec.Priority, queue.Name), "at most %d", queue.PriorityMax)
+		}
+		if f := a.checkPendingLimit(queue, pending); f != nil || a.stateVersion() < versionTenants {
+			return f
+		}
+	}
+	return nil
 }
 
-// checkPendingLimit returns an error if adding more pending jobs would exceed the queue's limit. A
-// nil queue has no limit.
+// checkPendingLimit returns an error if adding more pending jobs would exceed the limit of a queue,
+// which covers the queue's descendants. A nil queue has no limit.
 func (a *applier) checkPendingLimit(queue *pb.Queue, more int) *pb.Fault {
-	if n := int(a.txn.QueueCount(queue.GetName()).Pending); queue.GetPendingMax() > 0 && more > 0 && n+more > int(queue.PendingMax) {
+	if queue.GetPendingMax() == 0 || more <= 0 {
+		return nil
+	}
+	n := int(a.txn.QueueCount(queue.Name).Pending)
+	for _, leaf := range a.txn.LeafQueuesBelow(queue.Name, maxQueues) {
+		n += int(a.txn.QueueCount(leaf).Pending)
+	}
+	if n+more > int(queue.PendingMax) {
 		return withField(limitError("wait until some have started", "queue %s may have %d jobs waiting, and %d wait already: no room for %d more", queue.Name, queue.PendingMax, n, more), "queue")
 	}
 	return nil

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
@@ -40,7 +41,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	}
 	next := state.CopyArtifactVersion(input)
 	next.User, next.NodeIds, next.Pin, next.Array = c.User, []string{c.NodeId}, nil, ""
-	by := artifactActor{user: c.User, queue: queueOrDefault(c.AsQueue), scope: c.Queue}
+	by := artifactWriter{actor: actor{user: c.User, queue: queueOrDefault(c.AsQueue)}, scope: c.Queue}
 	if input.JobId != "" {
 		task, f := a.findReportingTask(a.txn.Job(input.JobId), c.NodeId, &pb.Checkpoint{JobId: input.JobId, Epoch: input.Epoch, Rank: input.Rank})
 		if f != nil {
@@ -78,9 +79,12 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	return a.putArtifactWithTag(artifact, c.Tag, next.Version)
 }
 
-// artifactActor identifies the user and queue on whose behalf an artifact is accessed. scope is the
-// queue to which a newly created artifact is restricted.
-type artifactActor struct{ user, queue, scope string }
+// artifactWriter is an actor that publishes a version. scope is the queue to which a newly created
+// artifact is restricted.
+type artifactWriter struct {
+	actor
+	scope string
+}
 
 func queueOrDefault(name string) string {
 	if name == "" {
@@ -92,9 +96,9 @@ func queueOrDefault(name string) string {
 // artifactForWrite returns the named artifact, or an error if the actor may not modify the
 // artifact. If no such artifact exists, artifactForWrite returns a new record that is not yet
 // stored.
-func (a *applier) artifactForWrite(name string, by artifactActor) (*pb.Artifact, *pb.Fault) {
+func (a *applier) artifactForWrite(name string, by artifactWriter) (*pb.Artifact, *pb.Fault) {
 	if existing := a.txn.Artifact(name); existing != nil {
-		return existing, a.checkArtifactAccess(existing, by)
+		return existing, a.checkArtifactAccess(existing, by.actor)
 	}
 	if by.scope != "" && a.txn.Queue(by.scope) == nil {
 		return nil, withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos queue lists them", "there is no queue %q", truncateText(by.scope)), "queue")
@@ -105,9 +109,14 @@ func (a *applier) artifactForWrite(name string, by artifactActor) (*pb.Artifact,
 	return &pb.Artifact{Name: name, Owner: by.user, Queue: by.scope, CreatedMs: a.txn.TimeMS()}, nil
 }
 
-func (a *applier) checkArtifactAccess(existing *pb.Artifact, by artifactActor) *pb.Fault {
+// checkArtifactAccess returns an error unless the actor may use an artifact in the actor's queue.
+// The owner may use the artifact in another queue, but only while the owner can still read it.
+func (a *applier) checkArtifactAccess(existing *pb.Artifact, by actor) *pb.Fault {
 	if state.CanUseArtifact(existing, by.user, by.queue) {
-		return nil
+		if a.stateVersion() < versionTenants || state.IsQueueWithin(by.queue, existing.Queue) || access.CanReadArtifact(a.rightsOf(by), existing) {
+			return nil
+		}
+		return a.dataDeniedError(by, existing.Queue)
 	}
 	return state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, fmt.Sprintf("work in queue %s or one below it, or ask %s to share it", existing.Queue, existing.Owner),
 		"artifact %s belongs to queue %s, and queue %s may not use it", existing.Name, existing.Queue, truncateText(by.queue))

@@ -15,7 +15,7 @@ func (a *applier) changeArtifact(c *pb.ChangeArtifact, r *pb.Result) *pb.Fault {
 	if len(c.Tags)+len(c.DropTags) > maxTagChanges {
 		return limitError("change them in parts", "%d tags are changed at once, at most %d", len(c.Tags)+len(c.DropTags), maxTagChanges)
 	}
-	v, f := a.resolveArtifactRef(c.GetArtifact(), artifactActor{user: c.User, queue: queueOrDefault(c.AsQueue)})
+	v, f := a.resolveArtifactRef(c.GetArtifact(), actor{user: c.User, queue: queueOrDefault(c.AsQueue)})
 	if f != nil {
 		return f
 	}
@@ -61,7 +61,7 @@ func (a *applier) changeArtifact(c *pb.ChangeArtifact, r *pb.Result) *pb.Fault {
 // removeArtifact deletes one version and its tags, or the whole artifact. Nodes delete the files
 // after they receive the update.
 func (a *applier) removeArtifact(c *pb.RemoveArtifact, r *pb.Result) *pb.Fault {
-	v, f := a.resolveArtifactRef(c.GetArtifact(), artifactActor{user: c.User, queue: queueOrDefault(c.AsQueue)})
+	v, f := a.resolveArtifactRef(c.GetArtifact(), actor{user: c.User, queue: queueOrDefault(c.AsQueue)})
 	if f != nil {
 		return f
 	}
@@ -102,7 +102,7 @@ func formatRemovedVersions(all []*pb.ArtifactVersion) string {
 
 // resolveArtifactRef returns the version that ref refers to, or an error if the version does not
 // exist or the actor has no access.
-func (a *applier) resolveArtifactRef(ref *pb.ArtifactRef, who artifactActor) (*pb.ArtifactVersion, *pb.Fault) {
+func (a *applier) resolveArtifactRef(ref *pb.ArtifactRef, who actor) (*pb.ArtifactVersion, *pb.Fault) {
 	if f := state.CheckArtifactRef(ref); f != nil {
 		return nil, f
 	}

@@ -48,11 +48,13 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 		return withHint(invalidFieldError("array.count", "the copies of the array would take %d bytes, at most %d", total, maxArrayBytes), "make the job's text shorter, or fewer copies")
 	}
 	digest := sha256.Sum256(encoded)
+	request := submitRequest{by: a.submitter(c), digest: digest[:]}
 	if c.RequestId != "" {
 		if !state.IsValidID(c.RequestId) {
 			return invalidFieldError("request_id", "%q cannot be a request's ID", truncateText(c.RequestId))
 		}
-		if seen := a.txn.RequestRecord(c.RequestId); seen != nil {
+		var seen *pb.RequestRecord
+		if request.key, seen = a.findRequest(c); seen != nil {
 			return replayRequestResult(seen, digest[:], r)
 		}
 	}
@@ -60,26 +62,54 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 		return f
 	}
 	if running := a.findServiceToUpdate(c); running != nil {
-		return a.updateService(running, c, digest[:], r)
+		return a.updateService(running, spec, request, r)
 	}
 	if f := a.admitJob(spec); f != nil {
 		return f
 	}
-	spec, blocked, f := a.resolveDependencies(a.fsm.specs.intern(spec, digest, len(encoded)))
+	spec, blocked, f := a.resolveDependencies(a.fsm.specs.intern(spec, digest, len(encoded)), request.by)
 	if f != nil {
 		return f
 	}
-	spec, parts, f := a.resolveResume(spec, c.User)
+	spec, parts, f := a.resolveResume(spec, request.by)
 	if f != nil {
 		return f
 	}
-	if spec, f = a.resolveInputs(spec, c.User); f != nil {
+	if spec, f = a.resolveInputs(spec, request.by); f != nil {
 		return f
 	}
-	if f := a.createJob(c, spec, blocked, digest[:], r); f != nil {
+	if f := a.createJob(request, spec, blocked, r); f != nil {
 		return f
 	}
 	return a.inheritCheckpoint(a.txn.Job(r.JobId), parts)
+}
+
+// submitRequest describes the request behind a SubmitJob command.
+type submitRequest struct {
+	by     actor
+	key    string // idempotency key as stored; empty if the request has none
+	digest []byte // of the submitted spec
+}
+
+// findRequest returns the stored form of a command's idempotency key, and the key's record if the
+// request is a repetition.
+func (a *applier) findRequest(c *pb.SubmitJob) (key string, seen *pb.RequestRecord) {
+	if a.stateVersion() < versionTenants {
+		return c.RequestId, a.txn.RequestRecord(c.RequestId)
+	}
+	return state.FindUserRequest(a.txn, c.User, c.RequestId)
+}
+
+// recordRequest stores the result of a request under the request's idempotency key, if it has one.
+func (a *applier) recordRequest(request submitRequest, jobID string, revision uint64) {
+	if request.key == "" {
+		return
+	}
+	record := &pb.RequestRecord{RequestId: request.key, Index: a.txn.Index(), TimeMs: a.txn.TimeMS(), JobId: jobID, SpecSha256: request.digest, Revision: revision}
+	if a.stateVersion() >= versionTenants {
+		record.User = request.by.user
+	}
+	a.txn.PutRequestRecord(record)
 }
 
 // replayRequestResult fills r with the result of an earlier request that had the same idempotency
@@ -95,11 +125,11 @@ func replayRequestResult(seen *pb.RequestRecord, digest []byte, r *pb.Result) *p
 
 // createJob stores a new job for a validated and resolved spec. For an array job, createJob also
 // creates the array tasks.
-func (a *applier) createJob(c *pb.SubmitJob, spec *pb.JobSpec, blocked []string, digest []byte, r *pb.Result) *pb.Fault {
+func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []string, r *pb.Result) *pb.Fault {
 	name := state.JobName(spec)
 	job := &pb.Job{Id: state.JobID(name, a.txn.NextJobNumber(name)), Spec: spec, State: pb.JobState_JOB_STATE_PENDING,
-		SubmitIndex: a.txn.Index(), SubmitOrdinal: a.txn.NextSubmitOrdinal(), User: c.User, SubmittedMs: a.txn.TimeMS(),
-		Reason: reasonAwaitingPlacement, RetriesLeft: spec.Retries, RequestId: c.RequestId}
+		SubmitIndex: a.txn.Index(), SubmitOrdinal: a.txn.NextSubmitOrdinal(), User: request.by.user, SubmittedMs: a.txn.TimeMS(),
+		Reason: reasonAwaitingPlacement, RetriesLeft: spec.Retries, RequestId: request.key, Limit: request.by.limit}
 	with := formatTaskCount(state.WorldSize(spec))
 	switch {
 	case spec.Array != nil:
@@ -112,6 +142,7 @@ func (a *applier) createJob(c *pb.SubmitJob, spec *pb.JobSpec, blocked []string,
 	case spec.Service != nil:
 		job.State, job.Serving = pb.JobState_JOB_STATE_RUNNING, a.initialServiceStatus(spec.Service)
 		job.Reason, r.Revision = formatReplicaTarget(job.Serving.Replicas), job.Serving.Revision
+		a.claimNames(job, nil)
 		with = "replicas of " + with
 	case len(blocked) > 0:
 		job.BlockedBy, job.Reason = blocked, pendingReason(blocked)
@@ -121,11 +152,8 @@ func (a *applier) createJob(c *pb.SubmitJob, spec *pb.JobSpec, blocked []string,
 	if f := a.txn.PutJob(job); f != nil {
 		return f
 	}
-	if c.RequestId != "" {
-		a.txn.PutRequestRecord(&pb.RequestRecord{RequestId: c.RequestId, Index: a.txn.Index(), TimeMs: a.txn.TimeMS(),
-			JobId: job.Id, SpecSha256: digest, Revision: r.Revision})
-	}
-	a.addEvent("job.submitted", job.Id, "", "", "submitted%s with %s", byUserSuffix(c.User), with)
+	a.recordRequest(request, job.Id, r.Revision)
+	a.addEvent("job.submitted", job.Id, "", "", "submitted%s with %s", byUserSuffix(job.User), with)
 	r.JobId = job.Id
 	if spec.Array != nil {
 		return a.createArrayTasks(job, blocked)

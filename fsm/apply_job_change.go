@@ -31,6 +31,7 @@ type jobChanger struct {
 	applier *applier
 	txn     *state.Txn
 	change  *pb.JobChange
+	user    string // requests the change
 	// changedSpecs maps each original spec to its changed spec, so that array tasks continue to
 	// share one spec.
 	changedSpecs map[*pb.JobSpec]*pb.JobSpec
@@ -57,7 +58,7 @@ func (a *applier) changeJob(c *pb.ChangeJob, r *pb.Result) *pb.Fault {
 		if first == "" {
 			first = job.Id
 		}
-		k := &jobChanger{applier: a, txn: txn, change: c.Change, changedSpecs: map[*pb.JobSpec]*pb.JobSpec{}}
+		k := &jobChanger{applier: a, txn: txn, change: c.Change, user: c.User, changedSpecs: map[*pb.JobSpec]*pb.JobSpec{}}
 		if f := k.applyToJob(job); f != nil {
 			return f
 		}
@@ -171,7 +172,7 @@ func (k *jobChanger) buildSpec(job *pb.Job) (*pb.JobSpec, *pb.Fault) {
 	if k.change.After == nil {
 		return spec, nil
 	}
-	resolved, blocked, f := k.applier.resolveDependencies(spec)
+	resolved, blocked, f := k.applier.resolveDependencies(spec, actor{user: k.user, queue: state.JobQueue(spec)})
 	if f != nil {
 		return nil, f
 	}

@@ -52,6 +52,9 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 		next.Unreached, next.RanksHost, next.Folders, next.NoSharedFolder, next.PortsTaken, next.Strays = "", "", nil, false, nil, nil
 		next.DiskTakenBytes, next.MemoryKeptBytes, next.Unheld, next.Host, next.Folder, next.TaskUser, next.KeysRevision, next.BoundsNetwork = 0, 0, nil, "", "", "", 0, false
 	}
+	if a.stateVersion() < versionTenants {
+		next.IsolatesQueues = false
+	}
 	if a.stateVersion() < versionNodeKeys || len(next.KeySha256) != sha256.Size {
 		next.KeySha256 = nil
 	}

@@ -116,6 +116,9 @@ func (a *applier) writeQueues(c *pb.SetQueues, tree *queueTree) {
 		if a.stateVersion() < versionReachability {
 			next.RunAs, next.Network, next.Held = nil, 0, false
 		}
+		if a.stateVersion() < versionTenants {
+			next.Isolated, next.Account = false, ""
+		}
 		old := a.txn.Queue(name)
 		next.ModifyIndex = old.GetModifyIndex()
 		if old == nil && tree.commandPosition[name] == 0 || proto.Equal(next, old) {
@@ -215,7 +218,8 @@ func (t *queueTree) setQueue(i int, q *pb.Queue) *pb.Fault {
 	t.commandPosition[q.Name] = i + 1
 	parent := cmp.Or(q.Parent, state.QueueParent(q.Name))
 	t.queues[q.Name] = &pb.Queue{Name: q.Name, Parent: parent, Weight: q.Weight, Limits: q.Limits, RunningMax: q.RunningMax, PendingMax: q.PendingMax,
-		UserRunningMax: q.UserRunningMax, UserGpuMilliMax: q.UserGpuMilliMax, PriorityMax: q.PriorityMax, Logs: q.Logs, Requests: q.Requests, RunAs: q.RunAs, Network: q.Network, Held: q.Held}
+		UserRunningMax: q.UserRunningMax, UserGpuMilliMax: q.UserGpuMilliMax, PriorityMax: q.PriorityMax, Logs: q.Logs, Requests: q.Requests, RunAs: q.RunAs, Network: q.Network, Held: q.Held,
+		Isolated: q.Isolated, Account: q.Account}
 	return nil
 }
 
@@ -333,6 +337,8 @@ func checkQueue(field string, q *pb.Queue) *pb.Fault {
 		return invalidFieldError(field+".limits", "queue %s has %d limits, at most %d", q.Name, len(q.Limits), maxQueueLimits)
 	case len(q.RunAs) > limits.RunAs || slices.ContainsFunc(q.RunAs, func(u string) bool { return u == "" || len(u) > limits.IDBytes }):
 		return invalidFieldError(field+".run_as", "queue %s lists %d users, at most %d with short names", q.Name, len(q.RunAs), limits.RunAs)
+	case len(q.Account) > limits.IDBytes:
+		return invalidFieldError(field+".account", "the account name of queue %s has %d bytes; the limit is %d", q.Name, len(q.Account), limits.IDBytes)
 	case q.PriorityMax < 0 || q.PriorityMax > maxPriority:
 		return invalidFieldError(field+".priority_max", "priority %d is not one of 0 to %d", q.PriorityMax, maxPriority)
 	case !isValidQuantity(q.UserGpuMilliMax):

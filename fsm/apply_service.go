@@ -5,6 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
@@ -44,14 +45,14 @@ func (a *applier) findServiceToUpdate(c *pb.SubmitJob) *pb.Job {
 
 // updateService replaces the spec of a running service. A new revision starts only if the change
 // requires replacing the replicas.
-func (a *applier) updateService(job *pb.Job, c *pb.SubmitJob, digest []byte, r *pb.Result) *pb.Fault {
-	if f := a.admitToQueue(c.Spec, 0); f != nil {
+func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitRequest, r *pb.Result) *pb.Fault {
+	if f := a.admitToQueue(spec, 0); f != nil {
 		return f
 	}
-	if f := a.admitToReservation(c.Spec.Reservation); f != nil {
+	if f := a.admitToReservation(spec.Reservation); f != nil {
 		return f
 	}
-	spec, f := a.resolveInputs(c.Spec, c.User)
+	spec, f := a.resolveInputs(spec, request.by)
 	if f != nil {
 		return f
 	}
@@ -60,21 +61,22 @@ func (a *applier) updateService(job *pb.Job, c *pb.SubmitJob, digest []byte, r *
 		next := state.CopyJob(job)
 		next.Spec, next.Serving, next.RetriesLeft = spec, state.CopyServiceStatus(job.Serving), spec.Retries
 		if sameReplicaSpec(spec, job.Spec) {
-			a.addEvent("service.changed", job.Id, "", "", "changed%s; its replicas stay", byUserSuffix(c.User))
+			a.addEvent("service.changed", job.Id, "", "", "changed%s; its replicas stay", byUserSuffix(request.by.user))
 		} else {
+			if a.stateVersion() >= versionTenants {
+				next.Limit = access.LimitAfterUpdate(job, a.rightsOf(request.by))
+			}
 			a.startNextRevision(next, job)
-			a.addEvent("service.revised", job.Id, "", "", "revision %d takes the place of revision %d%s", next.Serving.Revision, r.Revision, byUserSuffix(c.User))
+			a.addEvent("service.revised", job.Id, "", "", "revision %d takes the place of revision %d%s", next.Serving.Revision, r.Revision, byUserSuffix(request.by.user))
 		}
 		r.Revision = next.Serving.Revision
+		a.claimNames(next, job.Spec)
 		a.setDesiredReplicas(next, clampReplicas(next.Serving.Replicas, spec.Service))
 		if f := a.txn.PutJob(next); f != nil {
 			return f
 		}
 	}
-	if c.RequestId != "" {
-		a.txn.PutRequestRecord(&pb.RequestRecord{RequestId: c.RequestId, Index: a.txn.Index(), TimeMs: a.txn.TimeMS(), JobId: job.Id, SpecSha256: digest,
-			Revision: r.Revision})
-	}
+	a.recordRequest(request, job.Id, r.Revision)
 	return nil
 }
 
@@ -291,6 +293,7 @@ func (a *applier) rollBackService(service *pb.Job, reason string) *pb.Fault {
 	next.RetriesLeft = next.Spec.Retries
 	v := state.CopyServiceStatus(was)
 	next.Serving = v
+	a.claimNames(next, service.Spec)
 	v.Revision, v.FailedRevision, v.Previous, v.PreviousRevision = was.Revision+1, was.Revision, nil, 0
 	v.Rollout, v.RolloutSinceMs = pb.RolloutState_ROLLOUT_STATE_ROLLING, a.txn.TimeMS()
 	for _, job := range a.txn.Replicas(service.Id) {

@@ -45,7 +45,7 @@ func (a *applier) createChildJob(parent *pb.Job, spec *pb.JobSpec, n int32, bloc
 func (a *applier) newChildJob(parent *pb.Job, spec *pb.JobSpec, n int32, blocked []string) *pb.Job {
 	c := &pb.Job{Id: state.ChildJobID(parent.Id, n), Parent: parent.Id, Spec: spec, State: pb.JobState_JOB_STATE_PENDING, SubmitIndex: a.txn.Index(),
 		SubmitOrdinal: a.txn.NextSubmitOrdinal(), User: parent.User, SubmittedMs: a.txn.TimeMS(), Reason: reasonAwaitingPlacement, RetriesLeft: spec.Retries,
-		BlockedBy: blocked}
+		BlockedBy: blocked, Limit: parent.Limit}
 	if parent.Spec.Array != nil {
 		c.ArrayIndex = n
 	}
@@ -156,7 +156,7 @@ func (a *applier) cronRunSpec(job *pb.Job) (*pb.JobSpec, string) {
 	if why := a.cronSkipReason(job); why != "" {
 		return nil, why
 	}
-	spec, f := a.resolveInputs(childJobSpec(job.Spec), job.User)
+	spec, f := a.resolveInputs(childJobSpec(job.Spec), jobActor(job))
 	if f != nil {
 		return nil, f.Message
 	}

@@ -13,7 +13,7 @@ import (
 // resolveDependencies returns a copy of spec with dependency names replaced by job IDs, and the IDs
 // of the unfinished dependencies. A condition that can no longer be met is rejected. A dependency
 // must already exist, so a new job cannot create a cycle.
-func (a *applier) resolveDependencies(spec *pb.JobSpec) (*pb.JobSpec, []string, *pb.Fault) {
+func (a *applier) resolveDependencies(spec *pb.JobSpec, by actor) (*pb.JobSpec, []string, *pb.Fault) {
 	if len(spec.After) == 0 {
 		return spec, nil, nil
 	}
@@ -21,7 +21,7 @@ func (a *applier) resolveDependencies(spec *pb.JobSpec) (*pb.JobSpec, []string, 
 	var blocked []string
 	for i, d := range spec.After {
 		field := fmt.Sprintf("after[%d].job", i)
-		job := a.txn.FindJob(d.Job)
+		job := a.findReferencedJob(d.Job, by)
 		if job == nil {
 			return nil, nil, withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "submit it first; llmos ps --all lists the jobs",
 				"there is no job %q to wait for", truncateText(d.Job)), field)

@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
@@ -21,14 +22,13 @@ const (
 // that all attempts read the same bytes. It also checks that the job may read its inputs and write
 // its outputs. The spec of a cron job is returned unchanged, because each cron run resolves the
 // references when the run is created.
-func (a *applier) resolveInputs(spec *pb.JobSpec, user string) (*pb.JobSpec, *pb.Fault) {
+func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.Fault) {
 	if !slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return len(r.Inputs)+len(r.Outputs) > 0 }) {
 		return spec, nil
 	}
 	if !a.supportsArtifacts() {
 		return nil, conflictError("upgrade every server", "this cluster's state version does not know artifacts yet")
 	}
-	who := artifactActor{user: user, queue: state.JobQueue(spec)}
 	next := proto.CloneOf(spec)
 	for i, role := range next.Roles {
 		for k, in := range role.Inputs {
@@ -43,7 +43,7 @@ func (a *applier) resolveInputs(spec *pb.JobSpec, user string) (*pb.JobSpec, *pb
 		}
 		for k, out := range role.Outputs {
 			if existing := a.txn.Artifact(out.Artifact); existing != nil {
-				if f := a.checkArtifactAccess(existing, who); f != nil {
+				if f := a.checkOutputAccess(existing, who); f != nil {
 					return nil, withField(f, fmt.Sprintf("roles[%d].outputs[%d].artifact", i, k))
 				}
 			}
@@ -69,18 +69,35 @@ func (a *applier) checkInputsReachable(job *pb.Job) *pb.Fault {
 
 // authorizeOutput returns the actor and the source description for an artifact version that a task
 // publishes. It returns an error if the task's role does not declare that output.
-func (a *applier) authorizeOutput(task *pb.Task, name string) (artifactActor, string, *pb.Fault) {
+func (a *applier) authorizeOutput(task *pb.Task, name string) (artifactWriter, string, *pb.Fault) {
 	job := a.txn.Job(task.JobId)
 	for out, names := range a.declaredOutputs(job, task) {
 		if slices.Contains(names, name) {
-			by := artifactActor{user: job.User, queue: state.JobQueue(job.Spec), scope: state.JobQueue(job.Spec)}
+			by := artifactWriter{actor: jobActor(job), scope: state.JobQueue(job.Spec)}
 			if by.scope == state.DefaultQueue {
 				by.scope = "" // outputs of jobs in the default queue are visible to all queues
 			}
-			return by, fmt.Sprintf("job %s, %s", job.Id, out.Path), nil
+			var f *pb.Fault
+			if existing := a.txn.Artifact(name); existing != nil {
+				f = a.checkOutputAccess(existing, by.actor)
+			}
+			return by, fmt.Sprintf("job %s, %s", job.Id, out.Path), f
 		}
 	}
-	return artifactActor{}, "", state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, "drop it", "rank %d of job %s leaves no artifact %s", task.Rank, job.Id, truncateText(name))
+	return artifactWriter{}, "", state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, "drop it", "rank %d of job %s leaves no artifact %s", task.Rank, job.Id, truncateText(name))
+}
+
+// checkOutputAccess returns an error unless a job's output may become a version of an existing
+// artifact. An output needs the same permission as a push.
+func (a *applier) checkOutputAccess(existing *pb.Artifact, by actor) *pb.Fault {
+	if f := a.checkArtifactAccess(existing, by); f != nil {
+		return f
+	}
+	isOwn := existing.Queue == by.queue || existing.Owner == by.user && by.limit == nil
+	if a.stateVersion() < versionTenants || isOwn || access.CanWriteArtifact(a.rightsOf(by), existing) {
+		return nil
+	}
+	return a.dataDeniedError(by, existing.Queue)
 }
 
 // checkInputsAndOutputs validates the inputs and outputs of a role.

@@ -106,7 +106,7 @@ func (a *applier) hasLostResumeCheckpoint(job *pb.Job) bool {
 
 // resolveResume returns a copy of spec with the resume source resolved to a job ID and a step,
 // together with that step's checkpoints.
-func (a *applier) resolveResume(spec *pb.JobSpec, user string) (*pb.JobSpec, []*pb.Checkpoint, *pb.Fault) {
+func (a *applier) resolveResume(spec *pb.JobSpec, by actor) (*pb.JobSpec, []*pb.Checkpoint, *pb.Fault) {
 	want := spec.Resume
 	if want == nil {
 		return spec, nil, nil
@@ -114,13 +114,16 @@ func (a *applier) resolveResume(spec *pb.JobSpec, user string) (*pb.JobSpec, []*
 	if !a.supportsCheckpoints() {
 		return nil, nil, withField(conflictError("upgrade every server", "this cluster's state version does not know checkpoints yet"), "resume")
 	}
-	job := a.txn.FindJob(want.Job)
+	job := a.findReferencedJob(want.Job, by)
 	if job == nil {
 		return nil, nil, withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos ps --all lists the jobs", "there is no job %q to go on from", truncateText(want.Job)), "resume")
 	}
-	if job.User != user && state.JobQueue(job.Spec) != state.JobQueue(spec) {
+	if job.User != by.user && state.JobQueue(job.Spec) != state.JobQueue(spec) {
 		return nil, nil, withField(state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, fmt.Sprintf("submit to queue %s, or let %s do it", state.JobQueue(job.Spec), job.User),
 			"job %s is another user's, and of another queue", job.Id), "resume")
+	}
+	if f := a.checkCanUseData(by, state.JobQueue(job.Spec)); f != nil {
+		return nil, nil, withField(f, "resume")
 	}
 	steps := a.txn.SavedSteps(job.Id)
 	i := slices.IndexFunc(steps, func(s state.SavedStep) bool { return s.Usable && (want.Step == 0 || s.Step == want.Step) })

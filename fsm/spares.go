@@ -37,7 +37,7 @@ func (a *applier) createMissingSpares(gang *pb.Job) *pb.Fault {
 			a.addEvent("job.no_spare", gang.Id, "", "", "it gets no spare in this attempt: %s", f.Message)
 			return nil
 		}
-		if f := a.createJob(&pb.SubmitJob{User: gang.User}, spec, nil, nil, created); f != nil {
+		if f := a.createJob(submitRequest{by: jobActor(gang)}, spec, nil, created); f != nil {
 			return f
 		}
 		ids, gang = append(ids, created.JobId), state.CopyJob(gang)

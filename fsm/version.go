@@ -53,6 +53,9 @@ const (
 	// versionDurableContent requires a definite answer from every holder before a step is marked as
 	// broken, keeps the last replicated step, and adopts content after a restore.
 	versionDurableContent = 7
+	// versionTenants applies the limits of ancestor queues, limits the rights of jobs, and scopes job
+	// references, idempotency keys and model names.
+	versionTenants = access.VersionLimits
 )
 
 // VersionLastCopies added RemoveNode.keep_last_copies and the count of lost checkpoints.

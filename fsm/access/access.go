@@ -27,6 +27,10 @@ const RootQueue = "/"
 // MinStateVersion is the state version that added users and roles.
 const MinStateVersion = 6
 
+// VersionLimits is the state version that added rights limits, Unix accounts, expiring logins and
+// the revocation of single credentials.
+const VersionLimits = 7
+
 // Reader provides the records from which a Table is built. State and Txn in package state both
 // implement Reader.
 type Reader interface {
@@ -37,6 +41,8 @@ type Reader interface {
 // User is a caller together with the caller's role bindings.
 type User struct {
 	ID, Name               string
+	Account                string          // the user's own Unix account, or ""
+	limit                  *pb.RightsLimit // already applied to Account and bindings
 	bindings               []roleBinding
 	isServer               bool // a server holds the CA key and may therefore do everything
 	unregistered           bool // no user record exists yet
@@ -64,7 +70,8 @@ type Table struct {
 	credentials map[string]credential // by the member ID in the certificate
 	users       []*User               // sorted by name
 	byID        map[string]*User
-	issuer      string // identity provider's issuer URL; empty if none is configured
+	accounts    map[string]bool // Unix accounts that belong to a user
+	issuer      string          // identity provider's issuer URL; empty if none is configured
 	// revokedNodes maps each revoked node ID to the key hash with which the node rejoined, if any.
 	// Only certificates for that key are accepted.
 	revokedNodes map[string][]byte
@@ -72,6 +79,7 @@ type Table struct {
 
 type credential struct {
 	user      *User
+	limit     *pb.RightsLimit
 	expiresMS int64
 	revoked   bool
 }
@@ -79,7 +87,7 @@ type credential struct {
 // NewTable builds a Table from the users and the access policy in r.
 func NewTable(r Reader) *Table {
 	policy := r.AccessPolicy()
-	t := &Table{open: policy.GetClosedMs() == 0, credentials: map[string]credential{}, byID: map[string]*User{}, revokedNodes: map[string][]byte{}, issuer: policy.GetProvider().GetIssuer()}
+	t := &Table{open: policy.GetClosedMs() == 0, credentials: map[string]credential{}, byID: map[string]*User{}, accounts: map[string]bool{}, revokedNodes: map[string][]byte{}, issuer: policy.GetProvider().GetIssuer()}
 	// Groups holds only the groups named in grants.
 	byName, groups := map[string]*User{}, map[string][]*User{}
 	for _, g := range policy.GetGrants() {
@@ -93,14 +101,17 @@ func NewTable(r Reader) *Table {
 		t.revokedNodes[n.Id] = n.KeySha256
 	}
 	for rec := range r.Users() {
-		p := &User{ID: rec.Id, Name: rec.Name, revoked: rec.RevokedMs > 0, implicitAdmin: rec.Inherited, fromProvider: rec.Subject != ""}
+		p := &User{ID: rec.Id, Name: rec.Name, Account: rec.Account, revoked: rec.RevokedMs > 0, implicitAdmin: rec.Inherited, fromProvider: rec.Subject != ""}
 		if rec.Inherited && !p.revoked {
 			p.bindings = append(p.bindings, roleBinding{role: pb.AccessRole_ACCESS_ROLE_ADMIN, queue: RootQueue})
 		}
 		for _, k := range rec.Credentials {
 			revoked := p.revoked || k.RevokedMs > 0
-			t.credentials[k.Id] = credential{user: p, expiresMS: k.ExpiresMs, revoked: revoked}
-			p.hasPermanentCredential = p.hasPermanentCredential || !revoked && k.ExpiresMs == 0
+			t.credentials[k.Id] = credential{user: p, limit: k.Limit, expiresMS: k.ExpiresMs, revoked: revoked}
+			p.hasPermanentCredential = p.hasPermanentCredential || !revoked && k.ExpiresMs == 0 && k.Limit == nil
+		}
+		if p.Account != "" {
+			t.accounts[p.Account] = true
 		}
 		t.users = append(t.users, p)
 		byName[p.Name], t.byID[p.ID] = p, p
@@ -152,8 +163,8 @@ func (t *Table) HasRestrictions() bool {
 	return !t.open || slices.ContainsFunc(t.users, func(p *User) bool { return !p.implicitAdmin })
 }
 
-// Authenticate returns the user who owns the certificate with the given member ID. It returns an
-// error for a revoked or expired credential.
+// Authenticate returns the user who owns the certificate with the given member ID, with the
+// credential's limit applied. It returns an error for a revoked or expired credential.
 func (t *Table) Authenticate(member string, nowMS int64) (*User, *pb.Fault) {
 	k, known := t.credentials[member]
 	switch {
@@ -179,7 +190,7 @@ func (t *Table) Authenticate(member string, nowMS int64) (*User, *pb.Fault) {
 		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, t.contactAdminHint("make another", "llmos token create --for "+k.user.Name),
 			"the token of %s has expired", k.user.Name)
 	}
-	return k.user, nil
+	return k.user.Within(k.limit), nil
 }
 
 // ResolveOwner returns the user with the given owner ID, or an error if that user was revoked. No
@@ -280,14 +291,11 @@ func CertificateLifetime(r Reader, member string, limit time.Duration, now time.
 	return limit
 }
 
-// CanManageNodes reports whether the user with the given ID may perform ManageNodes.
-func (t *Table) CanManageNodes(user string) bool {
-	p := t.byID[user]
-	if p == nil {
-		return t.open
-	}
-	return Allow(p, ManageNodes, RootQueue, "")
-}
+// CanManageNodes reports whether the user is a cluster operator or an administrator.
+func (p *User) CanManageNodes() bool { return Allow(p, ManageNodes, RootQueue, "") }
+
+// IsPersonalAccount reports whether a Unix account is the own account of some user.
+func (t *Table) IsPersonalAccount(account string) bool { return t.accounts[account] }
 
 // UserName returns the name of the user with the given ID, or "" if no such user exists.
 func (t *Table) UserName(user string) string {

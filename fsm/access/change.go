@@ -85,6 +85,8 @@ func (a *accessChange) apply(c *pb.ChangeAccess) *pb.Fault {
 		return a.addProviderLogin(op.Enter)
 	case *pb.ChangeAccess_ShutNode:
 		return a.revokeNode(op.ShutNode)
+	case *pb.ChangeAccess_RevokeCredential:
+		return a.revokeCredential(op.RevokeCredential)
 	}
 	if !Allow(a.caller, Administer, RootQueue, "") {
 		return a.before.DeniedError(a.caller, Administer, RootQueue)

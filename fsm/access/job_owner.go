@@ -8,7 +8,8 @@ import (
 )
 
 // ChangeJobOwner transfers a job and its active child jobs to another user. Finished child jobs
-// keep their owner. The current allocations are charged entirely to the new owner.
+// keep their owner. The current allocations are charged entirely to the new owner. The job does
+// not gain rights that the previous owner lacks.
 func ChangeJobOwner(txn *state.Txn, c *pb.GiveJob) (jobID string, f *pb.Fault) {
 	a, f := beginChange(txn, c.User)
 	if f != nil {
@@ -36,9 +37,13 @@ func ChangeJobOwner(txn *state.Txn, c *pb.GiveJob) (jobID string, f *pb.Fault) {
 	if owner.ID == job.User {
 		return job.Id, nil
 	}
+	var limit *pb.RightsLimit
+	if supportsLimits(txn) {
+		limit = authorLimit(a.before.JobActor(job))
+	}
 	for _, id := range append(txn.OpenChildIDs(job.Id, -1), job.Id) {
 		next := state.CopyJob(txn.Job(id))
-		next.User = owner.ID
+		next.User, next.Limit = owner.ID, limit
 		if f := txn.PutJob(next); f != nil {
 			return "", f
 		}

@@ -18,6 +18,11 @@ func (t *Table) DeniedError(user *User, action *Action, queue string) *pb.Fault 
 		queue = RootQueue
 	}
 	role := max(action.minRole, pb.AccessRole_ACCESS_ROLE_VIEWER)
+	if user.limit != nil { // the same error whether or not the user holds the role, which the caller must not learn
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, t.contactAdminHint("grant the role and create a token without a limit", "llmos token create --for "+user.Name),
+			"%s may not %s: that requires the role %s, and this credential or job is limited to the member role in: %s",
+			user.Name, action.description, roleBinding{role, queue}, strings.Join(user.limit.Queues, ", "))
+	}
 	return state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, formatContactHint(t.usersWhoCanGrant(role, queue), "give it", fmt.Sprintf("llmos user role %s %s --queue %s", user.Name, RoleName(role), queue)),
 		"%s may not %s: it takes the role %s", user.Name, action.description, roleBinding{role, queue})
 }
@@ -96,6 +101,9 @@ func DescribeChanges(before, after *Table) (out []string) {
 		if old.Name != p.Name {
 			out = append(out, old.Name+" is now called "+p.Name)
 		}
+		if old.Account != p.Account {
+			out = append(out, describeAccount(p.Name, p.Account))
+		}
 		if p.revoked && !old.revoked {
 			out = append(out, p.Name+" is shut out")
 		}
@@ -120,6 +128,13 @@ func DescribeChanges(before, after *Table) (out []string) {
 		out = append(out, "certificates that have not called yet open nothing any more")
 	}
 	return out
+}
+
+func describeAccount(user, account string) string {
+	if account == "" {
+		return user + " has no Unix account"
+	}
+	return user + " has the Unix account " + account
 }
 
 func (h roleBinding) String() string { return RoleName(h.role) + " " + formatScope(h.queue) }

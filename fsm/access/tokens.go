@@ -34,9 +34,11 @@ func deniedError(hint, format string, args ...any) *pb.Fault {
 }
 
 // CreateToken validates and stores a join token.
-func CreateToken(txn *state.Txn, k *pb.JoinToken) *pb.Fault { return createTokenForUser(txn, k, "") }
+func CreateToken(txn *state.Txn, k *pb.JoinToken) *pb.Fault {
+	return createTokenForUser(txn, k, "", k.GetCreator())
+}
 
-func createTokenForUser(txn *state.Txn, k *pb.JoinToken, person string) *pb.Fault {
+func createTokenForUser(txn *state.Txn, k *pb.JoinToken, person, creator string) *pb.Fault {
 	switch {
 	case !state.IsValidID(k.GetId()):
 		return invalidFieldError("token.id", "%q cannot be a token's ID", truncateText(k.GetId()))
@@ -55,7 +57,11 @@ func createTokenForUser(txn *state.Txn, k *pb.JoinToken, person string) *pb.Faul
 	case txn.TokenCount() >= MaxJoinTokens:
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_LIMIT, "wait until some have expired", "the cluster has %d join tokens already", txn.TokenCount())
 	}
-	txn.PutToken(&pb.JoinToken{Id: k.Id, SecretSha256: k.SecretSha256, Role: k.Role, CreatedMs: txn.TimeMS(), ExpiresMs: k.ExpiresMs, Person: person})
+	stored := &pb.JoinToken{Id: k.Id, SecretSha256: k.SecretSha256, Role: k.Role, CreatedMs: txn.TimeMS(), ExpiresMs: k.ExpiresMs, Person: person}
+	if supportsLimits(txn) {
+		stored.Creator, stored.LoginTtlMs, stored.ExpireLogin = truncateText(creator), min(max(k.LoginTtlMs, 0), credentialRetentionMS), k.ExpireLogin
+	}
+	txn.PutToken(stored)
 	grantee := memberRoleText[k.Role]
 	if person != "" {
 		grantee = txn.User(person).Name
@@ -88,7 +94,7 @@ func ConsumeToken(txn *state.Txn, c *pb.ConsumeToken, records bool) *pb.Fault {
 	}
 	readmitNode(txn, c.MemberId, c.KeySha256)
 	txn.PutToken(&pb.JoinToken{Id: k.Id, SecretSha256: k.SecretSha256, Role: k.Role, CreatedMs: k.CreatedMs, ExpiresMs: k.ExpiresMs,
-		UsedBy: c.MemberId, UsedMs: txn.TimeMS(), Person: k.Person})
+		UsedBy: c.MemberId, UsedMs: txn.TimeMS(), Person: k.Person, Creator: k.Creator, LoginTtlMs: k.LoginTtlMs, ExpireLogin: k.ExpireLogin})
 	addEvent(txn, "member.joined", "%s joined as %s with token %s", c.MemberId, memberRoleText[k.Role], k.Id)
 	return nil
 }
@@ -110,6 +116,15 @@ func CheckToken(k *pb.JoinToken, c *pb.ConsumeToken, nowMS int64) *pb.Fault {
 		return deniedError(newTokenHint+" and the --role that joins", "join token %s admits %s, not %s", k.Id, memberRoleText[k.Role], memberRoleText[c.Role])
 	}
 	return nil
+}
+
+// CheckReusableToken is like CheckToken for a request that authenticates with a user's token and
+// does not consume the token.
+func CheckReusableToken(k *pb.JoinToken, c *pb.ConsumeToken, nowMS int64) *pb.Fault {
+	if f := CheckToken(k, c, nowMS); f != nil || k.LoginTtlMs == 0 {
+		return f
+	}
+	return deniedError("for a script, create a token with llmos token create --for NAME", "token %s is valid only for a single login", k.Id)
 }
 
 // addTokenLogin stores the credential of a user who logs in with a join token, and revokes the
@@ -134,12 +149,24 @@ func addTokenLogin(txn *state.Txn, k *pb.JoinToken, member string) *pb.Fault {
 		return deniedError("log in again, under another ID", "%s is somebody's certificate already", member)
 	}
 	rec = proto.CloneOf(rec)
-	for _, c := range rec.Credentials {
-		if c.Id == k.Id { // keep the record, because a certificate may still carry this ID
-			c.RevokedMs = txn.TimeMS()
-		}
+	login := &pb.Credential{Id: member, IssuedMs: txn.TimeMS(), ExpiresMs: loginExpiryMS(k, txn.TimeMS())}
+	if own := findCredential(rec, k.Id); own != nil { // keep the record, because a certificate may still carry this ID
+		own.RevokedMs = txn.TimeMS()
+		login.Creator, login.Limit = own.Creator, own.Limit
 	}
-	return addCredential(txn, rec, &pb.Credential{Id: member, IssuedMs: txn.TimeMS()})
+	return addCredential(txn, rec, login)
+}
+
+// loginExpiryMS returns the time at which a login with token k at nowMS ends, or 0 if the login
+// does not end.
+func loginExpiryMS(k *pb.JoinToken, nowMS int64) int64 {
+	switch {
+	case k.ExpireLogin && (k.LoginTtlMs == 0 || k.ExpiresMs < nowMS+k.LoginTtlMs):
+		return k.ExpiresMs
+	case k.LoginTtlMs > 0:
+		return nowMS + k.LoginTtlMs
+	}
+	return 0
 }
 
 // addCredential adds a credential to rec and stores rec. It also deletes credentials that expired
@@ -162,7 +189,7 @@ func (a *accessChange) admitUser(c *pb.AdmitPerson) *pb.Fault {
 		return invalidFieldError("token.role", "only people and programs have names")
 	}
 	p := a.before.findUser(c.Name)
-	if p != nil && !a.canManageUser(p) {
+	if p != nil && !canManageUser(a.caller, p) {
 		return a.before.DeniedError(a.caller, Administer, RootQueue)
 	}
 	if p != nil && p.fromProvider {
@@ -189,10 +216,14 @@ func (a *accessChange) admitUser(c *pb.AdmitPerson) *pb.Fault {
 			return f
 		}
 	}
-	if f := createTokenForUser(a.txn, c.Token, p.ID); f != nil {
+	if f := createTokenForUser(a.txn, c.Token, p.ID, a.caller.ID); f != nil {
 		return f
 	}
 	rec := proto.CloneOf(a.txn.User(p.ID))
 	rec.RevokedMs = 0
-	return addCredential(a.txn, rec, &pb.Credential{Id: c.Token.Id, IssuedMs: a.txn.TimeMS(), ExpiresMs: c.Token.ExpiresMs})
+	token := &pb.Credential{Id: c.Token.Id, IssuedMs: a.txn.TimeMS(), ExpiresMs: c.Token.ExpiresMs}
+	if supportsLimits(a.txn) {
+		token.Creator, token.Limit = a.caller.ID, tokenLimit(a.caller)
+	}
+	return addCredential(a.txn, rec, token)
 }

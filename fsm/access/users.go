@@ -45,10 +45,10 @@ func canGrant(p *User, role pb.AccessRole, queue string) bool {
 	return Allow(p, Administer, RootQueue, "") || roleIncludes(roleMember, role) && Allow(p, AdmitUsers, queue, "")
 }
 
-// canManageUser reports whether the caller may grant every role that p holds. Without this check, a
+// canManageUser reports whether caller may grant every role that p holds. Without this check, a
 // caller could gain privileges by creating a token for a more privileged user.
-func (a *accessChange) canManageUser(p *User) bool {
-	return Allow(a.caller, Administer, RootQueue, "") || !p.revoked && !slices.ContainsFunc(p.bindings, func(h roleBinding) bool { return !canGrant(a.caller, h.role, h.queue) })
+func canManageUser(caller, p *User) bool {
+	return Allow(caller, Administer, RootQueue, "") || !p.revoked && !slices.ContainsFunc(p.bindings, func(h roleBinding) bool { return !canGrant(caller, h.role, h.queue) })
 }
 
 // resolveUser returns the user with the given name or ID. While access is open, an administrator
@@ -72,7 +72,7 @@ func looksLikeMemberID(word string) bool {
 	return rest != "" && slices.Contains([]string{"admin", "u", "n", "s", "t", "p", "login"}, kind)
 }
 
-// setRole replaces a user's role on a queue, renames the user, or does both.
+// setRole changes a user's name, Unix account and role on a queue. Each part is optional.
 func (a *accessChange) setRole(c *pb.SetRole) *pb.Fault {
 	p, f := a.resolveUser(c.Person)
 	if f != nil {
@@ -94,13 +94,34 @@ func (a *accessChange) setRole(c *pb.SetRole) *pb.Fault {
 			return f
 		}
 	}
+	setsAccount := c.Account != nil && supportsLimits(a.txn)
+	if setsAccount {
+		if f := a.setAccount(p, *c.Account); f != nil {
+			return f
+		}
+	}
 	if c.Role == roleNone && c.Queue == "" {
-		if c.Name == "" {
+		if c.Name == "" && !setsAccount {
 			return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "role", "", "the request changes nothing")
 		}
 		return nil
 	}
 	return a.grantRole(p, c.Role, c.Queue)
+}
+
+// setAccount sets the Unix account that belongs to a user. An empty account removes the mapping.
+func (a *accessChange) setAccount(p *User, account string) *pb.Fault {
+	if !Allow(a.caller, Administer, RootQueue, "") {
+		return a.before.DeniedError(a.caller, Administer, RootQueue)
+	}
+	if len(account) > maxNameBytes || strings.HasPrefix(account, "-") || strings.Trim(account, nameAlphanumerics+namePunctuation) != "" {
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "account", "use the account's name or numeric ID on the nodes, such as ann", "%.80q is not a valid Unix account name", account)
+	}
+	rec := proto.CloneOf(a.txn.User(p.ID))
+	rec.Account = account
+	a.txn.PutUser(rec)
+	a.addEvent("access.changed", "%s%s", describeAccount(p.Name, account), a.byCallerSuffix())
+	return nil
 }
 
 // renameUser changes a user's name in the user record and in the access policy. Jobs refer to the

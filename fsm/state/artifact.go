@@ -38,8 +38,8 @@ func IsQueueWithin(queue, above string) bool {
 	return above == "" || queue == above || strings.HasPrefix(queue, above+QueueSeparator)
 }
 
-// CanUseArtifact reports whether a user acting in queue may read and write an artifact. All
-// artifact access checks must use this function.
+// CanUseArtifact reports whether an artifact is available to a user who acts in queue. It does not
+// check the user's roles; package access does that.
 func CanUseArtifact(a *pb.Artifact, user, queue string) bool {
 	return user != "" && a.GetOwner() == user || IsQueueWithin(queue, a.GetQueue())
 }

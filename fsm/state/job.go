@@ -47,9 +47,36 @@ func (s *State) Job(id string) *pb.Job { return lookupRecord(s.jobs, []byte(id))
 // selects child N of the newest job called NAME. FindJob returns nil if nothing matches.
 func (s *State) FindJob(idOrName string) *pb.Job { return findJob(idOrName, s.Job, s.jobNames.Root()) }
 
-// JobsNamed iterates over the jobs with the given name, newest first.
-func (s *State) JobsNamed(name string) iter.Seq[*pb.Job] {
-	return s.jobsFromIndex(s.jobNames, nulTerminatedKey(name))
+// JobsMatching iterates over every job that FindJob could return, in FindJob's order of preference.
+func (s *State) JobsMatching(idOrName string) iter.Seq[*pb.Job] {
+	return matchingJobs(idOrName, s.Job, s.jobNames.Root())
+}
+
+// JobsMatching is like State.JobsMatching.
+func (t *Txn) JobsMatching(idOrName string) iter.Seq[*pb.Job] {
+	return matchingJobs(idOrName, t.Job, t.jobNames.Root())
+}
+
+// matchingJobs yields the job with the given ID, then the jobs with that name, and then the child
+// jobs that a name such as sweep_3 refers to. Newer jobs come first.
+func matchingJobs(idOrName string, job func(id string) *pb.Job, names *btree.Node[string]) iter.Seq[*pb.Job] {
+	return func(yield func(*pb.Job) bool) {
+		if j := job(idOrName); j != nil && !yield(j) {
+			return
+		}
+		for id := range valuesWithPrefix(names, nulTerminatedKey(idOrName)) {
+			if !yield(job(id)) {
+				return
+			}
+		}
+		if name, n, ok := parseChildName(idOrName); ok {
+			for id := range valuesWithPrefix(names, nulTerminatedKey(name)) {
+				if j := job(ChildJobID(id, n)); j != nil && !yield(j) {
+					return
+				}
+			}
+		}
+	}
 }
 
 func findJob(idOrName string, job func(id string) *pb.Job, names *btree.Node[string]) *pb.Job {
@@ -174,7 +201,7 @@ func CopyJob(j *pb.Job) *pb.Job {
 		FiredMs: j.FiredMs, Preemptions: j.Preemptions, Resizes: j.Resizes, GpuMilliMs: j.GpuMilliMs, ReadyMs: j.ReadyMs,
 		RunMs: j.RunMs, Claim: j.Claim, Avoid: j.Avoid, SavedMs: j.SavedMs, SavedStep: j.SavedStep, SavingRanks: j.SavingRanks,
 		Serving: j.Serving, Replica: j.Replica, Fruitless: j.Fruitless, RetryMs: j.RetryMs, Unkept: j.Unkept,
-		Held: j.Held, FirstIndex: j.FirstIndex, Standby: j.Standby}
+		Held: j.Held, FirstIndex: j.FirstIndex, Standby: j.Standby, Limit: j.Limit}
 }
 
 // PutJob creates or updates a job and its index entries. It rejects an illegal state transition.

@@ -1,9 +1,13 @@
 package state
 
 import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
 	"fmt"
 	"hash/fnv"
 	"math"
+	"strings"
 
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
@@ -17,6 +21,44 @@ func (s *State) RequestRecord(id string) *pb.RequestRecord {
 
 // RequestRecord returns the record for an idempotency key, or nil.
 func (t *Txn) RequestRecord(id string) *pb.RequestRecord { return t.requests.Record([]byte(id)) }
+
+// TaskRequestPrefix starts the idempotency key of every job that a task submits. The rest of the
+// key contains the ID of the task's job, so the key is unique regardless of the job's owner.
+const TaskRequestPrefix = "task/"
+
+// RequestReader looks up idempotency keys and jobs. State and Txn both implement RequestReader.
+type RequestReader interface {
+	RequestRecord(id string) *pb.RequestRecord
+	Job(id string) *pb.Job
+}
+
+// FindUserRequest returns the key under which a user's idempotency key is stored, and the record if
+// there is one. The stored key is the user's key, unless another user used the same key first.
+func FindUserRequest(r RequestReader, user, key string) (storedKey string, seen *pb.RequestRecord) {
+	seen = r.RequestRecord(key)
+	if strings.HasPrefix(key, TaskRequestPrefix) {
+		return key, seen
+	}
+	// Records of earlier state versions name no user.
+	if seen != nil && cmp.Or(seen.User, r.Job(seen.JobId).GetUser(), user) == user {
+		return key, seen
+	}
+	own := UserScopedRequestID(user, key)
+	if ownRecord := r.RequestRecord(own); ownRecord != nil && ownRecord.User == user || seen != nil {
+		return own, ownRecord
+	}
+	return key, nil
+}
+
+// UserRequestPrefix starts every key that UserScopedRequestID returns.
+const UserRequestPrefix = "user/"
+
+// UserScopedRequestID derives an idempotency key that no other user's key collides with.
+func UserScopedRequestID(user, key string) string {
+	const hashBytes = 16
+	sum := sha256.Sum256([]byte(user + "\x00" + key))
+	return UserRequestPrefix + hex.EncodeToString(sum[:hashBytes])
+}
 
 // PutRequestRecord stores the result for an idempotency key. The job that the request created must
 // already be stored.

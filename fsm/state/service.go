@@ -16,6 +16,17 @@ func IsReplica(j *pb.Job) bool { return j.GetReplica() != nil }
 // Services iterates over the unfinished services in submission order.
 func (s *State) Services() iter.Seq[*pb.Job] { return valuesWithPrefix(s.services.Root(), nil) }
 
+// Services is like State.Services.
+func (t *Txn) Services() iter.Seq[*pb.Job] { return valuesWithPrefix(t.services.Root(), nil) }
+
+// ModelNames returns the model names under which the gateway offers a service.
+func ModelNames(spec *pb.JobSpec) []string {
+	if models := spec.GetService().GetModels(); len(models) > 0 {
+		return models
+	}
+	return []string{JobName(spec)}
+}
+
 // Replicas iterates over the unfinished replicas of a service in creation order.
 func (s *State) Replicas(serviceID string) iter.Seq[*pb.Job] {
 	return valuesWithPrefix(s.replicas.Root(), nulTerminatedKey(serviceID))
@@ -38,7 +49,7 @@ func (t *Txn) Replicas(serviceID string) []*pb.Job {
 // previous revision is shared.
 func CopyServiceStatus(s *pb.ServiceStatus) *pb.ServiceStatus {
 	return &pb.ServiceStatus{Replicas: s.Replicas, Revision: s.Revision, Previous: s.Previous, PreviousRevision: s.PreviousRevision,
-		Rollout: s.Rollout, RolloutSinceMs: s.RolloutSinceMs, Reason: s.Reason, ScaledMs: s.ScaledMs, FailedRevision: s.FailedRevision}
+		Rollout: s.Rollout, RolloutSinceMs: s.RolloutSinceMs, Reason: s.Reason, ScaledMs: s.ScaledMs, FailedRevision: s.FailedRevision, Conflicts: s.Conflicts}
 }
 
 // CopyReplicaStatus returns a copy of a replica status for modification.

@@ -80,6 +80,8 @@ var retryPolicies = map[string]retryPolicy{
 	pb.AccessService_SetAccess_FullMethodName:           {write: true, idempotent: true}, // sets the desired state
 	pb.AccessService_SetRole_FullMethodName:             {write: true, idempotent: true}, // sets the desired state
 	pb.AccessService_RevokeAccess_FullMethodName:        {write: true, idempotent: true}, // a second revocation has no effect
+	pb.AccessService_ListCredentials_FullMethodName:     {idempotent: true},
+	pb.AccessService_RevokeCredential_FullMethodName:    {write: true},
 	pb.AccessService_CloseAccess_FullMethodName:         {write: true, idempotent: true},
 	pb.LoginService_GetProvider_FullMethodName:          {idempotent: true},
 	pb.LoginService_Login_FullMethodName:                {write: true, idempotent: true}, // each call issues an independent certificate

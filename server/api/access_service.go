@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/access"
+	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
@@ -72,9 +74,10 @@ func (s *accessService) previewChange(ctx context.Context, c *pb.ChangeAccess) (
 			return nil, fault.Of(f)
 		}
 	}
-	out := &pb.AccessChanges{Changes: access.DescribeChanges(before, access.NewTable(txn))}
+	after := access.NewTable(txn)
+	out := &pb.AccessChanges{Changes: access.DescribeChanges(before, after), Doubts: access.CredentialWarnings(txn, before, after, txn.TimeMS())}
 	if c.GetPolicy() != nil {
-		out.Doubts = access.PolicyWarnings(txn)
+		out.Doubts = append(out.Doubts, access.PolicyWarnings(txn)...)
 	}
 	return out, nil
 }
@@ -164,6 +167,9 @@ func (s *accessService) GiveJob(ctx context.Context, req *pb.GiveJobRequest) (*p
 	if err != nil {
 		return nil, err
 	}
+	if err := checkOwnAccountNotGiven(ctx, st, job); err != nil {
+		return nil, err
+	}
 	index, err := commitAccessCommands(ctx, s.b, append(backfillUserCommands(ctx), &pb.Command{Op: &pb.Command_GiveJob{GiveJob: &pb.GiveJob{JobId: job.Id, Person: req.GetPerson(), User: requestingUserID(ctx)}}}))
 	if err != nil {
 		return nil, err
@@ -173,4 +179,16 @@ func (s *accessService) GiveJob(ctx context.Context, req *pb.GiveJobRequest) (*p
 	}
 	owner := st.Job(job.Id).GetUser()
 	return &pb.GiveJobResponse{JobId: job.Id, Index: index, Name: cmp.Or(st.User(owner).GetName(), owner)}, nil
+}
+
+// checkOwnAccountNotGiven rejects the transfer of a job that runs as its owner's own Unix account.
+// The job could not restart under a new owner.
+func checkOwnAccountNotGiven(ctx context.Context, st *state.State, job *pb.Job) error {
+	account := auth.FromContext(ctx).AccessTable().Actor(job.User, nil).Account
+	if account == "" || state.RulesForQueue(st, state.JobQueue(job.Spec)).Account != "" ||
+		!slices.ContainsFunc(job.Spec.Roles, func(r *pb.RoleSpec) bool { return r.User == account }) {
+		return nil
+	}
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "job %s cannot change its owner, because it runs as the owner's Unix account %s", job.Id, account).
+		Hint("stop the job, and let the new owner submit it again").At("job_id", 0)
 }

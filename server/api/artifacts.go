@@ -15,7 +15,7 @@ import (
 // statTimeout is the timeout for checking whether a node stores some content.
 const statTimeout = 10 * time.Second
 
-// ListArtifacts returns the artifacts that the caller may read, with all versions.
+// ListArtifacts returns the artifacts that the caller may see, with all versions.
 func (s *clusterService) ListArtifacts(ctx context.Context, req *pb.ListArtifactsRequest) (*pb.ListArtifactsResponse, error) {
 	st, err := s.readState(ctx, req.GetStale())
 	if err != nil {
@@ -39,7 +39,7 @@ func (s *clusterService) ListArtifacts(ctx context.Context, req *pb.ListArtifact
 		return nil, err
 	}
 	for a := range st.Artifacts() {
-		if a.Name <= req.GetAfter() || !state.CanUseArtifact(a, callerUserID(ctx), queue) {
+		if a.Name <= req.GetAfter() || !auth.IsArtifactListed(ctx, a, queue) {
 			continue
 		}
 		if resp.More = len(resp.Artifacts) == limit; resp.More {
@@ -88,6 +88,9 @@ func (s *clusterService) ChangeArtifact(ctx context.Context, req *pb.ChangeArtif
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request changes nothing").At("change", 0)
 	}
 	queue, err := auth.AuthorizeArtifactChange(ctx, s.b.LocalState(), change.GetArtifact(), change.AsQueue)
+	if err == nil && change.Scope != nil {
+		err = auth.AuthorizeArtifactScope(ctx, queue, change.Scope.Queue)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -167,6 +170,9 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 // file count come from that node's agent, not from the caller.
 func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArtifactRequest) (*pb.PublishArtifactResponse, error) {
 	queue, err := auth.AuthorizeArtifactWrite(ctx, s.b.LocalState().Artifact(req.GetName()), req.GetAsQueue())
+	if err == nil {
+		err = auth.AuthorizeArtifactScope(ctx, queue, req.GetQueue())
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -62,7 +62,11 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 	if err != nil {
 		return err
 	}
-	if _, err := findUsableArtifact(ctx, st, req.GetArtifact().GetName(), req.GetAsQueue()); err != nil {
+	artifact, err := findUsableArtifact(ctx, st, req.GetArtifact().GetName(), req.GetAsQueue())
+	if err == nil {
+		err = auth.AuthorizeArtifactRead(ctx, artifact)
+	}
+	if err != nil {
 		return err
 	}
 	v := st.FindArtifactVersion(req.Artifact)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"strings"
 	"time"
 
@@ -14,7 +15,7 @@ import (
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
-	"llmos/server/schedulerinput"
+	"llmos/server/jobspec"
 	"llmos/transport"
 )
 
@@ -171,7 +172,7 @@ func findRunningTask(ctx context.Context, st *state.State, name string, rank int
 	for t := range st.JobTasks(job.Id, job.Epoch) {
 		worldSize++
 		if t.Rank == rank && t.State == pb.TaskState_TASK_STATE_RUNNING {
-			return t, true, schedulerinput.AuthorizeExec(st, job, t, auth.FromContext(ctx).IsAllowed(access.ManageNodes, access.RootQueue, ""))
+			return t, true, authorizeExec(ctx, st, job, t)
 		}
 	}
 	if rank < 0 || worldSize > 0 && rank >= worldSize {
@@ -183,4 +184,15 @@ func findRunningTask(ctx context.Context, st *state.State, name string, rank int
 		return nil, true, f.Hint("llmos run starts it again, as a new job")
 	}
 	return nil, false, f.Hint("llmos why %s says what it waits for", job.Id)
+}
+
+// authorizeExec rejects an exec or a port forward that would give the caller new rights: the task's
+// Unix account, or the rights with which the task can call the API.
+func authorizeExec(ctx context.Context, st *state.State, job *pb.Job, task *pb.Task) error {
+	p := auth.FromContext(ctx)
+	if slices.Contains(job.Spec.May, jobspec.PermissionSubmit) && !p.AccessTable().HoldsTaskRights(p.UserRecord(), job) {
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the tasks of %s can submit jobs and transfer data as their owner, who has rights that you lack", job.Id).
+			Hint("the owner or a cluster operator can access the tasks; to share a job, submit it without may: [submit]")
+	}
+	return callerRunAsPolicy(ctx, st, state.JobQueue(job.Spec)).AuthorizeExec(st, job, task)
 }

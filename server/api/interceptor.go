@@ -83,7 +83,7 @@ func (g *authInterceptor) interceptUnary(ctx context.Context, req any, info *grp
 	}
 	r := methodPolicies[info.FullMethod]
 	if r.needsLeader == nil || !r.needsLeader(req) {
-		return handler(ctx, req)
+		return g.callHandler(ctx, handler, req)
 	}
 	msg, ok := req.(proto.Message)
 	if !ok {
@@ -92,7 +92,7 @@ func (g *authInterceptor) interceptUnary(ctx context.Context, req any, info *grp
 	err = g.runOnLeader(ctx, c, r.write, leaderCall{
 		local: func() (bool, error) {
 			var err error
-			resp, err = handler(ctx, req)
+			resp, err = g.callHandler(ctx, handler, req)
 			return false, err
 		},
 		remote: func(ctx context.Context, conn *grpc.ClientConn) (bool, error) {
@@ -105,6 +105,16 @@ func (g *authInterceptor) interceptUnary(ctx context.Context, req any, info *grp
 		return nil, err
 	}
 	return resp, nil
+}
+
+// callHandler runs a unary handler on this server, and removes hidden jobs from the result.
+func (g *authInterceptor) callHandler(ctx context.Context, handler grpc.UnaryHandler, req any) (any, error) {
+	resp, err := handler(ctx, req)
+	hider := newJobHider(ctx, g.b)
+	if err != nil {
+		return nil, hider.HideInError(err)
+	}
+	return hider.HideInMessage(resp), nil
 }
 
 func (g *authInterceptor) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
@@ -121,18 +131,18 @@ func (g *authInterceptor) interceptStream(srv any, ss grpc.ServerStream, info *g
 		ctx = streamCtx
 	}
 	if r.needsLeader == nil || info.IsClientStream {
-		return handler(srv, &wrappedServerStream{ServerStream: ss, ctx: ctx})
+		return handler(srv, &wrappedServerStream{ServerStream: ss, b: g.b, ctx: ctx})
 	}
 	req := g.types[info.FullMethod].in.New().Interface()
 	if err := ss.RecvMsg(req); err != nil {
 		return err
 	}
 	if !r.needsLeader(req) {
-		return handler(srv, &wrappedServerStream{ServerStream: ss, ctx: ctx, first: req})
+		return handler(srv, &wrappedServerStream{ServerStream: ss, b: g.b, ctx: ctx, first: req})
 	}
 	return g.runOnLeader(ctx, c, r.write, leaderCall{
 		local: func() (bool, error) {
-			s := &wrappedServerStream{ServerStream: ss, ctx: ctx, first: req}
+			s := &wrappedServerStream{ServerStream: ss, b: g.b, ctx: ctx, first: req}
 			err := handler(srv, s)
 			return s.sent, err
 		},
@@ -162,9 +172,11 @@ func (g *authInterceptor) recoverAndConvertError(method string, err *error) {
 }
 
 // wrappedServerStream is a server stream whose context carries the caller's identity. If first is
-// set, the interceptor has already received that message, and the next RecvMsg returns it.
+// set, the interceptor has already received that message, and the next RecvMsg returns it. SendMsg
+// removes hidden jobs.
 type wrappedServerStream struct {
 	grpc.ServerStream
+	b     Backend
 	ctx   context.Context
 	first proto.Message
 	sent  bool
@@ -183,5 +195,5 @@ func (s *wrappedServerStream) RecvMsg(m any) error {
 
 func (s *wrappedServerStream) SendMsg(m any) error {
 	s.sent = true
-	return s.ServerStream.SendMsg(m)
+	return s.ServerStream.SendMsg(newJobHider(s.ctx, s.b).HideInMessage(m))
 }

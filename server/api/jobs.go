@@ -53,7 +53,11 @@ func (s *clusterService) SubmitJob(ctx context.Context, req *pb.SubmitJobRequest
 	if err != nil {
 		return nil, err
 	}
-	return newSubmitResponse(st, req.GetSpec(), res), nil
+	resp := newSubmitResponse(st, req.GetSpec(), res)
+	if req.Spec.Service != nil {
+		resp.Warnings = append(resp.Warnings, nameConflictWarnings(s.b.LocalState().Job(res.JobId))...)
+	}
+	return resp, nil
 }
 
 // SubmitJobs validates all jobs first and then commits them in one Raft entry.

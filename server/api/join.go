@@ -99,7 +99,7 @@ func (s *joinService) checkJoinAllowed(ctx context.Context, req *pb.JoinRequest,
 		return false, nil
 	}
 	if tok.Person != "" && tok.Id == id.MemberID { // a reusable login token
-		return true, fault.Of(access.CheckToken(tok, &pb.ConsumeToken{Id: tok.Id, SecretSha256: sum[:], Role: id.Role}, max(st.TimeMS(), s.b.Now().UnixMilli())))
+		return true, fault.Of(access.CheckReusableToken(tok, &pb.ConsumeToken{Id: tok.Id, SecretSha256: sum[:], Role: id.Role}, max(st.TimeMS(), s.b.Now().UnixMilli())))
 	}
 	// UsedMs is in cluster time, which may be far in the future if some server's clock ran ahead.
 	// The use counts as part of this join only if it is close to the local clock, in either

@@ -21,6 +21,7 @@ import (
 // what belongs to others, and the role of a member there for what is the caller's.
 var rights = map[string][2]string{
 	"GetStatus": {"any", "anywhere"}, "ListPeople": {"any", "anywhere"},
+	"ListCredentials": {"none", "anywhere"}, "RevokeCredential": {"none", "anywhere"}, // filtered by the handlers, see TestCredentialsAreListedAndRevoked
 	"WatchChanges": {"viewer", "anywhere"}, "ListNodes": {"viewer", "anywhere"}, "ListQueues": {"viewer", "anywhere"}, "ListReservations": {"viewer", "anywhere"}, "GetSchedulerConfig": {"viewer", "anywhere"},
 	"GetJob": {"viewer", "queue"}, "WatchJob": {"viewer", "queue"}, "ExplainJob": {"viewer", "queue"}, "GetForecast": {"viewer", "queue"},
 	"ReadLogs": {"viewer", "queue"}, "ListCheckpoints": {"viewer", "queue"}, "GetSeries": {"viewer", "queue"}, "GetReport": {"viewer", "queue"},
@@ -29,7 +30,7 @@ var rights = map[string][2]string{
 	"ListArtifacts": {"viewer", "anywhere"}, "ListAccessKeys": {"operator", "anywhere"},
 	"SubmitJob": {"member", "queue"}, "SubmitJobs": {"member", "queue"}, "PlanJob": {"member", "queue"},
 	"StopJob": {"operator", "own"}, "UpdateJobs": {"operator", "own"}, "GiveJob": {"operator", "own"}, "ScaleService": {"operator", "own"}, "Exec": {"operator", "own"}, "SignalJob": {"operator", "own"}, "Forward": {"operator", "own"},
-	"ReadContent": {"viewer", "queue"},
+	"ReadContent": {"member", "queue"},
 	"PreparePush": {"member", "queue"}, "PublishArtifact": {"member", "queue"}, "ChangeArtifact": {"member", "queue"}, "RemoveArtifact": {"member", "queue"},
 	"SendContent": {"member", "anywhere"}, "FetchContent": {"member", "anywhere"},
 	"SetQueues": {"operator", "queue"}, "CreateAccessKey": {"operator", "queue"}, "RemoveAccessKey": {"operator", "queue"}, "SetRole": {"operator", "queue"},
@@ -56,6 +57,8 @@ type caller struct {
 func (c caller) may(right [2]string, queue string, mine bool) bool {
 	least, where := right[0], right[1]
 	switch {
+	case !c.out && least == "none":
+		return true
 	case c.out || c.role == "":
 		return false
 	case least == "gateway" || c.role == "gateway":
@@ -84,8 +87,9 @@ func about(queue, job, caller string) map[string]proto.Message {
 		"RemoveArtifact": &pb.RemoveArtifactRequest{Artifact: &pb.ArtifactRef{Name: data.Name, Version: 9}, AsQueue: queue},
 		"SetQueues":      &pb.SetQueuesRequest{Remove: []string{queue + "/none"}}, "CreateAccessKey": &pb.CreateAccessKeyRequest{Queue: queue},
 		"RemoveAccessKey": &pb.RemoveAccessKeyRequest{Id: keyAbout(job, caller)}, "SetRole": &pb.SetRoleRequest{Change: &pb.SetRole{Person: "somebody", Role: pb.AccessRole_ACCESS_ROLE_VIEWER, Queue: queue}},
-		"CreateJoinToken": &pb.CreateJoinTokenRequest{Role: roleUser, Person: "by-" + caller + "-" + job, AccessRole: pb.AccessRole_ACCESS_ROLE_VIEWER, Queue: queue},
-		"CloseAccess":     &pb.CloseAccessRequest{DryRun: true}, "RevokeAccess": &pb.RevokeAccessRequest{Person: "nobody"},
+		"CreateJoinToken":  &pb.CreateJoinTokenRequest{Role: roleUser, Person: "by-" + caller + "-" + job, AccessRole: pb.AccessRole_ACCESS_ROLE_VIEWER, Queue: queue},
+		"RevokeCredential": &pb.RevokeCredentialRequest{Id: "t-unknown"},
+		"CloseAccess":      &pb.CloseAccessRequest{DryRun: true}, "RevokeAccess": &pb.RevokeAccessRequest{Person: "nobody"},
 	}
 }
 

@@ -85,7 +85,7 @@ var methodPolicies = map[string]methodPolicy{
 	pb.ClusterService_ChangeArtifact_FullMethodName:     {roles: userRoles, action: access.UseData, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_RemoveArtifact_FullMethodName:     {roles: userRoles, action: access.UseData, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
 	pb.ClusterService_SendContent_FullMethodName:        {roles: userRoles, action: access.UseData, needsRecentLeader: true},
-	pb.ClusterService_ReadContent_FullMethodName:        {roles: userRoles, action: access.ViewJobs, scope: scopeObjectQueue, needsRecentLeader: true},
+	pb.ClusterService_ReadContent_FullMethodName:        {roles: userRoles, action: access.UseData, scope: scopeObjectQueue, needsRecentLeader: true},
 	pb.ClusterService_FetchContent_FullMethodName:       {roles: userRoles, action: access.UseData, needsRecentLeader: true},
 	pb.ClusterService_DivideGPU_FullMethodName:          {roles: userRoles, action: access.ManageNodes, write: true, needsLeader: alwaysNeedsLeader, longRunning: true},
 	pb.ClusterService_RepairNode_FullMethodName:         {roles: userRoles, action: access.ManageNodes, write: true, needsLeader: alwaysNeedsLeader},
@@ -104,13 +104,15 @@ var methodPolicies = map[string]methodPolicy{
 	pb.RecoveryService_GetRecoveryKey_FullMethodName: {roles: userRoles, action: access.Administer, write: true, needsLeader: alwaysNeedsLeader},
 	pb.RecoveryService_Resume_FullMethodName:         {roles: userRoles, action: access.Administer, write: true, needsLeader: alwaysNeedsLeader},
 
-	pb.AccessService_ListPeople_FullMethodName:   {roles: userRoles, action: access.QueryCluster, needsLeader: alwaysNeedsLeader}, // the handler filters users by the caller's permissions
-	pb.AccessService_GetAccess_FullMethodName:    {roles: userRoles, action: access.Administer, needsLeader: alwaysNeedsLeader},
-	pb.AccessService_SetAccess_FullMethodName:    {roles: userRoles, action: access.Administer, write: true, needsLeader: alwaysNeedsLeader},
-	pb.AccessService_SetRole_FullMethodName:      {roles: userRoles, action: access.AdmitUsers, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
-	pb.AccessService_RevokeAccess_FullMethodName: {roles: userRoles, action: access.Administer, write: true, needsLeader: alwaysNeedsLeader},
-	pb.AccessService_CloseAccess_FullMethodName:  {roles: userRoles, action: access.Administer, write: true, needsLeader: alwaysNeedsLeader},
-	pb.AccessService_GiveJob_FullMethodName:      {roles: userRoles, action: access.ManageJobs, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
+	pb.AccessService_ListPeople_FullMethodName:       {roles: userRoles, action: access.QueryCluster, needsLeader: alwaysNeedsLeader}, // the handler filters users by the caller's permissions
+	pb.AccessService_GetAccess_FullMethodName:        {roles: userRoles, action: access.Administer, needsLeader: alwaysNeedsLeader},
+	pb.AccessService_SetAccess_FullMethodName:        {roles: userRoles, action: access.Administer, write: true, needsLeader: alwaysNeedsLeader},
+	pb.AccessService_SetRole_FullMethodName:          {roles: userRoles, action: access.AdmitUsers, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
+	pb.AccessService_RevokeAccess_FullMethodName:     {roles: userRoles, action: access.Administer, write: true, needsLeader: alwaysNeedsLeader},
+	pb.AccessService_CloseAccess_FullMethodName:      {roles: userRoles, action: access.Administer, write: true, needsLeader: alwaysNeedsLeader},
+	pb.AccessService_ListCredentials_FullMethodName:  {roles: userRoles, needsLeader: alwaysNeedsLeader}, // the handler filters by the caller's permissions
+	pb.AccessService_RevokeCredential_FullMethodName: {roles: userRoles, write: true, needsLeader: alwaysNeedsLeader},
+	pb.AccessService_GiveJob_FullMethodName:          {roles: userRoles, action: access.ManageJobs, scope: scopeObjectQueue, write: true, needsLeader: alwaysNeedsLeader},
 
 	pb.KeyService_ListKeys_FullMethodName:  {roles: userRoles, action: access.Administer, needsLeader: alwaysNeedsLeader},
 	pb.KeyService_RotateKey_FullMethodName: {roles: userRoles, action: access.Administer, write: true, needsLeader: alwaysNeedsLeader},

@@ -147,6 +147,9 @@ func (s *clusterService) CreateJoinToken(ctx context.Context, req *pb.CreateJoin
 	if req.GetPerson() != "" {
 		return createUserToken(ctx, s.b, req)
 	}
+	if req.GetLoginTtlMs() != 0 || req.GetExpireLogin() {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only a token for a named user can limit the duration of a login").Hint("add --for NAME").At("person", 0)
+	}
 	ttl := time.Duration(req.GetTtlMs()) * time.Millisecond
 	if req.GetTtlMs() == 0 {
 		ttl = defaultJoinTokenTTL
@@ -161,10 +164,18 @@ func (s *clusterService) CreateJoinToken(ctx context.Context, req *pb.CreateJoin
 	if err != nil {
 		return nil, err
 	}
+	st := s.b.LocalState()
+	if st.Cluster().GetStateVersion() >= access.VersionLimits {
+		record.Creator = requestingUserID(ctx)
+	}
 	_, err = s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_CreateToken{CreateToken: &pb.CreateToken{Token: record}}})
 	if err != nil {
 		return nil, err
 	}
 	s.log.Info("join token made", "token", record.Id, "role", transport.RoleName(role), "user", callerUserID(ctx), "life", ttl)
-	return &pb.CreateJoinTokenResponse{Token: shown, ExpiresMs: record.ExpiresMs}, nil
+	resp := &pb.CreateJoinTokenResponse{Token: shown, ExpiresMs: record.ExpiresMs}
+	if role == pb.MemberRole_MEMBER_ROLE_USER && st.AccessPolicy().GetClosedMs() == 0 {
+		resp.Warnings = []string{"this token creates an administrator, because it names no user; to grant less, use --for NAME --role member --queue QUEUE"}
+	}
+	return resp, nil
 }

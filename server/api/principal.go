@@ -6,9 +6,11 @@ import (
 	"time"
 
 	"llmos/fsm/access"
+	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
+	"llmos/server/schedulerinput"
 	"llmos/transport"
 )
 
@@ -66,4 +68,35 @@ func (g *authInterceptor) backfillUser(c callInfo) {
 	if err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_DENIED {
 		g.backfilled.Delete(c.caller.MemberID)
 	}
+}
+
+// newJobHider returns the auth.JobHider for the caller. Any word that looks like a job ID is looked
+// up, except the name of a node.
+func newJobHider(ctx context.Context, b Backend) *auth.JobHider {
+	p := auth.FromContext(ctx)
+	if !p.HasHiddenJobs() {
+		return nil
+	}
+	return auth.NewJobHider(p, func(id string) *pb.Job {
+		st := b.LocalState()
+		if st.NodeByName(id) != nil {
+			return nil
+		}
+		if job := st.Job(id); job != nil {
+			return job
+		}
+		archived, err := b.Archive().FindJob(id)
+		if err != nil {
+			return &pb.Job{Spec: &pb.JobSpec{Queue: access.RootQueue}} // hide the ID, because its queue is unknown
+		} else if archived == nil || archived.Job.Id != id {
+			return nil
+		}
+		return archived.Job
+	})
+}
+
+// callerRunAsPolicy returns the Unix accounts that the caller may use in a queue.
+func callerRunAsPolicy(ctx context.Context, st *state.State, queue string) schedulerinput.RunAsPolicy {
+	p := auth.FromContext(ctx)
+	return schedulerinput.RunAsPolicyFor(st, p.AccessTable(), p.UserRecord(), queue)
 }

@@ -77,7 +77,12 @@ func (s *clusterService) SetQueues(ctx context.Context, req *pb.SetQueuesRequest
 			return nil, err
 		}
 	}
-	if err := auth.AuthorizeQueueChanges(ctx, req); err != nil {
+	st, err := s.b.ConsistentState(ctx)
+	if err != nil {
+		return nil, err
+	}
+	warnings, err := auth.AuthorizeQueueChanges(ctx, st, req)
+	if err != nil {
 		return nil, err
 	}
 	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{
@@ -87,7 +92,7 @@ func (s *clusterService) SetQueues(ctx context.Context, req *pb.SetQueuesRequest
 		return nil, err
 	}
 	s.log.Info("queues changed", "set", len(req.GetQueues()), "removed", len(req.GetRemove()), "user", callerUserID(ctx))
-	return &pb.SetQueuesResponse{Index: res.Index}, nil
+	return &pb.SetQueuesResponse{Index: res.Index, Warnings: warnings}, nil
 }
 
 // ListUsage returns resource usage by queue, user and day, oldest first. Today's usage by live

@@ -104,7 +104,10 @@ func (s *clusterService) PlanJob(ctx context.Context, req *pb.PlanJobRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(auth.AuthorizeSubmit(ctx, st, req.Spec, false), validateSpecAgainstState(s.nowMS(st), st, req.Spec)); err != nil {
+	if err := cmp.Or(auth.AuthorizeSubmit(ctx, st, req.Spec, false), validateSpecAgainstState(ctx, s.nowMS(st), st, req.Spec)); err != nil {
+		return nil, err
+	}
+	if _, err := applyRunAsPolicy(ctx, st, req.Spec, false); err != nil {
 		return nil, err
 	}
 	spec := replicaAsBatchSpec(req.GetSpec())

@@ -1,12 +1,14 @@
 package api
 
 import (
+	"context"
 	"fmt"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/auth"
 )
 
 // This file validates a job's queue, secrets, dependencies, deadline and reservation against the
@@ -30,7 +32,7 @@ func inheritReplicaRange(st *state.State, spec *pb.JobSpec) {
 
 // validateSpecAgainstState validates a dry-run job against st at time now. For a submitted job, the
 // state machine performs the same checks.
-func validateSpecAgainstState(now int64, st *state.State, spec *pb.JobSpec) error {
+func validateSpecAgainstState(ctx context.Context, now int64, st *state.State, spec *pb.JobSpec) error {
 	if err := checkQueueAcceptsJob(st, spec); err != nil {
 		return err
 	}
@@ -38,7 +40,7 @@ func validateSpecAgainstState(now int64, st *state.State, spec *pb.JobSpec) erro
 		return fault.Of(f)
 	}
 	for i, dep := range spec.GetAfter() {
-		if st.FindJob(dep.GetJob()) == nil {
+		if auth.FindReferencedJob(ctx, st, dep.GetJob(), state.JobQueue(spec)) == nil {
 			return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to wait for", dep.GetJob()).
 				Hint("submit it first, or both at once: llmos run first.yaml second.yaml").At(fmt.Sprintf("after[%d].job", i), 0)
 		}
@@ -65,8 +67,7 @@ func checkQueueAcceptsJob(st *state.State, spec *pb.JobSpec) error {
 	if name == "" {
 		return nil
 	}
-	q := st.Queue(name)
-	if q == nil {
+	if st.Queue(name) == nil {
 		return queueNotFoundError(name)
 	}
 	for child := range st.Queues() {
@@ -75,8 +76,8 @@ func checkQueueAcceptsJob(st *state.State, spec *pb.JobSpec) error {
 				Hint("such as %s; llmos queue ls lists them", child.Name).At("queue", 0)
 		}
 	}
-	if q.PriorityMax > 0 && spec.GetPriority() > q.PriorityMax {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "priority %d is above what queue %s admits, %d", spec.GetPriority(), name, q.PriorityMax).
+	if rules := state.RulesForQueue(st, name); rules.PriorityMax > 0 && spec.GetPriority() > rules.PriorityMax {
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "priority %d is above what queue %s admits, %d", spec.GetPriority(), rules.PriorityMaxFrom, rules.PriorityMax).
 			Hint("lower it, or choose another queue").At("priority", 0)
 	}
 	return nil

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"google.golang.org/protobuf/proto"
@@ -56,13 +57,21 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 	if err := auth.AuthorizeSubmit(ctx, st, req.Spec, req.GetUpdate()); err != nil {
 		return nil, err
 	}
+	runAs, err := applyRunAsPolicy(ctx, st, req.Spec, req.GetUpdate())
+	if err != nil {
+		return nil, err
+	}
+	p := auth.FromContext(ctx)
+	if !p.ActsForJob() && (strings.HasPrefix(key, state.TaskRequestPrefix) || strings.HasPrefix(key, state.UserRequestPrefix)) {
+		key = state.UserScopedRequestID(p.UserID(), key) // keys with these prefixes may belong to others
+	}
 	// Skip these checks for a repeated request, which must return the original job ID even if the
 	// nodes have since been removed.
-	if key == "" || st.RequestRecord(key) == nil {
+	if key == "" || !isRepeatedRequest(st, p.UserID(), key) {
 		if err := checkDeadlineNotPassed(now, req.Spec); err != nil {
 			return nil, err
 		}
-		if err := schedulerinput.ValidateJob(st, req.Spec, auth.FromContext(ctx).IsAllowed(access.ManageNodes, access.RootQueue, "")); err != nil {
+		if err := schedulerinput.ValidateJob(st, req.Spec, runAs); err != nil {
 			return nil, err
 		}
 	}
@@ -70,8 +79,38 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 		key = newID()
 	}
 	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{
-		RequestId: key, Spec: req.Spec, User: auth.FromContext(ctx).UserID(), Update: req.GetUpdate(),
+		RequestId: key, Spec: req.Spec, User: p.UserID(), Update: req.GetUpdate(), Limit: p.UserRecord().Limit(),
 	}}}, nil
+}
+
+func isRepeatedRequest(st *state.State, user, key string) bool {
+	_, seen := state.FindUserRequest(st, user, key)
+	return seen != nil
+}
+
+// applyRunAsPolicy sets the default Unix account in spec, and returns the policy that spec must
+// meet. A job that a task submits keeps the task's account.
+//
+// An updated service keeps its owner, so the policy is that of the owner within the caller's
+// rights. The service's current accounts must meet that policy too, because a rollback uses them.
+func applyRunAsPolicy(ctx context.Context, st *state.State, spec *pb.JobSpec, update bool) (schedulerinput.RunAsPolicy, error) {
+	p, queue := auth.FromContext(ctx), state.JobQueue(spec)
+	runAs := callerRunAsPolicy(ctx, st, queue)
+	if update {
+		if service := st.UnfinishedJobByName(queue, spec.Name); state.IsService(service) {
+			table := p.AccessTable()
+			before := schedulerinput.RunAsPolicyFor(st, table, table.JobActor(service), queue)
+			after := schedulerinput.RunAsPolicyFor(st, table, table.Actor(service.User, access.LimitAfterUpdate(service, p.UserRecord())), queue)
+			if err := after.CheckRoles(service.Spec); err != nil && before.CheckRoles(service.Spec) == nil {
+				return runAs, fault.From(err).Hint("the service already runs as that account; its owner or a cluster operator can update it")
+			}
+			runAs = after
+		}
+	}
+	if !p.ActsForJob() {
+		runAs.SetDefaultAccount(spec)
+	}
+	return runAs, nil
 }
 
 // Limits on one SubmitJobs request.
@@ -105,6 +144,19 @@ func buildSubmitCommands(ctx context.Context, st *state.State, now int64, req *p
 // newSubmitResponse builds the response for a committed job.
 func newSubmitResponse(st *state.State, spec *pb.JobSpec, res *pb.Result) *pb.SubmitJobResponse {
 	return &pb.SubmitJobResponse{JobId: res.JobId, Index: res.Index, RepeatedRequest: res.RepeatedRequest, Revision: res.Revision, Warnings: unenforcedLimitWarnings(st, spec)}
+}
+
+// nameConflictWarnings returns a warning for each name of a service that another queue used first.
+func nameConflictWarnings(service *pb.Job) (warnings []string) {
+	for _, c := range service.GetServing().GetConflicts() {
+		kind := "service"
+		if c.Model {
+			kind = "model"
+		}
+		warnings = append(warnings, fmt.Sprintf("another queue used the %s name %s first, so an API key for both queues does not reach this service by that name; "+
+			"choose another name, or use an API key for queue %s", kind, c.Name, state.JobQueue(service.Spec)))
+	}
+	return slices.Compact(warnings)
 }
 
 // newBatchSubmitResponse builds the SubmitJobs response, which has a job or a fault for each

@@ -50,7 +50,7 @@ func (s *taskService) authenticateTask(ctx context.Context, of *pb.Attempted) (c
 	}
 	a, err := findCallingTask(st, auth.FromContext(ctx).MemberID(), of)
 	if err == nil {
-		ctx, err = auth.ContextAsJobOwner(ctx, a.job.User)
+		ctx, err = auth.ContextAsJobOwner(ctx, a.job)
 	}
 	return ctx, a, err
 }
@@ -184,7 +184,7 @@ func (s *taskService) GetForTask(ctx context.Context, req *pb.GetForTaskRequest)
 		return nil, err
 	}
 	if req.JobId == "" || req.JobId == a.job.Id {
-		return &pb.GetForTaskResponse{JobId: a.job.Id, State: a.job.State, Reason: a.job.Reason, ExitCode: a.job.ExitCode, Peers: a.listPeers()}, nil
+		return &pb.GetForTaskResponse{JobId: a.job.Id, State: a.job.State, Reason: newJobHider(ctx, s.b).HideInText(a.job.Reason), ExitCode: a.job.ExitCode, Peers: a.listPeers()}, nil
 	}
 	view, err := s.jobs.GetJob(ctx, &pb.GetJobRequest{JobId: req.JobId})
 	if kind := fault.Kind(err); err != nil && kind != pb.ErrorKind_ERROR_KIND_NOT_FOUND && kind != pb.ErrorKind_ERROR_KIND_DENIED {
@@ -203,7 +203,7 @@ func (s *taskService) GetForTask(ctx context.Context, req *pb.GetForTaskRequest)
 	if view.WaitingReason != "" {
 		reason = view.WaitingReason
 	}
-	return &pb.GetForTaskResponse{JobId: job.Id, State: job.State, Reason: reason, ExitCode: job.ExitCode}, nil
+	return &pb.GetForTaskResponse{JobId: job.Id, State: job.State, Reason: newJobHider(ctx, s.b).HideInText(reason), ExitCode: job.ExitCode}, nil
 }
 
 // listPeers returns the tasks of the calling task's attempt, sorted by rank.

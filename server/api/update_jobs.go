@@ -49,7 +49,7 @@ func applyJobUpdates(ctx context.Context, b Backend, req *pb.UpdateJobsRequest) 
 		return nil, fault.Of(r.Fault)
 	}
 	if req.Change.Queue != nil {
-		if err := checkJobsFitQueue(next, ids, auth.FromContext(ctx).IsAllowed(access.ManageNodes, access.RootQueue, "")); err != nil {
+		if err := checkJobsFitQueue(ctx, next, ids); err != nil {
 			return nil, err
 		}
 	}
@@ -75,7 +75,7 @@ func resolveJobsForUpdate(ctx context.Context, st *state.State, req *pb.UpdateJo
 		}
 		// Moving a job requires permission to submit to the new queue, and new dependencies must be
 		// visible to the caller.
-		spec := &pb.JobSpec{Queue: state.JobQueue(job.Spec), After: req.Change.GetAfter().GetAfter(), Roles: job.Spec.Roles}
+		spec := &pb.JobSpec{Queue: state.JobQueue(job.Spec), After: req.Change.GetAfter().GetAfter(), Roles: job.Spec.Roles, Reservation: job.Spec.Reservation}
 		if req.Change.GetQueue() != "" {
 			spec.Queue = req.Change.GetQueue()
 		}
@@ -85,19 +85,38 @@ func resolveJobsForUpdate(ctx context.Context, st *state.State, req *pb.UpdateJo
 		if err := auth.AuthorizeSubmit(ctx, st, spec, false); err != nil {
 			return nil, err
 		}
+		if auth.FromContext(ctx).UserRecord().Limit() != nil {
+			if err := resolveDependencyNames(ctx, st, spec); err != nil {
+				return nil, err
+			}
+		}
 	}
 	return ids, nil
 }
 
+// resolveDependencyNames replaces the job names in spec.After with IDs. The state machine resolves
+// names with all rights of the user, which a caller with a limited credential does not have.
+func resolveDependencyNames(ctx context.Context, st *state.State, spec *pb.JobSpec) error {
+	for i, d := range spec.After {
+		job := auth.FindReferencedJob(ctx, st, d.GetJob(), spec.Queue)
+		if job == nil {
+			return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to wait for", d.GetJob()).
+				Hint("submit it first; llmos ps --all lists the jobs").At(fmt.Sprintf("after[%d].job", i), 0)
+		}
+		d.Job = job.Id
+	}
+	return nil
+}
+
 // checkJobsFitQueue returns an error if a job that is not running yet could never run in its new
 // queue.
-func checkJobsFitQueue(next *state.State, ids []string, operator bool) error {
+func checkJobsFitQueue(ctx context.Context, next *state.State, ids []string) error {
 	for _, id := range ids {
 		job := next.Job(id)
 		if job.State == pb.JobState_JOB_STATE_RUNNING && job.Spec.Array == nil {
 			continue
 		}
-		if err := schedulerinput.ValidateJob(next, job.Spec, operator); err != nil {
+		if err := schedulerinput.ValidateJob(next, job.Spec, callerRunAsPolicy(ctx, next, state.JobQueue(job.Spec))); err != nil {
 			return err
 		}
 	}

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	maxUserTokenTTL  = 366 * 24 * time.Hour // for tokens issued to a named user
-	maxStopsPerEntry = 256                  // StopJob commands per Raft entry
+	maxUserTokenTTL     = 366 * 24 * time.Hour // for tokens issued to a named user
+	maxCleanupsPerEntry = 256                  // commands per Raft entry after a revocation
 )
 
 // createUserToken creates a login token for a named user or service account.
@@ -28,11 +28,19 @@ func createUserToken(ctx context.Context, b Backend, req *pb.CreateJoinTokenRequ
 	if ttl < 0 || ttl > maxUserTokenTTL {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a token lives for at most 366 days").At("ttl_ms", 0)
 	}
+	if req.LoginTtlMs < 0 || req.LoginTtlMs > maxUserTokenTTL.Milliseconds() {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a login can be limited to at most 366 days").At("login_ttl_ms", 0)
+	}
 	shown, record, err := b.NewJoinToken(req.Role, time.Minute)
 	if err != nil {
 		return nil, err
 	}
 	record.ExpiresMs = record.CreatedMs + ttl.Milliseconds()
+	record.ExpireLogin = req.ExpireLogin
+	// Console links set a login duration, and must keep working until an upgrade is finished.
+	if b.LocalState().Cluster().GetStateVersion() >= access.VersionLimits {
+		record.LoginTtlMs = req.LoginTtlMs
+	}
 	_, err = commitAccessCommands(ctx, b, accessChangeCommands(ctx, &pb.ChangeAccess{Change: &pb.ChangeAccess_Admit{Admit: &pb.AdmitPerson{
 		Name: req.Person, Role: req.AccessRole, Queue: req.Queue, Token: record}}}))
 	if err != nil {
@@ -41,7 +49,8 @@ func createUserToken(ctx context.Context, b Backend, req *pb.CreateJoinTokenRequ
 	return &pb.CreateJoinTokenResponse{Token: shown, ExpiresMs: record.ExpiresMs}, nil
 }
 
-// RevokeAccess revokes a user's access. With req.StopJobs set, it also stops the user's jobs.
+// RevokeAccess revokes a user's access, and reports the credentials and API keys that the user
+// created. On request, it also revokes those and stops the user's jobs.
 func (s *accessService) RevokeAccess(ctx context.Context, req *pb.RevokeAccessRequest) (*pb.RevokeAccessResponse, error) {
 	done, err := s.applyChange(ctx, &pb.ChangeAccess{Change: &pb.ChangeAccess_Revoke{Revoke: req.GetPerson()}}, false)
 	if err != nil {
@@ -58,23 +67,26 @@ func (s *accessService) RevokeAccess(ctx context.Context, req *pb.RevokeAccessRe
 			id, resp.Name = p.Id, p.Name
 		}
 	}
-	var stops []*pb.Command
+	cleanup := listCreatedByUser(ctx, st, id, s.b.Now().UnixMilli(), resp)
+	if !req.RevokeCreated {
+		cleanup = nil
+	}
 	for job := range unfinishedJobsOfUser(st, id) {
 		if !req.StopJobs {
 			resp.Running++
 			continue
 		}
 		resp.Stopped = append(resp.Stopped, job.Id)
-		stops = append(stops, &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: job.Id, User: auth.FromContext(ctx).UserID(),
+		cleanup = append(cleanup, &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: job.Id, User: auth.FromContext(ctx).UserID(),
 			Reason: "the access of " + resp.Name + " was revoked"}}})
 	}
-	for len(stops) > 0 {
-		n := min(len(stops), maxStopsPerEntry)
-		if _, err := proposeAccessCommands(ctx, s.b, stops[:n]); err != nil { // per-command faults are ignored, as a job may have ended
-			return nil, fault.New(fault.Kind(err), "the access of %s was revoked, but %d of their jobs were not stopped: %w", resp.Name, len(stops), err).
-				Hint("the same command again stops them")
+	for len(cleanup) > 0 {
+		n := min(len(cleanup), maxCleanupsPerEntry)
+		if _, err := proposeAccessCommands(ctx, s.b, cleanup[:n]); err != nil { // per-command faults are ignored, as a job or a token may have ended
+			return nil, fault.New(fault.Kind(err), "the access of %s was revoked, but %d of their jobs, tokens and keys were not stopped or revoked: %w", resp.Name, len(cleanup), err).
+				Hint("run the same command again")
 		}
-		stops = stops[n:]
+		cleanup = cleanup[n:]
 	}
 	return resp, nil
 }

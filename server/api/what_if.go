@@ -175,7 +175,7 @@ func (w *whatIfSearch) tryDroppingConstraints() {
 // would be preempted. Other queues are deliberately not tried, because that would suggest bypassing
 // this queue's quota.
 func (w *whatIfSearch) tryHigherPriority() {
-	top := w.b.LocalState().Queue(state.JobQueue(w.spec)).GetPriorityMax()
+	top := state.RulesForQueue(w.b.LocalState(), state.JobQueue(w.spec)).PriorityMax
 	if top == 0 {
 		top = urgentPriority
 	}

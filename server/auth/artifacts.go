@@ -11,11 +11,28 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// canSeeArtifact reports whether the caller may see an artifact. The caller must own the artifact,
-// or be allowed to view jobs in a queue that can use the artifact.
 func canSeeArtifact(ctx context.Context, a *pb.Artifact) bool {
+	return access.CanListArtifact(FromContext(ctx).UserRecord(), a)
+}
+
+// IsArtifactListed reports whether an artifact is in the list of a caller who acts in queue.
+func IsArtifactListed(ctx context.Context, a *pb.Artifact, queue string) bool {
+	return state.CanUseArtifact(a, FromContext(ctx).UserID(), queue) && canSeeArtifact(ctx, a)
+}
+
+// AuthorizeArtifactRead returns an error unless the caller may read the files of a visible
+// artifact. The check is repeated while the call's stream is open.
+func AuthorizeArtifactRead(ctx context.Context, a *pb.Artifact) error {
 	p := FromContext(ctx)
-	return p != nil && (a.GetOwner() == p.UserID() || access.AllowInSubtree(p.UserRecord(), access.ViewJobs, a.GetQueue()))
+	return p.RequirePermission(access.UseData, access.QueueForReading(p.UserRecord(), a), "")
+}
+
+// authorizeArtifactUpdate returns an error unless the caller may change a visible artifact.
+func authorizeArtifactUpdate(ctx context.Context, a *pb.Artifact) error {
+	if p := FromContext(ctx); !access.CanWriteArtifact(p.UserRecord(), a) {
+		return p.RequirePermission(access.UseData, a.Queue, "")
+	}
+	return nil
 }
 
 // FindVisibleArtifact returns the named artifact if the caller may see it. A hidden artifact
@@ -36,27 +53,39 @@ func artifactNameTakenError(name, queue string) *fault.Error {
 	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the name %q is taken", name).Hint("choose another one, such as %s/%s", queue, name)
 }
 
-// checkArtifactsVisible rejects a job whose inputs or outputs name an artifact that the caller may
-// not see. A hidden input produces the state machine's error for a missing artifact. A hidden
-// output is reported as a name conflict.
-func checkArtifactsVisible(ctx context.Context, st *state.State, spec *pb.JobSpec) error {
+// authorizeInputsAndOutputs rejects a job with an input that the caller may not pull, or an output
+// that the caller may not push. A hidden input produces the state machine's error for a missing
+// artifact. A hidden output is reported as a name conflict.
+func authorizeInputsAndOutputs(ctx context.Context, st *state.State, spec *pb.JobSpec) error {
 	for i, role := range spec.GetRoles() {
 		for k, in := range role.GetInputs() {
-			if a := st.Artifact(in.GetArtifact().GetName()); a != nil && !canSeeArtifact(ctx, a) {
-				return artifactNotFoundError(a.Name).At(fmt.Sprintf("roles[%d].inputs[%d].artifact", i, k), 0)
+			a := st.Artifact(in.GetArtifact().GetName())
+			if a == nil {
+				continue
+			}
+			err := AuthorizeArtifactRead(ctx, a)
+			if !canSeeArtifact(ctx, a) {
+				err = artifactNotFoundError(a.Name)
+			}
+			if err != nil {
+				return fault.From(err).At(fmt.Sprintf("roles[%d].inputs[%d].artifact", i, k), 0)
 			}
 		}
 		for k, out := range role.GetOutputs() {
-			if a := st.Artifact(out.GetArtifact()); a != nil && !canSeeArtifact(ctx, a) {
-				return artifactNameTakenError(a.Name, state.JobQueue(spec)).At(fmt.Sprintf("roles[%d].outputs[%d].artifact", i, k), 0)
+			a := st.Artifact(out.GetArtifact())
+			if a == nil {
+				continue
+			}
+			if _, err := AuthorizeArtifactWrite(ctx, a, state.JobQueue(spec)); err != nil {
+				return fault.From(err).At(fmt.Sprintf("roles[%d].outputs[%d].artifact", i, k), 0)
 			}
 		}
 	}
 	return nil
 }
 
-// ResolveActingQueue returns the queue on whose behalf the caller reads data (access.ViewJobs) or
-// writes data (access.UseData). If named is empty, it picks the caller's default queue for the
+// ResolveActingQueue returns the queue on whose behalf the caller lists artifacts (access.ViewJobs)
+// or transfers data (access.UseData). If named is empty, it picks the caller's default queue for the
 // action. It returns an error if the caller lacks the permission in that queue.
 func ResolveActingQueue(ctx context.Context, named string, action *access.Action) (string, error) {
 	p := FromContext(ctx)
@@ -67,17 +96,16 @@ func ResolveActingQueue(ctx context.Context, named string, action *access.Action
 }
 
 // AuthorizeArtifactWrite returns the queue on whose behalf the caller writes artifact a, which is
-// nil for a new artifact. The caller needs access.UseData in that queue and, unless the caller owns
-// the artifact, in the artifact's queue. Artifact names are cluster-wide, so a conflict with a
-// hidden artifact must be reported. The error does not reveal the owner.
+// nil for a new artifact. The caller needs access.UseData in that queue, and write access to the
+// artifact. Artifact names are cluster-wide, so a conflict with a hidden artifact must be reported.
+// The error does not reveal the owner.
 func AuthorizeArtifactWrite(ctx context.Context, a *pb.Artifact, named string) (string, error) {
-	p := FromContext(ctx)
 	queue, err := ResolveActingQueue(ctx, named, access.UseData)
 	if err == nil && a != nil && !canSeeArtifact(ctx, a) {
 		return "", artifactNameTakenError(a.Name, queue).At("name", 0)
 	}
-	if err == nil && a != nil && a.Owner != p.UserID() {
-		err = p.RequirePermission(access.UseData, a.Queue, "")
+	if err == nil && a != nil {
+		err = authorizeArtifactUpdate(ctx, a)
 	}
 	return queue, err
 }
@@ -93,6 +121,16 @@ func AuthorizeArtifactChange(ctx context.Context, st *state.State, ref *pb.Artif
 		return "", artifactNotFoundError(a.Name)
 	}
 	return AuthorizeArtifactWrite(ctx, a, named)
+}
+
+// AuthorizeArtifactScope returns an error unless a caller who acts in queue may restrict an artifact
+// to scope. Users can share their data with a queue above their own, but cannot place data in the
+// queue of another team.
+func AuthorizeArtifactScope(ctx context.Context, queue, scope string) error {
+	if state.IsQueueWithin(queue, scope) || access.AllowInSubtree(FromContext(ctx).UserRecord(), access.UseData, scope) {
+		return nil
+	}
+	return FromContext(ctx).RequirePermission(access.UseData, scope, "")
 }
 
 // QueueForNewArtifact returns the queue that owns a new artifact. If the caller named no queue and

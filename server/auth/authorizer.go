@@ -1,10 +1,8 @@
 package auth
 
 import (
-	"cmp"
 	"context"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -68,10 +66,11 @@ type Principal struct {
 	caller      transport.Identity
 	key         []byte // hash of the caller's key (transport.PeerKeyHash); nil for a forwarded call
 	user        string
-	onBehalf    bool   // permissions are those of user, not caller; see ContextAsJobOwner
-	task        string // task calling through its agent; see ForTask
-	job         string // job of that task
-	needsLeader bool   // see RequireRecentLeader
+	onBehalf    bool            // permissions are those of user, not caller; see ContextAsJobOwner
+	task        string          // task calling through its agent; see ForTask
+	job         string          // job on whose behalf an agent calls
+	limit       *pb.RightsLimit // limit on the rights of that job
+	needsLeader bool            // see RequireRecentLeader
 	cached      atomic.Pointer[accessStatus]
 
 	lastCheckedTable *access.Table // table used for the last stream recheck; guarded by authorizer.mu
@@ -116,7 +115,9 @@ func (p *Principal) currentAccess() *accessStatus {
 	var f *pb.Fault
 	switch {
 	case p.onBehalf:
-		s.user, f = table.ResolveOwner(p.user)
+		if s.user, f = table.ResolveOwner(p.user); f == nil {
+			s.user = s.user.Within(p.limit)
+		}
 	case p.caller.Role == pb.MemberRole_MEMBER_ROLE_USER:
 		s.user, f = table.Authenticate(p.caller.MemberID, p.authorizer.nowMS())
 	case p.caller.Role == pb.MemberRole_MEMBER_ROLE_AGENT:
@@ -176,6 +177,9 @@ func (p *Principal) UserRecord() *access.User {
 	return p.currentAccess().user
 }
 
+// AccessTable returns the access table from which the caller's rights come.
+func (p *Principal) AccessTable() *access.Table { return p.currentAccess().table }
+
 // IsUnregistered reports whether the state has no user record for the caller yet.
 func (p *Principal) IsUnregistered() bool { return p.currentAccess().user.IsUnregistered() }
 
@@ -227,25 +231,6 @@ func execActionFor(job *pb.Job) *access.Action {
 	return access.ExecInTasks
 }
 
-// AuthorizeSubmit returns an error unless the caller may submit spec. If update is true, the caller
-// must also be allowed to manage the existing service with the same name.
-func AuthorizeSubmit(ctx context.Context, st *state.State, spec *pb.JobSpec, update bool) error {
-	p, queue := FromContext(ctx), state.JobQueue(spec)
-	if err := p.RequirePermission(access.SubmitJobs, queue, ""); err != nil {
-		if own := access.DefaultQueueFor(p.UserRecord(), access.SubmitJobs); spec.GetQueue() == "" && own != queue {
-			fault.From(err).Hint("say where: --queue %s, or queue: %s in the file", own, own)
-		}
-		return err
-	}
-	if err := cmp.Or(checkReferencedJobsVisible(ctx, st, spec), checkArtifactsVisible(ctx, st, spec)); err != nil {
-		return err
-	}
-	if job := st.UnfinishedJobByName(queue, spec.GetName()); update && job != nil {
-		return AuthorizeJobAction(ctx, access.ManageJobs, job)
-	}
-	return nil
-}
-
 // JobVisibilityFilter returns a function that reports whether the caller may see a job.
 func JobVisibilityFilter(ctx context.Context) func(*pb.Job) bool {
 	p := FromContext(ctx)
@@ -284,19 +269,4 @@ func withoutEnv(spec *pb.JobSpec) *pb.JobSpec {
 		r.Env = nil
 	}
 	return spec
-}
-
-// AuthorizeQueueChanges requires access.ManageQueues on the parent of each changed queue, so
-// operators cannot raise their own quota.
-func AuthorizeQueueChanges(ctx context.Context, req *pb.SetQueuesRequest) error {
-	names := slices.Clone(req.GetRemove())
-	for _, q := range req.GetQueues() {
-		names = append(names, q.GetName())
-	}
-	for _, name := range names {
-		if err := FromContext(ctx).RequirePermission(access.ManageQueues, name[:max(0, strings.LastIndex(name, state.QueueSeparator))], ""); err != nil {
-			return err
-		}
-	}
-	return nil
 }

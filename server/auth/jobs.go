@@ -2,7 +2,6 @@ package auth
 
 import (
 	"context"
-	"fmt"
 	"strings"
 
 	"llmos/fsm/access"
@@ -42,33 +41,14 @@ func AuthorizeFoundJob(ctx context.Context, name string, action *access.Action, 
 	return job, AuthorizeJobAction(ctx, action, job)
 }
 
-// checkReferencedJobsVisible rejects a job that depends on or resumes from a job that the caller
-// may not see. The error matches the state machine's error for a missing job.
-func checkReferencedJobsVisible(ctx context.Context, st *state.State, spec *pb.JobSpec) error {
-	isHidden := func(name string) bool {
-		job := st.FindJob(name)
-		return job != nil && !FromContext(ctx).isAllowedOnJob(access.ViewJobs, job)
-	}
-	for i, d := range spec.GetAfter() {
-		if isHidden(d.Job) {
-			return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to wait for", d.Job).
-				Hint("submit it first; llmos ps --all lists the jobs").At(fmt.Sprintf("after[%d].job", i), 0)
-		}
-	}
-	if r := spec.GetResume(); r != nil && isHidden(r.Job) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to go on from", r.Job).Hint("llmos ps --all lists the jobs").At("resume", 0)
-	}
-	return nil
-}
-
-// newestVisibleJob resolves a job ID or name. For a name, it returns the newest job that the caller
-// may see, or the newest job if the caller may see none.
+// newestVisibleJob resolves a job ID or name to the newest job that the caller may see. If the
+// caller may see no such job, the result is a hidden job or nil.
 func newestVisibleJob(ctx context.Context, st *state.State, name string) *pb.Job {
 	found, canSee := st.FindJob(name), JobVisibilityFilter(ctx)
-	if found == nil || found.Id == name || canSee(found) {
+	if found == nil || canSee(found) {
 		return found
 	}
-	for job := range st.JobsNamed(name) {
+	for job := range st.JobsMatching(name) {
 		if canSee(job) {
 			return job
 		}

@@ -4,19 +4,18 @@ import (
 	"context"
 	"strings"
 
+	"llmos/fsm/access"
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
-
-// taskRequestPrefix is the request ID prefix of jobs submitted by tasks.
-const taskRequestPrefix = "task/"
 
 // TaskRequestIDPrefix returns the request ID prefix of jobs submitted by the tasks of job. If job
 // is empty, it returns the prefix common to all jobs. Each job of an array has a separate prefix.
 func TaskRequestIDPrefix(job string) string {
 	if job == "" {
-		return taskRequestPrefix
+		return state.TaskRequestPrefix
 	}
-	return taskRequestPrefix + job + "/"
+	return state.TaskRequestPrefix + job + "/"
 }
 
 // inTaskScope reports whether job is within the caller's scope. A task is limited to its own job
@@ -40,24 +39,27 @@ func (p *Principal) MemberID() string {
 	return p.caller.MemberID
 }
 
-// ContextAsJobOwner returns a context for a call that an agent makes on behalf of a task. Handlers
-// that receive the context check the current permissions of the job's owner. It returns an error if
-// the owner's access was revoked.
-func ContextAsJobOwner(ctx context.Context, owner string) (context.Context, error) {
+// ContextAsJobOwner returns a context for a call that an agent makes on behalf of a task of job.
+// Handlers that receive the context check the job's current rights. It returns an error if the
+// owner's access was revoked.
+func ContextAsJobOwner(ctx context.Context, job *pb.Job) (context.Context, error) {
 	by := FromContext(ctx)
 	if by == nil {
 		return ctx, by.RequirePermission(nil, "", "")
 	}
-	p := &Principal{authorizer: by.authorizer, caller: by.caller, user: owner, onBehalf: true}
-	return NewContext(ctx, p), p.currentAccess().revoked
+	p, err := by.ForTask(job, "")
+	return NewContext(ctx, p), err
 }
 
 // ForTask derives the Principal of a task from the Principal of the task's agent. The task has the
-// permissions of the job's owner.
+// permissions of the job's owner, within the job's limit.
 func (p *Principal) ForTask(job *pb.Job, task string) (*Principal, error) {
-	own := &Principal{authorizer: p.authorizer, caller: p.caller, user: job.User, onBehalf: true, task: task, job: job.Id}
+	own := &Principal{authorizer: p.authorizer, caller: p.caller, user: job.User, onBehalf: true, task: task, job: job.Id, limit: access.JobLimit(job)}
 	return own, own.currentAccess().revoked
 }
+
+// ActsForJob reports whether the call is made on behalf of a job's task.
+func (p *Principal) ActsForJob() bool { return p != nil && p.onBehalf }
 
 // TaskID returns the ID of the calling task, or "" if the caller is not a task.
 func (p *Principal) TaskID() string {

@@ -3,6 +3,7 @@ package controller
 import (
 	"crypto/sha256"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -30,6 +31,7 @@ type backlog[T any] struct {
 type bucketKey struct {
 	specHash      [sha256.Size]byte
 	user, parent  string
+	limit         string // text form of the limit on the job's rights
 	held, blocked bool
 }
 
@@ -51,7 +53,11 @@ func (b *backlog[T]) bucketKeyFor(j *pb.Job) bucketKey {
 		specHash = hashSchedulingSpec(j.Spec)
 		b.specHashes[j.Spec] = specHash
 	}
-	return bucketKey{specHash: specHash, user: j.User, parent: j.Parent, held: j.Held, blocked: len(j.BlockedBy) > 0}
+	key := bucketKey{specHash: specHash, user: j.User, parent: j.Parent, held: j.Held, blocked: len(j.BlockedBy) > 0}
+	if j.Limit != nil {
+		key.limit = j.Limit.Account + ":" + strings.Join(j.Limit.Queues, ",")
+	}
+	return key
 }
 
 // hashSchedulingSpec hashes a spec after clearing the fields known to be irrelevant to scheduling.

@@ -288,7 +288,8 @@ func (c *Controller) buildAssignment(s *session, t *pb.Task) *pb.Assignment {
 			a.Role = j.Spec.Roles[i]
 		}
 		a.Standing = c.guard.TaskPrivileges(c.st, j, a.Role, c.st.Node(t.NodeId))
-		a.Network, a.Reachable = c.guard.NetworkAccess(c.st, t, a.Queue)
+		rules := state.RulesForQueue(c.st, state.JobQueue(j.GetSpec()))
+		a.Network, a.Reachable, a.IsolatedQueue = rules.Network, c.guard.ReachableHosts(c.st, t, rules.Network), rules.Isolated
 		a.Checkpoint, a.Resume = effectiveCheckpointSpec(j.GetSpec()), c.resumeCheckpoint(t, a.Attempt)
 		a.CheckpointRevisions = a.Checkpoint != nil && c.st.Cluster().GetStateVersion() >= stateVersionRevisions
 		a.Keep, a.Park = state.ParksProcesses(j), k.sentDesired == pb.TaskDesired_TASK_DESIRED_STOP && state.IsTaskLive(t.State) && state.ShouldParkTask(c.st.Job, t)

@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/compat"
 	pb "llmos/proto/llmos/v1"
@@ -280,7 +281,7 @@ func (c *Controller) isInBackoff(j *pb.Job) bool {
 }
 
 func (c *Controller) buildPendingJob(e *jobEntry, nowMS int64) scheduler.Job {
-	job := c.guard.ConstrainJob(c.st, e.value, e.job.Spec)
+	job := c.guard.ConstrainJob(c.st, e.value, e.job.Spec, access.JobLimit(e.job))
 	job.Avoid = avoidedNodeIDs(e.job, nowMS)
 	job.WaitedMS = max(0, nowMS-max(e.job.SubmittedMs, e.job.ReadyMs))
 	c.setPredictedRuntime(e, &job)

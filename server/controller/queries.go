@@ -28,7 +28,7 @@ func (c *Controller) PrepareDryRun(spec *pb.JobSpec, user string) func() *pb.Pla
 	// per-pass limits must not make the job appear pending.
 	policy.MaxGangs, policy.MaxTasks = 1<<20, 1<<20
 	pending, _, _ := c.schedulableJobs()
-	snapshot, st := c.schedulerSnapshot(append(pending, c.guard.ConstrainJob(c.st, job, spec))), c.st
+	snapshot, st := c.schedulerSnapshot(append(pending, c.guard.ConstrainJob(c.st, job, spec, nil))), c.st
 	return func() *pb.PlanJobResponse { return dryRunResponse(&job, scheduler.Schedule(snapshot, policy), st) }
 }
 

@@ -99,33 +99,47 @@ func maxBodyBytes(spec *pb.ServiceSpec) int64 {
 	return positiveOrDefault(spec.GetTraffic().GetBodyBytes(), defaultMaxBodyBytes)
 }
 
-// routeForModel returns the oldest service that serves the named model and that client may use, or
-// nil.
+// routeForModel returns the oldest service that serves the named model to client, or nil.
 func (t *routingTable) routeForModel(name string, client caller) *route {
-	return oldestPermittedRoute(t.byModel[name], client)
+	return oldestPermittedRoute(t.byModel[name], client, name, true)
 }
 
-// routeForService returns the oldest service with the given name or ID that client may use, or nil.
+// routeForService returns the service with the given ID, or else the oldest service with that name,
+// among the services that client may use. It returns nil if there is none.
 func (t *routingTable) routeForService(name string, client caller) *route {
-	return oldestPermittedRoute(t.byName[name], client)
+	return oldestPermittedRoute(t.byName[name], client, name, false)
 }
 
-func oldestPermittedRoute(routes []*route, client caller) *route {
+func oldestPermittedRoute(routes []*route, client caller, name string, isModel bool) *route {
 	var best *route
 	for _, w := range routes {
-		if client.canUseQueue(w.Queue) && (best == nil || w.SubmittedMs < best.SubmittedMs) {
+		switch {
+		case !w.isReachableAs(name, isModel, client):
+		case !isModel && w.JobId == name:
+			return w
+		case best == nil || w.SubmittedMs < best.SubmittedMs:
 			best = w
 		}
 	}
 	return best
 }
 
+// isReachableAs reports whether client may select the service by name. A name that a service in
+// another queue used first is reserved for that service, if client may use both queues.
+func (w *route) isReachableAs(name string, isModel bool, client caller) bool {
+	return client.canUseQueue(w.Queue) && !slices.ContainsFunc(w.Conflicts, func(c *pb.NameConflict) bool {
+		return c.Name == name && c.Model == isModel && client.canUseQueue(c.Queue)
+	})
+}
+
 // modelNames returns the sorted names of the models that client may use.
 func (t *routingTable) modelNames(client caller) []string {
 	var out []string
 	for _, w := range t.routes {
-		if client.canUseQueue(w.Queue) {
-			out = append(out, w.Models...)
+		for _, name := range w.Models {
+			if w.isReachableAs(name, true, client) {
+				out = append(out, name)
+			}
 		}
 	}
 	slices.Sort(out)

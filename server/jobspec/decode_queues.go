@@ -95,6 +95,8 @@ func (q *queueDecoder) decodeQueue(n *yamlNode, at, parent string, depth int) {
 		{"user_gpus_max", q.quantityReader(&record.UserGpuMilliMax, parseGPUMilli)},
 		{"priority_max", func(n *yamlNode, field string) { q.decodePriority(n, field, &record.PriorityMax) }},
 		{"run_as", q.decoder.stringListReader(&record.RunAs)},
+		{"account", q.stringReader(&record.Account)},
+		{"isolated", q.boolReader(&record.Isolated)},
 		{"network", q.enumReader(&network, "all", "cluster", "none")},
 		{"logs", func(n *yamlNode, field string) {
 			record.Logs = &pb.LogBounds{}

@@ -126,6 +126,9 @@ func (c *queueValidator) checkSettings(i int, q *pb.Queue) {
 			c.addErrorf(i, fmt.Sprintf("run_as[%d]", k), "%s is not a user's name or number", quoteInput(name)).Hint("write the name of a user of the nodes, such as train, or a number such as 1000")
 		}
 	}
+	if q.Account != "" && !isValidUser(q.Account) {
+		c.addErrorf(i, "account", "%s is not a valid Unix account name", quoteInput(q.Account)).Hint("use the account's name or numeric ID on the nodes, such as train or 1000")
+	}
 	if q.PriorityMax < 0 || q.PriorityMax > limits.Priority {
 		c.addErrorf(i, "priority_max", "%d is out of range", q.PriorityMax).Hint("use a number from 1 to %d, or leave it out for no bound", limits.Priority)
 	}

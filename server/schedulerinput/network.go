@@ -15,25 +15,20 @@ import (
 // Podman. Operator-defined labels cannot have these keys.
 const labelNoNetworkIsolation, labelNoContainerNetworkIsolation = "tasks reach every network", "tasks in containers reach every network"
 
-// queueNetworkReach returns the network policy for the tasks of a queue, and the queue that sets
-// the policy: the queue itself or the nearest ancestor with a setting.
-func queueNetworkReach(st *state.State, queue string) (reach pb.NetworkReach, by string) {
-	for q := st.Queue(queue); q != nil; q = st.Queue(q.Parent) {
-		if q.Network != pb.NetworkReach_NETWORK_REACH_UNSPECIFIED {
-			return q.Network, q.Name
-		}
-	}
-	return pb.NetworkReach_NETWORK_REACH_ALL, ""
-}
+// labelIsolatesQueues marks nodes that can run the tasks of an isolated queue.
+const labelIsolatesQueues = "isolates queues"
 
-// networkIsolationConstraints returns the node constraints needed to enforce the queue's network
-// policy for a job.
-func networkIsolationConstraints(st *state.State, queue string, spec *pb.JobSpec) (all []scheduler.NodeExpr) {
-	reach, by := queueNetworkReach(st, queue)
-	if reach == pb.NetworkReach_NETWORK_REACH_ALL {
-		return nil
+// networkConstraints returns the node constraints needed to enforce a queue's network policy and
+// isolation for a job.
+func networkConstraints(rules state.QueueRules, spec *pb.JobSpec) (all []scheduler.NodeExpr) {
+	if rules.Isolated != "" {
+		all = append(all, scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelIsolatesQueues},
+			Description: "the agent can isolate queue " + rules.Isolated + " (see llmos agent --check)"})
 	}
-	rule := "its tasks are kept to the network that queue " + by + " gives them"
+	if rules.Network == pb.NetworkReach_NETWORK_REACH_ALL {
+		return all
+	}
+	rule := "its tasks are kept to the network that queue " + rules.NetworkFrom + " gives them"
 	all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoNetworkIsolation}},
 		Description: rule + ", which takes an agent that runs as root and Linux 4.18"})
 	if slices.ContainsFunc(spec.GetRoles(), func(r *pb.RoleSpec) bool { return r.Image != "" && !taskconventions.IsImageFile(r.Image) }) {
@@ -49,13 +44,12 @@ type clusterHostsCache struct {
 	addrs        []string
 }
 
-// NetworkAccess returns the network policy for task t in the given queue. If the policy restricts
-// access, NetworkAccess also returns the hosts that the task may reach.
-func (g *PolicyEnforcer) NetworkAccess(st *state.State, t *pb.Task, queue string) (pb.NetworkReach, []string) {
-	reach, _ := queueNetworkReach(st, queue)
+// ReachableHosts returns the hosts that task t may reach under a network policy. It returns nil if
+// the policy allows all hosts.
+func (g *PolicyEnforcer) ReachableHosts(st *state.State, t *pb.Task, reach pb.NetworkReach) []string {
 	switch reach {
 	case pb.NetworkReach_NETWORK_REACH_ALL:
-		return reach, nil
+		return nil
 	case pb.NetworkReach_NETWORK_REACH_CLUSTER:
 		if g.hosts.computedFrom != st { // many tasks are sent from the same state
 			g.hosts = clusterHostsCache{computedFrom: st}
@@ -64,13 +58,13 @@ func (g *PolicyEnforcer) NetworkAccess(st *state.State, t *pb.Task, queue string
 			}
 			g.hosts.addrs = sortedUniqueHosts(g.hosts.addrs)
 		}
-		return reach, g.hosts.addrs
+		return g.hosts.addrs
 	}
 	var own []string
 	for other := range st.JobTasks(t.JobId, t.Epoch) {
 		own = append(own, rankaddr.Host(st.Node(other.NodeId)))
 	}
-	return reach, sortedUniqueHosts(own)
+	return sortedUniqueHosts(own)
 }
 
 func sortedUniqueHosts(hosts []string) []string {

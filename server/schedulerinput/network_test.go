@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 )
@@ -15,10 +16,12 @@ const (
 	nobody    = pb.NetworkReach_NETWORK_REACH_NONE
 )
 
-// TestNetworkOfQueues: what a queue says holds for those below it that say nothing, and nodes that cannot hold a task to it are left out.
+// TestNetworkOfQueues checks that a child queue cannot relax its parent's network policy or
+// isolation, and that jobs avoid the nodes that cannot enforce them.
 func TestNetworkOfQueues(t *testing.T) {
 	st := stateWith(t, &pb.Queue{Name: "vision", Weight: 1, Network: nobody}, &pb.Queue{Name: "vision/small", Parent: "vision", Weight: 1},
-		&pb.Queue{Name: "vision/web", Parent: "vision", Weight: 1, Network: everybody}, &pb.Queue{Name: "free", Weight: 1})
+		&pb.Queue{Name: "vision/web", Parent: "vision", Weight: 1, Network: everybody}, &pb.Queue{Name: "free", Weight: 1},
+		&pb.Queue{Name: "private", Weight: 1, Isolated: true}, &pb.Queue{Name: "private/lab", Parent: "private", Weight: 1})
 	docker, apptainer := &pb.ContainerEngine{Kind: "docker", Socket: "/run/docker.sock"}, &pb.ContainerEngine{Kind: "apptainer", FileRunner: "/usr/bin/apptainer"}
 	guard := &PolicyEnforcer{}
 	for _, c := range []struct {
@@ -29,16 +32,18 @@ func TestNetworkOfQueues(t *testing.T) {
 		{"vision", "", &pb.Node{BoundsNetwork: true}, ""},
 		{"vision", "", &pb.Node{}, "its tasks are kept to the network that queue vision gives them, which takes an agent that runs as root and Linux 4.18"},
 		{"vision/small", "", &pb.Node{}, "queue vision gives them"},
-		{"vision/web", "", &pb.Node{}, ""},
+		{"vision/web", "", &pb.Node{}, "queue vision gives them"},
+		{"private/lab", "", &pb.Node{}, "the agent can isolate queue private"},
+		{"private/lab", "", &pb.Node{IsolatesQueues: true}, ""},
 		{"free", "", &pb.Node{}, ""},
 		{"vision", "", &pb.Node{BoundsNetwork: true, Engine: docker}, ""},
 		{"vision", "python:3.12", &pb.Node{BoundsNetwork: true, Engine: docker}, "not possible in containers of an engine"},
 		{"vision", "python:3.12", &pb.Node{BoundsNetwork: true, Engine: apptainer}, ""},
-		{"vision/web", "python:3.12", &pb.Node{Engine: docker}, ""},
+		{"free", "python:3.12", &pb.Node{Engine: docker}, ""},
 	} {
 		spec := &pb.JobSpec{Queue: c.queue, Roles: []*pb.RoleSpec{{Count: 1, Image: c.image}}}
 		nodes := []scheduler.Node{{ID: "n", Name: "n", Labels: NodeLabels(c.node), CPU: 1, PortMin: 1, PortMax: 9}}
-		reason := scheduler.CheckFeasible(guard.ConstrainJob(st, JobFromSpec(spec), spec), nodes).Text
+		reason := scheduler.CheckFeasible(guard.ConstrainJob(st, JobFromSpec(spec), spec, nil), nodes).Text
 		if (reason != "") != (c.waits != "") || !strings.Contains(reason, c.waits) {
 			t.Errorf("%+v: waits for %q", c, reason)
 		}
@@ -67,7 +72,8 @@ func TestReach(t *testing.T) {
 		reach pb.NetworkReach
 		hosts string
 	}{{"alone", nobody, "10.0.0.1 10.9.0.2"}, {"inside", cluster, "10.0.0.1 10.0.0.2 10.9.0.2 gpu3"}, {"free", everybody, ""}, {"inside", cluster, "10.0.0.1 10.0.0.2 10.9.0.2 gpu3"}} {
-		reach, hosts := guard.NetworkAccess(st, tasks[0], c.queue)
+		reach := state.RulesForQueue(st, c.queue).Network
+		hosts := guard.ReachableHosts(st, tasks[0], reach)
 		if reach != c.reach || !slices.Equal(hosts, strings.Fields(c.hosts)) {
 			t.Errorf("%s: %s %q", c.queue, reach, hosts)
 		}

@@ -51,7 +51,9 @@ func LacksContainerRuntime(n *pb.Node) bool { return n.GetEngine() != nil && n.E
 
 // defaultsToRoot reports whether tasks that specify no user run as root on n. An agent that reports
 // no task user is assumed to use root.
-func defaultsToRoot(n *pb.Node) bool { return n.GetTaskUser() == "" || isRootUser(n.TaskUser) }
+func defaultsToRoot(n *pb.Node) bool {
+	return n.GetTaskUser() == "" || state.IsSameAccount(n.TaskUser, state.RootAccount)
+}
 
 // NodeLabels returns a node's labels plus the derived labels that constraints can match.
 func NodeLabels(n *pb.Node) map[string]string {
@@ -75,6 +77,9 @@ func NodeLabels(n *pb.Node) map[string]string {
 		labels[labelNoNetworkIsolation] = ""
 	} else if n.GetEngine().GetSocket() != "" {
 		labels[labelNoContainerNetworkIsolation] = ""
+	}
+	if n.GetIsolatesQueues() {
+		labels[labelIsolatesQueues] = ""
 	}
 	if n.GetUnreached() != "" {
 		labels[labelOutboundOnly] = ""

@@ -4,15 +4,27 @@ import (
 	"strings"
 	"testing"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/scheduler"
 )
 
-// TestUsers: a queue's list holds for those below it that have none, for what is submitted and for what waits already.
+// policyFor returns the policy for a cluster operator or for a user without roles.
+func policyFor(st *state.State, queue string, operator bool) RunAsPolicy {
+	user := &access.User{}
+	if operator {
+		user = access.ServerUser("s-1")
+	}
+	return RunAsPolicyFor(st, access.NewTable(st), user, queue)
+}
+
+// TestUsers checks that an account must be in every run_as list from the queue up to the root, both
+// at submission and for pending jobs.
 func TestUsers(t *testing.T) {
 	st := stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train", "1000"}}, &pb.Queue{Name: "vision/small", Parent: "vision", Weight: 1},
-		&pb.Queue{Name: "vision/ops", Parent: "vision", Weight: 1, RunAs: []string{"root"}}, &pb.Queue{Name: "free", Weight: 1})
+		&pb.Queue{Name: "vision/ops", Parent: "vision", Weight: 1, RunAs: []string{"root", "1000"}}, &pb.Queue{Name: "free", Weight: 1},
+		&pb.Queue{Name: "ops", Weight: 1, RunAs: []string{"root"}}, &pb.Queue{Name: "forced", Weight: 1, Account: "svc"})
 	guard := &PolicyEnforcer{}
 	nodes := func(taskUser string) []scheduler.Node {
 		return []scheduler.Node{{ID: "n", Name: "n", Labels: NodeLabels(&pb.Node{TaskUser: taskUser}), CPU: 1, PortMin: 1, PortMax: 9}}
@@ -26,18 +38,23 @@ func TestUsers(t *testing.T) {
 		{"vision", "", "", "", "tasks that name no user do not run as root"}, // an older agent
 		{"vision/small", "root", "train", `the job may not run as "root": run_as of queue vision does not list`, "tasks may run as root: run_as of queue vision"},
 		{"vision/small", "00", "train", `the job may not run as "00"`, "tasks may run as 00"},
-		{"vision/ops", "0", "train", "", ""},
-		{"vision/ops", "", "root", "", ""},
+		{"ops", "0", "train", "", ""},
+		{"ops", "", "root", "", ""},
+		{"vision/ops", "1000", "root", "", ""},
+		{"vision/ops", "0", "train", `may not run as "0"`, "tasks may run as 0"},
+		{"vision/ops", "", "root", "", "tasks that name no user do not run as root"},
+		{"forced", "svc", "root", "", ""},
+		{"forced", "", "train", "queue forced runs all tasks as svc", "queue forced runs all tasks as svc"},
 		{"vision/ops", "train", "root", `may not run as "train": run_as of queue vision/ops`, "tasks may run as train: run_as of queue vision/ops"},
 		{"free", "root", "root", "", ""},
 		{"free", "", "", "", ""},
 	} {
 		spec := &pb.JobSpec{Queue: c.queue, Roles: []*pb.RoleSpec{{Count: 1, User: c.user}}}
-		err := runAsPolicyFor(st, c.queue, true).checkRoleUsers(spec)
+		err := policyFor(st, c.queue, true).CheckRoles(spec)
 		if (err != nil) != (c.refused != "") || err != nil && !strings.Contains(err.Error(), c.refused) {
 			t.Errorf("%+v: refused with %v", c, err)
 		}
-		reason := scheduler.CheckFeasible(guard.ConstrainJob(st, JobFromSpec(spec), spec), nodes(c.taskUser)).Text
+		reason := scheduler.CheckFeasible(guard.ConstrainJob(st, JobFromSpec(spec), spec, nil), nodes(c.taskUser)).Text
 		if (reason != "") != (c.waits != "") || !strings.Contains(reason, c.waits) {
 			t.Errorf("%+v: waits for %q", c, reason)
 		}
@@ -60,10 +77,10 @@ func TestMembersAreNotRoot(t *testing.T) {
 		spec := &pb.JobSpec{Queue: c.queue, Roles: []*pb.RoleSpec{{Count: 1, User: c.user}}}
 		job := JobFromSpec(spec)
 		job.User = c.who
-		if reason := scheduler.CheckFeasible(guard.ConstrainJob(st, job, spec), asRoot).Text; (reason == "") != c.runs {
+		if reason := scheduler.CheckFeasible(guard.ConstrainJob(st, job, spec, nil), asRoot).Text; (reason == "") != c.runs {
 			t.Errorf("%+v: waits for %q", c, reason)
 		}
-		if err := runAsPolicyFor(st, c.queue, c.who == "u-ann").checkRoleUsers(spec); c.user != "" && (err == nil) != c.runs {
+		if err := policyFor(st, c.queue, c.who == "u-ann").CheckRoles(spec); c.user != "" && (err == nil) != c.runs {
 			t.Errorf("%+v: refused with %v", c, err)
 		}
 	}
@@ -128,11 +145,11 @@ func TestVisits(t *testing.T) {
 	} {
 		job := &pb.Job{Spec: &pb.JobSpec{Queue: c.queue, Roles: []*pb.RoleSpec{{Name: "worker", User: c.user}}}}
 		task := &pb.Task{Role: "worker", NodeId: c.node}
-		err := AuthorizeExec(st, job, task, false)
+		err := policyFor(st, c.queue, false).AuthorizeExec(st, job, task)
 		if (err == nil) != (c.refused == "") || err != nil && !strings.Contains(err.Error(), c.refused) {
 			t.Errorf("%+v: %v", c, err)
 		}
-		if err := AuthorizeExec(st, job, task, true); err != nil {
+		if err := policyFor(st, c.queue, true).AuthorizeExec(st, job, task); err != nil {
 			t.Errorf("%+v: who operates the nodes is refused: %v", c, err)
 		}
 	}

@@ -11,9 +11,9 @@ import (
 )
 
 // ValidateJob rejects a job that violates the run-as policy, or that the current nodes and quotas
-// could never run. operator reports whether the job's owner is a cluster operator.
-func ValidateJob(st *state.State, spec *pb.JobSpec, operator bool) error {
-	if err := runAsPolicyFor(st, state.JobQueue(spec), operator).checkRoleUsers(spec); err != nil {
+// could never run.
+func ValidateJob(st *state.State, spec *pb.JobSpec, runAs RunAsPolicy) error {
+	if err := runAs.CheckRoles(spec); err != nil {
 		return err
 	}
 	if err := checkTasksFit(st, spec); err != nil {

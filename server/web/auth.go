@@ -64,7 +64,7 @@ func (s *apiHandler) authenticateBearer(ctx context.Context, text string) (who t
 	known := s.lookupToken(ctx, token.ID)
 	sum := sha256.Sum256(token.Secret)
 	presented := &pb.ConsumeToken{Id: token.ID, SecretSha256: sum[:], Role: pb.MemberRole_MEMBER_ROLE_USER}
-	if f := access.CheckToken(known, presented, max(s.src.LocalState().TimeMS(), s.src.Now().UnixMilli())); f != nil {
+	if f := access.CheckReusableToken(known, presented, max(s.src.LocalState().TimeMS(), s.src.Now().UnixMilli())); f != nil {
 		return who, fault.From(fault.Of(f)).At("Authorization", 0)
 	}
 	if known.Person == "" {

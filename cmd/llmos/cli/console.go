@@ -62,6 +62,7 @@ By default, the sign-in link contains the network address of an llmos server. If
 console through a proxy or by a different hostname, set that URL with --at.`
 
 	maxConsoleLinkTTL = 24 * time.Hour
+	consoleLoginTTL   = 12 * time.Hour // how long a login with the link lasts
 )
 
 // consoleLinkFlags holds the flags of `llmos console link`.
@@ -128,7 +129,7 @@ func (o *consoleLinkFlags) createLoginCode(ctx context.Context, s *session) (cod
 		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is no role", fault.Quoted(o.role)).Hint("there are viewer, member, operator and admin").At("--role", 0)
 	}
 	resp, err := s.CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_USER, Person: o.name, AccessRole: pb.AccessRole(pb.AccessRole_value[role]),
-		Queue: o.queue, TtlMs: o.ttl.Milliseconds()})
+		Queue: o.queue, TtlMs: o.ttl.Milliseconds(), LoginTtlMs: consoleLoginTTL.Milliseconds()})
 	return resp.GetToken(), err
 }
 

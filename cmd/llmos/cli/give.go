@@ -16,7 +16,7 @@ the jobs of an array, and the current and future runs of a cron job. Running job
 interrupted.
 
 You must be the job's owner or an operator of the job's queue. The new owner must be a member of the
-job's queue.`,
+job's queue. The job does not gain any rights that its previous owner lacks.`,
 		Example: "  llmos give train-1 bob"}
 	var c connectionFlags
 	var output outputFormat

@@ -101,3 +101,10 @@ func (a *app) printTable(t *table) {
 }
 
 var truncateText, sanitizeLine = display.Truncate, display.SanitizeLine
+
+// printWarnings prints a server's warnings to standard error.
+func (a *app) printWarnings(warnings []string) {
+	for _, warning := range warnings {
+		a.eprintf("warning: %s\n", warning)
+	}
+}

@@ -79,6 +79,7 @@ unfinished jobs cannot be pruned.`,
 						a.printf(", removed %s", joinWithAnd(req.Remove))
 					}
 					a.printf("\n")
+					a.printWarnings(resp.Warnings)
 				})
 			})
 		},

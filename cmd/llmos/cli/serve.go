@@ -164,6 +164,7 @@ func (a *app) submitService(ctx context.Context, s *session, o *serveFlags, spec
 	defer cancel()
 	resp, err := s.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: o.requestID, Spec: spec, Update: true})
 	if err == nil {
+		a.printWarnings(resp.Warnings)
 		return resp, nil
 	}
 	f := fault.From(err)

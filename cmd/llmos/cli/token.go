@@ -22,7 +22,7 @@ const maxNamedTokenTTL = 366 * 24 * time.Hour // for tokens created with --for
 // tokenFlags holds the flags of `llmos token create`.
 type tokenFlags struct {
 	role, name, queue, ttl string
-	quiet                  bool
+	quiet, expireLogin     bool
 }
 
 func (o *tokenFlags) parseTTL(limit time.Duration) (int64, error) {
@@ -49,9 +49,9 @@ func (o *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 		if err == nil && o.queue != "" {
 			err = invalidInputf("--queue is for the roles of people").Hint("--for NAME --role member --queue %s", o.queue).At("--queue", 0)
 		}
-		return &pb.CreateJoinTokenRequest{Role: member, TtlMs: ms}, err
+		return &pb.CreateJoinTokenRequest{Role: member, TtlMs: ms, ExpireLogin: o.expireLogin}, err
 	}
-	req := &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_USER, Person: o.name, Queue: o.queue}
+	req := &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_USER, Person: o.name, Queue: o.queue, ExpireLogin: o.expireLogin}
 	var err error
 	if o.role != "" && o.role != "user" {
 		if req.AccessRole, err = auth.ParseRole(o.role); err != nil {
@@ -67,7 +67,7 @@ func (o *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 
 // tokenCommand returns the `llmos token` command.
 func (a *app) tokenCommand() *cobra.Command {
-	return newParentCommand("token", "Create join tokens for servers, agents and users", a.tokenCreateCommand())
+	return newParentCommand("token", "Create, list and revoke tokens for servers, agents and users", a.tokenCreateCommand(), a.tokenListCommand(), a.tokenRevokeCommand())
 }
 
 func (a *app) tokenCreateCommand() *cobra.Command {
@@ -84,6 +84,9 @@ With --for, the token belongs to a named user or service account, and --role set
 RBAC role. A user passes the token to "llmos login" once. A script can skip the login by setting the
 token in the environment variable LLMOS_TOKEN, and can reuse the token until it expires.
 
+A login stays valid after its token has expired, unless you set --expire-login. If you are not an
+administrator, the token grants at most the member role in the queues that you operate.
+
 To create an API key for the model gateway, see "llmos key create".`,
 		Example: "  llmos token create --role agent\n  llmos token create --for bob --role member --queue vision\n  llmos token create --for ci --role member --queue vision --ttl 90d\n  TOKEN=$(llmos token create --role server --quiet)",
 	}
@@ -95,6 +98,7 @@ To create an API key for the model gateway, see "llmos key create".`,
 	cmd.Flags().StringVar(&o.name, "for", "", "create the token for the user or service account `NAME`")
 	cmd.Flags().StringVar(&o.queue, "queue", "", "with --for, grant the role in `QUEUE` and its child queues; / means all queues")
 	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "make the token expire after `DURATION`: at most 30d, or 366d with --for")
+	cmd.Flags().BoolVar(&o.expireLogin, "expire-login", false, "with --for, end the user's login when the token expires")
 	cmd.Flags().BoolVarP(&o.quiet, "quiet", "q", false, "print only the token")
 	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions([]string{"server", "agent", "user", "viewer", "member", "operator", "admin", "gateway"}, cobra.ShellCompDirectiveNoFileComp))
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -144,6 +148,7 @@ func (a *app) requestToken(ctx context.Context, cluster *client.Client, req *pb.
 	if err != nil {
 		return err
 	}
+	a.printWarnings(resp.Warnings)
 	return a.printResult(output, resp, func() { a.showToken(resp, o, cluster.Servers()) })
 }
 
@@ -156,7 +161,7 @@ func (a *app) showToken(resp *pb.CreateJoinTokenResponse, o *tokenFlags, servers
 	if len(servers) > 0 {
 		server = servers[0]
 	}
-	until := time.UnixMilli(resp.ExpiresMs).In(a.location).Format(time.DateTime)
+	until := a.formatDateTime(resp.ExpiresMs)
 	if o.name != "" {
 		a.eprintf("admits %s until %s, a person by the first and a program by the second:\n  llmos login TOKEN --server %s\n  LLMOS_TOKEN=TOKEN LLMOS_SERVER=%s llmos ps\n", o.name, until, server, server)
 		return

@@ -15,7 +15,7 @@ import (
 
 // userCommand returns the `llmos user` command.
 func (a *app) userCommand() *cobra.Command {
-	return newParentCommand("user", "Manage users and their roles", a.userListCommand(), a.userRoleCommand(), a.userRevokeCommand(), a.userAddCommand())
+	return newParentCommand("user", "Manage users and their roles", a.userListCommand(), a.userRoleCommand(), a.userAccountCommand(), a.userRevokeCommand(), a.userAddCommand())
 }
 
 func (a *app) userListCommand() *cobra.Command {
@@ -47,7 +47,11 @@ func (a *app) showUsers(resp *pb.ListPeopleResponse) {
 		if v.Person.Id == resp.Caller {
 			name += " (you)"
 		}
-		row(name, strconv.Itoa(int(v.Jobs)), a.formatDate(v.Person.CreatedMs), formatUserRoles(v))
+		roles := formatUserRoles(v)
+		if v.Person.Account != "" {
+			roles += "; Unix account " + v.Person.Account
+		}
+		row(name, strconv.Itoa(int(v.Jobs)), a.formatDate(v.Person.CreatedMs), roles)
 		if v.Person.Inherited {
 			inherited++
 		}
@@ -62,6 +66,10 @@ func (a *app) showUsers(resp *pb.ListPeopleResponse) {
 
 func (a *app) formatDate(ms int64) string {
 	return time.UnixMilli(ms).In(a.location).Format(time.DateOnly)
+}
+
+func (a *app) formatDateTime(ms int64) string {
+	return time.UnixMilli(ms).In(a.location).Format(time.DateTime)
 }
 
 func formatUserRoles(v *pb.PersonView) string {
@@ -82,8 +90,8 @@ const userRoleLong = `Set a user's role in a queue. The role also applies to the
 user's previous role in that queue. NAME is a user name from "llmos user ls", or a user ID.
 
 Roles:
-  viewer    Can view jobs, logs, pending reasons and usage.
-  member    Has viewer permissions, and can submit jobs and manage their own jobs.
+  viewer    Can view jobs, logs, pending reasons and usage, and can list artifacts.
+  member    Has viewer permissions, and can submit jobs, manage their own jobs, and push and pull artifacts.
   operator  Has member permissions, and can manage all jobs, change child queues, and add members and viewers.
             An operator of the root queue (/) can also manage nodes.
   admin     Can manage the whole cluster, including users, servers, backups and upgrades.
@@ -128,25 +136,59 @@ func (a *app) userRoleCommand() *cobra.Command {
 	return cmd
 }
 
+func (a *app) userAccountCommand() *cobra.Command {
+	var remove bool
+	cmd := &cobra.Command{Use: "account NAME [ACCOUNT]", Short: "Map a user to a Unix account on the nodes", Args: requireArgCount(1, 2, "a user name and a Unix account"),
+		Long: `Map a user to their own Unix account. Jobs that the user submits afterwards run as that account, and
+use its home directory. Other members can no longer select the account, even if a queue's run_as
+lists it.
+
+The account must exist on every node that runs the user's jobs. You must be an administrator.`,
+		Example: "  llmos user account ann@example.org ann\n  llmos user account ann@example.org --remove"}
+	var c connectionFlags
+	var output outputFormat
+	c.addFlags(cmd)
+	output.addFlag(cmd)
+	cmd.Flags().BoolVar(&remove, "remove", false, "remove the user's mapping, so that new jobs run as the node's default Unix user")
+	cmd.RunE = func(_ *cobra.Command, args []string) error {
+		account := strings.Join(args[1:], "")
+		if remove == (account != "") {
+			return invalidInputf("give either a Unix account or --remove").Hint("llmos user account %s ACCOUNT", args[0])
+		}
+		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			resp, err := pb.NewAccessServiceClient(s).SetRole(ctx, &pb.SetRoleRequest{Change: &pb.SetRole{Person: args[0], Account: &account}})
+			if err != nil {
+				return err
+			}
+			return a.printResult(&output, resp, func() { a.showAccessChanges(resp) })
+		})
+	}
+	return cmd
+}
+
 func addGiveUpAdminFlag(cmd *cobra.Command, giveUp *bool) {
 	cmd.Flags().BoolVar(giveUp, "give-up-admin", false, "apply the change even if it removes your own admin role")
 }
 
 func (a *app) userRevokeCommand() *cobra.Command {
-	var stop bool
+	var stop, created bool
 	cmd := &cobra.Command{Use: "revoke NAME", Short: "Revoke a user's access immediately", Args: requireArgCount(1, 1, "one name"),
 		Long: `Revoke all certificates and tokens of a user or service account. The user's open shells, port
 forwards and log streams close within one second. The user's jobs keep running unless you set
---stop-jobs.`,
+--stop-jobs.
+
+The command lists the tokens and API keys that the user created for others, and the logins that were
+made with those tokens. The user may have kept copies. To revoke those too, set --revoke-created.`,
 		Example: "  llmos user revoke bob\n  llmos user revoke ci --stop-jobs"}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)
 	output.addFlag(cmd)
 	cmd.Flags().BoolVar(&stop, "stop-jobs", false, "also stop the user's jobs")
+	cmd.Flags().BoolVar(&created, "revoke-created", false, "also revoke the tokens and API keys that the user created, and the logins made with those tokens")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
-			resp, err := pb.NewAccessServiceClient(s).RevokeAccess(ctx, &pb.RevokeAccessRequest{Person: args[0], StopJobs: stop})
+			resp, err := pb.NewAccessServiceClient(s).RevokeAccess(ctx, &pb.RevokeAccessRequest{Person: args[0], StopJobs: stop, RevokeCreated: created})
 			if err != nil {
 				return err
 			}
@@ -158,10 +200,29 @@ forwards and log streams close within one second. The user's jobs keep running u
 				if resp.Running > 0 {
 					a.eprintf("%d of their jobs run on; --stop-jobs stops them\n", resp.Running)
 				}
+				a.showCreatedByUser(resp, created)
 			})
 		})
 	}
 	return cmd
+}
+
+// showCreatedByUser prints the credentials and API keys that a revoked user created.
+func (a *app) showCreatedByUser(resp *pb.RevokeAccessResponse, revoked bool) {
+	if len(resp.CreatedCredentials)+len(resp.CreatedKeys) == 0 {
+		return
+	}
+	if revoked {
+		a.printf("Also revoked these credentials that %s created:\n", resp.Name)
+	} else {
+		a.printf("These credentials that %s created are still valid. To revoke them, repeat the command with --revoke-created.\n", resp.Name)
+	}
+	for _, k := range resp.CreatedCredentials {
+		a.printf("  %s %s of %s\n", credentialKind(k), k.Id, credentialHolder(k))
+	}
+	for _, id := range resp.CreatedKeys {
+		a.printf("  API key %s\n", id)
+	}
 }
 
 // userAddCommand returns the `llmos user add` command.
@@ -181,6 +242,7 @@ You need read access to the server's data directory.`,
 	cmd.Flags().StringVar(&o.role, "role", "", "grant the user this `ROLE`: viewer, member, operator, admin or gateway")
 	cmd.Flags().StringVar(&o.queue, "queue", "", "grant the role in `QUEUE` and its child queues; / means all queues")
 	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "make the login token expire after `DURATION`, at most 366d")
+	cmd.Flags().BoolVar(&o.expireLogin, "expire-login", false, "end the user's login when the token expires")
 	cmd.Flags().BoolVarP(&o.quiet, "quiet", "q", false, "print only the token")
 	cmd.Flags().StringVar(&dir, "as-server", "", "authenticate with the certificate in a server's data `DIR`, to recover lost administrator access")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {

@@ -87,6 +87,14 @@ func Save(dir string, f *ClientConfig, creds *transport.Credentials) error {
 	return f.Write(dir)
 }
 
+// Remove deletes the files that Save writes, and leaves any other files in dir.
+func Remove(dir string) error {
+	if err := errors.Join(os.Remove(filepath.Join(dir, clientConfigFile)), os.RemoveAll(filepath.Join(dir, "tls"))); err != nil {
+		return fmt.Errorf("delete the credentials: %w", err)
+	}
+	return nil
+}
+
 // MergeServerAddrs returns the advertised addresses. Previously known addresses come first and keep
 // their order. If advertised is empty, the result is known.
 func MergeServerAddrs(known, advertised []string) []string {

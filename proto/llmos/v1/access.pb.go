@@ -29,9 +29,9 @@ type AccessRole int32
 
 const (
 	AccessRole_ACCESS_ROLE_UNSPECIFIED AccessRole = 0
-	// May view jobs, logs, pending reasons and usage.
+	// May view jobs, logs, pending reasons and usage, and may list artifacts.
 	AccessRole_ACCESS_ROLE_VIEWER AccessRole = 1
-	// May submit jobs and has full control of the jobs that the user owns.
+	// May submit jobs, and push and pull artifacts. Has full control of the user's own jobs.
 	AccessRole_ACCESS_ROLE_MEMBER AccessRole = 2
 	// Has full control of all users' jobs, and manages descendant queues and API keys. On the root
 	// queue, an operator also manages nodes.
@@ -108,7 +108,9 @@ type Person struct {
 	Subject string `protobuf:"bytes,500,opt,name=subject,proto3" json:"subject,omitempty"`
 	// Groups that the identity provider reported at the user's last login, sorted. The list is
 	// limited in length, and groups named in grants are kept first.
-	Groups        []string `protobuf:"bytes,501,rep,name=groups,proto3" json:"groups,omitempty"`
+	Groups []string `protobuf:"bytes,501,rep,name=groups,proto3" json:"groups,omitempty"`
+	// The user's own Unix account on the nodes. Empty if the user has none.
+	Account       string `protobuf:"bytes,930,opt,name=account,proto3" json:"account,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -199,6 +201,13 @@ func (x *Person) GetGroups() []string {
 	return nil
 }
 
+func (x *Person) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
+}
+
 // Credential authenticates a user. A credential is either the certificate from a login or an
 // unexpired token.
 type Credential struct {
@@ -210,7 +219,12 @@ type Credential struct {
 	// renewed.
 	ExpiresMs int64 `protobuf:"varint,362,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
 	// Revocation time in Unix milliseconds. 0 if not revoked.
-	RevokedMs     int64 `protobuf:"varint,363,opt,name=revoked_ms,json=revokedMs,proto3" json:"revoked_ms,omitempty"`
+	RevokedMs int64 `protobuf:"varint,363,opt,name=revoked_ms,json=revokedMs,proto3" json:"revoked_ms,omitempty"`
+	// ID of the user who created the token behind this credential. Empty if unknown.
+	Creator string `protobuf:"bytes,930,opt,name=creator,proto3" json:"creator,omitempty"`
+	// Set if the creator was not an administrator. The credential then has only the rights that the
+	// creator could have granted.
+	Limit         *RightsLimit `protobuf:"bytes,931,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -271,6 +285,20 @@ func (x *Credential) GetRevokedMs() int64 {
 		return x.RevokedMs
 	}
 	return 0
+}
+
+func (x *Credential) GetCreator() string {
+	if x != nil {
+		return x.Creator
+	}
+	return ""
+}
+
+func (x *Credential) GetLimit() *RightsLimit {
+	if x != nil {
+		return x.Limit
+	}
+	return nil
 }
 
 // AccessPolicy assigns roles on queues to users. Roles are additive: a grant never removes a
@@ -680,6 +708,7 @@ type ChangeAccess struct {
 	//	*ChangeAccess_Close
 	//	*ChangeAccess_Enter
 	//	*ChangeAccess_ShutNode
+	//	*ChangeAccess_RevokeCredential
 	Change        isChangeAccess_Change `protobuf_oneof:"change"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -808,6 +837,15 @@ func (x *ChangeAccess) GetShutNode() string {
 	return ""
 }
 
+func (x *ChangeAccess) GetRevokeCredential() string {
+	if x != nil {
+		if x, ok := x.Change.(*ChangeAccess_RevokeCredential); ok {
+			return x.RevokeCredential
+		}
+	}
+	return ""
+}
+
 type isChangeAccess_Change interface {
 	isChangeAccess_Change()
 }
@@ -850,6 +888,11 @@ type ChangeAccess_ShutNode struct {
 	ShutNode string `protobuf:"bytes,541,opt,name=shut_node,json=shutNode,proto3,oneof"`
 }
 
+type ChangeAccess_RevokeCredential struct {
+	// Revokes the token or login with this ID.
+	RevokeCredential string `protobuf:"bytes,930,opt,name=revoke_credential,json=revokeCredential,proto3,oneof"`
+}
+
 func (*ChangeAccess_Policy) isChangeAccess_Change() {}
 
 func (*ChangeAccess_Role) isChangeAccess_Change() {}
@@ -866,6 +909,8 @@ func (*ChangeAccess_Enter) isChangeAccess_Change() {}
 
 func (*ChangeAccess_ShutNode) isChangeAccess_Change() {}
 
+func (*ChangeAccess_RevokeCredential) isChangeAccess_Change() {}
+
 // SetRole sets a user's role on a queue, and optionally renames the user.
 type SetRole struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -875,7 +920,9 @@ type SetRole struct {
 	Role  AccessRole `protobuf:"varint,361,opt,name=role,proto3,enum=llmos.v1.AccessRole" json:"role,omitempty"`
 	Queue string     `protobuf:"bytes,362,opt,name=queue,proto3" json:"queue,omitempty"`
 	// New name for the user. Empty keeps the current name.
-	Name          string `protobuf:"bytes,363,opt,name=name,proto3" json:"name,omitempty"`
+	Name string `protobuf:"bytes,363,opt,name=name,proto3" json:"name,omitempty"`
+	// The user's own Unix account. Unset keeps the current account, and empty removes it.
+	Account       *string `protobuf:"bytes,930,opt,name=account,proto3,oneof" json:"account,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -934,6 +981,13 @@ func (x *SetRole) GetQueue() string {
 func (x *SetRole) GetName() string {
 	if x != nil {
 		return x.Name
+	}
+	return ""
+}
+
+func (x *SetRole) GetAccount() string {
+	if x != nil && x.Account != nil {
+		return *x.Account
 	}
 	return ""
 }
@@ -1512,9 +1566,11 @@ func (x *AccessChanges) GetDoubts() []string {
 }
 
 type RevokeAccessRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Person        string                 `protobuf:"bytes,360,opt,name=person,proto3" json:"person,omitempty"`                      // User name or ID.
-	StopJobs      bool                   `protobuf:"varint,361,opt,name=stop_jobs,json=stopJobs,proto3" json:"stop_jobs,omitempty"` // Also stop the user's jobs. By default the jobs keep running.
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Person   string                 `protobuf:"bytes,360,opt,name=person,proto3" json:"person,omitempty"`                      // User name or ID.
+	StopJobs bool                   `protobuf:"varint,361,opt,name=stop_jobs,json=stopJobs,proto3" json:"stop_jobs,omitempty"` // Also stop the user's jobs. By default the jobs keep running.
+	// Also revoke the API keys, tokens and logins that the user created for others.
+	RevokeCreated bool `protobuf:"varint,930,opt,name=revoke_created,json=revokeCreated,proto3" json:"revoke_created,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1563,12 +1619,24 @@ func (x *RevokeAccessRequest) GetStopJobs() bool {
 	return false
 }
 
+func (x *RevokeAccessRequest) GetRevokeCreated() bool {
+	if x != nil {
+		return x.RevokeCreated
+	}
+	return false
+}
+
 type RevokeAccessResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Index         uint64                 `protobuf:"varint,360,opt,name=index,proto3" json:"index,omitempty"` // State index at which the change was committed.
-	Name          string                 `protobuf:"bytes,361,opt,name=name,proto3" json:"name,omitempty"`
-	Stopped       []string               `protobuf:"bytes,362,rep,name=stopped,proto3" json:"stopped,omitempty"`  // Jobs for which a stop was requested.
-	Running       int32                  `protobuf:"varint,363,opt,name=running,proto3" json:"running,omitempty"` // Number of the user's jobs that keep running.
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Index   uint64                 `protobuf:"varint,360,opt,name=index,proto3" json:"index,omitempty"` // State index at which the change was committed.
+	Name    string                 `protobuf:"bytes,361,opt,name=name,proto3" json:"name,omitempty"`
+	Stopped []string               `protobuf:"bytes,362,rep,name=stopped,proto3" json:"stopped,omitempty"`  // Jobs for which a stop was requested.
+	Running int32                  `protobuf:"varint,363,opt,name=running,proto3" json:"running,omitempty"` // Number of the user's jobs that keep running.
+	// Tokens that the user created for others, and the logins made with those tokens. They remain
+	// valid unless revoke_created was set.
+	CreatedCredentials []*CredentialView `protobuf:"bytes,930,rep,name=created_credentials,json=createdCredentials,proto3" json:"created_credentials,omitempty"`
+	// IDs of the API keys that the user created. They remain valid unless revoke_created was set.
+	CreatedKeys   []string `protobuf:"bytes,931,rep,name=created_keys,json=createdKeys,proto3" json:"created_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1631,6 +1699,314 @@ func (x *RevokeAccessResponse) GetRunning() int32 {
 	return 0
 }
 
+func (x *RevokeAccessResponse) GetCreatedCredentials() []*CredentialView {
+	if x != nil {
+		return x.CreatedCredentials
+	}
+	return nil
+}
+
+func (x *RevokeAccessResponse) GetCreatedKeys() []string {
+	if x != nil {
+		return x.CreatedKeys
+	}
+	return nil
+}
+
+// CredentialView describes a valid token or login.
+type CredentialView struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,930,opt,name=id,proto3" json:"id,omitempty"`
+	Login         bool                   `protobuf:"varint,931,opt,name=login,proto3" json:"login,omitempty"`                        // True for a login, and false for a token.
+	Role          MemberRole             `protobuf:"varint,932,opt,name=role,proto3,enum=llmos.v1.MemberRole" json:"role,omitempty"` // Whether the credential is for a user, an agent or a server.
+	Person        string                 `protobuf:"bytes,933,opt,name=person,proto3" json:"person,omitempty"`                       // Name of the user. Empty for a token that names no user.
+	Creator       string                 `protobuf:"bytes,934,opt,name=creator,proto3" json:"creator,omitempty"`                     // Name of the user who created the token. Empty if unknown.
+	IssuedMs      int64                  `protobuf:"varint,935,opt,name=issued_ms,json=issuedMs,proto3" json:"issued_ms,omitempty"`
+	ExpiresMs     int64                  `protobuf:"varint,936,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // 0 for a login that can be renewed indefinitely.
+	Limit         *RightsLimit           `protobuf:"bytes,937,opt,name=limit,proto3" json:"limit,omitempty"`                           // See Credential.limit.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CredentialView) Reset() {
+	*x = CredentialView{}
+	mi := &file_llmos_v1_access_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CredentialView) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CredentialView) ProtoMessage() {}
+
+func (x *CredentialView) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_access_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CredentialView.ProtoReflect.Descriptor instead.
+func (*CredentialView) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_access_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *CredentialView) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *CredentialView) GetLogin() bool {
+	if x != nil {
+		return x.Login
+	}
+	return false
+}
+
+func (x *CredentialView) GetRole() MemberRole {
+	if x != nil {
+		return x.Role
+	}
+	return MemberRole_MEMBER_ROLE_UNSPECIFIED
+}
+
+func (x *CredentialView) GetPerson() string {
+	if x != nil {
+		return x.Person
+	}
+	return ""
+}
+
+func (x *CredentialView) GetCreator() string {
+	if x != nil {
+		return x.Creator
+	}
+	return ""
+}
+
+func (x *CredentialView) GetIssuedMs() int64 {
+	if x != nil {
+		return x.IssuedMs
+	}
+	return 0
+}
+
+func (x *CredentialView) GetExpiresMs() int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
+}
+
+func (x *CredentialView) GetLimit() *RightsLimit {
+	if x != nil {
+		return x.Limit
+	}
+	return nil
+}
+
+type ListCredentialsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Person        string                 `protobuf:"bytes,930,opt,name=person,proto3" json:"person,omitempty"` // If set, list only the credentials of the user with this name or ID.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCredentialsRequest) Reset() {
+	*x = ListCredentialsRequest{}
+	mi := &file_llmos_v1_access_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCredentialsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCredentialsRequest) ProtoMessage() {}
+
+func (x *ListCredentialsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_access_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCredentialsRequest.ProtoReflect.Descriptor instead.
+func (*ListCredentialsRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_access_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *ListCredentialsRequest) GetPerson() string {
+	if x != nil {
+		return x.Person
+	}
+	return ""
+}
+
+type ListCredentialsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Sorted by user name, then by age.
+	Credentials   []*CredentialView `protobuf:"bytes,930,rep,name=credentials,proto3" json:"credentials,omitempty"`
+	Current       string            `protobuf:"bytes,931,opt,name=current,proto3" json:"current,omitempty"` // ID of the credential that made this request.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListCredentialsResponse) Reset() {
+	*x = ListCredentialsResponse{}
+	mi := &file_llmos_v1_access_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListCredentialsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListCredentialsResponse) ProtoMessage() {}
+
+func (x *ListCredentialsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_access_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListCredentialsResponse.ProtoReflect.Descriptor instead.
+func (*ListCredentialsResponse) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_access_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *ListCredentialsResponse) GetCredentials() []*CredentialView {
+	if x != nil {
+		return x.Credentials
+	}
+	return nil
+}
+
+func (x *ListCredentialsResponse) GetCurrent() string {
+	if x != nil {
+		return x.Current
+	}
+	return ""
+}
+
+type RevokeCredentialRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,930,opt,name=id,proto3" json:"id,omitempty"` // ID of the token or login. Empty means the credential that makes the request.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevokeCredentialRequest) Reset() {
+	*x = RevokeCredentialRequest{}
+	mi := &file_llmos_v1_access_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevokeCredentialRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevokeCredentialRequest) ProtoMessage() {}
+
+func (x *RevokeCredentialRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_access_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevokeCredentialRequest.ProtoReflect.Descriptor instead.
+func (*RevokeCredentialRequest) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_access_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *RevokeCredentialRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+type RevokeCredentialResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Index         uint64                 `protobuf:"varint,930,opt,name=index,proto3" json:"index,omitempty"` // State index at which the change was committed.
+	Credential    *CredentialView        `protobuf:"bytes,931,opt,name=credential,proto3" json:"credential,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RevokeCredentialResponse) Reset() {
+	*x = RevokeCredentialResponse{}
+	mi := &file_llmos_v1_access_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RevokeCredentialResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RevokeCredentialResponse) ProtoMessage() {}
+
+func (x *RevokeCredentialResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_access_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RevokeCredentialResponse.ProtoReflect.Descriptor instead.
+func (*RevokeCredentialResponse) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_access_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *RevokeCredentialResponse) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
+}
+
+func (x *RevokeCredentialResponse) GetCredential() *CredentialView {
+	if x != nil {
+		return x.Credential
+	}
+	return nil
+}
+
 type GiveJobRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	JobId         string                 `protobuf:"bytes,540,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"` // Job ID or name. A name selects the newest job with that name.
@@ -1641,7 +2017,7 @@ type GiveJobRequest struct {
 
 func (x *GiveJobRequest) Reset() {
 	*x = GiveJobRequest{}
-	mi := &file_llmos_v1_access_proto_msgTypes[21]
+	mi := &file_llmos_v1_access_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1653,7 +2029,7 @@ func (x *GiveJobRequest) String() string {
 func (*GiveJobRequest) ProtoMessage() {}
 
 func (x *GiveJobRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_access_proto_msgTypes[21]
+	mi := &file_llmos_v1_access_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1666,7 +2042,7 @@ func (x *GiveJobRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveJobRequest.ProtoReflect.Descriptor instead.
 func (*GiveJobRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_access_proto_rawDescGZIP(), []int{21}
+	return file_llmos_v1_access_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *GiveJobRequest) GetJobId() string {
@@ -1694,7 +2070,7 @@ type GiveJobResponse struct {
 
 func (x *GiveJobResponse) Reset() {
 	*x = GiveJobResponse{}
-	mi := &file_llmos_v1_access_proto_msgTypes[22]
+	mi := &file_llmos_v1_access_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1706,7 +2082,7 @@ func (x *GiveJobResponse) String() string {
 func (*GiveJobResponse) ProtoMessage() {}
 
 func (x *GiveJobResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_access_proto_msgTypes[22]
+	mi := &file_llmos_v1_access_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1719,7 +2095,7 @@ func (x *GiveJobResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveJobResponse.ProtoReflect.Descriptor instead.
 func (*GiveJobResponse) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_access_proto_rawDescGZIP(), []int{22}
+	return file_llmos_v1_access_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *GiveJobResponse) GetJobId() string {
@@ -1756,7 +2132,7 @@ type GiveJob struct {
 
 func (x *GiveJob) Reset() {
 	*x = GiveJob{}
-	mi := &file_llmos_v1_access_proto_msgTypes[23]
+	mi := &file_llmos_v1_access_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1768,7 +2144,7 @@ func (x *GiveJob) String() string {
 func (*GiveJob) ProtoMessage() {}
 
 func (x *GiveJob) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_access_proto_msgTypes[23]
+	mi := &file_llmos_v1_access_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1781,7 +2157,7 @@ func (x *GiveJob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GiveJob.ProtoReflect.Descriptor instead.
 func (*GiveJob) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_access_proto_rawDescGZIP(), []int{23}
+	return file_llmos_v1_access_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *GiveJob) GetJobId() string {
@@ -1809,7 +2185,7 @@ var File_llmos_v1_access_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_access_proto_rawDesc = "" +
 	"\n" +
-	"\x15llmos/v1/access.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\"\xfa\x01\n" +
+	"\x15llmos/v1/access.proto\x12\bllmos.v1\x1a\x14llmos/v1/since.proto\x1a\x14llmos/v1/types.proto\"\x9b\x02\n" +
 	"\x06Person\x12\x0f\n" +
 	"\x02id\x18\xe8\x02 \x01(\tR\x02id\x12\x13\n" +
 	"\x04name\x18\xe9\x02 \x01(\tR\x04name\x12\x1d\n" +
@@ -1820,7 +2196,8 @@ const file_llmos_v1_access_proto_rawDesc = "" +
 	"\n" +
 	"revoked_ms\x18\xee\x02 \x01(\x03R\trevokedMs\x12\x19\n" +
 	"\asubject\x18\xf4\x03 \x01(\tR\asubject\x12\x17\n" +
-	"\x06groups\x18\xf5\x03 \x03(\tR\x06groups\"{\n" +
+	"\x06groups\x18\xf5\x03 \x03(\tR\x06groups\x12\x1f\n" +
+	"\aaccount\x18\xa2\a \x01(\tB\x04\xc0\xf3\x18\aR\aaccount\"\xd0\x01\n" +
 	"\n" +
 	"Credential\x12\x0f\n" +
 	"\x02id\x18\xe8\x02 \x01(\tR\x02id\x12\x1c\n" +
@@ -1828,7 +2205,9 @@ const file_llmos_v1_access_proto_rawDesc = "" +
 	"\n" +
 	"expires_ms\x18\xea\x02 \x01(\x03R\texpiresMs\x12\x1e\n" +
 	"\n" +
-	"revoked_ms\x18\xeb\x02 \x01(\x03R\trevokedMs\"\x9a\x02\n" +
+	"revoked_ms\x18\xeb\x02 \x01(\x03R\trevokedMs\x12\x1f\n" +
+	"\acreator\x18\xa2\a \x01(\tB\x04\xc0\xf3\x18\aR\acreator\x122\n" +
+	"\x05limit\x18\xa3\a \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\aR\x05limit\"\x9a\x02\n" +
 	"\fAccessPolicy\x12.\n" +
 	"\x06grants\x18\xe8\x02 \x03(\v2\x15.llmos.v1.AccessGrantR\x06grants\x12+\n" +
 	"\x05tests\x18\xe9\x02 \x03(\v2\x14.llmos.v1.AccessTestR\x05tests\x12\x1c\n" +
@@ -1860,7 +2239,7 @@ const file_llmos_v1_access_proto_rawDesc = "" +
 	"\x03who\x18\xe8\x02 \x01(\tR\x03who\x12\x11\n" +
 	"\x03may\x18\xe9\x02 \x03(\tR\x03may\x12\x18\n" +
 	"\amay_not\x18\xea\x02 \x03(\tR\x06mayNot\x12\x15\n" +
-	"\x05queue\x18\xeb\x02 \x01(\tR\x05queue\"\xfe\x02\n" +
+	"\x05queue\x18\xeb\x02 \x01(\tR\x05queue\"\xb4\x03\n" +
 	"\fChangeAccess\x12\x13\n" +
 	"\x04user\x18\xe8\x02 \x01(\tR\x04user\x12#\n" +
 	"\rgive_up_admin\x18\xe9\x02 \x01(\bR\vgiveUpAdmin\x121\n" +
@@ -1871,13 +2250,17 @@ const file_llmos_v1_access_proto_rawDesc = "" +
 	"\x04meet\x18\xee\x02 \x01(\tH\x00R\x04meet\x12\x17\n" +
 	"\x05close\x18\xef\x02 \x01(\bH\x00R\x05close\x122\n" +
 	"\x05enter\x18\xf4\x03 \x01(\v2\x19.llmos.v1.EnterByProviderH\x00R\x05enter\x12\x1e\n" +
-	"\tshut_node\x18\x9d\x04 \x01(\tH\x00R\bshutNodeB\b\n" +
-	"\x06change\"y\n" +
+	"\tshut_node\x18\x9d\x04 \x01(\tH\x00R\bshutNode\x124\n" +
+	"\x11revoke_credential\x18\xa2\a \x01(\tB\x04\xc0\xf3\x18\aH\x00R\x10revokeCredentialB\b\n" +
+	"\x06change\"\xab\x01\n" +
 	"\aSetRole\x12\x17\n" +
 	"\x06person\x18\xe8\x02 \x01(\tR\x06person\x12)\n" +
 	"\x04role\x18\xe9\x02 \x01(\x0e2\x14.llmos.v1.AccessRoleR\x04role\x12\x15\n" +
 	"\x05queue\x18\xea\x02 \x01(\tR\x05queue\x12\x13\n" +
-	"\x04name\x18\xeb\x02 \x01(\tR\x04name\"\x90\x01\n" +
+	"\x04name\x18\xeb\x02 \x01(\tR\x04name\x12$\n" +
+	"\aaccount\x18\xa2\a \x01(\tB\x04\xc0\xf3\x18\aH\x00R\aaccount\x88\x01\x01B\n" +
+	"\n" +
+	"\b_account\"\x90\x01\n" +
 	"\vAdmitPerson\x12\x13\n" +
 	"\x04name\x18\xe8\x02 \x01(\tR\x04name\x12)\n" +
 	"\x04role\x18\xe9\x02 \x01(\x0e2\x14.llmos.v1.AccessRoleR\x04role\x12\x15\n" +
@@ -1913,15 +2296,40 @@ const file_llmos_v1_access_proto_rawDesc = "" +
 	"\rAccessChanges\x12\x19\n" +
 	"\achanges\x18\xe8\x02 \x03(\tR\achanges\x12\x15\n" +
 	"\x05index\x18\xe9\x02 \x01(\x04R\x05index\x12\x17\n" +
-	"\x06doubts\x18\xfd\x03 \x03(\tR\x06doubts\"L\n" +
+	"\x06doubts\x18\xfd\x03 \x03(\tR\x06doubts\"t\n" +
 	"\x13RevokeAccessRequest\x12\x17\n" +
 	"\x06person\x18\xe8\x02 \x01(\tR\x06person\x12\x1c\n" +
-	"\tstop_jobs\x18\xe9\x02 \x01(\bR\bstopJobs\"x\n" +
+	"\tstop_jobs\x18\xe9\x02 \x01(\bR\bstopJobs\x12&\n" +
+	"\x0erevoke_created\x18\xa2\a \x01(\bR\rrevokeCreated\"\xe8\x01\n" +
 	"\x14RevokeAccessResponse\x12\x15\n" +
 	"\x05index\x18\xe8\x02 \x01(\x04R\x05index\x12\x13\n" +
 	"\x04name\x18\xe9\x02 \x01(\tR\x04name\x12\x19\n" +
 	"\astopped\x18\xea\x02 \x03(\tR\astopped\x12\x19\n" +
-	"\arunning\x18\xeb\x02 \x01(\x05R\arunning\"A\n" +
+	"\arunning\x18\xeb\x02 \x01(\x05R\arunning\x12J\n" +
+	"\x13created_credentials\x18\xa2\a \x03(\v2\x18.llmos.v1.CredentialViewR\x12createdCredentials\x12\"\n" +
+	"\fcreated_keys\x18\xa3\a \x03(\tR\vcreatedKeys\"\x83\x02\n" +
+	"\x0eCredentialView\x12\x0f\n" +
+	"\x02id\x18\xa2\a \x01(\tR\x02id\x12\x15\n" +
+	"\x05login\x18\xa3\a \x01(\bR\x05login\x12)\n" +
+	"\x04role\x18\xa4\a \x01(\x0e2\x14.llmos.v1.MemberRoleR\x04role\x12\x17\n" +
+	"\x06person\x18\xa5\a \x01(\tR\x06person\x12\x19\n" +
+	"\acreator\x18\xa6\a \x01(\tR\acreator\x12\x1c\n" +
+	"\tissued_ms\x18\xa7\a \x01(\x03R\bissuedMs\x12\x1e\n" +
+	"\n" +
+	"expires_ms\x18\xa8\a \x01(\x03R\texpiresMs\x12,\n" +
+	"\x05limit\x18\xa9\a \x01(\v2\x15.llmos.v1.RightsLimitR\x05limit\"1\n" +
+	"\x16ListCredentialsRequest\x12\x17\n" +
+	"\x06person\x18\xa2\a \x01(\tR\x06person\"q\n" +
+	"\x17ListCredentialsResponse\x12;\n" +
+	"\vcredentials\x18\xa2\a \x03(\v2\x18.llmos.v1.CredentialViewR\vcredentials\x12\x19\n" +
+	"\acurrent\x18\xa3\a \x01(\tR\acurrent\"*\n" +
+	"\x17RevokeCredentialRequest\x12\x0f\n" +
+	"\x02id\x18\xa2\a \x01(\tR\x02id\"l\n" +
+	"\x18RevokeCredentialResponse\x12\x15\n" +
+	"\x05index\x18\xa2\a \x01(\x04R\x05index\x129\n" +
+	"\n" +
+	"credential\x18\xa3\a \x01(\v2\x18.llmos.v1.CredentialViewR\n" +
+	"credential\"A\n" +
 	"\x0eGiveJobRequest\x12\x16\n" +
 	"\x06job_id\x18\x9c\x04 \x01(\tR\x05jobId\x12\x17\n" +
 	"\x06person\x18\x9d\x04 \x01(\tR\x06person\"U\n" +
@@ -1940,14 +2348,16 @@ const file_llmos_v1_access_proto_rawDesc = "" +
 	"\x12ACCESS_ROLE_MEMBER\x10\x02\x12\x18\n" +
 	"\x14ACCESS_ROLE_OPERATOR\x10\x03\x12\x15\n" +
 	"\x11ACCESS_ROLE_ADMIN\x10\x04\x12\x17\n" +
-	"\x13ACCESS_ROLE_GATEWAY\x10\x052\xee\x03\n" +
+	"\x13ACCESS_ROLE_GATEWAY\x10\x052\xa1\x05\n" +
 	"\rAccessService\x12G\n" +
 	"\n" +
 	"ListPeople\x12\x1b.llmos.v1.ListPeopleRequest\x1a\x1c.llmos.v1.ListPeopleResponse\x12?\n" +
 	"\tGetAccess\x12\x1a.llmos.v1.GetAccessRequest\x1a\x16.llmos.v1.AccessPolicy\x12@\n" +
 	"\tSetAccess\x12\x1a.llmos.v1.SetAccessRequest\x1a\x17.llmos.v1.AccessChanges\x12<\n" +
 	"\aSetRole\x12\x18.llmos.v1.SetRoleRequest\x1a\x17.llmos.v1.AccessChanges\x12M\n" +
-	"\fRevokeAccess\x12\x1d.llmos.v1.RevokeAccessRequest\x1a\x1e.llmos.v1.RevokeAccessResponse\x12D\n" +
+	"\fRevokeAccess\x12\x1d.llmos.v1.RevokeAccessRequest\x1a\x1e.llmos.v1.RevokeAccessResponse\x12V\n" +
+	"\x0fListCredentials\x12 .llmos.v1.ListCredentialsRequest\x1a!.llmos.v1.ListCredentialsResponse\x12Y\n" +
+	"\x10RevokeCredential\x12!.llmos.v1.RevokeCredentialRequest\x1a\".llmos.v1.RevokeCredentialResponse\x12D\n" +
 	"\vCloseAccess\x12\x1c.llmos.v1.CloseAccessRequest\x1a\x17.llmos.v1.AccessChanges\x12>\n" +
 	"\aGiveJob\x12\x18.llmos.v1.GiveJobRequest\x1a\x19.llmos.v1.GiveJobResponseB\x1eZ\x1cllmos/proto/llmos/v1;llmosv1b\x06proto3"
 
@@ -1964,73 +2374,90 @@ func file_llmos_v1_access_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 24)
+var file_llmos_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_llmos_v1_access_proto_goTypes = []any{
-	(AccessRole)(0),              // 0: llmos.v1.AccessRole
-	(*Person)(nil),               // 1: llmos.v1.Person
-	(*Credential)(nil),           // 2: llmos.v1.Credential
-	(*AccessPolicy)(nil),         // 3: llmos.v1.AccessPolicy
-	(*ShutNode)(nil),             // 4: llmos.v1.ShutNode
-	(*IdentityProvider)(nil),     // 5: llmos.v1.IdentityProvider
-	(*AccessGrant)(nil),          // 6: llmos.v1.AccessGrant
-	(*AccessTest)(nil),           // 7: llmos.v1.AccessTest
-	(*ChangeAccess)(nil),         // 8: llmos.v1.ChangeAccess
-	(*SetRole)(nil),              // 9: llmos.v1.SetRole
-	(*AdmitPerson)(nil),          // 10: llmos.v1.AdmitPerson
-	(*EnterByProvider)(nil),      // 11: llmos.v1.EnterByProvider
-	(*ListPeopleRequest)(nil),    // 12: llmos.v1.ListPeopleRequest
-	(*ListPeopleResponse)(nil),   // 13: llmos.v1.ListPeopleResponse
-	(*PersonView)(nil),           // 14: llmos.v1.PersonView
-	(*GetAccessRequest)(nil),     // 15: llmos.v1.GetAccessRequest
-	(*SetAccessRequest)(nil),     // 16: llmos.v1.SetAccessRequest
-	(*SetRoleRequest)(nil),       // 17: llmos.v1.SetRoleRequest
-	(*CloseAccessRequest)(nil),   // 18: llmos.v1.CloseAccessRequest
-	(*AccessChanges)(nil),        // 19: llmos.v1.AccessChanges
-	(*RevokeAccessRequest)(nil),  // 20: llmos.v1.RevokeAccessRequest
-	(*RevokeAccessResponse)(nil), // 21: llmos.v1.RevokeAccessResponse
-	(*GiveJobRequest)(nil),       // 22: llmos.v1.GiveJobRequest
-	(*GiveJobResponse)(nil),      // 23: llmos.v1.GiveJobResponse
-	(*GiveJob)(nil),              // 24: llmos.v1.GiveJob
-	(*JoinToken)(nil),            // 25: llmos.v1.JoinToken
+	(AccessRole)(0),                  // 0: llmos.v1.AccessRole
+	(*Person)(nil),                   // 1: llmos.v1.Person
+	(*Credential)(nil),               // 2: llmos.v1.Credential
+	(*AccessPolicy)(nil),             // 3: llmos.v1.AccessPolicy
+	(*ShutNode)(nil),                 // 4: llmos.v1.ShutNode
+	(*IdentityProvider)(nil),         // 5: llmos.v1.IdentityProvider
+	(*AccessGrant)(nil),              // 6: llmos.v1.AccessGrant
+	(*AccessTest)(nil),               // 7: llmos.v1.AccessTest
+	(*ChangeAccess)(nil),             // 8: llmos.v1.ChangeAccess
+	(*SetRole)(nil),                  // 9: llmos.v1.SetRole
+	(*AdmitPerson)(nil),              // 10: llmos.v1.AdmitPerson
+	(*EnterByProvider)(nil),          // 11: llmos.v1.EnterByProvider
+	(*ListPeopleRequest)(nil),        // 12: llmos.v1.ListPeopleRequest
+	(*ListPeopleResponse)(nil),       // 13: llmos.v1.ListPeopleResponse
+	(*PersonView)(nil),               // 14: llmos.v1.PersonView
+	(*GetAccessRequest)(nil),         // 15: llmos.v1.GetAccessRequest
+	(*SetAccessRequest)(nil),         // 16: llmos.v1.SetAccessRequest
+	(*SetRoleRequest)(nil),           // 17: llmos.v1.SetRoleRequest
+	(*CloseAccessRequest)(nil),       // 18: llmos.v1.CloseAccessRequest
+	(*AccessChanges)(nil),            // 19: llmos.v1.AccessChanges
+	(*RevokeAccessRequest)(nil),      // 20: llmos.v1.RevokeAccessRequest
+	(*RevokeAccessResponse)(nil),     // 21: llmos.v1.RevokeAccessResponse
+	(*CredentialView)(nil),           // 22: llmos.v1.CredentialView
+	(*ListCredentialsRequest)(nil),   // 23: llmos.v1.ListCredentialsRequest
+	(*ListCredentialsResponse)(nil),  // 24: llmos.v1.ListCredentialsResponse
+	(*RevokeCredentialRequest)(nil),  // 25: llmos.v1.RevokeCredentialRequest
+	(*RevokeCredentialResponse)(nil), // 26: llmos.v1.RevokeCredentialResponse
+	(*GiveJobRequest)(nil),           // 27: llmos.v1.GiveJobRequest
+	(*GiveJobResponse)(nil),          // 28: llmos.v1.GiveJobResponse
+	(*GiveJob)(nil),                  // 29: llmos.v1.GiveJob
+	(*RightsLimit)(nil),              // 30: llmos.v1.RightsLimit
+	(*JoinToken)(nil),                // 31: llmos.v1.JoinToken
+	(MemberRole)(0),                  // 32: llmos.v1.MemberRole
 }
 var file_llmos_v1_access_proto_depIdxs = []int32{
 	2,  // 0: llmos.v1.Person.credentials:type_name -> llmos.v1.Credential
-	6,  // 1: llmos.v1.AccessPolicy.grants:type_name -> llmos.v1.AccessGrant
-	7,  // 2: llmos.v1.AccessPolicy.tests:type_name -> llmos.v1.AccessTest
-	5,  // 3: llmos.v1.AccessPolicy.provider:type_name -> llmos.v1.IdentityProvider
-	4,  // 4: llmos.v1.AccessPolicy.shut_nodes:type_name -> llmos.v1.ShutNode
-	0,  // 5: llmos.v1.AccessGrant.role:type_name -> llmos.v1.AccessRole
-	3,  // 6: llmos.v1.ChangeAccess.policy:type_name -> llmos.v1.AccessPolicy
-	9,  // 7: llmos.v1.ChangeAccess.role:type_name -> llmos.v1.SetRole
-	10, // 8: llmos.v1.ChangeAccess.admit:type_name -> llmos.v1.AdmitPerson
-	11, // 9: llmos.v1.ChangeAccess.enter:type_name -> llmos.v1.EnterByProvider
-	0,  // 10: llmos.v1.SetRole.role:type_name -> llmos.v1.AccessRole
-	0,  // 11: llmos.v1.AdmitPerson.role:type_name -> llmos.v1.AccessRole
-	25, // 12: llmos.v1.AdmitPerson.token:type_name -> llmos.v1.JoinToken
-	14, // 13: llmos.v1.ListPeopleResponse.people:type_name -> llmos.v1.PersonView
-	1,  // 14: llmos.v1.PersonView.person:type_name -> llmos.v1.Person
-	6,  // 15: llmos.v1.PersonView.roles:type_name -> llmos.v1.AccessGrant
-	3,  // 16: llmos.v1.SetAccessRequest.policy:type_name -> llmos.v1.AccessPolicy
-	9,  // 17: llmos.v1.SetRoleRequest.change:type_name -> llmos.v1.SetRole
-	12, // 18: llmos.v1.AccessService.ListPeople:input_type -> llmos.v1.ListPeopleRequest
-	15, // 19: llmos.v1.AccessService.GetAccess:input_type -> llmos.v1.GetAccessRequest
-	16, // 20: llmos.v1.AccessService.SetAccess:input_type -> llmos.v1.SetAccessRequest
-	17, // 21: llmos.v1.AccessService.SetRole:input_type -> llmos.v1.SetRoleRequest
-	20, // 22: llmos.v1.AccessService.RevokeAccess:input_type -> llmos.v1.RevokeAccessRequest
-	18, // 23: llmos.v1.AccessService.CloseAccess:input_type -> llmos.v1.CloseAccessRequest
-	22, // 24: llmos.v1.AccessService.GiveJob:input_type -> llmos.v1.GiveJobRequest
-	13, // 25: llmos.v1.AccessService.ListPeople:output_type -> llmos.v1.ListPeopleResponse
-	3,  // 26: llmos.v1.AccessService.GetAccess:output_type -> llmos.v1.AccessPolicy
-	19, // 27: llmos.v1.AccessService.SetAccess:output_type -> llmos.v1.AccessChanges
-	19, // 28: llmos.v1.AccessService.SetRole:output_type -> llmos.v1.AccessChanges
-	21, // 29: llmos.v1.AccessService.RevokeAccess:output_type -> llmos.v1.RevokeAccessResponse
-	19, // 30: llmos.v1.AccessService.CloseAccess:output_type -> llmos.v1.AccessChanges
-	23, // 31: llmos.v1.AccessService.GiveJob:output_type -> llmos.v1.GiveJobResponse
-	25, // [25:32] is the sub-list for method output_type
-	18, // [18:25] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	30, // 1: llmos.v1.Credential.limit:type_name -> llmos.v1.RightsLimit
+	6,  // 2: llmos.v1.AccessPolicy.grants:type_name -> llmos.v1.AccessGrant
+	7,  // 3: llmos.v1.AccessPolicy.tests:type_name -> llmos.v1.AccessTest
+	5,  // 4: llmos.v1.AccessPolicy.provider:type_name -> llmos.v1.IdentityProvider
+	4,  // 5: llmos.v1.AccessPolicy.shut_nodes:type_name -> llmos.v1.ShutNode
+	0,  // 6: llmos.v1.AccessGrant.role:type_name -> llmos.v1.AccessRole
+	3,  // 7: llmos.v1.ChangeAccess.policy:type_name -> llmos.v1.AccessPolicy
+	9,  // 8: llmos.v1.ChangeAccess.role:type_name -> llmos.v1.SetRole
+	10, // 9: llmos.v1.ChangeAccess.admit:type_name -> llmos.v1.AdmitPerson
+	11, // 10: llmos.v1.ChangeAccess.enter:type_name -> llmos.v1.EnterByProvider
+	0,  // 11: llmos.v1.SetRole.role:type_name -> llmos.v1.AccessRole
+	0,  // 12: llmos.v1.AdmitPerson.role:type_name -> llmos.v1.AccessRole
+	31, // 13: llmos.v1.AdmitPerson.token:type_name -> llmos.v1.JoinToken
+	14, // 14: llmos.v1.ListPeopleResponse.people:type_name -> llmos.v1.PersonView
+	1,  // 15: llmos.v1.PersonView.person:type_name -> llmos.v1.Person
+	6,  // 16: llmos.v1.PersonView.roles:type_name -> llmos.v1.AccessGrant
+	3,  // 17: llmos.v1.SetAccessRequest.policy:type_name -> llmos.v1.AccessPolicy
+	9,  // 18: llmos.v1.SetRoleRequest.change:type_name -> llmos.v1.SetRole
+	22, // 19: llmos.v1.RevokeAccessResponse.created_credentials:type_name -> llmos.v1.CredentialView
+	32, // 20: llmos.v1.CredentialView.role:type_name -> llmos.v1.MemberRole
+	30, // 21: llmos.v1.CredentialView.limit:type_name -> llmos.v1.RightsLimit
+	22, // 22: llmos.v1.ListCredentialsResponse.credentials:type_name -> llmos.v1.CredentialView
+	22, // 23: llmos.v1.RevokeCredentialResponse.credential:type_name -> llmos.v1.CredentialView
+	12, // 24: llmos.v1.AccessService.ListPeople:input_type -> llmos.v1.ListPeopleRequest
+	15, // 25: llmos.v1.AccessService.GetAccess:input_type -> llmos.v1.GetAccessRequest
+	16, // 26: llmos.v1.AccessService.SetAccess:input_type -> llmos.v1.SetAccessRequest
+	17, // 27: llmos.v1.AccessService.SetRole:input_type -> llmos.v1.SetRoleRequest
+	20, // 28: llmos.v1.AccessService.RevokeAccess:input_type -> llmos.v1.RevokeAccessRequest
+	23, // 29: llmos.v1.AccessService.ListCredentials:input_type -> llmos.v1.ListCredentialsRequest
+	25, // 30: llmos.v1.AccessService.RevokeCredential:input_type -> llmos.v1.RevokeCredentialRequest
+	18, // 31: llmos.v1.AccessService.CloseAccess:input_type -> llmos.v1.CloseAccessRequest
+	27, // 32: llmos.v1.AccessService.GiveJob:input_type -> llmos.v1.GiveJobRequest
+	13, // 33: llmos.v1.AccessService.ListPeople:output_type -> llmos.v1.ListPeopleResponse
+	3,  // 34: llmos.v1.AccessService.GetAccess:output_type -> llmos.v1.AccessPolicy
+	19, // 35: llmos.v1.AccessService.SetAccess:output_type -> llmos.v1.AccessChanges
+	19, // 36: llmos.v1.AccessService.SetRole:output_type -> llmos.v1.AccessChanges
+	21, // 37: llmos.v1.AccessService.RevokeAccess:output_type -> llmos.v1.RevokeAccessResponse
+	24, // 38: llmos.v1.AccessService.ListCredentials:output_type -> llmos.v1.ListCredentialsResponse
+	26, // 39: llmos.v1.AccessService.RevokeCredential:output_type -> llmos.v1.RevokeCredentialResponse
+	19, // 40: llmos.v1.AccessService.CloseAccess:output_type -> llmos.v1.AccessChanges
+	28, // 41: llmos.v1.AccessService.GiveJob:output_type -> llmos.v1.GiveJobResponse
+	33, // [33:42] is the sub-list for method output_type
+	24, // [24:33] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_access_proto_init() }
@@ -2038,6 +2465,7 @@ func file_llmos_v1_access_proto_init() {
 	if File_llmos_v1_access_proto != nil {
 		return
 	}
+	file_llmos_v1_since_proto_init()
 	file_llmos_v1_types_proto_init()
 	file_llmos_v1_access_proto_msgTypes[7].OneofWrappers = []any{
 		(*ChangeAccess_Policy)(nil),
@@ -2048,14 +2476,16 @@ func file_llmos_v1_access_proto_init() {
 		(*ChangeAccess_Close)(nil),
 		(*ChangeAccess_Enter)(nil),
 		(*ChangeAccess_ShutNode)(nil),
+		(*ChangeAccess_RevokeCredential)(nil),
 	}
+	file_llmos_v1_access_proto_msgTypes[8].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_access_proto_rawDesc), len(file_llmos_v1_access_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   24,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

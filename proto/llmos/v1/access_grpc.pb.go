@@ -21,13 +21,15 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	AccessService_ListPeople_FullMethodName   = "/llmos.v1.AccessService/ListPeople"
-	AccessService_GetAccess_FullMethodName    = "/llmos.v1.AccessService/GetAccess"
-	AccessService_SetAccess_FullMethodName    = "/llmos.v1.AccessService/SetAccess"
-	AccessService_SetRole_FullMethodName      = "/llmos.v1.AccessService/SetRole"
-	AccessService_RevokeAccess_FullMethodName = "/llmos.v1.AccessService/RevokeAccess"
-	AccessService_CloseAccess_FullMethodName  = "/llmos.v1.AccessService/CloseAccess"
-	AccessService_GiveJob_FullMethodName      = "/llmos.v1.AccessService/GiveJob"
+	AccessService_ListPeople_FullMethodName       = "/llmos.v1.AccessService/ListPeople"
+	AccessService_GetAccess_FullMethodName        = "/llmos.v1.AccessService/GetAccess"
+	AccessService_SetAccess_FullMethodName        = "/llmos.v1.AccessService/SetAccess"
+	AccessService_SetRole_FullMethodName          = "/llmos.v1.AccessService/SetRole"
+	AccessService_RevokeAccess_FullMethodName     = "/llmos.v1.AccessService/RevokeAccess"
+	AccessService_ListCredentials_FullMethodName  = "/llmos.v1.AccessService/ListCredentials"
+	AccessService_RevokeCredential_FullMethodName = "/llmos.v1.AccessService/RevokeCredential"
+	AccessService_CloseAccess_FullMethodName      = "/llmos.v1.AccessService/CloseAccess"
+	AccessService_GiveJob_FullMethodName          = "/llmos.v1.AccessService/GiveJob"
 )
 
 // AccessServiceClient is the client API for AccessService service.
@@ -46,6 +48,10 @@ type AccessServiceClient interface {
 	SetRole(ctx context.Context, in *SetRoleRequest, opts ...grpc.CallOption) (*AccessChanges, error)
 	// RevokeAccess revokes a user's access immediately.
 	RevokeAccess(ctx context.Context, in *RevokeAccessRequest, opts ...grpc.CallOption) (*RevokeAccessResponse, error)
+	// ListCredentials returns the valid tokens and logins that the caller may revoke.
+	ListCredentials(ctx context.Context, in *ListCredentialsRequest, opts ...grpc.CallOption) (*ListCredentialsResponse, error)
+	// RevokeCredential revokes one token or login immediately.
+	RevokeCredential(ctx context.Context, in *RevokeCredentialRequest, opts ...grpc.CallOption) (*RevokeCredentialResponse, error)
 	// CloseAccess denies all access to user certificates that have no user record. Until then, such a
 	// certificate has administrator access.
 	CloseAccess(ctx context.Context, in *CloseAccessRequest, opts ...grpc.CallOption) (*AccessChanges, error)
@@ -111,6 +117,26 @@ func (c *accessServiceClient) RevokeAccess(ctx context.Context, in *RevokeAccess
 	return out, nil
 }
 
+func (c *accessServiceClient) ListCredentials(ctx context.Context, in *ListCredentialsRequest, opts ...grpc.CallOption) (*ListCredentialsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListCredentialsResponse)
+	err := c.cc.Invoke(ctx, AccessService_ListCredentials_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *accessServiceClient) RevokeCredential(ctx context.Context, in *RevokeCredentialRequest, opts ...grpc.CallOption) (*RevokeCredentialResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RevokeCredentialResponse)
+	err := c.cc.Invoke(ctx, AccessService_RevokeCredential_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *accessServiceClient) CloseAccess(ctx context.Context, in *CloseAccessRequest, opts ...grpc.CallOption) (*AccessChanges, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AccessChanges)
@@ -147,6 +173,10 @@ type AccessServiceServer interface {
 	SetRole(context.Context, *SetRoleRequest) (*AccessChanges, error)
 	// RevokeAccess revokes a user's access immediately.
 	RevokeAccess(context.Context, *RevokeAccessRequest) (*RevokeAccessResponse, error)
+	// ListCredentials returns the valid tokens and logins that the caller may revoke.
+	ListCredentials(context.Context, *ListCredentialsRequest) (*ListCredentialsResponse, error)
+	// RevokeCredential revokes one token or login immediately.
+	RevokeCredential(context.Context, *RevokeCredentialRequest) (*RevokeCredentialResponse, error)
 	// CloseAccess denies all access to user certificates that have no user record. Until then, such a
 	// certificate has administrator access.
 	CloseAccess(context.Context, *CloseAccessRequest) (*AccessChanges, error)
@@ -176,6 +206,12 @@ func (UnimplementedAccessServiceServer) SetRole(context.Context, *SetRoleRequest
 }
 func (UnimplementedAccessServiceServer) RevokeAccess(context.Context, *RevokeAccessRequest) (*RevokeAccessResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RevokeAccess not implemented")
+}
+func (UnimplementedAccessServiceServer) ListCredentials(context.Context, *ListCredentialsRequest) (*ListCredentialsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListCredentials not implemented")
+}
+func (UnimplementedAccessServiceServer) RevokeCredential(context.Context, *RevokeCredentialRequest) (*RevokeCredentialResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RevokeCredential not implemented")
 }
 func (UnimplementedAccessServiceServer) CloseAccess(context.Context, *CloseAccessRequest) (*AccessChanges, error) {
 	return nil, status.Error(codes.Unimplemented, "method CloseAccess not implemented")
@@ -294,6 +330,42 @@ func _AccessService_RevokeAccess_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AccessService_ListCredentials_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListCredentialsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServiceServer).ListCredentials(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AccessService_ListCredentials_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServiceServer).ListCredentials(ctx, req.(*ListCredentialsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AccessService_RevokeCredential_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RevokeCredentialRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServiceServer).RevokeCredential(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AccessService_RevokeCredential_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServiceServer).RevokeCredential(ctx, req.(*RevokeCredentialRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _AccessService_CloseAccess_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(CloseAccessRequest)
 	if err := dec(in); err != nil {
@@ -356,6 +428,14 @@ var AccessService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RevokeAccess",
 			Handler:    _AccessService_RevokeAccess_Handler,
+		},
+		{
+			MethodName: "ListCredentials",
+			Handler:    _AccessService_ListCredentials_Handler,
+		},
+		{
+			MethodName: "RevokeCredential",
+			Handler:    _AccessService_RevokeCredential_Handler,
 		},
 		{
 			MethodName: "CloseAccess",

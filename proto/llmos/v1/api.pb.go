@@ -1704,8 +1704,10 @@ func (x *SetQueuesRequest) GetRemove() []string {
 }
 
 type SetQueuesResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Index         uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"` // State index at which the change was committed.
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Index uint64                 `protobuf:"varint,1,opt,name=index,proto3" json:"index,omitempty"` // State index at which the change was committed.
+	// Settings that have no effect because an ancestor queue is stricter, one sentence each.
+	Warnings      []string `protobuf:"bytes,930,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1745,6 +1747,13 @@ func (x *SetQueuesResponse) GetIndex() uint64 {
 		return x.Index
 	}
 	return 0
+}
+
+func (x *SetQueuesResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 type ListUsageRequest struct {
@@ -5163,7 +5172,11 @@ type CreateJoinTokenRequest struct {
 	// Role to grant to person. If unspecified, the existing roles are unchanged.
 	AccessRole AccessRole `protobuf:"varint,361,opt,name=access_role,json=accessRole,proto3,enum=llmos.v1.AccessRole" json:"access_role,omitempty"`
 	// Queue on which access_role is granted.
-	Queue         string `protobuf:"bytes,362,opt,name=queue,proto3" json:"queue,omitempty"`
+	Queue string `protobuf:"bytes,362,opt,name=queue,proto3" json:"queue,omitempty"`
+	// With person: the token is valid only for one login, which ends after this many milliseconds.
+	LoginTtlMs int64 `protobuf:"varint,931,opt,name=login_ttl_ms,json=loginTtlMs,proto3" json:"login_ttl_ms,omitempty"`
+	// With person: a login with the token ends when the token expires.
+	ExpireLogin   bool `protobuf:"varint,932,opt,name=expire_login,json=expireLogin,proto3" json:"expire_login,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5233,10 +5246,26 @@ func (x *CreateJoinTokenRequest) GetQueue() string {
 	return ""
 }
 
+func (x *CreateJoinTokenRequest) GetLoginTtlMs() int64 {
+	if x != nil {
+		return x.LoginTtlMs
+	}
+	return 0
+}
+
+func (x *CreateJoinTokenRequest) GetExpireLogin() bool {
+	if x != nil {
+		return x.ExpireLogin
+	}
+	return false
+}
+
 type CreateJoinTokenResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Token         string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"` // The token. The server returns the token only once.
-	ExpiresMs     int64                  `protobuf:"varint,2,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Token     string                 `protobuf:"bytes,1,opt,name=token,proto3" json:"token,omitempty"` // The token. The server returns the token only once.
+	ExpiresMs int64                  `protobuf:"varint,2,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	// Notes on the rights that the token grants, one sentence each.
+	Warnings      []string `protobuf:"bytes,930,rep,name=warnings,proto3" json:"warnings,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5283,6 +5312,13 @@ func (x *CreateJoinTokenResponse) GetExpiresMs() int64 {
 		return x.ExpiresMs
 	}
 	return 0
+}
+
+func (x *CreateJoinTokenResponse) GetWarnings() []string {
+	if x != nil {
+		return x.Warnings
+	}
+	return nil
 }
 
 var File_llmos_v1_api_proto protoreflect.FileDescriptor
@@ -5416,9 +5452,10 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04used\x18\t \x03(\v2\x14.llmos.v1.QuotaLimitR\x04used\"S\n" +
 	"\x10SetQueuesRequest\x12'\n" +
 	"\x06queues\x18\x01 \x03(\v2\x0f.llmos.v1.QueueR\x06queues\x12\x16\n" +
-	"\x06remove\x18\x02 \x03(\tR\x06remove\")\n" +
+	"\x06remove\x18\x02 \x03(\tR\x06remove\"F\n" +
 	"\x11SetQueuesResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\"D\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x1b\n" +
+	"\bwarnings\x18\xa2\a \x03(\tR\bwarnings\"D\n" +
 	"\x10ListUsageRequest\x12\x19\n" +
 	"\bfrom_day\x18\x01 \x01(\x03R\afromDay\x12\x15\n" +
 	"\x06to_day\x18\x02 \x01(\x03R\x05toDay\";\n" +
@@ -5681,18 +5718,22 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x06voters\x18\x03 \x03(\tR\x06voters\"D\n" +
 	"\x12HoldUpgradeRequest\x12\x18\n" +
 	"\arelease\x18\x01 \x01(\bR\arelease\x12\x14\n" +
-	"\x05local\x18\x02 \x01(\bR\x05local\"\xc1\x01\n" +
+	"\x05local\x18\x02 \x01(\bR\x05local\"\x88\x02\n" +
 	"\x16CreateJoinTokenRequest\x12(\n" +
 	"\x04role\x18\x01 \x01(\x0e2\x14.llmos.v1.MemberRoleR\x04role\x12\x15\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x03R\x05ttlMs\x12\x17\n" +
 	"\x06person\x18\xe8\x02 \x01(\tR\x06person\x126\n" +
 	"\vaccess_role\x18\xe9\x02 \x01(\x0e2\x14.llmos.v1.AccessRoleR\n" +
 	"accessRole\x12\x15\n" +
-	"\x05queue\x18\xea\x02 \x01(\tR\x05queue\"N\n" +
+	"\x05queue\x18\xea\x02 \x01(\tR\x05queue\x12!\n" +
+	"\flogin_ttl_ms\x18\xa3\a \x01(\x03R\n" +
+	"loginTtlMs\x12\"\n" +
+	"\fexpire_login\x18\xa4\a \x01(\bR\vexpireLogin\"k\n" +
 	"\x17CreateJoinTokenResponse\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\tR\x05token\x12\x1d\n" +
 	"\n" +
-	"expires_ms\x18\x02 \x01(\x03R\texpiresMs*\xab\x01\n" +
+	"expires_ms\x18\x02 \x01(\x03R\texpiresMs\x12\x1b\n" +
+	"\bwarnings\x18\xa2\a \x03(\tR\bwarnings*\xab\x01\n" +
 	"\x0fCheckpointState\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNSPECIFIED\x10\x00\x12\x19\n" +
 	"\x15CHECKPOINT_STATE_GOOD\x10\x01\x12\x1c\n" +

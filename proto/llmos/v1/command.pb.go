@@ -1046,7 +1046,9 @@ type SubmitJob struct {
 	User      string                 `protobuf:"bytes,3,opt,name=user,proto3" json:"user,omitempty"`
 	// For a service: if a service with this name is running, the spec becomes the next revision of
 	// that service.
-	Update        bool `protobuf:"varint,4,opt,name=update,proto3" json:"update,omitempty"`
+	Update bool `protobuf:"varint,4,opt,name=update,proto3" json:"update,omitempty"`
+	// The limit of the credential or task that submits the job. See Job.limit.
+	Limit         *RightsLimit `protobuf:"bytes,930,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1107,6 +1109,13 @@ func (x *SubmitJob) GetUpdate() bool {
 		return x.Update
 	}
 	return false
+}
+
+func (x *SubmitJob) GetLimit() *RightsLimit {
+	if x != nil {
+		return x.Limit
+	}
+	return nil
 }
 
 // StopJob stops a job permanently.
@@ -3709,13 +3718,14 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x04keys\x18\xb8\x03 \x01(\v2\x11.llmos.v1.KeyRingR\x04keys\"<\n" +
 	"\fRaiseVersion\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\rR\aversion\x12\x12\n" +
-	"\x04user\x18\x02 \x01(\tR\x04user\"}\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\"\xb1\x01\n" +
 	"\tSubmitJob\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12\x12\n" +
 	"\x04user\x18\x03 \x01(\tR\x04user\x12\x16\n" +
-	"\x06update\x18\x04 \x01(\bR\x06update\"d\n" +
+	"\x06update\x18\x04 \x01(\bR\x06update\x122\n" +
+	"\x05limit\x18\xa2\a \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\aR\x05limit\"d\n" +
 	"\aStopJob\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +
@@ -3974,36 +3984,37 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*ClusterMeta)(nil),        // 55: llmos.v1.ClusterMeta
 	(*KeyRing)(nil),            // 56: llmos.v1.KeyRing
 	(*JobSpec)(nil),            // 57: llmos.v1.JobSpec
-	(*Node)(nil),               // 58: llmos.v1.Node
-	(NodeState)(0),             // 59: llmos.v1.NodeState
-	(EvictionKind)(0),          // 60: llmos.v1.EvictionKind
-	(*Claim)(nil),              // 61: llmos.v1.Claim
-	(*DeviceGrant)(nil),        // 62: llmos.v1.DeviceGrant
-	(TaskState)(0),             // 63: llmos.v1.TaskState
-	(*FoundImage)(nil),         // 64: llmos.v1.FoundImage
-	(*JoinToken)(nil),          // 65: llmos.v1.JoinToken
-	(MemberRole)(0),            // 66: llmos.v1.MemberRole
-	(*Queue)(nil),              // 67: llmos.v1.Queue
-	(*SchedulerConfig)(nil),    // 68: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),        // 69: llmos.v1.Reservation
-	(*Drain)(nil),              // 70: llmos.v1.Drain
-	(*Checkpoint)(nil),         // 71: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 72: llmos.v1.ResumePoint
-	(*Fault)(nil),              // 73: llmos.v1.Fault
-	(*Job)(nil),                // 74: llmos.v1.Job
-	(*Attempt)(nil),            // 75: llmos.v1.Attempt
-	(*Task)(nil),               // 76: llmos.v1.Task
-	(*NodeAccount)(nil),        // 77: llmos.v1.NodeAccount
-	(*Allocation)(nil),         // 78: llmos.v1.Allocation
-	(*RequestRecord)(nil),      // 79: llmos.v1.RequestRecord
-	(*Event)(nil),              // 80: llmos.v1.Event
-	(*UsageDay)(nil),           // 81: llmos.v1.UsageDay
-	(*Artifact)(nil),           // 82: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),    // 83: llmos.v1.ArtifactVersion
-	(*AccessKey)(nil),          // 84: llmos.v1.AccessKey
-	(*Person)(nil),             // 85: llmos.v1.Person
-	(*AccessPolicy)(nil),       // 86: llmos.v1.AccessPolicy
-	(*Secret)(nil),             // 87: llmos.v1.Secret
+	(*RightsLimit)(nil),        // 58: llmos.v1.RightsLimit
+	(*Node)(nil),               // 59: llmos.v1.Node
+	(NodeState)(0),             // 60: llmos.v1.NodeState
+	(EvictionKind)(0),          // 61: llmos.v1.EvictionKind
+	(*Claim)(nil),              // 62: llmos.v1.Claim
+	(*DeviceGrant)(nil),        // 63: llmos.v1.DeviceGrant
+	(TaskState)(0),             // 64: llmos.v1.TaskState
+	(*FoundImage)(nil),         // 65: llmos.v1.FoundImage
+	(*JoinToken)(nil),          // 66: llmos.v1.JoinToken
+	(MemberRole)(0),            // 67: llmos.v1.MemberRole
+	(*Queue)(nil),              // 68: llmos.v1.Queue
+	(*SchedulerConfig)(nil),    // 69: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),        // 70: llmos.v1.Reservation
+	(*Drain)(nil),              // 71: llmos.v1.Drain
+	(*Checkpoint)(nil),         // 72: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 73: llmos.v1.ResumePoint
+	(*Fault)(nil),              // 74: llmos.v1.Fault
+	(*Job)(nil),                // 75: llmos.v1.Job
+	(*Attempt)(nil),            // 76: llmos.v1.Attempt
+	(*Task)(nil),               // 77: llmos.v1.Task
+	(*NodeAccount)(nil),        // 78: llmos.v1.NodeAccount
+	(*Allocation)(nil),         // 79: llmos.v1.Allocation
+	(*RequestRecord)(nil),      // 80: llmos.v1.RequestRecord
+	(*Event)(nil),              // 81: llmos.v1.Event
+	(*UsageDay)(nil),           // 82: llmos.v1.UsageDay
+	(*Artifact)(nil),           // 83: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),    // 84: llmos.v1.ArtifactVersion
+	(*AccessKey)(nil),          // 85: llmos.v1.AccessKey
+	(*Person)(nil),             // 86: llmos.v1.Person
+	(*AccessPolicy)(nil),       // 87: llmos.v1.AccessPolicy
+	(*Secret)(nil),             // 88: llmos.v1.Secret
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,  // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4052,58 +4063,59 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	55, // 43: llmos.v1.InitCluster.meta:type_name -> llmos.v1.ClusterMeta
 	56, // 44: llmos.v1.ChangeCluster.keys:type_name -> llmos.v1.KeyRing
 	57, // 45: llmos.v1.SubmitJob.spec:type_name -> llmos.v1.JobSpec
-	58, // 46: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
-	59, // 47: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
-	14, // 48: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
-	12, // 49: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
-	13, // 50: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
-	60, // 51: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
-	61, // 52: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
-	15, // 53: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
-	62, // 54: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
-	17, // 55: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
-	63, // 56: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
-	64, // 57: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
-	65, // 58: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
-	66, // 59: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	67, // 60: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	68, // 61: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	69, // 62: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	70, // 63: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	71, // 64: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	71, // 65: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	72, // 66: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	73, // 67: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	35, // 68: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	73, // 69: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	73, // 70: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	55, // 71: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	74, // 72: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	75, // 73: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	76, // 74: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	58, // 75: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	77, // 76: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	78, // 77: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	67, // 78: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	65, // 79: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	79, // 80: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	80, // 81: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	38, // 82: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	81, // 83: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	69, // 84: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	68, // 85: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	71, // 86: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	82, // 87: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	83, // 88: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	84, // 89: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	85, // 90: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	86, // 91: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	87, // 92: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	93, // [93:93] is the sub-list for method output_type
-	93, // [93:93] is the sub-list for method input_type
-	93, // [93:93] is the sub-list for extension type_name
-	93, // [93:93] is the sub-list for extension extendee
-	0,  // [0:93] is the sub-list for field type_name
+	58, // 46: llmos.v1.SubmitJob.limit:type_name -> llmos.v1.RightsLimit
+	59, // 47: llmos.v1.RegisterNode.node:type_name -> llmos.v1.Node
+	60, // 48: llmos.v1.SetNodeState.state:type_name -> llmos.v1.NodeState
+	14, // 49: llmos.v1.ApplyPlan.gangs:type_name -> llmos.v1.GangPlacement
+	12, // 50: llmos.v1.ApplyPlan.evictions:type_name -> llmos.v1.Eviction
+	13, // 51: llmos.v1.ApplyPlan.claims:type_name -> llmos.v1.SetClaim
+	61, // 52: llmos.v1.Eviction.kind:type_name -> llmos.v1.EvictionKind
+	62, // 53: llmos.v1.SetClaim.claim:type_name -> llmos.v1.Claim
+	15, // 54: llmos.v1.GangPlacement.tasks:type_name -> llmos.v1.TaskPlacement
+	63, // 55: llmos.v1.TaskPlacement.devices:type_name -> llmos.v1.DeviceGrant
+	17, // 56: llmos.v1.ReportTasks.reports:type_name -> llmos.v1.TaskReport
+	64, // 57: llmos.v1.TaskReport.state:type_name -> llmos.v1.TaskState
+	65, // 58: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
+	66, // 59: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
+	67, // 60: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
+	68, // 61: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	69, // 62: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	70, // 63: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	71, // 64: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	72, // 65: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	72, // 66: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	73, // 67: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	74, // 68: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	35, // 69: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	74, // 70: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	74, // 71: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	55, // 72: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	75, // 73: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	76, // 74: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	77, // 75: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	59, // 76: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	78, // 77: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	79, // 78: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	68, // 79: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	66, // 80: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	80, // 81: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	81, // 82: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	38, // 83: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	82, // 84: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	70, // 85: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	69, // 86: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	72, // 87: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	83, // 88: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	84, // 89: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	85, // 90: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	86, // 91: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	87, // 92: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	88, // 93: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	94, // [94:94] is the sub-list for method output_type
+	94, // [94:94] is the sub-list for method input_type
+	94, // [94:94] is the sub-list for extension type_name
+	94, // [94:94] is the sub-list for extension extendee
+	0,  // [0:94] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }

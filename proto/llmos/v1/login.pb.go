@@ -60,9 +60,12 @@ func (*GetProviderRequest) Descriptor() ([]byte, []int) {
 }
 
 type LoginRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	IdToken       string                 `protobuf:"bytes,500,opt,name=id_token,json=idToken,proto3" json:"id_token,omitempty"`
-	CsrDer        []byte                 `protobuf:"bytes,501,opt,name=csr_der,json=csrDer,proto3" json:"csr_der,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	IdToken string                 `protobuf:"bytes,500,opt,name=id_token,json=idToken,proto3" json:"id_token,omitempty"`
+	CsrDer  []byte                 `protobuf:"bytes,501,opt,name=csr_der,json=csrDer,proto3" json:"csr_der,omitempty"`
+	// The OAuth access token. The server uses it to read the user's groups from the provider's
+	// userinfo endpoint if the ID token has no groups.
+	AccessToken   string `protobuf:"bytes,930,opt,name=access_token,json=accessToken,proto3" json:"access_token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -109,6 +112,13 @@ func (x *LoginRequest) GetCsrDer() []byte {
 		return x.CsrDer
 	}
 	return nil
+}
+
+func (x *LoginRequest) GetAccessToken() string {
+	if x != nil {
+		return x.AccessToken
+	}
+	return ""
 }
 
 type LoginResponse struct {
@@ -176,10 +186,11 @@ var File_llmos_v1_login_proto protoreflect.FileDescriptor
 const file_llmos_v1_login_proto_rawDesc = "" +
 	"\n" +
 	"\x14llmos/v1/login.proto\x12\bllmos.v1\x1a\x15llmos/v1/access.proto\x1a\x18llmos/v1/sensitive.proto\x1a\x16llmos/v1/session.proto\"\x14\n" +
-	"\x12GetProviderRequest\"J\n" +
+	"\x12GetProviderRequest\"t\n" +
 	"\fLoginRequest\x12 \n" +
 	"\bid_token\x18\xf4\x03 \x01(\tB\x04\xc0\x8c\x19\x01R\aidToken\x12\x18\n" +
-	"\acsr_der\x18\xf5\x03 \x01(\fR\x06csrDer\"\x83\x01\n" +
+	"\acsr_der\x18\xf5\x03 \x01(\fR\x06csrDer\x12(\n" +
+	"\faccess_token\x18\xa2\a \x01(\tB\x04\xc0\x8c\x19\x01R\vaccessToken\"\x83\x01\n" +
 	"\rLoginResponse\x12/\n" +
 	"\x06joined\x18\xfa\x03 \x01(\v2\x16.llmos.v1.JoinResponseR\x06joined\x12\x13\n" +
 	"\x04name\x18\xfb\x03 \x01(\tR\x04name\x12,\n" +

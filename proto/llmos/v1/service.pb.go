@@ -1839,7 +1839,8 @@ type ServiceRoute struct {
 	// Sorted by the replica's job ID. Includes replicas that are not ready.
 	Endpoints []*Endpoint `protobuf:"bytes,6,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	// If several services have the same model name, the oldest service receives the requests.
-	SubmittedMs   int64 `protobuf:"varint,85,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
+	SubmittedMs   int64           `protobuf:"varint,85,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
+	Conflicts     []*NameConflict `protobuf:"bytes,930,rep,name=conflicts,proto3" json:"conflicts,omitempty"` // See ServiceStatus.conflicts.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1921,6 +1922,13 @@ func (x *ServiceRoute) GetSubmittedMs() int64 {
 		return x.SubmittedMs
 	}
 	return 0
+}
+
+func (x *ServiceRoute) GetConflicts() []*NameConflict {
+	if x != nil {
+		return x.Conflicts
+	}
+	return nil
 }
 
 // Endpoint is the routing information for a service replica.
@@ -2587,6 +2595,68 @@ func (x *ServiceView) GetNext() string {
 	return ""
 }
 
+// NameConflict records that a service in another queue used a name first. A client that may use
+// that queue never reaches the later service by the name.
+type NameConflict struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,930,opt,name=name,proto3" json:"name,omitempty"`
+	Model         bool                   `protobuf:"varint,931,opt,name=model,proto3" json:"model,omitempty"` // True for a model name, and false for the name of the service.
+	Queue         string                 `protobuf:"bytes,932,opt,name=queue,proto3" json:"queue,omitempty"`  // Queue of the earlier service.
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NameConflict) Reset() {
+	*x = NameConflict{}
+	mi := &file_llmos_v1_service_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NameConflict) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NameConflict) ProtoMessage() {}
+
+func (x *NameConflict) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_service_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NameConflict.ProtoReflect.Descriptor instead.
+func (*NameConflict) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_service_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *NameConflict) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *NameConflict) GetModel() bool {
+	if x != nil {
+		return x.Model
+	}
+	return false
+}
+
+func (x *NameConflict) GetQueue() string {
+	if x != nil {
+		return x.Queue
+	}
+	return ""
+}
+
 var File_llmos_v1_service_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_service_proto_rawDesc = "" +
@@ -2730,7 +2800,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x06queues\x18\x04 \x03(\v2#.llmos.v1.ServiceRoutes.QueuesEntryR\x06queues\x1aN\n" +
 	"\vQueuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
-	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\xed\x01\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\xa4\x02\n" +
 	"\fServiceRoute\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -2738,7 +2808,8 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x06models\x18\x04 \x03(\tR\x06models\x12/\n" +
 	"\aservice\x18\x05 \x01(\v2\x15.llmos.v1.ServiceSpecR\aservice\x120\n" +
 	"\tendpoints\x18\x06 \x03(\v2\x12.llmos.v1.EndpointR\tendpoints\x12!\n" +
-	"\fsubmitted_ms\x18U \x01(\x03R\vsubmittedMs\"\xbd\x01\n" +
+	"\fsubmitted_ms\x18U \x01(\x03R\vsubmittedMs\x125\n" +
+	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictR\tconflicts\"\xbd\x01\n" +
 	"\bEndpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x1a\n" +
@@ -2804,7 +2875,11 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"tokensPerS\x12!\n" +
 	"\ffailed_share\x18\x05 \x01(\x01R\vfailedShare\x12\x14\n" +
 	"\x05ready\x18\x06 \x01(\x05R\x05ready\x12\x12\n" +
-	"\x04next\x18\a \x01(\tR\x04next*z\n" +
+	"\x04next\x18\a \x01(\tR\x04next\"Q\n" +
+	"\fNameConflict\x12\x13\n" +
+	"\x04name\x18\xa2\a \x01(\tR\x04name\x12\x15\n" +
+	"\x05model\x18\xa3\a \x01(\bR\x05model\x12\x15\n" +
+	"\x05queue\x18\xa4\a \x01(\tR\x05queue*z\n" +
 	"\fRolloutState\x12\x1d\n" +
 	"\x19ROLLOUT_STATE_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12ROLLOUT_STATE_DONE\x10\x01\x12\x18\n" +
@@ -2824,7 +2899,7 @@ func file_llmos_v1_service_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_service_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 35)
+var file_llmos_v1_service_proto_msgTypes = make([]protoimpl.MessageInfo, 36)
 var file_llmos_v1_service_proto_goTypes = []any{
 	(RolloutState)(0),               // 0: llmos.v1.RolloutState
 	(*ServiceSpec)(nil),             // 1: llmos.v1.ServiceSpec
@@ -2859,9 +2934,10 @@ var file_llmos_v1_service_proto_goTypes = []any{
 	(*ReplicaTraffic)(nil),          // 30: llmos.v1.ReplicaTraffic
 	(*ReportTrafficResponse)(nil),   // 31: llmos.v1.ReportTrafficResponse
 	(*ServiceView)(nil),             // 32: llmos.v1.ServiceView
-	nil,                             // 33: llmos.v1.ServiceRoutes.QueuesEntry
-	nil,                             // 34: llmos.v1.ReportTrafficRequest.SpentEntry
-	nil,                             // 35: llmos.v1.ReportTrafficResponse.SpentEntry
+	(*NameConflict)(nil),            // 33: llmos.v1.NameConflict
+	nil,                             // 34: llmos.v1.ServiceRoutes.QueuesEntry
+	nil,                             // 35: llmos.v1.ReportTrafficRequest.SpentEntry
+	nil,                             // 36: llmos.v1.ReportTrafficResponse.SpentEntry
 }
 var file_llmos_v1_service_proto_depIdxs = []int32{
 	2,  // 0: llmos.v1.ServiceSpec.startup:type_name -> llmos.v1.Probe
@@ -2879,25 +2955,26 @@ var file_llmos_v1_service_proto_depIdxs = []int32{
 	9,  // 12: llmos.v1.ListAccessKeysResponse.keys:type_name -> llmos.v1.AccessKey
 	25, // 13: llmos.v1.ServiceRoutes.routes:type_name -> llmos.v1.ServiceRoute
 	9,  // 14: llmos.v1.ServiceRoutes.keys:type_name -> llmos.v1.AccessKey
-	33, // 15: llmos.v1.ServiceRoutes.queues:type_name -> llmos.v1.ServiceRoutes.QueuesEntry
+	34, // 15: llmos.v1.ServiceRoutes.queues:type_name -> llmos.v1.ServiceRoutes.QueuesEntry
 	1,  // 16: llmos.v1.ServiceRoute.service:type_name -> llmos.v1.ServiceSpec
 	26, // 17: llmos.v1.ServiceRoute.endpoints:type_name -> llmos.v1.Endpoint
-	29, // 18: llmos.v1.ReportTrafficRequest.services:type_name -> llmos.v1.ServiceTraffic
-	14, // 19: llmos.v1.ReportTrafficRequest.charges:type_name -> llmos.v1.TokenCharge
-	34, // 20: llmos.v1.ReportTrafficRequest.spent:type_name -> llmos.v1.ReportTrafficRequest.SpentEntry
-	28, // 21: llmos.v1.ReportTrafficRequest.deaths:type_name -> llmos.v1.Death
-	28, // 22: llmos.v1.Death.before:type_name -> llmos.v1.Death
-	30, // 23: llmos.v1.ServiceTraffic.replicas:type_name -> llmos.v1.ReplicaTraffic
-	35, // 24: llmos.v1.ReportTrafficResponse.spent:type_name -> llmos.v1.ReportTrafficResponse.SpentEntry
-	28, // 25: llmos.v1.ReportTrafficResponse.deaths:type_name -> llmos.v1.Death
-	10, // 26: llmos.v1.ServiceRoutes.QueuesEntry.value:type_name -> llmos.v1.RateLimit
-	10, // 27: llmos.v1.ReportTrafficRequest.SpentEntry.value:type_name -> llmos.v1.RateLimit
-	10, // 28: llmos.v1.ReportTrafficResponse.SpentEntry.value:type_name -> llmos.v1.RateLimit
-	29, // [29:29] is the sub-list for method output_type
-	29, // [29:29] is the sub-list for method input_type
-	29, // [29:29] is the sub-list for extension type_name
-	29, // [29:29] is the sub-list for extension extendee
-	0,  // [0:29] is the sub-list for field type_name
+	33, // 18: llmos.v1.ServiceRoute.conflicts:type_name -> llmos.v1.NameConflict
+	29, // 19: llmos.v1.ReportTrafficRequest.services:type_name -> llmos.v1.ServiceTraffic
+	14, // 20: llmos.v1.ReportTrafficRequest.charges:type_name -> llmos.v1.TokenCharge
+	35, // 21: llmos.v1.ReportTrafficRequest.spent:type_name -> llmos.v1.ReportTrafficRequest.SpentEntry
+	28, // 22: llmos.v1.ReportTrafficRequest.deaths:type_name -> llmos.v1.Death
+	28, // 23: llmos.v1.Death.before:type_name -> llmos.v1.Death
+	30, // 24: llmos.v1.ServiceTraffic.replicas:type_name -> llmos.v1.ReplicaTraffic
+	36, // 25: llmos.v1.ReportTrafficResponse.spent:type_name -> llmos.v1.ReportTrafficResponse.SpentEntry
+	28, // 26: llmos.v1.ReportTrafficResponse.deaths:type_name -> llmos.v1.Death
+	10, // 27: llmos.v1.ServiceRoutes.QueuesEntry.value:type_name -> llmos.v1.RateLimit
+	10, // 28: llmos.v1.ReportTrafficRequest.SpentEntry.value:type_name -> llmos.v1.RateLimit
+	10, // 29: llmos.v1.ReportTrafficResponse.SpentEntry.value:type_name -> llmos.v1.RateLimit
+	30, // [30:30] is the sub-list for method output_type
+	30, // [30:30] is the sub-list for method input_type
+	30, // [30:30] is the sub-list for extension type_name
+	30, // [30:30] is the sub-list for extension extendee
+	0,  // [0:30] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_service_proto_init() }
@@ -2912,7 +2989,7 @@ func file_llmos_v1_service_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_service_proto_rawDesc), len(file_llmos_v1_service_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   35,
+			NumMessages:   36,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -2778,7 +2778,10 @@ type Job struct {
 	// moved.
 	FirstIndex uint64 `protobuf:"varint,601,opt,name=first_index,json=firstIndex,proto3" json:"first_index,omitempty"`
 	// Set on a warm spare and on a job that has had warm spares.
-	Standby       *Standby `protobuf:"bytes,831,opt,name=standby,proto3" json:"standby,omitempty"`
+	Standby *Standby `protobuf:"bytes,831,opt,name=standby,proto3" json:"standby,omitempty"`
+	// Set if the job may use only part of its owner's rights, because another user wrote the job or
+	// the job was submitted with a limited credential.
+	Limit         *RightsLimit `protobuf:"bytes,930,opt,name=limit,proto3" json:"limit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3100,6 +3103,13 @@ func (x *Job) GetStandby() *Standby {
 	return nil
 }
 
+func (x *Job) GetLimit() *RightsLimit {
+	if x != nil {
+		return x.Limit
+	}
+	return nil
+}
+
 // JobChange is an update to a submitted job. Unset fields keep the current values.
 type JobChange struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -3254,8 +3264,10 @@ type ServiceStatus struct {
 	Reason           string       `protobuf:"bytes,7,opt,name=reason,proto3" json:"reason,omitempty"`                                          // One sentence that explains the last scaling or rollout decision.
 	ScaledMs         int64        `protobuf:"varint,8,opt,name=scaled_ms,json=scaledMs,proto3" json:"scaled_ms,omitempty"`                     // When the desired number of replicas last changed.
 	FailedRevision   uint64       `protobuf:"varint,9,opt,name=failed_revision,json=failedRevision,proto3" json:"failed_revision,omitempty"`   // Latest revision that was rolled back. 0 means none.
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// The service's names that a service in another queue used first.
+	Conflicts     []*NameConflict `protobuf:"bytes,930,rep,name=conflicts,proto3" json:"conflicts,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ServiceStatus) Reset() {
@@ -3349,6 +3361,13 @@ func (x *ServiceStatus) GetFailedRevision() uint64 {
 		return x.FailedRevision
 	}
 	return 0
+}
+
+func (x *ServiceStatus) GetConflicts() []*NameConflict {
+	if x != nil {
+		return x.Conflicts
+	}
+	return nil
 }
 
 // Checkpoint describes the files that one rank of an attempt saved at one step. Later attempts
@@ -5754,17 +5773,20 @@ type Queue struct {
 	// Rate limit for requests to the services in this queue and in descendant queues, summed over all
 	// API keys. Unset means no limit.
 	Requests *RateLimit `protobuf:"bytes,60,opt,name=requests,proto3" json:"requests,omitempty"`
-	// OS users that the queue's tasks may run as. Descendant queues without a list inherit this list.
-	// If no queue sets a list, any user is allowed.
+	// Shared Unix accounts that the queue's tasks may run as. An account must be in the list of every
+	// ancestor queue that has a list. If no queue sets a list, cluster operators may use any account.
 	RunAs []string `protobuf:"bytes,420,rep,name=run_as,json=runAs,proto3" json:"run_as,omitempty"`
-	// Network policy for the queue's tasks. If unspecified, the policy is inherited from the nearest
-	// ancestor queue with a policy, and defaults to ALL.
+	// Network policy for the queue's tasks. The strictest policy of the queue and its ancestors
+	// applies. The default is ALL.
 	Network NetworkReach `protobuf:"varint,521,opt,name=network,proto3,enum=llmos.v1.NetworkReach" json:"network,omitempty"`
 	// If true, no job starts in this queue or in descendant queues. Running jobs continue.
 	Held bool `protobuf:"varint,600,opt,name=held,proto3" json:"held,omitempty"`
 	// If true, the tasks of this queue and of descendant queues get a private /tmp and /dev/shm, and
 	// cannot exchange connections with the tasks of other queues on the same host.
-	Isolated      bool `protobuf:"varint,930,opt,name=isolated,proto3" json:"isolated,omitempty"`
+	Isolated bool `protobuf:"varint,930,opt,name=isolated,proto3" json:"isolated,omitempty"`
+	// The Unix account that runs all tasks of this queue and of descendant queues. Empty means that
+	// the queue forces no account.
+	Account       string `protobuf:"bytes,931,opt,name=account,proto3" json:"account,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5909,6 +5931,13 @@ func (x *Queue) GetIsolated() bool {
 		return x.Isolated
 	}
 	return false
+}
+
+func (x *Queue) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
 }
 
 // LogBounds sets the log retention for a queue's tasks. Each node and the external log store apply
@@ -6448,6 +6477,72 @@ func (x *SchedulerConfig) GetCheckpointRetentionMs() int64 {
 	return 0
 }
 
+// RightsLimit is an upper bound on the rights that a credential or a job takes from its user. The
+// user's roles apply only up to the member role, and only in the listed queues.
+type RightsLimit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Queues whose subtrees are accessible, sorted. "/" is the root queue.
+	Queues []string `protobuf:"bytes,930,rep,name=queues,proto3" json:"queues,omitempty"`
+	// The Unix account that remains usable if it is the user's own. Empty means none.
+	Account string `protobuf:"bytes,931,opt,name=account,proto3" json:"account,omitempty"`
+	// True for a job that runs another user's code. Such a job has no special rights to the artifacts
+	// that its owner created.
+	OtherAuthor   bool `protobuf:"varint,932,opt,name=other_author,json=otherAuthor,proto3" json:"other_author,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RightsLimit) Reset() {
+	*x = RightsLimit{}
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RightsLimit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RightsLimit) ProtoMessage() {}
+
+func (x *RightsLimit) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RightsLimit.ProtoReflect.Descriptor instead.
+func (*RightsLimit) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
+}
+
+func (x *RightsLimit) GetQueues() []string {
+	if x != nil {
+		return x.Queues
+	}
+	return nil
+}
+
+func (x *RightsLimit) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
+}
+
+func (x *RightsLimit) GetOtherAuthor() bool {
+	if x != nil {
+		return x.OtherAuthor
+	}
+	return false
+}
+
 // JoinToken allows a single member to join the cluster. Only the hash of the token's secret is
 // stored.
 type JoinToken struct {
@@ -6461,14 +6556,20 @@ type JoinToken struct {
 	UsedMs       int64                  `protobuf:"varint,7,opt,name=used_ms,json=usedMs,proto3" json:"used_ms,omitempty"`
 	// ID of the user account (Person) that the token is for. If empty, any member with the token's
 	// role can use the token.
-	Person        string `protobuf:"bytes,360,opt,name=person,proto3" json:"person,omitempty"`
+	Person string `protobuf:"bytes,360,opt,name=person,proto3" json:"person,omitempty"`
+	// ID of the user who created the token. Empty if a server created the token.
+	Creator string `protobuf:"bytes,930,opt,name=creator,proto3" json:"creator,omitempty"`
+	// If set, the token is valid only for one login, which ends after this many milliseconds.
+	LoginTtlMs int64 `protobuf:"varint,931,opt,name=login_ttl_ms,json=loginTtlMs,proto3" json:"login_ttl_ms,omitempty"`
+	// If true, a login with this token ends at expires_ms.
+	ExpireLogin   bool `protobuf:"varint,932,opt,name=expire_login,json=expireLogin,proto3" json:"expire_login,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JoinToken) Reset() {
 	*x = JoinToken{}
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6480,7 +6581,7 @@ func (x *JoinToken) String() string {
 func (*JoinToken) ProtoMessage() {}
 
 func (x *JoinToken) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[46]
+	mi := &file_llmos_v1_types_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6493,7 +6594,7 @@ func (x *JoinToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinToken.ProtoReflect.Descriptor instead.
 func (*JoinToken) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{46}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *JoinToken) GetId() string {
@@ -6552,6 +6653,27 @@ func (x *JoinToken) GetPerson() string {
 	return ""
 }
 
+func (x *JoinToken) GetCreator() string {
+	if x != nil {
+		return x.Creator
+	}
+	return ""
+}
+
+func (x *JoinToken) GetLoginTtlMs() int64 {
+	if x != nil {
+		return x.LoginTtlMs
+	}
+	return 0
+}
+
+func (x *JoinToken) GetExpireLogin() bool {
+	if x != nil {
+		return x.ExpireLogin
+	}
+	return false
+}
+
 // Event is an entry in the cluster's event log.
 type Event struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -6569,7 +6691,7 @@ type Event struct {
 
 func (x *Event) Reset() {
 	*x = Event{}
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6581,7 +6703,7 @@ func (x *Event) String() string {
 func (*Event) ProtoMessage() {}
 
 func (x *Event) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[47]
+	mi := &file_llmos_v1_types_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6594,7 +6716,7 @@ func (x *Event) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Event.ProtoReflect.Descriptor instead.
 func (*Event) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{47}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Event) GetIndex() uint64 {
@@ -6689,7 +6811,7 @@ type ClusterMeta struct {
 
 func (x *ClusterMeta) Reset() {
 	*x = ClusterMeta{}
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6701,7 +6823,7 @@ func (x *ClusterMeta) String() string {
 func (*ClusterMeta) ProtoMessage() {}
 
 func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[48]
+	mi := &file_llmos_v1_types_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6714,7 +6836,7 @@ func (x *ClusterMeta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterMeta.ProtoReflect.Descriptor instead.
 func (*ClusterMeta) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{48}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ClusterMeta) GetClusterId() string {
@@ -6832,13 +6954,14 @@ type RequestRecord struct {
 	// Hash of the request. A different request with the same idempotency key is rejected.
 	SpecSha256    []byte `protobuf:"bytes,5,opt,name=spec_sha256,json=specSha256,proto3" json:"spec_sha256,omitempty"`
 	Revision      uint64 `protobuf:"varint,65,opt,name=revision,proto3" json:"revision,omitempty"` // Revision of the service that the request submitted or updated.
+	User          string `protobuf:"bytes,930,opt,name=user,proto3" json:"user,omitempty"`         // ID of the user who made the request.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *RequestRecord) Reset() {
 	*x = RequestRecord{}
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6850,7 +6973,7 @@ func (x *RequestRecord) String() string {
 func (*RequestRecord) ProtoMessage() {}
 
 func (x *RequestRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[49]
+	mi := &file_llmos_v1_types_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6863,7 +6986,7 @@ func (x *RequestRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RequestRecord.ProtoReflect.Descriptor instead.
 func (*RequestRecord) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{49}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *RequestRecord) GetRequestId() string {
@@ -6908,6 +7031,13 @@ func (x *RequestRecord) GetRevision() uint64 {
 	return 0
 }
 
+func (x *RequestRecord) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
 // Progress is the latest progress that a task reported. Progress is telemetry and is never written
 // to the Raft log.
 type Progress struct {
@@ -6933,7 +7063,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6945,7 +7075,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[50]
+	mi := &file_llmos_v1_types_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6958,7 +7088,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{50}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *Progress) GetTaskId() string {
@@ -7055,7 +7185,7 @@ type Sample struct {
 
 func (x *Sample) Reset() {
 	*x = Sample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7067,7 +7197,7 @@ func (x *Sample) String() string {
 func (*Sample) ProtoMessage() {}
 
 func (x *Sample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[51]
+	mi := &file_llmos_v1_types_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7080,7 +7210,7 @@ func (x *Sample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Sample.ProtoReflect.Descriptor instead.
 func (*Sample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{51}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Sample) GetTimeMs() int64 {
@@ -7171,7 +7301,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7183,7 +7313,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[52]
+	mi := &file_llmos_v1_types_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7196,7 +7326,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{52}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *Rate) GetInBytesPerS() int64 {
@@ -7232,7 +7362,7 @@ type NodeSample struct {
 
 func (x *NodeSample) Reset() {
 	*x = NodeSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7244,7 +7374,7 @@ func (x *NodeSample) String() string {
 func (*NodeSample) ProtoMessage() {}
 
 func (x *NodeSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[53]
+	mi := &file_llmos_v1_types_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7257,7 +7387,7 @@ func (x *NodeSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeSample.ProtoReflect.Descriptor instead.
 func (*NodeSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{53}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *NodeSample) GetTimeMs() int64 {
@@ -7323,7 +7453,7 @@ type LinkSample struct {
 
 func (x *LinkSample) Reset() {
 	*x = LinkSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7335,7 +7465,7 @@ func (x *LinkSample) String() string {
 func (*LinkSample) ProtoMessage() {}
 
 func (x *LinkSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[54]
+	mi := &file_llmos_v1_types_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7348,7 +7478,7 @@ func (x *LinkSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LinkSample.ProtoReflect.Descriptor instead.
 func (*LinkSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{54}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *LinkSample) GetNodeId() string {
@@ -7391,7 +7521,7 @@ type InterfaceSample struct {
 
 func (x *InterfaceSample) Reset() {
 	*x = InterfaceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7403,7 +7533,7 @@ func (x *InterfaceSample) String() string {
 func (*InterfaceSample) ProtoMessage() {}
 
 func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[55]
+	mi := &file_llmos_v1_types_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7416,7 +7546,7 @@ func (x *InterfaceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InterfaceSample.ProtoReflect.Descriptor instead.
 func (*InterfaceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{55}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *InterfaceSample) GetName() string {
@@ -7458,7 +7588,7 @@ type DeviceSample struct {
 
 func (x *DeviceSample) Reset() {
 	*x = DeviceSample{}
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7470,7 +7600,7 @@ func (x *DeviceSample) String() string {
 func (*DeviceSample) ProtoMessage() {}
 
 func (x *DeviceSample) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[56]
+	mi := &file_llmos_v1_types_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7483,7 +7613,7 @@ func (x *DeviceSample) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeviceSample.ProtoReflect.Descriptor instead.
 func (*DeviceSample) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{56}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DeviceSample) GetDeviceId() string {
@@ -7553,7 +7683,7 @@ type XIDActions struct {
 
 func (x *XIDActions) Reset() {
 	*x = XIDActions{}
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7565,7 +7695,7 @@ func (x *XIDActions) String() string {
 func (*XIDActions) ProtoMessage() {}
 
 func (x *XIDActions) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[57]
+	mi := &file_llmos_v1_types_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7578,7 +7708,7 @@ func (x *XIDActions) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDActions.ProtoReflect.Descriptor instead.
 func (*XIDActions) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{57}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *XIDActions) GetXids() []*XIDAction {
@@ -7609,7 +7739,7 @@ type XIDAction struct {
 
 func (x *XIDAction) Reset() {
 	*x = XIDAction{}
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7621,7 +7751,7 @@ func (x *XIDAction) String() string {
 func (*XIDAction) ProtoMessage() {}
 
 func (x *XIDAction) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_types_proto_msgTypes[58]
+	mi := &file_llmos_v1_types_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7634,7 +7764,7 @@ func (x *XIDAction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use XIDAction.ProtoReflect.Descriptor instead.
 func (*XIDAction) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_types_proto_rawDescGZIP(), []int{58}
+	return file_llmos_v1_types_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *XIDAction) GetCode() uint32 {
@@ -7821,8 +7951,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xdd\n" +
-	"\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\x91\v\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -7873,7 +8002,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04held\x18\xd8\x04 \x01(\bB\x04\xc0\xf3\x18\x06R\x04held\x12&\n" +
 	"\vfirst_index\x18\xd9\x04 \x01(\x04B\x04\xc0\xf3\x18\x06R\n" +
 	"firstIndex\x122\n" +
-	"\astandby\x18\xbf\x06 \x01(\v2\x11.llmos.v1.StandbyB\x04\xc0\xf3\x18\x06R\astandby\"\xbc\x02\n" +
+	"\astandby\x18\xbf\x06 \x01(\v2\x11.llmos.v1.StandbyB\x04\xc0\xf3\x18\x06R\astandby\x122\n" +
+	"\x05limit\x18\xa2\a \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\aR\x05limit\"\xbc\x02\n" +
 	"\tJobChange\x12 \n" +
 	"\bpriority\x18\xd8\x04 \x01(\x05H\x00R\bpriority\x88\x01\x01\x12\x1a\n" +
 	"\x05queue\x18\xd9\x04 \x01(\tH\x01R\x05queue\x88\x01\x01\x12(\n" +
@@ -7889,7 +8019,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\f_deadline_msB\a\n" +
 	"\x05_held\";\n" +
 	"\fDependencies\x12+\n" +
-	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyR\x05after\"\xdd\x02\n" +
+	"\x05after\x18\xd8\x04 \x03(\v2\x14.llmos.v1.DependencyR\x05after\"\x9a\x03\n" +
 	"\rServiceStatus\x12\x1a\n" +
 	"\breplicas\x18\x01 \x01(\x05R\breplicas\x12\x1a\n" +
 	"\brevision\x18\x02 \x01(\x04R\brevision\x12-\n" +
@@ -7899,7 +8029,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x10rollout_since_ms\x18\x06 \x01(\x03R\x0erolloutSinceMs\x12\x16\n" +
 	"\x06reason\x18\a \x01(\tR\x06reason\x12\x1b\n" +
 	"\tscaled_ms\x18\b \x01(\x03R\bscaledMs\x12'\n" +
-	"\x0ffailed_revision\x18\t \x01(\x04R\x0efailedRevision\"\xad\x05\n" +
+	"\x0ffailed_revision\x18\t \x01(\x04R\x0efailedRevision\x12;\n" +
+	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictB\x04\xc0\xf3\x18\aR\tconflicts\"\xad\x05\n" +
 	"\n" +
 	"Checkpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
@@ -8159,7 +8290,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	" \x01(\x03R\tgrantedMs\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\v \x01(\x03R\tdiskBytes\x12,\n" +
-	"\x12gpus_blocked_milli\x18\f \x01(\x03R\x10gpusBlockedMilli\"\xc7\x04\n" +
+	"\x12gpus_blocked_milli\x18\f \x01(\x03R\x10gpusBlockedMilli\"\xe8\x04\n" +
 	"\x05Queue\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06parent\x18\x02 \x01(\tR\x06parent\x12\x16\n" +
@@ -8179,7 +8310,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06run_as\x18\xa4\x03 \x03(\tB\x04\xc0\xf3\x18\x06R\x05runAs\x127\n" +
 	"\anetwork\x18\x89\x04 \x01(\x0e2\x16.llmos.v1.NetworkReachB\x04\xc0\xf3\x18\x06R\anetwork\x12\x19\n" +
 	"\x04held\x18\xd8\x04 \x01(\bB\x04\xc0\xf3\x18\x06R\x04held\x12!\n" +
-	"\bisolated\x18\xa2\a \x01(\bB\x04\xc0\xf3\x18\aR\bisolated\"C\n" +
+	"\bisolated\x18\xa2\a \x01(\bB\x04\xc0\xf3\x18\aR\bisolated\x12\x1f\n" +
+	"\aaccount\x18\xa3\a \x01(\tB\x04\xc0\xf3\x18\aR\aaccount\"C\n" +
 	"\tLogBounds\x12\x17\n" +
 	"\akeep_ms\x18\x01 \x01(\x03R\x06keepMs\x12\x1d\n" +
 	"\n" +
@@ -8235,7 +8367,11 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	" \x01(\x03R\aavoidMs\x12\x19\n" +
 	"\bclaim_ms\x18\v \x01(\x03R\aclaimMs\x12!\n" +
 	"\fmodify_index\x18\f \x01(\x04R\vmodifyIndex\x12=\n" +
-	"\x17checkpoint_retention_ms\x18\x8e\a \x01(\x03B\x04\xc0\xf3\x18\aR\x15checkpointRetentionMs\"\xff\x01\n" +
+	"\x17checkpoint_retention_ms\x18\x8e\a \x01(\x03B\x04\xc0\xf3\x18\aR\x15checkpointRetentionMs\"e\n" +
+	"\vRightsLimit\x12\x17\n" +
+	"\x06queues\x18\xa2\a \x03(\tR\x06queues\x12\x19\n" +
+	"\aaccount\x18\xa3\a \x01(\tR\aaccount\x12\"\n" +
+	"\fother_author\x18\xa4\a \x01(\bR\votherAuthor\"\xf3\x02\n" +
 	"\tJoinToken\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12)\n" +
 	"\rsecret_sha256\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\fsecretSha256\x12(\n" +
@@ -8246,7 +8382,11 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"expires_ms\x18\x05 \x01(\x03R\texpiresMs\x12\x17\n" +
 	"\aused_by\x18\x06 \x01(\tR\x06usedBy\x12\x17\n" +
 	"\aused_ms\x18\a \x01(\x03R\x06usedMs\x12\x1d\n" +
-	"\x06person\x18\xe8\x02 \x01(\tB\x04\xc0\xf3\x18\x06R\x06person\"\xc7\x01\n" +
+	"\x06person\x18\xe8\x02 \x01(\tB\x04\xc0\xf3\x18\x06R\x06person\x12\x1f\n" +
+	"\acreator\x18\xa2\a \x01(\tB\x04\xc0\xf3\x18\aR\acreator\x12'\n" +
+	"\flogin_ttl_ms\x18\xa3\a \x01(\x03B\x04\xc0\xf3\x18\aR\n" +
+	"loginTtlMs\x12(\n" +
+	"\fexpire_login\x18\xa4\a \x01(\bB\x04\xc0\xf3\x18\aR\vexpireLogin\"\xc7\x01\n" +
 	"\x05Event\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
 	"\aordinal\x18\x02 \x01(\rR\aordinal\x12\x17\n" +
@@ -8277,7 +8417,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x0ejobs_cancelled\x18\xce\x03 \x01(\x03B\x04\xc0\xf3\x18\x06R\rjobsCancelled\x12 \n" +
 	"\bsaved_ms\x18\xcf\x03 \x01(\x03B\x04\xc0\xf3\x18\x06R\asavedMs\x12,\n" +
 	"\x04keys\x18\xb8\x03 \x01(\v2\x11.llmos.v1.KeyRingB\x04\xc0\xf3\x18\x06R\x04keys\x120\n" +
-	"\x10checkpoints_lost\x18\x98\a \x01(\x03B\x04\xc0\xf3\x18\aR\x0fcheckpointsLost\"\xb1\x01\n" +
+	"\x10checkpoints_lost\x18\x98\a \x01(\x03B\x04\xc0\xf3\x18\aR\x0fcheckpointsLost\"\xcc\x01\n" +
 	"\rRequestRecord\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12\x14\n" +
@@ -8286,7 +8426,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x06job_id\x18\x04 \x01(\tR\x05jobId\x12\x1f\n" +
 	"\vspec_sha256\x18\x05 \x01(\fR\n" +
 	"specSha256\x12\x1a\n" +
-	"\brevision\x18A \x01(\x04R\brevision\"\xe2\x02\n" +
+	"\brevision\x18A \x01(\x04R\brevision\x12\x19\n" +
+	"\x04user\x18\xa2\a \x01(\tB\x04\xc0\xf3\x18\aR\x04user\"\xe2\x02\n" +
 	"\bProgress\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x12\n" +
 	"\x04rank\x18\x02 \x01(\x05R\x04rank\x12\x12\n" +
@@ -8490,7 +8631,7 @@ func file_llmos_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 19)
-var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 63)
+var file_llmos_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 64)
 var file_llmos_v1_types_proto_goTypes = []any{
 	(ErrorKind)(0),             // 0: llmos.v1.ErrorKind
 	(JobKind)(0),               // 1: llmos.v1.JobKind
@@ -8557,38 +8698,40 @@ var file_llmos_v1_types_proto_goTypes = []any{
 	(*UsageDay)(nil),           // 62: llmos.v1.UsageDay
 	(*Reservation)(nil),        // 63: llmos.v1.Reservation
 	(*SchedulerConfig)(nil),    // 64: llmos.v1.SchedulerConfig
-	(*JoinToken)(nil),          // 65: llmos.v1.JoinToken
-	(*Event)(nil),              // 66: llmos.v1.Event
-	(*ClusterMeta)(nil),        // 67: llmos.v1.ClusterMeta
-	(*RequestRecord)(nil),      // 68: llmos.v1.RequestRecord
-	(*Progress)(nil),           // 69: llmos.v1.Progress
-	(*Sample)(nil),             // 70: llmos.v1.Sample
-	(*Rate)(nil),               // 71: llmos.v1.Rate
-	(*NodeSample)(nil),         // 72: llmos.v1.NodeSample
-	(*LinkSample)(nil),         // 73: llmos.v1.LinkSample
-	(*InterfaceSample)(nil),    // 74: llmos.v1.InterfaceSample
-	(*DeviceSample)(nil),       // 75: llmos.v1.DeviceSample
-	(*XIDActions)(nil),         // 76: llmos.v1.XIDActions
-	(*XIDAction)(nil),          // 77: llmos.v1.XIDAction
-	nil,                        // 78: llmos.v1.JobSpec.LabelsEntry
-	nil,                        // 79: llmos.v1.RoleSpec.EnvEntry
-	nil,                        // 80: llmos.v1.Node.LabelsEntry
-	nil,                        // 81: llmos.v1.Progress.ValuesEntry
-	(*ServiceSpec)(nil),        // 82: llmos.v1.ServiceSpec
-	(*InputSpec)(nil),          // 83: llmos.v1.InputSpec
-	(*OutputSpec)(nil),         // 84: llmos.v1.OutputSpec
-	(*ReplicaStatus)(nil),      // 85: llmos.v1.ReplicaStatus
-	(RolloutState)(0),          // 86: llmos.v1.RolloutState
-	(*ArtifactProvenance)(nil), // 87: llmos.v1.ArtifactProvenance
-	(*RateLimit)(nil),          // 88: llmos.v1.RateLimit
-	(*KeyRing)(nil),            // 89: llmos.v1.KeyRing
-	(Doing)(0),                 // 90: llmos.v1.Doing
+	(*RightsLimit)(nil),        // 65: llmos.v1.RightsLimit
+	(*JoinToken)(nil),          // 66: llmos.v1.JoinToken
+	(*Event)(nil),              // 67: llmos.v1.Event
+	(*ClusterMeta)(nil),        // 68: llmos.v1.ClusterMeta
+	(*RequestRecord)(nil),      // 69: llmos.v1.RequestRecord
+	(*Progress)(nil),           // 70: llmos.v1.Progress
+	(*Sample)(nil),             // 71: llmos.v1.Sample
+	(*Rate)(nil),               // 72: llmos.v1.Rate
+	(*NodeSample)(nil),         // 73: llmos.v1.NodeSample
+	(*LinkSample)(nil),         // 74: llmos.v1.LinkSample
+	(*InterfaceSample)(nil),    // 75: llmos.v1.InterfaceSample
+	(*DeviceSample)(nil),       // 76: llmos.v1.DeviceSample
+	(*XIDActions)(nil),         // 77: llmos.v1.XIDActions
+	(*XIDAction)(nil),          // 78: llmos.v1.XIDAction
+	nil,                        // 79: llmos.v1.JobSpec.LabelsEntry
+	nil,                        // 80: llmos.v1.RoleSpec.EnvEntry
+	nil,                        // 81: llmos.v1.Node.LabelsEntry
+	nil,                        // 82: llmos.v1.Progress.ValuesEntry
+	(*ServiceSpec)(nil),        // 83: llmos.v1.ServiceSpec
+	(*InputSpec)(nil),          // 84: llmos.v1.InputSpec
+	(*OutputSpec)(nil),         // 85: llmos.v1.OutputSpec
+	(*ReplicaStatus)(nil),      // 86: llmos.v1.ReplicaStatus
+	(RolloutState)(0),          // 87: llmos.v1.RolloutState
+	(*NameConflict)(nil),       // 88: llmos.v1.NameConflict
+	(*ArtifactProvenance)(nil), // 89: llmos.v1.ArtifactProvenance
+	(*RateLimit)(nil),          // 90: llmos.v1.RateLimit
+	(*KeyRing)(nil),            // 91: llmos.v1.KeyRing
+	(Doing)(0),                 // 92: llmos.v1.Doing
 }
 var file_llmos_v1_types_proto_depIdxs = []int32{
 	0,  // 0: llmos.v1.Fault.kind:type_name -> llmos.v1.ErrorKind
 	1,  // 1: llmos.v1.JobSpec.kind:type_name -> llmos.v1.JobKind
 	31, // 2: llmos.v1.JobSpec.roles:type_name -> llmos.v1.RoleSpec
-	78, // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
+	79, // 3: llmos.v1.JobSpec.labels:type_name -> llmos.v1.JobSpec.LabelsEntry
 	24, // 4: llmos.v1.JobSpec.after:type_name -> llmos.v1.Dependency
 	25, // 5: llmos.v1.JobSpec.array:type_name -> llmos.v1.ArraySpec
 	26, // 6: llmos.v1.JobSpec.cron:type_name -> llmos.v1.CronSpec
@@ -8596,7 +8739,7 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	22, // 8: llmos.v1.JobSpec.checkpoint:type_name -> llmos.v1.CheckpointSpec
 	23, // 9: llmos.v1.JobSpec.resume:type_name -> llmos.v1.ResumeSpec
 	5,  // 10: llmos.v1.JobSpec.framework:type_name -> llmos.v1.Framework
-	82, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
+	83, // 11: llmos.v1.JobSpec.service:type_name -> llmos.v1.ServiceSpec
 	2,  // 12: llmos.v1.JobSpec.on_failure:type_name -> llmos.v1.OnFailure
 	3,  // 13: llmos.v1.JobSpec.lease:type_name -> llmos.v1.LeaseMode
 	4,  // 14: llmos.v1.CheckpointSpec.ranks:type_name -> llmos.v1.CheckpointRanks
@@ -8608,10 +8751,10 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	28, // 20: llmos.v1.Expr.not:type_name -> llmos.v1.Expr
 	30, // 21: llmos.v1.Expr.match:type_name -> llmos.v1.ExprMatch
 	28, // 22: llmos.v1.ExprList.of:type_name -> llmos.v1.Expr
-	79, // 23: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
+	80, // 23: llmos.v1.RoleSpec.env:type_name -> llmos.v1.RoleSpec.EnvEntry
 	34, // 24: llmos.v1.RoleSpec.resources:type_name -> llmos.v1.Resources
-	83, // 25: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
-	84, // 26: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
+	84, // 25: llmos.v1.RoleSpec.inputs:type_name -> llmos.v1.InputSpec
+	85, // 26: llmos.v1.RoleSpec.outputs:type_name -> llmos.v1.OutputSpec
 	33, // 27: llmos.v1.RoleSpec.mounts:type_name -> llmos.v1.MountSpec
 	32, // 28: llmos.v1.RoleSpec.secrets:type_name -> llmos.v1.SecretUse
 	20, // 29: llmos.v1.Job.spec:type_name -> llmos.v1.JobSpec
@@ -8619,56 +8762,58 @@ var file_llmos_v1_types_proto_depIdxs = []int32{
 	42, // 31: llmos.v1.Job.claim:type_name -> llmos.v1.Claim
 	41, // 32: llmos.v1.Job.avoid:type_name -> llmos.v1.AvoidedNode
 	38, // 33: llmos.v1.Job.serving:type_name -> llmos.v1.ServiceStatus
-	85, // 34: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
+	86, // 34: llmos.v1.Job.replica:type_name -> llmos.v1.ReplicaStatus
 	21, // 35: llmos.v1.Job.standby:type_name -> llmos.v1.Standby
-	37, // 36: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
-	24, // 37: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
-	20, // 38: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
-	86, // 39: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
-	87, // 40: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
-	9,  // 41: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
-	43, // 42: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
-	57, // 43: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
-	10, // 44: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
-	11, // 45: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
-	40, // 46: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
-	13, // 47: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
-	12, // 48: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
-	14, // 49: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
-	15, // 50: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
-	47, // 51: llmos.v1.Node.devices:type_name -> llmos.v1.Device
-	80, // 52: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
-	54, // 53: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
-	52, // 54: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
-	53, // 55: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
-	51, // 56: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
-	50, // 57: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
-	49, // 58: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
-	55, // 59: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
-	57, // 60: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
-	61, // 61: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
-	60, // 62: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
-	88, // 63: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
-	16, // 64: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
-	17, // 65: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
-	28, // 66: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
-	18, // 67: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
-	89, // 68: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
-	81, // 69: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
-	70, // 70: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
-	71, // 71: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
-	71, // 72: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
-	90, // 73: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
-	53, // 74: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
-	74, // 75: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
-	75, // 76: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
-	73, // 77: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
-	77, // 78: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
-	79, // [79:79] is the sub-list for method output_type
-	79, // [79:79] is the sub-list for method input_type
-	79, // [79:79] is the sub-list for extension type_name
-	79, // [79:79] is the sub-list for extension extendee
-	0,  // [0:79] is the sub-list for field type_name
+	65, // 36: llmos.v1.Job.limit:type_name -> llmos.v1.RightsLimit
+	37, // 37: llmos.v1.JobChange.after:type_name -> llmos.v1.Dependencies
+	24, // 38: llmos.v1.Dependencies.after:type_name -> llmos.v1.Dependency
+	20, // 39: llmos.v1.ServiceStatus.previous:type_name -> llmos.v1.JobSpec
+	87, // 40: llmos.v1.ServiceStatus.rollout:type_name -> llmos.v1.RolloutState
+	88, // 41: llmos.v1.ServiceStatus.conflicts:type_name -> llmos.v1.NameConflict
+	89, // 42: llmos.v1.Checkpoint.provenance:type_name -> llmos.v1.ArtifactProvenance
+	9,  // 43: llmos.v1.Claim.kind:type_name -> llmos.v1.ClaimKind
+	43, // 44: llmos.v1.Claim.slots:type_name -> llmos.v1.ClaimSlot
+	57, // 45: llmos.v1.ClaimSlot.devices:type_name -> llmos.v1.DeviceGrant
+	10, // 46: llmos.v1.Attempt.state:type_name -> llmos.v1.AttemptState
+	11, // 47: llmos.v1.Attempt.eviction:type_name -> llmos.v1.EvictionKind
+	40, // 48: llmos.v1.Attempt.resume:type_name -> llmos.v1.ResumePoint
+	13, // 49: llmos.v1.Task.desired:type_name -> llmos.v1.TaskDesired
+	12, // 50: llmos.v1.Task.state:type_name -> llmos.v1.TaskState
+	14, // 51: llmos.v1.Device.health:type_name -> llmos.v1.DeviceHealth
+	15, // 52: llmos.v1.Node.state:type_name -> llmos.v1.NodeState
+	47, // 53: llmos.v1.Node.devices:type_name -> llmos.v1.Device
+	81, // 54: llmos.v1.Node.labels:type_name -> llmos.v1.Node.LabelsEntry
+	54, // 55: llmos.v1.Node.drain:type_name -> llmos.v1.Drain
+	52, // 56: llmos.v1.Node.interfaces:type_name -> llmos.v1.NetworkInterface
+	53, // 57: llmos.v1.Node.huge_pages:type_name -> llmos.v1.HugePages
+	51, // 58: llmos.v1.Node.engine:type_name -> llmos.v1.ContainerEngine
+	50, // 59: llmos.v1.Node.folders:type_name -> llmos.v1.HostFolder
+	49, // 60: llmos.v1.Node.strays:type_name -> llmos.v1.Stray
+	55, // 61: llmos.v1.NodeAccount.devices:type_name -> llmos.v1.DeviceAccount
+	57, // 62: llmos.v1.Allocation.devices:type_name -> llmos.v1.DeviceGrant
+	61, // 63: llmos.v1.Queue.limits:type_name -> llmos.v1.QuotaLimit
+	60, // 64: llmos.v1.Queue.logs:type_name -> llmos.v1.LogBounds
+	90, // 65: llmos.v1.Queue.requests:type_name -> llmos.v1.RateLimit
+	16, // 66: llmos.v1.Queue.network:type_name -> llmos.v1.NetworkReach
+	17, // 67: llmos.v1.Reservation.kind:type_name -> llmos.v1.ReservationKind
+	28, // 68: llmos.v1.Reservation.where:type_name -> llmos.v1.Expr
+	18, // 69: llmos.v1.JoinToken.role:type_name -> llmos.v1.MemberRole
+	91, // 70: llmos.v1.ClusterMeta.keys:type_name -> llmos.v1.KeyRing
+	82, // 71: llmos.v1.Progress.values:type_name -> llmos.v1.Progress.ValuesEntry
+	71, // 72: llmos.v1.Progress.sample:type_name -> llmos.v1.Sample
+	72, // 73: llmos.v1.Sample.disk:type_name -> llmos.v1.Rate
+	72, // 74: llmos.v1.Sample.network:type_name -> llmos.v1.Rate
+	92, // 75: llmos.v1.Sample.doing:type_name -> llmos.v1.Doing
+	53, // 76: llmos.v1.NodeSample.huge_pages_free:type_name -> llmos.v1.HugePages
+	75, // 77: llmos.v1.NodeSample.interfaces:type_name -> llmos.v1.InterfaceSample
+	76, // 78: llmos.v1.NodeSample.devices:type_name -> llmos.v1.DeviceSample
+	74, // 79: llmos.v1.NodeSample.links:type_name -> llmos.v1.LinkSample
+	78, // 80: llmos.v1.XIDActions.xids:type_name -> llmos.v1.XIDAction
+	81, // [81:81] is the sub-list for method output_type
+	81, // [81:81] is the sub-list for method input_type
+	81, // [81:81] is the sub-list for extension type_name
+	81, // [81:81] is the sub-list for extension extendee
+	0,  // [0:81] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_types_proto_init() }
@@ -8695,7 +8840,7 @@ func file_llmos_v1_types_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_types_proto_rawDesc), len(file_llmos_v1_types_proto_rawDesc)),
 			NumEnums:      19,
-			NumMessages:   63,
+			NumMessages:   64,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -42,11 +42,8 @@ func FromState(st *state.State) *pb.ServiceRoutes {
 
 func buildServiceRoute(st *state.State, j *pb.Job) *pb.ServiceRoute {
 	spec := j.Spec.Service
-	route := &pb.ServiceRoute{JobId: j.Id, Name: state.JobName(j.Spec), Queue: state.JobQueue(j.Spec), Models: spec.GetModels(),
-		Service: spec, SubmittedMs: j.SubmittedMs}
-	if len(route.Models) == 0 {
-		route.Models = []string{route.Name}
-	}
+	route := &pb.ServiceRoute{JobId: j.Id, Name: state.JobName(j.Spec), Queue: state.JobQueue(j.Spec), Models: state.ModelNames(j.Spec),
+		Service: spec, SubmittedMs: j.SubmittedMs, Conflicts: j.Serving.GetConflicts()}
 	port := spec.GetPort()
 	if port == "" {
 		port = defaultPort

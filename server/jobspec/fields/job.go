@@ -41,7 +41,7 @@ var Scheduling = []Field{
 	{"expected", duration, "none", "4h", "Your estimate of the run time. The scheduler uses the estimate for backfill. A job that runs longer is not stopped."},
 	{"deadline", named("timestamp", text), "none", "2030-12-01T08:00Z",
 		"The time by which the job should finish. A job that is about to miss its deadline starts before your other jobs of the same priority. A missed deadline does not stop the job."},
-	{"reservation", text, "none", "friday", "Runs the job on the nodes of a reservation that an operator created with `llmos reserve`."},
+	{"reservation", text, "none", "friday", "Runs the job on the nodes of a reservation that an operator created with `llmos reserve`. A reservation for another queue requires the member role on that queue."},
 	{"after", oneOrList(anyOf(text, dependency)), "none", "[prepare, {job: check, on: any}]",
 		"The jobs that this job depends on. The job stays pending until every dependency is satisfied. A plain job name means that the named job must succeed."},
 	{"array", named("integer, index list or mapping", anyOf(arrayIndices, array)), "none", "100",

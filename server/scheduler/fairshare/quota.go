@@ -47,20 +47,32 @@ func (t *QueueTree) checkJobAndUserLimits(leaf int, user string, v []int64) Quot
 			return QuotaDecision{Cause: CauseRunning, Queue: n.name, Used: int64(n.running), Limit: int64(limit)}
 		}
 	}
-	bounds := &t.nodes[leaf].queue
-	if bounds.MaxUserRunning == 0 && bounds.MaxUserShare == 0 {
-		return QuotaDecision{}
-	}
-	u := t.userNode(leaf, user)
-	bounds = &t.nodes[leaf].queue // userNode may have reallocated t.nodes
-	n := &t.nodes[u]
-	if limit := bounds.MaxUserRunning; limit > 0 && n.running >= limit {
-		return QuotaDecision{Cause: CauseUserRunning, Queue: bounds.Name, Used: int64(n.running), Limit: int64(limit)}
-	}
-	if limit := bounds.MaxUserShare; limit > 0 && v[resourceGPU] > 0 && n.used[resourceGPU]+v[resourceGPU] > limit {
-		return QuotaDecision{Cause: CauseUserShare, Queue: bounds.Name, Resource: "gpu", Used: n.used[resourceGPU], Limit: limit, Requested: v[resourceGPU]}
+	for at := leaf; at != 0; at = t.nodes[at].parent {
+		bounds := &t.nodes[at].queue
+		if bounds.MaxUserRunning == 0 && bounds.MaxUserShare == 0 {
+			continue
+		}
+		running, share := t.userUsage(at, user)
+		if limit := bounds.MaxUserRunning; limit > 0 && running >= limit {
+			return QuotaDecision{Cause: CauseUserRunning, Queue: bounds.Name, Used: int64(running), Limit: int64(limit)}
+		}
+		if limit := bounds.MaxUserShare; limit > 0 && v[resourceGPU] > 0 && share+v[resourceGPU] > limit {
+			return QuotaDecision{Cause: CauseUserShare, Queue: bounds.Name, Resource: "gpu", Used: share, Limit: limit, Requested: v[resourceGPU]}
+		}
 	}
 	return QuotaDecision{}
+}
+
+// userUsage returns a user's running jobs and device share in the queue at and its descendants.
+func (t *QueueTree) userUsage(at int, user string) (running int32, share int64) {
+	if u, known := t.users[userKey{at, user}]; known {
+		running, share = t.nodes[u].running, t.nodes[u].used[resourceGPU]
+	}
+	for _, child := range t.nodes[at].children {
+		childRunning, childShare := t.userUsage(child, user)
+		running, share = running+childRunning, share+childShare
+	}
+	return running, share
 }
 
 // checkResourceLimits checks the resource quotas from leaf to the root. A parent counts each

@@ -95,6 +95,7 @@ type userKey struct {
 type treeNode struct {
 	name     string
 	parent   int
+	children []int // child queues; not set on the root
 	depth    int
 	weight   float64
 	past     float64
@@ -196,6 +197,9 @@ func (t *QueueTree) addQueue(q Queue) {
 	}
 	at := len(t.nodes)
 	t.leaves[q.Name] = at
+	if parent != 0 {
+		t.nodes[parent].children = append(t.nodes[parent].children, at)
+	}
 	t.nodes = append(t.nodes, n)
 	for r, reserved := range n.reserved {
 		t.propagateUsage(parent, r, reserved)

@@ -1,0 +1,55 @@
+package cli
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"llmos/cmd/llmos/credentials"
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+)
+
+// logoutCommand returns the `llmos logout` command.
+func (a *app) logoutCommand() *cobra.Command {
+	var local bool
+	cmd := &cobra.Command{Use: "logout", Short: "Log out of a cluster", Args: requireArgCount(0, 0, "no arguments"),
+		Long: `Revoke the login that is stored on this machine, and delete its credentials. Your jobs keep running,
+and your logins on other machines stay valid. The cluster's last administrator cannot log out.
+
+To log in again, you need a new token or single sign-on.`,
+		Example: "  llmos logout\n  llmos logout --local"}
+	var c connectionFlags
+	c.addFlags(cmd)
+	cmd.Flags().BoolVar(&local, "local", false, "delete the credentials without contacting the cluster; a copy of the credentials stays valid")
+	cmd.RunE = func(*cobra.Command, []string) error {
+		if a.getenv(tokenEnvVar) != "" {
+			return invalidInputf("%s is set, and a token has no login to end", tokenEnvVar).Hint("unset %s, or revoke the token with llmos token revoke", tokenEnvVar)
+		}
+		dir, err := credentials.ResolveClientDir(a.getenv, c.clientDir)
+		if err != nil {
+			return err
+		}
+		config, _, err := credentials.Load(dir)
+		if err != nil {
+			return err
+		}
+		if !local {
+			err := a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+				_, err := pb.NewAccessServiceClient(s).RevokeCredential(ctx, &pb.RevokeCredentialRequest{})
+				return err
+			})
+			if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_CONFLICT {
+				return err
+			} else if err != nil {
+				return fault.From(err).Hint("you are still logged in; to delete the credentials without revoking them, run llmos logout --local")
+			}
+		}
+		if err := credentials.Remove(dir); err != nil {
+			return err
+		}
+		a.printf("Logged out of cluster %s.\n", config.ClusterID)
+		return nil
+	}
+	return cmd
+}

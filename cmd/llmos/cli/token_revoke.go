@@ -1,0 +1,98 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport"
+)
+
+func (a *app) tokenListCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "ls [USER]", Short: "List valid tokens and logins", Args: requireArgCount(0, 1, "at most one user name"),
+		Long: `List the valid tokens and logins that you can revoke. The list never shows a token's secret.
+
+Every user sees their own tokens and logins, and the tokens that they created. An operator also sees
+those of the members of the operator's queues. An administrator sees all tokens and logins.
+
+The LIMIT column lists the queues to which a credential is limited. A credential has a limit if its
+creator was not an administrator.`,
+		Example: "  llmos token ls\n  llmos token ls ci"}
+	var c connectionFlags
+	var output outputFormat
+	c.addFlags(cmd)
+	output.addFlag(cmd)
+	cmd.RunE = func(_ *cobra.Command, args []string) error {
+		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			resp, err := pb.NewAccessServiceClient(s).ListCredentials(ctx, &pb.ListCredentialsRequest{Person: strings.Join(args, "")})
+			if err != nil {
+				return err
+			}
+			return a.printResult(&output, resp, func() { a.showCredentials(resp.Credentials, resp.Current) })
+		})
+	}
+	return cmd
+}
+
+// showCredentials prints a table of credentials, and marks the one with the ID current.
+func (a *app) showCredentials(all []*pb.CredentialView, current string) {
+	t := &table{header: []string{"ID", "KIND", "FOR", "CREATED BY", "CREATED", "EXPIRES", "LIMIT"}}
+	for _, k := range all {
+		kind, expires := credentialKind(k), "never"
+		if k.Id == current {
+			kind += " (current)"
+		}
+		if k.ExpiresMs > 0 {
+			expires = a.formatDateTime(k.ExpiresMs)
+		}
+		t.addRow(plainCell(k.Id), plainCell(kind), plainCell(credentialHolder(k)), plainCell(cmp.Or(k.Creator, "-")), plainCell(a.formatDate(k.IssuedMs)),
+			plainCell(expires), plainCell(cmp.Or(strings.Join(k.Limit.GetQueues(), ","), "-")))
+	}
+	a.printTable(t)
+}
+
+func credentialKind(k *pb.CredentialView) string {
+	if k.Login {
+		return "login"
+	}
+	return "token"
+}
+
+func credentialHolder(k *pb.CredentialView) string {
+	return cmp.Or(k.Person, "any "+transport.RoleName(k.Role))
+}
+
+func (a *app) tokenRevokeCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "revoke ID", Short: "Revoke one token or login", Args: requireArgCount(1, 1, "the ID of one token or login"),
+		Long: `Revoke one token or login immediately. The user's other tokens and logins stay valid. To find the ID,
+run "llmos token ls". You can also pass the token itself instead of its ID.
+
+To revoke all access of a user, run "llmos user revoke".`,
+		Example: "  llmos token revoke u-1f0c9a7be2d4"}
+	var c connectionFlags
+	var output outputFormat
+	c.addFlags(cmd)
+	output.addFlag(cmd)
+	cmd.RunE = func(_ *cobra.Command, args []string) error {
+		if args[0] == "" { // an empty ID would revoke the caller's own login
+			return invalidInputf("the ID is empty").Hint("llmos token ls lists the IDs")
+		}
+		id := args[0]
+		if token, err := transport.ParseToken(id); err == nil {
+			id = token.ID
+		}
+		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+			resp, err := pb.NewAccessServiceClient(s).RevokeCredential(ctx, &pb.RevokeCredentialRequest{Id: id})
+			if err != nil {
+				return err
+			}
+			return a.printResult(&output, resp, func() {
+				a.printf("Revoked %s %s of %s.\n", credentialKind(resp.Credential), resp.Credential.Id, credentialHolder(resp.Credential))
+			})
+		})
+	}
+	return cmd
+}

@@ -1,0 +1,45 @@
+package access
+
+import (
+	"cmp"
+
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+)
+
+// This file holds the permission checks for artifacts. Pushes, pulls, job inputs and job outputs
+// all use these checks.
+
+// CanListArtifact reports whether user may see an artifact's name and versions.
+func CanListArtifact(user *User, a *pb.Artifact) bool {
+	return AllowInSubtree(user, ViewJobs, a.GetQueue())
+}
+
+// CanReadArtifact reports whether user may read an artifact's files. The user must be a member of
+// the artifact's queue or of a queue below it.
+func CanReadArtifact(user *User, a *pb.Artifact) bool {
+	return AllowInSubtree(user, UseData, a.GetQueue())
+}
+
+// QueueForReading returns a queue in which user's role permits reading an artifact. If there is no
+// such queue, it returns the artifact's queue.
+func QueueForReading(user *User, a *pb.Artifact) string {
+	for _, queue := range user.queuesWithRole(UseData.minRole) {
+		if isQueueWithin(queue, cmp.Or(a.GetQueue(), RootQueue)) {
+			return queue
+		}
+	}
+	return a.GetQueue()
+}
+
+// CanWriteArtifact reports whether user may add, change or remove an artifact's versions. The user
+// must be a member of the artifact's queue. The owner may also be a member of a queue below it.
+func CanWriteArtifact(user *User, a *pb.Artifact) bool {
+	return Allow(user, UseData, a.GetQueue(), "") || actsAsOwner(user, a) && CanReadArtifact(user, a)
+}
+
+// actsAsOwner reports whether user owns an artifact and has no limit that excludes the artifact.
+// An artifact for all queues counts as part of the default queue, whose jobs create such artifacts.
+func actsAsOwner(user *User, a *pb.Artifact) bool {
+	return user != nil && a.GetOwner() == user.ID && !user.limit.GetOtherAuthor() && limitIncludes(user.limit, cmp.Or(a.GetQueue(), state.DefaultQueue))
+}

@@ -1,0 +1,46 @@
+package access
+
+import (
+	"iter"
+
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+)
+
+// JobReader looks up jobs. State and Txn in package state both implement JobReader.
+type JobReader interface {
+	JobsMatching(idOrName string) iter.Seq[*pb.Job]
+}
+
+// FindReferencedJob resolves the job ID or name in the after or resume field of a job that user
+// submits to queue. It returns nil if the user may see no such job.
+//
+// A name selects the newest job that is in the same queue or belongs to the user. Another team's
+// job therefore never hides the user's own. If there is no such job, the name selects the newest
+// job that the user may see.
+//
+// lookUpUser is called only for a job in another queue, because the lookup can be expensive.
+func FindReferencedJob(r JobReader, idOrName, queue string, lookUpUser func() *User) (found *pb.Job) {
+	var user *User
+	for job := range r.JobsMatching(idOrName) {
+		if state.JobQueue(job.Spec) == queue {
+			return job
+		}
+		if user == nil {
+			user = lookUpUser()
+		}
+		switch {
+		case !Allow(user, ViewJobs, state.JobQueue(job.Spec), job.User):
+		case job.Id == idOrName || job.User == user.ID:
+			return job
+		case found == nil:
+			found = job
+		}
+	}
+	return found
+}
+
+// CanUseReservation reports whether a job of user in queue may run in reservation r.
+func CanUseReservation(user *User, queue string, r *pb.Reservation) bool {
+	return state.IsQueueWithin(queue, r.GetQueue()) || AllowInSubtree(user, SubmitJobs, r.GetQueue())
+}

@@ -1,0 +1,54 @@
+package fsm
+
+import (
+	"llmos/fsm/access"
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+)
+
+// actor identifies the user and the queue on whose behalf a command refers to jobs and artifacts.
+type actor struct {
+	user, queue string
+	limit       *pb.RightsLimit
+}
+
+// jobActor returns the actor for the inputs and outputs of a stored job.
+func jobActor(job *pb.Job) actor {
+	return actor{user: job.User, queue: state.JobQueue(job.Spec), limit: access.JobLimit(job)}
+}
+
+// submitter returns the actor of a SubmitJob command.
+func (a *applier) submitter(c *pb.SubmitJob) actor {
+	by := actor{user: c.User, queue: state.JobQueue(c.Spec)}
+	if a.stateVersion() >= versionTenants {
+		by.limit = c.Limit
+	}
+	return by
+}
+
+// rightsOf returns the current rights of an actor. It reads all user records, so callers first
+// handle the common case of an object in the actor's own queue.
+func (a *applier) rightsOf(by actor) *access.User {
+	return access.NewTable(a.txn).Actor(by.user, by.limit)
+}
+
+// findReferencedJob resolves the job ID or name in an after or resume field.
+func (a *applier) findReferencedJob(idOrName string, by actor) *pb.Job {
+	if a.stateVersion() < versionTenants {
+		return a.txn.FindJob(idOrName)
+	}
+	return access.FindReferencedJob(a.txn, idOrName, by.queue, func() *access.User { return a.rightsOf(by) })
+}
+
+// checkCanUseData returns an error unless the actor may read the checkpoints of jobs in queue.
+func (a *applier) checkCanUseData(by actor, queue string) *pb.Fault {
+	if a.stateVersion() < versionTenants || queue == by.queue || access.Allow(a.rightsOf(by), access.UseData, queue, "") {
+		return nil
+	}
+	return a.dataDeniedError(by, queue)
+}
+
+func (a *applier) dataDeniedError(by actor, queue string) *pb.Fault {
+	table := access.NewTable(a.txn)
+	return table.DeniedError(table.Actor(by.user, by.limit), access.UseData, queue)
+}

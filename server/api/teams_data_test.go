@@ -1,0 +1,101 @@
+package api
+
+import (
+	"crypto/sha256"
+	"testing"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+)
+
+func withOutput(spec *pb.JobSpec, artifact string) *pb.JobSpec {
+	spec.Roles[0].Outputs = []*pb.OutputSpec{{Path: "out", Artifact: artifact}}
+	return spec
+}
+
+func withInput(spec *pb.JobSpec, artifact string) *pb.JobSpec {
+	spec.Roles[0].Inputs = []*pb.InputSpec{{Path: "in", Artifact: &pb.ArtifactRef{Name: artifact}}}
+	return spec
+}
+
+// publishOutput reports an output of a running job, as the job's agent would.
+func (c *teams) publishOutput(job *pb.Job, artifact string) error {
+	digest := sha256.Sum256([]byte(job.Id))
+	return fault.Of(c.apply(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: "n-1",
+		Version: &pb.ArtifactVersion{Artifact: artifact, JobId: job.Id, Epoch: 1, ManifestSha256: digest[:], ContentName: "out", SizeBytes: 1, Files: 1}}}})[0].Fault)
+}
+
+func TestOutputNeedsThePermissionToPush(t *testing.T) {
+	c := newTeams(t)
+	c.push("nina", "base", "")
+	_, err := c.submitAs("rita", withOutput(teamJob("replace", "red"), "base"))
+	c.wantError(err, denied, "member in the whole cluster")
+
+	early := c.mustSubmit("rita", withOutput(teamJob("early", "red"), "later"))
+	c.start(early)
+	c.push("nina", "later", "")
+	c.wantError(c.publishOutput(early, "later"), denied, "member in the whole cluster")
+
+	c.push("ralf", "team", "red")
+	c.push("rita", "shared-by-rita", "")
+	for _, test := range [][2]string{{"rita", "team"}, {"rita", "shared-by-rita"}, {"nina", "base"}} {
+		job := c.mustSubmit(test[0], withOutput(teamJob("to-"+test[1], "red"), test[1]))
+		c.start(job)
+		c.ok(nil, c.publishOutput(job, test[1]))
+	}
+}
+
+func TestOwnerLosesAccessWithTheRole(t *testing.T) {
+	c := newTeams(t)
+	c.push("bea", "corpus", "blue")
+	c.setRole("bea", memberRole, "red")
+	nightly := withInput(teamJob("nightly", "red"), "corpus")
+	nightly.Cron = &pb.CronSpec{Schedule: "0 0 * * *"}
+	cron := c.mustSubmit("bea", nightly)
+	c.setRole("bea", 0, "blue")
+
+	bea := c.cluster("bea")
+	if list, err := bea.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{}); err != nil || len(list.Artifacts) != 0 {
+		t.Errorf("the former owner lists %v (%v)", list, err)
+	}
+	_, err := c.submitAs("bea", withInput(teamJob("read", "red"), "corpus"))
+	c.wantError(err, notFound, "corpus")
+	_, err = bea.RemoveArtifact(c.ctx, &pb.RemoveArtifactRequest{Artifact: &pb.ArtifactRef{Name: "corpus"}})
+	c.wantError(err, notFound, "corpus")
+	c.wantError(readArtifact(c, bea, "corpus"), notFound, "corpus")
+	c.must(&pb.Command{Op: &pb.Command_FireCron{FireCron: &pb.FireCron{JobId: cron.Id, DueMs: c.backend.Now().UnixMilli()}}})
+	if runs := c.f.State().Job(cron.Id).Copies; runs != 0 {
+		t.Errorf("the cron job started %d runs with the former team's input", runs)
+	}
+}
+
+func readArtifact(c *teams, api pb.ClusterServiceClient, name string) error {
+	stream, err := api.ReadContent(c.ctx, &pb.ReadContentRequest{Artifact: &pb.ArtifactRef{Name: name}, Manifest: true})
+	if err == nil {
+		_, err = stream.Recv()
+	}
+	return fault.Crossed(err, false)
+}
+
+func TestViewerListsArtifactsButDoesNotPull(t *testing.T) {
+	c := newTeams(t)
+	c.push("rita", "corpus", "red")
+	c.setRole("vera", memberRole, "blue")
+	vera := c.cluster("vera")
+	c.ok(vera.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{Name: "corpus", AsQueue: "red"}))
+	c.wantError(readArtifact(c, vera, "corpus"), denied, "red")
+}
+
+func TestArtifactStaysOutOfOtherTeamsQueues(t *testing.T) {
+	c := newTeams(t)
+	c.push("rita", "corpus", "red")
+	rita := c.cluster("rita")
+	_, err := rita.PublishArtifact(c.ctx, &pb.PublishArtifactRequest{Name: "planted", Queue: "blue", NodeId: "n-1"})
+	c.wantError(err, denied, "member in queue blue")
+	move := func(queue string) error {
+		_, err := rita.ChangeArtifact(c.ctx, &pb.ChangeArtifactRequest{Change: &pb.ChangeArtifact{Artifact: &pb.ArtifactRef{Name: "corpus"}, Scope: &pb.ArtifactScope{Queue: queue}}})
+		return err
+	}
+	c.wantError(move("blue"), denied, "member in queue blue")
+	c.ok(nil, move(""))
+}

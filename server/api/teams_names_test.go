@@ -1,0 +1,144 @@
+package api
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+func TestAfterPrefersTheUsersOwnJob(t *testing.T) {
+	c := newTeams(t)
+	c.setRole("ralf", viewerRole, "blue")
+	own := c.mustSubmit("rita", teamJob("prepare", "red"))
+	other := c.mustSubmit("bea", teamJob("prepare", "blue"))
+	onlyBlue := c.mustSubmit("bea", teamJob("export", "blue"))
+	for i, test := range []struct{ user, after, want string }{
+		{"rita", "prepare", own.Id}, {"ralf", "prepare", own.Id}, {"admin", "prepare", own.Id},
+		{"ralf", other.Id, other.Id}, {"ralf", "export", onlyBlue.Id},
+		{"rita", other.Id, ""}, {"rita", "export", ""},
+	} {
+		spec := teamJob(fmt.Sprint("train", i), "red")
+		spec.After = []*pb.Dependency{{Job: test.after}}
+		_, planErr := c.cluster(test.user).PlanJob(c.ctx, &pb.PlanJobRequest{Spec: spec})
+		job, err := c.submitAs(test.user, spec)
+		if test.want == "" {
+			c.wantError(err, notFound, "there is no job")
+			c.wantError(planErr, notFound, "there is no job")
+		} else if err != nil || planErr != nil || job.Spec.After[0].Job != test.want {
+			t.Errorf("%+v: the job waits for %v (%v, %v)", test, job.GetBlockedBy(), err, planErr)
+		}
+	}
+	resume := teamJob("resume", "red")
+	resume.Resume = &pb.ResumeSpec{Job: "prepare"}
+	_, err := c.submitAs("rita", resume)
+	c.wantError(err, notFound, "job "+own.Id+" has no good checkpoint")
+}
+
+func TestIdempotencyKeysBelongToOneUser(t *testing.T) {
+	c := newTeams(t)
+	for i, key := range []string{"nightly", "task/driver-1/0123", "user/0123"} {
+		ids := map[string]string{}
+		for _, repeated := range []bool{false, true} {
+			for _, who := range [][2]string{{"bea", "blue"}, {"rita", "red"}} {
+				resp, err := c.cluster(who[0]).SubmitJob(c.ctx, &pb.SubmitJobRequest{RequestId: key, Spec: teamJob(fmt.Sprint(who[1], i), who[1])})
+				if err != nil || resp.RepeatedRequest != repeated || repeated && resp.JobId != ids[who[0]] {
+					t.Fatalf("key %s of %s, repeated %v: %v, %v", key, who[0], repeated, resp, err)
+				}
+				ids[who[0]] = resp.JobId
+			}
+		}
+	}
+	for job := range c.f.State().UnfinishedJobs() {
+		if strings.HasPrefix(job.RequestId, "task/") {
+			t.Errorf("job %s has the key %s, which belongs to a task", job.Id, job.RequestId)
+		}
+	}
+}
+
+func TestLaterServiceYieldsItsNames(t *testing.T) {
+	c := newTeams(t)
+	conflicts := func(job *pb.Job) (names []string) {
+		for _, k := range c.f.State().Job(job.Id).Serving.Conflicts {
+			names = append(names, k.Name+" of "+k.Queue)
+		}
+		return names
+	}
+	want := func(job *pb.Job, names ...string) {
+		t.Helper()
+		if got := conflicts(job); !slices.Equal(got, names) {
+			t.Errorf("service %s yields %q, want %q", job.Id, got, names)
+		}
+	}
+	older := c.mustSubmit("rita", teamService("old", "red", "other"))
+	blue := c.mustSubmit("bea", teamService("chat", "blue", "assistant"))
+	resp, err := c.cluster("rita").SubmitJob(c.ctx, &pb.SubmitJobRequest{Spec: teamService("old", "red", "other", "assistant"), Update: true})
+	if err != nil || len(resp.Warnings) != 1 || !strings.Contains(resp.Warnings[0], "model name assistant") {
+		t.Errorf("the update returns %v, %v", resp, err)
+	}
+	want(older, "assistant of blue")
+	want(blue)
+
+	c.ok(c.cluster("bea").StopJob(c.ctx, &pb.StopJobRequest{JobId: blue.Id}))
+	want(c.mustSubmit("rita", teamService("old", "red", "assistant")), "assistant of blue")
+	want(c.mustSubmit("bea", teamService("chat", "blue", "assistant")))
+	want(c.mustSubmit("rita", teamService("chat", "red", "unrelated")), "chat of blue")
+	want(c.mustSubmit("rita", teamService("old", "red", "other")))
+}
+
+func TestRollbackDoesNotTakeANameBack(t *testing.T) {
+	c := newTeams(t)
+	red := c.mustSubmit("rita", teamService("old", "red", "assistant"))
+	changed := teamService("old", "red", "other")
+	changed.Roles[0].Env = map[string]string{"A": "1"}
+	c.mustSubmit("rita", changed)
+	c.mustSubmit("bea", teamService("chat", "blue", "assistant"))
+	c.must(&pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: &pb.ChangeReplicas{JobId: red.Id, Revision: 2, Replicas: -1, Back: true}}})
+	if got := c.f.State().Job(red.Id).Serving.Conflicts; len(got) != 1 || got[0].Queue != "blue" {
+		t.Errorf("after the rollback, the conflicts are %v", got)
+	}
+}
+
+func TestResponsesHideOtherTeamsJobs(t *testing.T) {
+	c := newTeams(t)
+	secret := c.mustSubmit("bea", teamJob("merger", "blue"))
+	c.mustSubmit("bea", teamJob("gpu", "blue")) // its ID is also the name of a node
+	c.mustSubmit("ralf", teamJob("mate", "red"))
+	victim := c.mustSubmit("rita", teamJob("big", "red"))
+	c.start(victim)
+	c.must(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Evictions: []*pb.Eviction{{JobId: victim.Id, Epoch: 1, Kind: pb.EvictionKind_EVICTION_KIND_PRIORITY, ForJob: secret.Id}}}}})
+	c.mustSubmit("rita", teamJob("next", "red"))
+	c.say("merger-1, merger-1_3.e1.r0 and mate-1 use gpu-1")
+	c.plan = func(*pb.JobSpec) *pb.PlanJobResponse {
+		return &pb.PlanJobResponse{StartsNow: true, Evicts: []string{secret.Id}}
+	}
+	for user, seesBlue := range map[string]bool{"rita": false, "nina": true} {
+		api := c.cluster(user)
+		watch, err := api.WatchJob(c.ctx, &pb.WatchJobRequest{JobId: "big"})
+		c.ok(nil, err)
+		for name, call := range map[string]func() (proto.Message, error){
+			"why": func() (proto.Message, error) { return api.ExplainJob(c.ctx, &pb.ExplainJobRequest{JobId: "next"}) },
+			"get": func() (proto.Message, error) { return api.GetJob(c.ctx, &pb.GetJobRequest{JobId: "big"}) },
+			"ps":  func() (proto.Message, error) { return api.ListJobs(c.ctx, &pb.ListJobsRequest{}) },
+			"plan": func() (proto.Message, error) {
+				return api.PlanJob(c.ctx, &pb.PlanJobRequest{Spec: teamJob("new", "red")})
+			},
+			"watch": func() (proto.Message, error) { return watch.Recv() },
+		} {
+			if resp, err := call(); err != nil || strings.Contains(fmt.Sprint(resp), "merger") != seesBlue {
+				t.Errorf("%s by %s: %v, %v", name, user, resp, err)
+			}
+		}
+	}
+	why, err := c.cluster("vera").ExplainJob(c.ctx, &pb.ExplainJobRequest{JobId: "next"})
+	if want := "(hidden job), (hidden job) and mate-1 use gpu-1"; err != nil || why.Reason != want {
+		t.Errorf("the reason is %q (%v), want %q", why.GetReason(), err, want)
+	}
+	if cause := c.f.State().Attempt(victim.Id, 1).Cause; !strings.Contains(cause, secret.Id) {
+		t.Errorf("hiding changed the stored cause to %q", cause)
+	}
+}

@@ -1,0 +1,248 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"llmos/fsm/access"
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/schedulerinput"
+)
+
+var (
+	propertyQueues   = []string{"/", "red", "red/a", "red/b", "blue"}
+	propertyLeaves   = []string{"red/a", "red/b", "blue"}
+	propertyAccounts = []string{"root", "shared", "own1", "own2"}
+	propertyActions  = map[string]*access.Action{"view": access.ViewJobs, "submit": access.SubmitJobs, "data": access.UseData, "secrets": access.SetSecrets,
+		"stop": access.ManageJobs, "exec": access.ExecInTasks, "queues": access.ManageQueues, "keys": access.ManageKeys, "admit": access.AdmitUsers,
+		"nodes": access.ManageNodes, "administer": access.Administer, "route": access.RouteRequests}
+)
+
+// rightSet is a set of rights, such as "submit in red" or "account own1".
+type rightSet map[string]bool
+
+func rightsOf(user *access.User) rightSet {
+	rights := rightSet{}
+	for name, action := range propertyActions {
+		for _, queue := range propertyQueues {
+			if access.Allow(user, action, queue, "") {
+				rights[name+" in "+queue] = true
+			}
+		}
+	}
+	for _, account := range propertyAccounts {
+		if user != nil && (user.Account == account || user.CanManageNodes()) {
+			rights["account "+account] = true
+		}
+	}
+	return rights
+}
+
+// beyond returns the rights of r that none of the other sets has.
+func (r rightSet) beyond(others ...rightSet) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(r)), func(right string) bool {
+		return slices.ContainsFunc(others, func(other rightSet) bool { return other[right] })
+	})
+}
+
+// A loan is a credential or job that one user controls although it acts as another user. It must
+// never exceed the rights that the controlling user had at the time.
+type loan struct {
+	description string
+	ceiling     rightSet
+	current     func() rightSet
+}
+
+// rightsModel makes random calls to the handlers as random logins.
+type rightsModel struct {
+	*teams
+	jobs     *clusterService
+	accesses *accessService
+	logins   []string
+	loans    []loan
+}
+
+func (m *rightsModel) loginRights(login string) rightSet {
+	user, _ := m.table().Authenticate("u-"+login, 0)
+	return rightsOf(user)
+}
+
+// jobRights returns the rights that a job's tasks can use.
+func (m *rightsModel) jobRights(id string) rightSet {
+	rights := rightsOf(m.table().JobActor(m.f.State().Job(id)))
+	for _, queue := range propertyQueues {
+		delete(rights, "administer in "+queue)
+		delete(rights, "route in "+queue)
+	}
+	return rights
+}
+
+// queueRights returns what a member without an own account may do in the leaf queues.
+func (m *rightsModel) queueRights() rightSet {
+	st, table, rights := m.f.State(), m.table(), rightSet{}
+	for _, queue := range propertyLeaves {
+		rules := state.RulesForQueue(st, queue)
+		rights[fmt.Sprint("urgent in ", queue)] = rules.PriorityMax == 0 || rules.PriorityMax > 50
+		rights[fmt.Sprint("network in ", queue)] = rules.Network == pb.NetworkReach_NETWORK_REACH_ALL
+		for _, account := range propertyAccounts {
+			policy := schedulerinput.RunAsPolicyFor(st, table, &access.User{}, queue)
+			rights[account+" in "+queue] = policy.CheckRoles(&pb.JobSpec{Roles: []*pb.RoleSpec{{User: account}}}) == nil
+		}
+	}
+	maps.DeleteFunc(rights, func(_ string, held bool) bool { return !held })
+	return rights
+}
+
+// call runs do as a random login, and checks that no login gains a right that the caller lacked.
+func (m *rightsModel) call(t *rapid.T, method string, do func(ctx context.Context, caller string, held rightSet)) {
+	caller := rapid.SampledFrom(m.logins).Draw(t, "caller")
+	ctx, err := m.authorize(caller, method)
+	if err != nil {
+		return
+	}
+	before := map[string]rightSet{}
+	for _, login := range m.logins {
+		before[login] = m.loginRights(login)
+	}
+	do(ctx, caller, before[caller])
+	for _, login := range m.logins {
+		if gained := m.loginRights(login).beyond(before[login], before[caller]); len(gained) > 0 {
+			t.Fatalf("%s by %s gave %s the rights %q", method, caller, login, gained)
+		}
+	}
+}
+
+func drawUser(t *rapid.T) string { return rapid.SampledFrom(teamUsers[1:]).Draw(t, "user").name }
+
+func (m *rightsModel) changeRole(t *rapid.T) {
+	change := &pb.SetRole{Person: drawUser(t), Role: pb.AccessRole(rapid.IntRange(0, 4).Draw(t, "role")), Queue: rapid.SampledFrom(propertyQueues).Draw(t, "queue")}
+	if rapid.IntRange(0, 3).Draw(t, "sets an account") == 0 {
+		account := rapid.SampledFrom(propertyAccounts[2:]).Draw(t, "account")
+		change = &pb.SetRole{Person: change.Person, Account: &account}
+	}
+	m.call(t, pb.AccessService_SetRole_FullMethodName, func(ctx context.Context, _ string, _ rightSet) {
+		_, _ = m.accesses.SetRole(ctx, &pb.SetRoleRequest{Change: change})
+	})
+}
+
+func (m *rightsModel) makeToken(t *rapid.T) {
+	req := &pb.CreateJoinTokenRequest{Role: roleUser, Person: drawUser(t)}
+	if rapid.Bool().Draw(t, "grants a role") {
+		req.AccessRole, req.Queue = pb.AccessRole(rapid.IntRange(1, 3).Draw(t, "role")), rapid.SampledFrom(propertyQueues).Draw(t, "queue")
+	}
+	m.call(t, pb.ClusterService_CreateJoinToken_FullMethodName, func(ctx context.Context, caller string, held rightSet) {
+		if resp, err := m.jobs.CreateJoinToken(ctx, req); err == nil {
+			login := m.login(resp.Token)
+			m.logins = append(m.logins, login)
+			m.loans = append(m.loans, loan{"the token of " + caller + " for " + req.Person, held, func() rightSet { return m.loginRights(login) }})
+		}
+	})
+}
+
+func (m *rightsModel) addJobLoan(id, description string, ceiling rightSet) {
+	queue := state.JobQueue(m.f.State().Job(id).Spec)
+	for _, action := range []string{"view", "submit", "data", "secrets"} { // a job can always use its own queue
+		ceiling[action+" in "+queue] = true
+	}
+	m.loans = append(m.loans, loan{description, ceiling, func() rightSet { return m.jobRights(id) }})
+}
+
+func (m *rightsModel) serve(t *rapid.T) {
+	spec := teamService(rapid.SampledFrom([]string{"one", "two"}).Draw(t, "name"), rapid.SampledFrom(propertyLeaves).Draw(t, "queue"))
+	spec.Roles[0].Env = map[string]string{"INDEX": fmt.Sprint(m.f.State().Index())}
+	m.call(t, pb.ClusterService_SubmitJob_FullMethodName, func(ctx context.Context, caller string, held rightSet) {
+		resp, err := m.jobs.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: spec, Update: true})
+		if err != nil {
+			return
+		}
+		job := m.f.State().Job(resp.JobId)
+		if account := job.Spec.Roles[0].User; account != "" && !held["account "+account] && !m.queueRights()[account+" in "+spec.Queue] {
+			t.Fatalf("%s runs a service as %s", caller, account)
+		}
+		if user, _ := m.table().Authenticate("u-"+caller, 0); job.User != user.ID {
+			m.addJobLoan(job.Id, "the service of "+job.User+" that "+caller+" updated", maps.Clone(held))
+		} else if user.Limit() != nil {
+			m.loans = append(m.loans, loan{"the service of " + caller, m.ceilingOf(user.Limit()), func() rightSet { return m.jobRights(job.Id) }})
+		}
+	})
+}
+
+// ceilingOf returns the rights of an administrator within limit.
+func (m *rightsModel) ceilingOf(limit *pb.RightsLimit) rightSet {
+	return rightsOf(m.table().Actor("admin", limit))
+}
+
+func (m *rightsModel) give(t *rapid.T) {
+	jobs := slices.Collect(m.f.State().Services())
+	if len(jobs) == 0 {
+		t.Skip("there is no job")
+	}
+	job, to := rapid.SampledFrom(jobs).Draw(t, "job"), drawUser(t)
+	m.call(t, pb.AccessService_GiveJob_FullMethodName, func(ctx context.Context, _ string, _ rightSet) {
+		before := m.jobRights(job.Id)
+		if _, err := m.accesses.GiveJob(ctx, &pb.GiveJobRequest{JobId: job.Id, Person: to}); err == nil && to != job.User {
+			m.addJobLoan(job.Id, "the job that "+job.User+" gave to "+to, before)
+		}
+	})
+}
+
+func (m *rightsModel) changeQueue(t *rapid.T) {
+	q := &pb.Queue{Name: rapid.SampledFrom(propertyQueues[1:]).Draw(t, "queue"), Weight: 1,
+		RunAs:       rapid.SliceOfNDistinct(rapid.SampledFrom(propertyAccounts), 0, 2, rapid.ID).Draw(t, "run_as"),
+		Account:     rapid.SampledFrom(append([]string{"", "", "", ""}, propertyAccounts...)).Draw(t, "account"),
+		Network:     pb.NetworkReach(rapid.IntRange(0, 3).Draw(t, "network")),
+		PriorityMax: rapid.SampledFrom([]int32{0, 50, 90}).Draw(t, "priority_max")}
+	q.Parent = state.QueueParent(q.Name)
+	m.call(t, pb.ClusterService_SetQueues_FullMethodName, func(ctx context.Context, caller string, held rightSet) {
+		st, before := m.f.State(), m.queueRights()
+		_, _ = m.jobs.SetQueues(ctx, &pb.SetQueuesRequest{Queues: []*pb.Queue{q}})
+		if held["nodes in /"] {
+			return
+		}
+		// The caller operates at most red, so the limits of red and the earlier rights are the ceiling.
+		rules, granted := state.RulesForQueue(st, "red"), rightSet{}
+		granted["urgent in "+q.Name] = rules.PriorityMax == 0 || rules.PriorityMax > 50
+		granted["network in "+q.Name] = rules.Network == pb.NetworkReach_NETWORK_REACH_ALL
+		for _, account := range append(slices.Clone(rules.RunAs), st.Queue(q.Name).GetRunAs()...) {
+			granted[account+" in "+q.Name] = rules.Account == "" && rules.AdmitsAccount(account) && !m.table().IsPersonalAccount(account)
+		}
+		if gained := m.queueRights().beyond(before, granted); len(gained) > 0 {
+			t.Fatalf("%s gave the queues the rights %q", caller, gained)
+		}
+	})
+}
+
+// TestNoPrincipalGainsRightsThatTheActorLacked makes random changes to roles, accounts, queues and
+// tokens, and transfers and updates services.
+func TestNoPrincipalGainsRightsThatTheActorLacked(t *testing.T) {
+	loans := 0
+	rapid.Check(t, func(rt *rapid.T) {
+		c := newTeams(t)
+		c.must(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "red/a", Weight: 1}, {Name: "red/b", Weight: 1}}}}})
+		m := &rightsModel{teams: c, jobs: &clusterService{b: c.backend, log: c.log}, accesses: &accessService{b: c.backend, log: c.log},
+			logins: []string{"admin", "admin", "olga"}} // extra weight for those who can change the most
+		for _, user := range teamUsers {
+			m.logins = append(m.logins, user.name)
+		}
+		rt.Repeat(map[string]func(*rapid.T){
+			"role": m.changeRole, "token": m.makeToken, "serve": m.serve, "give": m.give, "queue": m.changeQueue,
+			"": func(t *rapid.T) {
+				for _, l := range m.loans {
+					if gained := l.current().beyond(l.ceiling); len(gained) > 0 {
+						t.Fatalf("%s has gained the rights %q", l.description, gained)
+					}
+				}
+			},
+		})
+		loans += len(m.loans)
+	})
+	if loans == 0 {
+		t.Error("no token or job was ever delegated")
+	}
+}

@@ -1,0 +1,187 @@
+package api
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"llmos/fsm/access"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/jobspec"
+	"llmos/server/schedulerinput"
+)
+
+func pipeline(name, queue string) *pb.JobSpec {
+	spec := teamJob(name, queue)
+	spec.May = []string{jobspec.PermissionSubmit}
+	return spec
+}
+
+func TestGivenJobKeepsItsAuthorsRights(t *testing.T) {
+	c := newTeams(t)
+	c.push("bea", "corpus", "blue")
+	c.push("nina", "base", "")
+	task, ctx := c.start(c.mustSubmit("rita", pipeline("gift", "red")))
+	c.ok(c.access("rita").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "gift", Person: "nina"}))
+
+	_, err := task.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: "corpus", AsQueue: "blue"})
+	c.wantError(err, notFound, "corpus")
+	_, err = task.PreparePush(ctx, &pb.PreparePushRequest{Name: "base", ManifestSha256: make([]byte, 32)})
+	c.wantError(err, denied, "limited to the member role in: red")
+	child, err := task.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: teamJob("child", "red")})
+	c.ok(nil, err)
+	var policy schedulerinput.PolicyEnforcer
+	for _, id := range []string{"gift-1", child.JobId} {
+		st := c.f.State()
+		if job := st.Job(id); job.User != "nina" || !policy.TaskPrivileges(st, job, job.Spec.Roles[0], st.Node("n-1")).Confined {
+			t.Errorf("job %s of %s is not confined", id, job.User)
+		}
+	}
+
+	c.mustSubmit("nina", teamJob("own", "red"))
+	c.ok(c.access("nina").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "own", Person: "admin"}))
+	if limit := c.f.State().Job("own-1").Limit; limit != nil {
+		t.Errorf("a cluster operator's job got the limit %v", limit)
+	}
+}
+
+func TestUpdatedServiceKeepsTheUpdatersRights(t *testing.T) {
+	c := newTeams(t)
+	c.mustSubmit("nina", teamService("chat", "red"))
+	changed := teamService("chat", "red")
+	changed.Roles[0].Env = map[string]string{"A": "1"}
+	actor := c.table().JobActor(c.mustSubmit("olga", changed))
+	if actor.CanManageNodes() || access.Allow(actor, access.UseData, "blue", "") || !access.Allow(actor, access.UseData, "red", "") {
+		t.Errorf("the service has the roles %v", actor.Roles())
+	}
+}
+
+func TestTaskUpdatesOnlyItsOwnServices(t *testing.T) {
+	c := newTeams(t)
+	c.mustSubmit("rita", teamService("chat", "red"))
+	task, ctx := c.start(c.mustSubmit("rita", pipeline("driver", "red")))
+	_, err := task.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: teamService("chat", "red", "other"), Update: true})
+	c.wantError(err, denied, "only the services that its own job submitted")
+	for _, model := range []string{"first", "second"} {
+		c.ok(task.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: teamService("own", "red", model), Update: true, RequestId: model}))
+	}
+}
+
+func TestExecDoesNotLendTheOwnersRights(t *testing.T) {
+	c := newTeams(t)
+	c.setRole("ralf", memberRole, "blue")
+	for _, owner := range []string{"rita", "ralf"} {
+		c.start(c.mustSubmit(owner, pipeline("of-"+owner, "red")))
+	}
+	c.start(c.mustSubmit("ralf", teamJob("plain", "red")))
+	for _, test := range []struct {
+		user, job string
+		allowed   bool
+	}{{"olga", "of-rita", true}, {"olga", "plain", true}, {"olga", "of-ralf", false}, {"ralf", "of-ralf", true}, {"nina", "of-ralf", true}} {
+		ctx, _ := c.authorize(test.user, pb.ClusterService_Exec_FullMethodName)
+		if _, _, err := findRunningTask(ctx, c.f.State(), test.job, 0); (err == nil) != test.allowed {
+			t.Errorf("exec by %s in %s: %v", test.user, test.job, err)
+		}
+	}
+}
+
+func TestOperatorsTokenDoesNotFollowAPromotion(t *testing.T) {
+	c := newTeams(t)
+	c.mustSubmit("bea", teamJob("work", "blue"))
+	kept := c.login(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "ralf"}))
+	if changes := c.setRole("ralf", operatorRole, "/"); len(changes.Doubts) != 1 || !strings.Contains(changes.Doubts[0], "llmos token create --for ralf") {
+		t.Errorf("the promotion warns %q", changes.Doubts)
+	}
+	c.setAccount("ralf", "ralf")
+	c.ok(c.cluster("ralf").GetJob(c.ctx, &pb.GetJobRequest{JobId: "work"}))
+	_, err := c.cluster(kept).GetJob(c.ctx, &pb.GetJobRequest{JobId: "work"})
+	c.wantError(err, notFound, "work")
+	_, err = c.cluster(kept).DrainNode(c.ctx, &pb.DrainNodeRequest{NodeId: "n-1"})
+	c.wantError(err, denied, "limited to the member role in: red")
+	if job := c.mustSubmit(kept, teamJob("limited", "red")); job.User != "ralf" || job.Spec.Roles[0].User != "" || c.table().JobActor(job).CanManageNodes() {
+		t.Errorf("the job has ralf's account or rights: %v", job)
+	}
+}
+
+func TestLoginsExpireOnRequest(t *testing.T) {
+	c := newTeams(t)
+	const hourMS = 3_600_000
+	lasting := c.login(c.createToken("admin", &pb.CreateJoinTokenRequest{Person: "rita", TtlMs: hourMS}))
+	withToken := c.login(c.createToken("admin", &pb.CreateJoinTokenRequest{Person: "rita", TtlMs: 3 * hourMS, ExpireLogin: true}))
+	link := c.login(c.createToken("admin", &pb.CreateJoinTokenRequest{Person: "rita", TtlMs: hourMS, LoginTtlMs: 12 * hourMS}))
+	for hours, want := range map[time.Duration][]string{2: {lasting, withToken, link}, 4: {lasting, link}, 13: {lasting}} {
+		c.forward(hours * time.Hour)
+		valid := slices.DeleteFunc([]string{lasting, withToken, link}, func(login string) bool {
+			_, err := c.authorize(login, pb.ClusterService_ListJobs_FullMethodName)
+			return err != nil
+		})
+		if !slices.Equal(valid, want) {
+			t.Errorf("after %d hours, %q are valid, want %q", hours, valid, want)
+		}
+	}
+	if got := access.CertificateLifetime(c.f.State(), "u-"+link, 365*24*time.Hour, time.Now()); got > 12*time.Hour {
+		t.Errorf("the certificate of the link lasts %v", got)
+	}
+}
+
+func TestCredentialsAreListedAndRevoked(t *testing.T) {
+	c := newTeams(t)
+	kept := c.login(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "ralf"}))
+	c.ok(c.cluster("nina").CreateJoinToken(c.ctx, &pb.CreateJoinTokenRequest{Role: roleAgent}))
+	for user, want := range map[string]string{"rita": "rita", "ralf": "ralf ralf", kept: "ralf", "olga": "olga ralf ralf rita vera", "oscar": "bea oscar",
+		"nina": " bea nina ralf ralf rita vera"} {
+		resp, err := c.access(user).ListCredentials(c.ctx, &pb.ListCredentialsRequest{})
+		c.ok(nil, err)
+		var got []string
+		for _, k := range resp.Credentials {
+			got = append(got, k.Person)
+		}
+		if strings.Join(got, " ") != want || resp.Current != "u-"+user {
+			t.Errorf("%s sees the credentials of %q, want %q", user, got, want)
+		}
+	}
+	for _, user := range []string{"oscar", "rita", kept} {
+		_, err := c.access(user).RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{Id: "u-ralf"})
+		c.wantError(err, notFound, "no valid token or login")
+	}
+	c.ok(c.access("ralf").RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{Id: "u-" + kept}))
+	_, err := c.cluster(kept).ListJobs(c.ctx, &pb.ListJobsRequest{})
+	c.wantError(err, denied, "opens nothing")
+	c.ok(c.access("ralf").RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{}))
+	_, err = c.cluster("ralf").ListJobs(c.ctx, &pb.ListJobsRequest{})
+	c.wantError(err, denied, "opens nothing")
+	_, err = c.access("admin").RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{})
+	c.wantError(err, conflict, "nobody would be left")
+}
+
+func TestRevokingAUserListsWhatTheyCreated(t *testing.T) {
+	c := newTeams(t)
+	kept := c.login(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "ralf"}))
+	c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "rita"})
+	c.ok(c.cluster("olga").CreateAccessKey(c.ctx, &pb.CreateAccessKeyRequest{Queue: "red"}))
+	c.ok(c.cluster("oscar").CreateAccessKey(c.ctx, &pb.CreateAccessKeyRequest{Queue: "blue"}))
+	for _, step := range []struct {
+		revoke      bool
+		logins, key int
+	}{{false, 2, 1}, {true, 2, 1}, {false, 0, 0}} {
+		resp, err := c.access("admin").RevokeAccess(c.ctx, &pb.RevokeAccessRequest{Person: "olga", RevokeCreated: step.revoke})
+		if err != nil || len(resp.CreatedCredentials) != step.logins || len(resp.CreatedKeys) != step.key {
+			t.Fatalf("%+v: %v, %v", step, resp, err)
+		}
+	}
+	_, err := c.cluster(kept).ListJobs(c.ctx, &pb.ListJobsRequest{})
+	c.wantError(err, denied, "opens nothing")
+	c.ok(c.cluster("ralf").ListJobs(c.ctx, &pb.ListJobsRequest{}))
+	if keys := slices.Collect(c.f.State().AccessKeys()); len(keys) != 1 || keys[0].Queue != "blue" {
+		t.Errorf("the remaining keys are %v", keys)
+	}
+}
+
+func TestAnonymousUserTokenWarns(t *testing.T) {
+	r := newRig(t)
+	resp, err := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "u-first")).CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{Role: roleUser})
+	if err != nil || len(resp.Warnings) != 1 || !strings.Contains(resp.Warnings[0], "creates an administrator") {
+		t.Errorf("got %v, %v", resp, err)
+	}
+}

@@ -1,0 +1,77 @@
+package auth
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"llmos/fsm/access"
+	"llmos/fsm/state"
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+)
+
+// AuthorizeSubmit returns an error unless the caller may submit spec. If update is true, the caller
+// must also be allowed to manage the existing service with the same name.
+func AuthorizeSubmit(ctx context.Context, st *state.State, spec *pb.JobSpec, update bool) error {
+	p, queue := FromContext(ctx), state.JobQueue(spec)
+	if err := p.RequirePermission(access.SubmitJobs, queue, ""); err != nil {
+		if own := access.DefaultQueueFor(p.UserRecord(), access.SubmitJobs); spec.GetQueue() == "" && own != queue {
+			fault.From(err).Hint("say where: --queue %s, or queue: %s in the file", own, own)
+		}
+		return err
+	}
+	if err := cmp.Or(checkReferencedJobsVisible(ctx, st, spec), authorizeInputsAndOutputs(ctx, st, spec), authorizeReservation(ctx, st, spec)); err != nil {
+		return err
+	}
+	job := st.UnfinishedJobByName(queue, spec.GetName())
+	switch {
+	case !update || job == nil:
+		return nil
+	case !p.inTaskScope(job):
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task can update only the services that its own job submitted, and the name %q is in use by another job", spec.GetName()).
+			Hint("choose another name, or let the service's owner run llmos serve").At("name", 0)
+	}
+	return AuthorizeJobAction(ctx, access.ManageJobs, job)
+}
+
+// FindReferencedJob resolves the job ID or name in the after or resume field of the caller's job
+// in queue. It returns nil if the caller may see no such job.
+func FindReferencedJob(ctx context.Context, st *state.State, idOrName, queue string) *pb.Job {
+	return access.FindReferencedJob(st, idOrName, queue, FromContext(ctx).UserRecord)
+}
+
+// checkReferencedJobsVisible rejects a job that depends on or resumes from a job that the caller
+// may not see. The error matches the state machine's error for a missing job. From
+// access.VersionLimits, the state machine itself skips hidden jobs.
+func checkReferencedJobsVisible(ctx context.Context, st *state.State, spec *pb.JobSpec) error {
+	if st.Cluster().GetStateVersion() >= access.VersionLimits {
+		return nil
+	}
+	isHidden := func(name string) bool {
+		job := st.FindJob(name)
+		return job != nil && !FromContext(ctx).isAllowedOnJob(access.ViewJobs, job)
+	}
+	for i, d := range spec.GetAfter() {
+		if isHidden(d.Job) {
+			return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to wait for", d.Job).
+				Hint("submit it first; llmos ps --all lists the jobs").At(fmt.Sprintf("after[%d].job", i), 0)
+		}
+	}
+	if r := spec.GetResume(); r != nil && isHidden(r.Job) {
+		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to go on from", r.Job).Hint("llmos ps --all lists the jobs").At("resume", 0)
+	}
+	return nil
+}
+
+// authorizeReservation rejects a job that names the reservation of another team's queue.
+func authorizeReservation(ctx context.Context, st *state.State, spec *pb.JobSpec) error {
+	if spec.GetReservation() == "" {
+		return nil
+	}
+	p, r := FromContext(ctx), st.Reservation(spec.Reservation)
+	if access.CanUseReservation(p.UserRecord(), state.JobQueue(spec), r) {
+		return nil
+	}
+	return fault.From(p.RequirePermission(access.SubmitJobs, r.Queue, "")).At("reservation", 0)
+}

@@ -1,0 +1,57 @@
+package schedulerinput
+
+import (
+	"llmos/fsm/access"
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/scheduler"
+)
+
+// PolicyEnforcer applies the run-as, network and reservation policies at scheduling time. A check
+// at submission is not enough, because a policy may be newer than the job and each node has its own
+// default user. The zero value is ready to use.
+type PolicyEnforcer struct {
+	version     [2]any // State.AccessVersion from which accessCache was built
+	accessCache *access.Table
+	hosts       clusterHostsCache
+}
+
+// ConstrainJob returns job with the node constraints that the policies require. limit is the limit
+// on the job's rights, or nil.
+func (g *PolicyEnforcer) ConstrainJob(st *state.State, job scheduler.Job, spec *pb.JobSpec, limit *pb.RightsLimit) scheduler.Job {
+	table := g.accessTable(st)
+	runAs := RunAsPolicyFor(st, table, table.Actor(job.User, limit), job.Queue)
+	all := append(networkConstraints(runAs.rules, spec), runAs.nodeConstraints(spec)...)
+	if name := spec.GetReservation(); name != "" && !access.CanUseReservation(runAs.user, job.Queue, st.Reservation(name)) {
+		all = append(all, unsatisfiable("the job may use reservation "+name+", which belongs to another queue"))
+	}
+	if len(all) == 0 {
+		return job
+	}
+	if job.Where != nil {
+		all = append(all, *job.Where)
+	}
+	job.Where = &scheduler.NodeExpr{All: all}
+	return job
+}
+
+// unsatisfiable returns a constraint that no node meets, so that a job stays pending with a reason.
+func unsatisfiable(description string) scheduler.NodeExpr {
+	return scheduler.NodeExpr{Any: []scheduler.NodeExpr{{Match: &scheduler.LabelMatch{Key: "denied by policy"}}}, Description: description}
+}
+
+// TaskPrivileges returns the privileges of a task on a node. A task is confined unless the job has
+// the rights of a cluster operator.
+func (g *PolicyEnforcer) TaskPrivileges(st *state.State, j *pb.Job, role *pb.RoleSpec, node *pb.Node) *pb.Standing {
+	table := g.accessTable(st)
+	runAs := RunAsPolicyFor(st, table, table.JobActor(j), state.JobQueue(j.GetSpec()))
+	return &pb.Standing{Confined: !runAs.user.CanManageNodes(), AtHome: runAs.usesOwnHome(role, node)}
+}
+
+// accessTable returns the access table for st. The table is cached until the access records change.
+func (g *PolicyEnforcer) accessTable(st *state.State) *access.Table {
+	if now := st.AccessVersion(); g.accessCache == nil || now != g.version {
+		g.version, g.accessCache = now, access.NewTable(st)
+	}
+	return g.accessCache
+}
