@@ -6,10 +6,12 @@ import (
 	"maps"
 	"net"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
 
+	"llmos/agent/checkpoint"
 	"llmos/agent/content"
 	"llmos/agent/device"
 	"llmos/agent/exec"
@@ -185,6 +187,7 @@ func nodeFromConfig(cfg Config, h *dataDir, addr string) *pb.Node {
 func newTaskSite(cfg Config, h *dataDir, node *nodestatus.NodeRecord) taskenv.Site {
 	s := taskenv.Site{NodeID: h.id.MemberID, NodeName: cfg.Name, Host: cfg.listenHost(), TasksDir: h.Path(tasksDirName), SharedDir: cfg.SharedDir,
 		TaskUser: cfg.TaskUser, Executable: cfg.Executable, SoloPorts: taskenv.NewSoloPortAllocator(h.Path(portsDirName), h.Path(tasksDirName), cfg.PortMin, cfg.PortMax), MPSPipeDir: taskenv.FindMPSPipeDir, Device: node.Device, HasVendor: node.HasVendor, Node: node.Current, AllowedDevices: cfg.AllowDevices, RuntimeSocket: cfg.RuntimeSocket}
+	s.PrivatePaths = slices.Concat([]string{h.Path()}, exec.SecretsRootPatterns(), checkpoint.TmpfsRootPatterns(cfg.MemoryDir))
 	if !cfg.NoLandlock {
 		s.HiddenDir = h.Path()
 	}

@@ -72,7 +72,7 @@ func IsPartiallyWritten(s Entry) bool {
 
 // inspectDir identifies the framework that wrote dir and records in s whether the checkpoint is
 // complete.
-func (s *Entry) inspectDir(root *os.Root, dir string) {
+func (s *Entry) inspectDir(root chunk.Root, dir string) {
 	names, err := chunk.ReadDirNames(root, dir, maxScanEntries)
 	if err != nil {
 		return
@@ -109,7 +109,7 @@ func (s *Entry) inspectDir(root *os.Root, dir string) {
 
 // newestWrite returns the time of the latest write to a file that matches a pattern, or the zero time
 // if no file matches.
-func newestWrite(root *os.Root, dir string, names []string, patterns ...string) (newest time.Time) {
+func newestWrite(root chunk.Root, dir string, names []string, patterns ...string) (newest time.Time) {
 	for _, name := range names {
 		if !matchesAnyPattern(patterns, []string{name}) {
 			continue
@@ -136,7 +136,7 @@ func matchesAnyPattern(patterns, names []string) bool {
 }
 
 // inspectFile records in s whether a file is complete, if the file format shows that.
-func (s *Entry) inspectFile(root *os.Root, name string) {
+func (s *Entry) inspectFile(root chunk.Root, name string) {
 	head, end := readHeadAndTail(root, name)
 	switch {
 	case isTruncatedFile(root, name):
@@ -148,7 +148,7 @@ func (s *Entry) inspectFile(root *os.Root, name string) {
 
 // isTruncatedFile reports whether a file is a truncated PyTorch file (a zip archive) or a truncated
 // Trainer state file.
-func isTruncatedFile(root *os.Root, name string) bool {
+func isTruncatedFile(root chunk.Root, name string) bool {
 	head, end := readHeadAndTail(root, name)
 	switch {
 	case head == nil:
@@ -178,7 +178,7 @@ var zipHeaderMagic, zipEndMagic = []byte("PK\x03\x04"), []byte("PK\x05\x06")
 
 // readHeadAndTail returns the first and last bytes of a regular file, or nil if name is not a
 // readable regular file.
-func readHeadAndTail(root *os.Root, name string) (head, end []byte) {
+func readHeadAndTail(root chunk.Root, name string) (head, end []byte) {
 	if info, err := root.Lstat(name); err != nil || !info.Mode().IsRegular() {
 		return nil, nil
 	}

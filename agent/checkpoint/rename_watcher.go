@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"llmos/transport/chunk"
 )
 
 // RenameWatcher uses inotify to track entries that are renamed into a directory. It does not watch
@@ -34,7 +36,7 @@ const (
 )
 
 // WatchRenames starts watching dir, an existing directory under root.
-func WatchRenames(root *os.Root, dir string) (*RenameWatcher, error) {
+func WatchRenames(root chunk.Root, dir string) (*RenameWatcher, error) {
 	// O_NONBLOCK, because dir could be a FIFO.
 	dirFile, err := root.OpenFile(dir, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {

@@ -7,11 +7,11 @@ import (
 	"io"
 	"io/fs"
 	"math"
-	"os"
 	"path"
 	"syscall"
 	"time"
 
+	"llmos/agent/taskfs"
 	"llmos/transport/chunk"
 )
 
@@ -27,13 +27,15 @@ const (
 //
 // If known is not nil, an entry is omitted while it has the fingerprint that known returns for its
 // name. If that fingerprint has no Tree, the files under the entry are not examined.
-func ScanDir(root *os.Root, dir string, known func(name string) Fingerprint) ([]Entry, error) {
+func ScanDir(root chunk.Root, dir string, known func(name string) Fingerprint) ([]Entry, error) {
 	names, err := chunk.ReadDirNames(root, dir, maxScanEntries)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, nil
 	case chunk.IsSymlinkEscape(root, dir, err):
 		return nil, fmt.Errorf("%w: %s is a symbolic link out of the working directory", ErrRejected, dir)
+	case errors.Is(err, taskfs.ErrHidden):
+		return nil, fmt.Errorf("%w: %w", ErrRejected, err)
 	case errors.Is(err, fs.ErrPermission):
 		return nil, fmt.Errorf("%w: the folder %s may not be read; chmod u+rwx opens it", ErrRejected, dir)
 	case errors.Is(err, syscall.ENOTDIR):
@@ -56,7 +58,7 @@ func ScanDir(root *os.Root, dir string, known func(name string) Fingerprint) ([]
 
 // ScanEntry inspects one entry. It returns false if the entry does not exist, should be omitted, or
 // has the fingerprint skip.
-func ScanEntry(root *os.Root, name string, skip Fingerprint) (Entry, bool) {
+func ScanEntry(root chunk.Root, name string, skip Fingerprint) (Entry, bool) {
 	s := Entry{Name: path.Base(name)}
 	info, err := root.Lstat(name)
 	if err != nil {
@@ -90,7 +92,7 @@ func ScanEntry(root *os.Root, name string, skip Fingerprint) (Entry, bool) {
 
 // summarizeTree sets the fields of s that depend on the files under dir. It examines at most limit
 // entries.
-func (s *Entry) summarizeTree(root *os.Root, dir string, limit int) {
+func (s *Entry) summarizeTree(root chunk.Root, dir string, limit int) {
 	marker := path.Join(dir, doneMarker)
 	var markedAt, lastFileWrite time.Time
 	digest := sha256.New()
@@ -123,7 +125,7 @@ func (s *Entry) summarizeTree(root *os.Root, dir string, limit int) {
 
 // walkTree calls visit for name and for everything under name, without following symlinks. It stops
 // after limit entries.
-func walkTree(root *os.Root, name string, limit int, visit func(name string, stat *syscall.Stat_t)) {
+func walkTree(root chunk.Root, name string, limit int, visit func(name string, stat *syscall.Stat_t)) {
 	var walk func(name string, depth int)
 	walk = func(name string, depth int) {
 		info, err := root.Lstat(name)
@@ -147,7 +149,7 @@ func walkTree(root *os.Root, name string, limit int, visit func(name string, sta
 
 // WatchForChanges returns a function that fails with ErrChanged if the entry at name differs from
 // the snapshot s. Unlike a scan, the function covers every file of a very large directory.
-func WatchForChanges(root *os.Root, name string, s Entry) (verify func() error) {
+func WatchForChanges(root chunk.Root, name string, s Entry) (verify func() error) {
 	current := func(limit int) (e Entry) {
 		if info, err := root.Lstat(name); err == nil {
 			if e.Fingerprint.Top = fingerprint(info.Sys().(*syscall.Stat_t)); info.IsDir() {
@@ -183,7 +185,7 @@ func fingerprint(stat *syscall.Stat_t) string {
 }
 
 // TopFingerprint returns the Fingerprint.Top of an entry, or "" if the entry does not exist.
-func TopFingerprint(root *os.Root, name string) string {
+func TopFingerprint(root chunk.Root, name string) string {
 	info, err := root.Lstat(name)
 	if err != nil {
 		return ""

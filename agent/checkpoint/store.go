@@ -133,10 +133,10 @@ func (s *Store) Ref(k Key) (Ref, bool) {
 
 // Source is the location of a checkpoint that a task saved.
 type Source struct {
-	Root       *os.Root // the task's working directory
-	Path       string   // path of the file or directory, relative to Root
-	Owner      int      // UID that must own all files; negative allows any owner
-	TaskExited bool     // the task has exited, so the files no longer change
+	Root       chunk.Root // the task's working directory
+	Path       string     // path of the file or directory, relative to Root
+	Owner      int        // UID that must own all files; negative allows any owner
+	TaskExited bool       // the task has exited, so the files no longer change
 	// The files are never rewritten, so the store may hard-link them instead of copying.
 	HardLink bool
 	Verify   func() error // see chunk.Source.Verify

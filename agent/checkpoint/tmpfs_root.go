@@ -32,6 +32,12 @@ type tmpfsRoot struct {
 	lock *os.File
 }
 
+// TmpfsRootPatterns returns patterns for the directories in which agents keep checkpoints in memory.
+// tmpfsDir is the argument of OpenMemoryTier.
+func TmpfsRootPatterns(tmpfsDir string) []string {
+	return []string{filepath.Join(defaultTmpfsDir, tmpfsRootPrefix+"*"), filepath.Join(cmp.Or(tmpfsDir, defaultTmpfsDir), tmpfsRootPrefix+"*")}
+}
+
 func randomName() string { return rand.Text()[:16] }
 
 // createTmpfsRoot creates an agent's directory. The name is random because the tmpfs is

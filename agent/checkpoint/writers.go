@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"llmos/transport/chunk"
 )
 
 // This file asks the kernel about the writers and the timestamps of a task's files.
@@ -17,7 +19,7 @@ import (
 // IsOpenForWriting reports whether a process on this host has the file name, or a file under the
 // directory name, open for writing. Only the processes of the entry's owner are examined. A process
 // in a container sees the file under another path, so files are compared by device and inode.
-func IsOpenForWriting(root *os.Root, name string) bool {
+func IsOpenForWriting(root chunk.Root, name string) bool {
 	type fileID struct{ device, inode uint64 }
 	files, baseNames := map[fileID]bool{}, map[string]bool{}
 	var owner uint32
@@ -66,7 +68,7 @@ const zfsSuperMagic = 0x2fc12fc1
 
 // ClockTolerance returns how far the timestamps of the files in dir may be ahead of this host's
 // clock.
-func ClockTolerance(root *os.Root, dir string) time.Duration {
+func ClockTolerance(root chunk.Root, dir string) time.Duration {
 	f, err := root.OpenFile(dir, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
 		return remoteClockTolerance

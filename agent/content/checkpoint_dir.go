@@ -1,6 +1,7 @@
 package content
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,7 +17,9 @@ import (
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec"
 	"llmos/agent/taskenv"
+	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/chunk"
 )
 
 // This file prepares a task's checkpoint directory, so that a framework that searches it for the
@@ -24,11 +27,8 @@ import (
 
 // checkpointDir is the directory in which a task saves checkpoints.
 type checkpointDir struct {
-	root *os.Root // the task's working directory
-	dir  string   // path relative to root
-	// Root belongs only to this task, and no process of the task's user has accessed it yet.
-	private  bool
-	uid, gid int // the task's user and group; negative means the agent's
+	root *taskfs.Dir // the task's working directory
+	dir  string      // path relative to root
 }
 
 // prepareCheckpointDir installs the resume checkpoint in the task's checkpoint directory if a known
@@ -60,7 +60,7 @@ func (v *Manager) placeResumeCheckpoint(ctx context.Context, a *pb.Assignment, n
 	if name == "" {
 		return err
 	}
-	from, openErr := os.OpenRoot(v.resumeDir(a))
+	from, openErr := v.filesOf(a).open(v.resumeDir(a))
 	if openErr != nil {
 		return errors.Join(err, openErr)
 	}
@@ -97,27 +97,32 @@ func (v *Manager) locateCheckpointDir(a *pb.Assignment) (dir, rel string) {
 // openCheckpointDir opens the task's checkpoint directory. It returns nil if another task prepares
 // the directory or its base does not exist.
 func (v *Manager) openCheckpointDir(a *pb.Assignment) (*checkpointDir, error) {
-	uid, gid, err := v.site.OwnerIDs(a)
 	dir, rel := v.locateCheckpointDir(a)
-	if err != nil || dir == "" {
-		return nil, err
+	if dir == "" {
+		return nil, nil
 	}
-	home := exec.HomeDir(v.site.TaskDir(a.GetTask().GetId()))
+	id := a.GetTask().GetId()
+	private := exec.HomeDir(v.site.TaskDir(id))
+	// Inherited processes already have the directory, or may have replaced it with a symlink.
+	create := dir == private && !v.site.HasInheritedProcesses(id)
 	if memoryDir, _ := v.memoryDirAndLink(a); memoryDir != "" {
-		home, dir, rel = memoryDir, memoryDir, checkpoint.SavesDirName
+		private, dir, rel = filepath.Join(memoryDir, checkpoint.SavesDirName), memoryDir, checkpoint.SavesDirName
 	}
-	// Create the directory now. Starting the task changes its owner to the task's user. Inherited
-	// processes already have the directory, or may have replaced it with a symlink.
-	if dir == home && !v.site.HasInheritedProcesses(a.GetTask().GetId()) {
-		if err := os.MkdirAll(filepath.Join(home, filepath.FromSlash(rel)), 0o700); err != nil {
+	if create { // only the agent can write to the parent of private
+		if err := cmp.Or(os.MkdirAll(private, 0o700), v.site.ChownToTaskUser(a, []string{private})); err != nil {
 			return nil, err
 		}
 	}
-	root, err := os.OpenRoot(dir)
+	root, err := v.filesOf(a).open(dir)
 	if err != nil {
-		return nil, nil // starting the task will report the error
+		return nil, nil // starting the task or the saver will report the error
 	}
-	return &checkpointDir{root: root, dir: rel, private: dir == home, uid: uid, gid: gid}, nil
+	if create {
+		if err := root.MkdirAll(rel, 0o700); err != nil {
+			return nil, errors.Join(err, root.Close())
+		}
+	}
+	return &checkpointDir{root: root, dir: rel}, nil
 }
 
 // partialWritesSince returns the time after which earlier attempts may have written partial
@@ -159,9 +164,6 @@ func (d *checkpointDir) moveIncompleteAside(dir, keep string, since time.Time) e
 	if err != nil || len(entries) == 0 {
 		return err
 	}
-	if err := d.ensureUserDir(dir); err != nil {
-		return err
-	}
 	asideDir := dir
 	if path.Base(dir) == accelerateDirName {
 		asideDir = path.Dir(dir)
@@ -190,7 +192,7 @@ func (d *checkpointDir) moveIncompleteAside(dir, keep string, since time.Time) e
 // installCheckpoint copies a staged checkpoint into the directory, unless an earlier attempt on
 // this node left it there. It also adds the symlink under which the framework looks for the
 // checkpoint.
-func (d *checkpointDir) installCheckpoint(ctx context.Context, from *os.Root, name string) error {
+func (d *checkpointDir) installCheckpoint(ctx context.Context, from *taskfs.Dir, name string) error {
 	dir, link, target := d.dir, "", name
 	switch {
 	case strings.HasPrefix(name, "checkpoint_") && path.Base(dir) != accelerateDirName:
@@ -217,15 +219,12 @@ func (d *checkpointDir) installCheckpoint(ctx context.Context, from *os.Root, na
 	if err := d.root.RemoveAll(at); err != nil {
 		return err
 	}
-	if err := d.root.Symlink(target, at); err != nil {
-		return err
-	}
-	return d.chownToUser(at)
+	return d.root.Symlink(target, at)
 }
 
 // copyInAtomically copies a staged checkpoint into dir under a temporary name and then renames it.
-func (d *checkpointDir) copyInAtomically(ctx context.Context, from *os.Root, name, dir string) error {
-	if err := d.ensureUserDir(dir); err != nil {
+func (d *checkpointDir) copyInAtomically(ctx context.Context, from *taskfs.Dir, name, dir string) error {
+	if err := d.root.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
 	tmpPath := path.Join(dir, "."+name+incompleteSuffix)
@@ -242,65 +241,34 @@ func (d *checkpointDir) copyInAtomically(ctx context.Context, from *os.Root, nam
 	return nil
 }
 
-// ensureUserDir creates dir if necessary and checks that the task's user owns it. The agent may run
-// as root, so it must write only to that user's directories.
-func (d *checkpointDir) ensureUserDir(dir string) error {
-	info, err := d.root.Stat(dir)
-	if errors.Is(err, fs.ErrNotExist) {
-		if err := d.ensureUserDir(path.Dir(dir)); err != nil {
-			return err
-		}
-		return d.mkdirForUser(dir)
-	}
-	if err != nil || d.private || d.uid < 0 {
+// copyTree copies a staged file or directory.
+func (d *checkpointDir) copyTree(ctx context.Context, from *taskfs.Dir, name, to string) error {
+	info, err := from.Lstat(name)
+	if err = errors.Join(err, ctx.Err()); err != nil {
 		return err
 	}
-	if st, ok := info.Sys().(*syscall.Stat_t); !ok || int(st.Uid) != d.uid {
-		return fmt.Errorf("folder %s is not the user's own", dir)
-	}
-	return nil
-}
-
-// copyTree copies a file or directory and makes the task's user the owner of the copy.
-func (d *checkpointDir) copyTree(ctx context.Context, from *os.Root, name, to string) error {
-	return fs.WalkDir(from.FS(), name, func(p string, e fs.DirEntry, err error) error {
-		if err = errors.Join(err, ctx.Err()); err != nil {
-			return err
+	if info.IsDir() {
+		children, err := chunk.ReadDirNames(from, name, -1)
+		err = cmp.Or(err, d.root.MkdirAll(to, 0o755))
+		for i := 0; i < len(children) && err == nil; i++ {
+			err = d.copyTree(ctx, from, path.Join(name, children[i]), path.Join(to, children[i]))
 		}
-		at := to + strings.TrimPrefix(p, name)
-		if e.IsDir() {
-			return d.mkdirForUser(at)
-		}
-		// In the tmpfs, hard-link the files of a directory to save memory. A single-file checkpoint
-		// is copied, because a framework may write through the symlink to it.
-		if p != name && from.Name() == filepath.Join(d.root.Name(), resumeDirName) {
-			return d.root.Link(path.Join(resumeDirName, p), at)
-		}
-		in, err := from.Open(p)
-		if err != nil {
-			return err
-		}
-		defer in.Close()
-		out, err := d.root.OpenFile(at, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
-		if err != nil {
-			return err
-		}
-		_, err = io.Copy(out, in) // uses reflinks if the file system supports them
-		return errors.Join(err, out.Close(), d.chownToUser(at))
-	})
-}
-
-func (d *checkpointDir) mkdirForUser(name string) error {
-	if err := d.root.Mkdir(name, 0o755); err != nil {
 		return err
 	}
-	return d.chownToUser(name)
-}
-
-// chownToUser makes the task's user the owner of name.
-func (d *checkpointDir) chownToUser(name string) error {
-	if d.uid < 0 {
-		return nil
+	// In the tmpfs, hard-link the files of a directory to save memory. A single-file checkpoint is
+	// copied, because a framework may write through the symlink to it.
+	if path.Dir(name) != "." && from.Name() == filepath.Join(d.root.Name(), resumeDirName) {
+		return d.root.Link(path.Join(resumeDirName, name), to)
 	}
-	return d.root.Lchown(name, d.uid, d.gid)
+	in, err := from.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0) // O_NONBLOCK in case name is a named pipe
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	out, err := d.root.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	if err != nil {
+		return err
+	}
+	_, err = io.Copy(out, in) // uses reflinks if the file system supports them
+	return errors.Join(err, out.Close())
 }

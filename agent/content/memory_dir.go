@@ -24,7 +24,7 @@ const maxDiskOnlyJobs = 1024
 func (v *Manager) setUpMemoryDir(a *pb.Assignment, spec *exec.Spec) error {
 	task := a.GetTask()
 	if memoryDir := v.taskMemoryDir(a); memoryDir != "" {
-		return removeInheritedCheckpoints(memoryDir)
+		return v.removeInheritedCheckpoints(a, memoryDir)
 	}
 	// Inherited processes are already saving to disk.
 	if _, err := os.Lstat(exec.HomeDir(v.site.TaskDir(task.GetId()))); err == nil {
@@ -59,8 +59,8 @@ func (v *Manager) setUpMemoryDir(a *pb.Assignment, spec *exec.Spec) error {
 // removeInheritedCheckpoints removes an earlier attempt's checkpoints from the tmpfs directory of
 // inherited processes. The store has the checkpoints that matter, and the new saver would never
 // free the others.
-func removeInheritedCheckpoints(memoryDir string) error {
-	root, err := os.OpenRoot(memoryDir)
+func (v *Manager) removeInheritedCheckpoints(a *pb.Assignment, memoryDir string) error {
+	root, err := v.filesOf(a).open(memoryDir)
 	if err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func removeInheritedCheckpoints(memoryDir string) error {
 			}
 		}
 	}
-	return root.RemoveAll(resumeDirName)
+	return os.RemoveAll(filepath.Join(memoryDir, resumeDirName)) // only the agent can write to memoryDir
 }
 
 // taskMemoryDir returns the task's tmpfs directory, or "" if it has none.

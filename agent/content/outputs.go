@@ -4,14 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
+	"io/fs"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec"
 	"llmos/agent/taskenv"
+	"llmos/agent/taskfs"
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
@@ -49,8 +51,8 @@ func (v *Manager) StoreOutputs(ctx context.Context, a *pb.Assignment, end exec.E
 			continue
 		}
 		reason := fmt.Sprintf("its output %s, for artifact %s, could not be kept: %s", out.GetPath(), out.GetArtifact(), rejectionReason(errs[i]))
-		path := filepath.Join(v.site.Workdir(a), out.GetPath())
-		if _, err := os.Stat(path); err != nil { // the task did not produce the declared output
+		path, exists := v.findOutput(a, out.GetPath())
+		if !exists {
 			end.State, end.Code, end.Reason = exec.Failed, 1, reason
 			return end
 		}
@@ -58,6 +60,18 @@ func (v *Manager) StoreOutputs(ctx context.Context, a *pb.Assignment, end exec.E
 	}
 	end.UnsavedResults = strings.Join(unstored, "; ")
 	return end
+}
+
+// findOutput returns the host path of an output, and whether the task has produced the output.
+func (v *Manager) findOutput(a *pb.Assignment, name string) (path string, exists bool) {
+	dir, rel := v.locateOutput(a, name)
+	root, err := v.filesOf(a).open(dir)
+	if err != nil {
+		return "", false
+	}
+	defer root.Close()
+	_, err = root.Stat(rel)
+	return filepath.Join(dir, rel), !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR) && !errors.Is(err, taskfs.ErrHidden)
 }
 
 // errOutputCorrupt indicates that a stored output was found to be corrupt before the servers
@@ -69,7 +83,7 @@ func (v *Manager) storeOutput(ctx context.Context, a *pb.Assignment, out *pb.Out
 	task := a.GetTask()
 	key := checkpoint.Key{Artifact: out.GetArtifact(), Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}
 	dir, rel := v.locateOutput(a, out.GetPath())
-	root, err := os.OpenRoot(dir)
+	root, err := v.filesOf(a).open(dir)
 	if err != nil {
 		return nil, err
 	}

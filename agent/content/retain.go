@@ -13,7 +13,7 @@ import (
 // directory needs no action.
 func (v *Manager) retainUnstoredPath(taskID, path string) string {
 	dir := v.site.TaskDir(taskID)
-	if real, err := filepath.EvalSymlinks(path); err == nil && v.memory.ContainsPath(real) {
+	if v.memory.ContainsPath(path) {
 		return fmt.Sprintf("it lay in the memory of node %s, and goes with its task", v.site.NodeName)
 	}
 	if rel, err := filepath.Rel(dir, path); err != nil || !filepath.IsLocal(rel) {

@@ -3,7 +3,8 @@ package content
 import (
 	"cmp"
 	"context"
-	"os"
+	"errors"
+	"io/fs"
 	"path"
 	"path/filepath"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec"
 	"llmos/agent/taskenv"
+	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -30,6 +32,7 @@ const (
 // directory, and paths that the task announces.
 type CheckpointSaver struct {
 	manager      *Manager
+	files        taskFiles
 	ctx          context.Context
 	cancel       context.CancelFunc
 	taskID       string
@@ -50,8 +53,8 @@ type CheckpointSaver struct {
 
 	// The remaining fields belong to the saver's goroutine. They use saver paths, which are
 	// relative to workDir, or start with homePathPrefix or memoryPathPrefix for the other roots.
-	workRoot         *os.Root
-	homeRoot         *os.Root // root for homeDir
+	workRoot         *taskfs.Dir
+	homeRoot         *taskfs.Dir // root for homeDir
 	watcher          *checkpoint.RenameWatcher
 	lastAnnouncement int64 // sequence number of the last announcement processed
 	paths            map[string]*pathState
@@ -60,6 +63,7 @@ type CheckpointSaver struct {
 	resume           *pb.Checkpoint // the checkpoint that the task resumed from; may be nil
 	newest           checkpoint.Ref // the stored checkpoint that the job would resume from
 	hasStored        bool
+	reportedDenial   bool // the user was told that the task may not use one of the roots
 
 	memorySaveState
 
@@ -128,7 +132,7 @@ func (v *Manager) StartCheckpointSaver(ctx context.Context, a *pb.Assignment, wa
 func (v *Manager) newCheckpointSaver(ctx context.Context, a *pb.Assignment, watcher *checkpoint.RenameWatcher) *CheckpointSaver {
 	spec, task := a.GetCheckpoint(), a.GetTask()
 	ctx, cancel := context.WithCancel(ctx)
-	sv := &CheckpointSaver{manager: v, ctx: ctx, cancel: cancel, workDir: v.site.Workdir(a), ownerUID: -1, scanInterval: checkpointScanInterval,
+	sv := &CheckpointSaver{manager: v, files: v.filesOf(a), ctx: ctx, cancel: cancel, workDir: v.site.Workdir(a), ownerUID: -1, scanInterval: checkpointScanInterval,
 		startedAt: v.site.PreparedAt(task.GetId()),
 		taskID:    task.GetId(), worldSize: a.GetAttempt().GetWorldSize(), perRank: savesPerRank(spec), useRevisions: a.GetCheckpointRevisions(),
 		baseKey:       checkpoint.Key{Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()},
@@ -234,7 +238,7 @@ func (sv *CheckpointSaver) run() {
 
 func (sv *CheckpointSaver) close() {
 	sv.watcher.Close()
-	for _, root := range []*os.Root{sv.workRoot, sv.homeRoot, sv.memoryRoot} {
+	for _, root := range []*taskfs.Dir{sv.workRoot, sv.homeRoot, sv.memoryRoot} {
 		if root != nil {
 			root.Close()
 		}
@@ -262,7 +266,7 @@ func (sv *CheckpointSaver) resolveTaskPath(name string) (string, error) {
 }
 
 // rootAndRelPath splits a saver path into its root and the path relative to that root.
-func (sv *CheckpointSaver) rootAndRelPath(p string) (*os.Root, string) {
+func (sv *CheckpointSaver) rootAndRelPath(p string) (*taskfs.Dir, string) {
 	if rel, is := strings.CutPrefix(p, memoryPathPrefix); is {
 		return sv.memoryRoot, rel
 	}
@@ -347,26 +351,8 @@ func (sv *CheckpointSaver) scanAndStore(ended bool) {
 // openDirs opens the saver's roots and starts the rename watcher, if not done yet. It reports
 // whether all roots are open.
 func (sv *CheckpointSaver) openDirs() bool {
-	if sv.workRoot == nil {
-		root, err := os.OpenRoot(sv.workDir)
-		if err != nil {
-			return false
-		}
-		sv.workRoot = root
-	}
-	if sv.homeDir != "" && sv.homeRoot == nil {
-		root, err := os.OpenRoot(sv.homeDir)
-		if err != nil {
-			return false
-		}
-		sv.homeRoot = root
-	}
-	if sv.memoryDir != "" && sv.memoryRoot == nil {
-		root, err := os.OpenRoot(sv.memoryDir)
-		if err != nil {
-			return false
-		}
-		sv.memoryRoot = root
+	if !sv.openRoot(&sv.workRoot, sv.workDir) || !sv.openRoot(&sv.homeRoot, sv.homeDir) || !sv.openRoot(&sv.memoryRoot, sv.memoryDir) {
+		return false
 	}
 	if sv.watcher == nil && sv.scanDir != "" {
 		if w, err := checkpoint.WatchRenames(sv.rootAndRelPath(sv.scanDir)); err == nil {
@@ -374,4 +360,18 @@ func (sv *CheckpointSaver) openDirs() bool {
 		}
 	}
 	return true
+}
+
+// openRoot opens dir as *root, unless dir is empty or already open. It returns false on failure, and
+// tells the user once if the task may not use dir.
+func (sv *CheckpointSaver) openRoot(root **taskfs.Dir, dir string) bool {
+	if dir == "" || *root != nil {
+		return true
+	}
+	var err error
+	if *root, err = sv.files.open(dir); errors.Is(err, fs.ErrPermission) && !sv.reportedDenial {
+		sv.reportedDenial = true
+		sv.manager.reportRejected(sv.baseKey, path.Base(dir), err.Error())
+	}
+	return err == nil
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path"
 	"path/filepath"
 	"strings"
@@ -16,6 +15,7 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/exec/diskusage"
 	"llmos/agent/taskenv"
+	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -41,8 +41,8 @@ type memorySaveState struct {
 	memoryDir string // the task's tmpfs directory; empty if it has none
 	// Symlink that replaces the checkpoint directory; empty if that directory is on disk.
 	memoryLink  string
-	memoryRoot  *os.Root // root for memoryDir
-	memoryLimit int64    // the task's memory limit in bytes; 0 if unspecified
+	memoryRoot  *taskfs.Dir // root for memoryDir
+	memoryLimit int64       // the task's memory limit in bytes; 0 if unspecified
 	shared      map[string]sharedEntry
 	lastFullMS  atomic.Int64 // Unix time in milliseconds at which the tmpfs was last seen full
 

@@ -3,7 +3,6 @@ package content
 import (
 	"errors"
 	"io/fs"
-	"os"
 	"path"
 	"slices"
 	"strings"
@@ -11,6 +10,7 @@ import (
 
 	"llmos/agent/checkpoint"
 	"llmos/agent/exec"
+	"llmos/agent/taskfs"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -144,7 +144,7 @@ func (sv *CheckpointSaver) listAnnouncedCandidates() (out []checkpointCandidate)
 }
 
 // isMissing reports whether name does not exist under root.
-func isMissing(root *os.Root, name string) bool {
+func isMissing(root *taskfs.Dir, name string) bool {
 	_, err := root.Lstat(name)
 	return errors.Is(err, fs.ErrNotExist)
 }

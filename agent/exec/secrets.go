@@ -62,6 +62,16 @@ func EnsureSecretsRoot(places ...string) (string, error) {
 // /run is first because a user's files in /dev/shm may be deleted at logout.
 func TmpfsCandidates() []string { return []string{"/run", os.Getenv("XDG_RUNTIME_DIR"), "/dev/shm"} }
 
+// SecretsRootPatterns returns patterns for the directories that EnsureSecretsRoot may create.
+func SecretsRootPatterns() (patterns []string) {
+	for _, place := range TmpfsCandidates() {
+		if place != "" {
+			patterns = append(patterns, filepath.Join(place, secretsRootName+"-*"))
+		}
+	}
+	return patterns
+}
+
 // WriteSecrets writes a task's secrets to a new directory under memory, the root from
 // EnsureSecretsRoot. Earlier directories of the same task are removed, because the task never
 // started with those directories.

@@ -143,6 +143,8 @@ type Mount struct {
 	Source   string `json:"source"`
 	Target   string `json:"target"`
 	ReadOnly bool   `json:"read_only,omitempty"`
+	// The directory from --allow-mount that contains Source; empty if the agent chose Source.
+	AllowedDir string `json:"allowed_dir,omitempty"`
 }
 
 // TaskIdentity identifies the first process of a running task, even if the PID is later reused.

@@ -102,7 +102,7 @@ func (s Site) FindTaskDir(id string) (string, bool) {
 func (s Site) Workdir(a *pb.Assignment) string {
 	dir := a.GetRole().GetWorkdir()
 	if RunsInContainer(a) && dir != "" {
-		dir = s.containerPathToHost(a, filepath.Clean(dir))
+		dir = filepath.Join(s.containerPathToHost(a, filepath.Clean(dir)))
 	}
 	if dir != "" {
 		return dir

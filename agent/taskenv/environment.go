@@ -23,6 +23,9 @@ type Site struct {
 	Executable       string // path of the llmos binary, for subcommands that run inside a task
 	TaskUser         string // default user for tasks; empty means the agent's user
 
+	// Directories with the files of the agent and of all tasks, in the format of taskfs.NewAccess.
+	PrivatePaths []string
+
 	SoloPorts  *SoloPortAllocator // allocates MASTER_PORT for single-task attempts; may be nil
 	MPSPipeDir func() string      // returns the MPS pipe directory, or "" without MPS; may be nil
 	// Returns a device of this node, or nil for an unknown ID; may be nil.

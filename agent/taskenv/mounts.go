@@ -83,7 +83,7 @@ func (s Site) resolveMount(m *pb.MountSpec) (exec.Mount, error) {
 		if target == "" {
 			target = m.GetSource()
 		}
-		return exec.Mount{Source: real, Target: filepath.Clean(target), ReadOnly: m.GetReadOnly() || f.GetReadOnly()}, nil
+		return exec.Mount{Source: real, AllowedDir: root, Target: filepath.Clean(target), ReadOnly: m.GetReadOnly() || f.GetReadOnly()}, nil
 	}
 	return exec.Mount{}, deniedErr
 }
@@ -99,22 +99,22 @@ func resolveMountSource(f *pb.HostFolder, source string) (string, bool) {
 	return source, isWithinDir(source, f.GetPath())
 }
 
-// containerPathToHost returns the host path of a directory in the container, or "" if the directory
-// is not mounted from the host.
-func (s Site) containerPathToHost(a *pb.Assignment, dir string) string {
+// containerPathToHost returns the host path of a directory in the container, as a base that the job
+// cannot choose and a relative path. Both are empty if the directory is not mounted from the host.
+func (s Site) containerPathToHost(a *pb.Assignment, dir string) (base, rel string) {
 	if job := s.sharedJobDir(a); job != "" && isWithinDir(dir, job) {
-		return dir
+		return job, filepath.Join(".", strings.TrimPrefix(dir, job))
 	}
 	mounts, err := s.resolveMounts(a)
 	if err != nil {
-		return ""
+		return "", ""
 	}
 	for _, m := range slices.Backward(mounts) {
 		if isWithinDir(dir, m.Target) {
-			return filepath.Join(m.Source, strings.TrimPrefix(dir, m.Target))
+			return m.AllowedDir, filepath.Join(".", strings.TrimPrefix(m.Source, m.AllowedDir), strings.TrimPrefix(dir, m.Target))
 		}
 	}
-	return ""
+	return "", ""
 }
 
 // isWithinDir reports whether path is dirPath or is under it.

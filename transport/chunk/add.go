@@ -39,7 +39,7 @@ func (s *Store) addPacked(ctx context.Context, src Source) (*Manifest, error) {
 		return nil, err
 	}
 	defer os.RemoveAll(tmp)
-	packs, err := writePacks(ctx, src, tmp, func(need int64) error {
+	err = writePacks(ctx, src, tmp, func(need int64) error {
 		s.spaceMu.Lock()
 		defer s.spaceMu.Unlock()
 		return s.ensureSpace(need, need)
@@ -47,8 +47,12 @@ func (s *Store) addPacked(ctx context.Context, src Source) (*Manifest, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer packs.Root.Close()
-	packs.Verify = src.Verify
+	root, err := os.OpenRoot(tmp)
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	packs := Source{Root: root, Path: path.Base(src.Path), OwnerUID: -1, Verify: src.Verify}
 	m := &Manifest{}
 	if err := packs.buildManifestEntries(m); err != nil && !errors.Is(err, errTooManyEntries) {
 		return nil, err

@@ -16,17 +16,12 @@ const (
 // forEachDirEntryName calls fn for every name in dir. Names are sorted in batches of
 // maxSortedNameBytes. A batch is stored in a single buffer, because separate strings would take
 // five times the memory. An error from reading the directory is passed through failed.
-func forEachDirEntryName(dir *os.Root, fn func(name string) error, failed func(error) error) error {
-	d, err := dir.Open(".")
-	if err != nil {
-		return failed(err)
-	}
-	defer d.Close()
+func forEachDirEntryName(dir *os.File, fn func(name string) error, failed func(error) error) error {
 	for more := true; more; {
 		var text []byte
 		var begin []uint32
 		for more && len(text) < maxSortedNameBytes {
-			names, err := d.Readdirnames(readDirBatchSize)
+			names, err := dir.Readdirnames(readDirBatchSize)
 			if err != nil && !errors.Is(err, io.EOF) {
 				return failed(err)
 			}

@@ -65,38 +65,34 @@ type packWriter struct {
 	buf         []byte
 }
 
-// writePacks writes the directory src as packs under the local directory dst, and returns a Source
-// for the packs.
-func writePacks(ctx context.Context, src Source, dst string, ensureSpace func(int64) error) (Source, error) {
+// writePacks writes the directory src as packs into a directory of the same name under dst.
+func writePacks(ctx context.Context, src Source, dst string, ensureSpace func(int64) error) error {
 	name := path.Base(src.Path)
 	p := &packWriter{src: src, dir: filepath.Join(dst, name, packDirPrefix), ensureSpace: ensureSpace, buffered: bufio.NewWriterSize(nil, MaxSize), buf: make([]byte, MaxSize)}
 	if err := os.MkdirAll(p.dir, 0o755); err != nil {
-		return Source{}, err
+		return err
 	}
-	top, err := src.Root.OpenRoot(src.Path)
-	if err != nil {
-		return Source{}, sourceReadError(name, err)
-	}
-	defer top.Close()
-	if err = p.writeDir(ctx, top, src.Path, name); err == nil {
+	err := p.writeDir(ctx, src.Path, name)
+	if err == nil {
 		err = p.finishPack()
 	} else if p.out != nil {
 		p.out.Close()
 	}
-	if err == nil {
-		err = os.Rename(p.dir, p.dir+strconv.Itoa(p.files))
-	}
 	if err != nil {
-		return Source{}, err
+		return err
 	}
-	root, err := os.OpenRoot(dst)
-	return Source{Root: root, Path: name, OwnerUID: -1}, err
+	return os.Rename(p.dir, p.dir+strconv.Itoa(p.files))
 }
 
 // writeDir writes a directory recursively. at is the directory's path relative to the source's
 // root, and dstPath is the path in the content.
-func (p *packWriter) writeDir(ctx context.Context, dir *os.Root, at, dstPath string) error {
-	info, err := dir.Stat(".")
+func (p *packWriter) writeDir(ctx context.Context, at, dstPath string) error {
+	dir, err := p.src.Root.OpenFile(at, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if err != nil {
+		return sourceReadError(dstPath, err)
+	}
+	defer dir.Close()
+	info, err := dir.Stat()
 	if err != nil {
 		return sourceReadError(dstPath, err)
 	}
@@ -116,24 +112,18 @@ func (p *packWriter) writeDir(ctx context.Context, dir *os.Root, at, dstPath str
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		return p.writeEntry(ctx, dir, name, path.Join(at, name), path.Join(dstPath, name))
+		return p.writeEntry(ctx, path.Join(at, name), path.Join(dstPath, name))
 	}, func(err error) error { return sourceReadError(dstPath, err) })
 }
 
-// writeEntry writes the entry called name in dir. A symbolic link is resolved within the source's
-// root.
-func (p *packWriter) writeEntry(ctx context.Context, dir *os.Root, name, at, dstPath string) error {
-	info, err := dir.Lstat(name)
+// writeEntry writes one entry of a directory. A symbolic link is resolved within the source's root.
+func (p *packWriter) writeEntry(ctx context.Context, at, dstPath string) error {
+	info, err := p.src.Root.Lstat(at)
 	switch {
 	case err != nil:
 		return sourceReadError(dstPath, err)
 	case info.IsDir():
-		below, err := dir.OpenRoot(name)
-		if err != nil {
-			return sourceReadError(dstPath, err)
-		}
-		defer below.Close()
-		return p.writeDir(ctx, below, at, dstPath)
+		return p.writeDir(ctx, at, dstPath)
 	case info.Mode()&fs.ModeSymlink != 0:
 		text, err := p.src.resolveSymlink(at, dstPath)
 		if err != nil {
@@ -142,13 +132,12 @@ func (p *packWriter) writeEntry(ctx context.Context, dir *os.Root, name, at, dst
 		if text != "" {
 			return p.writeHeader(&tar.Header{Typeflag: tar.TypeSymlink, Name: dstPath, Linkname: text})
 		}
-		dir, name = p.src.Root, at
 	case isSocketOrPipe(info):
 		return nil
 	case !info.Mode().IsRegular():
 		return unsupportedSourceError("%s is neither a file nor a folder", dstPath)
 	}
-	in, err := dir.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0)
+	in, err := p.src.Root.OpenFile(at, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if IsSymlinkEscape(p.src.Root, at, err) {
 		return unsupportedSourceError("%s is a symbolic link out of the working directory", dstPath)
 	}

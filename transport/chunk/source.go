@@ -19,17 +19,27 @@ const (
 	maxManifestDepth = 64  // nested directories; deeper trees are packed
 )
 
+// Root is a directory whose methods accept only names that stay inside the directory. *os.Root
+// implements Root. The agent uses an implementation that has only the rights of a task.
+type Root interface {
+	Name() string
+	Lstat(name string) (fs.FileInfo, error)
+	Stat(name string) (fs.FileInfo, error)
+	Readlink(name string) (string, error)
+	OpenFile(name string, flag int, perm fs.FileMode) (*os.File, error)
+}
+
 // Source is a file or directory to add to a Store. A symbolic link to a file under Root is
 // followed. A link to a directory inside the content is kept as a link. Links to other places are
 // rejected.
 type Source struct {
-	Root      *os.Root // for example, a task's working directory
-	RootAlias string   // another path for Root, such as the path inside a container; may be empty
-	Path      string   // path of the file or directory, relative to Root
-	OwnerUID  int      // user ID that must own every file; negative allows any owner
-	SkipName  string   // name of a top-level entry of the directory to omit
-	Quiescent bool     // all writers have finished, so a dangling link is not waiting for its target to be written
-	HardLink  bool     // hard-link files into the store where possible; a later write to such a file corrupts the content
+	Root      Root   // for example, a task's working directory
+	RootAlias string // another path for Root, such as the path inside a container; may be empty
+	Path      string // path of the file or directory, relative to Root
+	OwnerUID  int    // user ID that must own every file; negative allows any owner
+	SkipName  string // name of a top-level entry of the directory to omit
+	Quiescent bool   // all writers have finished, so a dangling link is not waiting for its target to be written
+	HardLink  bool   // hard-link files into the store where possible; a later write to such a file corrupts the content
 
 	// Verify, if set, is called after all files have been read. An error discards the copy. Add
 	// detects a change only to the file that it is reading, so Verify must check the other files.
@@ -111,6 +121,9 @@ func (src *Source) appendEntries(m *Manifest, name, dstPath string, depth int) e
 // sourceReadError classifies a read error: a permission error is ErrUnsupportedSource, and any
 // other error is ErrSourceChanged.
 func sourceReadError(dstPath string, err error) error {
+	if _, fromKernel := errors.AsType[syscall.Errno](err); !fromKernel && errors.Is(err, fs.ErrPermission) {
+		return unsupportedSourceError("%v", err) // the Root has rejected the path
+	}
 	if errors.Is(err, fs.ErrPermission) {
 		return unsupportedSourceError("%s may not be read by the user who is to read it; chmod u+rX opens it", dstPath)
 	}
@@ -118,7 +131,7 @@ func sourceReadError(dstPath string, err error) error {
 }
 
 // ReadDirNames returns at most limit names from the directory dir under root, sorted.
-func ReadDirNames(root *os.Root, dir string, limit int) ([]string, error) {
+func ReadDirNames(root Root, dir string, limit int) ([]string, error) {
 	d, err := root.OpenFile(dir, os.O_RDONLY|syscall.O_NONBLOCK, 0) // O_NONBLOCK in case dir is a named pipe
 	if err != nil {
 		return nil, err
@@ -134,7 +147,7 @@ func ReadDirNames(root *os.Root, dir string, limit int) ([]string, error) {
 
 // IsSymlinkEscape reports whether err, from opening name, was caused by a symbolic link that points
 // outside root.
-func IsSymlinkEscape(root *os.Root, name string, err error) bool {
+func IsSymlinkEscape(root Root, name string, err error) bool {
 	if err == nil {
 		return false
 	}

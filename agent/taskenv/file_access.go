@@ -1,0 +1,73 @@
+package taskenv
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"llmos/agent/exec"
+	"llmos/agent/exec/processsetup"
+	"llmos/agent/taskfs"
+	pb "llmos/proto/llmos/v1"
+)
+
+// FileAccess returns the access with which the agent uses the paths that a job names. own lists
+// further directories that belong to the task.
+func (s Site) FileAccess(a *pb.Assignment, own ...string) (*taskfs.Access, error) {
+	user, err := s.fileCredential(a)
+	if err != nil {
+		return nil, err
+	}
+	return s.fileAccessAs(a, user, own...), nil
+}
+
+func (s Site) fileAccessAs(a *pb.Assignment, user *syscall.Credential, own ...string) *taskfs.Access {
+	dir, hidden := s.TaskDir(a.GetTask().GetId()), slices.Clone(s.PrivatePaths)
+	if s.Caches != nil {
+		hidden = append(hidden, s.Caches.Dir)
+	}
+	return taskfs.NewAccess(user, hidden, append([]string{dir, attachedCacheDir(dir), s.sharedJobDir(a)}, own...))
+}
+
+// fileCredential returns the user and groups of the task, or nil if the task has the agent's.
+func (s Site) fileCredential(a *pb.Assignment) (*syscall.Credential, error) {
+	if os.Geteuid() != 0 {
+		return nil, nil
+	}
+	account := processsetup.ResolveAccount(s.RunAsUser(a), s.NodeName)
+	if account == nil || account.Error == "" {
+		return account.Credential(), nil
+	}
+	// If only the image defines the user, the shim has made that user the owner of the home directory.
+	var home syscall.Stat_t
+	if RunsInContainer(a) && syscall.Lstat(exec.HomeDir(s.TaskDir(a.GetTask().GetId())), &home) == nil {
+		return &syscall.Credential{Uid: home.Uid, Gid: home.Gid}, nil
+	}
+	return nil, errors.New(account.Error)
+}
+
+// OpenTaskDir opens dir, which is below the task's directory.
+func (s Site) OpenTaskDir(a *pb.Assignment, access *taskfs.Access, dir string) (*taskfs.Dir, error) {
+	base := s.TaskDir(a.GetTask().GetId())
+	rel, err := RelPathWithin(base, dir)
+	if err != nil {
+		return nil, err
+	}
+	return access.OpenBeneath(base, rel)
+}
+
+// OpenWorkdir opens the directory that Workdir returns. For a container, the directory must not
+// lead out of the host directory from which it is mounted.
+func (s Site) OpenWorkdir(a *pb.Assignment, access *taskfs.Access) (*taskfs.Dir, error) {
+	dir := s.Workdir(a)
+	switch {
+	case dir == exec.HomeDir(s.TaskDir(a.GetTask().GetId())):
+		return s.OpenTaskDir(a, access, dir)
+	case !RunsInContainer(a):
+		return access.Open(dir)
+	}
+	base, rel := s.containerPathToHost(a, filepath.Clean(a.GetRole().GetWorkdir()))
+	return access.OpenBeneath(base, rel)
+}

@@ -1,0 +1,187 @@
+package taskfs
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	removeBatchSize = 1024 // names that RemoveAll reads at a time
+	maxRemoveDepth  = 512  // nested directories; each level holds a file descriptor
+)
+
+// Dir is an open directory that is used with a task's Access. Its methods behave like those of
+// os.Root: names are relative to the directory and cannot lead out of it. All methods except Close
+// are safe for concurrent use.
+type Dir struct {
+	access           *Access
+	fd               int
+	name             string
+	isOwn            bool // the directory belongs to the task, so it contains nothing hidden
+	isFileSystemRoot bool // absolute paths and links start at the directory
+}
+
+// Name returns the path with which the directory was opened.
+func (d *Dir) Name() string { return d.name }
+
+// Close closes the directory.
+func (d *Dir) Close() error {
+	fd := d.fd
+	d.fd = -1
+	return unix.Close(fd)
+}
+
+// do calls f as the task's user with the checked parent directory and the last element of name.
+// f must not follow a symbolic link, because the task can replace the element at any time.
+func (d *Dir) do(op, name string, follow bool, f func(dir int, last string) error) error {
+	if err := asUser(d.access.user, func() error { return d.at(name, follow, f) }); err != nil {
+		return &fs.PathError{Op: op, Path: name, Err: err}
+	}
+	return nil
+}
+
+// at is like do for a caller that already runs as the task's user.
+func (d *Dir) at(name string, follow bool, f func(dir int, last string) error) error {
+	dir, last, err := d.resolve(name, follow)
+	if err != nil {
+		return err
+	}
+	defer d.release(dir)
+	if !d.isOwn {
+		if err := d.access.check(dir, last); err != nil {
+			return err
+		}
+	}
+	return retryInterrupted(func() error { return f(dir, last) })
+}
+
+func (d *Dir) openDir(name, fullName string) (*Dir, error) {
+	sub := &Dir{access: d.access, name: fullName}
+	err := d.do("open", name, true, func(dir int, last string) (err error) {
+		sub.fd, err = openDirAt(dir, last)
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	real, err := realPath(sub.fd)
+	sub.isOwn = err == nil && d.access.isOwn(real)
+	return sub, nil
+}
+
+// OpenFile opens a file like os.OpenFile.
+func (d *Dir) OpenFile(name string, flag int, perm fs.FileMode) (f *os.File, err error) {
+	err = d.do("open", name, flag&(unix.O_EXCL|unix.O_NOFOLLOW) == 0, func(dir int, last string) error {
+		fd, err := unix.Openat(dir, last, flag|unix.O_NOFOLLOW|unix.O_CLOEXEC|unix.O_NOCTTY, uint32(perm.Perm()))
+		if err == nil {
+			f = os.NewFile(uintptr(fd), path.Join(d.name, name))
+		}
+		return err
+	})
+	return f, err
+}
+
+// Stat describes a file, and follows a symbolic link.
+func (d *Dir) Stat(name string) (fs.FileInfo, error) { return d.stat(name, true) }
+
+// Lstat describes a file or a symbolic link.
+func (d *Dir) Lstat(name string) (fs.FileInfo, error) { return d.stat(name, false) }
+
+func (d *Dir) stat(name string, follow bool) (fs.FileInfo, error) {
+	info := &fileInfo{name: path.Base(name)}
+	if err := d.do("stat", name, follow, info.load); err != nil {
+		return nil, err
+	}
+	return info, nil
+}
+
+// Readlink returns the target of a symbolic link.
+func (d *Dir) Readlink(name string) (target string, err error) {
+	err = d.do("readlink", name, false, func(dir int, last string) (err error) {
+		target, err = readlinkAt(dir, last)
+		return err
+	})
+	return target, err
+}
+
+// MkdirAll creates a directory and its missing parents.
+func (d *Dir) MkdirAll(name string, perm fs.FileMode) error {
+	info, err := d.Stat(name)
+	if err == nil && info.IsDir() {
+		return nil
+	}
+	if parent := path.Dir(name); errors.Is(err, fs.ErrNotExist) && parent != name {
+		if err := d.MkdirAll(parent, perm); err != nil {
+			return err
+		}
+	}
+	return d.do("mkdir", name, false, func(dir int, last string) error { return unix.Mkdirat(dir, last, uint32(perm.Perm())) })
+}
+
+// Symlink creates name as a symbolic link to target.
+func (d *Dir) Symlink(target, name string) error {
+	return d.do("symlink", name, false, func(dir int, last string) error { return unix.Symlinkat(target, dir, last) })
+}
+
+// Link creates to as a hard link to from.
+func (d *Dir) Link(from, to string) error {
+	return d.do("link", from, false, func(fromDir int, fromLast string) error {
+		return d.at(to, false, func(dir int, last string) error { return unix.Linkat(fromDir, fromLast, dir, last, 0) })
+	})
+}
+
+// Rename renames from to to.
+func (d *Dir) Rename(from, to string) error {
+	return d.do("rename", from, false, func(fromDir int, fromLast string) error {
+		return d.at(to, false, func(dir int, last string) error { return unix.Renameat(fromDir, fromLast, dir, last) })
+	})
+}
+
+// RemoveAll removes name and everything under it. A missing name is no error.
+func (d *Dir) RemoveAll(name string) error {
+	err := d.do("remove", name, false, func(dir int, last string) error { return d.removeAt(dir, last, maxRemoveDepth) })
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
+func (d *Dir) removeAt(parent int, name string, depth int) error {
+	if name == "." || depth == 0 {
+		return unix.EINVAL
+	}
+	if err := unix.Unlinkat(parent, name, 0); !errors.Is(err, unix.EISDIR) {
+		return err
+	}
+	fd, err := unix.Openat(parent, name, dirFlags&^unix.O_PATH, 0)
+	if err != nil {
+		return err
+	}
+	list := os.NewFile(uintptr(fd), name)
+	defer list.Close()
+	sub := &Dir{access: d.access, fd: fd, isOwn: d.isOwn}
+	for {
+		names, err := list.Readdirnames(removeBatchSize)
+		if err != nil && !errors.Is(err, io.EOF) {
+			return err
+		}
+		for _, child := range names {
+			err := sub.at(child, false, func(dir int, last string) error { return sub.removeAt(dir, last, depth-1) })
+			if err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return err
+			}
+		}
+		if len(names) < removeBatchSize {
+			return unix.Unlinkat(parent, name, unix.AT_REMOVEDIR)
+		}
+		// Removing entries can reorder the directory, so read the next batch from the start.
+		if _, err := list.Seek(0, io.SeekStart); err != nil {
+			return err
+		}
+	}
+}

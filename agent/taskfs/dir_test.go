@@ -1,0 +1,203 @@
+package taskfs
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+const nobody = 65534
+
+func must(t testing.TB, errs ...error) {
+	t.Helper()
+	if err := errors.Join(errs...); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// newHost returns a directory with the files of two tasks, and the access of the task "own".
+func newHost(t *testing.T) (string, *Access) {
+	host := t.TempDir()
+	for _, dir := range []string{"data/own", "data/other", "secrets-0/other", "project", "database"} {
+		must(t, os.MkdirAll(filepath.Join(host, dir), 0o755), os.WriteFile(filepath.Join(host, dir, "file"), []byte(dir), 0o644))
+	}
+	return host, NewAccess(nil, []string{host + "/data", host + "/secrets-*"}, []string{host + "/data/own"})
+}
+
+func open(t testing.TB, a *Access, path string) *Dir {
+	t.Helper()
+	d, err := a.Open(path)
+	must(t, err)
+	t.Cleanup(func() { d.Close() })
+	return d
+}
+
+func read(d *Dir, name string) (string, error) {
+	f, err := d.OpenFile(name, os.O_RDONLY, 0)
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	data, err := io.ReadAll(f)
+	return string(data), err
+}
+
+func TestReadRejectsHiddenPaths(t *testing.T) {
+	host, access := newHost(t)
+	for link, target := range map[string]string{"to-file": "../data/other/file", "to-dir": "../data/other", "to-own": "../data/own",
+		"absolute": host + "/project/file", "up": "../..", "loop": "loop"} {
+		must(t, os.Symlink(target, filepath.Join(host, "project", link)))
+	}
+	d := open(t, access, host)
+	for name, want := range map[string]error{
+		"project/file": nil, "database/file": nil, "data/own/file": nil, "project/to-own/file": nil, "project/../project/file": nil,
+		"data": ErrHidden, "data/other/file": ErrHidden, "data/other/missing": ErrHidden, "data/own/../other/file": ErrHidden,
+		"data/own/..": ErrHidden, "secrets-0/other/file": ErrHidden, "project/to-file": ErrHidden, "project/to-dir/file": ErrHidden,
+		"project/absolute": errEscapes, "project/up/file": errEscapes, "..": errEscapes, "/etc/passwd": errEscapes, "project/loop": unix.ELOOP,
+	} {
+		if got, err := read(d, name); !errors.Is(err, want) {
+			t.Errorf("reading %s returned %q and %v, want %v", name, got, err, want)
+		}
+	}
+}
+
+func TestProcIsRejected(t *testing.T) {
+	host, access := newHost(t)
+	other, err := os.Open(host + "/data/other")
+	must(t, err)
+	defer other.Close()
+	for _, path := range []string{"/proc/self", "/proc/self/root" + host + "/data/other", fmt.Sprintf("/proc/self/fd/%d", other.Fd())} {
+		if _, err := access.Open(path); !errors.Is(err, ErrHidden) {
+			t.Errorf("opening %s returned %v", path, err)
+		}
+	}
+	if _, err := read(open(t, access, "/"), "proc/self/environ"); !errors.Is(err, ErrHidden) {
+		t.Errorf("reading the environment returned %v", err)
+	}
+}
+
+func TestWritesRejectHiddenPaths(t *testing.T) {
+	host, access := newHost(t)
+	d := open(t, access, host)
+	_, createErr := d.OpenFile("data/other/new", os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	for op, err := range map[string]error{
+		"create": createErr, "mkdir": d.MkdirAll("data/other/a/b", 0o755), "symlink": d.Symlink("file", "data/other/new"),
+		"link from": d.Link("data/other/file", "project/new"), "link to": d.Link("project/file", "data/other/new"),
+		"rename from": d.Rename("data/other", "project/new"), "rename to": d.Rename("project/file", "data/other/file"),
+		"remove": d.RemoveAll("data/other"), "remove an ancestor": open(t, access, filepath.Dir(host)).RemoveAll(filepath.Base(host)),
+	} {
+		if !errors.Is(err, ErrHidden) {
+			t.Errorf("%s returned %v", op, err)
+		}
+	}
+	if entries, err := os.ReadDir(host + "/data/other"); err != nil || len(entries) != 1 {
+		t.Errorf("the other task's directory contains %v (%v)", entries, err)
+	}
+}
+
+func TestRemoveAll(t *testing.T) {
+	host, access := newHost(t)
+	d := open(t, access, host)
+	must(t, d.MkdirAll("project/a/b", 0o755), d.Symlink("../../database", "project/a/link"))
+	for i := range removeBatchSize + 1 {
+		must(t, d.Link("project/file", fmt.Sprint("project/a/b/", i)))
+	}
+	must(t, d.RemoveAll("project"), d.RemoveAll("project/missing"))
+	if _, err := d.Lstat("project"); !errors.Is(err, fs.ErrNotExist) {
+		t.Errorf("the directory remains: %v", err)
+	}
+	if _, err := d.Stat("database/file"); err != nil {
+		t.Errorf("the target of a link was removed: %v", err)
+	}
+}
+
+func TestSwappedDirectoryRevealsNothing(t *testing.T) {
+	host, access := newHost(t)
+	must(t, os.Symlink("data/other", host+"/link"))
+	d := open(t, access, host)
+	stop := make(chan struct{})
+	var swapping sync.WaitGroup
+	defer swapping.Wait()
+	defer close(stop)
+	swapping.Go(func() {
+		for {
+			select {
+			case <-stop:
+				return
+			default:
+				_ = unix.Renameat2(unix.AT_FDCWD, host+"/project", unix.AT_FDCWD, host+"/link", unix.RENAME_EXCHANGE)
+			}
+		}
+	})
+	for range 5000 {
+		if got, err := read(d, "project/file"); err == nil && got != "project" {
+			t.Fatalf("read %q", got)
+		}
+	}
+}
+
+func TestOperationsHaveTheUsersPermissions(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	const group = 4242
+	dir := t.TempDir()
+	must(t, os.Chmod(dir, 0o777), os.WriteFile(dir+"/root", nil, 0o640), os.WriteFile(dir+"/group", nil, 0o640), os.Chown(dir+"/group", 0, group),
+		os.Mkdir(dir+"/unlisted", 0o711), os.WriteFile(dir+"/unlisted/file", nil, 0o644))
+	d, err := NewAccess(&syscall.Credential{Uid: nobody, Gid: nobody, Groups: []uint32{group}}, nil, nil).OpenBeneath(dir, ".")
+	must(t, err)
+	defer d.Close()
+	for name, want := range map[string]error{"root": fs.ErrPermission, "group": nil, "unlisted/file": nil} {
+		if _, err := read(d, name); !errors.Is(err, want) {
+			t.Errorf("reading %s returned %v, want %v", name, err, want)
+		}
+	}
+	if err := d.RemoveAll("unlisted/file"); !errors.Is(err, fs.ErrPermission) {
+		t.Errorf("removing a file of root returned %v", err)
+	}
+	must(t, d.MkdirAll("new", 0o700), os.Mkdir(dir+"/afterwards", 0o700))
+	for name, want := range map[string]uint32{"new": nobody, "afterwards": 0} {
+		info, err := d.Lstat(name)
+		must(t, err)
+		if stat := info.Sys().(*syscall.Stat_t); stat.Uid != want || stat.Gid != want {
+			t.Errorf("%s belongs to %d:%d, want %d", name, stat.Uid, stat.Gid, want)
+		}
+	}
+}
+
+// BenchmarkLstat compares Dir with os.Root for the most frequent operation of a checkpoint scan.
+func BenchmarkLstat(b *testing.B) {
+	const name = "checkpoints/step-1/weights"
+	dir := b.TempDir()
+	must(b, os.Chmod(dir, 0o755), os.MkdirAll(filepath.Join(dir, name), 0o755))
+	run := func(kind string, lstat func(string) (fs.FileInfo, error)) {
+		b.Run(kind, func(b *testing.B) {
+			for b.Loop() {
+				_, err := lstat(name)
+				must(b, err)
+			}
+		})
+	}
+	root, err := os.OpenRoot(dir)
+	must(b, err)
+	defer root.Close()
+	run("os.Root", root.Lstat)
+	var user *syscall.Credential
+	if os.Geteuid() == 0 {
+		user = &syscall.Credential{Uid: nobody, Gid: nobody}
+	}
+	for kind, own := range map[string]string{"own": dir, "shared": ""} {
+		d, err := NewAccess(user, []string{"/hidden"}, []string{own}).OpenBeneath(dir, ".")
+		must(b, err)
+		run(kind, d.Lstat)
+		d.Close()
+	}
+}

@@ -1,0 +1,77 @@
+package taskfs
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"runtime"
+	"sync"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// identity holds the IDs that the kernel uses to check a thread's file permissions.
+type identity struct {
+	uid, gid int
+	groups   []int
+}
+
+var processIdentity = sync.OnceValues(func() (identity, error) {
+	groups, err := unix.Getgroups()
+	return identity{os.Geteuid(), os.Getegid(), groups}, err
+})
+
+var processID = os.Getpid()
+
+// asUser calls f with the file permissions of user, or of this process if user is nil. f must not
+// start goroutines or call asUser.
+//
+// The calling thread changes its IDs and restores them, because passing each system call to a
+// dedicated thread would cost two context switches.
+func asUser(user *syscall.Credential, f func() error) error {
+	if user == nil {
+		return f()
+	}
+	own, err := processIdentity()
+	if err != nil {
+		return err
+	}
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	if unix.Gettid() == processID { // a change of IDs would clear the parent-death signal of the process
+		result := make(chan error)
+		go func() { result <- asUser(user, f) }()
+		return <-result
+	}
+	task := identity{int(user.Uid), int(user.Gid), make([]int, len(user.Groups))}
+	for i, g := range user.Groups {
+		task.groups[i] = int(g)
+	}
+	// unix.Setgroups affects only this thread, unlike syscall.Setgroups.
+	if err := unix.Setgroups(task.groups); err != nil {
+		return fmt.Errorf("use the groups of user %d: %w", task.uid, err)
+	}
+	defer func() {
+		if err := errors.Join(own.setIDs(), unix.Setgroups(own.groups)); err != nil {
+			panic("taskfs: cannot restore the thread's identity: " + err.Error())
+		}
+	}()
+	if err := task.setIDs(); err != nil {
+		return err
+	}
+	return f()
+}
+
+// setIDs sets the file system user and group of the calling thread.
+func (id identity) setIDs() error {
+	_, _ = unix.SetfsgidRetGid(id.gid)
+	_, _ = unix.SetfsuidRetUid(id.uid)
+	// The calls report no errors. With an invalid ID, they return the current ID.
+	gid, _ := unix.SetfsgidRetGid(-1)
+	uid, _ := unix.SetfsuidRetUid(-1)
+	if uid != id.uid || gid != id.gid {
+		return fmt.Errorf("use the file permissions of user %d: %w", id.uid, unix.EPERM)
+	}
+	return nil
+}
