@@ -115,7 +115,7 @@ func checkpointPathDirs(workdir, path string) (dirs []string) {
 // dirs, spec.OwnedPaths and spec.MemoryTierDir.
 func createPrivateDirs(dirs []string, spec Spec, credential *syscall.Credential) *startError {
 	for _, p := range dirs {
-		err := os.Mkdir(p, 0o700)
+		err := mkdirPrivate(dirs, p)
 		if errors.Is(err, fs.ErrExist) {
 			var info fs.FileInfo
 			to, _ := os.Readlink(p)
@@ -131,7 +131,7 @@ func createPrivateDirs(dirs []string, spec Spec, credential *syscall.Credential)
 		return nil
 	}
 	for _, p := range slices.Concat(dirs, spec.OwnedPaths, []string{spec.MemoryTierDir}) {
-		if err := os.Lchown(p, int(credential.Uid), int(credential.Gid)); err != nil && p != "" {
+		if err := chownPrivate(dirs, p, credential); err != nil && p != "" {
 			return newStartError(ExitCannotStart, "%s could not be given to user %s on node %s: %v", p, spec.User, spec.NodeName, err)
 		}
 	}
