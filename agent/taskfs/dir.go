@@ -94,6 +94,13 @@ func (d *Dir) Lstat(name string) (fs.FileInfo, error) { return d.stat(name, fals
 
 func (d *Dir) stat(name string, follow bool) (fs.FileInfo, error) {
 	info := &fileInfo{name: path.Base(name)}
+	// Scans consist mostly of this call, and changing the IDs costs more than the call itself. The
+	// metadata of a task's own directory is no secret from the task.
+	if d.isOwn {
+		if err := d.at(name, follow, info.load); err == nil {
+			return info, nil
+		}
+	}
 	if err := d.do("stat", name, follow, info.load); err != nil {
 		return nil, err
 	}

@@ -181,8 +181,9 @@ func BenchmarkLstat(b *testing.B) {
 	run := func(kind string, lstat func(string) (fs.FileInfo, error)) {
 		b.Run(kind, func(b *testing.B) {
 			for b.Loop() {
-				_, err := lstat(name)
-				must(b, err)
+				if _, err := lstat(name); err != nil {
+					b.Fatal(err)
+				}
 			}
 		})
 	}

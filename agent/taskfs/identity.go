@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"sync"
 	"syscall"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -21,8 +22,6 @@ var processIdentity = sync.OnceValues(func() (identity, error) {
 	groups, err := unix.Getgroups()
 	return identity{os.Geteuid(), os.Getegid(), groups}, err
 })
-
-var processID = os.Getpid()
 
 // asUser calls f with the file permissions of user, or of this process if user is nil. f must not
 // start goroutines or call asUser.
@@ -39,10 +38,8 @@ func asUser(user *syscall.Credential, f func() error) error {
 	}
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	if unix.Gettid() == processID { // a change of IDs would clear the parent-death signal of the process
-		result := make(chan error)
-		go func() { result <- asUser(user, f) }()
-		return <-result
+	if signal := parentDeathSignal(); signal != 0 { // a change of IDs clears the signal
+		defer func() { _ = unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(signal), 0, 0, 0) }()
 	}
 	task := identity{int(user.Uid), int(user.Gid), make([]int, len(user.Groups))}
 	for i, g := range user.Groups {
@@ -61,6 +58,12 @@ func asUser(user *syscall.Credential, f func() error) error {
 		return err
 	}
 	return f()
+}
+
+// parentDeathSignal returns the signal that the calling thread gets when its parent exits, or 0.
+func parentDeathSignal() (signal int32) {
+	_, _, _ = unix.RawSyscall(unix.SYS_PRCTL, unix.PR_GET_PDEATHSIG, uintptr(unsafe.Pointer(&signal)), 0)
+	return signal
 }
 
 // setIDs sets the file system user and group of the calling thread.
