@@ -52,6 +52,7 @@ type containerTask struct {
 	oomKills      int64         // processes killed by the OOM killer; valid once initExited is closed
 	exited        chan struct{} // closed when the container has stopped
 	exit          exitInfo
+	unpinErr      error // the runtime can still read the sources of pinned mounts
 }
 
 // executeContainer runs the task in a container and waits for the container to exit.
@@ -118,6 +119,14 @@ func (k *containerTask) waitForRelease(ctx context.Context) *startError {
 func (k *containerTask) start(ctx context.Context) *startError {
 	s, spec := k.shim, k.shim.spec
 	if startErr := k.connectRuntime(ctx); startErr != nil {
+		return startErr
+	}
+	defer func() {
+		if k.unpinErr = unpinMounts(s.dir); k.unpinErr != nil {
+			s.logWarning("unpin the mounts", k.unpinErr)
+		}
+	}()
+	if startErr := pinMounts(s.dir, spec); startErr != nil {
 		return startErr
 	}
 	if startErr := k.createContainer(ctx); startErr != nil {

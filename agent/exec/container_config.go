@@ -67,7 +67,7 @@ func (k *containerTask) buildConfig(ctx context.Context, finder *container.Image
 	h.NetworkMode, h.Init = "host", k.client.HasInit()
 	h.LogConfig.Type, h.RestartPolicy.Name = "none", "no"
 	h.SecurityOpt = []string{"no-new-privileges"}
-	h.Mounts = containerMounts(s.dir, spec)
+	h.Mounts = containerMounts(s.dir, spec.withPinnedMounts(s.dir))
 	if spec.CheckpointDir != "" && c.WorkingDir != HomeDir(s.dir) {
 		h.Mounts = append(h.Mounts, docker.BindMount(filepath.Join(HomeDir(s.dir), spec.CheckpointDir), filepath.Join(c.WorkingDir, spec.CheckpointDir), false))
 	}
@@ -168,7 +168,7 @@ func containerMounts(dir string, spec Spec) []docker.Mount {
 		mounts = append(mounts, docker.BindMount(HomeDir(dir), HomeDir(spec.ShortDir), false))
 	}
 	for _, dir := range append([]string{spec.CacheDir, spec.JobDir, spec.MemoryTierDir}, spec.SharedDirs...) {
-		if dir != "" {
+		if dir != "" && !slices.ContainsFunc(spec.Mounts, func(m Mount) bool { return m.Target == dir }) {
 			mounts = append(mounts, docker.BindMount(dir, dir, false))
 		}
 	}
@@ -296,6 +296,9 @@ func containerStartError(err error, spec Spec) *startError {
 	switch {
 	case errors.As(err, &startErr): // already converted
 		return startErr
+	case slices.ContainsFunc(spec.Mounts, spec.needsPin) && strings.Contains(text, "/"+pinsDirName+"/") && strings.Contains(text, "does not exist"):
+		return newStartError(ExitCannotStart, "the container runtime of node %s cannot see the mounts that the agent creates; "+
+			"run the agent in the host's mount namespace, or mount its data directory with shared propagation: %v", spec.NodeName, err)
 	case errors.Is(err, context.Canceled):
 		return newStartError(ExitCannotStart, "the start was cut off")
 	case starterror.Classify(err).Source == starterror.Runtime:

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -129,23 +130,46 @@ func (k *containerTask) copyOutResults(o stopCause) {
 }
 
 func (k *containerTask) copyOutResult(ctx context.Context, home, path string) error {
-	if _, err := os.Lstat(filepath.Join(home, path)); err == nil {
-		return nil
-	}
-	files, err := k.client.CopyFromContainer(ctx, k.id, filepath.Join("/", k.workdir, path))
-	if err != nil {
-		return err
-	}
-	defer files.Close()
 	into, err := os.OpenRoot(home)
 	if err != nil {
 		return err
 	}
 	defer into.Close()
+	if _, err := into.Lstat(path); !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR) {
+		return nil // the result exists, or is behind the link to the tmpfs
+	}
+	files, err := k.openResult(ctx, filepath.Join("/", k.workdir, path))
+	if err != nil {
+		return err
+	}
+	defer files.Close()
 	uid, gid := -1, -1
 	var stat syscall.Stat_t
 	if os.Geteuid() == 0 && syscall.Stat(home, &stat) == nil {
 		uid, gid = int(stat.Uid), int(stat.Gid)
 	}
 	return container.ExtractTar(files, into, path, uid, gid)
+}
+
+// openResult returns a tar archive of a path in the container. A result in a pinned mount is read
+// from the host with the permissions of the task's user, because the runtime would read it as root.
+func (k *containerTask) openResult(ctx context.Context, path string) (io.ReadCloser, error) {
+	m, rel, isPinned := k.shim.spec.pinnedMountOf(path)
+	switch {
+	case k.unpinErr != nil:
+		return nil, k.unpinErr
+	case !isPinned:
+		return k.client.CopyFromContainer(ctx, k.id, path)
+	}
+	allowed, err := openAllowedDir(k.shim.spec, m)
+	if err != nil {
+		return nil, err
+	}
+	r, w := io.Pipe()
+	go func() {
+		defer allowed.Close()
+		defer context.AfterFunc(ctx, func() { w.CloseWithError(ctx.Err()) })()
+		w.CloseWithError(container.WriteTar(w, allowed, rel))
+	}()
+	return r, nil
 }

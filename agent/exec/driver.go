@@ -300,6 +300,9 @@ func (d *Driver) cleanUpDeadShim(dir string) error {
 	}
 	if spec.Image != "" && spec.ApptainerPath == "" {
 		d.removeOrphanContainer(dir, spec)
+		if err := unpinMounts(dir); err != nil {
+			d.cfg.Log.Warn("the mounts of a task whose shim is gone could not be removed", "task", spec.TaskID, "error", err)
+		}
 	}
 	defer spec.Secrets.Remove()
 	g := cgroup.Open(d.hierarchies, spec.Cgroup)

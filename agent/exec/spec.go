@@ -129,6 +129,9 @@ type Spec struct {
 	Cgroup              string                `json:"cgroup"`                // name of the task's cgroup; set by the Driver
 	ImageStoreDir       string                `json:"images,omitempty"`      // directory that tracks pulled images; set by the Driver
 
+	// Directories that a confined container cannot mount, in the format of taskfs.NewAccess.
+	PrivatePaths []string `json:"private_paths,omitempty"`
+
 	RecordDir    string                     `json:"record,omitempty"` // if the processes may outlive the task, the directory for the task's log
 	GPUVariables []processsetup.GPUVariable `json:"shown,omitempty"`  // environment variables that list GPUs by index
 	CPUs         []int                      `json:"cpus,omitempty"`   // CPU affinity; empty means all CPUs

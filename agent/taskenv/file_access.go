@@ -2,6 +2,7 @@ package taskenv
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -10,7 +11,9 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/exec/processsetup"
 	"llmos/agent/taskfs"
+	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // FileAccess returns the access with which the agent uses the paths that a job names. own lists
@@ -24,11 +27,48 @@ func (s Site) FileAccess(a *pb.Assignment, own ...string) (*taskfs.Access, error
 }
 
 func (s Site) fileAccessAs(a *pb.Assignment, user *syscall.Credential, own ...string) *taskfs.Access {
-	dir, hidden := s.TaskDir(a.GetTask().GetId()), slices.Clone(s.PrivatePaths)
-	if s.Caches != nil {
-		hidden = append(hidden, s.Caches.Dir)
+	dir := s.TaskDir(a.GetTask().GetId())
+	access := taskfs.NewAccess(user, s.hiddenPaths(), append([]string{dir, attachedCacheDir(dir), s.sharedJobDir(a)}, own...))
+	if s.SharedDir != "" && s.RunAsUser(a) != "" {
+		access.HideEntries(s.SharedDir, isUnpublishedJobDir)
 	}
-	return taskfs.NewAccess(user, hidden, append([]string{dir, attachedCacheDir(dir), s.sharedJobDir(a)}, own...))
+	return access
+}
+
+func (s Site) hiddenPaths() []string {
+	if s.Caches == nil {
+		return s.PrivatePaths
+	}
+	return append(slices.Clip(s.PrivatePaths), s.Caches.Dir)
+}
+
+// jobDirNameRE matches the end of a job ID, such as train-12 or sweep-7_3.
+var jobDirNameRE = lazyregexp.New(`-[0-9]+(_[0-9]+)*$`)
+
+// isUnpublishedJobDir reports whether an entry of the shared directory belongs to a job that has not
+// granted access to other users.
+func isUnpublishedJobDir(path string) bool {
+	if !jobDirNameRE().MatchString(path) {
+		return false
+	}
+	info, err := os.Lstat(path)
+	return err != nil || info.IsDir() && info.Mode()&0o001 == 0
+}
+
+// checkImageFile rejects an image file in the directories of the agent or of other tasks. The shim
+// reports all other problems with the file.
+func (s Site) checkImageFile(a *pb.Assignment) error {
+	image := a.GetRole().GetImage()
+	if !taskconventions.IsImageFile(image) {
+		return nil
+	}
+	dir, err := s.fileAccessAs(a, nil).Open(image)
+	if err == nil {
+		dir.Close()
+	} else if errors.Is(err, taskfs.ErrHidden) {
+		return fmt.Errorf("image %s: %w", image, taskfs.ErrHidden)
+	}
+	return nil
 }
 
 // fileCredential returns the user and groups of the task, or nil if the task has the agent's.

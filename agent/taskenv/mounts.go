@@ -51,6 +51,10 @@ func (s Site) resolveMounts(a *pb.Assignment) (all []exec.Mount, err error) {
 		if err != nil {
 			return nil, err
 		}
+		// A container has no sandbox that would hide a part of the mount.
+		if a.GetStanding().GetConfined() && s.fileAccessAs(a, nil).Exposes(found.Source) {
+			return nil, fmt.Errorf("mount %s includes files of the agent or of other tasks; mount a directory that contains only your data", m.GetSource())
+		}
 		all = append(all, found)
 	}
 	return all, nil
@@ -86,6 +90,21 @@ func (s Site) resolveMount(m *pb.MountSpec) (exec.Mount, error) {
 		return exec.Mount{Source: real, AllowedDir: root, Target: filepath.Clean(target), ReadOnly: m.GetReadOnly() || f.GetReadOnly()}, nil
 	}
 	return exec.Mount{}, deniedErr
+}
+
+// replaceableJobDirMount returns a mount for the job's directory if tasks may be able to replace that
+// directory with a symlink. The shim then protects the mount like a mount that the job names.
+func (s Site) replaceableJobDirMount(a *pb.Assignment) []exec.Mount {
+	job := s.sharedJobDir(a)
+	if job == "" || !a.GetStanding().GetConfined() {
+		return nil
+	}
+	var stat unix.Stat_t
+	shared, err := filepath.EvalSymlinks(s.SharedDir)
+	if err != nil || unix.Stat(shared, &stat) != nil || stat.Uid == 0 && stat.Mode&0o022 == 0 {
+		return nil
+	}
+	return []exec.Mount{{Source: filepath.Join(shared, filepath.Base(job)), Target: job, AllowedDir: shared}}
 }
 
 // resolveMountSource returns the host path for a mount source and reports whether the source is in

@@ -134,6 +134,7 @@ func (s Site) configureContainer(a *pb.Assignment, spec *exec.Spec) (err error) 
 	if spec.Mounts, err = s.resolveMounts(a); err != nil {
 		return err
 	}
+	spec.Mounts = append(spec.Mounts, s.replaceableJobDirMount(a)...)
 	if at := containerCheckpointPath(a); at != "" {
 		spec.Mounts = append(spec.Mounts, exec.Mount{Source: exec.DefaultCheckpointDir(dir), Target: at})
 	}
@@ -141,6 +142,10 @@ func (s Site) configureContainer(a *pb.Assignment, spec *exec.Spec) (err error) 
 	if spec.ApptainerPath, err = s.apptainerForImage(spec.Image); err != nil {
 		return err
 	}
+	if err := s.checkImageFile(a); err != nil {
+		return err
+	}
+	spec.PrivatePaths = s.hiddenPaths()
 	if spec.ApptainerPath == "" && len(spec.AllowedHosts) > 0 {
 		return fmt.Errorf("queue %s bounds whom its tasks reach over the network, which no container engine does", a.GetQueue())
 	}

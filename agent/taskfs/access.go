@@ -36,6 +36,9 @@ func (hiddenError) Is(target error) bool { return target == fs.ErrPermission }
 type Access struct {
 	user        *syscall.Credential
 	hidden, own []string // real paths
+
+	entriesDir    string // real path; see HideEntries
+	isHiddenEntry func(path string) bool
 }
 
 // NewAccess returns the access of a task that runs as user. A nil user means the user of this
@@ -53,6 +56,15 @@ func NewAccess(user *syscall.Credential, hidden, own []string) *Access {
 		a.own = appendWithRealParent(a.own, dir)
 	}
 	return a
+}
+
+// HideEntries also hides the entries of dir for which isHidden returns true. It must be called
+// before any other method, and at most once.
+func (a *Access) HideEntries(dir string, isHidden func(path string) bool) {
+	if real, err := filepath.EvalSymlinks(dir); err == nil {
+		dir = real
+	}
+	a.entriesDir, a.isHiddenEntry = dir, isHidden
 }
 
 func appendWithRealParent(paths []string, path string) []string {
@@ -108,7 +120,15 @@ func (a *Access) isOwn(path string) bool {
 }
 
 func (a *Access) isHidden(path string) bool {
-	return !a.isOwn(path) && slices.ContainsFunc(a.hidden, func(dir string) bool {
+	if a.isOwn(path) {
+		return false
+	}
+	if below, found := strings.CutPrefix(path, a.entriesDir+"/"); found && a.isHiddenEntry != nil {
+		if entry, _, _ := strings.Cut(below, "/"); a.isHiddenEntry(filepath.Join(a.entriesDir, entry)) {
+			return true
+		}
+	}
+	return slices.ContainsFunc(a.hidden, func(dir string) bool {
 		prefix, isPattern := strings.CutSuffix(dir, "*")
 		return isWithin(path, dir) || isPattern && strings.HasPrefix(path, prefix)
 	})

@@ -18,6 +18,12 @@ func ExtractTar(archive io.Reader, into *os.Root, name string, uid, gid int) err
 	if err := into.MkdirAll(path.Dir(name), 0o755); err != nil {
 		return err
 	}
+	// The agent reads the files as the task's user, whom the umask may exclude from the parents.
+	for dir := path.Dir(name); dir != "." && uid >= 0; dir = path.Dir(dir) {
+		if err := into.Lchown(dir, uid, gid); err != nil {
+			return err
+		}
+	}
 	files := tar.NewReader(archive)
 	first := ""
 	place := func(inside string) string { return path.Join(name, strings.TrimPrefix(path.Clean(inside), first)) }
