@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -31,7 +32,8 @@ func (s Site) sharedJobDir(a *pb.Assignment) string {
 }
 
 // makeJobDir creates the job's directory if necessary. ours is true if the agent's user owns the
-// directory, meaning that no node has transferred it to the task's user yet.
+// directory and the directory is empty, meaning that no node has transferred it to the task's user
+// yet. A directory with content may be an administrator's, and only share its name with the job.
 func makeJobDir(path string) (ours bool, err error) {
 	if err := os.Mkdir(path, 0o770); err == nil {
 		return true, nil
@@ -46,7 +48,17 @@ func makeJobDir(path string) (ours bool, err error) {
 		return false, fmt.Errorf("%s is no folder", path)
 	}
 	stat, ok := info.Sys().(*syscall.Stat_t)
-	return ok && int(stat.Uid) == os.Geteuid(), nil
+	return ok && int(stat.Uid) == os.Geteuid() && isEmptyDir(path), nil
+}
+
+func isEmptyDir(path string) bool {
+	dir, err := os.OpenFile(path, os.O_RDONLY|syscall.O_DIRECTORY|syscall.O_NOFOLLOW, 0)
+	if err != nil {
+		return false
+	}
+	defer dir.Close()
+	_, err = dir.Readdirnames(1)
+	return errors.Is(err, io.EOF)
 }
 
 // MakeTaskDir creates the task directory if it does not exist.

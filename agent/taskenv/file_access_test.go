@@ -1,0 +1,107 @@
+package taskenv
+
+import (
+	"errors"
+	"os"
+	"slices"
+	"testing"
+
+	"llmos/agent/exec"
+	"llmos/agent/taskfs"
+	pb "llmos/proto/llmos/v1"
+)
+
+// newSiteInMountDir returns a site whose data directory is inside a directory that jobs may mount.
+func newSiteInMountDir(t *testing.T) (Site, string) {
+	dir := t.TempDir()
+	if err := errors.Join(os.MkdirAll(dir+"/agent/tasks/other", 0o755), os.Mkdir(dir+"/datasets", 0o755), os.Symlink("agent/tasks", dir+"/link")); err != nil {
+		t.Fatal(err)
+	}
+	node := &pb.Node{Folders: []*pb.HostFolder{{Path: dir}}, Engine: &pb.ContainerEngine{FileRunner: "/usr/bin/apptainer"}}
+	return Site{TasksDir: dir + "/agent/tasks", PrivatePaths: []string{dir + "/agent"}, Node: func() *pb.Node { return node }}, dir
+}
+
+func TestConfinedMountsExcludeTheAgentsDirectories(t *testing.T) {
+	s, dir := newSiteInMountDir(t)
+	for source, wantConfined := range map[string]bool{"/datasets": true, "": false, "/agent/tasks/other": false, "/link": false} {
+		for _, confined := range []bool{false, true} {
+			_, err := s.resolveMounts(&pb.Assignment{Task: &pb.Task{Id: "t-1.e1.r0"}, Standing: &pb.Standing{Confined: confined},
+				Role: &pb.RoleSpec{Image: "python", Mounts: []*pb.MountSpec{{Source: dir + source}}}})
+			if (err == nil) != (wantConfined || !confined) {
+				t.Errorf("mounting %q with confined=%t returned %v", source, confined, err)
+			}
+		}
+	}
+}
+
+func TestContainerWorkdirStaysInTheAllowedDirectory(t *testing.T) {
+	s, dir := newSiteInMountDir(t)
+	if err := os.Symlink(t.TempDir(), dir+"/datasets/outside"); err != nil {
+		t.Fatal(err)
+	}
+	for workdir, want := range map[string]bool{"/data": true, "/data/outside": false} {
+		a := &pb.Assignment{Task: &pb.Task{Id: "t-1.e1.r0"},
+			Role: &pb.RoleSpec{Image: "python", Workdir: workdir, Mounts: []*pb.MountSpec{{Source: dir + "/datasets", Target: "/data"}}}}
+		d, err := s.OpenWorkdir(a, s.fileAccessAs(a, nil))
+		if err == nil {
+			d.Close()
+		}
+		if (err == nil) != want {
+			t.Errorf("opening %s returned %v", workdir, err)
+		}
+	}
+}
+
+func TestImageFileOfAnotherTaskIsRejected(t *testing.T) {
+	s, dir := newSiteInMountDir(t)
+	for image, want := range map[string]error{"/datasets/image.sif": nil, "/link/other/image.sif": taskfs.ErrHidden} {
+		_, err := s.Prepare(&pb.Assignment{Task: &pb.Task{Id: "t-1.e1.r0"}, Role: &pb.RoleSpec{Image: dir + image}}, 1)
+		if !errors.Is(err, want) {
+			t.Errorf("preparing %s returned %v, want %v", image, err, want)
+		}
+	}
+}
+
+func TestOtherJobsSharedDirectoriesAreHidden(t *testing.T) {
+	s := Site{TasksDir: t.TempDir(), SharedDir: t.TempDir(), TaskUser: "train"}
+	access := s.fileAccessAs(&pb.Assignment{Task: &pb.Task{Id: "own-1.e1.r0", JobId: "own-1"}}, nil)
+	for _, c := range []struct {
+		name string
+		mode os.FileMode
+		want error
+	}{{"own-1", 0o770, nil}, {"other-2", 0o770, taskfs.ErrHidden}, {"sweep-3_1", 0o770, taskfs.ErrHidden}, {"published-4", 0o775, nil}, {"code", 0o770, nil}} {
+		dir := s.SharedDir + "/" + c.name
+		if err := errors.Join(os.MkdirAll(dir+"/sub", 0o755), os.Chmod(dir, c.mode)); err != nil {
+			t.Fatal(err)
+		}
+		d, err := access.Open(dir + "/sub")
+		if err == nil {
+			d.Close()
+		}
+		if !errors.Is(err, c.want) {
+			t.Errorf("opening %s returned %v, want %v", c.name, err, c.want)
+		}
+	}
+}
+
+func TestReplaceableJobDirIsPinned(t *testing.T) {
+	s := Site{TasksDir: t.TempDir(), SharedDir: t.TempDir()}
+	if err := os.Chmod(s.SharedDir, 0o777); err != nil {
+		t.Fatal(err)
+	}
+	spec, err := s.Prepare(&pb.Assignment{Task: &pb.Task{Id: "t-1.e1.r0", JobId: "t-1"}, Role: &pb.RoleSpec{Image: "python"}, Standing: &pb.Standing{Confined: true}}, 1)
+	if want := (exec.Mount{Source: spec.JobDir, Target: spec.JobDir, AllowedDir: s.SharedDir}); err != nil || !slices.Contains(spec.Mounts, want) {
+		t.Errorf("the mounts are %v (%v), want %v among them", spec.Mounts, err, want)
+	}
+}
+
+// A job can be named so that its ID equals the name of an existing directory, such as imagenet-2012.
+func TestExistingDataIsNotGivenToAJob(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.WriteFile(dir+"/data", nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if ours, err := makeJobDir(dir); ours || err != nil {
+		t.Errorf("makeJobDir returned %t and %v", ours, err)
+	}
+}
