@@ -42,7 +42,7 @@ The profile contains function names of llmos and no job data.`,
 	c.addFlags(cmd)
 	c.setDefaultTimeout(cmd, profileTimeout)
 	f := cmd.Flags()
-	f.StringVar(&req.Kind, "kind", "cpu", "profile `TYPE`: cpu, heap, allocs, goroutine, block or mutex")
+	f.StringVar(&req.Kind, "kind", "cpu", "collect this `TYPE` of profile: cpu, heap, allocs, goroutine, block or mutex")
 	f.DurationVar(&span, "for", 0, "collect the profile for `DURATION`, at most 1m (default: 10s)")
 	f.StringVar(&out, "out", "", "write the profile to `FILE` (default: named after the profile type, such as cpu.pprof)")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {

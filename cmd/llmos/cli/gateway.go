@@ -41,11 +41,11 @@ type gatewayFlags struct {
 func (o *gatewayFlags) addFlags(cmd *cobra.Command, name, listen, more string) {
 	f := cmd.Flags()
 	f.StringVar(&o.listen, name, listen, "run the model gateway on `HOST:PORT`"+more)
-	f.StringVar(&o.cert, "gateway-cert", "", "PEM `FILE` with the gateway's TLS certificate (default: serve plain HTTP)")
-	f.StringVar(&o.key, "gateway-key", "", "PEM `FILE` with the private key for --gateway-cert")
+	f.StringVar(&o.cert, "gateway-cert", "", "read the gateway's TLS certificate from this PEM `FILE` (default: serve plain HTTP)")
+	f.StringVar(&o.key, "gateway-key", "", "read the private key of the gateway's TLS certificate from this PEM `FILE`")
 	f.DurationVar(&o.drainTimeout, "gateway-drain", 30*time.Second, "on shutdown, wait up to `DURATION` for in-flight gateway requests to finish")
-	f.StringSliceVar(&o.origins, "gateway-origins", []string{gateway.AnyOrigin}, "comma-separated `ORIGINS` from which browsers can call the gateway (CORS), such as https://chat.example.org, or none")
-	f.StringVar(&o.memory, "gateway-memory", "", "total memory `SIZE` that the gateway can use to buffer request bodies (default: 256Mi)")
+	f.StringSliceVar(&o.origins, "gateway-origins", []string{gateway.AnyOrigin}, "let browsers call the gateway from these comma-separated `ORIGINS` (CORS), such as https://chat.example.org; to reject all origins, use --gateway-origins none")
+	f.StringVar(&o.memory, "gateway-memory", "", "let the gateway use up to `SIZE` of memory in total to buffer request bodies (default: 256Mi)")
 	bindFlagToEnv(f, name, "LLMOS_GATEWAY")
 }
 

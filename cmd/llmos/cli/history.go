@@ -54,7 +54,7 @@ You can replay the exported file with "llmos simulate --trace".`,
 		},
 	}
 	c.addFlags(cmd)
-	cmd.Flags().StringVar(&kind, "format", kind, "output `FORMAT`: json (one object per line) or csv")
+	cmd.Flags().StringVar(&kind, "format", kind, "print the jobs in this `FORMAT`: json (one object per line) or csv")
 	return cmd
 }
 

@@ -67,7 +67,7 @@ func (a *app) logsCommand() *cobra.Command {
 	f.addFlag(cmd)
 	flags := cmd.Flags()
 	flags.BoolVarP(&req.Follow, "follow", "f", false, "stream the logs until the job ends, and exit with the job's exit code")
-	flags.Int32Var(&req.Rank, "rank", allRanks, "show only the logs of rank `N`, or -1 for all ranks")
+	flags.Int32Var(&req.Rank, "rank", allRanks, "show only the logs of rank `N`; the value -1 shows all ranks")
 	flags.Int64Var(&req.TailLines, "tail", 0, "show only the last `N` lines (default: all lines)")
 	times.addFlags(flags)
 	flags.BoolVar(&failed, "failed", false, "for a job array, show only the logs of jobs that ended without succeeding")

@@ -33,7 +33,7 @@ func (f *outputFormat) Set(text string) error {
 func (f *outputFormat) Type() string { return "FORMAT" }
 
 func (f *outputFormat) addFlag(cmd *cobra.Command) {
-	cmd.Flags().VarP(f, "output", "o", "output `FORMAT`: table or json")
+	cmd.Flags().VarP(f, "output", "o", "print the output in this `FORMAT`: table or json")
 	_ = cmd.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp))
 }
 

@@ -41,7 +41,7 @@ func (p *processFlags) addFlags(cmd *cobra.Command, what, listen string) {
 	f.StringVar(&p.listen, "listen", listen, "listen for cluster traffic (TCP and UDP) on `HOST:PORT`")
 	f.StringVar(&p.advertise, "advertise", "", "advertise `HOST[:PORT]` as the address at which other hosts reach this "+what+" (default: the --listen address, or this host's detected address)")
 	f.StringSliceVar(&p.join, "join", nil, "comma-separated `HOST:PORT` addresses of servers in the cluster to join")
-	f.StringVar(&p.token, "token", "", "join `TOKEN` from \"llmos token create\", required only when the "+what+" first joins the cluster")
+	f.StringVar(&p.token, "token", "", "join the cluster with this `TOKEN` from \"llmos token create\"; required only when the "+what+" first joins the cluster")
 	f.StringVar(&p.name, "name", "", "register this "+what+" in the cluster as `NAME` (default: the hostname)")
 	for _, name := range []string{"data-dir", "listen", "advertise", "join", "token", "name"} {
 		bindFlagToEnv(f, name, "LLMOS_"+strings.ToUpper(strings.ReplaceAll(name, "-", "_")))
@@ -84,7 +84,7 @@ Flags override environment variables. Environment variables override the setting
 // addLogFlags registers the logging flags that all daemons share.
 func (p *processFlags) addLogFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringVar(&p.logFormat, "log-format", "text", "log `FORMAT`: text or json")
+	f.StringVar(&p.logFormat, "log-format", "text", "write the log in this `FORMAT`: text or json")
 	f.StringVar(&p.logLevel, "log-level", "info", "minimum log `LEVEL`: debug, info, warn or error")
 	bindFlagToEnv(f, "log-format", "LLMOS_LOG_FORMAT")
 	bindFlagToEnv(f, "log-level", "LLMOS_LOG_LEVEL")

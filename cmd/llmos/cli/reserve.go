@@ -80,7 +80,7 @@ func (a *app) reserveCommand() *cobra.Command {
 	o.conn.addFlags(cmd)
 	o.output.addFlag(cmd)
 	f := cmd.Flags()
-	f.StringVar(&o.start, "start", "now", "start `TIME` of the reservation, such as 2026-11-25T08:00")
+	f.StringVar(&o.start, "start", "now", "start the reservation at `TIME`, such as 2026-11-25T08:00")
 	f.StringVar(&o.duration, "for", "", "keep the reservation for `DURATION`, such as 2h or 3d (required)")
 	f.Int32Var(&o.nodeCount, "nodes", 0, "reserve `N` whole nodes, selected by the scheduler")
 	f.Int32Var(&o.gpus, "gpus", 0, "reserve `N` GPUs on as few nodes as possible")

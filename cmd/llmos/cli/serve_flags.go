@@ -20,8 +20,8 @@ type serviceSpecFlags struct {
 // addServiceSpecFlags registers the service-specific flags in f.
 func addServiceSpecFlags(f *pflag.FlagSet) *serviceSpecFlags {
 	s := &serviceSpecFlags{}
-	f.StringVar(&s.replicas, "replicas", "", "run `N` replicas, or autoscale within a range such as 1..8; 0..8 scales to zero when idle (default: 1, or the current count on an update)")
-	f.StringSliceVar(&s.models, "model", nil, "model `NAME` that OpenAI clients use to select this service (repeatable; default: the service name)")
+	f.StringVar(&s.replicas, "replicas", "", "run `N` replicas; to autoscale, pass a range such as 1..8; a range that starts at 0 lets an idle service scale to zero (default: 1, or the current count on an update)")
+	f.StringSliceVar(&s.models, "model", nil, "let OpenAI clients select this service with the model name `NAME` (repeatable; default: the service name)")
 	f.StringVar(&s.health, "health", "", "check replica readiness with HTTP requests to `PATH`, such as /health (default: the inference engine's health path, otherwise check that the port is open)")
 	f.StringVar(&s.engine, "engine", "", "inference `ENGINE` that the command runs: vllm, sglang, llama.cpp, tgi, triton or none (default: detected from the command)")
 	return s

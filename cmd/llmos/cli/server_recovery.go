@@ -30,7 +30,7 @@ func (a *app) serverRestoreCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "restore FILE", Short: "Restore a cluster from a backup file", Long: restoreLong, Args: requireArgCount(1, 1, "the backup"),
 		Example: "  llmos server restore /mnt/safe/llmos.backup --listen 10.0.0.9:7300"}
 	f := cmd.Flags()
-	f.StringVar(&dataDir, "data-dir", "", "empty or new data `DIR` for the restored server (default: the same directory as for \"llmos server\")")
+	f.StringVar(&dataDir, "data-dir", "", "store the restored server's state in `DIR`, which must be empty or new (default: the same directory as for \"llmos server\")")
 	f.StringVar(&clientDir, "client-dir", "", "update the credentials in `DIR` with the restored server's address (default: ~/.config/llmos)")
 	f.StringVar(&cfg.Listen, "listen", server.DefaultListen, "the `HOST:PORT` on which the restored server will listen")
 	f.StringVar(&cfg.Advertise, "advertise", "", "the `HOST[:PORT]` that other hosts will use to reach the restored server")
@@ -94,9 +94,9 @@ func (a *app) serverRecoverCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "recover", Short: "Recover the cluster after a permanent loss of quorum", Long: recoverLong, Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos server recover --look\n  llmos server recover --seen 7/1234"}
 	f := cmd.Flags()
-	f.StringVar(&dataDir, "data-dir", "", "data `DIR` of the surviving server (default: the same directory as for \"llmos server\")")
+	f.StringVar(&dataDir, "data-dir", "", "read the surviving server's state from `DIR` (default: the same directory as for \"llmos server\")")
 	f.BoolVar(&dryRun, "look", false, "print this server's Raft log position without changing anything")
-	f.StringSliceVar(&seen, "seen", nil, "Raft log `POSITION` that --look printed on another surviving server, such as 7/1234 (repeatable)")
+	f.StringSliceVar(&seen, "seen", nil, "the Raft log `POSITION` of another surviving server, as \"llmos server recover --look\" prints it, such as 7/1234 (repeatable)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		var others []raftrecovery.LastLogPosition
 		for _, text := range seen {

@@ -55,13 +55,13 @@ Policies:
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.runSimulation(cmd.Context(), &s) },
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&s.nodes, "nodes", "", "simulated `NODES`: a size such as 64x8xH100-80GB (nodes x GPUs per node x model), or a CSV file that lists the nodes")
-	flags.StringVar(&s.trace, "trace", "", "trace `FILE` with the jobs to replay, or - for standard input")
+	flags.StringVar(&s.nodes, "nodes", "", "simulate these `NODES`, given as a CSV file or a cluster size; for example, 64x8xH100-80GB is 64 nodes with 8 H100-80GB GPUs each")
+	flags.StringVar(&s.trace, "trace", "", "replay the jobs in this trace `FILE`; to read standard input, use --trace -")
 	flags.StringSliceVar(&s.policies, "policy", []string{simulate.DefaultPolicy}, "comma-separated scheduling `POLICIES` to compare")
 	flags.Float64Var(&s.scale, "scale-nodes", 1, "multiply the number of simulated nodes by `FACTOR`, such as 1.2")
 	flags.StringVar(&s.out, "out", "", "save charts of the results as SVG and PNG files in `DIR`")
 	flags.IntVar(&s.maxJobs, "jobs", 0, "replay only the first `N` jobs of the trace (default: all jobs)")
-	flags.Int64Var(&s.seed, "seed", 0, "random `SEED` for shuffling jobs that have the same submit time (default: keep the order of the trace)")
+	flags.Int64Var(&s.seed, "seed", 0, "shuffle jobs that have the same submit time, with this random `SEED` (default: keep the order of the trace)")
 	flags.DurationVar(&s.checkpoint, "checkpoint", simulate.DefaultCheckpointInterval, "assume that simulated jobs save a checkpoint every `DURATION`; with a negative value, preempted jobs lose no work")
 	flags.DurationVar(&s.restart, "restart", simulate.DefaultRestartOverhead, "assume that a simulated job needs `DURATION` to restart after preemption; a negative value means no delay")
 	s.format.addFlag(cmd)

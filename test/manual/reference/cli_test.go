@@ -18,8 +18,8 @@ import (
 
 var (
 	// helpCode matches the parts of help text that the reference formats as code: a quoted llmos
-	// command, a flag, or an environment variable.
-	helpCode  = regexp.MustCompile(`"llmos [^"]*"|\B--[a-z][a-z0-9-]*|\$[A-Z][A-Z_]+`)
+	// command, a flag (with the value "none" or "off", if one follows), or an environment variable.
+	helpCode  = regexp.MustCompile(`"llmos [^"]*"|\B--[a-z][a-z0-9-]*(?: (?:none|off)\b)?|\$[A-Z][A-Z_]+`)
 	envSuffix = regexp.MustCompile(` \[env: (\w+)\]$`)
 )
 
@@ -36,7 +36,7 @@ func helpMarkdown(text string) string {
 
 // sentence converts a phrase of help text to a Markdown sentence.
 func sentence(phrase string) string {
-	if !strings.HasPrefix(phrase, "llmos") && !strings.HasPrefix(phrase, "tmpfs") {
+	if !strings.HasPrefix(phrase, "llmos") {
 		phrase = strings.ToUpper(phrase[:1]) + phrase[1:]
 	}
 	return helpMarkdown(phrase) + "."
