@@ -22,7 +22,7 @@ _TEMPORARY = {"tmp", "temp", "partial", "incomplete", "inprogress"}
 
 
 class StaleAttemptError(RuntimeError):
-    """Raised when a process tries to save a checkpoint after a newer attempt of the job has saved one.
+    """The SDK raises this error if a process tries to save a checkpoint after a newer attempt has saved one.
 
     The process belongs to an attempt that llmos has replaced, so the process should exit.
     """
@@ -51,11 +51,11 @@ _pace = _Pace()
 
 
 def should_save(*, share: float = 0.005) -> bool:
-    """Return `True` if the next checkpoint is due.
+    """Return `True` if it is time to save the next checkpoint.
 
-    The interval is the job's `checkpoint.memory` setting, or 10 minutes by default. The SDK lengthens the interval so
-    that `llmos.saving` takes at most the fraction `share` of the run time (default: 0.5%). Saving in a background
-    thread does not count as time spent saving.
+    The interval between checkpoints is the job's `checkpoint.memory` setting, or 10 minutes by default. If saving is
+    slow, the SDK lengthens the interval so that `llmos.saving` takes at most the fraction `share` of the run time
+    (default: 0.5%). Saving in a background thread does not count as time spent saving.
 
     Each rank times the interval with its own clock, so ranks can get different results. If several ranks save
     checkpoints, use `llmos.torch.any_should_save()`, which returns the same result on all ranks.
@@ -84,9 +84,8 @@ def _shared() -> Optional[Path]:
 def checkpoint_dir() -> Path:
     """Return the directory in which `llmos.saving` stores checkpoints.
 
-    If the job sets `checkpoint`, the directory is `$LLMOS_CHECKPOINT_DIR`. If the job does not set `checkpoint`, the
-    directory is `checkpoints` in the job's shared directory. Without a shared directory, the function returns
-    `checkpoints` in the working directory.
+    If the job file sets `checkpoint`, the function returns `$LLMOS_CHECKPOINT_DIR`. Otherwise, the function returns the
+    subdirectory `checkpoints` of `llmos.job_dir()`, or of the working directory if the node has no shared directory.
     """
     kept, shared = _kept(), _shared()
     if kept is not None:
@@ -96,7 +95,7 @@ def checkpoint_dir() -> Path:
 
 @contextmanager
 def saving(step: int, *, suffix: str = "", keep: int = 3) -> Iterator[Path]:
-    """Return a context manager that saves the checkpoint of a step atomically.
+    """Return a context manager that atomically saves a checkpoint for the training step `step`.
 
     The context manager yields a temporary path. Write a file or a directory to that path::
 
@@ -279,8 +278,8 @@ def resume_path() -> Optional[Path]:
     """Return the path of the checkpoint to resume from, or `None` if training must start from the beginning.
 
     If the job sets `checkpoint`, the path is `$LLMOS_RESUME`, which llmos has copied to this node. If the job does not
-    set `checkpoint`, the function searches `llmos.checkpoint_dir()` for the latest step that is complete on every rank
-    that saves checkpoints.
+    set `checkpoint`, the function searches `llmos.checkpoint_dir()` for the latest complete checkpoint. If several
+    ranks save checkpoints, all of those ranks must have finished saving the step.
     """
     given = os.environ.get("LLMOS_RESUME", "")
     if given:

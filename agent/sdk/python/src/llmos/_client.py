@@ -66,7 +66,7 @@ class Job:
         index.
 
         - `rank`: Return only the output of this rank.
-        - `tail`: Return only this number of lines from the end. The default, 0, returns all lines.
+        - `tail`: Return only the last `tail` lines of the output. The default, 0, returns all lines.
         - `attempt`: Return the output of this attempt. The default, 0, selects the latest attempt.
         - `failed`: For a job array, omit the indices that succeeded.
         """

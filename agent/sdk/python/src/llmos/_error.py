@@ -6,7 +6,7 @@ from typing import Any, Tuple
 
 
 class LlmosError(RuntimeError):
-    """Raised when llmos rejects a request or an operation fails."""
+    """The SDK raises this error when llmos rejects a request or an operation fails."""
 
     def __init__(self, message: str, code: int) -> None:
         super().__init__(message)

@@ -49,9 +49,9 @@ def submit(
     This function requires the `cloudpickle` package. The remote call uses your current Python environment, which must
     exist at the same path on the node. The call runs in your current directory if the node has that directory.
 
-    The arguments `gpus`, `cpu`, `memory`, `name`, `queue` and `time_limit` configure the job, like the flags of `llmos
-    run`. The job gets 1 CPU core by default. If your function has a parameter with the same name as a job argument,
-    pass its value with `functools.partial`.
+    The arguments `gpus`, `cpu`, `memory`, `name`, `queue` and `time_limit` configure the job, like the flags of
+    `llmos run`. The job gets 1 CPU core by default. Your function never receives these six arguments. If your function
+    has its own `name` parameter, for example, submit `functools.partial(f, name="value")`.
     """
     options = _options(function, gpus=gpus, cpu=cpu, memory=memory, name=name, queue=queue, time_limit=time_limit)
     return Job(f"{_start(function, [(args, kwargs)], options)[0]}_0")
@@ -86,9 +86,9 @@ def map(  # as concurrent.futures calls it
 class Results(Sequence[Any]):
     """The return values of `llmos.map`, in the order of the inputs.
 
-    The sequence supports iteration, indexing, slicing and `len`. Reading an item waits for that call and fetches its
-    value from the cluster. Values are not cached. If the call raised an exception, reading the item raises that
-    exception.
+    The sequence supports iteration, indexing, slicing and `len`. When you read an item, the SDK waits for the
+    corresponding function call and downloads its return value. The SDK downloads the value again each time you read the
+    item. If the call raised an exception, reading the item raises that exception.
     """
 
     def __init__(self, job: str, count: int) -> None:

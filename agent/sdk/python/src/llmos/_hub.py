@@ -33,7 +33,7 @@ _LEAVE_S = 1.0
 
 
 class RankError(RuntimeError):
-    """Raised when a collective operation cannot complete, for example because another rank died."""
+    """The SDK raises this error when a collective operation cannot complete, for example if another rank died."""
 
     def __init__(self, text: str, rank: Optional[int] = None) -> None:
         super().__init__(text)

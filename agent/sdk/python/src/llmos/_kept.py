@@ -38,8 +38,9 @@ def restartable(function: F) -> F:
     and the optimizer inside the function. If the function raises an exception that is unrelated to another rank's
     failure, the exception propagates as usual.
 
-    The function is called only once in a job without `on_failure: replace`, and under a launcher such as `torchrun`. In
-    a warm spare, the first call waits until the spare replaces a failed rank.
+    The SDK calls the function only once if the job does not set `on_failure: replace`, or if a launcher such as
+    `torchrun` started the process. In a warm spare (a standby process that the `spares` field requests), the first call
+    waits until the spare replaces a failed rank.
     """
 
     @functools.wraps(function)

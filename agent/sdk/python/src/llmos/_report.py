@@ -23,7 +23,7 @@ def say(text: str) -> None:
 
 
 def evaluating() -> None:
-    """Announce a pause of up to 1 hour before the next step, so that hang detection does not restart the job.
+    """Report that the next step can take up to 1 hour, so that llmos does not restart the job as hung.
 
     For a pause longer than 1 hour, call the function again within the hour.
     """

@@ -115,13 +115,14 @@ _state = _State()
 
 
 def init() -> Task:
-    """Enable graceful stops, and return this process's `Task`.
+    """Install a `SIGTERM` handler, so that the process can save a checkpoint before it exits.
 
-    After this call, `SIGTERM` no longer terminates the process. `SIGTERM` makes `llmos.should_stop()` return `True`.
-    After `SIGTERM`, the process has the job's `grace` period to save a checkpoint and exit.
+    By default, llmos sends `SIGTERM` to stop a task. After this call, `SIGTERM` no longer terminates the process, and
+    instead makes `llmos.should_stop()` return `True`. The process must then save a checkpoint and exit within the job's
+    grace period (the `grace` field).
 
     Call this function from the main thread, because Python can install a signal handler only there. Repeated calls are
-    safe.
+    safe. The function returns the `Task` that describes this process.
     """
     now = task()
     if _state.handler is None and threading.current_thread() is threading.main_thread():
@@ -183,7 +184,7 @@ def local_world_size() -> int:
 def epoch() -> int:
     """Return the number of the job's current attempt, starting at 1, or 0 outside llmos.
 
-    The value is unrelated to training epochs.
+    Each restart of the job is a new attempt. The value is unrelated to training epochs.
     """
     return task().epoch
 

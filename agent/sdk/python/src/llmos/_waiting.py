@@ -40,7 +40,7 @@ def as_completed(jobs: Iterable[Job], timeout: Optional[float] = None) -> Iterat
 def wait_any(jobs: Iterable[Job], timeout: Optional[float] = None) -> Job:
     """Block until one of the jobs finishes, and return that job.
 
-    If `timeout` seconds pass first, the call raises `TimeoutError`. The jobs keep running.
+    If no job finishes within `timeout` seconds, the call raises `TimeoutError`. The jobs keep running.
     """
     for job in as_completed(jobs, timeout):
         return job

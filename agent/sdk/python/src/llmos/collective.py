@@ -35,7 +35,7 @@ _SLOTS = 4
 
 
 class NoProgramError(RankError):
-    """Raised when a rank cannot find the `llmos` binary, which performs the collective operations."""
+    """The SDK raises this error when a rank cannot find the `llmos` binary, which runs the collective operations."""
 
 
 class Store(Protocol):
@@ -68,7 +68,8 @@ def join(store: Optional[Store] = None, patience_s: float = 1800) -> _hub.Hub:
     The other functions in this module connect automatically, so call `join` only to pass these arguments:
 
     - `store`: A key-value store with `set` and `get` methods, such as `torch.distributed.Store`, through which the
-      ranks find each other. Pass a store outside llmos, or if another library already listens on `MASTER_PORT`.
+      ranks find each other. Pass a store if the script does not run in an llmos job, or if another library already
+      listens on `MASTER_PORT`.
     - `patience_s`: The number of seconds that an operation waits for a late rank before it raises `RankError`. A dead
       rank causes the error immediately.
 
@@ -160,7 +161,7 @@ def close() -> None:
 
 
 def shared(count: int) -> memoryview[float]:
-    """Allocate `count` float32 zeros in shared memory, on which collective operations work without copying.
+    """Allocate a shared-memory buffer of `count` float32 zeros, which collective operations use without copying.
 
     Wrap the result with `numpy.frombuffer(shared(n), "f4")` or `torch.frombuffer(shared(n), dtype=torch.float32)`.
     """
@@ -174,7 +175,7 @@ def shared(count: int) -> memoryview[float]:
 def share(tensor: Any) -> Any:
     """Move a PyTorch CPU tensor and all its views to shared memory, and return the tensor.
 
-    Collective operations work on a shared tensor without copying. NumPy arrays that you created from the tensor earlier
+    Collective operations then use the tensor without copying it. NumPy arrays that you created from the tensor earlier
     no longer share its memory.
     """
     if task().world_size > 1:
@@ -202,8 +203,8 @@ def all_reduce(array: Any, op: str = "sum", compress: str = "none") -> Any:
     - `"topk"`: Sends only the largest values, about 1/90 of the bytes.
     - `"auto"`: Selects `"none"`, `"bf16"` or `"int8"` from the measured network speed.
 
-    Compression loses precision. Unlike `llmos.torch.ddp_hook`, this function does not carry the compression error over
-    to the next call.
+    Compression loses precision. Unlike `llmos.torch.ddp_hook`, this function does not compensate for the lost precision
+    in the next call.
     """
     if op not in ("sum", "mean"):
         raise ValueError(f"op is {op!r}, want sum or mean")

@@ -57,7 +57,7 @@ def ddp_hook(compress: str = "none") -> Any:
     - `"auto"`: Selects `"none"`, `"bf16"` or `"int8"` from the measured network speed.
 
     With `"int8"` and `"topk"`, the hook adds the compression error to the next step's gradients (error feedback). Rank
-    0 prints the selected mode to standard error.
+    0 prints the selected compression mode to standard error.
 
     The hook copies GPU gradients through pinned host memory. Copying GPU gradients has never been tested on a real GPU.
     For GPUs on a single node or on a fast network, use NCCL without a hook.
@@ -76,7 +76,7 @@ def any_should_stop() -> bool:
     """Return `True` on all ranks if `llmos.should_stop()` is `True` on any rank.
 
     With this function, all ranks stop at the same step, and no rank blocks in a collective operation. Every rank must
-    call this function at the same point.
+    call this function at the same point in the training loop.
     """
     from ._task import should_stop
 
@@ -87,7 +87,7 @@ def any_should_save() -> bool:
     """Return `True` on all ranks if `llmos.should_save()` is `True` on any rank.
 
     Use this function for sharded checkpoints, so that all ranks save the same step. Every rank must call this function
-    at the same point.
+    at the same point in the training loop.
     """
     return _any(should_save())
 
@@ -116,8 +116,8 @@ def save(step: int, **state: Any) -> None:
 def load(map_location: Any = "cpu") -> Optional[Any]:
     """Load the checkpoint at `llmos.resume_path()`, or return `None` if there is no checkpoint.
 
-    The result is a dictionary with the keyword arguments of `llmos.torch.save` and the key `"step"`. The function
-    passes `map_location` to `torch.load`.
+    The result is a dictionary that contains the keyword arguments that you passed to `llmos.torch.save`. The key
+    `"step"` contains the step of the checkpoint. The function passes `map_location` to `torch.load`.
     """
     path = resume_path()
     return None if path is None else torch.load(path, map_location=map_location)
