@@ -188,8 +188,10 @@ func newTaskSite(cfg Config, h *dataDir, node *nodestatus.NodeRecord) taskenv.Si
 	s := taskenv.Site{NodeID: h.id.MemberID, NodeName: cfg.Name, Host: cfg.listenHost(), TasksDir: h.Path(tasksDirName), SharedDir: cfg.SharedDir,
 		TaskUser: cfg.TaskUser, Executable: cfg.Executable, SoloPorts: taskenv.NewSoloPortAllocator(h.Path(portsDirName), h.Path(tasksDirName), cfg.PortMin, cfg.PortMax), MPSPipeDir: taskenv.FindMPSPipeDir, Device: node.Device, HasVendor: node.HasVendor, Node: node.Current, AllowedDevices: cfg.AllowDevices, RuntimeSocket: cfg.RuntimeSocket}
 	s.PrivatePaths = slices.Concat([]string{h.Path()}, exec.SecretsRootPatterns(), checkpoint.TmpfsRootPatterns(cfg.MemoryDir))
+	s.Attempts = &taskenv.AttemptDirs{Dir: h.Path(attemptsDirName)}
 	if !cfg.NoLandlock {
-		s.HiddenDir = h.Path()
+		s.HiddenDir, s.SharedEntries = h.Path(), &taskenv.SharedEntries{}
+		s.SecretsDir, _ = exec.EnsureSecretsRoot(exec.TmpfsCandidates()...) // without it, no task has secrets
 	}
 	return s
 }

@@ -28,8 +28,9 @@ const (
 	shimDirName        = "shim"         // the installed shim binary
 	journalDirName     = "journal"
 	tasksDirName       = "tasks"
-	imagesDirName      = "images" // one file per pulled container image
-	portsDirName       = "ports"  // port reservations of single-task jobs
+	attemptsDirName    = "attempts" // directories that the tasks of one attempt share
+	imagesDirName      = "images"   // one file per pulled container image
+	portsDirName       = "ports"    // port reservations of single-task jobs
 	checkpointsDirName = "checkpoints"
 	cachesDirName      = "caches"
 )

@@ -17,11 +17,10 @@ import (
 )
 
 // prepareApptainerLaunch is the variant of prepareLaunch for Apptainer tasks. Apptainer runs as an
-// ordinary process of the task. Landlock is not applied, because Landlock would prevent mounting
-// the image. The container provides the isolation instead: the task sees only the host paths that
-// are mounted into the container.
+// ordinary process of the task. The sandbox omits the restrictions that would prevent mounting the
+// image.
 func prepareApptainerLaunch(dir string, spec Spec) (launchConfig, *startError) {
-	l := launchConfig{path: spec.ApptainerPath, argv: spec.Command, env: spec.Env, workdir: HomeDir(dir), allowedPaths: []string{dir}, cpus: spec.CPUs, confined: spec.Confined}
+	l := launchConfig{path: spec.ApptainerPath, argv: spec.Command, env: spec.Env, workdir: HomeDir(dir), dir: dir, sandbox: newTaskSandbox(dir, spec), cpus: spec.CPUs}
 	credential, startErr := taskCredential(spec)
 	if startErr != nil {
 		return l, startErr

@@ -1,8 +1,11 @@
 package exec
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"time"
 
 	"llmos/agent/exec/diskusage"
@@ -30,6 +33,11 @@ func (s *shim) enforceDiskLimit(done <-chan struct{}, dirs []string, members fun
 		}
 		start := time.Now()
 		used, err := diskusage.AllocatedBytes(dirs, members())
+		if s.spec.AttemptTempDir != "" && err == nil {
+			var shared int64
+			shared, err = s.sharedTempCharge()
+			used += shared
+		}
 		switch {
 		case errors.Is(err, diskusage.ErrTooDeep):
 			s.handleRequest(controlRequest{Op: opFail, Reason: diskusage.ErrTooDeep.Error() + ", where its disk cannot be counted"})
@@ -42,6 +50,23 @@ func (s *shim) enforceDiskLimit(done <-chan struct{}, dirs []string, members fun
 	}
 }
 
+// sharedTempCharge returns the bytes in the attempt's temporary directory that count toward this
+// task's limit: the part that exceeds the combined limits of the other tasks. The writer of a file
+// is unknown.
+func (s *shim) sharedTempCharge() (int64, error) {
+	used, err := diskusage.AllocatedBytes([]string{s.spec.AttemptTempDir}, s.tree.group.PIDs())
+	for name, limit := range ReadAttemptMembers(s.spec.AttemptDir) {
+		switch {
+		case name == filepath.Base(s.dir):
+		case limit == 0:
+			return 0, err
+		default:
+			used -= limit
+		}
+	}
+	return max(used, 0), err
+}
+
 // diskScanInterval returns the delay before the next scan. The delay is the time needed to write
 // left bytes at assumedWriteRate, clamped to the interval limits. The delay is always at least
 // diskScanIdleFactor times the scan duration took.
@@ -52,6 +77,7 @@ func diskScanInterval(left int64, took time.Duration) time.Duration {
 
 // DiskUsage returns the bytes used by the home and temporary directories of the task in dir.
 func DiskUsage(dir string) int64 {
-	sum, _ := diskusage.AllocatedBytes([]string{HomeDir(dir), TempDir(dir)}, nil)
+	shared, _ := os.Readlink(TempDir(dir))
+	sum, _ := diskusage.AllocatedBytes([]string{HomeDir(dir), cmp.Or(shared, TempDir(dir))}, nil)
 	return sum
 }

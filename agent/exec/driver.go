@@ -59,6 +59,7 @@ type Driver struct {
 	runID       string   // distinguishes this driver's cgroup names from an earlier driver's
 
 	pool         *shimPool
+	domains      attemptDomains
 	startLimiter startLimiter
 	wg           sync.WaitGroup
 }
@@ -80,7 +81,7 @@ func NewDriver(cfg DriverConfig) *Driver {
 			cfg.Log.Warn("the shims' own log is not there", "error", err)
 		}
 	}
-	d.pool = newShimPool(cfg.WarmShims, d.spawnShim, cfg.Log)
+	d.pool = newShimPool(cfg.WarmShims, func() (*shimConn, error) { return d.spawnShim(nil) }, cfg.Log)
 	return d
 }
 
@@ -88,6 +89,7 @@ func NewDriver(cfg DriverConfig) *Driver {
 // remain valid.
 func (d *Driver) Close() {
 	d.pool.Close()
+	d.domains.close()
 	d.wg.Wait()
 	if d.errLog != nil {
 		d.errLog.Close()
@@ -95,8 +97,8 @@ func (d *Driver) Close() {
 }
 
 // spawnShim starts a shim in a new session. The shim's stdin is one end of a socket pair. Apart
-// from the error log, the shim inherits no other file.
-func (d *Driver) spawnShim() (*shimConn, error) {
+// from the error log, the shim inherits only the files in inherited.
+func (d *Driver) spawnShim(inherited []*os.File) (*shimConn, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("start a shim: %w", err)
@@ -112,10 +114,10 @@ func (d *Driver) spawnShim() (*shimConn, error) {
 	if d.cfg.NodeID != "" {
 		slot = cgroup.FirstGroupName(fmt.Sprintf("%s/%s/%s-%d", d.baseCgroup, d.cfg.NodeID, d.runID, d.lastSlot.Add(1)))
 	}
-	cmd := d.shimCommand(cmp.Or(d.cfg.ShimBinary, d.cfg.Self), slot, childEnds)
+	cmd := d.shimCommand(cmp.Or(d.cfg.ShimBinary, d.cfg.Self), slot, childEnds, inherited)
 	err = cgroup.WithRelaxedTimerSlack(cmd.Start)
 	if err != nil && d.cfg.ShimBinary != "" { // the shim binary may have been deleted
-		cmd = d.shimCommand(d.cfg.Self, slot, childEnds)
+		cmd = d.shimCommand(d.cfg.Self, slot, childEnds, inherited)
 		err = cgroup.WithRelaxedTimerSlack(cmd.Start)
 	}
 	if err != nil {
@@ -135,11 +137,11 @@ func reapChild(cmd *osexec.Cmd) {
 }
 
 // shimCommand returns the command that starts a shim from the binary at path.
-func (d *Driver) shimCommand(path, slot string, agent *os.File) *osexec.Cmd {
+func (d *Driver) shimCommand(path, slot string, agent *os.File, inherited []*os.File) *osexec.Cmd {
 	cmd := osexec.Command(path, append(slices.Clone(d.cfg.Args), cgroup.ShimGroupFlag+slot, reuseArg)...)
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), cgroup.SingleProcEnv}, d.cfg.Env...)
 	cmd.Dir = "/"
-	cmd.Stdin = agent
+	cmd.Stdin, cmd.ExtraFiles = agent, inherited
 	if d.errLog != nil {
 		cmd.Stderr = d.errLog
 	}
@@ -162,10 +164,10 @@ func (d *Driver) StartTask(dir string, spec Spec) (*Handle, error) {
 	return d.newHandle(dir, w, release), nil
 }
 
-// assignToShim writes the spec and sends the task directory to a shim from the pool.
+// assignToShim writes the spec and sends the task directory to a shim.
 func (d *Driver) assignToShim(dir string, spec Spec) (*shimConn, error) {
 	for {
-		w, err := d.pool.Get()
+		w, err := d.shimForTask(dir, &spec)
 		if err != nil {
 			return nil, err
 		}
@@ -176,7 +178,7 @@ func (d *Driver) assignToShim(dir string, spec Spec) (*shimConn, error) {
 		}
 		if _, err := w.conn.Write([]byte(dir + "\n")); err != nil {
 			w.conn.Close()
-			if errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET) {
+			if !spec.InAttemptDomain && (errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET)) {
 				continue // the idle shim died before reading the task
 			}
 			return nil, fmt.Errorf("hand the task to its shim: %w", err)

@@ -1,14 +1,12 @@
 package exec
 
 import (
-	"fmt"
 	"os"
 	"syscall"
 
 	"golang.org/x/sys/unix"
 
 	"llmos/agent/exec/cgroup"
-	"llmos/agent/exec/sandbox"
 	"llmos/transport/oomscore"
 )
 
@@ -57,8 +55,8 @@ func (f *forkThread) call(fn func()) {
 	}
 }
 
-// startTask forks the task into the cgroup, in a new session. The task's Landlock and seccomp
-// restrictions stay on the fork thread, so later exec commands inherit the restrictions.
+// startTask forks the task into the cgroup, in a new session. The fork thread stays in the task's
+// sandbox, so later exec commands start in the same sandbox.
 func (f *forkThread) startTask(l launchConfig, stdout, stderr *os.File) (pid int, err error) {
 	<-f.ready
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
@@ -68,16 +66,8 @@ func (f *forkThread) startTask(l launchConfig, stdout, stderr *os.File) (pid int
 	defer null.Close()
 	f.call(func() {
 		cgroup.SetThreadAffinity(l.cpus)
-		if l.hiddenDir != "" {
-			if _, err = sandbox.ApplyLandlock(l.hiddenDir, l.allowedPaths, l.credential); err != nil {
-				err = fmt.Errorf("keep it out of %s: %w", l.hiddenDir, err)
-				return
-			}
-		}
-		if l.confined { // a task without Landlock may create namespaces and mounts
-			if err = sandbox.ApplySeccomp(l.hiddenDir == ""); err != nil {
-				return
-			}
+		if err = l.sandbox.enter(l.credential); err != nil {
+			return
 		}
 		pid, err = f.fork(l, []*os.File{null, stdout, stderr}, false)
 	})
@@ -99,7 +89,7 @@ func (f *forkThread) startExec(l launchConfig, files []*os.File, terminal bool) 
 func (f *forkThread) fork(l launchConfig, files []*os.File, terminal bool) (pid int, err error) {
 	attr := &syscall.SysProcAttr{Setsid: true, Setctty: terminal, Credential: l.credential, Pdeathsig: syscall.SIGKILL}
 	if l.apptainer != nil {
-		l.argv, l.env = l.apptainer.Argv(), l.apptainer.Environment([]string{"PATH=" + os.Getenv("PATH"), taskDirEnvPrefix + l.allowedPaths[0]})
+		l.argv, l.env = l.apptainer.Argv(), l.apptainer.Environment([]string{"PATH=" + os.Getenv("PATH"), taskDirEnvPrefix + l.dir})
 	}
 	oomscore.StartKillable(f.oomScore, func() {
 		pid, err = cgroup.ForkExecInGroup(f.group.Dir, l.path, l.argv, &syscall.ProcAttr{Dir: l.workdir, Env: l.env,

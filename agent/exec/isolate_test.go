@@ -131,8 +131,14 @@ func TestFence(t *testing.T) {
 	h := start(t, d, dir, spec)
 	awaitExit(t, h)
 	out := output(t, dir)
-	for _, want := range []string{secret + ": Permission denied", neighbour + "/model: Permission denied", neighbour + "/model': Permission denied",
-		neighbour + "/new': Permission denied", "own\njob\ntmp\napart\n"} {
+	denied := "Permission denied"
+	if sandbox.MountNamespacesSupported() {
+		denied = "No such file or directory"
+	}
+	if _, err := os.Stat(filepath.Join(neighbour, "model")); err != nil {
+		t.Error(err)
+	}
+	for _, want := range []string{secret + ": " + denied, neighbour + "/model: " + denied, neighbour + "/new': " + denied, "own\njob\ntmp\napart\n"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("%q is missing in\n%s", want, out)
 		}

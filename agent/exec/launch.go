@@ -14,6 +14,7 @@ import (
 
 	"llmos/agent/exec/container"
 	"llmos/agent/exec/processsetup"
+	"llmos/agent/exec/sandbox"
 	"llmos/agent/exec/starterror"
 )
 
@@ -41,15 +42,14 @@ func newStartError(code int, format string, args ...any) *startError {
 // launchConfig holds the parameters for forking a task. The parameters are validated in advance,
 // because a failed fork reports only an errno.
 type launchConfig struct {
-	path         string // path of the executable
-	notice       string // optional message for the task log
-	argv, env    []string
-	workdir      string
-	credential   *syscall.Credential // nil to run as the shim's user
-	hiddenDir    string              // directory that Landlock blocks; empty disables Landlock
-	allowedPaths []string            // paths that stay accessible inside hiddenDir; empty entries are ignored
-	confined     bool                // apply the seccomp filter
-	cpus         []int               // CPU affinity; empty means all CPUs
+	path       string // path of the executable
+	notice     string // optional message for the task log
+	argv, env  []string
+	workdir    string
+	credential *syscall.Credential // nil to run as the shim's user
+	dir        string              // the task directory
+	sandbox    taskSandbox
+	cpus       []int // CPU affinity; empty means all CPUs
 
 	apptainer *container.ApptainerCommand // nil unless the task runs in Apptainer
 }
@@ -59,7 +59,7 @@ func prepareLaunch(dir string, spec Spec) (launchConfig, *startError) {
 	if spec.ApptainerPath != "" {
 		return prepareApptainerLaunch(dir, spec)
 	}
-	l := launchConfig{argv: spec.Command, env: spec.Env, workdir: spec.Workdir, hiddenDir: spec.HiddenDir, allowedPaths: []string{dir, spec.JobDir, spec.CacheDir}, cpus: spec.CPUs, confined: spec.Confined}
+	l := launchConfig{argv: spec.Command, env: spec.Env, workdir: spec.Workdir, dir: dir, sandbox: newTaskSandbox(dir, spec), cpus: spec.CPUs}
 	if len(spec.Command) == 0 || spec.Command[0] == "" {
 		return l, newStartError(ExitCannotStart, "the task has no command")
 	}
@@ -76,7 +76,7 @@ func prepareLaunch(dir string, spec Spec) (launchConfig, *startError) {
 	if err := createPrivateDirs(private, spec, credential); err != nil {
 		return l, err
 	}
-	if err := checkWorkdir(dir, l.workdir, spec); err != nil {
+	if err := checkWorkdir(dir, l.workdir, l.sandbox.view, spec); err != nil {
 		return l, err
 	}
 	found, startErr := processsetup.ResolveCommand(spec.Command[0], spec.Env, l.workdir, spec.NodeName)
@@ -119,7 +119,7 @@ func createPrivateDirs(dirs []string, spec Spec, credential *syscall.Credential)
 		if errors.Is(err, fs.ErrExist) {
 			var info fs.FileInfo
 			to, _ := os.Readlink(p)
-			if info, err = os.Lstat(p); err == nil && !info.IsDir() && (to == "" || to != spec.MemoryTierDir) {
+			if info, err = os.Lstat(p); err == nil && !info.IsDir() && (to == "" || to != spec.MemoryTierDir && to != spec.AttemptTempDir) {
 				return newStartError(ExitCannotStart, "%s on node %s is no folder of the task's own", p, spec.NodeName)
 			}
 		}
@@ -140,7 +140,7 @@ func createPrivateDirs(dirs []string, spec Spec, credential *syscall.Credential)
 
 // checkWorkdir returns an error unless workdir is an existing directory. It also rejects a workdir
 // that resolves to a hidden location, such as the directory of another task or of the agent.
-func checkWorkdir(dir, workdir string, spec Spec) *startError {
+func checkWorkdir(dir, workdir string, view sandbox.View, spec Spec) *startError {
 	info, err := os.Stat(workdir)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -149,7 +149,7 @@ func checkWorkdir(dir, workdir string, spec Spec) *startError {
 		return newStartError(ExitCannotStart, "working directory %s cannot be entered on node %s: %v", workdir, spec.NodeName, err)
 	case !info.IsDir():
 		return newStartError(ExitCannotStart, "working directory %s on node %s is not a directory", workdir, spec.NodeName)
-	case spec.HiddenDir == "":
+	case spec.HiddenDir == "", workdir == HomeDir(dir):
 		return nil
 	}
 	real, err := filepath.EvalSymlinks(workdir)
@@ -163,6 +163,9 @@ func checkWorkdir(dir, workdir string, spec Spec) *startError {
 	}
 	if isWithinDir(real, spec.HiddenDir) {
 		return newStartError(ExitCannotStart, "working directory %s leads to %s on node %s, which is the agent's own", workdir, real, spec.NodeName)
+	}
+	if cover := view.Conceals(real); cover != "" {
+		return newStartError(ExitCannotStart, "working directory %s is not available on node %s, because the task sandbox hides that part of %s; choose another working directory", workdir, spec.NodeName, cover)
 	}
 	return nil
 }
@@ -198,6 +201,9 @@ func taskCredential(spec Spec) (*syscall.Credential, *startError) {
 
 // forkStartError converts the errno of a failed fork or exec to a user-facing start error.
 func forkStartError(err error, spec Spec, l launchConfig) *startError {
+	if startErr, ok := errors.AsType[*startError](err); ok {
+		return startErr
+	}
 	if l.apptainer != nil {
 		return newStartError(ExitCannotStart, "%s, which runs image %s, could not be started on node %s: %v", l.path, spec.Image, spec.NodeName, err)
 	}

@@ -19,6 +19,7 @@ import (
 	"llmos/agent/exec/container"
 	"llmos/agent/exec/processsetup"
 	"llmos/agent/exec/procfs"
+	"llmos/agent/exec/sandbox"
 	"llmos/agent/exec/starterror"
 	"llmos/agent/exec/stop"
 	"llmos/agent/exec/tasklog"
@@ -147,7 +148,7 @@ func (s *shim) runTask(agent *agentConn, unsynced *deferredSyncer) (code int, fr
 	s.status.close()
 	listener.Close()
 	_ = os.Remove(filepath.Join(s.dir, controlSocketFile))
-	return 0, err == nil && s.spec.Image == "" && s.spec.Secrets.Dir == ""
+	return 0, err == nil && s.spec.Image == "" && s.spec.Secrets.Dir == "" && !s.spec.InAttemptDomain
 }
 
 func newSelfClaim() shimClaim {
@@ -184,6 +185,9 @@ func (s *shim) acceptControlConns(l *net.UnixListener) {
 func (s *shim) executeTask() Exit {
 	if found, err := readJSON(s.dir, specFile, &s.spec); err != nil || !found {
 		return s.startFailureExit(newStartError(ExitCannotStart, "the task's description cannot be read: %v", err))
+	}
+	if s.spec.InheritsView {
+		sandbox.CloseInheritedViewOnExec()
 	}
 	var err error
 	if s.secrets, err = s.spec.Secrets.load(); err != nil {

@@ -110,7 +110,7 @@ type Spec struct {
 	InputsDir           string                `json:"inputs"`                // optional directory of inputs; mounted at /inputs in a container
 	Devices             []string              `json:"devices"`               // device files: the task's own, then those of the attempt's other ranks on the node
 	AllowedDevices      []string              `json:"allowed"`               // additional device files that every task on the node may use
-	HiddenDir           string                `json:"hidden"`                // optional directory that Landlock blocks for tasks of other users
+	HiddenDir           string                `json:"hidden"`                // the agent's data directory; empty disables the sandbox
 	Confined            bool                  `json:"confined,omitempty"`    // apply seccomp, because the submitter is not a node operator
 	JobDir              string                `json:"job_dir"`               // optional job directory, accessible to the task
 	CacheDir            string                `json:"cache,omitempty"`       // optional download cache that outlives the task
@@ -139,6 +139,14 @@ type Spec struct {
 	Secrets      SecretFiles                `json:"secrets,omitzero"` // location of the task's secrets
 	Leased       bool                       `json:"leased,omitempty"` // the task holds a gang lease; see package ganglease
 	Gang         string                     `json:"gang,omitempty"`   // identifies the attempt whose containers share namespaces; empty if none
+
+	OtherHiddenDirs []string `json:"hidden_dirs,omitempty"`   // hidden like HiddenDir, because they hold other jobs' files
+	VisiblePaths    []string `json:"visible_paths,omitempty"` // additional paths that stay available in hidden directories
+	AttemptDir      string   `json:"attempt_dir,omitempty"`   // optional directory that the attempt's tasks on the node share
+	AttemptTempDir  string   `json:"attempt_tmp,omitempty"`   // directory in AttemptDir to which TempDir links
+	HasLocalPeers   bool     `json:"local_peers,omitempty"`   // the tasks with the same AttemptDir may access each other's processes
+	InAttemptDomain bool     `json:"in_domain,omitempty"`     // the shim started in the attempt's Landlock domain; set by the Driver
+	InheritsView    bool     `json:"inherits_view,omitempty"` // the shim inherited the task's mount namespace; set by the Driver
 }
 
 // Mount is a host directory that is bind-mounted into a container.

@@ -113,6 +113,7 @@ func (c *TaskDirRetention) RetireTask(id, queue string) {
 		c.RetireTask(processes, queue)
 	}
 	c.site.RemoveShortLink(id)
+	c.site.ReleaseAttemptDir(id)
 	err := exec.PruneTaskDir(c.site.TaskDir(id))
 	if err == nil {
 		err = os.WriteFile(filepath.Join(c.site.TaskDir(id), queueFile), []byte(queue), 0o600)

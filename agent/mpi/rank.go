@@ -53,6 +53,9 @@ func runRank(command []string) (int, error) {
 		return exitSetupFailed, fmt.Errorf("%s is not set: the rank does not run in a task of llmos", stateFileEnvVar)
 	}
 	cmd := exec.Command(command[0], command[1:]...)
+	if temp := filepath.Dir(path); os.Getenv("TMPDIR") == temp { // restore the task's TMPDIR; see runTask
+		cmd.Env = append(os.Environ(), "TMPDIR="+filepath.Dir(temp))
+	}
 	cmd.Stdin = os.Stdin
 	cmd.Stdout, cmd.Stderr = openTaskOutput(1), openTaskOutput(2)
 	signals := make(chan os.Signal, 4)

@@ -36,7 +36,12 @@ func runTask(command []string) (int, error) {
 	if err != nil {
 		return exitSetupFailed, fmt.Errorf("the task cannot run as an MPI rank: %w", err)
 	}
-	t := &taskRunner{rankConfig: p, stateFile: filepath.Join(os.TempDir(), "mpi-rank.json"), signals: make(chan os.Signal, 4)}
+	// The tasks on a node share TMPDIR, but Open MPI treats each task as a host with its own.
+	temp := filepath.Join(os.TempDir(), fmt.Sprint("mpi", p.Rank))
+	if err := os.MkdirAll(temp, 0o700); err != nil {
+		return exitSetupFailed, err
+	}
+	t := &taskRunner{rankConfig: p, stateFile: filepath.Join(temp, "mpi-rank.json"), signals: make(chan os.Signal, 4)}
 	if t.executable, err = os.Executable(); err != nil {
 		return exitSetupFailed, err
 	}
@@ -68,7 +73,7 @@ type taskRunner struct {
 
 // buildEnv returns the environment for mpirun and the Open MPI daemons.
 func (t *taskRunner) buildEnv(more ...string) []string {
-	env := append(os.Environ(), stateFileEnvVar+"="+t.stateFile, fmt.Sprintf("%s=%d", outputPIDEnvVar, os.Getpid()))
+	env := append(os.Environ(), "TMPDIR="+filepath.Dir(t.stateFile), stateFileEnvVar+"="+t.stateFile, fmt.Sprintf("%s=%d", outputPIDEnvVar, os.Getpid()))
 	if t.isDirectMpirun { // the user's mpirun command does not include RankCommand
 		rank := t.executable + " " + RankCommand + " --"
 		// For Open MPI 4 and 5, respectively.

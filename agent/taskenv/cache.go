@@ -35,9 +35,9 @@ const (
 )
 
 // DownloadCaches manages the directories in which libraries cache downloads and compiled code
-// across tasks. Each pair of queue and Unix user has its own cache, which other users cannot
-// access. Queues that share a user are separated because tasks can neither list the parent
-// directory nor guess the cache names.
+// across tasks. Each combination of queue, job owner and Unix user has its own cache. The sandbox
+// hides the other caches. Without the sandbox, tasks can neither list the parent directory nor
+// guess the cache names.
 //
 // A DownloadCaches is safe for concurrent use.
 type DownloadCaches struct {
@@ -78,13 +78,13 @@ func loadOrCreateCacheSecret(dir string) ([]byte, error) {
 	return secret, nil
 }
 
-// cacheDirName returns the unguessable name of the cache for a user and queue.
-func (c *DownloadCaches) cacheDirName(uid int, queue string) string {
+// cacheDirName returns the unguessable name of the cache for a Unix user, queue and job owner.
+func (c *DownloadCaches) cacheDirName(uid int, queue, owner string) string {
 	const letters = 16
 	// Queue names cannot contain "+".
 	name := fmt.Sprintf("%d.%s", uid, strings.ReplaceAll(cmp.Or(queue, "default"), "/", "+"))
 	h := hmac.New(sha256.New, c.secret)
-	h.Write([]byte(name))
+	h.Write([]byte(name + "\x00" + owner))
 	return name + "." + hex.EncodeToString(h.Sum(nil))[:letters]
 }
 
@@ -101,8 +101,8 @@ func (c *DownloadCaches) QuotaOnFilesystem(dirPath string) int64 {
 	return c.MaxBytes
 }
 
-// attachCache links the cache of the task's queue and user into the task directory. A job that sets
-// its own HOME keeps its caches there instead. If no cache is available, the task runs without a
+// attachCache links the cache of the task's queue and owner into the task directory. A job that
+// sets its own HOME keeps its caches there instead. If no cache is available, the task runs without a
 // shared cache.
 func (s Site) attachCache(a *pb.Assignment) {
 	if _, own := a.GetRole().GetEnv()["HOME"]; own || s.Caches == nil {
@@ -116,7 +116,7 @@ func (s Site) attachCache(a *pb.Assignment) {
 	if owner < 0 {
 		owner = os.Geteuid()
 	}
-	if err := s.Caches.createAndLinkCache(s.Caches.cacheDirName(owner, a.GetQueue()), filepath.Join(s.TaskDir(a.GetTask().GetId()), cacheLinkName), uid, gid); err != nil {
+	if err := s.Caches.createAndLinkCache(s.Caches.cacheDirName(owner, a.GetQueue(), a.GetOwner()), filepath.Join(s.TaskDir(a.GetTask().GetId()), cacheLinkName), uid, gid); err != nil {
 		s.Caches.Log.Warn("a task begins without a cache", "task", a.GetTask().GetId(), "error", err)
 	}
 }
@@ -150,11 +150,13 @@ func attachedCacheDir(dir string) string {
 	return dirPath
 }
 
-// RunMaintenance periodically trims the caches and refreshes the short links until ctx is canceled.
+// RunMaintenance periodically trims the caches, refreshes the short links and removes unused
+// attempt directories until ctx is canceled.
 func (s Site) RunMaintenance(ctx context.Context) {
 	for {
 		start := time.Now()
 		s.RefreshShortLinks()
+		s.removeUnusedAttemptDirs()
 		if s.Caches != nil {
 			s.trimCaches()
 		}

@@ -50,11 +50,16 @@ func TestCachesAreOfOneQueue(t *testing.T) {
 	if own := cacheFor(t, s, "j-1.e4.r0", "vision", map[string]string{"HOME": "/home/me"}); own != "" {
 		t.Errorf("a job with a home of its own has %q", own)
 	}
+	colleague := shellTask(t, "j-1.e5.r0", "true")
+	colleague.Queue, colleague.Owner = "vision/detection", "ann"
+	if spec, err := s.Prepare(colleague, 1); err != nil || spec.CacheDir == "" || spec.CacheDir == vision {
+		t.Errorf("another owner in the queue has the cache %q (%v)", spec.CacheDir, err)
+	}
 	restarted, err := NewDownloadCaches(s.Caches.Dir, gib, s.Caches.Log)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if name := filepath.Base(vision); restarted.cacheDirName(os.Geteuid(), "vision/detection") != name || cacheSite(t, gib).Caches.cacheDirName(os.Geteuid(), "vision/detection") == name {
+	if name := filepath.Base(vision); restarted.cacheDirName(os.Geteuid(), "vision/detection", "") != name || cacheSite(t, gib).Caches.cacheDirName(os.Geteuid(), "vision/detection", "") == name {
 		t.Errorf("%s is forgotten by the next agent, or known on another node", name)
 	}
 	if info, err := os.Stat(s.Caches.Dir); err != nil || info.Mode().Perm() != 0o711 {

@@ -37,7 +37,11 @@ type Site struct {
 
 	AllowedDevices []string // patterns of device files that every task may use
 	RuntimeSocket  string   // container runtime socket; empty means the default locations
-	HiddenDir      string   // directory that tasks of other users cannot access; may be empty
+	HiddenDir      string   // the agent's data directory, which the sandbox hides; empty disables the sandbox
+	SecretsDir     string   // parent of the tasks' secrets directories; may be empty
+
+	Attempts      *AttemptDirs   // nil gives each task its own temporary directory and sandbox
+	SharedEntries *SharedEntries // nil leaves all of SharedDir visible to tasks
 
 	Caches       *DownloadCaches  // nil disables the shared download caches
 	ProcessDirs  *ProcessDirIndex // nil disables process parking

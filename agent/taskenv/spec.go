@@ -125,6 +125,9 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 	if len(a.GetAllocation().GetDevices()) > 0 {
 		s.configureDevices(a, &spec)
 	}
+	if err := s.configureSandbox(a, localWorld, &spec); err != nil {
+		return spec, err
+	}
 	return spec, s.configureAPISocket(a, &spec)
 }
 

@@ -12,10 +12,11 @@ import (
 )
 
 // This file uses Landlock to deny a task access to the agent's data directory, which contains the
-// directories of other tasks. The restriction applies only to the calling thread, so package
-// agent/exec applies it immediately before forking a task.
+// directories of other tasks. It is the fallback for an agent that cannot enter a View. The
+// restriction applies only to the calling thread, so package agent/exec applies it immediately
+// before forking a task.
 
-// Landlock has only allow rules. To allow everything except the data directory, ApplyLandlock walks
+// Landlock has only allow rules. To allow everything except the data directory, DenyDirectory walks
 // each ancestor of that directory and allows every entry except the entry that leads to the data
 // directory. This approach has two limitations:
 //   - Listing directories is not restricted, because that right would have to be granted on / and
@@ -46,8 +47,8 @@ func landlockRightsForABI(abi int) uint64 {
 const fileRights = unix.LANDLOCK_ACCESS_FS_EXECUTE | unix.LANDLOCK_ACCESS_FS_WRITE_FILE | unix.LANDLOCK_ACCESS_FS_READ_FILE |
 	unix.LANDLOCK_ACCESS_FS_TRUNCATE
 
-// LandlockSupported reports whether the kernel supports the Landlock version that ApplyLandlock
-// needs.
+// LandlockSupported reports whether the kernel supports the Landlock version that EnterDomain and
+// DenyDirectory need.
 func LandlockSupported() bool { return landlockABI() >= minLandlockABI }
 
 // landlockABI returns the kernel's Landlock ABI version, or 0 if Landlock is unavailable.
@@ -59,19 +60,18 @@ func landlockABI() int {
 	return int(n)
 }
 
-// ApplyLandlock denies the calling thread and its future children access to the directory hidden,
+// DenyDirectory denies the calling thread and its future children access to the directory hidden,
 // except for allowedPaths. c is the task's user. The thread must have no_new_privs set.
 //
-// ApplyLandlock reports whether the restriction was applied. It does nothing if Landlock is
+// DenyDirectory reports whether the restriction was applied. It does nothing if Landlock is
 // unavailable, or if c is nil or root. It also does nothing if the user can write to an ancestor of
 // hidden, such as /tmp, because the task could not access new entries there.
-func ApplyLandlock(hidden string, allowedPaths []string, c *syscall.Credential) (bool, error) {
+func DenyDirectory(hidden string, allowedPaths []string, c *syscall.Credential) (bool, error) {
 	abi := landlockABI()
 	hidden, err := filepath.EvalSymlinks(hidden)
 	if abi < minLandlockABI || c == nil || c.Uid == 0 || err != nil || !filepath.IsAbs(hidden) || hasWritableAncestor(hidden, c) {
 		return false, nil
 	}
-	mountPrivateProc() // must come first: Landlock forbids mounting
 	rights := landlockRightsForABI(abi)
 	attr := unix.LandlockRulesetAttr{Handled_access_fs: rights}
 	ruleset, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, uintptr(unsafe.Pointer(&attr)), unsafe.Sizeof(attr.Handled_access_fs), 0)

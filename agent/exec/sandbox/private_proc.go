@@ -9,19 +9,15 @@ import (
 	"llmos/agent/exec/procfs"
 )
 
-// mountPrivateProc mounts a new /proc for the calling thread and its future children. The new /proc
+// mountPrivateProc mounts a new /proc in the calling thread's own mount namespace. The new /proc
 // shows only processes that the reader may ptrace, which under Landlock are the processes of the
-// same task. The mount hides the command lines of other processes, which may contain secrets.
+// same attempt. The mount hides the command lines of other processes, which may contain secrets.
 //
 // mountPrivateProc does nothing if mounting is not possible. It also does nothing if a container
 // runtime has mounted over parts of /proc, because a new /proc would lack those mounts.
 func mountPrivateProc() {
 	table, err := os.ReadFile("/proc/self/mountinfo")
-	if err != nil || hasProcSubmounts(string(table)) || unix.Unshare(unix.CLONE_NEWNS) != nil {
-		return
-	}
-	// With MS_SLAVE, later host mounts propagate into this namespace, but not the reverse.
-	if unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, "") == nil {
+	if err == nil && !hasProcSubmounts(string(table)) {
 		_ = unix.Mount("proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "hidepid=ptraceable")
 	}
 }

@@ -1,0 +1,208 @@
+package sandbox
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// View describes how a task's mount namespace differs from the host's. A hidden file has no path
+// in the namespace, so a task cannot open it, change its attributes or connect to it.
+type View struct {
+	Hidden   []string          // directories that appear empty, except for Visible
+	Replaced map[string]string // maps a directory to the host directory that takes its place
+	Visible  []string          // paths that stay available below Hidden and Replaced; "" is ignored
+}
+
+// ErrNoMountNamespace means that this process is not permitted to create a mount namespace.
+var ErrNoMountNamespace = errors.New("the agent cannot create mount namespaces")
+
+// viewMount is one mount of a View. Its paths have no symbolic links before the last component.
+type viewMount struct {
+	target string
+	source string // empty for a hidden directory
+}
+
+func (m viewMount) covers() bool { return m.source != m.target }
+
+// mounts returns the mounts that implement v, parents first. It omits paths that do not exist.
+func (v View) mounts() ([]viewMount, error) {
+	all := make([]viewMount, 0, len(v.Visible)+len(v.Hidden)+len(v.Replaced))
+	parent, realParent := "", ""
+	for _, path := range v.Visible {
+		if path == "" {
+			continue
+		}
+		// A task may own the last component, and could replace it with a link to a hidden directory.
+		if dir := filepath.Dir(path); dir != parent {
+			parent = dir
+			realParent, _ = filepath.EvalSymlinks(dir)
+		}
+		if realParent != "" {
+			path = filepath.Join(realParent, filepath.Base(path))
+			all = append(all, viewMount{path, path})
+		}
+	}
+	cover := func(dir, source string) error {
+		dir, err := filepath.EvalSymlinks(dir)
+		if err == nil {
+			all = append(all, viewMount{dir, source})
+		} else if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		return err
+	}
+	for _, dir := range v.Hidden {
+		if err := cover(dir, ""); err != nil {
+			return nil, err
+		}
+	}
+	for dir, source := range v.Replaced {
+		if err := cover(dir, source); err != nil {
+			return nil, err
+		}
+	}
+	// The sort is stable, so a directory that is both visible and hidden ends up hidden.
+	slices.SortStableFunc(all, func(a, b viewMount) int { return cmp.Compare(len(a.target), len(b.target)) })
+	needed := all[:0]
+	for _, m := range all {
+		if m.covers() || lastMountAbove(needed, m.target).covers() {
+			needed = append(needed, m)
+		}
+	}
+	return needed, nil
+}
+
+// lastMountAbove returns the last mount at or above path, or the zero viewMount.
+func lastMountAbove(mounts []viewMount, path string) viewMount {
+	for _, m := range slices.Backward(mounts) {
+		if rest, ok := strings.CutPrefix(path, m.target); ok && (rest == "" || rest[0] == '/') {
+			return m
+		}
+	}
+	return viewMount{}
+}
+
+// Conceals returns the hidden or replaced directory that makes path unavailable, or "" if a task
+// can reach path. The path must not contain symbolic links.
+func (v View) Conceals(path string) string {
+	mounts, _ := v.mounts() // Enter reports the error
+	if m := lastMountAbove(mounts, path); m.covers() && m.target != path {
+		return m.target
+	}
+	return ""
+}
+
+// unshareMounts moves the calling thread into a new mount namespace. Later host mounts propagate
+// into the namespace, but not the reverse.
+func unshareMounts() error {
+	err := unix.Unshare(unix.CLONE_NEWNS)
+	if err == nil {
+		err = unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, "")
+	}
+	if err == unix.EPERM || err == unix.EACCES || err == unix.EINVAL || err == unix.ENOSYS {
+		return fmt.Errorf("%w: %v", ErrNoMountNamespace, err)
+	}
+	return err
+}
+
+// Enter moves the calling thread and its future children into a new mount namespace that
+// implements v. The thread must be locked, and must not be in a Landlock domain that forbids
+// mounting.
+func (v View) Enter() error {
+	if err := unshareMounts(); err != nil {
+		return err
+	}
+	unix.Umask(0o022) // affects only this thread, which no longer shares its file system attributes
+	mounts, err := v.mounts()
+	if err != nil {
+		return err
+	}
+	// Open all sources first, because the mounts conceal them.
+	sources := make([]int, 0, len(mounts))
+	defer func() {
+		for _, fd := range sources {
+			if fd >= 0 {
+				unix.Close(fd)
+			}
+		}
+	}()
+	for _, m := range mounts {
+		fd := -1
+		if m.source != "" {
+			if fd, err = unix.Open(m.source, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0); err != nil && m.covers() {
+				return fmt.Errorf("open %s: %w", m.source, err)
+			}
+		}
+		sources = append(sources, fd)
+	}
+	for i, m := range mounts {
+		var err error
+		switch {
+		case m.source == "" && lastMountAbove(mounts[:i], m.target).covers(): // already concealed
+		case m.source == "":
+			err = unix.Mount("llmos", m.target, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755")
+		case sources[i] >= 0:
+			err = bindMount(sources[i], cmp.Or(lastMountAbove(mounts[:i], m.target).target, m.target), m.target)
+		}
+		if err != nil {
+			return fmt.Errorf("mount %s: %w", m.target, err)
+		}
+	}
+	mountPrivateProc()
+	return nil
+}
+
+// bindMount makes the open file source available at target, which is base or a path below base.
+// It creates the mount point without following symbolic links below base, because another rank
+// may be able to write there.
+func bindMount(source int, base, target string) error {
+	var st unix.Stat_t
+	if err := unix.Fstat(source, &st); err != nil {
+		return err
+	}
+	at, err := unix.Open(base, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { unix.Close(at) }()
+	for rest := strings.TrimPrefix(target[len(base):], "/"); rest != ""; {
+		var name string
+		name, rest, _ = strings.Cut(rest, "/")
+		switch kind := st.Mode & unix.S_IFMT; {
+		case rest != "" || kind == unix.S_IFDIR:
+			err = unix.Mkdirat(at, name, 0o755)
+		case kind == unix.S_IFLNK:
+			var link [unix.PathMax]byte
+			n, err := unix.Readlinkat(source, "", link[:])
+			if err == nil {
+				err = unix.Symlinkat(string(link[:n]), at, name)
+			}
+			if err == unix.EEXIST {
+				return nil
+			}
+			return err
+		default:
+			err = unix.Mknodat(at, name, unix.S_IFREG, 0)
+		}
+		if err != nil && err != unix.EEXIST {
+			return err
+		}
+		next, err := unix.Openat(at, name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+		if err != nil {
+			return err
+		}
+		unix.Close(at)
+		at = next
+	}
+	return unix.Mount(descriptorPath(source), descriptorPath(at), "", unix.MS_BIND|unix.MS_REC, "")
+}
+
+func descriptorPath(fd int) string { return "/proc/self/fd/" + strconv.Itoa(fd) }

@@ -1,0 +1,78 @@
+package exec
+
+import (
+	"errors"
+	"syscall"
+
+	"llmos/agent/exec/sandbox"
+)
+
+// taskSandbox holds the restrictions that the fork thread applies to itself before it forks a task.
+// See "Task sandbox" in DESIGN.md.
+type taskSandbox struct {
+	view            sandbox.View // empty if the task uses the host's mounts
+	inheritsView    bool         // the Driver has created the mount namespace
+	needsDomain     bool         // the task runs in a Landlock domain
+	inheritsDomain  bool         // the shim is already in the domain
+	fallbackDir     string       // directory that Landlock blocks if no mount namespace is possible
+	confined        bool         // apply the seccomp filter
+	allowNamespaces bool         // the seccomp filter permits namespaces and mounts
+	nodeName        string
+}
+
+// newTaskSandbox returns the sandbox of the task in dir. A task that runs as root or as the agent's
+// user could leave a sandbox, so it gets only the seccomp filter.
+func newTaskSandbox(dir string, spec Spec) taskSandbox {
+	mounts := spec.ApptainerPath != ""
+	b := taskSandbox{inheritsView: spec.InheritsView, inheritsDomain: spec.InAttemptDomain, confined: spec.Confined,
+		allowNamespaces: mounts || spec.HiddenDir == "", nodeName: spec.NodeName}
+	if user := spec.Account.Credential(); spec.HiddenDir != "" && user != nil && user.Uid != 0 {
+		b.view.Hidden = append([]string{spec.HiddenDir}, spec.OtherHiddenDirs...)
+		b.needsDomain = sandbox.LandlockScopesSupported() || !mounts && sandbox.LandlockSupported()
+		if !mounts {
+			b.fallbackDir = spec.HiddenDir
+		}
+	}
+	if b.hasView() {
+		b.view.Visible = append([]string{dir, spec.JobDir, spec.CacheDir, spec.Secrets.Dir, spec.AttemptTempDir}, spec.VisiblePaths...)
+	}
+	return b
+}
+
+func (b taskSandbox) hasView() bool { return len(b.view.Hidden)+len(b.view.Replaced) > 0 }
+
+// enter restricts the calling thread, which must be locked and have no_new_privs set. The order
+// matters: Landlock and seccomp can forbid mounting.
+func (b taskSandbox) enter(user *syscall.Credential) error {
+	err := b.enterView(user)
+	if err == nil && b.needsDomain && !b.inheritsDomain {
+		err = sandbox.EnterDomain()
+	}
+	if err == nil && b.confined {
+		err = sandbox.ApplySeccomp(b.allowNamespaces)
+	}
+	if err != nil {
+		startErr := newStartError(ExitCannotStart, "the task was not started, because its sandbox could not be set up on node %s: %v", b.nodeName, err)
+		startErr.blameless = true
+		return startErr
+	}
+	return nil
+}
+
+func (b taskSandbox) enterView(user *syscall.Credential) error {
+	switch {
+	case b.inheritsView:
+		return sandbox.EnterInheritedView()
+	case !b.hasView():
+		return nil
+	}
+	err := b.view.Enter()
+	if !errors.Is(err, sandbox.ErrNoMountNamespace) || len(b.view.Replaced) > 0 {
+		return err
+	}
+	if b.fallbackDir == "" {
+		return nil
+	}
+	_, err = sandbox.DenyDirectory(b.fallbackDir, b.view.Visible, user)
+	return err
+}

@@ -1,0 +1,206 @@
+package exec
+
+import (
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"llmos/agent/exec/sandbox"
+)
+
+const nobodyID = 65534
+
+// sandboxHost is a data directory and a shared directory for tasks that run as the user nobody.
+type sandboxHost struct {
+	t            *testing.T
+	driver       *Driver
+	data, shared string
+}
+
+func newSandboxHost(t *testing.T) sandboxHost {
+	t.Helper()
+	asRoot(t)
+	if !sandbox.MountNamespacesSupported() || !sandbox.LandlockScopesSupported() {
+		t.Skip("the test needs mount namespaces and Linux 6.12")
+	}
+	if _, err := os.Stat("/usr/bin/python3"); err != nil {
+		t.Skip("the test needs /usr/bin/python3")
+	}
+	root, err := os.MkdirTemp("/var/lib", "llmos-sandbox-")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(root) })
+	if err := os.Chmod(root, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	h := sandboxHost{t: t, driver: testDriver(t), data: filepath.Join(root, "data"), shared: filepath.Join(root, "shared")}
+	h.mkdir(h.shared)
+	return h
+}
+
+// mkdir creates a directory that belongs to the tasks' user.
+func (h sandboxHost) mkdir(parts ...string) string {
+	h.t.Helper()
+	dir := filepath.Join(parts...)
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		h.t.Fatal(err)
+	}
+	if err := os.Chown(dir, nobodyID, nobodyID); err != nil {
+		h.t.Fatal(err)
+	}
+	return dir
+}
+
+// spec returns the directory and the spec of a task that runs a Python program.
+func (h sandboxHost) spec(job, rank string, hasPeers bool, program string, args ...string) (string, Spec) {
+	h.t.Helper()
+	dir := h.mkdir(h.data, "tasks", job+"."+rank)
+	spec := shell(dir, "")
+	spec.Command, spec.Env = append([]string{"python3", "-uc", program}, args...), append(spec.Env, "TMPDIR="+TempDir(dir))
+	spec.User, spec.Confined, spec.HiddenDir, spec.OtherHiddenDirs, spec.JobDir = "nobody", true, h.data, []string{h.shared}, h.mkdir(h.shared, job)
+	if hasPeers {
+		spec.HasLocalPeers, spec.AttemptDir = true, filepath.Join(h.data, "attempts", job)
+		spec.AttemptTempDir = h.mkdir(spec.AttemptDir, "tmp")
+		if err := os.Symlink(spec.AttemptTempDir, TempDir(dir)); err != nil {
+			h.t.Fatal(err)
+		}
+	}
+	return dir, spec
+}
+
+// start starts a task and waits until the task prints "ready". It returns the task's output.
+func (h sandboxHost) start(dir string, spec Spec) string {
+	h.t.Helper()
+	task := start(h.t, h.driver, dir, spec)
+	if s := await(h.t, task, "start", func(s Status) bool { return s.Identity != nil || s.Exit != nil }); s.Exit != nil {
+		h.t.Fatalf("the task ended with %+v: %s", s.Exit, output(h.t, dir))
+	}
+	h.t.Cleanup(func() { task.Kill(); awaitExit(h.t, task) })
+	return strings.TrimSuffix(waitOutput(h.t, dir, "ready\n"), "ready\n")
+}
+
+// exec runs a command in the task in dir and returns the command's output.
+func (h sandboxHost) exec(dir string, command ...string) string {
+	h.t.Helper()
+	out, err := io.ReadAll(enter(h.t, dir, ExecRequest{Command: command}).Stdout)
+	if err != nil {
+		h.t.Fatal(err)
+	}
+	return string(out)
+}
+
+// targetProgram creates a file and two sockets, and prints the arguments for accessProgram.
+const targetProgram = `import ctypes, os, signal, socket, sys
+data, fd = ctypes.create_string_buffer(b"weights"), os.memfd_create("tensor")
+file = sys.argv[1] + "/file"
+open(file, "w").close()
+listeners = [socket.create_server(a, family=socket.AF_UNIX) for a in (os.environ["TMPDIR"] + "/sock", "\0llmos-test-%d" % os.getpid())]
+print(os.getpid(), ctypes.addressof(data), fd, file, os.path.realpath(os.environ["TMPDIR"]), "ready")
+signal.pause()
+`
+
+// accessProgram prints the ways in which it can access a targetProgram.
+const accessProgram = `import ctypes, os, signal, socket, sys
+libc = ctypes.CDLL(None)
+pid, address, fd = map(int, sys.argv[1:4])
+file, temp = sys.argv[4:6]
+def check(result):
+    if result < 0: raise OSError()
+def memory():
+    copy = ctypes.create_string_buffer(8)
+    vector = lambda base: (ctypes.c_size_t * 2)(base, 8)
+    check(libc.process_vm_readv(pid, vector(ctypes.addressof(copy)), 1, vector(address), 1, 0))
+def trace():
+    if child := os.fork(): check(-os.waitpid(child, 0)[1])
+    else: os._exit(libc.ptrace(0x4206, pid, None, None) != 0) # PTRACE_SEIZE
+for name, access in dict(
+    read=lambda: open(file), write=lambda: open(file, "a"), chmod=lambda: os.chmod(file, 0o600),
+    root=lambda: open(f"/proc/{pid}/root{file}"), signal=lambda: os.kill(pid, signal.SIGCONT), memory=memory, trace=trace,
+    getfd=lambda: check(libc.syscall(438, os.pidfd_open(pid), fd, 0)), procfd=lambda: open(f"/proc/{pid}/fd/{fd}"),
+    socket=lambda: socket.socket(socket.AF_UNIX).connect(temp + "/sock"),
+    tmpdir=lambda: socket.socket(socket.AF_UNIX).connect(os.environ["TMPDIR"] + "/sock"),
+    abstract=lambda: socket.socket(socket.AF_UNIX).connect("\0llmos-test-%d" % pid),
+).items():
+    try: access(); print(name, end=" ")
+    except OSError: pass
+print("ready")
+if len(sys.argv) == 6: signal.pause()
+`
+
+func TestAttemptIsTheUnitOfIsolation(t *testing.T) {
+	const everything = "read write chmod root signal memory trace getfd procfd socket tmpdir abstract "
+	for _, hasPeers := range []bool{false, true} {
+		t.Run("local peers "+strconv.FormatBool(hasPeers), func(t *testing.T) {
+			h := newSandboxHost(t)
+			// This task starts before the target's directories exist.
+			earlier, spec := h.spec("earlier-1", "r0", hasPeers, `import signal; print("ready"); signal.pause()`)
+			h.start(earlier, spec)
+			target, spec := h.spec("target-2", "r0", hasPeers, targetProgram, filepath.Join(h.shared, "target-2"))
+			args := strings.Fields(h.start(target, spec))
+			command := append(append([]string{"python3", "-c", accessProgram}, args...), "exit")
+
+			if got := h.exec(target, command...); got != everything+"ready\n" {
+				t.Errorf("a command in the task has access by %q, want %q", got, everything)
+			}
+			if got := h.exec(earlier, command...); got != "ready\n" {
+				t.Errorf("a command in another job has access by %q", got)
+			}
+			if got := h.start(h.spec("later-3", "r0", hasPeers, accessProgram, args...)); got != "" {
+				t.Errorf("another job has access by %q", got)
+			}
+			if got := h.exec(target, "ls", "-l", "/proc/self/fd"); strings.Contains(got, "mnt:") || strings.Contains(got, "-> /\n") {
+				t.Errorf("a command inherits the sandbox's file descriptors:\n%s", got)
+			}
+			if !hasPeers {
+				return
+			}
+			if got := h.start(h.spec("target-2", "r1", true, accessProgram, args...)); got != everything {
+				t.Errorf("another rank has access by %q, want %q", got, everything)
+			}
+		})
+	}
+}
+
+// TestHostMountsReachRunningTasks mounts a file system in a visible entry of a hidden directory, as
+// autofs would.
+func TestHostMountsReachRunningTasks(t *testing.T) {
+	h := newSandboxHost(t)
+	mount := func(dir string) {
+		if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "mode=755"); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+	}
+	mount(h.shared)
+	if err := unix.Mount("", h.shared, "", unix.MS_SHARED, ""); err != nil {
+		t.Fatal(err)
+	}
+	point, link := h.mkdir(h.shared, "datasets", "nfs"), filepath.Join(h.shared, "latest")
+	if err := os.Symlink("datasets/nfs", link); err != nil {
+		t.Fatal(err)
+	}
+	dir, spec := h.spec("train-1", "r0", true, `import signal; print("ready"); signal.pause()`)
+	spec.VisiblePaths = []string{filepath.Dir(point), link}
+	h.start(dir, spec)
+	mount(point)
+	h.mkdir(point, "images")
+	if got := h.exec(dir, "ls", link+"/"); got != "images\n" {
+		t.Errorf("the task lists %q in the new mount", got)
+	}
+}
+
+func TestWorkdirOfAnotherJobIsRejected(t *testing.T) {
+	h := newSandboxHost(t)
+	dir, spec := h.spec("train-1", "r0", false, "")
+	spec.Workdir = h.mkdir(h.shared, "other-2")
+	want := "working directory " + spec.Workdir + " is not available on node n1, because the task sandbox hides that part of " + h.shared + "; choose another working directory"
+	if e := awaitExit(t, start(t, h.driver, dir, spec)); e.Code != ExitCannotStart || e.Reason != want {
+		t.Errorf("got %+v, want %q", e, want)
+	}
+}

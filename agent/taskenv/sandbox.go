@@ -1,0 +1,45 @@
+package taskenv
+
+import (
+	"fmt"
+
+	"llmos/agent/exec"
+	pb "llmos/proto/llmos/v1"
+)
+
+// configureSandbox sets the directories that the task's sandbox hides, and the directories that the
+// task shares with the attempt's other tasks on the node. Docker and Podman isolate their containers
+// themselves.
+func (s Site) configureSandbox(a *pb.Assignment, localWorld int, spec *exec.Spec) error {
+	if spec.Image != "" && spec.ApptainerPath == "" {
+		return nil
+	}
+	if s.SecretsDir != "" {
+		spec.OtherHiddenDirs = append(spec.OtherHiddenDirs, s.SecretsDir)
+	}
+	if s.Caches != nil && !isBelow(s.HiddenDir, s.Caches.Dir) {
+		spec.OtherHiddenDirs = append(spec.OtherHiddenDirs, s.Caches.Dir)
+	}
+	if s.SharedDir != "" && s.SharedEntries != nil && s.RunAsUser(a) != "" {
+		entries, err := s.SharedEntries.list(s.SharedDir)
+		if err != nil {
+			return fmt.Errorf("list the shared directory: %w", err)
+		}
+		spec.OtherHiddenDirs, spec.VisiblePaths = append(spec.OtherHiddenDirs, s.SharedDir), append(spec.VisiblePaths, entries...)
+	}
+	// Parked processes and spares meet the tasks of later attempts.
+	spec.HasLocalPeers = s.Attempts != nil && (localWorld > 1 || s.CanParkProcesses(a))
+	if !spec.HasLocalPeers {
+		return nil
+	}
+	if err := s.joinAttemptDir(a, spec); err != nil {
+		return fmt.Errorf("create the attempt's temporary directory: %w", err)
+	}
+	return nil
+}
+
+// isBelow reports whether path is inside dir. Both paths must be absolute.
+func isBelow(dir, path string) bool {
+	_, err := RelPathWithin(dir, path)
+	return err == nil
+}

@@ -1,0 +1,57 @@
+package taskenv
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"llmos/agent/exec"
+)
+
+func TestRanksShareTheTemporaryDirectory(t *testing.T) {
+	s := Site{TasksDir: t.TempDir(), Attempts: &AttemptDirs{Dir: t.TempDir()}}
+	prepare := func(id string, localWorld int) string {
+		spec, err := s.Prepare(shellTask(t, id, "true"), localWorld)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if link, _ := os.Readlink(exec.TempDir(s.TaskDir(id))); link != spec.AttemptTempDir {
+			t.Errorf("TMPDIR of %s links to %q, want %q", id, link, spec.AttemptTempDir)
+		}
+		return spec.AttemptTempDir
+	}
+	temp := prepare("j-1.e1.r0", 2)
+	if peer, next, solo := prepare("j-1.e1.r1", 2), prepare("j-1.e2.r0", 2), prepare("j-1.e3.r0", 1); temp == "" || peer != temp || next == temp || solo != "" {
+		t.Fatalf("rank 0 has %q, rank 1 has %q, the next attempt has %q and a single task has %q", temp, peer, next, solo)
+	}
+	for i, id := range []string{"j-1.e1.r0", "j-1.e1.r1"} {
+		if err := s.RecordExit(id, exec.Exit{}); err != nil {
+			t.Fatal(err)
+		}
+		s.ReleaseAttemptDir(id)
+		if _, err := os.Stat(temp); (err == nil) != (i == 0) {
+			t.Errorf("after %d of 2 ranks ended: %v", i+1, err)
+		}
+	}
+	if err := exec.RemoveTaskDir(s.TaskDir("j-1.e2.r0")); err != nil {
+		t.Fatal(err)
+	}
+	s.removeUnusedAttemptDirs()
+	if left, err := os.ReadDir(s.Attempts.Dir); len(left) > 0 || err != nil {
+		t.Errorf("attempt directories remain: %v (%v)", left, err)
+	}
+}
+
+func TestOnlyPrivateJobDirectoriesAreHidden(t *testing.T) {
+	dir := t.TempDir()
+	for name, mode := range map[string]os.FileMode{"train-12": 0o750, "sweep-7_3": 0o770, "llama-3": 0o755, "project": 0o700} {
+		if err := os.Mkdir(filepath.Join(dir, name), mode); err != nil {
+			t.Fatal(err)
+		}
+	}
+	got, err := new(SharedEntries).list(dir)
+	if want := []string{filepath.Join(dir, "llama-3"), filepath.Join(dir, "project")}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("visible entries are %q (%v), want %q", got, err, want)
+	}
+}

@@ -1,0 +1,64 @@
+package taskenv
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"sync"
+	"time"
+)
+
+const (
+	// maxSharedEntries limits the entries that stay visible, because each entry needs a mount.
+	maxSharedEntries = 1024
+	// A listing that took longer than slowListing is reused for listingReuseFactor times its duration.
+	slowListing        = 20 * time.Millisecond
+	listingReuseFactor = 20
+)
+
+// jobIDSuffix matches the end of a job ID, such as train-12 or sweep-7_3.
+var jobIDSuffix = regexp.MustCompile(`-[0-9]+(_[0-9]+)*$`)
+
+// SharedEntries lists the entries of the shared directory that all tasks may see. The sandbox hides
+// the whole directory and then restores these entries, so that job directories created later are
+// hidden too. The zero value is ready to use, and is safe for concurrent use.
+type SharedEntries struct {
+	mu      sync.Mutex
+	paths   []string
+	expires time.Time
+}
+
+// list returns the paths of the entries of dir, except for private job directories. The caller must
+// not modify the result.
+func (e *SharedEntries) list(dir string) ([]string, error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	start := time.Now()
+	if start.Before(e.expires) {
+		return e.paths, nil
+	}
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		return nil, err
+	}
+	e.paths = nil
+	for _, entry := range entries {
+		if len(e.paths) < maxSharedEntries && !isPrivateJobDir(entry) {
+			e.paths = append(e.paths, filepath.Join(dir, entry.Name()))
+		}
+	}
+	if took := time.Since(start); took > slowListing {
+		e.expires = time.Now().Add(listingReuseFactor * took)
+	}
+	return e.paths, nil
+}
+
+// isPrivateJobDir reports whether entry has the name and the mode that makeJobDir gives a
+// directory. A job can publish its directory by granting access to other users.
+func isPrivateJobDir(entry os.DirEntry) bool {
+	if !entry.IsDir() || !jobIDSuffix.MatchString(entry.Name()) {
+		return false
+	}
+	info, err := entry.Info()
+	return err != nil || info.Mode()&0o001 == 0
+}
