@@ -1,10 +1,12 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"maps"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -78,7 +80,8 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	engine := nodestatus.NewRuntimeMonitor(ctx, cfg.RuntimeSocket, devices.Record, cfg.Log)
 	site := newTaskSite(cfg, data, devices.Record)
 	site.Caches, site.ShortLinkDir, site.ProcessDirs = caches, taskenv.MakeShortLinkDir(), &taskenv.ProcessDirIndex{}
-	contentManager, err := content.NewManager(content.ManagerOptions{Dir: data.Path(checkpointsDirName), Site: site, Creds: data.creds, LinkBytes: cfg.LinkBytes, MemoryDir: cfg.MemoryDir,
+	memoryDir := hideTmpfsDirs(cfg, &site)
+	contentManager, err := content.NewManager(content.ManagerOptions{Dir: data.Path(checkpointsDirName), Site: site, Creds: data.creds, LinkBytes: cfg.LinkBytes, MemoryDir: memoryDir,
 		Report: outbox.PutCheckpointReport, Log: cfg.Log})
 	if err != nil {
 		return nil, err
@@ -94,7 +97,9 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	}
 	// No step below can fail, so there is no error path that must close the driver.
 	driver := startExecDriver(ctx, cfg, data)
-	devices.Record.Update(func(n *pb.Node) { n.Unheld, n.BoundsNetwork = driver.UnenforcedLimits(), driver.CanRestrictEgress() })
+	devices.Record.Update(func(n *pb.Node) {
+		n.Unheld, n.BoundsNetwork, n.IsolatesQueues = driver.UnenforcedLimits(), driver.CanRestrictEgress(), driver.CanIsolateQueues()
+	})
 	host, _, _ := net.SplitHostPort(addr)
 	addrBook := newServerAddrBook(cfg, data, gossipNode)
 	sup := newSupervisor(supervisorOptions{
@@ -191,9 +196,26 @@ func newTaskSite(cfg Config, h *dataDir, node *nodestatus.NodeRecord) taskenv.Si
 	s.Attempts = &taskenv.AttemptDirs{Dir: h.Path(attemptsDirName)}
 	if !cfg.NoLandlock {
 		s.HiddenDir, s.SharedEntries = h.Path(), &taskenv.SharedEntries{}
-		s.SecretsDir, _ = exec.EnsureSecretsRoot(exec.TmpfsCandidates()...) // without it, no task has secrets
 	}
 	return s
+}
+
+// hideTmpfsDirs creates the parent directories of the tasks' secrets and in-memory checkpoints, and
+// makes the sandbox hide them. A sandbox can hide only directories that exist when its task starts.
+// The result is the directory for in-memory checkpoints.
+func hideTmpfsDirs(cfg Config, site *taskenv.Site) (memoryDir string) {
+	if cfg.NoLandlock || os.Geteuid() != 0 {
+		return cfg.MemoryDir
+	}
+	if dir, err := exec.EnsureSecretsRoot(exec.TmpfsCandidates()...); err == nil {
+		site.TmpfsDirs = append(site.TmpfsDirs, dir)
+	}
+	dir, err := exec.EnsureTmpfsDir("llmos-memory", cmp.Or(cfg.MemoryDir, "/dev/shm"))
+	if err != nil {
+		return cfg.MemoryDir // the checkpoints are still in directories with random names
+	}
+	site.TmpfsDirs = append(site.TmpfsDirs, dir)
+	return dir
 }
 
 // newLogReplicator creates the log replicator, which copies to cfg.LogStore if that is set.

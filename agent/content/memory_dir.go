@@ -45,6 +45,7 @@ func (v *Manager) setUpMemoryDir(a *pb.Assignment, spec *exec.Spec) error {
 			fmt.Sprintf("%s, so it saves on the disk of node %s; llmos agent --memory-dir names another tmpfs", reason, v.site.NodeName))
 		return nil
 	}
+	spec.VisiblePaths = append(spec.VisiblePaths, memoryDir)
 	_, link := v.memoryDirAndLink(a)
 	if link == "" {
 		return nil

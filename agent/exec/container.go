@@ -70,6 +70,9 @@ func (s *shim) executeContainer() Exit {
 	if err != nil {
 		return s.startFailureExit(newStartError(ExitCannotStart, "the task's identity could not be written on node %s: %v%s", s.spec.NodeName, err, diskFullHint(err)))
 	}
+	if s.leaveQueueTable, err = markContainer(id); err != nil {
+		return s.startFailureExit(newStartError(ExitCannotStart, "the task could not be separated from the isolated queues on node %s: %v", s.spec.NodeName, err))
+	}
 	s.container.Store(k)
 	left := make(chan struct{})
 	close(left) // the shim forks no process, so exec need not wait for the fork thread to leave the cgroup

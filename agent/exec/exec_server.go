@@ -135,7 +135,7 @@ func (s *shim) handleExec(c *net.UnixConn) {
 	}
 	spec := s.spec
 	spec.Command, spec.Env, spec.OwnedPaths = request.Command, append(append([]string{}, s.spec.Env...), request.Env...), nil
-	l, startErr := prepareLaunch(s.dir, spec)
+	l, startErr := s.prepareExecLaunch(spec)
 	if startErr != nil {
 		writeExecResponse(c, execWireResponse{Error: startErr.reason, Code: startErr.code})
 		return
@@ -154,6 +154,17 @@ func (s *shim) handleExec(c *net.UnixConn) {
 		code = 128 + int(status.Signal())
 	}
 	writeExecResponse(c, execWireResponse{Ended: true, Code: code})
+}
+
+// prepareExecLaunch is like prepareLaunch for an exec command. The command may be in the task's
+// private /tmp, which only the fork thread can see.
+func (s *shim) prepareExecLaunch(spec Spec) (l launchConfig, startErr *startError) {
+	if spec.Isolation.Tag == 0 || spec.ApptainerPath != "" {
+		return prepareLaunch(s.dir, spec)
+	}
+	startErr = newStartError(ExitCannotStart, "%v", ErrNoTask)
+	s.forkThread.call(func() { l, startErr = prepareLaunch(s.dir, spec) })
+	return l, startErr
 }
 
 // waitExecProcess waits for the command to exit. If the caller disconnects first, the command

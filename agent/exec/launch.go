@@ -149,7 +149,7 @@ func checkWorkdir(dir, workdir string, view sandbox.View, spec Spec) *startError
 		return newStartError(ExitCannotStart, "working directory %s cannot be entered on node %s: %v", workdir, spec.NodeName, err)
 	case !info.IsDir():
 		return newStartError(ExitCannotStart, "working directory %s on node %s is not a directory", workdir, spec.NodeName)
-	case spec.HiddenDir == "", workdir == HomeDir(dir):
+	case spec.HiddenDir == "" && spec.Isolation.Tag == 0, workdir == HomeDir(dir):
 		return nil
 	}
 	real, err := filepath.EvalSymlinks(workdir)
@@ -161,7 +161,7 @@ func checkWorkdir(dir, workdir string, view sandbox.View, spec Spec) *startError
 			return nil
 		}
 	}
-	if isWithinDir(real, spec.HiddenDir) {
+	if spec.HiddenDir != "" && isWithinDir(real, spec.HiddenDir) {
 		return newStartError(ExitCannotStart, "working directory %s leads to %s on node %s, which is the agent's own", workdir, real, spec.NodeName)
 	}
 	if cover := view.Conceals(real); cover != "" {
@@ -208,7 +208,9 @@ func forkStartError(err error, spec Spec, l launchConfig) *startError {
 		return newStartError(ExitCannotStart, "%s, which runs image %s, could not be started on node %s: %v", l.path, spec.Image, spec.NodeName, err)
 	}
 	name := spec.Command[0]
-	switch {
+	switch cover := l.sandbox.view.Conceals(l.path); {
+	case errors.Is(err, unix.ENOENT) && cover != "":
+		return newStartError(exitNotFound, "command %q is not available on node %s, because the task sandbox hides that part of %s; move the program to another directory", name, spec.NodeName, cover)
 	case errors.Is(err, unix.ENOENT):
 		return newStartError(exitNotFound, "command %q on node %s names an interpreter that does not exist (see the first line of %s)", name, spec.NodeName, l.path)
 	case errors.Is(err, unix.ENOEXEC):

@@ -41,12 +41,17 @@ const secretsRootName = "llmos-secrets"
 // system among places, and returns the path. Other users can traverse the directory but cannot list
 // it. Tasks may share a user, so the names of the per-task directories must not be discoverable.
 func EnsureSecretsRoot(places ...string) (string, error) {
+	return EnsureTmpfsDir(secretsRootName, places...)
+}
+
+// EnsureTmpfsDir is like EnsureSecretsRoot for a directory with the given name prefix.
+func EnsureTmpfsDir(prefix string, places ...string) (string, error) {
 	for _, place := range places {
 		var fs unix.Statfs_t
 		if place == "" || unix.Statfs(place, &fs) != nil || fs.Type != unix.TMPFS_MAGIC && fs.Type != unix.RAMFS_MAGIC {
 			continue
 		}
-		dir := filepath.Join(place, fmt.Sprintf("%s-%d", secretsRootName, os.Geteuid()))
+		dir := filepath.Join(place, fmt.Sprintf("%s-%d", prefix, os.Geteuid()))
 		if err := os.Mkdir(dir, 0o711); err != nil && !errors.Is(err, os.ErrExist) {
 			continue
 		}

@@ -107,6 +107,7 @@ type shim struct {
 	execs           execLimiter
 	secrets         loadedSecrets
 	apptainerStderr container.ApptainerStderr // Apptainer's own error output
+	leaveQueueTable func()                    // nil unless the task may have an entry in the host's queue table
 
 	lease     atomic.Pointer[leaseKeeper]   // nil if the task has no lease yet
 	container atomic.Pointer[containerTask] // nil unless the task's container has started
@@ -135,6 +136,9 @@ func (s *shim) runTask(agent *agentConn, unsynced *deferredSyncer) (code int, fr
 	start := time.Now()
 	exit := s.executeTask()
 	s.spec.Secrets.Remove()
+	if s.leaveQueueTable != nil {
+		s.leaveQueueTable()
+	}
 	exit.TaskID = s.spec.TaskID
 	if err = writeExitRecord(s.dir, exit); err == nil && time.Since(start) < shortTaskDuration {
 		unsynced.add(s.dir)
@@ -273,6 +277,9 @@ func (s *shim) startProcess() (o stopCause, startErr *startError) {
 	<-s.forkThread.ready
 	if err := s.forkThread.group.SetLimits(cgroupLimits(s.spec)); err != nil {
 		return o, newStartError(ExitCannotStart, "the task's limits could not be set on node %s: %v", s.spec.NodeName, starterror.Wrap(starterror.Node, false, err))
+	}
+	if startErr := s.isolateQueue(); startErr != nil {
+		return o, startErr
 	}
 	if len(s.spec.GPUVariables) > 0 {
 		processsetup.ResolveGPUIndices(s.spec.GPUVariables, func(file string) bool { return cgroup.AllowsDevice(s.forkThread.group.DeviceRules, file) }, l.env, l.argv)

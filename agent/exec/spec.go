@@ -147,6 +147,8 @@ type Spec struct {
 	HasLocalPeers   bool     `json:"local_peers,omitempty"`   // the tasks with the same AttemptDir may access each other's processes
 	InAttemptDomain bool     `json:"in_domain,omitempty"`     // the shim started in the attempt's Landlock domain; set by the Driver
 	InheritsView    bool     `json:"inherits_view,omitempty"` // the shim inherited the task's mount namespace; set by the Driver
+
+	Isolation QueueIsolation `json:"isolation,omitzero"`
 }
 
 // Mount is a host directory that is bind-mounted into a container.

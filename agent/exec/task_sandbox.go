@@ -21,7 +21,7 @@ type taskSandbox struct {
 }
 
 // newTaskSandbox returns the sandbox of the task in dir. A task that runs as root or as the agent's
-// user could leave a sandbox, so it gets only the seccomp filter.
+// user could leave a sandbox, so nothing is hidden from it.
 func newTaskSandbox(dir string, spec Spec) taskSandbox {
 	mounts := spec.ApptainerPath != ""
 	b := taskSandbox{inheritsView: spec.InheritsView, inheritsDomain: spec.InAttemptDomain, confined: spec.Confined,
@@ -32,6 +32,9 @@ func newTaskSandbox(dir string, spec Spec) taskSandbox {
 		if !mounts {
 			b.fallbackDir = spec.HiddenDir
 		}
+	}
+	if spec.Isolation.Tag != 0 {
+		b.view.Replaced = map[string]string{"/tmp": spec.AttemptTempDir, "/dev/shm": spec.Isolation.SharedMemDir}
 	}
 	if b.hasView() {
 		b.view.Visible = append([]string{dir, spec.JobDir, spec.CacheDir, spec.Secrets.Dir, spec.AttemptTempDir}, spec.VisiblePaths...)

@@ -85,7 +85,7 @@ func (s Site) removeAttemptDirIfUnused(dir string) {
 	s.Attempts.mu.Lock()
 	unused := !s.isAttemptDirInUse(dir) && os.Rename(dir, trash) == nil
 	s.Attempts.mu.Unlock()
-	if unused && procfs.CheckNoMountsUnder(trash) == nil {
+	if unused && procfs.CheckNoMountsUnder(trash) == nil && os.RemoveAll(sharedMemParent(trash)) == nil {
 		_ = os.RemoveAll(trash)
 	}
 }

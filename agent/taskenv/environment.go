@@ -38,7 +38,7 @@ type Site struct {
 	AllowedDevices []string // patterns of device files that every task may use
 	RuntimeSocket  string   // container runtime socket; empty means the default locations
 	HiddenDir      string   // the agent's data directory, which the sandbox hides; empty disables the sandbox
-	SecretsDir     string   // parent of the tasks' secrets directories; may be empty
+	TmpfsDirs      []string // parents of the tasks' secrets and in-memory checkpoints, which the sandbox hides
 
 	Attempts      *AttemptDirs   // nil gives each task its own temporary directory and sandbox
 	SharedEntries *SharedEntries // nil leaves all of SharedDir visible to tasks

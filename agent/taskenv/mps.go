@@ -73,7 +73,7 @@ func (s Site) mpsPipeDirForTask(a *pb.Assignment) (dir string, avoid bool) {
 		uid = os.Geteuid()
 	}
 	ours := secureMPSDir(dir, own)
-	if uid != own || !ours {
+	if uid != own || !ours || a.GetIsolatedQueue() != "" { // MPS needs the host's /tmp and /dev/shm
 		return "", uid == 0
 	}
 	if !slices.ContainsFunc(devices, func(g *pb.DeviceGrant) bool { return IsFractionalGrant(g, s.DeviceMemory(g.GetDeviceId())) }) {

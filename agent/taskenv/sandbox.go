@@ -2,6 +2,7 @@ package taskenv
 
 import (
 	"fmt"
+	"slices"
 
 	"llmos/agent/exec"
 	pb "llmos/proto/llmos/v1"
@@ -11,12 +12,10 @@ import (
 // task shares with the attempt's other tasks on the node. Docker and Podman isolate their containers
 // themselves.
 func (s Site) configureSandbox(a *pb.Assignment, localWorld int, spec *exec.Spec) error {
-	if spec.Image != "" && spec.ApptainerPath == "" {
-		return nil
+	if err := s.checkCanIsolate(a, spec); err != nil || spec.Image != "" && spec.ApptainerPath == "" {
+		return err
 	}
-	if s.SecretsDir != "" {
-		spec.OtherHiddenDirs = append(spec.OtherHiddenDirs, s.SecretsDir)
-	}
+	spec.OtherHiddenDirs = slices.Clip(s.TmpfsDirs)
 	if s.Caches != nil && !isBelow(s.HiddenDir, s.Caches.Dir) {
 		spec.OtherHiddenDirs = append(spec.OtherHiddenDirs, s.Caches.Dir)
 	}
@@ -29,11 +28,18 @@ func (s Site) configureSandbox(a *pb.Assignment, localWorld int, spec *exec.Spec
 	}
 	// Parked processes and spares meet the tasks of later attempts.
 	spec.HasLocalPeers = s.Attempts != nil && (localWorld > 1 || s.CanParkProcesses(a))
-	if !spec.HasLocalPeers {
+	isolated := a.GetIsolatedQueue() != ""
+	if !spec.HasLocalPeers && !isolated {
 		return nil
 	}
 	if err := s.joinAttemptDir(a, spec); err != nil {
 		return fmt.Errorf("create the attempt's temporary directory: %w", err)
+	}
+	if !isolated {
+		return nil
+	}
+	if err := s.isolateQueue(a, spec); err != nil {
+		return fmt.Errorf("create the attempt's private /dev/shm: %w", err)
 	}
 	return nil
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"llmos/agent/exec"
+	pb "llmos/proto/llmos/v1"
 )
 
 func TestRanksShareTheTemporaryDirectory(t *testing.T) {
@@ -53,5 +54,44 @@ func TestOnlyPrivateJobDirectoriesAreHidden(t *testing.T) {
 	got, err := new(SharedEntries).list(dir)
 	if want := []string{filepath.Join(dir, "llama-3"), filepath.Join(dir, "project")}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("visible entries are %q (%v), want %q", got, err, want)
+	}
+}
+
+func TestIsolatedQueue(t *testing.T) {
+	node := &pb.Node{}
+	s := Site{TasksDir: t.TempDir(), Attempts: &AttemptDirs{Dir: t.TempDir()}, Node: func() *pb.Node { return node }}
+	prepare := func(id, image string) (exec.Spec, error) {
+		a := shellTask(t, id, "true")
+		a.IsolatedQueue, a.Role.Image = "red", image
+		return s.Prepare(a, 1)
+	}
+	for image, want := range map[string]string{
+		"":       "queue red is isolated, which requires an agent that runs as root on Linux 5.8 or later with cgroup v2; run `llmos agent --check` on the node",
+		"debian": "queue red is isolated, and llmos cannot isolate Docker or Podman containers; run the image with Apptainer, or use another queue",
+	} {
+		if _, err := prepare("j-1.e1.r0", image); err == nil || err.Error() != want {
+			t.Errorf("got %v, want %s", err, want)
+		}
+	}
+	node.IsolatesQueues = true
+	ids, specs := []string{"j-1.e2.r0", "j-1.e2.r1"}, []exec.Spec{}
+	for _, id := range ids {
+		spec, err := prepare(id, "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		specs = append(specs, spec)
+	}
+	if got := specs[0].Isolation; got.Tag == 0 || got.SharedMemDir == "" || got != specs[1].Isolation {
+		t.Errorf("the ranks have %+v and %+v", got, specs[1].Isolation)
+	}
+	for _, id := range ids {
+		if err := s.RecordExit(id, exec.Exit{}); err != nil {
+			t.Fatal(err)
+		}
+		s.ReleaseAttemptDir(id)
+	}
+	if _, err := os.Stat(filepath.Dir(specs[0].Isolation.SharedMemDir)); err == nil {
+		t.Error("the private /dev/shm remains after the attempt")
 	}
 }

@@ -73,7 +73,9 @@ func (v View) mounts() ([]viewMount, error) {
 	slices.SortStableFunc(all, func(a, b viewMount) int { return cmp.Compare(len(a.target), len(b.target)) })
 	needed := all[:0]
 	for _, m := range all {
-		if m.covers() || lastMountAbove(needed, m.target).covers() {
+		// A visible path needs a mount only if it is concealed, and a hidden path only if it is not.
+		concealed := lastMountAbove(needed, m.target).covers()
+		if hides := m.source == ""; hides != concealed || !hides && m.covers() {
 			needed = append(needed, m)
 		}
 	}
@@ -146,7 +148,6 @@ func (v View) Enter() error {
 	for i, m := range mounts {
 		var err error
 		switch {
-		case m.source == "" && lastMountAbove(mounts[:i], m.target).covers(): // already concealed
 		case m.source == "":
 			err = unix.Mount("llmos", m.target, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755")
 		case sources[i] >= 0:
