@@ -80,8 +80,7 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	engine := nodestatus.NewRuntimeMonitor(ctx, cfg.RuntimeSocket, devices.Record, cfg.Log)
 	site := newTaskSite(cfg, data, devices.Record)
 	site.Caches, site.ShortLinkDir, site.ProcessDirs = caches, taskenv.MakeShortLinkDir(), &taskenv.ProcessDirIndex{}
-	memoryDir := hideTmpfsDirs(cfg, &site)
-	contentManager, err := content.NewManager(content.ManagerOptions{Dir: data.Path(checkpointsDirName), Site: site, Creds: data.creds, LinkBytes: cfg.LinkBytes, MemoryDir: memoryDir,
+	contentManager, err := content.NewManager(content.ManagerOptions{Dir: data.Path(checkpointsDirName), Site: site, Creds: data.creds, LinkBytes: cfg.LinkBytes, MemoryDir: cfg.MemoryDir,
 		Report: outbox.PutCheckpointReport, Log: cfg.Log})
 	if err != nil {
 		return nil, err
@@ -197,25 +196,23 @@ func newTaskSite(cfg Config, h *dataDir, node *nodestatus.NodeRecord) taskenv.Si
 	if !cfg.NoLandlock {
 		s.HiddenDir, s.SharedEntries = h.Path(), &taskenv.SharedEntries{}
 	}
+	if !cfg.NoLandlock && os.Geteuid() == 0 {
+		s.TmpfsDirs = ensureTmpfsDirs(cfg)
+	}
 	return s
 }
 
-// hideTmpfsDirs creates the parent directories of the tasks' secrets and in-memory checkpoints, and
-// makes the sandbox hide them. A sandbox can hide only directories that exist when its task starts.
-// The result is the directory for in-memory checkpoints.
-func hideTmpfsDirs(cfg Config, site *taskenv.Site) (memoryDir string) {
-	if cfg.NoLandlock || os.Geteuid() != 0 {
-		return cfg.MemoryDir
-	}
+// ensureTmpfsDirs creates and returns the parent directories of the tasks' secrets and in-memory
+// checkpoints. A sandbox can hide only directories that exist when its task starts. If a directory
+// cannot be created, random names still protect the files.
+func ensureTmpfsDirs(cfg Config) (dirs []string) {
 	if dir, err := exec.EnsureSecretsRoot(exec.TmpfsCandidates()...); err == nil {
-		site.TmpfsDirs = append(site.TmpfsDirs, dir)
+		dirs = append(dirs, dir)
 	}
-	dir, err := exec.EnsureTmpfsDir("llmos-memory", cmp.Or(cfg.MemoryDir, "/dev/shm"))
-	if err != nil {
-		return cfg.MemoryDir // the checkpoints are still in directories with random names
+	if dir, err := exec.EnsureTmpfsDir(checkpoint.RootParentPrefix, cmp.Or(cfg.MemoryDir, "/dev/shm")); err == nil {
+		dirs = append(dirs, dir)
 	}
-	site.TmpfsDirs = append(site.TmpfsDirs, dir)
-	return dir
+	return dirs
 }
 
 // newLogReplicator creates the log replicator, which copies to cfg.LogStore if that is set.

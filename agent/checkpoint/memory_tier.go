@@ -46,6 +46,7 @@ type memoryJob struct {
 func OpenMemoryTier(link, tmpfsDir string) *MemoryTier {
 	m := &MemoryTier{link: link, tmpfsDir: cmp.Or(tmpfsDir, defaultTmpfsDir), jobs: map[string]*memoryJob{}}
 	removeOrphanedRoots(m.tmpfsDir)
+	removeOrphanedRoots(rootParent(m.tmpfsDir))
 	if m.root = findTmpfsRoot(link); m.root == nil {
 		return m
 	}

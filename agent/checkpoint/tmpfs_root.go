@@ -38,6 +38,19 @@ func TmpfsRootPatterns(tmpfsDir string) []string {
 	return []string{filepath.Join(defaultTmpfsDir, tmpfsRootPrefix+"*"), filepath.Join(cmp.Or(tmpfsDir, defaultTmpfsDir), tmpfsRootPrefix+"*")}
 }
 
+// RootParentPrefix is the name prefix of an optional directory in the tmpfs that holds the
+// directories of one user's agents. An agent creates it so that task sandboxes can hide it.
+const RootParentPrefix = "llmos-memory"
+
+// rootParent returns the directory in tmpfsDir in which agents create their directories.
+func rootParent(tmpfsDir string) string {
+	dir := filepath.Join(tmpfsDir, fmt.Sprintf("%s-%d", RootParentPrefix, os.Geteuid()))
+	if info, err := os.Lstat(dir); err == nil && info.IsDir() && int(info.Sys().(*syscall.Stat_t).Uid) == os.Geteuid() {
+		return dir
+	}
+	return tmpfsDir
+}
+
 func randomName() string { return rand.Text()[:16] }
 
 // createTmpfsRoot creates an agent's directory. The name is random because the tmpfs is
@@ -51,7 +64,7 @@ func createTmpfsRoot(tmpfsDir, link string) (*tmpfsRoot, error) {
 	if err != nil {
 		return nil, err
 	}
-	dir, err := os.MkdirTemp(tmpfsDir, tmpfsRootPrefix)
+	dir, err := os.MkdirTemp(rootParent(tmpfsDir), tmpfsRootPrefix)
 	if err != nil {
 		return nil, err
 	}
