@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	osexec "os/exec"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -35,9 +36,11 @@ func (d *Driver) shimForTask(dir string, spec *Spec) (w *shimConn, err error) {
 		return nil, fmt.Errorf("set up the task's sandbox: %w", err)
 	}
 	spec.InAttemptDomain, spec.InheritsView = true, err == nil
-	if err := d.domains.run(spec.AttemptDir, func() { w, err = d.spawnShim(view) }); err != nil {
-		return nil, fmt.Errorf("set up the task's sandbox: %w", err)
-	}
+	attemptDir := spec.AttemptDir
+	w, err = d.spawnShim(func(cmd *osexec.Cmd) error {
+		cmd.ExtraFiles = view
+		return d.domains.startShim(dir, attemptDir, cmd)
+	})
 	if err == nil {
 		w.reusable = false // a shim cannot leave the domain
 	}
@@ -51,13 +54,17 @@ type attemptDomains struct {
 	threads map[string]chan<- func() // by attempt directory; closing the channel ends the thread
 }
 
-// run calls f on the thread of the attempt with the given directory, and creates the thread if
-// necessary. It also ends the threads of attempts whose directories have been removed.
-func (a *attemptDomains) run(attemptDir string, f func()) error {
+// startShim starts the shim for the task in dir in the domain of the attempt with the given
+// directory, and creates the domain if necessary. It also ends the threads of attempts whose
+// directories have been removed.
+func (a *attemptDomains) startShim(dir, attemptDir string, cmd *osexec.Cmd) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	work := a.threads[attemptDir]
 	if work == nil {
+		if startThroughPeer(dir, attemptDir, cmd) {
+			return nil
+		}
 		for dir, other := range a.threads {
 			if _, err := os.Lstat(dir); errors.Is(err, fs.ErrNotExist) {
 				close(other)
@@ -66,17 +73,16 @@ func (a *attemptDomains) run(attemptDir string, f func()) error {
 		}
 		var err error
 		if work, err = startDomainThread(); err != nil {
-			return err
+			return fmt.Errorf("create the attempt's Landlock domain: %w", err)
 		}
 		if a.threads == nil {
 			a.threads = map[string]chan<- func(){}
 		}
 		a.threads[attemptDir] = work
 	}
-	done := make(chan struct{})
-	work <- func() { defer close(done); f() }
-	<-done
-	return nil
+	started := make(chan error)
+	work <- func() { started <- startChildShim(cmd) }
+	return <-started
 }
 
 // close ends all threads. The shims stay in their domains.

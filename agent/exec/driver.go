@@ -81,7 +81,7 @@ func NewDriver(cfg DriverConfig) *Driver {
 			cfg.Log.Warn("the shims' own log is not there", "error", err)
 		}
 	}
-	d.pool = newShimPool(cfg.WarmShims, func() (*shimConn, error) { return d.spawnShim(nil) }, cfg.Log)
+	d.pool = newShimPool(cfg.WarmShims, func() (*shimConn, error) { return d.spawnShim(startChildShim) }, cfg.Log)
 	return d
 }
 
@@ -96,9 +96,9 @@ func (d *Driver) Close() {
 	}
 }
 
-// spawnShim starts a shim in a new session. The shim's stdin is one end of a socket pair. Apart
-// from the error log, the shim inherits only the files in inherited.
-func (d *Driver) spawnShim(inherited []*os.File) (*shimConn, error) {
+// spawnShim calls start to start a shim in a new session. The shim's stdin is one end of a socket
+// pair. Apart from the error log, the command inherits no other file.
+func (d *Driver) spawnShim(start func(*osexec.Cmd) error) (*shimConn, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("start a shim: %w", err)
@@ -114,18 +114,24 @@ func (d *Driver) spawnShim(inherited []*os.File) (*shimConn, error) {
 	if d.cfg.NodeID != "" {
 		slot = cgroup.FirstGroupName(fmt.Sprintf("%s/%s/%s-%d", d.baseCgroup, d.cfg.NodeID, d.runID, d.lastSlot.Add(1)))
 	}
-	cmd := d.shimCommand(cmp.Or(d.cfg.ShimBinary, d.cfg.Self), slot, childEnds, inherited)
-	err = cgroup.WithRelaxedTimerSlack(cmd.Start)
+	err = start(d.shimCommand(cmp.Or(d.cfg.ShimBinary, d.cfg.Self), slot, childEnds))
 	if err != nil && d.cfg.ShimBinary != "" { // the shim binary may have been deleted
-		cmd = d.shimCommand(d.cfg.Self, slot, childEnds, inherited)
-		err = cgroup.WithRelaxedTimerSlack(cmd.Start)
+		err = start(d.shimCommand(d.cfg.Self, slot, childEnds))
 	}
 	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("start a shim: %w", err)
 	}
-	go reapChild(cmd) // may outlive the driver, as the task does
 	return &shimConn{conn: conn.(*net.UnixConn), cgroup: slot, reusable: true}, nil
+}
+
+// startChildShim starts a shim as a child of the calling thread.
+func startChildShim(cmd *osexec.Cmd) error {
+	err := cgroup.WithRelaxedTimerSlack(cmd.Start)
+	if err == nil {
+		go reapChild(cmd) // may outlive the driver, as the task does
+	}
+	return err
 }
 
 // reapChild waits for a child to exit, which may take weeks, and reaps the child. Calling only
@@ -137,11 +143,11 @@ func reapChild(cmd *osexec.Cmd) {
 }
 
 // shimCommand returns the command that starts a shim from the binary at path.
-func (d *Driver) shimCommand(path, slot string, agent *os.File, inherited []*os.File) *osexec.Cmd {
+func (d *Driver) shimCommand(path, slot string, agent *os.File) *osexec.Cmd {
 	cmd := osexec.Command(path, append(slices.Clone(d.cfg.Args), cgroup.ShimGroupFlag+slot, reuseArg)...)
 	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), cgroup.SingleProcEnv}, d.cfg.Env...)
 	cmd.Dir = "/"
-	cmd.Stdin, cmd.ExtraFiles = agent, inherited
+	cmd.Stdin = agent
 	if d.errLog != nil {
 		cmd.Stderr = d.errLog
 	}

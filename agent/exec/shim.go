@@ -192,6 +192,7 @@ func (s *shim) executeTask() Exit {
 	}
 	if s.spec.InheritsView {
 		sandbox.CloseInheritedViewOnExec()
+		defer s.startPeerServer()()
 	}
 	var err error
 	if s.secrets, err = s.spec.Secrets.load(); err != nil {

@@ -1,6 +1,7 @@
 package exec
 
 import (
+	"errors"
 	"io"
 	"os"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"llmos/agent/exec/cgroup"
 	"llmos/agent/exec/sandbox"
 )
 
@@ -67,7 +69,7 @@ func (h sandboxHost) spec(job, rank string, hasPeers bool, program string, args 
 	if hasPeers {
 		spec.HasLocalPeers, spec.AttemptDir = true, filepath.Join(h.data, "attempts", job)
 		spec.AttemptTempDir = h.mkdir(spec.AttemptDir, "tmp")
-		if err := os.Symlink(spec.AttemptTempDir, TempDir(dir)); err != nil {
+		if err := errors.Join(os.Symlink(spec.AttemptTempDir, TempDir(dir)), AddAttemptMember(spec.AttemptDir, dir, 0)); err != nil {
 			h.t.Fatal(err)
 		}
 	}
@@ -163,6 +165,10 @@ func TestAttemptIsTheUnitOfIsolation(t *testing.T) {
 			if got := h.start(h.spec("target-2", "r1", true, accessProgram, args...)); got != everything {
 				t.Errorf("another rank has access by %q, want %q", got, everything)
 			}
+			h.driver = testDriver(t)
+			if got := h.start(h.spec("target-2", "r2", true, accessProgram, args...)); got != everything {
+				t.Errorf("a rank that starts after an agent restart has access by %q, want %q", got, everything)
+			}
 		})
 	}
 }
@@ -192,6 +198,23 @@ func TestHostMountsReachRunningTasks(t *testing.T) {
 	h.mkdir(point, "images")
 	if got := h.exec(dir, "ls", link+"/"); got != "images\n" {
 		t.Errorf("the task lists %q in the new mount", got)
+	}
+}
+
+func TestSharedTempDirCountsTowardDiskLimits(t *testing.T) {
+	h := newSandboxHost(t)
+	dir, spec := h.spec("train-1", "r0", true, "")
+	s := &shim{dir: dir, spec: spec, tree: &processTree{group: &cgroup.Group{}}}
+	if err := os.WriteFile(filepath.Join(spec.AttemptTempDir, "file"), make([]byte, 3<<20), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for otherLimit, wantMiB := range map[int64]int64{0: 0, 1 << 20: 2, 4 << 20: 0} {
+		if err := AddAttemptMember(spec.AttemptDir, "train-1.r1", otherLimit); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := s.sharedTempCharge(); got>>20 != wantMiB || err != nil {
+			t.Errorf("with a limit of %d on the other rank, the charge is %d (%v), want %d MiB", otherLimit, got, err, wantMiB)
+		}
 	}
 }
 
