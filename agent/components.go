@@ -96,8 +96,12 @@ func (a *Agent) buildComponents(ctx context.Context, port *transport.Port, addr 
 	}
 	// No step below can fail, so there is no error path that must close the driver.
 	driver := startExecDriver(ctx, cfg, data)
+	isolates := driver.CanIsolateQueues()
+	if !isolates && os.Geteuid() == 0 {
+		cfg.Log.Warn("isolated queues cannot use this node: they require Linux 5.8 or later, cgroup v2, and permission to create mount namespaces and load BPF programs")
+	}
 	devices.Record.Update(func(n *pb.Node) {
-		n.Unheld, n.BoundsNetwork, n.IsolatesQueues = driver.UnenforcedLimits(), driver.CanRestrictEgress(), driver.CanIsolateQueues()
+		n.Unheld, n.BoundsNetwork, n.IsolatesQueues = driver.UnenforcedLimits(), driver.CanRestrictEgress(), isolates
 	})
 	host, _, _ := net.SplitHostPort(addr)
 	addrBook := newServerAddrBook(cfg, data, gossipNode)
@@ -176,6 +180,9 @@ func startExecDriver(ctx context.Context, cfg Config, h *dataDir) *exec.Driver {
 	d.RemoveStaleResources()
 	for _, warning := range d.IsolationWarnings() {
 		cfg.Log.Warn(warning)
+	}
+	if cfg.NoLandlock {
+		cfg.Log.Warn("tasks of one Unix user are not isolated from each other, because the agent runs with --no-landlock")
 	}
 	return d
 }

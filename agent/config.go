@@ -119,9 +119,9 @@ type Config struct {
 	// RuntimeSocket is the Unix socket of the container runtime. If empty, the agent tries the
 	// default Docker and Podman sockets when a task needs a container.
 	RuntimeSocket string
-	// NoLandlock disables Landlock for tasks that run as a different user than the agent. Only file
-	// modes then protect the data directory and other tasks' files. Landlock blocks that access,
-	// but also prevents tasks from mounting file systems in their own namespaces.
+	// NoLandlock disables the sandbox of tasks that run as a different user than the agent. Only
+	// file modes then protect the data directory and other tasks' files. The sandbox blocks that
+	// access, but also prevents tasks from mounting file systems in their own namespaces.
 	NoLandlock bool
 	// PortMin and PortMax are the inclusive bounds of the ports allocated to tasks.
 	PortMin, PortMax int

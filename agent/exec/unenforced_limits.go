@@ -18,24 +18,38 @@ func (d *Driver) CanRestrictEgress() bool { return d.hierarchies.CanRestrictEgre
 
 // IsolationWarnings returns a message for each limit or isolation feature that is unavailable on
 // this host. The cause may be an old kernel, a container runtime that blocks a system call, or
-// missing permissions. A feature with an equivalent fallback produces no warning. An agent without
-// root does not promise isolation, so only limits are checked in that case.
+// missing permissions. A feature with an equivalent fallback produces no warning.
 func (d *Driver) IsolationWarnings() (warnings []string) {
 	if unenforced := d.UnenforcedLimits(); len(unenforced) > 0 {
 		warnings = append(warnings, fmt.Sprintf("tasks are not held to these limits on this node: %s; start the agent as root, or in a group of its own "+
 			"(systemd-run --user --scope -p Delegate=yes llmos agent ...)", strings.Join(unenforced, ", ")))
 	}
 	if os.Geteuid() != 0 {
-		return warnings
+		return append(warnings, "tasks are not isolated from each other or from the agent, and isolated queues cannot use this node: the agent does not run as root; start it as root with --user")
 	}
-	if !sandbox.LandlockSupported() {
-		warnings = append(warnings, "tasks of one user can reach each other's folders and environments: the kernel has no Landlock that can keep them apart (Linux 5.19 has)")
-	}
+	warnings = append(warnings, sandboxWarnings(sandbox.MountNamespacesSupported(), sandbox.LandlockSupported(), sandbox.LandlockScopesSupported())...)
 	if !sandbox.SeccompSupported() {
 		warnings = append(warnings, "tasks may make every system call, also those of people who operate no nodes: the kernel filters none")
 	}
 	if d.hierarchies.Unified != "" && !cgroup.CanFilterDevices() {
 		warnings = append(warnings, "a task can open every device file that its user may, also of devices that it does not hold: the kernel takes no program that guards them (Linux 4.15 does)")
+	}
+	return warnings
+}
+
+// sandboxWarnings describes what the task sandbox cannot enforce without the given kernel features.
+func sandboxWarnings(mountNamespaces, landlock, landlockScopes bool) (warnings []string) {
+	if !mountNamespaces {
+		warnings = append(warnings, "tasks of one Unix user can access each other's job directories and sockets and change each other's file modes, and ranks cannot share memory: "+
+			"the agent cannot create mount namespaces; run it outside a container or with CAP_SYS_ADMIN")
+	}
+	switch {
+	case !landlock:
+		warnings = append(warnings, "tasks of one Unix user can signal and trace each other, and can access each other's files through /proc: "+
+			"the kernel has no Landlock that can prevent this; use Linux 6.12 or later, or give each team its own Unix user")
+	case !landlockScopes:
+		warnings = append(warnings, "tasks of one Unix user can signal each other, and all tasks can connect to each other's abstract Unix sockets: "+
+			"the kernel's Landlock is too old to prevent this; use Linux 6.12 or later")
 	}
 	return warnings
 }

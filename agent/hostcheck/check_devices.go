@@ -85,14 +85,10 @@ func (f *findings) checkContainers(s AgentSettings, r Facts) {
 	}
 }
 
-// minLandlockABI is the first Landlock version that lets a sandboxed task move files between
-// directories. agent/exec does not use older versions.
-const minLandlockABI = 2
-
 // requiredControllers are the cgroup controllers that enforce a task's resource limits.
 var requiredControllers = []string{"cpu", "memory", "pids"}
 
-// checkKernel checks the kernel features that limit and isolate tasks: cgroups and Landlock.
+// checkKernel checks the kernel features that limit tasks.
 func (f *findings) checkKernel(r Facts) {
 	k := r.Kernel
 	var missing []string
@@ -112,10 +108,5 @@ func (f *findings) checkKernel(r Facts) {
 			"tasks are not held by %s: the kernel does not hand %s down", joinWithAnd(missing), humanize.PluralForm(len(missing), "it", "them"))
 	default:
 		f.addOK("cgroups", "%s, with cpu, memory and pids", k.Cgroups)
-	}
-	if k.Landlock >= minLandlockABI {
-		f.addOK("Landlock", "keeps tasks of one user out of each other's folders")
-	} else {
-		f.addWarning("Landlock", "Linux 5.19 or newer, with landlock among lsm= on its command line", "kernel %s runs without it: tasks of one user can read each other's folders", k.Release)
 	}
 }

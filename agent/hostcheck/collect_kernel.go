@@ -62,6 +62,7 @@ func (h Host) readKernel() KernelFacts {
 		readOnly := containsAll(strings.Split(m.Options, ","), "ro")
 		switch m.FSType {
 		case "cgroup2":
+			k.HasCgroupV2 = true
 			if k.Cgroups == "" {
 				k.Cgroups, k.ReadOnly = "v2", readOnly
 			}

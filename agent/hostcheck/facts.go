@@ -77,6 +77,7 @@ type KernelFacts struct {
 	Landlock    int // ABI version; 0 if unsupported
 	SecureBoot  bool
 	Cgroups     string   // "v2", "v1", or empty if not mounted
+	HasCgroupV2 bool     // cgroup v2 is mounted, possibly next to v1
 	Controllers []string // available cgroup controllers
 	ReadOnly    bool     // the cgroup file system is mounted read-only
 }

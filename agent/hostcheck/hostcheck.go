@@ -33,6 +33,7 @@ type AgentSettings struct {
 	RuntimeSocket           string // socket of the container runtime; empty means the default paths
 	Join                    []string
 	NoDevices               bool   // device discovery is disabled or devices are simulated
+	NoLandlock              bool   // the task sandbox is disabled
 	ConfigError, ConfigHint string // error in the agent's configuration and its remedy; empty if valid
 }
 
@@ -71,6 +72,7 @@ func Evaluate(s AgentSettings, r Facts) []Finding {
 	f.checkContainers(s, r)
 	f.checkDirectories(s, r)
 	f.checkKernel(r)
+	f.checkIsolation(s, r)
 	f.checkSystemSettings(s, r)
 	f.checkPorts(s, r)
 	slices.SortStableFunc(f, func(a, b Finding) int { return cmp.Compare(a.Severity.rank(), b.Severity.rank()) })

@@ -276,7 +276,11 @@ func TestSettings(t *testing.T) {
 	}{
 		{"configuration", func(s *AgentSettings) { s.ConfigError, s.ConfigHint = "no such folder", "make it" }, "", "fault no such folder"},
 		{"devices", func(s *AgentSettings) { s.NoDevices = true }, "", "ok not looked at, for the agent is told by --devices what there is"},
-		{"Landlock", func(*AgentSettings) {}, "landlock 1\nfile / 0755 0 0", "warning kernel 6.8.0-55-generic runs without it: tasks of one user can read each other's folders"},
+		{"Landlock", func(*AgentSettings) {}, "landlock 1\nfile / 0755 0 0", "warning on kernel 6.8.0-55-generic, tasks of one Unix user can signal and trace each other, and can access each other's files through /proc"},
+		{"Landlock", func(*AgentSettings) {}, "landlock 4", "warning on kernel 6.8.0-55-generic, tasks of one Unix user can signal each other, and all tasks can connect to each other's abstract Unix sockets"},
+		{"Landlock", func(s *AgentSettings) { s.NoLandlock = true }, "", "warning the sandbox is disabled, so tasks of one Unix user are not isolated from each other"},
+		{"Landlock", func(*AgentSettings) {}, "landlock 6", "ok isolates the tasks of different jobs, even under one Unix user"},
+		{"queue isolation", func(*AgentSettings) {}, "me ann 1001 1001", "warning isolated queues cannot use this host, because the agent does not run as root"},
 		{"data folder", func(*AgentSettings) {}, "file / 0755 0 0\ndisk / 21000000000 98000000000", "warning /var/lib/llmos/agent has 19 GiB free of 91 GiB"},
 		{"server", func(s *AgentSettings) { s.Join = []string{"10.0.0.1:7300", "10.0.0.2:7300"} }, "", "ok 1 server of --join answers\nfault 10.0.0.2:7300 does not answer"},
 		{"user", func(s *AgentSettings) { s.User = "" }, "", "warning tasks that name no user run as root"},

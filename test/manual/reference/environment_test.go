@@ -104,7 +104,7 @@ var taskVariables = map[string][]envRow{
 		{"HOME", inEveryTask, "A private directory of the task, or the Unix user's own home directory. See [HOME](#home)."},
 		{"USER", inEveryTask, "The name of the Unix user that runs the task."},
 		{"LANG", inEveryTask, "`C.UTF-8`."},
-		{"TMPDIR", inEveryTask, "A private temporary directory of the task. In a container, the value is `/tmp`."},
+		{"TMPDIR", inEveryTask, "A private temporary directory, which the attempt's tasks on a node share. In a container, the value is `/tmp`."},
 		{"TERM", "Only in a command that `llmos exec` or `llmos shell` starts with a terminal.", "The value of `TERM` in your local terminal."},
 		{"OMP_NUM_THREADS", "The task has GPUs or the job has several tasks. llmos sets the variable only for a task that requests at least one CPU core or shares its node with another task of the job.",
 			"The number of requested CPU cores, divided by the task's number of GPUs if the task has several GPUs. The minimum is 1."},
