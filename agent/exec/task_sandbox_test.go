@@ -150,6 +150,9 @@ func TestAttemptIsTheUnitOfIsolation(t *testing.T) {
 			if got := h.exec(target, command...); got != everything+"ready\n" {
 				t.Errorf("a command in the task has access by %q, want %q", got, everything)
 			}
+			if got := h.exec(earlier, "sh", "-c", "ulimit -n 99 && ulimit -n; prlimit --pid "+args[0]+" --cpu=1 || echo denied"); got != "99\ndenied\n" {
+				t.Errorf("setting its own limit and another job's limit prints %q", got)
+			}
 			if got := h.exec(earlier, command...); got != "ready\n" {
 				t.Errorf("a command in another job has access by %q", got)
 			}

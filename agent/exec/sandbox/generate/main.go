@@ -77,6 +77,8 @@ func run() error {
 			conditions[name] = mergeCondition(conditions[name], r)
 		}
 	}
+	// Tasks share the host's process IDs, and a CPU limit would kill another job's process.
+	conditions["prlimit64"] = "0=0"
 	writeSyscallLines(&out, conditions, numbers)
 	for _, g := range extraSyscallGroups {
 		fmt.Fprintf(&out, "[%s]\n", g.title)
