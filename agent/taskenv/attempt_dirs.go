@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 
 	"llmos/agent/exec"
@@ -51,6 +52,11 @@ func (s Site) joinAttemptDir(a *pb.Assignment, spec *exec.Spec) error {
 		return err
 	}
 	spec.AttemptDir, spec.AttemptTempDir = dir, temp
+	// Ranks send each other socket paths, and cannot see each other's task directories.
+	s.ensureShortLink(temp)
+	if i := slices.Index(spec.Env, "TMPDIR="+exec.TempDir(spec.ShortDir)); i >= 0 {
+		spec.Env[i] = "TMPDIR=" + s.shortPathIfLinked(temp)
+	}
 	return nil
 }
 
@@ -84,6 +90,14 @@ func (s Site) removeAttemptDirIfUnused(dir string) {
 	trash := filepath.Join(s.Attempts.Dir, ".removed-"+rand.Text())
 	s.Attempts.mu.Lock()
 	unused := !s.isAttemptDirInUse(dir) && os.Rename(dir, trash) == nil
+	if unused {
+		entries, _ := os.ReadDir(trash)
+		for _, e := range entries {
+			if e.IsDir() {
+				s.removeShortLinkTo(filepath.Join(dir, e.Name()))
+			}
+		}
+	}
 	s.Attempts.mu.Unlock()
 	if unused && procfs.CheckNoMountsUnder(trash) == nil && os.RemoveAll(sharedMemParent(trash)) == nil {
 		_ = os.RemoveAll(trash)

@@ -7,11 +7,12 @@ import (
 	"testing"
 
 	"llmos/agent/exec"
+	"llmos/agent/exec/processsetup"
 	pb "llmos/proto/llmos/v1"
 )
 
 func TestRanksShareTheTemporaryDirectory(t *testing.T) {
-	s := Site{TasksDir: t.TempDir(), Attempts: &AttemptDirs{Dir: t.TempDir()}}
+	s := Site{TasksDir: t.TempDir(), Attempts: &AttemptDirs{Dir: t.TempDir()}, ShortLinkDir: t.TempDir()}
 	prepare := func(id string, localWorld int) string {
 		spec, err := s.Prepare(shellTask(t, id, "true"), localWorld)
 		if err != nil {
@@ -20,7 +21,14 @@ func TestRanksShareTheTemporaryDirectory(t *testing.T) {
 		if link, _ := os.Readlink(exec.TempDir(s.TaskDir(id))); link != spec.AttemptTempDir {
 			t.Errorf("TMPDIR of %s links to %q, want %q", id, link, spec.AttemptTempDir)
 		}
-		return spec.AttemptTempDir
+		if spec.AttemptTempDir == "" {
+			return ""
+		}
+		temp := processsetup.Getenv(spec.Env, "TMPDIR")
+		if link, _ := os.Readlink(temp); link != spec.AttemptTempDir {
+			t.Errorf("the short path of %s links to %q, want %q", id, link, spec.AttemptTempDir)
+		}
+		return temp
 	}
 	temp := prepare("j-1.e1.r0", 2)
 	if peer, next, solo := prepare("j-1.e1.r1", 2), prepare("j-1.e2.r0", 2), prepare("j-1.e3.r0", 1); temp == "" || peer != temp || next == temp || solo != "" {
@@ -31,7 +39,7 @@ func TestRanksShareTheTemporaryDirectory(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.ReleaseAttemptDir(id)
-		if _, err := os.Stat(temp); (err == nil) != (i == 0) {
+		if _, err := os.Lstat(temp); (err == nil) != (i == 0) {
 			t.Errorf("after %d of 2 ranks ended: %v", i+1, err)
 		}
 	}

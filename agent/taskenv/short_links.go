@@ -99,6 +99,9 @@ func (s Site) RefreshShortLinks() {
 	}
 	for _, id := range s.unfinishedTaskIDs() {
 		s.ensureShortLink(s.TaskDir(id))
+		if shared, err := os.Readlink(exec.TempDir(s.TaskDir(id))); err == nil {
+			s.ensureShortLink(shared)
+		}
 	}
 	_ = s.installSharedSiteCustomize()
 	links, _ := os.ReadDir(s.ShortLinkDir)
@@ -116,8 +119,9 @@ func (s Site) RefreshShortLinks() {
 }
 
 // RemoveShortLink removes the short link of an ended task.
-func (s Site) RemoveShortLink(id string) {
-	dir := s.TaskDir(id)
+func (s Site) RemoveShortLink(id string) { s.removeShortLinkTo(s.TaskDir(id)) }
+
+func (s Site) removeShortLinkTo(dir string) {
 	if link := s.shortPathIfLinked(dir); link != dir {
 		_ = os.Remove(link)
 	}
