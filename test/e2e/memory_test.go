@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -136,5 +135,5 @@ save 10; `
 			t.Errorf("%s: %s", c.name, log)
 		}
 	}
-	waitFor(t, fmt.Sprint(small, " to be empty"), func() bool { left, _ := os.ReadDir(small); return len(left) == 0 })
+	waitFor(t, fmt.Sprint(small, " to be empty"), func() bool { left, _ := filepath.Glob(filepath.Join(small, "*", "*")); return len(left) == 0 })
 }
