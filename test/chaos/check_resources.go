@@ -10,7 +10,7 @@ import (
 
 // checkResourceFaults verifies the handling of full disks, memory exhaustion and agent restarts. A
 // job that overuses a resource must fail with the expected reason, and no other job may fail unless
-// its program does. Every task must be in the same number of cgroups, so that all limits apply.
+// its program does. Every task must be in the same cgroup hierarchies, so that all limits apply.
 func (j *checker) checkResourceFaults(jobs map[string]*pb.JobView, lines []journalEntry) (out []string) {
 	byRequest := map[string]*pb.Job{}
 	for _, view := range jobs {
@@ -41,7 +41,7 @@ func (j *checker) checkResourceFaults(jobs map[string]*pb.JobView, lines []journ
 				held = groups
 			}
 			if held != groups {
-				out = append(out, fmt.Sprintf("%s was in %s control groups, the first task in %s", l.attempt(), groups, held))
+				out = append(out, fmt.Sprintf("%s was in the cgroups %q, but the first task was in %q", l.attempt(), groups, held))
 			}
 		}
 	}

@@ -115,8 +115,8 @@ func TestJudgeHosts(t *testing.T) {
 	put("held", failed, "0", "rank 0: signal 9 (OOM killed: 64 MiB limit)", "OOM killed: 64 MiB limit")
 	put("neighbour", failed, "0", "rank 0: signal 9 (OOM killed: 32 MiB limit)", "")
 	put("free", ok, "0", "", "OOM killed: 64 MiB limit")
-	lines := []journalEntry{{kind: "start", job: "good", epoch: "1", rank: "0", extra: "devices= groups=6"}, {kind: "end", job: "good", extra: "ok"},
-		{kind: "start", job: "free", epoch: "1", rank: "0", extra: "devices= groups=1"}}
+	lines := []journalEntry{{kind: "start", job: "good", epoch: "1", rank: "0", extra: "devices= groups=cpu+memory"}, {kind: "end", job: "good", extra: "ok"},
+		{kind: "start", job: "free", epoch: "1", rank: "0", extra: "devices= groups=cpu"}}
 	wantSeen(t, (&checker{load: l}).checkResourceFaults(jobs, lines), "neighbour failed, although its program did not: rank 0: signal 9",
-		`free must fail with "OOM killed: 64 MiB limit", and is JOB_STATE_SUCCEEDED`, "free epoch 1 rank 0 was in 1 control groups, the first task in 6")
+		`free must fail with "OOM killed: 64 MiB limit", and is JOB_STATE_SUCCEEDED`, `free epoch 1 rank 0 was in the cgroups "cpu", but the first task was in "cpu+memory"`)
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -72,7 +73,7 @@ func (e journal) write(what, extra string) {
 }
 
 func (e journal) writeStart() {
-	e.write("start", fmt.Sprintf("devices=%s groups=%d", os.Getenv("LLMOS_DEVICES"), countTaskCgroups()))
+	e.write("start", fmt.Sprintf("devices=%s groups=%s", os.Getenv("LLMOS_DEVICES"), taskCgroups()))
 }
 
 // lockDevices locks the file of each of this task's devices. The kernel releases the locks when the
@@ -143,11 +144,15 @@ func consume(what, amount string) (memory []byte, err error) {
 	return memory, nil
 }
 
-// countTaskCgroups returns the number of llmos task cgroups that contain this process.
-func countTaskCgroups() int {
-	b, err := os.ReadFile("/proc/self/cgroup")
-	if err != nil {
-		return 0
+// taskCgroups returns the controllers of the llmos task cgroups that contain this process. The
+// cgroup v2 hierarchy is called "unified".
+func taskCgroups() string {
+	b, _ := os.ReadFile("/proc/self/cgroup") // the checker reports an empty result
+	var controllers []string
+	for line := range strings.Lines(string(b)) {
+		if fields := strings.SplitN(line, ":", 3); len(fields) == 3 && strings.Contains(fields[2], "/"+cgroup.RootName+"/") {
+			controllers = append(controllers, cmp.Or(fields[1], "unified"))
+		}
 	}
-	return strings.Count(string(b), "/"+cgroup.RootName+"/")
+	return strings.Join(controllers, "+")
 }
