@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 
@@ -34,8 +35,11 @@ type tmpfsRoot struct {
 
 // TmpfsRootPatterns returns patterns for the directories in which agents keep checkpoints in memory.
 // tmpfsDir is the argument of OpenMemoryTier.
-func TmpfsRootPatterns(tmpfsDir string) []string {
-	return []string{filepath.Join(defaultTmpfsDir, tmpfsRootPrefix+"*"), filepath.Join(cmp.Or(tmpfsDir, defaultTmpfsDir), tmpfsRootPrefix+"*")}
+func TmpfsRootPatterns(tmpfsDir string) (patterns []string) {
+	for _, dir := range slices.Compact([]string{defaultTmpfsDir, cmp.Or(tmpfsDir, defaultTmpfsDir)}) {
+		patterns = append(patterns, filepath.Join(dir, tmpfsRootPrefix+"*"), filepath.Join(dir, RootParentPrefix+"-*"))
+	}
+	return patterns
 }
 
 // RootParentPrefix is the name prefix of an optional directory in the tmpfs that holds the

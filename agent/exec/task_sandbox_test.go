@@ -15,8 +15,6 @@ import (
 	"llmos/agent/exec/sandbox"
 )
 
-const nobodyID = 65534
-
 // sandboxHost is a data directory and a shared directory for tasks that run as the user nobody.
 type sandboxHost struct {
 	t            *testing.T

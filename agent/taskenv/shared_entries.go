@@ -3,7 +3,6 @@ package taskenv
 import (
 	"os"
 	"path/filepath"
-	"regexp"
 	"sync"
 	"time"
 )
@@ -15,9 +14,6 @@ const (
 	slowListing        = 20 * time.Millisecond
 	listingReuseFactor = 20
 )
-
-// jobIDSuffix matches the end of a job ID, such as train-12 or sweep-7_3.
-var jobIDSuffix = regexp.MustCompile(`-[0-9]+(_[0-9]+)*$`)
 
 // SharedEntries lists the entries of the shared directory that all tasks may see. The sandbox hides
 // the whole directory and then restores these entries, so that job directories created later are
@@ -43,22 +39,12 @@ func (e *SharedEntries) list(dir string) ([]string, error) {
 	}
 	e.paths = nil
 	for _, entry := range entries {
-		if len(e.paths) < maxSharedEntries && !isPrivateJobDir(entry) {
-			e.paths = append(e.paths, filepath.Join(dir, entry.Name()))
+		if path := filepath.Join(dir, entry.Name()); len(e.paths) < maxSharedEntries && !isUnpublishedJobDir(path) {
+			e.paths = append(e.paths, path)
 		}
 	}
 	if took := time.Since(start); took > slowListing {
 		e.expires = time.Now().Add(listingReuseFactor * took)
 	}
 	return e.paths, nil
-}
-
-// isPrivateJobDir reports whether entry has the name and the mode that makeJobDir gives a
-// directory. A job can publish its directory by granting access to other users.
-func isPrivateJobDir(entry os.DirEntry) bool {
-	if !entry.IsDir() || !jobIDSuffix.MatchString(entry.Name()) {
-		return false
-	}
-	info, err := entry.Info()
-	return err != nil || info.Mode()&0o001 == 0
 }

@@ -24,6 +24,10 @@ func networkConstraints(rules state.QueueRules, spec *pb.JobSpec) (all []schedul
 	if rules.Isolated != "" {
 		all = append(all, scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelIsolatesQueues},
 			Description: "the agent can isolate queue " + rules.Isolated + " (see llmos agent --check)"})
+		if usesContainerRuntime(spec) {
+			all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoContainerNetworkIsolation}},
+				Description: "images run with Apptainer, because Docker and Podman cannot isolate queue " + rules.Isolated})
+		}
 	}
 	if rules.Network == pb.NetworkReach_NETWORK_REACH_ALL {
 		return all
@@ -31,11 +35,17 @@ func networkConstraints(rules state.QueueRules, spec *pb.JobSpec) (all []schedul
 	rule := "its tasks are kept to the network that queue " + rules.NetworkFrom + " gives them"
 	all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoNetworkIsolation}},
 		Description: rule + ", which takes an agent that runs as root and Linux 4.18"})
-	if slices.ContainsFunc(spec.GetRoles(), func(r *pb.RoleSpec) bool { return r.Image != "" && !taskconventions.IsImageFile(r.Image) }) {
+	if usesContainerRuntime(spec) {
 		all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoContainerNetworkIsolation}},
 			Description: rule + ", which is not possible in containers of an engine, and is in Apptainer's"})
 	}
 	return all
+}
+
+// usesContainerRuntime reports whether a job has an image that Docker or Podman would run on a node
+// that has either runtime.
+func usesContainerRuntime(spec *pb.JobSpec) bool {
+	return slices.ContainsFunc(spec.GetRoles(), func(r *pb.RoleSpec) bool { return r.Image != "" && !taskconventions.IsImageFile(r.Image) })
 }
 
 // clusterHostsCache caches the host addresses of all nodes for one state.

@@ -35,6 +35,8 @@ func TestNetworkOfQueues(t *testing.T) {
 		{"vision/web", "", &pb.Node{}, "queue vision gives them"},
 		{"private/lab", "", &pb.Node{}, "the agent can isolate queue private"},
 		{"private/lab", "", &pb.Node{IsolatesQueues: true}, ""},
+		{"private", "python:3.12", &pb.Node{IsolatesQueues: true, BoundsNetwork: true, Engine: docker}, "Docker and Podman cannot isolate queue private"},
+		{"private", "python:3.12", &pb.Node{IsolatesQueues: true, BoundsNetwork: true, Engine: apptainer}, ""},
 		{"free", "", &pb.Node{}, ""},
 		{"vision", "", &pb.Node{BoundsNetwork: true, Engine: docker}, ""},
 		{"vision", "python:3.12", &pb.Node{BoundsNetwork: true, Engine: docker}, "not possible in containers of an engine"},
