@@ -20,7 +20,8 @@ const (
 )
 
 // FetchContent downloads a URL into the store, so that the user can create an artifact version from
-// the content.
+// the content. Every call downloads all bytes into a new directory, so an import never yields data
+// from another call.
 func (s *Service) FetchContent(req *pb.FetchContentRequest, stream grpc.ServerStreamingServer[pb.FetchProgress]) error {
 	done, err := s.admitTransfer(stream)
 	if err != nil {
@@ -58,6 +59,9 @@ func (s *Service) FetchContent(req *pb.FetchContentRequest, stream grpc.ServerSt
 	}
 	d := m.Digest()
 	s.scheduleUnpin(d)
+	if err := s.manager.Store.RecordProof(d, req.GetUploaderId()); err != nil {
+		return s.toAPIError(err)
+	}
 	return stream.Send(&pb.FetchProgress{Bytes: m.TotalSize(), BytesTotal: m.TotalSize(), Whole: manifestToStat(m), ManifestSha256: d[:]})
 }
 

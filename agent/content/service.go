@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	uploadRetention        = time.Hour // how long an upload stays pinned while no artifact refers to it
-	maxConcurrentTransfers = 16        // limit on concurrent uploads, reads and imports
+	uploadRetention        = chunk.ProofLifetime // how long an upload stays pinned while no artifact refers to it
+	maxConcurrentTransfers = 16                  // limit on concurrent uploads, reads and imports
 )
 
 // Service implements the RPCs with which users push, pull and import content. It accepts calls only
@@ -104,7 +104,8 @@ func (s *Service) toAPIError(err error) error {
 	return err
 }
 
-// StatContent returns the name, size and file count of content that is complete on this node.
+// StatContent returns the name, size and file count of content that is complete on this node. If
+// the request names an uploader, the uploader must have uploaded or imported the content.
 func (s *Service) StatContent(ctx context.Context, req *pb.StatContentRequest) (*pb.ContentStat, error) {
 	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "servers alone ask an agent for content")
@@ -116,6 +117,10 @@ func (s *Service) StatContent(ctx context.Context, req *pb.StatContentRequest) (
 	if req.GetVerify() {
 		s.manager.Store.MarkSuspect(d)
 	}
+	verified, err := s.checkUploader(d, req.GetUploaderId())
+	if err != nil {
+		return nil, err
+	}
 	if !s.manager.Store.Has(d) {
 		return nil, s.toAPIError(chunk.ErrNotFound)
 	}
@@ -123,5 +128,23 @@ func (s *Service) StatContent(ctx context.Context, req *pb.StatContentRequest) (
 	if err != nil {
 		return nil, s.toAPIError(err)
 	}
-	return manifestToStat(m), nil
+	stat := manifestToStat(m)
+	stat.UploaderVerified = verified
+	return stat, nil
+}
+
+// checkUploader reports whether the store has a proof that uploader has the content d. The result
+// is false without an error if uploader is empty, or if a server of an earlier release relayed an
+// upload of d. The error is the same whether or not the node stores the content.
+func (s *Service) checkUploader(d checkpoint.Digest, uploader string) (verified bool, err error) {
+	switch {
+	case uploader == "":
+		return false, nil
+	case s.manager.Store.HasProof(d, uploader):
+		return true, nil
+	case s.manager.Store.HasProof(d, chunk.UnknownUploader):
+		return false, nil
+	}
+	return false, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s has no recent upload of this content from you", s.manager.site.NodeName).
+		Hint("upload the files with llmos data push")
 }

@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"crypto/sha256"
-	"time"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
@@ -11,9 +10,6 @@ import (
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
 )
-
-// statTimeout is the timeout for checking whether a node stores some content.
-const statTimeout = 10 * time.Second
 
 // ListArtifacts returns the artifacts that the caller may see, with all versions.
 func (s *clusterService) ListArtifacts(ctx context.Context, req *pb.ListArtifactsRequest) (*pb.ListArtifactsResponse, error) {
@@ -117,8 +113,8 @@ func (s *clusterService) RemoveArtifact(ctx context.Context, req *pb.RemoveArtif
 }
 
 // PreparePush picks the node to which the client should upload content. It prefers a node that
-// already stores the content. Otherwise it uses rendezvous hashing, as replica placement does,
-// among the nodes with enough free disk space.
+// already stores the content, if the caller may read that content. Otherwise it uses rendezvous
+// hashing, as replica placement does, among the nodes with enough free disk space.
 func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushRequest) (*pb.PreparePushResponse, error) {
 	st, err := s.b.ConsistentState(ctx)
 	if err != nil {
@@ -135,10 +131,7 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 	if req.SizeBytes < 0 || len(req.ManifestSha256) != sha256.Size {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d bytes with a digest of %d cannot be content", req.SizeBytes, len(req.ManifestSha256))
 	}
-	for v := range st.ArtifactVersions("") {
-		if string(v.ManifestSha256) != string(req.ManifestSha256) {
-			continue
-		}
+	for v := range readableVersionsWithContent(ctx, st, req.ManifestSha256) {
 		for _, id := range v.NodeIds {
 			if n := st.Node(id); n.GetState() == pb.NodeState_NODE_STATE_READY {
 				return &pb.PreparePushResponse{NodeId: id, NodeName: n.Name, Held: true}, nil
@@ -167,7 +160,8 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 }
 
 // PublishArtifact creates an artifact version from content that is stored on a node. The size and
-// file count come from that node's agent, not from the caller.
+// file count come from that node's agent, not from the caller. The caller must have uploaded the
+// content, or be allowed to read it.
 func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArtifactRequest) (*pb.PublishArtifactResponse, error) {
 	queue, err := auth.AuthorizeArtifactWrite(ctx, s.b.LocalState().Artifact(req.GetName()), req.GetAsQueue())
 	if err == nil {
@@ -180,11 +174,9 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 	if err != nil {
 		return nil, err
 	}
-	callCtx, cancel := context.WithTimeout(ctx, statTimeout)
-	defer cancel()
-	stat, err := agent.StatContent(callCtx, &pb.StatContentRequest{ManifestSha256: req.ManifestSha256})
+	stat, err := statPublishableContent(ctx, s.b.LocalState(), agent, node, req.ManifestSha256)
 	if err != nil {
-		return nil, fault.Crossed(err, false)
+		return nil, err
 	}
 	before := s.b.LocalState()
 	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{

@@ -7,7 +7,6 @@ import (
 
 	"google.golang.org/grpc"
 
-	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -26,10 +25,12 @@ func (s *clusterService) SendContent(caller grpc.BidiStreamingServer[pb.SendCont
 	}
 	ctx, cancel := s.cancelOnShutdown(caller.Context())
 	defer cancel()
-	agent, _, err := s.agentClientByName(s.b.LocalState(), first.GetStart().GetNodeId())
+	st, start := s.b.LocalState(), first.GetStart()
+	agent, node, err := s.agentClientByName(st, start.NodeId)
 	if err != nil {
 		return err
 	}
+	start.Uploader = describeUploader(ctx, st, node.Id, start.ManifestSha256)
 	stream, err := agent.SendContent(ctx)
 	if err != nil {
 		return fault.Crossed(err, false)
@@ -45,7 +46,7 @@ func (s *clusterService) FetchContent(req *pb.FetchContentRequest, caller grpc.S
 	if err != nil {
 		return err
 	}
-	req.Outside = !auth.FromContext(ctx).IsAllowed(access.ManageNodes, access.RootQueue, "")
+	req.Outside, req.UploaderId = !isClusterOperator(ctx), uploaderID(ctx)
 	stream, err := agent.FetchContent(ctx, req)
 	if err != nil {
 		return fault.Crossed(err, false)

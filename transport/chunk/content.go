@@ -48,6 +48,8 @@ type openContentState struct {
 	reuseMu      sync.Mutex
 	reuseDone    bool // reuseLocalChunks has run
 	newlyCreated bool // the data files were created by this open and started out empty
+
+	uploadRecordsMu sync.Mutex // held while an upload record is written
 }
 
 // Open opens complete or incomplete content. The error wraps ErrNotFound if the store does not have

@@ -186,8 +186,14 @@ var localCodecRates = sync.OnceValue(func() codec.Rates {
 	return r
 })
 
+// chunkWriter is the destination of a transfer.
+type chunkWriter interface {
+	Manifest() *chunk.Manifest
+	WriteChunk(i int, raw []byte) error
+}
+
 // receiveChunks decodes chunks in parallel and writes them to c until next returns io.EOF.
-func receiveChunks(ctx context.Context, c *chunk.Content, t *progressTracker, next func() (*pb.ContentChunk, error)) error {
+func receiveChunks(ctx context.Context, c chunkWriter, t *progressTracker, next func() (*pb.ContentChunk, error)) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	in := make(chan *pb.ContentChunk)
@@ -232,7 +238,7 @@ func receiveChunks(ctx context.Context, c *chunk.Content, t *progressTracker, ne
 	return err
 }
 
-func decodeAndWriteChunk(c *chunk.Content, dec *codec.Decoder, raw []byte, k *pb.ContentChunk) error {
+func decodeAndWriteChunk(c chunkWriter, dec *codec.Decoder, raw []byte, k *pb.ContentChunk) error {
 	at := c.Manifest().Chunk(int(k.Number))
 	if k.Codec < 0 || k.Codec > 255 {
 		return fmt.Errorf("decode chunk %d: %w", k.Number, codec.ErrUnknownCodec)

@@ -13,7 +13,7 @@ import (
 	"llmos/transport/chunk"
 )
 
-// SendContent uploads the chunks of files that the node lacks and waits until the node confirms
+// SendContent uploads the chunks of files that the node requests and waits until the node confirms
 // that the content is complete on disk. onProgress, if not nil, is called after each chunk. Errors
 // from the peer are returned as faults.
 func SendContent(ctx context.Context, stream grpc.BidiStreamingClient[pb.SendContentInput, pb.SendContentOutput], nodeID string, files *chunk.LocalFiles,
@@ -85,15 +85,19 @@ func (s sendStream) receive() (*pb.SendContentOutput, error) {
 
 // ReceiveContent writes an upload from SendContent to store and returns the manifest. start is the
 // first message, which the caller has already read. On success, the content is complete and pinned
-// once for the caller.
+// once for the caller, and the store has a proof for the uploader.
 func ReceiveContent(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput], start *pb.SendContentStart, store *chunk.Store) (*chunk.Manifest, error) {
 	d, err := chunk.DigestFromBytes(start.GetManifestSha256())
 	if err != nil || start.GetManifestBytes() <= 0 || start.GetManifestBytes() > chunk.MaxManifestBytes {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a manifest of %d bytes with a digest of %d cannot be taken", start.GetManifestBytes(),
 			len(start.GetManifestSha256()))
 	}
-	m, err := store.Manifest(d)
-	if err = stream.Send(&pb.SendContentOutput{Output: &pb.SendContentOutput_ManifestWanted{ManifestWanted: err != nil}}); err != nil {
+	by := uploaderFromProto(start.GetUploader())
+	var m *chunk.Manifest
+	if by.CanRead(d) { // for other callers, the response must not reveal what the store has
+		m, _ = store.Manifest(d)
+	}
+	if err = stream.Send(&pb.SendContentOutput{Output: &pb.SendContentOutput_ManifestWanted{ManifestWanted: m == nil}}); err != nil {
 		return nil, err
 	}
 	if m == nil {
@@ -101,26 +105,43 @@ func ReceiveContent(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.Send
 			return nil, err
 		}
 	}
-	c, err := store.OpenForWrite(stream.Context(), m)
+	upload, err := store.BeginUpload(stream.Context(), m, by)
 	if err != nil {
 		return nil, err
 	}
-	defer c.Close()
-	missing := c.MissingChunks()
-	if err := stream.Send(&pb.SendContentOutput{Output: &pb.SendContentOutput_ChunksWanted{ChunksWanted: rangesToProto(missing)}}); err != nil {
+	defer upload.Close()
+	wanted := upload.WantedChunks()
+	if err := stream.Send(&pb.SendContentOutput{Output: &pb.SendContentOutput_ChunksWanted{ChunksWanted: rangesToProto(wanted)}}); err != nil {
 		return nil, err
 	}
-	err = receiveChunks(stream.Context(), c, newProgressTracker(m, missing, nil), func() (*pb.ContentChunk, error) {
+	err = receiveChunks(stream.Context(), upload, newProgressTracker(m, wanted, nil), func() (*pb.ContentChunk, error) {
 		in, err := stream.Recv()
 		return in.GetChunk(), err
 	})
 	if err != nil {
 		return nil, err
 	}
-	if !c.IsComplete() {
+	if err := upload.Commit(); errors.Is(err, chunk.ErrUploadIncomplete) {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the transfer ended before everything had come").Hint("the same command again goes on from there")
+	} else if err != nil {
+		return nil, err
 	}
 	return m, store.Pin(d)
+}
+
+// uploaderFromProto converts the server's description of the caller. A server of an earlier release
+// sends no description, so the upload is unrestricted and belongs to chunk.UnknownUploader.
+func uploaderFromProto(from *pb.ContentUploader) chunk.Uploader {
+	if from == nil {
+		return chunk.Uploader{ID: chunk.UnknownUploader, ReadsAll: true}
+	}
+	by := chunk.Uploader{ID: from.Id, ReadsAll: from.ReadsAll, Readable: map[chunk.Digest]bool{}}
+	for _, raw := range from.Readable {
+		if d, err := chunk.DigestFromBytes(raw); err == nil {
+			by.Readable[d] = true
+		}
+	}
+	return by
 }
 
 func receiveManifest(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput], d chunk.Digest, size int64) (*chunk.Manifest, error) {

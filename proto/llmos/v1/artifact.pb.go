@@ -1654,7 +1654,7 @@ type PreparePushResponse struct {
 	// the content.
 	NodeId   string `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	NodeName string `protobuf:"bytes,2,opt,name=node_name,json=nodeName,proto3" json:"node_name,omitempty"`
-	// True if the node already stores the entire content.
+	// True if the node already stores the entire content, and the caller may read that content.
 	Held          bool `protobuf:"varint,3,opt,name=held,proto3" json:"held,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1711,7 +1711,8 @@ func (x *PreparePushResponse) GetHeld() bool {
 	return false
 }
 
-// PublishArtifactRequest creates an artifact version from content that is stored on a node.
+// PublishArtifactRequest creates an artifact version from content that is stored on a node. The
+// caller must have uploaded or imported the content within the last hour, or be allowed to read it.
 type PublishArtifactRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Name           string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
@@ -1971,8 +1972,10 @@ type SendContentStart struct {
 	NodeId         string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	ManifestSha256 []byte                 `protobuf:"bytes,2,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"`
 	ManifestBytes  int64                  `protobuf:"varint,3,opt,name=manifest_bytes,json=manifestBytes,proto3" json:"manifest_bytes,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Set by the server, which discards the client's value. Servers of earlier releases omit it.
+	Uploader      *ContentUploader `protobuf:"bytes,940,opt,name=uploader,proto3" json:"uploader,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *SendContentStart) Reset() {
@@ -2026,6 +2029,76 @@ func (x *SendContentStart) GetManifestBytes() int64 {
 	return 0
 }
 
+func (x *SendContentStart) GetUploader() *ContentUploader {
+	if x != nil {
+		return x.Uploader
+	}
+	return nil
+}
+
+// ContentUploader describes the caller of an upload to a node. The node requests every chunk that
+// the caller has not sent before and may not read, even if the node stores the chunk.
+type ContentUploader struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Id       string                 `protobuf:"bytes,940,opt,name=id,proto3" json:"id,omitempty"`                              // Identifies the user and the limit on the user's rights.
+	ReadsAll bool                   `protobuf:"varint,941,opt,name=reads_all,json=readsAll,proto3" json:"reads_all,omitempty"` // True if the caller may read all content.
+	// Manifest digests of content that the caller may read. The list can be incomplete.
+	Readable      [][]byte `protobuf:"bytes,942,rep,name=readable,proto3" json:"readable,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ContentUploader) Reset() {
+	*x = ContentUploader{}
+	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContentUploader) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContentUploader) ProtoMessage() {}
+
+func (x *ContentUploader) ProtoReflect() protoreflect.Message {
+	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContentUploader.ProtoReflect.Descriptor instead.
+func (*ContentUploader) Descriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *ContentUploader) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ContentUploader) GetReadsAll() bool {
+	if x != nil {
+		return x.ReadsAll
+	}
+	return false
+}
+
+func (x *ContentUploader) GetReadable() [][]byte {
+	if x != nil {
+		return x.Readable
+	}
+	return nil
+}
+
 // SendContentOutput is a node's message during an upload.
 type SendContentOutput struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2041,7 +2114,7 @@ type SendContentOutput struct {
 
 func (x *SendContentOutput) Reset() {
 	*x = SendContentOutput{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2053,7 +2126,7 @@ func (x *SendContentOutput) String() string {
 func (*SendContentOutput) ProtoMessage() {}
 
 func (x *SendContentOutput) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[25]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2066,7 +2139,7 @@ func (x *SendContentOutput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SendContentOutput.ProtoReflect.Descriptor instead.
 func (*SendContentOutput) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{25}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SendContentOutput) GetOutput() isSendContentOutput_Output {
@@ -2135,7 +2208,7 @@ type ContentRanges struct {
 
 func (x *ContentRanges) Reset() {
 	*x = ContentRanges{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2147,7 +2220,7 @@ func (x *ContentRanges) String() string {
 func (*ContentRanges) ProtoMessage() {}
 
 func (x *ContentRanges) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[26]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2160,7 +2233,7 @@ func (x *ContentRanges) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentRanges.ProtoReflect.Descriptor instead.
 func (*ContentRanges) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{26}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ContentRanges) GetRanges() []*ContentRange {
@@ -2181,7 +2254,7 @@ type ContentRange struct {
 
 func (x *ContentRange) Reset() {
 	*x = ContentRange{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2193,7 +2266,7 @@ func (x *ContentRange) String() string {
 func (*ContentRange) ProtoMessage() {}
 
 func (x *ContentRange) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[27]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2206,7 +2279,7 @@ func (x *ContentRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentRange.ProtoReflect.Descriptor instead.
 func (*ContentRange) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{27}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ContentRange) GetFrom() int32 {
@@ -2235,7 +2308,7 @@ type ContentChunk struct {
 
 func (x *ContentChunk) Reset() {
 	*x = ContentChunk{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2247,7 +2320,7 @@ func (x *ContentChunk) String() string {
 func (*ContentChunk) ProtoMessage() {}
 
 func (x *ContentChunk) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[28]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2260,7 +2333,7 @@ func (x *ContentChunk) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentChunk.ProtoReflect.Descriptor instead.
 func (*ContentChunk) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{28}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ContentChunk) GetNumber() int32 {
@@ -2286,17 +2359,20 @@ func (x *ContentChunk) GetData() []byte {
 
 // ContentStat describes stored content.
 type ContentStat struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Name of the file or directory.
-	SizeBytes     int64                  `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
-	Files         int32                  `protobuf:"varint,3,opt,name=files,proto3" json:"files,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Name      string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"` // Name of the file or directory.
+	SizeBytes int64                  `protobuf:"varint,2,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	Files     int32                  `protobuf:"varint,3,opt,name=files,proto3" json:"files,omitempty"`
+	// True if the node confirms that StatContentRequest.uploader_id uploaded or imported the content.
+	// False if the agent, or the server that relayed the upload, runs an earlier release.
+	UploaderVerified bool `protobuf:"varint,940,opt,name=uploader_verified,json=uploaderVerified,proto3" json:"uploader_verified,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ContentStat) Reset() {
 	*x = ContentStat{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2308,7 +2384,7 @@ func (x *ContentStat) String() string {
 func (*ContentStat) ProtoMessage() {}
 
 func (x *ContentStat) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[29]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2321,7 +2397,7 @@ func (x *ContentStat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentStat.ProtoReflect.Descriptor instead.
 func (*ContentStat) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{29}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ContentStat) GetName() string {
@@ -2345,18 +2421,28 @@ func (x *ContentStat) GetFiles() int32 {
 	return 0
 }
 
+func (x *ContentStat) GetUploaderVerified() bool {
+	if x != nil {
+		return x.UploaderVerified
+	}
+	return false
+}
+
 type StatContentRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	ManifestSha256 []byte                 `protobuf:"bytes,1,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"`
 	// Also verify the node's copy in the background. The node reports a corrupt copy as lost.
-	Verify        bool `protobuf:"varint,920,opt,name=verify,proto3" json:"verify,omitempty"`
+	Verify bool `protobuf:"varint,920,opt,name=verify,proto3" json:"verify,omitempty"`
+	// If set, the node treats content as missing unless this caller uploaded or imported the content.
+	// See ContentUploader.id.
+	UploaderId    string `protobuf:"bytes,940,opt,name=uploader_id,json=uploaderId,proto3" json:"uploader_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *StatContentRequest) Reset() {
 	*x = StatContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2368,7 +2454,7 @@ func (x *StatContentRequest) String() string {
 func (*StatContentRequest) ProtoMessage() {}
 
 func (x *StatContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[30]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2381,7 +2467,7 @@ func (x *StatContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StatContentRequest.ProtoReflect.Descriptor instead.
 func (*StatContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{30}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *StatContentRequest) GetManifestSha256() []byte {
@@ -2396,6 +2482,13 @@ func (x *StatContentRequest) GetVerify() bool {
 		return x.Verify
 	}
 	return false
+}
+
+func (x *StatContentRequest) GetUploaderId() string {
+	if x != nil {
+		return x.UploaderId
+	}
+	return ""
 }
 
 // ReadContentRequest reads content from a node that stores the content. A server relays the request
@@ -2421,7 +2514,7 @@ type ReadContentRequest struct {
 
 func (x *ReadContentRequest) Reset() {
 	*x = ReadContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2433,7 +2526,7 @@ func (x *ReadContentRequest) String() string {
 func (*ReadContentRequest) ProtoMessage() {}
 
 func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[31]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2446,7 +2539,7 @@ func (x *ReadContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadContentRequest.ProtoReflect.Descriptor instead.
 func (*ReadContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{31}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ReadContentRequest) GetArtifact() *ArtifactRef {
@@ -2513,7 +2606,7 @@ type ContentPart struct {
 
 func (x *ContentPart) Reset() {
 	*x = ContentPart{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2525,7 +2618,7 @@ func (x *ContentPart) String() string {
 func (*ContentPart) ProtoMessage() {}
 
 func (x *ContentPart) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[32]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2538,7 +2631,7 @@ func (x *ContentPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentPart.ProtoReflect.Descriptor instead.
 func (*ContentPart) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{32}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *ContentPart) GetPart() isContentPart_Part {
@@ -2609,7 +2702,7 @@ type ContentFiles struct {
 
 func (x *ContentFiles) Reset() {
 	*x = ContentFiles{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2621,7 +2714,7 @@ func (x *ContentFiles) String() string {
 func (*ContentFiles) ProtoMessage() {}
 
 func (x *ContentFiles) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[33]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2634,7 +2727,7 @@ func (x *ContentFiles) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ContentFiles.ProtoReflect.Descriptor instead.
 func (*ContentFiles) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{33}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *ContentFiles) GetSums() [][]byte {
@@ -2662,14 +2755,16 @@ type FetchContentRequest struct {
 	Sha256 []byte `protobuf:"bytes,3,opt,name=sha256,proto3" json:"sha256,omitempty"`
 	// Set by the server if the caller is not a node operator. The node then rejects URLs that point
 	// to the node itself, and does not use the node's S3 credentials.
-	Outside       bool `protobuf:"varint,365,opt,name=outside,proto3" json:"outside,omitempty"`
+	Outside bool `protobuf:"varint,365,opt,name=outside,proto3" json:"outside,omitempty"`
+	// Set by the server, which discards the client's value. See ContentUploader.id.
+	UploaderId    string `protobuf:"bytes,940,opt,name=uploader_id,json=uploaderId,proto3" json:"uploader_id,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FetchContentRequest) Reset() {
 	*x = FetchContentRequest{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2681,7 +2776,7 @@ func (x *FetchContentRequest) String() string {
 func (*FetchContentRequest) ProtoMessage() {}
 
 func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[34]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2694,7 +2789,7 @@ func (x *FetchContentRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchContentRequest.ProtoReflect.Descriptor instead.
 func (*FetchContentRequest) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{34}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *FetchContentRequest) GetNodeId() string {
@@ -2725,6 +2820,13 @@ func (x *FetchContentRequest) GetOutside() bool {
 	return false
 }
 
+func (x *FetchContentRequest) GetUploaderId() string {
+	if x != nil {
+		return x.UploaderId
+	}
+	return ""
+}
+
 // FetchProgress reports the progress of a FetchContent download.
 type FetchProgress struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -2738,7 +2840,7 @@ type FetchProgress struct {
 
 func (x *FetchProgress) Reset() {
 	*x = FetchProgress{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2750,7 +2852,7 @@ func (x *FetchProgress) String() string {
 func (*FetchProgress) ProtoMessage() {}
 
 func (x *FetchProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[35]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2763,7 +2865,7 @@ func (x *FetchProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FetchProgress.ProtoReflect.Descriptor instead.
 func (*FetchProgress) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{35}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *FetchProgress) GetBytes() int64 {
@@ -2810,7 +2912,7 @@ type ArtifactProvenance struct {
 
 func (x *ArtifactProvenance) Reset() {
 	*x = ArtifactProvenance{}
-	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2822,7 +2924,7 @@ func (x *ArtifactProvenance) String() string {
 func (*ArtifactProvenance) ProtoMessage() {}
 
 func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
-	mi := &file_llmos_v1_artifact_proto_msgTypes[36]
+	mi := &file_llmos_v1_artifact_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2835,7 +2937,7 @@ func (x *ArtifactProvenance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ArtifactProvenance.ProtoReflect.Descriptor instead.
 func (*ArtifactProvenance) Descriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{36}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ArtifactProvenance) GetGeneration() uint64 {
@@ -3027,11 +3129,16 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x05start\x18\x01 \x01(\v2\x1a.llmos.v1.SendContentStartH\x00R\x05start\x12\x1c\n" +
 	"\bmanifest\x18\x02 \x01(\fH\x00R\bmanifest\x12.\n" +
 	"\x05chunk\x18\x03 \x01(\v2\x16.llmos.v1.ContentChunkH\x00R\x05chunkB\a\n" +
-	"\x05input\"{\n" +
+	"\x05input\"\xb3\x01\n" +
 	"\x10SendContentStart\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12'\n" +
 	"\x0fmanifest_sha256\x18\x02 \x01(\fR\x0emanifestSha256\x12%\n" +
-	"\x0emanifest_bytes\x18\x03 \x01(\x03R\rmanifestBytes\"\xb7\x01\n" +
+	"\x0emanifest_bytes\x18\x03 \x01(\x03R\rmanifestBytes\x126\n" +
+	"\buploader\x18\xac\a \x01(\v2\x19.llmos.v1.ContentUploaderR\buploader\"]\n" +
+	"\x0fContentUploader\x12\x0f\n" +
+	"\x02id\x18\xac\a \x01(\tR\x02id\x12\x1c\n" +
+	"\treads_all\x18\xad\a \x01(\bR\breadsAll\x12\x1b\n" +
+	"\breadable\x18\xae\a \x03(\fR\breadable\"\xb7\x01\n" +
 	"\x11SendContentOutput\x12)\n" +
 	"\x0fmanifest_wanted\x18\x01 \x01(\bH\x00R\x0emanifestWanted\x12>\n" +
 	"\rchunks_wanted\x18\x02 \x01(\v2\x17.llmos.v1.ContentRangesH\x00R\fchunksWanted\x12-\n" +
@@ -3045,15 +3152,18 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\fContentChunk\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x05R\x06number\x12\x14\n" +
 	"\x05codec\x18\x02 \x01(\x05R\x05codec\x12\x12\n" +
-	"\x04data\x18\x03 \x01(\fR\x04data\"V\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\"\x84\x01\n" +
 	"\vContentStat\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x02 \x01(\x03R\tsizeBytes\x12\x14\n" +
-	"\x05files\x18\x03 \x01(\x05R\x05files\"V\n" +
+	"\x05files\x18\x03 \x01(\x05R\x05files\x12,\n" +
+	"\x11uploader_verified\x18\xac\a \x01(\bR\x10uploaderVerified\"x\n" +
 	"\x12StatContentRequest\x12'\n" +
 	"\x0fmanifest_sha256\x18\x01 \x01(\fR\x0emanifestSha256\x12\x17\n" +
-	"\x06verify\x18\x98\a \x01(\bR\x06verify\"\x84\x02\n" +
+	"\x06verify\x18\x98\a \x01(\bR\x06verify\x12 \n" +
+	"\vuploader_id\x18\xac\a \x01(\tR\n" +
+	"uploaderId\"\x84\x02\n" +
 	"\x12ReadContentRequest\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x19\n" +
 	"\bas_queue\x18\x02 \x01(\tR\aasQueue\x12\x14\n" +
@@ -3069,12 +3179,14 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04part\"8\n" +
 	"\fContentFiles\x12\x12\n" +
 	"\x04sums\x18\x01 \x03(\fR\x04sums\x12\x14\n" +
-	"\x05sizes\x18\x02 \x03(\x03R\x05sizes\"s\n" +
+	"\x05sizes\x18\x02 \x03(\x03R\x05sizes\"\x95\x01\n" +
 	"\x13FetchContentRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12\x16\n" +
 	"\x06sha256\x18\x03 \x01(\fR\x06sha256\x12\x19\n" +
-	"\aoutside\x18\xed\x02 \x01(\bR\aoutside\"\x9c\x01\n" +
+	"\aoutside\x18\xed\x02 \x01(\bR\aoutside\x12 \n" +
+	"\vuploader_id\x18\xac\a \x01(\tR\n" +
+	"uploaderId\"\x9c\x01\n" +
 	"\rFetchProgress\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vbytes_total\x18\x02 \x01(\x03R\n" +
@@ -3112,7 +3224,7 @@ func file_llmos_v1_artifact_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_artifact_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 37)
+var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_llmos_v1_artifact_proto_goTypes = []any{
 	(InputShard)(0),                 // 0: llmos.v1.InputShard
 	(OutputRanks)(0),                // 1: llmos.v1.OutputRanks
@@ -3141,18 +3253,19 @@ var file_llmos_v1_artifact_proto_goTypes = []any{
 	(*PublishArtifactResponse)(nil), // 24: llmos.v1.PublishArtifactResponse
 	(*SendContentInput)(nil),        // 25: llmos.v1.SendContentInput
 	(*SendContentStart)(nil),        // 26: llmos.v1.SendContentStart
-	(*SendContentOutput)(nil),       // 27: llmos.v1.SendContentOutput
-	(*ContentRanges)(nil),           // 28: llmos.v1.ContentRanges
-	(*ContentRange)(nil),            // 29: llmos.v1.ContentRange
-	(*ContentChunk)(nil),            // 30: llmos.v1.ContentChunk
-	(*ContentStat)(nil),             // 31: llmos.v1.ContentStat
-	(*StatContentRequest)(nil),      // 32: llmos.v1.StatContentRequest
-	(*ReadContentRequest)(nil),      // 33: llmos.v1.ReadContentRequest
-	(*ContentPart)(nil),             // 34: llmos.v1.ContentPart
-	(*ContentFiles)(nil),            // 35: llmos.v1.ContentFiles
-	(*FetchContentRequest)(nil),     // 36: llmos.v1.FetchContentRequest
-	(*FetchProgress)(nil),           // 37: llmos.v1.FetchProgress
-	(*ArtifactProvenance)(nil),      // 38: llmos.v1.ArtifactProvenance
+	(*ContentUploader)(nil),         // 27: llmos.v1.ContentUploader
+	(*SendContentOutput)(nil),       // 28: llmos.v1.SendContentOutput
+	(*ContentRanges)(nil),           // 29: llmos.v1.ContentRanges
+	(*ContentRange)(nil),            // 30: llmos.v1.ContentRange
+	(*ContentChunk)(nil),            // 31: llmos.v1.ContentChunk
+	(*ContentStat)(nil),             // 32: llmos.v1.ContentStat
+	(*StatContentRequest)(nil),      // 33: llmos.v1.StatContentRequest
+	(*ReadContentRequest)(nil),      // 34: llmos.v1.ReadContentRequest
+	(*ContentPart)(nil),             // 35: llmos.v1.ContentPart
+	(*ContentFiles)(nil),            // 36: llmos.v1.ContentFiles
+	(*FetchContentRequest)(nil),     // 37: llmos.v1.FetchContentRequest
+	(*FetchProgress)(nil),           // 38: llmos.v1.FetchProgress
+	(*ArtifactProvenance)(nil),      // 39: llmos.v1.ArtifactProvenance
 }
 var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	3,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
@@ -3162,7 +3275,7 @@ var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	1,  // 4: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
 	4,  // 5: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
 	4,  // 6: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
-	38, // 7: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
+	39, // 7: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
 	6,  // 8: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
 	5,  // 9: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
 	12, // 10: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
@@ -3173,20 +3286,21 @@ var file_llmos_v1_artifact_proto_depIdxs = []int32{
 	11, // 15: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
 	6,  // 16: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
 	26, // 17: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
-	30, // 18: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
-	28, // 19: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
-	31, // 20: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
-	29, // 21: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
-	6,  // 22: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	28, // 23: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
-	30, // 24: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
-	35, // 25: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
-	31, // 26: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	27, // [27:27] is the sub-list for method output_type
-	27, // [27:27] is the sub-list for method input_type
-	27, // [27:27] is the sub-list for extension type_name
-	27, // [27:27] is the sub-list for extension extendee
-	0,  // [0:27] is the sub-list for field type_name
+	31, // 18: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
+	27, // 19: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
+	29, // 20: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
+	32, // 21: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
+	30, // 22: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
+	6,  // 23: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	29, // 24: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
+	31, // 25: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
+	36, // 26: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
+	32, // 27: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
+	28, // [28:28] is the sub-list for method output_type
+	28, // [28:28] is the sub-list for method input_type
+	28, // [28:28] is the sub-list for extension type_name
+	28, // [28:28] is the sub-list for extension extendee
+	0,  // [0:28] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
@@ -3200,12 +3314,12 @@ func file_llmos_v1_artifact_proto_init() {
 		(*SendContentInput_Manifest)(nil),
 		(*SendContentInput_Chunk)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[25].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[26].OneofWrappers = []any{
 		(*SendContentOutput_ManifestWanted)(nil),
 		(*SendContentOutput_ChunksWanted)(nil),
 		(*SendContentOutput_Whole)(nil),
 	}
-	file_llmos_v1_artifact_proto_msgTypes[32].OneofWrappers = []any{
+	file_llmos_v1_artifact_proto_msgTypes[33].OneofWrappers = []any{
 		(*ContentPart_Manifest)(nil),
 		(*ContentPart_Chunk)(nil),
 		(*ContentPart_Files)(nil),
@@ -3216,7 +3330,7 @@ func file_llmos_v1_artifact_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_artifact_proto_rawDesc), len(file_llmos_v1_artifact_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   37,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

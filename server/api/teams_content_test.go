@@ -1,0 +1,246 @@
+package api
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+
+	"google.golang.org/grpc"
+
+	"llmos/agent/content"
+	"llmos/agent/taskenv"
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport"
+	"llmos/transport/chunk"
+	"llmos/transport/clienttransfer"
+)
+
+const notUploaded = "node gpu-2 has no recent upload of this content from you"
+
+// contentAgent serves a real content store as the node n-2.
+type contentAgent struct {
+	pb.UnimplementedAgentServiceServer
+	service             *content.Service
+	dir                 string
+	oldAgent, oldServer atomic.Bool // drop the fields that an earlier release does not know
+}
+
+func (c *teams) contentAgent() *contentAgent {
+	a := &contentAgent{dir: c.t.TempDir()}
+	manager, err := content.NewManager(content.ManagerOptions{Dir: a.dir, Site: taskenv.Site{NodeName: "gpu-2", TasksDir: c.t.TempDir()}, Log: c.log,
+		Report: func(*pb.CheckpointReport) {}})
+	c.ok(nil, err)
+	manager.Store.Reserve, a.service = 0, content.NewService(manager)
+	port, err := transport.Listen("127.0.0.1:0", c.credentials(roleAgent, "n-2"), c.log)
+	c.ok(nil, err)
+	s := grpc.NewServer(append(transport.GRPCServerOptions(), grpc.WaitForHandlers(true))...)
+	pb.RegisterAgentServiceServer(s, a)
+	go s.Serve(port.Listener(transport.ProtoGRPC))
+	go port.Serve()
+	c.t.Cleanup(func() { s.Stop(); port.Close() })
+	c.must(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: "n-2", Name: "gpu-2", Addr: port.Addr().String(), BootId: "boot",
+		CpuMilli: 1000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20099, TaskUser: "train"}}}})
+	return a
+}
+
+type anonymousUpload struct {
+	grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput]
+}
+
+func (u anonymousUpload) Recv() (*pb.SendContentInput, error) {
+	in, err := u.BidiStreamingServer.Recv()
+	if start := in.GetStart(); start != nil {
+		start.Uploader = nil
+	}
+	return in, err
+}
+
+func (a *contentAgent) SendContent(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput]) error {
+	if a.oldAgent.Load() || a.oldServer.Load() {
+		stream = anonymousUpload{stream}
+	}
+	return a.service.SendContent(stream)
+}
+
+func (a *contentAgent) StatContent(ctx context.Context, req *pb.StatContentRequest) (*pb.ContentStat, error) {
+	if a.oldAgent.Load() {
+		req.UploaderId = ""
+	}
+	return a.service.StatContent(ctx, req)
+}
+
+func (a *contentAgent) FetchContent(req *pb.FetchContentRequest, stream grpc.ServerStreamingServer[pb.FetchProgress]) error {
+	req.Outside = false // the test's HTTP server listens on loopback
+	return a.service.FetchContent(req, stream)
+}
+
+// localModel returns a directory with one file of 100 bytes for each letter.
+func (c *teams) localModel(letters string) (*chunk.LocalFiles, []byte) {
+	dir := c.t.TempDir()
+	for _, letter := range []byte(letters) {
+		c.ok(nil, os.WriteFile(filepath.Join(dir, string(letter)), bytes.Repeat([]byte{letter}, 100), 0o644))
+	}
+	list, err := chunk.ListTree(c.ctx, dir, "model", nil)
+	c.ok(nil, err)
+	files, err := chunk.HashListing(c.ctx, list, nil)
+	c.ok(nil, err)
+	d := files.Manifest().Digest()
+	return files, d[:]
+}
+
+// upload sends files to n-2 and checks the number of bytes that the node requested.
+func (c *teams) upload(ctx context.Context, api pb.ClusterServiceClient, files *chunk.LocalFiles, want int64) {
+	c.t.Helper()
+	stream, err := api.SendContent(ctx)
+	c.ok(nil, err)
+	var last clienttransfer.Progress
+	c.ok(clienttransfer.SendContent(ctx, stream, "n-2", files, func(p clienttransfer.Progress) { last = p }))
+	if last.Moved != want {
+		c.t.Errorf("uploaded %d bytes, want %d", last.Moved, want)
+	}
+}
+
+func (c *teams) publish(user, name string, digest []byte) error {
+	_, err := c.cluster(user).PublishArtifact(c.ctx, &pb.PublishArtifactRequest{Name: name, NodeId: "n-2", ManifestSha256: digest})
+	return err
+}
+
+func (c *teams) pushModel(user, name, letters string, wantBytes int64) []byte {
+	c.t.Helper()
+	files, digest := c.localModel(letters)
+	c.upload(c.ctx, c.cluster(user), files, wantBytes)
+	c.ok(nil, c.publish(user, name, digest))
+	return digest
+}
+
+func TestDigestDoesNotOpenOtherTeamsContent(t *testing.T) {
+	c := newTeams(t)
+	c.contentAgent()
+	digest := c.pushModel("bea", "secret", "ab", 200)
+	for _, user := range []string{"rita", "olga"} {
+		hidden, missing := c.publish(user, "copy", digest), c.publish(user, "copy", make([]byte, 32))
+		c.wantError(hidden, notFound, notUploaded)
+		if hidden == nil || missing == nil || hidden.Error() != missing.Error() {
+			t.Errorf("hidden content: %v; missing content: %v", hidden, missing)
+		}
+	}
+	for user, want := range map[string]bool{"rita": false, "oscar": true, "nina": true} {
+		to, err := c.cluster(user).PreparePush(c.ctx, &pb.PreparePushRequest{Name: "copy-" + user, ManifestSha256: digest})
+		if err != nil || to.Held != want {
+			t.Errorf("PreparePush by %s: %v, %v; want held = %v", user, to, err, want)
+		}
+		if want {
+			c.ok(nil, c.publish(user, "copy-"+user, digest))
+		}
+	}
+}
+
+func TestUploadWithoutChunksProvesNothing(t *testing.T) {
+	c := newTeams(t)
+	c.contentAgent()
+	secret := c.pushModel("bea", "secret", "ab", 200)
+	for _, letters := range []string{"ab", "a"} { // the stored manifest, and one that lists a stored file
+		files, digest := c.localModel(letters)
+		text := files.Manifest().Encode()
+		stream, err := c.cluster("rita").SendContent(c.ctx)
+		c.ok(nil, err)
+		c.ok(nil, stream.Send(&pb.SendContentInput{Input: &pb.SendContentInput_Start{Start: &pb.SendContentStart{NodeId: "n-2", ManifestSha256: digest,
+			ManifestBytes: int64(len(text)), Uploader: &pb.ContentUploader{Id: `"rita"`, ReadsAll: true, Readable: [][]byte{secret}}}}}))
+		if out, err := stream.Recv(); !out.GetManifestWanted() {
+			t.Fatalf("got %v, %v; want a request for the manifest", out, err)
+		}
+		c.ok(nil, errors.Join(stream.Send(&pb.SendContentInput{Input: &pb.SendContentInput_Manifest{Manifest: text}}), stream.CloseSend()))
+		out, err := stream.Recv()
+		if r := out.GetChunksWanted().GetRanges(); len(r) != 1 || int(r[0].To-r[0].From) != len(letters) {
+			t.Errorf("got %v, %v; want a request for all chunks", out, err)
+		}
+		_, err = stream.Recv()
+		c.wantError(err, invalid, "the transfer ended")
+		c.wantError(c.publish("rita", "copy", digest), notFound, notUploaded)
+	}
+}
+
+func TestPushSendsOnlyUnreadableOrCorruptChunks(t *testing.T) {
+	c := newTeams(t)
+	agent := c.contentAgent()
+	digest := c.pushModel("bea", "blue-model", "abc", 300)
+	c.pushModel("rita", "red-model", "abc", 300)
+	c.pushModel("ralf", "red-model", "abc", 0)
+	c.pushModel("ralf", "red-model", "abcd", 100)
+	c.pushModel("bea", "blue-model", "abde", 200)
+
+	stored, _ := filepath.Glob(filepath.Join(agent.dir, "objects", chunk.Digest(digest).String(), "3"))
+	if len(stored) != 1 {
+		t.Fatalf("found the data files %v", stored)
+	}
+	c.ok(nil, os.WriteFile(stored[0], make([]byte, 100), 0o600))
+	c.pushModel("olga", "red-model", "abc", 100)
+}
+
+func TestUploadCountsOnlyForTheSameRights(t *testing.T) {
+	c := newTeams(t)
+	c.contentAgent()
+	files, digest := c.localModel("a")
+	c.upload(c.ctx, c.cluster("rita"), files, 100)
+	limited := c.login(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "rita"}))
+	c.wantError(c.publish("ralf", "model", digest), notFound, notUploaded)
+	c.wantError(c.publish(limited, "model", digest), notFound, notUploaded)
+	c.pushModel(limited, "model", "a", 100)
+}
+
+func TestTaskPushesContent(t *testing.T) {
+	c := newTeams(t)
+	c.contentAgent()
+	secret := c.pushModel("bea", "secret", "a", 100)
+	task, ctx := c.start(c.mustSubmit("rita", pipeline("driver", "red")))
+	req := &pb.PublishArtifactRequest{Name: "model", NodeId: "n-2", ManifestSha256: secret}
+	_, err := task.PublishArtifact(ctx, req)
+	c.wantError(err, notFound, notUploaded)
+	files, _ := c.localModel("a")
+	c.upload(ctx, task, files, 100)
+	c.ok(task.PublishArtifact(ctx, req))
+}
+
+func TestImportCountsOnlyForTheImporter(t *testing.T) {
+	c := newTeams(t)
+	c.contentAgent()
+	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("weights")) }))
+	defer web.Close()
+	stream, err := c.cluster("bea").FetchContent(c.ctx, &pb.FetchContentRequest{NodeId: "n-2", Url: web.URL + "/model", UploaderId: `"rita"`})
+	var last *pb.FetchProgress
+	for err == nil && last.GetWhole() == nil {
+		last, err = stream.Recv()
+	}
+	c.ok(nil, err)
+	c.wantError(c.publish("rita", "copy", last.ManifestSha256), notFound, notUploaded)
+	c.ok(nil, c.publish("bea", "model", last.ManifestSha256))
+}
+
+func TestPublishWithEarlierRelease(t *testing.T) {
+	for _, old := range []string{"agent", "server"} {
+		t.Run(old, func(t *testing.T) {
+			c := newTeams(t)
+			agent := c.contentAgent()
+			agent.oldAgent.Store(old == "agent")
+			agent.oldServer.Store(old == "server")
+			digest := c.pushModel("bea", "secret", "a", 100)
+			c.wantError(c.publish("rita", "copy", digest), denied, "node gpu-2 cannot confirm that you uploaded this content")
+			c.ok(nil, c.publish("oscar", "copy", digest))
+
+			files, digest := c.localModel("b")
+			c.upload(c.ctx, c.cluster("bea"), files, 100)
+			job := c.mustSubmit("bea", teamJob("train", "blue"))
+			c.start(job)
+			c.must(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: "n-1",
+				Checkpoint: &pb.Checkpoint{JobId: job.Id, Epoch: 1, Step: 1, Name: "model", ManifestSha256: digest, SizeBytes: 100}}}})
+			c.wantError(c.publish("rita", "stolen", digest), denied, "cannot confirm")
+			c.ok(nil, c.publish("bea", "saved", digest))
+		})
+	}
+}
