@@ -83,9 +83,10 @@ func (h *HistoryWriter) Write(records []HistoryRecord) error {
 
 func (r *HistoryRecord) csvRow() []string {
 	seconds := func(f float64) string { return strconv.FormatFloat(f, 'f', 3, 64) }
-	return []string{r.ID, r.User, r.Queue, seconds(r.Submit), seconds(r.Start), seconds(r.End), strconv.Itoa(r.Tasks),
+	return []string{escapeFormula(r.ID), escapeFormula(r.User), escapeFormula(r.Queue),
+		seconds(r.Submit), seconds(r.Start), seconds(r.End), strconv.Itoa(r.Tasks),
 		strconv.Itoa(r.GPUs), seconds(r.Run), strconv.FormatInt(r.CPUMilli, 10), strconv.FormatInt(r.MemoryBytes, 10), strconv.Itoa(r.Share),
-		r.Model, r.State, strconv.Itoa(r.Attempts)}
+		escapeFormula(r.Model), escapeFormula(r.State), strconv.Itoa(r.Attempts)}
 }
 
 // readHistoryJSONL reads a history in JSON lines format. Jobs that never ran are skipped.
@@ -218,6 +219,7 @@ func (t *csvReader) parseHistoryRecord() (rec HistoryRecord, err error) {
 		if *f.to, err = t.nameField(f.column); err != nil {
 			return rec, err
 		}
+		*f.to = unescapeFormula(*f.to)
 	}
 	for _, f := range []struct {
 		column string
