@@ -109,8 +109,12 @@ func (c *clientConn) readRequestHead() error {
 		c.buf = make([]byte, initialReadBufferSize)
 	}
 	c.r, c.w = 0, copy(c.buf, rest)
-	scanned, timed := 0, false
+	scanned, timed, skippedEmptyLine := 0, false, false
 	for {
+		// Some clients send an empty line after a request body (RFC 9112, section 2.2).
+		if !skippedEmptyLine && c.w >= 2 && c.buf[0] == '\r' && c.buf[1] == '\n' {
+			c.w, timed, skippedEmptyLine = copy(c.buf, c.buf[2:c.w]), false, true
+		}
 		end, next, err := http1.FindHeadEnd(c.buf[:c.w], scanned)
 		if err != nil {
 			return err

@@ -33,7 +33,7 @@ func TestBadRequestsAreRefusedAndNothingFollows(t *testing.T) {
 		"folded field":   {"GET /v1/models HTTP/1.1\r\nHost: localhost\r\nX: a\r\n b\r\n\r\n" + good, "400 Bad Request"},
 		"NUL":            {"GET /v1/models HTTP/1.1\r\nHost: localhost\r\nX: a\x00b\r\n\r\n" + good, "400 Bad Request"},
 		"bare LF":        {"GET /v1/models HTTP/1.1\nHost: localhost\n\n" + good, "400 Bad Request"},
-		"gzip coding":    {"POST /v1/x HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: gzip\r\n\r\n" + good, "501 Not Implemented"},
+		"gzip coding":    {"POST /v1/x HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: gzip, chunked\r\n\r\n" + good, "501 Not Implemented"},
 		"TLS":            {"\x16\x03\x01\x00\x05hello\n\n" + good, "400 Bad Request"},
 		"HTTP/2":         {"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + good, "505 HTTP Version Not Supported"},
 		"head too long":  {"GET / HTTP/1.1\r\nHost: localhost\r\nX: " + strings.Repeat("a", maxHeadBytes) + "\r\n\r\n", "431 Request Header Fields Too Large"},
@@ -44,6 +44,16 @@ func TestBadRequestsAreRefusedAndNothingFollows(t *testing.T) {
 		if !strings.HasPrefix(got, "HTTP/1.1 "+c.status+"\r\n") || strings.Count(got, "HTTP/1.1 ") != 1 || !strings.Contains(got, `{"error":{"message":"`) {
 			t.Errorf("%s: %q, want one answer: %s", name, got, c.status)
 		}
+	}
+}
+
+func TestOneEmptyLineBeforeARequestIsIgnored(t *testing.T) {
+	r := newRig(t)
+	r.service("m", &pb.ServiceSpec{}, script(t, answers(ok200)))
+	good := ask(`{"model":"m"}`)
+	got := r.raw("\r\n" + good + "\r\n" + good + "\r\n\r\n" + good)
+	if strings.Count(got, "HTTP/1.1 200 OK\r\n") != 2 || strings.Count(got, "HTTP/1.1 400 ") != 1 {
+		t.Errorf("got %q, want two successes and a 400 for the two empty lines", got)
 	}
 }
 

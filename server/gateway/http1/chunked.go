@@ -19,7 +19,8 @@ type ChunkDecoder struct {
 type chunkState uint8
 
 const (
-	stateSize chunkState = iota
+	stateSize      chunkState = iota
+	stateSizeSpace            // after whitespace that follows the size, expecting an extension
 	stateExtension
 	stateSizeLF // after CR, expecting LF
 	stateData
@@ -55,7 +56,7 @@ func (c *ChunkDecoder) Decode(b []byte) (content, read int, done bool, err error
 // consumeFramingByte processes one byte that is not chunk content.
 func (c *ChunkDecoder) consumeFramingByte(b byte) error {
 	switch c.state {
-	case stateSize, stateExtension, stateSizeLF:
+	case stateSize, stateSizeSpace, stateExtension, stateSizeLF:
 		return c.consumeSizeLineByte(b)
 	case stateDataCR:
 		if b != '\r' {
@@ -87,17 +88,19 @@ func (c *ChunkDecoder) consumeSizeLineByte(b byte) error {
 		} else {
 			c.state = stateTrailer
 		}
-	case b == '\r' && c.digits > 0:
+	case b == '\r' && c.digits > 0 && c.state != stateSizeSpace:
 		c.state = stateSizeLF
 	case c.state == stateExtension:
-		if b < ' ' && b != '\t' {
+		if b < ' ' && b != '\t' || b == 0x7f {
 			return protocolErrorf(400, "a chunk's extension has a control character")
 		}
 	case b == ';' && c.digits > 0:
 		c.state = stateExtension
+	case (b == ' ' || b == '\t') && c.digits > 0:
+		c.state = stateSizeSpace
 	default:
 		d := hexDigitValue(b)
-		if d < 0 || c.digits == maxChunkSizeDigits {
+		if d < 0 || c.state == stateSizeSpace || c.digits == maxChunkSizeDigits {
 			return protocolErrorf(400, "a chunk's size is not a number")
 		}
 		c.digits++

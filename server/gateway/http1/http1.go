@@ -125,7 +125,7 @@ func classifyFieldName(name []byte) FieldKind {
 		return FieldOther
 	}
 	for _, k := range kindsByLength[len(name)] {
-		if name[0]|0x20 == k.name[0] && bytes.EqualFold(name, k.name) {
+		if name[0]|0x20 == k.name[0] && equalFoldASCII(name, k.name) {
 			return k.kind
 		}
 	}
@@ -207,10 +207,50 @@ func (h *messageHead) parseFields(b []byte) error {
 	if h.hasConnectionOptions {
 		h.markHopByHopFields()
 	}
-	if h.contentLengthCount > 0 && h.transferEncodingCount > 0 {
+	if h.transferEncodingCount == 0 {
+		return nil
+	}
+	if h.contentLengthCount > 0 {
 		return protocolErrorf(400, "the head has both Content-Length and Transfer-Encoding")
 	}
-	return nil
+	return h.applyTransferEncoding()
+}
+
+// applyTransferEncoding accepts a single Transfer-Encoding field whose value is "chunked". If
+// chunked is not the final coding, the length of the body is unknown (RFC 9112, section 6.3).
+func (h *messageHead) applyTransferEncoding() error {
+	endsChunked, otherCodings := false, false
+	for _, f := range h.Fields {
+		if f.Kind != FieldTransferEncoding {
+			continue
+		}
+		if h.transferEncodingCount == 1 && equalFoldASCII(f.Value, "chunked") {
+			h.Body.Chunked = true
+			return nil
+		}
+		for coding := range commaSeparatedTokens(f.Value) {
+			endsChunked = equalFoldASCII(coding, "chunked")
+			otherCodings = otherCodings || !endsChunked
+		}
+	}
+	if endsChunked && otherCodings {
+		return protocolErrorf(501, "chunked is the only supported Transfer-Encoding")
+	}
+	return protocolErrorf(400, "Transfer-Encoding must be chunked, and must appear once")
+}
+
+// equalFoldASCII reports whether a and b are equal, ignoring the case of ASCII letters.
+// bytes.EqualFold would also match the Kelvin sign with "k" and the long s with "s".
+func equalFoldASCII[T []byte | string](a []byte, b T) bool {
+	if len(a) != len(b) {
+		return false
+	}
+	for i, c := range a {
+		if lower := c | 0x20; c != b[i] && (lower != b[i]|0x20 || lower < 'a' || lower > 'z') {
+			return false
+		}
+	}
+	return true
 }
 
 func parseField(l []byte) (Field, error) {
@@ -246,21 +286,15 @@ func (h *messageHead) applyFramingField(f Field) error {
 			return protocolErrorf(400, "Content-Length is there twice")
 		}
 	case FieldTransferEncoding:
-		if !bytes.EqualFold(f.Value, []byte("chunked")) {
-			return protocolErrorf(501, "a Transfer-Encoding other than chunked is not spoken here")
-		}
-		h.Body.Chunked = true
-		if h.transferEncodingCount++; h.transferEncodingCount > 1 {
-			return protocolErrorf(400, "Transfer-Encoding is there twice")
-		}
+		h.transferEncodingCount++
 	case FieldConnection:
 		for token := range commaSeparatedTokens(f.Value) {
 			switch {
-			case bytes.EqualFold(token, []byte("close")):
+			case equalFoldASCII(token, "close"):
 				h.Close = true
-			case bytes.EqualFold(token, []byte("keep-alive")):
+			case equalFoldASCII(token, "keep-alive"):
 				h.keepAlive = true
-			case bytes.EqualFold(token, []byte("upgrade")):
+			case equalFoldASCII(token, "upgrade"):
 				h.wantsUpgrade = true
 			default:
 				h.hasConnectionOptions = true
@@ -280,7 +314,7 @@ func (h *messageHead) markHopByHopFields() {
 		}
 		for token := range commaSeparatedTokens(c.Value) {
 			for i, f := range h.Fields {
-				if (f.Kind == FieldOther || f.Kind == FieldForwardedFor || f.Kind == FieldForwardedOther) && bytes.EqualFold(f.Name, token) {
+				if (f.Kind == FieldOther || f.Kind == FieldForwardedFor || f.Kind == FieldForwardedOther) && equalFoldASCII(token, f.Name) {
 					h.Fields[i].Kind = FieldHopByHop
 				}
 			}

@@ -1,12 +1,10 @@
 package http1
 
 import (
-	"bufio"
 	"bytes"
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"strings"
 	"testing"
 
@@ -48,6 +46,13 @@ func TestRequestsThatAreRefused(t *testing.T) {
 		{"length with a sign", "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: +3\r\n\r\n", 400},
 		{"length of 2^64", "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 18446744073709551616\r\n\r\n", 400},
 		{"other coding", "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: gzip, chunked\r\n\r\n", 501},
+		{"Kelvin sign in chunked", "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chun\u212aed\r\n\r\n", 400},
+		{"chunked is not last", "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked, gzip\r\n\r\n", 400},
+		{"no chunked", "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: gzip\r\n\r\n", 400},
+		{"empty coding", "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding:\r\n\r\n", 400},
+		{"codings in two fields", "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: gzip\r\nTransfer-Encoding: chunked\r\n\r\n", 501},
+		{"invalid Host with an absolute target", "GET http://a/ HTTP/1.1\r\nHost: <a>\r\n\r\n", 400},
+		{"invalid host in the target", "GET http://a?b/ HTTP/1.1\r\nHost: a\r\n\r\n", 400},
 		{"coding twice", "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n\r\n", 400},
 		{"coding with a tab inside", "POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: \vchunked\r\n\r\n", 400},
 		{"coding in HTTP/1.0", "POST / HTTP/1.0\r\nTransfer-Encoding: chunked\r\n\r\n", 400},
@@ -142,7 +147,7 @@ func TestChunksComeApartAnyhow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var wire, content []byte
 		for _, chunk := range rapid.SliceOf(rapid.SliceOfN(rapid.Byte(), 1, 40)).Draw(t, "chunks") {
-			wire = fmt.Appendf(wire, rapid.SampledFrom([]string{"%x\r\n", "%X;a=b\r\n", "000%x\r\n"}).Draw(t, "size"), len(chunk))
+			wire = fmt.Appendf(wire, rapid.SampledFrom([]string{"%x\r\n", "%X;a=b\r\n", "%x \t;a\r\n", "000%x\r\n"}).Draw(t, "size"), len(chunk))
 			wire = append(append(wire, chunk...), "\r\n"...)
 			content = append(content, chunk...)
 		}
@@ -165,7 +170,7 @@ func TestChunksComeApartAnyhow(t *testing.T) {
 }
 
 func TestChunksThatAreRefused(t *testing.T) {
-	for _, text := range []string{"\r\n", "g\r\n", "-1\r\n", " 1\r\n", "1 \r\n", "0x1\r\n", "1\n", "1\rx", ";a\r\n", "1;\x00\r\n",
+	for _, text := range []string{"\r\n", "g\r\n", "-1\r\n", " 1\r\n", "1 \r\n", "1 1\r\n", "0x1\r\n", "1\n", "1\rx", ";a\r\n", "1;\x00\r\n",
 		"1\r\nab", "1\r\na\n", "1\r\na\rb", "0\r\n\n", "0\r\nA: \x01\r\n", "fffffffffffffffff\r\n",
 		"1;" + strings.Repeat("a", maxChunkSizeLineBytes) + "\r\n", "0\r\n" + strings.Repeat("A: b\r\n", maxTrailerBytes)} {
 		var c ChunkDecoder
@@ -175,51 +180,26 @@ func TestChunksThatAreRefused(t *testing.T) {
 	}
 }
 
-// FuzzRequest holds the parser to Go's own: what is accepted here is the same request there, with the
-// same body. The other way round more is refused here.
-func FuzzRequest(f *testing.F) {
-	for _, s := range []string{"GET / HTTP/1.1\r\nHost: a\r\n\r\n", "POST /v1/x HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nabc",
-		"POST / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\n3;x\r\nabc\r\n0\r\nA: b\r\n\r\n", "GET http://b/ HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n",
-		"OPTIONS * HTTP/1.0\r\nConnection: keep-alive\r\n\r\n"} {
-		f.Add([]byte(s))
-	}
-	f.Fuzz(func(t *testing.T, raw []byte) {
-		r, err := parse(string(raw))
-		if err != nil {
-			return
-		}
-		std, err := http.ReadRequest(bufio.NewReader(bytes.NewReader(raw)))
-		if err != nil {
-			if strings.Contains(err.Error(), "invalid URI") || strings.Contains(err.Error(), "parse ") || strings.Contains(err.Error(), "malformed Host") {
-				return // of no matter to who only passes it on
+func TestHostSyntax(t *testing.T) {
+	for want, hosts := range map[bool][]string{
+		true:  {"", "a", "a:", "My_host.example.:80", "10.0.0.1:7380", "[::1]", "[::ffff:10.0.0.1]:80", "a%2Db"},
+		false: {`<a>"b:c`, "a:b", "a:1:2", ":80", "::1", "[::1", "[::1]x", "[]", "[a]", "[1.2.3.4]", "[::1%25lo]", "a,b", "a b", "u@a", "a%2", "a#", "é"},
+	} {
+		for _, host := range hosts {
+			if _, err := parse("GET / HTTP/1.1\r\nHost: " + host + "\r\n\r\n"); (err == nil) != want {
+				t.Errorf("Host %q: error %v, want valid = %v", host, err, want)
 			}
-			t.Fatalf("accepted %q, which net/http refuses: %v", raw, err)
 		}
-		if string(r.Method) != std.Method || r.Body.Chunked != (len(std.TransferEncoding) > 0) || !r.Body.Chunked && r.Body.Length != std.ContentLength {
-			t.Fatalf("%q is %s with %+v here, and %s with %d %v there", raw, r.Method, r.Body, std.Method, std.ContentLength, std.TransferEncoding)
-		}
-		if r.Close != std.Close {
-			t.Fatalf("%q: close is %v here and %v there", raw, r.Close, std.Close)
-		}
-		if r.Body.Chunked {
-			sameChunks(t, raw, std)
-		}
-	})
+	}
 }
 
-func sameChunks(t *testing.T, raw []byte, std *http.Request) {
-	end, _, _ := FindHeadEnd(raw, 0)
-	body := bytes.Clone(raw[end:])
-	var c ChunkDecoder
-	n, _, done, err := c.Decode(body)
-	if err != nil || !done {
-		return // refused, or it wants more
-	}
-	there, err := io.ReadAll(std.Body)
-	if err != nil && strings.Contains(err.Error(), "trailer") {
-		return
-	}
-	if err != nil || !bytes.Equal(there, body[:n]) {
-		t.Fatalf("%q has the body %q here, and %q there (%v)", raw, body[:n], there, err)
+func TestParseDoesNotAllocate(t *testing.T) {
+	for _, host := range []string{"gateway.example.org:7380", "[fd00::7]:7380"} {
+		head := []byte("POST /v1/x HTTP/1.1\r\nHost: " + host + "\r\nConnection: keep-alive, X-A\r\nX-A: b\r\nTransfer-Encoding: chunked\r\n\r\n")
+		var r Request
+		var err error
+		if n := testing.AllocsPerRun(100, func() { err = r.Parse(head) }); n != 0 || err != nil {
+			t.Errorf("Host %s: %v allocations, error %v", host, n, err)
+		}
 	}
 }

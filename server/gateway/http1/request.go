@@ -40,6 +40,9 @@ func (r *Request) Parse(b []byte) error {
 		switch f.Kind {
 		case FieldHost:
 			hosts++
+			if len(f.Value) > 0 && !isValidHost(f.Value) {
+				return protocolErrorf(400, "Host is not a name and a port")
+			}
 			if len(r.Host) == 0 { // the host of an absolute target takes precedence
 				r.Host = f.Value
 			}
@@ -54,7 +57,7 @@ func (r *Request) Parse(b []byte) error {
 				r.Upgrade = f.Value
 			}
 		case FieldExpect:
-			if !bytes.EqualFold(f.Value, []byte("100-continue")) {
+			if !equalFoldASCII(f.Value, "100-continue") {
 				return protocolErrorf(417, "only 100-continue can be expected")
 			}
 			r.ExpectsContinue = !r.IsHTTP10
@@ -62,9 +65,6 @@ func (r *Request) Parse(b []byte) error {
 	}
 	if hosts > 1 || hosts == 0 && !r.IsHTTP10 {
 		return protocolErrorf(400, "a request names its Host once")
-	}
-	if bytes.ContainsAny(r.Host, " \t/@\\,") {
-		return protocolErrorf(400, "Host is not a name and a port")
 	}
 	return nil
 }
@@ -103,12 +103,12 @@ func (r *Request) parseTarget(t []byte) error {
 		return nil
 	}
 	for _, scheme := range []string{"http://", "https://"} {
-		if len(t) <= len(scheme) || !bytes.EqualFold(t[:len(scheme)], []byte(scheme)) {
+		if len(t) <= len(scheme) || !equalFoldASCII(t[:len(scheme)], scheme) {
 			continue
 		}
 		t = t[len(scheme):]
 		slash := bytes.IndexByte(t, '/')
-		if slash <= 0 {
+		if slash < 0 || !isValidHost(t[:slash]) {
 			break
 		}
 		r.Host, r.Target = t[:slash], t[slash:]

@@ -30,7 +30,7 @@ func (r *Response) Parse(b []byte, method string) error {
 	if err := r.parseFields(rest); err != nil {
 		return err
 	}
-	if first[7] == '0' && !r.keepAlive {
+	if first[7] == '0' && (!r.keepAlive || r.Body.Chunked) { // RFC 9112, section 6.1
 		r.Close = true
 	}
 	switch {
