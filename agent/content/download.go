@@ -6,16 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
-	"net/netip"
 	"net/url"
 	"os"
 	"path"
 	"path/filepath"
-	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"llmos/proto/fault"
@@ -85,12 +81,14 @@ func invalidArgumentError(format string, args ...any) *fault.Error {
 
 // downloadClients follow up to maxRedirects redirects, but never from HTTPS to HTTP. Both clients
 // reject link-local addresses, and the second also rejects this host's addresses.
-var downloadClients = [...]*http.Client{newDownloadClient(rejectLinkLocalAddr), newDownloadClient(rejectOwnHostAddr)}
+var downloadClients = [...]*http.Client{
+	newDownloadClient(newGuardedTransport(rejectLinkLocalAddr, http.ProxyFromEnvironment)),
+	newDownloadClient(newGuardedTransport(rejectOwnHostAddr, http.ProxyFromEnvironment)),
+}
 
-func newDownloadClient(control func(network, address string, _ syscall.RawConn) error) *http.Client {
+func newDownloadClient(transport http.RoundTripper) *http.Client {
 	return &http.Client{
-		Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, ResponseHeaderTimeout: responseHeaderTimeout, DisableCompression: true,
-			DialContext: (&net.Dialer{Timeout: dialTimeout, Control: control}).DialContext},
+		Transport: transport,
 		CheckRedirect: func(next *http.Request, before []*http.Request) error {
 			if len(before) >= maxRedirects {
 				return fmt.Errorf("it was sent on %d times", maxRedirects)
@@ -108,33 +106,6 @@ func (r downloadRequest) httpClient() *http.Client {
 		return downloadClients[1]
 	}
 	return downloadClients[0]
-}
-
-// blockedAddrError explains why a connection to an address is not allowed.
-type blockedAddrError string
-
-func (r blockedAddrError) Error() string { return string(r) }
-
-func rejectLinkLocalAddr(_, address string, _ syscall.RawConn) error {
-	at, err := netip.ParseAddrPort(address)
-	if err == nil && at.Addr().Unmap().IsLinkLocalUnicast() {
-		return blockedAddrError(at.Addr().String() + " is a link-local address")
-	}
-	return err
-}
-
-// rejectOwnHostAddr rejects link-local addresses and this host's addresses, where services may
-// trust any local client.
-func rejectOwnHostAddr(network, address string, conn syscall.RawConn) error {
-	if err := rejectLinkLocalAddr(network, address, conn); err != nil {
-		return err
-	}
-	to := netip.MustParseAddrPort(address).Addr().Unmap()
-	hostAddrs, err := net.InterfaceAddrs()
-	if to.IsLoopback() || to.IsUnspecified() || slices.ContainsFunc(hostAddrs, func(a net.Addr) bool { return strings.HasPrefix(a.String(), to.String()+"/") }) {
-		return blockedAddrError(to.String() + " is an address of the node itself, which takes the role operator at /")
-	}
-	return err
 }
 
 // downloadHTTP downloads one file over HTTP and returns its name.

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -73,7 +74,7 @@ func TestFile(t *testing.T) {
 
 func TestLinkLocal(t *testing.T) {
 	for address, refused := range map[string]bool{"169.254.169.254:80": true, "[fe80::1]:80": true, "127.0.0.1:80": false, "10.0.0.1:443": false} {
-		if err := rejectLinkLocalAddr("tcp", address, nil); (err != nil) != refused {
+		if err := rejectLinkLocalAddr(netip.MustParseAddrPort(address).Addr()); (err != nil) != refused {
 			t.Errorf("%s: %v", address, err)
 		}
 	}
