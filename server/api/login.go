@@ -64,7 +64,7 @@ func (s *loginService) Login(ctx context.Context, req *pb.LoginRequest) (*pb.Log
 	default:
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%d people are logging in at this moment", maxConcurrentLogins).Hint("try again")
 	}
-	who, err := s.verifyWithProvider(ctx, req.GetIdToken())
+	who, err := s.verifyWithProvider(ctx, req)
 	if err != nil {
 		s.log.Warn("login refused", "err", err)
 		return nil, err
@@ -86,7 +86,7 @@ func (s *loginService) Login(ctx context.Context, req *pb.LoginRequest) (*pb.Log
 
 // verifyWithProvider verifies an ID token with the configured provider and returns the user's
 // identity.
-func (s *loginService) verifyWithProvider(ctx context.Context, token string) (*pb.EnterByProvider, error) {
+func (s *loginService) verifyWithProvider(ctx context.Context, req *pb.LoginRequest) (*pb.EnterByProvider, error) {
 	st, err := s.b.ConsistentState(ctx)
 	if err != nil {
 		return nil, err
@@ -99,7 +99,7 @@ func (s *loginService) verifyWithProvider(ctx context.Context, token string) (*p
 	found, err := oidc.Discover(ctx, settings)
 	var who *oidc.UserInfo
 	if err == nil {
-		who, err = found.VerifyIDToken(ctx, token, now)
+		who, err = found.VerifyIDToken(ctx, req.GetIdToken(), req.GetAccessToken(), now)
 	}
 	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_UNAVAILABLE { // CONFLICT is not retried, and a retry would fail the same way
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "server %s was told who you are and cannot check it: %s", s.b.ServerID(), fault.From(err).Fault.Message).

@@ -25,9 +25,10 @@ const (
 // Provider is an identity provider whose endpoints have been discovered.
 type Provider struct {
 	*oidc.Provider
-	settings  *pb.IdentityProvider
-	client    *http.Client
-	clockSkew time.Duration // provider's clock minus the local clock, from the last Date header
+	settings   *pb.IdentityProvider
+	client     *http.Client
+	clockSkew  time.Duration // provider's clock minus the local clock, from the last Date header
+	lastStatus int           // HTTP status of the last response
 }
 
 // ValidateCAPEM returns an error if text is not empty and contains no PEM certificate.
@@ -104,7 +105,7 @@ type restrictedTransport struct {
 	provider *Provider
 }
 
-// RoundTrip implements http.RoundTripper. It also records the provider's clock skew.
+// RoundTrip implements http.RoundTripper. It also records the status and the provider's clock skew.
 func (b restrictedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if host := r.URL.Hostname(); r.URL.Scheme != "https" && host != "127.0.0.1" && host != "::1" && host != "localhost" {
 		return nil, fmt.Errorf("it names an address without https, %s", SanitizeForTerminal(r.URL.Redacted()))
@@ -113,6 +114,7 @@ func (b restrictedTransport) RoundTrip(r *http.Request) (*http.Response, error) 
 	if err != nil {
 		return nil, err
 	}
+	b.provider.lastStatus = resp.StatusCode
 	if date, err := http.ParseTime(resp.Header.Get("Date")); err == nil {
 		b.provider.clockSkew = time.Until(date)
 	}

@@ -54,7 +54,7 @@ func TestRead(t *testing.T) {
 				t.Fatal(err)
 			}
 			got := ""
-			if who, err := found.VerifyIDToken(t.Context(), raw, time.Now().Truncate(time.Second)); err != nil {
+			if who, err := found.VerifyIDToken(t.Context(), raw, "", time.Now().Truncate(time.Second)); err != nil {
 				got = strings.ReplaceAll(err.Error(), sso1.URL, "URL")
 			} else {
 				got = strings.Join([]string{who.Subject, who.Name, "[" + strings.Join(who.Groups, " ") + "]"}, " ")
@@ -88,7 +88,7 @@ func TestOldToken(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := found.VerifyIDToken(t.Context(), raw, made.Add(c.later)); err == nil || !strings.HasPrefix(err.Error(), c.want+" (hint: ") {
+		if _, err := found.VerifyIDToken(t.Context(), raw, "", made.Add(c.later)); err == nil || !strings.HasPrefix(err.Error(), c.want+" (hint: ") {
 			t.Errorf("clock %s, %s later: %v, want %s", c.clock, c.later, err, c.want)
 		}
 	}

@@ -27,8 +27,10 @@ type UserInfo struct {
 	Groups  []string
 }
 
-// VerifyIDToken verifies an ID token and returns the user. now is the server's current time.
-func (p *Provider) VerifyIDToken(ctx context.Context, raw string, now time.Time) (*UserInfo, error) {
+// VerifyIDToken verifies an ID token and returns the user. If the ID token has no groups claim and
+// accessToken is not empty, the groups come from the userinfo endpoint. now is the server's current
+// time.
+func (p *Provider) VerifyIDToken(ctx context.Context, raw, accessToken string, now time.Time) (*UserInfo, error) {
 	if raw == "" || len(raw) > maxTokenBytes {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "an ID token has at most %d bytes, and this one has %d", maxTokenBytes, len(raw)).At("id_token", 0)
 	}
@@ -57,6 +59,11 @@ func (p *Provider) VerifyIDToken(ctx context.Context, raw string, now time.Time)
 	}
 	if err := p.checkTokenTimes(token, now); err != nil {
 		return nil, err
+	}
+	if name := p.groupsClaim(); claims[name] == nil {
+		if claims[name], err = p.fetchGroupsClaim(ctx, accessToken, token.Subject); err != nil {
+			return nil, err
+		}
 	}
 	return p.userFromClaims(token.Subject, claims)
 }
@@ -89,6 +96,8 @@ func (p *Provider) checkTokenTimes(token *oidc.IDToken, now time.Time) error {
 	return tokenDeniedError("the ID token expired %s ago", now.Sub(token.Expiry).Round(time.Second))
 }
 
+func (p *Provider) groupsClaim() string { return cmp.Or(p.settings.GroupsClaim, "groups") }
+
 func (p *Provider) userFromClaims(subject string, claims map[string]any) (*UserInfo, error) {
 	out := &UserInfo{Subject: subject}
 	for _, name := range []string{cmp.Or(p.settings.NameClaim, "preferred_username"), "email", "name"} {
@@ -96,8 +105,8 @@ func (p *Provider) userFromClaims(subject string, claims map[string]any) (*UserI
 			out.Name = text
 		}
 	}
-	claim := cmp.Or(p.settings.GroupsClaim, "groups")
-	if distributedClaims, _ := claims["_claim_names"].(map[string]any); distributedClaims[claim] != nil {
+	claim := p.groupsClaim()
+	if distributedClaims, _ := claims["_claim_names"].(map[string]any); distributedClaims[claim] != nil && claims[claim] == nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the identity provider leaves your groups out of the ID token, because there are too many").
 			Hint("at the provider, have the token name only groups that are assigned to llmos")
 	}

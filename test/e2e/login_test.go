@@ -109,7 +109,7 @@ func TestLoginByProvider(t *testing.T) {
 		t.Errorf("without a provider: %s", s.err)
 	}
 	p := provided(t, c)
-	p.Set(sso.Behavior{Claims: map[string]any{"groups": []string{"vision"}}})
+	p.Set(sso.Behavior{UserInfo: map[string]any{"groups": []string{"vision"}}}) // the ID token has no groups
 	carol := filepath.Join(t.TempDir(), "carol")
 	if s := browse(t, c, address, "--client-dir", carol); s.code != 0 || !strings.Contains(s.out, "you are carol in cluster ") || !strings.Contains(s.out, ": member in vision\n") {
 		t.Fatalf("logged in: %s%s", s.out, s.err)

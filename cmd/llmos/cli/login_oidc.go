@@ -45,7 +45,7 @@ func (e *loginFlow) loginWithOIDC(ctx context.Context, pin transport.Pin) error 
 	if err != nil {
 		return err
 	}
-	token, err := e.runDeviceAuthFlow(ctx, settings)
+	idToken, accessToken, err := e.runDeviceAuthFlow(ctx, settings)
 	if err != nil {
 		return err
 	}
@@ -59,7 +59,7 @@ func (e *loginFlow) loginWithOIDC(ctx context.Context, pin transport.Pin) error 
 	}
 	loginCtx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
-	resp, err := cluster.Login(loginCtx, &pb.LoginRequest{IdToken: token, CsrDer: csr})
+	resp, err := cluster.Login(loginCtx, &pb.LoginRequest{IdToken: idToken, AccessToken: accessToken, CsrDer: csr})
 	if err != nil {
 		return err
 	}
@@ -97,11 +97,11 @@ func (e *loginFlow) printLoginSummary(resp *pb.LoginResponse, creds *transport.C
 }
 
 // runDeviceAuthFlow prints a device code, waits for the user to enter the code on the provider's
-// page, and returns the ID token.
-func (e *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.IdentityProvider) (idToken string, err error) {
+// page, and returns the ID token and the access token.
+func (e *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.IdentityProvider) (idToken, accessToken string, err error) {
 	found, err := oidc.Discover(ctx, settings)
 	if err != nil {
-		return "", err
+		return "", "", err
 	}
 	scopes := settings.Scopes
 	if len(scopes) == 0 {
@@ -110,14 +110,14 @@ func (e *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.Identity
 	oauthConfig := &oauth2.Config{ClientID: settings.ClientId, ClientSecret: settings.ClientSecret, Endpoint: found.Endpoint(), Scopes: append([]string{"openid"}, scopes...)}
 	oauthConfig.Endpoint.AuthStyle = oauth2.AuthStyleInParams // auto-detection would try HTTP Basic first on every poll
 	if oauthConfig.Endpoint.DeviceAuthURL == "" {
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s does not let people log in by a code", settings.Issuer).
+		return "", "", fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s does not let people log in by a code", settings.Issuer).
 			Hint("an administrator allows the device flow there (OAuth 2.0 Device Authorization Grant); until then ask for a token")
 	}
 	ctx, cancel := context.WithTimeout(found.ClientContext(ctx), deviceAuthTimeout)
 	defer cancel()
 	code, err := oauthConfig.DeviceAuth(ctx)
 	if err != nil {
-		return "", explainDeviceAuthError(settings, err)
+		return "", "", explainDeviceAuthError(settings, err)
 	}
 	e.a.eprintf("open %s in any browser and type the code\n\n  %s\n\n", oidc.SanitizeForTerminal(code.VerificationURI), oidc.SanitizeForTerminal(code.UserCode))
 	if code.VerificationURIComplete != "" {
@@ -125,13 +125,13 @@ func (e *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.Identity
 	}
 	token, err := pollDeviceAccessToken(ctx, oauthConfig, code)
 	if err != nil {
-		return "", explainDeviceAuthError(settings, err)
+		return "", "", explainDeviceAuthError(settings, err)
 	}
 	if idToken, _ = token.Extra("id_token").(string); idToken == "" {
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s gave no ID token", settings.Issuer).
+		return "", "", fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s gave no ID token", settings.Issuer).
 			Hint("an administrator allows the scope openid there for client %s", settings.ClientId)
 	}
-	return idToken, nil
+	return idToken, token.AccessToken, nil
 }
 
 // pollDeviceAccessToken polls the provider until the user approves or denies the login. Transient

@@ -24,6 +24,9 @@ const (
 	ClientSecret = "known-to-many"
 )
 
+// AccessToken is the only access token that the provider issues and accepts.
+const AccessToken = "access-token"
+
 const codeLifetimeSeconds = 300 // lifetime of a device code
 
 // Behavior configures how the provider responds to logins.
@@ -33,6 +36,9 @@ type Behavior struct {
 	Forged    bool           // sign the ID token with an unpublished key
 	ClockSkew time.Duration  // how far the provider's clock runs ahead
 	Expired   bool
+
+	UserInfo     map[string]any // claims that override the userinfo endpoint's defaults
+	UserInfoDown bool           // the userinfo endpoint responds with 503
 }
 
 // Provider is a running identity provider. Its URL is the issuer.
@@ -57,7 +63,8 @@ func Start() (*Provider, error) {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /.well-known/openid-configuration", func(w http.ResponseWriter, _ *http.Request) {
 		p.writeJSON(w, http.StatusOK, map[string]any{"issuer": p.URL, "authorization_endpoint": p.URL + "/authorize", "token_endpoint": p.URL + "/token",
-			"device_authorization_endpoint": p.URL + "/code", "jwks_uri": p.URL + "/keys", "id_token_signing_alg_values_supported": []string{"ES256"}})
+			"device_authorization_endpoint": p.URL + "/code", "jwks_uri": p.URL + "/keys", "userinfo_endpoint": p.URL + "/userinfo",
+			"id_token_signing_alg_values_supported": []string{"ES256"}})
 	})
 	mux.HandleFunc("GET /keys", func(w http.ResponseWriter, _ *http.Request) {
 		p.writeJSON(w, http.StatusOK, jose.JSONWebKeySet{Keys: []jose.JSONWebKey{{Key: p.keys[0].Public(), KeyID: "1", Algorithm: "ES256", Use: "sig"}}})
@@ -65,6 +72,7 @@ func Start() (*Provider, error) {
 	mux.HandleFunc("POST /code", p.handleCode)
 	mux.HandleFunc("POST /device", p.handleDevice)
 	mux.HandleFunc("POST /token", p.handleToken)
+	mux.HandleFunc("GET /userinfo", p.handleUserInfo)
 	p.Server = httptest.NewServer(mux)
 	return p, nil
 }
@@ -134,7 +142,26 @@ func (p *Provider) handleToken(w http.ResponseWriter, r *http.Request) {
 		p.writeJSON(w, http.StatusInternalServerError, map[string]any{"error": fmt.Sprint(err)})
 		return
 	}
-	p.writeJSON(w, http.StatusOK, map[string]any{"access_token": "none", "token_type": "Bearer", "id_token": token})
+	p.writeJSON(w, http.StatusOK, map[string]any{"access_token": AccessToken, "token_type": "Bearer", "id_token": token})
+}
+
+// handleUserInfo serves the userinfo endpoint. Like some providers, it quotes the request's token
+// in errors.
+func (p *Provider) handleUserInfo(w http.ResponseWriter, r *http.Request) {
+	behavior, given := p.currentBehavior(), r.Header.Get("Authorization")
+	switch {
+	case behavior.UserInfoDown:
+		http.Error(w, "cannot check "+given, http.StatusServiceUnavailable)
+	case given != "Bearer "+AccessToken:
+		http.Error(w, "invalid token: "+given, http.StatusUnauthorized)
+	default:
+		claims := map[string]any{"sub": "7"}
+		if subject, ok := behavior.Claims["sub"]; ok {
+			claims["sub"] = subject
+		}
+		maps.Copy(claims, behavior.UserInfo)
+		p.writeJSON(w, http.StatusOK, claims)
+	}
 }
 
 // Token returns a signed ID token.
