@@ -18,12 +18,12 @@ import (
 // Options configures a TextPrinter.
 type Options struct {
 	Out, Err       io.Writer   // destinations of the tasks' standard output and standard error
-	OutTTY, ErrTTY bool        // whether Out and Err are terminals
+	OutTTY, ErrTTY bool        // whether Out and Err are terminals, for which escape sequences are filtered
 	Columns        func() int  // returns the terminal width
 	Color          bool        // use colors on a terminal
 	Labels         bool        // prefix each line with the task's rank or replica
 	Live           bool        // the log is being followed, so show unterminated lines too
-	Raw            bool        // copy the bytes unchanged
+	Raw            bool        // copy the bytes without line processing
 	Filter         string      // print only finished lines that contain this; not with Live or Raw
 	Times          TimeOptions // not with Raw
 }
@@ -83,8 +83,9 @@ type taskStream struct {
 	labelWidth  int    // width of label in columns
 	dst         io.Writer
 	renderer    renderer
-	taskID      string // the task that wrote last; changes with each attempt
-	filter      string // Options.Filter
+	taskID      string        // the task that wrote last; changes with each attempt
+	filter      string        // Options.Filter
+	escapes     *escapeFilter // nil unless dst is a terminal
 }
 
 // NewTextPrinter returns a printer with the given options. Call Close at the end of the log.
@@ -132,8 +133,15 @@ func (v *TextPrinter) Print(replica string, c *pb.LogChunk) error {
 			return err
 		}
 	}
+	data := c.Data
+	if s.escapes != nil {
+		data = s.escapes.filter(make([]byte, 0, len(data)), data)
+		if c.End { // the next attempt does not continue an unterminated sequence
+			*s.escapes = escapeFilter{}
+		}
+	}
 	if v.opts.Raw || v.opts.Live && !v.opts.Labels && !v.opts.Times.Enabled() {
-		_, err := s.dst.Write(c.Data)
+		_, err := s.dst.Write(data)
 		return err
 	}
 	other := v.streamsByKey[streamKey{replica, c.Rank, !c.Stderr}]
@@ -148,7 +156,7 @@ func (v *TextPrinter) Print(replica string, c *pb.LogChunk) error {
 		}
 		s.taskID = c.TaskId
 	}
-	err := s.write(c.Data, v.tick, s.emitRow)
+	err := s.write(data, v.tick, s.emitRow)
 	if c.End {
 		err = firstError(err, s.emitAllRows(s.emitRow))
 		if other != nil {
@@ -230,10 +238,14 @@ func (v *TextPrinter) getOrCreateStream(k streamKey) *taskStream {
 	if k.stderr {
 		s.dst, s.renderer = v.opts.Err, v.err
 	}
+	tty := k.stderr && v.opts.ErrTTY || !k.stderr && v.opts.OutTTY
+	if tty {
+		s.escapes = &escapeFilter{}
+	}
 	if v.opts.Labels {
 		name := streamLabel(k)
 		s.name, s.nameWidth = "["+name+"] ", len(name)+3
-		if tty := k.stderr && v.opts.ErrTTY || !k.stderr && v.opts.OutTTY; tty {
+		if tty {
 			s.name = v.colorize(rankColors[int(k.rank)%len(rankColors)], "["+name+"]") + " "
 		}
 	}

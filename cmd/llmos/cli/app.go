@@ -36,7 +36,7 @@ type app struct {
 
 func newApp() *app {
 	return &app{
-		in: os.Stdin, out: os.Stdout, errOut: os.Stderr,
+		in: os.Stdin, out: filterIfTerminal(os.Stdout), errOut: filterIfTerminal(os.Stderr),
 		outTTY: term.IsTerminal(int(os.Stdout.Fd())), errTTY: term.IsTerminal(int(os.Stderr.Fd())),
 		terminalWidth: func() int {
 			for _, f := range []*os.File{os.Stderr, os.Stdout} {
@@ -48,6 +48,23 @@ func newApp() *app {
 		},
 		lookupEnv: os.LookupEnv, getwd: os.Getwd, now: time.Now, location: time.Local,
 	}
+}
+
+// filterIfTerminal removes dangerous escape sequences from the output to f if f is a terminal. Most
+// commands can print text that another user wrote, such as a log line or the reason of a failure.
+func filterIfTerminal(f *os.File) io.Writer {
+	if term.IsTerminal(int(f.Fd())) {
+		return &logview.SafeTerminal{Raw: f}
+	}
+	return f
+}
+
+// unfilteredOut returns standard output without the filter of filterIfTerminal.
+func (a *app) unfilteredOut() io.Writer {
+	if t, ok := a.out.(*logview.SafeTerminal); ok {
+		return t.Raw
+	}
+	return a.out
 }
 
 // getenv returns the value of an environment variable, or "" if the variable is unset.

@@ -140,7 +140,7 @@ func (a *app) reportExecEnd(ctx context.Context, end *pb.ExecEnd, err error) err
 // attachTerminal connects the local terminal to a remote command until the command exits or the CLI
 // detaches.
 func (a *app) attachTerminal(ctx context.Context, s *session, start *pb.ExecStart) (*taskattach.Terminal, error) {
-	t := &taskattach.Terminal{OpenStream: func(ctx context.Context) (pb.ClusterService_ExecClient, error) { return s.Exec(ctx) }, TTY: taskattach.InteractiveTTY(a.in, a.outTTY), Out: a.out}
+	t := &taskattach.Terminal{OpenStream: func(ctx context.Context) (pb.ClusterService_ExecClient, error) { return s.Exec(ctx) }, TTY: taskattach.InteractiveTTY(a.in, a.outTTY), Out: a.unfilteredOut()}
 	if t.TTY == nil {
 		return t, invalidInputf("this is no terminal").Hint("llmos exec JOB -- COMMAND does without one")
 	}

@@ -31,6 +31,9 @@ reports job restarts and failures on standard error.
 
 Without --follow, a progress bar in the logs appears as a single line in its last state.
 
+On a terminal, llmos keeps colors and progress bars but removes all other escape sequences, even
+with --raw. Output to a pipe or file is not filtered.
+
 With -o json, each log line is a JSON object. Some JSON log lines contain a cursor, which marks a
 position in the log. Pass a cursor to --cursor to continue reading from that position.`
 

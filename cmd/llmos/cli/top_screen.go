@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"os"
 	"os/signal"
@@ -39,9 +40,9 @@ func (a *app) runInteractiveTop(ctx context.Context, b *topDashboard, fetchSnaps
 	if err != nil {
 		return invalidInputf("the terminal cannot be prepared: %w", err).Hint("llmos top --once prints one look")
 	}
-	a.printf("%s", ansiEnterAltScreen)
+	fmt.Fprint(a.unfilteredOut(), ansiEnterAltScreen)
 	defer func() {
-		a.printf("%s", ansiLeaveAltScreen)
+		fmt.Fprint(a.unfilteredOut(), ansiLeaveAltScreen)
 		_ = term.Restore(int(in.Fd()), before)
 	}()
 	ctx, cancel := context.WithCancel(ctx)
@@ -74,7 +75,8 @@ func (a *app) drawTop(b *topDashboard, fd int) {
 		width, height = defaultTerminalWidth, 24
 	}
 	text := strings.ReplaceAll(b.render(width, height), "\n", ansiClearToLineEnd+"\r\n")
-	a.printf("%s%s%s%s", ansiCursorHome, text, ansiClearToLineEnd, ansiClearToScreenEnd)
+	fmt.Fprint(a.unfilteredOut(), ansiCursorHome)
+	a.printf("%s%s%s", text, ansiClearToLineEnd, ansiClearToScreenEnd)
 }
 
 // pollTopSnapshots sends a new snapshot at every interval until ctx is canceled.
