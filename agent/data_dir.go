@@ -155,11 +155,11 @@ func (h *dataDir) dialServerProtocol(ctx context.Context, addr, alpn string) (ne
 
 // dialServer returns a gRPC connection to a server.
 func (h *dataDir) dialServer(addr string) (*grpc.ClientConn, error) {
-	return transport.NewGRPCClient(addr, h.creds, pb.MemberRole_MEMBER_ROLE_SERVER)
+	return transport.NewGRPCClient(addr, h.creds, pb.MemberRole_MEMBER_ROLE_SERVER, transport.WithUTF8Repair())
 }
 
 // dialSession is like dialServer, but uses fixed flow control windows, which suit a long-lived
 // session with little traffic.
 func (h *dataDir) dialSession(addr string) (*grpc.ClientConn, error) {
-	return transport.NewGRPCClient(addr, h.creds, pb.MemberRole_MEMBER_ROLE_SERVER, grpc.WithStaticStreamWindowSize(sessionWindowBytes), grpc.WithStaticConnWindowSize(sessionWindowBytes))
+	return transport.NewGRPCClient(addr, h.creds, pb.MemberRole_MEMBER_ROLE_SERVER, transport.WithUTF8Repair(), grpc.WithStaticStreamWindowSize(sessionWindowBytes), grpc.WithStaticConnWindowSize(sessionWindowBytes))
 }

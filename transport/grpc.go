@@ -90,6 +90,7 @@ func (passthroughCredentials) OverrideServerName(string) error { return nil }
 func GRPCServerOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.Creds(grpcServerCredentials()),
+		grpc.ForceServerCodecV2(newUTF8Codec()),
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: keepaliveInterval, Timeout: keepaliveTimeout}),
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: minKeepaliveInterval, PermitWithoutStream: true}),
 		grpc.MaxRecvMsgSize(MaxMessageBytes),

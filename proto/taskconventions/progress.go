@@ -43,8 +43,8 @@ func ParsePausePhase(line string) string {
 }
 
 // ParseProgressLine calls emit for each name=value pair in a progress line, in order. It passes
-// step counters in count and all other metrics in value. Malformed pairs are ignored. ok is false
-// if line is not a progress line.
+// step counters in count and all other metrics in value. Malformed pairs are ignored, and invalid
+// UTF-8 in a name is replaced. ok is false if line is not a progress line.
 func ParseProgressLine(line string, emit func(name string, count int64, value float64)) (ok bool) {
 	rest, found := strings.CutPrefix(line, ProgressPrefix)
 	if !found || rest == "" || rest[0] != ' ' && rest[0] != '\t' || ParsePausePhase(line) != "" {
@@ -57,6 +57,7 @@ func ParseProgressLine(line string, emit func(name string, count int64, value fl
 		}
 		first = false
 		name, text, found := strings.Cut(pair, "=")
+		name = strings.ToValidUTF8(name, "\uFFFD")
 		if !found || name == "" || len(name) > limits.ProgressNameBytes {
 			continue
 		}

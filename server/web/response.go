@@ -18,6 +18,7 @@ import (
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport"
 )
 
 const contentTypeJSON = "application/json"
@@ -27,7 +28,11 @@ func sortedStrings(words []string) []string { return slices.Sorted(slices.Values
 // marshalProtoJSON encodes m in the format of llmos -o json. The output is compacted, because
 // protojson inserts unstable whitespace that would give equal responses different ETags.
 func marshalProtoJSON(m proto.Message) ([]byte, error) {
-	raw, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(m)
+	options := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}
+	raw, err := options.Marshal(m)
+	if err != nil { // text from a task may be invalid UTF-8
+		raw, err = options.Marshal(transport.CloneWithValidUTF8(m))
+	}
 	if err != nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "write the answer as JSON: %w", err)
 	}

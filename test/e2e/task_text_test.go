@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"github.com/creack/pty"
+
+	pb "llmos/proto/llmos/v1"
 )
 
 func TestTaskOutputIsFilteredOnlyOnATerminal(t *testing.T) {
@@ -38,5 +40,19 @@ func TestTaskOutputIsFilteredOnlyOnATerminal(t *testing.T) {
 	}
 	if got := onTerminal("shell", "--", "sh", "-c", printf); !strings.Contains(got, "\x1b]52;c;aGk=\a") {
 		t.Errorf("an interactive session was filtered: %q", got)
+	}
+}
+
+func TestSeriesWithInvalidUTF8Name(t *testing.T) {
+	ctx, c := start(t, 1, 1, "none")
+	did(t, c, "run", "--wait", "--name", "train", "--", "printf", `@llmos step=1 loss=2 b\377d=3\n`)
+	api, err := c.Client()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer api.Close()
+	resp, err := pb.NewClusterServiceClient(api).GetSeries(ctx, &pb.GetSeriesRequest{JobId: "train", Names: []string{"loss", "b\ufffdd"}})
+	if err != nil || len(resp.Series) != 2 {
+		t.Errorf("got %v, %v; want both series", resp, err)
 	}
 }

@@ -1,0 +1,34 @@
+package transport
+
+import (
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+func TestCodecReplacesInvalidUTF8(t *testing.T) {
+	for _, build := range []func(string) proto.Message{
+		func(s string) proto.Message {
+			return &pb.AgentMessage{Message: &pb.AgentMessage_Telemetry{Telemetry: &pb.Telemetry{Progress: []*pb.Progress{{Values: map[string]float64{s: 1, "loss": 2}}}}}}
+		},
+		func(s string) proto.Message {
+			return &pb.RoleSpec{Command: []string{"é", s}, Env: map[string]string{"A": s}}
+		},
+		func(s string) proto.Message { return &pb.LogChunk{Note: s, Data: []byte("\xff")} },
+	} {
+		codec, sent := newUTF8Codec(), build("a\xffb")
+		data, err := codec.Marshal(sent)
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := sent.ProtoReflect().New().Interface()
+		if err := codec.Unmarshal(data, got); err != nil || !proto.Equal(got, build("a\ufffdb")) {
+			t.Errorf("received %v, %v", got, err)
+		}
+		if !proto.Equal(sent, build("a\xffb")) {
+			t.Errorf("the codec modified the caller's message: %v", sent)
+		}
+	}
+}
