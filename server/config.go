@@ -54,9 +54,12 @@ type Config struct {
 	// (client.json and tls/). If empty, no credentials are written.
 	ClientDir string
 	// MetricsAddr is the host:port that serves Prometheus metrics at /metrics. The endpoint uses
-	// plain HTTP without authentication and exposes the names of jobs, queues and nodes. If empty,
-	// the endpoint is disabled.
+	// plain HTTP and exposes the names of jobs, queues and nodes. If empty, the endpoint is
+	// disabled.
 	MetricsAddr string
+	// MetricsToken is the bearer token that requests to MetricsAddr must carry. If empty, the
+	// endpoint needs no authentication.
+	MetricsToken string
 	// AuditForwardTo is a file path, or "journald", that receives a copy of each audit log line. If
 	// empty, lines are not forwarded.
 	AuditForwardTo string

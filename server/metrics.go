@@ -24,7 +24,7 @@ func (s *Server) openMetrics(context.Context) (err error) {
 
 // serveMetrics serves Prometheus metrics until ctx is done.
 func (s *Server) serveMetrics(ctx context.Context) {
-	if err := metrics.Serve(ctx, s.metricsListener, s); err != nil {
+	if err := metrics.Serve(ctx, s.metricsListener, s, s.cfg.MetricsToken); err != nil {
 		s.log.Error("Prometheus is not served any more", "err", err)
 	}
 }

@@ -66,11 +66,12 @@ const (
 // scrapeTimeout is the time limit for one Prometheus scrape.
 const scrapeTimeout = 30 * time.Second
 
-// Serve serves Prometheus metrics at /metrics over plain HTTP until ctx ends.
-func Serve(ctx context.Context, l net.Listener, src Source) error {
+// Serve serves Prometheus metrics at /metrics over plain HTTP until ctx ends. If token is not
+// empty, every request to the listener must carry it as a bearer token.
+func Serve(ctx context.Context, l net.Listener, src Source, token string) error {
 	mux := http.NewServeMux()
 	mux.Handle("GET /metrics", Handler(src))
-	h := &http.Server{Handler: mux, ReadHeaderTimeout: scrapeTimeout, WriteTimeout: scrapeTimeout}
+	h := &http.Server{Handler: requireToken(token, mux), ReadHeaderTimeout: scrapeTimeout, WriteTimeout: scrapeTimeout}
 	stop := context.AfterFunc(ctx, func() { _ = h.Close() })
 	defer stop()
 	if err := h.Serve(l); !errors.Is(err, http.ErrServerClosed) {

@@ -95,6 +95,10 @@ type prometheusConfig struct {
 	ScrapeConfigs []struct {
 		JobName       string `yaml:"job_name"`
 		HonorLabels   bool   `yaml:"honor_labels"`
+		Authorization struct {
+			Type            string `yaml:"type"`
+			CredentialsFile string `yaml:"credentials_file"`
+		} `yaml:"authorization"`
 		StaticConfigs []struct {
 			Targets []string `yaml:"targets"`
 		} `yaml:"static_configs"`

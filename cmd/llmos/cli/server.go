@@ -12,6 +12,7 @@ import (
 	"llmos/cmd/llmos/daemonutil"
 	"llmos/server"
 	"llmos/server/gateway"
+	"llmos/server/metrics"
 )
 
 // serverFlags holds the flags of `llmos server`.
@@ -23,6 +24,7 @@ type serverFlags struct {
 	timing            string
 	snapshotThreshold uint64
 	metricsAddr       string
+	metricsTokenFile  string
 	bulkEncryption    string
 	auditTo           string
 	webCert           string
@@ -82,6 +84,7 @@ func (o *serverFlags) addFlags(cmd *cobra.Command) {
 	f.StringVar(&o.timing, "timing", "lan", "time agent heartbeats, health checks and gossip with this `PROFILE`: lan for production, or fast for single-host tests")
 	f.Uint64Var(&o.snapshotThreshold, "snapshot-threshold", 0, "take a Raft snapshot after `N` new log entries (default: 8192, or 512 with --timing fast)")
 	f.StringVar(&o.metricsAddr, "metrics", "", "serve Prometheus metrics at http://`HOST:PORT`/metrics (default: disabled)")
+	f.StringVar(&o.metricsTokenFile, "metrics-token-file", "", "require the bearer token in `FILE` for requests to the --metrics address (default: no authentication)")
 	f.StringVar(&o.auditTo, "audit-to", "", "also write audit log entries to `DESTINATION`: a file path, or the word \"journald\" for the systemd journal")
 	f.StringVar(&o.bulkEncryption, "bulk-seal", "aes", "encrypt artifact and checkpoint transfers between nodes with `MODE`, which is aes; to disable encryption on a trusted network, use --bulk-seal none")
 	o.gateway.addFlags(cmd, "gateway", ":"+defaultGatewayPort, "; to disable this server's gateway, use --gateway none")
@@ -92,7 +95,7 @@ func (o *serverFlags) addFlags(cmd *cobra.Command) {
 	daemonconfig.MarkTransient(f, "bootstrap", "cluster-name", "client-dir", "rejoin", "moved")
 	f.StringVar(&o.webCert, "web-cert", "", "read the web console's TLS certificate from this PEM `FILE` (default: a certificate from the cluster's CA)")
 	f.StringVar(&o.webKey, "web-key", "", "read the private key of the web console's TLS certificate from this PEM `FILE`")
-	daemonconfig.MarkPathFlags(f, "gateway-cert", "gateway-key", "web-cert", "web-key")
+	daemonconfig.MarkPathFlags(f, "gateway-cert", "gateway-key", "web-cert", "web-key", "metrics-token-file")
 }
 
 func (a *app) serverConfig(o *serverFlags) (server.Config, error) {
@@ -127,6 +130,12 @@ func (a *app) serverConfig(o *serverFlags) (server.Config, error) {
 	cfg.Listen, cfg.Advertise, cfg.Name, cfg.ClusterName = o.listen, o.advertise, o.name, o.clusterName
 	cfg.Bootstrap, cfg.Join, cfg.Token, cfg.Version = o.bootstrap, o.join, o.token, readBuildInfo(version).Version
 	cfg.MetricsAddr, cfg.AuditForwardTo, cfg.Rejoin, cfg.Moved = o.metricsAddr, o.auditTo, o.rejoin, o.moved
+	if o.metricsTokenFile != "" {
+		if cfg.MetricsToken, err = metrics.ReadTokenFile(o.metricsTokenFile); err != nil {
+			return cfg, invalidInputf("cannot read the metrics token: %w", err).At("metrics-token-file", 0).
+				Hint("create a token with: openssl rand -hex 32 > FILE")
+		}
+	}
 	if cfg.WebTLS, err = gateway.LoadTLSConfig("web", o.webCert, o.webKey, cfg.Log); err != nil {
 		return cfg, err
 	}
