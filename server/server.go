@@ -213,6 +213,7 @@ func (s *Server) startServices(context.Context) error {
 	api.RegisterSecretServices(s.grpc, s)
 	audit.RegisterService(s.grpc, s.ServerID(), s.audit, audit.PeerServers(s.peerServers()), func(who string) []string { return access.MemberIDs(s.fsm.State(), who) })
 	pprofservice.RegisterService(s.grpc, profileTargetDialer(s.ServerID(), s.peerServers(), s.LocalState, s.AgentConn))
+	s.port.OnRejectedCertificate = s.auditRejectedCertificate
 	listener := s.port.Listener(transport.ProtoGRPC)
 	s.goBackground(func() {
 		if err := s.grpc.Serve(listener); err != nil && ctx.Err() == nil {

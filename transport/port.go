@@ -22,6 +22,10 @@ import (
 // Port is a process's single TCP port and the UDP socket with the same port number. TCP connections
 // are routed by ALPN. Only protocols that have a Listener are offered to clients.
 type Port struct {
+	// OnRejectedCertificate, if not nil, receives the IP address of each client that presented a
+	// certificate and failed the handshake. Set it before calling Serve.
+	OnRejectedCertificate func(host string)
+
 	log   *slog.Logger
 	creds *Credentials
 	tcp   *net.TCPListener
@@ -233,6 +237,9 @@ func (p *Port) handshakeAndRoute(raw *net.TCPConn, from string) {
 	web := false
 	conn := tls.Server(raw, p.handshakeTLSConfig(&web))
 	if err := conn.HandshakeContext(ctx); err != nil {
+		if p.OnRejectedCertificate != nil && len(conn.ConnectionState().PeerCertificates) > 0 && !isConnClosedError(err) && ctx.Err() == nil {
+			p.OnRejectedCertificate(from)
+		}
 		drainBeforeClose(raw, err)
 		_ = raw.Close()
 		p.untrackConn(raw)

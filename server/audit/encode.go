@@ -21,7 +21,8 @@ func (l *Line) appendJSONLine(out []byte) ([]byte, error) {
 		out = strconv.AppendInt(append(out, `,"part":`...), int64(l.Part), 10)
 	}
 	for _, f := range [...]struct{ key, text string }{{"who", l.Actor}, {"role", l.Role}, {"address", l.Address}, {"server", l.Server},
-		{"method", l.Method}, {"job", l.Job}, {"queue", l.Queue}, {"node", l.Node}, {"object", l.Object}, {"outcome", l.Outcome}} {
+		{"method", l.Method}, {"job", l.Job}, {"queue", l.Queue}, {"node", l.Node}, {"object", l.Object}, {"outcome", l.Outcome},
+		{"auth_failure", l.AuthFailure}} {
 		if f.text != "" {
 			out = appendJSONString(append(append(append(out, `,"`...), f.key...), `":`...), f.text)
 		}

@@ -2,6 +2,7 @@ package audit
 
 import (
 	"context"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc"
@@ -16,8 +17,8 @@ import (
 )
 
 // This file audits calls that do not change the replicated state: denied calls, logins, exec and
-// port forwarding, log reads, and administrative operations on servers and nodes. The interceptors
-// wrap those of package api and never alter a response.
+// port forwarding, log reads, data pulls, and administrative operations on servers and nodes. The
+// interceptors wrap those of package api and never alter a response.
 //
 // A forwarded call is recorded only by the server that received it from the client.
 
@@ -53,6 +54,8 @@ type callInterceptor struct {
 	log    *Log
 	server ServerInfo
 	now    func() time.Time
+	access atomic.Pointer[stateAccess]
+	pulls  pullTracker
 }
 
 // Interceptors returns the gRPC interceptors that record calls in log. They must be installed
@@ -68,9 +71,11 @@ func (w *callInterceptor) interceptUnary(ctx context.Context, req any, info *grp
 	return resp, err
 }
 
-// recordCall records a finished call if the call was denied or the method is audited.
+// recordCall records a finished call if the call was denied, failed to authenticate, or the method
+// is audited.
 func (w *callInterceptor) recordCall(ctx context.Context, method string, req any, err error) {
-	denied := err != nil && (fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED || status.Code(err) == codes.PermissionDenied)
+	authFailure := w.classifyAuthFailure(ctx, method, err)
+	denied := authFailure != "" || err != nil && (fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED || status.Code(err) == codes.PermissionDenied)
 	if !denied && !auditedMethods[method] && !loginMethods[method] || auth.IsForwarded(ctx) {
 		return
 	}
@@ -78,6 +83,10 @@ func (w *callInterceptor) recordCall(ctx context.Context, method string, req any
 	l.Outcome = outcomeName(fault.Kind(err))
 	switch {
 	case denied:
+		l.AuthFailure = authFailure
+		if join, ok := req.(*pb.JoinRequest); ok {
+			l.Object = describeToken(w.server, join.GetTokenId())
+		}
 		w.log.RecordDenied(l)
 	case auditedMethods[method] && !isLocalRequest(req), loginMethods[method] && l.Role == roleName(pb.MemberRole_MEMBER_ROLE_USER):
 		l.SetRequest(req)

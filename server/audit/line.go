@@ -40,8 +40,9 @@ type Line struct {
 	Node   string `json:"node,omitempty"`
 	Object string `json:"object,omitempty"` // name of an object that is not a job or node
 
-	Outcome      string          `json:"outcome,omitempty"` // "done", "begun", "repeated" (duplicate submission), or the error kind
-	Count        int             `json:"times,omitempty"`   // number of identical calls on this line; 0 means one
+	Outcome      string          `json:"outcome,omitempty"`      // "done", "begun", "repeated" (duplicate submission), or the error kind
+	AuthFailure  string          `json:"auth_failure,omitempty"` // set if the caller failed to authenticate
+	Count        int             `json:"times,omitempty"`        // number of identical calls on this line; 0 means one
 	Command      []string        `json:"command,omitempty"`
 	Exit         *int32          `json:"exit,omitempty"`
 	Port         int32           `json:"port,omitempty"`

@@ -59,15 +59,16 @@ type Log struct {
 
 	mu       sync.Mutex
 	queueGap *Gap // missing changes whose gap line is not queued yet
-	denied   map[denialKey]*Line
+
+	denials, authFailures *denialCounter
 
 	stop, done chan struct{}
 	closeOnce  sync.Once
 
 	// The remaining fields are owned by writeLoop.
-	changes, calls rotatingFile
-	writeGap       *Gap // changes that could not be written
-	failing        bool
+	changes, calls, auth rotatingFile
+	writeGap             *Gap // changes that could not be written
+	failing              bool
 }
 
 // queueItem is one unit of work for writeLoop: a Raft entry to record, a call line, or a flush
@@ -89,10 +90,12 @@ func Open(cfg Config) *Log {
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}
-	l := &Log{cfg: cfg, queue: make(chan queueItem, maxQueuedItems), wake: make(chan struct{}, 1), flushes: make(chan queueItem), denied: map[denialKey]*Line{}, stop: make(chan struct{}), done: make(chan struct{}),
+	l := &Log{cfg: cfg, queue: make(chan queueItem, maxQueuedItems), wake: make(chan struct{}, 1), flushes: make(chan queueItem), stop: make(chan struct{}), done: make(chan struct{}),
+		denials: newDenialCounter(maxDenialKeys, maxDenialKeys), authFailures: newDenialCounter(maxAuthFailureKeys, maxAuthFailureKeysPerAddress),
+		auth:    rotatingFile{dir: cfg.Dir, kind: kindAuth, maxBytes: maxAuthBytes, now: cfg.Now},
 		changes: rotatingFile{dir: cfg.Dir, kind: kindChanges, maxBytes: maxChangesBytes, now: cfg.Now},
 		calls:   rotatingFile{dir: cfg.Dir, kind: kindCalls, maxBytes: maxCallsBytes, now: cfg.Now}}
-	for _, s := range []*rotatingFile{&l.changes, &l.calls} {
+	for _, s := range []*rotatingFile{&l.changes, &l.calls, &l.auth} {
 		if err := s.recoverTail(); err != nil {
 			cfg.Log.Warn("the audit log begins anew: what is there cannot be read", "dir", cfg.Dir, "files", s.kind, "err", err)
 		}

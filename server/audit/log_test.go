@@ -288,7 +288,7 @@ func TestSteadyFlow(t *testing.T) {
 
 // TestFullQueue has nobody write: taking goes on, and the queue stays bounded.
 func TestFullQueue(t *testing.T) {
-	l := &Log{queue: make(chan queueItem, 3), denied: map[denialKey]*Line{}}
+	l := &Log{queue: make(chan queueItem, 3)}
 	e := &pb.Entry{Commands: []*pb.Command{submit(1)}}
 	for i := range uint64(10) {
 		l.RecordApplied(i+1, e, []*pb.Result{{}}, 100)

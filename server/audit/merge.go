@@ -46,7 +46,7 @@ func mergeReplies(replies []ServerReply, limit int) (lines [][]byte, servers []*
 			all[c][r.Server] = string(stripPrevHash(f.Text))
 		}
 		for _, f := range r.Result.Calls {
-			found = append(found, timedLine{f.Line.TimeMS(), f.Text})
+			found = append(found, timedLine{f.Line.TimeMS(), f.Text, f.Line.AuthFailure != ""})
 		}
 	}
 	differ := map[string][]changeID{}
@@ -59,11 +59,11 @@ func mergeReplies(replies []ServerReply, limit int) (lines [][]byte, servers []*
 			differ[server] = append(differ[server], c)
 		}
 		latest = max(latest, times[c])
-		found = append(found, timedLine{latest, []byte(text)})
+		found = append(found, timedLine{ms: latest, text: []byte(text)})
 	}
 	slices.SortStableFunc(found, func(a, b timedLine) int { return cmp.Compare(a.ms, b.ms) })
 	if len(found) > limit {
-		found, more = found[len(found)-limit:], true
+		found, more = keepLatest(found, limit), true
 	}
 	for _, f := range found {
 		lines = append(lines, append(slices.Clone(stripPrevHash(f.text)), '}'))
@@ -75,8 +75,31 @@ func mergeReplies(replies []ServerReply, limit int) (lines [][]byte, servers []*
 }
 
 type timedLine struct {
-	ms   int64
-	text []byte
+	ms            int64
+	text          []byte
+	isAuthFailure bool
+}
+
+// keepLatest returns the latest limit lines. Authentication failures take at most half of the result
+// if there are enough other lines, because anyone who can reach a server can cause them.
+func keepLatest(lines []timedLine, limit int) (kept []timedLine) {
+	others := 0
+	for _, l := range lines {
+		if !l.isAuthFailure {
+			others++
+		}
+	}
+	failuresLeft := max(limit/2, limit-others)
+	for _, l := range slices.Backward(lines) {
+		if l.isAuthFailure {
+			failuresLeft--
+		}
+		if len(kept) < limit && (!l.isAuthFailure || failuresLeft >= 0) {
+			kept = append(kept, l)
+		}
+	}
+	slices.Reverse(kept)
+	return kept
 }
 
 func changeTimes(replies []ServerReply) map[changeID]int64 {

@@ -17,16 +17,18 @@ import (
 const (
 	maxFileBytes    = 8 << 20
 	retentionPeriod = 90 * 24 * time.Hour
-	// The two limits total 1 GiB. They are separate so that a flood of calls cannot evict changes.
+	// Each series has its own limit, so that a flood in one series cannot evict lines of another.
 	maxChangesBytes = 768 << 20
 	maxCallsBytes   = 256 << 20
+	maxAuthBytes    = 64 << 20
 	tailBytes       = 1 << 20 // bytes at the end of a file searched for the last complete line
 )
 
-// The two series of log files. File names have the form changes-000001.jsonl.
+// The series of log files. File names have the form changes-000001.jsonl.
 const (
 	kindChanges = "changes"
 	kindCalls   = "calls"
+	kindAuth    = "auth" // failed authentication
 	fileSuffix  = ".jsonl"
 )
 

@@ -17,7 +17,7 @@ import (
 const firstFileSuffix = "-000001" + fileSuffix
 
 const (
-	// maxQueryLines is the maximum number of changes, and of calls, in one result.
+	// maxQueryLines is the maximum number of lines of each series in one result.
 	maxQueryLines  = 10_000
 	maxResultBytes = 8 << 20
 	// maxClockSkew is how much older a file's modification time may be than the file's lines, whose
@@ -30,7 +30,7 @@ type Query struct {
 	MemberIDs   []string // matched against Line.Actor
 	Method, Job string
 	SinceMS     int64
-	Limit       int       // return this many of the latest changes, and as many calls
+	Limit       int       // return this many of the latest lines of each series
 	Deadline    time.Time // older files are skipped after this time; zero means no deadline
 }
 
@@ -43,7 +43,7 @@ type ParsedLine struct {
 // QueryResult is the result of a query on one server's log. It includes every matching change with
 // a Raft index from First to Last, except in Gaps.
 type QueryResult struct {
-	Changes, Calls  []ParsedLine // oldest first
+	Changes, Calls  []ParsedLine // oldest first; Calls ends with the authentication failures
 	Gaps            []Gap        // ranges of changes missing from this log
 	First, Last     uint64
 	More            bool     // older lines were omitted
@@ -70,13 +70,17 @@ func (l *Log) Search(q Query) (a QueryResult, err error) {
 	if q.Limit <= 0 || q.Limit > maxQueryLines {
 		q.Limit = maxQueryLines
 	}
-	var more bool
 	if a.Changes, a.First, a.More, err = l.searchFiles(kindChanges, q, &a); err != nil {
 		return a, err
 	}
-	a.Calls, _, more, err = l.searchFiles(kindCalls, q, &a)
-	a.More = a.More || more
-	return a, err
+	for _, kind := range []string{kindCalls, kindAuth} {
+		lines, _, more, err := l.searchFiles(kind, q, &a)
+		if err != nil {
+			return a, err
+		}
+		a.Calls, a.More = append(a.Calls, lines...), a.More || more
+	}
+	return a, nil
 }
 
 // searchFiles searches one series of files, newest first, until a limit is reached. first is the

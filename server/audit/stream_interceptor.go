@@ -22,6 +22,10 @@ func (w *callInterceptor) interceptStream(srv any, ss grpc.ServerStream, info *g
 			}
 			return err
 		}
+	case pb.ClusterService_ReadContent_FullMethodName:
+		if !auth.IsForwarded(ss.Context()) {
+			ss = &pullStream{firstMessageStream: firstMessageStream{ServerStream: ss}, w: w}
+		}
 	}
 	if !auditedMethods[info.FullMethod] { // do not retain the first message of other streams, which may be long-lived
 		err := handler(srv, ss)

@@ -33,7 +33,7 @@ func (l *Log) writeLoop() {
 			l.syncToDisk(it)
 			close(it.flushed)
 		case <-minute:
-			l.writeLines(&l.calls, l.drainDenials())
+			l.writeDenials()
 		case <-l.stop:
 			l.flushAndCloseFiles()
 			return
@@ -44,12 +44,12 @@ func (l *Log) writeLoop() {
 // flushAndCloseFiles writes everything recorded before Close and closes the files.
 func (l *Log) flushAndCloseFiles() {
 	l.drainQueue()
-	l.writeLines(&l.calls, l.drainDenials())
+	l.writeDenials()
 	l.mu.Lock()
 	gap := l.queueGap
 	l.mu.Unlock()
 	l.syncToDisk(queueItem{gap: gap, index: l.coveredIndex.Load()})
-	_ = errors.Join(l.changes.close(), l.calls.close()) // syncToDisk has already logged any sync error
+	_ = errors.Join(l.changes.close(), l.calls.close(), l.auth.close()) // syncToDisk has already logged any sync error
 	l.forwarder.close()
 }
 
@@ -133,7 +133,7 @@ func (l *Log) writeLines(s *rotatingFile, lines []*Line) {
 	}
 }
 
-// syncToDisk syncs both series and stores the item's index in flushedIndexFile. Every change up to
+// syncToDisk syncs all series and stores the item's index in flushedIndexFile. Every change up to
 // that index has a line or is covered by a gap line.
 func (l *Log) syncToDisk(it queueItem) {
 	var gaps []*Line
@@ -148,7 +148,7 @@ func (l *Log) syncToDisk(it queueItem) {
 		return // after a restart, replaying the Raft log may fill the gap
 	}
 	name := filepath.Join(l.cfg.Dir, flushedIndexFile)
-	err := errors.Join(l.changes.sync(), l.calls.sync(), os.MkdirAll(l.cfg.Dir, 0o700))
+	err := errors.Join(l.changes.sync(), l.calls.sync(), l.auth.sync(), os.MkdirAll(l.cfg.Dir, 0o700))
 	if err == nil {
 		err = os.WriteFile(name+".new", strconv.AppendUint(nil, it.index, 10), 0o600)
 	}

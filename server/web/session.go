@@ -139,6 +139,7 @@ func (s *apiHandler) createSession(w http.ResponseWriter, r *http.Request) {
 	}
 	g, err := s.redeemLoginLink(r, payload.Code)
 	if err != nil {
+		s.auditRejectedToken(r, payload.Code)
 		writeError(w, err)
 		return
 	}

@@ -51,6 +51,9 @@ type Source interface {
 	Now() time.Time
 	// SessionKey returns the key that signs session cookies. The key is the same on every server.
 	SessionKey() []byte
+	// AuditHTTPAuthFailure records a failed authentication. failure is a Failure constant of package
+	// audit, and tokenID may be empty.
+	AuditHTTPAuthFailure(host, failure, tokenID string)
 }
 
 // Serve serves the HTTP API and the web console until ctx ends. listener must come from
@@ -118,6 +121,9 @@ func (s *apiHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	if console.TryServe(w, r) {
 		return
+	}
+	if err != nil {
+		s.auditRejectedCredentials(r)
 	}
 	if r.URL.Path == sessionPath {
 		s.serveSession(w, r, who, err)

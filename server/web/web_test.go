@@ -102,6 +102,7 @@ func (source) Leader() (id, addr string, isMe bool) { return "s-1", "", true }
 func (source) Stopping() <-chan struct{}            { return nil }
 func (source) ClusterID() string                    { return testCluster }
 func (source) Now() time.Time                       { return time.UnixMilli(0) }
+func (source) AuditHTTPAuthFailure(_, _, _ string)  {}
 func (source) SessionKey() []byte                   { return DeriveSessionKey([]byte("secret")) }
 
 func newSite(c *cluster) http.Handler {

@@ -130,6 +130,9 @@ func writeAuditTable(out io.Writer, lines []string, names map[string]string) err
 // summarizeAuditEntry returns a short description of an entry for the WHAT column.
 func summarizeAuditEntry(l *audit.Line) string {
 	var words []string
+	if l.AuthFailure != "" {
+		words = append(words, "authentication failed ("+l.AuthFailure+")")
+	}
 	for _, word := range []string{l.Job, l.Node, l.Object} {
 		if word != "" {
 			words = append(words, word)

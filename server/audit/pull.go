@@ -1,0 +1,74 @@
+package audit
+
+import (
+	"sync"
+	"time"
+
+	"google.golang.org/grpc/metadata"
+
+	"llmos/proto/compat"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/jobspec"
+)
+
+// This file audits artifact downloads. A pull is one ReadContent call for the manifest, followed by
+// any number of calls for chunks. The HTTP API makes the same calls to serve a job's output.
+
+const (
+	pullIdleTimeout = 10 * time.Minute // a later call for chunks starts a new pull
+	maxTrackedPulls = 10_000
+)
+
+// pullKey identifies the calls that can belong to one pull.
+type pullKey struct{ actor, address, job, version string }
+
+// pullTracker groups ReadContent calls into pulls. The zero value is ready to use.
+type pullTracker struct {
+	mu       sync.Mutex
+	lastCall map[pullKey]time.Time
+}
+
+// startsPull notes a call and reports whether the call starts a pull. A call for chunks without a
+// recent call before it starts a pull too, so a client cannot avoid the audit log by skipping the
+// manifest.
+func (t *pullTracker) startsPull(key pullKey, readsManifest bool, now time.Time) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	last, known := t.lastCall[key]
+	if t.lastCall == nil || !known && len(t.lastCall) >= maxTrackedPulls {
+		t.lastCall = map[pullKey]time.Time{} // at worst, a running pull gets a second line
+	}
+	t.lastCall[key] = now
+	return readsManifest || !known || now.Sub(last) > pullIdleTimeout
+}
+
+// pullStream audits a ReadContent call before the first response leaves the server.
+type pullStream struct {
+	firstMessageStream
+	w         *callInterceptor
+	responded bool
+}
+
+func (s *pullStream) SendMsg(m any) error {
+	if req, ok := s.first.(*pb.ReadContentRequest); ok && !s.responded {
+		s.responded = true
+		s.record(req)
+	}
+	return s.ServerStream.SendMsg(m)
+}
+
+func (s *pullStream) record(req *pb.ReadContentRequest) {
+	st, ref := s.w.server.LocalState(), req.GetArtifact()
+	if v := st.FindArtifactVersion(ref); v != nil {
+		ref = &pb.ArtifactRef{Name: v.Artifact, Version: v.Version}
+	}
+	l := s.w.newCallLine(s.Context(), pb.ClusterService_ReadContent_FullMethodName)
+	l.Object, l.Outcome = jobspec.FormatArtifact(ref), "begun"
+	// An agent that calls on behalf of a task sends the task's ID.
+	if task := metadata.ValueFromIncomingContext(s.Context(), compat.TaskMetadataKey); len(task) == 1 && l.Role == roleName(pb.MemberRole_MEMBER_ROLE_AGENT) {
+		l.Job = st.Task(task[0]).GetJobId()
+	}
+	if s.w.pulls.startsPull(pullKey{l.Actor, l.Address, l.Job, l.Object}, req.GetManifest(), s.w.now()) {
+		s.w.log.RecordCall(l)
+	}
+}

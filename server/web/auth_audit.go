@@ -1,0 +1,35 @@
+package web
+
+import (
+	"net"
+	"net/http"
+	"strings"
+
+	"llmos/server/audit"
+	"llmos/transport"
+)
+
+// auditRejectedCredentials records a request that authenticate rejected. A request without
+// credentials is not recorded, because the web console sends one before every login.
+func (s *apiHandler) auditRejectedCredentials(r *http.Request) {
+	if given := r.Header.Get("Authorization"); given != "" {
+		_, text, _ := strings.Cut(given, " ")
+		s.auditRejectedToken(r, text)
+	} else if _, err := r.Cookie(sessionCookieName); err == nil {
+		s.src.AuditHTTPAuthFailure(remoteHost(r), audit.FailureCookie, "")
+	}
+}
+
+// auditRejectedToken records a rejected bearer token or login link, without the token's secret.
+func (s *apiHandler) auditRejectedToken(r *http.Request, text string) {
+	id := ""
+	if token, err := transport.ParseToken(text); err == nil {
+		id = token.ID
+	}
+	s.src.AuditHTTPAuthFailure(remoteHost(r), audit.FailureToken, id)
+}
+
+func remoteHost(r *http.Request) string {
+	host, _, _ := net.SplitHostPort(r.RemoteAddr)
+	return host
+}
