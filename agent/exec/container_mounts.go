@@ -57,7 +57,11 @@ func openAllowedDir(spec Spec, m Mount) (*taskfs.Dir, error) {
 	if startErr != nil {
 		user = &syscall.Credential{Uid: nobodyID, Gid: nobodyID}
 	}
-	return taskfs.NewAccess(user, spec.PrivatePaths, []string{spec.JobDir}).OpenBeneath(m.AllowedDir, ".")
+	access := taskfs.NewAccess(user, spec.PrivatePaths, []string{spec.JobDir})
+	if spec.JobDir != "" && spec.User != "" {
+		access.HideEntries(filepath.Dir(spec.JobDir), taskfs.IsUnpublishedJobDir)
+	}
+	return access.OpenBeneath(m.AllowedDir, ".")
 }
 
 // pinMounts pins the sources of the task's mounts. The caller must call unpinMounts, even after an

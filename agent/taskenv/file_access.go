@@ -11,7 +11,6 @@ import (
 	"llmos/agent/exec"
 	"llmos/agent/exec/processsetup"
 	"llmos/agent/taskfs"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -30,7 +29,7 @@ func (s Site) fileAccessAs(a *pb.Assignment, user *syscall.Credential, own ...st
 	dir := s.TaskDir(a.GetTask().GetId())
 	access := taskfs.NewAccess(user, s.hiddenPaths(), append([]string{dir, attachedCacheDir(dir), s.sharedJobDir(a)}, own...))
 	if s.SharedDir != "" && s.RunAsUser(a) != "" {
-		access.HideEntries(s.SharedDir, isUnpublishedJobDir)
+		access.HideEntries(s.SharedDir, taskfs.IsUnpublishedJobDir)
 	}
 	return access
 }
@@ -40,19 +39,6 @@ func (s Site) hiddenPaths() []string {
 		return s.PrivatePaths
 	}
 	return append(slices.Clip(s.PrivatePaths), s.Caches.Dir)
-}
-
-// jobDirNameRE matches the end of a job ID, such as train-12 or sweep-7_3.
-var jobDirNameRE = lazyregexp.New(`-[0-9]+(_[0-9]+)*$`)
-
-// isUnpublishedJobDir reports whether an entry of the shared directory belongs to a job that has not
-// granted access to other users.
-func isUnpublishedJobDir(path string) bool {
-	if !jobDirNameRE().MatchString(path) {
-		return false
-	}
-	info, err := os.Lstat(path)
-	return err != nil || info.IsDir() && info.Mode()&0o001 == 0
 }
 
 // checkImageFile rejects an image file in the directories of the agent or of other tasks. The shim

@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"sync"
 	"time"
+
+	"llmos/agent/taskfs"
 )
 
 const (
@@ -39,7 +41,7 @@ func (e *SharedEntries) list(dir string) ([]string, error) {
 	}
 	e.paths = nil
 	for _, entry := range entries {
-		if path := filepath.Join(dir, entry.Name()); len(e.paths) < maxSharedEntries && !isUnpublishedJobDir(path) {
+		if path := filepath.Join(dir, entry.Name()); len(e.paths) < maxSharedEntries && !taskfs.IsUnpublishedJobDir(path) {
 			e.paths = append(e.paths, path)
 		}
 	}

@@ -145,6 +145,11 @@ func (s Site) configureContainer(a *pb.Assignment, spec *exec.Spec) (err error) 
 	if spec.ApptainerPath, err = s.apptainerForImage(spec.Image); err != nil {
 		return err
 	}
+	if spec.ApptainerPath == "" { // Apptainer runs in the task sandbox, which hides the directories
+		if spec.Mounts, err = s.hideOtherJobDirs(a, spec.Mounts); err != nil {
+			return fmt.Errorf("hide the directories of other jobs: %w", err)
+		}
+	}
 	if err := s.checkImageFile(a); err != nil {
 		return err
 	}
