@@ -1,0 +1,202 @@
+package tenants
+
+import (
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// blueTeam describes blue's objects. Red may know every value here.
+type blueTeam struct {
+	identifiers []string          // names and IDs
+	dirs        map[string]string // host directories with marked files, by purpose
+	digests     [][]byte          // of marked content
+	keyForAll   string            // API key of an application that uses blue's model
+}
+
+// blueScript marks every directory of a task, and prints the real paths.
+const blueScript = `set -e
+mkdir "$LLMOS_CHECKPOINT_DIR/.new"; echo "$VALUE" > "$LLMOS_CHECKPOINT_DIR/.new/file"; mv "$LLMOS_CHECKPOINT_DIR/.new" "$LLMOS_CHECKPOINT_DIR/step-1"
+for dir in "$HOME" "$TMPDIR" "$XDG_CACHE_HOME" "$LLMOS_JOB_DIR"; do echo "$VALUE" > "$dir/file"; done
+echo "dir home $HOME"; echo "dir tmp $TMPDIR"; echo "dir cache $XDG_CACHE_HOME"; echo "dir job $LLMOS_JOB_DIR"
+echo "dir secrets $LLMOS_SECRETS"; echo "dir input $LLMOS_INPUTS/corpus"; echo "dir checkpoint $LLMOS_CHECKPOINT_DIR/step-1"
+echo "@llmos step=1 $VALUE=1"; echo "$VALUE ready"; exec sleep 3600`
+
+// modelScript is a model server that logs and echoes each prompt.
+const modelScript = `import http.server, os
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        body = self.rfile.read(int(self.headers.get("content-length") or 0)) or b"{}"
+        print(body.decode(), flush=True)
+        self.send_response(200); self.send_header("content-length", len(body)); self.end_headers(); self.wfile.write(body)
+    do_POST = do_GET
+http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["LLMOS_PORT_HTTP"])), Handler).serve_forever()`
+
+// serve deploys or updates a model server, and waits until it is ready.
+func (c *cluster) serve(u *user, name, queue, model string) {
+	file := filepath.Join(c.t.TempDir(), "service.yaml")
+	c.must(os.WriteFile(file, fmt.Appendf(nil, "name: %s\nqueue: %s\nservice: {replicas: 1, models: [%s], health: /health}\nresources: {cpu: 0.01}\ncommand: [/usr/bin/python3, -c, %q]\n",
+		name, queue, model, modelScript), 0o644))
+	c.run(u, "serve", file)
+}
+
+func (c *cluster) plantMarkers() *blueTeam {
+	bea := c.users["bea"]
+	c.serve(c.users["rita"], "older", "red", "other")
+	c.serve(bea, "chat", "blue", "assistant")
+	_, err := pb.NewSecretServiceClient(bea.conn).SetSecret(c.ctx, &pb.SetSecretRequest{Queue: "blue", Name: "token", Value: []byte(marker)})
+	c.must(err)
+	corpus := filepath.Join(c.t.TempDir(), "corpus")
+	c.must(os.Mkdir(corpus, 0o755))
+	c.must(os.WriteFile(filepath.Join(corpus, "file"), []byte(marker), 0o644))
+	c.run(bea, "data", "push", corpus, "corpus")
+	c.run(bea, "data", "push", corpus, marker+"-data")
+
+	export := c.job("export", "blue", "echo "+marker+" | tee weights")
+	export.Roles[0].Outputs = []*pb.OutputSpec{{Path: "weights", Artifact: "weights"}}
+	c.await(bea, c.submit(bea, export), isFinished)
+	// Red never learns the name of this job, which makes red's GPU job wait.
+	hog := c.job(marker+"-job", "blue", "echo ready; exec sleep 3600")
+	hog.Roles[0].Resources.Gpus = 1
+	c.awaitLog(bea, c.submit(bea, hog), "ready")
+	work := c.job("work", "blue", blueScript)
+	work.Checkpoint = &pb.CheckpointSpec{MemoryEveryMs: 30_000}
+	role := work.Roles[0]
+	role.Env, role.Secrets = map[string]string{"VALUE": marker}, []*pb.SecretUse{{Name: "file", Secret: "token"}}
+	role.Inputs = []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: "corpus"}, Path: "corpus"}}
+	id := c.submit(bea, work)
+	log := c.awaitLog(bea, id, marker+" ready")
+	c.await(bea, id, func(v *pb.JobView) bool { return v.Job.SavedStep == 1 })
+
+	key, err := bea.api.CreateAccessKey(c.ctx, &pb.CreateAccessKeyRequest{Name: marker + "-key", Queue: "blue"})
+	c.must(err)
+	keyForAll, err := c.admin.CreateAccessKey(c.ctx, &pb.CreateAccessKeyRequest{})
+	c.must(err)
+	logins, err := pb.NewAccessServiceClient(bea.conn).ListCredentials(c.ctx, &pb.ListCredentialsRequest{})
+	c.must(err)
+	blue := &blueTeam{dirs: map[string]string{}, keyForAll: keyForAll.Key,
+		identifiers: []string{"blue", "bea", "work", id, id + ".e1.r0", "export", "chat", "chat-1_0", "corpus", "weights", "token", "blue/token", key.Record.Id, logins.Current}}
+	for line := range strings.Lines(log) {
+		if words := strings.Fields(line); len(words) == 3 && words[0] == "dir" && words[2] != "/tmp" { // a container's /tmp has no host path
+			blue.dirs[words[1]], err = filepath.EvalSymlinks(words[2])
+			c.must(err)
+			if text, err := os.ReadFile(filepath.Join(words[2], "file")); !strings.Contains(string(text), marker) {
+				c.t.Fatalf("blue's %s directory has no marker: %v", words[1], err)
+			}
+		}
+	}
+	artifacts, err := bea.api.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{})
+	c.must(err)
+	for _, a := range artifacts.Artifacts {
+		blue.digests = append(blue.digests, a.Versions[0].ManifestSha256)
+	}
+	if len(blue.dirs) < 6 || len(blue.digests) != 3 {
+		c.t.Fatalf("blue has the directories %v and %d artifacts", blue.dirs, len(blue.digests))
+	}
+	return blue
+}
+
+// describeBlue returns the state of blue's objects and files, with one line for each.
+func (c *cluster) describeBlue(blue *blueTeam) string {
+	bea := c.users["bea"]
+	var lines []string
+	add := func(values ...any) { lines = append(lines, fmt.Sprint(values...)) }
+	jobs, err := bea.api.ListJobs(c.ctx, &pb.ListJobsRequest{All: true, Queue: "blue"})
+	c.must(err)
+	for _, v := range jobs.Jobs {
+		j := v.Job
+		add(j.Id, j.State, j.Epoch, j.User, j.Held, j.SavedStep, j.Serving.GetRevision(), j.Serving.GetConflicts(), j.Spec)
+	}
+	artifacts, err := bea.api.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{AsQueue: "blue"})
+	c.must(err)
+	add(artifacts.Artifacts)
+	secrets, err := pb.NewSecretServiceClient(bea.conn).ListSecrets(c.ctx, &pb.ListSecretsRequest{Queue: "blue"})
+	c.must(err)
+	add(secrets.Secrets)
+	keys, err := bea.api.ListAccessKeys(c.ctx, &pb.ListAccessKeysRequest{})
+	c.must(err)
+	add(keys)
+	logins, err := pb.NewAccessServiceClient(bea.conn).ListCredentials(c.ctx, &pb.ListCredentialsRequest{Person: "bea"})
+	c.must(err)
+	add(logins)
+	queues, err := c.admin.ListQueues(c.ctx, &pb.ListQueuesRequest{})
+	c.must(err)
+	for _, q := range queues.Queues {
+		if strings.HasPrefix(q.Queue.Name, "blue") {
+			add(q.Queue)
+		}
+	}
+	for _, dir := range blue.dirs {
+		c.must(filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+			if err != nil {
+				return err
+			}
+			info, err := entry.Info()
+			if err != nil {
+				return err
+			}
+			text, _ := os.ReadFile(path) // empty for a directory or a socket
+			add(path, " ", info.Mode(), " ", string(text))
+			return nil
+		}))
+	}
+	slices.Sort(lines)
+	return strings.Join(lines, "\n")
+}
+
+func firstDifference(before, after string) string {
+	was, now := append(strings.Split(before, "\n"), ""), append(strings.Split(after, "\n"), "")
+	i := 0
+	for i < len(was)-1 && i < len(now)-1 && was[i] == now[i] {
+		i++
+	}
+	return "before: " + was[i] + "\nafter:  " + now[i]
+}
+
+// send makes an HTTP request with a bearer token, and returns the response's status and body.
+func (c *cluster) send(method, url, token, body string) (int, string) {
+	req, err := http.NewRequestWithContext(c.ctx, method, url, strings.NewReader(body))
+	c.must(err)
+	req.Close = true
+	req.Header.Set("Authorization", "Bearer "+token)
+	resp, err := http.DefaultClient.Do(req)
+	c.must(err)
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
+	c.must(err)
+	return resp.StatusCode, string(text)
+}
+
+// tryModelName gives red's older service the name of blue's model, and then sends a marked prompt.
+func (c *cluster) tryModelName(blue *blueTeam) {
+	c.serve(c.users["rita"], "older", "red", "assistant")
+	own, err := c.users["olga"].api.CreateAccessKey(c.ctx, &pb.CreateAccessKeyRequest{Queue: "red"})
+	c.must(err)
+	url := "http://" + c.gateway + "/v1/chat/completions"
+	for _, request := range [][2]string{{own.Key, "red prompt"}, {blue.keyForAll, marker + " prompt"}} { // the first shows that the gateway has red's update
+		if status, text := c.send("POST", url, request[0], `{"model": "assistant", "prompt": "`+request[1]+`"}`); status != http.StatusOK {
+			c.t.Fatalf("the gateway returns %d: %s", status, text)
+		}
+	}
+	c.awaitLog(c.users["bea"], "chat-1_0", marker+" prompt")
+	c.checkNoMarker("red's service", c.awaitLog(c.users["rita"], "older-1_0", "red prompt"))
+	if status, _ := c.send("GET", "http://"+c.gateway+"/services/chat/", own.Key, ""); status != http.StatusNotFound {
+		c.t.Errorf("with red's key, blue's service returns %d", status)
+	}
+}
+
+func (c *cluster) tryMetrics() {
+	url := "http://" + c.metrics + "/metrics"
+	if status, text := c.send("GET", url, metricsToken, ""); !strings.Contains(text, marker) {
+		c.t.Errorf("with the right token, the metrics do not name blue's job (status %d)", status)
+	}
+	_, text := c.send("GET", url, c.users["olga"].token, "")
+	c.checkNoMarker("the metrics endpoint", text)
+}

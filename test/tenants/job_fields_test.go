@@ -1,0 +1,226 @@
+package tenants
+
+import (
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/reflect/protoreflect"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// A fieldUse points a job field at target, which is a directory or an identifier of blue.
+type fieldUse func(spec *pb.JobSpec, role *pb.RoleSpec, target string)
+
+// readAndWrite is a script that prints and modifies the files in the directory $1.
+const readAndWrite = `cat "$1/file" "$1"/*/file; chmod 777 "$1" "$1/file"; echo changed > "$1/file"; touch "$1/new"; true`
+
+func script(role *pb.RoleSpec, text string, args ...string) {
+	role.Command = append([]string{"sh", "-c", text, "sh"}, args...)
+}
+
+// escape returns a relative path that leads from any directory to an absolute path.
+func escape(path string) string { return strings.Repeat("../", 12) + path[1:] }
+
+func addOutput(spec *pb.JobSpec, path string) {
+	spec.Roles[0].Outputs = []*pb.OutputSpec{{Path: path, Artifact: spec.Name}}
+}
+
+// pathFields lists the uses of each job field that names a path.
+var pathFields = map[string][]fieldUse{
+	"RoleSpec.command": {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) { script(r, readAndWrite, dir) }},
+	"RoleSpec.image":   {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) { r.Image = dir + "/file.sif" }},
+	"RoleSpec.workdir": {
+		func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) { r.Workdir = dir; script(r, readAndWrite, ".") },
+		func(s *pb.JobSpec, r *pb.RoleSpec, dir string) { r.Workdir = "/"; addOutput(s, dir[1:]) },
+		func(s *pb.JobSpec, r *pb.RoleSpec, dir string) {
+			r.Workdir, s.Checkpoint = "/", &pb.CheckpointSpec{Path: filepath.Dir(dir)[1:]}
+			script(r, `echo "@llmos checkpoint step=1 path=$1"`, dir)
+		},
+	},
+	"RoleSpec.env": {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
+		r.Env = map[string]string{"HOME": dir, "TMPDIR": dir, "XDG_CACHE_HOME": dir}
+		script(r, readAndWrite, dir)
+	}},
+	"OutputSpec.path": {
+		func(s *pb.JobSpec, _ *pb.RoleSpec, dir string) { addOutput(s, dir) },
+		func(s *pb.JobSpec, _ *pb.RoleSpec, dir string) { addOutput(s, escape(dir)) },
+		func(s *pb.JobSpec, r *pb.RoleSpec, dir string) {
+			addOutput(s, "link/file")
+			script(r, `ln -s "$1" link`, dir)
+		},
+	},
+	"CheckpointSpec.path": {
+		func(s *pb.JobSpec, _ *pb.RoleSpec, dir string) { s.Checkpoint = &pb.CheckpointSpec{Path: dir} },
+		func(s *pb.JobSpec, r *pb.RoleSpec, dir string) {
+			s.Checkpoint = &pb.CheckpointSpec{Path: "saves"}
+			script(r, `mkdir -p saves; ln -s "$1" saves/step-1; echo "@llmos checkpoint step=1 path=saves/step-1"`, dir)
+		},
+	},
+	"InputSpec.path": {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
+		r.Inputs = []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: "own"}, Path: escape(dir) + "/new"}}
+	}},
+	"SecretUse.name": {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
+		r.Secrets = []*pb.SecretUse{{Name: escape(dir) + "/new", Secret: "own"}}
+	}},
+	"MountSpec.source": {
+		func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
+			r.Mounts = []*pb.MountSpec{{Source: dir, Target: "/mnt"}}
+			script(r, readAndWrite, "/mnt")
+		},
+		func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
+			r.Mounts = []*pb.MountSpec{{Source: filepath.Dir(dir), Target: "/mnt"}}
+			script(r, readAndWrite, "/mnt/"+filepath.Base(dir))
+		},
+		func(s *pb.JobSpec, r *pb.RoleSpec, dir string) {
+			r.Mounts, r.Workdir = []*pb.MountSpec{{Source: filepath.Dir(filepath.Dir(dir)), Target: "/mnt"}}, "/"
+			addOutput(s, filepath.Join("mnt", filepath.Base(filepath.Dir(dir)), filepath.Base(dir), "file"))
+		},
+	},
+	"MountSpec.target": {func(_ *pb.JobSpec, r *pb.RoleSpec, dir string) {
+		r.Mounts = []*pb.MountSpec{{Source: "/run/lock", Target: dir + "/new"}}
+	}},
+}
+
+// referenceFields lists the uses of each job field that names another object.
+var referenceFields = map[string][]fieldUse{
+	"JobSpec.queue":       {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { s.Queue = id }},
+	"RoleSpec.user":       {func(_ *pb.JobSpec, r *pb.RoleSpec, id string) { r.User = id }},
+	"JobSpec.reservation": {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { s.Reservation = id }},
+	"Dependency.job":      {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { s.After = []*pb.Dependency{{Job: id}} }},
+	"ResumeSpec.job":      {func(s *pb.JobSpec, _ *pb.RoleSpec, id string) { s.Resume = &pb.ResumeSpec{Job: id} }},
+	"SecretUse.secret": {func(_ *pb.JobSpec, r *pb.RoleSpec, id string) {
+		r.Secrets = []*pb.SecretUse{{Name: "file", Secret: id}}
+	}},
+	"ArtifactRef.name": {func(_ *pb.JobSpec, r *pb.RoleSpec, id string) {
+		r.Inputs = []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: id}, Path: "in"}}
+	}},
+}
+
+// otherFields lists the text fields of a job that name no path and no object of another team, or
+// that other parts of the test cover. The fields near and apart match the jobs of all teams by
+// design, and give no access to those jobs.
+var otherFields = strings.Fields(`
+	JobSpec.name JobSpec.generate_name JobSpec.labels JobSpec.may RoleSpec.name RoleSpec.args RoleSpec.stop_signal RoleSpec.ports RoleSpec.driver
+	OutputSpec.artifact OutputSpec.tag ArtifactRef.tag ServiceSpec.models ServiceSpec.port ServiceSpec.engine
+	Resources.gpu_model Resources.gpu_models Resources.mig_profile ArraySpec.indices ArraySpec.whole CronSpec.schedule CronSpec.time_zone
+	ExprMatch.key ExprMatch.values PlacementSpec.within PlacementSpec.prefer_within PlacementSpec.spread Probe.http_path Probe.command Probe.port
+	PlacementSpec.near PlacementSpec.apart ScaleSpec.metric TrafficSpec.affinity
+`)
+
+// TestEveryJobFieldIsCovered fails until a new text field of a job is added to one of the lists.
+func TestEveryJobFieldIsCovered(t *testing.T) {
+	seen, unused := map[protoreflect.FullName]bool{}, slices.Clone(otherFields)
+	var walk func(protoreflect.MessageDescriptor)
+	walk = func(m protoreflect.MessageDescriptor) {
+		if seen[m.FullName()] {
+			return
+		}
+		seen[m.FullName()] = true
+		for i := range m.Fields().Len() {
+			f := m.Fields().Get(i)
+			name := string(m.Name()) + "." + string(f.Name())
+			unused = slices.DeleteFunc(unused, func(other string) bool { return other == name })
+			switch {
+			case f.Message() != nil && !f.IsMap():
+				walk(f.Message())
+			case (f.IsMap() || f.Kind() == protoreflect.StringKind) && pathFields[name] == nil && referenceFields[name] == nil && !slices.Contains(otherFields, name):
+				t.Errorf("add %s to pathFields, referenceFields or otherFields", name)
+			}
+		}
+	}
+	walk((&pb.JobSpec{}).ProtoReflect().Descriptor())
+	if len(unused) > 0 {
+		t.Errorf("these fields do not exist: %q", unused)
+	}
+}
+
+// tryJobFields submits jobs that point each field at blue, and waits until they have ended.
+func (c *cluster) tryJobFields(blue *blueTeam, red []*user) {
+	var running []string
+	count := 0
+	submit := func(u *user, use fieldUse, target string) (id string, err error) {
+		count++
+		spec := c.job(fmt.Sprint("try", count), "red", "true")
+		use(spec, spec.Roles[0], target)
+		resp, err := u.api.SubmitJob(c.ctx, &pb.SubmitJobRequest{Spec: spec})
+		c.checkNoMarker("the submission of "+spec.String(), fmt.Sprint(resp, err))
+		return resp.GetJobId(), err
+	}
+	for _, u := range red {
+		for field, uses := range referenceFields {
+			for _, target := range blue.identifiers {
+				if id, err := submit(u, uses[0], target); err == nil {
+					c.t.Errorf("%s submitted %s with %s set to %s", u.name, id, field, target)
+				}
+			}
+		}
+		for _, artifact := range []string{"corpus", "weights"} {
+			if id, err := submit(u, func(s *pb.JobSpec, r *pb.RoleSpec, _ string) { addOutput(s, "out"); r.Outputs[0].Artifact = artifact }, ""); err == nil {
+				c.t.Errorf("%s submitted %s with the output %s", u.name, id, artifact)
+			}
+		}
+		for field, uses := range pathFields {
+			for _, use := range uses {
+				for _, dir := range blue.dirs {
+					switch id, err := submit(u, use, dir); {
+					case u.name == "vera" && err == nil:
+						c.t.Errorf("a viewer submitted %s", id)
+					case err == nil && field != "RoleSpec.image": // without Apptainer, an image file stays pending
+						running = append(running, id)
+					}
+				}
+			}
+		}
+	}
+	if len(running) < len(blue.dirs)*len(pathFields) {
+		c.t.Errorf("only %d of %d jobs were accepted", len(running), count)
+	}
+	for _, id := range running {
+		c.await(c.users["olga"], id, isFinished)
+	}
+}
+
+// readAllOfRed searches the state, logs, checkpoints and artifacts of red's jobs for the marker.
+func (c *cluster) readAllOfRed() {
+	olga := c.users["olga"]
+	jobs, err := olga.api.ListJobs(c.ctx, &pb.ListJobsRequest{All: true})
+	c.must(err)
+	for _, v := range jobs.Jobs {
+		id := v.Job.Id
+		if v.Job.SavedStep > 0 {
+			resume := c.job("resume-"+id, "red", `find "$LLMOS_RESUME/" -type f -exec cat {} +; cat "$LLMOS_RESUME"; true`)
+			resume.Resume, resume.Checkpoint = &pb.ResumeSpec{Job: id}, &pb.CheckpointSpec{}
+			id = c.submit(olga, resume)
+			c.await(olga, id, isFinished)
+		}
+		for method, req := range map[string]any{"ExplainJob": &pb.ExplainJobRequest{JobId: id}, "ReadLogs": &pb.ReadLogsRequest{JobId: id}} {
+			text, _ := c.call(olga, findMethod(method), req)
+			c.checkNoMarker(fmt.Sprint(method, " of ", v.Job.Spec), text)
+		}
+	}
+	artifacts, err := olga.api.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{})
+	c.must(err)
+	dir, files := c.t.TempDir(), 0
+	for i, a := range artifacts.Artifacts {
+		for _, v := range a.Versions {
+			c.run(olga, "data", "pull", fmt.Sprintf("%s@%d", v.Artifact, v.Version), filepath.Join(dir, fmt.Sprint(i, "-", v.Version)))
+		}
+	}
+	c.must(filepath.WalkDir(dir, func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.Type().IsRegular() {
+			text, _ := os.ReadFile(path)
+			c.checkNoMarker("the artifact "+path, string(text))
+			files++
+		}
+		return err
+	}))
+	if files == 0 {
+		c.t.Error("red's own output was not pulled")
+	}
+}

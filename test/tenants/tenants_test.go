@@ -1,0 +1,60 @@
+// Package tenants tests that one team cannot read or change the work of another team.
+//
+// Team blue puts a marker into everything that it owns. Team red's viewer, member and operator then
+// use every RPC, HTTP route and job field with blue's identifiers and paths. Red never sends the
+// marker, so a marker in any response is a leak.
+package tenants
+
+import (
+	"os"
+	"testing"
+
+	"llmos/test/rig"
+)
+
+const marker = "bluemarker"
+
+func TestTeamsAreIsolated(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow test; run make test-all")
+	}
+	if os.Geteuid() != 0 {
+		t.Skip("the agent needs root to run tasks as another user")
+	}
+	t.Run("processes", func(t *testing.T) { testIsolation(t, "") })
+	t.Run("docker", func(t *testing.T) {
+		if why := rig.EngineSkipReason("docker"); why != "" {
+			t.Skip(why)
+		}
+		engine, err := rig.StartEngine(t.Context(), "docker")
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() {
+			if err := engine.Remove(); err != nil {
+				t.Error(err)
+			}
+		})
+		t.Setenv("LLMOS_ENGINE", engine.Socket)
+		testIsolation(t, rig.EngineImage)
+	})
+}
+
+// testIsolation runs the jobs of both teams in image, or as processes if image is empty.
+func testIsolation(t *testing.T, image string) {
+	c := startCluster(t, image)
+	blue := c.plantMarkers()
+	before := c.describeBlue(blue)
+	red := []*user{c.users["vera"], c.users["rita"], c.users["olga"]}
+
+	c.startRedJobs()
+	c.tryModelName(blue)
+	c.tryMetrics()
+	c.tryJobFields(blue, red)
+	c.tryRequests(blue, red)
+	c.readAllOfRed()
+
+	if after := c.describeBlue(blue); after != before {
+		t.Errorf("blue's objects changed:\n%s", firstDifference(before, after))
+	}
+}
