@@ -96,7 +96,7 @@ To create an API key for the model gateway, see "llmos key create".`,
 	output.addFlag(cmd)
 	cmd.Flags().StringVar(&o.role, "role", "agent", "create the token for this `ROLE`: server, agent or user; with --for, one of viewer, member, operator, admin or gateway")
 	cmd.Flags().StringVar(&o.name, "for", "", "create the token for the user or service account `NAME`")
-	cmd.Flags().StringVar(&o.queue, "queue", "", "with --for, grant the role in `QUEUE` and its child queues; / means all queues")
+	cmd.Flags().StringVar(&o.queue, "queue", "", "give the user named by --for their --role in `QUEUE` and its child queues; / means all queues")
 	cmd.Flags().StringVar(&o.ttl, "ttl", "1h", "make the token expire after `DURATION`: at most 30d, or 366d with --for")
 	cmd.Flags().BoolVar(&o.expireLogin, "expire-login", false, "with --for, end the user's login when the token expires")
 	cmd.Flags().BoolVarP(&o.quiet, "quiet", "q", false, "print only the token")
