@@ -10,11 +10,12 @@ import (
 type actor struct {
 	user, queue string
 	limit       *pb.RightsLimit
+	job         *pb.Job // set if the actor is a stored job
 }
 
 // jobActor returns the actor for the inputs and outputs of a stored job.
 func jobActor(job *pb.Job) actor {
-	return actor{user: job.User, queue: state.JobQueue(job.Spec), limit: access.JobLimit(job)}
+	return actor{user: job.User, queue: state.JobQueue(job.Spec), limit: access.JobLimit(job), job: job}
 }
 
 // submitter returns the actor of a SubmitJob command.

@@ -14,7 +14,7 @@ const maxQueuesInHint = 5
 // admitJob checks a validated spec against the current state: queue limits, name uniqueness,
 // cluster-wide job limits and the requested reservation.
 func (a *applier) admitJob(spec *pb.JobSpec) *pb.Fault {
-	if f := a.admitToQueue(spec, pendingCountForSpec(spec)); f != nil {
+	if f := a.admitToQueue(spec, pendingCountForSpec(spec), ""); f != nil {
 		return f
 	}
 	queue := state.JobQueue(spec)
@@ -54,8 +54,8 @@ func (a *applier) admitToReservation(name string) *pb.Fault {
 }
 
 // admitToQueue returns an error if the spec's queue cannot accept the spec. pending is the number
-// of pending jobs that the spec would add to the queue.
-func (a *applier) admitToQueue(spec *pb.JobSpec, pending int) *pb.Fault {
+// of pending jobs that the spec would add to the queue. from is the queue that those jobs leave, if any.
+func (a *applier) admitToQueue(spec *pb.JobSpec, pending int, from string) *pb.Fault {
 	name := state.JobQueue(spec)
 	queue := a.txn.Queue(name)
 	switch {
@@ -64,30 +64,36 @@ func (a *applier) admitToQueue(spec *pb.JobSpec, pending int) *pb.Fault {
 	case a.txn.IsInnerQueue(name):
 		return withField(withHint(invalidFieldError("queue", "queue %s has queues below it, which take its jobs", name), "use %s", a.formatLeafQueues(name)), "queue")
 	}
-	// Earlier state versions ignore the limits of ancestor queues.
-	for ; queue != nil; queue = a.txn.Queue(queue.Parent) {
+	for ; queue != nil; queue = a.limitingParent(queue) {
 		if queue.PriorityMax > 0 && spec.Priority > queue.PriorityMax {
 			return withHint(invalidFieldError("priority", "priority %d is more than queue %s allows", spec.Priority, queue.Name), "at most %d", queue.PriorityMax)
 		}
-		if f := a.checkPendingLimit(queue, pending); f != nil || a.stateVersion() < versionTenants {
-			return f
-		}
 	}
-	return nil
+	return a.checkPendingLimit(name, pending, from)
 }
 
-// checkPendingLimit returns an error if adding more pending jobs would exceed the limit of a queue,
-// which covers the queue's descendants. A nil queue has no limit.
-func (a *applier) checkPendingLimit(queue *pb.Queue, more int) *pb.Fault {
-	if queue.GetPendingMax() == 0 || more <= 0 {
+// limitingParent returns the parent of a queue if the parent's limits apply to the queue, or nil.
+func (a *applier) limitingParent(queue *pb.Queue) *pb.Queue {
+	if a.stateVersion() < versionTenants || queue.Parent == "" {
 		return nil
 	}
-	n := int(a.txn.QueueCount(queue.Name).Pending)
-	for _, leaf := range a.txn.LeafQueuesBelow(queue.Name, maxQueues) {
-		n += int(a.txn.QueueCount(leaf).Pending)
-	}
-	if n+more > int(queue.PendingMax) {
-		return withField(limitError("wait until some have started", "queue %s may have %d jobs waiting, and %d wait already: no room for %d more", queue.Name, queue.PendingMax, n, more), "queue")
+	return a.txn.Queue(queue.Parent)
+}
+
+// checkPendingLimit returns an error if adding more pending jobs to a queue would exceed the limit
+// of that queue or of an ancestor. from is the queue that the jobs leave, if any.
+func (a *applier) checkPendingLimit(name string, more int, from string) *pb.Fault {
+	for queue := a.txn.Queue(name); queue != nil && more > 0 && !state.IsQueueWithin(from, queue.Name); queue = a.limitingParent(queue) {
+		if queue.PendingMax == 0 {
+			continue
+		}
+		n := int(a.txn.QueueCount(queue.Name).Pending)
+		for _, leaf := range a.txn.LeafQueuesBelow(queue.Name, maxQueues) {
+			n += int(a.txn.QueueCount(leaf).Pending)
+		}
+		if n+more > int(queue.PendingMax) {
+			return withField(limitError("wait until some have started", "queue %s may have %d jobs waiting, and %d wait already: no room for %d more", queue.Name, queue.PendingMax, n, more), "queue")
+		}
 	}
 	return nil
 }

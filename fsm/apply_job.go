@@ -142,7 +142,7 @@ func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []s
 	case spec.Service != nil:
 		job.State, job.Serving = pb.JobState_JOB_STATE_RUNNING, a.initialServiceStatus(spec.Service)
 		job.Reason, r.Revision = formatReplicaTarget(job.Serving.Replicas), job.Serving.Revision
-		a.claimNames(job, nil)
+		a.claimNames(job, nil, request.by)
 		with = "replicas of " + with
 	case len(blocked) > 0:
 		job.BlockedBy, job.Reason = blocked, pendingReason(blocked)

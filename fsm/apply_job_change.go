@@ -157,7 +157,7 @@ func (k *jobChanger) buildSpec(job *pb.Job) (*pb.JobSpec, *pb.Fault) {
 		if moves {
 			pending = k.pendingJobCount(job)
 		}
-		if f := k.applier.admitToQueue(spec, pending); f != nil {
+		if f := k.applier.admitToQueue(spec, pending, state.JobQueue(job.Spec)); f != nil {
 			return nil, f
 		}
 		if f := access.CheckJobSecrets(k.txn, spec); f != nil { // secrets are resolved per queue

@@ -337,8 +337,6 @@ func checkQueue(field string, q *pb.Queue) *pb.Fault {
 		return invalidFieldError(field+".limits", "queue %s has %d limits, at most %d", q.Name, len(q.Limits), maxQueueLimits)
 	case len(q.RunAs) > limits.RunAs || slices.ContainsFunc(q.RunAs, func(u string) bool { return u == "" || len(u) > limits.IDBytes }):
 		return invalidFieldError(field+".run_as", "queue %s lists %d users, at most %d with short names", q.Name, len(q.RunAs), limits.RunAs)
-	case len(q.Account) > limits.IDBytes:
-		return invalidFieldError(field+".account", "the account name of queue %s has %d bytes; the limit is %d", q.Name, len(q.Account), limits.IDBytes)
 	case q.PriorityMax < 0 || q.PriorityMax > maxPriority:
 		return invalidFieldError(field+".priority_max", "priority %d is not one of 0 to %d", q.PriorityMax, maxPriority)
 	case !isValidQuantity(q.UserGpuMilliMax):

@@ -46,7 +46,7 @@ func (a *applier) findServiceToUpdate(c *pb.SubmitJob) *pb.Job {
 // updateService replaces the spec of a running service. A new revision starts only if the change
 // requires replacing the replicas.
 func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitRequest, r *pb.Result) *pb.Fault {
-	if f := a.admitToQueue(spec, 0); f != nil {
+	if f := a.admitToQueue(spec, 0, ""); f != nil {
 		return f
 	}
 	if f := a.admitToReservation(spec.Reservation); f != nil {
@@ -70,7 +70,7 @@ func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitReq
 			a.addEvent("service.revised", job.Id, "", "", "revision %d takes the place of revision %d%s", next.Serving.Revision, r.Revision, byUserSuffix(request.by.user))
 		}
 		r.Revision = next.Serving.Revision
-		a.claimNames(next, job.Spec)
+		a.claimNames(next, job.Spec, request.by)
 		a.setDesiredReplicas(next, clampReplicas(next.Serving.Replicas, spec.Service))
 		if f := a.txn.PutJob(next); f != nil {
 			return f
@@ -293,7 +293,7 @@ func (a *applier) rollBackService(service *pb.Job, reason string) *pb.Fault {
 	next.RetriesLeft = next.Spec.Retries
 	v := state.CopyServiceStatus(was)
 	next.Serving = v
-	a.claimNames(next, service.Spec)
+	a.claimNames(next, service.Spec, jobActor(service))
 	v.Revision, v.FailedRevision, v.Previous, v.PreviousRevision = was.Revision+1, was.Revision, nil, 0
 	v.Rollout, v.RolloutSinceMs = pb.RolloutState_ROLLOUT_STATE_ROLLING, a.txn.TimeMS()
 	for _, job := range a.txn.Replicas(service.Id) {

@@ -176,7 +176,7 @@ func (a *applier) cronSkipReason(job *pb.Job) string {
 	if a.txn.UnfinishedJobCount() >= a.txn.MaxUnfinishedJobs() {
 		return "the cluster has too many unfinished jobs"
 	}
-	if f := a.admitToQueue(childJobSpec(job.Spec), 1); f != nil {
+	if f := a.admitToQueue(childJobSpec(job.Spec), 1, ""); f != nil {
 		return f.Message
 	}
 	return ""

@@ -3,6 +3,7 @@ package fsm
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -94,10 +95,25 @@ func (a *applier) checkOutputAccess(existing *pb.Artifact, by actor) *pb.Fault {
 		return f
 	}
 	isOwn := existing.Queue == by.queue || existing.Owner == by.user && by.limit == nil
-	if a.stateVersion() < versionTenants || isOwn || access.CanWriteArtifact(a.rightsOf(by), existing) {
+	if a.stateVersion() < versionTenants || isOwn || a.keepsOutputAfterTransfer(by.job, existing) || access.CanWriteArtifact(a.rightsOf(by), existing) {
 		return nil
 	}
 	return a.dataDeniedError(by, existing.Queue)
+}
+
+// keepsOutputAfterTransfer reports whether a job that has changed its owner may keep writing an
+// artifact. That is so if the job's submitter owns the artifact, or if the job wrote the newest
+// version. A service is excluded, because an update can change its outputs. job may be nil.
+func (a *applier) keepsOutputAfterTransfer(job *pb.Job, artifact *pb.Artifact) bool {
+	if job.GetParent() != "" {
+		job = a.txn.Job(job.Parent)
+	}
+	if job == nil || state.IsService(job) {
+		return false
+	}
+	submitter := a.txn.RequestRecord(job.RequestId).GetUser()
+	writer := a.txn.ArtifactVersion(artifact.Name, artifact.Newest).GetJobId()
+	return submitter != "" && submitter != job.User && submitter == artifact.Owner || writer == job.Id || strings.HasPrefix(writer, job.Id+"_")
 }
 
 // checkInputsAndOutputs validates the inputs and outputs of a role.

@@ -136,7 +136,7 @@ func (a *applier) lookupReplicas(service *pb.Job, field string, ids []string) ([
 // child counts are updated.
 func (a *applier) startReplicas(service *pb.Job, spec *pb.JobSpec, revision uint64, n int32) *pb.Fault {
 	for started := range n {
-		f := a.checkPendingLimit(a.txn.Queue(state.JobQueue(spec)), 1)
+		f := a.checkPendingLimit(state.JobQueue(spec), 1, "")
 		if existing := a.txn.UnfinishedJobCount(); f == nil && existing >= a.txn.MaxUnfinishedJobs() {
 			f = limitError("wait until some have finished", "the cluster has %d unfinished jobs already", existing)
 		}

@@ -3,6 +3,7 @@ package fsm
 import (
 	"slices"
 
+	"llmos/fsm/access"
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
@@ -31,8 +32,9 @@ func gatewayNames(spec *pb.JobSpec) (names []gatewayName) {
 // spec, or nil for a new service. service and its status must be mutable copies.
 //
 // A conflict remains after the earlier service has stopped. Requests therefore do not go to another
-// team while the earlier service is redeployed.
-func (a *applier) claimNames(service *pb.Job, before *pb.JobSpec) {
+// team while the earlier service is redeployed. There is no conflict with a queue of which by is a
+// member, so one team can move a name between its queues.
+func (a *applier) claimNames(service *pb.Job, before *pb.JobSpec, by actor) {
 	if a.stateVersion() < versionTenants {
 		return
 	}
@@ -48,7 +50,8 @@ func (a *applier) claimNames(service *pb.Job, before *pb.JobSpec) {
 			continue
 		}
 		for _, name := range gatewayNames(other.Spec) {
-			if slices.Contains(added, name) && !hasConflict(other.Serving.Conflicts, name, queue) && !hasConflict(conflicts, name, otherQueue) {
+			if slices.Contains(added, name) && !hasConflict(other.Serving.Conflicts, name, queue) && !hasConflict(conflicts, name, otherQueue) &&
+				!access.Allow(a.rightsOf(by), access.SubmitJobs, otherQueue, "") {
 				conflicts = append(conflicts, &pb.NameConflict{Name: name.name, Model: name.model, Queue: otherQueue})
 			}
 		}

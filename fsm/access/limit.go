@@ -1,6 +1,7 @@
 package access
 
 import (
+	"iter"
 	"slices"
 
 	"llmos/fsm/state"
@@ -145,12 +146,21 @@ func LimitAfterUpdate(service *pb.Job, author *User) *pb.RightsLimit {
 
 // HoldsTaskRights reports whether user has every right that the tasks of job can use through the
 // API. A user who lacks one must not run commands in those tasks.
-func (t *Table) HoldsTaskRights(user *User, job *pb.Job) bool {
+func (t *Table) HoldsTaskRights(user *User, job *pb.Job, artifacts iter.Seq[*pb.Artifact]) bool {
 	actor := t.JobActor(job)
-	if user.CanManageNodes() {
+	if user.CanManageNodes() || user.ID == actor.ID && user.limit == nil {
 		return true
 	}
-	return !actor.CanManageNodes() && !slices.ContainsFunc(actor.queuesWithRole(roleMember), func(queue string) bool { return !user.hasRole(roleMember, queue) })
+	lacksRole := func(h roleBinding) bool { return !user.hasRole(min(h.role, roleMember), h.queue) }
+	if actor.CanManageNodes() || slices.ContainsFunc(actor.bindings, lacksRole) {
+		return false
+	}
+	for a := range artifacts {
+		if actsAsOwner(actor, a) && CanWriteArtifact(actor, a) && !CanWriteArtifact(user, a) {
+			return false
+		}
+	}
+	return true
 }
 
 // CredentialWarnings returns one warning for each user whose roles or account changed between two

@@ -167,7 +167,7 @@ func (s *accessService) GiveJob(ctx context.Context, req *pb.GiveJobRequest) (*p
 	if err != nil {
 		return nil, err
 	}
-	if err := checkOwnAccountNotGiven(ctx, st, job); err != nil {
+	if err := cmp.Or(checkOwnAccountNotGiven(ctx, st, job), authorizeUnconfinedMounts(auth.FromContext(ctx), job)); err != nil {
 		return nil, err
 	}
 	index, err := commitAccessCommands(ctx, s.b, append(backfillUserCommands(ctx), &pb.Command{Op: &pb.Command_GiveJob{GiveJob: &pb.GiveJob{JobId: job.Id, Person: req.GetPerson(), User: requestingUserID(ctx)}}}))

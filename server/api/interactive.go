@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -187,12 +188,23 @@ func findRunningTask(ctx context.Context, st *state.State, name string, rank int
 }
 
 // authorizeExec rejects an exec or a port forward that would give the caller new rights: the task's
-// Unix account, or the rights with which the task can call the API.
+// Unix account, its mounts, or the rights with which the task can call the API.
 func authorizeExec(ctx context.Context, st *state.State, job *pb.Job, task *pb.Task) error {
 	p := auth.FromContext(ctx)
-	if slices.Contains(job.Spec.May, jobspec.PermissionSubmit) && !p.AccessTable().HoldsTaskRights(p.UserRecord(), job) {
+	if slices.Contains(job.Spec.May, jobspec.PermissionSubmit) && !p.AccessTable().HoldsTaskRights(p.UserRecord(), job, st.Artifacts()) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the tasks of %s can submit jobs and transfer data as their owner, who has rights that you lack", job.Id).
 			Hint("the owner or a cluster operator can access the tasks; to share a job, submit it without may: [submit]")
 	}
-	return callerRunAsPolicy(ctx, st, state.JobQueue(job.Spec)).AuthorizeExec(st, job, task)
+	return cmp.Or(authorizeUnconfinedMounts(p, job), callerRunAsPolicy(ctx, st, state.JobQueue(job.Spec)).AuthorizeExec(st, job, task))
+}
+
+// authorizeUnconfinedMounts requires a cluster operator if job is a cluster operator's job with
+// mounts. The agent does not hide the files of other teams in such mounts.
+func authorizeUnconfinedMounts(p *auth.Principal, job *pb.Job) error {
+	hasMounts := slices.ContainsFunc(job.Spec.Roles, func(r *pb.RoleSpec) bool { return len(r.Mounts) > 0 })
+	if !hasMounts || p.UserRecord().CanManageNodes() || !p.AccessTable().JobActor(job).CanManageNodes() {
+		return nil
+	}
+	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "job %s mounts host directories with the rights of a cluster operator", job.Id).
+		Hint("this requires the operator role on /, which an administrator can grant")
 }

@@ -130,7 +130,8 @@ func TestDigestDoesNotOpenOtherTeamsContent(t *testing.T) {
 			t.Errorf("hidden content: %v; missing content: %v", hidden, missing)
 		}
 	}
-	for user, want := range map[string]bool{"rita": false, "oscar": true, "nina": true} {
+	for _, user := range []string{"rita", "oscar", "nina"} { // nina comes last, because her copy is readable by all
+		want := user != "rita"
 		to, err := c.cluster(user).PreparePush(c.ctx, &pb.PreparePushRequest{Name: "copy-" + user, ManifestSha256: digest})
 		if err != nil || to.Held != want {
 			t.Errorf("PreparePush by %s: %v, %v; want held = %v", user, to, err, want)

@@ -99,3 +99,16 @@ func TestArtifactStaysOutOfOtherTeamsQueues(t *testing.T) {
 	c.wantError(move("blue"), denied, "member in queue blue")
 	c.ok(nil, move(""))
 }
+
+func TestGivenJobKeepsWritingItsOutputs(t *testing.T) {
+	c := newTeams(t)
+	c.push("rita", "model", "")
+	spec := withOutput(teamJob("train", "red"), "model")
+	spec.Roles[0].Outputs = append(spec.Roles[0].Outputs, &pb.OutputSpec{Path: "more", Artifact: "base"})
+	job := c.mustSubmit("rita", spec)
+	c.start(job)
+	c.push("nina", "base", "")
+	c.ok(c.access("rita").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "train", Person: "nina"}))
+	c.ok(nil, c.publishOutput(job, "model"))
+	c.wantError(c.publishOutput(job, "base"), denied, "limited to the member role")
+}

@@ -88,6 +88,7 @@ func TestLaterServiceYieldsItsNames(t *testing.T) {
 	want(c.mustSubmit("bea", teamService("chat", "blue", "assistant")))
 	want(c.mustSubmit("rita", teamService("chat", "red", "unrelated")), "chat of blue")
 	want(c.mustSubmit("rita", teamService("old", "red", "other")))
+	want(c.mustSubmit("nina", teamService("moved", "red", "assistant"))) // a member of both queues
 }
 
 func TestRollbackDoesNotTakeANameBack(t *testing.T) {
@@ -140,5 +141,29 @@ func TestResponsesHideOtherTeamsJobs(t *testing.T) {
 	}
 	if cause := c.f.State().Attempt(victim.Id, 1).Cause; !strings.Contains(cause, secret.Id) {
 		t.Errorf("hiding changed the stored cause to %q", cause)
+	}
+}
+
+func TestReferencesToOtherTeamsJobsAreHidden(t *testing.T) {
+	c := newTeams(t)
+	c.push("bea", "shared", "")
+	secret := c.mustSubmit("bea", withOutput(teamJob("merger", "blue"), "shared"))
+	c.start(secret)
+	c.ok(nil, c.publishOutput(secret, "shared"))
+	waiting := teamJob("waiting", "red")
+	waiting.After = []*pb.Dependency{{Job: secret.Id}}
+	c.mustSubmit("nina", waiting)
+
+	rita := c.cluster("rita")
+	job, jobErr := rita.GetJob(c.ctx, &pb.GetJobRequest{JobId: "waiting"})
+	artifact, err := rita.ListArtifacts(c.ctx, &pb.ListArtifactsRequest{Name: "shared"})
+	if text := fmt.Sprint(job, artifact); jobErr != nil || err != nil || strings.Contains(text, "merger") {
+		t.Errorf("got %s (%v, %v)", text, jobErr, err)
+	}
+	// An error must not confirm a guessed ID.
+	waiting.Name = "guess"
+	resp, err := rita.SubmitJobs(c.ctx, &pb.SubmitJobsRequest{Jobs: []*pb.SubmitJobRequest{{Spec: waiting}}})
+	if err != nil || resp.Jobs[0].Refused.GetMessage() != `there is no job "merger-1" to wait for` {
+		t.Errorf("got %v, %v", resp, err)
 	}
 }

@@ -126,3 +126,14 @@ func TestReservationBelongsToItsQueue(t *testing.T) {
 	c.mustSubmit("bea", in("c", "blue", "for-blue"))
 	c.mustSubmit("nina", in("d", "red", "for-blue"))
 }
+
+func TestOperatorMovesAJobBetweenChildQueues(t *testing.T) {
+	c := newTeams(t)
+	c.ok(c.setQueues("admin", &pb.Queue{Name: "red", PendingMax: 1}, &pb.Queue{Name: "red/a"}, &pb.Queue{Name: "red/b"}))
+	c.setAccount("rita", "rita")
+	job, to := c.mustSubmit("rita", teamJob("train", "red/a")), "red/b"
+	c.ok(c.cluster("olga").UpdateJobs(c.ctx, &pb.UpdateJobsRequest{JobIds: []string{job.Id}, Change: &pb.JobChange{Queue: &to}}))
+	if spec := c.f.State().Job(job.Id).Spec; spec.Queue != to || spec.Roles[0].User != "rita" {
+		t.Errorf("the moved job is %v", spec)
+	}
+}

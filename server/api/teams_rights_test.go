@@ -185,3 +185,20 @@ func TestAnonymousUserTokenWarns(t *testing.T) {
 		t.Errorf("got %v, %v", resp, err)
 	}
 }
+
+func TestExecDoesNotLendArtifactsOrMounts(t *testing.T) {
+	c := newTeams(t)
+	c.push("rita", "model", "")
+	c.setRole("ralf", viewerRole, "blue")
+	mounting := teamJob("mounting", "red")
+	mounting.Roles[0].Image, mounting.Roles[0].Mounts = "python", []*pb.MountSpec{{Source: "/nfs"}}
+	for owner, spec := range map[string]*pb.JobSpec{"rita": pipeline("owns-model", "red"), "ralf": pipeline("views-blue", "red"), "nina": mounting} {
+		job := &pb.Job{Id: spec.Name + "-1", User: owner, Spec: spec}
+		for user, allowed := range map[string]bool{"olga": false, owner: true, "admin": true} {
+			ctx, _ := c.authorize(user, pb.ClusterService_Exec_FullMethodName)
+			if err := authorizeExec(ctx, c.f.State(), job, &pb.Task{Role: spec.Roles[0].Name, NodeId: "n-1"}); (err == nil) != allowed {
+				t.Errorf("exec by %s in %s: %v", user, job.Id, err)
+			}
+		}
+	}
+}

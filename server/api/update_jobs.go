@@ -111,12 +111,13 @@ func resolveDependencyNames(ctx context.Context, st *state.State, spec *pb.JobSp
 // checkJobsFitQueue returns an error if a job that is not running yet could never run in its new
 // queue.
 func checkJobsFitQueue(ctx context.Context, next *state.State, ids []string) error {
+	table := auth.FromContext(ctx).AccessTable()
 	for _, id := range ids {
 		job := next.Job(id)
 		if job.State == pb.JobState_JOB_STATE_RUNNING && job.Spec.Array == nil {
 			continue
 		}
-		if err := schedulerinput.ValidateJob(next, job.Spec, callerRunAsPolicy(ctx, next, state.JobQueue(job.Spec))); err != nil {
+		if err := schedulerinput.ValidateJob(next, job.Spec, schedulerinput.RunAsPolicyFor(next, table, table.JobActor(job), state.JobQueue(job.Spec))); err != nil {
 			return err
 		}
 	}

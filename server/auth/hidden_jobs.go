@@ -26,6 +26,7 @@ var jobIDPattern = lazyregexp.New(`\b([a-z][a-z0-9-]*-[0-9]+)(_[0-9]+)*(\.e[0-9]
 var fieldsThatNameJobs = map[protoreflect.Name]bool{
 	"reason": true, "remedy": true, "details": true, "waiting_reason": true, "would_start": true, "message": true, "cause": true,
 	"effects": true, "evicts": true, "evicted_for": true, "next": true, "job_id": true, "task_id": true,
+	"blocked_by": true, "job": true, "source": true, "array": true,
 }
 
 // JobHider replaces the IDs of the jobs that one caller may not see.
@@ -83,7 +84,7 @@ func (h *JobHider) walk(m protoreflect.Message, rewrite bool) (found bool) {
 	}
 	m.Range(func(fd protoreflect.FieldDescriptor, v protoreflect.Value) bool {
 		switch {
-		case fd.IsMap(), fd.Message() == jobSpecDescriptor(), fd.Message() == nil && (fd.Kind() != protoreflect.StringKind || !fieldsThatNameJobs[fd.Name()]):
+		case !mayNameOtherJobs(m, fd):
 		case fd.IsList():
 			for i, list := 0, v.List(); i < list.Len(); i++ {
 				visit(fd, list.Get(i), func(next protoreflect.Value) { list.Set(i, next) })
@@ -96,8 +97,18 @@ func (h *JobHider) walk(m protoreflect.Message, rewrite bool) (found bool) {
 	return found
 }
 
-func jobSpecDescriptor() protoreflect.MessageDescriptor {
-	return (*pb.JobSpec)(nil).ProtoReflect().Descriptor()
+// mayNameOtherJobs reports whether a field of m can contain the ID of a job that the caller did not
+// name in the request.
+func mayNameOtherJobs(m protoreflect.Message, fd protoreflect.FieldDescriptor) bool {
+	switch m := m.Interface().(type) {
+	case *pb.JobSpec:
+		return fd.Name() == "after" || fd.Name() == "resume"
+	case *pb.Fault:
+		if m.Kind != pb.ErrorKind_ERROR_KIND_CONFLICT { // see HideInError
+			return false
+		}
+	}
+	return !fd.IsMap() && (fd.Message() != nil || fd.Kind() == protoreflect.StringKind && fieldsThatNameJobs[fd.Name()])
 }
 
 // HideInText returns text without the IDs of hidden jobs.

@@ -6,7 +6,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/credentials"
-	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -39,10 +38,9 @@ To log in again, you need a new token or single sign-on.`,
 				_, err := pb.NewAccessServiceClient(s).RevokeCredential(ctx, &pb.RevokeCredentialRequest{})
 				return err
 			})
-			if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_CONFLICT {
+			if err != nil {
+				a.eprintf("You are still logged in. To delete the credentials without revoking them, run: llmos logout --local\n")
 				return err
-			} else if err != nil {
-				return fault.From(err).Hint("you are still logged in; to delete the credentials without revoking them, run llmos logout --local")
 			}
 		}
 		if err := credentials.Remove(dir); err != nil {

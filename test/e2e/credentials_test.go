@@ -1,0 +1,65 @@
+package e2e
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"llmos/transport"
+)
+
+// TestCredentialCommands lists and revokes tokens and logins, logs out, and maps a Unix account.
+func TestCredentialCommands(t *testing.T) {
+	slow(t)
+	_, c := start(t, 1, 0, "none")
+	dir := filepath.Join(t.TempDir(), "client")
+	asAnn := func(args ...string) said { return call(t, []string{"LLMOS_CLIENT_DIR=" + dir}, c.LLMOS(), args...) }
+	want := func(s said, code int, text string) {
+		t.Helper()
+		if s.code != code || !strings.Contains(s.out+s.err, text) {
+			t.Fatalf("got %+v, want exit code %d and %q", s, code, text)
+		}
+	}
+	newToken := func(args ...string) string {
+		return strings.TrimSpace(must(t, c, append([]string{"token", "create", "--quiet"}, args...)...))
+	}
+	want(llmos(t, c, "token", "create", "--role", "user"), 0, "warning: this token creates an administrator")
+	want(llmos(t, c, "token", "create", "--expire-login"), 2, "--for NAME")
+
+	login := newToken("--for", "ann", "--role", "operator", "--queue", "default", "--ttl", "2h", "--expire-login")
+	want(asAnn("login", login, "--server", c.ServerAddrs()), 0, "cluster")
+	creds, err := transport.LoadCredentials(filepath.Join(dir, "tls"))
+	if err != nil || creds.NotAfter().Sub(creds.NotBefore()).Hours() > 4 {
+		t.Fatalf("the login does not end with its token (%v)", err)
+	}
+	want(asAnn("token", "ls"), 0, "login (current)")
+	ci := strings.TrimSpace(asAnn("token", "create", "--quiet", "--for", "ci", "--role", "member", "--queue", "default").out)
+	withToken := func() said {
+		return call(t, []string{"LLMOS_TOKEN=" + ci, "LLMOS_SERVER=" + c.ServerAddrs()}, c.LLMOS(), "ps")
+	}
+	want(withToken(), 0, "")
+	want(asAnn("token", "revoke", ci), 0, "Revoked token")
+	want(withToken(), 4, "token")
+
+	want(asAnn("key", "create", "--queue", "default"), 0, "")
+	want(asAnn("user", "account", "ann", "ann"), 4, "admin")
+	want(llmos(t, c, "user", "account", "ann", "ann"), 0, "ann has the Unix account ann")
+	want(llmos(t, c, "user", "ls"), 0, "Unix account ann")
+	want(llmos(t, c, "user", "account", "ann", "--remove"), 0, "ann has no Unix account")
+
+	stolen := filepath.Join(t.TempDir(), "copy")
+	if err := os.CopyFS(stolen, os.DirFS(dir)); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.Chmod(filepath.Join(stolen, "tls", "node.key"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	want(asAnn("logout"), 0, "Logged out")
+	want(asAnn("ps"), 5, "no cluster is known")
+	want(call(t, []string{"LLMOS_CLIENT_DIR=" + stolen}, c.LLMOS(), "ps"), 4, "certificate")
+	want(llmos(t, c, "logout"), 6, "You are still logged in")
+
+	want(llmos(t, c, "user", "revoke", "ann"), 0, "--revoke-created")
+	want(llmos(t, c, "user", "revoke", "ann", "--revoke-created"), 0, "Also revoked")
+}
