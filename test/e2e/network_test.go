@@ -19,7 +19,9 @@ func TestNetworkOfAQueue(t *testing.T) {
 	if err := os.WriteFile(file, []byte("queues:\n  - {name: closed, network: none, children: [{name: inner}, {name: open, network: all}]}\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	must(t, c, "queue", "apply", file)
+	if s := llmos(t, c, "queue", "apply", file); s.code != 0 || !strings.Contains(s.err, "network all of queue closed/open has no effect") {
+		t.Fatalf("queue apply: %+v", s)
+	}
 	const try = `for host in 127.0.0.1 192.0.2.1; do (exec 3<>/dev/udp/$host/9) 2>&1 | grep -q "not permitted" && echo "$host refused" || echo "$host passed"; done`
 	if !cgroup.DetectHierarchies().CanRestrictEgress(cgroup.RootName) {
 		must(t, c, "run", "--queue", "closed/inner", "--name", "waits", "--", "true")
@@ -28,7 +30,8 @@ func TestNetworkOfAQueue(t *testing.T) {
 		})
 		return
 	}
-	for queue, want := range map[string]string{"closed/inner": "127.0.0.1 passed\n192.0.2.1 refused\n", "closed/open": "127.0.0.1 passed\n192.0.2.1 passed\n"} {
+	const closed = "127.0.0.1 passed\n192.0.2.1 refused\n"
+	for queue, want := range map[string]string{"closed/inner": closed, "closed/open": closed, "default": "127.0.0.1 passed\n192.0.2.1 passed\n"} {
 		if out := must(t, c, "run", "--queue", queue, "--follow", "--", "bash", "-c", try); !strings.Contains(out, want) {
 			t.Errorf("%s: %s", queue, out)
 		}
