@@ -3,6 +3,7 @@ package sandbox
 import (
 	"os"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -16,8 +17,7 @@ import (
 // mountPrivateProc does nothing if mounting is not possible. It also does nothing if a container
 // runtime has mounted over parts of /proc, because a new /proc would lack those mounts.
 func mountPrivateProc() {
-	table, err := os.ReadFile("/proc/self/mountinfo")
-	if err == nil && !hasProcSubmounts(string(table)) {
+	if canReplaceProc() {
 		_ = unix.Mount("proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "hidepid=ptraceable")
 	}
 }
@@ -35,3 +35,10 @@ func hasProcSubmounts(table string) bool {
 	}
 	return false
 }
+
+// canReplaceProc reports whether nothing is mounted below /proc. The result is cached, because a
+// shim runs many tasks and reading the mount table takes longer than a mount.
+var canReplaceProc = sync.OnceValue(func() bool {
+	table, err := os.ReadFile("/proc/self/mountinfo")
+	return err == nil && !hasProcSubmounts(string(table))
+})
