@@ -1023,11 +1023,13 @@ func (x *StopJobRequest) GetReason() string {
 }
 
 type StopJobResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	JobId         string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
-	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"` // State index at which the change was committed.
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state protoimpl.MessageState `protogen:"open.v1"`
+	JobId string                 `protobuf:"bytes,1,opt,name=job_id,json=jobId,proto3" json:"job_id,omitempty"`
+	Index uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"` // State index at which the change was committed.
+	// For a cron job: IDs of the runs that continue, at most 1,000. Stop them by ID.
+	ContinuingRuns []string `protobuf:"bytes,940,rep,name=continuing_runs,json=continuingRuns,proto3" json:"continuing_runs,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *StopJobResponse) Reset() {
@@ -1072,6 +1074,13 @@ func (x *StopJobResponse) GetIndex() uint64 {
 		return x.Index
 	}
 	return 0
+}
+
+func (x *StopJobResponse) GetContinuingRuns() []string {
+	if x != nil {
+		return x.ContinuingRuns
+	}
+	return nil
 }
 
 type ExplainJobRequest struct {
@@ -5398,10 +5407,11 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x04more\x18\x03 \x01(\bR\x04more\"?\n" +
 	"\x0eStopJobRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\">\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"h\n" +
 	"\x0fStopJobResponse\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"*\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\x12(\n" +
+	"\x0fcontinuing_runs\x18\xac\a \x03(\tR\x0econtinuingRuns\"*\n" +
 	"\x11ExplainJobRequest\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\"\xd3\x02\n" +
 	"\vExplanation\x12\x15\n" +

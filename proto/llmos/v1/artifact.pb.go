@@ -601,7 +601,8 @@ func (x *ArtifactRef) GetManifestSha256() []byte {
 // InputSpec is an artifact that is placed in the input directory of every task of a role.
 type InputSpec struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Resolved to a fixed version and digest when the job is submitted.
+	// Resolved to a fixed version and digest when the job is submitted. An output of a job in after
+	// is resolved when that job has finished.
 	Artifact *ArtifactRef `protobuf:"bytes,1,opt,name=artifact,proto3" json:"artifact,omitempty"`
 	// Path relative to the input directory. Empty means the artifact's name.
 	Path          string     `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`

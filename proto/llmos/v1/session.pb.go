@@ -335,8 +335,10 @@ type Hello struct {
 	// Random tag that distinguishes generations with the same number, such as two restores of the
 	// same backup.
 	GenerationTag string `protobuf:"bytes,291,opt,name=generation_tag,json=generationTag,proto3" json:"generation_tag,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// True if the agent supports Desired.continues.
+	AcceptsDesiredParts bool `protobuf:"varint,940,opt,name=accepts_desired_parts,json=acceptsDesiredParts,proto3" json:"accepts_desired_parts,omitempty"`
+	unknownFields       protoimpl.UnknownFields
+	sizeCache           protoimpl.SizeCache
 }
 
 func (x *Hello) Reset() {
@@ -430,6 +432,13 @@ func (x *Hello) GetGenerationTag() string {
 		return x.GenerationTag
 	}
 	return ""
+}
+
+func (x *Hello) GetAcceptsDesiredParts() bool {
+	if x != nil {
+		return x.AcceptsDesiredParts
+	}
+	return false
 }
 
 // Reports carries the state transitions that an agent observed. The server acknowledges seq after
@@ -1017,7 +1026,10 @@ type Desired struct {
 	LogRules *LogRules `protobuf:"bytes,20,opt,name=log_rules,json=logRules,proto3" json:"log_rules,omitempty"`
 	// With full: orphaned tasks that the agent must leave running, although the tasks have no
 	// assignment.
-	Strays        []string `protobuf:"bytes,290,rep,name=strays,proto3" json:"strays,omitempty"`
+	Strays []string `protobuf:"bytes,290,rep,name=strays,proto3" json:"strays,omitempty"`
+	// If true, the next Desired message continues this one. The agent concatenates the lists of all
+	// parts, and applies nothing before the last part. See Hello.accepts_desired_parts.
+	Continues     bool `protobuf:"varint,940,opt,name=continues,proto3" json:"continues,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1099,6 +1111,13 @@ func (x *Desired) GetStrays() []string {
 		return x.Strays
 	}
 	return nil
+}
+
+func (x *Desired) GetContinues() bool {
+	if x != nil {
+		return x.Continues
+	}
+	return false
 }
 
 // LogRules sets log retention by queue. A queue that no rule covers uses the default retention.
@@ -3167,7 +3186,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\ttelemetry\x18\x04 \x01(\v2\x13.llmos.v1.TelemetryH\x00R\ttelemetry\x12.\n" +
 	"\tinventory\x18\x05 \x01(\v2\x0e.llmos.v1.NodeH\x00R\tinventory\x123\n" +
 	"\ttransfers\x18\x14 \x01(\v2\x13.llmos.v1.TransfersH\x00R\ttransfersB\t\n" +
-	"\amessage\"\xa8\x02\n" +
+	"\amessage\"\xdd\x02\n" +
 	"\x05Hello\x12\"\n" +
 	"\x04node\x18\x01 \x01(\v2\x0e.llmos.v1.NodeR\x04node\x12*\n" +
 	"\x05tasks\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\x05tasks\x12\x1d\n" +
@@ -3181,7 +3200,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"generation\x18\xa2\x02 \x01(\x04R\n" +
 	"generation\x12&\n" +
-	"\x0egeneration_tag\x18\xa3\x02 \x01(\tR\rgenerationTag\"\x89\x01\n" +
+	"\x0egeneration_tag\x18\xa3\x02 \x01(\tR\rgenerationTag\x123\n" +
+	"\x15accepts_desired_parts\x18\xac\a \x01(\bR\x13acceptsDesiredParts\"\x89\x01\n" +
 	"\aReports\x12\x10\n" +
 	"\x03seq\x18\x01 \x01(\x04R\x03seq\x12.\n" +
 	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\x12<\n" +
@@ -3222,7 +3242,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"generation\x18\xa2\x02 \x01(\x04R\n" +
 	"generation\x12&\n" +
 	"\x0egeneration_tag\x18\xa3\x02 \x01(\tR\rgenerationTag\x12\x15\n" +
-	"\x05nodes\x18\xbc\x05 \x01(\rR\x05nodes\"\xfd\x01\n" +
+	"\x05nodes\x18\xbc\x05 \x01(\rR\x05nodes\"\x9c\x02\n" +
 	"\aDesired\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x12\n" +
 	"\x04full\x18\x02 \x01(\bR\x04full\x126\n" +
@@ -3230,7 +3250,8 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x06forget\x18\x04 \x03(\tR\x06forget\x12.\n" +
 	"\bholdings\x18\x05 \x01(\v2\x12.llmos.v1.HoldingsR\bholdings\x12/\n" +
 	"\tlog_rules\x18\x14 \x01(\v2\x12.llmos.v1.LogRulesR\blogRules\x12\x17\n" +
-	"\x06strays\x18\xa2\x02 \x03(\tR\x06strays\"\x92\x01\n" +
+	"\x06strays\x18\xa2\x02 \x03(\tR\x06strays\x12\x1d\n" +
+	"\tcontinues\x18\xac\a \x01(\bR\tcontinues\"\x92\x01\n" +
 	"\bLogRules\x126\n" +
 	"\x06queues\x18\x01 \x03(\v2\x1e.llmos.v1.LogRules.QueuesEntryR\x06queues\x1aN\n" +
 	"\vQueuesEntry\x12\x10\n" +

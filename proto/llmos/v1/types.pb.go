@@ -384,7 +384,7 @@ const (
 	DependencyKind_DEPENDENCY_KIND_UNSPECIFIED DependencyKind = 0 // Same as OK.
 	DependencyKind_DEPENDENCY_KIND_OK          DependencyKind = 1 // The other job succeeded.
 	DependencyKind_DEPENDENCY_KIND_ANY         DependencyKind = 2 // The other job finished with any outcome.
-	DependencyKind_DEPENDENCY_KIND_FAILED      DependencyKind = 3 // The other job failed or was cancelled.
+	DependencyKind_DEPENDENCY_KIND_FAILED      DependencyKind = 3 // The other job, or a job that it depends on, failed.
 )
 
 // Enum value maps for DependencyKind.
@@ -2781,7 +2781,13 @@ type Job struct {
 	Standby *Standby `protobuf:"bytes,831,opt,name=standby,proto3" json:"standby,omitempty"`
 	// Set if the job may use only part of its owner's rights, because another user wrote the job or
 	// the job was submitted with a limited credential.
-	Limit         *RightsLimit `protobuf:"bytes,930,opt,name=limit,proto3" json:"limit,omitempty"`
+	Limit *RightsLimit `protobuf:"bytes,930,opt,name=limit,proto3" json:"limit,omitempty"`
+	// True if the job was cancelled by an unmet dependency although no job before it failed. For an
+	// array job, true if that applies to every element that did not succeed. A skipped job does not
+	// satisfy DEPENDENCY_KIND_FAILED.
+	Skipped bool `protobuf:"varint,940,opt,name=skipped,proto3" json:"skipped,omitempty"`
+	// Number of an array's elements that were skipped. They also count in copies_failed.
+	CopiesSkipped int32 `protobuf:"varint,941,opt,name=copies_skipped,json=copiesSkipped,proto3" json:"copies_skipped,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3108,6 +3114,20 @@ func (x *Job) GetLimit() *RightsLimit {
 		return x.Limit
 	}
 	return nil
+}
+
+func (x *Job) GetSkipped() bool {
+	if x != nil {
+		return x.Skipped
+	}
+	return false
+}
+
+func (x *Job) GetCopiesSkipped() int32 {
+	if x != nil {
+		return x.CopiesSkipped
+	}
+	return 0
 }
 
 // JobChange is an update to a submitted job. Unset fields keep the current values.
@@ -7951,7 +7971,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x04numa\x18\t \x01(\bR\x04numa\x12\x1d\n" +
 	"\n" +
 	"disk_bytes\x18\x1e \x01(\x03R\tdiskBytes\x12\x12\n" +
-	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\x91\v\n" +
+	"\x04pids\x18\x1f \x01(\x05R\x04pids\"\xe0\v\n" +
 	"\x03Job\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12%\n" +
 	"\x04spec\x18\x02 \x01(\v2\x11.llmos.v1.JobSpecR\x04spec\x12(\n" +
@@ -8003,7 +8023,9 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\vfirst_index\x18\xd9\x04 \x01(\x04B\x04\xc0\xf3\x18\x06R\n" +
 	"firstIndex\x122\n" +
 	"\astandby\x18\xbf\x06 \x01(\v2\x11.llmos.v1.StandbyB\x04\xc0\xf3\x18\x06R\astandby\x122\n" +
-	"\x05limit\x18\xa2\a \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\aR\x05limit\"\xbc\x02\n" +
+	"\x05limit\x18\xa2\a \x01(\v2\x15.llmos.v1.RightsLimitB\x04\xc0\xf3\x18\aR\x05limit\x12\x1f\n" +
+	"\askipped\x18\xac\a \x01(\bB\x04\xc0\xf3\x18\aR\askipped\x12,\n" +
+	"\x0ecopies_skipped\x18\xad\a \x01(\x05B\x04\xc0\xf3\x18\aR\rcopiesSkipped\"\xbc\x02\n" +
 	"\tJobChange\x12 \n" +
 	"\bpriority\x18\xd8\x04 \x01(\x05H\x00R\bpriority\x88\x01\x01\x12\x1a\n" +
 	"\x05queue\x18\xd9\x04 \x01(\tH\x01R\x05queue\x88\x01\x01\x12(\n" +
