@@ -22,6 +22,7 @@ import (
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/sessionmsg"
 )
 
 const (
@@ -175,6 +176,8 @@ type leaderSession struct {
 	ackedAt             time.Time     // last time an acknowledgment arrived or none was outstanding
 
 	lastTransferReport time.Time
+
+	desiredParts sessionmsg.DesiredJoiner
 }
 
 // runSession opens a session with the server at addr and runs it until it ends.
@@ -206,7 +209,8 @@ func (s *sessionManager) runSession(parent context.Context, addr string) (welcom
 	s.outbox.ResetForNewSession()
 	node, changed := s.node.Watch()
 	hello := &pb.Hello{Node: node, Tasks: s.supervisor.taskReports(), SeenIndex: s.supervisor.seenIndex.Load(), ClusterId: s.clusterID, Protocol: compat.ProtocolVersion,
-		Host: s.location.Host, Folder: s.location.FileID, Generation: s.fence.Current().Number, GenerationTag: s.fence.Current().Tag}
+		Host: s.location.Host, Folder: s.location.FileID, Generation: s.fence.Current().Number, GenerationTag: s.fence.Current().Tag,
+		AcceptsDesiredParts: true}
 	inbound := make(chan *pb.ServerMessage, inboundQueueSize)
 	failed := make(chan error, 1)
 	var receiving sync.WaitGroup
@@ -223,8 +227,20 @@ func (s *sessionManager) runSession(parent context.Context, addr string) (welcom
 	return l.welcomed, err
 }
 
-// send sends one message. io.EOF means that the stream has ended and receiveLoop has the cause.
-func (l *leaderSession) send(m *pb.AgentMessage) error { return l.stream.Send(m) }
+// send sends a message, in parts if it is too large. io.EOF means that the stream has ended and
+// receiveLoop has the cause.
+func (l *leaderSession) send(m *pb.AgentMessage) error {
+	parts := sessionmsg.FitAgentMessage(m)
+	if parts == nil {
+		return l.stream.Send(m)
+	}
+	for _, part := range parts {
+		if err := l.stream.Send(part); err != nil {
+			return err
+		}
+	}
+	return nil
+}
 
 func (l *leaderSession) receiveLoop(ctx context.Context, inbound chan<- *pb.ServerMessage, failed chan<- error) {
 	for {
@@ -392,7 +408,9 @@ func (l *leaderSession) handleServerMessage(m *pb.ServerMessage) error {
 			l.log.Warn("the servers are of an older release than this agent: upgrade them first", "leader", w.GetLeaderId())
 		}
 	case *pb.ServerMessage_Desired:
-		return l.handleDesiredState(m.Desired)
+		if d := l.desiredParts.Add(m.Desired); d != nil {
+			return l.handleDesiredState(d)
+		}
 	case *pb.ServerMessage_Keys:
 		l.queueKeyUpdate(m.Keys)
 	case *pb.ServerMessage_Shut:

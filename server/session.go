@@ -12,6 +12,7 @@ import (
 	"llmos/server/agentsessions"
 	"llmos/server/controller"
 	"llmos/transport"
+	"llmos/transport/sessionmsg"
 )
 
 // Limits for agent sessions.
@@ -49,7 +50,7 @@ func (ss *sessionService) Connect(stream agentsessions.Stream) error {
 		return ss.server.notLeaderError()
 	}
 	ss.server.log.Info("agent connected", "node", s.Node, "name", hello.Node.Name, "session", s.Number)
-	err = ss.serveSession(stream, t, s)
+	err = ss.serveSession(stream, t, s, sessionmsg.NewDesiredSplitter(hello))
 	t.enqueueEvent(context.WithoutCancel(stream.Context()), controller.SessionClosed{NodeID: s.Node, Session: s.Number})
 	ss.server.log.Info("agent disconnected", "node", s.Node, "session", s.Number, "reason", err)
 	return err
@@ -98,10 +99,10 @@ func (ss *sessionService) recordNodeKey(ctx context.Context, n *pb.Node) {
 // serveSession relays messages in both directions until the session ends. Sending runs in a
 // separate goroutine, because a Send that is blocked on a dead agent returns only after the handler
 // returns.
-func (ss *sessionService) serveSession(stream agentsessions.Stream, t *leaderTerm, s *agentsessions.Session) error {
+func (ss *sessionService) serveSession(stream agentsessions.Stream, t *leaderTerm, s *agentsessions.Session, splitter *sessionmsg.DesiredSplitter) error {
 	done := make(chan error, 2)
 	go func() { done <- ss.receiveLoop(stream, t, s) }()
-	go func() { done <- ss.sendLoop(stream, s) }()
+	go func() { done <- ss.sendLoop(stream, s, splitter) }()
 	select {
 	case err := <-done:
 		if errors.Is(err, io.EOF) {
@@ -117,7 +118,7 @@ func (ss *sessionService) serveSession(stream agentsessions.Stream, t *leaderTer
 
 // sendLoop sends queued messages, key updates and node revocations to the agent until the stream
 // ends.
-func (ss *sessionService) sendLoop(stream agentsessions.Stream, s *agentsessions.Session) error {
+func (ss *sessionService) sendLoop(stream agentsessions.Stream, s *agentsessions.Session, splitter *sessionmsg.DesiredSplitter) error {
 	m, revoked := ss.server.revokedNodes.AgentMessage()
 	if m != nil {
 		if err := stream.Send(m); err != nil {
@@ -128,7 +129,7 @@ func (ss *sessionService) sendLoop(stream agentsessions.Stream, s *agentsessions
 	for {
 		if m != nil {
 			ss.server.port.ThrottleAgentSend()
-			if err := stream.Send(m); err != nil {
+			if err := sendInParts(stream, m, splitter); err != nil {
 				return err
 			}
 		}
@@ -142,6 +143,26 @@ func (ss *sessionService) sendLoop(stream agentsessions.Stream, s *agentsessions
 			return context.Cause(stream.Context())
 		}
 	}
+}
+
+// sendInParts sends m, in several messages if it is a large desired state.
+func sendInParts(stream agentsessions.Stream, m *pb.ServerMessage, splitter *sessionmsg.DesiredSplitter) error {
+	if m.GetDesired() == nil {
+		return stream.Send(m)
+	}
+	parts, err := splitter.Split(m.GetDesired())
+	if err != nil {
+		return err
+	}
+	if parts == nil {
+		return stream.Send(m)
+	}
+	for _, part := range parts {
+		if err := stream.Send(&pb.ServerMessage{Message: &pb.ServerMessage_Desired{Desired: part}}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // receiveLoop converts the agent's messages to controller events.
