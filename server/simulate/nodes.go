@@ -3,6 +3,7 @@ package simulate
 import (
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"strconv"
 
@@ -27,8 +28,11 @@ const (
 	memoryBytesPerGPU = 256 << 30
 )
 
-// maxNodes is the maximum size of a simulated cluster.
-const maxNodes = 100_000
+// The maximum size of a simulated cluster. The simulator keeps a record for every device.
+const (
+	maxNodes       = 100_000
+	maxClusterGPUs = 1_000_000
+)
 
 var nodeColumns = []string{"sn", "cpu_milli", "memory_mib", "gpu", "model"}
 
@@ -125,6 +129,20 @@ func ParseClusterShape(text string) ([]Node, error) {
 			CPUMilli: cpuMilliPerGPU * int64(max(1, gpus)), MemoryBytes: memoryBytesPerGPU * int64(max(1, gpus))}
 	}
 	return nodes, nil
+}
+
+// CheckClusterSize returns an error if ScaleCluster(nodes, factor) would be too large to simulate.
+func CheckClusterSize(nodes []Node, factor float64) error {
+	gpus := 0
+	for _, n := range nodes {
+		gpus += n.GPUs
+	}
+	scaledNodes, scaledGPUs := math.Round(float64(len(nodes))*factor), math.Round(float64(gpus)*factor)
+	if scaledNodes > maxNodes || scaledGPUs > maxClusterGPUs {
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a cluster of %.0f nodes and %.0f GPUs is too large to simulate", scaledNodes, scaledGPUs).
+			Hint("the limits are %d nodes and %d GPUs; reduce --nodes or --scale-nodes", maxNodes, maxClusterGPUs).At("nodes", 0)
+	}
+	return nil
 }
 
 // ScaleCluster returns a cluster that is factor times as large, rounded to whole nodes and with at

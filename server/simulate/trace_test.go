@@ -219,3 +219,19 @@ func (emptyRows) Read(p []byte) (int, error) {
 	}
 	return len(p), nil
 }
+
+func TestClusterSizeLimitAppliesAfterScaling(t *testing.T) {
+	for _, c := range []struct {
+		shape  string
+		factor float64
+		ok     bool
+	}{{"100000x8", 1, true}, {"100000x1024", 1, false}, {"100000x0", 1.1, false}, {"1000x8", 1000, false}, {"1000x1024", 0.5, true}} {
+		nodes, err := simulate.ParseClusterShape(c.shape)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := simulate.CheckClusterSize(nodes, c.factor); (err == nil) != c.ok {
+			t.Errorf("%s scaled by %v: got %v", c.shape, c.factor, err)
+		}
+	}
+}

@@ -133,6 +133,9 @@ func (a *app) loadSimulationInputs(ctx context.Context, s *simulateFlags) ([]sim
 	if err != nil {
 		return nil, nil, err
 	}
+	if err := simulate.CheckClusterSize(nodes, s.scale); err != nil {
+		return nil, nil, err
+	}
 	t, err := a.readTrace(ctx, s.trace)
 	if err != nil {
 		return nil, nil, err
