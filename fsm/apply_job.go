@@ -149,6 +149,11 @@ func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []s
 	default:
 		job.ReadyMs = a.readyMS()
 	}
+	if job.State == pb.JobState_JOB_STATE_PENDING {
+		if f := a.bindUpstreamInputs(job, outputIndex{}); f != nil {
+			return f
+		}
+	}
 	if f := a.txn.PutJob(job); f != nil {
 		return f
 	}

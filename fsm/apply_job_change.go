@@ -36,6 +36,7 @@ type jobChanger struct {
 	// share one spec.
 	changedSpecs map[*pb.JobSpec]*pb.JobSpec
 	blocked      []string // IDs of the unfinished jobs among the new dependencies
+	outputs      outputIndex
 }
 
 // changeJob applies a change to every job that the command names, with the same validation as for
@@ -58,7 +59,7 @@ func (a *applier) changeJob(c *pb.ChangeJob, r *pb.Result) *pb.Fault {
 		if first == "" {
 			first = job.Id
 		}
-		k := &jobChanger{applier: a, txn: txn, change: c.Change, user: c.User, changedSpecs: map[*pb.JobSpec]*pb.JobSpec{}}
+		k := &jobChanger{applier: a, txn: txn, change: c.Change, user: c.User, changedSpecs: map[*pb.JobSpec]*pb.JobSpec{}, outputs: outputIndex{}}
 		if f := k.applyToJob(job); f != nil {
 			return f
 		}
@@ -278,6 +279,9 @@ func (k *jobChanger) putJob(job *pb.Job, spec *pb.JobSpec, blocked []string) *pb
 		next.BlockedBy, next.Reason = blocked, pendingReason(blocked)
 		if len(blocked) == 0 && len(job.BlockedBy) > 0 {
 			next.ReadyMs = k.txn.TimeMS()
+		}
+		if f := k.applier.bindUpstreamInputs(next, k.outputs); f != nil {
+			return f
 		}
 	}
 	if next.Held || len(next.BlockedBy) > 0 {

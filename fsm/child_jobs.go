@@ -6,6 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
+	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -59,9 +60,13 @@ func (a *applier) newChildJob(parent *pb.Job, spec *pb.JobSpec, n int32, blocked
 
 // createArrayTasks creates one child job for each index of an array job.
 func (a *applier) createArrayTasks(parent *pb.Job, blocked []string) *pb.Fault {
-	spec := childJobSpec(parent.Spec)
+	spec, outputs := childJobSpec(parent.Spec), outputIndex{}
 	for n := range a.arrayIndices(parent.Spec.Array).All() {
-		if _, f := a.createChildJob(parent, spec, n, a.arrayTaskBlockers(spec, n, blocked)); f != nil {
+		c := a.newChildJob(parent, spec, n, a.arrayTaskBlockers(spec, n, blocked))
+		if f := a.bindUpstreamInputs(c, outputs); f != nil {
+			return f
+		}
+		if f := a.txn.PutJob(c); f != nil {
 			return f
 		}
 	}
@@ -80,6 +85,9 @@ func (a *applier) handleChildEnd(c *pb.Job) *pb.Fault {
 	if c.State != pb.JobState_JOB_STATE_SUCCEEDED {
 		next.CopiesFailed++
 	}
+	if c.Skipped {
+		next.CopiesSkipped++
+	}
 	if state.IsService(next) {
 		return a.handleReplicaEnd(next)
 	}
@@ -95,8 +103,21 @@ func (a *applier) handleChildEnd(c *pb.Job) *pb.Fault {
 	case next.StopRequested:
 		final, code := finalStateAfterStop(next)
 		return a.finishJob(next, final, code, next.Reason)
+	case next.CopiesFailed == next.CopiesSkipped:
+		return a.finishSkippedArray(next)
 	}
 	return a.finishJob(next, pb.JobState_JOB_STATE_FAILED, 1, fmt.Sprintf("%d of %d copies failed or were cancelled", next.CopiesFailed, next.Copies))
+}
+
+// finishSkippedArray cancels an array job whose tasks have all succeeded or been skipped. array must
+// be a mutable copy.
+func (a *applier) finishSkippedArray(array *pb.Job) *pb.Fault {
+	array.State, array.Skipped = pb.JobState_JOB_STATE_STOPPING, true // RUNNING cannot change to CANCELLED directly
+	if f := a.txn.PutJob(array); f != nil {
+		return f
+	}
+	return a.finishJob(state.CopyJob(array), pb.JobState_JOB_STATE_CANCELLED, 0,
+		fmt.Sprintf("%d of %d array jobs were skipped because their dependencies were not met", array.CopiesSkipped, array.Copies))
 }
 
 // fireCron starts the cron run that is due at c.DueMs, subject to the job's overlap policy. A due
@@ -124,7 +145,8 @@ func (a *applier) fireCron(c *pb.FireCron, r *pb.Result) *pb.Fault {
 		a.addEvent("cron.skipped", job.Id, "", "", "no copy was started for %s: %s", formatTime(c.DueMs), why)
 		return nil
 	}
-	created, f := a.createChildJob(job, spec, a.nextChildNumber(job), nil)
+	replaced := a.waitForReplacedRuns(job, spec)
+	created, f := a.createChildJob(job, spec, a.nextChildNumber(job), replaced)
 	if f != nil {
 		return f
 	}
@@ -148,6 +170,21 @@ func (a *applier) fireCron(c *pb.FireCron, r *pb.Result) *pb.Fault {
 		}
 	}
 	return nil
+}
+
+// waitForReplacedRuns makes the next run of a cron job with the replace policy depend on the runs
+// that still have tasks, so that two runs never overlap. It adds those runs to spec, which must not
+// be shared, and returns their IDs.
+func (a *applier) waitForReplacedRuns(job *pb.Job, spec *pb.JobSpec) []string {
+	if a.stateVersion() < versionPipelines || job.Spec.Cron.Overlap != pb.CronOverlap_CRON_OVERLAP_REPLACE {
+		return nil
+	}
+	var ids []string
+	for _, run := range a.txn.ActiveChildren(job.Id, limits.Dependencies) {
+		ids = append(ids, run.Id)
+		spec.After = append(spec.After, &pb.Dependency{Job: run.Id, Kind: pb.DependencyKind_DEPENDENCY_KIND_ANY})
+	}
+	return ids
 }
 
 // cronRunSpec returns the spec of the next cron run, with its inputs resolved to the current

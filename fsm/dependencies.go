@@ -49,18 +49,24 @@ func (a *applier) resolveDependencies(spec *pb.JobSpec, by actor) (*pb.JobSpec, 
 	return spec, blocked, nil
 }
 
-// isDependencySatisfied reports whether the finished job on meets a dependency condition. A job
-// that a user stopped does not count as failed. A job that was cancelled because of an unmet
-// dependency does count as failed.
+// isDependencySatisfied reports whether the finished job on meets a dependency condition.
 func (a *applier) isDependencySatisfied(kind pb.DependencyKind, on *pb.Job) bool {
-	final := on.GetState()
 	switch kind {
 	case pb.DependencyKind_DEPENDENCY_KIND_ANY:
 		return true
 	case pb.DependencyKind_DEPENDENCY_KIND_FAILED:
-		return final == pb.JobState_JOB_STATE_FAILED || final == pb.JobState_JOB_STATE_CANCELLED && (!on.StopRequested || a.stateVersion() < versionStopIsNotFailure)
+		return a.countsAsFailed(on)
 	}
-	return final == pb.JobState_JOB_STATE_SUCCEEDED
+	return on.GetState() == pb.JobState_JOB_STATE_SUCCEEDED
+}
+
+// countsAsFailed reports whether a finished job failed, or was cancelled because a job before it
+// failed. A job that a user stopped does not count as failed.
+func (a *applier) countsAsFailed(job *pb.Job) bool {
+	if job.GetState() == pb.JobState_JOB_STATE_CANCELLED {
+		return !job.Skipped && (!job.StopRequested || a.stateVersion() < versionStopIsNotFailure)
+	}
+	return job.GetState() == pb.JobState_JOB_STATE_FAILED
 }
 
 // pendingReason returns the pending reason of a job that is blocked by the given job IDs.
@@ -78,7 +84,7 @@ const reasonAwaitingPlacement = "waits for a placement"
 
 // handleDependencyEnd updates a blocked job after one of its dependencies has finished. The job is
 // cancelled if the dependency's condition was not met.
-func (a *applier) handleDependencyEnd(ended, blockedID string) *pb.Fault {
+func (a *applier) handleDependencyEnd(ended, blockedID string, outputs outputIndex) *pb.Fault {
 	next := state.CopyJob(a.txn.Job(blockedID))
 	on := a.txn.Job(ended)
 	final := on.GetState()
@@ -87,10 +93,14 @@ func (a *applier) handleDependencyEnd(ended, blockedID string) *pb.Fault {
 		met = met || state.DependencyMatches(next, d, ended) && a.isDependencySatisfied(d.Kind, on)
 	}
 	if !met {
+		next.Skipped = a.stateVersion() >= versionPipelines && !a.countsAsFailed(on)
 		return a.finishJob(next, pb.JobState_JOB_STATE_CANCELLED, 0,
 			fmt.Sprintf("job %s, for which it waited, %s", ended, finalStateText[final]))
 	}
 	next.BlockedBy = slices.DeleteFunc(slices.Clone(next.BlockedBy), func(id string) bool { return id == ended })
+	if f := a.bindUpstreamInputs(next, outputs); f != nil {
+		return a.finishJob(next, pb.JobState_JOB_STATE_FAILED, missingInputExitCode, f.Message)
+	}
 	if len(next.BlockedBy) > 0 {
 		next.Reason = pendingReason(next.BlockedBy)
 		return a.txn.PutJob(next)
@@ -142,11 +152,11 @@ func (a *applier) propagatePending() {
 }
 
 func (a *applier) propagateToJobs(id string, ended bool, ids []string) *pb.Fault {
-	parent := a.txn.Job(id)
+	parent, outputs := a.txn.Job(id), outputIndex{}
 	for _, other := range ids {
 		var f *pb.Fault
 		if ended {
-			f = a.handleDependencyEnd(id, other)
+			f = a.handleDependencyEnd(id, other, outputs)
 		} else {
 			f = a.requestStop(a.txn.Job(other), parent.Reason, parent.ExitCode != 0)
 		}

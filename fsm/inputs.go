@@ -19,10 +19,10 @@ const (
 	maxOutputs = limits.Outputs
 )
 
-// resolveInputs returns a copy of spec with every input resolved to an exact version and digest, so
+// resolveInputs returns a copy of spec with the inputs resolved to an exact version and digest, so
 // that all attempts read the same bytes. It also checks that the job may read its inputs and write
-// its outputs. The spec of a cron job is returned unchanged, because each cron run resolves the
-// references when the run is created.
+// its outputs. Outputs of the job's dependencies are left to bindUpstreamInputs. The spec of a cron
+// job is returned unchanged, because each cron run resolves the references when the run is created.
 func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.Fault) {
 	if !slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return len(r.Inputs)+len(r.Outputs) > 0 }) {
 		return spec, nil
@@ -33,14 +33,12 @@ func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.F
 	next := proto.CloneOf(spec)
 	for i, role := range next.Roles {
 		for k, in := range role.Inputs {
-			v, f := a.resolveArtifactRef(in.Artifact, who)
-			if f == nil && len(v.NodeIds) == 0 {
-				f = conflictError(fmt.Sprintf("push it again: llmos data push PATH %s", v.Artifact), "version %d of artifact %s is lost: no node holds it any more", v.Version, v.Artifact)
+			if a.isUpstreamInput(spec, in.Artifact) {
+				continue
 			}
-			if f != nil {
+			if f := a.pinInput(in, in.Artifact, who); f != nil {
 				return nil, withField(f, fmt.Sprintf("roles[%d].inputs[%d].artifact", i, k))
 			}
-			in.Artifact = &pb.ArtifactRef{Name: v.Artifact, Tag: in.Artifact.Tag, Version: v.Version, ManifestSha256: v.ManifestSha256}
 		}
 		for k, out := range role.Outputs {
 			if existing := a.txn.Artifact(out.Artifact); existing != nil {
@@ -54,6 +52,19 @@ func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.F
 		return spec, nil
 	}
 	return next, nil
+}
+
+// pinInput sets an input to the exact version that ref refers to.
+func (a *applier) pinInput(in *pb.InputSpec, ref *pb.ArtifactRef, who actor) *pb.Fault {
+	v, f := a.resolveArtifactRef(ref, who)
+	if f != nil {
+		return f
+	}
+	if len(v.NodeIds) == 0 {
+		return conflictError(fmt.Sprintf("push it again: llmos data push PATH %s", v.Artifact), "version %d of artifact %s is lost: no node holds it any more", v.Version, v.Artifact)
+	}
+	in.Artifact = &pb.ArtifactRef{Name: v.Artifact, Tag: ref.Tag, Version: v.Version, ManifestSha256: v.ManifestSha256}
+	return nil
 }
 
 // checkInputsReachable returns an error if no ready node holds one of the job's inputs.

@@ -56,6 +56,9 @@ const (
 	// versionTenants applies the limits of ancestor queues, limits the rights of jobs, and scopes job
 	// references, idempotency keys and model names.
 	versionTenants = access.VersionLimits
+	// versionPipelines binds inputs to the outputs of dependencies, added skipped jobs, and makes a
+	// cron run wait for the run that it replaces.
+	versionPipelines = 7
 )
 
 // VersionLastCopies added RemoveNode.keep_last_copies and the count of lost checkpoints.

@@ -93,6 +93,22 @@ func (t *Txn) OpenChildIDs(parentID string, limit int) []string {
 	return t.openChildren.ValuesWithPrefix(nulTerminatedKey(parentID), limit)
 }
 
+// OpenChildIDs is like Txn.OpenChildIDs.
+func (s *State) OpenChildIDs(parentID string, limit int) (ids []string) {
+	for id := range valuesWithPrefix(s.openChildren.Root(), nulTerminatedKey(parentID)) {
+		if len(ids) == limit {
+			break
+		}
+		ids = append(ids, id)
+	}
+	return ids
+}
+
+// ActiveChildren returns up to limit child jobs of a parent that are neither pending nor finished.
+func (t *Txn) ActiveChildren(parentID string, limit int) []*pb.Job {
+	return t.active.ValuesWithPrefix(nulTerminatedKey(parentID), limit)
+}
+
 // Dependents returns the IDs of up to limit jobs that are waiting for jobID to finish.
 func (t *Txn) Dependents(jobID string, limit int) []string {
 	return t.dependents.ValuesWithPrefix(nulTerminatedKey(jobID), limit)

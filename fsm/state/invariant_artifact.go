@@ -30,8 +30,8 @@ func checkArtifacts(c *invariantChecker) {
 	for j := range c.s.UnfinishedJobs() {
 		for in := range JobInputs(j.Spec) {
 			ref := in.Artifact
-			if j.Spec.Cron != nil {
-				continue
+			if j.Spec.Cron != nil || ref.GetVersion() == 0 && (len(j.BlockedBy) > 0 || j.Spec.Array != nil) {
+				continue // resolved later
 			}
 			if v := c.s.ArtifactVersion(ref.GetName(), ref.GetVersion()); v == nil || string(v.ManifestSha256) != string(ref.ManifestSha256) {
 				c.fail("job %s takes in version %d of artifact %s, which does not exist, or has other content", j.Id, ref.GetVersion(), ref.GetName())

@@ -239,5 +239,16 @@ func (s *clusterService) StopJob(ctx context.Context, req *pb.StopJobRequest) (*
 	if err != nil {
 		return nil, err
 	}
-	return &pb.StopJobResponse{JobId: job.Id, Index: res.Index}, nil
+	resp := &pb.StopJobResponse{JobId: job.Id, Index: res.Index}
+	if job.Spec.GetCron() != nil {
+		// Read the state again, because a run may have started just before the stop.
+		if st, err = s.b.ConsistentState(ctx); err != nil {
+			return nil, err
+		}
+		resp.ContinuingRuns = st.OpenChildIDs(job.Id, maxContinuingRuns)
+	}
+	return resp, nil
 }
+
+// maxContinuingRuns limits StopJobResponse.continuing_runs.
+const maxContinuingRuns = 1000

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -248,4 +249,31 @@ func TestGangRepair(t *testing.T) {
 	if !pending(d.view(greedy)) {
 		t.Error("a later job got the slots that were kept")
 	}
+}
+
+func TestStopListsAndStopsTheRunsOfACronJob(t *testing.T) {
+	slow(t)
+	d := sit(t, 1, "4xH100-80GB")
+	spec := d.job("nightly", 1, 1)
+	spec.Cron = &pb.CronSpec{Schedule: "@every 1s"}
+	id := d.submit(spec)
+	d.see(id, "fired", func(v *pb.JobView) bool { return v.Job.Copies >= 1 })
+	run := id + "_0"
+	d.seeRunning(run)
+	if out := did(t, d.c, "stop", id); !strings.Contains(out, run) || d.view(run).Job.StopRequested {
+		t.Errorf("stop must list run %s and leave it running; it printed %q", run, out)
+	}
+	did(t, d.c, "stop", "--runs", id)
+	d.see(run, "cancelled", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })
+}
+
+func TestNodeRunsTasksWhoseAssignmentsExceedOneMessage(t *testing.T) {
+	slow(t)
+	d := sit(t, 1, "none")
+	role := &pb.RoleSpec{Name: "main", Count: 30, Workdir: "/", Command: []string{"sh", "-c", `test ${#V11} = 60000`},
+		Env: map[string]string{}, Resources: &pb.Resources{CpuMilli: 10, MemoryBytes: 32 << 20}}
+	for i := range 12 {
+		role.Env[fmt.Sprint("V", i)] = strings.Repeat("x", 60000)
+	}
+	d.seeDone(d.submit(&pb.JobSpec{Name: "large", Roles: []*pb.RoleSpec{role}}))
 }

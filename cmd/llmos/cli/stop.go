@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -13,7 +14,7 @@ func (a *app) stopCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	var reason string
-	var orphans bool
+	var orphans, runs bool
 	cmd := &cobra.Command{
 		Use: "stop JOB...", Short: "Stop jobs or services", Args: func(cmd *cobra.Command, args []string) error {
 			if orphans {
@@ -24,6 +25,9 @@ func (a *app) stopCommand() *cobra.Command {
 		Long: `Stop jobs or services. A pending job is cancelled. The tasks of a running job receive their stop
 signal (SIGTERM by default). Tasks that are still running after the grace period (10s by default)
 receive SIGKILL.
+
+Stopping a cron job ends its schedule. The runs that have already been created continue, and the
+command lists them. Add --runs to stop them too.
 
 Stopping a finished job has no effect.`,
 		Example: "  llmos stop train-1\n  llmos stop first second --reason 'wrong data'",
@@ -36,11 +40,11 @@ Stopping a finished job has no effect.`,
 					return a.stopOrphanTasks(ctx, s)
 				}
 				for _, job := range args {
-					resp, err := s.StopJob(ctx, &pb.StopJobRequest{JobId: job, Reason: reason})
+					resp, err := stopJob(ctx, s, &pb.StopJobRequest{JobId: job, Reason: reason}, runs)
 					if err != nil {
 						return err
 					}
-					if err := a.printResult(&f, resp, func() { a.printf("%s is asked to stop\n", cmp.Or(resp.JobId, job)) }); err != nil {
+					if err := a.printResult(&f, resp, func() { a.printStopResult(cmp.Or(resp.JobId, job), resp.ContinuingRuns) }); err != nil {
 						return err
 					}
 				}
@@ -52,7 +56,33 @@ Stopping a finished job has no effect.`,
 	f.addFlag(cmd)
 	cmd.Flags().StringVar(&reason, "reason", "", "record `TEXT` as the reason for stopping the job")
 	cmd.Flags().BoolVar(&orphans, "stray", false, "after a restore from backup, stop the running tasks that are not in the backup")
+	cmd.Flags().BoolVar(&runs, "runs", false, "also stop the unfinished runs of a cron job")
+	cmd.MarkFlagsMutuallyExclusive("runs", "stray")
 	return cmd
+}
+
+// stopJob stops a job. If runs is true, it also stops the unfinished runs of a cron job.
+func stopJob(ctx context.Context, s *session, req *pb.StopJobRequest, runs bool) (*pb.StopJobResponse, error) {
+	for {
+		resp, err := s.StopJob(ctx, req)
+		if err != nil || !runs || len(resp.ContinuingRuns) == 0 {
+			return resp, err
+		}
+		// The list is bounded, so ask again afterwards. A stopped cron job creates no more runs.
+		for _, id := range resp.ContinuingRuns {
+			if _, err := s.StopJob(ctx, &pb.StopJobRequest{JobId: id, Reason: req.Reason}); err != nil {
+				return nil, err
+			}
+		}
+		req.JobId = resp.JobId
+	}
+}
+
+func (a *app) printStopResult(job string, continuingRuns []string) {
+	a.printf("%s is asked to stop\n", job)
+	if len(continuingRuns) > 0 {
+		a.printf("these runs continue: %s\nto stop them, run: llmos stop --runs %s\n", strings.Join(continuingRuns, ", "), job)
+	}
 }
 
 // stopOrphanTasks stops the running tasks that are missing from a restored cluster's state.

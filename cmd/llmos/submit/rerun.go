@@ -110,10 +110,26 @@ func dropMissingDependencies(ctx context.Context, c JobQuerier, spec *pb.JobSpec
 		}
 		if err == nil {
 			kept = append(kept, d)
+		} else if name := unresolvedInput(spec); name != "" {
+			return conflictErrorf("input %s may be an output of job %s, which has been deleted", name, d.Job).
+				Hint("submit the job file again with an exact version, such as %s@1", name)
 		}
 	}
 	spec.After = kept
 	return nil
+}
+
+// unresolvedInput returns the name of an input that has no version, or "" if there is none. The
+// servers resolve such an input through the job's dependencies.
+func unresolvedInput(spec *pb.JobSpec) string {
+	for _, role := range spec.Roles {
+		for _, in := range role.Inputs {
+			if in.Artifact.GetVersion() == 0 {
+				return in.Artifact.GetName()
+			}
+		}
+	}
+	return ""
 }
 
 // ApplyRoleOverrides copies the fields that were set by flags from given to the spec's role.

@@ -38,11 +38,12 @@ var cliExitCodes = map[string]string{
 
 // jobExitCodes describes the exit code constants that the agent and the state machine assign to jobs.
 var jobExitCodes = map[string]string{
-	"stoppedExitCode":   "The job reached its `time_limit`.",
-	"ExitCannotStart":   "llmos could not start the task. For example, the working directory or the container image does not exist.",
-	"ExitNotExecutable": "The task's command exists but is not executable.",
-	"ExitNotFound":      "The task's command was not found on the node or in the container image.",
-	"signalExitBase":    "Signal number N killed the task. For example, 137 is `SIGKILL` (often an out-of-memory kill), 139 is `SIGSEGV` and 143 is `SIGTERM`.",
+	"stoppedExitCode":      "The job reached its `time_limit`.",
+	"missingInputExitCode": "A job in `after` ended without publishing an output that this job needs as an input.",
+	"ExitCannotStart":      "llmos could not start the task. For example, the working directory or the container image does not exist.",
+	"ExitNotExecutable":    "The task's command exists but is not executable.",
+	"ExitNotFound":         "The task's command was not found on the node or in the container image.",
+	"signalExitBase":       "Signal number N killed the task. For example, 137 is `SIGKILL` (often an out-of-memory kill), 139 is `SIGSEGV` and 143 is `SIGTERM`.",
 }
 
 // errorKinds describes the values of the ErrorKind enum.
