@@ -19,6 +19,7 @@ import (
 	"llmos/agent/taskenv"
 	"llmos/proto/ctxtime"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // adoptRetryDelay is the delay between attempts to adopt a task.
@@ -260,15 +261,21 @@ func (r taskRunner) ensureCheckpointSaver(ctx context.Context, a *pb.Assignment,
 	return r.content.StartCheckpointSaver(ctx, a, r.renames)
 }
 
-// saveOutputs stores the declared outputs of a successful task. It returns the task's exit, which
-// changes if the outputs cannot be stored.
+// saveOutputs stores the declared outputs of a successful task, and the exception of a failed
+// Python function. It returns the task's exit. The exit of a successful task changes if the outputs
+// cannot be stored.
 func (r taskRunner) saveOutputs(ctx context.Context, a *pb.Assignment, end exec.Exit) exec.Exit {
-	if end.State != exec.Succeeded || len(a.GetOutputs()) == 0 {
+	raised := end.State == exec.Failed && end.StartedMS > 0 && taskconventions.IsPythonFunction(a.GetRole().GetCommand())
+	if end.State != exec.Succeeded && !raised || len(a.GetOutputs()) == 0 {
 		return end
 	}
 	id := a.GetTask().GetId()
 	r.post(taskSavingEvent{id})
-	return r.content.StoreOutputs(ctx, a, end, func(reason string) { r.post(taskWarningEvent{id, reason}) })
+	stored := r.content.StoreOutputs(ctx, a, end, func(reason string) { r.post(taskWarningEvent{id, reason}) })
+	if raised {
+		return end // a function that crashed has no output, and keeps its exit code and reason
+	}
+	return stored
 }
 
 // addFirewallDiagnosis appends a hint to a task's failure reason if a firewall appears to block the

@@ -206,3 +206,37 @@ func TestFunctionsWithinATask(t *testing.T) {
 		t.Fatalf("%v: got\n%s\nwant\n%s", err, out, said)
 	}
 }
+
+// failures checks the results of functions that raise an exception or crash, and follows their logs.
+const failures = `
+import atexit, os, sys, llmos
+
+class Diverged(Exception):
+    def __init__(self, step):
+        super().__init__(f"diverged at step {step}")
+        self.step = step
+
+def train():
+    atexit.register(lambda: print("summary\n" * 100, file=sys.stderr))
+    raise Diverged(7) from OverflowError("loss")
+
+job, crashed = llmos.submit(train), llmos.submit(os._exit, 9)
+error = job.exception()
+print(type(error) is Diverged, error, error.step, repr(error.__cause__), job.state, list(job.follow()).count("summary"))
+print(type(crashed.exception()).__name__, crashed.wait().exit_code, "output" in crashed.wait().reason)
+try:
+    print(next(llmos.Job("unknown-1").follow()))
+except llmos.LlmosError as e:
+    print(e.code)
+`
+
+func TestFunctionFailures(t *testing.T) {
+	slow(t)
+	python := withCloudpickle(t)
+	ctx, c := start(t, 1, 1, "")
+	out, err := submits(ctx, t, c, python, failures)
+	const want = "True diverged at step 7 7 OverflowError('loss') failed 100\nLlmosError 9 False\n3\n"
+	if err != nil || out != want {
+		t.Fatalf("%v: got\n%s\nwant\n%s", err, out, want)
+	}
+}

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import base64
+import concurrent.futures
+import errno
 import importlib.util
 import io
 import itertools
+import json
 import os
 import pickle
 import subprocess
@@ -20,7 +23,7 @@ from typing import Any, Callable, Dict
 from unittest import mock
 
 import llmos
-from llmos import _functions, _outcome, _packing, _raised
+from llmos import _functions, _outcome, _packing, _raised, _watching
 
 
 def square(x: int) -> Dict[str, int]:
@@ -37,8 +40,61 @@ class Odd(Exception):
         super().__init__(what)
 
 
-def odd() -> None:
-    raise Odd("strange", "because")
+class Slotted(OSError):
+    __slots__ = ("shard",)
+
+    def __init__(self, shard: int) -> None:
+        super().__init__(errno.ENOENT, f"shard {shard} is missing", "data")
+        self.shard = shard
+
+
+class Unpicklable(Exception):
+    def __reduce__(self) -> Any:
+        raise TypeError("no pickle")
+
+
+def throw(make: Callable[[], BaseException]) -> None:
+    raise make()
+
+
+def throw_with_cause() -> None:
+    try:
+        raise Odd("inner", "because")
+    except Odd as cause:
+        error = ValueError("outer", os.urandom(1 << 20))
+        vars(error).update(step=7, lock=threading.Lock())
+        raise error from cause
+
+
+# POOL_SCRIPT packs a function that uses a process pool, and prints the function's local result.
+POOL_SCRIPT = """
+import concurrent.futures, dataclasses, multiprocessing, sys
+from llmos import _packing
+
+SCALE, offset = 10, 0
+
+@dataclasses.dataclass
+class Sample:
+    value: int
+
+def initialize(value):
+    global offset
+    offset = value
+
+def transform(sample):
+    return Sample(sample.value * SCALE + offset)
+
+def run(method, function, samples):
+    context = multiprocessing.get_context(method)
+    with concurrent.futures.ProcessPoolExecutor(1, context, initialize, (5,)) as pool:
+        return [sample.value for sample in pool.map(function, samples)]
+
+if __name__ == "__main__":
+    arguments = sys.argv[1], transform, [Sample(1), Sample(2)]
+    with open("calls", "wb") as to:
+        _packing.pack(to, run, [((), {}), (arguments, {})])
+    print(run(*arguments))
+"""
 
 
 @unittest.skipUnless(importlib.util.find_spec("cloudpickle"), "cloudpickle is not installed")
@@ -52,17 +108,21 @@ class There(unittest.TestCase):
         """Does what a node does."""
         sent = io.BytesIO()
         self.assertEqual(_packing.pack(sent, function, [((), {}), (args, {})]), 2)
-        short = base64.b64encode(zlib.compress(sent.getvalue())).decode()
+        return self.run_worker(sent.getvalue(), **env)
+
+    def run_worker(self, packed: bytes, **env: str) -> "subprocess.CompletedProcess[str]":
+        short = base64.b64encode(zlib.compress(packed)).decode()
         return subprocess.run(
             [sys.executable, "-m", "llmos._worker"], cwd=self.folder, text=True, check=False, capture_output=True,
-            env={**os.environ, _packing.SHORT: short, "LLMOS_ARRAY_INDEX": "1", "LLMOS_NODE_NAME": "n1", **env},
+            env={**os.environ, _packing.SHORT: short, "LLMOS_ARRAY_INDEX": "1", "LLMOS_NODE_NAME": "n1", "LLMOS_EPOCH": "2", **env},
         )  # fmt: skip
 
-    def raised(self, done: "subprocess.CompletedProcess[str]") -> BaseException:
-        self.assertEqual(done.returncode, 1, done.stderr)
-        error, text = _raised.read_raised(done.stderr.splitlines()[-1])
-        self.assertIn(text, done.stderr)
-        return error
+    def raised(self, done: "subprocess.CompletedProcess[str]", code: int = 1) -> Any:
+        self.assertEqual(done.returncode, code, done.stderr)
+        self.assertNotIn("@llmos", done.stdout + done.stderr)
+        content = (self.folder / "value.pickle").read_bytes()
+        self.assertIsNone(_raised.decode(content, "f-1_1", 3), "another attempt must not get this exception")
+        return _raised.decode(content, "f-1_1", 2)
 
     def test_a_value(self) -> None:
         done = self.work(square, 7)
@@ -74,11 +134,55 @@ class There(unittest.TestCase):
         error = self.raised(done)
         self.assertEqual((type(error), str(error)), (ValueError, "x is negative"))
         self.assertIn("in square\n", done.stderr)
-        self.assertFalse((self.folder / "value.pickle").exists())
+        self.assertIn("in square\n", str(error.__cause__))
 
-    def test_an_exception_that_cannot_be_read(self) -> None:
-        error = self.raised(self.work(odd))
-        self.assertEqual((type(error), str(error)), (RuntimeError, "Odd: strange"))
+    def test_exception_keeps_type_arguments_and_attributes(self) -> None:
+        makers: list[Callable[[], BaseException]] = [
+            lambda: Odd("strange", "because"),
+            lambda: Slotted(3),
+            lambda: FileNotFoundError(errno.ENOENT, "missing", "a", None, "b"),
+            lambda: json.JSONDecodeError("bad", "{x", 1),
+            lambda: UnicodeDecodeError("utf-8", b"\xff", 0, 1, "bad"),
+            lambda: subprocess.CalledProcessError(returncode=2, cmd="ls", stderr="denied"),
+            lambda: llmos.LlmosError("rejected", 4),
+            KeyboardInterrupt,
+        ]
+        if sys.version_info >= (3, 11):
+            makers.append(lambda: ExceptionGroup("several", [Odd("strange", "because")]))  # noqa: F821
+
+        def describe(e: BaseException) -> Any:
+            return type(e), str(e), repr(e.args), vars(e), [getattr(e, name, None) for name in ("shard", "errno", "filename")]
+
+        for make in makers:
+            with self.subTest(repr(make())):
+                self.assertEqual(describe(self.raised(self.work(throw, make))), describe(make()))
+
+    def test_exception_keeps_its_cause(self) -> None:
+        error = self.raised(self.work(throw_with_cause))
+        self.assertEqual((type(error), len(error.args[1]), error.step), (ValueError, 1 << 20, 7))
+        self.assertIn("_thread.lock", error.lock)
+        self.assertEqual((type(error.__cause__), error.__cause__.args), (Odd, ("inner",)))
+        self.assertIs(error.__context__, error.__cause__)
+        self.assertIsInstance(error.__cause__.__cause__, _raised.RemoteTraceback)
+
+    def test_system_exit_keeps_the_exit_code(self) -> None:
+        error = self.raised(self.work(sys.exit, 3), code=3)
+        self.assertEqual((type(error), error.code), (SystemExit, 3))
+
+    def test_unpicklable_exception_becomes_runtime_error(self) -> None:
+        error = self.raised(self.work(throw, lambda: Unpicklable("strange")))
+        self.assertEqual((type(error), str(error)), (RuntimeError, "Unpicklable: strange"))
+
+    def test_process_pools(self) -> None:
+        script = self.folder / "script.py"
+        for method in ("fork", "spawn", "forkserver"):
+            with self.subTest(method):
+                script.write_text(POOL_SCRIPT)
+                local = subprocess.check_output([sys.executable, str(script), method], cwd=self.folder, text=True)
+                script.unlink()  # a node may not have the script
+                done = self.run_worker((self.folder / "calls").read_bytes())
+                self.assertEqual((done.returncode, done.stderr, local), (0, "", "[15, 25]\n"))
+                self.assertEqual(pickle.loads((self.folder / "value.pickle").read_bytes()), [15, 25])
 
     def test_a_value_that_cannot_be_sent(self) -> None:
         error = self.raised(self.work(threading.Lock))
@@ -117,11 +221,43 @@ class There(unittest.TestCase):
         refusal = "^square has more than 10000 inputs\nhint: give each call several$"
         with mock.patch.object(_functions, "found"), self.assertRaisesRegex(llmos.LlmosError, refusal):
             llmos.map(square, itertools.count())
-        with mock.patch.object(_functions, "found"), self.assertRaisesRegex(ValueError, "^there is no input for square$"):
-            llmos.map(square, [])
+
+
+class Futures(unittest.TestCase):
+    def future(self, state: str) -> Any:
+        self.job = mock.Mock(state=state)
+        return _watching._JobFuture(self.job)
+
+    def test_cancel_takes_effect_immediately(self) -> None:
+        for state in ("pending", "running"):
+            future, callback = self.future(state), mock.Mock()
+            future.add_done_callback(callback)
+            self.assertEqual((future.cancel(), future.cancelled(), future.done(), future.running(), future.cancel()), (True, True, True, False, True))
+            self.assertEqual(concurrent.futures.wait([future], 0).done, {future})
+            future.settle(self.job)
+            self.assertRaises(concurrent.futures.CancelledError, future.result, 0)
+            self.job.stop.assert_called_once_with()
+            callback.assert_called_once_with(future)
+
+    def test_finished_job_cannot_be_cancelled(self) -> None:
+        future = self.future("succeeded")
+        self.assertFalse(future.cancel())
+        future.settle(self.job)
+        self.assertEqual((future.cancel(), future.result(0)), (False, self.job.result()))
+
+    def test_job_cancel_reports_the_final_state(self) -> None:
+        for final, cancelled in (("cancelled", True), ("succeeded", False)):
+            state = mock.PropertyMock(side_effect=["running", "stopping", final])
+            with mock.patch.object(llmos.Job, "state", state), mock.patch.object(llmos.Job, "stop") as stop:
+                self.assertEqual(llmos.Job("f-1_0").cancel(), cancelled)
+            stop.assert_called_once_with()
 
 
 class Here(unittest.TestCase):
+    def test_map_without_inputs(self) -> None:
+        results = llmos.map(square, [])
+        self.assertEqual((len(results), list(results), results[:], results.jobs), (0, [], [], []))
+
     def test_without_cloudpickle(self) -> None:
         with mock.patch.dict(sys.modules, {"cloudpickle": None}), self.assertRaisesRegex(llmos.LlmosError, "hint: pip install cloudpickle$"):
             _packing.pack(io.BytesIO(), square, [])
@@ -148,14 +284,14 @@ class Here(unittest.TestCase):
              "the Python package llmos in /usr/bin/python3"),
         ):  # fmt: skip
             servers: Any = SimpleNamespace(ask=lambda method, path, log=log: log.encode())
-            error, _ = _outcome._failure(servers, {"id": "f-1_0", "state": "JOB_STATE_FAILED", "reason": reason, "exit_code": 1})
+            error = _outcome._failure(servers, {"id": "f-1_0", "state": "JOB_STATE_FAILED", "reason": reason, "exit_code": 1})
             hint = "hint: nodes need the Python environment from which you submit, at the same path"
             self.assertEqual(str(error), f"job f-1_0 failed: {missing} is not on its node\n{hint}")
 
-    def test_lines_for_machines(self) -> None:
-        line = _raised.raised_line(KeyError("k"), "Traceback", pickle.dumps)
+    def test_log_line_of_an_earlier_sdk(self) -> None:
+        line = "@llmos raised " + base64.b64encode(zlib.compress(pickle.dumps((KeyError("k"), "Traceback")))).decode()
         self.assertEqual([_raised.is_raised(text) for text in (line, "[7] " + line, "@llmos step=1", "[7] raised", "")], [True, True, False, False, False])
-        self.assertEqual(str(_raised.read_raised(line)[0]), "'k'")
+        self.assertEqual(str(_raised.decode_log(line, "f-1_0")), "'k'")
 
 
 if __name__ == "__main__":

@@ -5,12 +5,13 @@ from __future__ import annotations
 import json
 import os
 import subprocess
+import time
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Callable, Dict, Iterable, Iterator, List, Mapping, Optional, Sequence, Union
 from urllib.parse import quote
 
-from ._error import LlmosError
+from ._error import LlmosError, timeout_error
 from ._outcome import ENDED, ended, outcome, raised, view
 from ._program import call, checked, lines
 from ._raised import is_raised
@@ -21,6 +22,9 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
 _PathLike = Union[str, "os.PathLike[str]"]
+
+_CANCEL_POLL_S = 0.01  # doubles after each poll
+_MAX_CANCEL_POLL_S = 0.5
 
 
 @dataclass(frozen=True)
@@ -90,12 +94,18 @@ class Job:
     def follow(self, *, rank: Optional[int] = None, tail: int = 0, attempt: int = 0) -> Iterator[str]:
         """Yield the job's log lines as they are written, until the job finishes.
 
-        The lines have no trailing newline. The arguments have the same meaning as in `Job.logs`.
+        The lines have no trailing newline. The arguments have the same meaning as in `Job.logs`. If the job does not
+        exist, the iterator raises `LlmosError`.
         """
-        with lines([*self._logs(rank, tail, attempt), "--follow"]) as printed:
-            for line in printed:
-                if not is_raised(line):
-                    yield line.rstrip("\n")
+        self.done()  # raises for an unknown job, so that the CLI's error message is not yielded as a log line
+        try:
+            with lines([*self._logs(rank, tail, attempt), "--follow"]) as printed:
+                for line in printed:
+                    if not is_raised(line):
+                        yield line.rstrip("\n")
+        except LlmosError:
+            if self.state not in ("failed", "cancelled"):  # otherwise, the CLI exited with the job's exit code
+                raise
 
     def _logs(self, rank: Optional[int], tail: int, attempt: int) -> List[str]:
         arguments = ["logs", self.id]
@@ -146,7 +156,7 @@ class Job:
         try:
             done = call(["wait", "-o", "json", self.id], timeout)
         except subprocess.TimeoutExpired:
-            raise TimeoutError(f"job {self.id} has not ended after {timeout} s") from None
+            raise timeout_error(f"job {self.id} has not ended after {timeout} s") from None
         if not done.stdout.strip():
             raise LlmosError(done.stderr.strip(), done.returncode)
         return _result(json.loads(done.stdout))
@@ -208,11 +218,17 @@ class Job:
             checked(["stop", self.id])
 
     def cancel(self) -> bool:
-        """Stop the job and return `True`. If the job has already finished, return `False`."""
-        if self.done():
-            return False
-        self.stop()
-        return True
+        """Stop the job, wait until its tasks have exited, and return `True` if the job was cancelled.
+
+        If the job has already succeeded or failed, return `False`. To stop a job without waiting, use `Job.stop`.
+        """
+        if not self.done():
+            self.stop()
+        pause = _CANCEL_POLL_S
+        while (state := self.state) not in ENDED:
+            time.sleep(pause)
+            pause = min(2 * pause, _MAX_CANCEL_POLL_S)
+        return state == "cancelled"
 
 
 def _for_people(log: str) -> str:

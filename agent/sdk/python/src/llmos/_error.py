@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import concurrent.futures
 from typing import Any, Tuple
 
 
@@ -19,3 +20,13 @@ class LlmosError(RuntimeError):
 
     def __reduce__(self) -> Tuple[Any, ...]:
         return type(self), (str(self), self.code)
+
+
+def timeout_error(message: str) -> TimeoutError:
+    """Return an error that is also a `concurrent.futures.TimeoutError`, a separate class before Python 3.11."""
+    return _TimeoutError(message)
+
+
+_TimeoutError: type[TimeoutError] = TimeoutError
+if not issubclass(TimeoutError, concurrent.futures.TimeoutError):
+    _TimeoutError = type("TimeoutError", (TimeoutError, concurrent.futures.TimeoutError), {"__reduce__": lambda self: (timeout_error, self.args)})

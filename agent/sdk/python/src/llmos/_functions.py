@@ -17,7 +17,7 @@ from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Sequ
 
 from ._client import Job
 from ._error import LlmosError
-from ._packing import FILE, FOLDER, SHORT, VALUE_FILE, Call, name_of, pack
+from ._packing import FILE, FOLDER, SHORT, VALUE_FILE, WORKER_ARGUMENTS, Call, name_of, pack
 from ._program import checked
 from ._servers import Servers, found
 
@@ -76,11 +76,15 @@ def map(  # as concurrent.futures calls it
             print(score)
 
     If you pass several iterables, each call receives one item from each iterable, as with the built-in `map`. The
-    keyword arguments apply to each call and have the same meaning as in `llmos.submit`.
+    keyword arguments apply to each call and have the same meaning as in `llmos.submit`. If there are no inputs, the
+    sequence is empty and no job is submitted.
     """
     options = _options(function, gpus=gpus, cpu=cpu, memory=memory, name=name, queue=queue, time_limit=time_limit)
     some = itertools.islice(zip(*inputs), _COPIES_MOST + 1)  # there may be no end of them
-    return Results(*_start(function, ((one, {}) for one in some), options))
+    first = next(some, None)
+    if first is None:
+        return Results("", 0)
+    return Results(*_start(function, ((one, {}) for one in itertools.chain([first], some)), options))
 
 
 class Results(Sequence[Any]):
@@ -92,9 +96,18 @@ class Results(Sequence[Any]):
     """
 
     def __init__(self, job: str, count: int) -> None:
-        self.job = Job(job)
-        """The job array that contains all calls. Use this `Job` to wait for all calls or to stop them."""
+        self._id = job
         self._count = count
+
+    @property
+    def job(self) -> Job:
+        """The job array that contains all calls. Use this `Job` to wait for all calls or to stop them.
+
+        An empty sequence has no job array, and raises `LlmosError`.
+        """
+        if not self._count:
+            raise LlmosError("llmos.map submitted no job, because it had no inputs\nhint: use the list `jobs`, which can be empty", 3)
+        return Job(self._id)
 
     def __len__(self) -> int:
         return self._count
@@ -118,10 +131,10 @@ class Results(Sequence[Any]):
         return [self._one(i) for i in range(self._count)]
 
     def _one(self, i: int) -> Job:
-        return Job(f"{self.job.id}_{i}")
+        return Job(f"{self._id}_{i}")
 
     def __repr__(self) -> str:
-        return f"<{self._count} results of {self.job.id}>"
+        return f"<{self._count} results of {self._id}>" if self._count else "<0 results>"
 
 
 def _options(function: Callable[..., Any], **given: Any) -> Dict[str, Any]:
@@ -147,8 +160,6 @@ def _start(function: Callable[..., Any], calls: Iterable[Call], options: Dict[st
         path = Path(folder) / FILE
         with open(path, "w+b") as to:
             count = pack(to, function, calls)
-        if count == 0:
-            raise ValueError(f"there is no input for {name_of(function)}")
         if count > _COPIES_MOST:
             raise LlmosError(f"{name_of(function)} has more than {_COPIES_MOST} inputs\nhint: give each call several", 7)
         own = _own(servers) if servers.by_agent else {"may": ["submit"]}
@@ -168,7 +179,7 @@ def _described(options: Dict[str, Any], queue: str, count: int) -> Dict[str, Any
     job: Dict[str, Any] = {word: options[word] for word in ("name", "queue", "time_limit") if word in options}
     job["resources"] = {"cpu": 1, **{word: options[word] for word in ("gpus", "cpu", "memory") if word in options}}
     job["array"] = count
-    job["command"] = [sys.executable or "python3", "-m", "llmos._worker"]
+    job["command"] = [sys.executable or "python3", *WORKER_ARGUMENTS]
     job["env"] = _surroundings()
     # One artifact a day: the list stays short, and old values are easily removed.
     job["outputs"] = [{"path": VALUE_FILE, "artifact": f"{queue}/values/{datetime.now(timezone.utc):%Y-%m-%d}"}]

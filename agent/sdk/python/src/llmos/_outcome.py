@@ -6,17 +6,17 @@ import pickle
 import re
 import time
 from concurrent.futures import CancelledError
-from typing import Any, Dict, Optional, Tuple
+from typing import Any, Dict, Optional
 from urllib.parse import quote
 
-from ._error import LlmosError
-from ._packing import VALUE_FILE
-from ._raised import RAISED, RemoteTraceback, read_raised
+from ._error import LlmosError, timeout_error
+from ._packing import VALUE_FILE, WORKER_ARGUMENTS
+from ._raised import MAX_FILE_BYTES, decode, decode_log
 from ._servers import Servers, found
 
 ENDED = ("succeeded", "failed", "cancelled")
 
-_FIELDS = "job.id,job.state,job.exit_code,job.reason,job.epoch,job.unkept,job.spec.kind"
+_FIELDS = "job.id,job.state,job.exit_code,job.reason,job.epoch,job.unkept,job.spec.kind,job.spec.roles.command"
 _LOADED_MOST = 1 << 30  # bytes of a value that are taken into memory
 _PAUSE_S = 0.05
 _LAST_LINES = 5  # of a log, that are told
@@ -38,7 +38,7 @@ def ended(servers: Servers, job: str, timeout: Optional[float]) -> Optional[Dict
         if now["job"]["state"] == "JOB_STATE_SCHEDULED" or now["job"].get("spec", {}).get("kind") == "JOB_KIND_SERVICE":
             return None
         if until is not None and time.monotonic() >= until:
-            raise TimeoutError(f"job {job} has not ended after {timeout} s")
+            raise timeout_error(f"job {job} has not ended after {timeout} s")
         servers.watch(f"/jobs/{quote(now['job']['id'], safe='')}:watch", until)
         now = view(servers, now["job"]["id"])
         if not _over(now):
@@ -57,8 +57,7 @@ def outcome(job: str, timeout: Optional[float]) -> Any:
     if end is None:
         raise LlmosError(f"job {job} runs no function, and has no value", 2)
     if end["job"]["state"] != "JOB_STATE_SUCCEEDED":
-        error, text = _failure(servers, end["job"])
-        raise error from (RemoteTraceback(text) if text else None)
+        raise _failure(servers, end["job"])
     return _value(servers, end["job"])
 
 
@@ -70,11 +69,7 @@ def raised(job: str, timeout: Optional[float]) -> Optional[BaseException]:
         raise LlmosError(f"job {job} runs no function, and has no end", 2)
     if end["job"]["state"] == "JOB_STATE_SUCCEEDED":
         return None
-    error, text = _failure(servers, end["job"])
-    error.__cause__ = RemoteTraceback(text) if text else None
-    if isinstance(error, CancelledError):
-        raise error  # as futures do
-    return error
+    return _failure(servers, end["job"])
 
 
 def _value(servers: Servers, job: Dict[str, Any]) -> Any:
@@ -95,25 +90,39 @@ def _value(servers: Servers, job: Dict[str, Any]) -> Any:
     return pickle.loads(pickled)
 
 
-def _failure(servers: Servers, job: Dict[str, Any]) -> Tuple[BaseException, str]:
-    """Why a job did not succeed: the function's exception and its traceback, or else what llmos knows."""
+def _stored_exception(servers: Servers, job: Dict[str, Any]) -> Optional[BaseException]:
+    """Return the exception in the output of a failed job, or `None` if the job has no such output."""
+    name = str(job["id"])
+    try:
+        _, content = servers.file(f"/jobs/{quote(name, safe='')}/outputs/", VALUE_FILE, MAX_FILE_BYTES)
+    except LlmosError as e:
+        if e.code == 5:  # a server or node is unreachable, and a later call can succeed
+            raise
+        return None
+    return decode(content or b"", name, int(job.get("epoch", 0)))
+
+
+def _runs_function(job: Dict[str, Any]) -> bool:
+    return any(role.get("command", [])[1:] == WORKER_ARGUMENTS for role in job.get("spec", {}).get("roles", []))
+
+
+def _failure(servers: Servers, job: Dict[str, Any]) -> BaseException:
+    """Return the function's exception, or an error that explains the failure. Raise `CancelledError` for a cancelled job."""
     name, reason = str(job["id"]), str(job.get("reason", ""))
     if job["state"] == "JOB_STATE_CANCELLED":
-        return CancelledError(f"job {name} was cancelled: {reason}"), ""
+        raise CancelledError(f"job {name} was cancelled: {reason}")
+    if _runs_function(job) and (error := _stored_exception(servers, job)) is not None:
+        return error
     try:
         log = servers.ask("GET", f"/jobs/{quote(name, safe='')}/logs?tail_lines={_LAST_LINES}").decode(errors="replace")
     except LlmosError:
         log = ""  # its node is gone
-    for line in reversed(log.splitlines()):
-        if line.startswith(RAISED):
-            try:
-                return read_raised(line)
-            except Exception as e:  # what is in a pickle is not known
-                return LlmosError(f"job {name} raised an exception that cannot be read here: {e}\nhint: llmos logs {name}", 1), ""
+    if (error := decode_log(log, name)) is not None:
+        return error
     missing = _MISSING.search(f"{reason}\n{log}")
     if missing:
         what = missing["program"] or f"the Python package llmos in {missing['python']}"
         hint = "nodes need the Python environment from which you submit, at the same path"
-        return LlmosError(f"job {name} failed: {what} is not on its node\nhint: {hint}", 2), ""
+        return LlmosError(f"job {name} failed: {what} is not on its node\nhint: {hint}", 2)
     last = f"\nit printed last:\n{log.rstrip()}" if log.strip() else ""
-    return LlmosError(f"job {name} failed: {reason}{last}", int(job.get("exit_code") or 1)), ""
+    return LlmosError(f"job {name} failed: {reason}{last}", int(job.get("exit_code") or 1))

@@ -17,6 +17,7 @@ Call = Tuple[Sequence[Any], Mapping[str, Any]]
 
 MISSING = "pip install cloudpickle"
 
+WORKER_ARGUMENTS = ["-m", "llmos._worker"]  # the agent recognizes a function by these arguments
 VALUE_FILE = "value.pickle"  # in which the function's value comes back
 SHORT = "FUNCTION_CALL"  # the variable that brings what is small to the node
 FILE = "calls.pickle"  # what brings the rest
@@ -32,24 +33,31 @@ def name_of(function: Callable[..., Any]) -> str:
 def pack(to: BinaryIO, function: Callable[..., Any], calls: Iterable[Call]) -> int:
     """Writes them, and gives how many calls there are."""
     try:
-        import cloudpickle
+        import cloudpickle  # noqa: F401
     except ImportError:
         raise LlmosError(f"a function goes to the cluster by cloudpickle, which is not installed\nhint: {MISSING}", 2) from None
     ends: List[int] = []
-    _dump(cloudpickle, function, to, name_of(function))
+    calls_with_definitions: List[int] = []
+    _dump(function, to, name_of(function))
     ends.append(to.tell())
     for i, call in enumerate(calls):
-        _dump(cloudpickle, call, to, f"call {i} of {name_of(function)}")
+        if _dump(call, to, f"call {i} of {name_of(function)}"):
+            calls_with_definitions.append(i)
         ends.append(to.tell())
-    about = {"python": list(sys.version_info[:3]), "folder": os.getcwd(), "path": [os.path.abspath(p) for p in sys.path], "ends": ends}
+    about = {
+        "python": list(sys.version_info[:3]), "folder": os.getcwd(), "path": [os.path.abspath(p) for p in sys.path], "ends": ends,
+        "calls_with_definitions": calls_with_definitions,
+    }  # fmt: skip
     table = pickle.dumps(about, protocol=4)  # every Python since 3.4 reads it
     to.write(table + struct.pack(">Q", len(table)))
     return len(ends) - 1
 
 
-def _dump(cloudpickle: Any, what: Any, to: BinaryIO, name: str) -> None:
+def _dump(what: Any, to: BinaryIO, name: str) -> bool:
+    from ._picklers import dump_with_definitions
+
     try:
-        cloudpickle.dump(what, to)
+        return dump_with_definitions(what, to)
     except Exception as e:  # of any object's own methods
         raise LlmosError(f"{name} cannot be sent: {type(e).__name__}: {e}\nhint: open files, locks and connections inside the function", 2) from e
 

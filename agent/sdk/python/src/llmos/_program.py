@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 import subprocess
+from collections import deque
 from contextlib import contextmanager
-from typing import Any, Dict, Iterator, Optional, Sequence
+from typing import Any, Deque, Dict, Iterator, Optional, Sequence
 
 from ._error import LlmosError
 
@@ -36,17 +37,26 @@ def checked(arguments: Sequence[str]) -> str:
 
 @contextmanager
 def lines(arguments: Sequence[str]) -> Iterator[Iterator[str]]:
-    """Gives the lines that it prints, as they come, and ends it behind the block."""
+    """Yield an iterator over the CLI's output lines. The iterator raises `LlmosError` if the CLI fails."""
     try:
         process = subprocess.Popen([program(), *arguments], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **_TEXT)
     except FileNotFoundError:
         raise _missing() from None
     with process:
-        assert process.stdout is not None
         try:
-            yield process.stdout
+            yield _checked_lines(process)
         finally:
             process.terminate()
+
+
+def _checked_lines(process: "subprocess.Popen[str]") -> Iterator[str]:
+    assert process.stdout is not None
+    last: Deque[str] = deque(maxlen=2)  # an error message and its hint
+    for line in process.stdout:
+        last.append(line)
+        yield line
+    if process.wait() != 0:
+        raise LlmosError(f"llmos exited with code {process.returncode}:\n{''.join(last).rstrip()}", process.returncode)
 
 
 def _missing() -> LlmosError:

@@ -6,6 +6,7 @@ import time
 from typing import Any, Dict, Iterable, Iterator, List, Optional
 
 from ._client import Job
+from ._error import timeout_error
 from ._outcome import ENDED
 from ._servers import Servers, known
 
@@ -32,7 +33,7 @@ def as_completed(jobs: Iterable[Job], timeout: Optional[float] = None) -> Iterat
             return
         left = _LOOK_MOST_S if until is None else until - time.monotonic()
         if left <= 0:
-            raise TimeoutError(f"{len(waiting)} jobs have not ended after {timeout} s")
+            raise timeout_error(f"{len(waiting)} jobs have not ended after {timeout} s")
         pause = _LOOK_S if over else min(pause * 1.5, _LOOK_MOST_S)
         time.sleep(min(pause, left))
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import threading
-from concurrent.futures import CancelledError, Future
+from concurrent.futures import CancelledError, Future, InvalidStateError
 from typing import TYPE_CHECKING, Any, Callable, Dict, List
 
 from ._error import LlmosError
@@ -89,26 +90,47 @@ class _JobFuture(Future):  # type: ignore[type-arg]  # Python 3.9 takes no argum
     def __init__(self, job: Job) -> None:
         super().__init__()
         self._job = job
+        self._notified = threading.Lock()  # acquired once, by the thread that wakes the waiters
 
     def cancel(self) -> bool:
-        return self._job.cancel()
+        if self.done():
+            return self.cancelled()
+        state = self._job.state
+        if state in ("succeeded", "failed"):
+            return False
+        if state != "cancelled":
+            self._job.stop()
+        return self._set_cancelled()
 
     def running(self) -> bool:
         return not self.done() and self._job.running()
+
+    def _set_cancelled(self) -> bool:
+        if not super().cancel():
+            return False
+        if self._notified.acquire(blocking=False):
+            self.set_running_or_notify_cancel()  # concurrent.futures.wait returns only after this call
+        return True
+
+    def settle(self, job: Job) -> None:
+        """Copy the outcome of the finished job to the future, unless the future was cancelled."""
+        if self.done():
+            return
+        with contextlib.suppress(InvalidStateError):  # another thread cancelled the future
+            try:
+                value = job.result()
+            except BaseException as e:
+                # A function can also raise CancelledError. Its exception has a remote traceback as the cause.
+                if isinstance(e, CancelledError) and e.__cause__ is None:
+                    self._set_cancelled()
+                else:
+                    self.set_exception(e)
+            else:
+                self.set_result(value)
 
 
 def future_of(job: Job) -> Future[Any]:
     """A future that gets the value of a job, or its exception."""
     future = _JobFuture(job)
-
-    def settle(job: Job) -> None:
-        try:
-            future.set_result(job.result())
-        except CancelledError:
-            Future.cancel(future)
-            future.set_running_or_notify_cancel()
-        except BaseException as e:
-            future.set_exception(e)
-
-    call_when_done(job, settle)
+    call_when_done(job, future.settle)
     return future

@@ -3,21 +3,21 @@
 from __future__ import annotations
 
 import base64
+import contextlib
 import io
 import os
-import pickle
 import sys
 import zlib
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, Dict
 
+from . import _main, _raised
 from ._error import LlmosError
 from ._packing import FILE, FOLDER, MISSING, SHORT, VALUE_FILE, Packed
-from ._raised import raised_line
 
 
 def main() -> int:
-    """The exit code: 1 when the function raised an exception."""
-    dumps: Any = pickle.dumps
+    """Call the function, write its return value or exception to the output file, and return the exit code."""
+    output, pid = os.path.abspath(VALUE_FILE), os.getpid()
     try:
         with _sent() as source:
             packed = Packed(source)
@@ -27,25 +27,43 @@ def main() -> int:
                 import cloudpickle
             except ImportError:
                 raise LlmosError(f"cloudpickle is missing in {sys.executable} on the node\nhint: {MISSING}", 2) from None
-            dumps = cloudpickle.dumps
-            value = os.path.abspath(VALUE_FILE)
             _settle(packed)
+            _main.replace_main_module()
             function = packed.function()
             args, kwargs = packed.call(int(os.environ["LLMOS_ARRAY_INDEX"]))
-        _leave(cloudpickle, function(*args, **kwargs), value)
-    except Exception as e:  # whatever the function raises goes back
-        import traceback
-
-        trace = e.__traceback__ and e.__traceback__.tb_next  # without the line of this file
-        text = "".join(traceback.format_exception(type(e), e, trace))
-        print(text, end="", file=sys.stderr)
-        print(raised_line(e.with_traceback(None), text, dumps), file=sys.stderr, flush=True)
-        return 1
+        _leave(cloudpickle, function(*args, **kwargs), output)
+    except BaseException as e:
+        if os.getpid() != pid:  # a process that the function forked
+            raise
+        _report_exception(e, output)
+        return e.code if isinstance(e, SystemExit) and isinstance(e.code, int) and 0 < e.code < 256 else 1
     return 0
 
 
+def load_definitions(namespace: Dict[str, Any]) -> None:
+    """Load the functions, classes and globals of the submitter's script in a spawned process."""
+    _main.use_namespace(namespace)
+    with _sent() as source:
+        packed, index = Packed(source), int(os.environ["LLMOS_ARRAY_INDEX"])
+        packed.function()
+        if index in packed.about.get("calls_with_definitions", ()):
+            packed.call(index)
+
+
+def _report_exception(error: BaseException, path: str) -> None:
+    import traceback
+
+    trace = error.__traceback__ and error.__traceback__.tb_next  # omit the worker's frame
+    text = "".join(traceback.format_exception(type(error), error, trace))
+    with contextlib.suppress(OSError, ValueError):  # the function may have closed standard error
+        print(text, end="", file=sys.stderr, flush=True)
+    with open(path + ".part", "wb") as to:
+        to.write(_raised.encode(error, text, int(os.environ.get("LLMOS_EPOCH", "0"))))
+    os.rename(path + ".part", path)
+
+
 def _sent() -> BinaryIO:
-    short = os.environ.pop(SHORT, "")
+    short = os.environ.get(SHORT, "")  # stays set for spawned processes
     if short:
         return io.BytesIO(zlib.decompress(base64.b64decode(short)))
     return open(os.path.join(os.environ["LLMOS_INPUTS"], FOLDER, FILE), "rb")
