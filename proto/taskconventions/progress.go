@@ -77,34 +77,92 @@ func ParseProgressLine(line string, emit func(name string, count int64, value fl
 	return true
 }
 
-// ProgressScanner finds the lines that start with ProgressPrefix in a stream of output chunks. It
-// buffers at most one line.
+// ProgressScanner finds the lines that start with ProgressPrefix in a stream of output chunks. A
+// carriage return also ends a line. A line can start after unfinished output, such as a progress
+// bar.
 type ProgressScanner struct {
-	line []byte
-	skip bool // the current line is too long or lacks the prefix
+	tail []byte // the last scanWindowBytes of the unfinished line
 }
 
+// scanWindowBytes holds the longest progress line and the byte before that line.
+const scanWindowBytes = MaxProgressLineBytes + 1
+
 // Scan processes the next chunk of output. It calls found for each matching line that ends in
-// chunk. line excludes the line ending, and end is the offset in chunk just after the newline.
+// chunk. line excludes the line ending, and end is the offset in chunk just after the first byte of
+// the line ending.
 func (s *ProgressScanner) Scan(chunk []byte, found func(line string, end int)) {
-	for at := 0; at < len(chunk); {
-		length := bytes.IndexByte(chunk[at:], '\n')
-		ended := length >= 0
-		if !ended {
-			length = len(chunk) - at
+	end := 0
+	for line := range bytes.Lines(chunk) {
+		for part := range bytes.SplitAfterSeq(line, []byte{'\r'}) {
+			end += len(part)
+			text := bytes.TrimRight(part, "\r\n")
+			ended := len(text) < len(part)
+			text = scanWindow(text)
+			if !ended || len(s.tail) > 0 {
+				s.tail = append(s.tail, text...)
+				s.tail = s.tail[:copy(s.tail, scanWindow(s.tail))]
+				text = s.tail
+			}
+			if ended {
+				if match := findProgressLine(text); match != nil {
+					found(string(match), end)
+				}
+				s.tail = s.tail[:0]
+			}
 		}
-		if !s.skip {
-			s.line = append(s.line, chunk[at:at+min(length, MaxProgressLineBytes+1-len(s.line))]...)
-			known := min(len(s.line), len(ProgressPrefix))
-			s.skip = len(s.line) > MaxProgressLineBytes || string(s.line[:known]) != ProgressPrefix[:known]
-		}
-		if !ended {
-			return
-		}
-		at += length + 1
-		if !s.skip && len(s.line) > 0 {
-			found(strings.TrimRight(string(s.line), "\r"), at)
-		}
-		s.line, s.skip = s.line[:0], false
 	}
+}
+
+func scanWindow(text []byte) []byte { return text[max(0, len(text)-scanWindowBytes):] }
+
+// findProgressLine returns the suffix of text that is a progress line, or nil.
+func findProgressLine(text []byte) []byte {
+	for at := 0; ; at += len(ProgressPrefix) {
+		i := bytes.Index(text[at:], []byte(ProgressPrefix))
+		if i < 0 {
+			return nil
+		}
+		at += i
+		if at == 0 && len(text) <= MaxProgressLineBytes || at > 0 && !quotesLine(text[:at]) && isWellFormed(text[at:]) {
+			return text[at:]
+		}
+	}
+}
+
+// quotesLine reports whether the text after before is a quotation. A quotation follows a quote
+// character, or the rank that `llmos logs` prints before the output of another job.
+func quotesLine(before []byte) bool {
+	if bytes.ContainsAny(before[len(before)-1:], "\"'`") {
+		return true
+	}
+	rank, ok := bytes.CutPrefix(before, []byte("["))
+	return ok && string(bytes.TrimLeft(rank, "0123456789 ")) == "] "
+}
+
+// isWellFormed reports whether line contains only the words of a progress, checkpoint or pause
+// line. The check distinguishes such a line from a sentence that mentions ProgressPrefix.
+func isWellFormed(line []byte) bool {
+	rest := line[len(ProgressPrefix):]
+	if len(rest) == 0 || rest[0] != ' ' && rest[0] != '\t' {
+		return false
+	}
+	pairs, checkpoint := 0, false
+	for word := range bytes.FieldsSeq(rest) {
+		name, value, isPair := bytes.Cut(word, []byte("="))
+		switch {
+		case pairs == 0 && !checkpoint && string(word) == CheckpointKeyword:
+			checkpoint = true
+			continue
+		case !isPair:
+			return pairs == 0 && ParsePausePhase(string(line)) != ""
+		case checkpoint && string(name) == "path":
+			return true // the path can contain spaces
+		case IsStepCounter(string(name)):
+			if _, err := strconv.ParseInt(string(value), 10, 64); err != nil {
+				return false
+			}
+		}
+		pairs++
+	}
+	return pairs > 0
 }
