@@ -196,3 +196,14 @@ func TestLoginRefused(t *testing.T) {
 	}
 	did(t, c, "ps") // who has a token needs no provider
 }
+
+// TestLoginWithoutPKCE checks that the CLI sends no PKCE parameters to a provider that does not
+// support PKCE. In the other tests, the provider requires PKCE.
+func TestLoginWithoutPKCE(t *testing.T) {
+	slow(t)
+	_, c := start(t, 1, 1, "none")
+	provided(t, c).Set(sso.Behavior{NoPKCE: true, Claims: map[string]any{"groups": []string{"vision"}}})
+	if s := browse(t, c, entrance(t, c), "--client-dir", filepath.Join(t.TempDir(), "carol")); s.code != 0 {
+		t.Fatalf("login failed: %s%s", s.out, s.err)
+	}
+}

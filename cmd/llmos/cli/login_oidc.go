@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -115,7 +116,8 @@ func (e *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.Identity
 	}
 	ctx, cancel := context.WithTimeout(found.ClientContext(ctx), deviceAuthTimeout)
 	defer cancel()
-	code, err := oauthConfig.DeviceAuth(ctx)
+	authOptions, pollOptions := deviceFlowOptions(settings, found)
+	code, err := oauthConfig.DeviceAuth(ctx, authOptions...)
 	if err != nil {
 		return "", "", explainDeviceAuthError(settings, err)
 	}
@@ -123,7 +125,7 @@ func (e *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.Identity
 	if code.VerificationURIComplete != "" {
 		e.a.eprintf("or open %s, which has it in it\n", oidc.SanitizeForTerminal(code.VerificationURIComplete))
 	}
-	token, err := pollDeviceAccessToken(ctx, oauthConfig, code)
+	token, err := pollDeviceAccessToken(ctx, oauthConfig, code, pollOptions)
 	if err != nil {
 		return "", "", explainDeviceAuthError(settings, err)
 	}
@@ -134,11 +136,30 @@ func (e *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.Identity
 	return idToken, token.AccessToken, nil
 }
 
+// deviceFlowOptions returns the extra parameters of the device authorization request and of each
+// poll. A client with a secret must authenticate in both (RFC 8628, section 3.1), but the oauth2
+// package sends the secret only in polls. The login uses PKCE (RFC 7636) if the provider supports
+// PKCE.
+func deviceFlowOptions(settings *pb.IdentityProvider, provider *oidc.Provider) (authorize, poll []oauth2.AuthCodeOption) {
+	if settings.ClientSecret != "" {
+		authorize = append(authorize, oauth2.SetAuthURLParam("client_secret", settings.ClientSecret))
+	}
+	var discovery struct {
+		ChallengeMethods []string `json:"code_challenge_methods_supported"`
+	}
+	if provider.Claims(&discovery) == nil && slices.Contains(discovery.ChallengeMethods, "S256") {
+		verifier := oauth2.GenerateVerifier()
+		authorize = append(authorize, oauth2.S256ChallengeOption(verifier))
+		poll = append(poll, oauth2.VerifierOption(verifier))
+	}
+	return authorize, poll
+}
+
 // pollDeviceAccessToken polls the provider until the user approves or denies the login. Transient
 // provider errors are retried.
-func pollDeviceAccessToken(ctx context.Context, oauthConfig *oauth2.Config, code *oauth2.DeviceAuthResponse) (token *oauth2.Token, err error) {
+func pollDeviceAccessToken(ctx context.Context, oauthConfig *oauth2.Config, code *oauth2.DeviceAuthResponse, options []oauth2.AuthCodeOption) (token *oauth2.Token, err error) {
 	for range maxProviderFailures {
-		token, err = oauthConfig.DeviceAccessToken(ctx, code) // sleeps before each poll
+		token, err = oauthConfig.DeviceAccessToken(ctx, code, options...) // sleeps before each poll
 		var urlErr *url.Error
 		var answer *oauth2.RetrieveError
 		transient := errors.As(err, &urlErr) || errors.As(err, &answer) && answer.ErrorCode == ""
@@ -161,7 +182,7 @@ func explainDeviceAuthError(settings *pb.IdentityProvider, err error) error {
 	case answer != nil && answer.ErrorCode != "":
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s refuses client %s: %s", settings.Issuer, settings.ClientId,
 			oidc.SanitizeForTerminal(strings.TrimSpace(answer.ErrorCode+" "+answer.ErrorDescription))).
-			Hint("an administrator looks at that client there: it is a public one, and may use the device flow")
+			Hint("ask an administrator to allow the device flow for that client, and to check provider.client_secret in the access policy")
 	}
 	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the identity provider at %s cannot be asked: %s", settings.Issuer, oidc.SanitizeForTerminal(err.Error())).Hint("try again")
 }

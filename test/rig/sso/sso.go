@@ -6,19 +6,23 @@ import (
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/sha256"
+	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/go-jose/go-jose/v4"
 )
 
-// ClientID and ClientSecret are the cluster's OAuth credentials. Like Google, the provider requires
-// the secret in the device flow.
+// ClientID and ClientSecret are the cluster's OAuth credentials. The provider requires both in every
+// request of the device flow (RFC 8628, sections 3.1 and 3.4).
 const (
 	ClientID     = "llmos"
 	ClientSecret = "known-to-many"
@@ -36,6 +40,7 @@ type Behavior struct {
 	Forged    bool           // sign the ID token with an unpublished key
 	ClockSkew time.Duration  // how far the provider's clock runs ahead
 	Expired   bool
+	NoPKCE    bool // the provider rejects PKCE instead of requiring it
 
 	UserInfo     map[string]any // claims that override the userinfo endpoint's defaults
 	UserInfoDown bool           // the userinfo endpoint responds with 503
@@ -48,12 +53,25 @@ type Provider struct {
 
 	mu       sync.Mutex
 	behavior Behavior
-	codes    map[string]bool // issued codes; true once the user has entered the code
+	codes    map[string]deviceGrant // by user code
 }
+
+// deviceGrant is a login for which the provider has not issued a token yet.
+type deviceGrant struct {
+	challenge string // PKCE code challenge
+	entered   bool   // the user has entered the code
+	expires   time.Time
+}
+
+const (
+	deviceCodePrefix                     = "device-" // precedes the user code in a device code
+	deviceGrantType                      = "urn:ietf:params:oauth:grant-type:device_code"
+	minVerifierLength, maxVerifierLength = 43, 128 // RFC 7636, section 4.1
+)
 
 // Start starts a provider. The caller must close it.
 func Start() (*Provider, error) {
-	p := &Provider{codes: map[string]bool{}}
+	p := &Provider{codes: map[string]deviceGrant{}}
 	for i := range p.keys {
 		var err error
 		if p.keys[i], err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader); err != nil {
@@ -62,9 +80,13 @@ func Start() (*Provider, error) {
 	}
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /.well-known/openid-configuration", func(w http.ResponseWriter, _ *http.Request) {
-		p.writeJSON(w, http.StatusOK, map[string]any{"issuer": p.URL, "authorization_endpoint": p.URL + "/authorize", "token_endpoint": p.URL + "/token",
+		discovery := map[string]any{"issuer": p.URL, "authorization_endpoint": p.URL + "/authorize", "token_endpoint": p.URL + "/token",
 			"device_authorization_endpoint": p.URL + "/code", "jwks_uri": p.URL + "/keys", "userinfo_endpoint": p.URL + "/userinfo",
-			"id_token_signing_alg_values_supported": []string{"ES256"}})
+			"id_token_signing_alg_values_supported": []string{"ES256"}, "token_endpoint_auth_methods_supported": []string{"client_secret_post"}}
+		if !p.currentBehavior().NoPKCE {
+			discovery["code_challenge_methods_supported"] = []string{"S256"}
+		}
+		p.writeJSON(w, http.StatusOK, discovery)
 	})
 	mux.HandleFunc("GET /keys", func(w http.ResponseWriter, _ *http.Request) {
 		p.writeJSON(w, http.StatusOK, jose.JSONWebKeySet{Keys: []jose.JSONWebKey{{Key: p.keys[0].Public(), KeyID: "1", Algorithm: "ES256", Use: "sig"}}})
@@ -97,47 +119,98 @@ func (p *Provider) writeJSON(w http.ResponseWriter, status int, what any) {
 	_ = json.NewEncoder(w).Encode(what) // fails only if the client has disconnected
 }
 
+// authenticateClient reports whether the request has the client's credentials. If not, it writes an
+// error response.
+func (p *Provider) authenticateClient(w http.ResponseWriter, r *http.Request) bool {
+	var problem string
+	switch {
+	case r.PostFormValue("client_id") != ClientID:
+		problem = "nobody knows " + r.PostFormValue("client_id")
+	case r.PostFormValue("client_secret") != ClientSecret:
+		problem = "the secret is missing"
+	case r.Header.Get("Authorization") != "":
+		problem = "the request uses two authentication methods" // RFC 6749, section 2.3
+	default:
+		return true
+	}
+	p.writeJSON(w, http.StatusUnauthorized, map[string]any{"error": "invalid_client", "error_description": problem})
+	return false
+}
+
 // handleCode issues a device code.
 func (p *Provider) handleCode(w http.ResponseWriter, r *http.Request) {
-	if r.FormValue("client_id") != ClientID {
-		p.writeJSON(w, http.StatusUnauthorized, map[string]any{"error": "invalid_client", "error_description": "nobody knows " + r.FormValue("client_id")})
+	if !p.authenticateClient(w, r) {
+		return
+	}
+	challenge, noPKCE := r.PostFormValue("code_challenge"), p.currentBehavior().NoPKCE
+	if noPKCE != (challenge == "") || !noPKCE && r.PostFormValue("code_challenge_method") != "S256" {
+		p.writeJSON(w, http.StatusBadRequest, map[string]any{"error": "invalid_request", "error_description": "the PKCE parameters do not match the discovery document"})
+		return
+	}
+	if !slices.Contains(strings.Fields(r.PostFormValue("scope")), "openid") {
+		p.writeJSON(w, http.StatusBadRequest, map[string]any{"error": "invalid_scope"})
 		return
 	}
 	code := rand.Text()[:8]
 	p.mu.Lock()
-	p.codes[code] = false
+	p.codes[code] = deviceGrant{challenge: challenge, expires: time.Now().Add(codeLifetimeSeconds * time.Second)}
 	p.mu.Unlock()
-	p.writeJSON(w, http.StatusOK, map[string]any{"device_code": code, "user_code": code, "verification_uri": p.URL + "/device", "expires_in": codeLifetimeSeconds, "interval": 1})
+	p.writeJSON(w, http.StatusOK, map[string]any{"device_code": deviceCodePrefix + code, "user_code": code, "verification_uri": p.URL + "/device", "expires_in": codeLifetimeSeconds, "interval": 1})
 }
 
 // handleDevice serves the page where the user enters a device code.
 func (p *Provider) handleDevice(w http.ResponseWriter, r *http.Request) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if _, known := p.codes[r.FormValue("code")]; !known {
+	grant, known := p.codes[r.FormValue("code")]
+	if !known {
 		http.Error(w, "no such code", http.StatusNotFound)
 		return
 	}
-	p.codes[r.FormValue("code")] = true
+	grant.entered = true
+	p.codes[r.FormValue("code")] = grant
+}
+
+// redeemDeviceCode consumes the request's device code and returns "", or returns the OAuth error
+// code that explains why the provider issues no token.
+func (p *Provider) redeemDeviceCode(r *http.Request) string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	code, isDeviceCode := strings.CutPrefix(r.PostFormValue("device_code"), deviceCodePrefix)
+	grant, known := p.codes[code]
+	switch {
+	case r.PostFormValue("grant_type") != deviceGrantType:
+		return "unsupported_grant_type"
+	case !isDeviceCode || !known || !grant.acceptsVerifier(r.PostFormValue("code_verifier")):
+		return "invalid_grant"
+	case time.Now().After(grant.expires):
+		return "expired_token"
+	case !grant.entered:
+		return "authorization_pending"
+	case p.behavior.Denied:
+		return "access_denied"
+	}
+	delete(p.codes, code)
+	return ""
+}
+
+func (g deviceGrant) acceptsVerifier(verifier string) bool {
+	if g.challenge == "" {
+		return verifier == ""
+	}
+	sum := sha256.Sum256([]byte(verifier))
+	return len(verifier) >= minVerifierLength && len(verifier) <= maxVerifierLength && base64.RawURLEncoding.EncodeToString(sum[:]) == g.challenge
 }
 
 func (p *Provider) handleToken(w http.ResponseWriter, r *http.Request) {
-	p.mu.Lock()
-	typed := p.codes[r.FormValue("device_code")]
-	p.mu.Unlock()
-	answer := p.currentBehavior()
-	switch {
-	case r.PostFormValue("client_secret") != ClientSecret:
-		p.writeJSON(w, http.StatusUnauthorized, map[string]any{"error": "invalid_client", "error_description": "the secret is missing"})
-		return
-	case !typed:
-		p.writeJSON(w, http.StatusBadRequest, map[string]any{"error": "authorization_pending"})
-		return
-	case answer.Denied:
-		p.writeJSON(w, http.StatusBadRequest, map[string]any{"error": "access_denied"})
+	if !p.authenticateClient(w, r) {
 		return
 	}
-	token, err := p.Token(answer)
+	if code := p.redeemDeviceCode(r); code != "" {
+		p.writeJSON(w, http.StatusBadRequest, map[string]any{"error": code})
+		return
+	}
+	token, err := p.Token(p.currentBehavior())
 	if err != nil {
 		p.writeJSON(w, http.StatusInternalServerError, map[string]any{"error": fmt.Sprint(err)})
 		return
