@@ -46,7 +46,8 @@ func keeps(t *testing.T, folder string, doors ...*rig) (r *rig, ann, bob string)
 			http.Error(w, `{"error": {"message": "what?"}}`, http.StatusBadRequest)
 			return
 		}
-		fmt.Fprintf(w, `{"id":"x","of":%s,"usage":{"prompt_tokens":2,"completion_tokens":3}}`, body)
+		fmt.Fprintf(w, `{"id":"x","of":%s,"usage":{"prompt_tokens":2,"completion_tokens":3,`+
+			`"prompt_tokens_details":{"cached_tokens":1},"completion_tokens_details":{"reasoning_tokens":2}}}`, body)
 	}))
 	return r, response[0], response[1]
 }
@@ -265,5 +266,36 @@ func TestABatchIsCancelled(t *testing.T) {
 	}
 	if status := r.ask(ann, "POST", "/v1/batches/"+b.ID+"/cancel", "", nil); status != 400 {
 		t.Errorf("it is cancelled again: %d", status)
+	}
+}
+
+func TestBatchOutputExpiryAndTokenDetails(t *testing.T) {
+	r, key, _ := keeps(t, t.TempDir())
+	in := r.upload(key, requests("one", "wrong", "two"))
+	for expiry, want := range map[string]openai.NullableInt{ // 0 means that the request is rejected
+		`null`:                                      30 * 24 * 3600,
+		`{"anchor":"created_at","seconds":3600}`:    3600,
+		`{"anchor":"created_at","seconds":3599}`:    0,
+		`{"anchor":"created_at","seconds":2592001}`: 0,
+		`{"anchor":"completed_at","seconds":3600}`:  0,
+	} {
+		var b openai.Batch
+		status := r.ask(key, "POST", "/v1/batches", `{"input_file_id":"`+in.ID+`","endpoint":"/v1/chat/completions","completion_window":"24h","output_expires_after":`+expiry+`}`, &b)
+		if want == 0 {
+			if status != http.StatusBadRequest {
+				t.Errorf("%s: status %d, want 400", expiry, status)
+			}
+			continue
+		}
+		b = r.ended(key, b.ID)
+		for _, id := range []openai.NullableString{b.OutputFile, b.ErrorFile} {
+			var f openai.File
+			if r.ask(key, "GET", "/v1/files/"+string(id), "", &f); f.ExpiresAt-f.CreatedAt != want {
+				t.Errorf("%s: %s expires after %d s, want %d s", expiry, f.Filename, f.ExpiresAt-f.CreatedAt, want)
+			}
+		}
+		if b.Usage.InputDetails.Cached != 2 || b.Usage.OutputDetails.Reasoning != 4 {
+			t.Errorf("usage is %+v, want 2 cached and 4 reasoning tokens", b.Usage)
+		}
 	}
 }

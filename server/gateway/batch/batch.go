@@ -68,7 +68,9 @@ type Progress struct {
 	InFlight         int
 	PromptTokens     int64 // token counts exclude resumed results
 	CompletionTokens int64
-	Draining         bool // sending has stopped; waiting for requests in flight
+	CachedTokens     int64 // part of PromptTokens
+	ReasoningTokens  int64 // part of CompletionTokens
+	Draining         bool  // sending has stopped; waiting for requests in flight
 }
 
 // Finished returns the number of requests that have a result.
@@ -242,8 +244,7 @@ func (r *runner) saveResult(a *resultLine) {
 	case a == nil || err != nil:
 	case a.succeeded():
 		r.progress.Succeeded++
-		prompt, completion := a.tokenUsage()
-		r.progress.PromptTokens, r.progress.CompletionTokens = r.progress.PromptTokens+prompt, r.progress.CompletionTokens+completion
+		r.progress.addTokenUsage(a)
 	default:
 		r.progress.Failed++
 	}

@@ -300,7 +300,7 @@ func (d *Server) submitBatch(owner string, b *openai.Batch) (obj openai.Batch, e
 	now := time.Now()
 	b.ID = d.newID(openai.BatchIDPrefix, now)
 	b.SetCreatedAt(openai.NullableInt(now.Unix()))
-	rec := &objectRecord{Owner: owner, Batch: b}
+	rec := &objectRecord{Owner: owner, Batch: b, OutputTTL: b.OutputTTL}
 	if err := d.saveRecord(b.ID, rec); err != nil {
 		return obj, d.internalError("keep the batch", err)
 	}

@@ -47,19 +47,34 @@ func (a *resultLine) isFinal() bool {
 	return a.Response != nil && (a.Response.Status < 500 || errorCode(a.Response.Body) == openai.CodeRequestCrashesReplicas)
 }
 
-func (a *resultLine) tokenUsage() (prompt, completion int64) {
+// addTokenUsage adds the token counts of the result a to p.
+func (p *Progress) addTokenUsage(a *resultLine) {
+	type details struct {
+		Cached    int64 `json:"cached_tokens"`
+		Reasoning int64 `json:"reasoning_tokens"`
+	}
 	var body struct {
 		Usage struct {
-			Prompt     int64 `json:"prompt_tokens"`
-			Completion int64 `json:"completion_tokens"`
-			Input      int64 `json:"input_tokens"` // field names of the Responses API
-			Output     int64 `json:"output_tokens"`
+			Prompt            int64   `json:"prompt_tokens"`
+			PromptDetails     details `json:"prompt_tokens_details"`
+			Completion        int64   `json:"completion_tokens"`
+			CompletionDetails details `json:"completion_tokens_details"`
+
+			// Field names of the Responses API.
+			Input         int64   `json:"input_tokens"`
+			InputDetails  details `json:"input_tokens_details"`
+			Output        int64   `json:"output_tokens"`
+			OutputDetails details `json:"output_tokens_details"`
 		} `json:"usage"`
 	}
 	if a.Response != nil {
 		_ = json.Unmarshal(a.Response.Body, &body) // a body without usage counts as zero
 	}
-	return body.Usage.Prompt + body.Usage.Input, body.Usage.Completion + body.Usage.Output
+	u := &body.Usage
+	p.PromptTokens += u.Prompt + u.Input
+	p.CachedTokens += u.PromptDetails.Cached + u.InputDetails.Cached
+	p.CompletionTokens += u.Completion + u.Output
+	p.ReasoningTokens += u.CompletionDetails.Reasoning + u.OutputDetails.Reasoning
 }
 
 // toJSONValue returns body in compact form if body is valid JSON, and otherwise encodes body as a

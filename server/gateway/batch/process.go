@@ -1,6 +1,7 @@
 package batch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -154,10 +155,10 @@ func (d *Server) finalizeBatch(id string, r *objectRecord, cfg Config, ended str
 	}
 	d.updateBatch(id, r, func(b *openai.Batch, now openai.NullableInt) {
 		if err == nil && (ended != openai.StatusFailed || at.Succeeded > 0) {
-			b.OutputFile = d.commitResultFile(good, id, "output")
-			b.ErrorFile = d.commitResultFile(bad, id, "error")
+			b.OutputFile = d.commitResultFile(good, id, "output", r.OutputTTL)
+			b.ErrorFile = d.commitResultFile(bad, id, "error", r.OutputTTL)
 			b.Counts = openai.RequestCounts{Total: at.Requests, Completed: at.Succeeded, Failed: at.Failed}
-			b.SetUsage(at.PromptTokens, at.CompletionTokens)
+			b.SetUsage(at.PromptTokens, at.CachedTokens, at.CompletionTokens, at.ReasoningTokens)
 		}
 		if ended == openai.StatusFailed {
 			b.MarkFailed(now, toBatchErrors(failed)...)
@@ -186,12 +187,12 @@ func (d *Server) splitToTempFiles(owner string, cfg Config, reason requestError)
 }
 
 // commitResultFile commits w as a result file of the batch id and returns the file ID. The ID is
-// empty if w is empty or the commit fails. d.mu must be held.
-func (d *Server) commitResultFile(w *tempFile, id, action string) openai.NullableString {
+// empty if w is empty or the commit fails. A ttl of 0 selects retentionPeriod. d.mu must be held.
+func (d *Server) commitResultFile(w *tempFile, id, action string, ttl time.Duration) openai.NullableString {
 	if w.size == 0 {
 		return ""
 	}
-	f, err := w.commit(openai.File{Filename: fmt.Sprintf("%s_%s.jsonl", id, action), Purpose: openai.PurposeBatchOutput}, id, retentionPeriod)
+	f, err := w.commit(openai.File{Filename: fmt.Sprintf("%s_%s.jsonl", id, action), Purpose: openai.PurposeBatchOutput}, id, cmp.Or(ttl, retentionPeriod))
 	if err != nil {
 		d.cfg.Log.Warn("the answers of a batch were not kept", "batch", id, "err", err)
 		return ""

@@ -89,7 +89,8 @@ type objectRecord struct {
 	Owner       string        `json:"owner"` // API key ID; empty for a local caller without a key
 	File        *openai.File  `json:"file,omitempty"`
 	Batch       *openai.Batch `json:"batch,omitempty"`
-	SourceBatch string        `json:"of,omitempty"` // for a result file, the ID of the batch that produced it
+	SourceBatch string        `json:"of,omitempty"`            // for a result file, the ID of the batch that produced it
+	OutputTTL   time.Duration `json:"output_ttl_ns,omitempty"` // for a batch, the lifetime of its result files; 0 selects retentionPeriod
 }
 
 // NewServer loads the records in cfg.Dir and removes incomplete files. If the directory is

@@ -79,8 +79,7 @@ func splitRecordedResults(path string, left map[string]int, p *Progress, good, b
 		if a.succeeded() {
 			to = good
 			p.Succeeded++
-			prompt, completion := a.tokenUsage()
-			p.PromptTokens, p.CompletionTokens = p.PromptTokens+prompt, p.CompletionTokens+completion
+			p.addTokenUsage(&a)
 		} else {
 			p.Failed++
 		}

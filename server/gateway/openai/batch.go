@@ -22,6 +22,8 @@ const (
 // Limits for a batch. The metadata limits match OpenAI's.
 const (
 	maxCompletionWindow = 30 * 24 * time.Hour
+	minOutputTTLSeconds = 60 * 60
+	maxOutputTTLSeconds = 30 * 24 * 60 * 60
 	maxMetadataEntries  = 16
 	maxMetadataKeyLen   = 64
 	maxMetadataValueLen = 512
@@ -50,6 +52,10 @@ type Batch struct {
 	Counts       RequestCounts     `json:"request_counts"`
 	Usage        *BatchUsage       `json:"usage,omitempty"`
 	Metadata     map[string]string `json:"metadata"`
+
+	// OutputTTL is the requested lifetime of the result files, or 0 for the default. Only
+	// ParseCreateBatchRequest sets OutputTTL, because OpenAI's batch object has no such field.
+	OutputTTL time.Duration `json:"-"`
 }
 
 // RequestCounts holds the number of requests in a batch, by result.
@@ -98,6 +104,10 @@ func ParseCreateBatchRequest(body []byte) (*Batch, error) {
 		Endpoint string            `json:"endpoint"`
 		Window   string            `json:"completion_window"`
 		Metadata map[string]string `json:"metadata"`
+		Expiry   *struct {
+			Anchor  string `json:"anchor"`
+			Seconds int64  `json:"seconds"`
+		} `json:"output_expires_after"`
 	}
 	if err := json.Unmarshal(body, &req); err != nil {
 		return nil, InvalidRequestf("", "the request cannot be read: %s", strings.TrimPrefix(err.Error(), "json: "))
@@ -118,7 +128,15 @@ func ParseCreateBatchRequest(body []byte) (*Batch, error) {
 			return nil, InvalidRequestf("metadata", "a name in the metadata has at most %d characters, and a value %d", maxMetadataKeyLen, maxMetadataValueLen)
 		}
 	}
-	return &Batch{Object: "batch", Endpoint: req.Endpoint, InputFile: req.Input, Window: req.Window, Status: statusValidating, Metadata: req.Metadata}, nil
+	b := &Batch{Object: "batch", Endpoint: req.Endpoint, InputFile: req.Input, Window: req.Window, Status: statusValidating, Metadata: req.Metadata}
+	if e := req.Expiry; e != nil {
+		if e.Anchor != "created_at" || e.Seconds < minOutputTTLSeconds || e.Seconds > maxOutputTTLSeconds {
+			return nil, InvalidRequestf("output_expires_after", `output_expires_after is invalid; set anchor to "created_at" and seconds to a number from %d to %d`,
+				minOutputTTLSeconds, maxOutputTTLSeconds)
+		}
+		b.OutputTTL = time.Duration(e.Seconds) * time.Second
+	}
+	return b, nil
 }
 
 // SetCreatedAt sets the creation time and derives the expiry time from the completion window.
@@ -154,9 +172,10 @@ func (b *Batch) IsTerminal() bool {
 	return false
 }
 
-// SetUsage sets the token usage of the batch.
-func (b *Batch) SetUsage(input, output int64) {
-	b.Usage = &BatchUsage{Input: input, Output: output, Total: input + output}
+// SetUsage sets the token usage of the batch. input includes the cached tokens, and output includes
+// the reasoning tokens.
+func (b *Batch) SetUsage(input, cached, output, reasoning int64) {
+	b.Usage = &BatchUsage{Input: input, InputDetails: inputTokenDetails{cached}, Output: output, OutputDetails: outputTokenDetails{reasoning}, Total: input + output}
 }
 
 // MarkFailed records errs and sets the status to StatusFailed.
