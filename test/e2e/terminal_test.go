@@ -246,10 +246,22 @@ func TestSSH(t *testing.T) {
 	if said, _ := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != 5 || string(said) != "typedrank 0\n" {
 		t.Errorf("%v: %s", cmd.ProcessState, said)
 	}
+	cmd = exec.CommandContext(d.ctx, "ssh", "-F", config, host, `set -o pipefail; [[ $# = 0 ]] && echo rank{0,1} 'a  "b"'`)
+	if out, err := cmd.CombinedOutput(); err != nil || string(out) != "rank0 rank1 a  \"b\"\n" {
+		t.Errorf("bash command: %v: %s", err, out)
+	}
 	for _, way := range [][2]string{{config, host + ":copied"}, {host + ":copied", config + ".back"}} {
 		if said, err := exec.CommandContext(d.ctx, "scp", "-q", "-F", config, way[0], way[1]).CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v: %s", way, err, said)
 		}
+	}
+	// The manual states that scp resolves ~/ to the working directory. -s selects SFTP, which is the
+	// default since OpenSSH 9.0.
+	if out, err := exec.CommandContext(d.ctx, "scp", "-q", "-s", "-F", config, config, host+":~/tilde").CombinedOutput(); err != nil {
+		t.Errorf("scp to ~/: %v: %s", err, out)
+	}
+	if out, err := exec.CommandContext(d.ctx, "ssh", "-F", config, host, "cmp copied tilde").CombinedOutput(); err != nil {
+		t.Errorf("scp to ~/ did not write to the working directory: %v: %s", err, out)
 	}
 	sent, _ := os.ReadFile(config)
 	if back, err := os.ReadFile(config + ".back"); err != nil || string(back) != string(sent) {

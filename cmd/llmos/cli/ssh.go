@@ -24,7 +24,12 @@ func (a *app) sshConfigCommand() *cobra.Command {
 jobs. Use --write to install the configuration.
 
 Connect to the host JOB` + taskattach.SSHHostSuffix + ` for rank 0, or to JOB.RANK` + taskattach.SSHHostSuffix + ` for another rank.
-SSH connections have the same permissions as "llmos exec".
+SSH connections have the same permissions as "llmos exec". Commands run in bash, or in /bin/sh if
+the task has no bash.
+
+For scp and sftp, relative paths start in the job's working directory. scp also treats "~/" as that
+directory, so "scp FILE JOB` + taskattach.SSHHostSuffix + `:~/" can overwrite the job's files. To copy to the home
+directory, use its absolute path, which "ssh JOB` + taskattach.SSHHostSuffix + ` printenv HOME" prints.
 
 If you pass job names as arguments, you can connect to the named jobs without the ` + taskattach.SSHHostSuffix + ` suffix.`,
 		Example: "  llmos ssh-config --write\n  ssh train-1.llmos",

@@ -17,10 +17,11 @@ const (
 	sshConnectionLostExitCode = 255 // same as ssh(1)
 )
 
-// Commands for "shell" requests without a terminal and for the sftp subsystem. With a terminal, the
-// agent chooses the shell.
+// Commands for "exec" requests, for "shell" requests without a terminal and for the sftp subsystem.
+// For a "shell" request with a terminal, the agent chooses the same shell.
 const (
 	nonTTYShellCommand = `exec "$(command -v bash || echo /bin/sh)"`
+	execCommand        = nonTTYShellCommand + ` -c "$1"`
 	sftpServerCommand  = `exec "$LLMOS_PROGRAM" sftp-server`
 )
 
@@ -91,7 +92,7 @@ func (s *sshSession) handleRequest(r *ssh.Request) (begins, known bool) {
 		if ssh.Unmarshal(r.Payload, &text) != nil {
 			return false, false
 		}
-		s.start.Command = []string{"/bin/sh", "-c", text.Text}
+		s.start.Command = []string{"/bin/sh", "-c", execCommand, "sh", text.Text}
 		return true, true
 	case "subsystem":
 		if ssh.Unmarshal(r.Payload, &text) != nil || text.Text != "sftp" {
