@@ -6,7 +6,6 @@ import (
 	"io"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"google.golang.org/grpc"
 
@@ -18,9 +17,8 @@ import (
 
 // Limits for exec sessions.
 const (
-	maxExecSessions    = 512             // concurrent exec sessions per node; the shim enforces the limit per task
-	maxMessageBytes    = 32 << 10        // payload limit for one message
-	outputDrainTimeout = 2 * time.Second // time to wait for output after the command exits
+	maxExecSessions = 512      // concurrent exec sessions per node; the shim enforces the limit per task
+	maxMessageBytes = 32 << 10 // payload limit for one message
 )
 
 // loginShell is the default command: bash if it is installed, and otherwise /bin/sh.
@@ -156,20 +154,21 @@ func (b *pipedExec) forwardStdin() {
 // streamOutputUntilExit sends the command's output and then its exit status.
 func (b *pipedExec) streamOutputUntilExit() error {
 	var output sync.WaitGroup
+	exited := make(chan struct{})
 	output.Go(func() {
-		b.copyOutput(b.session.Stdout, func(p []byte) *pb.ExecOutput { return &pb.ExecOutput{Output: &pb.ExecOutput_Stdout{Stdout: p}} })
+		b.copyOutput(newDrainReader(b.session.Stdout, exited), func(p []byte) *pb.ExecOutput { return &pb.ExecOutput{Output: &pb.ExecOutput_Stdout{Stdout: p}} })
 	})
 	if b.session.Stderr != nil {
 		output.Go(func() {
-			b.copyOutput(b.session.Stderr, func(p []byte) *pb.ExecOutput { return &pb.ExecOutput{Output: &pb.ExecOutput_Stderr{Stderr: p}} })
+			b.copyOutput(newDrainReader(b.session.Stderr, exited), func(p []byte) *pb.ExecOutput { return &pb.ExecOutput{Output: &pb.ExecOutput_Stderr{Stderr: p}} })
 		})
 	}
 	code, err := b.session.Wait()
+	close(exited)
+	output.Wait()
 	if b.clientGone.Load() {
-		output.Wait()
 		return nil
 	}
-	b.drainOutput(&output)
 	return b.send(&pb.ExecOutput{Output: &pb.ExecOutput_End{End: execEndFromExit(code, err)}})
 }
 
@@ -183,14 +182,6 @@ func execEndFromExit(code int, err error) *pb.ExecEnd {
 		return &pb.ExecEnd{ExitCode: int32(code), Reason: err.Error(), Cut: true}
 	}
 	return &pb.ExecEnd{ExitCode: int32(code)}
-}
-
-// drainOutput waits up to outputDrainTimeout for the output of an exited command. A background
-// child process could otherwise keep the pipes open indefinitely.
-func (b *pipedExec) drainOutput(output *sync.WaitGroup) {
-	limit := time.AfterFunc(outputDrainTimeout, b.session.Close)
-	defer limit.Stop()
-	output.Wait()
 }
 
 func (b *pipedExec) copyOutput(from io.Reader, as func([]byte) *pb.ExecOutput) {

@@ -63,12 +63,11 @@ func startTerminal(id string, endsJob bool, c terminalCommand, in io.Writer, out
 // run reads the command's output, waits for the command to exit and records the result.
 func (t *terminal) run(out io.Reader) {
 	var output sync.WaitGroup
-	output.Go(func() { t.readOutput(out) })
+	exited := make(chan struct{})
+	output.Go(func() { t.readOutput(newDrainReader(out, exited)) })
 	code, err := t.command.Wait()
-	// A background child process may keep the terminal open.
-	limit := time.AfterFunc(outputDrainTimeout, t.command.Close)
+	close(exited)
 	output.Wait()
-	limit.Stop()
 	t.command.Close()
 	t.mu.Lock()
 	defer t.mu.Unlock()
