@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 
 	pb "llmos/proto/llmos/v1"
@@ -264,7 +265,7 @@ func TestLogStore(t *testing.T) {
 	if err := f.cmd.Process.Signal(os.Interrupt); err != nil {
 		t.Error(err)
 	}
-	if err := <-f.done; f.cmd.ProcessState.ExitCode() != 130 {
+	if err := <-f.done; f.cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != syscall.SIGINT {
 		t.Errorf("interrupted, it ended with %v", err)
 	}
 }

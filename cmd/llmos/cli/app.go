@@ -22,8 +22,9 @@ const (
 // clock. Tests substitute fakes.
 type app struct {
 	in            io.Reader
-	out           io.Writer // command results
-	errOut        io.Writer // progress, warnings and errors
+	out           io.Writer    // command results
+	errOut        io.Writer    // progress, warnings and errors
+	guard         *outputGuard // records failed writes; set by run
 	outTTY        bool
 	errTTY        bool
 	terminalWidth func() int // in columns
@@ -61,7 +62,7 @@ func filterIfTerminal(f *os.File) io.Writer {
 
 // unfilteredOut returns standard output without the filter of filterIfTerminal.
 func (a *app) unfilteredOut() io.Writer {
-	if t, ok := a.out.(*logview.SafeTerminal); ok {
+	if t, ok := a.guard.stdout.(*logview.SafeTerminal); ok {
 		return t.Raw
 	}
 	return a.out

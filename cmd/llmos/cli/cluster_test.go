@@ -128,6 +128,19 @@ func (s *fakeServer) CreateJoinToken(_ context.Context, r *pb.CreateJoinTokenReq
 // knows it.
 func startFakeServer(t *testing.T, s *fakeServer) (a *app, out, errOut *stream, dir string) {
 	t.Helper()
+	server := grpc.NewServer(transport.GRPCServerOptions()...)
+	pb.RegisterClusterServiceServer(server, s)
+	return serveOverTLS(t, server, cmp.Or(s.member, "u-1"), func(addr string) {
+		if s.addr = addr; s.status == nil {
+			s.status = &pb.ClusterStatus{ClusterId: "c-1", Servers: []*pb.ServerStatus{{Id: "s-1", Addr: s.addr, Leader: true}, {Id: "s-2", Addr: "127.0.0.1:9"}}}
+		}
+	})
+}
+
+// serveOverTLS starts server on loopback, and returns an app that has the credentials of member in
+// dir. It passes the server's address to setAddr.
+func serveOverTLS(t *testing.T, server *grpc.Server, member string, setAddr func(string)) (a *app, out, errOut *stream, dir string) {
+	t.Helper()
 	now := time.Now()
 	authority, err := keyring.NewCA("c-1", now)
 	if err != nil {
@@ -156,18 +169,13 @@ func startFakeServer(t *testing.T, s *fakeServer) (a *app, out, errOut *stream, 
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := grpc.NewServer(transport.GRPCServerOptions()...)
-	pb.RegisterClusterServiceServer(server, s)
 	listener := port.Listener(transport.ProtoGRPC)
 	go func() { _ = server.Serve(listener) }()
 	go func() { _ = port.Serve() }()
 	t.Cleanup(func() { server.Stop(); port.Close() })
-	s.addr = port.Addr().String()
-	if s.status == nil {
-		s.status = &pb.ClusterStatus{ClusterId: "c-1", Servers: []*pb.ServerStatus{{Id: "s-1", Addr: s.addr, Leader: true}, {Id: "s-2", Addr: "127.0.0.1:9"}}}
-	}
+	setAddr(port.Addr().String())
 	dir = filepath.Join(t.TempDir(), "client")
-	if err := credentials.Save(dir, &credentials.ClientConfig{ClusterID: "c-1", Servers: []string{s.addr}}, issue(pb.MemberRole_MEMBER_ROLE_USER, cmp.Or(s.member, "u-1"))); err != nil {
+	if err := credentials.Save(dir, &credentials.ClientConfig{ClusterID: "c-1", Servers: []string{port.Addr().String()}}, issue(pb.MemberRole_MEMBER_ROLE_USER, member)); err != nil {
 		t.Fatal(err)
 	}
 	a, out, errOut = testApp()

@@ -40,6 +40,7 @@ func (a *app) consoleCommand() *cobra.Command {
 				return err
 			}
 			proxy := consoleproxy.New(consoleproxy.Config{Creds: s.creds, Servers: s.Servers, ReadOnly: readOnly, Now: time.Now})
+			a.stopIfOutputFails()
 			a.printf("%s\nopens the console in one browser, within 10 minutes. Ctrl-C closes it.\n", proxy.NewLoginURL(l.Addr()))
 			return proxy.Serve(cmd.Context(), l)
 		})

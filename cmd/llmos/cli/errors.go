@@ -64,7 +64,7 @@ func (a *app) reportError(ctx context.Context, err error) int {
 	case errors.As(err, &spec):
 		a.reportSpecErrors(spec)
 		return exitInvalid
-	case ctx.Err() != nil && exitCodeByKind[fault.Kind(err)] == exitUnavailable:
+	case ctx.Err() != nil && (exitCodeByKind[fault.Kind(err)] == exitUnavailable || errors.Is(err, context.Cause(ctx))):
 		a.eprintf("llmos: %v\n", context.Cause(ctx))
 		return exitInterrupted
 	}

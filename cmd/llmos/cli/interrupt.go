@@ -2,15 +2,18 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"os"
 	"os/signal"
+	"runtime"
 	"syscall"
+
+	"golang.org/x/sys/unix"
 )
 
 // newInterruptContext returns a context that is canceled by the first SIGINT or SIGTERM. A second
-// signal exits the process immediately with the given code. stop restores the default signal
-// handling.
-func newInterruptContext(code int) (ctx context.Context, stop func()) {
+// signal ends the process immediately.
+func newInterruptContext() context.Context {
 	ctx, cancel := context.WithCancelCause(context.Background())
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
@@ -18,9 +21,25 @@ func newInterruptContext(code int) (ctx context.Context, stop func()) {
 		first := <-signals
 		cancel(signalError{first})
 		<-signals
-		os.Exit(code)
+		exitProcess(ctx, exitInterrupted)
 	}()
-	return ctx, func() { signal.Stop(signals) }
+	return ctx
+}
+
+// exitProcess ends the process with the given code. If SIGINT interrupted the command, the process
+// ends by that signal instead. A shell reports code 130 in both cases, but continues its script
+// after a normal exit.
+func exitProcess(ctx context.Context, code int) {
+	var cause signalError
+	// The kernel does not apply the default action of a signal to process 1.
+	if code == exitInterrupted && errors.As(context.Cause(ctx), &cause) && cause.Signal == os.Interrupt && os.Getpid() != 1 {
+		signal.Reset(os.Interrupt)
+		// A signal to the calling thread arrives before the system call returns. The call returns
+		// only if the process started with SIGINT ignored.
+		runtime.LockOSThread()
+		_ = unix.Tgkill(os.Getpid(), unix.Gettid(), unix.SIGINT)
+	}
+	os.Exit(code)
 }
 
 // signalError is the cancellation cause of a context that was canceled by a signal.

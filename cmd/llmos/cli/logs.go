@@ -87,6 +87,9 @@ func (a *app) runLogs(cmd *cobra.Command, c *connectionFlags, req *pb.ReadLogsRe
 	}
 	defer s.close()
 	ctx := cmd.Context()
+	if req.Follow {
+		a.followOutput(ctx, true)
+	}
 	callCtx, cancel := context.WithTimeout(ctx, c.timeout)
 	view, err := s.FindJob(callCtx, req.JobId)
 	cancel()

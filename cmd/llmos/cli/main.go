@@ -39,8 +39,6 @@ func Main(releaseVersion string) {
 		}
 	}
 	daemonutil.DelayFirstGC()
-	ctx, stop := newInterruptContext(exitInterrupted)
-	code := newApp().run(ctx, os.Args[1:])
-	stop()
-	os.Exit(code)
+	ctx := newInterruptContext()
+	exitProcess(ctx, newApp().run(ctx, os.Args[1:]))
 }

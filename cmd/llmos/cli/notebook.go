@@ -133,6 +133,7 @@ func (v *notebookSession) forwardJupyterPort(ctx context.Context, port int, toke
 	if err != nil {
 		return err
 	}
+	v.a.stopIfOutputFails()
 	joined, leave := context.WithCancelCause(ctx)
 	defer leave(nil)
 	go func() { leave(v.waitForAttemptEnd(joined)) }()

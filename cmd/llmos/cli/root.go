@@ -88,13 +88,16 @@ func (a *app) addSubcommands(root *cobra.Command, args []string) {
 
 // run executes one command line and returns the exit code.
 func (a *app) run(ctx context.Context, args []string) int {
+	return a.runGuarded(ctx, func(ctx context.Context, a *app) error { return a.execute(ctx, args) })
+}
+
+func (a *app) execute(ctx context.Context, args []string) error {
 	root := a.rootCommand(args...)
 	if len(args) > 0 && (args[0] == cobra.ShellCompRequestCmd || args[0] == cobra.ShellCompNoDescRequestCmd) { // registering always would take 20% of the startup time
 		registerCompletions(root, a.dialForCompletion)
 	}
 	root.SetArgs(args)
-	err := root.ExecuteContext(ctx)
-	return a.reportError(ctx, err)
+	return root.ExecuteContext(ctx)
 }
 
 const rootLong = `llmos runs training jobs and serves models on a cluster of GPU hosts.

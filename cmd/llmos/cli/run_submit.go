@@ -167,6 +167,9 @@ func (a *app) printSubmitResult(r *runFlags, spec *pb.JobSpec, resp *pb.SubmitJo
 
 // waitForSubmittedJobs waits for all jobs to finish and returns the first nonzero exit status.
 func (a *app) waitForSubmittedJobs(ctx context.Context, s *session, r *runFlags, b *submission, ids []string) error {
+	if r.follow || r.output.json {
+		a.followOutput(ctx, r.follow)
+	}
 	var first error
 	for i, spec := range b.specs {
 		tasks := 0

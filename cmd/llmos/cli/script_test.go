@@ -14,7 +14,7 @@ import (
 var rewrite = flag.Bool("rewrite", false, "write what the program says into testdata")
 
 func TestMain(m *testing.M) {
-	testscript.Main(m, map[string]func(){"llmos": func() { Main("") }})
+	testscript.Main(m, map[string]func(){"llmos": func() { Main("") }, "jupyter-lab": fakeJupyterMain})
 }
 
 // TestScripts runs llmos as a process: testdata/script reads as prose.

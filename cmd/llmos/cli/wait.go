@@ -54,6 +54,9 @@ func (a *app) waitCommand() *cobra.Command {
 				ctx, cancel = context.WithTimeout(cmd.Context(), c.timeout)
 			}
 			defer cancel()
+			if f.json {
+				a.followOutput(ctx, false)
+			}
 			err = a.waitForJobs(ctx, s, views, first, f.json)
 			if errors.Is(ctx.Err(), context.DeadlineExceeded) && cmd.Context().Err() == nil {
 				return exitStatus(exitWaitTimeout)

@@ -1,0 +1,300 @@
+package cli
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/spf13/cobra"
+)
+
+// fullDiskScript runs every command with /dev/full as its standard output, in this order, on one
+// dev cluster. A line can have a prefix:
+//
+//	until:  the line is a shell command, which is repeated until it succeeds
+//	stub:   the command runs against a stubServer, because a dev cluster cannot execute it
+const fullDiskScript = `
+run --name box -- sh -c 'echo up; sleep 600'
+until: llmos logs box | grep up
+run --follow -- sh -c 'echo up; sleep 600'
+run --wait -o json --name done -- echo done
+wait -o json done
+logs done
+logs --follow box
+plan -- true
+update box --priority high
+signal box CONT --force
+exec box -- echo hello
+shell -- echo hello
+notebook --no-browser -e PATH
+ssh-config
+ssh-proxy box.llmos </dev/null
+ps
+why box
+top
+report done
+forecast --example
+history
+history export
+console --listen 127.0.0.1:0
+console link
+serve --no-wait --name web -- sleep 600
+scale web 2
+stub: rollback web --no-wait
+stop web
+batch requests.jsonl --key k --gateway $GATEWAY
+key
+key create --name web
+key ls
+key rm web
+data
+data push queues.yaml file
+data ls
+data du
+data pull file pulled
+data tag file v1
+data pin file
+data unpin file
+data share file
+data rm --all file
+data quarantine -o json
+stub: data adopt 616263646566 file
+checkpoints box -o json
+secret
+secret set /token <queues.yaml
+secret ls
+secret rm /token
+transfers -o json
+status
+nodes
+stub: nodes rm gpu-1
+devices
+links -o json
+stub: drain gpu-1
+stub: repair gpu-1
+stub: test gpu-1
+stub: mig gpu-1 0 whole
+xid 79
+queue
+queue apply queues.yaml
+queue ls
+queue usage -o json
+queue rm vision
+reserve later --start $(date -d tomorrow +%FT%R) --for 1h --nodes 1
+reserve ls
+reserve rm later
+config
+config get
+config set scheduler.backfill=conservative
+simulate --nodes 1x8xH100-80GB --trace trace.csv
+user
+user add bob --role member --queue /
+user ls
+user role bob operator --queue /
+user account bob daemon -o json
+give box bob
+user revoke bob
+access
+access show
+until: llmos access show >access.yaml
+access apply access.yaml --dry-run -o json
+access close --dry-run -o json
+token
+token create
+token ls
+stub: token revoke t-1
+keys
+keys rotate gossip --dry-run
+audit
+upgrade
+upgrade hold
+upgrade finish
+backup cluster.backup
+backup key
+resume --look
+debug
+debug profile --kind heap
+server config
+stub: server rm s-2
+stub: server replace s-2
+server restore cluster.backup --as-new --data-dir restored --listen 127.0.0.1:0
+server recover --look --data-dir restored
+agent config
+agent --check --data-dir agent --listen 127.0.0.1:0 --devices none
+service
+service install
+login $(llmos token create --role user -q) --server $(llmos status -o json | grep -o '127.0.0.1:[0-9]*' | head -1) --client-dir second
+logout --local --client-dir second
+version
+help
+completion
+completion bash
+completion fish
+completion powershell
+completion zsh
+`
+
+// notInFullDiskScript lists the remaining commands, with the reason.
+var notInFullDiskScript = map[string]string{
+	"dev":                    "TestOutputFailures runs its cluster with /dev/full as the output",
+	"attach":                 "requires a terminal as its output",
+	"sftp-server":            "writes only responses to a connected client",
+	"forward":                "prints only to standard error",
+	"server":                 "prints only to standard error",
+	"gateway":                "prints only to standard error",
+	"service install agent":  "would install a systemd unit on the test host",
+	"service install server": "would install a systemd unit on the test host",
+}
+
+const fullDiskMessage = "llmos: cannot write the output: no space left on device\n" +
+	"hint: redirect the output to a writable file; any change that the command made is still in effect\n"
+
+// allCommands returns every command below parent.
+func allCommands(parent *cobra.Command) (all []*cobra.Command) {
+	for _, cmd := range parent.Commands() {
+		all = append(append(all, cmd), allCommands(cmd)...)
+	}
+	return all
+}
+
+func commandName(cmd *cobra.Command) string { return strings.TrimPrefix(cmd.CommandPath(), "llmos ") }
+
+func TestFullDiskScriptCoversEveryCommand(t *testing.T) {
+	root, covered := CommandTree(), map[string]bool{}
+	for line := range strings.Lines(fullDiskScript) {
+		if cmd, _, err := root.Find(strings.Fields(strings.TrimPrefix(line, "stub:"))); err == nil {
+			covered[commandName(cmd)] = true
+		}
+	}
+	for _, cmd := range allCommands(root) {
+		if name := commandName(cmd); covered[name] == (notInFullDiskScript[name] != "") {
+			t.Errorf("llmos %s must be in exactly one of fullDiskScript and notInFullDiskScript", name)
+		}
+	}
+}
+
+// fakeJupyterMain responds to every request on the port of a notebook job.
+func fakeJupyterMain() {
+	_ = http.ListenAndServe("127.0.0.1:"+os.Getenv("LLMOS_PORT_NOTEBOOK"), http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+}
+
+// TestOutputFailures runs llmos as a process with a full disk, a closed pipe and Ctrl-C.
+func TestOutputFailures(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow test; run make test-all")
+	}
+	dir := t.TempDir()
+	for name, text := range map[string]string{
+		"queues.yaml":    "queues: [{name: vision}]\n",
+		"requests.jsonl": `{"custom_id":"1","method":"POST","url":"/v1/completions","body":{"model":"m","prompt":"p"}}` + "\n",
+		"trace.csv":      "timestamp,duration,num_gpus,gpu_time,cluster\n2020-01-01 08:00:00,3600.0,8,28800.0,a\n",
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	gateway := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"data":[{"id":"m"}]}`) }))
+	defer gateway.Close()
+	_, _, _, stubDir := (&stubServer{responses: map[string]string{
+		"GetJob":           stubService,
+		"Resume":           stubQuarantine,
+		"RevokeCredential": `credential {id: "t-1"}`,
+	}}).start(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	shell := func(line string) (*exec.Cmd, *bytes.Buffer) {
+		cmd, stderr := exec.CommandContext(ctx, "sh", "-c", line), &bytes.Buffer{}
+		cmd.Dir, cmd.Stderr, cmd.Env = dir, stderr, []string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "GATEWAY=" + gateway.URL}
+		return cmd, stderr
+	}
+	checkFullDisk := func(t *testing.T, line string, cmd *exec.Cmd, stderr *bytes.Buffer) {
+		if cmd.ProcessState.ExitCode() != exitFailed || !strings.HasSuffix(stderr.String(), fullDiskMessage) {
+			t.Errorf("llmos %s: %v, printed:\n%s", line, cmd.ProcessState, stderr)
+		}
+	}
+	until := func(t *testing.T, line string) {
+		for tick := time.Tick(eventuallyEvery); ; <-tick {
+			if cmd, stderr := shell(line); cmd.Run() == nil {
+				return
+			} else if ctx.Err() != nil {
+				t.Fatalf("%s never succeeded: %s", line, stderr)
+			}
+		}
+	}
+
+	dev, devErr := shell("exec llmos dev --data-dir $HOME/dev --listen 127.0.0.1:0 --agent-listen 127.0.0.1:0 --gateway none --console none --devices 2xH100-80GB >/dev/full")
+	if err := dev.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer func() {
+		_ = dev.Process.Signal(os.Interrupt)
+		_ = dev.Wait()
+		checkFullDisk(t, "dev", dev, devErr)
+	}()
+	until(t, "llmos nodes | grep ready")
+
+	// start runs a command that is idle after it has printed one line to the pipe that pick selects.
+	start := func(t *testing.T, line string, pick func(*exec.Cmd) (io.ReadCloser, error)) (*exec.Cmd, io.Closer) {
+		cmd, _ := shell("exec llmos " + line)
+		cmd.Stderr = nil
+		pipe, err := pick(cmd)
+		if err = errors.Join(err, cmd.Start()); err == nil {
+			_, err = bufio.NewReader(pipe).ReadString('\n')
+		}
+		if err != nil {
+			t.Fatalf("llmos %s: %v", line, err)
+		}
+		return cmd, pipe
+	}
+	checkSignal := func(t *testing.T, cmd *exec.Cmd, want syscall.Signal) {
+		if _ = cmd.Wait(); cmd.ProcessState.Sys().(syscall.WaitStatus).Signal() != want {
+			t.Errorf("%s: %v, want the signal %q", cmd, cmd.ProcessState, want)
+		}
+	}
+	t.Run("closed pipe", func(t *testing.T) {
+		for _, line := range []string{"run --follow --name idle -- sh -c 'echo up; sleep 600'", "logs --follow idle", "wait -o json idle $(llmos run -- true)"} {
+			cmd, pipe := start(t, line, (*exec.Cmd).StdoutPipe)
+			pipe.Close()
+			checkSignal(t, cmd, syscall.SIGPIPE)
+		}
+	})
+	t.Run("interrupt", func(t *testing.T) {
+		for _, line := range []string{"logs --follow idle", "exec idle -- sh -c 'echo up; sleep 600'", "run --follow -- sh -c 'echo up; sleep 600'"} {
+			cmd, _ := start(t, line, (*exec.Cmd).StdoutPipe)
+			_ = cmd.Process.Signal(os.Interrupt)
+			checkSignal(t, cmd, syscall.SIGINT)
+		}
+		cmd, _ := start(t, "wait idle", (*exec.Cmd).StderrPipe)
+		_ = cmd.Process.Signal(syscall.SIGTERM)
+		if _ = cmd.Wait(); cmd.ProcessState.ExitCode() != exitInterrupted {
+			t.Errorf("after SIGTERM: %v, want exit code %d", cmd.ProcessState, exitInterrupted)
+		}
+	})
+	t.Run("full disk", func(t *testing.T) {
+		for line := range strings.Lines(strings.TrimSpace(fullDiskScript)) {
+			line = strings.TrimSpace(line)
+			if rest, ok := strings.CutPrefix(line, "until: "); ok {
+				until(t, rest)
+				continue
+			}
+			if rest, ok := strings.CutPrefix(line, "stub: "); ok {
+				line = rest + " --client-dir " + stubDir
+			}
+			cmd, stderr := shell("exec >/dev/full llmos " + line)
+			_ = cmd.Run()
+			checkFullDisk(t, line, cmd, stderr)
+		}
+	})
+}
