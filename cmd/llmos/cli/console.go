@@ -86,6 +86,9 @@ func (a *app) consoleLinkCommand() *cobra.Command {
 	cmd.Flags().StringVar(&o.baseURL, "at", "", "base `URL` of the login link, such as https://llmos.example.com (default: the address of the first known server)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if cmd.Flags().Changed("for") && !cmd.Flags().Changed("role") {
+			if err := rejectFlags(cmd.Flags(), "without a role to grant in the queue", "add --role viewer, --role member or --role operator", "queue"); err != nil {
+				return err
+			}
 			o.role, o.queue = "", ""
 		}
 		return a.withReachableCluster(cmd.Context(), &c, func(s *session) error {

@@ -107,6 +107,9 @@ Only administrators can adopt quarantined content.`,
 						Hint("llmos data quarantine lists the IDs")
 				}
 				q := found.Quarantined[i]
+				if err := checkArtifactQueue(ctx, s, c.timeout, ref.Name, "", queue); err != nil {
+					return err
+				}
 				if queue == "" {
 					queue = q.Content.GetProvenance().GetQueue()
 				}

@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -30,9 +29,10 @@ const transferRedrawInterval = 100 * time.Millisecond
 // dataPushFlags holds the flags of `llmos data push`.
 type dataPushFlags struct {
 	asQueueFlag
-	queue, sourceURL, sha256 string
-	exclude                  []string
-	replicaCount             int32
+	queue, sourceURL string
+	sha256           sha256Flag
+	exclude          []string
+	replicaCount     int32
 }
 
 func (a *app) dataPushCommand() *cobra.Command {
@@ -72,7 +72,7 @@ a cluster operator, the S3 objects must be public.`,
 	p.addFlag(cmd)
 	cmd.Flags().StringVar(&p.queue, "queue", "", "restrict a new artifact to jobs in `QUEUE` and its child queues (default: allow all jobs)")
 	cmd.Flags().StringVar(&p.sourceURL, "from", "", "have a node download the data from this HTTP, HTTPS or S3 `URL` instead of uploading local files")
-	cmd.Flags().StringVar(&p.sha256, "sha256", "", "expected SHA-256 `CHECKSUM` of the file that --from downloads")
+	cmd.Flags().Var(&p.sha256, "sha256", "push a single local or downloaded file only if the file has this SHA-256 `CHECKSUM`")
 	cmd.Flags().Int32Var(&p.replicaCount, "copies", 0, "store the artifact version on `N` nodes (default: 2)")
 	cmd.Flags().StringArrayVar(&p.exclude, "exclude", nil, "skip files that match `PATTERN`, in .gitignore syntax (repeatable)")
 	return cmd
@@ -91,6 +91,12 @@ func (a *app) pushArtifact(ctx context.Context, c *connectionFlags, f *outputFor
 		return err
 	}
 	defer s.close()
+	if err := s.checkReachable(ctx, c.timeout); err != nil {
+		return err
+	}
+	if err := checkArtifactQueue(ctx, s, c.timeout, ref.Name, p.asQueueFlag.queue, p.queue); err != nil {
+		return err
+	}
 	bar := a.newTransferProgressBar()
 	defer bar.clear()
 	req := &pb.PublishArtifactRequest{Name: ref.Name, Tag: ref.Tag, AsQueue: p.asQueueFlag.queue, Queue: p.queue, Copies: p.replicaCount}
@@ -123,6 +129,12 @@ func (a *app) uploadLocalFiles(ctx context.Context, s *session, p *dataPushFlags
 	if err != nil {
 		return err
 	}
+	if err := rejectExcludedFile(path, files, p.exclude); err != nil {
+		return err
+	}
+	if err := verifyLocalChecksum(ctx, path, files, p.sha256); err != nil {
+		return err
+	}
 	d := files.Manifest().Digest()
 	host, _ := os.Hostname()
 	req.ManifestSha256, req.Source = d[:], strings.ToValidUTF8(host+":"+path, "?")
@@ -145,16 +157,12 @@ func (a *app) uploadLocalFiles(ctx context.Context, s *session, p *dataPushFlags
 // importArtifactFromURL makes a node download the --from URL, and records the node, manifest digest
 // and source in req.
 func (a *app) importArtifactFromURL(ctx context.Context, s *session, p *dataPushFlags, req *pb.PublishArtifactRequest, bar *transferProgressBar) error {
-	sum, err := hex.DecodeString(p.sha256)
-	if err != nil {
-		return invalidInputf("%q is no SHA-256", p.sha256).Hint("write the 64 digits that sha256sum prints")
-	}
 	at := sha256.Sum256([]byte(p.sourceURL))
 	to, err := s.PreparePush(ctx, &pb.PreparePushRequest{Name: req.Name, AsQueue: req.AsQueue, ManifestSha256: at[:]})
 	if err != nil {
 		return err
 	}
-	stream, err := s.FetchContent(ctx, &pb.FetchContentRequest{NodeId: to.NodeId, Url: p.sourceURL, Sha256: sum})
+	stream, err := s.FetchContent(ctx, &pb.FetchContentRequest{NodeId: to.NodeId, Url: p.sourceURL, Sha256: p.sha256})
 	if err != nil {
 		return err
 	}

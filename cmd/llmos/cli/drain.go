@@ -32,8 +32,10 @@ Use --undo to return the node to service.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := &pb.DrainNodeRequest{NodeId: args[0], Undo: undo, Reason: reason}
 			switch {
-			case undo && (now || stopAfter != "" || reason != ""):
-				return invalidInputf("--undo takes no other flag of drain").Hint("llmos drain %s --undo", args[0])
+			case undo:
+				if err := rejectFlags(cmd.Flags(), "with --undo", "llmos drain "+args[0]+" --undo", "now", "stop-after", "reason"); err != nil {
+					return err
+				}
 			case now && stopAfter != "":
 				return invalidInputf("--now and --stop-after say two things").Hint("keep one")
 			case now:

@@ -62,6 +62,12 @@ func (a *app) notebookCommand() *cobra.Command {
 			if len(args) > 1 || cmd.ArgsLenAtDash() >= 0 {
 				return invalidInputf("%s takes one job, or none to start one", cmd.CommandPath()).Hint("llmos notebook notebook-1")
 			}
+			if len(args) == 1 {
+				return rejectFlags(cmd.Flags(), "when you reconnect to the job "+args[0], "omit the flag, or omit the job to start a new notebook", append(specFlagNames(), "idle")...)
+			}
+			if v.idleTimeout < 0 {
+				return invalidInputf("--idle %s is negative", v.idleTimeout).Hint("give a duration such as 2h, or omit --idle")
+			}
 			return nil
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -70,6 +76,9 @@ func (a *app) notebookCommand() *cobra.Command {
 				return err
 			}
 			defer s.close()
+			if err := s.checkReachable(cmd.Context(), v.flags.conn.timeout); err != nil {
+				return err
+			}
 			v.cluster = s.Client
 			if len(args) == 0 {
 				return s.diagnoseError(v.submitAndConnect(cmd))
@@ -82,7 +91,7 @@ func (a *app) notebookCommand() *cobra.Command {
 	cmd.Flags().BoolVar(&v.noBrowser, "no-browser", false, "print the JupyterLab URL without opening a browser")
 	cmd.Flags().DurationVar(&v.idleTimeout, "idle", 0, "stop a new notebook job after `DURATION` without user activity, even if kernels are busy (default: never)")
 	v.flags.conn.addFlags(cmd)
-	v.flags.spec.addFlags(cmd.Flags())
+	v.flags.spec.addInteractiveFlags(cmd.Flags())
 	return cmd
 }
 
@@ -91,15 +100,11 @@ func (v *notebookSession) logf(format string, args ...any) { v.a.eprintf(format+
 // submitAndConnect submits a notebook job and connects to it. If the wait for Jupyter fails or is
 // interrupted, the job is stopped.
 func (v *notebookSession) submitAndConnect(cmd *cobra.Command) error {
-	spec, err := v.a.specFromCommandLine(cmd.Flags(), &v.flags.spec, []string{"/bin/sh", "-c", jupyterStartScript})
+	spec, err := v.a.specForInteractiveJob(cmd.Flags(), &v.flags.spec, "notebook", []string{"/bin/sh", "-c", jupyterStartScript})
 	if err != nil {
 		return err
 	}
-	if spec.Name == "" {
-		spec.GenerateName = "notebook"
-	}
-	spec.Roles[0].Ports, spec.Roles[0].IdleAfterMs = []string{notebookPortName}, max(0, v.idleTimeout.Milliseconds())
-	spec.May = []string{"submit"} // code typed into the notebook is the owner's, so it may submit jobs
+	spec.Roles[0].Ports, spec.Roles[0].IdleAfterMs = []string{notebookPortName}, v.idleTimeout.Milliseconds()
 	ctx := cmd.Context()
 	submitted, err := v.cluster.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: spec})
 	if err != nil {

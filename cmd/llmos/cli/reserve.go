@@ -47,6 +47,9 @@ func (a *app) reserveCommand() *cobra.Command {
 			"  llmos reserve demo --for 2h --gpus 32 --where 'gpu_model = H100-80GB' --queue vision\n" +
 			"  llmos reserve cooling --start 2026-11-28T06:00 --for 1h --node gpu-1,gpu-2 --maintenance",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if o.dryRun && o.output.json {
+				return invalidInputf("--output json cannot be used with --dry-run, which prints only text").Hint("omit one of the flags")
+			}
 			r, err := a.reservationFromFlags(o, args[0])
 			if err != nil {
 				return err

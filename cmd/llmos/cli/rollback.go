@@ -26,7 +26,9 @@ before a replica stops.`,
 				return err
 			}
 			defer s.close()
-			spec, err := fetchPreviousServiceSpec(cmd.Context(), s, args[0])
+			ctx, cancel := context.WithTimeout(cmd.Context(), o.conn.timeout)
+			defer cancel()
+			spec, err := fetchPreviousServiceSpec(ctx, s, args[0])
 			if err != nil {
 				return s.diagnoseError(err)
 			}

@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"context"
+
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/submit"
@@ -10,12 +12,17 @@ import (
 // resubmitJob implements `llmos run --again`. It submits the spec of an earlier job, modified by
 // the flags.
 func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
+	if err := rejectFlags(cmd.Flags(), "with --again, which keeps the earlier job's environment", "submit the command or the job file again with --no-environment", "no-environment"); err != nil {
+		return err
+	}
 	s, err := a.openSession(cmd.Context(), &r.conn)
 	if err != nil {
 		return err
 	}
 	defer s.close()
-	spec, err := submit.BuildRerunSpec(cmd.Context(), s, r.again, a.now())
+	ctx, cancel := context.WithTimeout(cmd.Context(), r.conn.timeout)
+	defer cancel()
+	spec, err := submit.BuildRerunSpec(ctx, s, r.again, a.now())
 	if err != nil {
 		return s.diagnoseError(err)
 	}
@@ -31,15 +38,12 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 
 // applyFlagsToRerunSpec applies the flags that the user set to the spec of an earlier job.
 func (a *app) applyFlagsToRerunSpec(set changedFlags, flags *specFlags, spec *pb.JobSpec) error {
-	role, errs := flags.buildRole(set)
-	env, missing := parseEnvFlags(a.lookupEnv, flags.env)
-	workdir, err := a.absPath(flags.workdir)
+	role, errs, err := a.roleFromFlags(set, flags)
 	if err != nil {
-		return invalidInputf("the working directory cannot be read: %w", err)
+		return err
 	}
-	role.Env, role.Workdir, role.User, role.Image = env, workdir, flags.user, flags.image
 	if err := submit.ApplyRoleOverrides(spec, role, set.Changed); err != nil {
 		return err
 	}
-	return validateSpec(spec, append(append(errs, missing...), flags.overrideSpec(a, set, spec)...))
+	return validateSpec(spec, append(errs, flags.overrideSpec(a, set, spec)...))
 }

@@ -40,6 +40,8 @@ func (a *app) serverRestoreCommand() *cobra.Command {
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		if cfg.File = args[0]; !cfg.AsNew {
 			cfg.Key = a.promptRecoveryKey(cfg.KeyPath)
+		} else if err := rejectFlags(f, "with --as-new, which creates a separate cluster with new keys", "omit one of the flags", "key", "cluster-name"); err != nil {
+			return err
 		}
 		if cfg.DataDir, err = a.serverDataDir(dataDir); err != nil {
 			return err
@@ -98,6 +100,9 @@ func (a *app) serverRecoverCommand() *cobra.Command {
 	f.BoolVar(&dryRun, "look", false, "print this server's Raft log position without changing anything")
 	f.StringSliceVar(&seen, "seen", nil, "the Raft log `POSITION` of another surviving server, as \"llmos server recover --look\" prints it, such as 7/1234 (repeatable)")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
+		if dryRun && len(seen) > 0 {
+			return invalidInputf("--seen cannot be used with --look, which prints only this server's position").Hint("omit one of the flags")
+		}
 		var others []raftrecovery.LastLogPosition
 		for _, text := range seen {
 			o, err := raftrecovery.ParseLastLogPosition(text)
@@ -137,7 +142,10 @@ func (a *app) serverDataDir(flag string) (string, error) {
 // promptRecoveryKey returns the recovery key from LLMOS_RECOVERY_KEY. If neither that variable nor
 // path is set, it prompts on the terminal.
 func (a *app) promptRecoveryKey(path string) string {
-	if key := a.getenv("LLMOS_RECOVERY_KEY"); key != "" || path != "" || !a.errTTY {
+	if path != "" { // --key overrides the environment variable
+		return ""
+	}
+	if key := a.getenv("LLMOS_RECOVERY_KEY"); key != "" || !a.errTTY {
 		return key
 	}
 	a.eprintf("recovery key of the backup (llmos backup key showed it): ")

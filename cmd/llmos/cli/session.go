@@ -167,6 +167,20 @@ func (a *app) withSession(cmd *cobra.Command, c *connectionFlags, do func(ctx co
 	return s.diagnoseError(do(ctx, s))
 }
 
+// checkReachable returns an error if no server responds within timeout. It applies --timeout to a
+// command whose other calls have no time limit.
+func (s *session) checkReachable(ctx context.Context, timeout time.Duration) error {
+	if s.taskSocket != "" { // a task may not read the cluster's status
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if _, err := s.GetStatus(ctx, &pb.GetStatusRequest{Local: true}); exitCodeByKind[fault.Kind(err)] == exitUnavailable {
+		return s.diagnoseError(err)
+	}
+	return nil
+}
+
 // diagnoseError adds a diagnosis to err if the cause is an unavailable cluster.
 func (s *session) diagnoseError(err error) error {
 	if err == nil || s.diagnosed {

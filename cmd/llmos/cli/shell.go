@@ -10,7 +10,6 @@ import (
 
 	"llmos/cmd/llmos/taskattach"
 	pb "llmos/proto/llmos/v1"
-	"llmos/server/jobspec"
 )
 
 // defaultShellIdleTimeout is the default of --idle, after which an unused shell job is stopped.
@@ -53,25 +52,19 @@ If you close the window or lose the connection, the shell keeps running. Reconne
 	flags.SortFlags = false
 	flags.DurationVar(&f.idle, "idle", defaultShellIdleTimeout, "stop the shell's job after `DURATION` with no user, CPU or GPU activity")
 	flags.BoolVar(&f.keep, "keep", false, "keep the job running after the shell exits")
-	f.run.spec.addFlags(flags)
+	f.run.spec.addInteractiveFlags(flags)
 	return cmd
 }
 
 func (a *app) runShell(cmd *cobra.Command, f *shellFlags, args []string) error {
-	spec, err := a.specFromCommandLine(cmd.Flags(), &f.run.spec, shellKeepAliveArgv)
+	spec, err := a.specForInteractiveJob(cmd.Flags(), &f.run.spec, "shell", shellKeepAliveArgv)
 	if err != nil {
 		return err
 	}
 	if f.idle < time.Second {
 		return invalidInputf("--idle %s is too short", f.idle).Hint("give at least a second; the default is %s", defaultShellIdleTimeout)
 	}
-	if f.run.spec.name == "" {
-		spec.GenerateName = "shell"
-	}
 	spec.Roles[0].IdleAfterMs = f.idle.Milliseconds()
-	if spec.May == nil { // commands typed in the shell are the owner's, so they may submit jobs
-		spec.May = []string{jobspec.PermissionSubmit}
-	}
 	ctx := cmd.Context()
 	s, err := a.openSession(ctx, &f.run.conn)
 	if err != nil {

@@ -56,7 +56,7 @@ func parseSignalArgs(req *pb.SignalJobRequest, name string, args []string) (job 
 	job = args[0]
 	if len(args) == 2 {
 		if name != "" {
-			return "", invalidInputf("the signal is named twice").Hint("llmos signal %s %s", job, name)
+			return "", invalidInputf("--signal cannot be used with a signal argument").Hint("llmos signal %s %s", job, name)
 		}
 		if name = args[1]; taskconventions.ParseSignal(name) == 0 && taskconventions.ParseSignal(job) != 0 {
 			job, name = name, job

@@ -72,6 +72,45 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	s.schedule.addFlags(f)
 }
 
+// multiJobFlags lists the flags that create several jobs from one spec.
+var multiJobFlags = []string{"array", "cron", "time-zone", "overlap"}
+
+// addInteractiveFlags registers the flags of a command that connects to the one job that it
+// submits. multiJobFlags are hidden, and specForInteractiveJob rejects them.
+func (s *specFlags) addInteractiveFlags(f *pflag.FlagSet) {
+	s.addFlags(f)
+	for _, name := range multiJobFlags {
+		f.Lookup(name).Hidden = true
+	}
+}
+
+// specForInteractiveJob builds the spec of a shell or notebook job. The job may submit other jobs
+// unless --may is set, because its owner types the commands.
+func (a *app) specForInteractiveJob(flags *pflag.FlagSet, s *specFlags, kind string, command []string) (*pb.JobSpec, error) {
+	if err := rejectFlags(flags, "with llmos "+kind+", which starts a single job", "to submit a job array or a cron job, use llmos run", multiJobFlags...); err != nil {
+		return nil, err
+	}
+	spec, err := a.specFromCommandLine(flags, s, command)
+	if err != nil {
+		return nil, err
+	}
+	if spec.Name == "" {
+		spec.GenerateName = kind
+	}
+	if !flags.Changed("may") {
+		spec.May = []string{jobspec.PermissionSubmit}
+	}
+	return spec, nil
+}
+
+// specFlagNames returns the names of all flags that describe a job.
+func specFlagNames() (names []string) {
+	f := pflag.NewFlagSet("", pflag.ContinueOnError)
+	new(specFlags).addFlags(f)
+	f.VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
+	return names
+}
+
 // applyActivePythonEnv makes the job's tasks use the Python environment that is active in the
 // user's shell. A service defined by a file is exempt, so that an update does not depend on who
 // runs it.
@@ -140,23 +179,16 @@ func (s *specFlags) applyStopFlags(set changedFlags, spec *pb.JobSpec) (errs job
 
 // specFromCommandLine builds a job spec from the flags and the command after "--".
 func (a *app) specFromCommandLine(set changedFlags, s *specFlags, command []string) (*pb.JobSpec, error) {
-	role, errs := s.buildRole(set)
-	env, missing := parseEnvFlags(a.lookupEnv, s.env)
-	errs = append(errs, missing...)
-	workdir, err := a.absPath(s.workdir)
-	if s.workdir == "" && s.image == "" {
-		workdir, err = a.getwd()
-	}
+	role, errs, err := a.roleFromFlags(set, s)
 	if err != nil {
-		return nil, invalidInputf("the working directory cannot be read: %w", err)
+		return nil, err
 	}
-	if role.Mounts, err = jobspec.ParseMounts(s.mounts); err != nil {
-		errs = append(errs, errorAtField(err, "roles[0].mounts"))
+	if s.workdir == "" && s.image == "" {
+		if role.Workdir, err = a.getwd(); err != nil {
+			return nil, invalidInputf("the working directory cannot be read: %w", err)
+		}
 	}
-	if role.Secrets, err = jobspec.ParseSecretUses(s.secrets); err != nil {
-		errs = append(errs, errorAtField(err, "roles[0].secrets"))
-	}
-	role.Command, role.Env, role.Workdir, role.User, role.Image = command, env, workdir, s.user, s.image
+	role.Command = command
 	spec := &pb.JobSpec{Name: s.name, Kind: pb.JobKind_JOB_KIND_BATCH, Priority: jobspec.DefaultPriority, Retries: s.retries, Roles: []*pb.RoleSpec{role}}
 	if s.name == "" && !set.Changed("name") {
 		named := jobspec.CommandOrImageName(s.image, command)
@@ -171,6 +203,23 @@ func (a *app) specFromCommandLine(set changedFlags, s *specFlags, command []stri
 	errs = append(errs, s.overrideSpec(a, set, spec)...)
 	s.applyActivePythonEnv(a, spec, false)
 	return spec, validateSpec(spec, errs)
+}
+
+// roleFromFlags builds a role without a command from commandOnlyFlags. errs holds the errors in the
+// flag values.
+func (a *app) roleFromFlags(set changedFlags, s *specFlags) (role *pb.RoleSpec, errs jobspec.ErrorList, err error) {
+	role, errs = s.buildRole(set)
+	env, missing := parseEnvFlags(a.lookupEnv, s.env)
+	errs = append(errs, missing...)
+	if role.Mounts, err = jobspec.ParseMounts(s.mounts); err != nil {
+		errs = append(errs, errorAtField(err, "roles[0].mounts"))
+	}
+	if role.Secrets, err = jobspec.ParseSecretUses(s.secrets); err != nil {
+		errs = append(errs, errorAtField(err, "roles[0].secrets"))
+	}
+	role.Env, role.User, role.Image = env, s.user, s.image
+	role.Workdir, err = a.absPath(s.workdir)
+	return role, errs, err
 }
 
 // validateSpec validates spec and returns the errors merged with the flag errors in errs. It

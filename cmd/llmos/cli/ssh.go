@@ -12,7 +12,6 @@ import (
 
 	"llmos/cmd/llmos/taskattach"
 	"llmos/proto/fault"
-	pb "llmos/proto/llmos/v1"
 )
 
 // sshConfigCommand returns the `llmos ssh-config` command.
@@ -77,12 +76,12 @@ func (a *app) sshProxyCommand() *cobra.Command {
 				return err
 			}
 			defer s.close()
-			view, err := s.GetJob(cmd.Context(), &pb.GetJobRequest{JobId: job}) // resolve the name once; a newer job could take it
+			id, err := resolveJobID(cmd.Context(), s, &c, job)
 			if err != nil {
 				return err
 			}
 			onError := func(err error) { _ = a.reportError(context.Background(), err) }
-			return taskattach.ServeSSH(cmd.Context(), s.ClusterServiceClient, view.GetJob().GetId(), int32(rank), a.in, a.out, onError)
+			return taskattach.ServeSSH(cmd.Context(), s.ClusterServiceClient, id, int32(rank), a.in, a.out, onError)
 		}}
 	c.addFlags(cmd)
 	return cmd
@@ -104,6 +103,9 @@ func (c *connectionFlags) toArgs() (args []string) {
 	}
 	if len(c.servers) > 0 {
 		args = append(args, "--server="+strings.Join(c.servers, ","))
+	}
+	if c.timeout != defaultCallTimeout {
+		args = append(args, "--timeout="+c.timeout.String())
 	}
 	return args
 }

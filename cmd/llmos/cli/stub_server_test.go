@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"errors"
 	"path"
 	"strings"
 	"sync"
@@ -62,6 +63,9 @@ func (s *stubServer) handle(_ any, stream grpc.ServerStream) error {
 	s.mu.Unlock()
 	if err := prototext.Unmarshal([]byte(s.responses[path.Base(name)]), response); err != nil {
 		return err
+	}
+	if method.Name() == "SendContent" { // an upload without chunks receives three responses
+		return errors.Join(stream.SendMsg(response), stream.SendMsg(response), stream.SendMsg(response))
 	}
 	return stream.SendMsg(response)
 }

@@ -49,13 +49,20 @@ func (o *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 		if err == nil && o.queue != "" {
 			err = invalidInputf("--queue is for the roles of people").Hint("--for NAME --role member --queue %s", o.queue).At("--queue", 0)
 		}
-		return &pb.CreateJoinTokenRequest{Role: member, TtlMs: ms, ExpireLogin: o.expireLogin}, err
+		if err == nil && o.expireLogin {
+			err = invalidInputf("--expire-login cannot be used without --for").Hint("add --for NAME")
+		}
+		return &pb.CreateJoinTokenRequest{Role: member, TtlMs: ms}, err
 	}
 	req := &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_USER, Person: o.name, Queue: o.queue, ExpireLogin: o.expireLogin}
 	var err error
-	if o.role != "" && o.role != "user" {
+	if o.role == "" || o.role == "user" {
+		if o.queue != "" {
+			return nil, invalidInputf("--queue cannot be used without a role to grant in the queue").Hint("add --role viewer, --role member or --role operator")
+		}
+	} else {
 		if req.AccessRole, err = auth.ParseRole(o.role); err != nil {
-			return nil, err
+			return nil, errorAtField(err, "--role")
 		}
 		if req.Queue = auth.DefaultQueueForRole(req.AccessRole, o.queue); req.Queue == "" {
 			return nil, invalidInputf("it does not say where %s is %s", o.name, o.role).Hint("--queue vision, or --queue / for all").At("--queue", 0)

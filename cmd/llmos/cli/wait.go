@@ -74,11 +74,13 @@ func (a *app) waitCommand() *cobra.Command {
 
 func (a *app) waitForJobs(ctx context.Context, s *session, views []*pb.JobView, first, asJSON bool) error {
 	if job := views[0].GetJob(); len(views) == 1 {
-		if isService(job) && !client.Finished(job.GetState()) {
+		if !isService(job) || client.Finished(job.GetState()) {
+			_, tasks := countJobTasks(views[0])
+			return a.waitForJob(ctx, s, job.GetId(), tasks > 1, false, asJSON)
+		}
+		if !asJSON {
 			return a.waitForServiceReady(ctx, s, &pb.JobSpec{Service: &pb.ServiceSpec{}}, &pb.SubmitJobResponse{JobId: job.GetId()})
 		}
-		_, tasks := countJobTasks(views[0])
-		return a.waitForJob(ctx, s, job.GetId(), tasks > 1, false, asJSON)
 	}
 	watching, cancel := context.WithCancel(ctx)
 	defer cancel()

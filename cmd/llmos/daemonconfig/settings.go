@@ -59,6 +59,11 @@ func MarkPathFlags(flags *pflag.FlagSet, names ...string) {
 	annotateFlags(flags, pathAnnotation, "yes", names...)
 }
 
+// IsOnCommandLine reports whether the value of f came from the command line.
+func IsOnCommandLine(f *pflag.Flag) bool {
+	return f.Changed && flagAnnotation(f, sourceAnnotation) == ""
+}
+
 // ApplyEnv fills in unset flags from their environment variables. command is used in error
 // messages.
 func ApplyEnv(flags *pflag.FlagSet, command string, getenv func(string) (string, bool)) error {
@@ -137,7 +142,7 @@ func flagValueSource(f *pflag.Flag) string {
 
 // isPersistableFlag reports whether f was set on the command line and may be saved.
 func isPersistableFlag(f *pflag.Flag) bool {
-	return f.Changed && flagAnnotation(f, sourceAnnotation) == "" && flagAnnotation(f, transientAnnotation) == "" && flagAnnotation(f, actionAnnotation) == "" && f.Name != "help"
+	return IsOnCommandLine(f) && flagAnnotation(f, transientAnnotation) == "" && flagAnnotation(f, actionAnnotation) == "" && f.Name != "help"
 }
 
 // PersistableEntries returns the command-line flags that may be saved, sorted by name. absolute
@@ -162,7 +167,7 @@ func PersistableEntries(flags *pflag.FlagSet, absolute func(string) string) (out
 // The flag named except is omitted.
 func ExplicitFlagArgs(flags *pflag.FlagSet, except string) (out []string) {
 	flags.VisitAll(func(f *pflag.Flag) {
-		if f.Changed && flagAnnotation(f, sourceAnnotation) == "" && f.Name != except && f.Name != "help" {
+		if IsOnCommandLine(f) && f.Name != except && f.Name != "help" {
 			for _, text := range flagValues(f) {
 				out = append(out, "--"+f.Name+"="+text)
 			}

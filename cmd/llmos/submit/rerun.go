@@ -1,7 +1,9 @@
 package submit
 
 import (
+	"cmp"
 	"context"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -159,6 +161,8 @@ func ApplyRoleOverrides(spec *pb.JobSpec, given *pb.RoleSpec, changed func(flag 
 		{"image", func() { role.Image = given.Image }},
 		{"workdir", func() { role.Workdir = given.Workdir }},
 		{"user", func() { role.User = given.User }},
+		{"mount", func() { role.Mounts = mergeByKey(role.Mounts, given.Mounts, mountTarget) }},
+		{"secret", func() { role.Secrets = mergeByKey(role.Secrets, given.Secrets, (*pb.SecretUse).GetName) }},
 		{"env", func() {
 			for name, value := range given.Env { // unordered: the entries are independent
 				if role.Env == nil {
@@ -178,6 +182,15 @@ func ApplyRoleOverrides(spec *pb.JobSpec, given *pb.RoleSpec, changed func(flag 
 	}
 	return nil
 }
+
+// mergeByKey returns the elements of old whose key is not in added, followed by added.
+func mergeByKey[T any](old, added []T, key func(T) string) []T {
+	return append(slices.DeleteFunc(old, func(o T) bool {
+		return slices.ContainsFunc(added, func(a T) bool { return key(a) == key(o) })
+	}), added...)
+}
+
+func mountTarget(m *pb.MountSpec) string { return path.Clean(cmp.Or(m.Target, m.Source)) }
 
 func joinRoleNames(spec *pb.JobSpec) string {
 	names := make([]string, len(spec.Roles))

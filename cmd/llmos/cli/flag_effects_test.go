@@ -1,0 +1,332 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+	"google.golang.org/protobuf/reflect/protoreflect"
+)
+
+// This file checks that every flag of a command that changes something has an effect or is rejected
+// by name. TestFlagEffects runs each command line with and without each flag against a stubServer.
+// testdata/flag_effects.golden records the differences. After you add a flag, add a value to
+// flagValues, run the test with -rewrite, and check that the recorded effect is the intended one.
+
+// flagModes has one command line for each mode of each command that changes something.
+var flagModes = []string{
+	"run -- true", "run job.yaml", "run --again done", "plan -- true",
+	"shell", "notebook", "notebook done", "serve --no-wait -- true", "serve --no-wait service.yaml", "rollback web --no-wait", "scale web 2",
+	"stop done", "update done --priority low", "signal done USR1", "give done bob",
+	"key create", "key rm web", "secret set /token", "secret rm /token",
+	"data push run.log file", "data push . dir", "data push --from https://example.com/f file", "data adopt 616263646566 file",
+	"data tag file v1", "data pin file", "data unpin file", "data share file", "data rm file@1",
+	"nodes rm gpu-1", "drain gpu-1", "drain gpu-1 --undo", "repair gpu-1", "test gpu-1", "mig gpu-1 0 whole",
+	"queue apply queues.yaml", "queue rm old", "config set scheduler.backfill=conservative",
+	"reserve r --start 2030-01-01T00:00 --for 1h --gpus 1", "reserve rm r",
+	"user add bob --role member --queue /", "user add bob", "user role bob member --queue /", "user account bob daemon", "user revoke bob",
+	"access apply access.yaml", "access close", "token create", "token create --for bob", "token revoke t-1",
+	"console link", "console link --for bob", "keys rotate ca --dry-run", "keys rotate gossip",
+	"upgrade finish", "upgrade hold", "backup job.yaml --force", "backup key", "resume",
+	"server rm s-2", "server replace s-2", "logout", "ssh-config",
+}
+
+// flagValues has a value for each flag that takes one. A key is "FLAG" or "COMMAND --FLAG".
+var flagValues = map[string]string{
+	"client-dir": "missing", "server": "localhost:PORT", "timeout": "1ns", "output": "json", "request-id": "key", "again": "other",
+	"name": "other", "tasks": "3", "gpus": "2", "gpu-model": "H100-80GB", "gpu-share": "0.5", "gpu-memory": "1Gi", "cpu": "3",
+	"memory": "2Gi", "disk": "3Gi", "image": "python:3", "mount": "/new:/data", "secret": "TOKEN=new", "env": "A=new",
+	"workdir": "/work", "user": "daemon", "retries": "4", "framework": "jax", "grace": "7s", "stop-signal": "INT",
+	"queue": "vision", "priority": "high", "after": "first", "array": "5", "cron": "@daily", "time-zone": "Europe/Berlin",
+	"overlap": "allow", "time-limit": "1h", "expected": "2h", "deadline": "2030-01-01T00:00", "checkpoint": "5m",
+	"checkpoint-memory": "30s", "checkpoint-path": "saves", "resume": "first@7", "reservation": "r", "where": "rack=r7",
+	"may": "submit", "shell --may": "", "notebook --may": "", "within": "rack", "idle": "1h", "port": "1",
+	"replicas": "2", "model": "chat", "health": "/ready", "engine": "none", "reason": "text", "signal": "USR2",
+	"expires": "1d", "requests-per-min": "6", "tokens-per-min": "7", "as-queue": "vision", "copies": "3", "exclude": "*.log",
+	"from": "https://example.com/g", "sha256": strings.Repeat("ab", 32), "stop-after": "5m",
+	"start": "2030-01-02T00:00", "for": "ann", "reserve --for": "2h", "node": "gpu-1", "nodes": "2",
+	"role": "operator", "user add --role": "admin", "token create --role": "server", "ttl": "2h", "as-server": "missing", "at": "https://example.com", "keep": "48h",
+}
+
+// flagPrerequisites lists the arguments that a flag requires. If a mode rejects those arguments,
+// the flag is checked without them.
+var flagPrerequisites = map[string]string{
+	"mount": "--image=base", "time-zone": "--cron=@hourly", "overlap": "--cron=@hourly", "gpu-model": "--gpus=1", "gpu-memory": "--gpus=1",
+	"checkpoint-memory": "--checkpoint-path=base",
+}
+
+// unobservedFlags lists the flags whose effect a stubServer cannot show.
+var unobservedFlags = map[string]string{
+	"notebook --port":        "needs a running Jupyter server",
+	"notebook --no-browser":  "needs a running Jupyter server",
+	"serve --stop-first":     "needs a full cluster",
+	"rollback --stop-first":  "needs a full cluster",
+	"serve --no-environment": "a service file never inherits the environment",
+}
+
+// commandsWithoutFlagModes lists the commands that TestFlagEffects does not run.
+var commandsWithoutFlagModes = []string{
+	// These commands change nothing in the cluster.
+	"access show", "attach", "audit", "checkpoints", "config get", "console", "data du", "data ls", "data pull", "data quarantine",
+	"debug profile", "devices", "exec", "forecast", "forward", "history export", "key ls", "keys", "links", "logs", "nodes", "ps",
+	"queue ls", "queue usage", "report", "reserve ls", "secret ls", "simulate", "ssh-proxy", "status", "token ls", "top", "transfers",
+	"upgrade", "user ls", "version", "wait", "why", "xid", "completion bash", "completion fish", "completion powershell", "completion zsh",
+	// The flags of these commands are daemon settings.
+	"agent", "agent config", "dev", "gateway", "server", "server config", "service install agent", "service install server",
+	// These commands do not use the cluster API for their work.
+	"batch", "login", "server recover", "server restore",
+}
+
+var flagTestFiles = map[string]string{
+	"job.yaml":     "command: [sleep, '1']\n",
+	"service.yaml": "kind: service\nname: web\ncommand: [sleep, '1']\n",
+	"queues.yaml":  "queues: [{name: vision}]\n",
+	"run.log":      "text",
+	"access.yaml":  "{}\n",
+}
+
+const stubFinishedJob = `job {id: "done-1" state: JOB_STATE_FAILED spec {name: "done" kind: JOB_KIND_BATCH priority: 50
+	roles {name: "main" count: 1 command: "true" env {key: "A" value: "old"} secrets {name: "TOKEN" secret: "old"} secrets {name: "KEPT" secret: "kept"}}}}`
+
+// observation is the result of one command line.
+type observation struct {
+	code     int
+	requests []string // one "METHOD.FIELD=VALUE" for each field of each request
+	output   string
+	errors   string
+}
+
+var randomTextPattern = regexp.MustCompile(`\b[0-9a-f]{32}\b`)
+
+// flagRig runs command lines against one stubServer.
+type flagRig struct {
+	server      *stubServer
+	app         *app
+	out, errOut *stream
+	clientDir   string
+}
+
+// newFlagRig starts a stubServer with the responses that the named command needs.
+func newFlagRig(t *testing.T, command string) *flagRig {
+	s := &stubServer{responses: map[string]string{
+		"GetJob": stubFinishedJob, "WatchJob": stubFinishedJob, "SubmitJob": `job_id: "new-1"`, "Resume": stubQuarantine,
+		"RevokeCredential": `credential {id: "t-1"}`, "FetchContent": `whole {}`, "SendContent": `whole {}`,
+		"ListQueues": `queues {queue {name: "old"}}`, "RotateKey": `rotation {kind: KEY_KIND_GOSSIP}`,
+	}}
+	switch command {
+	case "rollback":
+		s.responses["GetJob"] = stubService
+	case "shell":
+		s.responses["WatchJob"], s.responses["Exec"] = `job {state: JOB_STATE_RUNNING started_ms: 1}`, `end {}`
+	}
+	r := &flagRig{server: s}
+	r.app, r.out, r.errOut, r.clientDir = s.start(t)
+	return r
+}
+
+// observe runs a command line in a new working directory.
+func (r *flagRig) observe(t *testing.T, args []string) (o observation) {
+	s, a, out, errOut, clientDir := r.server, r.app, r.out, r.errOut, r.clientDir
+	out.Reset()
+	errOut.Reset()
+	dir := t.TempDir()
+	for name, text := range flagTestFiles {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Chdir(dir)
+	t.Setenv("HOME", dir)
+	env := map[string]string{"LLMOS_CLIENT_DIR": clientDir, "VIRTUAL_ENV": "/venv", "PATH": "/venv/bin"}
+	a.getwd, a.lookupEnv = os.Getwd, func(name string) (string, bool) { return env[name], env[name] != "" }
+	_, port, _ := strings.Cut(s.addr, ":")
+	args = slices.Clone(args)
+	for i := range args {
+		args[i] = strings.ReplaceAll(args[i], "PORT", port)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	o.code = a.run(ctx, args)
+	host, _ := os.Hostname()
+	stable := func(text string) string {
+		return randomTextPattern.ReplaceAllString(strings.NewReplacer(host+":"+dir, "DIR", clientDir, "CLIENT", dir, "DIR", ":"+port, ":PORT").Replace(text), "RANDOM")
+	}
+	o.output, o.errors = stable(out.String()), stable(errOut.String())
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, c := range s.calls {
+		if c.method == "GetStatus" { // a background call, which may not finish
+			continue
+		}
+		o.requests = append(o.requests, c.method, stable("server="+c.authority))
+		for _, field := range flattenMessage(c.method, c.request.ProtoReflect()) {
+			o.requests = append(o.requests, stable(field))
+		}
+	}
+	s.calls = nil
+	slices.Sort(o.requests)
+	o.requests = slices.Compact(o.requests)
+	return o
+}
+
+// flattenMessage returns one "PATH=VALUE" for each scalar in m.
+func flattenMessage(path string, m protoreflect.Message) (fields []string) {
+	m.Range(func(f protoreflect.FieldDescriptor, v protoreflect.Value) bool {
+		path := path + "." + string(f.Name())
+		add := func(v protoreflect.Value) {
+			switch {
+			case f.Message() != nil:
+				fields = append(fields, flattenMessage(path, v.Message())...)
+			case f.Name() == "manifest_sha256" || f.Name() == "size_bytes": // depends on the host's file system
+				fields = append(fields, path)
+			case f.Kind() == protoreflect.BytesKind:
+				fields = append(fields, fmt.Sprintf("%s=%x", path, v.Bytes()))
+			default:
+				fields = append(fields, path+"="+v.String())
+			}
+		}
+		switch {
+		case f.IsMap():
+			v.Map().Range(func(k protoreflect.MapKey, v protoreflect.Value) bool {
+				fields = append(fields, path+"."+k.String()+"="+v.String())
+				return true
+			})
+		case f.IsList():
+			for i := range v.List().Len() {
+				add(v.List().Get(i))
+			}
+		default:
+			add(v)
+		}
+		return true
+	})
+	return fields
+}
+
+// describeEffect describes how a flag changed the result. It returns "" if the flag had no effect.
+func describeEffect(flag string, without, with observation) string {
+	message, _, _ := strings.Cut(with.errors, "\n")
+	missing := func(sign string, from, in []string) (diff []string) {
+		for _, field := range from {
+			if !slices.Contains(in, field) {
+				diff = append(diff, sign+field)
+			}
+		}
+		return diff
+	}
+	added, removed := missing("+", with.requests, without.requests), missing("-", without.requests, with.requests)
+	switch {
+	case with.code == exitInvalid && with.errors != without.errors && strings.Contains(with.errors, "--"+flag):
+		return "rejected: " + message
+	case len(added) > 0:
+		return strings.Join(added, " ")
+	case with.code == exitInvalid && with.errors != without.errors && len(with.requests) == 0:
+		return "" // the error does not name the flag
+	case with.code != without.code && with.code != exitOK:
+		return fmt.Sprintf("exit code %d", with.code)
+	case len(removed) > 0:
+		return strings.Join(slices.DeleteFunc(removed, func(field string) bool { return len(removed) > 4 && strings.Contains(field, ".") }), " ")
+	case with.output != without.output:
+		return "changes standard output"
+	case with.errors != without.errors:
+		return "changes standard error"
+	}
+	return ""
+}
+
+func TestFlagEffects(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow test; run make test-all")
+	}
+	var report strings.Builder
+	for _, mode := range flagModes {
+		args := strings.Fields(mode)
+		cmd, _, err := CommandTree().Find(args)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Run(mode, func(t *testing.T) {
+			var rig *flagRig
+			// run adds flags after those of the mode, so that the added flags override them.
+			run := func(t *testing.T, flags ...string) observation {
+				if rig == nil || mode == "logout" { // logout deletes the credentials
+					rig = newFlagRig(t, args[0])
+				}
+				end := slices.Index(append(slices.Clone(args), "--"), "--")
+				return rig.observe(t, slices.Concat(args[:end], flags, args[end:]))
+			}
+			plain := run(t)
+			fmt.Fprintf(&report, "llmos %s: exit code %d\n", mode, plain.code)
+			cmd.Flags().VisitAll(func(f *pflag.Flag) {
+				arg, key := "--"+f.Name, commandName(cmd)+" --"+f.Name
+				if value, known := flagValues[key]; known && f.NoOptDefVal == "" {
+					arg += "=" + value
+				} else if value, known := flagValues[f.Name]; known && f.NoOptDefVal == "" {
+					arg += "=" + value
+				} else if f.NoOptDefVal == "" {
+					t.Errorf("--%s has no entry in flagValues", f.Name)
+					return
+				} else if slices.Contains(args, arg) {
+					arg += "=false"
+				}
+				without, flags := plain, []string{arg}
+				if needs := flagPrerequisites[f.Name]; needs != "" {
+					if o := run(t, needs); o.code != exitInvalid {
+						without, flags = o, []string{needs, arg}
+					}
+				}
+				effect := describeEffect(f.Name, without, run(t, flags...))
+				if reason := unobservedFlags[key]; effect == "" && reason != "" {
+					effect = "not checked: " + reason
+				}
+				if effect == "" {
+					t.Errorf("%s has no effect and is not rejected by name", arg)
+				}
+				fmt.Fprintf(&report, "  %s: %s\n", strings.Join(flags, " "), effect)
+			})
+		})
+	}
+	golden(t, "flag_effects.golden", report.String())
+}
+
+func TestFlagModesCoverEveryCommand(t *testing.T) {
+	root, covered := CommandTree(), map[*cobra.Command]bool{}
+	for _, mode := range flagModes {
+		cmd, _, _ := root.Find(strings.Fields(mode))
+		covered[cmd] = true
+	}
+	for _, cmd := range allCommands(root) {
+		if name := commandName(cmd); cmd.HasAvailableFlags() && covered[cmd] == slices.Contains(commandsWithoutFlagModes, name) {
+			t.Errorf("llmos %s must be in exactly one of flagModes and commandsWithoutFlagModes", name)
+		}
+	}
+}
+
+// TestFlagCombinations checks flags whose effect depends on another flag or on existing data.
+func TestFlagCombinations(t *testing.T) {
+	const checksum = "982d9e3eb996f559e633f4d194def3761d909f5a3b647d1a851fead67c32c9d1" // of run.log
+	rig := newFlagRig(t, "")
+	rig.server.responses["ListArtifacts"] = `artifacts {artifact {name: "file" queue: "vision"}}`
+	for line, want := range map[string]string{ // a request field, or the error message
+		"data push run.log file --sha256 " + checksum: "PublishArtifact",
+		"data push run.log file --queue vision":       "PublishArtifact",
+		"run --again done --secret TOKEN=new":         "SubmitJob.spec.roles.secrets.name=KEPT",
+		"data push run.log file --queue audio": "llmos: --queue applies only to a new artifact, and file exists with another sharing setting\n" +
+			"hint: omit --queue, or first run llmos data share file --queue audio\n",
+		"reserve r --for 1h --gpus 1 --dry-run -o json":     "llmos: --output json cannot be used with --dry-run, which prints only text\nhint: omit one of the flags\n",
+		"server recover --data-dir none --look --seen 7/12": "llmos: --seen cannot be used with --look, which prints only this server's position\nhint: omit one of the flags\n",
+		"server restore none --as-new --key k":              "llmos: --key cannot be used with --as-new, which creates a separate cluster with new keys\nhint: omit one of the flags\n",
+	} {
+		if o := rig.observe(t, strings.Fields(line)); o.errors != want && !slices.Contains(o.requests, want) {
+			t.Errorf("llmos %s: got %+v, want %q", line, o, want)
+		}
+	}
+}
