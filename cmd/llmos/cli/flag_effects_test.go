@@ -25,7 +25,7 @@ import (
 var flagModes = []string{
 	"run -- true", "run job.yaml", "run --again done", "plan -- true",
 	"shell", "notebook", "notebook done", "serve --no-wait -- true", "serve --no-wait service.yaml", "rollback web --no-wait", "scale web 2",
-	"stop done", "update done --priority low", "signal done USR1", "give done bob",
+	"stop done", "stop --stray", "update done --priority low", "signal done USR1", "give done bob",
 	"key create", "key rm web", "secret set /token", "secret rm /token",
 	"data push run.log file", "data push . dir", "data push --from https://example.com/f file", "data adopt 616263646566 file",
 	"data tag file v1", "data pin file", "data unpin file", "data share file", "data rm file@1",
@@ -66,6 +66,8 @@ var flagPrerequisites = map[string]string{
 // unobservedFlags lists the flags whose effect a stubServer cannot show.
 var unobservedFlags = map[string]string{
 	"notebook --port":        "needs a running Jupyter server",
+	"stop --runs":            "needs a cron job with a run; test/e2e covers it",
+	"stop --stray":           "without the flag, the command needs a job",
 	"notebook --no-browser":  "needs a running Jupyter server",
 	"serve --stop-first":     "needs a full cluster",
 	"rollback --stop-first":  "needs a full cluster",

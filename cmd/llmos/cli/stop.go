@@ -32,6 +32,11 @@ command lists them. Add --runs to stop them too.
 Stopping a finished job has no effect.`,
 		Example: "  llmos stop train-1\n  llmos stop first second --reason 'wrong data'",
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if orphans {
+				if err := rejectFlags(cmd.Flags(), "with --stray", "remove the flag", "reason", "output", "runs"); err != nil {
+					return err
+				}
+			}
 			if f.json && len(args) > 1 {
 				return invalidInputf("-o json answers for one job, and %d are named", len(args)).Hint("stop them one by one")
 			}
@@ -57,7 +62,6 @@ Stopping a finished job has no effect.`,
 	cmd.Flags().StringVar(&reason, "reason", "", "record `TEXT` as the reason for stopping the job")
 	cmd.Flags().BoolVar(&orphans, "stray", false, "after a restore from backup, stop the running tasks that are not in the backup")
 	cmd.Flags().BoolVar(&runs, "runs", false, "also stop the unfinished runs of a cron job")
-	cmd.MarkFlagsMutuallyExclusive("runs", "stray")
 	return cmd
 }
 
