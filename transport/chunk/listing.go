@@ -64,16 +64,25 @@ type compactEntry struct {
 // ListTree lists the file or directory at top, using name as the name of the root entry. If skip is
 // not nil, skip receives each path relative to top and reports whether to omit that path.
 func ListTree(ctx context.Context, top, name string, skip func(path string, dir bool) bool) (*Listing, error) {
-	l := &Listing{rootPath: top}
+	return (&treeWalker{ctx: ctx, skip: skip}).list(top, name)
+}
+
+// ListTreeNoFollow is like ListTree, but lists every symbolic link under top as a link with its
+// original target.
+func ListTreeNoFollow(ctx context.Context, top, name string, skip func(path string, dir bool) bool) (*Listing, error) {
+	return (&treeWalker{ctx: ctx, skip: skip, noFollow: true}).list(top, name)
+}
+
+func (w *treeWalker) list(top, name string) (*Listing, error) {
+	w.Listing = &Listing{rootPath: top}
 	info, err := statFollowingLinks(top)
 	if err != nil {
 		return nil, err
 	}
 	if !info.IsDir() {
-		return l, l.appendFile(top, name, 0, info)
+		return w.Listing, w.appendFile(top, name, 0, info)
 	}
-	w := &treeWalker{Listing: l, ctx: ctx, skip: skip}
-	return l, w.walkDir(top, name, "", 0, info, nil)
+	return w.Listing, w.walkDir(top, name, "", 0, info, nil)
 }
 
 // Len returns the number of entries, including the root.
@@ -158,6 +167,7 @@ type treeWalker struct {
 	*Listing
 	ctx          context.Context
 	skip         func(string, bool) bool
+	noFollow     bool
 	ancestors    []fs.FileInfo // directories on the current path
 	resolvedRoot string        // real path of the directory most recently entered through a link, or of the root
 }
@@ -214,6 +224,13 @@ func (w *treeWalker) walkEntry(at, name, below string, in int32, resolved string
 	link := info.Mode()&fs.ModeSymlink != 0
 	if w.skip != nil && w.skip(below, info.IsDir()) {
 		return nil
+	}
+	if link && w.noFollow {
+		text, err := os.Readlink(at)
+		if err != nil {
+			return describePathError(at, err)
+		}
+		return w.appendEntry(name, text, compactEntry{parent: in, mode: fs.ModeSymlink})
 	}
 	if link {
 		if info, err = statFollowingLinks(at); err != nil {

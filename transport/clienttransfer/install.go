@@ -9,15 +9,51 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"golang.org/x/sys/unix"
 )
 
 const compareBufferBytes = 256 << 10 // buffer size per file when comparing two files
 
-// installTree moves the file or directory at from to the path to. If the destination is an existing
-// directory, the directory is kept and the entries are merged into it.
+// isRealDir reports whether path is a directory and not a symbolic link to one.
+func isRealDir(path string) bool {
+	info, err := os.Lstat(path)
+	return err == nil && info.IsDir()
+}
+
+// withWritableDir calls change while the owner has full access to dir. An earlier pull creates a
+// read-only directory if the artifact has one.
+func withWritableDir(dir string, change func() error) error {
+	info, err := os.Lstat(dir)
+	if err != nil {
+		return err
+	}
+	// The chmod fails for another user's directory, which may be writable nevertheless.
+	if info.Mode().Perm()&0o700 == 0o700 || os.Chmod(dir, info.Mode()|0o700) != nil {
+		return change()
+	}
+	return errors.Join(change(), os.Chmod(dir, info.Mode()))
+}
+
+// checkTreeConflicts returns an error if installTree would have to replace a directory that may not
+// be deleted.
+func (u *syncOperation) checkTreeConflicts(from, to string) error {
+	if !isRealDir(to) {
+		return nil
+	}
+	if !isRealDir(from) {
+		return u.checkDirReplaceable(to)
+	}
+	entries, err := os.ReadDir(from)
+	for i := 0; err == nil && i < len(entries); i++ {
+		err = u.checkTreeConflicts(filepath.Join(from, entries[i].Name()), filepath.Join(to, entries[i].Name()))
+	}
+	return err
+}
+
+// installTree moves the file or directory at from to the path to. If both are directories, the
+// entries are merged into the existing directory. installTree descends only into real directories,
+// so no write follows a symbolic link.
 func (u *syncOperation) installTree(ctx context.Context, from, to string) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -29,32 +65,44 @@ func (u *syncOperation) installTree(ctx context.Context, from, to string) error 
 	if !info.IsDir() {
 		return u.installFile(from, to, info)
 	}
-	if existing, err := os.Stat(to); err != nil || !existing.IsDir() {
-		if _, err := os.Lstat(to); err == nil {
-			// The destination is a file or a symlink that does not lead to a directory.
-			if err := os.Remove(to); err != nil {
-				return err
-			}
+	if !isRealDir(to) {
+		if err := os.Remove(to); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
 		}
 		if err := renameReadOnly(from, to); !errors.Is(err, unix.EXDEV) {
 			return err
 		}
-		if err := os.Mkdir(to, info.Mode().Perm()|0o700); err != nil {
+		if err := os.Mkdir(to, 0o700); err != nil {
 			return err
 		}
-		defer func() { _ = os.Chmod(to, info.Mode().Perm()) }()
 	}
 	if err := os.Chmod(from, 0o700); err != nil { // The source directory may be read-only.
 		return err
 	}
-	entries, err := os.ReadDir(from)
-	for _, e := range entries {
-		err = errors.Join(err, u.installTree(ctx, filepath.Join(from, e.Name()), filepath.Join(to, e.Name())))
-		if err != nil {
-			return err
+	err = withWritableDir(to, func() error {
+		entries, err := os.ReadDir(from)
+		for i := 0; err == nil && i < len(entries); i++ {
+			err = u.installTree(ctx, filepath.Join(from, entries[i].Name()), filepath.Join(to, entries[i].Name()))
 		}
+		return err
+	})
+	if err != nil || to == u.Dest { // The user controls who can access the destination.
+		return err
 	}
-	return err
+	return setDirPermissions(to, info.Mode().Perm())
+}
+
+// setDirPermissions sets the permission bits of dir and keeps its setgid and sticky bits. Another
+// user's directory, such as a mount point, stays unchanged.
+func setDirPermissions(dir string, perm fs.FileMode) error {
+	info, err := os.Lstat(dir)
+	if err != nil || info.Mode().Perm() == perm {
+		return err
+	}
+	if err := os.Chmod(dir, info.Mode()&^fs.ModePerm|perm); !errors.Is(err, unix.EPERM) {
+		return err
+	}
+	return nil
 }
 
 // renameReadOnly renames a file or directory. Moving a directory requires write permission on it,
@@ -73,10 +121,11 @@ func renameReadOnly(from, to string) error {
 func (u *syncOperation) installFile(from, to string, info fs.FileInfo) error {
 	existing, err := os.Lstat(to)
 	switch {
-	case err == nil && existing.IsDir() && !u.Delete:
-		return dirConflictError(to)
 	case err == nil && existing.IsDir():
-		if err := removeWithinMount(to, mountID(filepath.Dir(to))); err != nil {
+		if err := u.checkDirReplaceable(to); err != nil {
+			return err
+		}
+		if err := removeTree(to); err != nil {
 			return err
 		}
 	case err == nil && u.Manifest.IsPacked() && filesEqual(from, to, info, existing):
@@ -86,13 +135,13 @@ func (u *syncOperation) installFile(from, to string, info fs.FileInfo) error {
 	if !errors.Is(err, unix.EXDEV) {
 		return err
 	}
-	return copyAcrossFilesystems(from, to, info) // The destination is on another file system.
+	return copyAcrossFilesystems(from, filepath.Join(filepath.Dir(to), stagingName(u.Manifest.Digest())), to, info)
 }
 
-// copyAcrossFilesystems copies a file or symlink to a temporary name next to the destination and
+// copyAcrossFilesystems copies a file or symlink to tmpPath, which is next to the destination, and
 // then renames the copy.
-func copyAcrossFilesystems(from, to string, info fs.FileInfo) error {
-	tmpPath := filepath.Join(filepath.Dir(to), partialPrefix+filepath.Base(to))
+func copyAcrossFilesystems(from, tmpPath, to string, info fs.FileInfo) error {
+	_ = os.Remove(tmpPath) // left by an interrupted pull
 	defer os.Remove(tmpPath)
 	if info.Mode()&fs.ModeSymlink != 0 {
 		text, err := os.Readlink(from)
@@ -106,7 +155,7 @@ func copyAcrossFilesystems(from, to string, info fs.FileInfo) error {
 		return err
 	}
 	defer in.Close()
-	out, err := os.OpenFile(tmpPath, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	out, err := os.OpenFile(tmpPath, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
@@ -162,9 +211,8 @@ func removeUnlisted(top, relPath string, names map[string]bool) error {
 	for _, e := range entries {
 		path := filepath.Join(relPath, e.Name())
 		switch {
-		case relPath == "" && strings.HasPrefix(path, partialPrefix):
 		case !names[path]:
-			err = removeWithinMount(filepath.Join(top, path), mountID(filepath.Join(top, relPath)))
+			err = withWritableDir(filepath.Join(top, relPath), func() error { return removeTree(filepath.Join(top, path)) })
 		case e.IsDir():
 			err = removeUnlisted(top, path, names)
 		}
@@ -173,6 +221,16 @@ func removeUnlisted(top, relPath string, names map[string]bool) error {
 		}
 	}
 	return nil
+}
+
+// removeTree removes path recursively, if it exists. It follows no symbolic links and keeps mount
+// points.
+func removeTree(path string) error {
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	// The final "." resolves a parent that is a symbolic link.
+	return removeWithinMount(path, mountID(filepath.Dir(path)+"/."))
 }
 
 // removeWithinMount removes path recursively, skipping directories that are not on the given mount.
@@ -185,10 +243,13 @@ func removeWithinMount(path string, mount uint64) error {
 		if mountID(path) != mount {
 			return nil
 		}
-		entries, err := os.ReadDir(path)
-		for _, e := range entries {
-			err = errors.Join(err, removeWithinMount(filepath.Join(path, e.Name()), mount))
-		}
+		err := withWritableDir(path, func() error {
+			entries, err := os.ReadDir(path)
+			for _, e := range entries {
+				err = errors.Join(err, removeWithinMount(filepath.Join(path, e.Name()), mount))
+			}
+			return err
+		})
 		if err != nil {
 			return err
 		}

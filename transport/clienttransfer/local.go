@@ -30,9 +30,10 @@ func invalidArgumentError(format string, args ...any) *fault.Error {
 }
 
 // PreparePush lists and hashes the files at path for a new version of artifact, skipping files that
-// match the exclude patterns. It calls read with the number of bytes read since the previous call.
+// match the exclude patterns and the temporary files of pulls. It calls read with the number of
+// bytes read since the previous call.
 func PreparePush(ctx context.Context, path, artifact string, exclude []string, read func(bytes int64)) (*chunk.LocalFiles, error) {
-	skip, err := chunk.NewExcludeFilter(exclude)
+	excluded, err := chunk.NewExcludeFilter(exclude)
 	if err != nil {
 		return nil, invalidArgumentError("--exclude %w", err).Hint("patterns are those of a .gitignore, such as '*.bin', checkpoints/ or /data/raw")
 	}
@@ -40,6 +41,7 @@ func PreparePush(ctx context.Context, path, artifact string, exclude []string, r
 	if !utf8.ValidString(name) {
 		return nil, invalidArgumentError("%q cannot be pushed: its name is not text in UTF-8", path).Hint("rename it; what is in a folder may be called anything")
 	}
+	skip := func(path string, dir bool) bool { return isStagingPath(path) || excluded != nil && excluded(path, dir) }
 	list, err := chunk.ListTree(ctx, path, name, skip)
 	if err != nil {
 		return nil, WrapPushError(path, err)
@@ -119,21 +121,21 @@ func (o *PullRequest) pullNew(ctx context.Context) error {
 	if err := os.MkdirAll(o.DestDir, 0o755); err != nil {
 		return err
 	}
-	partial := filepath.Join(o.DestDir, partialPrefix+o.Digest.String()[:16])
-	store, err := chunk.OpenStore(partial, chunk.Limits{})
+	staging, err := openStagingDir(filepath.Join(o.DestDir, stagingName(o.Digest)))
 	if err != nil {
 		return err
 	}
-	defer removeEmptyStore(partial)
-	err = RetryTransient(ctx, func() error { _, err := FetchToStore(ctx, o.Digest, store, o.OpenStream, o.OnProgress); return err })
+	defer staging.removeIfEmpty()
+	err = RetryTransient(ctx, func() error {
+		_, err := FetchToStore(ctx, o.Digest, staging.store, o.OpenStream, o.OnProgress)
+		return err
+	})
 	if err != nil {
 		return err
 	}
-	out := filepath.Join(partial, "out")
-	if err = store.MoveOut(o.Digest, out); err == nil {
-		err = renameReadOnly(filepath.Join(out, o.Name), filepath.Join(o.DestDir, o.Name))
-	}
-	return errors.Join(err, os.RemoveAll(partial))
+	return staging.extract(o.Digest, func(dir string) error {
+		return renameReadOnly(filepath.Join(dir, o.Name), filepath.Join(o.DestDir, o.Name))
+	})
 }
 
 // updateExisting synchronizes an existing destination with the content.

@@ -6,12 +6,14 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
 	"runtime"
 	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -23,11 +25,8 @@ import (
 // have are kept unless Delete is set.
 //
 // The directory itself is never renamed or replaced, because it may be a shell's working directory
-// or contain mount points.
-
-// partialPrefix is the name prefix of the temporary files and directories that hold incomplete
-// downloads.
-const partialPrefix = ".llmos-"
+// or contain mount points. If the directory is given as a symbolic link, the link is resolved once.
+// No write follows a link inside the directory: the link itself is replaced.
 
 // syncOperation synchronizes an existing file or directory with the content described by Manifest.
 type syncOperation struct {
@@ -40,6 +39,9 @@ type syncOperation struct {
 	// OnCompared is called with the number of local bytes compared since the previous call.
 	OnCompared func(bytes int64)
 
+	// By entry index; the local file at the entry's path. An element is nil if the file is missing or
+	// is reachable only through a symbolic link. For a packed manifest, only the first element is set.
+	existing []fs.FileInfo
 	// By chunk index; true if the local file has the chunk at the same offset.
 	chunkMatches []atomic.Bool
 	// Dest listed as content; set only for a packed manifest, if Dest can be listed.
@@ -47,57 +49,54 @@ type syncOperation struct {
 	packMatches map[int]bool // by entry index; true if Dest already has all files of the pack
 }
 
-// Run performs the synchronization. After an error, each file is either unchanged or fully updated.
+// Run performs the synchronization. After an error, no file is partially written.
 func (u *syncOperation) Run(ctx context.Context) error {
-	m := u.Manifest
-	if err := u.checkConflicts(); err != nil {
+	isDir := u.Manifest.Entries[0].Dir
+	if resolved, err := filepath.EvalSymlinks(u.Dest); isDir && err == nil && isRealDir(resolved) {
+		u.Dest = resolved
+	}
+	if err := u.inspectDest(); err != nil {
 		return err
 	}
 	if err := u.findMatchingChunks(ctx); err != nil {
 		return err
 	}
-	wanted := func(file int) bool { return !u.isFileUpToDate(file) }
-	if !slices.ContainsFunc(u.fileIndexes(), wanted) {
-		return u.applyChanges(ctx, "")
-	}
-	part, indexes, err := m.Subset(wanted)
-	if err != nil {
-		return err
+	if !isDir || !isRealDir(u.Dest) {
+		return u.update(ctx, filepath.Dir(u.Dest))
 	}
 	// Download inside Dest to stay on the same file system if Dest is a mount point.
-	parent := u.Dest
-	if !m.Entries[0].Dir {
-		parent = filepath.Dir(u.Dest)
+	return withWritableDir(u.Dest, func() error { return u.update(ctx, u.Dest) })
+}
+
+// update downloads the differences to a staging directory in stagingParent and applies them.
+func (u *syncOperation) update(ctx context.Context, stagingParent string) error {
+	m := u.Manifest
+	stagingPath := filepath.Join(stagingParent, stagingName(m.Digest()))
+	upToDate := make([]bool, len(m.Entries))
+	for i := range upToDate {
+		upToDate[i] = u.isUpToDate(i)
 	}
-	partial := filepath.Join(parent, partialPrefix+m.Digest().String()[:16])
-	store, err := chunk.OpenStore(partial, chunk.Limits{})
+	if !slices.Contains(upToDate, false) {
+		return errors.Join(u.applyChanges(ctx, "", upToDate), removeTree(stagingPath))
+	}
+	part, indexes, err := m.Subset(func(file int) bool { return !upToDate[file] })
 	if err != nil {
 		return err
 	}
-	defer removeEmptyStore(partial)
-	if err := u.copyMatchingChunks(ctx, part, indexes, store); err != nil {
+	staging, err := openStagingDir(stagingPath)
+	if err != nil {
 		return err
 	}
-	if err := u.Fetch(ctx, part, indexes, store); err != nil {
+	defer staging.removeIfEmpty()
+	if err := u.copyMatchingChunks(ctx, part, indexes, staging.store); err != nil {
 		return err
 	}
-	out := filepath.Join(partial, "out")
-	if err := errors.Join(os.RemoveAll(out), store.MoveOut(part.Digest(), out)); err != nil {
+	if err := u.Fetch(ctx, part, indexes, staging.store); err != nil {
 		return err
 	}
-	if err := u.applyChanges(ctx, filepath.Join(out, m.Name())); err != nil {
-		return err
-	}
-	return os.RemoveAll(partial)
-}
-
-// removeEmptyStore removes the temporary store's directory if the store is empty. Partially
-// downloaded content is kept so that a later pull can resume.
-func removeEmptyStore(partial string) {
-	within, _ := filepath.Glob(filepath.Join(partial, "*"))
-	for _, path := range append(within, partial) {
-		_ = os.Remove(path)
-	}
+	return staging.extract(part.Digest(), func(dir string) error {
+		return u.applyChanges(ctx, filepath.Join(dir, m.Name()), upToDate)
+	})
 }
 
 // fileIndexes returns the indexes of the manifest entries that are files.
@@ -116,20 +115,47 @@ func (u *syncOperation) localPath(path string) string {
 	return filepath.Join(u.Dest, filepath.FromSlash(relPath))
 }
 
-// checkConflicts returns an error, before anything is fetched, if a file would replace a directory
-// that may not be deleted.
-func (u *syncOperation) checkConflicts() error {
-	for _, e := range u.Manifest.Entries {
+// inspectDest fills u.existing. It returns an error, before anything is fetched, if a file would
+// replace a directory that may not be deleted.
+func (u *syncOperation) inspectDest() error {
+	m := u.Manifest
+	u.existing = make([]fs.FileInfo, len(m.Entries))
+	realDirs := map[string]bool{".": true}
+	packed := m.IsPacked()
+	for i, e := range m.Entries {
+		if !realDirs[path.Dir(e.Path)] || packed && i > 0 {
+			continue
+		}
 		at := u.localPath(e.Path)
-		if info, err := os.Lstat(at); !e.Dir && err == nil && info.IsDir() && (!u.Delete || at == u.Dest) && !u.Manifest.IsPacked() {
-			return dirConflictError(at)
+		info, err := os.Lstat(at)
+		if err != nil {
+			continue
+		}
+		u.existing[i] = info
+		if info.IsDir() && e.Dir {
+			realDirs[e.Path] = true
+		} else if info.IsDir() {
+			if err := u.checkDirReplaceable(at); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
 }
 
-func dirConflictError(at string) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is a folder, and the artifact has a file of this name", at).Hint("move it away, or add --delete")
+// checkDirReplaceable returns an error unless a file or symbolic link may replace the directory dir.
+func (u *syncOperation) checkDirReplaceable(dir string) error {
+	conflict := fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is a folder, and the artifact has a file of this name", dir)
+	if dir == u.Dest {
+		return conflict.Hint("move the directory, or pull into another directory")
+	}
+	if u.Delete {
+		return nil
+	}
+	if entries, err := os.ReadDir(dir); err != nil || len(entries) > 0 {
+		return conflict.Hint("move it away, or add --delete")
+	}
+	return nil
 }
 
 // findMatchingChunks determines which chunks Dest already has.
@@ -155,6 +181,8 @@ func (u *syncOperation) findMatchingChunks(ctx context.Context) error {
 	return ctx.Err()
 }
 
+// tryReadChunk reads chunk k from the file at path. It follows symbolic links, because a file that
+// replaces a link often has the data of the link's target.
 func tryReadChunk(path string, k chunk.Chunk, buf []byte) bool {
 	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
 		return false
@@ -168,18 +196,25 @@ func tryReadChunk(path string, k chunk.Chunk, buf []byte) bool {
 	return err == nil
 }
 
-// isFileUpToDate reports whether the local copy of the manifest entry with index file matches the
-// content.
-func (u *syncOperation) isFileUpToDate(file int) bool {
-	if u.Manifest.IsPacked() {
-		return u.packMatches[file]
-	}
-	e := u.Manifest.Entries[file]
-	info, err := os.Stat(u.localPath(e.Path))
-	if err != nil || !info.Mode().IsRegular() || info.Size() != e.Size {
+// isUpToDate reports whether the manifest entry with the given index needs no replacement. Such a
+// file may still need a change of permissions.
+func (u *syncOperation) isUpToDate(index int) bool {
+	e, info := u.Manifest.Entries[index], u.existing[index]
+	switch {
+	case index == 0 && e.Dir:
+		return info != nil && info.IsDir()
+	case u.packMatches != nil:
+		return e.Dir || u.packMatches[index]
+	case info == nil:
 		return false
+	case e.Dir:
+		return info.IsDir() && info.Mode().Perm() == e.Mode
+	case !info.Mode().IsRegular() || info.Size() != e.Size:
+		return false
+	case info.Mode().Perm() != e.Mode && info.Sys().(*syscall.Stat_t).Nlink > 1:
+		return false // A chmod would also change the other hard links, which may be outside Dest.
 	}
-	for r := u.Manifest.FileChunks(file); r.From < r.To; r.From++ {
+	for r := u.Manifest.FileChunks(index); r.From < r.To; r.From++ {
 		if !u.chunkMatches[r.From].Load() {
 			return false
 		}
@@ -213,8 +248,12 @@ func (u *syncOperation) copyMatchingChunks(ctx context.Context, part *chunk.Mani
 // removed file.
 func (u *syncOperation) findMatchingPacks(ctx context.Context) error {
 	m := u.Manifest
-	skip := func(path string, _ bool) bool { return strings.HasPrefix(path, partialPrefix) }
-	list, err := chunk.ListTree(ctx, u.Dest, m.Name(), skip)
+	u.packMatches = map[int]bool{}
+	if !isRealDir(u.Dest) {
+		return nil
+	}
+	staging := stagingName(m.Digest())
+	list, err := chunk.ListTreeNoFollow(ctx, u.Dest, m.Name(), func(path string, _ bool) bool { return path == staging })
 	if err != nil {
 		return ctx.Err() // Dest cannot be listed as content, so everything is fetched.
 	}
@@ -223,7 +262,6 @@ func (u *syncOperation) findMatchingPacks(ctx context.Context) error {
 		return ctx.Err()
 	}
 	local := u.localFiles.Manifest()
-	u.packMatches = map[int]bool{}
 	for _, i := range u.fileIndexes() {
 		if !local.IsPacked() || i >= len(local.Entries) || local.Entries[i].Size != m.Entries[i].Size {
 			continue
@@ -277,50 +315,45 @@ func ignoreCorrupt(err error) error {
 
 // applyChanges moves the files fetched into from to Dest, sets permissions and, if Delete is set,
 // removes extra files. from is empty if nothing was fetched.
-func (u *syncOperation) applyChanges(ctx context.Context, from string) error {
+func (u *syncOperation) applyChanges(ctx context.Context, from string, upToDate []bool) (err error) {
 	var names map[string]bool
-	if u.Delete {
-		names = u.contentPaths(from)
+	if u.Delete && u.Manifest.Entries[0].Dir {
+		if names, err = u.contentPaths(from); err != nil {
+			return err
+		}
 	}
 	if from != "" {
+		if u.Manifest.IsPacked() { // The paths in packs are known only after extraction.
+			if err := u.checkTreeConflicts(from, u.Dest); err != nil {
+				return err
+			}
+		}
 		if err := u.installTree(ctx, from, u.Dest); err != nil {
 			return err
 		}
 	}
-	for _, e := range u.Manifest.Entries {
-		if u.Manifest.IsPacked() {
-			break
-		}
-		at := u.localPath(e.Path)
-		if info, err := os.Stat(at); e.Dir {
-			if err == nil && info.IsDir() {
-				continue
-			}
-			_ = os.Remove(at) // The path is a file or a symlink that does not lead to a directory.
-			if err := os.Mkdir(at, e.Mode|0o700); err != nil {
-				return err
-			}
-		} else if err == nil && info.Mode().Perm() != e.Mode {
-			if err := os.Chmod(at, e.Mode); err != nil {
-				return fmt.Errorf("give %s its permissions: %w", at, err)
+	for i, e := range u.Manifest.Entries {
+		if info := u.existing[i]; upToDate[i] && !e.Dir && info != nil && info.Mode().Perm() != e.Mode {
+			if err := os.Chmod(u.localPath(e.Path), e.Mode); err != nil {
+				return fmt.Errorf("give %s its permissions: %w", u.localPath(e.Path), err)
 			}
 		}
 	}
-	if names == nil || !u.Manifest.Entries[0].Dir {
+	if names == nil {
 		return nil
 	}
 	return removeUnlisted(u.Dest, "", names)
 }
 
 // contentPaths returns the set of paths in the content, relative to Dest.
-func (u *syncOperation) contentPaths(from string) map[string]bool {
+func (u *syncOperation) contentPaths(from string) (map[string]bool, error) {
 	names := map[string]bool{}
 	if !u.Manifest.IsPacked() {
 		for _, e := range u.Manifest.Entries {
 			_, relPath, _ := strings.Cut(e.Path, "/")
 			names[relPath] = true
 		}
-		return names
+		return names, nil
 	}
 	for file, whole := range u.packMatches {
 		if !whole {
@@ -332,11 +365,10 @@ func (u *syncOperation) contentPaths(from string) map[string]bool {
 		}
 	}
 	if from == "" {
-		return names
+		return names, nil
 	}
-	_ = filepath.WalkDir(from, func(path string, _ fs.DirEntry, _ error) error {
+	return names, filepath.WalkDir(from, func(path string, _ fs.DirEntry, err error) error {
 		names[strings.TrimPrefix(strings.TrimPrefix(path, from), "/")] = true
-		return nil
+		return err
 	})
-	return names
 }
