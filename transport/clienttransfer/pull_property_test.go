@@ -134,6 +134,9 @@ func publish(t rapid.TB, dir string) (chunk.Digest, func(ctx context.Context, de
 // TestPullOverAnyTree checks that a pull over any local tree, after any interruptions, equals a
 // fresh pull. The pull must keep the user's other files and change nothing outside the destination.
 func TestPullOverAnyTree(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs hundreds of pulls")
+	}
 	parent := t.TempDir()
 	rapid.Check(t, func(t *rapid.T) {
 		top, err := os.MkdirTemp(parent, "")
@@ -153,8 +156,7 @@ func TestPullOverAnyTree(t *testing.T) {
 		want := snapshot(t, fresh)
 
 		drawTree(t, outside, 1, nil)
-		check(t, pull(context.Background(), top+"/twin", false))
-		targets := []string{".", "..", "a", "b", "missing", outside, outside + "/a", outside + "/new", top + "/twin/model/a", top + "/twin/model/b"}
+		targets := []string{".", "..", "a", "b", "missing", outside, outside + "/a", outside + "/new", fresh + "/model/a", fresh + "/model/b"}
 		switch dest := work + "/model"; rapid.SampledFrom([]string{"tree", "edited copy", "tree", "other"}).Draw(t, "destination") {
 		case "tree":
 			drawTree(t, dest, 2, targets)
@@ -281,6 +283,21 @@ func TestPullIntoLinkedDestination(t *testing.T) {
 	_, pull := publish(t, source)
 	check(t, pull(t.Context(), work, true))
 	if got, want := read(t, work), map[string]string{"disk/weights": "new", "model": "-> disk"}; !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func TestPullReplacesLinkInReadOnlyDirectory(t *testing.T) {
+	source, work := t.TempDir(), t.TempDir()
+	write(t, source, map[string]string{"model/sub/best/weights": "tuned"})
+	write(t, work, map[string]string{"outside/weights": "early", "model/sub/best": "-> ../../outside", "model/old/extra": "extra"})
+	for _, dir := range []string{"model/sub", "model/old", "model"} {
+		check(t, os.Chmod(filepath.Join(work, dir), 0o555))
+	}
+	defer func() { check(t, removeTree(work+"/model")) }()
+	_, pull := publish(t, source)
+	check(t, pull(t.Context(), work, true))
+	if got, want := read(t, work), map[string]string{"outside/weights": "early", "model/sub/best/weights": "tuned"}; !maps.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
