@@ -11,11 +11,11 @@ import (
 	"os"
 	"path"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/objstore"
 )
 
 // This file downloads one file over HTTP, or the objects under an S3 prefix as a directory. It
@@ -23,13 +23,10 @@ import (
 // addresses, where cloud metadata services expose machine credentials.
 
 const (
-	maxRedirects          = 10
-	maxDownloadAttempts   = 5 // per file; each attempt resumes the previous one
-	downloadRetryDelay    = time.Second
-	responseHeaderTimeout = 30 * time.Second
-	dialTimeout           = 10 * time.Second
-	maxBucketObjects      = 1_000_000
-	defaultDownloadName   = "download" // used if the URL has no file name
+	maxRedirects        = 10
+	dialTimeout         = 10 * time.Second
+	maxBucketObjects    = 1_000_000
+	defaultDownloadName = "download" // used if the URL has no file name
 )
 
 // downloadRequest describes a download and its limits.
@@ -42,11 +39,18 @@ type downloadRequest struct {
 	// onProgress, if not nil, is called with the bytes downloaded and the total size, which is 0 if
 	// unknown.
 	onProgress func(bytes, total int64)
+	retrier    *retrier // nil selects the default timing
 }
 
 // download downloads r.URL into destDir and returns the name of the new file or directory. Errors
 // that the user can fix wrap a *fault.Error.
 func download(ctx context.Context, r downloadRequest, destDir string) (name string, err error) {
+	if r.retrier == nil {
+		r.retrier = newRetrier()
+	}
+	if objstore.IsExternalAddress(r.URL) {
+		return r.downloadS3(ctx, destDir)
+	}
 	u, err := url.Parse(r.URL)
 	if err != nil || u.Host == "" {
 		return "", invalidArgumentError("%q is no address", r.URL).Hint("write such as https://host/file or s3://bucket/prefix")
@@ -54,14 +58,8 @@ func download(ctx context.Context, r downloadRequest, destDir string) (name stri
 	if len(r.SHA256) != 0 && len(r.SHA256) != sha256.Size {
 		return "", invalidArgumentError("a SHA-256 has %d bytes, not %d", sha256.Size, len(r.SHA256))
 	}
-	switch u.Scheme {
-	case "http", "https":
+	if u.Scheme == "http" || u.Scheme == "https" {
 		return r.downloadHTTP(ctx, u, destDir)
-	case "s3":
-		if len(r.SHA256) > 0 {
-			return "", invalidArgumentError("a sum can be checked of one file, and %s names objects", redactURL(r.URL)).Hint("leave --sha256 out")
-		}
-		return r.downloadS3(ctx, u, destDir)
 	}
 	return "", invalidArgumentError("%s cannot be fetched by %s", redactURL(r.URL), u.Scheme).Hint("http, https and s3 can")
 }
@@ -79,22 +77,28 @@ func invalidArgumentError(format string, args ...any) *fault.Error {
 	return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, format, args...)
 }
 
-// downloadClients follow up to maxRedirects redirects, but never from HTTPS to HTTP. Both clients
-// reject link-local addresses, and the second also rejects this host's addresses.
-var downloadClients = [...]*http.Client{
-	newDownloadClient(newGuardedTransport(rejectLinkLocalAddr, http.ProxyFromEnvironment)),
-	newDownloadClient(newGuardedTransport(rejectOwnHostAddr, http.ProxyFromEnvironment)),
-}
+// Both transports reject link-local addresses. externalTransport also rejects this host's addresses.
+var (
+	operatorTransport = newGuardedTransport(rejectLinkLocalAddr, http.ProxyFromEnvironment)
+	externalTransport = newGuardedTransport(rejectOwnHostAddr, http.ProxyFromEnvironment)
+)
 
+// redirectError explains why a redirect is not followed.
+type redirectError string
+
+func (e redirectError) Error() string { return string(e) }
+
+// newDownloadClient returns a client that follows up to maxRedirects redirects, but never from
+// HTTPS to HTTP.
 func newDownloadClient(transport http.RoundTripper) *http.Client {
 	return &http.Client{
 		Transport: transport,
 		CheckRedirect: func(next *http.Request, before []*http.Request) error {
 			if len(before) >= maxRedirects {
-				return fmt.Errorf("it was sent on %d times", maxRedirects)
+				return redirectError(fmt.Sprintf("it was sent on %d times", maxRedirects))
 			}
 			if before[0].URL.Scheme == "https" && next.URL.Scheme != "https" {
-				return errors.New("it was sent on to an address without TLS")
+				return redirectError("it was sent on to an address without TLS")
 			}
 			return nil
 		},
@@ -103,9 +107,9 @@ func newDownloadClient(transport http.RoundTripper) *http.Client {
 
 func (r downloadRequest) httpClient() *http.Client {
 	if r.externalOnly {
-		return downloadClients[1]
+		return newDownloadClient(r.retrier.watch(externalTransport))
 	}
-	return downloadClients[0]
+	return newDownloadClient(r.retrier.watch(operatorTransport))
 }
 
 // downloadHTTP downloads one file over HTTP and returns its name.
@@ -119,17 +123,15 @@ func (r downloadRequest) downloadHTTP(ctx context.Context, u *url.URL, destDir s
 		return "", err
 	}
 	defer out.Close()
-	if err := downloadWithResume(ctx, out, r.maxBytes, r.openHTTPRange, r.onProgress); err != nil {
+	file := &fileDownload{out: out, maxBytes: r.maxBytes, open: r.openHTTPRange, onProgress: r.onProgress}
+	if err := file.run(ctx, r.retrier); err != nil {
 		return "", fmt.Errorf("fetch %s: %w", redactURL(r.URL), err)
 	}
 	if len(r.SHA256) == 0 {
 		return name, nil
 	}
 	sum := sha256.New()
-	if _, err := out.Seek(0, io.SeekStart); err != nil {
-		return "", err
-	}
-	if _, err := io.Copy(sum, out); err != nil {
+	if _, err := io.Copy(sum, io.NewSectionReader(out, 0, file.have)); err != nil {
 		return "", err
 	}
 	if got := sum.Sum(nil); string(got) != string(r.SHA256) {
@@ -158,29 +160,27 @@ func (r downloadRequest) openHTTPRange(ctx context.Context, from int64, validato
 		if errors.As(err, &urlErr) {
 			err = urlErr.Err // drop the URL, which may contain a secret
 		}
-		return nil, retryableError{fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%w", err).Hint("the node must reach it, not you")}
+		return nil, retryableError{error: fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%w", err).Hint("the node must reach it, not you")}
 	}
-	p := &rangeResponse{body: resp.Body, validator: ifRangeValidator(resp.Header)}
-	switch {
-	case resp.StatusCode == http.StatusOK: // the whole file, even if a range was requested
-	case resp.StatusCode == http.StatusPartialContent && strings.HasPrefix(resp.Header.Get("Content-Range"), fmt.Sprintf("bytes %d-", from)) && (p.validator == "" || p.validator == validator):
-		p.offset, p.validator = from, validator
-	case from > 0 && resp.StatusCode < http.StatusInternalServerError:
-		// the server mishandled the range, or the file has shrunk
-		resp.Body.Close()
-		return r.openHTTPRange(ctx, 0, "")
-	default:
-		resp.Body.Close()
-		err := invalidArgumentError("it answers %s", resp.Status).Hint("try the address in a browser")
-		if resp.StatusCode >= http.StatusInternalServerError {
-			return nil, retryableError{err}
-		}
+	switch status := resp.StatusCode; {
+	case status == http.StatusOK: // the whole file, even if a range was requested
+		return wholeResponse(resp.Body, resp.ContentLength, ifRangeValidator(resp.Header)), nil
+	case status == http.StatusPartialContent && from == 0:
+		return partialResponse(resp.Body, resp.Header.Get("Content-Range"), ifRangeValidator(resp.Header))
+	case status == http.StatusPartialContent && !contradictsValidator(resp.Header, validator):
+		return partialResponse(resp.Body, resp.Header.Get("Content-Range"), validator)
+	}
+	resp.Body.Close()
+	err = invalidArgumentError("it answers %s", resp.Status).Hint("try the address in a browser")
+	switch contentRange := resp.Header.Get("Content-Range"); {
+	case objstore.IsTransientStatus(resp.StatusCode):
+		return nil, retryableError{err, retryAfter(resp.Header)}
+	case from == 0:
 		return nil, err
+	case resp.StatusCode == http.StatusRequestedRangeNotSatisfiable && contentRange == fmt.Sprintf("bytes */%d", from) && !contradictsValidator(resp.Header, validator):
+		return nil, errPastEnd
 	}
-	if resp.ContentLength >= 0 {
-		p.total = p.offset + resp.ContentLength
-	}
-	return p, nil
+	return nil, fmt.Errorf("%w: the status is %s", errBadRange, resp.Status)
 }
 
 func tooLargeError(size, limit int64) error {

@@ -65,9 +65,9 @@ func newGuardedTransport(check func(netip.Addr) error, proxy func(*http.Request)
 		return check(to.Addr())
 	}
 	return &guardedTransport{check: check, proxy: proxy, lookup: net.DefaultResolver.LookupNetIP,
-		direct: &http.Transport{ResponseHeaderTimeout: responseHeaderTimeout, DisableCompression: true,
+		direct: &http.Transport{DisableCompression: true,
 			DialContext: (&net.Dialer{Timeout: dialTimeout, Control: checkDial}).DialContext},
-		proxied: &http.Transport{ResponseHeaderTimeout: responseHeaderTimeout, DisableCompression: true,
+		proxied: &http.Transport{DisableCompression: true,
 			DialContext: (&net.Dialer{Timeout: dialTimeout}).DialContext, Proxy: proxy}}
 }
 

@@ -1,6 +1,7 @@
 package content
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 
@@ -22,62 +24,162 @@ const (
 	maxFileNameBytes     = 255 // longest allowed path component
 )
 
-// downloadS3 downloads all objects under a prefix into a directory named after the prefix's last
-// component. If there are none, it downloads the single object with that key.
-func (r downloadRequest) downloadS3(ctx context.Context, u *url.URL, destDir string) (string, error) {
-	name := path.Base(u.Path)
-	if name == "." || name == "/" {
-		name = u.Host
-	}
-	// An externalOnly request may use neither this host's credentials nor its addresses.
-	var roundTripper http.RoundTripper
-	if r.externalOnly {
-		roundTripper = downloadClients[1].Transport
-	}
-	bucket, key, err := objstore.OpenExternalBucket(r.URL, roundTripper)
+// s3Import is a download from one bucket.
+type s3Import struct {
+	downloadRequest
+	address objstore.ExternalAddress
+	bucket  *objstore.ExternalBucket
+}
+
+// downloadS3 downloads the objects at an s3:// address. The key is literal. If the literal key
+// yields nothing, downloadS3 tries the percent-decoded key, so that the address can also be a URL.
+func (r downloadRequest) downloadS3(ctx context.Context, destDir string) (string, error) {
+	address, err := objstore.ParseExternalAddress(r.URL)
 	if err != nil {
 		return "", err
+	}
+	if len(r.SHA256) > 0 {
+		return "", invalidArgumentError("a sum can be checked of one file, and %s names objects", address).Hint("leave --sha256 out")
+	}
+	var transport http.RoundTripper = externalTransport
+	if r.externalOnly { // The request may use neither this host's credentials nor its addresses.
+		address.Anonymous = true
+	} else {
+		direct, err := objstore.NewS3Transport()
+		if err != nil {
+			return "", err
+		}
+		defer direct.CloseIdleConnections()
+		transport = direct
+	}
+	bucket, err := objstore.OpenExternalBucket(address, r.retrier.watch(transport))
+	if err != nil {
+		return "", err
+	}
+	s := s3Import{r, address, bucket}
+	name, err := s.downloadKey(ctx, address.Key, destDir)
+	decoded, decodeErr := url.PathUnescape(address.Key)
+	if name == "" && decodeErr == nil && decoded != address.Key && (errors.Is(err, objstore.ErrNotFound) || errors.Is(err, objstore.ErrForbidden)) {
+		var decodedErr error
+		if name, decodedErr = s.downloadKey(ctx, decoded, destDir); !errors.Is(decodedErr, objstore.ErrNotFound) {
+			err = decodedErr
+		}
+	}
+	return name, s.describeError(err)
+}
+
+// downloadKey downloads all objects under a prefix into a directory named after the prefix's last
+// component. If there are none, it downloads the single object with that key. The name is empty if
+// downloadKey has created nothing in destDir.
+func (s s3Import) downloadKey(ctx context.Context, key, destDir string) (name string, err error) {
+	name = path.Base(key)
+	if name == "." || name == "/" || name == ".." {
+		name = s.address.Bucket
 	}
 	prefix := key
 	if prefix != "" && !strings.HasSuffix(prefix, "/") {
 		prefix += "/"
 	}
-	t := &objectTree{prefix: prefix, dirs: map[string]bool{}}
-	for k, err := range bucket.List(ctx, prefix) {
-		if err != nil {
-			return "", r.wrapS3Error(err)
+	t, err := s.listTree(ctx, prefix)
+	if err != nil {
+		return "", err
+	}
+	to := filepath.Join(destDir, name)
+	if len(t.files) == 0 && len(t.dirs) == 0 {
+		if key == prefix {
+			return "", objstore.ErrNotFound
 		}
-		if err := t.addKey(k); err != nil {
+		if err := s.downloadObject(ctx, key, nil, to, s.onProgress); err != nil {
+			_ = os.Remove(to)
 			return "", err
 		}
-		if t.totalBytes > r.maxBytes {
-			return "", tooLargeError(t.totalBytes, r.maxBytes)
-		}
-		if len(t.files) > maxBucketObjects {
-			return "", invalidArgumentError("%s holds more than %d objects", redactURL(r.URL), maxBucketObjects).Hint("name a longer prefix")
-		}
-	}
-	if len(t.files) == 0 && len(t.dirs) == 0 {
-		return name, r.downloadSingleObject(ctx, bucket, key, filepath.Join(destDir, name))
+		return name, nil
 	}
 	if err := t.checkNameConflicts(); err != nil {
 		return "", err
 	}
-	for k, err := range bucket.List(ctx, key) { // an exact match sorts first
-		if err == nil && k.Name == key && key != "" && key != prefix {
+	if key != prefix {
+		isObject := false
+		// An exact match sorts first. The credentials may allow listing only the longer prefix.
+		err := s.list(ctx, key, func(k objstore.BucketObject) bool { isObject = k.Name == key; return false })
+		if err != nil && !errors.Is(err, objstore.ErrForbidden) {
+			return "", err
+		}
+		if isObject {
 			return "", invalidArgumentError("%q is an object, and others are below %q", key, prefix).Hint("with a / at its end the address names those below it")
 		}
-		break
 	}
-	return name, r.downloadObjectTree(ctx, bucket, t, filepath.Join(destDir, name))
+	if err := s.downloadObjectTree(ctx, t, to); err != nil {
+		return name, err
+	}
+	// S3 has no snapshots, so only a second listing shows that the objects belong together.
+	after, err := s.listTree(ctx, prefix)
+	if err != nil {
+		return name, err
+	}
+	return name, t.checkUnchanged(after)
+}
+
+// list calls visit for each object under prefix until visit returns false. After a transient error,
+// the listing resumes at the last key.
+func (s s3Import) list(ctx context.Context, prefix string, visit func(objstore.BucketObject) bool) error {
+	last := ""
+	return s.retrier.run(ctx, func() (progressed bool, err error) {
+		for k, err := range s.bucket.List(ctx, prefix, last) {
+			if err != nil || !visit(k) {
+				return progressed, err
+			}
+			last, progressed = k.Name, true
+		}
+		return progressed, nil
+	})
+}
+
+// listTree lists the objects under prefix and checks the limits of an import.
+func (s s3Import) listTree(ctx context.Context, prefix string) (*objectTree, error) {
+	t := &objectTree{prefix: prefix, dirs: map[string]bool{}}
+	var invalid error
+	objects := 0
+	err := s.list(ctx, prefix, func(k objstore.BucketObject) bool {
+		invalid = t.addKey(k)
+		if objects++; t.totalBytes > s.maxBytes {
+			invalid = tooLargeError(t.totalBytes, s.maxBytes)
+		} else if len(t.files) > maxBucketObjects || objects-len(t.files) > maxBucketObjects {
+			invalid = invalidArgumentError("%s holds more than %d objects", s.address, maxBucketObjects).Hint("name a longer prefix")
+		}
+		return invalid == nil
+	})
+	slices.SortFunc(t.files, func(a, b objstore.BucketObject) int { return strings.Compare(a.Name, b.Name) })
+	return t, cmp.Or(err, invalid)
 }
 
 // objectTree maps object keys to files and directories.
 type objectTree struct {
 	prefix     string
-	files      []objstore.BucketObject
+	files      []objstore.BucketObject // sorted by key
 	dirs       map[string]bool
 	totalBytes int64
+}
+
+// checkUnchanged returns an error that names the first object that differs in a later listing.
+func (t *objectTree) checkUnchanged(later *objectTree) error {
+	for i := range max(len(t.files), len(later.files)) {
+		switch {
+		case i == len(t.files) || i < len(later.files) && later.files[i].Name < t.files[i].Name:
+			return sourceChangedError(later.files[i].Name, "added")
+		case i == len(later.files) || later.files[i].Name != t.files[i].Name:
+			return sourceChangedError(t.files[i].Name, "deleted")
+		}
+		if a, b := t.files[i], later.files[i]; a.ETag != b.ETag || a.Bytes != b.Bytes || a.ETag == "" && !a.Modified.Equal(b.Modified) {
+			return sourceChangedError(a.Name, "replaced")
+		}
+	}
+	return nil
+}
+
+func sourceChangedError(key, change string) error {
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "object %q was %s during the import", key, change).
+		Hint("wait until nothing writes to the prefix, and run the command again")
 }
 
 // addKey adds an object to the tree. It returns an error for a key that is not a valid file path,
@@ -124,7 +226,7 @@ func (t *objectTree) checkNameConflicts() error {
 }
 
 // downloadObjectTree downloads the objects of t into destDir in parallel.
-func (r downloadRequest) downloadObjectTree(ctx context.Context, bucket *objstore.ExternalBucket, t *objectTree, destDir string) error {
+func (s s3Import) downloadObjectTree(ctx context.Context, t *objectTree, destDir string) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	if err := os.MkdirAll(destDir, 0o755); err != nil {
@@ -143,12 +245,12 @@ func (r downloadRequest) downloadObjectTree(ctx context.Context, bucket *objstor
 		workers.Go(func() {
 			for k := range next {
 				last := int64(0)
-				err := r.downloadObjectToFile(ctx, bucket, k, filepath.Join(destDir, strings.TrimPrefix(k.Name, t.prefix)), func(have, _ int64) {
+				err := s.downloadObject(ctx, k.Name, &k, filepath.Join(destDir, strings.TrimPrefix(k.Name, t.prefix)), func(have, _ int64) {
 					mu.Lock()
 					defer mu.Unlock()
 					downloaded, last = downloaded+have-last, have
-					if r.onProgress != nil {
-						r.onProgress(downloaded, t.totalBytes)
+					if s.onProgress != nil {
+						s.onProgress(downloaded, t.totalBytes)
 					}
 				})
 				if err != nil {
@@ -170,49 +272,60 @@ func (r downloadRequest) downloadObjectTree(ctx context.Context, bucket *objstor
 	return context.Cause(ctx)
 }
 
-func (r downloadRequest) wrapS3Error(err error) error {
-	if r.externalOnly && errors.Is(err, objstore.ErrForbidden) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s is not public, and the credentials of the node are for those who operate the nodes", redactURL(r.URL)).
+// describeError adds the address or a hint to the error of an import.
+func (s s3Import) describeError(err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, objstore.ErrNotFound):
+		return invalidArgumentError("there is nothing at %s", s.address).Hint("list it with the service's own tools; the node's credentials are used")
+	case s.externalOnly && errors.Is(err, objstore.ErrForbidden):
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s is not public, and the credentials of the node are for those who operate the nodes", s.address).
 			Hint("give a signed https:// address of each file, or ask one of them")
 	}
-	return fmt.Errorf("fetch %s: %w", redactURL(r.URL), err)
+	return fmt.Errorf("fetch %s: %w", s.address, err)
 }
 
-// downloadSingleObject downloads the object with exactly the given key.
-func (r downloadRequest) downloadSingleObject(ctx context.Context, bucket *objstore.ExternalBucket, key, to string) error {
-	err := error(objstore.ErrNotFound)
-	if key != "" && !strings.HasSuffix(key, "/") {
-		err = r.downloadObjectToFile(ctx, bucket, objstore.BucketObject{Name: key}, to, r.onProgress)
-	}
-	if errors.Is(err, objstore.ErrNotFound) {
-		return invalidArgumentError("there is nothing at %s", redactURL(r.URL)).Hint("list it with the service's own tools; the node's credentials are used")
-	}
-	if errors.Is(err, objstore.ErrForbidden) {
-		return r.wrapS3Error(err)
-	}
-	return err
-}
-
-// downloadObjectToFile downloads one object. If the object is replaced between attempts, the
-// download restarts with the new version.
-func (r downloadRequest) downloadObjectToFile(ctx context.Context, bucket *objstore.ExternalBucket, k objstore.BucketObject, to string, done func(have, total int64)) error {
+// downloadObject downloads one object to the new file to. If listed is not nil, the object must be
+// that version. Otherwise the download restarts when the object is replaced.
+func (s s3Import) downloadObject(ctx context.Context, key string, listed *objstore.BucketObject, to string, onProgress func(have, total int64)) error {
 	out, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 	if err != nil {
-		return fmt.Errorf("object %q cannot be a file: %w", k.Name, err)
+		return fmt.Errorf("object %q cannot be a file: %w", key, err)
 	}
-	err = downloadWithResume(ctx, out, r.maxBytes, func(ctx context.Context, from int64, validator string) (*rangeResponse, error) {
-		body, is, err := bucket.Get(ctx, k.Name, from, validator)
-		if errors.Is(err, objstore.ErrReplaced) {
-			from = 0
-			body, is, err = bucket.Get(ctx, k.Name, 0, "")
+	file := &fileDownload{out: out, maxBytes: s.maxBytes, onProgress: onProgress}
+	file.open = func(ctx context.Context, from int64, etag string) (*rangeResponse, error) {
+		if listed != nil {
+			etag = cmp.Or(listed.ETag, etag)
 		}
-		if err != nil {
-			return nil, err // the S3 client has already retried
+		resp, err := s.bucket.Get(ctx, key, from, etag)
+		switch {
+		case listed != nil && errors.Is(err, objstore.ErrNotFound):
+			return nil, sourceChangedError(key, "deleted")
+		case listed != nil && errors.Is(err, objstore.ErrReplaced):
+			return nil, sourceChangedError(key, "replaced")
+		case errors.Is(err, objstore.ErrReplaced):
+			return nil, fmt.Errorf("%w: %w", errBadRange, err)
+		case err != nil:
+			return nil, err
+		case resp.ContentRange == "":
+			if resp.Length == unknownSize && listed != nil {
+				resp.Length = listed.Bytes
+			}
+			return wholeResponse(resp.Body, resp.Length, cmp.Or(resp.ETag, etag)), nil
 		}
-		return &rangeResponse{body: body, offset: from, total: is.Bytes, validator: is.ETag}, nil
-	}, done)
-	if err = errors.Join(err, out.Close()); err != nil {
-		return fmt.Errorf("fetch object %s: %w", k.Name, err)
+		p, err := partialResponse(resp.Body, resp.ContentRange, cmp.Or(resp.ETag, etag))
+		if err == nil && p.total == unknownSize && listed != nil {
+			p.total = listed.Bytes
+		}
+		return p, err
 	}
-	return nil
+	err = file.run(ctx, s.retrier)
+	if err == nil && listed != nil && file.have != listed.Bytes {
+		err = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "object %q has %d bytes, but the listing reported %d bytes", key, file.have, listed.Bytes).Hint("run the command again")
+	}
+	if err = cmp.Or(err, out.Close()); err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
+		return fmt.Errorf("object %q: %w", key, err)
+	}
+	return err
 }

@@ -46,7 +46,7 @@ func TestFile(t *testing.T) {
 	dir := t.TempDir()
 	sum := sha256.Sum256([]byte(data))
 	last := int64(0)
-	name, err := download(t.Context(), downloadRequest{URL: server.URL + "/file.bin", SHA256: sum[:], maxBytes: 1 << 20, onProgress: func(n, _ int64) { last = n }}, dir)
+	name, err := download(t.Context(), downloadRequest{retrier: instantRetrier(), URL: server.URL + "/file.bin", SHA256: sum[:], maxBytes: 1 << 20, onProgress: func(n, _ int64) { last = n }}, dir)
 	if err != nil || name != "file.bin" || last != int64(len(data)) {
 		t.Fatal(name, last, err)
 	}
@@ -203,7 +203,7 @@ func TestGoesOn(t *testing.T) {
 				http.ServeContent(w, r, "", changed, strings.NewReader(text)) // it knows If-Range
 			}))
 			dir := t.TempDir()
-			_, err := download(t.Context(), downloadRequest{URL: server.URL + "/f", maxBytes: 1 << 20}, dir)
+			_, err := download(t.Context(), downloadRequest{retrier: instantRetrier(), URL: server.URL + "/f", maxBytes: 1 << 20}, dir)
 			server.Close()
 			if got, rerr := os.ReadFile(filepath.Join(dir, "f")); err != nil || rerr != nil || string(got) != text || asked != c.from {
 				t.Errorf("%s: %d of %d bytes, asked for %q: %v", c.name, len(got), len(text), asked, err)

@@ -6,12 +6,16 @@ import (
 	"io"
 	"iter"
 	"net/http"
-	"net/url"
 	"strings"
+	"time"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 )
+
+// maxExternalTries is the number of tries per request. The S3 client needs the second try to correct
+// a bucket's region. The caller retries transient errors.
+const maxExternalTries = 2
 
 // ErrReplaced means that an object has changed since its ETag was read.
 var ErrReplaced = errors.New("it was replaced meanwhile")
@@ -25,49 +29,59 @@ type ExternalBucket struct {
 
 // BucketObject describes an object in an ExternalBucket.
 type BucketObject struct {
-	Name  string
-	Bytes int64
-	ETag  string
+	Name     string
+	Bytes    int64
+	ETag     string // without quotes; empty if the service reports none
+	Modified time.Time
 }
 
-// OpenExternalBucket opens the bucket in a location of the form s3://BUCKET/KEY?endpoint=... and
-// returns the key or key prefix. If roundTripper is nil, requests use this host's credentials.
-// Otherwise requests are anonymous and go through roundTripper.
-func OpenExternalBucket(location string, roundTripper http.RoundTripper) (b *ExternalBucket, key string, err error) {
-	u, err := url.Parse(location)
-	if err != nil || u.Scheme != "s3" {
-		return nil, "", invalidArgumentError("%q is no bucket", location).Hint(locationHint)
+// ObjectResponse is a response with all or part of an object.
+type ObjectResponse struct {
+	Body         io.ReadCloser
+	Length       int64  // length of Body; -1 if unknown
+	ContentRange string // the Content-Range header; empty if Body is the whole object
+	ETag         string
+}
+
+// NewS3Transport returns the S3 client's default HTTP transport.
+func NewS3Transport() (*http.Transport, error) { return minio.DefaultTransport(true) }
+
+// OpenExternalBucket opens the bucket of an address. All requests go through roundTripper. They use
+// this host's credentials unless the address is anonymous.
+func OpenExternalBucket(a ExternalAddress, roundTripper http.RoundTripper) (*ExternalBucket, error) {
+	creds := credentials.NewStaticV4("", "", "")
+	if !a.Anonymous {
+		creds = defaultCredentials()
 	}
-	creds := defaultCredentials()
-	if roundTripper != nil {
-		creds = credentials.NewStaticV4("", "", "")
-	}
-	core, err := newS3Client(u, creds, roundTripper)
+	core, err := newS3Client(a.endpoint, minio.Options{Creds: creds, Transport: roundTripper, Region: a.region, MaxRetries: maxExternalTries})
 	if err != nil {
-		return nil, "", err
+		return nil, err
 	}
-	return &ExternalBucket{core, u.Host}, strings.TrimPrefix(u.Path, "/"), nil
+	return &ExternalBucket{core, a.Bucket}, nil
 }
 
-// List yields the objects whose keys start with prefix, in byte order. The iteration stops after an
-// error.
-func (b *ExternalBucket) List(ctx context.Context, prefix string) iter.Seq2[BucketObject, error] {
+// List yields the objects whose keys start with prefix and sort after the key startAfter, in byte
+// order. The iteration stops after an error.
+func (b *ExternalBucket) List(ctx context.Context, prefix, startAfter string) iter.Seq2[BucketObject, error] {
 	return func(yield func(BucketObject, error) bool) {
-		for o := range b.core.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: prefix, Recursive: true}) {
+		for o := range b.core.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: prefix, StartAfter: startAfter, Recursive: true}) {
 			if o.Err != nil {
 				yield(BucketObject{}, wrapS3Error(b.name, "list objects", o.Err))
 				return
 			}
-			if !yield(BucketObject{o.Key, o.Size, o.ETag}, nil) {
+			if o.Key > startAfter && !yield(BucketObject{o.Key, o.Size, bareETag(o.ETag), o.LastModified}, nil) {
 				return
 			}
+		}
+		if err := ctx.Err(); err != nil { // The S3 client ends a canceled listing without an error.
+			yield(BucketObject{}, err)
 		}
 	}
 }
 
-// Get reads an object starting at byte offset from. If etag is not empty and does not match the
-// object, Get returns ErrReplaced.
-func (b *ExternalBucket) Get(ctx context.Context, key string, from int64, etag string) (io.ReadCloser, BucketObject, error) {
+// Get requests an object starting at byte offset from. The service may send a different range. If
+// etag is not empty and does not match the object, Get returns ErrReplaced.
+func (b *ExternalBucket) Get(ctx context.Context, key string, from int64, etag string) (*ObjectResponse, error) {
 	var opts minio.GetObjectOptions
 	var err error
 	if from > 0 {
@@ -77,14 +91,34 @@ func (b *ExternalBucket) Get(ctx context.Context, key string, from int64, etag s
 		err = errors.Join(err, opts.SetMatchETag(etag))
 	}
 	if err != nil {
-		return nil, BucketObject{}, err
+		return nil, err
 	}
-	body, info, _, err := b.core.GetObject(ctx, b.name, key, opts)
+	body, info, header, err := b.core.GetObject(ctx, b.name, key, opts)
 	if minio.ToErrorResponse(err).StatusCode == http.StatusPreconditionFailed {
-		return nil, BucketObject{}, ErrReplaced
+		return nil, ErrReplaced
 	}
 	if err != nil {
-		return nil, BucketObject{}, wrapS3Error(b.name, "read object "+key, err)
+		return nil, wrapS3Error(b.name, "read object "+key, err)
 	}
-	return body, BucketObject{key, from + info.Size, info.ETag}, nil
+	got := bareETag(info.ETag)
+	if etag != "" && got != "" && got != etag { // The service ignored If-Match.
+		body.Close()
+		return nil, ErrReplaced
+	}
+	return &ObjectResponse{body, info.Size, header.Get("Content-Range"), got}, nil
+}
+
+func bareETag(etag string) string { return strings.Trim(strings.TrimPrefix(etag, "W/"), `"`) }
+
+// IsTransient reports whether err is an S3 error response that a later request may not get, such as
+// throttling or an internal error.
+func IsTransient(err error) bool {
+	resp, ok := errors.AsType[minio.ErrorResponse](err)
+	return ok && (IsTransientStatus(resp.StatusCode) || resp.Code == "RequestTimeout" || strings.HasPrefix(resp.Code, "SlowDown"))
+}
+
+// IsTransientStatus reports whether a later request may succeed after the given HTTP status.
+func IsTransientStatus(status int) bool {
+	return status == http.StatusRequestTimeout || status == http.StatusTooManyRequests ||
+		status >= http.StatusInternalServerError && status != http.StatusNotImplemented
 }

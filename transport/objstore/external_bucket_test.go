@@ -1,9 +1,11 @@
 package objstore
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 )
 
@@ -18,15 +20,19 @@ func TestPublic(t *testing.T) {
 	}))
 	defer service.Close()
 	location := "s3://team/data?region=us-east-1&endpoint=" + service.URL
-	public, key, err := OpenExternalBucket(location, http.DefaultTransport)
-	if err != nil {
-		t.Fatal(err)
+	open := func(location string) *ExternalBucket {
+		address, err := ParseExternalAddress(location)
+		if err != nil {
+			t.Fatal(err)
+		}
+		bucket, err := OpenExternalBucket(address, http.DefaultTransport)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return bucket
 	}
+	public, private := open(location+"&anonymous=true"), open(location)
 	own, err := Open(location)
-	if err != nil {
-		t.Fatal(err)
-	}
-	private, _, err := OpenExternalBucket(location, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,8 +40,8 @@ func TestPublic(t *testing.T) {
 		signed bool
 		get    func() error
 	}{
-		{false, func() error { _, _, err := public.Get(t.Context(), key, 0, ""); return err }},
-		{true, func() error { _, _, err := private.Get(t.Context(), key, 0, ""); return err }},
+		{false, func() error { _, err := public.Get(t.Context(), "data", 0, ""); return err }},
+		{true, func() error { _, err := private.Get(t.Context(), "data", 0, ""); return err }},
 		{true, func() error { _, err := own.Get(t.Context(), "file", 0, -1); return err }},
 	} {
 		shown = "nothing was asked"
@@ -45,5 +51,43 @@ func TestPublic(t *testing.T) {
 		if (shown != "") != c.signed {
 			t.Errorf("signed %v: the service saw %q", c.signed, shown)
 		}
+	}
+}
+
+func TestParseExternalAddress(t *testing.T) {
+	for address, want := range map[string]ExternalAddress{
+		"s3://b":                                   {Bucket: "b"},
+		"S3://user:secret@b?region=r":              {Bucket: "b", region: "r"},
+		"s3://b/hour=10%3A00/100%/":                {Bucket: "b", Key: "hour=10%3A00/100%/"},
+		"s3://b/why?/a#1?endpoint=http://h:1":      {Bucket: "b", Key: "why?/a#1", endpoint: "http://h:1"},
+		"s3://b/page?id=1?region=r&anonymous=true": {Bucket: "b", Key: "page?id=1", region: "r", Anonymous: true},
+	} {
+		if got, err := ParseExternalAddress(address); err != nil || got != want {
+			t.Errorf("%s: got %#v, %v", address, got, err)
+		}
+	}
+	for address, want := range map[string]string{
+		"s3:///k":                "the S3 address has no valid bucket name",
+		"s3://b/k?endpont=h":     `s3://b/k has the unknown option "endpont"`,
+		"s3://b/k?anonymous=yes": `the option anonymous of s3://b/k has the invalid value "yes"`,
+	} {
+		if _, err := ParseExternalAddress(address); err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("%s: got %v, want %s", address, err, want)
+		}
+	}
+}
+
+func TestCanceledListingIsAnError(t *testing.T) {
+	bucket, err := OpenExternalBucket(ExternalAddress{Bucket: "team", Anonymous: true, endpoint: "http://127.0.0.1:1"}, http.DefaultTransport)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	var last error
+	for _, last = range bucket.List(ctx, "", "") {
+	}
+	if !errors.Is(last, context.Canceled) {
+		t.Errorf("got %v, want a cancellation", last)
 	}
 }

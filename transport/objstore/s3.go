@@ -12,7 +12,6 @@ import (
 	"strings"
 
 	"github.com/minio/minio-go/v7"
-	"github.com/minio/minio-go/v7/pkg/credentials"
 )
 
 const (
@@ -36,22 +35,24 @@ func openS3Store(u *url.URL) (Store, error) {
 		}
 		prefix += "/"
 	}
-	core, err := newS3Client(u, defaultCredentials(), nil)
+	if u.Host == "" {
+		return nil, invalidArgumentError("%s is no place for objects: the bucket name is missing", u).Hint(locationHint)
+	}
+	query := u.Query()
+	for key := range query {
+		if key != "endpoint" && key != "region" {
+			return nil, invalidArgumentError("%s says %s=, which means nothing", u, key).Hint("endpoint and region can be given")
+		}
+	}
+	core, err := newS3Client(query.Get("endpoint"), minio.Options{Creds: defaultCredentials(), Region: query.Get("region"), MaxRetries: maxS3Retries})
 	if err != nil {
 		return nil, err
 	}
 	return &s3Store{core: core, name: u.Host, prefix: prefix}, nil
 }
 
-// newS3Client returns a client for the endpoint and region in u.
-func newS3Client(u *url.URL, creds *credentials.Credentials, roundTripper http.RoundTripper) (none minio.Core, err error) {
-	query := u.Query()
-	for key := range query {
-		if key != "endpoint" && key != "region" {
-			return none, invalidArgumentError("%s says %s=, which means nothing", u, key).Hint("endpoint and region can be given")
-		}
-	}
-	endpoint := query.Get("endpoint")
+// newS3Client returns a client for an endpoint. An empty endpoint means Amazon S3.
+func newS3Client(endpoint string, opts minio.Options) (none minio.Core, err error) {
 	if endpoint == "" {
 		endpoint = defaultS3Endpoint
 	}
@@ -62,18 +63,12 @@ func newS3Client(u *url.URL, creds *credentials.Credentials, roundTripper http.R
 	if err != nil || endpointURL.Host == "" || endpointURL.Scheme != "https" && endpointURL.Scheme != "http" || strings.Trim(endpointURL.Path, "/") != "" {
 		return none, invalidArgumentError("%q is no endpoint of S3", endpoint).Hint("use https://HOST:PORT")
 	}
-	client, err := minio.New(endpointURL.Host, &minio.Options{Creds: creds, Transport: roundTripper, Secure: endpointURL.Scheme == "https", Region: query.Get("region"),
-		MaxRetries: maxS3Retries})
-	if err != nil || u.Host == "" {
-		return none, invalidArgumentError("%s is no place for objects: %w", u, errors.Join(err)).Hint(locationHint)
+	opts.Secure = endpointURL.Scheme == "https"
+	client, err := minio.New(endpointURL.Host, &opts)
+	if err != nil {
+		return none, invalidArgumentError("the S3 endpoint %q is invalid: %w", endpoint, err).Hint("use https://HOST:PORT")
 	}
 	return minio.Core{Client: client}, nil
-}
-
-// defaultCredentials returns the standard S3 credential chain: environment variables, the
-// credentials file and the IAM role. Expired credentials are refreshed automatically.
-func defaultCredentials() *credentials.Credentials {
-	return credentials.NewChainCredentials([]credentials.Provider{&credentials.EnvAWS{}, &credentials.EnvMinio{}, &credentials.FileAWSCredentials{}, &credentials.IAM{}})
 }
 
 // Put uploads an object. S3 makes the object visible only when the upload is complete.
@@ -133,6 +128,9 @@ func (b *s3Store) List(ctx context.Context, prefix string) iter.Seq2[ObjectInfo,
 			if !yield(ObjectInfo{Name: name, Bytes: o.Size, Modified: o.LastModified}, nil) {
 				return
 			}
+		}
+		if err := ctx.Err(); err != nil { // The S3 client ends a canceled listing without an error.
+			yield(ObjectInfo{}, err)
 		}
 	}
 }

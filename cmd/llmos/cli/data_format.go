@@ -9,6 +9,7 @@ import (
 
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
+	"llmos/transport/objstore"
 )
 
 func (a *app) showArtifacts(list *pb.ListArtifactsResponse) {
@@ -87,6 +88,9 @@ func (a *app) showDataUsage(used *diskUsage, nodes *pb.ListNodesResponse) {
 // redactURL removes the credentials, query and fragment from a URL, so that other users may see the
 // result.
 func redactURL(address string) string {
+	if bucket, err := objstore.ParseExternalAddress(address); err == nil {
+		return bucket.String()
+	}
 	u, err := url.Parse(address)
 	if err != nil {
 		return "an address"

@@ -1,0 +1,87 @@
+package objstore
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/minio/minio-go/v7/pkg/credentials"
+)
+
+// mockMetadataService makes a loopback server the only source of credentials. It returns the number
+// of requests that the server has received.
+func mockMetadataService(t *testing.T, handler http.HandlerFunc) *atomic.Int32 {
+	requests := new(atomic.Int32)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		requests.Add(1)
+		handler(w, r)
+	}))
+	t.Cleanup(server.Close)
+	for _, name := range []string{"AWS_ACCESS_KEY_ID", "AWS_ACCESS_KEY", "AWS_SECRET_ACCESS_KEY", "AWS_SECRET_KEY", "MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD",
+		"MINIO_ACCESS_KEY", "MINIO_SECRET_KEY", "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_CONTAINER_CREDENTIALS_FULL_URI", "AWS_EC2_METADATA_DISABLED"} {
+		t.Setenv(name, "")
+	}
+	t.Setenv("HOME", t.TempDir())
+	t.Setenv("AWS_SHARED_CREDENTIALS_FILE", filepath.Join(t.TempDir(), "missing"))
+	t.Setenv("AWS_CONFIG_FILE", filepath.Join(t.TempDir(), "missing"))
+	t.Setenv("AWS_EC2_METADATA_SERVICE_ENDPOINT", server.URL+"/")
+	return requests
+}
+
+func accessKey(t *testing.T, creds *credentials.Credentials) string {
+	t.Helper()
+	value, err := creds.GetWithContext(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return value.AccessKeyID
+}
+
+func TestMissingCredentialsAreRemembered(t *testing.T) {
+	var hasRole atomic.Bool
+	requests := mockMetadataService(t, func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case !hasRole.Load():
+			http.NotFound(w, r)
+		case r.URL.Path == credentials.DefaultIAMSecurityCredsPath+"role":
+			fmt.Fprint(w, `{"Code": "Success", "AccessKeyID": "dummy", "SecretAccessKey": "dummy", "Expiration": "2001-01-01T00:00:00Z"}`)
+		default:
+			fmt.Fprint(w, "role")
+		}
+	})
+	now := time.Now()
+	creds := credentials.New(newCredentialChain(time.Hour, func() time.Time { return now }))
+	accessKey(t, creds)
+	first := requests.Load()
+	hasRole.Store(true)
+	if key := accessKey(t, creds); key != "" || first == 0 || requests.Load() != first {
+		t.Errorf("got key %q after %d and %d requests, want one search and no key", key, first, requests.Load())
+	}
+	now = now.Add(credentialSearchInterval)
+	// The role's credentials have always expired. A failed refresh must not be remembered.
+	for _, want := range []string{"dummy", "", "dummy"} {
+		hasRole.Store(want != "")
+		if key := accessKey(t, creds); key != want {
+			t.Errorf("got key %q, want %q", key, want)
+		}
+	}
+}
+
+func TestUnresponsiveMetadataServiceTimesOut(t *testing.T) {
+	mockMetadataService(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+	if key := accessKey(t, credentials.New(newCredentialChain(time.Millisecond, time.Now))); key != "" {
+		t.Errorf("got key %q, want none", key)
+	}
+}
+
+func TestMetadataServiceCanBeDisabled(t *testing.T) {
+	requests := mockMetadataService(t, http.NotFound)
+	t.Setenv("AWS_EC2_METADATA_DISABLED", "True")
+	if key := accessKey(t, defaultCredentials()); key != "" || requests.Load() != 0 {
+		t.Errorf("got key %q after %d requests, want no request", key, requests.Load())
+	}
+}
