@@ -232,7 +232,9 @@ func (a *app) pullArtifact(ctx context.Context, c *connectionFlags, p *dataPullF
 		return err
 	}
 	defer s.close()
-	list, err := s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: ref.Name, AsQueue: p.queue})
+	callCtx, cancel := context.WithTimeout(ctx, c.timeout) // the transfer itself has no time limit
+	list, err := s.ListArtifacts(callCtx, &pb.ListArtifactsRequest{Name: ref.Name, AsQueue: p.queue})
+	cancel()
 	if err != nil {
 		return s.diagnoseError(err)
 	}
