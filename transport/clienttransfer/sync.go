@@ -145,7 +145,7 @@ func (u *syncOperation) inspectDest() error {
 
 // checkDirReplaceable returns an error unless a file or symbolic link may replace the directory dir.
 func (u *syncOperation) checkDirReplaceable(dir string) error {
-	conflict := fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is a folder, and the artifact has a file of this name", dir)
+	conflict := fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is a directory, and the artifact has a file of this name", dir)
 	if dir == u.Dest {
 		return conflict.Hint("move the directory, or pull into another directory")
 	}

@@ -153,7 +153,7 @@ func TestInTheWay(t *testing.T) {
 	was := map[string]string{"a": "old", "b/own": "mine"}
 	write(t, to, was)
 	asked, err := update(t, from, to, false)
-	if err == nil || !strings.Contains(err.Error(), "b is a folder, and the artifact has a file of this name") || asked > 0 {
+	if err == nil || !strings.Contains(err.Error(), "b is a directory, and the artifact has a file of this name") || asked > 0 {
 		t.Errorf("%d chunks, %v", asked, err)
 	}
 	if got := read(t, to); got["a"] != "old" || got["b/own"] != "mine" || len(got) != len(was) {

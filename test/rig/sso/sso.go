@@ -125,7 +125,7 @@ func (p *Provider) authenticateClient(w http.ResponseWriter, r *http.Request) bo
 	var problem string
 	switch {
 	case r.PostFormValue("client_id") != ClientID:
-		problem = "nobody knows " + r.PostFormValue("client_id")
+		problem = "unknown client " + r.PostFormValue("client_id")
 	case r.PostFormValue("client_secret") != ClientSecret:
 		problem = "the secret is missing"
 	case r.Header.Get("Authorization") != "":
