@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -27,6 +28,9 @@ type psFlags struct {
 	stale  bool
 	copies bool
 	limit  int32
+
+	user, queue string
+	states      []string
 }
 
 func (a *app) psCommand() *cobra.Command {
@@ -39,14 +43,24 @@ the reason why the job is pending. Use -a to include finished jobs, with the new
 A service's row shows the number of ready and desired replicas, and the request rate. A cron job's
 row shows the time of the next run. A job array or a service appears as one row unless you set
 --copies.`,
-		Example: "  llmos ps\n  llmos ps -a\n  llmos ps --copies\n  llmos ps -o json",
+		Example: "  llmos ps\n  llmos ps -a\n  llmos ps --user ann --state pending,running\n  llmos ps --copies\n  llmos ps -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			states, err := parseJobStates(o.states)
+			if err != nil {
+				return err
+			}
 			return a.withSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
-				jobs, err := o.listJobs(ctx, s)
+				jobs, err := o.listJobs(ctx, s, states)
 				if err != nil {
 					return err
 				}
-				return a.printResult(&o.output, jobs, func() { a.showJobs(jobs, fetchNodeNamesIfRunning(ctx, s, jobs), o.all, o.copies) })
+				return a.printResult(&o.output, jobs, func() {
+					if len(jobs.Jobs) == 0 && (o.user != "" || o.queue != "" || len(states) > 0) {
+						a.eprintf("no jobs match the filters\n")
+						return
+					}
+					a.showJobs(jobs, fetchNodeNamesIfRunning(ctx, s, jobs), o.all, o.copies)
+				})
 			})
 		},
 	}
@@ -56,14 +70,32 @@ row shows the time of the next run. A job array or a service appears as one row 
 	cmd.Flags().BoolVar(&o.copies, "copies", false, "list each job of a job array and each replica of a service in a separate row")
 	cmd.Flags().BoolVar(&o.stale, "stale", false, "read from the contacted server instead of the leader; the result may be out of date")
 	cmd.Flags().Int32VarP(&o.limit, "limit", "n", 0, "list at most `N` jobs (default: 1000)")
+	cmd.Flags().StringVar(&o.user, "user", "", "list only the jobs of `USER`")
+	cmd.Flags().StringVar(&o.queue, "queue", "", "list only the jobs in `QUEUE` and its child queues")
+	cmd.Flags().StringSliceVar(&o.states, "state", nil, "list only the jobs in these comma-separated `STATES`: "+jobStateNames)
 	return cmd
+}
+
+const jobStateNames = "pending, running, stopping, scheduled, succeeded, failed or cancelled"
+
+// parseJobStates parses the values of --state.
+func parseJobStates(names []string) (states []pb.JobState, err error) {
+	for _, name := range names {
+		value := pb.JobState_value["JOB_STATE_"+strings.ToUpper(name)]
+		if value == 0 {
+			return nil, invalidInputf("unknown job state %q", name).Hint("use %s", jobStateNames).At("--state", 0)
+		}
+		states = append(states, pb.JobState(value))
+	}
+	return states, nil
 }
 
 // listJobs fetches pages of jobs until the row limit is reached. In a table without --copies, the
 // jobs of an array count as one row.
-func (o *psFlags) listJobs(ctx context.Context, s *session) (*pb.ListJobsResponse, error) {
+func (o *psFlags) listJobs(ctx context.Context, s *session, states []pb.JobState) (*pb.ListJobsResponse, error) {
 	each := o.output.json || o.copies
-	req := &pb.ListJobsRequest{All: o.all, Newest: o.all, Stale: o.stale, Limit: o.limit, Gathered: !each}
+	req := &pb.ListJobsRequest{All: o.all, Newest: o.all, Stale: o.stale, Limit: o.limit, Gathered: !each,
+		User: o.user, Queue: o.queue, State: states}
 	all, err := s.ListJobs(ctx, req)
 	if err != nil {
 		return nil, err

@@ -122,8 +122,17 @@ Exit codes:
 Commands that wait for a job exit with the job's own exit code. Examples are "llmos run --wait",
 "llmos run --follow", "llmos logs --follow" and "llmos wait".`
 
+// commandsOfOtherTools maps command names of other schedulers to the llmos command to suggest.
+var commandsOfOtherTools = map[string]string{
+	"submit": "run", "launch": "run", "sbatch": "run", "srun": "run",
+	"jobs": "ps", "list": "ps", "ls": "ps", "squeue": "ps",
+	"cancel": "stop", "kill": "stop", "scancel": "stop",
+	"describe": "why", "inspect": "why", "sinfo": "nodes",
+}
+
 // rootCommand returns the root command, with the subcommands that args requires.
 func (a *app) rootCommand(args ...string) *cobra.Command {
+	var showVersion bool
 	root := &cobra.Command{
 		Use: "llmos", Short: "Run training jobs and serve models on a GPU cluster", Long: rootLong,
 		Example:       "  llmos run train.yaml\n  llmos ps\n  llmos why train-1",
@@ -132,14 +141,24 @@ func (a *app) rootCommand(args ...string) *cobra.Command {
 			if len(args) == 0 {
 				return nil
 			}
-			e := invalidInputf("there is no verb %q", args[0])
+			e := invalidInputf("unknown command %q", args[0])
+			if name := commandsOfOtherTools[args[0]]; name != "" {
+				return e.Hint("did you mean llmos %s?", name)
+			}
 			if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
 				return e.Hint("did you mean llmos %s?", near[0])
 			}
-			return e.Hint("llmos --help lists the verbs")
+			return e.Hint("llmos --help lists the commands")
 		},
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if showVersion {
+				a.printVersion()
+				return nil
+			}
+			return cmd.Help()
+		},
 	}
+	root.Flags().BoolVar(&showVersion, "version", false, "print the llmos version")
 	root.SetIn(a.in)
 	root.SetOut(a.out)
 	root.SetErr(a.errOut)

@@ -1,6 +1,10 @@
 package cli
 
-import "testing"
+import (
+	"slices"
+	"strings"
+	"testing"
+)
 
 // TestOneVerb: a verb that is called is made alone, under the name by which it is found.
 func TestOneVerb(t *testing.T) {
@@ -19,5 +23,38 @@ func TestOneVerb(t *testing.T) {
 		if got := a.rootCommand(args...).Commands(); len(got) != len(all) {
 			t.Errorf("llmos %s knows %d verbs of %d", args, len(got), len(all))
 		}
+	}
+}
+
+func TestUnknownCommandsFailWithASuggestion(t *testing.T) {
+	rig := newFlagRig(t, "")
+	for line, want := range map[string]string{
+		"submit": "llmos run?", "jobs": "llmos ps?", "kill train": "llmos stop?", "describe": "llmos why?",
+		"service restart": "the subcommand install", "service install gateway": "server or agent",
+	} {
+		if got := rig.observe(t, strings.Fields(line)); got.code != exitInvalid || !strings.Contains(got.errors, want) {
+			t.Errorf("llmos %s: exit code %d and %q, want %q", line, got.code, got.errors, want)
+		}
+	}
+}
+
+func TestVersionFlagMatchesTheVersionCommand(t *testing.T) {
+	rig := newFlagRig(t, "")
+	got, want := rig.observe(t, []string{"--version"}), rig.observe(t, []string{"version"})
+	if got.code != 0 || got.output != want.output {
+		t.Errorf("exit code %d and %q, want %q", got.code, got.output, want.output)
+	}
+}
+
+func TestPSSendsItsFilters(t *testing.T) {
+	rig := newFlagRig(t, "ps")
+	got := rig.observe(t, strings.Fields("ps --user ann --queue vision --state failed"))
+	for _, want := range []string{"ann", "vision", "state"} {
+		if !slices.ContainsFunc(got.requests, func(field string) bool { return strings.Contains(field, want) }) {
+			t.Errorf("the request %q lacks %q", got.requests, want)
+		}
+	}
+	if got := rig.observe(t, strings.Fields("ps --state done")); got.code != exitInvalid || !strings.Contains(got.errors, "succeeded") {
+		t.Errorf("an unknown state gave exit code %d and %q", got.code, got.errors)
 	}
 }

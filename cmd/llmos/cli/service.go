@@ -14,9 +14,10 @@ import (
 // serviceCommand returns the `llmos service` command.
 func (a *app) serviceCommand() *cobra.Command {
 	const agentExample = "agent --join 10.0.0.1:7300 --token TOKEN"
-	noArgs := requireArgCount(0, 0, "no arguments")
+	// Cobra validates arguments only for a command that has a run function.
+	showHelp := func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	example := "  llmos service install " + agentExample
-	top := &cobra.Command{Use: "service", Short: "Install the llmos server or agent as a systemd unit", Args: noArgs, Example: example,
+	top := &cobra.Command{Use: "service", Short: "Install the llmos server or agent as a systemd unit", Args: requireArgCount(0, 0, "the subcommand install"), Example: example, RunE: showHelp,
 		Long: `Install the llmos server or agent as a systemd unit, so that the daemon starts at boot and restarts
 after a failure.
 
@@ -29,7 +30,7 @@ as root.
 Pass the same flags as for the first start of "llmos server" or "llmos agent". llmos starts the
 daemon once and saves the flags in the daemon's data directory. If the daemon starts successfully,
 llmos enables and starts the unit.`,
-		Args: noArgs, Example: example,
+		Args: requireArgCount(0, 0, "the subcommand server or agent"), Example: example, RunE: showHelp,
 	}
 	top.AddCommand(install)
 	server, agent := &serverFlags{}, &agentFlags{}

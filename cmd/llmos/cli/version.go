@@ -45,14 +45,18 @@ func (a *app) versionCommand() *cobra.Command {
 		Use: "version", Short: "Print the llmos version", Args: requireArgCount(0, 0, "no arguments"),
 		Example: "  llmos version\n  llmos version -o json",
 		RunE: func(*cobra.Command, []string) error {
-			b := readBuildInfo(version)
 			if f.json {
-				return json.NewEncoder(a.out).Encode(b)
+				return json.NewEncoder(a.out).Encode(readBuildInfo(version))
 			}
-			a.printf("llmos %s (%s, %s)\n", b.Version, b.Go, b.Platform)
+			a.printVersion()
 			return nil
 		},
 	}
 	f.addFlag(cmd)
 	return cmd
+}
+
+func (a *app) printVersion() {
+	b := readBuildInfo(version)
+	a.printf("llmos %s (%s, %s)\n", b.Version, b.Go, b.Platform)
 }
