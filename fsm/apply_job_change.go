@@ -276,6 +276,9 @@ func (k *jobChanger) putJob(job *pb.Job, spec *pb.JobSpec, blocked []string) *pb
 		next.FirstIndex = k.txn.Index()
 	}
 	if c.After != nil && isPending {
+		if f := k.applier.checkNewDependencies(job, spec.After); f != nil {
+			return f
+		}
 		next.BlockedBy, next.Reason = blocked, pendingReason(blocked)
 		if len(blocked) == 0 && len(job.BlockedBy) > 0 {
 			next.ReadyMs = k.txn.TimeMS()

@@ -27,6 +27,26 @@ func (a *applier) isUpstreamInput(spec *pb.JobSpec, ref *pb.ArtifactRef) bool {
 	return slices.ContainsFunc(spec.After, func(d *pb.Dependency) bool { return a.upstreamOutputName(d, ref, 0) != "" })
 }
 
+// checkNewDependencies returns an error if a dependency that is in after but not in the job's spec
+// writes an input that already has a version. The job would wait for a result and not read it.
+func (a *applier) checkNewDependencies(job *pb.Job, after []*pb.Dependency) *pb.Fault {
+	if a.stateVersion() < versionPipelines {
+		return nil
+	}
+	for _, d := range after {
+		if slices.ContainsFunc(job.Spec.After, func(old *pb.Dependency) bool { return old.Job == d.Job }) {
+			continue
+		}
+		for in := range state.JobInputs(job.Spec) {
+			if ref := in.Artifact; ref.GetVersion() > 0 && a.upstreamOutputName(d, &pb.ArtifactRef{Name: ref.Name, Tag: ref.Tag}, job.ArrayIndex) != "" {
+				return fieldConflictError("after", "stop the job, and submit it again with the new dependency",
+					"job %s writes %s, but job %s already uses version %d of it", d.Job, ref.Name, job.Id, ref.Version)
+			}
+		}
+	}
+	return nil
+}
+
 // upstreamOutputName returns the name of the artifact that dependency d publishes for the input
 // ref, or "" if d does not write that input. arrayIndex is the index of the dependent job.
 //
@@ -67,7 +87,7 @@ func (a *applier) matchOutputName(producer *pb.Job, role *pb.RoleSpec, out *pb.O
 		return state.OutputArtifactName(out, arrayIndex, rank)
 	case out.ByCopy && producer.Spec.Array != nil:
 		var ok bool
-		if _, index, ok = cutNumberSuffix(rest); !ok || each || a.txn.Job(state.ChildJobID(producer.Id, index)) == nil {
+		if _, index, ok = cutNumberSuffix(rest); !ok || a.txn.Job(state.ChildJobID(producer.Id, index)) == nil {
 			return ""
 		}
 	}

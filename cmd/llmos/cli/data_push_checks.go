@@ -23,7 +23,7 @@ type sha256Flag []byte
 func (f *sha256Flag) String() string { return hex.EncodeToString(*f) }
 
 func (f *sha256Flag) Set(text string) (err error) {
-	if *f, err = hex.DecodeString(text); err != nil || len(*f) != sha256.Size {
+	if *f, err = hex.DecodeString(text); err != nil || text != "" && len(*f) != sha256.Size {
 		return errors.New("a SHA-256 checksum has 64 hexadecimal digits, as sha256sum prints them")
 	}
 	return nil
@@ -75,7 +75,9 @@ func rejectExcludedFile(path string, files *chunk.LocalFiles, exclude []string) 
 // setting. The servers apply the queue only to a new artifact, so the new version would not be
 // restricted as requested.
 func checkArtifactQueue(ctx context.Context, s *session, timeout time.Duration, name, asQueue, queue string) error {
-	if queue == "" {
+	// Every release of the Python SDK pushes QUEUE/functions with --queue, also after a user has
+	// shared that artifact.
+	if queue == "" || name == queue+"/functions" {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -29,6 +30,11 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 	b := &submission{specs: []*pb.JobSpec{spec}}
 	if err := a.applyFlagsToRerunSpec(cmd.Flags(), &r.spec, spec); err != nil {
 		return err
+	}
+	if cmd.Flags().Changed("after") && slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return len(r.Inputs) > 0 }) {
+		if err := submit.UnpinUpstreamInputs(ctx, s, spec); err != nil {
+			return s.diagnoseError(err)
+		}
 	}
 	if err := r.validateWaitFlags(b); err != nil {
 		return err

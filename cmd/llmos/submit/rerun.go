@@ -96,7 +96,10 @@ func adjustSpecForChildJob(ctx context.Context, c JobQuerier, job *pb.Job, spec 
 	}
 	if array := parent.GetJob().GetSpec().GetArray(); array != nil {
 		spec.Array = subsetArraySpec(array, indices.From([]int32{job.ArrayIndex}))
-	} else if spec.Name != "" {
+		return nil
+	}
+	spec.After = nil // a cron run waits only for the run that it replaces
+	if spec.Name != "" {
 		spec.Name, spec.GenerateName = "", spec.Name
 	}
 	return nil
@@ -119,6 +122,43 @@ func dropMissingDependencies(ctx context.Context, c JobQuerier, spec *pb.JobSpec
 	}
 	spec.After = kept
 	return nil
+}
+
+// UnpinUpstreamInputs removes the version from each input that one of spec's dependencies writes.
+// A rerun with new dependencies then reads their outputs instead of the original job's inputs.
+func UnpinUpstreamInputs(ctx context.Context, c JobQuerier, spec *pb.JobSpec) error {
+	for _, d := range spec.After {
+		if d.Kind == pb.DependencyKind_DEPENDENCY_KIND_FAILED {
+			continue
+		}
+		view, err := c.GetJob(ctx, &pb.GetJobRequest{JobId: d.Job})
+		if err != nil {
+			return err
+		}
+		for _, role := range spec.Roles {
+			for _, in := range role.Inputs {
+				if ref := in.Artifact; writesArtifact(view.GetJob().GetSpec(), ref) {
+					in.Artifact = &pb.ArtifactRef{Name: ref.Name, Tag: ref.Tag}
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// writesArtifact reports whether an output of spec has the name and the tag of ref. The name may
+// end in an array index or a rank.
+func writesArtifact(spec *pb.JobSpec, ref *pb.ArtifactRef) bool {
+	for _, role := range spec.GetRoles() {
+		for _, out := range role.Outputs {
+			suffix, hasPrefix := strings.CutPrefix(ref.GetName(), out.Artifact)
+			isNumbered := (out.ByCopy || out.Ranks == pb.OutputRanks_OUTPUT_RANKS_EACH) && strings.HasPrefix(suffix, "-") && strings.Trim(suffix, "-0123456789") == ""
+			if hasPrefix && (suffix == "" || isNumbered) && (ref.Tag == "" || ref.Tag == out.Tag) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 // unresolvedInput returns the name of an input that has no version, or "" if there is none. The

@@ -89,3 +89,24 @@ func TestChange(t *testing.T) {
 		t.Errorf("two roles: %v", err)
 	}
 }
+
+// producerQuerier answers GetJob with one job.
+type producerQuerier struct {
+	JobQuerier
+	spec *pb.JobSpec
+}
+
+func (q producerQuerier) GetJob(context.Context, *pb.GetJobRequest, ...grpc.CallOption) (*pb.JobView, error) {
+	return &pb.JobView{Job: &pb.Job{Spec: q.spec}}, nil
+}
+
+func TestRerunReadsTheOutputsOfNewDependencies(t *testing.T) {
+	producer := producerQuerier{spec: &pb.JobSpec{Roles: []*pb.RoleSpec{{Outputs: []*pb.OutputSpec{{Artifact: "rows"}, {Artifact: "shard", ByCopy: true}}}}}}
+	for name, want := range map[string]uint64{"rows": 0, "shard-3": 0, "rows-3": 7, "shards": 7, "other": 7} {
+		in := &pb.InputSpec{Artifact: &pb.ArtifactRef{Name: name, Version: 7}}
+		spec := &pb.JobSpec{After: []*pb.Dependency{{Job: "clean-2"}}, Roles: []*pb.RoleSpec{{Inputs: []*pb.InputSpec{in}}}}
+		if err := UnpinUpstreamInputs(t.Context(), producer, spec); err != nil || in.Artifact.Version != want {
+			t.Errorf("input %s has version %d, want %d; error: %v", name, in.Artifact.Version, want, err)
+		}
+	}
+}
