@@ -96,7 +96,7 @@ func TestChosen(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if got.text != "@llmos step=1\n@llmos step=3\n" || got.next != int64(len(text)-len("end\n")) {
+		if got.text != "@llmos step=1\n@llmos step=2\n@llmos step=3\n" || got.next != int64(len(text)-len("\nend\n")) {
 			t.Errorf("in pieces of %d: %q up to %d", size, got.text, got.next)
 		}
 	}
