@@ -32,9 +32,9 @@ const (
 	testRunTimeout = 10 * time.Second
 )
 
-// Install installs the shim binary in dir if necessary and returns its path. It removes other
-// versions from dir, which does not affect running shims. It returns "" if llmos was built without
-// the embedded shim.
+// Install installs the shim binary in dir if necessary and returns its path. Installing
+// replaces the whole directory, which does not affect running shims. Install returns "" if llmos
+// was built without the embedded shim.
 func Install(ctx context.Context, dir string) (string, error) {
 	compressed, err := embeddedShim.ReadFile("program/" + runtime.GOARCH + ".gz")
 	if errors.Is(err, fs.ErrNotExist) {
@@ -61,12 +61,13 @@ func installCompressed(ctx context.Context, dir string, compressed []byte) (stri
 	if err != nil {
 		return "", fmt.Errorf("unpack the shim: %w", err)
 	}
-	binary, err := io.ReadAll(io.LimitReader(r, maxBinaryBytes))
+	// Stream the binary, because a copy in memory would double the agent's peak memory.
+	err = transport.WriteFileAtomicFunc(path, 0o700, func(w io.Writer) error {
+		_, err := io.Copy(w, io.LimitReader(r, maxBinaryBytes))
+		return err
+	})
 	if err != nil {
 		return "", fmt.Errorf("unpack the shim: %w", err)
-	}
-	if err := transport.WriteFileAtomic(path, binary, 0o700); err != nil {
-		return "", err
 	}
 	return path, checkExecutable(ctx, path)
 }
