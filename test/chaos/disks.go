@@ -128,3 +128,16 @@ func fillDiskWith(path string) error {
 	}
 	return errors.New("the disk was not full")
 }
+
+// removeDurably removes a file and syncs its directory, so that a later power cut cannot restore
+// the file.
+func removeDurably(path string) error {
+	if err := os.Remove(path); err != nil {
+		return err
+	}
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}

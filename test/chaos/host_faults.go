@@ -53,8 +53,8 @@ func (b *injector) fillDisk(p *rig.Process) (func() error, error) {
 		b.load.submit(context.Background(), b.nextRequestID(), b.load.hogSpec(p.Name, "disk", 0), "")
 		return noopHeal, nil
 	}
-	file := filepath.Join(p.DataDir, "left-by-somebody")
-	free := func() error { return os.Remove(file) }
+	file := filepath.Join(p.DataDir, "filler")
+	free := func() error { return removeDurably(file) }
 	if err := fillDiskWith(file); err != nil {
 		return nil, errors.Join(err, free())
 	}
