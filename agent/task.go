@@ -65,6 +65,7 @@ func (t *task) buildReport() *pb.TaskReport {
 	r.State, r.Reason = taskStateByExitState[e.State], e.Reason
 	r.ExitCode, r.Signal, r.StartedMs, r.EndedMs = int32(e.Code), int32(e.Signal), e.StartedMS, e.EndedMS
 	r.ResumeFailed, r.Blameless, r.Unkept = e.ResumeFailed, e.Blameless && e.State == exec.Failed, e.UnsavedResults
+	r.ProgramFailed = e.ProgramFailed
 	if e.NoIntactCopy {
 		r.BadCopyNodeIds = append(strings.Fields(e.BadCopyNodes), t.assignment.GetTask().GetNodeId())
 	}

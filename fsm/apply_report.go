@@ -86,6 +86,7 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 		}
 		if report.State != pb.TaskState_TASK_STATE_SUCCEEDED {
 			next.ExitCode, next.Signal = report.ExitCode, report.Signal
+			next.ProgramFailed = report.ProgramFailed && a.stateVersion() >= versionProgramFailed
 		} else if report.Unkept != "" && a.stateVersion() >= versionResults {
 			next.Unkept = truncateText(report.Unkept)
 		} else if name := a.missingOutput(task); name != "" {

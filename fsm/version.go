@@ -58,7 +58,8 @@ const (
 	versionTenants = access.VersionLimits
 	// versionPipelines binds inputs to the outputs of dependencies, added skipped jobs, and makes a
 	// cron run wait for the run that it replaces.
-	versionPipelines = 7
+	versionPipelines     = 7
+	versionProgramFailed = 7 // Task.program_failed
 )
 
 // VersionLastCopies added RemoveNode.keep_last_copies and the count of lost checkpoints.

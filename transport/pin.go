@@ -12,6 +12,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -113,7 +114,7 @@ func pinnedTLSConfig(pin Pin, clusterID string) *tls.Config {
 			return fmt.Errorf("the peer is %s, want a server", id)
 		}
 		if state.NegotiatedProtocol != ProtoGRPC {
-			return fmt.Errorf("the peer does not speak %s", ProtoGRPC)
+			return fmt.Errorf("%s %s", compat.UnsupportedProtocol, ProtoGRPC)
 		}
 		return nil
 	}

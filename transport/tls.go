@@ -62,7 +62,7 @@ func clientTLSConfig(creds *Credentials, alpn string, want pb.MemberRole, member
 	}
 	cfg.VerifyConnection = func(state tls.ConnectionState) error {
 		if state.NegotiatedProtocol != alpn {
-			return fmt.Errorf("the peer does not speak %s", alpn)
+			return fmt.Errorf("%s %s", compat.UnsupportedProtocol, alpn)
 		}
 		id, err := verifyPeer(current.trustedCAs(), creds.identity.ClusterID, x509.ExtKeyUsageServerAuth, state)
 		if err != nil {

@@ -220,7 +220,7 @@ func (sv *CheckpointSaver) ExcuseMemoryExhaustion(end exec.Exit) exec.Exit {
 	v, reason := sv.manager, ""
 	if v.memory.IsFull() || sv.lastFullMS.Load() > end.EndedMS-tmpfsFullBlameWindow.Milliseconds() {
 		reason = fmt.Sprintf("%s of node %s was too small for its checkpoint", v.memory.TmpfsPath(), v.site.NodeName)
-	} else if strings.HasPrefix(end.Reason, "OOM killed") {
+	} else if end.OOMKilled {
 		if held := diskusage.Summarize(filepath.Join(sv.memoryDir, checkpoint.SavesDirName), maxUsageScanFiles).Bytes; sv.memoryLimit > 0 && held > sv.memoryLimit/oomBlameDivisor {
 			reason = fmt.Sprintf("its checkpoints took %d MiB of its memory", held>>20)
 		}

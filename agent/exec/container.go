@@ -15,6 +15,7 @@ import (
 	"llmos/agent/exec/docker"
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/stop"
+	"llmos/proto/taskconventions"
 )
 
 // Timeouts and retry limits for calls to the container runtime.
@@ -341,7 +342,7 @@ func (k *containerTask) signalInit(sig unix.Signal) {
 // describeExit converts the container's exit code to an exitInfo. The runtime does not distinguish
 // signals from exit codes, so a code of 128+n is treated as signal n.
 func (k *containerTask) describeExit(code int) exitInfo {
-	e := exitInfo{code: code, description: fmt.Sprintf("exit %d", code)}
+	e := exitInfo{code: code, description: taskconventions.ExitReason(code)}
 	if name := unix.SignalName(unix.Signal(code - 128)); code > 128 && name != "" {
 		e.signal = code - 128
 		e.description = fmt.Sprintf("ended by signal %s", name)
@@ -350,7 +351,7 @@ func (k *containerTask) describeExit(code int) exitInfo {
 	defer cancel()
 	c, err := k.client.Inspect(ctx, k.id)
 	if (k.oomKills > 0 || err == nil && c.State.OOMKilled) && code != 0 {
-		e.limitExceeded = oomReason(k.shim.spec)
+		e.limitExceeded, e.oomKilled = oomReason(k.shim.spec), true
 	}
 	return e
 }

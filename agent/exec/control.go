@@ -28,6 +28,8 @@ type controlRequest struct {
 	RecordDir  string                   `json:"record,omitempty"` // opContinueAsTask: the directory of the new task
 	PeerFailed bool                     `json:"bereft,omitempty"` // opStop: end the grace period once checkpoint writes stop
 	Hung       bool                     `json:"hung,omitempty"`   // opStop: first write stack traces to the task log
+
+	oom bool // opFail: the shim itself detected an OOM kill
 }
 
 const (

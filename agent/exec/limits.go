@@ -18,7 +18,7 @@ func cgroupLimits(spec Spec) cgroup.Limits {
 // again.
 func (s *shim) killOnOOM(done <-chan struct{}) {
 	if s.forkThread.group.WaitForOOM(done) {
-		s.handleRequest(controlRequest{Op: opFail, Reason: oomReason(s.spec)})
+		s.handleRequest(controlRequest{Op: opFail, Reason: oomReason(s.spec), oom: true})
 	}
 }
 

@@ -6,12 +6,14 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"llmos/agent/exec/container"
 	"llmos/agent/exec/processsetup"
 	"llmos/agent/exec/procfs"
 	"llmos/agent/exec/tasklog"
+	"llmos/proto/taskconventions"
 )
 
 // Defaults and limits.
@@ -212,6 +214,18 @@ type Exit struct {
 	UnsavedResults string    `json:"unkept,omitempty"`         // which results could not be stored, why, and where they remain
 
 	LogEnd tasklog.End `json:"log_end,omitzero"` // zero if no shim recorded the end of the log
+
+	ProgramFailed bool `json:"program_failed,omitempty"` // the task's program ended with a nonzero status
+	OOMKilled     bool `json:"oom_killed,omitempty"`     // the task failed because it ran out of memory
+}
+
+// releasedOOMPrefix starts the reason of an OOM-killed task in the records of released shims.
+const releasedOOMPrefix = "OOM killed"
+
+// inferReleasedFields derives the fields that released shims do not write from the record's reason.
+func (e *Exit) inferReleasedFields() {
+	e.OOMKilled = e.OOMKilled || strings.HasPrefix(e.Reason, releasedOOMPrefix)
+	e.ProgramFailed = e.ProgramFailed || e.Code != 0 && strings.HasPrefix(e.Reason, taskconventions.ExitReason(e.Code))
 }
 
 // Progress is the latest progress that a task has reported.

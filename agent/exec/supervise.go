@@ -64,12 +64,13 @@ type stopCause struct {
 	stopRequested bool   // a stop was requested before the first process exited
 	failReason    string // reason of a fail request that preceded any stop request
 	graceful      bool   // the fail request was graceful, so even exit code 0 is a failure
+	oom           bool   // the fail request was caused by an OOM kill
 	hadLeftovers  bool   // other processes outlived the first process
 }
 
 // recordFailure records a fail request.
 func (o *stopCause) recordFailure(reason controlRequest) {
-	o.failReason, o.graceful = reason.Reason, o.graceful || reason.Graceful
+	o.failReason, o.graceful, o.oom = reason.Reason, o.graceful || reason.Graceful, reason.oom
 }
 
 // waitForRelease reports the task as ready and blocks until the agent releases the task, if the
@@ -194,13 +195,14 @@ type exitInfo struct {
 	code, signal  int
 	description   string // human-readable form, such as "exit 1"
 	limitExceeded string // description of the limit that the task reached, if any
+	oomKilled     bool   // the kernel killed a process of the task for lack of memory
 	blameless     bool   // the container runtime caused the exit
 }
 
 // describeExit converts the wait status of the task's first process to an exitInfo.
 func (s *shim) describeExit(status unix.WaitStatus) exitInfo {
 	e := exitInfo{code: status.ExitStatus()}
-	e.description = fmt.Sprintf("exit %d", e.code)
+	e.description = taskconventions.ExitReason(e.code)
 	if status.Signaled() {
 		e.signal = int(status.Signal())
 		e.code = 128 + e.signal
@@ -208,13 +210,14 @@ func (s *shim) describeExit(status unix.WaitStatus) exitInfo {
 	}
 	if e.code != 0 {
 		e.limitExceeded = exceededLimitReason(s.forkThread.group, s.spec, e.description)
+		e.oomKilled = s.forkThread.group.OOMKills() > 0
 	}
 	return e
 }
 
 // finalizeExit ends the lease, drains the log and returns the exit record.
 func (s *shim) finalizeExit(id TaskIdentity, o stopCause, end exitInfo) Exit {
-	e := Exit{StartedMS: id.StartedMS, EndedMS: s.now().UnixMilli(), LeftoverTree: o.hadLeftovers, Code: end.code, Signal: end.signal, Reason: end.description}
+	e := Exit{StartedMS: id.StartedMS, EndedMS: s.now().UnixMilli(), LeftoverTree: o.hadLeftovers, Code: end.code, Signal: end.signal, Reason: end.description, ProgramFailed: end.code != 0}
 	s.lease.Load().Close(end.code == 0 && !o.stopRequested && !o.graceful)
 	if o.failReason != "" {
 		s.log.WriteNotice(e.EndedMS, "ended: "+o.failReason)
@@ -229,9 +232,9 @@ func (s *shim) finalizeExit(id TaskIdentity, o stopCause, end exitInfo) Exit {
 	case e.Code == 0:
 		e.State, e.Reason = Succeeded, ""
 	case o.failReason != "":
-		e.State, e.Reason = Failed, o.failReason
+		e.State, e.Reason, e.OOMKilled = Failed, o.failReason, o.oom
 	case end.limitExceeded != "":
-		e.State, e.Reason = Failed, end.limitExceeded
+		e.State, e.Reason, e.OOMKilled = Failed, end.limitExceeded, end.oomKilled
 	default:
 		e.State, e.Blameless, e.Reason = Failed, end.blameless, s.apptainerStderr.AppendFatalError(end.description, e.Code)
 	}

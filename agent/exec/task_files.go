@@ -97,6 +97,7 @@ func ReadExit(dir string) (*Exit, error) {
 	if err != nil || !found {
 		return nil, err
 	}
+	e.inferReleasedFields()
 	return &e, nil
 }
 

@@ -47,7 +47,7 @@ func TestCertificateTrouble(t *testing.T) {
 		`connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:1: connect: connection refused"`:                              pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
 		`connection error: desc = "transport: authentication handshake failed: x509: signed by unknown authority"`:                                  pb.ErrorKind_ERROR_KIND_DENIED,
 		`connection error: desc = "transport: authentication handshake failed: EOF"`:                                                                pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
-		`connection error: desc = "transport: Error while dialing: handshake with a: the peer does not speak h2"`:                                   pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
+		`connection error: desc = "transport: Error while dialing: handshake with a: the peer does not support the protocol h2"`:                    pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
 		`connection error: desc = "transport: Error while dialing: handshake with a: remote error: tls: no application protocol"`:                   pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
 		`connection error: desc = "error reading server preface: remote error: tls: bad certificate"`:                                               pb.ErrorKind_ERROR_KIND_DENIED,
 		`connection error: desc = "transport: authentication handshake failed: read tcp 10.0.0.1:1: connection reset by peer"`:                      pb.ErrorKind_ERROR_KIND_UNAVAILABLE,

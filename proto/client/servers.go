@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/connectivity"
 
+	"llmos/proto/compat"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 )
@@ -195,7 +196,7 @@ func unreachableError(addr string, err error) error {
 // interrupted one. Retrying does not fix a rejection.
 func isCertificateError(reason string) bool {
 	// These errors mean that the port is open but has no gRPC listener, as while a server stops.
-	if strings.Contains(reason, "no application protocol") || strings.Contains(reason, "does not speak") {
+	if strings.Contains(reason, "no application protocol") || strings.Contains(reason, compat.UnsupportedProtocol) {
 		return false
 	}
 	if strings.Contains(reason, "remote error: tls") {

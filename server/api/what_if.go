@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -30,10 +29,6 @@ func (s *clusterService) suggestChangesToStartNow(ctx context.Context, spec *pb.
 	w := &whatIfSearch{ctx: ctx, b: s.b, user: user, spec: proto.CloneOf(spec), deadline: s.b.Now().Add(max(s.whatIfTimeout, whatIfTimeBudget))}
 	w.spec.After, w.spec.Array, w.spec.Cron = nil, nil, nil
 	w.suggestions = x.WouldStart
-	// The scheduler may already have put a suggestion at the start of the remedy.
-	if entry, rest, both := strings.Cut(x.Remedy, "; otherwise: "); both && strings.HasPrefix(entry, startsNowPrefix) {
-		w.suggestions, x.Remedy = append(w.suggestions, strings.TrimPrefix(entry, startsNowPrefix)), rest
-	}
 	if len(w.suggestions) == 0 {
 		w.tryFewerResources()
 	}
@@ -41,8 +36,6 @@ func (s *clusterService) suggestChangesToStartNow(ctx context.Context, spec *pb.
 	w.tryHigherPriority()
 	x.WouldStart = w.suggestions
 }
-
-const startsNowPrefix = "it starts now " // prefix of the scheduler's own suggestion
 
 // whatIfSearch holds the state of one suggestChangesToStartNow call.
 type whatIfSearch struct {

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"cmp"
 	"strings"
 	"testing"
 
@@ -41,21 +40,20 @@ func TestWhatIf(t *testing.T) {
 	elastic := gang(16, 2)
 	elastic.Roles[0].CountMin = 8
 	for _, c := range []struct {
-		name, remedy string
-		spec         *pb.JobSpec
-		plan         func(*pb.JobSpec) *pb.PlanJobResponse
-		want         string
+		name string
+		spec *pb.JobSpec
+		plan func(*pb.JobSpec) *pb.PlanJobResponse
+		want string
 	}{
-		{"what the scheduler found", "it starts now with 3 GPUs; otherwise: wait", gang(1, 8), free(6, nil), "with 3 GPUs; with priority 90, by stopping 2 jobs"},
-		{"devices of a task", "", gang(1, 8), free(6, nil), "with 6 GPUs; with priority 90, by stopping 2 jobs"},
-		{"tasks", "", gang(64, 1), free(37, nil), "with 37 GPUs (37 tasks); with priority 90, by stopping 2 jobs"},
-		{"tasks of two", "", gang(8, 2), free(5, nil), "with 4 GPUs (2 tasks); with priority 90, by stopping 2 jobs"},
-		{"an elastic one", "", elastic, free(10, nil), "with 10 GPUs (5 tasks); with priority 90, by stopping 2 jobs"},
-		{"nothing", "", gang(1, 1), free(0, nil), "with priority 90, by stopping 2 jobs"},
-		{"conditions", "", narrow, free(0, func(s *pb.JobSpec) bool { return s.Placement.Within == "" || s.Roles[0].Resources.GpuModel == "" }),
+		{"devices of a task", gang(1, 8), free(6, nil), "with 6 GPUs; with priority 90, by stopping 2 jobs"},
+		{"tasks", gang(64, 1), free(37, nil), "with 37 GPUs (37 tasks); with priority 90, by stopping 2 jobs"},
+		{"tasks of two", gang(8, 2), free(5, nil), "with 4 GPUs (2 tasks); with priority 90, by stopping 2 jobs"},
+		{"an elastic one", elastic, free(10, nil), "with 10 GPUs (5 tasks); with priority 90, by stopping 2 jobs"},
+		{"nothing", gang(1, 1), free(0, nil), "with priority 90, by stopping 2 jobs"},
+		{"conditions", narrow, free(0, func(s *pb.JobSpec) bool { return s.Placement.Within == "" || s.Roles[0].Resources.GpuModel == "" }),
 			"without within: rack; on GPUs of any model; with priority 90, by stopping 2 jobs"},
 	} {
-		tries, remedy = 0, cmp.Or(c.remedy, "wait")
+		tries, remedy = 0, "wait"
 		r.mu.Lock()
 		r.plan = c.plan
 		r.mu.Unlock()

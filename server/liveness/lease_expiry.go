@@ -10,6 +10,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/ganglease"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 const (
@@ -64,12 +65,14 @@ func (w *Monitor) ExpireLeases(st *state.State, now time.Duration) (commands []*
 	return commands
 }
 
-// exitedWithoutRelease reports whether a task ended without releasing its wards. A task that exits
-// with code 0 releases its wards. The agent may turn such an exit into a failure, which has code 1
-// and a reason other than "exit 1".
+// exitedWithoutRelease reports whether a task ended without releasing its wards. A program that
+// exits with code 0 releases its wards, even if llmos then fails the task with code 1.
 func exitedWithoutRelease(t *pb.Task) bool {
-	s := t.GetState()
-	return (s == pb.TaskState_TASK_STATE_FAILED || s == pb.TaskState_TASK_STATE_STOPPED) && (t.ExitCode != 1 || strings.HasPrefix(t.Reason, "exit 1"))
+	if s := t.GetState(); s != pb.TaskState_TASK_STATE_FAILED && s != pb.TaskState_TASK_STATE_STOPPED {
+		return false
+	}
+	// Released agents and state versions before 7 do not set ProgramFailed.
+	return t.ExitCode != 1 || t.ProgramFailed || strings.HasPrefix(t.Reason, taskconventions.ExitReason(1))
 }
 
 // isLeaseExpired reports whether a rank's lease has expired. The leader must have had no recent

@@ -12,7 +12,6 @@ import (
 
 	"llmos/proto/client"
 	"llmos/proto/humanize"
-	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -254,14 +253,12 @@ func formatStep(p *pb.Progress) string {
 	return fmt.Sprintf("step %d", p.Step)
 }
 
-// appendGangStoppedNote appends "others were stopped" if cause is the failure of one rank in a job
-// with several tasks.
+// appendGangStoppedNote adds a note to cause if one rank of a job with several tasks failed by
+// itself.
 func appendGangStoppedNote(cause string, v *pb.JobView) string {
-	if _, tasks := countJobTasks(v); tasks < 2 || !rankFailurePattern().MatchString(cause) {
+	att := v.GetAttempt()
+	if _, tasks := countJobTasks(v); tasks < 2 || cause != att.GetCause() || att.GetCauseTask() == "" || att.GetExitCode() == 0 || att.GetBlameless() {
 		return cause
 	}
-	return cause + "; others were stopped"
+	return cause + "; the other ranks were stopped"
 }
-
-// rankFailurePattern matches the cause that the state machine records when a task fails by itself.
-var rankFailurePattern = lazyregexp.New(`^rank \d+: (exit \d+|signal \d+|could not start)$`)

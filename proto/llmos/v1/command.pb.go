@@ -1785,8 +1785,10 @@ type TaskReport struct {
 	// With resume_failed: the nodes that gave a definite answer that they have no intact copy. From
 	// state version 7, a step is marked as broken only if this list includes every holder.
 	BadCopyNodeIds []string `protobuf:"bytes,910,rep,name=bad_copy_node_ids,json=badCopyNodeIds,proto3" json:"bad_copy_node_ids,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The task's program ended with a nonzero status. See Task.program_failed.
+	ProgramFailed bool `protobuf:"varint,950,opt,name=program_failed,json=programFailed,proto3" json:"program_failed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *TaskReport) Reset() {
@@ -1929,6 +1931,13 @@ func (x *TaskReport) GetBadCopyNodeIds() []string {
 		return x.BadCopyNodeIds
 	}
 	return nil
+}
+
+func (x *TaskReport) GetProgramFailed() bool {
+	if x != nil {
+		return x.ProgramFailed
+	}
+	return false
 }
 
 // LoseTasks marks tasks on an unreachable node as lost. The allocations of the tasks remain until
@@ -3767,7 +3776,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x05ports\x18\x03 \x03(\x05R\x05ports\"V\n" +
 	"\vReportTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12.\n" +
-	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\x8b\x04\n" +
+	"\areports\x18\x02 \x03(\v2\x14.llmos.v1.TaskReportR\areports\"\xb9\x04\n" +
 	"\n" +
 	"TaskReport\x12\x17\n" +
 	"\atask_id\x18\x01 \x01(\tR\x06taskId\x12\x14\n" +
@@ -3787,7 +3796,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\aanswers\x18< \x01(\bR\aanswers\x121\n" +
 	"\x05image\x18\xfa\x01 \x01(\v2\x14.llmos.v1.FoundImageB\x04\xc0\xf3\x18\x06R\x05image\x12\x1f\n" +
 	"\alistens\x18\xbf\x06 \x01(\bB\x04\xc0\xf3\x18\x06R\alistens\x120\n" +
-	"\x11bad_copy_node_ids\x18\x8e\a \x03(\tB\x04\xc0\xf3\x18\aR\x0ebadCopyNodeIds\"W\n" +
+	"\x11bad_copy_node_ids\x18\x8e\a \x03(\tB\x04\xc0\xf3\x18\aR\x0ebadCopyNodeIds\x12,\n" +
+	"\x0eprogram_failed\x18\xb6\a \x01(\bB\x04\xc0\xf3\x18\aR\rprogramFailed\"W\n" +
 	"\tLoseTasks\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x19\n" +
 	"\btask_ids\x18\x02 \x03(\tR\ataskIds\x12\x16\n" +

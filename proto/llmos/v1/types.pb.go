@@ -4191,7 +4191,10 @@ type Task struct {
 	LogKeepers  []string               `protobuf:"bytes,18,rep,name=log_keepers,json=logKeepers,proto3" json:"log_keepers,omitempty"` // IDs of other nodes that store copies of the task's log.
 	Ready       bool                   `protobuf:"varint,60,opt,name=ready,proto3" json:"ready,omitempty"`                            // For a task of a service replica, whether the probes report the task as ready.
 	// Set if the task succeeded but some results could not be stored. Describes the affected results.
-	Unkept        string `protobuf:"bytes,130,opt,name=unkept,proto3" json:"unkept,omitempty"`
+	Unkept string `protobuf:"bytes,130,opt,name=unkept,proto3" json:"unkept,omitempty"`
+	// The task's program ended with a nonzero status. If false, a nonzero exit_code was set by llmos,
+	// or was reported by an agent of an earlier release.
+	ProgramFailed bool `protobuf:"varint,950,opt,name=program_failed,json=programFailed,proto3" json:"program_failed,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4364,6 +4367,13 @@ func (x *Task) GetUnkept() string {
 		return x.Unkept
 	}
 	return ""
+}
+
+func (x *Task) GetProgramFailed() bool {
+	if x != nil {
+		return x.ProgramFailed
+	}
+	return false
 }
 
 // Device is an accelerator on a node.
@@ -8134,7 +8144,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1c\n" +
 	"\treference\x18\x02 \x01(\tR\treference\x12\x18\n" +
 	"\alookups\x18\x03 \x01(\x05R\alookups\x12\x10\n" +
-	"\x03own\x18\x04 \x01(\bR\x03own\"\xb6\x04\n" +
+	"\x03own\x18\x04 \x01(\bR\x03own\"\xe4\x04\n" +
 	"\x04Task\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x15\n" +
 	"\x06job_id\x18\x02 \x01(\tR\x05jobId\x12\x14\n" +
@@ -8160,7 +8170,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\vlog_keepers\x18\x12 \x03(\tR\n" +
 	"logKeepers\x12\x14\n" +
 	"\x05ready\x18< \x01(\bR\x05ready\x12\x1d\n" +
-	"\x06unkept\x18\x82\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x06unkept\"\xab\x03\n" +
+	"\x06unkept\x18\x82\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x06unkept\x12,\n" +
+	"\x0eprogram_failed\x18\xb6\a \x01(\bB\x04\xc0\xf3\x18\aR\rprogramFailed\"\xab\x03\n" +
 	"\x06Device\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x16\n" +
