@@ -158,8 +158,8 @@ func (a *Agent) joinCluster(ctx context.Context) error {
 
 // run runs the background loops until ctx is canceled or a listener fails. It stops the loops
 // before it closes the port, so that gossip can announce that the node is leaving.
-func (p *components) run(ctx context.Context, cancel context.CancelFunc) error {
-	p.devices.EnableSelfTests(p.cfg.Executable, p.linkMonitor)
+func (c *components) run(ctx context.Context, cancel context.CancelFunc) error {
+	c.devices.EnableSelfTests(c.cfg.Executable, c.linkMonitor)
 	var work, serving sync.WaitGroup
 	failed := make(chan error, 4)
 	serve := func(what string, f func() error) {
@@ -171,37 +171,37 @@ func (p *components) run(ctx context.Context, cancel context.CancelFunc) error {
 		})
 	}
 	// The port rejects a protocol that has no listener, so create the listeners before serving.
-	requests, bulk := p.port.Listener(transport.ProtoGRPC), p.port.Listener(transport.ProtoBulk)
-	serve("serve the port", p.port.Serve)
-	serve("serve requests", func() error { return p.server.Serve(requests) })
-	serve("serve content", func() error { return p.content.ServePeers(ctx, bulk) })
-	work.Go(func() { p.supervisor.run(ctx) })
+	requests, bulk := c.port.Listener(transport.ProtoGRPC), c.port.Listener(transport.ProtoBulk)
+	serve("serve the port", c.port.Serve)
+	serve("serve requests", func() error { return c.server.Serve(requests) })
+	serve("serve content", func() error { return c.content.ServePeers(ctx, bulk) })
+	work.Go(func() { c.supervisor.run(ctx) })
 	work.Go(func() {
-		if err := p.sessions.run(ctx); err != nil {
+		if err := c.sessions.run(ctx); err != nil {
 			failed <- err
 			cancel()
 		}
 	})
-	work.Go(func() { p.content.Run(ctx) })
-	work.Go(func() { p.logs.Run(ctx) })
-	work.Go(func() { p.linkMonitor.Run(ctx) })
-	work.Go(func() { p.site.RunMaintenance(ctx) })
-	work.Go(func() { p.reachability.Run(ctx, p.dataDir.dialServer, p.server.Serve) })
-	work.Go(func() { p.watchDeviceInventory(ctx) })
-	work.Go(func() { runPeriodically(ctx, imageGCInterval, func(time.Time) { p.driver.PruneImages() }) })
-	work.Go(func() { p.devices.Run(ctx) })
-	work.Go(func() { p.runtimeMonitor.Run(ctx, p.cfg.inventoryInterval(), p.driver.RemoveStaleResources) })
+	work.Go(func() { c.content.Run(ctx) })
+	work.Go(func() { c.logs.Run(ctx) })
+	work.Go(func() { c.linkMonitor.Run(ctx) })
+	work.Go(func() { c.site.RunMaintenance(ctx) })
+	work.Go(func() { c.reachability.Run(ctx, c.dataDir.dialServer, c.server.Serve) })
+	work.Go(func() { c.watchDeviceInventory(ctx) })
+	work.Go(func() { runPeriodically(ctx, imageGCInterval, func(time.Time) { c.driver.PruneImages() }) })
+	work.Go(func() { c.devices.Run(ctx) })
+	work.Go(func() { c.runtimeMonitor.Run(ctx, c.cfg.inventoryInterval(), c.driver.RemoveStaleResources) })
 	work.Go(func() {
-		transport.RunCertificateRenewal(ctx, p.dataDir.creds, p.renewCertificate, p.saveCredentials, p.cfg.Log)
+		transport.RunCertificateRenewal(ctx, c.dataDir.creds, c.renewCertificate, c.saveCredentials, c.cfg.Log)
 	})
-	work.Go(func() { p.runKeyRotation(ctx) })
-	if p.gossip != nil {
-		work.Go(func() { p.maintainGossip(ctx) })
+	work.Go(func() { c.runKeyRotation(ctx) })
+	if c.gossip != nil {
+		work.Go(func() { c.maintainGossip(ctx) })
 	}
 	<-ctx.Done()
 	work.Wait()
-	p.stopGRPCServer()
-	_ = p.port.Close()
+	c.stopGRPCServer()
+	_ = c.port.Close()
 	serving.Wait()
 	close(failed)
 	return errors.Join(drainErrors(failed)...)
@@ -215,24 +215,24 @@ func drainErrors(errs <-chan error) (out []error) {
 }
 
 // stopGRPCServer stops the gRPC server, giving active RPCs up to grpcStopTimeout to finish.
-func (p *components) stopGRPCServer() {
+func (c *components) stopGRPCServer() {
 	done := make(chan struct{})
-	go func() { p.server.GracefulStop(); close(done) }()
+	go func() { c.server.GracefulStop(); close(done) }()
 	timer := time.NewTimer(grpcStopTimeout)
 	defer timer.Stop()
 	select {
 	case <-done:
 	case <-timer.C:
-		p.server.Stop()
+		c.server.Stop()
 		<-done
 	}
 }
 
 // close releases the resources created by buildComponents.
-func (p *components) close() {
-	if p.gossip != nil {
-		_ = p.gossip.Close()
+func (c *components) close() {
+	if c.gossip != nil {
+		_ = c.gossip.Close()
 	}
-	p.driver.Close()
-	p.supervisor.taskAPI.Close()
+	c.driver.Close()
+	c.supervisor.taskAPI.Close()
 }

@@ -88,24 +88,24 @@ func openDataDir(cfg Config) (h *dataDir, err error) {
 	return h, h.createSubdirs()
 }
 
-func (h *dataDir) createSubdirs() error {
+func (d *dataDir) createSubdirs() error {
 	for name, mode := range map[string]fs.FileMode{journalDirName: 0o700, tasksDirName: 0o711, imagesDirName: 0o700, checkpointsDirName: 0o700} {
-		if err := os.MkdirAll(h.Path(name), mode); err != nil {
-			return datadir.UnusableError(h.Path(), err)
+		if err := os.MkdirAll(d.Path(name), mode); err != nil {
+			return datadir.UnusableError(d.Path(), err)
 		}
 	}
 	// A synced file survives a power loss only if the entries of its directories are synced too.
-	if err := transport.SyncDir(h.Path()); err != nil {
-		return datadir.UnusableError(h.Path(), err)
+	if err := transport.SyncDir(d.Path()); err != nil {
+		return datadir.UnusableError(d.Path(), err)
 	}
-	datadir.SpreadSubdirs(h.Path(tasksDirName))
+	datadir.SpreadSubdirs(d.Path(tasksDirName))
 	return nil
 }
 
 // joinCluster joins the cluster with cfg.Token and saves the new identity.
-func (h *dataDir) joinCluster(ctx context.Context, cfg Config) error {
+func (d *dataDir) joinCluster(ctx context.Context, cfg Config) error {
 	if cfg.Token == "" {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "data directory %s belongs to no cluster yet and no join token is given", h.Path()).
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "data directory %s belongs to no cluster yet and no join token is given", d.Path()).
 			Hint("make one with `llmos token create --role agent` and give it with --token")
 	}
 	token, err := transport.ParseToken(cfg.Token)
@@ -118,7 +118,7 @@ func (h *dataDir) joinCluster(ctx context.Context, cfg Config) error {
 	}
 	random := make([]byte, 6)
 	_, _ = rand.Read(random) // crypto/rand.Read never returns an error
-	id, err := h.BeginJoin(transport.Identity{ClusterID: token.ClusterID, Role: pb.MemberRole_MEMBER_ROLE_AGENT, MemberID: "n-" + hex.EncodeToString(random)})
+	id, err := d.BeginJoin(transport.Identity{ClusterID: token.ClusterID, Role: pb.MemberRole_MEMBER_ROLE_AGENT, MemberID: "n-" + hex.EncodeToString(random)})
 	if err != nil {
 		return err
 	}
@@ -126,40 +126,40 @@ func (h *dataDir) joinCluster(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return err
 	}
-	return h.saveJoinResult(id, joined)
+	return d.saveJoinResult(id, joined)
 }
 
 // saveJoinResult persists the credentials, keys and server addresses received when joining.
-func (h *dataDir) saveJoinResult(id transport.Identity, joined *transport.JoinResult) error {
+func (d *dataDir) saveJoinResult(id transport.Identity, joined *transport.JoinResult) error {
 	if err := cmp.Or(
-		h.SaveCredentials(joined.Credentials),
-		h.WriteSecret(datadir.GossipKeyFile, joined.GossipKey),
-		h.WriteJSON(serversFile, joined.ServerAddrs),
+		d.SaveCredentials(joined.Credentials),
+		d.WriteSecret(datadir.GossipKeyFile, joined.GossipKey),
+		d.WriteJSON(serversFile, joined.ServerAddrs),
 	); err != nil {
 		return err
 	}
-	if err := h.fence.Observe("", joined.Generation); err != nil && !errors.Is(err, serverconn.ErrNewGeneration) {
+	if err := d.fence.Observe("", joined.Generation); err != nil && !errors.Is(err, serverconn.ErrNewGeneration) {
 		return err
 	}
-	if err := h.CommitIdentity(id); err != nil {
+	if err := d.CommitIdentity(id); err != nil {
 		return err
 	}
-	h.id, h.creds, h.gossipKey, h.joined = id, joined.Credentials, joined.GossipKey, true
-	return h.createSubdirs()
+	d.id, d.creds, d.gossipKey, d.joined = id, joined.Credentials, joined.GossipKey, true
+	return d.createSubdirs()
 }
 
 // dialServerProtocol connects to a server with the given ALPN protocol.
-func (h *dataDir) dialServerProtocol(ctx context.Context, addr, alpn string) (net.Conn, error) {
-	return transport.Dial(ctx, addr, alpn, h.creds, pb.MemberRole_MEMBER_ROLE_SERVER)
+func (d *dataDir) dialServerProtocol(ctx context.Context, addr, alpn string) (net.Conn, error) {
+	return transport.Dial(ctx, addr, alpn, d.creds, pb.MemberRole_MEMBER_ROLE_SERVER)
 }
 
 // dialServer returns a gRPC connection to a server.
-func (h *dataDir) dialServer(addr string) (*grpc.ClientConn, error) {
-	return transport.NewGRPCClient(addr, h.creds, pb.MemberRole_MEMBER_ROLE_SERVER, transport.WithUTF8Repair())
+func (d *dataDir) dialServer(addr string) (*grpc.ClientConn, error) {
+	return transport.NewGRPCClient(addr, d.creds, pb.MemberRole_MEMBER_ROLE_SERVER, transport.WithUTF8Repair())
 }
 
 // dialSession is like dialServer, but uses fixed flow control windows, which suit a long-lived
 // session with little traffic.
-func (h *dataDir) dialSession(addr string) (*grpc.ClientConn, error) {
-	return transport.NewGRPCClient(addr, h.creds, pb.MemberRole_MEMBER_ROLE_SERVER, transport.WithUTF8Repair(), grpc.WithStaticStreamWindowSize(sessionWindowBytes), grpc.WithStaticConnWindowSize(sessionWindowBytes))
+func (d *dataDir) dialSession(addr string) (*grpc.ClientConn, error) {
+	return transport.NewGRPCClient(addr, d.creds, pb.MemberRole_MEMBER_ROLE_SERVER, transport.WithUTF8Repair(), grpc.WithStaticStreamWindowSize(sessionWindowBytes), grpc.WithStaticConnWindowSize(sessionWindowBytes))
 }

@@ -22,24 +22,24 @@ func (t *task) needsDeviceFaultCheck() bool {
 
 // stopTasksOnFailedDevices gracefully stops the tasks that use the devices named in the stop
 // orders.
-func (v *supervisor) stopTasksOnFailedDevices(n devicesFailedEvent) {
+func (sup *supervisor) stopTasksOnFailedDevices(n devicesFailedEvent) {
 	for _, order := range n.orders {
-		affected := v.activeTasksOnDevices(order.Devices)
+		affected := sup.activeTasksOnDevices(order.Devices)
 		if order.CausedByTask && len(affected) > 1 {
-			v.log.Warn("one of several tasks has made an error of the device they share; it fails by itself", "tasks", affected, "reason", order.Reason)
+			sup.log.Warn("one of several tasks has made an error of the device they share; it fails by itself", "tasks", affected, "reason", order.Reason)
 			continue
 		}
 		for _, id := range affected {
-			t := v.tasks[id]
+			t := sup.tasks[id]
 			if order.CausedByTask {
-				v.log.Warn("stopping task for what it did", "task", id, "reason", order.Reason)
+				sup.log.Warn("stopping task for what it did", "task", id, "reason", order.Reason)
 				t.selfInflictedFault, t.atFault = order.Reason, true
 			} else {
-				v.log.Warn("stopping task, to be started again", "task", id, "reason", order.Reason)
+				sup.log.Warn("stopping task, to be started again", "task", id, "reason", order.Reason)
 				t.deviceFault = order.Reason
 			}
-			t.stopAt = v.now()
-			v.setPhaseAndStopProbes(t, reconcile.Stopping)
+			t.stopAt = sup.now()
+			sup.setPhaseAndStopProbes(t, reconcile.Stopping)
 			if t.handle != nil {
 				t.handle.Stop()
 			}
@@ -49,9 +49,9 @@ func (v *supervisor) stopTasksOnFailedDevices(n devicesFailedEvent) {
 
 // activeTasksOnDevices returns the IDs of the starting and running tasks that use any of the
 // devices.
-func (v *supervisor) activeTasksOnDevices(devices map[string]bool) (ids []string) {
-	for _, id := range sortedTaskIDs(v.tasks) {
-		if t := v.tasks[id]; (t.phase == reconcile.Running || t.phase == reconcile.Starting) && t.usesAnyDevice(devices) {
+func (sup *supervisor) activeTasksOnDevices(devices map[string]bool) (ids []string) {
+	for _, id := range sortedTaskIDs(sup.tasks) {
+		if t := sup.tasks[id]; (t.phase == reconcile.Running || t.phase == reconcile.Starting) && t.usesAnyDevice(devices) {
 			ids = append(ids, id)
 		}
 	}
@@ -70,64 +70,64 @@ func (t *task) usesAnyDevice(devices map[string]bool) bool {
 
 // checkDeviceFault checks whether a device error caused the task to fail. The check queries the
 // device driver, so it runs outside the supervisor loop and posts a deviceFaultCheckedEvent.
-func (v *supervisor) checkDeviceFault(t *task, e exec.Exit) {
+func (sup *supervisor) checkDeviceFault(t *task, e exec.Exit) {
 	id, used, start := t.id(), taskenv.DeviceIDs(t.assignment), time.UnixMilli(t.startedMS)
-	ended := v.now()
+	ended := sup.now()
 	if e.EndedMS > 0 {
 		ended = time.UnixMilli(e.EndedMS)
 	}
 	t.checkingDeviceFault = true
-	v.work.Go(func() {
-		v.post(deviceFaultCheckedEvent{id: id, exit: e, deviceFault: v.devices.FindFailureCause(context.Background(), used, start, ended)})
+	sup.work.Go(func() {
+		sup.post(deviceFaultCheckedEvent{id: id, exit: e, deviceFault: sup.devices.FindFailureCause(context.Background(), used, start, ended)})
 	})
 }
 
-func (v *supervisor) handleDeviceFaultCheck(n deviceFaultCheckedEvent) {
-	t := v.tasks[n.id]
+func (sup *supervisor) handleDeviceFaultCheck(n deviceFaultCheckedEvent) {
+	t := sup.tasks[n.id]
 	if t == nil || t.phase == reconcile.Ended {
 		return
 	}
 	if n.deviceFault != "" {
 		t.deviceFault = n.deviceFault + ", and it failed: " + n.exit.Reason
 	}
-	v.finalizeTaskExit(t, n.exit)
+	sup.finalizeTaskExit(t, n.exit)
 }
 
 // queryTaskOnDevices returns the ID of a task that uses any of the devices, or "" if there is none.
 // The query passes through the supervisor loop, so after it returns no task can start that
 // Monitor.RejectionReason rejects.
-func (v *supervisor) queryTaskOnDevices(ctx context.Context, devices map[string]bool) (taskID string, err error) {
+func (sup *supervisor) queryTaskOnDevices(ctx context.Context, devices map[string]bool) (taskID string, err error) {
 	n := deviceOwnerQuery{devices: devices, reply: make(chan string, 1)}
-	if !v.post(n) {
+	if !sup.post(n) {
 		return "", context.Canceled
 	}
 	select {
 	case taskID = <-n.reply:
 		return taskID, nil
-	case <-v.done:
+	case <-sup.done:
 		return "", context.Canceled
 	case <-ctx.Done():
 		return "", ctx.Err()
 	}
 }
 
-func (v *supervisor) findTaskOnDevices(devices map[string]bool) string {
-	for _, id := range sortedTaskIDs(v.tasks) {
-		if t := v.tasks[id]; (t.phase != reconcile.Ended || t.parked != nil) && t.usesAnyDevice(devices) {
+func (sup *supervisor) findTaskOnDevices(devices map[string]bool) string {
+	for _, id := range sortedTaskIDs(sup.tasks) {
+		if t := sup.tasks[id]; (t.phase != reconcile.Ended || t.parked != nil) && t.usesAnyDevice(devices) {
 			return id
 		}
 	}
 	return ""
 }
 
-func (v *supervisor) setTaskWarning(n taskWarningEvent) {
-	t := v.tasks[n.id]
+func (sup *supervisor) setTaskWarning(n taskWarningEvent) {
+	t := sup.tasks[n.id]
 	if t == nil || t.phase == reconcile.Ended || t.progress.GetWarning() == n.text {
 		return
 	}
 	// Log only the first warning, because the usage figure in the text changes with every poll.
 	if n.text != "" && t.progress.GetWarning() == "" {
-		v.log.Warn("task is warned", "task", n.id, "warning", n.text)
+		sup.log.Warn("task is warned", "task", n.id, "warning", n.text)
 	}
-	v.updateProgress(t, func(p *pb.Progress) { p.Warning = n.text })
+	sup.updateProgress(t, func(p *pb.Progress) { p.Warning = n.text })
 }

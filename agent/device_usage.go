@@ -24,14 +24,14 @@ const (
 // killForViolation kills and fails a task that exceeded its device memory grant or its idle
 // timeout. There is no grace period, because another task on the device may need its granted memory
 // at any moment.
-func (v *supervisor) killForViolation(n taskViolationEvent) {
-	t := v.tasks[n.id]
+func (sup *supervisor) killForViolation(n taskViolationEvent) {
+	t := sup.tasks[n.id]
 	if t == nil || t.phase != reconcile.Running || t.handle == nil {
 		return
 	}
-	v.log.Warn("ending task", "task", n.id, "reason", n.reason)
-	t.stopAt, t.atFault = v.now(), true
-	v.setPhaseAndStopProbes(t, reconcile.Stopping)
+	sup.log.Warn("ending task", "task", n.id, "reason", n.reason)
+	t.stopAt, t.atFault = sup.now(), true
+	sup.setPhaseAndStopProbes(t, reconcile.Stopping)
 	t.handle.KillAndFail(n.reason)
 }
 
@@ -75,100 +75,100 @@ func newPIDOwnerLookup(dirs []string) func(pid int) (string, bool) {
 }
 
 // run polls until ctx is canceled.
-func (f *deviceUsageMonitor) run(ctx context.Context) {
-	runPeriodically(ctx, sharedDevicePollInterval, func(now time.Time) { f.pollIfDue(ctx, now) })
+func (m *deviceUsageMonitor) run(ctx context.Context) {
+	runPeriodically(ctx, sharedDevicePollInterval, func(now time.Time) { m.pollIfDue(ctx, now) })
 }
 
 // pollIfDue polls device usage if the current interval has elapsed. The interval is
 // sharedDevicePollInterval while a task has a fractional device, sampleInterval while tasks have
 // only whole devices, and idleDevicePollInterval otherwise. A node without devices is not polled.
-func (f *deviceUsageMonitor) pollIfDue(ctx context.Context, now time.Time) {
+func (m *deviceUsageMonitor) pollIfDue(ctx context.Context, now time.Time) {
 	var holders []sampleTarget
 	var grants []resourcepolicy.MemoryGrant
-	for _, t := range f.targets() {
+	for _, t := range m.targets() {
 		if len(t.grants) > 0 {
 			holders = append(holders, t)
 		}
 		for _, g := range t.grants {
-			if taskenv.IsFractionalGrant(g, f.deviceMemory(g.GetDeviceId())) && f.overrunPolicy != overrunOff {
+			if taskenv.IsFractionalGrant(g, m.deviceMemory(g.GetDeviceId())) && m.overrunPolicy != overrunOff {
 				grants = append(grants, resourcepolicy.MemoryGrant{TaskDevice: resourcepolicy.TaskDevice{TaskID: t.id, DeviceID: g.GetDeviceId()}, Bytes: g.GetMemoryBytes()})
 			}
 		}
 	}
 	if len(grants) == 0 {
-		f.overuseCounts = nil
+		m.overuseCounts = nil
 	}
 	interval := sharedDevicePollInterval
 	switch {
 	case len(holders) == 0:
-		f.storeUsage(nil)
-		if f.hasDevices == nil || !f.hasDevices() {
+		m.storeUsage(nil)
+		if m.hasDevices == nil || !m.hasDevices() {
 			return
 		}
 		interval = idleDevicePollInterval
 	case len(grants) == 0:
 		interval = sampleInterval
 	}
-	if now.Sub(f.lastPoll) < interval && interval != sharedDevicePollInterval {
+	if now.Sub(m.lastPoll) < interval && interval != sharedDevicePollInterval {
 		return
 	}
-	f.lastPoll = now
+	m.lastPoll = now
 	timeoutCtx, cancel := context.WithTimeout(ctx, devicePollTimeout)
 	defer cancel()
-	use, err := f.readUsage(timeoutCtx)
+	use, err := m.readUsage(timeoutCtx)
 	if err != nil {
-		f.overuseCounts = nil
-		if !f.lastPollFailed && ctx.Err() == nil {
-			f.log.Warn("who uses the devices is not known; no task is held to its part of a device", "error", err)
+		m.overuseCounts = nil
+		if !m.lastPollFailed && ctx.Err() == nil {
+			m.log.Warn("who uses the devices is not known; no task is held to its part of a device", "error", err)
 		}
-		f.lastPollFailed = true
+		m.lastPollFailed = true
 		return
 	}
-	f.lastPollFailed = false
-	usages := f.attributeUsage(holders, use.Processes)
-	f.storeUsage(f.sumUsageByTask(holders, usages, use.Metrics, now))
-	f.enforceMemoryGrants(grants, usages)
-	if f.onUsage != nil {
-		f.onUsage(use, f.taskPIDMatcher(use.Processes), now)
+	m.lastPollFailed = false
+	usages := m.attributeUsage(holders, use.Processes)
+	m.storeUsage(m.sumUsageByTask(holders, usages, use.Metrics, now))
+	m.enforceMemoryGrants(grants, usages)
+	if m.onUsage != nil {
+		m.onUsage(use, m.taskPIDMatcher(use.Processes), now)
 	}
 }
 
 // enforceMemoryGrants warns tasks that exceed their grants and kills tasks that continue to do so.
-func (f *deviceUsageMonitor) enforceMemoryGrants(grants []resourcepolicy.MemoryGrant, usages []resourcepolicy.MemoryUsage) {
+func (m *deviceUsageMonitor) enforceMemoryGrants(grants []resourcepolicy.MemoryGrant, usages []resourcepolicy.MemoryUsage) {
 	var end []resourcepolicy.Overuse
-	f.overuseCounts, end = resourcepolicy.TrackOveruse(f.overuseCounts, grants, usages)
+	m.overuseCounts, end = resourcepolicy.TrackOveruse(m.overuseCounts, grants, usages)
 	warned := map[string]bool{}
 	for _, e := range resourcepolicy.FindOveruse(grants, usages) {
 		warned[e.TaskID] = true
-		f.post(taskWarningEvent{id: e.TaskID, text: e.Reason()})
+		m.post(taskWarningEvent{id: e.TaskID, text: e.Reason()})
 	}
-	for id := range f.warned { // unordered: the events for different tasks are independent
+	for id := range m.warned { // unordered: the events for different tasks are independent
 		if !warned[id] {
-			f.post(taskWarningEvent{id: id})
+			m.post(taskWarningEvent{id: id})
 		}
 	}
-	f.warned = warned
-	if f.overrunPolicy == overrunWarn {
+	m.warned = warned
+	if m.overrunPolicy == overrunWarn {
 		return
 	}
 	for _, e := range end {
-		f.post(taskViolationEvent{id: e.TaskID, reason: e.Reason()})
+		m.post(taskViolationEvent{id: e.TaskID, reason: e.Reason()})
 	}
 }
 
 // taskPIDMatcher returns a function that reports whether a process belongs to a task on this node,
 // in any phase.
-func (f *deviceUsageMonitor) taskPIDMatcher(processes []device.ProcessUsage) func(pid int) bool {
-	if len(processes) == 0 || f.taskDirs == nil {
+func (m *deviceUsageMonitor) taskPIDMatcher(processes []device.ProcessUsage) func(pid int) bool {
+	if len(processes) == 0 || m.taskDirs == nil {
 		return func(int) bool { return false }
 	}
-	owner := f.ownerLookup(f.taskDirs())
+	owner := m.ownerLookup(m.taskDirs())
 	return func(pid int) bool { _, isTaskOwned := owner(pid); return isTaskOwned }
 }
 
 // attributeUsage attributes the device memory of each process to its task. Processes outside any
 // task are omitted.
-func (f *deviceUsageMonitor) attributeUsage(holders []sampleTarget, processes []device.ProcessUsage) []resourcepolicy.MemoryUsage {
+func (m *deviceUsageMonitor) attributeUsage(holders []sampleTarget, processes []device.ProcessUsage) []resourcepolicy.MemoryUsage {
 	if len(processes) == 0 {
 		return nil
 	}
@@ -176,7 +176,7 @@ func (f *deviceUsageMonitor) attributeUsage(holders []sampleTarget, processes []
 	for i, t := range holders {
 		dirs[i], ids[t.dir] = t.dir, t.id
 	}
-	owner := f.ownerLookup(dirs)
+	owner := m.ownerLookup(dirs)
 	var out []resourcepolicy.MemoryUsage
 	for _, p := range processes {
 		if dir, ok := owner(p.PID); ok {
@@ -188,14 +188,14 @@ func (f *deviceUsageMonitor) attributeUsage(holders []sampleTarget, processes []
 
 // sumUsageByTask returns each task's usage summed over its devices. Utilization is reported only
 // for whole devices, because that of a shared device cannot be attributed to one task.
-func (f *deviceUsageMonitor) sumUsageByTask(holders []sampleTarget, usages []resourcepolicy.MemoryUsage, figures map[string]device.Metrics, now time.Time) map[string]taskDeviceUsage {
+func (m *deviceUsageMonitor) sumUsageByTask(holders []sampleTarget, usages []resourcepolicy.MemoryUsage, figures map[string]device.Metrics, now time.Time) map[string]taskDeviceUsage {
 	memory := map[string]int64{}
 	for _, h := range usages {
 		memory[h.TaskID] += h.Bytes
 	}
 	out := make(map[string]taskDeviceUsage, len(holders))
 	for _, t := range holders {
-		out[t.id] = taskDeviceUsage{at: now, memoryBytes: memory[t.id], percent: meanUtilization(t.grants, figures, f.deviceMemory)}
+		out[t.id] = taskDeviceUsage{at: now, memoryBytes: memory[t.id], percent: meanUtilization(t.grants, figures, m.deviceMemory)}
 	}
 	return out
 }
@@ -214,17 +214,17 @@ func meanUtilization(grants []*pb.DeviceGrant, figures map[string]device.Metrics
 	return sum / int32(len(grants))
 }
 
-func (f *deviceUsageMonitor) storeUsage(uses map[string]taskDeviceUsage) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.usageByTask = uses
+func (m *deviceUsageMonitor) storeUsage(uses map[string]taskDeviceUsage) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.usageByTask = uses
 }
 
 // latestUsage returns the task's usage from the latest poll. It returns false if there is no recent
 // value.
-func (f *deviceUsageMonitor) latestUsage(id string, now time.Time) (taskDeviceUsage, bool) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	u, ok := f.usageByTask[id]
+func (m *deviceUsageMonitor) latestUsage(id string, now time.Time) (taskDeviceUsage, bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	u, ok := m.usageByTask[id]
 	return u, ok && now.Sub(u.at) <= 2*sampleInterval
 }

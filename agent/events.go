@@ -30,11 +30,11 @@ func newEventQueue() *eventQueue {
 }
 
 // post sends an event to the supervisor loop. It returns false if the loop has exited.
-func (m *eventQueue) post(n event) bool {
+func (q *eventQueue) post(n event) bool {
 	select {
-	case m.events <- n:
+	case q.events <- n:
 		return true
-	case <-m.done:
+	case <-q.done:
 		return false
 	}
 }
@@ -125,40 +125,40 @@ type (
 	}
 )
 
-func (n desiredStateEvent) apply(v *supervisor)       { v.applyDesiredState(n.desired) }
-func (n reportsAckedEvent) apply(v *supervisor)       { v.markReportsAcked(n.reports) }
-func (n shimAttachedEvent) apply(v *supervisor)       { v.handleShimAttached(n) }
+func (e desiredStateEvent) apply(v *supervisor)       { v.applyDesiredState(e.desired) }
+func (e reportsAckedEvent) apply(v *supervisor)       { v.markReportsAcked(e.reports) }
+func (e shimAttachedEvent) apply(v *supervisor)       { v.handleShimAttached(e) }
 func (n taskNeverStartedEvent) apply(v *supervisor)   { v.forgetUnstartedTask(n.id) }
-func (n shimStatusEvent) apply(v *supervisor)         { v.handleShimStatus(n) }
-func (n taskExitedEvent) apply(v *supervisor)         { v.handleTaskExit(n.id, n.exit) }
-func (n probeStatusEvent) apply(v *supervisor)        { v.handleProbeStatus(n) }
-func (n taskWarningEvent) apply(v *supervisor)        { v.setTaskWarning(n) }
-func (n taskViolationEvent) apply(v *supervisor)      { v.killForViolation(n) }
-func (n devicesFailedEvent) apply(v *supervisor)      { v.stopTasksOnFailedDevices(n) }
-func (n deviceFaultCheckedEvent) apply(v *supervisor) { v.handleDeviceFaultCheck(n) }
-func (n deviceOwnerQuery) apply(v *supervisor)        { n.reply <- v.findTaskOnDevices(n.devices) }
+func (e shimStatusEvent) apply(v *supervisor)         { v.handleShimStatus(e) }
+func (e taskExitedEvent) apply(v *supervisor)         { v.handleTaskExit(e.id, e.exit) }
+func (e probeStatusEvent) apply(v *supervisor)        { v.handleProbeStatus(e) }
+func (e taskWarningEvent) apply(v *supervisor)        { v.setTaskWarning(e) }
+func (e taskViolationEvent) apply(v *supervisor)      { v.killForViolation(e) }
+func (e devicesFailedEvent) apply(v *supervisor)      { v.stopTasksOnFailedDevices(e) }
+func (e deviceFaultCheckedEvent) apply(v *supervisor) { v.handleDeviceFaultCheck(e) }
+func (q deviceOwnerQuery) apply(v *supervisor)        { q.reply <- v.findTaskOnDevices(q.devices) }
 
-func (n taskSavingEvent) apply(v *supervisor) {
-	if t := v.tasks[n.id]; t != nil {
+func (e taskSavingEvent) apply(v *supervisor) {
+	if t := v.tasks[e.id]; t != nil {
 		v.setPhaseAndStopProbes(t, t.phase)
 		t.saving = true
 	}
 }
 
-func (n taskProgressEvent) apply(v *supervisor) {
-	if t := v.tasks[n.id]; t != nil && t.phase != reconcile.Ended {
-		v.handleTaskProgress(t, n.progress)
+func (e taskProgressEvent) apply(v *supervisor) {
+	if t := v.tasks[e.id]; t != nil && t.phase != reconcile.Ended {
+		v.handleTaskProgress(t, e.progress)
 	}
 }
 
-func (n usageSampleEvent) apply(v *supervisor) {
-	if t := v.tasks[n.id]; t != nil && t.phase != reconcile.Ended {
-		v.updateProgress(t, func(p *pb.Progress) { p.Sample = n.sample })
+func (e usageSampleEvent) apply(v *supervisor) {
+	if t := v.tasks[e.id]; t != nil && t.phase != reconcile.Ended {
+		v.updateProgress(t, func(p *pb.Progress) { p.Sample = e.sample })
 	}
 }
 
-func (n usageLogCreatedEvent) apply(v *supervisor) {
-	if t := v.tasks[n.id]; t != nil && t.phase != reconcile.Ended {
+func (e usageLogCreatedEvent) apply(v *supervisor) {
+	if t := v.tasks[e.id]; t != nil && t.phase != reconcile.Ended {
 		v.logs.ReplicateTaskLogs(t.assignment)
 	}
 }
@@ -166,6 +166,6 @@ func (n usageLogCreatedEvent) apply(v *supervisor) {
 // unjournaledTaskEndedEvent reports that the kill of a task without a journal entry is complete.
 type unjournaledTaskEndedEvent struct{ id string }
 
-func (n unjournaledTaskEndedEvent) apply(v *supervisor) {
-	v.unjournaled = slices.DeleteFunc(v.unjournaled, func(id string) bool { return id == n.id })
+func (e unjournaledTaskEndedEvent) apply(v *supervisor) {
+	v.unjournaled = slices.DeleteFunc(v.unjournaled, func(id string) bool { return id == e.id })
 }

@@ -28,46 +28,46 @@ func (s *sessionManager) queueKeyUpdate(keys *pb.MemberKeys) {
 
 // runKeyRotation applies key updates from the servers and publishes the applied revision in the
 // node record.
-func (p *components) runKeyRotation(ctx context.Context) {
+func (c *components) runKeyRotation(ctx context.Context) {
 	var keys *pb.MemberKeys // the latest key update; nil until the first arrives
 	var again <-chan time.Time
-	if p.tokenHasUnknownCA() {
+	if c.tokenHasUnknownCA() {
 		again = time.After(0)
 	}
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case keys = <-p.sessions.keyUpdates:
+		case keys = <-c.sessions.keyUpdates:
 		case <-again:
 		}
-		if err := p.applyKeys(ctx, keys); err != nil {
-			p.cfg.Log.Warn("the cluster's new keys are not taken up yet; trying again", "error", err)
+		if err := c.applyKeys(ctx, keys); err != nil {
+			c.cfg.Log.Warn("the cluster's new keys are not taken up yet; trying again", "error", err)
 			again = time.After(keyRotationRetryDelay)
 			continue
 		}
 		again = nil
-		p.devices.Record.Update(func(n *pb.Node) { n.KeysRevision = keys.GetRevision() })
+		c.devices.Record.Update(func(n *pb.Node) { n.KeysRevision = keys.GetRevision() })
 	}
 }
 
 // tokenHasUnknownCA reports whether Config.Token pins a CA that the agent does not trust. Either
 // the cluster rotated its CA while the agent was down, or the token is old.
-func (p *components) tokenHasUnknownCA() bool {
-	token, err := transport.ParseToken(p.cfg.Token)
-	return err == nil && !p.dataDir.creds.TrustsCA(token.CAPin[:])
+func (c *components) tokenHasUnknownCA() bool {
+	token, err := transport.ParseToken(c.cfg.Token)
+	return err == nil && !c.dataDir.creds.TrustsCA(token.CAPin[:])
 }
 
 // applyKeys updates the agent's trusted CAs, certificates and gossip keys to match keys. If keys is
 // nil, it only renews the certificates.
-func (p *components) applyKeys(ctx context.Context, keys *pb.MemberKeys) error {
-	creds := p.dataDir.creds
+func (c *components) applyKeys(ctx context.Context, keys *pb.MemberKeys) error {
+	creds := c.dataDir.creds
 	needsRenewal := keys == nil
 	for _, pin := range keys.GetAuthorities() {
 		needsRenewal = needsRenewal || !creds.TrustsCA(pin)
 	}
 	if needsRenewal {
-		if err := p.forceCertRenewal(ctx); err != nil {
+		if err := c.forceCertRenewal(ctx); err != nil {
 			return err
 		}
 	}
@@ -77,46 +77,46 @@ func (p *components) applyKeys(ctx context.Context, keys *pb.MemberKeys) error {
 		}
 	}
 	if dropped := creds.PruneCAs(keys.GetAuthorities()); dropped || needsRenewal {
-		if err := p.saveCredentials(); err != nil {
+		if err := c.saveCredentials(); err != nil {
 			return err
 		}
-		if end := p.sessions.cancelSession.Load(); end != nil && needsRenewal {
+		if end := c.sessions.cancelSession.Load(); end != nil && needsRenewal {
 			(*end)() // reconnect so that the servers see the new certificate
 		}
 	}
-	return p.applyGossipKeys(keys.GetGossip())
+	return c.applyGossipKeys(keys.GetGossip())
 }
 
 // forceCertRenewal renews the agent's certificates before they are due.
-func (p *components) forceCertRenewal(ctx context.Context) error {
-	csr, err := p.dataDir.creds.CSR()
+func (c *components) forceCertRenewal(ctx context.Context) error {
+	csr, err := c.dataDir.creds.CSR()
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, certRenewalTimeout)
 	defer cancel()
-	der, err := p.renewCertificate(ctx, csr)
+	der, err := c.renewCertificate(ctx, csr)
 	if err != nil {
 		return err
 	}
-	return p.dataDir.creds.ReplaceCertificates(der)
+	return c.dataDir.creds.ReplaceCertificates(der)
 }
 
-func (p *components) applyGossipKeys(keys [][]byte) error {
+func (c *components) applyGossipKeys(keys [][]byte) error {
 	if len(keys) == 0 {
 		return nil
 	}
-	if p.gossip != nil {
-		if err := p.gossip.SetKeys(keys); err != nil {
+	if c.gossip != nil {
+		if err := c.gossip.SetKeys(keys); err != nil {
 			return err
 		}
 	}
-	if bytes.Equal(keys[0], p.dataDir.gossipKey) {
+	if bytes.Equal(keys[0], c.dataDir.gossipKey) {
 		return nil
 	}
-	if err := p.dataDir.WriteSecret(datadir.GossipKeyFile, keys[0]); err != nil {
+	if err := c.dataDir.WriteSecret(datadir.GossipKeyFile, keys[0]); err != nil {
 		return err
 	}
-	p.dataDir.gossipKey = keys[0]
+	c.dataDir.gossipKey = keys[0]
 	return nil
 }

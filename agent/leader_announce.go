@@ -18,19 +18,19 @@ type leaderAnnouncer struct {
 
 // Summon records the leader's address and returns the highest cluster generation that this node has
 // seen. A leader of an earlier generation shuts down when it receives the response.
-func (s *leaderAnnouncer) Summon(ctx context.Context, req *pb.SummonRequest) (*pb.SummonResponse, error) {
+func (a *leaderAnnouncer) Summon(ctx context.Context, req *pb.SummonRequest) (*pb.SummonResponse, error) {
 	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only servers summon agents")
 	}
-	own := s.sessions.fence.Current()
+	own := a.sessions.fence.Current()
 	switch own.Compare(compat.NewGeneration(req.GetGeneration(), req.GetGenerationTag())) {
 	case compat.SameGeneration:
-		if s.sessions.cancelSession.Load() == nil {
-			s.sessions.addrBook.setLeader(req.GetAddr())
+		if a.sessions.cancelSession.Load() == nil {
+			a.sessions.addrBook.setLeader(req.GetAddr())
 		}
 	case compat.NewerGeneration:
-		s.sessions.addrBook.setLeader(req.GetAddr())
-		if end := s.sessions.cancelSession.Load(); end != nil {
+		a.sessions.addrBook.setLeader(req.GetAddr())
+		if end := a.sessions.cancelSession.Load(); end != nil {
 			(*end)() // the current session is with a server of a superseded generation
 		}
 	}

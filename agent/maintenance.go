@@ -33,16 +33,16 @@ func runPeriodically(ctx context.Context, period time.Duration, do func(now time
 }
 
 // watchDeviceInventory applies inventory changes to the node record, which is sent to the servers.
-func (p *components) watchDeviceInventory(ctx context.Context) {
+func (c *components) watchDeviceInventory(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case inv, open := <-p.inventoryChanges:
+		case inv, open := <-c.inventoryChanges:
 			if !open {
 				return
 			}
-			p.devices.SetInventory(inv)
+			c.devices.SetInventory(inv)
 		}
 	}
 }
@@ -50,22 +50,22 @@ func (p *components) watchDeviceInventory(ctx context.Context) {
 // maintainGossip joins gossip through the known servers, rejoins whenever the agent has no peers,
 // and leaves when ctx is canceled. It discards gossip events, because the agent reads the member
 // list on demand.
-func (p *components) maintainGossip(ctx context.Context) {
+func (c *components) maintainGossip(ctx context.Context) {
 	again := time.NewTimer(0)
 	defer again.Stop()
 	for {
 		select {
 		case <-ctx.Done():
-			_ = p.gossip.Leave(gossipLeaveTimeout)
+			_ = c.gossip.Leave(gossipLeaveTimeout)
 			return
-		case _, open := <-p.gossip.Events():
+		case _, open := <-c.gossip.Events():
 			if !open {
 				return
 			}
 		case <-again.C:
-			if len(p.gossip.Members()) < 2 {
-				if _, err := p.gossip.Join(p.sessions.addrBook.candidates()); err != nil {
-					p.cfg.Log.Debug("nobody to gossip with yet", "error", err)
+			if len(c.gossip.Members()) < 2 {
+				if _, err := c.gossip.Join(c.sessions.addrBook.candidates()); err != nil {
+					c.cfg.Log.Debug("nobody to gossip with yet", "error", err)
 				}
 			}
 			again.Reset(gossipRejoinInterval)
@@ -76,20 +76,20 @@ func (p *components) maintainGossip(ctx context.Context) {
 // renewCertificate requests a new certificate from any server. An expired certificate is renewed
 // with the key that the cluster has on record. If that fails and the certificate has expired or its
 // CA was replaced, the agent rejoins with Config.Token.
-func (p *components) renewCertificate(ctx context.Context, csr []byte) ([]byte, error) {
+func (c *components) renewCertificate(ctx context.Context, csr []byte) ([]byte, error) {
 	err := fmt.Errorf("no server is known")
-	addrs := p.sessions.addrBook.candidates()
+	addrs := c.sessions.addrBook.candidates()
 	for _, addr := range addrs {
 		var der []byte
-		if der, err = p.renewCertificateAt(ctx, addr, csr); err == nil {
+		if der, err = c.renewCertificateAt(ctx, addr, csr); err == nil {
 			return der, nil
 		}
-		if der, err = transport.RenewExpiredCertificate(ctx, addr, p.dataDir.creds, csr); err == nil {
+		if der, err = transport.RenewExpiredCertificate(ctx, addr, c.dataDir.creds, csr); err == nil {
 			return der, nil
 		}
 	}
-	if token, parseErr := transport.ParseToken(p.cfg.Token); parseErr == nil && (!time.Now().Before(p.dataDir.creds.NotAfter()) || !p.dataDir.creds.TrustsCA(token.CAPin[:])) {
-		joined, joinErr := p.rejoinWithToken(ctx, token, p.dataDir.creds)
+	if token, parseErr := transport.ParseToken(c.cfg.Token); parseErr == nil && (!time.Now().Before(c.dataDir.creds.NotAfter()) || !c.dataDir.creds.TrustsCA(token.CAPin[:])) {
+		joined, joinErr := c.rejoinWithToken(ctx, token, c.dataDir.creds)
 		if err = joinErr; err == nil {
 			return joined.Credentials.CertificatesDER(), nil
 		}
@@ -99,34 +99,34 @@ func (p *components) renewCertificate(ctx context.Context, csr []byte) ([]byte, 
 
 // rejoinWithToken joins the cluster again under the current node ID. It reuses the key in old, or
 // generates a new key if old is nil.
-func (p *components) rejoinWithToken(ctx context.Context, token transport.Token, old *transport.Credentials) (*transport.JoinResult, error) {
-	addrs := p.sessions.addrBook.candidates()
-	return transport.Join(ctx, transport.JoinRequest{Addrs: addrs, Token: token, Role: p.dataDir.id.Role, MemberID: p.dataDir.id.MemberID,
-		Hosts: advertise.CertificateHosts(advertise.DetectHost(p.cfg.Advertise, p.cfg.Listen, addrs)), Existing: old})
+func (c *components) rejoinWithToken(ctx context.Context, token transport.Token, old *transport.Credentials) (*transport.JoinResult, error) {
+	addrs := c.sessions.addrBook.candidates()
+	return transport.Join(ctx, transport.JoinRequest{Addrs: addrs, Token: token, Role: c.dataDir.id.Role, MemberID: c.dataDir.id.MemberID,
+		Hosts: advertise.CertificateHosts(advertise.DetectHost(c.cfg.Advertise, c.cfg.Listen, addrs)), Existing: old})
 }
 
 // rejoinAfterRevocation tries to rejoin a revoked node with Config.Token and reports whether it
 // succeeded. A rejected token is not tried again. The node gets a new key, because the old key may
 // be compromised.
-func (p *components) rejoinAfterRevocation(ctx context.Context) bool {
-	token, err := transport.ParseToken(p.cfg.Token)
-	if err == nil && !p.tokenRejected {
+func (c *components) rejoinAfterRevocation(ctx context.Context) bool {
+	token, err := transport.ParseToken(c.cfg.Token)
+	if err == nil && !c.tokenRejected {
 		var joined *transport.JoinResult
-		if joined, err = p.rejoinWithToken(ctx, token, nil); err == nil {
-			err = cmp.Or(p.dataDir.creds.ReplaceKeyAndCertificates(joined.Credentials), p.saveCredentials())
+		if joined, err = c.rejoinWithToken(ctx, token, nil); err == nil {
+			err = cmp.Or(c.dataDir.creds.ReplaceKeyAndCertificates(joined.Credentials), c.saveCredentials())
 		}
-		p.tokenRejected = fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED
+		c.tokenRejected = fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED
 	}
-	if err != nil || p.tokenRejected {
-		p.cfg.Log.Debug("this node was shut out, and no token lets it in again", "error", err)
+	if err != nil || c.tokenRejected {
+		c.cfg.Log.Debug("this node was shut out, and no token lets it in again", "error", err)
 		return false
 	}
-	p.cfg.Log.Info("this node was shut out, and has joined again with its new token")
+	c.cfg.Log.Info("this node was shut out, and has joined again with its new token")
 	return true
 }
 
-func (p *components) renewCertificateAt(ctx context.Context, addr string, csr []byte) ([]byte, error) {
-	conn, err := p.dataDir.dialServer(addr)
+func (c *components) renewCertificateAt(ctx context.Context, addr string, csr []byte) ([]byte, error) {
+	conn, err := c.dataDir.dialServer(addr)
 	if err != nil {
 		return nil, err
 	}
@@ -138,6 +138,6 @@ func (p *components) renewCertificateAt(ctx context.Context, addr string, csr []
 	return transport.RenewedCertificatesDER(resp), nil
 }
 
-func (p *components) saveCredentials() error {
-	return p.dataDir.SaveCredentials(p.dataDir.creds)
+func (c *components) saveCredentials() error {
+	return c.dataDir.SaveCredentials(c.dataDir.creds)
 }

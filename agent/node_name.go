@@ -20,10 +20,10 @@ type storedNodeName struct {
 }
 
 // defaultNodeName returns the node name to use when Config.Name is empty.
-func (h *dataDir) defaultNodeName() string {
+func (d *dataDir) defaultNodeName() string {
 	host, _ := os.Hostname()
 	var stored storedNodeName
-	if found, err := datadir.ReadJSON(h.Path(nodeNameFile), &stored); found && err == nil && stored.Host == host && nodestatus.IsValidNodeName(stored.Name) {
+	if found, err := datadir.ReadJSON(d.Path(nodeNameFile), &stored); found && err == nil && stored.Host == host && nodestatus.IsValidNodeName(stored.Name) {
 		return stored.Name
 	}
 	return nodestatus.NodeNameFromHostname(host)

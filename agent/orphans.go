@@ -9,14 +9,14 @@ import (
 
 // reportOrphanTasks reports running tasks that the servers have no record of, so that the scheduler
 // does not allocate their devices.
-func (v *supervisor) reportOrphanTasks() {
-	if v.devices == nil || len(v.orphans) == 0 && len(v.devices.Record.Current().GetStrays()) == 0 {
+func (sup *supervisor) reportOrphanTasks() {
+	if sup.devices == nil || len(sup.orphans) == 0 && len(sup.devices.Record.Current().GetStrays()) == 0 {
 		return
 	}
 	var now []*pb.Stray
-	for _, id := range sortedTaskIDs(v.tasks) {
-		t := v.tasks[id]
-		if !v.orphans[id] || t.phase == reconcile.Ended {
+	for _, id := range sortedTaskIDs(sup.tasks) {
+		t := sup.tasks[id]
+		if !sup.orphans[id] || t.phase == reconcile.Ended {
 			continue
 		}
 		s := &pb.Stray{TaskId: id}
@@ -25,16 +25,16 @@ func (v *supervisor) reportOrphanTasks() {
 		}
 		now = append(now, s)
 	}
-	same := slices.EqualFunc(now, v.devices.Record.Current().GetStrays(), func(a, b *pb.Stray) bool { return a.TaskId == b.TaskId })
+	same := slices.EqualFunc(now, sup.devices.Record.Current().GetStrays(), func(a, b *pb.Stray) bool { return a.TaskId == b.TaskId })
 	if !same {
-		v.devices.SetOrphanTasks(now)
+		sup.devices.SetOrphanTasks(now)
 	}
 }
 
 // allocatedPorts returns the ports that the servers have allocated to the task. It returns nil for
 // an orphan, whose ports are reported as used by a foreign process.
-func (v *supervisor) allocatedPorts(t *task) []int32 {
-	if v.orphans[t.id()] {
+func (sup *supervisor) allocatedPorts(t *task) []int32 {
+	if sup.orphans[t.id()] {
 		return nil
 	}
 	return t.assignment.GetAllocation().GetPorts()

@@ -17,40 +17,40 @@ import (
 
 // newTaskRunner returns the runner for t's goroutine. It registers a parking slot if t's processes
 // can be parked.
-func (v *supervisor) newTaskRunner(t *task) taskRunner {
-	r := v.runner
-	if v.site.CanParkProcesses(t.assignment) {
-		t.parking = v.taskAPI.Parking().Register(t.id(), v.site.RecordDir(t.id()), reconcile.ParkTimeout)
+func (sup *supervisor) newTaskRunner(t *task) taskRunner {
+	r := sup.runner
+	if sup.site.CanParkProcesses(t.assignment) {
+		t.parking = sup.taskAPI.Parking().Register(t.id(), sup.site.RecordDir(t.id()), reconcile.ParkTimeout)
 		r.parking = t.parking
 	}
 	return r
 }
 
-func (n taskParkedEvent) apply(v *supervisor) {
-	if t := v.tasks[n.exit.TaskID]; t != nil {
-		t.parked = n.handle
-		v.handleTaskExit(t.id(), n.exit)
+func (e taskParkedEvent) apply(v *supervisor) {
+	if t := v.tasks[e.exit.TaskID]; t != nil {
+		t.parked = e.handle
+		v.handleTaskExit(t.id(), e.exit)
 	}
 }
 
 // apply reports to the servers that rank 0 is parkable. The servers create spares for a gang only
 // after that report.
-func (n taskParkableEvent) apply(v *supervisor) {
-	if t := v.tasks[n.id]; t != nil && t.assignment.GetTask().GetRank() == 0 {
+func (e taskParkableEvent) apply(v *supervisor) {
+	if t := v.tasks[e.id]; t != nil && t.assignment.GetTask().GetRank() == 0 {
 		t.parkable, t.unreported = true, t.unreported || t.phase == reconcile.Running
 	}
 }
 
-func (n parkedProcessesExitedEvent) apply(v *supervisor) {
-	if t := v.tasks[n.id]; t != nil {
+func (e parkedProcessesExitedEvent) apply(v *supervisor) {
+	if t := v.tasks[e.id]; t != nil {
 		t.parked = nil
 	}
 }
 
 // releaseHeldTask starts the program of a task that was waiting for its gang.
-func (v *supervisor) releaseHeldTask(t *task) {
-	if v.site.HasInheritedProcesses(t.id()) {
-		t.handle.ContinueAsTask(v.site.RecordDir(t.id()))
+func (sup *supervisor) releaseHeldTask(t *task) {
+	if sup.site.HasInheritedProcesses(t.id()) {
+		t.handle.ContinueAsTask(sup.site.RecordDir(t.id()))
 		return
 	}
 	t.handle.Release()
@@ -59,11 +59,11 @@ func (v *supervisor) releaseHeldTask(t *task) {
 // transferParkedProcesses transfers the parked processes of old to the task id and returns the
 // function that starts that task. The transfer runs in the supervisor loop because old may be
 // cleaned up immediately afterwards.
-func (v *supervisor) transferParkedProcesses(old *task, id string, r taskRunner) func(ctx, stagingCtx context.Context, a *pb.Assignment, localWorld int, limits []int64) {
-	err := v.site.TransferProcessDir(old.id(), id)
+func (sup *supervisor) transferParkedProcesses(old *task, id string, r taskRunner) func(ctx, stagingCtx context.Context, a *pb.Assignment, localWorld int, limits []int64) {
+	err := sup.site.TransferProcessDir(old.id(), id)
 	if err == nil {
-		v.log.Info("task takes over processes", "task", id, "from", old.id())
-		old.parked, v.needsReconcile = nil, true
+		sup.log.Info("task takes over processes", "task", id, "from", old.id())
+		old.parked, sup.needsReconcile = nil, true
 		old.parking.MarkTransferred()
 	}
 	return func(ctx, stagingCtx context.Context, a *pb.Assignment, localWorld int, _ []int64) {

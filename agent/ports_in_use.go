@@ -16,22 +16,22 @@ const (
 
 // watchForeignPorts reports the ports in the node's range on which processes outside any task
 // listen, so that the scheduler does not allocate them.
-func (v *supervisor) watchForeignPorts(ctx context.Context) {
-	if v.devices == nil {
+func (sup *supervisor) watchForeignPorts(ctx context.Context) {
+	if sup.devices == nil {
 		return
 	}
 	var before []int32
 	runPeriodically(ctx, portScanInterval, func(time.Time) {
 		now, err := procfs.ListeningPorts()
 		if err != nil {
-			v.log.Debug("the ports in use are not known", "error", err)
+			sup.log.Debug("the ports in use are not known", "error", err)
 			return
 		}
-		node := v.devices.Record.Current()
-		taken := findForeignPorts(now, before, node, v.sampleTargets())
+		node := sup.devices.Record.Current()
+		taken := findForeignPorts(now, before, node, sup.sampleTargets())
 		before = now
 		if !slices.Equal(taken, node.PortsTaken) {
-			v.devices.Record.Update(func(n *pb.Node) { n.PortsTaken = taken })
+			sup.devices.Record.Update(func(n *pb.Node) { n.PortsTaken = taken })
 		}
 	})
 }

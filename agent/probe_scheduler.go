@@ -45,27 +45,27 @@ func newProbeScheduler(host string, changed func(taskID string, prev, status pro
 
 // addTask starts probing a running task, unless the task was already added. known is the status
 // saved by the previous agent process.
-func (a *probeScheduler) addTask(taskID, dir string, p probe.Plan, known probe.Status) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.tasks[taskID] != nil {
+func (s *probeScheduler) addTask(taskID, dir string, p probe.Plan, known probe.Status) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.tasks[taskID] != nil {
 		return
 	}
-	a.tasks[taskID] = &probedTask{id: taskID, dir: dir, tracker: probe.NewTracker(p, known, taskJitter(taskID), a.now())}
-	a.wake()
+	s.tasks[taskID] = &probedTask{id: taskID, dir: dir, tracker: probe.NewTracker(p, known, taskJitter(taskID), s.now())}
+	s.wake()
 }
 
 // removeTask stops probing a task. The result of a probe in flight is discarded, but a call to
 // onChange that is already under way may still arrive.
-func (a *probeScheduler) removeTask(taskID string) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	delete(a.tasks, taskID)
+func (s *probeScheduler) removeTask(taskID string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.tasks, taskID)
 }
 
-func (a *probeScheduler) wake() {
+func (s *probeScheduler) wake() {
 	select {
-	case a.wakeCh <- struct{}{}:
+	case s.wakeCh <- struct{}{}:
 	default:
 	}
 }
@@ -78,37 +78,37 @@ func taskJitter(taskID string) float64 {
 }
 
 // run schedules probes until ctx is canceled and then waits for the probes in flight.
-func (a *probeScheduler) run(ctx context.Context) {
-	defer a.work.Wait()
+func (s *probeScheduler) run(ctx context.Context) {
+	defer s.work.Wait()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-a.wakeCh:
+		case <-s.wakeCh:
 		case <-timer.C:
 		}
 		timer.Stop()
-		if next := a.startDueProbes(ctx); !next.IsZero() {
-			timer.Reset(max(0, next.Sub(a.now())))
+		if next := s.startDueProbes(ctx); !next.IsZero() {
+			timer.Reset(max(0, next.Sub(s.now())))
 		}
 	}
 }
 
 // startDueProbes starts the probes that are due, up to maxConcurrentProbes. It returns when the
 // next probe is due, or the zero time if none is scheduled.
-func (a *probeScheduler) startDueProbes(ctx context.Context) (next time.Time) {
+func (s *probeScheduler) startDueProbes(ctx context.Context) (next time.Time) {
 	type dueProbe struct {
 		of *probedTask
 		q  probe.Spec
 		at time.Time
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	now := a.now()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := s.now()
 	var due []dueProbe
-	for _, f := range a.tasks {
+	for _, f := range s.tasks {
 		q, at, ok := f.tracker.NextProbe()
 		switch {
 		case f.busy || !ok:
@@ -121,32 +121,32 @@ func (a *probeScheduler) startDueProbes(ctx context.Context) (next time.Time) {
 		}
 	}
 	slices.SortFunc(due, func(x, y dueProbe) int { return cmp.Or(x.at.Compare(y.at), cmp.Compare(x.of.id, y.of.id)) })
-	for _, d := range due[:min(len(due), maxConcurrentProbes-a.inFlight)] {
-		a.inFlight++
+	for _, d := range due[:min(len(due), maxConcurrentProbes-s.inFlight)] {
+		s.inFlight++
 		d.of.busy = true
-		a.work.Go(func() { a.probeAndRecord(ctx, d.of, d.q) })
+		s.work.Go(func() { s.probeAndRecord(ctx, d.of, d.q) })
 	}
 	return next
 }
 
 // probeAndRecord runs one probe, records the result, and calls onChange if the task's status
 // changed.
-func (a *probeScheduler) probeAndRecord(ctx context.Context, f *probedTask, q probe.Spec) {
-	startedAt := a.now()
-	result := a.runProbe(ctx, f.dir, q)
-	a.mu.Lock()
+func (s *probeScheduler) probeAndRecord(ctx context.Context, f *probedTask, q probe.Spec) {
+	startedAt := s.now()
+	result := s.runProbe(ctx, f.dir, q)
+	s.mu.Lock()
 	before := f.tracker.Status()
 	if ctx.Err() == nil { // a probe canceled by shutdown is not a task failure
-		f.tracker.RecordResult(q.Kind, result, startedAt, a.now())
+		f.tracker.RecordResult(q.Kind, result, startedAt, s.now())
 	}
-	after, left := f.tracker.Status(), a.tasks[f.id] != f
-	a.mu.Unlock()
+	after, left := f.tracker.Status(), s.tasks[f.id] != f
+	s.mu.Unlock()
 	if after != before && !left {
-		a.onChange(f.id, before, after)
+		s.onChange(f.id, before, after)
 	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.inFlight--
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.inFlight--
 	f.busy = false
-	a.wake()
+	s.wake()
 }

@@ -44,15 +44,15 @@ func newProber(host string) *prober {
 
 // runProbe runs one probe against the task in dir. A startup probe fails if an unrelated process
 // holds the port, because that process could respond as if the task were ready.
-func (k *prober) runProbe(ctx context.Context, dir string, q probe.Spec) probe.Result {
-	a := k.dispatchProbe(ctx, dir, q)
+func (p *prober) runProbe(ctx context.Context, dir string, q probe.Spec) probe.Result {
+	a := p.dispatchProbe(ctx, dir, q)
 	if a.OK && q.Kind == probe.Startup && q.Port > 0 && isPortHeldByOlderProcess(dir, q.Port) {
 		return failedProbe("is answered by another program, which had port %d before the task", q.Port)
 	}
 	return a
 }
 
-func (k *prober) dispatchProbe(parent context.Context, dir string, q probe.Spec) probe.Result {
+func (p *prober) dispatchProbe(parent context.Context, dir string, q probe.Spec) probe.Result {
 	ctx, cancel := context.WithTimeout(parent, q.Timeout)
 	defer cancel()
 	switch {
@@ -61,18 +61,18 @@ func (k *prober) dispatchProbe(parent context.Context, dir string, q probe.Spec)
 	case q.Port == 0:
 		return failedProbe("is no port of the task's role")
 	case q.Path != "":
-		return k.probeHTTP(ctx, q)
+		return p.probeHTTP(ctx, q)
 	}
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", k.targetAddr(q))
+	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", p.targetAddr(q))
 	if err != nil {
-		return k.classifyConnError(ctx, q, err)
+		return p.classifyConnError(ctx, q, err)
 	}
 	conn.Close()
 	return probe.Result{OK: true}
 }
 
-func (k *prober) targetAddr(q probe.Spec) string {
-	return net.JoinHostPort(k.host, strconv.Itoa(q.Port))
+func (p *prober) targetAddr(q probe.Spec) string {
+	return net.JoinHostPort(p.host, strconv.Itoa(q.Port))
 }
 
 func failedProbe(format string, args ...any) probe.Result {
@@ -84,15 +84,15 @@ func inconclusiveProbe(format string, args ...any) probe.Result {
 }
 
 // probeHTTP runs an HTTP probe. A redirect counts as success and is not followed.
-func (k *prober) probeHTTP(ctx context.Context, q probe.Spec) probe.Result {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+k.targetAddr(q)+q.Path, nil)
+func (p *prober) probeHTTP(ctx context.Context, q probe.Spec) probe.Result {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.targetAddr(q)+q.Path, nil)
 	if err != nil {
 		return failedProbe("is no request: %v", err)
 	}
 	request.Header.Set("User-Agent", "llmos-probe")
-	resp, err := k.client.RoundTrip(request)
+	resp, err := p.client.RoundTrip(request)
 	if err != nil {
-		return k.classifyConnError(ctx, q, err)
+		return p.classifyConnError(ctx, q, err)
 	}
 	defer resp.Body.Close()
 	_, _ = io.CopyN(io.Discard, resp.Body, maxProbeBodyBytes)
@@ -103,7 +103,7 @@ func (k *prober) probeHTTP(ctx context.Context, q probe.Spec) probe.Result {
 }
 
 // classifyConnError converts a connection error to a probe result with a readable message.
-func (k *prober) classifyConnError(ctx context.Context, q probe.Spec, err error) probe.Result {
+func (p *prober) classifyConnError(ctx context.Context, q probe.Spec, err error) probe.Result {
 	to := ""
 	if q.Path != "" {
 		to = fmt.Sprintf(" on port %d", q.Port)
@@ -112,7 +112,7 @@ func (k *prober) classifyConnError(ctx context.Context, q probe.Spec, err error)
 	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE), errors.Is(err, syscall.EADDRNOTAVAIL), errors.Is(err, syscall.ENOBUFS):
 		return inconclusiveProbe("could not be asked: %v", err) // local resource exhaustion
 	case errors.Is(err, syscall.ECONNREFUSED):
-		if k.listensOnLoopbackOnly(ctx, q) {
+		if p.listensOnLoopbackOnly(ctx, q) {
 			return failedProbe("accepts connections%s from its own host alone: let it listen on 0.0.0.0", to)
 		}
 		if q.Path == "" {
@@ -127,8 +127,8 @@ func (k *prober) classifyConnError(ctx context.Context, q probe.Spec, err error)
 
 // listensOnLoopbackOnly reports whether a port that refused a connection on the external address
 // accepts connections on loopback.
-func (k *prober) listensOnLoopbackOnly(ctx context.Context, q probe.Spec) bool {
-	if !k.isExternal {
+func (p *prober) listensOnLoopbackOnly(ctx context.Context, q probe.Spec) bool {
+	if !p.isExternal {
 		return false
 	}
 	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", net.JoinHostPort(loopbackAddr, strconv.Itoa(q.Port)))

@@ -28,7 +28,7 @@ type activityTracker struct {
 
 // annotateSample adds the activity of the given processes to s. elapsed is the time that the sample
 // covers.
-func (l *activityTracker) annotateSample(s *pb.Sample, pids []int, elapsed time.Duration) {
+func (t *activityTracker) annotateSample(s *pb.Sample, pids []int, elapsed time.Duration) {
 	switch {
 	case max(totalBytesPerSecond(s.Disk), totalBytesPerSecond(s.Network)) >= activeIOBytesPerSecond:
 		s.Doing = pb.Doing_DOING_MOVING
@@ -46,7 +46,7 @@ func (l *activityTracker) annotateSample(s *pb.Sample, pids []int, elapsed time.
 		if fields := strings.Fields(readProcFile(pid, "schedstat")); len(fields) > 1 {
 			nanos, _ := strconv.ParseInt(fields[1], 10, 64)
 			delayed[pid] = time.Duration(nanos)
-			if before, known := l.runQueueDelay[pid]; known {
+			if before, known := t.runQueueDelay[pid]; known {
 				stalled += max(0, delayed[pid]-before)
 			}
 		}
@@ -64,7 +64,7 @@ func (l *activityTracker) annotateSample(s *pb.Sample, pids []int, elapsed time.
 	if blocked {
 		stalled += elapsed
 	}
-	l.runQueueDelay, s.WorkMilli = delayed, s.CpuMilli+int64(1000*stalled/elapsed)
+	t.runQueueDelay, s.WorkMilli = delayed, s.CpuMilli+int64(1000*stalled/elapsed)
 }
 
 // activityByProcState maps the /proc/PID/stat states in which a process cannot run to activities.

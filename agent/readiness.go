@@ -112,32 +112,32 @@ func (t *task) unreadyReason() string {
 }
 
 // startProbes starts probing a running task if the task needs probes.
-func (v *supervisor) startProbes(t *task) {
+func (sup *supervisor) startProbes(t *task) {
 	if !needsProbes(t.assignment) {
 		return
 	}
 	ports := taskenv.NamedPorts(t.assignment)
 	plan := probe.NewPlan(t.assignment.GetService(), func(name string) int { return ports[name] })
-	v.probes.addTask(t.id(), v.site.TaskDir(t.id()), plan, t.probeStatus)
+	sup.probes.addTask(t.id(), sup.site.TaskDir(t.id()), plan, t.probeStatus)
 }
 
 // setPhaseAndStopProbes sets the phase of an ending task and stops its probes. If the task was
 // serving, it schedules an immediate report to the servers.
-func (v *supervisor) setPhaseAndStopProbes(t *task, phase reconcile.Phase) {
+func (sup *supervisor) setPhaseAndStopProbes(t *task, phase reconcile.Phase) {
 	wasServing := t.isServing()
 	t.phase = phase
 	if needsProbes(t.assignment) {
-		v.probes.removeTask(t.id())
+		sup.probes.removeTask(t.id())
 	}
 	if wasServing {
-		t.unreported, v.needsReconcile = true, true
+		t.unreported, sup.needsReconcile = true, true
 	}
 }
 
 // handleProbeStatus records a task's probe status. A task whose probes have failed for good is
 // stopped gracefully and marked as failed.
-func (v *supervisor) handleProbeStatus(n probeStatusEvent) {
-	t := v.tasks[n.id]
+func (sup *supervisor) handleProbeStatus(n probeStatusEvent) {
+	t := sup.tasks[n.id]
 	if t == nil || t.phase != reconcile.Running {
 		return
 	}
@@ -145,15 +145,15 @@ func (v *supervisor) handleProbeStatus(n probeStatusEvent) {
 	t.probeStatus = n.status
 	if prev.Ready != n.status.Ready {
 		t.unreported = true
-		v.log.Info("task's readiness has changed", "task", n.id, "ready", n.status.Ready, "reason", n.status.UnreadyReason)
+		sup.log.Info("task's readiness has changed", "task", n.id, "ready", n.status.Ready, "reason", n.status.UnreadyReason)
 	}
 	if prev.UnreadyReason != n.status.UnreadyReason {
-		v.updateProgress(t, func(p *pb.Progress) { p.Unready = n.status.UnreadyReason })
+		sup.updateProgress(t, func(p *pb.Progress) { p.Unready = n.status.UnreadyReason })
 	}
 	if n.status.FailureReason != "" && t.handle != nil {
-		v.log.Warn("ending task", "task", n.id, "reason", n.status.FailureReason)
-		v.setPhaseAndStopProbes(t, reconcile.Stopping)
-		t.stopAt = v.now() // atFault stays false, so a device error can still excuse the failure
+		sup.log.Warn("ending task", "task", n.id, "reason", n.status.FailureReason)
+		sup.setPhaseAndStopProbes(t, reconcile.Stopping)
+		t.stopAt = sup.now() // atFault stays false, so a device error can still excuse the failure
 		t.handle.StopAndFail(n.status.FailureReason)
 	}
 }

@@ -60,38 +60,38 @@ type taskSampleState struct {
 
 // startMonitors starts the goroutines that sample resource usage, poll devices, scan ports and run
 // probes.
-func (v *supervisor) startMonitors(ctx context.Context) {
-	meter := v.driver.NewUsageMeter()
-	s := usageSampler{readUsage: meter.Read, listPIDs: meter.TaskPIDs, forget: meter.ForgetTask, targets: v.sampleTargets, post: v.post, states: map[string]*taskSampleState{}, diskQuotaUsed: &v.diskQuotaUsed, idleReaper: &idleReaper{tracker: v.idleTracker, post: v.post},
-		onUsageLogCreated: func(id string) { v.post(usageLogCreatedEvent{id}) }}
-	if v.readDeviceUsage != nil {
-		f := &deviceUsageMonitor{readUsage: v.readDeviceUsage, ownerLookup: newPIDOwnerLookup, deviceMemory: v.site.DeviceMemory, targets: v.sampleTargets, post: v.post, log: v.log,
-			taskDirs: v.taskDirs, overrunPolicy: v.overrunPolicy}
-		if v.devices != nil {
-			f.hasDevices, f.onUsage = v.devices.HasDevices, v.devices.ObserveDeviceUsage
+func (sup *supervisor) startMonitors(ctx context.Context) {
+	meter := sup.driver.NewUsageMeter()
+	s := usageSampler{readUsage: meter.Read, listPIDs: meter.TaskPIDs, forget: meter.ForgetTask, targets: sup.sampleTargets, post: sup.post, states: map[string]*taskSampleState{}, diskQuotaUsed: &sup.diskQuotaUsed, idleReaper: &idleReaper{tracker: sup.idleTracker, post: sup.post},
+		onUsageLogCreated: func(id string) { sup.post(usageLogCreatedEvent{id}) }}
+	if sup.readDeviceUsage != nil {
+		f := &deviceUsageMonitor{readUsage: sup.readDeviceUsage, ownerLookup: newPIDOwnerLookup, deviceMemory: sup.site.DeviceMemory, targets: sup.sampleTargets, post: sup.post, log: sup.log,
+			taskDirs: sup.taskDirs, overrunPolicy: sup.overrunPolicy}
+		if sup.devices != nil {
+			f.hasDevices, f.onUsage = sup.devices.HasDevices, sup.devices.ObserveDeviceUsage
 		}
 		s.deviceUsage = f.latestUsage
-		v.work.Go(func() { f.run(ctx) })
+		sup.work.Go(func() { f.run(ctx) })
 	}
-	v.work.Go(func() {
+	sup.work.Go(func() {
 		defer meter.Close()
 		s.run(ctx)
 	})
-	v.work.Go(func() { v.watchForeignPorts(ctx) })
-	v.work.Go(func() { v.probes.run(ctx) })
+	sup.work.Go(func() { sup.watchForeignPorts(ctx) })
+	sup.work.Go(func() { sup.probes.run(ctx) })
 }
 
 // sampleTargets returns a snapshot of the running tasks.
-func (v *supervisor) sampleTargets() []sampleTarget {
-	if l := v.targetSnapshot.Load(); l != nil {
+func (sup *supervisor) sampleTargets() []sampleTarget {
+	if l := sup.targetSnapshot.Load(); l != nil {
 		return *l
 	}
 	return nil
 }
 
 // taskDirs returns the directories of all tasks that may have processes.
-func (v *supervisor) taskDirs() []string {
-	if l := v.dirSnapshot.Load(); l != nil {
+func (sup *supervisor) taskDirs() []string {
+	if l := sup.dirSnapshot.Load(); l != nil {
 		return *l
 	}
 	return nil
@@ -181,15 +181,15 @@ type ioRateTracker struct {
 // updateRate returns the mean rate since the previous call, or nil if it is unknown. The I/O of a
 // process that exits during a measurement may be missing from one total and reappear in the next. A
 // decrease therefore counts as a counter reset only if it persists.
-func (f *ioRateTracker) updateRate(now exec.IOCounters, elapsed time.Duration) *pb.Rate {
-	prev := f.last
-	if prev.Known && now.Known && (now.In < prev.In || now.Out < prev.Out) && !f.decreased {
-		f.decreased = true
+func (t *ioRateTracker) updateRate(now exec.IOCounters, elapsed time.Duration) *pb.Rate {
+	prev := t.last
+	if prev.Known && now.Known && (now.In < prev.In || now.Out < prev.Out) && !t.decreased {
+		t.decreased = true
 		now.In, now.Out = max(now.In, prev.In), max(now.Out, prev.Out)
 	} else {
-		f.decreased = false
+		t.decreased = false
 	}
-	f.last = now
+	t.last = now
 	if !prev.Known || !now.Known || elapsed <= 0 {
 		return nil
 	}

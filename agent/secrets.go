@@ -36,13 +36,13 @@ type secretProvider struct {
 }
 
 // removeStaleSecrets removes the secrets of tasks that ended while the agent was down.
-func (c *secretProvider) removeStaleSecrets() {
+func (p *secretProvider) removeStaleSecrets() {
 	memory, err := exec.EnsureSecretsRoot(exec.TmpfsCandidates()...)
 	if err != nil {
 		return // without a tmpfs there are no secrets to remove
 	}
-	exec.RemoveUnusedSecrets(memory, c.nodeID, func(task string) bool {
-		dir := filepath.Join(c.tasksDir, task)
+	exec.RemoveUnusedSecrets(memory, p.nodeID, func(task string) bool {
+		dir := filepath.Join(p.tasksDir, task)
 		// Another task may have inherited the processes.
 		if _, err := os.Stat(dir + exec.ReusedDirSuffix); err == nil {
 			dir += exec.ReusedDirSuffix
@@ -54,7 +54,7 @@ func (c *secretProvider) removeStaleSecrets() {
 
 // injectSecrets writes the task's secrets to a tmpfs and adds their location to spec. While no
 // server is available, it calls reportWaiting and retries until ctx is canceled.
-func (c *secretProvider) injectSecrets(ctx context.Context, a *pb.Assignment, spec *exec.Spec, reportWaiting func(string)) error {
+func (p *secretProvider) injectSecrets(ctx context.Context, a *pb.Assignment, spec *exec.Spec, reportWaiting func(string)) error {
 	if len(a.GetRole().GetSecrets()) == 0 {
 		return nil
 	}
@@ -62,11 +62,11 @@ func (c *secretProvider) injectSecrets(ctx context.Context, a *pb.Assignment, sp
 	if err != nil {
 		return starterror.Wrap(starterror.Node, false, fmt.Errorf("its secrets have no place: %w", err))
 	}
-	values, err := c.fetchWithRetry(ctx, &pb.GetSecretsRequest{TaskId: a.GetTask().GetId(), Epoch: a.GetTask().GetEpoch()}, reportWaiting)
+	values, err := p.fetchWithRetry(ctx, &pb.GetSecretsRequest{TaskId: a.GetTask().GetId(), Epoch: a.GetTask().GetEpoch()}, reportWaiting)
 	if err != nil {
 		return err
 	}
-	if spec.Secrets, err = exec.WriteSecrets(memory, c.nodeID, a.GetTask().GetId(), values); err != nil {
+	if spec.Secrets, err = exec.WriteSecrets(memory, p.nodeID, a.GetTask().GetId(), values); err != nil {
 		return starterror.Wrap(starterror.Node, false, fmt.Errorf("its secrets cannot be put into memory: %w", err))
 	}
 	spec.Env = append(spec.Env, secretsEnvVar+"="+spec.Secrets.Dir)
@@ -76,20 +76,20 @@ func (c *secretProvider) injectSecrets(ctx context.Context, a *pb.Assignment, sp
 
 // fetchWithRetry requests secrets from each server in turn, with backoff, until it gets a response
 // or a permanent error.
-func (c *secretProvider) fetchWithRetry(ctx context.Context, req *pb.GetSecretsRequest, reportWaiting func(string)) ([]exec.Secret, error) {
+func (p *secretProvider) fetchWithRetry(ctx context.Context, req *pb.GetSecretsRequest, reportWaiting func(string)) ([]exec.Secret, error) {
 	defer reportWaiting("")
 	for delay := minSecretsRetryDelay; ; delay = min(2*delay, maxSecretsRetryDelay) {
 		err := error(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no server is known"))
-		for _, addr := range c.servers() {
+		for _, addr := range p.servers() {
 			var resp *pb.GetSecretsResponse
-			if resp, err = c.fetchFromServer(ctx, addr, req); err == nil {
+			if resp, err = p.fetchFromServer(ctx, addr, req); err == nil {
 				return secretsFromResponse(resp), nil
 			}
 			if err = fault.Crossed(err, false); !isRetryableError(err) {
 				return nil, err
 			}
 		}
-		c.log.Debug("no secrets yet", "task", req.TaskId, "error", err)
+		p.log.Debug("no secrets yet", "task", req.TaskId, "error", err)
 		reportWaiting("waits for its secrets, which no server gives: " + fault.From(err).Fault.Message)
 		if err := ctxtime.Sleep(ctx, delay); err != nil {
 			return nil, err
@@ -97,10 +97,10 @@ func (c *secretProvider) fetchWithRetry(ctx context.Context, req *pb.GetSecretsR
 	}
 }
 
-func (c *secretProvider) fetchFromServer(ctx context.Context, addr string, req *pb.GetSecretsRequest) (*pb.GetSecretsResponse, error) {
+func (p *secretProvider) fetchFromServer(ctx context.Context, addr string, req *pb.GetSecretsRequest) (*pb.GetSecretsResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, secretsRequestTimeout)
 	defer cancel()
-	conn, err := c.dial(addr)
+	conn, err := p.dial(addr)
 	if err != nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "dial %s: %w", addr, err)
 	}

@@ -37,16 +37,16 @@ func newServerAddrBook(cfg Config, h *dataDir, g *gossip.Gossip) *serverAddrBook
 		save: func(addrs []string) error { return h.WriteJSON(serversFile, addrs) }}
 }
 
-func (h *dataDir) loadServerAddrs(log *slog.Logger) (stored []string) {
-	if _, err := datadir.ReadJSON(h.Path(serversFile), &stored); err != nil {
+func (d *dataDir) loadServerAddrs(log *slog.Logger) (stored []string) {
+	if _, err := datadir.ReadJSON(d.Path(serversFile), &stored); err != nil {
 		log.Warn("the servers' addresses could not be read; going on with those of --join", "error", err)
 	}
 	return stored
 }
 
 // knownServerAddrs returns the addresses in cfg.Join followed by the saved server addresses.
-func (h *dataDir) knownServerAddrs(cfg Config) []string {
-	return slices.Concat(cfg.Join, h.loadServerAddrs(cfg.Log))
+func (d *dataDir) knownServerAddrs(cfg Config) []string {
+	return slices.Concat(cfg.Join, d.loadServerAddrs(cfg.Log))
 }
 
 // gossipServerAddrs returns a function that lists the addresses of the gossip members that are

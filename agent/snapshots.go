@@ -11,33 +11,33 @@ import (
 // publishSnapshots publishes the task lists that other goroutines read, including the reports for
 // the hello message. A task that might be running is reported as running, because the servers treat
 // an absent task as not running.
-func (v *supervisor) publishSnapshots() {
-	list := make([]*pb.TaskReport, 0, len(v.tasks))
+func (sup *supervisor) publishSnapshots() {
+	list := make([]*pb.TaskReport, 0, len(sup.tasks))
 	var running []sampleTarget
-	dirs := make([]string, 0, len(v.tasks))
-	for _, id := range sortedTaskIDs(v.tasks) {
-		t := v.tasks[id]
+	dirs := make([]string, 0, len(sup.tasks))
+	for _, id := range sortedTaskIDs(sup.tasks) {
+		t := sup.tasks[id]
 		list = append(list, t.buildReport())
-		dirs = append(dirs, v.site.TaskDir(id))
+		dirs = append(dirs, sup.site.TaskDir(id))
 		if t.phase == reconcile.Running {
-			running = append(running, sampleTarget{id: id, cgroup: t.cgroup, dir: v.site.TaskDir(id), recordDir: v.site.RecordDir(id),
+			running = append(running, sampleTarget{id: id, cgroup: t.cgroup, dir: sup.site.TaskDir(id), recordDir: sup.site.RecordDir(id),
 				grants:        t.assignment.GetAllocation().GetDevices(),
 				trackActivity: t.progress.GetStep() > 0 || t.assignment.GetAttempt().GetWorldSize() > 1,
-				ports:         v.allocatedPorts(t),
+				ports:         sup.allocatedPorts(t),
 				diskQuota:     t.assignment.GetAllocation().GetDiskBytes(),
 				idleTimeout:   time.Duration(t.assignment.GetRole().GetIdleAfterMs()) * time.Millisecond})
 		}
 	}
-	v.reportOrphanTasks()
-	v.reportSnapshot.Store(&list)
-	v.targetSnapshot.Store(&running)
-	v.dirSnapshot.Store(&dirs)
+	sup.reportOrphanTasks()
+	sup.reportSnapshot.Store(&list)
+	sup.targetSnapshot.Store(&running)
+	sup.dirSnapshot.Store(&dirs)
 }
 
 // taskReports returns a report for every task on the node, sorted by ID. The caller must not modify
 // the result.
-func (v *supervisor) taskReports() []*pb.TaskReport {
-	if l := v.reportSnapshot.Load(); l != nil {
+func (sup *supervisor) taskReports() []*pb.TaskReport {
+	if l := sup.reportSnapshot.Load(); l != nil {
 		return *l
 	}
 	return nil

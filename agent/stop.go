@@ -4,9 +4,9 @@ import pb "llmos/proto/llmos/v1"
 
 // stopTask tells the shim to stop the task. If another task of the gang has failed, this task may
 // hang in a collective operation, so its grace period applies only while it is saving a checkpoint.
-func (v *supervisor) stopTask(t *task) {
+func (sup *supervisor) stopTask(t *task) {
 	attempt := t.assignment.GetAttempt()
-	if desired := v.desired[t.id()]; desired != nil {
+	if desired := sup.desired[t.id()]; desired != nil {
 		attempt = desired.GetAttempt()
 	}
 	if attempt.GetEviction() == pb.EvictionKind_EVICTION_KIND_HUNG {

@@ -93,78 +93,78 @@ func newSupervisor(o supervisorOptions) *supervisor {
 
 // run adopts the journaled tasks and then runs the supervisor loop until ctx is canceled. It waits
 // for its goroutines and leaves the tasks running.
-func (v *supervisor) run(ctx context.Context) {
-	defer v.work.Wait()
-	defer close(v.done)
-	assignments, index := v.journal.Assignments()
-	v.index = index
-	v.seenIndex.Store(index)
-	v.pendingAdoptions = len(assignments)
-	thisBoot := v.journal.MatchesBoot(procfs.BootID())
+func (sup *supervisor) run(ctx context.Context) {
+	defer sup.work.Wait()
+	defer close(sup.done)
+	assignments, index := sup.journal.Assignments()
+	sup.index = index
+	sup.seenIndex.Store(index)
+	sup.pendingAdoptions = len(assignments)
+	thisBoot := sup.journal.MatchesBoot(procfs.BootID())
 	for _, a := range assignments {
 		id := a.GetTask().GetId()
-		v.tasks[id] = &task{assignment: a, phase: reconcile.Adopting, adopting: true, probeStatus: loadProbeStatus(v.site.TaskDir(id))}
-		v.devices.TaskAdopted(a)
-		v.site.RestoreProcessDir(a)
-		r := v.newTaskRunner(v.tasks[id])
-		v.work.Go(func() { r.adoptTask(ctx, a, thisBoot) })
+		sup.tasks[id] = &task{assignment: a, phase: reconcile.Adopting, adopting: true, probeStatus: loadProbeStatus(sup.site.TaskDir(id))}
+		sup.devices.TaskAdopted(a)
+		sup.site.RestoreProcessDir(a)
+		r := sup.newTaskRunner(sup.tasks[id])
+		sup.work.Go(func() { r.adoptTask(ctx, a, thisBoot) })
 	}
-	v.killUnjournaledTasks(ctx, v.endedTasks.LoadEndedTasks(assignments))
-	v.markAdoptionsDone(0)
-	v.startMonitors(ctx)
+	sup.killUnjournaledTasks(ctx, sup.endedTasks.LoadEndedTasks(assignments))
+	sup.markAdoptionsDone(0)
+	sup.startMonitors(ctx)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case n := <-v.events:
-			n.apply(v)
-			for range len(v.events) {
-				(<-v.events).apply(v)
+		case n := <-sup.events:
+			n.apply(sup)
+			for range len(sup.events) {
+				(<-sup.events).apply(sup)
 			}
 		case <-timer.C:
 		}
-		next := v.reconcileOnce(ctx)
-		if v.needsReconcile {
-			next = v.reconcileOnce(ctx)
+		next := sup.reconcileOnce(ctx)
+		if sup.needsReconcile {
+			next = sup.reconcileOnce(ctx)
 		}
-		v.publishSnapshots()
+		sup.publishSnapshots()
 		timer.Stop()
 		if !next.IsZero() {
-			timer.Reset(next.Sub(v.now()))
+			timer.Reset(next.Sub(sup.now()))
 		}
 	}
 }
 
 // markAdoptionsDone records that n more journaled tasks have a known state.
-func (v *supervisor) markAdoptionsDone(n int) {
-	if v.pendingAdoptions -= n; v.pendingAdoptions == 0 {
-		if err := v.journal.RecordBootID(procfs.BootID()); err != nil {
-			v.log.Warn("tasks that get ready begin anew when this agent is started again", "error", err)
+func (sup *supervisor) markAdoptionsDone(n int) {
+	if sup.pendingAdoptions -= n; sup.pendingAdoptions == 0 {
+		if err := sup.journal.RecordBootID(procfs.BootID()); err != nil {
+			sup.log.Warn("tasks that get ready begin anew when this agent is started again", "error", err)
 		}
-		v.publishSnapshots()
-		close(v.adoptionDone)
-		v.pendingAdoptions = -1
+		sup.publishSnapshots()
+		close(sup.adoptionDone)
+		sup.pendingAdoptions = -1
 	}
 }
 
 // waitForAdoption waits up to adoptionTimeout until every journaled task has a known state. Tasks
 // whose state is still unknown are reported as running.
-func (v *supervisor) waitForAdoption(ctx context.Context) {
+func (sup *supervisor) waitForAdoption(ctx context.Context) {
 	timeout := time.NewTimer(adoptionTimeout)
 	defer timeout.Stop()
 	select {
 	case <-ctx.Done():
-	case <-v.adoptionDone:
+	case <-sup.adoptionDone:
 	case <-timeout.C:
-		v.log.Warn("some tasks could not be looked at yet; they are taken as running")
+		sup.log.Warn("some tasks could not be looked at yet; they are taken as running")
 	}
 }
 
 // handleShimAttached records a task's shim handle and delivers any pending stop.
-func (v *supervisor) handleShimAttached(n shimAttachedEvent) {
-	t := v.tasks[n.id]
+func (sup *supervisor) handleShimAttached(n shimAttachedEvent) {
+	t := sup.tasks[n.id]
 	if t == nil {
 		return
 	}
@@ -173,98 +173,98 @@ func (v *supervisor) handleShimAttached(n shimAttachedEvent) {
 		// The task can now be stopped, even before the shim sends a status.
 		t.phase = reconcile.Starting
 	}
-	v.logs.ReplicateTaskLogs(t.assignment)
-	t.applyGangImage(v.desired[n.id])
+	sup.logs.ReplicateTaskLogs(t.assignment)
+	t.applyGangImage(sup.desired[n.id])
 	if t.phase == reconcile.Stopping {
-		v.stopTask(t)
+		sup.stopTask(t)
 	}
 }
 
 // updateProgress applies change to a copy of the task's progress and queues the result for the
 // servers.
-func (v *supervisor) updateProgress(t *task, change func(*pb.Progress)) {
+func (sup *supervisor) updateProgress(t *task, change func(*pb.Progress)) {
 	p := &pb.Progress{TaskId: t.id(), Rank: t.assignment.GetTask().GetRank()}
 	if t.progress != nil {
 		p = proto.CloneOf(t.progress)
 	}
 	change(p)
 	t.progress = p
-	v.outbox.PutProgress(p)
+	sup.outbox.PutProgress(p)
 }
 
 // applyDesiredState applies a full or incremental desired state update.
-func (v *supervisor) applyDesiredState(d *pb.Desired) {
+func (sup *supervisor) applyDesiredState(d *pb.Desired) {
 	if d.GetFull() {
-		clear(v.desired)
-		v.orphans = map[string]bool{}
+		clear(sup.desired)
+		sup.orphans = map[string]bool{}
 		for _, id := range d.GetStrays() {
-			v.orphans[id] = true
+			sup.orphans[id] = true
 		}
-		v.hasFullDesiredState = true
+		sup.hasFullDesiredState = true
 	}
 	for _, a := range d.GetAssignments() {
-		v.desired[a.GetTask().GetId()] = a
-		if t := v.tasks[a.GetTask().GetId()]; t != nil && t.handle != nil {
-			v.logs.ReplicateTaskLogs(a) // the nodes that replicate the log may have changed
+		sup.desired[a.GetTask().GetId()] = a
+		if t := sup.tasks[a.GetTask().GetId()]; t != nil && t.handle != nil {
+			sup.logs.ReplicateTaskLogs(a) // the nodes that replicate the log may have changed
 			t.applyGangImage(a)
 		}
 	}
 	for _, id := range d.GetForget() {
-		delete(v.desired, id)
-		if v.tasks[id] != nil {
-			v.toForget[id] = true
+		delete(sup.desired, id)
+		if sup.tasks[id] != nil {
+			sup.toForget[id] = true
 		}
 	}
-	v.index = max(v.index, d.GetIndex())
-	v.seenIndex.Store(v.index)
+	sup.index = max(sup.index, d.GetIndex())
+	sup.seenIndex.Store(sup.index)
 }
 
-func (v *supervisor) markReportsAcked(reports []*pb.TaskReport) {
+func (sup *supervisor) markReportsAcked(reports []*pb.TaskReport) {
 	for _, r := range reports {
-		if t := v.tasks[r.GetTaskId()]; t != nil && !t.unreported && t.buildReport().GetState() == r.GetState() {
+		if t := sup.tasks[r.GetTaskId()]; t != nil && !t.unreported && t.buildReport().GetState() == r.GetState() {
 			t.acked = true
 		}
 	}
 }
 
-func (v *supervisor) handleShimStatus(n shimStatusEvent) {
-	t := v.tasks[n.id]
+func (sup *supervisor) handleShimStatus(n shimStatusEvent) {
+	t := sup.tasks[n.id]
 	if t == nil || t.phase == reconcile.Ended {
 		return
 	}
 	s := n.status
 	if t.startedMS == 0 {
-		v.setTaskWarning(taskWarningEvent{n.id, s.WaitReason})
+		sup.setTaskWarning(taskWarningEvent{n.id, s.WaitReason})
 	}
 	if s.Ready && s.Identity == nil && s.Exit == nil && (t.phase < reconcile.Ready || t.phase == reconcile.Ready && t.imageChanged(s.Image)) {
 		t.image = s.Image
-		v.setPhase(t, reconcile.Ready)
+		sup.setPhase(t, reconcile.Ready)
 	}
 	if s.Identity != nil {
 		t.cgroup = s.Identity.Cgroup
 	}
 	if s.Identity != nil && t.startedMS == 0 {
 		t.startedMS = s.Identity.StartedMS
-		v.setPhase(t, max(t.phase, reconcile.Running))
+		sup.setPhase(t, max(t.phase, reconcile.Running))
 		if t.phase == reconcile.Running {
-			v.startProbes(t)
+			sup.startProbes(t)
 		}
 	}
 	if s.Progress != nil {
-		v.handleTaskProgress(t, *s.Progress)
+		sup.handleTaskProgress(t, *s.Progress)
 	}
 	if s.Exit != nil {
-		v.handleTaskExit(n.id, *s.Exit)
+		sup.handleTaskExit(n.id, *s.Exit)
 	}
 }
 
 // handleTaskProgress forwards progress to the servers. Progress arrives from both the task's output
 // and its API socket, so older updates are ignored.
-func (v *supervisor) handleTaskProgress(t *task, p exec.Progress) {
+func (sup *supervisor) handleTaskProgress(t *task, p exec.Progress) {
 	if p.TimeMS < t.progress.GetTimeMs() {
 		return
 	}
-	v.updateProgress(t, func(progress *pb.Progress) {
+	sup.updateProgress(t, func(progress *pb.Progress) {
 		// A pause without a step must not clear the steps reported through the socket.
 		if progress.Pause, progress.TimeMs = p.Pause, p.TimeMS; p.Pause == "" || p.Step > 0 {
 			progress.Step, progress.Steps, progress.Values = p.Step, p.Steps, p.Values
@@ -272,35 +272,35 @@ func (v *supervisor) handleTaskProgress(t *task, p exec.Progress) {
 	})
 }
 
-func (v *supervisor) handleTaskExit(id string, e exec.Exit) {
-	t := v.tasks[id]
+func (sup *supervisor) handleTaskExit(id string, e exec.Exit) {
+	t := sup.tasks[id]
 	if t == nil || t.phase == reconcile.Ended || t.checkingDeviceFault {
 		return
 	}
-	if e.State == exec.Failed && t.needsDeviceFaultCheck() && v.devices != nil {
-		v.checkDeviceFault(t, e)
+	if e.State == exec.Failed && t.needsDeviceFaultCheck() && sup.devices != nil {
+		sup.checkDeviceFault(t, e)
 		return
 	}
-	v.finalizeTaskExit(t, e)
+	sup.finalizeTaskExit(t, e)
 }
 
 // forgetUnstartedTask removes a task that the previous agent process journaled but never started.
 // If the task is still desired, it then starts like a new assignment.
-func (v *supervisor) forgetUnstartedTask(id string) {
-	t := v.tasks[id]
+func (sup *supervisor) forgetUnstartedTask(id string) {
+	t := sup.tasks[id]
 	if t == nil || t.phase != reconcile.Adopting {
 		return
 	}
-	if err := v.journal.RemoveTasks([]string{id}); err != nil {
-		v.log.Warn("the journal keeps a task that is started anew", "task", id, "error", err)
+	if err := sup.journal.RemoveTasks([]string{id}); err != nil {
+		sup.log.Warn("the journal keeps a task that is started anew", "task", id, "error", err)
 	}
-	v.devices.TaskEnded(t.assignment, exec.Exit{})
-	delete(v.tasks, id)
-	v.markAdoptionsDone(1)
+	sup.devices.TaskEnded(t.assignment, exec.Exit{})
+	delete(sup.tasks, id)
+	sup.markAdoptionsDone(1)
 }
 
 // finalizeTaskExit marks a task as ended, adjusting the exit state and reason for device errors.
-func (v *supervisor) finalizeTaskExit(t *task, e exec.Exit) {
+func (sup *supervisor) finalizeTaskExit(t *task, e exec.Exit) {
 	id := t.id()
 	if t.deviceFault != "" && (e.State == exec.Failed || e.State == exec.Stopped) {
 		e.State, e.Reason = exec.Stopped, t.deviceFault
@@ -308,61 +308,61 @@ func (v *supervisor) finalizeTaskExit(t *task, e exec.Exit) {
 		e.State, e.Reason = exec.Failed, t.selfInflictedFault
 	}
 	t.exit, t.handle = &e, nil
-	v.setPhaseAndStopProbes(t, reconcile.Ended)
-	v.setPhase(t, reconcile.Ended)
-	v.logs.FlushTaskLogs(id)
-	v.devices.TaskEnded(cmp.Or(v.desired[id], t.assignment), e)
-	v.log.Info("task ended", "task", id, "state", string(e.State), "exit_code", e.Code, "reason", e.Reason)
+	sup.setPhaseAndStopProbes(t, reconcile.Ended)
+	sup.setPhase(t, reconcile.Ended)
+	sup.logs.FlushTaskLogs(id)
+	sup.devices.TaskEnded(cmp.Or(sup.desired[id], t.assignment), e)
+	sup.log.Info("task ended", "task", id, "state", string(e.State), "exit_code", e.Code, "reason", e.Reason)
 }
 
 // setPhase sets the task's phase and schedules a report to the servers.
-func (v *supervisor) setPhase(t *task, phase reconcile.Phase) {
+func (sup *supervisor) setPhase(t *task, phase reconcile.Phase) {
 	t.phase, t.unreported, t.acked = phase, true, false
 	if t.adopting {
 		t.adopting = false
-		v.markAdoptionsDone(1)
+		sup.markAdoptionsDone(1)
 	}
 }
 
 // reconcileOnce executes the actions from reconcile.Plan. It returns when to reconcile next, or the
 // zero time if there is no deadline.
-func (v *supervisor) reconcileOnce(ctx context.Context) time.Time {
-	v.needsReconcile = false
-	desired := reconcile.DesiredState{Complete: v.hasFullDesiredState, Forget: v.toForget, Orphans: v.orphans, Unjournaled: v.unjournaled, LastServerContact: *v.lastServerContact.Load(), Assignments: sortedAssignments(v.desired)}
-	seen := make([]reconcile.ObservedTask, 0, len(v.tasks))
-	for _, id := range sortedTaskIDs(v.tasks) {
-		seen = append(seen, v.tasks[id].observedState())
+func (sup *supervisor) reconcileOnce(ctx context.Context) time.Time {
+	sup.needsReconcile = false
+	desired := reconcile.DesiredState{Complete: sup.hasFullDesiredState, Forget: sup.toForget, Orphans: sup.orphans, Unjournaled: sup.unjournaled, LastServerContact: *sup.lastServerContact.Load(), Assignments: sortedAssignments(sup.desired)}
+	seen := make([]reconcile.ObservedTask, 0, len(sup.tasks))
+	for _, id := range sortedTaskIDs(sup.tasks) {
+		seen = append(seen, sup.tasks[id].observedState())
 	}
-	result := reconcile.Plan(desired, seen, v.now())
+	result := reconcile.Plan(desired, seen, sup.now())
 	for id, reason := range result.PendingReasons {
-		if v.pendingReasons[id] != reason {
-			v.log.Info("task waits", "task", id, "reason", reason)
+		if sup.pendingReasons[id] != reason {
+			sup.log.Info("task waits", "task", id, "reason", reason)
 		}
 	}
-	v.pendingReasons = result.PendingReasons
-	v.journalAndStartTasks(ctx, result.Actions)
+	sup.pendingReasons = result.PendingReasons
+	sup.journalAndStartTasks(ctx, result.Actions)
 	var cleaned []string
 	for _, a := range result.Actions {
-		t := v.tasks[a.TaskID]
+		t := sup.tasks[a.TaskID]
 		switch a.Kind {
 		case reconcile.Stop:
-			v.log.Info("stopping task", "task", a.TaskID, "reason", a.Reason)
-			t.stopAt = v.now()
+			sup.log.Info("stopping task", "task", a.TaskID, "reason", a.Reason)
+			t.stopAt = sup.now()
 			t.parking.RejectParking()
-			v.setPhaseAndStopProbes(t, reconcile.Stopping)
+			sup.setPhaseAndStopProbes(t, reconcile.Stopping)
 			if t.handle != nil {
-				v.stopTask(t)
+				sup.stopTask(t)
 			} else if t.cancelStaging != nil {
 				t.cancelStaging()
 			}
 		case reconcile.Release:
 			t.released = true
-			v.releaseHeldTask(t)
+			sup.releaseHeldTask(t)
 		case reconcile.RequestPark:
-			t.parkRequestedAt = v.now()
+			t.parkRequestedAt = sup.now()
 			t.parking.NotifyAttemptEnded()
 		case reconcile.KillParked:
-			v.log.Info("ending the processes that were kept", "task", a.TaskID, "reason", a.Reason)
+			sup.log.Info("ending the processes that were kept", "task", a.TaskID, "reason", a.Reason)
 			t.killed = true
 			t.parked.Kill()
 		case reconcile.Kill:
@@ -370,29 +370,29 @@ func (v *supervisor) reconcileOnce(ctx context.Context) time.Time {
 			if t.saving { // the task has ended and its checkpoint or outputs are being stored
 				continue
 			}
-			v.log.Warn("killing task", "task", a.TaskID)
+			sup.log.Warn("killing task", "task", a.TaskID)
 			if t.handle != nil {
 				t.handle.Kill()
 			}
 		case reconcile.Report:
 			t.unreported = false
-			v.outbox.PutTaskReport(t.buildReport())
+			sup.outbox.PutTaskReport(t.buildReport())
 		case reconcile.Clean:
 			cleaned = append(cleaned, a.TaskID)
 		}
 	}
-	v.removeTasks(cleaned)
+	sup.removeTasks(cleaned)
 	return result.NextDeadline
 }
 
 // journalAndStartTasks journals all Start and SkipStart actions in one write and then executes
 // them.
-func (v *supervisor) journalAndStartTasks(ctx context.Context, actions []reconcile.Action) {
+func (sup *supervisor) journalAndStartTasks(ctx context.Context, actions []reconcile.Action) {
 	var toJournal []*pb.Assignment
 	for i, a := range actions {
-		if a.Kind == reconcile.Start && v.devices != nil {
-			if reason := v.devices.RejectionReason(a.Assignment); reason != "" {
-				v.log.Warn("a task is not started", "task", a.TaskID, "reason", reason)
+		if a.Kind == reconcile.Start && sup.devices != nil {
+			if reason := sup.devices.RejectionReason(a.Assignment); reason != "" {
+				sup.log.Warn("a task is not started", "task", a.TaskID, "reason", reason)
 				actions[i].Kind, actions[i].Reason = reconcile.SkipStart, reason
 			}
 		}
@@ -403,34 +403,34 @@ func (v *supervisor) journalAndStartTasks(ctx context.Context, actions []reconci
 	if len(toJournal) == 0 {
 		return
 	}
-	err := v.journal.RecordAssignments(v.index, toJournal)
+	err := sup.journal.RecordAssignments(sup.index, toJournal)
 	for _, a := range actions {
 		if a.Kind != reconcile.Start && a.Kind != reconcile.SkipStart {
 			continue
 		}
 		id, assignment := a.TaskID, a.Assignment
 		t := &task{assignment: assignment, phase: reconcile.Starting}
-		v.tasks[id] = t
+		sup.tasks[id] = t
 		switch {
 		case err != nil:
 			// A task must not start unless it is journaled, or a restarted agent could start it
 			// twice.
-			v.needsReconcile = true
-			v.log.Error("a task was not started because it could not be journaled", "task", id, "error", err)
-			v.handleTaskExit(id, exec.Exit{TaskID: id, State: exec.Failed, Code: exec.ExitCannotStart, Blameless: true, EndedMS: v.now().UnixMilli(),
-				Reason: fmt.Sprintf("node %s could not journal the task: %v", v.site.NodeName, err)})
+			sup.needsReconcile = true
+			sup.log.Error("a task was not started because it could not be journaled", "task", id, "error", err)
+			sup.handleTaskExit(id, exec.Exit{TaskID: id, State: exec.Failed, Code: exec.ExitCannotStart, Blameless: true, EndedMS: sup.now().UnixMilli(),
+				Reason: fmt.Sprintf("node %s could not journal the task: %v", sup.site.NodeName, err)})
 		case a.Kind == reconcile.SkipStart:
-			v.work.Go(func() { v.runner.recordNeverStarted(id, a.Reason) })
+			sup.work.Go(func() { sup.runner.recordNeverStarted(id, a.Reason) })
 		default:
-			local, limits := v.localWorldSize(assignment), v.otherTaskMemoryLimits(id)
+			local, limits := sup.localWorldSize(assignment), sup.otherTaskMemoryLimits(id)
 			stagingCtx, cancelStaging := context.WithCancel(ctx)
 			t.cancelStaging = cancelStaging
-			r := v.newTaskRunner(t)
+			r := sup.newTaskRunner(t)
 			start := r.startTask
 			if a.ReuseFrom != "" {
-				start = v.transferParkedProcesses(v.tasks[a.ReuseFrom], id, r)
+				start = sup.transferParkedProcesses(sup.tasks[a.ReuseFrom], id, r)
 			}
-			v.work.Go(func() {
+			sup.work.Go(func() {
 				defer cancelStaging()
 				start(ctx, stagingCtx, assignment, local, limits)
 			})
@@ -439,8 +439,8 @@ func (v *supervisor) journalAndStartTasks(ctx context.Context, actions []reconci
 }
 
 // otherTaskMemoryLimits returns the memory limits of the node's other tasks that have not ended.
-func (v *supervisor) otherTaskMemoryLimits(exceptID string) (limits []int64) {
-	for id, t := range v.tasks {
+func (sup *supervisor) otherTaskMemoryLimits(exceptID string) (limits []int64) {
+	for id, t := range sup.tasks {
 		if id != exceptID && t.phase != reconcile.Ended {
 			limits = append(limits, t.assignment.GetAllocation().GetMemoryBytes())
 		}
@@ -449,9 +449,9 @@ func (v *supervisor) otherTaskMemoryLimits(exceptID string) (limits []int64) {
 }
 
 // localWorldSize returns the number of tasks of a's attempt on this node.
-func (v *supervisor) localWorldSize(a *pb.Assignment) int {
+func (sup *supervisor) localWorldSize(a *pb.Assignment) int {
 	n := 0
-	for _, other := range v.desired {
+	for _, other := range sup.desired {
 		if other.GetTask().GetJobId() == a.GetTask().GetJobId() && other.GetTask().GetEpoch() == a.GetTask().GetEpoch() {
 			n++
 		}
@@ -460,19 +460,19 @@ func (v *supervisor) localWorldSize(a *pb.Assignment) int {
 }
 
 // removeTasks removes ended tasks whose final state the servers have committed.
-func (v *supervisor) removeTasks(ids []string) {
+func (sup *supervisor) removeTasks(ids []string) {
 	if len(ids) == 0 {
 		return
 	}
-	if err := v.journal.RemoveTasks(ids); err != nil {
-		v.log.Warn("the journal keeps tasks that could be forgotten", "error", err)
+	if err := sup.journal.RemoveTasks(ids); err != nil {
+		sup.log.Warn("the journal keeps tasks that could be forgotten", "error", err)
 	}
 	for _, id := range ids {
-		queue := v.tasks[id].assignment.GetQueue()
-		delete(v.tasks, id)
-		delete(v.toForget, id)
-		v.outbox.RemoveTask(id)
-		v.taskAPI.Parking().Unregister(id)
-		v.work.Go(func() { v.endedTasks.RetireTask(id, queue) })
+		queue := sup.tasks[id].assignment.GetQueue()
+		delete(sup.tasks, id)
+		delete(sup.toForget, id)
+		sup.outbox.RemoveTask(id)
+		sup.taskAPI.Parking().Unregister(id)
+		sup.work.Go(func() { sup.endedTasks.RetireTask(id, queue) })
 	}
 }

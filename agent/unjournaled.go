@@ -42,13 +42,13 @@ func openJournal(dataDir string, log *slog.Logger) (*journal.Journal, error) {
 
 // killUnjournaledTasks kills the given tasks in the background. reconcile.Plan delays conflicting
 // tasks until the kills are complete.
-func (v *supervisor) killUnjournaledTasks(ctx context.Context, ids []string) {
-	v.unjournaled = slices.Clone(ids)
+func (sup *supervisor) killUnjournaledTasks(ctx context.Context, ids []string) {
+	sup.unjournaled = slices.Clone(ids)
 	for _, id := range ids {
-		v.work.Go(func() {
-			v.log.Warn("killing a task that the journal does not know", "task", id)
-			if v.runner.killAndWait(ctx, id); ctx.Err() == nil {
-				v.post(unjournaledTaskEndedEvent{id})
+		sup.work.Go(func() {
+			sup.log.Warn("killing a task that the journal does not know", "task", id)
+			if sup.runner.killAndWait(ctx, id); ctx.Err() == nil {
+				sup.post(unjournaledTaskEndedEvent{id})
 			}
 		})
 	}

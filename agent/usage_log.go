@@ -19,9 +19,9 @@ type usageLog struct {
 	failed bool
 }
 
-func (n *usageLog) close() {
-	if n.log != nil {
-		n.log.Close()
+func (l *usageLog) close() {
+	if l.log != nil {
+		l.log.Close()
 	}
 }
 

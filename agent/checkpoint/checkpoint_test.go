@@ -121,26 +121,26 @@ func newStore(t testing.TB, dir string) *Store {
 	return s
 }
 
-func (k *task) write(name, content string) {
-	k.t.Helper()
-	path := filepath.Join(k.dir, name)
+func (t *task) write(name, content string) {
+	t.t.Helper()
+	path := filepath.Join(t.dir, name)
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		k.t.Fatal(err)
+		t.t.Fatal(err)
 	}
 	if err := os.WriteFile(path, []byte(content), 0o640); err != nil {
-		k.t.Fatal(err)
+		t.t.Fatal(err)
 	}
 }
 
-func (k *task) take(path string) (Ref, error) {
-	return k.store.AddCheckpoint(context.Background(), Source{Root: k.root, Path: path, Owner: -1}, Key{Job: "train-1", Epoch: 1, Step: 5}, 77)
+func (t *task) take(path string) (Ref, error) {
+	return t.store.AddCheckpoint(context.Background(), Source{Root: t.root, Path: path, Owner: -1}, Key{Job: "train-1", Epoch: 1, Step: 5}, 77)
 }
 
-func (k *task) mustTake(path string) Ref {
-	k.t.Helper()
-	ref, err := k.take(path)
+func (t *task) mustTake(path string) Ref {
+	t.t.Helper()
+	ref, err := t.take(path)
 	if err != nil {
-		k.t.Fatal(err)
+		t.t.Fatal(err)
 	}
 	return ref
 }

@@ -58,29 +58,29 @@ func (s Shape) isSmallerThan(other Shape) bool {
 }
 
 // LastChange returns the time of the latest write or rename.
-func (s Entry) LastChange() time.Time {
-	if s.WriteTime.After(s.ChangeTime) {
-		return s.WriteTime
+func (e Entry) LastChange() time.Time {
+	if e.WriteTime.After(e.ChangeTime) {
+		return e.WriteTime
 	}
-	return s.ChangeTime
+	return e.ChangeTime
 }
 
 // HasStep reports whether the entry's name or content contains a step number.
-func (s Entry) HasStep() bool { return s.StepOrTime(time.Unix(-1, 0)) >= 0 }
+func (e Entry) HasStep() bool { return e.StepOrTime(time.Unix(-1, 0)) >= 0 }
 
 // StepOrTime returns the step recorded inside the entry, or else the result of StepFromName.
-func (s Entry) StepOrTime(saved time.Time) int64 {
-	if s.Step > 0 {
-		return s.Step
+func (e Entry) StepOrTime(saved time.Time) int64 {
+	if e.Step > 0 {
+		return e.Step
 	}
-	return StepFromName(s.Name, saved)
+	return StepFromName(e.Name, saved)
 }
 
-// Succeeds reports whether s is a later save in the same series as earlier, such as step-200 after
+// Succeeds reports whether e is a later save in the same series as earlier, such as step-200 after
 // step-100, and was written after the last write to earlier.
-func (s Entry) Succeeds(earlier Entry) bool {
-	return earlier.HasStep() && s.StepOrTime(time.Unix(-1, 0)) > earlier.StepOrTime(time.Time{}) && !s.WriteTime.Before(earlier.WriteTime) &&
-		digitsRE().ReplaceAllString(s.Name, "0") == digitsRE().ReplaceAllString(earlier.Name, "0")
+func (e Entry) Succeeds(earlier Entry) bool {
+	return earlier.HasStep() && e.StepOrTime(time.Unix(-1, 0)) > earlier.StepOrTime(time.Time{}) && !e.WriteTime.Before(earlier.WriteTime) &&
+		digitsRE().ReplaceAllString(e.Name, "0") == digitsRE().ReplaceAllString(earlier.Name, "0")
 }
 
 // Fallback levels order the kinds of entries that a script saves side by side. A job resumes from an
@@ -93,17 +93,17 @@ const (
 )
 
 // FallbackLevel returns the fallback level of an entry that the task has not announced with a step.
-func (s Entry) FallbackLevel() uint32 {
-	name := strings.ToLower(s.Name)
-	isText := !s.IsDir && slices.Contains([]string{".json", ".txt", ".yaml", ".yml"}, path.Ext(name))
+func (e Entry) FallbackLevel() uint32 {
+	name := strings.ToLower(e.Name)
+	isText := !e.IsDir && slices.Contains([]string{".json", ".txt", ".yaml", ".yml"}, path.Ext(name))
 	switch {
-	case s.HasStep() && isText && !IsCheckpointName(name):
+	case e.HasStep() && isText && !IsCheckpointName(name):
 		return LevelNumberedText
-	case s.HasStep():
+	case e.HasStep():
 		return LevelNumbered
 	case strings.Contains(name, "best"):
 		return LevelOther
-	case s.IsDir || weightsFileRE().MatchString(name) || latestNameRE().MatchString(name):
+	case e.IsDir || weightsFileRE().MatchString(name) || latestNameRE().MatchString(name):
 		return LevelLatest
 	}
 	return LevelOther
@@ -111,7 +111,7 @@ func (s Entry) FallbackLevel() uint32 {
 
 // IsLogOrImage reports whether the entry is a kind of file that scripts write next to checkpoints,
 // and that is never a checkpoint itself.
-func (s Entry) IsLogOrImage() bool { return !s.IsDir && logOrImageRE().MatchString(s.Name) }
+func (e Entry) IsLogOrImage() bool { return !e.IsDir && logOrImageRE().MatchString(e.Name) }
 
 // IsTemporaryName reports whether name looks like that of a temporary or unfinished file.
 func IsTemporaryName(name string) bool {

@@ -70,21 +70,21 @@ func IsPartiallyWritten(s Entry) bool {
 	return s.IncompleteReason != "" || s.MayGrow || s.Overwriting || !s.Complete && s.IsDir && numberedDirRE().MatchString(s.Name)
 }
 
-// inspectDir identifies the framework that wrote dir and records in s whether the checkpoint is
+// inspectDir identifies the framework that wrote dir and records in e whether the checkpoint is
 // complete.
-func (s *Entry) inspectDir(root chunk.Root, dir string) {
+func (e *Entry) inspectDir(root chunk.Root, dir string) {
 	names, err := chunk.ReadDirNames(root, dir, maxScanEntries)
 	if err != nil {
 		return
 	}
-	s.HasWeights = slices.ContainsFunc(names, weightsFileRE().MatchString)
-	s.HasCheckpoints = slices.Contains(names, "checkpoints") || slices.ContainsFunc(names, numberedDirRE().MatchString)
+	e.HasWeights = slices.ContainsFunc(names, weightsFileRE().MatchString)
+	e.HasCheckpoints = slices.Contains(names, "checkpoints") || slices.ContainsFunc(names, numberedDirRE().MatchString)
 	at := slices.IndexFunc(frameworkLayouts, func(l frameworkLayout) bool {
-		return strings.HasSuffix(s.Name, l.dirSuffix) && matchesAnyPattern(l.markerPatterns, names)
+		return strings.HasSuffix(e.Name, l.dirSuffix) && matchesAnyPattern(l.markerPatterns, names)
 	})
 	for _, name := range names {
 		if weightsFileRE().MatchString(name) && isTruncatedZip(readHeadAndTail(root, path.Join(dir, name))) {
-			s.Truncated, s.IncompleteReason = true, fmt.Sprintf("%s in it is cut off", name)
+			e.Truncated, e.IncompleteReason = true, fmt.Sprintf("%s in it is cut off", name)
 		}
 	}
 	if at < 0 {
@@ -93,15 +93,15 @@ func (s *Entry) inspectDir(root chunk.Root, dir string) {
 	l := frameworkLayouts[at]
 	lastFileWritten := newestWrite(root, dir, names, l.lastFilePattern)
 	if lastFileWritten.IsZero() {
-		s.IncompleteReason = fmt.Sprintf("%s, which %s writes last, is not in it", strings.TrimPrefix(l.lastFilePattern, "*"), l.framework)
+		e.IncompleteReason = fmt.Sprintf("%s, which %s writes last, is not in it", strings.TrimPrefix(l.lastFilePattern, "*"), l.framework)
 		return
 	}
-	s.Complete, s.MayGrow = true, l.mayGrow
-	s.Overwriting = newestWrite(root, dir, names, earlyFilePatterns...).After(lastFileWritten)
-	s.Extended = s.ChangeTime.After(lastFileWritten)
+	e.Complete, e.MayGrow = true, l.mayGrow
+	e.Overwriting = newestWrite(root, dir, names, earlyFilePatterns...).After(lastFileWritten)
+	e.Extended = e.ChangeTime.After(lastFileWritten)
 	for _, name := range names {
 		if isTruncatedFile(root, path.Join(dir, name)) {
-			s.Complete, s.IncompleteReason = false, fmt.Sprintf("%s in it is cut off", name)
+			e.Complete, e.IncompleteReason = false, fmt.Sprintf("%s in it is cut off", name)
 			return
 		}
 	}
@@ -135,14 +135,14 @@ func matchesAnyPattern(patterns, names []string) bool {
 	return false
 }
 
-// inspectFile records in s whether a file is complete, if the file format shows that.
-func (s *Entry) inspectFile(root chunk.Root, name string) {
+// inspectFile records in e whether a file is complete, if the file format shows that.
+func (e *Entry) inspectFile(root chunk.Root, name string) {
 	head, end := readHeadAndTail(root, name)
 	switch {
 	case isTruncatedFile(root, name):
-		s.IncompleteReason, s.Truncated = "its end is missing", isTruncatedZip(head, end)
+		e.IncompleteReason, e.Truncated = "its end is missing", isTruncatedZip(head, end)
 	case bytes.HasPrefix(head, zipHeaderMagic):
-		s.Complete, s.Step = hasZipEndRecord(end), parseLightningStep(head)
+		e.Complete, e.Step = hasZipEndRecord(end), parseLightningStep(head)
 	}
 }
 

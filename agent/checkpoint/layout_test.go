@@ -30,11 +30,11 @@ func tensors(t testing.TB, pickle string) string {
 }
 
 // one looks at the only entry of a folder.
-func (k *task) one(dir string) Entry {
-	k.t.Helper()
-	seen, err := ScanDir(k.root, dir, nil)
+func (t *task) one(dir string) Entry {
+	t.t.Helper()
+	seen, err := ScanDir(t.root, dir, nil)
 	if err != nil || len(seen) != 1 {
-		k.t.Fatalf("%s has %v: %v", dir, seen, err)
+		t.t.Fatalf("%s has %v: %v", dir, seen, err)
 	}
 	return seen[0]
 }

@@ -90,27 +90,27 @@ func ScanEntry(root chunk.Root, name string, skip Fingerprint) (Entry, bool) {
 	return s, true
 }
 
-// summarizeTree sets the fields of s that depend on the files under dir. It examines at most limit
+// summarizeTree sets the fields of e that depend on the files under dir. It examines at most limit
 // entries.
-func (s *Entry) summarizeTree(root chunk.Root, dir string, limit int) {
+func (e *Entry) summarizeTree(root chunk.Root, dir string, limit int) {
 	marker := path.Join(dir, doneMarker)
 	var markedAt, lastFileWrite time.Time
 	digest := sha256.New()
 	walkTree(root, dir, limit, func(name string, stat *syscall.Stat_t) {
 		_, _ = io.WriteString(digest, name+"\x00"+fingerprint(stat)) // a hash returns no errors
 		written := writeTime(stat)
-		if written.After(s.WriteTime) {
-			s.WriteTime = written
+		if written.After(e.WriteTime) {
+			e.WriteTime = written
 		}
 		if name == marker || stat.Mode&syscall.S_IFMT == syscall.S_IFDIR {
 			return
 		}
-		s.Shape = Shape{Files: s.Shape.Files + 1, Bytes: s.Shape.Bytes + stat.Size}
+		e.Shape = Shape{Files: e.Shape.Files + 1, Bytes: e.Shape.Bytes + stat.Size}
 		if written.After(lastFileWrite) {
 			lastFileWrite = written
 		}
-		if changed := time.Unix(stat.Ctim.Unix()); s.OldestChange.IsZero() || changed.Before(s.OldestChange) {
-			s.OldestChange = changed
+		if changed := time.Unix(stat.Ctim.Unix()); e.OldestChange.IsZero() || changed.Before(e.OldestChange) {
+			e.OldestChange = changed
 		}
 	})
 	// Read the marker separately, because the walk can reach its limit first.
@@ -119,8 +119,8 @@ func (s *Entry) summarizeTree(root chunk.Root, dir string, limit int) {
 		markedAt = time.Unix(stat.Ctim.Unix()) // the marker may have been renamed into place
 		_, _ = io.WriteString(digest, fingerprint(stat))
 	}
-	s.HasDoneMarker = !markedAt.IsZero() && !lastFileWrite.After(markedAt)
-	s.Fingerprint.Tree = string(digest.Sum(nil))
+	e.HasDoneMarker = !markedAt.IsZero() && !lastFileWrite.After(markedAt)
+	e.Fingerprint.Tree = string(digest.Sum(nil))
 }
 
 // walkTree calls visit for name and for everything under name, without following symlinks. It stops

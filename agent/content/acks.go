@@ -36,63 +36,63 @@ func (a *reportAck) isResolved() bool {
 }
 
 // expectAck returns the pending reportAck for key, creating it if necessary.
-func (s *ackTracker) expectAck(key checkpoint.Key) *reportAck {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	a := s.byKey[key]
+func (t *ackTracker) expectAck(key checkpoint.Key) *reportAck {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	a := t.byKey[key]
 	if a == nil || a.isResolved() {
 		a = &reportAck{done: make(chan struct{})}
-		s.byKey[key] = a
+		t.byKey[key] = a
 	}
 	return a
 }
 
 // markAcked records that the servers have committed key, whether or not this node reported it.
-func (s *ackTracker) markAcked(key checkpoint.Key) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.byKey[key] == nil {
-		s.byKey[key] = &reportAck{done: make(chan struct{})}
+func (t *ackTracker) markAcked(key checkpoint.Key) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.byKey[key] == nil {
+		t.byKey[key] = &reportAck{done: make(chan struct{})}
 	}
-	if a := s.byKey[key]; !a.isResolved() {
+	if a := t.byKey[key]; !a.isResolved() {
 		close(a.done)
 	}
 }
 
 // markUnknown records that the servers have no record of key. It must precede markAcked.
-func (s *ackTracker) markUnknown(key checkpoint.Key) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if a := s.byKey[key]; a != nil {
+func (t *ackTracker) markUnknown(key checkpoint.Key) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if a := t.byKey[key]; a != nil {
 		a.unknown = true
 	}
 }
 
 // evidence returns what the servers have answered about key.
-func (s *ackTracker) evidence(key checkpoint.Key) Evidence {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	a := s.byKey[key]
+func (t *ackTracker) evidence(key checkpoint.Key) Evidence {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	a := t.byKey[key]
 	return Evidence{Answered: a != nil && a.coveredByHoldings, Unknown: a != nil && a.unknown}
 }
 
 // markLost records that the content for key is gone and wakes any waiters.
-func (s *ackTracker) markLost(key checkpoint.Key) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if a := s.byKey[key]; a != nil && !a.isResolved() {
+func (t *ackTracker) markLost(key checkpoint.Key) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if a := t.byKey[key]; a != nil && !a.isResolved() {
 		a.lost = true
 		close(a.done)
 	}
-	delete(s.byKey, key)
+	delete(t.byKey, key)
 }
 
 // markCoveredByHoldings records the arrival of a holdings list. The list is authoritative only for
 // reports that were acknowledged before it arrived.
-func (s *ackTracker) markCoveredByHoldings() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, a := range s.byKey {
+func (t *ackTracker) markCoveredByHoldings() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, a := range t.byKey {
 		a.coveredByHoldings = a.isResolved()
 	}
 }
@@ -100,33 +100,33 @@ func (s *ackTracker) markCoveredByHoldings() {
 // releaseIfCovered reports whether the latest holdings list is authoritative for key, so that the
 // content can be dropped if the list omits it. If so, it also deletes the entry unless needed is
 // true.
-func (s *ackTracker) releaseIfCovered(key checkpoint.Key, needed bool) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	a := s.byKey[key]
+func (t *ackTracker) releaseIfCovered(key checkpoint.Key, needed bool) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	a := t.byKey[key]
 	if a == nil || !a.coveredByHoldings {
 		return false
 	}
 	if !needed {
-		delete(s.byKey, key)
+		delete(t.byKey, key)
 	}
 	return true
 }
 
 // isAcked reports whether the servers have acknowledged key.
-func (s *ackTracker) isAcked(key checkpoint.Key) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	a := s.byKey[key]
+func (t *ackTracker) isAcked(key checkpoint.Key) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	a := t.byKey[key]
 	return a != nil && a.isResolved()
 }
 
 // wait blocks until the report for key is resolved or ctx is canceled. It returns immediately if
 // key is not tracked.
-func (s *ackTracker) wait(ctx context.Context, key checkpoint.Key) {
-	s.mu.Lock()
-	a := s.byKey[key]
-	s.mu.Unlock()
+func (t *ackTracker) wait(ctx context.Context, key checkpoint.Key) {
+	t.mu.Lock()
+	a := t.byKey[key]
+	t.mu.Unlock()
 	if a != nil {
 		a.wait(ctx)
 	}

@@ -8,43 +8,43 @@ import (
 // linkHeldArtifacts adds a Ref for each artifact version that the servers list as held here. Task
 // outputs and uploads get their version numbers only on the servers. It must run before unwanted
 // content is dropped.
-func (v *Manager) linkHeldArtifacts(all []*pb.Holding) {
+func (mgr *Manager) linkHeldArtifacts(all []*pb.Holding) {
 	for _, holding := range all {
 		c := holding.GetCheckpoint()
 		d, err := checkpoint.ParseDigest(c.GetManifestSha256())
 		if err != nil || c.GetArtifact() == "" || !holding.GetHeld() || holding.GetSpare() {
 			continue
 		}
-		if ref, present := v.Store.Ref(KeyFromProto(c)); present && ref.Digest == d || !v.Store.Has(d) {
+		if ref, present := mgr.Store.Ref(KeyFromProto(c)); present && ref.Digest == d || !mgr.Store.Has(d) {
 			continue
 		}
 		ref := refFromProto(c, d)
-		if err := v.putRef(ref); err != nil {
-			v.log.Warn("an artifact could not be named", "artifact", ref.Key, "error", err)
+		if err := mgr.putRef(ref); err != nil {
+			mgr.log.Warn("an artifact could not be named", "artifact", ref.Key, "error", err)
 			continue
 		}
-		v.acks.markAcked(ref.Key) // the key came from the servers
+		mgr.acks.markAcked(ref.Key) // the key came from the servers
 	}
 }
 
 // makeSpareEvictable unpins a spare replica so that it can be evicted when disk space is needed. An
 // eviction is reported when the servers next list the replica.
-func (v *Manager) makeSpareEvictable(holding *pb.Holding, d checkpoint.Digest) {
-	v.Store.RemoveRefKeepContent(KeyFromProto(holding.GetCheckpoint()))
-	if !v.Store.Has(d) {
-		v.reportMissing(holding.GetCheckpoint(), d, "its room was needed, and there are other copies")
+func (mgr *Manager) makeSpareEvictable(holding *pb.Holding, d checkpoint.Digest) {
+	mgr.Store.RemoveRefKeepContent(KeyFromProto(holding.GetCheckpoint()))
+	if !mgr.Store.Has(d) {
+		mgr.reportMissing(holding.GetCheckpoint(), d, "its room was needed, and there are other copies")
 	}
 }
 
 // updateProvenance stores the provenance that the servers list for an artifact version, if the
 // provenance has changed.
-func (v *Manager) updateProvenance(ref checkpoint.Ref, holding *pb.Holding) {
+func (mgr *Manager) updateProvenance(ref checkpoint.Ref, holding *pb.Holding) {
 	listed := provenanceFromProto(holding.GetCheckpoint().GetProvenance())
 	if listed.Generation == 0 || listed == ref.Provenance {
 		return
 	}
 	ref.Provenance = listed
-	if err := v.Store.PutRef(ref); err != nil {
-		v.log.Warn("the owner of an artifact version could not be stored", "artifact", ref.Key, "error", err)
+	if err := mgr.Store.PutRef(ref); err != nil {
+		mgr.log.Warn("the owner of an artifact version could not be stored", "artifact", ref.Key, "error", err)
 	}
 }

@@ -34,33 +34,33 @@ type checkpointDir struct {
 // prepareCheckpointDir installs the resume checkpoint in the task's checkpoint directory if a known
 // framework wrote it. It also moves aside partial checkpoints of earlier attempts. It does nothing
 // for a spare, because the directory's content belongs to the running gang.
-func (v *Manager) prepareCheckpointDir(ctx context.Context, a *pb.Assignment) {
+func (mgr *Manager) prepareCheckpointDir(ctx context.Context, a *pb.Assignment) {
 	task, name := a.GetTask(), a.GetResume().GetCheckpoint().GetName()
 	if a.GetCheckpoint() == nil || a.GetSpareOf() != "" || task.GetEpoch() < 2 && name == "" {
 		return
 	}
-	err := v.placeResumeCheckpoint(ctx, a, name)
+	err := mgr.placeResumeCheckpoint(ctx, a, name)
 	if err != nil && ctx.Err() == nil {
-		v.reportRejected(checkpoint.Key{Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}, name,
+		mgr.reportRejected(checkpoint.Key{Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}, name,
 			"a framework that looks for it in the checkpoint folder does not find it: "+err.Error())
 	}
 	// So that the installed files are not detected as a new checkpoint.
-	v.site.MarkPrepared(task.GetId())
+	mgr.site.MarkPrepared(task.GetId())
 }
 
-func (v *Manager) placeResumeCheckpoint(ctx context.Context, a *pb.Assignment, name string) error {
-	d, err := v.openCheckpointDir(a)
+func (mgr *Manager) placeResumeCheckpoint(ctx context.Context, a *pb.Assignment, name string) error {
+	d, err := mgr.openCheckpointDir(a)
 	if d == nil || err != nil {
 		return err
 	}
 	defer d.root.Close()
-	if since := v.partialWritesSince(a); !since.IsZero() {
+	if since := mgr.partialWritesSince(a); !since.IsZero() {
 		err = errors.Join(d.moveIncompleteAside(d.dir, name, since), d.moveIncompleteAside(path.Join(d.dir, accelerateDirName), name, since))
 	}
 	if name == "" {
 		return err
 	}
-	from, openErr := v.filesOf(a).open(v.resumeDir(a))
+	from, openErr := mgr.filesOf(a).open(mgr.resumeDir(a))
 	if openErr != nil {
 		return errors.Join(err, openErr)
 	}
@@ -75,17 +75,17 @@ func (v *Manager) placeResumeCheckpoint(ctx context.Context, a *pb.Assignment, n
 // locateCheckpointDir returns the task's checkpoint directory as a base (the task's home or working
 // directory) and a relative path. Both are empty if another task prepares the directory, or if the
 // path is invalid, which the CheckpointSaver reports.
-func (v *Manager) locateCheckpointDir(a *pb.Assignment) (dir, rel string) {
-	dir, name := exec.HomeDir(v.site.TaskDir(a.GetTask().GetId())), a.GetCheckpoint().GetPath()
+func (mgr *Manager) locateCheckpointDir(a *pb.Assignment) (dir, rel string) {
+	dir, name := exec.HomeDir(mgr.site.TaskDir(a.GetTask().GetId())), a.GetCheckpoint().GetPath()
 	switch {
 	case taskenv.UsesPrivateCheckpointDir(a):
-		name = exec.DefaultCheckpointDir(v.site.TaskDir(a.GetTask().GetId()))
+		name = exec.DefaultCheckpointDir(mgr.site.TaskDir(a.GetTask().GetId()))
 	case a.GetRole().GetWorkdir() == "" || taskenv.RunsInContainer(a):
 	case a.GetTask().GetLocalRank() > 0:
 		// local rank 0 prepares the directory that the node's ranks share
 		return "", ""
 	default:
-		dir = v.site.Workdir(a)
+		dir = mgr.site.Workdir(a)
 	}
 	rel, err := taskenv.RelPathWithin(dir, name)
 	if err != nil {
@@ -96,24 +96,24 @@ func (v *Manager) locateCheckpointDir(a *pb.Assignment) (dir, rel string) {
 
 // openCheckpointDir opens the task's checkpoint directory. It returns nil if another task prepares
 // the directory or its base does not exist.
-func (v *Manager) openCheckpointDir(a *pb.Assignment) (*checkpointDir, error) {
-	dir, rel := v.locateCheckpointDir(a)
+func (mgr *Manager) openCheckpointDir(a *pb.Assignment) (*checkpointDir, error) {
+	dir, rel := mgr.locateCheckpointDir(a)
 	if dir == "" {
 		return nil, nil
 	}
 	id := a.GetTask().GetId()
-	private := exec.HomeDir(v.site.TaskDir(id))
+	private := exec.HomeDir(mgr.site.TaskDir(id))
 	// Inherited processes already have the directory, or may have replaced it with a symlink.
-	create := dir == private && !v.site.HasInheritedProcesses(id)
-	if memoryDir, _ := v.memoryDirAndLink(a); memoryDir != "" {
+	create := dir == private && !mgr.site.HasInheritedProcesses(id)
+	if memoryDir, _ := mgr.memoryDirAndLink(a); memoryDir != "" {
 		private, dir, rel = filepath.Join(memoryDir, checkpoint.SavesDirName), memoryDir, checkpoint.SavesDirName
 	}
 	if create { // only the agent can write to the parent of private
-		if err := cmp.Or(os.MkdirAll(private, 0o700), v.site.ChownToTaskUser(a, []string{private})); err != nil {
+		if err := cmp.Or(os.MkdirAll(private, 0o700), mgr.site.ChownToTaskUser(a, []string{private})); err != nil {
 			return nil, err
 		}
 	}
-	root, err := v.filesOf(a).open(dir)
+	root, err := mgr.filesOf(a).open(dir)
 	if err != nil {
 		return nil, nil // starting the task or the saver will report the error
 	}
@@ -128,7 +128,7 @@ func (v *Manager) openCheckpointDir(a *pb.Assignment) (*checkpointDir, error) {
 // partialWritesSince returns the time after which earlier attempts may have written partial
 // checkpoints. That is when the resume checkpoint was saved, or else when the previous attempt
 // started on this node. It returns the zero time if neither applies.
-func (v *Manager) partialWritesSince(a *pb.Assignment) (since time.Time) {
+func (mgr *Manager) partialWritesSince(a *pb.Assignment) (since time.Time) {
 	task := a.GetTask()
 	if task.GetEpoch() < 2 {
 		return since
@@ -136,7 +136,7 @@ func (v *Manager) partialWritesSince(a *pb.Assignment) (since time.Time) {
 	if c := a.GetResume().GetCheckpoint(); c.GetJobId() == task.GetJobId() && c.GetEpoch() > 0 {
 		return time.UnixMilli(c.GetSavedMs() + 1)
 	}
-	earlier, _ := filepath.Glob(v.site.TaskDir(fmt.Sprintf("%s.e%d.r*", task.GetJobId(), task.GetEpoch()-1)))
+	earlier, _ := filepath.Glob(mgr.site.TaskDir(fmt.Sprintf("%s.e%d.r*", task.GetJobId(), task.GetEpoch()-1)))
 	for _, dir := range earlier {
 		end, err := exec.ReadExit(dir)
 		if err != nil || end == nil || end.StartedMS == 0 {

@@ -195,11 +195,11 @@ type progressReader struct {
 	onProgress       func(bytes, total int64)
 }
 
-func (t *progressReader) Read(b []byte) (int, error) {
-	n, err := t.r.Read(b)
-	t.bytesRead += int64(n)
-	if t.onProgress != nil && n > 0 {
-		t.onProgress(t.bytesRead, t.total)
+func (r *progressReader) Read(b []byte) (int, error) {
+	n, err := r.r.Read(b)
+	r.bytesRead += int64(n)
+	if r.onProgress != nil && n > 0 {
+		r.onProgress(r.bytesRead, r.total)
 	}
 	return n, err
 }

@@ -23,7 +23,7 @@ const proxiedLookupTimeout = 2 * time.Second
 // blockedAddrError explains why a connection to an address is not allowed.
 type blockedAddrError string
 
-func (r blockedAddrError) Error() string { return string(r) }
+func (e blockedAddrError) Error() string { return string(e) }
 
 func rejectLinkLocalAddr(to netip.Addr) error {
 	if to = to.Unmap(); to.IsLinkLocalUnicast() {

@@ -11,36 +11,36 @@ const MaxQuarantinedSteps = maxQuarantinedSteps
 
 // The simulation runs the Manager's loops one pass at a time, so that their order is reproducible.
 
-func (v *Manager) FetchPass(ctx context.Context) { v.fetchMissingHoldings(ctx) }
+func (mgr *Manager) FetchPass(ctx context.Context) { mgr.fetchMissingHoldings(ctx) }
 
-func (v *Manager) MaintenancePass(ctx context.Context) {
-	v.flushWantedToDisk(ctx)
-	v.collectMemoryGarbage(ctx)
-	v.memory.CollectGarbage()
-	v.expireQuarantine()
-	_ = v.Store.VerifySuspects(ctx) // the error describes the damage
-	v.reportDamagedRefs()
+func (mgr *Manager) MaintenancePass(ctx context.Context) {
+	mgr.flushWantedToDisk(ctx)
+	mgr.collectMemoryGarbage(ctx)
+	mgr.memory.CollectGarbage()
+	mgr.expireQuarantine()
+	_ = mgr.Store.VerifySuspects(ctx) // the error describes the damage
+	mgr.reportDamagedRefs()
 }
 
-func (v *Manager) Close() { v.memory.Close() }
+func (mgr *Manager) Close() { mgr.memory.Close() }
 
 // Tiers returns the store as other nodes see it.
-func (v *Manager) Tiers() swarm.Store { return v.tiers }
+func (mgr *Manager) Tiers() swarm.Store { return mgr.tiers }
 
 // AddFinishedSave stores and reports a save as the CheckpointSaver does.
-func (v *Manager) AddFinishedSave(ctx context.Context, src checkpoint.Source, key checkpoint.Key, inMemory bool) (checkpoint.Ref, error) {
-	store := v.Store
+func (mgr *Manager) AddFinishedSave(ctx context.Context, src checkpoint.Source, key checkpoint.Key, inMemory bool) (checkpoint.Ref, error) {
+	store := mgr.Store
 	if inMemory {
-		jobStore, release, err := v.memory.AcquireStore(key.Job)
+		jobStore, release, err := mgr.memory.AcquireStore(key.Job)
 		if err != nil {
 			return checkpoint.Ref{}, err
 		}
 		defer release()
 		store = jobStore
 	}
-	ref, err := store.AddCheckpoint(ctx, src, key, v.now().UnixMilli())
+	ref, err := store.AddCheckpoint(ctx, src, key, mgr.now().UnixMilli())
 	if err == nil {
-		v.reportStored(ref)
+		mgr.reportStored(ref)
 	}
 	return ref, err
 }

@@ -61,75 +61,75 @@ func newFetcher(s *swarm.Swarm, store swarm.Store, log *slog.Logger) *Fetcher {
 
 // fetch fetches content into the store. It returns the leader's error if there is no source, or
 // else the result of the swarm transfer.
-func (c *Fetcher) fetch(ctx context.Context, p FetchRequest) error {
-	if c.store.Has(p.Digest) {
+func (ft *Fetcher) fetch(ctx context.Context, p FetchRequest) error {
+	if ft.store.Has(p.Digest) {
 		return nil
 	}
-	e := c.registerFetch(p)
-	err := c.routeAndFetch(ctx, p, e)
-	c.unregisterFetch(p.Digest, e, err == nil)
+	e := ft.registerFetch(p)
+	err := ft.routeAndFetch(ctx, p, e)
+	ft.unregisterFetch(p.Digest, e, err == nil)
 	return err
 }
 
-func (c *Fetcher) routeAndFetch(ctx context.Context, p FetchRequest, e *pendingFetch) error {
-	route, err := c.waitForRoute(ctx, e)
+func (ft *Fetcher) routeAndFetch(ctx context.Context, p FetchRequest, e *pendingFetch) error {
+	route, err := ft.waitForRoute(ctx, e)
 	if err != nil {
 		return err
 	}
-	o := swarm.FetchRequest{Ticket: route.GetTicket(), Sources: routeSources(route), Background: p.Background, Name: p.Name, Base: c.chooseDeltaBase(route)}
+	o := swarm.FetchRequest{Ticket: route.GetTicket(), Sources: routeSources(route), Background: p.Background, Name: p.Name, Base: ft.chooseDeltaBase(route)}
 	for _, from := range p.FallbackSources {
 		o.Fallback = append(o.Fallback, swarm.Source{NodeID: from.GetNodeId(), Addr: from.GetAddr()})
 	}
-	return c.swarm.Fetch(ctx, o)
+	return ft.swarm.Fetch(ctx, o)
 }
 
-func (c *Fetcher) registerFetch(p FetchRequest) *pendingFetch {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	e := c.pending[p.Digest]
+func (ft *Fetcher) registerFetch(p FetchRequest) *pendingFetch {
+	ft.mu.Lock()
+	defer ft.mu.Unlock()
+	e := ft.pending[p.Digest]
 	if e == nil {
 		e = &pendingFetch{name: p.Name, startedAt: time.Now(), routed: make(chan struct{})}
-		c.pending[p.Digest] = e
-		c.notifyChanged()
+		ft.pending[p.Digest] = e
+		ft.notifyChanged()
 	}
 	e.waiters++
 	e.foreground = e.foreground || !p.Background
 	return e
 }
 
-func (c *Fetcher) unregisterFetch(d chunk.Digest, e *pendingFetch, completed bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (ft *Fetcher) unregisterFetch(d chunk.Digest, e *pendingFetch, completed bool) {
+	ft.mu.Lock()
+	defer ft.mu.Unlock()
 	if e.waiters--; e.waiters > 0 {
 		return
 	}
-	delete(c.pending, d)
+	delete(ft.pending, d)
 	if completed {
-		c.completed = append(c.completed, d[:])
+		ft.completed = append(ft.completed, d[:])
 	}
-	c.notifyChanged()
+	ft.notifyChanged()
 }
 
-// notifyChanged triggers an immediate report to the leader. c.mu must be held.
-func (c *Fetcher) notifyChanged() {
-	c.reportedIdle = false
+// notifyChanged triggers an immediate report to the leader. ft.mu must be held.
+func (ft *Fetcher) notifyChanged() {
+	ft.reportedIdle = false
 	select {
-	case c.changed <- struct{}{}:
+	case ft.changed <- struct{}{}:
 	default:
 	}
 }
 
 // waitForRoute waits up to routeTimeout for the leader to send a route.
-func (c *Fetcher) waitForRoute(ctx context.Context, e *pendingFetch) (*pb.Route, error) {
+func (ft *Fetcher) waitForRoute(ctx context.Context, e *pendingFetch) (*pb.Route, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, routeTimeout, errNoRoute)
 	defer cancel()
 	for {
-		c.mu.Lock()
+		ft.mu.Lock()
 		route, routed := e.route, e.routed
 		if route.GetFault() != nil {
 			e.route = nil // make the next attempt request a new route
 		}
-		c.mu.Unlock()
+		ft.mu.Unlock()
 		if f := route.GetFault(); f != nil {
 			return nil, fault.Of(f)
 		}
@@ -147,31 +147,31 @@ func (c *Fetcher) waitForRoute(ctx context.Context, e *pendingFetch) (*pb.Route,
 var errNoRoute = fmt.Errorf("no leader has said within %s where it is", routeTimeout)
 
 // Changed returns a channel that is signaled when TransferReport should be sent immediately.
-func (c *Fetcher) Changed() <-chan struct{} { return c.changed }
+func (ft *Fetcher) Changed() <-chan struct{} { return ft.changed }
 
 // ActiveFetches returns the progress of the current transfers from other nodes.
-func (c *Fetcher) ActiveFetches() []swarm.Progress { return c.swarm.FetchProgress() }
+func (ft *Fetcher) ActiveFetches() []swarm.Progress { return ft.swarm.FetchProgress() }
 
 // SetRoute applies a route received from the leader.
-func (c *Fetcher) SetRoute(r *pb.Route) {
+func (ft *Fetcher) SetRoute(r *pb.Route) {
 	d, err := chunk.DigestFromBytes(r.GetContentSha256())
 	if err != nil {
 		return
 	}
 	t := &pb.Ticket{}
 	if err := proto.Unmarshal(r.GetTicket().GetTicket(), t); err != nil {
-		c.log.Warn("the leader's ticket cannot be read", "error", err)
+		ft.log.Warn("the leader's ticket cannot be read", "error", err)
 		return
 	}
-	c.mu.Lock()
-	if e := c.pending[d]; e != nil {
+	ft.mu.Lock()
+	if e := ft.pending[d]; e != nil {
 		e.route, e.ticketExpiry = r, time.UnixMilli(t.GetExpiresMs())
 		close(e.routed)
 		e.routed = make(chan struct{})
 	}
-	c.mu.Unlock()
+	ft.mu.Unlock()
 	if r.GetFault() == nil {
-		c.swarm.UpdateSources(d, routeSources(r), r.GetTicket())
+		ft.swarm.UpdateSources(d, routeSources(r), r.GetTicket())
 	}
 }
 
@@ -184,13 +184,13 @@ func routeSources(r *pb.Route) (out []swarm.Source) {
 
 // chooseDeltaBase returns the base for delta encoding: the first of the ticket's bases that is
 // complete on this node, or the zero digest.
-func (c *Fetcher) chooseDeltaBase(r *pb.Route) (none chunk.Digest) {
+func (ft *Fetcher) chooseDeltaBase(r *pb.Route) (none chunk.Digest) {
 	t := &pb.Ticket{}
 	if err := proto.Unmarshal(r.GetTicket().GetTicket(), t); err != nil {
 		return none
 	}
 	for _, b := range t.GetBasesSha256() {
-		if d, err := chunk.DigestFromBytes(b); err == nil && c.store.Has(d) {
+		if d, err := chunk.DigestFromBytes(b); err == nil && ft.store.Has(d) {
 			return d
 		}
 	}
@@ -199,19 +199,19 @@ func (c *Fetcher) chooseDeltaBase(r *pb.Route) (none chunk.Digest) {
 
 // TransferReport returns the state of all fetches. It returns nil if the previous report already
 // showed that none is pending.
-func (c *Fetcher) TransferReport() *pb.Transfers {
+func (ft *Fetcher) TransferReport() *pb.Transfers {
 	running := map[chunk.Digest]swarm.Progress{}
-	for _, p := range c.swarm.FetchProgress() {
+	for _, p := range ft.swarm.FetchProgress() {
 		running[p.Content] = p
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.reportedIdle {
+	ft.mu.Lock()
+	defer ft.mu.Unlock()
+	if ft.reportedIdle {
 		return nil
 	}
-	out := &pb.Transfers{WholeSha256: c.completed}
-	c.completed, c.reportedIdle = nil, len(c.pending) == 0
-	for d, e := range c.pending {
+	out := &pb.Transfers{WholeSha256: ft.completed}
+	ft.completed, ft.reportedIdle = nil, len(ft.pending) == 0
+	for d, e := range ft.pending {
 		p := running[d]
 		out.Transfers = append(out.Transfers, &pb.Transfer{ContentSha256: d[:], Name: e.name, SizeBytes: p.Size, DoneBytes: p.Done, MovedBytes: p.Moved,
 			WireBytes: p.Wire, Rate: int64(p.Rate), SourceIds: p.Sources, FailingIds: p.Failing, Background: !e.foreground, Reason: p.Reason,

@@ -29,15 +29,15 @@ const (
 
 // stageInputs stages a task's inputs and returns their directory, or "" if the task has no inputs.
 // The files are read-only hard links into the store where possible.
-func (v *Manager) stageInputs(ctx context.Context, a *pb.Assignment) (dir string, err error) {
+func (mgr *Manager) stageInputs(ctx context.Context, a *pb.Assignment) (dir string, err error) {
 	if len(a.GetInputs()) == 0 {
 		return "", nil
 	}
-	uid, gid, err := v.site.OwnerIDs(a)
+	uid, gid, err := mgr.site.OwnerIDs(a)
 	if err != nil {
 		return "", err
 	}
-	dir = filepath.Join(v.site.TaskDir(a.GetTask().GetId()), inputsDirName)
+	dir = filepath.Join(mgr.site.TaskDir(a.GetTask().GetId()), inputsDirName)
 	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
 		return "", fmt.Errorf("make the folder of inputs: %w", err)
 	}
@@ -49,7 +49,7 @@ func (v *Manager) stageInputs(ctx context.Context, a *pb.Assignment) (dir string
 		all.Go(func() {
 			slots <- struct{}{}
 			defer func() { <-slots }()
-			if errs[i] = v.stageInputWithRetry(ctx, in, dir, uid, gid); errs[i] != nil {
+			if errs[i] = mgr.stageInputWithRetry(ctx, in, dir, uid, gid); errs[i] != nil {
 				cancel()
 			}
 		})
@@ -64,16 +64,16 @@ func (v *Manager) stageInputs(ctx context.Context, a *pb.Assignment) (dir string
 }
 
 // stageInputWithRetry stages one input, fetching it first if the local copy is missing or corrupt.
-func (v *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInput, dir string, uid, gid int) error {
+func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInput, dir string, uid, gid int) error {
 	d, err := checkpoint.ParseDigest(in.GetContent().GetCheckpoint().GetManifestSha256())
 	if err != nil || !filepath.IsLocal(in.GetPath()) {
 		return fmt.Errorf("input %s cannot be staged in %q: %w", in.GetName(), in.GetPath(), errors.Join(err))
 	}
-	defer v.pinDigest(d)()
-	deadline := v.now().Add(inputFetchTimeout)
+	defer mgr.pinDigest(d)()
+	deadline := mgr.now().Add(inputFetchTimeout)
 	damaged := false
 	for wait := minStageRetryDelay; ; wait = min(2*wait, maxInputRetryDelay) {
-		if err = v.stageInputOnce(ctx, in, d, dir, uid, gid); err == nil {
+		if err = mgr.stageInputOnce(ctx, in, d, dir, uid, gid); err == nil {
 			return nil
 		}
 		if damaged = damaged || errors.Is(err, errTryAnotherReplica); damaged && isPermanentFetchError(err) {
@@ -82,28 +82,28 @@ func (v *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInput,
 		if ctx.Err() != nil || errors.Is(err, checkpoint.ErrNoSpace) || isPermanentFetchError(err) {
 			return fmt.Errorf("input %s cannot be had: %w", in.GetName(), err)
 		}
-		if v.now().After(deadline) {
+		if mgr.now().After(deadline) {
 			return starterror.Wrap(starterror.ContentPeers, false, fmt.Errorf("input %s cannot be had, for the nodes that have it do not answer: %w", in.GetName(), err))
 		}
 		_ = ctxtime.Sleep(ctx, wait)
 	}
 }
 
-func (v *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest, dir string, uid, gid int) error {
-	if !v.Store.Has(d) {
-		if err := v.fetchHolding(ctx, in.GetContent(), d, false); err != nil {
+func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d checkpoint.Digest, dir string, uid, gid int) error {
+	if !mgr.Store.Has(d) {
+		if err := mgr.fetchHolding(ctx, in.GetContent(), d, false); err != nil {
 			return err
 		}
 	}
 	// Stage under a temporary name, because the parent directories of the final path may not exist
 	// yet.
 	path, tmp := "", filepath.Join(dir, ".staged-"+strings.ReplaceAll(in.GetPath(), "/", "%"))
-	wanted, err := v.shardFileFilter(in, d)
+	wanted, err := mgr.shardFileFilter(in, d)
 	if err == nil {
-		path, err = v.Store.StageSubset(ctx, d, tmp, uid, gid, chunk.ReadOnly, wanted)
+		path, err = mgr.Store.StageSubset(ctx, d, tmp, uid, gid, chunk.ReadOnly, wanted)
 	}
 	if errors.Is(err, checkpoint.ErrCorrupt) {
-		v.ReportCorrupt(d, err.Error())
+		mgr.ReportCorrupt(d, err.Error())
 		return errors.Join(err, errTryAnotherReplica)
 	}
 	if err != nil {
@@ -125,11 +125,11 @@ var errTryAnotherReplica = errors.New("another copy is tried")
 
 // shardFileFilter returns a filter that selects the files of the task's shard of an input. It
 // returns nil if the input is not sharded.
-func (v *Manager) shardFileFilter(in *pb.AssignedInput, d checkpoint.Digest) (func(file int) bool, error) {
+func (mgr *Manager) shardFileFilter(in *pb.AssignedInput, d checkpoint.Digest) (func(file int) bool, error) {
 	if in.GetParts() <= 1 {
 		return nil, nil
 	}
-	c, err := v.Store.Open(d)
+	c, err := mgr.Store.Open(d)
 	if err != nil {
 		return nil, err
 	}

@@ -56,8 +56,8 @@ func (r *rig) fetch(ctx context.Context, through string, p FetchRequest) error {
 	return err
 }
 
-func (v *Manager) copyTo(ctx context.Context, to *Manager, through string, d chunk.Digest) error {
-	if _, err := v.Store.Stage(ctx, d, through, -1, -1); err != nil {
+func (mgr *Manager) copyTo(ctx context.Context, to *Manager, through string, d chunk.Digest) error {
+	if _, err := mgr.Store.Stage(ctx, d, through, -1, -1); err != nil {
 		return err
 	}
 	root, err := os.OpenRoot(through)

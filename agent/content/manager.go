@@ -116,23 +116,25 @@ func NewManager(o ManagerOptions) (*Manager, error) {
 }
 
 // Run fetches, flushes and evicts content until ctx is canceled.
-func (v *Manager) Run(ctx context.Context) {
+func (mgr *Manager) Run(ctx context.Context) {
 	var work sync.WaitGroup
-	work.Go(func() { v.runFetchLoop(ctx) })
-	work.Go(func() { v.runTrimLoop(ctx) })
-	work.Go(func() { v.runScrubLoop(ctx) })
-	work.Go(func() { v.runRepairLoop(ctx) })
-	work.Go(func() { v.flushMemoryTier(ctx) })
+	work.Go(func() { mgr.runFetchLoop(ctx) })
+	work.Go(func() { mgr.runTrimLoop(ctx) })
+	work.Go(func() { mgr.runScrubLoop(ctx) })
+	work.Go(func() { mgr.runRepairLoop(ctx) })
+	work.Go(func() { mgr.flushMemoryTier(ctx) })
 	work.Wait()
-	v.memory.Close()
+	mgr.memory.Close()
 }
 
 // ServePeers serves content to other nodes until ctx is canceled or the listener fails.
-func (v *Manager) ServePeers(ctx context.Context, l net.Listener) error { return v.swarm.Serve(ctx, l) }
+func (mgr *Manager) ServePeers(ctx context.Context, l net.Listener) error {
+	return mgr.swarm.Serve(ctx, l)
+}
 
 // runTrimLoop periodically deletes expired content, and evicts unpinned content if tasks need the
 // disk space.
-func (v *Manager) runTrimLoop(ctx context.Context) {
+func (mgr *Manager) runTrimLoop(ctx context.Context) {
 	tick := time.NewTicker(storeTrimInterval)
 	defer tick.Stop()
 	for {
@@ -140,8 +142,8 @@ func (v *Manager) runTrimLoop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			v.expireQuarantine()
-			v.Store.EvictIfDiskLow()
+			mgr.expireQuarantine()
+			mgr.Store.EvictIfDiskLow()
 		}
 	}
 }
@@ -150,14 +152,14 @@ func (v *Manager) runTrimLoop(ctx context.Context) {
 // omits. An acknowledgment from an earlier session does not show that the servers still know the
 // content: the node may have been removed, or the cluster restored. It also reports the quarantined
 // content. It must precede SetWantedHoldings.
-func (v *Manager) ReportUnlisted(h *pb.Holdings) {
+func (mgr *Manager) ReportUnlisted(h *pb.Holdings) {
 	listed := holdingsByKey(h)
-	for _, ref := range append(v.Store.Refs(), v.memory.Refs()...) {
-		if !isTaskOutput(ref.Key) && !holdingHasDigest(listed[ref.Key], ref.Digest) && v.acks.isAcked(ref.Key) {
-			v.reportStored(ref)
+	for _, ref := range append(mgr.Store.Refs(), mgr.memory.Refs()...) {
+		if !isTaskOutput(ref.Key) && !holdingHasDigest(listed[ref.Key], ref.Digest) && mgr.acks.isAcked(ref.Key) {
+			mgr.reportStored(ref)
 		}
 	}
-	v.reportQuarantined()
+	mgr.reportQuarantined()
 }
 
 // isTaskOutput reports whether key names a task's output, which only StoreOutputs may report.
@@ -174,20 +176,20 @@ func holdingsByKey(h *pb.Holdings) map[checkpoint.Key]*pb.Holding {
 // SetWantedHoldings sets the content that the servers want on this node and drops acknowledged
 // content that is not listed. This is safe because the list reflects every acknowledgment that
 // arrived before it.
-func (v *Manager) SetWantedHoldings(h *pb.Holdings) {
-	v.mu.Lock()
-	v.wanted = holdingsByKey(h)
-	if len(v.retry) > 0 {
-		maps.DeleteFunc(v.retry, func(d checkpoint.Digest, _ fetchBackoff) bool {
+func (mgr *Manager) SetWantedHoldings(h *pb.Holdings) {
+	mgr.mu.Lock()
+	mgr.wanted = holdingsByKey(h)
+	if len(mgr.retry) > 0 {
+		maps.DeleteFunc(mgr.retry, func(d checkpoint.Digest, _ fetchBackoff) bool {
 			return !slices.ContainsFunc(h.GetHoldings(), func(holding *pb.Holding) bool { return holdingHasDigest(holding, d) })
 		})
 	}
-	v.acks.markCoveredByHoldings()
-	v.mu.Unlock()
-	v.linkHeldArtifacts(h.GetHoldings())
-	v.releaseAdopted(h.GetHoldings())
-	v.collectGarbage()
-	for _, loop := range []chan struct{}{v.wakeFetch, v.wakeFlush} {
+	mgr.acks.markCoveredByHoldings()
+	mgr.mu.Unlock()
+	mgr.linkHeldArtifacts(h.GetHoldings())
+	mgr.releaseAdopted(h.GetHoldings())
+	mgr.collectGarbage()
+	for _, loop := range []chan struct{}{mgr.wakeFetch, mgr.wakeFlush} {
 		select {
 		case loop <- struct{}{}:
 		default:
@@ -196,37 +198,37 @@ func (v *Manager) SetWantedHoldings(h *pb.Holdings) {
 }
 
 // collectGarbage drops or quarantines the disk content that the servers do not want on this node.
-func (v *Manager) collectGarbage() {
-	for _, ref := range v.Store.Refs() {
-		_, inBothTiers := v.memory.Ref(ref.Key)
-		if v.releaseIfUnwanted(context.Background(), ref, inBothTiers) {
-			v.Store.DropRef(ref.Key)
+func (mgr *Manager) collectGarbage() {
+	for _, ref := range mgr.Store.Refs() {
+		_, inBothTiers := mgr.memory.Ref(ref.Key)
+		if mgr.releaseIfUnwanted(context.Background(), ref, inBothTiers) {
+			mgr.Store.DropRef(ref.Key)
 		}
 	}
 }
 
 // releaseIfUnwanted reports whether ref can be dropped, after quarantining the content if necessary.
 // If so, it also discards the acknowledgment, unless the key is stored both in memory and on disk.
-func (v *Manager) releaseIfUnwanted(ctx context.Context, ref checkpoint.Ref, inBothTiers bool) bool {
-	v.mu.Lock()
-	d := v.disposition(ref)
-	v.mu.Unlock()
-	if d == Keep || d == Quarantine && v.addToQuarantine(ctx, ref) != nil {
+func (mgr *Manager) releaseIfUnwanted(ctx context.Context, ref checkpoint.Ref, inBothTiers bool) bool {
+	mgr.mu.Lock()
+	d := mgr.disposition(ref)
+	mgr.mu.Unlock()
+	if d == Keep || d == Quarantine && mgr.addToQuarantine(ctx, ref) != nil {
 		return false
 	}
 	if d == Quarantine {
-		_, inMemory := v.memory.Ref(ref.Key)
-		inBothTiers = inMemory && v.isOnDisk(ref)
+		_, inMemory := mgr.memory.Ref(ref.Key)
+		inBothTiers = inMemory && mgr.isOnDisk(ref)
 	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.disposition(ref) == d && v.acks.releaseIfCovered(ref.Key, inBothTiers)
+	mgr.mu.Lock()
+	defer mgr.mu.Unlock()
+	return mgr.disposition(ref) == d && mgr.acks.releaseIfCovered(ref.Key, inBothTiers)
 }
 
-// disposition decides what to do with ref. v.mu must be held.
-func (v *Manager) disposition(ref checkpoint.Ref) Disposition {
-	e := v.acks.evidence(ref.Key)
-	e.Listed, e.InUse = holdingHasDigest(v.wanted[ref.Key], ref.Digest), v.pins[ref.Digest] > 0
+// disposition decides what to do with ref. mgr.mu must be held.
+func (mgr *Manager) disposition(ref checkpoint.Ref) Disposition {
+	e := mgr.acks.evidence(ref.Key)
+	e.Listed, e.InUse = holdingHasDigest(mgr.wanted[ref.Key], ref.Digest), mgr.pins[ref.Digest] > 0
 	return e.Disposition()
 }
 
@@ -236,31 +238,31 @@ func holdingHasDigest(holding *pb.Holding, d checkpoint.Digest) bool {
 }
 
 // pinDigest prevents d from being dropped until release is called.
-func (v *Manager) pinDigest(d checkpoint.Digest) (release func()) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.pins[d]++
+func (mgr *Manager) pinDigest(d checkpoint.Digest) (release func()) {
+	mgr.mu.Lock()
+	defer mgr.mu.Unlock()
+	mgr.pins[d]++
 	return func() {
-		v.mu.Lock()
-		defer v.mu.Unlock()
-		if v.pins[d]--; v.pins[d] == 0 {
-			delete(v.pins, d)
+		mgr.mu.Lock()
+		defer mgr.mu.Unlock()
+		if mgr.pins[d]--; mgr.pins[d] == 0 {
+			delete(mgr.pins, d)
 		}
 	}
 }
 
 // runFetchLoop fetches the replicas assigned to this node until ctx is canceled.
-func (v *Manager) runFetchLoop(ctx context.Context) {
+func (mgr *Manager) runFetchLoop(ctx context.Context) {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
 	for {
-		if next := v.fetchMissingHoldings(ctx); !next.IsZero() {
-			timer.Reset(max(next.Sub(v.now()), 0))
+		if next := mgr.fetchMissingHoldings(ctx); !next.IsZero() {
+			timer.Reset(max(next.Sub(mgr.now()), 0))
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-v.wakeFetch:
+		case <-mgr.wakeFetch:
 		case <-timer.C:
 		}
 	}
@@ -268,8 +270,8 @@ func (v *Manager) runFetchLoop(ctx context.Context) {
 
 // fetchMissingHoldings makes one pass over the wanted holdings and fetches those that are missing.
 // It returns the earliest retry time of a failed fetch, or the zero time.
-func (v *Manager) fetchMissingHoldings(ctx context.Context) (next time.Time) {
-	for _, holding := range v.wantedNewestFirst() {
+func (mgr *Manager) fetchMissingHoldings(ctx context.Context) (next time.Time) {
+	for _, holding := range mgr.wantedNewestFirst() {
 		if ctx.Err() != nil {
 			return next
 		}
@@ -277,30 +279,30 @@ func (v *Manager) fetchMissingHoldings(ctx context.Context) (next time.Time) {
 		if err != nil {
 			continue
 		}
-		v.mu.Lock()
+		mgr.mu.Lock()
 		// Check again, because the list may have changed during the previous fetch.
-		wait, wanted := v.retry[d], holdingHasDigest(v.wanted[KeyFromProto(holding.GetCheckpoint())], d)
-		v.mu.Unlock()
-		if !wanted || v.reconcileHolding(holding, d) {
+		wait, wanted := mgr.retry[d], holdingHasDigest(mgr.wanted[KeyFromProto(holding.GetCheckpoint())], d)
+		mgr.mu.Unlock()
+		if !wanted || mgr.reconcileHolding(holding, d) {
 			continue
 		}
-		if v.now().Before(wait.until) {
+		if mgr.now().Before(wait.until) {
 			next = earliestNonzero(next, wait.until)
 			continue
 		}
-		if err = v.fetchHolding(ctx, holding, d, true); err == nil {
-			v.mu.Lock()
-			delete(v.retry, d)
-			v.mu.Unlock()
+		if err = mgr.fetchHolding(ctx, holding, d, true); err == nil {
+			mgr.mu.Lock()
+			delete(mgr.retry, d)
+			mgr.mu.Unlock()
 			continue
 		}
 		wait.delay = min(max(2*wait.delay, minFetchRetryDelay), maxFetchRetryDelay)
-		wait.until = v.now().Add(wait.delay)
-		v.mu.Lock()
-		v.retry[d] = wait
-		v.mu.Unlock()
+		wait.until = mgr.now().Add(wait.delay)
+		mgr.mu.Lock()
+		mgr.retry[d] = wait
+		mgr.mu.Unlock()
 		next = earliestNonzero(next, wait.until)
-		v.log.Warn("a copy of a checkpoint could not be fetched", "checkpoint", KeyFromProto(holding.GetCheckpoint()), "error", err)
+		mgr.log.Warn("a copy of a checkpoint could not be fetched", "checkpoint", KeyFromProto(holding.GetCheckpoint()), "error", err)
 	}
 	return next
 }
@@ -313,11 +315,11 @@ func earliestNonzero(a, b time.Time) time.Time {
 }
 
 // wantedNewestFirst returns the wanted holdings, most recently saved first.
-func (v *Manager) wantedNewestFirst() []*pb.Holding {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	out := make([]*pb.Holding, 0, len(v.wanted))
-	for _, holding := range v.wanted {
+func (mgr *Manager) wantedNewestFirst() []*pb.Holding {
+	mgr.mu.Lock()
+	defer mgr.mu.Unlock()
+	out := make([]*pb.Holding, 0, len(mgr.wanted))
+	for _, holding := range mgr.wanted {
 		out = append(out, holding)
 	}
 	sort.Slice(out, func(i, k int) bool {
@@ -332,38 +334,38 @@ func (v *Manager) wantedNewestFirst() []*pb.Holding {
 
 // reconcileHolding compares a holding with the local state and reports any difference to the
 // servers. It returns true if no fetch is needed or possible.
-func (v *Manager) reconcileHolding(holding *pb.Holding, d checkpoint.Digest) bool {
+func (mgr *Manager) reconcileHolding(holding *pb.Holding, d checkpoint.Digest) bool {
 	if holding.GetSpare() {
-		v.makeSpareEvictable(holding, d)
+		mgr.makeSpareEvictable(holding, d)
 		return true
 	}
 	key := KeyFromProto(holding.GetCheckpoint())
-	if ref, ok := v.findRef(key, d); ok {
-		if !holding.GetHeld() && v.acks.isAcked(key) {
-			v.reportStored(ref)
+	if ref, ok := mgr.findRef(key, d); ok {
+		if !holding.GetHeld() && mgr.acks.isAcked(key) {
+			mgr.reportStored(ref)
 		}
-		v.updateProvenance(ref, holding)
+		mgr.updateProvenance(ref, holding)
 		return true
 	}
-	if v.Store.Has(d) && v.linkAndReport(holding, d) == nil {
+	if mgr.Store.Has(d) && mgr.linkAndReport(holding, d) == nil {
 		return true
 	}
-	if v.memory.FindStoreWith(d) != nil {
+	if mgr.memory.FindStoreWith(d) != nil {
 		return false // the content is in memory under a different key
 	}
 	if holding.GetHeld() { // the servers list a replica that this node does not have
-		v.reportMissing(holding.GetCheckpoint(), d, "the node has no trace of it")
+		mgr.reportMissing(holding.GetCheckpoint(), d, "the node has no trace of it")
 	}
 	return len(holding.GetSources()) == 0
 }
 
 // linkAndReport adds a Ref for content that is already on disk and reports it to the servers.
-func (v *Manager) linkAndReport(holding *pb.Holding, d checkpoint.Digest) error {
+func (mgr *Manager) linkAndReport(holding *pb.Holding, d checkpoint.Digest) error {
 	ref := refFromProto(holding.GetCheckpoint(), d)
-	if err := v.putRef(ref); err != nil {
+	if err := mgr.putRef(ref); err != nil {
 		return err
 	}
-	v.reportStored(ref)
+	mgr.reportStored(ref)
 	return nil
 }
 
@@ -372,26 +374,26 @@ var errNoSource = errors.New("no other node holds it")
 
 // fetchHolding fetches a replica from the nodes that have it. A background fetch has lower priority
 // than a fetch that a task is waiting for.
-func (v *Manager) fetchHolding(ctx context.Context, holding *pb.Holding, d checkpoint.Digest, background bool) error {
-	if v.memory.FindStoreWith(d) != nil {
-		return v.linkInWantedTier(ctx, holding, d)
+func (mgr *Manager) fetchHolding(ctx context.Context, holding *pb.Holding, d checkpoint.Digest, background bool) error {
+	if mgr.memory.FindStoreWith(d) != nil {
+		return mgr.linkInWantedTier(ctx, holding, d)
 	}
 	if len(holding.GetSources()) == 0 {
 		return errNoSource
 	}
 	c := holding.GetCheckpoint()
-	start := v.now()
+	start := mgr.now()
 	if holding.GetTier() != pb.Tier_TIER_UNSPECIFIED {
-		defer v.tiers.preferMemory(c.GetJobId(), d)()
+		defer mgr.tiers.preferMemory(c.GetJobId(), d)()
 	}
-	err := v.fetchContent(ctx, FetchRequest{Digest: d, Name: contentDisplayName(c), Background: background, FallbackSources: holding.GetSources()})
+	err := mgr.fetchContent(ctx, FetchRequest{Digest: d, Name: contentDisplayName(c), Background: background, FallbackSources: holding.GetSources()})
 	if err != nil {
 		return err
 	}
-	if err := v.linkInWantedTier(ctx, holding, d); err != nil {
+	if err := mgr.linkInWantedTier(ctx, holding, d); err != nil {
 		return err
 	}
-	v.log.Info("a copy of a checkpoint is held", "checkpoint", KeyFromProto(c), "bytes", c.GetSizeBytes(), "took", v.now().Sub(start))
+	mgr.log.Info("a copy of a checkpoint is held", "checkpoint", KeyFromProto(c), "bytes", c.GetSizeBytes(), "took", mgr.now().Sub(start))
 	return nil
 }
 

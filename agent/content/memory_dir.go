@@ -21,32 +21,32 @@ const maxDiskOnlyJobs = 1024
 // setUpMemoryDir creates the tmpfs directory of a task whose job saves checkpoints in memory, and
 // makes the task's checkpoint directory a symlink to it. If the tmpfs is unusable, the task saves
 // to disk and the user is notified.
-func (v *Manager) setUpMemoryDir(a *pb.Assignment, spec *exec.Spec) error {
+func (mgr *Manager) setUpMemoryDir(a *pb.Assignment, spec *exec.Spec) error {
 	task := a.GetTask()
-	if memoryDir := v.taskMemoryDir(a); memoryDir != "" {
-		return v.removeInheritedCheckpoints(a, memoryDir)
+	if memoryDir := mgr.taskMemoryDir(a); memoryDir != "" {
+		return mgr.removeInheritedCheckpoints(a, memoryDir)
 	}
 	// Inherited processes are already saving to disk.
-	if _, err := os.Lstat(exec.HomeDir(v.site.TaskDir(task.GetId()))); err == nil {
+	if _, err := os.Lstat(exec.HomeDir(mgr.site.TaskDir(task.GetId()))); err == nil {
 		return nil
 	}
-	if a.GetCheckpoint().GetMemoryEveryMs() == 0 || v.isJobDiskOnly(task.GetJobId()) {
+	if a.GetCheckpoint().GetMemoryEveryMs() == 0 || mgr.isJobDiskOnly(task.GetJobId()) {
 		return nil
 	}
-	memoryDir, reason := "", v.memory.NoSpaceReason(a.GetResume().GetCheckpoint().GetSizeBytes())
+	memoryDir, reason := "", mgr.memory.NoSpaceReason(a.GetResume().GetCheckpoint().GetSizeBytes())
 	if reason == "" {
 		var err error
-		if memoryDir, err = v.memory.CreateTaskDir(task.GetJobId(), filepath.Join(v.site.TaskDir(task.GetId()), memoryLinkName)); err != nil {
+		if memoryDir, err = mgr.memory.CreateTaskDir(task.GetJobId(), filepath.Join(mgr.site.TaskDir(task.GetId()), memoryLinkName)); err != nil {
 			reason = err.Error()
 		}
 	}
 	if reason != "" {
-		v.reportRejected(checkpoint.Key{Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}, "memory",
-			fmt.Sprintf("%s, so it saves on the disk of node %s; llmos agent --memory-dir names another tmpfs", reason, v.site.NodeName))
+		mgr.reportRejected(checkpoint.Key{Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}, "memory",
+			fmt.Sprintf("%s, so it saves on the disk of node %s; llmos agent --memory-dir names another tmpfs", reason, mgr.site.NodeName))
 		return nil
 	}
 	spec.VisiblePaths = append(spec.VisiblePaths, memoryDir)
-	_, link := v.memoryDirAndLink(a)
+	_, link := mgr.memoryDirAndLink(a)
 	if link == "" {
 		return nil
 	}
@@ -60,8 +60,8 @@ func (v *Manager) setUpMemoryDir(a *pb.Assignment, spec *exec.Spec) error {
 // removeInheritedCheckpoints removes an earlier attempt's checkpoints from the tmpfs directory of
 // inherited processes. The store has the checkpoints that matter, and the new saver would never
 // free the others.
-func (v *Manager) removeInheritedCheckpoints(a *pb.Assignment, memoryDir string) error {
-	root, err := v.filesOf(a).open(memoryDir)
+func (mgr *Manager) removeInheritedCheckpoints(a *pb.Assignment, memoryDir string) error {
+	root, err := mgr.filesOf(a).open(memoryDir)
 	if err != nil {
 		return err
 	}
@@ -79,37 +79,37 @@ func (v *Manager) removeInheritedCheckpoints(a *pb.Assignment, memoryDir string)
 }
 
 // taskMemoryDir returns the task's tmpfs directory, or "" if it has none.
-func (v *Manager) taskMemoryDir(a *pb.Assignment) string {
-	return v.memory.ResolveTaskDir(filepath.Join(v.site.TaskDir(a.GetTask().GetId()), memoryLinkName))
+func (mgr *Manager) taskMemoryDir(a *pb.Assignment) string {
+	return mgr.memory.ResolveTaskDir(filepath.Join(mgr.site.TaskDir(a.GetTask().GetId()), memoryLinkName))
 }
 
 // memoryDirAndLink returns the task's tmpfs directory and the symlink that replaces its checkpoint
 // directory. Both are empty if the checkpoint directory is on disk. That is always so if it is the
 // working directory itself, or is inside a user-specified working directory, which other tasks may
 // share.
-func (v *Manager) memoryDirAndLink(a *pb.Assignment) (memoryDir, link string) {
-	dir, rel := v.locateCheckpointDir(a)
-	if memoryDir = v.taskMemoryDir(a); memoryDir == "" || dir != exec.HomeDir(v.site.TaskDir(a.GetTask().GetId())) || rel == "." {
+func (mgr *Manager) memoryDirAndLink(a *pb.Assignment) (memoryDir, link string) {
+	dir, rel := mgr.locateCheckpointDir(a)
+	if memoryDir = mgr.taskMemoryDir(a); memoryDir == "" || dir != exec.HomeDir(mgr.site.TaskDir(a.GetTask().GetId())) || rel == "." {
 		return "", ""
 	}
 	return memoryDir, filepath.Join(dir, filepath.FromSlash(rel))
 }
 
 // resumeDir returns the directory that contains the task's staged resume checkpoint.
-func (v *Manager) resumeDir(a *pb.Assignment) string {
-	if memoryDir := v.taskMemoryDir(a); memoryDir != "" {
+func (mgr *Manager) resumeDir(a *pb.Assignment) string {
+	if memoryDir := mgr.taskMemoryDir(a); memoryDir != "" {
 		if _, err := os.Lstat(filepath.Join(memoryDir, resumeDirName)); err == nil {
 			return filepath.Join(memoryDir, resumeDirName)
 		}
 	}
-	return filepath.Join(v.site.TaskDir(a.GetTask().GetId()), resumeDirName)
+	return filepath.Join(mgr.site.TaskDir(a.GetTask().GetId()), resumeDirName)
 }
 
 // locateOutput returns the base directory and relative path of a task output. The output may be in
 // the tmpfs, because frameworks write the final model next to their checkpoints.
-func (v *Manager) locateOutput(a *pb.Assignment, name string) (dir, rel string) {
-	dir = v.site.Workdir(a)
-	memoryDir, link := v.memoryDirAndLink(a)
+func (mgr *Manager) locateOutput(a *pb.Assignment, name string) (dir, rel string) {
+	dir = mgr.site.Workdir(a)
+	memoryDir, link := mgr.memoryDirAndLink(a)
 	if memoryDir == "" {
 		return dir, name
 	}
@@ -128,17 +128,17 @@ func (v *Manager) locateOutput(a *pb.Assignment, name string) (dir, rel string) 
 }
 
 // markJobDiskOnly makes the job's later tasks on this node save to disk, until the agent restarts.
-func (v *Manager) markJobDiskOnly(job string) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if len(v.diskOnlyJobs) >= maxDiskOnlyJobs {
-		clear(v.diskOnlyJobs)
+func (mgr *Manager) markJobDiskOnly(job string) {
+	mgr.mu.Lock()
+	defer mgr.mu.Unlock()
+	if len(mgr.diskOnlyJobs) >= maxDiskOnlyJobs {
+		clear(mgr.diskOnlyJobs)
 	}
-	v.diskOnlyJobs[job] = true
+	mgr.diskOnlyJobs[job] = true
 }
 
-func (v *Manager) isJobDiskOnly(job string) bool {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.diskOnlyJobs[job]
+func (mgr *Manager) isJobDiskOnly(job string) bool {
+	mgr.mu.Lock()
+	defer mgr.mu.Unlock()
+	return mgr.diskOnlyJobs[job]
 }

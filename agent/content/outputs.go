@@ -31,10 +31,10 @@ const (
 // A missing output fails the task. An output that exists but cannot be stored does not. It is
 // retained on the node for a while and listed in UnsavedResults. warn is called while waiting for
 // disk space.
-func (v *Manager) StoreOutputs(ctx context.Context, a *pb.Assignment, end exec.Exit, warn func(reason string)) exec.Exit {
+func (mgr *Manager) StoreOutputs(ctx context.Context, a *pb.Assignment, end exec.Exit, warn func(reason string)) exec.Exit {
 	acks, errs := make([]*reportAck, len(a.Outputs)), make([]error, len(a.Outputs))
 	for i, out := range a.Outputs {
-		acks[i], errs[i] = v.storeOutput(ctx, a, out, warn)
+		acks[i], errs[i] = mgr.storeOutput(ctx, a, out, warn)
 		if ctx.Err() != nil {
 			return end
 		}
@@ -51,21 +51,21 @@ func (v *Manager) StoreOutputs(ctx context.Context, a *pb.Assignment, end exec.E
 			continue
 		}
 		reason := fmt.Sprintf("its output %s, for artifact %s, could not be kept: %s", out.GetPath(), out.GetArtifact(), rejectionReason(errs[i]))
-		path, exists := v.findOutput(a, out.GetPath())
+		path, exists := mgr.findOutput(a, out.GetPath())
 		if !exists {
 			end.State, end.Code, end.Reason = exec.Failed, 1, reason
 			return end
 		}
-		unstored = append(unstored, reason+"; "+v.retainUnstoredPath(a.GetTask().GetId(), path))
+		unstored = append(unstored, reason+"; "+mgr.retainUnstoredPath(a.GetTask().GetId(), path))
 	}
 	end.UnsavedResults = strings.Join(unstored, "; ")
 	return end
 }
 
 // findOutput returns the host path of an output, and whether the task has produced the output.
-func (v *Manager) findOutput(a *pb.Assignment, name string) (path string, exists bool) {
-	dir, rel := v.locateOutput(a, name)
-	root, err := v.filesOf(a).open(dir)
+func (mgr *Manager) findOutput(a *pb.Assignment, name string) (path string, exists bool) {
+	dir, rel := mgr.locateOutput(a, name)
+	root, err := mgr.filesOf(a).open(dir)
 	if err != nil {
 		return "", false
 	}
@@ -79,38 +79,38 @@ func (v *Manager) findOutput(a *pb.Assignment, name string) (path string, exists
 var errOutputCorrupt = errors.New("its copy was found broken before the servers had recorded it")
 
 // storeOutput adds one output to the store, reports it, and returns the pending acknowledgment.
-func (v *Manager) storeOutput(ctx context.Context, a *pb.Assignment, out *pb.OutputSpec, warn func(reason string)) (*reportAck, error) {
+func (mgr *Manager) storeOutput(ctx context.Context, a *pb.Assignment, out *pb.OutputSpec, warn func(reason string)) (*reportAck, error) {
 	task := a.GetTask()
 	key := checkpoint.Key{Artifact: out.GetArtifact(), Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}
-	dir, rel := v.locateOutput(a, out.GetPath())
-	root, err := v.filesOf(a).open(dir)
+	dir, rel := mgr.locateOutput(a, out.GetPath())
+	root, err := mgr.filesOf(a).open(dir)
 	if err != nil {
 		return nil, err
 	}
 	defer root.Close()
 	owner := -1
-	if uid, _, err := v.site.OwnerIDs(a); err == nil {
+	if uid, _, err := mgr.site.OwnerIDs(a); err == nil {
 		owner = uid
 	}
 	src := chunk.Source{Root: root, Path: rel, OwnerUID: owner, Quiescent: true}
 	if taskenv.RunsInContainer(a) {
 		src.RootAlias = a.GetRole().GetWorkdir()
 	}
-	deadline := v.now().Add(outputSpaceTimeout)
+	deadline := mgr.now().Add(outputSpaceTimeout)
 	for {
-		m, err := v.Store.Add(ctx, src)
+		m, err := mgr.Store.Add(ctx, src)
 		if err == nil {
-			defer v.Store.Unpin(m.Digest())
-			ref := checkpoint.Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles(), SavedMS: v.now().UnixMilli()}
-			if err := v.Store.PutRef(ref); err != nil {
+			defer mgr.Store.Unpin(m.Digest())
+			ref := checkpoint.Ref{Key: key, Name: m.Name(), Digest: m.Digest(), Size: m.TotalSize(), Files: m.NumFiles(), SavedMS: mgr.now().UnixMilli()}
+			if err := mgr.Store.PutRef(ref); err != nil {
 				return nil, err
 			}
-			return v.reportOutput(ref, out.GetTag()), nil
+			return mgr.reportOutput(ref, out.GetTag()), nil
 		}
-		if !errors.Is(err, checkpoint.ErrNoSpace) || v.now().After(deadline) {
+		if !errors.Is(err, checkpoint.ErrNoSpace) || mgr.now().After(deadline) {
 			return nil, err
 		}
-		warn(fmt.Sprintf("its output %s waits for room on the disk of node %s", out.GetPath(), v.site.NodeName))
+		warn(fmt.Sprintf("its output %s waits for room on the disk of node %s", out.GetPath(), mgr.site.NodeName))
 		if err := ctxtime.Sleep(ctx, outputSpaceRetryDelay); err != nil {
 			return nil, err
 		}

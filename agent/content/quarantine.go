@@ -14,54 +14,54 @@ const maxListedQuarantine = 5000
 
 // addToQuarantine keeps ref's content on disk for quarantineRetention. The caller must keep ref if
 // the result is an error.
-func (v *Manager) addToQuarantine(ctx context.Context, ref checkpoint.Ref) (err error) {
-	if from := v.memory.FindStoreWith(ref.Digest); from != nil && !v.Store.Has(ref.Digest) {
-		err = v.Store.CopyFrom(ctx, from, ref) // the next collection drops the Ref that CopyFrom adds
+func (mgr *Manager) addToQuarantine(ctx context.Context, ref checkpoint.Ref) (err error) {
+	if from := mgr.memory.FindStoreWith(ref.Digest); from != nil && !mgr.Store.Has(ref.Digest) {
+		err = mgr.Store.CopyFrom(ctx, from, ref) // the next collection drops the Ref that CopyFrom adds
 	}
 	if err == nil {
-		err = v.quarantine.Add(checkpoint.QuarantinedRef{Ref: ref, ExpiresMS: v.now().Add(quarantineRetention).UnixMilli()})
+		err = mgr.quarantine.Add(checkpoint.QuarantinedRef{Ref: ref, ExpiresMS: mgr.now().Add(quarantineRetention).UnixMilli()})
 	}
 	if err != nil {
-		v.log.Warn("content could not be quarantined and stays in the store", "content", ref.Key, "error", err)
+		mgr.log.Warn("content could not be quarantined and stays in the store", "content", ref.Key, "error", err)
 		return err
 	}
-	v.log.Warn("content is quarantined because the servers have no record of it; see llmos data quarantine", "content", ref.Key, "bytes", ref.Size)
+	mgr.log.Warn("content is quarantined because the servers have no record of it; see llmos data quarantine", "content", ref.Key, "bytes", ref.Size)
 	return nil
 }
 
 // reportQuarantined reports the quarantined checkpoints and artifact versions again, because a
 // cluster that was restored from another backup may adopt them. The content stays in the quarantine
 // with its expiry until the servers record it.
-func (v *Manager) reportQuarantined() {
-	for _, r := range v.quarantine.Refs() {
-		_, onDisk := v.Store.Ref(r.Key)
-		_, inMemory := v.memory.Ref(r.Key)
-		if !isTaskOutput(r.Key) && !onDisk && !inMemory && v.Store.PutRef(r.Ref) == nil {
-			v.reportStored(r.Ref)
+func (mgr *Manager) reportQuarantined() {
+	for _, r := range mgr.quarantine.Refs() {
+		_, onDisk := mgr.Store.Ref(r.Key)
+		_, inMemory := mgr.memory.Ref(r.Key)
+		if !isTaskOutput(r.Key) && !onDisk && !inMemory && mgr.Store.PutRef(r.Ref) == nil {
+			mgr.reportStored(r.Ref)
 		}
 	}
 }
 
 // expireQuarantine deletes the quarantined content that has expired.
-func (v *Manager) expireQuarantine() {
-	for _, ref := range ExpiredRefs(v.quarantine.Refs(), v.now().UnixMilli()) {
-		v.log.Info("quarantined content has expired", "content", ref.Key, "bytes", ref.Size)
-		v.quarantine.Remove(ref)
+func (mgr *Manager) expireQuarantine() {
+	for _, ref := range ExpiredRefs(mgr.quarantine.Refs(), mgr.now().UnixMilli()) {
+		mgr.log.Info("quarantined content has expired", "content", ref.Key, "bytes", ref.Size)
+		mgr.quarantine.Remove(ref)
 	}
 }
 
 // releaseAdopted removes content from the quarantine once the servers have recorded this node's
 // copy, as an artifact version or under the original key.
-func (v *Manager) releaseAdopted(all []*pb.Holding) {
+func (mgr *Manager) releaseAdopted(all []*pb.Holding) {
 	byDigest := map[string][]checkpoint.Ref{}
-	for _, r := range v.quarantine.Refs() {
+	for _, r := range mgr.quarantine.Refs() {
 		byDigest[string(r.Digest[:])] = append(byDigest[string(r.Digest[:])], r.Ref)
 	}
 	for _, holding := range all {
 		for _, r := range byDigest[string(holding.GetCheckpoint().GetManifestSha256())] {
 			key := KeyFromProto(holding.GetCheckpoint())
-			if holding.GetHeld() && (key == r.Key || key.Artifact != "") && v.isOnDisk(checkpoint.Ref{Key: key, Digest: r.Digest}) {
-				v.quarantine.Remove(r)
+			if holding.GetHeld() && (key == r.Key || key.Artifact != "") && mgr.isOnDisk(checkpoint.Ref{Key: key, Digest: r.Digest}) {
+				mgr.quarantine.Remove(r)
 			}
 		}
 	}
@@ -69,13 +69,13 @@ func (v *Manager) releaseAdopted(all []*pb.Holding) {
 
 // putRef adds a Ref that the servers have listed. If an earlier generation of the cluster used the
 // key for other content, putRef first quarantines that content.
-func (v *Manager) putRef(ref checkpoint.Ref) error {
-	if old, ok := v.Store.Ref(ref.Key); ok && old.Digest != ref.Digest && old.Provenance.Generation != ref.Provenance.Generation {
-		if err := v.addToQuarantine(context.Background(), old); err != nil {
+func (mgr *Manager) putRef(ref checkpoint.Ref) error {
+	if old, ok := mgr.Store.Ref(ref.Key); ok && old.Digest != ref.Digest && old.Provenance.Generation != ref.Provenance.Generation {
+		if err := mgr.addToQuarantine(context.Background(), old); err != nil {
 			return err
 		}
 	}
-	return v.Store.PutRef(ref)
+	return mgr.Store.PutRef(ref)
 }
 
 // ListQuarantine lists the content in the node's quarantine.

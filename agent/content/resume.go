@@ -49,7 +49,7 @@ func newNoIntactCopyError(holding *pb.Holding, cause error) error {
 // that describe it. If a replica does not match its digest, the next replica is tried. The error
 // is a NoIntactCopyError if no replica is intact. A timeout or a local error is the node's fault,
 // and the next attempt resumes from the same step.
-func (v *Manager) stageResumeCheckpoint(ctx context.Context, a *pb.Assignment) ([]string, error) {
+func (mgr *Manager) stageResumeCheckpoint(ctx context.Context, a *pb.Assignment) ([]string, error) {
 	holding := a.GetResume()
 	if holding == nil {
 		return nil, nil
@@ -59,35 +59,35 @@ func (v *Manager) stageResumeCheckpoint(ctx context.Context, a *pb.Assignment) (
 	if err != nil {
 		return nil, newNoIntactCopyError(holding, err)
 	}
-	uid, gid, err := v.site.OwnerIDs(a)
+	uid, gid, err := mgr.site.OwnerIDs(a)
 	if err != nil {
 		return nil, err
 	}
-	defer v.pinDigest(d)()
-	memoryDir := v.taskMemoryDir(a)
+	defer mgr.pinDigest(d)()
+	memoryDir := mgr.taskMemoryDir(a)
 	if memoryDir != "" {
 		holding = &pb.Holding{Checkpoint: c, Sources: holding.Sources, Tier: pb.Tier_TIER_MEMORY}
 	}
 	stage := func() (string, error) {
-		held, destDir := v.memory.JobStore(c.GetJobId()), filepath.Join(v.site.TaskDir(a.GetTask().GetId()), resumeDirName)
+		held, destDir := mgr.memory.JobStore(c.GetJobId()), filepath.Join(mgr.site.TaskDir(a.GetTask().GetId()), resumeDirName)
 		switch {
-		case held == nil || !v.isInMemory(refFromProto(c, d)):
-			return v.Store.Stage(ctx, d, destDir, uid, gid)
+		case held == nil || !mgr.isInMemory(refFromProto(c, d)):
+			return mgr.Store.Stage(ctx, d, destDir, uid, gid)
 		case memoryDir == "":
 			return held.Store.Stage(ctx, d, destDir, uid, gid, chunk.ReadWrite)
 		}
 		return held.Store.Stage(ctx, d, filepath.Join(memoryDir, resumeDirName), uid, gid, chunk.Shared)
 	}
-	deadline := v.now().Add(resumeFetchTimeout)
+	deadline := mgr.now().Add(resumeFetchTimeout)
 	for wait := minStageRetryDelay; ; wait = min(2*wait, maxResumeRetryDelay) {
-		path, err := v.stageOrFetch(ctx, holding, d, stage)
+		path, err := mgr.stageOrFetch(ctx, holding, d, stage)
 		if err == nil {
 			return resumeEnv(c, path), nil
 		}
 		if _, definite := errors.AsType[*NoIntactCopyError](err); definite || ctx.Err() != nil || errors.Is(err, checkpoint.ErrNoSpace) {
 			return nil, err
 		}
-		if v.now().After(deadline) {
+		if mgr.now().After(deadline) {
 			return nil, starterror.Wrap(starterror.Node, false, fmt.Errorf("checkpoint step %d of rank %d could not be fetched or read, "+
 				"and the next attempt tries the same step again: %w", c.GetStep(), c.GetRank(), err))
 		}
@@ -98,18 +98,18 @@ func (v *Manager) stageResumeCheckpoint(ctx context.Context, a *pb.Assignment) (
 }
 
 // stageOrFetch calls stage, first fetching the checkpoint if the local copy is missing or corrupt.
-func (v *Manager) stageOrFetch(ctx context.Context, holding *pb.Holding, d checkpoint.Digest, stage func() (string, error)) (string, error) {
+func (mgr *Manager) stageOrFetch(ctx context.Context, holding *pb.Holding, d checkpoint.Digest, stage func() (string, error)) (string, error) {
 	var corruptErr error
-	if v.Store.Has(d) || v.isInMemory(refFromProto(holding.GetCheckpoint(), d)) {
+	if mgr.Store.Has(d) || mgr.isInMemory(refFromProto(holding.GetCheckpoint(), d)) {
 		path, err := stage()
 		if !errors.Is(err, checkpoint.ErrCorrupt) {
 			return path, err
 		}
 		corruptErr = fmt.Errorf("this node's copy: %w", err)
-		v.ReportCorrupt(d, err.Error())
+		mgr.ReportCorrupt(d, err.Error())
 	}
-	asksSources := v.memory.FindStoreWith(d) == nil
-	switch err := v.fetchHolding(ctx, holding, d, false); {
+	asksSources := mgr.memory.FindStoreWith(d) == nil
+	switch err := mgr.fetchHolding(ctx, holding, d, false); {
 	case err == nil:
 		return stage()
 	case asksSources && provesNoIntactCopy(err):

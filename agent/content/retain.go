@@ -11,18 +11,18 @@ import (
 // retainUnstoredPath keeps a result that could not be stored from being deleted with its task, if
 // possible. It returns a message that tells the user where the result is. A path outside the task
 // directory needs no action.
-func (v *Manager) retainUnstoredPath(taskID, path string) string {
-	dir := v.site.TaskDir(taskID)
-	if v.memory.ContainsPath(path) {
-		return fmt.Sprintf("it lay in the memory of node %s, and goes with its task", v.site.NodeName)
+func (mgr *Manager) retainUnstoredPath(taskID, path string) string {
+	dir := mgr.site.TaskDir(taskID)
+	if mgr.memory.ContainsPath(path) {
+		return fmt.Sprintf("it lay in the memory of node %s, and goes with its task", mgr.site.NodeName)
 	}
 	if rel, err := filepath.Rel(dir, path); err != nil || !filepath.IsLocal(rel) {
-		return fmt.Sprintf("it stays on node %s, in %s", v.site.NodeName, path)
+		return fmt.Sprintf("it stays on node %s, in %s", mgr.site.NodeName, path)
 	}
 	if err := exec.RetainWorkdir(dir); err != nil {
-		return fmt.Sprintf("it will go from node %s with its task: %v", v.site.NodeName, err)
+		return fmt.Sprintf("it will go from node %s with its task: %v", mgr.site.NodeName, err)
 	}
-	return fmt.Sprintf("it stays on node %s for %d days, in %s", v.site.NodeName, exec.WorkdirRetention/(24*time.Hour), path)
+	return fmt.Sprintf("it stays on node %s for %d days, in %s", mgr.site.NodeName, exec.WorkdirRetention/(24*time.Hour), path)
 }
 
 // retainUnstoredCheckpoint is like retainUnstoredPath for a saver path.

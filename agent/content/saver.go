@@ -104,11 +104,11 @@ func (sv *CheckpointSaver) peekState(p string) pathState {
 
 // WatchCheckpointDir starts watching a task's checkpoint directory before the task starts, so that
 // the task's first rename is not missed. It returns nil if there is nothing to watch yet.
-func (v *Manager) WatchCheckpointDir(a *pb.Assignment) *checkpoint.RenameWatcher {
+func (mgr *Manager) WatchCheckpointDir(a *pb.Assignment) *checkpoint.RenameWatcher {
 	if a.GetCheckpoint() == nil || a.GetSpareOf() != "" {
 		return nil
 	}
-	d, err := v.openCheckpointDir(a)
+	d, err := mgr.openCheckpointDir(a)
 	if d == nil || err != nil {
 		return nil
 	}
@@ -120,29 +120,29 @@ func (v *Manager) WatchCheckpointDir(a *pb.Assignment) *checkpoint.RenameWatcher
 // StartCheckpointSaver starts a saver for the task. It returns nil if the job does not use
 // checkpoints. It also returns nil for a spare, because the content of a shared working directory
 // belongs to the running gang. watcher is nil or the result of WatchCheckpointDir.
-func (v *Manager) StartCheckpointSaver(ctx context.Context, a *pb.Assignment, watcher *checkpoint.RenameWatcher) *CheckpointSaver {
+func (mgr *Manager) StartCheckpointSaver(ctx context.Context, a *pb.Assignment, watcher *checkpoint.RenameWatcher) *CheckpointSaver {
 	if a.GetCheckpoint() == nil || a.GetSpareOf() != "" {
 		return nil
 	}
-	sv := v.newCheckpointSaver(ctx, a, watcher)
+	sv := mgr.newCheckpointSaver(ctx, a, watcher)
 	go sv.run()
 	return sv
 }
 
-func (v *Manager) newCheckpointSaver(ctx context.Context, a *pb.Assignment, watcher *checkpoint.RenameWatcher) *CheckpointSaver {
+func (mgr *Manager) newCheckpointSaver(ctx context.Context, a *pb.Assignment, watcher *checkpoint.RenameWatcher) *CheckpointSaver {
 	spec, task := a.GetCheckpoint(), a.GetTask()
 	ctx, cancel := context.WithCancel(ctx)
-	sv := &CheckpointSaver{manager: v, files: v.filesOf(a), ctx: ctx, cancel: cancel, workDir: v.site.Workdir(a), ownerUID: -1, scanInterval: checkpointScanInterval,
-		startedAt: v.site.PreparedAt(task.GetId()),
+	sv := &CheckpointSaver{manager: mgr, files: mgr.filesOf(a), ctx: ctx, cancel: cancel, workDir: mgr.site.Workdir(a), ownerUID: -1, scanInterval: checkpointScanInterval,
+		startedAt: mgr.site.PreparedAt(task.GetId()),
 		taskID:    task.GetId(), worldSize: a.GetAttempt().GetWorldSize(), perRank: savesPerRank(spec), useRevisions: a.GetCheckpointRevisions(),
 		baseKey:       checkpoint.Key{Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()},
-		hostPath:      func(name string) string { return v.site.CheckpointHostPath(a, name) },
+		hostPath:      func(name string) string { return mgr.site.CheckpointHostPath(a, name) },
 		announcements: make(chan []exec.CheckpointNotice, 1), ending: make(chan struct{}), done: make(chan struct{}),
 		watcher: watcher, paths: map[string]*pathState{}, resume: a.GetResume().GetCheckpoint()}
-	if uid, _, err := v.site.OwnerIDs(a); err == nil {
+	if uid, _, err := mgr.site.OwnerIDs(a); err == nil {
 		sv.ownerUID = uid
 	}
-	switch home := exec.HomeDir(v.site.TaskDir(task.GetId())); {
+	switch home := exec.HomeDir(mgr.site.TaskDir(task.GetId())); {
 	case taskenv.RunsInContainer(a):
 		sv.workDir = home // the container's working directory may be inside the image
 	case home != sv.workDir:
@@ -152,11 +152,11 @@ func (v *Manager) newCheckpointSaver(ctx context.Context, a *pb.Assignment, watc
 	// such a directory, and the other ranks must announce their checkpoints.
 	switch {
 	case taskenv.UsesPrivateCheckpointDir(a):
-		sv.scanDir, _ = sv.resolveTaskPath(exec.DefaultCheckpointDir(v.site.TaskDir(task.GetId())))
+		sv.scanDir, _ = sv.resolveTaskPath(exec.DefaultCheckpointDir(mgr.site.TaskDir(task.GetId())))
 	case a.GetRole().GetWorkdir() == "" || task.GetLocalRank() == 0:
 		rel, err := taskenv.RelPathWithin(sv.workDir, spec.GetPath())
 		if err != nil {
-			v.reportRejected(sv.baseKey, spec.GetPath(), err.Error())
+			mgr.reportRejected(sv.baseKey, spec.GetPath(), err.Error())
 		}
 		sv.scanDir = rel
 	}

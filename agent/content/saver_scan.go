@@ -33,18 +33,18 @@ type checkpointCandidate struct {
 }
 
 // step returns the step under which the candidate is stored.
-func (f checkpointCandidate) step() int64 {
-	if f.announcement != nil && f.announcement.Step >= 0 {
-		return f.announcement.Step
+func (c checkpointCandidate) step() int64 {
+	if c.announcement != nil && c.announcement.Step >= 0 {
+		return c.announcement.Step
 	}
-	return f.StepOrTime(f.LastChange())
+	return c.StepOrTime(c.LastChange())
 }
 
-func (f checkpointCandidate) fallbackLevel() uint32 {
-	if f.announcement != nil && f.announcement.Step >= 0 {
+func (c checkpointCandidate) fallbackLevel() uint32 {
+	if c.announcement != nil && c.announcement.Step >= 0 {
 		return checkpoint.LevelNumbered
 	}
-	return f.FallbackLevel()
+	return c.FallbackLevel()
 }
 
 // listCandidates returns the entries of the checkpoint directory that belong to this task, except

@@ -17,12 +17,12 @@ const (
 )
 
 // runScrubLoop scrubs the disk store until ctx is canceled. runRepairLoop reports the damage.
-func (v *Manager) runScrubLoop(ctx context.Context) {
-	scrubber := chunk.NewScrubber(v.Store.Store)
+func (mgr *Manager) runScrubLoop(ctx context.Context) {
+	scrubber := chunk.NewScrubber(mgr.Store.Store)
 	for ctx.Err() == nil {
 		cost, err := scrubber.Step(ctx, time.Now())
 		if err != nil && ctx.Err() == nil {
-			v.log.Warn("the scrub could not verify stored content", "error", err)
+			mgr.log.Warn("the scrub could not verify stored content", "error", err)
 		}
 		pause := scrubIdleDelay
 		if cost > 0 {
@@ -34,61 +34,61 @@ func (v *Manager) runScrubLoop(ctx context.Context) {
 
 // runRepairLoop reports the damage that any reader of the disk store finds, until ctx is canceled.
 // The servers then assign a new replica.
-func (v *Manager) runRepairLoop(ctx context.Context) {
+func (mgr *Manager) runRepairLoop(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-v.Store.SuspectsChanged():
-			if err := v.Store.VerifySuspects(ctx); err != nil && ctx.Err() == nil {
-				v.log.Warn("stored content could not be verified", "error", err)
+		case <-mgr.Store.SuspectsChanged():
+			if err := mgr.Store.VerifySuspects(ctx); err != nil && ctx.Err() == nil {
+				mgr.log.Warn("stored content could not be verified", "error", err)
 			}
-			v.reportDamagedRefs()
+			mgr.reportDamagedRefs()
 		}
 	}
 }
 
 // reportDamagedRefs reports every Ref whose content on disk is no longer complete.
-func (v *Manager) reportDamagedRefs() {
-	v.repairMu.Lock()
-	defer v.repairMu.Unlock()
-	for _, ref := range v.Store.Refs() {
-		if v.Store.Has(ref.Digest) {
+func (mgr *Manager) reportDamagedRefs() {
+	mgr.repairMu.Lock()
+	defer mgr.repairMu.Unlock()
+	for _, ref := range mgr.Store.Refs() {
+		if mgr.Store.Has(ref.Digest) {
 			continue
 		}
 		// DropRef removes the Ref before the content, so a remaining Ref means damage.
-		if v.isOnDisk(ref) {
-			v.ReportCorrupt(ref.Digest, "the copy on disk does not match its digest")
+		if mgr.isOnDisk(ref) {
+			mgr.ReportCorrupt(ref.Digest, "the copy on disk does not match its digest")
 		}
 	}
 	select {
-	case v.wakeFetch <- struct{}{}: // the fetch loop reports spare replicas, which have no Ref
+	case mgr.wakeFetch <- struct{}{}: // the fetch loop reports spare replicas, which have no Ref
 	default:
 	}
 }
 
 // repairFromUpload verifies the node's copy of d and calls receive, which must complete the
 // content. The Refs to a corrupt copy are reported as lost, and as stored again after the repair.
-func (v *Manager) repairFromUpload(ctx context.Context, d checkpoint.Digest, receive func() error) error {
-	refs := slices.DeleteFunc(v.Store.Refs(), func(r checkpoint.Ref) bool { return r.Digest != d })
-	if err := v.Store.Verify(ctx, d); err != nil && !errors.Is(err, chunk.ErrCorrupt) && !errors.Is(err, chunk.ErrNotFound) {
+func (mgr *Manager) repairFromUpload(ctx context.Context, d checkpoint.Digest, receive func() error) error {
+	refs := slices.DeleteFunc(mgr.Store.Refs(), func(r checkpoint.Ref) bool { return r.Digest != d })
+	if err := mgr.Store.Verify(ctx, d); err != nil && !errors.Is(err, chunk.ErrCorrupt) && !errors.Is(err, chunk.ErrNotFound) {
 		return err
 	}
-	if len(refs) == 0 || v.Store.Has(d) {
+	if len(refs) == 0 || mgr.Store.Has(d) {
 		return receive()
 	}
-	v.reportDamagedRefs()
+	mgr.reportDamagedRefs()
 	if err := receive(); err != nil {
 		return err
 	}
-	v.repairMu.Lock()
-	defer v.repairMu.Unlock()
+	mgr.repairMu.Lock()
+	defer mgr.repairMu.Unlock()
 	for _, ref := range refs {
-		if err := v.Store.PutRef(ref); err != nil {
-			v.log.Warn("repaired content could not be recorded", "content", ref.Key, "error", err)
+		if err := mgr.Store.PutRef(ref); err != nil {
+			mgr.log.Warn("repaired content could not be recorded", "content", ref.Key, "error", err)
 			continue
 		}
-		v.reportStored(ref)
+		mgr.reportStored(ref)
 	}
 	return nil
 }

@@ -13,7 +13,7 @@ type taskFiles struct {
 	assignment *pb.Assignment
 }
 
-func (v *Manager) filesOf(a *pb.Assignment) taskFiles { return taskFiles{v, a} }
+func (mgr *Manager) filesOf(a *pb.Assignment) taskFiles { return taskFiles{mgr, a} }
 
 // open opens the task's working, home, tmpfs or resume directory.
 func (f taskFiles) open(dir string) (*taskfs.Dir, error) {

@@ -111,22 +111,22 @@ type NetRateMeter struct {
 
 // Rates returns each interface's throughput since the previous call, sorted by name. The first call
 // returns no rates.
-func (w *NetRateMeter) Rates(interfaces []NetInterface, now time.Time) (rates []InterfaceRate) {
-	elapsed := now.Sub(w.at).Seconds()
+func (m *NetRateMeter) Rates(interfaces []NetInterface, now time.Time) (rates []InterfaceRate) {
+	elapsed := now.Sub(m.at).Seconds()
 	next := make(map[string][2]int64, len(interfaces))
 	for _, i := range interfaces {
-		dir := filepath.Join("/", w.root, "sys/class/net", filepath.Base(i.Name), "statistics")
+		dir := filepath.Join("/", m.root, "sys/class/net", filepath.Base(i.Name), "statistics")
 		in, ok1 := readIntFile(filepath.Join(dir, "rx_bytes"))
 		out, ok2 := readIntFile(filepath.Join(dir, "tx_bytes"))
 		if !ok1 || !ok2 {
 			continue
 		}
 		next[i.Name] = [2]int64{in, out}
-		if before, known := w.last[i.Name]; known && elapsed > 0 && in >= before[0] && out >= before[1] {
+		if before, known := m.last[i.Name]; known && elapsed > 0 && in >= before[0] && out >= before[1] {
 			rates = append(rates, InterfaceRate{Name: i.Name, ReceiveBytesPerS: int64(float64(in-before[0]) / elapsed), SendBytesPerS: int64(float64(out-before[1]) / elapsed)})
 		}
 	}
-	w.at, w.last = now, next
+	m.at, m.last = now, next
 	slices.SortFunc(rates, func(a, b InterfaceRate) int { return strings.Compare(a.Name, b.Name) })
 	return rates
 }

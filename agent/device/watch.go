@@ -57,7 +57,7 @@ type expectedLister interface {
 type UnusableError string
 
 // Error returns the message.
-func (v UnusableError) Error() string { return string(v) }
+func (e UnusableError) Error() string { return string(e) }
 
 // reasonInitializing is the health reason for devices whose driver has not responded yet.
 const reasonInitializing = "its driver is being asked for the first time, which can take two minutes after a start of the host"
@@ -106,13 +106,13 @@ func Watch(ctx context.Context, nodeID string, probers []Prober, interval time.D
 	return first, out, nil
 }
 
-func (w *Poller) run(ctx context.Context, last Inventory, interval time.Duration, out chan Inventory) {
+func (pl *Poller) run(ctx context.Context, last Inventory, interval time.Duration, out chan Inventory) {
 	defer close(out)
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
 		// A pending first probe makes Poll block, so no tick is needed.
-		if !w.hasPendingFirstProbe() {
+		if !pl.hasPendingFirstProbe() {
 			select {
 			case <-ctx.Done():
 				return
@@ -121,9 +121,9 @@ func (w *Poller) run(ctx context.Context, last Inventory, interval time.Duration
 		}
 		// Reread the host, because cgroup limits can change while the agent runs.
 		if host, err := ProbeHost(); err == nil {
-			w.host = host
+			pl.host = host
 		}
-		next := w.Poll(ctx)
+		next := pl.Poll(ctx)
 		if ctx.Err() != nil {
 			return
 		}
@@ -140,41 +140,41 @@ func (w *Poller) run(ctx context.Context, last Inventory, interval time.Duration
 }
 
 // hasPendingFirstProbe reports whether a prober that has never succeeded has a probe in progress.
-func (w *Poller) hasPendingFirstProbe() bool {
-	return slices.ContainsFunc(w.probers, func(p *proberState) bool { return p.pending != nil && !p.answered })
+func (pl *Poller) hasPendingFirstProbe() bool {
+	return slices.ContainsFunc(pl.probers, func(p *proberState) bool { return p.pending != nil && !p.answered })
 }
 
 // Poll runs all probers concurrently and returns the merged inventory. A hung prober delays the
 // result by at most the poll timeout.
-func (w *Poller) Poll(ctx context.Context) Inventory {
-	waitCtx, cancel := context.WithTimeout(ctx, cmp.Or(w.timeout, probeTimeout))
+func (pl *Poller) Poll(ctx context.Context) Inventory {
+	waitCtx, cancel := context.WithTimeout(ctx, cmp.Or(pl.timeout, probeTimeout))
 	defer cancel()
-	for _, p := range w.probers {
+	for _, p := range pl.probers {
 		p.startProbe(ctx)
 	}
-	lists := make([][]*pb.Device, len(w.probers))
-	for i, p := range w.probers {
+	lists := make([][]*pb.Device, len(pl.probers))
+	for i, p := range pl.probers {
 		select {
 		case a := <-p.pending:
-			p.finishProbe(ctx, a, w.log)
+			p.finishProbe(ctx, a, pl.log)
 		case <-waitCtx.Done():
 			select { // prefer a result that is ready, even if another prober used up the timeout
 			case a := <-p.pending:
-				p.finishProbe(ctx, a, w.log)
+				p.finishProbe(ctx, a, pl.log)
 			default:
-				p.recordTimeout(ctx, w.log)
+				p.recordTimeout(ctx, pl.log)
 			}
 		}
 		lists[i] = p.currentDevices()
 	}
 	devices, dropped := mergeDevices(lists...)
-	if len(dropped) != w.droppedCount {
-		w.droppedCount = len(dropped)
+	if len(dropped) != pl.droppedCount {
+		pl.droppedCount = len(dropped)
 		if len(dropped) > 0 {
-			w.log.Warn("devices left out: their ID is listed twice or there are too many", "node", w.nodeID, "devices", dropped, "limit", MaxDevices)
+			pl.log.Warn("devices left out: their ID is listed twice or there are too many", "node", pl.nodeID, "devices", dropped, "limit", MaxDevices)
 		}
 	}
-	return Inventory{Host: w.host, Devices: devices}
+	return Inventory{Host: pl.host, Devices: devices}
 }
 
 // startProbe starts a probe in the background unless the previous probe is still pending.

@@ -45,7 +45,7 @@ func newAgentConn(c net.Conn, take func(dir string) *shim) *agentConn {
 }
 
 // reportIdle notifies the agent that the shim can accept another task.
-func (d *agentConn) reportIdle() {
-	_ = d.conn.SetWriteDeadline(time.Now().Add(peerIOTimeout))
-	_, _ = d.conn.Write([]byte(idleMessage + "\n")) // the reader detects a broken connection
+func (c *agentConn) reportIdle() {
+	_ = c.conn.SetWriteDeadline(time.Now().Add(peerIOTimeout))
+	_, _ = c.conn.Write([]byte(idleMessage + "\n")) // the reader detects a broken connection
 }

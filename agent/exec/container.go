@@ -96,19 +96,19 @@ func (s *shim) executeContainer() Exit {
 // waitForRelease reports the task as ready and blocks until the agent releases the task, if the
 // spec requires that. If another rank's image arrives meanwhile, the container is recreated from
 // that image. Stop requests cancel ctx through runCancelable.
-func (k *containerTask) waitForRelease(ctx context.Context) *startError {
-	for s := k.shim; s.spec.WaitForRelease; {
-		found := k.resolvedImage
+func (t *containerTask) waitForRelease(ctx context.Context) *startError {
+	for s := t.shim; s.spec.WaitForRelease; {
+		found := t.resolvedImage
 		s.status.update(true, func(st *Status) { st.Ready, st.Image = true, &found })
 		select {
 		case <-s.releaseCh:
 			return nil
 		case other := <-s.peerImageCh:
-			if other == k.peerImage {
+			if other == t.peerImage {
 				continue // duplicate request
 			}
-			k.peerImage = other
-			if startErr := k.recreateContainer(ctx); startErr != nil {
+			t.peerImage = other
+			if startErr := t.recreateContainer(ctx); startErr != nil {
 				return startErr
 			}
 		case <-ctx.Done():
@@ -120,23 +120,23 @@ func (k *containerTask) waitForRelease(ctx context.Context) *startError {
 
 // start connects to the runtime, then creates and starts the container. After a failure, the caller
 // must call cleanup to remove a partly created container.
-func (k *containerTask) start(ctx context.Context) *startError {
-	s, spec := k.shim, k.shim.spec
-	if startErr := k.connectRuntime(ctx); startErr != nil {
+func (t *containerTask) start(ctx context.Context) *startError {
+	s, spec := t.shim, t.shim.spec
+	if startErr := t.connectRuntime(ctx); startErr != nil {
 		return startErr
 	}
 	defer func() {
-		if k.unpinErr = unpinMounts(s.dir); k.unpinErr != nil {
-			s.logWarning("unpin the mounts", k.unpinErr)
+		if t.unpinErr = unpinMounts(s.dir); t.unpinErr != nil {
+			s.logWarning("unpin the mounts", t.unpinErr)
 		}
 	}()
 	if startErr := pinMounts(s.dir, spec); startErr != nil {
 		return startErr
 	}
-	if startErr := k.createContainer(ctx); startErr != nil {
+	if startErr := t.createContainer(ctx); startErr != nil {
 		return startErr
 	}
-	if startErr := k.waitForRelease(ctx); startErr != nil {
+	if startErr := t.waitForRelease(ctx); startErr != nil {
 		return startErr
 	}
 	stdout, stderr, startErr := s.openPipes()
@@ -144,124 +144,124 @@ func (k *containerTask) start(ctx context.Context) *startError {
 		return startErr
 	}
 	s.copyOutput()
-	output, err := k.startContainer(ctx)
+	output, err := t.startContainer(ctx)
 	if err != nil {
 		stdout.Close()
 		stderr.Close()
 		if strings.Contains(err.Error(), "could not select device driver") { // Docker's error for an unsupported GPU request
-			return k.gpuUnavailableError(spec.DeviceIDs[0])
+			return t.gpuUnavailableError(spec.DeviceIDs[0])
 		}
 		return containerStartError(err, spec)
 	}
-	k.locateInitProcess()
-	go k.copyOutput(output, stdout, stderr)
+	t.locateInitProcess()
+	go t.copyOutput(output, stdout, stderr)
 	return nil
 }
 
 // createContainer creates the container, pulling the image if the image is missing.
-func (k *containerTask) createContainer(ctx context.Context) *startError {
-	finder := k.newImageResolver()
+func (t *containerTask) createContainer(ctx context.Context) *startError {
+	finder := t.newImageResolver()
 	defer finder.Close()
-	config, startErr := k.buildConfig(ctx, finder)
+	config, startErr := t.buildConfig(ctx, finder)
 	if startErr != nil {
 		return startErr
 	}
-	k.joinGangNamespaces(ctx, &config)
-	err := k.createWithRetry(ctx, config)
+	t.joinGangNamespaces(ctx, &config)
+	err := t.createWithRetry(ctx, config)
 	for tries := 0; container.IsNoSuchContainer(err) && container.WaitBeforeRetry(ctx, tries); tries++ { // the last rank to exit has just removed the pause container
-		k.joinGangNamespaces(ctx, &config)
-		err = k.createWithRetry(ctx, config)
+		t.joinGangNamespaces(ctx, &config)
+		err = t.createWithRetry(ctx, config)
 	}
 	if err != nil {
-		return k.creationFailure(err)
+		return t.creationFailure(err)
 	}
-	if startErr := k.checkCommandExists(ctx, config); startErr != nil {
+	if startErr := t.checkCommandExists(ctx, config); startErr != nil {
 		return startErr
 	}
-	if startErr := k.grantDirsToImageUser(ctx, config); startErr != nil {
+	if startErr := t.grantDirsToImageUser(ctx, config); startErr != nil {
 		return startErr
 	}
-	k.ensureTmpDir(ctx)
+	t.ensureTmpDir(ctx)
 	return nil
 }
 
 // recreateContainer removes the container and creates a new one.
-func (k *containerTask) recreateContainer(ctx context.Context) *startError {
-	if err := removeTaskContainer(ctx, k.client, k.shim.dir, k.shim.spec); err != nil {
-		return containerStartError(err, k.shim.spec)
+func (t *containerTask) recreateContainer(ctx context.Context) *startError {
+	if err := removeTaskContainer(ctx, t.client, t.shim.dir, t.shim.spec); err != nil {
+		return containerStartError(err, t.shim.spec)
 	}
-	return k.createContainer(ctx)
+	return t.createContainer(ctx)
 }
 
 // locateInitProcess records the host PID, cgroup and writable layer of the running container.
-func (k *containerTask) locateInitProcess() {
+func (t *containerTask) locateInitProcess() {
 	ctx, cancel := context.WithTimeout(context.Background(), runtimeCallTimeout)
 	defer cancel()
-	c, err := k.client.Inspect(ctx, k.id)
+	c, err := t.client.Inspect(ctx, t.id)
 	if err != nil {
 		return
 	}
-	k.upperDir = cmp.Or(c.GraphDriver.Data.UpperDir, container.OverlayUpperDir(c.State.PID)) // Docker omits UpperDir when using the containerd image store
+	t.upperDir = cmp.Or(c.GraphDriver.Data.UpperDir, container.OverlayUpperDir(c.State.PID)) // Docker omits UpperDir when using the containerd image store
 	stat, err := procfs.ReadStat(c.State.PID)
 	if err != nil || c.State.PID <= 0 {
 		return
 	}
-	k.pid, k.startTicks, k.cgroup = c.State.PID, stat.StartTicks, containerCgroup(c.State.PID, k.id)
-	if k.cgroup != "" { // the cgroup proves that the PID belongs to this container
-		k.initExited = make(chan struct{})
-		go k.watchInitProcess()
+	t.pid, t.startTicks, t.cgroup = c.State.PID, stat.StartTicks, containerCgroup(c.State.PID, t.id)
+	if t.cgroup != "" { // the cgroup proves that the PID belongs to this container
+		t.initExited = make(chan struct{})
+		go t.watchInitProcess()
 	}
 }
 
 // watchInitProcess waits for the container's first process to exit, then reads the OOM kill count
 // while the cgroup still exists. Podman 4.3 does not report OOM kills on cgroup v1.
-func (k *containerTask) watchInitProcess() {
-	defer close(k.initExited)
-	procfs.WaitForExit(k.pid)
-	k.oomKills = cgroup.Open(cgroup.DetectHierarchies(), k.cgroup).OOMKills()
+func (t *containerTask) watchInitProcess() {
+	defer close(t.initExited)
+	procfs.WaitForExit(t.pid)
+	t.oomKills = cgroup.Open(cgroup.DetectHierarchies(), t.cgroup).OOMKills()
 }
 
 // copyOutput copies the container's output to stdout and stderr. The stream ends early if the
 // runtime restarts while the container runs, so copyOutput reattaches as needed.
-func (k *containerTask) copyOutput(output *docker.Stream, stdout, stderr *os.File) {
+func (t *containerTask) copyOutput(output *docker.Stream, stdout, stderr *os.File) {
 	defer stdout.Close()
 	defer stderr.Close()
 	for output != nil {
 		_ = output.Demux(stdout, stderr)
 		output.Close()
-		output = k.reattach()
+		output = t.reattach()
 	}
 }
 
 // reattach returns a new output stream, or nil if the container has stopped. Attaching to a
 // container that has just exited is unsafe: Podman would reinitialize the container and lose the
 // exit code.
-func (k *containerTask) reattach() *docker.Stream {
+func (t *containerTask) reattach() *docker.Stream {
 	select {
-	case <-k.initExited:
+	case <-t.initExited:
 		return nil
-	case <-k.exited: // the first process is not visible, or exited before locateInitProcess ran
+	case <-t.exited: // the first process is not visible, or exited before locateInitProcess ran
 		return nil
 	case <-time.After(exitSettleDelay):
 	}
 	for delay := minRuntimeRetryDelay; ; delay = min(2*delay, maxRuntimeRetryDelay) {
 		ctx, cancel := context.WithTimeout(context.Background(), runtimeCallTimeout)
-		c, err := k.client.Inspect(ctx, k.id)
+		c, err := t.client.Inspect(ctx, t.id)
 		if docker.IsNotFound(err) || err == nil && !c.State.Running {
 			cancel()
 			return nil
 		}
 		if err == nil {
-			output, aerr := k.client.Attach(ctx, k.id)
+			output, aerr := t.client.Attach(ctx, t.id)
 			if aerr == nil {
 				cancel()
-				k.shim.logNotice("the container engine has let go of the task's output; what it said meanwhile is lost")
+				t.shim.logNotice("the container engine has let go of the task's output; what it said meanwhile is lost")
 				return output
 			}
 		}
 		cancel()
 		select {
-		case <-k.exited:
+		case <-t.exited:
 			return nil
 		case <-time.After(delay):
 		}
@@ -279,42 +279,42 @@ func (s *shim) logWarning(what string, err error) {
 }
 
 // writeIdentity writes the identity file of the running container.
-func (k *containerTask) writeIdentity() (TaskIdentity, error) {
-	s := k.shim
-	id := TaskIdentity{TaskID: s.spec.TaskID, BootID: procfs.BootID(), Container: k.id, StartedMS: s.now().UnixMilli(),
-		PID: k.pid, StartTicks: k.startTicks, Cgroup: k.cgroup}
+func (t *containerTask) writeIdentity() (TaskIdentity, error) {
+	s := t.shim
+	id := TaskIdentity{TaskID: s.spec.TaskID, BootID: procfs.BootID(), Container: t.id, StartedMS: s.now().UnixMilli(),
+		PID: t.pid, StartTicks: t.startTicks, Cgroup: t.cgroup}
 	return id, writeJSON(s.dir, identityFile, id, syncNone)
 }
 
 // supervise handles stop, kill and fail requests until the container exits. It returns the updated
 // stop cause.
-func (k *containerTask) supervise(o stopCause) stopCause {
-	s := k.shim
+func (t *containerTask) supervise(o stopCause) stopCause {
+	s := t.shim
 	var again <-chan time.Time
 	var graceExpired <-chan struct{} // nil until a graceful stop begins
 	stop := func() {
 		if graceExpired == nil {
-			graceExpired = s.startGracefulStop(k.exited, k.listProcesses, k.signalProcess)
+			graceExpired = s.startGracefulStop(t.exited, t.listProcesses, t.signalProcess)
 		}
 	}
 	killing, retry := false, 100*time.Millisecond
 	for {
 		if killing {
-			go k.signalInit(unix.SIGKILL) // repeated with backoff, in case the runtime does not respond
+			go t.signalInit(unix.SIGKILL) // repeated with backoff, in case the runtime does not respond
 			again = time.After(retry)
 			retry = min(2*retry, maxRuntimeRetryDelay)
 		}
 		select {
-		case <-k.exited:
+		case <-t.exited:
 			return o
 		case <-again:
 		case <-graceExpired:
-			graceExpired, killing = make(chan struct{}), !k.hasInitExited()
+			graceExpired, killing = make(chan struct{}), !t.hasInitExited()
 		case <-s.stopCh:
-			o.stopRequested = o.stopRequested || o.failReason == "" && !k.hasInitExited()
+			o.stopRequested = o.stopRequested || o.failReason == "" && !t.hasInitExited()
 			stop()
 		case <-s.killCh:
-			o.stopRequested = o.stopRequested || o.failReason == "" && !k.hasInitExited()
+			o.stopRequested = o.stopRequested || o.failReason == "" && !t.hasInitExited()
 			killing = true
 		case reason := <-s.failCh:
 			if !o.stopRequested {
@@ -331,17 +331,17 @@ func (k *containerTask) supervise(o stopCause) stopCause {
 
 // signalInit signals the container's first process through the runtime. SIGKILL ends the whole
 // container.
-func (k *containerTask) signalInit(sig unix.Signal) {
+func (t *containerTask) signalInit(sig unix.Signal) {
 	ctx, cancel := context.WithTimeout(context.Background(), runtimeCallTimeout)
 	defer cancel()
-	if err := k.client.Kill(ctx, k.id, unix.SignalName(sig)); err != nil && !docker.IsNotFound(err) && !docker.IsConflict(err) {
-		k.shim.logWarning("signal the container", err)
+	if err := t.client.Kill(ctx, t.id, unix.SignalName(sig)); err != nil && !docker.IsNotFound(err) && !docker.IsConflict(err) {
+		t.shim.logWarning("signal the container", err)
 	}
 }
 
 // describeExit converts the container's exit code to an exitInfo. The runtime does not distinguish
 // signals from exit codes, so a code of 128+n is treated as signal n.
-func (k *containerTask) describeExit(code int) exitInfo {
+func (t *containerTask) describeExit(code int) exitInfo {
 	e := exitInfo{code: code, description: taskconventions.ExitReason(code)}
 	if name := unix.SignalName(unix.Signal(code - 128)); code > 128 && name != "" {
 		e.signal = code - 128
@@ -349,23 +349,23 @@ func (k *containerTask) describeExit(code int) exitInfo {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), runtimeCallTimeout)
 	defer cancel()
-	c, err := k.client.Inspect(ctx, k.id)
-	if (k.oomKills > 0 || err == nil && c.State.OOMKilled) && code != 0 {
-		e.limitExceeded, e.oomKilled = oomReason(k.shim.spec), true
+	c, err := t.client.Inspect(ctx, t.id)
+	if (t.oomKills > 0 || err == nil && c.State.OOMKilled) && code != 0 {
+		e.limitExceeded, e.oomKilled = oomReason(t.shim.spec), true
 	}
 	return e
 }
 
 // cleanup removes the container, if any, and closes the connections to the runtime.
-func (k *containerTask) cleanup() {
-	if k.client == nil {
+func (t *containerTask) cleanup() {
+	if t.client == nil {
 		return
 	}
-	defer k.client.Close()
-	defer k.monitor.Close()
+	defer t.client.Close()
+	defer t.monitor.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), runtimeCallTimeout)
 	defer cancel()
-	if err := removeTaskContainer(ctx, k.client, k.shim.dir, k.shim.spec); err != nil {
-		k.shim.logWarning("remove the container", err)
+	if err := removeTaskContainer(ctx, t.client, t.shim.dir, t.shim.spec); err != nil {
+		t.shim.logWarning("remove the container", err)
 	}
 }

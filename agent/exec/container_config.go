@@ -30,9 +30,9 @@ const (
 
 // buildConfig resolves the image, creates the task's directories and returns the container
 // configuration.
-func (k *containerTask) buildConfig(ctx context.Context, finder *container.ImageResolver) (c docker.ContainerConfig, startErr *startError) {
-	s, spec := k.shim, k.shim.spec
-	image, err := k.resolveImage(ctx, finder)
+func (t *containerTask) buildConfig(ctx context.Context, finder *container.ImageResolver) (c docker.ContainerConfig, startErr *startError) {
+	s, spec := t.shim, t.shim.spec
+	image, err := t.resolveImage(ctx, finder)
 	if errors.Is(err, context.Canceled) {
 		return c, errStoppedBeforeStart
 	}
@@ -53,18 +53,18 @@ func (k *containerTask) buildConfig(ctx context.Context, finder *container.Image
 	if spec.Workdir == "" && (c.WorkingDir == "" || c.WorkingDir == "/" || spec.CheckpointDir == ".") {
 		c.WorkingDir = HomeDir(s.dir)
 	}
-	credential, startErr := k.chooseUser(&c, image.Config.User)
+	credential, startErr := t.chooseUser(&c, image.Config.User)
 	if startErr != nil {
 		return docker.ContainerConfig{}, startErr
 	}
-	k.privateDirs = append(privateDirs(s.dir, spec), checkpointPathDirs(HomeDir(s.dir), spec.CheckpointDir)...)
-	if startErr := createPrivateDirs(k.privateDirs, spec, credential); startErr != nil {
+	t.privateDirs = append(privateDirs(s.dir, spec), checkpointPathDirs(HomeDir(s.dir), spec.CheckpointDir)...)
+	if startErr := createPrivateDirs(t.privateDirs, spec, credential); startErr != nil {
 		return docker.ContainerConfig{}, startErr
 	}
-	k.env, k.searchPath = c.Env, processsetup.Getenv(slices.Concat(image.Config.Env, c.Env), "PATH")
-	k.user, k.workdir, k.layers = c.User, c.WorkingDir, container.OverlayLayers(image.GraphDriver.Data)
+	t.env, t.searchPath = c.Env, processsetup.Getenv(slices.Concat(image.Config.Env, c.Env), "PATH")
+	t.user, t.workdir, t.layers = c.User, c.WorkingDir, container.OverlayLayers(image.GraphDriver.Data)
 	h := &c.HostConfig
-	h.NetworkMode, h.Init = "host", k.client.HasInit()
+	h.NetworkMode, h.Init = "host", t.client.HasInit()
 	h.LogConfig.Type, h.RestartPolicy.Name = "none", "no"
 	h.SecurityOpt = []string{"no-new-privileges"}
 	h.Mounts = containerMounts(s.dir, spec.withPinnedMounts(s.dir))
@@ -72,22 +72,22 @@ func (k *containerTask) buildConfig(ctx context.Context, finder *container.Image
 		h.Mounts = append(h.Mounts, docker.BindMount(filepath.Join(HomeDir(s.dir), spec.CheckpointDir), filepath.Join(c.WorkingDir, spec.CheckpointDir), false))
 	}
 	setContainerLimits(h, spec)
-	if k.client.Version().Kind == "podman" {
+	if t.client.Version().Kind == "podman" {
 		h.Ulimits = container.CurrentUlimits()
 	}
-	return c, k.addDevices(ctx, &c)
+	return c, t.addDevices(ctx, &c)
 }
 
 // addDevices adds the task's devices and the node's RDMA devices to c. For a container with
 // devices, addDevices also sets the CPU affinity and raises the locked memory limit, which RDMA
 // needs (NVIDIA/nccl-tests#206). A rootless runtime gets neither setting.
-func (k *containerTask) addDevices(ctx context.Context, c *docker.ContainerConfig) *startError {
-	spec, h := k.shim.spec, &c.HostConfig
+func (t *containerTask) addDevices(ctx context.Context, c *docker.ContainerConfig) *startError {
+	spec, h := t.shim.spec, &c.HostConfig
 	if h.Devices = container.GlobDevices(cgroup.RDMADevicePatterns); len(spec.Devices)+len(h.Devices) == 0 {
 		c.Env = append(c.Env, container.NoGPUEnv)
 		return nil
 	}
-	info, err := k.client.Info(ctx)
+	info, err := t.client.Info(ctx)
 	if err != nil {
 		return newStartError(ExitCannotStart, "the container engine of node %s does not say what it can do: %v", spec.NodeName, err)
 	}
@@ -96,17 +96,17 @@ func (k *containerTask) addDevices(ctx context.Context, c *docker.ContainerConfi
 		h.Ulimits = append(h.Ulimits, docker.Ulimit{Name: "memlock", Soft: int64(limit.Max), Hard: int64(limit.Max)}) // -1 means unlimited
 		h.CpusetCpus = cgroup.FormatCPUList(spec.CPUs)
 	}
-	if missing := container.AddDevices(c, container.RuntimeInfo{Version: k.client.Version(), Info: info}, spec.Devices, spec.DeviceIDs); missing != "" {
-		return k.gpuUnavailableError(missing)
+	if missing := container.AddDevices(c, container.RuntimeInfo{Version: t.client.Version(), Info: info}, spec.Devices, spec.DeviceIDs); missing != "" {
+		return t.gpuUnavailableError(missing)
 	}
 	return nil
 }
 
 // gpuUnavailableError returns the start error for a device that the runtime cannot attach to a
 // container.
-func (k *containerTask) gpuUnavailableError(id string) *startError {
-	spec := k.shim.spec
-	if k.client.Version().Kind == "podman" { // containers/podman#19338
+func (t *containerTask) gpuUnavailableError(id string) *startError {
+	spec := t.shim.spec
+	if t.client.Version().Kind == "podman" { // containers/podman#19338
 		return newStartError(ExitCannotStart, "node %s cannot give device %s to a container: Podman brings no GPU of NVIDIA's to those who speak Docker's language "+
 			"(install Docker there, or name its socket with `llmos agent --engine`)", spec.NodeName, id)
 	}
@@ -116,13 +116,13 @@ func (k *containerTask) gpuUnavailableError(id string) *startError {
 
 // joinGangNamespaces configures c to share memory and namespaces with the attempt's other ranks on
 // this node. A failure is only noted in the task log.
-func (k *containerTask) joinGangNamespaces(ctx context.Context, c *docker.ContainerConfig) {
-	s := k.shim
+func (t *containerTask) joinGangNamespaces(ctx context.Context, c *docker.ContainerConfig) {
+	s := t.shim
 	if s.spec.Gang == "" {
 		return
 	}
 	group := container.GangNamespaces{Name: s.spec.gangContainerName(), Labels: map[string]string{nodeLabel: s.spec.NodeID}, Dir: s.dir, ShmBytes: hostMemoryBytes()}
-	if err := k.retryTransient(ctx, func() error { return group.Join(ctx, k.client, c) }); err != nil {
+	if err := t.retryTransient(ctx, func() error { return group.Join(ctx, t.client, c) }); err != nil {
 		s.logNotice(fmt.Sprintf("it cannot share memory with the other ranks on this node, which will be slow: %v", err))
 	}
 }
@@ -203,18 +203,18 @@ func hostMemoryBytes() int64 {
 	return int64(info.Totalram) * int64(info.Unit)
 }
 
-func (k *containerTask) newImageResolver() *container.ImageResolver {
-	s := k.shim
-	return &container.ImageResolver{Client: k.client, Name: s.spec.Image, Node: s.spec.NodeName, Store: container.ImageStore{Dir: s.spec.ImageStoreDir}, Retry: k.retryTransient, LogNotice: s.logNotice,
+func (t *containerTask) newImageResolver() *container.ImageResolver {
+	s := t.shim
+	return &container.ImageResolver{Client: t.client, Name: s.spec.Image, Node: s.spec.NodeName, Store: container.ImageStore{Dir: s.spec.ImageStoreDir}, Retry: t.retryTransient, LogNotice: s.logNotice,
 		SetWaitReason: func(what string) { s.status.update(false, func(st *Status) { st.WaitReason = what }) }}
 }
 
 // resolveImage resolves the task's image, or peerImage if set.
-func (k *containerTask) resolveImage(ctx context.Context, finder *container.ImageResolver) (image docker.Image, err error) {
-	if k.peerImage != (container.ResolvedImage{}) {
-		image, k.resolvedImage, err = finder.ResolvePeerImage(ctx, k.peerImage)
+func (t *containerTask) resolveImage(ctx context.Context, finder *container.ImageResolver) (image docker.Image, err error) {
+	if t.peerImage != (container.ResolvedImage{}) {
+		image, t.resolvedImage, err = finder.ResolvePeerImage(ctx, t.peerImage)
 	} else {
-		image, k.resolvedImage, err = finder.Resolve(ctx)
+		image, t.resolvedImage, err = finder.Resolve(ctx)
 	}
 	return image, err
 }
@@ -222,10 +222,10 @@ func (k *containerTask) resolveImage(ctx context.Context, finder *container.Imag
 // checkCommandExists returns an error if the task's command is missing or not executable in the
 // created container. The check is needed with an init process, because the runtime then reports a
 // successful start regardless of the command. Symbolic links are accepted without being followed.
-func (k *containerTask) checkCommandExists(ctx context.Context, c docker.ContainerConfig) *startError {
-	spec := k.shim.spec
+func (t *containerTask) checkCommandExists(ctx context.Context, c docker.ContainerConfig) *startError {
+	spec := t.shim.spec
 	if len(spec.Command) > 0 && spec.Command[0] == processsetup.Getenv(spec.Env, programEnvVar) {
-		return k.checkLauncherRunnable(ctx, spec.Command[0])
+		return t.checkLauncherRunnable(ctx, spec.Command[0])
 	}
 	if !c.HostConfig.Init || len(spec.Command) == 0 || spec.UseEntrypoint {
 		return nil
@@ -233,18 +233,18 @@ func (k *containerTask) checkCommandExists(ctx context.Context, c docker.Contain
 	name, candidates := spec.Command[0], []string{spec.Command[0]}
 	if !strings.Contains(name, "/") {
 		candidates = nil
-		for _, dir := range filepath.SplitList(k.searchPath) {
+		for _, dir := range filepath.SplitList(t.searchPath) {
 			candidates = append(candidates, filepath.Join("/", dir, name))
 		}
 	} else if !filepath.IsAbs(name) {
 		candidates[0] = filepath.Join("/", c.WorkingDir, name)
 	}
-	if slices.ContainsFunc(candidates, k.layers.HasExecutable) {
+	if slices.ContainsFunc(candidates, t.layers.HasExecutable) {
 		return nil
 	}
 	unusable := false
 	for _, path := range candidates {
-		mode, err := k.client.StatPath(ctx, k.id, path)
+		mode, err := t.client.StatPath(ctx, t.id, path)
 		switch {
 		case err != nil && !docker.IsNotFound(err):
 			return nil // inconclusive; starting the container will report any problem
@@ -258,14 +258,14 @@ func (k *containerTask) checkCommandExists(ctx context.Context, c docker.Contain
 	if unusable {
 		return newStartError(exitNotExecutable, "command %q is not executable in image %s on node %s", name, spec.Image, spec.NodeName)
 	}
-	return newStartError(exitNotFound, "command %q was not found in image %s on node %s (PATH=%s)", name, spec.Image, spec.NodeName, k.searchPath)
+	return newStartError(exitNotFound, "command %q was not found in image %s on node %s (PATH=%s)", name, spec.Image, spec.NodeName, t.searchPath)
 }
 
 // checkLauncherRunnable returns an error if the llmos binary, which launches MPI ranks, cannot run
 // in the image. The binary is mounted into the container and needs the dynamic loader of the C
 // library that the binary was built against.
-func (k *containerTask) checkLauncherRunnable(ctx context.Context, program string) *startError {
-	spec := k.shim.spec
+func (t *containerTask) checkLauncherRunnable(ctx context.Context, program string) *startError {
+	spec := t.shim.spec
 	loader, err := processsetup.ELFInterpreter(program)
 	if err != nil {
 		return newStartError(ExitCannotStart, "the llmos program, which starts the ranks of MPI, cannot be read on node %s: %v", spec.NodeName, err)
@@ -273,7 +273,7 @@ func (k *containerTask) checkLauncherRunnable(ctx context.Context, program strin
 	if loader == "" {
 		return nil
 	}
-	if _, err := k.client.StatPath(ctx, k.id, loader); docker.IsNotFound(err) {
+	if _, err := t.client.StatPath(ctx, t.id, loader); docker.IsNotFound(err) {
 		return newStartError(exitNotFound, "the llmos program, which starts the ranks of MPI, does not run in image %s: it has no glibc (%s); "+
 			"take one of Debian, Ubuntu, Red Hat or their like", spec.Image, loader)
 	}

@@ -28,8 +28,8 @@ var errNoRuntimeSocket = starterror.Wrap(starterror.Runtime, true, errors.New("t
 
 // retryTransient calls attempt and retries while the error is transient. Between attempts, the
 // task's status reports the cause as the wait reason.
-func (k *containerTask) retryTransient(ctx context.Context, attempt func() error) error {
-	s := k.shim
+func (t *containerTask) retryTransient(ctx context.Context, attempt func() error) error {
+	s := t.shim
 	message := ""
 	return starterror.Retry(ctx, time.Duration(s.spec.RetryTimeoutMS)*time.Millisecond, func(v starterror.Class, timeout time.Duration) {
 		waits := ""
@@ -53,9 +53,9 @@ func (spec Spec) describeFaultSource(v starterror.Class) string {
 }
 
 // connectRuntime connects to the container runtime.
-func (k *containerTask) connectRuntime(ctx context.Context) *startError {
-	spec := k.shim.spec
-	err := k.retryTransient(ctx, func() error {
+func (t *containerTask) connectRuntime(ctx context.Context) *startError {
+	spec := t.shim.spec
+	err := t.retryTransient(ctx, func() error {
 		socket := docker.FindSocket(spec.RuntimeSocket)
 		if socket == "" {
 			return errNoRuntimeSocket
@@ -63,7 +63,7 @@ func (k *containerTask) connectRuntime(ctx context.Context) *startError {
 		timed, cancel := context.WithTimeout(ctx, runtimeCallTimeout)
 		defer cancel()
 		e, err := docker.DialCached(timed, socket, spec.runtimeCacheFile())
-		k.client = e
+		t.client = e
 		return err
 	})
 	if errors.Is(err, errNoRuntimeSocket) {
@@ -75,8 +75,8 @@ func (k *containerTask) connectRuntime(ctx context.Context) *startError {
 	if err != nil {
 		return newStartError(ExitCannotStart, "the container engine of node %s cannot be used: %v", spec.NodeName, starterror.Wrap(starterror.Runtime, false, err))
 	}
-	if k.client.Version().Kind == "docker" { // Podman containers do not depend on a daemon
-		k.monitor = k.client.MonitorDaemon()
+	if t.client.Version().Kind == "docker" { // Podman containers do not depend on a daemon
+		t.monitor = t.client.MonitorDaemon()
 	}
 	return nil
 }
@@ -93,27 +93,27 @@ func (spec Spec) runtimeCacheFile() string {
 
 // createWithRetry creates the container, retrying transient errors. Each retry first removes the
 // task's containers, because a request whose response was lost may have succeeded.
-func (k *containerTask) createWithRetry(ctx context.Context, config docker.ContainerConfig) error {
+func (t *containerTask) createWithRetry(ctx context.Context, config docker.ContainerConfig) error {
 	again := false
-	return k.retryTransient(ctx, func() (err error) {
+	return t.retryTransient(ctx, func() (err error) {
 		if again {
-			if _, err := removeContainersByLabel(ctx, k.client, taskDirLabel, k.shim.dir, nil); err != nil {
+			if _, err := removeContainersByLabel(ctx, t.client, taskDirLabel, t.shim.dir, nil); err != nil {
 				return err
 			}
 		}
 		again = true
-		k.id, err = k.client.Create(ctx, "llmos-"+k.shim.spec.NodeID+"-"+k.shim.spec.TaskID, config)
+		t.id, err = t.client.Create(ctx, "llmos-"+t.shim.spec.NodeID+"-"+t.shim.spec.TaskID, config)
 		return err
 	})
 }
 
 // startContainer starts the container and returns the output stream.
-func (k *containerTask) startContainer(ctx context.Context) (output *docker.Stream, err error) {
-	if k.shim.spec.Gang == "" {
-		return k.attachAndStart(ctx)
+func (t *containerTask) startContainer(ctx context.Context) (output *docker.Stream, err error) {
+	if t.shim.spec.Gang == "" {
+		return t.attachAndStart(ctx)
 	}
-	err = container.StartGangMember(ctx, k.client, k.shim.spec.gangContainerName(), func() error { output, err = k.attachAndStart(ctx); return err }, func() error {
-		if startErr := k.recreateContainer(ctx); startErr != nil {
+	err = container.StartGangMember(ctx, t.client, t.shim.spec.gangContainerName(), func() error { output, err = t.attachAndStart(ctx); return err }, func() error {
+		if startErr := t.recreateContainer(ctx); startErr != nil {
 			return startErr
 		}
 		return nil
@@ -124,60 +124,60 @@ func (k *containerTask) startContainer(ctx context.Context) (output *docker.Stre
 // attachAndStart attaches to the container's output and starts the container. The start is never
 // retried: if the response is lost, the program may already have run, so the container is removed
 // instead.
-func (k *containerTask) attachAndStart(ctx context.Context) (output *docker.Stream, err error) {
-	err = k.retryTransient(ctx, func() (err error) {
-		output, err = k.client.Attach(ctx, k.id)
+func (t *containerTask) attachAndStart(ctx context.Context) (output *docker.Stream, err error) {
+	err = t.retryTransient(ctx, func() (err error) {
+		output, err = t.client.Attach(ctx, t.id)
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	if err := k.client.Start(ctx, k.id); err != nil {
+	if err := t.client.Start(ctx, t.id); err != nil {
 		output.Close()
 		if starterror.Classify(err).Source == starterror.Runtime {
-			_ = k.retryTransient(ctx, func() error { return k.client.Remove(ctx, k.id) })
+			_ = t.retryTransient(ctx, func() error { return t.client.Remove(ctx, t.id) })
 		}
 		return nil, err
 	}
-	k.monitor.ContainerStarted()
+	t.monitor.ContainerStarted()
 	return output, nil
 }
 
-// awaitExit waits for the container to exit, tolerating runtime restarts, then sets k.exit and
-// closes k.exited.
+// awaitExit waits for the container to exit, tolerating runtime restarts, then sets t.exit and
+// closes t.exited.
 //
 // If the first process is visible from this host, awaitExit calls the runtime only after that
 // process exits, because Podman 4.3 uses a full CPU for each pending wait call. The runtime may
 // return -1 before the exit code is recorded, in which case the call is retried.
-func (k *containerTask) awaitExit() {
-	defer close(k.exited)
+func (t *containerTask) awaitExit() {
+	defer close(t.exited)
 	runtimeState, limit := docker.DaemonRunning, time.Time{}
-	if k.initExited != nil {
-		<-k.initExited
-		runtimeState, limit = k.monitor.State(runtimeCallTimeout), time.Now().Add(runtimeRestartTimeout)
+	if t.initExited != nil {
+		<-t.initExited
+		runtimeState, limit = t.monitor.State(runtimeCallTimeout), time.Now().Add(runtimeRestartTimeout)
 	}
-	if runtimeState == docker.DaemonStopping && k.oomKills == 0 {
-		k.exit = k.runtimeShutdownExit()
+	if runtimeState == docker.DaemonStopping && t.oomKills == 0 {
+		t.exit = t.runtimeShutdownExit()
 		return
 	}
 	unwritten := 0
 	for delay := minRuntimeRetryDelay; ; delay = min(2*delay, maxRuntimeRetryDelay) {
-		code, err := k.waitExitCode()
+		code, err := t.waitExitCode()
 		switch {
 		case err == nil && (code >= 0 || unwritten == maxExitCodeRetries):
-			k.exit = k.describeExit(code)
-			if runtimeState == docker.DaemonUnreachable && k.exit.limitExceeded == "" && runtimeKillExitCodes[code] {
-				k.exit = k.runtimeShutdownExit()
+			t.exit = t.describeExit(code)
+			if runtimeState == docker.DaemonUnreachable && t.exit.limitExceeded == "" && runtimeKillExitCodes[code] {
+				t.exit = t.runtimeShutdownExit()
 			}
 			return
 		case docker.IsNotFound(err):
-			k.exit = exitInfo{code: 137, signal: int(unix.SIGKILL), description: "somebody removed the task's container"}
+			t.exit = exitInfo{code: 137, signal: int(unix.SIGKILL), description: "somebody removed the task's container"}
 			return
 		case err == nil:
 			unwritten++
 		case !limit.IsZero() && time.Now().After(limit):
-			k.exit = exitInfo{code: ExitCannotStart, blameless: true,
-				description: fmt.Sprintf("the container engine of node %s does not answer, so nobody knows how the task ended", k.shim.spec.NodeName)}
+			t.exit = exitInfo{code: ExitCannotStart, blameless: true,
+				description: fmt.Sprintf("the container engine of node %s does not answer, so nobody knows how the task ended", t.shim.spec.NodeName)}
 			return
 		}
 		time.Sleep(delay)
@@ -190,19 +190,19 @@ var runtimeKillExitCodes = map[int]bool{128 + int(unix.SIGTERM): true, 128 + int
 
 // waitExitCode requests the exit code from the runtime. The call has a timeout only if the first
 // process is known to have exited.
-func (k *containerTask) waitExitCode() (int, error) {
+func (t *containerTask) waitExitCode() (int, error) {
 	ctx := context.Background()
-	if k.initExited != nil {
+	if t.initExited != nil {
 		timed, cancel := context.WithTimeout(ctx, runtimeCallTimeout)
 		defer cancel()
 		ctx = timed
 	}
-	return k.client.Wait(ctx, k.id)
+	return t.client.Wait(ctx, t.id)
 }
 
 // runtimeShutdownExit returns the exit of a task that a runtime shutdown ended. The real exit code
 // is ignored, because a program that saves a checkpoint on SIGTERM may exit with 0.
-func (k *containerTask) runtimeShutdownExit() exitInfo {
+func (t *containerTask) runtimeShutdownExit() exitInfo {
 	return exitInfo{code: 128 + int(unix.SIGTERM), signal: int(unix.SIGTERM), blameless: true,
-		description: fmt.Sprintf("the container engine of node %s was stopped or restarted, and ended the task", k.shim.spec.NodeName)}
+		description: fmt.Sprintf("the container engine of node %s was stopped or restarted, and ended the task", t.shim.spec.NodeName)}
 }

@@ -20,12 +20,12 @@ import (
 const maxScriptOutputBytes = 16 << 20
 
 // listProcesses returns the container's process trees.
-func (k *containerTask) listProcesses(sig unix.Signal) []*stop.Process {
-	if k.pid == 0 {
-		return k.listProcessesViaExec(sig)
+func (t *containerTask) listProcesses(sig unix.Signal) []*stop.Process {
+	if t.pid == 0 {
+		return t.listProcessesViaExec(sig)
 	}
-	top := stop.ListProcessTrees(k.pid, true, nil, sig)
-	if len(top) > 0 && top[0].StartTicks != k.startTicks {
+	top := stop.ListProcessTrees(t.pid, true, nil, sig)
+	if len(top) > 0 && top[0].StartTicks != t.startTicks {
 		return nil
 	}
 	return top
@@ -33,35 +33,35 @@ func (k *containerTask) listProcesses(sig unix.Signal) []*stop.Process {
 
 // listProcessesViaExec lists processes by reading /proc inside the container. It returns only the
 // first process if the command cannot run, or if the PID namespace is shared with other ranks.
-func (k *containerTask) listProcessesViaExec(sig unix.Signal) []*stop.Process {
-	if k.shim.spec.Gang != "" {
+func (t *containerTask) listProcessesViaExec(sig unix.Signal) []*stop.Process {
+	if t.shim.spec.Gang != "" {
 		return stop.ParseContainerProcesses("", sig)
 	}
-	return stop.ParseContainerProcesses(k.runScript("cat /proc/[0-9]*/status 2>/dev/null"), sig)
+	return stop.ParseContainerProcesses(t.runScript("cat /proc/[0-9]*/status 2>/dev/null"), sig)
 }
 
 // signalProcess sends sig to a process in the container.
-func (k *containerTask) signalProcess(p *stop.Process, sig unix.Signal) {
+func (t *containerTask) signalProcess(p *stop.Process, sig unix.Signal) {
 	if !p.ContainerOnly && procfs.SignalIfSameProcess(p.PID, p.StartTicks, sig) == nil {
 		return
 	}
 	if p.NamespacePID == 1 {
-		k.signalInit(sig)
+		t.signalInit(sig)
 		return
 	}
-	k.runScript(fmt.Sprintf("kill -%d %d", int(sig), p.NamespacePID))
+	t.runScript(fmt.Sprintf("kill -%d %d", int(sig), p.NamespacePID))
 }
 
 // runScript runs a shell script in the container as the task's user. It returns the script's
 // stdout, or "" on failure.
-func (k *containerTask) runScript(script string) string {
+func (t *containerTask) runScript(script string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), runtimeCallTimeout)
 	defer cancel()
-	id, err := k.client.CreateExec(ctx, k.id, docker.ExecConfig{AttachStdout: true, AttachStderr: true, Cmd: []string{"/bin/sh", "-c", script}, User: k.user})
+	id, err := t.client.CreateExec(ctx, t.id, docker.ExecConfig{AttachStdout: true, AttachStderr: true, Cmd: []string{"/bin/sh", "-c", script}, User: t.user})
 	if err != nil {
 		return ""
 	}
-	stream, err := k.client.StartExec(ctx, id, false)
+	stream, err := t.client.StartExec(ctx, id, false)
 	if err != nil {
 		return ""
 	}
@@ -74,6 +74,6 @@ func (k *containerTask) runScript(script string) string {
 }
 
 // hasInitExited reports whether the container's first process is known to have exited.
-func (k *containerTask) hasInitExited() bool {
-	return k.pid != 0 && !isProcessAlive(&TaskIdentity{PID: k.pid, StartTicks: k.startTicks})
+func (t *containerTask) hasInitExited() bool {
+	return t.pid != 0 && !isProcessAlive(&TaskIdentity{PID: t.pid, StartTicks: t.startTicks})
 }

@@ -19,85 +19,85 @@ import (
 
 // chooseUser sets the container's user. A user named by the job or the agent, as defined on the
 // node, overrides the image's user. If the user must be looked up in the image, chooseUser sets
-// k.userFromImage, and grantDirsToImageUser does the lookup after the container is created.
-func (k *containerTask) chooseUser(c *docker.ContainerConfig, image string) (*syscall.Credential, *startError) {
-	k.userFromImage = false
-	credential, startErr := taskCredential(k.shim.spec)
-	name := k.shim.spec.User
+// t.userFromImage, and grantDirsToImageUser does the lookup after the container is created.
+func (t *containerTask) chooseUser(c *docker.ContainerConfig, image string) (*syscall.Credential, *startError) {
+	t.userFromImage = false
+	credential, startErr := taskCredential(t.shim.spec)
+	name := t.shim.spec.User
 	switch {
 	case startErr != nil && os.Geteuid() != 0:
 		return nil, startErr
-	case k.client.IsOwnedByCurrentUser() && (name != "" || container.IsRootUser(image) || k.shim.spec.Gang != "" || !k.client.SupportsKeepID()):
+	case t.client.IsOwnedByCurrentUser() && (name != "" || container.IsRootUser(image) || t.shim.spec.Gang != "" || !t.client.SupportsKeepID()):
 		c.User = "0:0" // a rootless runtime maps root to the agent's user
 		return nil, nil
-	case startErr == nil && (name != "" || os.Geteuid() != 0 && !k.client.IsOwnedByCurrentUser() || container.IsRootUser(image)):
+	case startErr == nil && (name != "" || os.Geteuid() != 0 && !t.client.IsOwnedByCurrentUser() || container.IsRootUser(image)):
 		c.User, c.HostConfig.GroupAdd = container.FormatCredential(credential)
 		return credential, nil
 	case name == "":
 		name = image
 		c.Env = slices.DeleteFunc(slices.Clone(c.Env), func(v string) bool { // keep the home directory that the image defines
 			home, isHome := strings.CutPrefix(v, "HOME=")
-			return isHome && (home == HomeDir(k.shim.dir) || home == HomeDir(k.shim.spec.ShortDir))
+			return isHome && (home == HomeDir(t.shim.dir) || home == HomeDir(t.shim.spec.ShortDir))
 		})
 	}
-	c.User, k.userFromImage = name, true
+	c.User, t.userFromImage = name, true
 	return nil, nil
 }
 
 // grantDirsToImageUser makes a user defined by the image the owner of the task's directories. With
 // a rootless runtime the agent cannot change owners. In that case the container is recreated with
 // the image's user mapped to the agent's user.
-func (k *containerTask) grantDirsToImageUser(ctx context.Context, c docker.ContainerConfig) *startError {
-	if !k.userFromImage {
+func (t *containerTask) grantDirsToImageUser(ctx context.Context, c docker.ContainerConfig) *startError {
+	if !t.userFromImage {
 		return nil
 	}
-	spec := k.shim.spec
-	user, err := container.LookupImageUser(ctx, k.user, func(ctx context.Context, path string) (io.ReadCloser, error) {
-		file, err := k.client.CopyFromContainer(ctx, k.id, path)
+	spec := t.shim.spec
+	user, err := container.LookupImageUser(ctx, t.user, func(ctx context.Context, path string) (io.ReadCloser, error) {
+		file, err := t.client.CopyFromContainer(ctx, t.id, path)
 		if docker.IsNotFound(err) {
 			return nil, nil
 		}
 		return file, err
 	})
 	if errors.Is(err, container.ErrUnknownUser) {
-		return k.unknownUserError()
+		return t.unknownUserError()
 	}
 	if err != nil {
-		return k.creationFailure(err)
+		return t.creationFailure(err)
 	}
-	if k.client.IsOwnedByCurrentUser() {
+	if t.client.IsOwnedByCurrentUser() {
 		c.HostConfig.UsernsMode = user.KeepIDUserns()
-		if err := errors.Join(removeTaskContainer(ctx, k.client, k.shim.dir, spec), k.createWithRetry(ctx, c)); err != nil {
-			return k.creationFailure(err)
+		if err := errors.Join(removeTaskContainer(ctx, t.client, t.shim.dir, spec), t.createWithRetry(ctx, c)); err != nil {
+			return t.creationFailure(err)
 		}
 		return nil
 	}
-	return createPrivateDirs(k.privateDirs, spec, &syscall.Credential{Uid: uint32(user.UID), Gid: uint32(user.GID)})
+	return createPrivateDirs(t.privateDirs, spec, &syscall.Credential{Uid: uint32(user.UID), Gid: uint32(user.GID)})
 }
 
-func (k *containerTask) unknownUserError() *startError {
-	return newStartError(ExitCannotStart, "user %q exists neither on node %s nor in image %s", k.user, k.shim.spec.NodeName, k.shim.spec.Image)
+func (t *containerTask) unknownUserError() *startError {
+	return newStartError(ExitCannotStart, "user %q exists neither on node %s nor in image %s", t.user, t.shim.spec.NodeName, t.shim.spec.Image)
 }
 
 // creationFailure converts an error from creating the container to a start error. An unknown user
 // can surface here because Podman looks up the user on every container operation. Docker looks up
 // the user only at start.
-func (k *containerTask) creationFailure(err error) *startError {
-	if k.userFromImage && strings.Contains(err.Error(), "unknown user") {
-		return k.unknownUserError()
+func (t *containerTask) creationFailure(err error) *startError {
+	if t.userFromImage && strings.Contains(err.Error(), "unknown user") {
+		return t.unknownUserError()
 	}
-	return containerStartError(err, k.shim.spec)
+	return containerStartError(err, t.shim.spec)
 }
 
 // ensureTmpDir creates a world-writable /tmp if the image has none. The runtime may already have
 // created /tmp with a stricter mode, as the parent of a mount point.
-func (k *containerTask) ensureTmpDir(ctx context.Context) {
-	if mode, known := k.layers.TopLevelDirMode("tmp"); known && mode.Perm() == 0o777 || slices.ContainsFunc(k.shim.spec.Mounts, func(m Mount) bool { return m.Target == "/tmp" }) {
+func (t *containerTask) ensureTmpDir(ctx context.Context) {
+	if mode, known := t.layers.TopLevelDirMode("tmp"); known && mode.Perm() == 0o777 || slices.ContainsFunc(t.shim.spec.Mounts, func(m Mount) bool { return m.Target == "/tmp" }) {
 		return
 	}
-	if mode, err := k.client.StatPath(ctx, k.id, "/tmp"); docker.IsNotFound(err) || err == nil && mode.IsDir() && mode.Perm() != 0o777 {
-		if err := k.client.MkdirInContainer(ctx, k.id, "tmp", 0o1777); err != nil {
-			k.shim.logWarning("make /tmp", err)
+	if mode, err := t.client.StatPath(ctx, t.id, "/tmp"); docker.IsNotFound(err) || err == nil && mode.IsDir() && mode.Perm() != 0o777 {
+		if err := t.client.MkdirInContainer(ctx, t.id, "tmp", 0o1777); err != nil {
+			t.shim.logWarning("make /tmp", err)
 		}
 	}
 }
@@ -105,9 +105,9 @@ func (k *containerTask) ensureTmpDir(ctx context.Context) {
 // copyOutResults copies the declared results of a successful task from the container's working
 // directory to the task's home directory, where the agent collects results. A result that already
 // exists in the home directory is not copied.
-func (k *containerTask) copyOutResults(o stopCause) {
-	home := HomeDir(k.shim.dir)
-	if k.workdir == home || k.exit.code != 0 || o.stopRequested || o.failReason != "" {
+func (t *containerTask) copyOutResults(o stopCause) {
+	home := HomeDir(t.shim.dir)
+	if t.workdir == home || t.exit.code != 0 || o.stopRequested || o.failReason != "" {
 		return
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -115,21 +115,21 @@ func (k *containerTask) copyOutResults(o stopCause) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		for _, path := range k.shim.spec.Results {
-			if err := k.copyOutResult(ctx, home, path); err != nil && !docker.IsNotFound(err) {
-				k.shim.logNotice("its result " + path + " could not be taken out of the container: " + err.Error())
+		for _, path := range t.shim.spec.Results {
+			if err := t.copyOutResult(ctx, home, path); err != nil && !docker.IsNotFound(err) {
+				t.shim.logNotice("its result " + path + " could not be taken out of the container: " + err.Error())
 			}
 		}
 	}()
 	select {
 	case <-done:
-	case <-k.shim.killCh:
+	case <-t.shim.killCh:
 		cancel()
 		<-done
 	}
 }
 
-func (k *containerTask) copyOutResult(ctx context.Context, home, path string) error {
+func (t *containerTask) copyOutResult(ctx context.Context, home, path string) error {
 	into, err := os.OpenRoot(home)
 	if err != nil {
 		return err
@@ -138,7 +138,7 @@ func (k *containerTask) copyOutResult(ctx context.Context, home, path string) er
 	if _, err := into.Lstat(path); !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR) {
 		return nil // the result exists, or is behind the link to the tmpfs
 	}
-	files, err := k.openResult(ctx, filepath.Join("/", k.workdir, path))
+	files, err := t.openResult(ctx, filepath.Join("/", t.workdir, path))
 	if err != nil {
 		return err
 	}
@@ -153,15 +153,15 @@ func (k *containerTask) copyOutResult(ctx context.Context, home, path string) er
 
 // openResult returns a tar archive of a path in the container. A result in a pinned mount is read
 // from the host with the permissions of the task's user, because the runtime would read it as root.
-func (k *containerTask) openResult(ctx context.Context, path string) (io.ReadCloser, error) {
-	m, rel, isPinned := k.shim.spec.pinnedMountOf(path)
+func (t *containerTask) openResult(ctx context.Context, path string) (io.ReadCloser, error) {
+	m, rel, isPinned := t.shim.spec.pinnedMountOf(path)
 	switch {
-	case k.unpinErr != nil:
-		return nil, k.unpinErr
+	case t.unpinErr != nil:
+		return nil, t.unpinErr
 	case !isPinned:
-		return k.client.CopyFromContainer(ctx, k.id, path)
+		return t.client.CopyFromContainer(ctx, t.id, path)
 	}
-	allowed, err := openAllowedDir(k.shim.spec, m)
+	allowed, err := openAllowedDir(t.shim.spec, m)
 	if err != nil {
 		return nil, err
 	}

@@ -39,20 +39,20 @@ type deferredSyncer struct {
 }
 
 // add schedules syncExit for the task in dir within shortTaskDuration.
-func (l *deferredSyncer) add(dir string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.dirs = append(l.dirs, dir); len(l.dirs) == 1 {
-		time.AfterFunc(shortTaskDuration, l.flush)
+func (s *deferredSyncer) add(dir string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.dirs = append(s.dirs, dir); len(s.dirs) == 1 {
+		time.AfterFunc(shortTaskDuration, s.flush)
 	}
 }
 
 // flush calls syncExit for all pending tasks before returning.
-func (l *deferredSyncer) flush() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, dir := range l.dirs {
-		l.syncExit(dir)
+func (s *deferredSyncer) flush() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, dir := range s.dirs {
+		s.syncExit(dir)
 	}
-	l.dirs = nil
+	s.dirs = nil
 }

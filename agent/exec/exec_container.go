@@ -19,25 +19,25 @@ import (
 // the runtime and the caller's file descriptors.
 
 // handleExec runs a command inside the container and waits for the command to exit.
-func (k *containerTask) handleExec(c *net.UnixConn, request execWireRequest, files []*os.File) {
+func (t *containerTask) handleExec(c *net.UnixConn, request execWireRequest, files []*os.File) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	if len(request.Command) == 0 || request.Command[0] == "" {
 		writeExecResponse(c, execWireResponse{Error: "there is no command", Code: ExitCannotStart})
 		return
 	}
-	env := append(slices.Clone(k.env), request.Env...)
-	e := docker.ExecConfig{AttachStdin: true, AttachStdout: true, AttachStderr: true, Tty: request.Terminal, Cmd: request.Command, Env: env, User: k.user}
+	env := append(slices.Clone(t.env), request.Env...)
+	e := docker.ExecConfig{AttachStdin: true, AttachStdout: true, AttachStderr: true, Tty: request.Terminal, Cmd: request.Command, Env: env, User: t.user}
 	if size, ok := terminalSize(files[0]); request.Terminal && ok {
 		e.ConsoleSize = &size
 	}
-	id, err := k.client.CreateExec(ctx, k.id, e)
+	id, err := t.client.CreateExec(ctx, t.id, e)
 	var stream *docker.Stream
 	if err == nil {
-		stream, err = k.client.StartExec(ctx, id, request.Terminal)
+		stream, err = t.client.StartExec(ctx, id, request.Terminal)
 	}
 	if err != nil {
-		spec := k.shim.spec
+		spec := t.shim.spec
 		spec.Command = request.Command
 		startErr := containerStartError(err, spec)
 		if docker.IsConflict(err) || docker.IsNotFound(err) {
@@ -50,23 +50,23 @@ func (k *containerTask) handleExec(c *net.UnixConn, request execWireRequest, fil
 	writeExecResponse(c, execWireResponse{Started: true})
 	gone := make(chan struct{})
 	go watchHangup(c, gone)
-	go k.killExecOnHangup(ctx, gone, id, stream)
+	go t.killExecOnHangup(ctx, gone, id, stream)
 	if request.Terminal {
-		err = k.proxyTerminal(ctx, id, stream, files[0])
+		err = t.proxyTerminal(ctx, id, stream, files[0])
 	} else {
 		err = proxyPipes(stream, files)
 	}
-	code, known := k.execExitCode(id)
-	if (!known || code == 128+int(unix.SIGKILL)) && k.exitsSoon() {
+	code, known := t.execExitCode(id)
+	if (!known || code == 128+int(unix.SIGKILL)) && t.exitsSoon() {
 		return // without a response, the caller gets ErrNoTask instead of a misleading exit code
 	}
 	if !known {
 		writeExecResponse(c, execWireResponse{Ended: true, Code: ExitCannotStart,
-			Error: "the container engine of node " + k.shim.spec.NodeName + " was stopped or restarted, and let go of the command"})
+			Error: "the container engine of node " + t.shim.spec.NodeName + " was stopped or restarted, and let go of the command"})
 		return
 	}
 	if err != nil {
-		k.shim.logWarning("carry a command beside the container", err)
+		t.shim.logWarning("carry a command beside the container", err)
 	}
 	writeExecResponse(c, execWireResponse{Ended: true, Code: code})
 }
@@ -78,11 +78,11 @@ const execInspectAttempts = 10
 // execExitCode returns the exit code of a command whose output has ended. The code is unknown if
 // the runtime is unreachable, has lost the command in a restart, or reports the command as still
 // running.
-func (k *containerTask) execExitCode(id string) (code int, known bool) {
+func (t *containerTask) execExitCode(id string) (code int, known bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), runtimeCallTimeout)
 	defer cancel()
 	for range execInspectAttempts {
-		state, err := k.client.InspectExec(ctx, id)
+		state, err := t.client.InspectExec(ctx, id)
 		if err != nil || !state.Running {
 			return state.ExitCode, err == nil
 		}
@@ -93,10 +93,10 @@ func (k *containerTask) execExitCode(id string) (code int, known bool) {
 
 // exitsSoon reports whether the container exits within exitSettleDelay. The wait is needed because
 // the exit of the first process is observed after the exit of the other processes.
-func (k *containerTask) exitsSoon() bool {
+func (t *containerTask) exitsSoon() bool {
 	select {
-	case <-k.initExited:
-	case <-k.exited:
+	case <-t.initExited:
+	case <-t.exited:
 	case <-time.After(exitSettleDelay):
 		return false
 	}
@@ -106,11 +106,11 @@ func (k *containerTask) exitsSoon() bool {
 // killExecOnHangup sends SIGHUP and then SIGKILL to the command when the caller disconnects. It
 // also closes the stream when the container exits. Docker may leave the stream open if the command
 // and the container exit at the same time (moby/moby#27626).
-func (k *containerTask) killExecOnHangup(ctx context.Context, gone <-chan struct{}, id string, stream *docker.Stream) {
+func (t *containerTask) killExecOnHangup(ctx context.Context, gone <-chan struct{}, id string, stream *docker.Stream) {
 	select {
 	case <-ctx.Done():
 		return
-	case <-k.exited:
+	case <-t.exited:
 		select {
 		case <-ctx.Done():
 		case <-time.After(execHangupGrace):
@@ -120,9 +120,9 @@ func (k *containerTask) killExecOnHangup(ctx context.Context, gone <-chan struct
 	case <-gone:
 	}
 	for _, sig := range []unix.Signal{unix.SIGHUP, unix.SIGKILL} {
-		if state, err := k.client.InspectExec(ctx, id); err == nil && state.Running && state.PID > 0 {
+		if state, err := t.client.InspectExec(ctx, id); err == nil && state.Running && state.PID > 0 {
 			_ = procfs.SignalIf(state.PID, sig, func() bool {
-				now, err := k.client.InspectExec(ctx, id)
+				now, err := t.client.InspectExec(ctx, id)
 				return err == nil && now.Running && now.PID == state.PID
 			})
 		}
@@ -145,12 +145,12 @@ func proxyPipes(stream *docker.Stream, files []*os.File) error {
 
 // proxyTerminal copies data between the runtime's terminal and the caller's terminal. The caller's
 // terminal is put in raw mode so that bytes pass unchanged.
-func (k *containerTask) proxyTerminal(ctx context.Context, id string, stream *docker.Stream, terminal *os.File) error {
+func (t *containerTask) proxyTerminal(ctx context.Context, id string, stream *docker.Stream, terminal *os.File) error {
 	if err := makeRaw(terminal); err != nil {
 		return err
 	}
 	go func() { _, _ = io.Copy(stream, terminal) }()
-	go watchTerminalSize(ctx, terminal, func(rows, cols uint16) error { return k.client.ResizeExec(ctx, id, rows, cols) })
+	go watchTerminalSize(ctx, terminal, func(rows, cols uint16) error { return t.client.ResizeExec(ctx, id, rows, cols) })
 	_, err := io.Copy(terminal, stream)
 	return err
 }

@@ -57,30 +57,30 @@ type execLimiter struct {
 
 // tryAcquire reserves a slot for a command. It returns false if the limit is reached or the task is
 // ending.
-func (b *execLimiter) tryAcquire() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.closing || b.count >= maxExecSessions {
+func (l *execLimiter) tryAcquire() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closing || l.count >= maxExecSessions {
 		return false
 	}
-	b.count++
-	b.wg.Add(1)
+	l.count++
+	l.wg.Add(1)
 	return true
 }
 
-func (b *execLimiter) release() {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.count--
-	b.wg.Done()
+func (l *execLimiter) release() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.count--
+	l.wg.Done()
 }
 
 // closeAndWait rejects new commands and waits for running commands to finish.
-func (b *execLimiter) closeAndWait() {
-	b.mu.Lock()
-	b.closing = true
-	b.mu.Unlock()
-	b.wg.Wait()
+func (l *execLimiter) closeAndWait() {
+	l.mu.Lock()
+	l.closing = true
+	l.mu.Unlock()
+	l.wg.Wait()
 }
 
 // serveExec accepts exec requests until l is closed.

@@ -103,13 +103,13 @@ func (h *Handle) sendRequest(o controlRequest) {
 	h.sendPendingLocked()
 }
 
-// isSupersededBy reports whether the later request by should replace the pending request o. A
+// isSupersededBy reports whether the later request by should replace the pending request r. A
 // request that kills immediately is never replaced, so the first reason is kept.
-func (o controlRequest) isSupersededBy(by controlRequest) bool {
-	if o.Op == opFail && o.Graceful {
+func (r controlRequest) isSupersededBy(by controlRequest) bool {
+	if r.Op == opFail && r.Graceful {
 		return by.Op == opKill || by.Op == opFail && !by.Graceful
 	}
-	return o.Op != opKill && o.Op != opFail && (o.Op == "" || o.Op == opUseImage || by.Op != opRelease && by.Op != opUseImage)
+	return r.Op != opKill && r.Op != opFail && (r.Op == "" || r.Op == opUseImage || by.Op != opRelease && by.Op != opUseImage)
 }
 
 // resumeShim sends SIGCONT to the shim of the task in dir, because a suspended shim cannot handle

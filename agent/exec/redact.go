@@ -20,9 +20,9 @@ type redaction struct{ value, placeholder []byte }
 
 // addRedaction registers a secret for redaction. The value is trimmed, because programs often print
 // a secret without the trailing newline.
-func (o *loadedSecrets) addRedaction(name string, value []byte) {
+func (s *loadedSecrets) addRedaction(name string, value []byte) {
 	if value = bytes.TrimSpace(value); len(value) >= minRedactedBytes {
-		o.redactions = append(o.redactions, redaction{value, []byte("[secret " + name + "]")})
+		s.redactions = append(s.redactions, redaction{value, []byte("[secret " + name + "]")})
 	}
 }
 
@@ -34,11 +34,11 @@ func sortRedactions(o loadedSecrets) loadedSecrets {
 
 // redactReader returns a reader that replaces secret values in from with placeholders. Bytes that
 // could be the start of a secret are withheld until more input arrives.
-func (o loadedSecrets) redactReader(from io.Reader) io.Reader {
-	if len(o.redactions) == 0 {
+func (s loadedSecrets) redactReader(from io.Reader) io.Reader {
+	if len(s.redactions) == 0 {
 		return from
 	}
-	return &redactingReader{src: from, secretMatcher: newSecretMatcher(o.redactions)}
+	return &redactingReader{src: from, secretMatcher: newSecretMatcher(s.redactions)}
 }
 
 // redactingReader replaces secret values in a stream.
@@ -52,60 +52,60 @@ type redactingReader struct {
 
 // Read returns at least one byte or an error. Input is read directly into p, so the common case
 // without secrets needs no copy.
-func (v *redactingReader) Read(p []byte) (int, error) {
-	for len(v.ready) == 0 {
-		if v.err != nil {
-			return 0, v.err
+func (r *redactingReader) Read(p []byte) (int, error) {
+	for len(r.ready) == 0 {
+		if r.err != nil {
+			return 0, r.err
 		}
-		text := append(p[:0:len(p)], v.pending...) // allocates a new buffer if p is too short
+		text := append(p[:0:len(p)], r.pending...) // allocates a new buffer if p is too short
 		if len(text) == cap(text) {
 			text = slices.Grow(text, len(p))
 		}
 		buf := text[len(text):min(cap(text), len(text)+len(p))]
-		n, err := v.src.Read(buf)
-		text, v.pending, v.err = text[:len(text)+n], v.pending[:0], err
-		end := v.safePrefixLen(text)
-		if first, at := v.findFirst(text); first != nil && at < end || len(text) > len(p) {
-			v.redact(bytes.Clone(text))
+		n, err := r.src.Read(buf)
+		text, r.pending, r.err = text[:len(text)+n], r.pending[:0], err
+		end := r.safePrefixLen(text)
+		if first, at := r.findFirst(text); first != nil && at < end || len(text) > len(p) {
+			r.redact(bytes.Clone(text))
 			continue
 		}
-		if v.pending = append(v.pending, text[end:]...); end > 0 {
+		if r.pending = append(r.pending, text[end:]...); end > 0 {
 			return end, nil
 		}
 	}
-	n := copy(p, v.ready)
-	v.ready = v.ready[n:]
+	n := copy(p, r.ready)
+	r.ready = r.ready[n:]
 	return n, nil
 }
 
-// redact appends text to v.ready with secrets replaced. A suffix that may be the start of a secret
-// goes to v.pending instead.
-func (v *redactingReader) redact(text []byte) {
+// redact appends text to r.ready with secrets replaced. A suffix that may be the start of a secret
+// goes to r.pending instead.
+func (r *redactingReader) redact(text []byte) {
 	for {
-		end := v.safePrefixLen(text)
-		first, at := v.findFirst(text)
+		end := r.safePrefixLen(text)
+		first, at := r.findFirst(text)
 		if first == nil || at >= end {
-			v.ready, v.pending = append(v.ready, text[:end]...), append(v.pending, text[end:]...)
+			r.ready, r.pending = append(r.ready, text[:end]...), append(r.pending, text[end:]...)
 			return
 		}
-		v.ready = append(append(v.ready, text[:at]...), first.placeholder...)
+		r.ready = append(append(r.ready, text[:at]...), first.placeholder...)
 		text = text[at+len(first.value):]
 	}
 }
 
 // safePrefixLen returns the length of the prefix of text that can be redacted without further
 // input.
-func (v *redactingReader) safePrefixLen(text []byte) int {
-	if v.err != nil {
+func (r *redactingReader) safePrefixLen(text []byte) int {
+	if r.err != nil {
 		return len(text)
 	}
-	return len(text) - v.partialMatchLen(text)
+	return len(text) - r.partialMatchLen(text)
 }
 
 // partialMatchLen returns the length of the longest suffix of text that is a proper prefix of a
 // secret.
-func (v *redactingReader) partialMatchLen(text []byte) (longest int) {
-	for _, h := range v.values {
+func (r *redactingReader) partialMatchLen(text []byte) (longest int) {
+	for _, h := range r.values {
 		tail := text[max(0, len(text)-len(h.value)+1):]
 		for len(tail) > longest {
 			i := bytes.IndexByte(tail, h.value[0])

@@ -127,49 +127,49 @@ func RemoveUnusedSecrets(memory, node string, needed func(task string) bool) {
 }
 
 // Paths returns the secret files and their directory. The task's user must own these paths.
-func (g SecretFiles) Paths() (paths []string) {
-	if g.Dir == "" {
+func (f SecretFiles) Paths() (paths []string) {
+	if f.Dir == "" {
 		return nil
 	}
-	entries, _ := os.ReadDir(g.Dir)
+	entries, _ := os.ReadDir(f.Dir)
 	for _, e := range entries {
-		paths = append(paths, filepath.Join(g.Dir, e.Name()))
+		paths = append(paths, filepath.Join(f.Dir, e.Name()))
 	}
-	return append(paths, g.Dir)
+	return append(paths, f.Dir)
 }
 
 // Contains reports whether path is directly inside the secrets directory.
-func (g SecretFiles) Contains(path string) bool { return g.Dir != "" && filepath.Dir(path) == g.Dir }
+func (f SecretFiles) Contains(path string) bool { return f.Dir != "" && filepath.Dir(path) == f.Dir }
 
 // Remove deletes the secrets directory.
-func (g SecretFiles) Remove() {
-	if g.Dir != "" {
-		_ = os.RemoveAll(g.Dir)
+func (f SecretFiles) Remove() {
+	if f.Dir != "" {
+		_ = os.RemoveAll(f.Dir)
 	}
 }
 
 // load reads the secret values. The shim calls load once, before the task's user owns the
 // directory.
-func (g SecretFiles) load() (o loadedSecrets, err error) {
-	if g.Dir == "" {
+func (f SecretFiles) load() (o loadedSecrets, err error) {
+	if f.Dir == "" {
 		return o, nil
 	}
-	entries, err := os.ReadDir(g.Dir)
+	entries, err := os.ReadDir(f.Dir)
 	if err != nil {
 		return o, fmt.Errorf("the secrets of the task are gone: %w", err)
 	}
 	for _, e := range entries {
-		value, err := os.ReadFile(filepath.Join(g.Dir, e.Name()))
+		value, err := os.ReadFile(filepath.Join(f.Dir, e.Name()))
 		if err != nil {
 			return o, fmt.Errorf("read secret %s: %w", e.Name(), err)
 		}
-		if slices.Contains(g.Env, e.Name()) {
+		if slices.Contains(f.Env, e.Name()) {
 			if slices.Contains(value, 0) {
 				return o, fmt.Errorf("secret %s holds a zero byte, and cannot be a variable of the environment", e.Name())
 			}
 			o.env = append(o.env, e.Name()+"="+string(value))
 		}
-		if slices.Contains(g.Redact, e.Name()) {
+		if slices.Contains(f.Redact, e.Name()) {
 			o.addRedaction(e.Name(), value)
 		}
 	}

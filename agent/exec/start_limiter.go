@@ -21,9 +21,9 @@ func newStartLimiter() startLimiter { return make(startLimiter, startSlotsPerCPU
 
 // Acquire waits for a slot, in FIFO order. The slot is released when done is first called, or after
 // startSlotTimeout.
-func (t startLimiter) Acquire() (done func()) {
-	t <- struct{}{}
-	release := sync.OnceFunc(func() { <-t })
+func (l startLimiter) Acquire() (done func()) {
+	l <- struct{}{}
+	release := sync.OnceFunc(func() { <-l })
 	timer := time.AfterFunc(startSlotTimeout, release)
 	return func() {
 		timer.Stop()

@@ -69,8 +69,8 @@ type stopCause struct {
 }
 
 // recordFailure records a fail request.
-func (o *stopCause) recordFailure(reason controlRequest) {
-	o.failReason, o.graceful, o.oom = reason.Reason, o.graceful || reason.Graceful, reason.oom
+func (c *stopCause) recordFailure(reason controlRequest) {
+	c.failReason, c.graceful, c.oom = reason.Reason, c.graceful || reason.Graceful, reason.oom
 }
 
 // waitForRelease reports the task as ready and blocks until the agent releases the task, if the

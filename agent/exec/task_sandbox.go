@@ -42,40 +42,40 @@ func newTaskSandbox(dir string, spec Spec) taskSandbox {
 	return b
 }
 
-func (b taskSandbox) hasView() bool { return len(b.view.Hidden)+len(b.view.Replaced) > 0 }
+func (s taskSandbox) hasView() bool { return len(s.view.Hidden)+len(s.view.Replaced) > 0 }
 
 // enter restricts the calling thread, which must be locked and have no_new_privs set. The order
 // matters: Landlock and seccomp can forbid mounting.
-func (b taskSandbox) enter(user *syscall.Credential) error {
-	err := b.enterView(user)
-	if err == nil && b.needsDomain && !b.inheritsDomain {
+func (s taskSandbox) enter(user *syscall.Credential) error {
+	err := s.enterView(user)
+	if err == nil && s.needsDomain && !s.inheritsDomain {
 		err = sandbox.EnterDomain()
 	}
-	if err == nil && b.confined {
-		err = sandbox.ApplySeccomp(b.allowNamespaces)
+	if err == nil && s.confined {
+		err = sandbox.ApplySeccomp(s.allowNamespaces)
 	}
 	if err != nil {
-		startErr := newStartError(ExitCannotStart, "the task was not started, because its sandbox could not be set up on node %s: %v", b.nodeName, err)
+		startErr := newStartError(ExitCannotStart, "the task was not started, because its sandbox could not be set up on node %s: %v", s.nodeName, err)
 		startErr.blameless = true
 		return startErr
 	}
 	return nil
 }
 
-func (b taskSandbox) enterView(user *syscall.Credential) error {
+func (s taskSandbox) enterView(user *syscall.Credential) error {
 	switch {
-	case b.inheritsView:
+	case s.inheritsView:
 		return sandbox.EnterInheritedView()
-	case !b.hasView():
+	case !s.hasView():
 		return nil
 	}
-	err := b.view.Enter()
-	if !errors.Is(err, sandbox.ErrNoMountNamespace) || len(b.view.Replaced) > 0 {
+	err := s.view.Enter()
+	if !errors.Is(err, sandbox.ErrNoMountNamespace) || len(s.view.Replaced) > 0 {
 		return err
 	}
-	if b.fallbackDir == "" {
+	if s.fallbackDir == "" {
 		return nil
 	}
-	_, err = sandbox.DenyDirectory(b.fallbackDir, b.view.Visible, user)
+	_, err = sandbox.DenyDirectory(s.fallbackDir, s.view.Visible, user)
 	return err
 }

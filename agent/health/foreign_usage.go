@@ -101,21 +101,21 @@ func (b *DeviceBlocker) UpdateBlocked(foreign map[string]ForeignUsage) map[strin
 
 // description describes the foreign usage. It is computed only when a device becomes blocked, so
 // that a growing process does not change the node status on every poll.
-func (s ForeignUsage) description() string {
-	size := fmt.Sprintf("%.1f GiB of its memory are held by ", float64(s.Bytes)/(1<<30))
-	if len(s.PIDs) == 0 {
+func (u ForeignUsage) description() string {
+	size := fmt.Sprintf("%.1f GiB of its memory are held by ", float64(u.Bytes)/(1<<30))
+	if len(u.PIDs) == 0 {
 		return size + "no process that can be seen: it needs a reset, or a process of another PID namespace to end"
 	}
 	var names []string
-	for _, pid := range s.PIDs[:min(len(s.PIDs), maxListedPIDs)] {
+	for _, pid := range u.PIDs[:min(len(u.PIDs), maxListedPIDs)] {
 		names = append(names, strconv.Itoa(pid))
 	}
 	more := ""
-	if n := len(s.PIDs) - maxListedPIDs; n > 0 {
+	if n := len(u.PIDs) - maxListedPIDs; n > 0 {
 		more = fmt.Sprintf(" and %d more", n)
 	}
 	noun := "process "
-	if len(s.PIDs) > 1 {
+	if len(u.PIDs) > 1 {
 		noun = "processes "
 	}
 	return size + noun + strings.Join(names, ", ") + more + ", of no task of this node"

@@ -88,20 +88,20 @@ type recentError struct {
 }
 
 // Faults returns the recorded faults, oldest first.
-func (b *FaultTracker) Faults() []DeviceFault { return slices.Clone(b.faults) }
+func (t *FaultTracker) Faults() []DeviceFault { return slices.Clone(t.faults) }
 
 // RestoreFaults loads the faults saved by a previous agent process.
-func (b *FaultTracker) RestoreFaults(faults []DeviceFault) {
-	b.faults = slices.Clone(faults[:min(len(faults), maxFaults)])
+func (t *FaultTracker) RestoreFaults(faults []DeviceFault) {
+	t.faults = slices.Clone(faults[:min(len(faults), maxFaults)])
 }
 
 // RecordEvents records XID errors. It returns the resulting stop orders and one log message per
 // error and affected GPU. devices is the node's current inventory.
-func (b *FaultTracker) RecordEvents(events []device.XIDEvent, devices []*pb.Device) (orders []StopOrder, log []string) {
+func (t *FaultTracker) RecordEvents(events []device.XIDEvent, devices []*pb.Device) (orders []StopOrder, log []string) {
 	for _, e := range events {
-		x := b.Table.Lookup(e.XID)
+		x := t.Table.Lookup(e.XID)
 		for _, gpu := range affectedGPUs(e.DeviceID, devices) {
-			order, message := b.recordEvent(e, x, gpu, devices)
+			order, message := t.recordEvent(e, x, gpu, devices)
 			log = append(log, message)
 			if x.Action.StopsTasks() {
 				orders = append(orders, order)
@@ -112,7 +112,7 @@ func (b *FaultTracker) RecordEvents(events []device.XIDEvent, devices []*pb.Devi
 }
 
 // recordEvent records one error on one GPU and returns its stop order and log message.
-func (b *FaultTracker) recordEvent(e device.XIDEvent, x xid.Entry, gpu string, devices []*pb.Device) (StopOrder, string) {
+func (t *FaultTracker) recordEvent(e device.XIDEvent, x xid.Entry, gpu string, devices []*pb.Device) (StopOrder, string) {
 	slice := ""
 	if e.DeviceID != gpu && e.DeviceID != "" {
 		slice = e.DeviceID
@@ -128,25 +128,25 @@ func (b *FaultTracker) recordEvent(e device.XIDEvent, x xid.Entry, gpu string, d
 		if x.Action.RequiresRepair() {
 			slice = ""
 		}
-		b.recent = append(b.recent, recentError{gpu: gpu, slice: slice, x: x, at: e.At})
-		b.recent = b.recent[max(0, len(b.recent)-maxRecentErrors):]
+		t.recent = append(t.recent, recentError{gpu: gpu, slice: slice, x: x, at: e.At})
+		t.recent = t.recent[max(0, len(t.recent)-maxRecentErrors):]
 	}
 	if x.Action.RequiresRepair() {
-		b.addFault(gpu, x, e.At)
+		t.addFault(gpu, x, e.At)
 	}
 	name := cmp.Or(e.DeviceID, gpu)
 	return StopOrder{Devices: affected, Reason: fmt.Sprintf("%s on device %s", x, name), CausedByTask: x.Action == xid.ActionStopTask}, fmt.Sprintf("%s on device %s: %s", x, name, x.Action)
 }
 
-func (b *FaultTracker) addFault(gpu string, x xid.Entry, at time.Time) {
-	for i, f := range b.faults {
+func (t *FaultTracker) addFault(gpu string, x xid.Entry, at time.Time) {
+	for i, f := range t.faults {
 		if f.GPU == gpu && f.XID == x.Code {
-			b.faults[i].Count++
+			t.faults[i].Count++
 			return
 		}
 	}
-	if len(b.faults) < maxFaults {
-		b.faults = append(b.faults, DeviceFault{GPU: gpu, XID: x.Code, Action: x.Action.String(), Meaning: x.Meaning, At: at, Count: 1})
+	if len(t.faults) < maxFaults {
+		t.faults = append(t.faults, DeviceFault{GPU: gpu, XID: x.Code, Action: x.Action.String(), Meaning: x.Meaning, At: at, Count: 1})
 	}
 }
 
@@ -174,9 +174,9 @@ func physicalGPUID(d *pb.Device) string { return cmp.Or(d.Parent, d.Id) }
 
 // FindFailureCause returns the device error, if any, that explains the failure of a task that used
 // deviceIDs from start to ended. Such a failure is not the task's fault.
-func (b *FaultTracker) FindFailureCause(deviceIDs []string, devices []*pb.Device, start, ended time.Time) (reason string, blamed bool) {
-	for i := len(b.recent) - 1; i >= 0; i-- {
-		r := b.recent[i]
+func (t *FaultTracker) FindFailureCause(deviceIDs []string, devices []*pb.Device, start, ended time.Time) (reason string, blamed bool) {
+	for i := len(t.recent) - 1; i >= 0; i-- {
+		r := t.recent[i]
 		if r.at.Before(start) || r.at.Before(ended.Add(-blameWindowBefore)) || r.at.After(ended.Add(blameWindowAfter)) {
 			continue
 		}
@@ -194,20 +194,20 @@ func (b *FaultTracker) FindFailureCause(deviceIDs []string, devices []*pb.Device
 }
 
 // ExpireRecentErrors discards errors older than recentErrorTTL.
-func (b *FaultTracker) ExpireRecentErrors(now time.Time) {
-	b.recent = slices.DeleteFunc(b.recent, func(r recentError) bool { return now.Sub(r.at) > recentErrorTTL })
+func (t *FaultTracker) ExpireRecentErrors(now time.Time) {
+	t.recent = slices.DeleteFunc(t.recent, func(r recentError) bool { return now.Sub(r.at) > recentErrorTTL })
 }
 
 // ClearFaults clears the faults of device id, or of all devices if id is empty. It returns a
 // description of each cleared fault.
-func (b *FaultTracker) ClearFaults(id string, devices []*pb.Device) (cleared []string) {
+func (t *FaultTracker) ClearFaults(id string, devices []*pb.Device) (cleared []string) {
 	gpuID := id
 	for _, d := range devices {
 		if d.Id == id {
 			gpuID = physicalGPUID(d)
 		}
 	}
-	b.faults = slices.DeleteFunc(b.faults, func(f DeviceFault) bool {
+	t.faults = slices.DeleteFunc(t.faults, func(f DeviceFault) bool {
 		gone := id == "" || f.GPU == id || f.GPU == gpuID
 		if gone {
 			cleared = append(cleared, fmt.Sprintf("device %s: XID %d (%s)", f.GPU, f.XID, f.Meaning))
@@ -220,10 +220,10 @@ func (b *FaultTracker) ClearFaults(id string, devices []*pb.Device) (cleared []s
 // ApplyHealth returns devices annotated with their health, and the reason why the node must not
 // accept new tasks, if any. blocked gives the reasons, by device ID, for healthy devices that are
 // unavailable. The input is not modified.
-func (b *FaultTracker) ApplyHealth(devices []*pb.Device, blocked map[string]string) (annotated []*pb.Device, unfit string) {
+func (t *FaultTracker) ApplyHealth(devices []*pb.Device, blocked map[string]string) (annotated []*pb.Device, unfit string) {
 	annotated = slices.Clone(devices)
 	for i, d := range devices {
-		if f, faulty := b.mostSevereFault(physicalGPUID(d)); faulty {
+		if f, faulty := t.mostSevereFault(physicalGPUID(d)); faulty {
 			annotated[i] = proto.CloneOf(d)
 			annotated[i].Health, annotated[i].Reason = pb.DeviceHealth_DEVICE_HEALTH_FAILED, f.description()
 		} else if reason := blocked[d.Id]; reason != "" && d.Health == pb.DeviceHealth_DEVICE_HEALTH_OK {
@@ -232,7 +232,7 @@ func (b *FaultTracker) ApplyHealth(devices []*pb.Device, blocked map[string]stri
 		}
 	}
 	var reasons []string
-	for _, f := range b.faults {
+	for _, f := range t.faults {
 		if f.parsedAction() == xid.ActionDrainNode {
 			reasons = append(reasons, fmt.Sprintf("device %s: %s", f.GPU, f.description()))
 		}
@@ -241,8 +241,8 @@ func (b *FaultTracker) ApplyHealth(devices []*pb.Device, blocked map[string]stri
 }
 
 // mostSevereFault returns the most severe fault of a GPU. The oldest fault wins a tie.
-func (b *FaultTracker) mostSevereFault(gpu string) (worst DeviceFault, faulty bool) {
-	for _, f := range b.faults {
+func (t *FaultTracker) mostSevereFault(gpu string) (worst DeviceFault, faulty bool) {
+	for _, f := range t.faults {
 		if f.GPU == gpu && (!faulty || f.parsedAction() > worst.parsedAction()) {
 			worst, faulty = f, true
 		}

@@ -35,7 +35,7 @@ type SMIGPU struct {
 type uncorrectableErrorCount int64
 
 // UnmarshalXML sums the child elements whose names contain "uncorrectable".
-func (s *uncorrectableErrorCount) UnmarshalXML(d *xml.Decoder, start xml.StartElement) error {
+func (u *uncorrectableErrorCount) UnmarshalXML(d *xml.Decoder, start xml.StartElement) error {
 	var all struct {
 		Counts []struct {
 			XMLName xml.Name
@@ -47,7 +47,7 @@ func (s *uncorrectableErrorCount) UnmarshalXML(d *xml.Decoder, start xml.StartEl
 	}
 	for _, c := range all.Counts {
 		if n, err := strconv.ParseInt(strings.TrimSpace(c.Text), 10, 64); err == nil && n > 0 && strings.Contains(c.XMLName.Local, "uncorrectable") {
-			*s += uncorrectableErrorCount(n)
+			*u += uncorrectableErrorCount(n)
 		}
 	}
 	return nil

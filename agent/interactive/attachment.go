@@ -54,42 +54,42 @@ func (t *terminal) attach(start *pb.ExecStart) (*attachment, *pb.ExecStarted, er
 	return v, &pb.ExecStarted{TerminalId: t.id, Shown: v.outputOffset, Typed: t.inputOffset, EndsJob: t.endsJob}, nil
 }
 
-// queueRedraw queues a full screen redraw and skips unsent output. v.t.mu must be held.
-func (v *attachment) queueRedraw() {
-	v.injectedOutput, v.outputOffset, v.lagging = append(v.injectedOutput, v.t.screen.redrawSequence()...), v.t.screen.endOffset, false
+// queueRedraw queues a full screen redraw and skips unsent output. a.t.mu must be held.
+func (a *attachment) queueRedraw() {
+	a.injectedOutput, a.outputOffset, a.lagging = append(a.injectedOutput, a.t.screen.redrawSequence()...), a.t.screen.endOffset, false
 }
 
 // nextOutput blocks until there is a message for the client. It returns nil once the client has
 // detached. An End message is the last message. written is true if the message contains output from
 // the command.
-func (v *attachment) nextOutput() (out *pb.ExecOutput, written bool) {
-	t := v.t
+func (a *attachment) nextOutput() (out *pb.ExecOutput, written bool) {
+	t := a.t
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for ; ; t.changed.Wait() {
-		rest, known := t.screen.outputSince(v.outputOffset)
-		if !known || v.lagging && len(rest) > 0 {
-			v.queueRedraw()
+		rest, known := t.screen.outputSince(a.outputOffset)
+		if !known || a.lagging && len(rest) > 0 {
+			a.queueRedraw()
 		}
 		switch {
-		case v.takenOver:
+		case a.takenOver:
 			return execEndMessage(&pb.ExecEnd{ExitCode: hangupExitCode, Cut: true, Reason: "another program has taken this terminal; llmos attach takes it back"}), false
-		case v.detached:
+		case a.detached:
 			return nil, false
-		case len(v.injectedOutput) > 0:
-			text := v.injectedOutput[:min(len(v.injectedOutput), maxMessageBytes)]
-			v.injectedOutput = v.injectedOutput[len(text):]
+		case len(a.injectedOutput) > 0:
+			text := a.injectedOutput[:min(len(a.injectedOutput), maxMessageBytes)]
+			a.injectedOutput = a.injectedOutput[len(text):]
 			if t.id == "" { // the client may be too old to support Screen messages
 				return &pb.ExecOutput{Output: &pb.ExecOutput_Stdout{Stdout: text}}, false
 			}
 			return &pb.ExecOutput{Output: &pb.ExecOutput_Screen{Screen: text}}, false
 		case len(rest) > 0:
 			text := slices.Clone(rest[:min(len(rest), maxMessageBytes)])
-			v.outputOffset += uint64(len(text))
+			a.outputOffset += uint64(len(text))
 			t.changed.Broadcast()
 			return &pb.ExecOutput{Output: &pb.ExecOutput_Stdout{Stdout: text}}, true
-		case t.id != "" && v.ackedInput != t.inputOffset:
-			v.ackedInput = t.inputOffset
+		case t.id != "" && a.ackedInput != t.inputOffset:
+			a.ackedInput = t.inputOffset
 			return &pb.ExecOutput{Output: &pb.ExecOutput_Typed{Typed: t.inputOffset}}, false
 		case t.end != nil:
 			return execEndMessage(t.end), false
@@ -103,14 +103,14 @@ func execEndMessage(end *pb.ExecEnd) *pb.ExecOutput {
 
 // writeInput queues input for the command, blocking while the input buffer is full. It returns
 // false if the client has detached.
-func (v *attachment) writeInput(p []byte) bool {
-	t := v.t
+func (a *attachment) writeInput(p []byte) bool {
+	t := a.t
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for len(t.input) >= maxPendingInputBytes && !v.detached && t.end == nil {
+	for len(t.input) >= maxPendingInputBytes && !a.detached && t.end == nil {
 		t.changed.Wait()
 	}
-	if v.detached {
+	if a.detached {
 		return false
 	}
 	t.input, t.inputOffset, t.lastUsed = append(t.input, p...), t.inputOffset+uint64(len(p)), time.Now()
@@ -119,25 +119,25 @@ func (v *attachment) writeInput(p []byte) bool {
 }
 
 // resize sets the terminal's size, unless the client has detached.
-func (v *attachment) resize(size *pb.TerminalSize) {
-	v.t.mu.Lock()
-	expired := v.detached
-	v.t.mu.Unlock()
+func (a *attachment) resize(size *pb.TerminalSize) {
+	a.t.mu.Lock()
+	expired := a.detached
+	a.t.mu.Unlock()
 	if !expired {
-		v.t.resize(size, false)
+		a.t.resize(size, false)
 	}
 }
 
 // detach disconnects the client. A terminal that cannot be reattached is closed immediately. Any
 // other terminal is closed after detachedTimeout unless a client reattaches.
-func (v *attachment) detach() {
-	t := v.t
+func (a *attachment) detach() {
+	t := a.t
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if v.detached {
+	if a.detached {
 		return
 	}
-	v.detached, t.attached, t.lastUsed = true, nil, time.Now()
+	a.detached, t.attached, t.lastUsed = true, nil, time.Now()
 	t.changed.Broadcast()
 	switch {
 	case t.end != nil:

@@ -131,45 +131,45 @@ type pipedExec struct {
 }
 
 // forwardStdin forwards the client's input until the stream ends, and then closes the session.
-func (b *pipedExec) forwardStdin() {
+func (e *pipedExec) forwardStdin() {
 	for {
-		in, err := b.stream.Recv()
+		in, err := e.stream.Recv()
 		if err != nil {
-			b.clientGone.Store(true)
-			b.session.Close()
+			e.clientGone.Store(true)
+			e.session.Close()
 			return
 		}
 		switch in := in.GetInput().(type) {
 		case *pb.ExecInput_Stdin:
-			b.markActive()
-			if _, err := b.session.Stdin.Write(in.Stdin); err != nil {
+			e.markActive()
+			if _, err := e.session.Stdin.Write(in.Stdin); err != nil {
 				continue // the command closed stdin; its exit is reported separately
 			}
 		case *pb.ExecInput_StdinEnd:
-			_ = b.session.CloseStdin()
+			_ = e.session.CloseStdin()
 		}
 	}
 }
 
 // streamOutputUntilExit sends the command's output and then its exit status.
-func (b *pipedExec) streamOutputUntilExit() error {
+func (e *pipedExec) streamOutputUntilExit() error {
 	var output sync.WaitGroup
 	exited := make(chan struct{})
 	output.Go(func() {
-		b.copyOutput(newDrainReader(b.session.Stdout, exited), func(p []byte) *pb.ExecOutput { return &pb.ExecOutput{Output: &pb.ExecOutput_Stdout{Stdout: p}} })
+		e.copyOutput(newDrainReader(e.session.Stdout, exited), func(p []byte) *pb.ExecOutput { return &pb.ExecOutput{Output: &pb.ExecOutput_Stdout{Stdout: p}} })
 	})
-	if b.session.Stderr != nil {
+	if e.session.Stderr != nil {
 		output.Go(func() {
-			b.copyOutput(newDrainReader(b.session.Stderr, exited), func(p []byte) *pb.ExecOutput { return &pb.ExecOutput{Output: &pb.ExecOutput_Stderr{Stderr: p}} })
+			e.copyOutput(newDrainReader(e.session.Stderr, exited), func(p []byte) *pb.ExecOutput { return &pb.ExecOutput{Output: &pb.ExecOutput_Stderr{Stderr: p}} })
 		})
 	}
-	code, err := b.session.Wait()
+	code, err := e.session.Wait()
 	close(exited)
 	output.Wait()
-	if b.clientGone.Load() {
+	if e.clientGone.Load() {
 		return nil
 	}
-	return b.send(&pb.ExecOutput{Output: &pb.ExecOutput_End{End: execEndFromExit(code, err)}})
+	return e.send(&pb.ExecOutput{Output: &pb.ExecOutput_End{End: execEndFromExit(code, err)}})
 }
 
 // execEndFromExit converts a command's exit status to an ExecEnd message.
@@ -184,13 +184,13 @@ func execEndFromExit(code int, err error) *pb.ExecEnd {
 	return &pb.ExecEnd{ExitCode: int32(code)}
 }
 
-func (b *pipedExec) copyOutput(from io.Reader, as func([]byte) *pb.ExecOutput) {
+func (e *pipedExec) copyOutput(from io.Reader, as func([]byte) *pb.ExecOutput) {
 	for buf := make([]byte, maxMessageBytes); ; {
 		n, err := from.Read(buf)
 		if n > 0 {
-			b.markActive()
-			if b.send(as(append([]byte(nil), buf[:n]...))) != nil {
-				b.session.Close()
+			e.markActive()
+			if e.send(as(append([]byte(nil), buf[:n]...))) != nil {
+				e.session.Close()
 				return
 			}
 		}
@@ -200,10 +200,10 @@ func (b *pipedExec) copyOutput(from io.Reader, as func([]byte) *pb.ExecOutput) {
 	}
 }
 
-func (b *pipedExec) send(m *pb.ExecOutput) error {
-	b.sendMu.Lock()
-	defer b.sendMu.Unlock()
-	if err := b.stream.Send(m); err != nil {
+func (e *pipedExec) send(m *pb.ExecOutput) error {
+	e.sendMu.Lock()
+	defer e.sendMu.Unlock()
+	if err := e.stream.Send(m); err != nil {
 		return fmt.Errorf("send to the caller: %w", err)
 	}
 	return nil

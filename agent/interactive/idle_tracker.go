@@ -34,22 +34,22 @@ func NewIdleTracker(now func() time.Time) *IdleTracker {
 }
 
 // MarkActive records that the task is active now.
-func (v *IdleTracker) MarkActive(taskID string) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.lastActive[taskID] = v.now()
+func (t *IdleTracker) MarkActive(taskID string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lastActive[taskID] = t.now()
 }
 
 // CheckIdleTimeouts returns the tasks that have been idle for longer than their limits, with the
 // reason for ending each. A limit of 0 means no limit. It warns tasks that are close to their limit
 // and stops tracking tasks that are not in limits.
-func (v *IdleTracker) CheckIdleTimeouts(limits map[string]time.Duration) map[string]string {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	now := v.now()
+func (t *IdleTracker) CheckIdleTimeouts(limits map[string]time.Duration) map[string]string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := t.now()
 	expired, last, warned := map[string]string{}, make(map[string]time.Time, len(limits)), map[string]time.Time{}
 	for id, limit := range limits {
-		at, known := v.lastActive[id]
+		at, known := t.lastActive[id]
 		if !known {
 			at = now
 		}
@@ -59,18 +59,18 @@ func (v *IdleTracker) CheckIdleTimeouts(limits map[string]time.Duration) map[str
 		case limit <= 0:
 		case left < 0:
 			expired[id] = fmt.Sprintf("nobody has used it and nothing has run in it for %s", formatDuration(limit))
-			if v.setExitReason != nil {
-				v.setExitReason(id, expired[id])
+			if t.setExitReason != nil {
+				t.setExitReason(id, expired[id])
 			}
 		case left <= min(max(limit/idleWarningDivisor, minIdleWarningLead), maxIdleWarningLead, limit/2):
-			if !v.warned[id].Equal(at) && v.warn != nil {
-				v.warn(id, fmt.Sprintf("llmos: nobody has used this and nothing has run in it for %s: it ends in %s. Any key keeps it",
+			if !t.warned[id].Equal(at) && t.warn != nil {
+				t.warn(id, fmt.Sprintf("llmos: nobody has used this and nothing has run in it for %s: it ends in %s. Any key keeps it",
 					formatDuration(idle.Round(time.Second)), formatDuration(left.Round(time.Second))))
 			}
 			warned[id] = at
 		}
 	}
-	v.lastActive, v.warned = last, warned
+	t.lastActive, t.warned = last, warned
 	return expired
 }
 

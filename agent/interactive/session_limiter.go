@@ -13,27 +13,27 @@ type sessionLimiter struct {
 }
 
 // acquire reserves a slot and returns 0. If no slot is free, it returns the limit that was reached.
-func (p *sessionLimiter) acquire(taskID string) (limit int) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
+func (l *sessionLimiter) acquire(taskID string) (limit int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	switch {
-	case p.activeByTask[taskID] >= p.taskLimit:
-		return p.taskLimit
-	case p.active >= p.nodeLimit:
-		return p.nodeLimit
-	case p.activeByTask == nil:
-		p.activeByTask = map[string]int{}
+	case l.activeByTask[taskID] >= l.taskLimit:
+		return l.taskLimit
+	case l.active >= l.nodeLimit:
+		return l.nodeLimit
+	case l.activeByTask == nil:
+		l.activeByTask = map[string]int{}
 	}
-	p.active++
-	p.activeByTask[taskID]++
+	l.active++
+	l.activeByTask[taskID]++
 	return 0
 }
 
-func (p *sessionLimiter) release(taskID string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.active--
-	if p.activeByTask[taskID]--; p.activeByTask[taskID] == 0 {
-		delete(p.activeByTask, taskID)
+func (l *sessionLimiter) release(taskID string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.active--
+	if l.activeByTask[taskID]--; l.activeByTask[taskID] == 0 {
+		delete(l.activeByTask, taskID)
 	}
 }

@@ -19,9 +19,9 @@ type terminalRegistry struct {
 }
 
 // hasCapacity reports whether the task can have another reattachable terminal.
-func (s *terminalRegistry) hasCapacity(taskID string) bool {
+func (r *terminalRegistry) hasCapacity(taskID string) bool {
 	n := 0
-	for _, t := range s.listForTask(taskID) {
+	for _, t := range r.listForTask(taskID) {
 		if t.id != "" && t.isRunning() {
 			n++
 		}
@@ -31,13 +31,13 @@ func (s *terminalRegistry) hasCapacity(taskID string) bool {
 
 // add registers a terminal. A reattachable terminal stays registered for exitedTerminalRetention
 // after its command exits.
-func (s *terminalRegistry) add(taskID string, t *terminal) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.tasks == nil {
-		s.tasks = map[string][]*terminal{}
+func (r *terminalRegistry) add(taskID string, t *terminal) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.tasks == nil {
+		r.tasks = map[string][]*terminal{}
 	}
-	s.tasks[taskID] = append(s.tasks[taskID], t)
+	r.tasks[taskID] = append(r.tasks[taskID], t)
 	go func() {
 		t.mu.Lock()
 		for t.end == nil {
@@ -45,35 +45,35 @@ func (s *terminalRegistry) add(taskID string, t *terminal) {
 		}
 		t.mu.Unlock()
 		if t.id == "" {
-			s.remove(taskID, t)
+			r.remove(taskID, t)
 			return
 		}
-		time.AfterFunc(exitedTerminalRetention, func() { s.remove(taskID, t) })
+		time.AfterFunc(exitedTerminalRetention, func() { r.remove(taskID, t) })
 	}()
 }
 
-func (s *terminalRegistry) remove(taskID string, t *terminal) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	left := slices.DeleteFunc(slices.Clone(s.tasks[taskID]), func(other *terminal) bool { return other == t })
-	if s.tasks[taskID] = left; len(left) == 0 {
-		delete(s.tasks, taskID)
+func (r *terminalRegistry) remove(taskID string, t *terminal) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	left := slices.DeleteFunc(slices.Clone(r.tasks[taskID]), func(other *terminal) bool { return other == t })
+	if r.tasks[taskID] = left; len(left) == 0 {
+		delete(r.tasks, taskID)
 	}
 }
 
-func (s *terminalRegistry) listForTask(taskID string) []*terminal {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.tasks[taskID]
+func (r *terminalRegistry) listForTask(taskID string) []*terminal {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.tasks[taskID]
 }
 
 // find returns the task's terminal with the given id, or nil if there is none. If id is empty, it
 // returns the most recently used running terminal, preferring terminals without a client.
-func (s *terminalRegistry) find(taskID, id string) *terminal {
+func (r *terminalRegistry) find(taskID, id string) *terminal {
 	var best *terminal
 	var bestUsed time.Time
 	bestFree := false
-	for _, t := range s.listForTask(taskID) {
+	for _, t := range r.listForTask(taskID) {
 		if id != "" && t.id == id {
 			return t
 		}
@@ -92,8 +92,8 @@ func (s *terminalRegistry) find(taskID, id string) *terminal {
 
 // closeForClient ends the commands of the task's terminals to which clientID was the last to
 // attach.
-func (s *terminalRegistry) closeForClient(taskID, clientID string) {
-	for _, t := range s.listForTask(taskID) {
+func (r *terminalRegistry) closeForClient(taskID, clientID string) {
+	for _, t := range r.listForTask(taskID) {
 		t.mu.Lock()
 		matches := t.clientID == clientID
 		t.mu.Unlock()
@@ -105,8 +105,8 @@ func (s *terminalRegistry) closeForClient(taskID, clientID string) {
 
 // setExitReason records on the task's terminals why the task is being ended. Clients would
 // otherwise see only that their command was killed.
-func (s *terminalRegistry) setExitReason(taskID, reason string) {
-	for _, t := range s.listForTask(taskID) {
+func (r *terminalRegistry) setExitReason(taskID, reason string) {
+	for _, t := range r.listForTask(taskID) {
 		t.mu.Lock()
 		t.exitReason = reason
 		t.mu.Unlock()
@@ -114,8 +114,8 @@ func (s *terminalRegistry) setExitReason(taskID, reason string) {
 }
 
 // broadcastNotice shows a line of text on all of the task's attached terminals.
-func (s *terminalRegistry) broadcastNotice(taskID, text string) {
-	for _, t := range s.listForTask(taskID) {
+func (r *terminalRegistry) broadcastNotice(taskID, text string) {
+	for _, t := range r.listForTask(taskID) {
 		t.showNotice(text)
 	}
 }

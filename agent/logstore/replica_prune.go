@@ -42,13 +42,13 @@ type segmentInfo struct {
 // prune deletes the segments that exceed their queue's retention limits, and then the oldest
 // segments of any queue until bytesToFree bytes are freed. It returns the number of segments
 // deleted.
-func (k *replicaStore) prune(ctx context.Context, rules *pb.LogRules, now time.Time, bytesToFree int64) (deleted int, err error) {
+func (rs *replicaStore) prune(ctx context.Context, rules *pb.LogRules, now time.Time, bytesToFree int64) (deleted int, err error) {
 	byPart := map[string]string{}
 	for queue := range rules.GetQueues() {
 		byPart[encodeQueueName(queue)] = queue
 	}
 	all := map[string][]segmentInfo{}
-	for info, err := range k.store.List(ctx, "") {
+	for info, err := range rs.store.List(ctx, "") {
 		if err != nil {
 			return 0, fmt.Errorf("look for old logs: %w", err)
 		}
@@ -65,7 +65,7 @@ func (k *replicaStore) prune(ctx context.Context, rules *pb.LogRules, now time.T
 		}
 		keep, size := retentionLimits(rules, queue)
 		var remaining []segmentInfo
-		last[part], remaining = retentionCutoff(segments, now.Add(-keep).UnixNano(), size, k.maxSegments)
+		last[part], remaining = retentionCutoff(segments, now.Add(-keep).UnixNano(), size, rs.maxSegments)
 		rest = append(rest, remaining...)
 		for _, s := range segments {
 			oldest = min(oldest, s.modifiedNS-last[part])
@@ -75,14 +75,14 @@ func (k *replicaStore) prune(ctx context.Context, rules *pb.LogRules, now time.T
 	if oldest > 0 && globalCutoff == 0 {
 		return 0, nil
 	}
-	for info, err := range k.store.List(ctx, "") {
+	for info, err := range rs.store.List(ctx, "") {
 		if err != nil {
 			return deleted, fmt.Errorf("look for old logs: %w", err)
 		}
 		if info.Modified.UnixNano() > max(last[queueFromSegmentKey(info.Name)], globalCutoff) {
 			continue
 		}
-		if err := k.deleteSegment(ctx, info.Name); err != nil {
+		if err := rs.deleteSegment(ctx, info.Name); err != nil {
 			return deleted, err
 		}
 		deleted++
@@ -126,14 +126,14 @@ func cutoffToFreeBytes(segments []segmentInfo, bytesToFree int64) (last int64) {
 }
 
 // deleteSegment deletes a segment and invalidates the cached state of its log.
-func (k *replicaStore) deleteSegment(ctx context.Context, name string) error {
+func (rs *replicaStore) deleteSegment(ctx context.Context, name string) error {
 	at := name[:strings.LastIndexByte(name, '/')+1]
 	if log, isSingleSegment := strings.CutSuffix(name, singleSegmentSuffix); isSingleSegment {
 		at = log + "/"
 	}
-	l := k.getOrCreateLog(at)
+	l := rs.getOrCreateLog(at)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.loaded = false
-	return k.store.Delete(ctx, name)
+	return rs.store.Delete(ctx, name)
 }

@@ -21,9 +21,9 @@ type readPosition struct {
 // readLog calls send for each stored chunk of a log, starting at from. It returns the next offset
 // and whether the log is complete, and does not wait for more output. The error is
 // objstore.ErrNotFound if the store has no part of the log.
-func (k *replicaStore) readLog(ctx context.Context, from readPosition, send func(*pb.LogChunk) error) (next int64, ended bool, err error) {
+func (rs *replicaStore) readLog(ctx context.Context, from readPosition, send func(*pb.LogChunk) error) (next int64, ended bool, err error) {
 	at := logKeyPrefix(from.Node, from.Queue, from.Task)
-	starts, err := k.listSegmentOffsets(ctx, at)
+	starts, err := rs.listSegmentOffsets(ctx, at)
 	if err != nil {
 		return 0, false, err
 	}
@@ -32,14 +32,14 @@ func (k *replicaStore) readLog(ctx context.Context, from readPosition, send func
 	}
 	next = from.Offset
 	if from.TailLines > 0 {
-		if next, err = k.findTailOffset(ctx, at, starts, from.TailLines); err != nil {
+		if next, err = rs.findTailOffset(ctx, at, starts, from.TailLines); err != nil {
 			return 0, false, err
 		}
 	}
 	// The offset is in the last segment that starts at or before it.
 	first := sort.Search(len(starts), func(i int) bool { return starts[i] > next })
 	for _, start := range starts[max(first-1, 0):] {
-		if next, ended, err = k.streamSegment(ctx, at, start, next, send); err != nil {
+		if next, ended, err = rs.streamSegment(ctx, at, start, next, send); err != nil {
 			return next, false, err
 		}
 	}
@@ -48,8 +48,8 @@ func (k *replicaStore) readLog(ctx context.Context, from readPosition, send func
 
 // streamSegment sends a segment's chunks from offset next on. It returns the new offset and whether
 // the log ends in this segment.
-func (k *replicaStore) streamSegment(ctx context.Context, at string, start, next int64, send func(*pb.LogChunk) error) (int64, bool, error) {
-	data, err := k.readSegmentBytes(ctx, at, start)
+func (rs *replicaStore) streamSegment(ctx context.Context, at string, start, next int64, send func(*pb.LogChunk) error) (int64, bool, error) {
+	data, err := rs.readSegmentBytes(ctx, at, start)
 	if errors.Is(err, objstore.ErrNotFound) {
 		return next, false, nil // the segment was just pruned
 	}
@@ -86,7 +86,7 @@ func (k *replicaStore) streamSegment(ctx context.Context, at string, start, next
 
 // findTailOffset returns the offset at which the given number of final lines starts. If the log has
 // fewer lines, it returns the first stored offset.
-func (k *replicaStore) findTailOffset(ctx context.Context, at string, starts []int64, lines int64) (int64, error) {
+func (rs *replicaStore) findTailOffset(ctx context.Context, at string, starts []int64, lines int64) (int64, error) {
 	empty := true // no later segment has output; the last segment may contain only the end marker
 	for _, start := range slices.Backward(starts) {
 		var lineStarts []int64 // offsets of the lines that start in this segment
@@ -106,7 +106,7 @@ func (k *replicaStore) findTailOffset(ctx context.Context, at string, starts []i
 			end = c.Offset + int64(len(c.Data))
 			return nil
 		}
-		if _, _, err := k.streamSegment(ctx, at, start, start, collect); err != nil {
+		if _, _, err := rs.streamSegment(ctx, at, start, start, collect); err != nil {
 			return 0, err
 		}
 		if n := len(lineStarts); empty && n > 0 && lineStarts[n-1] == end {

@@ -60,66 +60,66 @@ func newReplicaSender(s *logShipper, name string) *replicaSender {
 	return &replicaSender{shipper: s, name: name, wake: make(chan struct{}, 1), cursors: map[string]*logCursor{}}
 }
 
-func (c *replicaSender) wakeUp() {
+func (s *replicaSender) wakeUp() {
 	select {
-	case c.wake <- struct{}{}:
+	case s.wake <- struct{}{}:
 	default:
 	}
 }
 
 // addLog starts sending a log. It returns false if the log was already added.
-func (c *replicaSender) addLog(l taskLog) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.cursors[l.TaskID] != nil {
+func (s *replicaSender) addLog(l taskLog) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.cursors[l.TaskID] != nil {
 		return false
 	}
-	c.cursors[l.TaskID] = &logCursor{log: l, nextPoll: time.Now().Add(c.shipper.pollInterval)}
-	c.wakeUp()
+	s.cursors[l.TaskID] = &logCursor{log: l, nextPoll: time.Now().Add(s.shipper.pollInterval)}
+	s.wakeUp()
 	return true
 }
 
-func (c *replicaSender) removeLog(taskID string) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	_, had := c.cursors[taskID]
-	delete(c.cursors, taskID)
+func (s *replicaSender) removeLog(taskID string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, had := s.cursors[taskID]
+	delete(s.cursors, taskID)
 	return had
 }
 
 // pollAfter schedules the next poll of a log after wait and resets its backoff.
-func (c *replicaSender) pollAfter(taskID string, wait time.Duration) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if g := c.cursors[taskID]; g != nil {
+func (s *replicaSender) pollAfter(taskID string, wait time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if g := s.cursors[taskID]; g != nil {
 		g.nextPoll, g.pollInterval = time.Now().Add(wait), 0
-		c.wakeUp()
+		s.wakeUp()
 	}
 }
 
 // run sends logs until ctx is canceled.
-func (c *replicaSender) run(ctx context.Context) {
-	defer c.closeConn()
+func (s *replicaSender) run(ctx context.Context) {
+	defer s.closeConn()
 	for ctx.Err() == nil {
-		due, next := c.dueCursors(time.Now())
+		due, next := s.dueCursors(time.Now())
 		if len(due) == 0 {
-			if c.conn != nil {
-				next = min(next, idleConnTimeout-time.Since(c.lastUsed))
+			if s.conn != nil {
+				next = min(next, idleConnTimeout-time.Since(s.lastUsed))
 			}
 			if next <= 0 {
-				c.closeConn()
+				s.closeConn()
 				continue
 			}
-			sleepOrWake(ctx, next, c.wake)
+			sleepOrWake(ctx, next, s.wake)
 			continue
 		}
-		sent, err := c.sendBatch(ctx, due)
+		sent, err := s.sendBatch(ctx, due)
 		switch {
 		case ctx.Err() != nil:
 		case err != nil:
-			c.backOffAfterError(ctx, due, err)
+			s.backOffAfterError(ctx, due, err)
 		default:
-			c.failures = 0
+			s.failures = 0
 			sleepOrWake(ctx, time.Duration(sent)*time.Second/maxShipBytesPerSecond, nil)
 		}
 	}
@@ -127,11 +127,11 @@ func (c *replicaSender) run(ctx context.Context) {
 
 // dueCursors returns the logs that are due for a poll, and the time until the next of the other
 // logs is due.
-func (c *replicaSender) dueCursors(now time.Time) (due []*logCursor, next time.Duration) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
+func (s *replicaSender) dueCursors(now time.Time) (due []*logCursor, next time.Duration) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	next = 2 * idleConnTimeout
-	for _, g := range c.cursors {
+	for _, g := range s.cursors {
 		if wait := g.nextPoll.Sub(now); wait > 0 {
 			next = min(next, wait)
 		} else {
@@ -150,7 +150,7 @@ func (c *replicaSender) dueCursors(now time.Time) (due []*logCursor, next time.D
 
 // sendBatch sends the new output of the due logs in one request and returns the number of output
 // bytes sent.
-func (c *replicaSender) sendBatch(ctx context.Context, due []*logCursor) (sent int64, err error) {
+func (s *replicaSender) sendBatch(ctx context.Context, due []*logCursor) (sent int64, err error) {
 	var pieces []*pb.LogPiece
 	var cursors []*logCursor
 	for _, g := range due {
@@ -161,14 +161,14 @@ func (c *replicaSender) sendBatch(ctx context.Context, due []*logCursor) (sent i
 		switch {
 		case errors.Is(err, fs.ErrNotExist), errors.Is(err, errOutputLost):
 			g.close()
-			if c.removeLog(g.log.TaskID) {
-				c.shipper.markReplicaComplete(g.log.TaskID)
+			if s.removeLog(g.log.TaskID) {
+				s.shipper.markReplicaComplete(g.log.TaskID)
 			}
 			continue
 		case err != nil:
-			c.shipper.log.Warn("a log cannot be copied", "task", g.log.TaskID, "error", err)
+			s.shipper.log.Warn("a log cannot be copied", "task", g.log.TaskID, "error", err)
 		}
-		c.scheduleNextPoll(g, p != nil)
+		s.scheduleNextPoll(g, p != nil)
 		if p != nil {
 			pieces, cursors, sent = append(pieces, p), append(cursors, g), sent+n
 		}
@@ -176,85 +176,85 @@ func (c *replicaSender) sendBatch(ctx context.Context, due []*logCursor) (sent i
 	if len(pieces) == 0 {
 		return 0, nil
 	}
-	if c.conn == nil {
-		if c.conn, err = c.shipper.dial(c.name); err != nil {
+	if s.conn == nil {
+		if s.conn, err = s.shipper.dial(s.name); err != nil {
 			return 0, err
 		}
 	}
 	timeoutCtx, cancel := context.WithTimeout(ctx, shipRequestTimeout)
 	defer cancel()
-	c.lastUsed = time.Now()
-	kept, err := c.conn.AppendPieces(timeoutCtx, pieces)
+	s.lastUsed = time.Now()
+	kept, err := s.conn.AppendPieces(timeoutCtx, pieces)
 	if err != nil {
 		return 0, err
 	}
 	for i, g := range cursors {
-		c.handleAck(g, pieces[i], kept[i])
+		s.handleAck(g, pieces[i], kept[i])
 	}
 	return sent, nil
 }
 
 // scheduleNextPoll schedules the next poll of a log, backing off while the log does not grow.
-func (c *replicaSender) scheduleNextPoll(g *logCursor, grew bool) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	g.pollInterval = min(max(2*g.pollInterval, c.shipper.pollInterval), maxPollBackoffFactor*c.shipper.pollInterval)
+func (s *replicaSender) scheduleNextPoll(g *logCursor, grew bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	g.pollInterval = min(max(2*g.pollInterval, s.shipper.pollInterval), maxPollBackoffFactor*s.shipper.pollInterval)
 	if grew {
-		g.pollInterval = c.shipper.pollInterval
+		g.pollInterval = s.shipper.pollInterval
 	}
 	g.nextPoll = time.Now().Add(g.pollInterval)
 }
 
 // handleAck processes the end offset that the replica returned for piece p. If the offset is
 // unexpected, sending restarts from there.
-func (c *replicaSender) handleAck(g *logCursor, p *pb.LogPiece, kept int64) {
+func (s *replicaSender) handleAck(g *logCursor, p *pb.LogPiece, kept int64) {
 	if kept == p.Next {
 		g.ackedOffset = kept
 		if !p.End {
 			if len(p.Chunks) > 0 && g.hasMore {
-				c.pollAfter(g.log.TaskID, 0)
+				s.pollAfter(g.log.TaskID, 0)
 			}
 			return
 		}
 		g.close()
-		if c.removeLog(g.log.TaskID) {
-			c.shipper.markReplicaComplete(g.log.TaskID)
+		if s.removeLog(g.log.TaskID) {
+			s.shipper.markReplicaComplete(g.log.TaskID)
 		}
 		return
 	}
 	g.close()
 	g.ackedOffset = max(kept, 0)
-	c.pollAfter(g.log.TaskID, 0)
+	s.pollAfter(g.log.TaskID, 0)
 }
 
 // backOffAfterError closes the connection and waits before the next attempt. Unacknowledged output
 // is sent again.
-func (c *replicaSender) backOffAfterError(ctx context.Context, due []*logCursor, err error) {
-	c.closeConn()
+func (s *replicaSender) backOffAfterError(ctx context.Context, due []*logCursor, err error) {
+	s.closeConn()
 	for _, g := range due {
 		g.close()
-		c.mu.Lock()
+		s.mu.Lock()
 		g.nextPoll = time.Time{}
-		c.mu.Unlock()
+		s.mu.Unlock()
 	}
-	wait := min(minShipRetryDelay<<min(c.failures, 10), maxShipRetryDelay)
-	if c.failures++; c.failures == 3 {
-		c.shipper.log.Warn("copies of logs wait for their keeper", "keeper", c.name, "error", err)
+	wait := min(minShipRetryDelay<<min(s.failures, 10), maxShipRetryDelay)
+	if s.failures++; s.failures == 3 {
+		s.shipper.log.Warn("copies of logs wait for their keeper", "keeper", s.name, "error", err)
 	}
 	sleepOrWake(ctx, wait, nil)
 }
 
-func (c *replicaSender) closeConn() {
-	if c.conn != nil {
-		_ = c.conn.Close()
-		c.conn = nil
+func (s *replicaSender) closeConn() {
+	if s.conn != nil {
+		_ = s.conn.Close()
+		s.conn = nil
 	}
 }
 
-func (g *logCursor) close() {
-	if g.reader != nil {
-		_ = g.reader.Close()
-		g.reader = nil
+func (l *logCursor) close() {
+	if l.reader != nil {
+		_ = l.reader.Close()
+		l.reader = nil
 	}
 }
 
@@ -264,36 +264,36 @@ var errOutputLost = errors.New("the end of the log was lost")
 
 // readNextPiece returns the next piece of the log, or nil if there is no new output. The error is
 // fs.ErrNotExist if the task directory was deleted.
-func (g *logCursor) readNextPiece() (p *pb.LogPiece, n int64, err error) {
-	if _, err := os.Stat(g.log.taskDir()); err != nil {
+func (l *logCursor) readNextPiece() (p *pb.LogPiece, n int64, err error) {
+	if _, err := os.Stat(l.log.taskDir()); err != nil {
 		return nil, 0, err
 	}
-	p = &pb.LogPiece{TaskId: g.log.TaskID, Queue: g.log.Queue, After: g.ackedOffset, Next: g.ackedOffset, KeepBytes: g.log.KeepBytes}
+	p = &pb.LogPiece{TaskId: l.log.TaskID, Queue: l.log.Queue, After: l.ackedOffset, Next: l.ackedOffset, KeepBytes: l.log.KeepBytes}
 	// Check for the exit before reading. All output is on disk before the exit record is written.
-	exit, err := exec.ReadExit(g.log.taskDir())
+	exit, err := exec.ReadExit(l.log.taskDir())
 	if err != nil {
 		return nil, 0, err
 	}
-	if g.reader == nil {
-		g.reader = tasklog.NewReader(g.log.Dir, g.ackedOffset)
+	if l.reader == nil {
+		l.reader = tasklog.NewReader(l.log.Dir, l.ackedOffset)
 	}
 	var chunks []*pb.LogChunk
-	g.hasMore = true
+	l.hasMore = true
 	for n < maxReadBytesPerLog {
-		c, ok, err := g.reader.Next()
+		c, ok, err := l.reader.Next()
 		if err != nil {
 			return nil, 0, err
 		}
 		if !ok {
-			g.hasMore = false
+			l.hasMore = false
 			break
 		}
 		chunks = append(chunks, &pb.LogChunk{Stderr: c.Stderr, Data: c.Data, Offset: c.Offset, TimeMs: c.TimeMS})
 		n += int64(len(c.Data))
 		p.Next, p.TimeMs = c.Offset+int64(len(c.Data)), c.TimeMS
 	}
-	p.End = exit != nil && !g.hasMore
-	if p.End && g.log.Dir == g.log.taskDir() && describeLostOutput(g.log.Dir, exit, p.Next) != "" {
+	p.End = exit != nil && !l.hasMore
+	if p.End && l.log.Dir == l.log.taskDir() && describeLostOutput(l.log.Dir, exit, p.Next) != "" {
 		if p.End = false; len(chunks) == 0 {
 			return nil, 0, errOutputLost
 		}

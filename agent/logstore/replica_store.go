@@ -89,35 +89,35 @@ func encodeQueueName(queue string) string {
 }
 
 // getOrCreateLog returns the cached state of the log with key prefix at.
-func (k *replicaStore) getOrCreateLog(at string) *replicaLog {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	l := k.logs[at]
+func (rs *replicaStore) getOrCreateLog(at string) *replicaLog {
+	rs.mu.Lock()
+	defer rs.mu.Unlock()
+	l := rs.logs[at]
 	if l == nil {
-		for old := range k.logs { // evict arbitrary entries; they are reloaded on the next write
-			if len(k.logs) < maxOpenLogs {
+		for old := range rs.logs { // evict arbitrary entries; they are reloaded on the next write
+			if len(rs.logs) < maxOpenLogs {
 				break
 			}
-			delete(k.logs, old)
+			delete(rs.logs, old)
 		}
 		l = &replicaLog{}
-		k.logs[at] = l
+		rs.logs[at] = l
 	}
 	return l
 }
 
 // appendPiece appends a piece to the log of a task on node and returns the log's end offset. A
 // piece that does not start at the end offset is ignored.
-func (k *replicaStore) appendPiece(ctx context.Context, node string, p *pb.LogPiece) (int64, error) {
+func (rs *replicaStore) appendPiece(ctx context.Context, node string, p *pb.LogPiece) (int64, error) {
 	if len(p.Chunks) > maxPieceBytes || p.After < 0 || p.Next < p.After {
 		return 0, fmt.Errorf("a piece of the log of %s cannot be: %d bytes from %d to %d", p.TaskId, len(p.Chunks), p.After, p.Next)
 	}
 	at := logKeyPrefix(node, p.Queue, p.TaskId)
-	l := k.getOrCreateLog(at)
+	l := rs.getOrCreateLog(at)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.loaded {
-		if err := k.loadLogState(ctx, at, l); err != nil {
+		if err := rs.loadLogState(ctx, at, l); err != nil {
 			return 0, err
 		}
 	}
@@ -127,23 +127,23 @@ func (k *replicaStore) appendPiece(ctx context.Context, node string, p *pb.LogPi
 	if p.After != l.endOffset || l.ended || p.Next == l.endOffset && !p.End {
 		return l.endOffset, nil
 	}
-	if err := k.writeToSegment(ctx, at, l, p); err != nil {
+	if err := rs.writeToSegment(ctx, at, l, p); err != nil {
 		l.loaded = false // reload the state before the next write
 		return 0, err
 	}
-	k.dropOldSegments(ctx, at, l, min(max(p.KeepBytes, minRetainedBytes), maxRetainedBytes))
+	rs.dropOldSegments(ctx, at, l, min(max(p.KeepBytes, minRetainedBytes), maxRetainedBytes))
 	if l.ended {
 		l.openSegment = nil
-		k.mu.Lock()
-		delete(k.logs, at)
-		k.mu.Unlock()
+		rs.mu.Lock()
+		delete(rs.logs, at)
+		rs.mu.Unlock()
 	}
 	return l.endOffset, nil
 }
 
 // loadLogState loads the state of a log from the store.
-func (k *replicaStore) loadLogState(ctx context.Context, at string, l *replicaLog) error {
-	starts, err := k.listSegmentOffsets(ctx, at)
+func (rs *replicaStore) loadLogState(ctx context.Context, at string, l *replicaLog) error {
+	starts, err := rs.listSegmentOffsets(ctx, at)
 	if err != nil {
 		return err
 	}
@@ -152,7 +152,7 @@ func (k *replicaStore) loadLogState(ctx context.Context, at string, l *replicaLo
 		return nil
 	}
 	newest := starts[len(starts)-1]
-	data, err := k.readSegmentBytes(ctx, at, newest)
+	data, err := rs.readSegmentBytes(ctx, at, newest)
 	if err != nil && !errors.Is(err, objstore.ErrNotFound) {
 		return err
 	}
@@ -161,14 +161,14 @@ func (k *replicaStore) loadLogState(ctx context.Context, at string, l *replicaLo
 	if n := len(pieces); n > 0 {
 		l.endOffset, l.ended = pieces[n-1].Next, pieces[n-1].End
 	}
-	if k.localDir == "" {
+	if rs.localDir == "" {
 		l.openSegment = data[:isSingleSegment]
 	}
 	return nil
 }
 
 // writeToSegment appends a piece to the newest segment, starting a new segment if necessary.
-func (k *replicaStore) writeToSegment(ctx context.Context, at string, l *replicaLog, p *pb.LogPiece) error {
+func (rs *replicaStore) writeToSegment(ctx context.Context, at string, l *replicaLog, p *pb.LogPiece) error {
 	add, err := encodeFrame(p)
 	if err != nil {
 		return err
@@ -179,14 +179,14 @@ func (k *replicaStore) writeToSegment(ctx context.Context, at string, l *replica
 		l.segmentOffsets, l.segmentBytes, l.openSegment = append(l.segmentOffsets, p.After), 0, nil
 	}
 	name := at + fmt.Sprintf(segmentNameFormat, l.segmentOffsets[len(l.segmentOffsets)-1])
-	if k.localDir != "" {
+	if rs.localDir != "" {
 		if n == 0 && p.After == 0 && p.End {
 			name = singleSegmentKey(at)
 		}
-		err = k.writeSegmentFileAt(name, l.segmentBytes, add)
+		err = rs.writeSegmentFileAt(name, l.segmentBytes, add)
 	} else {
 		l.openSegment = append(l.openSegment, add...)
-		err = k.store.Put(ctx, name, bytes.NewReader(l.openSegment), int64(len(l.openSegment)))
+		err = rs.store.Put(ctx, name, bytes.NewReader(l.openSegment), int64(len(l.openSegment)))
 	}
 	if err != nil {
 		return fmt.Errorf("keep a log: %w", err)
@@ -197,8 +197,8 @@ func (k *replicaStore) writeToSegment(ctx context.Context, at string, l *replica
 
 // writeSegmentFileAt writes to a local segment file at the given offset, overwriting any partial
 // frame left by a crash.
-func (k *replicaStore) writeSegmentFileAt(name string, at int64, add []byte) error {
-	path := filepath.Join(k.localDir, filepath.FromSlash(name))
+func (rs *replicaStore) writeSegmentFileAt(name string, at int64, add []byte) error {
+	path := filepath.Join(rs.localDir, filepath.FromSlash(name))
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY, 0o600)
 	if errors.Is(err, os.ErrNotExist) {
 		if err = os.MkdirAll(filepath.Dir(path), 0o700); err == nil {
@@ -216,9 +216,9 @@ func (k *replicaStore) writeSegmentFileAt(name string, at int64, add []byte) err
 }
 
 // dropOldSegments deletes a log's oldest segments while at least bound bytes of output remain.
-func (k *replicaStore) dropOldSegments(ctx context.Context, at string, l *replicaLog, bound int64) {
+func (rs *replicaStore) dropOldSegments(ctx context.Context, at string, l *replicaLog, bound int64) {
 	for len(l.segmentOffsets) > 1 && l.endOffset-l.segmentOffsets[1] >= bound {
-		if k.store.Delete(ctx, at+fmt.Sprintf(segmentNameFormat, l.segmentOffsets[0])) != nil {
+		if rs.store.Delete(ctx, at+fmt.Sprintf(segmentNameFormat, l.segmentOffsets[0])) != nil {
 			return // retry with the next piece
 		}
 		l.segmentOffsets = l.segmentOffsets[1:]
@@ -226,8 +226,8 @@ func (k *replicaStore) dropOldSegments(ctx context.Context, at string, l *replic
 }
 
 // listSegmentOffsets returns the start offsets of a log's segments.
-func (k *replicaStore) listSegmentOffsets(ctx context.Context, at string) (starts []int64, err error) {
-	for info, err := range k.store.List(ctx, at) {
+func (rs *replicaStore) listSegmentOffsets(ctx context.Context, at string) (starts []int64, err error) {
+	for info, err := range rs.store.List(ctx, at) {
 		if err != nil {
 			return nil, err
 		}
@@ -235,17 +235,17 @@ func (k *replicaStore) listSegmentOffsets(ctx context.Context, at string) (start
 			starts = append(starts, start)
 		}
 	}
-	if len(starts) == 0 && k.localDir != "" && pathExists(filepath.Join(k.localDir, singleSegmentKey(at))) {
+	if len(starts) == 0 && rs.localDir != "" && pathExists(filepath.Join(rs.localDir, singleSegmentKey(at))) {
 		return []int64{0}, nil
 	}
 	return starts, nil
 }
 
 // readSegmentBytes returns the entire content of a segment.
-func (k *replicaStore) readSegmentBytes(ctx context.Context, at string, start int64) ([]byte, error) {
-	r, err := k.store.Get(ctx, at+fmt.Sprintf(segmentNameFormat, start), 0, -1)
-	if start == 0 && k.localDir != "" && errors.Is(err, objstore.ErrNotFound) {
-		r, err = k.store.Get(ctx, singleSegmentKey(at), 0, -1)
+func (rs *replicaStore) readSegmentBytes(ctx context.Context, at string, start int64) ([]byte, error) {
+	r, err := rs.store.Get(ctx, at+fmt.Sprintf(segmentNameFormat, start), 0, -1)
+	if start == 0 && rs.localDir != "" && errors.Is(err, objstore.ErrNotFound) {
+		r, err = rs.store.Get(ctx, singleSegmentKey(at), 0, -1)
 	}
 	if err != nil {
 		return nil, err

@@ -92,40 +92,40 @@ func NewReplicator(o ReplicatorOptions) (*Replicator, error) {
 }
 
 // resumeShipping schedules the logs that the previous agent process had not finished replicating.
-func (l *Replicator) resumeShipping() error {
-	entries, err := os.ReadDir(l.shippingDir)
+func (r *Replicator) resumeShipping() error {
+	entries, err := os.ReadDir(r.shippingDir)
 	if err != nil {
-		return datadir.UnusableError(l.shippingDir, err)
+		return datadir.UnusableError(r.shippingDir, err)
 	}
 	for _, e := range entries {
-		data, err := os.ReadFile(filepath.Join(l.shippingDir, e.Name()))
+		data, err := os.ReadFile(filepath.Join(r.shippingDir, e.Name()))
 		var s shippingRecord
 		if err == nil {
 			err = json.Unmarshal(data, &s)
 		}
 		// A host crash can leave the record empty. It is rewritten if the task is still running.
 		if err != nil {
-			l.Log.Warn("a log is not copied any further", "task", e.Name(), "error", err)
-			_ = os.Remove(filepath.Join(l.shippingDir, e.Name()))
+			r.Log.Warn("a log is not copied any further", "task", e.Name(), "error", err)
+			_ = os.Remove(filepath.Join(r.shippingDir, e.Name()))
 			continue
 		}
-		l.startShipping(s)
+		r.startShipping(s)
 	}
 	return nil
 }
 
-func (l *Replicator) startShipping(s shippingRecord) {
+func (r *Replicator) startShipping(s shippingRecord) {
 	names := slices.Sorted(maps.Keys(s.Replicas))
-	l.mu.Lock()
-	maps.Copy(l.addrs, s.Replicas)
-	l.mu.Unlock()
-	l.shipper.setReplicas(s.Log, names)
+	r.mu.Lock()
+	maps.Copy(r.addrs, s.Replicas)
+	r.mu.Unlock()
+	r.shipper.setReplicas(s.Log, names)
 }
 
 // ReplicateTaskLogs starts or updates the replication of a task's output log, and of its usage log
 // if that exists, to the replicas in a.
-func (l *Replicator) ReplicateTaskLogs(a *pb.Assignment) {
-	if l == nil {
+func (r *Replicator) ReplicateTaskLogs(a *pb.Assignment) {
+	if r == nil {
 		return
 	}
 	id := a.GetTask().GetId()
@@ -137,16 +137,16 @@ func (l *Replicator) ReplicateTaskLogs(a *pb.Assignment) {
 	for _, k := range a.GetLogKeepers() {
 		replicas[k.GetNodeId()] = k.GetAddr()
 	}
-	if l.external != nil {
+	if r.external != nil {
 		replicas = map[string]string{externalStoreName: ""}
 	}
 	if len(replicas) == 0 {
 		return
 	}
-	dir := l.Site.RecordDir(id)
-	l.recordAndShipLog(shippingRecord{Log: taskLog{TaskID: id, Queue: a.GetQueue(), Dir: dir, KeepBytes: keep}, Replicas: replicas})
+	dir := r.Site.RecordDir(id)
+	r.recordAndShipLog(shippingRecord{Log: taskLog{TaskID: id, Queue: a.GetQueue(), Dir: dir, KeepBytes: keep}, Replicas: replicas})
 	if use := tasklog.UsageDir(dir); pathExists(use) {
-		l.recordAndShipLog(shippingRecord{Log: taskLog{TaskID: id + taskconventions.UsageLogSuffix, Queue: a.GetQueue(), Dir: use, Task: dir, KeepBytes: keep}, Replicas: replicas})
+		r.recordAndShipLog(shippingRecord{Log: taskLog{TaskID: id + taskconventions.UsageLogSuffix, Queue: a.GetQueue(), Dir: use, Task: dir, KeepBytes: keep}, Replicas: replicas})
 	}
 }
 
@@ -156,22 +156,22 @@ func pathExists(dir string) bool {
 }
 
 // recordAndShipLog saves a shipping record and starts replicating the log.
-func (l *Replicator) recordAndShipLog(s shippingRecord) {
+func (r *Replicator) recordAndShipLog(s shippingRecord) {
 	data, err := json.Marshal(s)
 	if err == nil {
-		err = l.writeShippingRecord(s.Log, data)
+		err = r.writeShippingRecord(s.Log, data)
 	}
 	if err != nil {
-		l.Log.Warn("a restart of the agent would not go on copying a log", "task", s.Log.TaskID, "error", err)
+		r.Log.Warn("a restart of the agent would not go on copying a log", "task", s.Log.TaskID, "error", err)
 	}
-	l.startShipping(s)
+	r.startShipping(s)
 }
 
 // writeShippingRecord writes a log's shipping record. It creates the file in the task directory and
 // renames it, so that a partial record is never visible. Creating a file is also faster there; see
 // datadir.SpreadSubdirs.
-func (l *Replicator) writeShippingRecord(of taskLog, data []byte) error {
-	tmpPath, path := filepath.Join(of.taskDir(), shippingDirName), filepath.Join(l.shippingDir, of.TaskID)
+func (r *Replicator) writeShippingRecord(of taskLog, data []byte) error {
+	tmpPath, path := filepath.Join(of.taskDir(), shippingDirName), filepath.Join(r.shippingDir, of.TaskID)
 	if os.WriteFile(tmpPath, data, 0o600) == nil && os.Rename(tmpPath, path) == nil {
 		return nil
 	}
@@ -179,29 +179,29 @@ func (l *Replicator) writeShippingRecord(of taskLog, data []byte) error {
 }
 
 // FlushTaskLogs schedules the rest of a task's logs to be sent promptly.
-func (l *Replicator) FlushTaskLogs(taskID string) {
-	if l != nil {
-		l.shipper.flushTask(taskID)
+func (r *Replicator) FlushTaskLogs(taskID string) {
+	if r != nil {
+		r.shipper.flushTask(taskID)
 	}
 }
 
 // removeShippingRecord deletes the record of a fully replicated log.
-func (l *Replicator) removeShippingRecord(taskID string) {
-	_ = os.Remove(filepath.Join(l.shippingDir, taskID))
+func (r *Replicator) removeShippingRecord(taskID string) {
+	_ = os.Remove(filepath.Join(r.shippingDir, taskID))
 }
 
 // SetRetentionRules sets the log retention rules. A nil value is ignored.
-func (l *Replicator) SetRetentionRules(rules *pb.LogRules) {
-	if l != nil && rules != nil {
-		l.rules.Store(rules)
+func (r *Replicator) SetRetentionRules(rules *pb.LogRules) {
+	if r != nil && rules != nil {
+		r.rules.Store(rules)
 	}
 }
 
 // Run replicates and prunes logs until ctx is canceled.
-func (l *Replicator) Run(ctx context.Context) {
+func (r *Replicator) Run(ctx context.Context) {
 	var work sync.WaitGroup
 	defer work.Wait()
-	work.Go(func() { l.shipper.run(ctx) })
+	work.Go(func() { r.shipper.run(ctx) })
 	nextExternalPrune := time.Now().Add(externalPruneInterval)
 	nextPrune, stillFull := time.Now().Add(pruneInterval), false
 	tick := time.NewTicker(diskCheckInterval)
@@ -212,18 +212,18 @@ func (l *Replicator) Run(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		rules := l.rules.Load()
+		rules := r.rules.Load()
 		if rules == nil {
 			continue // delete nothing until the retention rules are known
 		}
-		if time.Now().Before(nextPrune) && (stillFull || l.BytesToFree() == 0) {
+		if time.Now().Before(nextPrune) && (stillFull || r.BytesToFree() == 0) {
 			continue
 		}
-		stillFull, nextPrune = l.pruneLocalLogs(ctx, rules), time.Now().Add(pruneInterval)
-		if l.external != nil && time.Now().After(nextExternalPrune) {
+		stillFull, nextPrune = r.pruneLocalLogs(ctx, rules), time.Now().Add(pruneInterval)
+		if r.external != nil && time.Now().After(nextExternalPrune) {
 			nextExternalPrune = time.Now().Add(rand.N(2 * externalPruneInterval))
-			if _, err := l.external.prune(ctx, rules, time.Now(), 0); err != nil && ctx.Err() == nil {
-				l.Log.Warn("old logs outside the cluster cannot be deleted", "error", err)
+			if _, err := r.external.prune(ctx, rules, time.Now(), 0); err != nil && ctx.Err() == nil {
+				r.Log.Warn("old logs outside the cluster cannot be deleted", "error", err)
 			}
 		}
 	}
@@ -232,29 +232,29 @@ func (l *Replicator) Run(ctx context.Context) {
 // pruneLocalLogs deletes old logs from the local disk. Replicas go first, because other nodes also
 // have those logs. stillFull reports that pruning did not reduce the disk pressure, which means
 // that other data is filling the disk.
-func (l *Replicator) pruneLocalLogs(ctx context.Context, rules *pb.LogRules) (stillFull bool) {
-	bytesToFree := l.BytesToFree()
-	deleted, err := l.local.prune(ctx, rules, time.Now(), bytesToFree)
+func (r *Replicator) pruneLocalLogs(ctx context.Context, rules *pb.LogRules) (stillFull bool) {
+	bytesToFree := r.BytesToFree()
+	deleted, err := r.local.prune(ctx, rules, time.Now(), bytesToFree)
 	if err != nil && ctx.Err() == nil {
-		l.Log.Warn("old copies of logs cannot be deleted", "error", err)
+		r.Log.Warn("old copies of logs cannot be deleted", "error", err)
 	}
 	if deleted > 0 {
-		l.Log.Info("old copies of logs are deleted", "segments", deleted, "short_of_disk", bytesToFree > 0)
+		r.Log.Info("old copies of logs are deleted", "segments", deleted, "short_of_disk", bytesToFree > 0)
 	}
-	l.PruneTaskDirs(rules, l.BytesToFree())
-	return bytesToFree > 0 && l.BytesToFree() >= bytesToFree
+	r.PruneTaskDirs(rules, r.BytesToFree())
+	return bytesToFree > 0 && r.BytesToFree() >= bytesToFree
 }
 
 // dialReplica connects to the named replica.
-func (l *Replicator) dialReplica(name string) (replicaConn, error) {
+func (r *Replicator) dialReplica(name string) (replicaConn, error) {
 	if name == externalStoreName {
-		return &externalStoreConn{l.external, l.Site.NodeID}, nil
+		return &externalStoreConn{r.external, r.Site.NodeID}, nil
 	}
-	l.mu.Lock()
-	addr := l.addrs[name]
-	l.mu.Unlock()
+	r.mu.Lock()
+	addr := r.addrs[name]
+	r.mu.Unlock()
 	// Verifies the peer's node ID.
-	conn, err := transport.NewGRPCMemberClient(addr, l.Creds, pb.MemberRole_MEMBER_ROLE_AGENT, name)
+	conn, err := transport.NewGRPCMemberClient(addr, r.Creds, pb.MemberRole_MEMBER_ROLE_AGENT, name)
 	if err != nil {
 		return nil, fmt.Errorf("reach %s: %w", addr, err)
 	}

@@ -94,38 +94,38 @@ type logStreamer struct {
 
 // run streams the log. It checks for the task's exit before each read, because all output is on
 // disk before the exit record is written.
-func (t *logStreamer) run(follow bool) error {
+func (s *logStreamer) run(follow bool) error {
 	var watch *tasklog.Watcher
 	if follow {
-		watch = tasklog.NewWatcher(t.dir, tasklog.Dir(t.dir))
+		watch = tasklog.NewWatcher(s.dir, tasklog.Dir(s.dir))
 		defer watch.Close()
 	}
 	for {
-		exit, err := exec.ReadExit(t.dir)
+		exit, err := exec.ReadExit(s.dir)
 		if err != nil {
-			return t.wrapReadError(err)
+			return s.wrapReadError(err)
 		}
-		if err := t.sendAvailable(); err != nil {
+		if err := s.sendAvailable(); err != nil {
 			return err
 		}
 		if exit != nil {
-			end := &pb.LogChunk{TaskId: t.taskID, Rank: t.rank, Offset: t.reader.Offset(), TimeMs: exit.EndedMS, End: true}
-			if lost := describeLostOutput(t.dir, exit, end.Offset); lost != "" && t.reportLoss {
-				end.Note = fmt.Sprintf("the log of rank %d %s", t.rank, lost)
+			end := &pb.LogChunk{TaskId: s.taskID, Rank: s.rank, Offset: s.reader.Offset(), TimeMs: exit.EndedMS, End: true}
+			if lost := describeLostOutput(s.dir, exit, end.Offset); lost != "" && s.reportLoss {
+				end.Note = fmt.Sprintf("the log of rank %d %s", s.rank, lost)
 			}
-			return t.stream.Send(end)
+			return s.stream.Send(end)
 		}
 		if !follow {
 			return nil
 		}
-		if err := watch.Wait(t.stream.Context()); err != nil {
+		if err := watch.Wait(s.stream.Context()); err != nil {
 			return fault.From(err)
 		}
 	}
 }
 
 // seekToTime positions the reader at the line that was being written at Unix time ms.
-func (t *logStreamer) seekToTime(log string, ms int64) error {
+func (s *logStreamer) seekToTime(log string, ms int64) error {
 	scanner := tasklog.NewReader(log, 0)
 	defer scanner.Close()
 	lineStarts := int64(0) // offset of the latest line start
@@ -141,29 +141,29 @@ func (t *logStreamer) seekToTime(log string, ms int64) error {
 			lineStarts = c.Offset + int64(end)
 		}
 	}
-	_ = t.reader.Close() // the old reader is still unused
-	t.reader = tasklog.NewReader(log, lineStarts)
+	_ = s.reader.Close() // the old reader is still unused
+	s.reader = tasklog.NewReader(log, lineStarts)
 	return nil
 }
 
-func (t *logStreamer) sendAvailable() error {
+func (s *logStreamer) sendAvailable() error {
 	for {
-		c, ok, err := t.reader.Next()
+		c, ok, err := s.reader.Next()
 		if err != nil {
-			return t.wrapReadError(err)
+			return s.wrapReadError(err)
 		}
 		if !ok {
 			return nil
 		}
-		chunk := &pb.LogChunk{TaskId: t.taskID, Rank: t.rank, Stderr: c.Stderr, Data: c.Data, Offset: c.Offset, TimeMs: c.TimeMS}
-		if err := t.send(chunk); err != nil {
+		chunk := &pb.LogChunk{TaskId: s.taskID, Rank: s.rank, Stderr: c.Stderr, Data: c.Data, Offset: c.Offset, TimeMs: c.TimeMS}
+		if err := s.send(chunk); err != nil {
 			return err
 		}
 	}
 }
 
-func (t *logStreamer) wrapReadError(err error) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "read the log of task %s: %w", t.taskID, err)
+func (s *logStreamer) wrapReadError(err error) error {
+	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "read the log of task %s: %w", s.taskID, err)
 }
 
 // withProgressFilter returns send, wrapped to pass only progress lines if req.Progress is set. A

@@ -16,8 +16,8 @@ import (
 type peerConn struct{ conn *grpc.ClientConn }
 
 // AppendPieces implements replicaConn with a single KeepLogs RPC.
-func (n *peerConn) AppendPieces(ctx context.Context, pieces []*pb.LogPiece) ([]int64, error) {
-	resp, err := pb.NewAgentServiceClient(n.conn).KeepLogs(ctx, &pb.KeepLogsRequest{Pieces: pieces})
+func (c *peerConn) AppendPieces(ctx context.Context, pieces []*pb.LogPiece) ([]int64, error) {
+	resp, err := pb.NewAgentServiceClient(c.conn).KeepLogs(ctx, &pb.KeepLogsRequest{Pieces: pieces})
 	if err != nil {
 		return nil, fault.Crossed(err, false)
 	}
@@ -27,7 +27,7 @@ func (n *peerConn) AppendPieces(ctx context.Context, pieces []*pb.LogPiece) ([]i
 	return resp.Kept, nil
 }
 
-func (n *peerConn) Close() error { return n.conn.Close() }
+func (c *peerConn) Close() error { return c.conn.Close() }
 
 // KeepLogs stores log pieces from the calling node. Replicas are keyed by the caller's
 // authenticated node ID, so a node cannot write to another node's logs.

@@ -61,14 +61,14 @@ func NewTaskDirRetention(s taskenv.Site, log *slog.Logger) *TaskDirRetention {
 
 // LoadEndedTasks starts tracking the task directories that have no journal entry. It returns the
 // IDs of those without an exit record, which may still be running.
-func (c *TaskDirRetention) LoadEndedTasks(journaled []*pb.Assignment) (orphans []string) {
+func (tdr *TaskDirRetention) LoadEndedTasks(journaled []*pb.Assignment) (orphans []string) {
 	live := map[string]bool{}
 	for _, a := range journaled {
-		live[a.GetTask().GetId()], live[filepath.Base(c.site.TaskDir(a.GetTask().GetId()))] = true, true
+		live[a.GetTask().GetId()], live[filepath.Base(tdr.site.TaskDir(a.GetTask().GetId()))] = true, true
 	}
-	entries, err := os.ReadDir(c.site.TasksDir)
+	entries, err := os.ReadDir(tdr.site.TasksDir)
 	if err != nil {
-		c.log.Warn("the tasks' folder cannot be read", "error", err)
+		tdr.log.Warn("the tasks' folder cannot be read", "error", err)
 		return nil
 	}
 	type retired struct {
@@ -80,7 +80,7 @@ func (c *TaskDirRetention) LoadEndedTasks(journaled []*pb.Assignment) (orphans [
 		if live[e.Name()] || !e.IsDir() {
 			continue
 		}
-		exit, err := exec.ReadExit(c.site.TaskDir(e.Name()))
+		exit, err := exec.ReadExit(tdr.site.TaskDir(e.Name()))
 		if err == nil && exit == nil {
 			orphans = append(orphans, e.Name())
 			continue
@@ -97,65 +97,65 @@ func (c *TaskDirRetention) LoadEndedTasks(journaled []*pb.Assignment) (orphans [
 		}
 		return found[a].id < found[b].id
 	})
-	c.mu.Lock()
-	defer c.mu.Unlock()
+	tdr.mu.Lock()
+	defer tdr.mu.Unlock()
 	for _, r := range found {
-		c.trackTask(r.id)
+		tdr.trackTask(r.id)
 	}
-	c.enforceMaxTasks()
+	tdr.enforceMaxTasks()
 	return orphans
 }
 
 // RetireTask deletes the files of a task that the servers no longer track, except for its log and
 // exit record.
-func (c *TaskDirRetention) RetireTask(id, queue string) {
-	if processes := c.site.DetachProcessDir(id); processes != "" {
-		c.RetireTask(processes, queue)
+func (tdr *TaskDirRetention) RetireTask(id, queue string) {
+	if processes := tdr.site.DetachProcessDir(id); processes != "" {
+		tdr.RetireTask(processes, queue)
 	}
-	c.site.RemoveShortLink(id)
-	c.site.ReleaseAttemptDir(id)
-	err := exec.PruneTaskDir(c.site.TaskDir(id))
+	tdr.site.RemoveShortLink(id)
+	tdr.site.ReleaseAttemptDir(id)
+	err := exec.PruneTaskDir(tdr.site.TaskDir(id))
 	if err == nil {
-		err = os.WriteFile(filepath.Join(c.site.TaskDir(id), queueFile), []byte(queue), 0o600)
+		err = os.WriteFile(filepath.Join(tdr.site.TaskDir(id), queueFile), []byte(queue), 0o600)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		c.log.Warn("an ended task's files cannot be deleted", "task", id, "error", err)
+		tdr.log.Warn("an ended task's files cannot be deleted", "task", id, "error", err)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.trackTask(id)
-	c.enforceMaxTasks()
+	tdr.mu.Lock()
+	defer tdr.mu.Unlock()
+	tdr.trackTask(id)
+	tdr.enforceMaxTasks()
 }
 
-// enforceMaxTasks deletes the oldest task directories beyond maxTasks. c.mu must be held.
-func (c *TaskDirRetention) enforceMaxTasks() {
-	for len(c.retained) > c.maxTasks {
-		c.removeTaskDir(c.retained[0])
-		c.retained = c.retained[1:]
+// enforceMaxTasks deletes the oldest task directories beyond maxTasks. tdr.mu must be held.
+func (tdr *TaskDirRetention) enforceMaxTasks() {
+	for len(tdr.retained) > tdr.maxTasks {
+		tdr.removeTaskDir(tdr.retained[0])
+		tdr.retained = tdr.retained[1:]
 	}
 }
 
-func (c *TaskDirRetention) removeTaskDir(id string) {
-	delete(c.infoCache, id)
-	if err := exec.RemoveTaskDir(c.site.TaskDir(id)); err != nil {
-		c.log.Warn("an old task's directory cannot be deleted", "task", id, "error", err)
+func (tdr *TaskDirRetention) removeTaskDir(id string) {
+	delete(tdr.infoCache, id)
+	if err := exec.RemoveTaskDir(tdr.site.TaskDir(id)); err != nil {
+		tdr.log.Warn("an old task's directory cannot be deleted", "task", id, "error", err)
 	}
 }
 
 // Prune deletes the logs that exceed their queue's retention limits, and then the oldest logs until
 // bytesToFree bytes are freed.
-func (c *TaskDirRetention) Prune(rules *pb.LogRules, bytesToFree int64) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.releaseExpiredHolds()
+func (tdr *TaskDirRetention) Prune(rules *pb.LogRules, bytesToFree int64) {
+	tdr.mu.Lock()
+	defer tdr.mu.Unlock()
+	tdr.releaseExpiredHolds()
 	held := map[string]int64{} // log bytes of the newer tasks, by queue
 	var remaining []string
-	for i, id := range slices.Backward(c.retained) {
-		t := c.loadTaskInfo(id)
+	for i, id := range slices.Backward(tdr.retained) {
+		t := tdr.loadTaskInfo(id)
 		keep, limit := retentionLimits(rules, t.queue)
 		held[t.queue] += t.logBytes
-		if i < len(c.retained)-minEndedTasks && held[t.queue] > limit || time.Since(t.endedAt) > keep {
-			c.removeTaskDir(id)
+		if i < len(tdr.retained)-minEndedTasks && held[t.queue] > limit || time.Since(t.endedAt) > keep {
+			tdr.removeTaskDir(id)
 			bytesToFree -= t.diskBytes()
 			continue
 		}
@@ -163,51 +163,51 @@ func (c *TaskDirRetention) Prune(rules *pb.LogRules, bytesToFree int64) {
 	}
 	slices.Reverse(remaining)
 	for bytesToFree > 0 && len(remaining) > minEndedTasks {
-		bytesToFree -= c.loadTaskInfo(remaining[0]).diskBytes()
-		c.removeTaskDir(remaining[0])
+		bytesToFree -= tdr.loadTaskInfo(remaining[0]).diskBytes()
+		tdr.removeTaskDir(remaining[0])
 		remaining = remaining[1:]
 	}
-	c.retained = remaining
+	tdr.retained = remaining
 }
 
-// loadTaskInfo returns the cached info of an ended task, reading it if necessary. c.mu must be
+// loadTaskInfo returns the cached info of an ended task, reading it if necessary. tdr.mu must be
 // held.
-func (c *TaskDirRetention) loadTaskInfo(id string) endedTaskInfo {
-	if t, known := c.infoCache[id]; known {
+func (tdr *TaskDirRetention) loadTaskInfo(id string) endedTaskInfo {
+	if t, known := tdr.infoCache[id]; known {
 		return t
 	}
-	dir := c.site.TaskDir(id)
+	dir := tdr.site.TaskDir(id)
 	name, _ := os.ReadFile(filepath.Join(dir, queueFile))
 	t := endedTaskInfo{queue: string(name), logBytes: tasklog.DiskUsage(dir)}
 	if exit, err := exec.ReadExit(dir); err == nil && exit != nil {
 		t.endedAt = time.UnixMilli(exit.EndedMS)
 	}
-	c.infoCache[id] = t
+	tdr.infoCache[id] = t
 	return t
 }
 
 // trackTask starts tracking an ended task. A task with results that could not be stored elsewhere
-// is kept for its full retention period, regardless of task count and disk space. c.mu must be
+// is kept for its full retention period, regardless of task count and disk space. tdr.mu must be
 // held.
-func (c *TaskDirRetention) trackTask(id string) {
-	if exec.IsWorkdirRetained(c.site.TaskDir(id), time.Now()) {
-		c.held = append(c.held, id)
+func (tdr *TaskDirRetention) trackTask(id string) {
+	if exec.IsWorkdirRetained(tdr.site.TaskDir(id), time.Now()) {
+		tdr.held = append(tdr.held, id)
 		return
 	}
-	c.retained = append(c.retained, id)
+	tdr.retained = append(tdr.retained, id)
 }
 
 // releaseExpiredHolds deletes retained results that have expired. The tasks' logs then follow the
-// normal retention rules. c.mu must be held.
-func (c *TaskDirRetention) releaseExpiredHolds() {
-	c.held = slices.DeleteFunc(c.held, func(id string) bool {
-		if exec.IsWorkdirRetained(c.site.TaskDir(id), time.Now()) {
+// normal retention rules. tdr.mu must be held.
+func (tdr *TaskDirRetention) releaseExpiredHolds() {
+	tdr.held = slices.DeleteFunc(tdr.held, func(id string) bool {
+		if exec.IsWorkdirRetained(tdr.site.TaskDir(id), time.Now()) {
 			return false
 		}
-		if err := exec.PruneTaskDir(c.site.TaskDir(id)); err != nil {
-			c.log.Warn("an ended task's files cannot be deleted", "task", id, "error", err)
+		if err := exec.PruneTaskDir(tdr.site.TaskDir(id)); err != nil {
+			tdr.log.Warn("an ended task's files cannot be deleted", "task", id, "error", err)
 		}
-		c.retained = slices.Insert(c.retained, 0, id)
+		tdr.retained = slices.Insert(tdr.retained, 0, id)
 		return true
 	})
 }

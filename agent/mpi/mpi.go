@@ -146,8 +146,8 @@ func formatHostFile(world int) string {
 
 // allPeersOnLoopback reports whether all tasks have loopback addresses. Open MPI excludes the
 // loopback interface unless it is configured explicitly.
-func (p rankConfig) allPeersOnLoopback() bool {
-	for _, addr := range p.peers {
+func (c rankConfig) allPeersOnLoopback() bool {
+	for _, addr := range c.peers {
 		host, _, err := net.SplitHostPort(addr)
 		if ip := net.ParseIP(host); err != nil || ip == nil || !ip.IsLoopback() {
 			return false

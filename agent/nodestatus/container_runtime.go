@@ -49,19 +49,19 @@ func NewRuntimeMonitor(ctx context.Context, socket string, node *NodeRecord, log
 // the runtime when they change, after a failed query, and every ticksPerRuntimeQuery intervals. A
 // Docker outage is detected immediately. The recovery of any runtime is detected within about two
 // seconds and triggers onRecovered.
-func (w *RuntimeMonitor) Run(ctx context.Context, interval time.Duration, onRecovered func()) {
-	w.onRecovered = onRecovered
+func (m *RuntimeMonitor) Run(ctx context.Context, interval time.Duration, onRecovered func()) {
+	m.onRecovered = onRecovered
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
-		n, _ := w.node.Watch()
+		n, _ := m.node.Watch()
 		// Podman's service is socket-activated and exits when idle.
-		if w.disconnected == nil && n.GetEngine().GetKind() == "docker" {
+		if m.disconnected == nil && n.GetEngine().GetKind() == "docker" {
 			var err error
 			// Docker has stopped since the last query.
-			if w.disconnected, err = container.WatchRuntimeDisconnect(ctx, n.GetEngine().GetSocket()); err != nil {
-				w.refreshRuntimeStatus(ctx, runtimeInitialTimeout, true)
-				n, _ = w.node.Watch()
+			if m.disconnected, err = container.WatchRuntimeDisconnect(ctx, n.GetEngine().GetSocket()); err != nil {
+				m.refreshRuntimeStatus(ctx, runtimeInitialTimeout, true)
+				n, _ = m.node.Watch()
 			}
 		}
 		var retry <-chan time.Time
@@ -71,23 +71,23 @@ func (w *RuntimeMonitor) Run(ctx context.Context, interval time.Duration, onReco
 		select {
 		case <-ctx.Done():
 			return
-		case <-w.disconnected:
-			w.disconnected = nil
-			w.refreshRuntimeStatus(ctx, runtimeInitialTimeout, true)
+		case <-m.disconnected:
+			m.disconnected = nil
+			m.refreshRuntimeStatus(ctx, runtimeInitialTimeout, true)
 			select { // avoid a busy loop if the runtime drops every connection
 			case <-ctx.Done():
 			case <-time.After(runtimeRetryInterval):
 			}
 			continue
 		case <-retry:
-			w.refreshRuntimeStatus(ctx, runtimeQueryTimeout, false)
+			m.refreshRuntimeStatus(ctx, runtimeQueryTimeout, false)
 			continue
 		case <-tick.C:
 		}
-		n, _ = w.node.Watch()
-		sockets := container.RuntimeSocketFingerprint(w.socket)
-		if w.ticksSinceQuery++; sockets != w.lastSockets || w.ticksSinceQuery >= ticksPerRuntimeQuery || sockets != "" && n.GetEngine().GetKind() == "" {
-			w.refreshRuntimeStatus(ctx, runtimeQueryTimeout, false)
+		n, _ = m.node.Watch()
+		sockets := container.RuntimeSocketFingerprint(m.socket)
+		if m.ticksSinceQuery++; sockets != m.lastSockets || m.ticksSinceQuery >= ticksPerRuntimeQuery || sockets != "" && n.GetEngine().GetKind() == "" {
+			m.refreshRuntimeStatus(ctx, runtimeQueryTimeout, false)
 		}
 	}
 }
@@ -99,12 +99,12 @@ func isRuntimeDown(n *pb.Node) bool {
 
 // refreshRuntimeStatus queries the runtime and updates the node record. A timeout does not mark a
 // known runtime as down unless disconnected is true.
-func (w *RuntimeMonitor) refreshRuntimeStatus(ctx context.Context, timeout time.Duration, disconnected bool) {
+func (m *RuntimeMonitor) refreshRuntimeStatus(ctx context.Context, timeout time.Duration, disconnected bool) {
 	timeoutCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	w.lastSockets, w.ticksSinceQuery = container.RuntimeSocketFingerprint(w.socket), 0
-	found, err := container.DetectRuntime(timeoutCtx, w.socket)
-	n, _ := w.node.Watch()
+	m.lastSockets, m.ticksSinceQuery = container.RuntimeSocketFingerprint(m.socket), 0
+	found, err := container.DetectRuntime(timeoutCtx, m.socket)
+	n, _ := m.node.Watch()
 	if ctx.Err() != nil || errors.Is(err, context.DeadlineExceeded) && n.GetEngine().GetKind() != "" && !disconnected {
 		return
 	}
@@ -112,33 +112,33 @@ func (w *RuntimeMonitor) refreshRuntimeStatus(ctx context.Context, timeout time.
 		found.Socket = n.GetEngine().GetSocket()
 	}
 	now := &pb.ContainerEngine{Kind: found.Kind, Version: found.Version, Api: found.API, Socket: found.Socket, Cdi: found.CDI, NvidiaRuntime: found.NVIDIARuntime}
-	w.detectApptainer(timeoutCtx, now)
-	if err == nil && (disconnected || n.GetEngine().GetKind() == "") && w.onRecovered != nil {
-		defer w.onRecovered()
+	m.detectApptainer(timeoutCtx, now)
+	if err == nil && (disconnected || n.GetEngine().GetKind() == "") && m.onRecovered != nil {
+		defer m.onRecovered()
 	}
 	if proto.Equal(now, n.GetEngine()) {
 		return
 	}
 	switch {
 	case now.Kind != "":
-		w.log.Info("tasks with an image can run here", "engine", now.Kind, "version", now.Version, "socket", now.Socket, "files", now.FileRunner)
+		m.log.Info("tasks with an image can run here", "engine", now.Kind, "version", now.Version, "socket", now.Socket, "files", now.FileRunner)
 	case n.GetEngine().GetKind() != "" || !errors.Is(err, container.ErrNoRuntime):
-		w.log.Warn("no tasks with an image are taken", "error", err)
+		m.log.Warn("no tasks with an image are taken", "error", err)
 	}
-	w.node.Update(func(n *pb.Node) { n.Engine = now })
+	m.node.Update(func(n *pb.Node) { n.Engine = now })
 }
 
 // detectApptainer adds the host's Apptainer installation to now. Apptainer becomes the main runtime
 // only if no other runtime was ever found, because a runtime that is down is expected to return.
-func (w *RuntimeMonitor) detectApptainer(ctx context.Context, now *pb.ContainerEngine) {
-	if apptainerPath := container.ApptainerFingerprint(); apptainerPath != w.apptainerPath {
+func (m *RuntimeMonitor) detectApptainer(ctx context.Context, now *pb.ContainerEngine) {
+	if apptainerPath := container.ApptainerFingerprint(); apptainerPath != m.apptainerPath {
 		found, err := container.DetectApptainer(ctx)
 		if err != nil {
-			w.log.Warn("no images that are files are run", "error", err)
+			m.log.Warn("no images that are files are run", "error", err)
 		}
-		w.apptainer, w.apptainerPath = found, apptainerPath
+		m.apptainer, m.apptainerPath = found, apptainerPath
 	}
-	if now.FileRunner = w.apptainer.Path; now.Kind == "" && now.Socket == "" {
-		now.Kind, now.Version = w.apptainer.Kind, w.apptainer.Version
+	if now.FileRunner = m.apptainer.Path; now.Kind == "" && now.Socket == "" {
+		now.Kind, now.Version = m.apptainer.Kind, m.apptainer.Version
 	}
 }

@@ -15,9 +15,9 @@ import (
 
 // partitionGPU partitions a GPU into MIG slices and returns the resulting devices. It first blocks
 // new tasks on the GPU and then calls findTask to check that no task is using it.
-func (ds *Monitor) partitionGPU(ctx context.Context, gpu string, profiles []string, findTask DeviceOwnerFunc) ([]*pb.Device, error) {
-	name := ds.Node.GetName()
-	if !ds.AllowMIG {
+func (m *Monitor) partitionGPU(ctx context.Context, gpu string, profiles []string, findTask DeviceOwnerFunc) ([]*pb.Device, error) {
+	name := m.Node.GetName()
+	if !m.AllowMIG {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the agent of node %s does not divide GPUs", name).Hint("start it with --allow-mig")
 	}
 	if len(profiles) > 0 {
@@ -25,11 +25,11 @@ func (ds *Monitor) partitionGPU(ctx context.Context, gpu string, profiles []stri
 			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%w", err).At("profiles", 0)
 		}
 	}
-	parts, err := ds.beginPartitioning(gpu)
+	parts, err := m.beginPartitioning(gpu)
 	if err != nil {
 		return nil, err
 	}
-	defer ds.endPartitioning(gpu)
+	defer m.endPartitioning(gpu)
 	holder, err := findTask(ctx, parts)
 	switch {
 	case err != nil:
@@ -38,16 +38,16 @@ func (ds *Monitor) partitionGPU(ctx context.Context, gpu string, profiles []stri
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "task %s holds GPU %s of node %s", holder, gpu, name).
 			Hint("llmos drain %s, wait for its end, then ask again", name).At("device_id", 0)
 	}
-	ds.Log.Info("dividing a GPU", "gpu", gpu, "profiles", profiles)
-	done, found, err := device.PartitionGPU(ctx, ds.Probers, gpu, profiles)
+	m.Log.Info("dividing a GPU", "gpu", gpu, "profiles", profiles)
+	done, found, err := device.PartitionGPU(ctx, m.Probers, gpu, profiles)
 	if found && done.After != nil {
-		ds.applyPartitionResult(done)
+		m.applyPartitionResult(done)
 	}
 	switch {
 	case !found:
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "no driver of node %s divides GPU %s", name, gpu).At("device_id", 0)
 	case err != nil:
-		ds.Log.Warn("a GPU could not be divided as asked", "gpu", gpu, "error", err)
+		m.Log.Warn("a GPU could not be divided as asked", "gpu", gpu, "error", err)
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "divide GPU %s of node %s: %w", gpu, name, err).Hint("llmos devices %s shows what it has now", name)
 	}
 	var now []*pb.Device
@@ -60,40 +60,40 @@ func (ds *Monitor) partitionGPU(ctx context.Context, gpu string, profiles []stri
 }
 
 // beginPartitioning marks a GPU as being partitioned and returns the IDs of its current devices.
-func (ds *Monitor) beginPartitioning(gpu string) (map[string]bool, error) {
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
+func (m *Monitor) beginPartitioning(gpu string) (map[string]bool, error) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	parts := map[string]bool{}
-	for _, d := range ds.inventory.Devices {
+	for _, d := range m.inventory.Devices {
 		if d.GetId() == gpu || d.GetParent() == gpu {
 			parts[d.GetId()] = true
 		}
 	}
 	switch {
-	case len(parts) == 0 || slices.ContainsFunc(ds.inventory.Devices, func(d *pb.Device) bool { return d.GetId() == gpu && d.GetParent() != "" }):
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s has no GPU %q", ds.Node.GetName(), gpu).At("device_id", 0).
-			Hint("llmos devices %s lists them", ds.Node.GetName())
-	case ds.partitioning[gpu]:
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "GPU %s of node %s is being divided already", gpu, ds.Node.GetName()).Hint("wait a moment")
+	case len(parts) == 0 || slices.ContainsFunc(m.inventory.Devices, func(d *pb.Device) bool { return d.GetId() == gpu && d.GetParent() != "" }):
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s has no GPU %q", m.Node.GetName(), gpu).At("device_id", 0).
+			Hint("llmos devices %s lists them", m.Node.GetName())
+	case m.partitioning[gpu]:
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "GPU %s of node %s is being divided already", gpu, m.Node.GetName()).Hint("wait a moment")
 	}
-	ds.partitioning[gpu] = true
-	ds.publishIfChanged()
+	m.partitioning[gpu] = true
+	m.publishIfChanged()
 	return parts, nil
 }
 
-func (ds *Monitor) endPartitioning(gpu string) {
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	delete(ds.partitioning, gpu)
-	ds.publishIfChanged()
+func (m *Monitor) endPartitioning(gpu string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	delete(m.partitioning, gpu)
+	m.publishIfChanged()
 }
 
 // applyPartitionResult updates the inventory after a GPU was partitioned.
-func (ds *Monitor) applyPartitionResult(d device.PartitionResult) {
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	ds.inventory = ds.inventory.ApplyPartition(d)
-	ds.publishIfChanged()
+func (m *Monitor) applyPartitionResult(d device.PartitionResult) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.inventory = m.inventory.ApplyPartition(d)
+	m.publishIfChanged()
 }
 
 // DeviceService implements the operator RPCs for the node's devices.

@@ -114,11 +114,11 @@ func NewMonitor(o MonitorOptions) *Monitor {
 
 // Run polls the disk and device errors, runs self-tests and emits node samples until ctx is
 // canceled.
-func (ds *Monitor) Run(ctx context.Context) {
+func (m *Monitor) Run(ctx context.Context) {
 	var tests sync.WaitGroup
 	defer tests.Wait()
-	if ds.hasSelfTests() {
-		tests.Go(func() { ds.selfTests.Run(ctx) })
+	if m.hasSelfTests() {
+		tests.Go(func() { m.selfTests.Run(ctx) })
 	}
 	errorTicker, sampleTicker := time.NewTicker(errorPollInterval), time.NewTicker(nodeSampleInterval)
 	defer errorTicker.Stop()
@@ -128,198 +128,198 @@ func (ds *Monitor) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-errorTicker.C:
-			ds.updateDiskStatus(device.StatDisk(ds.Dir.Path()))
-			ds.PollDeviceErrors(ctx, errorPollTimeout)
+			m.updateDiskStatus(device.StatDisk(m.Dir.Path()))
+			m.PollDeviceErrors(ctx, errorPollTimeout)
 		case now := <-sampleTicker.C:
-			ds.OnSample(ds.buildNodeSample(now))
+			m.OnSample(m.buildNodeSample(now))
 		}
 	}
 }
 
 // CheckDiskFull returns the size of the data directory's file system and whether it is currently
 // too full for new tasks.
-func (ds *Monitor) CheckDiskFull() (size int64, full bool) {
-	d := device.StatDisk(ds.Dir.Path())
-	ds.updateDiskStatus(d)
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	return d.Bytes, ds.diskFullReason != ""
+func (m *Monitor) CheckDiskFull() (size int64, full bool) {
+	d := device.StatDisk(m.Dir.Path())
+	m.updateDiskStatus(d)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return d.Bytes, m.diskFullReason != ""
 }
 
 // AllocatableMemory returns the memory available to all tasks together. The operator's override
 // applies only if it does not exceed the host's memory.
-func (ds *Monitor) AllocatableMemory() int64 {
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	total := ds.inventory.Host.MemoryBytes
-	if ds.MemoryBytes > 0 && ds.MemoryBytes <= total {
-		return ds.MemoryBytes
+func (m *Monitor) AllocatableMemory() int64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	total := m.inventory.Host.MemoryBytes
+	if m.MemoryBytes > 0 && m.MemoryBytes <= total {
+		return m.MemoryBytes
 	}
 	return total - resourcepolicy.ReservedMemory(total)
 }
 
 // SetInventory replaces the device inventory.
-func (ds *Monitor) SetInventory(inv device.Inventory) {
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	ds.inventory = inv
-	ds.publishIfChanged()
+func (m *Monitor) SetInventory(inv device.Inventory) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.inventory = inv
+	m.publishIfChanged()
 }
 
 // SetOrphanTasks sets the running tasks that the servers have no record of. Their devices accept no
 // new tasks.
-func (ds *Monitor) SetOrphanTasks(orphans []*pb.Stray) {
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	ds.orphans = orphans
-	ds.publishIfChanged()
+func (m *Monitor) SetOrphanTasks(orphans []*pb.Stray) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.orphans = orphans
+	m.publishIfChanged()
 }
 
-// publishIfChanged updates the node record if the status has changed. ds.mu must be held.
-func (ds *Monitor) publishIfChanged() {
-	prev, _ := ds.Record.Watch()
+// publishIfChanged updates the node record if the status has changed. m.mu must be held.
+func (m *Monitor) publishIfChanged() {
+	prev, _ := m.Record.Watch()
 	next := proto.CloneOf(prev)
-	ds.fillNodeStatus(next)
+	m.fillNodeStatus(next)
 	if !proto.Equal(prev, next) {
-		ds.Record.Update(func(n *pb.Node) { ds.fillNodeStatus(n) })
+		m.Record.Update(func(n *pb.Node) { m.fillNodeStatus(n) })
 	}
 }
 
-// fillNodeStatus writes the capacity, devices and health into n. ds.mu must be held, except during
+// fillNodeStatus writes the capacity, devices and health into n. m.mu must be held, except during
 // construction.
-func (ds *Monitor) fillNodeStatus(n *pb.Node) {
-	ds.fillNodeCapacity(n, ds.inventory)
-	blocked := ds.blocked
-	if len(ds.partitioning) > 0 {
-		blocked = maps.Clone(ds.blocked)
+func (m *Monitor) fillNodeStatus(n *pb.Node) {
+	m.fillNodeCapacity(n, m.inventory)
+	blocked := m.blocked
+	if len(m.partitioning) > 0 {
+		blocked = maps.Clone(m.blocked)
 		if blocked == nil {
 			blocked = map[string]string{}
 		}
-		for _, d := range ds.inventory.Devices {
-			if ds.partitioning[d.GetId()] || ds.partitioning[d.GetParent()] {
+		for _, d := range m.inventory.Devices {
+			if m.partitioning[d.GetId()] || m.partitioning[d.GetParent()] {
 				blocked[d.GetId()] = "it is being divided"
 			}
 		}
 	}
-	if n.Strays = ds.orphans; len(ds.orphans) > 0 {
+	if n.Strays = m.orphans; len(m.orphans) > 0 {
 		blocked = maps.Clone(blocked)
 		if blocked == nil {
 			blocked = map[string]string{}
 		}
-		for _, s := range ds.orphans {
+		for _, s := range m.orphans {
 			for _, id := range s.DeviceIds {
 				blocked[id] = "task " + s.TaskId + " of before the restore holds it"
 			}
 		}
 	}
-	n.Devices, n.Unfit = ds.faults.ApplyHealth(ds.inventory.Devices, blocked)
-	reasons := slices.DeleteFunc([]string{ds.diskFullReason, n.Unfit, ds.selfTestFailure}, func(reason string) bool { return reason == "" })
-	n.Unfit, n.DiskTakenBytes = strings.Join(reasons, "; "), ds.foreignDiskBytes
+	n.Devices, n.Unfit = m.faults.ApplyHealth(m.inventory.Devices, blocked)
+	reasons := slices.DeleteFunc([]string{m.diskFullReason, n.Unfit, m.selfTestFailure}, func(reason string) bool { return reason == "" })
+	n.Unfit, n.DiskTakenBytes = strings.Join(reasons, "; "), m.foreignDiskBytes
 }
 
 // updateDiskStatus marks the node as unfit while its disk is full. Otherwise the node would fail
 // each task immediately, become free again and attract the next task.
-func (ds *Monitor) updateDiskStatus(d device.DiskStats) {
+func (m *Monitor) updateDiskStatus(d device.DiskStats) {
 	held := int64(0)
-	if ds.DiskBytesAccounted != nil {
-		held = ds.DiskBytesAccounted()
+	if m.DiskBytesAccounted != nil {
+		held = m.DiskBytesAccounted()
 	}
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	reason, taken := ds.disk.Evaluate(d), resourcepolicy.ForeignDiskUsage(d, ds.Record.Current().GetTaskDiskBytes(), held, ds.foreignDiskBytes)
-	if taken != ds.foreignDiskBytes {
-		ds.foreignDiskBytes = taken
-		ds.publishIfChanged()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	reason, taken := m.disk.Evaluate(d), resourcepolicy.ForeignDiskUsage(d, m.Record.Current().GetTaskDiskBytes(), held, m.foreignDiskBytes)
+	if taken != m.foreignDiskBytes {
+		m.foreignDiskBytes = taken
+		m.publishIfChanged()
 	}
-	if (reason == "") == (ds.diskFullReason == "") {
+	if (reason == "") == (m.diskFullReason == "") {
 		return // only the numbers in the reason have changed
 	}
-	ds.diskFullReason = reason
+	m.diskFullReason = reason
 	if reason != "" {
-		ds.Log.Warn("this node takes no new work: " + reason)
+		m.Log.Warn("this node takes no new work: " + reason)
 	} else {
-		ds.Log.Info("this node's disk takes new work again")
+		m.Log.Info("this node's disk takes new work again")
 	}
-	ds.publishIfChanged()
+	m.publishIfChanged()
 }
 
 // PollDeviceErrors collects errors from the device drivers and applies the actions in the XID
 // table.
-func (ds *Monitor) PollDeviceErrors(ctx context.Context, timeout time.Duration) {
+func (m *Monitor) PollDeviceErrors(ctx context.Context, timeout time.Duration) {
 	timeoutCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	events, err := device.CollectEvents(timeoutCtx, ds.Probers)
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	if err != nil && !ds.errorPollFailed && ctx.Err() == nil {
-		ds.Log.Warn("errors of devices are not heard of", "error", err)
+	events, err := device.CollectEvents(timeoutCtx, m.Probers)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if err != nil && !m.errorPollFailed && ctx.Err() == nil {
+		m.Log.Warn("errors of devices are not heard of", "error", err)
 	}
-	ds.errorPollFailed = err != nil
-	ds.faults.ExpireRecentErrors(ds.now())
+	m.errorPollFailed = err != nil
+	m.faults.ExpireRecentErrors(m.now())
 	if len(events) == 0 {
 		return
 	}
-	known := len(ds.faults.Faults())
-	orders, messages := ds.faults.RecordEvents(events, ds.inventory.Devices)
+	known := len(m.faults.Faults())
+	orders, messages := m.faults.RecordEvents(events, m.inventory.Devices)
 	for _, s := range messages {
-		ds.Log.Warn("device error: " + s)
+		m.Log.Warn("device error: " + s)
 	}
-	if len(ds.faults.Faults()) != known {
-		ds.saveFaults()
+	if len(m.faults.Faults()) != known {
+		m.saveFaults()
 	}
-	ds.publishIfChanged()
+	m.publishIfChanged()
 	if len(orders) > 0 {
-		// Use a goroutine, because the callback can block on the supervisor, which may need ds.mu.
-		go ds.OnDevicesFailed(orders)
+		// Use a goroutine, because the callback can block on the supervisor, which may need m.mu.
+		go m.OnDevicesFailed(orders)
 	}
 }
 
-// saveFaults writes faultsFile. ds.mu must be held.
-func (ds *Monitor) saveFaults() {
-	if err := ds.Dir.WriteJSON(faultsFile, storedFaults{BootID: procfs.BootID(), Faults: ds.faults.Faults()}); err != nil {
-		ds.Log.Warn("the faults of devices could not be stored; a restart of the agent forgets them", "error", err)
+// saveFaults writes faultsFile. m.mu must be held.
+func (m *Monitor) saveFaults() {
+	if err := m.Dir.WriteJSON(faultsFile, storedFaults{BootID: procfs.BootID(), Faults: m.faults.Faults()}); err != nil {
+		m.Log.Warn("the faults of devices could not be stored; a restart of the agent forgets them", "error", err)
 	}
 }
 
 // FindFailureCause returns the device error that explains the failure of a task that used the given
 // devices, or "" if there is none.
-func (ds *Monitor) FindFailureCause(ctx context.Context, used []string, start, ended time.Time) string {
+func (m *Monitor) FindFailureCause(ctx context.Context, used []string, start, ended time.Time) string {
 	// The periodic poll may not have seen the error yet.
-	ds.PollDeviceErrors(ctx, failureCheckTimeout)
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	reason, _ := ds.faults.FindFailureCause(used, ds.inventory.Devices, start, ended)
+	m.PollDeviceErrors(ctx, failureCheckTimeout)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	reason, _ := m.faults.FindFailureCause(used, m.inventory.Devices, start, ended)
 	return reason
 }
 
 // ObserveDeviceUsage records a device usage poll and updates the set of blocked devices.
-func (ds *Monitor) ObserveDeviceUsage(use device.Usage, isTaskPID func(pid int) bool, now time.Time) {
+func (m *Monitor) ObserveDeviceUsage(use device.Usage, isTaskPID func(pid int) bool, now time.Time) {
 	foreignUsage := health.ForeignUsageByDevice(use, isTaskPID)
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	ds.usage, ds.usageAt, ds.foreignUsage = use, now, foreignUsage
-	blocked := ds.blocker.UpdateBlocked(foreignUsage)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.usage, m.usageAt, m.foreignUsage = use, now, foreignUsage
+	blocked := m.blocker.UpdateBlocked(foreignUsage)
 	for id, reason := range blocked {
-		if ds.blocked[id] == "" {
-			ds.Log.Warn("device takes no new work: "+reason, "device", id)
+		if m.blocked[id] == "" {
+			m.Log.Warn("device takes no new work: "+reason, "device", id)
 		}
 	}
-	if !maps.Equal(blocked, ds.blocked) {
-		ds.blocked = blocked
-		ds.publishIfChanged()
+	if !maps.Equal(blocked, m.blocked) {
+		m.blocked = blocked
+		m.publishIfChanged()
 	}
 }
 
 // clearFaults clears the faults of device id, or of all devices if id is empty, and returns their
 // descriptions.
-func (ds *Monitor) clearFaults(id string) []string {
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	cleared := ds.faults.ClearFaults(id, ds.inventory.Devices)
+func (m *Monitor) clearFaults(id string) []string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	cleared := m.faults.ClearFaults(id, m.inventory.Devices)
 	if len(cleared) > 0 {
-		ds.Log.Info("devices were repaired", "cleared", cleared)
-		ds.saveFaults()
-		ds.publishIfChanged()
+		m.Log.Info("devices were repaired", "cleared", cleared)
+		m.saveFaults()
+		m.publishIfChanged()
 	}
 	return cleared
 }
@@ -327,25 +327,25 @@ func (ds *Monitor) clearFaults(id string) []string {
 // RejectionReason returns why a task cannot start on this node, or "" if it can. The servers may
 // have placed the task before learning that the disk is full, or that a device is missing or being
 // partitioned.
-func (ds *Monitor) RejectionReason(a *pb.Assignment) string {
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	if ds.diskFullReason != "" {
-		return fmt.Sprintf("node %s takes no new work: %s", ds.Node.GetName(), ds.diskFullReason)
+func (m *Monitor) RejectionReason(a *pb.Assignment) string {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.diskFullReason != "" {
+		return fmt.Sprintf("node %s takes no new work: %s", m.Node.GetName(), m.diskFullReason)
 	}
 	for _, g := range a.GetAllocation().GetDevices() {
-		if d := ds.findDevice(g.GetDeviceId()); d == nil {
-			return fmt.Sprintf("node %s no longer has device %s", ds.Node.GetName(), g.GetDeviceId())
-		} else if ds.partitioning[d.GetId()] || ds.partitioning[d.GetParent()] {
-			return fmt.Sprintf("device %s of node %s is being divided", g.GetDeviceId(), ds.Node.GetName())
+		if d := m.findDevice(g.GetDeviceId()); d == nil {
+			return fmt.Sprintf("node %s no longer has device %s", m.Node.GetName(), g.GetDeviceId())
+		} else if m.partitioning[d.GetId()] || m.partitioning[d.GetParent()] {
+			return fmt.Sprintf("device %s of node %s is being divided", g.GetDeviceId(), m.Node.GetName())
 		}
 	}
 	return ""
 }
 
-// findDevice returns the device with the given ID, or nil. ds.mu must be held.
-func (ds *Monitor) findDevice(id string) *pb.Device {
-	for _, d := range ds.inventory.Devices {
+// findDevice returns the device with the given ID, or nil. m.mu must be held.
+func (m *Monitor) findDevice(id string) *pb.Device {
+	for _, d := range m.inventory.Devices {
 		if d.GetId() == id {
 			return d
 		}
@@ -354,8 +354,8 @@ func (ds *Monitor) findDevice(id string) *pb.Device {
 }
 
 // HasDevices reports whether the node has any devices.
-func (ds *Monitor) HasDevices() bool {
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	return len(ds.inventory.Devices) > 0
+func (m *Monitor) HasDevices() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return len(m.inventory.Devices) > 0
 }

@@ -27,32 +27,32 @@ func NewNodeRecord(n *pb.Node) *NodeRecord { return &NodeRecord{node: n, changed
 
 // Watch returns the current node, which must not be modified, and a channel that is closed on the
 // next update.
-func (b *NodeRecord) Watch() (*pb.Node, <-chan struct{}) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.node, b.changed
+func (r *NodeRecord) Watch() (*pb.Node, <-chan struct{}) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.node, r.changed
 }
 
 // Current returns the current node, which must not be modified.
-func (b *NodeRecord) Current() *pb.Node {
-	n, _ := b.Watch()
+func (r *NodeRecord) Current() *pb.Node {
+	n, _ := r.Watch()
 	return n
 }
 
 // Update applies change to a copy of the node and publishes the copy.
-func (b *NodeRecord) Update(change func(*pb.Node)) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	n := proto.CloneOf(b.node)
+func (r *NodeRecord) Update(change func(*pb.Node)) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	n := proto.CloneOf(r.node)
 	change(n)
-	b.node = n
-	close(b.changed)
-	b.changed = make(chan struct{})
+	r.node = n
+	close(r.changed)
+	r.changed = make(chan struct{})
 }
 
 // Device returns the device with the given ID, or nil if there is none.
-func (b *NodeRecord) Device(id string) *pb.Device {
-	n, _ := b.Watch()
+func (r *NodeRecord) Device(id string) *pb.Device {
+	n, _ := r.Watch()
 	for _, d := range n.GetDevices() {
 		if d.GetId() == id {
 			return d
@@ -62,8 +62,8 @@ func (b *NodeRecord) Device(id string) *pb.Device {
 }
 
 // HasVendor reports whether the node has a device from vendor.
-func (b *NodeRecord) HasVendor(vendor string) bool {
-	n, _ := b.Watch()
+func (r *NodeRecord) HasVendor(vendor string) bool {
+	n, _ := r.Watch()
 	return slices.ContainsFunc(n.GetDevices(), func(d *pb.Device) bool { return d.GetVendor() == vendor })
 }
 

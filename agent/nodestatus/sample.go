@@ -11,41 +11,41 @@ import (
 const maxDeviceUsageAge = 30 * time.Second
 
 // buildNodeSample returns a sample of the node's free resources, network rates and device metrics.
-func (ds *Monitor) buildNodeSample(now time.Time) *pb.NodeSample {
-	s := &pb.NodeSample{TimeMs: now.UnixMilli(), MemoryAvailableBytes: device.MemoryAvailable(), DiskFreeBytes: device.StatDisk(ds.Dir.Path()).FreeBytes}
+func (m *Monitor) buildNodeSample(now time.Time) *pb.NodeSample {
+	s := &pb.NodeSample{TimeMs: now.UnixMilli(), MemoryAvailableBytes: device.MemoryAvailable(), DiskFreeBytes: device.StatDisk(m.Dir.Path()).FreeBytes}
 	for _, h := range device.ProbeHugePages() {
 		s.HugePagesFree = append(s.HugePagesFree, &pb.HugePages{PageBytes: h.PageBytes, Pages: h.Free})
 	}
-	if ds.Links != nil {
-		s.Links = ds.Links.List()
+	if m.Links != nil {
+		s.Links = m.Links.List()
 	}
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	for _, r := range ds.interfaceRates.Rates(ds.inventory.Host.Interfaces, now) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, r := range m.interfaceRates.Rates(m.inventory.Host.Interfaces, now) {
 		s.Interfaces = append(s.Interfaces, &pb.InterfaceSample{Name: r.Name, ReceiveBytesPerS: r.ReceiveBytesPerS, SendBytesPerS: r.SendBytesPerS})
 	}
-	if now.Sub(ds.usageAt) > maxDeviceUsageAge {
+	if now.Sub(m.usageAt) > maxDeviceUsageAge {
 		return s
 	}
-	for _, d := range ds.inventory.Devices {
-		f, known := ds.usage.Metrics[d.GetId()]
+	for _, d := range m.inventory.Devices {
+		f, known := m.usage.Metrics[d.GetId()]
 		if !known {
 			f = device.UnknownMetrics
 		}
 		used := f.UsedBytes
 		if used < 0 {
-			used = ds.processMemoryOnDevice(d.GetId())
+			used = m.processMemoryOnDevice(d.GetId())
 		}
 		s.Devices = append(s.Devices, &pb.DeviceSample{DeviceId: d.GetId(), Percent: f.UtilizationPercent, MemoryUsedBytes: used, Celsius: f.Celsius,
-			Milliwatt: f.Milliwatt, EccCorrected: f.ECCCorrected, EccUncorrected: f.ECCUncorrected, StrangerBytes: ds.foreignUsage[d.GetId()].Bytes})
+			Milliwatt: f.Milliwatt, EccCorrected: f.ECCCorrected, EccUncorrected: f.ECCUncorrected, StrangerBytes: m.foreignUsage[d.GetId()].Bytes})
 	}
 	return s
 }
 
-// processMemoryOnDevice returns the total memory that processes use on a device. ds.mu must be
+// processMemoryOnDevice returns the total memory that processes use on a device. m.mu must be
 // held.
-func (ds *Monitor) processMemoryOnDevice(id string) (sum int64) {
-	for _, p := range ds.usage.Processes {
+func (m *Monitor) processMemoryOnDevice(id string) (sum int64) {
+	for _, p := range m.usage.Processes {
 		if p.DeviceID == id {
 			sum += p.MemoryBytes
 		}

@@ -12,55 +12,55 @@ import (
 
 // EnableSelfTests enables host self-tests. program is the path of the llmos binary, and meter
 // measures the network. It must be called before Run.
-func (ds *Monitor) EnableSelfTests(program string, meter LinkMonitor) {
-	host := selftest.Checkers{RunCheck: selftest.SubprocessRunner(program), Simulated: ds.simulatedTestResult, CheckLink: func(ctx context.Context) selftest.CheckResult {
+func (m *Monitor) EnableSelfTests(program string, meter LinkMonitor) {
+	host := selftest.Checkers{RunCheck: selftest.SubprocessRunner(program), Simulated: m.simulatedTestResult, CheckLink: func(ctx context.Context) selftest.CheckResult {
 		peerName, rate, expected, err := meter.testPeerBandwidth(ctx, selftest.MaxLinkSlowdown)
 		if err != nil {
 			return selftest.CheckResult{SkipReason: err.Error()}
 		}
 		return selftest.CheckResult{Summary: "bytes come from " + peerName, Speed: rate, ExpectedSpeed: expected}
 	}}
-	ds.selfTests = selftest.NewManager(selftest.Options{Checkers: host, Node: ds.Record.Current, SetUnfit: ds.setSelfTestFailure, Dir: ds.Dir, Log: ds.Log})
+	m.selfTests = selftest.NewManager(selftest.Options{Checkers: host, Node: m.Record.Current, SetUnfit: m.setSelfTestFailure, Dir: m.Dir, Log: m.Log})
 }
 
-func (ds *Monitor) simulatedTestResult(ctx context.Context, id string) (selftest.CheckResult, bool) {
-	t, ok := device.LookupSimulatedSelfTest(ctx, ds.Probers, id)
+func (m *Monitor) simulatedTestResult(ctx context.Context, id string) (selftest.CheckResult, bool) {
+	t, ok := device.LookupSimulatedSelfTest(ctx, m.Probers, id)
 	return selftest.CheckResult{Summary: "it is pretended", Mismatch: t.Failure, Speed: t.GFLOPS * 1e9}, ok
 }
 
-func (ds *Monitor) setSelfTestFailure(reason string) {
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	if reason != ds.selfTestFailure && reason != "" {
-		ds.Log.Warn("this node takes no new work: " + reason)
+func (m *Monitor) setSelfTestFailure(reason string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if reason != m.selfTestFailure && reason != "" {
+		m.Log.Warn("this node takes no new work: " + reason)
 	}
-	ds.selfTestFailure = reason
-	ds.publishIfChanged()
+	m.selfTestFailure = reason
+	m.publishIfChanged()
 }
 
-func (ds *Monitor) hasSelfTests() bool { return ds != nil && ds.selfTests != nil }
+func (m *Monitor) hasSelfTests() bool { return m != nil && m.selfTests != nil }
 
 // TaskAdopted registers a task from a previous agent process with the self-test manager. Like
 // AwaitSelfTests and TaskEnded, it does nothing on a nil Monitor.
-func (ds *Monitor) TaskAdopted(a *pb.Assignment) {
-	if ds.hasSelfTests() {
-		ds.selfTests.AdoptTask(a)
+func (m *Monitor) TaskAdopted(a *pb.Assignment) {
+	if m.hasSelfTests() {
+		m.selfTests.AdoptTask(a)
 	}
 }
 
 // AwaitSelfTests blocks until no self-test prevents the task from starting. If a test fails, it
 // returns an error classified as the node's fault.
-func (ds *Monitor) AwaitSelfTests(ctx context.Context, a *pb.Assignment, reportWaiting func(reason string)) error {
-	if !ds.hasSelfTests() {
+func (m *Monitor) AwaitSelfTests(ctx context.Context, a *pb.Assignment, reportWaiting func(reason string)) error {
+	if !m.hasSelfTests() {
 		return nil
 	}
-	return starterror.Wrap(starterror.Node, false, ds.selfTests.AdmitTask(ctx, a, reportWaiting))
+	return starterror.Wrap(starterror.Node, false, m.selfTests.AdmitTask(ctx, a, reportWaiting))
 }
 
 // TaskEnded passes a task's exit and its latest assignment to the self-test manager.
-func (ds *Monitor) TaskEnded(a *pb.Assignment, e exec.Exit) {
-	if ds.hasSelfTests() {
-		ds.selfTests.RecordTaskExit(a, e)
+func (m *Monitor) TaskEnded(a *pb.Assignment, e exec.Exit) {
+	if m.hasSelfTests() {
+		m.selfTests.RecordTaskExit(a, e)
 	}
 }
 

@@ -113,16 +113,16 @@ func (p *Plan) specFor(k Kind) *Spec {
 }
 
 // describeTarget describes the probe's target for use in messages.
-func (q Spec) describeTarget() string {
+func (s Spec) describeTarget() string {
 	switch {
-	case len(q.Command) > 0:
-		return "command `" + truncateForMessage(strings.Join(q.Command, " ")) + "`"
-	case q.Port == 0:
-		return "port " + truncateForMessage(q.PortName)
-	case q.Path != "":
-		return "GET " + truncateForMessage(q.Path)
+	case len(s.Command) > 0:
+		return "command `" + truncateForMessage(strings.Join(s.Command, " ")) + "`"
+	case s.Port == 0:
+		return "port " + truncateForMessage(s.PortName)
+	case s.Path != "":
+		return "GET " + truncateForMessage(s.Path)
 	}
-	return fmt.Sprintf("port %d", q.Port)
+	return fmt.Sprintf("port %d", s.Port)
 }
 
 // truncateForMessage shortens user-supplied text for use in a message.

@@ -57,64 +57,64 @@ func NewTracker(p Plan, known Status, jitter float64, now time.Time) *Tracker {
 }
 
 // markStarted marks startup as complete and schedules the first readiness and liveness probes.
-func (w *Tracker) markStarted(now time.Time) {
-	w.status.Started = true
-	w.due[Readiness] = now
-	if q := w.plan.Liveness; q != nil {
-		w.due[Liveness] = now.Add(w.jitteredDelay(q.Period))
+func (t *Tracker) markStarted(now time.Time) {
+	t.status.Started = true
+	t.due[Readiness] = now
+	if q := t.plan.Liveness; q != nil {
+		t.due[Liveness] = now.Add(t.jitteredDelay(q.Period))
 	}
 }
 
 // jitteredDelay returns a task-specific delay between half a period and a full period.
-func (w *Tracker) jitteredDelay(period time.Duration) time.Duration {
-	return time.Duration((0.5 + w.jitter/2) * float64(period))
+func (t *Tracker) jitteredDelay(period time.Duration) time.Duration {
+	return time.Duration((0.5 + t.jitter/2) * float64(period))
 }
 
 // Status returns the task's current status.
-func (w *Tracker) Status() Status { return w.status }
+func (t *Tracker) Status() Status { return t.status }
 
 // NextProbe returns the next probe and when it is due. ok is false once the task has failed.
-func (w *Tracker) NextProbe() (q Spec, at time.Time, ok bool) {
+func (t *Tracker) NextProbe() (q Spec, at time.Time, ok bool) {
 	switch {
-	case w.status.FailureReason != "":
+	case t.status.FailureReason != "":
 		return q, at, false
-	case !w.status.Started:
-		return w.plan.Startup, w.due[Startup], true
+	case !t.status.Started:
+		return t.plan.Startup, t.due[Startup], true
 	}
-	next := &w.plan.Readiness
-	if w.plan.Liveness != nil && w.due[Liveness].Before(w.due[Readiness]) {
-		next = w.plan.Liveness
+	next := &t.plan.Readiness
+	if t.plan.Liveness != nil && t.due[Liveness].Before(t.due[Readiness]) {
+		next = t.plan.Liveness
 	}
-	return *next, w.due[next.Kind], true
+	return *next, t.due[next.Kind], true
 }
 
 // RecordResult records the result of a probe from NextProbe that started at probedAt and finished
 // at now.
-func (w *Tracker) RecordResult(k Kind, a Result, probedAt, now time.Time) {
-	q := w.plan.specFor(k)
-	if q == nil || w.status.FailureReason != "" || (k == Startup) == w.status.Started {
+func (t *Tracker) RecordResult(k Kind, a Result, probedAt, now time.Time) {
+	q := t.plan.specFor(k)
+	if q == nil || t.status.FailureReason != "" || (k == Startup) == t.status.Started {
 		return
 	}
-	r := &w.streaks[k]
-	w.due[k] = probedAt.Add(q.Period)
+	r := &t.streaks[k]
+	t.due[k] = probedAt.Add(q.Period)
 	if a.Inconclusive {
-		if !w.status.Ready {
-			w.status.UnreadyReason = q.Kind.String() + ": " + q.describeTarget() + " " + a.Message
+		if !t.status.Ready {
+			t.status.UnreadyReason = q.Kind.String() + ": " + q.describeTarget() + " " + a.Message
 		}
 		return
 	}
 	if r.successes+r.failures == 0 && k == Readiness {
-		w.due[k] = probedAt.Add(w.jitteredDelay(q.Period))
+		t.due[k] = probedAt.Add(t.jitteredDelay(q.Period))
 	}
 	r.add(a)
 	switch k {
 	case Startup:
-		w.evaluateStartup(q, r, a, probedAt, now)
+		t.evaluateStartup(q, r, a, probedAt, now)
 	case Readiness:
-		w.evaluateReadiness(q, r)
+		t.evaluateReadiness(q, r)
 	case Liveness:
 		if r.failures >= q.FailureThreshold {
-			w.markFailed(q, r, formatRepeatCount(r.failures))
+			t.markFailed(q, r, formatRepeatCount(r.failures))
 		}
 	}
 }
@@ -132,41 +132,41 @@ func (r *resultStreak) add(a Result) {
 
 // evaluateStartup updates the status after a startup probe. Startup fails after FailureThreshold
 // periods rather than after that many failures, because the early probes are more frequent.
-func (w *Tracker) evaluateStartup(q *Spec, r *resultStreak, a Result, probedAt, now time.Time) {
-	w.due[Startup] = probedAt.Add(min(max(probedAt.Sub(w.startedAt), minStartupInterval), q.Period))
+func (t *Tracker) evaluateStartup(q *Spec, r *resultStreak, a Result, probedAt, now time.Time) {
+	t.due[Startup] = probedAt.Add(min(max(probedAt.Sub(t.startedAt), minStartupInterval), q.Period))
 	timeout := time.Duration(q.FailureThreshold) * q.Period
 	switch {
 	case r.successes >= q.SuccessThreshold:
-		w.markStarted(now)
-		w.status.UnreadyReason = ""
-		if w.plan.startupIsReadiness { // the same result also counts for readiness
-			w.RecordResult(Readiness, a, probedAt, now)
+		t.markStarted(now)
+		t.status.UnreadyReason = ""
+		if t.plan.startupIsReadiness { // the same result also counts for readiness
+			t.RecordResult(Readiness, a, probedAt, now)
 		}
-	case now.Sub(w.startedAt) >= timeout && r.failures > 0:
-		w.markFailed(q, r, "for "+strings.Replace(timeout.String(), "m0s", "m", 1))
+	case now.Sub(t.startedAt) >= timeout && r.failures > 0:
+		t.markFailed(q, r, "for "+strings.Replace(timeout.String(), "m0s", "m", 1))
 	case r.failures > 0:
-		w.status.UnreadyReason = "starting: " + q.describeTarget() + " " + r.lastMessage
+		t.status.UnreadyReason = "starting: " + q.describeTarget() + " " + r.lastMessage
 	}
 }
 
 // evaluateReadiness updates readiness. The state changes only when a streak reaches its threshold.
-func (w *Tracker) evaluateReadiness(q *Spec, r *resultStreak) {
+func (t *Tracker) evaluateReadiness(q *Spec, r *resultStreak) {
 	switch {
 	case r.successes >= q.SuccessThreshold:
-		w.status.Ready, w.status.UnreadyReason = true, ""
-	case r.failures >= q.FailureThreshold || r.failures > 0 && !w.status.Ready:
-		w.status.Ready, w.status.UnreadyReason = false, q.failureMessage(r, formatRepeatCount(r.failures))
+		t.status.Ready, t.status.UnreadyReason = true, ""
+	case r.failures >= q.FailureThreshold || r.failures > 0 && !t.status.Ready:
+		t.status.Ready, t.status.UnreadyReason = false, q.failureMessage(r, formatRepeatCount(r.failures))
 	}
 }
 
-func (w *Tracker) markFailed(q *Spec, r *resultStreak, howOften string) {
-	w.status.Ready, w.status.FailureReason = false, q.failureMessage(r, howOften)
-	w.status.UnreadyReason = w.status.FailureReason
+func (t *Tracker) markFailed(q *Spec, r *resultStreak, howOften string) {
+	t.status.Ready, t.status.FailureReason = false, q.failureMessage(r, howOften)
+	t.status.UnreadyReason = t.status.FailureReason
 }
 
 // failureMessage describes the latest failure and how often the probe failed in a row.
-func (q Spec) failureMessage(r *resultStreak, howOften string) string {
-	message := fmt.Sprintf("%s: %s %s", q.Kind, q.describeTarget(), r.lastMessage)
+func (s Spec) failureMessage(r *resultStreak, howOften string) string {
+	message := fmt.Sprintf("%s: %s %s", s.Kind, s.describeTarget(), r.lastMessage)
 	if r.sameFailures < r.failures {
 		return message + "; it failed " + howOften
 	}

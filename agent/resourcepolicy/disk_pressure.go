@@ -51,12 +51,12 @@ type DiskPressure struct{ full bool }
 
 // Evaluate returns why the disk prevents new tasks, or "" if it does not. A full disk recovers once
 // it has twice the required free space.
-func (w *DiskPressure) Evaluate(d DiskStats) (reason string) {
+func (p *DiskPressure) Evaluate(d DiskStats) (reason string) {
 	if d.Bytes <= 0 {
 		return ""
 	}
 	need, files := min(d.Bytes/minFreeDivisor, requiredFreeBytesCap), min(d.Files/minFreeDivisor, requiredFreeInodesCap)
-	if w.full {
+	if p.full {
 		need, files = 2*need, 2*files
 	}
 	switch {
@@ -67,6 +67,6 @@ func (w *DiskPressure) Evaluate(d DiskStats) (reason string) {
 	case d.FreeFiles < files:
 		reason = fmt.Sprintf("its disk can hold only %d more files, and it needs %d; delete some", d.FreeFiles, files)
 	}
-	w.full = reason != ""
+	p.full = reason != ""
 	return reason
 }

@@ -44,8 +44,8 @@ type Overuse struct {
 }
 
 // Reason returns the message for the task's warning or failure.
-func (e Overuse) Reason() string {
-	return fmt.Sprintf("used %s of device %s, %s were granted", humanize.UsageBytes(e.Used), e.DeviceID, humanize.UsageBytes(e.Granted))
+func (o Overuse) Reason() string {
+	return fmt.Sprintf("used %s of device %s, %s were granted", humanize.UsageBytes(o.Used), o.DeviceID, humanize.UsageBytes(o.Granted))
 }
 
 // FindOveruse returns the tasks to warn: those that exceed their grants in this poll, with no

@@ -39,42 +39,42 @@ type Checkers struct {
 // runAll tests every component. The devices are tested in parallel, while the CPUs, memory and
 // network link are tested one after another. taskByDevice maps each allocated device's ID to the ID
 // of the task that uses the device.
-func (h Checkers) runAll(ctx context.Context, node *pb.Node, taskByDevice map[string]string, idle bool) []componentResult {
+func (c Checkers) runAll(ctx context.Context, node *pb.Node, taskByDevice map[string]string, idle bool) []componentResult {
 	parts := []componentResult{{name: componentCPU, kind: kindCPU}, {name: componentMemory, kind: kindMemory}, {name: "link", kind: kindLink}}
 	devices := make([]componentResult, len(node.GetDevices()))
 	var all sync.WaitGroup
 	for i, d := range node.GetDevices() {
 		all.Go(func() {
-			devices[i] = componentResult{name: "device " + d.Id, kind: kindDevice, peerGroup: d.Model + " " + d.MigProfile, CheckResult: h.checkDevice(ctx, d, taskByDevice[d.Id], idle)}
+			devices[i] = componentResult{name: "device " + d.Id, kind: kindDevice, peerGroup: d.Model + " " + d.MigProfile, CheckResult: c.checkDevice(ctx, d, taskByDevice[d.Id], idle)}
 		})
 	}
 	memory := int64(busyMemoryBytes)
 	if idle {
 		memory = node.GetMemoryBytes() / idleMemoryDivisor
 	}
-	parts[0].CheckResult = h.RunCheck(ctx, componentCPU, "", 0, !idle)
-	parts[1].CheckResult = h.RunCheck(ctx, componentMemory, "", memory, !idle)
+	parts[0].CheckResult = c.RunCheck(ctx, componentCPU, "", 0, !idle)
+	parts[1].CheckResult = c.RunCheck(ctx, componentMemory, "", memory, !idle)
 	if parts[2].SkipReason = "tasks run, and may need it"; idle {
-		parts[2].CheckResult = h.CheckLink(ctx)
+		parts[2].CheckResult = c.CheckLink(ctx)
 	}
 	all.Wait()
 	return slices.Concat(parts, devices)
 }
 
-func (h Checkers) checkDevice(ctx context.Context, d *pb.Device, holder string, idle bool) CheckResult {
+func (c Checkers) checkDevice(ctx context.Context, d *pb.Device, holder string, idle bool) CheckResult {
 	if holder != "" {
 		return CheckResult{SkipReason: "task " + holder + " holds it"}
 	}
 	if d.Health != pb.DeviceHealth_DEVICE_HEALTH_OK {
 		return CheckResult{SkipReason: "it takes no work: " + d.Reason}
 	}
-	if o, ok := h.Simulated(ctx, d.Id); ok {
+	if o, ok := c.Simulated(ctx, d.Id); ok {
 		return o
 	}
 	if d.Vendor != "nvidia" {
 		return CheckResult{SkipReason: "only NVIDIA's devices can be tested"}
 	}
-	return h.RunCheck(ctx, componentGPU, d.Id, 0, !idle)
+	return c.RunCheck(ctx, componentGPU, d.Id, 0, !idle)
 }
 
 // SubprocessRunner returns a Checkers.RunCheck function that runs each check in a child process.

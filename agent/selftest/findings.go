@@ -116,11 +116,11 @@ func (f findings) recordResults(parts []componentResult, idle bool) (results []*
 	return results
 }
 
-func (s componentKind) formatSpeed(perSecond float64) string {
+func (k componentKind) formatSpeed(perSecond float64) string {
 	if perSecond >= 100e9 {
-		return fmt.Sprintf("%.0f %s", perSecond/1e9, s.unit)
+		return fmt.Sprintf("%.0f %s", perSecond/1e9, k.unit)
 	}
-	return fmt.Sprintf("%.3g %s", perSecond/1e9, s.unit)
+	return fmt.Sprintf("%.3g %s", perSecond/1e9, k.unit)
 }
 
 // medianPeerSpeed returns the median speed of the components in peerGroup. For an even count, the

@@ -84,48 +84,48 @@ func NewManager(o Options) *Manager {
 }
 
 // Run starts background tests when they are due, until ctx is done.
-func (k *Manager) Run(ctx context.Context) {
+func (m *Manager) Run(ctx context.Context) {
 	ticker := time.NewTicker(pollInterval)
 	defer ticker.Stop()
 	for {
 		select {
 		case now := <-ticker.C:
-			k.startTestIfDue(now)
+			m.startTestIfDue(now)
 		case <-ctx.Done():
-			k.close()
+			m.close()
 			return
 		}
 	}
 }
 
-func (k *Manager) close() {
-	k.mu.Lock()
-	if k.closed = true; k.current != nil {
-		k.current.cancel()
+func (m *Manager) close() {
+	m.mu.Lock()
+	if m.closed = true; m.current != nil {
+		m.current.cancel()
 	}
-	k.mu.Unlock()
-	k.wg.Wait()
+	m.mu.Unlock()
+	m.wg.Wait()
 }
 
-func (k *Manager) startTestIfDue(now time.Time) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
+func (m *Manager) startTestIfDue(now time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	switch {
-	case k.needsTest() && now.Sub(k.Suspect.At).Abs() >= postFailureDelay: // Abs, because the clock may have been set back
-		k.startTestLocked(k.Suspect.Reason)
-	case len(k.Failed) > 0 && !k.needsRepair() && len(k.tasks) == 0 && now.Sub(k.lastTest) >= slowRetestInterval:
-		k.startTestLocked("it was slow")
+	case m.needsTest() && now.Sub(m.Suspect.At).Abs() >= postFailureDelay: // Abs, because the clock may have been set back
+		m.startTestLocked(m.Suspect.Reason)
+	case len(m.Failed) > 0 && !m.needsRepair() && len(m.tasks) == 0 && now.Sub(m.lastTest) >= slowRetestInterval:
+		m.startTestLocked("it was slow")
 	}
 }
 
 // needsTest reports whether a suspicious failure is awaiting a test. No test is needed while a
 // later attempt of the failed job is running on this node.
-func (k *Manager) needsTest() bool {
-	if k.Suspect == nil {
+func (m *Manager) needsTest() bool {
+	if m.Suspect == nil {
 		return false
 	}
-	for _, a := range k.tasks {
-		if t := a.GetTask(); t.GetJobId() == k.Suspect.Job && t.GetEpoch() > k.Suspect.Epoch {
+	for _, a := range m.tasks {
+		if t := a.GetTask(); t.GetJobId() == m.Suspect.Job && t.GetEpoch() > m.Suspect.Epoch {
 			return false
 		}
 	}
@@ -133,18 +133,18 @@ func (k *Manager) needsTest() bool {
 }
 
 // AdoptTask registers a task that an earlier run of the agent started.
-func (k *Manager) AdoptTask(a *pb.Assignment) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.tasks[a.GetTask().GetId()] = a
+func (m *Manager) AdoptTask(a *pb.Assignment) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.tasks[a.GetTask().GetId()] = a
 }
 
 // AdmitTask registers a new task and blocks until any test that the task must wait for has
 // finished. It returns an error if the node has failed a test. While the task waits, setWaitReason
 // holds an explanation, which is reset to "" afterward.
-func (k *Manager) AdmitTask(ctx context.Context, a *pb.Assignment, setWaitReason func(reason string)) error {
-	if t := k.registerTask(a); t != nil {
-		setWaitReason(fmt.Sprintf("node %s is being tested, for a minute at most", k.Node().GetName()))
+func (m *Manager) AdmitTask(ctx context.Context, a *pb.Assignment, setWaitReason func(reason string)) error {
+	if t := m.registerTask(a); t != nil {
+		setWaitReason(fmt.Sprintf("node %s is being tested, for a minute at most", m.Node().GetName()))
 		defer setWaitReason("")
 		select {
 		case <-t.done:
@@ -152,9 +152,9 @@ func (k *Manager) AdmitTask(ctx context.Context, a *pb.Assignment, setWaitReason
 			return ctx.Err()
 		}
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if reason := k.unfitReason(); reason != "" {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if reason := m.unfitReason(); reason != "" {
 		return errors.New(reason)
 	}
 	return nil
@@ -162,118 +162,118 @@ func (k *Manager) AdmitTask(ctx context.Context, a *pb.Assignment, setWaitReason
 
 // registerTask registers a new task and returns the test that the task must wait for, or nil. A
 // task of the job that failed suspiciously cancels a running test instead of waiting.
-func (k *Manager) registerTask(a *pb.Assignment) *testRun {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	defer func() { k.tasks[a.GetTask().GetId()] = a }() // register last, so that a test started here includes the task's devices
+func (m *Manager) registerTask(a *pb.Assignment) *testRun {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	defer func() { m.tasks[a.GetTask().GetId()] = a }() // register last, so that a test started here includes the task's devices
 	switch {
-	case k.Suspect != nil && k.Suspect.Job == a.GetTask().GetJobId():
-		if k.current != nil {
-			k.current.cancel()
+	case m.Suspect != nil && m.Suspect.Job == a.GetTask().GetJobId():
+		if m.current != nil {
+			m.current.cancel()
 		}
 		return nil
-	case k.needsTest():
-		return k.startTestLocked(k.Suspect.Reason)
+	case m.needsTest():
+		return m.startTestLocked(m.Suspect.Reason)
 	}
-	return k.current
+	return m.current
 }
 
 // RecordTaskExit unregisters a task and schedules a test if the exit was suspicious. a is the
 // task's latest assignment from the servers.
-func (k *Manager) RecordTaskExit(a *pb.Assignment, e exec.Exit) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
+func (m *Manager) RecordTaskExit(a *pb.Assignment, e exec.Exit) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	task, now := a.GetTask(), time.Now()
-	delete(k.tasks, task.GetId())
-	if reason := suspiciousExitReason(a, e, now); reason != "" && now.Sub(k.Cleared).Abs() >= retestCooldown {
-		k.Suspect = &suspiciousFailure{Reason: reason, Job: task.GetJobId(), Epoch: task.GetEpoch(), At: now}
-		k.Log.Info("this host is tested before it works for another job", "reason", reason)
-		k.saveLocked()
+	delete(m.tasks, task.GetId())
+	if reason := suspiciousExitReason(a, e, now); reason != "" && now.Sub(m.Cleared).Abs() >= retestCooldown {
+		m.Suspect = &suspiciousFailure{Reason: reason, Job: task.GetJobId(), Epoch: task.GetEpoch(), At: now}
+		m.Log.Info("this host is tested before it works for another job", "reason", reason)
+		m.saveLocked()
 	}
 }
 
 // RunTest starts a test, or joins the running test, and returns the result.
-func (k *Manager) RunTest(ctx context.Context) (*pb.TestNodeResponse, error) {
-	k.mu.Lock()
-	t := k.startTestLocked("an operator asks for it")
-	k.mu.Unlock()
+func (m *Manager) RunTest(ctx context.Context) (*pb.TestNodeResponse, error) {
+	m.mu.Lock()
+	t := m.startTestLocked("an operator asks for it")
+	m.mu.Unlock()
 	select {
 	case <-t.done:
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 	if t.result == nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the test of node %s has given way to a job that begins again, or its agent ends", k.Node().GetName()).Hint("ask again")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the test of node %s has given way to a job that begins again, or its agent ends", m.Node().GetName()).Hint("ask again")
 	}
 	return t.result, nil
 }
 
 // ClearFailures clears the recorded failures and returns their messages. The best speeds are
 // cleared with the failures, because components may have been replaced.
-func (k *Manager) ClearFailures() (cleared []string) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if cleared = k.failureMessages(); len(cleared) > 0 {
-		k.findings = newFindings()
-		k.saveLocked()
+func (m *Manager) ClearFailures() (cleared []string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if cleared = m.failureMessages(); len(cleared) > 0 {
+		m.findings = newFindings()
+		m.saveLocked()
 	}
 	return cleared
 }
 
-// startTestLocked returns the running test, starting a test if there is none. k.mu must be held.
-func (k *Manager) startTestLocked(reason string) *testRun {
-	if k.current != nil {
-		return k.current
+// startTestLocked returns the running test, starting a test if there is none. m.mu must be held.
+func (m *Manager) startTestLocked(reason string) *testRun {
+	if m.current != nil {
+		return m.current
 	}
 	t := &testRun{done: make(chan struct{})}
-	if k.closed {
+	if m.closed {
 		close(t.done)
 		return t
 	}
 	taskByDevice := map[string]string{}
-	for id, a := range k.tasks {
+	for id, a := range m.tasks {
 		for _, g := range a.GetAllocation().GetDevices() {
 			taskByDevice[g.GetDeviceId()] = id
 		}
 	}
 	var ctx context.Context
 	ctx, t.cancel = context.WithTimeout(context.Background(), testTimeout)
-	k.current = t
-	k.Log.Info("this host is being tested", "reason", reason)
-	start, idle, clearsSuspicion := time.Now(), len(k.tasks) == 0, k.needsTest()
-	k.wg.Go(func() {
+	m.current = t
+	m.Log.Info("this host is being tested", "reason", reason)
+	start, idle, clearsSuspicion := time.Now(), len(m.tasks) == 0, m.needsTest()
+	m.wg.Go(func() {
 		defer close(t.done)
 		defer t.cancel()
-		parts := k.Checkers.runAll(ctx, k.Node(), taskByDevice, idle)
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		if k.current = nil; ctx.Err() != context.Canceled {
-			t.result = k.finishTestLocked(parts, idle, clearsSuspicion, start)
+		parts := m.Checkers.runAll(ctx, m.Node(), taskByDevice, idle)
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		if m.current = nil; ctx.Err() != context.Canceled {
+			t.result = m.finishTestLocked(parts, idle, clearsSuspicion, start)
 		}
 	})
 	return t
 }
 
-// finishTestLocked records and saves the results of a test. If clearsSuspicion is set, k.Suspect is
-// cleared. k.mu must be held.
-func (k *Manager) finishTestLocked(parts []componentResult, idle, clearsSuspicion bool, start time.Time) *pb.TestNodeResponse {
-	if k.lastTest = time.Now(); clearsSuspicion {
-		k.Suspect, k.Cleared = nil, k.lastTest
+// finishTestLocked records and saves the results of a test. If clearsSuspicion is set, m.Suspect is
+// cleared. m.mu must be held.
+func (m *Manager) finishTestLocked(parts []componentResult, idle, clearsSuspicion bool, start time.Time) *pb.TestNodeResponse {
+	if m.lastTest = time.Now(); clearsSuspicion {
+		m.Suspect, m.Cleared = nil, m.lastTest
 	}
-	r := &pb.TestNodeResponse{Parts: k.recordResults(parts, idle), TookMs: k.lastTest.Sub(start).Milliseconds()}
-	r.Unfit = k.unfitReason()
+	r := &pb.TestNodeResponse{Parts: m.recordResults(parts, idle), TookMs: m.lastTest.Sub(start).Milliseconds()}
+	r.Unfit = m.unfitReason()
 	for _, p := range r.Parts {
-		k.Log.Info("tested", "part", p.Name, "verdict", p.Verdict, "says", p.Says)
+		m.Log.Info("tested", "part", p.Name, "verdict", p.Verdict, "says", p.Says)
 	}
-	k.saveLocked()
+	m.saveLocked()
 	return r
 }
 
-// saveLocked publishes the node's fitness through SetUnfit and persists the state. k.mu must be
+// saveLocked publishes the node's fitness through SetUnfit and persists the state. m.mu must be
 // held.
-func (k *Manager) saveLocked() {
-	k.SetUnfit(k.unfitReason())
-	if err := k.Dir.WriteJSON(stateFile, k.persistedState); err != nil {
-		k.Log.Warn("what is known of this host's tests could not be stored; a restart of the agent forgets it", "error", err)
+func (m *Manager) saveLocked() {
+	m.SetUnfit(m.unfitReason())
+	if err := m.Dir.WriteJSON(stateFile, m.persistedState); err != nil {
+		m.Log.Warn("what is known of this host's tests could not be stored; a restart of the agent forgets it", "error", err)
 	}
 }

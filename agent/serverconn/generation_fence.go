@@ -42,32 +42,32 @@ func OpenGenerationFence(dir *datadir.Dir, log *slog.Logger) (*GenerationFence, 
 }
 
 // Current returns the accepted generation.
-func (a *GenerationFence) Current() compat.Generation {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.current
+func (f *GenerationFence) Current() compat.Generation {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.current
 }
 
 // Observe checks a server's generation. It returns nil for the current generation. For a later
 // generation, it saves g and returns ErrNewGeneration. It returns a conflict error if the server
 // belongs to a superseded generation or to a different restore of the same backup.
-func (a *GenerationFence) Observe(server string, g compat.Generation) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	switch a.current.Compare(g) {
+func (f *GenerationFence) Observe(server string, g compat.Generation) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	switch f.current.Compare(g) {
 	case compat.SameGeneration:
 		return nil
 	case compat.NewerGeneration:
-		if err := a.dir.WriteJSON(compat.GenerationFile, g); err != nil {
+		if err := f.dir.WriteJSON(compat.GenerationFile, g); err != nil {
 			return err // without the saved value, a restarted agent would accept the old generation
 		}
-		a.log.Info("the cluster has begun a new generation; the tasks run on", "generation", g.String(), "server", server)
-		a.current = g
+		f.log.Info("the cluster has begun a new generation; the tasks run on", "generation", g.String(), "server", server)
+		f.current = g
 		return ErrNewGeneration
 	}
-	if now := time.Now(); now.Sub(a.lastWarned) > staleGenerationWarnInterval {
-		a.lastWarned = now
-		a.log.Warn("a server of another history of this cluster is not obeyed: stop it", "server", server, "its generation", g.String(), "generation", a.current.String())
+	if now := time.Now(); now.Sub(f.lastWarned) > staleGenerationWarnInterval {
+		f.lastWarned = now
+		f.log.Warn("a server of another history of this cluster is not obeyed: stop it", "server", server, "its generation", g.String(), "generation", f.current.String())
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "server %s is of generation %s, and this node obeys generation %s", server, g, a.current)
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "server %s is of generation %s, and this node obeys generation %s", server, g, f.current)
 }

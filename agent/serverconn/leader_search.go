@@ -30,32 +30,32 @@ func NewLeaderSearch(candidates []string) *LeaderSearch { return &LeaderSearch{q
 // compat.UnreachableMetadataKey. The server may then delay its response until there is a leader.
 // Waiting on one server avoids the connection storm that all agents would otherwise cause after a
 // leader failure.
-func (r *LeaderSearch) Next() (addr string, unreachable []string, ok bool) {
-	if len(r.queue) == 0 {
+func (s *LeaderSearch) Next() (addr string, unreachable []string, ok bool) {
+	if len(s.queue) == 0 {
 		return "", nil, false
 	}
-	addr, r.queue = r.queue[0], r.queue[1:]
-	if !r.waitedForElection || addr == r.hintedLeader {
-		unreachable = r.unreachable
+	addr, s.queue = s.queue[0], s.queue[1:]
+	if !s.waitedForElection || addr == s.hintedLeader {
+		unreachable = s.unreachable
 	}
 	return addr, unreachable, true
 }
 
 // RecordFailure records why addr did not accept a session. If err names a leader to try next, it
 // returns that leader's address.
-func (r *LeaderSearch) RecordFailure(addr string, err error) (leader string) {
+func (s *LeaderSearch) RecordFailure(addr string, err error) (leader string) {
 	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_LEADER {
-		r.waitedForElection = len(r.unreachable) > 0
+		s.waitedForElection = len(s.unreachable) > 0
 	} else {
-		r.unreachable = append(r.unreachable, addr)
-		r.queue = slices.DeleteFunc(r.queue, func(other string) bool { return other == addr })
+		s.unreachable = append(s.unreachable, addr)
+		s.queue = slices.DeleteFunc(s.queue, func(other string) bool { return other == addr })
 	}
 	next := LeaderAddrFromError(err)
-	if next == "" || next == addr || slices.Contains(r.unreachable, next) || r.redirects >= maxLeaderRedirects {
+	if next == "" || next == addr || slices.Contains(s.unreachable, next) || s.redirects >= maxLeaderRedirects {
 		return ""
 	}
-	r.redirects++
-	r.hintedLeader, r.queue = next, append([]string{next}, r.queue...)
+	s.redirects++
+	s.hintedLeader, s.queue = next, append([]string{next}, s.queue...)
 	return next
 }
 

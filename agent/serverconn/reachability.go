@@ -42,48 +42,48 @@ type ReachabilityMonitor struct {
 
 // CheckIfDue requests a callback from the server on conn if a check is due, and stores the result
 // in the node record. With an older server that lacks the RPC, the agent counts as reachable.
-func (d *ReachabilityMonitor) CheckIfDue(ctx context.Context, conn *grpc.ClientConn) {
-	if !d.isCheckDue() {
+func (m *ReachabilityMonitor) CheckIfDue(ctx context.Context, conn *grpc.ClientConn) {
+	if !m.isCheckDue() {
 		return
 	}
-	d.mu.Lock()
-	d.lastCheck = time.Now()
-	d.mu.Unlock()
-	node := d.Node.Current()
+	m.mu.Lock()
+	m.lastCheck = time.Now()
+	m.mu.Unlock()
+	node := m.Node.Current()
 	ctx, cancel := context.WithTimeout(ctx, callbackTimeout)
 	defer cancel()
 	resp, err := pb.NewSessionServiceClient(conn).CallBack(ctx, &pb.CallBackRequest{Addr: node.GetAddr()})
 	if err != nil && status.Code(err) != codes.Unimplemented {
 		return // keep the previous result until the next check
 	}
-	d.recordResult(node, resp.GetUnreached())
+	m.recordResult(node, resp.GetUnreached())
 }
 
-func (d *ReachabilityMonitor) isCheckDue() bool {
+func (m *ReachabilityMonitor) isCheckDue() bool {
 	wait := reachableRecheckInterval
-	if d.Node.Current().GetUnreached() != "" {
+	if m.Node.Current().GetUnreached() != "" {
 		wait = unreachableRecheckInterval
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.lastCheck.IsZero() || time.Since(d.lastCheck) > wait
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.lastCheck.IsZero() || time.Since(m.lastCheck) > wait
 }
 
-func (d *ReachabilityMonitor) recordResult(node *pb.Node, reason string) {
-	host := localAddrInNetwork(d.TaskNetwork)
-	if d.TaskNetwork != "" && host == "" {
-		d.Log.Warn("this host has no address in the network of --task-network; tasks meet where the agent is reached", "network", d.TaskNetwork)
+func (m *ReachabilityMonitor) recordResult(node *pb.Node, reason string) {
+	host := localAddrInNetwork(m.TaskNetwork)
+	if m.TaskNetwork != "" && host == "" {
+		m.Log.Warn("this host has no address in the network of --task-network; tasks meet where the agent is reached", "network", m.TaskNetwork)
 	}
 	if node.GetUnreached() == reason && node.GetRanksHost() == host {
 		return
 	}
 	if reason != "" {
-		d.Log.Warn("servers cannot connect to this agent: it gets only tasks that nobody has to reach. Let TCP and UDP in at its port, or name an address that they reach with --advertise",
+		m.Log.Warn("servers cannot connect to this agent: it gets only tasks that nobody has to reach. Let TCP and UDP in at its port, or name an address that they reach with --advertise",
 			"addr", node.GetAddr(), "why", reason)
 	} else if node.GetUnreached() != "" {
-		d.Log.Info("servers can connect to this agent again", "addr", node.GetAddr())
+		m.Log.Info("servers can connect to this agent again", "addr", node.GetAddr())
 	}
-	d.Node.Update(func(n *pb.Node) { n.Unreached, n.RanksHost = reason, host })
+	m.Node.Update(func(n *pb.Node) { n.Unreached, n.RanksHost = reason, host })
 }
 
 // localAddrInNetwork returns this host's address in network, which is an interface name, an address
@@ -115,7 +115,7 @@ func localAddrInNetwork(network string) string {
 // Run repeats the reachability check until ctx is canceled. While the agent is unreachable, it
 // opens reverse connections to the servers, and serve handles their RPCs. dial connects to a
 // server.
-func (d *ReachabilityMonitor) Run(ctx context.Context, dial func(addr string) (*grpc.ClientConn, error), serve func(net.Listener) error) {
+func (m *ReachabilityMonitor) Run(ctx context.Context, dial func(addr string) (*grpc.ClientConn, error), serve func(net.Listener) error) {
 	listener := &reverseListener{conns: make(chan net.Conn), done: ctx.Done(), open: map[string]bool{}}
 	var serving sync.WaitGroup
 	serving.Go(func() { _ = serve(listener) })
@@ -128,21 +128,21 @@ func (d *ReachabilityMonitor) Run(ctx context.Context, dial func(addr string) (*
 			return
 		case <-tick.C:
 		}
-		servers := d.Servers()
+		servers := m.Servers()
 		if len(servers) == 0 {
 			continue
 		}
-		if d.isCheckDue() {
+		if m.isCheckDue() {
 			if conn, err := dial(servers[0]); err == nil {
-				d.CheckIfDue(ctx, conn)
+				m.CheckIfDue(ctx, conn)
 				_ = conn.Close()
 			}
 		}
-		if d.Node.Current().GetUnreached() == "" {
+		if m.Node.Current().GetUnreached() == "" {
 			continue
 		}
 		for _, addr := range servers[:min(len(servers), maxReverseConns)] {
-			listener.dialIfAbsent(ctx, addr, d.Creds)
+			listener.dialIfAbsent(ctx, addr, m.Creds)
 		}
 	}
 }

@@ -19,45 +19,45 @@ type reverseListener struct {
 }
 
 // Accept waits for the next reverse connection.
-func (d *reverseListener) Accept() (net.Conn, error) {
+func (l *reverseListener) Accept() (net.Conn, error) {
 	select {
-	case c := <-d.conns:
+	case c := <-l.conns:
 		return c, nil
-	case <-d.done:
+	case <-l.done:
 		return nil, net.ErrClosed
 	}
 }
 
 // Close does nothing. Accept returns when the agent's context is canceled.
-func (d *reverseListener) Close() error { return nil }
+func (l *reverseListener) Close() error { return nil }
 
 // Addr returns an empty address, because the listener is not bound to a port.
-func (d *reverseListener) Addr() net.Addr { return &net.TCPAddr{} }
+func (l *reverseListener) Addr() net.Addr { return &net.TCPAddr{} }
 
 // dialIfAbsent opens a reverse connection to a server unless one is already open.
-func (d *reverseListener) dialIfAbsent(ctx context.Context, addr string, creds *transport.Credentials) {
-	d.mu.Lock()
-	have := d.open[addr]
-	d.open[addr] = true
-	d.mu.Unlock()
+func (l *reverseListener) dialIfAbsent(ctx context.Context, addr string, creds *transport.Credentials) {
+	l.mu.Lock()
+	have := l.open[addr]
+	l.open[addr] = true
+	l.mu.Unlock()
 	if have {
 		return
 	}
 	conn, err := transport.DialMember(ctx, addr, transport.ProtoCallback, creds, pb.MemberRole_MEMBER_ROLE_SERVER, "")
 	if err != nil { // includes older servers that do not support ProtoCallback
-		d.markClosed(addr)
+		l.markClosed(addr)
 		return
 	}
-	conn.(*transport.Conn).OnClose(func() { d.markClosed(addr) })
+	conn.(*transport.Conn).OnClose(func() { l.markClosed(addr) })
 	select {
-	case d.conns <- conn:
+	case l.conns <- conn:
 	case <-ctx.Done():
 		_ = conn.Close()
 	}
 }
 
-func (d *reverseListener) markClosed(addr string) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	delete(d.open, addr)
+func (l *reverseListener) markClosed(addr string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.open, addr)
 }

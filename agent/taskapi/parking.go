@@ -40,27 +40,27 @@ type ParkingRegistry struct{ slots sync.Map }
 
 // Register creates the slot for a task. joinTimeout is how long inherited processes have to join
 // the task.
-func (l *ParkingRegistry) Register(id, recordDir string, joinTimeout time.Duration) *ParkingSlot {
-	if l == nil {
+func (r *ParkingRegistry) Register(id, recordDir string, joinTimeout time.Duration) *ParkingSlot {
+	if r == nil {
 		return nil
 	}
 	s := &ParkingSlot{id: id, recordDir: recordDir, joinTimeout: joinTimeout, attemptEnded: newLatch(), rejected: newLatch(), transferred: newLatch(), envReady: newLatch(), joined: newLatch(),
 		parkRequests: make(chan exec.Exit, 1), joinTimedOut: make(chan struct{})}
-	l.slots.Store(id, s)
+	r.slots.Store(id, s)
 	return s
 }
 
 // Lookup returns a task's slot, or nil if it has none.
-func (l *ParkingRegistry) Lookup(id string) *ParkingSlot {
-	slot, _ := l.slots.Load(id)
+func (r *ParkingRegistry) Lookup(id string) *ParkingSlot {
+	slot, _ := r.slots.Load(id)
 	s, _ := slot.(*ParkingSlot)
 	return s
 }
 
 // Unregister removes a task's slot.
-func (l *ParkingRegistry) Unregister(id string) {
-	if l != nil {
-		l.slots.Delete(id)
+func (r *ParkingRegistry) Unregister(id string) {
+	if r != nil {
+		r.slots.Delete(id)
 	}
 }
 
@@ -71,11 +71,11 @@ type latch struct {
 }
 
 func newLatch() *latch { return &latch{done: make(chan struct{})} }
-func (f *latch) set()  { f.once.Do(func() { close(f.done) }) }
+func (l *latch) set()  { l.once.Do(func() { close(l.done) }) }
 
-func (f *latch) isSet() bool {
+func (l *latch) isSet() bool {
 	select {
-	case <-f.done:
+	case <-l.done:
 		return true
 	default:
 		return false

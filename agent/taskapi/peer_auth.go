@@ -42,39 +42,39 @@ type peerConn struct {
 }
 
 // Accept returns the next connection for which a slot is available.
-func (d *connLimitListener) Accept() (net.Conn, error) {
+func (l *connLimitListener) Accept() (net.Conn, error) {
 	for {
-		c, err := d.AcceptUnix()
+		c, err := l.AcceptUnix()
 		if err != nil {
 			return nil, err
 		}
-		if !d.isTaskProcess(c) {
+		if !l.isTaskProcess(c) {
 			select {
-			case d.foreignSlots <- struct{}{}:
-				return &peerConn{UnixConn: c, slots: d.foreignSlots}, nil
+			case l.foreignSlots <- struct{}{}:
+				return &peerConn{UnixConn: c, slots: l.foreignSlots}, nil
 			default:
 				c.Close()
 				continue
 			}
 		}
 		select {
-		case d.taskSlots <- struct{}{}:
-			return &peerConn{UnixConn: c, fromTask: true, slots: d.taskSlots}, nil
-		case <-d.closed:
+		case l.taskSlots <- struct{}{}:
+			return &peerConn{UnixConn: c, fromTask: true, slots: l.taskSlots}, nil
+		case <-l.closed:
 			c.Close()
 			return nil, net.ErrClosed
 		}
 	}
 }
 
-func (d *connLimitListener) Close() error {
-	d.once.Do(func() { close(d.closed) })
-	return d.UnixListener.Close()
+func (l *connLimitListener) Close() error {
+	l.once.Do(func() { close(l.closed) })
+	return l.UnixListener.Close()
 }
 
-func (v *peerConn) Close() error {
-	v.once.Do(func() { <-v.slots })
-	return v.UnixConn.Close()
+func (c *peerConn) Close() error {
+	c.once.Do(func() { <-c.slots })
+	return c.UnixConn.Close()
 }
 
 type connContextKey struct{}

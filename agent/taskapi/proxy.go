@@ -131,12 +131,12 @@ func (t *TaskSocket) tryProxyToCluster(w http.ResponseWriter, r *http.Request) b
 
 // serveGRPC proxies a gRPC call to ClusterService and rejects all other services. An older server
 // ignores the task ID and would authorize the call as coming from the agent.
-func (r *clusterProxy) serveGRPC(w http.ResponseWriter, req *http.Request) {
+func (p *clusterProxy) serveGRPC(w http.ResponseWriter, req *http.Request) {
 	if !strings.HasPrefix(req.URL.Path, clusterServicePrefix) {
 		writeError(w, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task may not call %s", fault.Quoted(req.URL.Path)))
 		return
 	}
-	req.Context().Value(connContextKey{}).(*upgradedConn).socket.proxyRateLimited(w, req, r.grpcProxy)
+	req.Context().Value(connContextKey{}).(*upgradedConn).socket.proxyRateLimited(w, req, p.grpcProxy)
 }
 
 func (t *TaskSocket) proxyRateLimited(w http.ResponseWriter, r *http.Request, proxy *httputil.ReverseProxy) {
@@ -146,10 +146,10 @@ func (t *TaskSocket) proxyRateLimited(w http.ResponseWriter, r *http.Request, pr
 	proxy.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), taskIDContextKey{}, t.task.GetTask().GetId())))
 }
 
-func (r *clusterProxy) close() {
-	_ = r.server.Close()
-	r.httpProxy.Transport.(*http.Transport).CloseIdleConnections()
-	r.grpcProxy.Transport.(*http.Transport).CloseIdleConnections()
+func (p *clusterProxy) close() {
+	_ = p.server.Close()
+	p.httpProxy.Transport.(*http.Transport).CloseIdleConnections()
+	p.grpcProxy.Transport.(*http.Transport).CloseIdleConnections()
 }
 
 // upgradedConn is a task's connection that was upgraded to gRPC.

@@ -27,9 +27,9 @@ const processDirLink = "processes"
 // concurrent use.
 type ProcessDirIndex struct{ names sync.Map } // process directory names, by task ID
 
-func (k *ProcessDirIndex) dirNameForTask(id string) string {
-	if k != nil {
-		if name, kept := k.names.Load(id); kept {
+func (i *ProcessDirIndex) dirNameForTask(id string) string {
+	if i != nil {
+		if name, kept := i.names.Load(id); kept {
 			return name.(string)
 		}
 	}

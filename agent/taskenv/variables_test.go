@@ -38,7 +38,7 @@ var sources = map[string]string{
 // table has the variables of a job's last task by the kind of its host and its way, by its shape, and by name.
 type table map[string]map[string]map[string]string
 
-func (v table) add(kind, job string, env []string, tasks string) {
+func (tb table) add(kind, job string, env []string, tasks string) {
 	found := map[string]string{}
 	for _, entry := range env {
 		name, value, _ := strings.Cut(entry, "=")
@@ -47,14 +47,14 @@ func (v table) add(kind, job string, env []string, tasks string) {
 	if strings.HasPrefix(job, "1 x") { // on a port of its own
 		found["MASTER_PORT"], found["PET_MASTER_PORT"] = "OWN", "OWN"
 	}
-	if v[kind] == nil {
-		v[kind] = map[string]map[string]string{}
+	if tb[kind] == nil {
+		tb[kind] = map[string]map[string]string{}
 	}
-	v[kind][job] = found
+	tb[kind][job] = found
 }
 
 // write writes the first kind whole, and of the others the lines that differ, with the source of every variable.
-func (v table) write(t *testing.T, b *strings.Builder) {
+func (tb table) write(t *testing.T, b *strings.Builder) {
 	t.Helper()
 	known := map[string]bool{}
 	for names := range sources {
@@ -66,14 +66,14 @@ func (v table) write(t *testing.T, b *strings.Builder) {
 	plain := map[string]bool{}
 	first := "NVIDIA, process"
 	all := map[string]bool{}
-	for _, kinds := range v {
+	for _, kinds := range tb {
 		for _, found := range kinds {
 			for name := range found {
 				all[name] = true
 			}
 		}
 	}
-	for _, kind := range append([]string{first}, slices.DeleteFunc(slices.Sorted(maps.Keys(v)), func(k string) bool { return k == first })...) {
+	for _, kind := range append([]string{first}, slices.DeleteFunc(slices.Sorted(maps.Keys(tb)), func(k string) bool { return k == first })...) {
 		w := tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 		title := "The last task's variables: " + kind
 		if kind != first {
@@ -86,7 +86,7 @@ func (v table) write(t *testing.T, b *strings.Builder) {
 			}
 			line := name
 			for _, job := range jobs {
-				value, set := v[kind][job][name]
+				value, set := tb[kind][job][name]
 				if !set {
 					value = "-"
 				}

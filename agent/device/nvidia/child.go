@@ -126,16 +126,16 @@ type stderrCapture struct {
 }
 
 // Write stores as much of b as fits. It never returns an error.
-func (w *stderrCapture) Write(b []byte) (int, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.text = append(w.text, b[:min(len(b), maxChildStderrBytes-len(w.text))]...)
+func (c *stderrCapture) Write(b []byte) (int, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.text = append(c.text, b[:min(len(b), maxChildStderrBytes-len(c.text))]...)
 	return len(b), nil
 }
 
 // String returns the captured text as a single line.
-func (w *stderrCapture) String() string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return strings.Join(strings.Fields(string(w.text)), " ")
+func (c *stderrCapture) String() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return strings.Join(strings.Fields(string(c.text)), " ")
 }

@@ -143,15 +143,15 @@ func readFrame(r io.Reader, v any) error {
 }
 
 // validate returns an error if the response is malformed or does not match the request ID.
-func (a childResponse) validate(id uint64) error {
-	if a.ID != id {
-		return fmt.Errorf("an answer to question %d, asked was %d", a.ID, id)
+func (r childResponse) validate(id uint64) error {
+	if r.ID != id {
+		return fmt.Errorf("an answer to question %d, asked was %d", r.ID, id)
 	}
-	if len(a.Devices) > device.MaxDevices {
-		return fmt.Errorf("%d devices, at most %d", len(a.Devices), device.MaxDevices)
+	if len(r.Devices) > device.MaxDevices {
+		return fmt.Errorf("%d devices, at most %d", len(r.Devices), device.MaxDevices)
 	}
 	seen := map[string]bool{}
-	for _, d := range a.Devices {
+	for _, d := range r.Devices {
 		if d.UUID == "" || d.longestFieldLen() > device.MaxIDBytes || len(d.PCIePath) > maxPCIePathBytes || d.MemoryBytes < 0 || d.ParentMemoryBytes < 0 || d.NVLinks < 0 {
 			return fmt.Errorf("device %d is not well-formed (UUID %.40q)", d.Index, d.UUID)
 		}
@@ -160,7 +160,7 @@ func (a childResponse) validate(id uint64) error {
 		}
 		seen[d.UUID] = true
 	}
-	return a.validateUsage()
+	return r.validateUsage()
 }
 
 // longestFieldLen returns the length in bytes of the device's longest name or ID field.
@@ -168,9 +168,9 @@ func (d childDevice) longestFieldLen() int {
 	return max(len(d.UUID), len(d.Name), len(d.BusID), len(d.Island), len(d.Profile), len(d.Parent))
 }
 
-func (a childResponse) validateUsage() error {
-	if len(a.Processes) > device.MaxProcessUsages || len(a.Metrics) > device.MaxDevices || len(a.Events) > device.MaxEvents {
-		return fmt.Errorf("%d processes, %d devices in use and %d events, at most %d, %d and %d", len(a.Processes), len(a.Metrics), len(a.Events),
+func (r childResponse) validateUsage() error {
+	if len(r.Processes) > device.MaxProcessUsages || len(r.Metrics) > device.MaxDevices || len(r.Events) > device.MaxEvents {
+		return fmt.Errorf("%d processes, %d devices in use and %d events, at most %d, %d and %d", len(r.Processes), len(r.Metrics), len(r.Events),
 			device.MaxProcessUsages, device.MaxDevices, device.MaxEvents)
 	}
 	type holder struct {
@@ -178,14 +178,14 @@ func (a childResponse) validateUsage() error {
 		pid  uint32
 	}
 	seen := map[holder]bool{}
-	for _, u := range a.Processes {
+	for _, u := range r.Processes {
 		h := holder{u.UUID, u.PID}
 		if u.UUID == "" || len(u.UUID) > device.MaxIDBytes || u.PID == 0 || u.PID > math.MaxInt32 || u.Bytes < 0 || seen[h] {
 			return fmt.Errorf("the use of device %.40q by process %d is not well-formed or is listed twice", u.UUID, u.PID)
 		}
 		seen[h] = true
 	}
-	for _, f := range a.Metrics {
+	for _, f := range r.Metrics {
 		if f.UUID == "" || len(f.UUID) > device.MaxIDBytes || f.Percent < device.Unknown || f.Percent > 100 {
 			return fmt.Errorf("device %.40q is busy for %d %%", f.UUID, f.Percent)
 		}
@@ -193,7 +193,7 @@ func (a childResponse) validateUsage() error {
 			return fmt.Errorf("a figure of device %.40q is negative", f.UUID)
 		}
 	}
-	for _, e := range a.Events {
+	for _, e := range r.Events {
 		if len(e.UUID) > device.MaxIDBytes || e.AtMS < 0 {
 			return fmt.Errorf("the event of device %.40q is not well-formed", e.UUID)
 		}
@@ -202,12 +202,12 @@ func (a childResponse) validateUsage() error {
 }
 
 // toUsage converts the response to a device.Usage.
-func (a childResponse) toUsage() device.Usage {
-	u := device.Usage{Metrics: make(map[string]device.Metrics, len(a.Metrics))}
-	for _, p := range a.Processes {
+func (r childResponse) toUsage() device.Usage {
+	u := device.Usage{Metrics: make(map[string]device.Metrics, len(r.Metrics))}
+	for _, p := range r.Processes {
 		u.Processes = append(u.Processes, device.ProcessUsage{DeviceID: p.UUID, PID: int(p.PID), MemoryBytes: p.Bytes})
 	}
-	for _, f := range a.Metrics {
+	for _, f := range r.Metrics {
 		u.Metrics[f.UUID] = device.Metrics{UtilizationPercent: f.Percent, UsedBytes: f.UsedBytes, Celsius: f.Celsius, Milliwatt: f.Milliwatt,
 			ECCCorrected: f.ECCCorrected, ECCUncorrected: f.ECCUncorrected}
 	}
@@ -215,9 +215,9 @@ func (a childResponse) toUsage() device.Usage {
 }
 
 // toDevices converts the response to inventory devices.
-func (a childResponse) toDevices() []*pb.Device {
-	out := make([]*pb.Device, 0, len(a.Devices))
-	for _, d := range a.Devices {
+func (r childResponse) toDevices() []*pb.Device {
+	out := make([]*pb.Device, 0, len(r.Devices))
+	for _, d := range r.Devices {
 		health := pb.DeviceHealth_DEVICE_HEALTH_OK
 		if d.Failed != "" {
 			health = pb.DeviceHealth_DEVICE_HEALTH_FAILED

@@ -48,55 +48,55 @@ func newDriverSetup() *driverSetup {
 // EnsureReady loads the nvidia and nvidia-uvm modules if the host has NVIDIA GPUs, and creates
 // missing device files. It does nothing if the driver is ready. The error describes what is still
 // missing and how to fix it. A failure does not leave the host less usable than before.
-func (p *driverSetup) EnsureReady(ctx context.Context) error {
-	s := ReadDriverState(p.root)
+func (d *driverSetup) EnsureReady(ctx context.Context) error {
+	s := ReadDriverState(d.root)
 	if s.CheckReady() == nil {
-		p.failedAttempts = 0
+		d.failedAttempts = 0
 		return nil
 	}
-	if !p.isRoot || p.failedAttempts == maxSetupAttempts || s.Version == "" && s.usesNouveau() {
+	if !d.isRoot || d.failedAttempts == maxSetupAttempts || s.Version == "" && s.usesNouveau() {
 		return s.CheckReady()
 	}
-	p.failedAttempts++
+	d.failedAttempts++
 	timed, cancel := context.WithTimeout(ctx, moduleLoadTimeout)
 	defer cancel()
-	failed := p.loadModules(timed, s)
-	s = ReadDriverState(p.root)
+	failed := d.loadModules(timed, s)
+	s = ReadDriverState(d.root)
 	for _, f := range s.MissingFiles { // nvidia-modprobe can succeed without creating every file
-		if err := f.create(p.root); err != nil {
+		if err := f.create(d.root); err != nil {
 			failed = errors.Join(failed, err)
 		}
 	}
-	return ReadDriverState(p.root).notReadyError(failed)
+	return ReadDriverState(d.root).notReadyError(failed)
 }
 
 // loadModules loads the kernel modules with nvidia-modprobe, or with modprobe as a fallback.
-func (p *driverSetup) loadModules(ctx context.Context, s DriverState) error {
-	if program := p.findTool("nvidia-modprobe"); program != "" {
+func (d *driverSetup) loadModules(ctx context.Context, s DriverState) error {
+	if program := d.findTool("nvidia-modprobe"); program != "" {
 		args := []string{"-u", "-c", "0"}
 		for _, g := range s.GPUs {
 			if g.Minor > 0 {
 				args = append(args, "-c", strconv.Itoa(g.Minor))
 			}
 		}
-		return p.run(ctx, program, args...)
+		return d.run(ctx, program, args...)
 	}
-	program := p.findTool("modprobe")
+	program := d.findTool("modprobe")
 	if program == "" {
 		return errors.New("there is neither nvidia-modprobe nor modprobe")
 	}
 	if s.Version == "" {
-		if err := p.run(ctx, program, "nvidia"); err != nil {
+		if err := d.run(ctx, program, "nvidia"); err != nil {
 			return err
 		}
 	}
-	return p.run(ctx, program, "nvidia-uvm")
+	return d.run(ctx, program, "nvidia-uvm")
 }
 
-func (p *driverSetup) findTool(program string) string {
+func (d *driverSetup) findTool(program string) string {
 	for _, dir := range toolDirs {
-		if st, err := os.Stat(filepath.Join(p.root, dir, program)); err == nil && st.Mode().IsRegular() && st.Mode()&0o111 != 0 {
-			return filepath.Join(p.root, dir, program)
+		if st, err := os.Stat(filepath.Join(d.root, dir, program)); err == nil && st.Mode().IsRegular() && st.Mode()&0o111 != 0 {
+			return filepath.Join(d.root, dir, program)
 		}
 	}
 	return ""

@@ -31,8 +31,8 @@ type PCIGPU struct {
 // case for a GPU that is excluded or passed through to a virtual machine. Inside a container the
 // PCI bus shows all of the host's GPUs, but the driver lists only the GPUs assigned to the
 // container.
-func (g PCIGPU) IsUsable() bool {
-	return !g.Excluded && (g.BoundDriver == "" || g.BoundDriver == "nvidia" && g.KnownToDriver || g.BoundDriver == "nouveau")
+func (p PCIGPU) IsUsable() bool {
+	return !p.Excluded && (p.BoundDriver == "" || p.BoundDriver == "nvidia" && p.KnownToDriver || p.BoundDriver == "nouveau")
 }
 
 // DeviceFile describes a character device file of the NVIDIA driver.

@@ -34,9 +34,9 @@ func newNVMLServer(lib nvml.Interface, sysfs string) *nvmlServer {
 	return &nvmlServer{lib: lib, sysfs: sysfs, known: map[int][]childDevice{}, xids: newXIDListener(lib), replaced: isLibraryReplaced}
 }
 
-func (l *nvmlServer) serve(in io.Reader, out io.Writer) int {
-	defer l.shutdown()
-	return serveChild(in, out, l.handleRequest)
+func (s *nvmlServer) serve(in io.Reader, out io.Writer) int {
+	defer s.shutdown()
+	return serveChild(in, out, s.handleRequest)
 }
 
 // nvmlServer serves requests using an NVML library. No other library function may be called before
@@ -55,38 +55,38 @@ type nvmlServer struct {
 	islandsKey string
 }
 
-func (l *nvmlServer) shutdown() {
-	l.xids.close()
-	if l.initialized {
-		safeCall(l.lib.Shutdown)
+func (s *nvmlServer) shutdown() {
+	s.xids.close()
+	if s.initialized {
+		safeCall(s.lib.Shutdown)
 	}
 }
 
-func (l *nvmlServer) handleRequest(q childRequest) childResponse {
-	a, count := l.initAndCountGPUs()
+func (s *nvmlServer) handleRequest(q childRequest) childResponse {
+	a, count := s.initAndCountGPUs()
 	switch {
 	case a.NoDriver || a.Error != "":
 	case q.Usage:
-		l.fillUsage(&a, count)
+		s.fillUsage(&a, count)
 	case q.Events:
-		a.Events = l.xids.drainEvents()
+		a.Events = s.xids.drainEvents()
 	case q.Partition != nil:
-		if err := partitionGPU(l.lib, *q.Partition); err != nil {
+		if err := partitionGPU(s.lib, *q.Partition); err != nil {
 			a.Error = err.Error()
 		}
 	default:
-		l.fillDevices(&a, count)
+		s.fillDevices(&a, count)
 	}
 	return a
 }
 
 // initAndCountGPUs initializes NVML if necessary and returns the number of GPUs. On failure the
 // returned response describes the problem.
-func (l *nvmlServer) initAndCountGPUs() (childResponse, int) {
-	if !l.initialized {
-		switch ret := safeCall(l.lib.Init); ret {
+func (s *nvmlServer) initAndCountGPUs() (childResponse, int) {
+	if !s.initialized {
+		switch ret := safeCall(s.lib.Init); ret {
 		case nvml.SUCCESS, nvml.ERROR_ALREADY_INITIALIZED:
-			l.initialized = true
+			s.initialized = true
 		case nvml.ERROR_LIBRARY_NOT_FOUND, nvml.ERROR_DRIVER_NOT_LOADED:
 			return childResponse{NoDriver: true}, 0
 		case nvml.ERROR_LIB_RM_VERSION_MISMATCH:
@@ -95,7 +95,7 @@ func (l *nvmlServer) initAndCountGPUs() (childResponse, int) {
 			return childResponse{Error: "initialise: " + nvmlErrorText(ret)}, 0
 		}
 	}
-	count, ret := safeCallValue(l.lib.DeviceGetCount)
+	count, ret := safeCallValue(s.lib.DeviceGetCount)
 	if ret != nvml.SUCCESS {
 		return childResponse{Error: "count the devices: " + nvmlErrorText(ret)}, 0
 	}
@@ -104,26 +104,26 @@ func (l *nvmlServer) initAndCountGPUs() (childResponse, int) {
 
 // fillDevices adds the devices of all GPUs to the response. An unresponsive GPU is marked failed
 // and listed with its last known description, or with a placeholder ID if it was never described.
-func (l *nvmlServer) fillDevices(a *childResponse, count int) {
-	if a.Driver, _ = safeCallValue(l.lib.SystemGetDriverVersion); l.replaced() {
+func (s *nvmlServer) fillDevices(a *childResponse, count int) {
+	if a.Driver, _ = safeCallValue(s.lib.SystemGetDriverVersion); s.replaced() {
 		a.LibraryReplaced = true
 		return
 	}
-	l.xids.start()
-	if failure := l.xids.lastFailure(); failure != "" {
+	s.xids.start()
+	if failure := s.xids.lastFailure(); failure != "" {
 		a.Error = "XID errors are not heard of: " + failure
 		return
 	}
 	var whole []unpartitionedGPU
 	failed := map[int]error{}
-	before, listed := maps.Clone(l.known), map[string]bool{}
+	before, listed := maps.Clone(s.known), map[string]bool{}
 	for i := range count {
-		found, handle, err := l.describeGPU(i)
+		found, handle, err := s.describeGPU(i)
 		if err != nil {
 			failed[i] = err
 			continue
 		}
-		l.known[i] = found
+		s.known[i] = found
 		if len(found) == 1 && found[0].Parent == "" && found[0].Failed == "" {
 			whole = append(whole, unpartitionedGPU{found[0].UUID, handle})
 		}
@@ -132,7 +132,7 @@ func (l *nvmlServer) fillDevices(a *childResponse, count int) {
 		}
 		a.Devices = append(a.Devices, found...)
 	}
-	l.updateWatchedGPUs(a.Devices)
+	s.updateWatchedGPUs(a.Devices)
 	for i := range count {
 		if err := failed[i]; err != nil {
 			a.Devices = append(a.Devices, lastKnownAsFailed(before[i], listed, i, err)...)
@@ -144,7 +144,7 @@ func (l *nvmlServer) fillDevices(a *childResponse, count int) {
 	}
 	slices.SortStableFunc(a.Devices, func(x, y childDevice) int { return cmp.Compare(x.Index, y.Index) })
 	a.Devices = a.Devices[:min(len(a.Devices), device.MaxDevices)]
-	islands := l.nvlinkIslands(whole)
+	islands := s.nvlinkIslands(whole)
 	for i, d := range a.Devices {
 		a.Devices[i].Island = islands[d.UUID]
 	}
@@ -169,24 +169,24 @@ func lastKnownAsFailed(old []childDevice, listed map[string]bool, index int, err
 }
 
 // updateWatchedGPUs makes the XID listener resubscribe if the set of responsive GPUs has changed.
-func (l *nvmlServer) updateWatchedGPUs(devices []childDevice) {
+func (s *nvmlServer) updateWatchedGPUs(devices []childDevice) {
 	var ids []string
 	for _, d := range devices {
 		ids = append(ids, cmp.Or(d.Parent, d.UUID))
 	}
 	slices.Sort(ids)
-	if key := strings.Join(slices.Compact(ids), " "); key != l.watchedGPUs {
-		if l.watchedGPUs != "" {
-			l.xids.requestResubscribe()
+	if key := strings.Join(slices.Compact(ids), " "); key != s.watchedGPUs {
+		if s.watchedGPUs != "" {
+			s.xids.requestResubscribe()
 		}
-		l.watchedGPUs = key
+		s.watchedGPUs = key
 	}
 }
 
 // describeGPU returns the allocatable devices of the GPU at index: the GPU itself, or its slices in
 // MIG mode. The error identifies the NVML call that failed.
-func (l *nvmlServer) describeGPU(index int) ([]childDevice, nvml.Device, error) {
-	handle, ret := safeCallValue(func() (nvml.Device, nvml.Return) { return l.lib.DeviceGetHandleByIndex(index) })
+func (s *nvmlServer) describeGPU(index int) ([]childDevice, nvml.Device, error) {
+	handle, ret := safeCallValue(func() (nvml.Device, nvml.Return) { return s.lib.DeviceGetHandleByIndex(index) })
 	if ret != nvml.SUCCESS {
 		return nil, nil, fmt.Errorf("device %d: %s", index, nvmlErrorText(ret))
 	}
@@ -210,16 +210,16 @@ func (l *nvmlServer) describeGPU(index int) ([]childDevice, nvml.Device, error) 
 	}
 	if pci, ret := safeCallValue(handle.GetPciInfo); ret == nvml.SUCCESS {
 		d.BusID = formatBusID(pci)
-		d.NUMANode = readNUMANode(l.sysfs, d.BusID)
-		d.PCIePath = pciePath(l.sysfs, d.BusID)
+		d.NUMANode = readNUMANode(s.sysfs, d.BusID)
+		d.PCIePath = pciePath(s.sysfs, d.BusID)
 	}
-	d.Failed, d.Warning = l.fabricProblem(handle), gpuWarnings(handle)
+	d.Failed, d.Warning = s.fabricProblem(handle), gpuWarnings(handle)
 	if !migMode {
 		d.NVLinks = countActiveNVLinks(handle)
 		return []childDevice{d}, handle, nil
 	}
 	found, err := describeMIGDevices(handle, d)
-	if err != nil && l.known[index] == nil {
+	if err != nil && s.known[index] == nil {
 		d.Failed = err.Error()
 		return []childDevice{d}, handle, nil
 	}
@@ -271,15 +271,15 @@ func mapsHaveDeletedLibrary(maps string) bool {
 // fabric is ready or absent. CUDA returns error 802 ("system not yet initialized") until the fabric
 // is configured. The A100 uses NVSwitches but reports no fabric state; its NVLinks stay down until
 // the fabric is configured.
-func (l *nvmlServer) fabricProblem(gpu nvml.Device) string {
+func (s *nvmlServer) fabricProblem(gpu nvml.Device) string {
 	info, ret := nvml.GpuFabricInfo{}, nvml.ERROR_FUNCTION_NOT_FOUND
-	if hasSymbol(l.lib, "nvmlDeviceGetGpuFabricInfo") {
+	if hasSymbol(s.lib, "nvmlDeviceGetGpuFabricInfo") {
 		info, ret = safeCallValue(gpu.GetGpuFabricInfo)
 	}
 	switch {
 	case ret != nvml.SUCCESS || info.State == nvml.GPU_FABRIC_STATE_NOT_SUPPORTED:
 		if first, ret := safeCallValue(func() (nvml.EnableState, nvml.Return) { return gpu.GetNvLinkState(0) }); ret != nvml.SUCCESS || first == nvml.FEATURE_ENABLED ||
-			inMIGMode(gpu) || countActiveNVLinks(gpu) > 0 || !HasNVSwitches(filepath.Dir(l.sysfs)) {
+			inMIGMode(gpu) || countActiveNVLinks(gpu) > 0 || !HasNVSwitches(filepath.Dir(s.sysfs)) {
 			return ""
 		}
 		return reasonFabricNotReady

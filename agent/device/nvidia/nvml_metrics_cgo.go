@@ -18,8 +18,8 @@ const maxNVLinks = 32
 
 // readMetrics returns a device's current readings. NVML reports only memory per MIG slice, so a
 // slice's temperature, power and ECC counts come from its parent GPU.
-func (l *nvmlServer) readMetrics(d, gpu nvml.Device, uuid string, slice bool) childMetrics {
-	f := childMetrics{UUID: uuid, Percent: device.Unknown, UsedBytes: l.usedBytes(d), Celsius: device.Unknown, Milliwatt: device.Unknown, ECCCorrected: device.Unknown, ECCUncorrected: device.Unknown}
+func (s *nvmlServer) readMetrics(d, gpu nvml.Device, uuid string, slice bool) childMetrics {
+	f := childMetrics{UUID: uuid, Percent: device.Unknown, UsedBytes: s.usedBytes(d), Celsius: device.Unknown, Milliwatt: device.Unknown, ECCCorrected: device.Unknown, ECCUncorrected: device.Unknown}
 	if load, ret := safeCallValue(gpu.GetUtilizationRates); ret == nvml.SUCCESS && load.Gpu <= 100 && !slice {
 		f.Percent = int32(load.Gpu)
 	}
@@ -35,8 +35,8 @@ func (l *nvmlServer) readMetrics(d, gpu nvml.Device, uuid string, slice bool) ch
 
 // usedBytes returns the device memory in use, excluding memory reserved by the driver. It returns
 // device.Unknown for older drivers, which do not report the two separately.
-func (l *nvmlServer) usedBytes(d nvml.Device) int64 {
-	if !hasSymbol(l.lib, "nvmlDeviceGetMemoryInfo_v2") {
+func (s *nvmlServer) usedBytes(d nvml.Device) int64 {
+	if !hasSymbol(s.lib, "nvmlDeviceGetMemoryInfo_v2") {
 		return device.Unknown
 	}
 	m, ret := safeCallValue(d.GetMemoryInfo_v2)

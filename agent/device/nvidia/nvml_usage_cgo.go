@@ -13,9 +13,9 @@ import (
 
 // fillUsage adds the processes and metrics of all devices to the response. It skips unresponsive
 // GPUs, whose usage is unknown.
-func (l *nvmlServer) fillUsage(a *childResponse, count int) {
+func (s *nvmlServer) fillUsage(a *childResponse, count int) {
 	for i := range count {
-		handle, ret := safeCallValue(func() (nvml.Device, nvml.Return) { return l.lib.DeviceGetHandleByIndex(i) })
+		handle, ret := safeCallValue(func() (nvml.Device, nvml.Return) { return s.lib.DeviceGetHandleByIndex(i) })
 		if ret != nvml.SUCCESS {
 			continue
 		}
@@ -28,9 +28,9 @@ func (l *nvmlServer) fillUsage(a *childResponse, count int) {
 			if ret != nvml.SUCCESS {
 				continue
 			}
-			a.Processes = append(a.Processes, l.listProcesses(d, uuid)...)
+			a.Processes = append(a.Processes, s.listProcesses(d, uuid)...)
 			if len(a.Metrics) < device.MaxDevices {
-				a.Metrics = append(a.Metrics, l.readMetrics(d, handle, uuid, migMode))
+				a.Metrics = append(a.Metrics, s.readMetrics(d, handle, uuid, migMode))
 			}
 		}
 	}
@@ -39,11 +39,11 @@ func (l *nvmlServer) fillUsage(a *childResponse, count int) {
 
 // listProcesses returns the processes that use a device. A process can appear in NVML's compute,
 // graphics and MPS lists with the same memory, so it is counted once with the largest value.
-func (l *nvmlServer) listProcesses(d nvml.Device, uuid string) []childProcessUsage {
+func (s *nvmlServer) listProcesses(d nvml.Device, uuid string) []childProcessUsage {
 	var out []childProcessUsage
 	at := map[uint32]int{}
 	lists := []func() ([]nvml.ProcessInfo, nvml.Return){d.GetComputeRunningProcesses, d.GetGraphicsRunningProcesses}
-	if hasSymbol(l.lib, "nvmlDeviceGetMPSComputeRunningProcesses") {
+	if hasSymbol(s.lib, "nvmlDeviceGetMPSComputeRunningProcesses") {
 		lists = append(lists, d.GetMPSComputeRunningProcesses)
 	}
 	for _, list := range lists {
@@ -82,15 +82,15 @@ type unpartitionedGPU struct {
 // island names by UUID. An island is named after the position of its first GPU. A GPU has no entry
 // if it is unconnected, its status is unknown, or it is beyond maxIslandGPUs. The links never
 // change, so a complete result is cached per set of GPUs.
-func (l *nvmlServer) nvlinkIslands(gpus []unpartitionedGPU) map[string]string {
+func (s *nvmlServer) nvlinkIslands(gpus []unpartitionedGPU) map[string]string {
 	gpus = gpus[:min(len(gpus), maxIslandGPUs)]
 	ids := make([]string, len(gpus))
 	for i, g := range gpus {
 		ids[i] = g.uuid
 	}
 	key := strings.Join(ids, " ")
-	if l.islands != nil && l.islandsKey == key {
-		return l.islands
+	if s.islands != nil && s.islandsKey == key {
+		return s.islands
 	}
 	first := make([]int, len(gpus)) // for each GPU, the lowest position in its island
 	for i := range first {
@@ -123,7 +123,7 @@ func (l *nvmlServer) nvlinkIslands(gpus []unpartitionedGPU) map[string]string {
 		}
 	}
 	if complete {
-		l.islands, l.islandsKey = islands, key
+		s.islands, s.islandsKey = islands, key
 	}
 	return islands
 }

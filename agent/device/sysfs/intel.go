@@ -45,16 +45,16 @@ type IntelProber struct{ fs rootFS }
 func NewIntelProber(root string) *IntelProber { return &IntelProber{rootFS(root)} }
 
 // Name returns "intel".
-func (x *IntelProber) Name() string { return "intel" }
+func (p *IntelProber) Name() string { return "intel" }
 
 // Probe returns the discrete Intel GPUs.
-func (x *IntelProber) Probe(context.Context) ([]*pb.Device, error) {
+func (p *IntelProber) Probe(context.Context) ([]*pb.Device, error) {
 	var out []*pb.Device
-	for _, card := range x.listCards() {
+	for _, card := range p.listCards() {
 		dir := filepath.Join(drmCards, card.name)
-		id, ok := x.fs.readInt(dir, "device/device")
+		id, ok := p.fs.readInt(dir, "device/device")
 		model, known := intelModels[id]
-		bytes := x.memoryBytes(dir, card.pci, model)
+		bytes := p.memoryBytes(dir, card.pci, model)
 		if !ok || bytes <= 0 || len(out) == maxDevices {
 			continue
 		}
@@ -62,8 +62,8 @@ func (x *IntelProber) Probe(context.Context) ([]*pb.Device, error) {
 			model.name = fmt.Sprintf("Intel-%04x", id)
 		}
 		d := &pb.Device{Id: "intel-" + card.pci, Kind: "gpu", Vendor: "intel", Model: withMemorySuffix(model.name, bytes), MemoryBytes: bytes,
-			Health: pb.DeviceHealth_DEVICE_HEALTH_OK, Index: int32(len(out)), BusId: card.pci, NumaNode: x.fs.numaNode(card.pci), PciePath: x.fs.pciePath(card.pci)}
-		for _, name := range x.fs.listDir(dir, "device/drm") {
+			Health: pb.DeviceHealth_DEVICE_HEALTH_OK, Index: int32(len(out)), BusId: card.pci, NumaNode: p.fs.numaNode(card.pci), PciePath: p.fs.pciePath(card.pci)}
+		for _, name := range p.fs.listDir(dir, "device/drm") {
 			if strings.HasPrefix(name, "renderD") {
 				d.Path = "/dev/dri/" + name
 			}
@@ -78,13 +78,13 @@ type intelCard struct{ name, pci string }
 
 // listCards returns the Intel DRM cards, sorted by PCI address. It skips connectors such as
 // card0-HDMI-A-1.
-func (x *IntelProber) listCards() (cards []intelCard) {
-	for _, name := range x.fs.listDir(drmCards) {
+func (p *IntelProber) listCards() (cards []intelCard) {
+	for _, name := range p.fs.listDir(drmCards) {
 		if _, err := strconv.Atoi(strings.TrimPrefix(name, "card")); err != nil || !strings.HasPrefix(name, "card") {
 			continue
 		}
-		pci := x.fs.linkTargetName(drmCards, name, "device")
-		if vendor, ok := x.fs.readInt(drmCards, name, "device/vendor"); ok && vendor == intelVendor && strings.Count(pci, ":") == 2 {
+		pci := p.fs.linkTargetName(drmCards, name, "device")
+		if vendor, ok := p.fs.readInt(drmCards, name, "device/vendor"); ok && vendor == intelVendor && strings.Count(pci, ":") == 2 {
 			cards = append(cards, intelCard{name, pci})
 		}
 	}
@@ -95,21 +95,21 @@ func (x *IntelProber) listCards() (cards []intelCard) {
 // memoryBytes returns the card's VRAM size, or 0 if the card has no VRAM. Out-of-tree drivers
 // report the size per tile (xe) or in total (i915). In-tree drivers do not report it, so
 // memoryBytes falls back to the model's advertised size, or to the BAR size for an unknown model.
-func (x *IntelProber) memoryBytes(dir, pci string, model intelModel) (sum int64) {
-	for _, name := range x.fs.listDir(dir, "device") {
+func (p *IntelProber) memoryBytes(dir, pci string, model intelModel) (sum int64) {
+	for _, name := range p.fs.listDir(dir, "device") {
 		if strings.HasPrefix(name, "tile") {
-			if n, ok := x.fs.readInt(dir, "device", name, "physical_vram_size_bytes"); ok && n > 0 {
+			if n, ok := p.fs.readInt(dir, "device", name, "physical_vram_size_bytes"); ok && n > 0 {
 				sum += n
 			}
 		}
 	}
-	if n, ok := x.fs.readInt(dir, "lmem_total_bytes"); ok && n > sum {
+	if n, ok := p.fs.readInt(dir, "lmem_total_bytes"); ok && n > sum {
 		sum = n
 	}
 	if sum > 0 {
 		return sum
 	}
-	barBytes := x.fs.pciBARSize(pci, memoryBar)
+	barBytes := p.fs.pciBARSize(pci, memoryBar)
 	if len(model.gib) == 0 {
 		if barBytes > maxIntegratedApertureBytes {
 			return barBytes
@@ -127,15 +127,15 @@ func (x *IntelProber) memoryBytes(dir, pci string, model intelModel) (sum int64)
 }
 
 // Usage returns the GPUs' temperatures. The drivers do not expose per-process usage in sysfs.
-func (x *IntelProber) Usage(ctx context.Context) (device.Usage, error) {
-	devices, err := x.Probe(ctx)
+func (p *IntelProber) Usage(ctx context.Context) (device.Usage, error) {
+	devices, err := p.Probe(ctx)
 	if err != nil {
 		return device.Usage{}, err
 	}
 	use := device.Usage{Metrics: map[string]device.Metrics{}}
 	for _, d := range devices {
 		f := device.UnknownMetrics
-		if n, ok := x.fs.readFirstMatchInt(pciDevices, d.BusId, "hwmon/hwmon*/temp*_input"); ok && n >= 0 {
+		if n, ok := p.fs.readFirstMatchInt(pciDevices, d.BusId, "hwmon/hwmon*/temp*_input"); ok && n >= 0 {
 			f.Celsius = int32(min(n/1000, 1000))
 		}
 		use.Metrics[d.Id] = f

@@ -18,13 +18,13 @@ const (
 // rootFS reads kernel files under a root directory, which is "/" except in tests.
 type rootFS string
 
-func (t rootFS) path(parts ...string) string {
-	return filepath.Join(append([]string{string(t)}, parts...)...)
+func (r rootFS) path(parts ...string) string {
+	return filepath.Join(append([]string{string(r)}, parts...)...)
 }
 
 // readText returns the trimmed contents of a small file, or "" if the file cannot be read.
-func (t rootFS) readText(parts ...string) string {
-	f, err := os.Open(t.path(parts...))
+func (r rootFS) readText(parts ...string) string {
+	f, err := os.Open(r.path(parts...))
 	if err != nil {
 		return ""
 	}
@@ -35,14 +35,14 @@ func (t rootFS) readText(parts ...string) string {
 }
 
 // readInt reads a file that contains one decimal or 0x-prefixed integer.
-func (t rootFS) readInt(parts ...string) (int64, bool) {
-	n, err := strconv.ParseInt(t.readText(parts...), 0, 64)
+func (r rootFS) readInt(parts ...string) (int64, bool) {
+	n, err := strconv.ParseInt(r.readText(parts...), 0, 64)
 	return n, err == nil
 }
 
 // readFirstMatchInt reads an integer from the first file that matches a glob pattern.
-func (t rootFS) readFirstMatchInt(parts ...string) (int64, bool) {
-	files, err := filepath.Glob(t.path(parts...))
+func (r rootFS) readFirstMatchInt(parts ...string) (int64, bool) {
+	files, err := filepath.Glob(r.path(parts...))
 	if err != nil || len(files) == 0 {
 		return 0, false
 	}
@@ -59,8 +59,8 @@ func readFile(path string) string {
 }
 
 // listDir returns the entry names of a directory, or nil on error.
-func (t rootFS) listDir(parts ...string) []string {
-	entries, err := os.ReadDir(t.path(parts...))
+func (r rootFS) listDir(parts ...string) []string {
+	entries, err := os.ReadDir(r.path(parts...))
 	if err != nil {
 		return nil
 	}
@@ -72,8 +72,8 @@ func (t rootFS) listDir(parts ...string) []string {
 }
 
 // linkTargetName returns the base name of a symlink's target, or "" on error.
-func (t rootFS) linkTargetName(parts ...string) string {
-	path, err := filepath.EvalSymlinks(t.path(parts...))
+func (r rootFS) linkTargetName(parts ...string) string {
+	path, err := filepath.EvalSymlinks(r.path(parts...))
 	if err != nil {
 		return ""
 	}
@@ -81,9 +81,9 @@ func (t rootFS) linkTargetName(parts ...string) string {
 }
 
 // readProperties parses a KFD file of `name number` lines.
-func (t rootFS) readProperties(parts ...string) map[string]uint64 {
+func (r rootFS) readProperties(parts ...string) map[string]uint64 {
 	out := map[string]uint64{}
-	for line := range strings.Lines(t.readText(parts...)) {
+	for line := range strings.Lines(r.readText(parts...)) {
 		name, value, ok := strings.Cut(strings.TrimSpace(line), " ")
 		if n, err := strconv.ParseUint(value, 10, 64); ok && err == nil {
 			out[name] = n
@@ -95,8 +95,8 @@ func (t rootFS) readProperties(parts ...string) map[string]uint64 {
 const pciDevices = "sys/bus/pci/devices"
 
 // numaNode returns the NUMA node of a PCI device, or -1 if unknown.
-func (t rootFS) numaNode(address string) int32 {
-	n, ok := t.readInt(pciDevices, address, "numa_node")
+func (r rootFS) numaNode(address string) int32 {
+	n, ok := r.readInt(pciDevices, address, "numa_node")
 	if !ok || n < 0 || n > 1<<16 {
 		return unknown
 	}
@@ -104,8 +104,8 @@ func (t rootFS) numaNode(address string) int32 {
 }
 
 // pciePath returns the bridges from the PCI root to a device.
-func (t rootFS) pciePath(address string) string {
-	path, err := filepath.EvalSymlinks(t.path(pciDevices, address))
+func (r rootFS) pciePath(address string) string {
+	path, err := filepath.EvalSymlinks(r.path(pciDevices, address))
 	if err != nil {
 		return ""
 	}
@@ -118,8 +118,8 @@ func (t rootFS) pciePath(address string) string {
 
 // pciBARSize returns the size of a PCI device's BAR, or 0 if the BAR is unused. Each line of the
 // resource file holds start, end and flags (Linux: Documentation/PCI/sysfs-pci.rst).
-func (t rootFS) pciBARSize(address string, index int) int64 {
-	lines := strings.Split(t.readText(pciDevices, address, "resource"), "\n")
+func (r rootFS) pciBARSize(address string, index int) int64 {
+	lines := strings.Split(r.readText(pciDevices, address, "resource"), "\n")
 	if index >= len(lines) {
 		return 0
 	}

@@ -61,7 +61,7 @@ type Entry struct {
 }
 
 // String returns the error's code and meaning.
-func (x Entry) String() string { return fmt.Sprintf("XID %d (%s)", x.Code, x.Meaning) }
+func (e Entry) String() string { return fmt.Sprintf("XID %d (%s)", e.Code, e.Meaning) }
 
 // Table maps XID errors to actions. A Table is immutable. The zero value has the built-in actions.
 type Table struct {

@@ -38,23 +38,23 @@ type ApptainerPull struct {
 }
 
 // ImagePath returns the path of the image file in the cache.
-func (f ApptainerPull) ImagePath() string {
-	return filepath.Join(f.CacheDir, url.PathEscape(f.Image)+".sif")
+func (p ApptainerPull) ImagePath() string {
+	return filepath.Join(p.CacheDir, url.PathEscape(p.Image)+".sif")
 }
 
 // IsCached reports whether the image file exists and has not expired.
-func (f ApptainerPull) IsCached() bool {
-	info, err := os.Stat(f.ImagePath())
-	return err == nil && (!f.MutableTag || time.Since(info.ModTime()) < mutableImageTTL)
+func (p ApptainerPull) IsCached() bool {
+	info, err := os.Stat(p.ImagePath())
+	return err == nil && (!p.MutableTag || time.Since(info.ModTime()) < mutableImageTTL)
 }
 
 // Run pulls the image unless the image is cached. A file lock serializes concurrent pulls of the
 // same image.
-func (f ApptainerPull) Run(ctx context.Context) error {
-	if err := os.MkdirAll(f.CacheDir, 0o755); err != nil {
+func (p ApptainerPull) Run(ctx context.Context) error {
+	if err := os.MkdirAll(p.CacheDir, 0o755); err != nil {
 		return err
 	}
-	lock, err := os.OpenFile(f.ImagePath()+".lock", os.O_CREATE|os.O_RDWR|unix.O_NOFOLLOW, 0o644)
+	lock, err := os.OpenFile(p.ImagePath()+".lock", os.O_CREATE|os.O_RDWR|unix.O_NOFOLLOW, 0o644)
 	if err != nil {
 		return err
 	}
@@ -64,26 +64,26 @@ func (f ApptainerPull) Run(ctx context.Context) error {
 			return err
 		}
 	}
-	if f.IsCached() {
+	if p.IsCached() {
 		return nil
 	}
-	tmpPath := f.ImagePath() + ".new"
+	tmpPath := p.ImagePath() + ".new"
 	defer os.Remove(tmpPath)
-	if err := f.pull(ctx, tmpPath); err != nil {
+	if err := p.pull(ctx, tmpPath); err != nil {
 		return err
 	}
-	return os.Rename(tmpPath, f.ImagePath())
+	return os.Rename(tmpPath, p.ImagePath())
 }
 
 // pull runs Apptainer to download and convert the image. Canceling ctx kills Apptainer's process
 // group.
-func (f ApptainerPull) pull(ctx context.Context, into string) error {
-	cmd := exec.CommandContext(ctx, f.Binary, "--quiet", "pull", "--disable-cache", "--force", into, "docker://"+f.Image)
-	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + f.TempDir, "TMPDIR=" + f.TempDir}, f.authEnv()...)
-	cmd.Dir = f.TempDir
+func (p ApptainerPull) pull(ctx context.Context, into string) error {
+	cmd := exec.CommandContext(ctx, p.Binary, "--quiet", "pull", "--disable-cache", "--force", into, "docker://"+p.Image)
+	cmd.Env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + p.TempDir, "TMPDIR=" + p.TempDir}, p.authEnv()...)
+	cmd.Dir = p.TempDir
 	output := &outputTail{}
 	cmd.Stdout, cmd.Stderr = output, output
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Credential: f.User, Pdeathsig: syscall.SIGKILL}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Credential: p.User, Pdeathsig: syscall.SIGKILL}
 	cmd.Cancel = func() error { return unix.Kill(-cmd.Process.Pid, unix.SIGKILL) }
 	err := cmd.Run()
 	if ctx.Err() != nil {
@@ -96,13 +96,13 @@ func (f ApptainerPull) pull(ctx context.Context, into string) error {
 }
 
 // authEnv returns the environment variables with the registry user name and password, if any.
-func (f ApptainerPull) authEnv() []string {
+func (p ApptainerPull) authEnv() []string {
 	var login struct{ Username, Password string }
-	text, err := base64.URLEncoding.DecodeString(f.RegistryAuth)
+	text, err := base64.URLEncoding.DecodeString(p.RegistryAuth)
 	if err != nil || json.Unmarshal(text, &login) != nil || login.Username == "" {
 		return nil
 	}
-	_, settings := apptainerEnvPrefixes(f.Binary)
+	_, settings := apptainerEnvPrefixes(p.Binary)
 	return []string{settings + "DOCKER_USERNAME=" + login.Username, settings + "DOCKER_PASSWORD=" + login.Password}
 }
 

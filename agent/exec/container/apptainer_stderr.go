@@ -20,20 +20,20 @@ type ApptainerStderr struct {
 }
 
 // Capture records the next chunk of stderr.
-func (r *ApptainerStderr) Capture(piece []byte) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	_, _ = r.tail.Write(piece) // writing to memory cannot fail
+func (s *ApptainerStderr) Capture(piece []byte) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	_, _ = s.tail.Write(piece) // writing to memory cannot fail
 }
 
 // AppendFatalError appends Apptainer's fatal error to the exit description how, if the exit code
 // and stderr indicate that Apptainer itself failed.
-func (r *ApptainerStderr) AppendFatalError(how string, code int) string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	lines := strings.Split(strings.TrimSpace(r.tail.String()), "\n")
+func (s *ApptainerStderr) AppendFatalError(how string, code int) string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	lines := strings.Split(strings.TrimSpace(s.tail.String()), "\n")
 	if code != apptainerFailureCode || !strings.HasPrefix(lines[len(lines)-1], apptainerFatalPrefix) {
 		return how
 	}
-	return how + ": " + r.tail.lastLine()
+	return how + ": " + s.tail.lastLine()
 }

@@ -19,13 +19,13 @@ type RuntimeInfo struct {
 }
 
 // HasNVIDIARuntime reports whether the NVIDIA runtime is registered with the container runtime.
-func (e RuntimeInfo) HasNVIDIARuntime() bool {
-	_, ok := e.Info.Runtimes[nvidiaDriver]
+func (i RuntimeInfo) HasNVIDIARuntime() bool {
+	_, ok := i.Info.Runtimes[nvidiaDriver]
 	return ok
 }
 
 // HasCDI reports whether any CDI file describes an NVIDIA GPU.
-func (e RuntimeInfo) HasCDI() bool { return len(loadCDIDevices(e.Info.CDISpecDirs)) > 0 }
+func (i RuntimeInfo) HasCDI() bool { return len(loadCDIDevices(i.Info.CDISpecDirs)) > 0 }
 
 // AddDevices adds the devices with the given files and IDs to c. It returns the ID of the first
 // device that the runtime cannot attach, or "" on success.

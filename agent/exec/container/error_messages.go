@@ -74,7 +74,7 @@ const (
 
 // ExplainPullError returns a user-facing message for a failed pull. If the error is not recognized,
 // ok is false.
-func (a ErrorContext) ExplainPullError(err error) (message string, kind PullErrorKind, ok bool) {
+func (c ErrorContext) ExplainPullError(err error) (message string, kind PullErrorKind, ok bool) {
 	if err == nil {
 		return "", PullErrorOther, false
 	}
@@ -82,10 +82,10 @@ func (a ErrorContext) ExplainPullError(err error) (message string, kind PullErro
 	for _, row := range pullErrorPatterns {
 		if strings.Contains(text, row.substring) {
 			output := row.message
-			if output == msgAuthRequired && a.HasAuth {
+			if output == msgAuthRequired && c.HasAuth {
 				output = msgAuthRejected
 			}
-			fill := strings.NewReplacer("IMAGE", a.Image, "REGISTRY", a.Registry, "NODE", a.Node, "MACHINE", "linux/"+runtime.GOARCH)
+			fill := strings.NewReplacer("IMAGE", c.Image, "REGISTRY", c.Registry, "NODE", c.Node, "MACHINE", "linux/"+runtime.GOARCH)
 			return fill.Replace(output), row.kind, true
 		}
 	}
@@ -108,7 +108,7 @@ var mountErrorPatterns = []struct{ substring, reason string }{
 
 // ExplainMountError returns a user-facing message if err is a recognized failure to mount source at
 // target. Otherwise ok is false.
-func (a ErrorContext) ExplainMountError(err error, source, target string) (message string, ok bool) {
+func (c ErrorContext) ExplainMountError(err error, source, target string) (message string, ok bool) {
 	if err == nil {
 		return "", false
 	}
@@ -119,7 +119,7 @@ func (a ErrorContext) ExplainMountError(err error, source, target string) (messa
 	}
 	for _, row := range mountErrorPatterns {
 		if strings.Contains(low, row.substring) {
-			return "folder " + source + " of node " + a.Node + " cannot be mounted at " + target + " in image " + a.Image + ": " + row.reason, true
+			return "folder " + source + " of node " + c.Node + " cannot be mounted at " + target + " in image " + c.Image + ": " + row.reason, true
 		}
 	}
 	return "", false

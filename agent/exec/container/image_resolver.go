@@ -43,61 +43,61 @@ type ImageResolver struct {
 }
 
 // Close unpins the resolved image. The image can then be pruned unless a container uses the image.
-func (f *ImageResolver) Close() { f.pin.release() }
+func (r *ImageResolver) Close() { r.pin.release() }
 
-// Resolve returns the image for f.Name. It pulls the image if the image is missing or a mutable tag
+// Resolve returns the image for r.Name. It pulls the image if the image is missing or a mutable tag
 // has changed.
-func (f *ImageResolver) Resolve(ctx context.Context) (docker.Image, ResolvedImage, error) {
+func (r *ImageResolver) Resolve(ctx context.Context) (docker.Image, ResolvedImage, error) {
 	lookups := 0
-	if docker.IsMutableTag(f.Name) {
-		if old, err := f.Client.InspectImage(ctx, f.Name); err == nil && f.refreshMutableTag(ctx, old) {
+	if docker.IsMutableTag(r.Name) {
+		if old, err := r.Client.InspectImage(ctx, r.Name); err == nil && r.refreshMutableTag(ctx, old) {
 			lookups = 1
 		}
 	}
-	image, fetched, err := f.ensureImage(ctx, f.Name, f.Retry)
+	image, fetched, err := r.ensureImage(ctx, r.Name, r.Retry)
 	if fetched {
 		lookups = 1
 	}
-	return f.finishResolve(image, ResolvedImage{Reference: repoDigest(image, f.Name), Lookups: lookups}, fetched, err)
+	return r.finishResolve(image, ResolvedImage{Reference: repoDigest(image, r.Name), Lookups: lookups}, fetched, err)
 }
 
 // finishResolve checks the image's architecture, sets found.ID and rewrites err for users.
-func (f *ImageResolver) finishResolve(image docker.Image, found ResolvedImage, fetched bool, err error) (docker.Image, ResolvedImage, error) {
+func (r *ImageResolver) finishResolve(image docker.Image, found ResolvedImage, fetched bool, err error) (docker.Image, ResolvedImage, error) {
 	if err == nil && isUnsupportedArch(image.Architecture) {
-		err = fmt.Errorf("image %s is made for %s, and node %s has %s", f.Name, image.Architecture, f.Node, runtime.GOARCH)
+		err = fmt.Errorf("image %s is made for %s, and node %s has %s", r.Name, image.Architecture, r.Node, runtime.GOARCH)
 	} else if err != nil && !errors.Is(err, context.Canceled) {
-		err = f.explainError(err, fetched)
+		err = r.explainError(err, fetched)
 	}
 	found.ID = image.ID
 	return image, found, err
 }
 
 // ResolvePeerImage returns the image that another rank resolved. If the registry has dropped that
-// image, ResolvePeerImage pulls f.Name again and increments Lookups, so that the other ranks switch
+// image, ResolvePeerImage pulls r.Name again and increments Lookups, so that the other ranks switch
 // to the new image. If no registry ever had the image, each node uses its local image.
-func (f *ImageResolver) ResolvePeerImage(ctx context.Context, other ResolvedImage) (docker.Image, ResolvedImage, error) {
-	retry := f.Retry
+func (r *ImageResolver) ResolvePeerImage(ctx context.Context, other ResolvedImage) (docker.Image, ResolvedImage, error) {
+	retry := r.Retry
 	if other.Lookups == 0 { // the registry may not exist, so do not wait for it
 		retry = func(_ context.Context, attempt func() error) error { return attempt() }
 	}
-	image, _, err := f.ensureImage(ctx, other.Reference, retry)
+	image, _, err := r.ensureImage(ctx, other.Reference, retry)
 	if err == nil {
-		return f.finishResolve(image, ResolvedImage{Reference: other.Reference, Lookups: other.Lookups}, true, nil)
+		return r.finishResolve(image, ResolvedImage{Reference: other.Reference, Lookups: other.Lookups}, true, nil)
 	}
-	_, kind, _ := f.errorContext().ExplainPullError(err)
+	_, kind, _ := r.errorContext().ExplainPullError(err)
 	unreachable := starterror.Classify(err) == starterror.Class{Source: starterror.Registry, Transient: true}
 	if kind != PullErrorNotFound && (other.Lookups > 0 || !unreachable) {
-		return f.finishResolve(image, ResolvedImage{}, true, err)
+		return r.finishResolve(image, ResolvedImage{}, true, err)
 	}
-	if err = f.pull(ctx, f.Name); err == nil || other.Lookups > 0 {
+	if err = r.pull(ctx, r.Name); err == nil || other.Lookups > 0 {
 		if err == nil {
-			image, _, err = f.ensureImage(ctx, f.Name, retry)
+			image, _, err = r.ensureImage(ctx, r.Name, retry)
 		}
-		return f.finishResolve(image, ResolvedImage{Reference: repoDigest(image, f.Name), Lookups: other.Lookups + 1}, true, err)
+		return r.finishResolve(image, ResolvedImage{Reference: repoDigest(image, r.Name), Lookups: other.Lookups + 1}, true, err)
 	}
-	f.LogNotice("the ranks have different images under " + f.Name + ", and no registry has one: node " + f.Node + " runs its own")
-	image, _, err = f.ensureImage(ctx, f.Name, retry)
-	return f.finishResolve(image, ResolvedImage{NodeLocal: true}, true, err)
+	r.LogNotice("the ranks have different images under " + r.Name + ", and no registry has one: node " + r.Node + " runs its own")
+	image, _, err = r.ensureImage(ctx, r.Name, retry)
+	return r.finishResolve(image, ResolvedImage{NodeLocal: true}, true, err)
 }
 
 // repoDigest returns the name@digest reference by which other nodes can pull the image, or "" if
@@ -114,21 +114,21 @@ func repoDigest(image docker.Image, name string) string {
 
 // ensureImage returns the image for reference, pulling the image if needed, and pins the image
 // against pruning.
-func (f *ImageResolver) ensureImage(ctx context.Context, reference string, retry func(context.Context, func() error) error) (image docker.Image, fetched bool, err error) {
+func (r *ImageResolver) ensureImage(ctx context.Context, reference string, retry func(context.Context, func() error) error) (image docker.Image, fetched bool, err error) {
 	err = retry(ctx, func() (err error) {
-		if image, err = f.Client.InspectImage(ctx, reference); docker.IsNotFound(err) {
+		if image, err = r.Client.InspectImage(ctx, reference); docker.IsNotFound(err) {
 			if !fetched {
 				fetched = true
-				f.LogNotice("fetching image " + reference)
+				r.LogNotice("fetching image " + reference)
 			}
-			if err = f.pull(ctx, reference); err == nil {
-				image, err = f.Client.InspectImage(ctx, reference)
+			if err = r.pull(ctx, reference); err == nil {
+				image, err = r.Client.InspectImage(ctx, reference)
 			}
 		}
 		if err == nil {
-			f.pin.release()
-			if f.pin = f.Store.pinImage(image.ID); f.pin != nil {
-				image, err = f.Client.InspectImage(ctx, image.ID) // the image may have been pruned before it was pinned
+			r.pin.release()
+			if r.pin = r.Store.pinImage(image.ID); r.pin != nil {
+				image, err = r.Client.InspectImage(ctx, image.ID) // the image may have been pruned before it was pinned
 			}
 		}
 		return err
@@ -136,22 +136,22 @@ func (f *ImageResolver) ensureImage(ctx context.Context, reference string, retry
 	return image, fetched, err
 }
 
-// refreshMutableTag pulls f.Name if the registry has a newer image, and reports whether the local
+// refreshMutableTag pulls r.Name if the registry has a newer image, and reports whether the local
 // image is now confirmed as current. A failure is not fatal: the local image is usable and may have
 // been built locally.
-func (f *ImageResolver) refreshMutableTag(ctx context.Context, old docker.Image) bool {
-	if f.registryAuth == "" {
-		f.registryAuth = LookupRegistryAuth(ctx, f.Name, f.LogNotice)
+func (r *ImageResolver) refreshMutableTag(ctx context.Context, old docker.Image) bool {
+	if r.registryAuth == "" {
+		r.registryAuth = LookupRegistryAuth(ctx, r.Name, r.LogNotice)
 	}
 	checkCtx, cancel := context.WithTimeout(ctx, tagCheckTimeout)
 	defer cancel()
-	newest, err := f.Client.IsImageUpToDate(checkCtx, f.Name, f.registryAuth)
+	newest, err := r.Client.IsImageUpToDate(checkCtx, r.Name, r.registryAuth)
 	if err != nil || newest {
 		return err == nil
 	}
-	f.LogNotice("fetching image " + f.Name + ", which is newer at its registry")
-	if err := f.pull(ctx, f.Name); err != nil {
-		f.LogNotice("the older image of the node is used: " + f.explainError(err, true).Error())
+	r.LogNotice("fetching image " + r.Name + ", which is newer at its registry")
+	if err := r.pull(ctx, r.Name); err != nil {
+		r.LogNotice("the older image of the node is used: " + r.explainError(err, true).Error())
 		return false
 	}
 	return true
@@ -168,25 +168,25 @@ func LookupRegistryAuth(ctx context.Context, image string, note func(string)) st
 }
 
 // pull pulls an image, pruning unused images that llmos pulled if disk space is needed.
-func (f *ImageResolver) pull(ctx context.Context, reference string) error {
-	if f.registryAuth == "" {
-		f.registryAuth = LookupRegistryAuth(ctx, f.Name, f.LogNotice)
+func (r *ImageResolver) pull(ctx context.Context, reference string) error {
+	if r.registryAuth == "" {
+		r.registryAuth = LookupRegistryAuth(ctx, r.Name, r.LogNotice)
 	}
-	defer f.reportPullProgress(docker.PullProgress{})
-	done := f.Store.trackPull(ctx, f.Client, reference)
-	pruner := f.Store.NewPruner(ctx, f.Client)
+	defer r.reportPullProgress(docker.PullProgress{})
+	done := r.Store.trackPull(ctx, r.Client, reference)
+	pruner := r.Store.NewPruner(ctx, r.Client)
 	_ = pruner.PruneIfLow(ctx) // the pull itself reports a lack of space
 	var lastTotal int64
 	onProgress := func(p docker.PullProgress) {
-		f.reportPullProgress(p)
+		r.reportPullProgress(p)
 		if p.Total > lastTotal {
 			lastTotal = p.Total
 			pruner.PruneUntilFree(ctx, unpackedSizeFactor*(p.Total-p.Done))
 		}
 	}
-	err := f.Client.Pull(ctx, reference, f.registryAuth, onProgress)
+	err := r.Client.Pull(ctx, reference, r.registryAuth, onProgress)
 	if err != nil && strings.Contains(err.Error(), "no space left on device") && pruner.PruneUntilFree(ctx, PruneAll) > 0 {
-		err = f.Client.Pull(ctx, reference, f.registryAuth, onProgress)
+		err = r.Client.Pull(ctx, reference, r.registryAuth, onProgress)
 	}
 	if err == nil {
 		done(ctx)
@@ -195,36 +195,36 @@ func (f *ImageResolver) pull(ctx context.Context, reference string) error {
 }
 
 // reportPullProgress publishes the pull progress as the task's wait reason.
-func (f *ImageResolver) reportPullProgress(p docker.PullProgress) {
+func (r *ImageResolver) reportPullProgress(p docker.PullProgress) {
 	switch {
 	case p.Done < p.Total:
-		f.SetWaitReason("fetches image " + f.Name + ": " + p.String())
+		r.SetWaitReason("fetches image " + r.Name + ": " + p.String())
 	case p.Total > 0:
-		f.SetWaitReason("unpacks image " + f.Name)
+		r.SetWaitReason("unpacks image " + r.Name)
 	default:
-		f.SetWaitReason("")
+		r.SetWaitReason("")
 	}
 }
 
-func (f *ImageResolver) errorContext() ErrorContext {
-	return ErrorContext{Image: f.Name, Registry: docker.RegistryHost(f.Name), Node: f.Node, HasAuth: f.registryAuth != ""}
+func (r *ImageResolver) errorContext() ErrorContext {
+	return ErrorContext{Image: r.Name, Registry: docker.RegistryHost(r.Name), Node: r.Node, HasAuth: r.registryAuth != ""}
 }
 
 // explainError rewrites a runtime error for users. The fetched argument means that a pull was
 // attempted.
-func (f *ImageResolver) explainError(err error, fetched bool) error {
-	v, a := starterror.Classify(err), f.errorContext()
+func (r *ImageResolver) explainError(err error, fetched bool) error {
+	v, a := starterror.Classify(err), r.errorContext()
 	if message, _, ok := a.ExplainPullError(err); ok && fetched {
-		f.LogNotice("the container engine says: " + err.Error())
+		r.LogNotice("the container engine says: " + err.Error())
 		return rewordError(message, err)
 	}
 	switch {
 	case v.Source == starterror.Registry && v.Transient:
-		return fmt.Errorf("registry %s does not answer, and image %s is not on node %s: %w", a.Registry, f.Name, f.Node, err)
+		return fmt.Errorf("registry %s does not answer, and image %s is not on node %s: %w", a.Registry, r.Name, r.Node, err)
 	case fetched && v.Source != starterror.Runtime:
-		return fmt.Errorf("image %s is not on node %s and could not be fetched: %w", f.Name, f.Node, err)
+		return fmt.Errorf("image %s is not on node %s and could not be fetched: %w", r.Name, r.Node, err)
 	}
-	return fmt.Errorf("image %s cannot be used on node %s: %w", f.Name, f.Node, err)
+	return fmt.Errorf("image %s cannot be used on node %s: %w", r.Name, r.Node, err)
 }
 
 // isUnsupportedArch reports whether this host can run the architecture neither natively nor through

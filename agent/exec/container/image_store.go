@@ -40,9 +40,9 @@ type imageRecord struct {
 // imagePin is a locked record file, which protects an image from pruning.
 type imagePin struct{ file *os.File }
 
-func (r *imagePin) release() {
-	if r != nil {
-		r.file.Close() // also releases the lock
+func (p *imagePin) release() {
+	if p != nil {
+		p.file.Close() // also releases the lock
 	}
 }
 
@@ -143,10 +143,10 @@ func (s ImageStore) NewPruner(ctx context.Context, e *docker.Client) ImagePruner
 }
 
 // PruneIfLow removes images if less than 10% of the disk is free.
-func (r ImagePruner) PruneIfLow(ctx context.Context) error {
-	free, all, err := r.DiskSpace()
+func (p ImagePruner) PruneIfLow(ctx context.Context) error {
+	free, all, err := p.DiskSpace()
 	if err == nil && free < all/100*minFreePercent {
-		r.PruneUntilFree(ctx, all/100*targetFreePercent)
+		p.PruneUntilFree(ctx, all/100*targetFreePercent)
 	}
 	return err
 }
@@ -156,8 +156,8 @@ const PruneAll = math.MaxInt64
 
 // PruneUntilFree removes images, least recently used first, until the given number of bytes is
 // free.
-func (r ImagePruner) PruneUntilFree(ctx context.Context, bytes int64) (removed int) {
-	entries, err := os.ReadDir(r.store.Dir)
+func (p ImagePruner) PruneUntilFree(ctx context.Context, bytes int64) (removed int) {
+	entries, err := os.ReadDir(p.store.Dir)
 	if err != nil {
 		return 0
 	}
@@ -169,10 +169,10 @@ func (r ImagePruner) PruneUntilFree(ctx context.Context, bytes int64) (removed i
 	}
 	slices.SortFunc(entries, func(a, b fs.DirEntry) int { return used[a.Name()].Compare(used[b.Name()]) })
 	for _, e := range entries {
-		if free, _, err := r.DiskSpace(); err != nil || free >= bytes {
+		if free, _, err := p.DiskSpace(); err != nil || free >= bytes {
 			break
 		}
-		if r.removeIfUnused(ctx, filepath.Join(r.store.Dir, e.Name())) {
+		if p.removeIfUnused(ctx, filepath.Join(p.store.Dir, e.Name())) {
 			removed++
 		}
 	}
@@ -182,7 +182,7 @@ func (r ImagePruner) PruneUntilFree(ctx context.Context, bytes int64) (removed i
 // removeIfUnused removes the image of the record file at path, and reports whether the removal
 // succeeded. An image is kept if it is pinned, is used by a container, or has a tag that llmos did
 // not pull.
-func (r ImagePruner) removeIfUnused(ctx context.Context, path string) bool {
+func (p ImagePruner) removeIfUnused(ctx context.Context, path string) bool {
 	f, err := os.Open(path)
 	if err != nil {
 		return false
@@ -191,8 +191,8 @@ func (r ImagePruner) removeIfUnused(ctx context.Context, path string) bool {
 	if unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil {
 		return false
 	}
-	k := r.store.readRecord(path)
-	image, err := r.client.InspectImage(ctx, k.ID)
+	k := p.store.readRecord(path)
+	image, err := p.client.InspectImage(ctx, k.ID)
 	if k.ID == "" || docker.IsNotFound(err) {
 		_ = os.Remove(path) // the image is already gone or the record is corrupt
 		return false
@@ -200,11 +200,11 @@ func (r ImagePruner) removeIfUnused(ctx context.Context, path string) bool {
 	if err != nil || slices.ContainsFunc(image.RepoTags, func(tag string) bool { return !k.ownsTag(tag) }) {
 		return false
 	}
-	if used, err := r.client.IsImageInUse(ctx, k.ID); err != nil || used {
+	if used, err := p.client.IsImageInUse(ctx, k.ID); err != nil || used {
 		return false
 	}
 	for _, name := range slices.Concat(image.RepoTags, image.RepoDigests, []string{k.ID}) {
-		if err := r.client.RemoveImage(ctx, name); err != nil {
+		if err := p.client.RemoveImage(ctx, name); err != nil {
 			return false
 		}
 	}
@@ -212,8 +212,8 @@ func (r ImagePruner) removeIfUnused(ctx context.Context, path string) bool {
 }
 
 // ownsTag reports whether llmos pulled the image under tag.
-func (k imageRecord) ownsTag(tag string) bool {
-	return slices.ContainsFunc(k.Names, func(name string) bool {
+func (r imageRecord) ownsTag(tag string) bool {
+	return slices.ContainsFunc(r.Names, func(name string) bool {
 		if docker.RepositoryName(name) == name {
 			name += ":latest"
 		}

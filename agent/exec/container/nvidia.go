@@ -126,8 +126,8 @@ func loadCDIDevices(dirs []string) map[string][]docker.Device {
 	return known
 }
 
-func (f cdiContainerEdits) devices() (out []docker.Device) {
-	for _, n := range f.Nodes {
+func (e cdiContainerEdits) devices() (out []docker.Device) {
+	for _, n := range e.Nodes {
 		host := cmp.Or(n.HostPath, n.Path)
 		out = append(out, docker.Device{PathOnHost: host, PathInContainer: n.Path, CgroupPermissions: "rw"})
 	}

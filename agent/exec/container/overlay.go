@@ -21,8 +21,8 @@ type OverlayLayers struct{ UpperDir, LowerDir string }
 // TopLevelDirMode returns the mode of a directory in the image's root, from the topmost layer that
 // has the name. If the name is missing or is not a directory, or the layers are inaccessible, known
 // is false.
-func (f OverlayLayers) TopLevelDirMode(name string) (mode fs.FileMode, known bool) {
-	for _, layer := range append([]string{f.UpperDir}, filepath.SplitList(f.LowerDir)...) {
+func (l OverlayLayers) TopLevelDirMode(name string) (mode fs.FileMode, known bool) {
+	for _, layer := range append([]string{l.UpperDir}, filepath.SplitList(l.LowerDir)...) {
 		if !filepath.IsAbs(layer) || strings.Contains(name, "/") {
 			return 0, false
 		}
@@ -42,8 +42,8 @@ func (f OverlayLayers) TopLevelDirMode(name string) (mode fs.FileMode, known boo
 
 // HasExecutable reports whether the absolute path is an executable file or a symbolic link in the
 // topmost layer that has the path. It also returns false if the layers are inaccessible.
-func (f OverlayLayers) HasExecutable(path string) bool {
-	for _, layer := range append([]string{f.UpperDir}, filepath.SplitList(f.LowerDir)...) {
+func (l OverlayLayers) HasExecutable(path string) bool {
+	for _, layer := range append([]string{l.UpperDir}, filepath.SplitList(l.LowerDir)...) {
 		root, err := os.OpenRoot(layer) // links in the image must not resolve to host files
 		if err != nil {
 			return false

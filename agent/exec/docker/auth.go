@@ -118,8 +118,8 @@ func registryAddress(registry string) string {
 
 // lookupCredentials returns the credentials for registry, or the zero value if there are none. A
 // credential helper takes precedence over the entries in the file.
-func (k authFile) lookupCredentials(ctx context.Context, registry string) (registryCredentials, error) {
-	if helper := cmp.Or(k.Helpers[registry], k.Helpers[registryAddress(registry)], k.Helper); helper != "" {
+func (f authFile) lookupCredentials(ctx context.Context, registry string) (registryCredentials, error) {
+	if helper := cmp.Or(f.Helpers[registry], f.Helpers[registryAddress(registry)], f.Helper); helper != "" {
 		found, err := client.Get(func(args ...string) client.Program {
 			return credentialHelper{exec.CommandContext(ctx, "docker-credential-"+helper, args...)}
 		}, registryAddress(registry))
@@ -133,7 +133,7 @@ func (k authFile) lookupCredentials(ctx context.Context, registry string) (regis
 			return registryCredentials{Username: found.Username, Password: found.Secret}, nil
 		}
 	}
-	for at, entry := range k.Auths { // order is irrelevant, assuming one entry per registry
+	for at, entry := range f.Auths { // order is irrelevant, assuming one entry per registry
 		host, _, _ := strings.Cut(strings.TrimPrefix(strings.TrimPrefix(at, "https://"), "http://"), "/")
 		if at != registryAddress(registry) && host != registry {
 			continue
@@ -150,4 +150,4 @@ func (k authFile) lookupCredentials(ctx context.Context, registry string) (regis
 // credentialHelper adapts an exec.Cmd to client.Program, so that a context can cancel the helper.
 type credentialHelper struct{ *exec.Cmd }
 
-func (p credentialHelper) Input(in io.Reader) { p.Stdin = in }
+func (h credentialHelper) Input(in io.Reader) { h.Stdin = in }

@@ -99,52 +99,52 @@ func (c *Client) MonitorDaemon() *DaemonMonitor {
 const liveRestoreCheckDelay = 2 * time.Second
 
 // ContainerStarted schedules the live restore check. Call it once the container is running.
-func (p *DaemonMonitor) ContainerStarted() {
-	if p != nil {
-		time.AfterFunc(liveRestoreCheckDelay, p.checkLiveRestore)
+func (m *DaemonMonitor) ContainerStarted() {
+	if m != nil {
+		time.AfterFunc(liveRestoreCheckDelay, m.checkLiveRestore)
 	}
 }
 
-func (p *DaemonMonitor) checkLiveRestore() {
-	info, _ := p.client.Info(p.ctx)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.liveRestore = info.LiveRestoreEnabled
+func (m *DaemonMonitor) checkLiveRestore() {
+	info, _ := m.client.Info(m.ctx)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.liveRestore = info.LiveRestoreEnabled
 }
 
 // Close stops the monitor.
-func (p *DaemonMonitor) Close() {
-	if p == nil {
+func (m *DaemonMonitor) Close() {
+	if m == nil {
 		return
 	}
-	p.cancel()
-	<-p.done
+	m.cancel()
+	<-m.done
 }
 
-func (p *DaemonMonitor) reconnectLoop(ctx context.Context) {
-	defer close(p.done)
-	p.mu.Lock()
-	gone, delay := p.disconnected, minReconnectDelay
-	p.mu.Unlock()
+func (m *DaemonMonitor) reconnectLoop(ctx context.Context) {
+	defer close(m.done)
+	m.mu.Lock()
+	gone, delay := m.disconnected, minReconnectDelay
+	m.mu.Unlock()
 	for ctx.Err() == nil {
 		if gone != nil {
 			<-gone
-			p.setConnState(nil, time.Now())
+			m.setConnState(nil, time.Now())
 			delay = minReconnectDelay
 		}
 		_ = ctxtime.Sleep(ctx, delay)
 		delay = min(2*delay, maxReconnectDelay)
-		next, err := p.client.WatchDisconnect(ctx)
+		next, err := m.client.WatchDisconnect(ctx)
 		if gone = next; err == nil {
-			p.setConnState(gone, time.Time{})
+			m.setConnState(gone, time.Time{})
 		}
 	}
 }
 
-func (p *DaemonMonitor) setConnState(gone <-chan struct{}, since time.Time) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.disconnected, p.downSince = gone, since
+func (m *DaemonMonitor) setConnState(gone <-chan struct{}, since time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.disconnected, m.downSince = gone, since
 }
 
 // DaemonState is the state of the daemon just after a container exits. The state indicates whether
@@ -164,19 +164,19 @@ const daemonShutdownWindow = 20 * time.Second
 
 // State returns the current state of the daemon. If the daemon does not respond within timeout, the
 // result is DaemonUnreachable. A nil DaemonMonitor returns DaemonRunning.
-func (p *DaemonMonitor) State(timeout time.Duration) DaemonState {
-	if p == nil {
+func (m *DaemonMonitor) State(timeout time.Duration) DaemonState {
+	if m == nil {
 		return DaemonRunning
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	since, leaving := p.isDownOrStopping(ctx)
-	p.mu.Lock()
-	defer p.mu.Unlock()
+	since, leaving := m.isDownOrStopping(ctx)
+	m.mu.Lock()
+	defer m.mu.Unlock()
 	switch {
 	case !leaving:
 		return DaemonRunning
-	case ctx.Err() != nil || p.liveRestore || time.Since(since) > daemonShutdownWindow:
+	case ctx.Err() != nil || m.liveRestore || time.Since(since) > daemonShutdownWindow:
 		return DaemonUnreachable
 	}
 	return DaemonStopping
@@ -185,10 +185,10 @@ func (p *DaemonMonitor) State(timeout time.Duration) DaemonState {
 // isDownOrStopping reports whether the daemon is down or shutting down, and since when. The check
 // opens a new connection, because Docker accepts no new connections while stopping containers but
 // keeps existing connections open until the daemon exits.
-func (p *DaemonMonitor) isDownOrStopping(ctx context.Context) (since time.Time, leaving bool) {
-	p.mu.Lock()
-	gone, since := p.disconnected, p.downSince
-	p.mu.Unlock()
+func (m *DaemonMonitor) isDownOrStopping(ctx context.Context) (since time.Time, leaving bool) {
+	m.mu.Lock()
+	gone, since := m.disconnected, m.downSince
+	m.mu.Unlock()
 	if gone == nil {
 		return since, true
 	}
@@ -196,7 +196,7 @@ func (p *DaemonMonitor) isDownOrStopping(ctx context.Context) (since time.Time, 
 	defer cancel()
 	answered := make(chan error, 1)
 	go func() {
-		_, err := p.client.WatchDisconnect(ctx)
+		_, err := m.client.WatchDisconnect(ctx)
 		answered <- err
 	}()
 	select {

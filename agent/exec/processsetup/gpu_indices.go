@@ -51,21 +51,21 @@ func ResolveGPUIndices(vars []GPUVariable, canOpen func(file string) bool, env [
 	}
 }
 
-func (s GPUVariable) visibleIndices(canOpen func(file string) bool) string {
-	if slices.ContainsFunc(s.AmbiguousFiles, canOpen) {
-		return s.Value
+func (v GPUVariable) visibleIndices(canOpen func(file string) bool) string {
+	if slices.ContainsFunc(v.AmbiguousFiles, canOpen) {
+		return v.Value
 	}
 	places, count := map[string]string{}, 0
-	for _, file := range s.HostDeviceFiles {
+	for _, file := range v.HostDeviceFiles {
 		if canOpen(file) {
 			places[file] = strconv.Itoa(count)
 			count++
 		}
 	}
-	numbers := make([]string, len(s.DeviceFiles))
-	for i, file := range s.DeviceFiles {
+	numbers := make([]string, len(v.DeviceFiles))
+	for i, file := range v.DeviceFiles {
 		if numbers[i] = places[file]; numbers[i] == "" {
-			return s.Value
+			return v.Value
 		}
 	}
 	return strings.Join(numbers, ",")

@@ -38,23 +38,23 @@ type mountTableCache struct {
 }
 
 // read returns the current mount table, rereading the file only after a change.
-func (w *mountTableCache) read() (string, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if !w.open {
+func (c *mountTableCache) read() (string, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.open {
 		fd, err := unix.Open(selfMountinfoPath, unix.O_RDONLY|unix.O_CLOEXEC, 0) // avoid package os: the Go poller would consume the change event
 		if err != nil {
 			return "", err
 		}
-		w.open, w.fd = true, fd
+		c.open, c.fd = true, fd
 	}
-	same, err := unix.Poll([]unix.PollFd{{Fd: int32(w.fd), Events: unix.POLLPRI}}, 0)
-	if w.text != "" && err == nil && same == 0 {
-		return w.text, nil
+	same, err := unix.Poll([]unix.PollFd{{Fd: int32(c.fd), Events: unix.POLLPRI}}, 0)
+	if c.text != "" && err == nil && same == 0 {
+		return c.text, nil
 	}
 	text, err := os.ReadFile(selfMountinfoPath)
-	w.text = string(text)
-	return w.text, err
+	c.text = string(text)
+	return c.text, err
 }
 
 // mountPathUnescaper decodes the octal escapes in mountinfo paths.

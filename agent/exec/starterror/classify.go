@@ -28,11 +28,11 @@ type Class struct {
 // RetryTimeout returns how long a task attempt retries an error of this class, or 0 if the error is
 // not transient. A container runtime gets less time than a registry because another node may have a
 // working, idle runtime.
-func (v Class) RetryTimeout() time.Duration {
+func (c Class) RetryTimeout() time.Duration {
 	switch {
-	case !v.Transient:
+	case !c.Transient:
 		return 0
-	case v.Source == Runtime:
+	case c.Source == Runtime:
 		return time.Minute
 	}
 	return 3 * time.Minute
@@ -96,7 +96,7 @@ type classifiedError struct {
 	class Class
 }
 
-func (b *classifiedError) Unwrap() error { return b.error }
+func (e *classifiedError) Unwrap() error { return e.error }
 
 // Wrap attaches a class to err without changing the error message. It returns nil if err is nil.
 func Wrap(source FaultSource, transient bool, err error) error {

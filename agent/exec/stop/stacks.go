@@ -33,31 +33,31 @@ const (
 var pySpyPaths = []string{"/usr/local/bin/py-spy", "/usr/bin/py-spy"}
 
 // dumpStacks writes the stack traces of the task's processes to the task log.
-func (o Request) dumpStacks() {
+func (r Request) dumpStacks() {
 	ctx, cancel := context.WithTimeout(context.Background(), stackDumpTimeout)
 	defer cancel()
 	var all []*Process
-	for _, roots := range o.List(stackDumpSignal) {
+	for _, roots := range r.List(stackDumpSignal) {
 		roots.walk(func(p *Process) {
 			if p.isAlive() && !p.ContainerOnly && len(all) < maxDumpedProcesses {
 				all = append(all, p)
 			}
 		})
 	}
-	o.LogStacks(fmt.Sprintf("the attempt hangs, and is stopped; the stacks of its processes here (%d):", len(all)))
+	r.LogStacks(fmt.Sprintf("the attempt hangs, and is stopped; the stacks of its processes here (%d):", len(all)))
 	for _, p := range all {
-		o.LogStacks(fmt.Sprintf("process %d (%s)%s", p.PID, p.program, summarizeThreads(p.PID)))
+		r.LogStacks(fmt.Sprintf("process %d (%s)%s", p.PID, p.program, summarizeThreads(p.PID)))
 		if !strings.HasPrefix(p.program, "python") {
 			continue
 		}
 		if dump := runPySpy(ctx, p.PID); dump != "" {
-			o.LogStacks(dump)
+			r.LogStacks(dump)
 		} else if p.catches {
-			o.Send(p, stackDumpSignal)
-			o.Send(p, unix.SIGCONT)
+			r.Send(p, stackDumpSignal)
+			r.Send(p, unix.SIGCONT)
 			_ = ctxtime.Sleep(ctx, stackWriteDelay/10) // keeps the output of different processes from interleaving
 		} else {
-			o.LogStacks("its Python tells no stacks: install py-spy on the node, or call llmos.init()")
+			r.LogStacks("its Python tells no stacks: install py-spy on the node, or call llmos.init()")
 		}
 	}
 	_ = ctxtime.Sleep(ctx, stackWriteDelay)

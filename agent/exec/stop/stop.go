@@ -86,16 +86,16 @@ func Start(o Request, done <-chan struct{}) (over <-chan struct{}) {
 
 // run polls the process tree and signals processes until the stop is over. Polling is necessary
 // because there is no notification when a grandchild exits or changes a signal handler.
-func (t *stopper) run(done <-chan struct{}, grace time.Duration) {
-	defer close(t.done)
-	if t.sig == unix.SIGKILL {
+func (s *stopper) run(done <-chan struct{}, grace time.Duration) {
+	defer close(s.done)
+	if s.sig == unix.SIGKILL {
 		return
 	}
 	deadline := time.After(grace)
-	monitor := newWriteMonitor(t.checkpointDir)
+	monitor := newWriteMonitor(s.checkpointDir)
 	for pause := minPollInterval; ; {
 		start := time.Now()
-		left, progressed := t.signalNextProcesses(t.list())
+		left, progressed := s.signalNextProcesses(s.list())
 		if !left {
 			return
 		}
@@ -106,13 +106,13 @@ func (t *stopper) run(done <-chan struct{}, grace time.Duration) {
 		case <-done:
 			return
 		case <-deadline:
-			t.signalBeforeKill(t.list())
+			s.signalBeforeKill(s.list())
 			return
-		case <-t.exited:
+		case <-s.exited:
 		case <-time.After(max(pause, min(pollIdleFactor*time.Since(start), maxThrottledInterval))):
 		}
-		if t.checkpointDir != "" && monitor.idleDuration(time.Now()) > checkpointIdleTimeout {
-			t.signalBeforeKill(t.list())
+		if s.checkpointDir != "" && monitor.idleDuration(time.Now()) > checkpointIdleTimeout {
+			s.signalBeforeKill(s.list())
 			return
 		}
 	}
@@ -121,51 +121,51 @@ func (t *stopper) run(done <-chan struct{}, grace time.Duration) {
 // signalNextProcesses signals the processes that are due in the current stage. left reports whether
 // the task has any processes. progressed reports whether any process was signaled for the first
 // time.
-func (t *stopper) signalNextProcesses(roots []*Process) (left, progressed bool) {
-	if len(t.signaled) > maxTrackedProcesses {
-		t.forgetExited(roots)
+func (s *stopper) signalNextProcesses(roots []*Process) (left, progressed bool) {
+	if len(s.signaled) > maxTrackedProcesses {
+		s.forgetExited(roots)
 	}
-	signaled, busy := len(t.signaled), false
+	signaled, busy := len(s.signaled), false
 	var targets []*Process
 	for _, p := range roots {
-		busy = t.collectSignalTargets(p, &targets) || busy
+		busy = s.collectSignalTargets(p, &targets) || busy
 	}
 	for _, p := range roots {
-		p.walk(t.suspendIfWaiting)
+		p.walk(s.suspendIfWaiting)
 	}
 	for _, p := range targets {
-		t.handlerSignaled = true
-		t.sendStopSignal(p, true)
+		s.handlerSignaled = true
+		s.sendStopSignal(p, true)
 		for _, c := range p.foregroundChildren() {
-			t.signalRemaining(c, nil)
+			s.signalRemaining(c, nil)
 		}
 	}
 	if !busy {
-		draining := t.drainingPipeReaders(roots)
+		draining := s.drainingPipeReaders(roots)
 		for _, p := range roots {
-			t.signalRemaining(p, draining)
+			s.signalRemaining(p, draining)
 		}
 	}
-	return len(roots) > 0, len(t.signaled) > signaled
+	return len(roots) > 0, len(s.signaled) > signaled
 }
 
 // forgetExited removes exited processes from the stopper's maps.
-func (t *stopper) forgetExited(roots []*Process) {
+func (s *stopper) forgetExited(roots []*Process) {
 	lives := map[processKey]bool{}
 	for _, p := range roots {
 		p.walk(func(p *Process) { lives[p.key()] = true })
 	}
 	gone := func(k processKey) bool { return !lives[k] }
-	maps.DeleteFunc(t.signaled, func(k processKey, _ bool) bool { return gone(k) })
-	maps.DeleteFunc(t.suspended, func(k processKey, _ bool) bool { return gone(k) })
-	maps.DeleteFunc(t.idle, func(k processKey, _ idleState) bool { return gone(k) })
+	maps.DeleteFunc(s.signaled, func(k processKey, _ bool) bool { return gone(k) })
+	maps.DeleteFunc(s.suspended, func(k processKey, _ bool) bool { return gone(k) })
+	maps.DeleteFunc(s.idle, func(k processKey, _ idleState) bool { return gone(k) })
 }
 
 // collectSignalTargets appends to targets the topmost signal target of each branch under p, unless
 // that process was already signaled. busy reports whether the tree has a process that may be saving
 // a checkpoint.
-func (t *stopper) collectSignalTargets(p *Process, targets *[]*Process) (busy bool) {
-	if p.isAlive() && t.signaled[p.key()] {
+func (s *stopper) collectSignalTargets(p *Process, targets *[]*Process) (busy bool) {
+	if p.isAlive() && s.signaled[p.key()] {
 		return true
 	}
 	if p.isSignalTarget() {
@@ -173,7 +173,7 @@ func (t *stopper) collectSignalTargets(p *Process, targets *[]*Process) (busy bo
 		return true
 	}
 	for _, c := range p.children {
-		busy = t.collectSignalTargets(c, targets) || busy
+		busy = s.collectSignalTargets(c, targets) || busy
 	}
 	p.hasBusyDescendant = busy && p.isAlive() && !p.ignores
 	return busy || p.isAlive() && p.ignores
@@ -182,34 +182,34 @@ func (t *stopper) collectSignalTargets(p *Process, targets *[]*Process) (busy bo
 // suspendIfWaiting suspends p if p only waits for a descendant that may be saving a checkpoint.
 // Call it before signaling the descendant, which could exit immediately. Call it on parents first,
 // because a parent is notified when a child is suspended.
-func (t *stopper) suspendIfWaiting(p *Process) {
-	if p.hasBusyDescendant && !t.suspended[p.key()] && p.isWaitingForChildren() {
-		t.suspended[p.key()] = true
-		t.send(p, unix.SIGSTOP)
+func (s *stopper) suspendIfWaiting(p *Process) {
+	if p.hasBusyDescendant && !s.suspended[p.key()] && p.isWaitingForChildren() {
+		s.suspended[p.key()] = true
+		s.send(p, unix.SIGSTOP)
 	}
 }
 
 // signalRemaining sends the stop signal to p and each descendant that has not been signaled. It
 // skips a process if that process or a descendant is still draining a pipe.
-func (t *stopper) signalRemaining(p *Process, draining map[processKey]bool) {
-	_, signaled := t.signaled[p.key()]
+func (s *stopper) signalRemaining(p *Process, draining map[processKey]bool) {
+	_, signaled := s.signaled[p.key()]
 	switch {
 	case !p.isAlive() || signaled || p.anyInTree(func(c *Process) bool { return draining[c.key()] }):
 	case !slices.Contains(initPrograms, p.program):
-		t.sendStopSignal(p, false)
+		s.sendStopSignal(p, false)
 	case !p.anyDescendant((*Process).isAlive):
-		t.resume(p) // an init process exits on its own once the child has exited
+		s.resume(p) // an init process exits on its own once the child has exited
 	}
 	for _, c := range p.children {
-		t.signalRemaining(c, draining)
+		s.signalRemaining(c, draining)
 	}
 }
 
 // drainingPipeReaders returns the processes that are still consuming piped input. Such a process
 // exits on its own at end of input, so it needs no signal yet.
-func (t *stopper) drainingPipeReaders(roots []*Process) map[processKey]bool {
+func (s *stopper) drainingPipeReaders(roots []*Process) map[processKey]bool {
 	found := map[processKey]bool{}
-	if !t.handlerSignaled {
+	if !s.handlerSignaled {
 		return found
 	}
 	for _, p := range roots {
@@ -217,10 +217,10 @@ func (t *stopper) drainingPipeReaders(roots []*Process) map[processKey]bool {
 			if !p.isAlive() || len(p.children) > 0 || !p.stdinIsPipe() {
 				return
 			}
-			was, now := t.idle[p.key()], time.Now()
+			was, now := s.idle[p.key()], time.Now()
 			if was.switches != p.contextSwitches || p.state != 'S' {
 				was = idleState{p.contextSwitches, now}
-				t.idle[p.key()] = was
+				s.idle[p.key()] = was
 			}
 			found[p.key()] = now.Sub(was.since) < pipeDrainTimeout
 		})
@@ -230,21 +230,21 @@ func (t *stopper) drainingPipeReaders(roots []*Process) map[processKey]bool {
 
 // sendStopSignal sends the stop signal to p and resumes p if necessary. PID 1 of a namespace gets
 // SIGKILL instead if it has no handler, because the kernel would discard the stop signal.
-func (t *stopper) sendStopSignal(p *Process, handles bool) {
-	sig := t.sig
+func (s *stopper) sendStopSignal(p *Process, handles bool) {
+	sig := s.sig
 	if p.NamespacePID == 1 && !p.catches {
 		sig = unix.SIGKILL
 	}
-	t.signaled[p.key()] = handles
-	t.send(p, sig)
-	t.resume(p)
+	s.signaled[p.key()] = handles
+	s.send(p, sig)
+	s.resume(p)
 	if p.ContainerOnly {
 		return
 	}
 	go func() {
 		procfs.WaitForExit(p.PID)
 		select {
-		case t.exited <- struct{}{}:
+		case s.exited <- struct{}{}:
 		default:
 		}
 	}()
@@ -252,10 +252,10 @@ func (t *stopper) sendStopSignal(p *Process, handles bool) {
 
 // resume sends SIGCONT to p if the stopper or another process suspended p. Pending signals are
 // delivered before p continues.
-func (t *stopper) resume(p *Process) {
-	if t.suspended[p.key()] || p.state == 'T' {
-		delete(t.suspended, p.key())
-		t.send(p, unix.SIGCONT)
+func (s *stopper) resume(p *Process) {
+	if s.suspended[p.key()] || p.state == 'T' {
+		delete(s.suspended, p.key())
+		s.send(p, unix.SIGCONT)
 	}
 }
 
@@ -263,13 +263,13 @@ func (t *stopper) resume(p *Process) {
 // it, just before the task is killed. The exit record then shows the stop signal rather than
 // SIGKILL. The kernel delivers a pending SIGKILL first, so the function waits up to
 // finalSignalTimeout for those processes to exit.
-func (t *stopper) signalBeforeKill(roots []*Process) {
+func (s *stopper) signalBeforeKill(roots []*Process) {
 	var signaled []*Process
 	for _, p := range roots {
 		p.walk(func(p *Process) {
-			if _, before := t.signaled[p.key()]; !before && p.isAlive() && !p.catches && !p.ignores {
-				t.resume(p)
-				t.send(p, t.sig)
+			if _, before := s.signaled[p.key()]; !before && p.isAlive() && !p.catches && !p.ignores {
+				s.resume(p)
+				s.send(p, s.sig)
 				signaled = append(signaled, p)
 			}
 		})

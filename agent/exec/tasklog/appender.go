@@ -21,9 +21,9 @@ func OpenAppender(dir string, maxBytes int64) (*Appender, error) {
 }
 
 // Append writes a line to the log. The line is dropped if the write fails.
-func (n *Appender) Append(timeMS int64, line []byte) {
-	n.store.appendRecords([]record{{timeMS: timeMS, data: line}})
+func (a *Appender) Append(timeMS int64, line []byte) {
+	a.store.appendRecords([]record{{timeMS: timeMS, data: line}})
 }
 
 // Close closes the current segment file.
-func (n *Appender) Close() { n.store.close() }
+func (a *Appender) Close() { a.store.close() }
