@@ -98,8 +98,8 @@ const (
 	styleBold   = "1"
 )
 
-func (t colorizer) colorize(code, text string) string {
-	if !t || code == "" || text == "" {
+func (c colorizer) colorize(code, text string) string {
+	if !c || code == "" || text == "" {
 		return text
 	}
 	return "\x1b[" + code + "m" + text + "\x1b[0m"

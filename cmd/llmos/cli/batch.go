@@ -174,9 +174,9 @@ func (a *app) showBatchProgress(t *batchProgress, p batch.Progress) {
 }
 
 // statusLine formats the current progress. If width is 0, the line has no bar and is not truncated.
-func (t *batchProgress) statusLine(p batch.Progress, now time.Time, width int) string {
+func (b *batchProgress) statusLine(p batch.Progress, now time.Time, width int) string {
 	parts := []string{fmt.Sprintf("%d/%d", p.Finished(), p.Requests)}
-	if took := now.Sub(t.startTime); took > time.Second && p.Finished() > p.Resumed {
+	if took := now.Sub(b.startTime); took > time.Second && p.Finished() > p.Resumed {
 		rate := float64(p.Finished()-p.Resumed) / took.Seconds()
 		parts = append(parts, formatMetricValue(roundForDisplay(rate))+"/s")
 		if left := p.Requests - p.Finished(); left > 0 {
@@ -192,12 +192,12 @@ func (t *batchProgress) statusLine(p batch.Progress, now time.Time, width int) s
 		parts = append(parts, fmt.Sprintf("%d failed", p.Failed))
 	}
 	if width == 0 {
-		return t.name + ": " + strings.Join(parts, ", ")
+		return b.name + ": " + strings.Join(parts, ", ")
 	}
 	done := progressBarWidth * p.Finished() / max(p.Requests, 1)
-	head := fmt.Sprintf("%s %3d%%  ", t.name, 100*p.Finished()/max(p.Requests, 1))
+	head := fmt.Sprintf("%s %3d%%  ", b.name, 100*p.Finished()/max(p.Requests, 1))
 	tail := truncateText("  "+strings.Join(parts, "  "), max(width-utf8.RuneCountInString(head)-progressBarWidth, 1))
-	return head + t.colors.colorize(colorGreen, strings.Repeat("━", done)) + t.colors.colorize(styleFaint, strings.Repeat("─", progressBarWidth-done)) + tail
+	return head + b.colors.colorize(colorGreen, strings.Repeat("━", done)) + b.colors.colorize(styleFaint, strings.Repeat("─", progressBarWidth-done)) + tail
 }
 
 // batchResultJSON is the output of `llmos batch -o json`.
@@ -242,15 +242,15 @@ func (a *app) reportBatchResult(ctx context.Context, o *batchFlags, t *batchProg
 }
 
 // summaryLine formats the final counts of a batch.
-func (t *batchProgress) summaryLine(p batch.Progress, now time.Time) string {
+func (b *batchProgress) summaryLine(p batch.Progress, now time.Time) string {
 	text := fmt.Sprintf("%d of %s are answered", p.Succeeded, humanize.Plural(p.Requests, "request"))
 	if p.Failed > 0 {
-		text += fmt.Sprintf(", %s", t.colors.colorize(colorRed, fmt.Sprintf("%d failed", p.Failed)))
+		text += fmt.Sprintf(", %s", b.colors.colorize(colorRed, fmt.Sprintf("%d failed", p.Failed)))
 	}
 	if p.Finished() == p.Resumed {
 		return text + ", as they were before"
 	}
-	text += " after " + formatDuration(now.Sub(t.startTime))
+	text += " after " + formatDuration(now.Sub(b.startTime))
 	if p.PromptTokens+p.CompletionTokens > 0 {
 		text += fmt.Sprintf(", with %s tokens of prompts and %s of answers", formatCount(p.PromptTokens), formatCount(p.CompletionTokens))
 	}

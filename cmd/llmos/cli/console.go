@@ -111,29 +111,29 @@ func (a *app) consoleLinkCommand() *cobra.Command {
 }
 
 // resolveBaseURL validates --ttl and --at and returns the server URL for the link.
-func (o *consoleLinkFlags) resolveBaseURL(servers []string) (*url.URL, error) {
-	if o.ttl < time.Second || o.ttl > maxConsoleLinkTTL {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a link can be used for 1s to %v, not %v", maxConsoleLinkTTL, o.ttl).At("--ttl", 0)
+func (f *consoleLinkFlags) resolveBaseURL(servers []string) (*url.URL, error) {
+	if f.ttl < time.Second || f.ttl > maxConsoleLinkTTL {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a link can be used for 1s to %v, not %v", maxConsoleLinkTTL, f.ttl).At("--ttl", 0)
 	}
-	if o.baseURL == "" && len(servers) > 0 {
+	if f.baseURL == "" && len(servers) > 0 {
 		return &url.URL{Scheme: "https", Host: servers[0]}, nil
 	}
-	to, err := url.Parse(strings.TrimSuffix(o.baseURL, "/"))
+	to, err := url.Parse(strings.TrimSuffix(f.baseURL, "/"))
 	if err != nil || to.Scheme != "https" || to.Host == "" || to.Path != "" || to.RawQuery != "" || to.Fragment != "" {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is no address of a server", fault.Quoted(o.baseURL)).
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is no address of a server", fault.Quoted(f.baseURL)).
 			Hint("write https:// with a host, and a port if it is not 443").At("--at", 0)
 	}
 	return to, nil
 }
 
 // createLoginCode creates the single-use join token that signs the user in.
-func (o *consoleLinkFlags) createLoginCode(ctx context.Context, s *session) (code string, err error) {
-	role := "ACCESS_ROLE_" + strings.ToUpper(cmp.Or(o.role, "unspecified"))
-	if pb.AccessRole_value[role] == 0 && o.role != "" {
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is no role", fault.Quoted(o.role)).Hint("there are viewer, member, operator and admin").At("--role", 0)
+func (f *consoleLinkFlags) createLoginCode(ctx context.Context, s *session) (code string, err error) {
+	role := "ACCESS_ROLE_" + strings.ToUpper(cmp.Or(f.role, "unspecified"))
+	if pb.AccessRole_value[role] == 0 && f.role != "" {
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is no role", fault.Quoted(f.role)).Hint("there are viewer, member, operator and admin").At("--role", 0)
 	}
-	resp, err := s.CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_USER, Person: o.name, AccessRole: pb.AccessRole(pb.AccessRole_value[role]),
-		Queue: o.queue, TtlMs: o.ttl.Milliseconds(), LoginTtlMs: consoleLoginTTL.Milliseconds()})
+	resp, err := s.CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_USER, Person: f.name, AccessRole: pb.AccessRole(pb.AccessRole_value[role]),
+		Queue: f.queue, TtlMs: f.ttl.Milliseconds(), LoginTtlMs: consoleLoginTTL.Milliseconds()})
 	return resp.GetToken(), err
 }
 

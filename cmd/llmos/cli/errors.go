@@ -94,7 +94,7 @@ type specErrors struct {
 	consequence string // defaults to "the job was not submitted"
 }
 
-func (f *specErrors) Error() string { return f.errs.Error() }
+func (s *specErrors) Error() string { return s.errs.Error() }
 
 // reportSpecErrors prints each error on a separate line, followed by a summary.
 func (a *app) reportSpecErrors(f *specErrors) {
@@ -125,8 +125,8 @@ func (a *app) reportSpecErrors(f *specErrors) {
 
 // hintFor returns the hint of e. If the job came from flags, field names are replaced with flag
 // names.
-func (f *specErrors) hintFor(e *fault.Error) string {
-	if f.file != "" {
+func (s *specErrors) hintFor(e *fault.Error) string {
+	if s.file != "" {
 		return e.Fault.Hint
 	}
 	return specFieldToFlagReplacer.Replace(e.Fault.Hint)

@@ -168,14 +168,14 @@ type execClient struct {
 
 // forwardStdin copies standard input to the stream. It can stay blocked in one read after the
 // command has exited.
-func (v *execClient) forwardStdin() {
+func (c *execClient) forwardStdin() {
 	for buf := make([]byte, execStdinChunkSize); ; {
-		n, err := v.a.in.Read(buf)
-		if n > 0 && v.stream.Send(&pb.ExecInput{Input: &pb.ExecInput_Stdin{Stdin: append([]byte(nil), buf[:n]...)}}) != nil {
+		n, err := c.a.in.Read(buf)
+		if n > 0 && c.stream.Send(&pb.ExecInput{Input: &pb.ExecInput_Stdin{Stdin: append([]byte(nil), buf[:n]...)}}) != nil {
 			return
 		}
 		if err != nil {
-			_ = v.stream.Send(&pb.ExecInput{Input: &pb.ExecInput_StdinEnd{StdinEnd: true}})
+			_ = c.stream.Send(&pb.ExecInput{Input: &pb.ExecInput_StdinEnd{StdinEnd: true}})
 			return
 		}
 	}
@@ -183,19 +183,19 @@ func (v *execClient) forwardStdin() {
 
 // copyOutputUntilExit copies the command's output to the local streams and returns the command's
 // exit status.
-func (v *execClient) copyOutputUntilExit() (*pb.ExecEnd, error) {
+func (c *execClient) copyOutputUntilExit() (*pb.ExecEnd, error) {
 	for {
-		out, err := v.stream.Recv()
+		out, err := c.stream.Recv()
 		if err != nil {
 			return nil, fault.Crossed(err, false)
 		}
 		switch out := out.GetOutput().(type) {
 		case *pb.ExecOutput_Started:
-			go v.forwardStdin()
+			go c.forwardStdin()
 		case *pb.ExecOutput_Stdout:
-			_, err = v.a.out.Write(out.Stdout)
+			_, err = c.a.out.Write(out.Stdout)
 		case *pb.ExecOutput_Stderr:
-			_, err = v.a.errOut.Write(out.Stderr)
+			_, err = c.a.errOut.Write(out.Stderr)
 		case *pb.ExecOutput_End:
 			return out.End, nil
 		}

@@ -88,20 +88,20 @@ type resourceForecast struct {
 	horizon       float64 // seconds since the job started
 }
 
-func (o *resourceForecast) lastSampleTime() float64 { return o.times[len(o.times)-1] }
+func (f *resourceForecast) lastSampleTime() float64 { return f.times[len(f.times)-1] }
 
 // maxPlottedValue returns the largest value in a chart, including the prediction band.
-func (o *resourceForecast) maxPlottedValue() float64 {
+func (f *resourceForecast) maxPlottedValue() float64 {
 	top := math.SmallestNonzeroFloat32
-	for _, v := range o.values {
+	for _, v := range f.values {
 		top = math.Max(top, v)
 	}
-	return math.Max(top, math.Max(o.series.Predict(o.horizon).Hi, o.series.Predict(o.lastSampleTime()).Hi))
+	return math.Max(top, math.Max(f.series.Predict(f.horizon).Hi, f.series.Predict(f.lastSampleTime()).Hi))
 }
 
-func (o *resourceForecast) renderTextChart(columns int) string {
-	return display.RenderChart(&display.ForecastChart{Times: o.times, Values: o.values, Series: o.series, Until: o.horizon, MaxValue: o.maxPlottedValue(),
-		FormatValue: func(v float64) string { return formatResourceAmount(o.resource, v) }, FormatTime: formatSeconds}, columns)
+func (f *resourceForecast) renderTextChart(columns int) string {
+	return display.RenderChart(&display.ForecastChart{Times: f.times, Values: f.values, Series: f.series, Until: f.horizon, MaxValue: f.maxPlottedValue(),
+		FormatValue: func(v float64) string { return formatResourceAmount(f.resource, v) }, FormatTime: formatSeconds}, columns)
 }
 
 // fitResourceForecasts fits a model to each resource that has samples. The results are in the order
@@ -172,34 +172,34 @@ func (a *app) showForecast(job string, all []*resourceForecast) {
 }
 
 // tableRow returns the resource's row in the forecast table.
-func (o *resourceForecast) tableRow() []tableCell {
-	fit, end := o.series.FittedLine(), o.series.Predict(o.horizon)
-	changes, _, _ := o.series.CurrentPhase()
-	text := func(v float64) tableCell { return plainCell(formatResourceAmount(o.resource, v)) }
+func (f *resourceForecast) tableRow() []tableCell {
+	fit, end := f.series.FittedLine(), f.series.Predict(f.horizon)
+	changes, _, _ := f.series.CurrentPhase()
+	text := func(v float64) tableCell { return plainCell(formatResourceAmount(f.resource, v)) }
 	significant := tableCell{"no", styleFaint}
-	if o.series.HasTrend() {
+	if f.series.HasTrend() {
 		significant = tableCell{"yes", colorGreen}
 	}
-	return []tableCell{plainCell(o.resource.String()), plainCell(fmt.Sprint(len(o.values))), text(fit.Intercept), plainCell(formatSignedAmount(o.resource, fit.Slope*secondsPerHour)),
-		significant, plainCell(fmt.Sprint(changes + 1)), text(o.values[len(o.values)-1]), plainCell(formatSeconds(o.horizon)), text(end.Mean), text(end.Hi)}
+	return []tableCell{plainCell(f.resource.String()), plainCell(fmt.Sprint(len(f.values))), text(fit.Intercept), plainCell(formatSignedAmount(f.resource, fit.Slope*secondsPerHour)),
+		significant, plainCell(fmt.Sprint(changes + 1)), text(f.values[len(f.values)-1]), plainCell(formatSeconds(f.horizon)), text(end.Mean), text(end.Hi)}
 }
 
 // describeTrend returns a sentence that explains the fitted trend.
-func (o *resourceForecast) describeTrend() string {
-	fit := o.series.FittedLine()
-	changes, start, samples := o.series.CurrentPhase()
-	slope := formatSignedAmount(o.resource, fit.Slope*secondsPerHour) + " an hour"
-	margin := ", give or take " + formatResourceAmount(o.resource, fit.SlopeError*secondsPerHour)
+func (f *resourceForecast) describeTrend() string {
+	fit := f.series.FittedLine()
+	changes, start, samples := f.series.CurrentPhase()
+	slope := formatSignedAmount(f.resource, fit.Slope*secondsPerHour) + " an hour"
+	margin := ", give or take " + formatResourceAmount(f.resource, fit.SlopeError*secondsPerHour)
 	since := ""
 	if changes > 0 {
 		since = ", since " + formatSeconds(start)
 	}
 	switch {
 	case fit.Rise != 0:
-		return fmt.Sprintf("it goes in steps of %s every %s: %s", formatSignedAmount(o.resource, fit.Rise), formatSeconds(fit.Every), slope)
-	case !o.series.IsWarmedUp():
+		return fmt.Sprintf("it goes in steps of %s every %s: %s", formatSignedAmount(f.resource, fit.Rise), formatSeconds(fit.Every), slope)
+	case !f.series.IsWarmedUp():
 		return fmt.Sprintf("%s in this phase%s: too few for a fit, so that the job's request is its bound", humanize.Plural(samples, "sample"), since)
-	case o.series.HasTrend():
+	case f.series.HasTrend():
 		return "the slope is " + slope + margin + since
 	}
 	return "no significant slope (" + slope + margin + since + "): the level is predicted"
@@ -267,21 +267,21 @@ func (a *app) writeForecastPlots(title string, all []*resourceForecast, dir stri
 
 // writePlotFile writes a plot of the samples, the fit and the prediction band. The time axis is in
 // hours.
-func (o *resourceForecast) writePlotFile(title, file string) error {
-	unit, scale := chooseAxisUnit(o.resource, o.maxPlottedValue())
+func (f *resourceForecast) writePlotFile(title, file string) error {
+	unit, scale := chooseAxisUnit(f.resource, f.maxPlottedValue())
 	seen := plot.Series{Name: "samples"}
-	for k, t := range o.times {
-		seen.X, seen.Y = append(seen.X, t/secondsPerHour), append(seen.Y, o.values[k]/scale)
+	for k, t := range f.times {
+		seen.X, seen.Y = append(seen.X, t/secondsPerHour), append(seen.Y, f.values[k]/scale)
 	}
-	_, start, _ := o.series.CurrentPhase()
-	band := plot.Band{Name: "fit and 98 % band", Observed: o.lastSampleTime() / secondsPerHour, Beyond: o.horizon / secondsPerHour}
+	_, start, _ := f.series.CurrentPhase()
+	band := plot.Band{Name: "fit and 98 % band", Observed: f.lastSampleTime() / secondsPerHour, Beyond: f.horizon / secondsPerHour}
 	for k := range forecastBandPoints + 1 {
-		t := start + (o.horizon-start)*float64(k)/forecastBandPoints
-		i := o.series.Predict(t)
+		t := start + (f.horizon-start)*float64(k)/forecastBandPoints
+		i := f.series.Predict(t)
 		band.X, band.Mean = append(band.X, t/secondsPerHour), append(band.Mean, i.Mean/scale)
 		band.Lo, band.Hi = append(band.Lo, i.Lo/scale), append(band.Hi, i.Hi/scale)
 	}
-	return plot.WriteBandChart(title+": "+o.resource.String(), "training time T (hours)", unit, []plot.Band{band}, []plot.Series{seen}, file)
+	return plot.WriteBandChart(title+": "+f.resource.String(), "training time T (hours)", unit, []plot.Band{band}, []plot.Series{seen}, file)
 }
 
 // resourceUnitName returns the name of the unit in which r is measured.

@@ -38,29 +38,29 @@ type gatewayFlags struct {
 
 // addFlags registers the gateway flags. name, listen and more are the name, default value and help
 // suffix of the address flag.
-func (o *gatewayFlags) addFlags(cmd *cobra.Command, name, listen, more string) {
+func (g *gatewayFlags) addFlags(cmd *cobra.Command, name, listen, more string) {
 	f := cmd.Flags()
-	f.StringVar(&o.listen, name, listen, "run the model gateway on `HOST:PORT`"+more)
-	f.StringVar(&o.cert, "gateway-cert", "", "read the gateway's TLS certificate from this PEM `FILE` (default: serve plain HTTP)")
-	f.StringVar(&o.key, "gateway-key", "", "read the private key of the gateway's TLS certificate from this PEM `FILE`")
-	f.DurationVar(&o.drainTimeout, "gateway-drain", 30*time.Second, "on shutdown, wait up to `DURATION` for in-flight gateway requests to finish")
-	f.StringSliceVar(&o.origins, "gateway-origins", []string{gateway.AnyOrigin}, "let browsers call the gateway from these comma-separated `ORIGINS` (CORS), such as https://chat.example.org; to reject all origins, use --gateway-origins none")
-	f.StringVar(&o.memory, "gateway-memory", "", "let the gateway use up to `SIZE` of memory in total to buffer request bodies (default: 256Mi)")
+	f.StringVar(&g.listen, name, listen, "run the model gateway on `HOST:PORT`"+more)
+	f.StringVar(&g.cert, "gateway-cert", "", "read the gateway's TLS certificate from this PEM `FILE` (default: serve plain HTTP)")
+	f.StringVar(&g.key, "gateway-key", "", "read the private key of the gateway's TLS certificate from this PEM `FILE`")
+	f.DurationVar(&g.drainTimeout, "gateway-drain", 30*time.Second, "on shutdown, wait up to `DURATION` for in-flight gateway requests to finish")
+	f.StringSliceVar(&g.origins, "gateway-origins", []string{gateway.AnyOrigin}, "let browsers call the gateway from these comma-separated `ORIGINS` (CORS), such as https://chat.example.org; to reject all origins, use --gateway-origins none")
+	f.StringVar(&g.memory, "gateway-memory", "", "let the gateway use up to `SIZE` of memory in total to buffer request bodies (default: 256Mi)")
 	bindFlagToEnv(f, name, "LLMOS_GATEWAY")
 }
 
-func (o *gatewayFlags) buildConfig(log *slog.Logger) (gateway.Config, error) {
-	cfg := gateway.Config{Listen: o.listen, DrainTimeout: o.drainTimeout, AllowedOrigins: o.origins, Log: log}
-	if o.listen == disabledListenAddr {
+func (g *gatewayFlags) buildConfig(log *slog.Logger) (gateway.Config, error) {
+	cfg := gateway.Config{Listen: g.listen, DrainTimeout: g.drainTimeout, AllowedOrigins: g.origins, Log: log}
+	if g.listen == disabledListenAddr {
 		cfg.Listen = ""
 	}
 	var err error
-	if o.memory != "" {
-		if cfg.MaxBodyMemory, err = jobspec.ParseBytes(o.memory); err != nil {
+	if g.memory != "" {
+		if cfg.MaxBodyMemory, err = jobspec.ParseBytes(g.memory); err != nil {
 			return cfg, invalidInputf("--gateway-memory: %w", err)
 		}
 	}
-	cfg.TLS, err = gateway.LoadTLSConfig("gateway", o.cert, o.key, log)
+	cfg.TLS, err = gateway.LoadTLSConfig("gateway", g.cert, g.key, log)
 	return cfg, err
 }
 
@@ -142,12 +142,12 @@ func (a *app) runGateway(ctx context.Context, c *connectionFlags, cfg gateway.Co
 
 // Run serves requests until ctx is canceled. The route watch continues until the last request has
 // finished.
-func (d *standaloneGateway) Run(ctx context.Context) error {
+func (g *standaloneGateway) Run(ctx context.Context) error {
 	watching, stop := context.WithCancel(context.Background())
 	ended := make(chan struct{})
-	go func() { defer close(ended); d.watchRoutes(watching) }()
-	go d.refreshCertAndServersLoop(watching)
-	err := d.Gateway.Run(ctx)
+	go func() { defer close(ended); g.watchRoutes(watching) }()
+	go g.refreshCertAndServersLoop(watching)
+	err := g.Gateway.Run(ctx)
 	stop()
 	<-ended
 	return err
@@ -155,30 +155,30 @@ func (d *standaloneGateway) Run(ctx context.Context) error {
 
 // watchRoutes keeps the routes up to date until ctx is canceled. While no server is reachable, the
 // gateway uses the last routes that it received.
-func (d *standaloneGateway) watchRoutes(ctx context.Context) {
+func (g *standaloneGateway) watchRoutes(ctx context.Context) {
 	for ctx.Err() == nil {
-		err := d.client.WatchRoutes(ctx, d.SetRoutes)
+		err := g.client.WatchRoutes(ctx, g.SetRoutes)
 		if ctx.Err() != nil {
 			return
 		}
-		d.log.Warn("no server gives the routes; the gateway goes on by the last ones", "err", err)
+		g.log.Warn("no server gives the routes; the gateway goes on by the last ones", "err", err)
 		_ = ctxtime.Sleep(ctx, gatewayWatchRetryDelay)
 	}
 }
 
 // refreshCertAndServersLoop periodically renews the certificate if needed and refreshes the server
 // list.
-func (d *standaloneGateway) refreshCertAndServersLoop(ctx context.Context) {
+func (g *standaloneGateway) refreshCertAndServersLoop(ctx context.Context) {
 	for {
-		credentials.ProbeServerCA(ctx, d.creds, d.client.Servers())
-		if err := d.a.ensureValidCertificate(ctx, d.clientDir, d.creds, d.client.Servers()); err != nil {
-			d.log.Error("the gateway's certificate", "err", fault.From(err))
+		credentials.ProbeServerCA(ctx, g.creds, g.client.Servers())
+		if err := g.a.ensureValidCertificate(ctx, g.clientDir, g.creds, g.client.Servers()); err != nil {
+			g.log.Error("the gateway's certificate", "err", fault.From(err))
 		}
 		callCtx, cancel := context.WithTimeout(ctx, serverRefreshTimeout)
-		_, err := d.client.AskServers(callCtx)
+		_, err := g.client.AskServers(callCtx)
 		cancel()
 		if err != nil && !errors.Is(err, context.Canceled) {
-			d.log.Debug("the servers were not asked who they are", "err", err)
+			g.log.Debug("the servers were not asked who they are", "err", err)
 		}
 		if ctxtime.Sleep(ctx, gatewayRefreshInterval) != nil {
 			return

@@ -53,29 +53,29 @@ type stepRateTracker struct {
 }
 
 // observe records a new view of the job and returns one message for each notable change.
-func (n *jobStatusFormatter) observe(v *pb.JobView, now time.Time) []string {
-	if n.last == nil {
-		n.startTime = now
+func (f *jobStatusFormatter) observe(v *pb.JobView, now time.Time) []string {
+	if f.last == nil {
+		f.startTime = now
 	}
-	n.last = v
+	f.last = v
 	job := v.GetJob()
 	var messages []string
 	addMessage := func(format string, args ...any) {
 		messages = append(messages, job.GetId()+" "+fmt.Sprintf(format, args...))
 	}
 
-	if att := v.Attempt; att.GetCause() != "" && att.Cause != n.cause && !job.StopRequested {
-		n.cause = att.Cause
+	if att := v.Attempt; att.GetCause() != "" && att.Cause != f.cause && !job.StopRequested {
+		f.cause = att.Cause
 		if !client.Finished(job.State) {
 			addMessage("attempt %d ends: %s", att.Epoch, sanitizeLine(appendGangStoppedNote(att.Cause, v)))
 		}
 	}
-	n.trackPendingReason(v, now)
-	messages = append(messages, n.delayedMessages(now)...)
+	f.trackPendingReason(v, now)
+	messages = append(messages, f.delayedMessages(now)...)
 	switch {
-	case job.GetState() == pb.JobState_JOB_STATE_RUNNING && job.Epoch > n.epoch:
+	case job.GetState() == pb.JobState_JOB_STATE_RUNNING && job.Epoch > f.epoch:
 		if running, all := countJobTasks(v); running > 0 {
-			n.epoch, n.reportedReason = job.Epoch, ""
+			f.epoch, f.reportedReason = job.Epoch, ""
 			again := ""
 			if job.Epoch > 1 {
 				again = fmt.Sprintf(" again, attempt %d", job.Epoch)
@@ -84,42 +84,42 @@ func (n *jobStatusFormatter) observe(v *pb.JobView, now time.Time) []string {
 		}
 	}
 	for _, p := range v.Progress {
-		if reported := p.GetWarning() != ""; reported != (n.warningsByRank[p.Rank] != "") {
-			if n.warningsByRank == nil {
-				n.warningsByRank = map[int32]string{}
+		if reported := p.GetWarning() != ""; reported != (f.warningsByRank[p.Rank] != "") {
+			if f.warningsByRank == nil {
+				f.warningsByRank = map[int32]string{}
 			}
-			if n.warningsByRank[p.Rank] = p.Warning; reported {
+			if f.warningsByRank[p.Rank] = p.Warning; reported {
 				addMessage("rank %d %s", p.Rank, sanitizeLine(p.Warning))
 			}
 		}
 	}
 	p := lowestRankProgress(v)
 	if p != nil {
-		n.lastProgress = p
+		f.lastProgress = p
 	}
-	if p != nil && !n.tty && now.Sub(n.lastProgressLineAt) >= plainProgressInterval && !client.Finished(job.State) {
-		n.lastProgressLineAt = now
-		addMessage("%s", strings.Join(n.progressFields(p, now), ", "))
+	if p != nil && !f.tty && now.Sub(f.lastProgressLineAt) >= plainProgressInterval && !client.Finished(job.State) {
+		f.lastProgressLineAt = now
+		addMessage("%s", strings.Join(f.progressFields(p, now), ", "))
 	}
 	return messages
 }
 
 // trackPendingReason records the job's pending reason and when the reason last changed.
-func (n *jobStatusFormatter) trackPendingReason(v *pb.JobView, now time.Time) {
+func (f *jobStatusFormatter) trackPendingReason(v *pb.JobView, now time.Time) {
 	reason := sanitizeLine(v.WaitingReason)
-	if reason != n.pendingReason {
-		n.pendingReason, n.pendingSince = reason, now
+	if reason != f.pendingReason {
+		f.pendingReason, f.pendingSince = reason, now
 	}
 }
 
 // delayedMessages returns the pending reason once the reason has persisted for pendingReasonDelay.
 // On a terminal it returns nothing, because the status line shows the reason.
-func (n *jobStatusFormatter) delayedMessages(now time.Time) []string {
-	if n.tty || n.pendingReason == "" || n.pendingReason == n.reportedReason || now.Sub(n.pendingSince) < pendingReasonDelay || maskDigits(n.pendingReason) == maskDigits(n.reportedReason) && now.Sub(n.reportedAt) < plainProgressInterval {
+func (f *jobStatusFormatter) delayedMessages(now time.Time) []string {
+	if f.tty || f.pendingReason == "" || f.pendingReason == f.reportedReason || now.Sub(f.pendingSince) < pendingReasonDelay || maskDigits(f.pendingReason) == maskDigits(f.reportedReason) && now.Sub(f.reportedAt) < plainProgressInterval {
 		return nil
 	}
-	n.reportedReason, n.reportedAt = n.pendingReason, now
-	return []string{n.last.GetJob().GetId() + " waits: " + n.pendingReason}
+	f.reportedReason, f.reportedAt = f.pendingReason, now
+	return []string{f.last.GetJob().GetId() + " waits: " + f.pendingReason}
 }
 
 // maskDigits replaces numbers with "#", so that reasons that differ only in a counter compare
@@ -128,13 +128,13 @@ func maskDigits(s string) string { return strings.Join(strings.FieldsFunc(s, uni
 
 // progressFields returns the fields of a progress line, such as "step 120/400", "eta 1m40s" and
 // "loss 1.83".
-func (n *jobStatusFormatter) progressFields(p *pb.Progress, now time.Time) []string {
+func (f *jobStatusFormatter) progressFields(p *pb.Progress, now time.Time) []string {
 	step := fmt.Sprintf("step %d", p.Step)
 	if p.Steps > 0 {
 		step += fmt.Sprintf("/%d", p.Steps)
 	}
 	parts := []string{step}
-	if eta := n.estimateTimeLeft(p, now); eta > 0 {
+	if eta := f.estimateTimeLeft(p, now); eta > 0 {
 		parts = append(parts, "eta "+formatDuration(eta))
 	}
 	return append(parts, formatProgressMetrics(p)...)
@@ -166,9 +166,9 @@ func metricSortOrder(name string) int {
 }
 
 // estimateTimeLeft extrapolates the time until the last step. It returns 0 if there is no estimate.
-func (n *jobStatusFormatter) estimateTimeLeft(p *pb.Progress, now time.Time) time.Duration {
-	r := &n.stepRate
-	if epoch := n.last.GetJob().GetEpoch(); r.firstAt.IsZero() || r.epoch != epoch || p.Step < r.lastStep {
+func (f *jobStatusFormatter) estimateTimeLeft(p *pb.Progress, now time.Time) time.Duration {
+	r := &f.stepRate
+	if epoch := f.last.GetJob().GetEpoch(); r.firstAt.IsZero() || r.epoch != epoch || p.Step < r.lastStep {
 		*r = stepRateTracker{epoch: epoch, firstStep: p.Step, lastStep: p.Step, firstAt: now, lastAt: now}
 	}
 	if p.Step > r.lastStep {
@@ -184,15 +184,15 @@ func (n *jobStatusFormatter) estimateTimeLeft(p *pb.Progress, now time.Time) tim
 
 // statusLine returns the terminal status line, at most width columns wide. It returns "" once the
 // job has finished.
-func (n *jobStatusFormatter) statusLine(now time.Time, width int) string {
-	v := n.last
+func (f *jobStatusFormatter) statusLine(now time.Time, width int) string {
+	v := f.last
 	job := v.GetJob()
 	if job == nil || client.Finished(job.State) {
 		return ""
 	}
-	spin := string(spinnerFrames[int(now.Sub(n.startTime)/spinnerInterval)%len(spinnerFrames)])
+	spin := string(spinnerFrames[int(now.Sub(f.startTime)/spinnerInterval)%len(spinnerFrames)])
 	running, all := countJobTasks(v)
-	waited := formatDuration(now.Sub(n.startTime))
+	waited := formatDuration(now.Sub(f.startTime))
 	p := lowestRankProgress(v)
 	switch {
 	case job.GetSpec().GetArray() != nil:
@@ -212,29 +212,29 @@ func (n *jobStatusFormatter) statusLine(now time.Time, width int) string {
 	case p == nil:
 		return truncateText(fmt.Sprintf("%s %s %s %d of %d tasks run", spin, job.Id, waited, running, all), width)
 	case p.Steps <= 0:
-		return truncateText(spin+" "+job.Id+"  "+strings.Join(n.progressFields(p, now), "  "), width)
+		return truncateText(spin+" "+job.Id+"  "+strings.Join(f.progressFields(p, now), "  "), width)
 	}
 	done := int(progressBarWidth * min(max(p.Step, 0), p.Steps) / p.Steps)
 	head := fmt.Sprintf("%s %3d%%  ", job.Id, 100*min(max(p.Step, 0), p.Steps)/p.Steps)
-	tail := truncateText("  "+strings.Join(n.progressFields(p, now), "  "), max(width-utf8.RuneCountInString(head)-progressBarWidth, 1))
-	return head + n.colors.colorize(colorGreen, strings.Repeat("━", done)) + n.colors.colorize(styleFaint, strings.Repeat("─", progressBarWidth-done)) + tail
+	tail := truncateText("  "+strings.Join(f.progressFields(p, now), "  "), max(width-utf8.RuneCountInString(head)-progressBarWidth, 1))
+	return head + f.colors.colorize(colorGreen, strings.Repeat("━", done)) + f.colors.colorize(styleFaint, strings.Repeat("─", progressBarWidth-done)) + tail
 }
 
 // summaryLine returns the final line, which describes how the job ended.
-func (n *jobStatusFormatter) summaryLine() string {
-	job := n.last.GetJob()
+func (f *jobStatusFormatter) summaryLine() string {
+	job := f.last.GetJob()
 	state := jobStateName(job)
-	text := fmt.Sprintf("%s %s", job.GetId(), n.colors.colorize(stateColor(state), state))
+	text := fmt.Sprintf("%s %s", job.GetId(), f.colors.colorize(stateColor(state), state))
 	took := formatDuration(jobDuration(job))
 	switch job.GetState() {
 	case pb.JobState_JOB_STATE_SUCCEEDED:
 		text += " in " + took
-		if p := n.lastProgress; p != nil {
+		if p := f.lastProgress; p != nil {
 			text += ", " + strings.Join(append([]string{formatStep(p)}, formatProgressMetrics(p)...), ", ")
 		}
 		text += formatUnsavedOutputs(job)
 	case pb.JobState_JOB_STATE_FAILED:
-		text += " after " + took + ": " + sanitizeLine(appendGangStoppedNote(cmp.Or(job.Reason, n.cause, "a task failed"), n.last))
+		text += " after " + took + ": " + sanitizeLine(appendGangStoppedNote(cmp.Or(job.Reason, f.cause, "a task failed"), f.last))
 	default:
 		if reason := sanitizeLine(job.GetReason()); reason != "" {
 			text += ": " + reason

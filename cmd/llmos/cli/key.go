@@ -80,12 +80,12 @@ the cluster stores only its hash.`,
 	return cmd
 }
 
-func (o *keyCreateFlags) buildRequest() (*pb.CreateAccessKeyRequest, error) {
-	req := &pb.CreateAccessKeyRequest{Name: o.name, Queue: o.queue, Limit: &pb.RateLimit{}}
+func (f *keyCreateFlags) buildRequest() (*pb.CreateAccessKeyRequest, error) {
+	req := &pb.CreateAccessKeyRequest{Name: f.name, Queue: f.queue, Limit: &pb.RateLimit{}}
 	for _, n := range []struct {
 		flag, text string
 		into       *int64
-	}{{"requests-per-min", o.requestsPerMin, &req.Limit.RequestsPerMin}, {"tokens-per-min", o.tokensPerMin, &req.Limit.TokensPerMin}} {
+	}{{"requests-per-min", f.requestsPerMin, &req.Limit.RequestsPerMin}, {"tokens-per-min", f.tokensPerMin, &req.Limit.TokensPerMin}} {
 		if n.text == "" {
 			continue
 		}
@@ -95,10 +95,10 @@ func (o *keyCreateFlags) buildRequest() (*pb.CreateAccessKeyRequest, error) {
 		}
 		*n.into = v
 	}
-	if o.expires == "" {
+	if f.expires == "" {
 		return req, nil
 	}
-	ms, err := jobspec.ParseDuration(o.expires)
+	ms, err := jobspec.ParseDuration(f.expires)
 	if err != nil {
 		return nil, errorAtField(err, "--expires")
 	}

@@ -74,29 +74,29 @@ type loginFlow struct {
 	force     bool
 }
 
-func (e *loginFlow) loginWithToken(ctx context.Context, text string) error {
-	if len(e.servers) == 0 {
+func (f *loginFlow) loginWithToken(ctx context.Context, text string) error {
+	if len(f.servers) == 0 {
 		return invalidInputf("llmos login needs the address of a server").Hint("llmos login TOKEN --server 10.0.0.1:7300")
 	}
 	token, err := transport.ParseToken(text)
 	if err != nil {
 		return err
 	}
-	replace, err := e.checkExistingCredentials(token.ClusterID, false) // check before using up the token
+	replace, err := f.checkExistingCredentials(token.ClusterID, false) // check before using up the token
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, loginTimeout)
 	defer cancel()
-	joined, err := transport.Join(ctx, transport.JoinRequest{Addrs: e.servers, Token: token, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: newUserID()})
+	joined, err := transport.Join(ctx, transport.JoinRequest{Addrs: f.servers, Token: token, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: newUserID()})
 	if err != nil {
 		return err
 	}
-	if err := e.saveCredentials(replace, &credentials.ClientConfig{ClusterID: joined.ClusterID, Servers: credentials.MergeServerAddrs(e.servers, joined.ServerAddrs)}, joined.Credentials); err != nil {
+	if err := f.saveCredentials(replace, &credentials.ClientConfig{ClusterID: joined.ClusterID, Servers: credentials.MergeServerAddrs(f.servers, joined.ServerAddrs)}, joined.Credentials); err != nil {
 		return err
 	}
-	e.a.printf("you are in cluster %s\n", joined.ClusterID)
-	e.a.eprintf("  llmos status\n  llmos run --wait -- echo hello\n")
+	f.a.printf("you are in cluster %s\n", joined.ClusterID)
+	f.a.eprintf("  llmos status\n  llmos run --wait -- echo hello\n")
 	return nil
 }
 
@@ -105,45 +105,45 @@ func (e *loginFlow) loginWithToken(ctx context.Context, text string) error {
 //
 // ends is true for an SSO login, which expires. An SSO login does not silently replace a renewable
 // certificate, which may be the only way to reach the cluster while the identity provider is down.
-func (e *loginFlow) checkExistingCredentials(clusterID string, ends bool) (replace bool, err error) {
-	old, err := credentials.ReadClientConfig(e.clientDir)
+func (f *loginFlow) checkExistingCredentials(clusterID string, ends bool) (replace bool, err error) {
+	old, err := credentials.ReadClientConfig(f.clientDir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
 	if err != nil {
-		if e.force {
+		if f.force {
 			err = nil
 		}
 		return true, err
 	}
 	hint := "set LLMOS_CLIENT_DIR to another folder, or replace it with --force, which keeps a copy"
 	if old.ClusterID != clusterID {
-		if !e.force {
-			return true, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s holds credentials of cluster %s, and you enter cluster %s", e.clientDir, old.ClusterID, clusterID).Hint("%s", hint)
+		if !f.force {
+			return true, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s holds credentials of cluster %s, and you enter cluster %s", f.clientDir, old.ClusterID, clusterID).Hint("%s", hint)
 		}
 		return true, nil
 	}
-	creds, err := transport.LoadCredentials(filepath.Join(e.clientDir, "tls"))
-	if err != nil || !ends || transport.IsSSOLogin(creds.Identity()) || e.a.now().After(creds.NotAfter()) {
+	creds, err := transport.LoadCredentials(filepath.Join(f.clientDir, "tls"))
+	if err != nil || !ends || transport.IsSSOLogin(creds.Identity()) || f.a.now().After(creds.NotAfter()) {
 		return false, nil
 	}
-	if !e.force {
-		return true, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s holds credentials by a token, which last, and this login ends after 12 hours", e.clientDir).Hint("%s", hint)
+	if !f.force {
+		return true, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s holds credentials by a token, which last, and this login ends after 12 hours", f.clientDir).Hint("%s", hint)
 	}
 	return true, nil
 }
 
 // saveCredentials writes the client directory. If replace is true, the old directory is first
 // renamed as a backup.
-func (e *loginFlow) saveCredentials(replace bool, file *credentials.ClientConfig, creds *transport.Credentials) error {
+func (f *loginFlow) saveCredentials(replace bool, file *credentials.ClientConfig, creds *transport.Credentials) error {
 	if replace {
-		kept, err := credentials.RenameToBackup(e.clientDir)
+		kept, err := credentials.RenameToBackup(f.clientDir)
 		if err != nil {
 			return err
 		}
-		e.a.eprintf("what %s held is kept in %s\n", e.clientDir, kept)
+		f.a.eprintf("what %s held is kept in %s\n", f.clientDir, kept)
 	}
-	return credentials.Save(e.clientDir, file, creds)
+	return credentials.Save(f.clientDir, file, creds)
 }
 
 func newUserID() string {
@@ -153,21 +153,21 @@ func newUserID() string {
 }
 
 // loginToSavedCluster starts an SSO login to the cluster recorded in the client directory.
-func (e *loginFlow) loginToSavedCluster(ctx context.Context) error {
-	file, creds, err := credentials.Load(e.clientDir)
+func (f *loginFlow) loginToSavedCluster(ctx context.Context) error {
+	file, creds, err := credentials.Load(f.clientDir)
 	if err != nil {
 		return err
 	}
 	known := creds.TrustedCAs()
-	e.servers = slices.Concat(e.servers, file.Servers)
-	return e.loginWithOIDC(ctx, transport.ComputeCAPin(known[len(known)-1]))
+	f.servers = slices.Concat(f.servers, file.Servers)
+	return f.loginWithOIDC(ctx, transport.ComputeCAPin(known[len(known)-1]))
 }
 
-func (e *loginFlow) loginWithPinnedAddress(ctx context.Context, addr, text string) error {
+func (f *loginFlow) loginWithPinnedAddress(ctx context.Context, addr, text string) error {
 	pin, err := transport.ParsePin(text)
 	if err != nil {
 		return err
 	}
-	e.servers = append([]string{addr}, e.servers...)
-	return e.loginWithOIDC(ctx, pin)
+	f.servers = append([]string{addr}, f.servers...)
+	return f.loginWithOIDC(ctx, pin)
 }

@@ -28,16 +28,16 @@ const (
 
 // loginWithOIDC authenticates the user with the cluster's identity provider and saves the issued
 // certificate. It uses the OAuth device flow, so the browser can be on any machine.
-func (e *loginFlow) loginWithOIDC(ctx context.Context, pin transport.Pin) error {
-	clusterID, err := e.discoverClusterID(ctx, pin)
+func (f *loginFlow) loginWithOIDC(ctx context.Context, pin transport.Pin) error {
+	clusterID, err := f.discoverClusterID(ctx, pin)
 	if err != nil {
 		return err
 	}
-	replace, err := e.checkExistingCredentials(clusterID, true)
+	replace, err := f.checkExistingCredentials(clusterID, true)
 	if err != nil {
 		return err
 	}
-	c := client.New(e.servers, func(addr string) (*grpc.ClientConn, error) { return pin.NewGRPCClient(addr, clusterID) })
+	c := client.New(f.servers, func(addr string) (*grpc.ClientConn, error) { return pin.NewGRPCClient(addr, clusterID) })
 	defer c.Close()
 	cluster := pb.NewLoginServiceClient(c)
 	callCtx, cancel := context.WithTimeout(ctx, loginTimeout)
@@ -46,7 +46,7 @@ func (e *loginFlow) loginWithOIDC(ctx context.Context, pin transport.Pin) error 
 	if err != nil {
 		return err
 	}
-	idToken, accessToken, err := e.runDeviceAuthFlow(ctx, settings)
+	idToken, accessToken, err := f.runDeviceAuthFlow(ctx, settings)
 	if err != nil {
 		return err
 	}
@@ -68,16 +68,16 @@ func (e *loginFlow) loginWithOIDC(ctx context.Context, pin transport.Pin) error 
 	if err != nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "what the cluster answered is wrong: %w", err)
 	}
-	if err := e.saveCredentials(replace, &credentials.ClientConfig{ClusterID: clusterID, Servers: credentials.MergeServerAddrs(e.servers, resp.Joined.ServerAddrs)}, creds); err != nil {
+	if err := f.saveCredentials(replace, &credentials.ClientConfig{ClusterID: clusterID, Servers: credentials.MergeServerAddrs(f.servers, resp.Joined.ServerAddrs)}, creds); err != nil {
 		return err
 	}
-	e.printLoginSummary(resp, creds)
+	f.printLoginSummary(resp, creds)
 	return nil
 }
 
 // discoverClusterID returns the cluster ID from the first reachable server.
-func (e *loginFlow) discoverClusterID(ctx context.Context, pin transport.Pin) (clusterID string, err error) {
-	for _, addr := range e.servers {
+func (f *loginFlow) discoverClusterID(ctx context.Context, pin transport.Pin) (clusterID string, err error) {
+	for _, addr := range f.servers {
 		if clusterID, err = pin.DiscoverCluster(ctx, addr); err == nil {
 			return clusterID, nil
 		}
@@ -85,21 +85,21 @@ func (e *loginFlow) discoverClusterID(ctx context.Context, pin transport.Pin) (c
 	return "", err
 }
 
-func (e *loginFlow) printLoginSummary(resp *pb.LoginResponse, creds *transport.Credentials) {
+func (f *loginFlow) printLoginSummary(resp *pb.LoginResponse, creds *transport.Credentials) {
 	var roles []string
 	for _, r := range resp.Roles {
 		roles = append(roles, auth.FormatGrant(r))
 	}
-	e.a.printf("you are %s in cluster %s until %s: %s\n", resp.Name, resp.Joined.ClusterId, creds.NotAfter().In(e.a.location).Format(time.DateTime),
+	f.a.printf("you are %s in cluster %s until %s: %s\n", resp.Name, resp.Joined.ClusterId, creds.NotAfter().In(f.a.location).Format(time.DateTime),
 		cmp.Or(strings.Join(roles, ", "), "without a role"))
 	if len(roles) == 0 {
-		e.a.eprintf("an administrator gives you one: llmos user role %s member --queue QUEUE\n", resp.Name)
+		f.a.eprintf("an administrator gives you one: llmos user role %s member --queue QUEUE\n", resp.Name)
 	}
 }
 
 // runDeviceAuthFlow prints a device code, waits for the user to enter the code on the provider's
 // page, and returns the ID token and the access token.
-func (e *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.IdentityProvider) (idToken, accessToken string, err error) {
+func (f *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.IdentityProvider) (idToken, accessToken string, err error) {
 	found, err := oidc.Discover(ctx, settings)
 	if err != nil {
 		return "", "", err
@@ -121,9 +121,9 @@ func (e *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.Identity
 	if err != nil {
 		return "", "", explainDeviceAuthError(settings, err)
 	}
-	e.a.eprintf("open %s in any browser and type the code\n\n  %s\n\n", oidc.SanitizeForTerminal(code.VerificationURI), oidc.SanitizeForTerminal(code.UserCode))
+	f.a.eprintf("open %s in any browser and type the code\n\n  %s\n\n", oidc.SanitizeForTerminal(code.VerificationURI), oidc.SanitizeForTerminal(code.UserCode))
 	if code.VerificationURIComplete != "" {
-		e.a.eprintf("or open %s, which has it in it\n", oidc.SanitizeForTerminal(code.VerificationURIComplete))
+		f.a.eprintf("or open %s, which has it in it\n", oidc.SanitizeForTerminal(code.VerificationURIComplete))
 	}
 	token, err := pollDeviceAccessToken(ctx, oauthConfig, code, pollOptions)
 	if err != nil {

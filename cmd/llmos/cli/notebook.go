@@ -95,59 +95,59 @@ func (a *app) notebookCommand() *cobra.Command {
 	return cmd
 }
 
-func (v *notebookSession) logf(format string, args ...any) { v.a.eprintf(format+"\n", args...) }
+func (s *notebookSession) logf(format string, args ...any) { s.a.eprintf(format+"\n", args...) }
 
 // submitAndConnect submits a notebook job and connects to it. If the wait for Jupyter fails or is
 // interrupted, the job is stopped.
-func (v *notebookSession) submitAndConnect(cmd *cobra.Command) error {
-	spec, err := v.a.specForInteractiveJob(cmd.Flags(), &v.flags.spec, "notebook", []string{"/bin/sh", "-c", jupyterStartScript})
+func (s *notebookSession) submitAndConnect(cmd *cobra.Command) error {
+	spec, err := s.a.specForInteractiveJob(cmd.Flags(), &s.flags.spec, "notebook", []string{"/bin/sh", "-c", jupyterStartScript})
 	if err != nil {
 		return err
 	}
-	spec.Roles[0].Ports, spec.Roles[0].IdleAfterMs = []string{notebookPortName}, v.idleTimeout.Milliseconds()
+	spec.Roles[0].Ports, spec.Roles[0].IdleAfterMs = []string{notebookPortName}, s.idleTimeout.Milliseconds()
 	ctx := cmd.Context()
-	submitted, err := v.cluster.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: spec})
+	submitted, err := s.cluster.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: spec})
 	if err != nil {
 		return err
 	}
-	v.job = submitted.JobId
-	port, token, err := v.waitForJupyter(ctx)
+	s.job = submitted.JobId
+	port, token, err := s.waitForJupyter(ctx)
 	if err == nil {
-		return v.forwardJupyterPort(ctx, port, token)
+		return s.forwardJupyterPort(ctx, port, token)
 	}
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), notebookStopTimeout)
 	defer cancel()
-	if _, stopping := v.cluster.StopJob(last, &pb.StopJobRequest{JobId: v.job, Reason: "nobody could use the notebook"}); stopping != nil {
-		v.logf("llmos: %s could not be stopped: %v", v.job, stopping)
+	if _, stopping := s.cluster.StopJob(last, &pb.StopJobRequest{JobId: s.job, Reason: "nobody could use the notebook"}); stopping != nil {
+		s.logf("llmos: %s could not be stopped: %v", s.job, stopping)
 	}
 	return err
 }
 
 // connectToExisting connects to an existing notebook job.
-func (v *notebookSession) connectToExisting(ctx context.Context) error {
-	port, token, err := v.waitForJupyter(ctx)
+func (s *notebookSession) connectToExisting(ctx context.Context) error {
+	port, token, err := s.waitForJupyter(ctx)
 	if err != nil {
 		return err
 	}
-	return v.forwardJupyterPort(ctx, port, token)
+	return s.forwardJupyterPort(ctx, port, token)
 }
 
 // forwardJupyterPort forwards a local port to Jupyter until ctx is canceled or the attempt ends.
-func (v *notebookSession) forwardJupyterPort(ctx context.Context, port int, token string) error {
-	local, err := v.pickLocalPort()
+func (s *notebookSession) forwardJupyterPort(ctx context.Context, port int, token string) error {
+	local, err := s.pickLocalPort()
 	if err != nil {
 		return err
 	}
-	v.a.stopIfOutputFails()
+	s.a.stopIfOutputFails()
 	joined, leave := context.WithCancelCause(ctx)
 	defer leave(nil)
-	go func() { leave(v.waitForAttemptEnd(joined)) }()
+	go func() { leave(s.waitForAttemptEnd(joined)) }()
 	shown := make(chan struct{})
 	go func() {
 		defer close(shown)
-		v.printAndOpenURL(joined, "http://"+net.JoinHostPort("127.0.0.1", strconv.Itoa(local)), token)
+		s.printAndOpenURL(joined, "http://"+net.JoinHostPort("127.0.0.1", strconv.Itoa(local)), token)
 	}()
-	err = v.a.forwardPorts(joined, &v.flags.conn, "127.0.0.1", []string{v.job, fmt.Sprintf("%d:%d", local, port)})
+	err = s.a.forwardPorts(joined, &s.flags.conn, "127.0.0.1", []string{s.job, fmt.Sprintf("%d:%d", local, port)})
 	why := context.Cause(joined)
 	leave(nil)
 	<-shown
@@ -157,18 +157,18 @@ func (v *notebookSession) forwardJupyterPort(ctx context.Context, port int, toke
 	case ctx.Err() == nil:
 		return why
 	}
-	v.logf("%s still runs: llmos notebook %s comes back to it, llmos stop %s ends it", v.job, v.job, v.job)
+	s.logf("%s still runs: llmos notebook %s comes back to it, llmos stop %s ends it", s.job, s.job, s.job)
 	return nil
 }
 
 // pickLocalPort returns a local port that is currently free.
-func (v *notebookSession) pickLocalPort() (int, error) {
-	asked := v.port
+func (s *notebookSession) pickLocalPort() (int, error) {
+	asked := s.port
 	if asked == 0 {
 		asked = defaultNotebookPort
 	}
 	l, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(asked)))
-	if err != nil && v.port == 0 {
+	if err != nil && s.port == 0 {
 		l, err = net.Listen("tcp", "127.0.0.1:0")
 	}
 	if err != nil {

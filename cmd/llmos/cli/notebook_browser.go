@@ -18,17 +18,17 @@ const browserOpenTimeout = time.Minute
 
 // printAndOpenURL waits until Jupyter is reachable at the local address and prints the URL. It also
 // opens the URL in a browser if a display is available.
-func (v *notebookSession) printAndOpenURL(ctx context.Context, address, token string) {
+func (s *notebookSession) printAndOpenURL(ctx context.Context, address, token string) {
 	for !isJupyterReachable(ctx, address) {
 		if ctxtime.Sleep(ctx, notebookPollInterval) != nil {
 			return
 		}
 	}
-	v.a.printf("%s/lab?token=%s\n", address, token)
-	v.logf("Ctrl-C ends the way to %s, and the job goes on", v.job)
-	if opener := v.findBrowserOpener(); opener != "" && !v.noBrowser {
+	s.a.printf("%s/lab?token=%s\n", address, token)
+	s.logf("Ctrl-C ends the way to %s, and the job goes on", s.job)
+	if opener := s.findBrowserOpener(); opener != "" && !s.noBrowser {
 		if err := openInBrowser(ctx, opener, address+"/lab?token="+token); err != nil {
-			v.logf("llmos: no browser has opened it: %v", err)
+			s.logf("llmos: no browser has opened it: %v", err)
 		}
 	}
 }
@@ -49,11 +49,11 @@ func isJupyterReachable(ctx context.Context, address string) bool {
 
 // findBrowserOpener returns the path of the program that opens a browser. It returns "" if there is
 // no display or the program is not installed.
-func (v *notebookSession) findBrowserOpener() string {
+func (s *notebookSession) findBrowserOpener() string {
 	name := "xdg-open"
 	if runtime.GOOS == "darwin" {
 		name = "open"
-	} else if v.a.getenv("DISPLAY") == "" && v.a.getenv("WAYLAND_DISPLAY") == "" {
+	} else if s.a.getenv("DISPLAY") == "" && s.a.getenv("WAYLAND_DISPLAY") == "" {
 		return ""
 	}
 	path, err := exec.LookPath(name)

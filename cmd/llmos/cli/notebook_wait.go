@@ -29,20 +29,20 @@ const jupyterPortAndTokenScript = `echo "${LLMOS_PORT_NOTEBOOK:-0} $({ echo note
 var errNotebookStarted = errors.New("it runs")
 
 // waitForJupyter waits until Jupyter responds, and returns the port and token.
-func (v *notebookSession) waitForJupyter(ctx context.Context) (port int, token string, err error) {
-	if err := v.waitForJobStart(ctx); err != nil {
+func (s *notebookSession) waitForJupyter(ctx context.Context) (port int, token string, err error) {
+	if err := s.waitForJobStart(ctx); err != nil {
 		return 0, "", err
 	}
 	for {
 		if port == 0 {
-			port, token, err = v.fetchPortAndToken(ctx)
+			port, token, err = s.fetchPortAndToken(ctx)
 		}
 		if err == nil {
-			if answers, _ := v.probeJupyter(ctx, port); answers {
+			if answers, _ := s.probeJupyter(ctx, port); answers {
 				return port, token, nil
 			}
 		}
-		if ended := v.errorIfJobEnded(ctx); ended != nil || fault.Kind(err) == pb.ErrorKind_ERROR_KIND_INVALID || fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED {
+		if ended := s.errorIfJobEnded(ctx); ended != nil || fault.Kind(err) == pb.ErrorKind_ERROR_KIND_INVALID || fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED {
 			return 0, "", cmp.Or(ended, err)
 		}
 		if ctxtime.Sleep(ctx, notebookPollInterval) != nil {
@@ -52,17 +52,17 @@ func (v *notebookSession) waitForJupyter(ctx context.Context) (port int, token s
 }
 
 // waitForJobStart waits until the job is running, and prints the pending reason meanwhile.
-func (v *notebookSession) waitForJobStart(ctx context.Context) error {
+func (s *notebookSession) waitForJobStart(ctx context.Context) error {
 	reported := ""
-	err := v.cluster.WatchJob(ctx, v.job, func(view *pb.JobView) error {
+	err := s.cluster.WatchJob(ctx, s.job, func(view *pb.JobView) error {
 		job := view.GetJob()
-		v.job, v.epoch = job.GetId(), job.GetEpoch()
+		s.job, s.epoch = job.GetId(), job.GetEpoch()
 		if job.GetState() == pb.JobState_JOB_STATE_RUNNING && job.GetStartedMs() > 0 {
 			return errNotebookStarted
 		}
 		if why := view.GetWaitingReason(); job.GetState() == pb.JobState_JOB_STATE_PENDING && why != "" && why != reported {
 			reported = why
-			v.logf("%s waits: %s", v.job, why)
+			s.logf("%s waits: %s", s.job, why)
 		}
 		return nil
 	})
@@ -72,34 +72,34 @@ func (v *notebookSession) waitForJobStart(ctx context.Context) error {
 	case err != nil:
 		return err
 	}
-	return v.errorIfJobEnded(ctx)
+	return s.errorIfJobEnded(ctx)
 }
 
 // errorIfJobEnded returns an error if the job has finished, and nil otherwise. The error message is
 // the job's last log line, if there is one.
-func (v *notebookSession) errorIfJobEnded(ctx context.Context) error {
-	view, err := v.cluster.GetJob(ctx, &pb.GetJobRequest{JobId: v.job})
+func (s *notebookSession) errorIfJobEnded(ctx context.Context) error {
+	view, err := s.cluster.GetJob(ctx, &pb.GetJobRequest{JobId: s.job})
 	if err != nil || !client.Finished(view.GetJob().GetState()) {
 		return nil // after an RPC error, the caller checks again
 	}
 	job := view.GetJob()
 	var log bytes.Buffer
-	_ = v.cluster.ReadLogs(ctx, &pb.ReadLogsRequest{JobId: v.job, TailLines: notebookLogTailLines}, func(c *pb.LogChunk) error { // best effort
+	_ = s.cluster.ReadLogs(ctx, &pb.ReadLogsRequest{JobId: s.job, TailLines: notebookLogTailLines}, func(c *pb.LogChunk) error { // best effort
 		log.Write(c.Data)
 		return nil
 	})
 	lines := strings.Split(strings.TrimSpace(log.String()), "\n")
 	if last := lines[len(lines)-1]; last != "" {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", last).Hint("%s has ended; llmos logs %s has all of it", v.job, v.job)
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", last).Hint("%s has ended; llmos logs %s has all of it", s.job, s.job)
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s has ended: %s", v.job, job.GetReason()).Hint("llmos notebook starts another one")
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s has ended: %s", s.job, job.GetReason()).Hint("llmos notebook starts another one")
 }
 
 // waitForAttemptEnd blocks until the connected attempt ends, and returns an error that describes
 // the end.
-func (v *notebookSession) waitForAttemptEnd(ctx context.Context) error {
+func (s *notebookSession) waitForAttemptEnd(ctx context.Context) error {
 	for {
-		err := v.watchAttempt(ctx)
+		err := s.watchAttempt(ctx)
 		if err == nil {
 			break
 		}
@@ -111,29 +111,29 @@ func (v *notebookSession) waitForAttemptEnd(ctx context.Context) error {
 		case <-time.After(notebookPollInterval):
 		}
 	}
-	if view, err := v.cluster.GetJob(ctx, &pb.GetJobRequest{JobId: v.job}); err == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s has ended: %s", v.job, view.GetJob().GetReason()).Hint("llmos notebook starts another one")
+	if view, err := s.cluster.GetJob(ctx, &pb.GetJobRequest{JobId: s.job}); err == nil {
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s has ended: %s", s.job, view.GetJob().GetReason()).Hint("llmos notebook starts another one")
 	}
 	return nil
 }
 
 // watchAttempt blocks until the job finishes or restarts.
-func (v *notebookSession) watchAttempt(ctx context.Context) error {
-	return v.cluster.WatchJob(ctx, v.job, func(view *pb.JobView) error {
-		if view.GetJob().GetEpoch() != v.epoch {
-			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s has been started again, and its kernels with it", v.job).Hint("llmos notebook %s opens it", v.job)
+func (s *notebookSession) watchAttempt(ctx context.Context) error {
+	return s.cluster.WatchJob(ctx, s.job, func(view *pb.JobView) error {
+		if view.GetJob().GetEpoch() != s.epoch {
+			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s has been started again, and its kernels with it", s.job).Hint("llmos notebook %s opens it", s.job)
 		}
 		return nil
 	})
 }
 
 // fetchPortAndToken runs jupyterPortAndTokenScript in the task and parses the output.
-func (v *notebookSession) fetchPortAndToken(ctx context.Context) (port int, token string, err error) {
+func (s *notebookSession) fetchPortAndToken(ctx context.Context) (port int, token string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, notebookProbeTimeout)
 	defer cancel()
-	stream, err := v.cluster.Exec(ctx)
+	stream, err := s.cluster.Exec(ctx)
 	if err == nil {
-		start := &pb.ExecStart{JobId: v.job, Command: []string{"/bin/sh", "-c", jupyterPortAndTokenScript}}
+		start := &pb.ExecStart{JobId: s.job, Command: []string{"/bin/sh", "-c", jupyterPortAndTokenScript}}
 		err = stream.Send(&pb.ExecInput{Input: &pb.ExecInput_Start{Start: start}})
 	}
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -151,21 +151,21 @@ func (v *notebookSession) fetchPortAndToken(ctx context.Context) (port int, toke
 		}
 	}
 	if _, err := fmt.Sscan(stdout.String(), &port, &token); err != nil || port == 0 {
-		return 0, "", invalidInputf("%s is no notebook: it has no port of that name", v.job).Hint("llmos forward %s PORT reaches any other", v.job)
+		return 0, "", invalidInputf("%s is no notebook: it has no port of that name", s.job).Hint("llmos forward %s PORT reaches any other", s.job)
 	}
 	return port, token, nil
 }
 
 // probeJupyter reports whether the task's port responds to an HTTP request.
-func (v *notebookSession) probeJupyter(ctx context.Context, port int) (bool, error) {
+func (s *notebookSession) probeJupyter(ctx context.Context, port int) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, notebookProbeTimeout)
 	defer cancel()
-	stream, err := v.cluster.Forward(ctx)
+	stream, err := s.cluster.Forward(ctx)
 	if err != nil {
 		return false, err
 	}
 	for _, in := range []*pb.ForwardInput{
-		{Input: &pb.ForwardInput_Start{Start: &pb.ForwardStart{JobId: v.job, Port: int32(port)}}},
+		{Input: &pb.ForwardInput_Start{Start: &pb.ForwardStart{JobId: s.job, Port: int32(port)}}},
 		{Input: &pb.ForwardInput_Data{Data: []byte("GET /api HTTP/1.0\r\n\r\n")}},
 	} {
 		if err := stream.Send(in); err != nil {

@@ -28,49 +28,49 @@ type statusPrinter struct {
 	lineVisible   bool // the terminal shows a status line
 }
 
-func (w *statusPrinter) update(v *pb.JobView) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	now := w.a.now()
-	w.hasView = true
-	w.printLines(w.formatter.observe(v, now))
-	w.redrawStatusLine(now)
+func (p *statusPrinter) update(v *pb.JobView) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := p.a.now()
+	p.hasView = true
+	p.printLines(p.formatter.observe(v, now))
+	p.redrawStatusLine(now)
 }
 
 // printLines prints lines above the status line. The caller must hold mu.
-func (w *statusPrinter) printLines(lines []string) {
+func (p *statusPrinter) printLines(lines []string) {
 	for _, line := range lines {
-		if w.log != nil {
-			_ = w.log.PrintMessage(line) // the log reader reports write errors
+		if p.log != nil {
+			_ = p.log.PrintMessage(line) // the log reader reports write errors
 			continue
 		}
-		w.clearStatusLine()
-		w.a.eprintf("%s\n", line)
+		p.clearStatusLine()
+		p.a.eprintf("%s\n", line)
 	}
 }
 
 // redrawStatusLine overwrites the status line. The caller must hold mu.
-func (w *statusPrinter) redrawStatusLine(now time.Time) {
-	if !w.useStatusLine || !w.hasView {
+func (p *statusPrinter) redrawStatusLine(now time.Time) {
+	if !p.useStatusLine || !p.hasView {
 		return
 	}
-	if line := w.formatter.statusLine(now, min(w.a.terminalWidth(), maxOutputWidth)-1); line != "" {
-		w.a.eprintf("\r\x1b[K%s", line)
-		w.lineVisible = true
+	if line := p.formatter.statusLine(now, min(p.a.terminalWidth(), maxOutputWidth)-1); line != "" {
+		p.a.eprintf("\r\x1b[K%s", line)
+		p.lineVisible = true
 	}
 }
 
 // clearStatusLine erases the status line. The caller must hold mu.
-func (w *statusPrinter) clearStatusLine() {
-	if w.lineVisible {
-		w.a.eprintf("\r\x1b[K")
-		w.lineVisible = false
+func (p *statusPrinter) clearStatusLine() {
+	if p.lineVisible {
+		p.a.eprintf("\r\x1b[K")
+		p.lineVisible = false
 	}
 }
 
 // startRedrawLoop periodically prints delayed messages and redraws the status line until stop is
 // called.
-func (w *statusPrinter) startRedrawLoop() (stop func()) {
+func (p *statusPrinter) startRedrawLoop() (stop func()) {
 	done, gone := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(gone)
@@ -79,11 +79,11 @@ func (w *statusPrinter) startRedrawLoop() (stop func()) {
 		for {
 			select {
 			case <-tick.C:
-				w.mu.Lock()
-				now := w.a.now()
-				w.printLines(w.formatter.delayedMessages(now))
-				w.redrawStatusLine(now)
-				w.mu.Unlock()
+				p.mu.Lock()
+				now := p.a.now()
+				p.printLines(p.formatter.delayedMessages(now))
+				p.redrawStatusLine(now)
+				p.mu.Unlock()
 			case <-done:
 				return
 			}
@@ -92,8 +92,8 @@ func (w *statusPrinter) startRedrawLoop() (stop func()) {
 	return func() {
 		close(done)
 		<-gone
-		w.mu.Lock()
-		w.clearStatusLine()
-		w.mu.Unlock()
+		p.mu.Lock()
+		p.clearStatusLine()
+		p.mu.Unlock()
 	}
 }

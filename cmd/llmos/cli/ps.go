@@ -92,15 +92,15 @@ func parseJobStates(names []string) (states []pb.JobState, err error) {
 
 // listJobs fetches pages of jobs until the row limit is reached. In a table without --copies, the
 // jobs of an array count as one row.
-func (o *psFlags) listJobs(ctx context.Context, s *session, states []pb.JobState) (*pb.ListJobsResponse, error) {
-	each := o.output.json || o.copies
-	req := &pb.ListJobsRequest{All: o.all, Newest: o.all, Stale: o.stale, Limit: o.limit, Gathered: !each,
-		User: o.user, Queue: o.queue, State: states}
+func (f *psFlags) listJobs(ctx context.Context, s *session, states []pb.JobState) (*pb.ListJobsResponse, error) {
+	each := f.output.json || f.copies
+	req := &pb.ListJobsRequest{All: f.all, Newest: f.all, Stale: f.stale, Limit: f.limit, Gathered: !each,
+		User: f.user, Queue: f.queue, State: states}
 	all, err := s.ListJobs(ctx, req)
 	if err != nil {
 		return nil, err
 	}
-	limit := int(o.limit)
+	limit := int(f.limit)
 	if limit == 0 {
 		limit = defaultPSLimit
 	}
@@ -230,13 +230,13 @@ func formatArrayProgress(job *pb.Job) string {
 
 // formatArrayStates counts an array's jobs by state, as in "10 run, 50 wait, 38 succeeded, 2
 // failed".
-func (l psRow) formatArrayStates() string {
-	job := l.view.GetJob()
+func (r psRow) formatArrayStates() string {
+	job := r.view.GetJob()
 	if client.Finished(job.GetState()) && job.GetCopiesFailed() == 0 {
 		return formatJobOutcome(job)
 	}
-	running := int(l.view.GetCopiesRunning())
-	for _, c := range l.children { // older servers list the children instead of counting them
+	running := int(r.view.GetCopiesRunning())
+	for _, c := range r.children { // older servers list the children instead of counting them
 		if s := c.GetJob().GetState(); s == pb.JobState_JOB_STATE_RUNNING || s == pb.JobState_JOB_STATE_STOPPING {
 			running++
 		}

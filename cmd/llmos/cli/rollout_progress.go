@@ -41,52 +41,52 @@ type timedReason struct {
 }
 
 // observe records a new view of the service and returns one message for each notable change.
-func (u *rolloutStatusFormatter) observe(v *pb.JobView, now time.Time) (messages []string) {
-	first := u.last == nil
+func (f *rolloutStatusFormatter) observe(v *pb.JobView, now time.Time) (messages []string) {
+	first := f.last == nil
 	if first {
-		u.startTime, u.reportedByReplica, u.pendingByReplica = now, map[string]string{}, map[string]timedReason{}
-		u.reason = v.GetJob().GetServing().GetReason()
+		f.startTime, f.reportedByReplica, f.pendingByReplica = now, map[string]string{}, map[string]timedReason{}
+		f.reason = v.GetJob().GetServing().GetReason()
 	}
-	u.last = v
+	f.last = v
 	status := v.GetJob().GetServing()
-	if u.revision == 0 {
-		u.revision = status.GetRevision()
+	if f.revision == 0 {
+		f.revision = status.GetRevision()
 	}
 	addMessage := func(format string, args ...any) { messages = append(messages, fmt.Sprintf(format, args...)) }
-	u.recordCrashedReplicas(v)
+	f.recordCrashedReplicas(v)
 	for _, r := range v.Replicas {
-		if word := u.observeReplica(r, now); word != "" && word != u.reportedByReplica[r.JobId] {
-			u.reportedByReplica[r.JobId] = word
+		if word := f.observeReplica(r, now); word != "" && word != f.reportedByReplica[r.JobId] {
+			f.reportedByReplica[r.JobId] = word
 			addMessage("%s %s", r.JobId, word)
 		}
 	}
-	if reason := sanitizeLine(status.GetReason()); reason != u.reason && reason != "" {
-		u.reason = reason
+	if reason := sanitizeLine(status.GetReason()); reason != f.reason && reason != "" {
+		f.reason = reason
 		addMessage("%s: %s", v.GetJob().GetId(), reason)
 	}
-	u.evaluateOutcome(v)
-	return append(messages, u.delayedMessages(now)...)
+	f.evaluateOutcome(v)
+	return append(messages, f.delayedMessages(now)...)
 }
 
 // isTargetReplica reports whether r belongs to the target revision and is not being retired.
-func (u *rolloutStatusFormatter) isTargetReplica(r *pb.ReplicaView) bool {
-	return r.GetStatus().GetRevision() == u.revision && r.GetStatus().GetRetireMs() == 0
+func (f *rolloutStatusFormatter) isTargetReplica(r *pb.ReplicaView) bool {
+	return r.GetStatus().GetRevision() == f.revision && r.GetStatus().GetRetireMs() == 0
 }
 
 // observeReplica records the state of a replica and returns the status to print. It returns "" for
 // a pending replica or a replica of another revision.
-func (u *rolloutStatusFormatter) observeReplica(r *pb.ReplicaView, now time.Time) string {
-	if !u.isTargetReplica(r) {
+func (f *rolloutStatusFormatter) observeReplica(r *pb.ReplicaView, now time.Time) string {
+	if !f.isTargetReplica(r) {
 		return ""
 	}
 	if r.State != pb.JobState_JOB_STATE_PENDING {
-		delete(u.pendingByReplica, r.JobId)
-	} else if reason := sanitizeLine(r.Reason); u.pendingByReplica[r.JobId].reason != reason {
-		u.pendingByReplica[r.JobId] = timedReason{reason, now}
+		delete(f.pendingByReplica, r.JobId)
+	} else if reason := sanitizeLine(r.Reason); f.pendingByReplica[r.JobId].reason != reason {
+		f.pendingByReplica[r.JobId] = timedReason{reason, now}
 	}
 	switch {
 	case r.GetStatus().GetReady():
-		u.anyReady = true
+		f.anyReady = true
 		return "is ready"
 	case r.State == pb.JobState_JOB_STATE_RUNNING:
 		return "starts"
@@ -96,16 +96,16 @@ func (u *rolloutStatusFormatter) observeReplica(r *pb.ReplicaView, now time.Time
 
 // recordCrashedReplicas records the starting replicas that have disappeared since the previous
 // view.
-func (u *rolloutStatusFormatter) recordCrashedReplicas(v *pb.JobView) {
+func (f *rolloutStatusFormatter) recordCrashedReplicas(v *pb.JobView) {
 	present := map[string]bool{}
 	for _, r := range v.Replicas {
 		present[r.JobId] = true
 	}
-	for id, word := range u.reportedByReplica {
+	for id, word := range f.reportedByReplica {
 		if !present[id] {
-			delete(u.reportedByReplica, id)
-			if word == "starts" && !u.anyReady {
-				u.crashed = append(u.crashed, id)
+			delete(f.reportedByReplica, id)
+			if word == "starts" && !f.anyReady {
+				f.crashed = append(f.crashed, id)
 			}
 		}
 	}
@@ -113,52 +113,52 @@ func (u *rolloutStatusFormatter) recordCrashedReplicas(v *pb.JobView) {
 
 // countReadyReplicas returns the number of ready replicas of the target revision and the desired
 // number.
-func (u *rolloutStatusFormatter) countReadyReplicas() (ready, wanted int32) {
-	for _, r := range u.last.GetReplicas() {
-		if u.isTargetReplica(r) && r.GetStatus().GetReady() {
+func (f *rolloutStatusFormatter) countReadyReplicas() (ready, wanted int32) {
+	for _, r := range f.last.GetReplicas() {
+		if f.isTargetReplica(r) && r.GetStatus().GetReady() {
 			ready++
 		}
 	}
-	return ready, u.last.GetJob().GetServing().GetReplicas()
+	return ready, f.last.GetJob().GetServing().GetReplicas()
 }
 
 // evaluateOutcome sets done if the rollout is complete, or failure if the rollout cannot complete.
-func (u *rolloutStatusFormatter) evaluateOutcome(v *pb.JobView) {
+func (f *rolloutStatusFormatter) evaluateOutcome(v *pb.JobView) {
 	job, status := v.GetJob(), v.GetJob().GetServing()
-	ready, wanted := u.countReadyReplicas()
+	ready, wanted := f.countReadyReplicas()
 	switch {
 	case client.Finished(job.GetState()) || job.GetState() == pb.JobState_JOB_STATE_STOPPING:
-		u.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s was stopped before it was ready", job.GetId())
-	case status.GetFailedRevision() == u.revision && u.revision > 0:
-		u.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "revision %d of %s was taken back: %s", u.revision, job.GetId(), cmp.Or(sanitizeLine(status.GetReason()), "it did not do well")).
+		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s was stopped before it was ready", job.GetId())
+	case status.GetFailedRevision() == f.revision && f.revision > 0:
+		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "revision %d of %s was taken back: %s", f.revision, job.GetId(), cmp.Or(sanitizeLine(status.GetReason()), "it did not do well")).
 			Hint("the revision before answers; llmos why -v %s tells more", job.GetId())
-	case status.GetRevision() > u.revision:
-		u.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "revision %d of %s was replaced by revision %d before it was ready", u.revision, job.GetId(), status.GetRevision())
-	case len(u.crashed) >= maxReplicaCrashes && status.GetPrevious() == nil: // with a previous revision, wait for the rollback
-		u.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s of %s ended before they were ready; llmos goes on trying", humanize.Plural(len(u.crashed), "replica"), job.GetId()).
-			Hint("llmos logs %s shows why", u.crashed[len(u.crashed)-1])
+	case status.GetRevision() > f.revision:
+		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "revision %d of %s was replaced by revision %d before it was ready", f.revision, job.GetId(), status.GetRevision())
+	case len(f.crashed) >= maxReplicaCrashes && status.GetPrevious() == nil: // with a previous revision, wait for the rollback
+		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s of %s ended before they were ready; llmos goes on trying", humanize.Plural(len(f.crashed), "replica"), job.GetId()).
+			Hint("llmos logs %s shows why", f.crashed[len(f.crashed)-1])
 	default:
-		u.done = ready >= wanted && status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_DONE
+		f.done = ready >= wanted && status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_DONE
 	}
 }
 
 // err returns the rollout's failure, or nil if the rollout has not failed.
-func (u *rolloutStatusFormatter) err() error {
-	if u.failure == nil {
+func (f *rolloutStatusFormatter) err() error {
+	if f.failure == nil {
 		return nil
 	}
-	return u.failure
+	return f.failure
 }
 
 // delayedMessages returns the pending reasons that have persisted for pendingReasonDelay. On a
 // terminal it returns nothing, because the status line shows a reason.
-func (u *rolloutStatusFormatter) delayedMessages(now time.Time) (messages []string) {
-	if u.tty || u.last == nil {
+func (f *rolloutStatusFormatter) delayedMessages(now time.Time) (messages []string) {
+	if f.tty || f.last == nil {
 		return nil
 	}
-	for _, r := range u.last.Replicas {
-		if w, isPending := u.pendingByReplica[r.JobId]; isPending && w.reason != "" && now.Sub(w.at) >= pendingReasonDelay && u.reportedByReplica[r.JobId] != w.reason {
-			u.reportedByReplica[r.JobId] = w.reason
+	for _, r := range f.last.Replicas {
+		if w, isPending := f.pendingByReplica[r.JobId]; isPending && w.reason != "" && now.Sub(w.at) >= pendingReasonDelay && f.reportedByReplica[r.JobId] != w.reason {
+			f.reportedByReplica[r.JobId] = w.reason
 			messages = append(messages, r.JobId+" waits: "+w.reason)
 		}
 	}
@@ -167,18 +167,18 @@ func (u *rolloutStatusFormatter) delayedMessages(now time.Time) (messages []stri
 
 // statusLine returns the terminal status line, at most width columns wide. It returns "" once the
 // rollout has completed or failed.
-func (u *rolloutStatusFormatter) statusLine(now time.Time, width int) string {
-	if u.done || u.failure != nil {
+func (f *rolloutStatusFormatter) statusLine(now time.Time, width int) string {
+	if f.done || f.failure != nil {
 		return ""
 	}
-	ready, wanted := u.countReadyReplicas()
-	spin := string(spinnerFrames[int(now.Sub(u.startTime)/spinnerInterval)%len(spinnerFrames)])
-	text := fmt.Sprintf("%s %s %s  %d of %s ready", spin, u.last.GetJob().GetId(), formatDuration(now.Sub(u.startTime)), ready, humanize.Plural(int(wanted), "replica"))
-	if u.last.GetJob().GetServing().GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY {
+	ready, wanted := f.countReadyReplicas()
+	spin := string(spinnerFrames[int(now.Sub(f.startTime)/spinnerInterval)%len(spinnerFrames)])
+	text := fmt.Sprintf("%s %s %s  %d of %s ready", spin, f.last.GetJob().GetId(), formatDuration(now.Sub(f.startTime)), ready, humanize.Plural(int(wanted), "replica"))
+	if f.last.GetJob().GetServing().GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY {
 		text += ", tried on a few first"
 	}
-	for _, r := range u.last.Replicas {
-		if w, isPending := u.pendingByReplica[r.JobId]; isPending && w.reason != "" {
+	for _, r := range f.last.Replicas {
+		if w, isPending := f.pendingByReplica[r.JobId]; isPending && w.reason != "" {
 			text += "; " + r.JobId + " waits: " + w.reason
 			break
 		}

@@ -123,17 +123,17 @@ func (a *app) submitAll(ctx context.Context, s *session, r *runFlags, b *submiss
 
 // addErrorLocation adds the source location of the invalid field to a server error about job i. The
 // location is a file and line, or a flag.
-func (b *submission) addErrorLocation(err error, i int) error {
+func (s *submission) addErrorLocation(err error, i int) error {
 	f := fault.From(err)
 	field := f.Fault.Field
 	if field == "" {
 		return f
 	}
-	if b.files == nil {
+	if s.files == nil {
 		return f.At(cmp.Or(flagForSpecField(field), field), 0)
 	}
-	at := b.files[i].Name
-	if line := b.files[i].FieldLine(field); line > 0 {
+	at := s.files[i].Name
+	if line := s.files[i].FieldLine(field); line > 0 {
 		at = fmt.Sprintf("%s:%d", at, line)
 	}
 	return f.At(at+": "+field, 0)

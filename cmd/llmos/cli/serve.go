@@ -87,14 +87,14 @@ func (a *app) serveCommand() *cobra.Command {
 }
 
 // addFlags registers the flags shared by the commands that deploy a service revision.
-func (o *serveFlags) addFlags(cmd *cobra.Command) *pflag.FlagSet {
-	o.conn.addFlags(cmd)
-	o.output.addFlag(cmd)
+func (f *serveFlags) addFlags(cmd *cobra.Command) *pflag.FlagSet {
+	f.conn.addFlags(cmd)
+	f.output.addFlag(cmd)
 	flags := cmd.Flags()
 	flags.SortFlags = false
-	flags.BoolVar(&o.noWait, "no-wait", false, "exit without waiting for the replicas to become ready")
-	flags.BoolVar(&o.stopFirst, "stop-first", false, "if the cluster has no capacity for a second replica, stop the service's only replica before starting the new one (causes downtime)")
-	flags.StringVar(&o.requestID, "request-id", "", "idempotency `KEY`: submitting again with the same key does not repeat the deployment (default: a random key)")
+	flags.BoolVar(&f.noWait, "no-wait", false, "exit without waiting for the replicas to become ready")
+	flags.BoolVar(&f.stopFirst, "stop-first", false, "if the cluster has no capacity for a second replica, stop the service's only replica before starting the new one (causes downtime)")
+	flags.StringVar(&f.requestID, "request-id", "", "idempotency `KEY`: submitting again with the same key does not repeat the deployment (default: a random key)")
 	return flags
 }
 
@@ -148,10 +148,10 @@ func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFla
 
 // unsetDefaultReplicas clears a replica count that the user did not specify, so that an update
 // keeps the service's current count.
-func (b *submission) unsetDefaultReplicas() {
-	if b.files != nil {
-		b.files[0].ClearDefaultReplicas()
-	} else if v := b.specs[0].Service; v != nil {
+func (s *submission) unsetDefaultReplicas() {
+	if s.files != nil {
+		s.files[0].ClearDefaultReplicas()
+	} else if v := s.specs[0].Service; v != nil {
 		v.ReplicasMin, v.ReplicasMax = 0, 0
 	}
 }

@@ -109,25 +109,25 @@ func replicaTemplate(spec *pb.JobSpec) *pb.JobSpec {
 	return spec
 }
 
-func (g *updateDowntime) warningText() string {
-	text := fmt.Sprintf("no second replica of %s finds a place: its only one has to go first, and nobody answers until the new one is ready", g.Service)
-	if g.Duration >= minDowntimeEstimate && g.Duration <= maxDowntimeEstimate {
-		text += fmt.Sprintf(", about %s", g.Duration.Round(time.Second))
+func (d *updateDowntime) warningText() string {
+	text := fmt.Sprintf("no second replica of %s finds a place: its only one has to go first, and nobody answers until the new one is ready", d.Service)
+	if d.Duration >= minDowntimeEstimate && d.Duration <= maxDowntimeEstimate {
+		text += fmt.Sprintf(", about %s", d.Duration.Round(time.Second))
 	}
 	return text
 }
 
 // confirmWithUser prompts the user to accept the downtime. Without a terminal it returns an error
 // that suggests --stop-first.
-func (g *updateDowntime) confirmWithUser(in io.Reader, out io.Writer, terminal bool) error {
+func (d *updateDowntime) confirmWithUser(in io.Reader, out io.Writer, terminal bool) error {
 	if f, is := in.(*os.File); !terminal || is && !term.IsTerminal(int(f.Fd())) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", g.warningText()).Hint("--stop-first accepts that; nothing was changed")
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", d.warningText()).Hint("--stop-first accepts that; nothing was changed")
 	}
-	fmt.Fprintf(out, "%s.\nGo on? [y/N] ", g.warningText())
+	fmt.Fprintf(out, "%s.\nGo on? [y/N] ", d.warningText())
 	line, _ := bufio.NewReader(in).ReadString('\n')
 	switch strings.ToLower(strings.TrimSpace(line)) {
 	case "y", "yes":
 		return nil
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s stays at revision %d", g.Service, g.Revision).Hint("free what it asks for, and a new one starts beside the old one")
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s stays at revision %d", d.Service, d.Revision).Hint("free what it asks for, and a new one starts beside the old one")
 }

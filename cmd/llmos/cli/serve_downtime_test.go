@@ -19,15 +19,15 @@ type fakeServiceQuerier struct {
 	room bool
 }
 
-func (c fakeServiceQuerier) GetJob(_ context.Context, req *pb.GetJobRequest, _ ...grpc.CallOption) (*pb.JobView, error) {
-	if v := c.jobs[req.JobId]; v != nil {
+func (q fakeServiceQuerier) GetJob(_ context.Context, req *pb.GetJobRequest, _ ...grpc.CallOption) (*pb.JobView, error) {
+	if v := q.jobs[req.JobId]; v != nil {
 		return v, nil
 	}
 	return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q", req.JobId)
 }
 
-func (c fakeServiceQuerier) PlanJob(context.Context, *pb.PlanJobRequest, ...grpc.CallOption) (*pb.PlanJobResponse, error) {
-	return &pb.PlanJobResponse{StartsNow: c.room}, nil
+func (q fakeServiceQuerier) PlanJob(context.Context, *pb.PlanJobRequest, ...grpc.CallOption) (*pb.PlanJobResponse, error) {
+	return &pb.PlanJobResponse{StartsNow: q.room}, nil
 }
 
 func spec(version string) *pb.JobSpec {

@@ -75,26 +75,26 @@ func (a *app) serverCommand() *cobra.Command {
 }
 
 // addFlags registers the flags that configure a server.
-func (o *serverFlags) addFlags(cmd *cobra.Command) {
-	o.processFlags.addFlags(cmd, "server", server.DefaultListen)
+func (s *serverFlags) addFlags(cmd *cobra.Command) {
+	s.processFlags.addFlags(cmd, "server", server.DefaultListen)
 	f := cmd.Flags()
-	f.BoolVar(&o.bootstrap, "bootstrap", false, "create a new cluster; the data directory must be empty")
-	f.StringVar(&o.clusterName, "cluster-name", "llmos", "with --bootstrap, give the new cluster this `NAME`")
-	f.StringVar(&o.clientDir, "client-dir", "", "with --bootstrap, save your administrator credentials in `DIR` (default: ~/.config/llmos)")
-	f.StringVar(&o.timing, "timing", "lan", "time agent heartbeats, health checks and gossip with this `PROFILE`: lan for production, or fast for single-host tests")
-	f.Uint64Var(&o.snapshotThreshold, "snapshot-threshold", 0, "take a Raft snapshot after `N` new log entries (default: 8192, or 512 with --timing fast)")
-	f.StringVar(&o.metricsAddr, "metrics", "", "serve Prometheus metrics at http://`HOST:PORT`/metrics (default: disabled)")
-	f.StringVar(&o.metricsTokenFile, "metrics-token-file", "", "require the bearer token in `FILE` for requests to the --metrics address (default: no authentication)")
-	f.StringVar(&o.auditTo, "audit-to", "", "also write audit log entries to `DESTINATION`: a file path, or the word \"journald\" for the systemd journal")
-	f.StringVar(&o.bulkEncryption, "bulk-seal", "aes", "encrypt artifact and checkpoint transfers between nodes with `MODE`, which is aes; to disable encryption on a trusted network, use --bulk-seal none")
-	o.gateway.addFlags(cmd, "gateway", ":"+defaultGatewayPort, "; to disable this server's gateway, use --gateway none")
-	f.BoolVar(&o.rejoin, "rejoin", false, `rejoin the cluster as a new server, for example after "llmos server rm"; the old Raft log is kept as a backup`)
-	f.BoolVar(&o.moved, "moved", false, "confirm that the data directory was moved rather than copied, so that the server keeps its identity")
+	f.BoolVar(&s.bootstrap, "bootstrap", false, "create a new cluster; the data directory must be empty")
+	f.StringVar(&s.clusterName, "cluster-name", "llmos", "with --bootstrap, give the new cluster this `NAME`")
+	f.StringVar(&s.clientDir, "client-dir", "", "with --bootstrap, save your administrator credentials in `DIR` (default: ~/.config/llmos)")
+	f.StringVar(&s.timing, "timing", "lan", "time agent heartbeats, health checks and gossip with this `PROFILE`: lan for production, or fast for single-host tests")
+	f.Uint64Var(&s.snapshotThreshold, "snapshot-threshold", 0, "take a Raft snapshot after `N` new log entries (default: 8192, or 512 with --timing fast)")
+	f.StringVar(&s.metricsAddr, "metrics", "", "serve Prometheus metrics at http://`HOST:PORT`/metrics (default: disabled)")
+	f.StringVar(&s.metricsTokenFile, "metrics-token-file", "", "require the bearer token in `FILE` for requests to the --metrics address (default: no authentication)")
+	f.StringVar(&s.auditTo, "audit-to", "", "also write audit log entries to `DESTINATION`: a file path, or the word \"journald\" for the systemd journal")
+	f.StringVar(&s.bulkEncryption, "bulk-seal", "aes", "encrypt artifact and checkpoint transfers between nodes with `MODE`, which is aes; to disable encryption on a trusted network, use --bulk-seal none")
+	s.gateway.addFlags(cmd, "gateway", ":"+defaultGatewayPort, "; to disable this server's gateway, use --gateway none")
+	f.BoolVar(&s.rejoin, "rejoin", false, `rejoin the cluster as a new server, for example after "llmos server rm"; the old Raft log is kept as a backup`)
+	f.BoolVar(&s.moved, "moved", false, "confirm that the data directory was moved rather than copied, so that the server keeps its identity")
 	bindFlagToEnv(f, "client-dir", "LLMOS_CLIENT_DIR")
 	bindFlagToEnv(f, "timing", "LLMOS_TIMING")
 	daemonconfig.MarkTransient(f, "bootstrap", "cluster-name", "client-dir", "rejoin", "moved")
-	f.StringVar(&o.webCert, "web-cert", "", "read the web console's TLS certificate from this PEM `FILE` (default: a certificate from the cluster's CA)")
-	f.StringVar(&o.webKey, "web-key", "", "read the private key of the web console's TLS certificate from this PEM `FILE`")
+	f.StringVar(&s.webCert, "web-cert", "", "read the web console's TLS certificate from this PEM `FILE` (default: a certificate from the cluster's CA)")
+	f.StringVar(&s.webKey, "web-key", "", "read the private key of the web console's TLS certificate from this PEM `FILE`")
 	daemonconfig.MarkPathFlags(f, "gateway-cert", "gateway-key", "web-cert", "web-key", "metrics-token-file")
 }
 

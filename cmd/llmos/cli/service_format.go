@@ -75,8 +75,8 @@ func roundForDisplay(v float64) float64 {
 
 // serviceStateName returns the state shown for a service: ready, starting, sleeping, or the job
 // state if the service is not running.
-func (l psRow) serviceStateName(s replicaCounts) string {
-	job := l.view.GetJob()
+func (r psRow) serviceStateName(s replicaCounts) string {
+	job := r.view.GetJob()
 	switch wanted := int(job.GetServing().GetReplicas()); {
 	case job.GetState() != pb.JobState_JOB_STATE_RUNNING:
 		return jobStateName(job)
@@ -89,9 +89,9 @@ func (l psRow) serviceStateName(s replicaCounts) string {
 }
 
 // formatServiceGPUs formats the total GPUs allocated to a service's replicas, or "-" for none.
-func (l psRow) formatServiceGPUs() string {
+func (r psRow) formatServiceGPUs() string {
 	held := int64(0)
-	for _, v := range l.children {
+	for _, v := range r.children {
 		for _, alloc := range v.Allocations {
 			for _, d := range alloc.GetDevices() {
 				held += int64(d.GetShareMilli())
@@ -105,8 +105,8 @@ func (l psRow) formatServiceGPUs() string {
 }
 
 // formatServiceStatus summarizes a service's revision, rollout and unready replicas for `llmos ps`.
-func (l psRow) formatServiceStatus(s replicaCounts) string {
-	job := l.view.GetJob()
+func (r psRow) formatServiceStatus(s replicaCounts) string {
+	job := r.view.GetJob()
 	if client.Finished(job.GetState()) {
 		return formatJobOutcome(job)
 	}

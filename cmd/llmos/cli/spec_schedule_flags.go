@@ -33,29 +33,29 @@ type scheduleFlags struct {
 	may              []string
 }
 
-func (t *scheduleFlags) addFlags(f *pflag.FlagSet) {
-	f.StringVar(&t.queue, "queue", "", "submit the job to `QUEUE`, such as vision/detection (default: the queue named \"default\")")
-	f.StringVar(&t.priority, "priority", "normal", "schedule the job with this `PRIORITY`: low, normal, high, urgent, or a number from 0 to 100")
-	f.StringArrayVar(&t.after, "after", nil, "start only after `JOB` succeeds (repeatable); JOB:any accepts any outcome, and JOB:failed waits for a failure; with JOB:each, each array index waits for the same index of JOB")
-	f.StringVar(&t.array, "array", "", "run one job for each of these `INDICES`, as a job array; for example, 100 runs the indices 0 to 99, and 1-5,8 runs 1 to 5 and 8; to run at most 4 jobs at a time, append %4, as in 100%4")
-	f.StringVar(&t.cron, "cron", "", "run the job repeatedly on a cron `SCHEDULE`, such as '0 3 * * *' or @daily")
-	f.StringVar(&t.timeZone, "time-zone", "", "interpret the cron schedule in this time `ZONE`, such as Europe/Berlin (default: UTC)")
-	f.StringVar(&t.overlap, "overlap", "skip", "apply this `POLICY` when a cron run is due while the previous run is unfinished: skip (the new run), allow (both runs) or replace (the previous run)")
-	f.StringVar(&t.timeLimit, "time-limit", "", "stop the job and mark it as failed after it has run for `DURATION`, such as 2h (default: no limit)")
-	f.StringVar(&t.expected, "expected", "", "give the scheduler an estimate that the job runs for `DURATION`, such as 4h; the job is not stopped if it runs longer")
-	f.StringVar(&t.deadline, "deadline", "", "`TIME` by which the job should finish, such as 2026-12-01T08:00; a job that is about to miss its deadline starts before your other jobs of the same priority")
-	f.StringVar(&t.checkpoint, "checkpoint", "", "declare that the job saves a checkpoint every `DURATION`, such as 10m, so that the scheduler can estimate the work lost by preemption")
-	f.StringVar(&t.checkpointMemory, "checkpoint-memory", "", "keep checkpoints in memory, and replicate a checkpoint to another node's memory every `DURATION`, such as 30s")
-	f.StringVar(&t.checkpointPath, "checkpoint-path", "", "collect the checkpoints that the job writes to `DIR`, relative to the working directory (see \"llmos checkpoints --help\")")
-	f.StringVar(&t.resume, "resume", "", "start from another job's checkpoint, given as `JOB[@STEP]`; without @STEP, use the latest checkpoint")
-	f.StringVar(&t.reservation, "reservation", "", "run the job on the capacity of the reservation `NAME` (see \"llmos reserve\")")
-	f.StringVar(&t.where, "where", "", "run only on nodes that match `EXPRESSION`, such as 'gpu_model = H100-80GB and not rack = r7'")
-	f.StringSliceVar(&t.may, "may", nil, "grant the tasks a `PERMISSION`; the only permission is \"submit\", which lets tasks submit jobs to the same queue")
-	f.StringVar(&t.within, "within", "", "place all tasks in the same topology `DOMAIN`: node, rack, zone or another node label")
+func (s *scheduleFlags) addFlags(f *pflag.FlagSet) {
+	f.StringVar(&s.queue, "queue", "", "submit the job to `QUEUE`, such as vision/detection (default: the queue named \"default\")")
+	f.StringVar(&s.priority, "priority", "normal", "schedule the job with this `PRIORITY`: low, normal, high, urgent, or a number from 0 to 100")
+	f.StringArrayVar(&s.after, "after", nil, "start only after `JOB` succeeds (repeatable); JOB:any accepts any outcome, and JOB:failed waits for a failure; with JOB:each, each array index waits for the same index of JOB")
+	f.StringVar(&s.array, "array", "", "run one job for each of these `INDICES`, as a job array; for example, 100 runs the indices 0 to 99, and 1-5,8 runs 1 to 5 and 8; to run at most 4 jobs at a time, append %4, as in 100%4")
+	f.StringVar(&s.cron, "cron", "", "run the job repeatedly on a cron `SCHEDULE`, such as '0 3 * * *' or @daily")
+	f.StringVar(&s.timeZone, "time-zone", "", "interpret the cron schedule in this time `ZONE`, such as Europe/Berlin (default: UTC)")
+	f.StringVar(&s.overlap, "overlap", "skip", "apply this `POLICY` when a cron run is due while the previous run is unfinished: skip (the new run), allow (both runs) or replace (the previous run)")
+	f.StringVar(&s.timeLimit, "time-limit", "", "stop the job and mark it as failed after it has run for `DURATION`, such as 2h (default: no limit)")
+	f.StringVar(&s.expected, "expected", "", "give the scheduler an estimate that the job runs for `DURATION`, such as 4h; the job is not stopped if it runs longer")
+	f.StringVar(&s.deadline, "deadline", "", "`TIME` by which the job should finish, such as 2026-12-01T08:00; a job that is about to miss its deadline starts before your other jobs of the same priority")
+	f.StringVar(&s.checkpoint, "checkpoint", "", "declare that the job saves a checkpoint every `DURATION`, such as 10m, so that the scheduler can estimate the work lost by preemption")
+	f.StringVar(&s.checkpointMemory, "checkpoint-memory", "", "keep checkpoints in memory, and replicate a checkpoint to another node's memory every `DURATION`, such as 30s")
+	f.StringVar(&s.checkpointPath, "checkpoint-path", "", "collect the checkpoints that the job writes to `DIR`, relative to the working directory (see \"llmos checkpoints --help\")")
+	f.StringVar(&s.resume, "resume", "", "start from another job's checkpoint, given as `JOB[@STEP]`; without @STEP, use the latest checkpoint")
+	f.StringVar(&s.reservation, "reservation", "", "run the job on the capacity of the reservation `NAME` (see \"llmos reserve\")")
+	f.StringVar(&s.where, "where", "", "run only on nodes that match `EXPRESSION`, such as 'gpu_model = H100-80GB and not rack = r7'")
+	f.StringSliceVar(&s.may, "may", nil, "grant the tasks a `PERMISSION`; the only permission is \"submit\", which lets tasks submit jobs to the same queue")
+	f.StringVar(&s.within, "within", "", "place all tasks in the same topology `DOMAIN`: node, rack, zone or another node label")
 }
 
 // applyToSpec applies the flags that the user set to spec.
-func (t *scheduleFlags) applyToSpec(a *app, set changedFlags, spec *pb.JobSpec) (errs jobspec.ErrorList) {
+func (s *scheduleFlags) applyToSpec(a *app, set changedFlags, spec *pb.JobSpec) (errs jobspec.ErrorList) {
 	fault := func(err error, field string) {
 		if err != nil {
 			errs = append(errs, errorAtField(err, field))
@@ -69,8 +69,8 @@ func (t *scheduleFlags) applyToSpec(a *app, set changedFlags, spec *pb.JobSpec) 
 		flag, text, field string
 		into              *int64
 	}{
-		{"time-limit", t.timeLimit, "time_limit", &spec.TimeLimitMs}, {"expected", t.expected, "expected", &spec.ExpectedMs},
-		{"checkpoint", t.checkpoint, "checkpoint.every", &spec.CheckpointEveryMs}, {"checkpoint-memory", t.checkpointMemory, "checkpoint.memory", &saving.MemoryEveryMs},
+		{"time-limit", s.timeLimit, "time_limit", &spec.TimeLimitMs}, {"expected", s.expected, "expected", &spec.ExpectedMs},
+		{"checkpoint", s.checkpoint, "checkpoint.every", &spec.CheckpointEveryMs}, {"checkpoint-memory", s.checkpointMemory, "checkpoint.memory", &saving.MemoryEveryMs},
 	} {
 		if set.Changed(d.flag) {
 			ms, err := jobspec.ParseDuration(d.text)
@@ -79,54 +79,54 @@ func (t *scheduleFlags) applyToSpec(a *app, set changedFlags, spec *pb.JobSpec) 
 		}
 	}
 	if set.Changed("queue") {
-		spec.Queue = t.queue
+		spec.Queue = s.queue
 	}
 	if set.Changed("may") {
-		spec.May = t.may
+		spec.May = s.may
 	}
 	if set.Changed("reservation") {
-		spec.Reservation = t.reservation
+		spec.Reservation = s.reservation
 	}
 	if set.Changed("priority") {
-		p, err := jobspec.ParsePriority(t.priority)
+		p, err := jobspec.ParsePriority(s.priority)
 		fault(err, "priority")
 		spec.Priority = p
 	}
 	if set.Changed("deadline") {
-		ms, err := jobspec.ParseTime(t.deadline, a.location)
+		ms, err := jobspec.ParseTime(s.deadline, a.location)
 		fault(err, "deadline")
 		spec.DeadlineMs = ms
 	}
-	t.applyCronFlags(set, spec, fault)
+	s.applyCronFlags(set, spec, fault)
 	if set.Changed("array") {
-		array, err := jobspec.ParseArray(t.array)
+		array, err := jobspec.ParseArray(s.array)
 		fault(err, "array")
 		spec.Array = array
 	}
 	if set.Changed("after") {
 		spec.After = nil
-		for _, text := range t.after {
+		for _, text := range s.after {
 			dep, err := jobspec.ParseDependency(text)
 			fault(err, "after")
 			spec.After = append(spec.After, dep)
 		}
 	}
 	if set.Changed("checkpoint-path") {
-		saving.Path = t.checkpointPath
+		saving.Path = s.checkpointPath
 	}
 	if set.Changed("resume") {
-		r, err := jobspec.ParseResume(t.resume)
+		r, err := jobspec.ParseResume(s.resume)
 		fault(err, "resume")
 		spec.Resume = r
 	}
-	t.applyPlacementFlags(set, spec, fault)
+	s.applyPlacementFlags(set, spec, fault)
 	return errs
 }
 
 // applyCronFlags applies --cron, --time-zone and --overlap to spec.
-func (t *scheduleFlags) applyCronFlags(set changedFlags, spec *pb.JobSpec, fault func(error, string)) {
+func (s *scheduleFlags) applyCronFlags(set changedFlags, spec *pb.JobSpec, fault func(error, string)) {
 	if set.Changed("cron") {
-		spec.Cron = &pb.CronSpec{Schedule: t.cron}
+		spec.Cron = &pb.CronSpec{Schedule: s.cron}
 	}
 	for _, flag := range []string{"time-zone", "overlap"} {
 		if set.Changed(flag) && spec.Cron == nil {
@@ -135,17 +135,17 @@ func (t *scheduleFlags) applyCronFlags(set changedFlags, spec *pb.JobSpec, fault
 		}
 	}
 	if set.Changed("time-zone") {
-		spec.Cron.TimeZone = t.timeZone
+		spec.Cron.TimeZone = s.timeZone
 	}
 	if set.Changed("overlap") {
-		overlap, err := jobspec.ParseCronOverlap(t.overlap)
+		overlap, err := jobspec.ParseCronOverlap(s.overlap)
 		fault(err, "cron.overlap")
 		spec.Cron.Overlap = overlap
 	}
 }
 
 // applyPlacementFlags applies --where and --within to spec.
-func (t *scheduleFlags) applyPlacementFlags(set changedFlags, spec *pb.JobSpec, fault func(error, string)) {
+func (s *scheduleFlags) applyPlacementFlags(set changedFlags, spec *pb.JobSpec, fault func(error, string)) {
 	if !set.Changed("where") && !set.Changed("within") {
 		return
 	}
@@ -153,10 +153,10 @@ func (t *scheduleFlags) applyPlacementFlags(set changedFlags, spec *pb.JobSpec, 
 		spec.Placement = &pb.PlacementSpec{}
 	}
 	if set.Changed("within") {
-		spec.Placement.Within = t.within
+		spec.Placement.Within = s.within
 	}
 	if set.Changed("where") {
-		e, err := jobspec.ParseWhere(t.where)
+		e, err := jobspec.ParseWhere(s.where)
 		fault(err, "where")
 		spec.Placement.Where = e
 	}

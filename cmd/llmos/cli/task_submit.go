@@ -125,12 +125,12 @@ func isSameFile(a, b string) bool {
 }
 
 // pollUntilJobEnds polls a job until the job has finished.
-func (o taskSubmitRequest) pollUntilJobEnds(ctx context.Context, c *http.Client, id string) (*pb.GetForTaskResponse, error) {
+func (r taskSubmitRequest) pollUntilJobEnds(ctx context.Context, c *http.Client, id string) (*pb.GetForTaskResponse, error) {
 	tick := time.NewTicker(taskJobPollInterval)
 	defer tick.Stop()
 	for {
 		job := &pb.GetForTaskResponse{}
-		err := o.callAgent(ctx, c, http.MethodGet, "/v1/jobs/"+id, nil, nil, job)
+		err := r.callAgent(ctx, c, http.MethodGet, "/v1/jobs/"+id, nil, nil, job)
 		if client.Finished(job.State) || err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNAVAILABLE {
 			return job, err
 		}
@@ -142,8 +142,8 @@ func (o taskSubmitRequest) pollUntilJobEnds(ctx context.Context, c *http.Client,
 	}
 }
 
-func (o taskSubmitRequest) callAgent(ctx context.Context, c *http.Client, method, path string, header http.Header, body []byte, answer proto.Message) error {
-	ctx, done := context.WithTimeout(ctx, o.Timeout)
+func (r taskSubmitRequest) callAgent(ctx context.Context, c *http.Client, method, path string, header http.Header, body []byte, answer proto.Message) error {
+	ctx, done := context.WithTimeout(ctx, r.Timeout)
 	defer done()
 	req, err := http.NewRequestWithContext(ctx, method, "http://llmos"+path, bytes.NewReader(body))
 	if err != nil {

@@ -25,50 +25,50 @@ type tokenFlags struct {
 	quiet, expireLogin     bool
 }
 
-func (o *tokenFlags) parseTTL(limit time.Duration) (int64, error) {
-	d, err := time.ParseDuration(o.ttl)
+func (f *tokenFlags) parseTTL(limit time.Duration) (int64, error) {
+	d, err := time.ParseDuration(f.ttl)
 	ms := d.Milliseconds()
 	if err != nil {
-		ms, err = jobspec.ParseDuration(o.ttl) // also accepts days
+		ms, err = jobspec.ParseDuration(f.ttl) // also accepts days
 	}
 	if err != nil || ms <= 0 || ms > limit.Milliseconds() {
-		return 0, invalidInputf("--ttl %s is out of range", o.ttl).Hint("use more than nothing and at most %gh", limit.Hours())
+		return 0, invalidInputf("--ttl %s is out of range", f.ttl).Hint("use more than nothing and at most %gh", limit.Hours())
 	}
 	return ms, nil
 }
 
 // buildRequest builds the request for a join token. With --for, the token is bound to a user name.
 // Otherwise it admits any member of the given role.
-func (o *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
-	if o.name == "" {
-		member, err := transport.ParseRole(o.role)
+func (f *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
+	if f.name == "" {
+		member, err := transport.ParseRole(f.role)
 		if err != nil {
 			return nil, invalidInputf("--role: %w", err)
 		}
-		ms, err := o.parseTTL(limits.JoinTokenMS * time.Millisecond)
-		if err == nil && o.queue != "" {
-			err = invalidInputf("--queue is for the roles of people").Hint("--for NAME --role member --queue %s", o.queue).At("--queue", 0)
+		ms, err := f.parseTTL(limits.JoinTokenMS * time.Millisecond)
+		if err == nil && f.queue != "" {
+			err = invalidInputf("--queue is for the roles of people").Hint("--for NAME --role member --queue %s", f.queue).At("--queue", 0)
 		}
-		if err == nil && o.expireLogin {
+		if err == nil && f.expireLogin {
 			err = invalidInputf("--expire-login cannot be used without --for").Hint("add --for NAME")
 		}
 		return &pb.CreateJoinTokenRequest{Role: member, TtlMs: ms}, err
 	}
-	req := &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_USER, Person: o.name, Queue: o.queue, ExpireLogin: o.expireLogin}
+	req := &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_USER, Person: f.name, Queue: f.queue, ExpireLogin: f.expireLogin}
 	var err error
-	if o.role == "" || o.role == "user" {
-		if o.queue != "" {
+	if f.role == "" || f.role == "user" {
+		if f.queue != "" {
 			return nil, invalidInputf("--queue cannot be used without a role to grant in the queue").Hint("add --role viewer, --role member or --role operator")
 		}
 	} else {
-		if req.AccessRole, err = auth.ParseRole(o.role); err != nil {
+		if req.AccessRole, err = auth.ParseRole(f.role); err != nil {
 			return nil, errorAtField(err, "--role")
 		}
-		if req.Queue = auth.DefaultQueueForRole(req.AccessRole, o.queue); req.Queue == "" {
-			return nil, invalidInputf("it does not say where %s is %s", o.name, o.role).Hint("--queue vision, or --queue / for all").At("--queue", 0)
+		if req.Queue = auth.DefaultQueueForRole(req.AccessRole, f.queue); req.Queue == "" {
+			return nil, invalidInputf("it does not say where %s is %s", f.name, f.role).Hint("--queue vision, or --queue / for all").At("--queue", 0)
 		}
 	}
-	req.TtlMs, err = o.parseTTL(maxNamedTokenTTL)
+	req.TtlMs, err = f.parseTTL(maxNamedTokenTTL)
 	return req, err
 }
 

@@ -30,25 +30,25 @@ type ioRate struct {
 	reported bool // at least one task reported a rate
 }
 
-func (f *ioRate) add(r *pb.Rate) {
-	f.in, f.out, f.reported = f.in+r.GetInBytesPerS(), f.out+r.GetOutBytesPerS(), f.reported || r != nil
+func (i *ioRate) add(r *pb.Rate) {
+	i.in, i.out, i.reported = i.in+r.GetInBytesPerS(), i.out+r.GetOutBytesPerS(), i.reported || r != nil
 }
 
 // formatTotal formats the sum of the input and output rates, or "-" if no task reported a rate.
-func (f *ioRate) formatTotal() string {
-	if !f.reported {
+func (i *ioRate) formatTotal() string {
+	if !i.reported {
 		return "-"
 	}
-	return formatByteRate(f.total())
+	return formatByteRate(i.total())
 }
 
-func (f ioRate) total() int64 { return f.in + f.out }
+func (i ioRate) total() int64 { return i.in + i.out }
 
-func (f *ioRate) formatInOut() string {
-	if !f.reported {
+func (i *ioRate) formatInOut() string {
+	if !i.reported {
 		return "-"
 	}
-	return formatByteRate(f.in) + "/" + formatByteRate(f.out)
+	return formatByteRate(i.in) + "/" + formatByteRate(i.out)
 }
 
 func (u *resourceUsage) addSample(s *pb.Sample) {
@@ -120,22 +120,22 @@ func sumJobUsage(v *pb.JobView) resourceUsage {
 
 // applySnapshot updates the dashboard with a new snapshot. After a failed poll, the dashboard keeps
 // the old data and shows the error.
-func (b *topDashboard) applySnapshot(l topSnapshot) {
-	if b.refreshErr = l.err; l.err != nil {
+func (td *topDashboard) applySnapshot(l topSnapshot) {
+	if td.refreshErr = l.err; l.err != nil {
 		return
 	}
-	l.jobs, b.replicas = mergeReplicasIntoServices(l.jobs)
-	b.snapshot = l
+	l.jobs, td.replicas = mergeReplicasIntoServices(l.jobs)
+	td.snapshot = l
 	past := map[string][]float64{}
 	for _, v := range l.jobs {
 		if v.GetJob().GetState() != pb.JobState_JOB_STATE_RUNNING {
 			continue
 		}
 		id := v.GetJob().GetId()
-		points := append(slices.Clone(b.history[id]), jobUtilization(v))
+		points := append(slices.Clone(td.history[id]), jobUtilization(v))
 		past[id] = points[max(0, len(points)-sparklineLength):]
 	}
-	b.history = past
+	td.history = past
 }
 
 // jobUtilization returns a job's GPU utilization, from 0 to 1. For a job without GPU samples, it
@@ -153,29 +153,29 @@ func jobUtilization(v *pb.JobView) float64 {
 }
 
 // handleKey handles a key press. It returns false if the key quits the dashboard.
-func (b *topDashboard) handleKey(name string) bool {
+func (td *topDashboard) handleKey(name string) bool {
 	switch name {
 	case "q", "esc", "ctrl+c":
-		if name == "esc" && b.showRanks {
-			b.showRanks = false
+		if name == "esc" && td.showRanks {
+			td.showRanks = false
 			return true
 		}
 		return false
 	case "s":
-		b.sortOrder = (b.sortOrder + 1) % len(topSortOrders)
+		td.sortOrder = (td.sortOrder + 1) % len(topSortOrders)
 	case "up", "k":
-		b.selected = max(0, b.selected-1)
+		td.selected = max(0, td.selected-1)
 	case "down", "j":
-		b.selected = min(b.selected+1, max(0, len(b.snapshot.jobs)-1))
+		td.selected = min(td.selected+1, max(0, len(td.snapshot.jobs)-1))
 	case "enter", " ":
-		b.showRanks = !b.showRanks
+		td.showRanks = !td.showRanks
 	}
 	return true
 }
 
 // sortedJobs returns the jobs in the selected order, with running jobs first.
-func (b *topDashboard) sortedJobs() []*pb.JobView {
-	jobs := slices.Clone(b.snapshot.jobs)
+func (td *topDashboard) sortedJobs() []*pb.JobView {
+	jobs := slices.Clone(td.snapshot.jobs)
 	isPending := func(v *pb.JobView) bool { return v.GetJob().GetState() != pb.JobState_JOB_STATE_RUNNING }
 	slices.SortStableFunc(jobs, func(x, y *pb.JobView) int {
 		if isPending(x) != isPending(y) {
@@ -184,40 +184,40 @@ func (b *topDashboard) sortedJobs() []*pb.JobView {
 			}
 			return -1
 		}
-		return topSortOrders[b.sortOrder].less(x, y)
+		return topSortOrders[td.sortOrder].less(x, y)
 	})
 	return jobs
 }
 
 // render returns the dashboard as text. A width or height of 0 means unlimited.
-func (b *topDashboard) render(width, height int) string {
-	jobs := b.sortedJobs()
-	b.selected = min(b.selected, max(0, len(jobs)-1))
-	parts := []string{b.summaryLine(), b.nodeTable().render(width, b.a.stdoutColorizer())}
+func (td *topDashboard) render(width, height int) string {
+	jobs := td.sortedJobs()
+	td.selected = min(td.selected, max(0, len(jobs)-1))
+	parts := []string{td.summaryLine(), td.nodeTable().render(width, td.a.stdoutColorizer())}
 	if len(jobs) == 0 {
 		parts = append(parts, "no jobs wait or run\n")
 	} else {
-		parts = append(parts, b.jobTable(jobs, height > 0).render(width, b.a.stdoutColorizer()))
+		parts = append(parts, td.jobTable(jobs, height > 0).render(width, td.a.stdoutColorizer()))
 	}
-	if b.showRanks && len(jobs) > 0 {
-		parts = append(parts, b.rankTable(jobs[b.selected]).render(width, b.a.stdoutColorizer()))
+	if td.showRanks && len(jobs) > 0 {
+		parts = append(parts, td.rankTable(jobs[td.selected]).render(width, td.a.stdoutColorizer()))
 	}
 	lines := strings.Split(strings.TrimSuffix(strings.Join(parts, "\n"), "\n"), "\n")
 	if height == 0 {
 		return strings.Join(lines, "\n") + "\n"
 	}
-	foot := fmt.Sprintf("s sorts (by %s)  ↑↓ choose  enter ranks  q ends", topSortOrders[b.sortOrder].name)
-	if b.refreshErr != nil {
-		foot = b.a.stdoutColorizer().colorize(colorRed, "the cluster does not answer: "+sanitizeLine(b.refreshErr.Error()))
+	foot := fmt.Sprintf("s sorts (by %s)  ↑↓ choose  enter ranks  q ends", topSortOrders[td.sortOrder].name)
+	if td.refreshErr != nil {
+		foot = td.a.stdoutColorizer().colorize(colorRed, "the cluster does not answer: "+sanitizeLine(td.refreshErr.Error()))
 	}
 	lines = lines[:min(len(lines), max(height-2, 1))]
-	return strings.Join(lines, "\n") + "\n\n" + b.a.stdoutColorizer().colorize(styleFaint, truncateText(foot, max(width, 8)))
+	return strings.Join(lines, "\n") + "\n\n" + td.a.stdoutColorizer().colorize(styleFaint, truncateText(foot, max(width, 8)))
 }
 
 // summaryLine returns the header line with cluster-wide totals.
-func (b *topDashboard) summaryLine() string {
+func (td *topDashboard) summaryLine() string {
 	ready, devices, held := 0, 0, int64(0)
-	for _, n := range b.snapshot.nodes {
+	for _, n := range td.snapshot.nodes {
 		if n.GetNode().GetState() == pb.NodeState_NODE_STATE_READY {
 			ready++
 		}
@@ -231,7 +231,7 @@ func (b *topDashboard) summaryLine() string {
 		}
 	}
 	running, pending := 0, 0
-	for _, v := range b.snapshot.jobs {
+	for _, v := range td.snapshot.jobs {
 		switch v.GetJob().GetState() {
 		case pb.JobState_JOB_STATE_PENDING:
 			pending++
@@ -239,15 +239,15 @@ func (b *topDashboard) summaryLine() string {
 			running++
 		}
 	}
-	t := b.a.stdoutColorizer()
-	return fmt.Sprintf("%s  %d of %s ready, %s of %d GPUs held, %d jobs run, %d wait\n", t.colorize(styleBold, b.a.now().In(b.a.location).Format("15:04:05")),
-		ready, humanize.Plural(len(b.snapshot.nodes), "node"), formatMilli(held), devices, running, pending)
+	t := td.a.stdoutColorizer()
+	return fmt.Sprintf("%s  %d of %s ready, %s of %d GPUs held, %d jobs run, %d wait\n", t.colorize(styleBold, td.a.now().In(td.a.location).Format("15:04:05")),
+		ready, humanize.Plural(len(td.snapshot.nodes), "node"), formatMilli(held), devices, running, pending)
 }
 
 // nodeTable returns a table of the busiest nodes and their resource usage.
-func (b *topDashboard) nodeTable() *table {
+func (td *topDashboard) nodeTable() *table {
 	uses := map[string]*resourceUsage{}
-	for _, v := range b.snapshot.jobs {
+	for _, v := range td.snapshot.jobs {
 		for _, p := range v.Progress {
 			for _, task := range v.Tasks {
 				if task.Rank == p.Rank {
@@ -259,7 +259,7 @@ func (b *topDashboard) nodeTable() *table {
 			}
 		}
 	}
-	nodes := slices.Clone(b.snapshot.nodes)
+	nodes := slices.Clone(td.snapshot.nodes)
 	use := func(n *pb.NodeView) resourceUsage {
 		if u := uses[n.GetNode().GetId()]; u != nil {
 			return *u

@@ -22,7 +22,7 @@ func renderSparkline(values []float64) string {
 }
 
 // jobTable returns the table of jobs. If marked is true, the selected job has a marker.
-func (b *topDashboard) jobTable(jobs []*pb.JobView, marked bool) *table {
+func (td *topDashboard) jobTable(jobs []*pb.JobView, marked bool) *table {
 	t := &table{header: []string{"JOB", "STATE", "TASKS", "CPU", "MEM", "GPU", "GPU MEM", "DISK/s", "NET/s", "BUSY", "PROGRESS", "WHY"},
 		optionalColumns: []int{9, 2, 6, 7, 8}}
 	for i, v := range jobs {
@@ -30,12 +30,12 @@ func (b *topDashboard) jobTable(jobs []*pb.JobView, marked bool) *table {
 		state := jobStateName(job)
 		running, all := countJobTasks(v)
 		id := job.GetId()
-		if marked && i == b.selected {
+		if marked && i == td.selected {
 			id = "▸" + id
 		} else if marked {
 			id = " " + id
 		}
-		why := b.a.formatStall(v)
+		why := td.a.formatStall(v)
 		if job.GetState() == pb.JobState_JOB_STATE_PENDING {
 			why = cmp.Or(v.WaitingReason, job.GetReason())
 		} else if v.WaitingReason != "" {
@@ -43,7 +43,7 @@ func (b *topDashboard) jobTable(jobs []*pb.JobView, marked bool) *table {
 		}
 		progress := formatJobProgress(v)
 		if isService(job) {
-			l := psRow{view: v, children: b.replicas[job.GetId()]}
+			l := psRow{view: v, children: td.replicas[job.GetId()]}
 			s := countReplicaStates(l.children)
 			state, running, all = l.serviceStateName(s), s.ready, int(job.GetServing().GetReplicas())
 			progress, why = formatRequestRate(v.GetService()), l.formatServiceStatus(s)
@@ -55,15 +55,15 @@ func (b *topDashboard) jobTable(jobs []*pb.JobView, marked bool) *table {
 			cells = append(cells, plainCell(formatCores(u.cpuMilli)), plainCell(formatMeasuredSize(u.memory)), plainCell(u.formatGPUUtilization()), plainCell(formatMeasuredSize(u.gpuMemory)),
 				plainCell(u.disk.formatTotal()), plainCell(u.network.formatTotal()))
 		}
-		t.addRow(append(cells, plainCell(renderSparkline(b.history[job.GetId()])), plainCell(progress), plainCell(why))...)
+		t.addRow(append(cells, plainCell(renderSparkline(td.history[job.GetId()])), plainCell(progress), plainCell(why))...)
 	}
 	return t
 }
 
 // rankTable returns a table of one job's ranks.
-func (b *topDashboard) rankTable(v *pb.JobView) *table {
+func (td *topDashboard) rankTable(v *pb.JobView) *table {
 	names := map[string]string{}
-	for _, n := range b.snapshot.nodes {
+	for _, n := range td.snapshot.nodes {
 		names[n.GetNode().GetId()] = n.GetNode().GetName()
 	}
 	reported := map[int32]*pb.Progress{}
@@ -94,7 +94,7 @@ func (b *topDashboard) rankTable(v *pb.JobView) *table {
 			step = formatStep(p)
 		}
 		if p.GetTimeMs() > 0 {
-			reported = formatDuration(b.a.now().Sub(time.UnixMilli(p.TimeMs))) + " ago"
+			reported = formatDuration(td.a.now().Sub(time.UnixMilli(p.TimeMs))) + " ago"
 		}
 		t.addRow(plainCell(fmt.Sprint(task.Rank)), plainCell(cmp.Or(names[task.NodeId], task.NodeId)), shown, plainCell(formatCores(u.cpuMilli)),
 			plainCell(formatMeasuredSize(u.memory)), plainCell(u.formatGPUUtilization()), plainCell(formatMeasuredSize(u.gpuMemory)), plainCell(u.disk.formatInOut()), plainCell(u.network.formatInOut()), plainCell(step), plainCell(reported))

@@ -78,31 +78,31 @@ You must be the job's owner or an operator of the job's queue.`,
 }
 
 // buildJobChange builds the change from the flags that the user set.
-func (t *updateFlags) buildJobChange(given func(string) bool, zone *time.Location) (*pb.JobChange, error) {
-	c := &pb.JobChange{First: t.first}
-	if t.hold && t.release {
+func (f *updateFlags) buildJobChange(given func(string) bool, zone *time.Location) (*pb.JobChange, error) {
+	c := &pb.JobChange{First: f.first}
+	if f.hold && f.release {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a job is either held or released").Hint("leave out --hold or --release").At("--hold", 0)
 	}
-	if t.hold || t.release {
-		c.Held = proto.Bool(t.hold)
+	if f.hold || f.release {
+		c.Held = proto.Bool(f.hold)
 	}
 	if given("priority") {
-		priority, err := jobspec.ParsePriority(t.priority)
+		priority, err := jobspec.ParsePriority(f.priority)
 		if err != nil {
 			return nil, fault.From(err).At("--priority", 0)
 		}
 		c.Priority = &priority
 	}
 	if given("queue") {
-		c.Queue = &t.queue
+		c.Queue = &f.queue
 	}
 	for _, flag := range []struct {
 		name, text string
 		parse      func(string) (int64, error)
 		into       **int64
 	}{
-		{"time-limit", t.timeLimit, jobspec.ParseDuration, &c.TimeLimitMs},
-		{"deadline", t.deadline, func(text string) (int64, error) { return jobspec.ParseTime(text, zone) }, &c.DeadlineMs},
+		{"time-limit", f.timeLimit, jobspec.ParseDuration, &c.TimeLimitMs},
+		{"deadline", f.deadline, func(text string) (int64, error) { return jobspec.ParseTime(text, zone) }, &c.DeadlineMs},
 	} {
 		if !given(flag.name) {
 			continue
@@ -119,8 +119,8 @@ func (t *updateFlags) buildJobChange(given func(string) bool, zone *time.Locatio
 	}
 	if given("after") {
 		c.After = &pb.Dependencies{}
-		for _, text := range t.after {
-			if text == clearFlagValue && len(t.after) == 1 {
+		for _, text := range f.after {
+			if text == clearFlagValue && len(f.after) == 1 {
 				break
 			}
 			dep, err := jobspec.ParseDependency(text)

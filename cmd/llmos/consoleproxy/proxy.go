@@ -81,8 +81,8 @@ func New(c Config) *Proxy {
 }
 
 // Serve serves HTTP on l until ctx is canceled.
-func (d *Proxy) Serve(ctx context.Context, l net.Listener) error {
-	srv := &http.Server{Handler: d, ReadHeaderTimeout: readHeaderTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes, ErrorLog: log.New(io.Discard, "", 0)}
+func (p *Proxy) Serve(ctx context.Context, l net.Listener) error {
+	srv := &http.Server{Handler: p, ReadHeaderTimeout: readHeaderTimeout, IdleTimeout: idleTimeout, MaxHeaderBytes: maxHeaderBytes, ErrorLog: log.New(io.Discard, "", 0)}
 	stop := context.AfterFunc(ctx, func() {
 		last, cancel := context.WithTimeout(context.Background(), shutdownTimeout)
 		defer cancel()
@@ -98,18 +98,18 @@ func (d *Proxy) Serve(ctx context.Context, l net.Listener) error {
 }
 
 // NewLoginURL returns a single-use login URL for the proxy that listens at l.
-func (d *Proxy) NewLoginURL(l net.Addr) string {
+func (p *Proxy) NewLoginURL(l net.Addr) string {
 	_, port, _ := net.SplitHostPort(l.String())
-	return "http://" + net.JoinHostPort(hostname, port) + "/#" + d.sessions.newLoginCode()
+	return "http://" + net.JoinHostPort(hostname, port) + "/#" + p.sessions.newLoginCode()
 }
 
 // dialAnyServer connects to the first reachable server. It ignores the address argument, which is a
 // placeholder.
-func (d *Proxy) dialAnyServer(ctx context.Context, _, _ string) (net.Conn, error) {
+func (p *Proxy) dialAnyServer(ctx context.Context, _, _ string) (net.Conn, error) {
 	var first error
-	for _, addr := range d.Servers() {
+	for _, addr := range p.Servers() {
 		one, cancel := context.WithTimeout(ctx, dialTimeout)
-		conn, err := transport.DialMember(one, addr, transport.ProtoHTTP, d.Creds, pb.MemberRole_MEMBER_ROLE_SERVER, "")
+		conn, err := transport.DialMember(one, addr, transport.ProtoHTTP, p.Creds, pb.MemberRole_MEMBER_ROLE_SERVER, "")
 		cancel()
 		if err == nil {
 			return conn, nil
@@ -151,31 +151,31 @@ func writeJSON(w http.ResponseWriter, status int, body any) {
 
 // ServeHTTP implements http.Handler. It rejects cross-origin requests and requests for any host
 // other than llmos.localhost.
-func (d *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if host := (&url.URL{Host: r.Host}).Hostname(); !strings.EqualFold(host, hostname) {
 		// Another host name may indicate a DNS rebinding attack.
 		writeError(w, http.StatusMisdirectedRequest, deniedErrorf("the console does not answer as %s", fault.Quoted(host)).Hint("open it as http://%s with the port that llmos console prints", hostname))
 		return
 	}
-	if d.crossOrigin.Check(r) != nil || isCrossOriginWebSocket(r) {
+	if p.crossOrigin.Check(r) != nil || isCrossOriginWebSocket(r) {
 		writeError(w, http.StatusForbidden, deniedErrorf("a page of another origin may not use the console").Hint("open the console itself"))
 		return
 	}
 	switch {
 	case r.URL.Path == sessionPath && r.Method == http.MethodPost:
-		d.handleLogin(w, r)
+		p.handleLogin(w, r)
 	case console.TryServe(w, r):
-	case !d.sessions.hasValidSession(r):
+	case !p.sessions.hasValidSession(r):
 		writeError(w, http.StatusUnauthorized, deniedErrorf("this browser is not signed in").Hint("type llmos console, and open the link that it prints"))
 	case r.URL.Path == sessionPath && r.Method == http.MethodGet:
-		id := d.Creds.Identity()
-		writeJSON(w, http.StatusOK, map[string]any{"user": id.MemberID, "cluster_id": id.ClusterID, "read_only": d.ReadOnly})
+		id := p.Creds.Identity()
+		writeJSON(w, http.StatusOK, map[string]any{"user": id.MemberID, "cluster_id": id.ClusterID, "read_only": p.ReadOnly})
 	case !strings.HasPrefix(r.URL.Path, apiPath):
 		writeError(w, http.StatusNotFound, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no page %s", fault.Quoted(r.URL.Path)))
-	case d.ReadOnly && isMutatingRequest(r):
+	case p.ReadOnly && isMutatingRequest(r):
 		writeError(w, http.StatusForbidden, deniedErrorf("this console only shows things").Hint("llmos console without --read-only can change them"))
 	default:
-		d.reverseProxy.ServeHTTP(w, r)
+		p.reverseProxy.ServeHTTP(w, r)
 	}
 }
 
@@ -198,7 +198,7 @@ func isMutatingRequest(r *http.Request) bool {
 }
 
 // handleLogin exchanges a login code for a session cookie.
-func (d *Proxy) handleLogin(w http.ResponseWriter, r *http.Request) {
+func (p *Proxy) handleLogin(w http.ResponseWriter, r *http.Request) {
 	var body struct {
 		Code string `json:"code"`
 	}
@@ -206,7 +206,7 @@ func (d *Proxy) handleLogin(w http.ResponseWriter, r *http.Request) {
 		writeError(w, http.StatusBadRequest, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request has no code: %w", err))
 		return
 	}
-	secret, ok := d.sessions.redeemLoginCode(body.Code)
+	secret, ok := p.sessions.redeemLoginCode(body.Code)
 	if !ok {
 		writeError(w, http.StatusForbidden, deniedErrorf("this link was used already, or is older than %d minutes", loginCodeTTL/time.Minute).Hint("type llmos console for another"))
 		return

@@ -33,8 +33,8 @@ type sessionStore struct {
 
 // appendNewSecret generates a secret and appends the hash to the list. It drops expired entries and
 // keeps only the newest limit entries.
-func (g *sessionStore) appendNewSecret(to []hashedSecret, ttl time.Duration, limit int) ([]hashedSecret, string) {
-	secret, now := rand.Text(), g.now()
+func (s *sessionStore) appendNewSecret(to []hashedSecret, ttl time.Duration, limit int) ([]hashedSecret, string) {
+	secret, now := rand.Text(), s.now()
 	kept := to[:0]
 	for _, p := range to {
 		if now.Before(p.expires) {
@@ -46,10 +46,10 @@ func (g *sessionStore) appendNewSecret(to []hashedSecret, ttl time.Duration, lim
 }
 
 // indexOfSecret returns the index of secret, or -1 if the secret is unknown or expired.
-func (g *sessionStore) indexOfSecret(in []hashedSecret, secret string) int {
+func (s *sessionStore) indexOfSecret(in []hashedSecret, secret string) int {
 	sum := sha256.Sum256([]byte(secret))
 	for i, p := range in {
-		if p.hash == sum && g.now().Before(p.expires) {
+		if p.hash == sum && s.now().Before(p.expires) {
 			return i
 		}
 	}
@@ -57,33 +57,33 @@ func (g *sessionStore) indexOfSecret(in []hashedSecret, secret string) int {
 }
 
 // newLoginCode returns a new single-use login code.
-func (g *sessionStore) newLoginCode() (code string) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.codes, code = g.appendNewSecret(g.codes, loginCodeTTL, maxLoginCodes)
+func (s *sessionStore) newLoginCode() (code string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.codes, code = s.appendNewSecret(s.codes, loginCodeTTL, maxLoginCodes)
 	return code
 }
 
 // redeemLoginCode consumes a login code and returns the secret of a new session.
-func (g *sessionStore) redeemLoginCode(code string) (secret string, ok bool) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	i := g.indexOfSecret(g.codes, code)
+func (s *sessionStore) redeemLoginCode(code string) (secret string, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	i := s.indexOfSecret(s.codes, code)
 	if i < 0 {
 		return "", false
 	}
-	g.codes = append(g.codes[:i], g.codes[i+1:]...)
-	g.sessions, secret = g.appendNewSecret(g.sessions, sessionTTL, maxSessions)
+	s.codes = append(s.codes[:i], s.codes[i+1:]...)
+	s.sessions, secret = s.appendNewSecret(s.sessions, sessionTTL, maxSessions)
 	return secret, true
 }
 
 // hasValidSession reports whether r has the cookie of an unexpired session.
-func (g *sessionStore) hasValidSession(r *http.Request) bool {
+func (s *sessionStore) hasValidSession(r *http.Request) bool {
 	cookie, err := r.Cookie(cookieName)
 	if err != nil {
 		return false
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	return g.indexOfSecret(g.sessions, cookie.Value) >= 0
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.indexOfSecret(s.sessions, cookie.Value) >= 0
 }

@@ -43,11 +43,11 @@ func ReadClientConfig(dir string) (*ClientConfig, error) {
 }
 
 // Write atomically writes client.json to dir.
-func (f *ClientConfig) Write(dir string) error {
+func (c *ClientConfig) Write(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("make the client's folder: %w", err)
 	}
-	raw, err := json.MarshalIndent(f, "", "  ")
+	raw, err := json.MarshalIndent(c, "", "  ")
 	if err != nil {
 		return err
 	}

@@ -64,13 +64,13 @@ type burstDetector struct{ allocatedAtLastPoll, allocatedAtLastRelease uint64 }
 // hasBurstEnded reports, once per burst, whether the process has become idle after a burst of
 // allocation. A burst smaller than the live heap is ignored, because it does not justify a full
 // collection.
-func (w *burstDetector) hasBurstEnded(live, allocated uint64) bool {
-	idle := allocated-w.allocatedAtLastPoll < max(maxIdleAllocBytes, live/100)
-	w.allocatedAtLastPoll = allocated
-	if !idle || allocated-w.allocatedAtLastRelease < max(minBurstBytes, live) {
+func (d *burstDetector) hasBurstEnded(live, allocated uint64) bool {
+	idle := allocated-d.allocatedAtLastPoll < max(maxIdleAllocBytes, live/100)
+	d.allocatedAtLastPoll = allocated
+	if !idle || allocated-d.allocatedAtLastRelease < max(minBurstBytes, live) {
 		return false
 	}
-	w.allocatedAtLastRelease = allocated
+	d.allocatedAtLastRelease = allocated
 	return true
 }
 

@@ -31,35 +31,35 @@ type Table struct {
 
 // Render formats the table. The last column is truncated so that lines fit in width columns. A
 // width of 0 means unlimited.
-func (l Table) Render(width int) string {
-	widths := l.columnWidths(width)
+func (t Table) Render(width int) string {
+	widths := t.columnWidths(width)
 	var b strings.Builder
-	for row := range l.Rows {
-		b.WriteString(l.renderRow(row, widths, width))
+	for row := range t.Rows {
+		b.WriteString(t.renderRow(row, widths, width))
 		b.WriteByte('\n')
 	}
 	return b.String()
 }
 
 // columnWidths returns the width of each column, or -1 for a dropped column.
-func (l Table) columnWidths(width int) []int {
-	widths, all := make([]int, l.Columns), 0
+func (t Table) columnWidths(width int) []int {
+	widths, all := make([]int, t.Columns), 0
 	for i := range widths {
-		for row := range l.Rows {
-			widths[i] = max(widths[i], utf8.RuneCountInString(l.Text(row, i)))
+		for row := range t.Rows {
+			widths[i] = max(widths[i], utf8.RuneCountInString(t.Text(row, i)))
 		}
 		all += widths[i] + len(columnGap)
 	}
 	last := widths[len(widths)-1]
 	all += min(last, preferredLastColumnWidth) - last - len(columnGap)
 	cut := func(minWidth int) {
-		if over := min(all-width, widths[0]-minWidth); l.TruncateNames && width > 0 && over > 0 {
+		if over := min(all-width, widths[0]-minWidth); t.TruncateNames && width > 0 && over > 0 {
 			widths[0], all = widths[0]-over, all-over
 		}
 	}
 	cut(preferredNameWidth)
-	for k, i := range l.OptionalColumns {
-		if k == len(l.OptionalColumns)-1 { // shorten names before dropping the last optional column
+	for k, i := range t.OptionalColumns {
+		if k == len(t.OptionalColumns)-1 { // shorten names before dropping the last optional column
 			cut(minNameWidth)
 		}
 		if width > 0 && all > width {
@@ -71,15 +71,15 @@ func (l Table) columnWidths(width int) []int {
 	return widths
 }
 
-func (l Table) renderRow(row int, widths []int, width int) string {
+func (t Table) renderRow(row int, widths []int, width int) string {
 	var b strings.Builder
 	used := 0
 	for i, columnWidth := range widths {
 		if columnWidth < 0 {
 			continue
 		}
-		text := SanitizeLine(l.Text(row, i))
-		if i == 0 && l.TruncateNames {
+		text := SanitizeLine(t.Text(row, i))
+		if i == 0 && t.TruncateNames {
 			text = truncateMiddle(text, columnWidth)
 		}
 		pad := strings.Repeat(" ", max(columnWidth-utf8.RuneCountInString(text), 0))
@@ -87,8 +87,8 @@ func (l Table) renderRow(row int, widths []int, width int) string {
 		if last && width > 0 {
 			text = Truncate(text, max(width-used, minLastColumnWidth))
 		}
-		switch text = l.Colorize(row, i, text); {
-		case l.RightAligned[i]:
+		switch text = t.Colorize(row, i, text); {
+		case t.RightAligned[i]:
 			b.WriteString(pad + text)
 		case last:
 			b.WriteString(text)

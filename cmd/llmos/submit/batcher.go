@@ -38,28 +38,28 @@ type Batcher struct {
 // SubmitNextBatch submits the next batch of jobs and returns one answer per job. ids holds the IDs
 // of the jobs submitted so far. On error, failedIndex is the index in Specs of the job that caused
 // the error. If answers is empty, the server confirmed no job of the batch.
-func (j *Batcher) SubmitNextBatch(ctx context.Context, s JobSubmitter, ids []string) (answers []*pb.SubmittedJob, failedIndex int, err error) {
+func (b *Batcher) SubmitNextBatch(ctx context.Context, s JobSubmitter, ids []string) (answers []*pb.SubmittedJob, failedIndex int, err error) {
 	first := len(ids)
-	n := j.nextBatchSize(first)
-	for i := first; i < first+n && len(j.Specs) > 1; i++ {
-		for k, need := range j.Dependencies[i] {
+	n := b.nextBatchSize(first)
+	for i := first; i < first+n && len(b.Specs) > 1; i++ {
+		for k, need := range b.Dependencies[i] {
 			if need >= 0 { // use the ID, because another job may have the same name
-				j.Specs[i].After[k].Job = ids[need]
+				b.Specs[i].After[k].Job = ids[need]
 			}
 		}
 	}
 	if n > 1 {
 		req := &pb.SubmitJobsRequest{}
-		for i, spec := range j.Specs[first : first+n] {
-			req.Jobs = append(req.Jobs, &pb.SubmitJobRequest{RequestId: j.requestIDFor(first + i), Spec: spec})
+		for i, spec := range b.Specs[first : first+n] {
+			req.Jobs = append(req.Jobs, &pb.SubmitJobRequest{RequestId: b.requestIDFor(first + i), Spec: spec})
 		}
 		resp, err := s.SubmitJobs(ctx, req)
 		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
 			return unpackBatchResponse(resp, first, err)
 		}
-		j.batchingUnsupported = true // an older server or a real conflict; single submissions handle both
+		b.batchingUnsupported = true // an older server or a real conflict; single submissions handle both
 	}
-	resp, err := s.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: j.requestIDFor(first), Spec: j.Specs[first]})
+	resp, err := s.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: b.requestIDFor(first), Spec: b.Specs[first]})
 	if err != nil {
 		return nil, first, err
 	}
@@ -89,11 +89,11 @@ func extractFailedJobIndex(err error) (index int) {
 
 // nextBatchSize returns the number of jobs, starting at first, that fit into one request. No job in
 // a request may depend on another job in that request.
-func (j *Batcher) nextBatchSize(first int) int {
+func (b *Batcher) nextBatchSize(first int) int {
 	n, bytes := 0, 0
-	for i := first; i < len(j.Specs) && n < maxJobsPerRequest && !j.batchingUnsupported; i++ {
-		bytes += proto.Size(j.Specs[i])
-		if n > 0 && (bytes > maxRequestBytes || slices.ContainsFunc(j.Dependencies[i], func(need int) bool { return need >= first })) {
+	for i := first; i < len(b.Specs) && n < maxJobsPerRequest && !b.batchingUnsupported; i++ {
+		bytes += proto.Size(b.Specs[i])
+		if n > 0 && (bytes > maxRequestBytes || slices.ContainsFunc(b.Dependencies[i], func(need int) bool { return need >= first })) {
 			break
 		}
 		n++
@@ -101,9 +101,9 @@ func (j *Batcher) nextBatchSize(first int) int {
 	return max(n, 1)
 }
 
-func (j *Batcher) requestIDFor(i int) string {
+func (b *Batcher) requestIDFor(i int) string {
 	if i == 0 {
-		return j.RequestID
+		return b.RequestID
 	}
-	return fmt.Sprintf("%s.%d", j.RequestID, i)
+	return fmt.Sprintf("%s.%d", b.RequestID, i)
 }

@@ -101,7 +101,7 @@ func readFileBestEffort(path string) []byte {
 //
 // A role is skipped if it has an image, names a Python environment, or sets a PATH that does not
 // include ${PATH}.
-func (a PythonEnv) ApplyToSpec(spec *pb.JobSpec) string {
+func (e PythonEnv) ApplyToSpec(spec *pb.JobSpec) string {
 	applied := false
 	for _, r := range spec.GetRoles() {
 		path, ownPath := r.Env["PATH"]
@@ -110,23 +110,23 @@ func (a PythonEnv) ApplyToSpec(spec *pb.JobSpec) string {
 			_, named := r.Env[k.prefixVar]
 			own = own || named
 		}
-		if own || len(a.binDirs) == 0 {
+		if own || len(e.binDirs) == 0 {
 			continue
 		}
 		if applied = true; !ownPath {
 			path = "${PATH}"
 		}
-		env := maps.Clone(a.variables)
+		env := maps.Clone(e.variables)
 		maps.Copy(env, r.Env)
-		env["PATH"] = taskconventions.ExpandPathVar(path, strings.Join(a.binDirs, ":")+":"+taskconventions.DefaultPath)
+		env["PATH"] = taskconventions.ExpandPathVar(path, strings.Join(e.binDirs, ":")+":"+taskconventions.DefaultPath)
 		r.Env = env
 	}
 	if !applied {
 		return ""
 	}
 	verb := "goes"
-	if len(a.descriptions) > 1 {
+	if len(e.descriptions) > 1 {
 		verb = "go"
 	}
-	return fmt.Sprintf("the %s, active here, %s along", strings.Join(a.descriptions, " and the "), verb)
+	return fmt.Sprintf("the %s, active here, %s along", strings.Join(e.descriptions, " and the "), verb)
 }

@@ -22,10 +22,10 @@ type InterruptedError struct {
 	JobEnding bool  // the job is ending too
 }
 
-func (c InterruptedError) Error() string { return c.Err.Error() }
+func (e InterruptedError) Error() string { return e.Err.Error() }
 
 // Unwrap returns the error that carries the exit code.
-func (c InterruptedError) Unwrap() error { return c.Err }
+func (e InterruptedError) Unwrap() error { return e.Err }
 
 // IsJobEnding reports whether err is an InterruptedError for a job that is already ending.
 func IsJobEnding(err error) bool {

@@ -34,23 +34,23 @@ func newInputBuffer(detach func()) *inputBuffer {
 
 // readFromTTY buffers keyboard input until a read fails or the buffer is closed. It can stay
 // blocked in one read after the command has exited.
-func (k *inputBuffer) readFromTTY(in io.Reader) {
+func (b *inputBuffer) readFromTTY(in io.Reader) {
 	for buf := make([]byte, terminalInputChunkSize); ; {
 		n, err := in.Read(buf)
-		k.mu.Lock()
-		for len(k.data) >= maxBufferedInput && !k.closed && !k.disconnected {
-			k.changed.Wait()
+		b.mu.Lock()
+		for len(b.data) >= maxBufferedInput && !b.closed && !b.disconnected {
+			b.changed.Wait()
 		}
-		if k.disconnected && n == 1 && buf[0] == detachKey {
-			k.detach()
-		} else if len(k.data) < maxBufferedInput {
-			k.data = append(k.data, buf[:n]...)
+		if b.disconnected && n == 1 && buf[0] == detachKey {
+			b.detach()
+		} else if len(b.data) < maxBufferedInput {
+			b.data = append(b.data, buf[:n]...)
 		}
-		closed := k.closed
-		k.changed.Broadcast()
-		k.mu.Unlock()
+		closed := b.closed
+		b.changed.Broadcast()
+		b.mu.Unlock()
 		if err != nil {
-			k.detach() // the terminal window was closed
+			b.detach() // the terminal window was closed
 			return
 		}
 		if closed {
@@ -62,79 +62,79 @@ func (k *inputBuffer) readFromTTY(in io.Reader) {
 // markConnected records a new connection and returns the connection's ID. The remote terminal has
 // received all input before ackedOffset. On the first connection, ackedOffset also sets the
 // starting offset.
-func (k *inputBuffer) markConnected(ackedOffset uint64, first bool) (connID int) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
+func (b *inputBuffer) markConnected(ackedOffset uint64, first bool) (connID int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
 	if first {
-		k.startOffset = ackedOffset
+		b.startOffset = ackedOffset
 	}
-	k.discardUpTo(ackedOffset)
-	k.sentOffset, k.disconnected, k.connID = k.startOffset, false, k.connID+1
-	k.changed.Broadcast()
-	return k.connID
+	b.discardUpTo(ackedOffset)
+	b.sentOffset, b.disconnected, b.connID = b.startOffset, false, b.connID+1
+	b.changed.Broadcast()
+	return b.connID
 }
 
 // ackUpTo discards the input before ackedOffset, which the remote terminal has received.
-func (k *inputBuffer) ackUpTo(ackedOffset uint64) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.discardUpTo(ackedOffset)
-	k.changed.Broadcast()
+func (b *inputBuffer) ackUpTo(ackedOffset uint64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.discardUpTo(ackedOffset)
+	b.changed.Broadcast()
 }
 
 // ackAllSent discards all sent input. It is used with older agents, which send no acknowledgments.
-func (k *inputBuffer) ackAllSent() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.discardUpTo(k.sentOffset)
-	k.changed.Broadcast()
+func (b *inputBuffer) ackAllSent() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.discardUpTo(b.sentOffset)
+	b.changed.Broadcast()
 }
 
-func (k *inputBuffer) discardUpTo(ackedOffset uint64) {
-	if ackedOffset > k.startOffset {
-		n := min(ackedOffset-k.startOffset, uint64(len(k.data)))
-		k.data, k.startOffset = k.data[n:], k.startOffset+n
-		k.sentOffset = max(k.sentOffset, k.startOffset)
+func (b *inputBuffer) discardUpTo(ackedOffset uint64) {
+	if ackedOffset > b.startOffset {
+		n := min(ackedOffset-b.startOffset, uint64(len(b.data)))
+		b.data, b.startOffset = b.data[n:], b.startOffset+n
+		b.sentOffset = max(b.sentOffset, b.startOffset)
 	}
 }
 
 // markDisconnected records that the connection was lost.
-func (k *inputBuffer) markDisconnected() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.disconnected = true
-	k.changed.Broadcast()
+func (b *inputBuffer) markDisconnected() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.disconnected = true
+	b.changed.Broadcast()
 }
 
 // close marks the buffer closed and wakes all waiters.
-func (k *inputBuffer) close() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.closed, k.disconnected = true, true
-	k.changed.Broadcast()
+func (b *inputBuffer) close() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.closed, b.disconnected = true, true
+	b.changed.Broadcast()
 }
 
-func (k *inputBuffer) markResized() {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.resized = true
-	k.changed.Broadcast()
+func (b *inputBuffer) markResized() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.resized = true
+	b.changed.Broadcast()
 }
 
 // waitForUnsent blocks until there is input or a resize to send on the given connection. ok is
 // false if that connection was lost.
-func (k *inputBuffer) waitForUnsent(connID int) (text []byte, resized, ok bool) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	for !k.disconnected && k.connID == connID && !k.resized && k.sentOffset == k.startOffset+uint64(len(k.data)) {
-		k.changed.Wait()
+func (b *inputBuffer) waitForUnsent(connID int) (text []byte, resized, ok bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for !b.disconnected && b.connID == connID && !b.resized && b.sentOffset == b.startOffset+uint64(len(b.data)) {
+		b.changed.Wait()
 	}
-	if k.disconnected || k.connID != connID {
+	if b.disconnected || b.connID != connID {
 		return nil, false, false
 	}
-	resized, k.resized = k.resized, false
-	text = append(text, k.data[k.sentOffset-k.startOffset:]...)
+	resized, b.resized = b.resized, false
+	text = append(text, b.data[b.sentOffset-b.startOffset:]...)
 	text = text[:min(len(text), terminalInputChunkSize)]
-	k.sentOffset += uint64(len(text))
+	b.sentOffset += uint64(len(text))
 	return text, resized, true
 }

@@ -26,7 +26,7 @@ type sshServer struct {
 // serve handles one SSH connection until the client disconnects. The client is the parent process
 // and is connected by a pipe, so no client authentication is needed and the host key can be
 // ephemeral.
-func (t *sshServer) serve(ctx context.Context, pipe net.Conn) error {
+func (ss *sshServer) serve(ctx context.Context, pipe net.Conn) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	_, key, err := ed25519.GenerateKey(rand.Reader)
@@ -51,9 +51,9 @@ func (t *sshServer) serve(ctx context.Context, pipe net.Conn) error {
 	for newChannel := range channels {
 		switch newChannel.ChannelType() {
 		case "session":
-			all.Go(func() { t.handleSession(ctx, newChannel) })
+			all.Go(func() { ss.handleSession(ctx, newChannel) })
 		case "direct-tcpip":
-			all.Go(func() { t.handlePortForward(ctx, newChannel) })
+			all.Go(func() { ss.handlePortForward(ctx, newChannel) })
 		default:
 			_ = newChannel.Reject(ssh.UnknownChannelType, "llmos has commands and ports alone")
 		}
@@ -62,7 +62,7 @@ func (t *sshServer) serve(ctx context.Context, pipe net.Conn) error {
 }
 
 // handlePortForward connects a direct-tcpip channel to a port of the task (RFC 4254, section 7.2).
-func (t *sshServer) handlePortForward(ctx context.Context, newChannel ssh.NewChannel) {
+func (ss *sshServer) handlePortForward(ctx context.Context, newChannel ssh.NewChannel) {
 	var to struct {
 		Host       string
 		Port       uint32
@@ -83,10 +83,10 @@ func (t *sshServer) handlePortForward(ctx context.Context, newChannel ssh.NewCha
 	}
 	defer channel.Close()
 	go ssh.DiscardRequests(requests)
-	tunnel := &Tunnel{Start: &pb.ForwardStart{JobId: t.job, Rank: t.rank, Port: int32(to.Port)}, OnStatus: func(string) {},
-		OpenStream: func(ctx context.Context) (pb.ClusterService_ForwardClient, error) { return t.cluster.Forward(ctx) }}
+	tunnel := &Tunnel{Start: &pb.ForwardStart{JobId: ss.job, Rank: ss.rank, Port: int32(to.Port)}, OnStatus: func(string) {},
+		OpenStream: func(ctx context.Context) (pb.ClusterService_ForwardClient, error) { return ss.cluster.Forward(ctx) }}
 	if err := tunnel.ForwardConn(ctx, channel); err != nil && ctx.Err() == nil {
-		t.onError(err)
+		ss.onError(err)
 	}
 }
 

@@ -34,7 +34,7 @@ type sshSession struct {
 	stream pb.ClusterService_ExecClient
 }
 
-func (t *sshServer) handleSession(ctx context.Context, newChannel ssh.NewChannel) {
+func (ss *sshServer) handleSession(ctx context.Context, newChannel ssh.NewChannel) {
 	channel, requests, err := newChannel.Accept()
 	if err != nil {
 		return
@@ -42,17 +42,17 @@ func (t *sshServer) handleSession(ctx context.Context, newChannel ssh.NewChannel
 	defer channel.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s := &sshSession{channel: channel, start: &pb.ExecStart{JobId: t.job, Rank: t.rank}}
+	s := &sshSession{channel: channel, start: &pb.ExecStart{JobId: ss.job, Rank: ss.rank}}
 	var run sync.WaitGroup
 	defer run.Wait()
 	defer cancel() // runs when the client has closed the channel
 	for r := range requests {
 		begins, known := s.handleRequest(r)
 		if begins && s.stream == nil {
-			if s.stream, err = t.cluster.Exec(ctx); err == nil {
+			if s.stream, err = ss.cluster.Exec(ctx); err == nil {
 				run.Go(func() { s.runCommand() })
 			} else {
-				t.onError(err)
+				ss.onError(err)
 				known = false
 			}
 		}
