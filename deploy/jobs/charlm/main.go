@@ -189,18 +189,18 @@ type compressingGroup struct {
 
 // AllReduce sums data across all ranks. The last element is the loss, which is not compressed
 // because it has a different magnitude than the gradients and is reported to the user.
-func (r *compressingGroup) AllReduce(ctx context.Context, data []float32) error {
-	if r.codec == gradient.Exact {
-		return r.Group.AllReduce(ctx, data)
+func (g *compressingGroup) AllReduce(ctx context.Context, data []float32) error {
+	if g.codec == gradient.Exact {
+		return g.Group.AllReduce(ctx, data)
 	}
 	gradients, loss := data[:len(data)-1], data[len(data)-1:]
-	if r.residual == nil {
-		r.residual = make([]float32, len(gradients))
+	if g.residual == nil {
+		g.residual = make([]float32, len(gradients))
 	}
-	if err := r.AllReduceCoded(ctx, gradients, r.codec, r.residual); err != nil {
+	if err := g.AllReduceCoded(ctx, gradients, g.codec, g.residual); err != nil {
 		return err
 	}
-	return r.Group.AllReduce(ctx, loss)
+	return g.Group.AllReduce(ctx, loss)
 }
 
 // progressPrinter prints rank 0's progress, both as text and as "@llmos" lines.
