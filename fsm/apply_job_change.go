@@ -71,23 +71,23 @@ func (a *applier) changeJob(c *pb.ChangeJob, r *pb.Result) *pb.Fault {
 
 // applyToJob changes one job. For an array job, applyToJob also changes the array tasks that are
 // neither finished nor stopping.
-func (k *jobChanger) applyToJob(job *pb.Job) *pb.Fault {
-	if f := k.checkAllowed(job); f != nil {
+func (jc *jobChanger) applyToJob(job *pb.Job) *pb.Fault {
+	if f := jc.checkAllowed(job); f != nil {
 		return f
 	}
-	spec, f := k.buildSpec(job)
+	spec, f := jc.buildSpec(job)
 	if f != nil {
 		return f
 	}
 	if job.Spec.Array == nil {
-		return k.putJob(job, spec, k.blocked)
+		return jc.putJob(job, spec, jc.blocked)
 	}
-	if f := k.putJob(job, spec, nil); f != nil {
+	if f := jc.putJob(job, spec, nil); f != nil {
 		return f
 	}
-	for _, id := range k.txn.OpenChildIDs(job.Id, limits.ArraySize) {
-		c := k.txn.Job(id)
-		if f := k.putJob(c, k.arrayTaskSpec(c), k.applier.arrayTaskBlockers(spec, c.ArrayIndex, k.blocked)); f != nil {
+	for _, id := range jc.txn.OpenChildIDs(job.Id, limits.ArraySize) {
+		c := jc.txn.Job(id)
+		if f := jc.putJob(c, jc.arrayTaskSpec(c), jc.applier.arrayTaskBlockers(spec, c.ArrayIndex, jc.blocked)); f != nil {
 			return f
 		}
 	}
@@ -95,8 +95,8 @@ func (k *jobChanger) applyToJob(job *pb.Job) *pb.Fault {
 }
 
 // checkAllowed returns an error if the job's kind or state does not permit the requested change.
-func (k *jobChanger) checkAllowed(job *pb.Job) *pb.Fault {
-	c, isPending := k.change, job.State == pb.JobState_JOB_STATE_PENDING || job.State == pb.JobState_JOB_STATE_SCHEDULED || job.Spec.Array != nil
+func (jc *jobChanger) checkAllowed(job *pb.Job) *pb.Fault {
+	c, isPending := jc.change, job.State == pb.JobState_JOB_STATE_PENDING || job.State == pb.JobState_JOB_STATE_SCHEDULED || job.Spec.Array != nil
 	switch {
 	case state.IsJobFinished(job.State):
 		return fieldConflictError("", "submit it again", "job %s has ended: it %s", job.Id, finalStateText[job.State])
@@ -116,30 +116,30 @@ func (k *jobChanger) checkAllowed(job *pb.Job) *pb.Fault {
 		return fieldConflictError("", "change "+job.Parent, "job %s is a copy, and its queue and what it waits for are those of all copies of %s", job.Id, job.Parent)
 	case c.Priority != nil && (*c.Priority < 0 || *c.Priority > limits.Priority):
 		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "priority", "", "priority %d is not one of 0 to %d", *c.Priority, limits.Priority)
-	case c.GetDeadlineMs() > 0 && c.GetDeadlineMs() <= k.txn.TimeMS():
+	case c.GetDeadlineMs() > 0 && c.GetDeadlineMs() <= jc.txn.TimeMS():
 		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "deadline", "give a later one, or none", "the deadline has passed")
 	}
-	return k.checkTimeLimit(job)
+	return jc.checkTimeLimit(job)
 }
 
 // checkTimeLimit rejects a time limit that a running attempt has already reached, because the
 // change would unexpectedly stop the job.
-func (k *jobChanger) checkTimeLimit(job *pb.Job) *pb.Fault {
-	limit := k.change.GetTimeLimitMs()
+func (jc *jobChanger) checkTimeLimit(job *pb.Job) *pb.Fault {
+	limit := jc.change.GetTimeLimitMs()
 	if limit <= 0 {
 		return nil
 	}
 	running := []string{job.Id}
 	if job.Spec.Array != nil {
-		running = k.txn.OpenChildIDs(job.Id, limits.ArraySize)
+		running = jc.txn.OpenChildIDs(job.Id, limits.ArraySize)
 	}
 	for _, id := range running {
-		j := k.txn.Job(id)
-		attempt := k.txn.Attempt(id, j.Epoch)
+		j := jc.txn.Job(id)
+		attempt := jc.txn.Attempt(id, j.Epoch)
 		if j.State != pb.JobState_JOB_STATE_RUNNING || attempt.GetRunningMs() == 0 {
 			continue
 		}
-		if ran := k.txn.TimeMS() - attempt.RunningMs; ran >= limit {
+		if ran := jc.txn.TimeMS() - attempt.RunningMs; ran >= limit {
 			return fieldConflictError("time_limit", "give a longer one, or stop the job: llmos stop "+id, "job %s has run for %s, and a time limit of %s would end it at once", id, formatDuration(ran), formatDuration(limit))
 		}
 	}
@@ -147,51 +147,51 @@ func (k *jobChanger) checkTimeLimit(job *pb.Job) *pb.Fault {
 }
 
 // buildSpec returns the changed spec of a job, validated like the spec of a new job.
-func (k *jobChanger) buildSpec(job *pb.Job) (*pb.JobSpec, *pb.Fault) {
-	spec := k.applyToSpec(job.Spec)
+func (jc *jobChanger) buildSpec(job *pb.Job) (*pb.JobSpec, *pb.Fault) {
+	spec := jc.applyToSpec(job.Spec)
 	if f := checkSchedulingSpec(spec); f != nil {
 		return nil, f
 	}
 	moves := state.JobQueue(spec) != state.JobQueue(job.Spec)
-	if moves || k.change.Priority != nil {
+	if moves || jc.change.Priority != nil {
 		pending := 0
 		if moves {
-			pending = k.pendingJobCount(job)
+			pending = jc.pendingJobCount(job)
 		}
-		if f := k.applier.admitToQueue(spec, pending, state.JobQueue(job.Spec)); f != nil {
+		if f := jc.applier.admitToQueue(spec, pending, state.JobQueue(job.Spec)); f != nil {
 			return nil, f
 		}
-		if f := access.CheckJobSecrets(k.txn, spec); f != nil { // secrets are resolved per queue
+		if f := access.CheckJobSecrets(jc.txn, spec); f != nil { // secrets are resolved per queue
 			return nil, f
 		}
 	}
 	if moves && spec.Name != "" && job.Parent == "" {
-		if taken := k.txn.UnfinishedJobByName(state.JobQueue(spec), spec.Name); taken != nil {
+		if taken := jc.txn.UnfinishedJobByName(state.JobQueue(spec), spec.Name); taken != nil {
 			return nil, fieldConflictError("queue", "stop that one, or choose another queue", "queue %s has an unfinished job named %q already, %s", state.JobQueue(spec), spec.Name, taken.Id)
 		}
 	}
-	if k.change.After == nil {
+	if jc.change.After == nil {
 		return spec, nil
 	}
-	resolved, blocked, f := k.applier.resolveDependencies(spec, actor{user: k.user, queue: state.JobQueue(spec)})
+	resolved, blocked, f := jc.applier.resolveDependencies(spec, actor{user: jc.user, queue: state.JobQueue(spec)})
 	if f != nil {
 		return nil, f
 	}
-	if k.createsDependencyCycle(resolved, job) {
+	if jc.createsDependencyCycle(resolved, job) {
 		return nil, fieldConflictError("after", "let one of them wait for nobody", "job %s would wait for itself: what it is to wait for waits for it", job.Id)
 	}
-	k.changedSpecs[job.Spec], k.change, k.blocked = resolved, withDependencies(k.change, resolved.After), blocked
+	jc.changedSpecs[job.Spec], jc.change, jc.blocked = resolved, withDependencies(jc.change, resolved.After), blocked
 	return resolved, nil
 }
 
 // pendingJobCount returns the number of pending jobs that moving job would add to the destination
 // queue.
-func (k *jobChanger) pendingJobCount(job *pb.Job) (n int) {
+func (jc *jobChanger) pendingJobCount(job *pb.Job) (n int) {
 	if job.Spec.Array == nil {
 		return 1
 	}
-	for _, id := range k.txn.OpenChildIDs(job.Id, limits.ArraySize) {
-		if k.txn.Job(id).State == pb.JobState_JOB_STATE_PENDING {
+	for _, id := range jc.txn.OpenChildIDs(job.Id, limits.ArraySize) {
+		if jc.txn.Job(id).State == pb.JobState_JOB_STATE_PENDING {
 			n++
 		}
 	}
@@ -200,13 +200,13 @@ func (k *jobChanger) pendingJobCount(job *pb.Job) (n int) {
 
 // createsDependencyCycle reports whether spec depends, directly or transitively, on job or on a
 // child of job.
-func (k *jobChanger) createsDependencyCycle(spec *pb.JobSpec, job *pb.Job) bool {
+func (jc *jobChanger) createsDependencyCycle(spec *pb.JobSpec, job *pb.Job) bool {
 	seen := map[string]bool{}
 	left := slices.Clone(spec.After)
 	for len(left) > 0 {
 		id := left[len(left)-1].Job
 		left = left[:len(left)-1]
-		on := k.txn.Job(id)
+		on := jc.txn.Job(id)
 		if id == job.Id || on.GetParent() == job.Id {
 			return true
 		}
@@ -226,11 +226,11 @@ func withDependencies(c *pb.JobChange, after []*pb.Dependency) *pb.JobChange {
 
 // applyToSpec returns a copy of spec with the change applied. Specs are shared between jobs and are
 // never modified in place.
-func (k *jobChanger) applyToSpec(spec *pb.JobSpec) *pb.JobSpec {
-	if next := k.changedSpecs[spec]; next != nil {
+func (jc *jobChanger) applyToSpec(spec *pb.JobSpec) *pb.JobSpec {
+	if next := jc.changedSpecs[spec]; next != nil {
 		return next
 	}
-	next, c := proto.CloneOf(spec), k.change
+	next, c := proto.CloneOf(spec), jc.change
 	if c.Priority != nil {
 		next.Priority = *c.Priority
 	}
@@ -246,14 +246,14 @@ func (k *jobChanger) applyToSpec(spec *pb.JobSpec) *pb.JobSpec {
 	if c.After != nil {
 		next.After = c.After.After
 	}
-	k.changedSpecs[spec] = next
+	jc.changedSpecs[spec] = next
 	return next
 }
 
 // arrayTaskSpec returns the changed spec of an array task. A running array task stays in the queue
 // that its resources are charged to.
-func (k *jobChanger) arrayTaskSpec(c *pb.Job) *pb.JobSpec {
-	next := k.applyToSpec(c.Spec)
+func (jc *jobChanger) arrayTaskSpec(c *pb.Job) *pb.JobSpec {
+	next := jc.applyToSpec(c.Spec)
 	if c.State == pb.JobState_JOB_STATE_PENDING || next.Queue == c.Spec.Queue {
 		return next
 	}
@@ -265,32 +265,32 @@ func (k *jobChanger) arrayTaskSpec(c *pb.Job) *pb.JobSpec {
 
 // putJob stores a job with its changed spec, hold and position. For a pending job, putJob also
 // stores the new dependencies.
-func (k *jobChanger) putJob(job *pb.Job, spec *pb.JobSpec, blocked []string) *pb.Fault {
-	next, c := state.CopyJob(job), k.change
+func (jc *jobChanger) putJob(job *pb.Job, spec *pb.JobSpec, blocked []string) *pb.Fault {
+	next, c := state.CopyJob(job), jc.change
 	next.Spec = spec
 	isPending := job.State == pb.JobState_JOB_STATE_PENDING
 	if c.Held != nil && (isPending || !*c.Held || job.State == pb.JobState_JOB_STATE_SCHEDULED) {
 		next.Held = *c.Held
 	}
 	if c.First && isPending {
-		next.FirstIndex = k.txn.Index()
+		next.FirstIndex = jc.txn.Index()
 	}
 	if c.After != nil && isPending {
-		if f := k.applier.checkNewDependencies(job, spec.After); f != nil {
+		if f := jc.applier.checkNewDependencies(job, spec.After); f != nil {
 			return f
 		}
 		next.BlockedBy, next.Reason = blocked, pendingReason(blocked)
 		if len(blocked) == 0 && len(job.BlockedBy) > 0 {
-			next.ReadyMs = k.txn.TimeMS()
+			next.ReadyMs = jc.txn.TimeMS()
 		}
-		if f := k.applier.bindUpstreamInputs(next, k.outputs); f != nil {
+		if f := jc.applier.bindUpstreamInputs(next, jc.outputs); f != nil {
 			return f
 		}
 	}
 	if next.Held || len(next.BlockedBy) > 0 {
 		next.Claim = nil // a job that cannot start must not reserve capacity
 	}
-	return k.txn.PutJob(next)
+	return jc.txn.PutJob(next)
 }
 
 // DescribeJobChange returns a human-readable summary of a job change.

@@ -76,18 +76,18 @@ type talk struct {
 
 func newTalk(t *testing.T) *talk { return &talk{t: t, fsm: New(), timeMS: 1000} }
 
-func (k *talk) line(line string) string {
+func (t *talk) line(line string) string {
 	w := parseWords(line)
 	if w.verb == "at" {
-		k.timeMS = w.number("", 0, w.arg(0))
+		t.timeMS = w.number("", 0, w.arg(0))
 		return ""
 	}
 	if show, ok := shows[w.verb]; ok {
-		return show(k.fsm.State(), w)
+		return show(t.fsm.State(), w)
 	}
 	make, ok := commands[w.verb]
 	if !ok {
-		k.t.Fatalf("%q: no such command", line)
+		t.t.Fatalf("%q: no such command", line)
 	}
 	var entry []*pb.Command
 	for _, part := range strings.Split(line, " & ") { // several commands in one entry
@@ -95,36 +95,36 @@ func (k *talk) line(line string) string {
 			w = parseWords(part)
 			make = commands[w.verb]
 		}
-		entry = append(entry, make(k, w))
+		entry = append(entry, make(t, w))
 	}
-	return k.apply(entry)
+	return t.apply(entry)
 }
 
-func (k *talk) apply(commands []*pb.Command) string {
-	before := k.fsm.State().Hash()
-	k.index++
-	data, err := proto.Marshal(&pb.Entry{TimeMs: k.timeMS, Commands: commands})
+func (t *talk) apply(commands []*pb.Command) string {
+	before := t.fsm.State().Hash()
+	t.index++
+	data, err := proto.Marshal(&pb.Entry{TimeMs: t.timeMS, Commands: commands})
 	if err != nil {
-		k.t.Fatal(err)
+		t.t.Fatal(err)
 	}
 	entry := &pb.Entry{}
 	if err := proto.Unmarshal(data, entry); err != nil {
-		k.t.Fatal(err)
+		t.t.Fatal(err)
 	}
 	var out strings.Builder
 	refused := true
-	for _, r := range k.fsm.Apply(k.index, entry) {
+	for _, r := range t.fsm.Apply(t.index, entry) {
 		out.WriteString(showResult(r))
 		refused = refused && r.Fault != nil
 	}
-	s := k.fsm.State()
+	s := t.fsm.State()
 	if err := state.CheckInvariants(s); err != nil {
 		fmt.Fprintf(&out, "VIOLATED %v\n", err)
 	}
 	if refused && s.Hash() != before {
 		out.WriteString("VIOLATED a refused command changed the state\n")
 	}
-	if err := k.fsm.Diverged(); err != nil {
+	if err := t.fsm.Diverged(); err != nil {
 		fmt.Fprintf(&out, "diverged: %v\n", err)
 	}
 	return out.String()

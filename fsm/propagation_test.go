@@ -42,13 +42,13 @@ func countStates(s *state.State) map[pb.JobState]int {
 }
 
 // submitMany submits jobs in one entry.
-func (k *talk) submitMany(n int, set func(i int) map[string]string) {
-	e := &pb.Entry{TimeMs: k.timeMS}
+func (t *talk) submitMany(n int, set func(i int) map[string]string) {
+	e := &pb.Entry{TimeMs: t.timeMS}
 	for i := range n {
 		e.Commands = append(e.Commands, submitCommand(words{set: set(i)}))
 	}
-	k.index++
-	k.fsm.Apply(k.index, e)
+	t.index++
+	t.fsm.Apply(t.index, e)
 }
 
 // TestLongChain: a chain of jobs that wait for each other is cancelled a bounded number an entry.

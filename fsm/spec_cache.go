@@ -26,20 +26,20 @@ type specCache struct {
 
 // intern returns the cached spec with the given hash, or caches and returns spec. hash and size
 // describe the spec's encoding.
-func (k *specCache) intern(spec *pb.JobSpec, hash [32]byte, size int) *pb.JobSpec {
+func (c *specCache) intern(spec *pb.JobSpec, hash [32]byte, size int) *pb.JobSpec {
 	if size > maxCachedSpecBytes {
 		return spec
 	}
-	if stored := k.recent[hash]; stored != nil {
+	if stored := c.recent[hash]; stored != nil {
 		return stored
 	}
-	if stored := k.older[hash]; stored != nil {
+	if stored := c.older[hash]; stored != nil {
 		spec = stored
 	}
-	if k.recent == nil || len(k.recent) >= specCacheSize {
-		k.recent, k.older = make(map[[32]byte]*pb.JobSpec, specCacheSize), k.recent
+	if c.recent == nil || len(c.recent) >= specCacheSize {
+		c.recent, c.older = make(map[[32]byte]*pb.JobSpec, specCacheSize), c.recent
 	}
-	k.recent[hash] = spec
+	c.recent[hash] = spec
 	return spec
 }
 
@@ -51,7 +51,7 @@ const (
 
 // decodeRecord decodes a snapshot record. For a job record, decodeRecord reuses a cached spec
 // instead of decoding the spec again, and shares equal strings with the previous job.
-func (k *specCache) decodeRecord(record []byte) (*pb.SnapshotRecord, error) {
+func (c *specCache) decodeRecord(record []byte) (*pb.SnapshotRecord, error) {
 	head, fields, tail := splitProtoField(record, jobFieldNumber)
 	before, text, after := splitProtoField(fields, specFieldNumber)
 	if len(head)+len(tail) > 0 || text == nil {
@@ -66,25 +66,25 @@ func (k *specCache) decodeRecord(record []byte) (*pb.SnapshotRecord, error) {
 		return nil, err
 	}
 	var err error
-	if job.Spec, err = k.decodeSpec(text); err != nil {
+	if job.Spec, err = c.decodeSpec(text); err != nil {
 		return nil, err
 	}
-	internString(&job.User, &k.lastUser)
-	internString(&job.Reason, &k.lastReason)
-	internString(&job.Parent, &k.lastParent)
+	internString(&job.User, &c.lastUser)
+	internString(&job.Reason, &c.lastReason)
+	internString(&job.Parent, &c.lastParent)
 	return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Job{Job: job}}, nil
 }
 
-func (k *specCache) decodeSpec(text []byte) (*pb.JobSpec, error) {
+func (c *specCache) decodeSpec(text []byte) (*pb.JobSpec, error) {
 	hash := sha256.Sum256(text)
-	if stored := k.recent[hash]; stored != nil {
+	if stored := c.recent[hash]; stored != nil {
 		return stored, nil
 	}
 	spec := &pb.JobSpec{}
 	if err := proto.Unmarshal(text, spec); err != nil {
 		return nil, err
 	}
-	return k.intern(spec, hash, len(text)), nil
+	return c.intern(spec, hash, len(text)), nil
 }
 
 // splitProtoField returns the value of a length-delimited field in an encoded message, and the

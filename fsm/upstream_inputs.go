@@ -113,14 +113,14 @@ func cutNumberSuffix(name string) (before string, n int32, ok bool) {
 type outputIndex map[string]map[string]uint64
 
 // newestVersion returns the newest version of an artifact that a job has published, or 0.
-func (x outputIndex) newestVersion(txn *state.Txn, name, jobID string) uint64 {
-	if x[name] == nil {
-		x[name] = map[string]uint64{}
+func (i outputIndex) newestVersion(txn *state.Txn, name, jobID string) uint64 {
+	if i[name] == nil {
+		i[name] = map[string]uint64{}
 		for _, v := range txn.ArtifactVersions(name) {
-			x[name][v.JobId], x[name][v.Array] = v.Version, v.Version
+			i[name][v.JobId], i[name][v.Array] = v.Version, v.Version
 		}
 	}
-	return x[name][jobID]
+	return i[name][jobID]
 }
 
 // bindUpstreamInputs resolves each unresolved input of a job unless a job in job.BlockedBy still

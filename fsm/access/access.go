@@ -62,7 +62,7 @@ type roleBinding struct {
 func ServerUser(id string) *User { return &User{ID: id, Name: id, isServer: true} }
 
 // IsUnregistered reports whether the user has no record in the state yet.
-func (p *User) IsUnregistered() bool { return p.unregistered }
+func (u *User) IsUnregistered() bool { return u.unregistered }
 
 // Table is an immutable index of the users, credentials and roles in one snapshot of the state.
 type Table struct {
@@ -225,8 +225,8 @@ func Allow(user *User, action *Action, queue, owner string) bool {
 	return user.hasRole(needed, queue)
 }
 
-func (p *User) hasRole(needed pb.AccessRole, queue string) bool {
-	for _, h := range p.bindings {
+func (u *User) hasRole(needed pb.AccessRole, queue string) bool {
+	for _, h := range u.bindings {
 		if roleIncludes(h.role, needed) && isQueueWithin(queue, h.queue) {
 			return true
 		}
@@ -271,11 +271,11 @@ func DefaultQueueFor(user *User, action *Action) string {
 
 // FirstQueue returns a queue on which the user holds a role, for use in permission errors. It
 // returns RootQueue if the user has no role.
-func (p *User) FirstQueue() string {
-	if p == nil || len(p.bindings) == 0 {
+func (u *User) FirstQueue() string {
+	if u == nil || len(u.bindings) == 0 {
 		return RootQueue
 	}
-	return p.bindings[0].queue
+	return u.bindings[0].queue
 }
 
 // CertificateLifetime returns the maximum lifetime of a certificate for member: limit, shortened so
@@ -292,7 +292,7 @@ func CertificateLifetime(r Reader, member string, limit time.Duration, now time.
 }
 
 // CanManageNodes reports whether the user is a cluster operator or an administrator.
-func (p *User) CanManageNodes() bool { return Allow(p, ManageNodes, RootQueue, "") }
+func (u *User) CanManageNodes() bool { return Allow(u, ManageNodes, RootQueue, "") }
 
 // IsPersonalAccount reports whether a Unix account is the own account of some user.
 func (t *Table) IsPersonalAccount(account string) bool { return t.accounts[account] }

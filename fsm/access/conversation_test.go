@@ -68,7 +68,7 @@ type talk struct {
 }
 
 // line carries out one command: a verb, its words, and settings such as queue=vision.
-func (k *talk) line(fields []string) string {
+func (t *talk) line(fields []string) string {
 	set := map[string]string{}
 	var w []string
 	for _, f := range fields {
@@ -81,37 +81,37 @@ func (k *talk) line(fields []string) string {
 	w = append(w, "", "", "", "")
 	switch w[0] {
 	case "at":
-		k.ms = number(w[1])
+		t.ms = number(w[1])
 	case "as":
-		k.asker = strings.TrimPrefix(w[1], "server")
+		t.asker = strings.TrimPrefix(w[1], "server")
 	case "grant":
-		k.policy.Grants = append(k.policy.Grants, &pb.AccessGrant{To: list(w[1]), Role: role(w[2]), Queue: w[3]})
+		t.policy.Grants = append(t.policy.Grants, &pb.AccessGrant{To: list(w[1]), Role: role(w[2]), Queue: w[3]})
 	case "test":
-		k.policy.Tests = append(k.policy.Tests, &pb.AccessTest{Who: w[1], May: list(set["may"]), MayNot: list(set["may_not"]), Queue: set["queue"]})
+		t.policy.Tests = append(t.policy.Tests, &pb.AccessTest{Who: w[1], May: list(set["may"]), MayNot: list(set["may_not"]), Queue: set["queue"]})
 	case "provider":
-		k.policy.Provider = &pb.IdentityProvider{Issuer: w[1], ClientId: set["client"], ClientSecret: set["secret"], Scopes: list(set["scopes"])}
+		t.policy.Provider = &pb.IdentityProvider{Issuer: w[1], ClientId: set["client"], ClientSecret: set["secret"], Scopes: list(set["scopes"])}
 	case "doubts":
-		return cmp.Or(strings.Join(PolicyWarnings(k.now), "\n"), "none") + "\n"
+		return cmp.Or(strings.Join(PolicyWarnings(t.now), "\n"), "none") + "\n"
 	case "can":
-		return k.can(w[1], actionByName(w[2]), w[3], set["owner"])
+		return t.can(w[1], actionByName(w[2]), w[3], set["owner"])
 	case "queue":
-		return k.do(func(x *state.Txn) *pb.Fault { x.PutQueue(&pb.Queue{Name: w[1]}); return nil })
+		return t.do(func(x *state.Txn) *pb.Fault { x.PutQueue(&pb.Queue{Name: w[1]}); return nil })
 	case "token", "login":
 		secret := sha256.Sum256([]byte(set["secret"]))
-		return k.do(func(x *state.Txn) *pb.Fault {
+		return t.do(func(x *state.Txn) *pb.Fault {
 			if w[0] == "token" {
 				return CreateToken(x, &pb.JoinToken{Id: w[1], SecretSha256: secret[:], Role: pb.MemberRole_MEMBER_ROLE_USER, ExpiresMs: number(set["expires"])})
 			}
 			return ConsumeToken(x, &pb.ConsumeToken{Id: w[1], SecretSha256: secret[:], Role: pb.MemberRole_MEMBER_ROLE_USER, MemberId: w[2]}, true)
 		})
 	default:
-		return k.change(w, set)
+		return t.change(w, set)
 	}
 	return ""
 }
 
-func (k *talk) change(w []string, set map[string]string) string {
-	c := &pb.ChangeAccess{User: k.asker, GiveUpAdmin: set["give_up"] != ""}
+func (t *talk) change(w []string, set map[string]string) string {
+	c := &pb.ChangeAccess{User: t.asker, GiveUpAdmin: set["give_up"] != ""}
 	switch w[0] {
 	case "meet":
 		c.User, c.Change = "", &pb.ChangeAccess_Meet{Meet: w[1]}
@@ -129,33 +129,33 @@ func (k *talk) change(w []string, set map[string]string) string {
 	case "close":
 		c.Change = &pb.ChangeAccess_Close{Close: true}
 	case "apply":
-		c.Change = &pb.ChangeAccess_Policy{Policy: k.policy}
-		k.policy = &pb.AccessPolicy{}
+		c.Change = &pb.ChangeAccess_Policy{Policy: t.policy}
+		t.policy = &pb.AccessPolicy{}
 	default:
-		k.t.Fatalf("no verb %q", w[0])
+		t.t.Fatalf("no verb %q", w[0])
 	}
-	return k.do(func(x *state.Txn) *pb.Fault { return ApplyChange(x, c) })
+	return t.do(func(x *state.Txn) *pb.Fault { return ApplyChange(x, c) })
 }
 
-func (k *talk) do(action func(*state.Txn) *pb.Fault) string {
-	x := k.now.Begin(k.now.Index()+1, k.ms)
+func (t *talk) do(action func(*state.Txn) *pb.Fault) string {
+	x := t.now.Begin(t.now.Index()+1, t.ms)
 	if f := action(x); f != nil {
 		return say(f)
 	}
-	before := k.now
-	k.now = x.Commit()
-	if err := state.CheckInvariants(k.now); err != nil && strings.Contains(err.Error(), "I28") {
-		k.t.Error(err)
+	before := t.now
+	t.now = x.Commit()
+	if err := state.CheckInvariants(t.now); err != nil && strings.Contains(err.Error(), "I28") {
+		t.t.Error(err)
 	}
-	if changes := DescribeChanges(NewTable(before), NewTable(k.now)); len(changes) > 0 {
+	if changes := DescribeChanges(NewTable(before), NewTable(t.now)); len(changes) > 0 {
 		return strings.Join(changes, "\n") + "\n"
 	}
 	return "ok\n"
 }
 
-func (k *talk) can(member string, action *Action, queue, owner string) string {
-	now := NewTable(k.now)
-	user, f := now.Authenticate(member, k.ms)
+func (t *talk) can(member string, action *Action, queue, owner string) string {
+	now := NewTable(t.now)
+	user, f := now.Authenticate(member, t.ms)
 	if f != nil {
 		return say(f)
 	}

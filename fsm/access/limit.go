@@ -16,16 +16,16 @@ import (
 // nil limit allows everything.
 
 // Within returns the user with only the rights that limit allows.
-func (p *User) Within(limit *pb.RightsLimit) *User {
+func (u *User) Within(limit *pb.RightsLimit) *User {
 	if limit == nil {
-		return p
+		return u
 	}
-	next := *p
-	next.limit, next.bindings = intersectLimits(p.limit, limit), nil
+	next := *u
+	next.limit, next.bindings = intersectLimits(u.limit, limit), nil
 	if next.Account != limit.Account {
 		next.Account = ""
 	}
-	for _, h := range p.bindings {
+	for _, h := range u.bindings {
 		if h.role == pb.AccessRole_ACCESS_ROLE_GATEWAY {
 			continue
 		}
@@ -39,11 +39,11 @@ func (p *User) Within(limit *pb.RightsLimit) *User {
 }
 
 // Limit returns the limit that was applied to the user's rights, or nil.
-func (p *User) Limit() *pb.RightsLimit {
-	if p == nil {
+func (u *User) Limit() *pb.RightsLimit {
+	if u == nil {
 		return nil
 	}
-	return p.limit
+	return u.limit
 }
 
 // commonSubtree returns the root of the subtree that lies within both a and b.
@@ -86,8 +86,8 @@ func limitIncludes(limit *pb.RightsLimit, queue string) bool {
 }
 
 // queuesWithRole returns the queues on which the user holds at least the given role.
-func (p *User) queuesWithRole(role pb.AccessRole) (queues []string) {
-	for _, h := range p.bindings {
+func (u *User) queuesWithRole(role pb.AccessRole) (queues []string) {
+	for _, h := range u.bindings {
 		if roleIncludes(h.role, role) {
 			queues = append(queues, h.queue)
 		}

@@ -137,11 +137,11 @@ func describeAccount(user, account string) string {
 	return user + " has the Unix account " + account
 }
 
-func (h roleBinding) String() string { return RoleName(h.role) + " " + formatScope(h.queue) }
+func (b roleBinding) String() string { return RoleName(b.role) + " " + formatScope(b.queue) }
 
 // Roles returns the user's role bindings as grants with an empty To list.
-func (p *User) Roles() (out []*pb.AccessGrant) {
-	for _, h := range p.bindings {
+func (u *User) Roles() (out []*pb.AccessGrant) {
+	for _, h := range u.bindings {
 		out = append(out, &pb.AccessGrant{Role: h.role, Queue: h.queue})
 	}
 	return out

@@ -178,11 +178,11 @@ func (t *Table) uniqueUserName(wanted string) string {
 
 // readmitCommand returns the CLI command that restores a revoked user's access. A user from the
 // identity provider needs only a role, not a new token.
-func (p *User) readmitCommand() string {
-	if p.fromProvider {
-		return "llmos user role " + p.Name + " member --queue QUEUE"
+func (u *User) readmitCommand() string {
+	if u.fromProvider {
+		return "llmos user role " + u.Name + " member --queue QUEUE"
 	}
-	return "llmos token create --for " + p.Name
+	return "llmos token create --for " + u.Name
 }
 
 // checkGroup validates a group name in a grant, and requires that an identity provider is

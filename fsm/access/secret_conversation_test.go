@@ -47,64 +47,64 @@ type secretScript struct {
 	now *state.State
 }
 
-func (k *secretScript) line(w []string) string {
+func (s *secretScript) line(w []string) string {
 	switch w[0] {
 	case "version":
-		return k.do(func(x *state.Txn) *pb.Fault {
+		return s.do(func(x *state.Txn) *pb.Fault {
 			x.PutCluster(&pb.ClusterMeta{ClusterId: "c-1", StateVersion: uint32(parseInt(w[1]))})
 			return nil
 		})
 	case "queue":
-		return k.do(func(x *state.Txn) *pb.Fault { x.PutQueue(&pb.Queue{Name: w[1], Weight: 1}); return nil })
+		return s.do(func(x *state.Txn) *pb.Fault { x.PutQueue(&pb.Queue{Name: w[1], Weight: 1}); return nil })
 	case "person":
-		return k.do(func(x *state.Txn) *pb.Fault { x.PutUser(&pb.Person{Id: w[1], Name: w[2]}); return nil })
+		return s.do(func(x *state.Txn) *pb.Fault { x.PutUser(&pb.Person{Id: w[1], Name: w[2]}); return nil })
 	case "set": // QUEUE NAME VERSION BYTES USER
-		return k.do(func(x *state.Txn) *pb.Fault {
+		return s.do(func(x *state.Txn) *pb.Fault {
 			return ChangeSecret(x, &pb.ChangeSecrets{User: w[5], Set: &pb.Secret{Queue: w[1], Name: w[2], Version: uint64(parseInt(w[3])), Sealed: make([]byte, parseInt(w[4]))}})
 		})
 	case "rm": // QUEUE NAME USER
-		return k.do(func(x *state.Txn) *pb.Fault {
+		return s.do(func(x *state.Txn) *pb.Fault {
 			return ChangeSecret(x, &pb.ChangeSecrets{User: w[3], RemoveQueue: w[1], RemoveName: w[2]})
 		})
 	case "leave":
-		return formatFault(CheckQueueHasNoSecrets(k.now, w[1]))
+		return formatFault(CheckQueueHasNoSecrets(s.now, w[1]))
 	case "job": // QUEUE, and secrets that the second role is given
 		role := &pb.RoleSpec{}
 		for _, use := range w[2:] {
 			name, secret, _ := strings.Cut(use, "=")
 			role.Secrets = append(role.Secrets, &pb.SecretUse{Name: name, Secret: secret})
 		}
-		return formatFault(CheckJobSecrets(k.now, &pb.JobSpec{Queue: w[1], Roles: []*pb.RoleSpec{{}, role}}))
+		return formatFault(CheckJobSecrets(s.now, &pb.JobSpec{Queue: w[1], Roles: []*pb.RoleSpec{{}, role}}))
 	case "means": // QUEUE NAME
-		return SecretPath(FindSecret(k.now, w[1], w[2]).GetQueue(), w[2])
+		return SecretPath(FindSecret(s.now, w[1], w[2]).GetQueue(), w[2])
 	case "events":
 		var out []string
-		for _, e := range k.now.ClusterEvents() {
+		for _, e := range s.now.ClusterEvents() {
 			out = append(out, e.Kind+": "+e.Message)
 		}
 		return strings.Join(out, "\n")
 	}
-	k.t.Fatalf("no verb %q", w[0])
+	s.t.Fatalf("no verb %q", w[0])
 	return ""
 }
 
-func (k *secretScript) do(action func(*state.Txn) *pb.Fault) string {
-	x := k.now.Begin(k.now.Index()+1, 1000)
+func (s *secretScript) do(action func(*state.Txn) *pb.Fault) string {
+	x := s.now.Begin(s.now.Index()+1, 1000)
 	if f := action(x); f != nil {
 		return formatFault(f)
 	}
-	k.now = x.Commit()
+	s.now = x.Commit()
 	r := state.NewRestorer()
-	for rec := range k.now.SnapshotRecords() {
+	for rec := range s.now.SnapshotRecords() {
 		if err := r.Add(rec); err != nil {
-			k.t.Fatal(err)
+			s.t.Fatal(err)
 		}
 	}
-	if r.Finish(k.now.Index(), k.now.TimeMS()).Hash() != k.now.Hash() {
-		k.t.Error("a snapshot gives another state")
+	if r.Finish(s.now.Index(), s.now.TimeMS()).Hash() != s.now.Hash() {
+		s.t.Error("a snapshot gives another state")
 	}
-	if err := state.CheckInvariants(k.now); err != nil && strings.Contains(err.Error(), "I29") {
-		k.t.Error(err)
+	if err := state.CheckInvariants(s.now); err != nil && strings.Contains(err.Error(), "I29") {
+		s.t.Error(err)
 	}
 	return "ok"
 }

@@ -50,27 +50,27 @@ type cursor[V any] []cursorFrame[V]
 
 // next returns the deepest frame that has an unvisited entry or child, or nil at the end of the
 // tree.
-func (p *cursor[V]) next() *cursorFrame[V] {
-	for ; len(*p) > 0; *p = (*p)[:len(*p)-1] {
-		if s := &(*p)[len(*p)-1]; s.index < s.node.keys.len() {
+func (c *cursor[V]) next() *cursorFrame[V] {
+	for ; len(*c) > 0; *c = (*c)[:len(*c)-1] {
+		if s := &(*c)[len(*c)-1]; s.index < s.node.keys.len() {
 			return s
 		}
 	}
 	return nil
 }
 
-func (p *cursor[V]) descend() {
-	s := &(*p)[len(*p)-1]
+func (c *cursor[V]) descend() {
+	s := &(*c)[len(*c)-1]
 	s.index++
-	*p = append(*p, cursorFrame[V]{node: s.node.children[s.index-1]})
+	*c = append(*c, cursorFrame[V]{node: s.node.children[s.index-1]})
 }
 
 // height returns the height of the frame's node, which is 0 for a leaf or a nil frame.
-func (s *cursorFrame[V]) height() (h int) {
-	if s == nil {
+func (f *cursorFrame[V]) height() (h int) {
+	if f == nil {
 		return 0
 	}
-	for n := s.node; n.children != nil; n = n.children[0] {
+	for n := f.node; n.children != nil; n = n.children[0] {
 		h++
 	}
 	return h

@@ -39,18 +39,18 @@ type Writer struct {
 }
 
 // Write encodes m and writes one frame of the given kind.
-func (f *Writer) Write(kind byte, m proto.Message) error {
-	buf, err := marshalOptions.MarshalAppend(append(f.buf[:0], kind, 0, 0, 0, 0), m)
+func (w *Writer) Write(kind byte, m proto.Message) error {
+	buf, err := marshalOptions.MarshalAppend(append(w.buf[:0], kind, 0, 0, 0, 0), m)
 	if err != nil {
 		return fmt.Errorf("encode a record of the snapshot: %w", err)
 	}
-	f.buf = buf
+	w.buf = buf
 	size := len(buf) - 5
 	if size > maxRecordBytes {
 		return fmt.Errorf("a record of the snapshot has %d bytes, at most %d", size, maxRecordBytes)
 	}
 	binary.BigEndian.PutUint32(buf[1:5], uint32(size))
-	if _, err := f.W.Write(buf); err != nil {
+	if _, err := w.W.Write(buf); err != nil {
 		return fmt.Errorf("write the snapshot: %w", err)
 	}
 	return nil
@@ -67,24 +67,24 @@ type Reader struct {
 }
 
 // ReadExactly reads exactly n bytes. The result is valid until the next read.
-func (f *Reader) ReadExactly(n int) ([]byte, error) {
-	f.buf = f.buf[:0]
-	for len(f.buf) < n { // read in chunks, so that a corrupt length cannot cause a large allocation
-		at, step := len(f.buf), min(n-len(f.buf), readChunkBytes)
-		f.buf = append(f.buf, make([]byte, step)...)
-		if _, err := io.ReadFull(f.R, f.buf[at:]); errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
+func (r *Reader) ReadExactly(n int) ([]byte, error) {
+	r.buf = r.buf[:0]
+	for len(r.buf) < n { // read in chunks, so that a corrupt length cannot cause a large allocation
+		at, step := len(r.buf), min(n-len(r.buf), readChunkBytes)
+		r.buf = append(r.buf, make([]byte, step)...)
+		if _, err := io.ReadFull(r.R, r.buf[at:]); errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 			return nil, errTruncated
 		} else if err != nil {
 			return nil, err
 		}
 	}
-	f.Checksum = crc32.Update(f.Checksum, CRCTable, f.buf)
-	return f.buf, nil
+	r.Checksum = crc32.Update(r.Checksum, CRCTable, r.buf)
+	return r.buf, nil
 }
 
 // NextFrame reads the next frame. The payload is valid until the next read.
-func (f *Reader) NextFrame() (kind byte, payload []byte, err error) {
-	head, err := f.ReadExactly(5)
+func (r *Reader) NextFrame() (kind byte, payload []byte, err error) {
+	head, err := r.ReadExactly(5)
 	if err != nil {
 		return 0, nil, err
 	}
@@ -96,6 +96,6 @@ func (f *Reader) NextFrame() (kind byte, payload []byte, err error) {
 	if size > limit {
 		return 0, nil, fmt.Errorf("a part of kind %q says it has %d bytes, at most %d", kind, size, limit)
 	}
-	payload, err = f.ReadExactly(int(size))
+	payload, err = r.ReadExactly(int(size))
 	return kind, payload, err
 }

@@ -20,10 +20,10 @@ type DecodeFunc func(payload []byte) (*pb.SnapshotRecord, error)
 
 // Records iterates over the records that follow the header. The sequence ends without an error only
 // if the trailer matches the record count and the checksum.
-func (f *Reader) Records(decode DecodeFunc) RecordSeq {
+func (r *Reader) Records(decode DecodeFunc) RecordSeq {
 	return func(yield func(*pb.SnapshotRecord, error) bool) {
 		for count := uint64(0); ; count++ {
-			rec, err := f.readRecord(count, decode)
+			rec, err := r.readRecord(count, decode)
 			if err != nil {
 				yield(nil, err)
 			}
@@ -36,14 +36,14 @@ func (f *Reader) Records(decode DecodeFunc) RecordSeq {
 
 // readRecord reads the next record; count is the number of records already read. It returns nil,
 // nil at a valid trailer.
-func (f *Reader) readRecord(count uint64, decode DecodeFunc) (*pb.SnapshotRecord, error) {
-	sum := f.Checksum
-	kind, payload, err := f.NextFrame()
+func (r *Reader) readRecord(count uint64, decode DecodeFunc) (*pb.SnapshotRecord, error) {
+	sum := r.Checksum
+	kind, payload, err := r.NextFrame()
 	switch {
 	case err != nil:
 		return nil, err
 	case kind == KindTrailer:
-		return nil, f.verifyTrailer(payload, count, sum)
+		return nil, r.verifyTrailer(payload, count, sum)
 	case kind != KindRecord:
 		return nil, fmt.Errorf("a part of kind %q is not known", kind)
 	}
@@ -54,7 +54,7 @@ func (f *Reader) readRecord(count uint64, decode DecodeFunc) (*pb.SnapshotRecord
 	return rec, nil
 }
 
-func (f *Reader) verifyTrailer(payload []byte, count uint64, sum uint32) error {
+func (r *Reader) verifyTrailer(payload []byte, count uint64, sum uint32) error {
 	trailer := &pb.SnapshotTrailer{}
 	if err := proto.Unmarshal(payload, trailer); err != nil {
 		return fmt.Errorf("the trailer: %w", err)
@@ -69,7 +69,7 @@ func (f *Reader) verifyTrailer(payload []byte, count uint64, sum uint32) error {
 	if trailer.Records != count {
 		return fmt.Errorf("there are %d records, and the trailer says %d", count, trailer.Records)
 	}
-	if _, err := f.R.ReadByte(); err == nil {
+	if _, err := r.R.ReadByte(); err == nil {
 		return errors.New("something follows the trailer")
 	} else if !errors.Is(err, io.EOF) {
 		return err

@@ -17,13 +17,13 @@ import (
 type encodedRecord[T proto.Message] string
 
 // decode returns a newly decoded record, or nil if the encoding is empty.
-func (text encodedRecord[T]) decode() (rec T) {
-	if text == "" {
+func (r encodedRecord[T]) decode() (rec T) {
+	if r == "" {
 		return rec
 	}
 	rec = rec.ProtoReflect().Type().New().Interface().(T)
 	// Cannot happen: PutRecord produced the encoding.
-	if err := proto.Unmarshal([]byte(text), rec); err != nil {
+	if err := proto.Unmarshal([]byte(r), rec); err != nil {
 		panic(fmt.Sprintf("a record of the state cannot be decoded: %v", err))
 	}
 	return rec

@@ -20,17 +20,17 @@ type historyNode[T any] struct {
 }
 
 // add returns the history with value added as the newest element.
-func (l history[T]) add(value T) history[T] {
-	if l.length == minHistoryLen {
-		l = history[T]{previous: l.current}
+func (h history[T]) add(value T) history[T] {
+	if h.length == minHistoryLen {
+		h = history[T]{previous: h.current}
 	}
-	return history[T]{current: &historyNode[T]{value, l.current}, length: l.length + 1, previous: l.previous}
+	return history[T]{current: &historyNode[T]{value, h.current}, length: h.length + 1, previous: h.previous}
 }
 
 // newestFirst iterates over the retained values, newest first.
-func (l history[T]) newestFirst() iter.Seq[*T] {
+func (h history[T]) newestFirst() iter.Seq[*T] {
 	return func(yield func(*T) bool) {
-		for _, run := range []*historyNode[T]{l.current, l.previous} {
+		for _, run := range []*historyNode[T]{h.current, h.previous} {
 			for at := run; at != nil; at = at.older {
 				if !yield(&at.value) {
 					return

@@ -10,20 +10,20 @@ import (
 type JobTotals struct{ succeeded, failed, cancelled int64 }
 
 // Count adds one job with the given final state.
-func (e *JobTotals) Count(final pb.JobState) {
+func (t *JobTotals) Count(final pb.JobState) {
 	switch final {
 	case pb.JobState_JOB_STATE_SUCCEEDED:
-		e.succeeded++
+		t.succeeded++
 	case pb.JobState_JOB_STATE_FAILED:
-		e.failed++
+		t.failed++
 	case pb.JobState_JOB_STATE_CANCELLED:
-		e.cancelled++
+		t.cancelled++
 	}
 }
 
 // AddedTo returns a copy of the cluster record with the totals added.
-func (e JobTotals) AddedTo(now *pb.ClusterMeta) *pb.ClusterMeta {
+func (t JobTotals) AddedTo(now *pb.ClusterMeta) *pb.ClusterMeta {
 	next := proto.CloneOf(now)
-	next.JobsSucceeded, next.JobsFailed, next.JobsCancelled = next.JobsSucceeded+e.succeeded, next.JobsFailed+e.failed, next.JobsCancelled+e.cancelled
+	next.JobsSucceeded, next.JobsFailed, next.JobsCancelled = next.JobsSucceeded+t.succeeded, next.JobsFailed+t.failed, next.JobsCancelled+t.cancelled
 	return next
 }

@@ -84,27 +84,27 @@ func newJobWatches() jobWatches {
 
 // watchJob returns a channel that is closed when the job next changes or, if the job does not
 // exist, when any job is created.
-func (s jobWatches) watchJob(id string, exists bool) <-chan struct{} {
+func (j jobWatches) watchJob(id string, exists bool) <-chan struct{} {
 	key := watchKey(id)
-	if w, ok := s.jobs.Get(key[:]); ok && exists {
+	if w, ok := j.jobs.Get(key[:]); ok && exists {
 		return w.channel()
 	}
-	return s.newJobs.channel()
+	return j.newJobs.channel()
 }
 
 // advance returns the watches for the next state, given the IDs of the created, changed or deleted
 // jobs. Calling wake notifies the watchers of those jobs.
-func (s jobWatches) advance(changed []string, isNew func(id string) bool) (next jobWatches, wake func()) {
+func (j jobWatches) advance(changed []string, isNew func(id string) bool) (next jobWatches, wake func()) {
 	if len(changed) == 0 {
-		return s, func() {}
+		return j, func() {}
 	}
 	var over []*watchSignal
-	txn, births := s.jobs.Txn(), s.newJobs
+	txn, births := j.jobs.Txn(), j.newJobs
 	for _, id := range changed {
 		key := watchKey(id)
 		old, existed := txn.Get(key[:])
 		created := isNew(id)
-		if created && births == s.newJobs {
+		if created && births == j.newJobs {
 			over, births = append(over, births), &watchSignal{}
 		}
 		if existed && created { // watchers of a job that did not exist wait on newJobs instead
@@ -122,17 +122,17 @@ func (s jobWatches) advance(changed []string, isNew func(id string) bool) (next 
 }
 
 // fireAll wakes all watchers.
-func (s jobWatches) fireAll() {
-	for _, w := range s.jobs.Root().AscendFrom(nil) {
+func (j jobWatches) fireAll() {
+	for _, w := range j.jobs.Root().AscendFrom(nil) {
 		w.fire()
 	}
-	s.newJobs.fire()
+	j.newJobs.fire()
 }
 
-// fork returns watches for the same jobs that fire independently of s.
-func (s jobWatches) fork() jobWatches {
+// fork returns watches for the same jobs that fire independently of j.
+func (j jobWatches) fork() jobWatches {
 	txn := btree.New[*watchSignal]().Txn()
-	for id := range s.jobs.Root().AscendFrom(nil) {
+	for id := range j.jobs.Root().AscendFrom(nil) {
 		txn.Insert([]byte(id), &watchSignal{})
 	}
 	return jobWatches{jobs: txn.Commit(), newJobs: &watchSignal{}}
