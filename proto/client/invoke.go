@@ -176,73 +176,73 @@ func (c *Client) newRetryState(ctx context.Context, p retryPolicy) *retryState {
 }
 
 // nextServer returns the next server to try. It backs off before starting a new round.
-func (t *retryState) nextServer() (*serverConn, error) {
-	if len(t.queue) == 0 {
-		t.queue = t.c.serverList()
-		if len(t.queue) == 0 {
+func (r *retryState) nextServer() (*serverConn, error) {
+	if len(r.queue) == 0 {
+		r.queue = r.c.serverList()
+		if len(r.queue) == 0 {
 			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "no server address is known").
 				Hint("name one with --server, or join a cluster first")
 		}
-		if t.denied == len(t.queue) {
-			return nil, t.lastErr
+		if r.denied == len(r.queue) {
+			return nil, r.lastErr
 		}
-		t.rounds, t.denied, t.redirects = t.rounds+1, 0, 0
-		t.c.opts.sleep(t.ctx, t.c.opts.backoff(t.rounds))
+		r.rounds, r.denied, r.redirects = r.rounds+1, 0, 0
+		r.c.opts.sleep(r.ctx, r.c.opts.backoff(r.rounds))
 	}
-	if t.ctx.Err() != nil {
-		return nil, t.contextError()
+	if r.ctx.Err() != nil {
+		return nil, r.contextError()
 	}
-	s := t.queue[0]
-	t.queue = t.queue[1:]
+	s := r.queue[0]
+	r.queue = r.queue[1:]
 	return s, nil
 }
 
 // recordFailure records a failed try. It returns the error if the failure is permanent, and nil if
 // the call should be retried.
-func (t *retryState) recordFailure(s *serverConn, sent bool, err error) error {
+func (r *retryState) recordFailure(s *serverConn, sent bool, err error) error {
 	f := fault.From(err)
 	kind := f.Fault.Kind
-	t.lastErr = err
+	r.lastErr = err
 	if !sent {
 		if kind == pb.ErrorKind_ERROR_KIND_DENIED {
-			t.denied++
+			r.denied++
 		} else if kind != pb.ErrorKind_ERROR_KIND_UNAVAILABLE {
 			return err
 		}
-		t.c.reorderServer(s, false)
+		r.c.reorderServer(s, false)
 		return nil
 	}
 	if !isTransient(kind) {
 		return err
 	}
 	applied := kind == pb.ErrorKind_ERROR_KIND_UNKNOWN || kind == pb.ErrorKind_ERROR_KIND_TIMEOUT
-	t.outcomeUnknown = t.outcomeUnknown || applied && t.policy.write
-	if applied && !t.policy.idempotent {
+	r.outcomeUnknown = r.outcomeUnknown || applied && r.policy.write
+	if applied && !r.policy.idempotent {
 		return err
 	}
-	if leader := t.c.findOrAddServer(f.Fault.LeaderAddr); leader != nil && leader != s && t.redirects < maxLeaderRedirects {
-		t.redirects++
-		t.queue = append([]*serverConn{leader}, t.queue...)
+	if leader := r.c.findOrAddServer(f.Fault.LeaderAddr); leader != nil && leader != s && r.redirects < maxLeaderRedirects {
+		r.redirects++
+		r.queue = append([]*serverConn{leader}, r.queue...)
 		return nil
 	}
-	t.c.reorderServer(s, false)
+	r.c.reorderServer(s, false)
 	return nil
 }
 
 // contextError returns the error for a call whose context ended before a final response.
-func (t *retryState) contextError() error {
-	why := t.ctx.Err()
-	if t.lastErr == nil {
+func (r *retryState) contextError() error {
+	why := r.ctx.Err()
+	if r.lastErr == nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "the call was given up before it was sent: %w", why)
 	}
-	last := fault.From(t.lastErr).Fault
+	last := fault.From(r.lastErr).Fault
 	kind, format := last.Kind, "given up after %d rounds of the servers; the last answer: %s (%w)"
-	if t.outcomeUnknown {
+	if r.outcomeUnknown {
 		kind, format = pb.ErrorKind_ERROR_KIND_UNKNOWN, "given up after %d rounds of the servers without knowing whether it was done; the last answer: %s (%w)"
 	} else if errors.Is(why, context.Canceled) {
 		kind = pb.ErrorKind_ERROR_KIND_TIMEOUT
 	}
-	f := fault.New(kind, format, t.rounds+1, last.Message, why)
+	f := fault.New(kind, format, r.rounds+1, last.Message, why)
 	f.Fault.Hint, f.Fault.LeaderAddr = last.Hint, last.LeaderAddr
 	return f
 }

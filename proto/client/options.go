@@ -75,10 +75,10 @@ func newRequestID() string {
 
 // backoff returns the delay after n failed rounds, for n >= 1. The delay is exponential, capped and
 // jittered.
-func (t *options) backoff(n int) time.Duration {
+func (o *options) backoff(n int) time.Duration {
 	d := maxBackoff
 	if n < 8 {
 		d = min(maxBackoff, initialBackoff<<(n-1))
 	}
-	return time.Duration(float64(d) * (minJitterFraction + (1-minJitterFraction)*t.jitter()))
+	return time.Duration(float64(d) * (minJitterFraction + (1-minJitterFraction)*o.jitter()))
 }

@@ -33,14 +33,14 @@ const (
 )
 
 // Encode serializes the message and authenticates it with the attempt key.
-func (w Message) Encode(key []byte) []byte {
-	b := append(make([]byte, 0, MessageBytes), byte(w.Kind), 0)
-	if w.Bound {
+func (m Message) Encode(key []byte) []byte {
+	b := append(make([]byte, 0, MessageBytes), byte(m.Kind), 0)
+	if m.Bound {
 		b[1] = 1
 	}
-	b = binary.BigEndian.AppendUint32(b, uint32(w.From))
-	b = binary.BigEndian.AppendUint32(b, uint32(w.To))
-	b = binary.BigEndian.AppendUint64(b, uint64(w.Stamp))
+	b = binary.BigEndian.AppendUint32(b, uint32(m.From))
+	b = binary.BigEndian.AppendUint32(b, uint32(m.To))
+	b = binary.BigEndian.AppendUint64(b, uint64(m.Stamp))
 	return append(b, computeMAC(key, b)...)
 }
 

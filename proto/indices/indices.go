@@ -19,7 +19,7 @@ import (
 // indexRange is the sequence first, first+step, ..., last.
 type indexRange struct{ first, last, step int32 }
 
-func (s indexRange) count() int { return int(s.last-s.first)/int(s.step) + 1 }
+func (r indexRange) count() int { return int(r.last-r.first)/int(r.step) + 1 }
 
 // Set is a set of array indices in ascending order.
 type Set []indexRange

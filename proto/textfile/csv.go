@@ -65,9 +65,9 @@ func NewCSVReader(text io.Reader, isHeader func(header []string) bool) (*CSVRead
 
 // NextRow returns the next nonempty row, or io.EOF after the last row. The slice is valid until the
 // next call. If there is a header, every row has the same number of fields as the header.
-func (s *CSVReader) NextRow() ([]string, error) {
+func (r *CSVReader) NextRow() ([]string, error) {
 	for {
-		row, err := s.readRow()
+		row, err := r.readRow()
 		if err != nil {
 			return nil, err
 		}
@@ -78,16 +78,16 @@ func (s *CSVReader) NextRow() ([]string, error) {
 			continue
 		}
 		if isTotalRow(row) {
-			return nil, invalidLineError(s.line, "the row is a sum: its first field is %s", fault.Quoted(row[0])).Hint("remove it; each row is counted by itself")
+			return nil, invalidLineError(r.line, "the row is a sum: its first field is %s", fault.Quoted(row[0])).Hint("remove it; each row is counted by itself")
 		}
-		if s.Header == nil {
+		if r.Header == nil {
 			return row, nil
 		}
-		for len(row) > len(s.Header) && row[len(row)-1] == "" { // spreadsheets add trailing separators
+		for len(row) > len(r.Header) && row[len(row)-1] == "" { // spreadsheets add trailing separators
 			row = row[:len(row)-1]
 		}
-		if len(row) != len(s.Header) {
-			return nil, invalidLineError(s.line, "the row has %d fields, and the header %d", len(row), len(s.Header)).
+		if len(row) != len(r.Header) {
+			return nil, invalidLineError(r.line, "the row has %d fields, and the header %d", len(row), len(r.Header)).
 				Hint("a separator may be missing, or the file may have been cut off")
 		}
 		return row, nil
@@ -95,18 +95,18 @@ func (s *CSVReader) NextRow() ([]string, error) {
 }
 
 // Line returns the line number on which the current row starts.
-func (s *CSVReader) Line() int { return s.line }
+func (r *CSVReader) Line() int { return r.line }
 
-func (s *CSVReader) readRow() ([]string, error) {
-	s.limiter.bytesRead = 0
-	row, err := s.rows.Read()
+func (r *CSVReader) readRow() ([]string, error) {
+	r.limiter.bytesRead = 0
+	row, err := r.rows.Read()
 	var syntax *csv.ParseError
 	switch {
 	case err == nil:
-		s.line, _ = s.rows.FieldPos(0)
+		r.line, _ = r.rows.FieldPos(0)
 		return row, nil
 	case errors.Is(err, errRowTooLong):
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the row is longer than %d bytes", maxRowBytes).At("", s.line+1).
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the row is longer than %d bytes", maxRowBytes).At("", r.line+1).
 			Hint("look for a quotation mark without a second one")
 	case errors.As(err, &syntax):
 		return nil, invalidLineError(syntax.StartLine, "the row is not CSV: %v", syntax.Err).Hint("look for a stray quotation mark")
@@ -143,11 +143,11 @@ type rowLimitReader struct {
 	bytesRead int // in the current row
 }
 
-func (b *rowLimitReader) Read(p []byte) (int, error) {
-	if b.bytesRead > maxRowBytes {
+func (r *rowLimitReader) Read(p []byte) (int, error) {
+	if r.bytesRead > maxRowBytes {
 		return 0, errRowTooLong
 	}
-	n, err := b.src.Read(p)
-	b.bytesRead += n
+	n, err := r.src.Read(p)
+	r.bytesRead += n
 	return n, err
 }

@@ -50,19 +50,19 @@ func decimalSeparatorIndex(text string) int {
 // NormalizeNumber converts a number from the current row to the form that strconv parses. Text that
 // is not a number is returned unchanged. An ambiguous number such as "1,234" is an error, unless
 // other numbers in the file reveal the decimal separator.
-func (s *CSVReader) NormalizeNumber(text string) (string, error) {
-	points := s.decimal == '.' || s.decimal == 0 && s.comma // with comma-separated fields, assume that 5.000 means 5
+func (r *CSVReader) NormalizeNumber(text string) (string, error) {
+	points := r.decimal == '.' || r.decimal == 0 && r.comma // with comma-separated fields, assume that 5.000 means 5
 	if !strings.ContainsAny(text, thousandsSeparators+",") && (points && strings.Count(text, ".") <= 1 || !strings.Contains(text, ".")) {
 		return text, nil
 	}
 	if m := singleSeparatorPattern().FindStringSubmatch(text); m != nil {
 		asFraction := strings.Replace(text, ",", ".", 1)
 		switch {
-		case !isAmbiguousSeparator(m), m[2][0] == s.decimal:
+		case !isAmbiguousSeparator(m), m[2][0] == r.decimal:
 			return asFraction, nil
-		case s.decimal == 0, s.decimal == mixedDecimal:
+		case r.decimal == 0, r.decimal == mixedDecimal:
 			small, _ := strconv.ParseFloat(asFraction, 64) // the pattern guarantees a valid number
-			return "", invalidLineError(s.line, "%s may be %s or %v", text, m[1]+m[3], small).Hint("write it without a sign between thousands")
+			return "", invalidLineError(r.line, "%s may be %s or %v", text, m[1]+m[3], small).Hint("write it without a sign between thousands")
 		}
 		return strings.Replace(text, m[2], "", 1), nil
 	}

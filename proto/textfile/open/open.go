@@ -105,9 +105,9 @@ type backgroundReader struct {
 	stop func() bool
 }
 
-func (w *backgroundReader) Close() error {
-	w.stop()
-	return w.PipeReader.Close()
+func (r *backgroundReader) Close() error {
+	r.stop()
+	return r.PipeReader.Close()
 }
 
 func newTextReader(src io.Reader, limit int64, end func()) *TextReader {
@@ -135,11 +135,11 @@ type contextReader struct {
 	src io.Reader
 }
 
-func (u *contextReader) Read(p []byte) (int, error) {
-	if err := u.ctx.Err(); err != nil {
+func (r *contextReader) Read(p []byte) (int, error) {
+	if err := r.ctx.Err(); err != nil {
 		return 0, err
 	}
-	return u.src.Read(p)
+	return r.src.Read(p)
 }
 
 // limitedReader returns an error when the limit is exceeded, whereas io.LimitReader would silently
