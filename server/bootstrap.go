@@ -104,45 +104,45 @@ func checkTokenCluster(cfg Config, id transport.Identity) error {
 
 // bootstrapCluster creates a new cluster: the cluster ID, the CA, the secrets and this server's
 // certificate.
-func (h *serverDir) bootstrapCluster(cfg Config) (err error) {
-	if err := h.generateClusterIdentity(); err != nil {
+func (d *serverDir) bootstrapCluster(cfg Config) (err error) {
+	if err := d.generateClusterIdentity(); err != nil {
 		return err
 	}
-	if h.creds, err = h.keys.NewMemberCredentials(h.id, cfg.certificateHosts(), transport.NodeCertificateLifetime, time.Now()); err != nil {
+	if d.creds, err = d.keys.NewMemberCredentials(d.id, cfg.certificateHosts(), transport.NodeCertificateLifetime, time.Now()); err != nil {
 		return err
 	}
-	cfg.Log.Info("a new cluster is made", "cluster", h.id.ClusterID, "server", h.id.MemberID, "dir", h.Path())
-	return h.initialize(consensus.StartBootstrap)
+	cfg.Log.Info("a new cluster is made", "cluster", d.id.ClusterID, "server", d.id.MemberID, "dir", d.Path())
+	return d.initialize(consensus.StartBootstrap)
 }
 
 // generateClusterIdentity generates the IDs, CA and secrets of a new cluster.
-func (h *serverDir) generateClusterIdentity() (err error) {
-	h.id, h.generation = serverIdentity(randomID("c-", idBytes), randomID("s-", idBytes)), compat.NewGeneration(0, "")
-	h.taskSecret = make([]byte, datadir.SecretBytes)
-	_, _ = rand.Read(h.taskSecret)
-	h.keys, err = keyring.GenerateClusterKeys(h.id.ClusterID, h.taskSecret)
+func (d *serverDir) generateClusterIdentity() (err error) {
+	d.id, d.generation = serverIdentity(randomID("c-", idBytes), randomID("s-", idBytes)), compat.NewGeneration(0, "")
+	d.taskSecret = make([]byte, datadir.SecretBytes)
+	_, _ = rand.Read(d.taskSecret)
+	d.keys, err = keyring.GenerateClusterKeys(d.id.ClusterID, d.taskSecret)
 	return err
 }
 
 // joinCluster joins an existing cluster through the servers in cfg.Join.
-func (h *serverDir) joinCluster(ctx context.Context, cfg Config) error {
+func (d *serverDir) joinCluster(ctx context.Context, cfg Config) error {
 	token, err := transport.ParseToken(cfg.Token)
 	if err != nil {
 		return err
 	}
-	if h.id, err = h.BeginJoin(serverIdentity(token.ClusterID, randomID("s-", idBytes))); err != nil {
+	if d.id, err = d.BeginJoin(serverIdentity(token.ClusterID, randomID("s-", idBytes))); err != nil {
 		return err
 	}
-	joined, err := transport.Join(ctx, transport.JoinRequest{Addrs: cfg.Join, Token: token, Role: h.id.Role, MemberID: h.id.MemberID, Hosts: cfg.certificateHosts()})
+	joined, err := transport.Join(ctx, transport.JoinRequest{Addrs: cfg.Join, Token: token, Role: d.id.Role, MemberID: d.id.MemberID, Hosts: cfg.certificateHosts()})
 	if err != nil {
 		return err
 	}
-	h.creds, h.taskSecret, h.generation = joined.Credentials, joined.TaskSecret, joined.Generation
-	if h.keys, err = keyring.FromJoinResult(joined); err != nil {
+	d.creds, d.taskSecret, d.generation = joined.Credentials, joined.TaskSecret, joined.Generation
+	if d.keys, err = keyring.FromJoinResult(joined); err != nil {
 		return err
 	}
-	cfg.Log.Info("joined the cluster", "cluster", h.id.ClusterID, "server", h.id.MemberID)
-	return h.initialize(consensus.StartJoin)
+	cfg.Log.Info("joined the cluster", "cluster", d.id.ClusterID, "server", d.id.MemberID)
+	return d.initialize(consensus.StartJoin)
 }
 
 // clientConfig is the content of client.json.
@@ -155,7 +155,7 @@ type clientConfig struct {
 // writeAdminClientConfig writes administrator credentials to dir. If dir already has credentials
 // for this cluster, only the server address is added. The credentials grant no new privilege,
 // because anyone who can run this code has the CA key.
-func (h *serverDir) writeAdminClientConfig(dir, addr string) error {
+func (d *serverDir) writeAdminClientConfig(dir, addr string) error {
 	path := filepath.Join(dir, clientConfigFile)
 	var existing clientConfig
 	found, err := datadir.ReadJSON(path, &existing)
@@ -163,12 +163,12 @@ func (h *serverDir) writeAdminClientConfig(dir, addr string) error {
 	case err != nil:
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "client file %s cannot be read: %w", path, err).Hint("move it away and start the server again")
 	case !found:
-		if err := h.issueAdminCredentials(dir); err != nil {
+		if err := d.issueAdminCredentials(dir); err != nil {
 			return err
 		}
-		existing = clientConfig{ClusterID: h.id.ClusterID}
-	case existing.ClusterID != h.id.ClusterID:
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "client directory %s holds the credentials of cluster %s, and this is cluster %s", dir, existing.ClusterID, h.id.ClusterID).
+		existing = clientConfig{ClusterID: d.id.ClusterID}
+	case existing.ClusterID != d.id.ClusterID:
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "client directory %s holds the credentials of cluster %s, and this is cluster %s", dir, existing.ClusterID, d.id.ClusterID).
 			Hint("set LLMOS_CLIENT_DIR to another directory, or move %s away if that cluster is gone", dir)
 	case slices.Contains(existing.Servers, addr):
 		return nil
@@ -181,12 +181,12 @@ func (h *serverDir) writeAdminClientConfig(dir, addr string) error {
 	return transport.WriteFileAtomic(path, append(text, '\n'), 0o600)
 }
 
-func (h *serverDir) issueAdminCredentials(dir string) error {
+func (d *serverDir) issueAdminCredentials(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "client directory %s cannot be made: %w", dir, err).Hint("set LLMOS_CLIENT_DIR to a directory you own")
 	}
-	admin := transport.Identity{ClusterID: h.id.ClusterID, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: randomID("admin-", idBytes)}
-	creds, err := h.keys.NewMemberCredentials(admin, nil, transport.UserCertificateLifetime, time.Now())
+	admin := transport.Identity{ClusterID: d.id.ClusterID, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: randomID("admin-", idBytes)}
+	creds, err := d.keys.NewMemberCredentials(admin, nil, transport.UserCertificateLifetime, time.Now())
 	if err != nil {
 		return err
 	}

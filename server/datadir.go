@@ -40,70 +40,70 @@ type serverDir struct {
 
 // loadSecrets loads the credentials, task secret, keys and generation from an initialized
 // directory.
-func (h *serverDir) loadSecrets() (err error) {
-	h.creds, err = h.LoadCredentials(h.id)
-	if next := h.PendingIdentity(h.id); err != nil && next != nil { // resetAsNewServer was interrupted after saving the new certificate
-		h.creds, err = h.LoadCredentials(*next)
+func (d *serverDir) loadSecrets() (err error) {
+	d.creds, err = d.LoadCredentials(d.id)
+	if next := d.PendingIdentity(d.id); err != nil && next != nil { // resetAsNewServer was interrupted after saving the new certificate
+		d.creds, err = d.LoadCredentials(*next)
 	}
 	if err != nil {
 		return err
 	}
-	if h.taskSecret, err = h.ReadSecret(taskSecretFile); err != nil {
+	if d.taskSecret, err = d.ReadSecret(taskSecretFile); err != nil {
 		return err
 	}
-	if h.keys, err = keyring.Load(h.Dir, h.creds, h.taskSecret); err != nil {
+	if d.keys, err = keyring.Load(d.Dir, d.creds, d.taskSecret); err != nil {
 		return err
 	}
-	return h.loadGeneration()
+	return d.loadGeneration()
 }
 
 // initialize writes the files of a new data directory. first is the content of firstStartFile, or
 // "" if the Raft state already exists.
-func (h *serverDir) initialize(first string) error {
+func (d *serverDir) initialize(first string) error {
 	if err := cmp.Or(
-		h.SaveCredentials(h.creds),
-		h.keys.Save(h.Dir),
-		h.WriteSecret(taskSecretFile, h.taskSecret),
-		h.WriteJSON(compat.GenerationFile, h.generation),
-		h.writeFirstStartMode(first),
+		d.SaveCredentials(d.creds),
+		d.keys.Save(d.Dir),
+		d.WriteSecret(taskSecretFile, d.taskSecret),
+		d.WriteJSON(compat.GenerationFile, d.generation),
+		d.writeFirstStartMode(first),
 	); err != nil {
 		return err
 	}
-	return h.CommitIdentity(h.id)
+	return d.CommitIdentity(d.id)
 }
 
-func (h *serverDir) writeFirstStartMode(first string) error {
+func (d *serverDir) writeFirstStartMode(first string) error {
 	if first == "" { // the Raft state already exists
 		return nil
 	}
-	return h.WriteFile(firstStartFile, []byte(first+"\n"))
+	return d.WriteFile(firstStartFile, []byte(first+"\n"))
 }
 
 // readFirstStartMode returns consensus.StartBootstrap or consensus.StartJoin if Raft is not
 // initialized yet, and "" otherwise.
-func (h *serverDir) readFirstStartMode() (string, error) {
-	if _, err := os.Stat(h.Path(firstStartFile)); errors.Is(err, fs.ErrNotExist) {
+func (d *serverDir) readFirstStartMode() (string, error) {
+	if _, err := os.Stat(d.Path(firstStartFile)); errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	}
-	text, err := h.ReadRequiredFile(firstStartFile)
+	text, err := d.ReadRequiredFile(firstStartFile)
 	if err != nil {
 		return "", err
 	}
 	first := strings.TrimSpace(string(text))
 	if first != consensus.StartBootstrap && first != consensus.StartJoin {
-		return "", datadir.CorruptError(h.Path(), firstStartFile, fmt.Errorf("it says %.20q", first))
+		return "", datadir.CorruptError(d.Path(), firstStartFile, fmt.Errorf("it says %.20q", first))
 	}
 	return first, nil
 }
 
 // clearFirstStartMode records that the Raft state has been created and is durable.
-func (h *serverDir) clearFirstStartMode() error {
-	err := os.Remove(h.Path(firstStartFile))
+func (d *serverDir) clearFirstStartMode() error {
+	err := os.Remove(d.Path(firstStartFile))
 	if err == nil {
-		err = transport.SyncDir(h.Path())
+		err = transport.SyncDir(d.Path())
 	}
 	if err != nil {
-		return datadir.UnusableError(h.Path(), err)
+		return datadir.UnusableError(d.Path(), err)
 	}
 	return nil
 }

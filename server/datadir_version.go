@@ -25,35 +25,35 @@ type upgradeRecord struct {
 
 // initUpgradeRecord writes the upgrade record for this run. The previous run's start time is kept
 // unless the binary was upgraded or rolled back in between.
-func (h *serverDir) initUpgradeRecord(now time.Time) error {
+func (d *serverDir) initUpgradeRecord(now time.Time) error {
 	var last upgradeRecord
-	if _, err := datadir.ReadJSON(h.Path(upgradeFile), &last); err != nil {
-		return datadir.CorruptError(h.Path(), upgradeFile, err)
+	if _, err := datadir.ReadJSON(d.Path(upgradeFile), &last); err != nil {
+		return datadir.CorruptError(d.Path(), upgradeFile, err)
 	}
-	h.upgrade = upgradeRecord{StateVersion: fsm.StateVersion, SinceMS: now.UnixMilli(), Run: h.RunID(), Held: last.Held}
-	if last.StateVersion == fsm.StateVersion && last.Run == h.PreviousRunID() {
-		h.upgrade.SinceMS = last.SinceMS
+	d.upgrade = upgradeRecord{StateVersion: fsm.StateVersion, SinceMS: now.UnixMilli(), Run: d.RunID(), Held: last.Held}
+	if last.StateVersion == fsm.StateVersion && last.Run == d.PreviousRunID() {
+		d.upgrade.SinceMS = last.SinceMS
 	}
-	return h.WriteJSON(upgradeFile, h.upgrade)
+	return d.WriteJSON(upgradeFile, d.upgrade)
 }
 
 // upgradeRecord returns the upgrade record of this run.
-func (h *serverDir) upgradeRecord() upgradeRecord {
-	h.upgradeMu.Lock()
-	defer h.upgradeMu.Unlock()
-	return h.upgrade
+func (d *serverDir) upgradeRecord() upgradeRecord {
+	d.upgradeMu.Lock()
+	defer d.upgradeMu.Unlock()
+	return d.upgrade
 }
 
 // setUpgradeHeld persists whether the cluster must stay at its current state version.
-func (h *serverDir) setUpgradeHeld(held bool) error {
-	h.upgradeMu.Lock()
-	defer h.upgradeMu.Unlock()
-	next := h.upgrade
+func (d *serverDir) setUpgradeHeld(held bool) error {
+	d.upgradeMu.Lock()
+	defer d.upgradeMu.Unlock()
+	next := d.upgrade
 	next.Held = held
-	if err := h.WriteJSON(upgradeFile, next); err != nil {
+	if err := d.WriteJSON(upgradeFile, next); err != nil {
 		return err
 	}
-	h.upgrade = next
+	d.upgrade = next
 	return nil
 }
 
@@ -70,18 +70,18 @@ func checkStateVersion(dir string) error {
 // raiseStateVersion records a new state version in the data directory, before the first entry that
 // needs the version is applied. An older binary then fails immediately at startup instead of first
 // replaying the log up to that entry.
-func (h *serverDir) raiseStateVersion(version uint32) error {
-	stored, _, err := datadir.ReadStateVersion(h.Path())
+func (d *serverDir) raiseStateVersion(version uint32) error {
+	stored, _, err := datadir.ReadStateVersion(d.Path())
 	if err != nil {
 		return err
 	}
 	if version > stored && version > autopilot.BaselineStateVersion {
-		if err := h.SaveStateVersion(h.id, version, h.binaryVersion); err != nil {
+		if err := d.SaveStateVersion(d.id, version, d.binaryVersion); err != nil {
 			return err
 		}
 	}
 	if version > fsm.StateVersion {
-		return outdatedBinaryError(h.Path(), version, "")
+		return outdatedBinaryError(d.Path(), version, "")
 	}
 	return nil
 }

@@ -23,39 +23,39 @@ const newerGenerationFile = "later.json"
 
 // loadGeneration reads the generation of the directory's Raft state. Older binaries wrote no
 // generation file, so a missing file means the first generation.
-func (h *serverDir) loadGeneration() error {
-	if _, err := datadir.ReadJSON(h.Path(compat.GenerationFile), &h.generation); err != nil {
-		return datadir.CorruptError(h.Path(), compat.GenerationFile, err)
+func (d *serverDir) loadGeneration() error {
+	if _, err := datadir.ReadJSON(d.Path(compat.GenerationFile), &d.generation); err != nil {
+		return datadir.CorruptError(d.Path(), compat.GenerationFile, err)
 	}
-	h.generation = compat.NewGeneration(h.generation.Number, h.generation.Tag)
+	d.generation = compat.NewGeneration(d.generation.Number, d.generation.Tag)
 	return nil
 }
 
 // latestGeneration returns the generation that superseded this directory's generation, if any, and
 // otherwise the directory's own generation.
-func (h *serverDir) latestGeneration() (compat.Generation, error) {
+func (d *serverDir) latestGeneration() (compat.Generation, error) {
 	var later compat.Generation
-	if found, err := datadir.ReadJSON(h.Path(newerGenerationFile), &later); err != nil {
-		return h.generation, datadir.CorruptError(h.Path(), newerGenerationFile, err)
-	} else if !found || h.generation.Compare(later) != compat.NewerGeneration {
-		return h.generation, nil
+	if found, err := datadir.ReadJSON(d.Path(newerGenerationFile), &later); err != nil {
+		return d.generation, datadir.CorruptError(d.Path(), newerGenerationFile, err)
+	} else if !found || d.generation.Compare(later) != compat.NewerGeneration {
+		return d.generation, nil
 	}
 	return later, nil
 }
 
 // checkNotSuperseded returns an error if a newer generation has replaced this directory's
 // generation.
-func (h *serverDir) checkNotSuperseded() error {
-	newest, err := h.latestGeneration()
-	if err != nil || newest == h.generation {
+func (d *serverDir) checkNotSuperseded() error {
+	newest, err := d.latestGeneration()
+	if err != nil || newest == d.generation {
 		return err
 	}
-	return h.supersededError(newest)
+	return d.supersededError(newest)
 }
 
-func (h *serverDir) supersededError(by compat.Generation) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "cluster %s goes on without this server: it is of generation %s, and agents obey generation %s", h.id.ClusterID, h.generation, by).
-		Hint("keep %s for what only it may know, and join with an empty --data-dir and a token of the cluster that goes on", h.Path())
+func (d *serverDir) supersededError(by compat.Generation) error {
+	return fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "cluster %s goes on without this server: it is of generation %s, and agents obey generation %s", d.id.ClusterID, d.generation, by).
+		Hint("keep %s for what only it may know, and join with an empty --data-dir and a token of the cluster that goes on", d.Path())
 }
 
 // checkGeneration compares an agent's generation with this server's generation. A newer generation

@@ -44,9 +44,9 @@ type peerProbe struct {
 	lastStarted time.Time // start time of the latest finished probe, successful or not
 }
 
-func (w *peerProbe) health() autopilot.ServerHealth {
-	return autopilot.ServerHealth{OK: w.ok, Duration: time.Since(w.since), AppliedIndex: w.status.GetAppliedIndex(), BinaryVersion: w.status.GetVersion(),
-		MaxStateVersion: max(w.status.GetStateVersionKnown(), autopilot.BaselineStateVersion), Replaces: w.status.GetReplaces(), AuditLost: w.status.GetAuditLost()}
+func (p *peerProbe) health() autopilot.ServerHealth {
+	return autopilot.ServerHealth{OK: p.ok, Duration: time.Since(p.since), AppliedIndex: p.status.GetAppliedIndex(), BinaryVersion: p.status.GetVersion(),
+		MaxStateVersion: max(p.status.GetStateVersionKnown(), autopilot.BaselineStateVersion), Replaces: p.status.GetReplaces(), AuditLost: p.status.GetAuditLost()}
 }
 
 // run processes gossip events until ctx is done. On the leader, run also probes the other servers,

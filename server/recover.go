@@ -215,7 +215,7 @@ func RestoreBackup(ctx context.Context, cfg RestoreConfig) (meta backup.Metadata
 }
 
 // loadKeysFromBackup decrypts the cluster keys in the backup and generates a new server ID.
-func (h *serverDir) loadKeysFromBackup(file *backup.File, cfg RestoreConfig) (err error) {
+func (d *serverDir) loadKeysFromBackup(file *backup.File, cfg RestoreConfig) (err error) {
 	if cfg.Key == "" {
 		if cfg.Key, err = backup.LoadRecoveryKey(cfg.KeyPath, taskSecretFile, file.Metadata.RecoveryKey); err != nil {
 			return err
@@ -225,8 +225,8 @@ func (h *serverDir) loadKeysFromBackup(file *backup.File, cfg RestoreConfig) (er
 	if err != nil {
 		return err
 	}
-	h.id, h.taskSecret = serverIdentity(file.Metadata.ClusterID, randomID("s-", idBytes)), keys.TaskSecret
-	h.keys, err = keyring.FromBackup(keys)
+	d.id, d.taskSecret = serverIdentity(file.Metadata.ClusterID, randomID("s-", idBytes)), keys.TaskSecret
+	d.keys, err = keyring.FromBackup(keys)
 	return err
 }
 

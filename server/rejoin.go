@@ -25,72 +25,72 @@ const (
 // rejoinIfStale decides whether the server can keep the identity in its data directory. A copied or
 // restored directory may be missing votes and log entries that the server acknowledged. The server
 // then rejoins under a new ID, unless it is the only voter.
-func (h *serverDir) rejoinIfStale(ctx context.Context, cfg Config) error {
-	if h.PendingIdentity(h.id) != nil {
-		return h.resetAsNewServer(cfg, "a return that was cut off goes on")
+func (d *serverDir) rejoinIfStale(ctx context.Context, cfg Config) error {
+	if d.PendingIdentity(d.id) != nil {
+		return d.resetAsNewServer(cfg, "a return that was cut off goes on")
 	}
-	if h.roster.IsRemoved(h.id.MemberID) && !cfg.Rejoin {
-		return removedError(h.id.MemberID, h.Path())
+	if d.roster.IsRemoved(d.id.MemberID) && !cfg.Rejoin {
+		return removedError(d.id.MemberID, d.Path())
 	}
-	reason, err := raftrecovery.DetectCopiedDir(h.Dir)
+	reason, err := raftrecovery.DetectCopiedDir(d.Dir)
 	if cfg.Rejoin {
 		reason = "is to join anew (--rejoin)"
 	} else if err != nil || reason == "" || cfg.Moved {
 		return err
 	}
-	voters, err := raftrecovery.ReadVoters(h.Path())
+	voters, err := raftrecovery.ReadVoters(d.Path())
 	if err != nil {
 		return err
 	}
 	var saved []string
-	_, _ = datadir.ReadJSON(h.Path(serversFile), &saved) // the Raft configuration also has the addresses
-	rejoin := raftrecovery.RejoinRequest{Dir: h.Path(), ID: h.id.MemberID, Reason: reason, Creds: h.creds,
+	_, _ = datadir.ReadJSON(d.Path(serversFile), &saved) // the Raft configuration also has the addresses
+	rejoin := raftrecovery.RejoinRequest{Dir: d.Path(), ID: d.id.MemberID, Reason: reason, Creds: d.creds,
 		Addrs:   slices.Compact(slices.Sorted(slices.Values(slices.Concat(cfg.Join, saved, slices.Collect(maps.Values(voters)))))),
 		Timeout: rejoinTimeoutIntervals*cfg.Timing.HealthInterval + 5*statusTimeout, ConfirmPeriod: rejoinConfirmIntervals*cfg.Timing.HealthInterval + statusTimeout}
-	if delete(voters, h.id.MemberID); len(voters) == 0 && !cfg.Rejoin && !rejoin.ClusterHasOtherVoters(ctx) {
+	if delete(voters, d.id.MemberID); len(voters) == 0 && !cfg.Rejoin && !rejoin.ClusterHasOtherVoters(ctx) {
 		return nil
 	}
 	admitted, err := rejoin.WaitForAdmission(ctx)
 	if err != nil {
 		return err
 	}
-	if h.generation.Compare(admitted) == compat.NewerGeneration { // persisted for resetAsNewServer, which may resume after a crash
-		if err := h.WriteJSON(newerGenerationFile, admitted); err != nil {
+	if d.generation.Compare(admitted) == compat.NewerGeneration { // persisted for resetAsNewServer, which may resume after a crash
+		if err := d.WriteJSON(newerGenerationFile, admitted); err != nil {
 			return err
 		}
 	}
-	if err := h.WriteJSON(serversFile, rejoin.Addrs); err != nil { // seed addresses for the new server
+	if err := d.WriteJSON(serversFile, rejoin.Addrs); err != nil { // seed addresses for the new server
 		return err
 	}
-	return h.resetAsNewServer(cfg, reason)
+	return d.resetAsNewServer(cfg, reason)
 }
 
 // resetAsNewServer gives the directory a new server ID and an empty Raft state. The old Raft
 // directory is renamed and kept. An interrupted reset resumes at the next start.
-func (h *serverDir) resetAsNewServer(cfg Config, reason string) (err error) {
-	if h.generation, err = h.latestGeneration(); err != nil {
+func (d *serverDir) resetAsNewServer(cfg Config, reason string) (err error) {
+	if d.generation, err = d.latestGeneration(); err != nil {
 		return err
 	}
-	old := h.id
-	if h.id, err = h.BeginJoin(serverIdentity(old.ClusterID, randomID("s-", idBytes))); err != nil {
+	old := d.id
+	if d.id, err = d.BeginJoin(serverIdentity(old.ClusterID, randomID("s-", idBytes))); err != nil {
 		return err
 	}
-	cfg.Log.Warn("the server comes back as a new one, which votes once it has caught up", "was", old.MemberID, "server", h.id.MemberID, "why", reason)
-	if h.creds, err = h.keys.NewMemberCredentials(h.id, cfg.certificateHosts(), transport.NodeCertificateLifetime, time.Now()); err != nil {
+	cfg.Log.Warn("the server comes back as a new one, which votes once it has caught up", "was", old.MemberID, "server", d.id.MemberID, "why", reason)
+	if d.creds, err = d.keys.NewMemberCredentials(d.id, cfg.certificateHosts(), transport.NodeCertificateLifetime, time.Now()); err != nil {
 		return err
 	}
-	if _, err := os.Stat(h.Path("raft")); err == nil {
-		if err := os.Rename(h.Path("raft"), h.Path("raft-of-"+old.MemberID)); err != nil {
-			return datadir.UnusableError(h.Path(), err)
+	if _, err := os.Stat(d.Path("raft")); err == nil {
+		if err := os.Rename(d.Path("raft"), d.Path("raft-of-"+old.MemberID)); err != nil {
+			return datadir.UnusableError(d.Path(), err)
 		}
 	}
-	if err := h.roster.SetFormerID(old.MemberID); err != nil {
+	if err := d.roster.SetFormerID(old.MemberID); err != nil {
 		return err
 	}
-	if err := raftrecovery.RecordDirLocation(h.Dir); err != nil {
+	if err := raftrecovery.RecordDirLocation(d.Dir); err != nil {
 		return err
 	}
-	return h.initialize(consensus.StartJoin)
+	return d.initialize(consensus.StartJoin)
 }
 
 // pollVotersAfterRestart polls the other voters for their log positions after a start. It stops

@@ -22,8 +22,8 @@ func LocationFromHello(h *pb.Hello) AgentLocation {
 
 // isSameAgent reports whether two locations have the same data directory and boot ID, so that the
 // two agents cannot be running at the same time. Older agents report no location and always match.
-func (p AgentLocation) isSameAgent(o AgentLocation) bool {
-	return p.DataDirID == "" || o.DataDirID == "" || p.DataDirID == o.DataDirID && p.BootID == o.BootID
+func (l AgentLocation) isSameAgent(o AgentLocation) bool {
+	return l.DataDirID == "" || o.DataDirID == "" || l.DataDirID == o.DataDirID && l.BootID == o.BootID
 }
 
 // LastKnownNode is the state's record of where a node last ran. The leader uses the record to
@@ -60,8 +60,8 @@ func nodeMovedError(node *pb.Node, holder, newcomer AgentLocation) error {
 		Hint("if the node has moved, it is admitted when its tasks there are given up")
 }
 
-func (p AgentLocation) String() string {
-	return cmp.Or(p.Host, "an unnamed host") + " (" + p.Addr + ")"
+func (l AgentLocation) String() string {
+	return cmp.Or(l.Host, "an unnamed host") + " (" + l.Addr + ")"
 }
 
 // duplicateIdentityError returns the error for an agent whose node identity is in use on another

@@ -46,26 +46,26 @@ type LeaderAnnouncer struct {
 // Run calls disconnected agents until ctx is done. Run makes no calls while the number of
 // disconnected agents is falling. Ten thousand agents take several seconds to reconnect after a
 // leader change, and calling them would double the leader's load.
-func (c LeaderAnnouncer) Run(ctx context.Context) {
-	for wait, before := firstAnnounceDelay, len(c.Disconnected()); ; {
+func (a LeaderAnnouncer) Run(ctx context.Context) {
+	for wait, before := firstAnnounceDelay, len(a.Disconnected()); ; {
 		if ctxtime.Sleep(ctx, wait) != nil {
 			return
 		}
-		if unreachable := len(c.Disconnected()); unreachable < before {
+		if unreachable := len(a.Disconnected()); unreachable < before {
 			wait, before = firstAnnounceDelay, unreachable
 			continue
 		}
-		c.announceToAll(ctx, maxConcurrentAnnounces)
-		wait, before = announceInterval, len(c.Disconnected())
+		a.announceToAll(ctx, maxConcurrentAnnounces)
+		wait, before = announceInterval, len(a.Disconnected())
 	}
 }
 
 // announceToAll calls each disconnected node once.
-func (c LeaderAnnouncer) announceToAll(ctx context.Context, concurrency int) {
+func (a LeaderAnnouncer) announceToAll(ctx context.Context, concurrency int) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	slots := make(chan struct{}, concurrency)
-	for _, n := range c.Disconnected() {
+	for _, n := range a.Disconnected() {
 		select {
 		case slots <- struct{}{}:
 		case <-ctx.Done():
@@ -73,7 +73,7 @@ func (c LeaderAnnouncer) announceToAll(ctx context.Context, concurrency int) {
 		}
 		calls.Go(func() {
 			defer func() { <-slots }()
-			c.announceTo(ctx, n)
+			a.announceTo(ctx, n)
 		})
 	}
 }
@@ -94,25 +94,25 @@ func QueryHighestGeneration(ctx context.Context, nodes []*pb.Node, creds *transp
 	return highest.Load()
 }
 
-func (c LeaderAnnouncer) announceTo(ctx context.Context, n *pb.Node) {
-	if c.IsConnected != nil && c.IsConnected(n.GetId()) {
+func (a LeaderAnnouncer) announceTo(ctx context.Context, n *pb.Node) {
+	if a.IsConnected != nil && a.IsConnected(n.GetId()) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
 	defer cancel()
 	var conn *grpc.ClientConn
-	if c.ReverseConn != nil {
-		conn = c.ReverseConn(n.GetId())
+	if a.ReverseConn != nil {
+		conn = a.ReverseConn(n.GetId())
 	}
 	if conn == nil {
-		own, err := transport.NewGRPCClient(n.GetAddr(), c.Creds, pb.MemberRole_MEMBER_ROLE_AGENT)
+		own, err := transport.NewGRPCClient(n.GetAddr(), a.Creds, pb.MemberRole_MEMBER_ROLE_AGENT)
 		if err != nil {
 			return
 		}
 		defer own.Close() // otherwise gRPC keeps redialing a host that is down
 		conn = own
 	}
-	if resp, err := pb.NewAgentServiceClient(conn).Summon(ctx, c.Request); err == nil {
-		c.OnResponse(n, resp)
+	if resp, err := pb.NewAgentServiceClient(conn).Summon(ctx, a.Request); err == nil {
+		a.OnResponse(n, resp)
 	}
 }

@@ -79,19 +79,19 @@ func NewReverseConns() *ReverseConns {
 }
 
 // Serve accepts reverse connections from agents until l is closed.
-func (d *ReverseConns) Serve(l net.Listener) {
+func (r *ReverseConns) Serve(l net.Listener) {
 	for {
 		conn, err := l.Accept()
 		if err != nil {
 			return // Accept fails only when the listener is closed
 		}
-		if err := d.registerConn(conn); err != nil {
+		if err := r.registerConn(conn); err != nil {
 			_ = conn.Close()
 		}
 	}
 }
 
-func (d *ReverseConns) registerConn(conn net.Conn) error {
+func (r *ReverseConns) registerConn(conn net.Conn) error {
 	c, ok := conn.(*transport.Conn)
 	if !ok {
 		return errors.New("the connection did not come through a port")
@@ -101,30 +101,30 @@ func (d *ReverseConns) registerConn(conn net.Conn) error {
 	if err != nil {
 		return err
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	old := d.agents[id.MemberID]
-	if d.closed || old == nil && len(d.agents) >= maxReverseConns && !d.pruneDeadConns() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	old := r.agents[id.MemberID]
+	if r.closed || old == nil && len(r.agents) >= maxReverseConns && !r.pruneDeadConns() {
 		return client.Close()
 	}
 	if old != nil {
 		_ = old.Close()
 	}
-	d.agents[id.MemberID] = client
+	r.agents[id.MemberID] = client
 	client.Connect()
 	return nil
 }
 
 // pruneDeadConns closes and removes dead connections. It reports whether any were removed.
-func (d *ReverseConns) pruneDeadConns() bool {
-	before := len(d.agents)
-	for id, c := range d.agents {
+func (r *ReverseConns) pruneDeadConns() bool {
+	before := len(r.agents)
+	for id, c := range r.agents {
 		if isConnDead(c) {
 			_ = c.Close()
-			delete(d.agents, id)
+			delete(r.agents, id)
 		}
 	}
-	return len(d.agents) < before
+	return len(r.agents) < before
 }
 
 func isConnDead(c *grpc.ClientConn) bool {
@@ -133,10 +133,10 @@ func isConnDead(c *grpc.ClientConn) bool {
 }
 
 // AgentConn returns the reverse connection from a node's agent, or nil if none is open.
-func (d *ReverseConns) AgentConn(nodeID string) *grpc.ClientConn {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	c := d.agents[nodeID]
+func (r *ReverseConns) AgentConn(nodeID string) *grpc.ClientConn {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	c := r.agents[nodeID]
 	if c == nil || isConnDead(c) {
 		return nil
 	}
@@ -145,23 +145,23 @@ func (d *ReverseConns) AgentConn(nodeID string) *grpc.ClientConn {
 
 // RecordDialBack records why the dial-back to a joining server failed. An empty reason means
 // success and deletes the record.
-func (d *ReverseConns) RecordDialBack(id, addr, reason string, now time.Time) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	delete(d.joiners, id)
-	if reason != "" && len(d.joiners) < maxUnreachableJoiners {
-		d.joiners[id] = UnreachableJoiner{ID: id, Addr: addr, Reason: reason, at: now}
+func (r *ReverseConns) RecordDialBack(id, addr, reason string, now time.Time) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.joiners, id)
+	if reason != "" && len(r.joiners) < maxUnreachableJoiners {
+		r.joiners[id] = UnreachableJoiner{ID: id, Addr: addr, Reason: reason, at: now}
 	}
 }
 
 // UnreachableJoiners returns the joining servers that recently failed a dial-back, sorted by ID.
-func (d *ReverseConns) UnreachableJoiners(now time.Time) []UnreachableJoiner {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+func (r *ReverseConns) UnreachableJoiners(now time.Time) []UnreachableJoiner {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	var out []UnreachableJoiner
-	for id, j := range d.joiners {
+	for id, j := range r.joiners {
 		if now.Sub(j.at) > unreachableJoinerTTL {
-			delete(d.joiners, id)
+			delete(r.joiners, id)
 			continue
 		}
 		out = append(out, j)
@@ -171,14 +171,14 @@ func (d *ReverseConns) UnreachableJoiners(now time.Time) []UnreachableJoiner {
 }
 
 // Close closes all connections and rejects new connections.
-func (d *ReverseConns) Close() error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.closed = true
+func (r *ReverseConns) Close() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.closed = true
 	var errs []error
-	for id, c := range d.agents {
+	for id, c := range r.agents {
 		errs = append(errs, c.Close())
-		delete(d.agents, id)
+		delete(r.agents, id)
 	}
 	return errors.Join(errs...)
 }

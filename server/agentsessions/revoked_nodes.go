@@ -19,30 +19,30 @@ type RevokedNodes struct {
 
 // Update loads the list from an access policy. It reports whether the policy has changed since the
 // previous call.
-func (l *RevokedNodes) Update(policy *pb.AccessPolicy) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if policy.GetModifyIndex() == l.index {
+func (n *RevokedNodes) Update(policy *pb.AccessPolicy) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if policy.GetModifyIndex() == n.index {
 		return false
 	}
-	l.index, l.nodes = policy.GetModifyIndex(), policy.GetShutNodes()
-	if l.changed != nil {
-		close(l.changed)
-		l.changed = nil
+	n.index, n.nodes = policy.GetModifyIndex(), policy.GetShutNodes()
+	if n.changed != nil {
+		close(n.changed)
+		n.changed = nil
 	}
 	return true
 }
 
 // AgentMessage returns the message that sends the list to an agent, and a channel that is closed
 // when the policy changes. The message is nil if the access policy has never been modified.
-func (l *RevokedNodes) AgentMessage() (*pb.ServerMessage, <-chan struct{}) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.changed == nil {
-		l.changed = make(chan struct{})
+func (n *RevokedNodes) AgentMessage() (*pb.ServerMessage, <-chan struct{}) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.changed == nil {
+		n.changed = make(chan struct{})
 	}
-	if l.index == 0 {
-		return nil, l.changed
+	if n.index == 0 {
+		return nil, n.changed
 	}
-	return &pb.ServerMessage{Message: &pb.ServerMessage_Shut{Shut: &pb.ShutNodes{Nodes: l.nodes}}}, l.changed
+	return &pb.ServerMessage{Message: &pb.ServerMessage_Shut{Shut: &pb.ShutNodes{Nodes: n.nodes}}}, n.changed
 }

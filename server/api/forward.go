@@ -31,15 +31,15 @@ type leaderCall struct {
 }
 
 // runOnLeader runs p locally if this server is the leader, and forwards p otherwise. If there is no
-// leader, it waits up to g.leaderTimeout. It retries only after errors that guarantee that nothing
+// leader, it waits up to i.leaderTimeout. It retries only after errors that guarantee that nothing
 // was applied. A forwarded call is never forwarded again, so two servers that disagree about the
 // leader cannot form a loop.
-func (g *authInterceptor) runOnLeader(ctx context.Context, c callInfo, write bool, p leaderCall) error {
-	timeout := time.NewTimer(g.leaderTimeout)
+func (i *authInterceptor) runOnLeader(ctx context.Context, c callInfo, write bool, p leaderCall) error {
+	timeout := time.NewTimer(i.leaderTimeout)
 	defer timeout.Stop()
 	for wait := leaderPollInterval; ; {
-		requested, _, _ := g.b.Leader()
-		sent, err := g.tryOnLeader(ctx, c, write, p)
+		requested, _, _ := i.b.Leader()
+		sent, err := i.tryOnLeader(ctx, c, write, p)
 		if err == nil || sent || c.forwarded || !isSafeToRetry(err) {
 			return err
 		}
@@ -49,12 +49,12 @@ func (g *authInterceptor) runOnLeader(ctx context.Context, c callInfo, write boo
 			case <-time.After(leaderPollInterval):
 			case <-timeout.C:
 				return leaderTimeoutError(err)
-			case <-g.b.Stopping():
+			case <-i.b.Stopping():
 				return serverStoppingError()
 			case <-ctx.Done():
 				return fault.From(ctx.Err())
 			}
-			now, _, _ = g.b.Leader()
+			now, _, _ = i.b.Leader()
 		}
 		if now != requested {
 			wait = leaderPollInterval
@@ -64,20 +64,20 @@ func (g *authInterceptor) runOnLeader(ctx context.Context, c callInfo, write boo
 	}
 }
 
-func (g *authInterceptor) tryOnLeader(ctx context.Context, c callInfo, write bool, p leaderCall) (sent bool, err error) {
-	id, addr, isSelf := g.b.Leader()
+func (i *authInterceptor) tryOnLeader(ctx context.Context, c callInfo, write bool, p leaderCall) (sent bool, err error) {
+	id, addr, isSelf := i.b.Leader()
 	if isSelf {
 		return p.local()
 	}
 	// A new leader that is not ready yet reports its own ID with isSelf false.
-	if c.forwarded || id == "" || id == g.b.ServerID() {
-		return false, notLeaderError(g.b.ServerID(), addr)
+	if c.forwarded || id == "" || id == i.b.ServerID() {
+		return false, notLeaderError(i.b.ServerID(), addr)
 	}
-	conn, err := g.b.LeaderConn(ctx)
+	conn, err := i.b.LeaderConn(ctx)
 	if err != nil {
 		return false, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "reach the leader %s: %w", id, err)
 	}
-	ctx, cancel := g.cancelOnLeaderChange(ctx, id, write)
+	ctx, cancel := i.cancelOnLeaderChange(ctx, id, write)
 	defer cancel(nil)
 	sent, err = p.remote(ctx, conn)
 	if cause := context.Cause(ctx); err != nil && (errors.Is(cause, errLeaderChanged) || errors.Is(cause, errStopping)) {
@@ -95,15 +95,15 @@ var (
 // leader. Otherwise a call to a partitioned or paused leader would block until the client's
 // deadline. For a read, the context is also canceled when this server stops. A write may use the
 // shutdown grace period to receive its result.
-func (g *authInterceptor) cancelOnLeaderChange(ctx context.Context, id string, write bool) (context.Context, context.CancelCauseFunc) {
+func (i *authInterceptor) cancelOnLeaderChange(ctx context.Context, id string, write bool) (context.Context, context.CancelCauseFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var poll *time.Timer
 	armed := make(chan struct{})
 	poll = time.AfterFunc(leaderChangeCheckInterval, func() {
 		<-armed
-		if now, _, _ := g.b.Leader(); now != "" && now != id {
+		if now, _, _ := i.b.Leader(); now != "" && now != id {
 			cancel(errLeaderChanged)
-		} else if !write && isStopping(g.b) {
+		} else if !write && isStopping(i.b) {
 			cancel(errStopping)
 		} else if ctx.Err() == nil {
 			poll.Reset(leaderChangeCheckInterval)
@@ -191,14 +191,14 @@ func forEachRPCMethod(visit func(full string, m protoreflect.MethodDescriptor)) 
 	}
 }
 
-func (g *authInterceptor) forwardUnary(ctx context.Context, conn *grpc.ClientConn, c callInfo, method string, req proto.Message) (proto.Message, error) {
+func (i *authInterceptor) forwardUnary(ctx context.Context, conn *grpc.ClientConn, c callInfo, method string, req proto.Message) (proto.Message, error) {
 	limit := forwardTimeout
 	if methodPolicies[method].longRunning {
 		limit = divideGPUTimeout
 	}
 	ctx, cancel := context.WithTimeout(withForwardedCaller(ctx, c), limit)
 	defer cancel()
-	reply := g.types[method].out.New().Interface()
+	reply := i.types[method].out.New().Interface()
 	if err := conn.Invoke(ctx, method, req, reply); err != nil {
 		return nil, err
 	}
@@ -207,7 +207,7 @@ func (g *authInterceptor) forwardUnary(ctx context.Context, conn *grpc.ClientCon
 
 // forwardStream relays a server-streaming call one message at a time. Flow control on both
 // connections propagates backpressure from a slow client to the leader.
-func (g *authInterceptor) forwardStream(ctx context.Context, conn *grpc.ClientConn, c callInfo, method string, req proto.Message, to grpc.ServerStream) (sent bool, err error) {
+func (i *authInterceptor) forwardStream(ctx context.Context, conn *grpc.ClientConn, c callInfo, method string, req proto.Message, to grpc.ServerStream) (sent bool, err error) {
 	ctx, cancel := context.WithCancel(withForwardedCaller(ctx, c))
 	defer cancel()
 	from, err := conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, method)
@@ -218,7 +218,7 @@ func (g *authInterceptor) forwardStream(ctx context.Context, conn *grpc.ClientCo
 		return false, err
 	}
 	for {
-		m := g.types[method].out.New().Interface()
+		m := i.types[method].out.New().Interface()
 		err := from.RecvMsg(m)
 		if errors.Is(err, io.EOF) {
 			return sent, nil

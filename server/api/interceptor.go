@@ -52,51 +52,51 @@ func newAuthInterceptor(b Backend, log *slog.Logger) *authInterceptor {
 
 // authorizeCall authenticates and authorizes the caller, and returns a context that carries the
 // caller's identity.
-func (g *authInterceptor) authorizeCall(ctx context.Context, method string) (context.Context, callInfo, error) {
-	c, err := identifyCaller(ctx, g.peerIdentity)
+func (i *authInterceptor) authorizeCall(ctx context.Context, method string) (context.Context, callInfo, error) {
+	c, err := identifyCaller(ctx, i.peerIdentity)
 	c.task = callingTaskID(ctx, c.caller)
 	if err == nil {
 		err = authorizeMethod(method, c)
 	}
 	if err == nil && methodPolicies[method].public && !c.forwarded {
-		err = g.joinLimiter.CheckAttempt(ctx)
+		err = i.joinLimiter.CheckAttempt(ctx)
 	}
 	if err == nil && !methodPolicies[method].public {
-		ctx, err = g.attachPrincipal(ctx, method, c)
+		ctx, err = i.attachPrincipal(ctx, method, c)
 	}
 	if err != nil {
 		level := slog.LevelWarn
 		if !c.authenticated {
 			level = slog.LevelDebug // otherwise anyone who can reach the port could flood the log
 		}
-		g.log.Log(ctx, level, "call refused", "method", method, "caller", formatCaller(c), "peer", c.peer.MemberID, "protocol", c.protocol, "err", err)
+		i.log.Log(ctx, level, "call refused", "method", method, "caller", formatCaller(c), "peer", c.peer.MemberID, "protocol", c.protocol, "err", err)
 		return ctx, c, err
 	}
 	return context.WithValue(ctx, callContextKey{}, c), c, nil
 }
 
-func (g *authInterceptor) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (resp any, err error) {
-	defer g.recoverAndConvertError(info.FullMethod, &err)
-	ctx, c, err := g.authorizeCall(ctx, info.FullMethod)
+func (i *authInterceptor) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (resp any, err error) {
+	defer i.recoverAndConvertError(info.FullMethod, &err)
+	ctx, c, err := i.authorizeCall(ctx, info.FullMethod)
 	if err != nil {
 		return nil, err
 	}
 	r := methodPolicies[info.FullMethod]
 	if r.needsLeader == nil || !r.needsLeader(req) {
-		return g.callHandler(ctx, handler, req)
+		return i.callHandler(ctx, handler, req)
 	}
 	msg, ok := req.(proto.Message)
 	if !ok {
 		return nil, fmt.Errorf("request of %s is a %T, not a message", info.FullMethod, req)
 	}
-	err = g.runOnLeader(ctx, c, r.write, leaderCall{
+	err = i.runOnLeader(ctx, c, r.write, leaderCall{
 		local: func() (bool, error) {
 			var err error
-			resp, err = g.callHandler(ctx, handler, req)
+			resp, err = i.callHandler(ctx, handler, req)
 			return false, err
 		},
 		remote: func(ctx context.Context, conn *grpc.ClientConn) (bool, error) {
-			reply, err := g.forwardUnary(ctx, conn, c, info.FullMethod, msg)
+			reply, err := i.forwardUnary(ctx, conn, c, info.FullMethod, msg)
 			resp = reply
 			return false, err
 		},
@@ -108,18 +108,18 @@ func (g *authInterceptor) interceptUnary(ctx context.Context, req any, info *grp
 }
 
 // callHandler runs a unary handler on this server, and removes hidden jobs from the result.
-func (g *authInterceptor) callHandler(ctx context.Context, handler grpc.UnaryHandler, req any) (any, error) {
+func (i *authInterceptor) callHandler(ctx context.Context, handler grpc.UnaryHandler, req any) (any, error) {
 	resp, err := handler(ctx, req)
-	hider := newJobHider(ctx, g.b)
+	hider := newJobHider(ctx, i.b)
 	if err != nil {
 		return nil, hider.HideInError(err)
 	}
 	return hider.HideInMessage(resp), nil
 }
 
-func (g *authInterceptor) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
-	defer g.recoverAndConvertError(info.FullMethod, &err)
-	ctx, c, err := g.authorizeCall(ss.Context(), info.FullMethod)
+func (i *authInterceptor) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) (err error) {
+	defer i.recoverAndConvertError(info.FullMethod, &err)
+	ctx, c, err := i.authorizeCall(ss.Context(), info.FullMethod)
 	if err != nil {
 		return err
 	}
@@ -131,34 +131,34 @@ func (g *authInterceptor) interceptStream(srv any, ss grpc.ServerStream, info *g
 		ctx = streamCtx
 	}
 	if r.needsLeader == nil || info.IsClientStream {
-		return handler(srv, &wrappedServerStream{ServerStream: ss, b: g.b, ctx: ctx})
+		return handler(srv, &wrappedServerStream{ServerStream: ss, b: i.b, ctx: ctx})
 	}
-	req := g.types[info.FullMethod].in.New().Interface()
+	req := i.types[info.FullMethod].in.New().Interface()
 	if err := ss.RecvMsg(req); err != nil {
 		return err
 	}
 	if !r.needsLeader(req) {
-		return handler(srv, &wrappedServerStream{ServerStream: ss, b: g.b, ctx: ctx, first: req})
+		return handler(srv, &wrappedServerStream{ServerStream: ss, b: i.b, ctx: ctx, first: req})
 	}
-	return g.runOnLeader(ctx, c, r.write, leaderCall{
+	return i.runOnLeader(ctx, c, r.write, leaderCall{
 		local: func() (bool, error) {
-			s := &wrappedServerStream{ServerStream: ss, b: g.b, ctx: ctx, first: req}
+			s := &wrappedServerStream{ServerStream: ss, b: i.b, ctx: ctx, first: req}
 			err := handler(srv, s)
 			return s.sent, err
 		},
 		remote: func(ctx context.Context, conn *grpc.ClientConn) (bool, error) {
-			return g.forwardStream(ctx, conn, c, info.FullMethod, req, ss)
+			return i.forwardStream(ctx, conn, c, info.FullMethod, req, ss)
 		},
 	})
 }
 
 // recoverAndConvertError converts *err to a *fault.Error. A panic is logged and becomes an INTERNAL
 // error. The function must be deferred.
-func (g *authInterceptor) recoverAndConvertError(method string, err *error) {
+func (i *authInterceptor) recoverAndConvertError(method string, err *error) {
 	if p := recover(); p != nil {
-		g.log.Error("panic in a handler", "method", method, "panic", p, "stack", string(debug.Stack()))
+		i.log.Error("panic in a handler", "method", method, "panic", p, "stack", string(debug.Stack()))
 		*err = fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "a defect of llmos ended %s", auth.ShortMethodName(method)).
-			Hint("the log of server %s has the details", g.b.ServerID())
+			Hint("the log of server %s has the details", i.b.ServerID())
 		return
 	}
 	if *err == nil {
@@ -166,7 +166,7 @@ func (g *authInterceptor) recoverAndConvertError(method string, err *error) {
 	}
 	f := fault.From(*err)
 	if f.Fault.Kind == pb.ErrorKind_ERROR_KIND_INTERNAL {
-		g.log.Error("call failed", "method", method, "err", *err)
+		i.log.Error("call failed", "method", method, "err", *err)
 	}
 	*err = f
 }

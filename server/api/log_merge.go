@@ -20,34 +20,34 @@ type logSource struct {
 // logSourceHeap is a min-heap ordered by time, then by rank.
 type logSourceHeap []*logSource
 
-func (f logSourceHeap) Len() int { return len(f) }
+func (h logSourceHeap) Len() int { return len(h) }
 
-func (f logSourceHeap) Less(i, j int) bool {
-	if f[i].time != f[j].time {
-		return f[i].time < f[j].time
+func (h logSourceHeap) Less(i, j int) bool {
+	if h[i].time != h[j].time {
+		return h[i].time < h[j].time
 	}
-	return f[i].head.Rank < f[j].head.Rank
+	return h[i].head.Rank < h[j].head.Rank
 }
 
-func (f logSourceHeap) Swap(i, j int) { f[i], f[j] = f[j], f[i] }
+func (h logSourceHeap) Swap(i, j int) { h[i], h[j] = h[j], h[i] }
 
 // Push implements heap.Interface.
-func (f *logSourceHeap) Push(x any) { *f = append(*f, x.(*logSource)) }
+func (h *logSourceHeap) Push(x any) { *h = append(*h, x.(*logSource)) }
 
 // Pop implements heap.Interface.
-func (f *logSourceHeap) Pop() any {
-	last := (*f)[len(*f)-1]
-	*f = (*f)[:len(*f)-1]
+func (h *logSourceHeap) Pop() any {
+	last := (*h)[len(*h)-1]
+	*h = (*h)[:len(*h)-1]
 	return last
 }
 
-// advance receives the next chunk into f.head. It returns false at the end of the source.
-func (f *logSource) advance() bool {
-	f.head = <-f.chunks
-	if f.head != nil {
-		f.time = max(f.time, f.head.TimeMs)
+// advance receives the next chunk into s.head. It returns false at the end of the source.
+func (s *logSource) advance() bool {
+	s.head = <-s.chunks
+	if s.head != nil {
+		s.time = max(s.time, s.head.TimeMs)
 	}
-	return f.head != nil
+	return s.head != nil
 }
 
 // mergeLogsByTime sends the chunks of all sources in timestamp order. It starts once every source

@@ -97,7 +97,7 @@ type archivedJobBackend struct {
 	st *state.State
 }
 
-func (r archivedJobBackend) LocalState() *state.State { return r.st }
+func (b archivedJobBackend) LocalState() *state.State { return b.st }
 
 // resolveLogRequest looks up the job named in req and validates req against the job.
 func (s *clusterService) resolveLogRequest(ctx context.Context, now *state.State, req *pb.ReadLogsRequest) (Backend, *pb.Job, error) {

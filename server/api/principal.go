@@ -18,30 +18,30 @@ const backfillTimeout = 10 * time.Second // for creating a missing user record
 
 // attachPrincipal returns a context that carries the caller's auth.Principal, which handlers use to
 // check permissions.
-func (g *authInterceptor) attachPrincipal(ctx context.Context, method string, c callInfo) (context.Context, error) {
+func (i *authInterceptor) attachPrincipal(ctx context.Context, method string, c callInfo) (context.Context, error) {
 	var key []byte
 	if !c.forwarded {
 		key = transport.PeerKeyHash(ctx)
 	}
-	principal, err := g.authenticatePrincipal(method, c, key)
-	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED && !c.forwarded && catchUpWithLeader(ctx, g.b) {
-		principal, err = g.authenticatePrincipal(method, c, key)
+	principal, err := i.authenticatePrincipal(method, c, key)
+	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED && !c.forwarded && catchUpWithLeader(ctx, i.b) {
+		principal, err = i.authenticatePrincipal(method, c, key)
 	}
 	if err != nil {
 		return ctx, err
 	}
-	if g.onUnregisteredUser != nil && c.task == "" && principal.IsUnregistered() && g.b.LocalState().Cluster().GetStateVersion() >= access.MinStateVersion {
-		if _, known := g.backfilled.LoadOrStore(c.caller.MemberID, true); !known {
-			go g.onUnregisteredUser(c)
+	if i.onUnregisteredUser != nil && c.task == "" && principal.IsUnregistered() && i.b.LocalState().Cluster().GetStateVersion() >= access.MinStateVersion {
+		if _, known := i.backfilled.LoadOrStore(c.caller.MemberID, true); !known {
+			go i.onUnregisteredUser(c)
 		}
 	}
 	return auth.NewContext(ctx, principal), nil
 }
 
-func (g *authInterceptor) authenticatePrincipal(method string, c callInfo, key []byte) (*auth.Principal, error) {
-	principal, err := g.authorizer.Authenticate(c.caller, key)
+func (i *authInterceptor) authenticatePrincipal(method string, c callInfo, key []byte) (*auth.Principal, error) {
+	principal, err := i.authorizer.Authenticate(c.caller, key)
 	if err == nil && c.task != "" {
-		principal, err = principalForTask(principal, g.b.LocalState(), c.task)
+		principal, err = principalForTask(principal, i.b.LocalState(), c.task)
 	}
 	if err != nil {
 		return nil, err
@@ -52,21 +52,21 @@ func (g *authInterceptor) authenticatePrincipal(method string, c callInfo, key [
 // backfillUser creates a record for a user whose certificate predates user records, so that
 // administrators can list the user and restrict the user's roles. It runs in the background. If it
 // fails, the user's next call tries again.
-func (g *authInterceptor) backfillUser(c callInfo) {
+func (i *authInterceptor) backfillUser(c callInfo) {
 	ctx, cancel := context.WithTimeout(context.Background(), backfillTimeout)
 	defer cancel()
-	_, _, isSelf := g.b.Leader()
+	_, _, isSelf := i.b.Leader()
 	var err error
 	if isSelf {
-		_, err = proposeCommand(ctx, g.b, &pb.Command{Op: &pb.Command_ChangeAccess{ChangeAccess: &pb.ChangeAccess{Change: &pb.ChangeAccess_Meet{Meet: c.caller.MemberID}}}})
-	} else if conn, failed := g.b.LeaderConn(ctx); failed != nil {
+		_, err = proposeCommand(ctx, i.b, &pb.Command{Op: &pb.Command_ChangeAccess{ChangeAccess: &pb.ChangeAccess{Change: &pb.ChangeAccess_Meet{Meet: c.caller.MemberID}}}})
+	} else if conn, failed := i.b.LeaderConn(ctx); failed != nil {
 		err = failed
 	} else { // any forwarded call makes the leader create the record
 		_, err = pb.NewAccessServiceClient(conn).ListPeople(withForwardedCaller(ctx, c), &pb.ListPeopleRequest{})
 		err = fault.Crossed(err, false)
 	}
 	if err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_DENIED {
-		g.backfilled.Delete(c.caller.MemberID)
+		i.backfilled.Delete(c.caller.MemberID)
 	}
 }
 

@@ -54,40 +54,40 @@ func token(id string) *pb.JoinToken {
 	return &pb.JoinToken{Id: id, SecretSha256: make([]byte, 32), Role: pb.MemberRole_MEMBER_ROLE_USER, ExpiresMs: 1 << 50}
 }
 
-func (c *fakeSecretsBackend) LocalState() *state.State { return c.f.State() }
-func (c *fakeSecretsBackend) ConsistentState(context.Context) (*state.State, error) {
-	return c.f.State(), nil
+func (b *fakeSecretsBackend) LocalState() *state.State { return b.f.State() }
+func (b *fakeSecretsBackend) ConsistentState(context.Context) (*state.State, error) {
+	return b.f.State(), nil
 }
-func (c *fakeSecretsBackend) ServerID() string                       { return "s-1" }
-func (c *fakeSecretsBackend) KeyManager() *keyring.Manager           { return c.keys }
-func (c *fakeSecretsBackend) Now() time.Time                         { return time.UnixMilli(1000) }
-func (c *fakeSecretsBackend) Leader() (id, addr string, isSelf bool) { return "s-1", "", true }
+func (b *fakeSecretsBackend) ServerID() string                       { return "s-1" }
+func (b *fakeSecretsBackend) KeyManager() *keyring.Manager           { return b.keys }
+func (b *fakeSecretsBackend) Now() time.Time                         { return time.UnixMilli(1000) }
+func (b *fakeSecretsBackend) Leader() (id, addr string, isSelf bool) { return "s-1", "", true }
 
-func (c *fakeSecretsBackend) Propose(_ context.Context, cmds ...*pb.Command) ([]*pb.Result, error) {
-	if race := c.race; race != nil {
-		c.race = nil
+func (b *fakeSecretsBackend) Propose(_ context.Context, cmds ...*pb.Command) ([]*pb.Result, error) {
+	if race := b.race; race != nil {
+		b.race = nil
 		race()
 	}
 	entry := &pb.Entry{TimeMs: 1000, Commands: cmds}
-	fmt.Fprint(&c.log, entry.String())
-	return c.f.Apply(c.f.State().Index()+1, entry), nil
+	fmt.Fprint(&b.log, entry.String())
+	return b.f.Apply(b.f.State().Index()+1, entry), nil
 }
 
-func (c *fakeSecretsBackend) must(cmds ...*pb.Command) {
-	c.t.Helper()
-	results, _ := c.Propose(context.Background(), cmds...)
+func (b *fakeSecretsBackend) must(cmds ...*pb.Command) {
+	b.t.Helper()
+	results, _ := b.Propose(context.Background(), cmds...)
 	for _, r := range results {
 		if r.Fault != nil || len(r.Gangs) > 0 && r.Gangs[0].Fault != nil {
-			c.t.Fatal(r)
+			b.t.Fatal(r)
 		}
 	}
 }
 
 // as gives the context of a call by somebody.
-func (c *fakeSecretsBackend) as(member string) context.Context {
-	principal, err := c.book.Authenticate(transport.Identity{ClusterID: "c-1", Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: member}, nil)
+func (b *fakeSecretsBackend) as(member string) context.Context {
+	principal, err := b.book.Authenticate(transport.Identity{ClusterID: "c-1", Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: member}, nil)
 	if err != nil {
-		c.t.Fatal(err)
+		b.t.Fatal(err)
 	}
 	return auth.NewContext(context.Background(), principal)
 }

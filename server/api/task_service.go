@@ -108,23 +108,23 @@ func (s *taskService) SubmitForTask(ctx context.Context, req *pb.SubmitForTaskRe
 	return &pb.SubmitForTaskResponse{JobId: resp.JobId, RepeatedRequest: resp.RepeatedRequest, Warnings: resp.Warnings}, nil
 }
 
-func (a callingTask) checkCanSubmit() error {
-	if err := a.checkSubmitPermission(); err != nil {
+func (c callingTask) checkCanSubmit() error {
+	if err := c.checkSubmitPermission(); err != nil {
 		return err
 	}
-	if a.job.StopRequested {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s was told to stop, and submits nothing any more", a.job.Id)
+	if c.job.StopRequested {
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s was told to stop, and submits nothing any more", c.job.Id)
 	}
 	return nil
 }
 
 // checkSubmitPermission returns an error unless the task's job has "may: [submit]".
-func (a callingTask) checkSubmitPermission() error {
-	if slices.Contains(a.job.Spec.May, jobspec.PermissionSubmit) {
+func (c callingTask) checkSubmitPermission() error {
+	if slices.Contains(c.job.Spec.May, jobspec.PermissionSubmit) {
 		return nil
 	}
-	f := fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the tasks of %s may not submit jobs", a.job.Id)
-	if strings.HasPrefix(a.job.RequestId, auth.TaskRequestIDPrefix("")) || strings.HasPrefix(a.st.Job(a.job.Parent).GetRequestId(), auth.TaskRequestIDPrefix("")) {
+	f := fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the tasks of %s may not submit jobs", c.job.Id)
+	if strings.HasPrefix(c.job.RequestId, auth.TaskRequestIDPrefix("")) || strings.HasPrefix(c.st.Job(c.job.Parent).GetRequestId(), auth.TaskRequestIDPrefix("")) {
 		return f.Hint("a task has submitted it, and the jobs of tasks submit no others: submit them all from there")
 	}
 	return f.Hint("write may: [submit] into its job file, or give llmos run --may submit")
@@ -133,20 +133,20 @@ func (a callingTask) checkSubmitPermission() error {
 // confineSubmittedSpec restricts a job that a task submits. The job must use the same queue, and
 // may not submit jobs itself. It must also run as the same OS user as the task, even if the owner
 // could choose a more privileged user.
-func (a callingTask) confineSubmittedSpec(spec *pb.JobSpec) error {
-	own := state.JobQueue(a.job.Spec)
+func (c callingTask) confineSubmittedSpec(spec *pb.JobSpec) error {
+	own := state.JobQueue(c.job.Spec)
 	if spec.Queue == "" {
 		spec.Queue = own
 	}
 	if queue := state.JobQueue(spec); queue != own {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the tasks of %s submit to its own queue, %s, and not to %s", a.job.Id, own, queue).
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the tasks of %s submit to its own queue, %s, and not to %s", c.job.Id, own, queue).
 			Hint("leave queue out").At("queue", 0)
 	}
 	if len(spec.May) > 0 {
 		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a job that a task submits may not submit others").
 			Hint("leave may out, and submit them all from here").At("may", 0)
 	}
-	user := a.runAsUser()
+	user := c.runAsUser()
 	for i, r := range spec.Roles {
 		if r.GetUser() != "" && r.User != user {
 			return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a job that a task submits runs as the task's own user, and not as %s", fault.Quoted(r.User)).
@@ -160,9 +160,9 @@ func (a callingTask) confineSubmittedSpec(spec *pb.JobSpec) error {
 }
 
 // runAsUser returns the OS user of the task's role, or "" for the node's default user.
-func (a callingTask) runAsUser() string {
-	for _, r := range a.job.Spec.Roles {
-		if r.Name == a.task.Role {
+func (c callingTask) runAsUser() string {
+	for _, r := range c.job.Spec.Roles {
+		if r.Name == c.task.Role {
 			return r.User
 		}
 	}
@@ -207,9 +207,9 @@ func (s *taskService) GetForTask(ctx context.Context, req *pb.GetForTaskRequest)
 }
 
 // listPeers returns the tasks of the calling task's attempt, sorted by rank.
-func (a callingTask) listPeers() (out []*pb.TaskPeer) {
-	for t := range a.st.JobTasks(a.job.Id, a.task.Epoch) {
-		out = append(out, &pb.TaskPeer{Rank: t.Rank, Role: t.Role, Index: t.Index, Host: rankaddr.Host(a.st.Node(t.NodeId))})
+func (c callingTask) listPeers() (out []*pb.TaskPeer) {
+	for t := range c.st.JobTasks(c.job.Id, c.task.Epoch) {
+		out = append(out, &pb.TaskPeer{Rank: t.Rank, Role: t.Role, Index: t.Index, Host: rankaddr.Host(c.st.Node(t.NodeId))})
 	}
 	slices.SortFunc(out, func(x, y *pb.TaskPeer) int { return int(x.Rank - y.Rank) })
 	return out

@@ -31,20 +31,20 @@ type contentAgent struct {
 	oldAgent, oldServer atomic.Bool // drop the fields that an earlier release does not know
 }
 
-func (c *teams) contentAgent() *contentAgent {
-	a := &contentAgent{dir: c.t.TempDir()}
-	manager, err := content.NewManager(content.ManagerOptions{Dir: a.dir, Site: taskenv.Site{NodeName: "gpu-2", TasksDir: c.t.TempDir()}, Log: c.log,
+func (t *teams) contentAgent() *contentAgent {
+	a := &contentAgent{dir: t.t.TempDir()}
+	manager, err := content.NewManager(content.ManagerOptions{Dir: a.dir, Site: taskenv.Site{NodeName: "gpu-2", TasksDir: t.t.TempDir()}, Log: t.log,
 		Report: func(*pb.CheckpointReport) {}})
-	c.ok(nil, err)
+	t.ok(nil, err)
 	manager.Store.Reserve, a.service = 0, content.NewService(manager)
-	port, err := transport.Listen("127.0.0.1:0", c.credentials(roleAgent, "n-2"), c.log)
-	c.ok(nil, err)
+	port, err := transport.Listen("127.0.0.1:0", t.credentials(roleAgent, "n-2"), t.log)
+	t.ok(nil, err)
 	s := grpc.NewServer(append(transport.GRPCServerOptions(), grpc.WaitForHandlers(true))...)
 	pb.RegisterAgentServiceServer(s, a)
 	go s.Serve(port.Listener(transport.ProtoGRPC))
 	go port.Serve()
-	c.t.Cleanup(func() { s.Stop(); port.Close() })
-	c.must(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: "n-2", Name: "gpu-2", Addr: port.Addr().String(), BootId: "boot",
+	t.t.Cleanup(func() { s.Stop(); port.Close() })
+	t.must(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: &pb.Node{Id: "n-2", Name: "gpu-2", Addr: port.Addr().String(), BootId: "boot",
 		CpuMilli: 1000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20099, TaskUser: "train"}}}})
 	return a
 }
@@ -81,41 +81,41 @@ func (a *contentAgent) FetchContent(req *pb.FetchContentRequest, stream grpc.Ser
 }
 
 // localModel returns a directory with one file of 100 bytes for each letter.
-func (c *teams) localModel(letters string) (*chunk.LocalFiles, []byte) {
-	dir := c.t.TempDir()
+func (t *teams) localModel(letters string) (*chunk.LocalFiles, []byte) {
+	dir := t.t.TempDir()
 	for _, letter := range []byte(letters) {
-		c.ok(nil, os.WriteFile(filepath.Join(dir, string(letter)), bytes.Repeat([]byte{letter}, 100), 0o644))
+		t.ok(nil, os.WriteFile(filepath.Join(dir, string(letter)), bytes.Repeat([]byte{letter}, 100), 0o644))
 	}
-	list, err := chunk.ListTree(c.ctx, dir, "model", nil)
-	c.ok(nil, err)
-	files, err := chunk.HashListing(c.ctx, list, nil)
-	c.ok(nil, err)
+	list, err := chunk.ListTree(t.ctx, dir, "model", nil)
+	t.ok(nil, err)
+	files, err := chunk.HashListing(t.ctx, list, nil)
+	t.ok(nil, err)
 	d := files.Manifest().Digest()
 	return files, d[:]
 }
 
 // upload sends files to n-2 and checks the number of bytes that the node requested.
-func (c *teams) upload(ctx context.Context, api pb.ClusterServiceClient, files *chunk.LocalFiles, want int64) {
-	c.t.Helper()
+func (t *teams) upload(ctx context.Context, api pb.ClusterServiceClient, files *chunk.LocalFiles, want int64) {
+	t.t.Helper()
 	stream, err := api.SendContent(ctx)
-	c.ok(nil, err)
+	t.ok(nil, err)
 	var last clienttransfer.Progress
-	c.ok(clienttransfer.SendContent(ctx, stream, "n-2", files, func(p clienttransfer.Progress) { last = p }))
+	t.ok(clienttransfer.SendContent(ctx, stream, "n-2", files, func(p clienttransfer.Progress) { last = p }))
 	if last.Moved != want {
-		c.t.Errorf("uploaded %d bytes, want %d", last.Moved, want)
+		t.t.Errorf("uploaded %d bytes, want %d", last.Moved, want)
 	}
 }
 
-func (c *teams) publish(user, name string, digest []byte) error {
-	_, err := c.cluster(user).PublishArtifact(c.ctx, &pb.PublishArtifactRequest{Name: name, NodeId: "n-2", ManifestSha256: digest})
+func (t *teams) publish(user, name string, digest []byte) error {
+	_, err := t.cluster(user).PublishArtifact(t.ctx, &pb.PublishArtifactRequest{Name: name, NodeId: "n-2", ManifestSha256: digest})
 	return err
 }
 
-func (c *teams) pushModel(user, name, letters string, wantBytes int64) []byte {
-	c.t.Helper()
-	files, digest := c.localModel(letters)
-	c.upload(c.ctx, c.cluster(user), files, wantBytes)
-	c.ok(nil, c.publish(user, name, digest))
+func (t *teams) pushModel(user, name, letters string, wantBytes int64) []byte {
+	t.t.Helper()
+	files, digest := t.localModel(letters)
+	t.upload(t.ctx, t.cluster(user), files, wantBytes)
+	t.ok(nil, t.publish(user, name, digest))
 	return digest
 }
 

@@ -19,9 +19,9 @@ func withInput(spec *pb.JobSpec, artifact string) *pb.JobSpec {
 }
 
 // publishOutput reports an output of a running job, as the job's agent would.
-func (c *teams) publishOutput(job *pb.Job, artifact string) error {
+func (t *teams) publishOutput(job *pb.Job, artifact string) error {
 	digest := sha256.Sum256([]byte(job.Id))
-	return fault.Of(c.apply(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: "n-1",
+	return fault.Of(t.apply(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: "n-1",
 		Version: &pb.ArtifactVersion{Artifact: artifact, JobId: job.Id, Epoch: 1, ManifestSha256: digest[:], ContentName: "out", SizeBytes: 1, Files: 1}}}})[0].Fault)
 }
 

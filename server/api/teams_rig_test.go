@@ -58,29 +58,29 @@ func newTeams(t *testing.T) *teams {
 	return c
 }
 
-func (c *teams) dial(user string) *grpc.ClientConn { return c.conn(c.backend, roleUser, "u-"+user) }
+func (t *teams) dial(user string) *grpc.ClientConn { return t.conn(t.backend, roleUser, "u-"+user) }
 
-func (c *teams) cluster(user string) pb.ClusterServiceClient {
-	return pb.NewClusterServiceClient(c.dial(user))
+func (t *teams) cluster(user string) pb.ClusterServiceClient {
+	return pb.NewClusterServiceClient(t.dial(user))
 }
 
-func (c *teams) access(user string) pb.AccessServiceClient {
-	return pb.NewAccessServiceClient(c.dial(user))
+func (t *teams) access(user string) pb.AccessServiceClient {
+	return pb.NewAccessServiceClient(t.dial(user))
 }
 
 // ok fails the test if the last of a call's results is an error.
-func (c *teams) ok(_ any, err error) {
-	c.t.Helper()
+func (t *teams) ok(_ any, err error) {
+	t.t.Helper()
 	if err != nil {
-		c.t.Fatal(err)
+		t.t.Fatal(err)
 	}
 }
 
 // wantError fails the test unless err has the given kind and contains text.
-func (c *teams) wantError(err error, kind pb.ErrorKind, text string) {
-	c.t.Helper()
+func (t *teams) wantError(err error, kind pb.ErrorKind, text string) {
+	t.t.Helper()
 	if fault.Kind(err) != kind || !strings.Contains(err.Error(), text) {
-		c.t.Errorf("got %v, want an error of kind %v that contains %q", err, kind, text)
+		t.t.Errorf("got %v, want an error of kind %v that contains %q", err, kind, text)
 	}
 }
 
@@ -97,75 +97,75 @@ func teamService(name, queue string, models ...string) *pb.JobSpec {
 }
 
 // submitAs submits a job, or updates a service, and returns the stored job.
-func (c *teams) submitAs(user string, spec *pb.JobSpec) (*pb.Job, error) {
-	resp, err := c.cluster(user).SubmitJob(c.ctx, &pb.SubmitJobRequest{Spec: spec, Update: spec.Service != nil})
-	return c.f.State().Job(resp.GetJobId()), err
+func (t *teams) submitAs(user string, spec *pb.JobSpec) (*pb.Job, error) {
+	resp, err := t.cluster(user).SubmitJob(t.ctx, &pb.SubmitJobRequest{Spec: spec, Update: spec.Service != nil})
+	return t.f.State().Job(resp.GetJobId()), err
 }
 
-func (c *teams) mustSubmit(user string, spec *pb.JobSpec) *pb.Job {
-	c.t.Helper()
-	job, err := c.submitAs(user, spec)
-	c.ok(nil, err)
+func (t *teams) mustSubmit(user string, spec *pb.JobSpec) *pb.Job {
+	t.t.Helper()
+	job, err := t.submitAs(user, spec)
+	t.ok(nil, err)
 	return job
 }
 
 // start runs a job, and returns a client that calls as the job's task.
-func (c *teams) start(job *pb.Job) (pb.ClusterServiceClient, context.Context) {
-	c.t.Helper()
-	c.place(job.Id, "n-1")
-	c.reportAll(job.Id, "n-1", taskRunning)
-	return pb.NewClusterServiceClient(c.conn(c.backend, roleAgent, "n-1")), metadata.AppendToOutgoingContext(c.ctx, compat.TaskMetadataKey, taskID(job.Id, 1, 0))
+func (t *teams) start(job *pb.Job) (pb.ClusterServiceClient, context.Context) {
+	t.t.Helper()
+	t.place(job.Id, "n-1")
+	t.reportAll(job.Id, "n-1", taskRunning)
+	return pb.NewClusterServiceClient(t.conn(t.backend, roleAgent, "n-1")), metadata.AppendToOutgoingContext(t.ctx, compat.TaskMetadataKey, taskID(job.Id, 1, 0))
 }
 
-func (c *teams) setRole(user string, role pb.AccessRole, queue string) *pb.AccessChanges {
-	c.t.Helper()
-	changes, err := c.access("admin").SetRole(c.ctx, &pb.SetRoleRequest{Change: &pb.SetRole{Person: user, Role: role, Queue: queue}})
-	c.ok(nil, err)
+func (t *teams) setRole(user string, role pb.AccessRole, queue string) *pb.AccessChanges {
+	t.t.Helper()
+	changes, err := t.access("admin").SetRole(t.ctx, &pb.SetRoleRequest{Change: &pb.SetRole{Person: user, Role: role, Queue: queue}})
+	t.ok(nil, err)
 	return changes
 }
 
-func (c *teams) setAccount(user, account string) {
-	c.t.Helper()
-	c.ok(c.access("admin").SetRole(c.ctx, &pb.SetRoleRequest{Change: &pb.SetRole{Person: user, Account: &account}}))
+func (t *teams) setAccount(user, account string) {
+	t.t.Helper()
+	t.ok(t.access("admin").SetRole(t.ctx, &pb.SetRoleRequest{Change: &pb.SetRole{Person: user, Account: &account}}))
 }
 
-func (c *teams) setQueues(user string, queues ...*pb.Queue) (*pb.SetQueuesResponse, error) {
+func (t *teams) setQueues(user string, queues ...*pb.Queue) (*pb.SetQueuesResponse, error) {
 	for _, q := range queues {
 		q.Weight, q.Parent = 1, state.QueueParent(q.Name)
 	}
-	return c.cluster(user).SetQueues(c.ctx, &pb.SetQueuesRequest{Queues: queues})
+	return t.cluster(user).SetQueues(t.ctx, &pb.SetQueuesRequest{Queues: queues})
 }
 
-func (c *teams) push(user, name, queue string) {
-	c.t.Helper()
+func (t *teams) push(user, name, queue string) {
+	t.t.Helper()
 	digest := sha256.Sum256([]byte(name))
-	c.must(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: "n-1", User: user, AsQueue: queue, Queue: queue,
+	t.must(&pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{NodeId: "n-1", User: user, AsQueue: queue, Queue: queue,
 		Version: &pb.ArtifactVersion{Artifact: name, ManifestSha256: digest[:], ContentName: "x", SizeBytes: 1, Files: 1}}}})
 }
 
 // login redeems a token and returns a name for dial.
-func (c *teams) login(text string) string {
-	c.t.Helper()
+func (t *teams) login(text string) string {
+	t.t.Helper()
 	token, err := transport.ParseToken(text)
-	c.ok(nil, err)
-	c.logins++
-	name, secret := fmt.Sprint("login", c.logins), sha256.Sum256(token.Secret)
-	c.must(&pb.Command{Op: &pb.Command_ConsumeToken{ConsumeToken: &pb.ConsumeToken{Id: token.ID, SecretSha256: secret[:], Role: roleUser, MemberId: "u-" + name}}})
+	t.ok(nil, err)
+	t.logins++
+	name, secret := fmt.Sprint("login", t.logins), sha256.Sum256(token.Secret)
+	t.must(&pb.Command{Op: &pb.Command_ConsumeToken{ConsumeToken: &pb.ConsumeToken{Id: token.ID, SecretSha256: secret[:], Role: roleUser, MemberId: "u-" + name}}})
 	return name
 }
 
-func (c *teams) createToken(creator string, req *pb.CreateJoinTokenRequest) string {
-	c.t.Helper()
+func (t *teams) createToken(creator string, req *pb.CreateJoinTokenRequest) string {
+	t.t.Helper()
 	req.Role = roleUser
-	resp, err := c.cluster(creator).CreateJoinToken(c.ctx, req)
-	c.ok(nil, err)
+	resp, err := t.cluster(creator).CreateJoinToken(t.ctx, req)
+	t.ok(nil, err)
 	return resp.Token
 }
 
 // authorize returns the context in which a handler of method runs for a login.
-func (c *teams) authorize(login, method string) (context.Context, error) {
-	p, err := c.backend.gate.authenticatePrincipal(method, callInfo{caller: transport.Identity{ClusterID: testCluster, Role: roleUser, MemberID: "u-" + login}}, nil)
-	return auth.NewContext(c.ctx, p), err
+func (t *teams) authorize(login, method string) (context.Context, error) {
+	p, err := t.backend.gate.authenticatePrincipal(method, callInfo{caller: transport.Identity{ClusterID: testCluster, Role: roleUser, MemberID: "u-" + login}}, nil)
+	return auth.NewContext(t.ctx, p), err
 }
 
-func (c *teams) table() *access.Table { return access.NewTable(c.f.State()) }
+func (t *teams) table() *access.Table { return access.NewTable(t.f.State()) }

@@ -145,24 +145,24 @@ type updateReporter struct {
 	plans int
 }
 
-func (a *updateReporter) buildResponse(ids []string) *pb.UpdateJobsResponse {
+func (r *updateReporter) buildResponse(ids []string) *pb.UpdateJobsResponse {
 	resp := &pb.UpdateJobsResponse{}
 	for _, id := range ids {
-		job := a.st.Job(id)
+		job := r.st.Job(id)
 		if job == nil {
 			continue // the job has since ended and left the state
 		}
-		resp.Jobs = append(resp.Jobs, auth.RedactJobEnv(a.ctx, jobreport.BuildJobView(a.st, job)))
-		resp.Effects = append(resp.Effects, a.describeEffect(job))
+		resp.Jobs = append(resp.Jobs, auth.RedactJobEnv(r.ctx, jobreport.BuildJobView(r.st, job)))
+		resp.Effects = append(resp.Effects, r.describeEffect(job))
 	}
 	return resp
 }
 
 // describeEffect returns one sentence that describes the job's status after the update.
-func (a *updateReporter) describeEffect(job *pb.Job) string {
+func (r *updateReporter) describeEffect(job *pb.Job) string {
 	name := job.Id
 	if job.Spec.Array != nil {
-		for c := range a.st.Children(job.Id) {
+		for c := range r.st.Children(job.Id) {
 			if c.State == pb.JobState_JOB_STATE_PENDING {
 				job, name = c, fmt.Sprintf("%s, whose next copy is %s,", job.Id, c.Id)
 				break
@@ -175,18 +175,18 @@ func (a *updateReporter) describeEffect(job *pb.Job) string {
 	case job.State == pb.JobState_JOB_STATE_SCHEDULED:
 		return name + " starts its next copies so"
 	case job.State != pb.JobState_JOB_STATE_PENDING:
-		return name + a.describeRunningJob(job)
+		return name + r.describeRunningJob(job)
 	case len(job.BlockedBy) > 0:
 		return name + " " + job.Reason
-	case state.IsJobHeld(a.st, job):
-		return name + " waits: " + state.ExplainHold(a.st, job).Reason
+	case state.IsJobHeld(r.st, job):
+		return name + " waits: " + state.ExplainHold(r.st, job).Reason
 	}
-	return name + a.describePendingJob(job)
+	return name + r.describePendingJob(job)
 }
 
 // describeRunningJob describes a job that is not pending, including when the time limit expires.
-func (a *updateReporter) describeRunningJob(job *pb.Job) string {
-	attempt := a.st.Attempt(job.Id, job.Epoch)
+func (r *updateReporter) describeRunningJob(job *pb.Job) string {
+	attempt := r.st.Attempt(job.Id, job.Epoch)
 	if limit := job.Spec.TimeLimitMs; limit > 0 && attempt.GetRunningMs() > 0 {
 		return " runs, and is stopped at " + time.UnixMilli(attempt.RunningMs+limit).UTC().Format("2006-01-02 15:04 UTC") + " at the latest"
 	}
@@ -195,14 +195,14 @@ func (a *updateReporter) describeRunningJob(job *pb.Job) string {
 
 // describePendingJob describes when a pending job would start. It plans the job as if it were
 // submitted now, so the result holds only for this moment.
-func (a *updateReporter) describePendingJob(job *pb.Job) string {
+func (r *updateReporter) describePendingJob(job *pb.Job) string {
 	as := fmt.Sprintf(" waits in queue %s with priority %d", state.JobQueue(job.Spec), job.Spec.Priority)
-	if a.plans++; a.plans > maxPlansPerUpdate {
+	if r.plans++; r.plans > maxPlansPerUpdate {
 		return as
 	}
 	spec := proto.CloneOf(job.Spec)
 	spec.After = nil
-	plan, err := a.b.DryRunJob(a.ctx, spec, job.User)
+	plan, err := r.b.DryRunJob(r.ctx, spec, job.User)
 	switch {
 	case err != nil:
 		return as

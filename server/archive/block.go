@@ -48,8 +48,8 @@ type blockBuilder struct {
 }
 
 // addJob appends a job to the block.
-func (p *blockBuilder) addJob(e *state.ArchivedJob) error {
-	spec, err := p.internSpec(e.Job)
+func (b *blockBuilder) addJob(e *state.ArchivedJob) error {
+	spec, err := b.internSpec(e.Job)
 	if err != nil {
 		return err
 	}
@@ -63,30 +63,30 @@ func (p *blockBuilder) addJob(e *state.ArchivedJob) error {
 	if err != nil {
 		return fmt.Errorf("encode job %s: %w", e.Job.Id, err)
 	}
-	p.runs = appendToRuns(p.runs, e, len(p.block.Jobs))
-	p.block.Jobs, p.rawBytes = append(p.block.Jobs, text), p.rawBytes+len(text)
+	b.runs = appendToRuns(b.runs, e, len(b.block.Jobs))
+	b.block.Jobs, b.rawBytes = append(b.block.Jobs, text), b.rawBytes+len(text)
 	return nil
 }
 
 // internSpec returns the index of the job's spec in the block, adding the spec if necessary.
-func (p *blockBuilder) internSpec(job *pb.Job) (uint32, error) {
-	if at, known := p.specs[job.Spec]; known {
+func (b *blockBuilder) internSpec(job *pb.Job) (uint32, error) {
+	if at, known := b.specs[job.Spec]; known {
 		return at, nil
 	}
 	text, err := deterministicMarshal.Marshal(job.GetSpec())
 	if err != nil {
 		return 0, fmt.Errorf("encode the spec of job %s: %w", job.Id, err)
 	}
-	if p.specs == nil {
-		p.specs, p.specsByContent = map[*pb.JobSpec]uint32{}, map[string]uint32{}
+	if b.specs == nil {
+		b.specs, b.specsByContent = map[*pb.JobSpec]uint32{}, map[string]uint32{}
 	}
-	at, known := p.specsByContent[string(text)]
+	at, known := b.specsByContent[string(text)]
 	if !known {
-		at = uint32(len(p.block.Specs))
-		p.specsByContent[string(text)] = at
-		p.block.Specs, p.rawBytes = append(p.block.Specs, text), p.rawBytes+len(text)
+		at = uint32(len(b.block.Specs))
+		b.specsByContent[string(text)] = at
+		b.block.Specs, b.rawBytes = append(b.block.Specs, text), b.rawBytes+len(text)
 	}
-	p.specs[job.Spec] = at
+	b.specs[job.Spec] = at
 	return at, nil
 }
 
@@ -105,8 +105,8 @@ func boundedRecords(e *state.ArchivedJob) *pb.ArchivedRecords {
 }
 
 // compress returns the block in its stored form.
-func (p *blockBuilder) compress() ([]byte, error) {
-	raw, err := deterministicMarshal.Marshal(&p.block)
+func (b *blockBuilder) compress() ([]byte, error) {
+	raw, err := deterministicMarshal.Marshal(&b.block)
 	if err != nil {
 		return nil, fmt.Errorf("encode a block: %w", err)
 	}

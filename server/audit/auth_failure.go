@@ -56,7 +56,7 @@ func describeToken(server ServerInfo, id string) string {
 
 // classifyAuthFailure returns the Line.AuthFailure of a call that ended with err, or "" if the call
 // did not fail to authenticate.
-func (w *callInterceptor) classifyAuthFailure(ctx context.Context, method string, err error) string {
+func (i *callInterceptor) classifyAuthFailure(ctx context.Context, method string, err error) string {
 	kind := fault.Kind(err)
 	switch kind {
 	case pb.ErrorKind_ERROR_KIND_DENIED:
@@ -71,7 +71,7 @@ func (w *callInterceptor) classifyAuthFailure(ctx context.Context, method string
 		return failuresByMethod[method]
 	case !known:
 		return FailureCertificate
-	case w.hasLostAccess(by, transport.PeerKeyHash(ctx)):
+	case i.hasLostAccess(by, transport.PeerKeyHash(ctx)):
 		return failureRevoked
 	}
 	return ""
@@ -84,18 +84,18 @@ type stateAccess struct {
 }
 
 // hasLostAccess reports whether the credential of a user or node was revoked or has expired.
-func (w *callInterceptor) hasLostAccess(by transport.Identity, keyHash []byte) bool {
-	st := w.server.LocalState()
+func (i *callInterceptor) hasLostAccess(by transport.Identity, keyHash []byte) bool {
+	st := i.server.LocalState()
 	switch by.Role {
 	case pb.MemberRole_MEMBER_ROLE_AGENT:
 		return access.CheckNodeRevoked(st.AccessPolicy(), by.MemberID, keyHash) != nil
 	case pb.MemberRole_MEMBER_ROLE_USER:
-		cached := w.access.Load()
+		cached := i.access.Load()
 		if cached == nil || cached.state != st {
 			cached = &stateAccess{st, access.NewTable(st)}
-			w.access.Store(cached)
+			i.access.Store(cached)
 		}
-		_, f := cached.table.Authenticate(by.MemberID, w.now().UnixMilli())
+		_, f := cached.table.Authenticate(by.MemberID, i.now().UnixMilli())
 		return f != nil
 	}
 	return false

@@ -56,39 +56,39 @@ func startForwarder(to string, log *slog.Logger, lost *atomic.Uint64) *forwarder
 	return s
 }
 
-func (s *forwarder) run() {
-	defer close(s.done)
+func (f *forwarder) run() {
+	defer close(f.done)
 	failing := false
-	for lines := range s.queue {
-		err := s.write(lines)
+	for lines := range f.queue {
+		err := f.write(lines)
 		if err != nil {
-			s.lost.Add(countLines(lines))
+			f.lost.Add(countLines(lines))
 		}
 		if err != nil && !failing {
-			s.log.Warn("audit lines are not passed on; the server's own log has them", "err", err)
+			f.log.Warn("audit lines are not passed on; the server's own log has them", "err", err)
 		}
 		failing = err != nil
 	}
 }
 
-func (s *forwarder) enqueue(lines []byte) {
-	if s == nil {
+func (f *forwarder) enqueue(lines []byte) {
+	if f == nil {
 		return
 	}
 	select {
-	case s.queue <- lines:
+	case f.queue <- lines:
 	default:
-		s.lost.Add(countLines(lines))
+		f.lost.Add(countLines(lines))
 	}
 }
 
-func (s *forwarder) close() {
-	if s == nil {
+func (f *forwarder) close() {
+	if f == nil {
 		return
 	}
-	close(s.queue)
+	close(f.queue)
 	select {
-	case <-s.done:
+	case <-f.done:
 	case <-time.After(closeTimeout / 2):
 	}
 }

@@ -65,32 +65,32 @@ func Interceptors(log *Log, server ServerInfo) (grpc.UnaryServerInterceptor, grp
 	return w.interceptUnary, w.interceptStream
 }
 
-func (w *callInterceptor) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+func (i *callInterceptor) interceptUnary(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 	resp, err := handler(ctx, req)
-	w.recordCall(ctx, info.FullMethod, req, err)
+	i.recordCall(ctx, info.FullMethod, req, err)
 	return resp, err
 }
 
 // recordCall records a finished call if the call was denied, failed to authenticate, or the method
 // is audited.
-func (w *callInterceptor) recordCall(ctx context.Context, method string, req any, err error) {
-	authFailure := w.classifyAuthFailure(ctx, method, err)
+func (i *callInterceptor) recordCall(ctx context.Context, method string, req any, err error) {
+	authFailure := i.classifyAuthFailure(ctx, method, err)
 	denied := authFailure != "" || err != nil && (fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED || status.Code(err) == codes.PermissionDenied)
 	if !denied && !auditedMethods[method] && !loginMethods[method] || auth.IsForwarded(ctx) {
 		return
 	}
-	l := w.newCallLine(ctx, method)
+	l := i.newCallLine(ctx, method)
 	l.Outcome = outcomeName(fault.Kind(err))
 	switch {
 	case denied:
 		l.AuthFailure = authFailure
 		if join, ok := req.(*pb.JoinRequest); ok {
-			l.Object = describeToken(w.server, join.GetTokenId())
+			l.Object = describeToken(i.server, join.GetTokenId())
 		}
-		w.log.RecordDenied(l)
+		i.log.RecordDenied(l)
 	case auditedMethods[method] && !isLocalRequest(req), loginMethods[method] && l.Role == roleName(pb.MemberRole_MEMBER_ROLE_USER):
 		l.SetRequest(req)
-		w.log.RecordCall(l)
+		i.log.RecordCall(l)
 	}
 }
 
@@ -102,9 +102,9 @@ func isLocalRequest(req any) bool {
 }
 
 // newCallLine returns a line with the time, caller, server and method of a call.
-func (w *callInterceptor) newCallLine(ctx context.Context, method string) *Line {
+func (i *callInterceptor) newCallLine(ctx context.Context, method string) *Line {
 	by, _ := transport.PeerIdentity(ctx)
-	l := newLine(w.now())
-	l.Actor, l.Role, l.Address, l.Server, l.Method = by.MemberID, roleName(by.Role), auth.PeerHost(ctx), w.server.ServerID(), auth.ShortMethodName(method)
+	l := newLine(i.now())
+	l.Actor, l.Role, l.Address, l.Server, l.Method = by.MemberID, roleName(by.Role), auth.PeerHost(ctx), i.server.ServerID(), auth.ShortMethodName(method)
 	return l
 }

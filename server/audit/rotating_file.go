@@ -49,14 +49,14 @@ type rotatingFile struct {
 
 // recoverTail finds the last line written before a restart, so that the hash chain continues. A
 // partially written line is truncated.
-func (s *rotatingFile) recoverTail() error {
-	names, err := listLogFiles(s.dir, s.kind)
+func (r *rotatingFile) recoverTail() error {
+	names, err := listLogFiles(r.dir, r.kind)
 	if err != nil || len(names) == 0 {
 		return err
 	}
 	for _, name := range slices.Backward(names) {
-		if s.number == 0 {
-			_, _ = fmt.Sscanf(strings.TrimPrefix(filepath.Base(name), s.kind+"-"), "%d", &s.number)
+		if r.number == 0 {
+			_, _ = fmt.Sscanf(strings.TrimPrefix(filepath.Base(name), r.kind+"-"), "%d", &r.number)
 		}
 		line, end, err := readLastCompleteLine(name)
 		if err != nil {
@@ -65,12 +65,12 @@ func (s *rotatingFile) recoverTail() error {
 		if line == nil {
 			continue // the file has no complete line
 		}
-		s.lastHash = hashLine(line)
-		if err := json.Unmarshal(line, &s.last); err != nil {
+		r.lastHash = hashLine(line)
+		if err := json.Unmarshal(line, &r.last); err != nil {
 			return err
 		}
 		if name == names[len(names)-1] {
-			return s.reopenAt(name, end)
+			return r.reopenAt(name, end)
 		}
 		return nil
 	}
@@ -78,7 +78,7 @@ func (s *rotatingFile) recoverTail() error {
 }
 
 // reopenAt opens a file for appending and truncates it to end, the end of the last complete line.
-func (s *rotatingFile) reopenAt(name string, end int64) error {
+func (r *rotatingFile) reopenAt(name string, end int64) error {
 	info, err := os.Stat(name)
 	if err != nil {
 		return err
@@ -90,7 +90,7 @@ func (s *rotatingFile) reopenAt(name string, end int64) error {
 	if err != nil {
 		return err
 	}
-	s.file, s.size, s.day = f, end, unixDay(info.ModTime())
+	r.file, r.size, r.day = f, end, unixDay(info.ModTime())
 	return nil
 }
 
@@ -131,15 +131,15 @@ func readLastCompleteLine(name string) (line []byte, end int64, err error) {
 
 // appendLines links lines into the hash chain and writes them. Either all lines are written or none
 // is. It returns the bytes written.
-func (s *rotatingFile) appendLines(lines []*Line) (out []byte, err error) {
-	if err := s.rotateIfNeeded(); err != nil {
+func (r *rotatingFile) appendLines(lines []*Line) (out []byte, err error) {
+	if err := r.rotateIfNeeded(); err != nil {
 		return nil, err
 	}
 	size := 0
 	for _, l := range lines {
 		size += len(l.Request) + typicalLineBytes
 	}
-	out, prevHash := make([]byte, 0, size), s.lastHash
+	out, prevHash := make([]byte, 0, size), r.lastHash
 	for _, l := range lines {
 		l.PrevHash = prevHash
 		from := len(out)
@@ -149,60 +149,60 @@ func (s *rotatingFile) appendLines(lines []*Line) (out []byte, err error) {
 		prevHash = hashLine(out[from:])
 		out = append(out, '\n')
 	}
-	if _, err := s.file.Write(out); err != nil {
-		return nil, errors.Join(err, s.file.Truncate(s.size), seekTo(s.file, s.size))
+	if _, err := r.file.Write(out); err != nil {
+		return nil, errors.Join(err, r.file.Truncate(r.size), seekTo(r.file, r.size))
 	}
-	s.size, s.lastHash, s.last = s.size+int64(len(out)), prevHash, *lines[len(lines)-1]
+	r.size, r.lastHash, r.last = r.size+int64(len(out)), prevHash, *lines[len(lines)-1]
 	return out, nil
 }
 
 // rotateIfNeeded ensures that a file is open for writing. It starts a new file each day and
 // whenever the current file is full.
-func (s *rotatingFile) rotateIfNeeded() error {
-	today := unixDay(s.now())
-	if s.file != nil && s.size < maxFileBytes && s.day == today {
+func (r *rotatingFile) rotateIfNeeded() error {
+	today := unixDay(r.now())
+	if r.file != nil && r.size < maxFileBytes && r.day == today {
 		return nil
 	}
-	if err := errors.Join(s.close(), os.MkdirAll(s.dir, 0o700)); err != nil {
+	if err := errors.Join(r.close(), os.MkdirAll(r.dir, 0o700)); err != nil {
 		return err
 	}
-	s.pruneOldFiles()
-	f, err := os.OpenFile(filepath.Join(s.dir, fmt.Sprintf("%s-%06d%s", s.kind, s.number+1, fileSuffix)), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	r.pruneOldFiles()
+	f, err := os.OpenFile(filepath.Join(r.dir, fmt.Sprintf("%s-%06d%s", r.kind, r.number+1, fileSuffix)), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	s.file, s.size, s.day, s.number = f, 0, today, s.number+1
+	r.file, r.size, r.day, r.number = f, 0, today, r.number+1
 	return nil
 }
 
-// pruneOldFiles deletes files older than retentionPeriod, and the oldest files beyond s.maxBytes.
-func (s *rotatingFile) pruneOldFiles() {
-	names, _ := listLogFiles(s.dir, s.kind)
+// pruneOldFiles deletes files older than retentionPeriod, and the oldest files beyond r.maxBytes.
+func (r *rotatingFile) pruneOldFiles() {
+	names, _ := listLogFiles(r.dir, r.kind)
 	total := int64(maxFileBytes) // reserve space for the next file
 	for _, name := range slices.Backward(names) {
 		info, err := os.Stat(name)
 		if err != nil {
 			continue
 		}
-		if total += info.Size(); total > s.maxBytes || s.now().Sub(info.ModTime()) > retentionPeriod {
+		if total += info.Size(); total > r.maxBytes || r.now().Sub(info.ModTime()) > retentionPeriod {
 			_ = os.Remove(name) // retried at the next rotation
 		}
 	}
 }
 
-func (s *rotatingFile) sync() error {
-	if s.file == nil {
+func (r *rotatingFile) sync() error {
+	if r.file == nil {
 		return nil
 	}
-	return s.file.Sync()
+	return r.file.Sync()
 }
 
-func (s *rotatingFile) close() error {
-	if s.file == nil {
+func (r *rotatingFile) close() error {
+	if r.file == nil {
 		return nil
 	}
-	err := errors.Join(s.file.Sync(), s.file.Close())
-	s.file = nil
+	err := errors.Join(r.file.Sync(), r.file.Close())
+	r.file = nil
 	return err
 }
 

@@ -11,30 +11,30 @@ import (
 	"llmos/server/auth"
 )
 
-func (w *callInterceptor) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
+func (i *callInterceptor) interceptStream(srv any, ss grpc.ServerStream, info *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	switch info.FullMethod {
 	case pb.ClusterService_Exec_FullMethodName, pb.ClusterService_Forward_FullMethodName, pb.ClusterService_ReadLogs_FullMethodName:
 		if !auth.IsForwarded(ss.Context()) {
-			v := &taskAccessStream{ServerStream: ss, w: w, method: info.FullMethod}
+			v := &taskAccessStream{ServerStream: ss, w: i, method: info.FullMethod}
 			err := handler(srv, v)
 			if !v.recordEnd(err) {
-				w.recordCall(ss.Context(), info.FullMethod, nil, err)
+				i.recordCall(ss.Context(), info.FullMethod, nil, err)
 			}
 			return err
 		}
 	case pb.ClusterService_ReadContent_FullMethodName:
 		if !auth.IsForwarded(ss.Context()) {
-			ss = &pullStream{firstMessageStream: firstMessageStream{ServerStream: ss}, w: w}
+			ss = &pullStream{firstMessageStream: firstMessageStream{ServerStream: ss}, w: i}
 		}
 	}
 	if !auditedMethods[info.FullMethod] { // do not retain the first message of other streams, which may be long-lived
 		err := handler(srv, ss)
-		w.recordCall(ss.Context(), info.FullMethod, nil, err)
+		i.recordCall(ss.Context(), info.FullMethod, nil, err)
 		return err
 	}
 	seen := &firstMessageStream{ServerStream: ss}
 	err := handler(srv, seen)
-	w.recordCall(ss.Context(), info.FullMethod, seen.first, err)
+	i.recordCall(ss.Context(), info.FullMethod, seen.first, err)
 	return err
 }
 
@@ -44,10 +44,10 @@ type firstMessageStream struct {
 	first any
 }
 
-func (r *firstMessageStream) RecvMsg(m any) error {
-	err := r.ServerStream.RecvMsg(m)
-	if err == nil && r.first == nil {
-		r.first = m
+func (s *firstMessageStream) RecvMsg(m any) error {
+	err := s.ServerStream.RecvMsg(m)
+	if err == nil && s.first == nil {
+		s.first = m
 	}
 	return err
 }
@@ -68,17 +68,17 @@ type taskAccessStream struct {
 
 // RecvMsg builds the audit line from the first message. Later messages carry user data and are not
 // inspected.
-func (v *taskAccessStream) RecvMsg(m any) error {
-	err := v.ServerStream.RecvMsg(m)
+func (s *taskAccessStream) RecvMsg(m any) error {
+	err := s.ServerStream.RecvMsg(m)
 	if err != nil {
 		return err
 	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.line != nil {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.line != nil {
 		return nil
 	}
-	l := v.w.newCallLine(v.Context(), v.method)
+	l := s.w.newCallLine(s.Context(), s.method)
 	l.Outcome = "begun"
 	switch m := m.(type) {
 	case *pb.ExecInput:
@@ -88,55 +88,55 @@ func (v *taskAccessStream) RecvMsg(m any) error {
 	case *pb.ReadLogsRequest:
 		l.Job = m.GetJobId()
 	}
-	v.line = l.Truncated()
+	s.line = l.Truncated()
 	return nil
 }
 
 // SendMsg records the start of the access at the first response, and saves the exit code of an exec
 // command.
-func (v *taskAccessStream) SendMsg(m any) error {
-	v.mu.Lock()
-	if v.line != nil && v.start.IsZero() {
-		v.recordStart()
+func (s *taskAccessStream) SendMsg(m any) error {
+	s.mu.Lock()
+	if s.line != nil && s.start.IsZero() {
+		s.recordStart()
 	}
 	if out, ok := m.(*pb.ExecOutput); ok && out.GetEnd() != nil {
 		code := out.GetEnd().GetExitCode()
-		v.exit = &code
+		s.exit = &code
 	}
-	v.mu.Unlock()
-	return v.ServerStream.SendMsg(m)
+	s.mu.Unlock()
+	return s.ServerStream.SendMsg(m)
 }
 
 // recordStart records the start of the access, unless the job's owner is reading the job's logs.
-func (v *taskAccessStream) recordStart() {
-	v.start = v.w.now()
-	job := v.w.server.LocalState().FindJob(v.line.Job)
+func (s *taskAccessStream) recordStart() {
+	s.start = s.w.now()
+	job := s.w.server.LocalState().FindJob(s.line.Job)
 	if job != nil {
-		v.line.Job, v.line.Queue = job.Id, job.GetSpec().GetQueue()
+		s.line.Job, s.line.Queue = job.Id, job.GetSpec().GetQueue()
 	}
-	if v.method != pb.ClusterService_ReadLogs_FullMethodName || job == nil || job.User != v.line.Actor {
-		started := *v.line
-		v.w.log.RecordCall(&started)
+	if s.method != pb.ClusterService_ReadLogs_FullMethodName || job == nil || job.User != s.line.Actor {
+		started := *s.line
+		s.w.log.RecordCall(&started)
 	}
 }
 
 // recordEnd records how an exec or port forwarding call ended. It returns false if the task never
 // responded.
-func (v *taskAccessStream) recordEnd(err error) bool {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.start.IsZero() {
+func (s *taskAccessStream) recordEnd(err error) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.start.IsZero() {
 		return false
 	}
-	if v.method == pb.ClusterService_ReadLogs_FullMethodName {
+	if s.method == pb.ClusterService_ReadLogs_FullMethodName {
 		return true
 	}
-	if v.exit != nil { // a client may disconnect as soon as it has the exit code
+	if s.exit != nil { // a client may disconnect as soon as it has the exit code
 		err = nil
 	}
-	now := v.w.now()
-	l := *v.line
-	l.Time, l.Outcome, l.Exit, l.Seconds = newLine(now).Time, outcomeName(fault.Kind(err)), v.exit, now.Sub(v.start).Round(time.Millisecond).Seconds()
-	v.w.log.RecordCall(&l)
+	now := s.w.now()
+	l := *s.line
+	l.Time, l.Outcome, l.Exit, l.Seconds = newLine(now).Time, outcomeName(fault.Kind(err)), s.exit, now.Sub(s.start).Round(time.Millisecond).Seconds()
+	s.w.log.RecordCall(&l)
 	return true
 }

@@ -49,14 +49,14 @@ func NewAuthorizer(src StateSource) *Authorizer {
 	return b
 }
 
-func (b *Authorizer) accessTable() *access.Table {
-	st := b.src.LocalState()
+func (a *Authorizer) accessTable() *access.Table {
+	st := a.src.LocalState()
 	version := st.AccessVersion()
-	if e := b.cached.Load(); e != nil && e.version == version {
+	if e := a.cached.Load(); e != nil && e.version == version {
 		return e.table
 	}
 	e := &cachedTable{version: version, table: access.NewTable(st)}
-	b.cached.Store(e)
+	a.cached.Store(e)
 	return e.table
 }
 
@@ -94,8 +94,8 @@ type permissionCheck struct {
 }
 
 // Authenticate returns a Principal for caller, or an error if the caller has lost access.
-func (b *Authorizer) Authenticate(caller transport.Identity, key []byte) (*Principal, error) {
-	p := &Principal{authorizer: b, caller: caller, key: key}
+func (a *Authorizer) Authenticate(caller transport.Identity, key []byte) (*Principal, error) {
+	p := &Principal{authorizer: a, caller: caller, key: key}
 	s := p.currentAccess()
 	if s.revoked != nil {
 		return nil, s.revoked
@@ -128,7 +128,7 @@ func (p *Principal) currentAccess() *accessStatus {
 	return s
 }
 
-func (b *Authorizer) nowMS() int64 { return max(b.src.LocalState().TimeMS(), b.src.Now().UnixMilli()) }
+func (a *Authorizer) nowMS() int64 { return max(a.src.LocalState().TimeMS(), a.src.Now().UnixMilli()) }
 
 // RequireInAnyQueue returns an error unless the caller may perform action in at least one queue. A
 // nil action is allowed for every authenticated caller.

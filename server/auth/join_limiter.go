@@ -38,10 +38,10 @@ type tokenBucket struct {
 
 // takeToken takes one token if available. It returns the updated bucket and reports whether a token
 // was taken. The zero bucket is full.
-func (k tokenBucket) takeToken(now time.Time, rate, burst float64) (tokenBucket, bool) {
+func (b tokenBucket) takeToken(now time.Time, rate, burst float64) (tokenBucket, bool) {
 	left := burst
-	if !k.updated.IsZero() {
-		left = min(burst, k.tokens+rate*max(0, now.Sub(k.updated).Seconds()))
+	if !b.updated.IsZero() {
+		left = min(burst, b.tokens+rate*max(0, now.Sub(b.updated).Seconds()))
 	}
 	if left < 1 {
 		return tokenBucket{tokens: left, updated: now}, false

@@ -24,13 +24,13 @@ func (p *Principal) RequireRecentLeader(needed bool) error {
 	return p.authorizer.checkRecentLeader(p.currentAccess().table)
 }
 
-func (b *Authorizer) checkRecentLeader(t *access.Table) error {
-	now := b.src.Now().UnixMilli()
-	if id, _, _ := b.src.Leader(); id != "" {
-		b.lastLeaderSeenMS.Store(now)
+func (a *Authorizer) checkRecentLeader(t *access.Table) error {
+	now := a.src.Now().UnixMilli()
+	if id, _, _ := a.src.Leader(); id != "" {
+		a.lastLeaderSeenMS.Store(now)
 		return nil
 	}
-	if since := time.Duration(now-b.lastLeaderSeenMS.Load()) * time.Millisecond; t.HasRestrictions() && since >= maxLeaderlessTime {
+	if since := time.Duration(now-a.lastLeaderSeenMS.Load()) * time.Millisecond; t.HasRestrictions() && since >= maxLeaderlessTime {
 		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this server has had no word from a leader for %s, and cannot know whose access has ended", since.Round(time.Second)).
 			Hint("ask another server, or wait until more than half of them reach each other")
 	}
@@ -72,11 +72,11 @@ func revocationCause(ctx context.Context) error {
 
 // recheckStreamsLoop periodically cancels streams whose callers have lost access. It returns when
 // no streams remain.
-func (b *Authorizer) recheckStreamsLoop() {
+func (a *Authorizer) recheckStreamsLoop() {
 	tick := time.NewTicker(streamRecheckInterval)
 	defer tick.Stop()
 	for range tick.C {
-		if !b.recheckStreams() {
+		if !a.recheckStreams() {
 			return
 		}
 	}
@@ -84,13 +84,13 @@ func (b *Authorizer) recheckStreamsLoop() {
 
 // recheckStreams cancels streams whose callers have lost access. It reports whether any streams are
 // still registered.
-func (b *Authorizer) recheckStreams() bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.rechecking = len(b.streams) > 0; !b.rechecking {
+func (a *Authorizer) recheckStreams() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.rechecking = len(a.streams) > 0; !a.rechecking {
 		return false
 	}
-	for p, cancel := range b.streams {
+	for p, cancel := range a.streams {
 		if !p.needsRecheck() {
 			continue
 		}

@@ -169,22 +169,22 @@ func removeDeadServer(s Observation) *MembershipChange {
 
 // safeToRemove reports whether the remaining voters would have a healthy quorum without m. A leader
 // never removes itself.
-func (s Observation) safeToRemove(m Member) bool {
-	return m.ID != s.Self && s.RemovalBlocker(m.ID) == ""
+func (ob Observation) safeToRemove(m Member) bool {
+	return m.ID != ob.Self && ob.RemovalBlocker(m.ID) == ""
 }
 
 // RemovalBlocker returns the reason why a member cannot be removed safely, or "" if the removal is
 // safe.
-func (s Observation) RemovalBlocker(id string) string {
-	m := s.memberByID(id)
+func (ob Observation) RemovalBlocker(id string) string {
+	m := ob.memberByID(id)
 	if m == nil || !m.Voter {
 		return ""
 	}
 	remaining, healthy := 0, 0
-	for _, o := range s.Members {
+	for _, o := range ob.Members {
 		if o.Voter && o.ID != id {
 			remaining++
-			if s.isHealthy(o.ID) {
+			if ob.isHealthy(o.ID) {
 				healthy++
 			}
 		}
@@ -204,9 +204,9 @@ func (s Observation) RemovalBlocker(id string) string {
 // before lists the voters at the time of the first call. Pass nil on the first call and the
 // returned voters on later calls. If the first call finds an even number of at least four voters,
 // the replacement is assumed to be a voter already.
-func (s Observation) CheckReplacement(id string, before []string) (missing string, voters []string) {
+func (ob Observation) CheckReplacement(id string, before []string) (missing string, voters []string) {
 	if len(before) == 0 {
-		for _, m := range s.Members {
+		for _, m := range ob.Members {
 			if m.Voter {
 				before = append(before, m.ID)
 			}
@@ -216,21 +216,21 @@ func (s Observation) CheckReplacement(id string, before []string) (missing strin
 		}
 	}
 	missing = "no new server has joined yet (if it votes already, llmos server rm does the rest)"
-	for _, m := range s.Members {
+	for _, m := range ob.Members {
 		switch {
-		case slices.Contains(before, m.ID) || !s.isHealthy(m.ID):
+		case slices.Contains(before, m.ID) || !ob.isHealthy(m.ID):
 		case m.Voter:
 			return "", before
 		default:
-			missing = "server " + m.ID + " has joined, and has no vote before it has caught up and was well for " + s.StableAfter.String()
+			missing = "server " + m.ID + " has joined, and has no vote before it has caught up and was well for " + ob.StableAfter.String()
 		}
 	}
 	return missing, before
 }
 
-func (s Observation) voterCount() int {
+func (ob Observation) voterCount() int {
 	n := 0
-	for _, m := range s.Members {
+	for _, m := range ob.Members {
 		if m.Voter {
 			n++
 		}
@@ -238,22 +238,22 @@ func (s Observation) voterCount() int {
 	return n
 }
 
-func (s Observation) isHealthy(id string) bool { return id == s.Self || s.Health[id].OK }
+func (ob Observation) isHealthy(id string) bool { return id == ob.Self || ob.Health[id].OK }
 
-func (s Observation) memberByID(id string) *Member {
-	i := slices.IndexFunc(s.Members, func(m Member) bool { return m.ID == id })
+func (ob Observation) memberByID(id string) *Member {
+	i := slices.IndexFunc(ob.Members, func(m Member) bool { return m.ID == id })
 	if i < 0 {
 		return nil
 	}
-	return &s.Members[i]
+	return &ob.Members[i]
 }
 
-func (s Observation) memberByAddr(addr string) *Member {
-	i := slices.IndexFunc(s.Members, func(m Member) bool { return m.Addr == addr })
+func (ob Observation) memberByAddr(addr string) *Member {
+	i := slices.IndexFunc(ob.Members, func(m Member) bool { return m.Addr == addr })
 	if i < 0 {
 		return nil
 	}
-	return &s.Members[i]
+	return &ob.Members[i]
 }
 
 func sortedKeys(m map[string]string) []string { return slices.Sorted(maps.Keys(m)) }

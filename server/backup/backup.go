@@ -72,23 +72,23 @@ type Contents struct {
 }
 
 // Write writes a backup file.
-func (s Contents) Write(w io.Writer) error {
-	cluster := s.State.Cluster()
+func (c Contents) Write(w io.Writer) error {
+	cluster := c.State.Cluster()
 	if cluster == nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this server has no state yet").Hint("try again in a moment")
 	}
-	meta := Metadata{ClusterID: cluster.ClusterId, Name: cluster.Name, Generation: compat.ClusterGeneration(cluster), Index: s.State.Index(),
-		TimeMS: s.State.TimeMS(), BinaryVersion: s.BinaryVersion, RecoveryKey: cluster.RecoveryKey, Servers: s.Servers}
+	meta := Metadata{ClusterID: cluster.ClusterId, Name: cluster.Name, Generation: compat.ClusterGeneration(cluster), Index: c.State.Index(),
+		TimeMS: c.State.TimeMS(), BinaryVersion: c.BinaryVersion, RecoveryKey: cluster.RecoveryKey, Servers: c.Servers}
 	out, err := newFileWriter(w)
 	if err != nil {
 		return err
 	}
 	parts := []Part{
 		{partMetadata, func(w io.Writer) error { return json.NewEncoder(w).Encode(meta) }},
-		{partKeys, func(w io.Writer) error { return s.Keys.writeEncrypted(w, meta.RecoveryKey) }},
-		{partState, func(w io.Writer) error { return fsm.WriteSnapshot(w, s.State) }},
+		{partKeys, func(w io.Writer) error { return c.Keys.writeEncrypted(w, meta.RecoveryKey) }},
+		{partState, func(w io.Writer) error { return fsm.WriteSnapshot(w, c.State) }},
 	}
-	for _, p := range append(parts, s.ExtraParts...) {
+	for _, p := range append(parts, c.ExtraParts...) {
 		if err := out.writePart(p, time.UnixMilli(meta.TimeMS)); err != nil {
 			return fmt.Errorf("write %s of the backup: %w", p.Name, err)
 		}

@@ -55,17 +55,17 @@ func NewScheduler(dir string, source func(*state.State) (Contents, error), log *
 
 // Run writes a backup every 6 hours, and whenever RequestPreUpgradeBackup requests a backup, until
 // ctx is done. Run retries a failed periodic backup after 10 minutes. now returns the current state.
-func (k *Scheduler) Run(ctx context.Context, now func() *state.State) {
+func (sc *Scheduler) Run(ctx context.Context, now func() *state.State) {
 	started := time.Now()
 	notBefore := started
 	for {
 		select {
-		case <-time.After(max(time.Until(k.nextBackupTime(started)), time.Until(notBefore))):
-			k.writeAndPrune(ctx, periodicPrefix+time.Now().UTC().Format(timeLayout), now(), periodicPrefix, maxPeriodicBackups)
+		case <-time.After(max(time.Until(sc.nextBackupTime(started)), time.Until(notBefore))):
+			sc.writeAndPrune(ctx, periodicPrefix+time.Now().UTC().Format(timeLayout), now(), periodicPrefix, maxPeriodicBackups)
 			started = time.Now()
 			notBefore = started.Add(retryDelay)
-		case r := <-k.preUpgrade:
-			k.writeAndPrune(ctx, preUpgradeName(r.version), r.state, preUpgradePrefix, maxPreUpgradeBackups)
+		case r := <-sc.preUpgrade:
+			sc.writeAndPrune(ctx, preUpgradeName(r.version), r.state, preUpgradePrefix, maxPreUpgradeBackups)
 		case <-ctx.Done():
 			return
 		}
@@ -74,8 +74,8 @@ func (k *Scheduler) Run(ctx context.Context, now func() *state.State) {
 
 // LastBackupTime returns the time in the file name of the newest periodic backup, or the zero time
 // if there is none.
-func (k *Scheduler) LastBackupTime() time.Time {
-	files := k.listBackups(periodicPrefix)
+func (sc *Scheduler) LastBackupTime() time.Time {
+	files := sc.listBackups(periodicPrefix)
 	if len(files) == 0 {
 		return time.Time{}
 	}
@@ -88,8 +88,8 @@ func (k *Scheduler) LastBackupTime() time.Time {
 }
 
 // nextBackupTime returns the time of the next periodic backup.
-func (k *Scheduler) nextBackupTime(started time.Time) time.Time {
-	last := k.LastBackupTime()
+func (sc *Scheduler) nextBackupTime(started time.Time) time.Time {
+	last := sc.LastBackupTime()
 	if last.IsZero() || last.After(started) { // a future time means that the clock was ahead
 		return started.Add(firstBackupDelay)
 	}
@@ -100,44 +100,44 @@ func preUpgradeName(version uint32) string { return fmt.Sprintf("%s%06d", preUpg
 
 // RequestPreUpgradeBackup requests a backup of s, the last state that older binaries can read. It
 // does not block.
-func (k *Scheduler) RequestPreUpgradeBackup(s *state.State, version uint32) {
-	if _, err := os.Stat(k.backupPath(preUpgradeName(version))); err == nil || s.Cluster() == nil {
+func (sc *Scheduler) RequestPreUpgradeBackup(s *state.State, version uint32) {
+	if _, err := os.Stat(sc.backupPath(preUpgradeName(version))); err == nil || s.Cluster() == nil {
 		return // the backup exists (log replay after a restart), or the state is empty
 	}
 	select {
-	case k.preUpgrade <- preUpgradeRequest{s, version}:
+	case sc.preUpgrade <- preUpgradeRequest{s, version}:
 	default: // log replay can raise several versions in a row; the earliest backups matter most
 	}
 }
 
-func (k *Scheduler) backupPath(name string) string { return filepath.Join(k.dir, name+fileSuffix) }
+func (sc *Scheduler) backupPath(name string) string { return filepath.Join(sc.dir, name+fileSuffix) }
 
 // listBackups returns the backup files with the given prefix, oldest first.
-func (k *Scheduler) listBackups(prefix string) []string {
-	found, _ := filepath.Glob(filepath.Join(k.dir, prefix+"*"+fileSuffix)) // fails only for a malformed pattern
+func (sc *Scheduler) listBackups(prefix string) []string {
+	found, _ := filepath.Glob(filepath.Join(sc.dir, prefix+"*"+fileSuffix)) // fails only for a malformed pattern
 	slices.Sort(found)
 	return found
 }
 
-func (k *Scheduler) writeAndPrune(ctx context.Context, name string, s *state.State, kind string, limit int) {
+func (sc *Scheduler) writeAndPrune(ctx context.Context, name string, s *state.State, kind string, limit int) {
 	if s.Cluster() == nil {
 		return
 	}
-	source, err := k.contents(s)
+	source, err := sc.contents(s)
 	if err == nil {
-		err = os.MkdirAll(k.dir, 0o700)
+		err = os.MkdirAll(sc.dir, 0o700)
 	}
 	if err == nil {
-		_, err = SaveAndVerify(k.backupPath(name), true, func(w io.Writer) error { return source.Write(NewThrottledWriter(ctx, w)) })
+		_, err = SaveAndVerify(sc.backupPath(name), true, func(w io.Writer) error { return source.Write(NewThrottledWriter(ctx, w)) })
 	}
 	if err != nil {
-		k.log.Warn("this server's own backup was not written", "error", err)
+		sc.log.Warn("this server's own backup was not written", "error", err)
 		return
 	}
-	files := k.listBackups(kind)
+	files := sc.listBackups(kind)
 	for _, old := range files[:max(len(files)-limit, 0)] {
 		if err := os.Remove(old); err != nil {
-			k.log.Warn("an old backup was not removed", "error", err)
+			sc.log.Warn("an old backup was not removed", "error", err)
 		}
 	}
 }
@@ -156,11 +156,11 @@ type throttledWriter struct {
 
 // Write sleeps in proportion to the time since the previous write and then writes b. Time spent in
 // the underlying writer is not counted, because a slow receiver uses no CPU.
-func (e *throttledWriter) Write(b []byte) (int, error) {
-	if err := ctxtime.Sleep(e.ctx, throttleFactor*time.Since(e.lastWrite)); err != nil {
+func (w *throttledWriter) Write(b []byte) (int, error) {
+	if err := ctxtime.Sleep(w.ctx, throttleFactor*time.Since(w.lastWrite)); err != nil {
 		return 0, err
 	}
-	n, err := e.w.Write(b)
-	e.lastWrite = time.Now()
+	n, err := w.w.Write(b)
+	w.lastWrite = time.Now()
 	return n, err
 }

@@ -40,47 +40,47 @@ type timeEstimator struct {
 type forwardJump struct{ from, size time.Duration }
 
 // recordReading stores a reading of another member's wall clock.
-func (a *timeEstimator) recordReading(member string, r clockReading) {
-	if a.others == nil {
-		a.others = map[string]clockReading{}
+func (e *timeEstimator) recordReading(member string, r clockReading) {
+	if e.others == nil {
+		e.others = map[string]clockReading{}
 	}
-	if _, known := a.others[member]; known || len(a.others) < maxTrackedMembers {
-		a.others[member] = r
+	if _, known := e.others[member]; known || len(e.others) < maxTrackedMembers {
+		e.others[member] = r
 	}
 }
 
 // startTerm starts a leader term. Cluster time continues from the timestamp of the latest log entry
 // or from the majority's time, whichever is later.
-func (a *timeEstimator) startTerm(newest time.Duration, now clockReading) {
-	a.recomputeMajorityOffset(now)
-	a.lastMono, a.lastTime, a.jumps = now.mono, max(newest, now.mono+a.majorityOffset), nil
+func (e *timeEstimator) startTerm(newest time.Duration, now clockReading) {
+	e.recomputeMajorityOffset(now)
+	e.lastMono, e.lastTime, e.jumps = now.mono, max(newest, now.mono+e.majorityOffset), nil
 }
 
 // clusterTime returns the cluster time, which never decreases. Cluster time gets ahead of the
 // majority's clocks only if those clocks are set back.
-func (a *timeEstimator) clusterTime(now clockReading) time.Duration {
-	if now.mono >= a.lastRecompute+recomputeInterval {
-		a.recomputeMajorityOffset(now)
+func (e *timeEstimator) clusterTime(now clockReading) time.Duration {
+	if now.mono >= e.lastRecompute+recomputeInterval {
+		e.recomputeMajorityOffset(now)
 	}
-	elapsed := max(now.mono-a.lastMono, 0)
-	a.lastMono += elapsed
-	a.lastTime += elapsed
-	switch behind := a.lastMono + a.majorityOffset - a.lastTime; {
+	elapsed := max(now.mono-e.lastMono, 0)
+	e.lastMono += elapsed
+	e.lastTime += elapsed
+	switch behind := e.lastMono + e.majorityOffset - e.lastTime; {
 	case behind > MaxSkew:
-		a.jumps = append(a.jumps, forwardJump{from: a.lastTime, size: behind})
-		a.jumps = a.jumps[max(0, len(a.jumps)-maxRecordedJumps):]
-		a.lastTime += behind
+		e.jumps = append(e.jumps, forwardJump{from: e.lastTime, size: behind})
+		e.jumps = e.jumps[max(0, len(e.jumps)-maxRecordedJumps):]
+		e.lastTime += behind
 	case behind > 0:
-		a.lastTime += min(elapsed/slewDivisor, behind)
+		e.lastTime += min(elapsed/slewDivisor, behind)
 	default:
-		a.lastTime -= min(elapsed/slewDivisor, -behind)
+		e.lastTime -= min(elapsed/slewDivisor, -behind)
 	}
-	return a.lastTime
+	return e.lastTime
 }
 
 // jumpedSince returns the total size of the forward jumps since the given cluster time.
-func (a *timeEstimator) jumpedSince(since time.Duration) (sum time.Duration) {
-	for _, s := range a.jumps {
+func (e *timeEstimator) jumpedSince(since time.Duration) (sum time.Duration) {
+	for _, s := range e.jumps {
 		if s.from >= since {
 			sum += s.size
 		}
@@ -90,8 +90,8 @@ func (a *timeEstimator) jumpedSince(since time.Duration) (sum time.Duration) {
 
 // localSkew returns how far this host's wall clock is ahead of the median of the other clocks,
 // negative if behind. It returns 0 unless most other clocks differ by more than MaxSkew.
-func (a *timeEstimator) localSkew(now clockReading) time.Duration {
-	offsets := a.freshPeerOffsets(now)
+func (e *timeEstimator) localSkew(now clockReading) time.Duration {
+	offsets := e.freshPeerOffsets(now)
 	differ := 0
 	for _, offset := range offsets {
 		if (offset - now.offset()).Abs() > MaxSkew {
@@ -106,20 +106,20 @@ func (a *timeEstimator) localSkew(now clockReading) time.Duration {
 
 // recomputeMajorityOffset sets majorityOffset to the median offset of all clocks. The local clock
 // is preferred if it is within MaxSkew of the median, because local readings have no network delay.
-func (a *timeEstimator) recomputeMajorityOffset(now clockReading) {
-	a.lastRecompute = now.mono
-	a.majorityOffset = lowerMedian(append(a.freshPeerOffsets(now), now.offset()))
-	if (a.majorityOffset - now.offset()).Abs() <= MaxSkew {
-		a.majorityOffset = now.offset()
+func (e *timeEstimator) recomputeMajorityOffset(now clockReading) {
+	e.lastRecompute = now.mono
+	e.majorityOffset = lowerMedian(append(e.freshPeerOffsets(now), now.offset()))
+	if (e.majorityOffset - now.offset()).Abs() <= MaxSkew {
+		e.majorityOffset = now.offset()
 	}
 }
 
 // freshPeerOffsets returns the offsets of the other members' clocks. It deletes readings older than
 // readingTTL.
-func (a *timeEstimator) freshPeerOffsets(now clockReading) (offsets []time.Duration) {
-	for member, r := range a.others {
+func (e *timeEstimator) freshPeerOffsets(now clockReading) (offsets []time.Duration) {
+	for member, r := range e.others {
 		if now.mono-r.mono > readingTTL {
-			delete(a.others, member)
+			delete(e.others, member)
 			continue
 		}
 		offsets = append(offsets, r.offset())

@@ -37,40 +37,40 @@ type fastFailover struct {
 }
 
 // enableFastFailover starts watching for the exit of r's leader.
-func (w *Transport) enableFastFailover(r *raft.Raft) {
-	w.stream.failover.Store(&fastFailover{raft: r, transport: w})
+func (t *Transport) enableFastFailover(r *raft.Raft) {
+	t.stream.failover.Store(&fastFailover{raft: r, transport: t})
 }
 
 // handleDisconnect is called when a connection from server closes. If server is the leader and its
 // process has exited, handleDisconnect starts an election.
-func (s *fastFailover) handleDisconnect(server string) {
-	if !s.isFollowerOf(server) || !s.probing.CompareAndSwap(false, true) {
+func (f *fastFailover) handleDisconnect(server string) {
+	if !f.isFollowerOf(server) || !f.probing.CompareAndSwap(false, true) {
 		return
 	}
-	defer s.probing.Store(false)
-	ctx, start, term := s.transport.stream.running, time.Now(), s.raft.CurrentTerm()
-	before, isVoter := s.campaignOrder(server)
-	if !isVoter || !s.refusesConnections(ctx, server) || ctxtime.Sleep(ctx, time.Duration(before)*campaignStagger) != nil {
+	defer f.probing.Store(false)
+	ctx, start, term := f.transport.stream.running, time.Now(), f.raft.CurrentTerm()
+	before, isVoter := f.campaignOrder(server)
+	if !isVoter || !f.refusesConnections(ctx, server) || ctxtime.Sleep(ctx, time.Duration(before)*campaignStagger) != nil {
 		return
 	}
-	if s.isFollowerOf(server) && s.raft.CurrentTerm() == term && s.raft.LastContact().Before(start.Add(leaderProbeInterval)) {
-		s.transport.Gate.Campaign()
+	if f.isFollowerOf(server) && f.raft.CurrentTerm() == term && f.raft.LastContact().Before(start.Add(leaderProbeInterval)) {
+		f.transport.Gate.Campaign()
 	}
 }
 
-func (s *fastFailover) isFollowerOf(leader string) bool {
-	_, id := s.raft.LeaderWithID()
-	return string(id) == leader && s.raft.State() == raft.Follower
+func (f *fastFailover) isFollowerOf(leader string) bool {
+	_, id := f.raft.LeaderWithID()
+	return string(id) == leader && f.raft.State() == raft.Follower
 }
 
 // refusesConnections reports whether the server's address refuses connections.
-func (s *fastFailover) refusesConnections(ctx context.Context, server string) bool {
-	addr, err := s.transport.stream.addrs.ServerAddr(raft.ServerID(server))
+func (f *fastFailover) refusesConnections(ctx context.Context, server string) bool {
+	addr, err := f.transport.stream.addrs.ServerAddr(raft.ServerID(server))
 	if err != nil {
 		return false
 	}
 	for range maxLeaderProbes {
-		conn, err := s.transport.stream.Dial(addr, leaderProbeTimeout)
+		conn, err := f.transport.stream.Dial(addr, leaderProbeTimeout)
 		if err == nil {
 			_ = conn.Close()
 			return false
@@ -78,7 +78,7 @@ func (s *fastFailover) refusesConnections(ctx context.Context, server string) bo
 		if errors.Is(err, syscall.ECONNREFUSED) {
 			return true
 		}
-		if !s.isFollowerOf(server) || ctxtime.Sleep(ctx, leaderProbeInterval) != nil {
+		if !f.isFollowerOf(server) || ctxtime.Sleep(ctx, leaderProbeInterval) != nil {
 			return false
 		}
 	}
@@ -87,8 +87,8 @@ func (s *fastFailover) refusesConnections(ctx context.Context, server string) bo
 
 // campaignOrder returns the number of voters that campaign before this server, and whether this
 // server is a voter. Campaigns are staggered because simultaneous candidates would split the vote.
-func (s *fastFailover) campaignOrder(leader string) (before int, isVoter bool) {
-	configuration := s.raft.GetConfiguration()
+func (f *fastFailover) campaignOrder(leader string) (before int, isVoter bool) {
+	configuration := f.raft.GetConfiguration()
 	if configuration.Error() != nil {
 		return 0, false
 	}
@@ -99,7 +99,7 @@ func (s *fastFailover) campaignOrder(leader string) (before int, isVoter bool) {
 		}
 	}
 	slices.Sort(candidates)
-	return slices.BinarySearch(candidates, s.transport.stream.addrs.self)
+	return slices.BinarySearch(candidates, f.transport.stream.addrs.self)
 }
 
 // Accept returns the next connection from another server, wrapped to detect when the peer

@@ -27,8 +27,8 @@ func (n *named) Read(b []byte) (int, error) { return n.in.Read(b) }
 
 type naming struct{ net.Listener }
 
-func (l naming) Accept() (net.Conn, error) {
-	conn, err := l.Listener.Accept()
+func (n naming) Accept() (net.Conn, error) {
+	conn, err := n.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
@@ -40,7 +40,7 @@ func (l naming) Accept() (net.Conn, error) {
 // applied is a state machine that says when an entry has come.
 type signalingFSM chan struct{}
 
-func (a signalingFSM) Apply(*raft.Log) any               { a <- struct{}{}; return nil }
+func (f signalingFSM) Apply(*raft.Log) any               { f <- struct{}{}; return nil }
 func (signalingFSM) Snapshot() (raft.FSMSnapshot, error) { return nil, raft.ErrNothingNewToSnapshot }
 func (signalingFSM) Restore(io.ReadCloser) error         { return nil }
 

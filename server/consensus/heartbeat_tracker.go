@@ -37,93 +37,93 @@ func newHeartbeatTracker(shouldHold func(string, uint64) bool) *heartbeatTracker
 
 // recordResponse records a response to a heartbeat that was sent at start. isFollower is true if
 // the peer accepted this server as leader.
-func (r *heartbeatTracker) recordResponse(id raft.ServerID, start time.Time, isFollower bool) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.releaseCalls(id)
-	if isFollower && start.After(r.lastAcked[id]) {
-		r.lastAcked[id] = start
+func (h *heartbeatTracker) recordResponse(id raft.ServerID, start time.Time, isFollower bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.releaseCalls(id)
+	if isFollower && start.After(h.lastAcked[id]) {
+		h.lastAcked[id] = start
 	}
 }
 
 // recordFailure records a failed heartbeat in the given term.
-func (r *heartbeatTracker) recordFailure(id raft.ServerID, term uint64) {
-	shouldHold := r.shouldHold(string(id), term)
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if !shouldHold || r.stopped {
-		r.releaseCalls(id)
-	} else if r.unreachable[id] == nil {
-		r.unreachable[id] = make(chan struct{})
+func (h *heartbeatTracker) recordFailure(id raft.ServerID, term uint64) {
+	shouldHold := h.shouldHold(string(id), term)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if !shouldHold || h.stopped {
+		h.releaseCalls(id)
+	} else if h.unreachable[id] == nil {
+		h.unreachable[id] = make(chan struct{})
 	}
 }
 
-// releaseCalls unblocks the RPCs to a server. The caller must hold r.mu.
-func (r *heartbeatTracker) releaseCalls(id raft.ServerID) {
-	if wait := r.unreachable[id]; wait != nil {
+// releaseCalls unblocks the RPCs to a server. The caller must hold h.mu.
+func (h *heartbeatTracker) releaseCalls(id raft.ServerID) {
+	if wait := h.unreachable[id]; wait != nil {
 		close(wait)
-		delete(r.unreachable, id)
+		delete(h.unreachable, id)
 	}
 }
 
 // waitReachable blocks until replication RPCs to the server may proceed.
-func (r *heartbeatTracker) waitReachable(id raft.ServerID) {
-	r.mu.Lock()
-	wait := r.unreachable[id]
-	r.mu.Unlock()
+func (h *heartbeatTracker) waitReachable(id raft.ServerID) {
+	h.mu.Lock()
+	wait := h.unreachable[id]
+	h.mu.Unlock()
 	if wait != nil {
 		<-wait
 	}
 }
 
 // ackedSince reports whether the follower acknowledged a heartbeat that was sent at or after t.
-func (r *heartbeatTracker) ackedSince(id string, t time.Time) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	sentAt, ok := r.lastAcked[raft.ServerID(id)]
+func (h *heartbeatTracker) ackedSince(id string, t time.Time) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	sentAt, ok := h.lastAcked[raft.ServerID(id)]
 	return ok && !sentAt.Before(t)
 }
 
 // stop unblocks all current and future RPCs.
-func (r *heartbeatTracker) stop() {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.stopped = true
-	for id := range r.unreachable {
-		r.releaseCalls(id)
+func (h *heartbeatTracker) stop() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.stopped = true
+	for id := range h.unreachable {
+		h.releaseCalls(id)
 	}
 }
 
 // AppendEntries sends a heartbeat or log entries to a server. See heartbeatTracker.
-func (w *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
+func (t *Transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	if !isHeartbeat(args) {
-		w.heartbeats.waitReachable(id)
-		if err := w.NetworkTransport.AppendEntries(id, addr, args, resp); err != nil {
+		t.heartbeats.waitReachable(id)
+		if err := t.NetworkTransport.AppendEntries(id, addr, args, resp); err != nil {
 			return err
 		}
-		return w.waitEntriesDurable(args)
+		return t.waitEntriesDurable(args)
 	}
 	start := time.Now()
-	err := w.NetworkTransport.AppendEntries(id, addr, args, resp)
+	err := t.NetworkTransport.AppendEntries(id, addr, args, resp)
 	if err != nil {
-		w.heartbeats.recordFailure(id, args.Term)
+		t.heartbeats.recordFailure(id, args.Term)
 	} else {
-		w.heartbeats.recordResponse(id, start, resp.Success && resp.Term == args.Term)
+		t.heartbeats.recordResponse(id, start, resp.Success && resp.Term == args.Term)
 	}
 	return err
 }
 
 // InstallSnapshot sends a snapshot and the matching archive to a server. See heartbeatTracker.
-func (w *Transport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
-	w.heartbeats.waitReachable(id)
-	data, size, cleanup, err := archive.PrependToSnapshot(w.archive, w.dir, args.LastLogIndex, data, args.Size)
+func (t *Transport) InstallSnapshot(id raft.ServerID, addr raft.ServerAddress, args *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
+	t.heartbeats.waitReachable(id)
+	data, size, cleanup, err := archive.PrependToSnapshot(t.archive, t.dir, args.LastLogIndex, data, args.Size)
 	if err != nil {
 		return err
 	}
 	defer cleanup()
 	withArchive := *args
 	withArchive.Size = size
-	return w.NetworkTransport.InstallSnapshot(id, addr, &withArchive, resp, data)
+	return t.NetworkTransport.InstallSnapshot(id, addr, &withArchive, resp, data)
 }
 
 // isHeartbeat reports whether a request is a heartbeat, by the same rule as raft.NetworkTransport.

@@ -31,16 +31,16 @@ type warningDeduper struct {
 
 // isRecentRepeat reports whether key was logged within repeatedWarningInterval. If not, it records
 // the current time for key.
-func (c *warningDeduper) isRecentRepeat(key string, now time.Time) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if last, ok := c.last[key]; ok && now.Sub(last) < repeatedWarningInterval {
+func (d *warningDeduper) isRecentRepeat(key string, now time.Time) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if last, ok := d.last[key]; ok && now.Sub(last) < repeatedWarningInterval {
 		return true
 	}
-	if len(c.last) >= maxTrackedWarnings {
-		clear(c.last)
+	if len(d.last) >= maxTrackedWarnings {
+		clear(d.last)
 	}
-	c.last[key] = now
+	d.last[key] = now
 	return false
 }
 

@@ -20,13 +20,13 @@ type appendPipeline struct {
 
 // AppendEntriesPipeline opens a connection that sends entries without waiting for earlier
 // responses. See appendPipeline.
-func (w *Transport) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddress) (raft.AppendPipeline, error) {
-	inner, err := w.NetworkTransport.AppendEntriesPipeline(id, addr)
+func (t *Transport) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddress) (raft.AppendPipeline, error) {
+	inner, err := t.NetworkTransport.AppendEntriesPipeline(id, addr)
 	if err != nil {
 		return nil, err
 	}
 	p := &appendPipeline{AppendPipeline: inner, responses: make(chan raft.AppendFuture), closed: make(chan struct{})}
-	go p.forwardResponses(w.waitEntriesDurable)
+	go p.forwardResponses(t.waitEntriesDurable)
 	return p, nil
 }
 

@@ -51,18 +51,18 @@ func (s *script) Apply(data []byte) applyFuture {
 	return scripted{s, e, s.index.Add(1)}
 }
 
-func (p scripted) Wait() (applyResult, error) {
-	if p.s.hold != nil {
-		<-p.s.hold
+func (s scripted) Wait() (applyResult, error) {
+	if s.s.hold != nil {
+		<-s.s.hold
 	}
-	if p.s.answer != nil {
-		if err := p.s.answer(p.entry); err != nil {
+	if s.s.answer != nil {
+		if err := s.s.answer(s.entry); err != nil {
 			return applyResult{}, classifyApplyError(err)
 		}
 	}
-	out := applyResult{index: p.index}
-	for _, c := range p.entry.Commands {
-		out.results = append(out.results, &pb.Result{Index: p.index, JobId: c.GetStopJob().GetJobId()})
+	out := applyResult{index: s.index}
+	for _, c := range s.entry.Commands {
+		out.results = append(out.results, &pb.Result{Index: s.index, JobId: c.GetStopJob().GetJobId()})
 	}
 	return out, nil
 }

@@ -35,15 +35,15 @@ type Transport struct {
 
 // waitEntriesDurable blocks until the entries in call are durable on this server's disk. Raft must
 // not receive a follower's response earlier; see raftstore.LogStore.EnableAsyncLeaderWrites.
-func (w *Transport) waitEntriesDurable(call *raft.AppendEntriesRequest) error {
+func (t *Transport) waitEntriesDurable(call *raft.AppendEntriesRequest) error {
 	if n := len(call.Entries); n > 0 {
-		return w.waitDurable(call.Entries[n-1].Index)
+		return t.waitDurable(call.Entries[n-1].Index)
 	}
 	return nil
 }
 
 // SetHeartbeatHandler ignores the handler, as raft.Transport permits. See Transport for the reason.
-func (w *Transport) SetHeartbeatHandler(func(raft.RPC)) {}
+func (t *Transport) SetHeartbeatHandler(func(raft.RPC)) {}
 
 var (
 	_ raft.Transport   = (*Transport)(nil)
@@ -52,30 +52,30 @@ var (
 )
 
 // Consumer returns the incoming RPCs, except for those that the election gate rejects.
-func (w *Transport) Consumer() <-chan raft.RPC { return w.Gate.Consumer(w.NetworkTransport.Consumer()) }
+func (t *Transport) Consumer() <-chan raft.RPC { return t.Gate.Consumer(t.NetworkTransport.Consumer()) }
 
 // RequestPreVote sends a pre-vote request. While the election gate forbids campaigning, it sends
 // nothing and leaves resp as a rejection.
-func (w *Transport) RequestPreVote(id raft.ServerID, addr raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	if !w.Gate.CanCampaign() {
+func (t *Transport) RequestPreVote(id raft.ServerID, addr raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	if !t.Gate.CanCampaign() {
 		return nil
 	}
-	return w.NetworkTransport.RequestPreVote(id, addr, args, resp)
+	return t.NetworkTransport.RequestPreVote(id, addr, args, resp)
 }
 
 // RequestVote sends a vote request, subject to the election gate like RequestPreVote.
-func (w *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	if !w.Gate.CanCampaign() {
+func (t *Transport) RequestVote(id raft.ServerID, addr raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
+	if !t.Gate.CanCampaign() {
 		return nil
 	}
-	return w.NetworkTransport.RequestVote(id, addr, args, resp)
+	return t.NetworkTransport.RequestVote(id, addr, args, resp)
 }
 
 // Close closes the transport.
-func (w *Transport) Close() error {
-	w.Gate.Close()
-	w.stream.stop()
-	return w.NetworkTransport.Close()
+func (t *Transport) Close() error {
+	t.Gate.Close()
+	t.stream.stop()
+	return t.NetworkTransport.Close()
 }
 
 // transportConfig configures a Transport.
@@ -116,9 +116,9 @@ func newTransport(c transportConfig, logger hclog.Logger, isLeader func(term uin
 
 // abortCalls makes all current and future outgoing RPCs fail. Otherwise an RPC to an unresponsive
 // server would delay Raft's shutdown by raftIOTimeout.
-func (w *Transport) abortCalls() {
-	w.heartbeats.stop()
-	w.stream.abortConns()
+func (t *Transport) abortCalls() {
+	t.heartbeats.stop()
+	t.stream.abortConns()
 }
 
 // addressProvider resolves a server ID to the latest known address, which may be newer than the
@@ -132,11 +132,11 @@ type addressProvider struct {
 
 // ServerAddr returns ID@host:port for another server. For this server it returns host:port, because
 // Raft uses that address only to advertise it.
-func (l addressProvider) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
-	if string(id) == l.self {
-		return raft.ServerAddress(l.addr), nil
+func (p addressProvider) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
+	if string(id) == p.self {
+		return raft.ServerAddress(p.addr), nil
 	}
-	if addr, ok := l.locate(string(id)); ok {
+	if addr, ok := p.locate(string(id)); ok {
 		return raft.ServerAddress(string(id) + idAddrSeparator + addr), nil
 	}
 	return "", fmt.Errorf("no address of server %s is known", id)

@@ -25,43 +25,43 @@ func compareSubmitOrder(a, b *pb.Job) int {
 
 // findPosition returns the chunk index and the offset at which j is stored or would be inserted.
 // The bucket must not be empty.
-func (l *jobBucket[T]) findPosition(j *pb.Job) (part, at int, exists bool) {
-	part = len(l.chunks) - 1
+func (b *jobBucket[T]) findPosition(j *pb.Job) (part, at int, exists bool) {
+	part = len(b.chunks) - 1
 	// Fast path: new jobs usually sort last.
-	if last := l.chunks[part]; compareSubmitOrder(last[len(last)-1], j) < 0 {
+	if last := b.chunks[part]; compareSubmitOrder(last[len(last)-1], j) < 0 {
 		return part, len(last), false
 	}
-	part = sort.Search(part, func(i int) bool { return compareSubmitOrder(l.chunks[i+1][0], j) > 0 })
-	at, exists = slices.BinarySearchFunc(l.chunks[part], j, compareSubmitOrder)
+	part = sort.Search(part, func(i int) bool { return compareSubmitOrder(b.chunks[i+1][0], j) > 0 })
+	at, exists = slices.BinarySearchFunc(b.chunks[part], j, compareSubmitOrder)
 	return part, at, exists
 }
 
-func (l *jobBucket[T]) add(j *pb.Job) {
-	if len(l.chunks) == 0 {
-		l.chunks = [][]*pb.Job{{j}}
+func (b *jobBucket[T]) add(j *pb.Job) {
+	if len(b.chunks) == 0 {
+		b.chunks = [][]*pb.Job{{j}}
 		return
 	}
-	i, at, _ := l.findPosition(j)
-	switch part := l.chunks[i]; {
+	i, at, _ := b.findPosition(j)
+	switch part := b.chunks[i]; {
 	case len(part) < maxJobsPerChunk:
-		l.chunks[i] = slices.Insert(part, at, j)
+		b.chunks[i] = slices.Insert(part, at, j)
 	case at == maxJobsPerChunk:
-		l.chunks = slices.Insert(l.chunks, i+1, []*pb.Job{j})
+		b.chunks = slices.Insert(b.chunks, i+1, []*pb.Job{j})
 	default:
 		part = slices.Insert(part, at, j)
-		l.chunks = slices.Replace(l.chunks, i, i+1, slices.Clone(part[:maxJobsPerChunk/2]), slices.Clone(part[maxJobsPerChunk/2:]))
+		b.chunks = slices.Replace(b.chunks, i, i+1, slices.Clone(part[:maxJobsPerChunk/2]), slices.Clone(part[maxJobsPerChunk/2:]))
 	}
 }
 
-func (l *jobBucket[T]) remove(j *pb.Job) {
-	i, at, _ := l.findPosition(j)
-	if l.chunks[i] = slices.Delete(l.chunks[i], at, at+1); len(l.chunks[i]) == 0 {
-		l.chunks = slices.Delete(l.chunks, i, i+1)
+func (b *jobBucket[T]) remove(j *pb.Job) {
+	i, at, _ := b.findPosition(j)
+	if b.chunks[i] = slices.Delete(b.chunks[i], at, at+1); len(b.chunks[i]) == 0 {
+		b.chunks = slices.Delete(b.chunks, i, i+1)
 	}
 }
 
-func (l *jobBucket[T]) all(yield func(*pb.Job) bool) {
-	for _, part := range l.chunks {
+func (b *jobBucket[T]) all(yield func(*pb.Job) bool) {
+	for _, part := range b.chunks {
 		for _, j := range part {
 			if !yield(j) {
 				return
@@ -72,22 +72,22 @@ func (l *jobBucket[T]) all(yield func(*pb.Job) bool) {
 
 // countBetween returns the number of jobs in the bucket that were submitted strictly between after
 // and before. Neither job needs to be in the bucket. A nil before counts to the end.
-func (l *jobBucket[T]) countBetween(after, before *pb.Job) int {
-	if len(l.chunks) == 0 {
+func (b *jobBucket[T]) countBetween(after, before *pb.Job) int {
+	if len(b.chunks) == 0 {
 		return 0
 	}
-	first, from, exists := l.findPosition(after)
+	first, from, exists := b.findPosition(after)
 	if exists {
 		from++
 	}
-	last, n := len(l.chunks), 0
+	last, n := len(b.chunks), 0
 	if before != nil {
-		last, n, _ = l.findPosition(before)
+		last, n, _ = b.findPosition(before)
 	}
 	if last < first {
 		return 0
 	}
-	for _, part := range l.chunks[first:last] {
+	for _, part := range b.chunks[first:last] {
 		n += len(part)
 	}
 	return max(0, n-from)

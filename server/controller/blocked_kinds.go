@@ -71,15 +71,15 @@ func blockedKindsAfterPass(plan *scheduler.Plan, pending []scheduler.Job, elasti
 
 // canSkipPass reports whether a newly submitted job has the same kind as a job that is already
 // blocked. If so, the job is added to skipped.
-func (w *blockedKindCache) canSkipPass(j *scheduler.Job) bool {
-	if len(w.kinds) == 0 {
+func (c *blockedKindCache) canSkipPass(j *scheduler.Job) bool {
+	if len(c.kinds) == 0 {
 		return false
 	}
 	k, simple := simpleJobKind(j)
-	_, waits := w.kinds[k]
+	_, waits := c.kinds[k]
 	if !simple || !waits {
 		return false
 	}
-	w.skipped[j.ID] = true
+	c.skipped[j.ID] = true
 	return true
 }

@@ -262,11 +262,11 @@ func (p *tierPlanner) buildPlan() tierPlan {
 	return out
 }
 
-func (f stepRetention) tier() pb.Tier {
+func (r stepRetention) tier() pb.Tier {
 	switch {
-	case !f.disk: // includes steps about to be pruned, which must not be written to disk
+	case !r.disk: // includes steps about to be pruned, which must not be written to disk
 		return pb.Tier_TIER_MEMORY
-	case f.memory:
+	case r.memory:
 		return pb.Tier_TIER_BOTH
 	}
 	return pb.Tier_TIER_UNSPECIFIED

@@ -342,22 +342,22 @@ const (
 )
 
 // finish frees the slot and reports whether the proposal is known to have been applied.
-func (l *proposalSlot) finish(ev ProposalDone, now time.Duration) bool {
-	l.inflightID = 0
+func (s *proposalSlot) finish(ev ProposalDone, now time.Duration) bool {
+	s.inflightID = 0
 	if ev.Err != nil {
-		l.retryAt = now + min(maxRetryDelay, minRetryDelay<<min(l.failures, 10))
-		l.failures++
+		s.retryAt = now + min(maxRetryDelay, minRetryDelay<<min(s.failures, 10))
+		s.failures++
 		return false
 	}
-	l.failures, l.retryAt = 0, 0
+	s.failures, s.retryAt = 0, 0
 	for _, r := range ev.Results {
-		l.appliedIndex = max(l.appliedIndex, r.GetIndex())
+		s.appliedIndex = max(s.appliedIndex, r.GetIndex())
 	}
 	return true
 }
 
 // canPropose reports whether the slot is free and not in backoff. If seen is true, the state must
 // also include the slot's last proposal, which prevents making the same decision twice.
-func (l *proposalSlot) canPropose(c *Controller, seen bool) bool {
-	return l.inflightID == 0 && c.now >= l.retryAt && (!seen || c.st.Index() >= l.appliedIndex)
+func (s *proposalSlot) canPropose(c *Controller, seen bool) bool {
+	return s.inflightID == 0 && c.now >= s.retryAt && (!seen || c.st.Index() >= s.appliedIndex)
 }

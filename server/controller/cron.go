@@ -14,21 +14,21 @@ type nextCronRun struct {
 	ok       bool
 }
 
-func (d *timerScan) fireCronIfDue(e *jobEntry) {
+func (t *timerScan) fireCronIfDue(e *jobEntry) {
 	j := e.job
 	if e.nextRun.job != j {
 		e.nextRun = nextCronRun{job: j}
-		if s, err := cron.ParseSchedule(j.GetSpec().GetCron(), d.c.cfg.LoadLocation); err == nil {
+		if s, err := cron.ParseSchedule(j.GetSpec().GetCron(), t.c.cfg.LoadLocation); err == nil {
 			e.nextRun.schedule = s
 			e.nextRun.atMS, e.nextRun.ok = s.NextDue(j)
 		}
 	}
-	if !e.nextRun.ok || !d.isDue(e.nextRun.atMS) {
+	if !e.nextRun.ok || !t.isDue(e.nextRun.atMS) {
 		return
 	}
-	newest := e.nextRun.schedule.LatestDue(e.nextRun.atMS, d.nowMS)
-	d.commands = append(d.commands, &pb.Command{Op: &pb.Command_FireCron{FireCron: &pb.FireCron{JobId: j.Id, DueMs: newest}}})
-	if next := e.nextRun.schedule.NextStart(j, d.nowMS); next > 0 {
-		d.isDue(next)
+	newest := e.nextRun.schedule.LatestDue(e.nextRun.atMS, t.nowMS)
+	t.commands = append(t.commands, &pb.Command{Op: &pb.Command_FireCron{FireCron: &pb.FireCron{JobId: j.Id, DueMs: newest}}})
+	if next := e.nextRun.schedule.NextStart(j, t.nowMS); next > 0 {
+		t.isDue(next)
 	}
 }

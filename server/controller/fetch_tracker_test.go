@@ -28,49 +28,49 @@ func newFetchSimulation(holders ...string) *fetchSimulation {
 	return w
 }
 
-func (w *fetchSimulation) obey(orders []SourceAssignment) {
+func (f *fetchSimulation) obey(orders []SourceAssignment) {
 	for _, o := range orders {
-		if _, ok := w.fetches[o.Node]; ok {
-			w.sources[o.Node] = o.Sources
-			w.changes++
+		if _, ok := f.fetches[o.Node]; ok {
+			f.sources[o.Node] = o.Sources
+			f.changes++
 		}
 	}
 }
 
-func (w *fetchSimulation) report(node string, rate float64, failing ...string) {
-	if _, ok := w.fetches[node]; !ok {
-		w.fetches[node] = 0
+func (f *fetchSimulation) report(node string, rate float64, failing ...string) {
+	if _, ok := f.fetches[node]; !ok {
+		f.fetches[node] = 0
 	}
-	w.obey(w.RecordFetch(FetchReport{Node: node, Digest: weights, DoneBytes: w.fetches[node], Rate: rate, Failing: failing}, slices.Sorted(maps.Keys(w.holders))))
+	f.obey(f.RecordFetch(FetchReport{Node: node, Digest: weights, DoneBytes: f.fetches[node], Rate: rate, Failing: failing}, slices.Sorted(maps.Keys(f.holders))))
 }
 
-func (w *fetchSimulation) end(node string, complete bool) {
-	delete(w.fetches, node)
-	delete(w.sources, node)
+func (f *fetchSimulation) end(node string, complete bool) {
+	delete(f.fetches, node)
+	delete(f.sources, node)
 	if complete {
-		w.holders[node] = true
+		f.holders[node] = true
 	}
-	w.obey(w.EndFetch(node, weights, complete))
+	f.obey(f.EndFetch(node, weights, complete))
 }
 
-func (w *fetchSimulation) kill(node string) {
-	delete(w.fetches, node)
-	delete(w.sources, node)
-	delete(w.holders, node)
-	w.obey(w.RemoveNode(node))
+func (f *fetchSimulation) kill(node string) {
+	delete(f.fetches, node)
+	delete(f.sources, node)
+	delete(f.holders, node)
+	f.obey(f.RemoveNode(node))
 }
 
 // leads reports whether a node's sources lead to a whole copy without a circle.
-func (w *fetchSimulation) leads(node string, seen map[string]bool) bool {
-	if w.holders[node] {
+func (f *fetchSimulation) leads(node string, seen map[string]bool) bool {
+	if f.holders[node] {
 		return true
 	}
-	if seen[node] || len(w.sources[node]) == 0 {
+	if seen[node] || len(f.sources[node]) == 0 {
 		return false
 	}
 	seen[node] = true
 	defer delete(seen, node)
-	return !slices.ContainsFunc(w.sources[node], func(s string) bool { return !w.leads(s, seen) })
+	return !slices.ContainsFunc(f.sources[node], func(s string) bool { return !f.leads(s, seen) })
 }
 
 // TestTrackerProperty: as long as there is a whole copy, every node that fetches has a way to one, and

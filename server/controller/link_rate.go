@@ -23,8 +23,8 @@ func medianLinkRate(links []*pb.LinkSample) float64 {
 
 // updateLinkRate records a node's download rate in bytes per second, if the rate changed
 // significantly.
-func (p *schedulerView) updateLinkRate(nodeID string, rate float64) {
-	e := p.nodeByID[nodeID]
+func (s *schedulerView) updateLinkRate(nodeID string, rate float64) {
+	e := s.nodeByID[nodeID]
 	if e == nil || rate <= 0 {
 		return
 	}
@@ -32,6 +32,6 @@ func (p *schedulerView) updateLinkRate(nodeID string, rate float64) {
 		return
 	}
 	e.value.LinkRate = rate
-	p.refreshNodeStatus(e)
-	p.stale = true
+	s.refreshNodeStatus(e)
+	s.stale = true
 }

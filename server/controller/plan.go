@@ -364,22 +364,22 @@ func (c *Controller) handlePlanResults(results []*pb.Result) {
 }
 
 // pruneBackoffs clears expired backoffs and deletes the entries of jobs that are no longer pending.
-func (p *schedulingLoop) pruneBackoffs(w *schedulerView, now time.Duration) {
-	for id, r := range p.backoffs { // unordered: each entry is handled independently
+func (l *schedulingLoop) pruneBackoffs(w *schedulerView, now time.Duration) {
+	for id, r := range l.backoffs { // unordered: each entry is handled independently
 		if r.until <= now {
 			r.until = 0
 		}
 		if w.syncedState.Job(id).GetState() != pb.JobState_JOB_STATE_PENDING {
-			delete(p.backoffs, id)
+			delete(l.backoffs, id)
 		}
 	}
 }
 
 // nextBackoffExpiry returns the time at which the next placement backoff expires, or 0 if no job is
 // in backoff.
-func (p *schedulingLoop) nextBackoffExpiry() time.Duration {
+func (l *schedulingLoop) nextBackoffExpiry() time.Duration {
 	var at time.Duration
-	for _, r := range p.backoffs { // unordered: the minimum is the same in any order
+	for _, r := range l.backoffs { // unordered: the minimum is the same in any order
 		if r.until > 0 && (at == 0 || r.until < at) {
 			at = r.until
 		}

@@ -62,11 +62,11 @@ type queueUsagePenalties struct {
 }
 
 // forQueue returns the usage penalty of a queue.
-func (t queueUsagePenalties) forQueue(queue string) float64 {
-	if f, known := t.byQueue[queue]; known {
+func (p queueUsagePenalties) forQueue(queue string) float64 {
+	if f, known := p.byQueue[queue]; known {
 		return f
 	}
-	return t.idleQueue
+	return p.idleQueue
 }
 
 // computeUsagePenalties derives the usage penalties from the queue weights and the past usage in a

@@ -36,24 +36,24 @@ type drainingTask struct {
 // replica has in-flight requests and the drain timeout has not expired. Gateways send the replica
 // no new requests meanwhile. The stop signal then starts a separate grace period, but an idle
 // inference engine exits immediately.
-func (w *drainTracker) shouldDelayStop(st *state.State, traffic *serving.TrafficTable, t *pb.Task, now time.Duration) bool {
+func (d *drainTracker) shouldDelayStop(st *state.State, traffic *serving.TrafficTable, t *pb.Task, now time.Duration) bool {
 	if !needsDrain(st, t) {
-		delete(w.tasks, t.Id)
+		delete(d.tasks, t.Id)
 		return false
 	}
-	l, known := w.tasks[t.Id]
+	l, known := d.tasks[t.Id]
 	if !known {
 		l = drainingTask{node: t.NodeId, since: now}
-		if w.tasks == nil {
-			w.tasks = map[string]drainingTask{}
+		if d.tasks == nil {
+			d.tasks = map[string]drainingTask{}
 		}
-		w.tasks[t.Id] = l
+		d.tasks[t.Id] = l
 	}
 	first := st.Task(state.TaskID(t.JobId, t.Epoch, 0))
 	if now-l.since >= drainTimeout(st.Job(t.JobId)) || traffic.IsReplicaDrained(t.JobId, first.ModifyIndex, now) {
 		return false // keep the entry, so that the drain timeout does not restart
 	}
-	w.nextPollAt = now + drainPollInterval
+	d.nextPollAt = now + drainPollInterval
 	return true
 }
 
@@ -78,18 +78,18 @@ func drainTimeout(job *pb.Job) time.Duration {
 }
 
 // nextPollTime returns the time of the next drain check, or 0 if no task is draining.
-func (w *drainTracker) nextPollTime() time.Duration { return w.nextPollAt }
+func (d *drainTracker) nextPollTime() time.Duration { return d.nextPollAt }
 
 // nodesToPoll returns the nodes with draining tasks if a check is due, and drops tasks that no
 // longer need draining.
-func (w *drainTracker) nodesToPoll(st *state.State, now time.Duration) []string {
-	if w.nextPollAt == 0 || now < w.nextPollAt {
+func (d *drainTracker) nodesToPoll(st *state.State, now time.Duration) []string {
+	if d.nextPollAt == 0 || now < d.nextPollAt {
 		return nil
 	}
-	w.nextPollAt = 0
-	maps.DeleteFunc(w.tasks, func(id string, _ drainingTask) bool { return !needsDrain(st, st.Task(id)) })
+	d.nextPollAt = 0
+	maps.DeleteFunc(d.tasks, func(id string, _ drainingTask) bool { return !needsDrain(st, st.Task(id)) })
 	var nodes []string
-	for _, l := range w.tasks { // unordered: sorted below
+	for _, l := range d.tasks { // unordered: sorted below
 		nodes = append(nodes, l.node)
 	}
 	slices.Sort(nodes)

@@ -43,43 +43,43 @@ func newReplicaRing(s tierPlanInput) *replicaRing {
 // pickTarget returns the node for an additional replica of a checkpoint, or "" if no node is
 // available. It prefers a node in another rack, and then a node of the gang, where a restarted rank
 // can read the replica locally.
-func (p *replicaRing) pickTarget(part *pb.Checkpoint) string {
+func (r *replicaRing) pickTarget(part *pb.Checkpoint) string {
 	at := int(part.Rank)
 	for _, id := range part.NodeIds {
-		if i, curr := p.ringIndex[id]; curr {
+		if i, curr := r.ringIndex[id]; curr {
 			at = i
 			break
 		}
 	}
 	other := func(id string) bool { return !slices.Contains(part.NodeIds, id) }
 	apart := func(id string) bool {
-		return !slices.ContainsFunc(part.NodeIds, func(holder string) bool { return p.rackOf(holder) == p.rackOf(id) })
+		return !slices.ContainsFunc(part.NodeIds, func(holder string) bool { return r.rackOf(holder) == r.rackOf(id) })
 	}
-	if p.multiRack {
-		if id := p.nextMatchingNode(at, apart); id != "" {
+	if r.multiRack {
+		if id := r.nextMatchingNode(at, apart); id != "" {
 			return id
 		}
 	}
-	return p.nextMatchingNode(at, other)
+	return r.nextMatchingNode(at, other)
 }
 
 // nextMatchingNode returns the next node that satisfies fits for ring position at. It searches the
 // gang's ring first and then all candidates.
-func (p *replicaRing) nextMatchingNode(at int, fits func(string) bool) string {
-	for i := range p.ring {
-		if id := p.ring[(at+p.shift+i)%len(p.ring)]; fits(id) {
+func (r *replicaRing) nextMatchingNode(at int, fits func(string) bool) string {
+	for i := range r.ring {
+		if id := r.ring[(at+r.shift+i)%len(r.ring)]; fits(id) {
 			return id
 		}
 	}
 	n := 0
-	for _, id := range p.candidates {
+	for _, id := range r.candidates {
 		if fits(id) {
 			n++
 		}
 	}
 	// Spread the replicas from one rack over the nodes of other racks.
-	skip := (p.startOffset + at) % max(n, 1)
-	for _, id := range p.candidates {
+	skip := (r.startOffset + at) % max(n, 1)
+	for _, id := range r.candidates {
 		if fits(id) {
 			if skip == 0 {
 				return id

@@ -37,11 +37,11 @@ const (
 
 // nextPlanTime returns the time at which the replication plan must be recomputed, or 0 if no
 // recomputation is scheduled.
-func (k *replicationLoop) nextPlanTime() time.Duration {
-	if k.stale {
-		return k.notBefore
+func (l *replicationLoop) nextPlanTime() time.Duration {
+	if l.stale {
+		return l.notBefore
 	}
-	return k.replanAt
+	return l.replanAt
 }
 
 // supportedCheckpointReports returns the checkpoint and artifact reports that the cluster's state

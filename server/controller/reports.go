@@ -100,21 +100,21 @@ func (c *Controller) proposeReports() {
 	c.propose(&r.proposal, commands)
 }
 
-// size returns the number of task and checkpoint reports in e.
-func (e *queuedReport) size() int { return len(e.reports) + len(e.checkpoints) }
+// size returns the number of task and checkpoint reports in q.
+func (q *queuedReport) size() int { return len(q.reports) + len(q.checkpoints) }
 
-// toCommands converts e to commands: one for the node registration, one for all task reports and
+// toCommands converts q to commands: one for the node registration, one for all task reports and
 // one per checkpoint report. The result always has at least one command.
-func (e *queuedReport) toCommands() []*pb.Command {
+func (q *queuedReport) toCommands() []*pb.Command {
 	var commands []*pb.Command
-	if e.register != nil {
-		commands = append(commands, &pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: e.register}}})
+	if q.register != nil {
+		commands = append(commands, &pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: q.register}}})
 	}
-	if len(e.reports) > 0 || e.register == nil && len(e.checkpoints) == 0 {
-		commands = append(commands, &pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: &pb.ReportTasks{NodeId: e.node, Reports: e.reports}}})
+	if len(q.reports) > 0 || q.register == nil && len(q.checkpoints) == 0 {
+		commands = append(commands, &pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: &pb.ReportTasks{NodeId: q.node, Reports: q.reports}}})
 	}
-	for _, r := range e.checkpoints {
-		commands = append(commands, checkpointReportCommand(e.node, r))
+	for _, r := range q.checkpoints {
+		commands = append(commands, checkpointReportCommand(q.node, r))
 	}
 	return commands
 }

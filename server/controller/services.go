@@ -50,22 +50,22 @@ func newServiceLoop(now time.Duration) serviceLoop {
 }
 
 // wakeupTimes returns the times at which the service loop has work to do.
-func (v *serviceLoop) wakeupTimes() []time.Duration {
-	due := []time.Duration{v.nextEvalAt, v.proposal.retryAt, v.billing.retryAt}
-	if v.traffic.HasPendingCharges() {
-		due = append(due, v.billAt)
+func (l *serviceLoop) wakeupTimes() []time.Duration {
+	due := []time.Duration{l.nextEvalAt, l.proposal.retryAt, l.billing.retryAt}
+	if l.traffic.HasPendingCharges() {
+		due = append(due, l.billAt)
 	}
 	return due
 }
 
 // markDirty schedules a service for evaluation.
-func (v *serviceLoop) markDirty(id string) {
-	k := v.byID[id]
+func (l *serviceLoop) markDirty(id string) {
+	k := l.byID[id]
 	if k == nil {
 		k = &serviceEntry{Reconciler: serving.NewReconciler()}
-		v.byID[id] = k
+		l.byID[id] = k
 	}
-	k.dirty, v.dirty = true, true
+	k.dirty, l.dirty = true, true
 }
 
 // markServicesDirty schedules evaluation of the services that changed, and of the services with a

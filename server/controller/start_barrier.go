@@ -123,8 +123,8 @@ func (c *Controller) unreadyTasks(j *pb.Job, limit int) (tasks []*pb.Task) {
 }
 
 // waitsForGang reports whether a task must be held at the start barrier.
-func (k *agentTask) waitsForGang(t *pb.Task, a *pb.Attempt) bool {
-	return t.State == pb.TaskState_TASK_STATE_ASSIGNED && a.GetWorldSize() > 1 && !k.gangReady
+func (at *agentTask) waitsForGang(t *pb.Task, a *pb.Attempt) bool {
+	return t.State == pb.TaskState_TASK_STATE_ASSIGNED && a.GetWorldSize() > 1 && !at.gangReady
 }
 
 // explainStartBarrier lists the ranks that a placed gang is waiting for. It returns nil if the gang

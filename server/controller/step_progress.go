@@ -19,24 +19,24 @@ type stepProgress struct {
 }
 
 // record applies a task's progress report.
-func (h *stepProgress) record(task *pb.Task, p *pb.Progress) {
+func (s *stepProgress) record(task *pb.Task, p *pb.Progress) {
 	if p.Step <= 0 || p.TimeMs <= 0 {
 		return
 	}
-	if h.epoch != task.Epoch || task.Rank < h.rank || h.firstMS == 0 || p.Step < h.done {
-		*h = stepProgress{epoch: task.Epoch, rank: task.Rank, firstStep: p.Step, firstMS: p.TimeMs}
+	if s.epoch != task.Epoch || task.Rank < s.rank || s.firstMS == 0 || p.Step < s.done {
+		*s = stepProgress{epoch: task.Epoch, rank: task.Rank, firstStep: p.Step, firstMS: p.TimeMs}
 	}
-	if task.Rank == h.rank && p.Step >= h.done {
-		h.done, h.total, h.lastStepMS = p.Step, p.Steps, p.TimeMs
+	if task.Rank == s.rank && p.Step >= s.done {
+		s.done, s.total, s.lastStepMS = p.Step, p.Steps, p.TimeMs
 	}
 }
 
 // msPerStep returns the mean step duration in this attempt, or 0 if there is not enough data.
-func (h *stepProgress) msPerStep() float64 {
-	if h.done <= h.firstStep || h.lastStepMS <= h.firstMS {
+func (s *stepProgress) msPerStep() float64 {
+	if s.done <= s.firstStep || s.lastStepMS <= s.firstMS {
 		return 0
 	}
-	return float64(h.lastStepMS-h.firstMS) / float64(h.done-h.firstStep)
+	return float64(s.lastStepMS-s.firstMS) / float64(s.done-s.firstStep)
 }
 
 // maxRemainingMS caps the estimated remaining time at 100 years, because the step counts that a job
@@ -45,10 +45,10 @@ const maxRemainingMS = 100 * 365 * 24 * 3600 * 1000
 
 // remainingMS returns the time that the remaining steps will take at this attempt's mean rate. ok
 // is false if the total step count or the rate is unknown.
-func (h *stepProgress) remainingMS(epoch uint64) (ms int64, ok bool) {
-	perUnit := h.msPerStep()
-	if h.epoch != epoch || h.total <= 0 || perUnit == 0 {
+func (s *stepProgress) remainingMS(epoch uint64) (ms int64, ok bool) {
+	perUnit := s.msPerStep()
+	if s.epoch != epoch || s.total <= 0 || perUnit == 0 {
 		return 0, false
 	}
-	return int64(min(float64(max(0, h.total-h.done))*perUnit, maxRemainingMS)), true
+	return int64(min(float64(max(0, s.total-s.done))*perUnit, maxRemainingMS)), true
 }

@@ -18,8 +18,8 @@ type timerLoop struct {
 
 // handleResults forces a rescan after a proposal. If a command was rejected, handleResults delays
 // the next proposal, which would otherwise repeat that command immediately.
-func (k *timerLoop) handleResults(applied bool, results []*pb.Result, now time.Duration) {
-	k.scannedIndex = 0
+func (l *timerLoop) handleResults(applied bool, results []*pb.Result, now time.Duration) {
+	l.scannedIndex = 0
 	if !applied {
 		return
 	}
@@ -31,7 +31,7 @@ func (k *timerLoop) handleResults(applied bool, results []*pb.Result, now time.D
 		}
 	}
 	if rejected {
-		k.proposal.retryAt = now + maxRetryDelay
+		l.proposal.retryAt = now + maxRetryDelay
 	}
 }
 
@@ -70,40 +70,40 @@ type timerScan struct {
 
 // isDue reports whether the time atMS has been reached and the proposal has space for another
 // command. Otherwise isDue records the time as a candidate for nextDueMS.
-func (d *timerScan) isDue(atMS int64) bool {
-	if atMS <= d.nowMS && len(d.commands) < maxTimerCommands {
+func (t *timerScan) isDue(atMS int64) bool {
+	if atMS <= t.nowMS && len(t.commands) < maxTimerCommands {
 		return true
 	}
-	if d.nextDueMS == 0 || atMS < d.nextDueMS {
-		d.nextDueMS = max(atMS, d.nowMS+1)
+	if t.nextDueMS == 0 || atMS < t.nextDueMS {
+		t.nextDueMS = max(atMS, t.nowMS+1)
 	}
 	return false
 }
 
-func (d *timerScan) expireClaims() {
+func (t *timerScan) expireClaims() {
 	lapse := &pb.LapseClaims{}
-	for j := range d.c.st.ClaimedJobs() { // includes jobs whose last attempt is still ending
-		if d.isDue(j.Claim.UntilMs) {
+	for j := range t.c.st.ClaimedJobs() { // includes jobs whose last attempt is still ending
+		if t.isDue(j.Claim.UntilMs) {
 			lapse.JobIds = append(lapse.JobIds, j.Id)
 		}
 	}
 	// Any log entry advances pending propagations.
-	if len(lapse.JobIds) > 0 || d.c.st.HasPendingPropagation() {
-		d.commands = append(d.commands, &pb.Command{Op: &pb.Command_LapseClaims{LapseClaims: lapse}})
+	if len(lapse.JobIds) > 0 || t.c.st.HasPendingPropagation() {
+		t.commands = append(t.commands, &pb.Command{Op: &pb.Command_LapseClaims{LapseClaims: lapse}})
 	}
 }
 
 // checkTimedJobs fires due cron jobs and stops jobs that have reached their time limit.
-func (d *timerScan) checkTimedJobs() {
-	for _, e := range d.c.view.withTimers {
+func (t *timerScan) checkTimedJobs() {
+	for _, e := range t.c.view.withTimers {
 		j := e.job
 		switch {
 		case j.State == pb.JobState_JOB_STATE_SCHEDULED:
-			d.fireCronIfDue(e)
+			t.fireCronIfDue(e)
 		case j.Spec.TimeLimitMs > 0 && e.attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_LIVE && e.attempt.RunningMs > 0 && !j.StopRequested:
-			if d.isDue(e.attempt.RunningMs + j.Spec.TimeLimitMs + d.c.cfg.ClockJumpSince(e.attempt.RunningMs)) {
+			if t.isDue(e.attempt.RunningMs + j.Spec.TimeLimitMs + t.c.cfg.ClockJumpSince(e.attempt.RunningMs)) {
 				limit := time.Duration(j.Spec.TimeLimitMs) * time.Millisecond
-				d.commands = append(d.commands, &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: j.Id, Failed: true,
+				t.commands = append(t.commands, &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: j.Id, Failed: true,
 					Reason: fmt.Sprintf("it reached its time limit of %s", limit)}}})
 			}
 		}
@@ -112,27 +112,27 @@ func (d *timerScan) checkTimedJobs() {
 
 // collectEvictions evicts attempts that run on a node past its drain deadline, are hung, have a
 // straggler or are about to run out of memory.
-func (d *timerScan) collectEvictions() {
+func (t *timerScan) collectEvictions() {
 	plan := &pb.ApplyPlan{}
 	evict := func(e *jobEntry, reason *pb.Eviction) {
-		if e == nil || e.attempt.GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE || e.job.StopRequested || d.evicted[e.job.Id] {
+		if e == nil || e.attempt.GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE || e.job.StopRequested || t.evicted[e.job.Id] {
 			return
 		}
-		d.evicted[e.job.Id] = true
+		t.evicted[e.job.Id] = true
 		reason.JobId, reason.Epoch = e.job.Id, e.job.Epoch
 		plan.Evictions = append(plan.Evictions, reason)
 	}
-	for _, e := range d.c.view.sortedNodes {
+	for _, e := range t.c.view.sortedNodes {
 		drain := e.node.Drain
-		if drain == nil || drain.StopAtMs == 0 || len(e.value.Holdings) == 0 || !d.isDue(drain.StopAtMs) {
+		if drain == nil || drain.StopAtMs == 0 || len(e.value.Holdings) == 0 || !t.isDue(drain.StopAtMs) {
 			continue
 		}
 		for _, h := range e.value.Holdings {
-			evict(d.c.view.jobs[h.JobID], &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_DRAIN, Reason: fmt.Sprintf("node %s is drained", e.node.Name)})
+			evict(t.c.view.jobs[h.JobID], &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_DRAIN, Reason: fmt.Sprintf("node %s is drained", e.node.Name)})
 		}
 	}
-	for _, e := range d.c.view.running {
-		d.commands = append(d.commands, e.hang.TakeEventCommands()...)
+	for _, e := range t.c.view.running {
+		t.commands = append(t.commands, e.hang.TakeEventCommands()...)
 		if reason := e.hang.HangReason(e.job.Epoch); reason != "" {
 			evict(e, &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_HUNG, Reason: reason})
 		}
@@ -144,6 +144,6 @@ func (d *timerScan) collectEvictions() {
 		}
 	}
 	if len(plan.Evictions) > 0 {
-		d.commands = append(d.commands, &pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: plan}})
+		t.commands = append(t.commands, &pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: plan}})
 	}
 }

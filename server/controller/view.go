@@ -77,38 +77,38 @@ func newSchedulerView() *schedulerView {
 // setNodeConnected records whether a node has a live session. A node without a session cannot
 // receive assignments, so the scheduler treats the node as unreachable. After a leader change, each
 // node becomes schedulable when it reconnects.
-func (p *schedulerView) setNodeConnected(id string, live bool) {
-	if p.liveSessions[id] == live {
+func (s *schedulerView) setNodeConnected(id string, live bool) {
+	if s.liveSessions[id] == live {
 		return
 	}
 	if live {
-		p.liveSessions[id] = true
+		s.liveSessions[id] = true
 	} else {
-		delete(p.liveSessions, id)
+		delete(s.liveSessions, id)
 	}
-	if e := p.nodeByID[id]; e != nil {
-		p.refreshNodeStatus(e)
-		p.stale = true
+	if e := s.nodeByID[id]; e != nil {
+		s.refreshNodeStatus(e)
+		s.stale = true
 	}
 }
 
-func (p *schedulerView) refreshNodeStatus(e *nodeEntry) {
-	p.version++
-	e.value.Version = p.version
+func (s *schedulerView) refreshNodeStatus(e *nodeEntry) {
+	s.version++
+	e.value.Version = s.version
 	e.value.Status = toSchedulerNodeStatus(e.node.State)
-	if e.value.Status == scheduler.NodeReady && !p.liveSessions[e.node.Id] {
+	if e.value.Status == scheduler.NodeReady && !s.liveSessions[e.node.Id] {
 		e.value.Status = scheduler.NodeUnreachable
 	}
 }
 
 // nodeSnapshot returns the nodes sorted by ID. The returned slice is never modified afterwards.
-func (p *schedulerView) nodeSnapshot() []scheduler.Node {
-	if p.stale {
-		p.stale = false
-		p.nodes = make([]scheduler.Node, 0, len(p.sortedNodes))
-		for _, e := range p.sortedNodes {
-			p.nodes = append(p.nodes, e.value)
+func (s *schedulerView) nodeSnapshot() []scheduler.Node {
+	if s.stale {
+		s.stale = false
+		s.nodes = make([]scheduler.Node, 0, len(s.sortedNodes))
+		for _, e := range s.sortedNodes {
+			s.nodes = append(s.nodes, e.value)
 		}
 	}
-	return p.nodes
+	return s.nodes
 }

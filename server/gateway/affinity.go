@@ -31,16 +31,16 @@ func parseClientAffinity(text string) (b clientAffinity) {
 }
 
 // isDisabled reports whether session affinity is off.
-func (b clientAffinity) isDisabled() bool { return b == clientAffinity{} }
+func (a clientAffinity) isDisabled() bool { return a == clientAffinity{} }
 
 // usesCookie reports whether clients are identified by a cookie that the gateway sets.
-func (b clientAffinity) usesCookie() bool { return b.byCookie }
+func (a clientAffinity) usesCookie() bool { return a.byCookie }
 
 // clientHash returns a hash that identifies the client of r, or 0 if the client cannot be
 // identified. host is the client's address. An X-Forwarded-For header overrides host.
-func (b clientAffinity) clientHash(r *http1.Request, host string) uint64 {
+func (a clientAffinity) clientHash(r *http1.Request, host string) uint64 {
 	switch {
-	case b.byAddress:
+	case a.byAddress:
 		for _, f := range r.Fields {
 			if f.Kind == http1.FieldForwardedFor {
 				first, _, _ := bytes.Cut(f.Value, []byte(","))
@@ -48,9 +48,9 @@ func (b clientAffinity) clientHash(r *http1.Request, host string) uint64 {
 			}
 		}
 		return xxhash.Sum64String(host) | 1
-	case b.headerName != "":
+	case a.headerName != "":
 		for _, f := range r.Fields {
-			if strings.EqualFold(string(f.Name), b.headerName) && len(f.Value) > 0 {
+			if strings.EqualFold(string(f.Name), a.headerName) && len(f.Value) > 0 {
 				return xxhash.Sum64(f.Value) | 1
 			}
 		}
@@ -63,8 +63,8 @@ const affinityCookiePrefix = "llmos-replica-"
 
 // pinFromCookie returns the replica pin from the client's affinity cookie, or 0 if the request has
 // no such cookie.
-func (b clientAffinity) pinFromCookie(r *http1.Request, service string) uint64 {
-	if !b.byCookie {
+func (a clientAffinity) pinFromCookie(r *http1.Request, service string) uint64 {
+	if !a.byCookie {
 		return 0
 	}
 	for _, f := range r.Fields {

@@ -22,19 +22,19 @@ type caller struct {
 
 // keyID returns the ID of the caller's API key, or "" if the caller has no key. The key ID
 // determines the ownership of uploaded files.
-func (w caller) keyID() string {
-	if w.key == nil {
+func (c caller) keyID() string {
+	if c.key == nil {
 		return ""
 	}
-	return w.key.Id
+	return c.key.Id
 }
 
-func (w caller) canUseQueue(queue string) bool {
-	return w.key == nil || state.IsQueueWithin(queue, w.key.Queue)
+func (c caller) canUseQueue(queue string) bool {
+	return c.key == nil || state.IsQueueWithin(queue, c.key.Queue)
 }
 
 // user returns the user who is charged for the caller's requests, or "" if the caller has no key.
-func (w caller) user() string { return w.key.GetUser() }
+func (c caller) user() string { return c.key.GetUser() }
 
 func (k *accessKey) isExpired() bool {
 	return k.ExpiresMs != 0 && time.Now().UnixMilli() >= k.ExpiresMs

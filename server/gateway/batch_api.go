@@ -8,24 +8,24 @@ import (
 
 // serveFilesAndBatches authenticates a Files or Batch API request and passes the request to the
 // batch server.
-func (x *exchange) serveFilesAndBatches() error {
-	client, err := x.g.authenticate(x.g.table.Load(), x.c)
+func (ex *exchange) serveFilesAndBatches() error {
+	client, err := ex.g.authenticate(ex.g.table.Load(), ex.c)
 	if err != nil {
 		return err
 	}
-	return x.g.batchServer.HandleRequest(batchClientConn{x}, &x.c.req, client.keyID())
+	return ex.g.batchServer.HandleRequest(batchClientConn{ex}, &ex.c.req, client.keyID())
 }
 
 // batchClientConn adapts an exchange to the client connection interface of package batch.
 type batchClientConn struct{ x *exchange }
 
-func (w batchClientConn) Read(to []byte) (int, error) { return w.x.c.readBody(to) }
+func (c batchClientConn) Read(to []byte) (int, error) { return c.x.c.readBody(to) }
 
-func (w batchClientConn) Write(b []byte) (int, error) { return len(b), w.x.c.write(b) }
+func (c batchClientConn) Write(b []byte) (int, error) { return len(b), c.x.c.write(b) }
 
-func (w batchClientConn) WriteHead(status int, length int64, fields []http1.Field) error {
-	w.x.responseStarted = true
-	return w.x.c.write(w.x.c.appendResponseHead(nil, status, length, fields))
+func (c batchClientConn) WriteHead(status int, length int64, fields []http1.Field) error {
+	c.x.responseStarted = true
+	return c.x.c.write(c.x.c.appendResponseHead(nil, status, length, fields))
 }
 
 // dialInProcess returns an in-memory connection to the gateway. Requests on the connection are

@@ -30,28 +30,28 @@ func (p *connPool) hasReplicaExited() bool { return isListenerGone(upstreamDiale
 
 // fingerprint returns a nonzero hash of the request target and body, which identifies repeats of
 // the same request.
-func (x *exchange) fingerprint() uint64 {
-	if x.cachedFingerprint == 0 {
-		x.cachedFingerprint = xxhash.Sum64(x.c.req.Target) ^ xxhash.Sum64(x.body)<<1 | 1
+func (ex *exchange) fingerprint() uint64 {
+	if ex.cachedFingerprint == 0 {
+		ex.cachedFingerprint = xxhash.Sum64(ex.c.req.Target) ^ xxhash.Sum64(ex.body)<<1 | 1
 	}
-	return x.cachedFingerprint
+	return ex.cachedFingerprint
 }
 
 // recordCrashEvidence updates the crash tracker and the quarantine with the result of an attempt on
 // r. It reports whether the replica's process has exited.
-func (x *exchange) recordCrashEvidence(r *replica, f *replicaError, failed bool) (ended bool) {
-	s, status, now := x.route.svc, x.status, time.Now()
+func (ex *exchange) recordCrashEvidence(r *replica, f *replicaError, failed bool) (ended bool) {
+	s, status, now := ex.route.svc, ex.status, time.Now()
 	if f != nil {
 		status = f.status
 	}
 	switch {
-	case failed && status == http.StatusInternalServerError && x.bodyComplete:
-		s.recordServerError(r, x.fingerprint())
-	case f == nil && !failed && !x.firstByteAt.IsZero() && !s.quarantine.isEmpty():
-		s.clearSuspicion(r, x)
+	case failed && status == http.StatusInternalServerError && ex.bodyComplete:
+		s.recordServerError(r, ex.fingerprint())
+	case f == nil && !failed && !ex.firstByteAt.IsZero() && !s.quarantine.isEmpty():
+		s.clearSuspicion(r, ex)
 	case f != nil && f.connBroken && r.pool.hasReplicaExited():
-		if x.replicaExits++; !x.responseStarted && x.isRetryable() && (s.recordCrash(r, x.pickReq, x.blamedCrashes > 0, now) || x.blamedCrashes == 0 && x.replicaExits > 1) {
-			x.blamedCrashes, x.crashedTryAt = s.blameCrash(r, x.fingerprint(), now.Sub(x.pickReq.Now)), x.pickReq.Now
+		if ex.replicaExits++; !ex.responseStarted && ex.isRetryable() && (s.recordCrash(r, ex.pickReq, ex.blamedCrashes > 0, now) || ex.blamedCrashes == 0 && ex.replicaExits > 1) {
+			ex.blamedCrashes, ex.crashedTryAt = s.blameCrash(r, ex.fingerprint(), now.Sub(ex.pickReq.Now)), ex.pickReq.Now
 		}
 		return true
 	case f != nil && isConnRefused(f.err):
@@ -109,12 +109,12 @@ func (s *service) blameCrash(r *replica, request uint64, requestAge time.Duratio
 
 // checkQuarantine returns an error if the request is quarantined. For a newly quarantined request,
 // checkQuarantine first waits for reports from other gateways, which may clear the request.
-func (x *exchange) checkQuarantine() error {
-	s := x.route.svc
-	for x.blamedCrashes >= quarantineCrashCount {
-		left := s.quarantine.verdictDelay(x.fingerprint(), time.Now())
-		if x.blamedCrashes = s.quarantine.crashCount(x.fingerprint(), time.Now()); left == 0 && x.blamedCrashes >= quarantineCrashCount {
-			return quarantinedRequestError(x.blamedCrashes)
+func (ex *exchange) checkQuarantine() error {
+	s := ex.route.svc
+	for ex.blamedCrashes >= quarantineCrashCount {
+		left := s.quarantine.verdictDelay(ex.fingerprint(), time.Now())
+		if ex.blamedCrashes = s.quarantine.crashCount(ex.fingerprint(), time.Now()); left == 0 && ex.blamedCrashes >= quarantineCrashCount {
+			return quarantinedRequestError(ex.blamedCrashes)
 		}
 		s.reportSoon()
 		time.Sleep(min(left, quarantinePollInterval))

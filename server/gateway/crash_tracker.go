@@ -29,47 +29,47 @@ type crashTracker struct {
 
 // lastCrashTime returns when the last crash was detected, or the zero time if the replica has not
 // crashed.
-func (r *crashTracker) lastCrashTime() time.Time { return r.crashedAt }
+func (t *crashTracker) lastCrashTime() time.Time { return t.crashedAt }
 
 // recordCrash records a crash at now. Requests sent since youngest become suspects.
-func (r *crashTracker) recordCrash(now, youngest time.Time) {
-	r.crashedAt, r.suspectSince = now, youngest.Add(-simultaneousSendWindow)
+func (t *crashTracker) recordCrash(now, youngest time.Time) {
+	t.crashedAt, t.suspectSince = now, youngest.Add(-simultaneousSendWindow)
 }
 
 // isSuspect reports whether the attempt with the given send time may have caused the last crash. If
 // the request was already a suspect, only the replica's most recent trial qualifies.
-func (r *crashTracker) isSuspect(sent time.Time, suspect bool) bool {
+func (t *crashTracker) isSuspect(sent time.Time, suspect bool) bool {
 	if suspect {
-		return sent.Equal(r.trialStart)
+		return sent.Equal(t.trialStart)
 	}
-	return !sent.Before(r.suspectSince)
+	return !sent.Before(t.suspectSince)
 }
 
 // startTrial records that the replica is receiving a suspect.
-func (r *crashTracker) startTrial(now time.Time) { r.trialStart = now }
+func (t *crashTracker) startTrial(now time.Time) { t.trialStart = now }
 
 // isTrialActive reports whether the replica received a suspect within suspectTrialPeriod and has
 // not answered it.
-func (r *crashTracker) isTrialActive(now time.Time) bool {
-	return now.Sub(r.trialStart) < suspectTrialPeriod
+func (t *crashTracker) isTrialActive(now time.Time) bool {
+	return now.Sub(t.trialStart) < suspectTrialPeriod
 }
 
 // endTrial records that the replica has answered the suspect with the given send time.
-func (r *crashTracker) endTrial(sent time.Time) {
-	if r.trialStart.Equal(sent) {
-		r.trialStart = time.Time{}
+func (t *crashTracker) endTrial(sent time.Time) {
+	if t.trialStart.Equal(sent) {
+		t.trialStart = time.Time{}
 	}
 }
 
 // recordServerError records that the replica returned status 500 for the request with the given
 // fingerprint.
-func (r *crashTracker) recordServerError(request uint64, now time.Time) {
-	r.lastErrorRequest, r.lastErrorAt = request, now
+func (t *crashTracker) recordServerError(request uint64, now time.Time) {
+	t.lastErrorRequest, t.lastErrorAt = request, now
 }
 
 // takeRecentServerError returns and clears the fingerprint of the last request that received status
 // 500. ok is false if there was no such response within errorBeforeCrashWindow.
-func (r *crashTracker) takeRecentServerError(now time.Time) (request uint64, ok bool) {
-	request, r.lastErrorRequest = r.lastErrorRequest, 0
-	return request, request != 0 && now.Sub(r.lastErrorAt) < errorBeforeCrashWindow
+func (t *crashTracker) takeRecentServerError(now time.Time) (request uint64, ok bool) {
+	request, t.lastErrorRequest = t.lastErrorRequest, 0
+	return request, request != 0 && now.Sub(t.lastErrorAt) < errorBeforeCrashWindow
 }

@@ -15,11 +15,11 @@ import (
 	"llmos/server/gateway/openai"
 )
 
-// decompressBody decodes x.body according to the request's Content-Encoding. Engines do not accept
+// decompressBody decodes ex.body according to the request's Content-Encoding. Engines do not accept
 // compressed bodies. limit is the maximum decompressed size in bytes.
-func (x *exchange) decompressBody(limit int64) error {
+func (ex *exchange) decompressBody(limit int64) error {
 	coding := ""
-	for _, f := range x.c.req.Fields {
+	for _, f := range ex.c.req.Fields {
 		if f.Kind == http1.FieldContentEncoding {
 			if coding != "" {
 				coding += ", "
@@ -30,12 +30,12 @@ func (x *exchange) decompressBody(limit int64) error {
 	if coding == "" {
 		return nil
 	}
-	compressedBytes := x.reservedBytes
-	body, err := decompress(coding, x.body, limit, func(n int64) error { return x.reserveBodyMemory(compressedBytes + n) })
+	compressedBytes := ex.reservedBytes
+	body, err := decompress(coding, ex.body, limit, func(n int64) error { return ex.reserveBodyMemory(compressedBytes + n) })
 	var apiErr *openai.Error
 	switch {
 	case err == nil:
-		x.body, x.decompressed = body, true
+		ex.body, ex.decompressed = body, true
 		return nil
 	case errors.As(err, &apiErr):
 		return apiErr

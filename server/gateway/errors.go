@@ -33,19 +33,19 @@ type replicaError struct {
 	err        error
 }
 
-func (f *replicaError) Error() string {
-	if f.err == nil {
-		return f.message
+func (e *replicaError) Error() string {
+	if e.err == nil {
+		return e.message
 	}
-	return f.message + ": " + f.err.Error()
+	return e.message + ": " + e.err.Error()
 }
 
-func (f *replicaError) Unwrap() error { return f.err }
+func (e *replicaError) Unwrap() error { return e.err }
 
-// clientError returns the error to send to the client. The error omits f.err, which could reveal
+// clientError returns the error to send to the client. The error omits e.err, which could reveal
 // replica addresses.
-func (f *replicaError) clientError() *openai.Error {
-	return &openai.Error{Status: 502, Type: openai.TypeServerError, Code: "replica_failed", Message: f.message}
+func (e *replicaError) clientError() *openai.Error {
+	return &openai.Error{Status: 502, Type: openai.TypeServerError, Code: "replica_failed", Message: e.message}
 }
 
 // malformedResponseError returns the replicaError for a response that is not valid HTTP.

@@ -79,79 +79,79 @@ var bodyBufferPool = sync.Pool{New: func() any { b := make([]byte, 0, initialBod
 
 // serve handles the request whose head has just been read. It reports whether the client connection
 // can be reused.
-func (x *exchange) serve() (keep bool) {
-	x.caller, x.route, x.rateLimits, x.isModelAPI, x.storesResponse, x.tryNextOnNotFound, x.pathPrefix, x.modelReq = caller{}, nil, x.rateLimits[:0], false, false, false, nil, openai.ModelRequest{}
-	x.body, x.bodyComplete, x.decompressed, x.pickReq, x.hedgedForStall, x.failedReplica = nil, false, false, balance.Request{}, false, nil
-	x.tries, x.brokenConns, x.replicaExits, x.blamedCrashes, x.cachedFingerprint, x.tried, x.firstByteAt, x.crashedTryAt = 0, 0, 0, 0, 0, x.tried[:0], time.Time{}, x.c.requestStart
-	x.responseStarted, x.responseEnded, x.status, x.buffered = false, false, 0, x.buffered[:0]
-	x.arrived = x.c.requestStart
-	err := x.routeRequest()
-	connected := x.c.stopDisconnectWatch()
-	x.recordStats(err)
-	x.releaseBody()
-	if cap(x.buffered) > maxIdleBufferBytes {
-		x.buffered = nil
+func (ex *exchange) serve() (keep bool) {
+	ex.caller, ex.route, ex.rateLimits, ex.isModelAPI, ex.storesResponse, ex.tryNextOnNotFound, ex.pathPrefix, ex.modelReq = caller{}, nil, ex.rateLimits[:0], false, false, false, nil, openai.ModelRequest{}
+	ex.body, ex.bodyComplete, ex.decompressed, ex.pickReq, ex.hedgedForStall, ex.failedReplica = nil, false, false, balance.Request{}, false, nil
+	ex.tries, ex.brokenConns, ex.replicaExits, ex.blamedCrashes, ex.cachedFingerprint, ex.tried, ex.firstByteAt, ex.crashedTryAt = 0, 0, 0, 0, 0, ex.tried[:0], time.Time{}, ex.c.requestStart
+	ex.responseStarted, ex.responseEnded, ex.status, ex.buffered = false, false, 0, ex.buffered[:0]
+	ex.arrived = ex.c.requestStart
+	err := ex.routeRequest()
+	connected := ex.c.stopDisconnectWatch()
+	ex.recordStats(err)
+	ex.releaseBody()
+	if cap(ex.buffered) > maxIdleBufferBytes {
+		ex.buffered = nil
 	}
-	if cap(x.c.out) > maxIdleBufferBytes {
-		x.c.out = nil
+	if cap(ex.c.out) > maxIdleBufferBytes {
+		ex.c.out = nil
 	}
 	if err != nil {
 		var apiErr *openai.Error
-		if !errors.As(err, &apiErr) || x.responseStarted || !connected {
+		if !errors.As(err, &apiErr) || ex.responseStarted || !connected {
 			return false
 		}
-		connected = x.c.writeError(apiErr) == nil
+		connected = ex.c.writeError(apiErr) == nil
 	}
-	return connected && !x.c.shouldClose()
+	return connected && !ex.c.shouldClose()
 }
 
 // recordStats adds the finished request to the service's statistics.
-func (x *exchange) recordStats(err error) {
-	if x.route == nil {
+func (ex *exchange) recordStats(err error) {
+	if ex.route == nil {
 		return
 	}
 	if err != nil {
-		x.status = x.statusForError(err)
+		ex.status = ex.statusForError(err)
 	}
 	first := time.Duration(0)
-	if !x.firstByteAt.IsZero() {
-		first = x.firstByteAt.Sub(x.arrived)
+	if !ex.firstByteAt.IsZero() {
+		first = ex.firstByteAt.Sub(ex.arrived)
 	}
-	x.route.svc.stats.Record(x.status, first, time.Since(x.arrived))
+	ex.route.svc.stats.Record(ex.status, first, time.Since(ex.arrived))
 }
 
 // statusForError returns the status to record for a request that failed with err.
-func (x *exchange) statusForError(err error) int {
+func (ex *exchange) statusForError(err error) int {
 	var apiErr *openai.Error
 	switch {
-	case errors.Is(err, errClientGone) && x.status != http.StatusSwitchingProtocols:
+	case errors.Is(err, errClientGone) && ex.status != http.StatusSwitchingProtocols:
 		return statusClientClosedRequest
-	case !x.responseStarted && errors.As(err, &apiErr):
+	case !ex.responseStarted && errors.As(err, &apiErr):
 		return apiErr.Status
 	}
-	return x.status
+	return ex.status
 }
 
 // releaseBody returns the body buffer to the pool and releases the memory reservation.
-func (x *exchange) releaseBody() {
-	if x.pooledBody != nil && cap(*x.pooledBody) <= maxPooledBodyBytes {
-		bodyBufferPool.Put(x.pooledBody)
+func (ex *exchange) releaseBody() {
+	if ex.pooledBody != nil && cap(*ex.pooledBody) <= maxPooledBodyBytes {
+		bodyBufferPool.Put(ex.pooledBody)
 	}
-	x.pooledBody, x.body = nil, nil
-	if x.reservedBytes > 0 {
-		x.g.bodyMemory.release(x.reservedBytes)
-		x.reservedBytes = 0
+	ex.pooledBody, ex.body = nil, nil
+	if ex.reservedBytes > 0 {
+		ex.g.bodyMemory.release(ex.reservedBytes)
+		ex.reservedBytes = 0
 	}
 }
 
 // reserveBodyMemory grows the request's memory reservation to a total of n bytes.
-func (x *exchange) reserveBodyMemory(n int64) error {
-	if more := n - x.reservedBytes; more > 0 {
-		if !x.g.bodyMemory.tryReserve(more) {
+func (ex *exchange) reserveBodyMemory(n int64) error {
+	if more := n - ex.reservedBytes; more > 0 {
+		if !ex.g.bodyMemory.tryReserve(more) {
 			return &openai.Error{Status: 503, Type: openai.TypeServerError, Code: "no_memory", RetryAfter: retryAfterOverloaded,
-				Message: fmt.Sprintf("the bodies of others' requests take all of the %d bytes that this gateway has for them", x.g.bodyMemory.capacity())}
+				Message: fmt.Sprintf("the bodies of others' requests take all of the %d bytes that this gateway has for them", ex.g.bodyMemory.capacity())}
 		}
-		x.reservedBytes = n
+		ex.reservedBytes = n
 	}
 	return nil
 }
@@ -167,33 +167,33 @@ func nextBodyCapacity(have int, announced int64) int {
 	return next
 }
 
-// readFullBody reads the entire request body into x.body. It fails if the body exceeds limit bytes.
-func (x *exchange) readFullBody(limit int64) error {
-	announced := x.c.body.Length
+// readFullBody reads the entire request body into ex.body. It fails if the body exceeds limit bytes.
+func (ex *exchange) readFullBody(limit int64) error {
+	announced := ex.c.body.Length
 	if announced > limit {
 		return bodyTooLargeError(limit)
 	}
-	x.pooledBody = bodyBufferPool.Get().(*[]byte)
-	b := (*x.pooledBody)[:0]
+	ex.pooledBody = bodyBufferPool.Get().(*[]byte)
+	b := (*ex.pooledBody)[:0]
 	if cap(b) > maxInlineBodyBytes {
-		if err := x.reserveBodyMemory(int64(cap(b))); err != nil {
+		if err := ex.reserveBodyMemory(int64(cap(b))); err != nil {
 			return err
 		}
 	}
 	for {
 		if len(b) == cap(b) {
 			size := nextBodyCapacity(cap(b), announced)
-			if err := x.reserveBodyMemory(int64(size)); err != nil {
+			if err := ex.reserveBodyMemory(int64(size)); err != nil {
 				return err
 			}
 			b = append(make([]byte, 0, size), b...)
 		}
-		n, err := x.c.readBody(b[len(b):cap(b)])
+		n, err := ex.c.readBody(b[len(b):cap(b)])
 		b = b[:len(b)+n]
-		*x.pooledBody = b
+		*ex.pooledBody = b
 		switch {
 		case err == io.EOF:
-			x.body, x.bodyComplete = b, true
+			ex.body, ex.bodyComplete = b, true
 			return nil
 		case err != nil:
 			return err
@@ -205,28 +205,28 @@ func (x *exchange) readFullBody(limit int64) error {
 
 // forwardWithRetries forwards the request to a replica. After a failure, it tries other replicas as
 // long as a retry is safe.
-func (x *exchange) forwardWithRetries() error {
-	if by := x.route.affinity; !by.isDisabled() {
-		x.pickReq.ClientHash = by.clientHash(&x.c.req, x.c.remoteHost)
-		x.pickReq.Pin = positiveOrDefault(x.pickReq.Pin, by.pinFromCookie(&x.c.req, x.route.Name))
+func (ex *exchange) forwardWithRetries() error {
+	if by := ex.route.affinity; !by.isDisabled() {
+		ex.pickReq.ClientHash = by.clientHash(&ex.c.req, ex.c.remoteHost)
+		ex.pickReq.Pin = positiveOrDefault(ex.pickReq.Pin, by.pinFromCookie(&ex.c.req, ex.route.Name))
 	}
-	x.deadline = x.arrived.Add(millisOrDefault(x.route.Service.GetTraffic().GetRequestMs(), defaultRequestTimeout))
-	if s := x.route.svc; !s.quarantine.isEmpty() && x.isRetryable() {
-		x.blamedCrashes, x.pickReq.WasSuspected = s.quarantine.crashCount(x.fingerprint(), x.arrived), s.quarantine.wasSuspected(x.fingerprint())
+	ex.deadline = ex.arrived.Add(millisOrDefault(ex.route.Service.GetTraffic().GetRequestMs(), defaultRequestTimeout))
+	if s := ex.route.svc; !s.quarantine.isEmpty() && ex.isRetryable() {
+		ex.blamedCrashes, ex.pickReq.WasSuspected = s.quarantine.crashCount(ex.fingerprint(), ex.arrived), s.quarantine.wasSuspected(ex.fingerprint())
 	}
 	for {
-		if err := x.checkQuarantine(); err != nil {
+		if err := ex.checkQuarantine(); err != nil {
 			return err
 		}
-		r, err := x.route.svc.acquireReplica(x)
+		r, err := ex.route.svc.acquireReplica(ex)
 		if err != nil {
 			return err
 		}
-		x.hedgeAt = x.hedgeStartTime()
-		if err = x.tryReplica(r, nil); x.hedge != nil {
-			err = x.finishHedge(err)
+		ex.hedgeAt = ex.hedgeStartTime()
+		if err = ex.tryReplica(r, nil); ex.hedge != nil {
+			err = ex.finishHedge(err)
 		}
-		if x.responseEnded {
+		if ex.responseEnded {
 			return nil
 		}
 		var f *replicaError
@@ -234,60 +234,60 @@ func (x *exchange) forwardWithRetries() error {
 			return err
 		}
 		if f.connBroken {
-			x.brokenConns++
+			ex.brokenConns++
 		}
-		if x.responseStarted || f.connBroken && (!x.isRetryable() || x.brokenConns == maxBrokenConns) {
+		if ex.responseStarted || f.connBroken && (!ex.isRetryable() || ex.brokenConns == maxBrokenConns) {
 			return f.clientError()
 		}
-		x.tried = append(x.tried, r.id)
+		ex.tried = append(ex.tried, r.id)
 	}
 }
 
 // isRetryable reports whether the request may be sent again after a replica may already have
 // received it.
-func (x *exchange) isRetryable() bool {
-	return x.bodyComplete && (x.isModelAPI || x.c.req.IsIdempotent())
+func (ex *exchange) isRetryable() bool {
+	return ex.bodyComplete && (ex.isModelAPI || ex.c.req.IsIdempotent())
 }
 
 // remainingQueueTime returns how much longer the request may wait for a replica.
-func (x *exchange) remainingQueueTime() time.Duration {
+func (ex *exchange) remainingQueueTime() time.Duration {
 	fallback := defaultQueueTimeout
-	if x.route.Service.GetReplicasMin() == 0 {
+	if ex.route.Service.GetReplicasMin() == 0 {
 		fallback = coldStartQueueTimeout
 	}
-	return time.Until(x.arrived.Add(millisOrDefault(x.route.Service.GetTraffic().GetQueueMs(), fallback)))
+	return time.Until(ex.arrived.Add(millisOrDefault(ex.route.Service.GetTraffic().GetQueueMs(), fallback)))
 }
 
 // tryReplica makes one attempt on r, releases r and reports the outcome to the service. If started
 // is not nil, the request has already been sent on that connection and the response has begun. A
 // returned *replicaError means that another replica may succeed.
-func (x *exchange) tryReplica(r *replica, started *upstreamConn) error {
-	x.firstByteAt, x.firstContentAt, x.replica, x.prefillDone = time.Time{}, time.Time{}, r, false
-	x.buffered = x.buffered[:0]
-	x.meter.Reset()
-	err := x.proxyViaPool(r.pool, started)
+func (ex *exchange) tryReplica(r *replica, started *upstreamConn) error {
+	ex.firstByteAt, ex.firstContentAt, ex.replica, ex.prefillDone = time.Time{}, time.Time{}, r, false
+	ex.buffered = ex.buffered[:0]
+	ex.meter.Reset()
+	err := ex.proxyViaPool(r.pool, started)
 	var f *replicaError
-	failed := errors.As(err, &f) || err == nil && isReplicaErrorStatus(x.status)
-	o := balance.Outcome{Elapsed: time.Since(x.pickReq.Now), Responded: !x.firstByteAt.IsZero(), Failed: failed, Exited: x.recordCrashEvidence(r, f, failed)}
-	if o.Unresponsive = err != nil && (!failed || errors.Is(err, errReplicaUnresponsive)) && x.isAwaitingFirstContent(); o.Unresponsive {
+	failed := errors.As(err, &f) || err == nil && isReplicaErrorStatus(ex.status)
+	o := balance.Outcome{Elapsed: time.Since(ex.pickReq.Now), Responded: !ex.firstByteAt.IsZero(), Failed: failed, Exited: ex.recordCrashEvidence(r, f, failed)}
+	if o.Unresponsive = err != nil && (!failed || errors.Is(err, errReplicaUnresponsive)) && ex.isAwaitingFirstContent(); o.Unresponsive {
 		o.Responded, o.Failed = false, false
 	} else if o.Responded {
-		o.FirstToken = positiveOrDefault(x.firstContentAt.Sub(x.pickReq.Now), o.Elapsed)
+		o.FirstToken = positiveOrDefault(ex.firstContentAt.Sub(ex.pickReq.Now), o.Elapsed)
 	}
 	c := replicaCounters{completed: 1}
 	if failed {
 		c.failed = 1
 	}
 	if o.Responded {
-		c.firstByte = x.firstByteAt.Sub(x.arrived)
+		c.firstByte = ex.firstByteAt.Sub(ex.arrived)
 	}
-	if x.isModelAPI && (err == nil || x.responseStarted) {
-		used := x.meter.UsageOrEstimate(x.pickReq.Tokens)
+	if ex.isModelAPI && (err == nil || ex.responseStarted) {
+		used := ex.meter.UsageOrEstimate(ex.pickReq.Tokens)
 		o.Tokens, c.promptTokens, c.completionTokens = int(used.Completion), used.Prompt, used.Completion
 	}
-	x.route.svc.releaseReplica(r, x.pickReq, o, c)
-	if err == nil || x.responseStarted {
-		x.g.chargeUsage(x, c.promptTokens, c.completionTokens)
+	ex.route.svc.releaseReplica(r, ex.pickReq, o, c)
+	if err == nil || ex.responseStarted {
+		ex.g.chargeUsage(ex, c.promptTokens, c.completionTokens)
 	}
 	return err
 }
@@ -295,8 +295,8 @@ func (x *exchange) tryReplica(r *replica, started *upstreamConn) error {
 // proxyViaPool sends the request over a connection from p and relays the response. If the replica
 // closed the pooled connection while it was idle, proxyViaPool immediately retries on a new
 // connection.
-func (x *exchange) proxyViaPool(p *connPool, started *upstreamConn) error {
-	fresh, asked := !x.isRetryable(), false
+func (ex *exchange) proxyViaPool(p *connPool, started *upstreamConn) error {
+	fresh, asked := !ex.isRetryable(), false
 	for {
 		l := started
 		if l == nil {
@@ -305,24 +305,24 @@ func (x *exchange) proxyViaPool(p *connPool, started *upstreamConn) error {
 				return &replicaError{connBroken: asked, message: "no replica could be reached", err: err}
 			}
 		}
-		if !x.setUpstream(l) {
+		if !ex.setUpstream(l) {
 			l.close()
 			return errClientGone
 		}
 		var err error
 		if started == nil {
-			err = x.sendAndRelay(l, p.addr)
+			err = ex.sendAndRelay(l, p.addr)
 		} else {
-			x.firstByteAt = time.Now()
-			err = x.readAndRelayResponse(l)
+			ex.firstByteAt = time.Now()
+			err = ex.readAndRelayResponse(l)
 		}
-		x.setUpstream(nil)
+		ex.setUpstream(nil)
 		if err == nil && !l.resp.Close && l.remaining.IsEmpty() && l.r == l.w {
 			p.put(l)
 			return nil
 		}
 		l.close()
-		if x.c.isDisconnected() {
+		if ex.c.isDisconnected() {
 			return errClientGone
 		}
 		if l.reused && errors.Is(err, errIdleConnClosed) {
@@ -335,69 +335,69 @@ func (x *exchange) proxyViaPool(p *connPool, started *upstreamConn) error {
 
 // setUpstream registers l as the connection that abortUpstream closes. It returns false if the
 // client has already disconnected.
-func (x *exchange) setUpstream(l *upstreamConn) bool {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.upstream = l
-	return !x.c.isDisconnected()
+func (ex *exchange) setUpstream(l *upstreamConn) bool {
+	ex.mu.Lock()
+	defer ex.mu.Unlock()
+	ex.upstream = l
+	return !ex.c.isDisconnected()
 }
 
 // abortUpstream closes the request's upstream connections, which makes the engines cancel the
 // request.
-func (x *exchange) abortUpstream() {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if x.upstream != nil {
-		_ = x.upstream.nc.Close()
+func (ex *exchange) abortUpstream() {
+	ex.mu.Lock()
+	defer ex.mu.Unlock()
+	if ex.upstream != nil {
+		_ = ex.upstream.nc.Close()
 	}
-	if x.hedge != nil && x.hedge.upstream != nil {
-		_ = x.hedge.upstream.nc.Close()
+	if ex.hedge != nil && ex.hedge.upstream != nil {
+		_ = ex.hedge.upstream.nc.Close()
 	}
 }
 
 // fillUpstreamBuffer reads more response bytes from the replica. Whenever the read deadline
 // expires, it hedges the request if a hedge is due and starts the disconnect watcher. Fast
 // responses therefore avoid the cost of the watcher.
-func (x *exchange) fillUpstreamBuffer(l *upstreamConn) error {
+func (ex *exchange) fillUpstreamBuffer(l *upstreamConn) error {
 	for {
 		n, err := l.nc.Read(l.buf[l.w:])
 		if l.w += n; n > 0 {
-			if x.firstByteAt.IsZero() {
-				x.firstByteAt = time.Now()
+			if ex.firstByteAt.IsZero() {
+				ex.firstByteAt = time.Now()
 			}
-			if x.hedge != nil && !x.hedge.claimWin(primaryWon) {
+			if ex.hedge != nil && !ex.hedge.claimWin(primaryWon) {
 				return errHedgeWon
 			}
 			return nil
 		}
-		if x.hedge != nil && x.hedge.winner.Load() == hedgeWon {
+		if ex.hedge != nil && ex.hedge.winner.Load() == hedgeWon {
 			return errHedgeWon
 		}
 		if err == nil || !isTimeout(err) {
 			return errOrEOF(err)
 		}
 		now := time.Now()
-		if !now.Before(x.deadline) {
+		if !now.Before(ex.deadline) {
 			return errRequestTimeout
 		}
-		next, err := x.hedgeIfDue(l.nc, now)
+		next, err := ex.hedgeIfDue(l.nc, now)
 		if err != nil {
 			return err
 		}
 		_ = l.nc.SetReadDeadline(next)
-		x.c.watchDisconnect(x.abortUpstream)
+		ex.c.watchDisconnect(ex.abortUpstream)
 	}
 }
 
 // sendAndRelay sends the request to the replica and relays the response.
-func (x *exchange) sendAndRelay(l *upstreamConn, addr string) error {
-	sendErr := x.sendRequest(l, addr)
+func (ex *exchange) sendAndRelay(l *upstreamConn, addr string) error {
+	sendErr := ex.sendRequest(l, addr)
 	var apiErr *openai.Error
 	if errors.Is(sendErr, errClientGone) || errors.As(sendErr, &apiErr) {
 		return sendErr
 	}
 	_ = l.nc.SetReadDeadline(time.Now().Add(disconnectWatchDelay))
-	err := x.readAndRelayResponse(l)
+	err := ex.readAndRelayResponse(l)
 	if sendErr != nil { // the replica may have responded before reading the whole request
 		l.resp.Close = true
 	}
@@ -405,19 +405,19 @@ func (x *exchange) sendAndRelay(l *upstreamConn, addr string) error {
 }
 
 // readAndRelayResponse reads the replica's response and relays it to the client.
-func (x *exchange) readAndRelayResponse(l *upstreamConn) error {
-	if err := x.readResponseHead(l); err != nil {
+func (ex *exchange) readAndRelayResponse(l *upstreamConn) error {
+	if err := ex.readResponseHead(l); err != nil {
 		return err
 	}
 	if l.resp.Status == 101 {
-		return x.tunnelUpgraded(l)
+		return ex.tunnelUpgraded(l)
 	}
-	return x.relayResponseBody(l)
+	return ex.relayResponseBody(l)
 }
 
 // readResponseHead reads the final response head into l.resp. It skips informational (1xx)
 // responses other than a requested protocol upgrade.
-func (x *exchange) readResponseHead(l *upstreamConn) error {
+func (ex *exchange) readResponseHead(l *upstreamConn) error {
 	for {
 		scanned := 0
 		for {
@@ -426,7 +426,7 @@ func (x *exchange) readResponseHead(l *upstreamConn) error {
 				return malformedResponseError(err)
 			}
 			if scanned = next; end > 0 {
-				if err := l.resp.Parse(l.buf[l.r:l.r+end], string(x.c.req.Method)); err != nil {
+				if err := l.resp.Parse(l.buf[l.r:l.r+end], string(ex.c.req.Method)); err != nil {
 					return malformedResponseError(err)
 				}
 				l.r += end
@@ -435,12 +435,12 @@ func (x *exchange) readResponseHead(l *upstreamConn) error {
 			if l.w == len(l.buf) {
 				return malformedResponseError(errors.New("the head of the answer is too long"))
 			}
-			if err := x.fillUpstreamBuffer(l); err != nil {
-				return x.classifyReadError(l, err)
+			if err := ex.fillUpstreamBuffer(l); err != nil {
+				return ex.classifyReadError(l, err)
 			}
 		}
 		l.remaining, l.chunks = l.resp.Body, http1.ChunkDecoder{}
-		if l.resp.Status >= 200 || l.resp.Status == 101 && len(x.c.req.Upgrade) > 0 {
+		if l.resp.Status >= 200 || l.resp.Status == 101 && len(ex.c.req.Upgrade) > 0 {
 			return nil
 		}
 		if l.resp.Status == 101 {
@@ -450,7 +450,7 @@ func (x *exchange) readResponseHead(l *upstreamConn) error {
 }
 
 // classifyReadError converts an error from reading the response into the error of the attempt.
-func (x *exchange) classifyReadError(l *upstreamConn, err error) error {
+func (ex *exchange) classifyReadError(l *upstreamConn, err error) error {
 	switch {
 	case errors.Is(err, errRequestTimeout):
 		return requestTimeoutError()
@@ -458,7 +458,7 @@ func (x *exchange) classifyReadError(l *upstreamConn, err error) error {
 		return err
 	case errors.Is(err, errReplicaUnresponsive):
 		return &replicaError{message: "no replica answers", err: err}
-	case l.reused && l.w == 0 && x.hedge == nil:
+	case l.reused && l.w == 0 && ex.hedge == nil:
 		return errIdleConnClosed
 	}
 	return &replicaError{connBroken: true, message: "the replica ended before it answered", err: err}

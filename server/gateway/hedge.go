@@ -32,14 +32,14 @@ const (
 
 // hedgeStartTime returns when to send a hedged request, or the zero time for never. Both the
 // service and the client must opt in, because a request may be too expensive to compute twice.
-func (x *exchange) hedgeStartTime() time.Time {
-	after := x.route.Service.GetTraffic().GetHedgeMs()
-	if after <= 0 || !x.isModelAPI || x.tries > 1 || x.blamedCrashes > 0 {
+func (ex *exchange) hedgeStartTime() time.Time {
+	after := ex.route.Service.GetTraffic().GetHedgeMs()
+	if after <= 0 || !ex.isModelAPI || ex.tries > 1 || ex.blamedCrashes > 0 {
 		return time.Time{}
 	}
-	for _, f := range x.c.req.Fields {
+	for _, f := range ex.c.req.Fields {
 		if f.Kind == http1.FieldHedge && (string(f.Value) == "yes" || string(f.Value) == "true" || string(f.Value) == "1") {
-			return x.pickReq.Now.Add(time.Duration(after) * time.Millisecond)
+			return ex.pickReq.Now.Add(time.Duration(after) * time.Millisecond)
 		}
 	}
 	return time.Time{}
@@ -54,45 +54,45 @@ const (
 // isAwaitingFirstContent reports whether the replica has not yet started to respond. For a model
 // request, the response head does not count, because some engines send the head before starting
 // work.
-func (x *exchange) isAwaitingFirstContent() bool {
-	return x.firstByteAt.IsZero() || x.isModelAPI && x.firstContentAt.IsZero() && !x.responseStarted
+func (ex *exchange) isAwaitingFirstContent() bool {
+	return ex.firstByteAt.IsZero() || ex.isModelAPI && ex.firstContentAt.IsZero() && !ex.responseStarted
 }
 
 // hedgeIfDue starts a hedged request if the opt-in hedge delay has passed or the primary replica
 // appears stalled. first is the connection to the primary replica. hedgeIfDue returns the time of
 // the next check.
-func (x *exchange) hedgeIfDue(first net.Conn, now time.Time) (next time.Time, err error) {
-	if x.hedge != nil && x.isAwaitingFirstContent() {
-		if !x.dropFailedHedge(now) {
+func (ex *exchange) hedgeIfDue(first net.Conn, now time.Time) (next time.Time, err error) {
+	if ex.hedge != nil && ex.isAwaitingFirstContent() {
+		if !ex.dropFailedHedge(now) {
 			return now.Add(minStallCheckInterval), nil
 		}
-		if x.blamedCrashes > 0 {
-			return x.deadline, errReplicaUnresponsive
+		if ex.blamedCrashes > 0 {
+			return ex.deadline, errReplicaUnresponsive
 		}
 	}
-	if !x.isAwaitingFirstContent() {
-		return x.deadline, nil
+	if !ex.isAwaitingFirstContent() {
+		return ex.deadline, nil
 	}
-	next = x.deadline
-	if !x.hedgeAt.IsZero() && x.firstByteAt.IsZero() {
-		if !now.Before(x.hedgeAt) {
-			x.hedgeAt = time.Time{}
-			x.startHedge(first, false)
-		} else if x.hedgeAt.Before(next) {
-			next = x.hedgeAt
+	next = ex.deadline
+	if !ex.hedgeAt.IsZero() && ex.firstByteAt.IsZero() {
+		if !now.Before(ex.hedgeAt) {
+			ex.hedgeAt = time.Time{}
+			ex.startHedge(first, false)
+		} else if ex.hedgeAt.Before(next) {
+			next = ex.hedgeAt
 		}
 	}
-	if x.hedge != nil || x.hedgedForStall || !x.isModelAPI || !x.isRetryable() {
+	if ex.hedge != nil || ex.hedgedForStall || !ex.isModelAPI || !ex.isRetryable() {
 		return next, nil
 	}
-	if now.Sub(x.pickReq.Now) >= minStallCheckInterval && x.route.svc.isReplicaStalled(x.replica, x.pickReq, now) {
-		if x.blamedCrashes > 0 { // never send a crash suspect to two replicas at once
+	if now.Sub(ex.pickReq.Now) >= minStallCheckInterval && ex.route.svc.isReplicaStalled(ex.replica, ex.pickReq, now) {
+		if ex.blamedCrashes > 0 { // never send a crash suspect to two replicas at once
 			return next, errReplicaUnresponsive
 		}
-		x.startHedge(first, true)
-		x.hedgedForStall = x.hedge != nil // nil if no replica was available
+		ex.startHedge(first, true)
+		ex.hedgedForStall = ex.hedge != nil // nil if no replica was available
 	}
-	if checkAt := now.Add(max(minStallCheckInterval, now.Sub(x.pickReq.Now)/stallCheckDivisor)); checkAt.Before(next) {
+	if checkAt := now.Add(max(minStallCheckInterval, now.Sub(ex.pickReq.Now)/stallCheckDivisor)); checkAt.Before(next) {
 		next = checkAt
 	}
 	return next, nil
@@ -107,33 +107,33 @@ func (s *service) isReplicaStalled(r *replica, pickReq balance.Request, now time
 
 // claimWin makes contender the winner if the race is undecided, and reports whether contender is
 // the winner.
-func (s *hedgedRequest) claimWin(contender int32) bool {
-	return s.winner.Load() == contender || s.winner.CompareAndSwap(0, contender)
+func (r *hedgedRequest) claimWin(contender int32) bool {
+	return r.winner.Load() == contender || r.winner.CompareAndSwap(0, contender)
 }
 
 // startHedge sends a hedged request if another replica has capacity. If the primary replica is
 // stalled, the hedge may exceed the concurrency limit, because a service with a queue would never
 // have free capacity.
-func (x *exchange) startHedge(first net.Conn, stalled bool) {
-	s := &hedgedRequest{pickReq: x.pickReq, done: make(chan struct{})}
+func (ex *exchange) startHedge(first net.Conn, stalled bool) {
+	s := &hedgedRequest{pickReq: ex.pickReq, done: make(chan struct{})}
 	s.pickReq.Now = time.Now()
 	pickReq := s.pickReq
 	pickReq.IsRetry, pickReq.Stalled = true, stalled
-	if s.replica = x.route.svc.pickHedgeReplica(pickReq, append(x.tried, x.replica.id)); s.replica == nil {
+	if s.replica = ex.route.svc.pickHedgeReplica(pickReq, append(ex.tried, ex.replica.id)); s.replica == nil {
 		return
 	}
-	x.setHedge(s)
-	request := net.Buffers{x.appendUpstreamHead(nil, s.replica.pool.addr), x.body}
+	ex.setHedge(s)
+	request := net.Buffers{ex.appendUpstreamHead(nil, s.replica.pool.addr), ex.body}
 	go func() {
 		defer close(s.done)
 		l, err := s.replica.pool.get(true)
 		if err != nil {
 			return
 		}
-		x.mu.Lock()
+		ex.mu.Lock()
 		s.upstream = l
-		over := s.canceled || x.c.isDisconnected()
-		x.mu.Unlock()
+		over := s.canceled || ex.c.isDisconnected()
+		ex.mu.Unlock()
 		if over {
 			return
 		}
@@ -142,7 +142,7 @@ func (x *exchange) startHedge(first net.Conn, stalled bool) {
 			return
 		}
 		_ = l.nc.SetWriteDeadline(time.Time{})
-		_ = l.nc.SetReadDeadline(x.deadline)
+		_ = l.nc.SetReadDeadline(ex.deadline)
 		if l.w, _ = l.nc.Read(l.buf); l.w > 0 && s.winner.CompareAndSwap(0, hedgeWon) {
 			_ = first.Close() // unblocks the read on the primary connection
 		}
@@ -155,83 +155,83 @@ func (x *exchange) startHedge(first net.Conn, stalled bool) {
 // dropFailedHedge abandons the hedged request if the request ended without a response or the second
 // replica also appears stalled. It reports whether the hedge was dropped, in which case the caller
 // may start another hedge.
-func (x *exchange) dropFailedHedge(now time.Time) bool {
-	s, v := x.hedge, x.route.svc
+func (ex *exchange) dropFailedHedge(now time.Time) bool {
+	s, v := ex.hedge, ex.route.svc
 	var o balance.Outcome
 	select {
 	case <-s.done:
 		if s.winner.Load() == hedgeWon {
 			return false
 		}
-		o = x.unusedHedgeOutcome(s)
+		o = ex.unusedHedgeOutcome(s)
 	default:
 		if !v.isReplicaStalled(s.replica, s.pickReq, now) || !s.claimWin(primaryWon) {
 			return false
 		}
 		s.winner.Store(0) // reopen the race, because the primary replica has not responded yet
 		o = balance.Outcome{Elapsed: now.Sub(s.pickReq.Now), Unresponsive: true}
-		x.mu.Lock()
+		ex.mu.Lock()
 		s.canceled = true
 		if s.upstream != nil {
 			_ = s.upstream.nc.Close()
 		}
-		x.mu.Unlock()
+		ex.mu.Unlock()
 		<-s.done
 	}
-	x.setHedge(nil)
+	ex.setHedge(nil)
 	if s.upstream != nil {
 		s.upstream.close()
 	}
-	x.tried, x.hedgedForStall = append(x.tried, s.replica.id), false
+	ex.tried, ex.hedgedForStall = append(ex.tried, s.replica.id), false
 	v.releaseReplica(s.replica, s.pickReq, o, replicaCounters{})
 	return true
 }
 
 // unusedHedgeOutcome returns the balancer outcome of a hedged request whose response is not used.
 // If the second replica exited, the crash may be attributed to the request.
-func (x *exchange) unusedHedgeOutcome(s *hedgedRequest) balance.Outcome {
-	o, v := balance.Outcome{Elapsed: time.Since(s.pickReq.Now)}, x.route.svc
+func (ex *exchange) unusedHedgeOutcome(s *hedgedRequest) balance.Outcome {
+	o, v := balance.Outcome{Elapsed: time.Since(s.pickReq.Now)}, ex.route.svc
 	if s.canceled || s.winner.Load() == primaryWon {
 		return o
 	}
 	if o.Failed, o.Exited = true, !s.exitedAt.IsZero(); o.Exited && v.recordCrash(s.replica, s.pickReq, false, s.exitedAt) {
-		x.blamedCrashes, x.crashedTryAt = v.blameCrash(s.replica, x.fingerprint(), s.exitedAt.Sub(s.pickReq.Now)), s.pickReq.Now
+		ex.blamedCrashes, ex.crashedTryAt = v.blameCrash(s.replica, ex.fingerprint(), s.exitedAt.Sub(s.pickReq.Now)), s.pickReq.Now
 	}
 	return o
 }
 
 // setHedge registers s as the current hedged request, so that abortUpstream also closes the
 // connection of s.
-func (x *exchange) setHedge(s *hedgedRequest) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	x.hedge = s
+func (ex *exchange) setHedge(s *hedgedRequest) {
+	ex.mu.Lock()
+	defer ex.mu.Unlock()
+	ex.hedge = s
 }
 
 // finishHedge resolves the hedged request after the primary attempt has ended with err. If the
 // hedge won, or responds after the primary replica failed, finishHedge relays the hedge's response.
 // Otherwise, it cancels the hedge and returns err.
-func (x *exchange) finishHedge(err error) error {
-	s := x.hedge
+func (ex *exchange) finishHedge(err error) error {
+	s := ex.hedge
 	var f *replicaError
-	if !errors.Is(err, errHedgeWon) && (x.responseStarted || !errors.As(err, &f)) {
-		x.mu.Lock()
+	if !errors.Is(err, errHedgeWon) && (ex.responseStarted || !errors.As(err, &f)) {
+		ex.mu.Lock()
 		s.canceled = true
 		if s.upstream != nil {
 			_ = s.upstream.nc.Close()
 		}
-		x.mu.Unlock()
+		ex.mu.Unlock()
 	}
 	<-s.done
-	x.setHedge(nil)
+	ex.setHedge(nil)
 	if s.winner.Load() == hedgeWon && !s.canceled {
-		x.pickReq, x.tried = s.pickReq, append(x.tried, s.replica.id)
-		return x.tryReplica(s.replica, s.upstream)
+		ex.pickReq, ex.tried = s.pickReq, append(ex.tried, s.replica.id)
+		return ex.tryReplica(s.replica, s.upstream)
 	}
 	if s.upstream != nil {
 		s.upstream.close()
 	}
-	x.route.svc.releaseReplica(s.replica, s.pickReq, x.unusedHedgeOutcome(s), replicaCounters{})
+	ex.route.svc.releaseReplica(s.replica, s.pickReq, ex.unusedHedgeOutcome(s), replicaCounters{})
 	return err
 }
 

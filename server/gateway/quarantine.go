@@ -63,13 +63,13 @@ func (r *suspectRecord) hasCrash(f crash) bool {
 func (r *suspectRecord) lastCrashTime() time.Time { return r.crashes[r.n-1].at }
 
 // isEmpty reports whether there are no suspects. The check takes no lock.
-func (b *quarantine) isEmpty() bool { return !b.nonEmpty.Load() }
+func (q *quarantine) isEmpty() bool { return !q.nonEmpty.Load() }
 
 // crashCount returns the number of crashes that currently count against the request.
-func (b *quarantine) crashCount(request uint64, now time.Time) int {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	r := b.records[request]
+func (q *quarantine) crashCount(request uint64, now time.Time) int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	r := q.records[request]
 	if r == nil || now.Sub(r.lastCrashTime()) > quarantineTTL || r.n < quarantineCrashCount && (r.successes > 0 || now.Sub(r.lastCrashTime()) > suspectTTL) {
 		return 0
 	}
@@ -77,36 +77,36 @@ func (b *quarantine) crashCount(request uint64, now time.Time) int {
 }
 
 // wasSuspected reports whether the request has a recorded crash but has succeeded since.
-func (b *quarantine) wasSuspected(request uint64) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	r := b.records[request]
+func (q *quarantine) wasSuspected(request uint64) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	r := q.records[request]
 	return r != nil && r.successes > 0
 }
 
 // blameCrash attributes f to the request and returns the request's crash count. If f is already
 // attributed to another, quarantined request, blameCrash records nothing and returns 0.
-func (b *quarantine) blameCrash(request uint64, f crash) int {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.blameAndReportLocked(request, f)
+func (q *quarantine) blameCrash(request uint64, f crash) int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.blameAndReportLocked(request, f)
 }
 
 // blameAndReportLocked calls blameLocked and queues a new crash for the next report to other
-// gateways. b.mu must be held.
-func (b *quarantine) blameAndReportLocked(request uint64, f crash) int {
-	n, isNew := b.blameLocked(request, f)
-	if r := b.records[request]; isNew && len(b.unreported) < maxSuspectRecords {
+// gateways. q.mu must be held.
+func (q *quarantine) blameAndReportLocked(request uint64, f crash) int {
+	n, isNew := q.blameLocked(request, f)
+	if r := q.records[request]; isNew && len(q.unreported) < maxSuspectRecords {
 		r.seenLocally = true
-		b.unreported = append(b.unreported, unreportedCrash{request, *r})
+		q.unreported = append(q.unreported, unreportedCrash{request, *r})
 	}
 	return n
 }
 
 // findCulprit returns the quarantined request, other than except, to which f is attributed. The
-// record is nil if there is no such request. b.mu must be held.
-func (b *quarantine) findCulprit(f crash, except uint64) (uint64, *suspectRecord) {
-	for request, r := range b.records { // unordered: at most one record matches
+// record is nil if there is no such request. q.mu must be held.
+func (q *quarantine) findCulprit(f crash, except uint64) (uint64, *suspectRecord) {
+	for request, r := range q.records { // unordered: at most one record matches
 		if request != except && r.n == quarantineCrashCount && r.hasCrash(f) {
 			return request, r
 		}
@@ -115,29 +115,29 @@ func (b *quarantine) findCulprit(f crash, except uint64) (uint64, *suspectRecord
 }
 
 // storeRecord stores r and reports whether it succeeded. A new record is dropped if the table is
-// full. b.mu must be held.
-func (b *quarantine) storeRecord(request uint64, r *suspectRecord) bool {
-	if b.records[request] == nil && len(b.records) >= maxSuspectRecords {
+// full. q.mu must be held.
+func (q *quarantine) storeRecord(request uint64, r *suspectRecord) bool {
+	if q.records[request] == nil && len(q.records) >= maxSuspectRecords {
 		return false
 	}
-	if b.records == nil {
-		b.records = map[uint64]*suspectRecord{}
+	if q.records == nil {
+		q.records = map[uint64]*suspectRecord{}
 	}
-	b.records[request] = r
-	b.nonEmpty.Store(true)
+	q.records[request] = r
+	q.nonEmpty.Store(true)
 	return true
 }
 
 // blameLocked attributes f to the request. It returns the request's crash count and whether f was
-// added to the record. b.mu must be held.
-func (b *quarantine) blameLocked(request uint64, f crash) (n int, isNew bool) {
-	if _, other := b.findCulprit(f, request); other != nil {
+// added to the record. q.mu must be held.
+func (q *quarantine) blameLocked(request uint64, f crash) (n int, isNew bool) {
+	if _, other := q.findCulprit(f, request); other != nil {
 		return 0, false
 	}
-	r := b.records[request]
+	r := q.records[request]
 	if r == nil || f.at.Sub(r.lastCrashTime()) > quarantineTTL {
 		r = &suspectRecord{}
-		if b.expireRecords(f.at); !b.storeRecord(request, r) {
+		if q.expireRecords(f.at); !q.storeRecord(request, r) {
 			return 1, false
 		}
 	}
@@ -150,38 +150,38 @@ func (b *quarantine) blameLocked(request uint64, f crash) (n int, isNew bool) {
 		r.successes = 0
 	}
 	if r.n == quarantineCrashCount {
-		b.clearOtherSuspects(r)
+		q.clearOtherSuspects(r)
 	}
 	return r.n, isNew
 }
 
-// clearOtherSuspects deletes the suspects whose crash is explained by culprit. b.mu must be held.
-func (b *quarantine) clearOtherSuspects(culprit *suspectRecord) {
-	for request, r := range b.records { // unordered: records are independent
+// clearOtherSuspects deletes the suspects whose crash is explained by culprit. q.mu must be held.
+func (q *quarantine) clearOtherSuspects(culprit *suspectRecord) {
+	for request, r := range q.records { // unordered: records are independent
 		if r != culprit && r.n < quarantineCrashCount && culprit.hasCrash(r.crashes[r.n-1]) {
-			delete(b.records, request)
+			delete(q.records, request)
 		}
 	}
 }
 
 // recordSuccess records that a replica answered the request, which clears the suspicion. The record
 // of a single crash is kept until the request has succeeded successesToClear times.
-func (b *quarantine) recordSuccess(request uint64) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if r := b.records[request]; r != nil {
+func (q *quarantine) recordSuccess(request uint64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if r := q.records[request]; r != nil {
 		if r.successes++; r.n == quarantineCrashCount || r.successes >= successesToClear {
-			delete(b.records, request)
+			delete(q.records, request)
 		}
 	}
-	b.nonEmpty.Store(len(b.records) > 0)
+	q.nonEmpty.Store(len(q.records) > 0)
 }
 
-// expireRecords deletes the records that are older than quarantineTTL. b.mu must be held.
-func (b *quarantine) expireRecords(now time.Time) {
-	for request, r := range b.records { // unordered: records are independent
+// expireRecords deletes the records that are older than quarantineTTL. q.mu must be held.
+func (q *quarantine) expireRecords(now time.Time) {
+	for request, r := range q.records { // unordered: records are independent
 		if now.Sub(r.lastCrashTime()) > quarantineTTL {
-			delete(b.records, request)
+			delete(q.records, request)
 		}
 	}
 }

@@ -23,37 +23,37 @@ type unreportedCrash struct {
 }
 
 // takeReports returns the unreported crashes for the given service ID and clears the list.
-func (b *quarantine) takeReports(service string, now time.Time) (out []*pb.Death) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, n := range b.unreported {
+func (q *quarantine) takeReports(service string, now time.Time) (out []*pb.Death) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for _, n := range q.unreported {
 		var death *pb.Death
 		for _, f := range n.crashes[:n.n] {
 			death = &pb.Death{JobId: service, Replica: f.replicaID, Request: n.request, AgoMs: now.Sub(f.at).Milliseconds(), AfterUs: f.requestAge.Microseconds(), Before: death}
 		}
 		out = append(out, death)
 	}
-	b.unreported = nil
+	q.unreported = nil
 	return out
 }
 
 // applyRemoteReports merges the crash reports of other gateways for the given service ID.
-func (b *quarantine) applyRemoteReports(service string, resp *pb.ReportTrafficResponse, now time.Time) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.hasPeers = resp.GetGateways() > 1
+func (q *quarantine) applyRemoteReports(service string, resp *pb.ReportTrafficResponse, now time.Time) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.hasPeers = resp.GetGateways() > 1
 	toCrash := func(d *pb.Death) crash {
 		return crash{replicaID: d.Replica, at: now.Add(-time.Duration(d.AgoMs) * time.Millisecond), requestAge: time.Duration(d.AfterUs) * time.Microsecond}
 	}
 	for _, d := range resp.GetDeaths() {
-		switch r := b.records[d.Request]; {
+		switch r := q.records[d.Request]; {
 		case d.JobId != service:
 		case d.Before != nil:
-			b.applyRemoteVerdict(d.Request, &suspectRecord{crashes: [quarantineCrashCount]crash{toCrash(d.Before), toCrash(d)}, n: quarantineCrashCount})
+			q.applyRemoteVerdict(d.Request, &suspectRecord{crashes: [quarantineCrashCount]crash{toCrash(d.Before), toCrash(d)}, n: quarantineCrashCount})
 		case r == nil: // two remote reports do not add up: the request may have succeeded in between
-			b.blameLocked(d.Request, toCrash(d))
+			q.blameLocked(d.Request, toCrash(d))
 		case r.seenLocally && toCrash(d).at.After(r.lastCrashTime()):
-			b.blameAndReportLocked(d.Request, toCrash(d))
+			q.blameAndReportLocked(d.Request, toCrash(d))
 		}
 	}
 }
@@ -67,23 +67,23 @@ func (r *suspectRecord) timingMismatch() time.Duration {
 
 // applyRemoteVerdict merges another gateway's decision to quarantine a request. Gateways do not
 // coordinate trials, so they can blame different requests for the same crash. All gateways converge
-// on the request with the smallest timingMismatch. b.mu must be held.
-func (b *quarantine) applyRemoteVerdict(request uint64, claim *suspectRecord) {
-	if known := b.records[request]; known != nil && known.hasCrash(claim.crashes[1]) && known.n == quarantineCrashCount {
+// on the request with the smallest timingMismatch. q.mu must be held.
+func (q *quarantine) applyRemoteVerdict(request uint64, claim *suspectRecord) {
+	if known := q.records[request]; known != nil && known.hasCrash(claim.crashes[1]) && known.n == quarantineCrashCount {
 		return
 	}
-	rival, rivalRecord := b.findCulprit(claim.crashes[1], request)
+	rival, rivalRecord := q.findCulprit(claim.crashes[1], request)
 	if rivalRecord != nil && (rivalRecord.timingMismatch() < claim.timingMismatch() || rivalRecord.timingMismatch() == claim.timingMismatch() && rival < request) {
 		return
 	}
-	if !b.storeRecord(request, claim) {
+	if !q.storeRecord(request, claim) {
 		return
 	}
-	b.clearOtherSuspects(claim)
+	q.clearOtherSuspects(claim)
 	switch {
 	case rivalRecord == nil:
 	case rivalRecord.timingMismatch() > 2*claim.timingMismatch()+mismatchMargin:
-		delete(b.records, rival)
+		delete(q.records, rival)
 	default: // too close to clear: the rival stays a suspect and is kept off the last replica
 		rivalRecord.n = 1
 	}
@@ -91,10 +91,10 @@ func (b *quarantine) applyRemoteVerdict(request uint64, claim *suspectRecord) {
 
 // verdictDelay returns how much longer to wait for reports from other gateways before rejecting a
 // quarantined request.
-func (b *quarantine) verdictDelay(request uint64, now time.Time) time.Duration {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if r := b.records[request]; b.hasPeers && r != nil && r.n == quarantineCrashCount {
+func (q *quarantine) verdictDelay(request uint64, now time.Time) time.Duration {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if r := q.records[request]; q.hasPeers && r != nil && r.n == quarantineCrashCount {
 		return max(0, peerVerdictTimeout-now.Sub(r.lastCrashTime()))
 	}
 	return 0

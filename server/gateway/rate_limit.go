@@ -27,13 +27,13 @@ type rateLimitSet struct {
 
 // getOrCreate returns the rateLimit for name, which is an API key ID or a queue name, and updates
 // the configured limit.
-func (a *rateLimitSet) getOrCreate(name, description string, limit *pb.RateLimit) *rateLimit {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	have := a.byName[name]
+func (r *rateLimitSet) getOrCreate(name, description string, limit *pb.RateLimit) *rateLimit {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	have := r.byName[name]
 	if have == nil {
 		have = &rateLimit{description: description}
-		a.byName[name] = have
+		r.byName[name] = have
 	}
 	have.mu.Lock()
 	defer have.mu.Unlock()
@@ -42,11 +42,11 @@ func (a *rateLimitSet) getOrCreate(name, description string, limit *pb.RateLimit
 }
 
 // takeUnreportedUsage returns the local usage of each rate limit since the previous call.
-func (a *rateLimitSet) takeUnreportedUsage() map[string]*pb.RateLimit {
-	a.mu.Lock()
-	defer a.mu.Unlock()
+func (r *rateLimitSet) takeUnreportedUsage() map[string]*pb.RateLimit {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	out := map[string]*pb.RateLimit{}
-	for name, one := range a.byName {
+	for name, one := range r.byName {
 		one.mu.Lock()
 		if s := one.window.TakeUnreported(); s != (routes.Usage{}) {
 			out[name] = &pb.RateLimit{RequestsPerMin: s.Requests, TokensPerMin: s.Tokens}
@@ -58,10 +58,10 @@ func (a *rateLimitSet) takeUnreportedUsage() map[string]*pb.RateLimit {
 
 // setRemoteUsage stores the usage of other gateways during the last minute. A rate limit that is
 // missing from spent has no remote usage.
-func (a *rateLimitSet) setRemoteUsage(now time.Time, spent map[string]*pb.RateLimit) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	for name, one := range a.byName {
+func (r *rateLimitSet) setRemoteUsage(now time.Time, spent map[string]*pb.RateLimit) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for name, one := range r.byName {
 		s := spent[name]
 		one.mu.Lock()
 		one.window.SetRemoteUsage(now.Unix(), routes.Usage{Requests: s.GetRequestsPerMin(), Tokens: s.GetTokensPerMin()})
@@ -72,16 +72,16 @@ func (a *rateLimitSet) setRemoteUsage(now time.Time, spent map[string]*pb.RateLi
 // checkRateLimits charges the request to the rate limits of the API key and of the service's
 // queues. If a limit is exhausted, checkRateLimits returns status 429 with a retry delay. Prompt
 // tokens are charged here, and completion tokens when the response ends.
-func (x *exchange) checkRateLimits() error {
-	x.rateLimits = append(x.rateLimits[:0], x.route.rateLimits...)
-	if x.caller.key != nil && x.caller.key.rateLimit != nil {
-		x.rateLimits = append(x.rateLimits, x.caller.key.rateLimit)
+func (ex *exchange) checkRateLimits() error {
+	ex.rateLimits = append(ex.rateLimits[:0], ex.route.rateLimits...)
+	if ex.caller.key != nil && ex.caller.key.rateLimit != nil {
+		ex.rateLimits = append(ex.rateLimits, ex.caller.key.rateLimit)
 	}
-	if len(x.rateLimits) == 0 {
+	if len(ex.rateLimits) == 0 {
 		return nil
 	}
 	second := time.Now().Unix()
-	for _, b := range x.rateLimits {
+	for _, b := range ex.rateLimits {
 		b.mu.Lock()
 		wait, limit := b.window.RetryDelay(second, b.limit), b.limit
 		b.mu.Unlock()
@@ -90,7 +90,7 @@ func (x *exchange) checkRateLimits() error {
 				Message: fmt.Sprintf("%s has used up its %s a minute", b.description, formatRateLimit(limit))}
 		}
 	}
-	x.chargeRateLimits(second, routes.Usage{Requests: 1, Tokens: int64(x.pickReq.Tokens)})
+	ex.chargeRateLimits(second, routes.Usage{Requests: 1, Tokens: int64(ex.pickReq.Tokens)})
 	return nil
 }
 
@@ -104,8 +104,8 @@ func formatRateLimit(limit routes.Usage) string {
 	return fmt.Sprintf("%d requests or %d tokens", limit.Requests, limit.Tokens)
 }
 
-func (x *exchange) chargeRateLimits(second int64, s routes.Usage) {
-	for _, b := range x.rateLimits {
+func (ex *exchange) chargeRateLimits(second int64, s routes.Usage) {
+	for _, b := range ex.rateLimits {
 		b.mu.Lock()
 		b.window.AddUsage(second, s)
 		b.mu.Unlock()

@@ -86,25 +86,25 @@ func (c *rawSyscallConn) finishOp(op string, done *socketOp, waited error) error
 	return &net.OpError{Op: op, Net: "tcp", Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: os.NewSyscallError(op, done.errno)}
 }
 
-func (c *socketOp) tryRecv(fd uintptr) (over bool) {
-	c.transferOnce(unix.SYS_RECVFROM, fd, 0)
-	return c.errno != unix.EAGAIN
+func (o *socketOp) tryRecv(fd uintptr) (over bool) {
+	o.transferOnce(unix.SYS_RECVFROM, fd, 0)
+	return o.errno != unix.EAGAIN
 }
 
-func (c *socketOp) trySend(fd uintptr) (over bool) {
-	for c.errno = 0; c.errno == 0 && c.n < len(c.b); {
-		c.transferOnce(unix.SYS_SENDTO, fd, unix.MSG_NOSIGNAL)
+func (o *socketOp) trySend(fd uintptr) (over bool) {
+	for o.errno = 0; o.errno == 0 && o.n < len(o.b); {
+		o.transferOnce(unix.SYS_SENDTO, fd, unix.MSG_NOSIGNAL)
 	}
-	return c.errno != unix.EAGAIN
+	return o.errno != unix.EAGAIN
 }
 
-// transferOnce makes one send or receive system call for c.b[c.n:], retrying on EINTR.
-func (c *socketOp) transferOnce(trap, fd, flags uintptr) {
+// transferOnce makes one send or receive system call for o.b[c.n:], retrying on EINTR.
+func (o *socketOp) transferOnce(trap, fd, flags uintptr) {
 	var n uintptr
-	for c.errno = unix.EINTR; c.errno == unix.EINTR; {
-		n, _, c.errno = unix.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(&c.b[c.n])), uintptr(min(len(c.b)-c.n, maxBytesPerSyscall)), flags, 0, 0)
+	for o.errno = unix.EINTR; o.errno == unix.EINTR; {
+		n, _, o.errno = unix.RawSyscall6(trap, fd, uintptr(unsafe.Pointer(&o.b[o.n])), uintptr(min(len(o.b)-o.n, maxBytesPerSyscall)), flags, 0, 0)
 	}
-	if c.errno == 0 {
-		c.n += int(n)
+	if o.errno == 0 {
+		o.n += int(n)
 	}
 }

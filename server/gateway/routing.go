@@ -27,44 +27,44 @@ const (
 
 // routeRequest dispatches the request to a handler based on the path. The caller must send a
 // returned *openai.Error to the client.
-func (x *exchange) routeRequest() error {
-	path, _, _ := bytes.Cut(x.c.req.Target, []byte("?"))
-	if isPreflight(&x.c.req) && !(x.g.cfg.AllowLocalWithoutKey && x.c.isLoopback && x.c.isLocalRequest() && bytes.HasPrefix(path, []byte(servicePathPrefix))) {
-		return x.servePreflight() // a preflight has no API key, so only keyless local ones reach the service
+func (ex *exchange) routeRequest() error {
+	path, _, _ := bytes.Cut(ex.c.req.Target, []byte("?"))
+	if isPreflight(&ex.c.req) && !(ex.g.cfg.AllowLocalWithoutKey && ex.c.isLoopback && ex.c.isLocalRequest() && bytes.HasPrefix(path, []byte(servicePathPrefix))) {
+		return ex.servePreflight() // a preflight has no API key, so only keyless local ones reach the service
 	}
 	p := string(path)
 	if p == healthPath {
-		return x.c.writeResponse(200, "text/plain", []byte("ok\n"))
+		return ex.c.writeResponse(200, "text/plain", []byte("ok\n"))
 	}
 	if strings.HasPrefix(p, servicePathPrefix) {
-		return x.servePlainService(p)
+		return ex.servePlainService(p)
 	}
 	enginePath, modelOptional := openai.ResolveEnginePath(p)
 	if enginePath == "" {
 		return notFoundError("", "there is nothing at %s; models are asked at %schat/completions and the like, other services at %sNAME/", path, apiPathPrefix, servicePathPrefix)
 	}
 	if enginePath != p {
-		x.c.req.Target = append([]byte(enginePath), x.c.req.Target[len(path):]...)
+		ex.c.req.Target = append([]byte(enginePath), ex.c.req.Target[len(path):]...)
 	}
 	if enginePath == modelsPath || strings.HasPrefix(enginePath, modelsPath+"/") {
 		name, err := url.PathUnescape(strings.TrimPrefix(enginePath[len(modelsPath):], "/")) // clients encode the slash in org/model as %2F
 		if err != nil {
 			return &openai.Error{Status: 400, Type: openai.TypeInvalidRequest, Param: "model", Message: "the address cannot be read: " + err.Error()}
 		}
-		return x.serveModelList(name)
+		return ex.serveModelList(name)
 	}
 	if batch.HandlesPath(enginePath) {
-		return x.serveFilesAndBatches()
+		return ex.serveFilesAndBatches()
 	}
-	return x.serveModelRequest(enginePath, modelOptional)
+	return ex.serveModelRequest(enginePath, modelOptional)
 }
 
 // servePreflight responds to a CORS preflight request.
-func (x *exchange) servePreflight() error {
-	if x.g.cors.allowOriginValue(x.c.req.Origin) == "" {
-		return &openai.Error{Status: 403, Type: openai.TypePermission, Message: fmt.Sprintf("pages of %s may not use this gateway; --gateway-origins allows them", x.c.req.Origin)}
+func (ex *exchange) servePreflight() error {
+	if ex.g.cors.allowOriginValue(ex.c.req.Origin) == "" {
+		return &openai.Error{Status: 403, Type: openai.TypePermission, Message: fmt.Sprintf("pages of %s may not use this gateway; --gateway-origins allows them", ex.c.req.Origin)}
 	}
-	return x.c.writeResponse(204, "", nil, preflightHeaders(&x.c.req)...)
+	return ex.c.writeResponse(204, "", nil, preflightHeaders(&ex.c.req)...)
 }
 
 func notFoundError(code, format string, args ...any) *openai.Error {
@@ -73,34 +73,34 @@ func notFoundError(code, format string, args ...any) *openai.Error {
 
 // serveModelRequest handles the OpenAI endpoints and engine-specific endpoints. The model name in
 // the request body selects the service.
-func (x *exchange) serveModelRequest(path string, modelOptional bool) error {
-	x.isModelAPI = true
-	t := x.g.table.Load()
+func (ex *exchange) serveModelRequest(path string, modelOptional bool) error {
+	ex.isModelAPI = true
+	t := ex.g.table.Load()
 	var err error
-	if x.caller, err = x.g.authenticate(t, x.c); err != nil {
+	if ex.caller, err = ex.g.authenticate(t, ex.c); err != nil {
 		return err
 	}
-	if string(x.c.req.Method) == "GET" && len(x.c.req.Upgrade) > 0 {
-		return x.serveModelWebSocket(t)
+	if string(ex.c.req.Method) == "GET" && len(ex.c.req.Upgrade) > 0 {
+		return ex.serveModelWebSocket(t)
 	}
 	if strings.Contains(path, "//") || strings.Contains(path, "/.") || strings.Contains(path, "%") {
 		return notFoundError("", "there is nothing at %s", path) // an engine could normalize this to a different path
 	}
 	if id := responseIDFromPath(path); id != "" {
-		return x.serveStoredResponse(t, id)
+		return ex.serveStoredResponse(t, id)
 	}
-	if string(x.c.req.Method) != "POST" {
+	if string(ex.c.req.Method) != "POST" {
 		return openai.UnsupportedEndpointErrorOr(path, &openai.Error{Status: 405, Type: openai.TypeInvalidRequest, Message: "models are asked with POST"})
 	}
-	if err := x.readFullBody(t.largestBodyLimit); err != nil {
+	if err := ex.readFullBody(t.largestBodyLimit); err != nil {
 		return err
 	}
-	if err := x.decompressBody(t.largestBodyLimit); err != nil {
+	if err := ex.decompressBody(t.largestBodyLimit); err != nil {
 		return err
 	}
-	x.modelReq, err = x.parseModelRequest()
-	if soleModel := t.soleModel(x.caller); modelOptional && soleModel != "" && errors.Is(err, openai.ErrNoModel) {
-		x.modelReq.Model, err = soleModel, nil
+	ex.modelReq, err = ex.parseModelRequest()
+	if soleModel := t.soleModel(ex.caller); modelOptional && soleModel != "" && errors.Is(err, openai.ErrNoModel) {
+		ex.modelReq.Model, err = soleModel, nil
 	}
 	if errors.Is(err, openai.ErrNoModel) {
 		err = openai.UnsupportedEndpointErrorOr(path, err)
@@ -108,71 +108,71 @@ func (x *exchange) serveModelRequest(path string, modelOptional bool) error {
 	if err != nil {
 		return err
 	}
-	if x.route = x.findModelRoute(t); x.route == nil {
-		return x.modelNotFoundError(t)
+	if ex.route = ex.findModelRoute(t); ex.route == nil {
+		return ex.modelNotFoundError(t)
 	}
-	if err := x.checkRateLimits(); err != nil {
+	if err := ex.checkRateLimits(); err != nil {
 		return err
 	}
-	if limit := maxBodyBytes(x.route.Service); int64(len(x.body)) > limit {
+	if limit := maxBodyBytes(ex.route.Service); int64(len(ex.body)) > limit {
 		return bodyTooLargeError(limit)
 	}
-	x.pickReq = balance.Request{Tokens: openai.EstimateTokens(x.modelReq.Prompt)}
-	x.storesResponse = x.modelReq.Store || path == responsesPath
-	if at, ok := x.g.storedResponses.lookup(x.modelReq.PreviousResponseID); ok && at.serviceID == x.route.JobId {
-		x.pickReq.Pin = at.replicaPin
+	ex.pickReq = balance.Request{Tokens: openai.EstimateTokens(ex.modelReq.Prompt)}
+	ex.storesResponse = ex.modelReq.Store || path == responsesPath
+	if at, ok := ex.g.storedResponses.lookup(ex.modelReq.PreviousResponseID); ok && at.serviceID == ex.route.JobId {
+		ex.pickReq.Pin = at.replicaPin
 	}
-	if usesPrefixAffinity(x.route.Service) {
-		x.pickReq.Blocks = balance.HashPromptBlocks(x.modelReq.Prompt)
+	if usesPrefixAffinity(ex.route.Service) {
+		ex.pickReq.Blocks = balance.HashPromptBlocks(ex.modelReq.Prompt)
 	}
-	return x.forwardWithRetries()
+	return ex.forwardWithRetries()
 }
 
 // serveModelWebSocket handles model endpoints that upgrade to a WebSocket, such as
 // /v1/realtime?model=NAME.
-func (x *exchange) serveModelWebSocket(t *routingTable) error {
-	_, query, _ := strings.Cut(string(x.c.req.Target), "?")
+func (ex *exchange) serveModelWebSocket(t *routingTable) error {
+	_, query, _ := strings.Cut(string(ex.c.req.Target), "?")
 	values, err := url.ParseQuery(query)
 	if err != nil || len(values["model"]) != 1 {
 		return &openai.Error{Status: 400, Type: openai.TypeInvalidRequest, Param: "model", Message: "the address must name one model: ?model=NAME"}
 	}
-	if err := x.readFullBody(maxBufferedBytes); err != nil {
+	if err := ex.readFullBody(maxBufferedBytes); err != nil {
 		return err
 	}
-	x.isModelAPI, x.modelReq.Model = false, values.Get("model")
-	if x.route = x.findModelRoute(t); x.route == nil {
-		return x.modelNotFoundError(t)
+	ex.isModelAPI, ex.modelReq.Model = false, values.Get("model")
+	if ex.route = ex.findModelRoute(t); ex.route == nil {
+		return ex.modelNotFoundError(t)
 	}
-	if err := x.checkRateLimits(); err != nil {
+	if err := ex.checkRateLimits(); err != nil {
 		return err
 	}
-	return x.forwardWithRetries()
+	return ex.forwardWithRetries()
 }
 
-func (x *exchange) findModelRoute(t *routingTable) *route {
-	if w := t.routeForModel(x.modelReq.Model, x.caller); w != nil {
+func (ex *exchange) findModelRoute(t *routingTable) *route {
+	if w := t.routeForModel(ex.modelReq.Model, ex.caller); w != nil {
 		return w
 	}
-	if o := x.g.availableModels(t, x.caller)[x.modelReq.Model]; o.route != nil { // an adapter that an engine has loaded
+	if o := ex.g.availableModels(t, ex.caller)[ex.modelReq.Model]; o.route != nil { // an adapter that an engine has loaded
 		return o.route
 	}
-	return lookupOrWaitForRoutes(x.g, t, x.modelReq.Model, func(t *routingTable) *route { return t.routeForModel(x.modelReq.Model, x.caller) })
+	return lookupOrWaitForRoutes(ex.g, t, ex.modelReq.Model, func(t *routingTable) *route { return t.routeForModel(ex.modelReq.Model, ex.caller) })
 }
 
-func (x *exchange) parseModelRequest() (openai.ModelRequest, error) {
-	for _, f := range x.c.req.Fields {
+func (ex *exchange) parseModelRequest() (openai.ModelRequest, error) {
+	for _, f := range ex.c.req.Fields {
 		if f.Kind == http1.FieldContentType && hasPrefixFold(f.Value, "multipart/form-data") {
-			return openai.ParseMultipartRequest(string(f.Value), x.body)
+			return openai.ParseMultipartRequest(string(f.Value), ex.body)
 		}
 	}
-	return openai.ParseJSONRequest(x.body)
+	return openai.ParseJSONRequest(ex.body)
 }
 
 // modelNotFoundError returns a 404 error that lists the models available to the caller.
-func (x *exchange) modelNotFoundError(t *routingTable) error {
-	names := t.modelNames(x.caller)
+func (ex *exchange) modelNotFoundError(t *routingTable) error {
+	names := t.modelNames(ex.caller)
 	if len(names) == 0 {
-		e := notFoundError("model_not_found", "the model %q does not exist: no model is served", x.modelReq.Model)
+		e := notFoundError("model_not_found", "the model %q does not exist: no model is served", ex.modelReq.Model)
 		e.Param = "model"
 		return e
 	}
@@ -180,19 +180,19 @@ func (x *exchange) modelNotFoundError(t *routingTable) error {
 	if len(names) > maxModelsInError {
 		names, more = names[:maxModelsInError], " and others"
 	}
-	e := notFoundError("model_not_found", "the model %q does not exist; there are: %s%s", x.modelReq.Model, strings.Join(names, ", "), more)
+	e := notFoundError("model_not_found", "the model %q does not exist; there are: %s%s", ex.modelReq.Model, strings.Join(names, ", "), more)
 	e.Param = "model"
 	return e
 }
 
 // serveModelList responds with the named model, or with all available models if name is empty.
-func (x *exchange) serveModelList(name string) error {
-	t := x.g.table.Load()
-	client, err := x.g.authenticate(t, x.c)
+func (ex *exchange) serveModelList(name string) error {
+	t := ex.g.table.Load()
+	client, err := ex.g.authenticate(t, ex.c)
 	if err != nil {
 		return err
 	}
-	models := x.g.availableModels(t, client)
+	models := ex.g.availableModels(t, client)
 	describe := func(name string) openai.Model {
 		o := models[name]
 		return openai.Model{ID: name, Object: "model", Created: o.route.SubmittedMs / 1000, OwnedBy: o.route.Queue, MaxLen: o.maxLen, Parent: o.parent}
@@ -207,47 +207,47 @@ func (x *exchange) serveModelList(name string) error {
 	} else if models[name].route != nil {
 		response = describe(name)
 	} else {
-		x.modelReq.Model = name
-		return x.modelNotFoundError(t)
+		ex.modelReq.Model = name
+		return ex.modelNotFoundError(t)
 	}
 	b, err := json.Marshal(response)
 	if err != nil {
 		return err
 	}
-	return x.c.writeResponse(200, "application/json", append(b, '\n'))
+	return ex.c.writeResponse(200, "application/json", append(b, '\n'))
 }
 
 // servePlainService handles plain HTTP services. A request for /services/NAME/REST is forwarded to
 // the service NAME as /REST.
-func (x *exchange) servePlainService(path string) error {
+func (ex *exchange) servePlainService(path string) error {
 	name, _, hasSlash := strings.Cut(path[len(servicePathPrefix):], "/")
-	x.pathPrefix = x.c.req.Target[:len(servicePathPrefix)+len(name)]
-	t := x.g.table.Load()
+	ex.pathPrefix = ex.c.req.Target[:len(servicePathPrefix)+len(name)]
+	t := ex.g.table.Load()
 	var err error
-	if x.caller, err = x.g.authenticate(t, x.c); err != nil {
+	if ex.caller, err = ex.g.authenticate(t, ex.c); err != nil {
 		return err
 	}
-	if x.route = lookupOrWaitForRoutes(x.g, t, name, func(t *routingTable) *route { return t.routeForService(name, x.caller) }); x.route == nil {
+	if ex.route = lookupOrWaitForRoutes(ex.g, t, name, func(t *routingTable) *route { return t.routeForService(name, ex.caller) }); ex.route == nil {
 		return notFoundError("service_not_found", "the service %q does not exist", name)
 	}
 	if !hasSlash { // redirect, so that relative links in the service's pages resolve correctly
-		target := append(x.pathPrefix[:len(x.pathPrefix):len(x.pathPrefix)], '/')
-		target = append(target, x.c.req.Target[len(x.pathPrefix):]...)
-		return x.c.writeResponse(308, "", nil, http1.Field{Name: []byte("Location"), Value: target})
+		target := append(ex.pathPrefix[:len(ex.pathPrefix):len(ex.pathPrefix)], '/')
+		target = append(target, ex.c.req.Target[len(ex.pathPrefix):]...)
+		return ex.c.writeResponse(308, "", nil, http1.Field{Name: []byte("Location"), Value: target})
 	}
-	if err := x.checkRateLimits(); err != nil {
+	if err := ex.checkRateLimits(); err != nil {
 		return err
 	}
-	limit := maxBodyBytes(x.route.Service)
-	if x.c.body.Length > limit {
+	limit := maxBodyBytes(ex.route.Service)
+	if ex.c.body.Length > limit {
 		return bodyTooLargeError(limit)
 	}
-	if !x.c.body.Chunked && x.c.body.Length <= maxBufferedBytes { // buffer a short body to allow retries
-		if err := x.readFullBody(limit); err != nil {
+	if !ex.c.body.Chunked && ex.c.body.Length <= maxBufferedBytes { // buffer a short body to allow retries
+		if err := ex.readFullBody(limit); err != nil {
 			return err
 		}
 	}
-	return x.forwardWithRetries()
+	return ex.forwardWithRetries()
 }
 
 func bodyTooLargeError(limit int64) error {

@@ -126,8 +126,8 @@ func oldestPermittedRoute(routes []*route, client caller, name string, isModel b
 
 // isReachableAs reports whether client may select the service by name. A name that a service in
 // another queue used first is reserved for that service, if client may use both queues.
-func (w *route) isReachableAs(name string, isModel bool, client caller) bool {
-	return client.canUseQueue(w.Queue) && !slices.ContainsFunc(w.Conflicts, func(c *pb.NameConflict) bool {
+func (r *route) isReachableAs(name string, isModel bool, client caller) bool {
+	return client.canUseQueue(r.Queue) && !slices.ContainsFunc(r.Conflicts, func(c *pb.NameConflict) bool {
 		return c.Name == name && c.Model == isModel && client.canUseQueue(c.Queue)
 	})
 }

@@ -32,22 +32,22 @@ type RequestStats struct {
 
 // Record counts a finished request. firstByte is the time to the first response byte, or 0 if no
 // byte arrived. total is the time to the end of the response.
-func (t *RequestStats) Record(status int, firstByte, total time.Duration) {
+func (s *RequestStats) Record(status int, firstByte, total time.Duration) {
 	switch kind := status/100 - 1; {
 	case status == statusClientClosedRequest:
-		t.responses[len(StatusClasses)-1].Add(1)
+		s.responses[len(StatusClasses)-1].Add(1)
 		return
 	case kind < 0 || kind >= len(StatusClasses)-1: // count a nonstandard status as 5xx
-		t.responses[len(StatusClasses)-2].Add(1)
+		s.responses[len(StatusClasses)-2].Add(1)
 	default:
-		t.responses[kind].Add(1)
+		s.responses[kind].Add(1)
 	}
 	if status/100 == 1 { // the lifetime of an upgraded connection is not a latency
 		return
 	}
-	t.total.observe(total)
+	s.total.observe(total)
 	if firstByte > 0 {
-		t.firstByte.observe(firstByte)
+		s.firstByte.observe(firstByte)
 	}
 }
 
@@ -65,11 +65,11 @@ type StatsSnapshot struct {
 }
 
 // Snapshot returns the current values of all counters.
-func (t *RequestStats) Snapshot() (c StatsSnapshot) {
-	for i := range t.responses {
-		c.Responses[i] = t.responses[i].Load()
+func (s *RequestStats) Snapshot() (c StatsSnapshot) {
+	for i := range s.responses {
+		c.Responses[i] = s.responses[i].Load()
 	}
-	c.Latency, c.FirstByteLatency = t.total.snapshot(), t.firstByte.snapshot()
+	c.Latency, c.FirstByteLatency = s.total.snapshot(), s.firstByte.snapshot()
 	return c
 }
 
@@ -87,19 +87,19 @@ type atomicHistogram struct {
 	sum     atomic.Int64
 }
 
-func (s *atomicHistogram) observe(elapsed time.Duration) {
+func (h *atomicHistogram) observe(elapsed time.Duration) {
 	i, _ := slices.BinarySearch(LatencyBuckets[:], elapsed)
-	s.buckets[i].Add(1)
-	s.sum.Add(int64(elapsed))
+	h.buckets[i].Add(1)
+	h.sum.Add(int64(elapsed))
 }
 
-func (s *atomicHistogram) snapshot() (out Histogram) {
-	for i := range s.buckets {
-		out.Count += s.buckets[i].Load()
+func (h *atomicHistogram) snapshot() (out Histogram) {
+	for i := range h.buckets {
+		out.Count += h.buckets[i].Load()
 		if i < len(LatencyBuckets) {
 			out.Cumulative[i] = out.Count
 		}
 	}
-	out.Sum = time.Duration(s.sum.Load())
+	out.Sum = time.Duration(h.sum.Load())
 	return out
 }

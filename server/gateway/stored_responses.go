@@ -22,20 +22,20 @@ type pinnedReplica struct {
 // serveStoredResponse forwards a request about a stored response to the replica that has the
 // response. If the location is unknown, for example because the response passed through another
 // gateway, the replicas are tried in turn.
-func (x *exchange) serveStoredResponse(t *routingTable, id string) error {
-	if err := x.readFullBody(t.largestBodyLimit); err != nil {
+func (ex *exchange) serveStoredResponse(t *routingTable, id string) error {
+	if err := ex.readFullBody(t.largestBodyLimit); err != nil {
 		return err
 	}
-	candidates := x.storedResponseCandidates(t, id)
+	candidates := ex.storedResponseCandidates(t, id)
 	for i, k := range candidates {
-		x.route, x.pickReq, x.tried = k.route, balance.Request{Pin: k.pin}, x.tried[:0]
+		ex.route, ex.pickReq, ex.tried = k.route, balance.Request{Pin: k.pin}, ex.tried[:0]
 		if i == 0 {
-			if err := x.checkRateLimits(); err != nil {
+			if err := ex.checkRateLimits(); err != nil {
 				return err
 			}
 		}
-		x.tryNextOnNotFound = i < len(candidates)-1
-		if err := x.forwardWithRetries(); err == nil || x.responseStarted || !x.tryNextOnNotFound || errors.Is(err, errClientGone) {
+		ex.tryNextOnNotFound = i < len(candidates)-1
+		if err := ex.forwardWithRetries(); err == nil || ex.responseStarted || !ex.tryNextOnNotFound || errors.Is(err, errClientGone) {
 			return err
 		}
 	}
@@ -44,10 +44,10 @@ func (x *exchange) serveStoredResponse(t *routingTable, id string) error {
 
 // storedResponseCandidates returns the replicas that may have the stored response id and that the
 // caller may access.
-func (x *exchange) storedResponseCandidates(t *routingTable, id string) (out []pinnedReplica) {
-	at, known := x.g.storedResponses.lookup(id)
+func (ex *exchange) storedResponseCandidates(t *routingTable, id string) (out []pinnedReplica) {
+	at, known := ex.g.storedResponses.lookup(id)
 	for _, w := range t.routes {
-		if !x.caller.canUseQueue(w.Queue) {
+		if !ex.caller.canUseQueue(w.Queue) {
 			continue
 		}
 		if known && at.serviceID == w.JobId {
@@ -85,26 +85,26 @@ type storedResponseIndex struct {
 
 // add records the location of a response. answer is the beginning of the response body, as JSON or
 // as an event stream, and contains the response ID.
-func (b *storedResponseIndex) add(answer []byte, p responseLocation) {
+func (i *storedResponseIndex) add(answer []byte, p responseLocation) {
 	id := firstJSONID(answer)
 	if id == "" {
 		return
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.current == nil || len(b.current) >= responsesPerGeneration {
-		b.current, b.previous = map[string]responseLocation{}, b.current
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.current == nil || len(i.current) >= responsesPerGeneration {
+		i.current, i.previous = map[string]responseLocation{}, i.current
 	}
-	b.current[id] = p
+	i.current[id] = p
 }
 
 // lookup returns the location of the response id and reports whether the location is known.
-func (b *storedResponseIndex) lookup(id string) (responseLocation, bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	p, ok := b.current[id]
+func (i *storedResponseIndex) lookup(id string) (responseLocation, bool) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	p, ok := i.current[id]
 	if !ok {
-		p, ok = b.previous[id]
+		p, ok = i.previous[id]
 	}
 	return p, ok
 }

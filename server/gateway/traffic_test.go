@@ -138,10 +138,10 @@ func TestLimitsHoldAcrossGateways(t *testing.T) {
 }
 
 // spent is what counts of the bound's requests now.
-func (b *rateLimit) spent() (n int64) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for limit := int64(1); b.window.RetryDelay(time.Now().Unix(), routes.Usage{Requests: limit}) > 0; limit++ {
+func (l *rateLimit) spent() (n int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for limit := int64(1); l.window.RetryDelay(time.Now().Unix(), routes.Usage{Requests: limit}) > 0; limit++ {
 		n = limit
 	}
 	return n

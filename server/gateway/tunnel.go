@@ -11,8 +11,8 @@ import (
 // tunnelUpgraded copies bytes in both directions between the client and the replica after a
 // protocol upgrade, such as WebSocket. It returns once one side has closed and the other side has
 // had time to finish.
-func (x *exchange) tunnelUpgraded(l *upstreamConn) error {
-	c := x.c
+func (ex *exchange) tunnelUpgraded(l *upstreamConn) error {
+	c := ex.c
 	b := append(c.out[:0], "HTTP/1.1 "...)
 	b = append(b, l.resp.StatusLine...)
 	b = append(b, "\r\nConnection: Upgrade\r\n"...)
@@ -23,7 +23,7 @@ func (x *exchange) tunnelUpgraded(l *upstreamConn) error {
 	}
 	b = append(c.appendRequestID(b), "\r\n"...)
 	c.out = append(b, l.buf[l.r:l.w]...) // the replica may have sent data after the head
-	l.resp.Close, x.responseStarted, x.status = true, true, l.resp.Status
+	l.resp.Close, ex.responseStarted, ex.status = true, true, l.resp.Status
 	c.stopDisconnectWatch()
 	if c.isDisconnected() || c.write(c.out) != nil {
 		return errClientGone

@@ -23,23 +23,23 @@ type negativeCache struct {
 	names map[string]struct{}
 }
 
-func (l *negativeCache) has(name string) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	_, has := l.names[name]
+func (c *negativeCache) has(name string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	_, has := c.names[name]
 	return has
 }
 
-func (l *negativeCache) add(name string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if len(l.names) >= maxNegativeCacheEntries {
+func (c *negativeCache) add(name string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.names) >= maxNegativeCacheEntries {
 		return
 	}
-	if l.names == nil {
-		l.names = map[string]struct{}{}
+	if c.names == nil {
+		c.names = map[string]struct{}{}
 	}
-	l.names[name] = struct{}{}
+	c.names[name] = struct{}{}
 }
 
 // lookupOrWaitForRoutes calls lookup on t, and then on each newer routing table that arrives within

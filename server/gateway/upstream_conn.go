@@ -60,74 +60,74 @@ func dialUpstream(addr string) (*upstreamConn, error) {
 	return l, nil
 }
 
-func (l *upstreamConn) acquireBuffer() {
-	if l.pooledBuf == nil {
-		l.pooledBuf = upstreamBufferPool.Get().(*[]byte)
-		l.buf = *l.pooledBuf
+func (c *upstreamConn) acquireBuffer() {
+	if c.pooledBuf == nil {
+		c.pooledBuf = upstreamBufferPool.Get().(*[]byte)
+		c.buf = *c.pooledBuf
 	}
-	l.r, l.w = 0, 0
+	c.r, c.w = 0, 0
 }
 
 // isReusable reports whether an idle connection is still open and has no unread data. Unsolicited
 // data must never be mistaken for the response to the next request.
-func (l *upstreamConn) isReusable() bool {
-	if l.raw == nil {
+func (c *upstreamConn) isReusable() bool {
+	if c.raw == nil {
 		return true
 	}
-	return l.raw.Control(l.peekFunc) == nil && l.peekResult == peekWouldBlock
+	return c.raw.Control(c.peekFunc) == nil && c.peekResult == peekWouldBlock
 }
 
-func (l *upstreamConn) close() {
-	_ = l.nc.Close()
-	l.releaseBuffer()
+func (c *upstreamConn) close() {
+	_ = c.nc.Close()
+	c.releaseBuffer()
 }
 
-func (l *upstreamConn) releaseBuffer() {
-	if l.pooledBuf != nil {
-		upstreamBufferPool.Put(l.pooledBuf)
-		l.pooledBuf, l.buf = nil, nil
+func (c *upstreamConn) releaseBuffer() {
+	if c.pooledBuf != nil {
+		upstreamBufferPool.Put(c.pooledBuf)
+		c.pooledBuf, c.buf = nil, nil
 	}
 }
 
 // readBodyPart returns the next part of the response body and whether the body is complete. part is
 // valid only until the next call.
-func (l *upstreamConn) readBodyPart(x *exchange) (part []byte, end bool, err error) {
+func (c *upstreamConn) readBodyPart(x *exchange) (part []byte, end bool, err error) {
 	for {
-		if l.remaining.IsEmpty() {
+		if c.remaining.IsEmpty() {
 			return nil, true, nil
 		}
-		if l.r == l.w {
-			l.r, l.w = 0, 0
-			if err := x.fillUpstreamBuffer(l); err != nil {
-				if l.remaining.UntilClose && errors.Is(err, io.EOF) {
-					l.remaining = http1.Framing{}
+		if c.r == c.w {
+			c.r, c.w = 0, 0
+			if err := x.fillUpstreamBuffer(c); err != nil {
+				if c.remaining.UntilClose && errors.Is(err, io.EOF) {
+					c.remaining = http1.Framing{}
 					return nil, true, nil
 				}
 				return nil, false, err
 			}
 		}
-		raw := l.buf[l.r:l.w]
+		raw := c.buf[c.r:c.w]
 		switch {
-		case l.remaining.UntilClose:
-			l.r = l.w
+		case c.remaining.UntilClose:
+			c.r = c.w
 			return raw, false, nil
-		case l.remaining.Chunked:
-			n, used, done, err := l.chunks.Decode(raw)
+		case c.remaining.Chunked:
+			n, used, done, err := c.chunks.Decode(raw)
 			if err != nil {
 				return nil, false, err
 			}
-			l.r += used
+			c.r += used
 			if done {
-				l.remaining = http1.Framing{}
+				c.remaining = http1.Framing{}
 			}
 			if n > 0 || done {
 				return raw[:n], done, nil
 			}
 		default:
-			n := int(min(l.remaining.Length, int64(len(raw))))
-			l.r += n
-			l.remaining.Length -= int64(n)
-			return raw[:n], l.remaining.Length == 0, nil
+			n := int(min(c.remaining.Length, int64(len(raw))))
+			c.r += n
+			c.remaining.Length -= int64(n)
+			return raw[:n], c.remaining.Length == 0, nil
 		}
 	}
 }

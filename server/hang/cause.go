@@ -16,10 +16,10 @@ type TaskObservation struct {
 	Progress *pb.Progress
 }
 
-func (s TaskObservation) activity() pb.Doing { return s.Progress.GetSample().GetDoing() }
+func (o TaskObservation) activity() pb.Doing { return o.Progress.GetSample().GetDoing() }
 
-func (s TaskObservation) describeRank(st *state.State) string {
-	return fmt.Sprintf("rank %d on %s", s.Task.Rank, cmp.Or(st.Node(s.Task.NodeId).GetName(), s.Task.NodeId))
+func (o TaskObservation) describeRank(st *state.State) string {
+	return fmt.Sprintf("rank %d on %s", o.Task.Rank, cmp.Or(st.Node(o.Task.NodeId).GetName(), o.Task.NodeId))
 }
 
 // activityPhrases describes each activity, in singular and plural form.

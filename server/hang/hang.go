@@ -71,95 +71,95 @@ type Timestamp struct {
 
 // Observe processes a progress report for a task of the job's latest attempt. It reports whether
 // HangReason, StragglerToEvict or TakeEventCommands has a result.
-func (w *Detector) Observe(st *state.State, t *pb.Task, p *pb.Progress, now Timestamp) bool {
-	if w.epoch != t.Epoch {
-		*w = Detector{epoch: t.Epoch}
+func (d *Detector) Observe(st *state.State, t *pb.Task, p *pb.Progress, now Timestamp) bool {
+	if d.epoch != t.Epoch {
+		*d = Detector{epoch: t.Epoch}
 	}
-	if w.ranks == nil && p.Step <= 0 { // most jobs never report steps; keep no state for them
+	if d.ranks == nil && p.Step <= 0 { // most jobs never report steps; keep no state for them
 		return false
 	}
-	r := w.stateForRank(t.Rank)
+	r := d.stateForRank(t.Rank)
 	before := r.progress
 	if r.progress = p; p.Pause != "" && (p.TimeMs != before.GetTimeMs() || p.Pause != before.GetPause()) {
 		r.pausedAt = now.Monotonic
 	}
-	w.trackLeadStep(t.Rank, p, now.Monotonic)
+	d.trackLeadStep(t.Rank, p, now.Monotonic)
 	if p.Sample != nil && p.Sample.TimeMs != before.GetSample().GetTimeMs() {
 		r.sampledAt = now.Monotonic
 		r.accumulateWork()
 	}
-	if p.Sample == nil || t.Rank != w.leadRank || w.hangReason != "" || w.step < w.firstStep+warmupSteps || p.Steps > 0 && w.step >= p.Steps {
+	if p.Sample == nil || t.Rank != d.leadRank || d.hangReason != "" || d.step < d.firstStep+warmupSteps || p.Steps > 0 && d.step >= p.Steps {
 		return false
 	}
-	w.evaluateStall(st, t, p.Sample.TimeMs, now)
-	w.evaluateStragglerWindow(st, t, now.Monotonic)
-	w.decideStragglerEviction(st, t.JobId)
-	return w.hangReason != "" || w.straggler.evictTaskID != "" || len(w.pendingEvents) > 0
+	d.evaluateStall(st, t, p.Sample.TimeMs, now)
+	d.evaluateStragglerWindow(st, t, now.Monotonic)
+	d.decideStragglerEviction(st, t.JobId)
+	return d.hangReason != "" || d.straggler.evictTaskID != "" || len(d.pendingEvents) > 0
 }
 
-func (w *Detector) stateForRank(n int32) *rankState {
-	if w.ranks == nil {
-		w.ranks = map[int32]*rankState{}
+func (d *Detector) stateForRank(n int32) *rankState {
+	if d.ranks == nil {
+		d.ranks = map[int32]*rankState{}
 	}
-	if w.ranks[n] == nil {
-		w.ranks[n] = &rankState{}
+	if d.ranks[n] == nil {
+		d.ranks[n] = &rankState{}
 	}
-	return w.ranks[n]
+	return d.ranks[n]
 }
 
 // trackLeadStep tracks the step count of the lowest rank that reports steps.
-func (w *Detector) trackLeadStep(rank int32, p *pb.Progress, now time.Duration) {
+func (d *Detector) trackLeadStep(rank int32, p *pb.Progress, now time.Duration) {
 	if p.Step <= 0 || p.TimeMs <= 0 {
 		return
 	}
-	if w.firstMS == 0 || rank < w.leadRank || rank == w.leadRank && p.Step < w.step {
-		w.leadRank, w.firstStep, w.step, w.firstMS = rank, p.Step, 0, p.TimeMs
+	if d.firstMS == 0 || rank < d.leadRank || rank == d.leadRank && p.Step < d.step {
+		d.leadRank, d.firstStep, d.step, d.firstMS = rank, p.Step, 0, p.TimeMs
 	}
-	if rank == w.leadRank && p.Step > w.step {
-		w.step, w.lastStepMS, w.lastStepAt, w.stallReason, w.stallReported = p.Step, p.TimeMs, now, "", false
+	if rank == d.leadRank && p.Step > d.step {
+		d.step, d.lastStepMS, d.lastStepAt, d.stallReason, d.stallReported = p.Step, p.TimeMs, now, "", false
 	}
 }
 
 // evaluateStall updates the stall and hang state. seenMS is the time of the lead rank's latest
 // sample, by the clock of that rank's node.
-func (w *Detector) evaluateStall(st *state.State, lead *pb.Task, seenMS int64, now Timestamp) {
-	stalledFor := durationFromMS(seenMS - w.lastStepMS)
+func (d *Detector) evaluateStall(st *state.State, lead *pb.Task, seenMS int64, now Timestamp) {
+	stalledFor := durationFromMS(seenMS - d.lastStepMS)
 	after := durationFromMS(st.Job(lead.JobId).GetSpec().GetHungAfterMs())
-	reportAfter := max(minStallDuration, stallStepMultiple*durationFromMS(w.lastStepMS-w.firstMS)/time.Duration(w.step-w.firstStep))
+	reportAfter := max(minStallDuration, stallStepMultiple*durationFromMS(d.lastStepMS-d.firstMS)/time.Duration(d.step-d.firstStep))
 	if stalledFor < reportAfter && (after == 0 || stalledFor < after) {
 		return
 	}
-	all := w.runningTasks(st, lead)
-	summary := fmt.Sprintf("it told no step for %s after step %d", stalledFor.Round(time.Second), w.step)
-	if exemption := w.stallExemption(st, all, stalledFor, now); exemption != "" {
-		w.excusedMS, w.stallReason = seenMS, summary+": "+exemption
+	all := d.runningTasks(st, lead)
+	summary := fmt.Sprintf("it told no step for %s after step %d", stalledFor.Round(time.Second), d.step)
+	if exemption := d.stallExemption(st, all, stalledFor, now); exemption != "" {
+		d.excusedMS, d.stallReason = seenMS, summary+": "+exemption
 		return
 	}
-	if !w.allRanksSampled(all, now.Monotonic) && stalledFor < maxUnobservedDuration {
+	if !d.allRanksSampled(all, now.Monotonic) && stalledFor < maxUnobservedDuration {
 		return
 	}
 	cause, culprit := DiagnoseStall(st, all)
-	if w.stallReason = summary; cause != "" {
-		w.stallReason += ": " + cause
+	if d.stallReason = summary; cause != "" {
+		d.stallReason += ": " + cause
 	}
-	switch since := durationFromMS(seenMS - max(w.lastStepMS, w.excusedMS)); {
+	switch since := durationFromMS(seenMS - max(d.lastStepMS, d.excusedMS)); {
 	case after > 0 && since >= after:
-		w.hangReason = w.stallReason
-	case since >= reportAfter && !w.stallReported:
-		if w.stallReported = true; culprit == nil {
+		d.hangReason = d.stallReason
+	case since >= reportAfter && !d.stallReported:
+		if d.stallReported = true; culprit == nil {
 			culprit = lead
 		}
-		w.queueEvent(st, culprit, "task.stalled", w.stallReason)
+		d.queueEvent(st, culprit, "task.stalled", d.stallReason)
 	}
 }
 
 func durationFromMS(ms int64) time.Duration { return time.Duration(min(ms, 1<<40)) * time.Millisecond }
 
 // runningTasks returns the running tasks of the attempt that lead belongs to.
-func (w *Detector) runningTasks(st *state.State, lead *pb.Task) (all []TaskObservation) {
+func (d *Detector) runningTasks(st *state.State, lead *pb.Task) (all []TaskObservation) {
 	for t := range st.JobTasks(lead.JobId, lead.Epoch) {
 		if t.State == pb.TaskState_TASK_STATE_RUNNING {
-			all = append(all, TaskObservation{Task: t, Progress: w.stateForRank(t.Rank).progress})
+			all = append(all, TaskObservation{Task: t, Progress: d.stateForRank(t.Rank).progress})
 		}
 	}
 	return all
@@ -167,9 +167,9 @@ func (w *Detector) runningTasks(st *state.State, lead *pb.Task) (all []TaskObser
 
 // allRanksSampled reports whether every rank has a recent activity sample from after the stall
 // began. Ranks without any sample are ignored, because their node may not support sampling.
-func (w *Detector) allRanksSampled(all []TaskObservation, now time.Duration) bool {
+func (d *Detector) allRanksSampled(all []TaskObservation, now time.Duration) bool {
 	for _, s := range all {
-		if at := w.ranks[s.Task.Rank].sampledAt; s.Progress.GetSample() != nil && s.Task.Rank != w.leadRank && (at < w.lastStepAt+sampleInterval || now-at > 2*sampleInterval) {
+		if at := d.ranks[s.Task.Rank].sampledAt; s.Progress.GetSample() != nil && s.Task.Rank != d.leadRank && (at < d.lastStepAt+sampleInterval || now-at > 2*sampleInterval) {
 			return false
 		}
 	}
@@ -178,7 +178,7 @@ func (w *Detector) allRanksSampled(all []TaskObservation, now time.Duration) boo
 
 // stallExemption returns the reason that a stall does not count as a hang, or "" if there is no
 // such reason.
-func (w *Detector) stallExemption(st *state.State, all []TaskObservation, stalledFor time.Duration, now Timestamp) string {
+func (d *Detector) stallExemption(st *state.State, all []TaskObservation, stalledFor time.Duration, now Timestamp) string {
 	if held := filterByActivity(all, pb.Doing_DOING_DEBUGGED); len(held) > 0 {
 		return held[0].describeRank(st) + " is held by a debugger"
 	}
@@ -194,11 +194,11 @@ func (w *Detector) stallExemption(st *state.State, all []TaskObservation, stalle
 	}
 	for _, s := range all {
 		activity, ok := declaredPause(s.Progress)
-		at, limit := w.ranks[s.Task.Rank].pausedAt, maxEvalDuration
+		at, limit := d.ranks[s.Task.Rank].pausedAt, maxEvalDuration
 		if activity == taskconventions.PhaseSaving {
 			limit = maxSaveDuration
 		}
-		if ok && at >= w.lastStepAt-pauseReportSkew && now.Monotonic-at < limit {
+		if ok && at >= d.lastStepAt-pauseReportSkew && now.Monotonic-at < limit {
 			return s.describeRank(st) + " is " + activity
 		}
 	}
@@ -208,37 +208,37 @@ func (w *Detector) stallExemption(st *state.State, all []TaskObservation, stalle
 	return ""
 }
 
-func (w *Detector) queueEvent(st *state.State, task *pb.Task, kind, message string) {
-	if w.eventCount++; w.eventCount <= maxEventsPerAttempt && st.Cluster().GetStateVersion() >= stateVersionRemarks {
-		w.pendingEvents = append(w.pendingEvents, &pb.Command{Op: &pb.Command_Remark{Remark: &pb.Remark{TaskId: task.Id, Kind: kind, Message: message}}})
+func (d *Detector) queueEvent(st *state.State, task *pb.Task, kind, message string) {
+	if d.eventCount++; d.eventCount <= maxEventsPerAttempt && st.Cluster().GetStateVersion() >= stateVersionRemarks {
+		d.pendingEvents = append(d.pendingEvents, &pb.Command{Op: &pb.Command_Remark{Remark: &pb.Remark{TaskId: task.Id, Kind: kind, Message: message}}})
 	}
 }
 
 // TakeEventCommands returns and clears the pending commands that add job events.
-func (w *Detector) TakeEventCommands() (commands []*pb.Command) {
-	commands, w.pendingEvents = w.pendingEvents, nil
+func (d *Detector) TakeEventCommands() (commands []*pb.Command) {
+	commands, d.pendingEvents = d.pendingEvents, nil
 	return commands
 }
 
 // HangReason returns why the attempt with the given epoch is hung, or "" if the attempt is not
 // hung.
-func (w *Detector) HangReason(epoch uint64) string {
-	if w.epoch != epoch {
+func (d *Detector) HangReason(epoch uint64) string {
+	if d.epoch != epoch {
 		return ""
 	}
-	return w.hangReason
+	return d.hangReason
 }
 
 // Explain returns why a running job is stalled or slow, or nil if the job is neither.
-func (w *Detector) Explain(j *pb.Job) *pb.Explanation {
+func (d *Detector) Explain(j *pb.Job) *pb.Explanation {
 	switch {
-	case w.epoch != j.Epoch:
-	case w.stallReason != "" && j.GetSpec().GetHungAfterMs() == 0:
-		return &pb.Explanation{Reason: w.stallReason, Remedy: "a job that says hung_after is stopped when it hangs, and goes on from its checkpoint"}
-	case w.stallReason != "":
-		return &pb.Explanation{Reason: w.stallReason}
-	case w.straggler.reason != "":
-		return &pb.Explanation{Reason: w.straggler.reason, Remedy: w.straggler.remedy(j)}
+	case d.epoch != j.Epoch:
+	case d.stallReason != "" && j.GetSpec().GetHungAfterMs() == 0:
+		return &pb.Explanation{Reason: d.stallReason, Remedy: "a job that says hung_after is stopped when it hangs, and goes on from its checkpoint"}
+	case d.stallReason != "":
+		return &pb.Explanation{Reason: d.stallReason}
+	case d.straggler.reason != "":
+		return &pb.Explanation{Reason: d.straggler.reason, Remedy: d.straggler.remedy(j)}
 	}
 	return nil
 }

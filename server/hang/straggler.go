@@ -60,41 +60,41 @@ type stragglerState struct {
 
 // evaluateStragglerWindow closes the current window once it is complete. A straggler is confirmed
 // when the slowest rank is on the same node for minSlowWindows consecutive windows.
-func (w *Detector) evaluateStragglerWindow(st *state.State, lead *pb.Task, now time.Duration) {
-	s := &w.straggler
-	if s.step > 0 && (now-s.windowStart < stragglerWindow || w.step == s.step) {
+func (d *Detector) evaluateStragglerWindow(st *state.State, lead *pb.Task, now time.Duration) {
+	s := &d.straggler
+	if s.step > 0 && (now-s.windowStart < stragglerWindow || d.step == s.step) {
 		return
 	}
-	all := w.runningTasks(st, lead)
-	if s.step > 0 && w.step > s.step {
-		stepMS := float64(w.lastStepMS-s.ms) / float64(w.step-s.step)
+	all := d.runningTasks(st, lead)
+	if s.step > 0 && d.step > s.step {
+		stepMS := float64(d.lastStepMS-s.ms) / float64(d.step-s.step)
 		if s.bestStepMS == 0 || stepMS < s.bestStepMS {
 			s.bestStepMS = stepMS
 		}
-		culprit, reason := w.findStraggler(st, all, stepMS)
+		culprit, reason := d.findStraggler(st, all, stepMS)
 		if culprit == nil || culprit.NodeId != s.suspect.GetNodeId() {
 			s.slowWindows, s.reason, s.savedAtTimeoutMS, s.skipReason, s.evictTaskID = 0, "", 0, "", ""
 		}
 		if culprit != nil {
 			if s.suspect, s.slowWindows = culprit, s.slowWindows+1; s.slowWindows == minSlowWindows {
-				w.queueEvent(st, culprit, "task.slow", reason)
+				d.queueEvent(st, culprit, "task.slow", reason)
 			}
 			if s.slowWindows >= minSlowWindows {
 				s.reason = reason
 			}
 		}
 	}
-	s.windowStart, s.step, s.ms = now, w.step, w.lastStepMS
+	s.windowStart, s.step, s.ms = now, d.step, d.lastStepMS
 	for _, seen := range all {
-		w.ranks[seen.Task.Rank].work = [2]runningMean{}
+		d.ranks[seen.Task.Rank].work = [2]runningMean{}
 	}
 }
 
 // decideStragglerEviction decides whether the attempt should leave the straggler's node. The
 // straggler must have persisted for the job's slow_after. The job must also have saved a checkpoint
 // since then, so that few steps are lost.
-func (w *Detector) decideStragglerEviction(st *state.State, jobID string) {
-	s, j := &w.straggler, st.Job(jobID)
+func (d *Detector) decideStragglerEviction(st *state.State, jobID string) {
+	s, j := &d.straggler, st.Job(jobID)
 	after := durationFromMS(j.GetSpec().GetSlowAfterMs())
 	if after <= 0 || s.reason == "" || time.Duration(s.slowWindows)*stragglerWindow < after {
 		return
@@ -139,33 +139,33 @@ func (s *stragglerState) remedy(j *pb.Job) string {
 
 // StragglerToEvict returns the task whose node the attempt should leave, and the reason. taskID is
 // empty if no eviction is due.
-func (w *Detector) StragglerToEvict(epoch uint64) (taskID, reason string) {
-	if w.epoch != epoch || w.straggler.reason == "" {
+func (d *Detector) StragglerToEvict(epoch uint64) (taskID, reason string) {
+	if d.epoch != epoch || d.straggler.reason == "" {
 		return "", ""
 	}
-	return w.straggler.evictTaskID, w.straggler.reason
+	return d.straggler.evictTaskID, d.straggler.reason
 }
 
 // findStraggler returns the straggler of the current window and a description, or nil if there is
 // no straggler. stepMS is the window's average step time.
-func (w *Detector) findStraggler(st *state.State, all []TaskObservation, stepMS float64) (*pb.Task, string) {
-	if busiest, work, median := w.busiestRank(all, workReported); busiest != nil {
+func (d *Detector) findStraggler(st *state.State, all []TaskObservation, stepMS float64) (*pb.Task, string) {
+	if busiest, work, median := d.busiestRank(all, workReported); busiest != nil {
 		if work < median*slowWorkRatio {
 			return nil, ""
 		}
 		return busiest.Task, fmt.Sprintf("%s is slow: its own work in a step takes %.0f %% longer than the others'", busiest.describeRank(st), 100*(work/median-1))
 	}
-	busiest, work, median := w.busiestRank(all, workMeasured)
-	if busiest == nil || work < median*slowWorkRatio || work < median+minExcessCPUMilli || stepMS < w.straggler.bestStepMS*slowStepRatio {
+	busiest, work, median := d.busiestRank(all, workMeasured)
+	if busiest == nil || work < median*slowWorkRatio || work < median+minExcessCPUMilli || stepMS < d.straggler.bestStepMS*slowStepRatio {
 		return nil, ""
 	}
 	return busiest.Task, fmt.Sprintf("%s is slow: steps take %.0f %% longer than they did, and it wants %.2f processors while the others want %.2f",
-		busiest.describeRank(st), 100*(stepMS/w.straggler.bestStepMS-1), work/1000, median/1000)
+		busiest.describeRank(st), 100*(stepMS/d.straggler.bestStepMS-1), work/1000, median/1000)
 }
 
 // busiestRank returns the rank with the highest ratio of work to the median of its role, along with
 // both values. busiest is nil if no role has measurements for two ranks.
-func (w *Detector) busiestRank(all []TaskObservation, source int) (busiest *TaskObservation, work, median float64) {
+func (d *Detector) busiestRank(all []TaskObservation, source int) (busiest *TaskObservation, work, median float64) {
 	for len(all) > 0 { // all is grouped by role
 		n := slices.IndexFunc(all, func(s TaskObservation) bool { return s.Task.Role != all[0].Task.Role })
 		if n < 0 {
@@ -175,7 +175,7 @@ func (w *Detector) busiestRank(all []TaskObservation, source int) (busiest *Task
 		var top *TaskObservation
 		highest := -1.0
 		for i := range all[:n] {
-			if m := w.ranks[all[i].Task.Rank].work[source]; m.n > 0 {
+			if m := d.ranks[all[i].Task.Rank].work[source]; m.n > 0 {
 				if works = append(works, m.sum/m.n); m.sum/m.n > highest {
 					top, highest = &all[i], m.sum/m.n
 				}

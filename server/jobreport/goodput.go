@@ -45,8 +45,8 @@ type StepSample struct{ At, Number int64 }
 type PhaseDurations [numPhases]int64
 
 // Sum returns the total time of all phases.
-func (t *PhaseDurations) Sum() (sum int64) {
-	for _, ms := range t {
+func (d *PhaseDurations) Sum() (sum int64) {
+	for _, ms := range d {
 		sum += ms
 	}
 	return sum
@@ -179,7 +179,7 @@ func effectiveEndTime(placed, ended, now int64) int64 {
 type stepRate struct{ steps, ms int64 }
 
 // durationOf returns the typical time for the given number of steps, in milliseconds.
-func (p stepRate) durationOf(steps int64) int64 { return p.ms * max(steps, 1) / p.steps }
+func (r stepRate) durationOf(steps int64) int64 { return r.ms * max(steps, 1) / r.steps }
 
 // medianStepRate returns the median steps and time between reports. Without enough samples, it
 // returns one step in zero time.

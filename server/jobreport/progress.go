@@ -39,14 +39,14 @@ func NewProgressCollector() *ProgressCollector {
 
 // Task returns a function that consumes a task's log chunk by chunk. It returns nil for a resource
 // usage log, which has no steps.
-func (b *ProgressCollector) Task(epoch uint64, rank int32, isResourceUsage bool) func(*pb.LogChunk) {
+func (c *ProgressCollector) Task(epoch uint64, rank int32, isResourceUsage bool) func(*pb.LogChunk) {
 	if isResourceUsage {
 		return nil
 	}
 	t := &taskProgress{sampleEvery: 1}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.tasks[taskKey{epoch, rank}] = t
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.tasks[taskKey{epoch, rank}] = t
 	var lines taskconventions.ProgressScanner
 	return func(chunk *pb.LogChunk) {
 		if !chunk.Stderr {
@@ -87,12 +87,12 @@ func (t *taskProgress) parseLine(line string, at int64) {
 
 // longestForAttempt returns the progress of the attempt's task with the most step samples. The
 // lowest rank wins a tie.
-func (b *ProgressCollector) longestForAttempt(epoch uint64) (longest *taskProgress) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
+func (c *ProgressCollector) longestForAttempt(epoch uint64) (longest *taskProgress) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
 	longest = &taskProgress{}
 	var rank int32
-	for by, t := range b.tasks {
+	for by, t := range c.tasks {
 		if by.epoch == epoch && (len(t.steps) > len(longest.steps) || len(t.steps) == len(longest.steps) && by.rank < rank) {
 			longest, rank = t, by.rank
 		}

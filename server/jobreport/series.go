@@ -142,16 +142,16 @@ func (c *SeriesCollector) addSample(k seriesKey, at int64, value float64) {
 }
 
 // halveResolution merges each pair of adjacent points and returns the number of points removed.
-func (c *timeSeries) halveResolution() int {
-	before, kept := len(c.points), c.points[:0]
-	for pair := range slices.Chunk(c.points, 2) {
+func (s *timeSeries) halveResolution() int {
+	before, kept := len(s.points), s.points[:0]
+	for pair := range slices.Chunk(s.points, 2) {
 		p := pair[0]
 		if len(pair) == 2 {
 			p.merge(pair[1])
 		}
 		kept = append(kept, p)
 	}
-	c.points, c.samplesPerPoint = kept, 2*c.samplesPerPoint
+	s.points, s.samplesPerPoint = kept, 2*s.samplesPerPoint
 	return before - len(kept)
 }
 

@@ -150,27 +150,27 @@ func (d *decoder) decodeOutputs(n *yamlNode, field string, r *pb.RoleSpec) {
 }
 
 // checkInputsAndOutputs validates the input and output artifacts of a role.
-func (c *validator) checkInputsAndOutputs(field string, r *pb.RoleSpec) {
+func (vl *validator) checkInputsAndOutputs(field string, r *pb.RoleSpec) {
 	if len(r.Inputs) > limits.Inputs || len(r.Outputs) > limits.Outputs {
-		c.addErrorf(field+".inputs", "the role has %d inputs and %d outputs, at most %d and %d", len(r.Inputs), len(r.Outputs), limits.Inputs, limits.Outputs)
+		vl.addErrorf(field+".inputs", "the role has %d inputs and %d outputs, at most %d and %d", len(r.Inputs), len(r.Outputs), limits.Inputs, limits.Outputs)
 		return
 	}
 	taken := []string{}
 	for i, in := range r.Inputs {
 		at := fmt.Sprintf("%s.inputs[%d]", field, i)
 		if _, err := ParseArtifact(FormatArtifact(in.GetArtifact())); err != nil {
-			c.addErrorf(at+".artifact", "%s is not an artifact", quoteInput(FormatArtifact(in.GetArtifact()))).Hint(artifactHint)
+			vl.addErrorf(at+".artifact", "%s is not an artifact", quoteInput(FormatArtifact(in.GetArtifact()))).Hint(artifactHint)
 			continue
 		}
 		where := inputRelativePath(in)
 		if !isLocalSubpath(where) {
-			c.addErrorf(at+".path", "%s is not below the folder of inputs", quoteInput(in.Path)).
+			vl.addErrorf(at+".path", "%s is not below the folder of inputs", quoteInput(in.Path)).
 				Hint("write it as seen from there, such as model or /inputs/model; the task finds the folder in LLMOS_INPUTS")
 			continue
 		}
 		for _, other := range taken {
 			if other == where || strings.HasPrefix(other, where+"/") || strings.HasPrefix(where, other+"/") {
-				c.addErrorf(at+".path", "two inputs lie in %s", quoteInput(where)).Hint("give one of them another path")
+				vl.addErrorf(at+".path", "two inputs lie in %s", quoteInput(where)).Hint("give one of them another path")
 			}
 		}
 		taken = append(taken, where)
@@ -181,37 +181,37 @@ func (c *validator) checkInputsAndOutputs(field string, r *pb.RoleSpec) {
 		ref, err := ParseArtifact(out.Artifact)
 		switch {
 		case out.Artifact == "":
-			c.addErrorf(at+".artifact", "the output has no artifact").Hint("write the name under which it is kept, such as artifact: my-model")
+			vl.addErrorf(at+".artifact", "the output has no artifact").Hint("write the name under which it is kept, such as artifact: my-model")
 		case err != nil || ref.Version != 0 || len(ref.ManifestSha256) > 0 || ref.Tag != "":
-			c.addErrorf(at+".artifact", "%s is not the name of an artifact", quoteInput(out.Artifact)).Hint("use letters, digits and . _ -; the version is given to it")
+			vl.addErrorf(at+".artifact", "%s is not the name of an artifact", quoteInput(out.Artifact)).Hint("use letters, digits and . _ -; the version is given to it")
 		case names[out.Artifact]:
-			c.addErrorf(at+".artifact", "two outputs are kept as %s", quoteInput(out.Artifact)).Hint("give each a name of its own")
+			vl.addErrorf(at+".artifact", "two outputs are kept as %s", quoteInput(out.Artifact)).Hint("give each a name of its own")
 		}
 		names[out.Artifact] = true
 		if out.SizeBytes != 0 {
-			c.checkByteRange(at+".size", out.SizeBytes, 0, maxMemoryBytes)
+			vl.checkByteRange(at+".size", out.SizeBytes, 0, maxMemoryBytes)
 		}
 		if out.Tag != "" && !tagPattern().MatchString(out.Tag) {
-			c.addErrorf(at+".tag", "%s is not a tag", quoteInput(out.Tag)).Hint("use letters, digits and . _ -, such as best")
+			vl.addErrorf(at+".tag", "%s is not a tag", quoteInput(out.Tag)).Hint("use letters, digits and . _ -, such as best")
 		}
 		switch {
 		case out.Path == "":
-			c.addErrorf(at+".path", "the output has no path").Hint("write which file or folder the task leaves, such as path: out")
+			vl.addErrorf(at+".path", "the output has no path").Hint("write which file or folder the task leaves, such as path: out")
 		case !isLocalSubpath(out.Path):
-			c.addErrorf(at+".path", "%s is not below the working directory", quoteInput(out.Path)).Hint("write it as seen from there, such as out")
+			vl.addErrorf(at+".path", "%s is not below the working directory", quoteInput(out.Path)).Hint("write it as seen from there, such as out")
 		case r.Image != "" && r.Workdir != "":
-			c.addErrorf(at+".path", "the role has its working directory in image %s, where nobody finds what it leaves", quoteInput(r.Image)).
+			vl.addErrorf(at+".path", "the role has its working directory in image %s, where nobody finds what it leaves", quoteInput(r.Image)).
 				Hint("leave workdir out: the task then runs in its private folder")
 		}
 	}
 }
 
 // checkPerIndexOutputs checks that only array jobs use outputs with "copies: each".
-func (c *validator) checkPerIndexOutputs(s *pb.JobSpec) {
+func (vl *validator) checkPerIndexOutputs(s *pb.JobSpec) {
 	for i, r := range s.Roles {
 		for k, out := range r.GetOutputs() {
 			if out.GetByCopy() && s.Array == nil {
-				c.addErrorf(fmt.Sprintf("roles[%d].outputs[%d].copies", i, k), "the job has no copies by which %s could be named", quoteInput(out.Artifact)).
+				vl.addErrorf(fmt.Sprintf("roles[%d].outputs[%d].copies", i, k), "the job has no copies by which %s could be named", quoteInput(out.Artifact)).
 					Hint("add array: 10, or leave copies out")
 			}
 		}

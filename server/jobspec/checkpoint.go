@@ -75,48 +75,48 @@ func (d *decoder) decodeResume(n *yamlNode, field string, s *pb.JobSpec) {
 }
 
 // checkCheckpointAndResume validates the checkpoint and resume fields.
-func (c *validator) checkCheckpointAndResume(s *pb.JobSpec) {
+func (vl *validator) checkCheckpointAndResume(s *pb.JobSpec) {
 	if k := s.Checkpoint; k != nil {
 		if k.Keep != 0 {
-			c.checkIntRange("checkpoint.keep", int64(k.Keep), 1, limits.Checkpoints)
+			vl.checkIntRange("checkpoint.keep", int64(k.Keep), 1, limits.Checkpoints)
 		}
 		if k.Copies != 0 {
-			c.checkIntRange("checkpoint.copies", int64(k.Copies), 1, maxCheckpointReplicas)
+			vl.checkIntRange("checkpoint.copies", int64(k.Copies), 1, maxCheckpointReplicas)
 		}
 		if k.Ranks < 0 || k.Ranks > pb.CheckpointRanks_CHECKPOINT_RANKS_EACH {
-			c.addErrorf("checkpoint.ranks", "%d is not known", k.Ranks).Hint("use first or each")
+			vl.addErrorf("checkpoint.ranks", "%d is not known", k.Ranks).Hint("use first or each")
 		}
-		c.checkOptionalDuration("checkpoint.memory", k.MemoryEveryMs)
-		c.checkCheckpointPath(s, k.Path)
+		vl.checkOptionalDuration("checkpoint.memory", k.MemoryEveryMs)
+		vl.checkCheckpointPath(s, k.Path)
 	}
 	if r := s.Resume; r != nil {
 		switch {
 		case !isValidJobRef(r.Job):
-			c.addErrorf("resume", "%s is neither a job's name nor an ID", quoteInput(r.Job)).Hint("such as train, or train-1@1200")
+			vl.addErrorf("resume", "%s is neither a job's name nor an ID", quoteInput(r.Job)).Hint("such as train, or train-1@1200")
 		case r.Step < 0:
-			c.addErrorf("resume", "step %d is less than none", r.Step).Hint("leave the step out for the newest")
+			vl.addErrorf("resume", "step %d is less than none", r.Step).Hint("leave the step out for the newest")
 		case s.Array != nil || s.Cron != nil:
-			c.addErrorf("resume", "the copies of an array or a cron job do not go on from a checkpoint").Hint("leave resume out, or run one job")
+			vl.addErrorf("resume", "the copies of an array or a cron job do not go on from a checkpoint").Hint("leave resume out, or run one job")
 		}
 	}
 }
 
 // checkCheckpointPath checks that the checkpoint directory p is inside the working directory of
 // every role. For a role with an image, p must instead be a valid mount point in the container.
-func (c *validator) checkCheckpointPath(s *pb.JobSpec, p string) {
+func (vl *validator) checkCheckpointPath(s *pb.JobSpec, p string) {
 	const field = "checkpoint.path"
 	if p == "" {
 		return
 	}
-	c.checkString(field, p, limits.TextBytes)
+	vl.checkString(field, p, limits.TextBytes)
 	if !path.IsAbs(p) && !filepath.IsLocal(p) {
-		c.addErrorf(field, "%s leads out of the working directory", quoteInput(p)).Hint("write a folder below it, such as ckpt")
+		vl.addErrorf(field, "%s leads out of the working directory", quoteInput(p)).Hint("write a folder below it, such as ckpt")
 		return
 	}
 	for _, r := range s.Roles {
 		if r.GetImage() != "" {
 			if e := validateContainerCheckpointDir(r, p); e != nil {
-				c.errs = append(c.errs, e.At(field, 0))
+				vl.errs = append(vl.errs, e.At(field, 0))
 				return
 			}
 			continue
@@ -128,7 +128,7 @@ func (c *validator) checkCheckpointPath(s *pb.JobSpec, p string) {
 			continue
 		}
 		if path.IsAbs(p) {
-			c.addErrorf(field, "%s of role %s is not below %s", quoteInput(p), r.GetName(), within).Hint("write it as seen from there, such as ckpt")
+			vl.addErrorf(field, "%s of role %s is not below %s", quoteInput(p), r.GetName(), within).Hint("write it as seen from there, such as ckpt")
 			return // other roles would probably repeat the same error
 		}
 	}

@@ -104,9 +104,9 @@ func isCleanPath(text string) bool {
 }
 
 // checkContainerAndSecrets validates the driver, image, mounts and secrets of a role.
-func (c *validator) checkContainerAndSecrets(path string, r *pb.RoleSpec) {
+func (vl *validator) checkContainerAndSecrets(path string, r *pb.RoleSpec) {
 	for _, e := range append(validateContainer(r), validateSecretUses(r)...) {
-		c.errs = append(c.errs, e.At(path+"."+e.Fault.Field, 0))
+		vl.errs = append(vl.errs, e.At(path+"."+e.Fault.Field, 0))
 	}
 }
 

@@ -32,38 +32,38 @@ func (d *decoder) decodeEnumOrdinal(n *yamlNode, field string, words ...string) 
 	return slices.Index(words, word) + 1
 }
 
-func (c *validator) checkFailurePolicy(s *pb.JobSpec) {
+func (vl *validator) checkFailurePolicy(s *pb.JobSpec) {
 	if s.LostAfterMs != 0 {
-		c.checkDurationRange("lost_after", s.LostAfterMs, minLostAfterMS, maxLostAfterMS)
+		vl.checkDurationRange("lost_after", s.LostAfterMs, minLostAfterMS, maxLostAfterMS)
 	}
 	if s.HungAfterMs != 0 {
-		c.checkDurationRange("hung_after", s.HungAfterMs, minHungAfterMS, maxLostAfterMS)
+		vl.checkDurationRange("hung_after", s.HungAfterMs, minHungAfterMS, maxLostAfterMS)
 	}
 	if s.SlowAfterMs != 0 {
-		c.checkDurationRange("slow_after", s.SlowAfterMs, minSlowAfterMS, maxLostAfterMS)
+		vl.checkDurationRange("slow_after", s.SlowAfterMs, minSlowAfterMS, maxLostAfterMS)
 	}
 	if s.Lease < 0 || s.Lease > pb.LeaseMode_LEASE_MODE_OFF {
-		c.addErrorf("lease", "%d is not known", s.Lease).Hint("use report, act or off")
+		vl.addErrorf("lease", "%d is not known", s.Lease).Hint("use report, act or off")
 	}
 	if s.OnFailure < 0 || s.OnFailure > pb.OnFailure_ON_FAILURE_REPLACE {
-		c.addErrorf("on_failure", "%d is not known", s.OnFailure).Hint("use restart or replace")
+		vl.addErrorf("on_failure", "%d is not known", s.OnFailure).Hint("use restart or replace")
 	}
-	if c.checkIntRange("spares", int64(s.Spares), 0, limits.Spares); s.Spares > 0 {
-		c.checkSpares(s)
+	if vl.checkIntRange("spares", int64(s.Spares), 0, limits.Spares); s.Spares > 0 {
+		vl.checkSpares(s)
 	}
 }
 
-func (c *validator) checkSpares(s *pb.JobSpec) {
+func (vl *validator) checkSpares(s *pb.JobSpec) {
 	switch {
 	case s.OnFailure != pb.OnFailure_ON_FAILURE_REPLACE:
-		c.addErrorf("spares", "a spare joins ranks whose processes are kept").Hint("add on_failure: replace")
+		vl.addErrorf("spares", "a spare joins ranks whose processes are kept").Hint("add on_failure: replace")
 	case len(s.Roles) != 1 || s.Array != nil || s.Cron != nil:
-		c.addErrorf("spares", "spares are for a single job with one role").Hint("leave spares out")
+		vl.addErrorf("spares", "spares are for a single job with one role").Hint("leave spares out")
 	case s.Roles[0].GetImage() != "" || len(s.Roles[0].GetPorts()) > 0:
-		c.addErrorf("spares", "processes in an image, or with named ports, cannot become another task").Hint("leave spares out")
+		vl.addErrorf("spares", "processes in an image, or with named ports, cannot become another task").Hint("leave spares out")
 	case s.Roles[0].GetIdleAfterMs() > 0:
-		c.addErrorf("spares", "idle_after would end a spare, which only waits").Hint("leave idle_after out; hung_after ends a training that takes no steps")
+		vl.addErrorf("spares", "idle_after would end a spare, which only waits").Hint("leave idle_after out; hung_after ends a training that takes no steps")
 	case s.GetPlacement().GetWithin() != "" || s.GetPlacement().GetSpread() != "":
-		c.addErrorf("spares", "a spare is placed by itself, and could not keep to within or spread").Hint("name the nodes by where, or use prefer_within")
+		vl.addErrorf("spares", "a spare is placed by itself, and could not keep to within or spread").Hint("name the nodes by where, or use prefer_within")
 	}
 }

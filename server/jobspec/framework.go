@@ -117,27 +117,27 @@ func DetectFramework(spec *pb.JobSpec) pb.Framework {
 	return pb.Framework_FRAMEWORK_UNSPECIFIED
 }
 
-func (c *validator) checkFramework(s *pb.JobSpec) {
+func (vl *validator) checkFramework(s *pb.JobSpec) {
 	switch s.Framework {
 	case pb.Framework_FRAMEWORK_UNSPECIFIED:
 	case pb.Framework_FRAMEWORK_TENSORFLOW:
 		for _, r := range s.Roles {
 			if r != nil && isValidName(r.Name) && !slices.Contains(tensorflowRoles, r.Name) {
-				c.addErrorf("framework", "TensorFlow knows no role %s", r.Name).Hint("name the roles chief, worker, ps and evaluator, as in TF_CONFIG")
+				vl.addErrorf("framework", "TensorFlow knows no role %s", r.Name).Hint("name the roles chief, worker, ps and evaluator, as in TF_CONFIG")
 				return
 			}
 		}
 	case pb.Framework_FRAMEWORK_MPI:
 		if len(s.Roles) > 1 {
-			c.addErrorf("framework", "the job has %d roles, and mpirun starts one program", len(s.Roles)).Hint("keep one role, and let the program look at its rank")
+			vl.addErrorf("framework", "the job has %d roles, and mpirun starts one program", len(s.Roles)).Hint("keep one role, and let the program look at its rank")
 		}
 		if len(s.Roles) > 0 && s.Roles[0].GetImage() != "" && len(s.Roles[0].Command) == 0 {
-			c.addErrorf("framework", "image %s names its command itself, and mpirun has to be told it", quoteInput(s.Roles[0].Image)).
+			vl.addErrorf("framework", "image %s names its command itself, and mpirun has to be told it", quoteInput(s.Roles[0].Image)).
 				Hint("write it as command, such as [python, train.py]")
 		}
 	default:
 		if FrameworkName(s.Framework) == "" {
-			c.addErrorf("framework", "framework %d is not supported by this version", s.Framework).Hint("use pytorch, tensorflow, jax, mpi or none")
+			vl.addErrorf("framework", "framework %d is not supported by this version", s.Framework).Hint("use pytorch, tensorflow, jax, mpi or none")
 		}
 	}
 }

@@ -239,7 +239,7 @@ func firstOrEmpty(words []string) string {
 }
 
 // checkEnginePort checks that the engine's command uses the port that llmos allocates.
-func (c *validator) checkEnginePort(e *inferenceEngine, v *pb.ServiceSpec, role *pb.RoleSpec) {
+func (vl *validator) checkEnginePort(e *inferenceEngine, v *pb.ServiceSpec, role *pb.RoleSpec) {
 	if e.portFlag == "" || !e.matchesCommand(taskconventions.ProgramArgs(role.Command)) {
 		return // a wrapper script is expected to read the environment variable itself
 	}
@@ -251,10 +251,10 @@ func (c *validator) checkEnginePort(e *inferenceEngine, v *pb.ServiceSpec, role 
 	port := firstOrEmpty(flagValues(taskconventions.ProgramArgs(role.Command), e.portFlag))
 	switch {
 	case port == "":
-		c.addErrorf("roles[0].command", "%s is not told on which port to listen", e.name).Hint("add %s $%s", e.portFlag, name)
+		vl.addErrorf("roles[0].command", "%s is not told on which port to listen", e.name).Hint("add %s $%s", e.portFlag, name)
 	case taskconventions.IsShellCommand(role.Command):
-		c.addErrorf("roles[0].command", "%s would listen on port %s, and llmos chooses the ports", e.name, port).Hint("write %s $%s", e.portFlag, name)
+		vl.addErrorf("roles[0].command", "%s would listen on port %s, and llmos chooses the ports", e.name, port).Hint("write %s $%s", e.portFlag, name)
 	default:
-		c.addErrorf("roles[0].command", "%s would listen on port %s, and llmos chooses the ports", e.name, port).Hint("leave %s out: llmos adds it", e.portFlag)
+		vl.addErrorf("roles[0].command", "%s would listen on port %s, and llmos chooses the ports", e.name, port).Hint("leave %s out: llmos adds it", e.portFlag)
 	}
 }

@@ -41,18 +41,18 @@ func ValidateReservation(r *pb.Reservation) error {
 	return c.errs.errOrNil()
 }
 
-func (c *validator) checkReservationWindow(r *pb.Reservation) {
+func (vl *validator) checkReservationWindow(r *pb.Reservation) {
 	switch {
 	case r.StartMs <= 0:
-		c.addErrorf("start", "the reservation has no start").Hint("such as 2026-11-25T08:00Z")
+		vl.addErrorf("start", "the reservation has no start").Hint("such as 2026-11-25T08:00Z")
 	case r.EndMs <= r.StartMs:
-		c.addErrorf("end", "the reservation ends before it starts").Hint("give how long it lasts, such as 2h")
+		vl.addErrorf("end", "the reservation ends before it starts").Hint("give how long it lasts, such as 2h")
 	case r.EndMs-r.StartMs > limits.ReservationMS:
-		c.addErrorf("end", "the reservation lasts %s, at most %s", FormatDuration(r.EndMs-r.StartMs), FormatDuration(limits.ReservationMS))
+		vl.addErrorf("end", "the reservation lasts %s, at most %s", FormatDuration(r.EndMs-r.StartMs), FormatDuration(limits.ReservationMS))
 	}
 }
 
-func (c *validator) checkReservationCapacity(r *pb.Reservation) {
+func (vl *validator) checkReservationCapacity(r *pb.Reservation) {
 	ways := 0
 	for _, present := range []bool{len(r.NodeIds) > 0, r.Nodes != 0, r.Gpus != 0} {
 		if present {
@@ -61,33 +61,33 @@ func (c *validator) checkReservationCapacity(r *pb.Reservation) {
 	}
 	switch {
 	case ways == 0:
-		c.addErrorf("nodes", "the reservation says neither which nodes nor how many nodes or devices").Hint("give the nodes, a number of nodes, or a number of devices")
+		vl.addErrorf("nodes", "the reservation says neither which nodes nor how many nodes or devices").Hint("give the nodes, a number of nodes, or a number of devices")
 	case ways > 1:
-		c.addErrorf("nodes", "the reservation says in more than one way what it reserves").Hint("give the nodes, a number of nodes, or a number of devices")
+		vl.addErrorf("nodes", "the reservation says in more than one way what it reserves").Hint("give the nodes, a number of nodes, or a number of devices")
 	case r.Nodes < 0 || r.Nodes > limits.ReservedNodes:
-		c.addErrorf("nodes", "%d nodes are out of range", r.Nodes).Hint("use a number from 1 to %d", limits.ReservedNodes)
+		vl.addErrorf("nodes", "%d nodes are out of range", r.Nodes).Hint("use a number from 1 to %d", limits.ReservedNodes)
 	case r.Gpus < 0 || r.Gpus > maxReservationGPUs:
-		c.addErrorf("gpus", "%d devices are out of range", r.Gpus).Hint("use a number from 1 to %d", maxReservationGPUs)
+		vl.addErrorf("gpus", "%d devices are out of range", r.Gpus).Hint("use a number from 1 to %d", maxReservationGPUs)
 	case len(r.NodeIds) > limits.ReservedNodes:
-		c.addErrorf("node", "%d nodes are named, at most %d", len(r.NodeIds), limits.ReservedNodes)
+		vl.addErrorf("node", "%d nodes are named, at most %d", len(r.NodeIds), limits.ReservedNodes)
 	case len(r.NodeIds) > 0 && r.Where != nil:
-		c.addErrorf("where", "the nodes are named, so a condition on them says nothing").Hint("leave it out, or give a number of nodes")
+		vl.addErrorf("where", "the nodes are named, so a condition on them says nothing").Hint("leave it out, or give a number of nodes")
 	}
 	seen := map[string]bool{}
 	for i, id := range r.NodeIds {
 		if seen[id] {
-			c.addErrorf(fmt.Sprintf("node[%d]", i), "node %s is named twice", quoteInput(id)).Hint("keep one")
+			vl.addErrorf(fmt.Sprintf("node[%d]", i), "node %s is named twice", quoteInput(id)).Hint("keep one")
 		}
 		seen[id] = true
 	}
 }
 
 // checkReason validates the free-text reason of a reservation.
-func (c *validator) checkReason(text string) {
+func (vl *validator) checkReason(text string) {
 	switch {
 	case len(text) > limits.TextBytes:
-		c.addErrorf("reason", "the reason is %d bytes long, at most %d", len(text), limits.TextBytes)
+		vl.addErrorf("reason", "the reason is %d bytes long, at most %d", len(text), limits.TextBytes)
 	case !utf8.ValidString(text):
-		c.addErrorf("reason", "the reason is not UTF-8")
+		vl.addErrorf("reason", "the reason is not UTF-8")
 	}
 }

@@ -36,13 +36,13 @@ func TopologicalOrder(deps [][]int) []int {
 // intMinHeap is a min-heap of ints for container/heap.
 type intMinHeap []int
 
-func (p intMinHeap) Len() int           { return len(p) }
-func (p intMinHeap) Less(i, j int) bool { return p[i] < p[j] }
-func (p intMinHeap) Swap(i, j int)      { p[i], p[j] = p[j], p[i] }
-func (p *intMinHeap) Push(i any)        { *p = append(*p, i.(int)) }
-func (p *intMinHeap) Pop() any {
-	last := len(*p) - 1
-	i := (*p)[last]
-	*p = (*p)[:last]
+func (h intMinHeap) Len() int           { return len(h) }
+func (h intMinHeap) Less(i, j int) bool { return h[i] < h[j] }
+func (h intMinHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
+func (h *intMinHeap) Push(i any)        { *h = append(*h, i.(int)) }
+func (h *intMinHeap) Pop() any {
+	last := len(*h) - 1
+	i := (*h)[last]
+	*h = (*h)[:last]
 	return i
 }

@@ -19,9 +19,9 @@ import (
 // validator collects the validation errors of a spec.
 type validator struct{ errs ErrorList }
 
-func (c *validator) addErrorf(field, format string, args ...any) *fault.Error {
+func (vl *validator) addErrorf(field, format string, args ...any) *fault.Error {
 	e := invalidf(format, args...).At(field, 0)
-	c.errs = append(c.errs, e)
+	vl.errs = append(vl.errs, e)
 	return e
 }
 
@@ -38,78 +38,78 @@ func Validate(spec *pb.JobSpec) error {
 	return c.errs.errOrNil()
 }
 
-func (c *validator) checkJob(s *pb.JobSpec) {
-	c.checkJobName(s)
+func (vl *validator) checkJob(s *pb.JobSpec) {
+	vl.checkJobName(s)
 	if s.Kind < 0 || s.Kind > pb.JobKind_JOB_KIND_SERVICE {
-		c.addErrorf("kind", "kind %d is not supported by this version", s.Kind).Hint("use batch or service")
+		vl.addErrorf("kind", "kind %d is not supported by this version", s.Kind).Hint("use batch or service")
 	}
 	if s.Queue != "" && !isValidQueueName(s.Queue) {
-		c.addErrorf("queue", "%s is not a queue's name", quoteInput(s.Queue)).Hint(nameHint)
+		vl.addErrorf("queue", "%s is not a queue's name", quoteInput(s.Queue)).Hint(nameHint)
 	}
-	c.checkIntRange("priority", int64(s.Priority), 0, limits.Priority)
-	c.checkIntRange("retries", int64(s.Retries), 0, limits.Retries)
-	c.checkFailurePolicy(s)
-	c.checkLabels(s.Labels)
-	c.checkFramework(s)
-	c.checkScheduling(s)
-	c.checkCheckpointAndResume(s)
-	c.checkPlacement(s.Placement)
-	c.checkRoles(s.Roles)
-	c.checkService(s)
-	c.checkTaskPermissions(s.May)
+	vl.checkIntRange("priority", int64(s.Priority), 0, limits.Priority)
+	vl.checkIntRange("retries", int64(s.Retries), 0, limits.Retries)
+	vl.checkFailurePolicy(s)
+	vl.checkLabels(s.Labels)
+	vl.checkFramework(s)
+	vl.checkScheduling(s)
+	vl.checkCheckpointAndResume(s)
+	vl.checkPlacement(s.Placement)
+	vl.checkRoles(s.Roles)
+	vl.checkService(s)
+	vl.checkTaskPermissions(s.May)
 	if size := proto.Size(s); size > limits.StoredSpecBytes {
-		c.addErrorf("", "the job is %d bytes long, at most %d", size, limits.StoredSpecBytes).
+		vl.addErrorf("", "the job is %d bytes long, at most %d", size, limits.StoredSpecBytes).
 			Hint("put large values in a file and pass its path")
 	}
 }
 
-func (c *validator) checkJobName(s *pb.JobSpec) {
+func (vl *validator) checkJobName(s *pb.JobSpec) {
 	switch {
 	case s.Name != "" && s.GenerateName != "":
-		c.addErrorf("generate_name", "the job has a name and a generate_name").Hint("keep one")
+		vl.addErrorf("generate_name", "the job has a name and a generate_name").Hint("keep one")
 	case s.Name == "" && s.GenerateName == "":
-		c.addErrorf("name", "the job has no name").Hint("set name, or generate_name for a name that need not be unique")
+		vl.addErrorf("name", "the job has no name").Hint("set name, or generate_name for a name that need not be unique")
 	case s.Name != "" && !isValidName(s.Name):
-		c.addErrorf("name", "%s is not a name", quoteInput(s.Name)).Hint(nameHint)
+		vl.addErrorf("name", "%s is not a name", quoteInput(s.Name)).Hint(nameHint)
 	case s.GenerateName != "" && !isValidName(s.GenerateName):
-		c.addErrorf("generate_name", "%s is not a name", quoteInput(s.GenerateName)).Hint(nameHint)
+		vl.addErrorf("generate_name", "%s is not a name", quoteInput(s.GenerateName)).Hint(nameHint)
 	}
 }
 
 // checkTaskPermissions validates the "may" field, which grants extra API permissions to a job's
 // tasks.
-func (c *validator) checkTaskPermissions(may []string) {
+func (vl *validator) checkTaskPermissions(may []string) {
 	for i, word := range may {
 		if field := fmt.Sprintf("may[%d]", i); word != PermissionSubmit {
-			c.addErrorf(field, "%s is no right that tasks can have", quoteInput(word)).Hint("there is one: may: [submit] lets them submit jobs")
+			vl.addErrorf(field, "%s is no right that tasks can have", quoteInput(word)).Hint("there is one: may: [submit] lets them submit jobs")
 		} else if i > 0 {
-			c.addErrorf(field, "the right is named twice").Hint("write may: [submit]")
+			vl.addErrorf(field, "the right is named twice").Hint("write may: [submit]")
 		}
 	}
 }
 
-func (c *validator) checkLabels(labels map[string]string) {
+func (vl *validator) checkLabels(labels map[string]string) {
 	if len(labels) > maxLabels {
-		c.addErrorf("labels", "the job has %d labels, at most %d", len(labels), maxLabels)
+		vl.addErrorf("labels", "the job has %d labels, at most %d", len(labels), maxLabels)
 		return
 	}
 	for _, name := range sortedKeys(labels) {
 		field := "labels." + name
 		if !isValidLabelName(name) {
-			c.addErrorf(field, "%s is not a label's name", quoteInput(name)).
+			vl.addErrorf(field, "%s is not a label's name", quoteInput(name)).
 				Hint("use letters, digits and . _ - /, beginning with a letter or digit, at most %d", limits.IDBytes)
 		}
-		c.checkString(field, labels[name], limits.IDBytes)
+		vl.checkString(field, labels[name], limits.IDBytes)
 	}
 }
 
-func (c *validator) checkRoles(roles []*pb.RoleSpec) {
+func (vl *validator) checkRoles(roles []*pb.RoleSpec) {
 	if len(roles) == 0 {
-		c.addErrorf("roles", "the job has no role, so nothing to run").Hint("write command: [program, argument], or a list of roles")
+		vl.addErrorf("roles", "the job has no role, so nothing to run").Hint("write command: [program, argument], or a list of roles")
 		return
 	}
 	if len(roles) > limits.Roles {
-		c.addErrorf("roles", "the job has %d roles, at most %d", len(roles), limits.Roles)
+		vl.addErrorf("roles", "the job has %d roles, at most %d", len(roles), limits.Roles)
 		return
 	}
 	seen := map[string]int{}
@@ -117,116 +117,116 @@ func (c *validator) checkRoles(roles []*pb.RoleSpec) {
 	for i, r := range roles {
 		path := fmt.Sprintf("roles[%d]", i)
 		if r == nil {
-			c.addErrorf(path, "the role is empty")
+			vl.addErrorf(path, "the role is empty")
 			continue
 		}
 		switch first, taken := seen[r.Name]; {
 		case r.Name == "":
-			c.addErrorf(path+".name", "the role has no name").Hint("roles are told apart by their names, such as worker and ps")
+			vl.addErrorf(path+".name", "the role has no name").Hint("roles are told apart by their names, such as worker and ps")
 		case !isValidName(r.Name):
-			c.addErrorf(path+".name", "%s is not a name", quoteInput(r.Name)).Hint(nameHint)
+			vl.addErrorf(path+".name", "%s is not a name", quoteInput(r.Name)).Hint(nameHint)
 		case taken:
-			c.addErrorf(path+".name", "the name %s is taken by roles[%d]", quoteInput(r.Name), first).Hint("give every role another name")
+			vl.addErrorf(path+".name", "the name %s is taken by roles[%d]", quoteInput(r.Name), first).Hint("give every role another name")
 		default:
 			seen[r.Name] = i
 		}
 		if r.Count < 1 {
-			c.addErrorf(path+".count", "the role has %d tasks, at least 1", r.Count)
+			vl.addErrorf(path+".count", "the role has %d tasks, at least 1", r.Count)
 		} else {
 			tasks += int64(r.Count)
-			c.checkElasticCount(path, r)
+			vl.checkElasticCount(path, r)
 		}
-		c.checkRole(path, r)
+		vl.checkRole(path, r)
 	}
 	if tasks > limits.Tasks {
 		field := "roles"
 		if len(roles) == 1 {
 			field = "roles[0].count"
 		}
-		c.addErrorf(field, "the job has %d tasks, at most %d", tasks, limits.Tasks)
+		vl.addErrorf(field, "the job has %d tasks, at most %d", tasks, limits.Tasks)
 	}
 }
 
-func (c *validator) checkRole(path string, r *pb.RoleSpec) {
-	c.checkCommand(path, r)
-	c.checkEnv(path+".env", r.Env)
+func (vl *validator) checkRole(path string, r *pb.RoleSpec) {
+	vl.checkCommand(path, r)
+	vl.checkEnv(path+".env", r.Env)
 	switch {
 	case r.Workdir == "":
 	case !strings.HasPrefix(r.Workdir, "/"):
-		c.addErrorf(path+".workdir", "%s is not an absolute path", quoteInput(r.Workdir)).Hint("begin it with /")
+		vl.addErrorf(path+".workdir", "%s is not an absolute path", quoteInput(r.Workdir)).Hint("begin it with /")
 	default:
-		c.checkString(path+".workdir", r.Workdir, maxPathBytes)
+		vl.checkString(path+".workdir", r.Workdir, maxPathBytes)
 	}
 	if r.User != "" && !isValidUser(r.User) {
-		c.addErrorf(path+".user", "%s is not a user's name or number", quoteInput(r.User)).Hint("write the name of a user of the nodes, such as train, or a number such as 1000")
+		vl.addErrorf(path+".user", "%s is not a user's name or number", quoteInput(r.User)).Hint("write the name of a user of the nodes, such as train, or a number such as 1000")
 	}
 	if r.StopSignal != "" && !taskconventions.IsStopSignal(r.StopSignal) {
-		c.addErrorf(path+".stop_signal", "%s is not a signal to stop with", quoteInput(r.StopSignal)).Hint("use one of %s", strings.Join(taskconventions.StopSignalNames(), ", "))
+		vl.addErrorf(path+".stop_signal", "%s is not a signal to stop with", quoteInput(r.StopSignal)).Hint("use one of %s", strings.Join(taskconventions.StopSignalNames(), ", "))
 	}
 	if r.GraceMs != 0 {
-		c.checkDurationRange(path+".grace", r.GraceMs, 1, maxGraceMS)
+		vl.checkDurationRange(path+".grace", r.GraceMs, 1, maxGraceMS)
 	}
-	c.checkPorts(path+".ports", r.Ports)
+	vl.checkPorts(path+".ports", r.Ports)
 	if r.LogMaxBytes != 0 {
-		c.checkByteRange(path+".log_max", r.LogMaxBytes, minLogBytes, maxLogBytes)
+		vl.checkByteRange(path+".log_max", r.LogMaxBytes, minLogBytes, maxLogBytes)
 	}
 	if r.IdleAfterMs != 0 {
-		c.checkDurationRange(path+".idle_after", r.IdleAfterMs, minIdleAfterMS, maxIdleAfterMS)
+		vl.checkDurationRange(path+".idle_after", r.IdleAfterMs, minIdleAfterMS, maxIdleAfterMS)
 	}
-	c.checkContainerAndSecrets(path, r)
-	c.checkInputsAndOutputs(path, r)
-	c.checkVariableReferences(path, r)
+	vl.checkContainerAndSecrets(path, r)
+	vl.checkInputsAndOutputs(path, r)
+	vl.checkVariableReferences(path, r)
 	if r.Resources != nil {
-		c.checkResources(path+".resources", r.Resources)
+		vl.checkResources(path+".resources", r.Resources)
 	}
 }
 
-func (c *validator) checkCommand(path string, r *pb.RoleSpec) {
+func (vl *validator) checkCommand(path string, r *pb.RoleSpec) {
 	field := path + ".command"
 	if len(r.Command) == 0 && r.Image != "" {
 		return // the image's entry point is used
 	}
 	if len(r.Command) == 0 || r.Command[0] == "" {
-		c.addErrorf(field, "the role has no command").Hint("write a list such as [python, train.py], or text that /bin/sh runs")
+		vl.addErrorf(field, "the role has no command").Hint("write a list such as [python, train.py], or text that /bin/sh runs")
 		return
 	}
 	if len(r.Command) > maxCommandArgs {
-		c.addErrorf(field, "the command has %d arguments, at most %d", len(r.Command), maxCommandArgs)
+		vl.addErrorf(field, "the command has %d arguments, at most %d", len(r.Command), maxCommandArgs)
 		return
 	}
 	for i, arg := range r.Command {
-		c.checkString(fmt.Sprintf("%s[%d]", field, i), arg, maxArgBytes)
+		vl.checkString(fmt.Sprintf("%s[%d]", field, i), arg, maxArgBytes)
 	}
 	program := r.Command[0]
 	if r.Workdir == "" && r.Image == "" && strings.Contains(program, "/") && !strings.HasPrefix(program, "/") {
-		c.addErrorf(field, "%s is relative to a working directory, and the task has none", quoteInput(program)).
+		vl.addErrorf(field, "%s is relative to a working directory, and the task has none", quoteInput(program)).
 			Hint("set workdir, or write the program's absolute path")
 	}
 }
 
-func (c *validator) checkEnv(path string, env map[string]string) {
+func (vl *validator) checkEnv(path string, env map[string]string) {
 	if len(env) > maxEnvVars {
-		c.addErrorf(path, "the role has %d variables, at most %d", len(env), maxEnvVars)
+		vl.addErrorf(path, "the role has %d variables, at most %d", len(env), maxEnvVars)
 		return
 	}
 	for _, name := range sortedKeys(env) {
 		field := path + "." + name
 		switch {
 		case !isValidEnvName(name):
-			c.addErrorf(field, "%s is not a variable's name", quoteInput(name)).
+			vl.addErrorf(field, "%s is not a variable's name", quoteInput(name)).
 				Hint("use letters, digits and _, not beginning with a digit, at most %d", maxEnvNameBytes)
 		case taskconventions.IsReservedEnv(name):
-			c.addErrorf(field, "%s is set by llmos and cannot be set by a job", name).Hint("choose another name")
+			vl.addErrorf(field, "%s is set by llmos and cannot be set by a job", name).Hint("choose another name")
 		}
-		c.checkString(field, env[name], maxEnvValueBytes)
+		vl.checkString(field, env[name], maxEnvValueBytes)
 	}
 }
 
 func sortedKeys(m map[string]string) []string { return slices.Sorted(maps.Keys(m)) }
 
-func (c *validator) checkPorts(path string, ports []string) {
+func (vl *validator) checkPorts(path string, ports []string) {
 	if len(ports) > limits.Ports {
-		c.addErrorf(path, "the role has %d ports, at most %d", len(ports), limits.Ports)
+		vl.addErrorf(path, "the role has %d ports, at most %d", len(ports), limits.Ports)
 		return
 	}
 	seen := map[string]int{}
@@ -235,67 +235,67 @@ func (c *validator) checkPorts(path string, ports []string) {
 		first, taken := seen[name]
 		switch {
 		case !isValidName(name):
-			c.addErrorf(field, "%s is not a port's name", quoteInput(name)).Hint("a port is asked for by a name such as http; llmos chooses its number. " + nameHint)
+			vl.addErrorf(field, "%s is not a port's name", quoteInput(name)).Hint("a port is asked for by a name such as http; llmos chooses its number. " + nameHint)
 		case taken:
-			c.addErrorf(field, "the name %s is taken by ports[%d]", quoteInput(name), first)
+			vl.addErrorf(field, "the name %s is taken by ports[%d]", quoteInput(name), first)
 		default:
 			seen[name] = i
 		}
 	}
 }
 
-func (c *validator) checkResources(path string, r *pb.Resources) {
-	c.checkIntRange(path+".cpu", r.CpuMilli, 0, maxCPUMilli)
+func (vl *validator) checkResources(path string, r *pb.Resources) {
+	vl.checkIntRange(path+".cpu", r.CpuMilli, 0, maxCPUMilli)
 	if r.MemoryBytes != 0 {
-		c.checkByteRange(path+".memory", r.MemoryBytes, minMemoryBytes, maxMemoryBytes)
+		vl.checkByteRange(path+".memory", r.MemoryBytes, minMemoryBytes, maxMemoryBytes)
 	}
-	c.checkIntRange(path+".gpus", int64(r.Gpus), 0, limits.Devices)
-	c.checkIntRange(path+".gpu_share", int64(r.GpuShareMilli), 0, 999)
+	vl.checkIntRange(path+".gpus", int64(r.Gpus), 0, limits.Devices)
+	vl.checkIntRange(path+".gpu_share", int64(r.GpuShareMilli), 0, 999)
 	if r.GpuMemoryBytes != 0 {
-		c.checkByteRange(path+".gpu_memory", r.GpuMemoryBytes, minMemoryBytes, maxMemoryBytes)
+		vl.checkByteRange(path+".gpu_memory", r.GpuMemoryBytes, minMemoryBytes, maxMemoryBytes)
 	}
 	if r.DiskBytes != 0 {
-		c.checkByteRange(path+".disk", r.DiskBytes, minMemoryBytes, maxMemoryBytes)
+		vl.checkByteRange(path+".disk", r.DiskBytes, minMemoryBytes, maxMemoryBytes)
 	}
-	c.checkIntRange(path+".pids", int64(r.Pids), 0, maxPIDs)
-	c.checkDeviceRequest(path, r)
+	vl.checkIntRange(path+".pids", int64(r.Pids), 0, maxPIDs)
+	vl.checkDeviceRequest(path, r)
 }
 
-func (c *validator) checkIntRange(field string, value, low, high int64) {
+func (vl *validator) checkIntRange(field string, value, low, high int64) {
 	switch {
 	case value < 0 && low == 0:
-		c.addErrorf(field, "%d is negative", value).Hint("use a number from %d to %d", low, high)
+		vl.addErrorf(field, "%d is negative", value).Hint("use a number from %d to %d", low, high)
 	case value < low || value > high:
-		c.addErrorf(field, "%d is out of range", value).Hint("use a number from %d to %d", low, high)
+		vl.addErrorf(field, "%d is out of range", value).Hint("use a number from %d to %d", low, high)
 	}
 }
 
-func (c *validator) checkDurationRange(field string, ms, low, high int64) {
+func (vl *validator) checkDurationRange(field string, ms, low, high int64) {
 	if ms < low || ms > high {
-		c.addErrorf(field, "%s is out of range", FormatDuration(ms)).Hint("use a duration from %s to %s", FormatDuration(low), FormatDuration(high))
+		vl.addErrorf(field, "%s is out of range", FormatDuration(ms)).Hint("use a duration from %s to %s", FormatDuration(low), FormatDuration(high))
 	}
 }
 
-func (c *validator) checkByteRange(field string, value, low, high int64) {
+func (vl *validator) checkByteRange(field string, value, low, high int64) {
 	switch {
 	case value < 0:
-		c.addErrorf(field, "%d bytes is negative", value)
+		vl.addErrorf(field, "%d bytes is negative", value)
 	case value < low:
-		c.addErrorf(field, "%d bytes is too little, at least %s", value, humanize.CompactBytes(low)).Hint("a number alone counts bytes; write a unit, such as 512Mi")
+		vl.addErrorf(field, "%d bytes is too little, at least %s", value, humanize.CompactBytes(low)).Hint("a number alone counts bytes; write a unit, such as 512Mi")
 	case value > high:
-		c.addErrorf(field, "%s is too much, at most %s", humanize.CompactBytes(value), humanize.CompactBytes(high))
+		vl.addErrorf(field, "%s is too much, at most %s", humanize.CompactBytes(value), humanize.CompactBytes(high))
 	}
 }
 
 // checkString validates a string that is passed to a process as an argument, environment variable
 // or path.
-func (c *validator) checkString(field, value string, limit int) {
+func (vl *validator) checkString(field, value string, limit int) {
 	switch {
 	case len(value) > limit:
-		c.addErrorf(field, "the text is %d bytes long, at most %d", len(value), limit)
+		vl.addErrorf(field, "the text is %d bytes long, at most %d", len(value), limit)
 	case !utf8.ValidString(value):
-		c.addErrorf(field, "the text is not UTF-8")
+		vl.addErrorf(field, "the text is not UTF-8")
 	case strings.ContainsRune(value, 0):
-		c.addErrorf(field, "the text holds a zero byte, which no process can be given")
+		vl.addErrorf(field, "the text holds a zero byte, which no process can be given")
 	}
 }

@@ -27,39 +27,39 @@ func isValidModelName(name string) bool {
 }
 
 // checkService validates the service section, and checks that a service uses no batch-only fields.
-func (c *validator) checkService(s *pb.JobSpec) {
+func (vl *validator) checkService(s *pb.JobSpec) {
 	v := s.Service
 	if s.Kind != pb.JobKind_JOB_KIND_SERVICE {
 		if v != nil {
-			c.addErrorf("kind", "the job has a service section and is a batch job").Hint("write kind: service, or leave kind out")
+			vl.addErrorf("kind", "the job has a service section and is a batch job").Hint("write kind: service, or leave kind out")
 		}
 		return
 	}
-	c.rejectBatchOnlyFields(s)
+	vl.rejectBatchOnlyFields(s)
 	if v == nil {
-		c.addErrorf("service", "the service has no service section").Hint("write service: {replicas: 1}")
+		vl.addErrorf("service", "the service has no service section").Hint("write service: {replicas: 1}")
 		return
 	}
 	switch {
 	case v.ReplicasMin < 0 || v.ReplicasMax < 1 || v.ReplicasMin > v.ReplicasMax || v.ReplicasMax > limits.Replicas:
-		c.addErrorf("service.replicas", "%d to %d replicas are out of range", v.ReplicasMin, v.ReplicasMax).Hint("write a number such as 2, or a span such as 1..8; at most %d", limits.Replicas)
+		vl.addErrorf("service.replicas", "%d to %d replicas are out of range", v.ReplicasMin, v.ReplicasMax).Hint("write a number such as 2, or a span such as 1..8; at most %d", limits.Replicas)
 	case len(s.Roles) > 0 && s.Roles[0] != nil && !slices.Contains(s.Roles[0].Ports, servicePortName(v)):
-		c.addErrorf("service.port", "the first role has no port %s", quoteInput(servicePortName(v))).Hint("add it to the role's ports")
+		vl.addErrorf("service.port", "the first role has no port %s", quoteInput(servicePortName(v))).Hint("add it to the role's ports")
 	}
-	c.checkModelNames(v.Models)
+	vl.checkModelNames(v.Models)
 	if !slices.Contains(engineNames(), v.Engine) && v.Engine != "" {
-		c.addErrorf("service.engine", "%s is not an engine that llmos knows", quoteInput(v.Engine)).Hint("use one of %s", strings.Join(engineNames(), ", "))
+		vl.addErrorf("service.engine", "%s is not an engine that llmos knows", quoteInput(v.Engine)).Hint("use one of %s", strings.Join(engineNames(), ", "))
 	}
-	c.checkProbe("service.health.startup", v.Startup, s)
-	c.checkProbe("service.health.ready", v.Readiness, s)
-	c.checkProbe("service.health.live", v.Liveness, s)
-	c.checkRollout(v)
-	c.checkAutoscaling(v)
-	c.checkTraffic(v.Traffic)
-	c.checkOptionalDuration("service.drain", v.DrainMs)
+	vl.checkProbe("service.health.startup", v.Startup, s)
+	vl.checkProbe("service.health.ready", v.Readiness, s)
+	vl.checkProbe("service.health.live", v.Liveness, s)
+	vl.checkRollout(v)
+	vl.checkAutoscaling(v)
+	vl.checkTraffic(v.Traffic)
+	vl.checkOptionalDuration("service.drain", v.DrainMs)
 	if len(s.Roles) > 0 && s.Roles[0] != nil {
 		if e := detectEngine(v, s.Roles[0].Command); e != nil {
-			c.checkEnginePort(e, v, s.Roles[0])
+			vl.checkEnginePort(e, v, s.Roles[0])
 		}
 	}
 }
@@ -72,7 +72,7 @@ func servicePortName(v *pb.ServiceSpec) string {
 }
 
 // rejectBatchOnlyFields reports the fields that apply only to jobs that run to completion.
-func (c *validator) rejectBatchOnlyFields(s *pb.JobSpec) {
+func (vl *validator) rejectBatchOnlyFields(s *pb.JobSpec) {
 	for _, f := range []struct {
 		field string
 		given bool
@@ -89,41 +89,41 @@ func (c *validator) rejectBatchOnlyFields(s *pb.JobSpec) {
 		{"resume", s.Resume != nil, "take the model in by inputs"},
 	} {
 		if f.given {
-			c.addErrorf(f.field, "a service is kept running, and %s is for jobs that end", f.field).Hint("%s", f.hint)
+			vl.addErrorf(f.field, "a service is kept running, and %s is for jobs that end", f.field).Hint("%s", f.hint)
 		}
 	}
 	for i, r := range s.Roles {
 		field := fmt.Sprintf("roles[%d]", i)
 		if r.GetCountMin() > 0 {
-			c.addErrorf(field+".count", "a replica has a fixed number of tasks, not %d..%d", r.CountMin, r.Count).
+			vl.addErrorf(field+".count", "a replica has a fixed number of tasks, not %d..%d", r.CountMin, r.Count).
 				Hint("say with replicas: %d..%d how many there are; count is how many tasks one of them needs", r.CountMin, r.Count)
 		}
 		if len(r.GetOutputs()) > 0 {
-			c.addErrorf(field+".outputs", "a service is kept running, and outputs are kept when a task has succeeded").Hint("leave them out")
+			vl.addErrorf(field+".outputs", "a service is kept running, and outputs are kept when a task has succeeded").Hint("leave them out")
 		}
 		if r.GetIdleAfterMs() > 0 {
-			c.addErrorf(field+".idle_after", "a service ends replicas that have nothing to do by itself").Hint("write service: {replicas: 0..4, scale: {sleep_after: 15m}}")
+			vl.addErrorf(field+".idle_after", "a service ends replicas that have nothing to do by itself").Hint("write service: {replicas: 0..4, scale: {sleep_after: 15m}}")
 		}
 	}
 }
 
-func (c *validator) checkModelNames(models []string) {
+func (vl *validator) checkModelNames(models []string) {
 	if len(models) > limits.ServedModels {
-		c.addErrorf("service.models", "the service has %d names, at most %d", len(models), limits.ServedModels)
+		vl.addErrorf("service.models", "the service has %d names, at most %d", len(models), limits.ServedModels)
 		return
 	}
 	for i, name := range models {
 		field := fmt.Sprintf("service.models[%d]", i)
 		switch {
 		case !isValidModelName(name):
-			c.addErrorf(field, "%s is not the name of a model", quoteInput(name)).Hint("use letters, digits and . _ : @ + -, with / between parts, such as smollm2 or Qwen/Qwen3-0.6B")
+			vl.addErrorf(field, "%s is not the name of a model", quoteInput(name)).Hint("use letters, digits and . _ : @ + -, with / between parts, such as smollm2 or Qwen/Qwen3-0.6B")
 		case slices.Contains(models[:i], name):
-			c.addErrorf(field, "the name %s is given twice", quoteInput(name)).Hint("keep one")
+			vl.addErrorf(field, "the name %s is given twice", quoteInput(name)).Hint("keep one")
 		}
 	}
 }
 
-func (c *validator) checkProbe(field string, p *pb.Probe, s *pb.JobSpec) {
+func (vl *validator) checkProbe(field string, p *pb.Probe, s *pb.JobSpec) {
 	if p == nil {
 		return
 	}
@@ -135,53 +135,53 @@ func (c *validator) checkProbe(field string, p *pb.Probe, s *pb.JobSpec) {
 	}
 	switch {
 	case ways != 1:
-		c.addErrorf(field, "a probe asks in one way, and %d are given", ways).Hint("write http: /health, tcp: true, or command: [./healthy.sh]")
+		vl.addErrorf(field, "a probe asks in one way, and %d are given", ways).Hint("write http: /health, tcp: true, or command: [./healthy.sh]")
 	case p.HttpPath != "" && (p.HttpPath[0] != '/' || len(p.HttpPath) > limits.TextBytes || strings.ContainsFunc(p.HttpPath, func(r rune) bool { return r <= ' ' || r > '~' || r == '#' })):
-		c.addErrorf(field+".http", "%s is not a path", quoteInput(p.HttpPath)).Hint("write such as /health; the port is given by its name")
+		vl.addErrorf(field+".http", "%s is not a path", quoteInput(p.HttpPath)).Hint("write such as /health; the port is given by its name")
 	case len(p.Command) > limits.ProbeArgs:
-		c.addErrorf(field+".command", "the command has %d arguments, at most %d", len(p.Command), limits.ProbeArgs)
+		vl.addErrorf(field+".command", "the command has %d arguments, at most %d", len(p.Command), limits.ProbeArgs)
 	}
 	for i, arg := range p.Command {
-		c.checkString(fmt.Sprintf("%s.command[%d]", field, i), arg, maxArgBytes)
+		vl.checkString(fmt.Sprintf("%s.command[%d]", field, i), arg, maxArgBytes)
 	}
 	if p.Port != "" && !slices.ContainsFunc(s.Roles, func(r *pb.RoleSpec) bool { return slices.Contains(r.GetPorts(), p.Port) }) {
-		c.addErrorf(field+".port", "the service has no port %s", quoteInput(p.Port)).Hint("leave it out for the one that takes requests, or add it to ports")
+		vl.addErrorf(field+".port", "the service has no port %s", quoteInput(p.Port)).Hint("leave it out for the one that takes requests, or add it to ports")
 	}
 	for _, d := range []struct {
 		field string
 		ms    int64
 	}{{".every", p.PeriodMs}, {".timeout", p.TimeoutMs}} {
 		if d.ms != 0 {
-			c.checkDurationRange(field+d.field, d.ms, minProbeIntervalMS, maxDurationMS)
+			vl.checkDurationRange(field+d.field, d.ms, minProbeIntervalMS, maxDurationMS)
 		}
 	}
-	c.checkIntRange(field+".failures", int64(p.Failures), 0, limits.ProbeThreshold)
-	c.checkIntRange(field+".successes", int64(p.Successes), 0, limits.ProbeThreshold)
+	vl.checkIntRange(field+".failures", int64(p.Failures), 0, limits.ProbeThreshold)
+	vl.checkIntRange(field+".successes", int64(p.Successes), 0, limits.ProbeThreshold)
 }
 
 // minProbeIntervalMS is the minimum for both the period and the timeout of a probe.
 const minProbeIntervalMS = 100
 
-func (c *validator) checkRollout(v *pb.ServiceSpec) {
+func (vl *validator) checkRollout(v *pb.ServiceSpec) {
 	r := v.Rollout
 	if r == nil {
 		return
 	}
-	c.checkIntRange("service.rollout.surge", int64(r.Surge), 0, limits.Replicas)
-	c.checkIntRange("service.rollout.canary", int64(r.Canary), 0, limits.Replicas)
-	c.checkOptionalDuration("service.rollout.canary_time", r.CanaryMs)
-	c.checkOptionalDuration("service.rollout.progress", r.ProgressMs)
+	vl.checkIntRange("service.rollout.surge", int64(r.Surge), 0, limits.Replicas)
+	vl.checkIntRange("service.rollout.canary", int64(r.Canary), 0, limits.Replicas)
+	vl.checkOptionalDuration("service.rollout.canary_time", r.CanaryMs)
+	vl.checkOptionalDuration("service.rollout.progress", r.ProgressMs)
 	switch {
 	case r.Canary > 0 && r.Canary >= max(v.ReplicasMax, 2):
-		c.addErrorf("service.rollout.canary", "%d canaries are no trial for a service of at most %d replicas", r.Canary, v.ReplicasMax).Hint("use fewer than there are replicas, such as 1")
+		vl.addErrorf("service.rollout.canary", "%d canaries are no trial for a service of at most %d replicas", r.Canary, v.ReplicasMax).Hint("use fewer than there are replicas, such as 1")
 	case r.Canary == 0 && (r.CanaryMs > 0 || r.ErrorsMax > 0):
-		c.addErrorf("service.rollout.canary", "the rollout says how canaries are watched, and there are none").Hint("write canary: 1")
+		vl.addErrorf("service.rollout.canary", "the rollout says how canaries are watched, and there are none").Hint("write canary: 1")
 	case !(r.ErrorsMax >= 0 && r.ErrorsMax <= 1):
-		c.addErrorf("service.rollout.errors", "%v is not a part of all", r.ErrorsMax).Hint("write such as 5%% or 0.05")
+		vl.addErrorf("service.rollout.errors", "%v is not a part of all", r.ErrorsMax).Hint("write such as 5%% or 0.05")
 	}
 }
 
-func (c *validator) checkAutoscaling(v *pb.ServiceSpec) {
+func (vl *validator) checkAutoscaling(v *pb.ServiceSpec) {
 	s := v.Scale
 	if s == nil {
 		return
@@ -191,23 +191,23 @@ func (c *validator) checkAutoscaling(v *pb.ServiceSpec) {
 		value float64
 	}{{"outstanding", s.Outstanding}, {"tokens_per_s", s.TokensPerS}, {"target", s.MetricTarget}} {
 		if !(n.value >= 0 && n.value <= maxScaleTarget) {
-			c.addErrorf("service.scale."+n.field, "%v is out of range", n.value).Hint("use a number above 0")
+			vl.addErrorf("service.scale."+n.field, "%v is out of range", n.value).Hint("use a number above 0")
 		}
 	}
 	if s.QueueMs != 0 {
-		c.checkDurationRange("service.scale.queue_time", s.QueueMs, 1, maxDurationMS)
+		vl.checkDurationRange("service.scale.queue_time", s.QueueMs, 1, maxDurationMS)
 	}
-	c.checkOptionalDuration("service.scale.up_every", s.UpEveryMs)
-	c.checkOptionalDuration("service.scale.down_after", s.DownAfterMs)
-	c.checkOptionalDuration("service.scale.sleep_after", s.SleepAfterMs)
-	c.checkOptionalDuration("service.scale.ahead", s.AheadMs)
+	vl.checkOptionalDuration("service.scale.up_every", s.UpEveryMs)
+	vl.checkOptionalDuration("service.scale.down_after", s.DownAfterMs)
+	vl.checkOptionalDuration("service.scale.sleep_after", s.SleepAfterMs)
+	vl.checkOptionalDuration("service.scale.ahead", s.AheadMs)
 	switch {
 	case s.Metric != "" && !metricPattern().MatchString(s.Metric):
-		c.addErrorf("service.scale.metric", "%s is not the name of a Prometheus metric", quoteInput(s.Metric)).Hint("write such as vllm:num_requests_waiting, without labels")
+		vl.addErrorf("service.scale.metric", "%s is not the name of a Prometheus metric", quoteInput(s.Metric)).Hint("write such as vllm:num_requests_waiting, without labels")
 	case s.Metric != "" && s.MetricTarget == 0:
-		c.addErrorf("service.scale.target", "the metric %s has no target", s.Metric).Hint("write target: 4, the mean over the replicas that is aimed at")
+		vl.addErrorf("service.scale.target", "the metric %s has no target", s.Metric).Hint("write target: 4, the mean over the replicas that is aimed at")
 	case s.Metric == "" && s.MetricTarget != 0:
-		c.addErrorf("service.scale.metric", "there is a target and no metric").Hint("write metric: vllm:num_requests_waiting, or another of the service's Prometheus metrics")
+		vl.addErrorf("service.scale.metric", "there is a target and no metric").Hint("write metric: vllm:num_requests_waiting, or another of the service's Prometheus metrics")
 	}
 }
 
@@ -215,22 +215,22 @@ const maxScaleTarget = 1e12
 
 var metricPattern = lazyregexp.New(`^[A-Za-z_:][A-Za-z0-9_:]{0,255}$`)
 
-func (c *validator) checkTraffic(t *pb.TrafficSpec) {
+func (vl *validator) checkTraffic(t *pb.TrafficSpec) {
 	if t == nil {
 		return
 	}
-	c.checkIntRange("service.traffic.concurrency", int64(t.Concurrency), 0, maxConcurrency)
-	c.checkIntRange("service.traffic.queue", int64(t.QueueMax), 0, maxQueuedRequests)
-	c.checkOptionalDuration("service.traffic.queue_time", t.QueueMs)
-	c.checkOptionalDuration("service.traffic.request_time", t.RequestMs)
+	vl.checkIntRange("service.traffic.concurrency", int64(t.Concurrency), 0, maxConcurrency)
+	vl.checkIntRange("service.traffic.queue", int64(t.QueueMax), 0, maxQueuedRequests)
+	vl.checkOptionalDuration("service.traffic.queue_time", t.QueueMs)
+	vl.checkOptionalDuration("service.traffic.request_time", t.RequestMs)
 	if t.BodyBytes != 0 {
-		c.checkByteRange("service.traffic.body", t.BodyBytes, 1<<10, maxBodyBytes)
+		vl.checkByteRange("service.traffic.body", t.BodyBytes, 1<<10, maxBodyBytes)
 	}
 	if t.HedgeMs != 0 {
-		c.checkDurationRange("service.traffic.hedge", t.HedgeMs, 1, maxDurationMS)
+		vl.checkDurationRange("service.traffic.hedge", t.HedgeMs, 1, maxDurationMS)
 	}
 	if t.Affinity != "" && !affinityPattern().MatchString(t.Affinity) {
-		c.addErrorf("service.traffic.affinity", "%s is none of prefix, cookie, client, header NAME, none", quoteInput(t.Affinity)).
+		vl.addErrorf("service.traffic.affinity", "%s is none of prefix, cookie, client, header NAME, none", quoteInput(t.Affinity)).
 			Hint("with cookie, client (its address) or header X-Session-Id a client finds the same replica each time")
 	}
 }
@@ -239,7 +239,7 @@ var affinityPattern = lazyregexp.New(`^(prefix|cookie|client|header [A-Za-z0-9-]
 
 // checkVariableReferences validates the ${NAME} references in a role's command and environment.
 // Shell commands are skipped, because the shell expands their references.
-func (c *validator) checkVariableReferences(path string, r *pb.RoleSpec) {
+func (vl *validator) checkVariableReferences(path string, r *pb.RoleSpec) {
 	known := make([]string, len(r.Ports))
 	for i, name := range r.Ports {
 		known[i] = taskconventions.PortEnvName(name)
@@ -248,7 +248,7 @@ func (c *validator) checkVariableReferences(path string, r *pb.RoleSpec) {
 		for _, name := range taskconventions.EnvReferences(text) {
 			switch {
 			case taskconventions.IsPortEnv(name) && !slices.Contains(known, name):
-				e := c.addErrorf(field, "${%s} is of no port of the role", name)
+				e := vl.addErrorf(field, "${%s} is of no port of the role", name)
 				if len(known) == 0 {
 					e.Hint("ask for the port first, by a name: ports: [http]")
 				} else {
@@ -256,7 +256,7 @@ func (c *validator) checkVariableReferences(path string, r *pb.RoleSpec) {
 				}
 				return
 			case name == taskconventions.EnvInputs && len(r.Inputs) == 0:
-				c.addErrorf(field, "${%s} is the folder of inputs, and the role has none", name).Hint("name them first, such as inputs: [llama:v3]; llmos data ls lists them")
+				vl.addErrorf(field, "${%s} is the folder of inputs, and the role has none", name).Hint("name them first, such as inputs: [llama:v3]; llmos data ls lists them")
 				return
 			}
 		}

@@ -86,9 +86,9 @@ func quoteWhereWord(word string) string {
 }
 
 // checkWhere validates the structure, keys and size of an untrusted condition.
-func (c *validator) checkWhere(field string, e *pb.Expr) {
+func (vl *validator) checkWhere(field string, e *pb.Expr) {
 	if problem := findWhereProblem(e, 1, &whereSize{}); problem != "" {
-		c.addErrorf(field, "%s", problem).Hint(whereHint)
+		vl.addErrorf(field, "%s", problem).Hint(whereHint)
 	}
 }
 

@@ -24,8 +24,8 @@ const (
 	kindMapping
 )
 
-func (s nodeKind) String() string {
-	return [...]string{"nothing", "true or false", "a number", "text", "a list", "a mapping"}[s]
+func (k nodeKind) String() string {
+	return [...]string{"nothing", "true or false", "a number", "text", "a list", "a mapping"}[k]
 }
 
 // yamlNode is a YAML value with aliases resolved and merge keys applied. An alias shares the node

@@ -64,8 +64,8 @@ func decryptKey(taskSecret []byte, kind pb.KeyKind, k *pb.SealedKey) ([]byte, er
 
 // EncryptSecret encrypts a value for storage in the state. Only this cluster's servers can decrypt
 // the value, and only with the same associatedData.
-func (k *Manager) EncryptSecret(value, associatedData []byte) ([]byte, error) {
-	aead, err := deriveAEAD(k.taskSecret, secretsKDFInfo)
+func (m *Manager) EncryptSecret(value, associatedData []byte) ([]byte, error) {
+	aead, err := deriveAEAD(m.taskSecret, secretsKDFInfo)
 	if err != nil {
 		return nil, err
 	}
@@ -73,8 +73,8 @@ func (k *Manager) EncryptSecret(value, associatedData []byte) ([]byte, error) {
 }
 
 // DecryptSecret is the inverse of EncryptSecret.
-func (k *Manager) DecryptSecret(ciphertext, associatedData []byte) ([]byte, error) {
-	aead, err := deriveAEAD(k.taskSecret, secretsKDFInfo)
+func (m *Manager) DecryptSecret(ciphertext, associatedData []byte) ([]byte, error) {
+	aead, err := deriveAEAD(m.taskSecret, secretsKDFInfo)
 	if err != nil {
 		return nil, err
 	}

@@ -101,8 +101,8 @@ func Load(dir *datadir.Dir, creds *transport.Credentials, taskSecret []byte) (*M
 }
 
 // Save writes the keys to a data directory.
-func (k *Manager) Save(dir *datadir.Dir) error {
-	h := k.currentKeys()
+func (m *Manager) Save(dir *datadir.Dir) error {
+	h := m.currentKeys()
 	if err := saveCAKeys(dir, h.authorities); err != nil {
 		return err
 	}
@@ -145,20 +145,20 @@ func saveCAKeys(dir *datadir.Dir, authorities []*CA) error {
 	return dir.WriteFile(CAKeyFile, text)
 }
 
-func (k *Manager) currentKeys() keySet {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.keys
+func (m *Manager) currentKeys() keySet {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.keys
 }
 
 // Revision returns the revision of the key ring that this server has installed.
-func (k *Manager) Revision() uint64 { return k.currentKeys().revision }
+func (m *Manager) Revision() uint64 { return m.currentKeys().revision }
 
 // GossipKeys returns the gossip keys, starting with the primary key.
-func (k *Manager) GossipKeys() [][]byte { return k.currentKeys().gossip }
+func (m *Manager) GossipKeys() [][]byte { return m.currentKeys().gossip }
 
 // NewMemberCredentials generates a private key and issues certificates for the key.
-func (k *Manager) NewMemberCredentials(id transport.Identity, hosts []string, ttl time.Duration, now time.Time) (*transport.Credentials, error) {
+func (m *Manager) NewMemberCredentials(id transport.Identity, hosts []string, ttl time.Duration, now time.Time) (*transport.Credentials, error) {
 	key, err := transport.GenerateKey()
 	if err != nil {
 		return nil, fmt.Errorf("make a private key: %w", err)
@@ -167,11 +167,11 @@ func (k *Manager) NewMemberCredentials(id transport.Identity, hosts []string, tt
 	if err != nil {
 		return nil, err
 	}
-	r, err := k.IssueCertificates(csr, id, hosts, ttl, now)
+	r, err := m.IssueCertificates(csr, id, hosts, ttl, now)
 	if err != nil {
 		return nil, fmt.Errorf("issue a certificate for %s: %w", id, err)
 	}
-	creds, err := transport.NewCredentials(r.CertificateDer, key, k.currentKeys().authorities[0].CertificateDER())
+	creds, err := transport.NewCredentials(r.CertificateDer, key, m.currentKeys().authorities[0].CertificateDER())
 	if err == nil && len(r.LaterDer) > 0 {
 		err = creds.ReplaceCertificates(slices.Concat(creds.CertificatesDER(), r.LaterDer))
 	}
@@ -179,8 +179,8 @@ func (k *Manager) NewMemberCredentials(id transport.Identity, hosts []string, tt
 }
 
 // IssueCertificates signs one certificate with each trusted CA.
-func (k *Manager) IssueCertificates(csr []byte, id transport.Identity, hosts []string, ttl time.Duration, now time.Time) (*pb.RenewResponse, error) {
-	return issueFromEachCA(k.currentKeys().authorities, csr, id, hosts, ttl, now)
+func (m *Manager) IssueCertificates(csr []byte, id transport.Identity, hosts []string, ttl time.Duration, now time.Time) (*pb.RenewResponse, error) {
+	return issueFromEachCA(m.currentKeys().authorities, csr, id, hosts, ttl, now)
 }
 
 func issueFromEachCA(authorities []*CA, csr []byte, id transport.Identity, hosts []string, ttl time.Duration, now time.Time) (*pb.RenewResponse, error) {
@@ -201,14 +201,14 @@ func issueFromEachCA(authorities []*CA, csr []byte, id transport.Identity, hosts
 
 // NewJoinToken creates a join token and its record. The token pins the newest CA that all servers
 // have.
-func (k *Manager) NewJoinToken(role pb.MemberRole, ttl time.Duration, now time.Time) (transport.Token, *pb.JoinToken, error) {
-	published := k.currentKeys().publishedCAs()
+func (m *Manager) NewJoinToken(role pb.MemberRole, ttl time.Duration, now time.Time) (transport.Token, *pb.JoinToken, error) {
+	published := m.currentKeys().publishedCAs()
 	return published[len(published)-1].NewJoinToken(role, ttl, now)
 }
 
 // FillJoinResponse adds the CA certificates, and the keys that the role needs, to a join response.
-func (k *Manager) FillJoinResponse(r *pb.JoinResponse, role pb.MemberRole) error {
-	h := k.currentKeys()
+func (m *Manager) FillJoinResponse(r *pb.JoinResponse, role pb.MemberRole) error {
+	h := m.currentKeys()
 	r.CaCertificateDer, r.LaterDer = h.authorities[0].CertificateDER(), nil
 	for _, later := range h.authorities[1:] {
 		r.LaterDer = append(r.LaterDer, later.CertificateDER()...)
@@ -220,16 +220,16 @@ func (k *Manager) FillJoinResponse(r *pb.JoinResponse, role pb.MemberRole) error
 		return nil
 	}
 	key, err := h.authorities[0].KeyDER()
-	r.CaKeyDer, r.TaskSecret = key, k.taskSecret
+	r.CaKeyDer, r.TaskSecret = key, m.taskSecret
 	return err
 }
 
 // ExportForBackup returns the keys to store in a backup. The additional keys of a rotation in
 // progress are in the backup's state.
-func (k *Manager) ExportForBackup() (backup.ClusterKeys, error) {
-	h := k.currentKeys()
+func (m *Manager) ExportForBackup() (backup.ClusterKeys, error) {
+	h := m.currentKeys()
 	key, err := h.authorities[0].KeyDER()
-	return backup.ClusterKeys{CA: h.authorities[0].CertificateDER(), CAKey: key, Gossip: h.gossip[0], TaskSecret: k.taskSecret}, err
+	return backup.ClusterKeys{CA: h.authorities[0].CertificateDER(), CAKey: key, Gossip: h.gossip[0], TaskSecret: m.taskSecret}, err
 }
 
 // FromBackup returns a Manager with the keys from a backup.
@@ -243,33 +243,33 @@ func FromBackup(b backup.ClusterKeys) (*Manager, error) {
 
 // publishedCAs returns the CAs that are announced to members other than servers. A new CA is
 // withheld during the add step of a rotation.
-func (h keySet) publishedCAs() []*CA {
-	if h.rotation.GetKind() == pb.KeyKind_KEY_KIND_AUTHORITY && h.rotation.Step == pb.RotationStep_ROTATION_STEP_ADD {
-		return h.authorities[:1]
+func (s keySet) publishedCAs() []*CA {
+	if s.rotation.GetKind() == pb.KeyKind_KEY_KIND_AUTHORITY && s.rotation.Step == pb.RotationStep_ROTATION_STEP_ADD {
+		return s.authorities[:1]
 	}
-	return h.authorities
+	return s.authorities
 }
 
 // IsCurrentIssuer reports whether issuer is the key ID of a CA that is not being retired.
-func (k *Manager) IsCurrentIssuer(issuer []byte) bool {
-	h := k.currentKeys()
+func (m *Manager) IsCurrentIssuer(issuer []byte) bool {
+	h := m.currentKeys()
 	return slices.ContainsFunc(h.authorities[len(h.publishedCAs())-1:], func(a *CA) bool { return bytes.Equal(a.Certificate().SubjectKeyId, issuer) })
 }
 
 // AgentMessage returns the message that sends the current keys to an agent, and a channel that is
 // closed when the keys change. The message is nil if the keys were never rotated.
-func (k *Manager) AgentMessage() (*pb.ServerMessage, <-chan struct{}) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	if k.keys.revision == 0 {
-		return nil, k.changed
+func (m *Manager) AgentMessage() (*pb.ServerMessage, <-chan struct{}) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.keys.revision == 0 {
+		return nil, m.changed
 	}
-	keys := &pb.MemberKeys{Revision: k.keys.revision, Gossip: k.keys.gossip}
-	for _, a := range k.keys.publishedCAs() {
+	keys := &pb.MemberKeys{Revision: m.keys.revision, Gossip: m.keys.gossip}
+	for _, a := range m.keys.publishedCAs() {
 		pin := transport.ComputeCAPin(a.Certificate())
 		keys.Authorities = append(keys.Authorities, pin[:])
 	}
-	return &pb.ServerMessage{Message: &pb.ServerMessage_Keys{Keys: keys}}, k.changed
+	return &pb.ServerMessage{Message: &pb.ServerMessage_Keys{Keys: keys}}, m.changed
 }
 
 // InstallTarget holds the parts of a running server that InstallKeyRing updates.
@@ -284,12 +284,12 @@ type InstallTarget struct {
 
 // InstallKeyRing installs the keys from the state's key ring. After an error, call InstallKeyRing
 // again to retry.
-func (k *Manager) InstallKeyRing(ring *pb.KeyRing, p InstallTarget) error {
-	prev := k.currentKeys()
-	if ring.GetRevision() < max(k.minRevision, 1) || ring.Revision == prev.revision {
+func (m *Manager) InstallKeyRing(ring *pb.KeyRing, p InstallTarget) error {
+	prev := m.currentKeys()
+	if ring.GetRevision() < max(m.minRevision, 1) || ring.Revision == prev.revision {
 		return nil
 	}
-	next, err := k.decryptKeyRing(ring, prev)
+	next, err := m.decryptKeyRing(ring, prev)
 	if err != nil {
 		return err
 	}
@@ -307,23 +307,23 @@ func (k *Manager) InstallKeyRing(ring *pb.KeyRing, p InstallTarget) error {
 	if err := p.Dir.WriteJSON(revisionFile, revisionRecord{Revision: ring.Revision}); err != nil {
 		return err
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.keys, k.minRevision = next, ring.Revision
-	close(k.changed)
-	k.changed = make(chan struct{})
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.keys, m.minRevision = next, ring.Revision
+	close(m.changed)
+	m.changed = make(chan struct{})
 	return nil
 }
 
 // decryptKeyRing decrypts the keys in ring. If ring has no keys of a kind, the keys of that kind
 // are taken from prev.
-func (k *Manager) decryptKeyRing(ring *pb.KeyRing, prev keySet) (keySet, error) {
+func (m *Manager) decryptKeyRing(ring *pb.KeyRing, prev keySet) (keySet, error) {
 	next := keySet{revision: ring.Revision, authorities: prev.authorities, gossip: prev.gossip, rotation: ring.Rotation}
 	if len(ring.Gossip) > 0 {
 		next.gossip = nil
 	}
 	for _, g := range ring.Gossip {
-		key, err := decryptKey(k.taskSecret, pb.KeyKind_KEY_KIND_GOSSIP, g)
+		key, err := decryptKey(m.taskSecret, pb.KeyKind_KEY_KIND_GOSSIP, g)
 		if err != nil {
 			return next, err
 		}
@@ -333,7 +333,7 @@ func (k *Manager) decryptKeyRing(ring *pb.KeyRing, prev keySet) (keySet, error) 
 		next.authorities = nil
 	}
 	for _, a := range ring.Authorities {
-		key, err := decryptKey(k.taskSecret, pb.KeyKind_KEY_KIND_AUTHORITY, a)
+		key, err := decryptKey(m.taskSecret, pb.KeyKind_KEY_KIND_AUTHORITY, a)
 		if err != nil {
 			return next, err
 		}

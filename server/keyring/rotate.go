@@ -58,7 +58,7 @@ func proposeKeyRing(ctx context.Context, c RotationBackend, ring *pb.KeyRing, us
 
 // StartRotation starts rotating a key. For a dry run, it only returns the members that would block
 // the rotation.
-func (k *Manager) StartRotation(ctx context.Context, c RotationBackend, st *state.State, req *pb.RotateKeyRequest, user string) (*pb.Keys, error) {
+func (m *Manager) StartRotation(ctx context.Context, c RotationBackend, st *state.State, req *pb.RotateKeyRequest, user string) (*pb.Keys, error) {
 	kind, ring, now := req.GetKind(), st.Cluster().GetKeys(), c.Now()
 	r := ring.GetRotation()
 	force := r != nil && req.Now && !r.Now && r.Kind == kind
@@ -79,13 +79,13 @@ func (k *Manager) StartRotation(ctx context.Context, c RotationBackend, st *stat
 		return nil, err
 	}
 	if req.GetDryRun() {
-		return &pb.Keys{Keys: k.keyViews(st.Cluster()), Missing: rotationBlockers(kind, servers, rotationNodes(st))}, nil
+		return &pb.Keys{Keys: m.keyViews(st.Cluster()), Missing: rotationBlockers(kind, servers, rotationNodes(st))}, nil
 	}
 	next := (*pb.KeyRing)(nil)
 	if force {
 		next = ringWithRotationForced(ring, now.UnixMilli(), c.MinCARetention())
 	} else {
-		current, added, err := k.generateNextKey(kind, st.Cluster(), now)
+		current, added, err := m.generateNextKey(kind, st.Cluster(), now)
 		if err != nil {
 			return nil, err
 		}
@@ -98,57 +98,57 @@ func (k *Manager) StartRotation(ctx context.Context, c RotationBackend, st *stat
 	if err := proposeKeyRing(ctx, c, next, user); err != nil {
 		return nil, err
 	}
-	return &pb.Keys{Keys: k.keyViews(&pb.ClusterMeta{Keys: next, CreatedMs: st.Cluster().CreatedMs}), Rotation: next.Rotation, Missing: pendingMembers(next, servers, rotationNodes(st), now.UnixMilli())}, nil
+	return &pb.Keys{Keys: m.keyViews(&pb.ClusterMeta{Keys: next, CreatedMs: st.Cluster().CreatedMs}), Rotation: next.Rotation, Missing: pendingMembers(next, servers, rotationNodes(st), now.UnixMilli())}, nil
 }
 
 // generateNextKey generates a new key of the given kind. It returns the current key and the new
 // key, both encrypted.
-func (k *Manager) generateNextKey(kind pb.KeyKind, cluster *pb.ClusterMeta, now time.Time) (current, added *pb.SealedKey, err error) {
+func (m *Manager) generateNextKey(kind pb.KeyKind, cluster *pb.ClusterMeta, now time.Time) (current, added *pb.SealedKey, err error) {
 	if kind == pb.KeyKind_KEY_KIND_AUTHORITY {
-		return k.generateNextCA(now)
+		return m.generateNextCA(now)
 	}
-	old, fresh := k.currentKeys().gossip[0], newGossipKey()
-	current, err = encryptKey(k.taskSecret, old, kind, &pb.SealedKey{CreatedMs: cluster.GetCreatedMs(), Fingerprint: gossipFingerprint(old)})
+	old, fresh := m.currentKeys().gossip[0], newGossipKey()
+	current, err = encryptKey(m.taskSecret, old, kind, &pb.SealedKey{CreatedMs: cluster.GetCreatedMs(), Fingerprint: gossipFingerprint(old)})
 	if err != nil {
 		return nil, nil, err
 	}
-	added, err = encryptKey(k.taskSecret, fresh, kind, &pb.SealedKey{CreatedMs: now.UnixMilli(), Fingerprint: gossipFingerprint(fresh)})
+	added, err = encryptKey(m.taskSecret, fresh, kind, &pb.SealedKey{CreatedMs: now.UnixMilli(), Fingerprint: gossipFingerprint(fresh)})
 	return current, added, err
 }
 
-func (k *Manager) generateNextCA(now time.Time) (current, added *pb.SealedKey, err error) {
-	old := k.currentKeys().authorities[0]
+func (m *Manager) generateNextCA(now time.Time) (current, added *pb.SealedKey, err error) {
+	old := m.currentKeys().authorities[0]
 	fresh, err := NewSuccessorCA(old, now)
 	if err != nil {
 		return nil, nil, err
 	}
-	if current, err = k.encryptCA(old); err == nil {
-		added, err = k.encryptCA(fresh)
+	if current, err = m.encryptCA(old); err == nil {
+		added, err = m.encryptCA(fresh)
 	}
 	return current, added, err
 }
 
-func (k *Manager) encryptCA(a *CA) (*pb.SealedKey, error) {
+func (m *Manager) encryptCA(a *CA) (*pb.SealedKey, error) {
 	key, err := a.KeyDER()
 	if err != nil {
 		return nil, err
 	}
-	return encryptKey(k.taskSecret, key, pb.KeyKind_KEY_KIND_AUTHORITY, &pb.SealedKey{CertificateDer: a.CertificateDER(),
+	return encryptKey(m.taskSecret, key, pb.KeyKind_KEY_KIND_AUTHORITY, &pb.SealedKey{CertificateDer: a.CertificateDER(),
 		CreatedMs: a.Certificate().NotBefore.UnixMilli(), Fingerprint: caFingerprint(transport.ComputeCAPin(a.Certificate()))})
 }
 
 // RotationStatus returns the cluster's keys and the progress of any rotation.
-func (k *Manager) RotationStatus(c RotationBackend, st *state.State) (*pb.Keys, error) {
+func (m *Manager) RotationStatus(c RotationBackend, st *state.State) (*pb.Keys, error) {
 	servers, err := c.ServerKeyStatuses()
 	if err != nil {
 		return nil, err
 	}
 	ring := st.Cluster().GetKeys()
-	return &pb.Keys{Keys: k.keyViews(st.Cluster()), Rotation: ring.GetRotation(), Missing: pendingMembers(ring, servers, rotationNodes(st), c.Now().UnixMilli())}, nil
+	return &pb.Keys{Keys: m.keyViews(st.Cluster()), Rotation: ring.GetRotation(), Missing: pendingMembers(ring, servers, rotationNodes(st), c.Now().UnixMilli())}, nil
 }
 
-func (k *Manager) keyViews(cluster *pb.ClusterMeta) (out []*pb.KeyView) {
-	h := k.currentKeys()
+func (m *Manager) keyViews(cluster *pb.ClusterMeta) (out []*pb.KeyView) {
+	h := m.currentKeys()
 	add := func(kind pb.KeyKind, keys []*pb.SealedKey, own *pb.KeyView) {
 		for _, key := range keys {
 			out = append(out, &pb.KeyView{Kind: kind, CreatedMs: key.CreatedMs, Fingerprint: key.Fingerprint})

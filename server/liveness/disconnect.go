@@ -20,14 +20,14 @@ import (
 const reconnectGracePeriod = time.Second
 
 // HasDisconnectedNodes reports whether any node has lost its connection.
-func (w *Monitor) HasDisconnectedNodes() bool { return len(w.disconnectedAt) > 0 }
+func (m *Monitor) HasDisconnectedNodes() bool { return len(m.disconnectedAt) > 0 }
 
 // AbandonDisconnectedTasks returns commands that mark the tasks of ending attempts on disconnected
 // nodes as lost. due is the time of the next check, or 0 if no check is needed until the state
 // changes.
-func (w *Monitor) AbandonDisconnectedTasks(st *state.State, now time.Duration) (commands []*pb.Command, due time.Duration) {
-	for _, id := range slices.Sorted(maps.Keys(w.disconnectedAt)) {
-		if at := w.disconnectedAt[id] + reconnectGracePeriod; at > now {
+func (m *Monitor) AbandonDisconnectedTasks(st *state.State, now time.Duration) (commands []*pb.Command, due time.Duration) {
+	for _, id := range slices.Sorted(maps.Keys(m.disconnectedAt)) {
+		if at := m.disconnectedAt[id] + reconnectGracePeriod; at > now {
 			if due == 0 || at < due {
 				due = at
 			}

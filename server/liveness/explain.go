@@ -12,8 +12,8 @@ import (
 
 // Explain describes a lease problem of a running job: an unreachable node, or ranks that could not
 // get a lease. It returns nil if there is no problem.
-func (w *Monitor) Explain(st *state.State, j *pb.Job, now time.Duration) *pb.Explanation {
-	g := w.gangs[attemptKey{j.Id, j.Epoch}]
+func (m *Monitor) Explain(st *state.State, j *pb.Job, now time.Duration) *pb.Explanation {
+	g := m.gangs[attemptKey{j.Id, j.Epoch}]
 	if g == nil || st.Attempt(j.Id, j.Epoch).GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE {
 		return nil
 	}
@@ -23,16 +23,16 @@ func (w *Monitor) Explain(st *state.State, j *pb.Job, now time.Duration) *pb.Exp
 		if !state.IsTaskLive(st.Task(r.task).GetState()) {
 			continue
 		}
-		node, sinceHeard := st.Node(r.node), w.timeSinceHeard(r.node, now).Truncate(time.Second)
+		node, sinceHeard := st.Node(r.node), m.timeSinceHeard(r.node, now).Truncate(time.Second)
 		switch {
 		case g.reportedNodes[r.node]:
 			return &pb.Explanation{Reason: fmt.Sprintf("node %s has answered neither the servers nor the gang's other hosts for %s", node.GetName(), sinceHeard),
-				Remedy: fmt.Sprintf("its ranks are replaced after %s; with `lease: act` they would have been after %s", w.lostTimeout(j), ganglease.ExpiryTimeout)}
+				Remedy: fmt.Sprintf("its ranks are replaced after %s; with `lease: act` they would have been after %s", m.lostTimeout(j), ganglease.ExpiryTimeout)}
 		case x == nil && node.GetState() != pb.NodeState_NODE_STATE_READY && r.isSeenByWitness(now):
 			x = &pb.Explanation{Reason: fmt.Sprintf("node %s has not answered the servers for %s, but the gang's other hosts hear rank %d there", node.GetName(), sinceHeard, r.number),
 				Remedy: "look at its agent, and at its way to the servers; the job goes on meanwhile"}
 			if !g.enforced {
-				x.Remedy = fmt.Sprintf("its ranks are replaced after %s all the same; with `lease: act` they would go on", w.lostTimeout(j))
+				x.Remedy = fmt.Sprintf("its ranks are replaced after %s all the same; with `lease: act` they would go on", m.lostTimeout(j))
 			}
 		case !r.bound && r.report != nil && now-g.firstSeenAt > witnessReportTTL:
 			unbound = append(unbound, r)

@@ -69,9 +69,9 @@ func TaskLeaseMode(st *state.State, t *pb.Task) pb.LeaseMode {
 
 // gangForTask returns the lease state of a task's attempt, creating the state if necessary. It
 // returns nil if the task has no lease.
-func (w *Monitor) gangForTask(st *state.State, t *pb.Task, now time.Duration) *gangLeases {
+func (m *Monitor) gangForTask(st *state.State, t *pb.Task, now time.Duration) *gangLeases {
 	key := attemptKey{t.JobId, t.Epoch}
-	if g := w.gangs[key]; g != nil {
+	if g := m.gangs[key]; g != nil {
 		return g
 	}
 	mode := TaskLeaseMode(st, t)
@@ -80,17 +80,17 @@ func (w *Monitor) gangForTask(st *state.State, t *pb.Task, now time.Duration) *g
 	}
 	g := &gangLeases{attemptKey: key, firstSeenAt: now, enforced: mode == pb.LeaseMode_LEASE_MODE_ACT, ranks: map[int32]*rankLease{}, reportedNodes: map[string]bool{}}
 	for t := range st.JobTasks(key.job, key.epoch) {
-		r := &rankLease{number: t.Rank, task: t.Id, node: t.NodeId, renewedAt: w.leaderSince}
+		r := &rankLease{number: t.Rank, task: t.Id, node: t.NodeId, renewedAt: m.leaderSince}
 		g.ranks[t.Rank], g.sortedRanks = r, append(g.sortedRanks, r)
 	}
 	chooseWitnesses(g.sortedRanks)
-	if w.gangs[key] = g; len(w.gangs) >= w.gangsAfterPrune*2 {
-		for key := range w.gangs { // unordered: entries are independent
+	if m.gangs[key] = g; len(m.gangs) >= m.gangsAfterPrune*2 {
+		for key := range m.gangs { // unordered: entries are independent
 			if hasAttemptEnded(st, key) {
-				delete(w.gangs, key)
+				delete(m.gangs, key)
 			}
 		}
-		w.gangsAfterPrune = len(w.gangs)
+		m.gangsAfterPrune = len(m.gangs)
 	}
 	return g
 }
@@ -126,12 +126,12 @@ func chooseWitnesses(all []*rankLease) {
 
 // HandleLeaseReport processes a report from a shim on node. It returns the order to send back, or
 // nil if no order is needed.
-func (w *Monitor) HandleLeaseReport(st *state.State, node string, report *pb.LeaseReport, now time.Duration) *pb.LeaseOrder {
+func (m *Monitor) HandleLeaseReport(st *state.State, node string, report *pb.LeaseReport, now time.Duration) *pb.LeaseOrder {
 	t := st.Task(report.GetTaskId())
 	if t.GetNodeId() != node || len(report.GetWards()) > ganglease.MaxWards {
 		return nil
 	}
-	g := w.gangForTask(st, t, now)
+	g := m.gangForTask(st, t, now)
 	if g == nil || g.ranks[t.Rank] == nil {
 		return nil
 	}
@@ -152,9 +152,9 @@ func (w *Monitor) HandleLeaseReport(st *state.State, node string, report *pb.Lea
 		}
 		ward.bound, hasBallot = true, hasBallot || seen.Ballot != 0
 		if seen.SilentMs >= ganglease.ExpiryTimeout.Milliseconds() {
-			w.scheduleLeaseCheck(g, now)
+			m.scheduleLeaseCheck(g, now)
 		}
-		if ballot := w.fencingBallot(st, g, ward, seen, now); ballot != 0 {
+		if ballot := m.fencingBallot(st, g, ward, seen, now); ballot != 0 {
 			o.Shut = append(o.Shut, &pb.LeaseWard{Rank: ward.number, Ballot: ballot})
 		}
 	}
@@ -184,17 +184,17 @@ func (r *rankLease) witnessAddrs(st *state.State) (all []*pb.LeaseWitness) {
 // fencingBallot returns the ballot under which a ward must be fenced, or 0 for no fencing. A ballot
 // is included in every order until it is canceled, and is never reused. So a witness that reports
 // the current ballot has not been ordered to resume replying.
-func (w *Monitor) fencingBallot(st *state.State, g *gangLeases, ward *rankLease, seen *pb.LeaseWard, now time.Duration) uint64 {
+func (m *Monitor) fencingBallot(st *state.State, g *gangLeases, ward *rankLease, seen *pb.LeaseWard, now time.Duration) uint64 {
 	switch {
 	case !g.enforced:
 	case ward.lossProposed:
 	case !state.IsTaskLive(st.Task(ward.task).GetState()):
 		return seen.Ballot // possibly issued by an earlier leader
-	case w.timeSinceHeard(ward.node, now) < ganglease.Duration, seen.Ballot != 0 && seen.SilentMs == 0:
+	case m.timeSinceHeard(ward.node, now) < ganglease.Duration, seen.Ballot != 0 && seen.SilentMs == 0:
 		ward.ballot, ward.fencedAt = 0, 0
 	case ward.ballot == 0 && seen.SilentMs >= ganglease.ExpiryTimeout.Milliseconds():
-		w.lastBallot = max(w.lastBallot+1, st.Index()<<20) // higher than the ballots of earlier leaders
-		ward.ballot = w.lastBallot
+		m.lastBallot = max(m.lastBallot+1, st.Index()<<20) // higher than the ballots of earlier leaders
+		ward.ballot = m.lastBallot
 	}
 	return ward.ballot
 }

@@ -25,20 +25,20 @@ const (
 
 // scheduleLeaseCheck schedules periodic checks of a gang, from time at until the gang has no
 // unreachable ranks.
-func (w *Monitor) scheduleLeaseCheck(g *gangLeases, at time.Duration) {
-	if !slices.Contains(w.suspects, g) {
-		w.suspects = append(w.suspects, g)
+func (m *Monitor) scheduleLeaseCheck(g *gangLeases, at time.Duration) {
+	if !slices.Contains(m.suspects, g) {
+		m.suspects = append(m.suspects, g)
 	}
-	w.leaseCheckAt = max(1, min(at, cmp.Or(w.leaseCheckAt, at)))
+	m.leaseCheckAt = max(1, min(at, cmp.Or(m.leaseCheckAt, at)))
 }
 
 // NextLeaseCheck returns when ExpireLeases is next due, or 0 if no check is scheduled.
-func (w *Monitor) NextLeaseCheck() time.Duration { return w.leaseCheckAt }
+func (m *Monitor) NextLeaseCheck() time.Duration { return m.leaseCheckAt }
 
 // ExpireLeases returns commands that mark ranks with expired leases as lost. For jobs that do not
 // enforce leases, the commands only record events.
-func (w *Monitor) ExpireLeases(st *state.State, now time.Duration) (commands []*pb.Command) {
-	w.suspects = slices.DeleteFunc(w.suspects, func(g *gangLeases) bool {
+func (m *Monitor) ExpireLeases(st *state.State, now time.Duration) (commands []*pb.Command) {
+	m.suspects = slices.DeleteFunc(m.suspects, func(g *gangLeases) bool {
 		if hasAttemptEnded(st, g.attemptKey) {
 			return true
 		}
@@ -48,19 +48,19 @@ func (w *Monitor) ExpireLeases(st *state.State, now time.Duration) (commands []*
 			if r.endedAt == 0 && exitedWithoutRelease(t) {
 				r.endedAt = now
 			}
-			if state.IsTaskLive(t.GetState()) && (r.lossProposed || r.bound && w.timeSinceHeard(r.node, now) >= ganglease.SuspectTimeout) {
+			if state.IsTaskLive(t.GetState()) && (r.lossProposed || r.bound && m.timeSinceHeard(r.node, now) >= ganglease.SuspectTimeout) {
 				unreachable = append(unreachable, r)
 			}
 		}
 		if g.enforced {
-			commands = append(commands, w.markFencedRanksLost(st, unreachable, now)...)
+			commands = append(commands, m.markFencedRanksLost(st, unreachable, now)...)
 		} else {
-			commands = append(commands, w.reportExpiryWithoutEnforcing(st, g, unreachable, now)...)
+			commands = append(commands, m.reportExpiryWithoutEnforcing(st, g, unreachable, now)...)
 		}
 		return len(unreachable) == 0
 	})
-	if w.leaseCheckAt = 0; len(w.suspects) > 0 {
-		w.leaseCheckAt = now + leaseCheckInterval
+	if m.leaseCheckAt = 0; len(m.suspects) > 0 {
+		m.leaseCheckAt = now + leaseCheckInterval
 	}
 	return commands
 }
@@ -78,8 +78,8 @@ func exitedWithoutRelease(t *pb.Task) bool {
 // isLeaseExpired reports whether a rank's lease has expired. The leader must have had no recent
 // contact with the node and granted no recent renewal, and agrees must be true for a majority of
 // the witnesses.
-func (w *Monitor) isLeaseExpired(st *state.State, r *rankLease, now time.Duration, agrees func(witness *rankLease) bool) bool {
-	return now-r.renewedAt >= ganglease.ExpiryTimeout && w.timeSinceHeard(r.node, now) >= ganglease.Duration && st.Node(r.node).GetState() != pb.NodeState_NODE_STATE_READY && r.witnessMajority(agrees)
+func (m *Monitor) isLeaseExpired(st *state.State, r *rankLease, now time.Duration, agrees func(witness *rankLease) bool) bool {
+	return now-r.renewedAt >= ganglease.ExpiryTimeout && m.timeSinceHeard(r.node, now) >= ganglease.Duration && st.Node(r.node).GetState() != pb.NodeState_NODE_STATE_READY && r.witnessMajority(agrees)
 }
 
 func (r *rankLease) witnessMajority(agrees func(witness *rankLease) bool) bool {
@@ -94,11 +94,11 @@ func (r *rankLease) witnessMajority(agrees func(witness *rankLease) bool) bool {
 
 // markFencedRanksLost returns commands that mark fenced ranks as lost. A rank is fenced, and cannot
 // be running, once a majority of its witnesses have stopped replying.
-func (w *Monitor) markFencedRanksLost(st *state.State, unreachable []*rankLease, now time.Duration) (commands []*pb.Command) {
+func (m *Monitor) markFencedRanksLost(st *state.State, unreachable []*rankLease, now time.Duration) (commands []*pb.Command) {
 	var fenced []*rankLease
 	more, waited := false, false
 	for _, r := range unreachable {
-		if r.lossProposed || w.isLeaseExpired(st, r, now, func(witness *rankLease) bool {
+		if r.lossProposed || m.isLeaseExpired(st, r, now, func(witness *rankLease) bool {
 			return r.ballot != 0 && witness.reportAbout(r).GetBallot() == r.ballot || witness.endedAt > 0 && now-witness.endedAt >= ganglease.ExpiryTimeout
 		}) {
 			r.fencedAt = cmp.Or(r.fencedAt, now)
@@ -126,14 +126,14 @@ func (w *Monitor) markFencedRanksLost(st *state.State, unreachable []*rankLease,
 // reportExpiryWithoutEnforcing returns event commands for a gang in report mode. lease.lapsed marks
 // a node whose ranks would be replaced now. lease.regained marks such a node that became reachable
 // again.
-func (w *Monitor) reportExpiryWithoutEnforcing(st *state.State, g *gangLeases, unreachable []*rankLease, now time.Duration) (commands []*pb.Command) {
+func (m *Monitor) reportExpiryWithoutEnforcing(st *state.State, g *gangLeases, unreachable []*rankLease, now time.Duration) (commands []*pb.Command) {
 	emitEvent := func(r *rankLease, kind, format string, args ...any) {
 		if g.eventCount++; g.eventCount <= maxEventsPerAttempt && st.Cluster().GetStateVersion() >= minRemarkStateVersion {
 			commands = append(commands, &pb.Command{Op: &pb.Command_Remark{Remark: &pb.Remark{TaskId: r.task, Kind: kind, Message: fmt.Sprintf(format, args...)}}})
 		}
 	}
 	for _, r := range unreachable {
-		if !g.reportedNodes[r.node] && w.isLeaseExpired(st, r, now, func(witness *rankLease) bool {
+		if !g.reportedNodes[r.node] && m.isLeaseExpired(st, r, now, func(witness *rankLease) bool {
 			return witness.reportAbout(r).GetSilentMs() >= ganglease.ExpiryTimeout.Milliseconds() && now-witness.reportedAt < ganglease.SuspectTimeout
 		}) {
 			g.reportedNodes[r.node] = true
@@ -142,7 +142,7 @@ func (w *Monitor) reportExpiryWithoutEnforcing(st *state.State, g *gangLeases, u
 		}
 	}
 	for _, r := range g.sortedRanks {
-		if g.reportedNodes[r.node] && w.timeSinceHeard(r.node, now) < ganglease.SuspectTimeout && state.IsTaskLive(st.Task(r.task).GetState()) {
+		if g.reportedNodes[r.node] && m.timeSinceHeard(r.node, now) < ganglease.SuspectTimeout && state.IsTaskLive(st.Task(r.task).GetState()) {
 			delete(g.reportedNodes, r.node)
 			emitEvent(r, "lease.regained", "node %s answers again; with `lease: act` the attempt would have ended", st.Node(r.node).GetName())
 		}
@@ -153,18 +153,18 @@ func (w *Monitor) reportExpiryWithoutEnforcing(st *state.State, g *gangLeases, u
 // taskLostDeadline returns when a task counts as lost, given that the task's node was last heard at
 // heardAt. An enforced lease can extend the deadline. A rank that still reaches a witness is
 // running. If the witnesses are unreachable too, the gang is probably running behind a broken link.
-func (w *Monitor) taskLostDeadline(st *state.State, t *pb.Task, heardAt, now time.Duration) time.Duration {
+func (m *Monitor) taskLostDeadline(st *state.State, t *pb.Task, heardAt, now time.Duration) time.Duration {
 	job := st.Job(t.JobId)
-	after := w.lostTimeout(job)
+	after := m.lostTimeout(job)
 	if job.GetSpec().GetLease() != pb.LeaseMode_LEASE_MODE_ACT {
 		return heardAt + after
 	}
-	g := w.gangForTask(st, t, now)
+	g := m.gangForTask(st, t, now)
 	if g == nil || g.ranks[t.Rank] == nil {
 		return heardAt + after
 	}
 	if a := st.Attempt(t.JobId, t.Epoch); a.GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE || a.GetRunningMs() == 0 {
-		w.scheduleLeaseCheck(g, now+leaseCheckInterval) // the witnesses are exiting and will send no more reports
+		m.scheduleLeaseCheck(g, now+leaseCheckInterval) // the witnesses are exiting and will send no more reports
 		return heardAt + after
 	}
 	r, confirmedUntil, missed := g.ranks[t.Rank], time.Duration(0), false

@@ -45,28 +45,28 @@ func NewMonitor(timeouts Timeouts, now time.Duration) *Monitor {
 
 // RecordHeartbeat records that a message from node arrived at the given time. A time earlier than
 // the recorded time is ignored.
-func (w *Monitor) RecordHeartbeat(node string, at time.Duration) {
-	w.lastHeard[node] = max(w.lastHeard[node], w.graceStart, at)
+func (m *Monitor) RecordHeartbeat(node string, at time.Duration) {
+	m.lastHeard[node] = max(m.lastHeard[node], m.graceStart, at)
 }
 
 // SetConnected records that a node has connected or disconnected.
-func (w *Monitor) SetConnected(node string, connected bool, now time.Duration) {
-	if delete(w.disconnectedAt, node); !connected {
-		w.disconnectedAt[node] = now
+func (m *Monitor) SetConnected(node string, connected bool, now time.Duration) {
+	if delete(m.disconnectedAt, node); !connected {
+		m.disconnectedAt[node] = now
 	}
 }
 
 // RemoveNode deletes the records of a node that has left the cluster.
-func (w *Monitor) RemoveNode(node string) {
-	delete(w.lastHeard, node)
-	delete(w.disconnectedAt, node)
+func (m *Monitor) RemoveNode(node string) {
+	delete(m.lastHeard, node)
+	delete(m.disconnectedAt, node)
 }
 
 // DiscountLeaderPause advances every node's last-heard time by gap, so a paused leader does not
 // mark all nodes lost.
-func (w *Monitor) DiscountLeaderPause(gap time.Duration) {
-	w.graceStart += gap
-	for _, times := range []map[string]time.Duration{w.lastHeard, w.disconnectedAt} {
+func (m *Monitor) DiscountLeaderPause(gap time.Duration) {
+	m.graceStart += gap
+	for _, times := range []map[string]time.Duration{m.lastHeard, m.disconnectedAt} {
 		for id := range times { // unordered: entries are independent
 			times[id] += gap
 		}
@@ -74,35 +74,35 @@ func (w *Monitor) DiscountLeaderPause(gap time.Duration) {
 }
 
 // ResetTimeouts restarts the timeouts of all nodes.
-func (w *Monitor) ResetTimeouts(now time.Duration) {
-	w.graceStart = now
-	clear(w.lastHeard)
+func (m *Monitor) ResetTimeouts(now time.Duration) {
+	m.graceStart = now
+	clear(m.lastHeard)
 }
 
 // EvaluateNode returns the commands that update a node's state and mark its tasks as lost, based on
 // the time since the node was last heard. due is the time of the next evaluation if no message
 // arrives, or 0 if none is needed. connected is true if the node has a session and has been sent
 // its assigned tasks.
-func (w *Monitor) EvaluateNode(st *state.State, n *pb.Node, connected bool, now time.Duration) (commands []*pb.Command, due time.Duration) {
-	sinceHeard := w.timeSinceHeard(n.Id, now)
+func (m *Monitor) EvaluateNode(st *state.State, n *pb.Node, connected bool, now time.Duration) (commands []*pb.Command, due time.Duration) {
+	sinceHeard := m.timeSinceHeard(n.Id, now)
 	heardAt := now - sinceHeard
-	if sinceHeard < w.timeouts.UnreachableAfter {
+	if sinceHeard < m.timeouts.UnreachableAfter {
 		// The session of a revoked node can outlive the revocation for a moment.
 		if n.State != pb.NodeState_NODE_STATE_READY && connected && access.CheckNodeRevoked(st.AccessPolicy(), n.Id, nil) == nil {
 			commands = append(commands, setNodeStateCommand(n.Id, pb.NodeState_NODE_STATE_READY, "it answers again"))
 		}
-		return commands, heardAt + w.timeouts.UnreachableAfter
+		return commands, heardAt + m.timeouts.UnreachableAfter
 	}
 	if n.State == pb.NodeState_NODE_STATE_READY {
 		return append(commands, setNodeStateCommand(n.Id, pb.NodeState_NODE_STATE_SILENT,
-			fmt.Sprintf("nothing was heard of it for %s", w.timeouts.UnreachableAfter))), 0
+			fmt.Sprintf("nothing was heard of it for %s", m.timeouts.UnreachableAfter))), 0
 	}
 	lost := &pb.LoseTasks{NodeId: n.Id, Reason: fmt.Sprintf("node %s has been silent for %s", n.Name, sinceHeard.Truncate(time.Second))}
 	for t := range st.NodeTasks(n.Id) {
 		if !state.IsTaskLive(t.State) {
 			continue
 		}
-		at := w.taskLostDeadline(st, t, heardAt, now)
+		at := m.taskLostDeadline(st, t, heardAt, now)
 		switch {
 		case at <= now:
 			lost.TaskIds = append(lost.TaskIds, t.Id)
@@ -121,21 +121,21 @@ func (w *Monitor) EvaluateNode(st *state.State, n *pb.Node, connected bool, now 
 }
 
 // timeSinceHeard returns the time since the last message from node.
-func (w *Monitor) timeSinceHeard(node string, now time.Duration) time.Duration {
-	if at, ok := w.lastHeard[node]; ok {
+func (m *Monitor) timeSinceHeard(node string, now time.Duration) time.Duration {
+	if at, ok := m.lastHeard[node]; ok {
 		return now - at
 	}
-	return now - w.graceStart
+	return now - m.graceStart
 }
 
 // lostTimeout returns how long to wait for a job's tasks on an unreachable node. The result is at
 // least UnreachableAfter.
-func (w *Monitor) lostTimeout(j *pb.Job) time.Duration {
-	after := w.timeouts.LostAfter
+func (m *Monitor) lostTimeout(j *pb.Job) time.Duration {
+	after := m.timeouts.LostAfter
 	if ms := j.GetSpec().GetLostAfterMs(); ms > 0 {
 		after = time.Duration(ms) * time.Millisecond
 	}
-	return max(after, w.timeouts.UnreachableAfter)
+	return max(after, m.timeouts.UnreachableAfter)
 }
 
 func loseTasksCommand(l *pb.LoseTasks) *pb.Command {

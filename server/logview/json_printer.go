@@ -51,15 +51,15 @@ func NewJSONPrinter(out io.Writer, now func() time.Time, from *pb.ReadLogsReques
 }
 
 // Print writes the complete lines of a log chunk and buffers the rest.
-func (w *JSONPrinter) Print(_ string, c *pb.LogChunk) error {
+func (p *JSONPrinter) Print(_ string, c *pb.LogChunk) error {
 	if c.Note != "" {
-		return w.writeRecord(jsonRecord{Note: c.Note})
+		return p.writeRecord(jsonRecord{Note: c.Note})
 	}
-	w.advanceOffsets(c)
+	p.advanceOffsets(c)
 	k := streamKey{rank: c.Rank, stderr: c.Stderr}
-	partial, known := w.partial[k]
+	partial, known := p.partial[k]
 	if !known {
-		w.order = append(w.order, k)
+		p.order = append(p.order, k)
 	}
 	text := append(partial, c.Data...)
 	for {
@@ -70,88 +70,88 @@ func (w *JSONPrinter) Print(_ string, c *pb.LogChunk) error {
 		if end == 0 {
 			break
 		}
-		if err := w.printLine(k, text[:end]); err != nil {
+		if err := p.printLine(k, text[:end]); err != nil {
 			return err
 		}
 		text = text[end:]
 	}
-	w.partial[k] = bytes.Clone(text)
+	p.partial[k] = bytes.Clone(text)
 	if c.End {
-		return w.Close()
+		return p.Close()
 	}
-	for _, text := range w.partial { // print no cursor while any line is incomplete; map order is irrelevant
+	for _, text := range p.partial { // print no cursor while any line is incomplete; map order is irrelevant
 		if len(text) > 0 {
 			return nil
 		}
 	}
-	return w.maybePrintCursor(false)
+	return p.maybePrintCursor(false)
 }
 
 // Close prints any unterminated lines and the final cursor.
-func (w *JSONPrinter) Close() error {
-	for _, k := range w.order {
-		if text := w.partial[k]; len(text) > 0 {
-			w.partial[k] = nil
-			if err := w.printLine(k, text); err != nil {
+func (p *JSONPrinter) Close() error {
+	for _, k := range p.order {
+		if text := p.partial[k]; len(text) > 0 {
+			p.partial[k] = nil
+			if err := p.printLine(k, text); err != nil {
 				return err
 			}
 		}
 	}
-	return w.maybePrintCursor(true)
+	return p.maybePrintCursor(true)
 }
 
 // advanceOffsets moves the cursor past c. A new attempt resets all offsets.
-func (w *JSONPrinter) advanceOffsets(c *pb.LogChunk) {
-	w.lastMS = c.TimeMs
-	if epoch := client.TaskEpoch(c.TaskId); epoch > w.epoch {
-		if w.epoch > 0 {
-			w.offsets = w.offsets[:0]
+func (p *JSONPrinter) advanceOffsets(c *pb.LogChunk) {
+	p.lastMS = c.TimeMs
+	if epoch := client.TaskEpoch(c.TaskId); epoch > p.epoch {
+		if p.epoch > 0 {
+			p.offsets = p.offsets[:0]
 		}
-		w.epoch = epoch
+		p.epoch = epoch
 	}
-	for len(w.offsets) <= int(c.Rank) {
-		w.offsets = append(w.offsets, 0)
+	for len(p.offsets) <= int(c.Rank) {
+		p.offsets = append(p.offsets, 0)
 	}
-	w.offsets[c.Rank] = max(w.offsets[c.Rank], c.Offset+int64(len(c.Data)))
+	p.offsets[c.Rank] = max(p.offsets[c.Rank], c.Offset+int64(len(c.Data)))
 }
 
-func (w *JSONPrinter) printLine(k streamKey, text []byte) error {
-	if !bytes.Contains(text, []byte(w.Filter)) || w.lastMS > 0 && w.lastMS < w.sinceMS {
+func (p *JSONPrinter) printLine(k streamKey, text []byte) error {
+	if !bytes.Contains(text, []byte(p.Filter)) || p.lastMS > 0 && p.lastMS < p.sinceMS {
 		return nil
 	}
-	l := jsonRecord{Attempt: w.epoch, Rank: &k.rank, Stream: "stdout", Text: strings.TrimSuffix(string(text), "\n")}
+	l := jsonRecord{Attempt: p.epoch, Rank: &k.rank, Stream: "stdout", Text: strings.TrimSuffix(string(text), "\n")}
 	if k.stderr {
 		l.Stream = "stderr"
 	}
-	if w.lastMS > 0 {
-		l.Time = time.UnixMilli(w.lastMS).UTC().Format("2006-01-02T15:04:05.000Z07:00")
+	if p.lastMS > 0 {
+		l.Time = time.UnixMilli(p.lastMS).UTC().Format("2006-01-02T15:04:05.000Z07:00")
 	}
-	return w.writeRecord(l)
+	return p.writeRecord(l)
 }
 
-func (w *JSONPrinter) writeRecord(l jsonRecord) error {
+func (p *JSONPrinter) writeRecord(l jsonRecord) error {
 	data, err := json.Marshal(l)
 	if err == nil {
-		_, err = w.out.Write(append(data, '\n'))
+		_, err = p.out.Write(append(data, '\n'))
 	}
 	return err
 }
 
 // maybePrintCursor prints the cursor if it has changed and either cursorInterval has elapsed or end
 // is set.
-func (w *JSONPrinter) maybePrintCursor(end bool) error {
-	if w.epoch == 0 || !end && w.now().Sub(w.lastCursorAt) < cursorInterval {
+func (p *JSONPrinter) maybePrintCursor(end bool) error {
+	if p.epoch == 0 || !end && p.now().Sub(p.lastCursorAt) < cursorInterval {
 		return nil
 	}
-	text := strconv.FormatUint(w.epoch, 10)
-	for _, n := range w.offsets {
+	text := strconv.FormatUint(p.epoch, 10)
+	for _, n := range p.offsets {
 		text += "." + strconv.FormatInt(n, 10)
 	}
-	if text == w.lastCursor {
+	if text == p.lastCursor {
 		return nil
 	}
-	w.lastCursorAt, w.lastCursor = w.now(), text
-	return w.writeRecord(jsonRecord{Cursor: text})
+	p.lastCursorAt, p.lastCursor = p.now(), text
+	return p.writeRecord(jsonRecord{Cursor: text})
 }
 
 // ParseCursor parses a cursor and sets req to resume reading at that position. An empty cursor

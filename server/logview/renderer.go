@@ -15,25 +15,25 @@ type writeBuffer struct {
 	buf bytes.Buffer
 }
 
-func (p *writeBuffer) write(to io.Writer, parts ...string) error {
-	if p.dst != to || p.buf.Len() > maxLineLength {
-		if err := p.flush(); err != nil {
+func (b *writeBuffer) write(to io.Writer, parts ...string) error {
+	if b.dst != to || b.buf.Len() > maxLineLength {
+		if err := b.flush(); err != nil {
 			return err
 		}
-		p.dst = to
+		b.dst = to
 	}
 	for _, part := range parts {
-		p.buf.WriteString(part)
+		b.buf.WriteString(part)
 	}
 	return nil
 }
 
-func (p *writeBuffer) flush() error {
-	if p.buf.Len() == 0 {
+func (b *writeBuffer) flush() error {
+	if b.buf.Len() == 0 {
 		return nil
 	}
-	_, err := p.dst.Write(p.buf.Bytes())
-	p.buf.Reset()
+	_, err := b.dst.Write(b.buf.Bytes())
+	b.buf.Reset()
 	return err
 }
 
@@ -46,25 +46,25 @@ type appendRenderer struct {
 	refreshCount int          // calls to renderPartialLines
 }
 
-func (p *appendRenderer) renderCompleteLine(s *taskStream, r *terminalRow, ended bool) error {
+func (a *appendRenderer) renderCompleteLine(s *taskStream, r *terminalRow, ended bool) error {
 	if s.label == "" { // a single task's output, so streams are not interleaved
 		end := ""
 		if ended {
 			end = "\n"
 		}
-		return p.write(s.dst, r.text(), end)
+		return a.write(s.dst, r.text(), end)
 	}
-	return p.appendRow(s, r, true)
+	return a.appendRow(s, r, true)
 }
 
-func (p *appendRenderer) appendRow(s *taskStream, r *terminalRow, ended bool) error {
+func (a *appendRenderer) appendRow(s *taskStream, r *terminalRow, ended bool) error {
 	text := r.text()
 	if text == "" && r.overwritten { // a progress bar was erased; what was already printed stays
-		if p.openRow != r || !ended {
+		if a.openRow != r || !ended {
 			return nil
 		}
-		p.openRow = nil
-		return p.write(s.dst, "\n")
+		a.openRow = nil
+		return a.write(s.dst, "\n")
 	}
 	more, continues := strings.CutPrefix(text, r.printed)
 	continues = continues && r.printed != ""
@@ -72,21 +72,21 @@ func (p *appendRenderer) appendRow(s *taskStream, r *terminalRow, ended bool) er
 	if ended {
 		end = "\n"
 	}
-	before := p.openRow
-	r.printed, p.openRow = text, r
+	before := a.openRow
+	r.printed, a.openRow = text, r
 	if ended {
-		p.openRow = nil
+		a.openRow = nil
 	}
 	switch {
 	case continues && before == r:
-		return p.write(s.dst, more, end)
+		return a.write(s.dst, more, end)
 	case continues && more == "":
-		p.openRow = before
+		a.openRow = before
 		return nil
 	case before != nil:
-		return p.write(s.dst, "\n", s.label, chooseString(continues, more, text), end)
+		return a.write(s.dst, "\n", s.label, chooseString(continues, more, text), end)
 	}
-	return p.write(s.dst, s.label, chooseString(continues, more, text), end)
+	return a.write(s.dst, s.label, chooseString(continues, more, text), end)
 }
 
 func chooseString(first bool, a, b string) string {
@@ -96,15 +96,15 @@ func chooseString(first bool, a, b string) string {
 	return b
 }
 
-func (p *appendRenderer) renderPartialLines(streams []*taskStream, tick int) error {
-	p.refreshCount++
+func (a *appendRenderer) renderPartialLines(streams []*taskStream, tick int) error {
+	a.refreshCount++
 	for _, s := range streams {
 		for _, r := range s.rows {
-			recent := r.createdTick >= tick-1 || r.overwritten && p.refreshCount%2 == 0 // most new lines end soon; bars are printed on every other refresh
+			recent := r.createdTick >= tick-1 || r.overwritten && a.refreshCount%2 == 0 // most new lines end soon; bars are printed on every other refresh
 			if recent || r.text() == r.printed {
 				continue
 			}
-			if err := p.appendRow(s, r, false); err != nil {
+			if err := a.appendRow(s, r, false); err != nil {
 				return err
 			}
 		}
@@ -112,12 +112,12 @@ func (p *appendRenderer) renderPartialLines(streams []*taskStream, tick int) err
 	return nil
 }
 
-func (p *appendRenderer) renderMessage(w io.Writer, text string) error {
-	if p.openRow != nil {
-		p.openRow = nil
+func (a *appendRenderer) renderMessage(w io.Writer, text string) error {
+	if a.openRow != nil {
+		a.openRow = nil
 		text = "\n" + text
 	}
-	return p.write(w, text, "\n")
+	return a.write(w, text, "\n")
 }
 
 // ttyRenderer renders to a terminal. Unterminated lines are shown below the complete lines and are
@@ -134,30 +134,30 @@ type ttyRenderer struct {
 // maxPartialLines is the maximum number of unterminated lines shown at once.
 const maxPartialLines = 16
 
-func (c *ttyRenderer) erasePartialLines() error {
-	if c.drawnLines == 0 {
+func (t *ttyRenderer) erasePartialLines() error {
+	if t.drawnLines == 0 {
 		return nil
 	}
 	up := ""
-	if c.drawnLines > 1 {
-		up = fmt.Sprintf("\x1b[%dA", c.drawnLines-1)
+	if t.drawnLines > 1 {
+		up = fmt.Sprintf("\x1b[%dA", t.drawnLines-1)
 	}
-	c.drawnLines, c.cleared = 0, true
-	return c.write(c.drawnTo, "\r", up, "\x1b[J")
+	t.drawnLines, t.cleared = 0, true
+	return t.write(t.drawnTo, "\r", up, "\x1b[J")
 }
 
-func (c *ttyRenderer) renderCompleteLine(s *taskStream, r *terminalRow, _ bool) error {
-	return firstError(c.erasePartialLines(), c.write(s.dst, s.label, r.text(), "\n"))
+func (t *ttyRenderer) renderCompleteLine(s *taskStream, r *terminalRow, _ bool) error {
+	return firstError(t.erasePartialLines(), t.write(s.dst, s.label, r.text(), "\n"))
 }
 
-func (c *ttyRenderer) renderMessage(w io.Writer, text string) error {
-	return firstError(c.erasePartialLines(), c.write(w, text, "\n"))
+func (t *ttyRenderer) renderMessage(w io.Writer, text string) error {
+	return firstError(t.erasePartialLines(), t.write(w, text, "\n"))
 }
 
-func (c *ttyRenderer) renderPartialLines(streams []*taskStream, _ int) error {
-	dst := c.drawnTo
+func (t *ttyRenderer) renderPartialLines(streams []*taskStream, _ int) error {
+	dst := t.drawnTo
 	var lines []string
-	more, width := 0, c.columns()-1
+	more, width := 0, t.columns()-1
 	for _, s := range streams {
 		for _, r := range s.rows {
 			if r.text() == "" {
@@ -175,15 +175,15 @@ func (c *ttyRenderer) renderPartialLines(streams []*taskStream, _ int) error {
 		lines = append(lines, fmt.Sprintf("and %d more", more))
 	}
 	text := strings.Join(lines, "\n")
-	if !c.cleared && text == c.text {
+	if !t.cleared && text == t.text {
 		return nil
 	}
-	err := c.erasePartialLines()
-	c.text, c.drawnTo, c.drawnLines, c.cleared = text, dst, len(lines), false
+	err := t.erasePartialLines()
+	t.text, t.drawnTo, t.drawnLines, t.cleared = text, dst, len(lines), false
 	if len(lines) == 0 {
 		return err
 	}
-	return firstError(err, c.write(dst, text))
+	return firstError(err, t.write(dst, text))
 }
 
 // truncateToColumns returns the row cut to a width. It keeps the start of a progress bar, and the

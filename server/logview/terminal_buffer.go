@@ -47,33 +47,33 @@ type terminalBuffer struct {
 
 // write processes output from the stream. It calls done for each finished row, with ended set if
 // the row had a newline.
-func (s *terminalBuffer) write(data []byte, tick int, done func(r *terminalRow, ended bool) error) error {
-	if len(s.incomplete) > 0 {
-		data, s.incomplete = append(s.incomplete, data...), nil
+func (b *terminalBuffer) write(data []byte, tick int, done func(r *terminalRow, ended bool) error) error {
+	if len(b.incomplete) > 0 {
+		data, b.incomplete = append(b.incomplete, data...), nil
 	}
 	for len(data) > 0 {
-		if len(s.rows) == 0 {
+		if len(b.rows) == 0 {
 			if end := bytes.IndexByte(data, '\n'); end >= 0 && isPlainLine(data[:end]) {
-				if err := done(&terminalRow{tail: s.style + string(data[:end])}, true); err != nil {
+				if err := done(&terminalRow{tail: b.style + string(data[:end])}, true); err != nil {
 					return err
 				}
-				s.style, data = "", data[end+1:]
+				b.style, data = "", data[end+1:]
 				continue
 			}
-			s.rows, s.cursorRow, s.cursorColumn, s.overwriting = []*terminalRow{{createdTick: tick}}, 0, 0, false
+			b.rows, b.cursorRow, b.cursorColumn, b.overwriting = []*terminalRow{{createdTick: tick}}, 0, 0, false
 		}
-		if !s.usesCursorMoves && data[0] != '\r' && data[0] != '\x1b' {
-			if err := s.emitRowsAboveCursor(done); err != nil {
+		if !b.usesCursorMoves && data[0] != '\r' && data[0] != '\x1b' {
+			if err := b.emitRowsAboveCursor(done); err != nil {
 				return err
 			}
 		}
-		n := s.consumeToken(data, tick)
+		n := b.consumeToken(data, tick)
 		if n == 0 {
-			s.incomplete = bytes.Clone(data)
+			b.incomplete = bytes.Clone(data)
 			return nil
 		}
 		data = data[n:]
-		if err := s.emitStableRows(tick, done); err != nil {
+		if err := b.emitStableRows(tick, done); err != nil {
 			return err
 		}
 	}
@@ -102,23 +102,23 @@ func isPlainLine(line []byte) bool {
 
 // emitStableRows emits the rows above the cursor that are unlikely to change: rows that were never
 // overwritten, and progress bars that were unchanged for a whole tick.
-func (s *terminalBuffer) emitStableRows(tick int, done func(*terminalRow, bool) error) error {
-	for len(s.rows) > 0 {
-		top := s.rows[0]
-		long := s.cursorRow == 0 && len(top.glyphs) >= maxLineLength
-		if !long && (s.cursorRow == 0 || top.overwritten && top.modifiedTick >= tick-1 && len(s.rows) <= maxRedrawRows) {
+func (b *terminalBuffer) emitStableRows(tick int, done func(*terminalRow, bool) error) error {
+	for len(b.rows) > 0 {
+		top := b.rows[0]
+		long := b.cursorRow == 0 && len(top.glyphs) >= maxLineLength
+		if !long && (b.cursorRow == 0 || top.overwritten && top.modifiedTick >= tick-1 && len(b.rows) <= maxRedrawRows) {
 			return nil
 		}
 		if long {
-			s.rows[0], s.cursorColumn = &terminalRow{createdTick: tick, modifiedTick: tick}, 0
+			b.rows[0], b.cursorColumn = &terminalRow{createdTick: tick, modifiedTick: tick}, 0
 		} else {
-			s.rows, s.cursorRow = s.rows[1:], s.cursorRow-1
+			b.rows, b.cursorRow = b.rows[1:], b.cursorRow-1
 		}
 		if err := done(top, !long); err != nil {
 			return err
 		}
-		if len(s.rows) == 1 && len(s.rows[0].glyphs) == 0 && !s.overwriting {
-			s.rows = nil // the next line has not started
+		if len(b.rows) == 1 && len(b.rows[0].glyphs) == 0 && !b.overwriting {
+			b.rows = nil // the next line has not started
 		}
 	}
 	return nil
@@ -126,13 +126,13 @@ func (s *terminalBuffer) emitStableRows(tick int, done func(*terminalRow, bool) 
 
 // emitRowsAboveCursor emits the rows above the cursor if the cursor is at the start of a blank
 // line. A program with nested progress bars would have drawn the next bar immediately.
-func (s *terminalBuffer) emitRowsAboveCursor(done func(*terminalRow, bool) error) error {
+func (b *terminalBuffer) emitRowsAboveCursor(done func(*terminalRow, bool) error) error {
 	blank := func(r *terminalRow) bool { return strings.TrimRight(r.text(), " ") == "" }
-	if s.cursorRow == 0 || s.overwriting || s.cursorColumn > 0 || slices.ContainsFunc(s.rows[s.cursorRow:], func(r *terminalRow) bool { return !blank(r) }) {
+	if b.cursorRow == 0 || b.overwriting || b.cursorColumn > 0 || slices.ContainsFunc(b.rows[b.cursorRow:], func(r *terminalRow) bool { return !blank(r) }) {
 		return nil
 	}
-	above := s.rows[:s.cursorRow]
-	s.rows, s.cursorRow = s.rows[s.cursorRow:], 0
+	above := b.rows[:b.cursorRow]
+	b.rows, b.cursorRow = b.rows[b.cursorRow:], 0
 	for _, r := range above {
 		if err := done(r, true); err != nil {
 			return err
@@ -142,12 +142,12 @@ func (s *terminalBuffer) emitRowsAboveCursor(done func(*terminalRow, bool) error
 }
 
 // emitAllRows emits all remaining rows.
-func (s *terminalBuffer) emitAllRows(done func(*terminalRow, bool) error) error {
-	rows := s.rows
-	s.rows = nil
+func (b *terminalBuffer) emitAllRows(done func(*terminalRow, bool) error) error {
+	rows := b.rows
+	b.rows = nil
 	for i, r := range rows {
-		if i == s.cursorRow {
-			r.tail += s.style + string(s.incomplete)
+		if i == b.cursorRow {
+			r.tail += b.style + string(b.incomplete)
 		}
 		if last := i == len(rows)-1; last && r.text() == "" {
 			break
@@ -156,32 +156,32 @@ func (s *terminalBuffer) emitAllRows(done func(*terminalRow, bool) error) error 
 			return err
 		}
 	}
-	s.style, s.incomplete = "", nil
+	b.style, b.incomplete = "", nil
 	return nil
 }
 
 // consumeToken processes one character or escape sequence and returns the length in bytes. It
 // returns 0 if the token is incomplete.
-func (s *terminalBuffer) consumeToken(data []byte, tick int) int {
-	r := s.rows[s.cursorRow]
+func (b *terminalBuffer) consumeToken(data []byte, tick int) int {
+	r := b.rows[b.cursorRow]
 	switch data[0] {
 	case '\n':
-		r.tail += s.style
-		r.modifiedTick, s.style, s.overwriting = tick, "", false
-		s.moveCursorDown(1, tick)
-		s.cursorColumn = 0
+		r.tail += b.style
+		r.modifiedTick, b.style, b.overwriting = tick, "", false
+		b.moveCursorDown(1, tick)
+		b.cursorColumn = 0
 		return 1
 	case '\r':
-		r.tail += s.style
-		s.style, s.cursorColumn, s.overwriting = "", 0, true
+		r.tail += b.style
+		b.style, b.cursorColumn, b.overwriting = "", 0, true
 		return 1
 	case '\b':
-		s.cursorColumn, s.overwriting = max(0, s.cursorColumn-1), true
+		b.cursorColumn, b.overwriting = max(0, b.cursorColumn-1), true
 		return 1
 	case '\x1b':
 		n, code, count := parseEscape(data)
 		if n > 0 {
-			s.applyEscape(code, count, string(data[:n]), tick)
+			b.applyEscape(code, count, string(data[:n]), tick)
 		}
 		return n
 	}
@@ -189,24 +189,24 @@ func (s *terminalBuffer) consumeToken(data []byte, tick int) int {
 		return 0
 	}
 	_, n := utf8.DecodeRune(data)
-	for len(r.glyphs) < s.cursorColumn {
+	for len(r.glyphs) < b.cursorColumn {
 		r.glyphs = append(r.glyphs, " ")
 	}
-	glyph := s.style + string(data[:n])
-	if s.cursorColumn < len(r.glyphs) {
-		r.glyphs[s.cursorColumn] = glyph
+	glyph := b.style + string(data[:n])
+	if b.cursorColumn < len(r.glyphs) {
+		r.glyphs[b.cursorColumn] = glyph
 	} else {
 		r.glyphs = append(r.glyphs, glyph)
 	}
-	r.overwritten = r.overwritten || s.overwriting
-	r.modifiedTick, s.style = tick, ""
-	s.cursorColumn++
+	r.overwritten = r.overwritten || b.overwriting
+	r.modifiedTick, b.style = tick, ""
+	b.cursorColumn++
 	return n
 }
 
-func (s *terminalBuffer) moveCursorDown(n, tick int) {
-	for s.cursorRow += n; s.cursorRow >= len(s.rows); {
-		s.rows = append(s.rows, &terminalRow{createdTick: tick, modifiedTick: tick})
+func (b *terminalBuffer) moveCursorDown(n, tick int) {
+	for b.cursorRow += n; b.cursorRow >= len(b.rows); {
+		b.rows = append(b.rows, &terminalRow{createdTick: tick, modifiedTick: tick})
 	}
 }
 
@@ -244,38 +244,38 @@ func parseEscape(data []byte) (n int, code byte, count int) {
 
 // applyEscape applies an escape sequence. Only the sequences that progress bars use are supported,
 // and the others are dropped.
-func (s *terminalBuffer) applyEscape(code byte, count int, text string, tick int) {
-	r, times := s.rows[s.cursorRow], min(max(count, 1), maxRedrawRows)
-	s.usesCursorMoves = s.usesCursorMoves || code != 'm'
+func (b *terminalBuffer) applyEscape(code byte, count int, text string, tick int) {
+	r, times := b.rows[b.cursorRow], min(max(count, 1), maxRedrawRows)
+	b.usesCursorMoves = b.usesCursorMoves || code != 'm'
 	switch code {
 	case 'm':
-		s.style += text
+		b.style += text
 		return
 	case 'A', 'F':
-		s.cursorRow = max(0, s.cursorRow-times)
-		s.overwriting = true
+		b.cursorRow = max(0, b.cursorRow-times)
+		b.overwriting = true
 	case 'B', 'E':
-		s.moveCursorDown(times, tick)
+		b.moveCursorDown(times, tick)
 	case 'C':
-		s.cursorColumn = min(s.cursorColumn+times, maxLineLength)
+		b.cursorColumn = min(b.cursorColumn+times, maxLineLength)
 	case 'D':
-		s.cursorColumn, s.overwriting = max(0, s.cursorColumn-times), true
+		b.cursorColumn, b.overwriting = max(0, b.cursorColumn-times), true
 	case 'G':
-		s.cursorColumn, s.overwriting = min(max(count-1, 0), maxLineLength), true
+		b.cursorColumn, b.overwriting = min(max(count-1, 0), maxLineLength), true
 	case 'K', 'J':
 		if count == 1 { // erasing before the cursor is not supported
 			return
 		}
 		if code == 'J' {
-			s.rows = s.rows[:s.cursorRow+1]
+			b.rows = b.rows[:b.cursorRow+1]
 		}
-		r.glyphs, r.tail, r.overwritten, r.modifiedTick = r.glyphs[:min(s.cursorColumn, len(r.glyphs))], "", true, tick
+		r.glyphs, r.tail, r.overwritten, r.modifiedTick = r.glyphs[:min(b.cursorColumn, len(r.glyphs))], "", true, tick
 		if count >= 2 {
 			r.glyphs = nil
 		}
 	}
 	if code == 'E' || code == 'F' {
-		s.cursorColumn = 0
+		b.cursorColumn = 0
 	}
 }
 

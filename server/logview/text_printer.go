@@ -117,19 +117,19 @@ func isSameFile(a, b io.Writer) bool {
 }
 
 // Print displays a log chunk. For a service, replica identifies the replica that wrote the chunk.
-func (v *TextPrinter) Print(replica string, c *pb.LogChunk) error {
+func (p *TextPrinter) Print(replica string, c *pb.LogChunk) error {
 	if c.Note != "" {
 		who := "llmos:"
-		if v.opts.ErrTTY {
-			who = v.colorize("2", who)
+		if p.opts.ErrTTY {
+			who = p.colorize("2", who)
 		}
-		return v.PrintMessage(who + " " + c.Note)
+		return p.PrintMessage(who + " " + c.Note)
 	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	s := v.getOrCreateStream(streamKey{replica, c.Rank, c.Stderr})
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	s := p.getOrCreateStream(streamKey{replica, c.Rank, c.Stderr})
 	if len(c.Data) > 0 {
-		if err := v.applyTimestamp(s, c.TimeMs); err != nil {
+		if err := p.applyTimestamp(s, c.TimeMs); err != nil {
 			return err
 		}
 	}
@@ -140,11 +140,11 @@ func (v *TextPrinter) Print(replica string, c *pb.LogChunk) error {
 			*s.escapes = escapeFilter{}
 		}
 	}
-	if v.opts.Raw || v.opts.Live && !v.opts.Labels && !v.opts.Times.Enabled() {
+	if p.opts.Raw || p.opts.Live && !p.opts.Labels && !p.opts.Times.Enabled() {
 		_, err := s.dst.Write(data)
 		return err
 	}
-	other := v.streamsByKey[streamKey{replica, c.Rank, !c.Stderr}]
+	other := p.streamsByKey[streamKey{replica, c.Rank, !c.Stderr}]
 	if other != nil { // lines finished on the task's other stream came first
 		if err := other.emitRowsAboveCursor(other.emitRow); err != nil {
 			return err
@@ -156,32 +156,32 @@ func (v *TextPrinter) Print(replica string, c *pb.LogChunk) error {
 		}
 		s.taskID = c.TaskId
 	}
-	err := s.write(data, v.tick, s.emitRow)
+	err := s.write(data, p.tick, s.emitRow)
 	if c.End {
 		err = firstError(err, s.emitAllRows(s.emitRow))
 		if other != nil {
 			err = firstError(err, other.emitAllRows(other.emitRow))
 		}
 	}
-	if c.TimeMs > v.logMS+refreshInterval.Milliseconds() {
-		v.logMS = c.TimeMs
-		err = firstError(err, v.advanceTick())
+	if c.TimeMs > p.logMS+refreshInterval.Milliseconds() {
+		p.logMS = c.TimeMs
+		err = firstError(err, p.advanceTick())
 	}
-	return firstError(err, v.flush())
+	return firstError(err, p.flush())
 }
 
 // Enabled reports whether the options need line timestamps.
 func (t TimeOptions) Enabled() bool { return t.SinceMS > 0 || t.FormatTimestamp != nil }
 
 // applyTimestamp updates a stream's label and time filter for output written at ms.
-func (v *TextPrinter) applyTimestamp(s *taskStream, ms int64) error {
-	t := v.opts.Times
+func (p *TextPrinter) applyTimestamp(s *taskStream, ms int64) error {
+	t := p.opts.Times
 	if !t.Enabled() {
 		return nil
 	}
-	if ms == 0 && !v.warnedNoTimestamps {
-		v.warnedNoTimestamps = true
-		if err := v.err.renderMessage(v.opts.Err, "llmos: this log was kept without times"); err != nil {
+	if ms == 0 && !p.warnedNoTimestamps {
+		p.warnedNoTimestamps = true
+		if err := p.err.renderMessage(p.opts.Err, "llmos: this log was kept without times"); err != nil {
 			return err
 		}
 	}
@@ -194,10 +194,10 @@ func (v *TextPrinter) applyTimestamp(s *taskStream, ms int64) error {
 }
 
 // advanceTick starts the next tick and emits the rows that have become stable.
-func (v *TextPrinter) advanceTick() error {
-	v.tick++
-	for _, s := range v.streams {
-		if err := s.emitStableRows(v.tick, s.emitRow); err != nil {
+func (p *TextPrinter) advanceTick() error {
+	p.tick++
+	for _, s := range p.streams {
+		if err := s.emitStableRows(p.tick, s.emitRow); err != nil {
 			return err
 		}
 	}
@@ -206,10 +206,10 @@ func (v *TextPrinter) advanceTick() error {
 
 // flush writes buffered output. On a terminal, it first redraws any unterminated lines that were
 // erased.
-func (v *TextPrinter) flush() error {
-	for _, on := range []renderer{v.out, v.err} {
+func (p *TextPrinter) flush() error {
+	for _, on := range []renderer{p.out, p.err} {
 		if c, terminal := on.(*ttyRenderer); terminal && c.cleared {
-			if err := c.renderPartialLines(v.streamsForRenderer(on), v.tick); err != nil {
+			if err := c.renderPartialLines(p.streamsForRenderer(on), p.tick); err != nil {
 				return err
 			}
 		}
@@ -230,36 +230,36 @@ func (s *taskStream) emitRow(r *terminalRow, ended bool) error {
 	return s.renderer.renderCompleteLine(s, r, ended)
 }
 
-func (v *TextPrinter) getOrCreateStream(k streamKey) *taskStream {
-	if s := v.streamsByKey[k]; s != nil {
+func (p *TextPrinter) getOrCreateStream(k streamKey) *taskStream {
+	if s := p.streamsByKey[k]; s != nil {
 		return s
 	}
-	s := &taskStream{key: k, dst: v.opts.Out, renderer: v.out, filter: v.opts.Filter}
+	s := &taskStream{key: k, dst: p.opts.Out, renderer: p.out, filter: p.opts.Filter}
 	if k.stderr {
-		s.dst, s.renderer = v.opts.Err, v.err
+		s.dst, s.renderer = p.opts.Err, p.err
 	}
-	tty := k.stderr && v.opts.ErrTTY || !k.stderr && v.opts.OutTTY
+	tty := k.stderr && p.opts.ErrTTY || !k.stderr && p.opts.OutTTY
 	if tty {
 		s.escapes = &escapeFilter{}
 	}
-	if v.opts.Labels {
+	if p.opts.Labels {
 		name := streamLabel(k)
 		s.name, s.nameWidth = "["+name+"] ", len(name)+3
 		if tty {
-			s.name = v.colorize(rankColors[int(k.rank)%len(rankColors)], "["+name+"]") + " "
+			s.name = p.colorize(rankColors[int(k.rank)%len(rankColors)], "["+name+"]") + " "
 		}
 	}
 	s.label, s.labelWidth = s.name, s.nameWidth
-	v.streamsByKey[k] = s
-	v.streams = append(v.streams, s)
+	p.streamsByKey[k] = s
+	p.streams = append(p.streams, s)
 	return s
 }
 
 // rankColors are the ANSI color codes that distinguish ranks on a terminal.
 var rankColors = []string{"36", "35", "34", "33", "32", "31"}
 
-func (v *TextPrinter) colorize(code, text string) string {
-	if !v.opts.Color {
+func (p *TextPrinter) colorize(code, text string) string {
+	if !p.opts.Color {
 		return text
 	}
 	return "\x1b[" + code + "m" + text + "\x1b[0m"
@@ -274,26 +274,26 @@ func streamLabel(k streamKey) string {
 }
 
 // PrintMessage writes a message to standard error, on a line separate from task output.
-func (v *TextPrinter) PrintMessage(text string) error {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return firstError(v.err.renderMessage(v.opts.Err, text), v.flush())
+func (p *TextPrinter) PrintMessage(text string) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return firstError(p.err.renderMessage(p.opts.Err, text), p.flush())
 }
 
 // Refresh advances the tick and displays unterminated lines.
-func (v *TextPrinter) Refresh() error {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	err := v.advanceTick()
-	err = firstError(err, v.out.renderPartialLines(v.streamsForRenderer(v.out), v.tick))
-	if v.err != v.out {
-		err = firstError(err, v.err.renderPartialLines(v.streamsForRenderer(v.err), v.tick))
+func (p *TextPrinter) Refresh() error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	err := p.advanceTick()
+	err = firstError(err, p.out.renderPartialLines(p.streamsForRenderer(p.out), p.tick))
+	if p.err != p.out {
+		err = firstError(err, p.err.renderPartialLines(p.streamsForRenderer(p.err), p.tick))
 	}
-	return firstError(err, v.flush())
+	return firstError(err, p.flush())
 }
 
-func (v *TextPrinter) streamsForRenderer(where renderer) (streams []*taskStream) {
-	for _, s := range v.streams {
+func (p *TextPrinter) streamsForRenderer(where renderer) (streams []*taskStream) {
+	for _, s := range p.streams {
 		if s.renderer == where && !s.beforeSince {
 			streams = append(streams, s)
 		}
@@ -302,7 +302,7 @@ func (v *TextPrinter) streamsForRenderer(where renderer) (streams []*taskStream)
 }
 
 // StartAutoRefresh calls Refresh every refreshInterval until stop is called.
-func (v *TextPrinter) StartAutoRefresh() (stop func()) {
+func (p *TextPrinter) StartAutoRefresh() (stop func()) {
 	done, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(stopped)
@@ -311,7 +311,7 @@ func (v *TextPrinter) StartAutoRefresh() (stop func()) {
 		for {
 			select {
 			case <-tick.C:
-				if v.Refresh() != nil {
+				if p.Refresh() != nil {
 					return // Print will return the same error
 				}
 			case <-done:
@@ -323,29 +323,29 @@ func (v *TextPrinter) StartAutoRefresh() (stop func()) {
 }
 
 // Close prints any unterminated lines.
-func (v *TextPrinter) Close() (err error) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	for _, s := range v.streams {
+func (p *TextPrinter) Close() (err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, s := range p.streams {
 		err = firstError(err, s.emitAllRows(s.emitRow))
 	}
-	return firstError(err, v.flush())
+	return firstError(err, p.flush())
 }
 
 // FinishReplica prints the unterminated lines of a replica or array job and frees its streams,
 // because a log may cover very many replicas.
-func (v *TextPrinter) FinishReplica(replica string) (err error) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.streams = slices.DeleteFunc(v.streams, func(s *taskStream) bool {
+func (p *TextPrinter) FinishReplica(replica string) (err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.streams = slices.DeleteFunc(p.streams, func(s *taskStream) bool {
 		if s.key.replica != replica {
 			return false
 		}
 		err = firstError(err, s.emitAllRows(s.emitRow))
-		delete(v.streamsByKey, s.key)
+		delete(p.streamsByKey, s.key)
 		return true
 	})
-	return firstError(err, v.flush())
+	return firstError(err, p.flush())
 }
 
 func firstError(errs ...error) error {

@@ -22,27 +22,27 @@ type scrape struct {
 	out chan<- prometheus.Metric
 }
 
-func (l *scrape) emitGauge(d *prometheus.Desc, value float64, labels ...string) {
-	l.out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
+func (sc *scrape) emitGauge(d *prometheus.Desc, value float64, labels ...string) {
+	sc.out <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
 }
 
-func (l *scrape) collectServerStatus(s ServerStatus) {
+func (sc *scrape) collectServerStatus(s ServerStatus) {
 	isLeader := 0.0
 	if s.IsLeader {
 		isLeader = 1
 	}
-	l.emitGauge(serverInfoDesc, 1, s.ServerID, s.Version)
-	l.emitGauge(isLeaderDesc, isLeader)
-	l.emitGauge(raftTermDesc, float64(s.Term))
-	l.emitGauge(commitIndexDesc, float64(s.Commit))
-	l.emitGauge(appliedIndexDesc, float64(s.Applied))
-	l.emitGauge(certExpiryDesc, float64(s.CertExpiry.Unix()))
-	l.emitGauge(caExpiryDesc, float64(s.CAExpiry.Unix()))
-	l.emitGauge(autoBackupTimeDesc, float64(max(0, s.LastBackup.Unix())))
-	l.out <- prometheus.MustNewConstMetric(auditLostDesc, prometheus.CounterValue, float64(s.AuditLost))
+	sc.emitGauge(serverInfoDesc, 1, s.ServerID, s.Version)
+	sc.emitGauge(isLeaderDesc, isLeader)
+	sc.emitGauge(raftTermDesc, float64(s.Term))
+	sc.emitGauge(commitIndexDesc, float64(s.Commit))
+	sc.emitGauge(appliedIndexDesc, float64(s.Applied))
+	sc.emitGauge(certExpiryDesc, float64(s.CertExpiry.Unix()))
+	sc.emitGauge(caExpiryDesc, float64(s.CAExpiry.Unix()))
+	sc.emitGauge(autoBackupTimeDesc, float64(max(0, s.LastBackup.Unix())))
+	sc.out <- prometheus.MustNewConstMetric(auditLostDesc, prometheus.CounterValue, float64(s.AuditLost))
 	if s.DiskSize > 0 {
-		l.emitGauge(serverDiskFreeDesc, float64(s.DiskFree))
-		l.emitGauge(serverDiskSizeDesc, float64(s.DiskSize))
+		sc.emitGauge(serverDiskFreeDesc, float64(s.DiskFree))
+		sc.emitGauge(serverDiskSizeDesc, float64(s.DiskSize))
 	}
 }
 
@@ -51,17 +51,17 @@ func (l *scrape) collectServerStatus(s ServerStatus) {
 const jobTotalsStateVersion = 6
 
 // collectClusterTotals emits the counts of finished jobs and the time of the last manual backup.
-func (l *scrape) collectClusterTotals() {
-	c := l.st.Cluster()
+func (sc *scrape) collectClusterTotals() {
+	c := sc.st.Cluster()
 	if c.GetStateVersion() < jobTotalsStateVersion {
 		return
 	}
-	l.emitGauge(manualBackupTimeDesc, float64(c.SavedMs)/1000)
+	sc.emitGauge(manualBackupTimeDesc, float64(c.SavedMs)/1000)
 	for _, e := range []struct {
 		outcome string
 		jobs    int64
 	}{{"succeeded", c.JobsSucceeded}, {"failed", c.JobsFailed}, {"cancelled", c.JobsCancelled}} {
-		l.out <- prometheus.MustNewConstMetric(jobsEndedDesc, prometheus.CounterValue, float64(e.jobs), e.outcome)
+		sc.out <- prometheus.MustNewConstMetric(jobsEndedDesc, prometheus.CounterValue, float64(e.jobs), e.outcome)
 	}
 }
 
@@ -80,26 +80,26 @@ type capacityByState map[string]float64
 
 // addCapacity adds allocated to the allocated total. The rest of capacity counts as free if
 // available is set, and as unavailable otherwise.
-func (a capacityByState) addCapacity(capacity, allocated float64, available bool) {
-	a[stateAllocated] += allocated
+func (s capacityByState) addCapacity(capacity, allocated float64, available bool) {
+	s[stateAllocated] += allocated
 	if available {
-		a[stateFree] += capacity - allocated
+		s[stateFree] += capacity - allocated
 	} else {
-		a[stateUnavailable] += capacity - allocated
+		s[stateUnavailable] += capacity - allocated
 	}
 }
 
-func (l *scrape) collectNodes() {
+func (sc *scrape) collectNodes() {
 	states := map[string]float64{}
-	for n := range l.st.Nodes() {
+	for n := range sc.st.Nodes() {
 		states[enumLabel(n.State.String(), "NODE_STATE_")]++
-		l.collectNodeHealth(n)
+		sc.collectNodeHealth(n)
 	}
 	for _, s := range slices.Sorted(maps.Keys(states)) {
-		l.emitGauge(nodesDesc, states[s], s)
+		sc.emitGauge(nodesDesc, states[s], s)
 	}
 	cpu, memory, byModel := capacityByState{}, capacityByState{}, map[string]capacityByState{}
-	for a := range l.st.Accounts() {
+	for a := range sc.st.Accounts() {
 		cpu.addCapacity(float64(a.CpuCapacity)/1000, float64(a.CpuAllocated)/1000, a.Available)
 		memory.addCapacity(float64(a.MemoryCapacity), float64(a.MemoryAllocated), a.Available)
 		for _, d := range a.Devices {
@@ -110,23 +110,23 @@ func (l *scrape) collectNodes() {
 		}
 	}
 	for _, s := range []string{stateFree, stateAllocated, stateUnavailable} {
-		l.emitGauge(cpuCoresDesc, cpu[s], s)
-		l.emitGauge(memoryBytesDesc, memory[s], s)
+		sc.emitGauge(cpuCoresDesc, cpu[s], s)
+		sc.emitGauge(memoryBytesDesc, memory[s], s)
 		for _, model := range slices.Sorted(maps.Keys(byModel)) {
-			l.emitGauge(devicesDesc, byModel[model][s], model, s)
+			sc.emitGauge(devicesDesc, byModel[model][s], model, s)
 		}
 	}
 }
 
 // collectContentHealth emits the counts of lost and under-replicated content.
-func (l *scrape) collectContentHealth() {
-	h := l.st.ContentHealth()
-	l.emitGauge(artifactsDegradedDesc, float64(h.Lost.GetArtifactVersions()), "lost")
-	l.emitGauge(artifactsDegradedDesc, float64(h.Unavailable.GetArtifactVersions()), "unavailable")
-	l.emitGauge(artifactsDegradedDesc, float64(h.UnderReplicated.GetArtifactVersions()), "under_replicated")
-	l.emitGauge(checkpointsDegradedDesc, float64(h.Unavailable.GetCheckpoints()), "unavailable")
-	l.emitGauge(checkpointsDegradedDesc, float64(h.UnderReplicated.GetCheckpoints()), "under_replicated")
-	l.out <- prometheus.MustNewConstMetric(checkpointsLostDesc, prometheus.CounterValue, float64(h.CheckpointsLost))
+func (sc *scrape) collectContentHealth() {
+	h := sc.st.ContentHealth()
+	sc.emitGauge(artifactsDegradedDesc, float64(h.Lost.GetArtifactVersions()), "lost")
+	sc.emitGauge(artifactsDegradedDesc, float64(h.Unavailable.GetArtifactVersions()), "unavailable")
+	sc.emitGauge(artifactsDegradedDesc, float64(h.UnderReplicated.GetArtifactVersions()), "under_replicated")
+	sc.emitGauge(checkpointsDegradedDesc, float64(h.Unavailable.GetCheckpoints()), "unavailable")
+	sc.emitGauge(checkpointsDegradedDesc, float64(h.UnderReplicated.GetCheckpoints()), "under_replicated")
+	sc.out <- prometheus.MustNewConstMetric(checkpointsLostDesc, prometheus.CounterValue, float64(h.CheckpointsLost))
 }
 
 // queueStateKey holds the labels of the llmos_jobs metric.
@@ -155,65 +155,65 @@ func oldestPendingByQueue(st *state.State) map[string]int64 {
 	return since
 }
 
-func (l *scrape) collectJobs(nowMS int64) {
-	counts, pendingSince, allocated := map[queueStateKey]float64{}, oldestPendingByQueue(l.st), map[string]float64{}
+func (sc *scrape) collectJobs(nowMS int64) {
+	counts, pendingSince, allocated := map[queueStateKey]float64{}, oldestPendingByQueue(sc.st), map[string]float64{}
 	for queue := range pendingSince {
-		counts[queueStateKey{queue, "pending"}] = float64(l.st.QueueCount(queue).Pending)
+		counts[queueStateKey{queue, "pending"}] = float64(sc.st.QueueCount(queue).Pending)
 	}
 	left := maxTasksPerScrape
 	out := 0
-	for j := range l.st.ActiveJobs() {
+	for j := range sc.st.ActiveJobs() {
 		queue := cmp.Or(j.GetSpec().GetQueue(), "default")
 		counts[queueStateKey{queue, enumLabel(j.State.String(), "JOB_STATE_")}]++
 		if state.IsService(j) {
-			l.collectService(j, queue)
+			sc.collectService(j, queue)
 			continue
 		}
-		for t := range l.st.JobTasks(j.Id, j.Epoch) {
-			held := l.st.Allocation(t.Id)
+		for t := range sc.st.JobTasks(j.Id, j.Epoch) {
+			held := sc.st.Allocation(t.Id)
 			allocated[queue] += float64(held.GetGpusBlockedMilli()) / 1000
 			for _, g := range held.GetDevices() {
 				allocated[queue] += float64(g.ShareMilli) / 1000
 			}
 		}
-		shown, skipped := l.collectJobProgress(j, queue, left)
+		shown, skipped := sc.collectJobProgress(j, queue, left)
 		left -= shown
 		out += skipped
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(counts), func(a, b queueStateKey) int {
 		return cmp.Or(cmp.Compare(a.queue, b.queue), cmp.Compare(a.state, b.state))
 	}) {
-		l.emitGauge(jobsDesc, counts[k], k.queue, k.state)
+		sc.emitGauge(jobsDesc, counts[k], k.queue, k.state)
 	}
 	for _, q := range slices.Sorted(maps.Keys(pendingSince)) {
-		l.emitGauge(oldestPendingDesc, float64(max(0, nowMS-pendingSince[q]))/1000, q)
+		sc.emitGauge(oldestPendingDesc, float64(max(0, nowMS-pendingSince[q]))/1000, q)
 	}
 	for _, q := range slices.Sorted(maps.Keys(allocated)) {
-		l.emitGauge(queueDevicesDesc, allocated[q], q)
+		sc.emitGauge(queueDevicesDesc, allocated[q], q)
 	}
-	l.emitGauge(tasksOmittedDesc, float64(out))
+	sc.emitGauge(tasksOmittedDesc, float64(out))
 }
 
 // collectService emits the replica and traffic metrics of a service.
-func (l *scrape) collectService(j *pb.Job, queue string) {
-	l.emitGauge(desiredReplicasDesc, float64(j.Serving.Replicas), j.Id, queue)
-	v := l.src.ServiceView(j.Id)
+func (sc *scrape) collectService(j *pb.Job, queue string) {
+	sc.emitGauge(desiredReplicasDesc, float64(j.Serving.Replicas), j.Id, queue)
+	v := sc.src.ServiceView(j.Id)
 	if v == nil {
 		return
 	}
-	l.emitGauge(readyReplicasDesc, float64(v.Ready), j.Id, queue)
-	l.emitGauge(outstandingRequestsDesc, float64(v.Outstanding), j.Id, queue)
-	l.emitGauge(queuedRequestsDesc, float64(v.Waiting), j.Id, queue)
-	l.emitGauge(requestRateDesc, v.RequestsPerS, j.Id, queue)
-	l.emitGauge(tokenRateDesc, v.TokensPerS, j.Id, queue)
-	l.emitGauge(failureRatioDesc, v.FailedShare, j.Id, queue)
+	sc.emitGauge(readyReplicasDesc, float64(v.Ready), j.Id, queue)
+	sc.emitGauge(outstandingRequestsDesc, float64(v.Outstanding), j.Id, queue)
+	sc.emitGauge(queuedRequestsDesc, float64(v.Waiting), j.Id, queue)
+	sc.emitGauge(requestRateDesc, v.RequestsPerS, j.Id, queue)
+	sc.emitGauge(tokenRateDesc, v.TokensPerS, j.Id, queue)
+	sc.emitGauge(failureRatioDesc, v.FailedShare, j.Id, queue)
 }
 
 // collectJobProgress emits a running job's progress and the resource usage of at most limit tasks.
 // It returns the number of tasks emitted and skipped.
-func (l *scrape) collectJobProgress(j *pb.Job, queue string, limit int) (shown, skipped int) {
+func (sc *scrape) collectJobProgress(j *pb.Job, queue string, limit int) (shown, skipped int) {
 	var first *pb.Progress
-	for _, p := range l.src.JobProgress(j.Id) {
+	for _, p := range sc.src.JobProgress(j.Id) {
 		if first == nil || p.Rank < first.Rank {
 			first = p
 		}
@@ -225,44 +225,44 @@ func (l *scrape) collectJobProgress(j *pb.Job, queue string, limit int) (shown, 
 			continue
 		}
 		shown++
-		l.collectTaskUsage(j, queue, p)
+		sc.collectTaskUsage(j, queue, p)
 	}
-	l.emitGauge(stalledRanksDesc, float64(len(l.src.StalledRanks(j.Id))), j.Id, queue)
+	sc.emitGauge(stalledRanksDesc, float64(len(sc.src.StalledRanks(j.Id))), j.Id, queue)
 	if first.GetStep() == 0 {
 		return shown, skipped
 	}
-	l.emitGauge(jobStepDesc, float64(first.Step), j.Id, queue)
+	sc.emitGauge(jobStepDesc, float64(first.Step), j.Id, queue)
 	if first.Steps > 0 {
-		l.emitGauge(jobTotalStepsDesc, float64(first.Steps), j.Id, queue)
+		sc.emitGauge(jobTotalStepsDesc, float64(first.Steps), j.Id, queue)
 	}
 	names := slices.Sorted(maps.Keys(first.Values))
 	for _, name := range names[:min(len(names), maxValuesPerJob)] {
-		l.emitGauge(jobValueDesc, first.Values[name], j.Id, queue, strings.ToValidUTF8(name, "?"))
+		sc.emitGauge(jobValueDesc, first.Values[name], j.Id, queue, strings.ToValidUTF8(name, "?"))
 	}
 	return shown, skipped
 }
 
-func (l *scrape) collectTaskUsage(j *pb.Job, queue string, p *pb.Progress) {
-	node := l.st.Task(p.TaskId).GetNodeId()
-	if n := l.st.Node(node); n.GetName() != "" {
+func (sc *scrape) collectTaskUsage(j *pb.Job, queue string, p *pb.Progress) {
+	node := sc.st.Task(p.TaskId).GetNodeId()
+	if n := sc.st.Node(node); n.GetName() != "" {
 		node = n.Name
 	}
 	labels := []string{j.Id, strconv.Itoa(int(p.Rank)), node, queue}
 	s := p.Sample
-	l.emitGauge(taskCPUDesc, float64(s.CpuMilli)/1000, labels...)
-	l.emitGauge(taskMemoryDesc, float64(s.MemoryBytes), labels...)
-	l.emitGauge(taskDiskDesc, float64(s.DiskBytes), labels...)
-	l.emitGauge(taskGPUMemoryDesc, float64(s.GpuMemoryBytes), labels...)
+	sc.emitGauge(taskCPUDesc, float64(s.CpuMilli)/1000, labels...)
+	sc.emitGauge(taskMemoryDesc, float64(s.MemoryBytes), labels...)
+	sc.emitGauge(taskDiskDesc, float64(s.DiskBytes), labels...)
+	sc.emitGauge(taskGPUMemoryDesc, float64(s.GpuMemoryBytes), labels...)
 	if s.GpuPercent >= 0 {
-		l.emitGauge(taskGPUUtilizationDesc, float64(s.GpuPercent)/100, labels...)
+		sc.emitGauge(taskGPUUtilizationDesc, float64(s.GpuPercent)/100, labels...)
 	}
 	if s.Disk != nil {
-		l.emitGauge(taskDiskReadDesc, float64(s.Disk.InBytesPerS), labels...)
-		l.emitGauge(taskDiskWriteDesc, float64(s.Disk.OutBytesPerS), labels...)
+		sc.emitGauge(taskDiskReadDesc, float64(s.Disk.InBytesPerS), labels...)
+		sc.emitGauge(taskDiskWriteDesc, float64(s.Disk.OutBytesPerS), labels...)
 	}
 	if s.Network != nil {
-		l.emitGauge(taskNetReceiveDesc, float64(s.Network.InBytesPerS), labels...)
-		l.emitGauge(taskNetSendDesc, float64(s.Network.OutBytesPerS), labels...)
+		sc.emitGauge(taskNetReceiveDesc, float64(s.Network.InBytesPerS), labels...)
+		sc.emitGauge(taskNetSendDesc, float64(s.Network.OutBytesPerS), labels...)
 	}
 }
 
@@ -277,35 +277,35 @@ func DiskSpace(dir string) (free, size int64) {
 }
 
 // collectNodeHealth emits the disk, fitness and device health metrics of a node.
-func (l *scrape) collectNodeHealth(n *pb.Node) {
-	if s := l.src.NodeSample(n.Id); s != nil && n.DiskBytes > 0 {
-		l.emitGauge(nodeDiskFreeDesc, float64(s.DiskFreeBytes), n.Name)
-		l.emitGauge(nodeDiskSizeDesc, float64(n.DiskBytes), n.Name)
+func (sc *scrape) collectNodeHealth(n *pb.Node) {
+	if s := sc.src.NodeSample(n.Id); s != nil && n.DiskBytes > 0 {
+		sc.emitGauge(nodeDiskFreeDesc, float64(s.DiskFreeBytes), n.Name)
+		sc.emitGauge(nodeDiskSizeDesc, float64(n.DiskBytes), n.Name)
 	}
 	if n.Unfit != "" {
-		l.emitGauge(nodeUnfitDesc, 1, n.Name)
+		sc.emitGauge(nodeUnfitDesc, 1, n.Name)
 	}
 	for _, d := range n.Devices {
 		if d.Health != pb.DeviceHealth_DEVICE_HEALTH_OK {
-			l.emitGauge(deviceFaultDesc, 1, n.Name, d.Id, d.Model, enumLabel(d.Health.String(), "DEVICE_HEALTH_"))
+			sc.emitGauge(deviceFaultDesc, 1, n.Name, d.Id, d.Model, enumLabel(d.Health.String(), "DEVICE_HEALTH_"))
 		}
 	}
 }
 
 // collectGatewayStats emits the request metrics of this server's gateway.
-func (l *scrape) collectGatewayStats() {
-	for _, s := range l.src.GatewayStats() {
+func (sc *scrape) collectGatewayStats() {
+	for _, s := range sc.src.GatewayStats() {
 		for i, n := range s.Responses {
 			if n > 0 {
-				l.out <- prometheus.MustNewConstMetric(requestsTotalDesc, prometheus.CounterValue, float64(n), s.ID, s.Queue, gateway.StatusClasses[i])
+				sc.out <- prometheus.MustNewConstMetric(requestsTotalDesc, prometheus.CounterValue, float64(n), s.ID, s.Queue, gateway.StatusClasses[i])
 			}
 		}
-		l.emitHistogram(requestLatencyDesc, s.Latency, s.ID, s.Queue)
-		l.emitHistogram(firstByteLatencyDesc, s.FirstByteLatency, s.ID, s.Queue)
+		sc.emitHistogram(requestLatencyDesc, s.Latency, s.ID, s.Queue)
+		sc.emitHistogram(firstByteLatencyDesc, s.FirstByteLatency, s.ID, s.Queue)
 	}
 }
 
-func (l *scrape) emitHistogram(d *prometheus.Desc, s gateway.Histogram, labels ...string) {
+func (sc *scrape) emitHistogram(d *prometheus.Desc, s gateway.Histogram, labels ...string) {
 	if s.Count == 0 {
 		return
 	}
@@ -313,5 +313,5 @@ func (l *scrape) emitHistogram(d *prometheus.Desc, s gateway.Histogram, labels .
 	for i, n := range s.Cumulative {
 		below[gateway.LatencyBuckets[i].Seconds()] = uint64(n)
 	}
-	l.out <- prometheus.MustNewConstHistogram(d, uint64(s.Count), s.Sum.Seconds(), below, labels...)
+	sc.out <- prometheus.MustNewConstHistogram(d, uint64(s.Count), s.Sum.Seconds(), below, labels...)
 }

@@ -106,17 +106,17 @@ type restrictedTransport struct {
 }
 
 // RoundTrip implements http.RoundTripper. It also records the status and the provider's clock skew.
-func (b restrictedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+func (t restrictedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if host := r.URL.Hostname(); r.URL.Scheme != "https" && host != "127.0.0.1" && host != "::1" && host != "localhost" {
 		return nil, fmt.Errorf("it names an address without https, %s", SanitizeForTerminal(r.URL.Redacted()))
 	}
-	resp, err := b.RoundTripper.RoundTrip(r)
+	resp, err := t.RoundTripper.RoundTrip(r)
 	if err != nil {
 		return nil, err
 	}
-	b.provider.lastStatus = resp.StatusCode
+	t.provider.lastStatus = resp.StatusCode
 	if date, err := http.ParseTime(resp.Header.Get("Date")); err == nil {
-		b.provider.clockSkew = time.Until(date)
+		t.provider.clockSkew = time.Until(date)
 	}
 	resp.Body = http.MaxBytesReader(nil, resp.Body, maxResponseBytes)
 	return resp, nil

@@ -68,32 +68,32 @@ func (a *axis) clipToData(lo, hi float64) {
 	a.ticks = slices.DeleteFunc(a.ticks, func(t tick) bool { return t.at < a.min || t.at > a.max*(1+1e-9) })
 }
 
-func (f *plotArea) drawBand(b Band, i int) {
+func (pa *plotArea) drawBand(b Band, i int) {
 	var upper, lower, line []vg.Point
 	for k := range b.X {
 		if !isFinite(b.X[k]) || !isFinite(b.Mean[k]) || !isFinite(b.Lo[k]) || !isFinite(b.Hi[k]) {
 			continue
 		}
-		upper = append(upper, f.toCanvas(b.X[k], b.Hi[k]))
-		lower = append(lower, f.toCanvas(b.X[k], b.Lo[k]))
-		line = append(line, f.toCanvas(b.X[k], b.Mean[k]))
+		upper = append(upper, pa.toCanvas(b.X[k], b.Hi[k]))
+		lower = append(lower, pa.toCanvas(b.X[k], b.Lo[k]))
+		line = append(line, pa.toCanvas(b.X[k], b.Mean[k]))
 	}
 	slices.Reverse(lower)
 	if area := append(upper, lower...); len(area) > 2 {
-		f.FillPolygon(withAlpha(palette[i%len(palette)], 0x38), area)
+		pa.FillPolygon(withAlpha(palette[i%len(palette)], 0x38), area)
 	}
-	f.StrokeLines(seriesLineStyle(i, 1+i), line)
+	pa.StrokeLines(seriesLineStyle(i, 1+i), line)
 	if b.Beyond > b.Observed {
-		x := f.toCanvasX(b.Observed)
-		f.StrokeLine2(draw.LineStyle{Color: axisColor, Width: 0.8, Dashes: []vg.Length{3, 3}}, x, f.min.Y, x, f.max.Y)
+		x := pa.toCanvasX(b.Observed)
+		pa.StrokeLine2(draw.LineStyle{Color: axisColor, Width: 0.8, Dashes: []vg.Length{3, 3}}, x, pa.min.Y, x, pa.max.Y)
 	}
 }
 
-func (f *plotArea) drawDots(s Series, i int) {
+func (pa *plotArea) drawDots(s Series, i int) {
 	style := draw.GlyphStyle{Color: withAlpha(palette[i%len(palette)], dotAlpha), Radius: 1.6, Shape: draw.CircleGlyph{}}
 	for k := 0; k < len(s.X); k += len(s.X)/maxDotsPerSeries + 1 {
 		if isFinite(s.X[k]) && isFinite(s.Y[k]) {
-			f.DrawGlyph(style, f.toCanvas(s.X[k], s.Y[k]))
+			pa.DrawGlyph(style, pa.toCanvas(s.X[k], s.Y[k]))
 		}
 	}
 }

@@ -44,20 +44,20 @@ func WriteCDFChart(title, xLabel string, series []Series, file string) error {
 
 // cdfPoints returns the vertices of an empirical CDF. Points that are too close to distinguish are
 // dropped.
-func (f *plotArea) cdfPoints(sorted []float64) []vg.Point {
+func (pa *plotArea) cdfPoints(sorted []float64) []vg.Point {
 	n := len(sorted)
 	if n == 0 {
 		return nil
 	}
-	line := []vg.Point{{X: f.toCanvasX(sorted[0]), Y: f.min.Y}}
-	minStep := (f.max.X - f.min.X) / vg.Length(2*f.resolvableColumns())
+	line := []vg.Point{{X: pa.toCanvasX(sorted[0]), Y: pa.min.Y}}
+	minStep := (pa.max.X - pa.min.X) / vg.Length(2*pa.resolvableColumns())
 	for i, v := range sorted {
-		p := f.toCanvas(v, 100*float64(i+1)/float64(n))
+		p := pa.toCanvas(v, 100*float64(i+1)/float64(n))
 		last := line[len(line)-1]
 		if p.X-last.X < minStep && p.Y-last.Y < minStep && i < n-1 {
 			continue
 		}
 		line = append(line, vg.Point{X: p.X, Y: last.Y}, p)
 	}
-	return append(line, vg.Point{X: f.max.X, Y: line[len(line)-1].Y})
+	return append(line, vg.Point{X: pa.max.X, Y: line[len(line)-1].Y})
 }

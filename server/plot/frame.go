@@ -23,14 +23,14 @@ type plotArea struct {
 	min, max vg.Point
 }
 
-func (f *plotArea) toCanvas(x, y float64) vg.Point {
-	return vg.Point{X: f.toCanvasX(x), Y: f.toCanvasY(y)}
+func (pa *plotArea) toCanvas(x, y float64) vg.Point {
+	return vg.Point{X: pa.toCanvasX(x), Y: pa.toCanvasY(y)}
 }
-func (f *plotArea) toCanvasX(x float64) vg.Length {
-	return f.min.X + vg.Length(f.x.normalize(x))*(f.max.X-f.min.X)
+func (pa *plotArea) toCanvasX(x float64) vg.Length {
+	return pa.min.X + vg.Length(pa.x.normalize(x))*(pa.max.X-pa.min.X)
 }
-func (f *plotArea) toCanvasY(y float64) vg.Length {
-	return f.min.Y + vg.Length(f.y.normalize(y))*(f.max.Y-f.min.Y)
+func (pa *plotArea) toCanvasY(y float64) vg.Length {
+	return pa.min.Y + vg.Length(pa.y.normalize(y))*(pa.max.Y-pa.min.Y)
 }
 
 // drawFrame draws the background, title, legend, grid and axes, and returns the area for the data.
@@ -70,25 +70,25 @@ func drawFrameWithMargin(c draw.Canvas, title string, legend []legendEntry, x, y
 }
 
 // drawGrid draws the grid lines and tick labels of both axes.
-func (f *plotArea) drawGrid() {
+func (pa *plotArea) drawGrid() {
 	line := draw.LineStyle{Color: gridColor, Width: gridWidth}
 	faint := draw.LineStyle{Color: withAlpha(gridColor, 0x80), Width: gridWidth}
 	below := newTextStyle(fontSize, labelColor, -0.5, -1)
-	for _, t := range f.x.ticks {
-		x, style := f.toCanvasX(t.at), line
+	for _, t := range pa.x.ticks {
+		x, style := pa.toCanvasX(t.at), line
 		if t.minor {
 			style = faint
 		}
-		f.StrokeLine2(style, x, f.min.Y, x, f.max.Y)
-		f.FillText(below, vg.Point{X: x, Y: f.min.Y - 5}, t.label)
+		pa.StrokeLine2(style, x, pa.min.Y, x, pa.max.Y)
+		pa.FillText(below, vg.Point{X: x, Y: pa.min.Y - 5}, t.label)
 	}
 	beside := newTextStyle(fontSize, labelColor, -1, -0.35)
-	for _, t := range f.y.ticks {
-		y := f.toCanvasY(t.at)
-		f.StrokeLine2(line, f.min.X, y, f.max.X, y)
-		f.FillText(beside, vg.Point{X: f.min.X - 6, Y: y}, t.label)
+	for _, t := range pa.y.ticks {
+		y := pa.toCanvasY(t.at)
+		pa.StrokeLine2(line, pa.min.X, y, pa.max.X, y)
+		pa.FillText(beside, vg.Point{X: pa.min.X - 6, Y: y}, t.label)
 	}
-	f.StrokeLine2(draw.LineStyle{Color: axisColor, Width: 0.8}, f.min.X, f.min.Y, f.max.X, f.min.Y)
+	pa.StrokeLine2(draw.LineStyle{Color: axisColor, Width: 0.8}, pa.min.X, pa.min.Y, pa.max.X, pa.min.Y)
 }
 
 // drawLegend draws the legend in rows, starting at top. It returns the y coordinate of the bottom
@@ -156,6 +156,6 @@ func truncateToWidth(width func(string) vg.Length, s string, maxWidth vg.Length)
 
 // resolvableColumns returns the number of distinguishable positions across the plot area, one per
 // two PNG pixels.
-func (f *plotArea) resolvableColumns() int {
-	return int(math.Ceil(float64(f.max.X-f.min.X) * pngDPI / 72 / 2))
+func (pa *plotArea) resolvableColumns() int {
+	return int(math.Ceil(float64(pa.max.X-pa.min.X) * pngDPI / 72 / 2))
 }

@@ -116,7 +116,7 @@ func drawGanttFrame(c draw.Canvas, title string, legend []legendEntry, x, y axis
 
 // drawGanttBars draws the bars and their labels. Each group is filled as a single path, because a
 // trace has tens of thousands of bars.
-func (f *plotArea) drawGanttBars(bars []GanttBar, colors map[string]color.NRGBA, scale float64) {
+func (pa *plotArea) drawGanttBars(bars []GanttBar, colors map[string]color.NRGBA, scale float64) {
 	sorted := slices.Clone(bars)
 	slices.SortStableFunc(sorted, func(a, b GanttBar) int {
 		return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.Row, b.Row), cmp.Compare(a.From, b.From))
@@ -125,37 +125,37 @@ func (f *plotArea) drawGanttBars(bars []GanttBar, colors map[string]color.NRGBA,
 		group := sorted[i].Group
 		var path vg.Path
 		for i < len(sorted) && sorted[i].Group == group {
-			i = f.addMergedBar(&path, sorted, i, scale)
+			i = pa.addMergedBar(&path, sorted, i, scale)
 		}
-		f.SetColor(colors[group])
-		f.Fill(path)
+		pa.SetColor(colors[group])
+		pa.Fill(path)
 	}
 	style := newTextStyle(smallFontSize, backgroundColor, -0.5, -0.35)
 	for _, b := range bars {
-		x0, x1 := f.toCanvasX(b.From*scale), f.toCanvasX(b.To*scale)
-		if b.Label == "" || f.toCanvasY(float64(b.Row))-f.toCanvasY(float64(b.Row+1)) < smallFontSize || style.Width(b.Label) > x1-x0-4 {
+		x0, x1 := pa.toCanvasX(b.From*scale), pa.toCanvasX(b.To*scale)
+		if b.Label == "" || pa.toCanvasY(float64(b.Row))-pa.toCanvasY(float64(b.Row+1)) < smallFontSize || style.Width(b.Label) > x1-x0-4 {
 			continue
 		}
 		style.Color = contrastingTextColor(colors[b.Group])
-		f.FillText(style, vg.Point{X: (x0 + x1) / 2, Y: f.toCanvasY(float64(b.Row) + 0.5)}, b.Label)
+		pa.FillText(style, vg.Point{X: (x0 + x1) / 2, Y: pa.toCanvasY(float64(b.Row) + 0.5)}, b.Label)
 	}
 }
 
 // addMergedBar adds sorted[i] to path, merged with the following bars of the same row and group
 // that are too close to distinguish. It returns the index of the next bar.
-func (f *plotArea) addMergedBar(path *vg.Path, sorted []GanttBar, i int, scale float64) int {
+func (pa *plotArea) addMergedBar(path *vg.Path, sorted []GanttBar, i int, scale float64) int {
 	const apart = vg.Length(72.0 / pngDPI / 2)
 	b := sorted[i]
-	x0, x1 := f.toCanvasX(b.From*scale), f.toCanvasX(b.To*scale)
+	x0, x1 := pa.toCanvasX(b.From*scale), pa.toCanvasX(b.To*scale)
 	next := i + 1
 	for next < len(sorted) && sorted[next].Group == b.Group && sorted[next].Row == b.Row &&
-		(x1-x0 < 4*apart || sorted[next].Label == "") && f.toCanvasX(sorted[next].From*scale)-x1 < apart {
-		x1 = max(x1, f.toCanvasX(sorted[next].To*scale))
+		(x1-x0 < 4*apart || sorted[next].Label == "") && pa.toCanvasX(sorted[next].From*scale)-x1 < apart {
+		x1 = max(x1, pa.toCanvasX(sorted[next].To*scale))
 		next++
 	}
 	x1 = max(x1, x0+apart)
-	high := f.toCanvasY(float64(b.Row))
-	low := f.toCanvasY(float64(b.Row + 1))
+	high := pa.toCanvasY(float64(b.Row))
+	low := pa.toCanvasY(float64(b.Row + 1))
 	gap := (high - low) * 0.1
 	if x1-x0 > 3*apart {
 		x1 -= apart // leave a thin gap between adjacent bars

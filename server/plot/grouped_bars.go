@@ -47,7 +47,7 @@ func WriteGroupedBarChart(title, yLabel string, labels []string, series []Series
 	})
 }
 
-func (f *plotArea) drawBarGroup(g int, series []Series) {
+func (pa *plotArea) drawBarGroup(g int, series []Series) {
 	const share = 0.8 // fraction of the slot's width that a group fills
 	width := share / float64(len(series))
 	above := newTextStyle(smallFontSize, labelColor, -0.5, 0)
@@ -56,11 +56,11 @@ func (f *plotArea) drawBarGroup(g int, series []Series) {
 			continue
 		}
 		from := float64(g) + (1-share)/2 + float64(i)*width
-		x0, x1, y := f.toCanvasX(from), f.toCanvasX(from+width*0.92), f.toCanvasY(s.Y[g])
-		f.FillPolygon(palette[i%len(palette)], rectangle(x0, f.min.Y, x1, y))
+		x0, x1, y := pa.toCanvasX(from), pa.toCanvasX(from+width*0.92), pa.toCanvasY(s.Y[g])
+		pa.FillPolygon(palette[i%len(palette)], rectangle(x0, pa.min.Y, x1, y))
 		value := formatThreeDigits(s.Y[g])
 		if above.Width(value) <= (x1-x0)*1.25 {
-			f.FillText(above, vg.Point{X: (x0 + x1) / 2, Y: y + 2}, value)
+			pa.FillText(above, vg.Point{X: (x0 + x1) / 2, Y: y + 2}, value)
 		}
 	}
 }

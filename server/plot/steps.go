@@ -39,35 +39,35 @@ func WriteStepChart(title, yLabel string, series []Series, file string) error {
 }
 
 // drawStepSeries draws the i-th series, downsampled if necessary.
-func (f *plotArea) drawStepSeries(style draw.LineStyle, s Series, scale float64, i int) {
-	columns := f.resolvableColumns()
+func (pa *plotArea) drawStepSeries(style draw.LineStyle, s Series, scale float64, i int) {
+	columns := pa.resolvableColumns()
 	if len(s.X) <= 2*columns {
-		f.StrokeLines(style, f.stepPoints(s, scale))
+		pa.StrokeLines(style, pa.stepPoints(s, scale))
 		return
 	}
-	mean, lo, hi := downsampleSteps(s, scale, f.x.min, f.x.max, columns)
+	mean, lo, hi := downsampleSteps(s, scale, pa.x.min, pa.x.max, columns)
 	var upper, lower []vg.Point
 	for k := range mean.X {
-		upper = append(upper, f.toCanvas(mean.X[k], hi[k]))
-		lower = append(lower, f.toCanvas(mean.X[k], lo[k]))
+		upper = append(upper, pa.toCanvas(mean.X[k], hi[k]))
+		lower = append(lower, pa.toCanvas(mean.X[k], lo[k]))
 	}
 	slices.Reverse(lower)
-	f.FillPolygon(withAlpha(palette[i%len(palette)], 0x38), append(upper, lower...))
+	pa.FillPolygon(withAlpha(palette[i%len(palette)], 0x38), append(upper, lower...))
 	var line []vg.Point
 	for k := range mean.X {
-		line = append(line, f.toCanvas(mean.X[k], mean.Y[k]))
+		line = append(line, pa.toCanvas(mean.X[k], mean.Y[k]))
 	}
-	f.StrokeLines(style, line)
+	pa.StrokeLines(style, line)
 }
 
 // stepPoints returns the vertices of a line that holds each value until the next point.
-func (f *plotArea) stepPoints(s Series, scale float64) []vg.Point {
+func (pa *plotArea) stepPoints(s Series, scale float64) []vg.Point {
 	var line []vg.Point
 	for k := range s.X {
 		if !isFinite(s.X[k]) || !isFinite(s.Y[k]) {
 			continue
 		}
-		p := f.toCanvas(s.X[k]*scale, s.Y[k])
+		p := pa.toCanvas(s.X[k]*scale, s.Y[k])
 		if n := len(line); n > 0 && line[n-1].Y != p.Y {
 			line = append(line, vg.Point{X: p.X, Y: line[n-1].Y})
 		}

@@ -82,10 +82,10 @@ type RejoinRequest struct {
 }
 
 // dialPeers creates clients for the other servers. done closes the connections.
-func (p RejoinRequest) dialPeers() (clients []pb.ClusterServiceClient, done func()) {
+func (r RejoinRequest) dialPeers() (clients []pb.ClusterServiceClient, done func()) {
 	var conns []*grpc.ClientConn
-	for _, addr := range p.Addrs[:min(len(p.Addrs), maxPeerAddrs)] {
-		if conn, err := transport.NewGRPCClient(addr, p.Creds, pb.MemberRole_MEMBER_ROLE_SERVER); err == nil { // skip invalid addresses
+	for _, addr := range r.Addrs[:min(len(r.Addrs), maxPeerAddrs)] {
+		if conn, err := transport.NewGRPCClient(addr, r.Creds, pb.MemberRole_MEMBER_ROLE_SERVER); err == nil { // skip invalid addresses
 			conns, clients = append(conns, conn), append(clients, pb.NewClusterServiceClient(conn))
 		}
 	}
@@ -98,43 +98,43 @@ func (p RejoinRequest) dialPeers() (clients []pb.ClusterServiceClient, done func
 
 // ClusterHasOtherVoters reports whether the leader lists a voter other than this server. The
 // directory may have been copied before the other voters joined.
-func (p RejoinRequest) ClusterHasOtherVoters(ctx context.Context) bool {
-	clients, done := p.dialPeers()
+func (r RejoinRequest) ClusterHasOtherVoters(ctx context.Context) bool {
+	clients, done := r.dialPeers()
 	defer done()
-	return slices.ContainsFunc(p.fetchLeaderStatus(ctx, clients).GetServers(), func(s *pb.ServerStatus) bool { return s.Voter && s.Id != p.ID })
+	return slices.ContainsFunc(r.fetchLeaderStatus(ctx, clients).GetServers(), func(s *pb.ServerStatus) bool { return s.Voter && s.Id != r.ID })
 }
 
 // WaitForAdmission waits until a leader with quorum confirms that no other process uses this
 // server's ID, and returns the cluster's generation. It returns an error if the ID is in use or no
 // leader responds. It changes nothing.
-func (p RejoinRequest) WaitForAdmission(ctx context.Context) (g compat.Generation, err error) {
-	ctx, cancel := context.WithTimeout(ctx, p.Timeout)
+func (r RejoinRequest) WaitForAdmission(ctx context.Context) (g compat.Generation, err error) {
+	ctx, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
-	clients, done := p.dialPeers()
+	clients, done := r.dialPeers()
 	defer done()
 	lastAddr, since := "", time.Now() // the leader's health data lags, so the result must be stable
 	for ctx.Err() == nil {
-		status := p.fetchLeaderStatus(ctx, clients)
-		now := p.duplicateAddr(status)
+		status := r.fetchLeaderStatus(ctx, clients)
+		now := r.duplicateAddr(status)
 		if now != lastAddr {
 			lastAddr, since = now, time.Now()
 		}
-		if lastAddr != "" && time.Since(since) >= p.ConfirmPeriod {
+		if lastAddr != "" && time.Since(since) >= r.ConfirmPeriod {
 			if lastAddr == noDuplicate {
 				return compat.NewGeneration(status.GetGeneration(), status.GetGenerationTag()), nil
 			}
-			return g, p.duplicateServerError(lastAddr)
+			return g, r.duplicateServerError(lastAddr)
 		}
 		_ = ctxtime.Sleep(ctx, statusPollInterval)
 	}
-	return g, p.noQuorumError()
+	return g, r.noQuorumError()
 }
 
 // duplicateAddr returns the address at which the leader reaches another process with this server's
 // ID. It returns noDuplicate if there is no such process, and "" if status is nil.
-func (p RejoinRequest) duplicateAddr(status *pb.ClusterStatus) string {
+func (r RejoinRequest) duplicateAddr(status *pb.ClusterStatus) string {
 	for _, s := range status.GetServers() {
-		if s.Id == p.ID && s.Reachable {
+		if s.Id == r.ID && s.Reachable {
 			return s.Addr
 		}
 	}
@@ -146,7 +146,7 @@ func (p RejoinRequest) duplicateAddr(status *pb.ClusterStatus) string {
 
 // fetchLeaderStatus returns the cluster status as reported by the leader, or nil if there is no
 // leader.
-func (p RejoinRequest) fetchLeaderStatus(ctx context.Context, clients []pb.ClusterServiceClient) *pb.ClusterStatus {
+func (r RejoinRequest) fetchLeaderStatus(ctx context.Context, clients []pb.ClusterServiceClient) *pb.ClusterStatus {
 	for _, c := range clients {
 		callCtx, cancel := context.WithTimeout(ctx, statusTimeout)
 		status, err := c.GetStatus(callCtx, &pb.GetStatusRequest{}, grpc.WaitForReady(false))
@@ -158,13 +158,13 @@ func (p RejoinRequest) fetchLeaderStatus(ctx context.Context, clients []pb.Clust
 	return nil
 }
 
-func (p RejoinRequest) duplicateServerError(addr string) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s %s, and server %s runs at %s; nothing was changed", p.Dir, p.Reason, p.ID, addr).
+func (r RejoinRequest) duplicateServerError(addr string) error {
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s %s, and server %s runs at %s; nothing was changed", r.Dir, r.Reason, r.ID, addr).
 		At("data-dir", 0).Hint("give this server an empty --data-dir and a token of its own (llmos token create --role server)")
 }
 
-func (p RejoinRequest) noQuorumError() error {
+func (r RejoinRequest) noQuorumError() error {
 	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "data directory %s %s, so server %s may only come back as a new one, and no majority of its cluster answers to take it in; nothing was changed",
-		p.Dir, p.Reason, p.ID).At("data-dir", 0).
+		r.Dir, r.Reason, r.ID).At("data-dir", 0).
 		Hint("start the other servers; if they are lost, go on from the newest folder with llmos server recover; if this is the only copy and was moved here, start it once with --moved")
 }

@@ -11,10 +11,10 @@ type LogPosition struct {
 	Index uint64
 }
 
-// Before reports whether a log that ends at m is less up to date than a log that ends at o, by
+// Before reports whether a log that ends at p is less up to date than a log that ends at o, by
 // Raft's rule.
-func (m LogPosition) Before(o LogPosition) bool {
-	return m.Term < o.Term || m.Term == o.Term && m.Index < o.Index
+func (p LogPosition) Before(o LogPosition) bool {
+	return p.Term < o.Term || p.Term == o.Term && p.Index < o.Index
 }
 
 // PeerStatus is the Raft state that another server reports.

@@ -21,19 +21,19 @@ type SnapshotCache struct {
 }
 
 // VerifyAndCache decodes a snapshot and caches the state for the next call to ReadState.
-func (o *SnapshotCache) VerifyAndCache(r io.Reader) (err error) {
+func (c *SnapshotCache) VerifyAndCache(r io.Reader) (err error) {
 	in, prefix := peekSnapshotPrefix(r)
-	o.prefix = prefix
-	o.state, err = fsm.ReadSnapshotWith(in, decodeInBackground)
+	c.prefix = prefix
+	c.state, err = fsm.ReadSnapshotWith(in, decodeInBackground)
 	return err
 }
 
 // ReadState returns the state in a snapshot, like fsm.ReadSnapshot. It uses the cached state if the
 // snapshot matches, and always clears the cache.
-func (o *SnapshotCache) ReadState(r io.Reader) (*state.State, error) {
+func (c *SnapshotCache) ReadState(r io.Reader) (*state.State, error) {
 	in, prefix := peekSnapshotPrefix(r)
-	cached := *o
-	if *o = (SnapshotCache{}); cached.state != nil && bytes.Equal(prefix, cached.prefix) {
+	cached := *c
+	if *c = (SnapshotCache{}); cached.state != nil && bytes.Equal(prefix, cached.prefix) {
 		return cached.state, nil
 	}
 	return fsm.ReadSnapshotWith(in, decodeInBackground)

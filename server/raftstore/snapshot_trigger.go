@@ -21,18 +21,18 @@ type SnapshotTrigger struct {
 
 // RecordEntry counts an entry and reports whether a snapshot is due. The count restarts when the
 // result is true, so a failed snapshot is not retried immediately.
-func (d *SnapshotTrigger) RecordEntry(bytes int) bool {
-	if d.bytesSinceSnapshot.Add(int64(bytes)) < max(minReplayBytes, d.lastSnapshotSize.Load()/snapshotSizeDivisor) {
+func (t *SnapshotTrigger) RecordEntry(bytes int) bool {
+	if t.bytesSinceSnapshot.Add(int64(bytes)) < max(minReplayBytes, t.lastSnapshotSize.Load()/snapshotSizeDivisor) {
 		return false
 	}
-	d.bytesSinceSnapshot.Store(0)
+	t.bytesSinceSnapshot.Store(0)
 	return true
 }
 
 // TrackSnapshot restarts the count and returns a wrapper of w that records the snapshot's size.
-func (d *SnapshotTrigger) TrackSnapshot(w io.Writer) io.Writer {
-	d.bytesSinceSnapshot.Store(0)
-	return &snapshotSizeWriter{Writer: w, trigger: d}
+func (t *SnapshotTrigger) TrackSnapshot(w io.Writer) io.Writer {
+	t.bytesSinceSnapshot.Store(0)
+	return &snapshotSizeWriter{Writer: w, trigger: t}
 }
 
 type snapshotSizeWriter struct {

@@ -41,30 +41,30 @@ func NewWriteGuard(dir string, fatal func(error)) *WriteGuard {
 }
 
 // Err returns the error of the first failed write, or nil.
-func (p *WriteGuard) Err() error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.cause
+func (g *WriteGuard) Err() error {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.cause
 }
 
 // Write calls do unless an earlier write failed. If do fails, Write records the error.
-func (p *WriteGuard) Write(operation string, do func() error) error {
-	if err := p.Err(); err != nil {
+func (g *WriteGuard) Write(operation string, do func() error) error {
+	if err := g.Err(); err != nil {
 		return err
 	}
 	err := do()
 	if err == nil {
 		return nil
 	}
-	p.mu.Lock()
-	first := p.cause == nil
+	g.mu.Lock()
+	first := g.cause == nil
 	if first {
-		p.cause = DiskWriteError(p.dir, operation, err)
+		g.cause = DiskWriteError(g.dir, operation, err)
 	}
-	cause := p.cause
-	p.mu.Unlock()
+	cause := g.cause
+	g.mu.Unlock()
 	if first {
-		p.fatal(cause)
+		g.fatal(cause)
 	}
 	return cause
 }

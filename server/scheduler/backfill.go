@@ -21,33 +21,33 @@ type backfillReservation struct {
 	applied         bool
 }
 
-func (k *backfillReservation) withholdFrom(r *freeCapacity) {
-	k.applied = true
-	for i := range k.withheld {
-		r.adjustFree(&k.withheld[i], -1)
+func (b *backfillReservation) withholdFrom(r *freeCapacity) {
+	b.applied = true
+	for i := range b.withheld {
+		r.adjustFree(&b.withheld[i], -1)
 	}
-	for _, node := range k.closedNodes {
+	for _, node := range b.closedNodes {
 		r.nodes[node].closedCount++
 		r.updateUsable(int(node))
 	}
 }
 
-func (k *backfillReservation) releaseTo(r *freeCapacity) {
-	k.applied = false
-	for i := range k.withheld {
-		r.adjustFree(&k.withheld[i], 1)
+func (b *backfillReservation) releaseTo(r *freeCapacity) {
+	b.applied = false
+	for i := range b.withheld {
+		r.adjustFree(&b.withheld[i], 1)
 	}
-	for _, node := range k.closedNodes {
+	for _, node := range b.closedNodes {
 		r.nodes[node].closedCount--
 		r.updateUsable(int(node))
 	}
 }
 
 // updateUsable recomputes whether a node is usable after its closedCount has changed.
-func (r *freeCapacity) updateUsable(node int) {
-	n, spec := &r.nodes[node], &r.specs[node]
-	n.usable = n.closedCount == 0 && (spec.Status == NodeReady && !spec.Drained || r.mode == modeRegistered)
-	r.markChanged(node)
+func (fc *freeCapacity) updateUsable(node int) {
+	n, spec := &fc.nodes[node], &fc.specs[node]
+	n.usable = n.closedCount == 0 && (spec.Status == NodeReady && !spec.Drained || fc.mode == modeRegistered)
+	fc.markChanged(node)
 }
 
 // reservationMask is the set of reservations that restrict a job, by index in
@@ -59,15 +59,15 @@ type reservationMask [maxBackfillReservations / 64]uint64
 // reservation.
 const maxBackfillReservations = 512
 
-func (v *reservationMask) set(i int) { v[i>>6] |= 1 << (i & 63) }
+func (m *reservationMask) set(i int) { m[i>>6] |= 1 << (i & 63) }
 
-// addReservation inserts k into r.reservations, which is sorted by time, and withholds the reserved
+// addReservation inserts k into sp.reservations, which is sorted by time, and withholds the reserved
 // capacity.
-func (r *schedulingPass) addReservation(k *backfillReservation) {
-	at, _ := slices.BinarySearchFunc(r.reservations, k.bindsFromMS+1, compareReservationTime)
-	r.reservations = slices.Insert(r.reservations, at, k)
-	k.withholdFrom(r.current.free)
-	clear(r.placersByMask)
+func (sp *schedulingPass) addReservation(k *backfillReservation) {
+	at, _ := slices.BinarySearchFunc(sp.reservations, k.bindsFromMS+1, compareReservationTime)
+	sp.reservations = slices.Insert(sp.reservations, at, k)
+	k.withholdFrom(sp.current.free)
+	clear(sp.placersByMask)
 }
 
 func compareReservationTime(k *backfillReservation, atMS int64) int {
@@ -80,19 +80,19 @@ func compareReservationTime(k *backfillReservation, atMS int64) int {
 // placerForJob applies the reservations that restrict job and releases the others. It returns the
 // placer that caches failures for the resulting view of the free capacity. released reports whether
 // any reservation is released.
-func (r *schedulingPass) placerForJob(job *Job) (p *gangPlacer, released bool) {
-	if len(r.reservations) == 0 {
-		return r.current, false
+func (sp *schedulingPass) placerForJob(job *Job) (p *gangPlacer, released bool) {
+	if len(sp.reservations) == 0 {
+		return sp.current, false
 	}
 	durationMS := expectedDurationMS(job)
 	var key reservationMask
-	for i, k := range r.reservations {
-		binds := r.reservationAppliesTo(k, job, durationMS)
+	for i, k := range sp.reservations {
+		binds := sp.reservationAppliesTo(k, job, durationMS)
 		if binds != k.applied {
 			if binds {
-				k.withholdFrom(r.current.free)
+				k.withholdFrom(sp.current.free)
 			} else {
-				k.releaseTo(r.current.free)
+				k.releaseTo(sp.current.free)
 			}
 		}
 		released = released || !binds
@@ -101,50 +101,50 @@ func (r *schedulingPass) placerForJob(job *Job) (p *gangPlacer, released bool) {
 		}
 	}
 	if !released {
-		return r.current, false
+		return sp.current, false
 	}
-	p = r.placersByMask[key]
+	p = sp.placersByMask[key]
 	if p == nil {
-		p = r.freshPlacer()
-		r.placersByMask[key] = p
+		p = sp.freshPlacer()
+		sp.placersByMask[key] = p
 	}
-	p.placed, p.nodesByJobName = r.current.placed, r.current.nodesByJobName
+	p.placed, p.nodesByJobName = sp.current.placed, sp.current.nodesByJobName
 	return p, true
 }
 
 // applyAllReservations withholds the capacity of every reservation that is currently released.
-func (r *schedulingPass) applyAllReservations() {
-	for _, k := range r.reservations {
+func (sp *schedulingPass) applyAllReservations() {
+	for _, k := range sp.reservations {
 		if !k.applied {
-			k.withholdFrom(r.current.free)
+			k.withholdFrom(sp.current.free)
 		}
 	}
 }
 
 // placementReason returns the reason text for the placement made since undoMark. The text depends
 // on whether the placement uses a node that is reserved for a later time.
-func (r *schedulingPass) placementReason(released bool, undoMark int) string {
+func (sp *schedulingPass) placementReason(released bool, undoMark int) string {
 	if released {
 		on := map[int32]bool{}
-		for _, entry := range r.current.free.undoLog[undoMark:] {
+		for _, entry := range sp.current.free.undoLog[undoMark:] {
 			on[entry.node] = true
 		}
-		for _, k := range r.reservations {
+		for _, k := range sp.reservations {
 			if !k.applied && slices.ContainsFunc(k.nodeIndexes(), func(node int32) bool { return on[node] }) {
-				return r.backfillReason(k)
+				return sp.backfillReason(k)
 			}
 		}
 	}
-	return r.nonBackfillReason()
+	return sp.nonBackfillReason()
 }
 
 // placeWithinQuota places job with p, subject to quotas. An elastic job gets the largest task count
 // that does not exceed the target size, is within quota and fits. counts is nil if the job is not
 // elastic.
-func (r *schedulingPass) placeWithinQuota(p *gangPlacer, i int, job *Job) (tasks []TaskPlacement, counts []int32, ok bool) {
+func (sp *schedulingPass) placeWithinQuota(p *gangPlacer, i int, job *Job) (tasks []TaskPlacement, counts []int32, ok bool) {
 	requested := job
 	if job.isElastic() {
-		sized, ok := job.largestAcceptedSize(r.desiredSizeStep(job), func(s *Job) bool { return r.order.checkQuota(i, s.Demand(nil), r.claims[job.ID] != nil).OK })
+		sized, ok := job.largestAcceptedSize(sp.desiredSizeStep(job), func(s *Job) bool { return sp.order.checkQuota(i, s.Demand(nil), sp.claims[job.ID] != nil).OK })
 		if !ok {
 			return nil, nil, false
 		}
@@ -155,11 +155,11 @@ func (r *schedulingPass) placeWithinQuota(p *gangPlacer, i int, job *Job) (tasks
 	if !ok {
 		return nil, nil, false
 	}
-	if r.recheckQuota {
-		if v := r.order.checkQuota(i, p.free.demandSince(undoMark), r.claims[job.ID] != nil); !v.OK {
+	if sp.recheckQuota {
+		if v := sp.order.checkQuota(i, p.free.demandSince(undoMark), sp.claims[job.ID] != nil); !v.OK {
 			p.free.rollback(undoMark) // the devices that were actually chosen exceed a quota
-			r.quotaRejection = v
-			return r.placeOnAllowedModel(p, i, job)
+			sp.quotaRejection = v
+			return sp.placeOnAllowedModel(p, i, job)
 		}
 	}
 	if job.isElastic() {
@@ -167,17 +167,17 @@ func (r *schedulingPass) placeWithinQuota(p *gangPlacer, i int, job *Job) (tasks
 			counts = maxRoleCounts(requested)
 		}
 	}
-	return r.buildTaskPlacements(job, entries), counts, true
+	return sp.buildTaskPlacements(job, entries), counts, true
 }
 
 // nonBackfillReason returns the reason text for a placement that uses no reserved capacity.
-func (r *schedulingPass) nonBackfillReason() string {
-	for _, k := range r.reservations {
+func (sp *schedulingPass) nonBackfillReason() string {
+	for _, k := range sp.reservations {
 		if k.job == nil {
 			continue
 		}
 		if k.startMS > 0 {
-			return "fits beside what is kept for " + k.job.ID + ", " + r.formatExpectedStart(k.startMS)
+			return "fits beside what is kept for " + k.job.ID + ", " + sp.formatExpectedStart(k.startMS)
 		}
 		return "fits beside what is kept for " + k.job.ID
 	}
@@ -186,16 +186,16 @@ func (r *schedulingPass) nonBackfillReason() string {
 
 // backfillReason returns the reason text for a placement on the nodes of k. The placed job either
 // ends before k starts or is allowed to run in k's window.
-func (r *schedulingPass) backfillReason(k *backfillReservation) string {
+func (sp *schedulingPass) backfillReason(k *backfillReservation) string {
 	switch {
 	case k.job != nil && k.startMS == 0:
 		return "backfilled: ends before " + k.job.ID + " can start, by what is known"
 	case k.job != nil:
-		return "backfilled: ends before " + k.job.ID + " needs the room, " + r.formatExpectedStart(k.startMS)
-	case k.window.StartMS <= r.snapshot.NowMS:
+		return "backfilled: ends before " + k.job.ID + " needs the room, " + sp.formatExpectedStart(k.startMS)
+	case k.window.StartMS <= sp.snapshot.NowMS:
 		return "runs in " + k.window.displayName()
 	}
-	return "backfilled until " + humanize.TimeOfDay(k.window.StartMS, r.snapshot.NowMS) + ", when " + k.window.displayName() + " starts"
+	return "backfilled until " + humanize.TimeOfDay(k.window.StartMS, sp.snapshot.NowMS) + ", when " + k.window.displayName() + " starts"
 }
 
 // maxTrialPlacements limits the trial placements in one search for the earliest start.
@@ -212,10 +212,10 @@ const (
 // findEarliestStart returns a reservation at the earliest time at which the whole gang could be
 // placed. It assumes that attempts end as predicted and that jobs with a reservation start as
 // planned. The free capacity and existing reservations are left unchanged.
-func (r *schedulingPass) findEarliestStart(job *Job) (*backfillReservation, bool) {
-	ends := r.releaseTimeline()
-	base := r.current.free.nodesFittingAnyGroup(r.current.free.taskGroups(job))
-	for _, k := range r.reservations {
+func (sp *schedulingPass) findEarliestStart(job *Job) (*backfillReservation, bool) {
+	ends := sp.releaseTimeline()
+	base := sp.current.free.nodesFittingAnyGroup(sp.current.free.taskGroups(job))
+	for _, k := range sp.reservations {
 		for i := range k.withheld {
 			base = append(base, k.withheld[i].node)
 		}
@@ -224,11 +224,11 @@ func (r *schedulingPass) findEarliestStart(job *Job) (*backfillReservation, bool
 	for n := min(initialReleaseBatch, len(ends)); ; n = min(n*releaseBatchGrowth, len(ends)) {
 		nodes := slices.Clone(base)
 		for i := range ends[:n] {
-			for _, k := range r.releasedResources(&ends[i]) {
+			for _, k := range sp.releasedResources(&ends[i]) {
 				nodes = append(nodes, k.node)
 			}
 		}
-		s := &startTimeSearch{schedulingPass: r, job: job, durationMS: expectedDurationMS(job), trial: r.newTrial(nodes), nowMS: r.snapshot.NowMS}
+		s := &startTimeSearch{schedulingPass: sp, job: job, durationMS: expectedDurationMS(job), trial: sp.newTrial(nodes), nowMS: sp.snapshot.NowMS}
 		s.trial.setJob(job)
 		if k, ok := s.run(ends[:n]); ok {
 			return k, true

@@ -63,20 +63,20 @@ func (b *book) take(p scheduler.Placement) error {
 	return nil
 }
 
-func (n *page) take(want scheduler.TaskRequest, task scheduler.TaskPlacement) error {
-	n.node.CPUFree -= want.CPU
-	n.node.MemFree -= want.Memory
-	if n.node.CPUFree < 0 || n.node.MemFree < 0 {
+func (p *page) take(want scheduler.TaskRequest, task scheduler.TaskPlacement) error {
+	p.node.CPUFree -= want.CPU
+	p.node.MemFree -= want.Memory
+	if p.node.CPUFree < 0 || p.node.MemFree < 0 {
 		return fmt.Errorf("CPU or memory is oversubscribed")
 	}
 	if len(task.Ports) != int(want.Ports) {
 		return fmt.Errorf("has %d ports, wants %d", len(task.Ports), want.Ports)
 	}
 	for _, port := range task.Ports {
-		if n.ports[port] || port < n.node.PortMin || port > n.node.PortMax {
+		if p.ports[port] || port < p.node.PortMin || port > p.node.PortMax {
 			return fmt.Errorf("port %d is taken or out of range", port)
 		}
-		n.ports[port] = true
+		p.ports[port] = true
 	}
 	if len(task.Devices) != int(want.GPUs) {
 		return fmt.Errorf("has %d devices, wants %d", len(task.Devices), want.GPUs)
@@ -84,7 +84,7 @@ func (n *page) take(want scheduler.TaskRequest, task scheduler.TaskPlacement) er
 	var mine []string
 	model, numa := "", int32(-2)
 	for _, g := range task.Devices {
-		d := n.devices[g.DeviceID]
+		d := p.devices[g.DeviceID]
 		if d == nil || !d.Available || slices.Contains(mine, g.DeviceID) {
 			return fmt.Errorf("device %q is unknown, unhealthy or given twice", g.DeviceID)
 		}
@@ -137,16 +137,16 @@ func grantIsRight(want scheduler.TaskRequest, g scheduler.DeviceGrant, d *schedu
 }
 
 // admits says whether one task fits.
-func (n *page) admits(r scheduler.TaskRequest) bool {
-	free := n.node.PortMax - n.node.PortMin + 1 - int32(len(n.ports))
-	if n.node.Status != scheduler.NodeReady || n.node.CPUFree < r.CPU || n.node.MemFree < r.Memory || free < r.Ports {
+func (p *page) admits(r scheduler.TaskRequest) bool {
+	free := p.node.PortMax - p.node.PortMin + 1 - int32(len(p.ports))
+	if p.node.Status != scheduler.NodeReady || p.node.CPUFree < r.CPU || p.node.MemFree < r.Memory || free < r.Ports {
 		return false
 	}
 	if r.GPUs == 0 {
 		return true
 	}
 	suiting := map[string]int32{}
-	for _, d := range n.devices {
+	for _, d := range p.devices {
 		if !d.Available || !suits(r, d) {
 			continue
 		}

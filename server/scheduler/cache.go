@@ -49,47 +49,47 @@ func (c *PassCache) loadCapacity(nodes []Node, weights ScoreWeights, ratio float
 	return r
 }
 
-// reload updates r from newer values of the same nodes in the same order. It returns false if nodes
+// reload updates fc from newer values of the same nodes in the same order. It returns false if nodes
 // were added, removed or reordered, or if the static attributes of a node changed. The caller must
-// then sort the nodes and retry, or rebuild r. Nodes marked as changed before a failure are read
+// then sort the nodes and retry, or rebuild fc. Nodes marked as changed before a failure are read
 // again by the next successful reload.
-func (r *freeCapacity) reload(nodes []Node) bool {
-	if len(nodes) != len(r.specs) {
+func (fc *freeCapacity) reload(nodes []Node) bool {
+	if len(nodes) != len(fc.specs) {
 		return false
 	}
-	same := len(nodes) == 0 || &nodes[0] == &r.specs[0]
+	same := len(nodes) == 0 || &nodes[0] == &fc.specs[0]
 	for i := range nodes {
 		if same {
 			break
 		}
-		seen, now := &r.versions[i], &nodes[i]
+		seen, now := &fc.versions[i], &nodes[i]
 		if seen.id != now.ID {
 			return false
 		}
 		if seen.version != 0 && seen.version == now.Version {
 			continue
 		}
-		if !sameStaticAttributes(&r.specs[i], now) {
+		if !sameStaticAttributes(&fc.specs[i], now) {
 			return false
 		}
 		seen.version = 0 // not loaded yet
-		r.markChanged(i)
+		fc.markChanged(i)
 	}
 	if !same {
-		for _, node := range r.touched {
-			r.versions[node].version = nodes[node].Version
+		for _, node := range fc.touched {
+			fc.versions[node].version = nodes[node].Version
 		}
 	}
-	r.specs = nodes
-	for _, node := range r.touched {
-		r.nodes[node].touched = false
-		r.loadNode(int(node))
-		if n := &r.nodes[node]; !n.changed {
+	fc.specs = nodes
+	for _, node := range fc.touched {
+		fc.nodes[node].touched = false
+		fc.loadNode(int(node))
+		if n := &fc.nodes[node]; !n.changed {
 			n.changed = true
-			r.changed = append(r.changed, node)
+			fc.changed = append(fc.changed, node)
 		}
 	}
-	r.touched = r.touched[:0]
+	fc.touched = fc.touched[:0]
 	return true
 }
 
@@ -146,28 +146,28 @@ func (p *Plan) capacityAfterPlan() *freeCapacity {
 	return p.explained.remaining
 }
 
-// applyPlacement subtracts the resources of a placement's tasks from r.
-func (r *freeCapacity) applyPlacement(job *Job, placement *Placement) {
-	for _, g := range r.taskGroupsWithCounts(job, placement.Counts) {
+// applyPlacement subtracts the resources of a placement's tasks from fc.
+func (fc *freeCapacity) applyPlacement(job *Job, placement *Placement) {
+	for _, g := range fc.taskGroupsWithCounts(job, placement.Counts) {
 		for rank := g.firstRank; rank < g.firstRank+g.count; rank++ {
 			task := &placement.Tasks[rank]
-			node := r.nodeIndex(task.NodeID)
+			node := fc.nodeIndex(task.NodeID)
 			if node < 0 {
 				continue
 			}
-			n := &r.nodes[node]
+			n := &fc.nodes[node]
 			n.cpu -= g.shape.cpu
 			n.memory -= g.shape.memory
 			n.disk -= g.shape.disk
 			n.ports -= int32(len(task.Ports))
 			for _, grant := range task.Devices {
 				for at := n.firstDevice; at < n.endDevice; at++ {
-					if r.specs[node].Devices[at-n.firstDevice].ID == grant.DeviceID {
-						r.adjustDevice(n, at, -grant.Share, -grant.Memory)
+					if fc.specs[node].Devices[at-n.firstDevice].ID == grant.DeviceID {
+						fc.adjustDevice(n, at, -grant.Share, -grant.Memory)
 					}
 				}
 			}
-			r.markChanged(node)
+			fc.markChanged(node)
 		}
 	}
 }

@@ -105,17 +105,17 @@ const (
 	modeRegistered                        // all nodes and devices, empty, even if not ready or unhealthy
 )
 
-// totalCapacity returns the TotalCapacity of r's nodes and caches the result.
-func (r *freeCapacity) totalCapacity() fairshare.Demand {
-	if r.total == nil {
-		d := TotalCapacity(r.specs)
-		r.total = &d
+// totalCapacity returns the TotalCapacity of fc's nodes and caches the result.
+func (fc *freeCapacity) totalCapacity() fairshare.Demand {
+	if fc.total == nil {
+		d := TotalCapacity(fc.specs)
+		fc.total = &d
 	}
-	return *r.total
+	return *fc.total
 }
 
-func (r *freeCapacity) modelIndex(name string) int16 {
-	if i, found := slices.BinarySearch(r.models, name); found {
+func (fc *freeCapacity) modelIndex(name string) int16 {
+	if i, found := slices.BinarySearch(fc.models, name); found {
 		return int16(i)
 	}
 	return noModel
@@ -123,83 +123,83 @@ func (r *freeCapacity) modelIndex(name string) int16 {
 
 // updateDeviceTotals adds (sign 1) or subtracts (sign -1) a device's free share in the totals of
 // node n.
-func (r *freeCapacity) updateDeviceTotals(n *nodeCapacity, d *deviceCapacity, sign int32) {
+func (fc *freeCapacity) updateDeviceTotals(n *nodeCapacity, d *deviceCapacity, sign int32) {
 	n.freeShare += int64(sign) * int64(d.shareFree)
 	if d.available && d.isFullyFree() {
 		n.freeDevices += sign
 	}
 }
 
-func (r *freeCapacity) nodeDevices(node int) []deviceCapacity {
-	n := &r.nodes[node]
-	return r.devices[n.firstDevice:n.endDevice]
+func (fc *freeCapacity) nodeDevices(node int) []deviceCapacity {
+	n := &fc.nodes[node]
+	return fc.devices[n.firstDevice:n.endDevice]
 }
 
 // allocateTask allocates one task of shape s, plus morePorts extra ports, on a node where the task
 // fits. It returns the index of the allocation in the undo log.
-func (r *freeCapacity) allocateTask(node int, s *taskShape, morePorts int32) int {
-	n := &r.nodes[node]
-	entry := undoEntry{node: int32(node), ports: s.ports + morePorts, cpu: s.cpu, memory: s.memory, disk: s.disk, firstGrant: int32(len(r.grants))}
-	r.chooseDevices(node, s)
-	entry.endGrant = int32(len(r.grants))
+func (fc *freeCapacity) allocateTask(node int, s *taskShape, morePorts int32) int {
+	n := &fc.nodes[node]
+	entry := undoEntry{node: int32(node), ports: s.ports + morePorts, cpu: s.cpu, memory: s.memory, disk: s.disk, firstGrant: int32(len(fc.grants))}
+	fc.chooseDevices(node, s)
+	entry.endGrant = int32(len(fc.grants))
 	n.cpu -= entry.cpu
 	n.memory -= entry.memory
 	n.disk -= entry.disk
 	n.ports -= entry.ports
-	for _, g := range r.grants[entry.firstGrant:entry.endGrant] {
-		r.adjustDevice(n, g.device, -g.share, -g.memory)
+	for _, g := range fc.grants[entry.firstGrant:entry.endGrant] {
+		fc.adjustDevice(n, g.device, -g.share, -g.memory)
 	}
-	r.undoLog = append(r.undoLog, entry)
-	r.markChanged(node)
-	return len(r.undoLog) - 1
+	fc.undoLog = append(fc.undoLog, entry)
+	fc.markChanged(node)
+	return len(fc.undoLog) - 1
 }
 
 // rollback undoes allocations until the undo log has length undoMark.
-func (r *freeCapacity) rollback(undoMark int) {
-	for len(r.undoLog) > undoMark {
-		entry := r.undoLog[len(r.undoLog)-1]
-		r.undoLog = r.undoLog[:len(r.undoLog)-1]
-		r.undoAllocation(entry)
-		r.grants = r.grants[:entry.firstGrant]
+func (fc *freeCapacity) rollback(undoMark int) {
+	for len(fc.undoLog) > undoMark {
+		entry := fc.undoLog[len(fc.undoLog)-1]
+		fc.undoLog = fc.undoLog[:len(fc.undoLog)-1]
+		fc.undoAllocation(entry)
+		fc.grants = fc.grants[:entry.firstGrant]
 	}
 }
 
-func (r *freeCapacity) undoAllocation(entry undoEntry) {
-	n := &r.nodes[entry.node]
+func (fc *freeCapacity) undoAllocation(entry undoEntry) {
+	n := &fc.nodes[entry.node]
 	n.cpu += entry.cpu
 	n.memory += entry.memory
 	n.disk += entry.disk
 	n.ports += entry.ports
-	for _, g := range r.grants[entry.firstGrant:entry.endGrant] {
-		r.adjustDevice(n, g.device, g.share, g.memory)
+	for _, g := range fc.grants[entry.firstGrant:entry.endGrant] {
+		fc.adjustDevice(n, g.device, g.share, g.memory)
 	}
-	r.markChanged(int(entry.node))
+	fc.markChanged(int(entry.node))
 }
 
-func (r *freeCapacity) adjustDevice(n *nodeCapacity, at, share int32, memory int64) {
-	d := &r.devices[at]
-	r.updateDeviceTotals(n, d, -1)
+func (fc *freeCapacity) adjustDevice(n *nodeCapacity, at, share int32, memory int64) {
+	d := &fc.devices[at]
+	fc.updateDeviceTotals(n, d, -1)
 	d.shareFree += share
 	d.memFree += memory
-	r.updateDeviceTotals(n, d, 1)
+	fc.updateDeviceTotals(n, d, 1)
 }
 
 // markChanged records that the free resources of a node changed. It must be called after every
 // write to a nodeCapacity or deviceCapacity.
-func (r *freeCapacity) markChanged(node int) {
-	n := &r.nodes[node]
+func (fc *freeCapacity) markChanged(node int) {
+	n := &fc.nodes[node]
 	if !n.changed {
 		n.changed = true
-		r.changed = append(r.changed, int32(node))
+		fc.changed = append(fc.changed, int32(node))
 	}
 	if !n.touched {
 		n.touched = true
-		r.touched = append(r.touched, int32(node))
+		fc.touched = append(fc.touched, int32(node))
 	}
 }
 
-// shapeForRequest converts a task request to a shape that uses r's model and kind indexes.
-func (r *freeCapacity) shapeForRequest(t *TaskRequest) taskShape {
+// shapeForRequest converts a task request to a shape that uses fc's model and kind indexes.
+func (fc *freeCapacity) shapeForRequest(t *TaskRequest) taskShape {
 	s := taskShape{cpu: t.CPU, memory: t.Memory, disk: t.Disk, image: t.Image, gpus: t.GPUs, ports: t.Ports, model: anyModel}
 	if t.GPUs <= 0 {
 		return s
@@ -212,7 +212,7 @@ func (r *freeCapacity) shapeForRequest(t *TaskRequest) taskShape {
 	switch {
 	case t.Models != nil:
 		for _, name := range t.Models {
-			if m := r.modelIndex(name); m != noModel {
+			if m := fc.modelIndex(name); m != noModel {
 				models = append(models, m)
 			}
 		}
@@ -220,11 +220,11 @@ func (r *freeCapacity) shapeForRequest(t *TaskRequest) taskShape {
 			s.model = slices.Min(models)
 		}
 	case t.Model != "":
-		s.model = r.modelIndex(t.Model)
+		s.model = fc.modelIndex(t.Model)
 		models = append(models, s.model)
 	}
-	for i := range r.kinds {
-		k := &r.kinds[i]
+	for i := range fc.kinds {
+		k := &fc.kinds[i]
 		if k.profile == t.Profile && k.memory >= t.GPUMemory && (s.model == anyModel || slices.Contains(models, k.model)) {
 			s.kinds.set(int16(i))
 		}
@@ -236,10 +236,10 @@ func (r *freeCapacity) shapeForRequest(t *TaskRequest) taskShape {
 }
 
 // restrictShapeToModel returns a copy of s that accepts only devices of the given model.
-func (r *freeCapacity) restrictShapeToModel(s taskShape, model int16) taskShape {
+func (fc *freeCapacity) restrictShapeToModel(s taskShape, model int16) taskShape {
 	var only deviceKindSet
-	for i := range r.kinds {
-		if r.kinds[i].model == model && s.kinds.has(int16(i)) {
+	for i := range fc.kinds {
+		if fc.kinds[i].model == model && s.kinds.has(int16(i)) {
 			only.set(int16(i))
 		}
 	}
@@ -248,11 +248,11 @@ func (r *freeCapacity) restrictShapeToModel(s taskShape, model int16) taskShape 
 }
 
 // acceptedModels returns the models that s accepts, smallest device memory first.
-func (r *freeCapacity) acceptedModels(s *taskShape) []int16 {
+func (fc *freeCapacity) acceptedModels(s *taskShape) []int16 {
 	var models []int16
-	for i := range r.kinds {
-		if s.kinds.has(int16(i)) && !slices.Contains(models, r.kinds[i].model) {
-			models = append(models, r.kinds[i].model)
+	for i := range fc.kinds {
+		if s.kinds.has(int16(i)) && !slices.Contains(models, fc.kinds[i].model) {
+			models = append(models, fc.kinds[i].model)
 		}
 	}
 	return models

@@ -63,9 +63,9 @@ const unlimitedDisk = 1 << 59
 
 // initStaticNodeInfo computes the fields of a node and its devices that do not depend on
 // allocations.
-func (r *freeCapacity) initStaticNodeInfo(node int) {
-	spec, n := &r.specs[node], &r.nodes[node]
-	devices := r.nodeDevices(node)
+func (fc *freeCapacity) initStaticNodeInfo(node int) {
+	spec, n := &fc.specs[node], &fc.nodes[node]
+	devices := fc.nodeDevices(node)
 	n.uniform, n.partitioned = len(devices) > 0, false
 	n.static = nodeStateHash{}
 	n.static.add(uint64(spec.CPU), 11)
@@ -107,24 +107,24 @@ func islandIndex(devices []Device, at int) int16 {
 }
 
 // loadNode loads the free resources of a node from the snapshot.
-func (r *freeCapacity) loadNode(node int) {
-	spec, n := &r.specs[node], &r.nodes[node]
+func (fc *freeCapacity) loadNode(node int) {
+	spec, n := &fc.specs[node], &fc.nodes[node]
 	n.closedCount = 0
-	n.usable = (spec.Status == NodeReady && !spec.Drained) || r.mode == modeRegistered
+	n.usable = (spec.Status == NodeReady && !spec.Drained) || fc.mode == modeRegistered
 	n.cpu, n.memory = spec.CPUFree, spec.MemFree
 	n.disk = spec.DiskFree
-	n.ports = countFreePorts(spec, r.mode)
-	if r.mode != modeFree {
+	n.ports = countFreePorts(spec, fc.mode)
+	if fc.mode != modeFree {
 		n.cpu, n.memory, n.disk = spec.CPU, spec.Memory, spec.Disk
 	}
 	if spec.Disk == 0 {
 		n.disk = 2 * unlimitedDisk
 	}
 	n.freeShare, n.freeDevices = 0, 0
-	devices := r.nodeDevices(node)
+	devices := fc.nodeDevices(node)
 	for j := range devices {
-		devices[j].loadFree(&spec.Devices[j], r.mode)
-		r.updateDeviceTotals(n, &devices[j], 1)
+		devices[j].loadFree(&spec.Devices[j], fc.mode)
+		fc.updateDeviceTotals(n, &devices[j], 1)
 	}
 }
 
@@ -149,15 +149,15 @@ func sameLabels(a, b map[string]string) bool {
 	return reflect.ValueOf(a).Pointer() == reflect.ValueOf(b).Pointer() || maps.Equal(a, b)
 }
 
-// loadFree sets the availability, free share and free memory of w from d.
-func (w *deviceCapacity) loadFree(d *Device, v capacityMode) {
-	w.available = (d.Available || v == modeRegistered) && w.kind != noKind
-	w.shareFree, w.memFree = 0, 0
+// loadFree sets the availability, free share and free memory of c from d.
+func (c *deviceCapacity) loadFree(d *Device, v capacityMode) {
+	c.available = (d.Available || v == modeRegistered) && c.kind != noKind
+	c.shareFree, c.memFree = 0, 0
 	switch {
-	case w.available && v != modeFree:
-		w.shareFree, w.memFree = wholeDeviceShare, d.Memory
-	case w.available:
-		w.shareFree, w.memFree = d.ShareFree, d.MemFree
+	case c.available && v != modeFree:
+		c.shareFree, c.memFree = wholeDeviceShare, d.Memory
+	case c.available:
+		c.shareFree, c.memFree = d.ShareFree, d.MemFree
 	}
 }
 
@@ -177,15 +177,15 @@ type deviceKindKey struct {
 	memory         int64
 }
 
-// internDeviceKinds fills r.models and r.kinds. Adjacent devices are usually identical, so
+// internDeviceKinds fills fc.models and fc.kinds. Adjacent devices are usually identical, so
 // comparing each device with the previous device avoids most map lookups.
-func (r *freeCapacity) internDeviceKinds() {
+func (fc *freeCapacity) internDeviceKinds() {
 	seen := map[deviceKindKey]bool{}
 	var names []deviceKindKey
 	var last deviceKindKey
-	for i := range r.specs {
-		for j := range r.specs[i].Devices {
-			d := &r.specs[i].Devices[j]
+	for i := range fc.specs {
+		for j := range fc.specs[i].Devices {
+			d := &fc.specs[i].Devices[j]
 			if k := (deviceKindKey{d.Model, d.Profile, d.Memory}); k != last || len(names) == 0 {
 				if last = k; !seen[k] {
 					seen[k] = true
@@ -195,29 +195,29 @@ func (r *freeCapacity) internDeviceKinds() {
 		}
 	}
 	for _, k := range names {
-		r.models = append(r.models, k.model)
+		fc.models = append(fc.models, k.model)
 	}
-	slices.Sort(r.models)
-	r.models = slices.Compact(r.models)
+	slices.Sort(fc.models)
+	fc.models = slices.Compact(fc.models)
 	for _, k := range names {
-		r.kinds = append(r.kinds, deviceKind{model: r.modelIndex(k.model), memory: k.memory, profile: k.profile})
+		fc.kinds = append(fc.kinds, deviceKind{model: fc.modelIndex(k.model), memory: k.memory, profile: k.profile})
 	}
-	slices.SortFunc(r.kinds, func(a, b deviceKind) int { return compareDeviceKinds(a, b, r.models) })
-	r.kinds = r.kinds[:min(len(r.kinds), maxDeviceKinds)]
+	slices.SortFunc(fc.kinds, func(a, b deviceKind) int { return compareDeviceKinds(a, b, fc.models) })
+	fc.kinds = fc.kinds[:min(len(fc.kinds), maxDeviceKinds)]
 }
 
-func (r *freeCapacity) deviceKindIndex(d *Device) int16 {
-	want := deviceKind{model: r.modelIndex(d.Model), memory: d.Memory, profile: d.Profile}
-	if at, found := slices.BinarySearchFunc(r.kinds, want, func(a, b deviceKind) int { return compareDeviceKinds(a, b, r.models) }); found {
+func (fc *freeCapacity) deviceKindIndex(d *Device) int16 {
+	want := deviceKind{model: fc.modelIndex(d.Model), memory: d.Memory, profile: d.Profile}
+	if at, found := slices.BinarySearchFunc(fc.kinds, want, func(a, b deviceKind) int { return compareDeviceKinds(a, b, fc.models) }); found {
 		return int16(at)
 	}
 	return noKind
 }
 
 // deviceMemorySizes returns the distinct device memory sizes in ascending order.
-func (r *freeCapacity) deviceMemorySizes() []int64 {
+func (fc *freeCapacity) deviceMemorySizes() []int64 {
 	var sizes []int64
-	for _, k := range r.kinds {
+	for _, k := range fc.kinds {
 		sizes = append(sizes, k.memory)
 	}
 	return slices.Compact(sizes) // kinds are sorted by memory

@@ -24,65 +24,65 @@ type activeClaim struct {
 
 // activateClaims withholds the claimed resources of pending jobs and of attempts that are stopping
 // in order to restart. Expired claims are ignored.
-func (r *schedulingPass) activateClaims() {
-	for i := range r.jobs {
-		if j := &r.jobs[i]; j.Claim != nil && j.Claim.UntilMS > r.snapshot.NowMS {
-			c := r.activateClaim(j.ID, j.Claim, expectedDurationMS(j))
-			if c.Kind != ClaimRepair && r.order.tree != nil {
-				c.leaf, c.user, c.demand = r.order.leaf[i], j.User, j.Demand(c.Counts)
-				r.setClaimCharged(c, true)
+func (sp *schedulingPass) activateClaims() {
+	for i := range sp.jobs {
+		if j := &sp.jobs[i]; j.Claim != nil && j.Claim.UntilMS > sp.snapshot.NowMS {
+			c := sp.activateClaim(j.ID, j.Claim, expectedDurationMS(j))
+			if c.Kind != ClaimRepair && sp.order.tree != nil {
+				c.leaf, c.user, c.demand = sp.order.leaf[i], j.User, j.Demand(c.Counts)
+				sp.setClaimCharged(c, true)
 			}
 		}
 	}
-	for i := range r.snapshot.Running {
-		if run := &r.snapshot.Running[i]; run.Claim != nil && run.Claim.UntilMS > r.snapshot.NowMS {
-			r.activateClaim(run.JobID, run.Claim, unknownTime)
+	for i := range sp.snapshot.Running {
+		if run := &sp.snapshot.Running[i]; run.Claim != nil && run.Claim.UntilMS > sp.snapshot.NowMS {
+			sp.activateClaim(run.JobID, run.Claim, unknownTime)
 		}
 	}
 }
 
-func (r *schedulingPass) activateClaim(jobID string, claim *Claim, durationMS int64) *activeClaim {
+func (sp *schedulingPass) activateClaim(jobID string, claim *Claim, durationMS int64) *activeClaim {
 	c := &activeClaim{Claim: claim, jobID: jobID, durationMS: durationMS}
 	for i := range claim.Slots {
-		if part, ok := r.current.free.resolveSlot(&claim.Slots[i]); ok && (claim.Slots[i].Place == 0 || r.current.free.nodes[part.node].usable) {
+		if part, ok := sp.current.free.resolveSlot(&claim.Slots[i]); ok && (claim.Slots[i].Place == 0 || sp.current.free.nodes[part.node].usable) {
 			c.parts, c.slots = append(c.parts, part), append(c.slots, i)
 		}
 	}
-	if r.claims == nil {
-		r.claims = map[string]*activeClaim{}
+	if sp.claims == nil {
+		sp.claims = map[string]*activeClaim{}
 	}
-	r.claims[jobID] = c
-	r.claimList = append(r.claimList, c)
-	r.withholdClaim(c)
+	sp.claims[jobID] = c
+	sp.claimList = append(sp.claimList, c)
+	sp.withholdClaim(c)
 	return c
 }
 
 // setClaimCharged adds or removes the charge for a claim on the owner's queue.
-func (r *schedulingPass) setClaimCharged(c *activeClaim, charged bool) {
+func (sp *schedulingPass) setClaimCharged(c *activeClaim, charged bool) {
 	switch {
-	case r.order.tree == nil || c.leaf == 0 || charged == c.charged:
+	case sp.order.tree == nil || c.leaf == 0 || charged == c.charged:
 		return
 	case charged:
-		r.order.tree.AddAttempt(c.leaf, c.user, c.demand)
+		sp.order.tree.AddAttempt(c.leaf, c.user, c.demand)
 	default:
-		r.order.tree.RemoveAttempt(c.leaf, c.user, c.demand)
+		sp.order.tree.RemoveAttempt(c.leaf, c.user, c.demand)
 	}
-	r.order.tree.AdjustPromised(c.demand, !charged)
+	sp.order.tree.AdjustPromised(c.demand, !charged)
 	c.charged = charged
 }
 
 // withholdClaim subtracts the claimed resources from the free capacity.
-func (r *schedulingPass) withholdClaim(c *activeClaim) {
+func (sp *schedulingPass) withholdClaim(c *activeClaim) {
 	for i := range c.parts {
-		r.current.free.adjustFree(&c.parts[i], -1)
+		sp.current.free.adjustFree(&c.parts[i], -1)
 	}
 	c.withheld = true
 }
 
 // releaseClaim adds the claimed resources back to the free capacity.
-func (r *schedulingPass) releaseClaim(c *activeClaim) {
+func (sp *schedulingPass) releaseClaim(c *activeClaim) {
 	for i := range c.parts {
-		r.current.free.adjustFree(&c.parts[i], 1)
+		sp.current.free.adjustFree(&c.parts[i], 1)
 	}
 	c.withheld = false
 }
@@ -93,21 +93,21 @@ func (r *schedulingPass) releaseClaim(c *activeClaim) {
 // jobs that claimed later must wait for this job. A rejection at the cluster level is also ignored.
 // That limit protects quota that other queues never lend, and was checked when the claim was made.
 // Checking again would count both the job and the victims that are still stopping.
-func (r *schedulingPass) checkQuota(i int, d fairshare.Demand, claim *activeClaim) fairshare.QuotaDecision {
-	if claim == nil || r.order.tree == nil {
-		return r.order.checkQuota(i, d, claim != nil)
+func (sp *schedulingPass) checkQuota(i int, d fairshare.Demand, claim *activeClaim) fairshare.QuotaDecision {
+	if claim == nil || sp.order.tree == nil {
+		return sp.order.checkQuota(i, d, claim != nil)
 	}
 	var others []*activeClaim
-	for _, c := range r.claimList {
+	for _, c := range sp.claimList {
 		if c.charged {
-			r.setClaimCharged(c, false)
+			sp.setClaimCharged(c, false)
 			others = append(others, c)
 		}
 	}
-	v := r.order.checkQuota(i, d, true)
+	v := sp.order.checkQuota(i, d, true)
 	v.OK = v.OK || (v.Cause == fairshare.CauseQuota || v.Cause == fairshare.CauseLent) && v.Queue == ""
 	for _, c := range others {
-		r.setClaimCharged(c, true)
+		sp.setClaimCharged(c, true)
 	}
 	return v
 }
@@ -115,25 +115,25 @@ func (r *schedulingPass) checkQuota(i int, d fairshare.Demand, claim *activeClai
 // startOnClaim tries to start job i, whose claim c the caller has released. It first tries the
 // claimed slots, with replacements for any slots that a repair claim lacks. It then tries any free
 // capacity, where the job may fit sooner.
-func (r *schedulingPass) startOnClaim(i int, c *activeClaim) bool {
-	job := &r.jobs[i]
-	r.placerForJob(job)
-	undoMark := len(r.current.free.undoLog)
-	if tasks, ok := r.grantOnClaim(i, c); ok {
-		r.commitPlacement(i, tasks, r.roleCountsForClaim(job, c), undoMark, claimReasons[c.Kind])
+func (sp *schedulingPass) startOnClaim(i int, c *activeClaim) bool {
+	job := &sp.jobs[i]
+	sp.placerForJob(job)
+	undoMark := len(sp.current.free.undoLog)
+	if tasks, ok := sp.grantOnClaim(i, c); ok {
+		sp.commitPlacement(i, tasks, sp.roleCountsForClaim(job, c), undoMark, claimReasons[c.Kind])
 		return true
 	}
-	fresh := r.freshPlacer() // with the claim released, cached failures do not apply
+	fresh := sp.freshPlacer() // with the claim released, cached failures do not apply
 	requested := *job
 	if len(c.Counts) == len(job.Roles) && job.isElastic() {
 		requested = job.withCounts(c.Counts)
 	}
-	if tasks, counts, ok := r.placeWithinQuota(fresh, i, &requested); ok {
+	if tasks, counts, ok := sp.placeWithinQuota(fresh, i, &requested); ok {
 		if counts == nil {
-			counts = r.roleCountsForClaim(job, c)
+			counts = sp.roleCountsForClaim(job, c)
 		}
-		r.commitPlacement(i, tasks, counts, undoMark, "fits without the room that was kept for it")
-		r.resetFailureCaches()
+		sp.commitPlacement(i, tasks, counts, undoMark, "fits without the room that was kept for it")
+		sp.resetFailureCaches()
 		return true
 	}
 	return false
@@ -145,7 +145,7 @@ var claimReasons = map[ClaimKind]string{
 	ClaimResize:  "goes on with another number of tasks",
 }
 
-func (r *schedulingPass) roleCountsForClaim(job *Job, c *activeClaim) []int32 {
+func (sp *schedulingPass) roleCountsForClaim(job *Job, c *activeClaim) []int32 {
 	switch {
 	case !job.isElastic():
 		return nil
@@ -157,36 +157,36 @@ func (r *schedulingPass) roleCountsForClaim(job *Job, c *activeClaim) []int32 {
 
 // resetFailureCaches clears the cached placement and preemption failures. It must be called when
 // the free capacity has grown.
-func (r *schedulingPass) resetFailureCaches() {
-	r.current = r.freshPlacer()
-	clear(r.placersByMask)
-	r.failedPreemptions = r.failedPreemptions[:0]
+func (sp *schedulingPass) resetFailureCaches() {
+	sp.current = sp.freshPlacer()
+	clear(sp.placersByMask)
+	sp.failedPreemptions = sp.failedPreemptions[:0]
 }
 
 // grantOnClaim places job i on the slots of claim c. For a repair claim, ranks without a slot are
 // placed on free capacity.
-func (r *schedulingPass) grantOnClaim(i int, c *activeClaim) ([]TaskPlacement, bool) {
-	job := &r.jobs[i]
+func (sp *schedulingPass) grantOnClaim(i int, c *activeClaim) ([]TaskPlacement, bool) {
+	job := &sp.jobs[i]
 	requested := *job
 	if len(c.Counts) == len(job.Roles) {
 		requested = job.withCounts(c.Counts)
 	}
-	undoMark := len(r.current.free.undoLog)
-	entries, ok := r.placeOnClaim(&requested, c, c.Kind == ClaimRepair)
-	if ok && r.recheckQuota && !r.checkQuota(i, r.current.free.demandSince(undoMark), c).OK {
-		r.current.free.rollback(undoMark) // another job has used up the model's quota since the claim
+	undoMark := len(sp.current.free.undoLog)
+	entries, ok := sp.placeOnClaim(&requested, c, c.Kind == ClaimRepair)
+	if ok && sp.recheckQuota && !sp.checkQuota(i, sp.current.free.demandSince(undoMark), c).OK {
+		sp.current.free.rollback(undoMark) // another job has used up the model's quota since the claim
 		ok = false
 	}
 	if !ok {
 		return nil, false
 	}
-	return r.buildTaskPlacements(job, entries), true
+	return sp.buildTaskPlacements(job, entries), true
 }
 
 // placeOnClaim allocates the claim's slots to the gang. If more is true, ranks without a slot are
 // placed on free capacity. On failure, nothing is allocated.
-func (r *schedulingPass) placeOnClaim(requested *Job, c *activeClaim, more bool) (entries []int, ok bool) {
-	capacity := r.current.free
+func (sp *schedulingPass) placeOnClaim(requested *Job, c *activeClaim, more bool) (entries []int, ok bool) {
+	capacity := sp.current.free
 	undoMark := len(capacity.undoLog)
 	slotOf, missing := c.assignSlotsToRanks(requested)
 	if missing > 0 && !more {
@@ -195,18 +195,18 @@ func (r *schedulingPass) placeOnClaim(requested *Job, c *activeClaim, more bool)
 	// Ignore other claims while allocating these slots. Other claims on the same nodes were planned
 	// around these slots, and may include resources that have not been released yet.
 	var others []*activeClaim
-	for _, o := range r.claimList {
+	for _, o := range sp.claimList {
 		if o.withheld {
-			r.releaseClaim(o)
+			sp.releaseClaim(o)
 			others = append(others, o)
 		}
 	}
-	entries, ok = r.allocateClaimSlots(requested, c, slotOf)
+	entries, ok = sp.allocateClaimSlots(requested, c, slotOf)
 	for _, o := range others {
-		r.withholdClaim(o)
+		sp.withholdClaim(o)
 	}
 	if ok && missing > 0 {
-		ok = r.placeUnclaimedRanks(requested, slotOf, entries)
+		ok = sp.placeUnclaimedRanks(requested, slotOf, entries)
 	}
 	if !ok {
 		capacity.rollback(undoMark)
@@ -216,9 +216,9 @@ func (r *schedulingPass) placeOnClaim(requested *Job, c *activeClaim, more bool)
 
 // allocateClaimSlots allocates the part of c that slotOf assigns to each rank. It stops at the
 // first part that is not free.
-func (r *schedulingPass) allocateClaimSlots(requested *Job, c *activeClaim, slotOf []int) (entries []int, ok bool) {
+func (sp *schedulingPass) allocateClaimSlots(requested *Job, c *activeClaim, slotOf []int) (entries []int, ok bool) {
 	entries, ok = make([]int, len(slotOf)), true
-	groups := r.current.free.taskGroups(requested)
+	groups := sp.current.free.taskGroups(requested)
 	for g := range groups {
 		for rank := groups[g].firstRank; rank < groups[g].firstRank+groups[g].count && ok; rank++ {
 			if slotOf[rank] < 0 {
@@ -228,7 +228,7 @@ func (r *schedulingPass) allocateClaimSlots(requested *Job, c *activeClaim, slot
 			if groups[g].rendezvous && rank == groups[g].firstRank {
 				ports++
 			}
-			entries[rank], ok = r.current.free.allocateExact(&c.parts[slotOf[rank]], ports)
+			entries[rank], ok = sp.current.free.allocateExact(&c.parts[slotOf[rank]], ports)
 		}
 	}
 	return entries, ok
@@ -258,46 +258,46 @@ func (c *activeClaim) assignSlotsToRanks(job *Job) (slotOf []int, missing int) {
 	return slotOf, missing
 }
 
-// matchesRequest reports whether slot s, which resolved to k, matches request t and still has all
+// matchesRequest reports whether slot s, which resolved to r, matches request t and still has all
 // its devices.
-func (k *nodeResources) matchesRequest(s *Slot, t *TaskRequest) bool {
+func (r *nodeResources) matchesRequest(s *Slot, t *TaskRequest) bool {
 	disk := s.Disk == t.Disk || s.Disk == 0 // slots granted without disk accounting have no disk
-	return disk && s.CPU == t.CPU && s.Memory == t.Memory && len(s.Devices) == int(t.GPUs) && len(k.devices) == len(s.Devices)
+	return disk && s.CPU == t.CPU && s.Memory == t.Memory && len(s.Devices) == int(t.GPUs) && len(r.devices) == len(s.Devices)
 }
 
 // allocateExact allocates exactly the resources in k, with the given number of ports, if all are
 // free. It returns the index of the allocation in the undo log.
-func (r *freeCapacity) allocateExact(k *nodeResources, ports int32) (entry int, ok bool) {
-	n := &r.nodes[k.node]
+func (fc *freeCapacity) allocateExact(k *nodeResources, ports int32) (entry int, ok bool) {
+	n := &fc.nodes[k.node]
 	if !n.usable || n.cpu < k.cpu || n.memory < k.memory || n.disk < k.disk || n.ports < ports {
 		return 0, false
 	}
 	for _, g := range k.devices {
-		d := &r.devices[g.device]
+		d := &fc.devices[g.device]
 		if !d.available || d.shareFree < g.share || d.memFree < g.memory {
 			return 0, false
 		}
 	}
-	e := undoEntry{node: k.node, ports: ports, cpu: k.cpu, memory: k.memory, disk: k.disk, firstGrant: int32(len(r.grants))}
-	r.grants = append(r.grants, k.devices...)
-	e.endGrant = int32(len(r.grants))
+	e := undoEntry{node: k.node, ports: ports, cpu: k.cpu, memory: k.memory, disk: k.disk, firstGrant: int32(len(fc.grants))}
+	fc.grants = append(fc.grants, k.devices...)
+	e.endGrant = int32(len(fc.grants))
 	n.cpu -= e.cpu
 	n.memory -= e.memory
 	n.disk -= e.disk
 	n.ports -= e.ports
 	for _, g := range k.devices {
-		r.adjustDevice(n, g.device, -g.share, -g.memory)
+		fc.adjustDevice(n, g.device, -g.share, -g.memory)
 	}
-	r.undoLog = append(r.undoLog, e)
-	r.markChanged(int(k.node))
-	return len(r.undoLog) - 1, true
+	fc.undoLog = append(fc.undoLog, e)
+	fc.markChanged(int(k.node))
+	return len(fc.undoLog) - 1, true
 }
 
 // placeUnclaimedRanks places the ranks that have no claimed slot. If the job must run within one
 // topology domain, the ranks go to the domain of the claimed slots.
-func (r *schedulingPass) placeUnclaimedRanks(job *Job, slotOf []int, entries []int) bool {
-	rest, ranks := r.unclaimedSubJob(job, slotOf, func(rank int) *Node { return &r.current.free.specs[r.current.free.undoLog[entries[rank]].node] })
-	more, ok := r.freshPlacer().placeGang(&rest)
+func (sp *schedulingPass) placeUnclaimedRanks(job *Job, slotOf []int, entries []int) bool {
+	rest, ranks := sp.unclaimedSubJob(job, slotOf, func(rank int) *Node { return &sp.current.free.specs[sp.current.free.undoLog[entries[rank]].node] })
+	more, ok := sp.freshPlacer().placeGang(&rest)
 	if !ok {
 		return false
 	}
@@ -309,7 +309,7 @@ func (r *schedulingPass) placeUnclaimedRanks(job *Job, slotOf []int, entries []i
 
 // unclaimedSubJob returns a job that consists of the tasks without a claimed slot, and the original
 // ranks of these tasks. nodeOf returns the node of a rank that has a slot.
-func (r *schedulingPass) unclaimedSubJob(job *Job, slotOf []int, nodeOf func(rank int) *Node) (Job, []int) {
+func (sp *schedulingPass) unclaimedSubJob(job *Job, slotOf []int, nodeOf func(rank int) *Node) (Job, []int) {
 	rest := *job
 	rest.Roles = slices.Clone(job.Roles)
 	rest.Rendezvous = job.Rendezvous && slotOf[0] < 0
@@ -345,10 +345,10 @@ func (r *schedulingPass) unclaimedSubJob(job *Job, slotOf []int, nodeOf func(ran
 }
 
 // countStoppingOnClaim returns the number of attempts that are being stopped on the claim's nodes.
-func (r *schedulingPass) countStoppingOnClaim(c *activeClaim) int {
+func (sp *schedulingPass) countStoppingOnClaim(c *activeClaim) int {
 	n := 0
-	for i := range r.snapshot.Running {
-		run := &r.snapshot.Running[i]
+	for i := range sp.snapshot.Running {
+		run := &sp.snapshot.Running[i]
 		if run.Ending && slices.ContainsFunc(run.Slots, func(s Slot) bool {
 			return slices.ContainsFunc(c.Slots, func(k Slot) bool { return k.NodeID == s.NodeID })
 		}) {
@@ -360,7 +360,7 @@ func (r *schedulingPass) countStoppingOnClaim(c *activeClaim) int {
 
 // reserveForUnclaimedRanks reserves capacity for the ranks that a repair claim does not cover. The
 // replacement for the lost slots is then held as it becomes free.
-func (r *schedulingPass) reserveForUnclaimedRanks(job *Job, c *activeClaim) (*backfillReservation, bool) {
+func (sp *schedulingPass) reserveForUnclaimedRanks(job *Job, c *activeClaim) (*backfillReservation, bool) {
 	requested := *job
 	if len(c.Counts) == len(job.Roles) {
 		requested = job.withCounts(c.Counts)
@@ -369,9 +369,9 @@ func (r *schedulingPass) reserveForUnclaimedRanks(job *Job, c *activeClaim) (*ba
 	if missing == 0 {
 		return nil, false
 	}
-	rest, _ := r.unclaimedSubJob(&requested, slotOf, func(rank int) *Node { return &r.current.free.specs[c.parts[slotOf[rank]].node] })
-	rest.WaitedMS = r.policy.HoldAfterMS // the job already waited before its first start
-	k, ok := r.reserveForBlockedJob(&rest)
+	rest, _ := sp.unclaimedSubJob(&requested, slotOf, func(rank int) *Node { return &sp.current.free.specs[c.parts[slotOf[rank]].node] })
+	rest.WaitedMS = sp.policy.HoldAfterMS // the job already waited before its first start
+	k, ok := sp.reserveForBlockedJob(&rest)
 	if ok {
 		k.job = job
 	}

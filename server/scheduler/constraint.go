@@ -63,21 +63,21 @@ func intersectNodeSets(a, b nodeSet) nodeSet {
 	return c
 }
 
-func (r *freeCapacity) emptyNodeSet() nodeSet { return make(nodeSet, r.classes.bitmapWords()) }
+func (fc *freeCapacity) emptyNodeSet() nodeSet { return make(nodeSet, fc.classes.bitmapWords()) }
 
 // excludeNodes returns a copy of s without the nodes that have the given IDs.
-func (r *freeCapacity) excludeNodes(s nodeSet, ids []string) nodeSet {
-	c := r.emptyNodeSet()
+func (fc *freeCapacity) excludeNodes(s nodeSet, ids []string) nodeSet {
+	c := fc.emptyNodeSet()
 	if s == nil {
-		for p := range r.specs {
+		for p := range fc.specs {
 			c[p>>6] |= 1 << (p & 63)
 		}
 	} else {
 		copy(c, s)
 	}
 	for _, id := range ids {
-		if node := r.nodeIndex(id); node >= 0 {
-			p := r.classes.position[node]
+		if node := fc.nodeIndex(id); node >= 0 {
+			p := fc.classes.position[node]
 			c[p>>6] &^= 1 << (p & 63)
 		}
 	}
@@ -85,8 +85,8 @@ func (r *freeCapacity) excludeNodes(s nodeSet, ids []string) nodeSet {
 }
 
 // nodeIndex returns the index of the node with the given ID, or -1 if there is no such node.
-func (r *freeCapacity) nodeIndex(id string) int {
-	at, found := slices.BinarySearchFunc(r.specs, id, func(n Node, id string) int { return strings.Compare(n.ID, id) })
+func (fc *freeCapacity) nodeIndex(id string) int {
+	at, found := slices.BinarySearchFunc(fc.specs, id, func(n Node, id string) int { return strings.Compare(n.ID, id) })
 	if !found {
 		return -1
 	}

@@ -5,44 +5,44 @@ import (
 	"slices"
 )
 
-// chooseDevices selects the devices for one task and appends the grants to r.grants. Whole devices
+// chooseDevices selects the devices for one task and appends the grants to fc.grants. Whole devices
 // are all of the smallest suitable kind, and come from the smallest island or NUMA node that has
 // enough. Fractional shares go to the fullest devices on which they fit.
-func (r *freeCapacity) chooseDevices(node int, s *taskShape) {
+func (fc *freeCapacity) chooseDevices(node int, s *taskShape) {
 	if s.gpus == 0 {
 		return
 	}
-	first := r.nodes[node].firstDevice
-	devices := r.nodeDevices(node)
+	first := fc.nodes[node].firstDevice
+	devices := fc.nodeDevices(node)
 	if s.share != 0 {
 		numa := bestNUMANodeForShares(devices, s)
-		start := len(r.grants)
+		start := len(fc.grants)
 		for range s.gpus {
-			at := r.pickSharedDevice(node, s, func(i int) bool {
-				return r.hasGrantSince(start, first+int32(i)) || (s.numa && devices[i].numa != numa)
+			at := fc.pickSharedDevice(node, s, func(i int) bool {
+				return fc.hasGrantSince(start, first+int32(i)) || (s.numa && devices[i].numa != numa)
 			})
-			r.grants = append(r.grants, deviceGrant{device: first + int32(at), share: devices[at].shareNeeded(s), memory: devices[at].memoryForShare(s)})
+			fc.grants = append(fc.grants, deviceGrant{device: first + int32(at), share: devices[at].shareNeeded(s), memory: devices[at].memoryForShare(s)})
 		}
 		return
 	}
 	reference := &devices[bestDeviceKind(devices, s)]
-	if r.nodes[node].partitioned {
+	if fc.nodes[node].partitioned {
 		for _, at := range pickColocatedDevices(devices, reference, s) {
-			r.grants = append(r.grants, deviceGrant{device: first + int32(at), share: wholeDeviceShare, memory: devices[at].memory})
+			fc.grants = append(fc.grants, deviceGrant{device: first + int32(at), share: wholeDeviceShare, memory: devices[at].memory})
 		}
 		return
 	}
 	left := s.gpus
 	for i := range devices {
 		if d := &devices[i]; left > 0 && d.isFreeAndSameKind(reference) {
-			r.grants = append(r.grants, deviceGrant{device: first + int32(i), share: wholeDeviceShare, memory: d.memory})
+			fc.grants = append(fc.grants, deviceGrant{device: first + int32(i), share: wholeDeviceShare, memory: d.memory})
 			left--
 		}
 	}
 }
 
-func (d *deviceCapacity) isFreeAndSameKind(e *deviceCapacity) bool {
-	return d.available && d.sameKind(e) && d.isFullyFree()
+func (c *deviceCapacity) isFreeAndSameKind(e *deviceCapacity) bool {
+	return c.available && c.sameKind(e) && c.isFullyFree()
 }
 
 // pickColocatedDevices selects free devices of the same kind as reference for one task. It prefers
@@ -151,8 +151,8 @@ func countShareableOnNUMA(devices []deviceCapacity, s *taskShape, numa int16) in
 	return n
 }
 
-func (r *freeCapacity) hasGrantSince(start int, at int32) bool {
-	for _, g := range r.grants[start:] {
+func (fc *freeCapacity) hasGrantSince(start int, at int32) bool {
+	for _, g := range fc.grants[start:] {
 		if g.device == at {
 			return true
 		}

@@ -102,14 +102,14 @@ func (p *Plan) explainFitsButPending(job *Job) PendingReason {
 
 // explainNotReady explains a job that would fit if every registered node were ready and every
 // device were healthy. It returns the zero reason for other jobs.
-func (r *freeCapacity) explainNotReady(job *Job, empty *freeCapacity) PendingReason {
+func (fc *freeCapacity) explainNotReady(job *Job, empty *freeCapacity) PendingReason {
 	if job.Where != nil {
 		defer empty.enableNodes(empty.disableNodesOutside(empty.evaluateCondition(job.Where).nodes))
 	}
 	var unreachable, drained, unfit []string
 	unhealthy := 0
-	for i := range r.specs {
-		n := &r.specs[i]
+	for i := range fc.specs {
+		n := &fc.specs[i]
 		switch {
 		case n.Status != NodeReady:
 			unreachable = append(unreachable, n.displayName())
@@ -128,7 +128,7 @@ func (r *freeCapacity) explainNotReady(job *Job, empty *freeCapacity) PendingRea
 		}
 	}
 	away := humanize.UnavailableNodes(unreachable, drained, unfit)
-	if len(unreachable)+len(drained)+len(unfit) == len(r.specs) {
+	if len(unreachable)+len(drained)+len(unfit) == len(fc.specs) {
 		return PendingReason{Cause: CauseNotReady, Text: "no node is ready: " + away, Remedy: humanize.UnavailableNodesHint(unreachable, drained)}
 	}
 	missing := false
@@ -187,11 +187,11 @@ func (p *Plan) explainRoleShortage(job *Job, role *Role, g *taskGroup) PendingRe
 
 // countFitsByResource returns how many tasks of shape s fit on the usable nodes if only
 // resourceFilters[filter] is considered.
-func (r *freeCapacity) countFitsByResource(s *taskShape, filter int) int64 {
+func (fc *freeCapacity) countFitsByResource(s *taskShape, filter int) int64 {
 	var sum int64
-	for node := range r.nodes {
-		if r.nodes[node].usable {
-			sum += int64(resourceFilters[filter].fit(r, node, s))
+	for node := range fc.nodes {
+		if fc.nodes[node].usable {
+			sum += int64(resourceFilters[filter].fit(fc, node, s))
 		}
 	}
 	return sum
@@ -200,34 +200,34 @@ func (r *freeCapacity) countFitsByResource(s *taskShape, filter int) int64 {
 // maxFreeOnGPUNodes returns the largest free amount of the filter's resource on any node that has
 // devices for a task. short reports whether fewer than count tasks fit when both the devices and
 // that resource are considered.
-func (r *freeCapacity) maxFreeOnGPUNodes(s *taskShape, count, filter int) (highest int64, short bool) {
+func (fc *freeCapacity) maxFreeOnGPUNodes(s *taskShape, count, filter int) (highest int64, short bool) {
 	var sum int64
-	for node := range r.nodes {
-		if !r.nodes[node].usable {
+	for node := range fc.nodes {
+		if !fc.nodes[node].usable {
 			continue
 		}
-		if devices := fitByDevices(r, node, s); devices > 0 {
-			highest = max(highest, scalarResources[filter].free(&r.nodes[node]))
-			sum += int64(min(devices, resourceFilters[filter].fit(r, node, s)))
+		if devices := fitByDevices(fc, node, s); devices > 0 {
+			highest = max(highest, scalarResources[filter].free(&fc.nodes[node]))
+			sum += int64(min(devices, resourceFilters[filter].fit(fc, node, s)))
 		}
 	}
 	return highest, sum < int64(count)
 }
 
 // countFreeDevices returns the number of completely free devices on usable nodes that match s.
-func (r *freeCapacity) countFreeDevices(s *taskShape) int64 {
+func (fc *freeCapacity) countFreeDevices(s *taskShape) int64 {
 	var free int64
-	for i := range r.devices {
-		if d := &r.devices[i]; d.available && d.isFullyFree() && d.matchesShape(s) && r.nodes[r.nodeOfDevice(i)].usable {
+	for i := range fc.devices {
+		if d := &fc.devices[i]; d.available && d.isFullyFree() && d.matchesShape(s) && fc.nodes[fc.nodeOfDevice(i)].usable {
 			free++
 		}
 	}
 	return free
 }
 
-// nodeOfDevice returns the index of the node that contains r.devices[device].
-func (r *freeCapacity) nodeOfDevice(device int) int {
-	node, _ := slices.BinarySearchFunc(r.nodes, int32(device), func(n nodeCapacity, at int32) int {
+// nodeOfDevice returns the index of the node that contains fc.devices[device].
+func (fc *freeCapacity) nodeOfDevice(device int) int {
+	node, _ := slices.BinarySearchFunc(fc.nodes, int32(device), func(n nodeCapacity, at int32) int {
 		if n.endDevice <= at {
 			return -1
 		}
@@ -292,11 +292,11 @@ func (p *Plan) explainResourceShortage(filter int, g *taskGroup) PendingReason {
 
 // prependDiskCleanupHint returns remedy. For a disk shortage, it first adds a hint that names the
 // nodes on which files that belong to no task use disk space.
-func (r *freeCapacity) prependDiskCleanupHint(filter int, remedy string) string {
+func (fc *freeCapacity) prependDiskCleanupHint(filter int, remedy string) string {
 	var nodes []string
-	for i := range r.specs {
-		if taken := r.specs[i].DiskTaken; taken > 0 && filter == filterDisk && r.nodes[i].usable {
-			nodes = append(nodes, r.specs[i].Name+" ("+humanize.Bytes(taken)+")")
+	for i := range fc.specs {
+		if taken := fc.specs[i].DiskTaken; taken > 0 && filter == filterDisk && fc.nodes[i].usable {
+			nodes = append(nodes, fc.specs[i].Name+" ("+humanize.Bytes(taken)+")")
 		}
 	}
 	if len(nodes) == 0 {

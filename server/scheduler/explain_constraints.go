@@ -28,38 +28,38 @@ func checkFeasibleOnSorted(job *Job, nodes []Node) PendingReason {
 	return newFreeCapacity(nodes, ScoreWeights{}, 0, modeRegistered).checkFeasible(job)
 }
 
-// checkFeasible returns a reason if the job provably cannot run on r's nodes. r must be in
+// checkFeasible returns a reason if the job provably cannot run on fc's nodes. fc must be in
 // modeRegistered.
-func (r *freeCapacity) checkFeasible(job *Job) PendingReason {
-	if reason := r.checkResourcesFeasible(job); reason.Cause != CauseNone {
+func (fc *freeCapacity) checkFeasible(job *Job) PendingReason {
+	if reason := fc.checkResourcesFeasible(job); reason.Cause != CauseNone {
 		return reason
 	}
 	if job.Where != nil {
-		some, reason := r.checkWhereFeasible(job)
+		some, reason := fc.checkWhereFeasible(job)
 		if reason.Cause != CauseNone {
 			return reason
 		}
-		r = some
+		fc = some
 	}
-	if reason := r.checkWithinFeasible(job); reason.Cause != CauseNone {
+	if reason := fc.checkWithinFeasible(job); reason.Cause != CauseNone {
 		return reason
 	}
-	return r.checkSpreadFeasible(job)
+	return fc.checkSpreadFeasible(job)
 }
 
 const labelsRemedy = "llmos nodes shows the labels of each node"
 
 // checkWhereFeasible checks the job's resource requests against only the nodes that satisfy
 // job.Where. It also returns a capacity model of these nodes.
-func (r *freeCapacity) checkWhereFeasible(job *Job) (*freeCapacity, PendingReason) {
-	if part := findUnsatisfiableTerm(job.Where, r.specs); part != nil {
+func (fc *freeCapacity) checkWhereFeasible(job *Job) (*freeCapacity, PendingReason) {
+	if part := findUnsatisfiableTerm(job.Where, fc.specs); part != nil {
 		return nil, PendingReason{Cause: CauseConstraint, Field: fieldWhere,
-			Text: fmt.Sprintf("asks for nodes where %s; no node is so%s", part, r.describeLabelValues(part)), Remedy: labelsRemedy}
+			Text: fmt.Sprintf("asks for nodes where %s; no node is so%s", part, fc.describeLabelValues(part)), Remedy: labelsRemedy}
 	}
 	var some []Node
-	for i := range r.specs {
-		if r.specs[i].satisfies(job.Where) {
-			some = append(some, r.specs[i])
+	for i := range fc.specs {
+		if fc.specs[i].satisfies(job.Where) {
+			some = append(some, fc.specs[i])
 		}
 	}
 	if len(some) == 0 {
@@ -77,14 +77,14 @@ func (r *freeCapacity) checkWhereFeasible(job *Job) (*freeCapacity, PendingReaso
 
 // describeLabelValues returns text that lists the values in the cluster of the label that e
 // matches.
-func (r *freeCapacity) describeLabelValues(e *NodeExpr) string {
+func (fc *freeCapacity) describeLabelValues(e *NodeExpr) string {
 	if e.Match == nil || e.Match.Key == nodeDomainLabel {
 		return ""
 	}
 	if e.Match.Key == "gpu_model" {
-		return ", the cluster has " + r.describeGPUInventory()
+		return ", the cluster has " + fc.describeGPUInventory()
 	}
-	names := r.labelDomains(e.Match.Key).names
+	names := fc.labelDomains(e.Match.Key).names
 	if len(names) == 0 {
 		return ", and none has a label " + e.Match.Key
 	}
@@ -92,19 +92,19 @@ func (r *freeCapacity) describeLabelValues(e *NodeExpr) string {
 }
 
 // checkWithinFeasible returns a reason if some role fits in no single domain of job.Within.
-func (r *freeCapacity) checkWithinFeasible(job *Job) PendingReason {
+func (fc *freeCapacity) checkWithinFeasible(job *Job) PendingReason {
 	if job.Within == "" {
 		return PendingReason{}
 	}
-	domains := r.labelDomains(job.Within)
+	domains := fc.labelDomains(job.Within)
 	if len(domains.names) == 0 {
-		return r.missingLabelReason(job.Within, fieldWithin, "asks all tasks within one "+job.Within)
+		return fc.missingLabelReason(job.Within, fieldWithin, "asks all tasks within one "+job.Within)
 	}
-	for i, g := range r.taskGroupsWithCounts(job, minRoleCounts(job)) {
-		fits, at := r.domainWithMostCapacity(domains, &g.shape)
+	for i, g := range fc.taskGroupsWithCounts(job, minRoleCounts(job)) {
+		fits, at := fc.domainWithMostCapacity(domains, &g.shape)
 		if fits < int64(g.count) {
 			return PendingReason{Cause: CauseNeverFits, Field: fieldWithin,
-				Text: fmt.Sprintf("asks %s of %s within one %s; the largest, %s, holds %d", humanize.Plural(int64(g.count), "task"), r.describeTaskRequest(&job.Roles[i], &g.shape),
+				Text: fmt.Sprintf("asks %s of %s within one %s; the largest, %s, holds %d", humanize.Plural(int64(g.count), "task"), fc.describeTaskRequest(&job.Roles[i], &g.shape),
 					job.Within, domains.names[at], fits),
 				Remedy: "ask for fewer or smaller tasks, for a wider domain, or for prefer_within instead"}
 		}
@@ -114,11 +114,11 @@ func (r *freeCapacity) checkWithinFeasible(job *Job) PendingReason {
 
 // domainWithMostCapacity finds the domain whose usable nodes fit the most tasks of shape s. It
 // returns the task count and the index of the domain.
-func (r *freeCapacity) domainWithMostCapacity(domains *topologyDomains, s *taskShape) (highest int64, at int) {
+func (fc *freeCapacity) domainWithMostCapacity(domains *topologyDomains, s *taskShape) (highest int64, at int) {
 	fits := make([]int64, len(domains.names))
 	for node, domain := range domains.domainOfNode {
 		if domain >= 0 {
-			fits[domain] += int64(r.tasksThatFit(node, s))
+			fits[domain] += int64(fc.tasksThatFit(node, s))
 		}
 	}
 	for i := range fits {
@@ -129,34 +129,34 @@ func (r *freeCapacity) domainWithMostCapacity(domains *topologyDomains, s *taskS
 	return highest, at
 }
 
-func (r *freeCapacity) missingLabelReason(label, field, request string) PendingReason {
+func (fc *freeCapacity) missingLabelReason(label, field, request string) PendingReason {
 	return PendingReason{Cause: CauseConstraint, Field: field, Text: fmt.Sprintf("%s; no node has a label %s", request, label),
 		Remedy: "llmos nodes shows the labels of each node"}
 }
 
 // checkSpreadFeasible returns a reason if some role cannot be spread over the domains of
 // job.Spread. If job.Within is set, the spread must be possible inside one domain of that label.
-func (r *freeCapacity) checkSpreadFeasible(job *Job) PendingReason {
+func (fc *freeCapacity) checkSpreadFeasible(job *Job) PendingReason {
 	if job.Spread == "" {
 		return PendingReason{}
 	}
-	if len(r.labelDomains(job.Spread).names) == 0 {
-		return r.missingLabelReason(job.Spread, fieldSpread, "asks to be spread over "+job.Spread)
+	if len(fc.labelDomains(job.Spread).names) == 0 {
+		return fc.missingLabelReason(job.Spread, fieldSpread, "asks to be spread over "+job.Spread)
 	}
 	if len(job.Near)+len(job.Apart)+len(job.Avoid) > 0 {
 		return PendingReason{} // excluding nodes may remove the domains that prevent the spread
 	}
 	places := []nodeSet{nil}
 	if job.Within != "" {
-		within := r.labelDomains(job.Within)
+		within := fc.labelDomains(job.Within)
 		places = places[:0]
 		for at := range within.names {
-			places = append(places, within.nodesIn(r, at))
+			places = append(places, within.nodesIn(fc, at))
 		}
 	}
 	var reason PendingReason
 	for _, nodes := range places {
-		if reason = r.explainUnevenSpread(job, nodes); reason.Cause == CauseNone {
+		if reason = fc.explainUnevenSpread(job, nodes); reason.Cause == CauseNone {
 			return reason
 		}
 	}
@@ -166,10 +166,10 @@ func (r *freeCapacity) checkSpreadFeasible(job *Job) PendingReason {
 
 // explainUnevenSpread returns a reason for the first role that cannot be spread over the domains of
 // the given nodes, or the zero reason if every role can be spread.
-func (r *freeCapacity) explainUnevenSpread(job *Job, nodes nodeSet) PendingReason {
-	domains := r.labelDomains(job.Spread)
-	g := &gangPlacement{gangPlacer: newGangPlacer(r), constraints: &placementConstraints{constraintKey: constraintKey{spread: job.Spread, skew: max(1, job.Skew)}}}
-	for i, group := range r.taskGroupsWithCounts(job, minRoleCounts(job)) {
+func (fc *freeCapacity) explainUnevenSpread(job *Job, nodes nodeSet) PendingReason {
+	domains := fc.labelDomains(job.Spread)
+	g := &gangPlacement{gangPlacer: newGangPlacer(fc), constraints: &placementConstraints{constraintKey: constraintKey{spread: job.Spread, skew: max(1, job.Skew)}}}
+	for i, group := range fc.taskGroupsWithCounts(job, minRoleCounts(job)) {
 		list, ok := g.splitAcrossDomains(domains, &group, nodes)
 		if ok {
 			continue
@@ -181,7 +181,7 @@ func (r *freeCapacity) explainUnevenSpread(job *Job, nodes nodeSet) PendingReaso
 		}
 		return PendingReason{Cause: CauseConstraint, Field: fieldSpread,
 			Text: fmt.Sprintf("asks %s of %s spread over %s, at most %d more on one than on another; %s",
-				humanize.Plural(int64(group.count), "task"), r.describeTaskRequest(&job.Roles[i], &group.shape), job.Spread, g.constraints.skew, detail),
+				humanize.Plural(int64(group.count), "task"), fc.describeTaskRequest(&job.Roles[i], &group.shape), job.Spread, g.constraints.skew, detail),
 			Remedy: "ask for fewer tasks or a larger spread_skew"}
 	}
 	return PendingReason{}
@@ -277,22 +277,22 @@ func describeNodeConstraints(job *Job) string {
 
 // disableNodesOutside marks the usable nodes that are not in the set as unusable. It returns the
 // affected nodes, for enableNodes.
-func (r *freeCapacity) disableNodesOutside(nodes nodeSet) []int32 {
+func (fc *freeCapacity) disableNodesOutside(nodes nodeSet) []int32 {
 	var closed []int32
-	for node := range r.nodes {
-		if n := &r.nodes[node]; n.usable && !nodes.has(r, node) {
+	for node := range fc.nodes {
+		if n := &fc.nodes[node]; n.usable && !nodes.has(fc, node) {
 			n.usable = false
-			r.markChanged(node)
+			fc.markChanged(node)
 			closed = append(closed, int32(node))
 		}
 	}
 	return closed
 }
 
-func (r *freeCapacity) enableNodes(closed []int32) {
+func (fc *freeCapacity) enableNodes(closed []int32) {
 	for _, node := range closed {
-		r.nodes[node].usable = true
-		r.markChanged(int(node))
+		fc.nodes[node].usable = true
+		fc.markChanged(int(node))
 	}
 }
 

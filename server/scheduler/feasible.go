@@ -71,20 +71,20 @@ func noNodesReason() PendingReason {
 		Remedy: "start an agent on a host: llmos agent --join ADDRESS --token TOKEN"}
 }
 
-// checkResourcesFeasible returns a reason if the job's resource requests provably exceed r, which
+// checkResourcesFeasible returns a reason if the job's resource requests provably exceed fc, which
 // must be in modeRegistered.
-func (r *freeCapacity) checkResourcesFeasible(job *Job) PendingReason {
-	groups := r.taskGroupsWithCounts(job, minRoleCounts(job))
+func (fc *freeCapacity) checkResourcesFeasible(job *Job) PendingReason {
+	groups := fc.taskGroupsWithCounts(job, minRoleCounts(job))
 	for i := range groups {
 		role := &job.Roles[i]
-		if reason := r.checkTaskFeasible(job, role, &groups[i].shape); reason.Cause != CauseNone {
+		if reason := fc.checkTaskFeasible(job, role, &groups[i].shape); reason.Cause != CauseNone {
 			return reason
 		}
-		if reason := r.checkRoleFeasible(job, role, &groups[i]); reason.Cause != CauseNone {
+		if reason := fc.checkRoleFeasible(job, role, &groups[i]); reason.Cause != CauseNone {
 			return reason
 		}
 	}
-	return r.checkTotalsFeasible(groups)
+	return fc.checkTotalsFeasible(groups)
 }
 
 // requestSentencePrefix returns the start of a sentence about the request of one task of role.
@@ -100,15 +100,15 @@ func requestSentencePrefix(job *Job, role *Role) string {
 }
 
 // checkTaskFeasible returns a reason if a single task of role fits on no node.
-func (r *freeCapacity) checkTaskFeasible(job *Job, role *Role, s *taskShape) PendingReason {
+func (fc *freeCapacity) checkTaskFeasible(job *Job, role *Role, s *taskShape) PendingReason {
 	var admitted [filterContainerRuntime + 1]bool // by filter: whether some node passes that filter
-	for node := range r.nodes {
-		if r.tasksThatFit(node, s) > 0 {
+	for node := range fc.nodes {
+		if fc.tasksThatFit(node, s) > 0 {
 			return PendingReason{}
 		}
 		for i := range resourceFilters {
 			if !admitted[i] {
-				admitted[i] = resourceFilters[i].fit(r, node, s) > 0
+				admitted[i] = resourceFilters[i].fit(fc, node, s) > 0
 			}
 		}
 	}
@@ -118,26 +118,26 @@ func (r *freeCapacity) checkTaskFeasible(job *Job, role *Role, s *taskShape) Pen
 		}
 		switch i {
 		case filterDevices:
-			return r.explainInfeasibleDevices(job, role, s)
+			return fc.explainInfeasibleDevices(job, role, s)
 		case filterContainerRuntime:
 			return PendingReason{Cause: CauseContainerRuntime, Text: "has an image, and no node has a container engine that answers",
 				Remedy: "install or start Docker, Podman or Apptainer on a node, or name its socket with llmos agent --engine"}
 		}
 		q := scalarResources[i]
-		largest, total := r.maxAndTotalFree(q)
+		largest, total := fc.maxAndTotalFree(q)
 		return neverFitsReason(fmt.Sprintf("%s %s; the largest node has %s, the cluster %s", requestSentencePrefix(job, role), q.format(q.requested(s)), q.format(largest), q.format(total)),
-			r.reservedMemoryHint(i, s)+"ask less of one task, and spread the work over more tasks")
+			fc.reservedMemoryHint(i, s)+"ask less of one task, and spread the work over more tasks")
 	}
-	return neverFitsReason(fmt.Sprintf("%s %s together; no node has all of it", requestSentencePrefix(job, role), r.describeTaskRequest(role, s)),
+	return neverFitsReason(fmt.Sprintf("%s %s together; no node has all of it", requestSentencePrefix(job, role), fc.describeTaskRequest(role, s)),
 		"ask less beside what is scarce; llmos nodes shows what each node has")
 }
 
 // reservedMemoryHint returns a prefix for a remedy. The prefix names a node on which the task would
 // fit without the memory that the node reserves for the system. The result is empty if there is no
 // such node.
-func (r *freeCapacity) reservedMemoryHint(filter int, s *taskShape) string {
-	for i := range r.specs {
-		if n := &r.specs[i]; filter == filterMemory && s.memory <= n.Memory+n.MemReserved {
+func (fc *freeCapacity) reservedMemoryHint(filter int, s *taskShape) string {
+	for i := range fc.specs {
+		if n := &fc.specs[i]; filter == filterMemory && s.memory <= n.Memory+n.MemReserved {
 			return fmt.Sprintf("node %s has %s and keeps %s for itself: ask for at most %s, or ", n.Name, humanize.Bytes(n.Memory+n.MemReserved), humanize.Bytes(n.MemReserved), humanize.Bytes(n.Memory))
 		}
 	}
@@ -149,7 +149,7 @@ func neverFitsReason(text, remedy string) PendingReason {
 }
 
 // describeTaskRequest formats the resources that a task requests.
-func (r *freeCapacity) describeTaskRequest(role *Role, s *taskShape) string {
+func (fc *freeCapacity) describeTaskRequest(role *Role, s *taskShape) string {
 	text := ""
 	if s.gpus > 0 {
 		text = describeDeviceRequest(role) + ", "
@@ -198,16 +198,16 @@ func gpuModelLabel(model string) string {
 	return model + " GPU"
 }
 
-func (r *freeCapacity) explainInfeasibleDevices(job *Job, role *Role, s *taskShape) PendingReason {
+func (fc *freeCapacity) explainInfeasibleDevices(job *Job, role *Role, s *taskShape) PendingReason {
 	prefix := requestSentencePrefix(job, role)
-	largest, total := r.countMatchingDevices(s)
-	whole, sliced := r.matchingDeviceForms(&role.Task)
+	largest, total := fc.countMatchingDevices(s)
+	whole, sliced := fc.matchingDeviceForms(&role.Task)
 	switch {
-	case len(r.models) == 0:
+	case len(fc.models) == 0:
 		return neverFitsReason(fmt.Sprintf("%s %s; no node has any", prefix, describeDeviceRequest(role)),
 			"add a node with GPUs, or ask for none")
 	case s.model == noModel:
-		return PendingReason{Cause: CauseNoModel, Text: fmt.Sprintf("%s %s; no node has that model, the cluster has %s", prefix, describeDeviceRequest(role), r.describeGPUInventory()),
+		return PendingReason{Cause: CauseNoModel, Text: fmt.Sprintf("%s %s; no node has that model, the cluster has %s", prefix, describeDeviceRequest(role), fc.describeGPUInventory()),
 			Remedy: "ask for one of the models that llmos nodes shows, or leave gpu_model out"}
 	case total == 0 && role.Task.usesMIG():
 		return neverFitsReason(fmt.Sprintf("%s %s; no node has a slice of that profile", prefix, describeDeviceRequest(role)),
@@ -222,7 +222,7 @@ func (r *freeCapacity) explainInfeasibleDevices(job *Job, role *Role, s *taskSha
 		return neverFitsReason(fmt.Sprintf("%s %s; all that the cluster has are TPUs", prefix, describeDeviceRequest(role)),
 			"name only TPUs as gpu_model to use them, or add a node with GPUs")
 	case total == 0:
-		return neverFitsReason(fmt.Sprintf("%s %s of GPU memory on a device; the largest has %s", prefix, humanize.Bytes(s.gpuMemory), humanize.Bytes(r.maxDeviceMemory(s.model))),
+		return neverFitsReason(fmt.Sprintf("%s %s of GPU memory on a device; the largest has %s", prefix, humanize.Bytes(s.gpuMemory), humanize.Bytes(fc.maxDeviceMemory(s.model))),
 			"ask for less gpu_memory, or for another gpu_model")
 	}
 	return neverFitsReason(fmt.Sprintf("%s %s; the largest node has %d, the cluster %d", prefix, describeDeviceRequest(role), largest, total),
@@ -231,12 +231,12 @@ func (r *freeCapacity) explainInfeasibleDevices(job *Job, role *Role, s *taskSha
 
 // matchingDeviceForms reports whether the devices of the models that t accepts include whole GPUs
 // and MIG slices. If both results are false, any matching devices are TPUs.
-func (r *freeCapacity) matchingDeviceForms(t *TaskRequest) (whole, sliced bool) {
-	for i := range r.kinds {
-		k := &r.kinds[i]
-		named := t.Model == "" || t.Model == r.models[k.model]
+func (fc *freeCapacity) matchingDeviceForms(t *TaskRequest) (whole, sliced bool) {
+	for i := range fc.kinds {
+		k := &fc.kinds[i]
+		named := t.Model == "" || t.Model == fc.models[k.model]
 		if t.Models != nil {
-			named = slices.Contains(t.Models, r.models[k.model])
+			named = slices.Contains(t.Models, fc.models[k.model])
 		}
 		whole = whole || named && k.profile == ""
 		sliced = sliced || named && k.profile != "" && k.profile != ProfileTPU
@@ -246,10 +246,10 @@ func (r *freeCapacity) matchingDeviceForms(t *TaskRequest) (whole, sliced bool) 
 
 // countMatchingDevices returns the largest number of devices that match s on one node, and the
 // total across all nodes.
-func (r *freeCapacity) countMatchingDevices(s *taskShape) (largest, total int64) {
-	for node := range r.nodes {
+func (fc *freeCapacity) countMatchingDevices(s *taskShape) (largest, total int64) {
+	for node := range fc.nodes {
 		var here int64
-		for _, d := range r.nodeDevices(node) {
+		for _, d := range fc.nodeDevices(node) {
 			if d.matchesShape(s) {
 				here++
 			}
@@ -259,9 +259,9 @@ func (r *freeCapacity) countMatchingDevices(s *taskShape) (largest, total int64)
 	return largest, total
 }
 
-func (r *freeCapacity) maxDeviceMemory(model int16) int64 {
+func (fc *freeCapacity) maxDeviceMemory(model int16) int64 {
 	var highest int64
-	for _, k := range r.kinds {
+	for _, k := range fc.kinds {
 		if model == anyModel || k.model == model {
 			highest = max(highest, k.memory)
 		}
@@ -271,15 +271,15 @@ func (r *freeCapacity) maxDeviceMemory(model int16) int64 {
 
 // describeGPUInventory formats the cluster's device models with their counts. MIG slices are not
 // counted as devices.
-func (r *freeCapacity) describeGPUInventory() string {
-	counts := make([]int64, len(r.models))
-	for i := range r.devices {
-		if k := r.devices[i].kind; k < 0 || r.kinds[k].profile == "" || r.kinds[k].profile == ProfileTPU {
-			counts[r.devices[i].model]++
+func (fc *freeCapacity) describeGPUInventory() string {
+	counts := make([]int64, len(fc.models))
+	for i := range fc.devices {
+		if k := fc.devices[i].kind; k < 0 || fc.kinds[k].profile == "" || fc.kinds[k].profile == ProfileTPU {
+			counts[fc.devices[i].model]++
 		}
 	}
 	var parts []string
-	for i, name := range r.models {
+	for i, name := range fc.models {
 		if counts[i] == 0 {
 			parts = append(parts, "MIG slices of "+name)
 			continue
@@ -291,8 +291,8 @@ func (r *freeCapacity) describeGPUInventory() string {
 
 // checkRoleFeasible returns a reason if the nodes cannot fit all tasks of one role at the same
 // time.
-func (r *freeCapacity) checkRoleFeasible(job *Job, role *Role, g *taskGroup) PendingReason {
-	fits := r.countFitsUpTo(&g.shape, int64(g.count))
+func (fc *freeCapacity) checkRoleFeasible(job *Job, role *Role, g *taskGroup) PendingReason {
+	fits := fc.countFitsUpTo(&g.shape, int64(g.count))
 	if fits >= int64(g.count) {
 		return PendingReason{}
 	}
@@ -301,28 +301,28 @@ func (r *freeCapacity) checkRoleFeasible(job *Job, role *Role, g *taskGroup) Pen
 		prefix = "role " + role.Name + ": "
 	}
 	s := &g.shape
-	if _, total := r.countMatchingDevices(s); s.gpus > 0 && s.share == 0 && total < int64(g.count)*int64(s.gpus) {
+	if _, total := fc.countMatchingDevices(s); s.gpus > 0 && s.share == 0 && total < int64(g.count)*int64(s.gpus) {
 		all := int64(g.count) * int64(s.gpus)
 		return neverFitsReason(fmt.Sprintf("%sasks %s in all, %d tasks of %d; the cluster has %d", prefix, humanize.GPUCount(all, role.Task.describeDeviceType()), g.count, s.gpus, total),
 			fmt.Sprintf("ask for fewer tasks, or add nodes with %s", humanize.GPUCount(all-total, role.Task.describeDeviceType())))
 	}
-	return neverFitsReason(fmt.Sprintf("%sasks %d tasks of %s at once; the cluster's nodes hold at most %d", prefix, g.count, r.describeTaskRequest(role, s), fits),
+	return neverFitsReason(fmt.Sprintf("%sasks %d tasks of %s at once; the cluster's nodes hold at most %d", prefix, g.count, fc.describeTaskRequest(role, s), fits),
 		"ask for fewer or smaller tasks, or add nodes")
 }
 
 // countFitsUpTo returns how many tasks of shape s fit on the nodes. It stops counting once the
 // count reaches sufficient.
-func (r *freeCapacity) countFitsUpTo(s *taskShape, sufficient int64) int64 {
+func (fc *freeCapacity) countFitsUpTo(s *taskShape, sufficient int64) int64 {
 	var fits int64
-	for node := 0; node < len(r.nodes) && fits < sufficient; node++ {
-		fits += int64(r.tasksThatFit(node, s))
+	for node := 0; node < len(fc.nodes) && fits < sufficient; node++ {
+		fits += int64(fc.tasksThatFit(node, s))
 	}
 	return fits
 }
 
 // checkTotalsFeasible returns a reason if the summed requests of all roles exceed the cluster's
 // capacity.
-func (r *freeCapacity) checkTotalsFeasible(groups []taskGroup) PendingReason {
+func (fc *freeCapacity) checkTotalsFeasible(groups []taskGroup) PendingReason {
 	if len(groups) < 2 {
 		return PendingReason{}
 	}
@@ -330,8 +330,8 @@ func (r *freeCapacity) checkTotalsFeasible(groups []taskGroup) PendingReason {
 	for _, g := range groups {
 		share += int64(g.count) * g.shape.totalDeviceShare()
 	}
-	for i := range r.nodes {
-		free += r.nodes[i].freeShare
+	for i := range fc.nodes {
+		free += fc.nodes[i].freeShare
 	}
 	if share > free {
 		return neverFitsReason(fmt.Sprintf("its roles ask %s GPUs together; the cluster has %s", humanize.Thousandths(share), humanize.Thousandths(free)),
@@ -343,7 +343,7 @@ func (r *freeCapacity) checkTotalsFeasible(groups []taskGroup) PendingReason {
 		for _, g := range groups {
 			requested += int64(g.count) * q.requested(&g.shape)
 		}
-		if _, total := r.maxAndTotalFree(q); requested > total {
+		if _, total := fc.maxAndTotalFree(q); requested > total {
 			return neverFitsReason(fmt.Sprintf("its roles ask %s together; the cluster has %s", q.format(requested), q.format(total)),
 				"ask for fewer tasks, or add nodes")
 		}
@@ -374,10 +374,10 @@ var scalarResources = [...]scalarResource{
 
 // maxAndTotalFree returns the largest free amount of q on one usable node, and the sum over all
 // usable nodes.
-func (r *freeCapacity) maxAndTotalFree(q scalarResource) (highest, total int64) {
-	for i := range r.nodes {
-		if r.nodes[i].usable {
-			free := max(0, q.free(&r.nodes[i]))
+func (fc *freeCapacity) maxAndTotalFree(q scalarResource) (highest, total int64) {
+	for i := range fc.nodes {
+		if fc.nodes[i].usable {
+			free := max(0, q.free(&fc.nodes[i]))
 			highest = max(highest, free)
 			total = min(total, math.MaxInt64-free) + free // saturate, because unaccounted disk is huge
 		}

@@ -82,8 +82,8 @@ const (
 
 // tasksThatFit returns how many tasks of shape s currently fit on the node, at most
 // maxTasksPerNode.
-func (r *freeCapacity) tasksThatFit(node int, s *taskShape) int32 {
-	if !r.nodes[node].usable {
+func (fc *freeCapacity) tasksThatFit(node int, s *taskShape) int32 {
+	if !fc.nodes[node].usable {
 		return 0
 	}
 	lowest, requested := int32(maxTasksPerNode), resourceFilters
@@ -91,7 +91,7 @@ func (r *freeCapacity) tasksThatFit(node int, s *taskShape) int32 {
 		requested = resourceFilters[:filterDisk]
 	}
 	for i := range requested {
-		if lowest = min(lowest, resourceFilters[i].fit(r, node, s)); lowest <= 0 {
+		if lowest = min(lowest, resourceFilters[i].fit(fc, node, s)); lowest <= 0 {
 			return 0
 		}
 	}
@@ -217,32 +217,32 @@ func sharedFitUpperBound(devices []deviceCapacity, s *taskShape) (total int32) {
 }
 
 // matchesShape reports whether s accepts the device's kind.
-func (d *deviceCapacity) matchesShape(s *taskShape) bool { return s.kinds.has(d.kind) }
+func (c *deviceCapacity) matchesShape(s *taskShape) bool { return s.kinds.has(c.kind) }
 
-func (d *deviceCapacity) sameKind(e *deviceCapacity) bool { return d.kind == e.kind }
+func (c *deviceCapacity) sameKind(e *deviceCapacity) bool { return c.kind == e.kind }
 
-func (d *deviceCapacity) isFullyFree() bool {
-	return d.shareFree == wholeDeviceShare && d.memFree == d.memory
+func (c *deviceCapacity) isFullyFree() bool {
+	return c.shareFree == wholeDeviceShare && c.memFree == c.memory
 }
 
 // sharedTasksThatFit returns how many shares of the fractional shape s fit on the device.
-func (d *deviceCapacity) sharedTasksThatFit(s *taskShape) int32 {
-	part := d.shareNeeded(s)
-	if d.shareFree < part || !d.matchesShape(s) {
+func (c *deviceCapacity) sharedTasksThatFit(s *taskShape) int32 {
+	part := c.shareNeeded(s)
+	if c.shareFree < part || !c.matchesShape(s) {
 		return 0
 	}
-	return min(d.shareFree/part, countFits(d.memFree, d.memoryForShare(s)))
+	return min(c.shareFree/part, countFits(c.memFree, c.memoryForShare(s)))
 }
 
 // shareNeeded returns the thousandths of the device that a task of the fractional shape s uses.
-func (d *deviceCapacity) shareNeeded(s *taskShape) int32 {
-	return taskconventions.EffectiveGPUShare(s.share, s.gpuMemory, d.memory)
+func (c *deviceCapacity) shareNeeded(s *taskShape) int32 {
+	return taskconventions.EffectiveGPUShare(s.share, s.gpuMemory, c.memory)
 }
 
 // memoryForShare returns the device memory that is granted to a task of the fractional shape s.
-func (d *deviceCapacity) memoryForShare(s *taskShape) int64 {
+func (c *deviceCapacity) memoryForShare(s *taskShape) int64 {
 	if s.gpuMemory > 0 {
 		return s.gpuMemory
 	}
-	return d.memory * int64(s.share) / wholeDeviceShare
+	return c.memory * int64(s.share) / wholeDeviceShare
 }

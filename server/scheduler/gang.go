@@ -93,13 +93,13 @@ func (p *gangPlacer) placePreferringOneModel(d *placementConstraints, groups []t
 	return p.placeGroups(d, groups)
 }
 
-func (r *freeCapacity) taskGroups(job *Job) []taskGroup { return r.taskGroupsWithCounts(job, nil) }
+func (fc *freeCapacity) taskGroups(job *Job) []taskGroup { return fc.taskGroupsWithCounts(job, nil) }
 
-func (r *freeCapacity) taskGroupsWithCounts(job *Job, counts []int32) []taskGroup {
-	return r.appendTaskGroups(make([]taskGroup, 0, len(job.Roles)), job, counts)
+func (fc *freeCapacity) taskGroupsWithCounts(job *Job, counts []int32) []taskGroup {
+	return fc.appendTaskGroups(make([]taskGroup, 0, len(job.Roles)), job, counts)
 }
 
-func (r *freeCapacity) appendTaskGroups(groups []taskGroup, job *Job, counts []int32) []taskGroup {
+func (fc *freeCapacity) appendTaskGroups(groups []taskGroup, job *Job, counts []int32) []taskGroup {
 	rendezvous := job.Rendezvous && (counts == nil || hasMultipleTasks(counts))
 	rank := 0
 	for i := range job.Roles {
@@ -108,7 +108,7 @@ func (r *freeCapacity) appendTaskGroups(groups []taskGroup, job *Job, counts []i
 		if counts != nil {
 			count = int(counts[i])
 		}
-		s := r.shapeForRequest(&role.Task)
+		s := fc.shapeForRequest(&role.Task)
 		groups = append(groups, taskGroup{shape: s, kinds: s.kinds, count: count, firstRank: rank, rendezvous: rendezvous && rank == 0})
 		rank += count
 	}
@@ -117,13 +117,13 @@ func (r *freeCapacity) appendTaskGroups(groups []taskGroup, job *Job, counts []i
 
 // candidateModels returns the device models to try one at a time, smallest memory first. It returns
 // nil if the gang cannot end up with mixed models.
-func (r *freeCapacity) candidateModels(groups []taskGroup) []int16 {
+func (fc *freeCapacity) candidateModels(groups []taskGroup) []int16 {
 	tasks := 0
 	var models []int16
 	for i := range groups {
 		if s := &groups[i].shape; s.gpus > 0 && s.model < 0 {
 			tasks += groups[i].count
-			for _, m := range r.acceptedModels(s) {
+			for _, m := range fc.acceptedModels(s) {
 				if !slices.Contains(models, m) {
 					models = append(models, m)
 				}
@@ -136,11 +136,11 @@ func (r *freeCapacity) candidateModels(groups []taskGroup) []int16 {
 	return models
 }
 
-func (r *freeCapacity) restrictGroupsToModel(groups []taskGroup, model int16) []taskGroup {
+func (fc *freeCapacity) restrictGroupsToModel(groups []taskGroup, model int16) []taskGroup {
 	groups = slices.Clone(groups)
 	for i := range groups {
 		if s := &groups[i].shape; s.gpus > 0 && s.model < 0 {
-			*s = r.restrictShapeToModel(*s, model)
+			*s = fc.restrictShapeToModel(*s, model)
 		}
 	}
 	return groups
@@ -309,8 +309,8 @@ func (g *gangPlacement) pickAlreadyUsedNode(x *shapeIndex, nodes nodeSet) int {
 
 // limitTasksByPorts reduces tasks until the node has enough ports for the tasks plus the given
 // number of extra ports.
-func (r *freeCapacity) limitTasksByPorts(node int, s *taskShape, tasks int, more int32) int {
-	for tasks > 0 && int64(r.nodes[node].ports) < int64(tasks)*int64(s.ports)+int64(more) {
+func (fc *freeCapacity) limitTasksByPorts(node int, s *taskShape, tasks int, more int32) int {
+	for tasks > 0 && int64(fc.nodes[node].ports) < int64(tasks)*int64(s.ports)+int64(more) {
 		tasks--
 	}
 	return tasks

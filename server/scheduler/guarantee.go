@@ -4,28 +4,28 @@ import "llmos/server/scheduler/fairshare"
 
 // initGuarantees prepares the data that isProtectedByGuarantee uses. Without quotas, no attempt is
 // protected.
-func (a *preemptionSearch) initGuarantees() {
-	if !a.order.tree.HasLimits() {
+func (s *preemptionSearch) initGuarantees() {
+	if !s.order.tree.HasLimits() {
 		return
 	}
-	if a.guarantees == nil {
-		a.schedulingPass.guarantees = a.order.tree.ComputeGuarantees(a.fairshareAttempts())
+	if s.guarantees == nil {
+		s.schedulingPass.guarantees = s.order.tree.ComputeGuarantees(s.fairshareAttempts())
 	}
-	a.claimant = a.guarantees.NewPreemptor(a.leaf, a.demand, a.job.Priority, a.effectiveIndex(a.job.Index))
-	a.uncontended = a.isOnlyContendingQueue()
+	s.claimant = s.guarantees.NewPreemptor(s.leaf, s.demand, s.job.Priority, s.effectiveIndex(s.job.Index))
+	s.uncontended = s.isOnlyContendingQueue()
 }
 
 // isOnlyContendingQueue reports whether no other queue has pending, stopping or borrowing jobs. In
 // that case no queue competes for the capacity that the job would borrow, so only rank decides
 // preemption within the job's queue.
-func (a *preemptionSearch) isOnlyContendingQueue() bool {
-	for _, leaf := range a.order.leaf {
-		if leaf != a.leaf {
+func (s *preemptionSearch) isOnlyContendingQueue() bool {
+	for _, leaf := range s.order.leaf {
+		if leaf != s.leaf {
 			return false
 		}
 	}
-	for at := range a.snapshot.Running {
-		if leaf := a.usage.attemptLeaf(at); leaf != a.leaf && (a.snapshot.Running[at].Ending || !a.guarantees.IsFullyProtected(at, a.leaf)) {
+	for at := range s.snapshot.Running {
+		if leaf := s.usage.attemptLeaf(at); leaf != s.leaf && (s.snapshot.Running[at].Ending || !s.guarantees.IsFullyProtected(at, s.leaf)) {
 			return false
 		}
 	}
@@ -35,12 +35,12 @@ func (a *preemptionSearch) isOnlyContendingQueue() bool {
 // isProtectedByGuarantee reports whether a queue's guarantee protects running attempt at from
 // preemption by the job. If shrink is true, the result applies to the part above an elastic
 // attempt's minimum size.
-func (a *preemptionSearch) isProtectedByGuarantee(at int, shrink bool) bool {
-	return a.guarantees != nil && a.guarantees.ProtectsFrom(at, shrink, a.claimant) && !(a.uncontended && a.usage.attemptLeaf(at) == a.leaf)
+func (s *preemptionSearch) isProtectedByGuarantee(at int, shrink bool) bool {
+	return s.guarantees != nil && s.guarantees.ProtectsFrom(at, shrink, s.claimant) && !(s.uncontended && s.usage.attemptLeaf(at) == s.leaf)
 }
 
-func (r *schedulingPass) effectiveIndex(index float64) float64 {
-	if r.policy.Order != OrderIndex {
+func (sp *schedulingPass) effectiveIndex(index float64) float64 {
+	if sp.policy.Order != OrderIndex {
 		return 0
 	}
 	return index
@@ -48,15 +48,15 @@ func (r *schedulingPass) effectiveIndex(index float64) float64 {
 
 // fairshareAttempts converts the running attempts for package fairshare, keeping the indexes.
 // Attempts that are being stopped get a zero entry.
-func (r *schedulingPass) fairshareAttempts() []fairshare.Attempt {
-	attempts := make([]fairshare.Attempt, len(r.snapshot.Running))
-	for at := range r.snapshot.Running {
-		run := &r.snapshot.Running[at]
+func (sp *schedulingPass) fairshareAttempts() []fairshare.Attempt {
+	attempts := make([]fairshare.Attempt, len(sp.snapshot.Running))
+	for at := range sp.snapshot.Running {
+		run := &sp.snapshot.Running[at]
 		if run.Ending {
 			continue
 		}
-		attempts[at] = fairshare.Attempt{Leaf: r.usage.attemptLeaf(at), Demand: r.usage.attempts[at].demand, Priority: run.Priority,
-			Index: r.effectiveIndex(run.Index), PreemptionCost: r.preemptionCost(run)}
+		attempts[at] = fairshare.Attempt{Leaf: sp.usage.attemptLeaf(at), Demand: sp.usage.attempts[at].demand, Priority: run.Priority,
+			Index: sp.effectiveIndex(run.Index), PreemptionCost: sp.preemptionCost(run)}
 		if lowest := run.minRoleCounts(); lowest != nil {
 			d := slotsDemand(claimForShrink(run, lowest, run.roleCounts()).Slots)
 			attempts[at].MinDemand = &d

@@ -20,8 +20,8 @@ type nodeClass struct {
 // contains no node names or interned indexes, so equal states have equal hashes in every pass.
 type nodeStateHash [2]uint64
 
-func (f nodeStateHash) less(g nodeStateHash) bool {
-	return f[0] < g[0] || (f[0] == g[0] && f[1] < g[1])
+func (h nodeStateHash) less(g nodeStateHash) bool {
+	return h[0] < g[0] || (h[0] == g[0] && h[1] < g[1])
 }
 
 // nodeClassTable holds the node classes of a freeCapacity, and a log of activated classes that
@@ -136,17 +136,17 @@ func (c *nodeClassTable) firstNode(at int32) int {
 }
 
 // reclassifyChangedNodes moves each changed node to the class that matches its free resources.
-func (r *freeCapacity) reclassifyChangedNodes() {
-	for _, node := range r.changed {
-		n := &r.nodes[node]
+func (fc *freeCapacity) reclassifyChangedNodes() {
+	for _, node := range fc.changed {
+		n := &fc.nodes[node]
 		n.changed = false
 		if !n.usable {
-			r.classes.removeNode(int(node))
+			fc.classes.removeNode(int(node))
 			continue
 		}
-		r.classes.moveNode(int(node), r.nodeFingerprint(int(node)))
+		fc.classes.moveNode(int(node), fc.nodeFingerprint(int(node)))
 	}
-	r.changed = r.changed[:0]
+	fc.changed = fc.changed[:0]
 }
 
 // maxDistinctFreePorts caps the free port count in a fingerprint. Nodes with at least this many
@@ -155,8 +155,8 @@ const maxDistinctFreePorts = 1024
 
 // nodeFingerprint hashes the current state of a node. The order of devices with the same kind and
 // locality does not affect the hash.
-func (r *freeCapacity) nodeFingerprint(node int) nodeStateHash {
-	n := &r.nodes[node]
+func (fc *freeCapacity) nodeFingerprint(node int) nodeStateHash {
+	n := &fc.nodes[node]
 	f := n.static
 	f.add(uint64(n.cpu), 1)
 	f.add(uint64(n.memory), 2)
@@ -165,7 +165,7 @@ func (r *freeCapacity) nodeFingerprint(node int) nodeStateHash {
 		f.add(uint64(n.disk), 9)
 	}
 	var sum nodeStateHash
-	devices := r.devices[n.firstDevice:n.endDevice]
+	devices := fc.devices[n.firstDevice:n.endDevice]
 	for i := range devices {
 		d := &devices[i]
 		if d.available {
@@ -182,16 +182,16 @@ func (r *freeCapacity) nodeFingerprint(node int) nodeStateHash {
 }
 
 // add mixes v into both halves of the hash, using the SplitMix64 finalizer.
-func (f *nodeStateHash) add(v, salt uint64) {
-	f[0] = splitMix64(f[0] ^ v*0x9e3779b97f4a7c15 + salt)
-	f[1] = splitMix64(f[1] + v ^ salt*0xc2b2ae3d27d4eb4f)
+func (h *nodeStateHash) add(v, salt uint64) {
+	h[0] = splitMix64(h[0] ^ v*0x9e3779b97f4a7c15 + salt)
+	h[1] = splitMix64(h[1] + v ^ salt*0xc2b2ae3d27d4eb4f)
 }
 
-func (f *nodeStateHash) addString(s string) {
+func (h *nodeStateHash) addString(s string) {
 	for i := 0; i < len(s); i++ {
-		f.add(uint64(s[i]), 7)
+		h.add(uint64(s[i]), 7)
 	}
-	f.add(uint64(len(s)), 8)
+	h.add(uint64(len(s)), 8)
 }
 
 func splitMix64(x uint64) uint64 {

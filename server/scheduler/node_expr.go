@@ -57,26 +57,26 @@ func (e *NodeExpr) String() string {
 
 // evaluateCondition returns the nodes that satisfy e. Results are cached by pointer and by text, so
 // that jobs with equal conditions share one set.
-func (r *freeCapacity) evaluateCondition(e *NodeExpr) *evaluatedCondition {
-	if c := r.conditionByExpr[e]; c != nil {
+func (fc *freeCapacity) evaluateCondition(e *NodeExpr) *evaluatedCondition {
+	if c := fc.conditionByExpr[e]; c != nil {
 		return c
 	}
-	if len(r.conditionByExpr) >= maxCachedConditions {
-		clear(r.conditionByExpr)
-		clear(r.conditionByText)
+	if len(fc.conditionByExpr) >= maxCachedConditions {
+		clear(fc.conditionByExpr)
+		clear(fc.conditionByText)
 	}
 	text := e.String()
-	c := r.conditionByText[text]
+	c := fc.conditionByText[text]
 	if c == nil {
-		c = &evaluatedCondition{nodes: r.emptyNodeSet()}
-		for node := range r.specs {
-			if r.specs[node].satisfies(e) {
-				c.nodes.add(r, node)
+		c = &evaluatedCondition{nodes: fc.emptyNodeSet()}
+		for node := range fc.specs {
+			if fc.specs[node].satisfies(e) {
+				c.nodes.add(fc, node)
 			}
 		}
-		r.conditionByText[text] = c
+		fc.conditionByText[text] = c
 	}
-	r.conditionByExpr[e] = c
+	fc.conditionByExpr[e] = c
 	return c
 }
 

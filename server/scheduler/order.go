@@ -44,32 +44,32 @@ func newJobIterator(jobs []Job, policy Policy, tree *fairshare.QueueTree, demand
 }
 
 // pop returns the index of the next job. ok is false if no jobs remain.
-func (q *jobIterator) pop() (i int, ok bool) {
-	if q.fairOrder != nil {
-		return q.fairOrder.Next()
+func (j *jobIterator) pop() (i int, ok bool) {
+	if j.fairOrder != nil {
+		return j.fairOrder.Next()
 	}
-	q.next++
-	return q.next - 1, q.next <= len(q.jobs)
+	j.next++
+	return j.next - 1, j.next <= len(j.jobs)
 }
 
 // checkQuota checks whether quotas admit job i with demand d. If claimed is true, the rule that a
 // non-preemptible job must stay within its queue's guarantee is skipped, because that rule was
 // checked when the claim was made.
-func (q *jobIterator) checkQuota(i int, d fairshare.Demand, claimed bool) fairshare.QuotaDecision {
-	if q.tree == nil {
+func (j *jobIterator) checkQuota(i int, d fairshare.Demand, claimed bool) fairshare.QuotaDecision {
+	if j.tree == nil {
 		return fairshare.QuotaDecision{OK: true}
 	}
-	return q.tree.CheckQuota(q.leaf[i], q.jobs[i].User, d, q.jobs[i].NoPreempt && !claimed)
+	return j.tree.CheckQuota(j.leaf[i], j.jobs[i].User, d, j.jobs[i].NoPreempt && !claimed)
 }
 
 // recordPlacement charges demand d to the queue of job i, which must be the job that pop returned
 // last.
-func (q *jobIterator) recordPlacement(i int, d fairshare.Demand) {
+func (j *jobIterator) recordPlacement(i int, d fairshare.Demand) {
 	switch {
-	case q.fairOrder != nil:
-		q.fairOrder.RecordPlacement(d)
-	case q.tree != nil:
-		q.tree.AddAttempt(q.leaf[i], q.jobs[i].User, d)
+	case j.fairOrder != nil:
+		j.fairOrder.RecordPlacement(d)
+	case j.tree != nil:
+		j.tree.AddAttempt(j.leaf[i], j.jobs[i].User, d)
 	}
 }
 

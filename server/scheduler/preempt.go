@@ -40,9 +40,9 @@ type preemptionVictim struct {
 // tryPreempt searches for attempts to stop so that job i, which is blocked for the given reason,
 // can start. It adds the evictions and the job's claim to the plan. It returns the number of
 // victims, or 0 if no claim was made.
-func (r *schedulingPass) tryPreempt(i int, reason blockReason) int {
-	job := &r.jobs[i]
-	if r.policy.NoPreempt || len(r.snapshot.Running) == 0 || r.claims[job.ID] != nil {
+func (sp *schedulingPass) tryPreempt(i int, reason blockReason) int {
+	job := &sp.jobs[i]
+	if sp.policy.NoPreempt || len(sp.snapshot.Running) == 0 || sp.claims[job.ID] != nil {
 		return 0
 	}
 	switch reason.verdict.Cause {
@@ -50,20 +50,20 @@ func (r *schedulingPass) tryPreempt(i int, reason blockReason) int {
 	default:
 		return 0 // job count limits and user limits never cause preemption
 	}
-	if len(r.failedPreemptions) > 0 && r.isPreemptionKnownToFail(i) || r.consumeSiblingCapacity(job) {
+	if len(sp.failedPreemptions) > 0 && sp.isPreemptionKnownToFail(i) || sp.consumeSiblingCapacity(job) {
 		return 0
 	}
-	if r.preemptionSearches >= maxPreemptionSearches || (r.victimScans > 0 && r.victimScans+len(r.snapshot.Running) > maxVictimScans) {
-		r.plan.PreemptionLimited = true
+	if sp.preemptionSearches >= maxPreemptionSearches || (sp.victimScans > 0 && sp.victimScans+len(sp.snapshot.Running) > maxVictimScans) {
+		sp.plan.PreemptionLimited = true
 		return 0
 	}
-	r.victimScans += len(r.snapshot.Running)
-	a := r.newPreemptionSearch(i)
+	sp.victimScans += len(sp.snapshot.Running)
+	a := sp.newPreemptionSearch(i)
 	if !a.collectCandidates() || !a.couldFreeEnoughGPUs() {
 		a.recordFailure()
 		return 0
 	}
-	r.preemptionSearches++
+	sp.preemptionSearches++
 	chosen, ok := a.chooseVictims()
 	if ok {
 		return a.commitPreemption(chosen)
@@ -74,16 +74,16 @@ func (r *schedulingPass) tryPreempt(i int, reason blockReason) int {
 	return 0
 }
 
-func (r *schedulingPass) newPreemptionSearch(i int) *preemptionSearch {
-	small := r.jobs[i].atSizeStep(0)
-	a := &preemptionSearch{schedulingPass: r, jobIndex: i, job: &small, demand: small.Demand(nil), leaf: noQueueLeaf, groups: r.current.free.taskGroups(&small)}
+func (sp *schedulingPass) newPreemptionSearch(i int) *preemptionSearch {
+	small := sp.jobs[i].atSizeStep(0)
+	a := &preemptionSearch{schedulingPass: sp, jobIndex: i, job: &small, demand: small.Demand(nil), leaf: noQueueLeaf, groups: sp.current.free.taskGroups(&small)}
 	a.largestShape = sortLargestFirst(a.groups)[0].shape
-	if r.order.tree != nil {
-		if r.recheckQuota {
-			a.demand = r.addWorstCaseBlockedGPUs(&small, a.demand)
+	if sp.order.tree != nil {
+		if sp.recheckQuota {
+			a.demand = sp.addWorstCaseBlockedGPUs(&small, a.demand)
 		}
-		a.leaf = r.order.leaf[i]
-		a.withinGuarantee = r.order.checkQuota(i, a.demand, false).WithinGuarantee
+		a.leaf = sp.order.leaf[i]
+		a.withinGuarantee = sp.order.checkQuota(i, a.demand, false).WithinGuarantee
 		a.initGuarantees()
 	}
 	return a
@@ -109,33 +109,33 @@ type preemptionSearch struct {
 
 // evictionKindFor returns the grounds on which run may be evicted for the job. EvictResize means
 // that run may only be shrunk, and 0 means that run may not be evicted.
-func (a *preemptionSearch) evictionKindFor(run *RunningAttempt, leaf int) EvictionKind {
+func (s *preemptionSearch) evictionKindFor(run *RunningAttempt, leaf int) EvictionKind {
 	switch {
-	case run.Ending || run.NoPreempt || (len(a.stopped) > 0 && a.stopped[run.JobID]):
+	case run.Ending || run.NoPreempt || (len(s.stopped) > 0 && s.stopped[run.JobID]):
 		return 0
-	case a.snapshot.NowMS-run.StartedMS < a.policy.minRunMS(run):
+	case s.snapshot.NowMS-run.StartedMS < s.policy.minRunMS(run):
 		return 0
-	case run.Priority < a.job.Priority:
+	case run.Priority < s.job.Priority:
 		return EvictPriority
-	case a.order.tree != nil && a.withinGuarantee && a.mayReclaim(leaf):
+	case s.order.tree != nil && s.withinGuarantee && s.mayReclaim(leaf):
 		return EvictReclaim
-	case a.policy.Order == OrderIndex && run.Priority == a.job.Priority && run.Index > fairPreemptionRatio*a.job.Index:
+	case s.policy.Order == OrderIndex && run.Priority == s.job.Priority && run.Index > fairPreemptionRatio*s.job.Index:
 		return EvictFair
-	case run.Priority == a.job.Priority && len(run.Elastic) > 0:
+	case run.Priority == s.job.Priority && len(run.Elastic) > 0:
 		return EvictResize // tasks above the minimum yield to jobs of equal priority
 	}
 	return 0
 }
 
 // mayReclaim reports whether the job's queue may reclaim capacity from leaf. The result is cached.
-func (a *preemptionSearch) mayReclaim(leaf int) bool {
-	may, known := a.reclaimableLeaves[leaf]
+func (s *preemptionSearch) mayReclaim(leaf int) bool {
+	may, known := s.reclaimableLeaves[leaf]
 	if !known {
-		if a.reclaimableLeaves == nil {
-			a.reclaimableLeaves = map[int]bool{}
+		if s.reclaimableLeaves == nil {
+			s.reclaimableLeaves = map[int]bool{}
 		}
-		may = a.order.tree.CanReclaim(a.leaf, leaf, a.demand)
-		a.reclaimableLeaves[leaf] = may
+		may = s.order.tree.CanReclaim(s.leaf, leaf, s.demand)
+		s.reclaimableLeaves[leaf] = may
 	}
 	return may
 }
@@ -148,53 +148,53 @@ func (p *Policy) minRunMS(run *RunningAttempt) int64 {
 	return max(0, p.MinRunMS)
 }
 
-// collectCandidates fills a.victims with the attempts that may be evicted and would free useful
+// collectCandidates fills s.victims with the attempts that may be evicted and would free useful
 // resources. It reports whether there are any.
-func (a *preemptionSearch) collectCandidates() bool {
-	for at := range a.snapshot.Running {
-		run := &a.snapshot.Running[at]
+func (s *preemptionSearch) collectCandidates() bool {
+	for at := range s.snapshot.Running {
+		run := &s.snapshot.Running[at]
 		leaf := noQueueLeaf
-		if a.order.tree != nil {
-			leaf = a.usage.attemptLeaf(at)
+		if s.order.tree != nil {
+			leaf = s.usage.attemptLeaf(at)
 		}
-		kind := a.evictionKindFor(run, leaf)
+		kind := s.evictionKindFor(run, leaf)
 		if kind == 0 {
 			continue
 		}
-		v := preemptionVictim{run: at, kind: kind, leaf: leaf, cost: a.preemptionCost(run), frees: a.attemptResources(at)}
-		if v.usableGPUs = a.usableGPUsIn(v.frees); v.usableGPUs == 0 {
+		v := preemptionVictim{run: at, kind: kind, leaf: leaf, cost: s.preemptionCost(run), frees: s.attemptResources(at)}
+		if v.usableGPUs = s.usableGPUsIn(v.frees); v.usableGPUs == 0 {
 			continue
 		}
 		if kind == EvictFair {
 			v.cost = fairPreemptionCost(run)
-		} else if small, ok := a.shrinkVictim(run, &v, 0); ok && !a.isProtectedByGuarantee(at, true) {
-			a.victims = append(a.victims, small)
+		} else if small, ok := s.shrinkVictim(run, &v, 0); ok && !s.isProtectedByGuarantee(at, true) {
+			s.victims = append(s.victims, small)
 		}
-		if kind != EvictResize && !a.isProtectedByGuarantee(at, false) {
-			a.victims = append(a.victims, v)
+		if kind != EvictResize && !s.isProtectedByGuarantee(at, false) {
+			s.victims = append(s.victims, v)
 		}
 	}
-	return len(a.victims) > 0
+	return len(s.victims) > 0
 }
 
 // usableGPUsIn returns how much of frees the job could use, in GPUs. For a job without GPUs, freed
 // CPU is converted to GPU equivalents.
-func (a *preemptionSearch) usableGPUsIn(frees []nodeResources) float64 {
+func (s *preemptionSearch) usableGPUsIn(frees []nodeResources) float64 {
 	sum := 0.0
 	for i := range frees {
-		n := &a.current.free.nodes[frees[i].node]
+		n := &s.current.free.nodes[frees[i].node]
 		if !n.usable {
 			continue
 		}
-		if n.freeDevices > 0 && (a.largestShape.cpu > n.cpu || a.largestShape.memory > n.memory) { // the node has free devices but lacks the CPU or memory to use them
-			sum += float64(min(n.freeDevices, a.largestShape.gpus))
+		if n.freeDevices > 0 && (s.largestShape.cpu > n.cpu || s.largestShape.memory > n.memory) { // the node has free devices but lacks the CPU or memory to use them
+			sum += float64(min(n.freeDevices, s.largestShape.gpus))
 		}
-		if a.largestShape.gpus == 0 {
+		if s.largestShape.gpus == 0 {
 			sum += float64(frees[i].cpu) / millicoresPerGPU
 			continue
 		}
 		for _, g := range frees[i].devices {
-			if a.current.free.devices[g.device].matchesShape(&a.largestShape) {
+			if s.current.free.devices[g.device].matchesShape(&s.largestShape) {
 				sum += float64(g.share) / wholeDeviceShare
 			}
 		}
@@ -204,14 +204,14 @@ func (a *preemptionSearch) usableGPUsIn(frees []nodeResources) float64 {
 
 // preemptionCost returns the cost of stopping an attempt, in GPU-seconds: the work since the latest
 // checkpoint plus the restart time. The cost doubles for each earlier preemption of the job.
-func (r *schedulingPass) preemptionCost(run *RunningAttempt) float64 {
+func (sp *schedulingPass) preemptionCost(run *RunningAttempt) float64 {
 	size := attemptGPUEquivalents(run)
 	restart := run.RestartMS
 	if restart <= 0 {
-		restart = r.policy.RestartMS
+		restart = sp.policy.RestartMS
 	}
 	since := max(run.StartedMS, run.CheckpointMS)
-	lost := size * float64(max(0, r.snapshot.NowMS-since)+restart) / 1000
+	lost := size * float64(max(0, sp.snapshot.NowMS-since)+restart) / 1000
 	return lost * float64(int64(1)<<min(maxPreemptionCostDoublings, max(0, run.Preemptions)))
 }
 
@@ -235,55 +235,55 @@ func attemptGPUEquivalents(run *RunningAttempt) float64 {
 }
 
 // chooseVictims searches for the cheapest set of victims that lets the job be placed. It returns
-// indexes in a.victims.
-func (a *preemptionSearch) chooseVictims() ([]int, bool) {
-	nodes := a.cheapestNodesToClear()
+// indexes in s.victims.
+func (s *preemptionSearch) chooseVictims() ([]int, bool) {
+	nodes := s.cheapestNodesToClear()
 	near := map[int32]bool{}
 	for _, node := range nodes {
 		near[node] = true
 	}
-	a.victims = slices.DeleteFunc(a.victims, func(v preemptionVictim) bool {
+	s.victims = slices.DeleteFunc(s.victims, func(v preemptionVictim) bool {
 		return !slices.ContainsFunc(v.frees, func(k nodeResources) bool { return near[k.node] })
 	})
-	if len(a.victims) > maxVictimCandidates {
-		a.victims = a.victims[:maxVictimCandidates]
+	if len(s.victims) > maxVictimCandidates {
+		s.victims = s.victims[:maxVictimCandidates]
 	}
-	all := a.current.free.nodesFittingAnyGroup(a.groups)
-	for i := range a.victims {
-		for _, k := range a.victims[i].frees {
+	all := s.current.free.nodesFittingAnyGroup(s.groups)
+	for i := range s.victims {
+		for _, k := range s.victims[i].frees {
 			all = append(all, k.node)
 		}
 	}
-	ending := a.resourcesBeingReleased()
+	ending := s.resourcesBeingReleased()
 	for _, k := range ending {
 		all = append(all, k.node)
 	}
-	a.trial = a.schedulingPass.newTrial(all)
-	a.trial.adjustFreeAll(ending, 1)
-	a.trial.setJob(a.job)
-	if a.fitsSoon = a.fitsAfterEvicting(nil); a.fitsSoon {
-		return nil, a.job.Claim != nil && len(ending) > 0
+	s.trial = s.schedulingPass.newTrial(all)
+	s.trial.adjustFreeAll(ending, 1)
+	s.trial.setJob(s.job)
+	if s.fitsSoon = s.fitsAfterEvicting(nil); s.fitsSoon {
+		return nil, s.job.Claim != nil && len(ending) > 0
 	}
-	candidates := make([]VictimCandidate, len(a.victims))
-	for i := range a.victims {
+	candidates := make([]VictimCandidate, len(s.victims))
+	for i := range s.victims {
 		tier := tierStop
 		switch {
-		case a.victims[i].keptRanks != nil:
+		case s.victims[i].keptRanks != nil:
 			tier = tierShrink
-		case a.victims[i].kind == EvictFair:
+		case s.victims[i].kind == EvictFair:
 			tier = tierFair
 		}
-		candidates[i] = VictimCandidate{Cost: a.victims[i].cost, Tier: tier}
+		candidates[i] = VictimCandidate{Cost: s.victims[i].cost, Tier: tier}
 	}
-	return ChooseCheapestVictims(candidates, [][]int{a.victimsByCost(), a.victimsByNode(nodes)}, a.fitsAfterEvicting)
+	return ChooseCheapestVictims(candidates, [][]int{s.victimsByCost(), s.victimsByNode(nodes)}, s.fitsAfterEvicting)
 }
 
 // resourcesBeingReleased returns the resources of the attempts that are already being stopped.
-func (a *preemptionSearch) resourcesBeingReleased() []nodeResources {
+func (s *preemptionSearch) resourcesBeingReleased() []nodeResources {
 	var parts []nodeResources
-	for i := range a.snapshot.Running {
-		if run := &a.snapshot.Running[i]; run.Ending {
-			parts = append(parts, a.attemptResources(i)...)
+	for i := range s.snapshot.Running {
+		if run := &s.snapshot.Running[i]; run.Ending {
+			parts = append(parts, s.attemptResources(i)...)
 		}
 	}
 	return parts
@@ -291,13 +291,13 @@ func (a *preemptionSearch) resourcesBeingReleased() []nodeResources {
 
 // cheapestNodesToClear returns the nodes with the lowest victim cost per usable GPU, cheapest
 // first.
-func (a *preemptionSearch) cheapestNodesToClear() []int32 {
+func (s *preemptionSearch) cheapestNodesToClear() []int32 {
 	type price struct{ lost, useful float64 }
 	prices := map[int32]*price{}
 	var nodes []int32
-	for i := range a.victims {
-		v := &a.victims[i]
-		if i+1 < len(a.victims) && a.victims[i+1].run == v.run { // use the attempt's stop entry, which follows
+	for i := range s.victims {
+		v := &s.victims[i]
+		if i+1 < len(s.victims) && s.victims[i+1].run == v.run { // use the attempt's stop entry, which follows
 			continue
 		}
 		last := int32(-1)
@@ -313,24 +313,24 @@ func (a *preemptionSearch) cheapestNodesToClear() []int32 {
 				p.lost += v.cost
 			}
 			last = node
-			p.useful += a.usableGPUsIn(v.frees[j : j+1])
+			p.useful += s.usableGPUsIn(v.frees[j : j+1])
 		}
 	}
 	slices.Sort(nodes)
 	slices.SortStableFunc(nodes, func(x, y int32) int {
 		return cmp.Compare(prices[x].lost*prices[y].useful, prices[y].lost*prices[x].useful)
 	})
-	return nodes[:min(len(nodes), max(minCandidateNodes, candidateNodesPerTask*a.job.taskCount()))]
+	return nodes[:min(len(nodes), max(minCandidateNodes, candidateNodesPerTask*s.job.taskCount()))]
 }
 
 // victimsByCost returns the indexes of the victims, sorted by cost per usable GPU.
-func (a *preemptionSearch) victimsByCost() []int {
-	order := make([]int, len(a.victims))
+func (s *preemptionSearch) victimsByCost() []int {
+	order := make([]int, len(s.victims))
 	for i := range order {
 		order[i] = i
 	}
 	slices.SortStableFunc(order, func(x, y int) int {
-		v, w := &a.victims[x], &a.victims[y]
+		v, w := &s.victims[x], &s.victims[y]
 		return cmp.Compare(v.cost*w.usableGPUs, w.cost*v.usableGPUs)
 	})
 	return order
@@ -338,16 +338,16 @@ func (a *preemptionSearch) victimsByCost() []int {
 
 // victimsByNode returns the indexes of the victims in an order that clears the given nodes one at a
 // time.
-func (a *preemptionSearch) victimsByNode(nodes []int32) []int {
+func (s *preemptionSearch) victimsByNode(nodes []int32) []int {
 	on := map[int32][]int{}
-	for _, i := range a.victimsByCost() {
-		for j, k := range a.victims[i].frees {
-			if j == 0 || a.victims[i].frees[j-1].node != k.node {
+	for _, i := range s.victimsByCost() {
+		for j, k := range s.victims[i].frees {
+			if j == 0 || s.victims[i].frees[j-1].node != k.node {
 				on[k.node] = append(on[k.node], i)
 			}
 		}
 	}
-	seen := make([]bool, len(a.victims))
+	seen := make([]bool, len(s.victims))
 	var order []int
 	for _, node := range nodes {
 		for _, i := range on[node] {
@@ -363,56 +363,56 @@ func (a *preemptionSearch) victimsByNode(nodes []int32) []int {
 // fitsAfterEvicting reports whether quotas admit the job and the gang can be placed once the
 // victims in set have stopped. A reclaim victim is ignored if earlier victims in set already reduce
 // its queue to the queue's guarantee.
-func (a *preemptionSearch) fitsAfterEvicting(set []int) bool {
-	used := a.unchargeVictims(set)
-	ok := a.order.tree == nil || a.order.checkQuota(a.jobIndex, a.demand, false).OK
+func (s *preemptionSearch) fitsAfterEvicting(set []int) bool {
+	used := s.unchargeVictims(set)
+	ok := s.order.tree == nil || s.order.checkQuota(s.jobIndex, s.demand, false).OK
 	if ok {
 		for _, v := range used {
-			a.trial.adjustFreeAll(a.victims[v].frees, 1)
+			s.trial.adjustFreeAll(s.victims[v].frees, 1)
 		}
-		ok = a.trial.mayFit() && a.fitsInTrial()
+		ok = s.trial.mayFit() && s.fitsInTrial()
 		for _, v := range used {
-			a.trial.adjustFreeAll(a.victims[v].frees, -1)
+			s.trial.adjustFreeAll(s.victims[v].frees, -1)
 		}
 	}
-	a.rechargeVictims(used)
+	s.rechargeVictims(used)
 	return ok
 }
 
 // unchargeVictims removes the charges of the victims in set from the queue tree and returns the
 // victims that take effect. If set both shrinks and stops an attempt, only the stop takes effect.
 // rechargeVictims restores the charges.
-func (a *preemptionSearch) unchargeVictims(set []int) []int {
+func (s *preemptionSearch) unchargeVictims(set []int) []int {
 	used := make([]int, 0, len(set))
 	for _, i := range set {
-		v := &a.victims[i]
-		if v.keptRanks != nil && slices.ContainsFunc(set, func(j int) bool { return j != i && a.victims[j].run == v.run }) {
+		v := &s.victims[i]
+		if v.keptRanks != nil && slices.ContainsFunc(set, func(j int) bool { return j != i && s.victims[j].run == v.run }) {
 			continue
 		}
-		if a.order.tree != nil {
-			if v.kind == EvictReclaim && !a.order.tree.CanReclaim(a.leaf, v.leaf, a.demand) {
+		if s.order.tree != nil {
+			if v.kind == EvictReclaim && !s.order.tree.CanReclaim(s.leaf, v.leaf, s.demand) {
 				continue
 			}
-			a.order.tree.RemoveAttempt(v.leaf, a.snapshot.Running[v.run].User, a.releasedBy(v))
+			s.order.tree.RemoveAttempt(v.leaf, s.snapshot.Running[v.run].User, s.releasedBy(v))
 		}
 		used = append(used, i)
 	}
 	return used
 }
 
-func (a *preemptionSearch) rechargeVictims(used []int) {
-	if a.order.tree == nil {
+func (s *preemptionSearch) rechargeVictims(used []int) {
+	if s.order.tree == nil {
 		return
 	}
 	for _, i := range used {
-		v := &a.victims[i]
-		a.order.tree.AddAttempt(v.leaf, a.snapshot.Running[v.run].User, a.releasedBy(v))
+		v := &s.victims[i]
+		s.order.tree.AddAttempt(v.leaf, s.snapshot.Running[v.run].User, s.releasedBy(v))
 	}
 }
 
 // releasedBy returns the resources that evicting v releases.
-func (a *preemptionSearch) releasedBy(v *preemptionVictim) fairshare.Demand {
-	run := &a.snapshot.Running[v.run]
+func (s *preemptionSearch) releasedBy(v *preemptionVictim) fairshare.Demand {
+	run := &s.snapshot.Running[v.run]
 	if v.keptRanks == nil {
 		return run.Demand()
 	}
@@ -427,53 +427,53 @@ func (a *preemptionSearch) releasedBy(v *preemptionVictim) fairshare.Demand {
 
 // commitPreemption adds the evictions and claims to the plan and withholds the claimed resources.
 // It returns the number of victims (at least 1), or 0 if the job cannot be placed.
-func (a *preemptionSearch) commitPreemption(chosen []int) int {
-	a.minimizeShrinking(chosen)
-	used := a.unchargeVictims(chosen)
+func (s *preemptionSearch) commitPreemption(chosen []int) int {
+	s.minimizeShrinking(chosen)
+	used := s.unchargeVictims(chosen)
 	for _, v := range used {
-		a.trial.adjustFreeAll(a.victims[v].frees, 1)
+		s.trial.adjustFreeAll(s.victims[v].frees, 1)
 	}
-	need, ok := a.placeInTrial()
-	a.rechargeVictims(used)
+	need, ok := s.placeInTrial()
+	s.rechargeVictims(used)
 	if !ok {
 		return 0
 	}
-	job := &a.jobs[a.jobIndex]
-	claim := &Claim{Kind: ClaimPreempt, UntilMS: a.snapshot.NowMS + a.policy.ClaimMS, Slots: a.toSlots(need)}
+	job := &s.jobs[s.jobIndex]
+	claim := &Claim{Kind: ClaimPreempt, UntilMS: s.snapshot.NowMS + s.policy.ClaimMS, Slots: s.toSlots(need)}
 	if job.isElastic() {
-		claim.Counts = maxRoleCounts(a.job)
+		claim.Counts = maxRoleCounts(s.job)
 	}
 	for _, at := range used {
-		a.addEviction(&a.victims[at], job)
+		s.addEviction(&s.victims[at], job)
 	}
-	a.plan.Claims = append(a.plan.Claims, ClaimUpdate{JobID: job.ID, Claim: claim,
+	s.plan.Claims = append(s.plan.Claims, ClaimUpdate{JobID: job.ID, Claim: claim,
 		Reason: fmt.Sprintf("%s stopped for it", humanize.JobCountWithVerb(max(1, len(used))))})
-	c := a.activateClaim(job.ID, claim, expectedDurationMS(job))
-	if a.order.tree != nil {
-		a.order.recordPlacement(a.jobIndex, a.demand)
-		a.order.tree.AdjustPromised(a.demand, false)
-		a.invalidateFailedPreemptions()
-		c.charged, c.leaf, c.user, c.demand = true, a.leaf, job.User, a.demand
+	c := s.activateClaim(job.ID, claim, expectedDurationMS(job))
+	if s.order.tree != nil {
+		s.order.recordPlacement(s.jobIndex, s.demand)
+		s.order.tree.AdjustPromised(s.demand, false)
+		s.invalidateFailedPreemptions()
+		c.charged, c.leaf, c.user, c.demand = true, s.leaf, job.User, s.demand
 	}
 	return max(1, len(used))
 }
 
 // addEviction adds the eviction of v to the plan. A victim that shrinks also gets a claim on its
 // remaining slots.
-func (a *preemptionSearch) addEviction(v *preemptionVictim, job *Job) {
-	run := &a.snapshot.Running[v.run]
-	a.stopped[run.JobID] = true
+func (s *preemptionSearch) addEviction(v *preemptionVictim, job *Job) {
+	run := &s.snapshot.Running[v.run]
+	s.stopped[run.JobID] = true
 	e := Eviction{JobID: run.JobID, Epoch: run.Epoch, Kind: v.kind, For: job.ID}
 	switch {
 	case v.keptRanks != nil:
 		e.Kind = EvictResize
 		e.Reason = fmt.Sprintf("goes on with %d of %d tasks to make room for %s", len(v.keptRanks), len(run.Slots), job.ID)
-		claim := &Claim{Kind: ClaimResize, UntilMS: a.snapshot.NowMS + a.policy.ClaimMS, Counts: v.counts}
+		claim := &Claim{Kind: ClaimResize, UntilMS: s.snapshot.NowMS + s.policy.ClaimMS, Counts: v.counts}
 		for _, rank := range v.keptRanks {
 			claim.Slots = append(claim.Slots, run.Slots[rank])
 		}
-		a.plan.Claims = append(a.plan.Claims, ClaimUpdate{JobID: run.JobID, Claim: claim, Reason: e.Reason})
-		a.activateClaim(run.JobID, claim, unknownTime)
+		s.plan.Claims = append(s.plan.Claims, ClaimUpdate{JobID: run.JobID, Claim: claim, Reason: e.Reason})
+		s.activateClaim(run.JobID, claim, unknownTime)
 	case v.kind == EvictReclaim:
 		e.Reason = fmt.Sprintf("queue %s takes back what it had lent, for %s", job.Queue, job.ID)
 	case v.kind == EvictFair:
@@ -481,19 +481,19 @@ func (a *preemptionSearch) addEviction(v *preemptionVictim, job *Job) {
 	default:
 		e.Reason = fmt.Sprintf("makes room for %s, of higher priority", job.ID)
 	}
-	a.plan.Evictions = append(a.plan.Evictions, e)
+	s.plan.Evictions = append(s.plan.Evictions, e)
 }
 
 // toSlots converts the resources of each rank to a Slot with node and device IDs.
-func (r *schedulingPass) toSlots(need []nodeResources) []Slot {
+func (sp *schedulingPass) toSlots(need []nodeResources) []Slot {
 	slots := make([]Slot, len(need))
 	for rank := range need {
 		k := &need[rank]
-		spec := &r.current.free.specs[k.node]
+		spec := &sp.current.free.specs[k.node]
 		slots[rank] = Slot{NodeID: spec.ID, CPU: k.cpu, Memory: k.memory, Disk: k.disk, Ports: k.ports,
-			Blocked: r.current.free.blockedDevices(&undoEntry{node: k.node, cpu: k.cpu, memory: k.memory, endGrant: int32(len(k.devices))})}
+			Blocked: sp.current.free.blockedDevices(&undoEntry{node: k.node, cpu: k.cpu, memory: k.memory, endGrant: int32(len(k.devices))})}
 		for _, g := range k.devices {
-			d := &spec.Devices[g.device-r.current.free.nodes[k.node].firstDevice]
+			d := &spec.Devices[g.device-sp.current.free.nodes[k.node].firstDevice]
 			slots[rank].Devices = append(slots[rank].Devices, DeviceGrant{DeviceID: d.ID, Share: g.share, Memory: g.memory, Model: d.Model})
 		}
 	}

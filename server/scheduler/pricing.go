@@ -12,14 +12,14 @@ type priceScorer struct {
 	admits []bool  // scratch: whether the task fits, by device of the node
 }
 
-// setPrices sets the prices that r uses for scoring. If p is nil, r scores by ScoreWeights.
-func (r *freeCapacity) setPrices(p *packing.Prices) {
-	r.pricing.prices, r.pricing.models = p, r.pricing.models[:0]
+// setPrices sets the prices that fc uses for scoring. If p is nil, fc scores by ScoreWeights.
+func (fc *freeCapacity) setPrices(p *packing.Prices) {
+	fc.pricing.prices, fc.pricing.models = p, fc.pricing.models[:0]
 	if p == nil {
 		return
 	}
-	for _, k := range r.kinds {
-		r.pricing.models = append(r.pricing.models, p.ModelIndex(packingModelName(r.models[k.model], k.profile)))
+	for _, k := range fc.kinds {
+		fc.pricing.models = append(fc.pricing.models, p.ModelIndex(packingModelName(fc.models[k.model], k.profile)))
 	}
 }
 
@@ -34,9 +34,9 @@ const (
 )
 
 // scoreByPrices returns the price-based score of a node on which a task of shape s fits.
-func (r *freeCapacity) scoreByPrices(node int, s *taskShape) float64 {
-	loss, _ := r.packingLoss(node, s)
-	n := &r.nodes[node]
+func (fc *freeCapacity) scoreByPrices(node int, s *taskShape) float64 {
+	loss, _ := fc.packingLoss(node, s)
+	n := &fc.nodes[node]
 	tie := min(n.freeShare, idleSteps-1)*cpuSteps + min(n.cpu/cpuStep, cpuSteps-1)
 	steps := loss * (lossSteps >> 9) / (packing.DeviceValue >> 9)
 	return (float64(steps) + float64(tie)/(idleSteps*cpuSteps)) / lossSteps
@@ -44,22 +44,22 @@ func (r *freeCapacity) scoreByPrices(node int, s *taskShape) float64 {
 
 // packingLoss returns the loss from placing one task on a node where the task fits. For a
 // fractional task, at is the index on the node of the selected device. Otherwise, at is -1.
-func (r *freeCapacity) packingLoss(node int, s *taskShape) (loss int64, at int) {
-	devices := r.nodeDevices(node)
-	view := packing.Node{Model: -1, CPU: r.nodes[node].cpu}
+func (fc *freeCapacity) packingLoss(node int, s *taskShape) (loss int64, at int) {
+	devices := fc.nodeDevices(node)
+	view := packing.Node{Model: -1, CPU: fc.nodes[node].cpu}
 	requested := packing.TaskShape{CPU: s.cpu, GPUs: s.gpus, Share: s.share}
 	size := int64(0)
 	if len(devices) > 0 {
 		reference := &devices[0]
-		if at := r.likelyDevice(node, s); s.gpus > 0 && at >= 0 {
+		if at := fc.likelyDevice(node, s); s.gpus > 0 && at >= 0 {
 			reference = &devices[at]
 		}
 		if reference.kind >= 0 {
-			view.Model = r.pricing.models[reference.kind]
+			view.Model = fc.pricing.models[reference.kind]
 		}
 		size = reference.memory
-		r.pricing.loadDeviceShares(devices, reference, s)
-		view.Free = r.pricing.free
+		fc.pricing.loadDeviceShares(devices, reference, s)
+		view.Free = fc.pricing.free
 	}
 	switch {
 	case s.gpus == 0:
@@ -68,7 +68,7 @@ func (r *freeCapacity) packingLoss(node int, s *taskShape) (loss int64, at int) 
 	case s.gpuMemory > 0 && size > 0: // the memory request may be a larger fraction than the share
 		requested.Share = max(s.share, int32(s.gpuMemory*wholeDeviceShare/size))
 	}
-	return r.pricing.prices.LossAndDevice(&requested, &view, r.pricing.admits)
+	return fc.pricing.prices.LossAndDevice(&requested, &view, fc.pricing.admits)
 }
 
 // loadDeviceShares fills p.free and p.admits for a node's devices. A device's free share is the
@@ -91,10 +91,10 @@ func (p *priceScorer) loadDeviceShares(devices []deviceCapacity, reference *devi
 
 // pickSharedDevice selects the device for a fractional share. It uses the choice of packingLoss if
 // there is one, and otherwise the fullest device on which the share fits.
-func (r *freeCapacity) pickSharedDevice(node int, s *taskShape, excluded func(int) bool) int {
-	devices := r.nodeDevices(node)
-	if r.pricing.prices != nil && s.gpus == 1 {
-		if _, at := r.packingLoss(node, s); at >= 0 {
+func (fc *freeCapacity) pickSharedDevice(node int, s *taskShape, excluded func(int) bool) int {
+	devices := fc.nodeDevices(node)
+	if fc.pricing.prices != nil && s.gpus == 1 {
+		if _, at := fc.packingLoss(node, s); at >= 0 {
 			return at
 		}
 	}

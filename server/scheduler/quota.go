@@ -11,13 +11,13 @@ import (
 
 // buildQueueTree builds the queue tree and charges the live attempts, including attempts that are
 // being stopped. It returns nil if there are no queues.
-func (r *schedulingPass) buildQueueTree() *fairshare.QueueTree {
-	if len(r.snapshot.Queues) == 0 {
+func (sp *schedulingPass) buildQueueTree() *fairshare.QueueTree {
+	if len(sp.snapshot.Queues) == 0 {
 		return nil
 	}
-	tree := fairshare.NewQueueTree(r.snapshot.Queues, r.snapshot.Past, r.current.free.totalCapacity())
-	r.usage.update(r.snapshot.Running)
-	r.usage.chargeToTree(tree)
+	tree := fairshare.NewQueueTree(sp.snapshot.Queues, sp.snapshot.Past, sp.current.free.totalCapacity())
+	sp.usage.update(sp.snapshot.Running)
+	sp.usage.chargeToTree(tree)
 	return tree
 }
 
@@ -27,24 +27,24 @@ func minDemand(j *Job) fairshare.Demand { return j.Demand(minRoleCounts(j)) }
 // quotaDependsOnPlacement reports whether a job's quota charge can depend on the placement. That is
 // the case if a quota is per model, if a job's GPU share depends on the device's memory size, or if
 // a job may block other devices of a node.
-func (r *schedulingPass) quotaDependsOnPlacement() bool {
+func (sp *schedulingPass) quotaDependsOnPlacement() bool {
 	bounded := false
-	for i := range r.snapshot.Queues {
-		bounded = bounded || r.snapshot.Queues[i].MaxUserShare > 0
-		for _, l := range r.snapshot.Queues[i].Limits {
+	for i := range sp.snapshot.Queues {
+		bounded = bounded || sp.snapshot.Queues[i].MaxUserShare > 0
+		for _, l := range sp.snapshot.Queues[i].Limits {
 			if strings.HasPrefix(l.Resource, "gpu:") {
 				return true
 			}
 			bounded = bounded || l.Resource == "gpu"
 		}
 	}
-	if len(r.snapshot.Queues) == 0 {
+	if len(sp.snapshot.Queues) == 0 {
 		return false
 	}
-	host := r.current.free.smallestGPUHost()
-	for i := range r.snapshot.Pending { // iterate by index, because Job is large
-		for k := range r.snapshot.Pending[i].Roles {
-			if t := &r.snapshot.Pending[i].Roles[k].Task; bounded && t.Share > 0 && t.GPUMemory > 0 || taskconventions.MayBlockGPUs(host, t.CPU, t.Memory) {
+	host := sp.current.free.smallestGPUHost()
+	for i := range sp.snapshot.Pending { // iterate by index, because Job is large
+		for k := range sp.snapshot.Pending[i].Roles {
+			if t := &sp.snapshot.Pending[i].Roles[k].Task; bounded && t.Share > 0 && t.GPUMemory > 0 || taskconventions.MayBlockGPUs(host, t.CPU, t.Memory) {
 				return true
 			}
 		}
@@ -55,12 +55,12 @@ func (r *schedulingPass) quotaDependsOnPlacement() bool {
 // addWorstCaseBlockedGPUs adds to d the most devices that the job's tasks could block on any node.
 // A preempting job is checked with this worst case, so that other queues cannot reclaim the
 // capacity once the job runs.
-func (r *schedulingPass) addWorstCaseBlockedGPUs(job *Job, d fairshare.Demand) fairshare.Demand {
+func (sp *schedulingPass) addWorstCaseBlockedGPUs(job *Job, d fairshare.Demand) fairshare.Demand {
 	for i := range job.Roles {
 		role, highest := &job.Roles[i], DeviceGrant{}
-		for node := range r.current.free.specs {
+		for node := range sp.current.free.specs {
 			entry := undoEntry{node: int32(node), cpu: role.Task.CPU, memory: role.Task.Memory, endGrant: role.Task.GPUs}
-			if g := r.current.free.blockedDevices(&entry); g.Share > highest.Share && entry.cpu <= r.current.free.specs[node].CPU {
+			if g := sp.current.free.blockedDevices(&entry); g.Share > highest.Share && entry.cpu <= sp.current.free.specs[node].CPU {
 				highest = g
 			}
 		}
@@ -71,10 +71,10 @@ func (r *schedulingPass) addWorstCaseBlockedGPUs(job *Job, d fairshare.Demand) f
 }
 
 // smallestGPUHost returns the minimum CPU and the minimum memory over all nodes that have devices.
-func (r *freeCapacity) smallestGPUHost() taskconventions.NodeCapacity {
+func (fc *freeCapacity) smallestGPUHost() taskconventions.NodeCapacity {
 	lowest := taskconventions.NodeCapacity{CPU: math.MaxInt64, Memory: math.MaxInt64}
-	for i := range r.specs {
-		if n := &r.specs[i]; len(n.Devices) > 0 {
+	for i := range fc.specs {
+		if n := &fc.specs[i]; len(n.Devices) > 0 {
 			lowest.CPU, lowest.Memory = min(lowest.CPU, n.CPU), min(lowest.Memory, n.Memory)
 		}
 	}
@@ -83,8 +83,8 @@ func (r *freeCapacity) smallestGPUHost() taskconventions.NodeCapacity {
 
 // blockedDevices returns the other devices of a node that a task makes unusable by leaving too
 // little CPU or memory.
-func (r *freeCapacity) blockedDevices(entry *undoEntry) (g DeviceGrant) {
-	spec := &r.specs[entry.node]
+func (fc *freeCapacity) blockedDevices(entry *undoEntry) (g DeviceGrant) {
+	spec := &fc.specs[entry.node]
 	host := taskconventions.NodeCapacity{CPU: spec.CPU, Memory: spec.Memory}
 	if !taskconventions.MayBlockGPUs(host, entry.cpu, entry.memory) {
 		return g
@@ -101,15 +101,15 @@ func (r *freeCapacity) blockedDevices(entry *undoEntry) (g DeviceGrant) {
 
 // demandSince returns the resources allocated since the undo log had length undoMark, including
 // blocked devices and per-model shares.
-func (r *freeCapacity) demandSince(undoMark int) fairshare.Demand {
+func (fc *freeCapacity) demandSince(undoMark int) fairshare.Demand {
 	var d fairshare.Demand
-	for _, entry := range r.undoLog[undoMark:] {
+	for _, entry := range fc.undoLog[undoMark:] {
 		d.CPU += entry.cpu
 		d.Memory += entry.memory
-		spec, first := &r.specs[entry.node], r.nodes[entry.node].firstDevice
-		blocked := r.blockedDevices(&entry)
+		spec, first := &fc.specs[entry.node], fc.nodes[entry.node].firstDevice
+		blocked := fc.blockedDevices(&entry)
 		addGrantToDemand(&d, &blocked)
-		for _, g := range r.grants[entry.firstGrant:entry.endGrant] {
+		for _, g := range fc.grants[entry.firstGrant:entry.endGrant] {
 			d.Share += int64(g.share)
 			d.Models = addModelShare(d.Models, spec.Devices[g.device-first].Model, int64(g.share))
 		}
@@ -119,13 +119,13 @@ func (r *freeCapacity) demandSince(undoMark int) fairshare.Demand {
 
 // placeOnAllowedModel tries to place the job on each model that the job accepts and quotas admit,
 // smallest device memory first.
-func (r *schedulingPass) placeOnAllowedModel(p *gangPlacer, i int, job *Job) (tasks []TaskPlacement, counts []int32, ok bool) {
+func (sp *schedulingPass) placeOnAllowedModel(p *gangPlacer, i int, job *Job) (tasks []TaskPlacement, counts []int32, ok bool) {
 	for _, model := range p.free.selectableModels(job) {
 		narrow := job.restrictedToModel(model)
-		if !r.order.checkQuota(i, minDemand(&narrow), r.claims[job.ID] != nil).OK {
+		if !sp.order.checkQuota(i, minDemand(&narrow), sp.claims[job.ID] != nil).OK {
 			continue
 		}
-		if tasks, counts, ok = r.placeWithinQuota(p, i, &narrow); ok {
+		if tasks, counts, ok = sp.placeWithinQuota(p, i, &narrow); ok {
 			return tasks, counts, true
 		}
 	}
@@ -148,14 +148,14 @@ func (j *Job) restrictedToModel(model string) Job {
 }
 
 // selectableModels returns the models accepted by the roles that do not require one specific model.
-func (r *freeCapacity) selectableModels(job *Job) []string {
+func (fc *freeCapacity) selectableModels(job *Job) []string {
 	var models []string
-	for _, g := range r.taskGroups(job) {
+	for _, g := range fc.taskGroups(job) {
 		if g.shape.gpus == 0 || g.shape.model >= 0 {
 			continue
 		}
-		for _, m := range r.acceptedModels(&g.shape) {
-			if name := r.models[m]; !slices.Contains(models, name) {
+		for _, m := range fc.acceptedModels(&g.shape) {
+			if name := fc.models[m]; !slices.Contains(models, name) {
 				models = append(models, name)
 			}
 		}
@@ -166,42 +166,42 @@ func (r *freeCapacity) selectableModels(job *Job) []string {
 // placeInTrial places the job in the trial on devices that quotas admit. If the first placement
 // exceeds a quota, each acceptable model is tried separately. The caller must already have
 // uncharged the victims.
-func (a *preemptionSearch) placeInTrial() ([]nodeResources, bool) {
-	if !a.recheckQuota {
-		return a.trial.placeGang(a.job)
+func (s *preemptionSearch) placeInTrial() ([]nodeResources, bool) {
+	if !s.recheckQuota {
+		return s.trial.placeGang(s.job)
 	}
-	if need, ok := a.placeIfQuotaAllows(a.job); ok {
+	if need, ok := s.placeIfQuotaAllows(s.job); ok {
 		return need, true
 	}
-	for _, model := range a.current.free.selectableModels(a.job) {
-		narrow := a.job.restrictedToModel(model)
-		if need, ok := a.placeIfQuotaAllows(&narrow); ok {
+	for _, model := range s.current.free.selectableModels(s.job) {
+		narrow := s.job.restrictedToModel(model)
+		if need, ok := s.placeIfQuotaAllows(&narrow); ok {
 			return need, true
 		}
 	}
 	return nil, false
 }
 
-func (a *preemptionSearch) placeIfQuotaAllows(job *Job) ([]nodeResources, bool) {
-	undoMark := len(a.trial.free.undoLog)
-	need, ok := a.trial.placeGang(job)
+func (s *preemptionSearch) placeIfQuotaAllows(job *Job) ([]nodeResources, bool) {
+	undoMark := len(s.trial.free.undoLog)
+	need, ok := s.trial.placeGang(job)
 	if !ok {
 		return nil, false
 	}
-	if v := a.order.checkQuota(a.jobIndex, a.trial.free.demandSince(undoMark), false); !v.OK || a.withinGuarantee && !v.WithinGuarantee { // the actual placement may be charged more than the request
-		a.trial.free.rollback(undoMark)
+	if v := s.order.checkQuota(s.jobIndex, s.trial.free.demandSince(undoMark), false); !v.OK || s.withinGuarantee && !v.WithinGuarantee { // the actual placement may be charged more than the request
+		s.trial.free.rollback(undoMark)
 		return nil, false
 	}
 	return need, true
 }
 
 // fitsInTrial reports whether placeInTrial would succeed, and leaves the trial unchanged.
-func (a *preemptionSearch) fitsInTrial() bool {
-	if !a.recheckQuota {
-		return a.trial.gangFits(a.job)
+func (s *preemptionSearch) fitsInTrial() bool {
+	if !s.recheckQuota {
+		return s.trial.gangFits(s.job)
 	}
-	undoMark := len(a.trial.free.undoLog)
-	_, ok := a.placeInTrial()
-	a.trial.free.rollback(undoMark)
+	undoMark := len(s.trial.free.undoLog)
+	_, ok := s.placeInTrial()
+	s.trial.free.rollback(undoMark)
 	return ok
 }

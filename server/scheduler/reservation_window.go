@@ -35,10 +35,10 @@ func (w *reservationWindow) displayName() string {
 
 // applyReservationWindows closes reserved nodes to jobs that would overlap a window, and evicts
 // running attempts that would overlap.
-func (r *schedulingPass) applyReservationWindows() {
+func (sp *schedulingPass) applyReservationWindows() {
 	var upcoming []*Reservation
-	for i := range r.snapshot.Reservations {
-		if v := &r.snapshot.Reservations[i]; v.EndMS > r.snapshot.NowMS {
+	for i := range sp.snapshot.Reservations {
+		if v := &sp.snapshot.Reservations[i]; v.EndMS > sp.snapshot.NowMS {
 			upcoming = append(upcoming, v)
 		}
 	}
@@ -47,24 +47,24 @@ func (r *schedulingPass) applyReservationWindows() {
 	})
 	taken := map[int32]bool{}
 	for _, v := range upcoming[:min(len(upcoming), maxReservationWindows)] {
-		w := &reservationWindow{Reservation: v, nodes: r.pickReservationNodes(v, taken)}
+		w := &reservationWindow{Reservation: v, nodes: sp.pickReservationNodes(v, taken)}
 		for _, node := range w.nodes {
 			taken[node] = true
 		}
 		w.hold = &backfillReservation{bindsFromMS: max(1, v.StartMS), endMS: v.EndMS, closedNodes: w.nodes, window: w}
-		r.windows = append(r.windows, w)
-		r.addReservation(w.hold)
+		sp.windows = append(sp.windows, w)
+		sp.addReservation(w.hold)
 	}
-	for _, w := range r.windows {
-		r.evictForWindow(w)
+	for _, w := range sp.windows {
+		sp.evictForWindow(w)
 	}
 }
 
 // pickReservationNodes returns the nodes of a reservation: the named nodes, or else the nodes that
 // are expected to be free by the start time or soonest afterward. Nodes that run the reservation's
 // own jobs come first, which keeps the choice stable across passes.
-func (r *schedulingPass) pickReservationNodes(v *Reservation, taken map[int32]bool) []int32 {
-	capacity := r.current.free
+func (sp *schedulingPass) pickReservationNodes(v *Reservation, taken map[int32]bool) []int32 {
+	capacity := sp.current.free
 	var nodes []int32
 	for _, id := range v.NodeIDs {
 		if node := capacity.nodeIndex(id); node >= 0 {
@@ -75,7 +75,7 @@ func (r *schedulingPass) pickReservationNodes(v *Reservation, taken map[int32]bo
 		slices.Sort(nodes)
 		return slices.Compact(nodes)
 	}
-	busy := r.nodeOccupancy()
+	busy := sp.nodeOccupancy()
 	type choice struct {
 		node    int32
 		own     bool
@@ -92,7 +92,7 @@ func (r *schedulingPass) pickReservationNodes(v *Reservation, taken map[int32]bo
 			continue
 		}
 		b := busy[int32(node)]
-		choices = append(choices, choice{node: int32(node), own: b.reservations[v.Name], gpus: len(n.Devices), afterMS: max(0, b.untilMS-max(v.StartMS, r.snapshot.NowMS))})
+		choices = append(choices, choice{node: int32(node), own: b.reservations[v.Name], gpus: len(n.Devices), afterMS: max(0, b.untilMS-max(v.StartMS, sp.snapshot.NowMS))})
 	}
 	slices.SortStableFunc(choices, func(a, b choice) int {
 		if a.own != b.own {
@@ -124,20 +124,20 @@ type nodeOccupation struct {
 	reservations map[string]bool
 }
 
-func (r *schedulingPass) nodeOccupancy() map[int32]nodeOccupation {
-	if r.busyNodes != nil {
-		return r.busyNodes
+func (sp *schedulingPass) nodeOccupancy() map[int32]nodeOccupation {
+	if sp.busyNodes != nil {
+		return sp.busyNodes
 	}
-	r.busyNodes = map[int32]nodeOccupation{}
-	for i := range r.snapshot.Running {
-		run := &r.snapshot.Running[i]
-		end := expectedReleaseTime(run, r.snapshot.NowMS)
+	sp.busyNodes = map[int32]nodeOccupation{}
+	for i := range sp.snapshot.Running {
+		run := &sp.snapshot.Running[i]
+		end := expectedReleaseTime(run, sp.snapshot.NowMS)
 		for j := range run.Slots {
-			node := r.current.free.nodeIndex(run.Slots[j].NodeID)
+			node := sp.current.free.nodeIndex(run.Slots[j].NodeID)
 			if node < 0 {
 				continue
 			}
-			o := r.busyNodes[int32(node)]
+			o := sp.busyNodes[int32(node)]
 			o.untilMS = max(o.untilMS, end)
 			if run.Reservation != "" {
 				if o.reservations == nil {
@@ -145,33 +145,33 @@ func (r *schedulingPass) nodeOccupancy() map[int32]nodeOccupation {
 				}
 				o.reservations[run.Reservation] = true
 			}
-			r.busyNodes[int32(node)] = o
+			sp.busyNodes[int32(node)] = o
 		}
 	}
-	return r.busyNodes
+	return sp.busyNodes
 }
 
 // evictForWindow evicts the attempts that would overlap a window that starts soon or has started.
 // Non-preemptible attempts are evicted only for maintenance, because the node goes down regardless.
-func (r *schedulingPass) evictForWindow(w *reservationWindow) {
-	if w.StartMS-r.snapshot.NowMS > reservationDrainLeadMS {
+func (sp *schedulingPass) evictForWindow(w *reservationWindow) {
+	if w.StartMS-sp.snapshot.NowMS > reservationDrainLeadMS {
 		return
 	}
-	for i := range r.snapshot.Running {
-		run := &r.snapshot.Running[i]
-		if run.Ending || run.NoPreempt && !w.Maintenance || r.stopped[run.JobID] || r.mayUseWindow(w, run.Reservation, run.Queue) ||
-			expectedReleaseTime(run, r.snapshot.NowMS) <= w.StartMS || !r.runsOnAnyNode(run, w.nodes) {
+	for i := range sp.snapshot.Running {
+		run := &sp.snapshot.Running[i]
+		if run.Ending || run.NoPreempt && !w.Maintenance || sp.stopped[run.JobID] || sp.mayUseWindow(w, run.Reservation, run.Queue) ||
+			expectedReleaseTime(run, sp.snapshot.NowMS) <= w.StartMS || !sp.runsOnAnyNode(run, w.nodes) {
 			continue
 		}
-		r.stopped[run.JobID] = true
-		r.plan.Evictions = append(r.plan.Evictions, Eviction{JobID: run.JobID, Epoch: run.Epoch, Kind: EvictDrain,
-			Reason: fmt.Sprintf("its node is kept for %s from %s", w.displayName(), humanize.TimeOfDay(w.StartMS, r.snapshot.NowMS))})
+		sp.stopped[run.JobID] = true
+		sp.plan.Evictions = append(sp.plan.Evictions, Eviction{JobID: run.JobID, Epoch: run.Epoch, Kind: EvictDrain,
+			Reason: fmt.Sprintf("its node is kept for %s from %s", w.displayName(), humanize.TimeOfDay(w.StartMS, sp.snapshot.NowMS))})
 	}
 }
 
-func (r *schedulingPass) runsOnAnyNode(run *RunningAttempt, nodes []int32) bool {
+func (sp *schedulingPass) runsOnAnyNode(run *RunningAttempt, nodes []int32) bool {
 	for i := range run.Slots {
-		if node := r.current.free.nodeIndex(run.Slots[i].NodeID); node >= 0 && slices.Contains(nodes, int32(node)) {
+		if node := sp.current.free.nodeIndex(run.Slots[i].NodeID); node >= 0 && slices.Contains(nodes, int32(node)) {
 			return true
 		}
 	}
@@ -180,27 +180,27 @@ func (r *schedulingPass) runsOnAnyNode(run *RunningAttempt, nodes []int32) bool 
 
 // mayUseWindow reports whether a job may use the nodes of w while the window is open. named is the
 // reservation that the job requests, if any, and queue is the job's queue.
-func (r *schedulingPass) mayUseWindow(w *reservationWindow, named, queue string) bool {
+func (sp *schedulingPass) mayUseWindow(w *reservationWindow, named, queue string) bool {
 	switch {
 	case w.Maintenance:
 		return false
 	case named != "":
 		return named == w.Name
 	}
-	return w.Queue != "" && r.isQueueOrDescendant(queue, w.Queue)
+	return w.Queue != "" && sp.isQueueOrDescendant(queue, w.Queue)
 }
 
 // isQueueOrDescendant reports whether queue is the queue named above or a descendant of that queue.
-func (r *schedulingPass) isQueueOrDescendant(queue, above string) bool {
-	for range len(r.snapshot.Queues) + 1 {
+func (sp *schedulingPass) isQueueOrDescendant(queue, above string) bool {
+	for range len(sp.snapshot.Queues) + 1 {
 		if queue == above {
 			return true
 		}
-		at := slices.IndexFunc(r.snapshot.Queues, func(q Queue) bool { return q.Name == queue })
+		at := slices.IndexFunc(sp.snapshot.Queues, func(q Queue) bool { return q.Name == queue })
 		if at < 0 {
 			return false
 		}
-		queue = r.snapshot.Queues[at].Parent
+		queue = sp.snapshot.Queues[at].Parent
 	}
 	return false
 }
@@ -208,17 +208,17 @@ func (r *schedulingPass) isQueueOrDescendant(queue, above string) bool {
 // reservationAppliesTo reports whether k restricts a job that starts now and runs for durationMS. A
 // preemptible job of unknown length may use the nodes of a window if at least minLendDurationMS
 // remains before the start.
-func (r *schedulingPass) reservationAppliesTo(k *backfillReservation, job *Job, durationMS int64) bool {
-	end := endTime(r.snapshot.NowMS, durationMS)
+func (sp *schedulingPass) reservationAppliesTo(k *backfillReservation, job *Job, durationMS int64) bool {
+	end := endTime(sp.snapshot.NowMS, durationMS)
 	w := k.window
 	if w == nil {
 		return max(k.bindsFromMS, k.earliestStartMS) < end
 	}
-	if w.StartMS <= r.snapshot.NowMS {
-		return !r.mayUseWindow(w, job.Reservation, job.Queue)
+	if w.StartMS <= sp.snapshot.NowMS {
+		return !sp.mayUseWindow(w, job.Reservation, job.Queue)
 	}
 	if durationMS == unknownTime && !job.NoPreempt {
-		end = r.snapshot.NowMS + minLendDurationMS
+		end = sp.snapshot.NowMS + minLendDurationMS
 	}
 	return w.StartMS < end
 }
@@ -226,22 +226,22 @@ func (r *schedulingPass) reservationAppliesTo(k *backfillReservation, job *Job, 
 // restrictToReservation returns job, restricted to the nodes of the reservation that the job
 // requests, if any. If that reservation does not exist or has not started, it returns the reason
 // and false.
-func (r *schedulingPass) restrictToReservation(job *Job) (*Job, blockReason, bool) {
+func (sp *schedulingPass) restrictToReservation(job *Job) (*Job, blockReason, bool) {
 	if job.Reservation == "" {
 		return job, blockReason{}, true
 	}
-	at := slices.IndexFunc(r.windows, func(w *reservationWindow) bool { return w.Name == job.Reservation && !w.Maintenance })
+	at := slices.IndexFunc(sp.windows, func(w *reservationWindow) bool { return w.Name == job.Reservation && !w.Maintenance })
 	if at < 0 {
 		return job, blockReason{kind: blockedByWindow, behind: reservationNamePrefix + job.Reservation}, false
 	}
-	w := r.windows[at]
-	if w.StartMS > r.snapshot.NowMS {
+	w := sp.windows[at]
+	if w.StartMS > sp.snapshot.NowMS {
 		return job, blockReason{kind: blockedByWindow, behind: w.displayName(), atMS: w.StartMS, count: 1}, false
 	}
 	if w.where == nil {
 		match := &LabelMatch{Key: "node"}
 		for _, node := range w.nodes {
-			match.Values = append(match.Values, r.current.free.specs[node].ID)
+			match.Values = append(match.Values, sp.current.free.specs[node].ID)
 		}
 		w.where = &NodeExpr{Match: match}
 	}

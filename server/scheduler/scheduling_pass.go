@@ -112,38 +112,38 @@ func sortRunningBySubmit(running []RunningAttempt) []RunningAttempt {
 }
 
 // run visits each pending job at most once and returns the plan.
-func (r *schedulingPass) run() *Plan {
-	plan := r.plan
-	r.applyReservationWindows()
-	r.activateClaims()
-	plan.visitOrder = make([]int32, len(r.jobs))
-	plan.Pending = make([]UnplacedJob, 0, len(r.jobs))
+func (sp *schedulingPass) run() *Plan {
+	plan := sp.plan
+	sp.applyReservationWindows()
+	sp.activateClaims()
+	plan.visitOrder = make([]int32, len(sp.jobs))
+	plan.Pending = make([]UnplacedJob, 0, len(sp.jobs))
 	turn := int32(0)
-	for len(plan.Placements) < r.policy.MaxGangs {
-		i, ok := r.order.pop()
+	for len(plan.Placements) < sp.policy.MaxGangs {
+		i, ok := sp.order.pop()
 		if !ok {
 			break
 		}
 		turn++
 		plan.visitOrder[i] = turn
-		if job := &r.jobs[i]; r.placedTasks > 0 && r.placedTasks+job.minTaskCount() > r.policy.MaxTasks {
+		if job := &sp.jobs[i]; sp.placedTasks > 0 && sp.placedTasks+job.minTaskCount() > sp.policy.MaxTasks {
 			plan.Truncated = true
 			plan.Pending = append(plan.Pending, UnplacedJob{JobID: job.ID})
 			continue
 		}
-		r.scheduleJob(i)
+		sp.scheduleJob(i)
 	}
-	for i := range r.jobs { // append unvisited jobs in sorted order, which is cheaper than fair-share order
+	for i := range sp.jobs { // append unvisited jobs in sorted order, which is cheaper than fair-share order
 		if plan.visitOrder[i] == 0 {
 			plan.Truncated = true
 			turn++
 			plan.visitOrder[i] = turn
-			plan.Pending = append(plan.Pending, UnplacedJob{JobID: r.jobs[i].ID})
+			plan.Pending = append(plan.Pending, UnplacedJob{JobID: sp.jobs[i].ID})
 		}
 	}
-	r.resizeElasticJobs()
-	plan.reservations = r.reservations
-	for _, c := range r.claimList {
+	sp.resizeElasticJobs()
+	plan.reservations = sp.reservations
+	for _, c := range sp.claimList {
 		if c.withheld {
 			plan.claimedJobID = c.jobID
 		}
@@ -152,125 +152,125 @@ func (r *schedulingPass) run() *Plan {
 }
 
 // scheduleJob places job i, or records why the job remains pending.
-func (r *schedulingPass) scheduleJob(i int) {
-	job := &r.jobs[i]
-	claim := r.claims[job.ID]
+func (sp *schedulingPass) scheduleJob(i int) {
+	job := &sp.jobs[i]
+	claim := sp.claims[job.ID]
 	if claim != nil {
-		r.releaseClaim(claim)
-		r.setClaimCharged(claim, false)
+		sp.releaseClaim(claim)
+		sp.setClaimCharged(claim, false)
 	}
-	reason, ok := r.tryStart(i, claim)
+	reason, ok := sp.tryStart(i, claim)
 	if ok {
 		return
 	}
 	if claim != nil {
-		r.withholdClaim(claim)
-		r.setClaimCharged(claim, true)
+		sp.withholdClaim(claim)
+		sp.setClaimCharged(claim, true)
 	}
 	w := UnplacedJob{JobID: job.ID}
-	reason = r.handleBlockedJob(i, claim, reason, &w)
+	reason = sp.handleBlockedJob(i, claim, reason, &w)
 	if reason.kind != blockedByCapacity {
-		r.plan.blocks[i] = reason
+		sp.plan.blocks[i] = reason
 	}
-	r.plan.Pending = append(r.plan.Pending, w)
+	sp.plan.Pending = append(sp.plan.Pending, w)
 }
 
 // handleBlockedJob tries to preempt other jobs for job i, which could not start, or else to keep
 // capacity for the job. It returns the updated reason and records any reservation in w.
-func (r *schedulingPass) handleBlockedJob(i int, claim *activeClaim, reason blockReason, w *UnplacedJob) blockReason {
-	job := &r.jobs[i]
+func (sp *schedulingPass) handleBlockedJob(i int, claim *activeClaim, reason blockReason, w *UnplacedJob) blockReason {
+	job := &sp.jobs[i]
 	switch reason.kind {
 	case blockedByCapacity, blockedByQuota:
 	default:
 		return reason
 	}
 	if claim != nil && claim.Kind != ClaimRepair {
-		return blockReason{kind: blockedByVictims, count: r.countStoppingOnClaim(claim), atMS: claim.UntilMS}
+		return blockReason{kind: blockedByVictims, count: sp.countStoppingOnClaim(claim), atMS: claim.UntilMS}
 	}
-	r.applyAllReservations()
-	if n := r.tryPreempt(i, reason); n > 0 {
+	sp.applyAllReservations()
+	if n := sp.tryPreempt(i, reason); n > 0 {
 		return blockReason{kind: blockedByVictims, count: n}
 	}
 	if reason.kind != blockedByCapacity {
 		return reason
 	}
-	r.blockedJobs = append(r.blockedJobs, job)
-	if r.policy.Backfill == BackfillNone && r.couldEventuallyFit(job) {
-		r.strictBlockerID = job.ID
+	sp.blockedJobs = append(sp.blockedJobs, job)
+	if sp.policy.Backfill == BackfillNone && sp.couldEventuallyFit(job) {
+		sp.strictBlockerID = job.ID
 	}
 	if claim != nil {
-		if k, ok := r.reserveForUnclaimedRanks(job, claim); ok {
-			w.Held, w.StartMS = k.nodeIDs(r.current.free), k.startMS
+		if k, ok := sp.reserveForUnclaimedRanks(job, claim); ok {
+			w.Held, w.StartMS = k.nodeIDs(sp.current.free), k.startMS
 		}
 		return blockReason{kind: blockedByRepair, count: len(claim.parts), atMS: claim.UntilMS}
 	}
-	if k, ok := r.reserveForBlockedJob(job); ok {
-		w.Held, w.StartMS = k.nodeIDs(r.current.free), k.startMS
+	if k, ok := sp.reserveForBlockedJob(job); ok {
+		w.Held, w.StartMS = k.nodeIDs(sp.current.free), k.startMS
 	}
 	return reason
 }
 
 // tryStart places job i if the group limit, quotas and available capacity allow. Otherwise, it
 // returns the reason and false.
-func (r *schedulingPass) tryStart(i int, claim *activeClaim) (blockReason, bool) {
-	job := &r.jobs[i]
-	if job.Group != "" && job.GroupMax > 0 && r.runningByGroup[job.Group] >= job.GroupMax {
+func (sp *schedulingPass) tryStart(i int, claim *activeClaim) (blockReason, bool) {
+	job := &sp.jobs[i]
+	if job.Group != "" && job.GroupMax > 0 && sp.runningByGroup[job.Group] >= job.GroupMax {
 		return blockReason{kind: blockedByGroup, count: int(job.GroupMax)}, false
 	}
-	if v := r.checkQuota(i, minDemand(job), claim); !v.OK {
+	if v := sp.checkQuota(i, minDemand(job), claim); !v.OK {
 		return blockReason{kind: blockedByQuota, verdict: v}, false
 	}
 	if claim != nil {
-		if r.startOnClaim(i, claim) {
+		if sp.startOnClaim(i, claim) {
 			return blockReason{}, true
 		}
 	}
-	if r.strictBlockerID != "" {
-		return blockReason{kind: blockedByStrictOrder, behind: r.strictBlockerID}, false
+	if sp.strictBlockerID != "" {
+		return blockReason{kind: blockedByStrictOrder, behind: sp.strictBlockerID}, false
 	}
-	return r.startOnFreeCapacity(i)
+	return sp.startOnFreeCapacity(i)
 }
 
 // startOnFreeCapacity places job i on unreserved capacity, or on reserved capacity if the job will
 // end before the reservation starts.
-func (r *schedulingPass) startOnFreeCapacity(i int) (blockReason, bool) {
-	job := &r.jobs[i]
-	inside, reason, ok := r.restrictToReservation(job)
+func (sp *schedulingPass) startOnFreeCapacity(i int) (blockReason, bool) {
+	job := &sp.jobs[i]
+	inside, reason, ok := sp.restrictToReservation(job)
 	if !ok {
 		return reason, false
 	}
-	undoMark := len(r.current.free.undoLog)
-	p, released := r.placerForJob(job)
-	r.quotaRejection = fairshare.QuotaDecision{}
-	tasks, counts, ok := r.placeWithinQuota(p, i, inside)
+	undoMark := len(sp.current.free.undoLog)
+	p, released := sp.placerForJob(job)
+	sp.quotaRejection = fairshare.QuotaDecision{}
+	tasks, counts, ok := sp.placeWithinQuota(p, i, inside)
 	switch {
 	case ok:
-		r.commitPlacement(i, tasks, counts, undoMark, r.placementReason(released, undoMark))
-	case r.quotaRejection.Cause != fairshare.CauseNone: // the job fits, but only on devices that a quota rejects
-		return blockReason{kind: blockedByQuota, verdict: r.quotaRejection}, false
+		sp.commitPlacement(i, tasks, counts, undoMark, sp.placementReason(released, undoMark))
+	case sp.quotaRejection.Cause != fairshare.CauseNone: // the job fits, but only on devices that a quota rejects
+		return blockReason{kind: blockedByQuota, verdict: sp.quotaRejection}, false
 	}
 	return blockReason{}, ok
 }
 
 // commitPlacement adds a placement to the plan and charges the job's queue. undoMark is the length
 // of the undo log before the placement.
-func (r *schedulingPass) commitPlacement(i int, tasks []TaskPlacement, counts []int32, undoMark int, reason string) {
-	job := &r.jobs[i]
-	r.plan.Placements = append(r.plan.Placements, Placement{JobID: job.ID, Tasks: tasks, Counts: counts, Reason: reason})
-	r.plan.placed[i] = true
-	r.placedTasks += len(tasks)
+func (sp *schedulingPass) commitPlacement(i int, tasks []TaskPlacement, counts []int32, undoMark int, reason string) {
+	job := &sp.jobs[i]
+	sp.plan.Placements = append(sp.plan.Placements, Placement{JobID: job.ID, Tasks: tasks, Counts: counts, Reason: reason})
+	sp.plan.placed[i] = true
+	sp.placedTasks += len(tasks)
 	if job.More {
-		r.policy.MaxGangs, r.plan.Truncated = len(r.plan.Placements), true
+		sp.policy.MaxGangs, sp.plan.Truncated = len(sp.plan.Placements), true
 	}
-	r.order.recordPlacement(i, r.current.free.demandSince(undoMark))
-	r.invalidateFailedPreemptions()
+	sp.order.recordPlacement(i, sp.current.free.demandSince(undoMark))
+	sp.invalidateFailedPreemptions()
 	if job.Group != "" {
-		r.runningByGroup[job.Group]++
+		sp.runningByGroup[job.Group]++
 	}
-	r.timeline.addPlacement(r.current.free, endTime(r.snapshot.NowMS, expectedDurationMS(job)), undoMark)
+	sp.timeline.addPlacement(sp.current.free, endTime(sp.snapshot.NowMS, expectedDurationMS(job)), undoMark)
 }
 
 // formatExpectedStart formats an expected start time for a placement reason.
-func (r *schedulingPass) formatExpectedStart(ms int64) string {
-	return fmt.Sprintf("expected to start %s", humanize.TimeOfDay(ms, r.snapshot.NowMS))
+func (sp *schedulingPass) formatExpectedStart(ms int64) string {
+	return fmt.Sprintf("expected to start %s", humanize.TimeOfDay(ms, sp.snapshot.NowMS))
 }

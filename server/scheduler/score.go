@@ -38,14 +38,14 @@ var scoreTerms = []scoreTerm{
 
 // scoreNode returns the score for placing one task of shape s on a node where the task fits. Lower
 // is better.
-func (r *freeCapacity) scoreNode(node int, s *taskShape) float64 {
-	if r.pricing.prices != nil {
-		return r.scoreByPrices(node, s)
+func (fc *freeCapacity) scoreNode(node int, s *taskShape) float64 {
+	if fc.pricing.prices != nil {
+		return fc.scoreByPrices(node, s)
 	}
 	sum := 0.0
 	for i := range scoreTerms {
-		if w := scoreTerms[i].weight(&r.weights); w != 0 {
-			sum += w * scoreTerms[i].value(r, node, s)
+		if w := scoreTerms[i].weight(&fc.weights); w != 0 {
+			sum += w * scoreTerms[i].value(fc, node, s)
 		}
 	}
 	return sum
@@ -76,12 +76,12 @@ func splitDevicePenalty(r *freeCapacity, node int, s *taskShape) float64 {
 
 // likelyDevice returns the index on the node of a device of the kind that a task of shape s would
 // get, or -1.
-func (r *freeCapacity) likelyDevice(node int, s *taskShape) int {
-	devices := r.nodeDevices(node)
+func (fc *freeCapacity) likelyDevice(node int, s *taskShape) int {
+	devices := fc.nodeDevices(node)
 	if s.share != 0 {
 		return fullestFittingDevice(devices, s, func(int) bool { return false })
 	}
-	if r.nodes[node].uniform {
+	if fc.nodes[node].uniform {
 		return 0
 	}
 	return bestDeviceKind(devices, s)
@@ -108,8 +108,8 @@ func strandedGPUPenalty(r *freeCapacity, node int, s *taskShape) float64 {
 	return max(0, r.strandedGPUs(n.freeShare-s.totalDeviceShare(), n.cpu-s.cpu)-before)
 }
 
-func (r *freeCapacity) strandedGPUs(share, cpu int64) float64 {
-	return max(0, float64(share)/wholeDeviceShare-float64(cpu)/r.cpuPerGPU)
+func (fc *freeCapacity) strandedGPUs(share, cpu int64) float64 {
+	return max(0, float64(share)/wholeDeviceShare-float64(cpu)/fc.cpuPerGPU)
 }
 
 func (s *taskShape) totalDeviceShare() int64 {

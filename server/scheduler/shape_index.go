@@ -35,33 +35,33 @@ const maxTrackedShapes = 4096
 // isFirstRequestForShape reports whether s has not been requested before, and records the request.
 // For a first request, one scan of the classes is cheaper than an index that may never be used
 // again. Both methods select the same node.
-func (r *freeCapacity) isFirstRequestForShape(s *taskShape) bool {
-	if r.indexes[*s] != nil || r.requestedShapes[*s] {
+func (fc *freeCapacity) isFirstRequestForShape(s *taskShape) bool {
+	if fc.indexes[*s] != nil || fc.requestedShapes[*s] {
 		return false
 	}
-	if len(r.requestedShapes) >= maxTrackedShapes {
-		clear(r.requestedShapes)
+	if len(fc.requestedShapes) >= maxTrackedShapes {
+		clear(fc.requestedShapes)
 	}
-	r.requestedShapes[*s] = true
+	fc.requestedShapes[*s] = true
 	return true
 }
 
 // scanForBestNode returns the best node for one task of shape s, or -1 if the task fits nowhere. It
 // does not use an index.
-func (r *freeCapacity) scanForBestNode(s *taskShape) int {
-	r.reclassifyChangedNodes()
+func (fc *freeCapacity) scanForBestNode(s *taskShape) int {
+	fc.reclassifyChangedNodes()
 	var best scoreEntry
 	node := -1
-	for at := range r.classes.list {
-		k := &r.classes.list[at]
+	for at := range fc.classes.list {
+		k := &fc.classes.list[at]
 		if k.count == 0 {
 			continue
 		}
-		first := r.classes.firstNode(int32(at))
-		if r.tasksThatFit(first, s) == 0 {
+		first := fc.classes.firstNode(int32(at))
+		if fc.tasksThatFit(first, s) == 0 {
 			continue
 		}
-		e := scoreEntry{score: r.placementCost(first, s), key: k.key, at: int32(at)}
+		e := scoreEntry{score: fc.placementCost(first, s), key: k.key, at: int32(at)}
 		if node < 0 || e.less(&best) {
 			best, node = e, first
 		}
@@ -70,50 +70,50 @@ func (r *freeCapacity) scanForBestNode(s *taskShape) int {
 }
 
 // indexForShape returns an up-to-date index for s, building the index if necessary.
-func (r *freeCapacity) indexForShape(s *taskShape) *shapeIndex {
-	r.reclassifyChangedNodes()
-	x := r.indexes[*s]
-	if x != nil && x.logOffset >= r.classes.activatedOffset {
-		x.addActivatedClasses(r)
+func (fc *freeCapacity) indexForShape(s *taskShape) *shapeIndex {
+	fc.reclassifyChangedNodes()
+	x := fc.indexes[*s]
+	if x != nil && x.logOffset >= fc.classes.activatedOffset {
+		x.addActivatedClasses(fc)
 		return x
 	}
-	if len(r.indexes) >= maxShapeIndexes {
-		clear(r.indexes)
+	if len(fc.indexes) >= maxShapeIndexes {
+		clear(fc.indexes)
 	}
-	x = &shapeIndex{shape: *s, scores: make([]classScore, len(r.classes.list)), logOffset: r.classes.activatedOffset + len(r.classes.activated)}
-	for at := range r.classes.list {
-		if r.classes.list[at].count > 0 {
-			x.addClass(r, int32(at), false)
+	x = &shapeIndex{shape: *s, scores: make([]classScore, len(fc.classes.list)), logOffset: fc.classes.activatedOffset + len(fc.classes.activated)}
+	for at := range fc.classes.list {
+		if fc.classes.list[at].count > 0 {
+			x.addClass(fc, int32(at), false)
 		}
 	}
 	for i := range x.buckets {
 		x.buckets[i].heapify()
 	}
-	r.indexes[*s] = x
+	fc.indexes[*s] = x
 	return x
 }
 
-func (x *shapeIndex) addActivatedClasses(r *freeCapacity) {
+func (i *shapeIndex) addActivatedClasses(r *freeCapacity) {
 	c := &r.classes
-	for ; x.logOffset < c.activatedOffset+len(c.activated); x.logOffset++ {
-		if at := c.activated[x.logOffset-c.activatedOffset]; c.list[at].count > 0 {
-			x.addClass(r, at, true)
+	for ; i.logOffset < c.activatedOffset+len(c.activated); i.logOffset++ {
+		if at := c.activated[i.logOffset-c.activatedOffset]; c.list[at].count > 0 {
+			i.addClass(r, at, true)
 		}
 	}
 }
 
 // addClass scores a nonempty class and adds the class to its bucket. If sorted is false, the caller
 // must heapify the buckets afterward.
-func (x *shapeIndex) addClass(r *freeCapacity, at int32, sorted bool) {
-	if int(at) >= len(x.scores) {
-		x.scores = append(x.scores, make([]classScore, len(r.classes.list)-len(x.scores))...)
+func (i *shapeIndex) addClass(r *freeCapacity, at int32, sorted bool) {
+	if int(at) >= len(i.scores) {
+		i.scores = append(i.scores, make([]classScore, len(r.classes.list)-len(i.scores))...)
 	}
-	v, k := &x.scores[at], &r.classes.list[at]
+	v, k := &i.scores[at], &r.classes.list[at]
 	if v.generation != k.generation {
 		node := r.classes.firstNode(at)
-		*v = classScore{fit: r.tasksThatFit(node, &x.shape), generation: k.generation}
+		*v = classScore{fit: r.tasksThatFit(node, &i.shape), generation: k.generation}
 		if v.fit > 0 {
-			v.score = r.placementCost(node, &x.shape)
+			v.score = r.placementCost(node, &i.shape)
 		}
 	}
 	if v.fit == 0 || v.queued {
@@ -121,17 +121,17 @@ func (x *shapeIndex) addClass(r *freeCapacity, at int32, sorted bool) {
 	}
 	v.queued = true
 	e := scoreEntry{score: v.score, key: k.key, at: at, generation: k.generation}
-	h := &x.buckets[min(v.fit, maxFitBucket)]
+	h := &i.buckets[min(v.fit, maxFitBucket)]
 	if sorted {
 		h.push(e)
-		x.dropStaleEntries(r, h)
+		i.dropStaleEntries(r, h)
 		return
 	}
 	*h = append(*h, e)
 }
 
 // dropStaleEntries removes the stale entries from h once h is much larger than the number of nodes.
-func (x *shapeIndex) dropStaleEntries(r *freeCapacity, h *scoreHeap) {
+func (i *shapeIndex) dropStaleEntries(r *freeCapacity, h *scoreHeap) {
 	if len(*h) <= 2*len(r.classes.classOfNode)+64 {
 		return
 	}
@@ -139,8 +139,8 @@ func (x *shapeIndex) dropStaleEntries(r *freeCapacity, h *scoreHeap) {
 	for _, e := range *h {
 		if k := &r.classes.list[e.at]; k.generation == e.generation && k.count > 0 {
 			kept = append(kept, e)
-		} else if x.scores[e.at].generation == e.generation {
-			x.scores[e.at].queued = false
+		} else if i.scores[e.at].generation == e.generation {
+			i.scores[e.at].queued = false
 		}
 	}
 	*h = kept
@@ -148,8 +148,8 @@ func (x *shapeIndex) dropStaleEntries(r *freeCapacity, h *scoreHeap) {
 }
 
 // placementCost returns the node's score plus the penalty for splitting a task across islands.
-func (r *freeCapacity) placementCost(node int, s *taskShape) float64 {
-	return r.scoreFunc(node, s) + islandSplitWeight*islandSplitPenalty(r, node, s)
+func (fc *freeCapacity) placementCost(node int, s *taskShape) float64 {
+	return fc.scoreFunc(node, s) + islandSplitWeight*islandSplitPenalty(fc, node, s)
 }
 
 // islandSplitWeight is the cost, in ScoreWeights units, of splitting one task across islands.
@@ -157,20 +157,20 @@ const islandSplitWeight = 2
 
 // tasksThatFit returns how many tasks of the index's shape fit on a node. The index must be up to
 // date.
-func (x *shapeIndex) tasksThatFit(r *freeCapacity, node int) int32 {
+func (i *shapeIndex) tasksThatFit(r *freeCapacity, node int) int32 {
 	if at := r.classes.classOfNode[node]; at >= 0 {
-		return x.scores[at].fit
+		return i.scores[at].fit
 	}
 	return 0
 }
 
 // countFitsUpTo returns how many tasks fit on all nodes. It stops counting once the count reaches
 // sufficient.
-func (x *shapeIndex) countFitsUpTo(r *freeCapacity, sufficient int64) int64 {
+func (i *shapeIndex) countFitsUpTo(r *freeCapacity, sufficient int64) int64 {
 	var sum int64
 	for at := range r.classes.list {
 		if count := r.classes.list[at].count; count > 0 {
-			if sum += int64(count) * int64(x.scores[at].fit); sum >= sufficient {
+			if sum += int64(count) * int64(i.scores[at].fit); sum >= sufficient {
 				break
 			}
 		}
@@ -180,14 +180,14 @@ func (x *shapeIndex) countFitsUpTo(r *freeCapacity, sufficient int64) int64 {
 
 // bestInBucket returns the best nonempty class in a bucket, or nil. It removes stale entries from
 // the top of the heap.
-func (x *shapeIndex) bestInBucket(r *freeCapacity, bucket int) *scoreEntry {
-	h := &x.buckets[bucket]
+func (i *shapeIndex) bestInBucket(r *freeCapacity, bucket int) *scoreEntry {
+	h := &i.buckets[bucket]
 	for len(*h) > 0 {
 		e := &(*h)[0]
 		if k := &r.classes.list[e.at]; k.generation == e.generation && k.count > 0 {
 			return e
 		}
-		if v := &x.scores[e.at]; v.generation == e.generation {
+		if v := &i.scores[e.at]; v.generation == e.generation {
 			v.queued = false
 		}
 		h.pop()
@@ -197,16 +197,16 @@ func (x *shapeIndex) bestInBucket(r *freeCapacity, bucket int) *scoreEntry {
 
 // pickNodeForTasks returns the best node that fits want tasks, or else the best of the nodes that
 // fit the most tasks. This rule keeps a gang on few nodes. The result is -1 if no task fits.
-func (x *shapeIndex) pickNodeForTasks(r *freeCapacity, want int) int {
+func (i *shapeIndex) pickNodeForTasks(r *freeCapacity, want int) int {
 	want = min(want, maxFitBucket)
 	var best *scoreEntry
 	for bucket := want; bucket <= maxFitBucket; bucket++ {
-		if e := x.bestInBucket(r, bucket); e != nil && (best == nil || e.less(best)) {
+		if e := i.bestInBucket(r, bucket); e != nil && (best == nil || e.less(best)) {
 			best = e
 		}
 	}
 	for bucket := want - 1; bucket > 0 && best == nil; bucket-- {
-		best = x.bestInBucket(r, bucket)
+		best = i.bestInBucket(r, bucket)
 	}
 	if best == nil {
 		return -1

@@ -8,22 +8,22 @@ type nodeShortlist struct {
 }
 
 // rebuild fills the list with the nodes in the set on which a task fits.
-func (l *nodeShortlist) rebuild(g *gangPlacement, x *shapeIndex, nodes nodeSet) {
-	for _, b := range l.filled {
-		l.buckets[b] = l.buckets[b][:0]
+func (s *nodeShortlist) rebuild(g *gangPlacement, x *shapeIndex, nodes nodeSet) {
+	for _, b := range s.filled {
+		s.buckets[b] = s.buckets[b][:0]
 	}
-	l.filled = l.filled[:0]
+	s.filled = s.filled[:0]
 	nodes.forEach(g.free, func(node int) {
 		if fit := x.tasksThatFit(g.free, node); fit > 0 {
 			b := int(min(fit, maxFitBucket))
-			if len(l.buckets[b]) == 0 {
-				l.filled = append(l.filled, b)
+			if len(s.buckets[b]) == 0 {
+				s.filled = append(s.filled, b)
 			}
-			l.buckets[b] = append(l.buckets[b], g.scoreEntry(x, node))
+			s.buckets[b] = append(s.buckets[b], g.scoreEntry(x, node))
 		}
 	})
-	for _, b := range l.filled {
-		l.buckets[b].heapify()
+	for _, b := range s.filled {
+		s.buckets[b].heapify()
 	}
 }
 
@@ -43,19 +43,19 @@ func (g *gangPlacement) scoreEntry(x *shapeIndex, node int) scoreEntry {
 
 // addNode adds an entry for the current state of a node. Older entries for the node are stale, and
 // bestInBucket skips them.
-func (l *nodeShortlist) addNode(g *gangPlacement, x *shapeIndex, node int) {
+func (s *nodeShortlist) addNode(g *gangPlacement, x *shapeIndex, node int) {
 	if fit := x.tasksThatFit(g.free, node); fit > 0 {
 		b := int(min(fit, maxFitBucket))
-		if len(l.buckets[b]) == 0 {
-			l.filled = append(l.filled, b)
+		if len(s.buckets[b]) == 0 {
+			s.filled = append(s.filled, b)
 		}
-		l.buckets[b].push(g.scoreEntry(x, node))
+		s.buckets[b].push(g.scoreEntry(x, node))
 	}
 }
 
 // bestInBucket returns the entry of the best node in a bucket, or nil.
-func (l *nodeShortlist) bestInBucket(r *freeCapacity, bucket int) *scoreEntry {
-	h := &l.buckets[bucket]
+func (s *nodeShortlist) bestInBucket(r *freeCapacity, bucket int) *scoreEntry {
+	h := &s.buckets[bucket]
 	for len(*h) > 0 {
 		e := &(*h)[0]
 		if at := r.classes.classOfNode[r.classes.nodeAt[e.at]]; at >= 0 && r.classes.list[at].key == e.key {
@@ -68,19 +68,19 @@ func (l *nodeShortlist) bestInBucket(r *freeCapacity, bucket int) *scoreEntry {
 
 // pickNodeForTasks is like shapeIndex.pickNodeForTasks for the shortlist. If g.prefer is set, the
 // preference decides regardless of how many tasks fit.
-func (l *nodeShortlist) pickNodeForTasks(g *gangPlacement, want int) int {
+func (s *nodeShortlist) pickNodeForTasks(g *gangPlacement, want int) int {
 	want = min(want, maxFitBucket)
 	if g.prefer != nil {
 		want = 1
 	}
 	var best *scoreEntry
 	for bucket := want; bucket <= maxFitBucket; bucket++ {
-		if e := l.bestInBucket(g.free, bucket); e != nil && (best == nil || e.less(best)) {
+		if e := s.bestInBucket(g.free, bucket); e != nil && (best == nil || e.less(best)) {
 			best = e
 		}
 	}
 	for bucket := want - 1; bucket > 0 && best == nil; bucket-- {
-		best = l.bestInBucket(g.free, bucket)
+		best = s.bestInBucket(g.free, bucket)
 	}
 	if best == nil {
 		return -1

@@ -86,14 +86,14 @@ func (g *gangPlacement) splitAcrossDomains(domains *topologyDomains, group *task
 }
 
 // fitsWhenEmpty reports whether the node is usable and would fit a task of the group when empty.
-func (r *freeCapacity) fitsWhenEmpty(node int, group *taskGroup) bool {
-	n, spec := &r.nodes[node], &r.specs[node]
+func (fc *freeCapacity) fitsWhenEmpty(node int, group *taskGroup) bool {
+	n, spec := &fc.nodes[node], &fc.specs[node]
 	if !n.usable || spec.CPU < group.shape.cpu || spec.Memory < group.shape.memory ||
 		spec.Disk > 0 && spec.Disk < group.shape.disk || spec.NoContainerRuntime && group.shape.image {
 		return false
 	}
 	var matching int32
-	devices := r.nodeDevices(node)
+	devices := fc.nodeDevices(node)
 	for i := range devices {
 		if devices[i].available && group.kinds.has(devices[i].kind) {
 			matching++

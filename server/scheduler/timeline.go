@@ -23,19 +23,19 @@ type releaseEvent struct {
 }
 
 // addPlacement records that the resources allocated since undoMark will be released at endMS.
-func (p *releaseSchedule) addPlacement(r *freeCapacity, endMS int64, undoMark int) {
+func (s *releaseSchedule) addPlacement(r *freeCapacity, endMS int64, undoMark int) {
 	if endMS == unknownTime {
 		return
 	}
-	p.unmerged = append(p.unmerged, releaseEvent{atMS: endMS, run: -1, parts: r.allocationsSince(undoMark)})
+	s.unmerged = append(s.unmerged, releaseEvent{atMS: endMS, run: -1, parts: r.allocationsSince(undoMark)})
 }
 
 // allocationsSince returns a copy of the allocations made since the undo log had length undoMark.
-func (r *freeCapacity) allocationsSince(undoMark int) []nodeResources {
-	parts := make([]nodeResources, 0, len(r.undoLog)-undoMark)
-	for _, entry := range r.undoLog[undoMark:] {
+func (fc *freeCapacity) allocationsSince(undoMark int) []nodeResources {
+	parts := make([]nodeResources, 0, len(fc.undoLog)-undoMark)
+	for _, entry := range fc.undoLog[undoMark:] {
 		parts = append(parts, nodeResources{node: entry.node, ports: entry.ports, cpu: entry.cpu, memory: entry.memory, disk: entry.disk,
-			devices: slices.Clone(r.grants[entry.firstGrant:entry.endGrant])})
+			devices: slices.Clone(fc.grants[entry.firstGrant:entry.endGrant])})
 	}
 	return parts
 }
@@ -45,13 +45,13 @@ func (r *freeCapacity) allocationsSince(undoMark int) []nodeResources {
 const maxReleaseEvents = 8192
 
 // releaseTimeline returns the predicted release events, sorted by time.
-func (r *schedulingPass) releaseTimeline() []releaseEvent {
-	p := &r.timeline
+func (sp *schedulingPass) releaseTimeline() []releaseEvent {
+	p := &sp.timeline
 	if !p.loaded {
 		p.loaded = true
-		p.events = r.runningReleases()
-		for _, c := range r.claimList {
-			if at := endTime(r.snapshot.NowMS, c.durationMS); at != unknownTime {
+		p.events = sp.runningReleases()
+		for _, c := range sp.claimList {
+			if at := endTime(sp.snapshot.NowMS, c.durationMS); at != unknownTime {
 				p.unmerged = append(p.unmerged, releaseEvent{atMS: at, run: -1, parts: c.parts, claim: c})
 			}
 		}
@@ -69,16 +69,16 @@ func (r *schedulingPass) releaseTimeline() []releaseEvent {
 
 // runningReleases returns the earliest predicted ends of running attempts, at most
 // maxReleaseEvents.
-func (r *schedulingPass) runningReleases() []releaseEvent {
+func (sp *schedulingPass) runningReleases() []releaseEvent {
 	type end struct {
 		atMS int64
 		run  int32
 	}
 	var ends []end
-	for i := range r.snapshot.Running {
-		at := expectedReleaseTime(&r.snapshot.Running[i], r.snapshot.NowMS)
-		if r.stopped[r.snapshot.Running[i].JobID] {
-			at = r.snapshot.NowMS + expectedStopMS
+	for i := range sp.snapshot.Running {
+		at := expectedReleaseTime(&sp.snapshot.Running[i], sp.snapshot.NowMS)
+		if sp.stopped[sp.snapshot.Running[i].JobID] {
+			at = sp.snapshot.NowMS + expectedStopMS
 		}
 		if at != unknownTime {
 			ends = append(ends, end{at, int32(i)})
@@ -98,33 +98,33 @@ func (r *schedulingPass) runningReleases() []releaseEvent {
 }
 
 // releasedResources returns the resources that event e releases.
-func (r *schedulingPass) releasedResources(e *releaseEvent) []nodeResources {
+func (sp *schedulingPass) releasedResources(e *releaseEvent) []nodeResources {
 	if e.claim != nil && !e.claim.withheld {
 		return nil // the claim's job has started and has its own event
 	}
 	if e.parts == nil && e.run >= 0 {
-		e.parts = r.attemptResources(int(e.run))
+		e.parts = sp.attemptResources(int(e.run))
 	}
 	return e.parts
 }
 
 // attemptResources returns the resources of Snapshot.Running[run]. The result is cached and must
 // not be modified.
-func (r *schedulingPass) attemptResources(run int) []nodeResources {
-	if r.attemptResourceCache == nil {
-		r.attemptResourceCache = make([][]nodeResources, len(r.snapshot.Running))
+func (sp *schedulingPass) attemptResources(run int) []nodeResources {
+	if sp.attemptResourceCache == nil {
+		sp.attemptResourceCache = make([][]nodeResources, len(sp.snapshot.Running))
 	}
-	if r.attemptResourceCache[run] == nil {
-		r.attemptResourceCache[run] = r.current.free.resolveSlots(r.snapshot.Running[run].Slots)
+	if sp.attemptResourceCache[run] == nil {
+		sp.attemptResourceCache[run] = sp.current.free.resolveSlots(sp.snapshot.Running[run].Slots)
 	}
-	return r.attemptResourceCache[run]
+	return sp.attemptResourceCache[run]
 }
 
 // resolveSlots calls resolveSlot for each slot and omits the slots whose node is missing.
-func (r *freeCapacity) resolveSlots(slots []Slot) []nodeResources {
+func (fc *freeCapacity) resolveSlots(slots []Slot) []nodeResources {
 	parts := make([]nodeResources, 0, len(slots))
 	for i := range slots {
-		if k, ok := r.resolveSlot(&slots[i]); ok {
+		if k, ok := fc.resolveSlot(&slots[i]); ok {
 			parts = append(parts, k)
 		}
 	}
@@ -133,16 +133,16 @@ func (r *freeCapacity) resolveSlots(slots []Slot) []nodeResources {
 
 // resolveSlot converts the node and device IDs of a slot to indexes, omitting missing and
 // unavailable devices. It returns false if the node is missing.
-func (r *freeCapacity) resolveSlot(s *Slot) (nodeResources, bool) {
-	node := r.nodeIndex(s.NodeID)
+func (fc *freeCapacity) resolveSlot(s *Slot) (nodeResources, bool) {
+	node := fc.nodeIndex(s.NodeID)
 	if node < 0 {
 		return nodeResources{}, false
 	}
 	k := nodeResources{node: int32(node), cpu: s.CPU, memory: s.Memory, disk: s.Disk, ports: s.Ports}
-	first := r.nodes[node].firstDevice
+	first := fc.nodes[node].firstDevice
 	for _, g := range s.Devices {
-		for j := range r.specs[node].Devices {
-			if at := first + int32(j); r.specs[node].Devices[j].ID == g.DeviceID && r.devices[at].available {
+		for j := range fc.specs[node].Devices {
+			if at := first + int32(j); fc.specs[node].Devices[j].ID == g.DeviceID && fc.devices[at].available {
 				k.devices = append(k.devices, deviceGrant{device: at, share: g.Share, memory: g.Memory})
 			}
 		}
@@ -152,16 +152,16 @@ func (r *freeCapacity) resolveSlot(s *Slot) (nodeResources, bool) {
 
 // adjustFree adds k to the free capacity (sign 1) or subtracts k (sign -1). Free amounts can become
 // negative when resources are claimed before they are released.
-func (r *freeCapacity) adjustFree(k *nodeResources, sign int64) {
-	n := &r.nodes[k.node]
+func (fc *freeCapacity) adjustFree(k *nodeResources, sign int64) {
+	n := &fc.nodes[k.node]
 	n.cpu += sign * k.cpu
 	n.memory += sign * k.memory
 	n.disk += sign * k.disk
 	n.ports += int32(sign) * k.ports
 	for _, g := range k.devices {
-		r.adjustDevice(n, g.device, int32(sign)*g.share, sign*g.memory)
+		fc.adjustDevice(n, g.device, int32(sign)*g.share, sign*g.memory)
 	}
-	r.markChanged(int(k.node))
+	fc.markChanged(int(k.node))
 }
 
 // trialCapacity is a copy of some nodes of a pass's capacity model. It is used to test whether a
@@ -308,11 +308,11 @@ func (t *trialCapacity) mayFit() bool {
 }
 
 // nodesFittingAnyGroup returns the nodes on which a task of at least one group currently fits.
-func (r *freeCapacity) nodesFittingAnyGroup(groups []taskGroup) []int32 {
+func (fc *freeCapacity) nodesFittingAnyGroup(groups []taskGroup) []int32 {
 	var nodes []int32
-	for node := range r.nodes {
+	for node := range fc.nodes {
 		for i := range groups {
-			if r.tasksThatFit(node, &groups[i].shape) > 0 {
+			if fc.tasksThatFit(node, &groups[i].shape) > 0 {
 				nodes = append(nodes, int32(node))
 				break
 			}

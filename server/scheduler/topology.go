@@ -20,26 +20,26 @@ type topologyDomains struct {
 }
 
 // labelDomains returns the domains of a label, sorted by name.
-func (r *freeCapacity) labelDomains(label string) *topologyDomains {
-	if d := r.domainsByLabel[label]; d != nil {
+func (fc *freeCapacity) labelDomains(label string) *topologyDomains {
+	if d := fc.domainsByLabel[label]; d != nil {
 		return d
 	}
-	d := &topologyDomains{label: label, domainOfNode: make([]int32, len(r.specs))}
+	d := &topologyDomains{label: label, domainOfNode: make([]int32, len(fc.specs))}
 	value := func(node int) (string, bool) {
 		if label == nodeDomainLabel {
-			return r.specs[node].ID, true
+			return fc.specs[node].ID, true
 		}
-		v, has := r.specs[node].Labels[label]
+		v, has := fc.specs[node].Labels[label]
 		return v, has
 	}
-	for node := range r.specs {
+	for node := range fc.specs {
 		if v, has := value(node); has {
 			d.names = append(d.names, v)
 		}
 	}
 	slices.Sort(d.names)
 	d.names = slices.Compact(d.names)
-	for node := range r.specs {
+	for node := range fc.specs {
 		d.domainOfNode[node] = -1
 		if v, has := value(node); has {
 			at, _ := slices.BinarySearch(d.names, v)
@@ -47,8 +47,8 @@ func (r *freeCapacity) labelDomains(label string) *topologyDomains {
 		}
 	}
 	d.sets = make([]nodeSet, len(d.names))
-	if len(r.domainsByLabel) < maxCachedLabels {
-		r.domainsByLabel[label] = d
+	if len(fc.domainsByLabel) < maxCachedLabels {
+		fc.domainsByLabel[label] = d
 	}
 	return d
 }

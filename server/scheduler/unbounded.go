@@ -7,22 +7,22 @@ import (
 	"llmos/proto/humanize"
 )
 
-// subtractUnboundedJobs subtracts the resources of unbounded attempts from r, which must be empty,
-// and returns r. Such attempts run until a user stops them, so a pending job cannot wait for these
+// subtractUnboundedJobs subtracts the resources of unbounded attempts from fc, which must be empty,
+// and returns fc. Such attempts run until a user stops them, so a pending job cannot wait for these
 // resources.
-func (r *freeCapacity) subtractUnboundedJobs(running []RunningAttempt) *freeCapacity {
+func (fc *freeCapacity) subtractUnboundedJobs(running []RunningAttempt) *freeCapacity {
 	for i := range running {
 		if running[i].Unbounded && !running[i].Ending {
-			r.adjustFreeForAttempt(&running[i], -1)
+			fc.adjustFreeForAttempt(&running[i], -1)
 		}
 	}
-	return r
+	return fc
 }
 
-func (r *freeCapacity) adjustFreeForAttempt(run *RunningAttempt, sign int64) {
-	parts := r.resolveSlots(run.Slots)
+func (fc *freeCapacity) adjustFreeForAttempt(run *RunningAttempt, sign int64) {
+	parts := fc.resolveSlots(run.Slots)
 	for i := range parts {
-		r.adjustFree(&parts[i], sign)
+		fc.adjustFree(&parts[i], sign)
 	}
 }
 
@@ -79,16 +79,16 @@ const remainingLifeDivisor = 8
 // earliestPossibleStart estimates the earliest start of a blocked job that needs some attempt to
 // end on each of the given nodes. Jobs that finish by that time do not delay the blocked job. A
 // result of 0 means that the job could start at any time.
-func (r *schedulingPass) earliestPossibleStart(nodes []int32) int64 {
+func (sp *schedulingPass) earliestPossibleStart(nodes []int32) int64 {
 	first := make(map[string]int64, len(nodes)) // earliest end, by node ID
 	for _, node := range nodes {
-		first[r.current.free.specs[node].ID] = unknownTime
+		first[sp.current.free.specs[node].ID] = unknownTime
 	}
-	for i := range r.snapshot.Running {
-		run := &r.snapshot.Running[i]
-		end := r.snapshot.NowMS + (r.snapshot.NowMS-run.StartedMS)/remainingLifeDivisor
+	for i := range sp.snapshot.Running {
+		run := &sp.snapshot.Running[i]
+		end := sp.snapshot.NowMS + (sp.snapshot.NowMS-run.StartedMS)/remainingLifeDivisor
 		if run.Ending || run.EndQ50 > 0 || run.EndQ90 > 0 {
-			end = r.snapshot.NowMS // predictions can be wrong, so assume that the attempt may end now
+			end = sp.snapshot.NowMS // predictions can be wrong, so assume that the attempt may end now
 		}
 		for j := range run.Slots {
 			if at, held := first[run.Slots[j].NodeID]; held && !run.Unbounded {

@@ -90,13 +90,13 @@ func (u *usageCache) untrackAttempts(removed []trackedAttempt) {
 	}
 }
 
-func (h *userUsage) addDemand(d *fairshare.Demand, sign int64) {
-	h.attempts += int32(sign)
-	h.demand.CPU += sign * d.CPU
-	h.demand.Memory += sign * d.Memory
-	h.demand.Share += sign * d.Share
+func (u *userUsage) addDemand(d *fairshare.Demand, sign int64) {
+	u.attempts += int32(sign)
+	u.demand.CPU += sign * d.CPU
+	u.demand.Memory += sign * d.Memory
+	u.demand.Share += sign * d.Share
 	for _, m := range d.Models {
-		h.demand.Models = addModelShare(h.demand.Models, m.Model, sign*m.Share)
+		u.demand.Models = addModelShare(u.demand.Models, m.Model, sign*m.Share)
 	}
 }
 

@@ -54,39 +54,39 @@ type victimSetSearch struct {
 	bestCost   float64 // cost of bestSet; negative until a set is found
 }
 
-func (c *victimSetSearch) isSufficient(set []int) bool {
-	if c.tests >= MaxVictimSetTests {
+func (s *victimSetSearch) isSufficient(set []int) bool {
+	if s.tests >= MaxVictimSetTests {
 		return false
 	}
-	c.tests++
-	return c.sufficient(set)
+	s.tests++
+	return s.sufficient(set)
 }
 
-func (c *victimSetSearch) setCost(set []int) float64 {
+func (s *victimSetSearch) setCost(set []int) float64 {
 	sum := 0.0
 	for _, i := range set {
-		sum += c.candidates[i].Cost
+		sum += s.candidates[i].Cost
 	}
 	return sum
 }
 
 // sortByTier returns a copy of order, stably sorted by ascending tier.
-func (c *victimSetSearch) sortByTier(order []int) []int {
+func (s *victimSetSearch) sortByTier(order []int) []int {
 	order = slices.Clone(order)
-	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(c.candidates[a].Tier, c.candidates[b].Tier) })
+	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(s.candidates[a].Tier, s.candidates[b].Tier) })
 	return order
 }
 
 // findShortestPrefix finds the shortest sufficient prefix of order, removes redundant members, and
 // keeps the result if it is the cheapest so far.
-func (c *victimSetSearch) findShortestPrefix(order []int) {
-	if !c.isSufficient(order) {
+func (s *victimSetSearch) findShortestPrefix(order []int) {
+	if !s.isSufficient(order) {
 		return
 	}
 	low, high := 0, len(order) // invariant: order[:high] is sufficient
 	for step := 1; low < high; step *= 2 {
 		at := min(low+step, high) // the prefix is usually short, so start with an exponential search
-		if at == high || c.isSufficient(order[:at]) {
+		if at == high || s.isSufficient(order[:at]) {
 			high = at
 			break
 		}
@@ -94,68 +94,68 @@ func (c *victimSetSearch) findShortestPrefix(order []int) {
 	}
 	for low+1 < high {
 		middle := (low + high) / 2
-		if c.isSufficient(order[:middle]) {
+		if s.isSufficient(order[:middle]) {
 			high = middle
 		} else {
 			low = middle
 		}
 	}
-	c.keepIfCheaper(c.dropRedundant(order[:high]))
+	s.keepIfCheaper(s.dropRedundant(order[:high]))
 }
 
 // dropRedundant returns set without unnecessary members. Members are tried for removal by
 // descending tier, then by descending cost.
-func (c *victimSetSearch) dropRedundant(set []int) []int {
+func (s *victimSetSearch) dropRedundant(set []int) []int {
 	set = slices.Clone(set)
 	byCost := slices.Clone(set)
 	slices.SortStableFunc(byCost, func(a, b int) int {
-		x, y := &c.candidates[a], &c.candidates[b]
+		x, y := &s.candidates[a], &s.candidates[b]
 		return cmp.Or(cmp.Compare(y.Tier, x.Tier), cmp.Compare(y.Cost, x.Cost))
 	})
 	for _, i := range byCost {
 		at := slices.Index(set, i)
 		without := slices.Delete(slices.Clone(set), at, at+1)
-		if c.isSufficient(without) {
+		if s.isSufficient(without) {
 			set = without
 		}
 	}
 	return set
 }
 
-func (c *victimSetSearch) keepIfCheaper(set []int) {
-	if cost := c.setCost(set); c.bestCost < 0 || cost < c.bestCost {
-		c.bestSet, c.bestCost = set, cost
+func (s *victimSetSearch) keepIfCheaper(set []int) {
+	if cost := s.setCost(set); s.bestCost < 0 || cost < s.bestCost {
+		s.bestSet, s.bestCost = set, cost
 	}
 }
 
 // searchExhaustively tests the subsets that cost less than the best set, cheapest members first.
 // Candidates in a higher tier than any member of the best set are skipped.
-func (c *victimSetSearch) searchExhaustively() {
+func (s *victimSetSearch) searchExhaustively() {
 	tier := 0
-	for _, i := range c.bestSet {
-		tier = max(tier, c.candidates[i].Tier)
+	for _, i := range s.bestSet {
+		tier = max(tier, s.candidates[i].Tier)
 	}
 	var order []int
-	for i := range c.candidates {
-		if c.candidates[i].Tier <= tier {
+	for i := range s.candidates {
+		if s.candidates[i].Tier <= tier {
 			order = append(order, i)
 		}
 	}
-	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(c.candidates[a].Cost, c.candidates[b].Cost) })
-	c.searchSupersets(order, nil, 0)
+	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(s.candidates[a].Cost, s.candidates[b].Cost) })
+	s.searchSupersets(order, nil, 0)
 }
 
-func (c *victimSetSearch) searchSupersets(rest, set []int, cost float64) {
+func (s *victimSetSearch) searchSupersets(rest, set []int, cost float64) {
 	for at, i := range rest {
-		more := cost + c.candidates[i].Cost
-		if more >= c.bestCost || c.tests >= MaxVictimSetTests {
+		more := cost + s.candidates[i].Cost
+		if more >= s.bestCost || s.tests >= MaxVictimSetTests {
 			return // later candidates cost at least as much
 		}
 		with := append(slices.Clone(set), i)
-		if c.isSufficient(with) {
-			c.keepIfCheaper(with)
+		if s.isSufficient(with) {
+			s.keepIfCheaper(with)
 			continue
 		}
-		c.searchSupersets(rest[at+1:], with, more)
+		s.searchSupersets(rest[at+1:], with, more)
 	}
 }

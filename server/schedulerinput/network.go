@@ -56,19 +56,19 @@ type clusterHostsCache struct {
 
 // ReachableHosts returns the hosts that task t may reach under a network policy. It returns nil if
 // the policy allows all hosts.
-func (g *PolicyEnforcer) ReachableHosts(st *state.State, t *pb.Task, reach pb.NetworkReach) []string {
+func (e *PolicyEnforcer) ReachableHosts(st *state.State, t *pb.Task, reach pb.NetworkReach) []string {
 	switch reach {
 	case pb.NetworkReach_NETWORK_REACH_ALL:
 		return nil
 	case pb.NetworkReach_NETWORK_REACH_CLUSTER:
-		if g.hosts.computedFrom != st { // many tasks are sent from the same state
-			g.hosts = clusterHostsCache{computedFrom: st}
+		if e.hosts.computedFrom != st { // many tasks are sent from the same state
+			e.hosts = clusterHostsCache{computedFrom: st}
 			for n := range st.Nodes() {
-				g.hosts.addrs = append(g.hosts.addrs, rankaddr.Host(n), rankaddr.Host(&pb.Node{Addr: n.Addr}))
+				e.hosts.addrs = append(e.hosts.addrs, rankaddr.Host(n), rankaddr.Host(&pb.Node{Addr: n.Addr}))
 			}
-			g.hosts.addrs = sortedUniqueHosts(g.hosts.addrs)
+			e.hosts.addrs = sortedUniqueHosts(e.hosts.addrs)
 		}
-		return g.hosts.addrs
+		return e.hosts.addrs
 	}
 	var own []string
 	for other := range st.JobTasks(t.JobId, t.Epoch) {

@@ -18,8 +18,8 @@ type PolicyEnforcer struct {
 
 // ConstrainJob returns job with the node constraints that the policies require. limit is the limit
 // on the job's rights, or nil.
-func (g *PolicyEnforcer) ConstrainJob(st *state.State, job scheduler.Job, spec *pb.JobSpec, limit *pb.RightsLimit) scheduler.Job {
-	table := g.accessTable(st)
+func (e *PolicyEnforcer) ConstrainJob(st *state.State, job scheduler.Job, spec *pb.JobSpec, limit *pb.RightsLimit) scheduler.Job {
+	table := e.accessTable(st)
 	runAs := RunAsPolicyFor(st, table, table.Actor(job.User, limit), job.Queue)
 	all := append(networkConstraints(runAs.rules, spec), runAs.nodeConstraints(spec)...)
 	if name := spec.GetReservation(); name != "" && !access.CanUseReservation(runAs.user, job.Queue, st.Reservation(name)) {
@@ -42,16 +42,16 @@ func unsatisfiable(description string) scheduler.NodeExpr {
 
 // TaskPrivileges returns the privileges of a task on a node. A task is confined unless the job has
 // the rights of a cluster operator.
-func (g *PolicyEnforcer) TaskPrivileges(st *state.State, j *pb.Job, role *pb.RoleSpec, node *pb.Node) *pb.Standing {
-	table := g.accessTable(st)
+func (e *PolicyEnforcer) TaskPrivileges(st *state.State, j *pb.Job, role *pb.RoleSpec, node *pb.Node) *pb.Standing {
+	table := e.accessTable(st)
 	runAs := RunAsPolicyFor(st, table, table.JobActor(j), state.JobQueue(j.GetSpec()))
 	return &pb.Standing{Confined: !runAs.user.CanManageNodes(), AtHome: runAs.usesOwnHome(role, node)}
 }
 
 // accessTable returns the access table for st. The table is cached until the access records change.
-func (g *PolicyEnforcer) accessTable(st *state.State) *access.Table {
-	if now := st.AccessVersion(); g.accessCache == nil || now != g.version {
-		g.version, g.accessCache = now, access.NewTable(st)
+func (e *PolicyEnforcer) accessTable(st *state.State) *access.Table {
+	if now := st.AccessVersion(); e.accessCache == nil || now != e.version {
+		e.version, e.accessCache = now, access.NewTable(st)
 	}
-	return g.accessCache
+	return e.accessCache
 }

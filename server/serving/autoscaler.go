@@ -86,60 +86,60 @@ type Autoscaler struct {
 func NewAutoscaler() *Autoscaler { return &Autoscaler{} }
 
 // RecordStartupTime records how long a replica took to become ready.
-func (s *Autoscaler) RecordStartupTime(elapsed time.Duration) {
-	s.startupSeconds.add(elapsed.Seconds(), time.Second, 3*time.Second)
+func (a *Autoscaler) RecordStartupTime(elapsed time.Duration) {
+	a.startupSeconds.add(elapsed.Seconds(), time.Second, 3*time.Second)
 }
 
 // ExpectedStartupTime returns the average time that a replica takes to become ready, or
 // defaultStartupTime if there is no measurement.
-func (s *Autoscaler) ExpectedStartupTime() time.Duration {
-	if s.startupSeconds.weight == 0 {
+func (a *Autoscaler) ExpectedStartupTime() time.Duration {
+	if a.startupSeconds.weight == 0 {
 		return defaultStartupTime
 	}
-	return time.Duration(s.startupSeconds.value() * float64(time.Second))
+	return time.Duration(a.startupSeconds.value() * float64(time.Second))
 }
 
 // Decide records the load l and returns the desired replica count. replicas is the current desired
 // count. Call Decide about once per second while the service has traffic.
-func (s *Autoscaler) Decide(spec *pb.ServiceSpec, replicas int, l LoadSample, now time.Duration) ScaleDecision {
+func (a *Autoscaler) Decide(spec *pb.ServiceSpec, replicas int, l LoadSample, now time.Duration) ScaleDecision {
 	scale := spec.GetScale()
-	if !s.initialized {
-		s.initialized, s.scaleDownBackoff = true, 1
-		s.startedAt, s.lastEvalAt, s.lastRequestAt, s.trendSampledAt = now, now, now, now
-		s.scaledUpAt = now - time.Hour
+	if !a.initialized {
+		a.initialized, a.scaleDownBackoff = true, 1
+		a.startedAt, a.lastEvalAt, a.lastRequestAt, a.trendSampledAt = now, now, now, now
+		a.scaledUpAt = now - time.Hour
 	}
-	dt := max(now-s.lastEvalAt, time.Millisecond)
-	s.lastEvalAt = now
-	if l.Outstanding+l.Waiting > 0 || l.Arrived != s.arrived {
-		s.lastRequestAt = now
+	dt := max(now-a.lastEvalAt, time.Millisecond)
+	a.lastEvalAt = now
+	if l.Outstanding+l.Waiting > 0 || l.Arrived != a.arrived {
+		a.lastRequestAt = now
 	}
-	s.arrived = l.Arrived
+	a.arrived = l.Arrived
 
-	need, reason := s.demand.replicasNeeded(spec, l, dt)
+	need, reason := a.demand.replicasNeeded(spec, l, dt)
 	held := min(dt, maxSampleDuration)
-	s.shortTermNeed.add(need, held, durationOrDefault(scale.GetUpEveryMs(), defaultScaleUpInterval))
-	s.longTermNeed.add(need, held, max(steadyTimeConstant, time.Duration(steadyServiceTimeMultiple*s.demand.serviceSeconds*float64(time.Second))))
-	need = s.longTermNeed.value()
-	s.peakNeed.add(need, now, s.scaleDownBackoff*durationOrDefault(scale.GetDownAfterMs(), defaultScaleDownDelay))
-	predicted, in := s.forecastNeed(scale, need, now)
-	if quick := s.shortTermNeed.value(); quick > burstThreshold*float64(replicas) {
+	a.shortTermNeed.add(need, held, durationOrDefault(scale.GetUpEveryMs(), defaultScaleUpInterval))
+	a.longTermNeed.add(need, held, max(steadyTimeConstant, time.Duration(steadyServiceTimeMultiple*a.demand.serviceSeconds*float64(time.Second))))
+	need = a.longTermNeed.value()
+	a.peakNeed.add(need, now, a.scaleDownBackoff*durationOrDefault(scale.GetDownAfterMs(), defaultScaleDownDelay))
+	predicted, in := a.forecastNeed(scale, need, now)
+	if quick := a.shortTermNeed.value(); quick > burstThreshold*float64(replicas) {
 		need = max(need, quick)
 	}
 	if predicted > need {
 		need, reason = predicted, fmt.Sprintf("in %s it will need about %.1f replicas", in.Round(time.Second), predicted)
 	}
-	v := s.applyBoundsAndDelays(spec, replicas, l, int(math.Ceil(need/(1+scaleUpTolerance))), reason)
-	s.recordScaleEvent(scale, replicas, v.Replicas)
+	v := a.applyBoundsAndDelays(spec, replicas, l, int(math.Ceil(need/(1+scaleUpTolerance))), reason)
+	a.recordScaleEvent(scale, replicas, v.Replicas)
 	return v
 }
 
 // applyBoundsAndDelays turns the needed replica count into a decision, subject to the replica range
 // and the scaling delays.
-func (s *Autoscaler) applyBoundsAndDelays(spec *pb.ServiceSpec, replicas int, l LoadSample, need int, reason string) ScaleDecision {
+func (a *Autoscaler) applyBoundsAndDelays(spec *pb.ServiceSpec, replicas int, l LoadSample, need int, reason string) ScaleDecision {
 	scale := spec.GetScale()
 	minReplicas, limit := int(spec.GetReplicasMin()), max(int(spec.GetReplicasMax()), int(spec.GetReplicasMin()), 1)
-	scaleToZeroAfter, downAfter := durationOrDefault(scale.GetSleepAfterMs(), defaultScaleToZeroDelay), s.scaleDownBackoff*durationOrDefault(scale.GetDownAfterMs(), defaultScaleDownDelay)
-	enough := max(int(math.Ceil(s.peakNeed.value())), minReplicas, 1)
+	scaleToZeroAfter, downAfter := durationOrDefault(scale.GetSleepAfterMs(), defaultScaleToZeroDelay), a.scaleDownBackoff*durationOrDefault(scale.GetDownAfterMs(), defaultScaleDownDelay)
+	enough := max(int(math.Ceil(a.peakNeed.value())), minReplicas, 1)
 	decide := func(n int, format string, args ...any) ScaleDecision {
 		return ScaleDecision{Replicas: n, Reason: fmt.Sprintf(format, args...), RequeueAfter: time.Second}
 	}
@@ -152,14 +152,14 @@ func (s *Autoscaler) applyBoundsAndDelays(spec *pb.ServiceSpec, replicas int, l 
 		return ScaleDecision{Replicas: replicas}
 	case replicas == 0 && l.Waiting+l.Outstanding > 0:
 		return decide(min(max(need, 1), limit), "a request came while it slept")
-	case replicas > 0 && need > replicas && replicas < limit && s.lastEvalAt-s.scaledUpAt >= durationOrDefault(scale.GetUpEveryMs(), defaultScaleUpInterval):
+	case replicas > 0 && need > replicas && replicas < limit && a.lastEvalAt-a.scaledUpAt >= durationOrDefault(scale.GetUpEveryMs(), defaultScaleUpInterval):
 		return decide(min(need, limit), "%s", reason)
-	case replicas > 0 && minReplicas == 0 && s.lastEvalAt-s.lastRequestAt >= scaleToZeroAfter:
+	case replicas > 0 && minReplicas == 0 && a.lastEvalAt-a.lastRequestAt >= scaleToZeroAfter:
 		return decide(0, "no request came for %s", scaleToZeroAfter)
-	case s.lastEvalAt-max(s.startedAt, s.scaledUpAt) >= downAfter && enough < replicas:
+	case a.lastEvalAt-max(a.startedAt, a.scaledUpAt) >= downAfter && enough < replicas:
 		return decide(enough, "%s would have been enough for %s", formatReplicaCount(enough), downAfter)
 	}
-	if replicas == 0 || (replicas == minReplicas && l.Outstanding+l.Waiting == 0 && s.longTermNeed.value() < scaleUpTolerance) {
+	if replicas == 0 || (replicas == minReplicas && l.Outstanding+l.Waiting == 0 && a.longTermNeed.value() < scaleUpTolerance) {
 		return ScaleDecision{Replicas: replicas} // only new requests can change the decision
 	}
 	return ScaleDecision{Replicas: replicas, RequeueAfter: time.Second}
@@ -167,37 +167,37 @@ func (s *Autoscaler) applyBoundsAndDelays(spec *pb.ServiceSpec, replicas int, l 
 
 // recordScaleEvent records a change of the replica count. If a scale-up follows soon after a
 // scale-down, the scale-down delay doubles.
-func (s *Autoscaler) recordScaleEvent(scale *pb.ScaleSpec, before, after int) {
+func (a *Autoscaler) recordScaleEvent(scale *pb.ScaleSpec, before, after int) {
 	switch {
 	case after > before:
-		s.scaledUpAt = s.lastEvalAt
-		if s.scaledDownAt == 0 {
+		a.scaledUpAt = a.lastEvalAt
+		if a.scaledDownAt == 0 {
 			break
 		}
-		if s.lastEvalAt-s.scaledDownAt < 2*maxScaleDownBackoff*durationOrDefault(scale.GetDownAfterMs(), defaultScaleDownDelay) {
-			s.scaleDownBackoff = min(2*s.scaleDownBackoff, maxScaleDownBackoff)
+		if a.lastEvalAt-a.scaledDownAt < 2*maxScaleDownBackoff*durationOrDefault(scale.GetDownAfterMs(), defaultScaleDownDelay) {
+			a.scaleDownBackoff = min(2*a.scaleDownBackoff, maxScaleDownBackoff)
 		} else {
-			s.scaleDownBackoff = 1
+			a.scaleDownBackoff = 1
 		}
-		s.scaledDownAt = 0
+		a.scaledDownAt = 0
 	case after < before && after > 0:
-		s.scaledDownAt = s.lastEvalAt
+		a.scaledDownAt = a.lastEvalAt
 	}
 }
 
 // forecastNeed returns the number of replicas that will be needed when a replica started now
 // becomes ready, and the forecast horizon. The number is 0 unless the load has a statistically
 // significant trend.
-func (s *Autoscaler) forecastNeed(scale *pb.ScaleSpec, need float64, now time.Duration) (float64, time.Duration) {
-	ahead := durationOrDefault(scale.GetAheadMs(), s.ExpectedStartupTime())
-	if now-s.trendSampledAt >= max(ahead/forecastSamplesPerHorizon, time.Second) {
-		s.trendSampledAt = now
-		s.trend.Observe(now.Seconds(), need)
+func (a *Autoscaler) forecastNeed(scale *pb.ScaleSpec, need float64, now time.Duration) (float64, time.Duration) {
+	ahead := durationOrDefault(scale.GetAheadMs(), a.ExpectedStartupTime())
+	if now-a.trendSampledAt >= max(ahead/forecastSamplesPerHorizon, time.Second) {
+		a.trendSampledAt = now
+		a.trend.Observe(now.Seconds(), need)
 	}
-	if !s.trend.HasTrend() {
+	if !a.trend.HasTrend() {
 		return 0, ahead
 	}
-	return min(s.trend.Predict((now + ahead).Seconds()).Mean, maxForecastRatio*need), ahead
+	return min(a.trend.Predict((now + ahead).Seconds()).Mean, maxForecastRatio*need), ahead
 }
 
 // formatReplicaCount returns "1 replica" or "N replicas".

@@ -28,14 +28,14 @@ type crashHistory struct {
 
 // crashHistoryFor computes the crash history of a revision from the records of finished replicas.
 // The backoff therefore survives a leader change.
-func (d *reconcilePass) crashHistoryFor(revision uint64) crashHistory {
+func (p *reconcilePass) crashHistoryFor(revision uint64) crashHistory {
 	var c crashHistory
 	var streak []*pb.Job
-	for _, j := range slices.Backward(d.Finished) {
+	for _, j := range slices.Backward(p.Finished) {
 		if !exitedUnexpectedly(j) || j.GetReplica().GetRevision() != revision {
 			continue
 		}
-		after := d.NowMS // time of the following exit, or now
+		after := p.NowMS // time of the following exit, or now
 		if len(streak) > 0 {
 			after = streak[len(streak)-1].GetFinishedMs()
 		}
@@ -55,7 +55,7 @@ func (d *reconcilePass) crashHistoryFor(revision uint64) crashHistory {
 		if i == len(streak)-1 && wasEverReady(&Replica{Job: j}) {
 			continue // no backoff for the first exit of a replica that had been ready
 		}
-		if until := j.GetFinishedMs() + crashBackoff(len(streak)-i).Milliseconds(); until > d.NowMS {
+		if until := j.GetFinishedMs() + crashBackoff(len(streak)-i).Milliseconds(); until > p.NowMS {
 			c.inBackoff++
 			if c.backoffUntilMS == 0 || until < c.backoffUntilMS {
 				c.backoffUntilMS = until
@@ -83,9 +83,9 @@ func exitedUnexpectedly(j *pb.Job) bool {
 
 // allowedStarts returns how many of the missing replicas may start now. During a crash loop, only
 // one replica starts at a time.
-func (d *reconcilePass) allowedStarts(missing int, replicas []*Replica, c crashHistory) int {
+func (p *reconcilePass) allowedStarts(missing int, replicas []*Replica, c crashHistory) int {
 	if c.backoffUntilMS > 0 {
-		d.requeueAt(c.backoffUntilMS)
+		p.requeueAt(c.backoffUntilMS)
 	}
 	missing = max(missing-c.inBackoff, 0)
 	if c.consecutive >= crashLoopThreshold && countAvailable(replicas) == 0 {

@@ -25,20 +25,20 @@ type crashReport struct {
 	at      time.Duration
 }
 
-func (d *crashReportLog) record(r *pb.ReportTrafficRequest, now time.Duration) {
-	kept := slices.DeleteFunc(*d, func(x crashReport) bool { // expire mere suspects early, so that they cannot displace culprits
+func (l *crashReportLog) record(r *pb.ReportTrafficRequest, now time.Duration) {
+	kept := slices.DeleteFunc(*l, func(x crashReport) bool { // expire mere suspects early, so that they cannot displace culprits
 		return now-x.at >= crashReportRetention || x.report.Before == nil && now-x.at >= crashReportRelayWindow
 	})
 	for _, reported := range r.Deaths[:min(len(r.Deaths), maxCrashReports-len(kept))] {
 		kept = append(kept, crashReport{r.GatewayId, reported, now})
 	}
-	*d = kept
+	*l = kept
 }
 
 // fromOtherGateways returns the recent crash reports of other gateways. A gateway's first traffic
 // report receives all retained crash reports, which include every quarantined request.
-func (d crashReportLog) fromOtherGateways(r *pb.ReportTrafficRequest, now time.Duration) (out []*pb.Death) {
-	for _, x := range d {
+func (l crashReportLog) fromOtherGateways(r *pb.ReportTrafficRequest, now time.Duration) (out []*pb.Death) {
+	for _, x := range l {
 		if x.gateway != r.GatewayId && (r.Seq <= 1 || now-x.at < crashReportRelayWindow) {
 			reported := proto.CloneOf(x.report)
 			for one := reported; one != nil; one = one.Before {

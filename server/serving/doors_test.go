@@ -84,11 +84,11 @@ func (w *world) pick(g *door) string {
 	return best
 }
 
-func (g *door) of(id string) *pb.ReplicaTraffic {
-	if g.replicas[id] == nil {
-		g.replicas[id] = &pb.ReplicaTraffic{JobId: id, EngineWaiting: -1}
+func (d *door) of(id string) *pb.ReplicaTraffic {
+	if d.replicas[id] == nil {
+		d.replicas[id] = &pb.ReplicaTraffic{JobId: id, EngineWaiting: -1}
 	}
-	return g.replicas[id]
+	return d.replicas[id]
 }
 
 func (w *world) answer(g *door, id string) {

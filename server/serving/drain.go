@@ -15,22 +15,22 @@ const drainPollInterval = 250 * time.Millisecond
 
 // stopDrainedReplicas stops the retiring replicas that have no requests left or whose drain timeout
 // has expired.
-func (d *reconcilePass) stopDrainedReplicas() {
-	drain := durationOrDefault(d.spec.GetDrainMs(), defaultDrainTimeout).Milliseconds()
-	for _, r := range d.retiring {
-		if len(d.change.Stop) == maxChangesPerDecision {
-			d.requeueAfter(time.Millisecond)
+func (p *reconcilePass) stopDrainedReplicas() {
+	drain := durationOrDefault(p.spec.GetDrainMs(), defaultDrainTimeout).Milliseconds()
+	for _, r := range p.retiring {
+		if len(p.change.Stop) == maxChangesPerDecision {
+			p.requeueAfter(time.Millisecond)
 			return
 		}
 		status := r.Job.GetReplica()
 		quiet := status.GetRetireMs() + minDrainWithoutGateways.Milliseconds()
 		switch {
 		case status.GetReadyMs() == 0, r.Job.GetState() == pb.JobState_JOB_STATE_PENDING, // never ready or not running, so there is nothing to drain
-			d.NowMS >= status.GetRetireMs()+drain,
-			d.Traffic.IsReplicaDrained(r.Job.GetId(), status.GetRetireIndex(), d.Now) && (d.NowMS >= quiet || d.Traffic.ActiveGatewayCount(d.Now) > 0):
-			d.change.Stop = append(d.change.Stop, r.Job.GetId())
+			p.NowMS >= status.GetRetireMs()+drain,
+			p.Traffic.IsReplicaDrained(r.Job.GetId(), status.GetRetireIndex(), p.Now) && (p.NowMS >= quiet || p.Traffic.ActiveGatewayCount(p.Now) > 0):
+			p.change.Stop = append(p.change.Stop, r.Job.GetId())
 		default:
-			d.requeueAfter(drainPollInterval)
+			p.requeueAfter(drainPollInterval)
 		}
 	}
 }

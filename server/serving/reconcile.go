@@ -17,43 +17,43 @@ const minReadyDuration = 5 * time.Second
 // reconcileReplicas starts and retires replicas until the desired number is available. During a
 // rollout, the service runs extra replicas, and an old replica is retired only after a new replica
 // has taken its place.
-func (d *reconcilePass) reconcileReplicas() {
-	surge := int(max(d.spec.GetRollout().GetSurge(), defaultSurge))
+func (p *reconcilePass) reconcileReplicas() {
+	surge := int(max(p.spec.GetRollout().GetSurge(), defaultSurge))
 	switch {
-	case len(d.old) == 0 || d.desired == 0:
-		d.retireReplicas(d.old, len(d.old))
-		d.startReplicas(d.desired - countReachable(d.current))
-		d.retireSurplus(d.current, d.desired)
-	case d.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY && d.change.Rollout == pb.RolloutState_ROLLOUT_STATE_UNSPECIFIED:
-		d.runTrialReplicas(int(d.spec.GetRollout().GetCanary()))
-	case countMatching(d.current, wasEverReady) == 0 && d.status.GetPrevious() != nil:
-		d.runTrialReplicas(min(surge, d.desired)) // the new revision is unproven until a replica is ready
+	case len(p.old) == 0 || p.desired == 0:
+		p.retireReplicas(p.old, len(p.old))
+		p.startReplicas(p.desired - countReachable(p.current))
+		p.retireSurplus(p.current, p.desired)
+	case p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY && p.change.Rollout == pb.RolloutState_ROLLOUT_STATE_UNSPECIFIED:
+		p.runTrialReplicas(int(p.spec.GetRollout().GetCanary()))
+	case countMatching(p.current, wasEverReady) == 0 && p.status.GetPrevious() != nil:
+		p.runTrialReplicas(min(surge, p.desired)) // the new revision is unproven until a replica is ready
 	default:
-		spare := countAvailable(d.current) + countAvailable(d.old) - d.desired
-		toRetire := max(0, min(countAvailable(d.old), spare))
-		if toRetire > 0 && toRetire == countAvailable(d.old) && !d.isRollback() && !d.isNewRevisionStable() {
+		spare := countAvailable(p.current) + countAvailable(p.old) - p.desired
+		toRetire := max(0, min(countAvailable(p.old), spare))
+		if toRetire > 0 && toRetire == countAvailable(p.old) && !p.isRollback() && !p.isNewRevisionStable() {
 			toRetire-- // keep the last old replica until the new revision is stable
 		}
-		toRetire += countMatching(d.old, d.isPersistentlyUnavailable)
-		d.retireReplicas(d.old, toRetire)
-		d.startReplicas(min(d.desired-countReachable(d.current), d.desired+surge-countReachable(d.current)-max(countReachable(d.old)-toRetire, 0)))
-		d.setReasonIfEmpty(d.replacementReason())
-		d.retireSurplus(d.current, d.desired)
+		toRetire += countMatching(p.old, p.isPersistentlyUnavailable)
+		p.retireReplicas(p.old, toRetire)
+		p.startReplicas(min(p.desired-countReachable(p.current), p.desired+surge-countReachable(p.current)-max(countReachable(p.old)-toRetire, 0)))
+		p.setReasonIfEmpty(p.replacementReason())
+		p.retireSurplus(p.current, p.desired)
 	}
 }
 
 // isNewRevisionStable reports whether all available replicas of the new revision have been ready
 // for minReadyDuration.
-func (d *reconcilePass) isNewRevisionStable() bool {
+func (p *reconcilePass) isNewRevisionStable() bool {
 	since := int64(0)
-	for _, r := range d.current {
+	for _, r := range p.current {
 		if r.isAvailable() {
 			since = max(since, r.Job.GetReplica().GetReadyMs())
 		}
 	}
-	left := since + minReadyDuration.Milliseconds() - d.NowMS
+	left := since + minReadyDuration.Milliseconds() - p.NowMS
 	if left > 0 {
-		d.requeueAfter(time.Duration(left) * time.Millisecond)
+		p.requeueAfter(time.Duration(left) * time.Millisecond)
 	}
 	return left <= 0
 }
@@ -62,13 +62,13 @@ func wasEverReady(r *Replica) bool { return r.Job.GetReplica().GetReadyMs() > 0 
 
 // isPersistentlyUnavailable reports whether r is unavailable, other than briefly failing its health
 // check within unreadyGracePeriod.
-func (d *reconcilePass) isPersistentlyUnavailable(r *Replica) bool {
+func (p *reconcilePass) isPersistentlyUnavailable(r *Replica) bool {
 	if r.isAvailable() {
 		return false
 	}
-	since, placed := d.service.unreadySince[r.Job.GetId()]
-	if placed && !r.Unreachable && wasEverReady(r) && d.Now-since < unreadyGracePeriod {
-		d.requeueAfter(since + unreadyGracePeriod - d.Now)
+	since, placed := p.service.unreadySince[r.Job.GetId()]
+	if placed && !r.Unreachable && wasEverReady(r) && p.Now-since < unreadyGracePeriod {
+		p.requeueAfter(since + unreadyGracePeriod - p.Now)
 		return false
 	}
 	return true
@@ -76,42 +76,42 @@ func (d *reconcilePass) isPersistentlyUnavailable(r *Replica) bool {
 
 // runTrialReplicas runs the given number of replicas of the new revision, in addition to the full
 // count of the old revision.
-func (d *reconcilePass) runTrialReplicas(few int) {
-	d.startReplicas(few - countReachable(d.current))
-	d.retireSurplus(d.current, few)
-	if d.status.GetPrevious() != nil {
-		c := d.crashHistoryFor(d.status.GetPreviousRevision())
-		if n := d.allowedStarts(d.desired-countReachable(d.old)-d.countRetiredForCapacity(), d.old, c); n > 0 {
-			d.change.StartPrevious = int32(n)
-			d.setReasonIfEmpty(d.startReason(c, d.old))
+func (p *reconcilePass) runTrialReplicas(few int) {
+	p.startReplicas(few - countReachable(p.current))
+	p.retireSurplus(p.current, few)
+	if p.status.GetPrevious() != nil {
+		c := p.crashHistoryFor(p.status.GetPreviousRevision())
+		if n := p.allowedStarts(p.desired-countReachable(p.old)-p.countRetiredForCapacity(), p.old, c); n > 0 {
+			p.change.StartPrevious = int32(n)
+			p.setReasonIfEmpty(p.startReason(c, p.old))
 		}
 	}
-	d.retireSurplus(d.old, d.desired)
+	p.retireSurplus(p.old, p.desired)
 }
 
 // startReplicas starts up to missing replicas of the newest revision, subject to crash backoff.
-func (d *reconcilePass) startReplicas(missing int) {
+func (p *reconcilePass) startReplicas(missing int) {
 	if missing <= 0 {
 		return
 	}
-	c := d.crashHistoryFor(d.status.GetRevision())
-	if n := d.allowedStarts(missing, d.current, c); n > 0 {
-		d.change.Start = int32(n)
-		d.setReasonIfEmpty(d.startReason(c, d.current))
+	c := p.crashHistoryFor(p.status.GetRevision())
+	if n := p.allowedStarts(missing, p.current, c); n > 0 {
+		p.change.Start = int32(n)
+		p.setReasonIfEmpty(p.startReason(c, p.current))
 	}
 }
 
 // replacementReason returns the reason for replacing old replicas. After a rollback, the rollback
 // reason is kept, because users will look for it.
-func (d *reconcilePass) replacementReason() string {
-	if d.isRollback() {
-		return d.status.GetReason()
+func (p *reconcilePass) replacementReason() string {
+	if p.isRollback() {
+		return p.status.GetReason()
 	}
-	return fmt.Sprintf("revision %d takes the place of the one before", d.status.GetRevision())
+	return fmt.Sprintf("revision %d takes the place of the one before", p.status.GetRevision())
 }
 
-func (d *reconcilePass) startReason(c crashHistory, replicas []*Replica) string {
-	if c.backoffJustExpired(d.NowMS) {
+func (p *reconcilePass) startReason(c crashHistory, replicas []*Replica) string {
+	if c.backoffJustExpired(p.NowMS) {
 		return c.describe()
 	}
 	for _, r := range replicas {
@@ -119,15 +119,15 @@ func (d *reconcilePass) startReason(c crashHistory, replicas []*Replica) string 
 			return fmt.Sprintf("nothing is heard of the node of replica %s, and another one takes its place", r.Job.GetId())
 		}
 	}
-	if len(d.old) > 0 {
-		return d.replacementReason()
+	if len(p.old) > 0 {
+		return p.replacementReason()
 	}
-	return fmt.Sprintf("it has %s", formatReplicaCount(d.desired))
+	return fmt.Sprintf("it has %s", formatReplicaCount(p.desired))
 }
 
 // retireSurplus retires the replicas in excess of limit. Replicas on unreachable nodes are ignored
 // until their nodes are reachable again.
-func (d *reconcilePass) retireSurplus(replicas []*Replica, limit int) {
+func (p *reconcilePass) retireSurplus(replicas []*Replica, limit int) {
 	var reachable []*Replica
 	for _, r := range replicas {
 		if !r.Unreachable {
@@ -135,7 +135,7 @@ func (d *reconcilePass) retireSurplus(replicas []*Replica, limit int) {
 		}
 	}
 	if n := len(reachable) - limit; n > 0 {
-		d.retireReplicas(reachable, n)
-		d.setReasonIfEmpty(fmt.Sprintf("it needs %s and had %d", formatReplicaCount(limit), len(reachable)))
+		p.retireReplicas(reachable, n)
+		p.setReasonIfEmpty(fmt.Sprintf("it needs %s and had %d", formatReplicaCount(limit), len(reachable)))
 	}
 }

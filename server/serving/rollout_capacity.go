@@ -44,14 +44,14 @@ func (r *rolloutCapacity) trackPendingReplicas(d *reconcilePass) {
 
 // firstPendingLongerThan returns the first of replicas that has been pending for at least duration,
 // or nil.
-func (d *reconcilePass) firstPendingLongerThan(replicas []*Replica, duration time.Duration) *Replica {
+func (p *reconcilePass) firstPendingLongerThan(replicas []*Replica, duration time.Duration) *Replica {
 	for _, r := range replicas {
-		since, waits := d.service.capacity.pendingSince[r.Job.GetId()]
-		if waits && d.Now-since >= duration {
+		since, waits := p.service.capacity.pendingSince[r.Job.GetId()]
+		if waits && p.Now-since >= duration {
 			return r
 		}
 		if waits {
-			d.requeueAfter(since + duration - d.Now)
+			p.requeueAfter(since + duration - p.Now)
 		}
 	}
 	return nil
@@ -59,25 +59,25 @@ func (d *reconcilePass) firstPendingLongerThan(replicas []*Replica, duration tim
 
 // retireOldToFreeCapacity retires one old replica if a new replica cannot be placed and another
 // replica remains available. The service is never more than one replica short.
-func (d *reconcilePass) retireOldToFreeCapacity() {
-	if len(d.old) == 0 || len(d.retiring)+len(d.change.Retire)+len(d.change.Stop) > 0 {
+func (p *reconcilePass) retireOldToFreeCapacity() {
+	if len(p.old) == 0 || len(p.retiring)+len(p.change.Retire)+len(p.change.Stop) > 0 {
 		return
 	}
-	ready := countAvailable(d.old) + countAvailable(d.current)
-	if ready < 2 || ready < d.desired || countAvailable(d.old) == 0 {
+	ready := countAvailable(p.old) + countAvailable(p.current)
+	if ready < 2 || ready < p.desired || countAvailable(p.old) == 0 {
 		return
 	}
-	if r := d.firstPendingLongerThan(d.current, freeCapacityDelay); r != nil {
-		d.retireReplicas(d.old, 1)
-		d.service.capacity.freedAt = d.Now
-		d.change.Reason = fmt.Sprintf("replica %s finds no place beside the others, and one of the old revision makes room", r.Job.GetId())
+	if r := p.firstPendingLongerThan(p.current, freeCapacityDelay); r != nil {
+		p.retireReplicas(p.old, 1)
+		p.service.capacity.freedAt = p.Now
+		p.change.Reason = fmt.Sprintf("replica %s finds no place beside the others, and one of the old revision makes room", r.Job.GetId())
 	}
 }
 
 // countRetiredForCapacity returns the number of old replicas that were retired to free capacity and
 // must not be replaced.
-func (d *reconcilePass) countRetiredForCapacity() int {
-	if d.service.capacity.freedAt > 0 && countReachable(d.current) > 0 {
+func (p *reconcilePass) countRetiredForCapacity() int {
+	if p.service.capacity.freedAt > 0 && countReachable(p.current) > 0 {
 		return 1
 	}
 	return 0
@@ -85,16 +85,16 @@ func (d *reconcilePass) countRetiredForCapacity() int {
 
 // unschedulableReason returns a failure reason if a new replica is still pending although capacity
 // was freed. Otherwise, it returns "".
-func (d *reconcilePass) unschedulableReason() string {
-	made := d.service.capacity.freedAt
-	if made == 0 || len(d.retiring) > 0 {
+func (p *reconcilePass) unschedulableReason() string {
+	made := p.service.capacity.freedAt
+	if made == 0 || len(p.retiring) > 0 {
 		return ""
 	}
-	if left := made + unschedulableTimeout - d.Now; left > 0 {
-		d.requeueAfter(left)
+	if left := made + unschedulableTimeout - p.Now; left > 0 {
+		p.requeueAfter(left)
 		return ""
 	}
-	if r := d.firstPendingLongerThan(d.current, unschedulableTimeout); r != nil {
+	if r := p.firstPendingLongerThan(p.current, unschedulableTimeout); r != nil {
 		return fmt.Sprintf("replica %s finds no place, although another one has made room", r.Job.GetId())
 	}
 	return ""
@@ -102,8 +102,8 @@ func (d *reconcilePass) unschedulableReason() string {
 
 // singleReplicaRemedy returns advice for a rollout whose new replica may need the resources of the
 // service's only replica. In any other case, it returns "".
-func (d *reconcilePass) singleReplicaRemedy() string {
-	if d.desired != 1 || countAvailable(d.old) != 1 || len(d.current) == 0 {
+func (p *reconcilePass) singleReplicaRemedy() string {
+	if p.desired != 1 || countAvailable(p.old) != 1 || len(p.current) == 0 {
 		return ""
 	}
 	return "free what it asks for; or have the old one go first, and nobody answers meanwhile: llmos serve --stop-first FILE"

@@ -80,9 +80,9 @@ type reconcilePass struct {
 // the delay after which to call Decide again, or 0 if only an external change requires another
 // call. A decision depends only on the snapshot and on this leader's measurements, so a rejected
 // change needs no repair.
-func (s *Reconciler) Decide(snapshot *ServiceSnapshot) (*pb.ChangeReplicas, time.Duration) {
-	d := newReconcilePass(s, snapshot)
-	s.trackReadiness(d)
+func (rc *Reconciler) Decide(snapshot *ServiceSnapshot) (*pb.ChangeReplicas, time.Duration) {
+	d := newReconcilePass(rc, snapshot)
+	rc.trackReadiness(d)
 	d.stopDrainedReplicas()
 	if d.rollBackIfFailing() {
 		return d.change, time.Millisecond
@@ -107,17 +107,17 @@ func newReconcilePass(s *Reconciler, snapshot *ServiceSnapshot) *reconcilePass {
 
 // classifyReplicas sorts the replicas into current, old and retiring. Replicas that are being
 // stopped are skipped.
-func (d *reconcilePass) classifyReplicas() {
-	for i := range d.Replicas {
-		r := &d.Replicas[i]
+func (p *reconcilePass) classifyReplicas() {
+	for i := range p.Replicas {
+		r := &p.Replicas[i]
 		switch {
 		case r.Job.GetStopRequested():
 		case r.Job.GetReplica().GetRetireMs() > 0:
-			d.retiring = append(d.retiring, r)
-		case r.Job.GetReplica().GetRevision() == d.status.GetRevision():
-			d.current = append(d.current, r)
+			p.retiring = append(p.retiring, r)
+		case r.Job.GetReplica().GetRevision() == p.status.GetRevision():
+			p.current = append(p.current, r)
 		default:
-			d.old = append(d.old, r)
+			p.old = append(p.old, r)
 		}
 	}
 }
@@ -144,50 +144,50 @@ func countMatching(replicas []*Replica, of func(*Replica) bool) int {
 }
 
 // requeueAfter requests another pass after at most t.
-func (d *reconcilePass) requeueAfter(t time.Duration) {
-	if t > 0 && (d.requeueDelay == 0 || t < d.requeueDelay) {
-		d.requeueDelay = t
+func (p *reconcilePass) requeueAfter(t time.Duration) {
+	if t > 0 && (p.requeueDelay == 0 || t < p.requeueDelay) {
+		p.requeueDelay = t
 	}
 }
 
 // requeueAt requests another pass no later than the Unix time ms.
-func (d *reconcilePass) requeueAt(ms int64) {
-	d.requeueAfter(time.Duration(ms-d.NowMS) * time.Millisecond)
+func (p *reconcilePass) requeueAt(ms int64) {
+	p.requeueAfter(time.Duration(ms-p.NowMS) * time.Millisecond)
 }
 
-// hasChanges reports whether d.change contains any change.
-func (d *reconcilePass) hasChanges() bool {
-	c := d.change
+// hasChanges reports whether p.change contains any change.
+func (p *reconcilePass) hasChanges() bool {
+	c := p.change
 	return c.Replicas >= 0 || c.Back || c.Start+c.StartPrevious > 0 || len(c.Retire)+len(c.Stop) > 0 || c.Rollout != pb.RolloutState_ROLLOUT_STATE_UNSPECIFIED
 }
 
 // setReasonIfEmpty sets the reason of the change, unless a reason is already set.
-func (d *reconcilePass) setReasonIfEmpty(reason string) {
-	if d.change.Reason == "" {
-		d.change.Reason = reason
+func (p *reconcilePass) setReasonIfEmpty(reason string) {
+	if p.change.Reason == "" {
+		p.change.Reason = reason
 	}
 }
 
 // trackReadiness records the startup times of replicas and when replicas became unready.
-func (s *Reconciler) trackReadiness(d *reconcilePass) {
-	if s.revision != d.status.GetRevision() {
-		s.revision, s.canary, s.capacity.freedAt = d.status.GetRevision(), canaryBaseline{}, 0
+func (rc *Reconciler) trackReadiness(d *reconcilePass) {
+	if rc.revision != d.status.GetRevision() {
+		rc.revision, rc.canary, rc.capacity.freedAt = d.status.GetRevision(), canaryBaseline{}, 0
 	}
-	s.capacity.trackPendingReplicas(d)
+	rc.capacity.trackPendingReplicas(d)
 	unready := map[string]time.Duration{}
 	known := map[string]bool{}
 	for i := range d.Replicas {
 		r := &d.Replicas[i]
 		id, status := r.Job.GetId(), r.Job.GetReplica()
-		known[id] = s.startupRecorded[id]
+		known[id] = rc.startupRecorded[id]
 		switch {
-		case status.GetReady() && !s.startupRecorded[id]:
+		case status.GetReady() && !rc.startupRecorded[id]:
 			known[id] = true
 			if elapsed := status.GetReadyMs() - r.PlacedMS; r.PlacedMS > 0 && elapsed >= 0 {
-				s.scaler.RecordStartupTime(time.Duration(elapsed) * time.Millisecond)
+				rc.scaler.RecordStartupTime(time.Duration(elapsed) * time.Millisecond)
 			}
 		case !status.GetReady() && r.PlacedMS > 0:
-			since, seen := s.unreadySince[id]
+			since, seen := rc.unreadySince[id]
 			if !seen {
 				since = d.Now
 				if status.GetReadyMs() == 0 {
@@ -197,38 +197,38 @@ func (s *Reconciler) trackReadiness(d *reconcilePass) {
 			unready[id] = since
 		}
 	}
-	s.startupRecorded, s.unreadySince = known, unready
+	rc.startupRecorded, rc.unreadySince = known, unready
 }
 
 // autoscale updates the desired replica count from the autoscaler's decision.
-func (d *reconcilePass) autoscale() {
-	load := d.Traffic.ServiceLoad(d.Job.GetId(), d.Now)
-	load.Ready = countAvailable(d.current) + countAvailable(d.old)
-	v := d.service.scaler.Decide(d.spec, d.desired, load, d.Now)
-	d.requeueAfter(v.RequeueAfter)
-	if v.Replicas != d.desired {
-		d.desired, d.change.Replicas = v.Replicas, int32(v.Replicas)
-		d.setReasonIfEmpty(v.Reason)
+func (p *reconcilePass) autoscale() {
+	load := p.Traffic.ServiceLoad(p.Job.GetId(), p.Now)
+	load.Ready = countAvailable(p.current) + countAvailable(p.old)
+	v := p.service.scaler.Decide(p.spec, p.desired, load, p.Now)
+	p.requeueAfter(v.RequeueAfter)
+	if v.Replicas != p.desired {
+		p.desired, p.change.Replicas = v.Replicas, int32(v.Replicas)
+		p.setReasonIfEmpty(v.Reason)
 	}
 }
 
 // retireReplicas retires n replicas, chosen by compareRetirementOrder. A replica that has never
 // been ready is stopped immediately, because it has no requests to drain.
-func (d *reconcilePass) retireReplicas(from []*Replica, n int) {
+func (p *reconcilePass) retireReplicas(from []*Replica, n int) {
 	if n <= 0 {
 		return
 	}
 	victims := slices.Clone(from)
 	nodesFreed := map[string]int{}
 	for _, r := range victims {
-		nodesFreed[r.Job.GetId()] = d.NodesFreed(r.Job.GetId())
+		nodesFreed[r.Job.GetId()] = p.NodesFreed(r.Job.GetId())
 	}
-	slices.SortStableFunc(victims, func(a, b *Replica) int { return d.compareRetirementOrder(a, b, nodesFreed) })
+	slices.SortStableFunc(victims, func(a, b *Replica) int { return p.compareRetirementOrder(a, b, nodesFreed) })
 	for _, r := range victims[:min(n, len(victims), maxChangesPerDecision)] {
 		if r.Job.GetReplica().GetReadyMs() == 0 {
-			d.change.Stop = append(d.change.Stop, r.Job.GetId())
+			p.change.Stop = append(p.change.Stop, r.Job.GetId())
 		} else {
-			d.change.Retire = append(d.change.Retire, r.Job.GetId())
+			p.change.Retire = append(p.change.Retire, r.Job.GetId())
 		}
 	}
 }
@@ -242,7 +242,7 @@ func (d *reconcilePass) retireReplicas(from []*Replica, n int) {
 //   - has the fewest requests in flight;
 //   - frees the most nodes;
 //   - is the newest.
-func (d *reconcilePass) compareRetirementOrder(a, b *Replica, nodesFreed map[string]int) int {
+func (p *reconcilePass) compareRetirementOrder(a, b *Replica, nodesFreed map[string]int) int {
 	rank := func(r *Replica) int {
 		switch {
 		case r.Job.GetState() == pb.JobState_JOB_STATE_PENDING:
@@ -254,15 +254,15 @@ func (d *reconcilePass) compareRetirementOrder(a, b *Replica, nodesFreed map[str
 	}
 	// A revision that is neither the newest nor the rollback target is not needed.
 	middle := func(r *Replica) int {
-		if rev := r.Job.GetReplica().GetRevision(); rev != d.status.GetRevision() && rev != d.status.GetPreviousRevision() {
+		if rev := r.Job.GetReplica().GetRevision(); rev != p.status.GetRevision() && rev != p.status.GetPreviousRevision() {
 			return 0
 		}
 		return 1
 	}
 	cold := func(r *Replica) int64 {
-		return max(r.Job.GetReplica().GetReadyMs(), d.NowMS-cacheWarmupDuration.Milliseconds())
+		return max(r.Job.GetReplica().GetReadyMs(), p.NowMS-cacheWarmupDuration.Milliseconds())
 	}
 	return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(middle(a), middle(b)), cmp.Compare(cold(b), cold(a)),
-		cmp.Compare(d.Traffic.StatsForReplica(a.Job.GetId()).Outstanding, d.Traffic.StatsForReplica(b.Job.GetId()).Outstanding),
+		cmp.Compare(p.Traffic.StatsForReplica(a.Job.GetId()).Outstanding, p.Traffic.StatsForReplica(b.Job.GetId()).Outstanding),
 		cmp.Compare(nodesFreed[b.Job.GetId()], nodesFreed[a.Job.GetId()]), cmp.Compare(b.Job.GetSubmitIndex(), a.Job.GetSubmitIndex()), cmp.Compare(b.Job.GetSubmitOrdinal(), a.Job.GetSubmitOrdinal()))
 }

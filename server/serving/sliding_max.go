@@ -13,26 +13,26 @@ type slidingMax struct {
 
 // add records v at now for a window of length span. If span changes, the new window starts with the
 // old window's maximum.
-func (h *slidingMax) add(v float64, now, span time.Duration) {
+func (m *slidingMax) add(v float64, now, span time.Duration) {
 	duration := max(span/(slidingMaxBuckets-1), time.Millisecond)
 	bucket := int64(now / duration)
-	if duration != h.bucketWidth {
-		before := h.value()
-		h.bucketWidth, h.newestBucket = duration, bucket
-		for i := range h.buckets {
-			h.buckets[i] = before
+	if duration != m.bucketWidth {
+		before := m.value()
+		m.bucketWidth, m.newestBucket = duration, bucket
+		for i := range m.buckets {
+			m.buckets[i] = before
 		}
 	}
-	for h.newestBucket = max(h.newestBucket, bucket-slidingMaxBuckets); h.newestBucket < bucket; {
-		h.newestBucket++
-		h.buckets[h.newestBucket%slidingMaxBuckets] = 0
+	for m.newestBucket = max(m.newestBucket, bucket-slidingMaxBuckets); m.newestBucket < bucket; {
+		m.newestBucket++
+		m.buckets[m.newestBucket%slidingMaxBuckets] = 0
 	}
-	h.buckets[bucket%slidingMaxBuckets] = max(h.buckets[bucket%slidingMaxBuckets], v)
+	m.buckets[bucket%slidingMaxBuckets] = max(m.buckets[bucket%slidingMaxBuckets], v)
 }
 
-func (h *slidingMax) value() float64 {
+func (m *slidingMax) value() float64 {
 	v := 0.0
-	for _, p := range h.buckets {
+	for _, p := range m.buckets {
 		v = max(v, p)
 	}
 	return v

@@ -13,23 +13,23 @@ type slidingSum[T interface{ plus(T) T }] struct {
 	newestBucket int64 // absolute bucket number, counted from time 0
 }
 
-func (r *slidingSum[T]) add(v T, now time.Duration) {
+func (s *slidingSum[T]) add(v T, now time.Duration) {
 	bucket := int64(now / windowBucketWidth)
-	for r.newestBucket = max(r.newestBucket, bucket-windowBuckets); r.newestBucket < bucket; {
-		r.newestBucket++
+	for s.newestBucket = max(s.newestBucket, bucket-windowBuckets); s.newestBucket < bucket; {
+		s.newestBucket++
 		var zero T
-		r.buckets[r.newestBucket%windowBuckets] = zero
+		s.buckets[s.newestBucket%windowBuckets] = zero
 	}
-	r.buckets[r.newestBucket%windowBuckets] = r.buckets[r.newestBucket%windowBuckets].plus(v)
+	s.buckets[s.newestBucket%windowBuckets] = s.buckets[s.newestBucket%windowBuckets].plus(v)
 }
 
 // sumOver returns the sum of the values added during span before now. span is rounded to whole
 // buckets and may be at most one minute.
-func (r *slidingSum[T]) sumOver(now, span time.Duration) T {
+func (s *slidingSum[T]) sumOver(now, span time.Duration) T {
 	var sum T
 	bucket := int64(now / windowBucketWidth)
-	for p := max(bucket-int64(span/windowBucketWidth)+1, r.newestBucket-windowBuckets+1, 0); p <= r.newestBucket; p++ {
-		sum = sum.plus(r.buckets[p%windowBuckets])
+	for p := max(bucket-int64(span/windowBucketWidth)+1, s.newestBucket-windowBuckets+1, 0); p <= s.newestBucket; p++ {
+		sum = sum.plus(s.buckets[p%windowBuckets])
 	}
 	return sum
 }

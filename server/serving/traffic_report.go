@@ -22,16 +22,16 @@ type requestCounts struct {
 	wait                               time.Duration // longest queue time
 }
 
-func (a requestCounts) plus(b requestCounts) requestCounts {
-	return requestCounts{a.arrived + b.arrived, a.ended + b.ended, a.failed + b.failed, a.completion + b.completion, max(a.wait, b.wait)}
+func (c requestCounts) plus(b requestCounts) requestCounts {
+	return requestCounts{c.arrived + b.arrived, c.ended + b.ended, c.failed + b.failed, c.completion + b.completion, max(c.wait, b.wait)}
 }
 
 // rateLimitUsage is the usage of an API key or a queue.
 type rateLimitUsage struct{ requests, tokens int64 }
 
 //lint:ignore U1000 called by slidingSum through its type constraint, which staticcheck does not detect
-func (a rateLimitUsage) plus(b rateLimitUsage) rateLimitUsage {
-	return rateLimitUsage{a.requests + b.requests, a.tokens + b.tokens}
+func (u rateLimitUsage) plus(b rateLimitUsage) rateLimitUsage {
+	return rateLimitUsage{u.requests + b.requests, u.tokens + b.tokens}
 }
 
 // applyReport adds a gateway's report to the table. A gateway resends a report if the response was
@@ -92,11 +92,11 @@ func (t *TrafficTable) applyReport(g *gatewayState, r *pb.ReportTrafficRequest, 
 	}
 }
 
-func (u *ReplicaStats) addReport(reported *pb.ReplicaTraffic) {
-	u.Ended += reported.Ended
-	u.Failed += reported.Failed
-	u.FirstByte += time.Duration(reported.FirstByteMs) * time.Millisecond
-	u.Tokens += reported.CompletionTokens
+func (s *ReplicaStats) addReport(reported *pb.ReplicaTraffic) {
+	s.Ended += reported.Ended
+	s.Failed += reported.Failed
+	s.FirstByte += time.Duration(reported.FirstByteMs) * time.Millisecond
+	s.Tokens += reported.CompletionTokens
 }
 
 // subtractOutstanding removes the gateway's requests in flight from the replica statistics.

@@ -51,18 +51,18 @@ type completion struct {
 // completionHeap is a min-heap ordered by time, then by submission order.
 type completionHeap []completion
 
-func (e completionHeap) Len() int      { return len(e) }
-func (e completionHeap) Swap(a, b int) { e[a], e[b] = e[b], e[a] }
-func (e completionHeap) Less(a, b int) bool {
-	if e[a].at != e[b].at {
-		return e[a].at < e[b].at
+func (h completionHeap) Len() int      { return len(h) }
+func (h completionHeap) Swap(a, b int) { h[a], h[b] = h[b], h[a] }
+func (h completionHeap) Less(a, b int) bool {
+	if h[a].at != h[b].at {
+		return h[a].at < h[b].at
 	}
-	return e[a].attempt.job.number < e[b].attempt.job.number
+	return h[a].attempt.job.number < h[b].attempt.job.number
 }
-func (e *completionHeap) Push(x any) { *e = append(*e, x.(completion)) }
-func (e *completionHeap) Pop() any {
-	last := (*e)[len(*e)-1]
-	*e = (*e)[:len(*e)-1]
+func (h *completionHeap) Push(x any) { *h = append(*h, x.(completion)) }
+func (h *completionHeap) Pop() any {
+	last := (*h)[len(*h)-1]
+	*h = (*h)[:len(*h)-1]
 	return last
 }
 
@@ -149,45 +149,45 @@ func (a *simulatedAgent) stopTask(w *simulation, t *pb.Task) {
 
 // startAttempt starts the work of an attempt once all of its tasks are running, and schedules the
 // completion.
-func (w *simulation) startAttempt(r *attempt) {
+func (s *simulation) startAttempt(r *attempt) {
 	j := r.job
-	r.running, r.started = true, w.now
+	r.running, r.started = true, s.now
 	j.attempts++
 	if j.firstRun < 0 {
-		j.firstRun = w.now
+		j.firstRun = s.now
 	}
-	w.stats.recordStart(r)
-	heap.Push(&w.completions, completion{w.now + w.restartOverhead(j) + j.work - j.checkpointedWork, r})
+	s.stats.recordStart(r)
+	heap.Push(&s.completions, completion{s.now + s.restartOverhead(j) + j.work - j.checkpointedWork, r})
 }
 
 // restartOverhead returns the time that the job's current attempt spends before resuming work. The
 // first attempt has no overhead.
-func (w *simulation) restartOverhead(j *simulatedJob) time.Duration {
+func (s *simulation) restartOverhead(j *simulatedJob) time.Duration {
 	if j.attempts > 1 {
-		return w.opts.Restart
+		return s.opts.Restart
 	}
 	return 0
 }
 
 // interruptAttempt stops an attempt before it completes. Work since the last checkpoint is lost.
-func (w *simulation) interruptAttempt(r *attempt) {
+func (s *simulation) interruptAttempt(r *attempt) {
 	j := r.job
 	if !r.running {
-		w.stats.recordPreemption(r, 0, 0)
+		s.stats.recordPreemption(r, 0, 0)
 		return
 	}
-	done := j.checkpointedWork + max(0, w.now-r.started-w.restartOverhead(j))
+	done := j.checkpointedWork + max(0, s.now-r.started-s.restartOverhead(j))
 	kept := done
-	if every := w.opts.Checkpoint; every > 0 {
+	if every := s.opts.Checkpoint; every > 0 {
 		kept = max(j.checkpointedWork, done/every*every)
 	}
 	j.checkpointedWork = kept
-	w.stats.recordPreemption(r, done-kept, w.opts.Restart)
+	s.stats.recordPreemption(r, done-kept, s.opts.Restart)
 }
 
 // finishJob records that an attempt has completed its job.
-func (w *simulation) finishJob(r *attempt) {
-	w.unfinished--
-	r.job.finished = w.now
-	w.stats.recordFinish(r)
+func (s *simulation) finishJob(r *attempt) {
+	s.unfinished--
+	r.job.finished = s.now
+	s.stats.recordFinish(r)
 }

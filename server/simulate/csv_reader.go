@@ -61,42 +61,42 @@ func newCSVReader(name string, r io.Reader, known func(header []string) bool) (*
 	return t, nil
 }
 
-func (t *csvReader) hasColumns(columns ...string) bool {
-	return !slices.ContainsFunc(columns, func(c string) bool { _, ok := t.columns[c]; return !ok })
+func (r *csvReader) hasColumns(columns ...string) bool {
+	return !slices.ContainsFunc(columns, func(c string) bool { _, ok := r.columns[c]; return !ok })
 }
 
 // unknownHeaderError returns the error for a file that has no recognized header row.
-func (t *csvReader) unknownHeaderError(hint string) error {
-	first, err := t.sheet.NextRow()
+func (r *csvReader) unknownHeaderError(hint string) error {
+	first, err := r.sheet.NextRow()
 	if err != nil && !errors.Is(err, io.EOF) {
-		return wrapReadError(t.fileName, err)
+		return wrapReadError(r.fileName, err)
 	}
-	return invalidAtf(t.fileName, max(t.sheet.Line(), 1), "", "the columns %s are of no format that is known", truncateText(strings.Join(first, ","))).Hint("%s", hint)
+	return invalidAtf(r.fileName, max(r.sheet.Line(), 1), "", "the columns %s are of no format that is known", truncateText(strings.Join(first, ","))).Hint("%s", hint)
 }
 
 // requireColumns returns an error if the header lacks any of the columns.
-func (t *csvReader) requireColumns(f TraceFormat, columns ...string) error {
+func (r *csvReader) requireColumns(f TraceFormat, columns ...string) error {
 	for _, c := range columns {
-		if !t.hasColumns(c) {
-			return invalidAtf(t.fileName, t.line, c, "a file of format %s needs this column, and it is missing", f).
-				Hint("the columns here are %s", truncateText(strings.Join(t.header, ",")))
+		if !r.hasColumns(c) {
+			return invalidAtf(r.fileName, r.line, c, "a file of format %s needs this column, and it is missing", f).
+				Hint("the columns here are %s", truncateText(strings.Join(r.header, ",")))
 		}
 	}
 	return nil
 }
 
 // nextRow advances to the next row. It returns false at the end of the file.
-func (t *csvReader) nextRow() (bool, error) {
-	row, err := t.sheet.NextRow()
+func (r *csvReader) nextRow() (bool, error) {
+	row, err := r.sheet.NextRow()
 	if errors.Is(err, io.EOF) {
 		return false, nil
 	}
 	if err != nil {
-		return false, wrapReadError(t.fileName, err)
+		return false, wrapReadError(r.fileName, err)
 	}
-	t.row, t.line = row, t.sheet.Line()
-	if t.rows++; t.rows > MaxTraceRows {
-		return false, limitErrorf(t.fileName, t.line, "there are more than %d rows", MaxTraceRows).Hint("divide the file")
+	r.row, r.line = row, r.sheet.Line()
+	if r.rows++; r.rows > MaxTraceRows {
+		return false, limitErrorf(r.fileName, r.line, "there are more than %d rows", MaxTraceRows).Hint("divide the file")
 	}
 	return true, nil
 }
@@ -115,41 +115,41 @@ func wrapReadError(name string, err error) error {
 }
 
 // rawField returns a field of the current row, or "" if the column does not exist.
-func (t *csvReader) rawField(column string) string {
-	i, ok := t.columns[column]
+func (r *csvReader) rawField(column string) string {
+	i, ok := r.columns[column]
 	if !ok {
 		return ""
 	}
-	return t.row[i]
+	return r.row[i]
 }
 
 // nameField returns a field that must be valid UTF-8 of at most maxNameBytes. The result is a copy,
 // so it does not keep the row in memory.
-func (t *csvReader) nameField(column string) (string, error) {
-	s := t.rawField(column)
+func (r *csvReader) nameField(column string) (string, error) {
+	s := r.rawField(column)
 	if len(s) > maxNameBytes || !utf8.ValidString(s) {
-		return "", t.fieldErrorf(column, "%s is no name: at most %d bytes of UTF-8", quoteTruncated(s), maxNameBytes)
+		return "", r.fieldErrorf(column, "%s is no name: at most %d bytes of UTF-8", quoteTruncated(s), maxNameBytes)
 	}
 	return strings.Clone(s), nil
 }
 
-func (t *csvReader) fieldErrorf(column, format string, args ...any) *fault.Error {
-	return invalidAtf(t.fileName, t.line, column, format, args...)
+func (r *csvReader) fieldErrorf(column, format string, args ...any) *fault.Error {
+	return invalidAtf(r.fileName, r.line, column, format, args...)
 }
 
 // numericField returns a numeric field, normalized for parsing with strconv.
-func (t *csvReader) numericField(column string) (string, error) {
-	s, err := t.sheet.NormalizeNumber(t.rawField(column))
+func (r *csvReader) numericField(column string) (string, error) {
+	s, err := r.sheet.NormalizeNumber(r.rawField(column))
 	if err != nil {
 		inputErr := fault.From(err).Fault
-		return "", t.fieldErrorf(column, "%s", inputErr.Message).Hint("%s", inputErr.Hint)
+		return "", r.fieldErrorf(column, "%s", inputErr.Message).Hint("%s", inputErr.Hint)
 	}
 	return s, nil
 }
 
 // intField parses a field as an integer from low to high. It also accepts forms such as "1.0".
-func (t *csvReader) intField(column string, low, high int64) (int64, error) {
-	s, err := t.numericField(column)
+func (r *csvReader) intField(column string, low, high int64) (int64, error) {
+	s, err := r.numericField(column)
 	if err != nil {
 		return 0, err
 	}
@@ -157,32 +157,32 @@ func (t *csvReader) intField(column string, low, high int64) (int64, error) {
 	if err != nil {
 		f, ferr := strconv.ParseFloat(s, 64)
 		if ferr != nil || f != math.Trunc(f) || math.Abs(f) > 1<<53 {
-			return 0, t.fieldErrorf(column, "%s is not a whole number", quoteTruncated(s)).Hint("write it in digits")
+			return 0, r.fieldErrorf(column, "%s is not a whole number", quoteTruncated(s)).Hint("write it in digits")
 		}
 		n = int64(f)
 	}
 	if n < low || n > high {
-		return 0, t.fieldErrorf(column, "%d is not possible here", n).Hint("%d to %d are", low, high)
+		return 0, r.fieldErrorf(column, "%d is not possible here", n).Hint("%d to %d are", low, high)
 	}
 	return n, nil
 }
 
 // secondsFieldAsMillis parses a field in seconds, which must be at least low, and returns
 // milliseconds.
-func (t *csvReader) secondsFieldAsMillis(column string, low int64) (int64, error) {
-	s, err := t.numericField(column)
+func (r *csvReader) secondsFieldAsMillis(column string, low int64) (int64, error) {
+	s, err := r.numericField(column)
 	if err != nil {
 		return 0, err
 	}
 	f, err := strconv.ParseFloat(s, 64)
 	if err != nil || math.IsNaN(f) || math.IsInf(f, 0) {
-		return 0, t.fieldErrorf(column, "%s is not a number of seconds", quoteTruncated(s)).Hint("write it in digits, such as 66.0")
+		return 0, r.fieldErrorf(column, "%s is not a number of seconds", quoteTruncated(s)).Hint("write it in digits, such as 66.0")
 	}
 	if f < float64(low) {
-		return 0, t.fieldErrorf(column, "%s seconds are negative", s).Hint("times and durations are at least %d", low)
+		return 0, r.fieldErrorf(column, "%s seconds are negative", s).Hint("times and durations are at least %d", low)
 	}
 	if f > maxSeconds {
-		return 0, t.fieldErrorf(column, "%s seconds are too many", s).Hint("at most %d; is the unit seconds?", int64(maxSeconds))
+		return 0, r.fieldErrorf(column, "%s seconds are too many", s).Hint("at most %d; is the unit seconds?", int64(maxSeconds))
 	}
 	return int64(math.Round(f * 1000)), nil
 }

@@ -66,19 +66,19 @@ func typicalTaskMix(jobs []*simulatedJob) []taskShape {
 // sampleFragmentation measures how much idle GPU capacity the typical mix could not use. This is
 // FGD's fragmentation measure, applied to devices only. Samples are spaced evenly, with at most
 // maxFragmentationSamples over the period in which jobs are submitted.
-func (w *simulation) sampleFragmentation() {
-	m := w.stats
-	if w.now < m.nextSampleAt || len(m.mix) == 0 {
+func (s *simulation) sampleFragmentation() {
+	m := s.stats
+	if s.now < m.nextSampleAt || len(m.mix) == 0 {
 		return
 	}
-	m.nextSampleAt = w.now + m.sampleInterval
-	st := w.machine.State()
+	m.nextSampleAt = s.now + m.sampleInterval
+	st := s.machine.State()
 	for account := range st.Accounts() {
 		m.sampleNodeFragmentation(account)
 	}
 }
 
-func (m *statsRecorder) sampleNodeFragmentation(a *pb.NodeAccount) {
+func (sr *statsRecorder) sampleNodeFragmentation(a *pb.NodeAccount) {
 	idle := 0.0
 	for _, d := range a.Devices {
 		idle += float64(milliPerDevice-d.ShareAllocated) / milliPerDevice
@@ -86,8 +86,8 @@ func (m *statsRecorder) sampleNodeFragmentation(a *pb.NodeAccount) {
 	if idle == 0 {
 		return
 	}
-	m.idleSum += idle
-	for _, s := range m.mix {
+	sr.idleSum += idle
+	for _, s := range sr.mix {
 		usable, fits := 0.0, 0
 		for _, d := range a.Devices {
 			free := milliPerDevice - d.ShareAllocated
@@ -99,7 +99,7 @@ func (m *statsRecorder) sampleNodeFragmentation(a *pb.NodeAccount) {
 		if fits < s.gpus {
 			usable = 0
 		}
-		m.fragmentedSum += s.weight * (idle - usable)
+		sr.fragmentedSum += s.weight * (idle - usable)
 	}
 }
 

@@ -211,12 +211,12 @@ func readHistoryCSV(t *csvReader) ([]TraceJob, error) {
 }
 
 // parseHistoryRecord parses the current row. Optional columns that are missing or empty are zero.
-func (t *csvReader) parseHistoryRecord() (rec HistoryRecord, err error) {
+func (r *csvReader) parseHistoryRecord() (rec HistoryRecord, err error) {
 	for _, f := range []struct {
 		column string
 		to     *string
 	}{{"id", &rec.ID}, {"user", &rec.User}, {"queue", &rec.Queue}, {"model", &rec.Model}, {"state", &rec.State}} {
-		if *f.to, err = t.nameField(f.column); err != nil {
+		if *f.to, err = r.nameField(f.column); err != nil {
 			return rec, err
 		}
 		*f.to = unescapeFormula(*f.to)
@@ -225,15 +225,15 @@ func (t *csvReader) parseHistoryRecord() (rec HistoryRecord, err error) {
 		column string
 		to     *float64
 	}{{"submit", &rec.Submit}, {"start", &rec.Start}, {"end", &rec.End}, {"run", &rec.Run}} {
-		if f.column == "run" && t.rawField("run") == "" {
+		if f.column == "run" && r.rawField("run") == "" {
 			continue // older exports lack this column
 		}
-		text, err := t.numericField(f.column)
+		text, err := r.numericField(f.column)
 		if err != nil {
 			return rec, err
 		}
 		if *f.to, err = strconv.ParseFloat(text, 64); err != nil {
-			return rec, t.fieldErrorf(f.column, "%s is not a number of seconds", quoteTruncated(t.rawField(f.column))).Hint("write it in digits, such as 1700000000.250")
+			return rec, r.fieldErrorf(f.column, "%s is not a number of seconds", quoteTruncated(r.rawField(f.column))).Hint("write it in digits, such as 1700000000.250")
 		}
 	}
 	ints := []struct {
@@ -245,10 +245,10 @@ func (t *csvReader) parseHistoryRecord() (rec HistoryRecord, err error) {
 		column string
 		to     *int64
 	}{{"tasks", &tasks}, {"gpus", &gpus}, {"share", &share}, {"attempts", &attempts}}...) {
-		if t.rawField(f.column) == "" {
+		if r.rawField(f.column) == "" {
 			continue
 		}
-		if *f.to, err = t.intField(f.column, math.MinInt32, maxMemoryBytes); err != nil {
+		if *f.to, err = r.intField(f.column, math.MinInt32, maxMemoryBytes); err != nil {
 			return rec, err
 		}
 	}

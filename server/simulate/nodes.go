@@ -78,24 +78,24 @@ func ReadNodes(name string, r io.Reader) ([]Node, error) {
 	}
 }
 
-func (t *csvReader) parseNode() (n Node, err error) {
-	if n.Name, err = t.nameField("sn"); err != nil {
+func (r *csvReader) parseNode() (n Node, err error) {
+	if n.Name, err = r.nameField("sn"); err != nil {
 		return n, err
 	}
-	if n.CPUMilli, err = t.intField("cpu_milli", 1, maxCPUMilli); err != nil {
+	if n.CPUMilli, err = r.intField("cpu_milli", 1, maxCPUMilli); err != nil {
 		return n, err
 	}
-	memory, err := t.intField("memory_mib", 1, maxMemoryBytes>>20)
+	memory, err := r.intField("memory_mib", 1, maxMemoryBytes>>20)
 	if err != nil {
 		return n, err
 	}
 	n.MemoryBytes = memory << 20
-	gpus, err := t.intField("gpu", 0, 1024)
+	gpus, err := r.intField("gpu", 0, 1024)
 	if err != nil {
 		return n, err
 	}
 	n.GPUs = int(gpus)
-	n.Model, err = t.nameField("model")
+	n.Model, err = r.nameField("model")
 	return n, err
 }
 

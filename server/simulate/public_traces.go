@@ -48,13 +48,13 @@ func readPhillyTrace(t *csvReader) ([]TraceJob, error) {
 
 // timeField parses a time without a zone. The year must come first, because day-first and
 // month-first dates cannot be distinguished.
-func (t *csvReader) timeField(column string) (time.Time, error) {
+func (r *csvReader) timeField(column string) (time.Time, error) {
 	for _, layout := range []string{time.DateTime, "2006-01-02T15:04:05", "2006/1/2 15:04:05", "2006-1-2 15:04"} {
-		if at, err := time.Parse(layout, t.rawField(column)); err == nil {
+		if at, err := time.Parse(layout, r.rawField(column)); err == nil {
 			return at, nil
 		}
 	}
-	return time.Time{}, t.fieldErrorf(column, "%s is not a time", quoteTruncated(t.rawField(column))).Hint("write it as 2017-10-09 07:01:55")
+	return time.Time{}, r.fieldErrorf(column, "%s is not a time", quoteTruncated(r.rawField(column))).Hint("write it as 2017-10-09 07:01:55")
 }
 
 // maxGPUsPerTask is the largest number of GPUs per node in the Philly and Pollux clusters.
@@ -139,21 +139,21 @@ func readOpenbTrace(t *csvReader) ([]TraceJob, error) {
 	}
 }
 
-func (t *csvReader) parseOpenbResources(j *TraceJob) error {
+func (r *csvReader) parseOpenbResources(j *TraceJob) error {
 	var err error
-	if j.CPUMilli, err = t.intField("cpu_milli", 0, maxCPUMilli); err != nil {
+	if j.CPUMilli, err = r.intField("cpu_milli", 0, maxCPUMilli); err != nil {
 		return err
 	}
-	memory, err := t.intField("memory_mib", 0, maxMemoryBytes>>20)
+	memory, err := r.intField("memory_mib", 0, maxMemoryBytes>>20)
 	if err != nil {
 		return err
 	}
 	j.MemoryBytes = memory << 20
-	gpus, err := t.intField("num_gpu", 0, maxGPUs)
+	gpus, err := r.intField("num_gpu", 0, maxGPUs)
 	if err != nil {
 		return err
 	}
-	milli, err := t.intField("gpu_milli", 0, 1000)
+	milli, err := r.intField("gpu_milli", 0, 1000)
 	if err != nil {
 		return err
 	}
@@ -161,12 +161,12 @@ func (t *csvReader) parseOpenbResources(j *TraceJob) error {
 	case gpus == 0:
 		milli = 0
 	case milli == 0:
-		return t.fieldErrorf("gpu_milli", "a pod with %d devices uses 0 thousandths of each", gpus).Hint("1 to 1000 are possible")
+		return r.fieldErrorf("gpu_milli", "a pod with %d devices uses 0 thousandths of each", gpus).Hint("1 to 1000 are possible")
 	case gpus > 1 && milli < 1000:
-		return t.fieldErrorf("gpu_milli", "%d thousandths of each of %d devices", milli, gpus).Hint("only a single device can be shared")
+		return r.fieldErrorf("gpu_milli", "%d thousandths of each of %d devices", milli, gpus).Hint("only a single device can be shared")
 	}
 	j.GPUs, j.GPUMilli = int(gpus), int(milli)
-	spec, err := t.nameField("gpu_spec")
+	spec, err := r.nameField("gpu_spec")
 	if err != nil {
 		return err
 	}

@@ -119,9 +119,9 @@ func (j *simulatedJob) finishTimeFairness(devices int) float64 {
 	return jct / (j.work.Seconds() * max(1, j.deviceCount()/share))
 }
 
-func (w *simulation) buildResult() *Result {
-	m := w.stats
-	r := &Result{Policy: w.opts.Policy, Jobs: len(m.done), Impossible: m.infeasible, Refused: m.rejected, Devices: m.devices,
+func (s *simulation) buildResult() *Result {
+	m := s.stats
+	r := &Result{Policy: s.opts.Policy, Jobs: len(m.done), Impossible: m.infeasible, Refused: m.rejected, Devices: m.devices,
 		Preemptions: m.preemptions, LostWork: m.lostWork, Restarts: m.restartDeviceSeconds, Load: m.load, Bars: m.bars, Rows: m.rows}
 	var queue, slow []float64
 	first, last, useful := time.Duration(math.MaxInt64), time.Duration(0), 0.0
@@ -156,7 +156,7 @@ func (w *simulation) buildResult() *Result {
 		r.Fragmented = m.fragmentedSum / m.idleSum
 	}
 	r.Jain = jainFairnessIndex(m)
-	r.Users = w.perUserStats(r.Slowdown.Mean)
+	r.Users = s.perUserStats(r.Slowdown.Mean)
 	return r
 }
 
@@ -176,12 +176,12 @@ func jainFairnessIndex(m *statsRecorder) float64 {
 	return sum * sum / (n * squares)
 }
 
-func (w *simulation) perUserStats(overall float64) []UserStats {
-	users := make([]UserStats, len(w.stats.users))
-	for u, name := range w.stats.users {
+func (s *simulation) perUserStats(overall float64) []UserStats {
+	users := make([]UserStats, len(s.stats.users))
+	for u, name := range s.stats.users {
 		users[u].Name = name
 	}
-	for _, j := range w.stats.done {
+	for _, j := range s.stats.done {
 		u := &users[j.user]
 		u.Jobs++
 		u.Slowdown += j.boundedSlowdown()

@@ -76,13 +76,13 @@ func newSimulation(ctx context.Context, o Options, p Policy) (*simulation, error
 }
 
 // configurePolicyAndQueues stores the policy and the trace's queues in the state.
-func (w *simulation) configurePolicyAndQueues(p Policy) error {
-	if _, err := w.applyCommand(&pb.Command{Op: &pb.Command_SetSchedulerConfig{SetSchedulerConfig: &pb.SetSchedulerConfig{Config: p.Config}}}); err != nil {
+func (s *simulation) configurePolicyAndQueues(p Policy) error {
+	if _, err := s.applyCommand(&pb.Command{Op: &pb.Command_SetSchedulerConfig{SetSchedulerConfig: &pb.SetSchedulerConfig{Config: p.Config}}}); err != nil {
 		return fmt.Errorf("set the policy: %w", err)
 	}
 	set := &pb.SetQueues{}
 	seen := map[string]bool{"": true, "default": true}
-	for _, j := range w.jobs {
+	for _, j := range s.jobs {
 		if !seen[j.trace.Queue] {
 			seen[j.trace.Queue] = true
 			set.Queues = append(set.Queues, &pb.Queue{Name: j.trace.Queue, Weight: 1})
@@ -91,7 +91,7 @@ func (w *simulation) configurePolicyAndQueues(p Policy) error {
 	if len(set.Queues) == 0 {
 		return nil
 	}
-	if _, err := w.applyCommand(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: set}}); err != nil {
+	if _, err := s.applyCommand(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: set}}); err != nil {
 		return fmt.Errorf("make the queues of the trace: %w", err)
 	}
 	return nil
@@ -99,123 +99,123 @@ func (w *simulation) configurePolicyAndQueues(p Policy) error {
 
 // dropInfeasibleJobs counts and removes the jobs that do not fit the empty cluster, which would
 // stay pending forever.
-func (w *simulation) dropInfeasibleJobs() error {
-	nodes := schedulerinput.NodesAtFullCapacity(w.machine.State())
+func (s *simulation) dropInfeasibleJobs() error {
+	nodes := schedulerinput.NodesAtFullCapacity(s.machine.State())
 	fits := map[string]bool{}
-	possible := w.jobs[:0:0]
-	for _, j := range w.jobs {
+	possible := s.jobs[:0:0]
+	for _, j := range s.jobs {
 		key := j.shapeKey()
 		ok, known := fits[key]
 		if !known {
-			ok = scheduler.CheckFeasible(schedulerinput.JobFromSpec(j.buildSpec(w.opts)), nodes).Text == ""
+			ok = scheduler.CheckFeasible(schedulerinput.JobFromSpec(j.buildSpec(s.opts)), nodes).Text == ""
 			fits[key] = ok
 		}
 		if ok {
 			possible = append(possible, j)
 			continue
 		}
-		w.stats.infeasible++
+		s.stats.infeasible++
 	}
-	w.jobs, w.unfinished = possible, len(possible)
-	w.stats.mix, w.stats.sampleInterval = typicalTaskMix(possible), fragmentationSampleInterval(possible)
-	if w.unfinished == 0 {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "none of the %d jobs fits on the cluster", w.stats.infeasible).
+	s.jobs, s.unfinished = possible, len(possible)
+	s.stats.mix, s.stats.sampleInterval = typicalTaskMix(possible), fragmentationSampleInterval(possible)
+	if s.unfinished == 0 {
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "none of the %d jobs fits on the cluster", s.stats.infeasible).
 			Hint("look at the device models and the size of the nodes").At("nodes", 0)
 	}
 	return nil
 }
 
 // run advances from event to event until every job has finished.
-func (w *simulation) run(ctx context.Context) error {
+func (s *simulation) run(ctx context.Context) error {
 	last := time.Duration(0) // the last time that a job was running or still to be submitted
-	for w.unfinished > 0 {
+	for s.unfinished > 0 {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		at, ok := w.controller.NextTick()
-		if w.nextJob < len(w.jobs) {
-			if t := w.jobs[w.nextJob].submit; !ok || t < at {
+		at, ok := s.controller.NextTick()
+		if s.nextJob < len(s.jobs) {
+			if t := s.jobs[s.nextJob].submit; !ok || t < at {
 				at, ok = t, true
 			}
 		}
-		if len(w.completions) > 0 {
-			if t := w.completions[0].at; !ok || t < at {
+		if len(s.completions) > 0 {
+			if t := s.completions[0].at; !ok || t < at {
 				at, ok = t, true
 			}
 		}
-		if len(w.completions) > 0 || w.nextJob < len(w.jobs) {
+		if len(s.completions) > 0 || s.nextJob < len(s.jobs) {
 			last = at
 		}
 		if !ok || at-last > maxStallDuration {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "%d jobs wait and nothing happens: %s", w.unfinished, w.explainFirstPending()).
+			return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "%d jobs wait and nothing happens: %s", s.unfinished, s.explainFirstPending()).
 				Hint("this is a defect of the scheduler; please report it with the trace")
 		}
-		w.advanceClock(max(at, w.now))
-		w.submitDueJobs()
-		w.completeDueAttempts()
-		if err := w.runUntilIdle(ctx); err != nil {
+		s.advanceClock(max(at, s.now))
+		s.submitDueJobs()
+		s.completeDueAttempts()
+		if err := s.runUntilIdle(ctx); err != nil {
 			return err
 		}
-		w.sampleFragmentation()
-		w.opts.Progress(len(w.jobs)-w.unfinished, len(w.jobs))
+		s.sampleFragmentation()
+		s.opts.Progress(len(s.jobs)-s.unfinished, len(s.jobs))
 	}
 	return nil
 }
 
-func (w *simulation) advanceClock(at time.Duration) {
-	w.stats.accumulateUntil(at)
-	w.now = at
-	w.controller.Tick(at)
+func (s *simulation) advanceClock(at time.Duration) {
+	s.stats.accumulateUntil(at)
+	s.now = at
+	s.controller.Tick(at)
 }
 
 // submitDueJobs submits all jobs that are due, in one log entry.
-func (w *simulation) submitDueJobs() {
+func (s *simulation) submitDueJobs() {
 	var due []*simulatedJob
 	var commands []*pb.Command
-	for w.nextJob < len(w.jobs) && w.jobs[w.nextJob].submit <= w.now {
-		j := w.jobs[w.nextJob]
-		w.nextJob++
+	for s.nextJob < len(s.jobs) && s.jobs[s.nextJob].submit <= s.now {
+		j := s.jobs[s.nextJob]
+		s.nextJob++
 		due = append(due, j)
-		commands = append(commands, &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: j.buildSpec(w.opts), User: j.trace.User}}})
+		commands = append(commands, &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: j.buildSpec(s.opts), User: j.trace.User}}})
 	}
 	if len(due) == 0 {
 		return
 	}
-	for i, r := range w.applyEntry(commands) {
+	for i, r := range s.applyEntry(commands) {
 		j := due[i]
 		if r.GetFault() != nil { // for example, too many pending jobs
-			w.stats.rejected++
-			w.unfinished--
+			s.stats.rejected++
+			s.unfinished--
 			continue
 		}
-		w.byID[r.JobId] = j
-		w.stats.recordSubmit(j)
+		s.byID[r.JobId] = j
+		s.stats.recordSubmit(j)
 	}
-	w.controller.Step(controller.StateChanged{State: w.machine.State()}, w.now)
+	s.controller.Step(controller.StateChanged{State: s.machine.State()}, s.now)
 }
 
 // completeDueAttempts queues success reports for the attempts that finish now.
-func (w *simulation) completeDueAttempts() {
-	for len(w.completions) > 0 && w.completions[0].at <= w.now {
-		e := heap.Pop(&w.completions).(completion)
+func (s *simulation) completeDueAttempts() {
+	for len(s.completions) > 0 && s.completions[0].at <= s.now {
+		e := heap.Pop(&s.completions).(completion)
 		if e.attempt.ended {
 			continue
 		}
 		e.attempt.ended = true
 		for _, t := range e.attempt.tasks {
-			t.agent.queueReport(w, &pb.TaskReport{TaskId: t.id, Epoch: e.attempt.epoch, State: pb.TaskState_TASK_STATE_SUCCEEDED})
+			t.agent.queueReport(s, &pb.TaskReport{TaskId: t.id, Epoch: e.attempt.epoch, State: pb.TaskState_TASK_STATE_SUCCEEDED})
 		}
-		w.finishJob(e.attempt)
+		s.finishJob(e.attempt)
 	}
 }
 
 // runUntilIdle executes the controller's effects until none are left at the current time.
-func (w *simulation) runUntilIdle(ctx context.Context) error {
+func (s *simulation) runUntilIdle(ctx context.Context) error {
 	for range maxRoundsPerInstant {
-		w.flushReports()
-		effects := w.controller.Ready()
-		if len(effects) == 0 && len(w.agentsWithReports) == 0 {
-			return w.machine.Diverged()
+		s.flushReports()
+		effects := s.controller.Ready()
+		if len(effects) == 0 && len(s.agentsWithReports) == 0 {
+			return s.machine.Diverged()
 		}
 		for _, effect := range effects {
 			if err := ctx.Err(); err != nil {
@@ -223,50 +223,50 @@ func (w *simulation) runUntilIdle(ctx context.Context) error {
 			}
 			switch e := effect.(type) {
 			case controller.ProposeCommands:
-				results := w.applyEntry(e.Commands)
-				w.controller.Step(controller.StateChanged{State: w.machine.State()}, w.now)
-				w.controller.Step(controller.ProposalDone{ID: e.ID, Results: results}, w.now)
+				results := s.applyEntry(e.Commands)
+				s.controller.Step(controller.StateChanged{State: s.machine.State()}, s.now)
+				s.controller.Step(controller.ProposalDone{ID: e.ID, Results: results}, s.now)
 			case controller.SendMessage:
-				w.agents[e.NodeID].handleMessage(w, e.Message)
+				s.agents[e.NodeID].handleMessage(s, e.Message)
 			case controller.CloseSession:
 				return fault.Of(e.Fault)
 			}
 		}
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the control loop does not come to rest at %s", w.now).
+	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the control loop does not come to rest at %s", s.now).
 		Hint("this is a defect of the scheduler; please report it with the trace")
 }
 
-func (w *simulation) flushReports() {
-	agents := w.agentsWithReports
-	w.agentsWithReports = nil
+func (s *simulation) flushReports() {
+	agents := s.agentsWithReports
+	s.agentsWithReports = nil
 	for _, a := range agents {
 		a.seq++
-		w.controller.Step(controller.ReportsReceived{NodeID: a.node.Id, Session: 1, Seq: a.seq, Reports: a.reports}, w.now)
+		s.controller.Step(controller.ReportsReceived{NodeID: a.node.Id, Session: 1, Seq: a.seq, Reports: a.reports}, s.now)
 		a.reports = nil
 	}
 }
 
-func (w *simulation) applyEntry(commands []*pb.Command) []*pb.Result {
-	w.index++
-	return w.machine.Apply(w.index, &pb.Entry{TimeMs: startUnixMS + w.now.Milliseconds(), Proposer: "s-simulated", Commands: commands})
+func (s *simulation) applyEntry(commands []*pb.Command) []*pb.Result {
+	s.index++
+	return s.machine.Apply(s.index, &pb.Entry{TimeMs: startUnixMS + s.now.Milliseconds(), Proposer: "s-simulated", Commands: commands})
 }
 
 // applyCommand applies one command. A fault in the result is returned as an error.
-func (w *simulation) applyCommand(command *pb.Command) (*pb.Result, error) {
-	r := w.applyEntry([]*pb.Command{command})[0]
+func (s *simulation) applyCommand(command *pb.Command) (*pb.Result, error) {
+	r := s.applyEntry([]*pb.Command{command})[0]
 	if f := r.GetFault(); f != nil {
 		return nil, fault.Of(f)
 	}
-	return r, w.machine.Diverged()
+	return r, s.machine.Diverged()
 }
 
 // explainFirstPending returns the reason why the first pending job is pending.
-func (w *simulation) explainFirstPending() string {
-	for j := range w.machine.State().UnfinishedJobs() {
+func (s *simulation) explainFirstPending() string {
+	for j := range s.machine.State().UnfinishedJobs() {
 		if j.State == pb.JobState_JOB_STATE_PENDING {
-			reason := w.controller.Explain(j.Id).GetReason()
-			return fmt.Sprintf("job %s waits because %s", w.byID[j.Id].trace.Name, reason)
+			reason := s.controller.Explain(j.Id).GetReason()
+			return fmt.Sprintf("job %s waits because %s", s.byID[j.Id].trace.Name, reason)
 		}
 	}
 	return errors.New("none is pending").Error()

@@ -97,21 +97,21 @@ func (j *simulatedJob) deviceCount() float64 {
 }
 
 // accumulateUntil advances the time integrals to time to.
-func (m *statsRecorder) accumulateUntil(to time.Duration) {
-	dt := (to - m.now).Seconds()
+func (sr *statsRecorder) accumulateUntil(to time.Duration) {
+	dt := (to - sr.now).Seconds()
 	if dt <= 0 {
 		return
 	}
-	m.now = to
-	m.busyDeviceSeconds += m.busy * dt
-	m.jobSeconds += float64(m.inSystem) * dt
-	if m.ratesStale {
-		m.ratesStale = false
-		maxMinFairShares(m.demand, float64(m.devices), m.rates)
+	sr.now = to
+	sr.busyDeviceSeconds += sr.busy * dt
+	sr.jobSeconds += float64(sr.inSystem) * dt
+	if sr.ratesStale {
+		sr.ratesStale = false
+		maxMinFairShares(sr.demand, float64(sr.devices), sr.rates)
 	}
-	for u := range m.users {
-		m.received[u] += m.allocated[u] * dt
-		m.fair[u] += m.rates[u] * dt
+	for u := range sr.users {
+		sr.received[u] += sr.allocated[u] * dt
+		sr.fair[u] += sr.rates[u] * dt
 	}
 }
 
@@ -140,72 +140,72 @@ func maxMinFairShares(want []float64, capacity float64, out []float64) {
 	}
 }
 
-func (m *statsRecorder) recordSubmit(j *simulatedJob) {
-	m.pending++
-	m.inSystem++
-	m.demand[j.user] += j.deviceCount()
-	m.ratesStale = true
-	j.jobSeconds = m.jobSeconds
-	m.recordLoadSample()
+func (sr *statsRecorder) recordSubmit(j *simulatedJob) {
+	sr.pending++
+	sr.inSystem++
+	sr.demand[j.user] += j.deviceCount()
+	sr.ratesStale = true
+	j.jobSeconds = sr.jobSeconds
+	sr.recordLoadSample()
 }
 
-func (m *statsRecorder) recordStart(r *attempt) {
+func (sr *statsRecorder) recordStart(r *attempt) {
 	j := r.job
-	m.pending--
-	m.busy += j.deviceCount()
-	m.allocated[j.user] += j.deviceCount()
-	m.recordLoadSample()
+	sr.pending--
+	sr.busy += j.deviceCount()
+	sr.allocated[j.user] += j.deviceCount()
+	sr.recordLoadSample()
 }
 
 // recordAttemptEnd records the end of an attempt, whether it completed or was preempted.
-func (m *statsRecorder) recordAttemptEnd(r *attempt) {
+func (sr *statsRecorder) recordAttemptEnd(r *attempt) {
 	j := r.job
-	held := m.now - r.started
+	held := sr.now - r.started
 	j.allocatedTime += held
-	m.busy -= j.deviceCount()
-	m.allocated[j.user] -= j.deviceCount()
-	delete(m.liveAttempts, j)
+	sr.busy -= j.deviceCount()
+	sr.allocated[j.user] -= j.deviceCount()
+	delete(sr.liveAttempts, j)
 	for _, d := range r.devices {
-		m.bars = append(m.bars, GanttBar{Row: d.row, From: r.started, To: m.now, User: m.users[j.user], Job: j.trace.Name})
+		sr.bars = append(sr.bars, GanttBar{Row: d.row, From: r.started, To: sr.now, User: sr.users[j.user], Job: j.trace.Name})
 	}
-	if len(m.bars) > maxRecordedBars {
-		m.bars = keepEveryOther(m.bars)
+	if len(sr.bars) > maxRecordedBars {
+		sr.bars = keepEveryOther(sr.bars)
 	}
 }
 
-func (m *statsRecorder) recordPreemption(r *attempt, lost, restart time.Duration) {
-	m.preemptions++
+func (sr *statsRecorder) recordPreemption(r *attempt, lost, restart time.Duration) {
+	sr.preemptions++
 	if !r.running {
-		delete(m.liveAttempts, r.job)
+		delete(sr.liveAttempts, r.job)
 		return
 	}
-	m.recordAttemptEnd(r)
-	m.lostWork += lost.Seconds() * r.job.deviceCount()
-	m.restartDeviceSeconds += restart.Seconds() * r.job.deviceCount()
-	m.pending++
-	m.recordLoadSample()
+	sr.recordAttemptEnd(r)
+	sr.lostWork += lost.Seconds() * r.job.deviceCount()
+	sr.restartDeviceSeconds += restart.Seconds() * r.job.deviceCount()
+	sr.pending++
+	sr.recordLoadSample()
 }
 
-func (m *statsRecorder) recordFinish(r *attempt) {
+func (sr *statsRecorder) recordFinish(r *attempt) {
 	j := r.job
-	m.recordAttemptEnd(r)
-	m.inSystem--
-	m.demand[j.user] -= j.deviceCount()
-	m.ratesStale = true
-	j.jobSeconds = m.jobSeconds - j.jobSeconds
-	m.done = append(m.done, j)
-	m.recordLoadSample()
+	sr.recordAttemptEnd(r)
+	sr.inSystem--
+	sr.demand[j.user] -= j.deviceCount()
+	sr.ratesStale = true
+	j.jobSeconds = sr.jobSeconds - j.jobSeconds
+	sr.done = append(sr.done, j)
+	sr.recordLoadSample()
 }
 
-func (m *statsRecorder) recordLoadSample() {
-	p := LoadSample{At: m.now, Busy: m.busy, Pending: m.pending}
-	if n := len(m.load); n > 0 && m.load[n-1].At == m.now {
-		m.load[n-1] = p
+func (sr *statsRecorder) recordLoadSample() {
+	p := LoadSample{At: sr.now, Busy: sr.busy, Pending: sr.pending}
+	if n := len(sr.load); n > 0 && sr.load[n-1].At == sr.now {
+		sr.load[n-1] = p
 		return
 	}
-	m.load = append(m.load, p)
-	if len(m.load) > 2*maxLoadSamples {
-		m.load = keepEveryOther(m.load)
+	sr.load = append(sr.load, p)
+	if len(sr.load) > 2*maxLoadSamples {
+		sr.load = keepEveryOther(sr.load)
 	}
 }
 

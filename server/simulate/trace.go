@@ -144,8 +144,8 @@ type csvFormat struct {
 	read             func(*csvReader) ([]TraceJob, error)
 }
 
-func (k csvFormat) matchesHeader(header []string) bool {
-	return !slices.ContainsFunc(k.signatureColumns, func(c string) bool { return !slices.Contains(header, c) })
+func (f csvFormat) matchesHeader(header []string) bool {
+	return !slices.ContainsFunc(f.signatureColumns, func(c string) bool { return !slices.Contains(header, c) })
 }
 
 // csvFormats lists the CSV formats. The first format that matches the header is used.

@@ -17,40 +17,40 @@ type PassCostModel struct {
 
 // Observe records a pass with the given work and duration. Samples with a negative or non-finite
 // value are ignored.
-func (w *PassCostModel) Observe(work, seconds float64) {
+func (m *PassCostModel) Observe(work, seconds float64) {
 	if !(work >= 0) || !(seconds >= 0) || math.IsInf(work, 0) || math.IsInf(seconds, 0) {
 		return
 	}
-	if w.fit.n == 0 {
-		w.low, w.high = work, work
+	if m.fit.n == 0 {
+		m.low, m.high = work, work
 	}
-	w.low, w.high = min(w.low, work), max(w.high, work)
-	w.fit.observe(work/workScale, seconds)
+	m.low, m.high = min(m.low, work), max(m.high, work)
+	m.fit.observe(work/workScale, seconds)
 }
 
 // Predict returns the duration in seconds of a pass with the given work.
-func (w *PassCostModel) Predict(work float64) Prediction {
-	if w.fit.n == 0 {
+func (m *PassCostModel) Predict(work float64) Prediction {
+	if m.fit.n == 0 {
 		return Prediction{}
 	}
-	mean, sigma := w.fit.predictAt(work / workScale)
+	mean, sigma := m.fit.predictAt(work / workScale)
 	return newPrediction(mean, sigma)
 }
 
 // FittedLine returns the fit. Intercept is R0 in seconds, and Slope is g in seconds per unit of
 // work.
-func (w *PassCostModel) FittedLine() LinearFit {
-	f := LinearFit{Samples: w.fit.n, Sigma: math.Sqrt(w.fit.noise)}
-	if w.fit.n > 0 {
-		f.Slope, f.SlopeError = w.fit.slope/workScale, w.fit.slopeStdError()/workScale
-		f.Intercept = w.fit.level - w.fit.slope*w.fit.x
+func (m *PassCostModel) FittedLine() LinearFit {
+	f := LinearFit{Samples: m.fit.n, Sigma: math.Sqrt(m.fit.noise)}
+	if m.fit.n > 0 {
+		f.Slope, f.SlopeError = m.fit.slope/workScale, m.fit.slopeStdError()/workScale
+		f.Intercept = m.fit.level - m.fit.slope*m.fit.x
 	}
 	return f
 }
 
 // HasTrend reports whether the duration increases significantly with the work.
-func (w *PassCostModel) HasTrend() bool {
-	return w.fit.n >= warmupSamples && w.high > w.low && w.fit.slope > significantSlopeSigmas*w.fit.slopeStdError() && w.fit.slope > 0
+func (m *PassCostModel) HasTrend() bool {
+	return m.fit.n >= warmupSamples && m.high > m.low && m.fit.slope > significantSlopeSigmas*m.fit.slopeStdError() && m.fit.slope > 0
 }
 
 // MaxBatchWithin returns the most jobs that a pass can examine while the upper bound of the

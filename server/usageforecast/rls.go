@@ -28,97 +28,97 @@ type rlsFit struct {
 }
 
 // observe adds a sample and returns the unclipped residual in standard deviations.
-func (l *rlsFit) observe(x, y float64) float64 {
-	if l.n == 0 {
-		*l = rlsFit{n: 1, x: x, level: y, p11: 1}
+func (f *rlsFit) observe(x, y float64) float64 {
+	if f.n == 0 {
+		*f = rlsFit{n: 1, x: x, level: y, p11: 1}
 		return 0
 	}
-	if d := x - l.x; l.initialSlopeVar == 0 && d != 0 { // scale the prior to the unit of x
-		l.initialSlopeVar = initialSlopeVariance / (d * d)
-		l.p22 = l.initialSlopeVar
+	if d := x - f.x; f.initialSlopeVar == 0 && d != 0 { // scale the prior to the unit of x
+		f.initialSlopeVar = initialSlopeVariance / (d * d)
+		f.p22 = f.initialSlopeVar
 	}
-	l.moveOrigin(x)
-	spread := 1 + l.p11
-	e := y - l.level
-	sigma := l.noiseStdDev() * math.Sqrt(spread)
+	f.moveOrigin(x)
+	spread := 1 + f.p11
+	e := y - f.level
+	sigma := f.noiseStdDev() * math.Sqrt(spread)
 	z := 0.0
-	if l.n > 1 {
+	if f.n > 1 {
 		z = e / sigma
 	}
-	if l.n >= noiseWarmupSamples {
+	if f.n >= noiseWarmupSamples {
 		e = max(min(e, huberThreshold*sigma), -huberThreshold*sigma)
 	}
-	l.updateNoise(e / math.Sqrt(spread))
-	k1, k2 := l.p11/(forgettingFactor+l.p11), l.p12/(forgettingFactor+l.p11)
-	l.level += k1 * e
-	l.slope += k2 * e
-	l.p22 = (l.p22 - k2*l.p12) / forgettingFactor
-	l.p12 = (l.p12 - k2*l.p11) / forgettingFactor
-	l.p11 = (l.p11 - k1*l.p11) / forgettingFactor
-	l.clampCovariance()
-	l.n++
+	f.updateNoise(e / math.Sqrt(spread))
+	k1, k2 := f.p11/(forgettingFactor+f.p11), f.p12/(forgettingFactor+f.p11)
+	f.level += k1 * e
+	f.slope += k2 * e
+	f.p22 = (f.p22 - k2*f.p12) / forgettingFactor
+	f.p12 = (f.p12 - k2*f.p11) / forgettingFactor
+	f.p11 = (f.p11 - k1*f.p11) / forgettingFactor
+	f.clampCovariance()
+	f.n++
 	return z
 }
 
 // moveOrigin moves the origin to x and transforms the level and the covariance accordingly.
-func (l *rlsFit) moveOrigin(x float64) {
-	d := x - l.x
-	l.x, l.level = x, l.level+l.slope*d
-	l.p11 += 2*d*l.p12 + d*d*l.p22
-	l.p12 += d * l.p22
+func (f *rlsFit) moveOrigin(x float64) {
+	d := x - f.x
+	f.x, f.level = x, f.level+f.slope*d
+	f.p11 += 2*d*f.p12 + d*d*f.p22
+	f.p12 += d * f.p22
 }
 
 // clampCovariance scales the covariance so that the trace stays within limits, and keeps the matrix
 // positive semidefinite.
-func (l *rlsFit) clampCovariance() {
-	l.p11, l.p22 = max(l.p11, 0), max(l.p22, 0) // guard against rounding errors
+func (f *rlsFit) clampCovariance() {
+	f.p11, f.p22 = max(f.p11, 0), max(f.p22, 0) // guard against rounding errors
 	scale := 1.0
-	if t, limit := l.p11+l.p22, maxCovarianceTrace*(1+l.initialSlopeVar); t > limit {
+	if t, limit := f.p11+f.p22, maxCovarianceTrace*(1+f.initialSlopeVar); t > limit {
 		scale = limit / t
 	} else if t < minCovarianceTrace && t > 0 {
 		scale = minCovarianceTrace / t
 	}
-	l.p11, l.p12, l.p22 = l.p11*scale, l.p12*scale, l.p22*scale
-	if limit := math.Sqrt(l.p11 * l.p22); math.Abs(l.p12) > limit {
-		l.p12 = math.Copysign(limit, l.p12)
+	f.p11, f.p12, f.p22 = f.p11*scale, f.p12*scale, f.p22*scale
+	if limit := math.Sqrt(f.p11 * f.p22); math.Abs(f.p12) > limit {
+		f.p12 = math.Copysign(limit, f.p12)
 	}
 }
 
 // updateNoise updates the variance and lag-1 autocovariance with residual e.
-func (l *rlsFit) updateNoise(e float64) {
-	gain := max(1/float64(l.n), 2*(1-forgettingFactor))
-	l.noise += gain * (e*e - l.noise)
-	l.lagCovariance += gain * (e*l.lastResidual - l.lagCovariance)
-	l.lastResidual = e
+func (f *rlsFit) updateNoise(e float64) {
+	gain := max(1/float64(f.n), 2*(1-forgettingFactor))
+	f.noise += gain * (e*e - f.noise)
+	f.lagCovariance += gain * (e*f.lastResidual - f.lagCovariance)
+	f.lastResidual = e
 }
 
 // noiseStdDev returns the standard deviation of the noise, at least noiseFloorRatio times the
 // level.
-func (l *rlsFit) noiseStdDev() float64 {
-	return max(math.Sqrt(l.noise), noiseFloorRatio*math.Abs(l.level), math.SmallestNonzeroFloat32)
+func (f *rlsFit) noiseStdDev() float64 {
+	return max(math.Sqrt(f.noise), noiseFloorRatio*math.Abs(f.level), math.SmallestNonzeroFloat32)
 }
 
 const maxAutocorrelation = 0.95 // cap on the lag-1 autocorrelation of the residuals
 
 // varianceInflation returns the factor by which autocorrelated residuals increase the variance of
 // the fit: (1+r)/(1-r) for a first-order autoregressive process (Bartlett 1946).
-func (l *rlsFit) varianceInflation() float64 {
-	if l.noise <= 0 {
+func (f *rlsFit) varianceInflation() float64 {
+	if f.noise <= 0 {
 		return 1
 	}
-	r := max(min(l.lagCovariance/l.noise, maxAutocorrelation), 0)
+	r := max(min(f.lagCovariance/f.noise, maxAutocorrelation), 0)
 	return (1 + r) / (1 - r)
 }
 
 // slopeStdError returns the standard error of the slope.
-func (l *rlsFit) slopeStdError() float64 {
-	return math.Sqrt(l.noise * l.p22 * l.varianceInflation())
+func (f *rlsFit) slopeStdError() float64 {
+	return math.Sqrt(f.noise * f.p22 * f.varianceInflation())
 }
 
 // predictAt returns the fitted value at x and the standard deviation of a new sample there, which
 // includes the noise.
-func (l *rlsFit) predictAt(x float64) (mean, sigma float64) {
-	d := x - l.x
-	fit := max(l.p11+2*d*l.p12+d*d*l.p22, 0)
-	return l.level + l.slope*d, math.Sqrt(l.noiseStdDev() * l.noiseStdDev() * (1 + fit*l.varianceInflation()))
+func (f *rlsFit) predictAt(x float64) (mean, sigma float64) {
+	d := x - f.x
+	fit := max(f.p11+2*d*f.p12+d*d*f.p22, 0)
+	return f.level + f.slope*d, math.Sqrt(f.noiseStdDev() * f.noiseStdDev() * (1 + fit*f.varianceInflation()))
 }

@@ -32,16 +32,16 @@ func deniedf(format string, args ...any) *fault.Error {
 
 // authenticate identifies the sender of a request. It tries the bearer token, then the browser
 // session, then the TLS client certificate.
-func (s *apiHandler) authenticate(r *http.Request) (transport.AuthInfo, error) {
+func (ah *apiHandler) authenticate(r *http.Request) (transport.AuthInfo, error) {
 	if given := r.Header.Get("Authorization"); given != "" {
 		scheme, text, _ := strings.Cut(given, " ")
 		if !strings.EqualFold(scheme, "Bearer") {
 			return transport.AuthInfo{}, deniedf("the header Authorization has no token of this cluster").Hint("Authorization: Bearer TOKEN, with one from llmos token create --for NAME")
 		}
-		return s.authenticateBearer(r.Context(), text)
+		return ah.authenticateBearer(r.Context(), text)
 	}
 	who, known := transport.HTTPPeerAuthInfo(r)
-	if guest, has, err := s.authenticateSession(r); has && (err == nil || !known) {
+	if guest, has, err := ah.authenticateSession(r); has && (err == nil || !known) {
 		return guest, err
 	}
 	if !known {
@@ -53,18 +53,18 @@ func (s *apiHandler) authenticate(r *http.Request) (transport.AuthInfo, error) {
 
 // authenticateBearer authenticates a client by a reusable token, without a certificate. As for
 // every caller, permissions are looked up on each call.
-func (s *apiHandler) authenticateBearer(ctx context.Context, text string) (who transport.AuthInfo, err error) {
+func (ah *apiHandler) authenticateBearer(ctx context.Context, text string) (who transport.AuthInfo, err error) {
 	token, err := transport.ParseToken(text)
 	if err != nil {
 		return who, fault.From(err).At("Authorization", 0)
 	}
-	if token.ClusterID != s.src.ClusterID() {
-		return who, deniedf("the token is for cluster %s, and this is %s", token.ClusterID, s.src.ClusterID()).At("Authorization", 0)
+	if token.ClusterID != ah.src.ClusterID() {
+		return who, deniedf("the token is for cluster %s, and this is %s", token.ClusterID, ah.src.ClusterID()).At("Authorization", 0)
 	}
-	known := s.lookupToken(ctx, token.ID)
+	known := ah.lookupToken(ctx, token.ID)
 	sum := sha256.Sum256(token.Secret)
 	presented := &pb.ConsumeToken{Id: token.ID, SecretSha256: sum[:], Role: pb.MemberRole_MEMBER_ROLE_USER}
-	if f := access.CheckReusableToken(known, presented, max(s.src.LocalState().TimeMS(), s.src.Now().UnixMilli())); f != nil {
+	if f := access.CheckReusableToken(known, presented, max(ah.src.LocalState().TimeMS(), ah.src.Now().UnixMilli())); f != nil {
 		return who, fault.From(fault.Of(f)).At("Authorization", 0)
 	}
 	if known.Person == "" {
@@ -76,11 +76,11 @@ func (s *apiHandler) authenticateBearer(ctx context.Context, text string) (who t
 
 // lookupToken returns a token's record, or nil if there is none. A follower waits briefly, because
 // a new token may not have been replicated yet.
-func (s *apiHandler) lookupToken(ctx context.Context, id string) *pb.JoinToken {
+func (ah *apiHandler) lookupToken(ctx context.Context, id string) *pb.JoinToken {
 	ctx, cancel := context.WithTimeout(ctx, replicationLagTimeout)
 	defer cancel()
-	st, _ := api.WaitForState(ctx, s.src, func(st *state.State) bool {
-		_, _, isMe := s.src.Leader()
+	st, _ := api.WaitForState(ctx, ah.src, func(st *state.State) bool {
+		_, _, isMe := ah.src.Leader()
 		return isMe || st.Token(id) != nil
 	})
 	return st.Token(id)

@@ -11,22 +11,22 @@ import (
 
 // auditRejectedCredentials records a request that authenticate rejected. A request without
 // credentials is not recorded, because the web console sends one before every login.
-func (s *apiHandler) auditRejectedCredentials(r *http.Request) {
+func (ah *apiHandler) auditRejectedCredentials(r *http.Request) {
 	if given := r.Header.Get("Authorization"); given != "" {
 		_, text, _ := strings.Cut(given, " ")
-		s.auditRejectedToken(r, text)
+		ah.auditRejectedToken(r, text)
 	} else if _, err := r.Cookie(sessionCookieName); err == nil {
-		s.src.AuditHTTPAuthFailure(remoteHost(r), audit.FailureCookie, "")
+		ah.src.AuditHTTPAuthFailure(remoteHost(r), audit.FailureCookie, "")
 	}
 }
 
 // auditRejectedToken records a rejected bearer token or login link, without the token's secret.
-func (s *apiHandler) auditRejectedToken(r *http.Request, text string) {
+func (ah *apiHandler) auditRejectedToken(r *http.Request, text string) {
 	id := ""
 	if token, err := transport.ParseToken(text); err == nil {
 		id = token.ID
 	}
-	s.src.AuditHTTPAuthFailure(remoteHost(r), audit.FailureToken, id)
+	ah.src.AuditHTTPAuthFailure(remoteHost(r), audit.FailureToken, id)
 }
 
 func remoteHost(r *http.Request) string {

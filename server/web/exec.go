@@ -27,17 +27,17 @@ const (
 
 // serveExec connects a WebSocket to a command in a task. It uses the same RPC and permissions as
 // llmos exec.
-func (s *apiHandler) serveExec(w http.ResponseWriter, r *http.Request) {
+func (ah *apiHandler) serveExec(w http.ResponseWriter, r *http.Request) {
 	rank, isExec := strings.CutSuffix(r.PathValue("rank"), ":exec")
 	if !isExec {
-		s.serveNotFound(w, r)
+		ah.serveNotFound(w, r)
 		return
 	}
 	// A browser sends its client certificate with cross-origin requests too. The handshake is a
 	// GET, but a shell can change things, so apply the CSRF check for a POST.
 	writes := *r
 	writes.Method = http.MethodPost
-	if s.csrf.Check(&writes) != nil {
+	if ah.csrf.Check(&writes) != nil {
 		writeErrorWithStatus(w, http.StatusForbidden, deniedf("a page of another origin may not open a shell").Hint("open the page from this server itself"))
 		return
 	}
@@ -52,7 +52,7 @@ func (s *apiHandler) serveExec(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	who, _ := transport.PeerIdentity(r.Context())
-	release, err := s.streams.acquire(who.MemberID)
+	release, err := ah.streams.acquire(who.MemberID)
 	if err != nil {
 		writeError(w, err)
 		return
@@ -67,7 +67,7 @@ func (s *apiHandler) serveExec(w http.ResponseWriter, r *http.Request) {
 	defer cancel(nil)
 	t := &execSession{conn: conn, ctx: ctx, cancel: cancel, start: start}
 	go t.pingLoop()
-	err = s.services.CallBidiStream(ctx, pb.ClusterService_Exec_FullMethodName, t.readInput, t.writeOutput)
+	err = ah.services.CallBidiStream(ctx, pb.ClusterService_Exec_FullMethodName, t.readInput, t.writeOutput)
 	t.closeWithStatus(cmp.Or(context.Cause(ctx), err))
 }
 
@@ -126,16 +126,16 @@ type execSession struct {
 
 // readInput fills m with the next Exec input: the start message first, and then the client's
 // messages. A client disconnect ends the command.
-func (t *execSession) readInput(m proto.Message) error {
+func (s *execSession) readInput(m proto.Message) error {
 	in := m.(*pb.ExecInput)
-	if t.start != nil {
-		in.Input = &pb.ExecInput_Start{Start: t.start}
-		t.start = nil
+	if s.start != nil {
+		in.Input = &pb.ExecInput_Start{Start: s.start}
+		s.start = nil
 		return nil
 	}
-	kind, data, err := t.conn.Read(t.ctx)
+	kind, data, err := s.conn.Read(s.ctx)
 	if err != nil {
-		t.cancel(io.EOF)
+		s.cancel(io.EOF)
 		return io.EOF
 	}
 	if kind == websocket.MessageBinary {
@@ -156,66 +156,66 @@ func (t *execSession) readInput(m proto.Message) error {
 	default:
 		err := invalidf("%s is nothing that a shell is told", fault.Quoted(string(data[:min(len(data), 100)]))).
 			Hint(`text is {"rows": 24, "cols": 80} or {"end": true}; what is typed goes as binary messages`)
-		t.cancel(err)
+		s.cancel(err)
 		return err
 	}
 	return nil
 }
 
 // writeOutput sends the command's output to the client and saves the exit status.
-func (t *execSession) writeOutput(m proto.Message) error {
+func (s *execSession) writeOutput(m proto.Message) error {
 	out := m.(*pb.ExecOutput)
 	text := out.GetStdout()
 	if len(text) == 0 {
 		text = out.GetStderr()
 	}
 	if end := out.GetEnd(); end != nil {
-		t.exit = end
+		s.exit = end
 	}
 	if len(text) == 0 {
 		return nil
 	}
-	return t.writeMessage(websocket.MessageBinary, text)
+	return s.writeMessage(websocket.MessageBinary, text)
 }
 
-func (t *execSession) writeMessage(kind websocket.MessageType, data []byte) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(t.ctx), writeTimeout)
+func (s *execSession) writeMessage(kind websocket.MessageType, data []byte) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(s.ctx), writeTimeout)
 	defer cancel()
-	return t.conn.Write(ctx, kind, data)
+	return s.conn.Write(ctx, kind, data)
 }
 
 // pingLoop sends periodic pings, so that proxies do not close the connection as idle.
-func (t *execSession) pingLoop() {
+func (s *execSession) pingLoop() {
 	tick := time.NewTicker(keepAliveInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
-			_ = t.conn.Ping(t.ctx)
-		case <-t.ctx.Done():
+			_ = s.conn.Ping(s.ctx)
+		case <-s.ctx.Done():
 			return
 		}
 	}
 }
 
 // closeWithStatus sends the command's exit status, or the error, and closes the WebSocket.
-func (t *execSession) closeWithStatus(err error) {
+func (s *execSession) closeWithStatus(err error) {
 	if errors.Is(err, io.EOF) {
-		_ = t.conn.CloseNow() // the client has disconnected
+		_ = s.conn.CloseNow() // the client has disconnected
 		return
 	}
 	last, _ := json.Marshal(struct {
 		ExitCode int32  `json:"exit_code"`
 		Reason   string `json:"reason,omitempty"`
-	}{t.exit.GetExitCode(), t.exit.GetReason()})
-	if err == nil && t.exit == nil {
+	}{s.exit.GetExitCode(), s.exit.GetReason()})
+	if err == nil && s.exit == nil {
 		err = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the connection to the task has ended").Hint("open it again")
 	}
 	if err != nil {
 		last, _ = marshalErrorJSON(err)
 	}
-	if t.writeMessage(websocket.MessageText, last) == nil {
-		_ = t.conn.Close(websocket.StatusNormalClosure, "")
+	if s.writeMessage(websocket.MessageText, last) == nil {
+		_ = s.conn.Close(websocket.StatusNormalClosure, "")
 	}
-	_ = t.conn.CloseNow()
+	_ = s.conn.CloseNow()
 }

@@ -21,9 +21,9 @@ import (
 )
 
 // serveJobOutput serves the file that rank 0 of a job published as an output artifact.
-func (s *apiHandler) serveJobOutput(w http.ResponseWriter, r *http.Request) {
+func (ah *apiHandler) serveJobOutput(w http.ResponseWriter, r *http.Request) {
 	who, _ := transport.PeerIdentity(r.Context())
-	release, err := s.streams.acquire(who.MemberID)
+	release, err := ah.streams.acquire(who.MemberID)
 	if err != nil {
 		writeError(w, err)
 		return
@@ -31,7 +31,7 @@ func (s *apiHandler) serveJobOutput(w http.ResponseWriter, r *http.Request) {
 	defer release()
 	ctx, cancel := context.WithCancel(rpcContext(r))
 	defer cancel()
-	version, queue, err := s.findJobOutput(ctx, r.PathValue("job_id"), r.PathValue("artifact"))
+	version, queue, err := ah.findJobOutput(ctx, r.PathValue("job_id"), r.PathValue("artifact"))
 	if err != nil {
 		writeError(w, err)
 		return
@@ -44,7 +44,7 @@ func (s *apiHandler) serveJobOutput(w http.ResponseWriter, r *http.Request) {
 	ref := &pb.ArtifactRef{Name: version.Artifact, Version: version.Version}
 	started := false
 	err = clienttransfer.StreamFile(digest, func(manifest bool, chunks *pb.ContentRanges, take func(*pb.ContentPart) error) error {
-		return s.services.CallServerStream(ctx, pb.ClusterService_ReadContent_FullMethodName, func(m proto.Message) error {
+		return ah.services.CallServerStream(ctx, pb.ClusterService_ReadContent_FullMethodName, func(m proto.Message) error {
 			proto.Merge(m, &pb.ReadContentRequest{Artifact: ref, AsQueue: queue, Manifest: manifest, Chunks: chunks})
 			return nil
 		}, func(m proto.Message) error { return take(m.(*pb.ContentPart)) })
@@ -63,8 +63,8 @@ func (s *apiHandler) serveJobOutput(w http.ResponseWriter, r *http.Request) {
 
 // findJobOutput returns the latest version of the artifact that rank 0 of the job published, and
 // the queue to read it as. If artifact is empty, the job must have exactly one output.
-func (s *apiHandler) findJobOutput(ctx context.Context, name, artifact string) (*pb.ArtifactVersion, string, error) {
-	found, err := s.services.CallUnary(ctx, pb.ClusterService_GetJob_FullMethodName, func(m proto.Message) error {
+func (ah *apiHandler) findJobOutput(ctx context.Context, name, artifact string) (*pb.ArtifactVersion, string, error) {
+	found, err := ah.services.CallUnary(ctx, pb.ClusterService_GetJob_FullMethodName, func(m proto.Message) error {
 		proto.Merge(m, &pb.GetJobRequest{JobId: name})
 		return nil
 	})
@@ -80,7 +80,7 @@ func (s *apiHandler) findJobOutput(ctx context.Context, name, artifact string) (
 	if artifact == "" {
 		return nil, "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has no output, or more than one", job.GetId()).Hint("name the artifact: /jobs/%s/outputs/NAME", job.GetId())
 	}
-	for v := range s.waitForStateIndex(ctx, view.Index).ArtifactVersions(artifact) {
+	for v := range ah.waitForStateIndex(ctx, view.Index).ArtifactVersions(artifact) {
 		if v.JobId == job.GetId() && v.Rank == 0 {
 			newest = v
 		}
@@ -108,10 +108,10 @@ func soleOutputName(job *pb.Job) (name string) {
 
 // waitForStateIndex waits up to callTimeout for the local state to reach index, and returns the
 // latest local state.
-func (s *apiHandler) waitForStateIndex(ctx context.Context, index uint64) *state.State {
+func (ah *apiHandler) waitForStateIndex(ctx context.Context, index uint64) *state.State {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	st, _ := api.WaitForState(ctx, s.src, func(st *state.State) bool { return st.Index() >= index })
+	st, _ := api.WaitForState(ctx, ah.src, func(st *state.State) bool { return st.Index() >= index })
 	return st
 }
 
@@ -122,7 +122,7 @@ type deadlineWriter struct {
 	controller *http.ResponseController
 }
 
-func (p deadlineWriter) Write(data []byte) (int, error) {
-	_ = p.controller.SetWriteDeadline(time.Now().Add(writeTimeout))
-	return p.w.Write(data)
+func (w deadlineWriter) Write(data []byte) (int, error) {
+	_ = w.controller.SetWriteDeadline(time.Now().Add(writeTimeout))
+	return w.w.Write(data)
 }

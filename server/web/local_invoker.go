@@ -36,18 +36,18 @@ type registeredMethod struct {
 
 // AddInterceptors appends a pair of interceptors. Interceptors run in the order in which they were
 // added.
-func (s *LocalInvoker) AddInterceptors(unary grpc.UnaryServerInterceptor, stream grpc.StreamServerInterceptor) {
-	s.unary, s.stream = append(s.unary, unary), append(s.stream, stream)
+func (l *LocalInvoker) AddInterceptors(unary grpc.UnaryServerInterceptor, stream grpc.StreamServerInterceptor) {
+	l.unary, l.stream = append(l.unary, unary), append(l.stream, stream)
 }
 
 // ServerOptions returns the options that install the same interceptors on a gRPC server.
-func (s *LocalInvoker) ServerOptions() []grpc.ServerOption {
-	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(s.unary...), grpc.ChainStreamInterceptor(s.stream...)}
+func (l *LocalInvoker) ServerOptions() []grpc.ServerOption {
+	return []grpc.ServerOption{grpc.ChainUnaryInterceptor(l.unary...), grpc.ChainStreamInterceptor(l.stream...)}
 }
 
-// TeeRegistrar returns a registrar that registers each service with both server and s.
-func (s *LocalInvoker) TeeRegistrar(server grpc.ServiceRegistrar) grpc.ServiceRegistrar {
-	return &teeRegistrar{s, server}
+// TeeRegistrar returns a registrar that registers each service with both server and l.
+func (l *LocalInvoker) TeeRegistrar(server grpc.ServiceRegistrar) grpc.ServiceRegistrar {
+	return &teeRegistrar{l, server}
 }
 
 type teeRegistrar struct {
@@ -56,27 +56,27 @@ type teeRegistrar struct {
 }
 
 // RegisterService implements grpc.ServiceRegistrar.
-func (b *teeRegistrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
-	b.server.RegisterService(desc, impl)
-	if b.local.methods == nil {
-		b.local.methods = map[string]registeredMethod{}
+func (r *teeRegistrar) RegisterService(desc *grpc.ServiceDesc, impl any) {
+	r.server.RegisterService(desc, impl)
+	if r.local.methods == nil {
+		r.local.methods = map[string]registeredMethod{}
 	}
 	for i := range desc.Methods {
-		b.local.methods["/"+desc.ServiceName+"/"+desc.Methods[i].MethodName] = registeredMethod{impl: impl, unary: &desc.Methods[i]}
+		r.local.methods["/"+desc.ServiceName+"/"+desc.Methods[i].MethodName] = registeredMethod{impl: impl, unary: &desc.Methods[i]}
 	}
 	for i := range desc.Streams {
-		b.local.methods["/"+desc.ServiceName+"/"+desc.Streams[i].StreamName] = registeredMethod{impl: impl, stream: &desc.Streams[i]}
+		r.local.methods["/"+desc.ServiceName+"/"+desc.Streams[i].StreamName] = registeredMethod{impl: impl, stream: &desc.Streams[i]}
 	}
 }
 
 // CallUnary calls the unary method with the given full name. read fills in the request.
-func (s *LocalInvoker) CallUnary(ctx context.Context, name string, read func(proto.Message) error) (proto.Message, error) {
-	m, err := s.findMethod(name)
+func (l *LocalInvoker) CallUnary(ctx context.Context, name string, read func(proto.Message) error) (proto.Message, error) {
+	m, err := l.findMethod(name)
 	if err != nil || m.unary == nil {
 		return nil, methodLookupError(name, err)
 	}
 	ctx = grpc.NewContextWithServerTransportStream(ctx, localTransportStream(name))
-	resp, err := m.unary.Handler(m.impl, ctx, func(in any) error { return read(in.(proto.Message)) }, s.runUnaryInterceptors)
+	resp, err := m.unary.Handler(m.impl, ctx, func(in any) error { return read(in.(proto.Message)) }, l.runUnaryInterceptors)
 	if err != nil {
 		return nil, err
 	}
@@ -85,9 +85,9 @@ func (s *LocalInvoker) CallUnary(ctx context.Context, name string, read func(pro
 
 // runUnaryInterceptors runs handler inside the interceptor chain. The first interceptor is
 // outermost.
-func (s *LocalInvoker) runUnaryInterceptors(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
-	for i := len(s.unary) - 1; i >= 0; i-- {
-		interceptor, next := s.unary[i], handler
+func (l *LocalInvoker) runUnaryInterceptors(ctx context.Context, req any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
+	for i := len(l.unary) - 1; i >= 0; i-- {
+		interceptor, next := l.unary[i], handler
 		handler = func(ctx context.Context, req any) (any, error) { return interceptor(ctx, req, info, next) }
 	}
 	return handler(ctx, req)
@@ -96,9 +96,9 @@ func (s *LocalInvoker) runUnaryInterceptors(ctx context.Context, req any, info *
 // CallServerStream calls a server-streaming method. read fills in the request, and send receives
 // each response. An error from send ends the call. send must not retain the message after
 // returning.
-func (s *LocalInvoker) CallServerStream(ctx context.Context, name string, read, send func(proto.Message) error) error {
+func (l *LocalInvoker) CallServerStream(ctx context.Context, name string, read, send func(proto.Message) error) error {
 	asked := false
-	return s.callStream(ctx, name, false, func(m proto.Message) error {
+	return l.callStream(ctx, name, false, func(m proto.Message) error {
 		if asked {
 			return io.EOF
 		}
@@ -109,27 +109,27 @@ func (s *LocalInvoker) CallServerStream(ctx context.Context, name string, read, 
 
 // CallBidiStream calls a bidirectional streaming method. read fills in the next client message, or
 // returns io.EOF at the end. read and send may be called concurrently.
-func (s *LocalInvoker) CallBidiStream(ctx context.Context, name string, read, send func(proto.Message) error) error {
-	return s.callStream(ctx, name, true, read, send)
+func (l *LocalInvoker) CallBidiStream(ctx context.Context, name string, read, send func(proto.Message) error) error {
+	return l.callStream(ctx, name, true, read, send)
 }
 
-func (s *LocalInvoker) callStream(ctx context.Context, name string, bidi bool, read, send func(proto.Message) error) error {
-	m, err := s.findMethod(name)
+func (l *LocalInvoker) callStream(ctx context.Context, name string, bidi bool, read, send func(proto.Message) error) error {
+	m, err := l.findMethod(name)
 	if err != nil || m.stream == nil || m.stream.ClientStreams != bidi {
 		return methodLookupError(name, err)
 	}
 	info := &grpc.StreamServerInfo{FullMethod: name, IsServerStream: true, IsClientStream: bidi}
 	handler := m.stream.Handler
-	for i := len(s.stream) - 1; i >= 0; i-- {
-		interceptor, next := s.stream[i], handler
+	for i := len(l.stream) - 1; i >= 0; i-- {
+		interceptor, next := l.stream[i], handler
 		handler = func(srv any, ss grpc.ServerStream) error { return interceptor(srv, ss, info, next) }
 	}
 	ctx = grpc.NewContextWithServerTransportStream(ctx, localTransportStream(name))
 	return handler(m.impl, &localServerStream{ctx: ctx, read: read, send: send})
 }
 
-func (s *LocalInvoker) findMethod(name string) (registeredMethod, error) {
-	m, known := s.methods[name]
+func (l *LocalInvoker) findMethod(name string) (registeredMethod, error) {
+	m, known := l.methods[name]
 	if !known {
 		return m, fmt.Errorf("no service has it")
 	}
@@ -162,7 +162,7 @@ func (s *localServerStream) SetTrailer(metadata.MD)       {}
 // name.
 type localTransportStream string
 
-func (c localTransportStream) Method() string             { return string(c) }
+func (s localTransportStream) Method() string             { return string(s) }
 func (localTransportStream) SetHeader(metadata.MD) error  { return nil }
 func (localTransportStream) SendHeader(metadata.MD) error { return nil }
 func (localTransportStream) SetTrailer(metadata.MD) error { return nil }

@@ -26,7 +26,7 @@ type logPrinter interface {
 }
 
 // serveLogs streams a job's logs as text or as JSON lines, in the same formats as llmos logs.
-func (s *apiHandler) serveLogs(w http.ResponseWriter, a *apiRequest) {
+func (ah *apiHandler) serveLogs(w http.ResponseWriter, a *apiRequest) {
 	find, cursor := "", ""
 	a.extraParams = map[string]func(string) error{
 		"find": func(text string) error {
@@ -38,7 +38,7 @@ func (s *apiHandler) serveLogs(w http.ResponseWriter, a *apiRequest) {
 		"cursor": func(text string) error { cursor = text; return nil },
 	}
 	req := &pb.ReadLogsRequest{Rank: allRanks}
-	job, err := s.parseLogRequest(a, req, &cursor)
+	job, err := ah.parseLogRequest(a, req, &cursor)
 	if err != nil {
 		writeError(w, err)
 		return
@@ -50,7 +50,7 @@ func (s *apiHandler) serveLogs(w http.ResponseWriter, a *apiRequest) {
 	case acceptsContentType(a.Request, "json"):
 		kind, keepAlive = contentTypeJSONLines, "\n"
 	}
-	s.serveStream(w, a.Request, kind, keepAlive, func(ctx context.Context, f *streamWriter) error {
+	ah.serveStream(w, a.Request, kind, keepAlive, func(ctx context.Context, f *streamWriter) error {
 		var out logPrinter
 		if kind == contentTypeText {
 			tasks := 0
@@ -65,11 +65,11 @@ func (s *apiHandler) serveLogs(w http.ResponseWriter, a *apiRequest) {
 			}
 			out = view
 		} else {
-			lines := logview.NewJSONPrinter(&jsonLogWriter{f, cursor}, s.src.Now, req)
+			lines := logview.NewJSONPrinter(&jsonLogWriter{f, cursor}, ah.src.Now, req)
 			lines.Filter = find
 			out = lines
 		}
-		err := s.services.CallServerStream(ctx, a.route.fullMethod, func(m proto.Message) error {
+		err := ah.services.CallServerStream(ctx, a.route.fullMethod, func(m proto.Message) error {
 			proto.Merge(m, req)
 			return nil
 		}, func(m proto.Message) error { return out.Print("", m.(*pb.LogChunk)) })
@@ -82,7 +82,7 @@ func (s *apiHandler) serveLogs(w http.ResponseWriter, a *apiRequest) {
 
 // parseLogRequest fills in req and looks up the job. It falls back to the local state, so that logs
 // remain readable while the cluster has no leader.
-func (s *apiHandler) parseLogRequest(a *apiRequest, req *pb.ReadLogsRequest, cursor *string) (*pb.Job, error) {
+func (ah *apiHandler) parseLogRequest(a *apiRequest, req *pb.ReadLogsRequest, cursor *string) (*pb.Job, error) {
 	if err := a.populateMessage(req); err != nil {
 		return nil, err
 	}
@@ -95,9 +95,9 @@ func (s *apiHandler) parseLogRequest(a *apiRequest, req *pb.ReadLogsRequest, cur
 	if err := logview.ParseCursor(*cursor, req); err != nil {
 		return nil, fault.From(err).At("cursor", 0)
 	}
-	near, nearErr := s.getJob(a, req.JobId, true)
+	near, nearErr := ah.getJob(a, req.JobId, true)
 	if nearErr != nil || near.Id != req.JobId { // a job name, or a job that is not replicated here yet
-		job, err := s.getJob(a, req.JobId, false)
+		job, err := ah.getJob(a, req.JobId, false)
 		if err == nil {
 			near = job
 		} else if nearErr != nil || fault.Kind(err) != pb.ErrorKind_ERROR_KIND_UNAVAILABLE {
@@ -108,8 +108,8 @@ func (s *apiHandler) parseLogRequest(a *apiRequest, req *pb.ReadLogsRequest, cur
 	return near, nil
 }
 
-func (s *apiHandler) getJob(a *apiRequest, name string, stale bool) (*pb.Job, error) {
-	found, err := s.services.CallUnary(rpcContext(a.Request), pb.ClusterService_GetJob_FullMethodName, func(m proto.Message) error {
+func (ah *apiHandler) getJob(a *apiRequest, name string, stale bool) (*pb.Job, error) {
+	found, err := ah.services.CallUnary(rpcContext(a.Request), pb.ClusterService_GetJob_FullMethodName, func(m proto.Message) error {
 		proto.Merge(m, &pb.GetJobRequest{JobId: name, Stale: stale})
 		return nil
 	})
@@ -122,7 +122,7 @@ func (s *apiHandler) getJob(a *apiRequest, name string, stale bool) (*pb.Job, er
 // textLogWriter writes plain-text log output to a stream.
 type textLogWriter struct{ *streamWriter }
 
-func (p *textLogWriter) Write(text []byte) (int, error) { return len(text), p.writeRaw(text) }
+func (w *textLogWriter) Write(text []byte) (int, error) { return len(text), w.writeRaw(text) }
 
 // jsonLogWriter writes JSON log lines to a stream, one line per Write. A cursor line becomes the
 // event ID from which a browser resumes.
@@ -131,14 +131,14 @@ type jsonLogWriter struct {
 	clientCursor string // the cursor that the client resumed from
 }
 
-func (r *jsonLogWriter) Write(line []byte) (int, error) {
+func (w *jsonLogWriter) Write(line []byte) (int, error) {
 	cursor, isCursor := bytes.CutPrefix(line, []byte(`{"cursor":"`))
 	if !isCursor {
 		cursor = nil
 	}
 	id, _, _ := strings.Cut(string(cursor), `"`)
-	if isCursor && id == r.clientCursor { // skip, so that a browser that has the whole log gets 204 and stops reconnecting
+	if isCursor && id == w.clientCursor { // skip, so that a browser that has the whole log gets 204 and stops reconnecting
 		return len(line), nil
 	}
-	return len(line), r.writeMessage(id, bytes.TrimSuffix(line, []byte("\n")))
+	return len(line), w.writeMessage(id, bytes.TrimSuffix(line, []byte("\n")))
 }

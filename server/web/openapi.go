@@ -67,13 +67,13 @@ type openAPIBuilder struct{ schemas jsonObject }
 
 func schemaRef(name string) jsonObject { return jsonObject{"$ref": "#/components/schemas/" + name} }
 
-func (d *openAPIBuilder) buildOperation(r *route) jsonObject {
+func (b *openAPIBuilder) buildOperation(r *route) jsonObject {
 	parts := strings.Split(strings.TrimPrefix(r.path, "/api/v1/"), "/")
 	tag, _, _ := strings.Cut(parts[0], ":")
 	out := jsonObject{
 		"operationId": string(r.rpc.Name()), "tags": []string{tag},
-		"parameters": d.buildParameters(r),
-		"responses":  jsonObject{"200": d.buildSuccessResponse(r), "default": jsonObject{"description": "a fault", "content": jsonObject{"application/json": jsonObject{"schema": schemaRef("Error")}}}},
+		"parameters": b.buildParameters(r),
+		"responses":  jsonObject{"200": b.buildSuccessResponse(r), "default": jsonObject{"description": "a fault", "content": jsonObject{"application/json": jsonObject{"schema": schemaRef("Error")}}}},
 	}
 	if text := protoComment(r.rpc); text != "" {
 		out["description"] = text
@@ -81,7 +81,7 @@ func (d *openAPIBuilder) buildOperation(r *route) jsonObject {
 	if !r.hasBody {
 		return out
 	}
-	d.addMessageSchema(r.rpc.Input())
+	b.addMessageSchema(r.rpc.Input())
 	content := jsonObject{"application/json": jsonObject{"schema": schemaRef(string(r.rpc.Input().Name()))}}
 	if r.acceptsJobFile() {
 		content["application/yaml"] = jsonObject{"schema": jsonObject{"type": "string", "description": "a job file, as llmos run takes it"}}
@@ -90,7 +90,7 @@ func (d *openAPIBuilder) buildOperation(r *route) jsonObject {
 	return out
 }
 
-func (d *openAPIBuilder) buildSuccessResponse(r *route) jsonObject {
+func (b *openAPIBuilder) buildSuccessResponse(r *route) jsonObject {
 	answer := schemaRef(string(r.rpc.Output().Name()))
 	switch {
 	case r.isLogStream():
@@ -104,11 +104,11 @@ func (d *openAPIBuilder) buildSuccessResponse(r *route) jsonObject {
 }
 
 // buildParameters returns the path, query and header parameters of a route.
-func (d *openAPIBuilder) buildParameters(r *route) []any {
+func (b *openAPIBuilder) buildParameters(r *route) []any {
 	out := []any{}
 	fields := r.rpc.Input().Fields()
 	for _, name := range r.pathParams() {
-		out = append(out, parameterObject(name, "path", d.valueSchema(fields.ByName(protoreflect.Name(name))), protoComment(fields.ByName(protoreflect.Name(name)))))
+		out = append(out, parameterObject(name, "path", b.valueSchema(fields.ByName(protoreflect.Name(name))), protoComment(fields.ByName(protoreflect.Name(name)))))
 	}
 	if r.isLogStream() {
 		out = append(out, parameterObject("find", "query", jsonObject{"type": "string"}, "lines alone that have this in them"),
@@ -126,7 +126,7 @@ func (d *openAPIBuilder) buildParameters(r *route) []any {
 		if r.acceptsJobFile() {
 			text = strings.TrimSpace(text + " (with a job file)")
 		}
-		out = append(out, parameterObject(string(f.Name()), "query", d.fieldSchema(f), text))
+		out = append(out, parameterObject(string(f.Name()), "query", b.fieldSchema(f), text))
 	}
 	if r.method == http.MethodPost && r.rpc.Input().Fields().ByName("request_id") != nil {
 		out = append(out, parameterObject("Idempotency-Key", "header", jsonObject{"type": "string"}, "a request that is sent again with the same key is carried out once"))
@@ -155,9 +155,9 @@ func parameterObject(name, in string, schema jsonObject, text string) jsonObject
 }
 
 // addMessageSchema adds the schemas of m and of all types that m references.
-func (d *openAPIBuilder) addMessageSchema(m protoreflect.MessageDescriptor) {
+func (b *openAPIBuilder) addMessageSchema(m protoreflect.MessageDescriptor) {
 	name := string(m.Name())
-	if d.schemas[name] != nil {
+	if b.schemas[name] != nil {
 		return
 	}
 	properties := jsonObject{}
@@ -165,10 +165,10 @@ func (d *openAPIBuilder) addMessageSchema(m protoreflect.MessageDescriptor) {
 	if text := protoComment(m); text != "" {
 		out["description"] = text
 	}
-	d.schemas[name] = out
+	b.schemas[name] = out
 	for i := range m.Fields().Len() {
 		f := m.Fields().Get(i)
-		schema := d.fieldSchema(f)
+		schema := b.fieldSchema(f)
 		if text := protoComment(f); text != "" {
 			schema["description"] = text
 		}
@@ -177,26 +177,26 @@ func (d *openAPIBuilder) addMessageSchema(m protoreflect.MessageDescriptor) {
 }
 
 // fieldSchema returns the schema of a whole field, which may be a list or a map.
-func (d *openAPIBuilder) fieldSchema(f protoreflect.FieldDescriptor) jsonObject {
+func (b *openAPIBuilder) fieldSchema(f protoreflect.FieldDescriptor) jsonObject {
 	switch {
 	case f.IsMap():
-		return jsonObject{"type": "object", "additionalProperties": d.valueSchema(f.MapValue())}
+		return jsonObject{"type": "object", "additionalProperties": b.valueSchema(f.MapValue())}
 	case f.IsList():
-		return jsonObject{"type": "array", "items": d.valueSchema(f)}
+		return jsonObject{"type": "array", "items": b.valueSchema(f)}
 	case f.Message() != nil:
-		return jsonObject{"anyOf": []any{d.valueSchema(f), jsonObject{"type": "null"}}} // null if unset
+		return jsonObject{"anyOf": []any{b.valueSchema(f), jsonObject{"type": "null"}}} // null if unset
 	}
-	return d.valueSchema(f)
+	return b.valueSchema(f)
 }
 
 // valueSchema returns the JSON schema of a single value of field f.
-func (d *openAPIBuilder) valueSchema(f protoreflect.FieldDescriptor) jsonObject {
+func (b *openAPIBuilder) valueSchema(f protoreflect.FieldDescriptor) jsonObject {
 	switch f.Kind() {
 	case protoreflect.MessageKind, protoreflect.GroupKind:
-		d.addMessageSchema(f.Message())
+		b.addMessageSchema(f.Message())
 		return schemaRef(string(f.Message().Name()))
 	case protoreflect.EnumKind:
-		d.addEnumSchema(f.Enum())
+		b.addEnumSchema(f.Enum())
 		return schemaRef(string(f.Enum().Name()))
 	case protoreflect.BoolKind:
 		return jsonObject{"type": "boolean"}
@@ -214,10 +214,10 @@ func (d *openAPIBuilder) valueSchema(f protoreflect.FieldDescriptor) jsonObject 
 
 // addEnumSchema adds the schema of an enum. The schema also accepts any string, because later
 // releases may add values.
-func (d *openAPIBuilder) addEnumSchema(e protoreflect.EnumDescriptor) {
+func (b *openAPIBuilder) addEnumSchema(e protoreflect.EnumDescriptor) {
 	names := make([]string, e.Values().Len())
 	for i := range names {
 		names[i] = string(e.Values().Get(i).Name())
 	}
-	d.schemas[string(e.Name())] = jsonObject{"anyOf": []any{jsonObject{"type": "string", "enum": names}, jsonObject{"type": "string"}}}
+	b.schemas[string(e.Name())] = jsonObject{"anyOf": []any{jsonObject{"type": "string", "enum": names}, jsonObject{"type": "string"}}}
 }

@@ -106,7 +106,7 @@ var longRunningRPCs = map[string]bool{pb.ClusterService_DivideGPU_FullMethodName
 	pb.ClusterService_TestNode_FullMethodName: true}
 
 // serveRoute handles a request by calling the route's RPC method.
-func (s *apiHandler) serveRoute(w http.ResponseWriter, r *http.Request, at *route) {
+func (ah *apiHandler) serveRoute(w http.ResponseWriter, r *http.Request, at *route) {
 	a := &apiRequest{Request: r, route: at}
 	if status, err := a.readBody(w); err != nil {
 		writeErrorWithStatus(w, status, err)
@@ -114,10 +114,10 @@ func (s *apiHandler) serveRoute(w http.ResponseWriter, r *http.Request, at *rout
 	}
 	switch {
 	case at.isLogStream():
-		s.serveLogs(w, a)
+		ah.serveLogs(w, a)
 		return
 	case at.rpc.IsStreamingServer():
-		s.serveWatch(w, a)
+		ah.serveWatch(w, a)
 		return
 	}
 	var mask fieldMask
@@ -134,7 +134,7 @@ func (s *apiHandler) serveRoute(w http.ResponseWriter, r *http.Request, at *rout
 	}
 	ctx, cancel := context.WithTimeout(rpcContext(r), limit)
 	defer cancel()
-	resp, err := s.services.CallUnary(ctx, at.fullMethod, a.populateMessage)
+	resp, err := ah.services.CallUnary(ctx, at.fullMethod, a.populateMessage)
 	if err != nil {
 		writeError(w, a.annotateError(err))
 		return

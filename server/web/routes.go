@@ -98,10 +98,10 @@ func (r *route) acceptsJobFile() bool { return r.hasBody && takesJobFile(r.rpc.I
 // isLogStream reports whether the route responds with task logs.
 func (r *route) isLogStream() bool { return r.fullMethod == pb.ClusterService_ReadLogs_FullMethodName }
 
-// registerRoutes registers all routes with s.mux.
-func (s *apiHandler) registerRoutes() {
+// registerRoutes registers all routes with ah.mux.
+func (ah *apiHandler) registerRoutes() {
 	byPattern := map[string]map[string]*route{}
-	for _, r := range s.routes {
+	for _, r := range ah.routes {
 		pattern, verb := r.muxPattern()
 		if byPattern[pattern] == nil {
 			byPattern[pattern] = map[string]*route{}
@@ -113,31 +113,31 @@ func (s *apiHandler) registerRoutes() {
 		if strings.HasSuffix(pattern, "}") {
 			last = pattern[strings.LastIndexByte(pattern, '{')+1 : len(pattern)-1]
 		}
-		s.mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
+		ah.mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			at, verb := r.PathValue(last), ""
 			if i := strings.LastIndexByte(at, ':'); i >= 0 && verbs[at[i+1:]] != nil {
 				verb = at[i+1:]
 				r.SetPathValue(last, at[:i])
 			}
 			if found := verbs[verb]; found != nil {
-				s.serveRoute(w, r, found)
+				ah.serveRoute(w, r, found)
 				return
 			}
-			s.serveNotFound(w, r)
+			ah.serveNotFound(w, r)
 		})
 	}
-	s.mux.HandleFunc("GET "+apiPrefix+"/openapi.json", s.serveOpenAPI)
-	s.mux.HandleFunc("GET "+apiPrefix+"/v1/jobs/{job_id}/ranks/{rank}", s.serveExec)
-	s.mux.HandleFunc("GET "+apiPrefix+"/v1/jobs/{job_id}/outputs/{artifact...}", s.serveJobOutput)
+	ah.mux.HandleFunc("GET "+apiPrefix+"/openapi.json", ah.serveOpenAPI)
+	ah.mux.HandleFunc("GET "+apiPrefix+"/v1/jobs/{job_id}/ranks/{rank}", ah.serveExec)
+	ah.mux.HandleFunc("GET "+apiPrefix+"/v1/jobs/{job_id}/outputs/{artifact...}", ah.serveJobOutput)
 }
 
 // serveNotFound responds with 404, or with 405 if only the HTTP method is wrong. The hint lists
 // similar routes.
-func (s *apiHandler) serveNotFound(w http.ResponseWriter, r *http.Request) {
+func (ah *apiHandler) serveNotFound(w http.ResponseWriter, r *http.Request) {
 	var near, methods []string
 	head, _, _ := strings.Cut(strings.TrimPrefix(r.URL.Path, apiPrefix+"/v1/"), "/")
 	head, _, _ = strings.Cut(head, ":")
-	for _, known := range s.routes {
+	for _, known := range ah.routes {
 		if known.matchesPath(r.URL.Path) {
 			methods = append(methods, known.method)
 		}

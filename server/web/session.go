@@ -54,51 +54,51 @@ type browserSession struct {
 	expiresAt        time.Time
 }
 
-func (s *apiHandler) signSession(g browserSession) string {
+func (ah *apiHandler) signSession(g browserSession) string {
 	text := g.userID + "|" + g.memberID + "|" + strconv.FormatInt(g.expiresAt.Unix(), 10)
-	mac := hmac.New(sha256.New, s.src.SessionKey())
+	mac := hmac.New(sha256.New, ah.src.SessionKey())
 	mac.Write([]byte(text))
 	return text + "|" + base64.RawURLEncoding.EncodeToString(mac.Sum(nil))
 }
 
 // verifySession parses a session cookie. ok is false unless a server of this cluster signed the
 // cookie.
-func (s *apiHandler) verifySession(text string) (g browserSession, ok bool) {
+func (ah *apiHandler) verifySession(text string) (g browserSession, ok bool) {
 	parts := strings.Split(text, "|")
 	if len(parts) != 4 {
 		return g, false
 	}
 	seconds, err := strconv.ParseInt(parts[2], 10, 64)
 	g = browserSession{parts[0], parts[1], time.Unix(seconds, 0)}
-	return g, err == nil && hmac.Equal([]byte(s.signSession(g)), []byte(text))
+	return g, err == nil && hmac.Equal([]byte(ah.signSession(g)), []byte(text))
 }
 
 // authenticateSession identifies the sender of a request by the session cookie. has is false if
 // there is no cookie.
-func (s *apiHandler) authenticateSession(r *http.Request) (who transport.AuthInfo, has bool, err error) {
+func (ah *apiHandler) authenticateSession(r *http.Request) (who transport.AuthInfo, has bool, err error) {
 	cookie, err := r.Cookie(sessionCookieName)
 	if err != nil {
 		return who, false, nil
 	}
-	g, ok := s.verifySession(cookie.Value)
-	if !ok || !s.src.Now().Before(g.expiresAt) {
+	g, ok := ah.verifySession(cookie.Value)
+	if !ok || !ah.src.Now().Before(g.expiresAt) {
 		return who, true, deniedf("your session has ended").Hint("ask whoever gave you the link for another, or type llmos console where you use llmos")
 	}
 	// Until CloseAccess is called, a member ID without a record has administrator rights. A browser
 	// session must therefore have a record.
-	if !s.isSessionActive(r.Context(), g) {
+	if !ah.isSessionActive(r.Context(), g) {
 		return who, true, deniedf("your access to this cluster has ended").Hint("ask whoever gave you the link")
 	}
-	return transport.TokenAuthInfo(s.src.ClusterID(), g.memberID), true, nil
+	return transport.TokenAuthInfo(ah.src.ClusterID(), g.memberID), true, nil
 }
 
 // isSessionActive reports whether the session is an unrevoked credential of an unrevoked user. It
 // waits briefly, because a new record may not have been replicated yet.
-func (s *apiHandler) isSessionActive(ctx context.Context, g browserSession) bool {
+func (ah *apiHandler) isSessionActive(ctx context.Context, g browserSession) bool {
 	ctx, cancel := context.WithTimeout(ctx, replicationLagTimeout)
 	defer cancel()
 	in := false
-	api.WaitForState(ctx, s.src, func(st *state.State) bool {
+	api.WaitForState(ctx, ah.src, func(st *state.State) bool {
 		user := st.User(g.userID)
 		i := slices.IndexFunc(user.GetCredentials(), func(c *pb.Credential) bool { return c.Id == g.memberID })
 		in = i >= 0 && user.RevokedMs == 0 && user.Credentials[i].RevokedMs == 0
@@ -109,27 +109,27 @@ func (s *apiHandler) isSessionActive(ctx context.Context, g browserSession) bool
 
 // serveSession handles sessionPath. POST redeems a login link, and GET describes the current user.
 // who and err are the results of authenticate.
-func (s *apiHandler) serveSession(w http.ResponseWriter, r *http.Request, who transport.AuthInfo, err error) {
+func (ah *apiHandler) serveSession(w http.ResponseWriter, r *http.Request, who transport.AuthInfo, err error) {
 	switch {
 	case r.Method == http.MethodPost:
-		s.createSession(w, r)
+		ah.createSession(w, r)
 	case err != nil:
 		writeErrorWithStatus(w, http.StatusUnauthorized, err)
 	case r.Method != http.MethodGet:
 		writeErrorWithStatus(w, http.StatusMethodNotAllowed, invalidf("a session is asked for by GET, and begun by POST"))
 	default:
-		user, f := access.NewTable(s.src.LocalState()).Authenticate(who.Peer.MemberID, s.src.Now().UnixMilli())
+		user, f := access.NewTable(ah.src.LocalState()).Authenticate(who.Peer.MemberID, ah.src.Now().UnixMilli())
 		if f != nil {
 			writeError(w, fault.Of(f))
 			return
 		}
 		readOnly := !slices.ContainsFunc(user.Roles(), func(g *pb.AccessGrant) bool { return g.Role != pb.AccessRole_ACCESS_ROLE_VIEWER })
-		body, _ := json.Marshal(map[string]any{"user": user.Name, "cluster_id": s.src.ClusterID(), "read_only": readOnly}) // cannot fail for strings and a bool
+		body, _ := json.Marshal(map[string]any{"user": user.Name, "cluster_id": ah.src.ClusterID(), "read_only": readOnly}) // cannot fail for strings and a bool
 		writeJSON(w, http.StatusOK, body)
 	}
 }
 
-func (s *apiHandler) createSession(w http.ResponseWriter, r *http.Request) {
+func (ah *apiHandler) createSession(w http.ResponseWriter, r *http.Request) {
 	var payload struct {
 		Code string `json:"code"`
 	}
@@ -137,25 +137,25 @@ func (s *apiHandler) createSession(w http.ResponseWriter, r *http.Request) {
 		writeErrorWithStatus(w, http.StatusBadRequest, invalidf("the request has no code: %w", err).At("code", 0))
 		return
 	}
-	g, err := s.redeemLoginLink(r, payload.Code)
+	g, err := ah.redeemLoginLink(r, payload.Code)
 	if err != nil {
-		s.auditRejectedToken(r, payload.Code)
+		ah.auditRejectedToken(r, payload.Code)
 		writeError(w, err)
 		return
 	}
-	http.SetCookie(w, &http.Cookie{Name: sessionCookieName, Value: s.signSession(g), Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode, MaxAge: int(sessionTTL / time.Second)})
+	http.SetCookie(w, &http.Cookie{Name: sessionCookieName, Value: ah.signSession(g), Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode, MaxAge: int(sessionTTL / time.Second)})
 	w.WriteHeader(http.StatusNoContent)
 }
 
 // redeemLoginLink consumes the token of a login link. It calls Join on the browser's behalf, as
 // llmos login does for the CLI.
-func (s *apiHandler) redeemLoginLink(r *http.Request, code string) (g browserSession, err error) {
+func (ah *apiHandler) redeemLoginLink(r *http.Request, code string) (g browserSession, err error) {
 	used := deniedf("this link was used already, or is too old").Hint("ask whoever gave it to you for another")
 	token, err := transport.ParseToken(code)
 	if err != nil {
 		return g, deniedf("this link is not whole").Hint("copy all of it, with what stands behind the #")
 	}
-	known := s.lookupToken(r.Context(), token.ID)
+	known := ah.lookupToken(r.Context(), token.ID)
 	if known.GetPerson() == "" || known.UsedBy != "" {
 		return g, used
 	}
@@ -168,9 +168,9 @@ func (s *apiHandler) redeemLoginLink(r *http.Request, code string) (g browserSes
 	if err != nil {
 		return g, err
 	}
-	g = browserSession{userID: known.Person, memberID: browserMemberPrefix + strings.ToLower(rand.Text()), expiresAt: s.src.Now().Add(sessionTTL)}
+	g = browserSession{userID: known.Person, memberID: browserMemberPrefix + strings.ToLower(rand.Text()), expiresAt: ah.src.Now().Add(sessionTTL)}
 	ctx := transport.ContextWithPeer(rpcContext(r), transport.AuthInfo{}, remoteAddr(r.RemoteAddr))
-	_, err = s.services.CallUnary(ctx, pb.JoinService_Join_FullMethodName, func(m proto.Message) error {
+	_, err = ah.services.CallUnary(ctx, pb.JoinService_Join_FullMethodName, func(m proto.Message) error {
 		proto.Merge(m, &pb.JoinRequest{TokenId: token.ID, Secret: token.Secret, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberId: g.memberID, CsrDer: csr})
 		return nil
 	})

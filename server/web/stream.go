@@ -69,42 +69,42 @@ func newStreamWriter(w http.ResponseWriter, kind string) *streamWriter {
 }
 
 // writeRaw writes data and flushes it.
-func (f *streamWriter) writeRaw(data []byte) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.writeLocked(data)
+func (w *streamWriter) writeRaw(data []byte) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.writeLocked(data)
 }
 
-func (f *streamWriter) writeLocked(data []byte) error {
-	if f.isEventStream && !f.started {
+func (w *streamWriter) writeLocked(data []byte) error {
+	if w.isEventStream && !w.started {
 		data = fmt.Appendf(nil, "retry: %d\n%s", browserRetryMS, data)
 	}
-	_ = f.controller.SetWriteDeadline(time.Now().Add(writeTimeout))
-	f.started, f.lastWriteAt = true, time.Now()
-	if _, err := f.w.Write(data); err != nil {
+	_ = w.controller.SetWriteDeadline(time.Now().Add(writeTimeout))
+	w.started, w.lastWriteAt = true, time.Now()
+	if _, err := w.w.Write(data); err != nil {
 		return err
 	}
-	err := f.controller.Flush()
-	_ = f.controller.SetWriteDeadline(time.Time{}) // a deadline would end an idle stream
+	err := w.controller.Flush()
+	_ = w.controller.SetWriteDeadline(time.Time{}) // a deadline would end an idle stream
 	return err
 }
 
 // writeMessage writes one message. For server-sent events, a nonempty id is the position from which
 // a client resumes after a disconnect.
-func (f *streamWriter) writeMessage(id string, body []byte) error {
-	if !f.isEventStream {
-		return f.writeRaw(append(body, '\n'))
+func (w *streamWriter) writeMessage(id string, body []byte) error {
+	if !w.isEventStream {
+		return w.writeRaw(append(body, '\n'))
 	}
 	event := ""
 	if id != "" {
 		event = "id: " + id + "\n"
 	}
-	return f.writeRaw(fmt.Appendf(nil, "%sdata: %s\n\n", event, body))
+	return w.writeRaw(fmt.Appendf(nil, "%sdata: %s\n\n", event, body))
 }
 
 // keepAliveLoop writes keepAlive, an empty line or an SSE comment, whenever the stream has been
 // idle. It returns when ctx ends.
-func (f *streamWriter) keepAliveLoop(ctx context.Context, keepAlive string) {
+func (w *streamWriter) keepAliveLoop(ctx context.Context, keepAlive string) {
 	tick := time.NewTicker(keepAliveInterval)
 	defer tick.Stop()
 	for {
@@ -113,44 +113,44 @@ func (f *streamWriter) keepAliveLoop(ctx context.Context, keepAlive string) {
 		case <-ctx.Done():
 			return
 		}
-		f.mu.Lock()
-		if time.Since(f.lastWriteAt) >= keepAliveInterval/2 {
-			_ = f.writeLocked([]byte(keepAlive)) // the next message will get the same error
+		w.mu.Lock()
+		if time.Since(w.lastWriteAt) >= keepAliveInterval/2 {
+			_ = w.writeLocked([]byte(keepAlive)) // the next message will get the same error
 		}
-		f.mu.Unlock()
+		w.mu.Unlock()
 	}
 }
 
 // finish ends the stream and reports err to the client if err is not nil.
-func (f *streamWriter) finish(ctx context.Context, err error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
+func (w *streamWriter) finish(ctx context.Context, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	switch {
-	case err == nil && !f.started && f.isEventStream:
-		f.w.WriteHeader(http.StatusNoContent) // 204 stops the browser from reconnecting
+	case err == nil && !w.started && w.isEventStream:
+		w.w.WriteHeader(http.StatusNoContent) // 204 stops the browser from reconnecting
 	case err == nil, ctx.Err() != nil:
-	case !f.started:
-		f.w.Header().Set("Cache-Control", "private, no-cache")
-		writeError(f.w, err)
-	case f.isPlainText:
-		_ = f.writeLocked([]byte("llmos: " + fault.From(err).Error() + "\n"))
+	case !w.started:
+		w.w.Header().Set("Cache-Control", "private, no-cache")
+		writeError(w.w, err)
+	case w.isPlainText:
+		_ = w.writeLocked([]byte("llmos: " + fault.From(err).Error() + "\n"))
 	default:
 		body, failed := marshalErrorJSON(err)
 		if failed != nil {
 			return
 		}
-		if f.isEventStream {
+		if w.isEventStream {
 			body = fmt.Appendf(nil, "event: error\ndata: %s\n", body)
 		}
-		_ = f.writeLocked(append(body, '\n'))
+		_ = w.writeLocked(append(body, '\n'))
 	}
 }
 
 // serveStream runs a streaming response until run returns. It enforces the limits on open streams
 // and sends keepalives.
-func (s *apiHandler) serveStream(w http.ResponseWriter, r *http.Request, kind, keepAlive string, run func(ctx context.Context, f *streamWriter) error) {
+func (ah *apiHandler) serveStream(w http.ResponseWriter, r *http.Request, kind, keepAlive string, run func(ctx context.Context, f *streamWriter) error) {
 	who, _ := transport.PeerIdentity(r.Context())
-	release, err := s.streams.acquire(who.MemberID)
+	release, err := ah.streams.acquire(who.MemberID)
 	if err != nil {
 		writeError(w, err)
 		return
@@ -167,20 +167,20 @@ func (s *apiHandler) serveStream(w http.ResponseWriter, r *http.Request, kind, k
 }
 
 // serveWatch serves a server-streaming RPC as JSON lines or server-sent events.
-func (s *apiHandler) serveWatch(w http.ResponseWriter, a *apiRequest) {
+func (ah *apiHandler) serveWatch(w http.ResponseWriter, a *apiRequest) {
 	kind, keepAlive := contentTypeJSONLines, "\n"
 	if acceptsContentType(a.Request, contentTypeEventStream) {
 		kind, keepAlive = contentTypeEventStream, ":\n\n"
 	}
-	s.serveStream(w, a.Request, kind, keepAlive, func(ctx context.Context, f *streamWriter) error {
-		return s.streamWithResume(ctx, a, f)
+	ah.serveStream(w, a.Request, kind, keepAlive, func(ctx context.Context, f *streamWriter) error {
+		return ah.streamWithResume(ctx, a, f)
 	})
 }
 
 // streamWithResume calls a streaming RPC. After a transient error such as a leader change, it calls
 // again from the index of the last message. A client whose own server stays up therefore sees no
 // interruption.
-func (s *apiHandler) streamWithResume(ctx context.Context, a *apiRequest, f *streamWriter) error {
+func (ah *apiHandler) streamWithResume(ctx context.Context, a *apiRequest, f *streamWriter) error {
 	after := a.route.rpc.Input().Fields().ByName("after_index")
 	var seen uint64
 	if id := a.Header.Get("Last-Event-ID"); after != nil && id != "" {
@@ -192,7 +192,7 @@ func (s *apiHandler) streamWithResume(ctx context.Context, a *apiRequest, f *str
 	}
 	wait, lastMessageAt := minResumeDelay, time.Now()
 	for {
-		err := s.services.CallServerStream(ctx, a.route.fullMethod, func(m proto.Message) error {
+		err := ah.services.CallServerStream(ctx, a.route.fullMethod, func(m proto.Message) error {
 			err := a.populateMessage(m)
 			if err == nil && seen > 0 {
 				m.ProtoReflect().Set(after, protoreflect.ValueOfUint64(seen))
@@ -214,7 +214,7 @@ func (s *apiHandler) streamWithResume(ctx context.Context, a *apiRequest, f *str
 			wait, lastMessageAt = minResumeDelay, time.Now()
 			return f.writeMessage(id, body)
 		})
-		if after == nil || !isTransient(err) || time.Since(lastMessageAt) > resumeTimeout || !s.sleepUnlessStopping(ctx, wait) {
+		if after == nil || !isTransient(err) || time.Since(lastMessageAt) > resumeTimeout || !ah.sleepUnlessStopping(ctx, wait) {
 			return err
 		}
 		wait = min(2*wait, maxResumeDelay)
@@ -228,13 +228,13 @@ func isTransient(err error) bool {
 }
 
 // sleepUnlessStopping sleeps for d. It returns false early if ctx ends or the server stops.
-func (s *apiHandler) sleepUnlessStopping(ctx context.Context, d time.Duration) bool {
+func (ah *apiHandler) sleepUnlessStopping(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
 	case <-t.C:
 		return true
-	case <-s.src.Stopping():
+	case <-ah.src.Stopping():
 	case <-ctx.Done():
 	}
 	return false

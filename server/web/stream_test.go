@@ -200,11 +200,11 @@ type timed struct {
 	written  bool
 }
 
-func (c *timed) SetWriteDeadline(at time.Time) error { c.deadline = at; return nil }
+func (t *timed) SetWriteDeadline(at time.Time) error { t.deadline = at; return nil }
 
-func (c *timed) Write(p []byte) (int, error) {
-	c.written = !c.deadline.IsZero()
-	return c.ResponseRecorder.Write(p)
+func (t *timed) Write(p []byte) (int, error) {
+	t.written = !t.deadline.IsZero()
+	return t.ResponseRecorder.Write(p)
 }
 
 // TestSilentStreamsHaveNoDeadline keeps a stream open that has nothing to say, and bounds each write.

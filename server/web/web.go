@@ -103,19 +103,19 @@ func newHandler(services *LocalInvoker, src Source) http.Handler {
 // ServeHTTP authenticates a request and dispatches it. Console assets and login need no
 // authentication. An unauthenticated client's connection is closed after the response, so that such
 // clients cannot keep connections open.
-func (s *apiHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (ah *apiHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h := w.Header()
 	h.Set("Content-Security-Policy", "default-src 'self'; frame-ancestors 'none'")
 	h.Set("Cross-Origin-Resource-Policy", "same-origin")
 	h.Set("X-Content-Type-Options", "nosniff")
 	h.Set("Referrer-Policy", "no-referrer")
 	h.Set("Cache-Control", "private, no-cache") // revalidate cached responses by ETag
-	if s.csrf.Check(r) != nil {
+	if ah.csrf.Check(r) != nil {
 		// A browser sends its client certificate with cross-origin requests too.
 		writeErrorWithStatus(w, http.StatusForbidden, deniedf("a page of another origin may not change the cluster").Hint("open the page from this server itself"))
 		return
 	}
-	who, err := s.authenticate(r)
+	who, err := ah.authenticate(r)
 	if err != nil {
 		h.Set("Connection", "close")
 	}
@@ -123,10 +123,10 @@ func (s *apiHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if err != nil {
-		s.auditRejectedCredentials(r)
+		ah.auditRejectedCredentials(r)
 	}
 	if r.URL.Path == sessionPath {
-		s.serveSession(w, r, who, err)
+		ah.serveSession(w, r, who, err)
 		return
 	}
 	if err != nil {
@@ -135,16 +135,16 @@ func (s *apiHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	r = r.WithContext(transport.ContextWithPeer(r.Context(), who, remoteAddr(r.RemoteAddr)))
-	if _, pattern := s.mux.Handler(r); pattern == "" {
-		s.serveNotFound(w, r)
+	if _, pattern := ah.mux.Handler(r); pattern == "" {
+		ah.serveNotFound(w, r)
 		return
 	}
-	s.mux.ServeHTTP(w, r)
+	ah.mux.ServeHTTP(w, r)
 }
 
 // serveOpenAPI serves the OpenAPI document.
-func (s *apiHandler) serveOpenAPI(w http.ResponseWriter, r *http.Request) {
-	body, err := s.openAPIDocument()
+func (ah *apiHandler) serveOpenAPI(w http.ResponseWriter, r *http.Request) {
+	body, err := ah.openAPIDocument()
 	if err != nil {
 		writeError(w, err)
 	} else if !respondIfNotModified(w, r, body) {

@@ -90,55 +90,55 @@ func New(p Policy) *Balancer {
 
 // SetReplicas replaces the set of replicas that receive requests. A removed replica gets no new
 // requests, but is tracked until its outstanding requests finish.
-func (g *Balancer) SetReplicas(replicas []Replica) {
-	old := g.members
+func (bl *Balancer) SetReplicas(replicas []Replica) {
+	old := bl.members
 	for _, m := range old {
 		m.present = false
 	}
-	g.members = make([]*replicaState, 0, len(replicas))
+	bl.members = make([]*replicaState, 0, len(replicas))
 	for _, r := range replicas {
-		m := g.byID[r.ID]
+		m := bl.byID[r.ID]
 		if m == nil {
 			m = &replicaState{idHash: xxhash.Sum64String(r.ID)}
-			g.byID[r.ID] = m
-			g.assignSlot(m)
+			bl.byID[r.ID] = m
+			bl.assignSlot(m)
 		}
 		if !m.present {
 			m.Replica, m.present = r, true
-			g.members = append(g.members, m)
+			bl.members = append(bl.members, m)
 		}
 	}
 	for _, m := range old {
-		g.removeIfUnused(m)
+		bl.removeIfUnused(m)
 	}
-	g.prefixes.resize(len(g.members))
+	bl.prefixes.resize(len(bl.members))
 }
 
 // assignSlot assigns m a slot number for the prefix index. Slots are assigned round-robin, so that
 // index entries of a slot's previous owner have time to expire.
-func (g *Balancer) assignSlot(m *replicaState) {
+func (bl *Balancer) assignSlot(m *replicaState) {
 	for range heldByAll {
-		if g.nextSlot == heldByAll {
-			g.nextSlot = 1
+		if bl.nextSlot == heldByAll {
+			bl.nextSlot = 1
 		}
-		if g.nextSlot == len(g.slots) {
-			g.slots = append(g.slots, nil)
+		if bl.nextSlot == len(bl.slots) {
+			bl.slots = append(bl.slots, nil)
 		}
-		if g.slots[g.nextSlot] == nil {
-			m.slot, g.slots[g.nextSlot] = uint16(g.nextSlot), m
-			g.nextSlot++
+		if bl.slots[bl.nextSlot] == nil {
+			m.slot, bl.slots[bl.nextSlot] = uint16(bl.nextSlot), m
+			bl.nextSlot++
 			return
 		}
-		g.nextSlot++
+		bl.nextSlot++
 	}
 }
 
 // removeIfUnused drops the state of m if m has been removed and has no outstanding requests.
-func (g *Balancer) removeIfUnused(m *replicaState) {
+func (bl *Balancer) removeIfUnused(m *replicaState) {
 	if !m.present && m.outstanding == 0 {
-		delete(g.byID, m.ID)
+		delete(bl.byID, m.ID)
 		if m.slot > 0 {
-			g.slots[m.slot] = nil
+			bl.slots[m.slot] = nil
 		}
 	}
 }
@@ -147,18 +147,18 @@ func (g *Balancer) removeIfUnused(m *replicaState) {
 // replica until RecordOutcome. Pick returns false if no replica has capacity. A replica with an
 // open circuit is skipped unless all circuits are open, because an attempt is better than a
 // rejection.
-func (g *Balancer) Pick(r Request, tried ...string) (Replica, bool) {
-	c := g.matchPrefixes(r)
+func (bl *Balancer) Pick(r Request, tried ...string) (Replica, bool) {
+	c := bl.matchPrefixes(r)
 	c.isRetry, c.stalled = r.IsRetry, r.Stalled
 	if r.IsSticky() {
-		c.sticky = g.stickyReplica(r, tried)
+		c.sticky = bl.stickyReplica(r, tried)
 	}
-	g.findCheapest(&c, tried, false)
+	bl.findCheapest(&c, tried, false)
 	if c.best == nil && !r.AvoidOpenCircuit {
-		c.waitForHealthy = slices.ContainsFunc(g.members, func(m *replicaState) bool {
+		c.waitForHealthy = slices.ContainsFunc(bl.members, func(m *replicaState) bool {
 			return m.circuit.openFor == 0 && (c.sticky == nil || m == c.sticky) && !containsID(tried, m.ID)
 		})
-		g.findCheapest(&c, tried, true)
+		bl.findCheapest(&c, tried, true)
 	}
 	if c.best == nil {
 		return Replica{}, false
@@ -166,65 +166,65 @@ func (g *Balancer) Pick(r Request, tried ...string) (Replica, bool) {
 	m := c.best
 	m.addRequest(&c)
 	m.circuit.recordStart()
-	if g.policy.PrefixAffinity {
-		g.prefixes.add(r.Blocks, m.slot)
+	if bl.policy.PrefixAffinity {
+		bl.prefixes.add(r.Blocks, m.slot)
 	}
-	g.avgPrefillTokens += (c.uncachedTokens - g.avgPrefillTokens) / promptSizeWindow
-	g.rotation++
+	bl.avgPrefillTokens += (c.uncachedTokens - bl.avgPrefillTokens) / promptSizeWindow
+	bl.rotation++
 	return m.Replica, true
 }
 
 // RecordFirstToken records the arrival of the first event of a streamed response, which shows that
 // prefill has finished. It is not called for other responses, whose prefill time is unknown.
-func (g *Balancer) RecordFirstToken(id string, r Request, now time.Time) {
-	if m := g.byID[id]; m != nil {
+func (bl *Balancer) RecordFirstToken(id string, r Request, now time.Time) {
+	if m := bl.byID[id]; m != nil {
 		if seconds, tokens := m.finishPrefill(r.Now, now); tokens > 0 {
-			g.prefillRate.addSample(seconds, tokens)
+			bl.prefillRate.addSample(seconds, tokens)
 		}
 	}
 }
 
 // RecordOutcome records the result of a request that Pick assigned to the replica id. It must be
 // called exactly once for each successful Pick.
-func (g *Balancer) RecordOutcome(id string, r Request, o Outcome) {
-	m := g.byID[id]
+func (bl *Balancer) RecordOutcome(id string, r Request, o Outcome) {
+	m := bl.byID[id]
 	if m == nil || m.outstanding == 0 {
 		return
 	}
 	m.removeRequest(r.Now)
-	o.Unresponsive = o.Unresponsive && o.Elapsed >= min(g.slowestFirstToken, conclusiveWait) // a short wait proves nothing
+	o.Unresponsive = o.Unresponsive && o.Elapsed >= min(bl.slowestFirstToken, conclusiveWait) // a short wait proves nothing
 	if o.Unresponsive || o.Responded && !o.Failed {
 		m.responsiveness.recordTry(r, !o.Unresponsive)
 	}
 	if o.Responded && !o.Failed {
-		g.slowestFirstToken = max(time.Duration(float64(g.slowestFirstToken)*slowestDecay), o.FirstToken)
+		bl.slowestFirstToken = max(time.Duration(float64(bl.slowestFirstToken)*slowestDecay), o.FirstToken)
 	}
-	m.circuit.recordOutcome(r.Now.Add(o.Elapsed), o, o.Unresponsive && g.isTimeoutOutlier(m))
-	g.removeIfUnused(m)
+	m.circuit.recordOutcome(r.Now.Add(o.Elapsed), o, o.Unresponsive && bl.isTimeoutOutlier(m))
+	bl.removeIfUnused(m)
 }
 
 // ObserveEngineLoad records the load that a replica's engine reports. The load is used only to
 // estimate the share of traffic from other gateways. The metrics are about a second old and
 // identical for all gateways, so routing on them would send all gateways to the same replica.
-func (g *Balancer) ObserveEngineLoad(id string, e EngineLoad) {
-	if m := g.byID[id]; m != nil {
-		g.avgLocalRequests += (float64(m.outstanding) - g.avgLocalRequests) / engineLoadWindow
-		g.avgTotalRequests += (float64(max(e.Running+e.Waiting, m.outstanding)) - g.avgTotalRequests) / engineLoadWindow
+func (bl *Balancer) ObserveEngineLoad(id string, e EngineLoad) {
+	if m := bl.byID[id]; m != nil {
+		bl.avgLocalRequests += (float64(m.outstanding) - bl.avgLocalRequests) / engineLoadWindow
+		bl.avgTotalRequests += (float64(max(e.Running+e.Waiting, m.outstanding)) - bl.avgTotalRequests) / engineLoadWindow
 	}
 }
 
 // estimateGatewayCount estimates the number of active gateways from the ratio of the engines' total
 // requests to this gateway's requests. The result is at least 1.
-func (g *Balancer) estimateGatewayCount() float64 {
-	if g.avgLocalRequests <= 0 {
+func (bl *Balancer) estimateGatewayCount() float64 {
+	if bl.avgLocalRequests <= 0 {
 		return 1
 	}
-	return min(g.avgTotalRequests/g.avgLocalRequests, maxGatewayEstimate)
+	return min(bl.avgTotalRequests/bl.avgLocalRequests, maxGatewayEstimate)
 }
 
 // CountClosedCircuits returns the number of replicas whose circuit is closed.
-func (g *Balancer) CountClosedCircuits() (n int) {
-	for _, m := range g.members {
+func (bl *Balancer) CountClosedCircuits() (n int) {
+	for _, m := range bl.members {
 		if m.circuit.openFor == 0 {
 			n++
 		}
@@ -234,9 +234,9 @@ func (g *Balancer) CountClosedCircuits() (n int) {
 
 // CountResponsive returns the number of replicas that show no sign of failure. A new replica counts
 // until its first response is overdue.
-func (g *Balancer) CountResponsive(now time.Time) (n int) {
-	for _, m := range g.members {
-		late := !m.circuit.hasSucceeded && len(m.prompts) > 0 && now.UnixNano()-m.prompts[0].sentAt >= int64(g.slowestFirstToken)
+func (bl *Balancer) CountResponsive(now time.Time) (n int) {
+	for _, m := range bl.members {
+		late := !m.circuit.hasSucceeded && len(m.prompts) > 0 && now.UnixNano()-m.prompts[0].sentAt >= int64(bl.slowestFirstToken)
 		if m.circuit.openFor == 0 && m.circuit.failures == 0 && m.responsiveness.consecutiveUnanswered == 0 && !late {
 			n++
 		}
@@ -245,8 +245,8 @@ func (g *Balancer) CountResponsive(now time.Time) (n int) {
 }
 
 // FailedLastRequest reports whether the replica failed its most recent request.
-func (g *Balancer) FailedLastRequest(id string) bool {
-	m := g.byID[id]
+func (bl *Balancer) FailedLastRequest(id string) bool {
+	m := bl.byID[id]
 	return m != nil && (m.circuit.failures > 0 || m.circuit.openFor > 0)
 }
 
@@ -257,8 +257,8 @@ const maxRecentRequests = 8
 // RecentRequestsSince returns the send time of the oldest request in the replica's recent set, or
 // the zero time if the set is empty. The set is the newest quarter of the requests that the replica
 // has not started to answer. Requests sent since after extend the set to at most maxRecentRequests.
-func (g *Balancer) RecentRequestsSince(id string, after time.Time) time.Time {
-	m := g.byID[id]
+func (bl *Balancer) RecentRequestsSince(id string, after time.Time) time.Time {
+	m := bl.byID[id]
 	if m == nil || len(m.prompts) == 0 {
 		return time.Time{}
 	}
@@ -272,8 +272,8 @@ func (g *Balancer) RecentRequestsSince(id string, after time.Time) time.Time {
 
 // OutstandingRequests returns the number of requests from this gateway that are in flight on the
 // replica.
-func (g *Balancer) OutstandingRequests(id string) int {
-	if m := g.byID[id]; m != nil {
+func (bl *Balancer) OutstandingRequests(id string) int {
+	if m := bl.byID[id]; m != nil {
 		return m.outstanding
 	}
 	return 0

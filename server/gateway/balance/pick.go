@@ -49,16 +49,16 @@ func congestionPrice(waiting float64) float64 { return waiting * waiting / (1 + 
 
 // matchPrefixes starts a search for r and determines how many leading blocks of the prompt each
 // replica has cached.
-func (g *Balancer) matchPrefixes(r Request) pickState {
-	c := pickState{now: r.Now.UnixNano(), tokens: float64(max(r.Tokens, 1)), blocks: len(r.Blocks), holders: g.holderScratch[:0]}
-	c.price = congestionPrice(g.estimateGatewayCount() * g.avgQueuedTokens / max(g.avgPrefillTokens, 1))
-	c.tokensPerNano = g.prefillRate.tokens / g.prefillRate.seconds / 1e9 / prefillGraceFactor
-	g.searchID++
-	if !g.policy.PrefixAffinity {
+func (bl *Balancer) matchPrefixes(r Request) pickState {
+	c := pickState{now: r.Now.UnixNano(), tokens: float64(max(r.Tokens, 1)), blocks: len(r.Blocks), holders: bl.holderScratch[:0]}
+	c.price = congestionPrice(bl.estimateGatewayCount() * bl.avgQueuedTokens / max(bl.avgPrefillTokens, 1))
+	c.tokensPerNano = bl.prefillRate.tokens / bl.prefillRate.seconds / 1e9 / prefillGraceFactor
+	bl.searchID++
+	if !bl.policy.PrefixAffinity {
 		return c
 	}
 	for k, b := range r.Blocks {
-		h, ok := g.prefixes.lookup(b)
+		h, ok := bl.prefixes.lookup(b)
 		if !ok {
 			break
 		}
@@ -70,12 +70,12 @@ func (g *Balancer) matchPrefixes(r Request) pickState {
 		}
 		held := 0
 		for _, slot := range h {
-			m := g.slots[slot]
+			m := bl.slots[slot]
 			if m == nil || !m.present {
 				continue
 			}
-			if m.searchID != g.searchID {
-				m.searchID, m.matchedBlocks = g.searchID, c.sharedBlocks
+			if m.searchID != bl.searchID {
+				m.searchID, m.matchedBlocks = bl.searchID, c.sharedBlocks
 				c.holders = append(c.holders, m)
 			}
 			if m.matchedBlocks == k || c.sharedBlocks == k {
@@ -86,35 +86,35 @@ func (g *Balancer) matchPrefixes(r Request) pickState {
 		if held == 0 {
 			break
 		}
-		if held == len(g.members) && c.sharedBlocks == k {
+		if held == len(bl.members) && c.sharedBlocks == k {
 			c.sharedBlocks++
 		}
 	}
 	if c.sharedBlocks < len(r.Blocks) {
 		c.conversationKey = r.Blocks[c.sharedBlocks]
 	}
-	g.holderScratch = c.holders
+	bl.holderScratch = c.holders
 	return c
 }
 
 // canUseReplica reports whether m has capacity and its circuit admits the request. includeOpen
 // allows replicas with an open circuit as a last resort.
-func (c *pickState) canUseReplica(m *replicaState, includeOpen bool) bool {
+func (s *pickState) canUseReplica(m *replicaState, includeOpen bool) bool {
 	open := m.circuit.openFor > 0
 	switch {
-	case m.Concurrency > 0 && m.outstanding >= m.Concurrency && (!c.stalled || open || m.responsiveness.consecutiveUnanswered > 0):
+	case m.Concurrency > 0 && m.outstanding >= m.Concurrency && (!s.stalled || open || m.responsiveness.consecutiveUnanswered > 0):
 		return false
-	case open && (includeOpen && c.waitForHealthy || !includeOpen && c.isRetry):
+	case open && (includeOpen && s.waitForHealthy || !includeOpen && s.isRetry):
 		return false
 	}
-	return includeOpen && !m.Unhealthy || m.circuit.allowsRequest(c.now, m.outstanding)
+	return includeOpen && !m.Unhealthy || m.circuit.allowsRequest(s.now, m.outstanding)
 }
 
 // findCheapest stores the lowest-cost replica in c.best. The candidates are the replicas that have
 // cached part of the prompt, the conversation's home replica, and up to maxCandidates other
 // replicas. includeOpen allows replicas with an open circuit.
-func (g *Balancer) findCheapest(c *pickState, tried []string, includeOpen bool) {
-	n := len(g.members)
+func (bl *Balancer) findCheapest(c *pickState, tried []string, includeOpen bool) {
+	n := len(bl.members)
 	if n == 0 {
 		return
 	}
@@ -126,24 +126,24 @@ func (g *Balancer) findCheapest(c *pickState, tried []string, includeOpen bool) 
 			match = float64(c.sharedBlocks)
 		}
 		uncached := c.tokens * (1 - cachedFraction(match, c.blocks))
-		cost := (m.remainingPrefillTokens(c)+uncached+decodeCostTokens*float64(m.outstanding))*m.prefillRate.slowdownRelativeTo(g.prefillRate) + c.price*uncached + timeoutPenaltyTokens*float64(m.responsiveness.consecutiveUnanswered)
+		cost := (m.remainingPrefillTokens(c)+uncached+decodeCostTokens*float64(m.outstanding))*m.prefillRate.slowdownRelativeTo(bl.prefillRate) + c.price*uncached + timeoutPenaltyTokens*float64(m.responsiveness.consecutiveUnanswered)
 		if c.best == nil || cost < c.cost {
 			c.best, c.cost, c.uncachedTokens = m, cost, uncached
 		}
 	}
 	if c.sticky != nil {
 		match := c.sharedBlocks
-		if c.sticky.searchID == g.searchID {
+		if c.sticky.searchID == bl.searchID {
 			match = max(match, c.sticky.matchedBlocks)
 		}
 		try(c.sticky, float64(match))
 		return
 	}
-	others := g.estimateGatewayCount()
+	others := bl.estimateGatewayCount()
 	if others > 1.2 && c.conversationKey != 0 {
-		m := g.rendezvousReplica(c.conversationKey)
+		m := bl.rendezvousReplica(c.conversationKey)
 		held := float64(c.sharedBlocks) + rendezvousCacheFraction*(1-1/others)*float64(c.blocks-c.sharedBlocks)
-		if m.searchID == g.searchID {
+		if m.searchID == bl.searchID {
 			held = max(held, float64(m.matchedBlocks))
 		}
 		try(m, held)
@@ -155,28 +155,28 @@ func (g *Balancer) findCheapest(c *pickState, tried []string, includeOpen bool) 
 	}
 	waiting := 0.0
 	scanned := min(n, maxCandidates)
-	at := int(g.rotation % uint64(n))
+	at := int(bl.rotation % uint64(n))
 	for range scanned {
-		m := g.members[at]
+		m := bl.members[at]
 		if at++; at == n {
 			at = 0
 		}
 		waiting += m.remainingPrefillTokens(c)
 		match := c.sharedBlocks
-		if m.searchID == g.searchID {
+		if m.searchID == bl.searchID {
 			match = max(match, m.matchedBlocks)
 		}
 		try(m, float64(match))
 	}
-	g.avgQueuedTokens += (waiting/float64(scanned) - g.avgQueuedTokens) / queueLengthWindow
+	bl.avgQueuedTokens += (waiting/float64(scanned) - bl.avgQueuedTokens) / queueLengthWindow
 }
 
 // rendezvousReplica returns the home replica for a conversation key. Rendezvous hashing gives every
 // gateway the same result without coordination.
-func (g *Balancer) rendezvousReplica(key uint64) *replicaState {
+func (bl *Balancer) rendezvousReplica(key uint64) *replicaState {
 	var best *replicaState
 	highest := uint64(0)
-	for _, m := range g.members {
+	for _, m := range bl.members {
 		if h := mix64(m.idHash ^ key); best == nil || h > highest {
 			best, highest = m, h
 		}

@@ -64,35 +64,35 @@ func (p *prefillRate) slowdownRelativeTo(all prefillRate) float64 {
 
 // remainingPrefillTokens estimates the replica's current prefill backlog: the queued tokens minus
 // the tokens processed since queuedAt.
-func (m *replicaState) remainingPrefillTokens(c *pickState) float64 {
-	if m.queuedTokens == 0 {
+func (s *replicaState) remainingPrefillTokens(c *pickState) float64 {
+	if s.queuedTokens == 0 {
 		return 0
 	}
-	return max(0, m.queuedTokens-float64(c.now-m.queuedAt)*c.tokensPerNano)
+	return max(0, s.queuedTokens-float64(c.now-s.queuedAt)*c.tokensPerNano)
 }
 
 // addRequest records that the request of c is being sent to the replica.
-func (m *replicaState) addRequest(c *pickState) {
-	m.outstanding++
-	m.queuedTokens, m.queuedAt = m.remainingPrefillTokens(c)+c.uncachedTokens, c.now
-	m.prompts = append(m.prompts, pendingPrompt{sentAt: c.now, uncachedTokens: c.uncachedTokens, cumulativeTokens: m.queuedTokens})
+func (s *replicaState) addRequest(c *pickState) {
+	s.outstanding++
+	s.queuedTokens, s.queuedAt = s.remainingPrefillTokens(c)+c.uncachedTokens, c.now
+	s.prompts = append(s.prompts, pendingPrompt{sentAt: c.now, uncachedTokens: c.uncachedTokens, cumulativeTokens: s.queuedTokens})
 }
 
 // finishPrefill removes the prompt with the given send time from the backlog. Earlier prompts are
 // removed too, because engines prefill in order. finishPrefill returns the elapsed time and the
 // tokens processed in that time, or zeros if the prompt is not pending.
-func (m *replicaState) finishPrefill(sent, now time.Time) (seconds, tokens float64) {
+func (s *replicaState) finishPrefill(sent, now time.Time) (seconds, tokens float64) {
 	at := sent.UnixNano()
-	for i, p := range m.prompts {
+	for i, p := range s.prompts {
 		if p.sentAt != at {
 			continue
 		}
 		seconds, tokens = now.Sub(sent).Seconds(), p.cumulativeTokens+firstTokenOverheadTokens
-		m.prefillRate.addSample(seconds, tokens)
-		m.prompts = m.prompts[:copy(m.prompts, m.prompts[i+1:])]
-		m.queuedTokens, m.queuedAt = 0, now.UnixNano()
-		for _, p := range m.prompts {
-			m.queuedTokens += p.uncachedTokens
+		s.prefillRate.addSample(seconds, tokens)
+		s.prompts = s.prompts[:copy(s.prompts, s.prompts[i+1:])]
+		s.queuedTokens, s.queuedAt = 0, now.UnixNano()
+		for _, p := range s.prompts {
+			s.queuedTokens += p.uncachedTokens
 		}
 		break
 	}
@@ -100,12 +100,12 @@ func (m *replicaState) finishPrefill(sent, now time.Time) (seconds, tokens float
 }
 
 // removeRequest records that the request with the given send time has ended, with any outcome.
-func (m *replicaState) removeRequest(sent time.Time) {
-	m.outstanding--
+func (s *replicaState) removeRequest(sent time.Time) {
+	s.outstanding--
 	at := sent.UnixNano()
-	for i, p := range m.prompts {
+	for i, p := range s.prompts {
 		if p.sentAt == at {
-			m.prompts = append(m.prompts[:i], m.prompts[i+1:]...)
+			s.prompts = append(s.prompts[:i], s.prompts[i+1:]...)
 			return
 		}
 	}

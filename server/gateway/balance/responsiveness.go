@@ -44,22 +44,22 @@ type responsiveness struct {
 }
 
 // recordTry records an attempt that was either answered or abandoned without a response.
-func (s *responsiveness) recordTry(r Request, answered bool) {
-	s.answered, s.unanswered = s.answered*(1-1.0/responsivenessWindow), s.unanswered*(1-1.0/responsivenessWindow)
+func (rs *responsiveness) recordTry(r Request, answered bool) {
+	rs.answered, rs.unanswered = rs.answered*(1-1.0/responsivenessWindow), rs.unanswered*(1-1.0/responsivenessWindow)
 	if answered {
-		s.answered++
-		s.consecutiveUnanswered, s.lastAnsweredSentAt = 0, max(s.lastAnsweredSentAt, r.Now.UnixNano())
+		rs.answered++
+		rs.consecutiveUnanswered, rs.lastAnsweredSentAt = 0, max(rs.lastAnsweredSentAt, r.Now.UnixNano())
 		return
 	}
-	s.unanswered++
-	s.consecutiveUnanswered++
+	rs.unanswered++
+	rs.consecutiveUnanswered++
 }
 
 // isTimeoutOutlier reports whether the run of unanswered requests on m is too long to be chance,
 // given the rate on the other replicas.
-func (g *Balancer) isTimeoutOutlier(m *replicaState) bool {
+func (bl *Balancer) isTimeoutOutlier(m *replicaState) bool {
 	answered, unanswered := 0.0, 0.0
-	for _, o := range g.members {
+	for _, o := range bl.members {
 		if o != m {
 			answered, unanswered = answered+o.responsiveness.answered, unanswered+o.responsiveness.unanswered
 		}
@@ -74,26 +74,26 @@ func (g *Balancer) isTimeoutOutlier(m *replicaState) bool {
 //   - The replica left the previous request unanswered.
 //   - The wait exceeds the limit that hardStallFactor sets.
 //   - Another replica has answered a later request, subject to provenStallFactor.
-func (g *Balancer) IsRequestStalled(id string, r Request, now time.Time) bool {
-	m := g.byID[id]
-	threshold := g.slowestFirstToken + max(g.slowestFirstToken/2, minStallMargin)
+func (bl *Balancer) IsRequestStalled(id string, r Request, now time.Time) bool {
+	m := bl.byID[id]
+	threshold := bl.slowestFirstToken + max(bl.slowestFirstToken/2, minStallMargin)
 	sent := r.Now.UnixNano()
 	if m == nil || now.Sub(r.Now) < threshold || m.responsiveness.lastAnsweredSentAt >= sent {
 		return false
 	}
-	if m.responsiveness.consecutiveUnanswered > 0 || now.Sub(r.Now) >= hardStallFactor*(g.slowestFirstToken+time.Second) {
+	if m.responsiveness.consecutiveUnanswered > 0 || now.Sub(r.Now) >= hardStallFactor*(bl.slowestFirstToken+time.Second) {
 		return true
 	}
 	var waited time.Duration
 	for _, p := range m.prompts {
-		if age := time.Duration(now.UnixNano() - p.sentAt); age > g.slowestFirstToken {
+		if age := time.Duration(now.UnixNano() - p.sentAt); age > bl.slowestFirstToken {
 			waited += age
 		}
 	}
 	if waited < provenStallFactor*threshold && m.circuit.hasSucceeded && m.circuit.openFor == 0 {
 		return false
 	}
-	for _, o := range g.members {
+	for _, o := range bl.members {
 		if o != m && o.responsiveness.lastAnsweredSentAt > sent {
 			return true
 		}
@@ -103,7 +103,7 @@ func (g *Balancer) IsRequestStalled(id string, r Request, now time.Time) bool {
 
 // IsUnresponsive reports whether the replica's circuit is open and its latest request went
 // unanswered.
-func (g *Balancer) IsUnresponsive(id string) bool {
-	m := g.byID[id]
+func (bl *Balancer) IsUnresponsive(id string) bool {
+	m := bl.byID[id]
 	return m != nil && m.circuit.openFor > 0 && m.responsiveness.consecutiveUnanswered > 0
 }

@@ -13,9 +13,9 @@ func (r *Request) IsSticky() bool { return r.ClientHash != 0 || r.Pin != 0 }
 // used. Replicas that were tried or have an open circuit are skipped. Clients are mapped by
 // rendezvous hashing, so all gateways agree and removing a replica does not move the clients of
 // other replicas.
-func (g *Balancer) stickyReplica(r Request, tried []string) (best *replicaState) {
+func (bl *Balancer) stickyReplica(r Request, tried []string) (best *replicaState) {
 	highest := uint64(0)
-	for _, m := range g.members {
+	for _, m := range bl.members {
 		if m.circuit.openFor > 0 || containsID(tried, m.ID) {
 			continue
 		}

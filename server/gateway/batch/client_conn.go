@@ -21,7 +21,7 @@ type ClientConn interface {
 // HandleRequest serves a Files or Batch API request for the API key whose ID is owner. These
 // endpoints are not performance-critical, so the request is converted to net/http types. The caller
 // must send a returned *openai.Error to the client.
-func (d *Server) HandleRequest(c ClientConn, req *http1.Request, owner string) error {
+func (s *Server) HandleRequest(c ClientConn, req *http1.Request, owner string) error {
 	target, err := url.ParseRequestURI(string(req.Target))
 	if err != nil {
 		return openai.InvalidRequestf("", "the address cannot be read: %v", err)
@@ -30,7 +30,7 @@ func (d *Server) HandleRequest(c ClientConn, req *http1.Request, owner string) e
 	for _, f := range req.Fields {
 		r.Header.Add(string(f.Name), string(f.Value))
 	}
-	return d.routeRequest(&responseWriter{ClientConn: c, header: http.Header{}}, r, owner)
+	return s.routeRequest(&responseWriter{ClientConn: c, header: http.Header{}}, r, owner)
 }
 
 // responseWriter adapts a ClientConn to http.ResponseWriter, without buffering.

@@ -38,74 +38,74 @@ func newConcurrencyLimiter(limit int) *concurrencyLimiter {
 	return &concurrencyLimiter{maxLimit: max(limit, 1), limit: float64(min(initialConcurrency, max(limit, 1))), rampingUp: true, growthFactor: 2}
 }
 
-func (p *concurrencyLimiter) currentLimit() int { return min(max(int(p.limit), 1), p.maxLimit) }
+func (l *concurrencyLimiter) currentLimit() int { return min(max(int(l.limit), 1), l.maxLimit) }
 
 // recordRejection lowers the limit after a request was rejected for lack of capacity. The limiter
 // then ramps up again, because the service may scale up for the batch.
-func (p *concurrencyLimiter) recordRejection(sent, now time.Duration) {
-	if sent < p.changedAt {
+func (l *concurrencyLimiter) recordRejection(sent, now time.Duration) {
+	if sent < l.changedAt {
 		return
 	}
-	p.rampingUp, p.growthFactor, p.baseline, p.stableRounds, p.rate = true, slowGrowthFactor, 0, 0, 0
-	p.setLimit(float64(p.currentLimit())*backoffFactor, now)
+	l.rampingUp, l.growthFactor, l.baseline, l.stableRounds, l.rate = true, slowGrowthFactor, 0, 0, 0
+	l.setLimit(float64(l.currentLimit())*backoffFactor, now)
 }
 
 // recordResponse records the latency of a request, and adjusts the limit at the end of each round.
-func (p *concurrencyLimiter) recordResponse(sent, now time.Duration) {
-	if sent < p.changedAt {
+func (l *concurrencyLimiter) recordResponse(sent, now time.Duration) {
+	if sent < l.changedAt {
 		return
 	}
-	p.totalLatency += now - sent
-	if p.samples++; p.samples < max(p.currentLimit(), minSamplesPerRound) || p.totalLatency <= 0 {
+	l.totalLatency += now - sent
+	if l.samples++; l.samples < max(l.currentLimit(), minSamplesPerRound) || l.totalLatency <= 0 {
 		return
 	}
-	rate := float64(p.currentLimit()) * float64(p.samples) / p.totalLatency.Seconds()
-	p.samples, p.totalLatency = 0, 0
+	rate := float64(l.currentLimit()) * float64(l.samples) / l.totalLatency.Seconds()
+	l.samples, l.totalLatency = 0, 0
 	switch {
-	case p.rampingUp && rate > p.rate*minThroughputGain:
-		p.rate, p.baseline = rate, p.limit
-		p.setLimit(max(p.limit*p.growthFactor, p.limit+1), now)
-	case p.rampingUp: // the higher limit did not help
-		p.rampingUp = false
-		p.setLimit(p.baseline, now)
-		p.baseline = 0
-	case p.baseline > 0:
-		p.finishProbe(rate, now)
+	case l.rampingUp && rate > l.rate*minThroughputGain:
+		l.rate, l.baseline = rate, l.limit
+		l.setLimit(max(l.limit*l.growthFactor, l.limit+1), now)
+	case l.rampingUp: // the higher limit did not help
+		l.rampingUp = false
+		l.setLimit(l.baseline, now)
+		l.baseline = 0
+	case l.baseline > 0:
+		l.finishProbe(rate, now)
 	default:
-		p.rate = rate
-		if p.stableRounds++; p.stableRounds >= roundsBetweenProbes {
-			p.startProbe(now)
+		l.rate = rate
+		if l.stableRounds++; l.stableRounds >= roundsBetweenProbes {
+			l.startProbe(now)
 		}
 	}
 }
 
 // startProbe tries a different limit for one round. Probes alternate between a higher and a lower
 // limit.
-func (p *concurrencyLimiter) startProbe(now time.Duration) {
-	p.baseline, p.stableRounds = p.limit, 0
-	if p.probeDown {
-		p.setLimit(p.limit*0.8, now)
+func (l *concurrencyLimiter) startProbe(now time.Duration) {
+	l.baseline, l.stableRounds = l.limit, 0
+	if l.probeDown {
+		l.setLimit(l.limit*0.8, now)
 	} else {
-		p.setLimit(max(p.limit*slowGrowthFactor, p.limit+1), now)
+		l.setLimit(max(l.limit*slowGrowthFactor, l.limit+1), now)
 	}
-	if p.currentLimit() == int(p.baseline) {
-		p.baseline = 0
+	if l.currentLimit() == int(l.baseline) {
+		l.baseline = 0
 	}
-	p.probeDown = !p.probeDown
+	l.probeDown = !l.probeDown
 }
 
 // finishProbe keeps a higher limit if throughput improved, and a lower limit if throughput barely
 // dropped. Otherwise, it restores the baseline.
-func (p *concurrencyLimiter) finishProbe(rate float64, now time.Duration) {
-	more := p.limit > p.baseline
-	if more && rate < p.rate*minThroughputGain || !more && rate*maxThroughputLoss < p.rate {
-		p.setLimit(p.baseline, now)
+func (l *concurrencyLimiter) finishProbe(rate float64, now time.Duration) {
+	more := l.limit > l.baseline
+	if more && rate < l.rate*minThroughputGain || !more && rate*maxThroughputLoss < l.rate {
+		l.setLimit(l.baseline, now)
 	} else {
-		p.rate = rate
+		l.rate = rate
 	}
-	p.baseline = 0
+	l.baseline = 0
 }
 
-func (p *concurrencyLimiter) setLimit(number float64, now time.Duration) {
-	p.limit, p.changedAt, p.samples, p.totalLatency = min(max(number, 1), float64(p.maxLimit)), now, 0, 0
+func (l *concurrencyLimiter) setLimit(number float64, now time.Duration) {
+	l.limit, l.changedAt, l.samples, l.totalLatency = min(max(number, 1), float64(l.maxLimit)), now, 0, 0
 }

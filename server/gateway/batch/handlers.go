@@ -37,7 +37,7 @@ func HandlesPath(path string) bool {
 
 // routeRequest dispatches a request from the API key whose ID is owner. A returned *openai.Error
 // has not been sent to the client yet. Any other error means that the client has disconnected.
-func (d *Server) routeRequest(w http.ResponseWriter, r *http.Request, owner string) error {
+func (s *Server) routeRequest(w http.ResponseWriter, r *http.Request, owner string) error {
 	parts := strings.Split(strings.TrimPrefix(r.URL.Path, "/v1/"), "/")
 	shape, id := parts[0], ""
 	if len(parts) > 1 {
@@ -46,21 +46,21 @@ func (d *Server) routeRequest(w http.ResponseWriter, r *http.Request, owner stri
 	}
 	switch r.Method + " " + shape {
 	case "GET files", "GET batches":
-		return d.handleList(w, r, owner, shape)
+		return s.handleList(w, r, owner, shape)
 	case "POST files":
-		return d.handleUpload(w, r, owner)
+		return s.handleUpload(w, r, owner)
 	case "POST batches":
-		return d.handleCreateBatch(w, r, owner)
+		return s.handleCreateBatch(w, r, owner)
 	case "GET files/ID", "DELETE files/ID", "GET files/ID/content":
-		if storeID := openai.StoreIDFromObjectID(openai.FileIDPrefix, id); storeID != "" && storeID != d.storeID {
-			return d.forwardToPeers(w, r, id, nil)
+		if storeID := openai.StoreIDFromObjectID(openai.FileIDPrefix, id); storeID != "" && storeID != s.storeID {
+			return s.forwardToPeers(w, r, id, nil)
 		}
-		return d.handleFile(w, r.Method, owner, id, len(parts) > 2)
+		return s.handleFile(w, r.Method, owner, id, len(parts) > 2)
 	case "GET batches/ID", "POST batches/ID/cancel":
-		if storeID := openai.StoreIDFromObjectID(openai.BatchIDPrefix, id); storeID != "" && storeID != d.storeID {
-			return d.forwardToPeers(w, r, id, nil)
+		if storeID := openai.StoreIDFromObjectID(openai.BatchIDPrefix, id); storeID != "" && storeID != s.storeID {
+			return s.forwardToPeers(w, r, id, nil)
 		}
-		return d.handleBatch(w, owner, id, len(parts) > 2)
+		return s.handleBatch(w, owner, id, len(parts) > 2)
 	}
 	return &openai.Error{Status: 404, Type: openai.TypeInvalidRequest, Message: "there is no " + r.Method + " " + r.URL.Path + "; files and batches are asked as OpenAI's clients do"}
 }
@@ -89,7 +89,7 @@ func writeJSON(w http.ResponseWriter, v any) error {
 
 // handleList lists the owner's files or batches, including the objects that other gateways store.
 // of is "files" or "batches".
-func (d *Server) handleList(w http.ResponseWriter, r *http.Request, owner, of string) error {
+func (s *Server) handleList(w http.ResponseWriter, r *http.Request, owner, of string) error {
 	prefix, defaultLimit, limit := openai.FileIDPrefix, filePageSize, filePageSize
 	if of == "batches" {
 		prefix, defaultLimit, limit = openai.BatchIDPrefix, defaultBatchPageSize, maxBatchPageSize
@@ -98,13 +98,13 @@ func (d *Server) handleList(w http.ResponseWriter, r *http.Request, owner, of st
 	if err != nil {
 		return err
 	}
-	if d.cfg.Dir == "" && isLocalOnly(r) {
+	if s.cfg.Dir == "" && isLocalOnly(r) {
 		return &openai.Error{Status: 404, Type: openai.TypeInvalidRequest, Message: "no files are kept here"}
 	}
 	var all []openai.ListItem
-	d.mu.Lock()
-	for id := range d.records {
-		if own := d.findOwned(owner, id); own != nil && strings.HasPrefix(id, prefix) && (query.Purpose == "" || own.File == nil || own.File.Purpose == query.Purpose) {
+	s.mu.Lock()
+	for id := range s.records {
+		if own := s.findOwned(owner, id); own != nil && strings.HasPrefix(id, prefix) && (query.Purpose == "" || own.File == nil || own.File.Purpose == query.Purpose) {
 			var obj any = own.File
 			if own.File == nil {
 				obj = own.Batch
@@ -113,31 +113,31 @@ func (d *Server) handleList(w http.ResponseWriter, r *http.Request, owner, of st
 			all = append(all, openai.ListItem{ID: id, JSON: b})
 		}
 	}
-	d.mu.Unlock()
-	others, more := d.listFromPeers(r)
+	s.mu.Unlock()
+	others, more := s.listFromPeers(r)
 	return writeJSON(w, query.Paginate(append(all, others...), more))
 }
 
 // handleFile deletes a file, or responds with its metadata or content.
-func (d *Server) handleFile(w http.ResponseWriter, method, owner, id string, content bool) error {
+func (s *Server) handleFile(w http.ResponseWriter, method, owner, id string, content bool) error {
 	if method == http.MethodDelete {
-		if err := d.deleteFile(owner, id); err != nil {
+		if err := s.deleteFile(owner, id); err != nil {
 			return err
 		}
 		return writeJSON(w, openai.DeleteResponse{ID: id, Object: "file", Deleted: true})
 	}
-	d.mu.Lock()
-	r := d.findOwned(owner, id)
-	d.mu.Unlock()
+	s.mu.Lock()
+	r := s.findOwned(owner, id)
+	s.mu.Unlock()
 	if r == nil || r.File == nil {
 		return notFoundError(id)
 	}
 	if !content {
 		return writeJSON(w, r.File) // immutable, so no lock is needed
 	}
-	data, err := os.Open(d.path(id + contentSuffix))
+	data, err := os.Open(s.path(id + contentSuffix))
 	if err != nil {
-		return d.internalError("read a file", err)
+		return s.internalError("read a file", err)
 	}
 	defer data.Close()
 	w.Header().Set("Content-Type", "application/octet-stream")
@@ -147,56 +147,56 @@ func (d *Server) handleFile(w http.ResponseWriter, method, owner, id string, con
 	return err
 }
 
-func (d *Server) deleteFile(owner, id string) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	r := d.findOwned(owner, id)
+func (s *Server) deleteFile(owner, id string) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r := s.findOwned(owner, id)
 	if r == nil || r.File == nil {
 		return notFoundError(id)
 	}
-	if by := d.activeBatchForFile(id); by != "" {
+	if by := s.activeBatchForFile(id); by != "" {
 		return openai.InvalidRequestf("id", "the batch %s has yet to read the file; cancel it first", by)
 	}
-	if err := d.removeRecord(id, r); err != nil {
-		return d.internalError("delete a file", err)
+	if err := s.removeRecord(id, r); err != nil {
+		return s.internalError("delete a file", err)
 	}
 	return nil
 }
 
 // internalError logs an unexpected error and returns a generic 500 error for the client. An
 // *openai.Error is returned unchanged.
-func (d *Server) internalError(action string, err error) error {
+func (s *Server) internalError(action string, err error) error {
 	var typedErr *openai.Error
 	if errors.As(err, &typedErr) {
 		return typedErr
 	}
-	d.cfg.Log.Warn("a client's file", "what", action, "err", err)
+	s.cfg.Log.Warn("a client's file", "what", action, "err", err)
 	return &openai.Error{Status: 500, Type: openai.TypeServerError, Message: "the server could not " + action + "; its log says why"}
 }
 
 // handleUpload stores an uploaded file. An incomplete upload leaves nothing on disk.
-func (d *Server) handleUpload(w http.ResponseWriter, r *http.Request, owner string) error {
-	if d.cfg.Dir == "" {
-		return d.uploadToPeer(w, r)
+func (s *Server) handleUpload(w http.ResponseWriter, r *http.Request, owner string) error {
+	if s.cfg.Dir == "" {
+		return s.uploadToPeer(w, r)
 	}
 	form, err := r.MultipartReader()
 	if err != nil {
 		return openai.InvalidRequestf("file", "a file is sent as a form of the type multipart/form-data, with the members purpose and file")
 	}
-	d.mu.Lock()
-	count := d.countOwned(owner, openai.FileIDPrefix)
-	d.mu.Unlock()
-	if count >= d.limits.filesPerKey {
-		return openai.InvalidRequestf("file", "an access key has at most %d files here; delete some", d.limits.filesPerKey)
+	s.mu.Lock()
+	count := s.countOwned(owner, openai.FileIDPrefix)
+	s.mu.Unlock()
+	if count >= s.limits.filesPerKey {
+		return openai.InvalidRequestf("file", "an access key has at most %d files here; delete some", s.limits.filesPerKey)
 	}
-	tmp, err := d.createTempFile(owner, true)
+	tmp, err := s.createTempFile(owner, true)
 	if err != nil {
-		return d.internalError("take the file", err)
+		return s.internalError("take the file", err)
 	}
 	defer tmp.discard()
 	name, fields, err := readUploadForm(form, tmp)
 	if err != nil {
-		return d.internalError("take the file", err)
+		return s.internalError("take the file", err)
 	}
 	ttl := retentionPeriod
 	if text, ok := fields["expires_after[seconds]"]; ok {
@@ -212,13 +212,13 @@ func (d *Server) handleUpload(w http.ResponseWriter, r *http.Request, owner stri
 		return openai.InvalidRequestf("purpose", "the purpose is %.40q, and files are kept for batches alone: it must be %q", purpose, openai.PurposeBatch)
 	}
 	if err := tmp.sync(); err != nil {
-		return d.internalError("keep the file", err)
+		return s.internalError("keep the file", err)
 	}
-	d.mu.Lock()
+	s.mu.Lock()
 	f, err := tmp.commit(openai.File{Filename: name, Purpose: openai.PurposeBatch}, "", ttl)
-	d.mu.Unlock()
+	s.mu.Unlock()
 	if err != nil {
-		return d.internalError("keep the file", err)
+		return s.internalError("keep the file", err)
 	}
 	return writeJSON(w, f)
 }
@@ -268,7 +268,7 @@ func truncatedFormError(err error) error {
 
 // handleCreateBatch creates a batch, or forwards the request to the gateway that stores the input
 // file.
-func (d *Server) handleCreateBatch(w http.ResponseWriter, r *http.Request, owner string) error {
+func (s *Server) handleCreateBatch(w http.ResponseWriter, r *http.Request, owner string) error {
 	body, err := io.ReadAll(io.LimitReader(r.Body, maxCreateBodyBytes))
 	if err != nil {
 		return err
@@ -277,10 +277,10 @@ func (d *Server) handleCreateBatch(w http.ResponseWriter, r *http.Request, owner
 	if err != nil {
 		return err
 	}
-	if openai.StoreIDFromObjectID(openai.FileIDPrefix, b.InputFile) != d.storeID {
-		return d.forwardToPeers(w, r, b.InputFile, body)
+	if openai.StoreIDFromObjectID(openai.FileIDPrefix, b.InputFile) != s.storeID {
+		return s.forwardToPeers(w, r, b.InputFile, body)
 	}
-	obj, err := d.submitBatch(owner, b)
+	obj, err := s.submitBatch(owner, b)
 	if err != nil {
 		return err
 	}
@@ -288,40 +288,40 @@ func (d *Server) handleCreateBatch(w http.ResponseWriter, r *http.Request, owner
 }
 
 // submitBatch stores and starts the batch b. It returns a copy of the batch's initial state.
-func (d *Server) submitBatch(owner string, b *openai.Batch) (obj openai.Batch, err error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if in := d.findOwned(owner, b.InputFile); in == nil || in.File == nil {
+func (s *Server) submitBatch(owner string, b *openai.Batch) (obj openai.Batch, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if in := s.findOwned(owner, b.InputFile); in == nil || in.File == nil {
 		return obj, notFoundError(b.InputFile)
 	}
-	if d.countOwned(owner, openai.BatchIDPrefix) >= d.limits.filesPerKey {
-		return obj, openai.InvalidRequestf("", "an access key has at most %d batches here; the oldest go %d days after they were made", d.limits.filesPerKey, int(retentionPeriod.Hours()/24))
+	if s.countOwned(owner, openai.BatchIDPrefix) >= s.limits.filesPerKey {
+		return obj, openai.InvalidRequestf("", "an access key has at most %d batches here; the oldest go %d days after they were made", s.limits.filesPerKey, int(retentionPeriod.Hours()/24))
 	}
 	now := time.Now()
-	b.ID = d.newID(openai.BatchIDPrefix, now)
+	b.ID = s.newID(openai.BatchIDPrefix, now)
 	b.SetCreatedAt(openai.NullableInt(now.Unix()))
 	rec := &objectRecord{Owner: owner, Batch: b, OutputTTL: b.OutputTTL}
-	if err := d.saveRecord(b.ID, rec); err != nil {
-		return obj, d.internalError("keep the batch", err)
+	if err := s.saveRecord(b.ID, rec); err != nil {
+		return obj, s.internalError("keep the batch", err)
 	}
-	d.records[b.ID], obj = rec, *b
-	d.startBatch(b.ID, rec)
+	s.records[b.ID], obj = rec, *b
+	s.startBatch(b.ID, rec)
 	return obj, nil
 }
 
 // handleBatch responds with the state of a batch. If cancel is true, the batch is canceled first.
-func (d *Server) handleBatch(w http.ResponseWriter, owner, id string, cancel bool) error {
-	obj, err := d.getOrCancelBatch(owner, id, cancel)
+func (s *Server) handleBatch(w http.ResponseWriter, owner, id string, cancel bool) error {
+	obj, err := s.getOrCancelBatch(owner, id, cancel)
 	if err != nil {
 		return err
 	}
 	return writeJSON(w, obj)
 }
 
-func (d *Server) getOrCancelBatch(owner, id string, cancel bool) (obj openai.Batch, err error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	r := d.findOwned(owner, id)
+func (s *Server) getOrCancelBatch(owner, id string, cancel bool) (obj openai.Batch, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r := s.findOwned(owner, id)
 	if r == nil || r.Batch == nil {
 		return obj, notFoundError(id)
 	}
@@ -332,10 +332,10 @@ func (d *Server) getOrCancelBatch(owner, id string, cancel bool) (obj openai.Bat
 		return obj, openai.InvalidRequestf("id", "the batch %s is %s, and cannot be cancelled", id, r.Batch.Status)
 	}
 	r.Batch.SetStatus(openai.StatusCancelling, openai.NullableInt(time.Now().Unix()))
-	if err := d.saveRecord(id, r); err != nil {
-		return obj, d.internalError("keep that the batch is cancelled", err)
+	if err := s.saveRecord(id, r); err != nil {
+		return obj, s.internalError("keep that the batch is cancelled", err)
 	}
-	if stop := d.cancels[id]; stop != nil {
+	if stop := s.cancels[id]; stop != nil {
 		stop(errCancelled)
 	}
 	return *r.Batch, nil

@@ -34,9 +34,9 @@ type InputErrors struct {
 	Omitted int            // number of further invalid lines
 }
 
-func (f *InputErrors) Error() string {
-	texts := make([]string, len(f.Lines))
-	for i, e := range f.Lines {
+func (ie *InputErrors) Error() string {
+	texts := make([]string, len(ie.Lines))
+	for i, e := range ie.Lines {
 		texts[i] = fmt.Sprintf("line %d: %s", e.Fault.Line, e.Fault.Message)
 	}
 	return strings.Join(texts, "\n")

@@ -40,11 +40,11 @@ func resultIDFor(custom string) string {
 	return "batch_req_" + hex.EncodeToString(sum[:12])
 }
 
-func (a *resultLine) succeeded() bool { return a.Response != nil && a.Response.Status/100 == 2 }
+func (l *resultLine) succeeded() bool { return l.Response != nil && l.Response.Status/100 == 2 }
 
 // isFinal reports whether retrying the request would give the same result.
-func (a *resultLine) isFinal() bool {
-	return a.Response != nil && (a.Response.Status < 500 || errorCode(a.Response.Body) == openai.CodeRequestCrashesReplicas)
+func (l *resultLine) isFinal() bool {
+	return l.Response != nil && (l.Response.Status < 500 || errorCode(l.Response.Body) == openai.CodeRequestCrashesReplicas)
 }
 
 // addTokenUsage adds the token counts of the result a to p.

@@ -28,22 +28,22 @@ func isLocalOnly(r *http.Request) bool { return r.Header.Get(localOnlyHeader) !=
 
 // peerURLs returns the URLs of the other gateways, and refreshes the list if it is older than age.
 // The result is nil for a request from another gateway.
-func (d *Server) peerURLs(r *http.Request, age time.Duration) (out []string) {
-	if d.cfg.ListGateways == nil || isLocalOnly(r) {
+func (s *Server) peerURLs(r *http.Request, age time.Duration) (out []string) {
+	if s.cfg.ListGateways == nil || isLocalOnly(r) {
 		return nil
 	}
-	d.peersMu.Lock()
-	defer d.peersMu.Unlock()
-	if now := time.Now(); now.Sub(d.peersFetchedAt) > age {
-		d.peersFetchedAt = now // if the refresh fails, keep using the old list
+	s.peersMu.Lock()
+	defer s.peersMu.Unlock()
+	if now := time.Now(); now.Sub(s.peersFetchedAt) > age {
+		s.peersFetchedAt = now // if the refresh fails, keep using the old list
 		ctx, cancel := context.WithTimeout(r.Context(), peerDialTimeout)
 		defer cancel()
-		if peerURLs, err := d.cfg.ListGateways(ctx); err == nil {
-			d.peers = peerURLs
+		if peerURLs, err := s.cfg.ListGateways(ctx); err == nil {
+			s.peers = peerURLs
 		}
 	}
-	for _, peerURL := range d.peers {
-		if peerURL != d.cfg.SelfURL() {
+	for _, peerURL := range s.peers {
+		if peerURL != s.cfg.SelfURL() {
 			out = append(out, peerURL)
 		}
 	}
@@ -51,7 +51,7 @@ func (d *Server) peerURLs(r *http.Request, age time.Duration) (out []string) {
 }
 
 // sendToPeer sends a request to another gateway with the client's credentials from r.
-func (d *Server) sendToPeer(r *http.Request, peerURL, method, target string, body io.Reader) (*http.Response, error) {
+func (s *Server) sendToPeer(r *http.Request, peerURL, method, target string, body io.Reader) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(r.Context(), method, strings.TrimSuffix(peerURL, "/")+target, body)
 	if err != nil {
 		return nil, err
@@ -62,20 +62,20 @@ func (d *Server) sendToPeer(r *http.Request, peerURL, method, target string, bod
 		}
 	}
 	req.Header.Set(localOnlyHeader, "yes")
-	return d.client.Do(req)
+	return s.client.Do(req)
 }
 
 // forwardToPeers forwards r, with the given body, to each peer in turn until a peer has the object
 // id. It relays that peer's response.
-func (d *Server) forwardToPeers(w http.ResponseWriter, r *http.Request, id string, body []byte) error {
+func (s *Server) forwardToPeers(w http.ResponseWriter, r *http.Request, id string, body []byte) error {
 	unreachable, asked := false, map[string]bool{}
 	for _, age := range []time.Duration{peerListTTL, minPeerListRefreshInterval} {
-		for _, peerURL := range d.peerURLs(r, age) {
+		for _, peerURL := range s.peerURLs(r, age) {
 			if asked[peerURL] {
 				continue
 			}
 			asked[peerURL] = true
-			resp, err := d.sendToPeer(r, peerURL, r.Method, r.URL.RequestURI(), bytes.NewReader(body))
+			resp, err := s.sendToPeer(r, peerURL, r.Method, r.URL.RequestURI(), bytes.NewReader(body))
 			if err != nil {
 				unreachable = true
 				continue
@@ -107,8 +107,8 @@ func relayResponse(w http.ResponseWriter, resp *http.Response) error {
 
 // listFromPeers sends a list request to all peers and returns the combined items. more is true if
 // any peer has further pages. Unreachable peers are skipped.
-func (d *Server) listFromPeers(r *http.Request) (all []openai.ListItem, more bool) {
-	peerURLs := d.peerURLs(r, peerListTTL)
+func (s *Server) listFromPeers(r *http.Request) (all []openai.ListItem, more bool) {
+	peerURLs := s.peerURLs(r, peerListTTL)
 	ctx, cancel := context.WithTimeout(r.Context(), peerListTimeout)
 	defer cancel()
 	r = r.WithContext(ctx)
@@ -116,9 +116,9 @@ func (d *Server) listFromPeers(r *http.Request) (all []openai.ListItem, more boo
 	var wg sync.WaitGroup
 	for i, peerURL := range peerURLs {
 		wg.Go(func() {
-			resp, err := d.sendToPeer(r, peerURL, http.MethodGet, r.URL.RequestURI(), nil)
+			resp, err := s.sendToPeer(r, peerURL, http.MethodGet, r.URL.RequestURI(), nil)
 			if err != nil {
-				d.cfg.Log.Warn("the files at another gateway were not listed", "gateway", peerURL, "err", err)
+				s.cfg.Log.Warn("the files at another gateway were not listed", "gateway", peerURL, "err", err)
 				return
 			}
 			defer resp.Body.Close()
@@ -143,25 +143,25 @@ type detachableReader struct {
 	detached bool
 }
 
-func (l *detachableReader) Read(to []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.detached {
+func (r *detachableReader) Read(to []byte) (int, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.detached {
 		return 0, io.ErrClosedPipe
 	}
-	return l.src.Read(to)
+	return r.src.Read(to)
 }
 
-func (l *detachableReader) detach() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.detached = true
+func (r *detachableReader) detach() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.detached = true
 }
 
 // uploadToPeer streams an upload to the first reachable peer that stores files.
-func (d *Server) uploadToPeer(w http.ResponseWriter, r *http.Request) error {
-	for _, peerURL := range d.peerURLs(r, peerListTTL) {
-		resp, err := d.sendToPeer(r, peerURL, http.MethodGet, "/v1/files?limit=1", nil)
+func (s *Server) uploadToPeer(w http.ResponseWriter, r *http.Request) error {
+	for _, peerURL := range s.peerURLs(r, peerListTTL) {
+		resp, err := s.sendToPeer(r, peerURL, http.MethodGet, "/v1/files?limit=1", nil)
 		if err != nil {
 			continue
 		}
@@ -171,7 +171,7 @@ func (d *Server) uploadToPeer(w http.ResponseWriter, r *http.Request) error {
 		}
 		body := &detachableReader{src: r.Body}
 		defer body.detach()
-		if resp, err = d.sendToPeer(r, peerURL, r.Method, r.URL.RequestURI(), body); err != nil {
+		if resp, err = s.sendToPeer(r, peerURL, r.Method, r.URL.RequestURI(), body); err != nil {
 			return &openai.Error{Status: 502, Type: openai.TypeServerError, Message: "the server that was to keep the file has left; send it again"}
 		}
 		return relayResponse(w, resp)

@@ -31,55 +31,55 @@ var (
 )
 
 // startBatch processes a batch in a new goroutine. If the server is not running, startBatch does
-// nothing and the next call to Server.Run starts the batch. d.mu must be held.
-func (d *Server) startBatch(id string, r *objectRecord) {
-	if d.ctx == nil || d.ctx.Err() != nil {
+// nothing and the next call to Server.Run starts the batch. s.mu must be held.
+func (s *Server) startBatch(id string, r *objectRecord) {
+	if s.ctx == nil || s.ctx.Err() != nil {
 		return
 	}
-	ctx, cancel := context.WithCancelCause(d.ctx)
-	d.cancels[id] = cancel
+	ctx, cancel := context.WithCancelCause(s.ctx)
+	s.cancels[id] = cancel
 	if r.Batch.Status == openai.StatusCancelling {
 		cancel(errCancelled)
 	}
-	d.wg.Go(func() {
-		d.processBatch(ctx, cancel, id, r)
+	s.wg.Go(func() {
+		s.processBatch(ctx, cancel, id, r)
 		cancel(nil)
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		delete(d.cancels, id)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.cancels, id)
 	})
 }
 
 // processBatch validates and runs a batch, and then creates the output and error files.
-func (d *Server) processBatch(ctx context.Context, cancel context.CancelCauseFunc, id string, r *objectRecord) {
+func (s *Server) processBatch(ctx context.Context, cancel context.CancelCauseFunc, id string, r *objectRecord) {
 	ctx, stop := context.WithDeadlineCause(ctx, time.Unix(int64(r.Batch.ExpiresAt), 0), errExpired)
 	defer stop()
 	transport := &http.Transport{MaxIdleConnsPerHost: maxServerConcurrency, DisableCompression: true,
-		DialContext: func(context.Context, string, string) (net.Conn, error) { return d.cfg.Dial(r.Owner) }}
-	cfg := Config{Input: d.path(r.Batch.InputFile + contentSuffix), Output: d.path(id + resultsSuffix), Endpoint: r.Batch.Endpoint, MaxRequests: maxRequestsPerBatch,
-		Gateways: []string{selfURL}, Transport: transport, DrainTimeout: d.cfg.DrainTimeout}
-	requests, longestLine, err := d.validateBatchInput(ctx, cfg)
+		DialContext: func(context.Context, string, string) (net.Conn, error) { return s.cfg.Dial(r.Owner) }}
+	cfg := Config{Input: s.path(r.Batch.InputFile + contentSuffix), Output: s.path(id + resultsSuffix), Endpoint: r.Batch.Endpoint, MaxRequests: maxRequestsPerBatch,
+		Gateways: []string{selfURL}, Transport: transport, DrainTimeout: s.cfg.DrainTimeout}
+	requests, longestLine, err := s.validateBatchInput(ctx, cfg)
 	if isShuttingDown(ctx) {
 		return // the batch resumes after a restart
 	}
 	if err != nil {
-		d.updateBatch(id, r, func(b *openai.Batch, now openai.NullableInt) { b.MarkFailed(now, toBatchErrors(err)...) })
+		s.updateBatch(id, r, func(b *openai.Batch, now openai.NullableInt) { b.MarkFailed(now, toBatchErrors(err)...) })
 		return
 	}
-	d.updateBatch(id, r, func(b *openai.Batch, now openai.NullableInt) {
+	s.updateBatch(id, r, func(b *openai.Batch, now openai.NullableInt) {
 		b.Counts.Total = requests
 		b.SetStatus(openai.StatusInProgress, now)
 	})
 	cfg.MaxConcurrency = max(1, min(maxServerConcurrency, maxInFlightBytes/longestLine))
 	cfg.OnProgress = func(p Progress) {
-		d.mu.Lock()
+		s.mu.Lock()
 		r.Batch.Counts = openai.RequestCounts{Total: p.Requests, Completed: p.Succeeded, Failed: p.Failed}
-		d.mu.Unlock()
-		if p.Finished()%diskCheckIntervalResults == 0 && !d.hasDiskSpace() {
+		s.mu.Unlock()
+		if p.Finished()%diskCheckIntervalResults == 0 && !s.hasDiskSpace() {
 			cancel(errDiskFull)
 		}
 	}
-	err = d.runWithRetries(ctx, cfg, id, r.Owner)
+	err = s.runWithRetries(ctx, cfg, id, r.Owner)
 	ended, reason := openai.StatusCompleted, requestError{}
 	switch cause := context.Cause(ctx); {
 	case err == nil:
@@ -94,7 +94,7 @@ func (d *Server) processBatch(ctx context.Context, cancel context.CancelCauseFun
 	default:
 		ended, reason = openai.StatusFailed, requestError{Code: "batch_failed", Message: "The batch failed before this request was answered."}
 	}
-	d.finalizeBatch(id, r, cfg, ended, reason, err)
+	s.finalizeBatch(id, r, cfg, ended, reason, err)
 }
 
 // isShuttingDown reports whether ctx ended because the server is stopping, and not for a reason
@@ -102,9 +102,9 @@ func (d *Server) processBatch(ctx context.Context, cancel context.CancelCauseFun
 func isShuttingDown(ctx context.Context) bool { return errors.Is(context.Cause(ctx), context.Canceled) }
 
 // validateBatchInput calls validateInput while holding scanMu.
-func (d *Server) validateBatchInput(ctx context.Context, cfg Config) (requests, longestLine int, err error) {
-	d.scanMu.Lock()
-	defer d.scanMu.Unlock()
+func (s *Server) validateBatchInput(ctx context.Context, cfg Config) (requests, longestLine int, err error) {
+	s.scanMu.Lock()
+	defer s.scanMu.Unlock()
 	if isShuttingDown(ctx) {
 		return 0, 0, ctx.Err()
 	}
@@ -113,13 +113,13 @@ func (d *Server) validateBatchInput(ctx context.Context, cfg Config) (requests, 
 
 // runWithRetries waits for the batch's turn, calls Run and retries after transient errors. A
 // missing model is transient only if the batch already has results.
-func (d *Server) runWithRetries(ctx context.Context, cfg Config, id, owner string) error {
+func (s *Server) runWithRetries(ctx context.Context, cfg Config, id, owner string) error {
 	for {
-		if !d.scheduler.acquire(ctx, id, owner) {
+		if !s.scheduler.acquire(ctx, id, owner) {
 			return context.Cause(ctx)
 		}
 		at, err := Run(ctx, cfg)
-		d.scheduler.release(owner)
+		s.scheduler.release(owner)
 		kind := fault.Kind(err)
 		transient := kind == pb.ErrorKind_ERROR_KIND_UNAVAILABLE || kind == pb.ErrorKind_ERROR_KIND_NOT_FOUND && at.Finished() > 0
 		if err == nil || ctx.Err() != nil || !transient {
@@ -135,28 +135,28 @@ func (d *Server) runWithRetries(ctx context.Context, cfg Config, id, owner strin
 }
 
 // updateBatch applies do to the batch and saves the record.
-func (d *Server) updateBatch(id string, r *objectRecord, do func(*openai.Batch, openai.NullableInt)) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+func (s *Server) updateBatch(id string, r *objectRecord, do func(*openai.Batch, openai.NullableInt)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	do(r.Batch, openai.NullableInt(time.Now().Unix()))
-	if err := d.saveRecord(id, r); err != nil {
-		d.cfg.Log.Warn("the state of a batch was not kept", "batch", id, "err", err) // a restart resumes from the previous state
+	if err := s.saveRecord(id, r); err != nil {
+		s.cfg.Log.Warn("the state of a batch was not kept", "batch", id, "err", err) // a restart resumes from the previous state
 	}
 }
 
 // finalizeBatch creates the output and error files and sets the batch's terminal status to ended.
 // Unanswered requests are recorded with reason.
-func (d *Server) finalizeBatch(id string, r *objectRecord, cfg Config, ended string, reason requestError, failed error) {
-	d.updateBatch(id, r, func(b *openai.Batch, now openai.NullableInt) { b.SetStatus(openai.StatusFinalizing, now) })
-	good, bad, at, err := d.splitToTempFiles(r.Owner, cfg, reason)
+func (s *Server) finalizeBatch(id string, r *objectRecord, cfg Config, ended string, reason requestError, failed error) {
+	s.updateBatch(id, r, func(b *openai.Batch, now openai.NullableInt) { b.SetStatus(openai.StatusFinalizing, now) })
+	good, bad, at, err := s.splitToTempFiles(r.Owner, cfg, reason)
 	if err != nil {
-		d.cfg.Log.Warn("the answers of a batch were not kept", "batch", id, "err", err)
+		s.cfg.Log.Warn("the answers of a batch were not kept", "batch", id, "err", err)
 		ended, failed = openai.StatusFailed, errors.New("the answers could not be written; make the batch again")
 	}
-	d.updateBatch(id, r, func(b *openai.Batch, now openai.NullableInt) {
+	s.updateBatch(id, r, func(b *openai.Batch, now openai.NullableInt) {
 		if err == nil && (ended != openai.StatusFailed || at.Succeeded > 0) {
-			b.OutputFile = d.commitResultFile(good, id, "output", r.OutputTTL)
-			b.ErrorFile = d.commitResultFile(bad, id, "error", r.OutputTTL)
+			b.OutputFile = s.commitResultFile(good, id, "output", r.OutputTTL)
+			b.ErrorFile = s.commitResultFile(bad, id, "error", r.OutputTTL)
 			b.Counts = openai.RequestCounts{Total: at.Requests, Completed: at.Succeeded, Failed: at.Failed}
 			b.SetUsage(at.PromptTokens, at.CachedTokens, at.CompletionTokens, at.ReasoningTokens)
 		}
@@ -170,15 +170,15 @@ func (d *Server) finalizeBatch(id string, r *objectRecord, cfg Config, ended str
 	_ = os.Remove(cfg.Output) // on failure, the next startup removes the file
 }
 
-func (d *Server) splitToTempFiles(owner string, cfg Config, reason requestError) (good, bad *tempFile, at Progress, err error) {
-	good, err = d.createTempFile(owner, false)
+func (s *Server) splitToTempFiles(owner string, cfg Config, reason requestError) (good, bad *tempFile, at Progress, err error) {
+	good, err = s.createTempFile(owner, false)
 	if err == nil {
-		bad, err = d.createTempFile(owner, false)
+		bad, err = s.createTempFile(owner, false)
 	}
 	if err == nil {
-		d.scanMu.Lock()
+		s.scanMu.Lock()
 		at, err = splitOutput(cfg, good, bad, reason)
-		d.scanMu.Unlock()
+		s.scanMu.Unlock()
 	}
 	if err == nil {
 		err = errors.Join(good.sync(), bad.sync())
@@ -187,14 +187,14 @@ func (d *Server) splitToTempFiles(owner string, cfg Config, reason requestError)
 }
 
 // commitResultFile commits w as a result file of the batch id and returns the file ID. The ID is
-// empty if w is empty or the commit fails. A ttl of 0 selects retentionPeriod. d.mu must be held.
-func (d *Server) commitResultFile(w *tempFile, id, action string, ttl time.Duration) openai.NullableString {
+// empty if w is empty or the commit fails. A ttl of 0 selects retentionPeriod. s.mu must be held.
+func (s *Server) commitResultFile(w *tempFile, id, action string, ttl time.Duration) openai.NullableString {
 	if w.size == 0 {
 		return ""
 	}
 	f, err := w.commit(openai.File{Filename: fmt.Sprintf("%s_%s.jsonl", id, action), Purpose: openai.PurposeBatchOutput}, id, cmp.Or(ttl, retentionPeriod))
 	if err != nil {
-		d.cfg.Log.Warn("the answers of a batch were not kept", "batch", id, "err", err)
+		s.cfg.Log.Warn("the answers of a batch were not kept", "batch", id, "err", err)
 		return ""
 	}
 	return openai.NullableString(f.ID)

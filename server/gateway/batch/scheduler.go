@@ -22,29 +22,29 @@ func newBatchScheduler() batchScheduler {
 }
 
 // acquire waits until the batch may run. It returns false if ctx ends first.
-func (t *batchScheduler) acquire(ctx context.Context, batch, owner string) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.pending[batch] = owner
-	defer func() { delete(t.pending, batch); t.wakeWaiters() }()
+func (s *batchScheduler) acquire(ctx context.Context, batch, owner string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.pending[batch] = owner
+	defer func() { delete(s.pending, batch); s.wakeWaiters() }()
 	for ctx.Err() == nil {
-		if !t.activeOwners[owner] && len(t.activeOwners) < maxConcurrentBatches && t.isOldestPending(batch, owner) {
-			t.activeOwners[owner] = true
+		if !s.activeOwners[owner] && len(s.activeOwners) < maxConcurrentBatches && s.isOldestPending(batch, owner) {
+			s.activeOwners[owner] = true
 			return true
 		}
-		passed := t.changed
-		t.mu.Unlock()
+		passed := s.changed
+		s.mu.Unlock()
 		select {
 		case <-passed:
 		case <-ctx.Done():
 		}
-		t.mu.Lock()
+		s.mu.Lock()
 	}
 	return false
 }
 
-func (t *batchScheduler) isOldestPending(batch, owner string) bool {
-	for other, of := range t.pending {
+func (s *batchScheduler) isOldestPending(batch, owner string) bool {
+	for other, of := range s.pending {
 		if of == owner && other < batch { // IDs sort by creation time
 			return false
 		}
@@ -52,15 +52,15 @@ func (t *batchScheduler) isOldestPending(batch, owner string) bool {
 	return true
 }
 
-func (t *batchScheduler) release(owner string) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	delete(t.activeOwners, owner)
-	t.wakeWaiters()
+func (s *batchScheduler) release(owner string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.activeOwners, owner)
+	s.wakeWaiters()
 }
 
-// wakeWaiters makes all waiting acquire calls recheck their condition. t.mu must be held.
-func (t *batchScheduler) wakeWaiters() {
-	close(t.changed)
-	t.changed = make(chan struct{})
+// wakeWaiters makes all waiting acquire calls recheck their condition. s.mu must be held.
+func (s *batchScheduler) wakeWaiters() {
+	close(s.changed)
+	s.changed = make(chan struct{})
 }

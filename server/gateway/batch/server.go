@@ -118,36 +118,36 @@ func NewServer(cfg ServerConfig) *Server {
 
 // Run resumes unfinished batches and processes new batches until ctx is canceled. It also removes
 // expired files and batches periodically.
-func (d *Server) Run(ctx context.Context) {
-	d.mu.Lock()
-	d.ctx = ctx
-	for id, r := range d.records { // unordered: the scheduler orders batches by age
+func (s *Server) Run(ctx context.Context) {
+	s.mu.Lock()
+	s.ctx = ctx
+	for id, r := range s.records { // unordered: the scheduler orders batches by age
 		if r.Batch != nil && !r.Batch.IsTerminal() {
-			d.startBatch(id, r)
+			s.startBatch(id, r)
 		}
 	}
-	d.mu.Unlock()
+	s.mu.Unlock()
 	tick := time.NewTicker(expirySweepInterval)
 	defer tick.Stop()
 	for ctx.Err() == nil {
-		d.removeExpired(time.Now())
+		s.removeExpired(time.Now())
 		select {
 		case <-tick.C:
 		case <-ctx.Done():
 		}
 	}
-	d.mu.Lock() // barrier: later startBatch calls see that ctx is done, so wg.Wait is safe
-	d.ctx = ctx
-	d.mu.Unlock()
-	d.wg.Wait()
+	s.mu.Lock() // barrier: later startBatch calls see that ctx is done, so wg.Wait is safe
+	s.ctx = ctx
+	s.mu.Unlock()
+	s.wg.Wait()
 }
 
-// newID returns a new object ID. d.mu must be held.
-func (d *Server) newID(prefix string, now time.Time) string {
-	d.lastIDMillis = max(now.UnixMilli(), d.lastIDMillis+1) // strictly increasing, so that IDs sort by creation
+// newID returns a new object ID. s.mu must be held.
+func (s *Server) newID(prefix string, now time.Time) string {
+	s.lastIDMillis = max(now.UnixMilli(), s.lastIDMillis+1) // strictly increasing, so that IDs sort by creation
 	var random [8]byte
 	_, _ = rand.Read(random[:]) // never fails
-	return openai.NewObjectID(prefix, d.lastIDMillis, d.storeID, binary.LittleEndian.Uint64(random[:]))
+	return openai.NewObjectID(prefix, s.lastIDMillis, s.storeID, binary.LittleEndian.Uint64(random[:]))
 }
 
 func newStoreID() string {
@@ -156,12 +156,12 @@ func newStoreID() string {
 	return hex.EncodeToString(random[:])
 }
 
-func (d *Server) path(name string) string { return filepath.Join(d.cfg.Dir, name) }
+func (s *Server) path(name string) string { return filepath.Join(s.cfg.Dir, name) }
 
 // findOwned returns the record id if the record belongs to owner and is not an expired file.
-// Otherwise, it returns nil. d.mu must be held.
-func (d *Server) findOwned(owner, id string) *objectRecord {
-	r := d.records[id]
+// Otherwise, it returns nil. s.mu must be held.
+func (s *Server) findOwned(owner, id string) *objectRecord {
+	r := s.records[id]
 	if r == nil || r.Owner != owner || r.File != nil && r.isExpired(time.Now()) {
 		return nil
 	}
@@ -173,10 +173,10 @@ func (r *objectRecord) isExpired(now time.Time) bool {
 		r.Batch != nil && r.Batch.IsTerminal() && now.Sub(time.Unix(int64(r.Batch.CreatedAt), 0)) > retentionPeriod
 }
 
-// countOwned returns the number of the owner's objects whose ID starts with prefix. d.mu must be
+// countOwned returns the number of the owner's objects whose ID starts with prefix. s.mu must be
 // held.
-func (d *Server) countOwned(owner, prefix string) (n int) {
-	for id, r := range d.records {
+func (s *Server) countOwned(owner, prefix string) (n int) {
+	for id, r := range s.records {
 		if r.Owner == owner && strings.HasPrefix(id, prefix) {
 			n++
 		}

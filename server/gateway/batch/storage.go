@@ -31,96 +31,96 @@ const (
 	diskCheckIntervalBytes = 16 << 20 // bytes written between two disk space checks
 )
 
-func (d *Server) loadRecords() error {
-	storeID, err := os.ReadFile(d.path(storeIDFile))
+func (s *Server) loadRecords() error {
+	storeID, err := os.ReadFile(s.path(storeIDFile))
 	if errors.Is(err, os.ErrNotExist) {
 		storeID = []byte(newStoreID())
-		err = transport.WriteFileAtomic(d.path(storeIDFile), storeID, 0o600)
+		err = transport.WriteFileAtomic(s.path(storeIDFile), storeID, 0o600)
 	}
 	if err != nil {
 		return err
 	}
-	d.storeID = string(storeID)
-	entries, err := os.ReadDir(d.cfg.Dir)
+	s.storeID = string(storeID)
+	entries, err := os.ReadDir(s.cfg.Dir)
 	if err != nil {
 		return err
 	}
 	unreadable := map[string]bool{}
 	for _, e := range entries {
 		if id, ok := strings.CutSuffix(e.Name(), recordSuffix); ok && !strings.HasPrefix(id, ".") {
-			b, err := os.ReadFile(d.path(e.Name()))
+			b, err := os.ReadFile(s.path(e.Name()))
 			r := &objectRecord{}
 			if err == nil {
 				err = json.Unmarshal(b, r)
 			}
 			if err != nil || r.File == nil && r.Batch == nil {
-				d.cfg.Log.Warn("what describes a client's file cannot be read, and is left as it is", "file", d.path(e.Name()), "err", err)
+				s.cfg.Log.Warn("what describes a client's file cannot be read, and is left as it is", "file", s.path(e.Name()), "err", err)
 				unreadable[id] = true
 				continue
 			}
-			d.records[id] = r
+			s.records[id] = r
 		}
 	}
-	for id, r := range d.records {
-		if of := d.records[r.SourceBatch]; of != nil && !of.Batch.IsTerminal() { // the batch will recreate its result files
-			delete(d.records, id)
-			_ = os.Remove(d.path(id + recordSuffix))
+	for id, r := range s.records {
+		if of := s.records[r.SourceBatch]; of != nil && !of.Batch.IsTerminal() { // the batch will recreate its result files
+			delete(s.records, id)
+			_ = os.Remove(s.path(id + recordSuffix))
 		} else if r.File != nil {
-			d.usedBytes[r.Owner] += r.File.Bytes
+			s.usedBytes[r.Owner] += r.File.Bytes
 		}
 	}
 	for _, e := range entries {
 		name := e.Name()
 		id := strings.TrimSuffix(name, filepath.Ext(name))
-		r := d.records[id]
+		r := s.records[id]
 		if name != storeIDFile && !unreadable[id] && (r == nil || strings.HasSuffix(name, resultsSuffix) && r.Batch.IsTerminal()) {
-			_ = os.Remove(d.path(name)) // left over from an interrupted upload or deletion
+			_ = os.Remove(s.path(name)) // left over from an interrupted upload or deletion
 		}
 	}
 	return nil
 }
 
-// saveRecord writes a record atomically. d.mu must be held.
-func (d *Server) saveRecord(id string, r *objectRecord) error {
+// saveRecord writes a record atomically. s.mu must be held.
+func (s *Server) saveRecord(id string, r *objectRecord) error {
 	b, err := json.Marshal(r)
 	if err != nil {
 		return err
 	}
-	return transport.WriteFileAtomic(d.path(id+recordSuffix), b, 0o600)
+	return transport.WriteFileAtomic(s.path(id+recordSuffix), b, 0o600)
 }
 
-// removeRecord deletes a record and its data files. d.mu must be held.
-func (d *Server) removeRecord(id string, r *objectRecord) error {
-	if err := os.Remove(d.path(id + recordSuffix)); err != nil && !errors.Is(err, os.ErrNotExist) {
+// removeRecord deletes a record and its data files. s.mu must be held.
+func (s *Server) removeRecord(id string, r *objectRecord) error {
+	if err := os.Remove(s.path(id + recordSuffix)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
-	delete(d.records, id)
+	delete(s.records, id)
 	if r.File != nil {
-		d.addUsedBytes(r.Owner, -r.File.Bytes)
+		s.addUsedBytes(r.Owner, -r.File.Bytes)
 	}
-	_ = os.Remove(d.path(id + contentSuffix)) // on failure, the next startup removes the file
-	_ = os.Remove(d.path(id + resultsSuffix))
+	_ = os.Remove(s.path(id + contentSuffix)) // on failure, the next startup removes the file
+	_ = os.Remove(s.path(id + resultsSuffix))
 	return nil
 }
 
 // removeExpired deletes expired files and batches, except for the input files of unfinished
 // batches.
-func (d *Server) removeExpired(now time.Time) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for id, r := range d.records {
-		if r.isExpired(now) && d.activeBatchForFile(id) == "" {
-			if err := d.removeRecord(id, r); err != nil {
-				d.cfg.Log.Warn("an expired file stays", "err", err)
+func (s *Server) removeExpired(now time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for id, r := range s.records {
+		if r.isExpired(now) && s.activeBatchForFile(id) == "" {
+			if err := s.removeRecord(id, r); err != nil {
+				s.cfg.Log.Warn("an expired file stays", "err", err)
 			}
 		}
 	}
 }
 
-// activeBatchForFile returns the ID of an unfinished batch that uses file as input, or "". d.mu
+// activeBatchForFile returns the ID of an unfinished batch that uses file as input, or "". s.mu
 // must be held.
-func (d *Server) activeBatchForFile(file string) string {
-	for id, r := range d.records {
+func (s *Server) activeBatchForFile(file string) string {
+	for id, r := range s.records {
 		if r.Batch != nil && r.Batch.InputFile == file && !r.Batch.IsTerminal() {
 			return id
 		}
@@ -128,10 +128,10 @@ func (d *Server) activeBatchForFile(file string) string {
 	return ""
 }
 
-// addUsedBytes adds n to the owner's storage usage. d.mu must be held.
-func (d *Server) addUsedBytes(owner string, n int64) {
-	if d.usedBytes[owner] += n; d.usedBytes[owner] <= 0 {
-		delete(d.usedBytes, owner)
+// addUsedBytes adds n to the owner's storage usage. s.mu must be held.
+func (s *Server) addUsedBytes(owner string, n int64) {
+	if s.usedBytes[owner] += n; s.usedBytes[owner] <= 0 {
+		delete(s.usedBytes, owner)
 	}
 }
 
@@ -144,71 +144,71 @@ type tempFile struct {
 	size         int64
 }
 
-func (d *Server) createTempFile(owner string, enforceQuota bool) (*tempFile, error) {
-	f, err := os.CreateTemp(d.cfg.Dir, ".new.*")
+func (s *Server) createTempFile(owner string, enforceQuota bool) (*tempFile, error) {
+	f, err := os.CreateTemp(s.cfg.Dir, ".new.*")
 	if err != nil {
 		return nil, err
 	}
-	return &tempFile{d: d, f: f, owner: owner, enforceQuota: enforceQuota}, nil
+	return &tempFile{d: s, f: f, owner: owner, enforceQuota: enforceQuota}, nil
 }
 
 // Write appends b to the file. It fails if the disk is nearly full or a quota would be exceeded.
-func (w *tempFile) Write(b []byte) (int, error) {
-	next := w.size + int64(len(b))
-	if w.size == 0 || next/diskCheckIntervalBytes > w.size/diskCheckIntervalBytes {
-		if !w.d.hasDiskSpace() {
+func (t *tempFile) Write(b []byte) (int, error) {
+	next := t.size + int64(len(b))
+	if t.size == 0 || next/diskCheckIntervalBytes > t.size/diskCheckIntervalBytes {
+		if !t.d.hasDiskSpace() {
 			return 0, diskFullError()
 		}
 	}
-	if w.enforceQuota && next > w.d.limits.fileBytes {
-		return 0, fileTooLargeError("the file is larger than %d bytes; divide it", w.d.limits.fileBytes)
+	if t.enforceQuota && next > t.d.limits.fileBytes {
+		return 0, fileTooLargeError("the file is larger than %d bytes; divide it", t.d.limits.fileBytes)
 	}
-	w.d.mu.Lock()
-	over := w.enforceQuota && w.d.usedBytes[w.owner]+int64(len(b)) > w.d.limits.bytesPerKey
+	t.d.mu.Lock()
+	over := t.enforceQuota && t.d.usedBytes[t.owner]+int64(len(b)) > t.d.limits.bytesPerKey
 	if !over {
-		w.d.addUsedBytes(w.owner, int64(len(b)))
-		w.size = next
+		t.d.addUsedBytes(t.owner, int64(len(b)))
+		t.size = next
 	}
-	w.d.mu.Unlock()
+	t.d.mu.Unlock()
 	if over {
-		return 0, fileTooLargeError("all files of an access key have %d bytes here together; delete some", w.d.limits.bytesPerKey)
+		return 0, fileTooLargeError("all files of an access key have %d bytes here together; delete some", t.d.limits.bytesPerKey)
 	}
-	return w.f.Write(b)
+	return t.f.Write(b)
 }
 
 // discard deletes the file and releases its quota. After commit, discard does nothing.
-func (w *tempFile) discard() {
-	if w == nil || w.f == nil {
+func (t *tempFile) discard() {
+	if t == nil || t.f == nil {
 		return
 	}
-	_ = w.f.Close()
-	_ = os.Remove(w.f.Name())
-	w.f = nil
-	w.d.mu.Lock()
-	defer w.d.mu.Unlock()
-	w.d.addUsedBytes(w.owner, -w.size)
+	_ = t.f.Close()
+	_ = os.Remove(t.f.Name())
+	t.f = nil
+	t.d.mu.Lock()
+	defer t.d.mu.Unlock()
+	t.d.addUsedBytes(t.owner, -t.size)
 }
 
 // sync flushes the content to disk. Syncing can be slow, so the caller should not hold d.mu.
-func (w *tempFile) sync() error { return w.f.Sync() }
+func (t *tempFile) sync() error { return t.f.Sync() }
 
 // commit turns a synced temporary file into a stored file with a new ID. of is the ID of the batch
 // that produced the file, if any. d.mu must be held.
-func (w *tempFile) commit(f openai.File, of string, ttl time.Duration) (*openai.File, error) {
+func (t *tempFile) commit(f openai.File, of string, ttl time.Duration) (*openai.File, error) {
 	now := time.Now()
-	f.ID, f.Object, f.Bytes, f.Status = w.d.newID(openai.FileIDPrefix, now), "file", w.size, "processed"
+	f.ID, f.Object, f.Bytes, f.Status = t.d.newID(openai.FileIDPrefix, now), "file", t.size, "processed"
 	f.CreatedAt, f.ExpiresAt = openai.NullableInt(now.Unix()), openai.NullableInt(now.Add(ttl).Unix())
-	r := &objectRecord{Owner: w.owner, File: &f, SourceBatch: of}
-	if err := os.Rename(w.f.Name(), w.d.path(f.ID+contentSuffix)); err != nil {
+	r := &objectRecord{Owner: t.owner, File: &f, SourceBatch: of}
+	if err := os.Rename(t.f.Name(), t.d.path(f.ID+contentSuffix)); err != nil {
 		return nil, err
 	}
-	if err := w.d.saveRecord(f.ID, r); err != nil {
-		_ = os.Remove(w.d.path(f.ID + contentSuffix))
+	if err := t.d.saveRecord(f.ID, r); err != nil {
+		_ = os.Remove(t.d.path(f.ID + contentSuffix))
 		return nil, err
 	}
-	_ = w.f.Close() // already synced
-	w.f = nil
-	w.d.records[f.ID] = r
+	_ = t.f.Close() // already synced
+	t.f = nil
+	t.d.records[f.ID] = r
 	return &f, nil
 }
 

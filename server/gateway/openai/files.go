@@ -27,22 +27,22 @@ const (
 type NullableInt int64
 
 // MarshalJSON encodes zero as null.
-func (m NullableInt) MarshalJSON() ([]byte, error) {
-	if m == 0 {
+func (i NullableInt) MarshalJSON() ([]byte, error) {
+	if i == 0 {
 		return []byte("null"), nil
 	}
-	return strconv.AppendInt(nil, int64(m), 10), nil
+	return strconv.AppendInt(nil, int64(i), 10), nil
 }
 
 // NullableString is a string that is encoded as JSON null when empty.
 type NullableString string
 
 // MarshalJSON encodes the empty string as null.
-func (t NullableString) MarshalJSON() ([]byte, error) {
-	if t == "" {
+func (s NullableString) MarshalJSON() ([]byte, error) {
+	if s == "" {
 		return []byte("null"), nil
 	}
-	return json.Marshal(string(t))
+	return json.Marshal(string(s))
 }
 
 // File is the OpenAI file object.
@@ -143,10 +143,10 @@ func ParseListQuery(get func(string) string, defaultLimit, maxLimit int) (a List
 
 // Paginate sorts and deduplicates items, which may come from several stores, and returns the
 // requested page. more is true if any store has further items.
-func (a ListQuery) Paginate(all []ListItem, more bool) ListPage {
+func (q ListQuery) Paginate(all []ListItem, more bool) ListPage {
 	slices.SortFunc(all, func(x, y ListItem) int {
 		n := strings.Compare(idSortKey(y.ID), idSortKey(x.ID))
-		if a.Ascending {
+		if q.Ascending {
 			return -n
 		}
 		return n
@@ -154,10 +154,10 @@ func (a ListQuery) Paginate(all []ListItem, more bool) ListPage {
 	all = slices.CompactFunc(all, func(x, y ListItem) bool { return x.ID == y.ID })
 	l := ListPage{Object: "list", Data: []ListItem{}, HasMore: more}
 	for _, i := range all {
-		if n := strings.Compare(idSortKey(i.ID), idSortKey(a.After)); a.After != "" && (n == 0 || n < 0 == a.Ascending) {
+		if n := strings.Compare(idSortKey(i.ID), idSortKey(q.After)); q.After != "" && (n == 0 || n < 0 == q.Ascending) {
 			continue // belongs to an earlier page
 		}
-		if len(l.Data) == a.Limit {
+		if len(l.Data) == q.Limit {
 			l.HasMore = true
 			break
 		}

@@ -18,9 +18,9 @@ type Usage struct {
 	Requests, Tokens int64
 }
 
-func (s *Usage) add(o Usage) {
-	s.Requests += o.Requests
-	s.Tokens += o.Tokens
+func (u *Usage) add(o Usage) {
+	u.Requests += o.Requests
+	u.Tokens += o.Tokens
 }
 
 // RateWindow tracks the usage of one rate limit over the last minute. Times are Unix seconds. The

@@ -57,21 +57,21 @@ func (p Policy) computeBids(bids []jobBid, total int) {
 	}
 }
 
-// estimateRemainingWork sets o.singleGPUSpeed and o.remainingSeconds.
-func (o *jobBid) estimateRemainingWork(p Policy) {
-	j := o.job
+// estimateRemainingWork sets b.singleGPUSpeed and b.remainingSeconds.
+func (b *jobBid) estimateRemainingWork(p Policy) {
+	j := b.job
 	if len(j.Curve.Sizes) == 0 {
 		return
 	}
 	s := &j.Curve.Sizes[0]
-	o.singleGPUSpeed = o.speedAt(s) / float64(s.GPUs)
+	b.singleGPUSpeed = b.speedAt(s) / float64(s.GPUs)
 	switch {
 	case j.Curve.Unmeasured:
-		o.remainingSeconds = p.FreshS
+		b.remainingSeconds = p.FreshS
 	case j.RemainingSteps >= 0:
-		o.remainingSeconds = max(j.RemainingSteps/o.singleGPUSpeed, 1)
+		b.remainingSeconds = max(j.RemainingSteps/b.singleGPUSpeed, 1)
 	default: // unknown length: assume that the job needs as long again as it has run
-		o.remainingSeconds = max(roundUpToAgeClass(j.DoneSteps/o.singleGPUSpeed), p.FreshS)
+		b.remainingSeconds = max(roundUpToAgeClass(j.DoneSteps/b.singleGPUSpeed), p.FreshS)
 	}
 }
 
@@ -91,8 +91,8 @@ func roundUpToAgeClass(x float64) float64 {
 // power.
 const defaultScalingExponent = 0.7
 
-func (o *jobBid) speedAt(s *CurvePoint) float64 {
-	if o.job.Curve.Unmeasured {
+func (b *jobBid) speedAt(s *CurvePoint) float64 {
+	if b.job.Curve.Unmeasured {
 		return math.Pow(float64(s.GPUs), defaultScalingExponent)
 	}
 	return s.Speed
@@ -101,25 +101,25 @@ func (o *jobBid) speedAt(s *CurvePoint) float64 {
 // maxGPUs returns the most GPUs that the job may currently get. Growth is limited because speeds
 // far from the measured sizes are unreliable. The job's smallest size is always allowed, up to
 // total.
-func (o *jobBid) maxGPUs(p Policy, total int) int {
-	upper := max(p.FirstGPUs, p.Growth*o.job.PeakGPUs)
-	if sizes := o.job.Curve.Sizes; len(sizes) > 0 {
+func (b *jobBid) maxGPUs(p Policy, total int) int {
+	upper := max(p.FirstGPUs, p.Growth*b.job.PeakGPUs)
+	if sizes := b.job.Curve.Sizes; len(sizes) > 0 {
 		upper = max(upper, sizes[0].GPUs)
 	}
 	return min(upper, total)
 }
 
-// valueOptions fills o.options with the allowed sizes and their values.
-func (o *jobBid) valueOptions(p Policy, total int) {
-	j, limit, held := o.job, o.maxGPUs(p, total), o.job.heldGPUs()
-	o.options = append(o.options[:0], sizeOption{})
+// valueOptions fills b.options with the allowed sizes and their values.
+func (b *jobBid) valueOptions(p Policy, total int) {
+	j, limit, held := b.job, b.maxGPUs(p, total), b.job.heldGPUs()
+	b.options = append(b.options[:0], sizeOption{})
 	stepValue := math.Inf(1)
 	for i := range j.Curve.Sizes {
 		s := &j.Curve.Sizes[i]
 		if s.GPUs > limit {
 			break
 		}
-		stepValue = min(stepValue, (1+o.price*float64(s.GPUs))/o.speedAt(s))
+		stepValue = min(stepValue, (1+b.price*float64(s.GPUs))/b.speedAt(s))
 	}
 	if j.Weight > 0 {
 		stepValue *= j.Weight
@@ -129,30 +129,30 @@ func (o *jobBid) valueOptions(p Policy, total int) {
 		if s.GPUs > limit {
 			break
 		}
-		value := stepValue * o.speedAt(s)
+		value := stepValue * b.speedAt(s)
 		if held > 0 && s.GPUs != held {
-			value *= o.usefulFractionAfterRestart(p, s)
+			value *= b.usefulFractionAfterRestart(p, s)
 		}
-		o.options = append(o.options, sizeOption{*s, value})
+		b.options = append(b.options, sizeOption{*s, value})
 	}
 	if held == 0 {
 		return
 	}
 	if s := j.Curve.pointForGPUs(held); s != nil { // stopping the job costs a restart later
-		o.options[0].value = -stepValue * o.speedAt(s) * j.RestartS / o.amortizationHorizon(p)
+		b.options[0].value = -stepValue * b.speedAt(s) * j.RestartS / b.amortizationHorizon(p)
 	}
 }
 
 // amortizationHorizon returns the seconds that a new allocation is expected to last: the age of the
 // current allocation, clamped between SettleS and HorizonS.
-func (o *jobBid) amortizationHorizon(p Policy) float64 {
-	return min(max(o.job.SinceS, p.SettleS), p.HorizonS)
+func (b *jobBid) amortizationHorizon(p Policy) float64 {
+	return min(max(b.job.SinceS, p.SettleS), p.HorizonS)
 }
 
 // usefulFractionAfterRestart returns the fraction of the horizon that remains for work after a
 // restart at size s. If the job's remaining time is shorter than the horizon, the remaining time is
 // used.
-func (o *jobBid) usefulFractionAfterRestart(p Policy, s *CurvePoint) float64 {
-	h := max(1, min(o.amortizationHorizon(p), o.remainingSeconds*o.singleGPUSpeed/o.speedAt(s)))
-	return max(0, h-o.job.RestartS) / h
+func (b *jobBid) usefulFractionAfterRestart(p Policy, s *CurvePoint) float64 {
+	h := max(1, min(b.amortizationHorizon(p), b.remainingSeconds*b.singleGPUSpeed/b.speedAt(s)))
+	return max(0, h-b.job.RestartS) / h
 }

@@ -88,15 +88,15 @@ func chooseSizesGreedily(bids []jobBid, total int) {
 
 // bestUpgrade returns the increase with the highest gain per GPU that needs at most left more GPUs.
 // at is the index of the bid. The boolean result is false if no increase has a positive gain.
-func (o *jobBid) bestUpgrade(at, left int) (sizeUpgrade, bool) {
-	from := &o.options[o.chosen]
+func (b *jobBid) bestUpgrade(at, left int) (sizeUpgrade, bool) {
+	from := &b.options[b.chosen]
 	s := sizeUpgrade{bid: at}
-	for k := o.chosen + 1; k < len(o.options); k++ {
-		more := o.options[k].size.GPUs - from.size.GPUs
+	for k := b.chosen + 1; k < len(b.options); k++ {
+		more := b.options[k].size.GPUs - from.size.GPUs
 		if more > left {
 			break
 		}
-		if gain := (o.options[k].value - from.value) / float64(more); gain > s.gain {
+		if gain := (b.options[k].value - from.value) / float64(more); gain > s.gain {
 			s.gain, s.to = gain, k
 		}
 	}

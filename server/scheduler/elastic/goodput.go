@@ -80,19 +80,19 @@ type batchSearch struct {
 }
 
 // tryBatchSize evaluates one total batch size and reports whether the size is the best so far.
-func (t *batchSearch) tryBatchSize(total int) bool {
-	s, fits := splitBatch(total, t.gpus, t.lim)
-	if !fits || s == t.last {
+func (b *batchSearch) tryBatchSize(total int) bool {
+	s, fits := splitBatch(total, b.gpus, b.lim)
+	if !fits || s == b.last {
 		return false
 	}
-	t.last = s
-	grad := t.profile.Fit.computeTime(float64(s.Local))
-	seconds := float64(float64(s.Accumulate)*grad) + float64(t.slowdown*t.profile.Fit.stepTime(grad, t.sync))
-	rate := t.noise.progressPerStep(float64(s.TotalBatch(t.gpus)), float64(t.lim.MinBatch)) / max(seconds, epsilon)
-	if !(rate > t.bestGoodput) {
+	b.last = s
+	grad := b.profile.Fit.computeTime(float64(s.Local))
+	seconds := float64(float64(s.Accumulate)*grad) + float64(b.slowdown*b.profile.Fit.stepTime(grad, b.sync))
+	rate := b.noise.progressPerStep(float64(s.TotalBatch(b.gpus)), float64(b.lim.MinBatch)) / max(seconds, epsilon)
+	if !(rate > b.bestGoodput) {
 		return false
 	}
-	t.best, t.bestGoodput = s, rate
+	b.best, b.bestGoodput = s, rate
 	return true
 }
 

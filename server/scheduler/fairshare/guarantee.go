@@ -46,9 +46,9 @@ type depthSet uint64
 
 func depthBit(depth int) depthSet { return 1 << depth }
 
-// deeperThan returns the bits of l for depths greater than depth, shifted down. The result is zero
+// deeperThan returns the bits of s for depths greater than depth, shifted down. The result is zero
 // if there are none.
-func (l depthSet) deeperThan(depth int) depthSet { return l >> (depth + 1) }
+func (s depthSet) deeperThan(depth int) depthSet { return s >> (depth + 1) }
 
 // ComputeGuarantees classifies the allocations of live attempts as owned or borrowing, for each
 // queue.
@@ -96,19 +96,19 @@ func (p *attemptPortion) compareRank(q *attemptPortion) int {
 
 // markGuaranteed sets guaranteedAt by filling the nominal quotas, deepest queues first. In each
 // queue, the portions that a descendant queue owns are considered first.
-func (o *Guarantees) markGuaranteed() {
-	t := o.tree
+func (g *Guarantees) markGuaranteed() {
+	t := g.tree
 	filled := make([][]int64, len(t.nodes))
 	deepest := 0
-	for _, i := range o.order {
-		deepest = max(deepest, t.nodes[o.portions[i].leaf].depth)
+	for _, i := range g.order {
+		deepest = max(deepest, t.nodes[g.portions[i].leaf].depth)
 	}
 	for depth := deepest; depth > 0; depth-- {
 		for _, below := range []bool{true, false} {
-			for _, i := range o.order {
-				p := &o.portions[i]
+			for _, i := range g.order {
+				p := &g.portions[i]
 				at := t.ancestorAtDepth(p.leaf, depth)
-				if at == 0 || (p.guaranteedAt.deeperThan(depth) != 0) != below || (p.spare && o.portions[i-1].guaranteedAt&depthBit(depth) == 0) {
+				if at == 0 || (p.guaranteedAt.deeperThan(depth) != 0) != below || (p.spare && g.portions[i-1].guaranteedAt&depthBit(depth) == 0) {
 					continue
 				}
 				if filled[at] == nil {
@@ -165,14 +165,14 @@ type Preemptor struct {
 
 // NewPreemptor determines which queues would own a pending job. A queue would own the job if the
 // job fits in the nominal quota together with the queue's owned attempts of equal or higher rank.
-func (o *Guarantees) NewPreemptor(leaf int, d Demand, priority int32, index float64) Preemptor {
-	t := o.tree
+func (g *Guarantees) NewPreemptor(leaf int, d Demand, priority int32, index float64) Preemptor {
+	t := g.tree
 	job := attemptPortion{leaf: leaf, priority: priority, index: index, amounts: t.resourceVector(d)}
 	for at := leaf; at != 0; at = t.nodes[at].parent {
 		depth := t.nodes[at].depth
 		filled := make([]int64, len(t.resources))
-		for _, i := range o.order {
-			p := &o.portions[i]
+		for _, i := range g.order {
+			p := &g.portions[i]
 			if p.guaranteedAt&depthBit(depth) == 0 || t.ancestorAtDepth(p.leaf, depth) != at {
 				continue
 			}
@@ -191,20 +191,20 @@ func (o *Guarantees) NewPreemptor(leaf int, d Demand, priority int32, index floa
 // ProtectsFrom reports whether a guarantee protects an attempt from preemption by job. That is the
 // case if some queue owns the attempt and would not own job. If shrink is true, the result applies
 // to the part above an elastic attempt's minimum size.
-func (o *Guarantees) ProtectsFrom(attempt int, shrink bool, job Preemptor) bool {
-	p := &o.portions[2*attempt]
+func (g *Guarantees) ProtectsFrom(attempt int, shrink bool, job Preemptor) bool {
+	p := &g.portions[2*attempt]
 	if shrink {
-		p = &o.portions[2*attempt+1]
+		p = &g.portions[2*attempt+1]
 	}
-	shared := depthBit(o.tree.commonAncestorDepth(p.leaf, job.leaf)+1) - 1
+	shared := depthBit(g.tree.commonAncestorDepth(p.leaf, job.leaf)+1) - 1
 	return p.guaranteedAt&^(job.guaranteedAt&shared) != 0
 }
 
 // IsFullyProtected reports whether all portions of an attempt are owned by a queue other than leaf
 // and the ancestors of leaf.
-func (o *Guarantees) IsFullyProtected(attempt int, leaf int) bool {
+func (g *Guarantees) IsFullyProtected(attempt int, leaf int) bool {
 	all := Preemptor{leaf: leaf, guaranteedAt: ^depthSet(0)}
-	return o.ProtectsFrom(attempt, false, all) && (o.portions[2*attempt+1].leaf == 0 || o.ProtectsFrom(attempt, true, all))
+	return g.ProtectsFrom(attempt, false, all) && (g.portions[2*attempt+1].leaf == 0 || g.ProtectsFrom(attempt, true, all))
 }
 
 // commonAncestorDepth returns the depth of the lowest common ancestor of a and b, which may be a or

@@ -48,25 +48,25 @@ func newSimplexSolver(supply []float64) *simplexSolver {
 }
 
 // reducedCost returns the objective gain from one unit of c at the current dual values.
-func (x *simplexSolver) reducedCost(c *lpColumn) float64 {
+func (s *simplexSolver) reducedCost(c *lpColumn) float64 {
 	gain := c.worth
 	for k, row := range c.rows {
-		gain -= x.dual[row] * c.uses[k]
+		gain -= s.dual[row] * c.uses[k]
 	}
 	return gain
 }
 
-// pickEnteringColumn returns the index in x.pool of the column with the greatest gain, or -row-2
+// pickEnteringColumn returns the index in s.pool of the column with the greatest gain, or -row-2
 // for the slack of a row. It returns -1 if no column improves the objective.
-func (x *simplexSolver) pickEnteringColumn() int {
+func (s *simplexSolver) pickEnteringColumn() int {
 	best, highest := -1, minReducedCost
-	for i := range x.pool {
-		if gain := x.reducedCost(&x.pool[i]); gain > highest {
+	for i := range s.pool {
+		if gain := s.reducedCost(&s.pool[i]); gain > highest {
 			best, highest = i, gain
 		}
 	}
-	for row := range x.rows { // a slack can enter if the row's dual value is negative
-		if gain := -x.dual[row]; gain > highest {
+	for row := range s.rows { // a slack can enter if the row's dual value is negative
+		if gain := -s.dual[row]; gain > highest {
 			best, highest = -row-2, gain
 		}
 	}
@@ -75,72 +75,72 @@ func (x *simplexSolver) pickEnteringColumn() int {
 
 // pivotOn brings a column into the basis. at is a result of pickEnteringColumn. pivotOn returns
 // false if the program is unbounded, which cannot happen with positive supplies and coefficients.
-func (x *simplexSolver) pivotOn(at int) bool {
-	gain := x.expressInBasis(at)
-	leave := x.pickLeavingRow()
+func (s *simplexSolver) pivotOn(at int) bool {
+	gain := s.expressInBasis(at)
+	leave := s.pickLeavingRow()
 	if leave < 0 {
 		return false
 	}
-	pivot := x.inverse[leave]
-	scale := 1 / x.entering[leave]
+	pivot := s.inverse[leave]
+	scale := 1 / s.entering[leave]
 	for k := range pivot {
 		pivot[k] *= scale
 	}
-	x.basic[leave] *= scale
-	for i := range x.rows {
-		if f := x.entering[i]; i != leave && f != 0 {
-			row := x.inverse[i]
+	s.basic[leave] *= scale
+	for i := range s.rows {
+		if f := s.entering[i]; i != leave && f != 0 {
+			row := s.inverse[i]
 			for k, p := range pivot {
 				if p != 0 {
 					row[k] -= f * p
 				}
 			}
-			x.basic[i] = max(0, x.basic[i]-f*x.basic[leave])
+			s.basic[i] = max(0, s.basic[i]-f*s.basic[leave])
 		}
 	}
 	for k, p := range pivot {
-		x.dual[k] += gain * p
+		s.dual[k] += gain * p
 	}
-	x.value += gain * x.basic[leave]
-	x.basis[leave] = at
+	s.value += gain * s.basic[leave]
+	s.basis[leave] = at
 	if at < 0 {
-		x.basis[leave] = at + 1
+		s.basis[leave] = at + 1
 	}
-	x.pivots++
+	s.pivots++
 	return true
 }
 
-// expressInBasis stores column at, expressed in the current basis, in x.entering and returns the
+// expressInBasis stores column at, expressed in the current basis, in s.entering and returns the
 // column's reduced cost.
-func (x *simplexSolver) expressInBasis(at int) float64 {
+func (s *simplexSolver) expressInBasis(at int) float64 {
 	if at < 0 {
 		row := -at - 2
-		for i := range x.rows {
-			x.entering[i] = x.inverse[i][row]
+		for i := range s.rows {
+			s.entering[i] = s.inverse[i][row]
 		}
-		return -x.dual[row]
+		return -s.dual[row]
 	}
-	c := &x.pool[at]
-	for i := range x.rows {
+	c := &s.pool[at]
+	for i := range s.rows {
 		sum := 0.0
 		for k, row := range c.rows {
-			sum += x.inverse[i][row] * c.uses[k]
+			sum += s.inverse[i][row] * c.uses[k]
 		}
-		x.entering[i] = sum
+		s.entering[i] = sum
 	}
-	return x.reducedCost(c)
+	return s.reducedCost(c)
 }
 
 // pickLeavingRow performs the ratio test and returns the row that leaves the basis, or -1.
-func (x *simplexSolver) pickLeavingRow() int {
+func (s *simplexSolver) pickLeavingRow() int {
 	leave, lowest := -1, math.Inf(1)
-	for i := range x.rows {
-		if x.entering[i] <= minPivot {
+	for i := range s.rows {
+		if s.entering[i] <= minPivot {
 			continue
 		}
-		ratio := x.basic[i] / x.entering[i]
+		ratio := s.basic[i] / s.entering[i]
 		tied := leave >= 0 && math.Abs(ratio-lowest) <= ratioTieTolerance*(1+math.Abs(lowest))
-		if leave < 0 || (!tied && ratio < lowest) || (tied && x.lexLess(i, leave)) {
+		if leave < 0 || (!tied && ratio < lowest) || (tied && s.lexLess(i, leave)) {
 			leave, lowest = i, ratio
 		}
 	}
@@ -149,10 +149,10 @@ func (x *simplexSolver) pickLeavingRow() int {
 
 // lexLess reports whether row i of the inverse is lexicographically less than row j, after dividing
 // each row by its pivot element.
-func (x *simplexSolver) lexLess(i, j int) bool {
-	a, b := x.inverse[i], x.inverse[j]
-	for k := range x.rows {
-		p, q := a[k]/x.entering[i], b[k]/x.entering[j]
+func (s *simplexSolver) lexLess(i, j int) bool {
+	a, b := s.inverse[i], s.inverse[j]
+	for k := range s.rows {
+		p, q := a[k]/s.entering[i], b[k]/s.entering[j]
 		if p != q {
 			return p < q
 		}
