@@ -88,22 +88,22 @@ func newConstants(t *testing.T) *constants {
 }
 
 // Import returns a package of this module, or an empty package for any other path.
-func (p *constants) Import(path string) (*types.Package, error) {
-	if p.known[path] == nil {
-		p.known[path] = types.NewPackage(path, path[strings.LastIndex(path, "/")+1:])
-		p.known[path].MarkComplete()
+func (cn *constants) Import(path string) (*types.Package, error) {
+	if cn.known[path] == nil {
+		cn.known[path] = types.NewPackage(path, path[strings.LastIndex(path, "/")+1:])
+		cn.known[path].MarkComplete()
 		if path != module+"/proto/llmos/v1" {
-			conf := types.Config{IgnoreFuncBodies: true, FakeImportC: true, Importer: p, Error: func(error) {}} // external declarations are missing
-			p.known[path], _ = conf.Check(path, fset, p.files[path], nil)
+			conf := types.Config{IgnoreFuncBodies: true, FakeImportC: true, Importer: cn, Error: func(error) {}} // external declarations are missing
+			cn.known[path], _ = conf.Check(path, fset, cn.files[path], nil)
 		}
 	}
-	return p.known[path], nil
+	return cn.known[path], nil
 }
 
 // value returns the value of the constant DIRECTORY.NAME. A duration is in milliseconds.
-func (p *constants) value(t *testing.T, name string) int64 {
+func (cn *constants) value(t *testing.T, name string) int64 {
 	dot := strings.LastIndex(name, ".")
-	pkg, _ := p.Import(module + "/" + name[:dot])
+	pkg, _ := cn.Import(module + "/" + name[:dot])
 	c, ok := pkg.Scope().Lookup(name[dot+1:]).(*types.Const)
 	if !ok {
 		t.Errorf("there is no constant %s", name)

@@ -58,41 +58,41 @@ func newChecker(c *rig.Cluster, cl *client.Client, e *journal, l *workload) *che
 
 // checkAll runs every check and returns the violations in check order. damaged contains the digests
 // of the content in which a bit was flipped.
-func (j *checker) checkAll(ctx context.Context, r *report, damaged map[string]bool) []string {
+func (c *checker) checkAll(ctx context.Context, r *report, damaged map[string]bool) []string {
 	var out []string
-	jobs, err := j.listJobs(ctx)
+	jobs, err := c.listJobs(ctx)
 	if err != nil {
 		return []string{"list the jobs: " + err.Error()}
 	}
 	r.Jobs = len(jobs)
-	lines, err := j.journal.entries()
+	lines, err := c.journal.entries()
 	if err != nil {
 		return []string{"read what the tasks wrote: " + err.Error()}
 	}
-	out = append(out, j.checkSubmits(jobs)...)
-	out = append(out, j.checkTasks(jobs, lines, r)...)
-	out = append(out, j.checkScheduling(jobs, lines, r)...)
-	out = append(out, j.checkResourceFaults(jobs, lines)...)
+	out = append(out, c.checkSubmits(jobs)...)
+	out = append(out, c.checkTasks(jobs, lines, r)...)
+	out = append(out, c.checkScheduling(jobs, lines, r)...)
+	out = append(out, c.checkResourceFaults(jobs, lines)...)
 	out = append(out, checkTrainingJobs(jobs, lines, r)...)
-	out = append(out, checkResumedSteps(j.load.replicated, lines, damaged)...)
-	out = append(out, checkLinearizability(slices.Concat(j.load.history, j.load.reads))...)
-	broken, err := j.checkEvents(ctx, jobs, r)
+	out = append(out, checkResumedSteps(c.load.replicated, lines, damaged)...)
+	out = append(out, checkLinearizability(slices.Concat(c.load.history, c.load.reads))...)
+	broken, err := c.checkEvents(ctx, jobs, r)
 	out = append(out, broken...)
 	if err != nil {
 		out = append(out, "read the jobs' events: "+err.Error())
 	}
-	out = append(out, j.checkAllocations(ctx)...)
-	out = append(out, j.checkStateHashes(ctx)...)
-	out = append(out, j.checkOrphans(ctx)...)
-	out = append(out, j.checkKeyRotation(ctx)...)
+	out = append(out, c.checkAllocations(ctx)...)
+	out = append(out, c.checkStateHashes(ctx)...)
+	out = append(out, c.checkOrphans(ctx)...)
+	out = append(out, c.checkKeyRotation(ctx)...)
 	return out
 }
 
 // listJobs returns all jobs by ID, including finished jobs.
-func (j *checker) listJobs(ctx context.Context) (map[string]*pb.JobView, error) {
+func (c *checker) listJobs(ctx context.Context) (map[string]*pb.JobView, error) {
 	out, after := map[string]*pb.JobView{}, ""
 	for {
-		page, err := j.client.ListJobs(ctx, &pb.ListJobsRequest{All: true, After: after, Limit: 500})
+		page, err := c.client.ListJobs(ctx, &pb.ListJobsRequest{All: true, After: after, Limit: 500})
 		if err != nil {
 			return nil, err
 		}
@@ -109,7 +109,7 @@ func (j *checker) listJobs(ctx context.Context) (map[string]*pb.JobView, error) 
 // checkEvents reads the events of restarted and preempted jobs and returns any forbidden
 // preemptions. It also counts restarted jobs and tasks that were lost with their node. A run
 // without lost tasks has not tested the most important recovery path.
-func (j *checker) checkEvents(ctx context.Context, jobs map[string]*pb.JobView, r *report) (out []string, err error) {
+func (c *checker) checkEvents(ctx context.Context, jobs map[string]*pb.JobView, r *report) (out []string, err error) {
 	for id, view := range jobs {
 		if view.Job.Epoch < 2 && view.Job.Preemptions == 0 {
 			continue
@@ -117,7 +117,7 @@ func (j *checker) checkEvents(ctx context.Context, jobs map[string]*pb.JobView, 
 		if view.Job.Epoch > 1 {
 			r.JobsRestarted++
 		}
-		whole, err := j.client.GetJob(ctx, &pb.GetJobRequest{JobId: id})
+		whole, err := c.client.GetJob(ctx, &pb.GetJobRequest{JobId: id})
 		if err != nil {
 			return out, err
 		}
@@ -133,7 +133,7 @@ func (j *checker) checkEvents(ctx context.Context, jobs map[string]*pb.JobView, 
 
 // checkSubmits verifies that each acknowledged submission created exactly one job, that each
 // submission with an unknown outcome created at most one, and that no other jobs exist.
-func (j *checker) checkSubmits(jobs map[string]*pb.JobView) []string {
+func (c *checker) checkSubmits(jobs map[string]*pb.JobView) []string {
 	var out []string
 	byRequest := map[string][]string{}
 	for id, view := range jobs {
@@ -143,7 +143,7 @@ func (j *checker) checkSubmits(jobs map[string]*pb.JobView) []string {
 		byRequest[view.Job.RequestId] = append(byRequest[view.Job.RequestId], id)
 	}
 	known := map[string]bool{}
-	for _, o := range j.load.history {
+	for _, o := range c.load.history {
 		if o.kind != "submit" {
 			continue
 		}
@@ -173,7 +173,7 @@ func (j *checker) checkSubmits(jobs map[string]*pb.JobView) []string {
 // checkTasks verifies that no two live tasks held the same device and that each rank started at
 // most once per attempt. In a successful job, every rank of the last attempt must have started and
 // ended.
-func (j *checker) checkTasks(jobs map[string]*pb.JobView, lines []journalEntry, r *report) []string {
+func (c *checker) checkTasks(jobs map[string]*pb.JobView, lines []journalEntry, r *report) []string {
 	var out []string
 	started, ended := map[string]int{}, map[string]int{}
 	for _, l := range lines {
@@ -211,8 +211,8 @@ func (j *checker) checkTasks(jobs map[string]*pb.JobView, lines []journalEntry, 
 }
 
 // checkAllocations verifies that no resources remain allocated after all jobs have finished.
-func (j *checker) checkAllocations(ctx context.Context) []string {
-	nodes, err := j.client.ListNodes(ctx, &pb.ListNodesRequest{})
+func (c *checker) checkAllocations(ctx context.Context) []string {
+	nodes, err := c.client.ListNodes(ctx, &pb.ListNodesRequest{})
 	if err != nil {
 		return []string{"list the nodes: " + err.Error()}
 	}
@@ -233,10 +233,10 @@ func (j *checker) checkAllocations(ctx context.Context) []string {
 
 // checkStateHashes verifies that all servers have the same state at the same index and report no
 // invariant violation.
-func (j *checker) checkStateHashes(ctx context.Context) []string {
+func (c *checker) checkStateHashes(ctx context.Context) []string {
 	last := "the servers never stood at one index"
 	for ctx.Err() == nil {
-		statuses, err := j.cluster.LocalStatuses(ctx)
+		statuses, err := c.cluster.LocalStatuses(ctx)
 		if err != nil {
 			last = err.Error()
 			_ = ctxtime.Sleep(ctx, 100*time.Millisecond)
@@ -265,9 +265,9 @@ func (j *checker) checkStateHashes(ctx context.Context) []string {
 }
 
 // checkOrphans verifies that no task process is left. The agents' own helper processes may remain.
-func (j *checker) checkOrphans(ctx context.Context) []string {
+func (c *checker) checkOrphans(ctx context.Context) []string {
 	for {
-		left := j.cluster.TaskProcesses()
+		left := c.cluster.TaskProcesses()
 		if len(left) == 0 {
 			return nil
 		}

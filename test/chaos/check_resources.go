@@ -11,7 +11,7 @@ import (
 // checkResourceFaults verifies the handling of full disks, memory exhaustion and agent restarts. A
 // job that overuses a resource must fail with the expected reason, and no other job may fail unless
 // its program does. Every task must be in the same cgroup hierarchies, so that all limits apply.
-func (j *checker) checkResourceFaults(jobs map[string]*pb.JobView, lines []journalEntry) (out []string) {
+func (c *checker) checkResourceFaults(jobs map[string]*pb.JobView, lines []journalEntry) (out []string) {
 	byRequest := map[string]*pb.Job{}
 	for _, view := range jobs {
 		if view.Job.Parent == "" {
@@ -19,7 +19,7 @@ func (j *checker) checkResourceFaults(jobs map[string]*pb.JobView, lines []journ
 		}
 	}
 	guilty := map[string]bool{}
-	for _, o := range j.load.history {
+	for _, o := range c.load.history {
 		job := byRequest[o.request]
 		if o.kind != "submit" || o.wantFailure == "" || job == nil {
 			continue

@@ -10,7 +10,7 @@ import (
 )
 
 // checkScheduling verifies the scheduler's guarantees for every job. All jobs must have finished.
-func (j *checker) checkScheduling(jobs map[string]*pb.JobView, lines []journalEntry, r *report) []string {
+func (c *checker) checkScheduling(jobs map[string]*pb.JobView, lines []journalEntry, r *report) []string {
 	var out []string
 	for id, view := range jobs {
 		job := view.Job

@@ -87,22 +87,22 @@ func newInjector(c *rig.Cluster, n *network, l *workload, rng *rand.Rand, kinds 
 	return &injector{cluster: c, net: n, load: l, rng: rng, counts: map[string]int{}, damaged: map[string]bool{}, kinds: kinds}
 }
 
-func (b *injector) addViolation(format string, args ...any) {
-	b.violations = append(b.violations, fmt.Sprintf(format, args...))
+func (in *injector) addViolation(format string, args ...any) {
+	in.violations = append(in.violations, fmt.Sprintf(format, args...))
 }
 
 // nextRequestID returns a new request ID for a job that a fault submits.
-func (b *injector) nextRequestID() string {
-	b.requests++
-	return fmt.Sprintf("chaos-%d-fault-%d", b.load.seed, b.requests)
+func (in *injector) nextRequestID() string {
+	in.requests++
+	return fmt.Sprintf("chaos-%d-fault-%d", in.load.seed, in.requests)
 }
 
 // checkAlive records a violation for each process that is not running, and restarts the process.
 // Between faults, a stopped process must have exited on its own.
-func (b *injector) checkAlive(after string) {
-	for _, p := range slices.Concat(b.cluster.Servers, b.cluster.Agents) {
+func (in *injector) checkAlive(after string) {
+	for _, p := range slices.Concat(in.cluster.Servers, in.cluster.Agents) {
 		if p.Pid() == 0 {
-			b.addViolation("%s ended by itself after %s: %s", p.Name, after, p.LogTail())
+			in.addViolation("%s ended by itself after %s: %s", p.Name, after, p.LogTail())
 			if err := p.Start(); err != nil {
 				fmt.Println("chaos: start again:", err)
 			}
@@ -112,60 +112,60 @@ func (b *injector) checkAlive(after string) {
 
 // run injects and heals faults in rounds. It returns at the end of a round, once the given duration
 // has passed and the given minimum number of rounds is complete.
-func (b *injector) run(ctx context.Context, long time.Duration, least int) {
+func (in *injector) run(ctx context.Context, long time.Duration, least int) {
 	rounds := 0
-	for end := time.Now().Add(long); ctx.Err() == nil && (time.Now().Before(end) || len(b.remaining) > 0 || rounds < least); {
-		if len(b.remaining) == 0 {
+	for end := time.Now().Add(long); ctx.Err() == nil && (time.Now().Before(end) || len(in.remaining) > 0 || rounds < least); {
+		if len(in.remaining) == 0 {
 			rounds++
 		}
-		kind := b.next()
-		mend, err := kind.inject(b)
+		kind := in.next()
+		mend, err := kind.inject(in)
 		if err != nil {
 			fmt.Printf("chaos: %s: %v\n", kind.name, err)
-			b.remaining = append(b.remaining, kind)
+			in.remaining = append(in.remaining, kind)
 			_ = ctxtime.Sleep(ctx, minPause)
 			continue
 		}
-		b.counts[kind.name]++
-		_ = ctxtime.Sleep(ctx, b.randomDuration(minFaultDuration, cmp.Or(kind.maxDuration, maxFaultDuration)))
+		in.counts[kind.name]++
+		_ = ctxtime.Sleep(ctx, in.randomDuration(minFaultDuration, cmp.Or(kind.maxDuration, maxFaultDuration)))
 		if err := mend(); err != nil {
 			fmt.Printf("chaos: mend %s: %v\n", kind.name, err)
 		}
-		_ = ctxtime.Sleep(ctx, b.randomDuration(minPause, maxPause))
-		b.checkAlive(kind.name)
+		_ = ctxtime.Sleep(ctx, in.randomDuration(minPause, maxPause))
+		in.checkAlive(kind.name)
 	}
 }
 
 // next draws a kind without replacement, so that all kinds occur equally often.
-func (b *injector) next() faultKind {
-	if len(b.remaining) == 0 {
-		b.remaining = append(b.remaining, b.kinds...)
-		b.rng.Shuffle(len(b.remaining), func(i, j int) { b.remaining[i], b.remaining[j] = b.remaining[j], b.remaining[i] })
+func (in *injector) next() faultKind {
+	if len(in.remaining) == 0 {
+		in.remaining = append(in.remaining, in.kinds...)
+		in.rng.Shuffle(len(in.remaining), func(i, j int) { in.remaining[i], in.remaining[j] = in.remaining[j], in.remaining[i] })
 	}
-	kind := b.remaining[0]
-	b.remaining = b.remaining[1:]
+	kind := in.remaining[0]
+	in.remaining = in.remaining[1:]
 	return kind
 }
 
-func (b *injector) randomDuration(lo, hi time.Duration) time.Duration {
-	return lo + time.Duration(b.rng.Int64N(int64(hi-lo)))
+func (in *injector) randomDuration(lo, hi time.Duration) time.Duration {
+	return lo + time.Duration(in.rng.Int64N(int64(hi-lo)))
 }
 
-func (b *injector) randomServer() *rig.Process { return b.cluster.Servers[b.rng.IntN(servers)] }
-func (b *injector) randomAgent() *rig.Process  { return b.cluster.Agents[b.rng.IntN(agents)] }
+func (in *injector) randomServer() *rig.Process { return in.cluster.Servers[in.rng.IntN(servers)] }
+func (in *injector) randomAgent() *rig.Process  { return in.cluster.Agents[in.rng.IntN(agents)] }
 
 // leader returns the current leader, or nil if the leader is unknown.
-func (b *injector) leader() *rig.Process {
+func (in *injector) leader() *rig.Process {
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Second)
 	defer cancel()
-	p, err := b.cluster.Leader(ctx)
+	p, err := in.cluster.Leader(ctx)
 	if err != nil {
 		return nil
 	}
 	return p
 }
 
-func (b *injector) kill(p *rig.Process) (func() error, error) {
+func (in *injector) kill(p *rig.Process) (func() error, error) {
 	if p == nil {
 		return nil, fmt.Errorf("no leader to break")
 	}
@@ -173,45 +173,45 @@ func (b *injector) kill(p *rig.Process) (func() error, error) {
 	return p.Start, nil
 }
 
-func (b *injector) restart(p *rig.Process) (func() error, error) {
+func (in *injector) restart(p *rig.Process) (func() error, error) {
 	p.Stop(5 * time.Second)
 	return p.Start, nil
 }
 
-func (b *injector) pause(p *rig.Process) (func() error, error) {
+func (in *injector) pause(p *rig.Process) (func() error, error) {
 	if err := p.Signal(syscall.SIGSTOP); err != nil {
 		return nil, err
 	}
 	return func() error { return p.Signal(syscall.SIGCONT) }, nil
 }
 
-func (b *injector) loseHost(p *rig.Process) (func() error, error) {
+func (in *injector) loseHost(p *rig.Process) (func() error, error) {
 	p.KillHost()
 	return p.Start, nil
 }
 
 // isolate partitions a server from all other servers and agents in both directions. Clients can
 // still reach the server.
-func (b *injector) isolate(p *rig.Process) (func() error, error) {
+func (in *injector) isolate(p *rig.Process) (func() error, error) {
 	if p == nil {
 		return nil, fmt.Errorf("no leader to break")
 	}
 	var cuts [][2]string
-	mine := b.hostNameOf(p)
-	for _, other := range b.hostNames() {
+	mine := in.hostNameOf(p)
+	for _, other := range in.hostNames() {
 		if other != mine {
 			cuts = append(cuts, [2]string{mine, other}, [2]string{other, mine})
 		}
 	}
-	return b.net.heal, b.net.cut(cuts...)
+	return in.net.heal, in.net.cut(cuts...)
 }
 
 // partitionOneWay drops the packets that one server sends to the other servers. The server still
 // receives their packets.
-func (b *injector) partitionOneWay() (func() error, error) {
-	from := hostName("server", b.rng.IntN(servers))
-	if leader := b.leader(); leader != nil && b.rng.IntN(2) == 0 {
-		from = b.hostNameOf(leader)
+func (in *injector) partitionOneWay() (func() error, error) {
+	from := hostName("server", in.rng.IntN(servers))
+	if leader := in.leader(); leader != nil && in.rng.IntN(2) == 0 {
+		from = in.hostNameOf(leader)
 	}
 	var cuts [][2]string
 	for i := range servers {
@@ -219,10 +219,10 @@ func (b *injector) partitionOneWay() (func() error, error) {
 			cuts = append(cuts, [2]string{from, to})
 		}
 	}
-	return b.net.heal, b.net.cut(cuts...)
+	return in.net.heal, in.net.cut(cuts...)
 }
 
-func (b *injector) hostNames() []string {
+func (in *injector) hostNames() []string {
 	var out []string
 	for i := range servers {
 		out = append(out, hostName("server", i))
@@ -233,13 +233,13 @@ func (b *injector) hostNames() []string {
 	return out
 }
 
-func (b *injector) hostNameOf(p *rig.Process) string {
-	for i, s := range b.cluster.Servers {
+func (in *injector) hostNameOf(p *rig.Process) string {
+	for i, s := range in.cluster.Servers {
 		if s == p {
 			return hostName("server", i)
 		}
 	}
-	for i, a := range b.cluster.Agents {
+	for i, a := range in.cluster.Agents {
 		if a == p {
 			return hostName("agent", i)
 		}
@@ -248,13 +248,13 @@ func (b *injector) hostNameOf(p *rig.Process) string {
 }
 
 // healAll removes all partitions, resumes paused processes and restarts stopped processes.
-func (b *injector) healAll() {
-	if b.net.isolated {
-		if err := b.net.heal(); err != nil {
+func (in *injector) healAll() {
+	if in.net.isolated {
+		if err := in.net.heal(); err != nil {
 			fmt.Println("chaos: heal:", err)
 		}
 	}
-	for _, p := range append(append([]*rig.Process{}, b.cluster.Servers...), b.cluster.Agents...) {
+	for _, p := range append(append([]*rig.Process{}, in.cluster.Servers...), in.cluster.Agents...) {
 		_ = p.Signal(syscall.SIGCONT)
 		if p.Pid() == 0 {
 			if err := p.Start(); err != nil {

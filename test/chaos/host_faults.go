@@ -48,9 +48,9 @@ func canEnforceLimits() bool {
 
 // fillDisk fills an agent's disk, either with an unrelated file or by running a task. In the first
 // case it sometimes also kills the agent and restarts it on the full disk.
-func (b *injector) fillDisk(p *rig.Process) (func() error, error) {
-	if b.rng.IntN(3) == 0 {
-		b.load.submit(context.Background(), b.nextRequestID(), b.load.hogSpec(p.Name, "disk", 0), "")
+func (in *injector) fillDisk(p *rig.Process) (func() error, error) {
+	if in.rng.IntN(3) == 0 {
+		in.load.submit(context.Background(), in.nextRequestID(), in.load.hogSpec(p.Name, "disk", 0), "")
 		return noopHeal, nil
 	}
 	file := filepath.Join(p.DataDir, "filler")
@@ -58,7 +58,7 @@ func (b *injector) fillDisk(p *rig.Process) (func() error, error) {
 	if err := fillDiskWith(file); err != nil {
 		return nil, errors.Join(err, free())
 	}
-	if b.rng.IntN(2) == 0 {
+	if in.rng.IntN(2) == 0 {
 		p.Kill()
 		if err := p.Start(); err != nil {
 			return nil, errors.Join(err, free())
@@ -69,13 +69,13 @@ func (b *injector) fillDisk(p *rig.Process) (func() error, error) {
 
 // exhaustMemory submits a task that exceeds its memory limit, or a task without a limit that
 // exceeds the memory available on the host.
-func (b *injector) exhaustMemory(p *rig.Process) (func() error, error) {
-	hog, ends := b.load.hogSpec(p.Name, "memory", hostMemory/4*5), "OOM killed: it names no memory limit"
-	if b.rng.IntN(2) == 0 {
-		hog, ends = b.load.hogSpec(p.Name, "memory", 2*hogMemory), "OOM killed: 64 MiB limit"
+func (in *injector) exhaustMemory(p *rig.Process) (func() error, error) {
+	hog, ends := in.load.hogSpec(p.Name, "memory", hostMemory/4*5), "OOM killed: it names no memory limit"
+	if in.rng.IntN(2) == 0 {
+		hog, ends = in.load.hogSpec(p.Name, "memory", 2*hogMemory), "OOM killed: 64 MiB limit"
 		hog.Roles[0].Resources.MemoryBytes = hogMemory
 	}
-	b.load.submit(context.Background(), b.nextRequestID(), hog, ends)
+	in.load.submit(context.Background(), in.nextRequestID(), hog, ends)
 	return noopHeal, nil
 }
 
@@ -84,8 +84,8 @@ func noopHeal() error { return nil }
 // restartDuringTaskStart stops or kills an agent while it is preparing a task, and restarts the
 // agent. A second agent may be paused meanwhile, so that a gang that spans both is ready on one
 // node and waits for the other.
-func (b *injector) restartDuringTaskStart(p *rig.Process) (func() error, error) {
-	other := b.randomAgent()
+func (in *injector) restartDuringTaskStart(p *rig.Process) (func() error, error) {
+	other := in.randomAgent()
 	if other != p {
 		if err := other.Signal(syscall.SIGSTOP); err != nil {
 			return nil, err
@@ -97,12 +97,12 @@ func (b *injector) restartDuringTaskStart(p *rig.Process) (func() error, error) 
 		}
 		return other.Signal(syscall.SIGCONT)
 	}
-	b.load.submit(context.Background(), b.nextRequestID(), b.load.gangSpec(), "")
+	in.load.submit(context.Background(), in.nextRequestID(), in.load.gangSpec(), "")
 	tasks := filepath.Join(p.DataDir, "tasks")
 	if !rig.AwaitChange(tasks, maxLongFaultDuration, func() bool { return hasStartingTask(tasks) }) {
 		return nil, errors.Join(errors.New("no task got ready"), goOn())
 	}
-	if b.rng.IntN(2) == 0 {
+	if in.rng.IntN(2) == 0 {
 		p.Kill()
 	} else {
 		p.Stop(maxFaultDuration)
@@ -150,11 +150,11 @@ exec "$@"`
 // cloneHost starts an agent on another host from a copy of p's data directory, as happens when
 // hosts boot from the same disk image. The clone must exit with an error that explains the cause,
 // and the original agent must keep running.
-func (b *injector) cloneHost(p *rig.Process) (func() error, error) {
-	if err := b.waitNodeReady(p.Name); err != nil {
+func (in *injector) cloneHost(p *rig.Process) (func() error, error) {
+	if err := in.waitNodeReady(p.Name); err != nil {
 		return nil, err
 	}
-	dir, err := os.MkdirTemp(b.cluster.Dir, "copied-")
+	dir, err := os.MkdirTemp(in.cluster.Dir, "copied-")
 	if err != nil {
 		return nil, err
 	}
@@ -164,10 +164,10 @@ func (b *injector) cloneHost(p *rig.Process) (func() error, error) {
 		return nil, errors.Join(fmt.Errorf("copy %s: %s", p.DataDir, said), os.RemoveAll(dir))
 	}
 	machine := ""
-	if b.rng.IntN(2) == 0 {
+	if in.rng.IntN(2) == 0 {
 		machine = "0123456789abcdef0123456789abcdef"
 	}
-	under := append(b.net.sparePrefix(), "unshare", "--fork", "--pid", "--mount", "--uts", "--mount-proc", "--kill-child", "sh", "-c", cloneHostScript, "sh",
+	under := append(in.net.sparePrefix(), "unshare", "--fork", "--pid", "--mount", "--uts", "--mount-proc", "--kill-child", "sh", "-c", cloneHostScript, "sh",
 		dir, filepath.Join(dir, "data"), p.DataDir, machine)
 	twin := p.CloneOnHost("copied", spareIP+":7300", under)
 	if err := twin.Start(); err != nil {
@@ -178,7 +178,7 @@ func (b *injector) cloneHost(p *rig.Process) (func() error, error) {
 		code, ended := waitForCloneExit(twin, func() bool { return caRotated(filepath.Join(dir, "data"), p.DataDir) })
 		twin.Kill()
 		if words := twin.LogTail(); !logShowsRejection(words) && (!ended || code == 0 || !strings.Contains(words, "host copied")) {
-			b.addViolation("a copy of %s on another host did not end with its sentence (ended: %t, exit %d): %s", p.Name, ended, code, words)
+			in.addViolation("a copy of %s on another host did not end with its sentence (ended: %t, exit %d): %s", p.Name, ended, code, words)
 		}
 		return nil
 	}, nil
@@ -209,11 +209,11 @@ func caRotated(copied, first string) bool {
 
 // waitNodeReady waits until the named node is ready. This ensures that the servers treat the clone,
 // which connects second, as the duplicate.
-func (b *injector) waitNodeReady(name string) error {
+func (in *injector) waitNodeReady(name string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), nodeReadyTimeout)
 	defer cancel()
 	for ctx.Err() == nil {
-		nodes, err := b.load.client.ListNodes(ctx, &pb.ListNodesRequest{})
+		nodes, err := in.load.client.ListNodes(ctx, &pb.ListNodesRequest{})
 		for _, n := range nodes.GetNodes() {
 			if err == nil && n.Node.Name == name && n.Node.State == pb.NodeState_NODE_STATE_READY {
 				return nil

@@ -31,9 +31,9 @@ type jobState struct {
 }
 
 // runReader reads recently used jobs through api until ctx is done.
-func (l *workload) runReader(ctx context.Context, api pb.ClusterServiceClient, rng *rand.Rand) {
+func (w *workload) runReader(ctx context.Context, api pb.ClusterServiceClient, rng *rand.Rand) {
 	for ctxtime.Sleep(ctx, readInterval) == nil {
-		o := op{kind: "get", job: l.recentJob(rng), calledAt: time.Now()}
+		o := op{kind: "get", job: w.recentJob(rng), calledAt: time.Now()}
 		if o.job == "" {
 			continue
 		}
@@ -46,19 +46,19 @@ func (l *workload) runReader(ctx context.Context, api pb.ClusterServiceClient, r
 		job := view.GetJob()
 		o.read = jobState{exists: err == nil, stopped: job.GetStopRequested(), finished: job.GetFinishedMs() != 0, epoch: job.GetEpoch()}
 		o.returnedAt = time.Now()
-		l.mu.Lock()
-		l.reads = append(l.reads, o)
-		l.mu.Unlock()
+		w.mu.Lock()
+		w.reads = append(w.reads, o)
+		w.mu.Unlock()
 	}
 }
 
-func (l *workload) recentJob(rng *rand.Rand) string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if len(l.history) == 0 {
+func (w *workload) recentJob(rng *rand.Rand) string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if len(w.history) == 0 {
 		return ""
 	}
-	return l.history[len(l.history)-1-rng.IntN(min(recentOps, len(l.history)))].job
+	return w.history[len(w.history)-1-rng.IntN(min(recentOps, len(w.history)))].job
 }
 
 // stepJob is the sequential model of one job. Between operations, the cluster may start attempts

@@ -17,18 +17,18 @@ const (
 
 // runOperator simulates a cluster operator until ctx is done. It changes the scheduler policy and
 // the queue tree, and drains one node at a time.
-func (l *workload) runOperator(ctx context.Context, rng *rand.Rand) {
+func (w *workload) runOperator(ctx context.Context, rng *rand.Rand) {
 	drained := ""
 	for ctx.Err() == nil {
 		switch rng.IntN(3) {
 		case 0:
-			l.runOp(ctx, "policy", func(ctx context.Context) error { return l.setPolicy(ctx, randomPolicy(rng)) })
+			w.runOp(ctx, "policy", func(ctx context.Context) error { return w.setPolicy(ctx, randomPolicy(rng)) })
 		case 1:
 			lend, weight := int64(rng.IntN(5)*1000-1), int32(1+rng.IntN(5))
-			l.runOp(ctx, "queues", func(ctx context.Context) error { return l.setQueues(ctx, queueTree(lend, weight)) })
+			w.runOp(ctx, "queues", func(ctx context.Context) error { return w.setQueues(ctx, queueTree(lend, weight)) })
 		case 2:
-			l.runOp(ctx, "drain", func(ctx context.Context) (err error) {
-				drained, err = l.toggleDrain(ctx, drained, rng)
+			w.runOp(ctx, "drain", func(ctx context.Context) (err error) {
+				drained, err = w.toggleDrain(ctx, drained, rng)
 				return err
 			})
 		}
@@ -37,60 +37,60 @@ func (l *workload) runOperator(ctx context.Context, rng *rand.Rand) {
 }
 
 // runOp runs an operator action and records the outcome.
-func (l *workload) runOp(ctx context.Context, kind string, act func(context.Context) error) {
+func (w *workload) runOp(ctx context.Context, kind string, act func(context.Context) error) {
 	opCtx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
 	o := op{kind: kind}
 	o.outcome, o.err = classifyOutcome(act(opCtx))
-	l.record(o)
+	w.record(o)
 }
 
-func (l *workload) setPolicy(ctx context.Context, config *pb.SchedulerConfig) error {
-	_, err := l.api().SetSchedulerConfig(ctx, &pb.SetSchedulerConfigRequest{Config: config})
+func (w *workload) setPolicy(ctx context.Context, config *pb.SchedulerConfig) error {
+	_, err := w.api().SetSchedulerConfig(ctx, &pb.SetSchedulerConfigRequest{Config: config})
 	return err
 }
 
-func (l *workload) setQueues(ctx context.Context, queues []*pb.Queue) error {
-	_, err := l.api().SetQueues(ctx, &pb.SetQueuesRequest{Queues: queues})
+func (w *workload) setQueues(ctx context.Context, queues []*pb.Queue) error {
+	_, err := w.api().SetQueues(ctx, &pb.SetQueuesRequest{Queues: queues})
 	return err
 }
 
 // toggleDrain undrains the drained node, or drains a random node if drained is empty. A drain
 // either only blocks new work or also stops running work after a delay. toggleDrain returns the ID
 // of the node that may be drained afterwards.
-func (l *workload) toggleDrain(ctx context.Context, drained string, rng *rand.Rand) (string, error) {
+func (w *workload) toggleDrain(ctx context.Context, drained string, rng *rand.Rand) (string, error) {
 	if drained != "" {
-		_, err := l.api().DrainNode(ctx, &pb.DrainNodeRequest{NodeId: drained, Undo: true})
+		_, err := w.api().DrainNode(ctx, &pb.DrainNodeRequest{NodeId: drained, Undo: true})
 		if err != nil {
 			return drained, err
 		}
 		return "", nil
 	}
-	nodes, err := l.client.ListNodes(ctx, &pb.ListNodesRequest{})
+	nodes, err := w.client.ListNodes(ctx, &pb.ListNodesRequest{})
 	if err != nil || len(nodes.Nodes) == 0 {
 		return "", err
 	}
 	id := nodes.Nodes[rng.IntN(len(nodes.Nodes))].Node.Id
 	// The drain may succeed even if the response is lost, so return the ID for the next call to
 	// undo.
-	_, err = l.api().DrainNode(ctx, &pb.DrainNodeRequest{NodeId: id, StopAfterMs: int64(rng.IntN(2) * 300), Reason: "chaos"})
+	_, err = w.api().DrainNode(ctx, &pb.DrainNodeRequest{NodeId: id, StopAfterMs: int64(rng.IntN(2) * 300), Reason: "chaos"})
 	return id, err
 }
 
 // prepare sets the initial queue tree and scheduler policy.
-func (l *workload) prepare(ctx context.Context) error {
-	if err := l.setQueues(ctx, queueTree(-1, 1)); err != nil {
+func (w *workload) prepare(ctx context.Context) error {
+	if err := w.setQueues(ctx, queueTree(-1, 1)); err != nil {
 		return fmt.Errorf("make the queues: %w", err)
 	}
-	if err := l.setPolicy(ctx, &pb.SchedulerConfig{HoldAfterMs: holdAfterMS, MinRunMs: 1, ElasticEveryMs: elasticEveryMS, ClaimMs: claimMS}); err != nil {
+	if err := w.setPolicy(ctx, &pb.SchedulerConfig{HoldAfterMs: holdAfterMS, MinRunMs: 1, ElasticEveryMs: elasticEveryMS, ClaimMs: claimMS}); err != nil {
 		return fmt.Errorf("set the policy: %w", err)
 	}
 	return nil
 }
 
 // undrain undrains all nodes.
-func (l *workload) undrain(ctx context.Context) error {
-	nodes, err := l.client.ListNodes(ctx, &pb.ListNodesRequest{})
+func (w *workload) undrain(ctx context.Context) error {
+	nodes, err := w.client.ListNodes(ctx, &pb.ListNodesRequest{})
 	if err != nil {
 		return fmt.Errorf("list the nodes: %w", err)
 	}
@@ -98,7 +98,7 @@ func (l *workload) undrain(ctx context.Context) error {
 		if n.Node.Drain == nil {
 			continue
 		}
-		if _, err := l.api().DrainNode(ctx, &pb.DrainNodeRequest{NodeId: n.Node.Id, Undo: true}); err != nil {
+		if _, err := w.api().DrainNode(ctx, &pb.DrainNodeRequest{NodeId: n.Node.Id, Undo: true}); err != nil {
 			return fmt.Errorf("give node %s back to use: %w", n.Node.Name, err)
 		}
 	}

@@ -12,15 +12,15 @@ import (
 // rotateKeys starts a rotation of the gossip key or the CA. The rotation continues during the
 // following faults. A rotation that is still in progress also counts, because it has been exposed
 // to even more faults.
-func (b *injector) rotateKeys() (func() error, error) {
+func (in *injector) rotateKeys() (func() error, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), settleTimeout)
 	defer cancel()
 	key := "gossip"
-	if b.rng.IntN(2) == 0 {
+	if in.rng.IntN(2) == 0 {
 		key = "ca"
 	}
 	for {
-		_, err := b.cluster.Run(ctx, "keys", "rotate", key, "--keep", "0s")
+		_, err := in.cluster.Run(ctx, "keys", "rotate", key, "--keep", "0s")
 		switch {
 		case err == nil || strings.Contains(err.Error(), "is being rotated already"):
 			return noopHeal, nil
@@ -32,10 +32,10 @@ func (b *injector) rotateKeys() (func() error, error) {
 }
 
 // checkKeyRotation verifies that any key rotation completes once all members are running.
-func (j *checker) checkKeyRotation(ctx context.Context) []string {
+func (c *checker) checkKeyRotation(ctx context.Context) []string {
 	last := errors.New("nobody was asked")
 	for ctx.Err() == nil {
-		out, err := j.cluster.Run(ctx, "keys")
+		out, err := c.cluster.Run(ctx, "keys")
 		if err == nil && !strings.Contains(out, "being rotated") {
 			return nil
 		}

@@ -52,7 +52,7 @@ type taskParams struct {
 // randomSpec returns a random job. Most jobs are one short task. The others are gangs, long jobs,
 // failing jobs, elastic jobs, arrays, non-preemptible jobs, or jobs that depend on the client's
 // previous job.
-func (l *workload) randomSpec(rng *rand.Rand, before string) *pb.JobSpec {
+func (w *workload) randomSpec(rng *rand.Rand, before string) *pb.JobSpec {
 	s := taskParams{world: 1, gpus: int32(rng.IntN(2)), millis: 20 + rng.IntN(200)}
 	job := &pb.JobSpec{GenerateName: "chaos", Kind: pb.JobKind_JOB_KIND_BATCH, Priority: int32(10 + 20*rng.IntN(5)),
 		Retries: int32(rng.IntN(2)), LostAfterMs: lostAfterMS, RepairMs: repairMS}
@@ -78,14 +78,14 @@ func (l *workload) randomSpec(rng *rand.Rand, before string) *pb.JobSpec {
 	case 11:
 		job.NoPreempt, s.gpus, s.millis, job.Priority = true, 1, 500+rng.IntN(1000), 10
 	}
-	job.Roles = l.roleSpecs(s)
+	job.Roles = w.roleSpecs(s)
 	job.Roles[0].CountMin = countMin
 	return job
 }
 
-func (l *workload) roleSpecs(s taskParams, more ...string) []*pb.RoleSpec {
+func (w *workload) roleSpecs(s taskParams, more ...string) []*pb.RoleSpec {
 	return []*pb.RoleSpec{{Name: "worker", Count: s.world,
-		Command:   append([]string{l.self, "task", l.dir, strconv.Itoa(s.millis), strconv.Itoa(s.code)}, more...),
+		Command:   append([]string{w.self, "task", w.dir, strconv.Itoa(s.millis), strconv.Itoa(s.code)}, more...),
 		Resources: &pb.Resources{CpuMilli: 50, MemoryBytes: taskMemory, Gpus: s.gpus}, GraceMs: 1000}}
 }
 
@@ -93,16 +93,16 @@ func (l *workload) roleSpecs(s taskParams, more ...string) []*pb.RoleSpec {
 const taskMemory = 32 << 20
 
 // hogSpec returns a job that consumes the given number of bytes of "memory" or "disk" on a node.
-func (l *workload) hogSpec(node, what string, bytes int) *pb.JobSpec {
+func (w *workload) hogSpec(node, what string, bytes int) *pb.JobSpec {
 	job := &pb.JobSpec{GenerateName: "hog", Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 100, LostAfterMs: lostAfterMS,
-		Roles: l.roleSpecs(taskParams{world: 1, millis: 500}, what, strconv.Itoa(bytes))}
+		Roles: w.roleSpecs(taskParams{world: 1, millis: 500}, what, strconv.Itoa(bytes))}
 	job.Placement = &pb.PlacementSpec{Where: &pb.Expr{Expr: &pb.Expr_Match{Match: &pb.ExprMatch{Key: "node", Values: []string{node}}}}}
 	job.Roles[0].Resources.MemoryBytes = 0
 	return job
 }
 
 // gangSpec returns a gang of the maximum size.
-func (l *workload) gangSpec() *pb.JobSpec {
+func (w *workload) gangSpec() *pb.JobSpec {
 	return &pb.JobSpec{GenerateName: "gang", Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 100, LostAfterMs: lostAfterMS,
-		Roles: l.roleSpecs(taskParams{world: maxGangSize, gpus: 1, millis: 100})}
+		Roles: w.roleSpecs(taskParams{world: maxGangSize, gpus: 1, millis: 100})}
 }

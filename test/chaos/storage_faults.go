@@ -18,13 +18,13 @@ import (
 
 // cutPower kills the hosts of the given processes, and discards everything that the hosts had not
 // synced. The hosts come back with a new boot ID.
-func (b *injector) cutPower(hosts ...*rig.Process) (func() error, error) {
+func (in *injector) cutPower(hosts ...*rig.Process) (func() error, error) {
 	for _, p := range hosts {
 		p.KillHost()
 	}
 	for _, p := range hosts {
 		if err := errors.Join(discardUnsyncedWrites(p.DataDir), writeBootID(p.DataDir)); err != nil {
-			b.addViolation("could not cut the power of %s: %v", p.Name, err)
+			in.addViolation("could not cut the power of %s: %v", p.Name, err)
 		}
 	}
 	return func() (err error) {
@@ -46,9 +46,9 @@ func retryBriefly(f func() error) error {
 
 // flipBitInArchive kills a server and flips one bit of its archive. The server must start again.
 // Raft's files are not a target, because a server with a damaged log stops and must be replaced.
-func (b *injector) flipBitInArchive(p *rig.Process) (func() error, error) {
+func (in *injector) flipBitInArchive(p *rig.Process) (func() error, error) {
 	p.Kill()
-	if err := b.flipBit(filepath.Join(p.DataDir, "raft", archive.DBFile)); err != nil {
+	if err := in.flipBit(filepath.Join(p.DataDir, "raft", archive.DBFile)); err != nil {
 		return nil, errors.Join(err, p.Start())
 	}
 	return p.Start, nil
@@ -56,12 +56,12 @@ func (b *injector) flipBitInArchive(p *rig.Process) (func() error, error) {
 
 // flipBitInJournal kills an agent and flips one bit of its journal. The agent must refuse to start
 // and must leave the journal unchanged. Healing the fault puts the intact journal back.
-func (b *injector) flipBitInJournal(p *rig.Process) (func() error, error) {
+func (in *injector) flipBitInJournal(p *rig.Process) (func() error, error) {
 	p.Kill()
 	path := filepath.Join(p.DataDir, "journal", "log")
 	intact, err := os.ReadFile(path)
 	if err == nil {
-		err = b.flipBit(path)
+		err = in.flipBit(path)
 	}
 	damaged, _ := os.ReadFile(path) // an error appears as a changed journal
 	if err := errors.Join(err, p.Start()); err != nil {
@@ -70,7 +70,7 @@ func (b *injector) flipBitInJournal(p *rig.Process) (func() error, error) {
 	return func() error {
 		code, exited := p.WaitExit(cloneTimeout)
 		if now, _ := os.ReadFile(path); !exited || code == 0 || !bytes.Equal(now, damaged) {
-			b.addViolation("%s did not reject a damaged journal (exited: %t, code %d): %s", p.Name, exited, code, p.LogTail())
+			in.addViolation("%s did not reject a damaged journal (exited: %t, code %d): %s", p.Name, exited, code, p.LogTail())
 		}
 		p.Kill()
 		return errors.Join(transport.WriteFileAtomic(path, intact, 0o600), p.Start())
@@ -79,29 +79,29 @@ func (b *injector) flipBitInJournal(p *rig.Process) (func() error, error) {
 
 // flipBitInContent flips one bit of a checkpoint or artifact on an agent's disk. It chooses only
 // content that has an intact copy on another agent, so that the cluster must lose nothing.
-func (b *injector) flipBitInContent(p *rig.Process) (func() error, error) {
+func (in *injector) flipBitInContent(p *rig.Process) (func() error, error) {
 	objects := filepath.Join(checkpointDir, "objects")
 	entries, err := os.ReadDir(filepath.Join(p.DataDir, objects))
 	if err != nil {
 		return nil, err
 	}
-	for _, i := range b.rng.Perm(len(entries)) {
+	for _, i := range in.rng.Perm(len(entries)) {
 		digest := entries[i].Name()
-		hasOtherCopy := slices.ContainsFunc(b.cluster.Agents, func(other *rig.Process) bool {
+		hasOtherCopy := slices.ContainsFunc(in.cluster.Agents, func(other *rig.Process) bool {
 			_, err := os.Stat(filepath.Join(other.DataDir, objects, digest))
 			return other != p && err == nil
 		})
 		files, _ := filepath.Glob(filepath.Join(p.DataDir, objects, digest, "*")) // the pattern is valid
-		if hasOtherCopy && !b.damaged[digest] && len(files) > 0 {
-			b.damaged[digest] = true
-			return noopHeal, b.flipBit(files[b.rng.IntN(len(files))])
+		if hasOtherCopy && !in.damaged[digest] && len(files) > 0 {
+			in.damaged[digest] = true
+			return noopHeal, in.flipBit(files[in.rng.IntN(len(files))])
 		}
 	}
 	return nil, fmt.Errorf("%s has no replicated content", p.Name)
 }
 
 // flipBit flips a random bit of a file and preserves the modification time, as a failing disk does.
-func (b *injector) flipBit(path string) error {
+func (in *injector) flipBit(path string) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -111,11 +111,11 @@ func (b *injector) flipBit(path string) error {
 	if err != nil || info.Size() == 0 {
 		return errors.Join(err, fmt.Errorf("%s is empty", path))
 	}
-	at, data := b.rng.Int64N(info.Size()), make([]byte, 1)
+	at, data := in.rng.Int64N(info.Size()), make([]byte, 1)
 	if _, err := f.ReadAt(data, at); err != nil {
 		return err
 	}
-	data[0] ^= 1 << b.rng.IntN(8)
+	data[0] ^= 1 << in.rng.IntN(8)
 	_, err = f.WriteAt(data, at)
 	return errors.Join(err, os.Chtimes(path, time.Time{}, info.ModTime()), f.Sync())
 }

@@ -34,10 +34,10 @@ type journalEntry struct {
 	extra string
 }
 
-func (l journalEntry) attempt() string { return l.job + " epoch " + l.epoch + " rank " + l.rank }
+func (e journalEntry) attempt() string { return e.job + " epoch " + e.epoch + " rank " + e.rank }
 
-func (e *journal) entries() ([]journalEntry, error) {
-	f, err := os.Open(filepath.Join(e.dir, "diary"))
+func (j *journal) entries() ([]journalEntry, error) {
+	f, err := os.Open(filepath.Join(j.dir, "diary"))
 	if os.IsNotExist(err) {
 		return nil, nil
 	}
@@ -58,9 +58,9 @@ func (e *journal) entries() ([]journalEntry, error) {
 }
 
 // write appends an entry for this task. It exits the process on failure.
-func (e journal) write(what, extra string) {
+func (j journal) write(what, extra string) {
 	text := fmt.Sprintf("%s %s %s %s %s\n", what, os.Getenv("LLMOS_JOB_ID"), os.Getenv("LLMOS_EPOCH"), os.Getenv("RANK"), extra)
-	f, err := os.OpenFile(filepath.Join(e.dir, "diary"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o666)
+	f, err := os.OpenFile(filepath.Join(j.dir, "diary"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o666)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "diary:", err)
 		os.Exit(90)
@@ -72,25 +72,25 @@ func (e journal) write(what, extra string) {
 	}
 }
 
-func (e journal) writeStart() {
-	e.write("start", fmt.Sprintf("devices=%s groups=%s", os.Getenv("LLMOS_DEVICES"), taskCgroups()))
+func (j journal) writeStart() {
+	j.write("start", fmt.Sprintf("devices=%s groups=%s", os.Getenv("LLMOS_DEVICES"), taskCgroups()))
 }
 
 // lockDevices locks the file of each of this task's devices. The kernel releases the locks when the
 // process exits for any reason. If another process holds a lock, lockDevices records a conflict. It
 // returns 0 on success and otherwise the exit code to use.
-func (e journal) lockDevices() int {
+func (j journal) lockDevices() int {
 	for id := range strings.SplitSeq(os.Getenv("LLMOS_DEVICES"), ",") {
 		if id == "" {
 			continue
 		}
-		fd, err := syscall.Open(filepath.Join(e.dir, "devices", id), syscall.O_CREAT|syscall.O_RDWR|syscall.O_CLOEXEC, 0o666)
+		fd, err := syscall.Open(filepath.Join(j.dir, "devices", id), syscall.O_CREAT|syscall.O_RDWR|syscall.O_CLOEXEC, 0o666)
 		if err != nil {
 			fmt.Fprintln(os.Stderr, "device file:", err)
 			return 92
 		}
 		if err := syscall.Flock(fd, syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-			e.write("conflict", "device="+id)
+			j.write("conflict", "device="+id)
 			return 93
 		}
 	}

@@ -15,20 +15,20 @@ import (
 const trainingName = "training"
 
 // trainingSpec returns a gang with all fault tolerance features enabled.
-func (l *workload) trainingSpec() *pb.JobSpec {
+func (w *workload) trainingSpec() *pb.JobSpec {
 	return &pb.JobSpec{GenerateName: trainingName, Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 70, Retries: 1000, RepairMs: repairMS,
 		LostAfterMs: lostAfterMS, HungAfterMs: 10_000, Lease: pb.LeaseMode_LEASE_MODE_ACT, OnFailure: pb.OnFailure_ON_FAILURE_REPLACE, Spares: 1,
 		Checkpoint: &pb.CheckpointSpec{Keep: 2, MemoryEveryMs: 1000, Ranks: pb.CheckpointRanks_CHECKPOINT_RANKS_EACH}, CheckpointEveryMs: 3000,
-		Roles: []*pb.RoleSpec{{Name: "worker", Count: maxGangSize, Command: []string{l.self, "train", l.dir}, GraceMs: 1000,
+		Roles: []*pb.RoleSpec{{Name: "worker", Count: maxGangSize, Command: []string{w.self, "train", w.dir}, GraceMs: 1000,
 			Resources: &pb.Resources{CpuMilli: 50, MemoryBytes: 2 * taskMemory, Gpus: 1}}}}
 }
 
 // runTrainingClient submits training jobs, one at a time, until ctx is done.
-func (l *workload) runTrainingClient(ctx context.Context) {
+func (w *workload) runTrainingClient(ctx context.Context) {
 	for n := 0; ctx.Err() == nil; n++ {
-		job := l.submit(ctx, fmt.Sprintf("chaos-%d-training-%d", l.seed, n), l.trainingSpec(), "")
+		job := w.submit(ctx, fmt.Sprintf("chaos-%d-training-%d", w.seed, n), w.trainingSpec(), "")
 		for ctxtime.Sleep(ctx, maxThinkTime) == nil && job != "" {
-			if ended := l.pollTraining(ctx, job); ended {
+			if ended := w.pollTraining(ctx, job); ended {
 				break
 			}
 		}
@@ -44,11 +44,11 @@ type replicatedStep struct {
 }
 
 // pollTraining records the newest replicated step of a job, and reports whether the job has ended.
-func (l *workload) pollTraining(ctx context.Context, job string) (ended bool) {
+func (w *workload) pollTraining(ctx context.Context, job string) (ended bool) {
 	ctx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
-	list, _ := l.client.ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: job}) // empty during an outage
-	view, err := l.client.GetJob(ctx, &pb.GetJobRequest{JobId: job})
+	list, _ := w.client.ListCheckpoints(ctx, &pb.ListCheckpointsRequest{JobId: job}) // empty during an outage
+	view, err := w.client.GetJob(ctx, &pb.GetJobRequest{JobId: job})
 	if err != nil {
 		return false
 	}
@@ -61,11 +61,11 @@ func (l *workload) pollTraining(ctx context.Context, job string) (ended bool) {
 		}
 		// A step of an earlier attempt may have been replicated after the next attempt began.
 		if c.Epoch == view.Job.Epoch && len(seen.digests) == maxGangSize {
-			l.mu.Lock()
-			if n := len(l.replicated); n == 0 || !slices.Equal(l.replicated[n-1].digests, seen.digests) {
-				l.replicated = append(l.replicated, seen)
+			w.mu.Lock()
+			if n := len(w.replicated); n == 0 || !slices.Equal(w.replicated[n-1].digests, seen.digests) {
+				w.replicated = append(w.replicated, seen)
 			}
-			l.mu.Unlock()
+			w.mu.Unlock()
 			break
 		}
 	}

@@ -61,55 +61,55 @@ func newWorkload(c *client.Client, self, dir string, seed uint64) *workload {
 	return &workload{client: c, self: self, dir: dir, seed: seed}
 }
 
-func (l *workload) start(ctx context.Context, n int) {
+func (w *workload) start(ctx context.Context, n int) {
 	for i := range n {
-		l.wg.Add(1)
+		w.wg.Add(1)
 		go func() {
-			defer l.wg.Done()
-			l.runClient(ctx, i, rand.New(rand.NewPCG(l.seed, uint64(100+i))))
+			defer w.wg.Done()
+			w.runClient(ctx, i, rand.New(rand.NewPCG(w.seed, uint64(100+i))))
 		}()
 	}
-	l.wg.Add(1)
+	w.wg.Add(1)
 	go func() {
-		defer l.wg.Done()
-		l.runOperator(ctx, rand.New(rand.NewPCG(l.seed, 99)))
+		defer w.wg.Done()
+		w.runOperator(ctx, rand.New(rand.NewPCG(w.seed, 99)))
 	}()
 }
 
-func (l *workload) wait() { l.wg.Wait() }
+func (w *workload) wait() { w.wg.Wait() }
 
-func (l *workload) api() pb.ClusterServiceClient { return pb.NewClusterServiceClient(l.client) }
+func (w *workload) api() pb.ClusterServiceClient { return pb.NewClusterServiceClient(w.client) }
 
-func (l *workload) record(o op) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+func (w *workload) record(o op) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	o.returnedAt = time.Now()
-	l.history = append(l.history, o)
+	w.history = append(w.history, o)
 }
 
 // runClient simulates one user. It submits jobs, stops some of them, and pauses between operations.
-func (l *workload) runClient(ctx context.Context, id int, rng *rand.Rand) {
+func (w *workload) runClient(ctx context.Context, id int, rng *rand.Rand) {
 	before := ""
 	for n := 0; ctx.Err() == nil; n++ {
-		request := fmt.Sprintf("chaos-%d-%d-%d", l.seed, id, n)
-		spec := l.randomSpec(rng, before)
-		job := l.submit(ctx, request, spec, "")
+		request := fmt.Sprintf("chaos-%d-%d-%d", w.seed, id, n)
+		spec := w.randomSpec(rng, before)
+		job := w.submit(ctx, request, spec, "")
 		before = job
 		if job != "" && rng.IntN(4) == 0 {
 			_ = ctxtime.Sleep(ctx, time.Duration(rng.Int64N(int64(maxThinkTime))))
-			l.stop(ctx, job)
+			w.stop(ctx, job)
 		}
 		_ = ctxtime.Sleep(ctx, time.Duration(rng.Int64N(int64(maxThinkTime))))
-		l.throttle(ctx)
+		w.throttle(ctx)
 	}
 }
 
 // throttle waits while the cluster has too many unfinished jobs, so that the run can settle in
 // bounded time.
-func (l *workload) throttle(ctx context.Context) {
+func (w *workload) throttle(ctx context.Context) {
 	for ctx.Err() == nil {
 		opCtx, cancel := context.WithTimeout(ctx, opTimeout)
-		status, err := l.client.GetStatus(opCtx, &pb.GetStatusRequest{})
+		status, err := w.client.GetStatus(opCtx, &pb.GetStatusRequest{})
 		cancel()
 		if err != nil || status.JobsPending+status.JobsRunning < maxUnfinishedJobs {
 			return
@@ -120,26 +120,26 @@ func (l *workload) throttle(ctx context.Context) {
 
 // submit submits a job and returns the job ID, or "" if the submission was not acknowledged. The
 // last argument is the expected failure reason, or "" if the job need not fail.
-func (l *workload) submit(ctx context.Context, request string, spec *pb.JobSpec, ends string) string {
+func (w *workload) submit(ctx context.Context, request string, spec *pb.JobSpec, ends string) string {
 	opCtx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
 	o := op{kind: "submit", request: request, world: int(spec.Roles[0].Count), wantFailure: ends, calledAt: time.Now()}
-	answer, err := l.client.SubmitJob(opCtx, &pb.SubmitJobRequest{RequestId: request, Spec: spec})
+	answer, err := w.client.SubmitJob(opCtx, &pb.SubmitJobRequest{RequestId: request, Spec: spec})
 	o.outcome, o.err = classifyOutcome(err)
 	if err == nil {
 		o.job = answer.JobId
 	}
-	l.record(o)
+	w.record(o)
 	return o.job
 }
 
-func (l *workload) stop(ctx context.Context, job string) {
+func (w *workload) stop(ctx context.Context, job string) {
 	opCtx, cancel := context.WithTimeout(ctx, opTimeout)
 	defer cancel()
 	o := op{kind: "stop", job: job, calledAt: time.Now()}
-	_, err := l.client.StopJob(opCtx, &pb.StopJobRequest{JobId: job, Reason: "chaos"})
+	_, err := w.client.StopJob(opCtx, &pb.StopJobRequest{JobId: job, Reason: "chaos"})
 	o.outcome, o.err = classifyOutcome(err)
-	l.record(o)
+	w.record(o)
 }
 
 // classifyOutcome returns the outcome and message for err. The outcome is failed only if the
@@ -156,11 +156,11 @@ func classifyOutcome(err error) (outcome, string) {
 	return unknown, err.Error()
 }
 
-func (l *workload) addCounts(r *report) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	r.Reads, r.Replicated = len(l.reads), len(l.replicated)
-	for _, o := range l.history {
+func (w *workload) addCounts(r *report) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	r.Reads, r.Replicated = len(w.reads), len(w.replicated)
+	for _, o := range w.history {
 		switch o.outcome {
 		case acked:
 			r.AckedOps++

@@ -23,11 +23,11 @@ func newNetwork() *Network {
 }
 
 // Cut partitions the server at addr from the other servers.
-func (b *Network) Cut(addr string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.cut[addr] = true
-	for l := range b.conns {
+func (n *Network) Cut(addr string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.cut[addr] = true
+	for l := range n.conns {
 		if l.from == addr || l.to == addr {
 			_ = l.Conn.Close()
 		}
@@ -35,21 +35,21 @@ func (b *Network) Cut(addr string) {
 }
 
 // Heal reconnects the server at addr.
-func (b *Network) Heal(addr string) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	delete(b.cut, addr)
+func (n *Network) Heal(addr string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	delete(n.cut, addr)
 }
 
 // IsCut reports whether the server at addr is partitioned.
-func (b *Network) IsCut(addr string) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return b.cut[addr]
+func (n *Network) IsCut(addr string) bool {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.cut[addr]
 }
 
-// reachable reports whether from can reach to. The caller must hold b.mu.
-func (b *Network) reachable(from, to string) bool { return from == to || !b.cut[from] && !b.cut[to] }
+// reachable reports whether from can reach to. The caller must hold n.mu.
+func (n *Network) reachable(from, to string) bool { return from == to || !n.cut[from] && !n.cut[to] }
 
 // endpoint implements transport.Network for the server at addr.
 type endpoint struct {
@@ -60,26 +60,26 @@ type endpoint struct {
 var _ transport.Network = endpoint{}
 
 // DialContext connects to another server. It fails if either server is partitioned.
-func (s endpoint) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+func (e endpoint) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
 	var d net.Dialer
 	raw, err := d.DialContext(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}
-	s.network.mu.Lock()
-	defer s.network.mu.Unlock()
-	if !s.network.reachable(s.addr, addr) {
+	e.network.mu.Lock()
+	defer e.network.mu.Unlock()
+	if !e.network.reachable(e.addr, addr) {
 		_ = raw.Close()
-		return nil, fmt.Errorf("dial %s: it is cut off from %s", addr, s.addr)
+		return nil, fmt.Errorf("dial %s: it is cut off from %s", addr, e.addr)
 	}
-	l := &trackedConn{Conn: raw, network: s.network, from: s.addr, to: addr}
-	s.network.conns[l] = struct{}{}
+	l := &trackedConn{Conn: raw, network: e.network, from: e.addr, to: addr}
+	e.network.conns[l] = struct{}{}
 	return l, nil
 }
 
 // WrapPacketConn wraps udp so that packets sent across a partition are dropped.
-func (s endpoint) WrapPacketConn(udp net.PacketConn) net.PacketConn {
-	return &filteredPacketConn{PacketConn: udp, endpoint: s}
+func (e endpoint) WrapPacketConn(udp net.PacketConn) net.PacketConn {
+	return &filteredPacketConn{PacketConn: udp, endpoint: e}
 }
 
 // trackedConn is a connection between two servers that Network.Cut can close.
@@ -90,11 +90,11 @@ type trackedConn struct {
 }
 
 // Close closes the connection.
-func (l *trackedConn) Close() error {
-	l.network.mu.Lock()
-	delete(l.network.conns, l)
-	l.network.mu.Unlock()
-	return l.Conn.Close()
+func (c *trackedConn) Close() error {
+	c.network.mu.Lock()
+	delete(c.network.conns, c)
+	c.network.mu.Unlock()
+	return c.Conn.Close()
 }
 
 type filteredPacketConn struct {

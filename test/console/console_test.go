@@ -53,12 +53,12 @@ func find(t *testing.T) tools {
 }
 
 // browse has a script use the console that a link leads to.
-func (f tools) browse(t *testing.T, script, link string, env ...string) {
+func (tl tools) browse(t *testing.T, script, link string, env ...string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "node", filepath.Join(f.scripts, script+".mjs"))
-	cmd.Env = append(append(os.Environ(), env...), "LINK="+link, "CHROMIUM="+f.chromium, "PICTURES="+f.pictures)
+	cmd := exec.CommandContext(ctx, "node", filepath.Join(tl.scripts, script+".mjs"))
+	cmd.Env = append(append(os.Environ(), env...), "LINK="+link, "CHROMIUM="+tl.chromium, "PICTURES="+tl.pictures)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v\n%s", err, out)

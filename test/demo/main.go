@@ -115,29 +115,29 @@ type demoRun struct {
 	final   *pb.JobView
 }
 
-func (s *demoRun) train(ctx context.Context) error {
-	out, err := s.cluster.Run(ctx, "run", jobFile)
+func (r *demoRun) train(ctx context.Context) error {
+	out, err := r.cluster.Run(ctx, "run", jobFile)
 	if err != nil {
 		return err
 	}
 	fmt.Printf("\n$ llmos run %s\n%s\n", jobFile, out)
-	jobs, err := s.client.ListJobs(ctx, &pb.ListJobsRequest{All: true})
+	jobs, err := r.client.ListJobs(ctx, &pb.ListJobsRequest{All: true})
 	if err != nil {
 		return err
 	}
 	if len(jobs.Jobs) != 1 {
 		return fmt.Errorf("%d jobs are there, want the one submitted", len(jobs.Jobs))
 	}
-	s.job = jobs.Jobs[0].Job.Id
-	if err := s.client.WatchJob(ctx, s.job, func(v *pb.JobView) error { return s.onUpdate(ctx, v) }); err != nil {
+	r.job = jobs.Jobs[0].Job.Id
+	if err := r.client.WatchJob(ctx, r.job, func(v *pb.JobView) error { return r.onUpdate(ctx, v) }); err != nil {
 		return fmt.Errorf("watch the job: %w", err)
 	}
-	return s.verify()
+	return r.verify()
 }
 
 // onUpdate prints progress for each job update, and kills the leader at killAtStep.
-func (s *demoRun) onUpdate(ctx context.Context, v *pb.JobView) error {
-	s.final = v
+func (r *demoRun) onUpdate(ctx context.Context, v *pb.JobView) error {
+	r.final = v
 	var rank0 *pb.Progress
 	for _, p := range v.Progress {
 		if p.Rank == 0 {
@@ -147,32 +147,32 @@ func (s *demoRun) onUpdate(ctx context.Context, v *pb.JobView) error {
 	if rank0 == nil || rank0.Step == 0 {
 		return nil
 	}
-	s.losses = append(s.losses, rank0.Values["loss"])
-	if time.Since(s.lastLog) >= reportInterval || rank0.Step == rank0.Steps {
-		s.lastLog = time.Now()
+	r.losses = append(r.losses, rank0.Values["loss"])
+	if time.Since(r.lastLog) >= reportInterval || rank0.Step == rank0.Steps {
+		r.lastLog = time.Now()
 		fmt.Printf("  step %4d/%d  loss %.3f  %6.0f tokens/s  epoch %d  %s\n", rank0.Step, rank0.Steps,
-			rank0.Values["loss"], rank0.Values["tokens_per_s"], v.Job.Epoch, sparkline(s.losses))
+			rank0.Values["loss"], rank0.Values["tokens_per_s"], v.Job.Epoch, sparkline(r.losses))
 	}
-	if s.killed == "" && float64(rank0.Step) >= killAtStep*float64(rank0.Steps) {
-		return s.killLeader(ctx)
+	if r.killed == "" && float64(rank0.Step) >= killAtStep*float64(rank0.Steps) {
+		return r.killLeader(ctx)
 	}
 	return nil
 }
 
-func (s *demoRun) killLeader(ctx context.Context) error {
-	leader, err := s.cluster.Leader(ctx)
+func (r *demoRun) killLeader(ctx context.Context) error {
+	leader, err := r.cluster.Leader(ctx)
 	if err != nil {
 		return err
 	}
-	s.killed = leader.Addr
+	r.killed = leader.Addr
 	leader.Kill()
 	began := time.Now()
 	fmt.Printf("\n\x1b[31m  kill -9 the leader, %s at %s\x1b[0m\n", leader.Name, leader.Addr)
 	for {
 		callCtx, cancel := context.WithTimeout(ctx, 2*time.Second)
-		now, err := s.cluster.Leader(callCtx)
+		now, err := r.cluster.Leader(callCtx)
 		cancel()
-		if err == nil && now.Addr != s.killed {
+		if err == nil && now.Addr != r.killed {
 			fmt.Printf("\x1b[32m  %s at %s leads after %d ms; the ranks never stopped\x1b[0m\n\n", now.Name, now.Addr, time.Since(began).Milliseconds())
 			return nil
 		}
@@ -184,33 +184,33 @@ func (s *demoRun) killLeader(ctx context.Context) error {
 
 // verify checks that the job survived the loss of the leader without a restart and that the
 // training loss decreased.
-func (s *demoRun) verify() error {
-	job := s.final.GetJob()
+func (r *demoRun) verify() error {
+	job := r.final.GetJob()
 	switch {
 	case job.GetState() != pb.JobState_JOB_STATE_SUCCEEDED:
 		return fmt.Errorf("the job ended as %v: %s", job.GetState(), job.GetReason())
-	case s.killed == "":
+	case r.killed == "":
 		return errors.New("the job ended before the leader could be killed")
 	case job.Epoch != 1:
 		return fmt.Errorf("the job was restarted: epoch %d", job.Epoch)
-	case len(s.losses) < 2 || s.losses[len(s.losses)-1] >= s.losses[0]:
-		return fmt.Errorf("the loss did not fall: %v", s.losses)
+	case len(r.losses) < 2 || r.losses[len(r.losses)-1] >= r.losses[0]:
+		return fmt.Errorf("the loss did not fall: %v", r.losses)
 	}
 	return nil
 }
 
-func (s *demoRun) showFinalState(ctx context.Context) error {
-	out, err := s.cluster.Run(ctx, "logs", "--rank", "0", "--tail", "14", s.job)
+func (r *demoRun) showFinalState(ctx context.Context) error {
+	out, err := r.cluster.Run(ctx, "logs", "--rank", "0", "--tail", "14", r.job)
 	if err != nil {
 		return err
 	}
-	fmt.Printf("\n$ llmos logs --rank 0 --tail 14 %s\n%s", s.job, out)
+	fmt.Printf("\n$ llmos logs --rank 0 --tail 14 %s\n%s", r.job, out)
 	for _, args := range [][]string{{"ps", "-a"}, {"nodes"}, {"status"}} {
-		if err := runAndPrint(ctx, s.cluster, args...); err != nil {
+		if err := runAndPrint(ctx, r.cluster, args...); err != nil {
 			return err
 		}
 	}
-	nodes, err := s.client.ListNodes(ctx, &pb.ListNodesRequest{})
+	nodes, err := r.client.ListNodes(ctx, &pb.ListNodesRequest{})
 	if err != nil {
 		return err
 	}

@@ -17,11 +17,11 @@ import (
 type memoryBackend struct{ *s3mem.Backend }
 
 // ListBucket lists a bucket's objects, ignoring an empty delimiter.
-func (l memoryBackend) ListBucket(ctx context.Context, name string, prefix *gofakes3.Prefix, page gofakes3.ListBucketPage) (*gofakes3.ObjectList, error) {
+func (b memoryBackend) ListBucket(ctx context.Context, name string, prefix *gofakes3.Prefix, page gofakes3.ListBucketPage) (*gofakes3.ObjectList, error) {
 	if prefix != nil && prefix.Delimiter == "" {
 		prefix = &gofakes3.Prefix{HasPrefix: true, Prefix: prefix.Prefix}
 	}
-	return l.Backend.ListBucket(ctx, name, prefix, page)
+	return b.Backend.ListBucket(ctx, name, prefix, page)
 }
 
 // NewBucket creates an empty bucket and returns an s3:// URL for objstore.Open. It sets the AWS

@@ -53,26 +53,26 @@ var disruptions = []disruption{
 }
 
 // randomAgents returns a random subset of the agents that is neither empty nor complete.
-func (s *testbed) randomAgents() (some []*rig.Process) {
-	for _, i := range s.rng.Perm(agents)[:1+s.rng.IntN(agents-1)] {
-		some = append(some, s.Agents[i])
+func (ts *testbed) randomAgents() (some []*rig.Process) {
+	for _, i := range ts.rng.Perm(agents)[:1+ts.rng.IntN(agents-1)] {
+		some = append(some, ts.Agents[i])
 	}
 	return some
 }
 
 // partition drops packets between two groups of processes in both directions.
-func (s *testbed) partition(these, those []*rig.Process) error {
+func (ts *testbed) partition(these, those []*rig.Process) error {
 	var pairs [][2]string
 	for _, a := range these {
 		for _, b := range those {
 			pairs = append(pairs, [2]string{a.Name, b.Name}, [2]string{b.Name, a.Name})
 		}
 	}
-	return s.net.Cut(pairs...)
+	return ts.net.Cut(pairs...)
 }
 
-func (s *testbed) partitionFor(ctx context.Context, d time.Duration, these, those []*rig.Process) error {
-	return errors.Join(s.partition(these, those), ctxtime.Sleep(ctx, d), s.net.Heal())
+func (ts *testbed) partitionFor(ctx context.Context, d time.Duration, these, those []*rig.Process) error {
+	return errors.Join(ts.partition(these, those), ctxtime.Sleep(ctx, d), ts.net.Heal())
 }
 
 func pauseFor(ctx context.Context, d time.Duration, all []*rig.Process) (err error) {
@@ -97,23 +97,23 @@ func killFor(ctx context.Context, d time.Duration, all []*rig.Process) error {
 	return err
 }
 
-func (s *testbed) runEvaluation(ctx context.Context, d time.Duration) error {
-	err := errors.Join(s.signalGangs(evaluateFile), ctxtime.Sleep(ctx, d))
-	for _, g := range s.gangs {
+func (ts *testbed) runEvaluation(ctx context.Context, d time.Duration) error {
+	err := errors.Join(ts.signalGangs(evaluateFile), ctxtime.Sleep(ctx, d))
+	for _, g := range ts.gangs {
 		err = errors.Join(err, os.Remove(filepath.Join(g.dir, evaluateFile)))
 	}
 	return err
 }
 
 // attachDebugger stops all threads of one rank per gang with ptrace, as gdb does.
-func (s *testbed) attachDebugger(ctx context.Context, d time.Duration) error {
+func (ts *testbed) attachDebugger(ctx context.Context, d time.Duration) error {
 	done := make(chan error)
 	go func() {
 		runtime.LockOSThread() // this thread is the tracer; it exits with the goroutine, which releases the tracees
 		var err error
-		for _, g := range s.gangs {
-			t := g.tasks[s.rng.IntN(len(g.tasks))]
-			pid, found := s.hostOf(t).TaskPID(t.Id)
+		for _, g := range ts.gangs {
+			t := g.tasks[ts.rng.IntN(len(g.tasks))]
+			pid, found := ts.hostOf(t).TaskPID(t.Id)
 			threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
 			for _, thread := range threads {
 				var tid int
@@ -132,18 +132,18 @@ func (s *testbed) attachDebugger(ctx context.Context, d time.Duration) error {
 func init() { runtime.LockOSThread() }
 
 // mount mounts a separate file system on a process's data directory.
-func (s *testbed) mount(dir, process string) error {
+func (ts *testbed) mount(dir, process string) error {
 	folder := filepath.Join(dir, process)
 	script := `mkdir "$0" && truncate -s 8G "$0.img" && mkfs.ext4 -q -J size=4 -E lazy_itable_init=1 -N 8192 "$0.img" && mount -o loop,noinit_itable "$0.img" "$0" && rmdir "$0/lost+found" && chmod 711 "$0"`
 	if out, err := exec.Command("sh", "-c", script, folder).CombinedOutput(); err != nil {
 		return fmt.Errorf("make a disk for %s: %w: %s", process, err, out)
 	}
-	s.disks = append(s.disks, folder)
+	ts.disks = append(ts.disks, folder)
 	return nil
 }
 
-func (s *testbed) unmount() {
-	for _, folder := range s.disks {
+func (ts *testbed) unmount() {
+	for _, folder := range ts.disks {
 		_ = unix.Unmount(folder, unix.MNT_DETACH) // on failure, the mount disappears with the namespace
 	}
 }
@@ -151,9 +151,9 @@ func (s *testbed) unmount() {
 // stallDisks blocks all writes to the disks of one agent and one server for d. A separate process
 // freezes each file system, so the file system is thawed even if this process dies. That process
 // accepts only a mount point, because any other path would freeze the machine's own disk.
-func (s *testbed) stallDisks(_ context.Context, d time.Duration) (err error) {
+func (ts *testbed) stallDisks(_ context.Context, d time.Duration) (err error) {
 	var stalls []*exec.Cmd
-	for _, folder := range s.disks {
+	for _, folder := range ts.disks {
 		cmd := exec.Command("sh", "-c", `mountpoint -q "$0" && fsfreeze -f "$0" && { sleep "$1"; fsfreeze -u "$0"; }`, folder, fmt.Sprint(int(d.Seconds())))
 		cmd.Stderr, cmd.SysProcAttr = os.Stderr, &syscall.SysProcAttr{Setsid: true}
 		if err = cmd.Start(); err != nil {

@@ -37,11 +37,11 @@ var failures = []failure{
 }
 
 // runFailures injects each failure into a gang and prints how long training stalled.
-func (s *testbed) runFailures(ctx context.Context, o options) (late error) {
+func (ts *testbed) runFailures(ctx context.Context, o options) (late error) {
 	for _, i := range failures {
 		var stood []time.Duration
 		for n := 0; n < o.failures && (o.only == "" || o.only == i.name); n++ {
-			d, err := s.runFailure(ctx, i, 4-n%3)
+			d, err := ts.runFailure(ctx, i, 4-n%3)
 			if err != nil {
 				return fmt.Errorf("%s: %w", i.name, err)
 			}
@@ -57,26 +57,26 @@ func (s *testbed) runFailures(ctx context.Context, o options) (late error) {
 	return late
 }
 
-func (s *testbed) runFailure(ctx context.Context, i failure, size int) (stood time.Duration, err error) {
-	if err := s.startGangs(ctx, size); err != nil {
+func (ts *testbed) runFailure(ctx context.Context, i failure, size int) (stood time.Duration, err error) {
+	if err := ts.startGangs(ctx, size); err != nil {
 		return 0, err
 	}
-	g := s.gangs[0]
+	g := ts.gangs[0]
 	t := g.tasks[size-1]
-	host, began := s.hostOf(t), time.Now()
-	if err = i.inject(s, t, host); err == nil {
+	host, began := ts.hostOf(t), time.Now()
+	if err = i.inject(ts, t, host); err == nil {
 		err = await(ctx, "the next attempt", func() bool { return g.steps(2, 0) > 0 })
 	}
-	if stood = time.Since(began); err == nil && i.logged != "" && !s.logHas(t, i.logged) {
+	if stood = time.Since(began); err == nil && i.logged != "" && !ts.logHas(t, i.logged) {
 		err = fmt.Errorf("the log of %s does not say %q", t.Id, i.logged)
 	}
-	if err := errors.Join(err, i.heal(s, t, host), s.WaitReady(ctx)); err != nil {
+	if err := errors.Join(err, i.heal(ts, t, host), ts.WaitReady(ctx)); err != nil {
 		return 0, err
 	}
-	if _, err := s.finishGangs(ctx); err != nil {
+	if _, err := ts.finishGangs(ctx); err != nil {
 		return 0, err
 	}
-	report, err := s.Run(ctx, "report", g.job)
+	report, err := ts.Run(ctx, "report", g.job)
 	if err == nil && (!strings.Contains(report, i.cause) || !strings.Contains(report, host.Name)) {
 		err = fmt.Errorf("the report does not say %q of %s:\n%s", i.cause, host.Name, report)
 	}

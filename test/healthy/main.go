@@ -119,16 +119,16 @@ func hostIP(kind string, i int) string {
 
 // runDisruptions cycles through the disruptions until o.runs gangs have run. The first cycle uses
 // the maximum duration, and later cycles use random durations.
-func (s *testbed) runDisruptions(ctx context.Context, o options) error {
+func (ts *testbed) runDisruptions(ctx context.Context, o options) error {
 	list := slices.DeleteFunc(slices.Clone(disruptions), func(m disruption) bool { return o.only != "" && m.name != o.only })
 	runs, harmed := 0, 0
 	for round := 0; runs < o.runs && len(list) > 0; round++ {
 		m, lasts := list[round%len(list)], maxDisruption
 		if round >= len(list) {
-			lasts = (minDisruption + time.Duration(s.rng.Int64N(int64(maxDisruption-minDisruption)))).Round(time.Second)
+			lasts = (minDisruption + time.Duration(ts.rng.Int64N(int64(maxDisruption-minDisruption)))).Round(time.Second)
 		}
 		n := min(gangsPerRound, o.runs-runs)
-		harms, err := s.runRound(ctx, m, lasts, n)
+		harms, err := ts.runRound(ctx, m, lasts, n)
 		if err != nil {
 			return fmt.Errorf("%s: %w", m.name, err)
 		}

@@ -51,8 +51,8 @@ func (g *gang) steps(epoch, rank int) int64 {
 }
 
 // signalGangs creates the named file in each gang's directory, where rank 0 checks for it.
-func (s *testbed) signalGangs(file string) error {
-	for _, g := range s.gangs {
+func (ts *testbed) signalGangs(file string) error {
+	for _, g := range ts.gangs {
 		if err := os.WriteFile(filepath.Join(g.dir, file), nil, 0o644); err != nil {
 			return err
 		}
@@ -62,31 +62,31 @@ func (s *testbed) signalGangs(file string) error {
 
 // startGangs starts gangs of the given sizes, with each rank on a different host, and waits until
 // they are making progress.
-func (s *testbed) startGangs(ctx context.Context, sizes ...int) error {
+func (ts *testbed) startGangs(ctx context.Context, sizes ...int) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	s.gangs = nil
+	ts.gangs = nil
 	for _, size := range sizes {
-		s.count++
-		g := &gang{dir: filepath.Join(s.Dir, fmt.Sprint("gang", s.count))}
+		ts.count++
+		g := &gang{dir: filepath.Join(ts.Dir, fmt.Sprint("gang", ts.count))}
 		if err := os.Mkdir(g.dir, 0o777); err != nil {
 			return err
 		}
-		answer, err := s.client.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: g.dir, Spec: &pb.JobSpec{Name: filepath.Base(g.dir), Kind: pb.JobKind_JOB_KIND_BATCH, Retries: 1,
+		answer, err := ts.client.SubmitJob(ctx, &pb.SubmitJobRequest{RequestId: g.dir, Spec: &pb.JobSpec{Name: filepath.Base(g.dir), Kind: pb.JobKind_JOB_KIND_BATCH, Retries: 1,
 			Lease: pb.LeaseMode_LEASE_MODE_ACT, HungAfterMs: hungAfter.Milliseconds(), Placement: &pb.PlacementSpec{Spread: "node"},
 			Roles: []*pb.RoleSpec{{Name: "worker", Count: int32(size), Command: []string{self, "rank", g.dir}, Resources: &pb.Resources{CpuMilli: 10, MemoryBytes: 64 << 20}}}}})
 		if err != nil {
 			return err
 		}
-		g.job, s.gangs = answer.JobId, append(s.gangs, g)
+		g.job, ts.gangs = answer.JobId, append(ts.gangs, g)
 	}
-	for _, g := range s.gangs {
+	for _, g := range ts.gangs {
 		if err := await(ctx, g.job+" to take steps", func() bool { return g.steps(1, 0) >= warmupSteps }); err != nil {
 			return err
 		}
-		view, err := s.waitForJob(ctx, g, func(v *pb.JobView) bool { return v.GetAttempt().GetRunningMs() > 0 })
+		view, err := ts.waitForJob(ctx, g, func(v *pb.JobView) bool { return v.GetAttempt().GetRunningMs() > 0 })
 		if err != nil {
 			return err
 		}
@@ -96,9 +96,9 @@ func (s *testbed) startGangs(ctx context.Context, sizes ...int) error {
 }
 
 // waitForJob waits until the gang's job satisfies wanted, and returns the job.
-func (s *testbed) waitForJob(ctx context.Context, g *gang, wanted func(*pb.JobView) bool) (view *pb.JobView, err error) {
+func (ts *testbed) waitForJob(ctx context.Context, g *gang, wanted func(*pb.JobView) bool) (view *pb.JobView, err error) {
 	err = await(ctx, g.job, func() bool {
-		view, err = s.client.GetJob(ctx, &pb.GetJobRequest{JobId: g.job})
+		view, err = ts.client.GetJob(ctx, &pb.GetJobRequest{JobId: g.job})
 		return err == nil && wanted(view)
 	})
 	return view, err
@@ -106,19 +106,19 @@ func (s *testbed) waitForJob(ctx context.Context, g *gang, wanted func(*pb.JobVi
 
 // finishGangs tells the gangs to finish and waits for them. It returns a description of each gang
 // that was restarted, failed or had a rank suspended.
-func (s *testbed) finishGangs(ctx context.Context) (harms []string, err error) {
-	if err := s.signalGangs(finishFile); err != nil {
+func (ts *testbed) finishGangs(ctx context.Context) (harms []string, err error) {
+	if err := ts.signalGangs(finishFile); err != nil {
 		return nil, err
 	}
-	for _, g := range s.gangs {
-		view, err := s.waitForJob(ctx, g, func(v *pb.JobView) bool { return client.Finished(v.Job.State) })
+	for _, g := range ts.gangs {
+		view, err := ts.waitForJob(ctx, g, func(v *pb.JobView) bool { return client.Finished(v.Job.State) })
 		if err != nil {
 			return nil, err
 		}
 		if view.Job.Epoch != 1 || view.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {
-			why, _ := s.Run(ctx, "why", "-v", g.job) // best effort
+			why, _ := ts.Run(ctx, "why", "-v", g.job) // best effort
 			harms = append(harms, why)
-		} else if slices.ContainsFunc(g.tasks, s.suspended) {
+		} else if slices.ContainsFunc(g.tasks, ts.suspended) {
 			harms = append(harms, g.job+" had a rank suspended")
 		}
 	}
@@ -126,45 +126,45 @@ func (s *testbed) finishGangs(ctx context.Context) (harms []string, err error) {
 }
 
 // runRound exposes the given number of gangs to a disruption and returns the result of finishGangs.
-func (s *testbed) runRound(ctx context.Context, m disruption, lasts time.Duration, gangs int) (harms []string, err error) {
+func (ts *testbed) runRound(ctx context.Context, m disruption, lasts time.Duration, gangs int) (harms []string, err error) {
 	sizes := []int{5, 2, 3, 4, 2, 3, 4, 2} // covers one, two and three lease witnesses, and hosts that are not witnesses
-	if err := s.startGangs(ctx, sizes[:gangs]...); err != nil {
+	if err := ts.startGangs(ctx, sizes[:gangs]...); err != nil {
 		return nil, err
 	}
-	if err := m.inject(s, ctx, lasts); err != nil {
+	if err := m.inject(ts, ctx, lasts); err != nil {
 		return nil, err
 	}
-	if err := s.WaitReady(ctx); err != nil {
+	if err := ts.WaitReady(ctx); err != nil {
 		return nil, err
 	}
 	var then []int64
-	for _, g := range s.gangs {
+	for _, g := range ts.gangs {
 		then = append(then, g.steps(1, 0))
 	}
-	for i, g := range s.gangs {
+	for i, g := range ts.gangs {
 		if err := await(ctx, g.job+" to go on", func() bool { return g.steps(1, 0) >= then[i]+recoverySteps || g.steps(2, 0) > 0 }); err != nil {
 			return nil, err
 		}
 	}
-	return s.finishGangs(ctx)
+	return ts.finishGangs(ctx)
 }
 
 // hostOf returns the agent that runs t.
-func (s *testbed) hostOf(t *pb.Task) *rig.Process {
-	return s.Agents[slices.IndexFunc(s.Agents, func(a *rig.Process) bool { return a.HasTask(t.Id) })]
+func (ts *testbed) hostOf(t *pb.Task) *rig.Process {
+	return ts.Agents[slices.IndexFunc(ts.Agents, func(a *rig.Process) bool { return a.HasTask(t.Id) })]
 }
 
 // logHas reports whether the task's log contains text. It reads the files directly, so the agent
 // need not be reachable.
-func (s *testbed) logHas(t *pb.Task, text string) bool {
-	files, _ := filepath.Glob(filepath.Join(s.Dir, "agent*", "tasks", t.Id, "log", "*.log"))
+func (ts *testbed) logHas(t *pb.Task, text string) bool {
+	files, _ := filepath.Glob(filepath.Join(ts.Dir, "agent*", "tasks", t.Id, "log", "*.log"))
 	return slices.ContainsFunc(files, func(file string) bool {
 		b, _ := os.ReadFile(file)
 		return strings.Contains(string(b), text)
 	})
 }
 
-func (s *testbed) suspended(t *pb.Task) bool { return s.logHas(t, "this rank is suspended") }
+func (ts *testbed) suspended(t *pb.Task) bool { return ts.logHas(t, "this rank is suspended") }
 
 func await(ctx context.Context, what string, done func() bool) error {
 	for began := time.Now(); !done(); {

@@ -56,11 +56,11 @@ const renewInterval = 3 * time.Second // minimum time between renewals while a s
 
 // load reloads the credentials from disk. If the cluster is rotating its CA, load first runs a CLI
 // command, which renews the credentials as a side effect.
-func (p *adminCredentials) load(c *Cluster) (*transport.Credentials, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.creds != nil && p.creds.HasOutdatedCAs() && time.Since(p.renewed) > renewInterval {
-		p.renewed = time.Now()
+func (a *adminCredentials) load(c *Cluster) (*transport.Credentials, error) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.creds != nil && a.creds.HasOutdatedCAs() && time.Since(a.renewed) > renewInterval {
+		a.renewed = time.Now()
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()
 		_, _ = c.Run(ctx, "keys") // the reload below picks up any renewal
@@ -69,10 +69,10 @@ func (p *adminCredentials) load(c *Cluster) (*transport.Credentials, error) {
 	if err != nil {
 		return nil, err
 	}
-	if p.creds == nil || p.creds.ReplaceCertificates(fresh.CertificatesDER()) != nil {
-		p.creds = fresh
+	if a.creds == nil || a.creds.ReplaceCertificates(fresh.CertificatesDER()) != nil {
+		a.creds = fresh
 	}
-	return p.creds, nil
+	return a.creds, nil
 }
 
 // Status returns the cluster status from any reachable server.

@@ -30,9 +30,9 @@ func (c *Cluster) NewLeakChecker(job string) *LeakChecker {
 }
 
 // RecordCgroups records the cgroups of the job's current tasks. Call it once per attempt.
-func (t *LeakChecker) RecordCgroups() error {
-	for _, a := range t.c.Agents {
-		specs, err := filepath.Glob(filepath.Join(a.taskDirPrefix(t.job)+"*", "spec.json"))
+func (c *LeakChecker) RecordCgroups() error {
+	for _, a := range c.c.Agents {
+		specs, err := filepath.Glob(filepath.Join(a.taskDirPrefix(c.job)+"*", "spec.json"))
 		if err != nil {
 			return err
 		}
@@ -48,7 +48,7 @@ func (t *LeakChecker) RecordCgroups() error {
 				return fmt.Errorf("read %s: %w", path, err)
 			}
 			if spec.Cgroup != "" {
-				t.cgroups[spec.Cgroup] = true
+				c.cgroups[spec.Cgroup] = true
 			}
 		}
 	}
@@ -56,7 +56,7 @@ func (t *LeakChecker) RecordCgroups() error {
 }
 
 // Cgroups returns the number of recorded cgroups.
-func (t *LeakChecker) Cgroups() int { return len(t.cgroups) }
+func (c *LeakChecker) Cgroups() int { return len(c.cgroups) }
 
 // taskDirPrefix returns the common path prefix of the job's task directories on this agent.
 func (p *Process) taskDirPrefix(job string) string {
@@ -66,13 +66,13 @@ func (p *Process) taskDirPrefix(job string) string {
 // Leaks describes the job's remaining processes, including shims, and its nonempty cgroups. A
 // process belongs to the job if it is in a recorded cgroup, has the job's ID in its environment, or
 // uses one of the job's task directories.
-func (t *LeakChecker) Leaks() ([]string, error) {
+func (c *LeakChecker) Leaks() ([]string, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		return nil, err
 	}
 	members := map[int]bool{os.Getpid(): true}
-	for _, p := range append(slices.Clone(t.c.Servers), t.c.Agents...) {
+	for _, p := range append(slices.Clone(c.c.Servers), c.c.Agents...) {
 		members[p.Pid()] = true
 	}
 	var left []string
@@ -81,34 +81,34 @@ func (t *LeakChecker) Leaks() ([]string, error) {
 		if err != nil || members[pid] {
 			continue
 		}
-		if why := t.matchProcess(filepath.Join("/proc", e.Name())); why != "" {
+		if why := c.matchProcess(filepath.Join("/proc", e.Name())); why != "" {
 			line, _ := os.ReadFile(filepath.Join("/proc", e.Name(), "cmdline"))
 			left = append(left, fmt.Sprintf("process %d (%s): %s", pid, why, bytes.ReplaceAll(line, []byte{0}, []byte{' '})))
 		}
 	}
-	groups, err := t.nonEmptyCgroups()
+	groups, err := c.nonEmptyCgroups()
 	return append(left, groups...), err
 }
 
 // matchProcess returns the evidence that a process belongs to the job, or "" if there is none.
-func (t *LeakChecker) matchProcess(proc string) string {
+func (c *LeakChecker) matchProcess(proc string) string {
 	if isDead(proc) {
 		return ""
 	}
 	environ, _ := os.ReadFile(filepath.Join(proc, "environ"))
-	if bytes.Contains(append([]byte{0}, environ...), []byte("\x00LLMOS_JOB_ID="+t.job+"\x00")) {
+	if bytes.Contains(append([]byte{0}, environ...), []byte("\x00LLMOS_JOB_ID="+c.job+"\x00")) {
 		return "its environment"
 	}
 	in, _ := os.ReadFile(filepath.Join(proc, "cgroup"))
 	for _, line := range strings.Split(string(in), "\n") {
-		for name := range t.cgroups {
+		for name := range c.cgroups {
 			if strings.HasSuffix(line, "/"+name) || strings.Contains(line, "/"+name+"/") {
 				return "its cgroup"
 			}
 		}
 	}
-	for _, a := range t.c.Agents {
-		if usesPath(proc, a.taskDirPrefix(t.job)) {
+	for _, a := range c.c.Agents {
+		if usesPath(proc, a.taskDirPrefix(c.job)) {
 			return "its folder"
 		}
 	}
@@ -117,8 +117,8 @@ func (t *LeakChecker) matchProcess(proc string) string {
 
 // nonEmptyCgroups describes the job's cgroups that still contain processes. Empty cgroups are not
 // leaks, because they remain after a simulated host loss.
-func (t *LeakChecker) nonEmptyCgroups() (out []string, err error) {
-	names := slices.Sorted(maps.Keys(t.cgroups))
+func (c *LeakChecker) nonEmptyCgroups() (out []string, err error) {
+	names := slices.Sorted(maps.Keys(c.cgroups))
 	err = filepath.WalkDir(cgroupMount, func(path string, e fs.DirEntry, err error) error {
 		if err != nil || !e.IsDir() {
 			return nil // an unrelated cgroup may be removed during the walk

@@ -37,7 +37,7 @@ func runEchoEngine() error {
 	return http.Serve(l, &echoEngine{objects: map[string]object{}, seen: map[string]bool{}})
 }
 
-func (s *echoEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (e *echoEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	path := strings.Split(strings.Trim(r.URL.Path, "/"), "/")
 	if len(path) < 2 || path[0] != "v1" {
 		_, _ = io.WriteString(w, "{}") // health check
@@ -62,13 +62,13 @@ func (s *echoEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case route == "models":
 		writeJSON(w, http.StatusOK, object{"object": "list", "data": []object{{"id": "org/scribe", "object": "model", "max_model_len": 4096}}})
 	case route == "chat/completions":
-		s.chat(w, ask)
+		e.chat(w, ask)
 	case route == "completions":
-		s.complete(w, ask)
+		e.complete(w, ask)
 	case route == "embeddings":
 		embed(w, ask)
 	case route == "responses":
-		s.respond(w, ask)
+		e.respond(w, ask)
 	case route == "responses/input_tokens":
 		writeJSON(w, http.StatusOK, object{"object": "response.input_tokens", "input_tokens": len(fmt.Sprint(ask["input"]))})
 	case route == "audio/speech":
@@ -79,7 +79,7 @@ func (s *echoEngine) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case route == "moderations":
 		writeJSON(w, http.StatusOK, object{"id": "m", "model": ask["model"], "results": []object{{"flagged": ask["input"] == "bad", "categories": object{}, "category_scores": object{}}}})
 	default:
-		s.serveStored(w, r, path[1:], ask)
+		e.serveStored(w, r, path[1:], ask)
 	}
 }
 
@@ -100,17 +100,17 @@ func writeEvent(w http.ResponseWriter, what object) {
 	_ = http.NewResponseController(w).Flush()
 }
 
-func (s *echoEngine) newID(prefix string) string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.lastID++
-	return fmt.Sprintf("%s_%s_%d", prefix, os.Getenv("LLMOS_JOB_ID"), s.lastID)
+func (e *echoEngine) newID(prefix string) string {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.lastID++
+	return fmt.Sprintf("%s_%s_%d", prefix, os.Getenv("LLMOS_JOB_ID"), e.lastID)
 }
 
-func (s *echoEngine) store(id string, what object) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.objects[id] = what
+func (e *echoEngine) store(id string, what object) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.objects[id] = what
 }
 
 // chat echoes the last message. Some message prefixes have special effects:
@@ -118,15 +118,15 @@ func (s *echoEngine) store(id string, what object) {
 //   - "busy": the first request is rejected with status 429.
 //   - "wrong": every request is rejected with status 400.
 //   - "wait FILE": the stream pauses until a writer opens and closes the named pipe FILE.
-func (s *echoEngine) chat(w http.ResponseWriter, ask object) {
+func (e *echoEngine) chat(w http.ResponseWriter, ask object) {
 	said := ""
 	if messages, _ := ask["messages"].([]any); len(messages) > 0 {
 		said = fmt.Sprint(messages[len(messages)-1].(object)["content"])
 	}
-	s.mu.Lock()
-	seen := s.seen[said]
-	s.seen[said] = true
-	s.mu.Unlock()
+	e.mu.Lock()
+	seen := e.seen[said]
+	e.seen[said] = true
+	e.mu.Unlock()
 	switch {
 	case strings.HasPrefix(said, "busy") && !seen:
 		w.Header().Set("Retry-After-Ms", "1")
@@ -136,7 +136,7 @@ func (s *echoEngine) chat(w http.ResponseWriter, ask object) {
 		writeJSON(w, http.StatusBadRequest, object{"error": object{"message": "that is wrong", "type": "invalid_request_error", "code": "wrong"}})
 		return
 	}
-	answer := object{"id": s.newID("chatcmpl"), "object": "chat.completion", "created": 1, "model": ask["model"],
+	answer := object{"id": e.newID("chatcmpl"), "object": "chat.completion", "created": 1, "model": ask["model"],
 		"usage": object{"prompt_tokens": 2, "completion_tokens": 3, "total_tokens": 5}}
 	message, finish := object{"role": "assistant", "content": "You said: " + said}, "stop"
 	if tools, _ := ask["tools"].([]any); len(tools) > 0 {
@@ -147,7 +147,7 @@ func (s *echoEngine) chat(w http.ResponseWriter, ask object) {
 	if ask["stream"] != true {
 		answer["choices"] = []object{{"index": 0, "message": message, "finish_reason": finish}}
 		if ask["store"] == true {
-			s.store(answer["id"].(string), answer)
+			e.store(answer["id"].(string), answer)
 		}
 		writeJSON(w, http.StatusOK, answer)
 		return
@@ -177,8 +177,8 @@ func (s *echoEngine) chat(w http.ResponseWriter, ask object) {
 	_, _ = io.WriteString(w, "data: [DONE]\n\n")
 }
 
-func (s *echoEngine) complete(w http.ResponseWriter, ask object) {
-	answer := object{"id": s.newID("cmpl"), "object": "text_completion", "created": 1, "model": ask["model"]}
+func (e *echoEngine) complete(w http.ResponseWriter, ask object) {
+	answer := object{"id": e.newID("cmpl"), "object": "text_completion", "created": 1, "model": ask["model"]}
 	text := fmt.Sprint(ask["prompt"], " and so on")
 	if ask["stream"] != true {
 		answer["choices"] = []object{{"index": 0, "text": text, "finish_reason": "stop"}}
@@ -217,26 +217,26 @@ func embed(w http.ResponseWriter, ask object) {
 
 // respond creates a response for the Responses API. A previous_response_id must refer to a response
 // stored in this replica.
-func (s *echoEngine) respond(w http.ResponseWriter, ask object) {
+func (e *echoEngine) respond(w http.ResponseWriter, ask object) {
 	text := fmt.Sprint("You said: ", ask["input"])
 	if before, ok := ask["previous_response_id"].(string); ok {
-		s.mu.Lock()
-		first := s.objects[before]
-		s.mu.Unlock()
+		e.mu.Lock()
+		first := e.objects[before]
+		e.mu.Unlock()
 		if first == nil {
 			writeJSON(w, http.StatusNotFound, object{"error": object{"message": "no such response: " + before}})
 			return
 		}
 		text += fmt.Sprint(", after ", first["asked"])
 	}
-	id := s.newID("resp")
+	id := e.newID("resp")
 	answer := object{"id": id, "object": "response", "created_at": 1, "status": "completed", "model": ask["model"], "asked": ask["input"],
 		"parallel_tool_calls": true, "tool_choice": "auto", "tools": []any{},
 		"output": []object{{"type": "message", "id": "msg_1", "role": "assistant", "status": "completed", "content": []object{{"type": "output_text", "text": text, "annotations": []any{}}}}}}
 	if ask["background"] == true {
 		answer["status"] = "in_progress"
 	}
-	s.store(id, answer)
+	e.store(id, answer)
 	if ask["stream"] != true {
 		writeJSON(w, http.StatusOK, answer)
 		return
@@ -249,15 +249,15 @@ func (s *echoEngine) respond(w http.ResponseWriter, ask object) {
 }
 
 // serveStored reads, updates and deletes stored objects under responses/ID and chat/completions/ID.
-func (s *echoEngine) serveStored(w http.ResponseWriter, r *http.Request, path []string, ask object) {
+func (e *echoEngine) serveStored(w http.ResponseWriter, r *http.Request, path []string, ask object) {
 	if path[0] == "chat" {
 		path = path[1:]
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	e.mu.Lock()
+	defer e.mu.Unlock()
 	var it object
 	if len(path) > 1 {
-		it = s.objects[path[1]]
+		it = e.objects[path[1]]
 	}
 	verb := r.Method + strings.Join(path[min(2, len(path)):], "/")
 	switch {
@@ -276,7 +276,7 @@ func (s *echoEngine) serveStored(w http.ResponseWriter, r *http.Request, path []
 		it["metadata"] = ask["metadata"]
 		writeJSON(w, http.StatusOK, it)
 	case verb == "DELETE":
-		delete(s.objects, path[1])
+		delete(e.objects, path[1])
 		writeJSON(w, http.StatusOK, object{"id": path[1], "object": "deleted", "deleted": true})
 	default:
 		writeJSON(w, http.StatusMethodNotAllowed, object{"error": object{"message": "what is " + verb + "?"}})

@@ -37,15 +37,15 @@ func claimFault(dir string) (engineFault, error) {
 
 // trigger applies the fault to a request and reports whether it did. It creates a marker file to
 // show that the fault occurred.
-func (i engineFault) trigger(w http.ResponseWriter, r *http.Request, ask chatRequest) bool {
-	if i.name == "" || i.name == "frail" && ask.User != poisonUser {
+func (f engineFault) trigger(w http.ResponseWriter, r *http.Request, ask chatRequest) bool {
+	if f.name == "" || f.name == "frail" && ask.User != poisonUser {
 		return false
 	}
-	if _, err := os.Stat(filepath.Join(i.dir, activateFaultsFile)); err != nil {
+	if _, err := os.Stat(filepath.Join(f.dir, activateFaultsFile)); err != nil {
 		return false
 	}
-	_ = os.WriteFile(filepath.Join(i.dir, i.name+".struck"), nil, 0o666) // on error, the test fails because the marker is missing
-	switch i.name {
+	_ = os.WriteFile(filepath.Join(f.dir, f.name+".struck"), nil, 0o666) // on error, the test fails because the marker is missing
+	switch f.name {
 	case "hangs":
 		<-r.Context().Done()
 	case "fails":

@@ -47,16 +47,16 @@ type loadStats struct {
 	byReplica    map[string]int  // response count by replica job ID
 }
 
-func (t *loadStats) String() string {
-	slices.Sort(t.firstToken)
+func (s *loadStats) String() string {
+	slices.Sort(s.firstToken)
 	at := func(part float64) time.Duration {
-		if len(t.firstToken) == 0 {
+		if len(s.firstToken) == 0 {
 			return 0
 		}
-		return t.firstToken[int(part*float64(len(t.firstToken)-1))].Round(100 * time.Microsecond)
+		return s.firstToken[int(part*float64(len(s.firstToken)-1))].Round(100 * time.Microsecond)
 	}
 	return fmt.Sprintf("%d requests: %d whole, %d cut with an error event, %d lost with their gateway, %d refused or wrong; %d tries at a dead door; first number after %v (p50), %v (p99); by %d replicas",
-		t.completed+t.aborted+t.disconnected+len(t.failures), t.completed, t.aborted, t.disconnected, len(t.failures), t.failovers, at(0.5), at(0.99), len(t.byReplica))
+		s.completed+s.aborted+s.disconnected+len(s.failures), s.completed, s.aborted, s.disconnected, len(s.failures), s.failovers, at(0.5), at(0.99), len(s.byReplica))
 }
 
 // run keeps n requests in flight until ctx is done, and then waits for them to finish.

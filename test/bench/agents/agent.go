@@ -77,47 +77,47 @@ func newSimAgent(c *agentGroup, number int) (*simAgent, error) {
 }
 
 // run maintains a session until ctx is done.
-func (h *simAgent) run(ctx context.Context) {
+func (a *simAgent) run(ctx context.Context) {
 	pause := minReconnectDelay
 	for ctx.Err() == nil {
-		if h.tryServers(ctx) {
+		if a.tryServers(ctx) {
 			pause = minReconnectDelay
 		}
-		_ = ctxtime.Sleep(ctx, pause/2+rand.N(max(pause, h.jitter)))
+		_ = ctxtime.Sleep(ctx, pause/2+rand.N(max(pause, a.jitter)))
 		pause = min(2*pause, maxReconnectDelay)
 	}
 }
 
-func (h *simAgent) tryServers(ctx context.Context) (lasted bool) {
-	asked := serverconn.NewLeaderSearch(h.conns.SortConnectedFirst(h.candidates()))
+func (a *simAgent) tryServers(ctx context.Context) (lasted bool) {
+	asked := serverconn.NewLeaderSearch(a.conns.SortConnectedFirst(a.candidates()))
 	for addr, bereft, ok := asked.Next(); ok && ctx.Err() == nil; addr, bereft, ok = asked.Next() {
 		asking := ctx
 		if len(bereft) > 0 {
 			asking = metadata.AppendToOutgoingContext(ctx, compat.UnreachableMetadataKey, strings.Join(bereft, ","))
 		}
 		began := time.Now()
-		welcomed, err := h.connect(asking, addr)
-		h.syncedLeader.Store(nil)
+		welcomed, err := a.connect(asking, addr)
+		a.syncedLeader.Store(nil)
 		if welcomed {
 			if next := serverconn.LeaderAddrFromError(err); next != "" && next != addr {
-				h.leader = next
+				a.leader = next
 			}
 			return time.Since(began) >= maxReconnectDelay
 		}
 		if next := asked.RecordFailure(addr, err); next != "" {
-			h.leader = next
+			a.leader = next
 		}
 	}
-	h.leader = ""
+	a.leader = ""
 	return false
 }
 
-func (h *simAgent) candidates() (addrs []string) {
-	if h.leader != "" {
-		addrs = []string{h.leader}
+func (a *simAgent) candidates() (addrs []string) {
+	if a.leader != "" {
+		addrs = []string{a.leader}
 	}
-	for _, i := range rand.Perm(len(h.group.Servers)) {
-		if addr := h.group.Servers[i]; addr != h.leader {
+	for _, i := range rand.Perm(len(a.group.Servers)) {
+		if addr := a.group.Servers[i]; addr != a.leader {
 			addrs = append(addrs, addr)
 		}
 	}
@@ -125,27 +125,27 @@ func (h *simAgent) candidates() (addrs []string) {
 }
 
 // connect opens a session with one server and serves the session until it ends.
-func (h *simAgent) connect(ctx context.Context, addr string) (welcomed bool, err error) {
-	h.group.connecting <- struct{}{}
-	come := sync.OnceFunc(func() { <-h.group.connecting })
+func (a *simAgent) connect(ctx context.Context, addr string) (welcomed bool, err error) {
+	a.group.connecting <- struct{}{}
+	come := sync.OnceFunc(func() { <-a.group.connecting })
 	defer come()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	conn, err := h.conns.Acquire(addr)
+	conn, err := a.conns.Acquire(addr)
 	if err != nil {
 		return false, err
 	}
-	defer func() { h.conns.Release(conn, err) }()
-	patience := time.AfterFunc(welcomeTimeout, func() { h.conns.ReportTimeout(conn); cancel() })
+	defer func() { a.conns.Release(conn, err) }()
+	patience := time.AfterFunc(welcomeTimeout, func() { a.conns.ReportTimeout(conn); cancel() })
 	defer patience.Stop()
-	h.group.attempts.Add(1)
+	a.group.attempts.Add(1)
 	stream, err := pb.NewSessionServiceClient(conn).Connect(ctx)
 	if err != nil {
 		return false, err
 	}
-	s := &session{simAgent: h, stream: stream, addr: addr}
-	hello := &pb.Hello{Node: h.node, ClusterId: h.creds.Identity().ClusterID, Protocol: compat.ProtocolVersion, Host: h.node.Name, Folder: h.node.Id}
-	for _, t := range h.tasks {
+	s := &session{simAgent: a, stream: stream, addr: addr}
+	hello := &pb.Hello{Node: a.node, ClusterId: a.creds.Identity().ClusterID, Protocol: compat.ProtocolVersion, Host: a.node.Name, Folder: a.node.Id}
+	for _, t := range a.tasks {
 		hello.Tasks = append(hello.Tasks, t)
 	}
 	_ = s.send(&pb.AgentMessage{Message: &pb.AgentMessage_Hello{Hello: hello}}) // Recv returns the cause of a failure
@@ -157,11 +157,11 @@ func (h *simAgent) connect(ctx context.Context, addr string) (welcomed bool, err
 		if w := m.GetWelcome(); w != nil {
 			patience.Stop()
 			come()
-			h.leader, h.jitter, s.heartbeatInterval = addr, serverconn.ReconnectJitter(w.Nodes), time.Duration(w.HeartbeatMs)*time.Millisecond*2/3
+			a.leader, a.jitter, s.heartbeatInterval = addr, serverconn.ReconnectJitter(w.Nodes), time.Duration(w.HeartbeatMs)*time.Millisecond*2/3
 			s.timeoutAllowance = serverconn.LeaderTimeoutAllowance(w.Nodes)
-			h.nodes.Store(w.Nodes)
+			a.nodes.Store(w.Nodes)
 			go s.sendHeartbeats(ctx)
-			go h.conns.KeepWarm(ctx, w.ServerAddrs, addr, w.Nodes)
+			go a.conns.KeepWarm(ctx, w.ServerAddrs, addr, w.Nodes)
 		}
 		s.handle(m)
 	}

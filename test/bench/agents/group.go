@@ -61,7 +61,7 @@ func readPEM(path string) ([]byte, error) {
 	return block.Bytes, nil
 }
 
-func (a certIssuer) credentials(node string) (*transport.Credentials, error) {
+func (i certIssuer) credentials(node string) (*transport.Credentials, error) {
 	key, err := transport.GenerateKey()
 	if err != nil {
 		return nil, err
@@ -70,12 +70,12 @@ func (a certIssuer) credentials(node string) (*transport.Credentials, error) {
 	if err != nil {
 		return nil, err
 	}
-	id := transport.Identity{ClusterID: a.ca.ClusterID(), Role: pb.MemberRole_MEMBER_ROLE_AGENT, MemberID: node}
-	cert, err := a.ca.IssueCertificate(csr, id, nil, transport.NodeCertificateLifetime, time.Now())
+	id := transport.Identity{ClusterID: i.ca.ClusterID(), Role: pb.MemberRole_MEMBER_ROLE_AGENT, MemberID: node}
+	cert, err := i.ca.IssueCertificate(csr, id, nil, transport.NodeCertificateLifetime, time.Now())
 	if err != nil {
 		return nil, err
 	}
-	return transport.NewCredentials(cert, key, a.ca.CertificateDER())
+	return transport.NewCredentials(cert, key, i.ca.CertificateDER())
 }
 
 // agentGroup holds the simulated agents of one worker process.
@@ -93,15 +93,15 @@ func newAgentGroup(s workerConfig) (*agentGroup, error) {
 }
 
 // grow starts agents until this worker has its share of the given total.
-func (c *agentGroup) grow(ctx context.Context, agents int) error {
+func (g *agentGroup) grow(ctx context.Context, agents int) error {
 	pace := time.NewTicker(numWorkers * time.Second / agentsPerSecond)
 	defer pace.Stop()
-	for i := len(c.agents)*numWorkers + c.Number; i < agents; i += numWorkers {
-		h, err := newSimAgent(c, i)
+	for i := len(g.agents)*numWorkers + g.Number; i < agents; i += numWorkers {
+		h, err := newSimAgent(g, i)
 		if err != nil {
 			return err
 		}
-		c.agents = append(c.agents, h)
+		g.agents = append(g.agents, h)
 		go h.run(ctx)
 		<-pace.C
 	}
@@ -110,13 +110,13 @@ func (c *agentGroup) grow(ctx context.Context, agents int) error {
 
 // status returns the state of the agents. An agent whose desired set came from the server at
 // address not does not count as settled.
-func (c *agentGroup) status(not string) workerStatus {
-	t := workerStatus{Asked: int(c.attempts.Load())}
-	for _, h := range c.agents {
+func (g *agentGroup) status(not string) workerStatus {
+	t := workerStatus{Asked: int(g.attempts.Load())}
+	for _, h := range g.agents {
 		if at := h.syncedLeader.Load(); at != nil && *at != not {
 			t.Settled++
 		}
-		if not == "" && (h.nodes.Load() < serverconn.MinNodesForWarmConns || len(h.conns.ConnectedAddrs()) == len(c.Servers)-1) {
+		if not == "" && (h.nodes.Load() < serverconn.MinNodesForWarmConns || len(h.conns.ConnectedAddrs()) == len(g.Servers)-1) {
 			t.Warm++
 		}
 		t.Tasks += int(h.numTasks.Load())

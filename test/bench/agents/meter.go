@@ -58,10 +58,10 @@ func (m *meter) newBaseline(leader *rig.Process) cpuBaseline {
 
 // seconds returns the CPU seconds used since the baseline by the leader and by the busiest running
 // follower.
-func (w cpuBaseline) seconds() (leader, other float64) {
-	for s, before := range w.before {
+func (b cpuBaseline) seconds() (leader, other float64) {
+	for s, before := range b.before {
 		took := float64(s.CPUTicks()-before) / ticksPerS
-		if s == w.leader {
+		if s == b.leader {
 			leader = took
 		} else {
 			other = max(other, took)

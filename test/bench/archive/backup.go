@@ -24,7 +24,7 @@ const (
 )
 
 // measureBackup measures a backup and its effect on the submission rate.
-func (f *results) measureBackup(ctx context.Context, cl *client.Client) error {
+func (r *results) measureBackup(ctx context.Context, cl *client.Client) error {
 	var took, usual, during []float64
 	for n := range rounds {
 		alone, err := measureSubmitRate(ctx, cl, fmt.Sprintf("usual%d", n))
@@ -42,7 +42,7 @@ func (f *results) measureBackup(ctx context.Context, cl *client.Client) error {
 					return
 				}
 				if err == nil {
-					took, f.BackupMiB = append(took, time.Since(begun).Seconds()), float64(size*10>>20)/10
+					took, r.BackupMiB = append(took, time.Since(begun).Seconds()), float64(size*10>>20)/10
 				}
 			}
 			saved <- nil
@@ -60,7 +60,7 @@ func (f *results) measureBackup(ctx context.Context, cl *client.Client) error {
 		return err
 	}
 	took = append(took, time.Since(begun).Seconds())
-	f.BackupTook, f.Submits, f.InBackup = median(took), median(usual), median(during)
+	r.BackupTook, r.Submits, r.InBackup = median(took), median(usual), median(during)
 	return nil
 }
 

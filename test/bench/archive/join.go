@@ -16,7 +16,7 @@ import (
 
 // measureJoin starts a second server and waits until it is a voter. It then stops both servers and
 // verifies that their archives are equal.
-func (f *results) measureJoin(ctx context.Context, c *rig.Cluster) error {
+func (r *results) measureJoin(ctx context.Context, c *rig.Cluster) error {
 	begun := time.Now()
 	second, err := c.AddServer(ctx, 1)
 	if err != nil {
@@ -29,13 +29,13 @@ func (f *results) measureJoin(ctx context.Context, c *rig.Cluster) error {
 	if err := waitForQuiescence(ctx, c); err != nil {
 		return err
 	}
-	f.Joined = time.Since(begun).Seconds() - quietPeriod.Seconds()
+	r.Joined = time.Since(begun).Seconds() - quietPeriod.Seconds()
 	var all []archiveDigest
 	for _, s := range c.Servers {
 		s.Stop(time.Minute)
 		path := filepath.Join(s.DataDir, "raft", archive.DBFile)
 		if info, err := os.Stat(path); err == nil {
-			f.ArchiveMiB = max(f.ArchiveMiB, int(info.Size()>>20))
+			r.ArchiveMiB = max(r.ArchiveMiB, int(info.Size()>>20))
 		}
 		k, err := readDigest(path)
 		if err != nil {

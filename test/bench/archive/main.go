@@ -143,21 +143,21 @@ func submitAndStopArray(ctx context.Context, cl *client.Client, name string) err
 }
 
 // measureQueries measures the median latency of several queries.
-func (f *results) measureQueries(ctx context.Context, cl *client.Client) error {
+func (r *results) measureQueries(ctx context.Context, cl *client.Client) error {
 	for _, q := range []struct {
 		to *float64
 		do func() error
 	}{
-		{&f.ListP50, func() error {
+		{&r.ListP50, func() error {
 			page, err := cl.ListJobs(ctx, &pb.ListJobsRequest{All: true, Newest: true, Gathered: true, Limit: 50})
-			if err == nil && len(page.Jobs) < min(50, f.Jobs/arraySize) {
+			if err == nil && len(page.Jobs) < min(50, r.Jobs/arraySize) {
 				err = fmt.Errorf("%d jobs are listed", len(page.Jobs))
 			}
 			return err
 		}},
-		{&f.WhyP50, func() error { _, err := cl.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: "oldest"}); return err }},
-		{&f.WhyArrayP50, func() error { _, err := cl.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: "sweep0"}); return err }},
-		{&f.LogsP50, func() error {
+		{&r.WhyP50, func() error { _, err := cl.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: "oldest"}); return err }},
+		{&r.WhyArrayP50, func() error { _, err := cl.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: "sweep0"}); return err }},
+		{&r.LogsP50, func() error {
 			var text bytes.Buffer
 			err := cl.ReadLogs(ctx, &pb.ReadLogsRequest{JobId: "oldest", Rank: -1}, func(c *pb.LogChunk) error { text.Write(c.Data); return nil })
 			if err == nil && text.String() != "the oldest\n" {

@@ -42,11 +42,11 @@ type comparer struct {
 }
 
 // measure runs all rounds of a benchmark with new processes.
-func (m *comparer) measure(ctx context.Context, p benchmark) ([]pair, error) {
+func (cm *comparer) measure(ctx context.Context, p benchmark) ([]pair, error) {
 	var sides [2]*side
 	var stages [2]workload
 	for i, name := range []string{"the base", "this tree"} {
-		s, err := newSide(m.event, name, m.bins[i], m.countsDir)
+		s, err := newSide(cm.event, name, cm.bins[i], cm.countsDir)
 		if err != nil {
 			return nil, err
 		}
@@ -61,7 +61,7 @@ func (m *comparer) measure(ctx context.Context, p benchmark) ([]pair, error) {
 		sides[i] = s
 	}
 	rounds := p.rounds
-	if m.short {
+	if cm.short {
 		rounds = p.shortRounds
 	}
 	var pairs []pair

@@ -39,24 +39,24 @@ func startGateway(ctx context.Context, s *side) (workload, error) {
 }
 
 // startService starts an agent and the service, and waits until the service responds.
-func (d *gatewayWorkload) startService(ctx context.Context, gateway string) error {
-	agent, err := d.cluster.AddAgent(ctx, 0)
+func (w *gatewayWorkload) startService(ctx context.Context, gateway string) error {
+	agent, err := w.cluster.AddAgent(ctx, 0)
 	if err != nil {
 		return err
 	}
-	d.cluster.Agents = append(d.cluster.Agents, agent)
-	if err := d.cluster.WaitReady(ctx); err != nil {
+	w.cluster.Agents = append(w.cluster.Agents, agent)
+	if err := w.cluster.WaitReady(ctx); err != nil {
 		return err
 	}
-	d.service, err = trivial.StartService(ctx, d.cluster, gateway)
+	w.service, err = trivial.StartService(ctx, w.cluster, gateway)
 	return err
 }
 
-func (d *gatewayWorkload) round(ctx context.Context, _ int) error {
-	return d.service.SendRequests(ctx, requestsPerRound, requestConns)
+func (w *gatewayWorkload) round(ctx context.Context, _ int) error {
+	return w.service.SendRequests(ctx, requestsPerRound, requestConns)
 }
 
-func (d *gatewayWorkload) stop() {
-	d.service.Close()
-	d.cluster.Close()
+func (w *gatewayWorkload) stop() {
+	w.service.Close()
+	w.cluster.Close()
 }

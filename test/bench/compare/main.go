@@ -89,12 +89,12 @@ func selectBenchmarks(names string) ([]benchmark, error) {
 
 // compareAll runs the chosen benchmarks. A regression is reported only if a second measurement
 // confirms it.
-func (m *comparer) compareAll(ctx context.Context, chosen []benchmark, commit string) error {
+func (cm *comparer) compareAll(ctx context.Context, chosen []benchmark, commit string) error {
 	fmt.Printf("Cost per unit of work at %s and in this tree. Both builds share one core.\n", commit)
 	fmt.Printf("%-10s %-18s %10s %10s %-3s %6s  %s\n", "path", "", commit, "this tree", "", "ratio", "spread")
 	var lost []string
 	for _, p := range chosen {
-		first, err := m.compareOne(ctx, p)
+		first, err := cm.compareOne(ctx, p)
 		if err != nil {
 			return err
 		}
@@ -102,7 +102,7 @@ func (m *comparer) compareAll(ctx context.Context, chosen []benchmark, commit st
 			continue
 		}
 		fmt.Printf("%s seems to have lost speed; once more:\n", p.name)
-		second, err := m.compareOne(ctx, p)
+		second, err := cm.compareOne(ctx, p)
 		if err != nil {
 			return err
 		}
@@ -117,13 +117,13 @@ func (m *comparer) compareAll(ctx context.Context, chosen []benchmark, commit st
 	return nil
 }
 
-func (m *comparer) compareOne(ctx context.Context, p benchmark) ([]comparison, error) {
-	pairs, err := m.measure(ctx, p)
+func (cm *comparer) compareOne(ctx context.Context, p benchmark) ([]comparison, error) {
+	pairs, err := cm.measure(ctx, p)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", p.name, err)
 	}
 	var found []comparison
-	for _, f := range metrics(m.event, m.short) {
+	for _, f := range metrics(cm.event, cm.short) {
 		c := f.compare(pairs)
 		fmt.Println(c.row(p))
 		found = append(found, c)

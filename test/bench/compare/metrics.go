@@ -55,14 +55,14 @@ type comparison struct {
 }
 
 // compare summarizes the metric over pairs, which must not be empty.
-func (f metric) compare(pairs []pair) comparison {
+func (m metric) compare(pairs []pair) comparison {
 	var base, tree, ratios []float64
 	for _, p := range pairs {
-		b, t := f.value(p.base), f.value(p.tree)
-		base, tree, ratios = append(base, b/f.size), append(tree, t/f.size), append(ratios, t/b)
+		b, t := m.value(p.base), m.value(p.tree)
+		base, tree, ratios = append(base, b/m.size), append(tree, t/m.size), append(ratios, t/b)
 	}
-	c := comparison{metric: f, minRatio: slices.Min(ratios), maxRatio: slices.Max(ratios)}
-	if f.deterministic {
+	c := comparison{metric: m, minRatio: slices.Min(ratios), maxRatio: slices.Max(ratios)}
+	if m.deterministic {
 		c.base, c.tree = quantile(base, 0.25), quantile(tree, 0.25)
 		c.ratio = c.tree / c.base
 		return c

@@ -46,8 +46,8 @@ func syntheticTrace(jobs int) []byte {
 	return b.Bytes()
 }
 
-func (m *schedulerWorkload) round(ctx context.Context, _ int) error {
-	return m.s.run(exec.CommandContext(ctx, m.s.program(), "simulate", "--nodes", simulatedNodes, "--trace", m.trace, "--policy", "fair"))
+func (w *schedulerWorkload) round(ctx context.Context, _ int) error {
+	return w.s.run(exec.CommandContext(ctx, w.s.program(), "simulate", "--nodes", simulatedNodes, "--trace", w.trace, "--policy", "fair"))
 }
 
-func (m *schedulerWorkload) stop() {}
+func (w *schedulerWorkload) stop() {}

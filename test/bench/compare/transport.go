@@ -45,28 +45,28 @@ func startTransport(ctx context.Context, s *side) (workload, error) {
 	return &transportWorkload{s, cluster, cl}, nil
 }
 
-func (m *transportWorkload) round(ctx context.Context, round int) error {
+func (w *transportWorkload) round(ctx context.Context, round int) error {
 	name := fmt.Sprintf("weights-%d", round)
-	file, into := filepath.Join(m.s.dir, name), filepath.Join(m.s.dir, "pulled")
+	file, into := filepath.Join(w.s.dir, name), filepath.Join(w.s.dir, "pulled")
 	if err := errors.Join(os.WriteFile(file, weights.BF16(transferMiB<<20, uint64(round)), 0o644), os.MkdirAll(into, 0o755)); err != nil {
 		return err
 	}
-	if err := m.s.run(m.cluster.Command(ctx, "data", "push", file, name)); err != nil {
+	if err := w.s.run(w.cluster.Command(ctx, "data", "push", file, name)); err != nil {
 		return err
 	}
-	if err := m.waitForReplication(ctx, name); err != nil {
+	if err := w.waitForReplication(ctx, name); err != nil {
 		return err
 	}
-	err := m.s.run(m.cluster.Command(ctx, "data", "pull", name, into))
+	err := w.s.run(w.cluster.Command(ctx, "data", "pull", name, into))
 	return errors.Join(err, os.Remove(file), os.RemoveAll(into))
 }
 
 // waitForReplication waits until both agents hold the artifact.
-func (m *transportWorkload) waitForReplication(ctx context.Context, name string) error {
+func (w *transportWorkload) waitForReplication(ctx context.Context, name string) error {
 	tick := time.NewTicker(replicationPollInterval)
 	defer tick.Stop()
 	for {
-		list, err := pb.NewClusterServiceClient(m.client).ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: name})
+		list, err := pb.NewClusterServiceClient(w.client).ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: name})
 		if err != nil {
 			return err
 		}
@@ -81,7 +81,7 @@ func (m *transportWorkload) waitForReplication(ctx context.Context, name string)
 	}
 }
 
-func (m *transportWorkload) stop() {
-	_ = m.client.Close()
-	m.cluster.Close()
+func (w *transportWorkload) stop() {
+	_ = w.client.Close()
+	w.cluster.Close()
 }

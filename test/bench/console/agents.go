@@ -114,12 +114,12 @@ type simAgent struct {
 }
 
 // connect opens a session with the leader.
-func (h *simAgent) connect(ctx context.Context) error {
-	leader, err := h.cluster.Leader(ctx)
+func (s *simAgent) connect(ctx context.Context) error {
+	leader, err := s.cluster.Leader(ctx)
 	if err != nil {
 		return err
 	}
-	conn, err := transport.NewGRPCClient(leader.Addr, h.creds, pb.MemberRole_MEMBER_ROLE_SERVER)
+	conn, err := transport.NewGRPCClient(leader.Addr, s.creds, pb.MemberRole_MEMBER_ROLE_SERVER)
 	if err != nil {
 		return err
 	}
@@ -127,57 +127,57 @@ func (h *simAgent) connect(ctx context.Context) error {
 	if err != nil {
 		return errors.Join(err, conn.Close())
 	}
-	h.mu.Lock()
-	if h.conn != nil {
-		_ = h.conn.Close() // the previous session has ended
+	s.mu.Lock()
+	if s.conn != nil {
+		_ = s.conn.Close() // the previous session has ended
 	}
-	h.stream, h.conn = stream, conn
-	h.mu.Unlock()
-	return h.send(&pb.AgentMessage{Message: &pb.AgentMessage_Hello{Hello: &pb.Hello{Node: h.node, ClusterId: h.creds.Identity().ClusterID, Tasks: slices.Collect(maps.Values(h.tasks))}}})
+	s.stream, s.conn = stream, conn
+	s.mu.Unlock()
+	return s.send(&pb.AgentMessage{Message: &pb.AgentMessage_Hello{Hello: &pb.Hello{Node: s.node, ClusterId: s.creds.Identity().ClusterID, Tasks: slices.Collect(maps.Values(s.tasks))}}})
 }
 
-func (h *simAgent) send(m *pb.AgentMessage) error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.stream.Send(m)
+func (s *simAgent) send(m *pb.AgentMessage) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.stream.Send(m)
 }
 
 // serve handles server messages until the session ends.
-func (h *simAgent) serve(ctx context.Context) {
+func (s *simAgent) serve(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for seq := uint64(1); ; {
-		m, err := h.stream.Recv()
+		m, err := s.stream.Recv()
 		if err != nil {
 			return
 		}
 		if w := m.GetWelcome(); w != nil {
-			go h.sendHeartbeats(ctx, time.Duration(w.HeartbeatMs)*time.Millisecond)
+			go s.sendHeartbeats(ctx, time.Duration(w.HeartbeatMs)*time.Millisecond)
 		}
 		var reports []*pb.TaskReport
 		for _, a := range m.GetDesired().GetAssignments() {
-			if t := a.Task; h.tasks[t.Id] == nil {
-				h.tasks[t.Id] = &pb.TaskReport{TaskId: t.Id, Epoch: t.Epoch, State: pb.TaskState_TASK_STATE_RUNNING, StartedMs: time.Now().UnixMilli()}
-				reports = append(reports, h.tasks[t.Id])
+			if t := a.Task; s.tasks[t.Id] == nil {
+				s.tasks[t.Id] = &pb.TaskReport{TaskId: t.Id, Epoch: t.Epoch, State: pb.TaskState_TASK_STATE_RUNNING, StartedMs: time.Now().UnixMilli()}
+				reports = append(reports, s.tasks[t.Id])
 			}
 		}
-		if len(reports) > 0 && h.send(&pb.AgentMessage{Message: &pb.AgentMessage_Reports{Reports: &pb.Reports{Seq: seq, Reports: reports}}}) == nil {
+		if len(reports) > 0 && s.send(&pb.AgentMessage{Message: &pb.AgentMessage_Reports{Reports: &pb.Reports{Seq: seq, Reports: reports}}}) == nil {
 			seq++
 		}
 	}
 }
 
-func (h *simAgent) sendHeartbeats(ctx context.Context, every time.Duration) {
+func (s *simAgent) sendHeartbeats(ctx context.Context, every time.Duration) {
 	beat, look := time.NewTicker(every), time.NewTicker(sampleInterval)
 	defer beat.Stop()
 	defer look.Stop()
-	m := &pb.AgentMessage{Message: &pb.AgentMessage_Telemetry{Telemetry: &pb.Telemetry{Node: h.sample}}}
-	for h.send(m) == nil {
+	m := &pb.AgentMessage{Message: &pb.AgentMessage_Telemetry{Telemetry: &pb.Telemetry{Node: s.sample}}}
+	for s.send(m) == nil {
 		m = &pb.AgentMessage{Message: &pb.AgentMessage_Heartbeat{Heartbeat: &pb.Heartbeat{TimeMs: time.Now().UnixMilli()}}}
 		select {
 		case <-beat.C:
 		case <-look.C:
-			m = &pb.AgentMessage{Message: &pb.AgentMessage_Telemetry{Telemetry: &pb.Telemetry{Node: h.sample}}}
+			m = &pb.AgentMessage{Message: &pb.AgentMessage_Telemetry{Telemetry: &pb.Telemetry{Node: s.sample}}}
 		case <-ctx.Done():
 			return
 		}

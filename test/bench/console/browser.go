@@ -34,7 +34,7 @@ func newBrowserEnv(bin string) (l browserEnv, err error) {
 
 // runScript runs a browser script against the cluster's web console and returns the script's
 // output.
-func (l browserEnv) runScript(ctx context.Context, c *rig.Cluster, script string, env ...string) (said string, err error) {
+func (e browserEnv) runScript(ctx context.Context, c *rig.Cluster, script string, env ...string) (said string, err error) {
 	door := c.Command(context.WithoutCancel(ctx), "console", "--listen", "127.0.0.1:0")
 	door.Stderr = os.Stderr
 	link, err := startConsole(door)
@@ -45,8 +45,8 @@ func (l browserEnv) runScript(ctx context.Context, c *rig.Cluster, script string
 		_ = door.Process.Signal(syscall.SIGTERM)
 		_ = door.Wait() // an error is expected after SIGTERM
 	}()
-	cmd := exec.CommandContext(ctx, "node", filepath.Join(l.scripts, script+".mjs"))
-	cmd.Env = append(append(os.Environ(), env...), "LINK="+link, "CHROMIUM="+l.chromium, "PICTURES="+c.Dir)
+	cmd := exec.CommandContext(ctx, "node", filepath.Join(e.scripts, script+".mjs"))
+	cmd.Env = append(append(os.Environ(), env...), "LINK="+link, "CHROMIUM="+e.chromium, "PICTURES="+c.Dir)
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
 	if err != nil {

@@ -18,8 +18,8 @@ const (
 
 // measureFailover kills the leader while a page shows a training job's progress, and prints how
 // long the page takes to update again.
-func (l browserEnv) measureFailover(ctx context.Context, rounds int) error {
-	c, end, err := rig.StartTemp(ctx, l.bin, rig.Config{Servers: 3, Agents: 2, Devices: "8xH100-80GB"})
+func (e browserEnv) measureFailover(ctx context.Context, rounds int) error {
+	c, end, err := rig.StartTemp(ctx, e.bin, rig.Config{Servers: 3, Agents: 2, Devices: "8xH100-80GB"})
 	if err != nil {
 		return err
 	}
@@ -33,7 +33,7 @@ func (l browserEnv) measureFailover(ctx context.Context, rounds int) error {
 		if err != nil {
 			return err
 		}
-		said, err := l.runScript(ctx, c, "failover", fmt.Sprintf("LEADER=%d", leader.Pid()), fmt.Sprintf("STEPS=%d", inFlightSteps),
+		said, err := e.runScript(ctx, c, "failover", fmt.Sprintf("LEADER=%d", leader.Pid()), fmt.Sprintf("STEPS=%d", inFlightSteps),
 			fmt.Sprintf("AFTER=%d", killTimeSpread.Milliseconds()*int64(i)/int64(rounds)))
 		if err != nil {
 			return err

@@ -24,8 +24,8 @@ const (
 
 // measureLargeCluster opens every console page of a cluster with many nodes and jobs. It then
 // leaves one page open for the given duration.
-func (l browserEnv) measureLargeCluster(ctx context.Context, nodes, jobs int, open time.Duration) error {
-	c, end, err := rig.StartTemp(ctx, l.bin, rig.Config{Servers: 3})
+func (e browserEnv) measureLargeCluster(ctx context.Context, nodes, jobs int, open time.Duration) error {
+	c, end, err := rig.StartTemp(ctx, e.bin, rig.Config{Servers: 3})
 	if err != nil {
 		return err
 	}
@@ -53,7 +53,7 @@ func (l browserEnv) measureLargeCluster(ctx context.Context, nodes, jobs int, op
 	for _, s := range c.Servers {
 		pids = append(pids, fmt.Sprint(s.Pid()))
 	}
-	said, err := l.runScript(ctx, c, "large-bench", fmt.Sprintf("REST=%d", idleDuration.Milliseconds()), fmt.Sprintf("OPEN=%d", open.Milliseconds()), "PIDS="+strings.Join(pids, ","))
+	said, err := e.runScript(ctx, c, "large-bench", fmt.Sprintf("REST=%d", idleDuration.Milliseconds()), fmt.Sprintf("OPEN=%d", open.Milliseconds()), "PIDS="+strings.Join(pids, ","))
 	fmt.Print(said)
 	return err
 }

@@ -57,8 +57,8 @@ func processTreeCPU(pids []int) (sum int64) {
 	return sum
 }
 
-func (e cpuUsage) since(before cpuUsage) cpuUsage {
-	return cpuUsage{e.servers - before.servers, e.agents - before.agents, e.shims - before.shims}
+func (u cpuUsage) since(before cpuUsage) cpuUsage {
+	return cpuUsage{u.servers - before.servers, u.agents - before.agents, u.shims - before.shims}
 }
 
 // cpuTicks returns the CPU time of a process and the CPU time of its reaped children.

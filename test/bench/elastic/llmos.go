@@ -72,11 +72,11 @@ func (l *llmosPolicy) stateOf(j *job) *jobState {
 func (j *job) elastic() bool { return j.app.name != "ncf" }
 
 // updateProfile adds the job's new observations to the profile.
-func (v *jobState) updateProfile(j *job) {
-	for ; v.used < len(j.observations); v.used++ {
-		s := j.observations[v.used]
-		v.profile = v.profile.Observe(elastic.Observation{Nodes: s.nodes, GPUs: s.gpus, Local: s.split.local, StepS: s.step, SyncS: s.sync})
-		v.curve = nil
+func (js *jobState) updateProfile(j *job) {
+	for ; js.used < len(j.observations); js.used++ {
+		s := j.observations[js.used]
+		js.profile = js.profile.Observe(elastic.Observation{Nodes: s.nodes, GPUs: s.gpus, Local: s.split.local, StepS: s.step, SyncS: s.sync})
+		js.curve = nil
 	}
 }
 

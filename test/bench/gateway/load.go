@@ -49,26 +49,26 @@ var errBadResponse = errors.New("the answer is not what the replica says")
 
 // call sends one request and reads the response. The first response determines the expected length
 // of later responses.
-func (l *clientConn) call() error {
-	if _, err := l.Write(l.request); err != nil {
+func (c *clientConn) call() error {
+	if _, err := c.Write(c.request); err != nil {
 		return err
 	}
 	got := 0
-	for got == 0 || l.responseLen == 0 || got < l.responseLen {
-		n, err := l.Read(l.buf[got:])
+	for got == 0 || c.responseLen == 0 || got < c.responseLen {
+		n, err := c.Read(c.buf[got:])
 		if err != nil {
 			return err
 		}
 		got += n
-		if l.responseLen == 0 {
-			l.responseLen = responseLength(l.buf[:got])
-			if l.responseLen > 0 && got >= l.responseLen {
+		if c.responseLen == 0 {
+			c.responseLen = responseLength(c.buf[:got])
+			if c.responseLen > 0 && got >= c.responseLen {
 				break
 			}
 		}
 	}
-	if got != l.responseLen || !bytes.HasPrefix(l.buf, []byte("HTTP/1.1 200 ")) || !bytes.HasSuffix(l.buf[:got], []byte(responseBody)) {
-		return fmt.Errorf("%w: %q", errBadResponse, l.buf[:got])
+	if got != c.responseLen || !bytes.HasPrefix(c.buf, []byte("HTTP/1.1 200 ")) || !bytes.HasSuffix(c.buf[:got], []byte(responseBody)) {
+		return fmt.Errorf("%w: %q", errBadResponse, c.buf[:got])
 	}
 	return nil
 }
@@ -112,14 +112,14 @@ func measureLatency(ways []*target, calls int) error {
 }
 
 // measureThroughput measures the request rate and the proxy's CPU time per request.
-func (w *target) measureThroughput(o options) error {
-	before, began := cpuTime(w.pid), time.Now()
-	done, err := sendConcurrently(w.addr, o)
+func (t *target) measureThroughput(o options) error {
+	before, began := cpuTime(t.pid), time.Now()
+	done, err := sendConcurrently(t.addr, o)
 	if err != nil {
 		return err
 	}
-	w.rate = append(w.rate, float64(done)/time.Since(began).Seconds())
-	w.cpu = append(w.cpu, micros(cpuTime(w.pid)-before)/float64(done))
+	t.rate = append(t.rate, float64(done)/time.Since(began).Seconds())
+	t.cpu = append(t.cpu, micros(cpuTime(t.pid)-before)/float64(done))
 	return nil
 }
 
@@ -175,18 +175,18 @@ func runStreams(addr string, n, conns int) error {
 }
 
 // stream requests a stream and reads until the received data ends with end.
-func (l *clientConn) stream(end string) error {
-	if _, err := l.Write(l.request); err != nil {
+func (c *clientConn) stream(end string) error {
+	if _, err := c.Write(c.request); err != nil {
 		return err
 	}
 	got := 0
-	for !bytes.HasSuffix(l.buf[:got], []byte(end)) {
-		if got > len(l.buf)/2 {
-			got = copy(l.buf, l.buf[got-len(end):got])
+	for !bytes.HasSuffix(c.buf[:got], []byte(end)) {
+		if got > len(c.buf)/2 {
+			got = copy(c.buf, c.buf[got-len(end):got])
 		}
-		n, err := l.Read(l.buf[got:])
+		n, err := c.Read(c.buf[got:])
 		if err != nil {
-			return fmt.Errorf("after %q: %w", l.buf[:got], err)
+			return fmt.Errorf("after %q: %w", c.buf[:got], err)
 		}
 		got += n
 	}

@@ -127,39 +127,39 @@ func printTable(ways []*target) {
 
 // measureMemory measures the gateway's memory over many short streams, and then with idle streams
 // open.
-func (f *results) measureMemory(ours *target, o options) error {
+func (r *results) measureMemory(ours *target, o options) error {
 	warm := o.streams / 10 // warm up until the gateway has allocated its buffers
 	if err := runStreams(ours.addr, warm, o.conns); err != nil {
 		return err
 	}
-	f.BeforeMiB = rss(ours.pid)
+	r.BeforeMiB = rss(ours.pid)
 	if err := runStreams(ours.addr, o.streams-warm, o.conns); err != nil {
 		return err
 	}
-	f.AfterMiB = rss(ours.pid)
-	fmt.Printf("%d streams: %.1f MiB after a tenth of them, %.1f MiB at the end\n", o.streams, f.BeforeMiB, f.AfterMiB)
+	r.AfterMiB = rss(ours.pid)
+	fmt.Printf("%d streams: %.1f MiB after a tenth of them, %.1f MiB at the end\n", o.streams, r.BeforeMiB, r.AfterMiB)
 	open, err := openIdleStreams(ours.addr, o.idle)
 	if err != nil {
 		return err
 	}
-	f.IdleMiB = rss(ours.pid)
-	fmt.Printf("%d idle streams: %.1f MiB\n", o.idle, f.IdleMiB)
+	r.IdleMiB = rss(ours.pid)
+	fmt.Printf("%d idle streams: %.1f MiB\n", o.idle, r.IdleMiB)
 	for _, c := range open {
 		_ = c.Close()
 	}
 	return nil
 }
 
-func (f *results) checkGoals() error {
+func (r *results) checkGoals() error {
 	for _, p := range []struct {
 		ok   bool
 		text string
 	}{
-		{f.P50US < micros(maxP50Overhead), "the median overhead is too high"},
-		{f.P99US < micros(maxP99Overhead), "the overhead at the 99th percentile is too high"},
-		{f.Rate >= max(minRate, minNginxShare*f.NginxRate) || f.Rate >= minNginxShare*f.NginxRate && f.NginxRate < minRate, "too few requests pass in a second"},
-		{f.AfterMiB <= f.BeforeMiB*(1+maxMemoryGrowth)+1, "memory grows with the streams"},
-		{f.IdleMiB < maxIdleMiB, "idle streams take too much memory"},
+		{r.P50US < micros(maxP50Overhead), "the median overhead is too high"},
+		{r.P99US < micros(maxP99Overhead), "the overhead at the 99th percentile is too high"},
+		{r.Rate >= max(minRate, minNginxShare*r.NginxRate) || r.Rate >= minNginxShare*r.NginxRate && r.NginxRate < minRate, "too few requests pass in a second"},
+		{r.AfterMiB <= r.BeforeMiB*(1+maxMemoryGrowth)+1, "memory grows with the streams"},
+		{r.IdleMiB < maxIdleMiB, "idle streams take too much memory"},
 	} {
 		if !p.ok {
 			return fmt.Errorf("%s", p.text)

@@ -54,7 +54,7 @@ func startTestbed() (*testbed, error) {
 }
 
 // startTarget starts a process on a free port and waits until the process accepts connections.
-func (c *testbed) startTarget(name string, command func(listen string) *exec.Cmd) (*target, error) {
+func (t *testbed) startTarget(name string, command func(listen string) *exec.Cmd) (*target, error) {
 	port, err := rig.FreePort()
 	if err != nil {
 		return nil, err
@@ -66,9 +66,9 @@ func (c *testbed) startTarget(name string, command func(listen string) *exec.Cmd
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("start %s: %w", name, err)
 	}
-	c.running = append(c.running, cmd)
+	t.running = append(t.running, cmd)
 	w := &target{name: name, addr: listen, pid: cmd.Process.Pid}
-	c.targets = append(c.targets, w)
+	t.targets = append(t.targets, w)
 	for until := time.Now().Add(startTimeout); ; time.Sleep(10 * time.Millisecond) {
 		nc, err := net.Dial("tcp", listen)
 		if err == nil {
@@ -80,13 +80,13 @@ func (c *testbed) startTarget(name string, command func(listen string) *exec.Cmd
 	}
 }
 
-func (c *testbed) stop() {
-	for _, cmd := range c.running {
+func (t *testbed) stop() {
+	for _, cmd := range t.running {
 		_ = cmd.Process.Signal(syscall.SIGTERM)
 		_ = cmd.Wait()
 	}
-	if c.dir != "" {
-		_ = os.RemoveAll(c.dir)
+	if t.dir != "" {
+		_ = os.RemoveAll(t.dir)
 	}
 }
 
@@ -118,7 +118,7 @@ func findNginx() (string, error) {
 
 // nginxCommand returns a command that runs nginx as a proxy. It enables keep-alive on both sides,
 // as the nginx documentation recommends for performance.
-func (c *testbed) nginxCommand(program, listen, backend string) *exec.Cmd {
+func (t *testbed) nginxCommand(program, listen, backend string) *exec.Cmd {
 	conf := fmt.Sprintf(`daemon off;
 worker_processes %d;
 pid %[2]s/pid;
@@ -142,10 +142,10 @@ http {
     }
   }
 }
-`, runtime.NumCPU(), c.dir, backend, listen)
-	path := filepath.Join(c.dir, "nginx.conf")
+`, runtime.NumCPU(), t.dir, backend, listen)
+	path := filepath.Join(t.dir, "nginx.conf")
 	if err := os.WriteFile(path, []byte(conf), 0o600); err != nil {
 		return exec.Command("false")
 	}
-	return exec.Command(program, "-p", c.dir, "-c", path)
+	return exec.Command(program, "-p", t.dir, "-c", path)
 }

@@ -47,8 +47,8 @@ var failureKinds = []failure{
 func noop(*faultTarget, context.Context) error { return nil }
 
 // injectDeviceError makes the rank's device report an uncorrectable memory error.
-func (v *faultTarget) injectDeviceError(ctx context.Context) error {
-	c, err := v.cluster.Client()
+func (t *faultTarget) injectDeviceError(ctx context.Context) error {
+	c, err := t.cluster.Client()
 	if err != nil {
 		return err
 	}
@@ -56,43 +56,43 @@ func (v *faultTarget) injectDeviceError(ctx context.Context) error {
 	nodes, err := c.ListNodes(ctx, &pb.ListNodesRequest{Detail: true})
 	for _, n := range nodes.GetNodes() {
 		for _, a := range n.Allocations {
-			if a.TaskId == v.task.Id {
-				return v.cluster.writeDeviceScript(v.host.Name, "xids: [{device: "+a.Devices[0].DeviceId+", xid: 48}]\n")
+			if a.TaskId == t.task.Id {
+				return t.cluster.writeDeviceScript(t.host.Name, "xids: [{device: "+a.Devices[0].DeviceId+", xid: 48}]\n")
 			}
 		}
 	}
-	return errors.Join(err, fmt.Errorf("task %s has no device", v.task.Id))
+	return errors.Join(err, fmt.Errorf("task %s has no device", t.task.Id))
 }
 
-func (v *faultTarget) repairDevice(ctx context.Context) error {
-	if err := v.cluster.writeDeviceScript(v.host.Name, ""); err != nil {
+func (t *faultTarget) repairDevice(ctx context.Context) error {
+	if err := t.cluster.writeDeviceScript(t.host.Name, ""); err != nil {
 		return err
 	}
-	_, err := v.cluster.Run(ctx, "repair", v.host.Name)
+	_, err := t.cluster.Run(ctx, "repair", t.host.Name)
 	return err
 }
 
-func (v *faultTarget) restartHost(ctx context.Context) error {
-	if err := v.host.Start(); err != nil {
+func (t *faultTarget) restartHost(ctx context.Context) error {
+	if err := t.host.Start(); err != nil {
 		return err
 	}
-	return v.cluster.WaitReady(ctx)
+	return t.cluster.WaitReady(ctx)
 }
 
-func (v *faultTarget) resumeHost(ctx context.Context) error {
-	if err := v.host.SignalHost(syscall.SIGCONT); err != nil {
+func (t *faultTarget) resumeHost(ctx context.Context) error {
+	if err := t.host.SignalHost(syscall.SIGCONT); err != nil {
 		return err
 	}
-	return v.cluster.WaitReady(ctx)
+	return t.cluster.WaitReady(ctx)
 }
 
 // slowDown runs the rank at half speed for slowdownDuration by repeatedly pausing the rank.
-func (v *faultTarget) slowDown(ctx context.Context) error {
+func (t *faultTarget) slowDown(ctx context.Context) error {
 	beat := time.NewTicker(slowdownInterval)
 	defer beat.Stop()
 	signals := []syscall.Signal{syscall.SIGSTOP, syscall.SIGCONT}
 	for i := range int(slowdownDuration / slowdownInterval) {
-		if err := v.host.SignalTask(v.task.Id, signals[i%2]); err != nil {
+		if err := t.host.SignalTask(t.task.Id, signals[i%2]); err != nil {
 			return err
 		}
 		select {
@@ -101,7 +101,7 @@ func (v *faultTarget) slowDown(ctx context.Context) error {
 			return ctx.Err()
 		}
 	}
-	return v.host.SignalTask(v.task.Id, syscall.SIGCONT)
+	return t.host.SignalTask(t.task.Id, syscall.SIGCONT)
 }
 
 // repeatEachKind returns a list that cycles through the distinct failure kinds in list the given

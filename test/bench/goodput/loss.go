@@ -158,44 +158,44 @@ type lossRun struct {
 
 // injectFailure waits until the job has completed stepsBetweenFailures new steps and then injects
 // f. It repairs the failure once the next attempt has started.
-func (w *lossRun) injectFailure(ctx context.Context, c *cluster, f failure) error {
-	goal := w.maxStep + stepsBetweenFailures
-	if err := w.waitFor(ctx, func() bool { return w.maxStep >= goal }); err != nil {
+func (r *lossRun) injectFailure(ctx context.Context, c *cluster, f failure) error {
+	goal := r.maxStep + stepsBetweenFailures
+	if err := r.waitFor(ctx, func() bool { return r.maxStep >= goal }); err != nil {
 		return err
 	}
-	v, err := pickTarget(ctx, c, w.run)
+	v, err := pickTarget(ctx, c, r.run)
 	if err != nil {
 		return err
 	}
 	if err := f.inject(v, ctx); err != nil || f.name == "rank slow" {
 		return err
 	}
-	if err := w.waitFor(ctx, func() bool { return w.job.Epoch > v.task.Epoch }); err != nil {
+	if err := r.waitFor(ctx, func() bool { return r.job.Epoch > v.task.Epoch }); err != nil {
 		return err
 	}
 	return f.repair(v, ctx)
 }
 
-func (w *lossRun) waitFor(ctx context.Context, ok func() bool) error {
+func (r *lossRun) waitFor(ctx context.Context, ok func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, lossTimeout)
 	defer cancel()
 	for {
-		view, err := w.run.Job(ctx)
+		view, err := r.run.Job(ctx)
 		if err != nil {
 			return err
 		}
-		w.job = view.Job
-		if w.losses, err = readLosses(w.log); err != nil {
+		r.job = view.Job
+		if r.losses, err = readLosses(r.log); err != nil {
 			return err
 		}
-		for _, l := range w.losses {
-			w.maxStep = max(w.maxStep, l.step)
+		for _, l := range r.losses {
+			r.maxStep = max(r.maxStep, l.step)
 		}
 		if ok() {
 			return nil
 		}
-		if w.job.FinishedMs > 0 {
-			return fmt.Errorf("the training has ended at step %d: %s", w.maxStep, w.job.Reason)
+		if r.job.FinishedMs > 0 {
+			return fmt.Errorf("the training has ended at step %d: %s", r.maxStep, r.job.Reason)
 		}
 		if err := ctxtime.Sleep(ctx, 200*time.Millisecond); err != nil {
 			return err

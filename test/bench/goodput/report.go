@@ -18,65 +18,65 @@ type failureCost struct {
 	repeatedSteps                                 int // steps repeated after the failure
 }
 
-func (st runResult) costOf(kind string) (c failureCost) {
+func (r runResult) costOf(kind string) (c failureCost) {
 	var stood, loaded []time.Duration
 	var again []int
-	for _, e := range st.recoveries {
+	for _, e := range r.recoveries {
 		if e.name != kind {
 			continue
 		}
-		stood, loaded, again = append(stood, e.downtime), append(loaded, e.loadTime), append(again, st.repeatedSteps(e.epoch))
+		stood, loaded, again = append(stood, e.downtime), append(loaded, e.loadTime), append(again, r.repeatedSteps(e.epoch))
 		c.count, c.maxDowntime = c.count+1, max(c.maxDowntime, e.downtime)
 		if e.killedManually {
 			c.manualKills++
 		}
 	}
 	c.downtime, c.loadTime, c.repeatedSteps = median(stood), median(loaded), median(again)
-	c.repeatedTime = time.Duration(c.repeatedSteps) * medianStepTime(st.steps)
+	c.repeatedTime = time.Duration(c.repeatedSteps) * medianStepTime(r.steps)
 	return c
 }
 
 // repeatedSteps returns the number of steps of attempt epoch that the next attempt repeated.
-func (st runResult) repeatedSteps(epoch uint64) int {
-	next := slices.IndexFunc(st.steps, func(l training.StepRecord) bool { return l.Epoch > epoch })
+func (r runResult) repeatedSteps(epoch uint64) int {
+	next := slices.IndexFunc(r.steps, func(l training.StepRecord) bool { return l.Epoch > epoch })
 	if next <= 0 {
 		return 0
 	}
-	return max(0, st.steps[next-1].Step-st.steps[next].Resumed)
+	return max(0, r.steps[next-1].Step-r.steps[next].Resumed)
 }
 
 // timeBreakdown returns the milliseconds spent in each phase between the first and the last step,
 // and the total.
-func (st runResult) timeBreakdown() (parts jobreport.PhaseDurations, held int64) {
-	last := st.steps[len(st.steps)-1].AtMS
-	for _, a := range jobreport.BreakDownAttempts(groupByAttempt(st.steps), last) {
+func (r runResult) timeBreakdown() (parts jobreport.PhaseDurations, held int64) {
+	last := r.steps[len(r.steps)-1].AtMS
+	for _, a := range jobreport.BreakDownAttempts(groupByAttempt(r.steps), last) {
 		for part, ms := range a.PhaseDurations {
 			parts[part] += ms
 		}
 	}
-	return parts, last - st.steps[0].AtMS
+	return parts, last - r.steps[0].AtMS
 }
 
 // checkpointOverhead returns the extra duration of a step in which the script writes a checkpoint,
 // both as a duration and as a percentage of the checkpoint interval.
-func (st runResult) checkpointOverhead() (longer time.Duration, percent float64) {
+func (r runResult) checkpointOverhead() (longer time.Duration, percent float64) {
 	var took []int64
-	for i, l := range st.steps[1:] {
-		if before := st.steps[i]; l.Epoch == before.Epoch && l.Saved > before.Saved {
+	for i, l := range r.steps[1:] {
+		if before := r.steps[i]; l.Epoch == before.Epoch && l.Saved > before.Saved {
 			took = append(took, l.AtMS-before.AtMS)
 		}
 	}
-	longer = max(0, time.Duration(median(took))*time.Millisecond-medianStepTime(st.steps))
-	return longer, 100 * longer.Seconds() / st.checkpointInterval.Seconds()
+	longer = max(0, time.Duration(median(took))*time.Millisecond-medianStepTime(r.steps))
+	return longer, 100 * longer.Seconds() / r.checkpointInterval.Seconds()
 }
 
 // report formats the cost of each kind of failure and the fraction of time spent on useful steps.
-func (st runResult) report() string {
+func (r runResult) report() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s: %s; %d failures of rank 0, which saves %d MiB every %v; load %s\n", st.setup.name, st.setup.description, len(st.recoveries), st.stateMiB, st.checkpointInterval, st.loadAverage)
+	fmt.Fprintf(&b, "%s: %s; %d failures of rank 0, which saves %d MiB every %v; load %s\n", r.setup.name, r.setup.description, len(r.recoveries), r.stateMiB, r.checkpointInterval, r.loadAverage)
 	fmt.Fprintf(&b, "  %-12s %5s %11s %11s %11s %20s\n", "medians", "times", "next step", "of it load", "worst", "steps again")
 	for _, kind := range failureKinds {
-		c := st.costOf(kind.name)
+		c := r.costOf(kind.name)
 		if c.count == 0 {
 			continue
 		}
@@ -86,11 +86,11 @@ func (st runResult) report() string {
 		}
 		fmt.Fprintln(&b)
 	}
-	parts, held := st.timeBreakdown()
-	longer, percent := st.checkpointOverhead()
+	parts, held := r.timeBreakdown()
+	longer, percent := r.checkpointOverhead()
 	fmt.Fprintf(&b, "  steps that count: %.1f %% of %v\n", 100*float64(parts[jobreport.PhaseUsefulSteps])/float64(held), (time.Duration(held) * time.Millisecond).Round(time.Second))
 	fmt.Fprintf(&b, "  a step with a save takes %.3f s longer: %.2f %% of the time\n", longer.Seconds(), percent)
-	fmt.Fprintf(&b, "  a save is on a second host after %.2f s (median of %d)\n", median(st.replicationTimes).Seconds(), len(st.replicationTimes))
+	fmt.Fprintf(&b, "  a save is on a second host after %.2f s (median of %d)\n", median(r.replicationTimes).Seconds(), len(r.replicationTimes))
 	return b.String()
 }
 
@@ -126,11 +126,11 @@ func comparisonTable(stories []runResult) string {
 }
 
 // repeatedWork returns the time spent on repeated steps for each failure that ended an attempt.
-func (st runResult) repeatedWork() (all []time.Duration) {
-	step := medianStepTime(st.steps)
-	for _, e := range st.recoveries {
+func (r runResult) repeatedWork() (all []time.Duration) {
+	step := medianStepTime(r.steps)
+	for _, e := range r.recoveries {
 		if e.epoch > 0 {
-			all = append(all, time.Duration(st.repeatedSteps(e.epoch))*step)
+			all = append(all, time.Duration(r.repeatedSteps(e.epoch))*step)
 		}
 	}
 	return all

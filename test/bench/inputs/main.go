@@ -37,8 +37,8 @@ type runResult struct {
 	err        error
 }
 
-func (t runResult) String() string {
-	return fmt.Sprintf("%.2f s, %d MiB", t.wall.Seconds(), t.peakMemory>>20)
+func (r runResult) String() string {
+	return fmt.Sprintf("%.2f s, %d MiB", r.wall.Seconds(), r.peakMemory>>20)
 }
 
 func main() {

@@ -41,11 +41,11 @@ func newActivityWriter() (*activityWriter, error) {
 	return &activityWriter{f}, nil
 }
 
-func (t *activityWriter) write(s event) {
+func (w *activityWriter) write(s event) {
 	s.AtMS = time.Now().UnixMilli()
 	line, err := json.Marshal(s)
 	if err == nil {
-		_, err = t.file.Write(append(line, '\n'))
+		_, err = w.file.Write(append(line, '\n'))
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "lend: tell what this task does:", err)
@@ -111,7 +111,7 @@ func readActivityLog(dir string, f fs.DirEntry) (activityLog, error) {
 }
 
 // span returns the times of the first and last events, between which the task used its device.
-func (t activityLog) span() (from, to int64) { return t.events[0].AtMS, t.events[len(t.events)-1].AtMS }
+func (l activityLog) span() (from, to int64) { return l.events[0].AtMS, l.events[len(l.events)-1].AtMS }
 
 // results is the JSON output of the benchmark. The field tags include the units.
 type results struct {

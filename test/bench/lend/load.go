@@ -21,24 +21,24 @@ type loadPattern struct {
 	surges                       int
 }
 
-func (w loadPattern) total() time.Duration {
-	return time.Duration(w.surges)*(w.quietDuration+w.surgeDuration) + w.quietDuration
+func (p loadPattern) total() time.Duration {
+	return time.Duration(p.surges)*(p.quietDuration+p.surgeDuration) + p.quietDuration
 }
 
 // surgeStart returns the time at which surge i starts.
-func (w loadPattern) surgeStart(i int) time.Duration {
-	return w.quietDuration + time.Duration(i)*(w.quietDuration+w.surgeDuration)
+func (p loadPattern) surgeStart(i int) time.Duration {
+	return p.quietDuration + time.Duration(i)*(p.quietDuration+p.surgeDuration)
 }
-func (w loadPattern) surgeEnd(i int) time.Duration { return w.surgeStart(i) + w.surgeDuration }
+func (p loadPattern) surgeEnd(i int) time.Duration { return p.surgeStart(i) + p.surgeDuration }
 
 // rate returns the requests per second at the given time.
-func (w loadPattern) rate(at time.Duration) float64 {
-	for i := range w.surges {
-		if at >= w.surgeStart(i) && at < w.surgeEnd(i) {
-			return w.surgeRate
+func (p loadPattern) rate(at time.Duration) float64 {
+	for i := range p.surges {
+		if at >= p.surgeStart(i) && at < p.surgeEnd(i) {
+			return p.surgeRate
 		}
 	}
-	return w.quietRate
+	return p.quietRate
 }
 
 // requestResult is the outcome of one request.

@@ -74,27 +74,27 @@ type simulatedGroup struct {
 
 // AllReduce completes a step. It sleeps for this rank's share of the compute time, reduces data,
 // and logs the step.
-func (r *simulatedGroup) AllReduce(ctx context.Context, data []float32) error {
-	if r.steps == 0 {
-		r.activity.write(event{Resume: true, Step: r.resumedStep})
+func (g *simulatedGroup) AllReduce(ctx context.Context, data []float32) error {
+	if g.steps == 0 {
+		g.activity.write(event{Resume: true, Step: g.resumedStep})
 	}
-	if ctxtime.Sleep(ctx, stepWork/time.Duration(r.Size())) != nil {
+	if ctxtime.Sleep(ctx, stepWork/time.Duration(g.Size())) != nil {
 		return context.Cause(ctx)
 	}
-	if err := r.Group.AllReduce(ctx, data); err != nil {
+	if err := g.Group.AllReduce(ctx, data); err != nil {
 		return err
 	}
-	r.steps++
-	r.activity.write(event{Step: r.resumedStep + r.steps})
-	r.reportCheckpoint()
+	g.steps++
+	g.activity.write(event{Step: g.resumedStep + g.steps})
+	g.reportCheckpoint()
 	return nil
 }
 
 // reportCheckpoint reports the latest checkpoint to llmos if that checkpoint is new. Only rank 0
 // reports.
-func (r *simulatedGroup) reportCheckpoint() {
-	if step := latestCheckpointStep(); r.Rank() == 0 && step > max(r.reportedStep, r.resumedStep) {
-		r.reportedStep = step
+func (g *simulatedGroup) reportCheckpoint() {
+	if step := latestCheckpointStep(); g.Rank() == 0 && step > max(g.reportedStep, g.resumedStep) {
+		g.reportedStep = step
 		fmt.Printf("@llmos checkpoint step=%d path=%s\n", step, filepath.Join(stateDir, checkpoints()[0]))
 	}
 }

@@ -209,12 +209,12 @@ func (s *scenario) writeCharts(tales []activityLog, began, ended time.Time) erro
 }
 
 // print writes the results in human-readable form.
-func (f results) print() {
-	fmt.Printf("devices worked %.1f %% of the time, %.0f %% of that for the training\n", f.WorkingPct, f.TrainingPct)
-	for _, u := range f.Surges {
+func (r results) print() {
+	fmt.Printf("devices worked %.1f %% of the time, %.0f %% of that for the training\n", r.WorkingPct, r.TrainingPct)
+	for _, u := range r.Surges {
 		fmt.Printf("surge at %.0f s: %d replicas after %.1f s; the slowest answer took %.1f s\n", u.AtSeconds, u.Replicas, u.EnoughAfter, u.LongestAnswer)
 	}
-	fmt.Printf("a device was back %.1f s after a replica was asked for, at the latest; the bound is %.0f s\n", f.BackWorst, f.BoundSeconds)
-	fmt.Printf("the training took %d steps in %d attempts and lost %d, at most %d at a time; it saves every %d\n", f.Steps, f.Attempts, f.Lost, f.LostWorst, f.SaveEvery)
-	fmt.Printf("%d requests, %d failed\n", f.Requests, f.Failed)
+	fmt.Printf("a device was back %.1f s after a replica was asked for, at the latest; the bound is %.0f s\n", r.BackWorst, r.BoundSeconds)
+	fmt.Printf("the training took %d steps in %d attempts and lost %d, at most %d at a time; it saves every %d\n", r.Steps, r.Attempts, r.Lost, r.LostWorst, r.SaveEvery)
+	fmt.Printf("%d requests, %d failed\n", r.Requests, r.Failed)
 }

@@ -59,30 +59,30 @@ func newNode(i int) scheduler.Node {
 func ID(at int) string { return fmt.Sprintf("node-%05d", at) }
 
 // At returns the index in All of the node with the given ID.
-func (c *Nodes) At(id string) int { return c.indexByID[id] }
+func (nd *Nodes) At(id string) int { return nd.indexByID[id] }
 
 // Take allocates the resources of the placed tasks, which all have the same request.
-func (c *Nodes) Take(of *scheduler.TaskRequest, tasks []scheduler.TaskPlacement) {
-	c.adjust(of, tasks, 1)
+func (nd *Nodes) Take(of *scheduler.TaskRequest, tasks []scheduler.TaskPlacement) {
+	nd.adjust(of, tasks, 1)
 }
 
 // Release frees the resources that Take allocated.
-func (c *Nodes) Release(of *scheduler.TaskRequest, tasks []scheduler.TaskPlacement) {
-	c.adjust(of, tasks, -1)
+func (nd *Nodes) Release(of *scheduler.TaskRequest, tasks []scheduler.TaskPlacement) {
+	nd.adjust(of, tasks, -1)
 }
 
 // adjust allocates (sign 1) or frees (sign -1) the resources of tasks.
-func (c *Nodes) adjust(of *scheduler.TaskRequest, tasks []scheduler.TaskPlacement, sign int64) {
+func (nd *Nodes) adjust(of *scheduler.TaskRequest, tasks []scheduler.TaskPlacement, sign int64) {
 	for i := range tasks {
-		at := c.indexByID[tasks[i].NodeID]
-		n := &c.All[at]
+		at := nd.indexByID[tasks[i].NodeID]
+		n := &nd.All[at]
 		n.CPUFree -= sign * of.CPU
 		n.MemFree -= sign * of.Memory
-		if !c.dirty[at] {
+		if !nd.dirty[at] {
 			n.Devices = slices.Clone(n.Devices)
-			c.dirty[at] = true
-			c.version++
-			n.Version = c.version
+			nd.dirty[at] = true
+			nd.version++
+			n.Version = nd.version
 		}
 		for _, g := range tasks[i].Devices {
 			for d := range n.Devices {
@@ -106,17 +106,17 @@ func (c *Nodes) adjust(of *scheduler.TaskRequest, tasks []scheduler.TaskPlacemen
 
 // Snapshot returns the current nodes. It alternates between two buffers, so the previous snapshot
 // remains unchanged.
-func (c *Nodes) Snapshot() []scheduler.Node {
-	c.snapshots++
-	b := c.buffers[c.snapshots%2]
-	for at := range c.prevDirty {
-		b[at] = c.All[at]
+func (nd *Nodes) Snapshot() []scheduler.Node {
+	nd.snapshots++
+	b := nd.buffers[nd.snapshots%2]
+	for at := range nd.prevDirty {
+		b[at] = nd.All[at]
 	}
-	for at := range c.dirty {
-		b[at] = c.All[at]
+	for at := range nd.dirty {
+		b[at] = nd.All[at]
 	}
-	c.prevDirty, c.dirty = c.dirty, c.prevDirty
-	clear(c.dirty)
+	nd.prevDirty, nd.dirty = nd.dirty, nd.prevDirty
+	clear(nd.dirty)
 	return b
 }
 

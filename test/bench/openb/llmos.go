@@ -56,14 +56,14 @@ func nodeID(at int) string {
 	return "node-" + "000000"[min(6, len(digits)):] + digits
 }
 
-func (o *llmosPlacer) place(c *cluster, s *packing.TaskShape) (node, device int) {
-	job := &o.jobs[0]
-	job.Roles[0].Task = o.taskRequest(s)
-	o.learner.RecordArrival(job)
-	o.turn = 1 - o.turn
-	b := &o.snapshots[o.turn]
+func (p *llmosPlacer) place(c *cluster, s *packing.TaskShape) (node, device int) {
+	job := &p.jobs[0]
+	job.Roles[0].Task = p.taskRequest(s)
+	p.learner.RecordArrival(job)
+	p.turn = 1 - p.turn
+	b := &p.snapshots[p.turn]
 	b.catchUp(c)
-	plan := o.cache.Schedule(scheduler.Snapshot{Nodes: b.nodes, Pending: o.jobs, Packing: o.learner.Prices(b.nodes)},
+	plan := p.cache.Schedule(scheduler.Snapshot{Nodes: b.nodes, Pending: p.jobs, Packing: p.learner.Prices(b.nodes)},
 		scheduler.Policy{MaxHolds: -1, MaxReservations: -1})
 	if len(plan.Placements) == 0 {
 		return -1, -1
@@ -85,17 +85,17 @@ func (o *llmosPlacer) place(c *cluster, s *packing.TaskShape) (node, device int)
 	return node, device
 }
 
-func (o *llmosPlacer) podDeparted(*packing.TaskShape) { o.learner.RecordDeparture(1) }
+func (p *llmosPlacer) podDeparted(*packing.TaskShape) { p.learner.RecordDeparture(1) }
 
 // taskRequest converts a pod's shape to a scheduler request.
-func (o *llmosPlacer) taskRequest(s *packing.TaskShape) scheduler.TaskRequest {
+func (p *llmosPlacer) taskRequest(s *packing.TaskShape) scheduler.TaskRequest {
 	r := scheduler.TaskRequest{CPU: s.CPU, Memory: s.Memory * mib, GPUs: s.GPUs}
 	if s.Share < packing.WholeDeviceShare {
 		r.Share = s.Share
 	}
 	if s.Models != packing.AllModels {
 		r.Models = []string{}
-		for m, name := range o.tr.models {
+		for m, name := range p.tr.models {
 			if s.Models.Has(m) {
 				r.Models = append(r.Models, name)
 			}
@@ -105,11 +105,11 @@ func (o *llmosPlacer) taskRequest(s *packing.TaskShape) scheduler.TaskRequest {
 }
 
 // catchUp copies the free resources of the nodes that have changed since the last call.
-func (b *nodeSnapshot) catchUp(c *cluster) {
-	for ; b.applied < len(c.changed); b.applied++ {
-		at := c.changed[b.applied]
-		from, to := &c.nodes[at], &b.nodes[at]
-		to.Version = uint64(b.applied) + 2
+func (s *nodeSnapshot) catchUp(c *cluster) {
+	for ; s.applied < len(c.changed); s.applied++ {
+		at := c.changed[s.applied]
+		from, to := &c.nodes[at], &s.nodes[at]
+		to.Version = uint64(s.applied) + 2
 		to.CPUFree, to.MemFree = from.cpu, from.memory*mib
 		for d := range to.Devices {
 			to.Devices[d].ShareFree, to.Devices[d].MemFree = from.free[d], int64(from.free[d])*mib

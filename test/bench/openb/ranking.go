@@ -35,8 +35,8 @@ type gradePlacer struct {
 	round int
 }
 
-func (r *gradePlacer) place(c *cluster, s *packing.TaskShape) (int, int) {
-	k := r.rank(c, s)
+func (p *gradePlacer) place(c *cluster, s *packing.TaskShape) (int, int) {
+	k := p.rank(c, s)
 	best := -1
 	for i := range k.grades {
 		if g := &k.grades[i]; g.fits && (best < 0 || g.before(&k.grades[best])) {
@@ -49,33 +49,33 @@ func (r *gradePlacer) place(c *cluster, s *packing.TaskShape) (int, int) {
 	return best, int(k.grades[best].device)
 }
 
-func (r *gradePlacer) rank(c *cluster, s *packing.TaskShape) *ranking {
+func (p *gradePlacer) rank(c *cluster, s *packing.TaskShape) *ranking {
 	k := c.shapes[*s]
 	if k == nil {
 		k = &ranking{grades: make([]grade, len(c.nodes)), applied: len(c.changed)}
 		c.shapes[*s] = k
 		for i := range c.nodes {
-			k.grades[i] = r.gradeNode(&c.nodes[i], s)
+			k.grades[i] = p.gradeNode(&c.nodes[i], s)
 		}
 	}
-	if r.seen == nil {
-		r.seen = make([]int, len(c.nodes))
+	if p.seen == nil {
+		p.seen = make([]int, len(c.nodes))
 	}
-	r.round++ // a node that changed several times is graded only once
+	p.round++ // a node that changed several times is graded only once
 	for ; k.applied < len(c.changed); k.applied++ {
-		if at := c.changed[k.applied]; r.seen[at] != r.round {
-			r.seen[at] = r.round
-			k.grades[at] = r.gradeNode(&c.nodes[at], s)
+		if at := c.changed[k.applied]; p.seen[at] != p.round {
+			p.seen[at] = p.round
+			k.grades[at] = p.gradeNode(&c.nodes[at], s)
 		}
 	}
 	return k
 }
 
-func (r *gradePlacer) gradeNode(n *node, s *packing.TaskShape) grade {
+func (p *gradePlacer) gradeNode(n *node, s *packing.TaskShape) grade {
 	if !n.fits(s) {
 		return grade{}
 	}
-	g := r.grade(n, s)
+	g := p.grade(n, s)
 	g.fits = true
 	return g
 }

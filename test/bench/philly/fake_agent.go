@@ -71,16 +71,16 @@ func joinFakeAgent(ctx context.Context, cluster *rig.Cluster, cpus int64) (*fake
 	return h, nil
 }
 
-func (h *fakeAgent) close() {
-	h.cancel()
-	_ = h.conn.Close()
+func (f *fakeAgent) close() {
+	f.cancel()
+	_ = f.conn.Close()
 }
 
 const heartbeatInterval = 500 * time.Millisecond
 
 // send sends periodic heartbeats, and sends reports as soon as they are queued. No other goroutine
 // sends on the stream.
-func (h *fakeAgent) send(ctx context.Context) {
+func (f *fakeAgent) send(ctx context.Context) {
 	beat := time.NewTicker(heartbeatInterval)
 	defer beat.Stop()
 	for seq := uint64(1); ; {
@@ -89,34 +89,34 @@ func (h *fakeAgent) send(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-beat.C:
-		case <-h.reportsReady:
-			h.mu.Lock()
-			reports := h.reports
-			h.reports = nil
+		case <-f.reportsReady:
+			f.mu.Lock()
+			reports := f.reports
+			f.reports = nil
 			for _, r := range reports {
 				if r.State == pb.TaskState_TASK_STATE_SUCCEEDED {
-					h.finishedByBatch[seq]++
+					f.finishedByBatch[seq]++
 				}
 			}
-			h.mu.Unlock()
+			f.mu.Unlock()
 			if len(reports) == 0 {
 				continue
 			}
 			m = &pb.AgentMessage{Message: &pb.AgentMessage_Reports{Reports: &pb.Reports{Seq: seq, Reports: reports}}}
 			seq++
 		}
-		if err := h.stream.Send(m); err != nil {
-			h.fail(err)
+		if err := f.stream.Send(m); err != nil {
+			f.fail(err)
 			return
 		}
 	}
 }
 
-func (h *fakeAgent) queueReport(r *pb.TaskReport) {
-	h.mu.Lock()
-	h.reports = append(h.reports, r)
-	h.mu.Unlock()
-	notify(h.reportsReady)
+func (f *fakeAgent) queueReport(r *pb.TaskReport) {
+	f.mu.Lock()
+	f.reports = append(f.reports, r)
+	f.mu.Unlock()
+	notify(f.reportsReady)
 }
 
 func notify(c chan struct{}) {
@@ -126,70 +126,70 @@ func notify(c chan struct{}) {
 	}
 }
 
-func (h *fakeAgent) fail(err error) {
-	h.mu.Lock()
-	if h.err == nil {
-		h.err = err
+func (f *fakeAgent) fail(err error) {
+	f.mu.Lock()
+	if f.err == nil {
+		f.err = err
 	}
-	h.mu.Unlock()
-	notify(h.changed)
+	f.mu.Unlock()
+	notify(f.changed)
 }
 
-func (h *fakeAgent) receive(ctx context.Context) {
+func (f *fakeAgent) receive(ctx context.Context) {
 	for acked := uint64(0); ; {
-		m, err := h.stream.Recv()
+		m, err := f.stream.Recv()
 		if err != nil {
-			h.fail(err)
+			f.fail(err)
 			return
 		}
 		for _, a := range m.GetDesired().GetAssignments() {
-			h.handleAssignment(ctx, a)
+			f.handleAssignment(ctx, a)
 		}
 		if ack := m.GetAcknowledge(); ack != nil {
-			h.mu.Lock()
+			f.mu.Lock()
 			for ; acked < ack.Seq; acked++ {
-				h.done += h.finishedByBatch[acked+1]
-				delete(h.finishedByBatch, acked+1)
+				f.done += f.finishedByBatch[acked+1]
+				delete(f.finishedByBatch, acked+1)
 			}
-			h.mu.Unlock()
-			notify(h.changed)
+			f.mu.Unlock()
+			notify(f.changed)
 		}
 	}
 }
 
-func (h *fakeAgent) handleAssignment(ctx context.Context, a *pb.Assignment) {
+func (f *fakeAgent) handleAssignment(ctx context.Context, a *pb.Assignment) {
 	t := a.Task
 	if t.Desired == pb.TaskDesired_TASK_DESIRED_STOP {
-		h.fail(fmt.Errorf("task %s is to be stopped", t.Id))
+		f.fail(fmt.Errorf("task %s is to be stopped", t.Id))
 		return
 	}
-	h.mu.Lock()
-	known := h.seen[t.Id]
-	h.seen[t.Id] = true
+	f.mu.Lock()
+	known := f.seen[t.Id]
+	f.seen[t.Id] = true
 	if !known {
-		h.started[a.JobName] = time.Now()
+		f.started[a.JobName] = time.Now()
 	}
-	h.mu.Unlock()
+	f.mu.Unlock()
 	if known {
 		return
 	}
 	run, err := time.ParseDuration(a.Role.GetCommand()[1])
 	if err != nil {
-		h.fail(err)
+		f.fail(err)
 		return
 	}
-	h.queueReport(&pb.TaskReport{TaskId: t.Id, Epoch: t.Epoch, State: pb.TaskState_TASK_STATE_RUNNING, StartedMs: time.Now().UnixMilli()})
+	f.queueReport(&pb.TaskReport{TaskId: t.Id, Epoch: t.Epoch, State: pb.TaskState_TASK_STATE_RUNNING, StartedMs: time.Now().UnixMilli()})
 	time.AfterFunc(run, func() {
-		h.queueReport(&pb.TaskReport{TaskId: t.Id, Epoch: t.Epoch, State: pb.TaskState_TASK_STATE_SUCCEEDED, EndedMs: time.Now().UnixMilli()})
+		f.queueReport(&pb.TaskReport{TaskId: t.Id, Epoch: t.Epoch, State: pb.TaskState_TASK_STATE_SUCCEEDED, EndedMs: time.Now().UnixMilli()})
 	})
 }
 
 // waitDone waits until the server has committed the completion of the given number of jobs.
-func (h *fakeAgent) waitDone(ctx context.Context, jobs int) error {
+func (f *fakeAgent) waitDone(ctx context.Context, jobs int) error {
 	for {
-		h.mu.Lock()
-		done, err := h.done, h.err
-		h.mu.Unlock()
+		f.mu.Lock()
+		done, err := f.done, f.err
+		f.mu.Unlock()
 		switch {
 		case err != nil:
 			return fmt.Errorf("the host's session: %w", err)
@@ -197,7 +197,7 @@ func (h *fakeAgent) waitDone(ctx context.Context, jobs int) error {
 			return nil
 		}
 		select {
-		case <-h.changed:
+		case <-f.changed:
 		case <-ctx.Done():
 			return fmt.Errorf("%d of %d workloads have ended: %w", done, jobs, context.Cause(ctx))
 		}

@@ -52,14 +52,14 @@ type easy struct {
 
 const easyDepth = 1000 // number of pending jobs considered for backfill
 
-func (*easy) name() string                    { return "fifo+easy" }
-func (p *easy) begin(_ *cluster, classes int) { p.last = make([][2]float64, classes) }
-func (p *easy) ended(_ *cluster, j *job) {
-	l := &p.last[j.class]
+func (*easy) name() string                     { return "fifo+easy" }
+func (es *easy) begin(_ *cluster, classes int) { es.last = make([][2]float64, classes) }
+func (es *easy) ended(_ *cluster, j *job) {
+	l := &es.last[j.class]
 	l[0], l[1] = l[1], j.runTime
 }
-func (p *easy) predict(j *job) float64 {
-	switch l := p.last[j.class]; {
+func (es *easy) predict(j *job) float64 {
+	switch l := es.last[j.class]; {
 	case l[0] > 0:
 		return (l[0] + l[1]) / 2
 	case l[1] > 0:
@@ -68,13 +68,13 @@ func (p *easy) predict(j *job) float64 {
 	return 3600
 }
 
-func (p *easy) schedule(c *cluster) {
+func (es *easy) schedule(c *cluster) {
 	fifo{}.schedule(c)
 	if c.pending.Len() == 0 || !slices.ContainsFunc(c.free, func(f int) bool { return f > 0 }) {
 		return
 	}
 	head := c.pending.jobs[0]
-	shadow, at := p.shadow(c, head)
+	shadow, at := es.shadow(c, head)
 	if at == nil {
 		return
 	}
@@ -93,7 +93,7 @@ func (p *easy) schedule(c *cluster) {
 			}
 			continue
 		}
-		if c.now+p.predict(j) > shadow {
+		if c.now+es.predict(j) > shadow {
 			after := slices.Clone(at)
 			for _, s := range slots {
 				after[s.node] -= s.gpus
@@ -110,10 +110,10 @@ func (p *easy) schedule(c *cluster) {
 
 // shadow returns the predicted start time of head (the EASY shadow time) and the free GPUs per node
 // at that time.
-func (p *easy) shadow(c *cluster, head *job) (float64, []int) {
+func (es *easy) shadow(c *cluster, head *job) (float64, []int) {
 	running := slices.Clone(c.running)
 	end := func(j *job) float64 {
-		e := p.predict(j)
+		e := es.predict(j)
 		for j.started+e <= c.now {
 			e *= 2
 		}

@@ -25,15 +25,15 @@ type ranking interface {
 	untilRankChange(c *cluster, j *job) float64
 }
 
-func (o *preemptivePolicy) name() string                    { return o.label }
-func (o *preemptivePolicy) begin(*cluster, int)             { o.ranking.begin() }
-func (o *preemptivePolicy) ended(_ *cluster, j *job)        { o.ranking.ended(j) }
-func (o *preemptivePolicy) rank(c *cluster, j *job) float64 { return o.ranking.rank(c, j) }
-func (o *preemptivePolicy) untilRankChange(c *cluster, j *job) float64 {
-	return o.ranking.untilRankChange(c, j)
+func (p *preemptivePolicy) name() string                    { return p.label }
+func (p *preemptivePolicy) begin(*cluster, int)             { p.ranking.begin() }
+func (p *preemptivePolicy) ended(_ *cluster, j *job)        { p.ranking.ended(j) }
+func (p *preemptivePolicy) rank(c *cluster, j *job) float64 { return p.ranking.rank(c, j) }
+func (p *preemptivePolicy) untilRankChange(c *cluster, j *job) float64 {
+	return p.ranking.untilRankChange(c, j)
 }
 
-func (o *preemptivePolicy) schedule(c *cluster) {
+func (p *preemptivePolicy) schedule(c *cluster) {
 	blocked := math.MaxInt // smallest width that did not fit; later jobs at least this wide are skipped
 	var back []*job
 	for c.pending.Len() > 0 && blocked > 1 {
@@ -43,7 +43,7 @@ func (o *preemptivePolicy) schedule(c *cluster) {
 			continue
 		}
 		slots := findSlots(c.free, j.width)
-		if slots == nil && o.preemptFor(c, j) {
+		if slots == nil && p.preemptFor(c, j) {
 			slots = findSlots(c.free, j.width)
 		}
 		if slots == nil {
@@ -60,10 +60,10 @@ func (o *preemptivePolicy) schedule(c *cluster) {
 
 // preemptFor preempts jobs with a higher rank so that j fits, and reports whether it succeeded. On
 // failure no job is preempted.
-func (o *preemptivePolicy) preemptFor(c *cluster, j *job) bool {
-	chosen := o.victimsOnOneNode(c, j)
+func (p *preemptivePolicy) preemptFor(c *cluster, j *job) bool {
+	chosen := p.victimsOnOneNode(c, j)
 	if j.width > nodeGPUs {
-		chosen = o.victimsOnWholeNodes(c, j)
+		chosen = p.victimsOnWholeNodes(c, j)
 	}
 	for _, v := range chosen {
 		c.preempt(v)
@@ -71,22 +71,22 @@ func (o *preemptivePolicy) preemptFor(c *cluster, j *job) bool {
 	return len(chosen) > 0
 }
 
-func (o *preemptivePolicy) canPreempt(c *cluster, j, v *job) bool {
-	return v.rank > j.rank*o.margin && c.now-v.started >= o.minRun
+func (p *preemptivePolicy) canPreempt(c *cluster, j, v *job) bool {
+	return v.rank > j.rank*p.margin && c.now-v.started >= p.minRun
 }
 
 // cost returns the cost of preempting v. A higher rank lowers the cost.
-func (o *preemptivePolicy) cost(v *job) float64 { return float64(v.width) / v.rank }
+func (p *preemptivePolicy) cost(v *job) float64 { return float64(v.width) / v.rank }
 
 // victimsOnOneNode returns the jobs to preempt on the node where fitting j has the lowest cost.
-func (o *preemptivePolicy) victimsOnOneNode(c *cluster, j *job) (chosen []*job) {
+func (p *preemptivePolicy) victimsOnOneNode(c *cluster, j *job) (chosen []*job) {
 	best := math.Inf(1)
 	var on []*job
 	for n := range c.free {
 		on = on[:0]
 		room := c.free[n]
 		for _, v := range c.jobsOnNode[n] {
-			if o.canPreempt(c, j, v) {
+			if p.canPreempt(c, j, v) {
 				room += v.gpusOn(n)
 				on = append(on, v)
 			}
@@ -98,7 +98,7 @@ func (o *preemptivePolicy) victimsOnOneNode(c *cluster, j *job) (chosen []*job) 
 		on = minimalVictims(on, n, c.free[n], j.width)
 		cost := 0.0
 		for _, v := range on {
-			cost += o.cost(v)
+			cost += p.cost(v)
 		}
 		if cost < best {
 			best, chosen = cost, append(chosen[:0], on...)
@@ -127,7 +127,7 @@ func minimalVictims(on []*job, node, free, width int) []*job {
 
 // victimsOnWholeNodes returns the jobs to preempt in order to empty enough nodes for the multi-node
 // job j.
-func (o *preemptivePolicy) victimsOnWholeNodes(c *cluster, j *job) []*job {
+func (p *preemptivePolicy) victimsOnWholeNodes(c *cluster, j *job) []*job {
 	type node struct {
 		cost float64
 		n    int
@@ -136,9 +136,9 @@ func (o *preemptivePolicy) victimsOnWholeNodes(c *cluster, j *job) []*job {
 	for n := range c.free {
 		room, cost := c.free[n], 0.0
 		for _, v := range c.jobsOnNode[n] {
-			if o.canPreempt(c, j, v) {
+			if p.canPreempt(c, j, v) {
 				room += v.gpusOn(n)
-				cost += o.cost(v) * float64(v.gpusOn(n)) / float64(v.width)
+				cost += p.cost(v) * float64(v.gpusOn(n)) / float64(v.width)
 			}
 		}
 		if room == nodeGPUs {
@@ -213,10 +213,10 @@ type llmosRanking struct{ ranker *predict.GittinsRanker }
 
 const usageFloor = 0.02 // same value as in server/controller
 
-func (g *llmosRanking) begin()       { g.ranker = &predict.GittinsRanker{} }
-func (g *llmosRanking) ended(j *job) { g.ranker.Observe(j.rankerKey, int64(j.runTime*1000)) }
+func (r *llmosRanking) begin()       { r.ranker = &predict.GittinsRanker{} }
+func (r *llmosRanking) ended(j *job) { r.ranker.Observe(j.rankerKey, int64(j.runTime*1000)) }
 
-func (g *llmosRanking) rank(c *cluster, j *job) float64 {
+func (r *llmosRanking) rank(c *cluster, j *job) float64 {
 	c.updateUsage(j.vc)
 	total := 0.0
 	for _, u := range c.usage {
@@ -226,10 +226,10 @@ func (g *llmosRanking) rank(c *cluster, j *job) float64 {
 	if total > 0 {
 		turn = usageFloor + c.usage[j.vc]/total
 	}
-	return turn * g.ranker.PriorityIndex(j.rankerKey, int64(j.age(c.now)*1000+1))
+	return turn * r.ranker.PriorityIndex(j.rankerKey, int64(j.age(c.now)*1000+1))
 }
 
-func (g *llmosRanking) untilRankChange(c *cluster, j *job) float64 {
+func (r *llmosRanking) untilRankChange(c *cluster, j *job) float64 {
 	age := int64(j.age(c.now)*1000 + 1)
 	if next := predict.NextIndexChangeAge(age); next > 0 {
 		return float64(next-age+1) / 1000

@@ -118,10 +118,10 @@ func checkpointCosts(steps []training.StepRecord) (own, after time.Duration) {
 // checkpoint.
 type stall struct{ total, loading time.Duration }
 
-func (g stall) withoutLoading() time.Duration { return g.total - g.loading }
+func (s stall) withoutLoading() time.Duration { return s.total - s.loading }
 
-func (g stall) String() string {
-	return fmt.Sprintf("%.2f-%.2f s", g.total.Seconds(), g.loading.Seconds())
+func (s stall) String() string {
+	return fmt.Sprintf("%.2f-%.2f s", s.total.Seconds(), s.loading.Seconds())
 }
 
 // measure runs one training job and injects the scenario's failure once per round.
@@ -174,8 +174,8 @@ type testbed struct {
 
 // waitReplicated waits until the checkpoint of step is stored on at least two nodes. The benchmark
 // injects a failure every few seconds, which is shorter than the job's checkpoint interval.
-func (s *testbed) waitReplicated(ctx context.Context, step int) error {
-	c, err := s.Cluster.Client()
+func (ts *testbed) waitReplicated(ctx context.Context, step int) error {
+	c, err := ts.Cluster.Client()
 	if err != nil {
 		return err
 	}
@@ -190,17 +190,17 @@ func (s *testbed) waitReplicated(ctx context.Context, step int) error {
 	}
 }
 
-func (s *testbed) killHost(ctx context.Context) error {
-	_, agent, err := s.LastRank(ctx)
+func (ts *testbed) killHost(ctx context.Context) error {
+	_, agent, err := ts.LastRank(ctx)
 	if err == nil {
-		s.killedAgent = agent
+		ts.killedAgent = agent
 		agent.KillHost()
 	}
 	return err
 }
 
-func (s *testbed) killRank(ctx context.Context) error {
-	t, agent, err := s.LastRank(ctx)
+func (ts *testbed) killRank(ctx context.Context) error {
+	t, agent, err := ts.LastRank(ctx)
 	if err != nil {
 		return err
 	}
@@ -209,14 +209,14 @@ func (s *testbed) killRank(ctx context.Context) error {
 
 // restartKilledAgent restarts the agent that killHost killed, if any, and waits until the cluster
 // is ready.
-func (s *testbed) restartKilledAgent(ctx context.Context) error {
-	if s.killedAgent == nil {
+func (ts *testbed) restartKilledAgent(ctx context.Context) error {
+	if ts.killedAgent == nil {
 		return nil
 	}
-	agent := s.killedAgent
-	s.killedAgent = nil
+	agent := ts.killedAgent
+	ts.killedAgent = nil
 	if err := agent.Start(); err != nil {
 		return err
 	}
-	return s.Cluster.WaitReady(ctx)
+	return ts.Cluster.WaitReady(ctx)
 }

@@ -153,21 +153,21 @@ type probeGroup struct {
 	unexpectedErr error // errors other than access denied
 }
 
-func (u *probeGroup) start(f probe) {
-	u.running.Go(func() {
+func (g *probeGroup) start(f probe) {
+	g.running.Go(func() {
 		last, err := f()
-		u.mu.Lock()
-		defer u.mu.Unlock()
-		if last.After(u.last) {
-			u.last = last
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		if last.After(g.last) {
+			g.last = last
 		}
 		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_DENIED {
-			u.unexpectedErr = errors.Join(u.unexpectedErr, err)
+			g.unexpectedErr = errors.Join(g.unexpectedErr, err)
 		}
 	})
 }
 
-func (u *probeGroup) wait() error {
-	u.running.Wait()
-	return u.unexpectedErr
+func (g *probeGroup) wait() error {
+	g.running.Wait()
+	return g.unexpectedErr
 }

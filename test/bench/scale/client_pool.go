@@ -30,15 +30,15 @@ func connect(ctx context.Context, cluster *rig.Cluster, conns int) (clients clie
 	return clients, nil
 }
 
-func (clients clientPool) close() {
-	for _, c := range clients {
+func (p clientPool) close() {
+	for _, c := range p {
 		_ = c.Close()
 	}
 }
 
 // submit submits jobs that stay pending, one per request. The results are the same as for call.
-func (clients clientPool) submit(ctx context.Context, jobs int) (took []time.Duration, entries int, err error) {
-	return clients.call(jobs, func(c *client.Client) (uint64, error) {
+func (p clientPool) submit(ctx context.Context, jobs int) (took []time.Duration, entries int, err error) {
+	return p.call(jobs, func(c *client.Client) (uint64, error) {
 		resp, err := c.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: pendingJobSpec()})
 		return resp.GetIndex(), err
 	})
@@ -46,13 +46,13 @@ func (clients clientPool) submit(ctx context.Context, jobs int) (took []time.Dur
 
 // call spreads the calls over all clients. It returns the latency of each call and the number of
 // distinct Raft log entries that the calls produced.
-func (clients clientPool) call(calls int, call func(*client.Client) (index uint64, err error)) (took []time.Duration, entries int, err error) {
+func (p clientPool) call(calls int, call func(*client.Client) (index uint64, err error)) (took []time.Duration, entries int, err error) {
 	var mu sync.Mutex
 	var all sync.WaitGroup
 	indexes := map[uint64]bool{}
-	for _, c := range clients {
+	for _, c := range p {
 		all.Go(func() {
-			for range calls / len(clients) {
+			for range calls / len(p) {
 				began := time.Now()
 				index, failed := call(c)
 				mu.Lock()

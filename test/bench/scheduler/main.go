@@ -146,9 +146,9 @@ type timing struct{ onCPU, byClock float64 }
 // minByName records the lowest value for each name.
 type minByName map[string]float64
 
-func (l minByName) record(name string, v float64) {
-	if old, known := l[name]; !known || v < old {
-		l[name] = v
+func (n minByName) record(name string, v float64) {
+	if old, known := n[name]; !known || v < old {
+		n[name] = v
 	}
 }
 
@@ -177,19 +177,19 @@ type passStats struct {
 	jobs, tasks []float64 // placements per second, by round
 }
 
-func (t *passStats) recordPass(d time.Duration) {
-	t.spent = append(t.spent, d.Seconds()*1e3)
-	t.round += d.Seconds()
+func (s *passStats) recordPass(d time.Duration) {
+	s.spent = append(s.spent, d.Seconds()*1e3)
+	s.round += d.Seconds()
 }
 
-func (t *passStats) endRound(jobs, tasks int) {
-	t.jobs = append(t.jobs, float64(jobs)/t.round)
-	t.tasks = append(t.tasks, float64(tasks)/t.round)
-	t.round = 0
+func (s *passStats) endRound(jobs, tasks int) {
+	s.jobs = append(s.jobs, float64(jobs)/s.round)
+	s.tasks = append(s.tasks, float64(tasks)/s.round)
+	s.round = 0
 }
 
-func (t *passStats) speed() speed {
-	return speed{jobs: quantile(t.jobs, 0.5), tasks: quantile(t.tasks, 0.5), p50: quantile(t.spent, 0.5), p99: quantile(t.spent, 0.99)}
+func (s *passStats) speed() speed {
+	return speed{jobs: quantile(s.jobs, 0.5), tasks: quantile(s.tasks, 0.5), p50: quantile(s.spent, 0.5), p99: quantile(s.spent, 0.99)}
 }
 
 // warmUpPasses is the number of untimed passes after the first pass.

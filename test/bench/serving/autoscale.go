@@ -69,10 +69,10 @@ func autoscale(f *fleet, first int, spec *pb.ServiceSpec) *autoscaledFleet {
 	return s
 }
 
-func (s *autoscaledFleet) evaluate(now float64) {
-	l := serving.LoadSample{Arrived: int64(len(s.routed)), Ended: s.fleet.ended, Tokens: s.fleet.outputTokens}
+func (f *autoscaledFleet) evaluate(now float64) {
+	l := serving.LoadSample{Arrived: int64(len(f.routed)), Ended: f.fleet.ended, Tokens: f.fleet.outputTokens}
 	changed, held := false, 0
-	for _, e := range s.engines {
+	for _, e := range f.engines {
 		if e.stopped > 0 {
 			continue
 		}
@@ -89,31 +89,31 @@ func (s *autoscaledFleet) evaluate(now float64) {
 			l.Queued += len(e.waiting)
 			if e.ready > now-scrapeInterval && e.ready > 0 {
 				changed = true
-				s.scaler.RecordStartupTime(time.Duration(startupTime * float64(time.Second)))
+				f.scaler.RecordStartupTime(time.Duration(startupTime * float64(time.Second)))
 			}
 		}
 	}
 	if int(now)%60 == 0 {
-		s.replicaHistory = append(s.replicaHistory, float64(held))
+		f.replicaHistory = append(f.replicaHistory, float64(held))
 	}
-	v := s.scaler.Decide(s.spec, s.wanted, l, time.Duration(now*float64(time.Second)))
-	for ; s.wanted < v.Replicas; s.wanted++ {
-		s.addReplica(now, now+startupTime, 1)
+	v := f.scaler.Decide(f.spec, f.wanted, l, time.Duration(now*float64(time.Second)))
+	for ; f.wanted < v.Replicas; f.wanted++ {
+		f.addReplica(now, now+startupTime, 1)
 	}
-	for ; s.wanted > v.Replicas; s.wanted-- {
-		s.removeReplica(now)
+	for ; f.wanted > v.Replicas; f.wanted-- {
+		f.removeReplica(now)
 		changed = true
 	}
 	if changed {
-		s.updateReady(now)
+		f.updateReady(now)
 	}
 }
 
 // removeReplica stops a replica that is still starting, if there is one. Otherwise it drains the
 // replica with the fewest requests.
-func (s *autoscaledFleet) removeReplica(now float64) {
+func (f *autoscaledFleet) removeReplica(now float64) {
 	var least *engine
-	for _, e := range slices.Backward(s.engines) {
+	for _, e := range slices.Backward(f.engines) {
 		if e.stopped > 0 || e.draining {
 			continue
 		}

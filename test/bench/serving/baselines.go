@@ -12,13 +12,13 @@ func newBaseRouter() baseRouter {
 	return baseRouter{counts: map[*engine]int{}, prompts: map[*engine]int{}}
 }
 
-func (m *baseRouter) setReplicas(_ float64, ready []*engine) { m.ready = ready }
-func (m *baseRouter) observe(float64, []*engine)             {}
-func (m *baseRouter) onFirstToken(f *routedRequest)          { m.prompts[f.engine] -= f.prompt - f.cached }
-func (m *baseRouter) onDone(f *routedRequest)                { m.counts[f.engine]-- }
+func (r *baseRouter) setReplicas(_ float64, ready []*engine) { r.ready = ready }
+func (r *baseRouter) observe(float64, []*engine)             {}
+func (r *baseRouter) onFirstToken(f *routedRequest)          { r.prompts[f.engine] -= f.prompt - f.cached }
+func (r *baseRouter) onDone(f *routedRequest)                { r.counts[f.engine]-- }
 
-func (m *baseRouter) assign(e *engine) *engine {
-	m.counts[e]++
+func (r *baseRouter) assign(e *engine) *engine {
+	r.counts[e]++
 	return e
 }
 
@@ -40,15 +40,15 @@ type leastOutstanding struct {
 	turn int
 }
 
-func (r *leastOutstanding) pick(float64, *request) *engine {
-	r.turn++
-	return r.assign(r.leastLoaded(r.turn))
+func (o *leastOutstanding) pick(float64, *request) *engine {
+	o.turn++
+	return o.assign(o.leastLoaded(o.turn))
 }
 
-func (m *baseRouter) leastLoaded(turn int) *engine {
-	best := m.ready[turn%len(m.ready)]
-	for i := range m.ready {
-		if e := m.ready[(turn+i)%len(m.ready)]; m.counts[e] < m.counts[best] {
+func (r *baseRouter) leastLoaded(turn int) *engine {
+	best := r.ready[turn%len(r.ready)]
+	for i := range r.ready {
+		if e := r.ready[(turn+i)%len(r.ready)]; r.counts[e] < r.counts[best] {
 			best = e
 		}
 	}
@@ -70,26 +70,26 @@ type sglang struct {
 	sent map[*engine]int // prompt tokens sent; approximates the size of the router's prefix tree
 }
 
-func (r *sglang) pick(_ float64, q *request) *engine {
-	r.turn++
+func (s *sglang) pick(_ float64, q *request) *engine {
+	s.turn++
 	most, least := 0, 1<<62
-	best, held, empty := r.ready[0], -1, r.ready[0]
-	for _, e := range r.ready {
-		most, least = max(most, r.counts[e]), min(least, r.counts[e])
+	best, held, empty := s.ready[0], -1, s.ready[0]
+	for _, e := range s.ready {
+		most, least = max(most, s.counts[e]), min(least, s.counts[e])
 		if n := e.cache.match(q); n > held {
 			best, held = e, n
 		}
-		if r.sent[e] < r.sent[empty] {
+		if s.sent[e] < s.sent[empty] {
 			empty = e
 		}
 	}
 	if most-least > 64 && 2*most > 3*least {
-		best = r.leastLoaded(r.turn)
+		best = s.leastLoaded(s.turn)
 	} else if 10*held*blockTokens <= 3*q.prompt {
 		best = empty
 	}
-	r.sent[best] += q.prompt - min(held, 1)*held*blockTokens
-	return r.assign(best)
+	s.sent[best] += q.prompt - min(held, 1)*held*blockTokens
+	return s.assign(best)
 }
 
 // lmetric is the LMetric policy (OSDI'26, arXiv:2603.15202). It minimizes the product of the prompt
@@ -100,23 +100,23 @@ type lmetric struct {
 	turn int
 }
 
-func (r *lmetric) pick(_ float64, q *request) *engine {
-	r.turn++
+func (l *lmetric) pick(_ float64, q *request) *engine {
+	l.turn++
 	var best *engine
 	var lowest, tokens int
-	for i := range r.ready {
-		e := r.ready[(r.turn+i)%len(r.ready)]
+	for i := range l.ready {
+		e := l.ready[(l.turn+i)%len(l.ready)]
 		fresh := max(q.prompt-e.cache.match(q)*blockTokens, 1)
-		if score := (r.prompts[e] + fresh) * (r.counts[e] + 1); best == nil || score < lowest {
+		if score := (l.prompts[e] + fresh) * (l.counts[e] + 1); best == nil || score < lowest {
 			best, lowest, tokens = e, score, fresh
 		}
 	}
-	r.prompts[best] += tokens
-	return r.assign(best)
+	l.prompts[best] += tokens
+	return l.assign(best)
 }
 
-func (r *lmetric) onFirstToken(f *routedRequest) {
-	r.prompts[f.engine] = max(0, r.prompts[f.engine]-(f.prompt-f.cached))
+func (l *lmetric) onFirstToken(f *routedRequest) {
+	l.prompts[f.engine] = max(0, l.prompts[f.engine]-(f.prompt-f.cached))
 }
 
 // dynamo is the default cost function of Dynamo's router
@@ -127,23 +127,23 @@ type dynamo struct {
 	held map[*engine]int // prompt tokens of outstanding requests
 }
 
-func (r *dynamo) pick(_ float64, q *request) *engine {
-	r.turn++
+func (d *dynamo) pick(_ float64, q *request) *engine {
+	d.turn++
 	var best *engine
 	var lowest, tokens int
-	for i := range r.ready {
-		e := r.ready[(r.turn+i)%len(r.ready)]
+	for i := range d.ready {
+		e := d.ready[(d.turn+i)%len(d.ready)]
 		fresh := max(q.prompt-e.cache.match(q)*blockTokens, 1)
-		if score := r.prompts[e] + fresh + r.held[e]; best == nil || score < lowest {
+		if score := d.prompts[e] + fresh + d.held[e]; best == nil || score < lowest {
 			best, lowest, tokens = e, score, fresh
 		}
 	}
-	r.prompts[best] += tokens
-	r.held[best] += q.prompt
-	return r.assign(best)
+	d.prompts[best] += tokens
+	d.held[best] += q.prompt
+	return d.assign(best)
 }
 
-func (r *dynamo) onDone(f *routedRequest) {
-	r.held[f.engine] -= f.prompt
-	r.lmetric.onDone(f)
+func (d *dynamo) onDone(f *routedRequest) {
+	d.held[f.engine] -= f.prompt
+	d.lmetric.onDone(f)
 }

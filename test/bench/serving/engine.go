@@ -40,10 +40,10 @@ var llama70B = engineSpec{
 // stepDuration returns the seconds that a step takes to compute the given number of tokens.
 // inMemory is the number of tokens that the step's sequences have in the KV cache. pairs is the
 // number of attention pairs: the sum, over all computed tokens, of the number of preceding tokens.
-func (m *engineSpec) stepDuration(tokens, inMemory int, pairs float64) float64 {
-	read := (m.weights + float64(inMemory)*m.kvBytesPerToken) / m.bandwidth
-	compute := (2*m.parameters*float64(tokens) + 4*m.layersTimesWidth*pairs) / m.flops
-	return max(read, compute) + m.stepOverhead
+func (s *engineSpec) stepDuration(tokens, inMemory int, pairs float64) float64 {
+	read := (s.weights + float64(inMemory)*s.kvBytesPerToken) / s.bandwidth
+	compute := (2*s.parameters*float64(tokens) + 4*s.layersTimesWidth*pairs) / s.flops
+	return max(read, compute) + s.stepOverhead
 }
 
 // routedRequest is a request that has been sent to a replica.

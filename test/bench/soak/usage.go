@@ -22,14 +22,14 @@ type resourceUsage struct {
 	descriptors, goroutines, files int64
 }
 
-func (h resourceUsage) String() string {
-	return fmt.Sprintf("%5d %5d %11d %10d %7d %12d", h.resident>>20, h.heap>>20, h.descriptors, h.goroutines, h.files, h.disk>>20)
+func (u resourceUsage) String() string {
+	return fmt.Sprintf("%5d %5d %11d %10d %7d %12d", u.resident>>20, u.heap>>20, u.descriptors, u.goroutines, u.files, u.disk>>20)
 }
 
-// max returns the field-wise maximum of h and other.
-func (h resourceUsage) max(other resourceUsage) resourceUsage {
-	return resourceUsage{max(h.resident, other.resident), max(h.heap, other.heap), max(h.disk, other.disk),
-		max(h.descriptors, other.descriptors), max(h.goroutines, other.goroutines), max(h.files, other.files)}
+// max returns the field-wise maximum of u and other.
+func (u resourceUsage) max(other resourceUsage) resourceUsage {
+	return resourceUsage{max(u.resident, other.resident), max(u.heap, other.heap), max(u.disk, other.disk),
+		max(u.descriptors, other.descriptors), max(u.goroutines, other.goroutines), max(u.files, other.files)}
 }
 
 // maxUsage returns the maximum resource usage across the servers and across the agents. It writes

@@ -33,7 +33,7 @@ const (
 )
 
 // trainCheckpoints trains a small real model and returns the checkpoint directories in step order.
-func (l *testbed) trainCheckpoints(ctx context.Context, bf16 bool) ([]string, error) {
+func (ts *testbed) trainCheckpoints(ctx context.Context, bf16 bool) ([]string, error) {
 	text, err := trainer.LoadCorpus([]string{"README.md", "CONTRIBUTING.md", "transport", "agent"})
 	if err != nil {
 		return nil, fmt.Errorf("read the text to learn (run this in the repository): %w", err)
@@ -59,7 +59,7 @@ func (l *testbed) trainCheckpoints(ctx context.Context, bf16 bool) ([]string, er
 		}
 		adam.Step(net.Params, grad, step, learningRate*(1+math.Cos(math.Pi*float64(step)/(seriesLength*stepsPerCheckpoint+1)))/2)
 		if step%stepsPerCheckpoint == 0 {
-			dir := l.path(fmt.Sprintf("step-%d-%v", step, bf16))
+			dir := ts.path(fmt.Sprintf("step-%d-%v", step, bf16))
 			if err := errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(filepath.Join(dir, seriesFile), encodeSafetensors(net.Params, bf16), 0o644)); err != nil {
 				return nil, err
 			}
@@ -166,10 +166,10 @@ func measureTransfer(transfer func() (float64, error)) (checkpointCost, error) {
 	return checkpointCost{Bytes: after - before, Seconds: s}, err
 }
 
-func (l *testbed) tcpSeries(ctx context.Context, series []string) (out []checkpointCost, err error) {
+func (ts *testbed) tcpSeries(ctx context.Context, series []string) (out []checkpointCost, err error) {
 	for _, dir := range series {
 		cost, err := measureTransfer(func() (float64, error) {
-			return l.transferOnce(ctx, baselineMethods()[0], filepath.Join(dir, seriesFile))
+			return ts.transferOnce(ctx, baselineMethods()[0], filepath.Join(dir, seriesFile))
 		})
 		if err != nil {
 			return nil, err
@@ -181,15 +181,15 @@ func (l *testbed) tcpSeries(ctx context.Context, series []string) (out []checkpo
 
 // rsyncSeries returns a function that transfers a series with rsync, overwriting the previous
 // checkpoint each time.
-func (l *testbed) rsyncSeries(flags ...string) func(context.Context, []string) ([]checkpointCost, error) {
+func (ts *testbed) rsyncSeries(flags ...string) func(context.Context, []string) ([]checkpointCost, error) {
 	return func(ctx context.Context, series []string) (out []checkpointCost, err error) {
-		into := l.path("rsynced")
+		into := ts.path("rsynced")
 		if err := os.Mkdir(into, 0o755); err != nil {
 			return nil, err
 		}
 		defer os.RemoveAll(into)
 		for _, dir := range series {
-			stop, err := serveRsync(l, 0, filepath.Join(dir, seriesFile))
+			stop, err := serveRsync(ts, 0, filepath.Join(dir, seriesFile))
 			if err != nil {
 				return nil, err
 			}
@@ -207,11 +207,11 @@ func (l *testbed) rsyncSeries(flags ...string) func(context.Context, []string) (
 
 // llmosSeries transfers the series to one receiver with llmos, in the same way that a job's
 // checkpoints are replicated to a second node.
-func (l *testbed) llmosSeries(ctx context.Context, series []string) ([]checkpointCost, error) {
-	if err := l.ensureCA(); err != nil {
+func (ts *testbed) llmosSeries(ctx context.Context, series []string) ([]checkpointCost, error) {
+	if err := ts.ensureCA(); err != nil {
 		return nil, err
 	}
-	store := l.path("follower")
+	store := ts.path("follower")
 	defer os.RemoveAll(store)
 	addr := fmt.Sprintf("%s:%d", hostIP(0), peerPort)
 	stop, err := startServer(hostCommand(0, selfPath, append([]string{"peer", "keep", addr}, series...)...))

@@ -58,13 +58,13 @@ type codecResult struct {
 	Predicted codec.Predictions
 }
 
-func (l *testbed) compareCodecs(ctx context.Context, file string) (*codec.SelectionReport, error) {
+func (ts *testbed) compareCodecs(ctx context.Context, file string) (*codec.SelectionReport, error) {
 	ways := []string{autoCodec, codec.Plain.String(), codec.Zstd.String(), codec.Huff.String(), codec.Pack.String()}
 	rates := map[string][]float64{}
 	v := &codec.SelectionReport{}
-	for range l.rounds {
+	for range ts.rounds {
 		for _, way := range ways {
-			c, err := l.measureCodec(ctx, file, way)
+			c, err := ts.measureCodec(ctx, file, way)
 			if err != nil {
 				return nil, fmt.Errorf("codec %s: %w", way, err)
 			}
@@ -77,14 +77,14 @@ func (l *testbed) compareCodecs(ctx context.Context, file string) (*codec.Select
 	for _, r := range rates {
 		slices.Sort(r)
 	}
-	v.ChosenRate = rates[autoCodec][l.rounds/2]
+	v.ChosenRate = rates[autoCodec][ts.rounds/2]
 	for _, c := range []codec.Codec{codec.Plain, codec.Zstd, codec.Huff, codec.Pack} {
-		v.Measured[c] = rates[c.String()][l.rounds/2]
+		v.Measured[c] = rates[c.String()][ts.rounds/2]
 	}
 	return v, nil
 }
 
-func (l *testbed) measureCodec(ctx context.Context, file, way string) (c codecResult, err error) {
+func (ts *testbed) measureCodec(ctx context.Context, file, way string) (c codecResult, err error) {
 	addr := fmt.Sprintf("%s:%d", hostIP(1), peerPort)
 	stop, err := startServer(hostCommand(1, selfPath, "peer", "decode", addr, "-"))
 	if err != nil {

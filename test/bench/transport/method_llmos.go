@@ -47,8 +47,8 @@ func llmosMethod(kind string) transferMethod {
 }
 
 // ensureCA creates the cluster's certificate authority unless the CA file already exists.
-func (l *testbed) ensureCA() error {
-	path := l.path(caFile)
+func (ts *testbed) ensureCA() error {
+	path := ts.path(caFile)
 	if _, err := os.Stat(path); err == nil {
 		return nil
 	}
@@ -97,7 +97,7 @@ func newEndpoint(authorityPath, storeDir, id string) (*endpoint, error) {
 	return m, nil
 }
 
-func (m *endpoint) issueCredentials(role pb.MemberRole, id string) (*transport.Credentials, error) {
+func (e *endpoint) issueCredentials(role pb.MemberRole, id string) (*transport.Credentials, error) {
 	key, err := transport.GenerateKey()
 	if err != nil {
 		return nil, err
@@ -106,11 +106,11 @@ func (m *endpoint) issueCredentials(role pb.MemberRole, id string) (*transport.C
 	if err != nil {
 		return nil, err
 	}
-	der, err := m.ca.IssueCertificate(csr, transport.Identity{ClusterID: benchCluster, Role: role, MemberID: id}, nil, time.Hour, time.Now())
+	der, err := e.ca.IssueCertificate(csr, transport.Identity{ClusterID: benchCluster, Role: role, MemberID: id}, nil, time.Hour, time.Now())
 	if err != nil {
 		return nil, err
 	}
-	return transport.NewCredentials(der, key, m.ca.CertificateDER())
+	return transport.NewCredentials(der, key, e.ca.CertificateDER())
 }
 
 func digestFile(file string) string { return file + ".digest" }
@@ -155,11 +155,11 @@ func serveLLMOS(addr, file string) error {
 }
 
 // serve starts serving on port, prints "ready", and blocks until serving fails.
-func (m *endpoint) serve(port *transport.Port) error {
+func (e *endpoint) serve(port *transport.Port) error {
 	l := port.Listener(transport.ProtoBulk)
 	served := make(chan error, 2)
 	go func() { served <- port.Serve() }()
-	go func() { served <- m.swarm.Serve(context.Background(), l) }()
+	go func() { served <- e.swarm.Serve(context.Background(), l) }()
 	fmt.Println("ready")
 	return <-served
 }
@@ -197,8 +197,8 @@ func fetchLLMOS(kind string) func(addr, into string) error {
 
 // signTicket returns a ticket, signed with server credentials, that authorizes reader to fetch the
 // content d. Nonzero bases allow the content to be sent as a delta against those bases.
-func (m *endpoint) signTicket(d chunk.Digest, reader string, key []byte, bases ...chunk.Digest) (*pb.SignedTicket, error) {
-	server, err := m.issueCredentials(pb.MemberRole_MEMBER_ROLE_SERVER, "server")
+func (e *endpoint) signTicket(d chunk.Digest, reader string, key []byte, bases ...chunk.Digest) (*pb.SignedTicket, error) {
+	server, err := e.issueCredentials(pb.MemberRole_MEMBER_ROLE_SERVER, "server")
 	if err != nil {
 		return nil, err
 	}

@@ -58,9 +58,9 @@ func benchOneToMany(ctx context.Context, l *testbed) (any, error) {
 // runUnicast makes n hosts fetch the file concurrently from the source over plain TCP, and returns
 // the slowest host's time in seconds. The time depends only on the source's link, so one
 // measurement is enough.
-func (l *testbed) runUnicast(ctx context.Context, n int, file string) (float64, error) {
+func (ts *testbed) runUnicast(ctx context.Context, n int, file string) (float64, error) {
 	tcp := baselineMethods()[0]
-	stop, err := tcp.serve(l, 0, file)
+	stop, err := tcp.serve(ts, 0, file)
 	if err != nil {
 		return 0, err
 	}
@@ -71,13 +71,13 @@ func (l *testbed) runUnicast(ctx context.Context, n int, file string) (float64, 
 	}
 	results := make(chan result, n)
 	for i := 1; i <= n; i++ {
-		into := l.path(fmt.Sprintf("star%d", i))
+		into := ts.path(fmt.Sprintf("star%d", i))
 		if err := os.Mkdir(into, 0o755); err != nil {
 			return 0, err
 		}
 		defer os.RemoveAll(into)
 		go func() {
-			s, err := tcp.fetch(ctx, l, 0, i, file, into)
+			s, err := tcp.fetch(ctx, ts, 0, i, file, into)
 			results <- result{s, err}
 		}()
 	}
@@ -124,14 +124,14 @@ type faultInjector func(s *fanout) (bool, error)
 
 func nodeName(i int) string { return fmt.Sprintf("n%d", i) }
 
-func (l *testbed) runFanout(ctx context.Context, n int, file string, happens faultInjector) (*fanout, error) {
+func (ts *testbed) runFanout(ctx context.Context, n int, file string, happens faultInjector) (*fanout, error) {
 	ctx, cancel := context.WithTimeout(ctx, fanoutTimeout)
 	defer cancel()
-	stop, err := llmosMethod("llmos").serve(l, 0, file)
+	stop, err := llmosMethod("llmos").serve(ts, 0, file)
 	if err != nil {
 		return nil, err
 	}
-	s := &fanout{testbed: l, file: file, nodes: map[string]*node{}, events: make(chan nodeEvent, 64), complete: map[string]bool{"source": true}, stopSource: stop}
+	s := &fanout{testbed: ts, file: file, nodes: map[string]*node{}, events: make(chan nodeEvent, 64), complete: map[string]bool{"source": true}, stopSource: stop}
 	defer s.close()
 	for i := 1; i <= n; i++ {
 		if err := s.startRelay(i); err != nil {
@@ -148,12 +148,12 @@ func (l *testbed) runFanout(ctx context.Context, n int, file string, happens fau
 }
 
 // startRelay starts the relay process on host i. A restarted relay reuses its previous directory.
-func (s *fanout) startRelay(i int) error {
-	dir := s.testbed.path(nodeName(i))
+func (f *fanout) startRelay(i int) error {
+	dir := f.testbed.path(nodeName(i))
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
-	cmd := hostCommand(i, selfPath, "peer", "relay", nodeName(i), fmt.Sprintf("%s:%d", hostIP(i), peerPort), s.file, dir)
+	cmd := hostCommand(i, selfPath, "peer", "relay", nodeName(i), fmt.Sprintf("%s:%d", hostIP(i), peerPort), f.file, dir)
 	cmd.Stderr = os.Stderr
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()
@@ -164,48 +164,48 @@ func (s *fanout) startRelay(i int) error {
 	if !lines.Scan() || lines.Text() != "ready" {
 		return fmt.Errorf("node %d did not start: %q", i, lines.Text())
 	}
-	s.nodes[nodeName(i)] = &node{host: i, cmd: cmd, stdin: in}
+	f.nodes[nodeName(i)] = &node{host: i, cmd: cmd, stdin: in}
 	go func() {
 		for lines.Scan() {
 			var t relayProgress
 			if json.Unmarshal(lines.Bytes(), &t) == nil {
-				s.events <- nodeEvent{node: nodeName(i), cmd: cmd, progress: t}
+				f.events <- nodeEvent{node: nodeName(i), cmd: cmd, progress: t}
 			}
 		}
-		s.events <- nodeEvent{node: nodeName(i), cmd: cmd, exited: true}
+		f.events <- nodeEvent{node: nodeName(i), cmd: cmd, exited: true}
 	}()
 	return nil
 }
 
 // beginFetch signals a node to start fetching. The node responds with its first progress report.
-func (s *fanout) beginFetch(name string) error {
-	_, err := fmt.Fprintln(s.nodes[name].stdin, "begin")
+func (f *fanout) beginFetch(name string) error {
+	_, err := fmt.Fprintln(f.nodes[name].stdin, "begin")
 	return err
 }
 
 // reportProgress passes a node's latest progress to the tracker and sends the resulting source
 // assignments to the nodes.
-func (s *fanout) reportProgress(name string) error {
-	t := s.nodes[name].progress
+func (f *fanout) reportProgress(name string) error {
+	t := f.nodes[name].progress
 	var holders []string
-	for holder := range s.complete {
+	for holder := range f.complete {
 		holders = append(holders, holder)
 	}
 	slices.Sort(holders)
-	return s.sendAssignments(s.tracker.RecordFetch(controller.FetchReport{Node: name, Digest: s.file, DoneBytes: t.Done, Rate: t.Rate, Failing: t.Failing}, holders))
+	return f.sendAssignments(f.tracker.RecordFetch(controller.FetchReport{Node: name, Digest: f.file, DoneBytes: t.Done, Rate: t.Rate, Failing: t.Failing}, holders))
 }
 
-func (s *fanout) sendAssignments(orders []controller.SourceAssignment) error {
+func (f *fanout) sendAssignments(orders []controller.SourceAssignment) error {
 	for _, o := range orders {
 		var words []string
 		for _, source := range o.Sources {
 			i := 0
-			if n := s.nodes[source]; n != nil {
+			if n := f.nodes[source]; n != nil {
 				i = n.host
 			}
 			words = append(words, fmt.Sprintf("%s=%s:%d", source, hostIP(i), peerPort))
 		}
-		if n := s.nodes[o.Node]; n != nil && n.completedAfter == 0 {
+		if n := f.nodes[o.Node]; n != nil && n.completedAfter == 0 {
 			if _, err := fmt.Fprintln(n.stdin, strings.Join(words, " ")); err != nil {
 				return fmt.Errorf("tell %s its sources: %w", o.Node, err)
 			}
@@ -216,10 +216,10 @@ func (s *fanout) sendAssignments(orders []controller.SourceAssignment) error {
 
 // coordinate handles node events until the fault, if any, has been injected and every node has the
 // whole file.
-func (s *fanout) coordinate(ctx context.Context, happens faultInjector) error {
-	for !s.done() || happens != nil {
+func (f *fanout) coordinate(ctx context.Context, happens faultInjector) error {
+	for !f.done() || happens != nil {
 		if happens != nil {
-			happened, err := happens(s)
+			happened, err := happens(f)
 			if err != nil {
 				return err
 			}
@@ -229,19 +229,19 @@ func (s *fanout) coordinate(ctx context.Context, happens faultInjector) error {
 			}
 		}
 		select {
-		case n := <-s.events:
-			if err := s.handleEvent(n); err != nil {
+		case n := <-f.events:
+			if err := f.handleEvent(n); err != nil {
 				return err
 			}
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %s", ctx.Err(), s.progressSummary())
+			return fmt.Errorf("%w: %s", ctx.Err(), f.progressSummary())
 		}
 	}
 	return nil
 }
 
-func (s *fanout) handleEvent(n nodeEvent) error {
-	at := s.nodes[n.node]
+func (f *fanout) handleEvent(n nodeEvent) error {
+	at := f.nodes[n.node]
 	if at == nil || at.cmd != n.cmd {
 		return nil // stale event from a killed process
 	}
@@ -250,15 +250,15 @@ func (s *fanout) handleEvent(n nodeEvent) error {
 	}
 	at.progress = n.progress
 	if n.progress.Seconds == 0 {
-		return s.reportProgress(n.node)
+		return f.reportProgress(n.node)
 	}
-	at.completedAfter = time.Since(s.began)
-	s.complete[n.node] = true
-	return s.sendAssignments(s.tracker.EndFetch(n.node, s.file, true))
+	at.completedAfter = time.Since(f.began)
+	f.complete[n.node] = true
+	return f.sendAssignments(f.tracker.EndFetch(n.node, f.file, true))
 }
 
-func (s *fanout) done() bool {
-	for _, n := range s.nodes {
+func (f *fanout) done() bool {
+	for _, n := range f.nodes {
 		if n.completedAfter == 0 {
 			return false
 		}
@@ -267,16 +267,16 @@ func (s *fanout) done() bool {
 }
 
 // completionSeconds returns the time in seconds that the slowest node took to fetch the whole file.
-func (s *fanout) completionSeconds() (last float64) {
-	for _, n := range s.nodes {
+func (f *fanout) completionSeconds() (last float64) {
+	for _, n := range f.nodes {
 		last = max(last, n.completedAfter.Seconds())
 	}
 	return last
 }
 
-func (s *fanout) progressSummary() string {
+func (f *fanout) progressSummary() string {
 	var out []string
-	for name, n := range s.nodes {
+	for name, n := range f.nodes {
 		out = append(out, fmt.Sprintf("%s has %d MiB", name, n.progress.Done>>20))
 	}
 	slices.Sort(out)
@@ -284,20 +284,20 @@ func (s *fanout) progressSummary() string {
 }
 
 // kill simulates the loss of a host by killing the node's process.
-func (s *fanout) kill(name string) error {
-	n := s.nodes[name]
-	delete(s.nodes, name)
-	delete(s.complete, name)
+func (f *fanout) kill(name string) error {
+	n := f.nodes[name]
+	delete(f.nodes, name)
+	delete(f.complete, name)
 	_ = n.cmd.Process.Kill()
 	_ = n.cmd.Wait()
-	return s.sendAssignments(s.tracker.RemoveNode(name))
+	return f.sendAssignments(f.tracker.RemoveNode(name))
 }
 
-func (s *fanout) close() {
-	for name, n := range s.nodes {
+func (f *fanout) close() {
+	for name, n := range f.nodes {
 		_ = n.cmd.Process.Kill()
 		_ = n.cmd.Wait()
-		_ = os.RemoveAll(s.testbed.path(name))
+		_ = os.RemoveAll(f.testbed.path(name))
 	}
-	s.stopSource()
+	f.stopSource()
 }

@@ -64,14 +64,14 @@ func isSelected(list, name string) bool {
 
 // compare transfers the file with each method in turn for the configured number of rounds, and
 // returns the timings by method name.
-func (l *testbed) compare(ctx context.Context, peers []transferMethod, file string) (map[string]timing, error) {
+func (ts *testbed) compare(ctx context.Context, peers []transferMethod, file string) (map[string]timing, error) {
 	times := map[string][]float64{}
-	for range l.rounds {
+	for range ts.rounds {
 		for _, p := range peers {
 			if err := ctx.Err(); err != nil {
 				return nil, err
 			}
-			s, err := l.transferOnce(ctx, p, file)
+			s, err := ts.transferOnce(ctx, p, file)
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", p.name, err)
 			}
@@ -100,17 +100,17 @@ func (l *testbed) compare(ctx context.Context, peers []transferMethod, file stri
 
 // transferOnce copies the file from host 0 to host 1, verifies the copy, and returns the transfer
 // time in seconds.
-func (l *testbed) transferOnce(ctx context.Context, p transferMethod, file string) (float64, error) {
-	into := l.path("into")
+func (ts *testbed) transferOnce(ctx context.Context, p transferMethod, file string) (float64, error) {
+	into := ts.path("into")
 	if err := errors.Join(os.RemoveAll(into), os.Mkdir(into, 0o755)); err != nil {
 		return 0, err
 	}
-	stop, err := p.serve(l, 0, file)
+	stop, err := p.serve(ts, 0, file)
 	if err != nil {
 		return 0, err
 	}
 	defer stop()
-	s, err := p.fetch(ctx, l, 0, 1, file, into)
+	s, err := p.fetch(ctx, ts, 0, 1, file, into)
 	if err != nil {
 		return 0, err
 	}
@@ -121,8 +121,8 @@ func (l *testbed) transferOnce(ctx context.Context, p transferMethod, file strin
 }
 
 // printTimings prints the timings for one link, fastest first.
-func (l *testbed) printTimings(title string, peers []transferMethod, figures map[string]timing) {
-	fmt.Printf("  %s, median of %d\n", title, l.rounds)
+func (ts *testbed) printTimings(title string, peers []transferMethod, figures map[string]timing) {
+	fmt.Printf("  %s, median of %d\n", title, ts.rounds)
 	order := slices.Clone(peers)
 	slices.SortFunc(order, func(a, b transferMethod) int {
 		if figures[a.name].Seconds < figures[b.name].Seconds {

@@ -81,7 +81,7 @@ func relayMain(args []string) error {
 }
 
 // printProgress periodically prints the progress of the fetch until the fetch ends.
-func (m *endpoint) printProgress(fetched <-chan error, began time.Time) error {
+func (e *endpoint) printProgress(fetched <-chan error, began time.Time) error {
 	out := json.NewEncoder(os.Stdout)
 	tick := time.NewTicker(initialProgressInterval)
 	defer tick.Stop()
@@ -92,7 +92,7 @@ func (m *endpoint) printProgress(fetched <-chan error, began time.Time) error {
 			last.Seconds = time.Since(began).Seconds()
 			return errors.Join(err, out.Encode(last))
 		case <-tick.C:
-			for _, p := range m.swarm.FetchProgress() {
+			for _, p := range e.swarm.FetchProgress() {
 				tick.Reset(progressInterval)
 				last = relayProgress{Done: p.Done, Moved: p.Moved, Rate: p.Rate, Failing: p.Failing}
 				if err := out.Encode(last); err != nil {

@@ -44,9 +44,9 @@ func newTestbed(o options) (*testbed, error) {
 	return &testbed{options: o, net: n, dir: dir}, nil
 }
 
-func (l *testbed) close() {
-	_ = syscall.Unmount(l.dir, syscall.MNT_DETACH)
-	_ = os.Remove(l.dir)
+func (ts *testbed) close() {
+	_ = syscall.Unmount(ts.dir, syscall.MNT_DETACH)
+	_ = os.Remove(ts.dir)
 }
 
 func hostName(i int) string { return fmt.Sprintf("llt%d", i) }
@@ -63,23 +63,23 @@ func hostCommand(i int, name string, args ...string) *exec.Cmd {
 }
 
 // setRateLimits limits the send rate of each of the first n hosts, in Mbit/s. Zero means unlimited.
-func (l *testbed) setRateLimits(n, mbit int) error {
+func (ts *testbed) setRateLimits(n, mbit int) error {
 	for i := range n {
-		if err := l.net.SetRate(hostName(i), mbit); err != nil {
+		if err := ts.net.SetRate(hostName(i), mbit); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (l *testbed) path(elem ...string) string {
-	return filepath.Join(append([]string{l.dir}, elem...)...)
+func (ts *testbed) path(elem ...string) string {
+	return filepath.Join(append([]string{ts.dir}, elem...)...)
 }
 
 // contentFile returns the path of a test file of the given kind and size, creating the file on
 // first use.
-func (l *testbed) contentFile(kind string, size int) (string, error) {
-	path := l.path(fmt.Sprintf("%s-%d", kind, size>>20))
+func (ts *testbed) contentFile(kind string, size int) (string, error) {
+	path := ts.path(fmt.Sprintf("%s-%d", kind, size>>20))
 	if _, err := os.Stat(path); err == nil {
 		return path, nil
 	}

@@ -91,7 +91,7 @@ func (m mount) bind(root string) error {
 
 // environment returns the program's environment. Variables with the APPTAINERENV_ prefix override
 // the image's variables, which in turn override unprefixed variables.
-func (c invocation) environment(given []string) ([]string, error) {
+func (i invocation) environment(given []string) ([]string, error) {
 	env := map[string]string{"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
 	for _, v := range given {
 		name, value, _ := strings.Cut(v, "=")
@@ -99,7 +99,7 @@ func (c invocation) environment(given []string) ([]string, error) {
 			env[name] = value
 		}
 	}
-	file, err := os.Open(filepath.Join(c.Root, imageEnv))
+	file, err := os.Open(filepath.Join(i.Root, imageEnv))
 	if err == nil {
 		defer file.Close()
 		for lines := bufio.NewScanner(file); lines.Scan(); {
@@ -122,7 +122,7 @@ func (c invocation) environment(given []string) ([]string, error) {
 			env[name] = value
 		}
 	}
-	env["PATH"], env["HOME"] = before+env["PATH"]+after, c.Home
+	env["PATH"], env["HOME"] = before+env["PATH"]+after, i.Home
 	all := make([]string, 0, len(env))
 	for name, value := range env {
 		all = append(all, name+"="+value)

@@ -48,7 +48,7 @@ func Main(args []string) int {
 }
 
 // exec installs the profile's filter and execs command. It returns only on failure.
-func (e Profile) exec(command []string) error {
+func (p Profile) exec(command []string) error {
 	path, err := exec.LookPath(command[0])
 	if err != nil {
 		return err
@@ -57,8 +57,8 @@ func (e Profile) exec(command []string) error {
 	err = installFilter([]unix.SockFilter{
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_CLONE3, Jf: 1},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)},
-		{Code: unix.BPF_JMP | unix.BPF_JGT | unix.BPF_K, K: e.MaxSyscall, Jf: 1},
-		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(e.Error)},
+		{Code: unix.BPF_JMP | unix.BPF_JGT | unix.BPF_K, K: p.MaxSyscall, Jf: 1},
+		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(p.Error)},
 	})
 	if err != nil {
 		return err

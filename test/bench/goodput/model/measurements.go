@@ -66,9 +66,9 @@ func ParseMeasurements(text string) (parts Measurements, err error) {
 	return parts, nil
 }
 
-func (parts Measurements) String() string {
+func (m Measurements) String() string {
 	text := measurementsHeader
-	for _, p := range parts {
+	for _, p := range m {
 		text += fmt.Sprintf("%s | %s | %d | %.2f | %s\n", p.Setup, p.Failure, p.StateMiB, p.Seconds, p.Method)
 	}
 	return text
@@ -80,8 +80,8 @@ func compare(a, b Measurement) int {
 
 // With returns a copy of the list that contains p. An earlier measurement of the same case is
 // replaced.
-func (parts Measurements) With(p Measurement) Measurements {
-	next := slices.DeleteFunc(slices.Clone(parts), func(old Measurement) bool { return compare(old, p) == 0 })
+func (m Measurements) With(p Measurement) Measurements {
+	next := slices.DeleteFunc(slices.Clone(m), func(old Measurement) bool { return compare(old, p) == 0 })
 	next = append(next, p)
 	slices.SortFunc(next, compare)
 	return next
@@ -94,12 +94,12 @@ type measurementLookup struct {
 	missing string // the first requested case that has no measurement
 }
 
-func (a *measurementLookup) seconds(setup, failure string, stateMiB int) float64 {
-	i, found := slices.BinarySearchFunc(a.parts, Measurement{Setup: setup, Failure: failure, StateMiB: stateMiB}, compare)
+func (l *measurementLookup) seconds(setup, failure string, stateMiB int) float64 {
+	i, found := slices.BinarySearchFunc(l.parts, Measurement{Setup: setup, Failure: failure, StateMiB: stateMiB}, compare)
 	if !found {
-		a.missing = cmp.Or(a.missing, fmt.Sprintf("%q with %d MiB in the setup %s", failure, stateMiB, setup))
+		l.missing = cmp.Or(l.missing, fmt.Sprintf("%q with %d MiB in the setup %s", failure, stateMiB, setup))
 		return 0
 	}
-	a.used = a.used.With(a.parts[i])
-	return a.parts[i].Seconds
+	l.used = l.used.With(l.parts[i])
+	return l.parts[i].Seconds
 }

@@ -73,10 +73,10 @@ type Breakdown struct {
 }
 
 // Lost returns the seconds lost to failures.
-func (a Breakdown) Lost() float64 { return a.Downtime + a.Restore + a.Start + a.Repeated + a.Degraded }
+func (b Breakdown) Lost() float64 { return b.Downtime + b.Restore + b.Start + b.Repeated + b.Degraded }
 
 // Goodput returns the percentage of time spent on useful steps.
-func (a Breakdown) Goodput() float64 { return 100 * a.Useful / (a.Useful + a.Checkpointing + a.Lost()) }
+func (b Breakdown) Goodput() float64 { return 100 * b.Useful / (b.Useful + b.Checkpointing + b.Lost()) }
 
 // Simulate runs the system through the failures for the given number of seconds. A failure that
 // occurs during a recovery is delayed until the recovery ends, and has the full cost.

@@ -35,22 +35,22 @@ func fullCapacity(size int) capacity {
 
 // add adjusts the free resources by the given number of j's tasks. A positive number releases
 // resources, and a negative number allocates resources.
-func (f *resources) add(j *job, tasks int64) {
-	f.gpus += tasks * int64(j.task().GPUs)
-	f.cpu += tasks * j.task().CPU
-	f.memory += tasks * j.task().Memory
+func (r *resources) add(j *job, tasks int64) {
+	r.gpus += tasks * int64(j.task().GPUs)
+	r.cpu += tasks * j.task().CPU
+	r.memory += tasks * j.task().Memory
 }
 
 // maxTasks returns how many of j's tasks fit on the node.
-func (f resources) maxTasks(j *job) int64 {
+func (r resources) maxTasks(j *job) int64 {
 	t := j.task()
-	return max(0, min(f.gpus/int64(t.GPUs), f.cpu/t.CPU, f.memory/t.Memory))
+	return max(0, min(r.gpus/int64(t.GPUs), r.cpu/t.CPU, r.memory/t.Memory))
 }
 
 // fits reports whether all of j's tasks fit at the same time.
-func (r capacity) fits(j *job) bool {
+func (c capacity) fits(j *job) bool {
 	tasks := int64(0)
-	for _, f := range r {
+	for _, f := range c {
 		tasks += f.maxTasks(j)
 	}
 	return tasks >= int64(j.numTasks())
@@ -62,9 +62,9 @@ type placement struct {
 	nodes []int // node index of each task
 }
 
-func (r capacity) add(u placement, sign int64) {
+func (c capacity) add(u placement, sign int64) {
 	for _, node := range u.nodes {
-		r[node].add(u.job, sign)
+		c[node].add(u.job, sign)
 	}
 }
 

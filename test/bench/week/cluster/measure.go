@@ -61,12 +61,12 @@ func (i *IdleStats) record(now, next int64, inVain []*job) {
 }
 
 // Simulate generates the workload's jobs, runs the simulation and returns the results.
-func (d Workload) Simulate() (*Results, error) {
-	jobs := d.generateJobs()
+func (wr Workload) Simulate() (*Results, error) {
+	jobs := wr.generateJobs()
 	f := &Results{Jobs: len(jobs), Idle: IdleStats{since: -1}, Hindsight: IdleStats{since: -1}}
-	c := newSimulator(d.Nodes)
+	c := newSimulator(wr.Nodes)
 	busy := int64(0)
-	err := c.run(jobs, d.Days, func(next int64) {
+	err := c.run(jobs, wr.Days, func(next int64) {
 		s := c.snapshot()
 		for _, n := range s.allocated {
 			busy += n * (next - c.now)
@@ -81,7 +81,7 @@ func (d Workload) Simulate() (*Results, error) {
 		s.endTime, s.runtime = func(j *job) int64 { return j.endMS }, func(j *job) int64 { return j.runtimeMS - j.completedMS }
 		f.Hindsight.record(c.now, next, s.avoidablyPending())
 	})
-	f.Busy, f.Stops = float64(busy)/float64(c.now)/float64(d.Nodes*nodes.GPUs), c.preemptions
+	f.Busy, f.Stops = float64(busy)/float64(c.now)/float64(wr.Nodes*nodes.GPUs), c.preemptions
 	for _, j := range jobs {
 		waited := j.firstStartMS - j.submitMS
 		if j.firstStartMS < 0 {
@@ -98,24 +98,24 @@ func (d Workload) Simulate() (*Results, error) {
 }
 
 // snapshot returns the current state of the simulation, using predicted runtimes.
-func (c *simulator) snapshot() *snapshot {
-	s := &snapshot{now: c.now, free: fullCapacity(len(c.nodes.All)), reserved: map[string][]int{}, gpuLimits: map[string]int64{}, allocated: map[string]int64{}}
-	for _, j := range c.running {
+func (sm *simulator) snapshot() *snapshot {
+	s := &snapshot{now: sm.now, free: fullCapacity(len(sm.nodes.All)), reserved: map[string][]int{}, gpuLimits: map[string]int64{}, allocated: map[string]int64{}}
+	for _, j := range sm.running {
 		u := placement{job: j}
 		for i := range j.tasks {
-			u.nodes = append(u.nodes, c.nodes.At(j.tasks[i].NodeID))
+			u.nodes = append(u.nodes, sm.nodes.At(j.tasks[i].NodeID))
 		}
 		s.free.add(u, -1)
 		s.running = append(s.running, u)
 		s.allocated[j.spec.Queue] += int64(j.gpus())
 	}
-	for _, w := range c.lastPlan.Pending {
-		s.pending = append(s.pending, c.byID[w.JobID])
+	for _, w := range sm.lastPlan.Pending {
+		s.pending = append(s.pending, sm.byID[w.JobID])
 		for _, id := range w.Held {
-			s.reserved[w.JobID] = append(s.reserved[w.JobID], c.nodes.At(id))
+			s.reserved[w.JobID] = append(s.reserved[w.JobID], sm.nodes.At(id))
 		}
 	}
-	for _, q := range c.queues {
+	for _, q := range sm.queues {
 		for _, l := range q.Limits {
 			s.gpuLimits[q.Name] = (l.Nominal + l.Borrow) / 1000
 		}
@@ -127,10 +127,10 @@ func (c *simulator) snapshot() *snapshot {
 		case j.attempt.EndQ90 == 0:
 			return unknownEnd
 		}
-		if end := j.attempt.EndQ90 - startUnixMS; end > c.now {
+		if end := j.attempt.EndQ90 - startUnixMS; end > sm.now {
 			return end
 		}
-		return c.now + max(60_000, (c.now-j.startMS)/2) // past its estimate: assume that the job runs 50% longer
+		return sm.now + max(60_000, (sm.now-j.startMS)/2) // past its estimate: assume that the job runs 50% longer
 	}
 	s.runtime = func(j *job) int64 {
 		if j.spec.Q90 == 0 {

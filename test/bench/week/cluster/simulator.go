@@ -44,82 +44,82 @@ func newSimulator(size int) *simulator {
 
 // run processes job arrivals and completions for the given number of days. Each time the scheduler
 // converges, run calls look with the time of the next event.
-func (c *simulator) run(jobs []*job, days float64, look func(next int64)) error {
+func (sm *simulator) run(jobs []*job, days float64, look func(next int64)) error {
 	end := int64(days * 24 * float64(time.Hour.Milliseconds()))
-	for c.now < end {
-		for len(jobs) > 0 && jobs[0].submitMS <= c.now {
-			c.submit(jobs[0])
+	for sm.now < end {
+		for len(jobs) > 0 && jobs[0].submitMS <= sm.now {
+			sm.submit(jobs[0])
 			jobs = jobs[1:]
 		}
-		for len(c.running) > 0 && c.running[0].endMS <= c.now {
-			j := c.running[0]
-			c.stop(j)
-			c.learner.RecordDeparture(j.numTasks())
-			c.history.Observe(j.key(), j.completedMS)
+		for len(sm.running) > 0 && sm.running[0].endMS <= sm.now {
+			j := sm.running[0]
+			sm.stop(j)
+			sm.learner.RecordDeparture(j.numTasks())
+			sm.history.Observe(j.key(), j.completedMS)
 		}
-		if err := c.converge(); err != nil {
+		if err := sm.converge(); err != nil {
 			return err
 		}
 		next := end
 		if len(jobs) > 0 {
 			next = min(next, jobs[0].submitMS)
 		}
-		if len(c.running) > 0 {
-			next = min(next, c.running[0].endMS)
+		if len(sm.running) > 0 {
+			next = min(next, sm.running[0].endMS)
 		}
-		if len(c.pending) > 0 {
-			next = min(next, c.now+idlePassIntervalMS)
+		if len(sm.pending) > 0 {
+			next = min(next, sm.now+idlePassIntervalMS)
 		}
 		look(next)
-		c.now = next
+		sm.now = next
 	}
 	return nil
 }
 
-func (c *simulator) submit(j *job) {
-	c.byID[j.spec.ID] = j
-	c.learner.RecordArrival(&j.spec)
-	c.pending = append(c.pending, j)
+func (sm *simulator) submit(j *job) {
+	sm.byID[j.spec.ID] = j
+	sm.learner.RecordArrival(&j.spec)
+	sm.pending = append(sm.pending, j)
 }
 
 // stop ends the job's current attempt, whether or not the job has finished.
-func (c *simulator) stop(j *job) {
-	heap.Remove(&c.running, slices.Index(c.running, j))
-	c.nodes.Release(j.task(), j.tasks)
-	j.completedMS += c.now - j.startMS
+func (sm *simulator) stop(j *job) {
+	heap.Remove(&sm.running, slices.Index(sm.running, j))
+	sm.nodes.Release(j.task(), j.tasks)
+	j.completedMS += sm.now - j.startMS
 	j.startMS, j.tasks = -1, nil
 }
 
 // converge runs scheduling passes until a pass changes nothing.
-func (c *simulator) converge() error {
+func (sm *simulator) converge() error {
 	for range maxPasses {
-		c.lastPlan = c.runPass()
-		c.apply(c.lastPlan)
-		if !c.lastPlan.HasChanges() && !c.lastPlan.Truncated {
+		sm.lastPlan = sm.runPass()
+		sm.apply(sm.lastPlan)
+		if !sm.lastPlan.HasChanges() && !sm.lastPlan.Truncated {
 			return nil
 		}
 	}
-	return fmt.Errorf("the scheduler does not come to rest %s after the start", time.Duration(c.now)*time.Millisecond)
+	return fmt.Errorf("the scheduler does not come to rest %s after the start", time.Duration(sm.now)*time.Millisecond)
 }
 
-func (c *simulator) runPass() *scheduler.Plan {
-	seen := c.nodes.Snapshot()
-	s := scheduler.Snapshot{NowMS: startUnixMS + c.now, Nodes: seen, Queues: c.queues, Packing: c.learner.Prices(seen)}
-	for _, j := range c.pending {
-		c.updatePrediction(j)
+func (sm *simulator) runPass() *scheduler.Plan {
+	seen := sm.nodes.Snapshot()
+	s := scheduler.Snapshot{NowMS: startUnixMS + sm.now, Nodes: seen, Queues: sm.queues, Packing: sm.learner.Prices(seen)}
+	for _, j := range sm.pending {
+		sm.updatePrediction(j)
 		v := &j.spec
-		v.WaitedMS, v.Q50, v.Q90 = c.now-j.submitMS, j.remaining(j.q50), j.remaining(j.q90)
+		v.WaitedMS, v.Q50, v.Q90 = sm.now-j.submitMS, j.remaining(j.q50), j.remaining(j.q90)
 		s.Pending = append(s.Pending, *v)
 	}
-	for _, j := range c.running {
-		c.updatePrediction(j)
+	for _, j := range sm.running {
+		sm.updatePrediction(j)
 		if j.q90 > 0 {
 			began := startUnixMS + j.startMS
 			j.attempt.EndQ50, j.attempt.EndQ90 = max(s.NowMS+1, began+j.remaining(j.q50)), began+j.remaining(j.q90)
 		}
 		s.Running = append(s.Running, j.attempt)
 	}
-	return c.cache.Schedule(s, scheduler.Policy{})
+	return sm.cache.Schedule(s, scheduler.Policy{})
 }
 
 // remaining returns the predicted runtime minus the time that j ran in earlier attempts. A
@@ -139,16 +139,16 @@ func (j *job) key() predict.JobKey {
 // capped at j's time limit. Without any history, only the time limit is used. A prediction is
 // refreshed after a fixed fraction of the job's age, bounded by one second and
 // maxPredictIntervalMS.
-func (c *simulator) updatePrediction(j *job) {
+func (sm *simulator) updatePrediction(j *job) {
 	age := j.completedMS
 	if j.startMS >= 0 {
-		age += c.now - j.startMS
+		age += sm.now - j.startMS
 	}
-	if j.kind == service || j.predictedAtMS >= 0 && c.now-j.predictedAtMS <= max(1000, min(maxPredictIntervalMS, age/predictAgeDivisor)) {
+	if j.kind == service || j.predictedAtMS >= 0 && sm.now-j.predictedAtMS <= max(1000, min(maxPredictIntervalMS, age/predictAgeDivisor)) {
 		return
 	}
-	j.predictedAtMS = c.now
-	p := c.history.PredictRuntime(j.key(), age, predict.Progress{}, j.spec.LimitMS)
+	j.predictedAtMS = sm.now
+	p := sm.history.PredictRuntime(j.key(), age, predict.Progress{}, j.spec.LimitMS)
 	if j.q50, j.q90 = p.Q50, p.Q90; p.Jobs == 0 {
 		j.q50, j.q90 = 0, j.spec.LimitMS
 	}
@@ -166,31 +166,31 @@ func (j *job) makeAttempt() {
 	j.attempt = r
 }
 
-func (c *simulator) apply(p *scheduler.Plan) {
+func (sm *simulator) apply(p *scheduler.Plan) {
 	for _, e := range p.Evictions {
-		c.preemptions++
-		c.stop(c.byID[e.JobID])
-		c.pending = append(c.pending, c.byID[e.JobID])
+		sm.preemptions++
+		sm.stop(sm.byID[e.JobID])
+		sm.pending = append(sm.pending, sm.byID[e.JobID])
 	}
 	for i := range p.Claims {
-		c.byID[p.Claims[i].JobID].spec.Claim = p.Claims[i].Claim
+		sm.byID[p.Claims[i].JobID].spec.Claim = p.Claims[i].Claim
 	}
 	for i := range p.Placements {
-		j := c.byID[p.Placements[i].JobID]
-		j.tasks, j.startMS, j.spec.Claim = p.Placements[i].Tasks, c.now, nil
+		j := sm.byID[p.Placements[i].JobID]
+		j.tasks, j.startMS, j.spec.Claim = p.Placements[i].Tasks, sm.now, nil
 		j.spec.Attempt++
 		if j.firstStartMS < 0 {
-			j.firstStartMS = c.now
+			j.firstStartMS = sm.now
 		}
 		j.endMS = never
 		if j.runtimeMS > 0 {
-			j.endMS = c.now + max(1, j.runtimeMS-j.completedMS)
+			j.endMS = sm.now + max(1, j.runtimeMS-j.completedMS)
 		}
 		j.makeAttempt()
-		c.nodes.Take(j.task(), j.tasks)
-		heap.Push(&c.running, j)
+		sm.nodes.Take(j.task(), j.tasks)
+		heap.Push(&sm.running, j)
 	}
-	c.pending = slices.DeleteFunc(c.pending, func(j *job) bool { return j.startMS >= 0 })
+	sm.pending = slices.DeleteFunc(sm.pending, func(j *job) bool { return j.startMS >= 0 })
 }
 
 // never is a time later than any event.

@@ -85,15 +85,15 @@ const (
 
 // generateJobs returns the workload's jobs in submission order. The batch jobs are the same with
 // and without services.
-func (d Workload) generateJobs() []*job {
-	r := rand.New(rand.NewPCG(d.Seed, 0))
-	size, days := d.Nodes, d.Days
+func (wr Workload) generateJobs() []*job {
+	r := rand.New(rand.NewPCG(wr.Seed, 0))
+	size, days := wr.Nodes, wr.Days
 	var jobs []*job
 	taken := 0
 	for node := 0; node < size; node += serviceNodeStride {
 		j := newJob(service, 1, int32(1+r.IntN(4)), priorityService, "product")
 		taken += j.gpus()
-		if d.Services {
+		if wr.Services {
 			j.spec.Group = "chat"
 			j.spec.Where = &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: "node", Values: []string{nodes.ID(node)}}}
 			jobs = append(jobs, j)
