@@ -21,10 +21,10 @@ import (
 // apart: a connection that leaves TLS must not care how its bytes arrive.
 type choppy struct{ net.Dialer }
 
-func (n *choppy) WrapPacketConn(udp net.PacketConn) net.PacketConn { return udp }
+func (ch *choppy) WrapPacketConn(udp net.PacketConn) net.PacketConn { return udp }
 
-func (n *choppy) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
-	c, err := n.Dialer.DialContext(ctx, network, addr)
+func (ch *choppy) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+	c, err := ch.Dialer.DialContext(ctx, network, addr)
 	return &choppyConn{Conn: c, random: rand.New(rand.NewPCG(1, 2))}, err
 }
 

@@ -55,11 +55,11 @@ func newCertificateSet(key crypto.Signer, certs []certWithCA) *certificateSet {
 	return i
 }
 
-func (i *certificateSet) oldest() certWithCA { return i.pairs[0] }
-func (i *certificateSet) newest() certWithCA { return i.pairs[len(i.pairs)-1] }
+func (c *certificateSet) oldest() certWithCA { return c.pairs[0] }
+func (c *certificateSet) newest() certWithCA { return c.pairs[len(c.pairs)-1] }
 
-func (i *certificateSet) trustedCAs() (out []*x509.Certificate) {
-	for _, p := range i.pairs {
+func (c *certificateSet) trustedCAs() (out []*x509.Certificate) {
+	for _, p := range c.pairs {
 		out = append(out, p.ca)
 	}
 	return out
@@ -72,24 +72,24 @@ func serverNameForCA(pin [sha256.Size]byte) string { return "ca-" + hex.EncodeTo
 // certificateForClient returns the certificate issued by the CA that the TLS server name selects.
 // It falls back to the oldest CA, because versions that support only one CA do not send such a
 // name.
-func (i *certificateSet) certificateForClient(name string) *tls.Certificate {
-	for _, p := range i.pairs {
+func (c *certificateSet) certificateForClient(name string) *tls.Certificate {
+	for _, p := range c.pairs {
 		if serverNameForCA(ComputeCAPin(p.ca)) == name {
 			return p.cert
 		}
 	}
-	return i.oldest().cert
+	return c.oldest().cert
 }
 
 // certificateForServer returns the client certificate issued by the newest CA whose subject the
 // server accepts. It falls back to the oldest CA.
-func (i *certificateSet) certificateForServer(subjects [][]byte) *tls.Certificate {
-	for _, p := range slices.Backward(i.pairs) {
+func (c *certificateSet) certificateForServer(subjects [][]byte) *tls.Certificate {
+	for _, p := range slices.Backward(c.pairs) {
 		if slices.ContainsFunc(subjects, func(s []byte) bool { return bytes.Equal(s, p.ca.RawSubject) }) {
 			return p.cert
 		}
 	}
-	return i.oldest().cert
+	return c.oldest().cert
 }
 
 // RenewedCertificatesDER concatenates the certificates of a renewal response into the format that

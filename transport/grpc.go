@@ -71,8 +71,8 @@ func (passthroughCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentia
 	return c, AuthInfo{CommonAuthInfo: credentials.CommonAuthInfo{SecurityLevel: credentials.PrivacyAndIntegrity}, Peer: id, Authenticated: known, KeyHash: c.keyHash, issuerKeyID: c.issuerKeyID}, nil
 }
 
-func (h passthroughCredentials) ClientHandshake(_ context.Context, _ string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	return h.ServerHandshake(raw)
+func (c passthroughCredentials) ClientHandshake(_ context.Context, _ string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+	return c.ServerHandshake(raw)
 }
 
 func (passthroughCredentials) Info() credentials.ProtocolInfo {

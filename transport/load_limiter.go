@@ -23,11 +23,11 @@ type loadLimiter struct {
 
 // yieldEvery waits for earlier callers to pass. On every nth call, it also lets other runnable
 // goroutines run before any caller proceeds.
-func (t *loadLimiter) yieldEvery(n int) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.sinceYield++; t.sinceYield >= n {
-		t.sinceYield = 0
+func (l *loadLimiter) yieldEvery(n int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.sinceYield++; l.sinceYield >= n {
+		l.sinceYield = 0
 		runtime.Gosched()
 	}
 }

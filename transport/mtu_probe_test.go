@@ -35,9 +35,9 @@ type tunnel struct {
 	carries int
 }
 
-func (l tunnel) Accept() (net.Conn, error) {
+func (t tunnel) Accept() (net.Conn, error) {
 	for {
-		conn, err := l.Listener.Accept()
+		conn, err := t.Listener.Accept()
 		if err != nil {
 			return nil, err
 		}
@@ -49,7 +49,7 @@ func (l tunnel) Accept() (net.Conn, error) {
 		if err := raw.Control(func(fd uintptr) { size, _ = unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG) }); err != nil {
 			return nil, err
 		}
-		if size <= l.carries {
+		if size <= t.carries {
 			return conn, nil
 		}
 		_ = conn.Close()

@@ -97,12 +97,12 @@ func DetectHost(advertise, listen string, servers []string) string {
 
 // Addr returns the advertised HOST:PORT. port is the listening port, which is used unless
 // --advertise sets a port.
-func (w *AddrTracker) Addr(port int) string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	host, number := w.configuredHost, w.configuredPort
+func (t *AddrTracker) Addr(port int) string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	host, number := t.configuredHost, t.configuredPort
 	if host == "" {
-		host = w.current.String()
+		host = t.current.String()
 	}
 	if number == "" {
 		number = strconv.Itoa(port)
@@ -113,34 +113,34 @@ func (w *AddrTracker) Addr(port int) string {
 // ObserveServerContact records that the server at HOST:PORT has responded, and reports whether the
 // advertised address must change. If so, the member must restart, and NewAddrTracker then selects
 // the new address.
-func (w *AddrTracker) ObserveServerContact(server string) (moved bool) {
-	if w.configuredHost != "" {
+func (t *AddrTracker) ObserveServerContact(server string) (moved bool) {
+	if t.configuredHost != "" {
 		return false
 	}
-	return w.observeSourceAddr(SourceAddrFor(server))
+	return t.observeSourceAddr(SourceAddrFor(server))
 }
 
 // CheckAddrLost reports whether the advertised address must change because the host now has a
 // different address, for example after a new DHCP lease. If so, the member must restart.
-func (w *AddrTracker) CheckAddrLost(servers []string) bool {
-	if w.configuredHost != "" {
+func (t *AddrTracker) CheckAddrLost(servers []string) bool {
+	if t.configuredHost != "" {
 		return false
 	}
-	w.mu.Lock()
-	last := w.lastConfirmed
-	w.mu.Unlock()
+	t.mu.Lock()
+	last := t.lastConfirmed
+	t.mu.Unlock()
 	next := detectAddr(last, servers)
-	return !next.IsLoopback() && w.observeSourceAddr(next)
+	return !next.IsLoopback() && t.observeSourceAddr(next)
 }
 
-func (w *AddrTracker) observeSourceAddr(source netip.Addr) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	moved := shouldChangeAddr(w.current, w.lastConfirmed, localAddrs(), source)
-	if confirmed := moved || source == w.current; confirmed && source != w.lastConfirmed {
-		w.lastConfirmed = source
+func (t *AddrTracker) observeSourceAddr(source netip.Addr) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	moved := shouldChangeAddr(t.current, t.lastConfirmed, localAddrs(), source)
+	if confirmed := moved || source == t.current; confirmed && source != t.lastConfirmed {
+		t.lastConfirmed = source
 		// If the write fails, the address is detected again at the next start.
-		_ = w.dir.WriteJSON(addressFile, addressRecord{source.String()})
+		_ = t.dir.WriteJSON(addressFile, addressRecord{source.String()})
 	}
 	return moved
 }

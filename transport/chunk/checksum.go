@@ -19,11 +19,11 @@ func computeChecksum(raw []byte) Checksum { return Checksum(xxh3.Hash(raw) | 1) 
 // TiB. The table is not persisted.
 type checksumTable []atomic.Uint64
 
-func (m checksumTable) matches(i int, checksum Checksum) bool {
-	return Checksum(m[i].Load()) == checksum
+func (t checksumTable) matches(i int, checksum Checksum) bool {
+	return Checksum(t[i].Load()) == checksum
 }
 
-func (m checksumTable) set(i int, checksum Checksum) { m[i].Store(uint64(checksum)) }
+func (t checksumTable) set(i int, checksum Checksum) { t[i].Store(uint64(checksum)) }
 
 // attachChecksums points c at the checksum table of the content's record, allocating the table on
 // first use.

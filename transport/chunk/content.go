@@ -283,11 +283,11 @@ func (c *Content) recordChunkArrival(i int, k Chunk) error {
 	return nil
 }
 
-// notifyWaiters wakes the goroutines that wait for chunks. l.mu must be held.
-func (l *openContentState) notifyWaiters() {
-	if l.changed != nil {
-		close(l.changed)
-		l.changed = nil
+// notifyWaiters wakes the goroutines that wait for chunks. s.mu must be held.
+func (s *openContentState) notifyWaiters() {
+	if s.changed != nil {
+		close(s.changed)
+		s.changed = nil
 	}
 }
 

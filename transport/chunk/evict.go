@@ -102,7 +102,7 @@ func (s *Store) evictUntilFits(store, disk int64) error {
 }
 
 // isIdle reports whether the content is neither pinned nor open.
-func (o *contentRecord) isIdle() bool { return o.pins == 0 && o.openCount == 0 }
+func (r *contentRecord) isIdle() bool { return r.pins == 0 && r.openCount == 0 }
 
 // oldestIdleLocked returns the least recently used idle content that satisfies match, or nil. s.mu
 // must be held.

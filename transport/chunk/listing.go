@@ -29,7 +29,7 @@ const (
 // UnsupportedFileError reports why a file or directory cannot be pushed. Retrying does not help.
 type UnsupportedFileError struct{ Path, Reason, Hint string }
 
-func (r *UnsupportedFileError) Error() string { return r.Path + " " + r.Reason }
+func (e *UnsupportedFileError) Error() string { return e.Path + " " + e.Reason }
 
 // ListingEntry is a file, directory or symbolic link in a Listing.
 type ListingEntry struct {

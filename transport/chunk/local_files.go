@@ -70,15 +70,15 @@ func HashListing(ctx context.Context, list *Listing, onRead func(bytes int64)) (
 
 // tryUnpackedManifest fills the manifest with one entry per file and directory. The result is false
 // if the tree has to be packed instead.
-func (o *LocalFiles) tryUnpackedManifest() bool {
-	if o.listing.Len() > MaxEntries || o.listing.HasSymlinks() || o.listing.Depth() > maxManifestDepth {
+func (l *LocalFiles) tryUnpackedManifest() bool {
+	if l.listing.Len() > MaxEntries || l.listing.HasSymlinks() || l.listing.Depth() > maxManifestDepth {
 		return false
 	}
-	m, text := o.manifest, 0
-	order := make([]int32, o.listing.Len())
+	m, text := l.manifest, 0
+	order := make([]int32, l.listing.Len())
 	entries := make([]Entry, len(order))
 	for i := range order {
-		at := o.listing.EntryAt(i)
+		at := l.listing.EntryAt(i)
 		order[i] = int32(i)
 		entries[i] = Entry{Path: at.Path, Dir: at.Mode.IsDir(), Mode: at.Mode.Perm(), Size: at.Size}
 		text += len(at.Path)
@@ -87,30 +87,30 @@ func (o *LocalFiles) tryUnpackedManifest() bool {
 	for _, i := range order {
 		m.Entries = append(m.Entries, entries[i])
 	}
-	o.files = order
+	l.files = order
 	if _, packed := m.packedFileCount(); packed || text > MaxManifestBytes/2 { // a tree that looks like packs must be packed too
-		m.Entries, o.files = nil, nil
+		m.Entries, l.files = nil, nil
 		return false
 	}
 	return true
 }
 
 // hashChunks returns the hashes of all chunks and records the chunks' checksums.
-func (o *LocalFiles) hashChunks(ctx context.Context, onRead func(int64)) ([]Sum, error) {
+func (l *LocalFiles) hashChunks(ctx context.Context, onRead func(int64)) ([]Sum, error) {
 	var progressMu sync.Mutex
-	m := o.manifest
+	m := l.manifest
 	sums := make([]Sum, m.numChunks)
-	o.checksums = make([]Checksum, m.numChunks)
+	l.checksums = make([]Checksum, m.numChunks)
 	return sums, forEachParallel(ctx, m.numChunks, func(i int, buf []byte) error {
 		k := m.Chunk(i)
-		raw, err := o.readCurrentChunk(k, buf)
+		raw, err := l.readCurrentChunk(k, buf)
 		if err != nil {
 			return err
 		}
 		if raw == nil {
-			sums[i], o.checksums[i] = zeroChunkHashes().sum, zeroChunkHashes().checksum
+			sums[i], l.checksums[i] = zeroChunkHashes().sum, zeroChunkHashes().checksum
 		} else {
-			sums[i], o.checksums[i] = manifestV3.hashChunk(raw), computeChecksum(raw)
+			sums[i], l.checksums[i] = manifestV3.hashChunk(raw), computeChecksum(raw)
 		}
 		if onRead != nil {
 			progressMu.Lock()
@@ -122,7 +122,7 @@ func (o *LocalFiles) hashChunks(ctx context.Context, onRead func(int64)) ([]Sum,
 }
 
 // Manifest returns the manifest of the files.
-func (o *LocalFiles) Manifest() *Manifest { return o.manifest }
+func (l *LocalFiles) Manifest() *Manifest { return l.manifest }
 
 // readerAtCloser reads one file of the content: either a file on disk or a pack that is generated
 // on demand.
@@ -131,17 +131,17 @@ type readerAtCloser interface {
 	io.Closer
 }
 
-func (o *LocalFiles) openFile(file int) (readerAtCloser, error) {
-	if o.packs != nil {
-		return o.openPack(file)
+func (l *LocalFiles) openFile(file int) (readerAtCloser, error) {
+	if l.packs != nil {
+		return l.openPack(file)
 	}
-	return o.listing.Open(int(o.files[file]))
+	return l.listing.Open(int(l.files[file]))
 }
 
 // readCurrentChunk reads chunk k from disk without verification. The result is nil if the chunk is
 // a hole of MaxSize bytes.
-func (o *LocalFiles) readCurrentChunk(k Chunk, buf []byte) ([]byte, error) {
-	in, err := o.openFile(k.File)
+func (l *LocalFiles) readCurrentChunk(k Chunk, buf []byte) ([]byte, error) {
+	in, err := l.openFile(k.File)
 	if err != nil {
 		return nil, err
 	}
@@ -151,21 +151,21 @@ func (o *LocalFiles) readCurrentChunk(k Chunk, buf []byte) ([]byte, error) {
 	}
 	buf = buf[:k.Size]
 	if _, err := in.ReadAt(buf, k.Offset); errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("%w: %s has become shorter", ErrSourceChanged, o.changedFilePath(k))
+		return nil, fmt.Errorf("%w: %s has become shorter", ErrSourceChanged, l.changedFilePath(k))
 	} else if err != nil {
-		return nil, fmt.Errorf("read %s: %w", o.displayPath(k.File), err)
+		return nil, fmt.Errorf("read %s: %w", l.displayPath(k.File), err)
 	}
 	return buf, nil
 }
 
 // ReadChunk reads chunk i, reusing dst if dst has enough capacity. The error wraps ErrSourceChanged
 // if the chunk has changed since HashListing.
-func (o *LocalFiles) ReadChunk(i int, dst []byte) ([]byte, error) {
-	k := o.manifest.Chunk(i)
+func (l *LocalFiles) ReadChunk(i int, dst []byte) ([]byte, error) {
+	k := l.manifest.Chunk(i)
 	if cap(dst) < k.Size {
 		dst = make([]byte, k.Size)
 	}
-	raw, err := o.readCurrentChunk(k, dst[:k.Size])
+	raw, err := l.readCurrentChunk(k, dst[:k.Size])
 	if err != nil {
 		return nil, err
 	}
@@ -173,29 +173,29 @@ func (o *LocalFiles) ReadChunk(i int, dst []byte) ([]byte, error) {
 		raw = dst[:k.Size]
 		clear(raw)
 	}
-	if computeChecksum(raw) != o.checksums[i] {
-		return nil, fmt.Errorf("%w: %s has changed since it was looked at", ErrSourceChanged, o.changedFilePath(k))
+	if computeChecksum(raw) != l.checksums[i] {
+		return nil, fmt.Errorf("%w: %s has changed since it was looked at", ErrSourceChanged, l.changedFilePath(k))
 	}
 	return raw, nil
 }
 
 // displayPath returns the path of a manifest entry for use in error messages.
-func (o *LocalFiles) displayPath(file int) string {
-	if o.packs != nil {
-		return path.Base(o.listing.DiskPath(0))
+func (l *LocalFiles) displayPath(file int) string {
+	if l.packs != nil {
+		return path.Base(l.listing.DiskPath(0))
 	}
-	return o.listing.DiskPath(int(o.files[file]))
+	return l.listing.DiskPath(int(l.files[file]))
 }
 
 // changedFilePath returns the path of the file whose modification changed chunk k.
-func (o *LocalFiles) changedFilePath(k Chunk) string {
-	if o.packs == nil {
-		return o.displayPath(k.File)
+func (l *LocalFiles) changedFilePath(k Chunk) string {
+	if l.packs == nil {
+		return l.displayPath(k.File)
 	}
-	for i := o.packs[k.File].first; i < o.packs[k.File].last; i++ {
-		if o.listing.EntryAt(int(i)).Mode.IsRegular() && o.listing.HasChanged(int(i)) {
-			return o.listing.DiskPath(int(i))
+	for i := l.packs[k.File].first; i < l.packs[k.File].last; i++ {
+		if l.listing.EntryAt(int(i)).Mode.IsRegular() && l.listing.HasChanged(int(i)) {
+			return l.listing.DiskPath(int(i))
 		}
 	}
-	return cmp.Or(o.displayPath(k.File), "a file")
+	return cmp.Or(l.displayPath(k.File), "a file")
 }

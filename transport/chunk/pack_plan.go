@@ -21,10 +21,10 @@ type cachedPack struct {
 
 // planPacks divides the listing into packs. The division must match packWriter, so that the same
 // files produce the same digest.
-func (o *LocalFiles) planPacks() error {
-	name := o.listing.EntryAt(0).Path
+func (l *LocalFiles) planPacks() error {
+	name := l.listing.EntryAt(0).Path
 	files, size, packs, limit := 0, int64(-1), []plannedPack{}, int64(smallPackBytes)
-	for i := range o.listing.Len() {
+	for i := range l.listing.Len() {
 		if len(packs) > maxSmallPacks {
 			limit = largePackBytes
 		}
@@ -32,7 +32,7 @@ func (o *LocalFiles) planPacks() error {
 			packs = append(packs, plannedPack{first: int32(i)})
 			size = 0
 		}
-		at := o.listing.EntryAt(i)
+		at := l.listing.EntryAt(i)
 		if size += tarBlockSize; at.Mode.IsRegular() {
 			size += tarPaddedSize(at.Size)
 			files++
@@ -40,44 +40,44 @@ func (o *LocalFiles) planPacks() error {
 		packs[len(packs)-1].last = int32(i + 1)
 	}
 	within := fmt.Sprintf("%s/%s%d", name, packDirPrefix, files)
-	o.manifest.Entries = []Entry{{Path: name, Dir: true, Mode: 0o755}, {Path: within, Dir: true, Mode: 0o755}}
-	o.packs = make([]plannedPack, 2, 2+len(packs))
-	o.packs = append(o.packs, packs...)
+	l.manifest.Entries = []Entry{{Path: name, Dir: true, Mode: 0o755}, {Path: within, Dir: true, Mode: 0o755}}
+	l.packs = make([]plannedPack, 2, 2+len(packs))
+	l.packs = append(l.packs, packs...)
 	for i := range packs {
-		archive, err := o.listing.NewVirtualTar(int(packs[i].first), int(packs[i].last))
+		archive, err := l.listing.NewVirtualTar(int(packs[i].first), int(packs[i].last))
 		if err != nil {
 			return err
 		}
-		o.manifest.Entries = append(o.manifest.Entries, Entry{Path: fmt.Sprintf("%s/%06d%s", within, i+1, packSuffix), Mode: 0o644, Size: archive.Size()})
+		l.manifest.Entries = append(l.manifest.Entries, Entry{Path: fmt.Sprintf("%s/%06d%s", within, i+1, packSuffix), Mode: 0o644, Size: archive.Size()})
 	}
 	return nil
 }
 
 // openPack returns a reader for the pack with the given manifest index.
-func (o *LocalFiles) openPack(file int) (*VirtualTar, error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	at := slices.IndexFunc(o.recentPacks, func(v cachedPack) bool { return v.file == file })
+func (l *LocalFiles) openPack(file int) (*VirtualTar, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	at := slices.IndexFunc(l.recentPacks, func(v cachedPack) bool { return v.file == file })
 	if at >= 0 {
-		v := o.recentPacks[at]
-		o.recentPacks = append(slices.Delete(o.recentPacks, at, at+1), v)
+		v := l.recentPacks[at]
+		l.recentPacks = append(slices.Delete(l.recentPacks, at, at+1), v)
 		return v.VirtualTar, nil
 	}
-	v, err := o.listing.NewVirtualTar(int(o.packs[file].first), int(o.packs[file].last))
+	v, err := l.listing.NewVirtualTar(int(l.packs[file].first), int(l.packs[file].last))
 	if err != nil {
 		return nil, err
 	}
-	if len(o.recentPacks) == maxCachedPacks {
-		o.recentPacks = slices.Delete(o.recentPacks, 0, 1)
+	if len(l.recentPacks) == maxCachedPacks {
+		l.recentPacks = slices.Delete(l.recentPacks, 0, 1)
 	}
-	o.recentPacks = append(o.recentPacks, cachedPack{v, file})
+	l.recentPacks = append(l.recentPacks, cachedPack{v, file})
 	return v, nil
 }
 
 // PathsInPack returns the paths of the entries in a pack. Each path starts with the content's name.
-func (o *LocalFiles) PathsInPack(file int) (paths []string) {
-	for i := o.packs[file].first; i < o.packs[file].last; i++ {
-		paths = append(paths, o.listing.EntryAt(int(i)).Path)
+func (l *LocalFiles) PathsInPack(file int) (paths []string) {
+	for i := l.packs[file].first; i < l.packs[file].last; i++ {
+		paths = append(paths, l.listing.EntryAt(int(i)).Path)
 	}
 	return paths
 }

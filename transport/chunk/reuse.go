@@ -135,13 +135,13 @@ func sumPrefix(sum *Sum) uint64 { return binary.LittleEndian.Uint64(sum[:]) }
 
 // copyMatchingChunks fills missing chunks of c from the content from. Identical files are
 // hard-linked, and other matching chunks are copied.
-func (w *missingChunkIndex) copyMatchingChunks(ctx context.Context, c, from *Content) error {
+func (m *missingChunkIndex) copyMatchingChunks(ctx context.Context, c, from *Content) error {
 	type pair struct{ to, from int }
 	var pairs []pair
 	for i := range from.manifest.sums {
 		key := sumPrefix(&from.manifest.sums[i])
-		to, there := w.first[key]
-		for ; there; to, there = w.next[to] {
+		to, there := m.first[key]
+		for ; there; to, there = m.next[to] {
 			if c.manifest.sums[to] != from.manifest.sums[i] || c.HasChunk(int(to)) {
 				continue
 			}
@@ -153,7 +153,7 @@ func (w *missingChunkIndex) copyMatchingChunks(ctx context.Context, c, from *Con
 				pairs = append(pairs, pair{int(to), i})
 			}
 		}
-		delete(w.first, key) // one source chunk is enough; a chunk such as all zeros may repeat many times
+		delete(m.first, key) // one source chunk is enough; a chunk such as all zeros may repeat many times
 	}
 	return forEachParallel(ctx, len(pairs), func(n int, buf []byte) error {
 		if c.HasChunk(pairs[n].to) {

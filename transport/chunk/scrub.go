@@ -31,29 +31,29 @@ func NewScrubber(s *Store) *Scrubber { return &Scrubber{store: s} }
 // bytes, from which the caller computes the pause before the next step. The cost is 0 if no content
 // is due. Corrupt content becomes incomplete and suspect. After any error, the next step continues
 // with other content.
-func (b *Scrubber) Step(ctx context.Context, now time.Time) (cost int64, err error) {
-	if b.current == nil {
-		if b.current, b.next = b.store.nextToScrub(now), 0; b.current == nil {
+func (s *Scrubber) Step(ctx context.Context, now time.Time) (cost int64, err error) {
+	if s.current == nil {
+		if s.current, s.next = s.store.nextToScrub(now), 0; s.current == nil {
 			return 0, nil
 		}
 	}
-	c, err := b.store.open(b.current.digest, false)
+	c, err := s.store.open(s.current.digest, false)
 	if err == nil {
 		defer c.Close()
 		var buf []byte
-		for ; err == nil && b.next < c.manifest.numChunks; b.next++ {
+		for ; err == nil && s.next < c.manifest.numChunks; s.next++ {
 			if cost >= scrubStepBytes || ctx.Err() != nil {
 				return cost, ctx.Err()
 			}
-			buf, err = c.ReadChunk(b.next, buf)
+			buf, err = c.ReadChunk(s.next, buf)
 			cost += int64(max(len(buf), minScrubReadBytes))
 		}
 		_ = c.root.Chtimes(".", time.Time{}, now) // a failure only repeats the scrub after a restart
 	}
-	b.store.mu.Lock()
-	b.current.scrubbedAt = now
-	b.store.mu.Unlock()
-	b.current = nil
+	s.store.mu.Lock()
+	s.current.scrubbedAt = now
+	s.store.mu.Unlock()
+	s.current = nil
 	if errors.Is(err, ErrNotFound) { // the content was removed, or another reader found the damage
 		err = nil
 	}

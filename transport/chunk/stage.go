@@ -80,9 +80,9 @@ type stageOperation struct {
 }
 
 // stagedSize returns the total size of the selected files.
-func (t *stageOperation) stagedSize() (size int64) {
-	for i, e := range t.content.manifest.Entries {
-		if !e.Dir && t.wantsFile(i) {
+func (o *stageOperation) stagedSize() (size int64) {
+	for i, e := range o.content.manifest.Entries {
+		if !e.Dir && o.wantsFile(i) {
 			size += e.Size
 		}
 	}
@@ -91,98 +91,98 @@ func (t *stageOperation) stagedSize() (size int64) {
 
 // stageAll creates all entries so that only the agent can access them. It then sets the final modes
 // and owners, innermost first.
-func (t *stageOperation) stageAll(ctx context.Context) error {
-	if !t.content.IsComplete() {
+func (o *stageOperation) stageAll(ctx context.Context) error {
+	if !o.content.IsComplete() {
 		return fmt.Errorf("%w: a part of it is missing", ErrCorrupt)
 	}
-	if err := os.Mkdir(t.dir, 0o700); err != nil {
+	if err := os.Mkdir(o.dir, 0o700); err != nil {
 		return err
 	}
-	if _, packed := t.content.manifest.packedFileCount(); packed {
+	if _, packed := o.content.manifest.packedFileCount(); packed {
 		ensureSpace := func() error { return nil }
-		if err := t.content.store.allocateOutsideStore(t.content.manifest.TotalSize(), ensureSpace); err != nil {
+		if err := o.content.store.allocateOutsideStore(o.content.manifest.TotalSize(), ensureSpace); err != nil {
 			return err
 		}
-		if err := t.content.extractPacks(ctx, t.dir, t.uid, t.gid, t.wanted, nil); err != nil {
+		if err := o.content.extractPacks(ctx, o.dir, o.uid, o.gid, o.wanted, nil); err != nil {
 			return err
 		}
-		return t.setModeAndOwner(t.dir, 0o755)
+		return o.setModeAndOwner(o.dir, 0o755)
 	}
-	entries := t.content.manifest.Entries
+	entries := o.content.manifest.Entries
 	for i, e := range entries {
 		if e.Dir {
-			if err := os.Mkdir(t.entryPath(i), 0o700); err != nil {
+			if err := os.Mkdir(o.entryPath(i), 0o700); err != nil {
 				return err
 			}
 			continue
 		}
-		if !t.wantsFile(i) {
+		if !o.wantsFile(i) {
 			continue
 		}
-		if err := t.stageFile(ctx, i); err != nil {
+		if err := o.stageFile(ctx, i); err != nil {
 			return fmt.Errorf("%s: %w", e.Path, err)
 		}
 	}
 	top := fs.FileMode(0o755)
 	for i := len(entries) - 1; i >= 0; i-- {
-		if !entries[i].Dir && !t.wantsFile(i) {
+		if !entries[i].Dir && !o.wantsFile(i) {
 			continue
 		}
-		if t.linked[i] {
+		if o.linked[i] {
 			if entries[i].Mode&0o004 == 0 {
 				top = 0o700 // the link makes a private file world-readable, so keep other users out
 			}
 			continue
 		}
-		if err := t.setModeAndOwner(t.entryPath(i), entries[i].Mode); err != nil {
+		if err := o.setModeAndOwner(o.entryPath(i), entries[i].Mode); err != nil {
 			return err
 		}
 	}
-	return t.setModeAndOwner(t.dir, top)
+	return o.setModeAndOwner(o.dir, top)
 }
 
-func (t *stageOperation) wantsFile(i int) bool { return t.wanted == nil || t.wanted(i) }
+func (o *stageOperation) wantsFile(i int) bool { return o.wanted == nil || o.wanted(i) }
 
-func (t *stageOperation) entryPath(i int) string {
-	return filepath.Join(t.dir, filepath.FromSlash(t.content.manifest.Entries[i].Path))
+func (o *stageOperation) entryPath(i int) string {
+	return filepath.Join(o.dir, filepath.FromSlash(o.content.manifest.Entries[i].Path))
 }
 
-func (t *stageOperation) setModeAndOwner(path string, mode fs.FileMode) error {
-	if err := os.Chmod(path, mode); err != nil || t.uid < 0 {
+func (o *stageOperation) setModeAndOwner(path string, mode fs.FileMode) error {
+	if err := os.Chmod(path, mode); err != nil || o.uid < 0 {
 		return err
 	}
-	return os.Lchown(path, t.uid, t.gid)
+	return os.Lchown(path, o.uid, o.gid)
 }
 
 // stageFile verifies and stages the file of entry i.
-func (t *stageOperation) stageFile(ctx context.Context, i int) error {
-	c := t.content
-	if t.link || t.shared {
-		if err := c.verifyFile(ctx, i, t.trustSince); err != nil {
+func (o *stageOperation) stageFile(ctx context.Context, i int) error {
+	c := o.content
+	if o.link || o.shared {
+		if err := c.verifyFile(ctx, i, o.trustSince); err != nil {
 			return err
 		}
-		if t.shared && os.Link(filepath.Join(c.store.contentDir(c.object.digest, true), dataFileName(i)), t.entryPath(i)) == nil || t.link && t.tryHardLink(i) {
+		if o.shared && os.Link(filepath.Join(c.store.contentDir(c.object.digest, true), dataFileName(i)), o.entryPath(i)) == nil || o.link && o.tryHardLink(i) {
 			return nil
 		}
 	}
-	out, err := os.OpenFile(t.entryPath(i), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	out, err := os.OpenFile(o.entryPath(i), os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
-	return errors.Join(t.copyFile(ctx, i, out), out.Close())
+	return errors.Join(o.copyFile(ctx, i, out), out.Close())
 }
 
 // tryHardLink stages entry i as a read-only hard link to the store's file and reports success. All
 // links to a file share one mode, so linking fails if other content has already staged the file
 // with a different mode.
-func (t *stageOperation) tryHardLink(i int) bool {
-	c := t.content
+func (o *stageOperation) tryHardLink(i int) bool {
+	c := o.content
 	info, err := c.root.Stat(dataFileName(i))
 	if err != nil {
 		return false
 	}
-	mode := 0o444 | t.content.manifest.Entries[i].Mode&0o111
-	if st, ok := info.Sys().(*syscall.Stat_t); !ok || int(st.Uid) == t.uid || info.Mode().Perm() != mode && info.Mode().Perm() != filePerm {
+	mode := 0o444 | o.content.manifest.Entries[i].Mode&0o111
+	if st, ok := info.Sys().(*syscall.Stat_t); !ok || int(st.Uid) == o.uid || info.Mode().Perm() != mode && info.Mode().Perm() != filePerm {
 		return false
 	}
 	if c.root.Chmod(dataFileName(i), mode) != nil || !setStoreXattr(c.root, dataFileName(i)) {
@@ -193,22 +193,22 @@ func (t *stageOperation) tryHardLink(i int) bool {
 		return false
 	}
 	defer dir.Close()
-	if unix.Linkat(int(dir.Fd()), dataFileName(i), unix.AT_FDCWD, t.entryPath(i), 0) != nil {
+	if unix.Linkat(int(dir.Fd()), dataFileName(i), unix.AT_FDCWD, o.entryPath(i), 0) != nil {
 		return false
 	}
-	t.linked[i] = true
+	o.linked[i] = true
 	return true
 }
 
 // copyFile copies the file of entry i to out, using a reflink where the file system supports
 // reflinks.
-func (t *stageOperation) copyFile(ctx context.Context, i int, out *os.File) error {
-	c := t.content
+func (o *stageOperation) copyFile(ctx context.Context, i int, out *os.File) error {
+	c := o.content
 	if in, err := c.root.Open(dataFileName(i)); err == nil {
 		err = unix.IoctlFileClone(int(out.Fd()), int(in.Fd()))
 		in.Close()
 		if err == nil {
-			return c.verifyFile(ctx, i, t.trustSince)
+			return c.verifyFile(ctx, i, o.trustSince)
 		}
 	}
 	if err := c.store.allocateOutsideStore(c.manifest.fileDiskUsage(i), func() error { return c.manifest.allocateFile(out, i) }); err != nil {

@@ -57,7 +57,7 @@ func (c *Content) extractPacks(ctx context.Context, dst string, uid, gid int, in
 	return nil
 }
 
-func (u *packExtractor) extractPack(ctx context.Context, in *tar.Reader) error {
+func (e *packExtractor) extractPack(ctx context.Context, in *tar.Reader) error {
 	for ctx.Err() == nil {
 		h, err := in.Next()
 		if errors.Is(err, io.EOF) {
@@ -69,7 +69,7 @@ func (u *packExtractor) extractPack(ctx context.Context, in *tar.Reader) error {
 		if err != nil {
 			return err
 		}
-		if err := u.extractEntry(h, in); err != nil {
+		if err := e.extractEntry(h, in); err != nil {
 			return fmt.Errorf("%s: %w", h.Name, err)
 		}
 	}
@@ -79,19 +79,19 @@ func (u *packExtractor) extractPack(ctx context.Context, in *tar.Reader) error {
 // extractEntry creates a file, directory or symbolic link. Paths and link targets outside the
 // content are rejected. No path can traverse a link, because entries are created only in
 // directories that the extractor created and still has open.
-func (u *packExtractor) extractEntry(h *tar.Header, in io.Reader) error {
+func (e *packExtractor) extractEntry(h *tar.Header, in io.Reader) error {
 	at := strings.TrimSuffix(h.Name, "/")
 	isDir := h.Typeflag == tar.TypeDir
-	if !filepath.IsLocal(at) || path.Clean(at) != at || at != u.name && !strings.HasPrefix(at, u.name+"/") || !isDir && h.Typeflag != tar.TypeReg && !isSafeSymlink(h) {
+	if !filepath.IsLocal(at) || path.Clean(at) != at || at != e.name && !strings.HasPrefix(at, e.name+"/") || !isDir && h.Typeflag != tar.TypeReg && !isSafeSymlink(h) {
 		return fmt.Errorf("%w: a pack cannot hold that", ErrCorrupt)
 	}
 	mode := fs.FileMode(h.Mode) & fs.ModePerm
-	for _, f := range u.openDirs {
+	for _, f := range e.openDirs {
 		if isDir && f.path == at { // each pack repeats the enclosing directories
 			return nil
 		}
 	}
-	above, err := u.enterDir(path.Dir(at))
+	above, err := e.enterDir(path.Dir(at))
 	if err != nil {
 		return err
 	}
@@ -102,38 +102,38 @@ func (u *packExtractor) extractEntry(h *tar.Header, in io.Reader) error {
 		}
 		root, err := above.OpenRoot(name)
 		if err == nil {
-			u.openDirs = append(u.openDirs, openDir{at, mode, root})
+			e.openDirs = append(e.openDirs, openDir{at, mode, root})
 		}
 		return err
 	}
 	if isSafeSymlink(h) {
-		if err := above.Symlink(h.Linkname, name); err != nil || u.uid < 0 {
+		if err := above.Symlink(h.Linkname, name); err != nil || e.uid < 0 {
 			return err
 		}
-		return above.Lchown(name, u.uid, u.gid)
+		return above.Lchown(name, e.uid, e.gid)
 	}
 	out, err := above.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
-	err = copySparse(out, in, u.buf)
+	err = copySparse(out, in, e.buf)
 	if err == nil {
 		err = out.Chmod(mode)
 	}
-	if err == nil && u.uid >= 0 {
-		err = out.Chown(u.uid, u.gid)
+	if err == nil && e.uid >= 0 {
+		err = out.Chown(e.uid, e.gid)
 	}
 	return errors.Join(err, out.Close())
 }
 
 // enterDir returns the open directory dir and closes all open directories below dir.
-func (u *packExtractor) enterDir(dir string) (*os.Root, error) {
+func (e *packExtractor) enterDir(dir string) (*os.Root, error) {
 	if dir == "." {
-		return u.root, u.closeDirs(0)
+		return e.root, e.closeDirs(0)
 	}
-	for i, f := range u.openDirs {
+	for i, f := range e.openDirs {
 		if f.path == dir {
-			return f.root, u.closeDirs(i + 1)
+			return f.root, e.closeDirs(i + 1)
 		}
 	}
 	return nil, fmt.Errorf("%w: its folder does not come before it", ErrCorrupt)
@@ -141,15 +141,15 @@ func (u *packExtractor) enterDir(dir string) (*os.Root, error) {
 
 // closeDirs applies the final mode and owner to openDirs[from:], innermost first, and closes those
 // directories.
-func (u *packExtractor) closeDirs(from int) (err error) {
-	for i := len(u.openDirs) - 1; i >= from; i-- {
-		f := u.openDirs[i]
-		if u.uid >= 0 {
-			err = errors.Join(err, f.root.Lchown(".", u.uid, u.gid))
+func (e *packExtractor) closeDirs(from int) (err error) {
+	for i := len(e.openDirs) - 1; i >= from; i-- {
+		f := e.openDirs[i]
+		if e.uid >= 0 {
+			err = errors.Join(err, f.root.Lchown(".", e.uid, e.gid))
 		}
 		err = errors.Join(err, f.root.Chmod(".", f.mode), f.root.Close())
 	}
-	u.openDirs = u.openDirs[:from]
+	e.openDirs = e.openDirs[:from]
 	return err
 }
 

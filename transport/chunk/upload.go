@@ -22,7 +22,7 @@ type Uploader struct {
 }
 
 // CanRead reports whether the uploader may read the content d.
-func (by Uploader) CanRead(d Digest) bool { return by.ReadsAll || by.Readable[d] }
+func (u Uploader) CanRead(d Digest) bool { return u.ReadsAll || u.Readable[d] }
 
 // Upload writes content on behalf of a user, and tracks the chunks that the user has proved to
 // have. A digest or a chunk hash is no proof, because hashes are not secret. A chunk is proved if

@@ -241,9 +241,9 @@ type contextReader struct {
 	r   io.Reader
 }
 
-func (w *contextReader) Read(b []byte) (int, error) {
-	if err := w.ctx.Err(); err != nil {
+func (r *contextReader) Read(b []byte) (int, error) {
+	if err := r.ctx.Err(); err != nil {
 		return 0, err
 	}
-	return w.r.Read(b)
+	return r.r.Read(b)
 }

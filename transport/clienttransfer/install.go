@@ -37,16 +37,16 @@ func withWritableDir(dir string, change func() error) error {
 
 // checkTreeConflicts returns an error if installTree would have to replace a directory that may not
 // be deleted.
-func (u *syncOperation) checkTreeConflicts(from, to string) error {
+func (o *syncOperation) checkTreeConflicts(from, to string) error {
 	if !isRealDir(to) {
 		return nil
 	}
 	if !isRealDir(from) {
-		return u.checkDirReplaceable(to)
+		return o.checkDirReplaceable(to)
 	}
 	entries, err := os.ReadDir(from)
 	for i := 0; err == nil && i < len(entries); i++ {
-		err = u.checkTreeConflicts(filepath.Join(from, entries[i].Name()), filepath.Join(to, entries[i].Name()))
+		err = o.checkTreeConflicts(filepath.Join(from, entries[i].Name()), filepath.Join(to, entries[i].Name()))
 	}
 	return err
 }
@@ -54,7 +54,7 @@ func (u *syncOperation) checkTreeConflicts(from, to string) error {
 // installTree moves the file or directory at from to the path to. If both are directories, the
 // entries are merged into the existing directory. installTree descends only into real directories,
 // so no write follows a symbolic link.
-func (u *syncOperation) installTree(ctx context.Context, from, to string) error {
+func (o *syncOperation) installTree(ctx context.Context, from, to string) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -63,7 +63,7 @@ func (u *syncOperation) installTree(ctx context.Context, from, to string) error 
 		return err
 	}
 	if !info.IsDir() {
-		return u.installFile(from, to, info)
+		return o.installFile(from, to, info)
 	}
 	if !isRealDir(to) {
 		if err := os.Remove(to); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -82,11 +82,11 @@ func (u *syncOperation) installTree(ctx context.Context, from, to string) error 
 	err = withWritableDir(to, func() error {
 		entries, err := os.ReadDir(from)
 		for i := 0; err == nil && i < len(entries); i++ {
-			err = u.installTree(ctx, filepath.Join(from, entries[i].Name()), filepath.Join(to, entries[i].Name()))
+			err = o.installTree(ctx, filepath.Join(from, entries[i].Name()), filepath.Join(to, entries[i].Name()))
 		}
 		return err
 	})
-	if err != nil || to == u.Dest { // The user controls who can access the destination.
+	if err != nil || to == o.Dest { // The user controls who can access the destination.
 		return err
 	}
 	return setDirPermissions(to, info.Mode().Perm())
@@ -118,24 +118,24 @@ func renameReadOnly(from, to string) error {
 	return os.Chmod(to, info.Mode().Perm())
 }
 
-func (u *syncOperation) installFile(from, to string, info fs.FileInfo) error {
+func (o *syncOperation) installFile(from, to string, info fs.FileInfo) error {
 	existing, err := os.Lstat(to)
 	switch {
 	case err == nil && existing.IsDir():
-		if err := u.checkDirReplaceable(to); err != nil {
+		if err := o.checkDirReplaceable(to); err != nil {
 			return err
 		}
 		if err := removeTree(to); err != nil {
 			return err
 		}
-	case err == nil && u.Manifest.IsPacked() && filesEqual(from, to, info, existing):
+	case err == nil && o.Manifest.IsPacked() && filesEqual(from, to, info, existing):
 		return nil
 	}
 	err = os.Rename(from, to)
 	if !errors.Is(err, unix.EXDEV) {
 		return err
 	}
-	return copyAcrossFilesystems(from, filepath.Join(filepath.Dir(to), stagingName(u.Manifest.Digest())), to, info)
+	return copyAcrossFilesystems(from, filepath.Join(filepath.Dir(to), stagingName(o.Manifest.Digest())), to, info)
 }
 
 // copyAcrossFilesystems copies a file or symlink to tmpPath, which is next to the destination, and

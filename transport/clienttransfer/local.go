@@ -117,37 +117,37 @@ func Pull(ctx context.Context, o PullRequest) error {
 }
 
 // pullNew downloads content to a destination that does not exist yet.
-func (o *PullRequest) pullNew(ctx context.Context) error {
-	if err := os.MkdirAll(o.DestDir, 0o755); err != nil {
+func (r *PullRequest) pullNew(ctx context.Context) error {
+	if err := os.MkdirAll(r.DestDir, 0o755); err != nil {
 		return err
 	}
-	staging, err := openStagingDir(filepath.Join(o.DestDir, stagingName(o.Digest)))
+	staging, err := openStagingDir(filepath.Join(r.DestDir, stagingName(r.Digest)))
 	if err != nil {
 		return err
 	}
 	defer staging.removeIfEmpty()
 	err = RetryTransient(ctx, func() error {
-		_, err := FetchToStore(ctx, o.Digest, staging.store, o.OpenStream, o.OnProgress)
+		_, err := FetchToStore(ctx, r.Digest, staging.store, r.OpenStream, r.OnProgress)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	return staging.extract(o.Digest, func(dir string) error {
-		return renameReadOnly(filepath.Join(dir, o.Name), filepath.Join(o.DestDir, o.Name))
+	return staging.extract(r.Digest, func(dir string) error {
+		return renameReadOnly(filepath.Join(dir, r.Name), filepath.Join(r.DestDir, r.Name))
 	})
 }
 
 // updateExisting synchronizes an existing destination with the content.
-func (o *PullRequest) updateExisting(ctx context.Context) error {
+func (r *PullRequest) updateExisting(ctx context.Context) error {
 	var m *chunk.Manifest
-	err := RetryTransient(ctx, func() (err error) { m, err = fetchManifest(ctx, o.Digest, o.OpenStream); return err })
+	err := RetryTransient(ctx, func() (err error) { m, err = fetchManifest(ctx, r.Digest, r.OpenStream); return err })
 	if err != nil {
 		return err
 	}
-	u := &syncOperation{Manifest: m, Dest: filepath.Join(o.DestDir, o.Name), Delete: o.Delete, OnCompared: o.OnCompared,
+	u := &syncOperation{Manifest: m, Dest: filepath.Join(r.DestDir, r.Name), Delete: r.Delete, OnCompared: r.OnCompared,
 		Fetch: func(ctx context.Context, part *chunk.Manifest, indexes []int32, store *chunk.Store) error {
-			return RetryTransient(ctx, func() error { return fetchSubset(ctx, part, indexes, store, o.OpenStream, o.OnProgress) })
+			return RetryTransient(ctx, func() error { return fetchSubset(ctx, part, indexes, store, r.OpenStream, r.OnProgress) })
 		}}
 	return u.Run(ctx)
 }

@@ -50,33 +50,33 @@ type fileStreamer struct {
 	outOfOrder   map[int][]byte // decoded chunks waiting for earlier chunks
 }
 
-func (p *fileStreamer) handlePart(part *pb.ContentPart) error {
-	if text := part.GetManifest(); text != nil && p.manifest == nil {
-		if p.manifestData = append(p.manifestData, text...); len(p.manifestData) > chunk.MaxManifestBytes {
+func (s *fileStreamer) handlePart(part *pb.ContentPart) error {
+	if text := part.GetManifest(); text != nil && s.manifest == nil {
+		if s.manifestData = append(s.manifestData, text...); len(s.manifestData) > chunk.MaxManifestBytes {
 			return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the manifest has more than %d bytes", chunk.MaxManifestBytes)
 		}
 		return nil
 	}
-	if err := p.ensureManifestDecoded(); err != nil {
+	if err := s.ensureManifestDecoded(); err != nil {
 		return err
 	}
 	k := part.GetChunk()
 	i := int(k.GetNumber())
-	if k == nil || i < p.next || i >= min(p.next+windowChunks, p.manifest.NumChunks()) || k.Codec < 0 || k.Codec > 255 {
+	if k == nil || i < s.next || i >= min(s.next+windowChunks, s.manifest.NumChunks()) || k.Codec < 0 || k.Codec > 255 {
 		return fmt.Errorf("chunk %d was not asked for: %w", i, codec.ErrCorrupt)
 	}
-	at := p.manifest.Chunk(i)
+	at := s.manifest.Chunk(i)
 	raw := make([]byte, at.Size)
-	if err := p.dec.Decode(raw, codec.Codec(k.Codec), at.DType, k.Data); err != nil {
+	if err := s.dec.Decode(raw, codec.Codec(k.Codec), at.DType, k.Data); err != nil {
 		return fmt.Errorf("decode chunk %d: %w", i, err)
 	}
-	p.outOfOrder[i] = raw
-	for raw := p.outOfOrder[p.next]; raw != nil; raw = p.outOfOrder[p.next] {
-		if _, err := p.w.Write(raw); err != nil {
+	s.outOfOrder[i] = raw
+	for raw := s.outOfOrder[s.next]; raw != nil; raw = s.outOfOrder[s.next] {
+		if _, err := s.w.Write(raw); err != nil {
 			return err
 		}
-		delete(p.outOfOrder, p.next)
-		p.next++
+		delete(s.outOfOrder, s.next)
+		s.next++
 	}
 	return nil
 }
@@ -86,17 +86,17 @@ var errIsDir = errors.New("it is a folder")
 
 // ensureManifestDecoded decodes the buffered manifest and opens the writer, unless that is already
 // done. The whole manifest arrives before the first chunk.
-func (p *fileStreamer) ensureManifestDecoded() error {
-	if p.manifest != nil {
+func (s *fileStreamer) ensureManifestDecoded() error {
+	if s.manifest != nil {
 		return nil
 	}
-	m, err := chunk.DecodeManifest(p.digest, p.manifestData)
+	m, err := chunk.DecodeManifest(s.digest, s.manifestData)
 	if err != nil {
 		return err
 	}
 	if m.Entries[0].Dir {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s cannot be sent as one file: %w", m.Name(), errIsDir).Hint("llmos data pull fetches folders")
 	}
-	p.manifest, p.manifestData, p.w = m, nil, p.openWriter(m.Name(), m.TotalSize())
+	s.manifest, s.manifestData, s.w = m, nil, s.openWriter(m.Name(), m.TotalSize())
 	return nil
 }

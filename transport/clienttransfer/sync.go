@@ -50,34 +50,34 @@ type syncOperation struct {
 }
 
 // Run performs the synchronization. After an error, no file is partially written.
-func (u *syncOperation) Run(ctx context.Context) error {
-	isDir := u.Manifest.Entries[0].Dir
-	if resolved, err := filepath.EvalSymlinks(u.Dest); isDir && err == nil && isRealDir(resolved) {
-		u.Dest = resolved
+func (o *syncOperation) Run(ctx context.Context) error {
+	isDir := o.Manifest.Entries[0].Dir
+	if resolved, err := filepath.EvalSymlinks(o.Dest); isDir && err == nil && isRealDir(resolved) {
+		o.Dest = resolved
 	}
-	if err := u.inspectDest(); err != nil {
+	if err := o.inspectDest(); err != nil {
 		return err
 	}
-	if err := u.findMatchingChunks(ctx); err != nil {
+	if err := o.findMatchingChunks(ctx); err != nil {
 		return err
 	}
-	if !isDir || !isRealDir(u.Dest) {
-		return u.update(ctx, filepath.Dir(u.Dest))
+	if !isDir || !isRealDir(o.Dest) {
+		return o.update(ctx, filepath.Dir(o.Dest))
 	}
 	// Download inside Dest to stay on the same file system if Dest is a mount point.
-	return withWritableDir(u.Dest, func() error { return u.update(ctx, u.Dest) })
+	return withWritableDir(o.Dest, func() error { return o.update(ctx, o.Dest) })
 }
 
 // update downloads the differences to a staging directory in stagingParent and applies them.
-func (u *syncOperation) update(ctx context.Context, stagingParent string) error {
-	m := u.Manifest
+func (o *syncOperation) update(ctx context.Context, stagingParent string) error {
+	m := o.Manifest
 	stagingPath := filepath.Join(stagingParent, stagingName(m.Digest()))
 	upToDate := make([]bool, len(m.Entries))
 	for i := range upToDate {
-		upToDate[i] = u.isUpToDate(i)
+		upToDate[i] = o.isUpToDate(i)
 	}
 	if !slices.Contains(upToDate, false) {
-		return errors.Join(u.applyChanges(ctx, "", upToDate), removeTree(stagingPath))
+		return errors.Join(o.applyChanges(ctx, "", upToDate), removeTree(stagingPath))
 	}
 	part, indexes, err := m.Subset(func(file int) bool { return !upToDate[file] })
 	if err != nil {
@@ -88,20 +88,20 @@ func (u *syncOperation) update(ctx context.Context, stagingParent string) error 
 		return err
 	}
 	defer staging.removeIfEmpty()
-	if err := u.copyMatchingChunks(ctx, part, indexes, staging.store); err != nil {
+	if err := o.copyMatchingChunks(ctx, part, indexes, staging.store); err != nil {
 		return err
 	}
-	if err := u.Fetch(ctx, part, indexes, staging.store); err != nil {
+	if err := o.Fetch(ctx, part, indexes, staging.store); err != nil {
 		return err
 	}
 	return staging.extract(part.Digest(), func(dir string) error {
-		return u.applyChanges(ctx, filepath.Join(dir, m.Name()), upToDate)
+		return o.applyChanges(ctx, filepath.Join(dir, m.Name()), upToDate)
 	})
 }
 
 // fileIndexes returns the indexes of the manifest entries that are files.
-func (u *syncOperation) fileIndexes() (out []int) {
-	for i, e := range u.Manifest.Entries {
+func (o *syncOperation) fileIndexes() (out []int) {
+	for i, e := range o.Manifest.Entries {
 		if !e.Dir {
 			out = append(out, i)
 		}
@@ -110,32 +110,32 @@ func (u *syncOperation) fileIndexes() (out []int) {
 }
 
 // localPath returns the path under Dest for a manifest path.
-func (u *syncOperation) localPath(path string) string {
+func (o *syncOperation) localPath(path string) string {
 	_, relPath, _ := strings.Cut(path, "/")
-	return filepath.Join(u.Dest, filepath.FromSlash(relPath))
+	return filepath.Join(o.Dest, filepath.FromSlash(relPath))
 }
 
-// inspectDest fills u.existing. It returns an error, before anything is fetched, if a file would
+// inspectDest fills o.existing. It returns an error, before anything is fetched, if a file would
 // replace a directory that may not be deleted.
-func (u *syncOperation) inspectDest() error {
-	m := u.Manifest
-	u.existing = make([]fs.FileInfo, len(m.Entries))
+func (o *syncOperation) inspectDest() error {
+	m := o.Manifest
+	o.existing = make([]fs.FileInfo, len(m.Entries))
 	realDirs := map[string]bool{".": true}
 	packed := m.IsPacked()
 	for i, e := range m.Entries {
 		if !realDirs[path.Dir(e.Path)] || packed && i > 0 {
 			continue
 		}
-		at := u.localPath(e.Path)
+		at := o.localPath(e.Path)
 		info, err := os.Lstat(at)
 		if err != nil {
 			continue
 		}
-		u.existing[i] = info
+		o.existing[i] = info
 		if info.IsDir() && e.Dir {
 			realDirs[e.Path] = true
 		} else if info.IsDir() {
-			if err := u.checkDirReplaceable(at); err != nil {
+			if err := o.checkDirReplaceable(at); err != nil {
 				return err
 			}
 		}
@@ -144,12 +144,12 @@ func (u *syncOperation) inspectDest() error {
 }
 
 // checkDirReplaceable returns an error unless a file or symbolic link may replace the directory dir.
-func (u *syncOperation) checkDirReplaceable(dir string) error {
+func (o *syncOperation) checkDirReplaceable(dir string) error {
 	conflict := fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is a directory, and the artifact has a file of this name", dir)
-	if dir == u.Dest {
+	if dir == o.Dest {
 		return conflict.Hint("move the directory, or pull into another directory")
 	}
-	if u.Delete {
+	if o.Delete {
 		return nil
 	}
 	if entries, err := os.ReadDir(dir); err != nil || len(entries) > 0 {
@@ -159,11 +159,11 @@ func (u *syncOperation) checkDirReplaceable(dir string) error {
 }
 
 // findMatchingChunks determines which chunks Dest already has.
-func (u *syncOperation) findMatchingChunks(ctx context.Context) error {
-	m := u.Manifest
-	u.chunkMatches = make([]atomic.Bool, m.NumChunks())
+func (o *syncOperation) findMatchingChunks(ctx context.Context) error {
+	m := o.Manifest
+	o.chunkMatches = make([]atomic.Bool, m.NumChunks())
 	if m.IsPacked() {
-		return u.findMatchingPacks(ctx)
+		return o.findMatchingPacks(ctx)
 	}
 	var next atomic.Int64
 	var all sync.WaitGroup
@@ -172,8 +172,8 @@ func (u *syncOperation) findMatchingChunks(ctx context.Context) error {
 			buf := make([]byte, chunk.MaxSize)
 			for i := int(next.Add(1)) - 1; i < m.NumChunks() && ctx.Err() == nil; i = int(next.Add(1)) - 1 {
 				k := m.Chunk(i)
-				u.chunkMatches[i].Store(tryReadChunk(u.localPath(m.Entries[k.File].Path), k, buf) && m.MatchesChunk(i, buf[:k.Size]))
-				u.OnCompared(int64(k.Size))
+				o.chunkMatches[i].Store(tryReadChunk(o.localPath(m.Entries[k.File].Path), k, buf) && m.MatchesChunk(i, buf[:k.Size]))
+				o.OnCompared(int64(k.Size))
 			}
 		})
 	}
@@ -198,13 +198,13 @@ func tryReadChunk(path string, k chunk.Chunk, buf []byte) bool {
 
 // isUpToDate reports whether the manifest entry with the given index needs no replacement. Such a
 // file may still need a change of permissions.
-func (u *syncOperation) isUpToDate(index int) bool {
-	e, info := u.Manifest.Entries[index], u.existing[index]
+func (o *syncOperation) isUpToDate(index int) bool {
+	e, info := o.Manifest.Entries[index], o.existing[index]
 	switch {
 	case index == 0 && e.Dir:
 		return info != nil && info.IsDir()
-	case u.packMatches != nil:
-		return e.Dir || u.packMatches[index]
+	case o.packMatches != nil:
+		return e.Dir || o.packMatches[index]
 	case info == nil:
 		return false
 	case e.Dir:
@@ -214,8 +214,8 @@ func (u *syncOperation) isUpToDate(index int) bool {
 	case info.Mode().Perm() != e.Mode && info.Sys().(*syscall.Stat_t).Nlink > 1:
 		return false // A chmod would also change the other hard links, which may be outside Dest.
 	}
-	for r := u.Manifest.FileChunks(index); r.From < r.To; r.From++ {
-		if !u.chunkMatches[r.From].Load() {
+	for r := o.Manifest.FileChunks(index); r.From < r.To; r.From++ {
+		if !o.chunkMatches[r.From].Load() {
 			return false
 		}
 	}
@@ -224,18 +224,18 @@ func (u *syncOperation) isUpToDate(index int) bool {
 
 // copyMatchingChunks copies the unchanged chunks of modified local files into store, so that they
 // need not be downloaded.
-func (u *syncOperation) copyMatchingChunks(ctx context.Context, part *chunk.Manifest, indexes []int32, store *chunk.Store) error {
+func (o *syncOperation) copyMatchingChunks(ctx context.Context, part *chunk.Manifest, indexes []int32, store *chunk.Store) error {
 	c, err := store.OpenForWrite(ctx, part)
 	if err != nil {
 		return err
 	}
 	if part.IsPacked() {
-		return errors.Join(u.copyMatchingPackChunks(c), c.Close())
+		return errors.Join(o.copyMatchingPackChunks(c), c.Close())
 	}
 	buf := make([]byte, chunk.MaxSize)
 	for i, n := range indexes {
 		k := part.Chunk(i)
-		if err == nil && u.chunkMatches[n].Load() && !c.HasChunk(i) && tryReadChunk(u.localPath(part.Entries[k.File].Path), k, buf) {
+		if err == nil && o.chunkMatches[n].Load() && !c.HasChunk(i) && tryReadChunk(o.localPath(part.Entries[k.File].Path), k, buf) {
 			// The local file may have changed since the comparison.
 			err = ignoreCorrupt(c.WriteChunk(i, buf[:k.Size]))
 		}
@@ -246,23 +246,23 @@ func (u *syncOperation) copyMatchingChunks(ctx context.Context, part *chunk.Mani
 // findMatchingPacks is findMatchingChunks for packed content. It computes the packs that Dest would
 // produce and compares them by position. Packs without changed files match up to the first added or
 // removed file.
-func (u *syncOperation) findMatchingPacks(ctx context.Context) error {
-	m := u.Manifest
-	u.packMatches = map[int]bool{}
-	if !isRealDir(u.Dest) {
+func (o *syncOperation) findMatchingPacks(ctx context.Context) error {
+	m := o.Manifest
+	o.packMatches = map[int]bool{}
+	if !isRealDir(o.Dest) {
 		return nil
 	}
 	staging := stagingName(m.Digest())
-	list, err := chunk.ListTreeNoFollow(ctx, u.Dest, m.Name(), func(path string, _ bool) bool { return path == staging })
+	list, err := chunk.ListTreeNoFollow(ctx, o.Dest, m.Name(), func(path string, _ bool) bool { return path == staging })
 	if err != nil {
 		return ctx.Err() // Dest cannot be listed as content, so everything is fetched.
 	}
-	if u.localFiles, err = chunk.HashListing(ctx, list, u.OnCompared); err != nil {
-		u.localFiles = nil
+	if o.localFiles, err = chunk.HashListing(ctx, list, o.OnCompared); err != nil {
+		o.localFiles = nil
 		return ctx.Err()
 	}
-	local := u.localFiles.Manifest()
-	for _, i := range u.fileIndexes() {
+	local := o.localFiles.Manifest()
+	for _, i := range o.fileIndexes() {
 		if !local.IsPacked() || i >= len(local.Entries) || local.Entries[i].Size != m.Entries[i].Size {
 			continue
 		}
@@ -271,19 +271,19 @@ func (u *syncOperation) findMatchingPacks(ctx context.Context) error {
 		for k := 0; same && k < a.To-a.From; k++ {
 			same = m.Chunk(a.From+k).Sum == local.Chunk(b.From+k).Sum
 		}
-		u.packMatches[i] = same
+		o.packMatches[i] = same
 	}
 	return nil
 }
 
 // copyMatchingPackChunks copies into c the chunks that also occur in the packs computed from Dest.
-func (u *syncOperation) copyMatchingPackChunks(c *chunk.Content) error {
-	if u.localFiles == nil {
+func (o *syncOperation) copyMatchingPackChunks(c *chunk.Content) error {
+	if o.localFiles == nil {
 		return nil
 	}
 	by := map[chunk.Sum]int{}
-	for i := range u.localFiles.Manifest().NumChunks() {
-		by[u.localFiles.Manifest().Chunk(i).Sum] = i
+	for i := range o.localFiles.Manifest().NumChunks() {
+		by[o.localFiles.Manifest().Chunk(i).Sum] = i
 	}
 	var buf []byte
 	for i := range c.Manifest().NumChunks() {
@@ -291,7 +291,7 @@ func (u *syncOperation) copyMatchingPackChunks(c *chunk.Content) error {
 		if !found || c.HasChunk(i) {
 			continue
 		}
-		raw, err := u.localFiles.ReadChunk(at, buf)
+		raw, err := o.localFiles.ReadChunk(at, buf)
 		if errors.Is(err, chunk.ErrSourceChanged) {
 			continue
 		}
@@ -315,51 +315,51 @@ func ignoreCorrupt(err error) error {
 
 // applyChanges moves the files fetched into from to Dest, sets permissions and, if Delete is set,
 // removes extra files. from is empty if nothing was fetched.
-func (u *syncOperation) applyChanges(ctx context.Context, from string, upToDate []bool) (err error) {
+func (o *syncOperation) applyChanges(ctx context.Context, from string, upToDate []bool) (err error) {
 	var names map[string]bool
-	if u.Delete && u.Manifest.Entries[0].Dir {
-		if names, err = u.contentPaths(from); err != nil {
+	if o.Delete && o.Manifest.Entries[0].Dir {
+		if names, err = o.contentPaths(from); err != nil {
 			return err
 		}
 	}
 	if from != "" {
-		if u.Manifest.IsPacked() { // The paths in packs are known only after extraction.
-			if err := u.checkTreeConflicts(from, u.Dest); err != nil {
+		if o.Manifest.IsPacked() { // The paths in packs are known only after extraction.
+			if err := o.checkTreeConflicts(from, o.Dest); err != nil {
 				return err
 			}
 		}
-		if err := u.installTree(ctx, from, u.Dest); err != nil {
+		if err := o.installTree(ctx, from, o.Dest); err != nil {
 			return err
 		}
 	}
-	for i, e := range u.Manifest.Entries {
-		if info := u.existing[i]; upToDate[i] && !e.Dir && info != nil && info.Mode().Perm() != e.Mode {
-			if err := os.Chmod(u.localPath(e.Path), e.Mode); err != nil {
-				return fmt.Errorf("give %s its permissions: %w", u.localPath(e.Path), err)
+	for i, e := range o.Manifest.Entries {
+		if info := o.existing[i]; upToDate[i] && !e.Dir && info != nil && info.Mode().Perm() != e.Mode {
+			if err := os.Chmod(o.localPath(e.Path), e.Mode); err != nil {
+				return fmt.Errorf("give %s its permissions: %w", o.localPath(e.Path), err)
 			}
 		}
 	}
 	if names == nil {
 		return nil
 	}
-	return removeUnlisted(u.Dest, "", names)
+	return removeUnlisted(o.Dest, "", names)
 }
 
 // contentPaths returns the set of paths in the content, relative to Dest.
-func (u *syncOperation) contentPaths(from string) (map[string]bool, error) {
+func (o *syncOperation) contentPaths(from string) (map[string]bool, error) {
 	names := map[string]bool{}
-	if !u.Manifest.IsPacked() {
-		for _, e := range u.Manifest.Entries {
+	if !o.Manifest.IsPacked() {
+		for _, e := range o.Manifest.Entries {
 			_, relPath, _ := strings.Cut(e.Path, "/")
 			names[relPath] = true
 		}
 		return names, nil
 	}
-	for file, whole := range u.packMatches {
+	for file, whole := range o.packMatches {
 		if !whole {
 			continue
 		}
-		for _, path := range u.localFiles.PathsInPack(file) {
+		for _, path := range o.localFiles.PathsInPack(file) {
 			_, relPath, _ := strings.Cut(path, "/")
 			names[relPath] = true
 		}

@@ -18,10 +18,10 @@ type SelectionReport struct {
 }
 
 // Best returns the codec with the highest measured throughput.
-func (v *SelectionReport) Best() Codec {
+func (r *SelectionReport) Best() Codec {
 	best := Plain
-	for c, rate := range v.Measured {
-		if rate > v.Measured[best] {
+	for c, rate := range r.Measured {
+		if rate > r.Measured[best] {
 			best = Codec(c)
 		}
 	}
@@ -30,16 +30,16 @@ func (v *SelectionReport) Best() Codec {
 
 // Regret returns the fraction of the best codec's throughput that the Selector lost. The result is
 // negative if the Selector was faster.
-func (v *SelectionReport) Regret() float64 { return 1 - v.ChosenRate/v.Measured[v.Best()] }
+func (r *SelectionReport) Regret() float64 { return 1 - r.ChosenRate/r.Measured[r.Best()] }
 
 // String formats the report as one line, with the predicted and measured rate of each codec.
-func (v *SelectionReport) String() string {
+func (r *SelectionReport) String() string {
 	var line strings.Builder
-	for c, measured := range v.Measured {
+	for c, measured := range r.Measured {
 		if measured > 0 {
-			fmt.Fprintf(&line, "%v %s/%s, ", Codec(c), formatRate(v.Predicted[c].Rate), formatRate(measured))
+			fmt.Fprintf(&line, "%v %s/%s, ", Codec(c), formatRate(r.Predicted[c].Rate), formatRate(measured))
 		}
 	}
-	fmt.Fprintf(&line, "chosen %v, best %v, lost %.1f %%", v.Chosen, v.Best(), 100*v.Regret())
+	fmt.Fprintf(&line, "chosen %v, best %v, lost %.1f %%", r.Chosen, r.Best(), 100*r.Regret())
 	return line.String()
 }

@@ -51,14 +51,14 @@ func NewSelector(r Rates) *Selector { return &Selector{Rates: r} }
 
 // Select returns the codec for chunk, which holds elements of type t. base is the receiver's
 // earlier version of the chunk, or nil. Delta is selected only if there is a base.
-func (c *Selector) Select(l LinkStats, t DType, base, chunk []byte) (Codec, error) {
+func (sl *Selector) Select(l LinkStats, t DType, base, chunk []byte) (Codec, error) {
 	if t >= numDTypes {
 		t = Bytes
 	}
-	c.lastDType = t
-	s := &c.states[t]
+	sl.lastDType = t
+	s := &sl.states[t]
 	if hasBase := len(base) == len(chunk) && base != nil; !s.chosen || s.hasBase != hasBase || s.chunksSinceSample >= sampleInterval {
-		sizes, err := c.measureSampleRatios(t, base, chunk, hasBase)
+		sizes, err := sl.measureSampleRatios(t, base, chunk, hasBase)
 		if err != nil {
 			return Plain, fmt.Errorf("sample a chunk of %v: %w", t, err)
 		}
@@ -66,7 +66,7 @@ func (c *Selector) Select(l LinkStats, t DType, base, chunk []byte) (Codec, erro
 		s.ratios, s.chunksSinceSample, s.chosen, s.hasBase = sizes, 0, s.chosen && s.hasBase == hasBase, hasBase
 	}
 	s.chunksSinceSample++
-	s.expected = PredictThroughput(l, &c.Rates, t, s.ratios)
+	s.expected = PredictThroughput(l, &sl.Rates, t, s.ratios)
 	s.updateSelection(s.expected.Best())
 	if s.chunksSinceSample%exploreInterval == 0 {
 		return s.codecToExplore(), nil
@@ -102,7 +102,7 @@ func (s *selectionState) updateSelection(best Codec) {
 
 // measureSampleRatios encodes a sample from the middle of chunk with every codec and returns the
 // compression ratios.
-func (c *Selector) measureSampleRatios(t DType, base, chunk []byte, hasBase bool) (CompressionRatios, error) {
+func (sl *Selector) measureSampleRatios(t DType, base, chunk []byte, hasBase bool) (CompressionRatios, error) {
 	at := max(len(chunk)-sampleBytes, 0) / 2 &^ 7
 	sample := chunk[at:min(at+sampleBytes, len(chunk))]
 	var sizes CompressionRatios
@@ -115,11 +115,11 @@ func (c *Selector) measureSampleRatios(t DType, base, chunk []byte, hasBase bool
 		case hasBase:
 			basePiece = base[at : at+len(sample)]
 		}
-		out, _, err := encodeWithOptionalBase(&c.enc, c.buf[:0], Codec(i), t, basePiece, sample)
+		out, _, err := encodeWithOptionalBase(&sl.enc, sl.buf[:0], Codec(i), t, basePiece, sample)
 		if err != nil {
 			return sizes, err
 		}
-		c.buf = out
+		sl.buf = out
 		sizes[i] = float64(len(out)) / float64(len(sample))
 	}
 	return sizes, nil
@@ -127,30 +127,30 @@ func (c *Selector) measureSampleRatios(t DType, base, chunk []byte, hasBase bool
 
 // ObserveEncode records the result of encoding a chunk: the codec that Encode used, the size before
 // and after, and the time that one core took.
-func (c *Selector) ObserveEncode(used Codec, t DType, before, after int, took time.Duration) {
-	c.Rates.ObserveEncode(used, t, before, took)
-	if t < numDTypes && used < numCodecs && used != Plain && before > 0 && c.states[t].chosen {
-		size := &c.states[t].ratios[used]
+func (sl *Selector) ObserveEncode(used Codec, t DType, before, after int, took time.Duration) {
+	sl.Rates.ObserveEncode(used, t, before, took)
+	if t < numDTypes && used < numCodecs && used != Plain && before > 0 && sl.states[t].chosen {
+		size := &sl.states[t].ratios[used]
 		*size += ewmaWeight * (float64(after)/float64(before) - *size)
 	}
 }
 
 // ObserveDecode records the time that one core of the receiver took to decode a chunk of the given
 // size.
-func (c *Selector) ObserveDecode(used Codec, t DType, bytes int, took time.Duration) {
-	c.Rates.ObserveDecode(used, t, bytes, took)
+func (sl *Selector) ObserveDecode(used Codec, t DType, bytes int, took time.Duration) {
+	sl.Rates.ObserveDecode(used, t, bytes, took)
 }
 
 // Explain returns a one-sentence explanation of the most recent choice.
-func (c *Selector) Explain() string {
-	s := &c.states[c.lastDType]
+func (sl *Selector) Explain() string {
+	s := &sl.states[sl.lastDType]
 	if !s.chosen {
 		return "nothing has been sent yet"
 	}
 	chosen, plain := s.expected[s.codec], s.expected[Plain]
 	if s.codec != Plain {
 		return fmt.Sprintf("%v goes as %v, %.0f %% of its size: %s expected, %s if sent plain (limit: %s)",
-			c.lastDType, s.codec, 100*chosen.Ratio, formatRate(chosen.Rate), formatRate(plain.Rate), chosen.Bottleneck)
+			sl.lastDType, s.codec, 100*chosen.Ratio, formatRate(chosen.Rate), formatRate(plain.Rate), chosen.Bottleneck)
 	}
 	second := Plain
 	for i, p := range s.expected {
@@ -159,10 +159,10 @@ func (c *Selector) Explain() string {
 		}
 	}
 	if second == Plain {
-		return fmt.Sprintf("%v goes plain: no codec makes it smaller", c.lastDType)
+		return fmt.Sprintf("%v goes plain: no codec makes it smaller", sl.lastDType)
 	}
 	return fmt.Sprintf("%v goes plain: %s expected, %s as %v, which would hold up the %s",
-		c.lastDType, formatRate(plain.Rate), formatRate(s.expected[second].Rate), second, s.expected[second].Bottleneck)
+		sl.lastDType, formatRate(plain.Rate), formatRate(s.expected[second].Rate), second, s.expected[second].Bottleneck)
 }
 
 // formatRate formats a rate in bytes per second for display.

@@ -78,131 +78,131 @@ func (g *Group) runExchange(ctx context.Context, op operation, params Exchange, 
 }
 
 // numChunks returns the number of chunks, and therefore frames, in slice s.
-func (x *exchangeState) numChunks(s elementRange) int {
-	return (s.len() + x.chunkSize - 1) / x.chunkSize
+func (e *exchangeState) numChunks(s elementRange) int {
+	return (s.len() + e.chunkSize - 1) / e.chunkSize
 }
 
 // chunkSpan returns the elements of chunk i of slice s.
-func (x *exchangeState) chunkSpan(s elementRange, i int) elementRange {
-	from := s.from + i*x.chunkSize
-	return elementRange{from, min(from+x.chunkSize, s.to)}
+func (e *exchangeState) chunkSpan(s elementRange, i int) elementRange {
+	from := s.from + i*e.chunkSize
+	return elementRange{from, min(from+e.chunkSize, s.to)}
 }
 
 // contributes reports whether rank sends parts in this exchange.
-func (x *exchangeState) contributes(rank int) bool {
-	return x.Reduce && (x.root == noRoot || x.root == rank)
+func (e *exchangeState) contributes(rank int) bool {
+	return e.Reduce && (e.root == noRoot || e.root == rank)
 }
 
 // residualFor returns the residual of the given elements, or nil if there is no residual.
-func (x *exchangeState) residualFor(at elementRange) []float32 {
-	if x.Residual == nil {
+func (e *exchangeState) residualFor(at elementRange) []float32 {
+	if e.Residual == nil {
 		return nil
 	}
-	return x.Residual[at.from:at.to]
+	return e.Residual[at.from:at.to]
 }
 
 // receiveLoop receives a peer's parts of this rank's slice and the sums of the peer's slice.
-func (x *exchangeState) receiveLoop(l *peerConn) {
-	remote := x.slices[l.rank]
+func (e *exchangeState) receiveLoop(l *peerConn) {
+	remote := e.slices[l.rank]
 	parts, sums, partsWanted, sumsWanted := 0, 0, 0, 0
-	if x.contributes(l.rank) {
-		partsWanted = len(x.sums)
+	if e.contributes(l.rank) {
+		partsWanted = len(e.sums)
 	}
-	if x.Spread {
-		sumsWanted = x.numChunks(remote)
+	if e.Spread {
+		sumsWanted = e.numChunks(remote)
 	}
 	for parts < partsWanted || sums < sumsWanted {
-		h, body, ok := x.readFrame(l, x.op, x.seq)
+		h, body, ok := e.readFrame(l, e.op, e.seq)
 		if !ok {
 			return
 		}
 		var err error
 		switch {
-		case h.codec != x.Codec:
-			err = fmt.Errorf("it sends %s, and this rank %s", h.codec, x.Codec)
-		case h.kind == kindPart && parts < partsWanted && x.isExpectedFrame(h, x.g.cfg.Rank, parts, x.ownSlice):
+		case h.codec != e.Codec:
+			err = fmt.Errorf("it sends %s, and this rank %s", h.codec, e.Codec)
+		case h.kind == kindPart && parts < partsWanted && e.isExpectedFrame(h, e.g.cfg.Rank, parts, e.ownSlice):
 			l.parts[parts], l.readBuf = body, l.parts[parts]
 			parts++
-			x.setCounterAndWake(&x.arrived[l.rank], parts)
-		case h.kind == kindSum && sums < sumsWanted && x.isExpectedFrame(h, l.rank, sums, remote):
-			err = x.storeReceivedSum(l.rank, x.chunkSpan(remote, sums), sums, body)
+			e.setCounterAndWake(&e.arrived[l.rank], parts)
+		case h.kind == kindSum && sums < sumsWanted && e.isExpectedFrame(h, l.rank, sums, remote):
+			err = e.storeReceivedSum(l.rank, e.chunkSpan(remote, sums), sums, body)
 			sums++
 		default:
 			err = fmt.Errorf("it sent chunk %d of slice %d with %d bytes, which does not belong here: all ranks must pass %d elements",
-				h.chunk, h.slice, h.length, x.Length)
+				h.chunk, h.slice, h.length, e.Length)
 		}
 		if err != nil {
-			x.reportFailure(failureReport{err: x.newRankError(l.rank, "broke step", err.Error()), definitive: true})
+			e.reportFailure(failureReport{err: e.newRankError(l.rank, "broke step", err.Error()), definitive: true})
 			return
 		}
 	}
 }
 
 // storeReceivedSum decodes the sum of a chunk from its owner into the result vector.
-func (x *exchangeState) storeReceivedSum(owner int, at elementRange, chunk int, code []byte) error {
+func (e *exchangeState) storeReceivedSum(owner int, at elementRange, chunk int, code []byte) error {
 	// The sum may overwrite the memory of this rank's part, so that part must already be sent.
-	if x.contributes(x.g.cfg.Rank) && !x.hasSentChunk(owner, chunk) {
+	if e.contributes(e.g.cfg.Rank) && !e.hasSentChunk(owner, chunk) {
 		return fmt.Errorf("it sent a sum before all its parts")
 	}
-	if err := x.Codec.Decode(x.Vector.Target(at.from, at.len()), code); err != nil {
+	if err := e.Codec.Decode(e.Vector.Target(at.from, at.len()), code); err != nil {
 		return err
 	}
-	x.Vector.Done(at.from, at.len())
+	e.Vector.Done(at.from, at.len())
 	return nil
 }
 
 // isExpectedFrame reports whether h has the slice, chunk index and length of the next expected
 // chunk.
-func (x *exchangeState) isExpectedFrame(h frameHeader, owner, chunk int, slice elementRange) bool {
-	upper := x.Codec.EncodedMax(x.chunkSpan(slice, chunk).len())
-	return int(h.slice) == owner && int(h.chunk) == chunk && (int(h.length) == upper || x.Codec == gradient.TopK && int(h.length) < upper)
+func (e *exchangeState) isExpectedFrame(h frameHeader, owner, chunk int, slice elementRange) bool {
+	upper := e.Codec.EncodedMax(e.chunkSpan(slice, chunk).len())
+	return int(h.slice) == owner && int(h.chunk) == chunk && (int(h.length) == upper || e.Codec == gradient.TopK && int(h.length) < upper)
 }
 
-func (x *exchangeState) setCounterAndWake(counter *int, value int) {
-	x.mu.Lock()
+func (e *exchangeState) setCounterAndWake(counter *int, value int) {
+	e.mu.Lock()
 	*counter = value
-	x.cond.Broadcast()
-	x.mu.Unlock()
+	e.cond.Broadcast()
+	e.mu.Unlock()
 }
 
-func (x *exchangeState) hasSentChunk(rank, chunk int) bool {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	return x.sent[rank] > chunk
+func (e *exchangeState) hasSentChunk(rank, chunk int) bool {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.sent[rank] > chunk
 }
 
 // sendLoop sends a peer this rank's parts of the peer's slice, and the sums of this rank's slice as
 // they become ready. Sums have priority because other ranks are waiting for them. done is closed
 // when the connection's receiveLoop returns.
-func (x *exchangeState) sendLoop(l *peerConn, done <-chan struct{}) {
-	remote := x.slices[l.rank]
+func (e *exchangeState) sendLoop(l *peerConn, done <-chan struct{}) {
+	remote := e.slices[l.rank]
 	parts, sums, partsWanted, sumsWanted := 0, 0, 0, 0
-	if x.contributes(x.g.cfg.Rank) {
-		partsWanted = x.numChunks(remote)
+	if e.contributes(e.g.cfg.Rank) {
+		partsWanted = e.numChunks(remote)
 	}
-	if x.Spread {
-		sumsWanted = len(x.sums)
+	if e.Spread {
+		sumsWanted = len(e.sums)
 	}
 	for parts < partsWanted || sums < sumsWanted {
-		ready, ok := x.waitUntil(func() bool { return parts < partsWanted || x.summed > sums })
-		if !ok || !x.extendWriteDeadline(l) {
+		ready, ok := e.waitUntil(func() bool { return parts < partsWanted || e.summed > sums })
+		if !ok || !e.extendWriteDeadline(l) {
 			return
 		}
-		h := frameHeader{kind: kindPart, op: x.op, codec: x.Codec, slice: uint16(l.rank), chunk: uint32(parts), seq: x.seq}
+		h := frameHeader{kind: kindPart, op: e.op, codec: e.Codec, slice: uint16(l.rank), chunk: uint32(parts), seq: e.seq}
 		if ready > sums && sums < sumsWanted {
-			h.kind, h.slice, h.chunk = kindSum, uint16(x.g.cfg.Rank), uint32(sums)
-			l.encodeFrame(h, x.sums[sums])
+			h.kind, h.slice, h.chunk = kindSum, uint16(e.g.cfg.Rank), uint32(sums)
+			l.encodeFrame(h, e.sums[sums])
 			sums++
 		} else {
-			at := x.chunkSpan(remote, parts)
-			l.encodeFrame(h, x.encodeChunk(&l.code, x.Vector.Load(l.scratchFloats(at.len()), at.from), at))
+			at := e.chunkSpan(remote, parts)
+			l.encodeFrame(h, e.encodeChunk(&l.code, e.Vector.Load(l.scratchFloats(at.len()), at.from), at))
 			// Count the part after copying and before sending, so that the count is up to date when
 			// storeReceivedSum handles the reply.
 			parts++
-			x.setCounterAndWake(&x.sent[l.rank], parts)
+			e.setCounterAndWake(&e.sent[l.rank], parts)
 		}
 		if err := l.flushFrame(); err != nil {
-			x.reportWriteError(l, err, x.op, x.seq, done)
+			e.reportWriteError(l, err, e.op, e.seq, done)
 			return
 		}
 	}
@@ -210,32 +210,32 @@ func (x *exchangeState) sendLoop(l *peerConn, done <-chan struct{}) {
 
 // encodeChunk returns the wire encoding of values. For the Exact codec, the result aliases values.
 // For other codecs, the result is stored in *buffer.
-func (x *exchangeState) encodeChunk(buffer *[]byte, values []float32, at elementRange) []byte {
-	if x.Codec == gradient.Exact {
+func (e *exchangeState) encodeChunk(buffer *[]byte, values []float32, at elementRange) []byte {
+	if e.Codec == gradient.Exact {
 		return gradient.Bytes(values)
 	}
-	*buffer = x.Codec.Encode((*buffer)[:0], values, x.residualFor(at))
+	*buffer = e.Codec.Encode((*buffer)[:0], values, e.residualFor(at))
 	return *buffer
 }
 
 // waitUntil blocks until condition holds and returns the number of reduced chunks. ok is false if
 // the collective has been halted.
-func (x *exchangeState) waitUntil(condition func() bool) (summed int, ok bool) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	for !x.halted && !condition() {
-		x.cond.Wait()
+func (e *exchangeState) waitUntil(condition func() bool) (summed int, ok bool) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for !e.halted && !condition() {
+		e.cond.Wait()
 	}
-	return x.summed, !x.halted
+	return e.summed, !e.halted
 }
 
 // reduceOwnSlice adds the parts of this rank's slice, chunk by chunk, in rank order.
-func (x *exchangeState) reduceOwnSlice() {
-	own := make([]float32, min(x.chunkSize, x.ownSlice.len()))
-	for chunk := range x.sums {
-		_, ok := x.waitUntil(func() bool {
-			for _, l := range x.g.peers {
-				if l != nil && x.contributes(l.rank) && x.arrived[l.rank] <= chunk {
+func (e *exchangeState) reduceOwnSlice() {
+	own := make([]float32, min(e.chunkSize, e.ownSlice.len()))
+	for chunk := range e.sums {
+		_, ok := e.waitUntil(func() bool {
+			for _, l := range e.g.peers {
+				if l != nil && e.contributes(l.rank) && e.arrived[l.rank] <= chunk {
 					return false
 				}
 			}
@@ -244,54 +244,54 @@ func (x *exchangeState) reduceOwnSlice() {
 		if !ok {
 			return
 		}
-		at := x.chunkSpan(x.ownSlice, chunk)
-		buffer := x.g.sumBufferFor(chunk, at.len())
+		at := e.chunkSpan(e.ownSlice, chunk)
+		buffer := e.g.sumBufferFor(chunk, at.len())
 		total := buffer.total
-		if err := x.sumChunkParts(total, own[:at.len()], at, chunk); err != nil {
-			x.reportFailure(*err)
+		if err := e.sumChunkParts(total, own[:at.len()], at, chunk); err != nil {
+			e.reportFailure(*err)
 			return
 		}
-		target := x.Vector.Target(at.from, at.len())
-		if x.Spread {
-			x.sums[chunk] = x.encodeChunk(&buffer.code, total, at)
+		target := e.Vector.Target(at.from, at.len())
+		if e.Spread {
+			e.sums[chunk] = e.encodeChunk(&buffer.code, total, at)
 		}
-		if x.Spread && x.Codec != gradient.Exact {
-			if err := x.Codec.Decode(target, x.sums[chunk]); err != nil {
+		if e.Spread && e.Codec != gradient.Exact {
+			if err := e.Codec.Decode(target, e.sums[chunk]); err != nil {
 				panic("collective: this rank cannot read its own sum: " + err.Error())
 			}
 		} else {
 			copy(target, total)
 		}
-		x.Vector.Done(at.from, at.len())
-		x.setCounterAndWake(&x.summed, chunk+1)
+		e.Vector.Done(at.from, at.len())
+		e.setCounterAndWake(&e.summed, chunk+1)
 	}
 }
 
 // sumChunkParts stores the sum of all parts of a chunk in total. The first part is copied rather
 // than added to zero, so a single part is preserved bit for bit.
-func (x *exchangeState) sumChunkParts(total, own []float32, at elementRange, chunk int) *failureReport {
+func (e *exchangeState) sumChunkParts(total, own []float32, at elementRange, chunk int) *failureReport {
 	first := true
-	for _, rank := range x.g.Members() {
+	for _, rank := range e.g.Members() {
 		var err error
 		switch {
-		case rank == x.g.cfg.Rank:
-			if x.Reduce && !x.contributes(rank) {
+		case rank == e.g.cfg.Rank:
+			if e.Reduce && !e.contributes(rank) {
 				continue
 			}
-			if part := x.Vector.Load(own, at.from); first {
+			if part := e.Vector.Load(own, at.from); first {
 				copy(total, part)
 			} else {
 				gradient.Add(total, part)
 			}
-		case !x.contributes(rank):
+		case !e.contributes(rank):
 			continue
 		case first:
-			err = x.Codec.Decode(total, x.g.peers[rank].parts[chunk])
+			err = e.Codec.Decode(total, e.g.peers[rank].parts[chunk])
 		default:
-			err = x.Codec.Accumulate(total, x.g.peers[rank].parts[chunk])
+			err = e.Codec.Accumulate(total, e.g.peers[rank].parts[chunk])
 		}
 		if err != nil {
-			return &failureReport{err: x.newRankError(rank, "broke the protocol", err.Error()), definitive: true}
+			return &failureReport{err: e.newRankError(rank, "broke the protocol", err.Error()), definitive: true}
 		}
 		first = false
 	}

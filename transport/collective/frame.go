@@ -120,7 +120,7 @@ func decodeHeader(b []byte) (frameHeader, error) {
 // elementRange is a half-open range of elements.
 type elementRange struct{ from, to int }
 
-func (s elementRange) len() int { return s.to - s.from }
+func (r elementRange) len() int { return r.to - r.from }
 
 // rankSlice returns the range of n elements that rank owns. Slice sizes differ by at most one. If
 // there are fewer elements than ranks, some slices are empty.

@@ -42,16 +42,16 @@ func newFrameCipher(key []byte) (*frameCipher, error) {
 }
 
 // nextNonce returns the nonce for the next frame and advances the counter.
-func (s *frameCipher) nextNonce() []byte {
-	binary.BigEndian.PutUint64(s.nonce[4:], s.count)
-	s.count++
-	return s.nonce[:]
+func (c *frameCipher) nextNonce() []byte {
+	binary.BigEndian.PutUint64(c.nonce[4:], c.count)
+	c.count++
+	return c.nonce[:]
 }
 
 // switchToFrameEncryption derives the frame keys from the TLS session and tunes the socket. Both
 // sides must call it immediately after the welcome message. dialled is true on the client side.
-func (l *peerConn) switchToFrameEncryption(dialled bool) error {
-	state := l.tls.ConnectionState()
+func (c *peerConn) switchToFrameEncryption(dialled bool) error {
+	state := c.tls.ConnectionState()
 	keys, err := state.ExportKeyingMaterial(keyExporterLabel, nil, 2*frameKeyBytes)
 	if err != nil {
 		return fmt.Errorf("derive the keys of a link: %w", err)
@@ -60,65 +60,65 @@ func (l *peerConn) switchToFrameEncryption(dialled bool) error {
 	if !dialled {
 		local, remote = remote, local
 	}
-	if l.encrypter, err = newFrameCipher(local); err != nil {
+	if c.encrypter, err = newFrameCipher(local); err != nil {
 		return err
 	}
-	l.decrypter, err = newFrameCipher(remote)
-	tuneTCPSocket(l.raw)
+	c.decrypter, err = newFrameCipher(remote)
+	tuneTCPSocket(c.raw)
 	return err
 }
 
 // encodeFrame builds the frame that flushFrame sends. The payload is copied, so the caller may
 // modify payload afterward.
-func (l *peerConn) encodeFrame(h frameHeader, payload []byte) {
+func (c *peerConn) encodeFrame(h frameHeader, payload []byte) {
 	h.length = uint32(len(payload))
-	l.writeBuf = h.appendTo(l.writeBuf[:0])
-	if l.encrypter == nil {
-		l.writeBuf = append(l.writeBuf, payload...)
+	c.writeBuf = h.appendTo(c.writeBuf[:0])
+	if c.encrypter == nil {
+		c.writeBuf = append(c.writeBuf, payload...)
 		return
 	}
-	l.writeBuf = l.encrypter.aead.Seal(l.writeBuf, l.encrypter.nextNonce(), payload, l.writeBuf)
+	c.writeBuf = c.encrypter.aead.Seal(c.writeBuf, c.encrypter.nextNonce(), payload, c.writeBuf)
 }
 
 // flushFrame writes the most recently encoded frame.
-func (l *peerConn) flushFrame() error {
-	if l.encrypter == nil {
-		_, err := l.tls.Write(l.writeBuf)
+func (c *peerConn) flushFrame() error {
+	if c.encrypter == nil {
+		_, err := c.tls.Write(c.writeBuf)
 		return err
 	}
-	_, err := l.raw.Write(l.writeBuf)
+	_, err := c.raw.Write(c.writeBuf)
 	return err
 }
 
-// readFrame reads one frame. The payload aliases l.readBuf and is valid until the next call, unless
-// the caller replaces l.readBuf with another buffer.
-func (l *peerConn) readFrame() (frameHeader, []byte, error) {
-	var from io.Reader = l.raw
+// readFrame reads one frame. The payload aliases c.readBuf and is valid until the next call, unless
+// the caller replaces c.readBuf with another buffer.
+func (c *peerConn) readFrame() (frameHeader, []byte, error) {
+	var from io.Reader = c.raw
 	tag := gcmTagBytes
-	if l.decrypter == nil {
-		from, tag = l.tls, 0
+	if c.decrypter == nil {
+		from, tag = c.tls, 0
 	}
-	if _, err := io.ReadFull(from, l.head[:]); err != nil {
+	if _, err := io.ReadFull(from, c.head[:]); err != nil {
 		return frameHeader{}, nil, err
 	}
-	h, err := decodeHeader(l.head[:])
+	h, err := decodeHeader(c.head[:])
 	if err != nil {
 		return frameHeader{}, nil, err
 	}
 	n := int(h.length) + tag
-	if cap(l.readBuf) < n {
-		l.readBuf = make([]byte, n)
+	if cap(c.readBuf) < n {
+		c.readBuf = make([]byte, n)
 	}
-	l.readBuf = l.readBuf[:n]
-	if _, err := io.ReadFull(from, l.readBuf); err != nil {
+	c.readBuf = c.readBuf[:n]
+	if _, err := io.ReadFull(from, c.readBuf); err != nil {
 		return frameHeader{}, nil, err
 	}
-	if l.decrypter != nil {
-		if l.readBuf, err = l.decrypter.aead.Open(l.readBuf[:0], l.decrypter.nextNonce(), l.readBuf, l.head[:]); err != nil {
-			return frameHeader{}, nil, fmt.Errorf("%w: frame %d was changed on its way, or another came in its place", errCorruptFrame, l.decrypter.count-1)
+	if c.decrypter != nil {
+		if c.readBuf, err = c.decrypter.aead.Open(c.readBuf[:0], c.decrypter.nextNonce(), c.readBuf, c.head[:]); err != nil {
+			return frameHeader{}, nil, fmt.Errorf("%w: frame %d was changed on its way, or another came in its place", errCorruptFrame, c.decrypter.count-1)
 		}
 	}
-	return h, l.readBuf, nil
+	return h, c.readBuf, nil
 }
 
 // tlsRecordConn prevents crypto/tls from reading ahead. Each Read returns data from at most one TLS
@@ -130,19 +130,19 @@ type tlsRecordConn struct {
 	body int
 }
 
-func (e *tlsRecordConn) Read(p []byte) (int, error) {
-	if len(e.left) == 0 && e.body == 0 {
-		if _, err := io.ReadFull(e.Conn, e.head[:]); err != nil {
+func (c *tlsRecordConn) Read(p []byte) (int, error) {
+	if len(c.left) == 0 && c.body == 0 {
+		if _, err := io.ReadFull(c.Conn, c.head[:]); err != nil {
 			return 0, err
 		}
-		e.left, e.body = e.head[:], int(binary.BigEndian.Uint16(e.head[3:]))
+		c.left, c.body = c.head[:], int(binary.BigEndian.Uint16(c.head[3:]))
 	}
-	if len(e.left) > 0 {
-		n := copy(p, e.left)
-		e.left = e.left[n:]
+	if len(c.left) > 0 {
+		n := copy(p, c.left)
+		c.left = c.left[n:]
 		return n, nil
 	}
-	n, err := e.Conn.Read(p[:min(len(p), e.body)])
-	e.body -= n
+	n, err := c.Conn.Read(p[:min(len(p), c.body)])
+	c.body -= n
 	return n, err
 }

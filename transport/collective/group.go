@@ -202,145 +202,145 @@ func (g *Group) newFailureMonitor(op operation, seq uint32) *failureMonitor {
 }
 
 // newRankError returns a RankError for a failure that this rank observed directly.
-func (t *failureMonitor) newRankError(rank int, problem, detail string) *RankError {
-	return &RankError{Job: t.g.cfg.Job, Epoch: t.g.cfg.Epoch, Rank: rank, Problem: problem, During: t.description, Detail: detail, Via: -1}
+func (m *failureMonitor) newRankError(rank int, problem, detail string) *RankError {
+	return &RankError{Job: m.g.cfg.Job, Epoch: m.g.cfg.Epoch, Rank: rank, Problem: problem, During: m.description, Detail: detail, Via: -1}
 }
 
 // reportFailure records a failure. A definitive report halts the collective immediately, and any
 // other report halts the collective after failureGracePeriod.
-func (t *failureMonitor) reportFailure(e failureReport) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.finished {
+func (m *failureMonitor) reportFailure(e failureReport) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.finished {
 		return
 	}
-	t.reports = append(t.reports, e)
+	m.reports = append(m.reports, e)
 	if e.definitive {
-		t.halt()
-	} else if t.timer == nil && !t.halted {
-		t.timer = time.AfterFunc(failureGracePeriod, func() {
-			t.mu.Lock()
-			defer t.mu.Unlock()
-			t.halt()
+		m.halt()
+	} else if m.timer == nil && !m.halted {
+		m.timer = time.AfterFunc(failureGracePeriod, func() {
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			m.halt()
 		})
 	}
 }
 
-// halt interrupts every goroutine of the collective. t.mu must be held. Writers get lingerTimeout
+// halt interrupts every goroutine of the collective. m.mu must be held. Writers get lingerTimeout
 // to finish the current frame, because the abortMessage could not be read after a truncated frame.
-func (t *failureMonitor) halt() {
-	if t.halted || t.finished {
+func (m *failureMonitor) halt() {
+	if m.halted || m.finished {
 		return
 	}
-	t.halted = true
-	for _, l := range t.g.peers {
+	m.halted = true
+	for _, l := range m.g.peers {
 		if l != nil {
 			l.raw.SetReadDeadline(time.Unix(1, 0))
 			l.raw.SetWriteDeadline(time.Now().Add(lingerTimeout))
 		}
 	}
-	t.wake()
+	m.wake()
 }
 
-func (t *failureMonitor) isHalted() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.halted
+func (m *failureMonitor) isHalted() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.halted
 }
 
 // rootCause returns the first definitive failure, otherwise the first failure, otherwise nil. Call
 // it after all goroutines of the collective have ended.
-func (t *failureMonitor) rootCause() *RankError {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.finished = true
-	if t.timer != nil {
-		t.timer.Stop()
+func (m *failureMonitor) rootCause() *RankError {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.finished = true
+	if m.timer != nil {
+		m.timer.Stop()
 	}
-	for _, e := range t.reports {
+	for _, e := range m.reports {
 		if e.definitive {
 			return e.err
 		}
 	}
-	if len(t.reports) > 0 {
-		return t.reports[0].err
+	if len(m.reports) > 0 {
+		return m.reports[0].err
 	}
 	return nil
 }
 
 // haltOnCancel halts the collective when ctx is done, with this rank reported as having given up.
 // The returned function stops watching ctx.
-func (t *failureMonitor) haltOnCancel(ctx context.Context) func() bool {
+func (m *failureMonitor) haltOnCancel(ctx context.Context) func() bool {
 	return context.AfterFunc(ctx, func() {
 		var known *RankError // the cancellation cause may name the rank at fault
 		if errors.As(context.Cause(ctx), &known) {
-			t.reportFailure(failureReport{err: known, definitive: true})
+			m.reportFailure(failureReport{err: known, definitive: true})
 			return
 		}
-		t.reportFailure(failureReport{err: t.newRankError(t.g.cfg.Rank, GaveUp, context.Cause(ctx).Error()), definitive: true})
+		m.reportFailure(failureReport{err: m.newRankError(m.g.cfg.Rank, GaveUp, context.Cause(ctx).Error()), definitive: true})
 	})
 }
 
 // extendReadDeadline sets the read deadline of l to the stall timeout from now. If the collective
 // has been halted, it leaves the deadline unchanged and returns false.
-func (t *failureMonitor) extendReadDeadline(l *peerConn) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if !t.halted {
-		l.raw.SetReadDeadline(time.Now().Add(t.g.cfg.stallTimeout()))
+func (m *failureMonitor) extendReadDeadline(l *peerConn) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.halted {
+		l.raw.SetReadDeadline(time.Now().Add(m.g.cfg.stallTimeout()))
 	}
-	return !t.halted
+	return !m.halted
 }
 
 // extendWriteDeadline is like extendReadDeadline but for writes.
-func (t *failureMonitor) extendWriteDeadline(l *peerConn) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if !t.halted {
-		l.raw.SetWriteDeadline(time.Now().Add(t.g.cfg.stallTimeout()))
+func (m *failureMonitor) extendWriteDeadline(l *peerConn) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !m.halted {
+		l.raw.SetWriteDeadline(time.Now().Add(m.g.cfg.stallTimeout()))
 	}
-	return !t.halted
+	return !m.halted
 }
 
 // reportConnError reports a read or write error on l.
-func (t *failureMonitor) reportConnError(l *peerConn, err error) {
+func (m *failureMonitor) reportConnError(l *peerConn, err error) {
 	if errors.Is(err, errCorruptFrame) {
-		t.reportFailure(failureReport{err: t.newRankError(l.rank, "could not be understood", err.Error()), definitive: true})
+		m.reportFailure(failureReport{err: m.newRankError(l.rank, "could not be understood", err.Error()), definitive: true})
 		return
 	}
 	problem := "closed its connection"
 	var timeout interface{ Timeout() bool }
 	if errors.As(err, &timeout) && timeout.Timeout() {
-		if t.isHalted() {
+		if m.isHalted() {
 			return // halt caused the timeout
 		}
-		problem = fmt.Sprintf("was silent for %v", t.g.cfg.stallTimeout())
+		problem = fmt.Sprintf("was silent for %v", m.g.cfg.stallTimeout())
 	}
-	t.reportFailure(failureReport{err: t.newRankError(l.rank, problem, "")})
+	m.reportFailure(failureReport{err: m.newRankError(l.rank, problem, "")})
 }
 
 // reportWriteError reports a write error on l. The peer may have sent an abortMessage that is still
 // unread. reportWriteError therefore waits until read is closed, which marks the end of the reader
 // goroutine, and then tries to read one more frame.
-func (t *failureMonitor) reportWriteError(l *peerConn, err error, op operation, seq uint32, read <-chan struct{}) {
-	t.reportConnError(l, err)
+func (m *failureMonitor) reportWriteError(l *peerConn, err error, op operation, seq uint32, read <-chan struct{}) {
+	m.reportConnError(l, err)
 	<-read
-	t.readFrame(l, op, seq)
+	m.readFrame(l, op, seq)
 }
 
 // handleAbortMessage reports the failure described in a peer's abortMessage.
-func (t *failureMonitor) handleAbortMessage(l *peerConn, body []byte) {
+func (m *failureMonitor) handleAbortMessage(l *peerConn, body []byte) {
 	var a abortMessage
-	if err := json.Unmarshal(body, &a); err != nil || a.Rank < 0 || a.Rank >= t.g.cfg.World {
-		t.reportFailure(failureReport{err: t.newRankError(l.rank, "broke the protocol", "an abort that is not understood"), definitive: true})
+	if err := json.Unmarshal(body, &a); err != nil || a.Rank < 0 || a.Rank >= m.g.cfg.World {
+		m.reportFailure(failureReport{err: m.newRankError(l.rank, "broke the protocol", "an abort that is not understood"), definitive: true})
 		return
 	}
-	e := t.newRankError(a.Rank, truncateMessage(a.Problem), truncateMessage(a.Detail))
+	e := m.newRankError(a.Rank, truncateMessage(a.Problem), truncateMessage(a.Detail))
 	e.During = truncateMessage(a.During)
-	if a.Rank != l.rank && a.Rank != t.g.cfg.Rank {
+	if a.Rank != l.rank && a.Rank != m.g.cfg.Rank {
 		e.Via = l.rank
 	}
-	t.reportFailure(failureReport{err: e, definitive: true})
+	m.reportFailure(failureReport{err: e, definitive: true})
 }
 
 // truncateMessage limits the length of text received from a peer.
@@ -348,21 +348,21 @@ func truncateMessage(s string) string { return fmt.Sprintf("%.300s", s) }
 
 // readFrame reads the next frame of this collective from l. ok is false if the collective has been
 // halted or a failure has been reported.
-func (t *failureMonitor) readFrame(l *peerConn, op operation, seq uint32) (h frameHeader, body []byte, ok bool) {
-	if !t.extendReadDeadline(l) {
+func (m *failureMonitor) readFrame(l *peerConn, op operation, seq uint32) (h frameHeader, body []byte, ok bool) {
+	if !m.extendReadDeadline(l) {
 		return frameHeader{}, nil, false
 	}
 	h, body, err := l.readFrame()
 	if err != nil {
-		t.reportConnError(l, err)
+		m.reportConnError(l, err)
 		return frameHeader{}, nil, false
 	}
 	if h.kind == kindAbort {
-		t.handleAbortMessage(l, body)
+		m.handleAbortMessage(l, body)
 		return frameHeader{}, nil, false
 	}
 	if h.op != op || h.seq != seq {
-		t.reportFailure(failureReport{err: t.newRankError(l.rank, "broke step", fmt.Sprintf("it is in %s %d", h.op, h.seq)), definitive: true})
+		m.reportFailure(failureReport{err: m.newRankError(l.rank, "broke step", fmt.Sprintf("it is in %s %d", h.op, h.seq)), definitive: true})
 		return frameHeader{}, nil, false
 	}
 	return h, body, true

@@ -35,20 +35,20 @@ func newPeerConn(raw net.Conn, conn *tls.Conn) *peerConn {
 }
 
 // sendFrame encodes and writes one frame.
-func (l *peerConn) sendFrame(h frameHeader, payload []byte) error {
-	l.encodeFrame(h, payload)
-	return l.flushFrame()
+func (c *peerConn) sendFrame(h frameHeader, payload []byte) error {
+	c.encodeFrame(h, payload)
+	return c.flushFrame()
 }
 
 // scratchFloats returns the writer's scratch buffer, resized to n values.
-func (l *peerConn) scratchFloats(n int) []float32 {
-	if cap(l.floats) < n {
-		l.floats = make([]float32, n)
+func (c *peerConn) scratchFloats(n int) []float32 {
+	if cap(c.floats) < n {
+		c.floats = make([]float32, n)
 	}
-	return l.floats[:n]
+	return c.floats[:n]
 }
 
-func (l *peerConn) sendJSON(k frameKind, v any) error {
+func (c *peerConn) sendJSON(k frameKind, v any) error {
 	body, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode a frame: %w", err)
@@ -56,33 +56,33 @@ func (l *peerConn) sendJSON(k frameKind, v any) error {
 	if len(body) > maxPayloadBytes {
 		return fmt.Errorf("a frame of %d bytes, at most %d", len(body), maxPayloadBytes)
 	}
-	return l.sendFrame(frameHeader{kind: k}, body)
+	return c.sendFrame(frameHeader{kind: k}, body)
 }
 
 // closeGracefully half-closes the connection, discards input until the peer closes or the deadline
 // passes, and then closes. Closing with unread input would reset the connection, and the peer could
 // lose the last data sent.
-func (l *peerConn) closeGracefully(deadline time.Time) {
-	l.raw.SetDeadline(deadline)
-	if l.encrypter == nil {
-		l.tls.CloseWrite()
+func (c *peerConn) closeGracefully(deadline time.Time) {
+	c.raw.SetDeadline(deadline)
+	if c.encrypter == nil {
+		c.tls.CloseWrite()
 	}
-	if half, ok := l.raw.(interface{ CloseWrite() error }); ok {
+	if half, ok := c.raw.(interface{ CloseWrite() error }); ok {
 		half.CloseWrite()
 	}
-	io.Copy(io.Discard, io.LimitReader(l.raw, maxDrainBytes))
-	l.raw.Close()
+	io.Copy(io.Discard, io.LimitReader(c.raw, maxDrainBytes))
+	c.raw.Close()
 }
 
 // maxDrainBytes is the maximum input that closeGracefully discards.
 const maxDrainBytes = 1 << 30
 
 // sendWelcome completes the server side of the handshake with an accepted rank.
-func (l *peerConn) sendWelcome(w welcomeMessage) error {
-	if err := l.sendJSON(kindWelcome, w); err != nil {
+func (c *peerConn) sendWelcome(w welcomeMessage) error {
+	if err := c.sendJSON(kindWelcome, w); err != nil {
 		return err
 	}
-	return l.switchToFrameEncryption(false)
+	return c.switchToFrameEncryption(false)
 }
 
 // helloMessage is the first frame that the dialing side sends.

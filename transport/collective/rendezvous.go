@@ -72,15 +72,15 @@ type handshakeResult struct {
 
 // joinAsRankZero waits for all ranks to register and then sends each rank the addresses of the
 // others.
-func (j *rendezvous) joinAsRankZero(ctx context.Context) error {
-	listener := j.cfg.Listener
+func (r *rendezvous) joinAsRankZero(ctx context.Context) error {
+	listener := r.cfg.Listener
 	if listener == nil {
 		var err error
-		if listener, err = listenOnMasterAddr(ctx, j.cfg); err != nil {
+		if listener, err = listenOnMasterAddr(ctx, r.cfg); err != nil {
 			return err
 		}
 	}
-	addrs, proxyRanks := make([]string, j.cfg.World), make([]int, j.cfg.World)
+	addrs, proxyRanks := make([]string, r.cfg.World), make([]int, r.cfg.World)
 	for rank := range proxyRanks {
 		proxyRanks[rank] = -1
 	}
@@ -89,8 +89,8 @@ func (j *rendezvous) joinAsRankZero(ctx context.Context) error {
 			proxyRanks[rank] = speaker
 		}
 	}
-	register(0, j.cfg.Also)
-	err := j.acceptRanks(ctx, listener, func() []int { return missingRanks(proxyRanks) }, func(g handshakeResult) error {
+	register(0, r.cfg.Also)
+	err := r.acceptRanks(ctx, listener, func() []int { return missingRanks(proxyRanks) }, func(g handshakeResult) error {
 		addrs[g.hello.Rank] = g.hello.Addr
 		register(g.hello.Rank, g.hello.Also)
 		return nil
@@ -98,7 +98,7 @@ func (j *rendezvous) joinAsRankZero(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, l := range j.group.peers[1:] {
+	for _, l := range r.group.peers[1:] {
 		if l == nil {
 			continue
 		}
@@ -106,7 +106,7 @@ func (j *rendezvous) joinAsRankZero(ctx context.Context) error {
 			return fmt.Errorf("tell rank %d where the others are: %w", l.rank, err)
 		}
 	}
-	j.group.proxyRanks = proxyRanks
+	r.group.proxyRanks = proxyRanks
 	return nil
 }
 
@@ -131,15 +131,15 @@ func listenOnMasterAddr(ctx context.Context, c Config) (net.Listener, error) {
 
 // joinAsPeer registers with rank 0, then dials the lower ranks and accepts connections from the
 // higher ranks.
-func (j *rendezvous) joinAsPeer(ctx context.Context) error {
-	me := helloMessage{Job: j.cfg.Job, Epoch: j.cfg.Epoch, Rank: j.cfg.Rank, World: j.cfg.World, Also: j.cfg.Also}
+func (r *rendezvous) joinAsPeer(ctx context.Context) error {
+	me := helloMessage{Job: r.cfg.Job, Epoch: r.cfg.Epoch, Rank: r.cfg.Rank, World: r.cfg.World, Also: r.cfg.Also}
 	var listener net.Listener
 	defer func() {
 		if listener != nil {
 			listener.Close()
 		}
 	}()
-	l, w, err := j.dialWithRetry(ctx, 0, net.JoinHostPort(j.cfg.MasterAddr, strconv.Itoa(j.cfg.MasterPort)), func(raw net.Conn) (helloMessage, error) {
+	l, w, err := r.dialWithRetry(ctx, 0, net.JoinHostPort(r.cfg.MasterAddr, strconv.Itoa(r.cfg.MasterPort)), func(raw net.Conn) (helloMessage, error) {
 		if listener == nil {
 			host, _, err := net.SplitHostPort(raw.LocalAddr().String())
 			if err != nil {
@@ -156,45 +156,45 @@ func (j *rendezvous) joinAsPeer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	j.group.peers[0] = l
-	j.group.proxyRanks = w.ProxyRanks
-	if len(w.Addrs) != j.cfg.World || len(w.ProxyRanks) != j.cfg.World {
-		return fmt.Errorf("rank 0 knows %d ranks, want %d", len(w.Addrs), j.cfg.World)
+	r.group.peers[0] = l
+	r.group.proxyRanks = w.ProxyRanks
+	if len(w.Addrs) != r.cfg.World || len(w.ProxyRanks) != r.cfg.World {
+		return fmt.Errorf("rank 0 knows %d ranks, want %d", len(w.Addrs), r.cfg.World)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	higher := make(chan error, 1)
 	go func() {
 		missing := func() (ranks []int) {
-			for rank := j.cfg.Rank + 1; rank < j.cfg.World; rank++ {
-				if w.Addrs[rank] != "" && j.group.peers[rank] == nil {
+			for rank := r.cfg.Rank + 1; rank < r.cfg.World; rank++ {
+				if w.Addrs[rank] != "" && r.group.peers[rank] == nil {
 					ranks = append(ranks, rank)
 				}
 			}
 			return ranks
 		}
-		higher <- j.acceptRanks(ctx, listener, missing, func(g handshakeResult) error {
-			return g.conn.sendWelcome(welcomeMessage{Rank: j.cfg.Rank})
+		higher <- r.acceptRanks(ctx, listener, missing, func(g handshakeResult) error {
+			return g.conn.sendWelcome(welcomeMessage{Rank: r.cfg.Rank})
 		})
 	}()
-	for rank := 1; rank < j.cfg.Rank; rank++ {
+	for rank := 1; rank < r.cfg.Rank; rank++ {
 		if w.Addrs[rank] == "" {
 			continue // a proxied rank
 		}
-		l, _, dialErr := j.dialWithRetry(ctx, rank, w.Addrs[rank], func(net.Conn) (helloMessage, error) { return me, nil })
+		l, _, dialErr := r.dialWithRetry(ctx, rank, w.Addrs[rank], func(net.Conn) (helloMessage, error) { return me, nil })
 		if dialErr != nil {
 			cancel()
 			<-higher
 			return dialErr
 		}
-		j.group.peers[rank] = l
+		r.group.peers[rank] = l
 	}
 	return <-higher
 }
 
 // dialWithRetry connects to a rank, retrying until ctx is done or the error is permanent. The rank
 // may not have started yet, or a process of an earlier attempt may still hold the port.
-func (j *rendezvous) dialWithRetry(ctx context.Context, rank int, addr string, onHello func(net.Conn) (helloMessage, error)) (*peerConn, welcomeMessage, error) {
+func (r *rendezvous) dialWithRetry(ctx context.Context, rank int, addr string, onHello func(net.Conn) (helloMessage, error)) (*peerConn, welcomeMessage, error) {
 	dialer := net.Dialer{KeepAliveConfig: keepAlive}
 	var last error
 	for {
@@ -204,7 +204,7 @@ func (j *rendezvous) dialWithRetry(ctx context.Context, rank int, addr string, o
 			var w welcomeMessage
 			var h helloMessage
 			if h, err = onHello(raw); err == nil {
-				if l, w, err = clientHandshake(ctx, j.cfg, j.tls, raw, rank, h); err == nil {
+				if l, w, err = clientHandshake(ctx, r.cfg, r.tls, raw, rank, h); err == nil {
 					return l, w, nil
 				}
 			}
@@ -219,11 +219,11 @@ func (j *rendezvous) dialWithRetry(ctx context.Context, rank int, addr string, o
 		if last == nil || ctx.Err() == nil {
 			last = err // keep an earlier, more specific error over the context's error
 		}
-		if j.isPermanentError(err) {
+		if r.isPermanentError(err) {
 			return nil, welcomeMessage{}, err
 		}
 		if ctxtime.Sleep(ctx, dialRetryDelay) != nil {
-			return nil, welcomeMessage{}, fmt.Errorf("rank %d at %s is not there within %v: %w", rank, addr, j.cfg.joinTimeout(), last)
+			return nil, welcomeMessage{}, fmt.Errorf("rank %d at %s is not there within %v: %w", rank, addr, r.cfg.joinTimeout(), last)
 		}
 	}
 }
@@ -231,15 +231,15 @@ func (j *rendezvous) dialWithRetry(ctx context.Context, rank int, addr string, o
 // isPermanentError reports whether retrying is pointless, because a newer attempt has replaced this
 // rank or the peers' configurations disagree. A rejection by an older attempt is temporary, because
 // that process will exit.
-func (j *rendezvous) isPermanentError(err error) bool {
+func (r *rendezvous) isPermanentError(err error) bool {
 	var refused *RefusedError
 	if errors.As(err, &refused) {
-		return refused.Epoch >= j.cfg.Epoch
+		return refused.Epoch >= r.cfg.Epoch
 	}
 	var key *WrongKeyError
 	if errors.As(err, &key) {
 		epoch, ok := key.peerEpoch()
-		return ok && epoch >= j.cfg.Epoch
+		return ok && epoch >= r.cfg.Epoch
 	}
 	return false
 }
@@ -256,14 +256,14 @@ func missingRanks(proxyRanks []int) (ranks []int) {
 
 // acceptRanks accepts connections until no rank is missing, then closes the listener. A rejected
 // connection is not fatal; the last rejection is included in the timeout error.
-func (j *rendezvous) acceptRanks(ctx context.Context, listener net.Listener, missing func() []int, onHello func(handshakeResult) error) error {
+func (r *rendezvous) acceptRanks(ctx context.Context, listener net.Listener, missing func() []int, onHello func(handshakeResult) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	results := make(chan handshakeResult)
 	var all sync.WaitGroup
 	all.Add(1)
 	go func() {
 		defer all.Done()
-		j.acceptLoop(ctx, listener, results)
+		r.acceptLoop(ctx, listener, results)
 	}()
 	defer func() {
 		cancel()
@@ -274,7 +274,7 @@ func (j *rendezvous) acceptRanks(ctx context.Context, listener net.Listener, mis
 	for len(missing()) > 0 {
 		select {
 		case <-ctx.Done():
-			return j.missingRanksError(ctx.Err(), missing(), lastRejection)
+			return r.missingRanksError(ctx.Err(), missing(), lastRejection)
 		case g := <-results:
 			if g.err != nil {
 				lastRejection = g.err
@@ -285,10 +285,10 @@ func (j *rendezvous) acceptRanks(ctx context.Context, listener net.Listener, mis
 				g.conn.raw.Close()
 				continue
 			}
-			if old := j.group.peers[g.hello.Rank]; old != nil {
+			if old := r.group.peers[g.hello.Rank]; old != nil {
 				old.raw.Close() // the rank reconnected after its first connection broke
 			}
-			j.group.peers[g.hello.Rank] = g.conn
+			r.group.peers[g.hello.Rank] = g.conn
 		}
 	}
 	return nil
@@ -296,7 +296,7 @@ func (j *rendezvous) acceptRanks(ctx context.Context, listener net.Listener, mis
 
 // acceptLoop runs the handshake on each accepted connection and sends the outcome to results, until
 // ctx is done or the listener is closed.
-func (j *rendezvous) acceptLoop(ctx context.Context, listener net.Listener, results chan<- handshakeResult) {
+func (r *rendezvous) acceptLoop(ctx context.Context, listener net.Listener, results chan<- handshakeResult) {
 	slots := make(chan struct{}, maxHandshakes)
 	var all sync.WaitGroup
 	defer all.Wait()
@@ -322,7 +322,7 @@ func (j *rendezvous) acceptLoop(ctx context.Context, listener net.Listener, resu
 			raw.SetDeadline(time.Now().Add(handshakeTimeout))
 			handshakeCtx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 			defer cancel()
-			l, h, err := serverHandshake(handshakeCtx, j.cfg, j.tls, raw)
+			l, h, err := serverHandshake(handshakeCtx, r.cfg, r.tls, raw)
 			if err == nil {
 				raw.SetDeadline(time.Time{})
 			}
@@ -339,8 +339,8 @@ func (j *rendezvous) acceptLoop(ctx context.Context, listener net.Listener, resu
 }
 
 // missingRanksError returns the error for ranks that did not join in time.
-func (j *rendezvous) missingRanksError(cause error, ranks []int, lastRejection error) error {
-	err := fmt.Errorf("ranks %v did not come within %v", ranks, j.cfg.joinTimeout())
+func (r *rendezvous) missingRanksError(cause error, ranks []int, lastRejection error) error {
+	err := fmt.Errorf("ranks %v did not come within %v", ranks, r.cfg.joinTimeout())
 	if errors.Is(cause, context.Canceled) {
 		err = fmt.Errorf("stopped while ranks %v were still missing: %w", ranks, cause)
 	}

@@ -24,9 +24,9 @@ type Vector interface {
 // sliceVector is a Vector whose result overwrites the input in place.
 type sliceVector []float32
 
-func (p sliceVector) Load(scratch []float32, from int) []float32 { return p[from : from+len(scratch)] }
-func (p sliceVector) Target(from, n int) []float32               { return p[from : from+n] }
-func (p sliceVector) Done(int, int)                              {}
+func (v sliceVector) Load(scratch []float32, from int) []float32 { return v[from : from+len(scratch)] }
+func (v sliceVector) Target(from, n int) []float32               { return v[from : from+n] }
+func (v sliceVector) Done(int, int)                              {}
 
 // Exchange describes a collective over float32 values. Setting only Reduce gives a reduce-scatter,
 // setting only Spread gives an all-gather, and setting both gives an all-reduce.
@@ -52,38 +52,38 @@ type Exchange struct {
 	Residual []float32
 }
 
-// validate returns an error if x is not a valid exchange for g.
-func (x Exchange) validate(g *Group) error {
+// validate returns an error if e is not a valid exchange for g.
+func (e Exchange) validate(g *Group) error {
 	switch {
-	case x.Length < 0 || x.Length > ElementsMax:
-		return fmt.Errorf("a vector of %d elements: at most %d", x.Length, ElementsMax)
-	case x.Residual != nil && len(x.Residual) != x.Length:
-		return fmt.Errorf("a residual of %d elements for a vector of %d", len(x.Residual), x.Length)
-	case !x.Codec.Valid():
-		return fmt.Errorf("gradient %s is not known", x.Codec)
+	case e.Length < 0 || e.Length > ElementsMax:
+		return fmt.Errorf("a vector of %d elements: at most %d", e.Length, ElementsMax)
+	case e.Residual != nil && len(e.Residual) != e.Length:
+		return fmt.Errorf("a residual of %d elements for a vector of %d", len(e.Residual), e.Length)
+	case !e.Codec.Valid():
+		return fmt.Errorf("gradient %s is not known", e.Codec)
 	}
-	if x.Owned == nil {
+	if e.Owned == nil {
 		return nil
 	}
 	total := 0
-	for rank, n := range x.Owned {
-		if n < 0 || n > x.Length || rank >= g.cfg.World || (n > 0 && rank != g.cfg.Rank && g.peers[rank] == nil) {
+	for rank, n := range e.Owned {
+		if n < 0 || n > e.Length || rank >= g.cfg.World || (n > 0 && rank != g.cfg.Rank && g.peers[rank] == nil) {
 			return fmt.Errorf("rank %d cannot own %d elements", rank, n)
 		}
 		total += n
 	}
-	if total != x.Length || len(x.Owned) != g.cfg.World {
-		return fmt.Errorf("%d ranks own %d elements, want %d and %d", len(x.Owned), total, g.cfg.World, x.Length)
+	if total != e.Length || len(e.Owned) != g.cfg.World {
+		return fmt.Errorf("%d ranks own %d elements, want %d and %d", len(e.Owned), total, g.cfg.World, e.Length)
 	}
 	return nil
 }
 
 // operation returns the operation code for the frames of this exchange.
-func (x Exchange) operation() operation {
+func (e Exchange) operation() operation {
 	switch {
-	case x.Reduce && x.Spread:
+	case e.Reduce && e.Spread:
 		return opAllReduce
-	case x.Reduce:
+	case e.Reduce:
 		return opReduceScatter
 	default:
 		return opAllGatherFloats
@@ -106,16 +106,16 @@ func (g *Group) Exchange(ctx context.Context, x Exchange) error {
 }
 
 // slicesByRank returns the range of elements that each rank owns.
-func (x Exchange) slicesByRank(members []int, world int) []elementRange {
+func (e Exchange) slicesByRank(members []int, world int) []elementRange {
 	out := make([]elementRange, world)
 	from := 0
 	for i, rank := range members {
-		if x.Owned == nil {
-			out[rank] = rankSlice(x.Length, len(members), i)
+		if e.Owned == nil {
+			out[rank] = rankSlice(e.Length, len(members), i)
 			continue
 		}
-		out[rank] = elementRange{from, from + x.Owned[rank]}
-		from += x.Owned[rank]
+		out[rank] = elementRange{from, from + e.Owned[rank]}
+		from += e.Owned[rank]
 	}
 	return out
 }

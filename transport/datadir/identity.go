@@ -33,11 +33,11 @@ type identityRecord struct {
 const upgradeNoticeRole = "a newer version of llmos, so upgrade this program; it is that of %s"
 
 // effectiveRole returns the member's real role, whichever llmos version wrote the record.
-func (s identityRecord) effectiveRole() string {
-	if s.MemberRole != "" {
-		return s.MemberRole
+func (r identityRecord) effectiveRole() string {
+	if r.MemberRole != "" {
+		return r.MemberRole
 	}
-	return s.Role
+	return r.Role
 }
 
 func newIdentityRecord(id transport.Identity) identityRecord {
@@ -45,9 +45,9 @@ func newIdentityRecord(id transport.Identity) identityRecord {
 }
 
 // identity returns the recorded identity, or the zero value if the record is invalid.
-func (s identityRecord) identity() transport.Identity {
-	role, err := transport.ParseRole(s.effectiveRole())
-	id := transport.Identity{ClusterID: s.ClusterID, Role: role, MemberID: s.MemberID}
+func (r identityRecord) identity() transport.Identity {
+	role, err := transport.ParseRole(r.effectiveRole())
+	id := transport.Identity{ClusterID: r.ClusterID, Role: role, MemberID: r.MemberID}
 	if err != nil || id.Validate() != nil {
 		return transport.Identity{}
 	}

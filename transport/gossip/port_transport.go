@@ -50,28 +50,28 @@ func newPortTransport(port *transport.Port, creds *transport.Credentials, advert
 // startReaders starts delivering packets and streams to memberlist. Call it only after memberlist
 // has registered the local member. Otherwise a message about the member's previous incarnation can
 // leave the member marked dead in its own list.
-func (w *portTransport) startReaders() {
+func (t *portTransport) startReaders() {
 	// Clear the deadline that an earlier Shutdown may have set.
-	_ = w.udp.SetReadDeadline(time.Time{})
-	w.readers.Add(2)
-	go w.readPackets()
-	go w.acceptStreams()
+	_ = t.udp.SetReadDeadline(time.Time{})
+	t.readers.Add(2)
+	go t.readPackets()
+	go t.acceptStreams()
 }
 
-func (w *portTransport) readPackets() {
-	defer w.readers.Done()
+func (t *portTransport) readPackets() {
+	defer t.readers.Done()
 	buf := make([]byte, packetBufferBytes)
 	delay := minReadRetryDelay
 	for {
-		n, from, err := w.udp.ReadFrom(buf)
+		n, from, err := t.udp.ReadFrom(buf)
 		now := time.Now()
 		if err != nil {
-			if w.isShutDown(err) {
+			if t.isShutDown(err) {
 				return
 			}
-			w.log.Debug("gossip packet not read", "error", err)
+			t.log.Debug("gossip packet not read", "error", err)
 			select {
-			case <-w.done:
+			case <-t.done:
 				return
 			case <-time.After(delay):
 			}
@@ -84,32 +84,32 @@ func (w *portTransport) readPackets() {
 		}
 		p := &memberlist.Packet{Buf: append([]byte(nil), buf[:n]...), From: from, Timestamp: now}
 		select {
-		case w.packets <- p:
-		case <-w.done:
+		case t.packets <- p:
+		case <-t.done:
 			return
 		}
 	}
 }
 
-func (w *portTransport) acceptStreams() {
-	defer w.readers.Done()
+func (t *portTransport) acceptStreams() {
+	defer t.readers.Done()
 	for {
-		c, err := w.listener.Accept()
+		c, err := t.listener.Accept()
 		if err != nil {
 			return // Accept fails only when the listener is closed.
 		}
 		select {
-		case w.conns <- c:
-		case <-w.done:
+		case t.conns <- c:
+		case <-t.done:
 			_ = c.Close()
 			return
 		}
 	}
 }
 
-func (w *portTransport) isShutDown(err error) bool {
+func (t *portTransport) isShutDown(err error) bool {
 	select {
-	case <-w.done:
+	case <-t.done:
 		return true
 	default:
 		return errors.Is(err, net.ErrClosed)
@@ -117,13 +117,13 @@ func (w *portTransport) isShutDown(err error) bool {
 }
 
 // FinalAdvertiseAddr returns the IP address and port to advertise to other members.
-func (w *portTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
-	addr := w.port.Addr()
-	host, port := w.advertise, addr.Port
-	if h, p, err := net.SplitHostPort(w.advertise); err == nil {
+func (t *portTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
+	addr := t.port.Addr()
+	host, port := t.advertise, addr.Port
+	if h, p, err := net.SplitHostPort(t.advertise); err == nil {
 		n, err := strconv.ParseUint(p, 10, 16)
 		if err != nil {
-			return nil, 0, fmt.Errorf("advertise %q: %w", w.advertise, err)
+			return nil, 0, fmt.Errorf("advertise %q: %w", t.advertise, err)
 		}
 		host = h
 		if n != 0 {
@@ -204,14 +204,14 @@ func defaultHostIP() (net.IP, error) {
 }
 
 // WriteTo sends one packet.
-func (w *portTransport) WriteTo(b []byte, addr string) (time.Time, error) {
-	return w.WriteToAddress(b, memberlist.Address{Addr: addr})
+func (t *portTransport) WriteTo(b []byte, addr string) (time.Time, error) {
+	return t.WriteToAddress(b, memberlist.Address{Addr: addr})
 }
 
 // WriteToAddress sends one packet.
-func (w *portTransport) WriteToAddress(b []byte, addr memberlist.Address) (time.Time, error) {
+func (t *portTransport) WriteToAddress(b []byte, addr memberlist.Address) (time.Time, error) {
 	select {
-	case <-w.done:
+	case <-t.done:
 		return time.Time{}, net.ErrClosed
 	default:
 	}
@@ -219,47 +219,47 @@ func (w *portTransport) WriteToAddress(b []byte, addr memberlist.Address) (time.
 	if err != nil {
 		return time.Time{}, fmt.Errorf("gossip to %s: %w", addr.Addr, err)
 	}
-	_, err = w.udp.WriteTo(b, to)
+	_, err = t.udp.WriteTo(b, to)
 	return time.Now(), err
 }
 
 // DialTimeout opens a stream to a member.
-func (w *portTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
-	return w.DialAddressTimeout(memberlist.Address{Addr: addr}, timeout)
+func (t *portTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
+	return t.DialAddressTimeout(memberlist.Address{Addr: addr}, timeout)
 }
 
 // DialAddressTimeout opens a stream to a member and verifies the member ID if addr.Name is set.
-func (w *portTransport) DialAddressTimeout(addr memberlist.Address, timeout time.Duration) (net.Conn, error) {
+func (t *portTransport) DialAddressTimeout(addr memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	go func() {
 		select {
-		case <-w.done:
+		case <-t.done:
 			cancel()
 		case <-ctx.Done():
 		}
 	}()
-	return transport.DialMember(ctx, addr.Addr, transport.ProtoGossip, w.creds, pb.MemberRole_MEMBER_ROLE_UNSPECIFIED, addr.Name)
+	return transport.DialMember(ctx, addr.Addr, transport.ProtoGossip, t.creds, pb.MemberRole_MEMBER_ROLE_UNSPECIFIED, addr.Name)
 }
 
 // PacketCh returns the channel of received packets.
-func (w *portTransport) PacketCh() <-chan *memberlist.Packet { return w.packets }
+func (t *portTransport) PacketCh() <-chan *memberlist.Packet { return t.packets }
 
 // StreamCh returns the channel of accepted streams.
-func (w *portTransport) StreamCh() <-chan net.Conn { return w.conns }
+func (t *portTransport) StreamCh() <-chan net.Conn { return t.conns }
 
 // Shutdown stops the reader goroutines and waits for them to exit. The Port and its UDP socket stay
 // open.
-func (w *portTransport) Shutdown() error {
-	w.once.Do(func() {
-		close(w.done)
-		_ = w.listener.Close()
+func (t *portTransport) Shutdown() error {
+	t.once.Do(func() {
+		close(t.done)
+		_ = t.listener.Close()
 		// The Port owns the socket, so unblock the reader with a past deadline instead of closing
 		// the socket.
-		if err := w.udp.SetReadDeadline(time.Unix(1, 0)); err != nil && !errors.Is(err, os.ErrClosed) && !errors.Is(err, net.ErrClosed) {
-			w.log.Warn("gossip socket not stopped", "error", err)
+		if err := t.udp.SetReadDeadline(time.Unix(1, 0)); err != nil && !errors.Is(err, os.ErrClosed) && !errors.Is(err, net.ErrClosed) {
+			t.log.Warn("gossip socket not stopped", "error", err)
 		}
 	})
-	w.readers.Wait()
+	t.readers.Wait()
 	return nil
 }

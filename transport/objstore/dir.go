@@ -27,24 +27,24 @@ func openDirStore(root string) (Store, error) {
 	return &dirStore{root: root}, nil
 }
 
-func (f *dirStore) filePath(name string) string {
-	return filepath.Join(f.root, filepath.FromSlash(name))
+func (s *dirStore) filePath(name string) string {
+	return filepath.Join(s.root, filepath.FromSlash(name))
 }
 
 // Put writes and syncs a temporary file and then renames it, so that a partial object is never
 // visible, even after a host crash.
-func (f *dirStore) Put(ctx context.Context, name string, data io.Reader, size int64) error {
+func (s *dirStore) Put(ctx context.Context, name string, data io.Reader, size int64) error {
 	if err := validatePut(name, size); err != nil {
 		return err
 	}
-	if err := f.writeAtomically(ctx, f.filePath(name), data, size); err != nil {
+	if err := s.writeAtomically(ctx, s.filePath(name), data, size); err != nil {
 		return fmt.Errorf("write object %s: %w", name, err)
 	}
 	return nil
 }
 
-func (f *dirStore) writeAtomically(ctx context.Context, path string, data io.Reader, size int64) error {
-	file, err := f.createTempFile(filepath.Dir(path))
+func (s *dirStore) writeAtomically(ctx context.Context, path string, data io.Reader, size int64) error {
+	file, err := s.createTempFile(filepath.Dir(path))
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func (f *dirStore) writeAtomically(ctx context.Context, path string, data io.Rea
 
 // createTempFile creates dir and a temporary file in dir. It retries because a concurrent Delete
 // may remove the empty directory between the two steps.
-func (f *dirStore) createTempFile(dir string) (file *os.File, err error) {
+func (s *dirStore) createTempFile(dir string) (file *os.File, err error) {
 	const tries = 5
 	for range tries {
 		if err = os.MkdirAll(dir, 0o700); err != nil {
@@ -91,11 +91,11 @@ func (c *contextReader) Read(b []byte) (int, error) {
 }
 
 // Get opens the object's file. Replacing or deleting the object later does not affect the reader.
-func (f *dirStore) Get(_ context.Context, name string, offset, length int64) (io.ReadCloser, error) {
+func (s *dirStore) Get(_ context.Context, name string, offset, length int64) (io.ReadCloser, error) {
 	if err := validateName(name); err != nil {
 		return nil, err
 	}
-	file, err := os.Open(f.filePath(name))
+	file, err := os.Open(s.filePath(name))
 	if isNotExist(err) {
 		return nil, ErrNotFound
 	}
@@ -125,13 +125,13 @@ type fileSectionReader struct {
 func (s *fileSectionReader) Close() error { return s.file.Close() }
 
 // List walks the directory tree in the byte order of full object names.
-func (f *dirStore) List(ctx context.Context, prefix string) iter.Seq2[ObjectInfo, error] {
+func (s *dirStore) List(ctx context.Context, prefix string) iter.Seq2[ObjectInfo, error] {
 	return func(yield func(ObjectInfo, error) bool) {
 		dir, _ := splitDir(prefix)
 		if dir != "" && validateName(dir) != nil {
 			return // No valid object name has this prefix.
 		}
-		f.walk(ctx, dir, prefix, yield)
+		s.walk(ctx, dir, prefix, yield)
 	}
 }
 
@@ -145,13 +145,13 @@ func splitDir(name string) (dir, file string) {
 }
 
 // walk yields the objects under dir that match prefix. It returns false if the iteration must stop.
-func (f *dirStore) walk(ctx context.Context, dir, prefix string, yield func(ObjectInfo, error) bool) bool {
-	entries, err := os.ReadDir(f.filePath(dir))
+func (s *dirStore) walk(ctx context.Context, dir, prefix string, yield func(ObjectInfo, error) bool) bool {
+	entries, err := os.ReadDir(s.filePath(dir))
 	if isNotExist(err) {
 		return true
 	}
 	if err = cmp.Or(ctx.Err(), err); err != nil {
-		yield(ObjectInfo{}, fmt.Errorf("list the objects in %s: %w", f.filePath(dir), err))
+		yield(ObjectInfo{}, fmt.Errorf("list the objects in %s: %w", s.filePath(dir), err))
 		return false
 	}
 	slices.SortFunc(entries, func(a, b fs.DirEntry) int { return strings.Compare(sortKey(a), sortKey(b)) })
@@ -164,7 +164,7 @@ func (f *dirStore) walk(ctx context.Context, dir, prefix string, yield func(Obje
 			continue
 		}
 		if e.IsDir() {
-			if !f.walk(ctx, name, prefix, yield) {
+			if !s.walk(ctx, name, prefix, yield) {
 				return false
 			}
 			continue
@@ -196,18 +196,18 @@ func canMatchPrefix(name, prefix string, isDir bool) bool {
 }
 
 // Delete removes the object's file and any parent directories that become empty.
-func (f *dirStore) Delete(_ context.Context, name string) error {
+func (s *dirStore) Delete(_ context.Context, name string) error {
 	if err := validateName(name); err != nil {
 		return err
 	}
-	path := f.filePath(name)
+	path := s.filePath(name)
 	if info, err := os.Lstat(path); err == nil && info.IsDir() {
 		return nil
 	}
 	if err := os.Remove(path); err != nil && !isNotExist(err) {
 		return fmt.Errorf("delete object %s: %w", name, err)
 	}
-	for dir := filepath.Dir(path); len(dir) > len(f.root) && os.Remove(dir) == nil; {
+	for dir := filepath.Dir(path); len(dir) > len(s.root) && os.Remove(dir) == nil; {
 		dir = filepath.Dir(dir)
 	}
 	return nil

@@ -72,17 +72,17 @@ func newS3Client(endpoint string, opts minio.Options) (none minio.Core, err erro
 }
 
 // Put uploads an object. S3 makes the object visible only when the upload is complete.
-func (b *s3Store) Put(ctx context.Context, name string, data io.Reader, size int64) error {
+func (s *s3Store) Put(ctx context.Context, name string, data io.Reader, size int64) error {
 	if err := validatePut(name, size); err != nil {
 		return err
 	}
-	_, err := b.core.Client.PutObject(ctx, b.name, b.prefix+name, data, size, minio.PutObjectOptions{ContentType: "application/octet-stream"})
-	return b.wrapError("write object "+name, err)
+	_, err := s.core.Client.PutObject(ctx, s.name, s.prefix+name, data, size, minio.PutObjectOptions{ContentType: "application/octet-stream"})
+	return s.wrapError("write object "+name, err)
 }
 
 // Get requests a byte range. A range that starts at or after the end of the object yields no data,
 // as with a file.
-func (b *s3Store) Get(ctx context.Context, name string, offset, length int64) (io.ReadCloser, error) {
+func (s *s3Store) Get(ctx context.Context, name string, offset, length int64) (io.ReadCloser, error) {
 	if err := validateName(name); err != nil {
 		return nil, err
 	}
@@ -100,12 +100,12 @@ func (b *s3Store) Get(ctx context.Context, name string, offset, length int64) (i
 			return nil, fmt.Errorf("read object %s: %w", name, err)
 		}
 	}
-	body, _, _, err := b.core.GetObject(ctx, b.name, b.prefix+name, opts)
+	body, _, _, err := s.core.GetObject(ctx, s.name, s.prefix+name, opts)
 	if minio.ToErrorResponse(err).StatusCode == http.StatusRequestedRangeNotSatisfiable {
 		return io.NopCloser(bytes.NewReader(nil)), nil
 	}
 	if err != nil {
-		return nil, b.wrapError("read object "+name, err)
+		return nil, s.wrapError("read object "+name, err)
 	}
 	if length == 0 {
 		return io.NopCloser(bytes.NewReader(nil)), body.Close()
@@ -114,14 +114,14 @@ func (b *s3Store) Get(ctx context.Context, name string, offset, length int64) (i
 }
 
 // List fetches pages of the listing as the caller iterates.
-func (b *s3Store) List(ctx context.Context, prefix string) iter.Seq2[ObjectInfo, error] {
+func (s *s3Store) List(ctx context.Context, prefix string) iter.Seq2[ObjectInfo, error] {
 	return func(yield func(ObjectInfo, error) bool) {
-		for o := range b.core.ListObjectsIter(ctx, b.name, minio.ListObjectsOptions{Prefix: b.prefix + prefix, Recursive: true}) {
+		for o := range s.core.ListObjectsIter(ctx, s.name, minio.ListObjectsOptions{Prefix: s.prefix + prefix, Recursive: true}) {
 			if o.Err != nil {
-				yield(ObjectInfo{}, b.wrapError("list objects", o.Err))
+				yield(ObjectInfo{}, s.wrapError("list objects", o.Err))
 				return
 			}
-			name := strings.TrimPrefix(o.Key, b.prefix)
+			name := strings.TrimPrefix(o.Key, s.prefix)
 			if validateName(name) != nil {
 				continue // The object was not written by a Store.
 			}
@@ -136,14 +136,14 @@ func (b *s3Store) List(ctx context.Context, prefix string) iter.Seq2[ObjectInfo,
 }
 
 // Delete removes an object. S3 does not report whether the object existed.
-func (b *s3Store) Delete(ctx context.Context, name string) error {
+func (s *s3Store) Delete(ctx context.Context, name string) error {
 	if err := validateName(name); err != nil {
 		return err
 	}
-	return b.wrapError("delete object "+name, b.core.RemoveObject(ctx, b.name, b.prefix+name, minio.RemoveObjectOptions{}))
+	return s.wrapError("delete object "+name, s.core.RemoveObject(ctx, s.name, s.prefix+name, minio.RemoveObjectOptions{}))
 }
 
-func (b *s3Store) wrapError(action string, err error) error { return wrapS3Error(b.name, action, err) }
+func (s *s3Store) wrapError(action string, err error) error { return wrapS3Error(s.name, action, err) }
 
 // wrapS3Error adds the action and bucket to err. It maps a missing key to ErrNotFound and wraps
 // ErrForbidden for HTTP status 403.

@@ -112,10 +112,10 @@ type streamWriter struct {
 	stream grpc.ServerStreamingServer[pb.ProfilePart]
 }
 
-func (p streamWriter) Write(b []byte) (int, error) {
+func (w streamWriter) Write(b []byte) (int, error) {
 	for rest := b; len(rest) > 0; {
 		n := min(len(rest), partBytes)
-		if err := p.stream.Send(&pb.ProfilePart{Data: rest[:n]}); err != nil {
+		if err := w.stream.Send(&pb.ProfilePart{Data: rest[:n]}); err != nil {
 			return 0, err
 		}
 		rest = rest[n:]

@@ -126,34 +126,34 @@ func (f *activeFetch) wakeConnsLocked() {
 
 // requestLoop requests chunks from the source, keeping enough requests outstanding that the
 // connection is never idle.
-func (in *downloadConn) requestLoop(ctx context.Context) error {
-	f := in.fetch
+func (d *downloadConn) requestLoop(ctx context.Context) error {
+	f := d.fetch
 	for {
-		wake := in.wake.waitChan()
+		wake := d.wake.waitChan()
 		f.mu.Lock()
-		window := min(max(int(in.meter.rate*requestWindowSeconds), minRequestWindowBytes), maxRequestWindowBytes)
+		window := min(max(int(d.meter.rate*requestWindowSeconds), minRequestWindowBytes), maxRequestWindowBytes)
 		if !f.foreground.Load() && f.swarm.throttle.isForegroundActive() {
 			window = 1 // request one chunk at a time, as the throttle allows
 		}
-		if window == 1 && in.corruptErr == nil && !f.swarm.throttle.allow(chunk.MaxSize) {
+		if window == 1 && d.corruptErr == nil && !f.swarm.throttle.allow(chunk.MaxSize) {
 			f.mu.Unlock()
 			if ctxtime.Sleep(ctx, throttlePollInterval) != nil {
 				return nil
 			}
 			continue
 		}
-		want, from, taken := f.picker.pickChunks(in.id, window)
+		want, from, taken := f.picker.pickChunks(d.id, window)
 		if victim := f.conns[from]; victim != nil && len(taken) > 0 {
 			victim.toCancel = append(victim.toCancel, taken...)
 			victim.wake.broadcast()
 		}
-		drops, corruptErr := in.toCancel, in.corruptErr
-		in.toCancel = nil
-		out := appendChunkRangeFrames(appendChunkRangeFrames(appendChunkRangeFrames(nil, kindCancelChunks, drops), kindReportCorrupt, in.corruptChunks), kindRequestChunks, want)
+		drops, corruptErr := d.toCancel, d.corruptErr
+		d.toCancel = nil
+		out := appendChunkRangeFrames(appendChunkRangeFrames(appendChunkRangeFrames(nil, kindCancelChunks, drops), kindReportCorrupt, d.corruptChunks), kindRequestChunks, want)
 		f.mu.Unlock()
 		if len(out) > 0 {
-			_ = in.conn.SetWriteDeadline(time.Now().Add(frameTimeout))
-			if _, err := in.conn.Write(out); err != nil {
+			_ = d.conn.SetWriteDeadline(time.Now().Add(frameTimeout))
+			if _, err := d.conn.Write(out); err != nil {
 				return err
 			}
 		}
@@ -184,13 +184,13 @@ func appendChunkRangeFrames(out []byte, k frameKind, chunks []int) []byte {
 }
 
 // readFrame reads the next frame that has a payload into a pooled buffer, skipping keepalives.
-func (in *downloadConn) readFrame() (h frameHeader, frame []byte, err error) {
+func (d *downloadConn) readFrame() (h frameHeader, frame []byte, err error) {
 	var head [headerBytes]byte
 	for h.length == 0 {
-		if err := in.conn.SetReadDeadline(time.Now().Add(idleTimeout)); err != nil {
+		if err := d.conn.SetReadDeadline(time.Now().Add(idleTimeout)); err != nil {
 			return h, nil, err
 		}
-		if _, err := io.ReadFull(in.reader, head[:]); err != nil {
+		if _, err := io.ReadFull(d.reader, head[:]); err != nil {
 			return h, nil, err
 		}
 		if h, err = parseHeader(head[:]); err != nil {
@@ -204,10 +204,10 @@ func (in *downloadConn) readFrame() (h frameHeader, frame []byte, err error) {
 		}
 	}
 	frame = append(getBuffer(headerBytes+h.length), head[:]...)[:headerBytes+h.length]
-	if err := in.conn.SetReadDeadline(time.Now().Add(frameTimeout)); err != nil {
+	if err := d.conn.SetReadDeadline(time.Now().Add(frameTimeout)); err != nil {
 		return h, nil, err
 	}
-	if _, err := io.ReadFull(in.reader, frame[headerBytes:]); err != nil {
+	if _, err := io.ReadFull(d.reader, frame[headerBytes:]); err != nil {
 		putBuffer(frame)
 		return h, nil, err
 	}
@@ -216,8 +216,8 @@ func (in *downloadConn) readFrame() (h frameHeader, frame []byte, err error) {
 
 // ensureContentOpen returns once the fetch has opened its content. If no other connection supplies
 // the manifest, this connection downloads the manifest and opens the content.
-func (in *downloadConn) ensureContentOpen(ctx context.Context, manifestBytes int64) error {
-	f := in.fetch
+func (d *downloadConn) ensureContentOpen(ctx context.Context, manifestBytes int64) error {
+	f := d.fetch
 	hedge := time.NewTimer(manifestHedgeDelay)
 	defer hedge.Stop()
 	select {
@@ -232,7 +232,7 @@ func (in *downloadConn) ensureContentOpen(ctx context.Context, manifestBytes int
 	if f.isContentReady() {
 		return nil
 	}
-	data, err := in.downloadManifest(manifestBytes)
+	data, err := d.downloadManifest(manifestBytes)
 	if err != nil {
 		return fmt.Errorf("fetch the manifest: %w", err)
 	}
@@ -240,7 +240,7 @@ func (in *downloadConn) ensureContentOpen(ctx context.Context, manifestBytes int
 	if err != nil {
 		return err
 	}
-	if err := in.requestInitialChunks(m); err != nil {
+	if err := d.requestInitialChunks(m); err != nil {
 		return err
 	}
 	f.contentMu.Lock()
@@ -259,16 +259,16 @@ func (in *downloadConn) ensureContentOpen(ctx context.Context, manifestBytes int
 
 // requestInitialChunks requests the first chunks of new content, so that data arrives while the
 // store allocates disk space.
-func (in *downloadConn) requestInitialChunks(m *chunk.Manifest) error {
-	for bytes := 0; in.prefetched < min(m.NumChunks(), maxChunksPerRequest) && bytes < minRequestWindowBytes; in.prefetched++ {
-		bytes += m.Chunk(in.prefetched).Size
+func (d *downloadConn) requestInitialChunks(m *chunk.Manifest) error {
+	for bytes := 0; d.prefetched < min(m.NumChunks(), maxChunksPerRequest) && bytes < minRequestWindowBytes; d.prefetched++ {
+		bytes += m.Chunk(d.prefetched).Size
 	}
-	if in.prefetched == 0 {
+	if d.prefetched == 0 {
 		return nil
 	}
 	var want [headerBytes]byte
-	(&frameHeader{kind: kindRequestChunks, size: in.prefetched}).marshalTo(want[:])
-	_, err := in.conn.Write(want[:])
+	(&frameHeader{kind: kindRequestChunks, size: d.prefetched}).marshalTo(want[:])
+	_, err := d.conn.Write(want[:])
 	return err
 }
 
@@ -282,13 +282,13 @@ func (f *activeFetch) isContentReady() bool {
 }
 
 // downloadManifest downloads the encoded manifest. The caller must verify the digest.
-func (in *downloadConn) downloadManifest(size int64) ([]byte, error) {
+func (d *downloadConn) downloadManifest(size int64) ([]byte, error) {
 	if size <= 0 || size > chunk.MaxManifestBytes {
 		return nil, fmt.Errorf("%w: a manifest of %d bytes", errInvalidFrame, size)
 	}
 	var ask [headerBytes]byte
 	(&frameHeader{kind: kindRequestManifest}).marshalTo(ask[:])
-	if _, err := in.conn.Write(ask[:]); err != nil {
+	if _, err := d.conn.Write(ask[:]); err != nil {
 		return nil, err
 	}
 	var (
@@ -296,14 +296,14 @@ func (in *downloadConn) downloadManifest(size int64) ([]byte, error) {
 		dec  codec.Decoder
 	)
 	for i := 0; int64(len(data)) < size; i++ {
-		h, frame, err := in.readFrame()
+		h, frame, err := d.readFrame()
 		if err != nil {
 			return nil, err
 		}
 		if h.kind != kindManifest || h.index != i || int64(len(data)+h.size) > size || h.size == 0 {
 			return nil, fmt.Errorf("%w: piece %d of the manifest was to come", errInvalidFrame, i)
 		}
-		body, err := in.fetch.grant.sealer.open(make([]byte, 0, h.length), frame, h, chunk.Digest{})
+		body, err := d.fetch.grant.sealer.open(make([]byte, 0, h.length), frame, h, chunk.Digest{})
 		if err == nil {
 			data = append(data, make([]byte, h.size)...)
 			err = dec.Decode(data[len(data)-h.size:], h.codec, codec.Bytes, body)

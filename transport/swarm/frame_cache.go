@@ -100,24 +100,24 @@ func newFrameCache(max int) *frameCache {
 }
 
 // has reports whether the cache holds a frame that a receiver with the given delta base can decode.
-func (r *frameCache) has(key frameKey, base chunk.Digest) bool {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.elementLocked(key, base) != nil
+func (c *frameCache) has(key frameKey, base chunk.Digest) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.elementLocked(key, base) != nil
 }
 
-// elementLocked looks up a delta frame against base, then a non-delta frame. r.mu must be held.
-func (r *frameCache) elementLocked(key frameKey, base chunk.Digest) *list.Element {
+// elementLocked looks up a delta frame against base, then a non-delta frame. c.mu must be held.
+func (c *frameCache) elementLocked(key frameKey, base chunk.Digest) *list.Element {
 	key.base = base
-	if e := r.frames[key]; e != nil {
+	if e := c.frames[key]; e != nil {
 		return e
 	}
 	key.base = chunk.Digest{}
-	return r.frames[key]
+	return c.frames[key]
 }
 
-func (r *frameCache) retainLocked(key frameKey, base chunk.Digest) *frame {
-	if e := r.elementLocked(key, base); e != nil {
+func (c *frameCache) retainLocked(key frameKey, base chunk.Digest) *frame {
+	if e := c.elementLocked(key, base); e != nil {
 		return e.Value.(*frame).retain()
 	}
 	return nil
@@ -125,60 +125,60 @@ func (r *frameCache) retainLocked(key frameKey, base chunk.Digest) *frame {
 
 // put adds f as the newest frame. The cache takes its own reference, and the caller keeps the
 // caller's.
-func (r *frameCache) put(f *frame) {
+func (c *frameCache) put(f *frame) {
 	var out []*frame
-	r.mu.Lock()
-	if e := r.frames[f.frameKey]; e != nil {
-		out = append(out, r.removeLocked(e))
+	c.mu.Lock()
+	if e := c.frames[f.frameKey]; e != nil {
+		out = append(out, c.removeLocked(e))
 	}
-	r.frames[f.frameKey] = r.order.PushBack(f.retain())
-	r.bytes += cap(f.bytes)
-	limit := r.maxBytes
-	if !r.shared.Load() { // reusing a few buffers keeps them in the CPU caches
+	c.frames[f.frameKey] = c.order.PushBack(f.retain())
+	c.bytes += cap(f.bytes)
+	limit := c.maxBytes
+	if !c.shared.Load() { // reusing a few buffers keeps them in the CPU caches
 		limit = min(limit, unsharedFrameCacheBytes)
 	}
-	for r.bytes > limit {
-		out = append(out, r.removeLocked(r.order.Front()))
+	for c.bytes > limit {
+		out = append(out, c.removeLocked(c.order.Front()))
 	}
-	r.mu.Unlock()
+	c.mu.Unlock()
 	for _, old := range out {
 		old.release()
 	}
 }
 
-func (r *frameCache) removeLocked(e *list.Element) *frame {
-	f := r.order.Remove(e).(*frame)
-	delete(r.frames, f.frameKey)
-	r.bytes -= cap(f.bytes)
+func (c *frameCache) removeLocked(e *list.Element) *frame {
+	f := c.order.Remove(e).(*frame)
+	delete(c.frames, f.frameKey)
+	c.bytes -= cap(f.bytes)
 	return f
 }
 
 // getOrEncode returns a cached frame or builds the frame with encode. Concurrent calls for the same
 // frame share one call to encode. The caller must release the result.
-func (r *frameCache) getOrEncode(ctx context.Context, key frameKey, base chunk.Digest, encode func() (*frame, error)) (*frame, error) {
+func (c *frameCache) getOrEncode(ctx context.Context, key frameKey, base chunk.Digest, encode func() (*frame, error)) (*frame, error) {
 	key.base = base
 	for {
-		r.mu.Lock()
-		if f := r.retainLocked(key, base); f != nil {
-			r.mu.Unlock()
+		c.mu.Lock()
+		if f := c.retainLocked(key, base); f != nil {
+			c.mu.Unlock()
 			return f, nil
 		}
-		busy := r.inFlight[key]
+		busy := c.inFlight[key]
 		if busy == nil {
 			done := make(chan struct{})
-			r.inFlight[key] = done
-			r.mu.Unlock()
+			c.inFlight[key] = done
+			c.mu.Unlock()
 			f, err := encode()
 			if err == nil {
-				r.put(f)
+				c.put(f)
 			}
-			r.mu.Lock()
-			delete(r.inFlight, key)
-			r.mu.Unlock()
+			c.mu.Lock()
+			delete(c.inFlight, key)
+			c.mu.Unlock()
 			close(done)
 			return f, err
 		}
-		r.mu.Unlock()
+		c.mu.Unlock()
 		select {
 		case <-busy:
 		case <-ctx.Done():
@@ -189,28 +189,28 @@ func (r *frameCache) getOrEncode(ctx context.Context, key frameKey, base chunk.D
 
 // evictChunk drops every frame of a corrupt chunk that a receiver with the given delta base could
 // get.
-func (r *frameCache) evictChunk(key frameKey, base chunk.Digest) {
+func (c *frameCache) evictChunk(key frameKey, base chunk.Digest) {
 	var out []*frame
-	r.mu.Lock()
-	for e := r.elementLocked(key, base); e != nil; e = r.elementLocked(key, base) {
-		out = append(out, r.removeLocked(e))
+	c.mu.Lock()
+	for e := c.elementLocked(key, base); e != nil; e = c.elementLocked(key, base) {
+		out = append(out, c.removeLocked(e))
 	}
-	r.mu.Unlock()
+	c.mu.Unlock()
 	for _, f := range out {
 		f.release()
 	}
 }
 
 // evictContent drops all frames of content d.
-func (r *frameCache) evictContent(d chunk.Digest) {
+func (c *frameCache) evictContent(d chunk.Digest) {
 	var out []*frame
-	r.mu.Lock()
-	for key, e := range r.frames {
+	c.mu.Lock()
+	for key, e := range c.frames {
 		if key.content == d {
-			out = append(out, r.removeLocked(e))
+			out = append(out, c.removeLocked(e))
 		}
 	}
-	r.mu.Unlock()
+	c.mu.Unlock()
 	for _, f := range out {
 		f.release()
 	}

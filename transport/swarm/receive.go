@@ -19,15 +19,15 @@ type receivedChunk struct {
 
 // receiveLoop reads frames from the source and passes chunks to the decode workers. Reading blocks
 // while all workers are busy, which applies backpressure to the source.
-func (in *downloadConn) receiveLoop(ctx context.Context) error {
-	f := in.fetch
+func (d *downloadConn) receiveLoop(ctx context.Context) error {
+	f := d.fetch
 	for {
-		h, frame, err := in.readFrame()
+		h, frame, err := d.readFrame()
 		if err != nil {
 			return err
 		}
 		if h.kind == kindCodecExplanation {
-			in.handleCodecExplanation(h, frame)
+			d.handleCodecExplanation(h, frame)
 			continue
 		}
 		if h.kind != kindChunk || h.index >= f.manifest.NumChunks() || h.size != f.manifest.Chunk(h.index).Size {
@@ -38,11 +38,11 @@ func (in *downloadConn) receiveLoop(ctx context.Context) error {
 			f.swarm.throttle.recordForegroundBytes(len(frame))
 		}
 		f.mu.Lock()
-		in.meter.add(h.size)
-		in.lastActivity = time.Now()
+		d.meter.add(h.size)
+		d.lastActivity = time.Now()
 		f.mu.Unlock()
 		select {
-		case f.arrivals <- receivedChunk{in, h, frame}:
+		case f.arrivals <- receivedChunk{d, h, frame}:
 		case <-ctx.Done():
 			putBuffer(frame)
 			return ctx.Err()
@@ -51,11 +51,11 @@ func (in *downloadConn) receiveLoop(ctx context.Context) error {
 }
 
 // handleCodecExplanation stores the source's explanation of its choice of codec.
-func (in *downloadConn) handleCodecExplanation(h frameHeader, frame []byte) {
-	if body, err := in.fetch.grant.sealer.open(make([]byte, 0, h.length), frame, h, chunk.Digest{}); err == nil {
-		in.fetch.mu.Lock()
-		in.fetch.codecExplanation = string(body)
-		in.fetch.mu.Unlock()
+func (d *downloadConn) handleCodecExplanation(h frameHeader, frame []byte) {
+	if body, err := d.fetch.grant.sealer.open(make([]byte, 0, h.length), frame, h, chunk.Digest{}); err == nil {
+		d.fetch.mu.Lock()
+		d.fetch.codecExplanation = string(body)
+		d.fetch.mu.Unlock()
 	}
 	putBuffer(frame)
 }
@@ -176,11 +176,11 @@ var errBaseUnreadable = errors.New("the base of a delta is damaged")
 
 // reportCorruptChunk reports a corrupt chunk to the source, so that the source verifies its copy,
 // and then ends the connection.
-func (in *downloadConn) reportCorruptChunk(i int, reason error) {
-	in.fetch.mu.Lock()
-	in.corruptChunks, in.corruptErr = append(in.corruptChunks, i), reason
-	in.fetch.mu.Unlock()
-	in.wake.broadcast()
+func (d *downloadConn) reportCorruptChunk(i int, reason error) {
+	d.fetch.mu.Lock()
+	d.corruptChunks, d.corruptErr = append(d.corruptChunks, i), reason
+	d.fetch.mu.Unlock()
+	d.wake.broadcast()
 }
 
 // retryChunk requests a chunk again after the received copy proved unusable.

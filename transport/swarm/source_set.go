@@ -38,50 +38,50 @@ type sourceWorker struct {
 	permanent bool  // the source will not be retried
 }
 
-func (f *sourceWorker) lastError() (lastErr error, done bool) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	return f.lastErr, f.permanent
+func (w *sourceWorker) lastError() (lastErr error, done bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.lastErr, w.permanent
 }
 
-func (f *sourceWorker) recordError(err error, done bool) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.lastErr, f.permanent = err, done
+func (w *sourceWorker) recordError(err error, done bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.lastErr, w.permanent = err, done
 }
 
 // reconcile starts and stops workers to match the requested sources. The fallback sources are added
 // when the primary sources fail or send nothing. done is true, with ErrAllSourcesRejected, once
 // every source has failed permanently.
-func (c *sourceSet) reconcile() (done bool, err error) {
-	f := c.fetch
+func (ss *sourceSet) reconcile() (done bool, err error) {
+	f := ss.fetch
 	f.mu.Lock()
 	wanted, fallback, quiet, routes := f.request.Sources, f.request.Fallback, time.Since(f.lastChunkAt) > fallbackDelay, f.sourcesVersion
 	f.mu.Unlock()
-	if routes != c.sourcesVersion { // after UpdateSources, retry the sources that had failed permanently
-		c.sourcesVersion = routes
-		maps.DeleteFunc(c.workers, func(_ Source, worker *sourceWorker) bool { _, done := worker.lastError(); return done })
+	if routes != ss.sourcesVersion { // after UpdateSources, retry the sources that had failed permanently
+		ss.sourcesVersion = routes
+		maps.DeleteFunc(ss.workers, func(_ Source, worker *sourceWorker) bool { _, done := worker.lastError(); return done })
 	}
 	if len(wanted) == 0 && len(fallback) == 0 {
 		return false, nil // wait for UpdateSources or the stall timeout
 	}
-	if quiet || len(wanted) == 0 || c.allFailedPermanently(wanted) {
+	if quiet || len(wanted) == 0 || ss.allFailedPermanently(wanted) {
 		wanted = append(slices.Clone(wanted), fallback...)
 	}
 	answered := false
 	for _, s := range wanted {
-		if c.workers[s] == nil {
-			c.startWorker(s)
+		if ss.workers[s] == nil {
+			ss.startWorker(s)
 		}
-		answered = answered || c.workers[s].connected.Load()
+		answered = answered || ss.workers[s].connected.Load()
 	}
-	for s, worker := range c.workers {
+	for s, worker := range ss.workers {
 		if answered && !slices.Contains(wanted, s) && !slices.Contains(fallback, s) {
 			worker.cancel()
-			delete(c.workers, s)
+			delete(ss.workers, s)
 		}
 	}
-	if c.allFailedPermanently(wanted) && c.allFailedPermanently(fallback) {
+	if ss.allFailedPermanently(wanted) && ss.allFailedPermanently(fallback) {
 		return true, ErrAllSourcesRejected
 	}
 	return false, nil
@@ -90,9 +90,9 @@ func (c *sourceSet) reconcile() (done bool, err error) {
 // ErrAllSourcesRejected means that every source of a fetch has failed permanently.
 var ErrAllSourcesRejected = errors.New("no source gives it")
 
-func (c *sourceSet) allFailedPermanently(sources []Source) bool {
+func (ss *sourceSet) allFailedPermanently(sources []Source) bool {
 	return !slices.ContainsFunc(sources, func(s Source) bool {
-		worker := c.workers[s]
+		worker := ss.workers[s]
 		if worker == nil {
 			return true
 		}
@@ -102,8 +102,8 @@ func (c *sourceSet) allFailedPermanently(sources []Source) bool {
 }
 
 // sourceErrors returns the last error of each source that has failed.
-func (c *sourceSet) sourceErrors() (out []error) {
-	for s, worker := range c.workers {
+func (ss *sourceSet) sourceErrors() (out []error) {
+	for s, worker := range ss.workers {
 		if err, _ := worker.lastError(); err != nil {
 			out = append(out, fmt.Errorf("from node %s: %w", s.NodeID, err))
 		}
@@ -112,15 +112,15 @@ func (c *sourceSet) sourceErrors() (out []error) {
 }
 
 // startWorker starts the goroutine that downloads from s, retrying with exponential backoff.
-func (c *sourceSet) startWorker(s Source) {
-	ctx, cancel := context.WithCancel(c.ctx)
+func (ss *sourceSet) startWorker(s Source) {
+	ctx, cancel := context.WithCancel(ss.ctx)
 	worker := &sourceWorker{source: s, cancel: cancel}
-	c.workers[s] = worker
-	c.wg.Go(func() {
+	ss.workers[s] = worker
+	ss.wg.Go(func() {
 		defer cancel()
 		corrupt, notFound := 0, 0
 		for wait := minRetryDelay; ; wait = min(2*wait, maxRetryDelay) {
-			moved, err := c.fetch.downloadFrom(ctx, worker)
+			moved, err := ss.fetch.downloadFrom(ctx, worker)
 			worker.connected.Store(false)
 			if ctx.Err() != nil {
 				return
@@ -132,10 +132,10 @@ func (c *sourceSet) startWorker(s Source) {
 				notFound++
 			}
 			done := isPermanentError(err) || corrupt >= maxCorruptChunks || notFound >= maxNotFoundResponses
-			c.fetch.setSourceFailing(s.NodeID, done || !errors.Is(err, errPromotedToForeground) && !isSourceNotReady(err))
+			ss.fetch.setSourceFailing(s.NodeID, done || !errors.Is(err, errPromotedToForeground) && !isSourceNotReady(err))
 			worker.recordError(err, done)
-			c.fetch.swarm.Log.Debug("a source does not send", "content", c.fetch.grant.content, "node", s.NodeID, "for_good", done, "error", err)
-			c.fetch.wake.broadcast()
+			ss.fetch.swarm.Log.Debug("a source does not send", "content", ss.fetch.grant.content, "node", s.NodeID, "for_good", done, "error", err)
+			ss.fetch.wake.broadcast()
 			if moved {
 				wait = minRetryDelay
 			}

@@ -22,27 +22,27 @@ func newBackgroundThrottle() *backgroundThrottle {
 }
 
 // recordForegroundBytes records n bytes of foreground traffic and adjusts the background limit.
-func (y *backgroundThrottle) recordForegroundBytes(n int) {
+func (t *backgroundThrottle) recordForegroundBytes(n int) {
 	now := time.Now()
-	y.mu.Lock()
-	defer y.mu.Unlock()
-	y.lastForeground = now
-	y.meter.add(n)
-	if r, ok := y.meter.updateRate(now); ok {
-		y.limiter.SetLimit(rate.Limit(max(minBackgroundBytesPerSecond, backgroundShare*r)))
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lastForeground = now
+	t.meter.add(n)
+	if r, ok := t.meter.updateRate(now); ok {
+		t.limiter.SetLimit(rate.Limit(max(minBackgroundBytesPerSecond, backgroundShare*r)))
 	}
 }
 
-func (y *backgroundThrottle) isForegroundActive() bool {
-	y.mu.Lock()
-	defer y.mu.Unlock()
-	return time.Since(y.lastForeground) < foregroundActiveWindow
+func (t *backgroundThrottle) isForegroundActive() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return time.Since(t.lastForeground) < foregroundActiveWindow
 }
 
 // allow reports whether a background transfer may move n bytes now. The result is always true while
 // no foreground transfer is active.
-func (y *backgroundThrottle) allow(n int) bool {
-	return !y.isForegroundActive() || y.limiter.AllowN(time.Now(), min(n, maxFrameBytes))
+func (t *backgroundThrottle) allow(n int) bool {
+	return !t.isForegroundActive() || t.limiter.AllowN(time.Now(), min(n, maxFrameBytes))
 }
 
 // rateMeter measures a transfer rate as an exponentially weighted moving average. The owner must

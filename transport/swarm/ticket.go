@@ -89,6 +89,6 @@ func verifyTicket(creds *transport.Credentials, signed *pb.SignedTicket, reader 
 }
 
 // allowsBase reports whether the ticket permits deltas against base.
-func (p *accessGrant) allowsBase(base []byte) bool {
-	return slices.ContainsFunc(p.bases, func(b []byte) bool { return string(b) == string(base) })
+func (g *accessGrant) allowsBase(base []byte) bool {
+	return slices.ContainsFunc(g.bases, func(b []byte) bool { return string(b) == string(base) })
 }

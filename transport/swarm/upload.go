@@ -59,23 +59,23 @@ func newUploadConn(s *Swarm, p *accessGrant, c *chunk.Content, background bool) 
 	return o
 }
 
-func (o *uploadConn) encodeWelcome() []byte {
-	out, err := proto.Marshal(&pb.BulkWelcome{ManifestBytes: int64(len(o.manifest)), Base: o.base != nil})
+func (c *uploadConn) encodeWelcome() []byte {
+	out, err := proto.Marshal(&pb.BulkWelcome{ManifestBytes: int64(len(c.manifest)), Base: c.base != nil})
 	if err != nil {
 		panic(err) // marshaling two scalar fields cannot fail
 	}
 	return out
 }
 
-func (o *uploadConn) close() {
-	o.swarm.mu.Lock()
-	delete(o.swarm.uploads, o)
-	o.swarm.mu.Unlock()
-	o.releaseContent()
-	if o.base != nil {
-		_ = o.base.Close()
+func (c *uploadConn) close() {
+	c.swarm.mu.Lock()
+	delete(c.swarm.uploads, c)
+	c.swarm.mu.Unlock()
+	c.releaseContent()
+	if c.base != nil {
+		_ = c.base.Close()
 	}
-	_ = o.content.Close()
+	_ = c.content.Close()
 }
 
 // errPeerDisconnected means that the receiver closed the connection, which is the normal end of an
@@ -83,13 +83,13 @@ func (o *uploadConn) close() {
 var errPeerDisconnected = errors.New("the reader has gone")
 
 // run serves requests until the receiver disconnects or an error occurs.
-func (o *uploadConn) run(ctx context.Context) error {
-	defer o.conn.Close()
+func (c *uploadConn) run(ctx context.Context) error {
+	defer c.conn.Close()
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	stop := context.AfterFunc(ctx, func() { _ = o.conn.Close() })
+	stop := context.AfterFunc(ctx, func() { _ = c.conn.Close() })
 	defer stop()
-	o.selector.initForConn(o)
+	c.selector.initForConn(c)
 	ready := make(chan *frame, sendQueueDepth)
 	var work sync.WaitGroup
 	do := func(f func(context.Context) error) {
@@ -99,11 +99,11 @@ func (o *uploadConn) run(ctx context.Context) error {
 			}
 		})
 	}
-	do(o.readRequests)
+	do(c.readRequests)
 	for range numCodecWorkers() {
-		do(func(ctx context.Context) error { return o.encodeLoop(ctx, ready) })
+		do(func(ctx context.Context) error { return c.encodeLoop(ctx, ready) })
 	}
-	do(func(ctx context.Context) error { return o.sendLoop(ctx, ready) })
+	do(func(ctx context.Context) error { return c.sendLoop(ctx, ready) })
 	work.Wait()
 	close(ready)
 	for f := range ready {
@@ -118,8 +118,8 @@ func (o *uploadConn) run(ctx context.Context) error {
 }
 
 // readRequests reads and handles the receiver's control frames.
-func (o *uploadConn) readRequests(context.Context) error {
-	in := bufio.NewReaderSize(o.conn, 4<<10)
+func (c *uploadConn) readRequests(context.Context) error {
+	in := bufio.NewReaderSize(c.conn, 4<<10)
 	head := make([]byte, headerBytes)
 	for {
 		if _, err := io.ReadFull(in, head); err != nil {
@@ -131,13 +131,13 @@ func (o *uploadConn) readRequests(context.Context) error {
 		}
 		switch h.kind {
 		case kindRequestChunks:
-			err = o.queueChunks(h.index, h.size)
+			err = c.queueChunks(h.index, h.size)
 		case kindCancelChunks:
-			o.cancelChunks(h.index, h.size)
+			c.cancelChunks(h.index, h.size)
 		case kindReportCorrupt:
-			o.verifyReportedChunk(h.index)
+			c.verifyReportedChunk(h.index)
 		case kindRequestManifest:
-			err = o.queueChunks(manifestIndex, 1)
+			err = c.queueChunks(manifestIndex, 1)
 		default:
 			err = fmt.Errorf("%w: a reader sends none of kind %d", errInvalidFrame, h.kind)
 		}
@@ -150,60 +150,60 @@ func (o *uploadConn) readRequests(context.Context) error {
 // manifestIndex represents a request for the manifest in uploadConn.requested.
 const manifestIndex = -1
 
-func (o *uploadConn) queueChunks(from, count int) error {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if from+count > o.content.Manifest().NumChunks() || len(o.requested)+count > maxQueuedRequests {
-		return fmt.Errorf("%w: the reader wants chunks %d to %d, and waits for %d", errInvalidFrame, from, from+count-1, len(o.requested))
+func (c *uploadConn) queueChunks(from, count int) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if from+count > c.content.Manifest().NumChunks() || len(c.requested)+count > maxQueuedRequests {
+		return fmt.Errorf("%w: the reader wants chunks %d to %d, and waits for %d", errInvalidFrame, from, from+count-1, len(c.requested))
 	}
 	for i := from; i < from+count; i++ {
-		o.requested = append(o.requested, i)
+		c.requested = append(c.requested, i)
 	}
-	o.changed.broadcast()
+	c.changed.broadcast()
 	return nil
 }
 
-func (o *uploadConn) cancelChunks(from, count int) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.requested = slices.DeleteFunc(o.requested, func(i int) bool { return i >= from && i < from+count })
+func (c *uploadConn) cancelChunks(from, count int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.requested = slices.DeleteFunc(c.requested, func(i int) bool { return i >= from && i < from+count })
 }
 
 // verifyReportedChunk verifies the local copy of a chunk that the receiver reported as corrupt, and
 // evicts the chunk's cached frames. If the local copy is corrupt, the store marks the chunk as
 // missing.
-func (o *uploadConn) verifyReportedChunk(i int) {
-	if i >= o.content.Manifest().NumChunks() {
+func (c *uploadConn) verifyReportedChunk(i int) {
+	if i >= c.content.Manifest().NumChunks() {
 		return
 	}
-	o.swarm.cache.evictChunk(o.frameKeyFor(i), o.base.digestOrZero())
-	if _, err := o.content.ReadChunk(i, nil); errors.Is(err, chunk.ErrCorrupt) && o.swarm.OnCorrupt != nil {
-		o.swarm.OnCorrupt(o.grant.content, err)
+	c.swarm.cache.evictChunk(c.frameKeyFor(i), c.base.digestOrZero())
+	if _, err := c.content.ReadChunk(i, nil); errors.Is(err, chunk.ErrCorrupt) && c.swarm.OnCorrupt != nil {
+		c.swarm.OnCorrupt(c.grant.content, err)
 	}
 }
 
 // nextAvailableChunk waits until a requested chunk is in the store or the frame cache, then
 // dequeues that chunk.
-func (o *uploadConn) nextAvailableChunk(ctx context.Context) (int, error) {
+func (c *uploadConn) nextAvailableChunk(ctx context.Context) (int, error) {
 	for {
-		changed, frameSignal := o.changed.waitChan(), o.frameSignal.waitChan()
-		_, arrived := o.content.ArrivedSince(0)
-		o.mu.Lock()
-		for at, i := range o.requested {
-			if i == manifestIndex || o.content.HasChunk(i) || o.swarm.cache.has(o.frameKeyFor(i), o.base.digestOrZero()) {
-				o.requested = slices.Delete(o.requested, at, at+1)
-				o.mu.Unlock()
+		changed, frameSignal := c.changed.waitChan(), c.frameSignal.waitChan()
+		_, arrived := c.content.ArrivedSince(0)
+		c.mu.Lock()
+		for at, i := range c.requested {
+			if i == manifestIndex || c.content.HasChunk(i) || c.swarm.cache.has(c.frameKeyFor(i), c.base.digestOrZero()) {
+				c.requested = slices.Delete(c.requested, at, at+1)
+				c.mu.Unlock()
 				return i, nil
 			}
 		}
-		waiting := len(o.requested) > 0
-		o.mu.Unlock()
+		waiting := len(c.requested) > 0
+		c.mu.Unlock()
 		select {
 		case <-changed:
 		case <-frameSignal:
 		case <-arrived:
 		case <-time.After(unavailableTimeout):
-			if waiting && !o.swarm.isFetching(o.grant.content) {
+			if waiting && !c.swarm.isFetching(c.grant.content) {
 				return 0, ErrContentUnavailable
 			}
 		case <-ctx.Done():
@@ -216,16 +216,16 @@ func (o *uploadConn) nextAvailableChunk(ctx context.Context) (int, error) {
 // content.
 var ErrContentUnavailable = errors.New("the source will not have all of it")
 
-func (o *uploadConn) frameKeyFor(i int) frameKey {
-	return frameKey{content: o.grant.content, key: o.grant.key, index: i}
+func (c *uploadConn) frameKeyFor(i int) frameKey {
+	return frameKey{content: c.grant.content, key: c.grant.key, index: i}
 }
 
 // encodeLoop builds a frame for each requested chunk and sends the frame to ready. A nil frame
 // signals ErrContentUnavailable.
-func (o *uploadConn) encodeLoop(ctx context.Context, ready chan<- *frame) error {
-	enc := &frameEncoder{upload: o}
+func (c *uploadConn) encodeLoop(ctx context.Context, ready chan<- *frame) error {
+	enc := &frameEncoder{upload: c}
 	for {
-		i, err := o.nextAvailableChunk(ctx)
+		i, err := c.nextAvailableChunk(ctx)
 		if errors.Is(err, ErrContentUnavailable) {
 			select {
 			case ready <- nil:
@@ -240,11 +240,11 @@ func (o *uploadConn) encodeLoop(ctx context.Context, ready chan<- *frame) error 
 			err = enc.sendManifest(ctx, ready)
 		} else {
 			var f *frame
-			if f, err = o.swarm.cache.getOrEncode(ctx, o.frameKeyFor(i), o.base.digestOrZero(), func() (*frame, error) { return enc.buildChunkFrame(i) }); err == nil {
+			if f, err = c.swarm.cache.getOrEncode(ctx, c.frameKeyFor(i), c.base.digestOrZero(), func() (*frame, error) { return enc.buildChunkFrame(i) }); err == nil {
 				err = enqueueFrame(ctx, ready, f)
 			}
 		}
-		if err = o.requeueIfMissing(i, err); err != nil {
+		if err = c.requeueIfMissing(i, err); err != nil {
 			return err
 		}
 	}
@@ -252,16 +252,16 @@ func (o *uploadConn) encodeLoop(ctx context.Context, ready chan<- *frame) error 
 
 // requeueIfMissing handles the error from sending chunk i. A corrupt or missing chunk is queued
 // again, because the node may fetch a good copy. Any other error is returned.
-func (o *uploadConn) requeueIfMissing(i int, err error) error {
+func (c *uploadConn) requeueIfMissing(i int, err error) error {
 	switch {
 	case errors.Is(err, chunk.ErrCorrupt):
-		if o.swarm.OnCorrupt != nil {
-			o.swarm.OnCorrupt(o.grant.content, err)
+		if c.swarm.OnCorrupt != nil {
+			c.swarm.OnCorrupt(c.grant.content, err)
 		}
 	case !errors.Is(err, chunk.ErrNotFound):
 		return err
 	}
-	return o.queueChunks(i, 1)
+	return c.queueChunks(i, 1)
 }
 
 func enqueueFrame(ctx context.Context, ready chan<- *frame, f *frame) error {
@@ -275,7 +275,7 @@ func enqueueFrame(ctx context.Context, ready chan<- *frame, f *frame) error {
 }
 
 // sendLoop writes the frames from ready, and sends keepalives while there are no frames.
-func (o *uploadConn) sendLoop(ctx context.Context, ready <-chan *frame) error {
+func (c *uploadConn) sendLoop(ctx context.Context, ready <-chan *frame) error {
 	idle := time.NewTicker(keepaliveInterval)
 	defer idle.Stop()
 	quiet := true
@@ -283,14 +283,14 @@ func (o *uploadConn) sendLoop(ctx context.Context, ready <-chan *frame) error {
 		select {
 		case f := <-ready:
 			if quiet = false; f == nil {
-				return errors.Join(ErrContentUnavailable, o.sendControlFrame(kindUnavailable))
+				return errors.Join(ErrContentUnavailable, c.sendControlFrame(kindUnavailable))
 			}
-			if err := o.writeFrameBatch(ctx, f, ready); err != nil {
+			if err := c.writeFrameBatch(ctx, f, ready); err != nil {
 				return err
 			}
 		case <-idle.C:
 			if quiet {
-				if err := o.sendControlFrame(kindKeepalive); err != nil {
+				if err := c.sendControlFrame(kindKeepalive); err != nil {
 					return err
 				}
 			}
@@ -302,31 +302,31 @@ func (o *uploadConn) sendLoop(ctx context.Context, ready <-chan *frame) error {
 }
 
 // sendControlFrame sends a frame that has no payload.
-func (o *uploadConn) sendControlFrame(k frameKind) error {
+func (c *uploadConn) sendControlFrame(k frameKind) error {
 	var b [headerBytes]byte
 	(&frameHeader{kind: k}).marshalTo(b[:])
-	_ = o.conn.SetWriteDeadline(time.Now().Add(frameTimeout))
-	_, err := o.conn.Write(b[:])
+	_ = c.conn.SetWriteDeadline(time.Now().Add(frameTimeout))
+	_, err := c.conn.Write(b[:])
 	return err
 }
 
 // waitForBandwidth blocks until the background throttle and the peer's rate limit allow sending the
 // given number of bytes. Keepalives are sent during the wait.
-func (o *uploadConn) waitForBandwidth(ctx context.Context, bytes int) error {
-	if !o.background {
-		o.swarm.throttle.recordForegroundBytes(bytes)
+func (c *uploadConn) waitForBandwidth(ctx context.Context, bytes int) error {
+	if !c.background {
+		c.swarm.throttle.recordForegroundBytes(bytes)
 	}
-	passed := !o.background
+	passed := !c.background
 	for lastKeepalive := time.Now(); ; {
-		passed = passed || o.swarm.throttle.allow(bytes)
-		if passed && (o.limiter == nil || o.limiter.AllowN(time.Now(), min(bytes, maxFrameBytes))) {
+		passed = passed || c.swarm.throttle.allow(bytes)
+		if passed && (c.limiter == nil || c.limiter.AllowN(time.Now(), min(bytes, maxFrameBytes))) {
 			return nil
 		}
 		if ctxtime.Sleep(ctx, throttlePollInterval) != nil {
 			return ctx.Err()
 		}
 		if time.Since(lastKeepalive) > keepaliveInterval {
-			if err := o.sendControlFrame(kindKeepalive); err != nil {
+			if err := c.sendControlFrame(kindKeepalive); err != nil {
 				return err
 			}
 			lastKeepalive = time.Now()
@@ -336,7 +336,7 @@ func (o *uploadConn) waitForBandwidth(ctx context.Context, bytes int) error {
 
 // writeFrameBatch sends f in a single write, together with further queued frames up to about
 // writeBatchBytes.
-func (o *uploadConn) writeFrameBatch(ctx context.Context, f *frame, ready <-chan *frame) error {
+func (c *uploadConn) writeFrameBatch(ctx context.Context, f *frame, ready <-chan *frame) error {
 	frames := []*frame{f}
 	defer func() {
 		for _, f := range frames {
@@ -356,16 +356,16 @@ gather:
 			break gather
 		}
 	}
-	if err := o.waitForBandwidth(ctx, bytes); err != nil {
+	if err := c.waitForBandwidth(ctx, bytes); err != nil {
 		return err
 	}
-	if err := o.conn.SetWriteDeadline(time.Now().Add(frameTimeout)); err != nil {
+	if err := c.conn.SetWriteDeadline(time.Now().Add(frameTimeout)); err != nil {
 		return err
 	}
-	if _, err := o.conn.WriteBuffers(&out); err != nil {
+	if _, err := c.conn.WriteBuffers(&out); err != nil {
 		return err
 	}
-	return o.recordSentFrames(frames, bytes)
+	return c.recordSentFrames(frames, bytes)
 }
 
 // uploadStats holds the statistics of an uploadConn.
@@ -381,25 +381,25 @@ type uploadStats struct {
 // recordSentFrames updates the statistics and passes the connection's goodput to the codec
 // selector. If the explanation of the codec choice has changed, the new explanation is sent to the
 // receiver, at most once per explanationInterval.
-func (o *uploadConn) recordSentFrames(frames []*frame, bytes int) error {
+func (c *uploadConn) recordSentFrames(frames []*frame, bytes int) error {
 	now := time.Now()
-	o.stats.mu.Lock()
-	o.stats.wireBytes += int64(bytes)
+	c.stats.mu.Lock()
+	c.stats.wireBytes += int64(bytes)
 	for _, f := range frames {
-		o.stats.decodedBytes += int64(f.size)
-		o.stats.meter.add(f.size)
+		c.stats.decodedBytes += int64(f.size)
+		c.stats.meter.add(f.size)
 	}
-	_, updated := o.stats.meter.updateRate(now)
+	_, updated := c.stats.meter.updateRate(now)
 	note := ""
-	if updated && now.Sub(o.stats.explainedAt) >= explanationInterval {
-		if _, reason := o.selector.explainSelection(); reason != o.stats.lastExplanation {
-			note, o.stats.lastExplanation, o.stats.explainedAt = reason, reason, now
+	if updated && now.Sub(c.stats.explainedAt) >= explanationInterval {
+		if _, reason := c.selector.explainSelection(); reason != c.stats.lastExplanation {
+			note, c.stats.lastExplanation, c.stats.explainedAt = reason, reason, now
 		}
 	}
-	o.stats.mu.Unlock()
+	c.stats.mu.Unlock()
 	if updated {
-		if goodput := transport.TCPDeliveryRate(o.conn.Conn); goodput > 0 {
-			o.selector.observeGoodput(goodput)
+		if goodput := transport.TCPDeliveryRate(c.conn.Conn); goodput > 0 {
+			c.selector.observeGoodput(goodput)
 		}
 	}
 	if note == "" {
@@ -407,8 +407,8 @@ func (o *uploadConn) recordSentFrames(frames []*frame, bytes int) error {
 	}
 	text := note[:min(len(note), maxExplanationBytes)]
 	buf := append(getBuffer(headerBytes + len(text) + tagBytes)[:headerBytes], text...)
-	buf = o.grant.sealer.seal(buf, frameHeader{kind: kindCodecExplanation, size: len(text)}, chunk.Digest{})
-	_, err := o.conn.Write(buf)
+	buf = c.grant.sealer.seal(buf, frameHeader{kind: kindCodecExplanation, size: len(text)}, chunk.Digest{})
+	_, err := c.conn.Write(buf)
 	putBuffer(buf)
 	return err
 }

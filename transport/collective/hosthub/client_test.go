@@ -51,7 +51,7 @@ func newClient(ctx context.Context, c config, runsHub bool) (*Client, error) {
 }
 
 // connect reaches the hub, which may not be there yet, and waits until all ranks are.
-func (m *Client) connect(ctx context.Context, c config) error {
+func (cl *Client) connect(ctx context.Context, c config) error {
 	name, err := socketName(c.Group.Key, c.Node)
 	if err != nil {
 		return err
@@ -63,7 +63,7 @@ func (m *Client) connect(ctx context.Context, c config) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	for {
-		m.conn, err = net.DialUnix("unixpacket", nil, &net.UnixAddr{Name: name, Net: "unixpacket"})
+		cl.conn, err = net.DialUnix("unixpacket", nil, &net.UnixAddr{Name: name, Net: "unixpacket"})
 		if err == nil {
 			break
 		}
@@ -75,22 +75,22 @@ func (m *Client) connect(ctx context.Context, c config) error {
 		case <-retry.C:
 		}
 	}
-	if err := clientHandshake(m.conn, c.Group.Key, uint32(m.rank)); err != nil {
+	if err := clientHandshake(cl.conn, c.Group.Key, uint32(cl.rank)); err != nil {
 		return err
 	}
-	body, err := m.awaitReply(ctx, statusReady)
+	body, err := cl.awaitReply(ctx, statusReady)
 	if err != nil {
 		return err
 	}
-	return json.Unmarshal(body, &m.Ready)
+	return json.Unmarshal(body, &cl.Ready)
 }
 
 // awaitReply reads the next packet of the hub.
-func (m *Client) awaitReply(ctx context.Context, want replyStatus) ([]byte, error) {
-	stop := context.AfterFunc(ctx, func() { m.conn.SetReadDeadline(time.Unix(1, 0)) })
+func (cl *Client) awaitReply(ctx context.Context, want replyStatus) ([]byte, error) {
+	stop := context.AfterFunc(ctx, func() { cl.conn.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
 	b := make([]byte, maxReplyBytes)
-	n, err := m.conn.Read(b)
+	n, err := cl.conn.Read(b)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return nil, context.Cause(ctx)
@@ -118,10 +118,10 @@ type AbortError struct {
 }
 
 // Error gives the hub's words.
-func (f *AbortError) Error() string { return f.Text }
+func (e *AbortError) Error() string { return e.Text }
 
 // AllocateVector gives n elements, all 0, in memory that the hub shares.
-func (m *Client) AllocateVector(n int) ([]float32, error) {
+func (cl *Client) AllocateVector(n int) ([]float32, error) {
 	if n < 1 || n > collective.ElementsMax {
 		return nil, fmt.Errorf("a vector of %d elements, want 1 to %d", n, uint64(collective.ElementsMax))
 	}
@@ -133,13 +133,13 @@ func (m *Client) AllocateVector(n int) ([]float32, error) {
 		unix.Close(fd)
 		return nil, fmt.Errorf("make %d bytes of shared memory: %w", 4*n, err)
 	}
-	id := uint32(len(m.segments) + 1)
-	_, _, sent := m.conn.WriteMsgUnix(request{Kind: kindMap, Segment: id, Count: uint64(4 * n)}.encode(), unix.UnixRights(fd), nil)
+	id := uint32(len(cl.segments) + 1)
+	_, _, sent := cl.conn.WriteMsgUnix(request{Kind: kindMap, Segment: id, Count: uint64(4 * n)}.encode(), unix.UnixRights(fd), nil)
 	s, err := mapSegment(fd, uint64(4*n))
 	if err := errors.Join(sent, err); err != nil {
 		return nil, fmt.Errorf("share %d bytes with the hub: %w", 4*n, err)
 	}
-	m.segments = append(m.segments, s)
+	cl.segments = append(cl.segments, s)
 	return s.floatsAt(0, uint64(n))
 }
 
@@ -166,9 +166,9 @@ func createUnlinkedShmFile() (int, error) {
 }
 
 // locateVector finds the segment in which v lies.
-func (m *Client) locateVector(v []float32) (segment uint32, offset uint64, err error) {
+func (cl *Client) locateVector(v []float32) (segment uint32, offset uint64, err error) {
 	at := uintptr(unsafe.Pointer(unsafe.SliceData(v)))
-	for i, s := range m.segments {
+	for i, s := range cl.segments {
 		from := uintptr(unsafe.Pointer(unsafe.SliceData(s.bytes)))
 		if at >= from && at+uintptr(4*len(v)) <= from+uintptr(len(s.bytes)) {
 			return uint32(i + 1), uint64(at - from), nil
@@ -178,76 +178,76 @@ func (m *Client) locateVector(v []float32) (segment uint32, offset uint64, err e
 }
 
 // requestCollective asks for a collective and waits for its end.
-func (m *Client) requestCollective(ctx context.Context, r request, v, residual []float32) (err error) {
-	if m.err != nil {
-		return m.err
+func (cl *Client) requestCollective(ctx context.Context, r request, v, residual []float32) (err error) {
+	if cl.err != nil {
+		return cl.err
 	}
 	r.Kind, r.Count = kindCollective, uint64(len(v))
 	if len(v) > 0 {
-		if r.Segment, r.Offset, err = m.locateVector(v); err != nil {
+		if r.Segment, r.Offset, err = cl.locateVector(v); err != nil {
 			return fmt.Errorf("%s: %w", r.Operation, err)
 		}
 	}
 	if residual != nil {
-		if r.ResidualSegment, r.ResidualOffset, err = m.locateVector(residual); err != nil || len(residual) != len(v) {
+		if r.ResidualSegment, r.ResidualOffset, err = cl.locateVector(residual); err != nil || len(residual) != len(v) {
 			return fmt.Errorf("%s: the residual must be as long as the vector and lie in memory that Floats gave", r.Operation)
 		}
 	}
-	if _, err = m.conn.Write(r.encode()); err == nil {
-		_, err = m.awaitReply(ctx, statusDone)
-	} else if _, cause := m.awaitReply(ctx, statusDone); cause != nil {
+	if _, err = cl.conn.Write(r.encode()); err == nil {
+		_, err = cl.awaitReply(ctx, statusDone)
+	} else if _, cause := cl.awaitReply(ctx, statusDone); cause != nil {
 		err = cause // why the hub has gone
 	}
-	m.err = err
+	cl.err = err
 	return err
 }
 
 // AllReduce replaces v, on every rank, by the sum of all ranks' v. Between hosts it travels by
 // the codec; the residual is as for collective.Group.AllReduceCoded.
-func (m *Client) AllReduce(ctx context.Context, v []float32, codec gradient.Codec, residual []float32) error {
-	return m.requestCollective(ctx, request{Operation: opAllReduce, Codec: uint8(codec), Scale: 1}, v, residual)
+func (cl *Client) AllReduce(ctx context.Context, v []float32, codec gradient.Codec, residual []float32) error {
+	return cl.requestCollective(ctx, request{Operation: opAllReduce, Codec: uint8(codec), Scale: 1}, v, residual)
 }
 
 // ReduceScatter divides v into equal parts, one a rank, and replaces the rank's own by the sum
 // of all ranks'. What the others hold then is of no use.
-func (m *Client) ReduceScatter(ctx context.Context, v []float32) error {
-	return m.requestCollective(ctx, request{Operation: opReduceScatter, Scale: 1}, v, nil)
+func (cl *Client) ReduceScatter(ctx context.Context, v []float32) error {
+	return cl.requestCollective(ctx, request{Operation: opReduceScatter, Scale: 1}, v, nil)
 }
 
 // AllGather divides v into equal parts, one a rank, and gives every rank's own to all.
-func (m *Client) AllGather(ctx context.Context, v []float32) error {
-	return m.requestCollective(ctx, request{Operation: opAllGather}, v, nil)
+func (cl *Client) AllGather(ctx context.Context, v []float32) error {
+	return cl.requestCollective(ctx, request{Operation: opAllGather}, v, nil)
 }
 
 // Broadcast replaces v by the root's.
-func (m *Client) Broadcast(ctx context.Context, root int, v []float32) error {
-	return m.requestCollective(ctx, request{Operation: opBroadcast, Root: uint32(root)}, v, nil)
+func (cl *Client) Broadcast(ctx context.Context, root int, v []float32) error {
+	return cl.requestCollective(ctx, request{Operation: opBroadcast, Root: uint32(root)}, v, nil)
 }
 
 // Barrier returns once every rank has called it.
-func (m *Client) Barrier(ctx context.Context) error {
-	return m.requestCollective(ctx, request{Operation: opBarrier}, nil, nil)
+func (cl *Client) Barrier(ctx context.Context) error {
+	return cl.requestCollective(ctx, request{Operation: opBarrier}, nil, nil)
 }
 
 // leaveTimeout is how long a rank waits for the others to leave too.
 const leaveTimeout = time.Second
 
 // Close leaves the hub; vectors from Floats must not be used any more.
-func (m *Client) Close() error {
-	if m.conn != nil {
-		if m.err == nil {
-			m.conn.Write(request{Kind: kindLeave}.encode())
-			m.conn.SetReadDeadline(time.Now().Add(leaveTimeout))
-			m.conn.Read(make([]byte, maxReplyBytes))
+func (cl *Client) Close() error {
+	if cl.conn != nil {
+		if cl.err == nil {
+			cl.conn.Write(request{Kind: kindLeave}.encode())
+			cl.conn.SetReadDeadline(time.Now().Add(leaveTimeout))
+			cl.conn.Read(make([]byte, maxReplyBytes))
 		}
-		m.conn.Close()
+		cl.conn.Close()
 	}
-	for _, s := range m.segments {
+	for _, s := range cl.segments {
 		s.close()
 	}
-	m.segments = nil
-	if m.hubDone != nil && m.conn != nil {
-		<-m.hubDone
+	cl.segments = nil
+	if cl.hubDone != nil && cl.conn != nil {
+		<-cl.hubDone
 	}
 	return nil
 }

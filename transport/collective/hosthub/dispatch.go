@@ -114,25 +114,25 @@ func (h *hub) handleEvent(e rankEvent) error {
 
 // processUnmapRequests handles the kindUnmap requests at the head of the rank's queue. It must not
 // be called during a collective.
-func (m *rankConn) processUnmapRequests() {
-	for len(m.pending) > 0 && m.pending[0].Kind == kindUnmap {
-		id := m.pending[0].Segment
-		if s := m.segments[id]; s != nil {
+func (c *rankConn) processUnmapRequests() {
+	for len(c.pending) > 0 && c.pending[0].Kind == kindUnmap {
+		id := c.pending[0].Segment
+		if s := c.segments[id]; s != nil {
 			s.close()
-			delete(m.segments, id)
+			delete(c.segments, id)
 		}
-		m.pending = m.pending[1:]
-		<-m.pendingSlots
+		c.pending = c.pending[1:]
+		<-c.pendingSlots
 	}
 }
 
 // currentVector returns the shared memory that the rank's current request refers to.
-func (m *rankConn) currentVector() ([]float32, error) {
-	r := m.current
+func (c *rankConn) currentVector() ([]float32, error) {
+	r := c.current
 	if r.Operation == opBarrier || r.Count == 0 {
 		return nil, nil
 	}
-	s := m.segments[r.Segment]
+	s := c.segments[r.Segment]
 	if s == nil {
 		return nil, fmt.Errorf("shared memory %d is not there", r.Segment)
 	}

@@ -37,54 +37,54 @@ func forEachRangeParallel(n int, f func(from, to int)) {
 }
 
 // allReduceInPlace replaces every rank's vector with the scaled sum, added in rank order.
-func (s localVectors) allReduceInPlace() {
-	forEachRangeParallel(len(s.parts[0]), func(from, to int) {
+func (v localVectors) allReduceInPlace() {
+	forEachRangeParallel(len(v.parts[0]), func(from, to int) {
 		for ; from < to; from += stripeElements {
-			s.addOtherRanks(s.parts[0][from:min(from+stripeElements, to)], from)
-			s.Done(from, min(stripeElements, to-from))
+			v.addOtherRanks(v.parts[0][from:min(from+stripeElements, to)], from)
+			v.Done(from, min(stripeElements, to-from))
 		}
 	})
 }
 
 // addOtherRanks adds the elements of all other ranks, starting at index from, to total. total must
 // already hold the first rank's elements.
-func (s localVectors) addOtherRanks(total []float32, from int) {
-	for _, part := range s.parts[1:] {
+func (v localVectors) addOtherRanks(total []float32, from int) {
+	for _, part := range v.parts[1:] {
 		gradient.Add(total, part[from:from+len(total)])
 	}
 }
 
 // Load returns the sum of the local ranks' elements.
-func (s localVectors) Load(scratch []float32, from int) []float32 {
-	if len(s.parts) == 1 {
-		return s.parts[0][from : from+len(scratch)]
+func (v localVectors) Load(scratch []float32, from int) []float32 {
+	if len(v.parts) == 1 {
+		return v.parts[0][from : from+len(scratch)]
 	}
 	for at := 0; at < len(scratch); at += stripeElements {
 		total := scratch[at:min(at+stripeElements, len(scratch))]
-		copy(total, s.parts[0][from+at:])
-		s.addOtherRanks(total, from+at)
+		copy(total, v.parts[0][from+at:])
+		v.addOtherRanks(total, from+at)
 	}
 	return scratch
 }
 
 // Target returns the first rank's elements. Done copies the result to the other ranks.
-func (s localVectors) Target(from, n int) []float32 { return s.parts[0][from : from+n] }
+func (v localVectors) Target(from, n int) []float32 { return v.parts[0][from : from+n] }
 
 // Done scales the result in the first rank's vector and copies the result to the other ranks.
-func (s localVectors) Done(from, n int) {
-	first := s.parts[0][from : from+n]
-	gradient.Scale(first, s.scale)
-	for _, part := range s.parts[1:] {
+func (v localVectors) Done(from, n int) {
+	first := v.parts[0][from : from+n]
+	gradient.Scale(first, v.scale)
+	for _, part := range v.parts[1:] {
 		copy(part[from:], first)
 	}
 }
 
 // broadcastFrom copies the vector with index root to all other local ranks.
-func (s localVectors) broadcastFrom(root int) {
-	forEachRangeParallel(len(s.parts[root]), func(from, to int) {
-		for i, part := range s.parts {
+func (v localVectors) broadcastFrom(root int) {
+	forEachRangeParallel(len(v.parts[root]), func(from, to int) {
+		for i, part := range v.parts {
 			if i != root {
-				copy(part[from:to], s.parts[root][from:to])
+				copy(part[from:to], v.parts[root][from:to])
 			}
 		}
 	})

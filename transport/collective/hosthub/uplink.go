@@ -15,11 +15,11 @@ type uplinkStats struct {
 }
 
 // measure measures the goodput to the other hosts and chooses the codec for codecAuto.
-func (l *uplinkStats) measure(ctx context.Context, g *collective.Group) (err error) {
-	if l.goodput, err = g.Goodput(ctx); err != nil {
+func (s *uplinkStats) measure(ctx context.Context, g *collective.Group) (err error) {
+	if s.goodput, err = g.Goodput(ctx); err != nil {
 		return err
 	}
-	l.codec = collective.ChooseCodec(l.goodput)
+	s.codec = collective.ChooseCodec(s.goodput)
 	return nil
 }
 
@@ -31,8 +31,8 @@ type readyMessage struct {
 	First int     `json:"first"` // the rank that provides the host's residuals
 }
 
-func (l *uplinkStats) readyMessage(h *hub) readyMessage {
-	r := readyMessage{Hosts: 1, Auto: l.codec.String(), First: h.ranks[0].rank, Mbit: math.Round(l.goodput * 8e-6)}
+func (s *uplinkStats) readyMessage(h *hub) readyMessage {
+	r := readyMessage{Hosts: 1, Auto: s.codec.String(), First: h.ranks[0].rank, Mbit: math.Round(s.goodput * 8e-6)}
 	if h.group != nil {
 		r.Hosts = len(h.group.Members())
 	}
