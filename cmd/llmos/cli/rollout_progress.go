@@ -16,6 +16,9 @@ import (
 // revision that has never had a ready replica.
 const maxReplicaCrashes = 3
 
+// replicaStartingStatus is the status of a replica that is running but is not ready yet.
+const replicaStartingStatus = "is starting"
+
 // rolloutStatusFormatter is the statusFormatter for the rollout of a service revision. Its methods
 // do not print or read the clock.
 type rolloutStatusFormatter struct {
@@ -89,7 +92,7 @@ func (f *rolloutStatusFormatter) observeReplica(r *pb.ReplicaView, now time.Time
 		f.anyReady = true
 		return "is ready"
 	case r.State == pb.JobState_JOB_STATE_RUNNING:
-		return "starts"
+		return replicaStartingStatus
 	}
 	return ""
 }
@@ -104,7 +107,7 @@ func (f *rolloutStatusFormatter) recordCrashedReplicas(v *pb.JobView) {
 	for id, word := range f.reportedByReplica {
 		if !present[id] {
 			delete(f.reportedByReplica, id)
-			if word == "starts" && !f.anyReady {
+			if word == replicaStartingStatus && !f.anyReady {
 				f.crashed = append(f.crashed, id)
 			}
 		}
@@ -130,13 +133,13 @@ func (f *rolloutStatusFormatter) evaluateOutcome(v *pb.JobView) {
 	case client.Finished(job.GetState()) || job.GetState() == pb.JobState_JOB_STATE_STOPPING:
 		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s was stopped before it was ready", job.GetId())
 	case status.GetFailedRevision() == f.revision && f.revision > 0:
-		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "revision %d of %s was taken back: %s", f.revision, job.GetId(), cmp.Or(sanitizeLine(status.GetReason()), "it did not do well")).
-			Hint("the revision before answers; llmos why -v %s tells more", job.GetId())
+		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "revision %d of %s was rolled back: %s", f.revision, job.GetId(), cmp.Or(sanitizeLine(status.GetReason()), "the rollout failed")).
+			Hint("the previous revision is serving requests; for details, run: llmos why -v %s", job.GetId())
 	case status.GetRevision() > f.revision:
 		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "revision %d of %s was replaced by revision %d before it was ready", f.revision, job.GetId(), status.GetRevision())
 	case len(f.crashed) >= maxReplicaCrashes && status.GetPrevious() == nil: // with a previous revision, wait for the rollback
-		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s of %s ended before they were ready; llmos goes on trying", humanize.Plural(len(f.crashed), "replica"), job.GetId()).
-			Hint("llmos logs %s shows why", f.crashed[len(f.crashed)-1])
+		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s of %s exited before becoming ready; llmos keeps retrying", humanize.Plural(len(f.crashed), "replica"), job.GetId()).
+			Hint("to see the cause, run: llmos logs %s", f.crashed[len(f.crashed)-1])
 	default:
 		f.done = ready >= wanted && status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_DONE
 	}
@@ -159,7 +162,7 @@ func (f *rolloutStatusFormatter) delayedMessages(now time.Time) (messages []stri
 	for _, r := range f.last.Replicas {
 		if w, isPending := f.pendingByReplica[r.JobId]; isPending && w.reason != "" && now.Sub(w.at) >= pendingReasonDelay && f.reportedByReplica[r.JobId] != w.reason {
 			f.reportedByReplica[r.JobId] = w.reason
-			messages = append(messages, r.JobId+" waits: "+w.reason)
+			messages = append(messages, r.JobId+" is pending: "+w.reason)
 		}
 	}
 	return messages
@@ -175,11 +178,11 @@ func (f *rolloutStatusFormatter) statusLine(now time.Time, width int) string {
 	spin := string(spinnerFrames[int(now.Sub(f.startTime)/spinnerInterval)%len(spinnerFrames)])
 	text := fmt.Sprintf("%s %s %s  %d of %s ready", spin, f.last.GetJob().GetId(), formatDuration(now.Sub(f.startTime)), ready, humanize.Plural(int(wanted), "replica"))
 	if f.last.GetJob().GetServing().GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY {
-		text += ", tried on a few first"
+		text += ", canary phase"
 	}
 	for _, r := range f.last.Replicas {
 		if w, isPending := f.pendingByReplica[r.JobId]; isPending && w.reason != "" {
-			text += "; " + r.JobId + " waits: " + w.reason
+			text += "; " + r.JobId + " is pending: " + w.reason
 			break
 		}
 	}
@@ -192,20 +195,20 @@ func formatServiceUsage(t colorizer, spec *pb.JobSpec, s serviceEndpoints) strin
 	replicas := formatReplicaRange(spec.GetService())
 	state := t.colorize(colorGreen, "is ready")
 	if !s.ready {
-		state = t.colorize(colorYellow, "starts")
+		state = t.colorize(colorYellow, "is starting")
 	}
 	fmt.Fprintf(&b, "%s %s: revision %d, %s\n", t.colorize(styleBold, s.JobID), state, s.Revision, replicas)
 	line := func(name, text string) {
 		fmt.Fprintf(&b, "  %s %s\n", t.colorize(styleFaint, fmt.Sprintf("%-8s", name)), text)
 	}
 	if s.URL == "" {
-		line("gateway", "none is known; llmos gateway starts one")
+		line("gateway", "none found; to start a gateway, run: llmos gateway")
 		return strings.TrimSuffix(b.String(), "\n")
 	}
 	key := ""
-	if !isLoopbackURL(s.URL) {
+	if !s.keyOptional {
 		key = ` -H "Authorization: Bearer $LLMOS_API_KEY"`
-		line("key", "llmos key create makes one")
+		line("key", "export LLMOS_API_KEY=$(llmos key create --quiet --queue "+cmp.Or(spec.GetQueue(), defaultQueueName)+")")
 	}
 	if !isOpenAICompatible(spec.GetService()) {
 		line("url", s.URL)

@@ -66,7 +66,7 @@ func (a *app) serveCommand() *cobra.Command {
 			"  llmos serve --name files -- sh -c 'exec python3 -m http.server $LLMOS_PORT_HTTP'",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.ArgsLenAtDash() < 0 && len(args) > 1 {
-				return invalidInputf("llmos serve takes one job file, and %d arguments are given", len(args)).Hint("a command goes behind --")
+				return invalidInputf("llmos serve takes one job file, but got %d arguments", len(args)).Hint("to serve a command, put the command after --")
 			}
 			return a.validateRunArgs(cmd, args)
 		},
@@ -105,7 +105,7 @@ func (a *app) runServe(cmd *cobra.Command, o *serveFlags, args []string) error {
 	}
 	spec := b.specs[0]
 	if spec.Kind != pb.JobKind_JOB_KIND_SERVICE {
-		return invalidInputf("%s describes a batch job, not a service", args[0]).Hint("write kind: service into it; llmos run submits batch jobs")
+		return invalidInputf("%s describes a batch job, not a service", args[0]).Hint("add kind: service to the file, or submit the batch job with: llmos run FILE")
 	}
 	shown := proto.CloneOf(spec)
 	if !cmd.Flags().Changed("replicas") {
@@ -135,7 +135,7 @@ func (a *app) deployServiceRevision(ctx context.Context, s *session, o *serveFla
 		return b.addErrorLocation(err, 0)
 	}
 	if gap != nil && resp.Revision > gap.Revision {
-		_, err = s.StopJob(ctx, &pb.StopJobRequest{JobId: gap.Replica, Reason: "it makes room for the next revision"})
+		_, err = s.StopJob(ctx, &pb.StopJobRequest{JobId: gap.Replica, Reason: "stopped to free capacity for the new revision"})
 	}
 	if err == nil && !o.noWait {
 		err = a.waitForServiceReady(ctx, s, shown, resp)
@@ -169,7 +169,7 @@ func (a *app) submitService(ctx context.Context, s *session, o *serveFlags, spec
 	}
 	f := fault.From(err)
 	if k := f.Fault.Kind; k == pb.ErrorKind_ERROR_KIND_UNKNOWN || k == pb.ErrorKind_ERROR_KIND_TIMEOUT {
-		f.Hint("the service may have been submitted; the same command again changes nothing then")
+		f.Hint("the service may have been deployed; you can safely run the same command again")
 	}
 	return nil, s.diagnoseError(f)
 }
@@ -198,10 +198,10 @@ func (a *app) waitForServiceReady(ctx context.Context, s *session, shown *pb.Job
 	case errors.Is(err, errServiceReady):
 		return nil
 	case ctx.Err() != nil:
-		a.eprintf("detached; %s goes on without you\n  llmos why %s   # how it stands\n  llmos stop %s  # end it\n", resp.JobId, resp.JobId, resp.JobId)
+		a.eprintf("detached; the deployment of %s continues\n  llmos why %s   # show the status\n  llmos stop %s  # stop the service\n", resp.JobId, resp.JobId, resp.JobId)
 		return exitStatus(exitInterrupted)
 	case err == nil: // the watch ended because the service finished
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s was stopped before it was ready", resp.JobId).Hint("llmos why %s tells more", resp.JobId)
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s was stopped before it was ready", resp.JobId).Hint("for details, run: llmos why %s", resp.JobId)
 	}
 	return s.diagnoseError(err)
 }
@@ -213,7 +213,9 @@ type serviceEndpoints struct {
 	BaseURL  string   `json:"base_url"` // for OpenAI clients; empty if no gateway is known
 	URL      string   `json:"url"`      // for plain HTTP clients
 	Models   []string `json:"models"`
-	ready    bool
+
+	ready       bool
+	keyOptional bool // the gateway accepts requests from this machine without an API key
 }
 
 // showServiceEndpoints prints the URLs at which clients reach the service.
@@ -226,6 +228,9 @@ func (a *app) showServiceEndpoints(ctx context.Context, s *session, o *serveFlag
 	}
 	if gatewayURL := firstGatewayURL(ctx, s); gatewayURL != "" {
 		out.BaseURL, out.URL = gatewayURL+"/v1", gatewayURL+"/services/"+spec.Name+"/"
+		// Only the gateway of `llmos dev` exempts local clients. Other gateways require an API key
+		// even on a loopback address.
+		out.keyOptional = s.clientConfig.Dev && isLoopbackURL(gatewayURL)
 	}
 	if o.output.json {
 		return json.NewEncoder(a.out).Encode(out)
