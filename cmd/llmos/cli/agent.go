@@ -89,7 +89,7 @@ func (a *app) agentCommand() *cobra.Command {
 				return a.checkHost(cmd.Context(), cfg, o.format.json)
 			}
 			if cmd.Flags().Changed("output") {
-				return invalidInputf("-o says how --check answers, and the agent is not told to check").Hint("llmos agent --check -o json")
+				return invalidInputf("--output cannot be used without --check").Hint("to print the host check as JSON, run: llmos agent --check -o json")
 			}
 			if os.Getenv("GOGC") == "" {
 				daemonutil.SetGCPercent(agentGCPercent)
@@ -214,7 +214,7 @@ func (a *app) agentConfig(ctx context.Context, o *agentFlags) (agent.Config, err
 		}
 	}
 	if cfg.FastGossip = o.timing == "fast"; !cfg.FastGossip && o.timing != "lan" {
-		return cfg, invalidInputf("--timing %q is neither lan nor fast", o.timing)
+		return cfg, invalidInputf("invalid timing profile %q: must be lan or fast", o.timing).At("--timing", 0)
 	}
 	cfg.Listen, cfg.Advertise, cfg.Name, cfg.Join, cfg.Token = o.listen, o.advertise, o.name, o.join, o.token
 	cfg.OverrunPolicy, cfg.AllowMIG, cfg.TaskNetwork = o.memoryOverrun, o.allowMIG, o.taskNetwork

@@ -57,7 +57,7 @@ func (g *gatewayFlags) buildConfig(log *slog.Logger) (gateway.Config, error) {
 	var err error
 	if g.memory != "" {
 		if cfg.MaxBodyMemory, err = jobspec.ParseBytes(g.memory); err != nil {
-			return cfg, invalidInputf("--gateway-memory: %w", err)
+			return cfg, errorAtField(err, "--gateway-memory")
 		}
 	}
 	cfg.TLS, err = gateway.LoadTLSConfig("gateway", g.cert, g.key, log)
@@ -137,7 +137,7 @@ func (a *app) runGateway(ctx context.Context, c *connectionFlags, cfg gateway.Co
 		return err
 	}
 	d.log.Info("gateway started", "addr", d.Addr(), "servers", servers)
-	return daemonutil.RunWithSystemdNotify(ctx, a.getenv(daemonutil.NotifySocketEnvVar), d, func() { d.log.Info("requests are taken", "addr", d.Addr()) })
+	return daemonutil.RunWithSystemdNotify(ctx, a.getenv(daemonutil.NotifySocketEnvVar), d, func() { d.log.Info("gateway is accepting requests", "addr", d.Addr()) })
 }
 
 // Run serves requests until ctx is canceled. The route watch continues until the last request has
@@ -161,7 +161,7 @@ func (g *standaloneGateway) watchRoutes(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		g.log.Warn("no server gives the routes; the gateway goes on by the last ones", "err", err)
+		g.log.Warn("failed to get routes from the servers; using the last known routes", "err", err)
 		_ = ctxtime.Sleep(ctx, gatewayWatchRetryDelay)
 	}
 }
@@ -172,13 +172,13 @@ func (g *standaloneGateway) refreshCertAndServersLoop(ctx context.Context) {
 	for {
 		credentials.ProbeServerCA(ctx, g.creds, g.client.Servers())
 		if err := g.a.ensureValidCertificate(ctx, g.clientDir, g.creds, g.client.Servers()); err != nil {
-			g.log.Error("the gateway's certificate", "err", fault.From(err))
+			g.log.Error("gateway certificate check failed", "err", fault.From(err))
 		}
 		callCtx, cancel := context.WithTimeout(ctx, serverRefreshTimeout)
 		_, err := g.client.AskServers(callCtx)
 		cancel()
 		if err != nil && !errors.Is(err, context.Canceled) {
-			g.log.Debug("the servers were not asked who they are", "err", err)
+			g.log.Debug("failed to refresh the server list", "err", err)
 		}
 		if ctxtime.Sleep(ctx, gatewayRefreshInterval) != nil {
 			return

@@ -108,7 +108,7 @@ func (p *processFlags) resolveDataDir(a *app, what string) (string, error) {
 func (p *processFlags) newLogger(w io.Writer) (*slog.Logger, error) {
 	var level slog.Level
 	if err := level.UnmarshalText([]byte(p.logLevel)); err != nil {
-		return nil, invalidInputf("--log-level %q is none of debug, info, warn, error", p.logLevel)
+		return nil, invalidInputf("invalid log level %q: must be debug, info, warn or error", p.logLevel).At("--log-level", 0)
 	}
 	options := &slog.HandlerOptions{Level: level}
 	switch p.logFormat {
@@ -117,5 +117,5 @@ func (p *processFlags) newLogger(w io.Writer) (*slog.Logger, error) {
 	case "json":
 		return slog.New(slog.NewJSONHandler(w, options)), nil
 	}
-	return nil, invalidInputf("--log-format %q is neither text nor json", p.logFormat)
+	return nil, invalidInputf("invalid log format %q: must be text or json", p.logFormat).At("--log-format", 0)
 }

@@ -115,14 +115,14 @@ func (a *app) serverConfig(o *serverFlags) (server.Config, error) {
 	case "fast":
 		cfg.Timing = server.FastTiming()
 	default:
-		return cfg, invalidInputf("--timing %q is neither lan nor fast", o.timing)
+		return cfg, invalidInputf("invalid timing profile %q: must be lan or fast", o.timing).At("--timing", 0)
 	}
 	switch o.bulkEncryption {
 	case "aes", "":
 	case "none":
 		cfg.UnencryptedTransfers = true
 	default:
-		return cfg, invalidInputf("--bulk-seal %q is neither aes nor none", o.bulkEncryption)
+		return cfg, invalidInputf("invalid encryption mode %q: must be aes or none", o.bulkEncryption).At("--bulk-seal", 0)
 	}
 	if o.snapshotThreshold > 0 {
 		cfg.Timing.SnapshotThreshold = o.snapshotThreshold
@@ -155,9 +155,9 @@ func (a *app) runServer(ctx context.Context, cfg server.Config, whenReady func()
 		err = daemonutil.RunWithSystemdNotify(ctx, a.getenv(daemonutil.NotifySocketEnvVar), s, func() {
 			whenReady()
 			if cfg.Bootstrap && a.errTTY {
-				a.eprintf("the cluster is up at %s; in another shell:\n  llmos status\n  llmos token create --role agent   # for a host that runs tasks\n", s.Addr())
+				a.eprintf("the cluster is running at %s; in another terminal, try:\n  llmos status\n  llmos token create --role agent   # create a join token for a node\n", s.Addr())
 				if key, err := s.CurrentRecoveryKey(); err == nil {
-					a.eprintf("recovery key, for backups of this cluster; keep it elsewhere:\n  %s\n", key)
+					a.eprintf("recovery key, needed to restore backups of this cluster (store the key away from this host):\n  %s\n", key)
 				}
 			}
 		})

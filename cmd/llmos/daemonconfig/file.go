@@ -20,7 +20,7 @@ const MaxFileBytes = 16 << 10
 // it returns no entries, and the error includes the line number.
 func ParseFile(flags *pflag.FlagSet, file string, src []byte) (entries []Entry, err error) {
 	if len(src) > MaxFileBytes {
-		return nil, errorAtLine(file, 1, "the file is longer than %d bytes", MaxFileBytes).Hint("it has one line for each setting")
+		return nil, errorAtLine(file, 1, "the settings file is larger than the limit of %d bytes", MaxFileBytes).Hint("check that this is a settings file, with one line for each setting")
 	}
 	src, err = textfile.NormalizeYAML(src)
 	if err != nil {
@@ -33,7 +33,7 @@ func ParseFile(flags *pflag.FlagSet, file string, src []byte) (entries []Entry, 
 		return err
 	})
 	if parseErr != "" {
-		return nil, errorAtLine(file, max(line, 1), "the file is not YAML: %s", parseErr).Hint("write a setting as in name: gpu-1")
+		return nil, errorAtLine(file, max(line, 1), "the settings file is not valid YAML: %s", parseErr).Hint("write each setting as KEY: VALUE, such as name: gpu-1")
 	}
 	for _, doc := range tree.Docs {
 		if doc.Body == nil || doc.Body.Type() == ast.CommentType {
@@ -41,7 +41,7 @@ func ParseFile(flags *pflag.FlagSet, file string, src []byte) (entries []Entry, 
 		}
 		fields, ok := doc.Body.(*ast.MappingNode)
 		if !ok || entries != nil {
-			return nil, errorAtLine(file, yamlNodeLine(doc.Body), "the file is no list of settings").Hint("write a setting as in name: gpu-1")
+			return nil, errorAtLine(file, yamlNodeLine(doc.Body), "the settings file must be a single YAML mapping of settings").Hint("write each setting as KEY: VALUE, such as name: gpu-1")
 		}
 		for _, field := range fields.Values {
 			e, err := parseEntry(flags, file, field)
@@ -73,7 +73,7 @@ func parseEntry(flags *pflag.FlagSet, file string, field *ast.MappingValueNode) 
 		for _, item := range list.Values {
 			text, ok := yamlScalarText(item)
 			if !ok {
-				return e, errorAtLine(file, yamlNodeLine(item), "%s is a list of words, and this is none", e.Name)
+				return e, errorAtLine(file, yamlNodeLine(item), "each item in the list %s must be a string", e.Name)
 			}
 			e.Values = append(e.Values, text)
 		}
@@ -81,11 +81,11 @@ func parseEntry(flags *pflag.FlagSet, file string, field *ast.MappingValueNode) 
 	}
 	text, ok := yamlScalarText(field.Value)
 	if !ok {
-		fault := errorAtLine(file, e.Line, "%s has no value of one word or line", e.Name)
+		fault := errorAtLine(file, e.Line, "the setting %s has a missing or invalid value", e.Name)
 		if repeated {
-			return e, fault.Hint("write it as in %s: [one, another]", e.Name)
+			return e, fault.Hint("use a list, such as %s: [first, second]", e.Name)
 		}
-		return e, fault.Hint("write it as in %s: VALUE, or leave the line out", e.Name)
+		return e, fault.Hint("use the form %s: VALUE, or remove the line", e.Name)
 	}
 	e.Values = []string{text}
 	return e, nil
@@ -111,11 +111,11 @@ func unknownSettingError(flags *pflag.FlagSet, file string, e Entry) error {
 	for _, r := range ListEffective(flags) {
 		known = append(known, r.Name)
 	}
-	parseErr := errorAtLine(file, e.Line, "there is no setting %q", e.Name)
+	parseErr := errorAtLine(file, e.Line, "unknown setting %q", e.Name)
 	if near, _ := jobspec.SuggestField(strings.ReplaceAll(strings.TrimPrefix(e.Name, "--"), "_", "-"), known); near != "" {
 		return parseErr.Hint("did you mean %s?", near)
 	}
-	return parseErr.Hint("its settings are the flags that --help lists, without their dashes")
+	return parseErr.Hint("use the flag names that --help lists, without the leading dashes")
 }
 
 // MarshalFile formats entries as a settings file that starts with the given comment.

@@ -11,7 +11,7 @@ func ParsePortRange(text string) (low, high int, err error) {
 	low, errLow := strconv.Atoi(strings.TrimSpace(a))
 	high, errHigh := strconv.Atoi(strings.TrimSpace(b))
 	if !both || errLow != nil || errHigh != nil || low < 1 || high > 65535 || low > high {
-		return 0, 0, invalidInputf("--port-range %q is not a range of ports", text).Hint("write it as 20000-29999")
+		return 0, 0, invalidInputf("invalid port range %q", text).Hint("use the form FIRST-LAST, such as 20000-29999").At("--port-range", 0)
 	}
 	return low, high, nil
 }
@@ -22,7 +22,7 @@ func ParseLabels(given []string) (map[string]string, error) {
 	for _, l := range given {
 		name, value, assigned := strings.Cut(l, "=")
 		if !assigned || name == "" {
-			return nil, invalidInputf("--label %q is not NAME=VALUE", l)
+			return nil, invalidInputf("invalid label %q: must have the form NAME=VALUE", l).At("--label", 0)
 		}
 		out[name] = value
 	}

@@ -78,8 +78,8 @@ func ApplyEnv(flags *pflag.FlagSet, command string, getenv func(string) (string,
 			return
 		}
 		if err := flags.Set(f.Name, value); err != nil {
-			failed = invalidInputf("the variable %s is %q: %w", envVar, value, err).
-				Hint("it is the default of --%s of %s", f.Name, command)
+			failed = invalidInputf("the environment variable %s has the invalid value %q: %w", envVar, value, err).
+				Hint("correct or unset the variable, which sets the default for --%s in %s", f.Name, command)
 			return
 		}
 		annotateFlags(flags, sourceAnnotation, "$"+envVar, f.Name)
@@ -103,9 +103,9 @@ func ApplyFileEntries(flags *pflag.FlagSet, file string, entries []Entry) error 
 			continue
 		}
 		if err := setFlagValues(f, e.Values); err != nil && f.Value.Type() == "bool" {
-			return errorAtLine(file, e.Line, "%s is %q, and neither true nor false", e.Name, e.JoinedValues())
+			return errorAtLine(file, e.Line, "the setting %s must be true or false, not %q", e.Name, e.JoinedValues())
 		} else if err != nil {
-			return errorAtLine(file, e.Line, "%s cannot be %q: %w", e.Name, e.JoinedValues(), err)
+			return errorAtLine(file, e.Line, "the setting %s has the invalid value %q: %w", e.Name, e.JoinedValues(), err)
 		}
 		f.Changed = true
 		annotateFlags(flags, sourceAnnotation, fmt.Sprintf("%s:%d", file, e.Line), e.Name)
@@ -210,9 +210,9 @@ func DescribeChanges(entries, given []Entry) string {
 		i := slices.IndexFunc(entries, func(o Entry) bool { return o.Name == e.Name })
 		switch {
 		case i < 0:
-			out = append(out, fmt.Sprintf("%s is %s", e.Name, e.JoinedValues()))
+			out = append(out, fmt.Sprintf("%s=%s", e.Name, e.JoinedValues()))
 		case !slices.Equal(entries[i].Values, e.Values):
-			out = append(out, fmt.Sprintf("%s is %s, not %s", e.Name, e.JoinedValues(), entries[i].JoinedValues()))
+			out = append(out, fmt.Sprintf("%s=%s (settings file: %s)", e.Name, e.JoinedValues(), entries[i].JoinedValues()))
 		}
 	}
 	return strings.Join(out, "; ")
@@ -236,22 +236,20 @@ func ListEffective(flags *pflag.FlagSet) (out []EffectiveSetting) {
 	return out
 }
 
-// AddErrorLocation adds the file and line to err if err concerns a flag whose value came from a
-// settings file.
+// AddErrorLocation adds the file and line to err if the field of err names a flag whose value came
+// from a settings file.
 func AddErrorLocation(flags *pflag.FlagSet, err error) error {
 	if err == nil {
 		return nil
 	}
 	found := fault.From(err)
-	var from string
-	flags.VisitAll(func(f *pflag.Flag) {
-		named := strings.TrimPrefix(found.Fault.Field, "--") == f.Name || strings.HasPrefix(found.Fault.Message, "--"+f.Name+" ")
-		if source := flagAnnotation(f, sourceAnnotation); named && source != "" && !strings.HasPrefix(source, "$") {
-			from = source
-		}
-	})
-	if from == "" {
+	f := flags.Lookup(strings.TrimPrefix(found.Fault.Field, "--"))
+	if f == nil {
 		return err
 	}
-	return found.At(strings.TrimSuffix(from+": "+strings.TrimPrefix(found.Fault.Field, "--"), ": "), 0)
+	source := flagAnnotation(f, sourceAnnotation)
+	if source == "" || strings.HasPrefix(source, "$") {
+		return err
+	}
+	return found.At(source+": "+f.Name, 0)
 }
