@@ -126,12 +126,12 @@ func (a *app) showAccessChanges(c *pb.AccessChanges) {
 		a.printf("%s\n", line)
 	}
 	for _, line := range c.Doubts {
-		a.eprintf("careful: %s\n", line)
+		a.eprintf("warning: %s\n", line)
 	}
 	switch {
 	case len(c.Changes) == 0:
-		a.eprintf("nothing changes\n")
+		a.eprintf("no changes\n")
 	case c.Index == 0:
-		a.eprintf("nothing was changed: this was a dry run\n")
+		a.eprintf("dry run: no changes were applied\n")
 	}
 }

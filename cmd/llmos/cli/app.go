@@ -129,7 +129,7 @@ func (a *app) absPath(path string) (string, error) {
 	}
 	wd, err := a.getwd()
 	if err != nil {
-		return "", invalidInputf("the working directory cannot be read: %w", err)
+		return "", invalidInputf("cannot determine the working directory: %w", err)
 	}
 	return wd + string(os.PathSeparator) + path, nil
 }

@@ -10,7 +10,7 @@ import (
 // attachCommand returns the `llmos attach` command, which reconnects to a detached terminal.
 func (a *app) attachCommand() *cobra.Command {
 	c := &connectionFlags{}
-	cmd := &cobra.Command{Use: "attach [JOB[.RANK]]", Short: "Reconnect to a detached shell session", Args: requireArgCount(0, 1, "one job, or none for your newest shell"),
+	cmd := &cobra.Command{Use: "attach [JOB[.RANK]]", Short: "Reconnect to a detached shell session", Args: requireArgCount(0, 1, "at most one job (default: your most recent shell)"),
 		Long: `Reconnect to a terminal session that "llmos shell" or "llmos exec" started. A terminal session keeps
 running after you close the window or lose the connection. Without JOB, the command reconnects to
 your most recent "llmos shell" job.

@@ -51,7 +51,7 @@ func (a *app) auditCommand() *cobra.Command {
 	f.BoolVar(&raw, "json", false, "print each entry as one line of JSON, including the request parameters")
 	cmd.RunE = func(*cobra.Command, []string) error {
 		if req.Limit <= 0 {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d lines are none", req.Limit).At("--limit", 0).Hint("leave it out for 1000")
+			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid limit %d: must be at least 1", req.Limit).At("--limit", 0).Hint("omit --limit to show up to 1000 entries")
 		}
 		if since != "" {
 			ms, err := jobspec.ParseDuration(since)
@@ -120,7 +120,7 @@ func writeAuditTable(out io.Writer, lines []string, names map[string]string) err
 	for _, text := range lines {
 		var l audit.Line
 		if err := json.Unmarshal([]byte(text), &l); err != nil {
-			return fmt.Errorf("a line of the audit log is not JSON: %w", err)
+			return fmt.Errorf("an audit log entry is not valid JSON: %w", err)
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", time.UnixMilli(l.TimeMS()).Format(time.DateTime), sanitizeAuditField(cmp.Or(names[l.Actor], l.Actor)), sanitizeAuditField(l.Address), sanitizeAuditField(l.Method), l.Outcome, sanitizeAuditField(summarizeAuditEntry(&l)))
 	}
@@ -176,20 +176,20 @@ func sanitizeAuditField(text string) string {
 // auditWarnings returns warnings about incomplete or inconsistent audit results.
 func auditWarnings(all *pb.AuditPart) (out []string) {
 	if all.More {
-		out = append(out, "older lines were left out: --limit gives more, and --since 2d those of a shorter time")
+		out = append(out, "older entries were omitted; raise --limit to show more entries, or narrow the time range with a flag such as --since 2d")
 	}
 	var answered []*pb.AuditStanding
 	for _, s := range all.Servers {
 		if s.Unreached != "" {
-			out = append(out, fmt.Sprintf("server %s could not be asked, and the calls that it answered are missing: %s", s.Server, s.Unreached))
+			out = append(out, fmt.Sprintf("cannot query server %s, so the requests that this server handled are missing: %s", s.Server, s.Unreached))
 			continue
 		}
 		answered = append(answered, s)
 		for _, d := range s.Differs {
-			out = append(out, fmt.Sprintf("server %s has another audit log than it should: %s", s.Server, d))
+			out = append(out, fmt.Sprintf("the audit log of server %s is inconsistent: %s", s.Server, d))
 		}
 		if s.Lost > 0 {
-			out = append(out, fmt.Sprintf("server %s could not write %d lines since it started; its own log says why", s.Server, s.Lost))
+			out = append(out, fmt.Sprintf("server %s has failed to write %d audit log entries since it started; see the server's log for the cause", s.Server, s.Lost))
 		}
 	}
 	if len(answered) == 0 {
@@ -197,7 +197,7 @@ func auditWarnings(all *pb.AuditPart) (out []string) {
 	}
 	for _, g := range answered[0].Missing { // a gap common to all servers is also in the first server's list
 		if countServersWithGap(answered, g) == len(answered) {
-			out = append(out, fmt.Sprintf("no server has lines of all changes from %d to %d (server %s: %s)", g.From, g.To, answered[0].Server, g.Why))
+			out = append(out, fmt.Sprintf("no server has a complete audit log for changes %d to %d (server %s: %s)", g.From, g.To, answered[0].Server, g.Why))
 		}
 	}
 	return out

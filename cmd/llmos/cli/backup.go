@@ -25,7 +25,7 @@ hours to the "backups" subdirectory of its data directory.`
 // backupCommand returns the `llmos backup` command.
 func (a *app) backupCommand() *cobra.Command {
 	var stale, force bool
-	cmd := &cobra.Command{Use: "backup FILE", Short: "Back up the cluster state to a file", Long: backupLong, Args: requireArgCount(1, 1, "the file to write"),
+	cmd := &cobra.Command{Use: "backup FILE", Short: "Back up the cluster state to a file", Long: backupLong, Args: requireArgCount(1, 1, "the path of the backup file to write"),
 		Example: "  llmos backup /mnt/safe/llmos.backup\n  llmos backup key"}
 	var c connectionFlags
 	c.addFlags(cmd)
@@ -37,7 +37,7 @@ func (a *app) backupCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		a.printf("%s holds cluster %s as of %s, index %d\n", args[0], saved.Metadata.Name, time.UnixMilli(saved.Metadata.TimeMS).Format(time.DateTime), saved.Metadata.Index)
+		a.printf("wrote %s: backup of cluster %s as of %s, Raft index %d\n", args[0], saved.Metadata.Name, time.UnixMilli(saved.Metadata.TimeMS).Format(time.DateTime), saved.Metadata.Index)
 		return nil
 	}
 	cmd.AddCommand(a.backupKeyCommand())

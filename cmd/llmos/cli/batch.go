@@ -184,9 +184,9 @@ func (b *batchProgress) statusLine(p batch.Progress, now time.Time, width int) s
 		}
 	}
 	if p.Draining {
-		parts = append(parts, fmt.Sprintf("ends; %d are still answered", p.InFlight))
+		parts = append(parts, fmt.Sprintf("stopping, %d still in flight", p.InFlight))
 	} else {
-		parts = append(parts, fmt.Sprintf("%d at a time", p.InFlight))
+		parts = append(parts, fmt.Sprintf("%d in flight", p.InFlight))
 	}
 	if p.Failed > 0 {
 		parts = append(parts, fmt.Sprintf("%d failed", p.Failed))
@@ -217,15 +217,15 @@ func (a *app) reportBatchResult(ctx context.Context, o *batchFlags, t *batchProg
 	case errors.As(err, &bad):
 		errs := jobspec.ErrorList(bad.Lines)
 		if bad.Omitted > 0 {
-			errs = append(errs, invalidInputf("%d more lines are no requests", bad.Omitted))
+			errs = append(errs, invalidInputf("%d more lines are not valid requests", bad.Omitted))
 		}
-		return &specErrors{file: cfg.Input, errs: errs, consequence: "nothing was sent"}
+		return &specErrors{file: cfg.Input, errs: errs, consequence: "no requests were sent"}
 	case ctx.Err() != nil && at.Requests > 0:
-		a.eprintf("%d of %s are answered; the same command goes on\n", at.Finished(), humanize.Plural(at.Requests, "request"))
+		a.eprintf("%d of %s finished; to resume the batch, run the same command again\n", at.Finished(), humanize.Plural(at.Requests, "request"))
 		return exitStatus(exitInterrupted)
 	case err != nil:
 		if at.Finished() > 0 {
-			a.eprintf("%d of %s are answered\n", at.Finished(), humanize.Plural(at.Requests, "request"))
+			a.eprintf("%d of %s finished\n", at.Finished(), humanize.Plural(at.Requests, "request"))
 		}
 		return err
 	}
@@ -243,16 +243,16 @@ func (a *app) reportBatchResult(ctx context.Context, o *batchFlags, t *batchProg
 
 // summaryLine formats the final counts of a batch.
 func (b *batchProgress) summaryLine(p batch.Progress, now time.Time) string {
-	text := fmt.Sprintf("%d of %s are answered", p.Succeeded, humanize.Plural(p.Requests, "request"))
+	text := fmt.Sprintf("%d of %s succeeded", p.Succeeded, humanize.Plural(p.Requests, "request"))
 	if p.Failed > 0 {
 		text += fmt.Sprintf(", %s", b.colors.colorize(colorRed, fmt.Sprintf("%d failed", p.Failed)))
 	}
 	if p.Finished() == p.Resumed {
-		return text + ", as they were before"
+		return text + " (all results are from an earlier run)"
 	}
-	text += " after " + formatDuration(now.Sub(b.startTime))
+	text += " in " + formatDuration(now.Sub(b.startTime))
 	if p.PromptTokens+p.CompletionTokens > 0 {
-		text += fmt.Sprintf(", with %s tokens of prompts and %s of answers", formatCount(p.PromptTokens), formatCount(p.CompletionTokens))
+		text += fmt.Sprintf(", using %s prompt tokens and %s completion tokens", formatCount(p.PromptTokens), formatCount(p.CompletionTokens))
 	}
 	return text
 }

@@ -58,7 +58,7 @@ func (a *app) showCheckpoints(list *pb.ListCheckpointsResponse) {
 		return
 	}
 	if len(list.Checkpoints) == 0 {
-		a.eprintf("job %s has saved nothing yet; where it does, its file says by checkpoint: {path: out}\n", list.JobId)
+		a.eprintf("job %s has no checkpoints yet; to enable checkpoints, the job file needs a line such as: checkpoint: {path: out}\n", list.JobId)
 		return
 	}
 	a.printTable(a.checkpointTable(list))
@@ -85,7 +85,7 @@ func (a *app) checkpointTable(list *pb.ListCheckpointsResponse) *table {
 			where += " (in memory on " + strings.Join(v.MemoryNames, ", ") + ")"
 		}
 		if v.Origin != "" {
-			where += " (of " + v.Origin + ")"
+			where += " (from " + v.Origin + ")"
 		}
 		if v.Reason != "" {
 			where += ": " + v.Reason

@@ -12,7 +12,7 @@ import (
 
 func (a *app) configCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "config", Short: "Show or change scheduler settings", Args: requireArgCount(0, 0, "one of the verbs get and set"),
+		Use: "config", Short: "Show or change scheduler settings", Args: requireArgCount(0, 0, "the subcommand get or set"),
 		Long: `Show or change the cluster-wide scheduler settings, such as backfill and preemption. The servers
 store the settings. A change applies from the next scheduling decision, without a restart.
 
@@ -28,7 +28,7 @@ func (a *app) configGetCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "get [KEY...]", Short: "Show scheduler settings", Args: requireArgCount(0, -1, "keys"),
+		Use: "get [KEY...]", Short: "Show scheduler settings", Args: requireArgCount(0, -1, "zero or more setting names"),
 		Long: `List all scheduler settings with their values and descriptions. If you name one or more settings,
 the command prints only their values.`,
 		Example: "  llmos config get\n  llmos config get scheduler.backfill",
@@ -88,7 +88,7 @@ func (a *app) configSetCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "set KEY=VALUE...", Short: "Change scheduler settings", Args: requireArgCount(1, -1, "one or more KEY=VALUE"),
+		Use: "set KEY=VALUE...", Short: "Change scheduler settings", Args: requireArgCount(1, -1, "one or more KEY=VALUE arguments"),
 		Long: `Change one or more scheduler settings. If any value is invalid, no setting changes. Use KEY=default
 to reset a setting. The "scheduler." prefix of a key is optional.
 
@@ -130,13 +130,13 @@ func (a *app) showConfigChanges(before, after *pb.SchedulerConfig) {
 		old, _ := s.Get(before)
 		if value, set := s.Get(after); value != old {
 			changed = true
-			a.printf("%s is %s now, and was %s\n", s.Key, value, old)
+			a.printf("%s changed to %s (was %s)\n", s.Key, value, old)
 		} else if _, was := s.Get(before); was != set {
 			changed = true
-			a.printf("%s is %s, as before\n", s.Key, value)
+			a.printf("%s is still %s\n", s.Key, value)
 		}
 	}
 	if !changed {
-		a.printf("nothing changes\n")
+		a.printf("no changes\n")
 	}
 }

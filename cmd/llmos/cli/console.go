@@ -41,7 +41,7 @@ func (a *app) consoleCommand() *cobra.Command {
 			}
 			proxy := consoleproxy.New(consoleproxy.Config{Creds: s.creds, Servers: s.Servers, ReadOnly: readOnly, Now: time.Now})
 			a.stopIfOutputFails()
-			a.printf("%s\nopens the console in one browser, within 10 minutes. Ctrl-C closes it.\n", proxy.NewLoginURL(l.Addr()))
+			a.printf("%s\nOpen this link to sign in to the console. The link works once and expires in 10 minutes. Press Ctrl-C to stop the console.\n", proxy.NewLoginURL(l.Addr()))
 			return proxy.Serve(cmd.Context(), l)
 		})
 	}
@@ -100,9 +100,9 @@ func (a *app) consoleLinkCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			a.printf("%s/#%s\nopens the console in one browser, within %s, as %s.\n", to, code, o.ttl, o.name)
+			a.printf("%s/#%s\nThis link works once, expires in %s, and signs in to the console as %s.\n", to, code, o.ttl, o.name)
 			if isLoopbackURL(to.String()) {
-				fmt.Fprintln(a.out, "It leads to this machine alone: --at names an address that others reach.")
+				fmt.Fprintln(a.out, "The link works only on this machine. To use an address that other machines can reach, set --at.")
 			}
 			return nil
 		})
@@ -113,15 +113,15 @@ func (a *app) consoleLinkCommand() *cobra.Command {
 // resolveBaseURL validates --ttl and --at and returns the server URL for the link.
 func (f *consoleLinkFlags) resolveBaseURL(servers []string) (*url.URL, error) {
 	if f.ttl < time.Second || f.ttl > maxConsoleLinkTTL {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a link can be used for 1s to %v, not %v", maxConsoleLinkTTL, f.ttl).At("--ttl", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the link's lifetime must be from 1s to %v, not %v", maxConsoleLinkTTL, f.ttl).At("--ttl", 0)
 	}
 	if f.baseURL == "" && len(servers) > 0 {
 		return &url.URL{Scheme: "https", Host: servers[0]}, nil
 	}
 	to, err := url.Parse(strings.TrimSuffix(f.baseURL, "/"))
 	if err != nil || to.Scheme != "https" || to.Host == "" || to.Path != "" || to.RawQuery != "" || to.Fragment != "" {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is no address of a server", fault.Quoted(f.baseURL)).
-			Hint("write https:// with a host, and a port if it is not 443").At("--at", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid server URL %s", fault.Quoted(f.baseURL)).
+			Hint("use the form https://HOST or https://HOST:PORT").At("--at", 0)
 	}
 	return to, nil
 }
@@ -130,7 +130,7 @@ func (f *consoleLinkFlags) resolveBaseURL(servers []string) (*url.URL, error) {
 func (f *consoleLinkFlags) createLoginCode(ctx context.Context, s *session) (code string, err error) {
 	role := "ACCESS_ROLE_" + strings.ToUpper(cmp.Or(f.role, "unspecified"))
 	if pb.AccessRole_value[role] == 0 && f.role != "" {
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is no role", fault.Quoted(f.role)).Hint("there are viewer, member, operator and admin").At("--role", 0)
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown role %s", fault.Quoted(f.role)).Hint("use viewer, member, operator or admin").At("--role", 0)
 	}
 	resp, err := s.CreateJoinToken(ctx, &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_USER, Person: f.name, AccessRole: pb.AccessRole(pb.AccessRole_value[role]),
 		Queue: f.queue, TtlMs: f.ttl.Milliseconds(), LoginTtlMs: consoleLoginTTL.Milliseconds()})

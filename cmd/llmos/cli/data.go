@@ -33,7 +33,7 @@ artifact.`
 func (a *app) dataCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "data", Short: "Manage artifacts (versioned models and datasets)", Long: dataLong,
-		Args:    requireArgCount(0, 0, "one of the verbs push, pull, ls, tag, pin, unpin, share, rm and du"),
+		Args:    requireArgCount(0, 0, "one of the subcommands push, pull, ls, tag, pin, unpin, share, rm, du, quarantine or adopt"),
 		Example: "  llmos data push ./llama llama:v3\n  llmos data ls\n  llmos data pull my-model",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -55,7 +55,7 @@ func (a *app) dataListCommand() *cobra.Command {
 	var f outputFormat
 	var as asQueueFlag
 	cmd := &cobra.Command{
-		Use: "ls [NAME]", Short: "List artifacts, or the versions of an artifact", Args: requireArgCount(0, 1, "the name of one artifact, or none"),
+		Use: "ls [NAME]", Short: "List artifacts, or the versions of an artifact", Args: requireArgCount(0, 1, "at most one artifact name"),
 		Long:    "List the artifacts that you can access. With NAME, list the versions of that artifact, newest first.",
 		Example: "  llmos data ls\n  llmos data ls llama",
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -107,9 +107,9 @@ func (a *app) dataTagCommand() *cobra.Command {
 to the version that you name. Use --drop to remove tags.`,
 		Example: "  llmos data tag llama@7 prod\n  llmos data tag --drop llama old",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			change, done := &pb.ChangeArtifact{AsQueue: as.queue, Tags: args[1:]}, "is tagged "+joinWithAnd(args[1:])
+			change, done := &pb.ChangeArtifact{AsQueue: as.queue, Tags: args[1:]}, "is now tagged "+joinWithAnd(args[1:])
 			if drop {
-				change.Tags, change.DropTags, done = nil, args[1:], "and all others have lost the tag "+joinWithAnd(args[1:])
+				change.Tags, change.DropTags, done = nil, args[1:], "and all other versions are no longer tagged "+joinWithAnd(args[1:])
 			}
 			return a.changeArtifact(cmd, &c, &f, change, args[0], done)
 		},
@@ -134,7 +134,7 @@ func (a *app) dataPinCommand() *cobra.Command {
 		Example: "  llmos data pin llama:v3 --copies 3 --reason \"in production\"",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			change := &pb.ChangeArtifact{AsQueue: as.queue, Pin: &pb.ArtifactPin{Reason: reason}, Copies: copies}
-			return a.changeArtifact(cmd, &c, &f, change, args[0], "is pinned")
+			return a.changeArtifact(cmd, &c, &f, change, args[0], "is now pinned")
 		},
 	}
 	c.addFlags(cmd)
@@ -153,7 +153,7 @@ func (a *app) dataUnpinCommand() *cobra.Command {
 		Use: "unpin NAME[:TAG|@VERSION]", Short: "Allow a pinned artifact version to be deleted", Args: requireArgCount(1, 1, "one artifact"),
 		Example: "  llmos data unpin llama:v3",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeArtifact(cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.queue, Unpin: true}, args[0], "may be removed")
+			return a.changeArtifact(cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.queue, Unpin: true}, args[0], "is now unpinned and can be deleted")
 		},
 	}
 	c.addFlags(cmd)
@@ -174,9 +174,9 @@ use the artifact. Without --queue, all jobs can use the artifact. The sharing se
 versions of the artifact.`,
 		Example: "  llmos data share my-model\n  llmos data share my-model --queue vision",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			done := "and all other versions are for all jobs"
+			done := "and all other versions are now available to all jobs"
 			if queue != "" {
-				done = "and all other versions are for jobs of queue " + queue
+				done = "and all other versions are now restricted to jobs in queue " + queue
 			}
 			return a.changeArtifact(cmd, &c, &f, &pb.ChangeArtifact{AsQueue: as.queue, Scope: &pb.ArtifactScope{Queue: queue}}, args[0], done)
 		},
@@ -206,7 +206,7 @@ You cannot delete a version that is pinned or that is an input of an unfinished 
 				return err
 			}
 			if !all && ref.Tag == "" && ref.Version == 0 && len(ref.ManifestSha256) == 0 {
-				return invalidInputf("%s does not say which version", args[0]).Hint("llmos data rm %s@VERSION, or --all for every one", args[0])
+				return invalidInputf("no version of artifact %s was specified", args[0]).Hint("add --all to delete all versions, or run: llmos data rm %s@VERSION", args[0])
 			}
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 				resp, err := s.RemoveArtifact(ctx, &pb.RemoveArtifactRequest{Artifact: ref, All: all, AsQueue: as.queue})
@@ -215,10 +215,10 @@ You cannot delete a version that is pinned or that is an input of an unfinished 
 				}
 				return a.printResult(&f, resp, func() {
 					if all {
-						a.printf("%s is removed with all versions\n", ref.Name)
+						a.printf("deleted artifact %s and all its versions\n", ref.Name)
 						return
 					}
-					a.printf("%s@%d is removed\n", ref.Name, resp.Version)
+					a.printf("deleted %s@%d\n", ref.Name, resp.Version)
 				})
 			})
 		},

@@ -14,7 +14,7 @@ import (
 
 func (a *app) showArtifacts(list *pb.ListArtifactsResponse) {
 	if len(list.Artifacts) == 0 {
-		a.eprintf("no artifacts yet; llmos data push PATH NAME makes one\n")
+		a.eprintf("no artifacts found; to upload an artifact, run: llmos data push PATH NAME\n")
 		return
 	}
 	t := &table{header: []string{"NAME", "NEWEST", "SIZE", "FILES", "MADE", "VERSIONS", "QUEUE", "TAGS"}, rightAligned: map[int]bool{1: true, 2: true, 3: true, 5: true}}
@@ -69,9 +69,9 @@ func (a *app) showDataUsage(used *diskUsage, nodes *pb.ListNodesResponse) {
 		t.addRow(plainCell(v.Name), plainCell(fmt.Sprint(v.Versions)), plainCell(humanize.CompactBytes(v.Own)), plainCell(humanize.CompactBytes(v.Shared)), plainCell(humanize.CompactBytes(v.Disks)))
 	}
 	a.printTable(t)
-	a.printf("\n%s in different files. What versions and artifacts share lies on a disk once, and is counted once.\n", humanize.CompactBytes(used.Total))
+	a.printf("\nTotal: %s of unique files. Files that several versions or artifacts share are stored and counted once.\n", humanize.CompactBytes(used.Total))
 	if used.Unknown > 0 {
-		a.printf("Versions of which no node says what is in them: %d, counted as if nothing else had it.\n", used.Unknown)
+		a.printf("Versions for which no node returned a file list: %d. These versions are counted as sharing no files.\n", used.Unknown)
 	}
 	a.printf("\n")
 	t = &table{header: []string{"NODE", "ARTIFACTS", "FREE"}, rightAligned: map[int]bool{1: true, 2: true}}
@@ -93,7 +93,7 @@ func redactURL(address string) string {
 	}
 	u, err := url.Parse(address)
 	if err != nil {
-		return "an address"
+		return "(invalid URL)"
 	}
 	return (&url.URL{Scheme: u.Scheme, Host: u.Host, Path: u.Path}).String()
 }

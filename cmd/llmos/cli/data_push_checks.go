@@ -24,7 +24,7 @@ func (f *sha256Flag) String() string { return hex.EncodeToString(*f) }
 
 func (f *sha256Flag) Set(text string) (err error) {
 	if *f, err = hex.DecodeString(text); err != nil || text != "" && len(*f) != sha256.Size {
-		return errors.New("a SHA-256 checksum has 64 hexadecimal digits, as sha256sum prints them")
+		return errors.New("a SHA-256 checksum must be 64 hexadecimal digits, as printed by sha256sum")
 	}
 	return nil
 }
@@ -90,7 +90,7 @@ func checkArtifactQueue(ctx context.Context, s *session, timeout time.Duration, 
 	for _, view := range list.GetArtifacts() {
 		if view.GetArtifact().GetQueue() != queue {
 			return invalidInputf("--queue applies only to a new artifact, and %s exists with another sharing setting", name).
-				Hint("omit --queue, or first run llmos data share %s --queue %s", name, queue)
+				Hint("omit --queue, or first run: llmos data share %s --queue %s", name, queue)
 		}
 	}
 	return nil

@@ -57,7 +57,7 @@ func (a *app) showQuarantine(found *pb.ResumeResponse) {
 		a.printTable(t)
 	}
 	if missing := slices.Concat(found.Silent, found.QuarantineUnlisted); len(missing) > 0 {
-		a.printf("the list may lack content of these nodes: %s\n", strings.Join(missing, ", "))
+		a.printf("the list may be incomplete for these nodes: %s\n", strings.Join(missing, ", "))
 	}
 }
 
@@ -104,7 +104,7 @@ Only administrators can adopt quarantined content.`,
 				i := slices.IndexFunc(found.Quarantined, func(q *pb.QuarantinedContent) bool { return quarantineID(q) == args[0] })
 				if i < 0 {
 					return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "no connected node has quarantined content with the ID %s", fault.Quoted(args[0])).
-						Hint("llmos data quarantine lists the IDs")
+						Hint("to list the IDs, run: llmos data quarantine")
 				}
 				q := found.Quarantined[i]
 				if err := checkArtifactQueue(ctx, s, c.timeout, ref.Name, "", queue); err != nil {

@@ -58,12 +58,12 @@ a cluster operator, the S3 objects must be public.`,
 			"  llmos data push --from https://example.com/corpus.txt corpus",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if p.sourceURL != "" && len(p.exclude) > 0 {
-				return invalidInputf("--exclude is for files of this machine, and --from has a node fetch them").Hint("name a longer prefix")
+				return invalidInputf("--exclude applies only to local files and cannot be used with --from").Hint("to download fewer objects, use a longer prefix in the --from URL")
 			}
 			if p.sourceURL != "" {
-				return requireArgCount(1, 1, "the name alone, with --from")(cmd, args)
+				return requireArgCount(1, 1, "only the artifact name when --from is set")(cmd, args)
 			}
-			return requireArgCount(2, 2, "a file or folder, and a name")(cmd, args)
+			return requireArgCount(2, 2, "a file or directory, and an artifact name")(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error { return a.pushArtifact(cmd.Context(), &c, &f, &p, args) },
 	}
@@ -84,7 +84,7 @@ func (a *app) pushArtifact(ctx context.Context, c *connectionFlags, f *outputFor
 		return err
 	}
 	if ref.Version != 0 || len(ref.ManifestSha256) > 0 {
-		return invalidInputf("%s names a version that is there", args[len(args)-1]).Hint("push to %s, or to %s:TAG; the new version is numbered", ref.Name, ref.Name)
+		return invalidInputf("cannot push to %s: artifact versions are immutable", args[len(args)-1]).Hint("push to %s or %s:TAG; llmos numbers the new version", ref.Name, ref.Name)
 	}
 	s, err := a.openSession(ctx, c)
 	if err != nil {
@@ -169,7 +169,7 @@ func (a *app) importArtifactFromURL(ctx context.Context, s *session, p *dataPush
 	for {
 		reported, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
-			err = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s ended before it had everything", to.NodeName)
+			err = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s closed the connection before the download was complete", to.NodeName)
 		}
 		if err != nil {
 			return fault.Crossed(err, false)
@@ -186,7 +186,7 @@ func (a *app) dataPullCommand() *cobra.Command {
 	var c connectionFlags
 	var p dataPullFlags
 	cmd := &cobra.Command{
-		Use: "pull NAME[:TAG|@VERSION] [DIR]", Short: "Download an artifact to this machine", Args: requireArgCount(1, 2, "an artifact, and perhaps a folder"),
+		Use: "pull NAME[:TAG|@VERSION] [DIR]", Short: "Download an artifact to this machine", Args: requireArgCount(1, 2, "an artifact and an optional directory"),
 		Long: `Download an artifact into the directory DIR, or into the current directory if you omit DIR. The
 downloaded file or directory appears only after the download is complete. To resume an interrupted
 download, run the same command again.
@@ -208,7 +208,7 @@ files that differ. Local files that are not part of the artifact are kept, unles
 				return err
 			}
 			if p.delete && !p.force {
-				return invalidInputf("--delete is for a folder that is there already").Hint("add --force")
+				return invalidInputf("--delete cannot be used without --force").Hint("add --force to update an existing local copy")
 			}
 			return a.pullArtifact(cmd.Context(), &c, &p, ref, dest)
 		},
@@ -240,7 +240,7 @@ func (a *app) pullArtifact(ctx context.Context, c *connectionFlags, p *dataPullF
 	}
 	v := findArtifactVersion(list.Artifacts[0], ref)
 	if v == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no %s", jobspec.FormatArtifact(ref)).Hint("llmos data ls %s lists the versions", ref.Name)
+		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no artifact version %s", jobspec.FormatArtifact(ref)).Hint("to list the versions, run: llmos data ls %s", ref.Name)
 	}
 	d, err := chunk.DigestFromBytes(v.ManifestSha256)
 	if err != nil {
@@ -249,8 +249,8 @@ func (a *app) pullArtifact(ctx context.Context, c *connectionFlags, p *dataPullF
 	to := filepath.Join(dest, v.ContentName)
 	_, err = os.Lstat(to)
 	if err == nil && !p.force {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is there already", to).
-			Hint("--force brings it up to date; or name another folder: llmos data pull %s FOLDER", jobspec.FormatArtifact(ref))
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", to).
+			Hint("add --force to update the local copy, or download to another directory: llmos data pull %s DIR", jobspec.FormatArtifact(ref))
 	}
 	bar := a.newTransferProgressBar()
 	defer bar.clear()
@@ -340,7 +340,7 @@ func formatTransferProgress(p clienttransfer.Progress, took time.Duration) strin
 	rate := float64(p.Moved) / took.Seconds()
 	text += ", " + formatByteRate(int64(rate)) + "/s"
 	if p.Wire < p.Moved {
-		text += fmt.Sprintf(", %d %% on the wire", 100*p.Wire/p.Moved)
+		text += fmt.Sprintf(", compressed to %d%%", 100*p.Wire/p.Moved)
 	}
 	if p.Total > p.Bytes {
 		text += ", " + formatDuration(time.Duration(float64(p.Total-p.Bytes)/rate*float64(time.Second))) + " left"

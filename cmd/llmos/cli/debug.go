@@ -21,7 +21,7 @@ const profileTimeout = 2 * time.Minute // longer than the maximum profile durati
 
 // debugCommand returns the `llmos debug` command.
 func (a *app) debugCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "debug", Short: "Debug a running server or agent", Args: requireArgCount(0, 0, "the verb profile"),
+	cmd := &cobra.Command{Use: "debug", Short: "Debug a running server or agent", Args: requireArgCount(0, 0, "the subcommand profile"),
 		Long: "Collect diagnostic data from a running server or agent.", Example: "  llmos debug profile gpu-7",
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
 	cmd.AddCommand(a.debugProfileCommand())
@@ -32,7 +32,7 @@ func (a *app) debugProfileCommand() *cobra.Command {
 	var span time.Duration
 	var out string
 	req := &pb.TakeProfileRequest{}
-	cmd := &cobra.Command{Use: "profile [SERVER|NODE]", Short: "Save a Go pprof profile of a server or agent", Args: requireArgCount(0, 1, "one server or node, or none for a server that answers"),
+	cmd := &cobra.Command{Use: "profile [SERVER|NODE]", Short: "Save a Go pprof profile of a server or agent", Args: requireArgCount(0, 1, "at most one server or node"),
 		Long: `Save a CPU profile or another Go runtime profile of an llmos server or agent. Open the file with
 "go tool pprof". If you name no server or node, llmos profiles the server that receives the request.
 
@@ -73,7 +73,7 @@ func (a *app) saveProfile(ctx context.Context, s *session, req *pb.TakeProfileRe
 		text = append(text, part.Data...)
 	}
 	if err := os.WriteFile(out, text, 0o600); err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the profile cannot be written: %w", err).At("--out", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot write the profile: %w", err).At("--out", 0)
 	}
 	_, err = fmt.Fprintf(a.out, "%s\n", out)
 	a.eprintf("  go tool pprof -top %s\n", out)

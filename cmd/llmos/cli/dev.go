@@ -141,12 +141,12 @@ func (d *devCluster) initDataDirAndLog() (io.Closer, error) {
 		return nil, err
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return nil, invalidInputf("the data folder cannot be made: %w", err).Hint("name another with --data-dir")
+		return nil, invalidInputf("cannot create the data directory: %w", err).Hint("choose another directory with --data-dir")
 	}
 	d.dir = dir
 	f, err := os.OpenFile(filepath.Join(dir, devLogFile), os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
-		return nil, invalidInputf("the log cannot be written: %w", err)
+		return nil, invalidInputf("cannot create the log file: %w", err)
 	}
 	d.log = slog.New(slog.NewTextHandler(f, nil))
 	return f, nil
@@ -225,9 +225,9 @@ func (d *devCluster) startAgent(ctx context.Context) (*agent.Agent, error) {
 	cfg.Log, cfg.Version = d.log.With("process", "agent"), readBuildInfo(version).Version
 	cfg.Devices, cfg.RuntimeSocket, cfg.TaskUser, cfg.MountDirs = d.flags.devices, d.flags.runtimeSocket, d.flags.user, []*pb.HostFolder{{Path: "/"}} // a single-user cluster allows any mount that the user can read
 	if cfg.Devices == "" && !d.hasNVIDIAGPUs(ctx) {
-		cfg.Devices, d.simulationReason = devSimulatedDevices, "no GPU was found; --devices pretends to others"
+		cfg.Devices, d.simulationReason = devSimulatedDevices, "no GPU was found; use --devices to simulate other GPUs"
 	} else if cfg.Devices != "" {
-		d.simulationReason = "by --devices"
+		d.simulationReason = "set by --devices"
 	}
 	if _, err := os.Stat(filepath.Join(cfg.DataDir, "identity.json")); errors.Is(err, fs.ErrNotExist) {
 		ctx, cancel := context.WithTimeout(ctx, devStartTimeout)
@@ -299,7 +299,7 @@ func (d *devCluster) waitForNodeReady(ctx context.Context, ended chan error) boo
 
 func (d *devCluster) printBanner(ctx context.Context) {
 	a, t := d.a, d.a.stdoutColorizer()
-	a.printf("%s\n", t.colorize(styleBold, "A cluster of this machine alone is up."))
+	a.printf("%s\n", t.colorize(styleBold, "The single-machine cluster is running."))
 	line := func(name, text string) {
 		a.printf("  %s %s\n", t.colorize(styleFaint, fmt.Sprintf("%-8s", name)), text)
 	}
@@ -310,31 +310,31 @@ func (d *devCluster) printBanner(ctx context.Context) {
 		}
 	}
 	if addr := d.server.GatewayAddr(); addr != "" {
-		line("gateway", fmt.Sprintf("http://%s/v1 is the base URL for OpenAI's clients; from here any key will do", addr))
+		line("gateway", fmt.Sprintf("http://%s/v1 (base URL for OpenAI clients; local clients can use any API key)", addr))
 	} else if d.flags.gateway != disabledListenAddr {
-		line("gateway", fmt.Sprintf("none, because %s is taken; --gateway names another address", d.flags.gateway))
+		line("gateway", fmt.Sprintf("disabled because %s is in use; choose another address with --gateway", d.flags.gateway))
 	}
 	if d.flags.console != disabledListenAddr {
 		if link, err := d.startConsoleProxy(ctx); err == nil {
-			line("console", link+", which lets one browser in; llmos console gives another link")
+			line("console", link+" (single-use link; for a new link, run: llmos console)")
 		} else {
-			line("console", "none: "+fault.From(err).Fault.Message)
+			line("console", "disabled: "+fault.From(err).Fault.Message)
 		}
 	}
-	line("data", d.dir+", its log in "+devLogFile)
+	line("data", d.dir+", log file "+devLogFile)
 	if d.tasksRunAsRoot {
-		line("warning", "tasks run as root, because this does; llmos dev --user names another user")
+		line("warning", "tasks run as root because llmos dev runs as root; to use another Unix user, set --user")
 	}
-	a.printf("\nIn another shell:\n")
+	a.printf("\nIn another terminal, try:\n")
 	if d.clientDirToExport != "" {
-		a.printf("  export LLMOS_CLIENT_DIR=%s   %s\n", d.clientDirToExport, t.colorize(styleFaint, "# your client folder belongs to another cluster and is left alone"))
+		a.printf("  export LLMOS_CLIENT_DIR=%s   %s\n", d.clientDirToExport, t.colorize(styleFaint, "# needed because your client directory has credentials for another cluster"))
 	}
 	for _, next := range []string{"llmos run --follow -- echo hello", "llmos run -n 4 --gpus 1 --wait -- sleep 5", "llmos ps -a", "llmos nodes"} {
 		a.printf("  %s\n", next)
 	}
-	ends := "Ctrl-C stops the jobs and the cluster."
+	ends := "Press Ctrl-C to stop all jobs and the cluster."
 	if d.flags.keepTasks {
-		ends = "Ctrl-C stops the cluster; tasks go on, and the next llmos dev finds them again."
+		ends = "Press Ctrl-C to stop the cluster. Tasks keep running, and the next llmos dev resumes managing them."
 	}
 	a.printf("\n%s\n", t.colorize(styleFaint, ends))
 }
@@ -349,7 +349,7 @@ func formatNodeSummary(n *pb.NodeView, simulationReason string) string {
 		text += fmt.Sprintf(", %d × %s", total[model], model)
 	}
 	if simulationReason != "" && len(total) > 0 {
-		text += " (pretended: " + simulationReason + ")"
+		text += " (simulated: " + simulationReason + ")"
 	}
 	return text
 }
@@ -358,31 +358,31 @@ func formatNodeSummary(n *pb.NodeView, simulationReason string) string {
 // cluster is down, the user could no longer list or stop leftover tasks.
 func (d *devCluster) stopJobs() {
 	if d.flags.keepTasks {
-		d.a.eprintf("\nstopping; the tasks go on\n")
+		d.a.eprintf("\nstopping the cluster; tasks keep running\n")
 		return
 	}
 	callCtx, cancelCall := context.WithTimeout(context.Background(), devStopTimeout)
 	defer cancelCall()
 	jobs, err := d.client.ListJobs(callCtx, &pb.ListJobsRequest{})
 	if err != nil {
-		d.a.eprintf("\nllmos: the jobs could not be stopped: %s\n", fault.From(err).Fault.Message)
+		d.a.eprintf("\nllmos: cannot stop the jobs: %s\n", fault.From(err).Fault.Message)
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), devStopTimeout+maxGracePeriod(jobs.Jobs))
 	defer cancel()
 	if len(jobs.Jobs) > 0 {
-		d.a.eprintf("\nstopping %s; Ctrl-C again leaves at once\n", humanize.Plural(len(jobs.Jobs), "job"))
+		d.a.eprintf("\nstopping %s; press Ctrl-C again to exit immediately\n", humanize.Plural(len(jobs.Jobs), "job"))
 	}
 	for _, v := range jobs.Jobs {
 		id := v.GetJob().GetId()
 		if _, err := d.client.StopJob(ctx, &pb.StopJobRequest{JobId: id, Reason: "llmos dev was stopped"}); err != nil {
-			d.a.eprintf("llmos: %s could not be stopped: %s\n", id, fault.From(err).Fault.Message)
+			d.a.eprintf("llmos: cannot stop job %s: %s\n", id, fault.From(err).Fault.Message)
 		}
 	}
 	for _, v := range jobs.Jobs {
 		id := v.GetJob().GetId()
 		if err := d.client.WatchJob(ctx, id, func(*pb.JobView) error { return nil }); err != nil {
-			d.a.eprintf("llmos: %s has not ended: %s\n", id, fault.From(err).Fault.Message)
+			d.a.eprintf("llmos: job %s has not finished stopping: %s\n", id, fault.From(err).Fault.Message)
 		}
 	}
 }
@@ -407,7 +407,7 @@ func (d *devCluster) startConsoleProxy(ctx context.Context) (string, error) {
 	proxy := consoleproxy.New(consoleproxy.Config{Creds: d.creds, Servers: d.client.Servers, Now: time.Now})
 	go func() {
 		if err := proxy.Serve(ctx, l); err != nil {
-			d.log.Error("the console is served no longer", "err", err)
+			d.log.Error("web console stopped serving", "err", err)
 		}
 	}()
 	return proxy.NewLoginURL(l.Addr()), nil

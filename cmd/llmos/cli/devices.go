@@ -18,7 +18,7 @@ func (a *app) devicesCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "devices [NODE]", Short: "List GPUs with their health and usage", Args: requireArgCount(0, 1, "the name or ID of one node, or nothing"),
+		Use: "devices [NODE]", Short: "List GPUs with their health and usage", Args: requireArgCount(0, 1, "at most one node name or ID"),
 		Long: `List the GPUs and other accelerators of all nodes, or of one node. Each row shows a device's health,
 allocated share (GRANTED), utilization (BUSY), memory usage, temperature, power and tasks. The ECC
 column shows the number of corrected and uncorrected memory errors.`,
@@ -65,13 +65,13 @@ func (a *app) showDevices(nodes *pb.ListNodesResponse) {
 		}
 	}
 	if len(t.rows) == 0 {
-		a.eprintf("no devices; llmos nodes lists the hosts\n")
+		a.eprintf("no devices found; to list the nodes, run: llmos nodes\n")
 		return
 	}
 	a.printTable(t)
 	for _, n := range nodes.Nodes {
 		if why := n.GetNode().GetUnfit(); why != "" {
-			a.printf("%s: takes no new work: %s\n", n.Node.Name, sanitizeLine(why))
+			a.printf("%s: not accepting new tasks: %s\n", n.Node.Name, sanitizeLine(why))
 		}
 		for _, trouble := range health.DescribeDeviceProblems(n.GetNode()) {
 			a.printf("%s\n", sanitizeLine(trouble))
@@ -116,7 +116,7 @@ func deviceMetricCells(s *pb.DeviceSample, d *pb.Device) []tableCell {
 func tasksUsingDevice(n *pb.NodeView, id string) (tasks []string) {
 	for _, alloc := range n.GetAllocations() {
 		if slices.ContainsFunc(alloc.GetDevices(), func(g *pb.DeviceGrant) bool { return g.GetDeviceId() == id }) {
-			tasks = append(tasks, cmp.Or(alloc.TaskId, "another team's"))
+			tasks = append(tasks, cmp.Or(alloc.TaskId, "another team's task"))
 		}
 	}
 	return tasks

@@ -42,7 +42,7 @@ func explainClusterUnavailable(ctx context.Context, err error, servers []string,
 		return err
 	}
 	if f.Fault.Kind == pb.ErrorKind_ERROR_KIND_UNKNOWN { // keep the original hint, which explains how to check the outcome
-		return fault.New(f.Fault.Kind, "%s; whether this was done is not known", missing).Hint("%s", strings.TrimSuffix(remedy+"; "+f.Fault.Hint, "; "))
+		return fault.New(f.Fault.Kind, "%s; the request may or may not have been applied", missing).Hint("%s", strings.TrimSuffix(remedy+"; "+f.Fault.Hint, "; "))
 	}
 	return fault.New(f.Fault.Kind, "%s", missing).Hint("%s", remedy)
 }
@@ -88,9 +88,9 @@ func diagnoseQuorum(servers []string, answers []*pb.ClusterStatus, dev bool) (mi
 	}
 	if len(here) == 0 {
 		if dev {
-			return "no server answers at " + strings.Join(servers, ", "), "start the cluster of this machine again with `llmos dev`, or name a server with --server"
+			return "cannot reach any llmos server at " + strings.Join(servers, ", "), "specify another server with --server, or restart the local cluster with: llmos dev"
 		}
-		return "no server answers at " + strings.Join(servers, ", "), "start the servers there (llmos server, or their service), or name another with --server; running tasks go on"
+		return "cannot reach any llmos server at " + strings.Join(servers, ", "), "start llmos server (or its systemd unit) on those hosts, or specify another server with --server; running tasks are not affected"
 	}
 	var gone []string
 	for _, v := range voters {
@@ -100,9 +100,9 @@ func diagnoseQuorum(servers []string, answers []*pb.ClusterStatus, dev bool) (mi
 	}
 	up, needed := len(voters)-len(gone), len(voters)/2+1
 	if up >= needed {
-		return fmt.Sprintf("the cluster has no leader at the moment, and %d of its %d servers are up", up, len(voters)),
-			"try again in a moment; if it stays so, see whether the servers reach each other"
+		return fmt.Sprintf("the cluster currently has no leader, although %d of its %d servers are up", up, len(voters)),
+			"try again shortly; if the problem persists, check that the servers can reach each other"
 	}
-	return fmt.Sprintf("the cluster has no majority: %d of its %d servers answer, and %d must", up, len(voters), needed),
-		fmt.Sprintf("start the servers at %s; running tasks go on", strings.Join(gone, ", "))
+	return fmt.Sprintf("the cluster has no quorum: %d of its %d servers responded, but %d are required", up, len(voters), needed),
+		fmt.Sprintf("start the servers at %s; running tasks are not affected", strings.Join(gone, ", "))
 }

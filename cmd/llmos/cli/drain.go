@@ -33,11 +33,11 @@ Use --undo to return the node to service.`,
 			req := &pb.DrainNodeRequest{NodeId: args[0], Undo: undo, Reason: reason}
 			switch {
 			case undo:
-				if err := rejectFlags(cmd.Flags(), "with --undo", "llmos drain "+args[0]+" --undo", "now", "stop-after", "reason"); err != nil {
+				if err := rejectFlags(cmd.Flags(), "with --undo", "omit the flag, or run: llmos drain "+args[0]+" --undo", "now", "stop-after", "reason"); err != nil {
 					return err
 				}
 			case now && stopAfter != "":
-				return invalidInputf("--now and --stop-after say two things").Hint("keep one")
+				return invalidInputf("--now cannot be used with --stop-after").Hint("omit one of the flags")
 			case now:
 				req.StopAfterMs = -1
 			case stopAfter != "":
@@ -72,17 +72,17 @@ Use --undo to return the node to service.`,
 
 // formatContentToCopy describes the content that keeps the drain of a node from being complete.
 func formatContentToCopy(node string, content *pb.ContentSummary) string {
-	return node + ": still to be copied to a ready node that is not drained: " + sanitizeLine(humanize.Content(content))
+	return node + ": data that must still be copied to another ready node: " + sanitizeLine(humanize.Content(content))
 }
 
 func formatDrainResult(r *pb.DrainNodeRequest) string {
 	switch {
 	case r.Undo:
-		return r.NodeId + " takes work again"
+		return r.NodeId + " accepts new tasks again"
 	case r.StopAfterMs < 0:
-		return r.NodeId + " takes no new work; what runs there is being stopped and placed again"
+		return r.NodeId + " no longer accepts new tasks; its running tasks are being stopped and rescheduled"
 	case r.StopAfterMs > 0:
-		return r.NodeId + " takes no new work; what still runs there in " + jobspec.FormatDuration(r.StopAfterMs) + " is stopped and placed again"
+		return r.NodeId + " no longer accepts new tasks; tasks that are still running after " + jobspec.FormatDuration(r.StopAfterMs) + " will be stopped and rescheduled"
 	}
-	return r.NodeId + " takes no new work; what runs there goes on to its end"
+	return r.NodeId + " no longer accepts new tasks; its running tasks continue until they finish"
 }

@@ -118,9 +118,9 @@ func (a *app) reportSpecErrors(f *specErrors) {
 	}
 	what := "the command line"
 	if f.file != "" {
-		what = "its file"
+		what = "the file"
 	}
-	a.eprintf("%s %s: %s has %s\n", t.colorize(colorRed, "llmos:"), cmp.Or(f.consequence, "the job was not submitted"), what, humanize.Plural(len(f.errs), "fault"))
+	a.eprintf("%s %s: %s has %s\n", t.colorize(colorRed, "llmos:"), cmp.Or(f.consequence, "the job was not submitted"), what, humanize.Plural(len(f.errs), "error"))
 }
 
 // hintFor returns the hint of e. If the job came from flags, field names are replaced with flag

@@ -70,7 +70,7 @@ use -n so that the command does not consume the loop's input.`,
 
 func validateExecArgs(cmd *cobra.Command, args []string) error {
 	if dash := cmd.ArgsLenAtDash(); len(args) == 0 || (dash >= 0 && dash != 1) || (dash < 0 && len(args) > 1) {
-		return invalidInputf("%s takes one job, and a command behind --", cmd.CommandPath()).Hint("llmos exec train-1 -- nvidia-smi")
+		return invalidInputf("%s takes one job, optionally followed by -- and a command", cmd.CommandPath()).Hint("for example: llmos exec train-1 -- nvidia-smi")
 	}
 	return nil
 }
@@ -95,7 +95,7 @@ func parseJobAndRank(text string) (job string, rank int32, err error) {
 	}
 	n, err := strconv.ParseInt(number, 10, 32)
 	if err != nil || n < 0 || job == "" {
-		return "", 0, invalidInputf("%q names no task", text).Hint("write JOB.RANK, such as train-1.3; ranks count from 0")
+		return "", 0, invalidInputf("invalid task %q", text).Hint("use JOB.RANK, such as train-1.3; ranks start at 0")
 	}
 	return job, int32(n), nil
 }
@@ -142,7 +142,7 @@ func (a *app) reportExecEnd(ctx context.Context, end *pb.ExecEnd, err error) err
 func (a *app) attachTerminal(ctx context.Context, s *session, start *pb.ExecStart) (*taskattach.Terminal, error) {
 	t := &taskattach.Terminal{OpenStream: func(ctx context.Context) (pb.ClusterService_ExecClient, error) { return s.Exec(ctx) }, TTY: taskattach.InteractiveTTY(a.in, a.outTTY), Out: a.unfilteredOut()}
 	if t.TTY == nil {
-		return t, invalidInputf("this is no terminal").Hint("llmos exec JOB -- COMMAND does without one")
+		return t, invalidInputf("an interactive session requires a terminal").Hint("to run a command without a terminal, use: llmos exec JOB -- COMMAND")
 	}
 	restore, err := taskattach.EnableRawMode(t.TTY)
 	if err != nil {
@@ -153,7 +153,7 @@ func (a *app) attachTerminal(ctx context.Context, s *session, start *pb.ExecStar
 	restore()
 	if end == nil && err == nil {
 		if !start.EndsJob && !t.EndsJob {
-			a.eprintf("\nwhat runs there goes on; llmos attach %s.%d comes back to it\n", start.JobId, start.Rank)
+			a.eprintf("\ndetached; the session keeps running. To reconnect, run: llmos attach %s.%d\n", start.JobId, start.Rank)
 		}
 		return t, taskattach.InterruptedError{Err: exitStatus(exitInterrupted)}
 	}

@@ -54,13 +54,13 @@ func (a *app) forecastCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case o.example && (len(args) > 0 || o.samples != ""):
-				return invalidInputf("--example takes neither a job nor --samples").Hint("llmos forecast --example")
+				return invalidInputf("--example cannot be used with a job or with --samples").Hint("to see the example, run: llmos forecast --example")
 			case o.example:
 				return a.runForecastExample(&o)
 			case len(args) == 0:
-				return invalidInputf("no job is named").Hint("%s", "llmos forecast JOB, or llmos forecast --example")
+				return invalidInputf("no job was specified").Hint("%s", "specify a job, or see an example with: llmos forecast --example")
 			case o.ahead < 0:
-				return invalidInputf("--ahead %s is in the past", o.ahead).Hint("it says how far beyond the last sample to look: --ahead 2h")
+				return invalidInputf("invalid --ahead %s: must not be negative", o.ahead).Hint("specify how far past the last sample to predict, such as --ahead 2h")
 			case o.samples == "":
 				return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 					return a.runJobForecast(ctx, args[0], clusterSampleSource(s, args[0]), &o)
@@ -147,7 +147,7 @@ func (a *app) runJobForecast(ctx context.Context, job string, source sampleSourc
 	} else {
 		a.showForecast(job, all)
 	}
-	return a.writeForecastPlots("Forecast of "+job, all, o.out)
+	return a.writeForecastPlots("Forecast for "+job, all, o.out)
 }
 
 func (a *app) showForecast(job string, all []*resourceForecast) {
@@ -165,7 +165,7 @@ func (a *app) showForecast(job string, all []*resourceForecast) {
 	}
 	for _, o := range all {
 		a.printf("\n%s  %s\n", t.colorize(styleBold, o.resource.String()+" ("+resourceUnitName(o.resource)+")"),
-			t.colorize(styleFaint, fmt.Sprintf("%c seen  %c expected  %c 98 %% band  %c now", display.SampleRune, display.MeanRune, display.BandRune, display.NowRune)))
+			t.colorize(styleFaint, fmt.Sprintf("%c measured  %c expected  %c 98%% interval  %c now", display.SampleRune, display.MeanRune, display.BandRune, display.NowRune)))
 		a.printf("%s", o.renderTextChart(columns))
 		a.printf("%s\n", o.describeTrend())
 	}
@@ -188,21 +188,21 @@ func (f *resourceForecast) tableRow() []tableCell {
 func (f *resourceForecast) describeTrend() string {
 	fit := f.series.FittedLine()
 	changes, start, samples := f.series.CurrentPhase()
-	slope := formatSignedAmount(f.resource, fit.Slope*secondsPerHour) + " an hour"
-	margin := ", give or take " + formatResourceAmount(f.resource, fit.SlopeError*secondsPerHour)
+	slope := formatSignedAmount(f.resource, fit.Slope*secondsPerHour) + " per hour"
+	margin := " ± " + formatResourceAmount(f.resource, fit.SlopeError*secondsPerHour)
 	since := ""
 	if changes > 0 {
 		since = ", since " + formatSeconds(start)
 	}
 	switch {
 	case fit.Rise != 0:
-		return fmt.Sprintf("it goes in steps of %s every %s: %s", formatSignedAmount(f.resource, fit.Rise), formatSeconds(fit.Every), slope)
+		return fmt.Sprintf("usage changes in steps of %s every %s, or %s", formatSignedAmount(f.resource, fit.Rise), formatSeconds(fit.Every), slope)
 	case !f.series.IsWarmedUp():
-		return fmt.Sprintf("%s in this phase%s: too few for a fit, so that the job's request is its bound", humanize.Plural(samples, "sample"), since)
+		return fmt.Sprintf("%s in this phase%s: too few to fit a trend, so the job's resource request is used as the upper bound", humanize.Plural(samples, "sample"), since)
 	case f.series.HasTrend():
-		return "the slope is " + slope + margin + since
+		return "the trend is " + slope + margin + since
 	}
-	return "no significant slope (" + slope + margin + since + "): the level is predicted"
+	return "no significant trend (" + slope + margin + since + "), so constant usage is predicted"
 }
 
 // resourceForecastJSON is one resource in the output of `llmos forecast -o json`.
@@ -251,7 +251,7 @@ func (a *app) writeForecastPlots(title string, all []*resourceForecast, dir stri
 		return err
 	}
 	if err := os.MkdirAll(path, 0o755); err != nil {
-		return invalidInputf("make the directory of the drawings: %w", err).Hint("--out names a directory")
+		return invalidInputf("cannot create the directory for the charts: %w", err).Hint("set --out to a writable directory")
 	}
 	for _, o := range all {
 		for _, kind := range []string{".svg", ".png"} {
@@ -259,7 +259,7 @@ func (a *app) writeForecastPlots(title string, all []*resourceForecast, dir stri
 			if err := o.writePlotFile(title, file); err != nil {
 				return err
 			}
-			a.eprintf("drawn: %s\n", file)
+			a.eprintf("wrote %s\n", file)
 		}
 	}
 	return nil
@@ -274,7 +274,7 @@ func (f *resourceForecast) writePlotFile(title, file string) error {
 		seen.X, seen.Y = append(seen.X, t/secondsPerHour), append(seen.Y, f.values[k]/scale)
 	}
 	_, start, _ := f.series.CurrentPhase()
-	band := plot.Band{Name: "fit and 98 % band", Observed: f.lastSampleTime() / secondsPerHour, Beyond: f.horizon / secondsPerHour}
+	band := plot.Band{Name: "fit and 98% prediction interval", Observed: f.lastSampleTime() / secondsPerHour, Beyond: f.horizon / secondsPerHour}
 	for k := range forecastBandPoints + 1 {
 		t := start + (f.horizon-start)*float64(k)/forecastBandPoints
 		i := f.series.Predict(t)

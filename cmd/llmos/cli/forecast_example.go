@@ -48,14 +48,14 @@ func (a *app) runForecastExample(o *forecastFlags) error {
 		}
 		return a.writeForecastPlots("Worked example", all, o.out)
 	}
-	a.printf("Fitted on line from %d samples of each demand over %d hours; predicted at T = %d hours:\n\n", exampleSampledHours+1, exampleSampledHours, exampleHours)
+	a.printf("Fitted incrementally to %d samples of each resource over %d hours. Prediction for T = %d hours:\n\n", exampleSampledHours+1, exampleSampledHours, exampleHours)
 	for _, l := range exampleDemandCurves {
 		for _, e := range all {
 			if e.resource == l.resource {
 				fit, end, scale := e.series.FittedLine(), e.series.Predict(e.horizon), exampleUnitScale(l.unit)
 				a.printf("  %s = %s0 + %s*T = %s + %s*%d = %s %s  %s\n", l.letter, l.letter, l.growth, formatSignificantDigits(fit.Intercept/scale),
 					formatSignificantDigits(fit.Slope*secondsPerHour/scale), exampleHours, formatSignificantDigits(end.Mean/scale), l.unit,
-					a.stdoutColorizer().colorize(styleFaint, fmt.Sprintf("(98 %% of values within %s .. %s)", formatSignificantDigits(end.Lo/scale), formatSignificantDigits(end.Hi/scale))))
+					a.stdoutColorizer().colorize(styleFaint, fmt.Sprintf("(98%% prediction interval: %s to %s)", formatSignificantDigits(end.Lo/scale), formatSignificantDigits(end.Hi/scale))))
 			}
 		}
 	}

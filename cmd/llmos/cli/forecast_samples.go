@@ -37,12 +37,12 @@ type sampleSource func(ctx context.Context) ([]usageSample, error)
 // sampleColumns lists the columns of a --samples file.
 var sampleColumns = []string{"seconds", "resource", "value"}
 
-const sampleHint = "a line is SECONDS,RESOURCE,VALUE such as 30,memory,8e9; the resources are cpu (cores), memory, gpu_memory, disk (bytes) and scheduling"
+const sampleHint = "write each line as SECONDS,RESOURCE,VALUE, such as 30,memory,8e9; the resources are cpu (cores), memory, gpu_memory, disk (bytes) and scheduling"
 
 // csvSampleSource returns a source that reads a CSV file with an optional header row.
 func (a *app) csvSampleSource(name string) sampleSource {
 	return func(ctx context.Context) ([]usageSample, error) {
-		f, err := a.openInputFile(ctx, inputFile{name: name, description: "file of samples", maxBytes: maxSampleFileBytes, consequence: "nothing was fitted", notFoundHint: "--samples names a CSV file; " + sampleHint})
+		f, err := a.openInputFile(ctx, inputFile{name: name, description: "samples file", maxBytes: maxSampleFileBytes, consequence: "no forecast was made", notFoundHint: "set --samples to a CSV file; " + sampleHint})
 		if err != nil {
 			return nil, err
 		}
@@ -76,8 +76,8 @@ func clusterSampleSource(s *session, job string) sampleSource {
 			}
 		}
 		if len(out) == 0 {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "nothing has been measured of %s", job).
-				Hint("only running jobs are measured, from some ten seconds on; --samples FILE fits measurements of your own")
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "there are no usage samples for job %s", job).
+				Hint("samples exist only for jobs that have been running for about 10 seconds; to use your own measurements, set --samples FILE")
 		}
 		return out, nil
 	}
@@ -105,7 +105,7 @@ func readSamplesCSV(name string, from io.Reader) ([]usageSample, error) {
 			return nil, sampleFileError(name, fault.From(err).At("", table.Line()))
 		}
 		if len(out) == maxSamples {
-			return nil, invalidInputf("%s has more than %d samples", name, maxSamples).Hint("keep every other one, or fewer")
+			return nil, invalidInputf("%s has more than %d samples", name, maxSamples).Hint("downsample the file, for example by removing every second sample")
 		}
 		last[m.resource] = m.seconds
 		out = append(out, m)
@@ -120,11 +120,11 @@ func readSamplesCSV(name string, from io.Reader) ([]usageSample, error) {
 // resource.
 func parseSampleRow(table *textfile.CSVReader, row []string, last map[usageforecast.Resource]float64) (m usageSample, err error) {
 	if len(row) != len(sampleColumns) {
-		return m, invalidInputf("the line has %s, not 3", humanize.Plural(len(row), "field"))
+		return m, invalidInputf("the line has %s; expected 3", humanize.Plural(len(row), "field"))
 	}
 	resource, known := usageforecast.ParseResource(row[1])
 	if !known {
-		return m, invalidInputf("%q is no resource", row[1])
+		return m, invalidInputf("unknown resource %q", row[1])
 	}
 	m.resource = resource
 	for column, dest := range map[int]*float64{0: &m.seconds, 2: &m.value} {
@@ -134,13 +134,13 @@ func parseSampleRow(table *textfile.CSVReader, row []string, last map[usageforec
 		}
 		switch *dest, err = strconv.ParseFloat(text, 64); {
 		case err != nil || math.IsNaN(*dest) || math.IsInf(*dest, 0):
-			return m, invalidInputf("%q is no number", text)
+			return m, invalidInputf("%q is not a valid number", text)
 		case *dest < 0:
-			return m, invalidInputf("%s is below zero", text)
+			return m, invalidInputf("invalid value %s: must not be negative", text)
 		}
 	}
 	if before, seen := last[resource]; seen && m.seconds <= before {
-		return m, invalidInputf("time does not go on: %g s comes after %g s of %s", m.seconds, before, resource)
+		return m, invalidInputf("sample times must increase, but %g s follows %g s for resource %s", m.seconds, before, resource)
 	}
 	return m, nil
 }
@@ -149,7 +149,7 @@ func parseSampleRow(table *textfile.CSVReader, row []string, last map[usageforec
 func sampleFileError(name string, err error) error {
 	var inputErr *fault.Error
 	if !errors.As(err, &inputErr) {
-		return inputFile{name: name, description: "file of samples"}.wrapReadError(err)
+		return inputFile{name: name, description: "samples file"}.wrapReadError(err)
 	}
 	if line := inputErr.Fault.Line; line > 0 {
 		name = fmt.Sprintf("%s:%d", name, line)

@@ -27,7 +27,7 @@ until you press Ctrl-C or the job ends. When the job ends, the command exits wit
 code.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) < 2 {
-				return invalidInputf("%s takes a job and at least one port", cmd.CommandPath()).Hint("llmos forward notebook-1 8888")
+				return invalidInputf("%s takes a job and at least one port", cmd.CommandPath()).Hint("for example: llmos forward notebook-1 8888")
 			}
 			return nil
 		},
@@ -69,9 +69,9 @@ func (a *app) forwardPorts(ctx context.Context, c *connectionFlags, address stri
 	for _, p := range ports {
 		l, err := net.Listen("tcp", net.JoinHostPort(address, strconv.Itoa(p.local)))
 		if err != nil {
-			return invalidInputf("port %d of this machine cannot be listened on: %w", p.local, err).Hint("choose another: llmos forward %s 0:%d", id, p.remote)
+			return invalidInputf("cannot listen on local port %d: %w", p.local, err).Hint("to use any free local port, run: llmos forward %s 0:%d", id, p.remote)
 		}
-		a.eprintf("http://%s goes to port %d of rank %d of %s\n", l.Addr(), p.remote, p.rank, id)
+		a.eprintf("forwarding http://%s to port %d of rank %d of %s\n", l.Addr(), p.remote, p.rank, id)
 		t := &taskattach.Tunnel{Listener: l, Start: &pb.ForwardStart{JobId: id, Rank: p.rank, Port: int32(p.remote)},
 			OpenStream: func(ctx context.Context) (pb.ClusterService_ForwardClient, error) { return s.Forward(ctx) },
 			OnError:    func(err error) { _ = a.reportError(context.Background(), err) }, OnStatus: func(text string) { a.eprintf("llmos: %s\n", text) }}
@@ -85,7 +85,7 @@ func (a *app) forwardPorts(ctx context.Context, c *connectionFlags, address stri
 	if err != nil {
 		return s.diagnoseError(err)
 	}
-	a.eprintf("%s has ended: %s\n", id, formatJobOutcome(job))
+	a.eprintf("%s has finished: %s\n", id, formatJobOutcome(job))
 	return exitStatus(jobExitCode(job))
 }
 
@@ -103,7 +103,7 @@ func parsePortMappings(args []string) ([]*portMapping, error) {
 		from, err1 := strconv.ParseUint(local, 10, 16)
 		to, err2 := strconv.ParseUint(remote, 10, 16)
 		if err1 != nil || err2 != nil || to == 0 {
-			return nil, invalidInputf("%q is no port", text).Hint("write PORT or LOCAL:PORT, such as 8888 or 18888:8888")
+			return nil, invalidInputf("invalid port %q", text).Hint("use PORT or LOCAL_PORT:PORT, such as 8888 or 18888:8888")
 		}
 		ports = append(ports, &portMapping{job: job, rank: rank, local: int(from), remote: int(to)})
 	}

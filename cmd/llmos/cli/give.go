@@ -10,7 +10,7 @@ import (
 
 // giveCommand returns the `llmos give` command.
 func (a *app) giveCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "give JOB USER", Short: "Transfer ownership of a job to another user", Args: requireArgCount(2, 2, "a job, and the name of a person"),
+	cmd := &cobra.Command{Use: "give JOB USER", Short: "Transfer ownership of a job to another user", Args: requireArgCount(2, 2, "a job and a user name"),
 		Long: `Transfer ownership of a job, a service or a cron job to another user. The ownership change includes
 the jobs of an array, and the current and future runs of a cron job. Running jobs are not
 interrupted.
@@ -28,7 +28,7 @@ job's queue. The job does not gain any rights that its previous owner lacks.`,
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.printf("%s belongs to %s\n", resp.JobId, resp.Name) })
+			return a.printResult(&output, resp, func() { a.printf("%s is now owned by %s\n", resp.JobId, resp.Name) })
 		})
 	}
 	return cmd

@@ -14,7 +14,7 @@ import (
 
 func (a *app) historyCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "history", Short: "Export the history of finished jobs", Args: requireArgCount(0, 0, "the verb export"),
+		Use: "history", Short: "Export the history of finished jobs", Args: requireArgCount(0, 0, "the subcommand export"),
 		Long:    "Export the history of finished jobs. The servers keep finished jobs for up to one year.",
 		Example: "  llmos history export > history.jsonl",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
@@ -35,7 +35,7 @@ You can replay the exported file with "llmos simulate --trace".`,
 		Example: "  llmos history export > history.jsonl\n  llmos history export --format csv > history.csv",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if kind != "json" && kind != "csv" {
-				return invalidInputf("there is no format %q", kind).Hint("--format is json or csv").At("--format", 0)
+				return invalidInputf("unknown format %q", kind).Hint("use json or csv").At("--format", 0)
 			}
 			s, err := a.openSession(cmd.Context(), &c)
 			if err != nil {

@@ -21,7 +21,7 @@ type inputFile struct {
 	consequence  string // shown if the content is invalid, such as "no queue was changed"
 }
 
-const relativePathHint = "the path is seen from the present folder"
+const relativePathHint = "check the path; a relative path starts from the current directory"
 
 // openInputFile opens the file for reading. Canceling ctx interrupts reads.
 func (a *app) openInputFile(ctx context.Context, i inputFile) (*open.TextReader, error) {
@@ -34,7 +34,7 @@ func (a *app) openInputFile(ctx context.Context, i inputFile) (*open.TextReader,
 	}
 	t, err := open.File(ctx, path, i.maxBytes)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, invalidInputf("there is no %s %s", i.description, i.name).Hint("%s", i.notFoundHint)
+		return nil, invalidInputf("the %s %s does not exist", i.description, i.name).Hint("%s", i.notFoundHint)
 	}
 	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_LIMIT {
 		return nil, i.contentError(fault.From(err))
@@ -54,7 +54,7 @@ func (i inputFile) wrapReadError(err error) error {
 	if err == nil || errors.As(err, &known) || errors.Is(err, context.Canceled) {
 		return err
 	}
-	return invalidInputf("the %s %s cannot be read: %w", i.description, i.name, err)
+	return invalidInputf("cannot read the %s %s: %w", i.description, i.name, err)
 }
 
 // readInputFile reads the whole file. An encoding error includes the line number.

@@ -45,4 +45,4 @@ func exitProcess(ctx context.Context, code int) {
 // signalError is the cancellation cause of a context that was canceled by a signal.
 type signalError struct{ Signal os.Signal }
 
-func (e signalError) Error() string { return "stopped by " + e.Signal.String() }
+func (e signalError) Error() string { return "stopped by signal: " + e.Signal.String() }

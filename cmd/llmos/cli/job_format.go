@@ -124,9 +124,9 @@ func (a *app) formatStall(v *pb.JobView) string {
 	case s.Rank < 0:
 		return fmt.Sprintf("no progress for %s, at step %d", since, s.Step)
 	case len(v.Stalls) > 1:
-		return fmt.Sprintf("%d ranks make no progress for %s, such as rank %d at step %d; others are at %d", len(v.Stalls), since, s.Rank, s.Step, s.FrontStep)
+		return fmt.Sprintf("%d ranks have made no progress for %s; rank %d is at step %d, while others are at step %d", len(v.Stalls), since, s.Rank, s.Step, s.FrontStep)
 	}
-	return fmt.Sprintf("rank %d makes no progress for %s, at step %d; others are at %d", s.Rank, since, s.Step, s.FrontStep)
+	return fmt.Sprintf("rank %d has made no progress for %s; it is at step %d, while others are at step %d", s.Rank, since, s.Step, s.FrontStep)
 }
 
 const maxNamedJobNodes = 2 // a job on more nodes shows only the node count
@@ -137,7 +137,7 @@ func formatLocationOrReason(v *pb.JobView, nodeNames map[string]string) string {
 	job := v.GetJob()
 	switch {
 	case job.GetState() == pb.JobState_JOB_STATE_PENDING:
-		return cmp.Or(v.WaitingReason, job.GetReason(), "waits for a placement")
+		return cmp.Or(v.WaitingReason, job.GetReason(), "waiting to be scheduled")
 	case client.Finished(job.GetState()):
 		return formatJobOutcome(job)
 	case v.WaitingReason != "":
@@ -167,7 +167,7 @@ func formatJobOutcome(job *pb.Job) string {
 	if job.State == pb.JobState_JOB_STATE_FAILED {
 		return fmt.Sprintf("exit code %d", job.ExitCode)
 	}
-	return "was stopped"
+	return "stopped"
 }
 
 // formatUnsavedOutputs returns a suffix that lists the outputs that could not be saved as

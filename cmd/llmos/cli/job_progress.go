@@ -67,7 +67,7 @@ func (f *jobStatusFormatter) observe(v *pb.JobView, now time.Time) []string {
 	if att := v.Attempt; att.GetCause() != "" && att.Cause != f.cause && !job.StopRequested {
 		f.cause = att.Cause
 		if !client.Finished(job.State) {
-			addMessage("attempt %d ends: %s", att.Epoch, sanitizeLine(appendGangStoppedNote(att.Cause, v)))
+			addMessage("attempt %d ended: %s", att.Epoch, sanitizeLine(appendGangStoppedNote(att.Cause, v)))
 		}
 	}
 	f.trackPendingReason(v, now)
@@ -78,9 +78,9 @@ func (f *jobStatusFormatter) observe(v *pb.JobView, now time.Time) []string {
 			f.epoch, f.reportedReason = job.Epoch, ""
 			again := ""
 			if job.Epoch > 1 {
-				again = fmt.Sprintf(" again, attempt %d", job.Epoch)
+				again = fmt.Sprintf(" again (attempt %d)", job.Epoch)
 			}
-			addMessage("runs%s: %s", again, humanize.Plural(all, "task"))
+			addMessage("is running%s: %s", again, humanize.Plural(all, "task"))
 		}
 	}
 	for _, p := range v.Progress {
@@ -119,7 +119,7 @@ func (f *jobStatusFormatter) delayedMessages(now time.Time) []string {
 		return nil
 	}
 	f.reportedReason, f.reportedAt = f.pendingReason, now
-	return []string{f.last.GetJob().GetId() + " waits: " + f.pendingReason}
+	return []string{f.last.GetJob().GetId() + " is " + jobStateName(f.last.GetJob()) + ": " + f.pendingReason}
 }
 
 // maskDigits replaces numbers with "#", so that reasons that differ only in a counter compare
@@ -196,21 +196,21 @@ func (f *jobStatusFormatter) statusLine(now time.Time, width int) string {
 	p := lowestRankProgress(v)
 	switch {
 	case job.GetSpec().GetArray() != nil:
-		text := fmt.Sprintf("%s copies have ended", formatArrayProgress(job))
+		text := fmt.Sprintf("%s array jobs finished", formatArrayProgress(job))
 		if job.CopiesFailed > 0 {
 			text += fmt.Sprintf(", %d failed", job.CopiesFailed)
 		}
 		return truncateText(fmt.Sprintf("%s %s %s %s", spin, job.Id, waited, text), width)
 	case job.State == pb.JobState_JOB_STATE_PENDING, v.WaitingReason != "":
-		text := "waits for a placement"
+		text := "waiting to be scheduled"
 		if v.WaitingReason != "" {
-			text = "waits: " + sanitizeLine(v.WaitingReason)
+			text = jobStateName(job) + ": " + sanitizeLine(v.WaitingReason)
 		}
 		return truncateText(fmt.Sprintf("%s %s %s %s", spin, job.Id, waited, text), width)
 	case job.State == pb.JobState_JOB_STATE_STOPPING:
-		return truncateText(fmt.Sprintf("%s %s %s is being stopped, %d of %d tasks run", spin, job.Id, waited, running, all), width)
+		return truncateText(fmt.Sprintf("%s %s %s stopping, %d of %d tasks still running", spin, job.Id, waited, running, all), width)
 	case p == nil:
-		return truncateText(fmt.Sprintf("%s %s %s %d of %d tasks run", spin, job.Id, waited, running, all), width)
+		return truncateText(fmt.Sprintf("%s %s %s %d of %d tasks running", spin, job.Id, waited, running, all), width)
 	case p.Steps <= 0:
 		return truncateText(spin+" "+job.Id+"  "+strings.Join(f.progressFields(p, now), "  "), width)
 	}

@@ -5,7 +5,7 @@ if command -v jupyter-lab >/dev/null; then
 elif command -v jupyter-notebook >/dev/null; then
   set -- jupyter-notebook
 else
-  echo "JupyterLab is not installed on node $LLMOS_NODE_NAME: pip install jupyterlab there, or run it in an image that has it (--image)" >&2
+  echo "JupyterLab is not installed on node $LLMOS_NODE_NAME; run pip install jupyterlab on that node, or use --image with an image that includes JupyterLab" >&2
   exit 127
 fi
 [ "$(id -u)" != 0 ] || set -- "$@" --allow-root

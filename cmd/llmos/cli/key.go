@@ -21,7 +21,7 @@ To manage the cluster's internal CA and gossip keys, see "llmos keys".`
 
 func (a *app) keyCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "key", Short: "Manage API keys for clients of the model gateway", Long: keyLong, Args: requireArgCount(0, 0, "one of the verbs create, ls and rm"),
+		Use: "key", Short: "Manage API keys for clients of the model gateway", Long: keyLong, Args: requireArgCount(0, 0, "the subcommand create, ls or rm"),
 		Example: "  llmos key create --name web\n  llmos key ls\n  llmos key rm web",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -61,7 +61,7 @@ the cluster stores only its hash.`,
 				return a.printResult(&o.output, resp, func() {
 					a.printf("%s\n", resp.Key)
 					if !o.quiet {
-						a.eprintf("%s\n", a.stderrColorizer().colorize(styleFaint, "  shown this once; "+a.formatAPIKeyScope(resp.Record)))
+						a.eprintf("%s\n", a.stderrColorizer().colorize(styleFaint, "  save this API key now, because it cannot be shown again; "+a.formatAPIKeyScope(resp.Record)))
 					}
 				})
 			})
@@ -108,12 +108,12 @@ func (f *keyCreateFlags) buildRequest() (*pb.CreateAccessKeyRequest, error) {
 
 // formatAPIKeyScope describes which services an API key can access and when the key expires.
 func (a *app) formatAPIKeyScope(k *pb.AccessKey) string {
-	text := "it opens every service"
+	text := "the key grants access to all services"
 	if k.GetQueue() != "" {
-		text = "it opens the services of " + k.Queue
+		text = "the key grants access to the services in queue " + k.Queue
 	}
 	if k.GetExpiresMs() > 0 {
-		text += ", until " + a.formatFutureTime(k.ExpiresMs)
+		text += " and expires " + a.formatFutureTime(k.ExpiresMs)
 	}
 	return text
 }
@@ -133,7 +133,7 @@ func (a *app) keyListCommand() *cobra.Command {
 				}
 				return a.printResult(&f, resp, func() {
 					if len(resp.Keys) == 0 {
-						a.eprintf("there are no keys; a first one: llmos key create --name NAME\n")
+						a.eprintf("no API keys found; to create a key, run: llmos key create --name NAME\n")
 						return
 					}
 					a.printTable(a.apiKeyTable(resp.Keys))
@@ -173,7 +173,7 @@ func formatRateLimit(l *pb.RateLimit) string {
 	if len(parts) == 0 {
 		return "-"
 	}
-	return strings.Join(parts, ", ") + " a minute"
+	return strings.Join(parts, ", ") + " per minute"
 }
 
 func (a *app) keyRemoveCommand() *cobra.Command {
@@ -189,7 +189,7 @@ are already in progress continue.`,
 					if _, err := s.RemoveAccessKey(ctx, &pb.RemoveAccessKeyRequest{Id: key}); err != nil {
 						return err
 					}
-					a.printf("key %s is removed\n", key)
+					a.printf("revoked API key %s\n", key)
 				}
 				return nil
 			})

@@ -61,7 +61,7 @@ var keyKindNames = map[pb.KeyKind]string{pb.KeyKind_KEY_KIND_GOSSIP: "gossip", p
 
 func (a *app) keysRotateCommand() *cobra.Command {
 	req, keep := &pb.RotateKeyRequest{}, time.Duration(0)
-	cmd := &cobra.Command{Use: "rotate (ca | gossip)", Short: "Rotate the CA or the gossip key without downtime", Long: keysRotateLong, Args: requireArgCount(1, 1, "the key: ca or gossip"),
+	cmd := &cobra.Command{Use: "rotate (ca | gossip)", Short: "Rotate the CA or the gossip key without downtime", Long: keysRotateLong, Args: requireArgCount(1, 1, "the key to rotate: ca or gossip"),
 		Example: "  llmos keys rotate ca --dry-run\n  llmos keys rotate ca\n  llmos keys rotate gossip"}
 	var c connectionFlags
 	c.addFlags(cmd)
@@ -75,7 +75,7 @@ func (a *app) keysRotateCommand() *cobra.Command {
 			}
 		}
 		if req.Kind == pb.KeyKind_KEY_KIND_UNSPECIFIED {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%q is no key of the cluster", args[0]).Hint("name ca or gossip")
+			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown cluster key %q", args[0]).Hint("use ca or gossip")
 		}
 		if cmd.Flags().Changed("keep") || req.Kind == pb.KeyKind_KEY_KIND_AUTHORITY && !req.Now {
 			req.KeepMs = keep.Milliseconds()
@@ -88,7 +88,7 @@ func (a *app) keysRotateCommand() *cobra.Command {
 			case req.DryRun:
 				a.printf("%s", formatRotationPlan(req.Kind, keys.Missing))
 			default:
-				a.printf("%s\nsee how far it is: llmos keys\n", formatRotationStatus(keys.Rotation, time.Now()))
+				a.printf("%s\nto see the progress, run: llmos keys\n", formatRotationStatus(keys.Rotation, time.Now()))
 			}
 			return nil
 		})
@@ -96,7 +96,7 @@ func (a *app) keysRotateCommand() *cobra.Command {
 			return err
 		}
 		if !a.renewCertAfterCARotation(cmd, &c) {
-			a.eprintf("your own certificate is not of the new ca yet; llmos keys gets it for you from step 2 on\n")
+			a.eprintf("your certificate is not signed by the new CA yet; to renew the certificate once the rotation reaches step 2, run: llmos keys\n")
 		}
 		return nil
 	}
@@ -137,8 +137,8 @@ func (a *app) renewCertAfterCARotation(cmd *cobra.Command, c *connectionFlags) b
 
 // rotationStepDescriptions describes the rotation steps of each key kind, in order.
 var rotationStepDescriptions = map[pb.KeyKind][]string{
-	pb.KeyKind_KEY_KIND_AUTHORITY: {"servers take the new authority beside the old one", "servers, agents and people's clients get certificates of the new one", "they forget the old one"},
-	pb.KeyKind_KEY_KIND_GOSSIP:    {"servers and agents take the new key beside the old one", "they use the new one", "they forget the old one"},
+	pb.KeyKind_KEY_KIND_AUTHORITY: {"servers trust the new CA in addition to the old CA", "servers, agents and users get certificates from the new CA", "the old CA is removed"},
+	pb.KeyKind_KEY_KIND_GOSSIP:    {"servers and agents accept the new key in addition to the old key", "servers and agents switch to the new key", "the old key is removed"},
 }
 
 func formatClusterKeys(k *pb.Keys, now time.Time) string {
@@ -150,25 +150,25 @@ func formatClusterKeys(k *pb.Keys, now time.Time) string {
 	if k.Rotation != nil {
 		fmt.Fprintf(&b, "%s\n", formatRotationStatus(k.Rotation, now))
 	}
-	return b.String() + formatMissingMembers("waits for", k.Missing)
+	return b.String() + formatMissingMembers("waiting for", k.Missing)
 }
 
 func formatRotationStatus(r *pb.Rotation, now time.Time) string {
 	steps := rotationStepDescriptions[r.Kind]
 	step := min(max(int(r.Step), 1), len(steps))
-	return fmt.Sprintf("%s is being rotated, step %d of %d for %s: %s", keyKindNames[r.Kind], step, len(steps), formatCoarseAge(r.StepMs, now), steps[step-1])
+	return fmt.Sprintf("rotating the %s key, step %d of %d (started %s ago): %s", keyKindNames[r.Kind], step, len(steps), formatCoarseAge(r.StepMs, now), steps[step-1])
 }
 
 func formatRotationPlan(kind pb.KeyKind, missing []*pb.MissingMember) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s would be rotated in these steps, each when the one before is finished:\n", keyKindNames[kind])
+	fmt.Fprintf(&b, "the %s key would be rotated in these steps, one after another:\n", keyKindNames[kind])
 	for i, step := range rotationStepDescriptions[kind] {
 		fmt.Fprintf(&b, "%d. %s\n", i+1, step)
 	}
 	if len(missing) == 0 {
-		return b.String() + "nobody is missing; nothing was changed\n"
+		return b.String() + "no server or agent would delay the rotation\ndry run: no changes were applied\n"
 	}
-	return b.String() + formatMissingMembers("would wait for", missing) + "nothing was changed\n"
+	return b.String() + formatMissingMembers("would wait for", missing) + "dry run: no changes were applied\n"
 }
 
 func formatMissingMembers(words string, missing []*pb.MissingMember) string {

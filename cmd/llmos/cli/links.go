@@ -53,9 +53,9 @@ func (a *app) showLinks(nodes []*pb.NodeView) {
 	}
 	switch {
 	case len(nodes) < 2:
-		a.eprintf("there are links between two nodes or more, and this cluster has %s\n", humanize.Plural(len(nodes), "node"))
+		a.eprintf("measuring links requires at least 2 nodes, but this cluster has %s\n", humanize.Plural(len(nodes), "node"))
 	case known == 0:
-		a.eprintf("no link has been measured yet; the first ones are within minutes\n")
+		a.eprintf("no links have been measured yet; the first measurements appear within a few minutes\n")
 	case len(nodes) <= maxLinkMatrixNodes:
 		a.printTable(linkBandwidthMatrix(nodes))
 	default:
@@ -130,7 +130,7 @@ func (a *app) slowestLinksTable(nodes []*pb.NodeView) *table {
 	for _, l := range all[:min(len(all), maxListedLinks)] {
 		how := formatDuration(a.sinceUnixMilli(l.TimeMs)) + " ago"
 		if l.Probed {
-			how += ", by a probe"
+			how += " (probe)"
 		}
 		t.addRow(plainCell(l.from), plainCell(l.to), plainCell(formatByteRate(l.BytesPerS)+"/s"), plainCell(how))
 	}

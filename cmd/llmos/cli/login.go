@@ -43,7 +43,7 @@ func (a *app) loginCommand() *cobra.Command {
 	var dir string
 	e := &loginFlow{a: a}
 	cmd := &cobra.Command{
-		Use: "login [HOST:PORT#FINGERPRINT | TOKEN]", Short: "Log in to a cluster", Args: requireArgCount(0, 1, "one address or token"), Long: loginLong,
+		Use: "login [HOST:PORT#FINGERPRINT | TOKEN]", Short: "Log in to a cluster", Args: requireArgCount(0, 1, "at most one address or token"), Long: loginLong,
 		Example: "  llmos login 10.0.0.1:7300#FINGERPRINT\n  llmos login TOKEN --server 10.0.0.1:7300\n  llmos login",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if e.clientDir, err = credentials.ResolveClientDir(a.getenv, dir); err != nil {
@@ -76,7 +76,7 @@ type loginFlow struct {
 
 func (f *loginFlow) loginWithToken(ctx context.Context, text string) error {
 	if len(f.servers) == 0 {
-		return invalidInputf("llmos login needs the address of a server").Hint("llmos login TOKEN --server 10.0.0.1:7300")
+		return invalidInputf("logging in with a token requires a server address").Hint("add --server, as in: llmos login TOKEN --server 10.0.0.1:7300")
 	}
 	token, err := transport.ParseToken(text)
 	if err != nil {
@@ -95,7 +95,7 @@ func (f *loginFlow) loginWithToken(ctx context.Context, text string) error {
 	if err := f.saveCredentials(replace, &credentials.ClientConfig{ClusterID: joined.ClusterID, Servers: credentials.MergeServerAddrs(f.servers, joined.ServerAddrs)}, joined.Credentials); err != nil {
 		return err
 	}
-	f.a.printf("you are in cluster %s\n", joined.ClusterID)
+	f.a.printf("logged in to cluster %s\n", joined.ClusterID)
 	f.a.eprintf("  llmos status\n  llmos run --wait -- echo hello\n")
 	return nil
 }
@@ -116,10 +116,10 @@ func (f *loginFlow) checkExistingCredentials(clusterID string, ends bool) (repla
 		}
 		return true, err
 	}
-	hint := "set LLMOS_CLIENT_DIR to another folder, or replace it with --force, which keeps a copy"
+	hint := "set LLMOS_CLIENT_DIR to another directory, or add --force to back up and replace the existing credentials"
 	if old.ClusterID != clusterID {
 		if !f.force {
-			return true, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s holds credentials of cluster %s, and you enter cluster %s", f.clientDir, old.ClusterID, clusterID).Hint("%s", hint)
+			return true, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s contains credentials for cluster %s, but you are logging in to cluster %s", f.clientDir, old.ClusterID, clusterID).Hint("%s", hint)
 		}
 		return true, nil
 	}
@@ -128,7 +128,7 @@ func (f *loginFlow) checkExistingCredentials(clusterID string, ends bool) (repla
 		return false, nil
 	}
 	if !f.force {
-		return true, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s holds credentials by a token, which last, and this login ends after 12 hours", f.clientDir).Hint("%s", hint)
+		return true, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s contains long-lived credentials from a token, which this login would replace with a 12-hour single sign-on session", f.clientDir).Hint("%s", hint)
 	}
 	return true, nil
 }
@@ -141,7 +141,7 @@ func (f *loginFlow) saveCredentials(replace bool, file *credentials.ClientConfig
 		if err != nil {
 			return err
 		}
-		f.a.eprintf("what %s held is kept in %s\n", f.clientDir, kept)
+		f.a.eprintf("moved the previous credentials from %s to %s\n", f.clientDir, kept)
 	}
 	return credentials.Save(f.clientDir, file, creds)
 }

@@ -66,7 +66,7 @@ func (f *loginFlow) loginWithOIDC(ctx context.Context, pin transport.Pin) error 
 	}
 	creds, err := pin.CredentialsFromResponse(resp.GetJoined(), key, clusterID)
 	if err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "what the cluster answered is wrong: %w", err)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "invalid login response from the cluster: %w", err)
 	}
 	if err := f.saveCredentials(replace, &credentials.ClientConfig{ClusterID: clusterID, Servers: credentials.MergeServerAddrs(f.servers, resp.Joined.ServerAddrs)}, creds); err != nil {
 		return err
@@ -90,10 +90,10 @@ func (f *loginFlow) printLoginSummary(resp *pb.LoginResponse, creds *transport.C
 	for _, r := range resp.Roles {
 		roles = append(roles, auth.FormatGrant(r))
 	}
-	f.a.printf("you are %s in cluster %s until %s: %s\n", resp.Name, resp.Joined.ClusterId, creds.NotAfter().In(f.a.location).Format(time.DateTime),
-		cmp.Or(strings.Join(roles, ", "), "without a role"))
+	f.a.printf("logged in as %s to cluster %s until %s; roles: %s\n", resp.Name, resp.Joined.ClusterId, creds.NotAfter().In(f.a.location).Format(time.DateTime),
+		cmp.Or(strings.Join(roles, ", "), "none"))
 	if len(roles) == 0 {
-		f.a.eprintf("an administrator gives you one: llmos user role %s member --queue QUEUE\n", resp.Name)
+		f.a.eprintf("ask an administrator to grant you a role with: llmos user role %s member --queue QUEUE\n", resp.Name)
 	}
 }
 
@@ -111,8 +111,8 @@ func (f *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.Identity
 	oauthConfig := &oauth2.Config{ClientID: settings.ClientId, ClientSecret: settings.ClientSecret, Endpoint: found.Endpoint(), Scopes: append([]string{"openid"}, scopes...)}
 	oauthConfig.Endpoint.AuthStyle = oauth2.AuthStyleInParams // auto-detection would try HTTP Basic first on every poll
 	if oauthConfig.Endpoint.DeviceAuthURL == "" {
-		return "", "", fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s does not let people log in by a code", settings.Issuer).
-			Hint("an administrator allows the device flow there (OAuth 2.0 Device Authorization Grant); until then ask for a token")
+		return "", "", fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s does not support login with a device code", settings.Issuer).
+			Hint("ask an administrator to enable the device flow (OAuth 2.0 Device Authorization Grant) at the identity provider, or to create a login token for you")
 	}
 	ctx, cancel := context.WithTimeout(found.ClientContext(ctx), deviceAuthTimeout)
 	defer cancel()
@@ -121,17 +121,17 @@ func (f *loginFlow) runDeviceAuthFlow(ctx context.Context, settings *pb.Identity
 	if err != nil {
 		return "", "", explainDeviceAuthError(settings, err)
 	}
-	f.a.eprintf("open %s in any browser and type the code\n\n  %s\n\n", oidc.SanitizeForTerminal(code.VerificationURI), oidc.SanitizeForTerminal(code.UserCode))
+	f.a.eprintf("open %s in any browser and enter this code:\n\n  %s\n\n", oidc.SanitizeForTerminal(code.VerificationURI), oidc.SanitizeForTerminal(code.UserCode))
 	if code.VerificationURIComplete != "" {
-		f.a.eprintf("or open %s, which has it in it\n", oidc.SanitizeForTerminal(code.VerificationURIComplete))
+		f.a.eprintf("or open this link, which includes the code: %s\n", oidc.SanitizeForTerminal(code.VerificationURIComplete))
 	}
 	token, err := pollDeviceAccessToken(ctx, oauthConfig, code, pollOptions)
 	if err != nil {
 		return "", "", explainDeviceAuthError(settings, err)
 	}
 	if idToken, _ = token.Extra("id_token").(string); idToken == "" {
-		return "", "", fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s gave no ID token", settings.Issuer).
-			Hint("an administrator allows the scope openid there for client %s", settings.ClientId)
+		return "", "", fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s did not return an ID token", settings.Issuer).
+			Hint("ask an administrator to allow the openid scope for client %s at the identity provider", settings.ClientId)
 	}
 	return idToken, token.AccessToken, nil
 }
@@ -176,13 +176,13 @@ func explainDeviceAuthError(settings *pb.IdentityProvider, err error) error {
 	var urlErr *url.Error
 	switch {
 	case errors.As(err, &answer) && answer.ErrorCode == "access_denied":
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the login was refused on the identity provider's page").Hint("llmos login asks again")
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the login was denied on the identity provider's page").Hint("to try again, run: llmos login")
 	case errors.As(err, &answer) && answer.ErrorCode == "expired_token", errors.Is(err, context.DeadlineExceeded) && !errors.As(err, &urlErr):
-		return fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "nobody typed the code while it was good").Hint("llmos login gives another")
+		return fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "the login code expired before it was entered").Hint("to get a new code, run: llmos login")
 	case answer != nil && answer.ErrorCode != "":
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s refuses client %s: %s", settings.Issuer, settings.ClientId,
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s rejected client %s: %s", settings.Issuer, settings.ClientId,
 			oidc.SanitizeForTerminal(strings.TrimSpace(answer.ErrorCode+" "+answer.ErrorDescription))).
 			Hint("ask an administrator to allow the device flow for that client, and to check provider.client_secret in the access policy")
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the identity provider at %s cannot be asked: %s", settings.Issuer, oidc.SanitizeForTerminal(err.Error())).Hint("try again")
+	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the request to the identity provider at %s failed: %s", settings.Issuer, oidc.SanitizeForTerminal(err.Error())).Hint("try again")
 }

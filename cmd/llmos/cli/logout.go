@@ -23,7 +23,7 @@ To log in again, you need a new token or single sign-on.`,
 	cmd.Flags().BoolVar(&local, "local", false, "delete the credentials without contacting the cluster; a copy of the credentials stays valid")
 	cmd.RunE = func(*cobra.Command, []string) error {
 		if a.getenv(tokenEnvVar) != "" {
-			return invalidInputf("%s is set, and a token has no login to end", tokenEnvVar).Hint("unset %s, or revoke the token with llmos token revoke", tokenEnvVar)
+			return invalidInputf("cannot log out: %s is set, so the CLI uses that token instead of a login", tokenEnvVar).Hint("unset %s, or revoke the token with: llmos token revoke ID", tokenEnvVar)
 		}
 		dir, err := credentials.ResolveClientDir(a.getenv, c.clientDir)
 		if err != nil {

@@ -50,9 +50,9 @@ func (a *app) logsCommand() *cobra.Command {
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case req.Rank < allRanks:
-				return invalidInputf("--rank %d is negative", req.Rank).Hint("ranks count from 0; -1 means every rank")
+				return invalidInputf("invalid --rank %d: must be -1 or greater", req.Rank).Hint("ranks start at 0; use -1 for all ranks")
 			case req.TailLines < 0:
-				return invalidInputf("--tail %d is negative", req.TailLines)
+				return invalidInputf("invalid --tail %d: must not be negative", req.TailLines)
 			}
 			req.JobId = args[0]
 			if err := logview.ParseCursor(cursor, req); err != nil {
@@ -103,15 +103,15 @@ func (a *app) runLogs(cmd *cobra.Command, c *connectionFlags, req *pb.ReadLogsRe
 	array := view.GetJob().GetSpec().GetArray()
 	switch {
 	case failed && array == nil:
-		return invalidInputf("--failed chooses among the copies of an array, and %s is none", view.GetJob().GetId()).Hint("leave it out")
+		return invalidInputf("--failed applies only to job arrays, and %s is not a job array", view.GetJob().GetId()).Hint("omit --failed")
 	case isService(view.GetJob()):
 		return a.printServiceLogs(ctx, s, view, req, asJSON)
 	case asJSON && array != nil:
 		id := view.GetJob().GetId()
-		return invalidInputf("a cursor is behind the lines of one job, and %s has several copies", id).Hint("llmos logs -o json %s_%d prints one copy's", id, indices.Of(array).Min())
+		return invalidInputf("-o json prints the logs of a single job, but %s is a job array", id).Hint("to print the logs of one array job, run: llmos logs -o json %s_%d", id, indices.Of(array).Min())
 	}
 	if raw && (tasks > 1 && req.Rank == allRanks || asJSON || a.logTimes.Enabled()) {
-		return invalidInputf("--raw is for the output of one rank, as it was written").Hint("--rank 0 --raw")
+		return invalidInputf("--raw prints the unmodified output of a single rank, and cannot be used with several ranks, -o json, --since or --timestamps").Hint("select one rank and omit the other flags, as in: --rank 0 --raw")
 	}
 	if int(req.Rank) >= tasks {
 		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "%s has no rank %d: its ranks are 0 to %d", view.GetJob().GetId(), req.Rank, tasks-1)
@@ -200,14 +200,14 @@ func (a *app) explainEmptyLog(ctx context.Context, s *session, job *pb.Job, rank
 		x, err := s.ExplainJob(ctx, &pb.ExplainJobRequest{JobId: job.GetId()})
 		why := x.GetReason()
 		if err != nil || why == "" {
-			why = cmp.Or(job.GetReason(), "it waits for a placement")
+			why = cmp.Or(job.GetReason(), "waiting to be scheduled")
 		}
-		a.eprintf("llmos: %s has not begun: %s\n", who, sanitizeLine(why))
+		a.eprintf("llmos: %s has not started: %s\n", who, sanitizeLine(why))
 	case !client.Finished(state):
-		a.eprintf("llmos: %s runs and has printed nothing yet; programs may hold back what they print (python -u does not)\n", who)
+		a.eprintf("llmos: %s is running but has printed no output yet; the program may be buffering its output (for Python, use python -u)\n", who)
 	case state == pb.JobState_JOB_STATE_SUCCEEDED:
-		a.eprintf("llmos: %s succeeded and printed nothing\n", who)
+		a.eprintf("llmos: %s succeeded and printed no output\n", who)
 	default:
-		a.eprintf("llmos: %s %s and printed nothing: %s\n", who, enumDisplayName(state.String(), "JOB_STATE_"), sanitizeLine(cmp.Or(job.GetReason(), "nobody knows why")))
+		a.eprintf("llmos: %s printed no output (%s: %s)\n", who, enumDisplayName(state.String(), "JOB_STATE_"), sanitizeLine(cmp.Or(job.GetReason(), "no reason was recorded")))
 	}
 }

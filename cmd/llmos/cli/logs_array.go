@@ -20,7 +20,7 @@ func (a *app) printArrayLogs(ctx context.Context, s *session, job *pb.Job, req *
 			return err
 		}
 		if which, err = indices.Parse(why.GetFailedIndices()); err != nil {
-			a.eprintf("no copy of %s has failed\n", job.GetId())
+			a.eprintf("job array %s has no failed jobs\n", job.GetId())
 			return nil
 		}
 	}

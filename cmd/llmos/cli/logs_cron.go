@@ -11,7 +11,7 @@ import (
 )
 
 // errCronRunStarted stops the watch of a cron job when the first run starts.
-var errCronRunStarted = errors.New("a copy has started")
+var errCronRunStarted = errors.New("a run of the cron job has started")
 
 // resolveLatestCronRun returns the latest run of a cron job, or view unchanged for any other job.
 // If the cron job has not run yet, the function prints the time of the first run. It then waits for
@@ -23,9 +23,9 @@ func (a *app) resolveLatestCronRun(ctx context.Context, s *session, view *pb.Job
 	}
 	if job.GetCopies() == 0 {
 		if view.GetExpectedStartMs() > 0 {
-			a.eprintf("llmos: %s has started no copy yet; the first one: %s\n", job.GetId(), a.formatFutureTime(view.ExpectedStartMs))
+			a.eprintf("llmos: cron job %s has not run yet; first run: %s\n", job.GetId(), a.formatFutureTime(view.ExpectedStartMs))
 		} else {
-			a.eprintf("llmos: %s has started no copy\n", job.GetId())
+			a.eprintf("llmos: cron job %s has not run\n", job.GetId())
 		}
 		if !follow {
 			return nil, nil

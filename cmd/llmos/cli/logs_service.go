@@ -27,9 +27,9 @@ func (a *app) printServiceLogs(ctx context.Context, s *session, view *pb.JobView
 	id := view.GetJob().GetId()
 	switch {
 	case asJSON:
-		return invalidInputf("a cursor is behind the lines of one job, and %s has several replicas", id).Hint("llmos logs -o json %s_0 prints one replica's; llmos ps --copies lists them", id)
+		return invalidInputf("-o json prints the logs of a single job, but %s is a service with replicas", id).Hint("list the replicas with llmos ps --copies, and then name one replica, as in: llmos logs -o json %s_0", id)
 	case len(view.Replicas) == 0 && !req.Follow:
-		a.eprintf("%s has no replica now; llmos why %s says why\n", id, id)
+		a.eprintf("service %s currently has no replicas; to see the reason, run: llmos why %s\n", id, id)
 		return nil
 	}
 	l := &replicaLogReader{session: s, req: req, view: a.newLogView(true, req.Follow, false), started: map[string]bool{}}

@@ -38,7 +38,7 @@ func (f *logTimeFlags) parseTimeOptions(now time.Time, zone *time.Location) (t l
 	if ago, durationErr := jobspec.ParseDuration(f.since); durationErr == nil {
 		t.SinceMS = now.UnixMilli() - ago
 	} else if t.SinceMS, err = jobspec.ParseTime(f.since, zone); err != nil {
-		return t, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--since %s is neither a duration nor a time", fault.Quoted(f.since)).Hint("write 10m, 2h, or 2026-12-01 09:30")
+		return t, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid --since %s: must be a duration or a time", fault.Quoted(f.since)).Hint("use a value such as 10m, 2h or '2026-12-01 09:30'")
 	}
 	return t, nil
 }

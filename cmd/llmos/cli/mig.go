@@ -19,7 +19,7 @@ func (a *app) migCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "mig NODE GPU PROFILES", Short: "Partition a GPU into MIG instances, or disable MIG", Args: requireArgCount(3, 3, "a node, one of its GPUs and profiles"),
+		Use: "mig NODE GPU PROFILES", Short: "Partition a GPU into MIG instances, or disable MIG", Args: requireArgCount(3, 3, "a node, a GPU and a list of MIG profiles"),
 		Long: `Partition an NVIDIA GPU into Multi-Instance GPU (MIG) instances. The new instances replace the GPU's
 existing instances.
 
@@ -34,7 +34,7 @@ The GPU must not be allocated to a task. The node's agent must run with --allow-
 			if args[2] != "whole" {
 				profiles, err := device.ParseMIGProfiles(args[2])
 				if err != nil {
-					return invalidInputf("%w", err).At("PROFILES", 0).Hint("write them as in 1g.10gb,3g.40gb or 7x1g.10gb, or write whole")
+					return invalidInputf("%w", err).At("PROFILES", 0).Hint("use a list such as 1g.10gb,3g.40gb or 7x1g.10gb, or use whole to disable MIG")
 				}
 				req.Profiles = profiles
 			}
@@ -44,7 +44,7 @@ The GPU must not be allocated to a task. The node's agent must run with --allow-
 					return err
 				}
 				return a.printResult(&f, resp, func() {
-					a.printf("%s: GPU %s is now\n", args[0], args[1])
+					a.printf("%s: GPU %s now provides these devices:\n", args[0], args[1])
 					for _, d := range resp.Devices {
 						a.printf("  %s\n", strings.TrimSpace(fmt.Sprintf("%s %s %s", d.Id, d.Model, d.MigProfile)))
 					}

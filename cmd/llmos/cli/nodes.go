@@ -21,7 +21,7 @@ func (a *app) nodesCommand() *cobra.Command {
 	var f outputFormat
 	var stale bool
 	cmd := &cobra.Command{
-		Use: "nodes [NODE]", Short: "List nodes and their allocated resources", Args: requireArgCount(0, 1, "the name or ID of one node, or nothing"),
+		Use: "nodes [NODE]", Short: "List nodes and their allocated resources", Args: requireArgCount(0, 1, "at most one node name or ID"),
 		Long: `List nodes with their allocated and total CPU, memory, disk and GPUs. If you name a node, the
 command also shows that node's recent events.
 
@@ -51,7 +51,7 @@ whether the runtime supports the Container Device Interface (CDI).`,
 
 func (a *app) showNodes(nodes *pb.ListNodesResponse) {
 	if len(nodes.Nodes) == 0 {
-		a.eprintf("no nodes yet; on a host: llmos agent --join SERVER --token TOKEN (llmos token create --role agent)\n")
+		a.eprintf("no nodes found; to add a node:\n  llmos token create --role agent          # create a join token\n  llmos agent --join SERVER --token TOKEN  # run this on the new host\n")
 		return
 	}
 	a.printTable(nodeTable(nodes))
@@ -60,10 +60,10 @@ func (a *app) showNodes(nodes *pb.ListNodesResponse) {
 			a.printf("%s\n", a.formatNodeDrain(n))
 		}
 		if why := n.GetNode().GetUnfit(); why != "" {
-			a.printf("%s: takes no new work: %s\n", n.Node.Name, sanitizeLine(why))
+			a.printf("%s: not accepting new tasks: %s\n", n.Node.Name, sanitizeLine(why))
 		}
 		if why := n.GetNode().GetUnreached(); why != "" {
-			a.printf("%s: outbound only: servers cannot connect to %s (%s); it gets what nobody has to reach. Let TCP and UDP in at that port, or start its agent with --advertise ADDRESS\n", n.Node.Name, n.Node.Addr, sanitizeLine(why))
+			a.printf("%s: outbound only: the servers cannot connect to %s (%s), so the node runs no multi-node jobs or services. Allow inbound TCP and UDP on that port, or start the agent with --advertise ADDRESS\n", n.Node.Name, n.Node.Addr, sanitizeLine(why))
 		}
 		for _, trouble := range health.DescribeDeviceProblems(n.GetNode()) {
 			a.printf("%s\n", sanitizeLine(trouble))
@@ -147,9 +147,9 @@ func (a *app) formatNodeDrain(n *pb.NodeView) string {
 	}
 	switch {
 	case n.Tasks > 0 && d.StopAtMs > 0:
-		text += fmt.Sprintf("; its %s are stopped at %s", humanize.Plural(int(n.Tasks), "task"), a.formatLocalTime(d.StopAtMs))
+		text += fmt.Sprintf("; %s will be stopped at %s", humanize.Plural(int(n.Tasks), "task"), a.formatLocalTime(d.StopAtMs))
 	case n.Tasks > 0:
-		text += fmt.Sprintf("; %s still there", humanize.Plural(int(n.Tasks), "task"))
+		text += fmt.Sprintf("; %s still running", humanize.Plural(int(n.Tasks), "task"))
 	case n.ToCopy == nil:
 		text += "; the drain is complete"
 	}
@@ -189,7 +189,7 @@ func sortedKeys(m map[string]int) []string { return slices.Sorted(maps.Keys(m)) 
 // no kind was detected earlier and is currently unreachable.
 func containerRuntimeCell(e *pb.ContainerEngine) tableCell {
 	if e.GetKind() == "" && e.GetSocket() != "" {
-		return tableCell{"away", colorYellow}
+		return tableCell{"unreachable", colorYellow}
 	}
 	return plainCell(cmp.Or(e.GetKind(), "-"))
 }
@@ -210,7 +210,7 @@ func filterToNode(nodes *pb.ListNodesResponse, name string) error {
 }
 
 func nodeNotFoundError(name string) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no node %q", name).Hint("llmos nodes lists them")
+	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no node %q", name).Hint("to list the nodes, run: llmos nodes")
 }
 
 // fetchNodeNames returns node names by ID. The map is empty if the request fails.
@@ -251,14 +251,14 @@ needs --force.`,
 			if err != nil {
 				return err
 			}
-			a.printf("node %s is forgotten\n", args[0])
+			a.printf("removed node %s\n", args[0])
 			if resp.LastCopies != nil {
 				a.eprintf("no ready node has a copy of %s\n", sanitizeLine(humanize.Content(resp.LastCopies)))
 			}
 			if revoke {
-				a.eprintf("its agent is shut out until it joins with a new token: llmos token create --role agent\n")
+				a.eprintf("the agent's certificate is revoked; to rejoin, the agent needs a new token from: llmos token create --role agent\n")
 			} else {
-				a.eprintf("its agent may come back; llmos nodes rm --revoke shuts one out\n")
+				a.eprintf("the node rejoins the cluster if its agent reconnects; to prevent a node from rejoining, use: llmos nodes rm NODE --revoke\n")
 			}
 			return nil
 		})

@@ -60,13 +60,13 @@ func (a *app) notebookCommand() *cobra.Command {
 		Example: "  llmos notebook --gpus 1 --memory 32Gi\n  llmos notebook notebook-1",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 || cmd.ArgsLenAtDash() >= 0 {
-				return invalidInputf("%s takes one job, or none to start one", cmd.CommandPath()).Hint("llmos notebook notebook-1")
+				return invalidInputf("%s takes at most one job", cmd.CommandPath()).Hint("omit the job to start a new notebook, or reconnect to a notebook, as in: llmos notebook notebook-1")
 			}
 			if len(args) == 1 {
 				return rejectFlags(cmd.Flags(), "when you reconnect to the job "+args[0], "omit the flag, or omit the job to start a new notebook", append(specFlagNames(), "idle")...)
 			}
 			if v.idleTimeout < 0 {
-				return invalidInputf("--idle %s is negative", v.idleTimeout).Hint("give a duration such as 2h, or omit --idle")
+				return invalidInputf("invalid --idle %s: must not be negative", v.idleTimeout).Hint("use a duration such as 2h, or omit --idle")
 			}
 			return nil
 		},
@@ -117,8 +117,8 @@ func (s *notebookSession) submitAndConnect(cmd *cobra.Command) error {
 	}
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), notebookStopTimeout)
 	defer cancel()
-	if _, stopping := s.cluster.StopJob(last, &pb.StopJobRequest{JobId: s.job, Reason: "nobody could use the notebook"}); stopping != nil {
-		s.logf("llmos: %s could not be stopped: %v", s.job, stopping)
+	if _, stopping := s.cluster.StopJob(last, &pb.StopJobRequest{JobId: s.job, Reason: "llmos notebook could not connect to JupyterLab"}); stopping != nil {
+		s.logf("llmos: cannot stop job %s: %v", s.job, stopping)
 	}
 	return err
 }
@@ -157,7 +157,7 @@ func (s *notebookSession) forwardJupyterPort(ctx context.Context, port int, toke
 	case ctx.Err() == nil:
 		return why
 	}
-	s.logf("%s still runs: llmos notebook %s comes back to it, llmos stop %s ends it", s.job, s.job, s.job)
+	s.logf("%s is still running\n  llmos notebook %s  # reconnect\n  llmos stop %s      # stop the job", s.job, s.job, s.job)
 	return nil
 }
 
@@ -172,7 +172,7 @@ func (s *notebookSession) pickLocalPort() (int, error) {
 		l, err = net.Listen("tcp", "127.0.0.1:0")
 	}
 	if err != nil {
-		return 0, invalidInputf("port %d of this machine cannot be listened on: %w", asked, err).Hint("name another by --port")
+		return 0, invalidInputf("cannot listen on local port %d: %w", asked, err).Hint("choose another port with --port")
 	}
 	defer l.Close()
 	return l.Addr().(*net.TCPAddr).Port, nil

@@ -25,10 +25,10 @@ func (s *notebookSession) printAndOpenURL(ctx context.Context, address, token st
 		}
 	}
 	s.a.printf("%s/lab?token=%s\n", address, token)
-	s.logf("Ctrl-C ends the way to %s, and the job goes on", s.job)
+	s.logf("press Ctrl-C to stop forwarding the port; job %s keeps running", s.job)
 	if opener := s.findBrowserOpener(); opener != "" && !s.noBrowser {
 		if err := openInBrowser(ctx, opener, address+"/lab?token="+token); err != nil {
-			s.logf("llmos: no browser has opened it: %v", err)
+			s.logf("llmos: cannot open a browser: %v", err)
 		}
 	}
 }

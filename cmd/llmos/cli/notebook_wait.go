@@ -26,7 +26,7 @@ const (
 const jupyterPortAndTokenScript = `echo "${LLMOS_PORT_NOTEBOOK:-0} $({ echo notebook; cat "$LLMOS_ATTEMPT_KEY_FILE"; } | sha256sum | cut -c1-48)"`
 
 // errNotebookStarted stops the watch when the job is running.
-var errNotebookStarted = errors.New("it runs")
+var errNotebookStarted = errors.New("the notebook job has started")
 
 // waitForJupyter waits until Jupyter responds, and returns the port and token.
 func (s *notebookSession) waitForJupyter(ctx context.Context) (port int, token string, err error) {
@@ -62,7 +62,7 @@ func (s *notebookSession) waitForJobStart(ctx context.Context) error {
 		}
 		if why := view.GetWaitingReason(); job.GetState() == pb.JobState_JOB_STATE_PENDING && why != "" && why != reported {
 			reported = why
-			s.logf("%s waits: %s", s.job, why)
+			s.logf("%s is pending: %s", s.job, why)
 		}
 		return nil
 	})
@@ -90,9 +90,9 @@ func (s *notebookSession) errorIfJobEnded(ctx context.Context) error {
 	})
 	lines := strings.Split(strings.TrimSpace(log.String()), "\n")
 	if last := lines[len(lines)-1]; last != "" {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", last).Hint("%s has ended; llmos logs %s has all of it", s.job, s.job)
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", last).Hint("job %s has finished; to see the full output, run: llmos logs %s", s.job, s.job)
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s has ended: %s", s.job, job.GetReason()).Hint("llmos notebook starts another one")
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "job %s has finished: %s", s.job, job.GetReason()).Hint("to start a new notebook, run: llmos notebook")
 }
 
 // waitForAttemptEnd blocks until the connected attempt ends, and returns an error that describes
@@ -112,7 +112,7 @@ func (s *notebookSession) waitForAttemptEnd(ctx context.Context) error {
 		}
 	}
 	if view, err := s.cluster.GetJob(ctx, &pb.GetJobRequest{JobId: s.job}); err == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s has ended: %s", s.job, view.GetJob().GetReason()).Hint("llmos notebook starts another one")
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "job %s has finished: %s", s.job, view.GetJob().GetReason()).Hint("to start a new notebook, run: llmos notebook")
 	}
 	return nil
 }
@@ -121,7 +121,7 @@ func (s *notebookSession) waitForAttemptEnd(ctx context.Context) error {
 func (s *notebookSession) watchAttempt(ctx context.Context) error {
 	return s.cluster.WatchJob(ctx, s.job, func(view *pb.JobView) error {
 		if view.GetJob().GetEpoch() != s.epoch {
-			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s has been started again, and its kernels with it", s.job).Hint("llmos notebook %s opens it", s.job)
+			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "job %s was restarted, which also restarted its Jupyter kernels", s.job).Hint("to reconnect, run: llmos notebook %s", s.job)
 		}
 		return nil
 	})
@@ -151,7 +151,7 @@ func (s *notebookSession) fetchPortAndToken(ctx context.Context) (port int, toke
 		}
 	}
 	if _, err := fmt.Sscan(stdout.String(), &port, &token); err != nil || port == 0 {
-		return 0, "", invalidInputf("%s is no notebook: it has no port of that name", s.job).Hint("llmos forward %s PORT reaches any other", s.job)
+		return 0, "", invalidInputf("job %s is not a notebook: the job has no port named notebook", s.job).Hint("to reach another port of the job, run: llmos forward %s PORT", s.job)
 	}
 	return port, token, nil
 }

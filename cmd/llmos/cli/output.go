@@ -24,7 +24,7 @@ func (f *outputFormat) String() string {
 
 func (f *outputFormat) Set(text string) error {
 	if text != "table" && text != "json" {
-		return errors.New("it is neither table nor json")
+		return errors.New("the format must be table or json")
 	}
 	f.json = text == "json"
 	return nil
@@ -50,7 +50,7 @@ func (a *app) printResult(f *outputFormat, m proto.Message, table func()) error 
 func (a *app) printJSON(m proto.Message) error {
 	raw, err := protojson.MarshalOptions{UseProtoNames: true, EmitUnpopulated: true}.Marshal(m)
 	if err != nil {
-		return fmt.Errorf("write the answer as JSON: %w", err)
+		return fmt.Errorf("cannot encode the response as JSON: %w", err)
 	}
 	a.printf("%s\n", raw)
 	return nil

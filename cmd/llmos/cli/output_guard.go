@@ -33,7 +33,7 @@ type outputGuard struct {
 }
 
 // errOutputFailed is the cancellation cause of a command whose output cannot be written.
-var errOutputFailed = errors.New("the output cannot be written")
+var errOutputFailed = errors.New("cannot write the output")
 
 // guardedWriter reports failed writes to an outputGuard.
 type guardedWriter struct {

@@ -31,7 +31,7 @@ The command accepts the same job file and job flags as "llmos run".`,
 		Example: "  llmos plan train.yaml\n  llmos plan -n 8 --gpus 1 -- python train.py",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if cmd.ArgsLenAtDash() < 0 && len(args) > 1 {
-				return invalidInputf("llmos plan takes one job file, and %d arguments are given", len(args)).Hint("llmos plan %s", args[0])
+				return invalidInputf("llmos plan takes one job file, but got %d arguments", len(args)).Hint("plan one file at a time, as in: llmos plan %s", args[0])
 			}
 			return a.validateRunArgs(cmd, args)
 		},
@@ -60,13 +60,13 @@ func (a *app) showPlan(spec *pb.JobSpec, p *pb.PlanJobResponse, pythonEnvNote st
 	t := a.stdoutColorizer()
 	name := t.colorize(styleBold, cmp.Or(spec.GetName(), spec.GetGenerateName()))
 	if which := indices.Of(spec.GetArray()); spec.GetArray().GetIndices() != "" {
-		name = fmt.Sprintf("each of the %d copies %s of %s, by itself,", which.Count(), which.Text(maxShownIndexRanges), name)
+		name = fmt.Sprintf("each of the %d array jobs (indices %s) of %s, considered alone,", which.Count(), which.Text(maxShownIndexRanges), name)
 	} else if len(which) > 0 {
-		name = fmt.Sprintf("each of the %d copies of %s, by itself,", which.Count(), name)
+		name = fmt.Sprintf("each of the %d array jobs of %s, considered alone,", which.Count(), name)
 	}
 	if p.GetNextCopyMs() > 0 {
-		a.printf("%s would start its first copy: %s\n", name, a.formatFutureTime(p.NextCopyMs))
-		name = "now it"
+		a.printf("%s would start its first run: %s\n", name, a.formatFutureTime(p.NextCopyMs))
+		name = "if due now, the run"
 	}
 	if !p.StartsNow {
 		a.printf("%s would %s", name, t.colorize(colorYellow, "wait"))
@@ -81,19 +81,19 @@ func (a *app) showPlan(spec *pb.JobSpec, p *pb.PlanJobResponse, pythonEnvNote st
 		a.printTable(planTable(p.Tasks))
 	}
 	if word := jobspec.FrameworkName(spec.GetFramework()); word != "" {
-		text := "its ranks meet as those of " + word
+		text := "distributed training framework: " + word
 		if spec.Framework == jobspec.DetectFramework(spec) {
-			text += ", as its command says"
+			text += " (detected from the command)"
 		}
 		a.printf("%s\n", text)
 	}
 	if pythonEnvNote != "" {
-		a.printf("%s; --no-environment leaves it out\n", pythonEnvNote)
+		a.printf("%s; to disable this, use --no-environment\n", pythonEnvNote)
 	}
 	if len(p.Evicts) > 0 {
-		a.printf("it would stop %s, which would wait again: %s\n", humanize.Plural(len(p.Evicts), "job"), joinWithAnd(p.Evicts))
+		a.printf("the job would preempt and requeue %s: %s\n", humanize.Plural(len(p.Evicts), "job"), joinWithAnd(p.Evicts))
 	}
-	a.eprintf("%s\n", a.stderrColorizer().colorize(styleFaint, "nothing was submitted"))
+	a.eprintf("%s\n", a.stderrColorizer().colorize(styleFaint, "preview only: the job was not submitted"))
 }
 
 // formatPlanSummary counts tasks and nodes, as in "4 tasks on 2 nodes".

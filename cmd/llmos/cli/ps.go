@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/proto/client"
+	"llmos/proto/humanize"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 )
@@ -141,15 +142,15 @@ func fetchNodeNamesIfRunning(ctx context.Context, s *session, jobs *pb.ListJobsR
 func (a *app) showJobs(jobs *pb.ListJobsResponse, nodes map[string]string, all, copies bool) {
 	if len(jobs.Jobs) == 0 {
 		if all {
-			a.eprintf("no jobs yet; a first one: llmos run -- echo hello\n")
+			a.eprintf("no jobs found; to submit a job, run: llmos run -- echo hello\n")
 		} else {
-			a.eprintf("no jobs wait or run; llmos ps -a lists finished ones\n")
+			a.eprintf("no pending or running jobs; to include finished jobs, run: llmos ps -a\n")
 		}
 		return
 	}
 	a.printTable(a.jobTable(jobs, nodes, copies))
 	if jobs.More {
-		a.eprintf("there are more jobs; --limit shows them\n")
+		a.eprintf("more jobs exist than are shown; to list more, raise --limit\n")
 	}
 }
 
@@ -197,7 +198,7 @@ func (a *app) jobTable(jobs *pb.ListJobsResponse, nodes map[string]string, copie
 		case job.GetSpec().GetArray() != nil:
 			progress, where = formatArrayProgress(job), l.formatArrayStates()
 		case job.GetSpec().GetCron() != nil:
-			progress, where = formatCronRunCount(int(job.Copies)), a.formatCronStatus(v)
+			progress, where = humanize.Plural(int(job.Copies), "run"), a.formatCronStatus(v)
 		default:
 			running, all := countJobTasks(v)
 			tasks = fmt.Sprintf("%d/%d", running, all)
@@ -213,13 +214,6 @@ func (a *app) jobTable(jobs *pb.ListJobsResponse, nodes map[string]string, copie
 	return t
 }
 
-func formatCronRunCount(n int) string {
-	if n == 1 {
-		return "1 copy"
-	}
-	return fmt.Sprintf("%d copies", n)
-}
-
 func jobQueueName(job *pb.Job) string { return cmp.Or(job.GetSpec().GetQueue(), defaultQueueName) }
 
 // formatArrayProgress formats the finished and total job counts of an array, such as "40/100".
@@ -228,8 +222,8 @@ func formatArrayProgress(job *pb.Job) string {
 	return fmt.Sprintf("%d/%d", job.GetCopies()-job.GetCopiesUnfinished(), all)
 }
 
-// formatArrayStates counts an array's jobs by state, as in "10 run, 50 wait, 38 succeeded, 2
-// failed".
+// formatArrayStates counts an array's jobs by state, as in "10 running, 50 pending, 38
+// succeeded, 2 failed".
 func (r psRow) formatArrayStates() string {
 	job := r.view.GetJob()
 	if client.Finished(job.GetState()) && job.GetCopiesFailed() == 0 {
@@ -248,15 +242,15 @@ func (r psRow) formatArrayStates() string {
 		}
 	}
 	unfinished := int(job.GetCopiesUnfinished())
-	add(running, "run")
-	add(unfinished-running, "wait")
+	add(running, "running")
+	add(unfinished-running, "pending")
 	add(int(job.GetCopies()-job.GetCopiesUnfinished()-job.GetCopiesFailed()), "succeeded")
 	add(int(job.GetCopiesFailed()), "failed")
 	if text == "" {
-		return cmp.Or(job.GetReason(), "its copies are being made")
+		return cmp.Or(job.GetReason(), "creating the array jobs")
 	}
 	if array := job.GetSpec().GetArray(); array.GetIndices() != "" {
-		text += "; copies " + indices.Of(array).Text(maxShownIndexRanges)
+		text += "; indices " + indices.Of(array).Text(maxShownIndexRanges)
 	}
 	return text[2:]
 }
@@ -272,7 +266,7 @@ func (a *app) formatCronStatus(v *pb.JobView) string {
 		text += " " + zone
 	}
 	if v.ExpectedStartMs > 0 {
-		text = "next " + a.formatFutureTime(v.ExpectedStartMs) + ", by " + text
+		text = "next run " + a.formatFutureTime(v.ExpectedStartMs) + ", schedule " + text
 	}
 	if n := job.GetCopiesUnfinished(); n > 0 {
 		text += fmt.Sprintf("; %d unfinished", n)
@@ -285,7 +279,7 @@ func (a *app) formatCronStatus(v *pb.JobView) string {
 func (a *app) formatExpectedTime(v *pb.JobView) string {
 	switch {
 	case v.GetJob().GetState() == pb.JobState_JOB_STATE_PENDING && v.ExpectedStartMs > a.now().UnixMilli():
-		return "; expected at " + a.formatLocalTime(v.ExpectedStartMs)
+		return "; expected to start at " + a.formatLocalTime(v.ExpectedStartMs)
 	case v.GetJob().GetState() == pb.JobState_JOB_STATE_RUNNING && v.ExpectedEndMs > a.now().Add(minShownTimeLeft).UnixMilli():
 		return ", about " + formatDuration(time.Duration(v.ExpectedEndMs-a.now().UnixMilli())*time.Millisecond) + " left"
 	}

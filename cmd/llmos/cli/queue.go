@@ -37,7 +37,7 @@ Example queue file for "llmos queue apply":
 
 func (a *app) queueCommand() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "queue", Short: "Manage queues and quotas", Long: queueLong, Args: requireArgCount(0, 0, "one of the verbs apply, ls, rm and usage"),
+		Use: "queue", Short: "Manage queues and quotas", Long: queueLong, Args: requireArgCount(0, 0, "the subcommand apply, ls, rm or usage"),
 		Example: "  llmos queue apply queues.yaml\n  llmos queue ls\n  llmos queue usage",
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
@@ -74,7 +74,7 @@ unfinished jobs cannot be pruned.`,
 					return err
 				}
 				return a.printResult(&f, resp, func() {
-					a.printf("%s set", humanize.Plural(len(queues), "queue"))
+					a.printf("applied %s", humanize.Plural(len(queues), "queue"))
 					if len(req.Remove) > 0 {
 						a.printf(", removed %s", joinWithAnd(req.Remove))
 					}

@@ -73,7 +73,7 @@ func formatQueueQuota(v *pb.QueueView, omitShares bool) string {
 		}
 		text += jobspec.FormatQuota(l.GetResource(), l.GetNominal())
 		if l.GetBorrow() >= 0 {
-			text += " (borrows " + formatBorrowLimit(l.GetResource(), l.GetBorrow()) + ")"
+			text += " (can borrow " + formatBorrowLimit(l.GetResource(), l.GetBorrow()) + ")"
 		}
 		parts = append(parts, text)
 	}

@@ -31,7 +31,7 @@ The usage of running jobs is counted up to the most recent midnight UTC.`,
 		Example: "  llmos queue usage\n  llmos queue usage --days 7\n  llmos queue usage -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if days < 0 {
-				return invalidInputf("--days %d is negative", days)
+				return invalidInputf("invalid --days %d: must not be negative", days)
 			}
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 				req := &pb.ListUsageRequest{}
@@ -54,13 +54,13 @@ The usage of running jobs is counted up to the most recent midnight UTC.`,
 
 func (a *app) showQueueUsage(days []*pb.UsageDay) {
 	if len(days) == 0 {
-		a.eprintf("nothing has been used yet\n")
+		a.eprintf("no usage has been recorded yet\n")
 		return
 	}
 	a.printTable(queueUsageTable(days))
 	first, last := days[0].Day, days[len(days)-1].Day
 	day := func(d int64) string { return time.UnixMilli(d * millisPerDay).UTC().Format(time.DateOnly) }
-	a.eprintf("from %s to %s, UTC\n", day(first), day(last))
+	a.eprintf("usage from %s to %s (UTC)\n", day(first), day(last))
 }
 
 // queueUsageTable sums the daily usage by queue and user, and sorts the rows by descending usage.

@@ -13,7 +13,7 @@ func (a *app) repairCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "repair NODE [DEVICE]", Short: "Return a repaired node or GPU to service", Args: requireArgCount(1, 2, "a node, and perhaps one of its devices"),
+		Use: "repair NODE [DEVICE]", Short: "Return a repaired node or GPU to service", Args: requireArgCount(1, 2, "a node and an optional device"),
 		Long: `Mark a node or one of its GPUs as repaired, so that the scheduler uses the hardware again. DEVICE is
 a GPU's index or ID.
 
@@ -34,10 +34,10 @@ The command does not reset the GPU. If the GPU needs a reset, reset the GPU firs
 				}
 				return a.printResult(&f, resp, func() {
 					for _, text := range resp.Cleared {
-						a.printf("%s: forgotten: %s\n", args[0], text)
+						a.printf("%s: cleared: %s\n", args[0], text)
 					}
 					if len(resp.Cleared) == 0 {
-						a.printf("nothing was held against %s\n", strings.Join(args, " "))
+						a.printf("%s has no recorded errors to clear\n", strings.Join(args, " "))
 					}
 				})
 			})

@@ -26,15 +26,15 @@ The report requires tasks to report their training steps. A task can print lines
 
 // reportPartDescriptions describes the time categories of a report, in display order.
 var reportPartDescriptions = []struct{ part, means string }{
-	{"steps", "steps that count"},
-	{"again", "steps that were done again later"},
-	{"saving", "steps took so much longer while a checkpoint was written"},
-	{"standing", "no step came, for much longer than one takes"},
-	{"preparing", "its files, images and checkpoint were fetched"},
-	{"starting", "programs ran and had not done a step"},
-	{"noticing", "from the last step until a rank had ended"},
-	{"stopping", "until all ranks had"},
-	{"unknown", "its tasks told no steps, or their logs are gone"},
+	{"steps", "useful training steps"},
+	{"again", "steps that were lost and had to be repeated"},
+	{"saving", "extra step time spent writing checkpoints"},
+	{"standing", "stalled, with no new step for much longer than usual"},
+	{"preparing", "downloading files, images and the checkpoint"},
+	{"starting", "program startup before the first step"},
+	{"noticing", "failure detection, from the last step until a rank exited"},
+	{"stopping", "waiting for the remaining ranks to exit"},
+	{"unknown", "the tasks reported no steps, or their logs are gone"},
 }
 
 // reportCommand returns the `llmos report` command.
@@ -65,23 +65,23 @@ func (a *app) reportCommand() *cobra.Command {
 // writeJobReport writes a report as text.
 func writeJobReport(w io.Writer, r *pb.JobReport) {
 	if r.HeldMs == 0 {
-		fmt.Fprintf(w, "%s has not held anything yet\n", r.JobId)
+		fmt.Fprintf(w, "%s has not been allocated any resources yet\n", r.JobId)
 		return
 	}
-	verb := "held"
+	verb := "used"
 	if r.EndedMs == 0 {
-		verb = "has held"
+		verb = "has used"
 	}
 	fmt.Fprintf(w, "%s %s %s for %s, in %s", r.JobId, verb, formatHeldResources(r), formatReportDuration(r.HeldMs), humanize.Plural(int64(r.Attempts), "attempt"))
 	if r.WaitedMs > 0 {
-		fmt.Fprintf(w, ", and waited %s between them", formatReportDuration(r.WaitedMs))
+		fmt.Fprintf(w, ", and was pending for %s between attempts", formatReportDuration(r.WaitedMs))
 	}
 	parts := map[string]*pb.TimePart{}
 	for _, part := range r.Parts {
 		parts[part.Name] = part
 	}
 	if steps := parts["steps"]; steps != nil {
-		fmt.Fprintf(w, ".\n%s of that time was steps that count.\n\n", formatSharePercent(steps.Share))
+		fmt.Fprintf(w, ".\n%s of that time was spent on useful training steps.\n\n", formatSharePercent(steps.Share))
 	} else {
 		fmt.Fprint(w, ".\n\n")
 	}
@@ -93,20 +93,20 @@ func writeJobReport(w io.Writer, r *pb.JobReport) {
 	}
 	fmt.Fprint(w, renderReportTable(rows, 1, 2))
 	if parts["unknown"] != nil && parts["steps"] == nil {
-		fmt.Fprint(w, "\nA task tells its steps by lines such as \"@llmos step=120\".\n")
+		fmt.Fprint(w, "\nTo report training steps, print lines such as \"@llmos step=120\" from the task.\n")
 	}
 	if len(r.Losses) > 0 {
-		fmt.Fprintf(w, "\nWhat the end of an attempt cost, up to the next step:\n\n%s", renderReportTable(attemptLossRows(r), 0, 1))
+		fmt.Fprintf(w, "\nTime lost each time an attempt ended, until the next new step:\n\n%s", renderReportTable(attemptLossRows(r), 0, 1))
 	}
 	if r.LossesLeftOut > 0 {
-		fmt.Fprintf(w, "and %d that cost less\n", r.LossesLeftOut)
+		fmt.Fprintf(w, "and %d more with less time lost\n", r.LossesLeftOut)
 	}
 }
 
 // writeStallEvents lists the events that delayed the job without ending an attempt. Only events
 // that the server still retains are listed.
 func writeStallEvents(w io.Writer, events []*pb.Event, zone *time.Location) {
-	heading := "\nWhat else held it up:\n\n"
+	heading := "\nOther events that delayed the job:\n\n"
 	for _, e := range events {
 		if e.Kind == "task.stalled" || e.Kind == "task.slow" || e.Kind == "lease.lapsed" {
 			fmt.Fprintf(w, "%s%s  %s\n", heading, time.UnixMilli(e.TimeMs).In(zone).Format(time.DateTime), e.Message)
@@ -144,10 +144,10 @@ func formatHeldResources(r *pb.JobReport) string {
 	if r.Devices {
 		return humanize.Plural(r.Widest, "GPU")
 	}
-	return "the place of " + humanize.Plural(r.Widest, "task")
+	return "resources for " + humanize.Plural(r.Widest, "task")
 }
 
-func formatSharePercent(of float64) string { return fmt.Sprintf("%.1f %%", 100*of) }
+func formatSharePercent(of float64) string { return fmt.Sprintf("%.1f%%", 100*of) }
 
 // formatReportDuration formats milliseconds using at most two units.
 func formatReportDuration(ms int64) string {

@@ -60,8 +60,8 @@ func (a *app) reserveCommand() *cobra.Command {
 					return err
 				}
 				if o.dryRun {
-					a.printf("%s\n", cmp.Or(stops, "as far as is known, no job runs into it"))
-					a.eprintf("nothing was reserved: this was a dry run\n")
+					a.printf("%s\n", cmp.Or(stops, "no running job is expected to overlap the reservation"))
+					a.eprintf("dry run: the reservation was not created\n")
 					return nil
 				}
 				resp, err := s.CreateReservation(ctx, &pb.CreateReservationRequest{Reservation: r})
@@ -69,12 +69,12 @@ func (a *app) reserveCommand() *cobra.Command {
 					return mapReservationErrorToFlag(err)
 				}
 				return a.printResult(&o.output, resp, func() {
-					a.printf("%s is reserved: %s from %s to %s\n", r.Name, formatReservedCapacity(r, nil), a.formatLocalTime(r.StartMs), a.formatLocalTime(r.EndMs))
+					a.printf("created reservation %s: %s from %s to %s\n", r.Name, formatReservedCapacity(r, nil), a.formatLocalTime(r.StartMs), a.formatLocalTime(r.EndMs))
 					if stops != "" {
 						a.printf("%s\n", stops)
 					}
 					if r.Kind == pb.ReservationKind_RESERVATION_KIND_USE {
-						a.eprintf("  llmos run --reservation %s -- ...   %s\n", r.Name, a.stderrColorizer().colorize(styleFaint, "# to run there"))
+						a.eprintf("  llmos run --reservation %s -- ...   %s\n", r.Name, a.stderrColorizer().colorize(styleFaint, "# run a job in the reservation"))
 					}
 				})
 			})
@@ -110,7 +110,7 @@ func (a *app) reservationFromFlags(o *reserveFlags, name string) (*pb.Reservatio
 		}
 	}
 	if o.duration == "" {
-		return nil, invalidInputf("--for is missing: how long the reservation lasts").Hint("such as --for 2h")
+		return nil, invalidInputf("--for is required").Hint("set the duration of the reservation, such as --for 2h")
 	}
 	length, err := jobspec.ParseDuration(o.duration)
 	if err != nil {
@@ -169,7 +169,7 @@ zone.`,
 
 func (a *app) showReservations(all []*pb.Reservation, nodes map[string]string) {
 	if len(all) == 0 {
-		a.eprintf("nothing is reserved; llmos reserve --help has examples\n")
+		a.eprintf("no reservations found; for examples, run: llmos reserve --help\n")
 		return
 	}
 	t := &table{header: []string{"NAME", "STATE", "START", "END", "ROOM", "FOR", "REASON"}}
@@ -178,7 +178,7 @@ func (a *app) showReservations(all []*pb.Reservation, nodes map[string]string) {
 		if state.text == "now" {
 			state.color = colorGreen
 		}
-		who := "jobs that name it"
+		who := "jobs with --reservation"
 		switch {
 		case r.Kind == pb.ReservationKind_RESERVATION_KIND_MAINTENANCE:
 			who = "maintenance"
@@ -237,7 +237,7 @@ func (a *app) reserveRemoveCommand() *cobra.Command {
 				if _, err := s.RemoveReservation(ctx, &pb.RemoveReservationRequest{Name: args[0]}); err != nil {
 					return err
 				}
-				a.printf("%s is removed\n", args[0])
+				a.printf("deleted reservation %s\n", args[0])
 				return nil
 			})
 		},

@@ -41,17 +41,17 @@ func describeReservationConflicts(ctx context.Context, s *session, r *pb.Reserva
 	found, known := findReservationConflicts(r, running.Jobs, all)
 	var lines []string
 	if !known {
-		lines = append(lines, "which nodes it gets is settled when it starts, and so whom it stops")
+		lines = append(lines, "the nodes are selected when the reservation starts, so the jobs that would be stopped are not known yet")
 	}
 	if len(found.Stopped) > 0 {
 		at := "now"
 		if ms := r.StartMs - reservationStopLeadMS; ms > nowMS {
 			at = "at " + clock(ms)
 		}
-		lines = append(lines, "stops "+at+", unless they have ended by then: "+strings.Join(found.Stopped, ", "))
+		lines = append(lines, "the reservation stops these jobs "+at+", unless they finish first: "+strings.Join(found.Stopped, ", "))
 	}
 	if len(found.Staying) > 0 {
-		lines = append(lines, "stay on its nodes until they end, by preemptible: false: "+strings.Join(found.Staying, ", "))
+		lines = append(lines, "these jobs are not preemptible and stay on the reserved nodes until they finish: "+strings.Join(found.Staying, ", "))
 	}
 	return strings.Join(lines, "\n"), nil
 }

@@ -48,14 +48,14 @@ func (a *app) resumeCommand() *cobra.Command {
 func formatResumeResult(f *pb.ResumeResponse, dryRun bool) string {
 	var b strings.Builder
 	for _, j := range f.Jobs {
-		state := "runs"
+		state := "is running"
 		switch {
 		case j.Running < j.Tasks && j.Unknown > 0:
-			state = fmt.Sprintf("unknown: %d tasks are on nodes that have not answered", j.Unknown)
+			state = fmt.Sprintf("unknown: %d tasks are on nodes that have not reconnected", j.Unknown)
 		case j.Running == 0:
-			state = "does not run any more, and starts again"
+			state = "is no longer running and will restart"
 		case j.Running < j.Tasks:
-			state = fmt.Sprintf("runs with %d of %d tasks", j.Running, j.Tasks)
+			state = fmt.Sprintf("is running with %d of %d tasks", j.Running, j.Tasks)
 		}
 		if j.SavedStep != nil {
 			state += fmt.Sprintf("; its newest checkpoint is step %d", *j.SavedStep)
@@ -66,24 +66,24 @@ func formatResumeResult(f *pb.ResumeResponse, dryRun bool) string {
 		fmt.Fprintf(&b, "artifact %s  was missing from the backup and was adopted from a node\n", version)
 	}
 	for _, q := range f.Quarantined {
-		fmt.Fprintf(&b, "%s  is quarantined on node %s; see llmos data quarantine\n", describeQuarantined(q.Content), q.Node)
+		fmt.Fprintf(&b, "%s  is quarantined on node %s; for details, run: llmos data quarantine\n", describeQuarantined(q.Content), q.Node)
 	}
 	if len(f.QuarantineUnlisted) > 0 {
-		fmt.Fprintf(&b, "the quarantine of these nodes could not be listed completely: %s\n", strings.Join(f.QuarantineUnlisted, ", "))
+		fmt.Fprintf(&b, "the list of quarantined content is incomplete for these nodes: %s\n", strings.Join(f.QuarantineUnlisted, ", "))
 	}
 	for _, s := range f.Strays {
-		fmt.Fprintf(&b, "%s  is not in the backup, and runs on at node %s with %d devices\n", s.TaskId, s.Node, len(s.Devices))
+		fmt.Fprintf(&b, "%s  is not in the backup but is still running on node %s with %d devices\n", s.TaskId, s.Node, len(s.Devices))
 	}
 	if len(f.Silent) > 0 {
-		fmt.Fprintf(&b, "not heard yet: %s\n", strings.Join(f.Silent, ", "))
+		fmt.Fprintf(&b, "nodes that have not reconnected yet: %s\n", strings.Join(f.Silent, ", "))
 	}
 	switch {
 	case !f.Paused:
-		b.WriteString("the cluster places work\n")
+		b.WriteString("scheduling is not paused\n")
 	case dryRun:
-		b.WriteString("the cluster places nothing until llmos resume\n")
+		b.WriteString("scheduling is paused; to resume scheduling, run: llmos resume\n")
 	default:
-		b.WriteString("the cluster places work again\n")
+		b.WriteString("scheduling has resumed\n")
 	}
 	return b.String()
 }

@@ -52,16 +52,16 @@ func fetchPreviousServiceSpec(ctx context.Context, c serviceQuerier, name string
 	v := job.GetServing()
 	switch {
 	case job.GetSpec().GetService() == nil || v == nil:
-		return nil, refuse("%s is no service, and has no versions", job.GetId()).Hint("llmos run --again %s runs a job again", job.GetId())
+		return nil, refuse("%s is not a service, so there is no revision to roll back to", job.GetId()).Hint("to rerun the job, run: llmos run --again %s", job.GetId())
 	case client.Finished(job.State):
-		return nil, refuse("the service %s has ended", job.Id).Hint("llmos serve starts it again")
+		return nil, refuse("service %s is no longer running", job.Id).Hint("to deploy the service again, run: llmos serve FILE")
 	case v.Previous == nil && v.FailedRevision > 0:
-		return nil, refuse("there is no version of %s to go back to: revision %d was taken back, and the one before it answers", job.Id, v.FailedRevision).
-			Hint("llmos serve FILE gives it another one")
+		return nil, refuse("service %s has no revision to roll back to: revision %d was already rolled back, and the previous revision is serving requests", job.Id, v.FailedRevision).
+			Hint("to deploy a new revision, run: llmos serve FILE")
 	case v.Previous == nil:
-		return nil, refuse("there is no version of %s to go back to: it has had only one", job.Id).Hint("llmos serve FILE gives it another one")
+		return nil, refuse("cannot roll back service %s: the service has had only one revision", job.Id).Hint("to deploy a new revision, run: llmos serve FILE")
 	case view.EnvHidden:
-		return nil, refuse("the environment of %s is for its owner and operators alone, and it would not be the same without", job.Id).Hint("ask its owner to go back")
+		return nil, refuse("cannot roll back service %s: its environment variables are visible only to its owner and to operators", job.Id).Hint("ask the service's owner to roll back the service")
 	}
 	spec := proto.CloneOf(v.Previous)
 	spec.Service.ReplicasMin, spec.Service.ReplicasMax = 0, 0 // keep the current replica range

@@ -148,7 +148,7 @@ func (a *app) rootCommand(args ...string) *cobra.Command {
 			if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
 				return e.Hint("did you mean llmos %s?", near[0])
 			}
-			return e.Hint("llmos --help lists the commands")
+			return e.Hint("to list the commands, run: llmos --help")
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if showVersion {
@@ -163,7 +163,7 @@ func (a *app) rootCommand(args ...string) *cobra.Command {
 	root.SetOut(a.out)
 	root.SetErr(a.errOut)
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return invalidInputf("%s", strings.TrimPrefix(err.Error(), "pflag: ")).Hint("%s --help lists the flags", cmd.CommandPath())
+		return invalidInputf("%s", strings.TrimPrefix(err.Error(), "pflag: ")).Hint("to list the flags, run: %s --help", cmd.CommandPath())
 	})
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error { return a.applyEnvToFlags(cmd) }
 	for _, group := range commandGroups {
@@ -177,7 +177,7 @@ func (a *app) rootCommand(args ...string) *cobra.Command {
 
 // newParentCommand returns a command that only groups subcommands.
 func newParentCommand(use, short string, commands ...*cobra.Command) *cobra.Command {
-	cmd := &cobra.Command{Use: use, Short: short, Args: requireArgCount(0, 0, "a verb"), Example: commands[0].Example,
+	cmd := &cobra.Command{Use: use, Short: short, Args: requireArgCount(0, 0, "a subcommand"), Example: commands[0].Example,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() }}
 	cmd.AddCommand(commands...)
 	return cmd
@@ -200,6 +200,6 @@ func requireArgCount(minCount, maxCount int, what string) cobra.PositionalArgs {
 			return nil
 		}
 		e := invalidInputf("%s takes %s", cmd.CommandPath(), what)
-		return e.Hint("%s", strings.TrimSpace(strings.SplitN(cmd.Example, "\n", 2)[0]))
+		return e.Hint("for example: %s", strings.TrimSpace(strings.SplitN(cmd.Example, "\n", 2)[0]))
 	}
 }

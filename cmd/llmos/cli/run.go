@@ -78,7 +78,7 @@ func (a *app) runCommand() *cobra.Command {
 			"  llmos run --again sweep --memory 32Gi",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if r.again != "" && len(args) > 0 {
-				return invalidInputf("--again %s runs a job as it was, and %s is given too", r.again, args[0]).Hint("leave one out")
+				return invalidInputf("--again %s resubmits an earlier job and cannot be used with the argument %s", r.again, args[0]).Hint("omit either --again or the argument")
 			} else if r.again != "" {
 				return nil
 			}
@@ -106,16 +106,16 @@ func (a *app) validateRunArgs(cmd *cobra.Command, args []string) error {
 	case len(args) == 0 && cmd.Flags().Changed("image"): // the image has a default command
 		return nil
 	case len(args) == 0:
-		return invalidInputf("%s takes a job file, or a command behind --", verb).Hint("%s train.yaml, or %s -- python train.py", verb, verb)
+		return invalidInputf("%s requires a job file, or a command after --", verb).Hint("for example: %s train.yaml, or %s -- python train.py", verb, verb)
 	case dash == 0, dash < 0 && len(args) == 1:
 		return nil
 	case dash > 0:
-		return invalidInputf("%s takes a job file or a command behind --, not both", verb).Hint("%s -- %s", verb, strings.Join(args[dash:], " "))
+		return invalidInputf("%s takes a job file or a command after --, but not both", verb).Hint("to submit only the command, run: %s -- %s", verb, strings.Join(args[dash:], " "))
 	}
 	for _, name := range args {
 		if ext := filepath.Ext(name); ext != ".yaml" && ext != ".yml" {
-			return invalidInputf("%s takes job files, and %s is none", verb, name).
-				Hint("a command goes behind --: %s -- %s", verb, strings.Join(args, " "))
+			return invalidInputf("%s takes YAML job files, but %s does not end in .yaml or .yml", verb, name).
+				Hint("to run a command, put the command after --, as in: %s -- %s", verb, strings.Join(args, " "))
 		}
 	}
 	return nil
@@ -157,13 +157,13 @@ func (r *runFlags) validateWaitFlags(b *submission) error {
 	for _, spec := range b.specs {
 		switch {
 		case spec.Kind == pb.JobKind_JOB_KIND_SERVICE:
-			return invalidInputf("a service does not end by itself, so there is nothing to wait for").Hint("llmos serve stays until it is ready")
+			return invalidInputf("--wait and --follow cannot be used with a service, because a service runs until it is stopped").Hint("to deploy the service and wait until it is ready, run: llmos serve FILE")
 		case spec.Cron != nil:
-			return invalidInputf("a cron job does not end by itself, so there is nothing to wait for").Hint("leave --wait and --follow out; llmos ps shows when its next copy starts")
+			return invalidInputf("--wait and --follow cannot be used with a cron job, because a cron job stays scheduled until it is stopped").Hint("omit --wait and --follow; to see the time of the next run, use: llmos ps")
 		}
 	}
 	if r.follow && len(b.specs) > 1 {
-		return invalidInputf("--follow is for one job, and %d are given", len(b.specs)).Hint("use --wait, and llmos logs -f JOB for each")
+		return invalidInputf("--follow works with only one job, but %d jobs were specified", len(b.specs)).Hint("use --wait instead, and follow each job with: llmos logs -f JOB")
 	}
 	return nil
 }
@@ -182,10 +182,10 @@ func (r *runFlags) explainSubmitError(s *session, spec *pb.JobSpec, err error) e
 	}
 	f := fault.From(err)
 	if k := f.Fault.Kind; k == pb.ErrorKind_ERROR_KIND_UNKNOWN || k == pb.ErrorKind_ERROR_KIND_TIMEOUT {
-		f.Hint("the job may have been submitted; the same command with --request-id %s submits it once", r.requestID)
+		f.Hint("the job may have been submitted; to retry without creating a duplicate, repeat the command with --request-id %s", r.requestID)
 	}
 	if f.Fault.Kind == pb.ErrorKind_ERROR_KIND_CONFLICT && spec.Kind == pb.JobKind_JOB_KIND_SERVICE {
-		f.Hint("llmos serve takes the same file, and gives a service that runs its next revision")
+		f.Hint("to update the running service with the same file, run: llmos serve FILE")
 	}
 	return s.diagnoseError(f)
 }

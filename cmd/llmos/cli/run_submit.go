@@ -35,11 +35,11 @@ func (a *app) loadSubmission(cmd *cobra.Command, flags *specFlags, args []string
 		return &submission{specs: []*pb.JobSpec{spec}, dependencies: [][]int{make([]int, len(spec.After))}}, nil
 	}
 	if given := flags.firstCommandOnlyFlag(cmd.Flags()); given != "" {
-		return nil, invalidInputf("--%s is for a command behind --; a job file says it itself", given).
-			Hint("write it in %s; flags such as --name, --queue, --priority and --retries can be given here too", args[0])
+		return nil, invalidInputf("--%s applies only to a command after --, and cannot be used with a job file", given).
+			Hint("set the value in %s instead; only job-level flags such as --name, --queue, --priority and --retries can override a job file", args[0])
 	}
 	if len(args) > 1 && cmd.Flags().Changed("name") {
-		return nil, invalidInputf("--name is for one job, and %d files are given", len(args)).Hint("write the names in the files")
+		return nil, invalidInputf("--name works with only one job, but %d job files were specified", len(args)).Hint("set the name in each job file")
 	}
 	var files []*jobspec.File
 	for _, name := range args {
@@ -69,7 +69,7 @@ func (a *app) loadSubmission(cmd *cobra.Command, flags *specFlags, args []string
 func (a *app) loadJobFile(ctx context.Context, set changedFlags, flags *specFlags, name string) (*jobspec.File, error) {
 	from := inputFile{name: name, description: "job file", maxBytes: jobspec.MaxFileBytes, notFoundHint: relativePathHint}
 	if ext := filepath.Ext(name); ext != ".yaml" && ext != ".yml" {
-		from.notFoundHint = "to run it as a command: llmos run -- " + name
+		from.notFoundHint = "to submit a command instead of a job file, run: llmos run -- " + name
 	}
 	src, err := a.readInputFile(ctx, from)
 	if err != nil {
@@ -150,18 +150,18 @@ func (a *app) printSubmitResult(r *runFlags, spec *pb.JobSpec, resp *pb.SubmitJo
 		a.eprintf("  %s\n", warning)
 	}
 	if resp.RepeatedRequest {
-		a.eprintf("  this request was submitted before; the job is the same\n")
+		a.eprintf("  this request ID was already submitted, so no new job was created\n")
 	}
 	if !last {
 		return nil
 	}
 	t, first := a.stderrColorizer(), resp.JobId
-	what := "# what it prints"
+	what := "# follow the job's output"
 	if spec.Cron != nil {
-		first, what = first+"_0", "# what its first copy prints"
+		first, what = first+"_0", "# follow the output of the first run"
 	}
 	a.eprintf("  llmos logs -f %s  %s\n", first, t.colorize(styleFaint, what))
-	a.eprintf("  llmos why %s%s      %s\n", resp.JobId, strings.Repeat(" ", len(first)-len(resp.JobId)), t.colorize(styleFaint, "# why it waits, runs or ended"))
+	a.eprintf("  llmos why %s%s      %s\n", resp.JobId, strings.Repeat(" ", len(first)-len(resp.JobId)), t.colorize(styleFaint, "# explain the job's current state"))
 	return nil
 }
 
@@ -193,6 +193,6 @@ func appendSubmittedIDsToError(err error, ids []string) error {
 		return err
 	}
 	f := fault.From(err)
-	f.Fault.Message += fmt.Sprintf("; these were submitted: %s", joinWithAnd(ids))
+	f.Fault.Message += fmt.Sprintf("; these jobs were already submitted: %s", joinWithAnd(ids))
 	return f
 }

@@ -14,7 +14,7 @@ func (a *app) scaleCommand() *cobra.Command {
 	var c connectionFlags
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "scale SERVICE REPLICAS", Short: "Set a service's replica count or autoscaling range", Args: requireArgCount(2, 2, "a service, and how many replicas it is to have"),
+		Use: "scale SERVICE REPLICAS", Short: "Set a service's replica count or autoscaling range", Args: requireArgCount(2, 2, "a service and a replica count or range"),
 		Long: `Set the number of replicas of a service. REPLICAS is a fixed count or an autoscaling range:
   4     Always run 4 replicas.
   1..8  Autoscale between 1 and 8 replicas, based on load.
@@ -33,7 +33,7 @@ When a service scales down, each replica finishes its in-flight requests before 
 					return err
 				}
 				return a.printResult(&f, resp, func() {
-					a.printf("%s has %s from now on\n", cmp.Or(resp.JobId, args[0]), formatReplicaRange(&pb.ServiceSpec{ReplicasMin: low, ReplicasMax: high}))
+					a.printf("scaled %s to %s\n", cmp.Or(resp.JobId, args[0]), formatReplicaRange(&pb.ServiceSpec{ReplicasMin: low, ReplicasMax: high}))
 				})
 			})
 		},

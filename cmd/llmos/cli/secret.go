@@ -30,7 +30,7 @@ const secretExample = "  llmos secret set vision/hf-token < ~/.cache/huggingface
 
 // secretCommand returns the `llmos secret` command.
 func (a *app) secretCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "secret", Short: "Manage secrets, such as access tokens, for jobs", Args: requireArgCount(0, 0, "a verb"), Example: secretExample,
+	cmd := &cobra.Command{Use: "secret", Short: "Manage secrets, such as access tokens, for jobs", Args: requireArgCount(0, 0, "a subcommand"), Example: secretExample,
 		Long: `Manage secrets, such as access tokens and passwords. A secret belongs to a queue, and jobs in that
 queue and its child queues can use the secret. The servers store secrets encrypted.
 
@@ -67,7 +67,7 @@ you update a secret, running tasks keep the previous value.`}
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.printf("%s is kept, version %d\n", args[0], resp.Version) })
+			return a.printResult(&output, resp, func() { a.printf("stored secret %s, version %d\n", args[0], resp.Version) })
 		})
 	}
 	return cmd
@@ -86,7 +86,7 @@ func splitSecretPath(path string) (queue, name string) {
 // exceeded.
 func (a *app) readSecretValue(ctx context.Context) ([]byte, error) {
 	if f, is := a.in.(*os.File); is && term.IsTerminal(int(f.Fd())) {
-		fmt.Fprintln(a.errOut, "type the secret, and Ctrl-D on a line of its own; a file is kept with < FILE")
+		fmt.Fprintln(a.errOut, "enter the secret, and then press Ctrl-D on an empty line (to read the secret from a file, use < FILE)")
 	}
 	in := open.CancelableReader(ctx, a.in)
 	defer in.Close()
@@ -95,7 +95,7 @@ func (a *app) readSecretValue(ctx context.Context) ([]byte, error) {
 		return nil, ctx.Err()
 	}
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "read the secret: %w", err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot read the secret: %w", err)
 	}
 	if len(value) > limits.SecretBytes {
 		return nil, api.SecretTooLongError(0)
@@ -114,7 +114,7 @@ func trimSingleLineNewline(value []byte) []byte {
 }
 
 func (a *app) secretListCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "ls [QUEUE]", Short: "List secrets and the jobs that use them", Args: requireArgCount(0, 1, "one queue, or none for all"), Example: "  llmos secret ls"}
+	cmd := &cobra.Command{Use: "ls [QUEUE]", Short: "List secrets and the jobs that use them", Args: requireArgCount(0, 1, "at most one queue"), Example: "  llmos secret ls"}
 	var c connectionFlags
 	var output outputFormat
 	c.addFlags(cmd)
@@ -133,7 +133,7 @@ func (a *app) secretListCommand() *cobra.Command {
 
 func (a *app) showSecrets(all []*pb.SecretView) {
 	if len(all) == 0 {
-		fmt.Fprintln(a.errOut, "no queue that you see keeps a secret: llmos secret set QUEUE/NAME < FILE")
+		fmt.Fprintln(a.errOut, "no secrets found; to create a secret, run: llmos secret set QUEUE/NAME < FILE")
 		return
 	}
 	w := tabwriter.NewWriter(a.out, 0, 0, 2, ' ', 0)
@@ -166,7 +166,7 @@ If the secret has leaked, also revoke the credential with the provider that issu
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.printf("%s is removed\n", args[0]) })
+			return a.printResult(&output, resp, func() { a.printf("deleted secret %s\n", args[0]) })
 		})
 	}
 	return cmd

@@ -110,9 +110,9 @@ func replicaTemplate(spec *pb.JobSpec) *pb.JobSpec {
 }
 
 func (d *updateDowntime) warningText() string {
-	text := fmt.Sprintf("no second replica of %s finds a place: its only one has to go first, and nobody answers until the new one is ready", d.Service)
+	text := fmt.Sprintf("the cluster has no capacity for a second replica of %s, so the only replica must stop first, and the service will be unavailable until the new replica is ready", d.Service)
 	if d.Duration >= minDowntimeEstimate && d.Duration <= maxDowntimeEstimate {
-		text += fmt.Sprintf(", about %s", d.Duration.Round(time.Second))
+		text += fmt.Sprintf(" (about %s)", d.Duration.Round(time.Second))
 	}
 	return text
 }
@@ -121,13 +121,13 @@ func (d *updateDowntime) warningText() string {
 // that suggests --stop-first.
 func (d *updateDowntime) confirmWithUser(in io.Reader, out io.Writer, terminal bool) error {
 	if f, is := in.(*os.File); !terminal || is && !term.IsTerminal(int(f.Fd())) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", d.warningText()).Hint("--stop-first accepts that; nothing was changed")
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s", d.warningText()).Hint("no changes were made; to accept the downtime, add --stop-first")
 	}
-	fmt.Fprintf(out, "%s.\nGo on? [y/N] ", d.warningText())
+	fmt.Fprintf(out, "%s.\nContinue? [y/N] ", d.warningText())
 	line, _ := bufio.NewReader(in).ReadString('\n')
 	switch strings.ToLower(strings.TrimSpace(line)) {
 	case "y", "yes":
 		return nil
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s stays at revision %d", d.Service, d.Revision).Hint("free what it asks for, and a new one starts beside the old one")
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the update was cancelled; %s stays at revision %d", d.Service, d.Revision).Hint("to update without downtime, free enough capacity for a second replica")
 }

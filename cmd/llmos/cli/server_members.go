@@ -30,13 +30,13 @@ servers would not have quorum.`,
 		Example: "  llmos server rm s-1f0c9a7be2d4\n  llmos server rm rack3",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if compromised {
-				return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the host of server %s has the cluster's keys, and llmos cannot change them yet; nothing was changed", args[0]).At("--compromised", 0).
-					Hint("remove it without --compromised, cut its host off the network, and move the work to a new cluster")
+				return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "server %s was not removed: its host has the cluster's keys, and llmos cannot yet replace the keys of a compromised server", args[0]).At("--compromised", 0).
+					Hint("remove the server without --compromised, disconnect its host from the network, and move your jobs to a new cluster")
 			}
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 				resp, err := s.RemoveServer(ctx, &pb.RemoveServerRequest{Server: args[0]})
 				if err == nil {
-					a.printf("%s is no server of the cluster any more\n", resp.ServerId)
+					a.printf("removed server %s from the cluster\n", resp.ServerId)
 				}
 				return err
 			})
@@ -78,7 +78,7 @@ func (a *app) awaitReplacement(ctx context.Context, s *session, timeout time.Dur
 			return err
 		}
 		if resp.WaitsFor == "" {
-			a.printf("%s is replaced, and no server of the cluster any more\n", resp.ServerId)
+			a.printf("server %s was replaced and removed from the cluster\n", resp.ServerId)
 			return nil
 		}
 		if req.Server, req.Voters = resp.ServerId, resp.Voters; resp.WaitsFor != reported {

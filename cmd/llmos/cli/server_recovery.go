@@ -27,7 +27,7 @@ After the restore:
 func (a *app) serverRestoreCommand() *cobra.Command {
 	var cfg server.RestoreConfig
 	var dataDir, clientDir string
-	cmd := &cobra.Command{Use: "restore FILE", Short: "Restore a cluster from a backup file", Long: restoreLong, Args: requireArgCount(1, 1, "the backup"),
+	cmd := &cobra.Command{Use: "restore FILE", Short: "Restore a cluster from a backup file", Long: restoreLong, Args: requireArgCount(1, 1, "one backup file"),
 		Example: "  llmos server restore /mnt/safe/llmos.backup --listen 10.0.0.9:7300"}
 	f := cmd.Flags()
 	f.StringVar(&dataDir, "data-dir", "", "store the restored server's state in `DIR`, which must be empty or new (default: the same directory as for \"llmos server\")")
@@ -52,10 +52,10 @@ func (a *app) serverRestoreCommand() *cobra.Command {
 		if cfg.AsNew && !cmd.Flags().Changed("client-dir") {
 			cfg.ClientDir = filepath.Join(cfg.DataDir, "client") // the default directory holds the real cluster's credentials
 		}
-		cfg.ReportDamage = func(err error) { a.eprintf("llmos: warning: some finished jobs are not restored: %v\n", err) }
+		cfg.ReportDamage = func(err error) { a.eprintf("llmos: warning: some finished jobs were not restored: %v\n", err) }
 		about, err := server.RestoreBackup(cmd.Context(), cfg)
 		if running := fault.From(err); err != nil && running.Fault.Kind == pb.ErrorKind_ERROR_KIND_CONFLICT && cfg.ConfirmClusterName == "" && about.Name != "" && a.errTTY {
-			a.eprintf("%s\ntype the cluster's name to restore all the same: ", running.Fault.Message)
+			a.eprintf("%s\nto restore anyway, enter the cluster's name: ", running.Fault.Message)
 			if cfg.ConfirmClusterName = a.readLine(); cfg.ConfirmClusterName == "" {
 				return err
 			}
@@ -65,10 +65,10 @@ func (a *app) serverRestoreCommand() *cobra.Command {
 			return err
 		}
 		if cfg.AsNew {
-			a.printf("a copy of cluster %s is in %s; start it, and speak to it with its own credentials:\n  llmos server --data-dir %s --listen %s\n  llmos status --client-dir %s\n", about.Name, cfg.DataDir, cfg.DataDir, cfg.Listen, cfg.ClientDir)
+			a.printf("restored a separate copy of cluster %s to %s; start the server, and connect with the copy's own credentials:\n  llmos server --data-dir %s --listen %s\n  llmos status --client-dir %s\n", about.Name, cfg.DataDir, cfg.DataDir, cfg.Listen, cfg.ClientDir)
 			return nil
 		}
-		a.printf("cluster %s is restored to %s; start it:\n  llmos server --data-dir %s --listen %s\nthen see what runs: llmos resume --look\n", about.Name, cfg.DataDir, cfg.DataDir, cfg.Listen)
+		a.printf("restored cluster %s to %s; start the server:\n  llmos server --data-dir %s --listen %s\nthen check which jobs are still running:\n  llmos resume --look\n", about.Name, cfg.DataDir, cfg.DataDir, cfg.Listen)
 		return nil
 	}
 	return cmd
@@ -128,7 +128,7 @@ func (a *app) serverRecoverCommand() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		a.printf("server %s goes on alone in generation %s; start it as before\n", s.ID, strings.Fields(g.String())[0])
+		a.printf("server %s is now the cluster's only server (generation %s); start the server with its usual command\n", s.ID, strings.Fields(g.String())[0])
 		return nil
 	}
 	return cmd
@@ -148,7 +148,7 @@ func (a *app) promptRecoveryKey(path string) string {
 	if key := a.getenv("LLMOS_RECOVERY_KEY"); key != "" || !a.errTTY {
 		return key
 	}
-	a.eprintf("recovery key of the backup (llmos backup key showed it): ")
+	a.eprintf("enter the backup's recovery key (from llmos backup key): ")
 	return a.readLine()
 }
 

@@ -46,7 +46,7 @@ func (a *app) serviceInstallCommand(kind, example string, p *processFlags, addFl
 	addFlags(cmd)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if os.Geteuid() != 0 {
-			return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only root may install a service of this host").Hint("run it with sudo")
+			return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "installing a systemd unit requires root privileges").Hint("run the command with sudo")
 		}
 		dir, err := p.resolveDataDir(a, kind)
 		if err != nil {

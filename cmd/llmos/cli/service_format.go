@@ -114,17 +114,17 @@ func (r psRow) formatServiceStatus(s replicaCounts) string {
 	parts := []string{fmt.Sprintf("revision %d", status.GetRevision())}
 	switch status.GetRollout() {
 	case pb.RolloutState_ROLLOUT_STATE_CANARY:
-		parts[0] += " is tried"
+		parts[0] += " (canary)"
 	case pb.RolloutState_ROLLOUT_STATE_ROLLING:
-		parts[0] += " takes over"
+		parts[0] += " (rolling out)"
 	}
 	if status.GetReplicas() == 0 && s.ready == 0 {
-		parts = append(parts, "sleeps until a request comes")
+		parts = append(parts, "scaled to zero until the next request")
 	}
 	for _, p := range []struct {
 		n    int
 		what string
-	}{{s.starting, "starting"}, {s.retiring, "finishing"}, {s.pending, "waiting"}} {
+	}{{s.starting, "starting"}, {s.retiring, "draining"}, {s.pending, "pending"}} {
 		if p.n > 0 {
 			parts = append(parts, fmt.Sprintf("%d %s", p.n, p.what))
 		}
@@ -145,11 +145,11 @@ func formatReplicaStatus(job *pb.Job) string {
 	r := job.GetReplica()
 	switch {
 	case r.GetRetireMs() > 0:
-		return "finishes its requests"
+		return "draining requests"
 	case r.GetReady():
 		return "ready"
 	}
-	return cmp.Or(r.GetReason(), "starts")
+	return cmp.Or(r.GetReason(), "starting")
 }
 
 // mergeReplicasIntoServices returns the jobs with the tasks, progress and allocations of each

@@ -61,7 +61,7 @@ func (a *app) openSession(ctx context.Context, c *connectionFlags) (*session, er
 	dir, file, creds, err := a.loadCredentials(ctx, c)
 	if socket := fallbackTaskSocket(a.lookupEnv, err); socket != "" {
 		dial := taskSocketDialer(socket)
-		return &session{Client: client.New([]string{"the agent of this node"}, dial), dial: dial, taskSocket: socket, clientConfig: &credentials.ClientConfig{}, creds: &transport.Credentials{}, cancel: func() {}}, nil
+		return &session{Client: client.New([]string{"this node's agent"}, dial), dial: dial, taskSocket: socket, clientConfig: &credentials.ClientConfig{}, creds: &transport.Credentials{}, cancel: func() {}}, nil
 	}
 	if err != nil {
 		return nil, err
@@ -136,13 +136,13 @@ func (s *session) close() {
 func (a *app) ensureValidCertificate(ctx context.Context, dir string, creds *transport.Credentials, addrs []string) error {
 	now := a.now()
 	if now.After(creds.NotAfter()) && transport.IsSSOLogin(creds.Identity()) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "your login to cluster %s ended on %s", creds.Identity().ClusterID,
-			creds.NotAfter().In(a.location).Format(time.DateTime)).Hint("log in again: llmos login")
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "your login to cluster %s expired on %s", creds.Identity().ClusterID,
+			creds.NotAfter().In(a.location).Format(time.DateTime)).Hint("to log in again, run: llmos login")
 	}
 	if now.After(creds.NotAfter()) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "your certificate of cluster %s expired on %s", creds.Identity().ClusterID,
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "your certificate for cluster %s expired on %s", creds.Identity().ClusterID,
 			creds.NotAfter().In(a.location).Format(time.DateTime)).
-			Hint("ask for a new token (llmos token create --role user) and log in again: llmos login TOKEN --server ADDR")
+			Hint("ask an administrator for a new token (llmos token create --for NAME), and then run: llmos login TOKEN --server ADDR")
 	}
 	credentials.RenewIfDue(ctx, dir, creds, addrs, now)
 	return nil
@@ -160,7 +160,7 @@ func (a *app) withSession(cmd *cobra.Command, c *connectionFlags, do func(ctx co
 	defer cancel()
 	if a.errTTY {
 		hold := time.AfterFunc(slowCallNoticeDelay, func() {
-			a.eprintf("%s\n", a.stderrColorizer().colorize(styleFaint, "still asking "+strings.Join(s.Servers(), ", ")+" ..."))
+			a.eprintf("%s\n", a.stderrColorizer().colorize(styleFaint, "still waiting for a response from "+strings.Join(s.Servers(), ", ")+" ..."))
 		})
 		defer hold.Stop()
 	}

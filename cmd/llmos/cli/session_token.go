@@ -23,7 +23,7 @@ func loginWithEnvToken(ctx context.Context, text string, servers []string) (*cre
 		return nil, nil, fault.From(err).At(tokenEnvVar, 0)
 	}
 	if len(servers) == 0 {
-		return nil, nil, invalidInputf("%s says who you are, and nothing says where the cluster is", tokenEnvVar).Hint("LLMOS_SERVER=10.0.0.1:7300, or --server")
+		return nil, nil, invalidInputf("%s is set, but no server address was specified", tokenEnvVar).Hint("set --server or LLMOS_SERVER to an address such as 10.0.0.1:7300")
 	}
 	// Using the token's ID as the member ID tells the server to keep the token valid for further
 	// logins.

@@ -41,7 +41,7 @@ If you close the window or lose the connection, the shell keeps running. Reconne
 		Example: "  llmos shell --gpus 1\n  llmos shell --gpus 1 --memory 32Gi -- python\n  llmos shell --keep --gpus 1",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if dash := cmd.ArgsLenAtDash(); len(args) > 0 && dash != 0 {
-				return invalidInputf("%s takes a command behind --", cmd.CommandPath()).Hint("llmos shell -- %s", strings.Join(args, " "))
+				return invalidInputf("%s requires -- before the command", cmd.CommandPath()).Hint("run: llmos shell -- %s", strings.Join(args, " "))
 			}
 			return nil
 		},
@@ -62,7 +62,7 @@ func (a *app) runShell(cmd *cobra.Command, f *shellFlags, args []string) error {
 		return err
 	}
 	if f.idle < time.Second {
-		return invalidInputf("--idle %s is too short", f.idle).Hint("give at least a second; the default is %s", defaultShellIdleTimeout)
+		return invalidInputf("invalid --idle %s: must be at least 1s", f.idle).Hint("use a longer duration, or omit --idle for the default of %s", defaultShellIdleTimeout)
 	}
 	spec.Roles[0].IdleAfterMs = f.idle.Milliseconds()
 	ctx := cmd.Context()
@@ -97,7 +97,7 @@ func execExitedOnItsOwn(ctx context.Context, err error) bool {
 }
 
 // errJobStarted stops the watch when the job is running.
-var errJobStarted = errors.New("it runs")
+var errJobStarted = errors.New("the shell job has started")
 
 // waitForShellJobStart waits until the job is running, and prints the pending reason meanwhile.
 func (a *app) waitForShellJobStart(ctx context.Context, s *session, job string) error {
@@ -108,31 +108,31 @@ func (a *app) waitForShellJobStart(ctx context.Context, s *session, job string) 
 		}
 		if reason := sanitizeLine(v.WaitingReason); v.GetJob().GetState() == pb.JobState_JOB_STATE_PENDING && reason != "" && reason != reported {
 			reported = reason
-			a.eprintf("%s waits: %s\n", job, reason)
+			a.eprintf("%s is pending: %s\n", job, reason)
 		}
 		return nil
 	})
 	switch {
 	case errors.Is(err, errJobStarted):
-		a.eprintf("%s runs; leave the shell to end it\n", job)
+		a.eprintf("%s is running; exit the shell to stop the job\n", job)
 		return nil
 	case ctx.Err() != nil:
 		return exitStatus(exitInterrupted)
 	case err != nil:
 		return s.diagnoseError(err)
 	}
-	return invalidInputf("%s ended before the shell began", job).Hint("llmos ps -a and llmos logs %s say more", job)
+	return invalidInputf("job %s finished before the shell started", job).Hint("for details, run llmos ps -a or llmos logs %s", job)
 }
 
 // stopOrDetachShellJob stops the job if end is true, and otherwise prints how to reattach.
 func (a *app) stopOrDetachShellJob(s *session, job string, end bool) {
 	if !end {
-		a.eprintf("%s still runs; llmos attach %s comes back to its shell, llmos exec %s opens another, llmos stop %s ends it\n", job, job, job, job)
+		a.eprintf("%s is still running\n  llmos attach %s  # reconnect to the shell\n  llmos exec %s    # open another shell\n  llmos stop %s    # stop the job\n", job, job, job, job)
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), defaultCallTimeout)
 	defer cancel()
-	if _, err := s.StopJob(ctx, &pb.StopJobRequest{JobId: job, Reason: "the shell was left"}); err != nil {
-		a.eprintf("llmos: %s could not be stopped: %v\n", job, err)
+	if _, err := s.StopJob(ctx, &pb.StopJobRequest{JobId: job, Reason: "the shell exited"}); err != nil {
+		a.eprintf("llmos: cannot stop job %s: %v\n", job, err)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/proto/fault"
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -56,17 +57,17 @@ func parseSignalArgs(req *pb.SignalJobRequest, name string, args []string) (job 
 	job = args[0]
 	if len(args) == 2 {
 		if name != "" {
-			return "", invalidInputf("--signal cannot be used with a signal argument").Hint("llmos signal %s %s", job, name)
+			return "", invalidInputf("--signal cannot be used with a signal argument").Hint("specify the signal once, as in: llmos signal %s %s", job, name)
 		}
 		if name = args[1]; taskconventions.ParseSignal(name) == 0 && taskconventions.ParseSignal(job) != 0 {
 			job, name = name, job
 		}
 	}
 	if name == "" {
-		return "", invalidInputf("which signal?").Hint("llmos signal %s USR1", job)
+		return "", invalidInputf("no signal was specified").Hint("for example: llmos signal %s USR1", job)
 	}
 	if taskconventions.ParseSignal(name) == 0 {
-		return "", invalidInputf("there is no signal %s", fault.Quoted(name)).Hint("name one such as USR1")
+		return "", invalidInputf("unknown signal %s", fault.Quoted(name)).Hint("use a signal name or number, such as USR1")
 	}
 	req.Signal = name
 	target := job
@@ -74,7 +75,7 @@ func parseSignalArgs(req *pb.SignalJobRequest, name string, args []string) (job 
 	if one {
 		n, err := strconv.ParseUint(number, 10, 31)
 		if err != nil || job == "" {
-			return "", invalidInputf("%s names no task", fault.Quoted(target)).Hint("write JOB.RANK, such as train-1.3; ranks count from 0")
+			return "", invalidInputf("invalid task %s", fault.Quoted(target)).Hint("use JOB.RANK, such as train-1.3; ranks start at 0")
 		}
 		rank := int32(n)
 		req.Rank = &rank
@@ -91,8 +92,9 @@ func (a *app) showSignalResult(resp *pb.SignalJobResponse, name string) {
 		if r.Processes > 0 {
 			ranks++
 		} else {
-			a.eprintf("rank %d got nothing: %s\n", r.Rank, r.Problem)
+			a.eprintf("rank %d did not receive the signal: %s\n", r.Rank, r.Problem)
 		}
 	}
-	a.printf("%s got %s: %d of its processes, in %d of %d ranks that run\n", resp.JobId, name, processes, ranks, len(resp.Ranks))
+	a.printf("%s: sent %s to %d %s in %d of %s\n", resp.JobId, name, processes, humanize.PluralForm(int(processes), "process", "processes"),
+		ranks, humanize.Plural(len(resp.Ranks), "running rank"))
 }

@@ -78,7 +78,7 @@ func (a *app) runSimulation(ctx context.Context, s *simulateFlags) error {
 	}
 	if s.out != "" {
 		if err := os.MkdirAll(s.out, 0o755); err != nil {
-			return invalidInputf("the folder for drawings cannot be made: %w", err).Hint("name a folder that you may write to").At("--out", 0)
+			return invalidInputf("cannot create the directory for the charts: %w", err).Hint("use a writable directory").At("--out", 0)
 		}
 	}
 	var results []*simulate.Result
@@ -101,12 +101,12 @@ func (a *app) runSimulation(ctx context.Context, s *simulateFlags) error {
 	if s.out == "" {
 		return nil
 	}
-	a.eprintf("drawing ...\n")
+	a.eprintf("creating charts ...\n")
 	files, err := simulate.WriteCharts(ctx, s.out, results)
 	if err != nil {
 		return err
 	}
-	a.eprintf("%s in %s\n", humanize.Plural(len(files), "drawing"), s.out)
+	a.eprintf("wrote %s to %s\n", humanize.Plural(len(files), "chart file"), s.out)
 	return nil
 }
 
@@ -114,15 +114,15 @@ func (a *app) runSimulation(ctx context.Context, s *simulateFlags) error {
 func (a *app) loadSimulationInputs(ctx context.Context, s *simulateFlags) ([]simulate.Node, []simulate.TraceJob, error) {
 	switch {
 	case s.nodes == "":
-		return nil, nil, invalidInputf("no cluster is given").Hint("--nodes takes a list of nodes or a shape such as 64x8xH100-80GB").At("--nodes", 0)
+		return nil, nil, invalidInputf("no simulated nodes were specified").Hint("set --nodes to a CSV file or a cluster size such as 64x8xH100-80GB").At("--nodes", 0)
 	case s.trace == "":
-		return nil, nil, invalidInputf("no trace is given").Hint("--trace takes a file such as llmos history export writes").At("--trace", 0)
+		return nil, nil, invalidInputf("no trace was specified").Hint("set --trace to a trace file; to create one, run: llmos history export").At("--trace", 0)
 	case !(s.scale > 0 && s.scale <= 1000) || math.IsNaN(s.scale):
-		return nil, nil, invalidInputf("a cluster cannot be %v times as large", s.scale).Hint("a factor above 0 and up to 1000").At("--scale-nodes", 0)
+		return nil, nil, invalidInputf("invalid scale factor %v", s.scale).Hint("use a factor greater than 0 and at most 1000").At("--scale-nodes", 0)
 	case len(s.policies) == 0:
-		return nil, nil, invalidInputf("no policy is given").Hint("llmos simulate --help lists them").At("--policy", 0)
+		return nil, nil, invalidInputf("no policy was specified").Hint("to list the policies, run: llmos simulate --help").At("--policy", 0)
 	case s.maxJobs < 0:
-		return nil, nil, invalidInputf("%d jobs cannot be simulated", s.maxJobs).Hint("0 takes all").At("--jobs", 0)
+		return nil, nil, invalidInputf("invalid job count %d: must not be negative", s.maxJobs).Hint("omit --jobs to simulate all jobs").At("--jobs", 0)
 	}
 	for _, p := range s.policies {
 		if err := simulate.ValidatePolicyName(p); err != nil {
@@ -150,7 +150,7 @@ func (a *app) loadSimulatedNodes(ctx context.Context, text string) ([]simulate.N
 	if simulate.IsClusterShape(text) {
 		return simulate.ParseClusterShape(text)
 	}
-	f, err := a.openInputFile(ctx, inputFile{name: text, description: "file", maxBytes: open.Unlimited, notFoundHint: "or give a shape such as 64x8xH100-80GB"})
+	f, err := a.openInputFile(ctx, inputFile{name: text, description: "file", maxBytes: open.Unlimited, notFoundHint: "use an existing CSV file, or a cluster size such as 64x8xH100-80GB"})
 	if err != nil {
 		return nil, errorAtField(err, "--nodes")
 	}
@@ -159,7 +159,7 @@ func (a *app) loadSimulatedNodes(ctx context.Context, text string) ([]simulate.N
 }
 
 func (a *app) readTrace(ctx context.Context, name string) (*simulate.Trace, error) {
-	f, err := a.openInputFile(ctx, inputFile{name: name, description: "file", maxBytes: open.Unlimited, notFoundHint: "llmos history export writes one"})
+	f, err := a.openInputFile(ctx, inputFile{name: name, description: "file", maxBytes: open.Unlimited, notFoundHint: "to create a trace, run: llmos history export > FILE"})
 	if err != nil {
 		return nil, errorAtField(err, "--trace")
 	}
@@ -181,7 +181,7 @@ func (a *app) showSimulation(s *simulateFlags, results []*simulate.Result) error
 		out := json.NewEncoder(a.out)
 		for _, r := range results {
 			if err := out.Encode(r.Summary()); err != nil {
-				return fmt.Errorf("print the result: %w", err)
+				return fmt.Errorf("cannot print the result: %w", err)
 			}
 		}
 		return nil
@@ -189,13 +189,13 @@ func (a *app) showSimulation(s *simulateFlags, results []*simulate.Result) error
 	first := results[0]
 	a.printf("%s on %s\n", humanize.Plural(first.Jobs, "job"), humanize.Plural(first.Devices, "device"))
 	if first.Impossible > 0 {
-		a.printf("%s could not run on this cluster even if it were empty, and %s left out\n", humanize.Plural(first.Impossible, "job"), isOrAre(first.Impossible))
+		a.printf("%s could not run on this cluster even if it were empty, and %s excluded\n", humanize.Plural(first.Impossible, "job"), isOrAre(first.Impossible))
 	}
 	t := &table{header: []string{""}}
 	for _, r := range results {
 		t.header = append(t.header, r.Policy)
 		if r.Refused > 0 {
-			a.printf("%s: %s refused at submit\n", r.Policy, humanize.Plural(r.Refused, "job"))
+			a.printf("%s: %s rejected at submission\n", r.Policy, humanize.Plural(r.Refused, "job"))
 		}
 	}
 	for i, f := range first.MetricRows() {

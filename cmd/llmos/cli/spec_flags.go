@@ -87,7 +87,7 @@ func (s *specFlags) addInteractiveFlags(f *pflag.FlagSet) {
 // specForInteractiveJob builds the spec of a shell or notebook job. The job may submit other jobs
 // unless --may is set, because its owner types the commands.
 func (a *app) specForInteractiveJob(flags *pflag.FlagSet, s *specFlags, kind string, command []string) (*pb.JobSpec, error) {
-	if err := rejectFlags(flags, "with llmos "+kind+", which starts a single job", "to submit a job array or a cron job, use llmos run", multiJobFlags...); err != nil {
+	if err := rejectFlags(flags, "with llmos "+kind+", which starts a single job", "to submit a job array or a cron job, use: llmos run", multiJobFlags...); err != nil {
 		return nil, err
 	}
 	spec, err := a.specFromCommandLine(flags, s, command)
@@ -185,7 +185,7 @@ func (a *app) specFromCommandLine(set changedFlags, s *specFlags, command []stri
 	}
 	if s.workdir == "" && s.image == "" {
 		if role.Workdir, err = a.getwd(); err != nil {
-			return nil, invalidInputf("the working directory cannot be read: %w", err)
+			return nil, invalidInputf("cannot determine the working directory: %w", err)
 		}
 	}
 	role.Command = command
@@ -257,8 +257,8 @@ func (s *specFlags) buildRole(set changedFlags) (*pb.RoleSpec, jobspec.ErrorList
 	case low == high:
 		resources.Gpus = high
 	case set.Changed("tasks"):
-		errs = append(errs, invalidInputf("%s is short for as many tasks of one device each, and --tasks gives their number", s.gpus).
-			Hint("write --tasks %s --gpus 1, or leave --tasks out", s.gpus).At("roles[0].resources.gpus", 0))
+		errs = append(errs, invalidInputf("the GPU range %s sets the number of tasks (one GPU each), so it cannot be used with --tasks", s.gpus).
+			Hint("use --tasks %s --gpus 1, or omit --tasks", s.gpus).At("roles[0].resources.gpus", 0))
 	default:
 		r.CountMin, r.Count, resources.Gpus = low, high, 1
 	}
@@ -307,8 +307,8 @@ func parseEnvFlags(getenv func(name string) (value string, set bool), given []st
 		if !assigned {
 			var set bool
 			if value, set = getenv(name); !set {
-				errs = append(errs, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the variable %q is not set here", name).
-					Hint("write --env %s=VALUE", name).At("roles[0].env", 0))
+				errs = append(errs, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the environment variable %q is not set in your shell", name).
+					Hint("specify a value with --env %s=VALUE", name).At("roles[0].env", 0))
 				continue
 			}
 		}

@@ -130,7 +130,7 @@ func (s *scheduleFlags) applyCronFlags(set changedFlags, spec *pb.JobSpec, fault
 	}
 	for _, flag := range []string{"time-zone", "overlap"} {
 		if set.Changed(flag) && spec.Cron == nil {
-			fault(invalidInputf("the job has no schedule").Hint("give one with --cron, such as '0 3 * * *'"), "cron."+strings.ReplaceAll(flag, "-", "_"))
+			fault(invalidInputf("the job has no cron schedule").Hint("add a schedule, such as --cron '0 3 * * *'"), "cron."+strings.ReplaceAll(flag, "-", "_"))
 			return
 		}
 	}

@@ -18,7 +18,7 @@ import (
 func (a *app) sshConfigCommand() *cobra.Command {
 	var c connectionFlags
 	write := false
-	cmd := &cobra.Command{Use: "ssh-config [JOB[.RANK]...]", Short: "Set up SSH access to running jobs", Args: requireArgCount(0, -1, "jobs, or nothing"),
+	cmd := &cobra.Command{Use: "ssh-config [JOB[.RANK]...]", Short: "Set up SSH access to running jobs", Args: requireArgCount(0, -1, "zero or more jobs"),
 		Long: `Print an OpenSSH configuration that lets ssh, scp, sftp, rsync and remote editors connect to running
 jobs. Use --write to install the configuration.
 
@@ -51,7 +51,7 @@ If you pass job names as arguments, you can connect to the named jobs without th
 			}
 			file, err := taskattach.InstallSSHConfig(filepath.Join(home, ".ssh"), text)
 			if err == nil {
-				a.eprintf("%s is written: ssh JOB%s is in a running job\n", file, taskattach.SSHHostSuffix)
+				a.eprintf("wrote %s; to connect to a running job, run: ssh JOB%s\n", file, taskattach.SSHHostSuffix)
 			}
 			return err
 		}}
@@ -64,12 +64,12 @@ If you pass job names as arguments, you can connect to the named jobs without th
 // ProxyCommand.
 func (a *app) sshProxyCommand() *cobra.Command {
 	var c connectionFlags
-	cmd := &cobra.Command{Use: "ssh-proxy HOST", Short: "Connect an SSH client to a running task (used internally as ProxyCommand)", Hidden: true, Example: "  llmos ssh-proxy train-1.llmos", Args: requireArgCount(1, 1, "a host's name"),
+	cmd := &cobra.Command{Use: "ssh-proxy HOST", Short: "Connect an SSH client to a running task (used internally as ProxyCommand)", Hidden: true, Example: "  llmos ssh-proxy train-1.llmos", Args: requireArgCount(1, 1, "one hostname"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			job, number, ranked := strings.Cut(strings.TrimSuffix(args[0], taskattach.SSHHostSuffix), ".")
 			rank, err := strconv.ParseInt("0"+number, 10, 32)
 			if err != nil || job == "" || ranked && number == "" {
-				return invalidInputf("%s names no task", fault.Quoted(args[0])).Hint("write JOB%s or JOB.RANK%s; ranks count from 0", taskattach.SSHHostSuffix, taskattach.SSHHostSuffix)
+				return invalidInputf("invalid job hostname %s", fault.Quoted(args[0])).Hint("use JOB%s or JOB.RANK%s; ranks start at 0", taskattach.SSHHostSuffix, taskattach.SSHHostSuffix)
 			}
 			s, err := a.openSession(cmd.Context(), &c)
 			if err != nil {

@@ -33,7 +33,7 @@ The exit code is 1 if the cluster state fails an internal consistency check.`,
 				}
 				if err := a.printResult(&f, status, func() {
 					if a.showStatus(status); s.taskSocket == "" {
-						a.printf("\npeople enter by llmos login %s\n", s.loginAddress())
+						a.printf("\nto log in with single sign-on, run: llmos login %s\n", s.loginAddress())
 					}
 				}); err != nil {
 					return err
@@ -67,15 +67,15 @@ func (a *app) showStatus(s *pb.ClusterStatus) {
 	}
 	line("cluster", cluster)
 	if s.LeaderId == "" {
-		line("leader", t.colorize(colorRed, "none: no majority of the servers can be reached"))
+		line("leader", t.colorize(colorRed, "none: a majority of the servers is not reachable (no quorum)"))
 	} else {
 		line("leader", fmt.Sprintf("%s at %s, term %d", s.LeaderId, s.LeaderAddr, s.Term))
 	}
 	line("nodes", fmt.Sprintf("%d of %d ready", s.NodesReady, s.NodesTotal))
 	line("devices", fmt.Sprintf("%d of %d free", s.DevicesFree, s.DevicesTotal))
-	line("jobs", fmt.Sprintf("%d running, %d waiting", s.JobsRunning, s.JobsPending))
+	line("jobs", fmt.Sprintf("%d running, %d pending", s.JobsRunning, s.JobsPending))
 	if lost := s.GetContent().GetLost(); lost != nil {
-		line("data", t.colorize(colorRed, "lost: "+sanitizeLine(humanize.Content(lost))+"; push the same files again, or run llmos data rm"))
+		line("data", t.colorize(colorRed, "lost: "+sanitizeLine(humanize.Content(lost))+"; push the same files again, or delete the versions with: llmos data rm"))
 	}
 	if away := s.GetContent().GetUnavailable(); away != nil {
 		line("data", t.colorize(colorRed, "unavailable, all copies are on unreachable nodes: "+sanitizeLine(humanize.Content(away))))
@@ -91,7 +91,7 @@ func (a *app) showStatus(s *pb.ClusterStatus) {
 	}
 	if s.ClockAheadMs != 0 {
 		off := (time.Duration(s.ClockAheadMs) * time.Millisecond).Round(time.Second)
-		line("clock", t.colorize(colorRed, fmt.Sprintf("the leader's differs from most others' by %s, and theirs count: let a time server keep it", off)))
+		line("clock", t.colorize(colorRed, fmt.Sprintf("the leader's clock differs by %s from most other clocks, so the cluster uses the majority's time; synchronize the leader's clock with NTP", off)))
 	}
 	if len(s.Gateways) > 0 {
 		line("gateways", strings.Join(s.Gateways, ", "))
@@ -99,7 +99,7 @@ func (a *app) showStatus(s *pb.ClusterStatus) {
 	if s.InvariantFault != "" {
 		line("state", t.colorize(colorRed, s.InvariantFault))
 	} else {
-		line("state", fmt.Sprintf("every invariant holds at index %d", s.AppliedIndex))
+		line("state", fmt.Sprintf("consistency checks passed at Raft index %d", s.AppliedIndex))
 	}
 	if len(s.Servers) > 0 {
 		a.printf("\n")
@@ -140,10 +140,10 @@ func formatServerWarnings(servers []*pb.ServerStatus) string {
 	var b strings.Builder
 	for _, v := range servers {
 		if v.Unreached != "" {
-			fmt.Fprintf(&b, "%s has joined and is no member: others cannot connect to %s (%s); let TCP and UDP in there, or start it with --advertise ADDRESS\n", v.Id, v.Addr, v.Unreached)
+			fmt.Fprintf(&b, "server %s has joined but is not a Raft member yet: other servers cannot connect to %s (%s); allow inbound TCP and UDP on that port, or start the server with --advertise ADDRESS\n", v.Id, v.Addr, v.Unreached)
 		}
 		if v.AuditLost > 0 {
-			fmt.Fprintf(&b, "%s could not write %d lines of its audit log since it started; its own log says why\n", v.Id, v.AuditLost)
+			fmt.Fprintf(&b, "server %s has failed to write %d audit log entries since it started; see the server's log for the cause\n", v.Id, v.AuditLost)
 		}
 	}
 	return b.String()

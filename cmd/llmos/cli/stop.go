@@ -18,7 +18,7 @@ func (a *app) stopCommand() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "stop JOB...", Short: "Stop jobs or services", Args: func(cmd *cobra.Command, args []string) error {
 			if orphans {
-				return requireArgCount(0, 0, "no jobs with --stray")(cmd, args)
+				return requireArgCount(0, 0, "no job arguments when --stray is set")(cmd, args)
 			}
 			return requireArgCount(1, -1, "the IDs or names of one or more jobs")(cmd, args)
 		},
@@ -38,7 +38,7 @@ Stopping a finished job has no effect.`,
 				}
 			}
 			if f.json && len(args) > 1 {
-				return invalidInputf("-o json answers for one job, and %d are named", len(args)).Hint("stop them one by one")
+				return invalidInputf("-o json works with only one job, but %d jobs were specified", len(args)).Hint("stop the jobs one at a time")
 			}
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 				if orphans {
@@ -83,7 +83,7 @@ func stopJob(ctx context.Context, s *session, req *pb.StopJobRequest, runs bool)
 }
 
 func (a *app) printStopResult(job string, continuingRuns []string) {
-	a.printf("%s is asked to stop\n", job)
+	a.printf("stop requested for %s\n", job)
 	if len(continuingRuns) > 0 {
 		a.printf("these runs continue: %s\nto stop them, run: llmos stop --runs %s\n", strings.Join(continuingRuns, ", "), job)
 	}
@@ -96,10 +96,10 @@ func (a *app) stopOrphanTasks(ctx context.Context, s *session) error {
 		return err
 	}
 	for _, orphan := range found.Strays {
-		a.printf("%s on %s is asked to stop\n", orphan.TaskId, orphan.Node)
+		a.printf("stop requested for task %s on node %s\n", orphan.TaskId, orphan.Node)
 	}
 	if len(found.Strays) == 0 {
-		a.printf("no stray tasks are known; those of nodes that come later are stopped\n")
+		a.printf("no stray tasks found; stray tasks on nodes that reconnect later will be stopped\n")
 	}
 	return nil
 }

@@ -154,12 +154,12 @@ func (r taskSubmitRequest) callAgent(ctx context.Context, c *http.Client, method
 	}
 	resp, err := c.Do(req)
 	if err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the agent of this node does not answer: %w", err)
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot reach this node's agent: %w", err)
 	}
 	defer resp.Body.Close()
 	text, err := io.ReadAll(io.LimitReader(resp.Body, maxTaskResponseBytes))
 	if err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the agent of this node stopped answering: %w", err)
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot read the response from this node's agent: %w", err)
 	}
 	lenient := protojson.UnmarshalOptions{DiscardUnknown: true}
 	if resp.StatusCode == http.StatusOK {
@@ -168,7 +168,7 @@ func (r taskSubmitRequest) callAgent(ctx context.Context, c *http.Client, method
 	var errorBody struct{ Error json.RawMessage }
 	refused := &pb.Fault{}
 	if err := errors.Join(json.Unmarshal(text, &errorBody), lenient.Unmarshal(errorBody.Error, refused)); err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the agent of this node answers %s", resp.Status)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "this node's agent responded with HTTP status %s", resp.Status)
 	}
 	return fault.Of(refused)
 }

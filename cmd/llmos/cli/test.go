@@ -52,8 +52,8 @@ func (a *app) testCommand() *cobra.Command {
 			if err := a.printResult(&output, r, func() { writeNodeTestResult(a.out, args[0], r) }); err != nil || r.Unfit == "" {
 				return err
 			}
-			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s takes no new work: %s", args[0], display.SanitizeLine(r.Unfit)).
-				Hint("when it is mended: llmos repair %s", args[0])
+			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s is not accepting new tasks: %s", args[0], display.SanitizeLine(r.Unfit)).
+				Hint("after you fix the hardware, run: llmos repair %s", args[0])
 		})
 	}
 	return cmd
@@ -66,5 +66,5 @@ func writeNodeTestResult(w io.Writer, node string, r *pb.TestNodeResponse) {
 		fmt.Fprintf(table, "%s\t%s\t%s\n", verdict, display.SanitizeLine(part.Name), display.SanitizeLine(part.Says))
 	}
 	table.Flush()
-	fmt.Fprintf(w, "%s was tested in %.1f s\n", node, float64(r.TookMs)/1000)
+	fmt.Fprintf(w, "tested node %s in %.1f s\n", node, float64(r.TookMs)/1000)
 }

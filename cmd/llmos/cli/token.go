@@ -32,7 +32,7 @@ func (f *tokenFlags) parseTTL(limit time.Duration) (int64, error) {
 		ms, err = jobspec.ParseDuration(f.ttl) // also accepts days
 	}
 	if err != nil || ms <= 0 || ms > limit.Milliseconds() {
-		return 0, invalidInputf("--ttl %s is out of range", f.ttl).Hint("use more than nothing and at most %gh", limit.Hours())
+		return 0, invalidInputf("invalid --ttl %s", f.ttl).Hint("use a duration greater than 0 and at most %gh", limit.Hours())
 	}
 	return ms, nil
 }
@@ -43,11 +43,11 @@ func (f *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 	if f.name == "" {
 		member, err := transport.ParseRole(f.role)
 		if err != nil {
-			return nil, invalidInputf("--role: %w", err)
+			return nil, invalidInputf("%w", err).At("--role", 0)
 		}
 		ms, err := f.parseTTL(limits.JoinTokenMS * time.Millisecond)
 		if err == nil && f.queue != "" {
-			err = invalidInputf("--queue is for the roles of people").Hint("--for NAME --role member --queue %s", f.queue).At("--queue", 0)
+			err = invalidInputf("a queue can be set only for a token that names a user with --for").Hint("for example: llmos token create --for NAME --role member --queue %s", f.queue).At("--queue", 0)
 		}
 		if err == nil && f.expireLogin {
 			err = invalidInputf("--expire-login cannot be used without --for").Hint("add --for NAME")
@@ -65,7 +65,7 @@ func (f *tokenFlags) buildRequest() (*pb.CreateJoinTokenRequest, error) {
 			return nil, errorAtField(err, "--role")
 		}
 		if req.Queue = auth.DefaultQueueForRole(req.AccessRole, f.queue); req.Queue == "" {
-			return nil, invalidInputf("it does not say where %s is %s", f.name, f.role).Hint("--queue vision, or --queue / for all").At("--queue", 0)
+			return nil, invalidInputf("a queue is required to grant %s the %s role", f.name, f.role).Hint("add --queue QUEUE, or --queue / for all queues").At("--queue", 0)
 		}
 	}
 	req.TtlMs, err = f.parseTTL(maxNamedTokenTTL)
@@ -131,10 +131,10 @@ func (a *app) createToken(cmd *cobra.Command, c *connectionFlags, output *output
 func (a *app) createTokenAsServer(ctx context.Context, c *connectionFlags, output *outputFormat, o *tokenFlags, dataDir string) error {
 	creds, err := transport.LoadCredentials(filepath.Join(dataDir, "tls"))
 	if err != nil {
-		return fault.From(err).At("--as-server", 0).Hint("give the data folder of a server on this host, and be a user who may read it")
+		return fault.From(err).At("--as-server", 0).Hint("specify the data directory of a server on this host, and run the command as a user who can read that directory")
 	}
 	if len(c.servers) == 0 {
-		return invalidInputf("--as-server needs the address of a server").Hint("--server 10.0.0.1:7300, as that server listens").At("--server", 0)
+		return invalidInputf("--as-server requires a server address").Hint("add the address that the server listens on, such as --server 10.0.0.1:7300").At("--server", 0)
 	}
 	req, err := o.buildRequest()
 	if err != nil {
@@ -170,7 +170,7 @@ func (a *app) showToken(resp *pb.CreateJoinTokenResponse, o *tokenFlags, servers
 	}
 	until := a.formatDateTime(resp.ExpiresMs)
 	if o.name != "" {
-		a.eprintf("admits %s until %s, a person by the first and a program by the second:\n  llmos login TOKEN --server %s\n  LLMOS_TOKEN=TOKEN LLMOS_SERVER=%s llmos ps\n", o.name, until, server, server)
+		a.eprintf("this token is valid for %s until %s; use it in one of these ways:\n  to log in:    llmos login TOKEN --server %s\n  in a script:  LLMOS_TOKEN=TOKEN LLMOS_SERVER=%s llmos ps\n", o.name, until, server, server)
 		return
 	}
 	use := map[string]string{
@@ -178,5 +178,5 @@ func (a *app) showToken(resp *pb.CreateJoinTokenResponse, o *tokenFlags, servers
 		"agent":  "llmos agent --join " + server + " --token TOKEN",
 		"user":   "llmos login TOKEN --server " + server,
 	}[o.role]
-	a.eprintf("admits one %s until %s:\n  %s\n", o.role, until, use)
+	a.eprintf("this token lets one %s join the cluster until %s; to use the token, run:\n  %s\n", o.role, until, use)
 }

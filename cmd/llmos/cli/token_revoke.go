@@ -78,7 +78,7 @@ To revoke all access of a user, run "llmos user revoke".`,
 	output.addFlag(cmd)
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		if args[0] == "" { // an empty ID would revoke the caller's own login
-			return invalidInputf("the ID is empty").Hint("llmos token ls lists the IDs")
+			return invalidInputf("the token ID is empty").Hint("to list the IDs, run: llmos token ls")
 		}
 		id := args[0]
 		if token, err := transport.ParseToken(id); err == nil {

@@ -51,7 +51,7 @@ With --once, or if the output is not a terminal, the command prints one snapshot
 
 func (a *app) runTop(ctx context.Context, s *session, o *topFlags) error {
 	if o.interval < 100*time.Millisecond {
-		return invalidInputf("--every %s is too often", o.interval).Hint("give at least 100ms; the default is %s", defaultTopInterval)
+		return invalidInputf("invalid --every %s: must be at least 100ms", o.interval).Hint("use a longer interval, or omit --every for the default of %s", defaultTopInterval)
 	}
 	fetchSnapshot := func() topSnapshot { return fetchTopSnapshot(ctx, s, o.conn.timeout) }
 	first := fetchSnapshot()

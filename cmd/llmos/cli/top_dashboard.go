@@ -195,7 +195,7 @@ func (td *topDashboard) render(width, height int) string {
 	td.selected = min(td.selected, max(0, len(jobs)-1))
 	parts := []string{td.summaryLine(), td.nodeTable().render(width, td.a.stdoutColorizer())}
 	if len(jobs) == 0 {
-		parts = append(parts, "no jobs wait or run\n")
+		parts = append(parts, "no pending or running jobs\n")
 	} else {
 		parts = append(parts, td.jobTable(jobs, height > 0).render(width, td.a.stdoutColorizer()))
 	}
@@ -206,9 +206,9 @@ func (td *topDashboard) render(width, height int) string {
 	if height == 0 {
 		return strings.Join(lines, "\n") + "\n"
 	}
-	foot := fmt.Sprintf("s sorts (by %s)  ↑↓ choose  enter ranks  q ends", topSortOrders[td.sortOrder].name)
+	foot := fmt.Sprintf("s: sort (by %s)  ↑↓: select  enter: show ranks  q: quit", topSortOrders[td.sortOrder].name)
 	if td.refreshErr != nil {
-		foot = td.a.stdoutColorizer().colorize(colorRed, "the cluster does not answer: "+sanitizeLine(td.refreshErr.Error()))
+		foot = td.a.stdoutColorizer().colorize(colorRed, "cannot reach the cluster: "+sanitizeLine(td.refreshErr.Error()))
 	}
 	lines = lines[:min(len(lines), max(height-2, 1))]
 	return strings.Join(lines, "\n") + "\n\n" + td.a.stdoutColorizer().colorize(styleFaint, truncateText(foot, max(width, 8)))
@@ -240,7 +240,7 @@ func (td *topDashboard) summaryLine() string {
 		}
 	}
 	t := td.a.stdoutColorizer()
-	return fmt.Sprintf("%s  %d of %s ready, %s of %d GPUs held, %d jobs run, %d wait\n", t.colorize(styleBold, td.a.now().In(td.a.location).Format("15:04:05")),
+	return fmt.Sprintf("%s  %d of %s ready, %s of %d GPUs allocated, jobs: %d running, %d pending\n", t.colorize(styleBold, td.a.now().In(td.a.location).Format("15:04:05")),
 		ready, humanize.Plural(len(td.snapshot.nodes), "node"), formatMilli(held), devices, running, pending)
 }
 

@@ -34,11 +34,11 @@ const keyReadBufferSize = 64
 func (a *app) runInteractiveTop(ctx context.Context, b *topDashboard, fetchSnapshot func() topSnapshot, every time.Duration) error {
 	in, isFile := a.in.(*os.File)
 	if !isFile || !term.IsTerminal(int(in.Fd())) {
-		return invalidInputf("llmos top takes keys from a terminal, and standard input is none").Hint("llmos top --once prints one look")
+		return invalidInputf("llmos top is interactive, but standard input is not a terminal").Hint("to print one snapshot, run: llmos top --once")
 	}
 	before, err := term.MakeRaw(int(in.Fd()))
 	if err != nil {
-		return invalidInputf("the terminal cannot be prepared: %w", err).Hint("llmos top --once prints one look")
+		return invalidInputf("cannot switch the terminal to raw mode: %w", err).Hint("to print one snapshot, run: llmos top --once")
 	}
 	fmt.Fprint(a.unfilteredOut(), ansiEnterAltScreen)
 	defer func() {

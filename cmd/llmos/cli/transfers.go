@@ -43,7 +43,7 @@ transfers.`,
 
 func (a *app) showTransfers(list *pb.ListTransfersResponse) {
 	if len(list.Transfers) == 0 {
-		a.eprintf("nothing is on its way between nodes\n")
+		a.eprintf("no active transfers between nodes\n")
 		return
 	}
 	a.printTable(transferTable(list))
@@ -60,17 +60,17 @@ func transferTable(list *pb.ListTransfersResponse) *table {
 		done, size, wire, from := "-", "-", "-", strings.Join(v.SourceNames, ", ")
 		if one.SizeBytes > 0 {
 			size = humanize.CompactBytes(one.SizeBytes)
-			done = fmt.Sprintf("%s %d %%", renderGauge(one.DoneBytes, one.SizeBytes), 100*one.DoneBytes/one.SizeBytes)
+			done = fmt.Sprintf("%s %d%%", renderGauge(one.DoneBytes, one.SizeBytes), 100*one.DoneBytes/one.SizeBytes)
 		}
 		if one.MovedBytes > 0 {
-			wire = fmt.Sprintf("%d %%", 100*one.WireBytes/one.MovedBytes)
+			wire = fmt.Sprintf("%d%%", 100*one.WireBytes/one.MovedBytes)
 		}
 		if from == "" {
-			from = "nobody"
+			from = "-"
 		}
 		why := one.Reason
 		if one.Background {
-			why = strings.TrimSuffix("in the background; "+why, "; ")
+			why = strings.TrimSuffix("background transfer; "+why, "; ")
 		}
 		t.addRow(plainCell(what), plainCell(v.NodeName), plainCell(from), plainCell(done), plainCell(size),
 			plainCell(humanize.CompactBytes(one.Rate)+"/s"), plainCell(wire), plainCell(formatTransferETA(one)), plainCell(why))

@@ -69,7 +69,7 @@ You must be the job's owner or an operator of the job's queue.`,
 					fmt.Fprintln(a.out, effect)
 				}
 				if t.dryRun {
-					fmt.Fprintln(a.errOut, "nothing was changed: this was a dry run")
+					fmt.Fprintln(a.errOut, "dry run: no changes were applied")
 				}
 			})
 		})
@@ -81,7 +81,7 @@ You must be the job's owner or an operator of the job's queue.`,
 func (f *updateFlags) buildJobChange(given func(string) bool, zone *time.Location) (*pb.JobChange, error) {
 	c := &pb.JobChange{First: f.first}
 	if f.hold && f.release {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a job is either held or released").Hint("leave out --hold or --release").At("--hold", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a job cannot be held and released at the same time").Hint("omit either --hold or --release").At("--hold", 0)
 	}
 	if f.hold || f.release {
 		c.Held = proto.Bool(f.hold)
@@ -131,7 +131,7 @@ func (f *updateFlags) buildJobChange(given func(string) bool, zone *time.Locatio
 		}
 	}
 	if proto.Equal(c, &pb.JobChange{}) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "it does not say what to change").Hint("such as --priority high; llmos update --help lists what can be changed")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "no change was specified").Hint("add a flag such as --priority high; to list the flags, run: llmos update --help")
 	}
 	return c, nil
 }

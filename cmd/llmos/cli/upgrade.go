@@ -32,8 +32,8 @@ func (a *app) upgradeCommand() *cobra.Command {
 	cmd := a.newUpgradeSubcommand("upgrade", "Show, finalize or hold a rolling upgrade", upgradeLong, "  llmos upgrade\n  llmos upgrade finish", func(ctx context.Context, s *session) (*pb.Upgrade, error) {
 		status, err := s.GetStatus(ctx, &pb.GetStatusRequest{})
 		if err == nil && status.Upgrade == nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the leading server %s runs llmos %s, which knows nothing of this upgrade", status.LeaderId, status.Version).
-				Hint("upgrade every server first")
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the leader %s runs llmos %s, which does not support this command", status.LeaderId, status.Version).
+				Hint("upgrade all servers first")
 		}
 		return status.GetUpgrade(), err
 	})
@@ -75,13 +75,13 @@ func (a *app) newUpgradeSubcommand(use, short, long, example string, call func(c
 func formatUpgradeStatus(u *pb.Upgrade) string {
 	switch {
 	case u.WaitsFor != "":
-		return fmt.Sprintf("state version %d until every server is upgraded: %s", u.StateVersion, u.WaitsFor)
+		return fmt.Sprintf("state version %d until all servers are upgraded: %s", u.StateVersion, u.WaitsFor)
 	case u.StateVersionNext <= u.StateVersion:
-		return fmt.Sprintf("state version %d, the newest that the servers know", u.StateVersion)
+		return fmt.Sprintf("state version %d, the newest version that the servers support", u.StateVersion)
 	case u.Held:
-		return fmt.Sprintf("state version %d, held; every server is ready for %d: llmos upgrade finish", u.StateVersion, u.StateVersionNext)
+		return fmt.Sprintf("state version %d; all servers support version %d, but the upgrade is on hold; to finalize the upgrade, run: llmos upgrade finish", u.StateVersion, u.StateVersionNext)
 	}
 	at := max(time.Duration(u.RaiseInMs)*time.Millisecond, time.Minute).Round(time.Minute)
-	return fmt.Sprintf("state version %d; every server is ready for %d, which begins in %s, or now by llmos upgrade finish",
+	return fmt.Sprintf("state version %d; all servers support version %d, and the upgrade will be finalized in %s; to finalize it now, run: llmos upgrade finish",
 		u.StateVersion, u.StateVersionNext, jobspec.FormatDuration(at.Milliseconds()))
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
 )
@@ -57,10 +58,10 @@ func (a *app) showUsers(resp *pb.ListPeopleResponse) {
 		}
 	}
 	if inherited > 0 {
-		a.eprintf("%d of them are administrators because nobody has given them a role: llmos user role NAME ROLE --queue QUEUE\n", inherited)
+		a.eprintf("users who are administrators only because they have no assigned role: %d; to assign a role, run: llmos user role NAME ROLE --queue QUEUE\n", inherited)
 	}
 	if resp.Open {
-		a.eprintf("certificates that have not called yet are administrators too; llmos access close ends that\n")
+		a.eprintf("old user certificates that are not listed here also have administrator access; to reject those certificates, run: llmos access close\n")
 	}
 }
 
@@ -103,7 +104,7 @@ The admin and gateway roles always apply to the whole cluster.`
 func (a *app) userRoleCommand() *cobra.Command {
 	var queue, name string
 	var giveUp bool
-	cmd := &cobra.Command{Use: "role NAME [ROLE]", Short: "Set a user's role, or rename a user", Long: userRoleLong, Args: requireArgCount(1, 2, "a name and a role"),
+	cmd := &cobra.Command{Use: "role NAME [ROLE]", Short: "Set a user's role, or rename a user", Long: userRoleLong, Args: requireArgCount(1, 2, "a user name and a role"),
 		Example: "  llmos user role bob member --queue vision\n  llmos user role bob none --queue vision\n  llmos user role u-1f0c9a7be2d4 admin --name ann"}
 	var c connectionFlags
 	var output outputFormat
@@ -120,10 +121,10 @@ func (a *app) userRoleCommand() *cobra.Command {
 				return err
 			}
 			if change.Role, change.Queue = role, auth.DefaultQueueForRole(role, queue); change.Queue == "" {
-				return invalidInputf("it does not say where %s is %s", args[0], args[1]).Hint("--queue vision, or --queue / for all").At("--queue", 0)
+				return invalidInputf("a queue is required to grant %s the %s role", args[0], args[1]).Hint("add --queue QUEUE, or --queue / for all queues").At("--queue", 0)
 			}
 		} else if name == "" || queue != "" {
-			return invalidInputf("it does not say which role").Hint("llmos user role %s member --queue vision", args[0])
+			return invalidInputf("no role was specified").Hint("for example: llmos user role %s member --queue vision", args[0])
 		}
 		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 			resp, err := pb.NewAccessServiceClient(s).SetRole(ctx, &pb.SetRoleRequest{Change: change, GiveUpAdmin: giveUp})
@@ -153,7 +154,7 @@ The account must exist on every node that runs the user's jobs. You must be an a
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		account := strings.Join(args[1:], "")
 		if remove == (account != "") {
-			return invalidInputf("give either a Unix account or --remove").Hint("llmos user account %s ACCOUNT", args[0])
+			return invalidInputf("specify either a Unix account or --remove").Hint("to map the user to an account, run: llmos user account %s ACCOUNT", args[0])
 		}
 		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
 			resp, err := pb.NewAccessServiceClient(s).SetRole(ctx, &pb.SetRoleRequest{Change: &pb.SetRole{Person: args[0], Account: &account}})
@@ -172,7 +173,7 @@ func addGiveUpAdminFlag(cmd *cobra.Command, giveUp *bool) {
 
 func (a *app) userRevokeCommand() *cobra.Command {
 	var stop, created bool
-	cmd := &cobra.Command{Use: "revoke NAME", Short: "Revoke a user's access immediately", Args: requireArgCount(1, 1, "one name"),
+	cmd := &cobra.Command{Use: "revoke NAME", Short: "Revoke a user's access immediately", Args: requireArgCount(1, 1, "one user name"),
 		Long: `Revoke all certificates and tokens of a user or service account. The user's open shells, port
 forwards and log streams close within one second. The user's jobs keep running unless you set
 --stop-jobs.
@@ -193,12 +194,12 @@ made with those tokens. The user may have kept copies. To revoke those too, set 
 				return err
 			}
 			return a.printResult(&output, resp, func() {
-				a.printf("%s is shut out\n", resp.Name)
+				a.printf("revoked all access for %s\n", resp.Name)
 				if len(resp.Stopped) > 0 {
-					a.printf("stopped: %s\n", strings.Join(resp.Stopped, ", "))
+					a.printf("stopped jobs: %s\n", strings.Join(resp.Stopped, ", "))
 				}
 				if resp.Running > 0 {
-					a.eprintf("%d of their jobs run on; --stop-jobs stops them\n", resp.Running)
+					a.eprintf("the user still has %s; to stop the user's jobs, repeat the command with --stop-jobs\n", humanize.Plural(int(resp.Running), "unfinished job"))
 				}
 				a.showCreatedByUser(resp, created)
 			})
@@ -228,7 +229,7 @@ func (a *app) showCreatedByUser(resp *pb.RevokeAccessResponse, revoked bool) {
 // userAddCommand returns the `llmos user add` command.
 func (a *app) userAddCommand() *cobra.Command {
 	o, dir := &tokenFlags{}, ""
-	cmd := &cobra.Command{Use: "add NAME", Short: "Add a user and print a login token", Args: requireArgCount(1, 1, "one name"),
+	cmd := &cobra.Command{Use: "add NAME", Short: "Add a user and print a login token", Args: requireArgCount(1, 1, "one user name"),
 		Long: `Add a user with a role, and print the token that the user passes to "llmos login".
 
 If the cluster has no administrator left, run this command on a server host with --as-server and

@@ -28,7 +28,7 @@ func (a *app) waitCommand() *cobra.Command {
 	var f outputFormat
 	var first bool
 	cmd := &cobra.Command{
-		Use: "wait JOB...", Short: "Wait for jobs to finish", Args: requireArgCount(1, -1, "the IDs or names of jobs"), Long: waitLong,
+		Use: "wait JOB...", Short: "Wait for jobs to finish", Args: requireArgCount(1, -1, "the IDs or names of one or more jobs"), Long: waitLong,
 		Example: "  llmos wait train-1\n  llmos wait prepare train evaluate\n  llmos wait --any --timeout 1h train-1 train-2",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			s, err := a.openSession(cmd.Context(), &c)
@@ -45,7 +45,7 @@ func (a *app) waitCommand() *cobra.Command {
 					return s.diagnoseError(err)
 				}
 				if id := view.GetJob().GetId(); view.GetJob().GetState() == pb.JobState_JOB_STATE_SCHEDULED {
-					return invalidInputf("%s is a cron job, which does not end by itself", id).Hint("llmos ps shows when its next copy starts")
+					return invalidInputf("cannot wait for %s: a cron job stays scheduled until it is stopped", id).Hint("to see the time of the next run, use: llmos ps")
 				}
 				views = append(views, view)
 			}
@@ -93,7 +93,7 @@ func (a *app) waitForJobs(ctx context.Context, s *session, views []*pb.JobView, 
 		e := <-ends
 		switch {
 		case ctx.Err() != nil:
-			a.eprintf("detached; what has not ended goes on without you\n")
+			a.eprintf("stopped waiting; unfinished jobs are not affected\n")
 			return exitStatus(exitInterrupted)
 		case e.err != nil:
 			return s.diagnoseError(e.err)
@@ -189,10 +189,10 @@ func (a *app) waitForJob(ctx context.Context, s *session, job string, labels, fo
 	select {
 	case err := <-logs:
 		if err != nil {
-			a.eprintf("llmos: some output could not be read: %v\n", err)
+			a.eprintf("llmos: cannot read some of the job's output: %v\n", err)
 		}
 	case <-time.After(logDrainTimeout):
-		a.eprintf("llmos: the rest of the output is late; llmos logs %s shows it\n", job)
+		a.eprintf("llmos: timed out waiting for the rest of the output; to see the full output, run: llmos logs %s\n", job)
 	case <-ctx.Done():
 		return w.reportDetached(job)
 	}
@@ -203,7 +203,7 @@ func (w *jobWaiter) reportDetached(job string) error {
 	if w.a.errTTY {
 		w.a.eprintf("\r\x1b[K")
 	}
-	w.a.eprintf("detached; %s goes on without you\n  llmos logs -f %s  # follow it again\n  llmos stop %s     # stop it\n", job, job, job)
+	w.a.eprintf("detached; job %s was not stopped\n  llmos logs -f %s  # follow the output\n  llmos stop %s     # stop the job\n", job, job, job)
 	return exitStatus(exitInterrupted)
 }
 
@@ -213,7 +213,7 @@ func (w *jobWaiter) reportResult(asJSON, follow bool) error {
 	w.a.eprintf("%s\n", w.status.summaryLine())
 	code := jobExitCode(job)
 	if code != exitOK && !follow && job.GetEpoch() > 0 {
-		w.a.eprintf("%s llmos logs %s\n", w.a.stderrColorizer().colorize(styleFaint, "hint:"), job.GetId())
+		w.a.eprintf("%s to see the job's output, run: llmos logs %s\n", w.a.stderrColorizer().colorize(styleFaint, "hint:"), job.GetId())
 	}
 	if asJSON {
 		if err := w.a.printJSON(w.status.last); err != nil {

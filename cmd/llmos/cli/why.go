@@ -48,7 +48,7 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 		verb = " "
 	}
 	a.printf("%s%s%s", t.colorize(styleBold, e.JobId), verb, t.colorize(stateColor(state), state))
-	if e.Reason != "" && e.Reason != state {
+	if e.Reason != "" {
 		a.printf(": %s", sanitizeLine(e.Reason))
 	}
 	a.printf("\n")
@@ -58,7 +58,7 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 	}
 	if !verbose {
 		if len(e.Details)+len(e.Events) > 0 {
-			a.eprintf("%s\n", a.stderrColorizer().colorize(styleFaint, "llmos why -v "+e.JobId+" tells more"))
+			a.eprintf("%s\n", a.stderrColorizer().colorize(styleFaint, "for details, run: llmos why -v "+e.JobId))
 		}
 		return
 	}
@@ -92,20 +92,20 @@ func lastRejectedCheckpoint(events []*pb.Event) (refused *pb.Event) {
 func (a *app) showStartEstimate(e *pb.Explanation) {
 	t := a.stdoutColorizer()
 	if len(e.GetWouldStart()) > 0 {
-		a.printf("%s %s\n", t.colorize(styleFaint, "it would start now:"), sanitizeLine(strings.Join(e.WouldStart, "; or ")))
+		a.printf("%s %s\n", t.colorize(styleFaint, "could start now:"), sanitizeLine(strings.Join(e.WouldStart, "; or ")))
 	}
 	if n := e.GetPosition(); n > 0 {
-		a.printf("%s %d\n", t.colorize(styleFaint, "place among those that wait:"), n)
+		a.printf("%s %d\n", t.colorize(styleFaint, "position in the queue:"), n)
 	}
 	if ms := e.GetExpectedStartMs(); ms > 0 {
-		label := "expected to start:"
+		label := "expected start:"
 		if e.GetState() == pb.JobState_JOB_STATE_SCHEDULED {
-			label = "next copy:"
+			label = "next run:"
 		}
 		a.printf("%s %s\n", t.colorize(styleFaint, label), a.formatFutureTime(ms))
 	}
 	if e.GetRemedy() != "" {
-		a.printf("%s %s\n", t.colorize(styleFaint, "what would change it:"), sanitizeLine(e.Remedy))
+		a.printf("%s %s\n", t.colorize(styleFaint, "next step:"), sanitizeLine(e.Remedy))
 	}
 }
 

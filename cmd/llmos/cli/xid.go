@@ -31,7 +31,7 @@ func (a *app) xidCommand() *cobra.Command {
 	var actions string
 	var f outputFormat
 	cmd := &cobra.Command{
-		Use: "xid [CODE]", Short: "Show how agents respond to NVIDIA Xid errors", Long: xidLong, Args: requireArgCount(0, 1, "one code, or nothing"),
+		Use: "xid [CODE]", Short: "Show how agents respond to NVIDIA Xid errors", Long: xidLong, Args: requireArgCount(0, 1, "at most one Xid code"),
 		Example: "  llmos xid\n  llmos xid 79\n  llmos xid --xid-actions /etc/llmos/xid.yaml",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			t, err := xid.ParseOverrides(cmd.Context(), actions)
@@ -42,7 +42,7 @@ func (a *app) xidCommand() *cobra.Command {
 			if len(args) > 0 {
 				code, err := strconv.ParseUint(args[0], 10, 32)
 				if err != nil {
-					return invalidInputf("%q is no XID code", args[0]).Hint("llmos xid lists them")
+					return invalidInputf("invalid Xid code %q", args[0]).Hint("to list the codes, run: llmos xid")
 				}
 				rows = []xid.Entry{t.Lookup(uint32(code))}
 			}
@@ -68,7 +68,7 @@ func (a *app) showXIDActions(list *pb.XIDActions, rest bool) {
 		t.addRow(plainCell(fmt.Sprint(x.Code)), action, plainCell(x.Meaning))
 	}
 	if rest {
-		t.addRow(plainCell("other"), plainCell(list.Unknown), plainCell("not in the table"))
+		t.addRow(plainCell("other"), plainCell(list.Unknown), plainCell("any code that is not listed"))
 	}
 	a.printTable(t)
 }

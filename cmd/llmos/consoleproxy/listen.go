@@ -21,15 +21,15 @@ func ListenLoopback(addr string) (net.Listener, error) {
 	}
 	host, _, err := net.SplitHostPort(addr)
 	if err != nil || host != "localhost" && !net.ParseIP(host).IsLoopback() {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is no address of this machine's loopback, with a port", fault.Quoted(addr)).
-			Hint("give 127.0.0.1:%s; others would see what your browser sends", DefaultPort).At("--listen", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid console address %s: must be a loopback address with a port", fault.Quoted(addr)).
+			Hint("use an address such as 127.0.0.1:%s; on other addresses, the browser's traffic would be visible on the network", DefaultPort).At("--listen", 0)
 	}
 	l, err := net.Listen("tcp", addr)
 	if !explicit && errors.Is(err, syscall.EADDRINUSE) {
 		l, err = net.Listen("tcp", net.JoinHostPort("127.0.0.1", "0"))
 	}
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the console cannot answer at %s: %w", addr, err).Hint("name another address with --listen")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the console cannot listen on %s: %w", addr, err).Hint("choose another address with --listen")
 	}
 	return l, nil
 }

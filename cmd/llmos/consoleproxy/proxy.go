@@ -119,13 +119,13 @@ func (p *Proxy) dialAnyServer(ctx context.Context, _, _ string) (net.Conn, error
 		}
 	}
 	if first == nil {
-		first = errors.New("no server is known")
+		first = errors.New("no server address is configured")
 	}
 	return nil, first
 }
 
 func noServerReachableError(err error) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no server answers: %w", err).Hint("llmos status says which of them can be reached")
+	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot reach any llmos server: %w", err).Hint("to check which servers are reachable, run: llmos status")
 }
 
 func deniedErrorf(format string, args ...any) *fault.Error {
@@ -154,11 +154,11 @@ func writeJSON(w http.ResponseWriter, status int, body any) {
 func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if host := (&url.URL{Host: r.Host}).Hostname(); !strings.EqualFold(host, hostname) {
 		// Another host name may indicate a DNS rebinding attack.
-		writeError(w, http.StatusMisdirectedRequest, deniedErrorf("the console does not answer as %s", fault.Quoted(host)).Hint("open it as http://%s with the port that llmos console prints", hostname))
+		writeError(w, http.StatusMisdirectedRequest, deniedErrorf("the console does not accept requests for the hostname %s", fault.Quoted(host)).Hint("open http://%s with the port that llmos console prints", hostname))
 		return
 	}
 	if p.crossOrigin.Check(r) != nil || isCrossOriginWebSocket(r) {
-		writeError(w, http.StatusForbidden, deniedErrorf("a page of another origin may not use the console").Hint("open the console itself"))
+		writeError(w, http.StatusForbidden, deniedErrorf("cross-origin requests to the console are not allowed").Hint("open the console directly in your browser"))
 		return
 	}
 	switch {
@@ -166,14 +166,14 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		p.handleLogin(w, r)
 	case console.TryServe(w, r):
 	case !p.sessions.hasValidSession(r):
-		writeError(w, http.StatusUnauthorized, deniedErrorf("this browser is not signed in").Hint("type llmos console, and open the link that it prints"))
+		writeError(w, http.StatusUnauthorized, deniedErrorf("this browser is not signed in").Hint("run llmos console, and open the link that the command prints"))
 	case r.URL.Path == sessionPath && r.Method == http.MethodGet:
 		id := p.Creds.Identity()
 		writeJSON(w, http.StatusOK, map[string]any{"user": id.MemberID, "cluster_id": id.ClusterID, "read_only": p.ReadOnly})
 	case !strings.HasPrefix(r.URL.Path, apiPath):
 		writeError(w, http.StatusNotFound, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no page %s", fault.Quoted(r.URL.Path)))
 	case p.ReadOnly && isMutatingRequest(r):
-		writeError(w, http.StatusForbidden, deniedErrorf("this console only shows things").Hint("llmos console without --read-only can change them"))
+		writeError(w, http.StatusForbidden, deniedErrorf("this console is read-only").Hint("to make changes, run llmos console without --read-only"))
 	default:
 		p.reverseProxy.ServeHTTP(w, r)
 	}
@@ -203,12 +203,12 @@ func (p *Proxy) handleLogin(w http.ResponseWriter, r *http.Request) {
 		Code string `json:"code"`
 	}
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxLoginBodyBytes)).Decode(&body); err != nil {
-		writeError(w, http.StatusBadRequest, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request has no code: %w", err))
+		writeError(w, http.StatusBadRequest, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot read the login code from the request: %w", err))
 		return
 	}
 	secret, ok := p.sessions.redeemLoginCode(body.Code)
 	if !ok {
-		writeError(w, http.StatusForbidden, deniedErrorf("this link was used already, or is older than %d minutes", loginCodeTTL/time.Minute).Hint("type llmos console for another"))
+		writeError(w, http.StatusForbidden, deniedErrorf("this login link was already used or is more than %d minutes old", loginCodeTTL/time.Minute).Hint("to get a new link, run: llmos console"))
 		return
 	}
 	http.SetCookie(w, &http.Cookie{Name: cookieName, Value: secret, Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode, MaxAge: int(sessionTTL / time.Second)})

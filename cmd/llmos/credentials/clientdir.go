@@ -36,8 +36,8 @@ func ReadClientConfig(dir string) (*ClientConfig, error) {
 	}
 	var f ClientConfig
 	if err := json.Unmarshal(raw, &f); err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is not readable: %w", path, err).
-			Hint("remove it and log in again: llmos login TOKEN --server ADDR")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot parse %s: %w", path, err).
+			Hint("delete the file, and log in again with: llmos login TOKEN --server ADDR")
 	}
 	return &f, nil
 }
@@ -45,7 +45,7 @@ func ReadClientConfig(dir string) (*ClientConfig, error) {
 // Write atomically writes client.json to dir.
 func (c *ClientConfig) Write(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make the client's folder: %w", err)
+		return fmt.Errorf("cannot create the client directory: %w", err)
 	}
 	raw, err := json.MarshalIndent(c, "", "  ")
 	if err != nil {
@@ -58,8 +58,8 @@ func (c *ClientConfig) Write(dir string) error {
 func Load(dir string) (*ClientConfig, *transport.Credentials, error) {
 	f, err := ReadClientConfig(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no cluster is known: there is no %s in %s", clientConfigFile, dir).
-			Hint("start one on this machine with `llmos dev`, or enter one with `llmos login TOKEN --server ADDR`")
+		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "you are not logged in to a cluster: there is no %s in %s", clientConfigFile, dir).
+			Hint("start a local cluster with llmos dev, or log in to an existing cluster with: llmos login TOKEN --server ADDR")
 	}
 	if err != nil {
 		return nil, nil, err
@@ -69,8 +69,8 @@ func Load(dir string) (*ClientConfig, *transport.Credentials, error) {
 		return nil, nil, err
 	}
 	if id := creds.Identity().ClusterID; f.ClusterID != "" && id != f.ClusterID {
-		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s names cluster %s, and the certificate beside it cluster %s", filepath.Join(dir, clientConfigFile), f.ClusterID, id).
-			Hint("log in again: llmos login TOKEN --server ADDR")
+		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is for cluster %s, but the saved certificate is for cluster %s", filepath.Join(dir, clientConfigFile), f.ClusterID, id).
+			Hint("to log in again, run: llmos login TOKEN --server ADDR")
 	}
 	return f, creds, nil
 }
@@ -79,10 +79,10 @@ func Load(dir string) (*ClientConfig, *transport.Credentials, error) {
 // first, so that client.json never refers to a cluster without credentials.
 func Save(dir string, f *ClientConfig, creds *transport.Credentials) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make the client's folder: %w", err)
+		return fmt.Errorf("cannot create the client directory: %w", err)
 	}
 	if err := creds.Save(filepath.Join(dir, "tls")); err != nil {
-		return fmt.Errorf("save the credentials: %w", err)
+		return fmt.Errorf("cannot save the credentials: %w", err)
 	}
 	return f.Write(dir)
 }
@@ -90,7 +90,7 @@ func Save(dir string, f *ClientConfig, creds *transport.Credentials) error {
 // Remove deletes the files that Save writes, and leaves any other files in dir.
 func Remove(dir string) error {
 	if err := errors.Join(os.Remove(filepath.Join(dir, clientConfigFile)), os.RemoveAll(filepath.Join(dir, "tls"))); err != nil {
-		return fmt.Errorf("delete the credentials: %w", err)
+		return fmt.Errorf("cannot delete the credentials: %w", err)
 	}
 	return nil
 }
@@ -129,7 +129,7 @@ func RenameToBackup(dir string) (backupDir string, err error) {
 		backupDir = fmt.Sprintf("%s.%s.%d", filepath.Clean(dir), id, n)
 	}
 	if err := os.Rename(dir, backupDir); err != nil {
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the folder %s cannot be set aside: %w", dir, err)
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot back up the client directory %s: %w", dir, err)
 	}
 	return backupDir, nil
 }

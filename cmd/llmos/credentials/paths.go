@@ -22,7 +22,7 @@ func ResolveClientDir(env func(string) string, flag string) (string, error) {
 	if home := env("HOME"); home != "" {
 		return filepath.Join(home, ".config", "llmos"), nil
 	}
-	return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "there is no folder for the client's credentials: HOME is not set").Hint("set LLMOS_CLIENT_DIR")
+	return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot determine the directory for your credentials: HOME is not set").Hint("set LLMOS_CLIENT_DIR")
 }
 
 // UserDataDir returns $XDG_DATA_HOME/llmos, or ~/.local/share/llmos if the variable is unset.
@@ -33,5 +33,5 @@ func UserDataDir(env func(string) string) (string, error) {
 	if home := env("HOME"); home != "" {
 		return filepath.Join(home, ".local", "share", "llmos"), nil
 	}
-	return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "there is no folder for data: HOME is not set").Hint("give --data-dir")
+	return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot determine the data directory: HOME is not set").Hint("set --data-dir")
 }

@@ -26,8 +26,8 @@ import (
 const (
 	systemConfigDir     = "/etc/llmos"  // for server.yaml and agent.yaml, written by administrators
 	savedSettingsFile   = "config.yaml" // in the data directory
-	savedSettingsHeader = "Written by the first start with this folder, from its flags. A key is the name of a flag.\n" +
-		"Flags and variables win over this file. Change it here, or by a start with --save."
+	savedSettingsHeader = "llmos saved these settings from the flags of the first start. Each key is a flag name.\n" +
+		"Flags and environment variables override this file. To change a setting, edit this file or start with --save."
 )
 
 // SettingsFile is the settings file of a server or an agent.
@@ -68,7 +68,7 @@ func LoadSettings(ctx context.Context, flags *pflag.FlagSet, o SettingsOptions) 
 	f.savedPath = filepath.Join(dir, savedSettingsFile)
 	if found {
 		if o.Save && f.Path != f.savedPath {
-			return nil, invalidInputf("--save keeps flags in %s, and %s is in force in its place", f.savedPath, f.Path).Hint("write them to %s yourself", f.Path)
+			return nil, invalidInputf("--save would have no effect: it writes to %s, but %s is used instead of that file", f.savedPath, f.Path).Hint("add the settings to %s manually", f.Path)
 		}
 		return f, nil
 	}
@@ -98,7 +98,7 @@ func (f *SettingsFile) readAndApply(ctx context.Context, named bool) (found bool
 		}
 		return false, parseErr.At(at, 0)
 	case err != nil:
-		return false, invalidInputf("the settings cannot be read: %w", err).Hint("name another file with --config")
+		return false, invalidInputf("cannot read the settings file: %w", err).Hint("choose another file with --config")
 	}
 	if f.entries, err = daemonconfig.ParseFile(f.flags, f.Path, src); err != nil {
 		return false, err
@@ -116,7 +116,7 @@ func (f *SettingsFile) PersistFlags(save bool, log *slog.Logger) {
 	case difference == "":
 		return
 	case f.Path != "" && !save:
-		log.Info("flags of this start differ from the settings and hold for it alone; --save keeps them", "flags", difference, "settings", f.Path)
+		log.Info("flags differ from the settings file and apply only to this start; use --save to store them", "flags", difference, "settings", f.Path)
 		return
 	}
 	text, err := daemonconfig.MarshalFile(savedSettingsHeader, daemonconfig.MergeEntries(f.entries, given))
@@ -124,10 +124,10 @@ func (f *SettingsFile) PersistFlags(save bool, log *slog.Logger) {
 		err = transport.WriteFileAtomic(f.savedPath, text, 0o600)
 	}
 	if err != nil {
-		log.Warn("the flags of this start could not be kept for the next one", "settings", f.savedPath, "error", err)
+		log.Warn("failed to save flags to the settings file", "settings", f.savedPath, "error", err)
 		return
 	}
-	log.Info("a start without flags finds these again", "flags", difference, "settings", f.savedPath)
+	log.Info("saved flags to the settings file for later starts", "flags", difference, "settings", f.savedPath)
 }
 
 // absPathIfExists returns text as an absolute path if text names an existing file or directory.

@@ -46,18 +46,18 @@ func (s *SystemdService) Install(ctx context.Context) error {
 		s.Systemctl = runSystemctl
 	}
 	if _, err := os.Stat(s.Root + "/run/systemd/system"); err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "this host was not started by systemd, so nothing would keep the %s running", s.Kind).
-			Hint("start `llmos %s` by whatever keeps programs running here", s.Kind)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot install the %s as a systemd unit: this host does not run systemd", s.Kind).
+			Hint("configure this host's process supervisor to run: llmos %s", s.Kind)
 	}
 	if err := s.Systemctl(ctx, "is-active", "--quiet", s.unitName()); err == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s runs already", s.unitName()).Hint("change its settings with `llmos %s config` in view, and restart it: systemctl restart llmos-%s", s.Kind, s.Kind)
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is already running", s.unitName()).Hint("to change its settings, review them with llmos %s config, edit the settings file, and run: systemctl restart llmos-%s", s.Kind, s.Kind)
 	}
 	if err := s.runUntilReady(ctx); err != nil {
 		return err
 	}
 	written, err := s.writeUnitFile()
 	if err != nil {
-		return fmt.Errorf("write the unit: %w", err)
+		return fmt.Errorf("cannot write the systemd unit file: %w", err)
 	}
 	if written {
 		if err := s.Systemctl(ctx, "daemon-reload"); err != nil {
@@ -67,7 +67,7 @@ func (s *SystemdService) Install(ctx context.Context) error {
 	if err := s.Systemctl(ctx, "enable", "--now", s.unitName()); err != nil {
 		return err
 	}
-	_, _ = fmt.Fprintf(s.Out, "%s runs, and starts with this host; its log: journalctl -u llmos-%s\n", s.unitName(), s.Kind)
+	_, _ = fmt.Fprintf(s.Out, "%s is running and will start at boot; to see its log, run: journalctl -u llmos-%s\n", s.unitName(), s.Kind)
 	return nil
 }
 
@@ -107,8 +107,8 @@ func (s *SystemdService) runUntilReady(ctx context.Context) error {
 	}()
 	var ended *exec.ExitError
 	if err := cmd.Wait(); errors.As(err, &ended) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the first start of the %s failed with exit code %d, and nothing was installed", s.Kind, ended.ExitCode()).
-			Hint("its last lines above say why")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the first start of the %s failed with exit code %d, so the systemd unit was not installed", s.Kind, ended.ExitCode()).
+			Hint("see the output above for the cause")
 	} else if err != nil {
 		return err
 	}

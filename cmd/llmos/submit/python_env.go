@@ -124,9 +124,5 @@ func (e PythonEnv) ApplyToSpec(spec *pb.JobSpec) string {
 	if !applied {
 		return ""
 	}
-	verb := "goes"
-	if len(e.descriptions) > 1 {
-		verb = "go"
-	}
-	return fmt.Sprintf("the %s, active here, %s along", strings.Join(e.descriptions, " and the "), verb)
+	return fmt.Sprintf("the tasks use your active %s", strings.Join(e.descriptions, " and "))
 }

@@ -38,17 +38,17 @@ func BuildRerunSpec(ctx context.Context, c JobQuerier, name string, now time.Tim
 	spec := proto.CloneOf(job.GetSpec())
 	switch {
 	case view.EnvHidden:
-		return nil, conflictErrorf("the environment of %s is for its owner and operators alone, and it would not run the same without", job.Id).Hint("ask its owner for the job file")
+		return nil, conflictErrorf("cannot rerun job %s: its environment variables are visible only to its owner and to operators", job.Id).Hint("ask the job's owner for the job file")
 	case spec.GetService() != nil:
-		return nil, conflictErrorf("%s is of a service, which is kept running", job.Id).Hint("llmos serve changes a service or starts it anew")
+		return nil, conflictErrorf("cannot rerun %s, which is a service or a replica of a service", job.Id).Hint("to update or redeploy a service, run: llmos serve FILE")
 	case spec.Cron != nil:
-		return nil, conflictErrorf("%s starts copies by its schedule", job.Id).Hint("llmos run --again %s_0 runs its first copy again", job.Id)
+		return nil, conflictErrorf("cannot rerun %s, which is a cron job", job.Id).Hint("name one of its runs instead, as in: llmos run --again %s_0", job.Id)
 	case spec.Array != nil:
 		if spec.Array, err = arraySpecForFailedIndices(ctx, c, job); err != nil {
 			return nil, err
 		}
 	case !client.Finished(job.State):
-		return nil, conflictErrorf("%s has not ended", job.Id).Hint("llmos stop %s ends it; then it can run again", job.Id)
+		return nil, conflictErrorf("cannot rerun job %s, which has not finished", job.Id).Hint("wait for the job to finish, or stop the job with: llmos stop %s", job.Id)
 	case job.Parent != "":
 		if err := adjustSpecForChildJob(ctx, c, job, spec); err != nil {
 			return nil, err
@@ -70,9 +70,9 @@ func arraySpecForFailedIndices(ctx context.Context, c JobQuerier, job *pb.Job) (
 	which, err := indices.Parse(why.GetFailedIndices())
 	switch {
 	case err != nil && job.CopiesFailed > 0:
-		return nil, conflictErrorf("the server does not say which copies of %s failed", job.Id).Hint("upgrade it, or name them: llmos run --array 3,7,10")
+		return nil, conflictErrorf("the server did not report which indices of job array %s failed", job.Id).Hint("upgrade the server, or list the indices yourself, as in: llmos run --array 3,7,10")
 	case err != nil:
-		return nil, conflictErrorf("no copy of %s has failed", job.Id).Hint("llmos run --again %s_%d runs one copy again", job.Id, indices.Of(job.Spec.Array).Min())
+		return nil, conflictErrorf("job array %s has no failed jobs to rerun", job.Id).Hint("to rerun a single array job, name it, as in: llmos run --again %s_%d", job.Id, indices.Of(job.Spec.Array).Min())
 	}
 	return subsetArraySpec(job.Spec.Array, which), nil
 }
@@ -216,7 +216,7 @@ func ApplyRoleOverrides(spec *pb.JobSpec, given *pb.RoleSpec, changed func(flag 
 			continue
 		}
 		if len(spec.Roles) > 1 {
-			return conflictErrorf("the job has the roles %s, and --%s does not say of which", joinRoleNames(spec), f.flag).Hint("change it in the job file, and submit that")
+			return conflictErrorf("the job has several roles (%s), so --%s is ambiguous", joinRoleNames(spec), f.flag).Hint("change the value in the job file, and submit the file again")
 		}
 		f.put()
 	}

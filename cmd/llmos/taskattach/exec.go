@@ -65,5 +65,5 @@ func FindLatestShellJob(ctx context.Context, c pb.ClusterServiceClient, user str
 			}
 		}
 	}
-	return "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "no shell of yours runs").Hint("llmos shell starts one; llmos attach JOB comes back to a terminal in another job")
+	return "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "you have no running shell jobs").Hint("start a shell with llmos shell, or reconnect to a terminal in another job with: llmos attach JOB")
 }

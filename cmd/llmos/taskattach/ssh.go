@@ -32,7 +32,7 @@ func SSHConfigEntry(self string, flags, jobs []string) (string, error) {
 	hosts := "*" + SSHHostSuffix
 	for _, job := range jobs {
 		if strings.ContainsAny(job, " \t\r\n\"*?!,#") {
-			return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s names no job", fault.Quoted(job)).Hint("llmos ps lists them")
+			return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid job name %s", fault.Quoted(job)).Hint("to list the jobs, run: llmos ps")
 		}
 		hosts += " " + job
 	}

@@ -41,7 +41,7 @@ func (ss *sshServer) serve(ctx context.Context, pipe net.Conn) error {
 	config.AddHostKey(signer)
 	conn, channels, requests, err := ssh.NewServerConn(pipe, config)
 	if err != nil {
-		return fmt.Errorf("speak with the SSH client: %w", err)
+		return fmt.Errorf("SSH handshake with the client failed: %w", err)
 	}
 	defer conn.Close()
 	go ssh.DiscardRequests(requests)
@@ -55,7 +55,7 @@ func (ss *sshServer) serve(ctx context.Context, pipe net.Conn) error {
 		case "direct-tcpip":
 			all.Go(func() { ss.handlePortForward(ctx, newChannel) })
 		default:
-			_ = newChannel.Reject(ssh.UnknownChannelType, "llmos has commands and ports alone")
+			_ = newChannel.Reject(ssh.UnknownChannelType, "llmos supports only SSH sessions and port forwarding")
 		}
 	}
 	return nil
@@ -70,11 +70,11 @@ func (ss *sshServer) handlePortForward(ctx context.Context, newChannel ssh.NewCh
 		OriginPort uint32
 	}
 	if err := ssh.Unmarshal(newChannel.ExtraData(), &to); err != nil {
-		_ = newChannel.Reject(ssh.ConnectionFailed, "the request is damaged")
+		_ = newChannel.Reject(ssh.ConnectionFailed, "malformed port forwarding request")
 		return
 	}
 	if ip := net.ParseIP(to.Host); to.Host != "localhost" && (ip == nil || !ip.IsLoopback()) {
-		_ = newChannel.Reject(ssh.Prohibited, "only ports of the task itself are reached: name localhost")
+		_ = newChannel.Reject(ssh.Prohibited, "only the task's own ports can be forwarded; use localhost as the destination host")
 		return
 	}
 	channel, requests, err := newChannel.Accept()

@@ -25,7 +25,7 @@ const (
 	disconnectNoticeDelay  = 2 * time.Second // before the user is notified of a disconnect
 )
 
-const disconnectNotice = "\r\n[llmos: there is no connection. What runs goes on, and what you type is sent later. Ctrl-] leaves it running]\r\n"
+const disconnectNotice = "\r\n[llmos: connection lost, reconnecting. The session keeps running, and your input will be sent after reconnecting. Press Ctrl-] to detach]\r\n"
 
 // Terminal connects the local terminal to the terminal of a command in a task. It reconnects
 // automatically after a lost connection.
@@ -49,7 +49,7 @@ type Terminal struct {
 var errConnectionLost = errors.New("the connection was lost")
 
 // errDetached is the cancellation cause when the user detaches or the local terminal closes.
-var errDetached = errors.New("the terminal was left")
+var errDetached = errors.New("detached from the terminal session")
 
 // Attach starts or resumes the command that start describes, and relays the terminal until the
 // command exits. It returns the exit status, or nil and no error if the user detached.
@@ -134,7 +134,7 @@ func (t *Terminal) classifyStreamError(ctx context.Context, err error) error {
 // handleStarted handles the first message of a connection and starts sending input.
 func (t *Terminal) handleStarted(stream pb.ClusterService_ExecClient, s *pb.ExecStarted) error {
 	if s.TerminalId == "" && t.start.Return != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s runs an older llmos, which keeps no terminals", s.NodeName).Hint("llmos exec opens another")
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s runs an older llmos release that cannot reconnect to terminal sessions", s.NodeName).Hint("to open a new terminal, run: llmos exec JOB")
 	}
 	if t.noticeTimer != nil {
 		t.noticeTimer.Stop()
@@ -190,7 +190,7 @@ func (t *Terminal) watchWindowSize() (stop func()) {
 func EnableRawMode(tty *os.File) (restore func(), err error) {
 	before, err := term.MakeRaw(int(tty.Fd()))
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the terminal cannot be prepared: %w", err).Hint("-T does without it")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot switch the terminal to raw mode: %w", err).Hint("to run without a terminal, add -T")
 	}
 	return func() { _ = term.Restore(int(tty.Fd()), before) }, nil
 }

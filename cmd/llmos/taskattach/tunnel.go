@@ -58,8 +58,8 @@ func (t *Tunnel) Serve(ctx context.Context) {
 		case t.slots <- struct{}{}:
 		default:
 			conn.Close()
-			t.reportErrorRateLimited(fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%d connections to port %d are open already: another was refused", maxTunnelConnections, t.Start.Port).
-				Hint("close some, or run llmos forward a second time"))
+			t.reportErrorRateLimited(fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "rejected a new connection: the limit of %d open connections to port %d was reached", maxTunnelConnections, t.Start.Port).
+				Hint("close some connections, or run a second llmos forward command"))
 			continue
 		}
 		all.Go(func() {
@@ -89,7 +89,7 @@ func (t *Tunnel) setReachable(reachable bool) {
 	defer t.mu.Unlock()
 	if t.unreachable != !reachable {
 		t.unreachable = !reachable
-		t.OnStatus(map[bool]string{true: "the cluster is reached again", false: "there is no connection to the cluster; the port stays open, and works again as soon as there is"}[reachable])
+		t.OnStatus(map[bool]string{true: "reconnected to the cluster", false: "lost the connection to the cluster; the local port stays open, and forwarding resumes after reconnecting"}[reachable])
 	}
 }
 
@@ -125,7 +125,7 @@ func (t *Tunnel) ForwardConn(ctx context.Context, conn HalfCloseConn) error {
 			continue
 		}
 		if _, err := conn.Write(out.GetData()); err != nil {
-			return fmt.Errorf("write to the connection: %w", err)
+			return fmt.Errorf("cannot write to the local connection: %w", err)
 		}
 	}
 }
