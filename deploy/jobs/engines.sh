@@ -53,12 +53,12 @@ once weights SmolLM2-135M-Instruct take_weights
 if [ "${1:-}" = --clients ]; then
   once python-client "$python_client" pip install -q "$python_client"
   once node-client "$node_client" npm install --prefix "$folder/node" --silent --no-audit --no-fund --save-exact "$node_client"
-  once langchain "$langchain" pip install -q "$langchain" "$python_client" || echo "engines: LangChain could not be installed; its test will skip"
-  once nginx "Debian's nginx" take_nginx || echo "engines: nginx could not be taken from Debian's packages; its test will skip"
+  once langchain "$langchain" pip install -q "$langchain" "$python_client" || echo "engines: cannot install LangChain; the LangChain test will be skipped"
+  once nginx "Debian's nginx" take_nginx || echo "engines: cannot extract nginx from the Debian packages; the nginx test will be skipped"
 fi
 
 { echo "#!$folder/python/bin/python"; cat deploy/jobs/engines/llama_server.py; } >"$folder/.new.llama-server"
 chmod +x "$folder/.new.llama-server"
 mv "$folder/.new.llama-server" "$folder/llama-server"
 ln -sfn "$folder" bin/engines
-echo "engines: in $folder"
+echo "engines: installed in $folder"

@@ -27,7 +27,7 @@ for package in "${debian[@]}"; do
 done
 if [ ${#missing[@]} -gt 0 ]; then
   if [ "$(id -u)" != 0 ]; then
-    echo "frameworks: not installed, and only root can: apt-get install ${missing[*]}" >&2
+    echo "frameworks: required packages are missing; to install them, run as root: apt-get install ${missing[*]}" >&2
     exit 1
   fi
   echo "frameworks: apt-get install ${missing[*]}"
@@ -76,4 +76,4 @@ cp -r agent/sdk/python "$copy/llmos"
 for environment in torch wheels; do
   "$folder/$environment/bin/pip" install -q --disable-pip-version-check --no-deps --force-reinstall "$copy/llmos"
 done
-echo "frameworks: in $folder"
+echo "frameworks: installed in $folder"

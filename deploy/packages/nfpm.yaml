@@ -8,9 +8,9 @@ priority: optional
 maintainer: The llmos authors <llmos@localhost>
 license: Apache-2.0
 description: |
-  An operating system for large-model work
-  One program turns a room of GPU hosts into one computer that trains models
-  and serves them.
+  GPU cluster scheduler for training and serving models
+  llmos is a single binary that runs training jobs and serves models on a
+  cluster of GPU hosts.
 overrides:
   deb:
     depends: [libc6 (>= 2.17)]

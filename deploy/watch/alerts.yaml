@@ -1,4 +1,4 @@
-# Alert rules for Prometheus. They expect each server's figures (llmos server --metrics) under a scrape job named llmos.
+# Alert rules for Prometheus. They expect each server's metrics (llmos server --metrics) under a scrape job named llmos.
 groups:
   - name: llmos-servers
     rules:
@@ -7,56 +7,56 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "Server {{ $labels.instance }} does not answer"
-          description: "With a majority of the servers gone nothing new starts. Start it again: systemctl start llmos-server"
+          summary: "Server {{ $labels.instance }} is unreachable"
+          description: "No new jobs start if a majority of the servers is down. To restart the server, run: systemctl start llmos-server"
       - alert: LlmosNoLeader
         expr: (sum(llmos_server_leads) or vector(0)) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "No server leads: tasks run on, and nothing new starts"
-          description: "Most servers must run and reach each other. llmos status says which are missing."
+          summary: "The cluster has no leader: running tasks continue, but no new jobs start"
+          description: "A majority of the servers must be running and able to reach each other. To see which servers are unreachable, run: llmos status"
       - alert: LlmosServerBehind
         expr: scalar(max(llmos_server_commit_index)) - llmos_server_applied_index > 10000
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Server {{ $labels.instance }} is {{ $value }} entries behind the others"
-          description: "Its disk or its network is slow. It cannot take over while it is behind."
+          summary: "Server {{ $labels.instance }} is {{ $value }} Raft log entries behind the other servers"
+          description: "The server's disk or network is slow. The server cannot become the leader until it catches up."
       - alert: LlmosServerDiskFills
         expr: llmos_server_disk_free_bytes / llmos_server_disk_bytes < 0.1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The disk of server {{ $labels.instance }} has {{ $value | humanizePercentage }} left"
-          description: "A server that cannot write ends. Make room in the file system of its data folder."
+          summary: "The disk of server {{ $labels.instance }} has {{ $value | humanizePercentage }} free space"
+          description: "A server exits if it cannot write to disk. Free up space on the filesystem of the server's data directory."
       - alert: LlmosNoOwnBackup
         expr: time() - llmos_server_backup_timestamp_seconds > 86400
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "Server {{ $labels.instance }} has made no backup of its own for a day"
-          description: "It makes one every 6 hours, in backups in its data folder. Its log says what is in the way."
+          summary: "Server {{ $labels.instance }} has not written an automatic backup for a day"
+          description: "Each server writes a backup every 6 hours to the backups subdirectory of its data directory. See the server's log for the cause."
       - alert: LlmosBackupOld
         expr: time() - max(llmos_backup_timestamp_seconds) > 7 * 86400
         for: 1d
         labels: {severity: warning}
         annotations:
-          summary: "The last llmos backup is more than a week old, or there was none"
-          description: "What the servers keep by themselves is lost with them: llmos backup FILE writes one to another place."
+          summary: "No backup has been taken with llmos backup in the last week"
+          description: "Automatic backups are lost if the server hosts are lost. To store a backup elsewhere, run: llmos backup FILE"
       - alert: LlmosCertificateEnds
         expr: llmos_server_certificate_end_timestamp_seconds - time() < 5 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of server {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
-          description: "It renews itself long before that, so something is in the way: its log says what."
+          summary: "The certificate of server {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
+          description: "Automatic renewal should already have happened. See the server's log for the cause."
       - alert: LlmosAuthorityEnds
         expr: max(llmos_authority_certificate_end_timestamp_seconds) - time() < 90 * 86400
         labels: {severity: warning}
         annotations:
-          summary: "The cluster's certificate authority ends in {{ $value | humanizeDuration }}"
-          description: "After that no member trusts another."
+          summary: "The cluster's certificate authority expires in {{ $value | humanizeDuration }}"
+          description: "After the CA expires, servers, agents and users cannot authenticate each other. To rotate the CA, run: llmos keys rotate ca"
   - name: llmos-nodes
     rules:
       - alert: LlmosNodesAway
@@ -64,29 +64,29 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} nodes have no word for the servers"
-          description: "llmos nodes names them. One that is gone for good is taken out by llmos nodes rm."
+          summary: "{{ $value }} nodes are unreachable"
+          description: "List the nodes with llmos nodes. To remove a permanently lost node, run: llmos nodes rm NODE"
       - alert: LlmosNodeUnfit
         expr: llmos_node_unfit == 1
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.node }} takes no work"
-          description: "llmos nodes {{ $labels.node }} says why."
+          summary: "Node {{ $labels.node }} is not accepting new tasks"
+          description: "To see the reason, run: llmos nodes {{ $labels.node }}"
       - alert: LlmosNodeDiskFills
         expr: llmos_node_disk_free_bytes / llmos_node_disk_bytes < 0.05
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The disk of node {{ $labels.node }} has {{ $value | humanizePercentage }} left"
-          description: "Tasks there fail to write soon."
+          summary: "The disk of node {{ $labels.node }} has {{ $value | humanizePercentage }} free space"
+          description: "Tasks on this node will soon be unable to write to disk."
       - alert: LlmosDeviceFault
         expr: llmos_device_fault{health!="blocked"} == 1
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "Device {{ $labels.device }} of node {{ $labels.node }} is {{ $labels.health }}"
-          description: "It takes no work. llmos nodes {{ $labels.node }} says what happened."
+          description: "The device is not accepting new tasks. To see the cause, run: llmos nodes {{ $labels.node }}"
   - name: llmos-data
     rules:
       - alert: LlmosArtifactsLost
@@ -125,22 +125,22 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanize }} jobs failed within an hour, more than half of those that ended"
-          description: "llmos ps -a shows them, and llmos why JOB says what happened: perhaps the same node or the same folder each time."
+          summary: "{{ $value | humanize }} jobs failed within an hour, more than half of all jobs that finished"
+          description: "List the jobs with llmos ps -a, and see each cause with llmos why JOB. Check for a common node or directory."
       - alert: LlmosJobStalled
         expr: llmos_job_stalled_ranks > 0
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} ranks of job {{ $labels.job }} make no progress"
-          description: "llmos why {{ $labels.job }} names them. They hold their devices all the same."
+          summary: "{{ $value }} ranks of job {{ $labels.job }} are making no progress"
+          description: "The stalled ranks still have their GPUs allocated. To list the ranks, run: llmos why {{ $labels.job }}"
       - alert: LlmosServiceShort
         expr: llmos_service_replicas_ready < llmos_service_replicas_wanted
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "Service {{ $labels.service }} has {{ $value }} replicas, fewer than it should"
-          description: "llmos why {{ $labels.service }} says what the others wait for."
+          summary: "Service {{ $labels.service }} has {{ $value }} ready replicas, fewer than desired"
+          description: "To see why the other replicas are not ready, run: llmos why {{ $labels.service }}"
       - alert: LlmosServiceFails
         expr: |
           sum by (service) (rate(llmos_service_requests_total{code="5xx"}[5m]))
@@ -148,5 +148,5 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.service }} fail"
-          description: "llmos logs {{ $labels.service }} has what its replicas say."
+          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.service }} are failing"
+          description: "To see the replicas' logs, run: llmos logs {{ $labels.service }}"

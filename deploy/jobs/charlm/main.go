@@ -49,7 +49,7 @@ const ownSignalTimeout = 2 * time.Second
 // signalError is the cancellation cause of a context that was canceled by a signal.
 type signalError struct{ signal syscall.Signal }
 
-func (s signalError) Error() string { return "asked to end by signal " + s.signal.String() }
+func (s signalError) Error() string { return "stopped by signal: " + s.signal.String() }
 
 func main() { os.Exit(run(os.Args[1:], os.Stdout, os.Stderr)) }
 
@@ -106,20 +106,20 @@ func parseFlags(args []string, stderr io.Writer) (*flags, int) {
 	set.SetOutput(stderr)
 	f := &flags{}
 	f.Shape.Vocab = trainer.VocabSize
-	set.StringVar(&f.corpus, "corpus", ".", "files, folders and patterns to learn from, separated by commas; of folders .md files and the comments of .go and .proto files")
-	set.IntVar(&f.Steps, "steps", 400, "steps to take")
-	set.IntVar(&f.Batch, "batch", 768, "samples in a step, of all ranks together")
-	set.IntVar(&f.Lanes, "lanes", 4, "parts of the batch that are summed separately; with as many ranks the loss is bit for bit that of one rank")
-	set.IntVar(&f.Shape.Context, "context", 16, "characters that the model looks at")
-	set.IntVar(&f.Shape.Embed, "embed", 16, "numbers that stand for one character")
-	set.IntVar(&f.Shape.Hidden, "hidden", 160, "units of the hidden layer")
-	set.Float64Var(&f.Rate, "rate", 0.006, "highest learning rate")
-	set.Uint64Var(&f.Seed, "seed", 1, "of the first parameters and of the order of samples")
-	set.IntVar(&f.Sample, "sample", 300, "characters of text to make at the end")
-	set.StringVar(&f.Dir, "checkpoint", os.Getenv("LLMOS_JOB_DIR"), "folder of the checkpoints and of result.json; default $LLMOS_JOB_DIR")
-	set.IntVar(&f.SaveEvery, "checkpoint-every", 50, "steps between checkpoints")
+	set.StringVar(&f.corpus, "corpus", ".", "comma-separated files, directories and glob patterns to train on; in directories, charlm reads .md files and the comments of .go and .proto files")
+	set.IntVar(&f.Steps, "steps", 400, "number of training steps")
+	set.IntVar(&f.Batch, "batch", 768, "global batch size: samples per step across all ranks")
+	set.IntVar(&f.Lanes, "lanes", 4, "number of batch shards that are summed separately; with that many ranks, the loss is bit-identical to a single-rank run")
+	set.IntVar(&f.Shape.Context, "context", 16, "context length in characters")
+	set.IntVar(&f.Shape.Embed, "embed", 16, "embedding size of each character")
+	set.IntVar(&f.Shape.Hidden, "hidden", 160, "number of units in the hidden layer")
+	set.Float64Var(&f.Rate, "rate", 0.006, "peak learning rate")
+	set.Uint64Var(&f.Seed, "seed", 1, "random seed for the initial parameters and the sample order")
+	set.IntVar(&f.Sample, "sample", 300, "number of characters to generate after training")
+	set.StringVar(&f.Dir, "checkpoint", os.Getenv("LLMOS_JOB_DIR"), "directory for the checkpoints and result.json (default: $LLMOS_JOB_DIR)")
+	set.IntVar(&f.SaveEvery, "checkpoint-every", 50, "number of steps between checkpoints")
 	set.StringVar(&f.lossLog, "loss-log", "", "file to which rank 0 appends step,loss lines")
-	compress := set.String("compress", "none", "how gradients travel between ranks: none (exact), bf16, int8 or topk")
+	compress := set.String("compress", "none", "gradient compression between ranks: none (exact), bf16, int8 or topk")
 	if err := set.Parse(args); err != nil {
 		if errors.Is(err, flag.ErrHelp) {
 			return nil, 0
@@ -149,7 +149,7 @@ func loadCorpusAndTrain(ctx context.Context, f *flags, out, stderr io.Writer) er
 	}
 	return trainer.RunRestartable(ctx, func(ctx context.Context) error { return trainOneAttempt(ctx, f, text, out) },
 		func(err error) bool { return errors.As(err, new(*collective.RankError)) },
-		func(err error) { fmt.Fprintf(stderr, "charlm: %v; it waits for the next attempt\n", err) })
+		func(err error) { fmt.Fprintf(stderr, "charlm: %v; waiting for the next attempt\n", err) })
 }
 
 // trainOneAttempt joins the collective group and trains.
@@ -160,10 +160,10 @@ func trainOneAttempt(ctx context.Context, f *flags, text *trainer.Corpus, out io
 	}
 	f.Epoch = conf.Epoch
 	r := &progressPrinter{out: bufio.NewWriter(out), quiet: conf.Rank != 0, world: conf.World}
-	r.Logf("corpus %s: %d characters in %d files; model of %d parameters; %d steps of %d samples on %d ranks; an even guess has loss %.2f",
+	r.Logf("corpus %s: %d characters in %d files; model with %d parameters; %d steps of %d samples on %d ranks; a uniform guess has loss %.2f",
 		text.Digest(), len(text.Text), text.Files, f.Shape.NumParams(), f.Steps, f.Batch, conf.World, math.Log(trainer.VocabSize))
 	if text.Truncated {
-		r.Logf("some files were left out: the corpus is full")
+		r.Logf("some files were skipped because the corpus reached its size limit")
 	}
 	if f.lossLog != "" && conf.Rank == 0 {
 		if err := r.openLossLog(f.lossLog); err != nil {
@@ -214,11 +214,11 @@ type progressPrinter struct {
 
 func (p *progressPrinter) openLossLog(path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return fmt.Errorf("open the loss log: %w", err)
+		return fmt.Errorf("cannot open the loss log: %w", err)
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
-		return fmt.Errorf("open the loss log: %w", err)
+		return fmt.Errorf("cannot open the loss log: %w", err)
 	}
 	p.lossLog = f
 	return nil
@@ -237,13 +237,13 @@ func (p *progressPrinter) ReportStep(step, steps int, loss, tokensPerSecond floa
 	if p.lossLog != nil {
 		// Write all digits, so that two runs can be compared bit for bit.
 		if _, err := fmt.Fprintf(p.lossLog, "%d,%s\n", step, strconv.FormatFloat(loss, 'g', -1, 64)); err != nil && p.err == nil {
-			p.err = fmt.Errorf("write the loss log: %w", err)
+			p.err = fmt.Errorf("cannot write the loss log: %w", err)
 		}
 	}
 }
 
 func (p *progressPrinter) ReportResult(res trainer.Result) {
-	p.Logf("a sample of what was learned:\n%s\n", res.Sample)
+	p.Logf("sample text from the trained model:\n%s\n", res.Sample)
 	res.Sample = ""
 	text, err := json.Marshal(res)
 	if err != nil {

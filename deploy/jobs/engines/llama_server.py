@@ -20,19 +20,19 @@ POOLING = {word.name.removeprefix("LLAMA_POOLING_TYPE_").lower(): word for word 
 
 def flags() -> argparse.ArgumentParser:
     p = argparse.ArgumentParser(prog="llama-server", description="Serve a GGUF model by llama.cpp.", allow_abbrev=False)
-    p.add_argument("-m", "--model", required=True, help="file of weights, in GGUF")
-    p.add_argument("-a", "--alias", default="", help="the model's names in answers, divided by commas")
+    p.add_argument("-m", "--model", required=True, help="model weights file in GGUF format")
+    p.add_argument("-a", "--alias", default="", help="comma-separated model names to use in responses")
     p.add_argument("--host", default="127.0.0.1", help="address to listen on")
     p.add_argument("--port", type=int, default=8080)
-    p.add_argument("-t", "--threads", type=int, default=-1, help="of the processor; -1: one for each core")
-    p.add_argument("-c", "--ctx-size", type=int, default=0, help="tokens of context, over all slots; 0: as the model says")
-    p.add_argument("-np", "--parallel", type=int, default=4, help="slots: requests that are answered at a time")
+    p.add_argument("-t", "--threads", type=int, default=-1, help="number of CPU threads; -1 uses one per core")
+    p.add_argument("-c", "--ctx-size", type=int, default=0, help="total context size in tokens across all slots; 0 uses the model's value")
+    p.add_argument("-np", "--parallel", type=int, default=4, help="number of slots (concurrent requests)")
     p.add_argument("-b", "--batch-size", type=int, default=2048)
     p.add_argument("-ub", "--ubatch-size", type=int, default=512)
-    p.add_argument("-ngl", "--gpu-layers", "--n-gpu-layers", type=int, default=-1, help="layers on the GPU; -1: as many as fit")
-    p.add_argument("--embedding", "--embeddings", action="store_true", help="answer /v1/embeddings too")
-    p.add_argument("--pooling", choices=sorted(POOLING), default="unspecified", help="how an embedding is made of its tokens'")
-    p.add_argument("--metrics", action="store_true", help="answer /metrics, for Prometheus")
+    p.add_argument("-ngl", "--gpu-layers", "--n-gpu-layers", type=int, default=-1, help="number of layers to put on the GPU; -1 uses as many as fit")
+    p.add_argument("--embedding", "--embeddings", action="store_true", help="also serve /v1/embeddings")
+    p.add_argument("--pooling", choices=sorted(POOLING), default="unspecified", help="pooling method for embeddings")
+    p.add_argument("--metrics", action="store_true", help="serve Prometheus metrics at /metrics")
     return p
 
 
@@ -51,7 +51,7 @@ def params(a: argparse.Namespace) -> xllamacpp.CommonParams:
 def main() -> int:
     a = flags().parse_args()
     if not os.path.isfile(a.model):
-        print(f"llama-server: there is no file {a.model}", file=sys.stderr)
+        print(f"llama-server: the model file {a.model} does not exist", file=sys.stderr)
         return 1
     try:
         server = xllamacpp.Server(params(a))  # returns once the model is loaded

@@ -86,10 +86,10 @@ def main() -> int:
     arguments = argparse.ArgumentParser(description=__doc__)
     arguments.add_argument("--steps", type=int, default=400)
     arguments.add_argument("--save-every", type=int, default=20)
-    arguments.add_argument("--batch", type=int, default=16, help="windows of each rank")
+    arguments.add_argument("--batch", type=int, default=16, help="text windows per rank in each step")
     arguments.add_argument("--length", type=int, default=48)
     arguments.add_argument("--width", type=int, default=64)
-    arguments.add_argument("--compress", help="sum gradients by llmos: none, bf16, int8, topk or auto; else torch does")
+    arguments.add_argument("--compress", help="all-reduce gradients with llmos, using this compression: none, bf16, int8, topk or auto (default: use torch)")
     a = arguments.parse_args()
 
     device = llmos.torch.init()
@@ -110,7 +110,7 @@ def main() -> int:
         step = saved["step"]
         model.load_state_dict(saved["model"])
         optimizer.load_state_dict(saved["optimizer"])
-    print(f"rank {llmos.rank()} of {llmos.world_size()}, attempt {llmos.epoch()}: {len(data)} characters, begins at step {step}", flush=True)
+    print(f"rank {llmos.rank()} of {llmos.world_size()}, attempt {llmos.epoch()}: {len(data)} characters, starting at step {step}", flush=True)
 
     def loss_of(x: torch.Tensor, y: torch.Tensor) -> torch.Tensor:
         out: torch.Tensor = measure(parallel(x.to(device)).flatten(0, 1), y.to(device).flatten())
@@ -137,7 +137,7 @@ def main() -> int:
         loss = measure(model(x.to(device)).flatten(0, 1), y.to(device).flatten())
     print(f"held-out loss {loss.item():.4f} after {step} steps", flush=True)
     if llmos.rank() == 0:
-        print("a sample of what was learned:", sample(model.cpu(), symbols, "llmos ", 120, a.length), flush=True)
+        print("sample text from the trained model:", sample(model.cpu(), symbols, "llmos ", 120, a.length), flush=True)
     return 0
 
 

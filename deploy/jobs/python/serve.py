@@ -54,7 +54,7 @@ class Batcher:
             try:
                 answers = self.module.predict(model, [value for value, _ in batch])
                 if len(answers) != len(batch):
-                    raise ValueError(f"predict gave {len(answers)} answers to {len(batch)} requests")
+                    raise ValueError(f"predict returned {len(answers)} results for {len(batch)} requests")
                 for (_, future), answer in zip(batch, answers):
                     future.set_exception(answer) if isinstance(answer, Exception) else future.set_result(answer)
                 self.answered += len(batch)
@@ -92,7 +92,7 @@ def handler(batcher: Batcher) -> type[BaseHTTPRequestHandler]:
             elif self.path == "/metrics":
                 self.reply(200, "text/plain; version=0.0.4", batcher.metrics().encode())
             else:
-                self.answer(404, {"error": "there are POST /predict, GET /health and GET /metrics"})
+                self.answer(404, {"error": "not found; the endpoints are POST /predict, GET /health and GET /metrics"})
 
         def do_POST(self) -> None:
             with batcher.working:
@@ -112,7 +112,7 @@ def handler(batcher: Batcher) -> type[BaseHTTPRequestHandler]:
                 return
             body = self.rfile.read(int(size))
             if self.path != "/predict":
-                self.answer(404, {"error": "ask by POST /predict"})
+                self.answer(404, {"error": "not found; send requests to POST /predict"})
                 return
             try:
                 value = json.loads(body)
@@ -123,7 +123,7 @@ def handler(batcher: Batcher) -> type[BaseHTTPRequestHandler]:
             try:
                 batcher.waiting.put_nowait((value, future))
             except queue.Full:
-                self.answer(503, {"error": f"{WAITING_MAX} requests wait already"})
+                self.answer(503, {"error": f"the request queue is full ({WAITING_MAX} requests)"})
                 return
             try:
                 self.answer(200, future.result())
@@ -159,12 +159,12 @@ def load_module(path: Path) -> ModuleType:
 
 
 def main() -> int:
-    p = argparse.ArgumentParser(prog="serve.py", description="Serve a model of your own by HTTP.")
+    p = argparse.ArgumentParser(prog="serve.py", description="Serve a custom model over HTTP.")
     p.add_argument("model", type=Path, help="Python file with load() and predict(model, inputs)")
     p.add_argument("--host", default="127.0.0.1")
     p.add_argument("--port", type=int, default=8000)
-    p.add_argument("--batch", type=int, default=16, help="most requests that are handed over together")
-    p.add_argument("--wait", type=float, default=0.002, help="seconds that a request waits for others")
+    p.add_argument("--batch", type=int, default=16, help="maximum number of requests in a batch")
+    p.add_argument("--wait", type=float, default=0.002, help="seconds to wait for more requests to fill a batch")
     a = p.parse_args()
     batcher = Batcher(load_module(a.model), a.batch, a.wait)
     server = Server((a.host, a.port), handler(batcher))
@@ -179,7 +179,7 @@ def main() -> int:
         try:
             batcher.run()
         except BaseException as err:
-            print(f"serve: the model could not be loaded: {type(err).__name__}: {err}", file=sys.stderr, flush=True)
+            print(f"serve: cannot load the model: {type(err).__name__}: {err}", file=sys.stderr, flush=True)
             broken.append(err)
             server.shutdown()
 

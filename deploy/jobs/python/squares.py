@@ -18,4 +18,4 @@ answers = [
     for number, node in enumerate(nodes, start=1)
 ]
 for task, answer in ray.get(answers):
-    print(f"{task} answers {answer}")
+    print(f"{task} returned {answer}")

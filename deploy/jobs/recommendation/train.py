@@ -49,7 +49,7 @@ def main() -> int:
     world = MPI.COMM_WORLD
     llmos.init()
     if world.rank != llmos.rank() or world.size != llmos.world_size():
-        raise SystemExit(f"MPI's rank {world.rank} of {world.size} is llmos' rank {llmos.rank()} of {llmos.world_size()}")
+        raise SystemExit(f"MPI rank {world.rank} of {world.size} does not match llmos rank {llmos.rank()} of {llmos.world_size()}")
     with np.load(a.data) as f:
         user, film, rating = f["user"], f["film"], f["rating"].astype(float)
     users, films = user.max() + 1, film.max() + 1
@@ -66,7 +66,7 @@ def main() -> int:
             for part, name in ((people, "people"), (things, "things")):
                 part.value, part.first, part.second = f[name]
         step = llmos.resume_step()
-    print(f"rank {world.rank} of {world.size}, attempt {llmos.epoch()}: {len(train[2])} ratings, begins at step {step}", flush=True)
+    print(f"rank {world.rank} of {world.size}, attempt {llmos.epoch()}: {len(train[2])} ratings, starting at step {step}", flush=True)
 
     def errors(u: Any, i: Any, r: Any) -> Any:
         p, q = people.value[u], things.value[i]
@@ -96,7 +96,7 @@ def main() -> int:
         if stop:
             return 0
 
-    print(f"held-out loss {rmse(errors(*test)):.4f} after {step} steps, in stars; always guessing the mean gives {rmse(test[2]):.4f}", flush=True)
+    print(f"held-out loss {rmse(errors(*test)):.4f} after {step} steps (RMSE in stars); always predicting the mean gives {rmse(test[2]):.4f}", flush=True)
     return 0
 
 

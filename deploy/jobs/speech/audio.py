@@ -28,7 +28,7 @@ def clip(word: str, voice: str, speed: int, pitch: int) -> Any:
     """One spoken word, as samples from -1 to 1."""
     program = shutil.which("espeak-ng")
     if program is None:
-        raise SystemExit("espeak-ng is not here: install the Debian package espeak-ng on every node")
+        raise SystemExit("espeak-ng was not found: install the Debian package espeak-ng on every node")
     out = subprocess.run([program, "--stdout", "-v", voice, "-s", str(speed), "-p", str(pitch), word], stdout=subprocess.PIPE, check=True).stdout
     with wave.open(io.BytesIO(out)) as f:
         frames = f.readframes(f.getnframes())

@@ -80,10 +80,10 @@ def load(state: Any, path: Path) -> Any:
 
 def main() -> int:
     arguments = argparse.ArgumentParser(description=__doc__)
-    arguments.add_argument("--data", type=Path, required=True, help="what audio.py has made")
+    arguments.add_argument("--data", type=Path, required=True, help="dataset file created by audio.py")
     arguments.add_argument("--steps", type=int, default=200)
     arguments.add_argument("--save-every", type=int, default=20)
-    arguments.add_argument("--batch", type=int, default=24, help="clips of each rank")
+    arguments.add_argument("--batch", type=int, default=24, help="clips per rank in each step")
     a = arguments.parse_args()
 
     with np.load(a.data) as f:
@@ -95,7 +95,7 @@ def main() -> int:
         state = load(state, saved)
     state = jax.device_put(state, EVERYWHERE)
     step = int(state[3])
-    print(f"rank {llmos.rank()} of {llmos.world_size()}, attempt {llmos.epoch()}: {len(data['train_y'])} clips, begins at step {step}", flush=True)
+    print(f"rank {llmos.rank()} of {llmos.world_size()}, attempt {llmos.epoch()}: {len(data['train_y'])} clips, starting at step {step}", flush=True)
 
     while step < a.steps:
         source = np.random.default_rng(1000 * step + llmos.rank())
@@ -118,7 +118,7 @@ def main() -> int:
     logits = predict(p, data["held_x"])
     loss = float(loss_of(p, jnp.asarray(data["held_x"]), jnp.asarray(data["held_y"])))
     right = float((logits.argmax(1) == data["held_y"]).mean())
-    print(f"held-out loss {loss:.4f} after {step} steps; {100 * right:.1f} % of the words are right, by voices never heard", flush=True)
+    print(f"held-out loss {loss:.4f} after {step} steps; {100 * right:.1f}% word accuracy on unseen voices", flush=True)
     return 0
 
 

@@ -58,7 +58,7 @@ def batches(x: Any, y: Any, batch: int, epoch: int) -> Any:
 def main() -> int:
     arguments = argparse.ArgumentParser(description=__doc__)
     arguments.add_argument("--epochs", type=int, default=12)
-    arguments.add_argument("--batch", type=int, default=25, help="images of each rank")
+    arguments.add_argument("--batch", type=int, default=25, help="images per rank in each step")
     a = arguments.parse_args()
 
     (x, y), (held_x, held_y) = images()
@@ -75,7 +75,7 @@ def main() -> int:
         checkpoint.read(str(saved / "state")).expect_partial()
     per_epoch = len(y) // llmos.world_size() // a.batch
     step, steps = int(done.numpy()), a.epochs * per_epoch
-    print(f"rank {llmos.rank()} of {llmos.world_size()}, attempt {llmos.epoch()}: {len(y)} images, begins at step {step}", flush=True)
+    print(f"rank {llmos.rank()} of {llmos.world_size()}, attempt {llmos.epoch()}: {len(y)} images, starting at step {step}", flush=True)
 
     @tf.function
     def train(images: Any, digits: Any, stop: Any) -> Any:
@@ -102,7 +102,7 @@ def main() -> int:
 
     loss = float(measure(held_y, model(held_x, training=False))) / len(held_y)
     right = float(np.mean(np.argmax(model(held_x, training=False), axis=1) == held_y))
-    print(f"held-out loss {loss:.4f} after {step} steps; {100 * right:.1f} % of the digits are right", flush=True)
+    print(f"held-out loss {loss:.4f} after {step} steps; {100 * right:.1f}% digit accuracy", flush=True)
     return 0
 
 

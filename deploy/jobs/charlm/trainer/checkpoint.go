@@ -66,14 +66,14 @@ type checkpointStore struct {
 // higher epoch has claimed dir.
 func openCheckpointStore(dir string, epoch uint64) (*checkpointStore, error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
-		return nil, fmt.Errorf("open the checkpoints: %w", err)
+		return nil, fmt.Errorf("cannot create the checkpoint directory: %w", err)
 	}
 	s := &checkpointStore{dir: dir, epoch: epoch}
 	if err := s.checkEpoch(); err != nil {
 		return nil, err
 	}
 	if err := writeFile(filepath.Join(dir, epochFile), []byte(strconv.FormatUint(epoch, 10)+"\n")); err != nil {
-		return nil, fmt.Errorf("claim the checkpoints: %w", err)
+		return nil, fmt.Errorf("cannot record this attempt as the owner of the checkpoints: %w", err)
 	}
 	return s, nil
 }
@@ -85,11 +85,11 @@ func (s *checkpointStore) checkEpoch() error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("read whose the checkpoints are: %w", err)
+		return fmt.Errorf("cannot read which attempt owns the checkpoints: %w", err)
 	}
 	epoch, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 64)
 	if err == nil && epoch > s.epoch {
-		return fmt.Errorf("%w in %s: they belong to epoch %d, this is epoch %d", errStaleEpoch, s.dir, epoch, s.epoch)
+		return fmt.Errorf("%w in %s: the checkpoints belong to attempt %d, but this is attempt %d", errStaleEpoch, s.dir, epoch, s.epoch)
 	}
 	return nil
 }
@@ -103,10 +103,10 @@ func (s *checkpointStore) Save(st Checkpoint) error {
 	st.Epoch = s.epoch
 	data, err := encodeCheckpoint(st)
 	if err != nil {
-		return fmt.Errorf("save step %d: %w", st.Step, err)
+		return fmt.Errorf("cannot save the checkpoint for step %d: %w", st.Step, err)
 	}
 	if err := writeFile(filepath.Join(s.dir, s.fileNameForStep(st.Step)), data); err != nil {
-		return fmt.Errorf("save step %d: %w", st.Step, err)
+		return fmt.Errorf("cannot save the checkpoint for step %d: %w", st.Step, err)
 	}
 	names, err := s.listNewestFirst()
 	if err != nil {
@@ -152,7 +152,7 @@ func parseCheckpointName(name string) (step int, epoch uint64, ok bool) {
 func (s *checkpointStore) listNewestFirst() ([]string, error) {
 	entries, err := os.ReadDir(s.dir)
 	if err != nil {
-		return nil, fmt.Errorf("list the checkpoints: %w", err)
+		return nil, fmt.Errorf("cannot list the checkpoints: %w", err)
 	}
 	var names []string
 	for _, e := range entries {
@@ -178,11 +178,11 @@ func (s *checkpointStore) LoadLatest(shape string) (st Checkpoint, found bool, n
 	for _, name := range names {
 		st, err := s.loadFile(name)
 		if err != nil {
-			notes = append(notes, fmt.Sprintf("passed over checkpoint %s: %v", name, err))
+			notes = append(notes, fmt.Sprintf("skipped checkpoint %s: %v", name, err))
 			continue
 		}
 		if st.Shape != shape {
-			return Checkpoint{}, false, notes, fmt.Errorf("checkpoint %s is of a model %s, this run's is %s: give another -checkpoint or the same sizes", name, st.Shape, shape)
+			return Checkpoint{}, false, notes, fmt.Errorf("checkpoint %s has model shape %s, but this run has shape %s; use another -checkpoint directory or the same model sizes", name, st.Shape, shape)
 		}
 		return st, true, notes, nil
 	}
@@ -196,7 +196,7 @@ func (s *checkpointStore) loadFile(name string) (Checkpoint, error) {
 		return Checkpoint{}, err
 	}
 	if info.Size() > maxCheckpointBytes {
-		return Checkpoint{}, fmt.Errorf("%d bytes, at most %d", info.Size(), maxCheckpointBytes)
+		return Checkpoint{}, fmt.Errorf("the checkpoint file is %d bytes long; the limit is %d", info.Size(), maxCheckpointBytes)
 	}
 	data, err := os.ReadFile(path)
 	if err != nil {
@@ -209,7 +209,7 @@ func (s *checkpointStore) loadFile(name string) (Checkpoint, error) {
 // vectors Params, M and V, and a SHA-256 of the preceding bytes.
 func encodeCheckpoint(st Checkpoint) ([]byte, error) {
 	if len(st.M) != len(st.Params) || len(st.V) != len(st.Params) {
-		return nil, fmt.Errorf("%d parameters with %d and %d means", len(st.Params), len(st.M), len(st.V))
+		return nil, fmt.Errorf("the checkpoint has %d parameters, but the optimizer has %d first moments and %d second moments", len(st.Params), len(st.M), len(st.V))
 	}
 	head, err := json.Marshal(checkpointHeader{Step: st.Step, Shape: st.Shape, Epoch: st.Epoch, Loss: st.Loss, Params: len(st.Params)})
 	if err != nil {
@@ -234,25 +234,25 @@ func encodeCheckpoint(st Checkpoint) ([]byte, error) {
 
 func decodeCheckpoint(data []byte) (Checkpoint, error) {
 	if len(data) < len(checkpointMagic)+4+sha256.Size || string(data[:len(checkpointMagic)]) != checkpointMagic {
-		return Checkpoint{}, errors.New("it is not a checkpoint, or it is cut off")
+		return Checkpoint{}, errors.New("the file is truncated or is not a checkpoint")
 	}
 	body, sum := data[:len(data)-sha256.Size], data[len(data)-sha256.Size:]
 	if want := sha256.Sum256(body); !bytes.Equal(sum, want[:]) {
-		return Checkpoint{}, errors.New("its digest is wrong: it is damaged")
+		return Checkpoint{}, errors.New("the checkpoint is corrupt: checksum mismatch")
 	}
 	rest := body[len(checkpointMagic):]
 	n := int(binary.BigEndian.Uint32(rest))
 	rest = rest[4:]
 	if n > maxCheckpointHeaderBytes || n > len(rest) {
-		return Checkpoint{}, fmt.Errorf("its head says it has %d bytes", n)
+		return Checkpoint{}, fmt.Errorf("invalid checkpoint header length of %d bytes", n)
 	}
 	var m checkpointHeader
 	if err := json.Unmarshal(rest[:n], &m); err != nil {
-		return Checkpoint{}, fmt.Errorf("its head: %w", err)
+		return Checkpoint{}, fmt.Errorf("invalid checkpoint header: %w", err)
 	}
 	rest = rest[n:]
 	if m.Params < 0 || m.Params > maxCheckpointBytes || len(rest) != 12*m.Params || m.Step < 0 {
-		return Checkpoint{}, fmt.Errorf("%d bytes for %d parameters", len(rest), m.Params)
+		return Checkpoint{}, fmt.Errorf("the checkpoint has %d bytes of data, which does not match its %d parameters", len(rest), m.Params)
 	}
 	vector := func() []float32 {
 		v := make([]float32, m.Params)

@@ -81,7 +81,7 @@ func decodeSymbols(symbols []byte) string {
 // checkMinSize returns an error if the corpus is too small to train on.
 func (c *Corpus) checkMinSize() error {
 	if len(c.Text) < minCorpusSymbols {
-		return fmt.Errorf("the corpus has %d characters in %d files, at least %d are needed to learn from", len(c.Text), c.Files, minCorpusSymbols)
+		return fmt.Errorf("the corpus has %d characters in %d files, but training requires at least %d characters", len(c.Text), c.Files, minCorpusSymbols)
 	}
 	return nil
 }

@@ -20,7 +20,7 @@ func LoadCorpus(sources []string) (*Corpus, error) {
 	for _, source := range sources {
 		found, err := expandSourcePaths(source)
 		if err != nil {
-			return nil, fmt.Errorf("read the corpus %s: %w", source, err)
+			return nil, fmt.Errorf("cannot read the corpus %s: %w", source, err)
 		}
 		paths = append(paths, found...)
 	}
@@ -30,7 +30,7 @@ func LoadCorpus(sources []string) (*Corpus, error) {
 	for _, path := range paths {
 		text, err := readProse(path)
 		if err != nil {
-			return nil, fmt.Errorf("read the corpus: %w", err)
+			return nil, fmt.Errorf("cannot read the corpus: %w", err)
 		}
 		symbols := encodeSymbols(text)
 		if len(symbols) == 0 {

@@ -37,7 +37,7 @@ func (r *trainingRun) runSteps(ctx context.Context) error {
 		}
 		loss := float64(r.grad[n])
 		if math.IsNaN(loss) || math.IsInf(loss, 0) {
-			return fmt.Errorf("the loss of step %d is %v: the learning rate %v is too high", r.step+1, loss, r.Rate)
+			return fmt.Errorf("the loss at step %d is %v: the learning rate %v is too high", r.step+1, loss, r.Rate)
 		}
 		r.adam.Step(r.net.Params, r.grad[:n], r.step+1, r.learningRate(r.step))
 		r.step++
@@ -133,10 +133,10 @@ func (r *trainingRun) evaluateAndReport() (Result, error) {
 	if r.store != nil {
 		text, err := json.MarshalIndent(res, "", "  ")
 		if err != nil {
-			return Result{}, fmt.Errorf("write the result: %w", err)
+			return Result{}, fmt.Errorf("cannot encode the training result: %w", err)
 		}
 		if err := r.store.WriteResult(resultFileName, append(text, '\n')); err != nil {
-			return Result{}, fmt.Errorf("write the result: %w", err)
+			return Result{}, fmt.Errorf("cannot write the training result: %w", err)
 		}
 	}
 	r.reporter.ReportResult(res)

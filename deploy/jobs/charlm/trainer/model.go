@@ -28,11 +28,11 @@ const maxParams = 1 << 26
 func (s Shape) Validate() error {
 	for _, v := range []int{s.Vocab, s.Context, s.Embed, s.Hidden} {
 		if v < 1 || v > 1<<16 {
-			return fmt.Errorf("model of shape %+v: every size must be 1 to %d", s, 1<<16)
+			return fmt.Errorf("invalid model shape %+v: every size must be from 1 to %d", s, 1<<16)
 		}
 	}
 	if s.Vocab > 256 || s.NumParams() > maxParams {
-		return fmt.Errorf("model of shape %+v has %d parameters, at most %d, and at most 256 characters", s, s.NumParams(), maxParams)
+		return fmt.Errorf("model shape %+v has %d parameters; the limits are %d parameters and a vocabulary of 256 characters", s, s.NumParams(), maxParams)
 	}
 	return nil
 }

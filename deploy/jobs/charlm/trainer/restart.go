@@ -27,7 +27,7 @@ const (
 const spareOfEnvVar = "LLMOS_SPARE_OF"
 
 // errAttemptEnded is the cancellation cause when llmos ends an attempt but keeps the process.
-var errAttemptEnded = errors.New("the attempt is over")
+var errAttemptEnded = errors.New("the attempt has ended")
 
 // RunRestartable calls train once for each attempt that reuses this process, after updating the
 // environment variables for that attempt.
@@ -41,7 +41,7 @@ func RunRestartable(ctx context.Context, train func(context.Context) error, isPe
 	}
 	if task := os.Getenv("LLMOS_TASK_ID"); os.Getenv(spareOfEnvVar) != "" {
 		if status, _ := callAgentWithRetry(ctx, "watch", task, ""); status != http.StatusNoContent || !waitForNextAttempt(ctx, task, "") {
-			return errors.New("this spare is not needed any more")
+			return errors.New("this spare task is no longer needed")
 		}
 	}
 	for {

@@ -45,17 +45,17 @@ const (
 func (o Options) Validate() error {
 	switch {
 	case o.Steps < 1 || o.Steps > 1_000_000_000:
-		return fmt.Errorf("%d steps, want 1 to 1,000,000,000", o.Steps)
+		return fmt.Errorf("invalid step count %d: must be from 1 to 1,000,000,000", o.Steps)
 	case o.Batch < 1 || o.Batch > 1<<20:
-		return fmt.Errorf("a batch of %d samples, want 1 to %d", o.Batch, 1<<20)
+		return fmt.Errorf("invalid batch size %d: must be from 1 to %d", o.Batch, 1<<20)
 	case o.Lanes < 1 || o.Lanes > o.Batch:
-		return fmt.Errorf("%d lanes for a batch of %d samples", o.Lanes, o.Batch)
+		return fmt.Errorf("invalid -lanes %d: must be from 1 to the batch size, %d", o.Lanes, o.Batch)
 	case !(o.Rate > 0) || o.Rate > 10:
-		return fmt.Errorf("a learning rate of %v, want more than 0 and at most 10", o.Rate)
+		return fmt.Errorf("invalid learning rate %v: must be greater than 0 and at most 10", o.Rate)
 	case o.Sample < 0 || o.Sample > 1<<20:
-		return fmt.Errorf("a sample of %d characters, want 0 to %d", o.Sample, 1<<20)
+		return fmt.Errorf("invalid sample length %d: must be from 0 to %d characters", o.Sample, 1<<20)
 	case o.SaveEvery < 1:
-		return fmt.Errorf("a checkpoint every %d steps, want at least 1", o.SaveEvery)
+		return fmt.Errorf("invalid checkpoint interval %d: must be at least 1 step", o.SaveEvery)
 	}
 	return o.Shape.Validate()
 }
@@ -152,7 +152,7 @@ func (r *trainingRun) verifyRanksMatch(ctx context.Context) error {
 	o.Dir, o.SaveEvery, o.Epoch = "", 0, 0
 	words, err := json.Marshal(o)
 	if err != nil {
-		return fmt.Errorf("describe the run: %w", err)
+		return fmt.Errorf("cannot encode the training options: %w", err)
 	}
 	sum := sha256.Sum256(words)
 	all, err := r.group.AllGather(ctx, append(sum[:], r.corpus.Digest()...))
@@ -161,10 +161,10 @@ func (r *trainingRun) verifyRanksMatch(ctx context.Context) error {
 	}
 	for rank, other := range all {
 		if len(other) < len(sum) || string(other[:len(sum)]) != string(all[0][:len(sum)]) {
-			return fmt.Errorf("rank %d was started with other options than rank 0", rank)
+			return fmt.Errorf("rank %d was started with different options than rank 0", rank)
 		}
 		if string(other) != string(all[0]) {
-			return fmt.Errorf("rank %d reads other text than rank 0 (digests %s and %s): -corpus must name the same files on every node",
+			return fmt.Errorf("rank %d has a different corpus than rank 0 (digests %s and %s): -corpus must name the same files on every node",
 				rank, other[len(sum):], all[0][len(sum):])
 		}
 	}
@@ -185,7 +185,7 @@ func (r *trainingRun) restoreCheckpoint(ctx context.Context) error {
 			r.reporter.Logf("%s", note)
 		}
 		if found && len(st.Params) != len(r.net.Params) {
-			loadErr = fmt.Errorf("the checkpoint of step %d has %d parameters, want %d", st.Step, len(st.Params), len(r.net.Params))
+			loadErr = fmt.Errorf("the checkpoint for step %d has %d parameters; expected %d", st.Step, len(st.Params), len(r.net.Params))
 		}
 		if loadErr != nil {
 			return loadErr
@@ -202,7 +202,7 @@ func (r *trainingRun) restoreCheckpoint(ctx context.Context) error {
 		return err
 	}
 	if len(all[0]) != 8 {
-		return fmt.Errorf("rank 0 says %d bytes about where to begin, want 8", len(all[0]))
+		return fmt.Errorf("rank 0 sent %d bytes for the starting step; expected 8", len(all[0]))
 	}
 	step := int64(binary.BigEndian.Uint64(all[0]))
 	if step < 0 {
@@ -215,7 +215,7 @@ func (r *trainingRun) restoreCheckpoint(ctx context.Context) error {
 	}
 	r.step, r.savedStep = int(step), int(step)
 	if r.isRankZero() {
-		r.reporter.Logf("resumed from the checkpoint of step %d, saved by epoch %d", step, st.Epoch)
+		r.reporter.Logf("resumed from the checkpoint at step %d, saved by attempt %d", step, st.Epoch)
 	}
 	return nil
 }
