@@ -13,7 +13,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-const scheduleHint = "write five fields: minute, hour, day of month, month, day of week; such as */5 * * * * or 0 3 * * 1-5; or @daily, or @every 10m"
+const scheduleHint = "use five fields (minute, hour, day of month, month, day of week), such as \"*/5 * * * *\" or \"0 3 * * 1-5\", or a shortcut such as @daily or @every 10m"
 
 const (
 	numFields    = 5
@@ -33,7 +33,7 @@ var parser = cron.NewParser(cron.Minute | cron.Hour | cron.Dom | cron.Month | cr
 
 func parseExpression(text string) (*Schedule, *fault.Error) {
 	if len(text) > limits.ScheduleBytes {
-		return nil, invalidScheduleError("the schedule is %d bytes long, at most %d", len(text), limits.ScheduleBytes).Hint(scheduleHint)
+		return nil, invalidScheduleError("the schedule is %d bytes long; the limit is %d", len(text), limits.ScheduleBytes).Hint(scheduleHint)
 	}
 	if span, every := strings.CutPrefix(text, "@every "); every {
 		return parseEvery(span)
@@ -45,7 +45,7 @@ func parseExpression(text string) (*Schedule, *fault.Error) {
 		}
 	}
 	if len(fields) != numFields {
-		return nil, invalidScheduleError("%s has %d fields, not 5", fault.Quoted(text), len(fields)).Hint(scheduleHint)
+		return nil, invalidScheduleError("cron schedule %s must have 5 fields, not %d", fault.Quoted(text), len(fields)).Hint(scheduleHint)
 	}
 	// Parse one field at a time, with wildcards in the other fields, so that the error can name the
 	// invalid field.
@@ -57,18 +57,18 @@ func parseExpression(text string) (*Schedule, *fault.Error) {
 		singleField[i] = fields[i]
 		_, err := parser.Parse(strings.Join(singleField[:], " "))
 		if err != nil || strings.Contains(f, "=") || strings.Trim(f, ",") == "" {
-			return nil, invalidScheduleError("%s is not a %s", fault.Quoted(f), fieldNames[i]).Hint("%s", fieldHint(i))
+			return nil, invalidScheduleError("%s is not a valid %s in a cron schedule", fault.Quoted(f), fieldNames[i]).Hint("%s", fieldHint(i))
 		}
 	}
 	parsed, err := parser.Parse(strings.Join(fields, " "))
 	spec, known := parsed.(*cron.SpecSchedule)
 	if err != nil || !known {
-		return nil, invalidScheduleError("%s is not a schedule", fault.Quoted(text)).Hint(scheduleHint)
+		return nil, invalidScheduleError("invalid cron schedule %s", fault.Quoted(text)).Hint(scheduleHint)
 	}
 	spec.Location = time.UTC
 	// Next searches five years ahead. Start in a leap year so that February 29 can match.
 	if spec.Next(time.Date(2024, 1, 1, 0, 0, 0, 0, time.UTC)).IsZero() {
-		return nil, invalidScheduleError("%s matches no day of any year", fault.Quoted(text)).Hint("look at the day of month and the month")
+		return nil, invalidScheduleError("cron schedule %s never matches a date", fault.Quoted(text)).Hint("check the day of month and the month")
 	}
 	return &Schedule{fields: *spec, hourly: spec.Hour&allHoursMask == allHoursMask}, nil
 }
@@ -77,7 +77,7 @@ func parseExpression(text string) (*Schedule, *fault.Error) {
 func parseEvery(span string) (*Schedule, *fault.Error) {
 	d, err := time.ParseDuration(span)
 	if err != nil || d < time.Second {
-		return nil, invalidScheduleError("%s is not a span of a second or more", fault.Quoted(span)).Hint("write it as 30s, 10m or 6h")
+		return nil, invalidScheduleError("invalid interval %s: must be a duration of at least 1s", fault.Quoted(span)).Hint("use a duration such as 30s, 10m or 6h")
 	}
 	return &Schedule{interval: d.Truncate(time.Second)}, nil
 }
@@ -125,8 +125,8 @@ func parseWeekday(text string) int {
 }
 
 func fieldHint(i int) string {
-	span := [numFields]string{"0 to 59", "0 to 23", "1 to 31", "1 to 12 or jan to dec", "0 to 7 or sun to sat, 0 and 7 being Sunday"}[i]
-	return "the " + fieldNames[i] + " is " + span + "; * is any, */5 every fifth, 1-5 a span and 1,3 a list"
+	span := [numFields]string{"0 to 59", "0 to 23", "1 to 31", "1 to 12 or jan to dec", "0 to 7 or sun to sat (0 and 7 are Sunday)"}[i]
+	return "the " + fieldNames[i] + " must be " + span + "; you can also use * (any), */5 (step), 1-5 (range) or 1,3 (list)"
 }
 
 func invalidScheduleError(format string, args ...any) *fault.Error {

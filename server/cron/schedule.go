@@ -41,8 +41,8 @@ func ParseSchedule(c *pb.CronSpec, loadLocation LocationLoader) (*Schedule, erro
 		zone, err := loadLocation(name)
 		// Reject "Local", because the meaning would depend on which server evaluates the schedule.
 		if err != nil || name == "Local" || len(name) > limits.ScheduleBytes {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is not a time zone", fault.Quoted(name)).
-				Hint("write its name, such as Europe/Berlin, or leave it out for UTC").At("time_zone", 0)
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown time zone %s", fault.Quoted(name)).
+				Hint("use an IANA name such as Europe/Berlin, or omit the time zone to use UTC").At("time_zone", 0)
 		}
 		s.zone = zone
 	}

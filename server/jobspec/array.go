@@ -15,7 +15,7 @@ import (
 // indices with ranges and steps, optionally followed by a concurrency limit.
 
 const (
-	arraySyntaxHint     = "write such as 100 for copies 0 to 99, or indices: 3,7,10 or 1-5,8,10-20:2; %%4 behind it runs at most 4 at a time"
+	arraySyntaxHint     = "use a count such as 100 (indices 0 to 99), or an index list such as 3,7,10 or 1-5,8,10-20:2; append %%4 to run at most 4 array jobs at a time"
 	maxQuotedArrayBytes = 40 // input longer than this is truncated in error messages
 )
 
@@ -36,7 +36,7 @@ func ParseArray(text string) (*pb.ArraySpec, error) {
 		inner, rest, closed := strings.Cut(list, "]")
 		rest, colon := strings.CutPrefix(strings.TrimSpace(rest), ":")
 		if !closed || rest != "" && !colon || colon && bounded {
-			return nil, invalidf("%s is no list of copies", quoteArrayText(text)).Hint(arraySyntaxHint)
+			return nil, invalidf("invalid array index list %s", quoteArrayText(text)).Hint(arraySyntaxHint)
 		}
 		if list = inner; colon {
 			parallel, bounded = rest, true
@@ -51,7 +51,7 @@ func ParseArray(text string) (*pb.ArraySpec, error) {
 	if len(items) == 1 && !bracketed && !strings.Contains(items[0], "-") {
 		n, err := strconv.ParseInt(strings.TrimSpace(items[0]), 10, 32)
 		if err != nil {
-			return nil, invalidf("%s is not a number of copies", quoteArrayText(text)).Hint(arraySyntaxHint)
+			return nil, invalidf("invalid array size %s", quoteArrayText(text)).Hint(arraySyntaxHint)
 		}
 		a.Count = int32(n)
 	} else if named, err := parseArrayIndices(items); err != nil {
@@ -64,7 +64,7 @@ func ParseArray(text string) (*pb.ArraySpec, error) {
 	}
 	n, err := strconv.ParseUint(strings.TrimSpace(parallel), 10, 31)
 	if err != nil {
-		return nil, invalidf("%s is no number of copies that run at a time", quoteArrayText(parallel)).Hint(arraySyntaxHint)
+		return nil, invalidf("invalid limit %s for concurrent array jobs", quoteArrayText(parallel)).Hint(arraySyntaxHint)
 	}
 	a.Parallel = int32(n)
 	return a, nil
@@ -80,7 +80,7 @@ func parseArrayIndices(items []string) (string, error) {
 			return "", err
 		}
 		if n := len(numbers) + (last-first)/step + 1; n > limits.ArraySize {
-			return "", invalidf("%s makes it %d copies, and an array has at most %d", quoteArrayText(item), n, limits.ArraySize).
+			return "", invalidf("index range %s brings the array to %d jobs; the limit is %d", quoteArrayText(item), n, limits.ArraySize).
 				Hint("submit several arrays, such as 0-%d and %d-%d", limits.ArraySize-1, limits.ArraySize, 2*limits.ArraySize-1)
 		}
 		for n := first; n <= last; n += step {
@@ -88,12 +88,12 @@ func parseArrayIndices(items []string) (string, error) {
 		}
 	}
 	if len(numbers) == 0 {
-		return "", invalidf("the list names no copy").Hint(arraySyntaxHint)
+		return "", invalidf("the array index list is empty").Hint(arraySyntaxHint)
 	}
 	slices.Sort(numbers)
 	for i, n := range numbers {
 		if i > 0 && n == numbers[i-1] {
-			return "", invalidf("copy %d is named twice", n).Hint("name each index once")
+			return "", invalidf("array index %d is listed twice", n).Hint("list each index once")
 		}
 	}
 	return indices.From(numbers).String(), nil
@@ -113,8 +113,8 @@ func parseIndexRange(text string) (first, last, step int, err error) {
 	}
 	if stepped {
 		if !ranged {
-			return 0, 0, 0, invalidf("%s has a step and no range to step through", quoteArrayText(text)).
-				Hint("write such as %d-%d:2; at most 2 at a time is %%2 behind the whole list", first, first+10)
+			return 0, 0, 0, invalidf("array index %s has a step but no range", quoteArrayText(text)).
+				Hint("use a range with a step, such as %d-%d:2; to run at most 2 array jobs at a time, append %%2 to the list", first, first+10)
 		}
 		if step, err = parseArrayIndex(stepText, text); err != nil {
 			return 0, 0, 0, err
@@ -122,9 +122,9 @@ func parseIndexRange(text string) (first, last, step int, err error) {
 	}
 	switch {
 	case step == 0:
-		return 0, 0, 0, invalidf("%s goes on in steps of 0", quoteArrayText(text)).Hint("write a step of 1 or more, such as 0-10:2")
+		return 0, 0, 0, invalidf("index range %s has a step of 0", quoteArrayText(text)).Hint("use a step of 1 or more, such as 0-10:2")
 	case last < first:
-		return 0, 0, 0, invalidf("%s ends before it begins", quoteArrayText(text)).Hint("write %d-%d", last, first)
+		return 0, 0, 0, invalidf("index range %s ends before it starts", quoteArrayText(text)).Hint("use %d-%d", last, first)
 	}
 	return first, last, step, nil
 }
@@ -133,11 +133,11 @@ func parseArrayIndex(text, within string) (int, error) {
 	n, err := strconv.ParseUint(strings.TrimSpace(text), 10, 63)
 	switch {
 	case err != nil && strings.TrimSpace(within) == "":
-		return 0, invalidf("a copy without an index is named").Hint(arraySyntaxHint)
+		return 0, invalidf("the array index list has an empty entry").Hint(arraySyntaxHint)
 	case err != nil:
-		return 0, invalidf("%s names no copy", quoteArrayText(within)).Hint("indices are whole numbers from 0, such as 3,7,10 or 1-5")
+		return 0, invalidf("invalid array index %s", quoteArrayText(within)).Hint("use non-negative integers, such as 3,7,10 or 1-5")
 	case n > limits.ArrayIndex:
-		return 0, invalidf("index %d is too high", n).Hint("the highest is %d", limits.ArrayIndex)
+		return 0, invalidf("array index %d is too large", n).Hint("the maximum index is %d", limits.ArrayIndex)
 	}
 	return int(n), nil
 }
@@ -164,15 +164,15 @@ func validateArray(a *pb.ArraySpec) (errs []*fault.Error) {
 		return nil
 	}
 	if a.Parallel < 0 {
-		errs = append(errs, invalidf("%d copies at a time are less than none", a.Parallel).Hint("leave it out for no bound").At("array.parallel", 0))
+		errs = append(errs, invalidf("invalid limit %d for concurrent array jobs: must not be negative", a.Parallel).Hint("omit the field for no limit").At("array.parallel", 0))
 	}
 	if _, err := indices.Parse(a.Whole); a.Whole != "" && err != nil {
-		errs = append(errs, invalidf("the indices of the whole array cannot be read: %w", err).Hint("leave whole out").At("array.whole", 0))
+		errs = append(errs, invalidf("invalid index list in array.whole: %w", err).Hint("omit array.whole").At("array.whole", 0))
 	}
 	if a.Indices == "" {
 		if a.Count < 1 || a.Count > limits.ArraySize {
-			errs = append(errs, invalidf("an array of %d copies is out of range", a.Count).
-				Hint("use a number from 1 to %d; copy 5 alone is 5-5", limits.ArraySize).At("array.count", 0))
+			errs = append(errs, invalidf("array size %d is out of range", a.Count).
+				Hint("use a number from 1 to %d; to run only index 5, use 5-5", limits.ArraySize).At("array.count", 0))
 		}
 		return errs
 	}
@@ -180,7 +180,7 @@ func validateArray(a *pb.ArraySpec) (errs []*fault.Error) {
 		return append(errs, fault.From(err).At("array.indices", 0))
 	}
 	if n := indices.Of(a).Count(); a.Count != 0 && int(a.Count) != n {
-		errs = append(errs, invalidf("%d copies are asked for, and the indices of %d are given", a.Count, n).Hint("leave count out").At("array.count", 0))
+		errs = append(errs, invalidf("the array count is %d, but the number of listed indices is %d", a.Count, n).Hint("omit count").At("array.count", 0))
 	}
 	return errs
 }

@@ -19,7 +19,7 @@ const (
 	maxTagBytes          = 120
 	minDigestDigits      = 8
 	inputsRoot           = "/inputs/" // optional prefix for input paths in job files; stands for LLMOS_INPUTS
-	artifactHint         = "write such as llama, llama:v3, llama@7 or llama@sha256:DIGEST"
+	artifactHint         = "use an artifact reference such as llama, llama:v3, llama@7 or llama@sha256:DIGEST"
 )
 
 var (
@@ -35,26 +35,26 @@ func ParseArtifact(text string) (*pb.ArtifactRef, error) {
 	ref := &pb.ArtifactRef{Name: name, Tag: tag}
 	switch {
 	case len(name) > maxArtifactNameBytes || !artifactPattern().MatchString(name):
-		return nil, invalidf("%s is not the name of an artifact", quoteInput(name)).
-			Hint("use letters, digits and . _ -, with / between parts, at most %d", maxArtifactNameBytes)
+		return nil, invalidf("invalid artifact name %s", quoteInput(name)).
+			Hint("use at most %d letters, digits and . _ -, with / between path segments", maxArtifactNameBytes)
 	case tagged && (len(tag) > maxTagBytes || !tagPattern().MatchString(tag)):
-		return nil, invalidf("%s is not a tag", quoteInput(tag)).Hint("use letters, digits and . _ -, such as v3")
+		return nil, invalidf("invalid artifact tag %s", quoteInput(tag)).Hint("use letters, digits and . _ -, such as v3")
 	case tagged && numbered:
-		return nil, invalidf("%s names a version twice", quoteInput(text)).Hint(artifactHint)
+		return nil, invalidf("artifact reference %s has both a tag and a version", quoteInput(text)).Hint(artifactHint)
 	case !numbered:
 		return ref, nil
 	}
 	if digits, is := strings.CutPrefix(version, "sha256:"); is {
 		digest, err := hex.DecodeString(digits)
 		if err != nil || len(digits) < minDigestDigits || len(digest) > 32 {
-			return nil, invalidf("%s is not a digest", quoteInput(digits)).Hint("write %d to 64 digits 0-9a-f, an even number of them", minDigestDigits)
+			return nil, invalidf("invalid artifact digest %s", quoteInput(digits)).Hint("use an even number of hexadecimal digits, from %d to 64", minDigestDigits)
 		}
 		ref.ManifestSha256 = digest
 		return ref, nil
 	}
 	n, err := strconv.ParseUint(version, 10, 63)
 	if err != nil || n == 0 {
-		return nil, invalidf("%s is not a version", quoteInput(version)).Hint(artifactHint)
+		return nil, invalidf("invalid artifact version %s", quoteInput(version)).Hint(artifactHint)
 	}
 	ref.Version = n
 	return ref, nil
@@ -84,7 +84,7 @@ func (d *decoder) forEachItem(n *yamlNode, field, what string, read func(n *yaml
 		at := fmt.Sprintf("%s[%d]", field, i)
 		d.lines[at] = item.line
 		if item.kind == kindNull {
-			d.addErrorf(at, item.line, "the entry is empty").Hint("write %s, or remove the line", what)
+			d.addErrorf(at, item.line, "the list entry is empty").Hint("specify %s, or remove the line", what)
 			continue
 		}
 		read(item, at)
@@ -110,7 +110,7 @@ func (d *decoder) decodeInputs(n *yamlNode, field string, into *[]*pb.InputSpec)
 			in.Shard = pb.InputShard_INPUT_SHARD_BY_RANK
 		}
 		if _, present := d.lines[at+".artifact"]; !present && !slices.Contains(d.invalidFields, at+".artifact") {
-			d.addErrorf(at, n.line, "the input names no artifact").Hint("write artifact: llama:v3; llmos data ls lists them")
+			d.addErrorf(at, n.line, "the input has no artifact field").Hint("add a field such as artifact: llama:v3; to list the artifacts, run: llmos data ls")
 		}
 	})
 }
@@ -152,25 +152,25 @@ func (d *decoder) decodeOutputs(n *yamlNode, field string, r *pb.RoleSpec) {
 // checkInputsAndOutputs validates the input and output artifacts of a role.
 func (vl *validator) checkInputsAndOutputs(field string, r *pb.RoleSpec) {
 	if len(r.Inputs) > limits.Inputs || len(r.Outputs) > limits.Outputs {
-		vl.addErrorf(field+".inputs", "the role has %d inputs and %d outputs, at most %d and %d", len(r.Inputs), len(r.Outputs), limits.Inputs, limits.Outputs)
+		vl.addErrorf(field+".inputs", "the role has %d inputs and %d outputs; the limits are %d inputs and %d outputs", len(r.Inputs), len(r.Outputs), limits.Inputs, limits.Outputs)
 		return
 	}
 	taken := []string{}
 	for i, in := range r.Inputs {
 		at := fmt.Sprintf("%s.inputs[%d]", field, i)
 		if _, err := ParseArtifact(FormatArtifact(in.GetArtifact())); err != nil {
-			vl.addErrorf(at+".artifact", "%s is not an artifact", quoteInput(FormatArtifact(in.GetArtifact()))).Hint(artifactHint)
+			vl.addErrorf(at+".artifact", "invalid artifact reference %s", quoteInput(FormatArtifact(in.GetArtifact()))).Hint(artifactHint)
 			continue
 		}
 		where := inputRelativePath(in)
 		if !isLocalSubpath(where) {
-			vl.addErrorf(at+".path", "%s is not below the folder of inputs", quoteInput(in.Path)).
-				Hint("write it as seen from there, such as model or /inputs/model; the task finds the folder in LLMOS_INPUTS")
+			vl.addErrorf(at+".path", "input path %s is outside the inputs directory", quoteInput(in.Path)).
+				Hint("use a path inside the inputs directory, such as model or /inputs/model; tasks find that directory in $LLMOS_INPUTS")
 			continue
 		}
 		for _, other := range taken {
 			if other == where || strings.HasPrefix(other, where+"/") || strings.HasPrefix(where, other+"/") {
-				vl.addErrorf(at+".path", "two inputs lie in %s", quoteInput(where)).Hint("give one of them another path")
+				vl.addErrorf(at+".path", "two inputs overlap at path %s", quoteInput(where)).Hint("set a different path for one of the inputs")
 			}
 		}
 		taken = append(taken, where)
@@ -181,27 +181,27 @@ func (vl *validator) checkInputsAndOutputs(field string, r *pb.RoleSpec) {
 		ref, err := ParseArtifact(out.Artifact)
 		switch {
 		case out.Artifact == "":
-			vl.addErrorf(at+".artifact", "the output has no artifact").Hint("write the name under which it is kept, such as artifact: my-model")
+			vl.addErrorf(at+".artifact", "the output has no artifact field").Hint("set the name under which to store the output, such as artifact: my-model")
 		case err != nil || ref.Version != 0 || len(ref.ManifestSha256) > 0 || ref.Tag != "":
-			vl.addErrorf(at+".artifact", "%s is not the name of an artifact", quoteInput(out.Artifact)).Hint("use letters, digits and . _ -; the version is given to it")
+			vl.addErrorf(at+".artifact", "invalid artifact name %s", quoteInput(out.Artifact)).Hint("use letters, digits and . _ -; llmos assigns the version")
 		case names[out.Artifact]:
-			vl.addErrorf(at+".artifact", "two outputs are kept as %s", quoteInput(out.Artifact)).Hint("give each a name of its own")
+			vl.addErrorf(at+".artifact", "two outputs have the same artifact name %s", quoteInput(out.Artifact)).Hint("give each output a unique artifact name")
 		}
 		names[out.Artifact] = true
 		if out.SizeBytes != 0 {
 			vl.checkByteRange(at+".size", out.SizeBytes, 0, maxMemoryBytes)
 		}
 		if out.Tag != "" && !tagPattern().MatchString(out.Tag) {
-			vl.addErrorf(at+".tag", "%s is not a tag", quoteInput(out.Tag)).Hint("use letters, digits and . _ -, such as best")
+			vl.addErrorf(at+".tag", "invalid artifact tag %s", quoteInput(out.Tag)).Hint("use letters, digits and . _ -, such as best")
 		}
 		switch {
 		case out.Path == "":
-			vl.addErrorf(at+".path", "the output has no path").Hint("write which file or folder the task leaves, such as path: out")
+			vl.addErrorf(at+".path", "the output has no path").Hint("set the file or directory that the task writes, such as path: out")
 		case !isLocalSubpath(out.Path):
-			vl.addErrorf(at+".path", "%s is not below the working directory", quoteInput(out.Path)).Hint("write it as seen from there, such as out")
+			vl.addErrorf(at+".path", "output path %s is outside the working directory", quoteInput(out.Path)).Hint("use a path relative to the working directory, such as out")
 		case r.Image != "" && r.Workdir != "":
-			vl.addErrorf(at+".path", "the role has its working directory in image %s, where nobody finds what it leaves", quoteInput(r.Image)).
-				Hint("leave workdir out: the task then runs in its private folder")
+			vl.addErrorf(at+".path", "cannot collect outputs from a working directory inside image %s", quoteInput(r.Image)).
+				Hint("omit workdir, so that the task runs in its private directory")
 		}
 	}
 }
@@ -211,8 +211,8 @@ func (vl *validator) checkPerIndexOutputs(s *pb.JobSpec) {
 	for i, r := range s.Roles {
 		for k, out := range r.GetOutputs() {
 			if out.GetByCopy() && s.Array == nil {
-				vl.addErrorf(fmt.Sprintf("roles[%d].outputs[%d].copies", i, k), "the job has no copies by which %s could be named", quoteInput(out.Artifact)).
-					Hint("add array: 10, or leave copies out")
+				vl.addErrorf(fmt.Sprintf("roles[%d].outputs[%d].copies", i, k), "output %s sets copies: each, but the job is not a job array", quoteInput(out.Artifact)).
+					Hint("add a field such as array: 10, or omit copies")
 			}
 		}
 	}

@@ -31,7 +31,7 @@ func (d *decoder) decodeCheckpoint(n *yamlNode, field string, s *pb.JobSpec) {
 		{"keep", func(n *yamlNode, field string) {
 			d.intReader(&c.Keep)(n, field)
 			if n.kind == kindNumber && c.Keep == 0 {
-				d.addErrorf(field, n.line, "0 checkpoints are nothing to go on from").Hint("keep 1 or more, or leave checkpoint out")
+				d.addErrorf(field, n.line, "the number of checkpoints to keep must be at least 1").Hint("set keep to 1 or more, or omit checkpoint")
 			}
 		}},
 		{"copies", d.intReader(&c.Copies)},
@@ -55,7 +55,7 @@ func ParseResume(text string) (*pb.ResumeSpec, error) {
 	}
 	n, err := strconv.ParseInt(step, 10, 64)
 	if err != nil || n < 1 {
-		return nil, invalidf("%s is not a step", quoteInput(step)).Hint("write such as %s@1200, or %s for the newest; llmos checkpoints %s lists them", job, job, job)
+		return nil, invalidf("invalid checkpoint step %s", quoteInput(step)).Hint("use a step such as %s@1200, or %s for the latest checkpoint; to list the checkpoints, run: llmos checkpoints %s", job, job, job)
 	}
 	r.Step = n
 	return r, nil
@@ -63,7 +63,7 @@ func ParseResume(text string) (*pb.ResumeSpec, error) {
 
 func (d *decoder) decodeResume(n *yamlNode, field string, s *pb.JobSpec) {
 	if n.kind != kindString {
-		d.addTypeError(n, field, "a job and a step").Hint("such as train-1@1200, or train-1 for its newest")
+		d.addTypeError(n, field, "a string of the form JOB or JOB@STEP").Hint("use a value such as train-1@1200, or train-1 for the latest checkpoint")
 		return
 	}
 	r, err := ParseResume(n.text)
@@ -84,7 +84,7 @@ func (vl *validator) checkCheckpointAndResume(s *pb.JobSpec) {
 			vl.checkIntRange("checkpoint.copies", int64(k.Copies), 1, maxCheckpointReplicas)
 		}
 		if k.Ranks < 0 || k.Ranks > pb.CheckpointRanks_CHECKPOINT_RANKS_EACH {
-			vl.addErrorf("checkpoint.ranks", "%d is not known", k.Ranks).Hint("use first or each")
+			vl.addErrorf("checkpoint.ranks", "unknown value %d", k.Ranks).Hint("use first or each")
 		}
 		vl.checkOptionalDuration("checkpoint.memory", k.MemoryEveryMs)
 		vl.checkCheckpointPath(s, k.Path)
@@ -92,11 +92,11 @@ func (vl *validator) checkCheckpointAndResume(s *pb.JobSpec) {
 	if r := s.Resume; r != nil {
 		switch {
 		case !isValidJobRef(r.Job):
-			vl.addErrorf("resume", "%s is neither a job's name nor an ID", quoteInput(r.Job)).Hint("such as train, or train-1@1200")
+			vl.addErrorf("resume", "invalid job name or ID %s", quoteInput(r.Job)).Hint("use a value such as train or train-1@1200")
 		case r.Step < 0:
-			vl.addErrorf("resume", "step %d is less than none", r.Step).Hint("leave the step out for the newest")
+			vl.addErrorf("resume", "invalid checkpoint step %d: must not be negative", r.Step).Hint("omit the step to resume from the latest checkpoint")
 		case s.Array != nil || s.Cron != nil:
-			vl.addErrorf("resume", "the copies of an array or a cron job do not go on from a checkpoint").Hint("leave resume out, or run one job")
+			vl.addErrorf("resume", "resume is not supported for job arrays and cron jobs").Hint("omit resume, or submit a single job")
 		}
 	}
 }
@@ -110,7 +110,7 @@ func (vl *validator) checkCheckpointPath(s *pb.JobSpec, p string) {
 	}
 	vl.checkString(field, p, limits.TextBytes)
 	if !path.IsAbs(p) && !filepath.IsLocal(p) {
-		vl.addErrorf(field, "%s leads out of the working directory", quoteInput(p)).Hint("write a folder below it, such as ckpt")
+		vl.addErrorf(field, "checkpoint path %s is outside the working directory", quoteInput(p)).Hint("use a subdirectory of the working directory, such as ckpt")
 		return
 	}
 	for _, r := range s.Roles {
@@ -121,14 +121,14 @@ func (vl *validator) checkCheckpointPath(s *pb.JobSpec, p string) {
 			}
 			continue
 		}
-		within := fmt.Sprintf("its working directory %s", r.GetWorkdir())
+		within := fmt.Sprintf("the working directory %s", r.GetWorkdir())
 		if r.GetWorkdir() == "" {
-			within = "its working directory, which is made for the task"
+			within = "the task's private working directory"
 		} else if rel, err := filepath.Rel(r.Workdir, p); err == nil && filepath.IsLocal(rel) {
 			continue
 		}
 		if path.IsAbs(p) {
-			vl.addErrorf(field, "%s of role %s is not below %s", quoteInput(p), r.GetName(), within).Hint("write it as seen from there, such as ckpt")
+			vl.addErrorf(field, "checkpoint path %s of role %s is outside %s", quoteInput(p), r.GetName(), within).Hint("use a path relative to the working directory, such as ckpt")
 			return // other roles would probably repeat the same error
 		}
 	}
@@ -156,15 +156,15 @@ func validateContainerCheckpointDir(r *pb.RoleSpec, p string) *fault.Error {
 		return at == dir || strings.HasPrefix(at, strings.TrimSuffix(dir, "/")+"/")
 	}
 	if slices.ContainsFunc(kernelDirs, below) || slices.Contains(imageSystemDirs, at) {
-		return invalidf("%s is a system folder of image %s", fault.Quoted(at), fault.Quoted(r.Image)).Hint("write a folder that has only checkpoints, such as /workspace/ckpt")
+		return invalidf("checkpoint path %s is a system directory of image %s", fault.Quoted(at), fault.Quoted(r.Image)).Hint("use a directory that contains only checkpoints, such as /workspace/ckpt")
 	}
 	if r.Workdir != "" && at == path.Clean(r.Workdir) {
-		return invalidf("%s is all of the working directory of role %s, whose files it would hide", fault.Quoted(at), r.Name).Hint("write a folder below it, such as ckpt")
+		return invalidf("checkpoint path %s is the working directory of role %s and would hide the files there", fault.Quoted(at), r.Name).Hint("use a subdirectory of the working directory, such as ckpt")
 	}
 	for _, m := range r.Mounts {
 		if target := mountTarget(m); below(target) {
-			return invalidf("%s lies in the mount %s, where it stays on the node anyway", fault.Quoted(at), fault.Quoted(formatMount(m))).
-				Hint("write a folder outside of it, or leave checkpoint out and load from there yourself")
+			return invalidf("checkpoint path %s is inside the mount %s, whose files already persist on the node", fault.Quoted(at), fault.Quoted(formatMount(m))).
+				Hint("use a directory outside the mount, or omit checkpoint and load the files from the mount yourself")
 		}
 	}
 	return nil

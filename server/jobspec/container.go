@@ -61,26 +61,26 @@ func validateContainer(r *pb.RoleSpec) (errs []*fault.Error) {
 	add := func(e *fault.Error, field string) { errs = append(errs, e.At(field, 0)) }
 	switch {
 	case r.Driver != "" && r.Driver != driverProcess && r.Driver != driverContainer:
-		add(invalidf("there is no driver %s", fault.Quoted(r.Driver)).Hint("use process or container"), "driver")
+		add(invalidf("unknown driver %s", fault.Quoted(r.Driver)).Hint("use process or container"), "driver")
 	case r.Driver == driverContainer && r.Image == "":
-		add(invalidf("a task in a container needs an image").Hint("write one such as docker.io/library/python:3.12, best with its @sha256: digest"), "image")
+		add(invalidf("driver: container requires an image").Hint("set an image such as docker.io/library/python:3.12, preferably with its @sha256: digest"), "image")
 	case r.Driver == driverProcess && r.Image != "":
-		add(invalidf("a process of the node has no image").Hint("leave image out, or write driver: container"), "driver")
+		add(invalidf("driver: process cannot be used with an image").Hint("omit image, or set driver: container"), "driver")
 	case taskconventions.IsImageFile(r.Image) && (len(r.Image) > maxPathBytes || !isCleanPath(r.Image)):
-		add(invalidf("%s is no path of an image", fault.Quoted(r.Image)).Hint("write such as /shared/images/train.sif"), "image")
+		add(invalidf("invalid image file path %s", fault.Quoted(r.Image)).Hint("use a path such as /shared/images/train.sif"), "image")
 	case taskconventions.IsImageFile(r.Image):
 	case r.Image != "" && (len(r.Image) > maxImageRefBytes || !imagePattern().MatchString(r.Image)):
-		e := invalidf("%s is not an image", fault.Quoted(r.Image)).Hint("write such as docker.io/library/python:3.12, or python@sha256:DIGEST")
+		e := invalidf("invalid image reference %s", fault.Quoted(r.Image)).Hint("use a reference such as docker.io/library/python:3.12 or python@sha256:DIGEST")
 		if strings.Contains(r.Image, "@") {
-			e.Hint("a digest is written as name@sha256: and 64 digits 0-9a-f")
+			e.Hint("write a digest as NAME@sha256: followed by 64 lowercase hexadecimal digits")
 		}
 		add(e, "image")
 	}
 	if len(r.Args) > 0 && r.Image == "" && len(r.Command) == 0 {
-		add(invalidf("the arguments have no command").Hint("write command: [program], or name an image whose entry point takes them"), "args")
+		add(invalidf("args requires a command or an image").Hint("add command: [program], or set an image whose entry point accepts the arguments"), "args")
 	}
 	if len(r.Mounts) > maxMounts {
-		add(invalidf("the role has %d mounts, at most %d", len(r.Mounts), maxMounts), "mounts")
+		add(invalidf("the role has %d mounts; the limit is %d", len(r.Mounts), maxMounts), "mounts")
 		return errs
 	}
 	targets := map[string]int{}
@@ -89,7 +89,7 @@ func validateContainer(r *pb.RoleSpec) (errs []*fault.Error) {
 		if e := validateMount(m, r.Image != ""); e != nil {
 			add(e, field)
 		} else if first, taken := targets[mountTarget(m)]; taken {
-			add(invalidf("mounts[%d] lies at %s too", first, mountTarget(m)).Hint("give one of them another path in the container"), field)
+			add(invalidf("mounts[%d] already uses the target path %s", first, mountTarget(m)).Hint("give one of the mounts a different path in the container"), field)
 		} else {
 			targets[mountTarget(m)] = i
 		}
@@ -136,7 +136,7 @@ type relativeWorkdir struct {
 func (d *decoder) rejectRelativeImageWorkdirs() {
 	for _, w := range d.relativeWorkdirs {
 		if w.role.Image != "" {
-			d.addErrorf(w.field, w.line, "the folder of the job file is none of the image's").Hint("write an absolute path in the image, or leave workdir out")
+			d.addErrorf(w.field, w.line, "workdir cannot be a relative path when the role has an image").Hint("use an absolute path in the image, or omit workdir")
 		}
 	}
 }

@@ -17,7 +17,7 @@ func ParseCronSchedule(c *pb.CronSpec) (*cron.Schedule, error) {
 	}
 	f := fault.From(err)
 	if suggestion := suggestTimeZone(c.GetTimeZone(), cron.TimeZoneNames()); f.Fault.Field == "time_zone" && suggestion != "" {
-		f.Hint("write %s if you mean that, or leave it out for UTC", suggestion)
+		f.Hint("did you mean %s? Omit the time zone to use UTC", suggestion)
 	}
 	return nil, f
 }
@@ -31,7 +31,7 @@ var cronOverlapByName = map[string]pb.CronOverlap{"skip": pb.CronOverlap_CRON_OV
 func ParseCronOverlap(text string) (pb.CronOverlap, error) {
 	o, known := cronOverlapByName[text]
 	if !known {
-		return o, invalidf("%s is none of skip, allow, replace", quoteInput(text)).Hint("skip starts no copy while one is unfinished, and replace stops that one")
+		return o, invalidf("invalid overlap policy %s: must be skip, allow or replace", quoteInput(text)).Hint("while the previous run is unfinished, skip omits the new run, allow starts the new run, and replace stops the previous run")
 	}
 	return o, nil
 }

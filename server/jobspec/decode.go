@@ -69,7 +69,7 @@ func (d *decoder) decodeJob(root *yamlNode) *pb.JobSpec {
 	spec := &pb.JobSpec{Kind: pb.JobKind_JOB_KIND_BATCH, Priority: DefaultPriority}
 	d.sections = []nestedSection{{name: "resources", fields: resourceFields}}
 	if root.kind != kindMapping {
-		d.addErrorf("", root.line, "a job file is a mapping of fields, not %s", root.kind).Hint("a first job: `command: echo hello`")
+		d.addErrorf("", root.line, "a job file must be a YAML mapping of fields, not %s", root.kind).Hint("a minimal job file has one line: command: echo hello")
 		d.invalidFields = append(d.invalidFields, "name", "roles")
 		return spec
 	}
@@ -86,7 +86,7 @@ func (d *decoder) decodeJob(root *yamlNode) *pb.JobSpec {
 				continue
 			}
 			roleRules[i].read = func(n *yamlNode, field string) {
-				d.addErrorf(field, n.line, "the field belongs to a role, and the file lists roles").Hint("move it into an entry of roles")
+				d.addErrorf(field, n.line, "this field cannot be at the top level of a file that has roles").Hint("move the field into an entry of roles")
 			}
 		}
 	}
@@ -127,7 +127,7 @@ func (d *decoder) decodeMapping(n *yamlNode, prefix string, rules []fieldRule) {
 		}
 		d.lines[field] = e.value.line
 		if e.value.kind == kindNull {
-			d.addErrorf(field, e.line, "the field has no value").Hint("write one, or remove the line")
+			d.addErrorf(field, e.line, "the field has no value").Hint("add a value, or remove the line")
 			continue
 		}
 		rules[i].read(e.value, field)
@@ -156,7 +156,7 @@ func (d *decoder) reportUnknownField(e mappingEntry, prefix string, rules []fiel
 	case within != "":
 		d.addErrorf(prefix+e.key, e.line, "unknown field `%s`; did you mean `%s`?", e.key, within)
 	default:
-		d.addErrorf(prefix+e.key, e.line, "unknown field `%s`", e.key).Hint("the fields here are %s", strings.Join(known, ", "))
+		d.addErrorf(prefix+e.key, e.line, "unknown field `%s`", e.key).Hint("the valid fields are %s", strings.Join(known, ", "))
 	}
 }
 
@@ -229,7 +229,7 @@ func (d *decoder) roleRules(r *pb.RoleSpec) []fieldRule {
 // which must not be set too.
 func (d *decoder) decodeTaskCount(n *yamlNode, field, alias string, r *pb.RoleSpec) {
 	if line, both := d.lines[alias]; both {
-		d.addErrorf(field, n.line, "%s on line %d says the same", alias[strings.LastIndexByte(alias, '.')+1:], line).Hint("keep one")
+		d.addErrorf(field, n.line, "this field is an alias of %s, which is already set on line %d", alias[strings.LastIndexByte(alias, '.')+1:], line).Hint("remove one of the two fields")
 		return
 	}
 	d.decodeCountOrRange(n, field, r)
@@ -248,17 +248,17 @@ func (d *decoder) decodeKind(n *yamlNode, field string, s *pb.JobSpec) {
 	case kind == "service":
 		s.Kind = pb.JobKind_JOB_KIND_SERVICE
 	default:
-		d.addErrorf(field, n.line, "there is no kind %s", quoteInput(kind)).Hint("write batch for a job that ends by itself, service for one that is kept running and answers requests")
+		d.addErrorf(field, n.line, "unknown job kind %s", quoteInput(kind)).Hint("use batch for a job that runs to completion, or service for a job that keeps running and handles requests")
 	}
 }
 
 func (d *decoder) decodeRoles(n *yamlNode, field string, s *pb.JobSpec) {
 	if n.kind != kindList {
-		d.addTypeError(n, field, "a list of roles").Hint("begin every role with `- name:`")
+		d.addTypeError(n, field, "a list of roles").Hint("start each role with `- name:`")
 		return
 	}
 	if len(n.items) > limits.Roles {
-		d.addErrorf(field, n.line, "the job has %d roles, at most %d", len(n.items), limits.Roles)
+		d.addErrorf(field, n.line, "the job has %d roles; the limit is %d", len(n.items), limits.Roles)
 		return
 	}
 	for i, item := range n.items {
@@ -270,7 +270,7 @@ func (d *decoder) decodeRoles(n *yamlNode, field string, s *pb.JobSpec) {
 		}
 		s.Roles = append(s.Roles, role)
 		if item.kind != kindMapping {
-			d.addTypeError(item, at, "a mapping of a role's fields")
+			d.addTypeError(item, at, "a mapping of role fields")
 			continue
 		}
 		d.decodeMapping(item, at+".", append([]fieldRule{{"name", d.stringReader(&role.Name)}}, d.roleRules(role)...))
@@ -288,7 +288,7 @@ func (d *decoder) decodeCommand(n *yamlNode, field string, r *pb.RoleSpec) {
 	case kindList:
 		d.stringListReader(&r.Command)(n, field)
 	default:
-		d.addTypeError(n, field, "text that /bin/sh runs, or a list such as [python, train.py]")
+		d.addTypeError(n, field, "a shell command string, or a list such as [python, train.py]")
 	}
 }
 
@@ -298,13 +298,13 @@ func (d *decoder) decodeWorkdir(n *yamlNode, field string, r *pb.RoleSpec) {
 	switch {
 	case r.Workdir == "" || path.IsAbs(r.Workdir):
 	case strings.HasPrefix(r.Workdir, "~"):
-		d.addErrorf(field, n.line, "%s: ~ is not known here, for the task may run as another user elsewhere", quoteInput(r.Workdir)).
-			Hint("write the absolute path")
+		d.addErrorf(field, n.line, "invalid workdir %s: ~ is not expanded, because the task may run as another user on another host", quoteInput(r.Workdir)).
+			Hint("use an absolute path")
 	case path.IsAbs(d.path):
 		r.Workdir = path.Join(path.Dir(d.path), r.Workdir)
 		d.relativeWorkdirs = append(d.relativeWorkdirs, relativeWorkdir{role: r, field: field, line: n.line})
 	default:
-		d.addErrorf(field, n.line, "%s is relative, and the job file has no folder", quoteInput(r.Workdir)).Hint("write an absolute path")
+		d.addErrorf(field, n.line, "cannot resolve the relative workdir %s, because the job file was not read from a directory", quoteInput(r.Workdir)).Hint("use an absolute path")
 	}
 }
 

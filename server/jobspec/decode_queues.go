@@ -47,16 +47,16 @@ func (q *queueDecoder) decodeFile(root *yamlNode) {
 	if root.kind == kindMapping {
 		q.decodeMapping(root, "", []fieldRule{{"queues", func(n *yamlNode, field string) { q.decodeQueueList(n, field, "", 1) }}})
 		if len(q.queues) == 0 && len(q.errs) == 0 {
-			q.addErrorf("queues", root.line, "the file lists no queue").Hint("begin with `queues:` and every queue with `- name:`")
+			q.addErrorf("queues", root.line, "the file defines no queues").Hint("start the file with `queues:` and each queue with `- name:`")
 		}
 		return
 	}
-	q.addErrorf("", root.line, "a queue file is a mapping with the field queues, not %s", root.kind).Hint("begin with `queues:` and every queue with `- name:`")
+	q.addErrorf("", root.line, "a queue file must be a YAML mapping with the field queues, not %s", root.kind).Hint("start the file with `queues:` and each queue with `- name:`")
 }
 
 func (q *queueDecoder) decodeQueueList(n *yamlNode, field, parent string, depth int) {
 	if n.kind != kindList {
-		q.addTypeError(n, field, "a list of queues").Hint("begin every queue with `- name:`")
+		q.addTypeError(n, field, "a list of queues").Hint("start each queue with `- name:`")
 		return
 	}
 	if depth > limits.QueueDepth {
@@ -67,7 +67,7 @@ func (q *queueDecoder) decodeQueueList(n *yamlNode, field, parent string, depth 
 		at := fmt.Sprintf("%s[%d]", field, i)
 		q.lines[at] = item.line
 		if item.kind != kindMapping {
-			q.addTypeError(item, at, "a mapping of a queue's fields").Hint("begin it with `- name:`")
+			q.addTypeError(item, at, "a mapping of queue fields").Hint("start the queue with `- name:`")
 			continue
 		}
 		if len(q.queues) >= limits.Queues {
@@ -115,7 +115,7 @@ func (q *queueDecoder) decodeQueue(n *yamlNode, at, parent string, depth int) {
 			q.decodeMapping(n, field+".", []fieldRule{{"per_min", q.quantityReader(&record.Requests.RequestsPerMin, ParseCount)}, {"tokens_per_min", q.quantityReader(&record.Requests.TokensPerMin, ParseCount)}})
 		}},
 		{"parent", func(n *yamlNode, field string) {
-			q.addErrorf(field, n.line, "a queue does not name its parent").Hint("write it below the parent's `children`, or under its whole name, such as vision/detection")
+			q.addErrorf(field, n.line, "a queue cannot have a parent field").Hint("list the queue under its parent's children field, or use its full name, such as vision/detection")
 		}},
 		{"children", func(n *yamlNode, _ string) { children = n }},
 	})
@@ -147,9 +147,9 @@ func (q *queueDecoder) decodeQuota(n *yamlNode, field string, record *pb.Queue) 
 		if parse == nil {
 			known := []string{"gpu", "cpu", "memory"}
 			if suggestion, _ := SuggestField(e.key, known); suggestion != "" {
-				q.addErrorf(at, e.line, "there is no resource %s; did you mean `%s`?", quoteInput(e.key), suggestion)
+				q.addErrorf(at, e.line, "unknown resource %s; did you mean `%s`?", quoteInput(e.key), suggestion)
 			} else {
-				q.addErrorf(at, e.line, "there is no resource %s", quoteInput(e.key)).Hint("a quota is of gpu, gpu:MODEL, cpu or memory")
+				q.addErrorf(at, e.line, "unknown resource %s", quoteInput(e.key)).Hint("use gpu, gpu:MODEL, cpu or memory")
 			}
 			continue
 		}
@@ -157,7 +157,7 @@ func (q *queueDecoder) decodeQuota(n *yamlNode, field string, record *pb.Queue) 
 		record.Limits = append(record.Limits, limit)
 		switch e.value.kind {
 		case kindNull:
-			q.addErrorf(at, e.line, "the field has no value").Hint("write the amount, or remove the line")
+			q.addErrorf(at, e.line, "the field has no value").Hint("add an amount, or remove the line")
 		case kindMapping:
 			q.decodeMapping(e.value, at+".", []fieldRule{
 				{"nominal", q.quantityReader(&limit.Nominal, allowZero(parse))},
@@ -185,10 +185,10 @@ func quotaParser(resource string) func(string) (int64, error) {
 
 // parseGPUMilli parses a number of GPUs, such as 16 or 0.5, and returns thousandths of a GPU.
 func parseGPUMilli(text string) (int64, error) {
-	const hint = "write a number such as 16 or 0.5"
+	const hint = "use a number such as 16 or 0.5"
 	n, ok := parseThousandths(text)
 	if !ok {
-		return 0, invalidf("%s is not a number of devices", quoteInput(text)).Hint(hint)
+		return 0, invalidf("invalid GPU count %s", quoteInput(text)).Hint(hint)
 	}
 	return requirePositive(n, text, hint)
 }

@@ -65,8 +65,8 @@ func (d *decoder) applyGPURanges() {
 	for _, s := range d.gpuRanges {
 		prefix := strings.TrimSuffix(s.field, "resources.gpus")
 		if line, present := d.lines[prefix+"count"]; present {
-			d.addErrorf(s.field, s.line, "%d..%d is short for as many tasks of one GPU each, and line %d gives the count", s.min, s.max, line).
-				Hint("write count: %d..%d and gpus: 1, or leave count out", s.min, s.max)
+			d.addErrorf(s.field, s.line, "gpus: %d..%d sets the number of single-GPU tasks, which conflicts with count on line %d", s.min, s.max, line).
+				Hint("use count: %d..%d with gpus: 1, or omit count", s.min, s.max)
 			continue
 		}
 		s.role.CountMin, s.role.Count = s.min, s.max
@@ -95,7 +95,7 @@ func (d *decoder) decodeCountOrRange(n *yamlNode, field string, r *pb.RoleSpec) 
 // ParseIntRange parses a range such as 2..8 and returns both bounds. For a single number, low
 // equals high.
 func ParseIntRange(text string) (low, high int32, err error) {
-	const hint = "write the least and the most, such as 2..8"
+	const hint = "use a number, or a range MIN..MAX such as 2..8"
 	first, last, isRange := strings.Cut(strings.TrimSpace(text), "..")
 	if !isRange {
 		last = first
@@ -104,11 +104,11 @@ func ParseIntRange(text string) (low, high int32, err error) {
 	b, errB := strconv.ParseInt(strings.TrimSpace(last), 10, 32)
 	switch {
 	case errA != nil || errB != nil:
-		return 0, 0, invalidf("%s is not a number or a span of numbers", quoteInput(text)).Hint(hint)
+		return 0, 0, invalidf("invalid number or range %s", quoteInput(text)).Hint(hint)
 	case isRange && a < 1:
-		return 0, 0, invalidf("the span %s begins below 1", text).Hint(hint)
+		return 0, 0, invalidf("invalid range %s: the minimum must be at least 1", text).Hint(hint)
 	case a > b:
-		return 0, 0, invalidf("the span %s ends before it begins", text).Hint("write %d..%d", b, a)
+		return 0, 0, invalidf("invalid range %s: the minimum is greater than the maximum", text).Hint("use %d..%d", b, a)
 	}
 	return int32(a), int32(b), nil
 }

@@ -26,11 +26,11 @@ func ParsePriority(text string) (int32, error) {
 	}
 	n, _, err := ParseIntRange(text)
 	if err != nil || strings.Contains(text, "..") {
-		e := invalidf("%s is not a priority", quoteInput(text))
+		e := invalidf("invalid priority %s", quoteInput(text))
 		if suggestion, _ := SuggestField(text, words); suggestion != "" {
 			return 0, e.Hint("did you mean %s?", suggestion)
 		}
-		return 0, e.Hint("write low, normal, high, urgent, or a number from 0 to %d", limits.Priority)
+		return 0, e.Hint("use low, normal, high, urgent, or a number from 0 to %d", limits.Priority)
 	}
 	return n, nil
 }
@@ -85,7 +85,7 @@ func (d *decoder) schedulingRules(s *pb.JobSpec) []fieldRule {
 func (d *decoder) timestampReader(into *int64) func(*yamlNode, string) {
 	return func(n *yamlNode, field string) {
 		if n.kind != kindString {
-			d.addTypeError(n, field, "a time").Hint("such as 2026-12-01T08:00Z")
+			d.addTypeError(n, field, "a timestamp").Hint("use a timestamp such as 2026-12-01T08:00Z")
 			return
 		}
 		v, err := ParseTime(n.text, nil)
@@ -121,7 +121,7 @@ func ParseDependency(text string) (*pb.Dependency, error) {
 			return dep, nil
 		}
 	}
-	return nil, invalidf("%s is none of ok, any, failed, each", quoteInput(on)).Hint("write such as prepare:any")
+	return nil, invalidf("invalid dependency condition %s: must be ok, any, failed or each", quoteInput(on)).Hint("use JOB:CONDITION, such as prepare:any")
 }
 
 func (d *decoder) decodeDependencies(n *yamlNode, field string, s *pb.JobSpec) {
@@ -130,7 +130,7 @@ func (d *decoder) decodeDependencies(n *yamlNode, field string, s *pb.JobSpec) {
 		items = n.items
 	}
 	if len(items) > limits.Dependencies {
-		d.addErrorf(field, n.line, "the job waits for %d jobs, at most %d", len(items), limits.Dependencies)
+		d.addErrorf(field, n.line, "the job has %d dependencies; the limit is %d", len(items), limits.Dependencies)
 		return
 	}
 	for i, item := range items {
@@ -153,7 +153,7 @@ func (d *decoder) decodeDependencies(n *yamlNode, field string, s *pb.JobSpec) {
 				}
 			}
 		default:
-			d.addTypeError(item, at, "the name of a job, or {job: NAME, on: ok, any, failed or each}")
+			d.addTypeError(item, at, "a job name, or a mapping {job: NAME, on: ok|any|failed|each}")
 		}
 	}
 }

@@ -47,7 +47,7 @@ func (d *decoder) decodeService(n *yamlNode, field string, s *pb.JobSpec) {
 
 func (d *decoder) decodeReplicas(n *yamlNode, field string, v *pb.ServiceSpec) {
 	if n.kind != kindNumber && n.kind != kindString {
-		d.addTypeError(n, field, "a number of replicas such as 2, or a span such as 1..8")
+		d.addTypeError(n, field, "a replica count such as 2, or a range such as 1..8")
 		return
 	}
 	low, high, err := ParseReplicas(n.text)
@@ -69,7 +69,7 @@ func (f *File) ClearDefaultReplicas() {
 // ParseReplicas parses a fixed replica count such as 2, or an autoscaling range such as 1..8. A
 // range that starts at 0 lets the service scale to zero.
 func ParseReplicas(text string) (low, high int32, err error) {
-	const hint = "write a number such as 2, or the least and the most such as 1..8"
+	const hint = "use a number such as 2, or a range such as 1..8"
 	first, last, isRange := strings.Cut(strings.TrimSpace(text), "..")
 	if !isRange {
 		last = first
@@ -78,14 +78,14 @@ func ParseReplicas(text string) (low, high int32, err error) {
 	b, errB := strconv.ParseInt(strings.TrimSpace(last), 10, 32)
 	switch {
 	case errA != nil || errB != nil:
-		return 0, 0, invalidf("%s is not a number of replicas", quoteInput(text)).Hint(hint)
+		return 0, 0, invalidf("invalid replica count %s", quoteInput(text)).Hint(hint)
 	case a < 0 || b > limits.Replicas:
-		return 0, 0, invalidf("%s replicas are out of range", text).Hint("use numbers from 0 to %d", limits.Replicas)
+		return 0, 0, invalidf("replica count %s is out of range", text).Hint("use numbers from 0 to %d", limits.Replicas)
 	case b == 0:
-		return 0, 0, invalidf("a service without replicas would never answer").
-			Hint("write such as 0..4: it sleeps while nobody asks, and a request wakes it; llmos stop ends it")
+		return 0, 0, invalidf("the maximum number of replicas must be at least 1").
+			Hint("to scale to zero when idle, use a range such as 0..4; to stop the service, run: llmos stop SERVICE")
 	case a > b:
-		return 0, 0, invalidf("the span %s ends before it begins", text).Hint("write %d..%d", b, a)
+		return 0, 0, invalidf("invalid range %s: the minimum is greater than the maximum", text).Hint("use %d..%d", b, a)
 	}
 	return int32(a), int32(b), nil
 }
@@ -202,7 +202,7 @@ func (d *decoder) nonZeroIntReader(into *int32) func(*yamlNode, string) {
 	return func(n *yamlNode, field string) {
 		d.intReader(into)(n, field)
 		if n.kind == kindNumber && *into == 0 && !slices.Contains(d.invalidFields, field) {
-			d.addErrorf(field, n.line, "0 is nothing").Hint("write 1 or more, or leave it out")
+			d.addErrorf(field, n.line, "the value must not be 0").Hint("use 1 or more, or omit the field")
 		}
 	}
 }
@@ -216,7 +216,7 @@ func (d *decoder) positiveFloatReader(into *float64) func(*yamlNode, string) {
 		}
 		v, err := strconv.ParseFloat(n.text, 64)
 		if err != nil || math.IsInf(v, 0) || math.IsNaN(v) || v <= 0 {
-			d.addErrorf(field, n.line, "%s is not a number above 0", n.text).Hint("write such as 8 or 0.5, or leave it out")
+			d.addErrorf(field, n.line, "invalid value %s: must be a number greater than 0", n.text).Hint("use a number such as 8 or 0.5, or omit the field")
 			return
 		}
 		*into = v
@@ -232,7 +232,7 @@ func (d *decoder) fractionReader(into *float64) func(*yamlNode, string) {
 			v /= 100
 		}
 		if n.kind != kindNumber && n.kind != kindString || err != nil || !(v > 0 && v <= 1) {
-			d.addErrorf(field, n.line, "must be a part of all, not %s", describeNode(n)).Hint("write such as 5%% or 0.05")
+			d.addErrorf(field, n.line, "must be a percentage or a fraction above 0 and at most 1, not %s", describeNode(n)).Hint("use a value such as 5%% or 0.05")
 			return
 		}
 		*into = v

@@ -22,9 +22,9 @@ func (d *decoder) stringReader(into *string) func(*yamlNode, string) {
 		case kindString:
 			*into = n.text
 		case kindNumber, kindBool:
-			d.addTypeError(n, field, "text").Hint("put it in quotes: %q", n.text)
+			d.addTypeError(n, field, "a string").Hint("put the value in quotes: %q", n.text)
 		default:
-			d.addTypeError(n, field, "text")
+			d.addTypeError(n, field, "a string")
 		}
 	}
 }
@@ -33,7 +33,7 @@ func (d *decoder) stringReader(into *string) func(*yamlNode, string) {
 func (d *decoder) scalarReader(into *string) func(*yamlNode, string) {
 	return func(n *yamlNode, field string) {
 		if n.kind != kindString && n.kind != kindNumber && n.kind != kindBool {
-			d.addTypeError(n, field, "text")
+			d.addTypeError(n, field, "a string")
 			return
 		}
 		*into = n.text
@@ -45,12 +45,12 @@ func (d *decoder) scalarReader(into *string) func(*yamlNode, string) {
 func (d *decoder) intReader(into *int32) func(*yamlNode, string) {
 	return func(n *yamlNode, field string) {
 		if _, err := strconv.Atoi(n.text); n.kind != kindNumber && (n.kind != kindString || err != nil) {
-			d.addTypeError(n, field, "a whole number")
+			d.addTypeError(n, field, "an integer")
 			return
 		}
 		v, err := strconv.ParseInt(n.text, 10, 32)
 		if err != nil {
-			d.addErrorf(field, n.line, "%s is not a whole number in range", n.text).Hint("write plain digits, such as 4")
+			d.addErrorf(field, n.line, "%s is not an integer, or is out of range", n.text).Hint("use decimal digits only, such as 4")
 			return
 		}
 		*into = int32(v)
@@ -62,7 +62,7 @@ func (d *decoder) intReader(into *int32) func(*yamlNode, string) {
 func (d *decoder) quantityReader(into *int64, parse func(string) (int64, error)) func(*yamlNode, string) {
 	return func(n *yamlNode, field string) {
 		if n.kind != kindString && n.kind != kindNumber {
-			d.addTypeError(n, field, "a number, with its unit where it has one")
+			d.addTypeError(n, field, "a number, with a unit if the field requires one")
 			return
 		}
 		v, err := parse(n.text)
@@ -103,7 +103,7 @@ func (d *decoder) stringMapReader(into *map[string]string) func(*yamlNode, strin
 			at := field + "." + e.key
 			d.lines[at] = e.line
 			if e.value.kind == kindNull {
-				d.addErrorf(at, e.line, "the value is missing").Hint(`write "" for the empty one`)
+				d.addErrorf(at, e.line, "the value is missing").Hint(`use "" for an empty value`)
 				continue
 			}
 			var v string
@@ -133,7 +133,7 @@ func (d *decoder) enumReader(into *string, words ...string) func(*yamlNode, stri
 			return
 		}
 		if !slices.Contains(words, word) {
-			d.addErrorf(field, n.line, "%s is none of %s", quoteInput(word), strings.Join(words, ", "))
+			d.addErrorf(field, n.line, "invalid value %s: must be one of %s", quoteInput(word), strings.Join(words, ", "))
 			return
 		}
 		*into = word

@@ -51,7 +51,7 @@ func (l ErrorList) errOrNil() error {
 		return nil
 	}
 	if len(l) > maxReportedErrors {
-		rest := fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d more faults are not shown", len(l)-maxReportedErrors)
+		rest := fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d more errors are not shown", len(l)-maxReportedErrors)
 		return append(l[:maxReportedErrors:maxReportedErrors], rest)
 	}
 	return l

@@ -43,10 +43,10 @@ func (vl *validator) checkFailurePolicy(s *pb.JobSpec) {
 		vl.checkDurationRange("slow_after", s.SlowAfterMs, minSlowAfterMS, maxLostAfterMS)
 	}
 	if s.Lease < 0 || s.Lease > pb.LeaseMode_LEASE_MODE_OFF {
-		vl.addErrorf("lease", "%d is not known", s.Lease).Hint("use report, act or off")
+		vl.addErrorf("lease", "unknown value %d", s.Lease).Hint("use report, act or off")
 	}
 	if s.OnFailure < 0 || s.OnFailure > pb.OnFailure_ON_FAILURE_REPLACE {
-		vl.addErrorf("on_failure", "%d is not known", s.OnFailure).Hint("use restart or replace")
+		vl.addErrorf("on_failure", "unknown value %d", s.OnFailure).Hint("use restart or replace")
 	}
 	if vl.checkIntRange("spares", int64(s.Spares), 0, limits.Spares); s.Spares > 0 {
 		vl.checkSpares(s)
@@ -56,14 +56,14 @@ func (vl *validator) checkFailurePolicy(s *pb.JobSpec) {
 func (vl *validator) checkSpares(s *pb.JobSpec) {
 	switch {
 	case s.OnFailure != pb.OnFailure_ON_FAILURE_REPLACE:
-		vl.addErrorf("spares", "a spare joins ranks whose processes are kept").Hint("add on_failure: replace")
+		vl.addErrorf("spares", "spares requires on_failure: replace").Hint("add on_failure: replace")
 	case len(s.Roles) != 1 || s.Array != nil || s.Cron != nil:
-		vl.addErrorf("spares", "spares are for a single job with one role").Hint("leave spares out")
+		vl.addErrorf("spares", "spares requires a job with exactly one role, and is not supported for job arrays and cron jobs").Hint("omit spares")
 	case s.Roles[0].GetImage() != "" || len(s.Roles[0].GetPorts()) > 0:
-		vl.addErrorf("spares", "processes in an image, or with named ports, cannot become another task").Hint("leave spares out")
+		vl.addErrorf("spares", "spares cannot be used with an image or with named ports").Hint("omit spares")
 	case s.Roles[0].GetIdleAfterMs() > 0:
-		vl.addErrorf("spares", "idle_after would end a spare, which only waits").Hint("leave idle_after out; hung_after ends a training that takes no steps")
+		vl.addErrorf("spares", "spares cannot be used with idle_after, which would stop the idle spare tasks").Hint("omit idle_after; to stop a training job that makes no progress, use hung_after")
 	case s.GetPlacement().GetWithin() != "" || s.GetPlacement().GetSpread() != "":
-		vl.addErrorf("spares", "a spare is placed by itself, and could not keep to within or spread").Hint("name the nodes by where, or use prefer_within")
+		vl.addErrorf("spares", "spares cannot be used with within or spread, because spare tasks are placed separately").Hint("select the nodes with where, or use prefer_within")
 	}
 }

@@ -39,10 +39,10 @@ func ParseFramework(text string) (pb.Framework, error) {
 		suggestion, _ = SuggestField(lower, known)
 	}
 	if suggestion != "" {
-		return 0, invalidf("%s is not a framework; did you mean %s?", quoteInput(text), suggestion)
+		return 0, invalidf("unknown framework %s; did you mean %s?", quoteInput(text), suggestion)
 	}
-	return 0, invalidf("%s is not a framework that llmos knows", quoteInput(text)).
-		Hint("write pytorch, tensorflow, jax, mpi or none; with none the ranks find RANK, WORLD_SIZE, MASTER_ADDR and MASTER_PORT")
+	return 0, invalidf("unknown framework %s", quoteInput(text)).
+		Hint("use pytorch, tensorflow, jax, mpi or none; with none, tasks still get RANK, WORLD_SIZE, MASTER_ADDR and MASTER_PORT")
 }
 
 // FrameworkName returns the job file name of a framework, or "" if the framework is unspecified or
@@ -123,17 +123,17 @@ func (vl *validator) checkFramework(s *pb.JobSpec) {
 	case pb.Framework_FRAMEWORK_TENSORFLOW:
 		for _, r := range s.Roles {
 			if r != nil && isValidName(r.Name) && !slices.Contains(tensorflowRoles, r.Name) {
-				vl.addErrorf("framework", "TensorFlow knows no role %s", r.Name).Hint("name the roles chief, worker, ps and evaluator, as in TF_CONFIG")
+				vl.addErrorf("framework", "%s is not a valid TensorFlow role name", r.Name).Hint("use the TF_CONFIG role names: chief, worker, ps and evaluator")
 				return
 			}
 		}
 	case pb.Framework_FRAMEWORK_MPI:
 		if len(s.Roles) > 1 {
-			vl.addErrorf("framework", "the job has %d roles, and mpirun starts one program", len(s.Roles)).Hint("keep one role, and let the program look at its rank")
+			vl.addErrorf("framework", "the job has %d roles, but an MPI job supports only one", len(s.Roles)).Hint("use one role, and have the program branch on its rank")
 		}
 		if len(s.Roles) > 0 && s.Roles[0].GetImage() != "" && len(s.Roles[0].Command) == 0 {
-			vl.addErrorf("framework", "image %s names its command itself, and mpirun has to be told it", quoteInput(s.Roles[0].Image)).
-				Hint("write it as command, such as [python, train.py]")
+			vl.addErrorf("framework", "an MPI job requires a command, because mpirun cannot use the default command of image %s", quoteInput(s.Roles[0].Image)).
+				Hint("set command, such as [python, train.py]")
 		}
 	default:
 		if FrameworkName(s.Framework) == "" {

@@ -65,11 +65,11 @@ func (d *decoder) decodeEngine(n *yamlNode, field string, v *pb.ServiceSpec) {
 		suggestion, _ = SuggestField(lower, engineNames())
 	}
 	if suggestion != "" {
-		d.addErrorf(field, n.line, "%s is not an engine; did you mean %s?", quoteInput(v.Engine), suggestion)
+		d.addErrorf(field, n.line, "unknown inference engine %s; did you mean %s?", quoteInput(v.Engine), suggestion)
 		return
 	}
-	d.addErrorf(field, n.line, "%s is not an engine that llmos knows", quoteInput(v.Engine)).
-		Hint("use one of %s; any other program that speaks HTTP is served without it", strings.Join(engineNames(), ", "))
+	d.addErrorf(field, n.line, "unknown inference engine %s", quoteInput(v.Engine)).
+		Hint("use one of %s; for any other HTTP server, omit engine", strings.Join(engineNames(), ", "))
 }
 
 // detectEngine returns the engine that the service specifies, or else the engine that command
@@ -251,10 +251,10 @@ func (vl *validator) checkEnginePort(e *inferenceEngine, v *pb.ServiceSpec, role
 	port := firstOrEmpty(flagValues(taskconventions.ProgramArgs(role.Command), e.portFlag))
 	switch {
 	case port == "":
-		vl.addErrorf("roles[0].command", "%s is not told on which port to listen", e.name).Hint("add %s $%s", e.portFlag, name)
+		vl.addErrorf("roles[0].command", "the %s command does not set a port to listen on", e.name).Hint("add %s $%s", e.portFlag, name)
 	case taskconventions.IsShellCommand(role.Command):
-		vl.addErrorf("roles[0].command", "%s would listen on port %s, and llmos chooses the ports", e.name, port).Hint("write %s $%s", e.portFlag, name)
+		vl.addErrorf("roles[0].command", "the %s command sets the fixed port %s, but llmos assigns the port", e.name, port).Hint("use %s $%s", e.portFlag, name)
 	default:
-		vl.addErrorf("roles[0].command", "%s would listen on port %s, and llmos chooses the ports", e.name, port).Hint("leave %s out: llmos adds it", e.portFlag)
+		vl.addErrorf("roles[0].command", "the %s command sets the fixed port %s, but llmos assigns the port", e.name, port).Hint("omit %s; llmos adds the flag automatically", e.portFlag)
 	}
 }

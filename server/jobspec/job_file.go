@@ -70,8 +70,8 @@ func SortByDependencies(files []*File) (sorted []*File, needs [][]int, err error
 		for k, dep := range f.Spec.After {
 			at, inSet := byName[dep.Job]
 			if second, ambiguous := twice[dep.Job]; ambiguous {
-				return nil, nil, f.dependencyError(k, "%s is the job of %s and of %s", quoteInput(dep.Job), files[at].Name, files[second].Name).
-					withHint("give the jobs names of their own")
+				return nil, nil, f.dependencyError(k, "dependency %s is ambiguous: both %s and %s define a job with that name", quoteInput(dep.Job), files[at].Name, files[second].Name).
+					withHint("give each job a unique name")
 			}
 			if !inSet {
 				at = -1
@@ -121,11 +121,11 @@ func dependencyCycleError(files []*File, deps [][]int, placed []int) *FileError 
 	first := path[0]
 	k := slices.IndexFunc(deps[first], func(w int) bool { return w >= 0 && placed[w] == 0 })
 	if len(path) == 1 {
-		return files[first].dependencyError(k, "the job waits for itself").withHint("remove it, or name another job")
+		return files[first].dependencyError(k, "the job depends on itself").withHint("remove the dependency, or specify another job")
 	}
 	names := make([]string, 0, len(path)+1)
 	for _, i := range append(path, first) {
 		names = append(names, files[i].JobName())
 	}
-	return files[first].dependencyError(k, "these jobs wait for each other: %s", strings.Join(names, " after ")).withHint("remove one of these from `after`")
+	return files[first].dependencyError(k, "dependency cycle: %s", strings.Join(names, " after ")).withHint("to break the cycle, remove one of these jobs from an after field")
 }

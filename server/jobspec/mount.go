@@ -11,7 +11,7 @@ import (
 
 const (
 	maxMounts = 64
-	mountHint = "write /datasets, /datasets:/data or datasets/imagenet:/data, and :ro behind it to read alone"
+	mountHint = "use SOURCE[:TARGET][:ro], such as /datasets, /datasets:/data or datasets/imagenet:/data; :ro makes the mount read-only"
 )
 
 // parseMount parses a mount in the syntax of docker run -v: SOURCE[:TARGET][:ro]. The source is a
@@ -27,7 +27,7 @@ func parseMount(text string) (*pb.MountSpec, error) {
 		m.Target = parts[0]
 	}
 	if len(parts) > 1 || m.Source == "" || len(parts) == 1 && m.Target == "" {
-		return nil, invalidf("%s is no mount", fault.Quoted(text)).Hint(mountHint)
+		return nil, invalidf("invalid mount %s", fault.Quoted(text)).Hint(mountHint)
 	}
 	return m, nil
 }
@@ -69,15 +69,15 @@ func validateMount(m *pb.MountSpec, inContainer bool) *fault.Error {
 	named := !strings.HasPrefix(source, "/")
 	switch {
 	case source == "" || len(source) > maxPathBytes || len(target) > maxPathBytes || !utf8.ValidString(source+target) || strings.ContainsAny(source+target, ":\x00"):
-		return invalidf("%s is no mount", fault.Quoted(formatMount(m))).Hint(mountHint)
+		return invalidf("invalid mount %s", fault.Quoted(formatMount(m))).Hint(mountHint)
 	case path.Clean("/"+source) != "/"+strings.Trim(source, "/"):
-		return invalidf("%s leads through . or ..", fault.Quoted(source)).Hint("write the folder's own path")
+		return invalidf("mount source %s must not contain . or .. path segments", fault.Quoted(source)).Hint("use the directory's canonical path")
 	case named && target == "":
-		return invalidf("%s has no path in the container", fault.Quoted(source)).Hint("write %s:/data", source)
+		return invalidf("mount %s has no target path in the container", fault.Quoted(source)).Hint("add a target path, such as %s:/data", source)
 	case target != "" && (!strings.HasPrefix(target, "/") || path.Clean(target) == "/"):
-		return invalidf("%s is no folder for a mount", fault.Quoted(target)).Hint("write an absolute path in the container, such as /data")
+		return invalidf("invalid mount target %s", fault.Quoted(target)).Hint("use an absolute path in the container, such as /data")
 	case !inContainer && (named || target != "" && path.Clean(target) != path.Clean(source)):
-		return invalidf("a process of the node sees %s by no other path", fault.Quoted(source)).Hint("name an image, or leave the second path out")
+		return invalidf("cannot mount %s at a different path in a task that has no container", fault.Quoted(source)).Hint("set an image, or omit the target path")
 	}
 	return nil
 }

@@ -9,7 +9,7 @@ import (
 	"llmos/proto/limits"
 )
 
-const nameHint = "use lower-case letters, digits and -, beginning with a letter and not ending with -, at most 48"
+const nameHint = "use at most 48 lowercase letters, digits and hyphens; start with a letter and do not end with a hyphen"
 
 var (
 	namePattern  = lazyregexp.New(`^[a-z]([a-z0-9-]*[a-z0-9])?$`)

@@ -17,14 +17,14 @@ const maxReservationGPUs = 1_000_000
 func ValidateReservation(r *pb.Reservation) error {
 	c := &validator{}
 	if r == nil {
-		c.addErrorf("", "there is no reservation")
+		c.addErrorf("", "the reservation is missing")
 		return c.errs.errOrNil()
 	}
 	if !isValidName(r.Name) {
-		c.addErrorf("name", "%s is not a reservation's name", quoteInput(r.Name)).Hint(nameHint)
+		c.addErrorf("name", "invalid reservation name %s", quoteInput(r.Name)).Hint(nameHint)
 	}
 	if r.Kind < 0 || r.Kind > pb.ReservationKind_RESERVATION_KIND_MAINTENANCE {
-		c.addErrorf("kind", "kind %d is not known", r.Kind)
+		c.addErrorf("kind", "unknown reservation kind %d", r.Kind)
 	}
 	c.checkReservationWindow(r)
 	c.checkReservationCapacity(r)
@@ -32,10 +32,10 @@ func ValidateReservation(r *pb.Reservation) error {
 		c.checkWhere("where", r.Where)
 	}
 	if r.Queue != "" && !isValidQueueName(r.Queue) {
-		c.addErrorf("queue", "%s is not a queue's name", quoteInput(r.Queue)).Hint(nameHint)
+		c.addErrorf("queue", "invalid queue name %s", quoteInput(r.Queue)).Hint(nameHint)
 	}
 	if r.Queue != "" && r.Kind == pb.ReservationKind_RESERVATION_KIND_MAINTENANCE {
-		c.addErrorf("queue", "nobody runs in a maintenance window, not even a queue's jobs").Hint("leave the queue out")
+		c.addErrorf("queue", "a maintenance window cannot have a queue, because no jobs run during maintenance").Hint("omit the queue")
 	}
 	c.checkReason(r.Reason)
 	return c.errs.errOrNil()
@@ -44,11 +44,11 @@ func ValidateReservation(r *pb.Reservation) error {
 func (vl *validator) checkReservationWindow(r *pb.Reservation) {
 	switch {
 	case r.StartMs <= 0:
-		vl.addErrorf("start", "the reservation has no start").Hint("such as 2026-11-25T08:00Z")
+		vl.addErrorf("start", "the reservation has no start time").Hint("set a start time such as 2026-11-25T08:00Z")
 	case r.EndMs <= r.StartMs:
-		vl.addErrorf("end", "the reservation ends before it starts").Hint("give how long it lasts, such as 2h")
+		vl.addErrorf("end", "the reservation ends before it starts").Hint("specify a duration, such as 2h")
 	case r.EndMs-r.StartMs > limits.ReservationMS:
-		vl.addErrorf("end", "the reservation lasts %s, at most %s", FormatDuration(r.EndMs-r.StartMs), FormatDuration(limits.ReservationMS))
+		vl.addErrorf("end", "the reservation lasts %s; the limit is %s", FormatDuration(r.EndMs-r.StartMs), FormatDuration(limits.ReservationMS))
 	}
 }
 
@@ -61,22 +61,22 @@ func (vl *validator) checkReservationCapacity(r *pb.Reservation) {
 	}
 	switch {
 	case ways == 0:
-		vl.addErrorf("nodes", "the reservation says neither which nodes nor how many nodes or devices").Hint("give the nodes, a number of nodes, or a number of devices")
+		vl.addErrorf("nodes", "the reservation does not specify what to reserve").Hint("specify exactly one of: node names, a node count or a GPU count")
 	case ways > 1:
-		vl.addErrorf("nodes", "the reservation says in more than one way what it reserves").Hint("give the nodes, a number of nodes, or a number of devices")
+		vl.addErrorf("nodes", "the reservation combines node names, a node count or a GPU count").Hint("specify exactly one of: node names, a node count or a GPU count")
 	case r.Nodes < 0 || r.Nodes > limits.ReservedNodes:
-		vl.addErrorf("nodes", "%d nodes are out of range", r.Nodes).Hint("use a number from 1 to %d", limits.ReservedNodes)
+		vl.addErrorf("nodes", "node count %d is out of range", r.Nodes).Hint("use a number from 1 to %d", limits.ReservedNodes)
 	case r.Gpus < 0 || r.Gpus > maxReservationGPUs:
-		vl.addErrorf("gpus", "%d devices are out of range", r.Gpus).Hint("use a number from 1 to %d", maxReservationGPUs)
+		vl.addErrorf("gpus", "GPU count %d is out of range", r.Gpus).Hint("use a number from 1 to %d", maxReservationGPUs)
 	case len(r.NodeIds) > limits.ReservedNodes:
-		vl.addErrorf("node", "%d nodes are named, at most %d", len(r.NodeIds), limits.ReservedNodes)
+		vl.addErrorf("node", "the reservation lists %d nodes; the limit is %d", len(r.NodeIds), limits.ReservedNodes)
 	case len(r.NodeIds) > 0 && r.Where != nil:
-		vl.addErrorf("where", "the nodes are named, so a condition on them says nothing").Hint("leave it out, or give a number of nodes")
+		vl.addErrorf("where", "a where condition cannot be combined with a list of node names").Hint("omit where, or specify a node count instead of node names")
 	}
 	seen := map[string]bool{}
 	for i, id := range r.NodeIds {
 		if seen[id] {
-			vl.addErrorf(fmt.Sprintf("node[%d]", i), "node %s is named twice", quoteInput(id)).Hint("keep one")
+			vl.addErrorf(fmt.Sprintf("node[%d]", i), "node %s is listed twice", quoteInput(id)).Hint("remove the duplicate")
 		}
 		seen[id] = true
 	}
@@ -86,8 +86,8 @@ func (vl *validator) checkReservationCapacity(r *pb.Reservation) {
 func (vl *validator) checkReason(text string) {
 	switch {
 	case len(text) > limits.TextBytes:
-		vl.addErrorf("reason", "the reason is %d bytes long, at most %d", len(text), limits.TextBytes)
+		vl.addErrorf("reason", "the reason is %d bytes long; the limit is %d", len(text), limits.TextBytes)
 	case !utf8.ValidString(text):
-		vl.addErrorf("reason", "the reason is not UTF-8")
+		vl.addErrorf("reason", "the reason is not valid UTF-8")
 	}
 }

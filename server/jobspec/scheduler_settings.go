@@ -59,7 +59,7 @@ var SchedulerSettings = []*SchedulerSetting{
 		set: func(c *pb.SchedulerConfig, text string) error {
 			n, err := strconv.ParseInt(text, 10, 32)
 			if err != nil || n < 1 || n > maxReservationsLimit {
-				return invalidf("%s is not a number from 1 to %d", fault.Quoted(text), maxReservationsLimit)
+				return invalidf("invalid value %s: must be a number from 1 to %d", fault.Quoted(text), maxReservationsLimit)
 			}
 			c.ReservationsMax = int32(n)
 			return nil
@@ -76,7 +76,7 @@ var SchedulerSettings = []*SchedulerSetting{
 		},
 		set: func(c *pb.SchedulerConfig, text string) error {
 			if text != "on" && text != settingValueOff {
-				return invalidf("%s is neither on nor off", fault.Quoted(text))
+				return invalidf("invalid value %s: must be on or off", fault.Quoted(text))
 			}
 			c.NoPreempt = text == settingValueOff
 			return nil
@@ -96,7 +96,7 @@ func newEnumSetting(key, description string, of func(*pb.SchedulerConfig) *strin
 		get: func(c *pb.SchedulerConfig) string { return *of(c) },
 		set: func(c *pb.SchedulerConfig, text string) error {
 			if !slices.Contains(known, text) {
-				e := invalidf("%s is none of %s", fault.Quoted(text), strings.Join(known, ", "))
+				e := invalidf("invalid value %s: must be one of %s", fault.Quoted(text), strings.Join(known, ", "))
 				if suggestion, _ := SuggestField(text, known); suggestion != "" {
 					return e.Hint("did you mean %s?", suggestion)
 				}
@@ -151,7 +151,7 @@ func SetSchedulerSetting(c *pb.SchedulerConfig, assignment string) error {
 		return err
 	}
 	if !assigned || value == "" {
-		return invalidf("%s has no value", s.Key).Hint("write %s=%s", s.Key, strings.Fields(s.Default)[0])
+		return invalidf("setting %s has no value", s.Key).Hint("use KEY=VALUE, such as %s=%s", s.Key, strings.Fields(s.Default)[0])
 	}
 	if value == settingValueDefault {
 		s.clear(c)
@@ -160,7 +160,7 @@ func SetSchedulerSetting(c *pb.SchedulerConfig, assignment string) error {
 	if err := s.set(c, value); err != nil {
 		f := fault.From(err).At(s.Key, 0)
 		if f.Fault.Hint == "" {
-			f.Hint("its default is %s", s.Default)
+			f.Hint("the default is %s", s.Default)
 		}
 		return f
 	}
@@ -175,7 +175,7 @@ func FindSchedulerSetting(key string) (*SchedulerSetting, error) {
 			return s, nil
 		}
 	}
-	e := invalidf("there is no setting %s", fault.Quoted(key))
+	e := invalidf("unknown setting %s", fault.Quoted(key))
 	if suggestion, _ := SuggestField(strings.TrimPrefix(key, settingPrefix), short); suggestion != "" {
 		return nil, e.Hint("did you mean %s%s?", settingPrefix, suggestion)
 	}
@@ -186,7 +186,7 @@ func FindSchedulerSetting(key string) (*SchedulerSetting, error) {
 // reported as an ErrorList.
 func ValidateSchedulerConfig(config *pb.SchedulerConfig) error {
 	if config == nil {
-		return invalidf("there is no policy")
+		return invalidf("the scheduler configuration is missing")
 	}
 	var errs ErrorList
 	for _, s := range SchedulerSettings {

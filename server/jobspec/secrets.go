@@ -42,8 +42,8 @@ func parseSecretUse(text string) (*pb.SecretUse, error) {
 		}
 	}
 	if problem {
-		return nil, invalidf("%s does not say which secret a task is given, and as what", fault.Quoted(text)).
-			Hint("write NAME=SECRET, such as HF_TOKEN=hf-token, and :env behind it for a variable too")
+		return nil, invalidf("invalid secret reference %s", fault.Quoted(text)).
+			Hint("use NAME=SECRET, such as HF_TOKEN=hf-token; append :env to also set an environment variable")
 	}
 	return use, nil
 }
@@ -63,7 +63,7 @@ func ParseSecretUses(texts []string) (all []*pb.SecretUse, err error) {
 // validateSecretUses returns the errors in the secrets of r. Field paths are relative to the role.
 func validateSecretUses(r *pb.RoleSpec) (errs []*fault.Error) {
 	if len(r.Secrets) > limits.Secrets {
-		return []*fault.Error{invalidf("the role has %d secrets, at most %d", len(r.Secrets), limits.Secrets).At("secrets", 0)}
+		return []*fault.Error{invalidf("the role has %d secrets; the limit is %d", len(r.Secrets), limits.Secrets).At("secrets", 0)}
 	}
 	seen := map[string]bool{}
 	for _, use := range r.Secrets {
@@ -71,18 +71,18 @@ func validateSecretUses(r *pb.RoleSpec) (errs []*fault.Error) {
 		_, set := r.Env[use.GetName()]
 		switch name := use.GetName(); {
 		case len(name) > maxSecretNameBytes || !envPattern().MatchString(name):
-			e = invalidf("%s is not a name for a task's secret", fault.Quoted(name)).Hint("use letters, digits and _, not beginning with a digit, such as HF_TOKEN")
+			e = invalidf("invalid name %s for a secret in the task", fault.Quoted(name)).Hint("use letters, digits and _, and do not start with a digit; for example, HF_TOKEN")
 		case seen[name]:
-			e = invalidf("two secrets are called %s", name).Hint("give one of them another name")
+			e = invalidf("two secrets have the same name %s", name).Hint("rename one of the secrets")
 		case use.Secret == "":
-			e = invalidf("it does not say which secret").Hint("write such as %s: hf-token; llmos secret ls lists them", name)
+			e = invalidf("the entry does not specify a secret").Hint("use an entry such as %s: hf-token; to list the secrets, run: llmos secret ls", name)
 		case len(use.Secret) > maxSecretNameBytes || !secretPattern().MatchString(use.Secret):
-			e = invalidf("%s is not the name of a secret", fault.Quoted(use.Secret)).
-				Hint("write its name without the queue, such as hf-token: a job is given those of its queue and of the queues above")
+			e = invalidf("invalid secret name %s", fault.Quoted(use.Secret)).
+				Hint("use the secret's name without the queue, such as hf-token; a job can use the secrets of its queue and of the parent queues")
 		case use.Env && taskconventions.IsReservedEnv(name):
-			e = invalidf("%s is set by llmos and cannot be a secret", name).Hint("choose another name")
+			e = invalidf("environment variable %s is reserved by llmos and cannot be set from a secret", name).Hint("choose another name")
 		case use.Env && set:
-			e = invalidf("env sets %s too", name).Hint("keep one of them")
+			e = invalidf("environment variable %s is set in both env and secrets", name).Hint("remove one of the two entries")
 		}
 		if seen[use.GetName()] = true; e != nil {
 			errs = append(errs, e.At("secrets."+use.GetName(), 0))

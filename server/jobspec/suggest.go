@@ -24,7 +24,7 @@ var fieldSynonyms = []struct{ word, field, hint string }{
 	{"kill_signal", "stop_signal", ""}, {"kill_timeout", "grace", ""}, {"grace_period", "grace", ""},
 	{"timeout", "time_limit", ""}, {"walltime", "time_limit", ""}, {"max_run_time", "time_limit", ""}, {"time", "time_limit", ""},
 	{"depends_on", "after", ""}, {"dependencies", "after", ""}, {"needs", "after", ""}, {"requires", "after", ""},
-	{"schedule", "cron", ""}, {"crontab", "cron", ""}, {"replicas_min", "count", "write count: 2..8"},
+	{"schedule", "cron", ""}, {"crontab", "cron", ""}, {"replicas_min", "count", "use a range, such as count: 2..8"},
 	{"node_selector", "where", ""}, {"constraints", "where", ""}, {"constraint", "where", ""}, {"selector", "where", ""},
 	{"affinity", "near", ""}, {"anti_affinity", "apart", ""}, {"topology", "within", ""},
 	{"partition", "queue", ""}, {"project", "queue", ""}, {"account", "queue", ""}, {"nice", "priority", ""},
@@ -36,10 +36,10 @@ var fieldSynonyms = []struct{ word, field, hint string }{
 	{"healthcheck", "health", ""}, {"health_check", "health", ""}, {"probes", "health", ""}, {"period", "every", ""}, {"interval", "every", ""},
 	{"retries", "failures", ""}, {"threshold", "failures", ""}, {"path", "http", ""}, {"http_get", "http", ""}, {"exec", "command", ""},
 	{"model", "models", ""}, {"served_model_name", "models", ""}, {"autoscale", "scale", ""}, {"autoscaling", "scale", ""}, {"update", "rollout", ""},
-	{"strategy", "rollout", ""}, {"max_surge", "surge", ""}, {"rollback", "keep", "write keep: true to stay with a revision whatever it does"},
+	{"strategy", "rollout", ""}, {"max_surge", "surge", ""}, {"rollback", "keep", "to disable automatic rollback, set keep: true"},
 	{"concurrent", "concurrency", ""}, {"max_batch", "concurrency", ""}, {"timeout", "request_time", ""}, {"body_size", "body", ""},
-	{"min_replicas", "replicas", "write replicas: 1..8"}, {"max_replicas", "replicas", "write replicas: 1..8"}, {"termination_grace", "drain", ""},
-	{"cooldown", "down_after", ""}, {"scale_to_zero", "sleep_after", "write replicas: 0..4"},
+	{"min_replicas", "replicas", "use a range, such as replicas: 1..8"}, {"max_replicas", "replicas", "use a range, such as replicas: 1..8"}, {"termination_grace", "drain", ""},
+	{"cooldown", "down_after", ""}, {"scale_to_zero", "sleep_after", "use a range that starts at 0, such as replicas: 0..4"},
 	{"volumes", "mounts", ""}, {"volume", "mounts", ""}, {"binds", "mounts", ""}, {"arguments", "args", ""},
 }
 

@@ -22,7 +22,7 @@ const (
 // a file may be parsed on a machine in another zone. A returned error is a *fault.Error with a
 // hint.
 func ParseTime(text string, zone *time.Location) (int64, error) {
-	const hint = "write the date, the time and the zone, such as 2026-12-01T08:00Z or 2026-12-01T09:00+01:00"
+	const hint = "use a date, time and time zone, such as 2026-12-01T08:00Z or 2026-12-01T09:00+01:00"
 	text = strings.TrimSpace(text)
 	for _, layout := range timeLayoutsWithZone {
 		if t, err := time.Parse(layout, text); err == nil {
@@ -39,16 +39,16 @@ func ParseTime(text string, zone *time.Location) (int64, error) {
 			continue
 		}
 		if zone == nil {
-			return 0, invalidf("%s has no time zone", quoteInput(text)).Hint("write %s for UTC, or an offset such as +01:00", t.Format("2006-01-02T15:04Z07:00"))
+			return 0, invalidf("timestamp %s has no time zone", quoteInput(text)).Hint("use %s for UTC, or add an offset such as +01:00", t.Format("2006-01-02T15:04Z07:00"))
 		}
 		return unixMilliInRange(t, text)
 	}
-	return 0, invalidf("%s is not a time", quoteInput(text)).Hint(hint)
+	return 0, invalidf("invalid timestamp %s", quoteInput(text)).Hint(hint)
 }
 
 func unixMilliInRange(t time.Time, text string) (int64, error) {
 	if y := t.UTC().Year(); y < minYear || y > maxYear {
-		return 0, invalidf("%s is out of range", quoteInput(text)).Hint("use a year from %d to %d", minYear, maxYear)
+		return 0, invalidf("timestamp %s is out of range", quoteInput(text)).Hint("use a year from %d to %d", minYear, maxYear)
 	}
 	return t.UnixMilli(), nil
 }

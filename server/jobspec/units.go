@@ -48,57 +48,57 @@ func parseThousandths(text string) (int64, bool) {
 // ParseCPU parses cores, such as 2 or 0.5, or millicores, such as 500m, and returns millicores.
 // Like the other Parse functions, it returns errors as *fault.Error with a hint.
 func ParseCPU(text string) (int64, error) {
-	const hint = "write cores, such as 2 or 0.5, or thousandths of one, such as 500m"
+	const hint = "use a number of cores, such as 2 or 0.5, or millicores, such as 500m"
 	if milli, ok := strings.CutSuffix(text, "m"); ok {
 		n, err := strconv.ParseInt(milli, 10, 64)
 		if err != nil {
-			return 0, invalidf("%s is not an amount of CPU", quoteInput(text)).Hint(hint)
+			return 0, invalidf("invalid CPU amount %s", quoteInput(text)).Hint(hint)
 		}
 		return requirePositive(n, text, hint)
 	}
 	n, ok := parseThousandths(text)
 	if !ok {
-		return 0, invalidf("%s is not an amount of CPU", quoteInput(text)).Hint(hint)
+		return 0, invalidf("invalid CPU amount %s", quoteInput(text)).Hint(hint)
 	}
 	return requirePositive(n, text, hint)
 }
 
 // ParseGPUShare parses a fraction of one GPU, such as 0.25, and returns thousandths from 1 to 999.
 func ParseGPUShare(text string) (int64, error) {
-	const hint = "write a number between 0 and 1, such as 0.25, with at most three decimals"
+	const hint = "use a number between 0 and 1 with at most three decimal places, such as 0.25"
 	n, ok := parseThousandths(text)
 	switch {
 	case !ok:
-		return 0, invalidf("%s is not a share of a device", quoteInput(text)).Hint(hint)
+		return 0, invalidf("invalid GPU share %s", quoteInput(text)).Hint(hint)
 	case n == 1000:
-		return 0, invalidf("a share of 1 is a whole device").Hint("leave the share out and set gpus to 1")
+		return 0, invalidf("a GPU share must be less than 1").Hint("to request a whole GPU, omit the share and set gpus to 1")
 	case n <= 0 || n > 1000:
-		return 0, invalidf("a share of %s is out of range", text).Hint(hint)
+		return 0, invalidf("GPU share %s is out of range", text).Hint(hint)
 	}
 	return n, nil
 }
 
 // ParseBytes parses a size such as 512Mi, 4Gi or 10GB and returns bytes.
 func ParseBytes(text string) (int64, error) {
-	const hint = "write a number and a unit: K, M, G, T are powers of 1000, Ki, Mi, Gi, Ti of 1024, such as 512Mi"
+	const hint = "use a number and a unit, such as 512Mi; K, M, G and T are powers of 1000, and Ki, Mi, Gi and Ti are powers of 1024"
 	end := strings.LastIndexAny(text, "0123456789.") + 1
 	number, suffix := text[:end], strings.TrimPrefix(text[end:], " ")
 	n, ok := parseThousandths(number)
 	if !ok {
-		return 0, invalidf("%s is not an amount of memory", quoteInput(text)).Hint(hint)
+		return 0, invalidf("invalid size %s", quoteInput(text)).Hint(hint)
 	}
 	for _, u := range byteUnits {
 		if u.name != suffix {
 			continue
 		}
 		if n > math.MaxInt64/u.multiplier {
-			return 0, invalidf("%s is too much memory", quoteInput(text)).Hint("use at most %s", humanize.CompactBytes(maxMemoryBytes))
+			return 0, invalidf("size %s is too large", quoteInput(text)).Hint("use at most %s", humanize.CompactBytes(maxMemoryBytes))
 		}
 		return requirePositive(n*u.multiplier/1000, text, hint)
 	}
-	e := invalidf("%s is not an amount of memory: there is no unit %s", quoteInput(text), quoteInput(suffix))
+	e := invalidf("invalid size %s: unknown unit %s", quoteInput(text), quoteInput(suffix))
 	if suggestion := suggestByteUnit(suffix); suggestion != "" {
-		return 0, e.Hint("write %s%s", number, suggestion)
+		return 0, e.Hint("did you mean %s%s?", number, suggestion)
 	}
 	return 0, e.Hint(hint)
 }
@@ -118,7 +118,7 @@ func suggestByteUnit(suffix string) string {
 
 // ParseCount parses a positive integer with an optional suffix, such as 600, 100k or 2M.
 func ParseCount(text string) (int64, error) {
-	const hint = "write a whole number, such as 600, 100k or 2M"
+	const hint = "use an integer, such as 600, 100k or 2M"
 	number, unit := text, int64(1)
 	for suffix, times := range map[string]int64{"k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9} { // unordered: at most one suffix matches
 		if digits, is := strings.CutSuffix(text, suffix); is {
@@ -127,7 +127,7 @@ func ParseCount(text string) (int64, error) {
 	}
 	n, ok := parseThousandths(number)
 	if !ok || n > math.MaxInt64/unit || n*unit%1000 != 0 {
-		return 0, invalidf("%s is not a number of them", quoteInput(text)).Hint(hint)
+		return 0, invalidf("invalid count %s", quoteInput(text)).Hint(hint)
 	}
 	return requirePositive(n*unit/1000, text, hint)
 }
@@ -144,21 +144,21 @@ func FormatCount(n int64) string {
 
 // ParseDuration parses a duration such as 30s, 5m, 1h30m or 2d and returns milliseconds.
 func ParseDuration(text string) (int64, error) {
-	const hint = "write a number and a unit: ms, s, m, h or d, such as 90s or 1h30m"
+	const hint = "use a number and a unit (ms, s, m, h or d), such as 90s or 1h30m"
 	if days, ok := strings.CutSuffix(text, "d"); ok {
 		if n, err := strconv.ParseInt(days, 10, 32); err == nil {
 			return requirePositive(n*24*3600*1000, text, hint)
 		}
 	}
 	if n, ok := parseThousandths(text); ok && n != 0 {
-		return 0, invalidf("%s has no unit", quoteInput(text)).Hint("write %ss for seconds", text)
+		return 0, invalidf("duration %s has no unit", quoteInput(text)).Hint("for seconds, use %ss", text)
 	}
 	d, err := time.ParseDuration(text)
 	if err != nil {
-		return 0, invalidf("%s is not a duration", quoteInput(text)).Hint(hint)
+		return 0, invalidf("invalid duration %s", quoteInput(text)).Hint(hint)
 	}
 	if d > 0 && d < time.Millisecond {
-		return 0, invalidf("%s is less than a millisecond", quoteInput(text)).Hint(hint)
+		return 0, invalidf("duration %s is shorter than 1ms", quoteInput(text)).Hint(hint)
 	}
 	return requirePositive(d.Milliseconds(), text, hint)
 }
@@ -167,9 +167,9 @@ func ParseDuration(text string) (int64, error) {
 func requirePositive(n int64, text, hint string) (int64, error) {
 	switch {
 	case n < 0:
-		return 0, invalidf("%s is negative", text).Hint("%s", hint)
+		return 0, invalidf("invalid value %s: must not be negative", text).Hint("%s", hint)
 	case n == 0:
-		return 0, invalidf("%s is nothing", text).Hint("leave it out, or %s", hint)
+		return 0, invalidf("invalid value %s: must be greater than 0", text).Hint("omit the value, or %s", hint)
 	}
 	return n, nil
 }

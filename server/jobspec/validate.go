@@ -31,7 +31,7 @@ func (vl *validator) addErrorf(field, format string, args ...any) *fault.Error {
 func Validate(spec *pb.JobSpec) error {
 	c := &validator{}
 	if spec == nil {
-		c.addErrorf("", "there is no job spec")
+		c.addErrorf("", "the job spec is missing")
 		return c.errs.errOrNil()
 	}
 	c.checkJob(spec)
@@ -41,10 +41,10 @@ func Validate(spec *pb.JobSpec) error {
 func (vl *validator) checkJob(s *pb.JobSpec) {
 	vl.checkJobName(s)
 	if s.Kind < 0 || s.Kind > pb.JobKind_JOB_KIND_SERVICE {
-		vl.addErrorf("kind", "kind %d is not supported by this version", s.Kind).Hint("use batch or service")
+		vl.addErrorf("kind", "job kind %d is not supported by this version", s.Kind).Hint("use batch or service")
 	}
 	if s.Queue != "" && !isValidQueueName(s.Queue) {
-		vl.addErrorf("queue", "%s is not a queue's name", quoteInput(s.Queue)).Hint(nameHint)
+		vl.addErrorf("queue", "invalid queue name %s", quoteInput(s.Queue)).Hint(nameHint)
 	}
 	vl.checkIntRange("priority", int64(s.Priority), 0, limits.Priority)
 	vl.checkIntRange("retries", int64(s.Retries), 0, limits.Retries)
@@ -58,7 +58,7 @@ func (vl *validator) checkJob(s *pb.JobSpec) {
 	vl.checkService(s)
 	vl.checkTaskPermissions(s.May)
 	if size := proto.Size(s); size > limits.StoredSpecBytes {
-		vl.addErrorf("", "the job is %d bytes long, at most %d", size, limits.StoredSpecBytes).
+		vl.addErrorf("", "the job spec is %d bytes long; the limit is %d", size, limits.StoredSpecBytes).
 			Hint("put large values in a file and pass its path")
 	}
 }
@@ -66,13 +66,13 @@ func (vl *validator) checkJob(s *pb.JobSpec) {
 func (vl *validator) checkJobName(s *pb.JobSpec) {
 	switch {
 	case s.Name != "" && s.GenerateName != "":
-		vl.addErrorf("generate_name", "the job has a name and a generate_name").Hint("keep one")
+		vl.addErrorf("generate_name", "name and generate_name cannot both be set").Hint("remove one of the two fields")
 	case s.Name == "" && s.GenerateName == "":
-		vl.addErrorf("name", "the job has no name").Hint("set name, or generate_name for a name that need not be unique")
+		vl.addErrorf("name", "the job has no name").Hint("set name, or set generate_name if the name does not have to be unique")
 	case s.Name != "" && !isValidName(s.Name):
-		vl.addErrorf("name", "%s is not a name", quoteInput(s.Name)).Hint(nameHint)
+		vl.addErrorf("name", "invalid job name %s", quoteInput(s.Name)).Hint(nameHint)
 	case s.GenerateName != "" && !isValidName(s.GenerateName):
-		vl.addErrorf("generate_name", "%s is not a name", quoteInput(s.GenerateName)).Hint(nameHint)
+		vl.addErrorf("generate_name", "invalid job name %s", quoteInput(s.GenerateName)).Hint(nameHint)
 	}
 }
 
@@ -81,23 +81,23 @@ func (vl *validator) checkJobName(s *pb.JobSpec) {
 func (vl *validator) checkTaskPermissions(may []string) {
 	for i, word := range may {
 		if field := fmt.Sprintf("may[%d]", i); word != PermissionSubmit {
-			vl.addErrorf(field, "%s is no right that tasks can have", quoteInput(word)).Hint("there is one: may: [submit] lets them submit jobs")
+			vl.addErrorf(field, "unknown task permission %s", quoteInput(word)).Hint("the only permission is submit; to let tasks submit jobs, set may: [submit]")
 		} else if i > 0 {
-			vl.addErrorf(field, "the right is named twice").Hint("write may: [submit]")
+			vl.addErrorf(field, "the permission is listed twice").Hint("use may: [submit]")
 		}
 	}
 }
 
 func (vl *validator) checkLabels(labels map[string]string) {
 	if len(labels) > maxLabels {
-		vl.addErrorf("labels", "the job has %d labels, at most %d", len(labels), maxLabels)
+		vl.addErrorf("labels", "the job has %d labels; the limit is %d", len(labels), maxLabels)
 		return
 	}
 	for _, name := range sortedKeys(labels) {
 		field := "labels." + name
 		if !isValidLabelName(name) {
-			vl.addErrorf(field, "%s is not a label's name", quoteInput(name)).
-				Hint("use letters, digits and . _ - /, beginning with a letter or digit, at most %d", limits.IDBytes)
+			vl.addErrorf(field, "invalid label name %s", quoteInput(name)).
+				Hint("use at most %d letters, digits and . _ - /, and start with a letter or digit", limits.IDBytes)
 		}
 		vl.checkString(field, labels[name], limits.IDBytes)
 	}
@@ -105,11 +105,11 @@ func (vl *validator) checkLabels(labels map[string]string) {
 
 func (vl *validator) checkRoles(roles []*pb.RoleSpec) {
 	if len(roles) == 0 {
-		vl.addErrorf("roles", "the job has no role, so nothing to run").Hint("write command: [program, argument], or a list of roles")
+		vl.addErrorf("roles", "the job has no command and no roles").Hint("add command: [program, argument], or a list of roles")
 		return
 	}
 	if len(roles) > limits.Roles {
-		vl.addErrorf("roles", "the job has %d roles, at most %d", len(roles), limits.Roles)
+		vl.addErrorf("roles", "the job has %d roles; the limit is %d", len(roles), limits.Roles)
 		return
 	}
 	seen := map[string]int{}
@@ -122,16 +122,16 @@ func (vl *validator) checkRoles(roles []*pb.RoleSpec) {
 		}
 		switch first, taken := seen[r.Name]; {
 		case r.Name == "":
-			vl.addErrorf(path+".name", "the role has no name").Hint("roles are told apart by their names, such as worker and ps")
+			vl.addErrorf(path+".name", "the role has no name").Hint("give each role a unique name, such as worker or ps")
 		case !isValidName(r.Name):
-			vl.addErrorf(path+".name", "%s is not a name", quoteInput(r.Name)).Hint(nameHint)
+			vl.addErrorf(path+".name", "invalid role name %s", quoteInput(r.Name)).Hint(nameHint)
 		case taken:
-			vl.addErrorf(path+".name", "the name %s is taken by roles[%d]", quoteInput(r.Name), first).Hint("give every role another name")
+			vl.addErrorf(path+".name", "role name %s is already used by roles[%d]", quoteInput(r.Name), first).Hint("give each role a unique name")
 		default:
 			seen[r.Name] = i
 		}
 		if r.Count < 1 {
-			vl.addErrorf(path+".count", "the role has %d tasks, at least 1", r.Count)
+			vl.addErrorf(path+".count", "invalid task count %d: must be at least 1", r.Count)
 		} else {
 			tasks += int64(r.Count)
 			vl.checkElasticCount(path, r)
@@ -143,7 +143,7 @@ func (vl *validator) checkRoles(roles []*pb.RoleSpec) {
 		if len(roles) == 1 {
 			field = "roles[0].count"
 		}
-		vl.addErrorf(field, "the job has %d tasks, at most %d", tasks, limits.Tasks)
+		vl.addErrorf(field, "the job has %d tasks; the limit is %d", tasks, limits.Tasks)
 	}
 }
 
@@ -153,15 +153,15 @@ func (vl *validator) checkRole(path string, r *pb.RoleSpec) {
 	switch {
 	case r.Workdir == "":
 	case !strings.HasPrefix(r.Workdir, "/"):
-		vl.addErrorf(path+".workdir", "%s is not an absolute path", quoteInput(r.Workdir)).Hint("begin it with /")
+		vl.addErrorf(path+".workdir", "%s is not an absolute path", quoteInput(r.Workdir)).Hint("start the path with /")
 	default:
 		vl.checkString(path+".workdir", r.Workdir, maxPathBytes)
 	}
 	if r.User != "" && !isValidUser(r.User) {
-		vl.addErrorf(path+".user", "%s is not a user's name or number", quoteInput(r.User)).Hint("write the name of a user of the nodes, such as train, or a number such as 1000")
+		vl.addErrorf(path+".user", "invalid Unix user name or ID %s", quoteInput(r.User)).Hint("use the name or numeric ID of a user on the nodes, such as train or 1000")
 	}
 	if r.StopSignal != "" && !taskconventions.IsStopSignal(r.StopSignal) {
-		vl.addErrorf(path+".stop_signal", "%s is not a signal to stop with", quoteInput(r.StopSignal)).Hint("use one of %s", strings.Join(taskconventions.StopSignalNames(), ", "))
+		vl.addErrorf(path+".stop_signal", "unsupported stop signal %s", quoteInput(r.StopSignal)).Hint("use one of %s", strings.Join(taskconventions.StopSignalNames(), ", "))
 	}
 	if r.GraceMs != 0 {
 		vl.checkDurationRange(path+".grace", r.GraceMs, 1, maxGraceMS)
@@ -187,11 +187,11 @@ func (vl *validator) checkCommand(path string, r *pb.RoleSpec) {
 		return // the image's entry point is used
 	}
 	if len(r.Command) == 0 || r.Command[0] == "" {
-		vl.addErrorf(field, "the role has no command").Hint("write a list such as [python, train.py], or text that /bin/sh runs")
+		vl.addErrorf(field, "the role has no command").Hint("set command to a list such as [python, train.py], or to a shell command string")
 		return
 	}
 	if len(r.Command) > maxCommandArgs {
-		vl.addErrorf(field, "the command has %d arguments, at most %d", len(r.Command), maxCommandArgs)
+		vl.addErrorf(field, "the command has %d arguments; the limit is %d", len(r.Command), maxCommandArgs)
 		return
 	}
 	for i, arg := range r.Command {
@@ -199,24 +199,24 @@ func (vl *validator) checkCommand(path string, r *pb.RoleSpec) {
 	}
 	program := r.Command[0]
 	if r.Workdir == "" && r.Image == "" && strings.Contains(program, "/") && !strings.HasPrefix(program, "/") {
-		vl.addErrorf(field, "%s is relative to a working directory, and the task has none", quoteInput(program)).
-			Hint("set workdir, or write the program's absolute path")
+		vl.addErrorf(field, "program path %s is relative, but workdir is not set", quoteInput(program)).
+			Hint("set workdir, or use the program's absolute path")
 	}
 }
 
 func (vl *validator) checkEnv(path string, env map[string]string) {
 	if len(env) > maxEnvVars {
-		vl.addErrorf(path, "the role has %d variables, at most %d", len(env), maxEnvVars)
+		vl.addErrorf(path, "the role has %d environment variables; the limit is %d", len(env), maxEnvVars)
 		return
 	}
 	for _, name := range sortedKeys(env) {
 		field := path + "." + name
 		switch {
 		case !isValidEnvName(name):
-			vl.addErrorf(field, "%s is not a variable's name", quoteInput(name)).
-				Hint("use letters, digits and _, not beginning with a digit, at most %d", maxEnvNameBytes)
+			vl.addErrorf(field, "invalid environment variable name %s", quoteInput(name)).
+				Hint("use at most %d letters, digits and underscores, and do not start with a digit", maxEnvNameBytes)
 		case taskconventions.IsReservedEnv(name):
-			vl.addErrorf(field, "%s is set by llmos and cannot be set by a job", name).Hint("choose another name")
+			vl.addErrorf(field, "environment variable %s is reserved by llmos and cannot be set by a job", name).Hint("choose another name")
 		}
 		vl.checkString(field, env[name], maxEnvValueBytes)
 	}
@@ -226,7 +226,7 @@ func sortedKeys(m map[string]string) []string { return slices.Sorted(maps.Keys(m
 
 func (vl *validator) checkPorts(path string, ports []string) {
 	if len(ports) > limits.Ports {
-		vl.addErrorf(path, "the role has %d ports, at most %d", len(ports), limits.Ports)
+		vl.addErrorf(path, "the role has %d ports; the limit is %d", len(ports), limits.Ports)
 		return
 	}
 	seen := map[string]int{}
@@ -235,9 +235,9 @@ func (vl *validator) checkPorts(path string, ports []string) {
 		first, taken := seen[name]
 		switch {
 		case !isValidName(name):
-			vl.addErrorf(field, "%s is not a port's name", quoteInput(name)).Hint("a port is asked for by a name such as http; llmos chooses its number. " + nameHint)
+			vl.addErrorf(field, "invalid port name %s", quoteInput(name)).Hint("request a port by name, such as http, and llmos assigns the number; " + nameHint)
 		case taken:
-			vl.addErrorf(field, "the name %s is taken by ports[%d]", quoteInput(name), first)
+			vl.addErrorf(field, "port name %s is already used by ports[%d]", quoteInput(name), first)
 		default:
 			seen[name] = i
 		}
@@ -264,7 +264,7 @@ func (vl *validator) checkResources(path string, r *pb.Resources) {
 func (vl *validator) checkIntRange(field string, value, low, high int64) {
 	switch {
 	case value < 0 && low == 0:
-		vl.addErrorf(field, "%d is negative", value).Hint("use a number from %d to %d", low, high)
+		vl.addErrorf(field, "invalid value %d: must not be negative", value).Hint("use a number from %d to %d", low, high)
 	case value < low || value > high:
 		vl.addErrorf(field, "%d is out of range", value).Hint("use a number from %d to %d", low, high)
 	}
@@ -279,11 +279,11 @@ func (vl *validator) checkDurationRange(field string, ms, low, high int64) {
 func (vl *validator) checkByteRange(field string, value, low, high int64) {
 	switch {
 	case value < 0:
-		vl.addErrorf(field, "%d bytes is negative", value)
+		vl.addErrorf(field, "invalid size %d: must not be negative", value)
 	case value < low:
-		vl.addErrorf(field, "%d bytes is too little, at least %s", value, humanize.CompactBytes(low)).Hint("a number alone counts bytes; write a unit, such as 512Mi")
+		vl.addErrorf(field, "a size of %d bytes is too small; the minimum is %s", value, humanize.CompactBytes(low)).Hint("a number without a unit means bytes; add a unit, such as 512Mi")
 	case value > high:
-		vl.addErrorf(field, "%s is too much, at most %s", humanize.CompactBytes(value), humanize.CompactBytes(high))
+		vl.addErrorf(field, "size %s is too large; the limit is %s", humanize.CompactBytes(value), humanize.CompactBytes(high))
 	}
 }
 
@@ -292,10 +292,10 @@ func (vl *validator) checkByteRange(field string, value, low, high int64) {
 func (vl *validator) checkString(field, value string, limit int) {
 	switch {
 	case len(value) > limit:
-		vl.addErrorf(field, "the text is %d bytes long, at most %d", len(value), limit)
+		vl.addErrorf(field, "the value is %d bytes long; the limit is %d", len(value), limit)
 	case !utf8.ValidString(value):
-		vl.addErrorf(field, "the text is not UTF-8")
+		vl.addErrorf(field, "the value is not valid UTF-8")
 	case strings.ContainsRune(value, 0):
-		vl.addErrorf(field, "the text holds a zero byte, which no process can be given")
+		vl.addErrorf(field, "the value contains a NUL byte, which cannot be passed to a process")
 	}
 }

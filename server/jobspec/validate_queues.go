@@ -22,7 +22,7 @@ type queueError struct {
 // not consider the queues that already exist in the cluster. A returned error is an ErrorList.
 func ValidateQueues(queues []*pb.Queue) error {
 	if len(queues) > limits.Queues {
-		return ErrorList{invalidf("%d queues are given, at most %d", len(queues), limits.Queues)}
+		return ErrorList{invalidf("%d queues are specified; the limit is %d", len(queues), limits.Queues)}
 	}
 	var errs ErrorList
 	for _, e := range collectQueueErrors(queues) {
@@ -53,7 +53,7 @@ func collectQueueErrors(queues []*pb.Queue) []queueError {
 	c := &queueValidator{queues: queues, byName: map[string]int{}, children: map[string][]int{}}
 	for i, q := range queues {
 		if q == nil {
-			c.addErrorf(i, "", "the queue is empty")
+			c.addErrorf(i, "", "the queue definition is empty")
 			continue
 		}
 		c.checkName(i, q)
@@ -74,7 +74,7 @@ func (v *queueValidator) checkName(i int, q *pb.Queue) {
 		return
 	}
 	if !isValidQueueName(q.Name) {
-		v.addErrorf(i, "name", "%s is not a queue's name", quoteInput(q.Name)).Hint(nameHint)
+		v.addErrorf(i, "name", "invalid queue name %s", quoteInput(q.Name)).Hint(nameHint)
 		return
 	}
 	parts := strings.Split(q.Name, "/")
@@ -82,12 +82,12 @@ func (v *queueValidator) checkName(i int, q *pb.Queue) {
 	_, taken := v.byName[q.Name]
 	switch {
 	case len(parts) > limits.QueueDepth:
-		v.addErrorf(i, "name", "%s is %d levels deep, at most %d", quoteInput(q.Name), len(parts), limits.QueueDepth)
+		v.addErrorf(i, "name", "queue %s is nested %d levels deep; the limit is %d", quoteInput(q.Name), len(parts), limits.QueueDepth)
 	case q.Parent != prefix:
-		v.addErrorf(i, "name", "%s names another parent than %s", quoteInput(q.Name), quoteInput(q.Parent)).
-			Hint("a queue's name begins with its parent's: %s/%s", q.Parent, parts[len(parts)-1])
+		v.addErrorf(i, "name", "queue name %s does not match its parent queue %s", quoteInput(q.Name), quoteInput(q.Parent)).
+			Hint("start the name with the parent's name: %s/%s", q.Parent, parts[len(parts)-1])
 	case taken:
-		v.addErrorf(i, "name", "the queue %s is given twice", quoteInput(q.Name)).Hint("keep one")
+		v.addErrorf(i, "name", "queue %s is defined twice", quoteInput(q.Name)).Hint("remove the duplicate")
 	default:
 		v.byName[q.Name] = i
 		v.children[q.Parent] = append(v.children[q.Parent], i)
@@ -97,7 +97,7 @@ func (v *queueValidator) checkName(i int, q *pb.Queue) {
 func (v *queueValidator) checkSettings(i int, q *pb.Queue) {
 	switch {
 	case q.Weight == 0:
-		v.addErrorf(i, "weight", "a weight of 0 would never get anything").Hint("use a number from 1 to %d; held: true lets nothing start", limits.QueueWeight)
+		v.addErrorf(i, "weight", "the weight must not be 0").Hint("use a number from 1 to %d; to prevent jobs from starting, set held: true", limits.QueueWeight)
 	case q.Weight < 0 || q.Weight > limits.QueueWeight:
 		v.addErrorf(i, "weight", "%d is out of range", q.Weight).Hint("use a number from 1 to %d", limits.QueueWeight)
 	}
@@ -106,37 +106,37 @@ func (v *queueValidator) checkSettings(i int, q *pb.Queue) {
 		value int64
 	}{{"running_max", int64(q.RunningMax)}, {"pending_max", int64(q.PendingMax)}, {"user_running_max", int64(q.UserRunningMax)}, {"user_gpus_max", q.UserGpuMilliMax / 1000}} {
 		if n.value < 0 || n.value > maxQueueLimitValue {
-			v.addErrorf(i, n.field, "%d is out of range", n.value).Hint("use a number of 1 or more, or leave it out for no bound")
+			v.addErrorf(i, n.field, "%d is out of range", n.value).Hint("use 1 or more, or omit the field for no limit")
 		}
 	}
 	if ms := q.Logs.GetKeepMs(); ms < 0 || ms > maxLogRetentionMS {
-		v.addErrorf(i, "logs.keep", "logs cannot be kept for %s", FormatDuration(ms)).Hint("use a time such as 7d, up to 10 years")
+		v.addErrorf(i, "logs.keep", "log retention %s is out of range", FormatDuration(ms)).Hint("use a duration of up to 10 years, such as 7d")
 	}
 	if n := q.Logs.GetSizeBytes(); n < 0 || n > maxMemoryBytes {
-		v.addErrorf(i, "logs.size", "logs cannot be kept in %d bytes", n).Hint("use a size such as 10Gi")
+		v.addErrorf(i, "logs.size", "a log size limit of %d bytes is out of range", n).Hint("use a size such as 10Gi")
 	}
 	if l := q.Requests; l.GetRequestsPerMin() < 0 || l.GetTokensPerMin() < 0 {
-		v.addErrorf(i, "requests", "%d requests or %d tokens a minute are out of range", l.GetRequestsPerMin(), l.GetTokensPerMin()).Hint("leave out what has no bound")
+		v.addErrorf(i, "requests", "invalid rate limit of %d requests and %d tokens per minute: must not be negative", l.GetRequestsPerMin(), l.GetTokensPerMin()).Hint("omit a field for no limit")
 	}
 	if len(q.RunAs) > limits.RunAs {
-		v.addErrorf(i, "run_as", "%d users are listed, at most %d", len(q.RunAs), limits.RunAs)
+		v.addErrorf(i, "run_as", "run_as lists %d users; the limit is %d", len(q.RunAs), limits.RunAs)
 	}
 	for k, name := range q.RunAs {
 		if !isValidUser(name) {
-			v.addErrorf(i, fmt.Sprintf("run_as[%d]", k), "%s is not a user's name or number", quoteInput(name)).Hint("write the name of a user of the nodes, such as train, or a number such as 1000")
+			v.addErrorf(i, fmt.Sprintf("run_as[%d]", k), "invalid Unix user name or ID %s", quoteInput(name)).Hint("use the name or numeric ID of a user on the nodes, such as train or 1000")
 		}
 	}
 	if q.Account != "" && !isValidUser(q.Account) {
 		v.addErrorf(i, "account", "%s is not a valid Unix account name", quoteInput(q.Account)).Hint("use the account's name or numeric ID on the nodes, such as train or 1000")
 	}
 	if q.PriorityMax < 0 || q.PriorityMax > limits.Priority {
-		v.addErrorf(i, "priority_max", "%d is out of range", q.PriorityMax).Hint("use a number from 1 to %d, or leave it out for no bound", limits.Priority)
+		v.addErrorf(i, "priority_max", "%d is out of range", q.PriorityMax).Hint("use a number from 1 to %d, or omit the field for no limit", limits.Priority)
 	}
 }
 
 func (v *queueValidator) checkQuotas(i int, q *pb.Queue) {
 	if len(q.Limits) > limits.QueueQuotas {
-		v.addErrorf(i, "quota", "the queue has %d quotas, at most %d", len(q.Limits), limits.QueueQuotas)
+		v.addErrorf(i, "quota", "the queue has %d quotas; the limit is %d", len(q.Limits), limits.QueueQuotas)
 		return
 	}
 	seen := map[string]bool{}
@@ -144,14 +144,14 @@ func (v *queueValidator) checkQuotas(i int, q *pb.Queue) {
 		field := "quota." + l.GetResource()
 		switch {
 		case quotaParser(l.GetResource()) == nil || len(l.Resource) > limits.IDBytes:
-			v.addErrorf(i, field, "there is no resource %s", quoteInput(l.GetResource())).Hint("a quota is of gpu, gpu:MODEL, cpu or memory")
+			v.addErrorf(i, field, "unknown resource %s", quoteInput(l.GetResource())).Hint("use gpu, gpu:MODEL, cpu or memory")
 		case seen[l.Resource]:
-			v.addErrorf(i, field, "the quota of %s is given twice", l.Resource).Hint("keep one")
+			v.addErrorf(i, field, "the %s quota is set twice", l.Resource).Hint("remove the duplicate")
 		case l.Nominal < 0 || l.Nominal > maxMemoryBytes:
-			v.addErrorf(i, field, "%s is out of range", FormatQuota(l.Resource, l.Nominal)).Hint("use 0 or more")
+			v.addErrorf(i, field, "quota %s is out of range", FormatQuota(l.Resource, l.Nominal)).Hint("use 0 or more")
 		case l.Lend > l.Nominal:
-			v.addErrorf(i, field+".lend", "the queue would lend %s and is guaranteed only %s", FormatQuota(l.Resource, l.Lend), FormatQuota(l.Resource, l.Nominal)).
-				Hint("use at most the nominal amount, all, or none")
+			v.addErrorf(i, field+".lend", "the lending limit %s exceeds the queue's nominal quota of %s", FormatQuota(l.Resource, l.Lend), FormatQuota(l.Resource, l.Nominal)).
+				Hint("set lend to all, none, or at most the nominal quota")
 		}
 		seen[l.GetResource()] = true
 	}
@@ -171,9 +171,9 @@ func (v *queueValidator) checkChildQuotas(i int, q *pb.Queue) {
 				continue
 			}
 			if sum += l.Nominal; sum > own.Nominal {
-				v.addErrorf(j, "quota."+own.Resource, "the queues below %s are guaranteed %s of %s up to this one, and it has only %s", q.Name,
+				v.addErrorf(j, "quota."+own.Resource, "the child queues of %s have a combined nominal quota of at least %s for %s, but the parent has only %s", q.Name,
 					FormatQuota(own.Resource, sum), own.Resource, FormatQuota(own.Resource, own.Nominal)).
-					Hint("lower it, or raise the quota of %s", q.Name)
+					Hint("lower the quotas of the child queues, or raise the quota of %s", q.Name)
 				break
 			}
 		}

@@ -27,14 +27,14 @@ func (vl *validator) checkScheduling(s *pb.JobSpec) {
 		vl.checkDurationRange("repair", s.RepairMs, 1, maxDurationMS)
 	}
 	if s.TimeLimitMs > 0 && s.ExpectedMs > s.TimeLimitMs {
-		vl.addErrorf("expected", "the job expects to run for %s, and its time_limit is %s", FormatDuration(s.ExpectedMs), FormatDuration(s.TimeLimitMs)).
-			Hint("it would be stopped before it is done; raise time_limit")
+		vl.addErrorf("expected", "the expected run time %s exceeds the time_limit of %s", FormatDuration(s.ExpectedMs), FormatDuration(s.TimeLimitMs)).
+			Hint("raise time_limit, so that the job is not stopped before it finishes")
 	}
 	if s.DeadlineMs < 0 {
-		vl.addErrorf("deadline", "%d is not a time", s.DeadlineMs).Hint("give Unix milliseconds; 0: none")
+		vl.addErrorf("deadline", "invalid deadline %d", s.DeadlineMs).Hint("use Unix time in milliseconds, or 0 for no deadline")
 	}
 	if s.Reservation != "" && !isValidName(s.Reservation) {
-		vl.addErrorf("reservation", "%s is not a reservation's name", quoteInput(s.Reservation)).Hint(nameHint)
+		vl.addErrorf("reservation", "invalid reservation name %s", quoteInput(s.Reservation)).Hint(nameHint)
 	}
 }
 
@@ -46,7 +46,7 @@ func (vl *validator) checkOptionalDuration(field string, ms int64) {
 
 func (vl *validator) checkDependencies(s *pb.JobSpec) {
 	if len(s.After) > limits.Dependencies {
-		vl.addErrorf("after", "the job waits for %d jobs, at most %d", len(s.After), limits.Dependencies)
+		vl.addErrorf("after", "the job has %d dependencies; the limit is %d", len(s.After), limits.Dependencies)
 		return
 	}
 	seen := map[string]int{}
@@ -55,17 +55,17 @@ func (vl *validator) checkDependencies(s *pb.JobSpec) {
 		first, taken := seen[dep.GetJob()]
 		switch {
 		case dep.GetJob() == "":
-			vl.addErrorf(field, "the job to wait for has no name").Hint("write its name or its ID")
+			vl.addErrorf(field, "the dependency does not specify a job").Hint("specify a job name or ID")
 		case !isValidJobRef(dep.Job):
-			vl.addErrorf(field, "%s is neither a job's name nor an ID", quoteInput(dep.Job)).Hint("such as prepare, or prepare-3")
+			vl.addErrorf(field, "invalid job name or ID %s", quoteInput(dep.Job)).Hint("use a name such as prepare, or an ID such as prepare-3")
 		case dep.Job == s.Name:
-			vl.addErrorf(field, "the job waits for itself").Hint("name another job; llmos ps lists them")
+			vl.addErrorf(field, "the job depends on itself").Hint("specify another job; to list the jobs, run: llmos ps")
 		case taken:
-			vl.addErrorf(field, "%s is named twice, first in after[%d]", quoteInput(dep.Job), first).Hint("keep one")
+			vl.addErrorf(field, "dependency %s is already listed in after[%d]", quoteInput(dep.Job), first).Hint("remove the duplicate")
 		case dep.Kind < 0 || dep.Kind > pb.DependencyKind_DEPENDENCY_KIND_FAILED:
-			vl.addErrorf(field+".on", "condition %d is not known", dep.Kind).Hint("use ok, any, failed or each")
+			vl.addErrorf(field+".on", "unknown dependency condition %d", dep.Kind).Hint("use ok, any, failed or each")
 		case dep.Each && s.Array == nil:
-			vl.addErrorf(field+".on", "the copies of an array can each wait for one of %s, and this job is no array", dep.Job).Hint("add array, or use ok to wait for all of them")
+			vl.addErrorf(field+".on", "the dependency on %s uses the condition each, but this job is not a job array", dep.Job).Hint("add an array field, or use the condition ok to wait for the whole job array")
 		}
 		seen[dep.GetJob()] = i
 	}
@@ -90,16 +90,16 @@ func (vl *validator) checkArrayAndCron(s *pb.JobSpec) {
 		vl.errs = append(vl.errs, e.At("cron."+e.Fault.Field, 0))
 	}
 	if o := s.Cron.Overlap; o < 0 || o > pb.CronOverlap_CRON_OVERLAP_REPLACE {
-		vl.addErrorf("cron.overlap", "overlap %d is not known", o).Hint("use skip, allow or replace")
+		vl.addErrorf("cron.overlap", "unknown overlap policy %d", o).Hint("use skip, allow or replace")
 	}
 	if s.Array != nil {
-		vl.addErrorf("array", "a cron job starts one copy at a time, and cannot be an array").Hint("let a copy run an array's jobs, or submit the array by itself")
+		vl.addErrorf("array", "a cron job cannot be a job array").Hint("have the cron job's command submit the job array, or submit the job array without cron")
 	}
 	if len(s.After) > 0 {
-		vl.addErrorf("after", "a cron job starts by its schedule, and cannot wait for other jobs").Hint("leave after or cron out")
+		vl.addErrorf("after", "a cron job cannot depend on other jobs").Hint("omit either after or cron")
 	}
 	if s.DeadlineMs > 0 {
-		vl.addErrorf("deadline", "a deadline is one point in time, and a cron job runs again and again").Hint("use time_limit")
+		vl.addErrorf("deadline", "a cron job cannot have a deadline").Hint("to limit each run, use time_limit")
 	}
 }
 
@@ -113,14 +113,14 @@ func (vl *validator) checkPlacement(p *pb.PlacementSpec) {
 	}
 	for _, domain := range []struct{ field, label string }{{"within", p.Within}, {"prefer_within", p.PreferWithin}, {"spread", p.Spread}} {
 		if domain.label != "" && !isValidLabelName(domain.label) {
-			vl.addErrorf(domain.field, "%s is not a label's name", quoteInput(domain.label)).Hint("write node, rack, zone, or another label of the nodes")
+			vl.addErrorf(domain.field, "invalid label name %s", quoteInput(domain.label)).Hint("use node, rack, zone or another node label")
 		}
 	}
 	switch {
 	case p.Within != "" && p.Within == p.Spread:
-		vl.addErrorf("spread", "the tasks cannot be within one %s and spread over several", p.Within).Hint("leave one out")
+		vl.addErrorf("spread", "within and spread cannot both use the label %s", p.Within).Hint("remove one of the two fields")
 	case p.Spread == "" && p.SpreadSkew != 0:
-		vl.addErrorf("spread_skew", "spread_skew is given, and no spread").Hint("write spread: rack, or another label")
+		vl.addErrorf("spread_skew", "spread_skew requires spread").Hint("set spread to a node label, such as spread: rack")
 	case p.SpreadSkew < 0 || p.SpreadSkew > limits.Tasks:
 		vl.addErrorf("spread_skew", "%d is out of range", p.SpreadSkew).Hint("use a number from 1 to %d", limits.Tasks)
 	}
@@ -128,19 +128,19 @@ func (vl *validator) checkPlacement(p *pb.PlacementSpec) {
 	vl.checkAffinityJobNames("apart", p.Apart)
 	for i, name := range p.Apart {
 		if slices.Contains(p.Near, name) {
-			vl.addErrorf(fmt.Sprintf("apart[%d]", i), "%s is in near, too", quoteInput(name)).Hint("keep one")
+			vl.addErrorf(fmt.Sprintf("apart[%d]", i), "job %s is listed in both near and apart", quoteInput(name)).Hint("remove the job from one of the lists")
 		}
 	}
 }
 
 func (vl *validator) checkAffinityJobNames(field string, names []string) {
 	if len(names) > limits.AffinityNames {
-		vl.addErrorf(field, "%d jobs are named, at most %d", len(names), limits.AffinityNames)
+		vl.addErrorf(field, "the field lists %d jobs; the limit is %d", len(names), limits.AffinityNames)
 		return
 	}
 	for i, name := range names {
 		if !isValidName(name) {
-			vl.addErrorf(fmt.Sprintf("%s[%d]", field, i), "%s is not a job's name", quoteInput(name)).Hint(nameHint)
+			vl.addErrorf(fmt.Sprintf("%s[%d]", field, i), "invalid job name %s", quoteInput(name)).Hint(nameHint)
 		}
 	}
 }
@@ -149,7 +149,7 @@ func (vl *validator) checkAffinityJobNames(field string, names []string) {
 // maximum.
 func (vl *validator) checkElasticCount(path string, r *pb.RoleSpec) {
 	if r.CountMin < 0 || r.CountMin > r.Count {
-		vl.addErrorf(path+".count", "the least number of tasks, %d, is not from 1 to the most, %d", r.CountMin, r.Count).Hint("write such as count: 2..8")
+		vl.addErrorf(path+".count", "invalid minimum task count %d: must be from 1 to the maximum count, %d", r.CountMin, r.Count).Hint("use a range, such as count: 2..8")
 	}
 }
 
@@ -163,12 +163,12 @@ func (vl *validator) checkDeviceRequest(path string, r *pb.Resources) {
 		vl.checkString(path+".gpu_model", r.GpuModel, maxNameBytes*2)
 	}
 	if len(r.GpuModels) > limits.DeviceModels {
-		vl.addErrorf(path+".gpu_model", "the task names %d device models, at most %d", len(r.GpuModels), limits.DeviceModels)
+		vl.addErrorf(path+".gpu_model", "the task lists %d GPU models; the limit is %d", len(r.GpuModels), limits.DeviceModels)
 		return
 	}
 	for _, m := range r.GpuModels {
 		if m == "" {
-			vl.addErrorf(path+".gpu_model", "a device model is empty").Hint("write such as A100-80GB|H100-80GB")
+			vl.addErrorf(path+".gpu_model", "a GPU model name is empty").Hint("use a value such as A100-80GB|H100-80GB")
 			break
 		}
 		vl.checkString(path+".gpu_model", m, maxNameBytes*2)
@@ -176,22 +176,22 @@ func (vl *validator) checkDeviceRequest(path string, r *pb.Resources) {
 	models := r.GpuModel != "" || len(r.GpuModels) > 0
 	switch {
 	case r.GpuModel != "" && len(r.GpuModels) > 0:
-		vl.addErrorf(path+".gpu_model", "the task names one device model and a list of them").Hint("keep one")
+		vl.addErrorf(path+".gpu_model", "the task sets both a single GPU model and a list of GPU models").Hint("remove one of the two fields")
 	case r.GpuShareMilli > 0 && r.Gpus != 1:
-		vl.addErrorf(path+".gpu_share", "a share is of one device, and the task asks for %d", r.Gpus).Hint("set gpus to 1, or leave gpu_share out")
+		vl.addErrorf(path+".gpu_share", "gpu_share requires exactly 1 GPU, but the task requests %d", r.Gpus).Hint("set gpus to 1, or omit gpu_share")
 	case r.MigProfile != "" && r.GpuShareMilli > 0:
-		vl.addErrorf(path+".mig", "the task asks for MIG slices and for a share of a device").Hint("keep one: a slice is walled off by the hardware, a share is not")
+		vl.addErrorf(path+".mig", "mig and gpu_share cannot both be set").Hint("remove one of the two fields; a MIG instance is isolated by the hardware, but a GPU share is not")
 	case r.MigProfile != "" && !migPattern().MatchString(strings.ToLower(r.MigProfile)):
-		vl.addErrorf(path+".mig", "%s is not a MIG profile", quoteInput(r.MigProfile)).Hint("write such as 1g.10gb; nvidia-smi mig -lgip lists them")
+		vl.addErrorf(path+".mig", "invalid MIG profile %s", quoteInput(r.MigProfile)).Hint("use a profile such as 1g.10gb; to list the profiles, run: nvidia-smi mig -lgip")
 	case r.MigProfile != "" && r.GpuMemoryBytes > 0:
-		vl.addErrorf(path+".gpu_memory", "the size of a MIG slice is in its profile").Hint("leave gpu_memory out")
+		vl.addErrorf(path+".gpu_memory", "gpu_memory cannot be used with mig, because the MIG profile determines the memory size").Hint("omit gpu_memory")
 	case r.Gpus == 0 && r.MigProfile != "":
-		vl.addErrorf(path+".mig", "the task asks for MIG slices and for no device").Hint("set gpus to the number of slices")
+		vl.addErrorf(path+".mig", "mig is set, but the task requests no GPUs").Hint("set gpus to the number of MIG instances")
 	case r.Gpus == 0 && r.GpuMemoryBytes > 0:
-		vl.addErrorf(path+".gpu_memory", "the task asks for device memory and for no device").Hint("set gpus, or gpu_share for a part of one")
+		vl.addErrorf(path+".gpu_memory", "gpu_memory is set, but the task requests no GPUs").Hint("set gpus, or set gpu_share for a fraction of a GPU")
 	case r.Gpus == 0 && models:
-		vl.addErrorf(path+".gpu_model", "the task asks for a device model and for no device").Hint("set gpus, or gpu_share for a part of one")
+		vl.addErrorf(path+".gpu_model", "gpu_model is set, but the task requests no GPUs").Hint("set gpus, or set gpu_share for a fraction of a GPU")
 	case r.Gpus == 0 && r.Numa:
-		vl.addErrorf(path+".numa", "the task asks for devices on one NUMA node and for no device").Hint("set gpus")
+		vl.addErrorf(path+".numa", "numa is set, but the task requests no GPUs").Hint("set gpus")
 	}
 }

@@ -31,24 +31,24 @@ func (vl *validator) checkService(s *pb.JobSpec) {
 	v := s.Service
 	if s.Kind != pb.JobKind_JOB_KIND_SERVICE {
 		if v != nil {
-			vl.addErrorf("kind", "the job has a service section and is a batch job").Hint("write kind: service, or leave kind out")
+			vl.addErrorf("kind", "a batch job cannot have a service section").Hint("set kind: service, or omit kind")
 		}
 		return
 	}
 	vl.rejectBatchOnlyFields(s)
 	if v == nil {
-		vl.addErrorf("service", "the service has no service section").Hint("write service: {replicas: 1}")
+		vl.addErrorf("service", "kind: service requires a service section").Hint("add service: {replicas: 1}")
 		return
 	}
 	switch {
 	case v.ReplicasMin < 0 || v.ReplicasMax < 1 || v.ReplicasMin > v.ReplicasMax || v.ReplicasMax > limits.Replicas:
-		vl.addErrorf("service.replicas", "%d to %d replicas are out of range", v.ReplicasMin, v.ReplicasMax).Hint("write a number such as 2, or a span such as 1..8; at most %d", limits.Replicas)
+		vl.addErrorf("service.replicas", "invalid replica range %d..%d", v.ReplicasMin, v.ReplicasMax).Hint("use a number such as 2, or a range such as 1..8; the limit is %d", limits.Replicas)
 	case len(s.Roles) > 0 && s.Roles[0] != nil && !slices.Contains(s.Roles[0].Ports, servicePortName(v)):
-		vl.addErrorf("service.port", "the first role has no port %s", quoteInput(servicePortName(v))).Hint("add it to the role's ports")
+		vl.addErrorf("service.port", "the first role has no port named %s", quoteInput(servicePortName(v))).Hint("add the name to the role's ports field")
 	}
 	vl.checkModelNames(v.Models)
 	if !slices.Contains(engineNames(), v.Engine) && v.Engine != "" {
-		vl.addErrorf("service.engine", "%s is not an engine that llmos knows", quoteInput(v.Engine)).Hint("use one of %s", strings.Join(engineNames(), ", "))
+		vl.addErrorf("service.engine", "unknown inference engine %s", quoteInput(v.Engine)).Hint("use one of %s", strings.Join(engineNames(), ", "))
 	}
 	vl.checkProbe("service.health.startup", v.Startup, s)
 	vl.checkProbe("service.health.ready", v.Readiness, s)
@@ -78,47 +78,47 @@ func (vl *validator) rejectBatchOnlyFields(s *pb.JobSpec) {
 		given bool
 		hint  string
 	}{
-		{"array", s.Array != nil, "write service: {replicas: 4} for several of the same"},
-		{"cron", s.Cron != nil, "leave it out; with service: {replicas: 0..4} it sleeps while nobody asks"},
-		{"after", len(s.After) > 0, "submit the service when the other jobs have ended"},
-		{"time_limit", s.TimeLimitMs != 0, "leave it out; service: {traffic: {request_time: 10m}} bounds one request"},
-		{"expected", s.ExpectedMs != 0, "leave it out"},
-		{"deadline", s.DeadlineMs != 0, "leave it out"},
-		{"checkpoint", s.Checkpoint != nil || s.CheckpointEveryMs != 0 || s.RestartMs != 0, "leave it out; service: {scale: {ahead: 2m}} says how long a replica takes to start"},
-		{"on_failure", s.OnFailure != 0, "leave it out; a replica that fails is started again"},
-		{"resume", s.Resume != nil, "take the model in by inputs"},
+		{"array", s.Array != nil, "to run several replicas, use service: {replicas: 4}"},
+		{"cron", s.Cron != nil, "omit cron; to scale to zero when idle, use service: {replicas: 0..4}"},
+		{"after", len(s.After) > 0, "submit the service after the other jobs have finished"},
+		{"time_limit", s.TimeLimitMs != 0, "omit time_limit; to limit the duration of a request, use service: {traffic: {request_time: 10m}}"},
+		{"expected", s.ExpectedMs != 0, "omit expected"},
+		{"deadline", s.DeadlineMs != 0, "omit deadline"},
+		{"checkpoint", s.Checkpoint != nil || s.CheckpointEveryMs != 0 || s.RestartMs != 0, "omit checkpoint; to set the startup time of a replica, use service: {scale: {ahead: 2m}}"},
+		{"on_failure", s.OnFailure != 0, "omit on_failure; llmos restarts a failed replica automatically"},
+		{"resume", s.Resume != nil, "load the model with the inputs field instead"},
 	} {
 		if f.given {
-			vl.addErrorf(f.field, "a service is kept running, and %s is for jobs that end", f.field).Hint("%s", f.hint)
+			vl.addErrorf(f.field, "%s applies only to batch jobs, not to services", f.field).Hint("%s", f.hint)
 		}
 	}
 	for i, r := range s.Roles {
 		field := fmt.Sprintf("roles[%d]", i)
 		if r.GetCountMin() > 0 {
-			vl.addErrorf(field+".count", "a replica has a fixed number of tasks, not %d..%d", r.CountMin, r.Count).
-				Hint("say with replicas: %d..%d how many there are; count is how many tasks one of them needs", r.CountMin, r.Count)
+			vl.addErrorf(field+".count", "a service replica must have a fixed number of tasks, not %d..%d", r.CountMin, r.Count).
+				Hint("to autoscale, use replicas: %d..%d; count is the number of tasks in each replica", r.CountMin, r.Count)
 		}
 		if len(r.GetOutputs()) > 0 {
-			vl.addErrorf(field+".outputs", "a service is kept running, and outputs are kept when a task has succeeded").Hint("leave them out")
+			vl.addErrorf(field+".outputs", "outputs applies only to batch jobs, not to services").Hint("omit outputs")
 		}
 		if r.GetIdleAfterMs() > 0 {
-			vl.addErrorf(field+".idle_after", "a service ends replicas that have nothing to do by itself").Hint("write service: {replicas: 0..4, scale: {sleep_after: 15m}}")
+			vl.addErrorf(field+".idle_after", "idle_after applies only to batch jobs, not to services").Hint("to stop idle replicas, use service: {replicas: 0..4, scale: {sleep_after: 15m}}")
 		}
 	}
 }
 
 func (vl *validator) checkModelNames(models []string) {
 	if len(models) > limits.ServedModels {
-		vl.addErrorf("service.models", "the service has %d names, at most %d", len(models), limits.ServedModels)
+		vl.addErrorf("service.models", "the service lists %d model names; the limit is %d", len(models), limits.ServedModels)
 		return
 	}
 	for i, name := range models {
 		field := fmt.Sprintf("service.models[%d]", i)
 		switch {
 		case !isValidModelName(name):
-			vl.addErrorf(field, "%s is not the name of a model", quoteInput(name)).Hint("use letters, digits and . _ : @ + -, with / between parts, such as smollm2 or Qwen/Qwen3-0.6B")
+			vl.addErrorf(field, "invalid model name %s", quoteInput(name)).Hint("use letters, digits and . _ : @ + -, with / between path segments, such as smollm2 or Qwen/Qwen3-0.6B")
 		case slices.Contains(models[:i], name):
-			vl.addErrorf(field, "the name %s is given twice", quoteInput(name)).Hint("keep one")
+			vl.addErrorf(field, "model name %s is listed twice", quoteInput(name)).Hint("remove the duplicate")
 		}
 	}
 }
@@ -135,17 +135,17 @@ func (vl *validator) checkProbe(field string, p *pb.Probe, s *pb.JobSpec) {
 	}
 	switch {
 	case ways != 1:
-		vl.addErrorf(field, "a probe asks in one way, and %d are given", ways).Hint("write http: /health, tcp: true, or command: [./healthy.sh]")
+		vl.addErrorf(field, "a probe must set exactly one of http, tcp and command, but this probe sets %d", ways).Hint("use http: /health, tcp: true, or command: [./healthy.sh]")
 	case p.HttpPath != "" && (p.HttpPath[0] != '/' || len(p.HttpPath) > limits.TextBytes || strings.ContainsFunc(p.HttpPath, func(r rune) bool { return r <= ' ' || r > '~' || r == '#' })):
-		vl.addErrorf(field+".http", "%s is not a path", quoteInput(p.HttpPath)).Hint("write such as /health; the port is given by its name")
+		vl.addErrorf(field+".http", "invalid HTTP path %s", quoteInput(p.HttpPath)).Hint("use a path such as /health; to select a port, set the probe's port field to the port name")
 	case len(p.Command) > limits.ProbeArgs:
-		vl.addErrorf(field+".command", "the command has %d arguments, at most %d", len(p.Command), limits.ProbeArgs)
+		vl.addErrorf(field+".command", "the command has %d arguments; the limit is %d", len(p.Command), limits.ProbeArgs)
 	}
 	for i, arg := range p.Command {
 		vl.checkString(fmt.Sprintf("%s.command[%d]", field, i), arg, maxArgBytes)
 	}
 	if p.Port != "" && !slices.ContainsFunc(s.Roles, func(r *pb.RoleSpec) bool { return slices.Contains(r.GetPorts(), p.Port) }) {
-		vl.addErrorf(field+".port", "the service has no port %s", quoteInput(p.Port)).Hint("leave it out for the one that takes requests, or add it to ports")
+		vl.addErrorf(field+".port", "the service has no port named %s", quoteInput(p.Port)).Hint("omit port to probe the serving port, or add the name to ports")
 	}
 	for _, d := range []struct {
 		field string
@@ -173,11 +173,11 @@ func (vl *validator) checkRollout(v *pb.ServiceSpec) {
 	vl.checkOptionalDuration("service.rollout.progress", r.ProgressMs)
 	switch {
 	case r.Canary > 0 && r.Canary >= max(v.ReplicasMax, 2):
-		vl.addErrorf("service.rollout.canary", "%d canaries are no trial for a service of at most %d replicas", r.Canary, v.ReplicasMax).Hint("use fewer than there are replicas, such as 1")
+		vl.addErrorf("service.rollout.canary", "a canary count of %d is too high for a service whose maximum replica count is %d", r.Canary, v.ReplicasMax).Hint("use fewer canaries than replicas, such as 1")
 	case r.Canary == 0 && (r.CanaryMs > 0 || r.ErrorsMax > 0):
-		vl.addErrorf("service.rollout.canary", "the rollout says how canaries are watched, and there are none").Hint("write canary: 1")
+		vl.addErrorf("service.rollout.canary", "canary_time and errors require at least one canary").Hint("add canary: 1")
 	case !(r.ErrorsMax >= 0 && r.ErrorsMax <= 1):
-		vl.addErrorf("service.rollout.errors", "%v is not a part of all", r.ErrorsMax).Hint("write such as 5%% or 0.05")
+		vl.addErrorf("service.rollout.errors", "invalid error rate %v: must be from 0 to 1", r.ErrorsMax).Hint("use a value such as 5%% or 0.05")
 	}
 }
 
@@ -191,7 +191,7 @@ func (vl *validator) checkAutoscaling(v *pb.ServiceSpec) {
 		value float64
 	}{{"outstanding", s.Outstanding}, {"tokens_per_s", s.TokensPerS}, {"target", s.MetricTarget}} {
 		if !(n.value >= 0 && n.value <= maxScaleTarget) {
-			vl.addErrorf("service.scale."+n.field, "%v is out of range", n.value).Hint("use a number above 0")
+			vl.addErrorf("service.scale."+n.field, "%v is out of range", n.value).Hint("use a number greater than 0")
 		}
 	}
 	if s.QueueMs != 0 {
@@ -203,11 +203,11 @@ func (vl *validator) checkAutoscaling(v *pb.ServiceSpec) {
 	vl.checkOptionalDuration("service.scale.ahead", s.AheadMs)
 	switch {
 	case s.Metric != "" && !metricPattern().MatchString(s.Metric):
-		vl.addErrorf("service.scale.metric", "%s is not the name of a Prometheus metric", quoteInput(s.Metric)).Hint("write such as vllm:num_requests_waiting, without labels")
+		vl.addErrorf("service.scale.metric", "invalid Prometheus metric name %s", quoteInput(s.Metric)).Hint("use a name without labels, such as vllm:num_requests_waiting")
 	case s.Metric != "" && s.MetricTarget == 0:
-		vl.addErrorf("service.scale.target", "the metric %s has no target", s.Metric).Hint("write target: 4, the mean over the replicas that is aimed at")
+		vl.addErrorf("service.scale.target", "the metric %s has no target", s.Metric).Hint("set the desired average across replicas, such as target: 4")
 	case s.Metric == "" && s.MetricTarget != 0:
-		vl.addErrorf("service.scale.metric", "there is a target and no metric").Hint("write metric: vllm:num_requests_waiting, or another of the service's Prometheus metrics")
+		vl.addErrorf("service.scale.metric", "target requires metric").Hint("set metric to one of the service's Prometheus metrics, such as vllm:num_requests_waiting")
 	}
 }
 
@@ -230,8 +230,8 @@ func (vl *validator) checkTraffic(t *pb.TrafficSpec) {
 		vl.checkDurationRange("service.traffic.hedge", t.HedgeMs, 1, maxDurationMS)
 	}
 	if t.Affinity != "" && !affinityPattern().MatchString(t.Affinity) {
-		vl.addErrorf("service.traffic.affinity", "%s is none of prefix, cookie, client, header NAME, none", quoteInput(t.Affinity)).
-			Hint("with cookie, client (its address) or header X-Session-Id a client finds the same replica each time")
+		vl.addErrorf("service.traffic.affinity", "invalid affinity %s: must be prefix, cookie, client, header NAME or none", quoteInput(t.Affinity)).
+			Hint("to route a client to the same replica every time, use cookie, client (the IP address) or a header, such as header X-Session-Id")
 	}
 }
 
@@ -248,15 +248,15 @@ func (vl *validator) checkVariableReferences(path string, r *pb.RoleSpec) {
 		for _, name := range taskconventions.EnvReferences(text) {
 			switch {
 			case taskconventions.IsPortEnv(name) && !slices.Contains(known, name):
-				e := vl.addErrorf(field, "${%s} is of no port of the role", name)
+				e := vl.addErrorf(field, "${%s} does not match any port of the role", name)
 				if len(known) == 0 {
-					e.Hint("ask for the port first, by a name: ports: [http]")
+					e.Hint("declare the port by name, such as ports: [http]")
 				} else {
-					e.Hint("its ports are ${%s}", strings.Join(known, "}, ${"))
+					e.Hint("the role's port variables are ${%s}", strings.Join(known, "}, ${"))
 				}
 				return
 			case name == taskconventions.EnvInputs && len(r.Inputs) == 0:
-				vl.addErrorf(field, "${%s} is the folder of inputs, and the role has none", name).Hint("name them first, such as inputs: [llama:v3]; llmos data ls lists them")
+				vl.addErrorf(field, "${%s} refers to the inputs directory, but the role has no inputs", name).Hint("add inputs, such as inputs: [llama:v3]; to list the artifacts, run: llmos data ls")
 				return
 			}
 		}

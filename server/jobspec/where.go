@@ -15,7 +15,7 @@ const (
 	maxWhereTerms = 256  // total number of comparisons and values
 )
 
-const whereHint = "write such as: gpu_model in (A100-40GB, H100-80GB) and not rack = r7"
+const whereHint = "example of a valid condition: gpu_model in (A100-40GB, H100-80GB) and not rack = r7"
 
 // whereSyntaxError is a syntax error at a position in a where condition.
 type whereSyntaxError struct {
@@ -44,15 +44,15 @@ func ParseWhere(text string) (*pb.Expr, error) {
 
 func parseWhere(text string) (*pb.Expr, *whereSyntaxError) {
 	if len(text) > maxWhereBytes {
-		return nil, &whereSyntaxError{0, fmt.Sprintf("the condition is %d bytes long, at most %d", len(text), maxWhereBytes), "name the nodes by a label of their own"}
+		return nil, &whereSyntaxError{0, fmt.Sprintf("the condition is %d bytes long; the limit is %d", len(text), maxWhereBytes), "add a label to the nodes, and select that label instead"}
 	}
 	p := &whereParser{text: text}
 	p.nextToken()
 	e := p.parseOr(0)
 	if p.err == nil && p.kind != tokenEOF {
-		p.fail("%s stands where the condition should end", p.describeToken())
+		p.fail("expected the end of the condition, found %s", p.describeToken())
 		if p.kind == tokenWord || p.kind == tokenString {
-			p.err.hint = "join two conditions with and, or or; put a value with spaces into quotes"
+			p.err.hint = "join conditions with \"and\" or \"or\", and put quotes around a value that contains spaces"
 		}
 	}
 	return e, p.err
@@ -88,7 +88,7 @@ func (p *whereParser) fail(format string, args ...any) *pb.Expr {
 
 func (p *whereParser) describeToken() string {
 	if p.kind == tokenEOF {
-		return "the end"
+		return "the end of the condition"
 	}
 	return quoteInput(p.text[p.start:p.pos])
 }
@@ -113,7 +113,7 @@ func (p *whereParser) nextToken() {
 		if end < 0 {
 			p.pos = len(p.text)
 			p.kind = tokenEOF
-			p.fail("the quotation has no end")
+			p.fail("missing closing quote")
 			return
 		}
 		p.kind, p.token = tokenString, p.text[p.pos+1:p.pos+1+end]
@@ -203,16 +203,16 @@ func (p *whereParser) parseComparison() *pb.Expr {
 	case p.atToken(tokenWord, "not"):
 		p.nextToken()
 		if !p.atToken(tokenWord, "in") {
-			return p.fail("%s stands where `in` belongs", p.describeToken())
+			return p.fail("expected \"in\" after \"not\", found %s", p.describeToken())
 		}
 		p.nextToken()
 		return negateExpr(p.newMatchExpr(key, p.parseValueList()))
 	}
-	p.fail("%s stands where =, !=, in or not in belongs", p.describeToken())
+	p.fail("expected =, !=, \"in\" or \"not in\", found %s", p.describeToken())
 	if p.atToken(tokenOperator, "==") {
-		p.err.hint = "write one ="
+		p.err.hint = "use = instead of =="
 	} else if p.kind == tokenEOF {
-		p.err.hint = fmt.Sprintf("to ask only for the label: exists %s", key)
+		p.err.hint = fmt.Sprintf("to require only that the label is set, use: exists %s", key)
 	}
 	return nil
 }
@@ -245,10 +245,10 @@ func isWhereKeyword(word string) bool {
 func (p *whereParser) parseKey() string {
 	switch {
 	case p.kind != tokenWord && p.kind != tokenString, p.kind == tokenWord && isWhereKeyword(p.token):
-		p.fail("%s stands where the name of a label belongs", p.describeToken())
+		p.fail("expected a label name, found %s", p.describeToken())
 		return ""
 	case !isValidLabelName(p.token):
-		p.fail("%s is not a label's name", quoteInput(p.token))
+		p.fail("invalid label name %s", quoteInput(p.token))
 		return ""
 	}
 	key := p.token
@@ -259,16 +259,16 @@ func (p *whereParser) parseKey() string {
 func (p *whereParser) parseValue() string {
 	switch {
 	case p.kind != tokenWord && p.kind != tokenString:
-		p.fail("%s stands where a value belongs", p.describeToken())
+		p.fail("expected a value, found %s", p.describeToken())
 		return ""
 	case p.kind == tokenWord && isWhereKeyword(p.token):
-		p.fail("the word %s stands where a value belongs", p.token)
+		p.fail("expected a value, found the keyword %s", p.token)
 		if p.err != nil {
-			p.err.hint = fmt.Sprintf("if it is the value, put it in quotes: %q", p.token)
+			p.err.hint = fmt.Sprintf("to use the keyword as a value, put it in quotes: %q", p.token)
 		}
 		return ""
 	case len(p.token) > limits.IDBytes:
-		p.fail("the value is %d bytes long, at most %d", len(p.token), limits.IDBytes)
+		p.fail("the value is %d bytes long; the limit is %d", len(p.token), limits.IDBytes)
 		return ""
 	}
 	value := p.token
@@ -292,7 +292,7 @@ func (p *whereParser) expect(sign string) {
 		return
 	}
 	if !p.atToken(tokenOperator, sign) {
-		p.fail("%s stands where %s belongs", p.describeToken(), sign)
+		p.fail("expected %s, found %s", sign, p.describeToken())
 		return
 	}
 	p.nextToken()

@@ -103,7 +103,7 @@ func findWhereProblem(e *pb.Expr, depth int, size *whereSize) string {
 		return fmt.Sprintf("the condition is nested more than %d levels deep", limits.ConditionDepth)
 	}
 	if size.parts++; size.parts > limits.ConditionParts {
-		return fmt.Sprintf("the condition has more than %d parts", limits.ConditionParts)
+		return fmt.Sprintf("the condition has more than %d subexpressions", limits.ConditionParts)
 	}
 	var of []*pb.Expr
 	switch x := e.GetExpr().(type) {
@@ -117,7 +117,7 @@ func findWhereProblem(e *pb.Expr, depth int, size *whereSize) string {
 		return findWhereMatchProblem(x.Match, size)
 	}
 	if len(of) == 0 {
-		return "a part of the condition is empty"
+		return "the condition has an empty subexpression"
 	}
 	for _, one := range of {
 		if problem := findWhereProblem(one, depth+1, size); problem != "" {
@@ -132,11 +132,11 @@ func findWhereMatchProblem(m *pb.ExprMatch, size *whereSize) string {
 		return fmt.Sprintf("the condition has more than %d comparisons and values", maxWhereTerms)
 	}
 	if !isValidLabelName(m.GetKey()) {
-		return fmt.Sprintf("%s is not a label's name", quoteInput(m.GetKey()))
+		return fmt.Sprintf("invalid label name %s", quoteInput(m.GetKey()))
 	}
 	for _, v := range m.Values {
 		if len(v) > limits.IDBytes {
-			return fmt.Sprintf("a value of %s is %d bytes long, at most %d", m.Key, len(v), limits.IDBytes)
+			return fmt.Sprintf("a value for label %s is %d bytes long; the limit is %d", m.Key, len(v), limits.IDBytes)
 		}
 	}
 	return ""

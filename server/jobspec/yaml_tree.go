@@ -25,7 +25,7 @@ const (
 )
 
 func (k nodeKind) String() string {
-	return [...]string{"nothing", "true or false", "a number", "text", "a list", "a mapping"}[k]
+	return [...]string{"an empty value", "a boolean", "a number", "a string", "a list", "a mapping"}[k]
 }
 
 // yamlNode is a YAML value with aliases resolved and merge keys applied. An alias shares the node
@@ -50,8 +50,8 @@ type mappingEntry struct {
 // parseTree parses a single YAML document. It returns nil if an error prevents further decoding.
 func (d *decoder) parseTree(src []byte) *yamlNode {
 	if len(src) > MaxFileBytes {
-		d.addErrorf("", 0, "the file is %d bytes long, at most %d", len(src), MaxFileBytes).
-			Hint("put large values in a file of their own and pass its path")
+		d.addErrorf("", 0, "the file is %d bytes long; the limit is %d", len(src), MaxFileBytes).
+			Hint("put large values in a separate file and pass its path")
 		return nil
 	}
 	src, err := textfile.NormalizeYAML(src)
@@ -69,17 +69,17 @@ func (d *decoder) parseTree(src []byte) *yamlNode {
 		switch {
 		case doc.Body == nil || doc.Body.Type() == ast.CommentType:
 		case doc.Body.Type() == ast.DirectiveType:
-			d.addErrorf("", astLine(doc.Body), "a YAML directive is not supported").Hint("remove the line")
+			d.addErrorf("", astLine(doc.Body), "YAML directives are not supported").Hint("remove the line")
 			return nil
 		case body != nil:
-			d.addErrorf("", astLine(doc.Body), "the file holds more than one document").Hint("write one job a file")
+			d.addErrorf("", astLine(doc.Body), "the file contains more than one YAML document").Hint("put each job in a separate file")
 			return nil
 		default:
 			body = doc.Body
 		}
 	}
 	if body == nil {
-		d.addErrorf("", 0, "the file is empty").Hint("a first job: `command: echo hello`")
+		d.addErrorf("", 0, "the file is empty").Hint("a minimal job file has one line: command: echo hello")
 		return nil
 	}
 	b := &treeBuilder{d: d, anchors: map[string]*yamlNode{}}
@@ -96,7 +96,7 @@ func (d *decoder) parseYAML(src string) (file *ast.File) {
 	line, problem := textfile.RunYAMLParser(func() (err error) {
 		tokens := lexer.Tokenize(src)
 		if line, reason := textfile.CheckYAMLLimits(tokens, maxYAMLTokens); reason != "" {
-			d.addErrorf("", line, "%s", reason).Hint("a job file needs no such thing")
+			d.addErrorf("", line, "%s", reason).Hint("simplify the YAML structure of the file")
 			return nil
 		}
 		file, err = parser.Parse(tokens, 0, parser.AllowDuplicateMapKey())
@@ -105,9 +105,9 @@ func (d *decoder) parseYAML(src string) (file *ast.File) {
 	if problem == "" {
 		return file
 	}
-	e := d.addErrorf("", line, "the file is not YAML: %s", problem)
+	e := d.addErrorf("", line, "invalid YAML: %s", problem)
 	if lines := strings.Split(src, "\n"); line > 0 && line <= len(lines) && strings.Contains(lines[line-1], "${") {
-		e.Hint("between brackets, text with ${...} needs quotes: \"${LLMOS_PORT_HTTP}\"")
+		e.Hint("inside brackets or braces, put quotes around text that contains ${...}: \"${LLMOS_PORT_HTTP}\"")
 	}
 	return nil
 }
@@ -142,7 +142,7 @@ func (b *treeBuilder) buildNode(n ast.Node, depth int, field string) *yamlNode {
 		if b.failed {
 			return nil
 		}
-		return b.fail(n, field, "the file has more than %d values or is nested too deep", maxYAMLNodes)
+		return b.fail(n, field, "the file has more than %d values or is nested too deeply", maxYAMLNodes)
 	}
 	switch n := n.(type) {
 	case *ast.NullNode:
@@ -168,11 +168,11 @@ func (b *treeBuilder) buildNode(n ast.Node, depth int, field string) *yamlNode {
 		if target := b.anchors[name]; target != nil {
 			return target
 		}
-		return b.fail(n, field, "the alias *%s has no anchor &%s before it", name, name)
+		return b.fail(n, field, "YAML alias *%s has no preceding anchor &%s", name, name)
 	case *ast.TagNode:
-		return b.fail(n, field, "the tag %s is not supported", quoteInput(n.Start.Value))
+		return b.fail(n, field, "YAML tag %s is not supported", quoteInput(n.Start.Value))
 	default:
-		return b.fail(n, field, "the file cannot be read here")
+		return b.fail(n, field, "unsupported YAML syntax")
 	}
 }
 
@@ -207,7 +207,7 @@ func (b *treeBuilder) buildMapping(n ast.Node, values []*ast.MappingValueNode, d
 	for _, v := range values {
 		key, ok := scalarKey(v.Key)
 		if !ok {
-			return b.fail(v.Key, field, "a key must be plain text")
+			return b.fail(v.Key, field, "a YAML mapping key must be a plain string")
 		}
 		at := strings.TrimPrefix(field+"."+key, ".")
 		value := b.buildNode(v.Value, depth+1, at)
@@ -230,7 +230,7 @@ func (b *treeBuilder) buildMapping(n ast.Node, values []*ast.MappingValueNode, d
 		} else if out.fields[i].merged {
 			out.fields[i] = e
 		} else {
-			b.d.addErrorf(at, e.line, "the field is written twice, first on line %d", out.fields[i].line).Hint("remove one")
+			b.d.addErrorf(at, e.line, "duplicate field; the field is already set on line %d", out.fields[i].line).Hint("remove the duplicate")
 		}
 	}
 	return out
@@ -245,12 +245,12 @@ func (b *treeBuilder) applyMergeKey(out *yamlNode, index map[string]int, v *ast.
 	}
 	for _, src := range sources {
 		if src.kind != kindMapping {
-			b.fail(v.Key, field, "<< merges a mapping, not %s", src.kind)
+			b.fail(v.Key, field, "the YAML merge key << requires a mapping, not %s", src.kind)
 			return false
 		}
 		for _, e := range src.fields {
 			if b.nodeCount++; b.nodeCount > maxYAMLNodes {
-				b.fail(v.Key, field, "the file has more than %d values once it is merged", maxYAMLNodes)
+				b.fail(v.Key, field, "the file has more than %d values after YAML merge keys are expanded", maxYAMLNodes)
 				return false
 			}
 			if _, taken := index[e.key]; !taken {
