@@ -87,14 +87,6 @@ func TimeOfDay(ms, nowMS int64) string {
 // GPUCountWithVerb is like GPUCount but appends "is" or "are".
 func GPUCountWithVerb(n int64, model string) string { return AppendIsOrAre(GPUCount(n, model)) }
 
-// FreeGPUCount formats a number of free GPUs with an optional model, such as "2 free H100 GPUs".
-func FreeGPUCount(n int64, model string) string {
-	if model != "" {
-		return Plural(n, "free "+model+" GPU")
-	}
-	return Plural(n, "free GPU")
-}
-
 // IsOrAre returns "is" if n is 1, and "are" otherwise.
 func IsOrAre(n int) string { return PluralForm(n, "is", "are") }
 

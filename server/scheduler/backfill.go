@@ -177,11 +177,11 @@ func (sp *schedulingPass) nonBackfillReason() string {
 			continue
 		}
 		if k.startMS > 0 {
-			return "fits beside what is kept for " + k.job.ID + ", " + sp.formatExpectedStart(k.startMS)
+			return "fits outside the capacity reserved for " + k.job.ID + ", " + sp.formatExpectedStart(k.startMS)
 		}
-		return "fits beside what is kept for " + k.job.ID
+		return "fits outside the capacity reserved for " + k.job.ID
 	}
-	return "its turn has come and it fits"
+	return "next in scheduling order, and resources are free"
 }
 
 // backfillReason returns the reason text for a placement on the nodes of k. The placed job either
@@ -189,9 +189,9 @@ func (sp *schedulingPass) nonBackfillReason() string {
 func (sp *schedulingPass) backfillReason(k *backfillReservation) string {
 	switch {
 	case k.job != nil && k.startMS == 0:
-		return "backfilled: ends before " + k.job.ID + " can start, by what is known"
+		return "backfilled: expected to finish before " + k.job.ID + " can start"
 	case k.job != nil:
-		return "backfilled: ends before " + k.job.ID + " needs the room, " + sp.formatExpectedStart(k.startMS)
+		return "backfilled: expected to finish before " + k.job.ID + ", which is " + sp.formatExpectedStart(k.startMS)
 	case k.window.StartMS <= sp.snapshot.NowMS:
 		return "runs in " + k.window.displayName()
 	}

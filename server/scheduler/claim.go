@@ -132,7 +132,7 @@ func (sp *schedulingPass) startOnClaim(i int, c *activeClaim) bool {
 		if counts == nil {
 			counts = sp.roleCountsForClaim(job, c)
 		}
-		sp.commitPlacement(i, tasks, counts, undoMark, "fits without the room that was kept for it")
+		sp.commitPlacement(i, tasks, counts, undoMark, "fits without using its reserved capacity")
 		sp.resetFailureCaches()
 		return true
 	}
@@ -140,9 +140,9 @@ func (sp *schedulingPass) startOnClaim(i int, c *activeClaim) bool {
 }
 
 var claimReasons = map[ClaimKind]string{
-	ClaimRepair:  "runs again on the nodes that were kept for it and on a replacement",
-	ClaimPreempt: "the jobs that were stopped for it have ended",
-	ClaimResize:  "goes on with another number of tasks",
+	ClaimRepair:  "restarted on its surviving nodes and a replacement node",
+	ClaimPreempt: "the preempted jobs have released their resources",
+	ClaimResize:  "resized to a different number of tasks",
 }
 
 func (sp *schedulingPass) roleCountsForClaim(job *Job, c *activeClaim) []int32 {

@@ -92,12 +92,12 @@ func (p *Plan) explainFitsButPending(job *Job) PendingReason {
 		return reason
 	}
 	if p.Truncated {
-		return PendingReason{Cause: CauseNextPass, Text: "its turn comes in the next scheduling pass", Remedy: "nothing needs to be done"}
+		return PendingReason{Cause: CauseNextPass, Text: "waiting for the next scheduling pass", Remedy: "no action is needed"}
 	}
 	if len(job.Roles) > 1 {
-		return PendingReason{Cause: CauseFragmented, Text: "each of its roles would fit by itself, but not all of them together", Remedy: "it starts when more is released"}
+		return PendingReason{Cause: CauseFragmented, Text: "each role fits separately, but not all roles fit at the same time", Remedy: "wait for other jobs to release resources"}
 	}
-	return PendingReason{Cause: CausePorts, Text: "no node has room for rank 0 with a free port for the rendezvous", Remedy: "widen the agents' port range"}
+	return PendingReason{Cause: CausePorts, Text: "no node with capacity for rank 0 has a free rendezvous port", Remedy: "increase the port range of the agents"}
 }
 
 // explainNotReady explains a job that would fit if every registered node were ready and every
@@ -139,16 +139,16 @@ func (fc *freeCapacity) explainNotReady(job *Job, empty *freeCapacity) PendingRe
 	case !missing:
 		return PendingReason{}
 	case len(drained) > 0:
-		return PendingReason{Cause: CauseNotReady, Text: "fits only with nodes that take no work: " + away,
-			Remedy: "bring these nodes back, or add others; llmos drain NODE --undo ends a drain"}
+		return PendingReason{Cause: CauseNotReady, Text: "needs nodes that are not schedulable: " + away,
+			Remedy: "restore these nodes or add nodes; to undo a drain, run: llmos drain NODE --undo"}
 	case len(unfit) > 0:
-		return PendingReason{Cause: CauseNotReady, Text: "fits only with nodes that take no work: " + away,
-			Remedy: "llmos nodes says what is wrong with them; llmos repair NODE when it is put right"}
+		return PendingReason{Cause: CauseNotReady, Text: "needs nodes that are not schedulable: " + away,
+			Remedy: "find the problem with llmos nodes, fix it, and then run: llmos repair NODE"}
 	case len(unreachable) > 0:
-		return PendingReason{Cause: CauseNotReady, Text: "fits only with nodes that do not answer: " + away, Remedy: "bring these nodes back, or add others"}
+		return PendingReason{Cause: CauseNotReady, Text: "needs nodes that are not ready: " + away, Remedy: "restore these nodes or add nodes"}
 	case unhealthy > 0:
-		return PendingReason{Cause: CauseNotReady, Text: fmt.Sprintf("fits only with devices that are not healthy: %s of ready nodes take no work", humanize.Plural(int64(unhealthy), "device")),
-			Remedy: "llmos nodes shows what is wrong with them"}
+		return PendingReason{Cause: CauseNotReady, Text: fmt.Sprintf("not enough healthy GPUs: the ready nodes have %s", humanize.Plural(int64(unhealthy), "unhealthy GPU")),
+			Remedy: "to see the GPU errors, run: llmos nodes"}
 	}
 	return PendingReason{}
 }
@@ -163,8 +163,8 @@ func (p *Plan) explainRoleShortage(job *Job, role *Role, g *taskGroup) PendingRe
 	}
 	if plain := *s; s.image {
 		if plain.image = false; r.countFitsUpTo(&plain, int64(g.count)) >= int64(g.count) {
-			return PendingReason{Cause: CauseContainerRuntime, Text: "has an image, and the nodes with a container engine have no room for it; others have",
-				Remedy: "it starts when tasks on these nodes end; or install Docker, Podman or Apptainer on more of them"}
+			return PendingReason{Cause: CauseContainerRuntime, Text: "needs a container runtime, but only nodes without a container runtime have enough free capacity",
+				Remedy: "wait for tasks to finish on the nodes with a container runtime, or install Docker, Podman or Apptainer on more nodes"}
 		}
 	}
 	for _, i := range []int{filterCPU, filterMemory, filterPorts, filterDisk} {
@@ -172,8 +172,8 @@ func (p *Plan) explainRoleShortage(job *Job, role *Role, g *taskGroup) PendingRe
 		if s.gpus > 0 {
 			if highest, short := r.maxFreeOnGPUNodes(s, g.count, i); short {
 				return PendingReason{Cause: q.cause,
-					Text:   fmt.Sprintf("%s free, but not enough %s beside: %s %s, the most free there is %s", humanize.GPUCountWithVerb(r.countFreeDevices(s), role.Task.describeDeviceType()), resourceFilters[i].name, requestSentencePrefix(job, role), q.format(q.requested(s)), q.format(highest)),
-					Remedy: r.prependDiskCleanupHint(i, "ask for less of it, or wait until tasks on these nodes end")}
+					Text:   fmt.Sprintf("%s free, but not enough %s on the same nodes: %s %s, and the most free on one such node is %s", humanize.GPUCountWithVerb(r.countFreeDevices(s), role.Task.describeDeviceType()), resourceFilters[i].name, requestSentencePrefix(job, role), q.format(q.requested(s)), q.format(highest)),
+					Remedy: r.prependDiskCleanupHint(i, "request less of that resource, or wait for tasks on those nodes to finish")}
 			}
 			continue
 		}
@@ -181,8 +181,8 @@ func (p *Plan) explainRoleShortage(job *Job, role *Role, g *taskGroup) PendingRe
 			return p.explainResourceShortage(i, g)
 		}
 	}
-	return PendingReason{Cause: CauseFragmented, Text: "enough is free in all, but no node has the CPUs and the memory that it asks together",
-		Remedy: "it starts when more is released on one node"}
+	return PendingReason{Cause: CauseFragmented, Text: "enough resources are free in total, but no node has both the requested CPUs and memory free",
+		Remedy: "wait for tasks on one node to finish"}
 }
 
 // countFitsByResource returns how many tasks of shape s fit on the usable nodes if only
@@ -243,18 +243,22 @@ func (p *Plan) explainGPUShortage(role *Role, g *taskGroup) PendingReason {
 	}
 	free, need := r.countFreeDevices(s), int64(g.count)*int64(s.gpus)
 	if free < need {
+		available := "none are free"
+		if free > 0 {
+			available = "only " + humanize.CountIsFree(free)
+		}
 		return PendingReason{Cause: CauseCapacity,
-			Text:   fmt.Sprintf("needs %s; %s%s", humanize.FreeGPUCount(need, role.Task.describeDeviceType()), humanize.CountIsFree(free), p.topHolders(s, filterDevices)),
-			Remedy: fmt.Sprintf("it starts when %s released; a higher priority would put it before other pending jobs", humanize.GPUCountWithVerb(need-free, role.Task.describeDeviceType()))}
+			Text:   fmt.Sprintf("needs %s, but %s%s", humanize.GPUCount(need, role.Task.describeDeviceType()), available, p.topHolders(s, filterDevices)),
+			Remedy: fmt.Sprintf("wait until %s released, or raise the job's priority to move ahead of other pending jobs", humanize.GPUCountWithVerb(need-free, role.Task.describeDeviceType()))}
 	}
 	fits := r.countFitsByResource(s, filterDevices)
 	switch {
 	case fits == 0:
-		return PendingReason{Cause: CauseFragmented, Text: fmt.Sprintf("%s free but no node has %d together", humanize.GPUCountWithVerb(free, role.Task.describeDeviceType()), s.gpus),
-			Remedy: "it starts when the tasks on one node end, or ask for more tasks with fewer GPUs each"}
+		return PendingReason{Cause: CauseFragmented, Text: fmt.Sprintf("%s free in total, but no single node has %d free", humanize.GPUCountWithVerb(free, role.Task.describeDeviceType()), s.gpus),
+			Remedy: "wait for tasks on one node to finish, or request more tasks with fewer GPUs each"}
 	case fits < int64(g.count):
-		return PendingReason{Cause: CauseFragmented, Text: fmt.Sprintf("%s free but only %d of the %d tasks find %d together on a node", humanize.GPUCountWithVerb(free, role.Task.describeDeviceType()), fits, g.count, s.gpus),
-			Remedy: "it starts when the tasks on more nodes end, or ask for more tasks with fewer GPUs each"}
+		return PendingReason{Cause: CauseFragmented, Text: fmt.Sprintf("%s free in total, but only %d of %d tasks can get %d GPUs on a single node", humanize.GPUCountWithVerb(free, role.Task.describeDeviceType()), fits, g.count, s.gpus),
+			Remedy: "wait for tasks on more nodes to finish, or request more tasks with fewer GPUs each"}
 	}
 	return PendingReason{}
 }
@@ -269,12 +273,12 @@ func (p *Plan) explainGPUShareShortage(role *Role, g *taskGroup) PendingReason {
 	if s.gpuMemory > 0 {
 		perTask += " with " + humanize.Bytes(s.gpuMemory)
 	}
-	text := fmt.Sprintf("needs %s; no device has that much free", perTask)
+	text := fmt.Sprintf("needs %s, but no GPU has that much free", perTask)
 	if g.count > 1 {
-		text = fmt.Sprintf("needs %d times %s; the devices have room for %d", g.count, perTask, fits)
+		text = fmt.Sprintf("needs %d tasks with %s each, but the GPUs have free capacity for only %d", g.count, perTask, fits)
 	}
 	return PendingReason{Cause: CauseCapacity, Text: text + p.topHolders(s, filterDevices),
-		Remedy: "it starts when shares are released; a higher priority would put it before other pending jobs"}
+		Remedy: "wait for GPU shares to be released, or raise the job's priority to move ahead of other pending jobs"}
 }
 
 // explainResourceShortage explains a task without GPUs that lacks CPU, memory, ports or disk.
@@ -283,11 +287,11 @@ func (p *Plan) explainResourceShortage(filter int, g *taskGroup) PendingReason {
 	highest, total := p.capacityAfterPlan().maxAndTotalFree(q)
 	need := int64(g.count) * q.requested(s)
 	if total < need {
-		return PendingReason{Cause: CauseCapacity, Text: fmt.Sprintf("needs %s; %s free%s", q.format(need), humanize.AppendIsOrAre(q.format(total)), p.topHolders(s, filter)),
-			Remedy: p.capacityAfterPlan().prependDiskCleanupHint(filter, "it starts when enough is released; a higher priority would put it before other pending jobs")}
+		return PendingReason{Cause: CauseCapacity, Text: fmt.Sprintf("needs %s, but only %s free%s", q.format(need), humanize.AppendIsOrAre(q.format(total)), p.topHolders(s, filter)),
+			Remedy: p.capacityAfterPlan().prependDiskCleanupHint(filter, "wait for other jobs to release resources, or raise the job's priority to move ahead of other pending jobs")}
 	}
-	return PendingReason{Cause: CauseFragmented, Text: fmt.Sprintf("%s free in all but too little together: a task asks %s, the most free on one node is %s", humanize.AppendIsOrAre(q.format(total)), q.format(q.requested(s)), q.format(highest)),
-		Remedy: p.capacityAfterPlan().prependDiskCleanupHint(filter, "it starts when tasks on one node end, or ask for smaller tasks")}
+	return PendingReason{Cause: CauseFragmented, Text: fmt.Sprintf("%s free in total, but fragmented: each task needs %s, and the most free on one node is %s", humanize.AppendIsOrAre(q.format(total)), q.format(q.requested(s)), q.format(highest)),
+		Remedy: p.capacityAfterPlan().prependDiskCleanupHint(filter, "wait for tasks on one node to finish, or request smaller tasks")}
 }
 
 // prependDiskCleanupHint returns remedy. For a disk shortage, it first adds a hint that names the
@@ -302,7 +306,7 @@ func (fc *freeCapacity) prependDiskCleanupHint(filter int, remedy string) string
 	if len(nodes) == 0 {
 		return remedy
 	}
-	return "delete files that are no task's on " + humanize.TruncatedList(nodes, maxNamesShown) + "; otherwise " + remedy
+	return "free disk space by deleting files that belong to no task on " + humanize.TruncatedList(nodes, maxNamesShown) + ", or " + remedy
 }
 
 // shortageKey identifies a shape and the resource that the shape lacks.
@@ -342,7 +346,7 @@ func (p *Plan) computeTopHolders(s *taskShape, filter int) string {
 	if len(names) == 0 {
 		return ""
 	}
-	return "; held by " + humanize.TruncatedList(names, maxNamesShown)
+	return "; in use by " + humanize.TruncatedList(names, maxNamesShown)
 }
 
 // jobsByAmountHeld sums amount per job and returns the job IDs, largest sum first.

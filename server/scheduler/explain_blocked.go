@@ -14,18 +14,18 @@ func (p *Plan) explainBlock(job *Job, b *blockReason) PendingReason {
 	case blockedByQuota:
 		return p.explainQuota(job, b)
 	case blockedByGroup:
-		return PendingReason{Cause: CauseArray, Text: fmt.Sprintf("array limit: %s of the array run, as many as may at a time", humanize.Plural(int64(b.count), "job")),
-			Remedy: "it starts when one of them ends; array.parallel in the job file sets the limit"}
+		return PendingReason{Cause: CauseArray, Text: fmt.Sprintf("array limit reached: %s running", humanize.Plural(int64(b.count), "array job")),
+			Remedy: "wait for a running array job to finish; array.parallel in the job file sets the limit"}
 	case blockedByStrictOrder:
-		return PendingReason{Cause: CauseBehind, Text: fmt.Sprintf("is behind %s, and nothing may pass a blocked job here", b.behind),
-			Remedy: "it starts after that job; the policy's backfill setting lets jobs pass"}
+		return PendingReason{Cause: CauseBehind, Text: fmt.Sprintf("queued behind the blocked job %s, and backfill is disabled", b.behind),
+			Remedy: "wait for that job to start; an operator can enable backfill with the setting scheduler.backfill"}
 	case blockedByVictims:
-		return PendingReason{Cause: CauseVictims, Text: fmt.Sprintf("waits for %s to stop and make room for it", humanize.Plural(int64(b.count), "job")),
-			Remedy: "nothing needs to be done; their room is kept for it"}
+		return PendingReason{Cause: CauseVictims, Text: fmt.Sprintf("waiting for %s to stop", humanize.Plural(int64(b.count), "preempted job")),
+			Remedy: "no action is needed; the freed capacity is reserved for this job"}
 	case blockedByRepair:
-		text := fmt.Sprintf("has lost a node: %s kept, and it waits for a replacement", humanize.AppendIsOrAre(humanize.Plural(int64(b.count), "slot")))
+		text := fmt.Sprintf("lost a node; %s still reserved while the job waits for a replacement node", humanize.AppendIsOrAre(humanize.Plural(int64(b.count), "task slot")))
 		return PendingReason{Cause: CauseRepair, Text: text + " until " + humanize.TimeOfDay(b.atMS, p.nowMS),
-			Remedy: "it goes on as soon as a node is free; after that time everything is released and it waits like others"}
+			Remedy: "the job resumes as soon as a node is free; if no node is free in time, the job releases its resources and is requeued"}
 	case blockedByWindow:
 		return p.explainNamedReservation(b)
 	}
@@ -36,11 +36,11 @@ func (p *Plan) explainBlock(job *Job, b *blockReason) PendingReason {
 // or has not started.
 func (p *Plan) explainNamedReservation(b *blockReason) PendingReason {
 	if b.count == 0 {
-		return PendingReason{Cause: CauseReserved, Text: "there is no " + b.behind + ", or it is over",
-			Remedy: "llmos reserve makes one; without a reservation in the job file it starts anywhere"}
+		return PendingReason{Cause: CauseReserved, Text: "the requested " + b.behind + " does not exist or has ended",
+			Remedy: "remove reservation from the job file to run on any node, or create the reservation with llmos reserve"}
 	}
-	return PendingReason{Cause: CauseReserved, Text: fmt.Sprintf("runs in %s, which starts %s", b.behind, humanize.TimeOfDay(b.atMS, p.nowMS)),
-		Remedy: "nothing needs to be done; without a reservation in the job file it could start earlier"}
+	return PendingReason{Cause: CauseReserved, Text: fmt.Sprintf("waiting for %s, which starts at %s", b.behind, humanize.TimeOfDay(b.atMS, p.nowMS)),
+		Remedy: "no action is needed; the job may start earlier if you remove reservation from the job file"}
 }
 
 // explainReservedNodes explains a job that would fit if no nodes were closed by reserved windows.
@@ -70,12 +70,12 @@ func (p *Plan) explainReservedNodes(job *Job) (PendingReason, bool) {
 			}
 		}
 		if fits < g.count {
-			what := "starts " + humanize.TimeOfDay(first.StartMS, p.nowMS) + " and the job may run longer"
+			what := "starts at " + humanize.TimeOfDay(first.StartMS, p.nowMS) + ", and the job might not finish by then"
 			if first.StartMS <= p.nowMS {
-				what = "has the nodes that it needs until " + humanize.TimeOfDay(first.EndMS, p.nowMS)
+				what = "occupies the required nodes until " + humanize.TimeOfDay(first.EndMS, p.nowMS)
 			}
 			return PendingReason{Cause: CauseReserved, Text: first.displayName() + " " + what,
-				Remedy: "a time_limit that ends before a reservation starts lets it use the nodes until then"}, true
+				Remedy: "to use the nodes before a reservation starts, set a time_limit that expires before then"}, true
 		}
 	}
 	return PendingReason{}, false
@@ -110,16 +110,16 @@ func (p *Plan) explainHeldForOthers(job *Job) (PendingReason, bool) {
 		}
 		where := humanize.TruncatedList(p.reservedNodeNames(k), maxNamesShown)
 		if k.startMS > 0 {
-			return PendingReason{Cause: CauseBehind, Text: fmt.Sprintf("is behind %s, which is expected to start %s on %s", k.job.ID, humanize.TimeOfDay(k.startMS, p.nowMS), where),
-				Remedy: "it starts after that job, or before it with a time_limit that ends in time; a higher priority would put it first"}, true
+			return PendingReason{Cause: CauseBehind, Text: fmt.Sprintf("queued behind %s, which is expected to start at %s on %s", k.job.ID, humanize.TimeOfDay(k.startMS, p.nowMS), where),
+				Remedy: "wait for that job to start, set a time_limit short enough for backfill, or raise this job's priority"}, true
 		}
 		return PendingReason{Cause: CauseBehind,
-			Text:   fmt.Sprintf("is behind %s, which has waited long and has its part of %s kept free", k.job.ID, where),
-			Remedy: "it starts after that job, or beside it when other nodes have room; a higher priority would put it first"}, true
+			Text:   fmt.Sprintf("queued behind the long-pending job %s, which has capacity reserved on %s", k.job.ID, where),
+			Remedy: "wait for that job to start or for capacity on other nodes, or raise this job's priority"}, true
 	}
 	if p.claimedJobID != "" && p.claimedJobID != job.ID {
-		return PendingReason{Cause: CauseBehind, Text: "what is free is kept for " + p.claimedJobID + ", which starts as soon as it has all that it needs",
-			Remedy: "it starts when more is released, or when what is kept is released unused"}, true
+		return PendingReason{Cause: CauseBehind, Text: "the free capacity is reserved for " + p.claimedJobID + ", which is waiting for the rest of its resources",
+			Remedy: "wait for more capacity to become free, or for the reserved capacity to be released"}, true
 	}
 	return PendingReason{}, false
 }
@@ -130,10 +130,10 @@ func (p *Plan) addTimingDetails(i, more int, reason PendingReason) PendingReason
 	job := &p.jobs[i]
 	start := p.expectedStartMS(job.ID)
 	if start > 0 && reason.Cause >= CauseCapacity && reason.Cause <= CauseNextPass {
-		reason.Remedy += "; expected to start about " + humanize.TimeOfDay(start, p.nowMS)
+		reason.Remedy += "; expected to start at about " + humanize.TimeOfDay(start, p.nowMS)
 	}
 	if recent := p.firstVictimUnderMinRun(job); recent != nil && (reason.Cause == CauseCapacity || reason.Cause == CauseFragmented) {
-		reason.Remedy = fmt.Sprintf("%s, of lower priority, may be stopped for it from %s on: it started too recently", recent.JobID,
+		reason.Remedy = fmt.Sprintf("the lower-priority job %s started recently and cannot be preempted until %s", recent.JobID,
 			humanize.TimeOfDay(recent.StartedMS+p.policy.minRunMS(recent), p.nowMS))
 	}
 	for _, k := range p.reservations {
@@ -142,9 +142,9 @@ func (p *Plan) addTimingDetails(i, more int, reason PendingReason) PendingReason
 		}
 		where := humanize.TruncatedList(p.reservedNodeNames(k), maxNamesShown)
 		if k.startMS > 0 {
-			reason.Details = append(reason.Details, fmt.Sprintf("%s %s reserved for it from %s on", where, humanize.IsOrAre(len(p.reservedNodeNames(k))), humanize.TimeOfDay(k.startMS, p.nowMS)))
+			reason.Details = append(reason.Details, fmt.Sprintf("%s %s reserved for this job from %s", where, humanize.IsOrAre(len(p.reservedNodeNames(k))), humanize.TimeOfDay(k.startMS, p.nowMS)))
 		} else {
-			reason.Details = append(reason.Details, "it has waited long: its share of "+where+" is kept free for it")
+			reason.Details = append(reason.Details, "capacity on "+where+" is reserved for this job, because the job has been pending for a long time")
 		}
 	}
 	ahead, same := more, 0
@@ -158,9 +158,9 @@ func (p *Plan) addTimingDetails(i, more int, reason PendingReason) PendingReason
 	}
 	switch {
 	case ahead > 0 && same == ahead && job.Queue != "":
-		reason.Details = append(reason.Details, fmt.Sprintf("behind %s of %s", humanize.Plural(int64(ahead), "job"), job.Queue))
+		reason.Details = append(reason.Details, fmt.Sprintf("queued behind %s in queue %s", humanize.Plural(int64(ahead), "job"), job.Queue))
 	case ahead > 0:
-		reason.Details = append(reason.Details, "behind "+humanize.Plural(int64(ahead), "job"))
+		reason.Details = append(reason.Details, "queued behind "+humanize.Plural(int64(ahead), "job"))
 	}
 	return reason
 }

@@ -47,14 +47,14 @@ func (fc *freeCapacity) checkFeasible(job *Job) PendingReason {
 	return fc.checkSpreadFeasible(job)
 }
 
-const labelsRemedy = "llmos nodes shows the labels of each node"
+const labelsRemedy = "to see the labels of each node, run: llmos nodes"
 
 // checkWhereFeasible checks the job's resource requests against only the nodes that satisfy
 // job.Where. It also returns a capacity model of these nodes.
 func (fc *freeCapacity) checkWhereFeasible(job *Job) (*freeCapacity, PendingReason) {
 	if part := findUnsatisfiableTerm(job.Where, fc.specs); part != nil {
 		return nil, PendingReason{Cause: CauseConstraint, Field: fieldWhere,
-			Text: fmt.Sprintf("asks for nodes where %s; no node is so%s", part, fc.describeLabelValues(part)), Remedy: labelsRemedy}
+			Text: fmt.Sprintf("no eligible nodes: the job requires nodes where %s%s", part, fc.describeLabelValues(part)), Remedy: labelsRemedy}
 	}
 	var some []Node
 	for i := range fc.specs {
@@ -64,31 +64,31 @@ func (fc *freeCapacity) checkWhereFeasible(job *Job) (*freeCapacity, PendingReas
 	}
 	if len(some) == 0 {
 		return nil, PendingReason{Cause: CauseConstraint, Field: fieldWhere,
-			Text: fmt.Sprintf("asks for nodes where %s; each part is true of some node, but not all together", job.Where), Remedy: labelsRemedy}
+			Text: fmt.Sprintf("no eligible nodes: the job requires nodes where %s, but no single node meets all of these conditions", job.Where), Remedy: labelsRemedy}
 	}
 	sub := newFreeCapacity(some, ScoreWeights{}, 0, modeRegistered)
 	reason := sub.checkResourcesFeasible(job)
 	if reason.Cause != CauseNone {
-		reason.Text += fmt.Sprintf(" (of %s where %s)", humanize.Plural(int64(len(some)), "node"), job.Where)
+		reason.Text += fmt.Sprintf(" (counting only the %s where %s)", humanize.Plural(int64(len(some)), "node"), job.Where)
 		reason.Field = fieldWhere
 	}
 	return sub, reason
 }
 
 // describeLabelValues returns text that lists the values in the cluster of the label that e
-// matches.
+// matches. The text is empty for a condition with a description, which tests an internal label.
 func (fc *freeCapacity) describeLabelValues(e *NodeExpr) string {
-	if e.Match == nil || e.Match.Key == nodeDomainLabel {
+	if e.Match == nil || e.Match.Key == nodeDomainLabel || e.Description != "" {
 		return ""
 	}
 	if e.Match.Key == "gpu_model" {
-		return ", the cluster has " + fc.describeGPUInventory()
+		return "; the cluster has " + fc.describeGPUInventory()
 	}
 	names := fc.labelDomains(e.Match.Key).names
 	if len(names) == 0 {
-		return ", and none has a label " + e.Match.Key
+		return "; no node has the label " + e.Match.Key
 	}
-	return fmt.Sprintf(", there is %s %s", e.Match.Key, humanize.TruncatedList(names, maxLabelValuesShown))
+	return fmt.Sprintf("; the cluster's values for %s are %s", e.Match.Key, humanize.TruncatedList(names, maxLabelValuesShown))
 }
 
 // checkWithinFeasible returns a reason if some role fits in no single domain of job.Within.
@@ -98,15 +98,15 @@ func (fc *freeCapacity) checkWithinFeasible(job *Job) PendingReason {
 	}
 	domains := fc.labelDomains(job.Within)
 	if len(domains.names) == 0 {
-		return fc.missingLabelReason(job.Within, fieldWithin, "asks all tasks within one "+job.Within)
+		return fc.missingLabelReason(job.Within, fieldWithin, "requires all tasks within one "+job.Within)
 	}
 	for i, g := range fc.taskGroupsWithCounts(job, minRoleCounts(job)) {
 		fits, at := fc.domainWithMostCapacity(domains, &g.shape)
 		if fits < int64(g.count) {
 			return PendingReason{Cause: CauseNeverFits, Field: fieldWithin,
-				Text: fmt.Sprintf("asks %s of %s within one %s; the largest, %s, holds %d", humanize.Plural(int64(g.count), "task"), fc.describeTaskRequest(&job.Roles[i], &g.shape),
+				Text: fmt.Sprintf("needs %s (%s per task) within one %s, but the largest, %s, fits only %d", humanize.Plural(int64(g.count), "task"), fc.describeTaskRequest(&job.Roles[i], &g.shape),
 					job.Within, domains.names[at], fits),
-				Remedy: "ask for fewer or smaller tasks, for a wider domain, or for prefer_within instead"}
+				Remedy: "request fewer or smaller tasks, set within to a wider topology label, or use prefer_within instead"}
 		}
 	}
 	return PendingReason{}
@@ -130,8 +130,8 @@ func (fc *freeCapacity) domainWithMostCapacity(domains *topologyDomains, s *task
 }
 
 func (fc *freeCapacity) missingLabelReason(label, field, request string) PendingReason {
-	return PendingReason{Cause: CauseConstraint, Field: field, Text: fmt.Sprintf("%s; no node has a label %s", request, label),
-		Remedy: "llmos nodes shows the labels of each node"}
+	return PendingReason{Cause: CauseConstraint, Field: field, Text: fmt.Sprintf("%s, but no node has the label %s", request, label),
+		Remedy: "to see the labels of each node, run: llmos nodes"}
 }
 
 // checkSpreadFeasible returns a reason if some role cannot be spread over the domains of
@@ -141,7 +141,7 @@ func (fc *freeCapacity) checkSpreadFeasible(job *Job) PendingReason {
 		return PendingReason{}
 	}
 	if len(fc.labelDomains(job.Spread).names) == 0 {
-		return fc.missingLabelReason(job.Spread, fieldSpread, "asks to be spread over "+job.Spread)
+		return fc.missingLabelReason(job.Spread, fieldSpread, "requires tasks to be spread by "+job.Spread)
 	}
 	if len(job.Near)+len(job.Apart)+len(job.Avoid) > 0 {
 		return PendingReason{} // excluding nodes may remove the domains that prevent the spread
@@ -174,15 +174,15 @@ func (fc *freeCapacity) explainUnevenSpread(job *Job, nodes nodeSet) PendingReas
 		if ok {
 			continue
 		}
-		detail := "no " + job.Spread + " has a node for one"
+		detail := "no " + job.Spread + " has a node that fits a task"
 		if len(list) > 0 {
 			lowest := slices.MinFunc(list, func(a, b domainAllotment) int { return cmp.Compare(a.fits, b.fits) })
-			detail = fmt.Sprintf("%s has room for %d", domains.names[lowest.domain], lowest.fits)
+			detail = fmt.Sprintf("%s fits only %d", domains.names[lowest.domain], lowest.fits)
 		}
 		return PendingReason{Cause: CauseConstraint, Field: fieldSpread,
-			Text: fmt.Sprintf("asks %s of %s spread over %s, at most %d more on one than on another; %s",
+			Text: fmt.Sprintf("cannot spread %s (%s per task) by %s with a maximum skew of %d: %s",
 				humanize.Plural(int64(group.count), "task"), fc.describeTaskRequest(&job.Roles[i], &group.shape), job.Spread, g.constraints.skew, detail),
-			Remedy: "ask for fewer tasks or a larger spread_skew"}
+			Remedy: "request fewer tasks, or increase spread_skew"}
 	}
 	return PendingReason{}
 }
@@ -194,14 +194,14 @@ func (p *Plan) explainConstraints(job *Job) PendingReason {
 	pl := p.placerAfterPlan()
 	for _, name := range job.Near {
 		if pl.nodesRunningJob(name)[0].isEmpty() {
-			return PendingReason{Cause: CauseConstraint, Field: fieldNear, Text: fmt.Sprintf("asks for nodes where %s runs; it runs nowhere", name),
-				Remedy: "it starts beside that job once it runs"}
+			return PendingReason{Cause: CauseConstraint, Field: fieldNear, Text: fmt.Sprintf("must run on the same nodes as job %s, which is not running", name),
+				Remedy: "wait for that job to start"}
 		}
 	}
 	d, ok := pl.resolveConstraints(job)
 	if !ok {
-		return PendingReason{Cause: CauseConstraint, Field: fieldApart, Text: "no node is left for it: " + describeNodeConstraints(job),
-			Remedy: "it starts when such a node joins, or when the jobs that it keeps away from end"}
+		return PendingReason{Cause: CauseConstraint, Field: fieldApart, Text: "no eligible nodes: the job requires nodes " + describeNodeConstraints(job),
+			Remedy: "wait for a matching node to join, or for the jobs listed in apart to finish"}
 	}
 	if d.nodes == nil {
 		return PendingReason{}
@@ -213,7 +213,7 @@ func (p *Plan) explainConstraints(job *Job) PendingReason {
 	for i, g := range r.taskGroupsWithCounts(job, minRoleCounts(job)) {
 		if r.countFitsUpTo(&g.shape, int64(g.count)) < int64(g.count) {
 			reason := p.explainRoleShortage(job, &job.Roles[i], &g)
-			reason.Text += fmt.Sprintf(" (of %s %s)", humanize.Plural(count, "node"), describeNodeConstraints(job))
+			reason.Text += fmt.Sprintf(" (counting only the %s %s)", humanize.Plural(count, "node"), describeNodeConstraints(job))
 			return reason
 		}
 	}
@@ -267,10 +267,10 @@ func describeNodeConstraints(job *Job) string {
 		parts = append(parts, "where "+job.Where.String())
 	}
 	if len(job.Near) > 0 {
-		parts = append(parts, "beside "+strings.Join(job.Near, " and "))
+		parts = append(parts, "running "+strings.Join(job.Near, " and "))
 	}
 	if len(job.Apart) > 0 {
-		parts = append(parts, "apart from "+strings.Join(job.Apart, " and "))
+		parts = append(parts, "not running "+strings.Join(job.Apart, " or "))
 	}
 	return strings.Join(parts, ", ")
 }
@@ -305,13 +305,13 @@ func (p *Plan) explainTopology(job *Job) PendingReason {
 		for i, g := range r.taskGroupsWithCounts(job, minRoleCounts(job)) {
 			if highest, at := r.domainWithMostCapacity(domains, &g.shape); highest < int64(g.count) {
 				return PendingReason{Cause: CauseConstraint, Field: fieldWithin,
-					Text: fmt.Sprintf("no %s has room for all its tasks now: %s has room for %d of %d of %s", job.Within, domains.names[at], highest, g.count,
+					Text: fmt.Sprintf("no single %s has free capacity for all tasks: %s fits %d of %d (%s per task)", job.Within, domains.names[at], highest, g.count,
 						r.describeTaskRequest(&job.Roles[i], &g.shape)),
-					Remedy: "it starts when more is released in one " + job.Within}
+					Remedy: "wait for more capacity to become free in one " + job.Within}
 			}
 		}
-		return PendingReason{Cause: CauseConstraint, Field: fieldWithin, Text: fmt.Sprintf("no %s has room for all its tasks together now", job.Within),
-			Remedy: "it starts when more is released in one " + job.Within}
+		return PendingReason{Cause: CauseConstraint, Field: fieldWithin, Text: fmt.Sprintf("no single %s has free capacity for all tasks at the same time", job.Within),
+			Remedy: "wait for more capacity to become free in one " + job.Within}
 	}
 	if job.Spread != "" {
 		d, _ := p.placerAfterPlan().resolveConstraints(job)

@@ -23,17 +23,17 @@ func explainQuotaNeverFits(queues []fairshare.Queue, capacity fairshare.Demand, 
 	case v.OK || v.Resource == "":
 		return "", ""
 	case v.Cause == fairshare.CauseGuarantee:
-		return fmt.Sprintf("asks for %s and may not be stopped for others, so it gets no more than queue %s is guaranteed, %s: waiting does not help", requested, v.Queue, limit),
-			"with preemptible: true it could borrow; or ask for less"
+		return fmt.Sprintf("can never start: the job needs %s and is not preemptible, so it cannot exceed the guaranteed quota of queue %s (%s)", requested, v.Queue, limit),
+			"set preemptible: true to allow borrowing quota, or request fewer resources"
 	case v.Cause == fairshare.CauseUserShare:
-		return fmt.Sprintf("asks for %s, and one user may hold %s in queue %s: waiting does not help", requested, limit, v.Queue),
-			"ask for less, or let an operator raise user_gpus_max of the queue"
+		return fmt.Sprintf("can never start: the job needs %s, but the limit per user is %s in queue %s", requested, limit, v.Queue),
+			"request fewer GPUs, or ask an operator to raise the queue's user_gpus_max"
 	case v.Queue == "":
-		return fmt.Sprintf("asks for %s, more than queue %s can have beside what other queues never lend: waiting does not help", requested, queue),
-			"ask for less, or let an operator change what these queues lend"
+		return fmt.Sprintf("can never start: the job needs %s, which is more than queue %s can get, because other queues do not lend their quota", requested, queue),
+			"request fewer resources, or ask an operator to raise the lending limits of the other queues"
 	}
-	return fmt.Sprintf("asks for %s, and queue %s may have %s at most: waiting does not help", requested, v.Queue, limit),
-		"ask for less, or let an operator raise the quota of the queue"
+	return fmt.Sprintf("can never start: the job needs %s, but queue %s is limited to %s", requested, v.Queue, limit),
+		"request fewer resources, or ask an operator to raise the queue's quota"
 }
 
 // describeQuotaRejection returns the reason and remedy for a job that must wait because other jobs
@@ -49,22 +49,22 @@ func describeQuotaRejection(v *fairshare.QuotaDecision, user string, request fai
 	have, limit := formatQuotaAmount(v.Resource, v.Used), formatQuotaAmount(v.Resource, v.Limit)
 	switch v.Cause {
 	case fairshare.CauseLent:
-		return fmt.Sprintf("its queue's own quota is lent: %s uses %s of %s", queue, have, limit),
-			"it starts when the borrowers end, or as soon as they may be stopped"
+		return fmt.Sprintf("other queues have borrowed the quota of the job's queue: %s uses %s of %s", queue, have, limit),
+			"wait until the borrowing jobs finish or can be preempted"
 	case fairshare.CauseGuarantee:
-		return fmt.Sprintf("may not be stopped for others, so it may not borrow: %s uses %s of its own %s", queue, have, limit),
-			"it starts when jobs of the queue end; with preemptible: true it could borrow"
+		return fmt.Sprintf("a non-preemptible job cannot borrow quota: %s uses %s of its guaranteed %s", queue, have, limit),
+			"wait for jobs in the queue to finish, or set preemptible: true to allow borrowing quota"
 	case fairshare.CauseRunning:
-		return fmt.Sprintf("%s runs %s, as many as may at a time", queue, humanize.Plural(v.Used, "job")),
-			"it starts when one of them ends; an operator may raise running_max of the queue"
+		return fmt.Sprintf("job limit reached: %s has %s", queue, humanize.Plural(v.Used, "running job")),
+			"wait for a running job to finish, or ask an operator to raise the queue's running_max"
 	case fairshare.CauseUserRunning:
-		return fmt.Sprintf("user limit: %s runs %s in %s, as many as may at a time", user, humanize.Plural(v.Used, "job"), queue),
-			"it starts when one of them ends"
+		return fmt.Sprintf("user limit reached: %s has %s in %s", user, humanize.Plural(v.Used, "running job"), queue),
+			"wait for one of the user's jobs to finish"
 	case fairshare.CauseUserShare:
-		return fmt.Sprintf("user limit: %s holds %s of %s in %s", user, have, limit, queue),
-			"it starts when one of the user's jobs ends"
+		return fmt.Sprintf("user limit reached: %s uses %s of the allowed %s in %s", user, have, limit, queue),
+			"wait for one of the user's jobs to finish"
 	}
-	return fmt.Sprintf("%s uses %s of %s that it may", queue, have, limit), "it starts when jobs of the queue end; an operator may raise its quota"
+	return fmt.Sprintf("waiting for quota: %s uses %s of the allowed %s", queue, have, limit), "wait for jobs in the queue to finish, or ask an operator to raise the queue's quota"
 }
 
 // describeBlockedGPUs returns the reason and remedy for a job that is charged for more GPUs than
@@ -74,8 +74,8 @@ func describeBlockedGPUs(v *fairshare.QuotaDecision, request fairshare.Demand) (
 	if (v.Resource != "gpu" && !strings.HasPrefix(v.Resource, "gpu:")) || v.Requested <= request.Share {
 		return "", ""
 	}
-	return fmt.Sprintf("counts for %s, since it leaves the other GPUs of its node no CPUs or memory; queue %s uses %s of %s that it may",
-		formatQuotaAmount(v.Resource, v.Requested), v.Queue, formatQuotaAmount(v.Resource, v.Used), formatQuotaAmount(v.Resource, v.Limit)), "ask for fewer CPUs or less memory"
+	return fmt.Sprintf("waiting for quota: the job counts as %s, because it leaves no CPUs or memory for the node's other GPUs; queue %s uses %s of the allowed %s",
+		formatQuotaAmount(v.Resource, v.Requested), v.Queue, formatQuotaAmount(v.Resource, v.Used), formatQuotaAmount(v.Resource, v.Limit)), "request fewer CPUs or less memory"
 }
 
 // formatQuotaAmount formats amount n of a quota resource.

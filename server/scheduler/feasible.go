@@ -68,7 +68,7 @@ func CheckFeasible(job Job, nodes []Node) PendingReason {
 
 func noNodesReason() PendingReason {
 	return PendingReason{Cause: CauseNoNodes, Text: "no node has joined the cluster",
-		Remedy: "start an agent on a host: llmos agent --join ADDRESS --token TOKEN"}
+		Remedy: "to add a node, run on that host: llmos agent --join ADDRESS --token TOKEN"}
 }
 
 // checkResourcesFeasible returns a reason if the job's resource requests provably exceed fc, which
@@ -89,9 +89,9 @@ func (fc *freeCapacity) checkResourcesFeasible(job *Job) PendingReason {
 
 // requestSentencePrefix returns the start of a sentence about the request of one task of role.
 func requestSentencePrefix(job *Job, role *Role) string {
-	s := "asks"
+	s := "needs"
 	if role.Count > 1 {
-		s = "each task asks"
+		s = "each task needs"
 	}
 	if len(job.Roles) > 1 {
 		s = "role " + role.Name + ": " + s
@@ -120,16 +120,16 @@ func (fc *freeCapacity) checkTaskFeasible(job *Job, role *Role, s *taskShape) Pe
 		case filterDevices:
 			return fc.explainInfeasibleDevices(job, role, s)
 		case filterContainerRuntime:
-			return PendingReason{Cause: CauseContainerRuntime, Text: "has an image, and no node has a container engine that answers",
-				Remedy: "install or start Docker, Podman or Apptainer on a node, or name its socket with llmos agent --engine"}
+			return PendingReason{Cause: CauseContainerRuntime, Text: "needs a container runtime for its image, but no node has a working container runtime",
+				Remedy: "install or start Docker, Podman or Apptainer on a node, or set the runtime's socket with llmos agent --engine"}
 		}
 		q := scalarResources[i]
 		largest, total := fc.maxAndTotalFree(q)
-		return neverFitsReason(fmt.Sprintf("%s %s; the largest node has %s, the cluster %s", requestSentencePrefix(job, role), q.format(q.requested(s)), q.format(largest), q.format(total)),
-			fc.reservedMemoryHint(i, s)+"ask less of one task, and spread the work over more tasks")
+		return neverFitsReason(fmt.Sprintf("%s %s, but the largest node has %s (%s in the whole cluster)", requestSentencePrefix(job, role), q.format(q.requested(s)), q.format(largest), q.format(total)),
+			fc.reservedMemoryHint(i, s)+"request less per task and split the work across more tasks")
 	}
-	return neverFitsReason(fmt.Sprintf("%s %s together; no node has all of it", requestSentencePrefix(job, role), fc.describeTaskRequest(role, s)),
-		"ask less beside what is scarce; llmos nodes shows what each node has")
+	return neverFitsReason(fmt.Sprintf("%s %s, but no single node has all of these resources", requestSentencePrefix(job, role), fc.describeTaskRequest(role, s)),
+		"request fewer resources per task; to see each node's resources, run: llmos nodes")
 }
 
 // reservedMemoryHint returns a prefix for a remedy. The prefix names a node on which the task would
@@ -138,7 +138,7 @@ func (fc *freeCapacity) checkTaskFeasible(job *Job, role *Role, s *taskShape) Pe
 func (fc *freeCapacity) reservedMemoryHint(filter int, s *taskShape) string {
 	for i := range fc.specs {
 		if n := &fc.specs[i]; filter == filterMemory && s.memory <= n.Memory+n.MemReserved {
-			return fmt.Sprintf("node %s has %s and keeps %s for itself: ask for at most %s, or ", n.Name, humanize.Bytes(n.Memory+n.MemReserved), humanize.Bytes(n.MemReserved), humanize.Bytes(n.Memory))
+			return fmt.Sprintf("node %s has %s but reserves %s for the system; request at most %s, or ", n.Name, humanize.Bytes(n.Memory+n.MemReserved), humanize.Bytes(n.MemReserved), humanize.Bytes(n.Memory))
 		}
 	}
 	return ""
@@ -159,7 +159,7 @@ func (fc *freeCapacity) describeTaskRequest(role *Role, s *taskShape) string {
 	}
 	text += humanize.CPUCount(s.cpu) + " and " + humanize.Bytes(s.memory) + " of memory"
 	if s.image {
-		text += " beside a container engine"
+		text += ", plus a container runtime"
 	}
 	return text
 }
@@ -204,29 +204,29 @@ func (fc *freeCapacity) explainInfeasibleDevices(job *Job, role *Role, s *taskSh
 	whole, sliced := fc.matchingDeviceForms(&role.Task)
 	switch {
 	case len(fc.models) == 0:
-		return neverFitsReason(fmt.Sprintf("%s %s; no node has any", prefix, describeDeviceRequest(role)),
-			"add a node with GPUs, or ask for none")
+		return neverFitsReason(fmt.Sprintf("%s %s, but no node has GPUs", prefix, describeDeviceRequest(role)),
+			"add a node with GPUs, or remove the GPU request")
 	case s.model == noModel:
-		return PendingReason{Cause: CauseNoModel, Text: fmt.Sprintf("%s %s; no node has that model, the cluster has %s", prefix, describeDeviceRequest(role), fc.describeGPUInventory()),
-			Remedy: "ask for one of the models that llmos nodes shows, or leave gpu_model out"}
+		return PendingReason{Cause: CauseNoModel, Text: fmt.Sprintf("%s %s, but no node has that model; the cluster has %s", prefix, describeDeviceRequest(role), fc.describeGPUInventory()),
+			Remedy: "request an available model, or omit gpu_model; to list the models, run: llmos nodes"}
 	case total == 0 && role.Task.usesMIG():
-		return neverFitsReason(fmt.Sprintf("%s %s; no node has a slice of that profile", prefix, describeDeviceRequest(role)),
-			"ask for a profile that llmos nodes shows, or for a share of a GPU instead")
+		return neverFitsReason(fmt.Sprintf("%s %s, but no node has a MIG instance with that profile", prefix, describeDeviceRequest(role)),
+			"request an available MIG profile, or use gpu_share instead; to list the profiles, run: llmos nodes")
 	case s.numa && largest >= int64(s.gpus):
-		return neverFitsReason(fmt.Sprintf("%s %s on one NUMA node; no NUMA node has so many", prefix, describeDeviceRequest(role)),
-			"ask for fewer a task, or leave numa out")
+		return neverFitsReason(fmt.Sprintf("%s %s on one NUMA node, but no NUMA node has that many", prefix, describeDeviceRequest(role)),
+			"request fewer GPUs per task, or omit numa")
 	case total == 0 && role.Task.Profile == "" && !whole && sliced:
-		return neverFitsReason(fmt.Sprintf("%s %s; all that the cluster has are cut into MIG slices", prefix, describeDeviceRequest(role)),
-			"ask for a slice by its mig_profile, which llmos nodes shows, or add a node with whole GPUs")
+		return neverFitsReason(fmt.Sprintf("%s %s, but all matching GPUs are partitioned into MIG instances", prefix, describeDeviceRequest(role)),
+			"request a MIG instance with resources.mig, or add a node with whole GPUs; to list the profiles, run: llmos nodes")
 	case total == 0 && role.Task.Profile == "" && !whole:
-		return neverFitsReason(fmt.Sprintf("%s %s; all that the cluster has are TPUs", prefix, describeDeviceRequest(role)),
-			"name only TPUs as gpu_model to use them, or add a node with GPUs")
+		return neverFitsReason(fmt.Sprintf("%s %s, but all matching devices are TPUs", prefix, describeDeviceRequest(role)),
+			"to use the TPUs, list only TPU models in gpu_model; otherwise, add a node with GPUs")
 	case total == 0:
-		return neverFitsReason(fmt.Sprintf("%s %s of GPU memory on a device; the largest has %s", prefix, humanize.Bytes(s.gpuMemory), humanize.Bytes(fc.maxDeviceMemory(s.model))),
-			"ask for less gpu_memory, or for another gpu_model")
+		return neverFitsReason(fmt.Sprintf("%s %s of memory per GPU, but the largest GPU has %s", prefix, humanize.Bytes(s.gpuMemory), humanize.Bytes(fc.maxDeviceMemory(s.model))),
+			"request less gpu_memory, or a different gpu_model")
 	}
-	return neverFitsReason(fmt.Sprintf("%s %s; the largest node has %d, the cluster %d", prefix, describeDeviceRequest(role), largest, total),
-		fmt.Sprintf("ask for at most %d a task, and spread the work over more tasks", largest))
+	return neverFitsReason(fmt.Sprintf("%s %s, but the largest node has %d (%d in the whole cluster)", prefix, describeDeviceRequest(role), largest, total),
+		fmt.Sprintf("request at most %s per task and split the work across more tasks", humanize.GPUCount(largest, "")))
 }
 
 // matchingDeviceForms reports whether the devices of the models that t accepts include whole GPUs
@@ -281,7 +281,7 @@ func (fc *freeCapacity) describeGPUInventory() string {
 	var parts []string
 	for i, name := range fc.models {
 		if counts[i] == 0 {
-			parts = append(parts, "MIG slices of "+name)
+			parts = append(parts, "MIG instances of "+name)
 			continue
 		}
 		parts = append(parts, fmt.Sprintf("%d %s", counts[i], name))
@@ -303,11 +303,11 @@ func (fc *freeCapacity) checkRoleFeasible(job *Job, role *Role, g *taskGroup) Pe
 	s := &g.shape
 	if _, total := fc.countMatchingDevices(s); s.gpus > 0 && s.share == 0 && total < int64(g.count)*int64(s.gpus) {
 		all := int64(g.count) * int64(s.gpus)
-		return neverFitsReason(fmt.Sprintf("%sasks %s in all, %d tasks of %d; the cluster has %d", prefix, humanize.GPUCount(all, role.Task.describeDeviceType()), g.count, s.gpus, total),
-			fmt.Sprintf("ask for fewer tasks, or add nodes with %s", humanize.GPUCount(all-total, role.Task.describeDeviceType())))
+		return neverFitsReason(fmt.Sprintf("%sneeds %s in total (%d tasks with %d each), but the cluster has %d", prefix, humanize.GPUCount(all, role.Task.describeDeviceType()), g.count, s.gpus, total),
+			fmt.Sprintf("request fewer tasks, or add nodes with %s", humanize.GPUCount(all-total, role.Task.describeDeviceType())))
 	}
-	return neverFitsReason(fmt.Sprintf("%sasks %d tasks of %s at once; the cluster's nodes hold at most %d", prefix, g.count, fc.describeTaskRequest(role, s), fits),
-		"ask for fewer or smaller tasks, or add nodes")
+	return neverFitsReason(fmt.Sprintf("%sneeds %d tasks at the same time (%s per task), but the cluster fits at most %d", prefix, g.count, fc.describeTaskRequest(role, s), fits),
+		"request fewer or smaller tasks, or add nodes")
 }
 
 // countFitsUpTo returns how many tasks of shape s fit on the nodes. It stops counting once the
@@ -334,8 +334,8 @@ func (fc *freeCapacity) checkTotalsFeasible(groups []taskGroup) PendingReason {
 		free += fc.nodes[i].freeShare
 	}
 	if share > free {
-		return neverFitsReason(fmt.Sprintf("its roles ask %s GPUs together; the cluster has %s", humanize.Thousandths(share), humanize.Thousandths(free)),
-			"ask for fewer tasks, or add nodes")
+		return neverFitsReason(fmt.Sprintf("the job's roles need %s GPUs in total, but the cluster has %s", humanize.Thousandths(share), humanize.Thousandths(free)),
+			"request fewer tasks, or add nodes")
 	}
 	for _, i := range []int{filterCPU, filterMemory, filterDisk} {
 		q := scalarResources[i]
@@ -344,8 +344,8 @@ func (fc *freeCapacity) checkTotalsFeasible(groups []taskGroup) PendingReason {
 			requested += int64(g.count) * q.requested(&g.shape)
 		}
 		if _, total := fc.maxAndTotalFree(q); requested > total {
-			return neverFitsReason(fmt.Sprintf("its roles ask %s together; the cluster has %s", q.format(requested), q.format(total)),
-				"ask for fewer tasks, or add nodes")
+			return neverFitsReason(fmt.Sprintf("the job's roles need %s in total, but the cluster has %s", q.format(requested), q.format(total)),
+				"request fewer tasks, or add nodes")
 		}
 	}
 	return PendingReason{}

@@ -67,7 +67,7 @@ var resourceFilters = []resourceFilter{
 	{"memory", fitByMemory},
 	{"ports", fitByPorts},
 	{"disk", fitByDisk},
-	{"container engines", fitByContainerRuntime},
+	{"container runtimes", fitByContainerRuntime},
 }
 
 // Indexes in resourceFilters.

@@ -447,7 +447,7 @@ func (s *preemptionSearch) commitPreemption(chosen []int) int {
 		s.addEviction(&s.victims[at], job)
 	}
 	s.plan.Claims = append(s.plan.Claims, ClaimUpdate{JobID: job.ID, Claim: claim,
-		Reason: fmt.Sprintf("%s stopped for it", humanize.JobCountWithVerb(max(1, len(used))))})
+		Reason: fmt.Sprintf("%s being preempted for this job", humanize.JobCountWithVerb(max(1, len(used))))})
 	c := s.activateClaim(job.ID, claim, expectedDurationMS(job))
 	if s.order.tree != nil {
 		s.order.recordPlacement(s.jobIndex, s.demand)
@@ -467,7 +467,7 @@ func (s *preemptionSearch) addEviction(v *preemptionVictim, job *Job) {
 	switch {
 	case v.keptRanks != nil:
 		e.Kind = EvictResize
-		e.Reason = fmt.Sprintf("goes on with %d of %d tasks to make room for %s", len(v.keptRanks), len(run.Slots), job.ID)
+		e.Reason = fmt.Sprintf("shrinking to %d of %d tasks to free capacity for %s", len(v.keptRanks), len(run.Slots), job.ID)
 		claim := &Claim{Kind: ClaimResize, UntilMS: s.snapshot.NowMS + s.policy.ClaimMS, Counts: v.counts}
 		for _, rank := range v.keptRanks {
 			claim.Slots = append(claim.Slots, run.Slots[rank])
@@ -475,11 +475,11 @@ func (s *preemptionSearch) addEviction(v *preemptionVictim, job *Job) {
 		s.plan.Claims = append(s.plan.Claims, ClaimUpdate{JobID: run.JobID, Claim: claim, Reason: e.Reason})
 		s.activateClaim(run.JobID, claim, unknownTime)
 	case v.kind == EvictReclaim:
-		e.Reason = fmt.Sprintf("queue %s takes back what it had lent, for %s", job.Queue, job.ID)
+		e.Reason = fmt.Sprintf("queue %s is reclaiming borrowed quota for %s", job.Queue, job.ID)
 	case v.kind == EvictFair:
-		e.Reason = fmt.Sprintf("has had its turn; %s is next", job.ID)
+		e.Reason = fmt.Sprintf("yielding to %s for fair share", job.ID)
 	default:
-		e.Reason = fmt.Sprintf("makes room for %s, of higher priority", job.ID)
+		e.Reason = fmt.Sprintf("yielding to the higher-priority job %s", job.ID)
 	}
 	s.plan.Evictions = append(s.plan.Evictions, e)
 }

@@ -28,7 +28,7 @@ type reservationWindow struct {
 
 func (w *reservationWindow) displayName() string {
 	if w.Maintenance {
-		return "maintenance " + w.Name
+		return "maintenance window " + w.Name
 	}
 	return reservationNamePrefix + w.Name
 }
@@ -165,7 +165,7 @@ func (sp *schedulingPass) evictForWindow(w *reservationWindow) {
 		}
 		sp.stopped[run.JobID] = true
 		sp.plan.Evictions = append(sp.plan.Evictions, Eviction{JobID: run.JobID, Epoch: run.Epoch, Kind: EvictDrain,
-			Reason: fmt.Sprintf("its node is kept for %s from %s", w.displayName(), humanize.TimeOfDay(w.StartMS, sp.snapshot.NowMS))})
+			Reason: fmt.Sprintf("the job's node is reserved for %s from %s", w.displayName(), humanize.TimeOfDay(w.StartMS, sp.snapshot.NowMS))})
 	}
 }
 

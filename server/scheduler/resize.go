@@ -199,7 +199,7 @@ const maxBlockedJobsChecked = 64
 // addResize adds an eviction and a claim that restart an attempt with a different task count.
 func (sp *schedulingPass) addResize(run *RunningAttempt, claim *Claim, from, to int32) {
 	claim.Kind, claim.UntilMS = ClaimResize, sp.snapshot.NowMS+sp.policy.ClaimMS
-	reason := fmt.Sprintf("goes on with %d tasks instead of %d", to, from)
+	reason := fmt.Sprintf("resizing to %d tasks (was %d)", to, from)
 	sp.stopped[run.JobID] = true
 	sp.plan.Evictions = append(sp.plan.Evictions, Eviction{JobID: run.JobID, Epoch: run.Epoch, Kind: EvictResize, Reason: reason})
 	sp.plan.Claims = append(sp.plan.Claims, ClaimUpdate{JobID: run.JobID, Claim: claim, Reason: reason})

@@ -272,5 +272,5 @@ func (sp *schedulingPass) commitPlacement(i int, tasks []TaskPlacement, counts [
 
 // formatExpectedStart formats an expected start time for a placement reason.
 func (sp *schedulingPass) formatExpectedStart(ms int64) string {
-	return fmt.Sprintf("expected to start %s", humanize.TimeOfDay(ms, sp.snapshot.NowMS))
+	return fmt.Sprintf("expected to start at %s", humanize.TimeOfDay(ms, sp.snapshot.NowMS))
 }

@@ -63,11 +63,11 @@ func (p *Plan) explainBlockedByUnbounded(job *Job) PendingReason {
 		r.adjustFreeForAttempt(run, -1)
 	}
 	if len(alone) == 0 {
-		return PendingReason{Cause: CauseCapacity, Text: "does not fit beside " + humanize.TruncatedList(all, maxNamesShown) + ", which run until somebody stops them",
-			Remedy: "llmos stop or llmos scale makes room; or ask for less. Nothing is kept for it meanwhile"}
+		return PendingReason{Cause: CauseCapacity, Text: "needs resources in use by " + humanize.TruncatedList(all, maxNamesShown) + ", which run indefinitely",
+			Remedy: "request fewer resources, or free capacity with llmos stop or llmos scale; no capacity is reserved for this job in the meantime"}
 	}
-	return PendingReason{Cause: CauseCapacity, Text: "does not fit beside " + alone[0] + ", which runs until somebody stops it",
-		Remedy: "llmos stop " + alone[0] + " or llmos scale makes room; or ask for less. Nothing is kept for it meanwhile"}
+	return PendingReason{Cause: CauseCapacity, Text: "needs resources in use by " + alone[0] + ", which runs indefinitely",
+		Remedy: "request fewer resources, or free capacity with llmos stop " + alone[0] + " or llmos scale; no capacity is reserved for this job in the meantime"}
 }
 
 // remainingLifeDivisor estimates the minimum remaining time of an attempt with no predicted end, as

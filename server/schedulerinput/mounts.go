@@ -39,7 +39,7 @@ func withHostRequirements(where *scheduler.NodeExpr, roles []*pb.RoleSpec) *sche
 			all = append(all, scheduler.NodeExpr{Any: []scheduler.NodeExpr{{Match: &scheduler.LabelMatch{Key: labelRunsImageFiles}}}, Description: "Apptainer can run " + r.GetImage()})
 		}
 		for _, m := range r.GetMounts() {
-			all = append(all, scheduler.NodeExpr{Any: mountSourceMatchers(m.GetSource()), Description: "tasks may mount " + m.GetSource()})
+			all = append(all, scheduler.NodeExpr{Any: mountSourceMatchers(m.GetSource()), Description: "tasks are allowed to mount " + m.GetSource()})
 		}
 	}
 	if len(all) == 0 {

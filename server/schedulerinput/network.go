@@ -32,12 +32,12 @@ func networkConstraints(rules state.QueueRules, spec *pb.JobSpec) (all []schedul
 	if rules.Network == pb.NetworkReach_NETWORK_REACH_ALL {
 		return all
 	}
-	rule := "its tasks are kept to the network that queue " + rules.NetworkFrom + " gives them"
+	rule := "the agent can enforce the network policy of queue " + rules.NetworkFrom
 	all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoNetworkIsolation}},
-		Description: rule + ", which takes an agent that runs as root and Linux 4.18"})
+		Description: rule + " (the agent must run as root, on Linux 4.18 or later)"})
 	if usesContainerRuntime(spec) {
 		all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoContainerNetworkIsolation}},
-			Description: rule + ", which is not possible in containers of an engine, and is in Apptainer's"})
+			Description: rule + " in containers (only Apptainer supports this, not Docker or Podman)"})
 	}
 	return all
 }

@@ -23,7 +23,7 @@ func (e *PolicyEnforcer) ConstrainJob(st *state.State, job scheduler.Job, spec *
 	runAs := RunAsPolicyFor(st, table, table.Actor(job.User, limit), job.Queue)
 	all := append(networkConstraints(runAs.rules, spec), runAs.nodeConstraints(spec)...)
 	if name := spec.GetReservation(); name != "" && !access.CanUseReservation(runAs.user, job.Queue, st.Reservation(name)) {
-		all = append(all, unsatisfiable("the job may use reservation "+name+", which belongs to another queue"))
+		all = append(all, unsatisfiable("the job is allowed to use reservation "+name+" (the reservation belongs to another queue)"))
 	}
 	if len(all) == 0 {
 		return job

@@ -13,8 +13,8 @@ const labelOutboundOnly = "outbound only"
 // These constraints apply to jobs that need inbound connections: gateways connect to the tasks of a
 // service, and the ranks of a gang connect to each other.
 var (
-	reachableByGateways = requireInbound("gateways can connect to its tasks")
-	reachableByRanks    = requireInbound("ranks on other nodes can connect to its own, which --within node needs not")
+	reachableByGateways = requireInbound("tasks accept inbound connections from gateways")
+	reachableByRanks    = requireInbound("tasks accept inbound connections from ranks on other nodes (not required with --within node)")
 )
 
 func requireInbound(description string) *scheduler.NodeExpr {

@@ -52,11 +52,11 @@ func (p RunAsPolicy) denialReason(account string) string {
 	case p.rules.Account != "":
 		return "queue " + p.rules.AccountFrom + " runs all tasks as " + p.rules.Account
 	case p.rules.RunAsFrom == "":
-		return "who operates no nodes may not choose a user"
+		return "choosing a Unix account requires the cluster operator role"
 	case p.rules.AdmitsAccount(account):
 		return "that account belongs to another user"
 	}
-	return "run_as of queue " + p.rules.RunAsFrom + " does not list that user"
+	return "the run_as list of queue " + p.rules.RunAsFrom + " does not include that account"
 }
 
 // SetDefaultAccount sets the user of each role that names none to the queue's forced account, or
@@ -79,15 +79,15 @@ func (p RunAsPolicy) CheckRoles(spec *pb.JobSpec) error {
 		if p.allowsRole(r) {
 			continue
 		}
-		denied := fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the job may not run as %s: %s", describeAccount(r.User), p.denialReason(r.User)).At(fmt.Sprintf("roles[%d].user", i), 0)
+		denied := fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the job is not allowed to run as %s: %s", describeAccount(r.User), p.denialReason(r.User)).At(fmt.Sprintf("roles[%d].user", i), 0)
 		shared := slices.DeleteFunc(slices.Clone(p.rules.RunAs), func(account string) bool { return !p.allows(account) })
 		switch {
 		case p.rules.Account != "":
 			return denied.Hint("submit the job to this queue without a user")
 		case len(shared) == 0:
-			return denied.Hint("omit the user; a cluster operator can add a shared account to the queue's run_as, and an administrator can set your own account with llmos user account")
+			return denied.Hint("omit the user field; a cluster operator can add a shared account to the queue's run_as, and an administrator can set your own account with llmos user account")
 		}
-		return denied.Hint("leave it out, or take %s", strings.Join(shared, " or "))
+		return denied.Hint("omit the user field, or use %s", strings.Join(shared, " or "))
 	}
 	return nil
 }
@@ -114,8 +114,8 @@ func (p RunAsPolicy) AuthorizeExec(st *state.State, job *pb.Job, task *pb.Task) 
 	if account == "" || p.user.CanManageNodes() || p.allows(account) {
 		return nil
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the task runs as %s, and yours may not: %s", fault.Quoted(account), p.denialReason(account)).
-		Hint("who operates the nodes may enter it")
+	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "cannot access the task, because you are not allowed to use its Unix account %s: %s", fault.Quoted(account), p.denialReason(account)).
+		Hint("ask a cluster operator, who can access any task")
 }
 
 // nodeConstraints returns the node constraints that the policy requires for a job.
@@ -123,10 +123,10 @@ func (p RunAsPolicy) nodeConstraints(spec *pb.JobSpec) (all []scheduler.NodeExpr
 	for _, r := range spec.GetRoles() {
 		switch {
 		case !p.allowsRole(r):
-			all = append(all, unsatisfiable(fmt.Sprintf("tasks may run as %s: %s", cmp.Or(r.User, describeAccount("")), p.denialReason(r.User))))
+			all = append(all, unsatisfiable(fmt.Sprintf("tasks are allowed to run as %s (%s)", cmp.Or(r.User, describeAccount("")), p.denialReason(r.User))))
 		case r.User == "" && !p.allows(state.RootAccount):
 			all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelRunsAsRoot}},
-				Description: "tasks that name no user do not run as root: " + p.denialReason(state.RootAccount)})
+				Description: "the default task user is not root (running as root is not allowed: " + p.denialReason(state.RootAccount) + ")"})
 		}
 	}
 	return all

@@ -41,17 +41,17 @@ func checkTasksFit(st *state.State, spec *pb.JobSpec) error {
 		if reason.Cause != scheduler.CauseNeverFits && reason.Cause != scheduler.CauseNoModel {
 			continue
 		}
-		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "%s", prefixEachTask(role, reason.Text)).
+		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "%s", prefixTaskSubject(role, reason.Text)).
 			Hint("%s", reason.Remedy).At(fmt.Sprintf("roles[%d].resources", i), 0)
 	}
 	return nil
 }
 
-func prefixEachTask(role *pb.RoleSpec, text string) string {
+func prefixTaskSubject(role *pb.RoleSpec, text string) string {
 	if role.GetCount() > 1 {
 		return "each task " + text
 	}
-	return text
+	return "the task " + text
 }
 
 // singleTaskJob returns a job with one task of the role. The image is omitted, because a container

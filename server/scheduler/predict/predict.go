@@ -151,14 +151,14 @@ func (h *RuntimeHistory) PredictRuntime(k JobKey, ageMS int64, progress Progress
 		}
 		age := float64(ageMS)
 		return Prediction{Q50: bound(age + left), Q90: bound(age + left*math.Exp(normalQuantile90*e)), Mean: bound(age + left*math.Exp(e*e/2)),
-			Source: "its reported progress"}
+			Source: "the job's reported progress"}
 	}
 	d := h.DistributionGivenAge(k, ageMS)
 	if len(d.values) == 0 {
 		if limitMS == 0 {
 			return Prediction{}
 		}
-		return Prediction{Q50: bound(float64(limitMS)), Q90: bound(float64(limitMS)), Mean: bound(float64(limitMS)), Source: "its time limit"}
+		return Prediction{Q50: bound(float64(limitMS)), Q90: bound(float64(limitMS)), Mean: bound(float64(limitMS)), Source: "the job's time limit"}
 	}
 	return Prediction{Q50: bound(d.Quantile(0.5)), Q90: bound(d.Quantile(0.9)), Mean: bound(d.Mean()), Jobs: d.Jobs, Source: d.Source}
 }
