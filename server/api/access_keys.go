@@ -35,7 +35,7 @@ func (s *clusterService) CreateAccessKey(ctx context.Context, req *pb.CreateAcce
 		return nil, err
 	}
 	if name := req.GetQueue(); name != "" && st.Queue(name) == nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no queue %q", name).Hint("llmos queue ls lists them").At("queue", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no queue %q", name).Hint("to list the queues, run: llmos queue ls").At("queue", 0)
 	}
 	random := make([]byte, routes.KeyIDBytes+routes.KeySecretBytes)
 	_, _ = rand.Read(random) // never fails: crypto/rand crashes the process instead
@@ -50,7 +50,7 @@ func (s *clusterService) CreateAccessKey(ctx context.Context, req *pb.CreateAcce
 	if _, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_CreateAccessKey{CreateAccessKey: &pb.CreateAccessKey{Key: key}}}); err != nil {
 		return nil, err
 	}
-	s.log.Info("access key made", "key", key.Id, "name", key.Name, "queue", key.Queue, "user", key.User)
+	s.log.Info("API key created", "key", key.Id, "name", key.Name, "queue", key.Queue, "user", key.User)
 	return &pb.CreateAccessKeyResponse{Key: shown, Record: redactKeyHash(key)}, nil
 }
 
@@ -61,13 +61,13 @@ func validateAccessKeyRequest(req *pb.CreateAccessKeyRequest) error {
 	name, limit := strings.TrimSpace(req.GetName()), req.GetLimit()
 	switch {
 	case len(name) > limits.IDBytes || strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r == 0x7f }):
-		return invalid("name", "%.40q is not a name for a key", name).Hint("use one line of at most %d bytes that says who uses it", limits.IDBytes)
+		return invalid("name", "invalid API key name %.40q", name).Hint("use a single line of at most %d bytes that identifies who uses the key", limits.IDBytes)
 	case req.GetTtlMs() < 0 || req.GetTtlMs() > maxAccessKeyTTL.Milliseconds():
-		return invalid("expires", "%s is out of range", jobspec.FormatDuration(req.GetTtlMs())).Hint("leave it out for a key that never expires")
+		return invalid("expires", "API key lifetime %s is out of range", jobspec.FormatDuration(req.GetTtlMs())).Hint("omit the lifetime for a key that never expires")
 	case limit.GetRequestsPerMin() < 0 || limit.GetRequestsPerMin() > maxRateLimit:
-		return invalid("requests_per_min", "%d requests a minute are out of range", limit.GetRequestsPerMin()).Hint("leave it out for no bound")
+		return invalid("requests_per_min", "a rate limit of %d requests per minute is out of range", limit.GetRequestsPerMin()).Hint("omit the field for no limit")
 	case limit.GetTokensPerMin() < 0 || limit.GetTokensPerMin() > maxRateLimit:
-		return invalid("tokens_per_min", "%d tokens a minute are out of range", limit.GetTokensPerMin()).Hint("leave it out for no bound")
+		return invalid("tokens_per_min", "a rate limit of %d tokens per minute is out of range", limit.GetTokensPerMin()).Hint("omit the field for no limit")
 	}
 	return checkFieldLength("queue", req.GetQueue(), maxNameLen)
 }
@@ -109,7 +109,7 @@ func (s *clusterService) RemoveAccessKey(ctx context.Context, req *pb.RemoveAcce
 		id = shown
 	}
 	if id == "" {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request names no key").Hint("llmos key ls lists them").At("id", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request does not specify an API key").Hint("to list the API keys, run: llmos key ls").At("id", 0)
 	}
 	if err := checkFieldLength("id", id, maxNameLen); err != nil {
 		return nil, err
@@ -125,6 +125,6 @@ func (s *clusterService) RemoveAccessKey(ctx context.Context, req *pb.RemoveAcce
 	if err != nil {
 		return nil, err
 	}
-	s.log.Info("access key removed", "key", id, "user", callerUserID(ctx))
+	s.log.Info("API key removed", "key", id, "user", callerUserID(ctx))
 	return &pb.RemoveAccessKeyResponse{Index: res.Index}, nil
 }

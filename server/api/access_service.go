@@ -64,7 +64,7 @@ func (s *accessService) previewChange(ctx context.Context, c *pb.ChangeAccess) (
 		return nil, err
 	}
 	if st.Cluster().GetStateVersion() < access.MinStateVersion {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the cluster keeps no records of people yet").Hint("upgrade every server, then run llmos upgrade finish")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "user management is not available until the cluster upgrade is finished").Hint("upgrade every server, then run: llmos upgrade finish")
 	}
 	txn := st.Begin(st.Index()+1, s.b.Now().UnixMilli())
 	var before *access.Table
@@ -91,7 +91,7 @@ func (s *accessService) applyChange(ctx context.Context, c *pb.ChangeAccess, dry
 	if changes.Index, err = commitAccessCommands(ctx, s.b, accessChangeCommands(ctx, c)); err != nil {
 		return nil, err
 	}
-	s.log.Info("access changed", "user", auth.FromContext(ctx).UserID(), "changes", changes.Changes)
+	s.log.Info("access policy changed", "user", auth.FromContext(ctx).UserID(), "changes", changes.Changes)
 	return changes, nil
 }
 
@@ -124,7 +124,7 @@ func commitAccessCommands(ctx context.Context, b Backend, cmds []*pb.Command) (i
 // SetAccess replaces the access policy.
 func (s *accessService) SetAccess(ctx context.Context, req *pb.SetAccessRequest) (*pb.AccessChanges, error) {
 	if req.GetPolicy() == nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request has no policy").At("policy", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request contains no access policy").At("policy", 0)
 	}
 	if err := oidc.ValidateCAPEM(req.Policy.GetProvider().GetCaPem()); err != nil {
 		return nil, err
@@ -135,7 +135,7 @@ func (s *accessService) SetAccess(ctx context.Context, req *pb.SetAccessRequest)
 // SetRole changes a role assignment on a queue.
 func (s *accessService) SetRole(ctx context.Context, req *pb.SetRoleRequest) (*pb.AccessChanges, error) {
 	if req.GetChange() == nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request changes nothing").At("change", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request contains no changes").At("change", 0)
 	}
 	return s.applyChange(ctx, &pb.ChangeAccess{GiveUpAdmin: req.GiveUpAdmin, Change: &pb.ChangeAccess_Role{Role: req.Change}}, false)
 }
@@ -189,6 +189,6 @@ func checkOwnAccountNotGiven(ctx context.Context, st *state.State, job *pb.Job) 
 		!slices.ContainsFunc(job.Spec.Roles, func(r *pb.RoleSpec) bool { return r.User == account }) {
 		return nil
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "job %s cannot change its owner, because it runs as the owner's Unix account %s", job.Id, account).
-		Hint("stop the job, and let the new owner submit it again").At("job_id", 0)
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot change the owner of job %s, because the job runs as the current owner's Unix account %s", job.Id, account).
+		Hint("stop the job, and ask the new owner to resubmit it").At("job_id", 0)
 }

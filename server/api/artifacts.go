@@ -71,8 +71,8 @@ func findUsableArtifact(ctx context.Context, st *state.State, name, asQueue stri
 		return nil, err
 	}
 	if !state.CanUseArtifact(a, callerUserID(ctx), queue) {
-		return nil, permissionDenied("artifact %s belongs to queue %s, and queue %s may not use it", a.Name, a.Queue, queue).
-			Hint("work in that queue by --as-queue, or ask %s to share it", a.Owner)
+		return nil, permissionDenied("artifact %s belongs to queue %s and is not shared with queue %s", a.Name, a.Queue, queue).
+			Hint("select the artifact's queue with --as-queue, or ask %s to share the artifact", a.Owner)
 	}
 	return a, nil
 }
@@ -81,7 +81,7 @@ func findUsableArtifact(ctx context.Context, st *state.State, name, asQueue stri
 func (s *clusterService) ChangeArtifact(ctx context.Context, req *pb.ChangeArtifactRequest) (*pb.ChangeArtifactResponse, error) {
 	change := req.GetChange()
 	if change == nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request changes nothing").At("change", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request contains no changes").At("change", 0)
 	}
 	queue, err := auth.AuthorizeArtifactChange(ctx, s.b.LocalState(), change.GetArtifact(), change.AsQueue)
 	if err == nil && change.Scope != nil {
@@ -129,7 +129,7 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 		return nil, err
 	}
 	if req.SizeBytes < 0 || len(req.ManifestSha256) != sha256.Size {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d bytes with a digest of %d cannot be content", req.SizeBytes, len(req.ManifestSha256))
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid content size (%d bytes) or digest length (%d bytes)", req.SizeBytes, len(req.ManifestSha256))
 	}
 	for v := range readableVersionsWithContent(ctx, st, req.ManifestSha256) {
 		for _, id := range v.NodeIds {
@@ -153,8 +153,8 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 		}
 	}
 	if best == nil {
-		f := fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "no node that answers has room for %d bytes", req.SizeBytes)
-		return nil, f.Hint("the roomiest has %d; llmos nodes lists them, and llmos data rm makes room", maxFreeBytes)
+		f := fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "no reachable node has %d bytes of free artifact storage", req.SizeBytes)
+		return nil, f.Hint("the most free space on one node is %d bytes; check the nodes with llmos nodes, or free space with llmos data rm", maxFreeBytes)
 	}
 	return &pb.PreparePushResponse{NodeId: best.Id, NodeName: best.Name}, nil
 }

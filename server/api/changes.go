@@ -84,10 +84,10 @@ func (w *changeWaiter) waitForChange(ctx context.Context, changed <-chan struct{
 			if id, _, _ := w.src.Leader(); id != "" {
 				w.leaderless = 0
 			} else if w.leaderless += changesLeaderCheckInterval; w.leaderless >= changesLeaderlessTimeout {
-				return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s knows of no leader, and so not what has changed", w.src.ServerID()).Hint("ask another server")
+				return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s cannot report changes, because it has no contact with a leader", w.src.ServerID()).Hint("try another server")
 			}
 		case <-w.src.Stopping():
-			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s is stopping", w.src.ServerID()).Hint("ask another server")
+			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s is stopping", w.src.ServerID()).Hint("try another server")
 		case <-ctx.Done():
 			return ctx.Err()
 		}

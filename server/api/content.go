@@ -21,7 +21,7 @@ func (s *clusterService) SendContent(caller grpc.BidiStreamingServer[pb.SendCont
 		return err
 	}
 	if first.GetStart() == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the first message must name a node and the content")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the first message of the stream must specify a node and the content")
 	}
 	ctx, cancel := s.cancelOnShutdown(caller.Context())
 	defer cancel()
@@ -73,11 +73,11 @@ func (s *clusterService) ReadContent(req *pb.ReadContentRequest, caller grpc.Ser
 	v := st.FindArtifactVersion(req.Artifact)
 	if v == nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "artifact %s has no such version", req.Artifact.Name).
-			Hint("llmos data ls %s lists the versions", req.Artifact.Name)
+			Hint("to list the versions, run: llmos data ls %s", req.Artifact.Name)
 	}
 	requested := &pb.ReadContentRequest{ManifestSha256: v.ManifestSha256, Manifest: req.Manifest, Chunks: req.Chunks, Files: req.Files}
-	last := error(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "version %d of artifact %s is on no node that answers", v.Version, v.Artifact).
-		Hint("wait until a node that holds it is back, or push the same files again"))
+	last := error(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no reachable node stores version %d of artifact %s", v.Version, v.Artifact).
+		Hint("wait for a node that stores this version to come back online, or push the same files again"))
 	for _, id := range v.NodeIds {
 		if st.Node(id).GetState() != pb.NodeState_NODE_STATE_READY {
 			continue
@@ -129,7 +129,7 @@ func (s *clusterService) waitForStateIndex(ctx context.Context, index uint64) (*
 	defer cancel()
 	st, ok := WaitForState(ctx, s.b, func(st *state.State) bool { return st.Index() >= index })
 	if !ok {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s is behind the others", s.b.ServerID()).Hint("the same command again asks another")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s has not caught up with the latest cluster state", s.b.ServerID()).Hint("run the command again to try another server")
 	}
 	return st, nil
 }

@@ -23,7 +23,7 @@ func resolveDeviceID(node *pb.Node, name string) (string, error) {
 		if err == nil && int(d.Index) == index {
 			if found != "" {
 				return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "several devices of node %s have the index %d", node.Name, index).
-					Hint("name one by its ID: llmos devices %s", node.Name).At("device_id", 0)
+					Hint("specify the device by its ID; to list the IDs, run: llmos devices %s", node.Name).At("device_id", 0)
 			}
 			found = d.Id
 		}
@@ -52,7 +52,7 @@ func resolveGPUUUID(node *pb.Node, name string) (string, error) {
 
 func deviceNotFoundError(node *pb.Node, name string) error {
 	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s has no device %q", node.Name, name).
-		Hint("llmos devices %s lists them", node.Name).At("device_id", 0)
+		Hint("to list the devices, run: llmos devices %s", node.Name).At("device_id", 0)
 }
 
 // checkGPUUnallocated returns an error if the GPU or any of its slices is allocated to a task.
@@ -66,8 +66,8 @@ func checkGPUUnallocated(st *state.State, node *pb.Node, gpu string) error {
 	for t := range st.NodeTasks(node.Id) {
 		for _, g := range st.Allocation(t.Id).GetDevices() {
 			if parts[g.DeviceId] {
-				return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "task %s holds device %s", t.Id, g.DeviceId).
-					Hint("llmos drain %s and wait, or llmos stop %s", node.Name, t.JobId).At("device_id", 0)
+				return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "task %s is using device %s", t.Id, g.DeviceId).
+					Hint("drain the node with llmos drain %s and wait, or run: llmos stop %s", node.Name, t.JobId).At("device_id", 0)
 			}
 		}
 	}

@@ -51,7 +51,7 @@ func (s *clusterService) DivideGPU(ctx context.Context, req *pb.DivideGPURequest
 	if err != nil {
 		return nil, translateAgentError(node, err)
 	}
-	s.log.Info("GPU divided", "node", node.Id, "name", node.Name, "gpu", gpu, "profiles", strings.Join(req.Profiles, ","), "user", callerUserID(ctx))
+	s.log.Info("GPU MIG partitioning changed", "node", node.Id, "name", node.Name, "gpu", gpu, "profiles", strings.Join(req.Profiles, ","), "user", callerUserID(ctx))
 	return resp, nil
 }
 
@@ -110,7 +110,7 @@ func (s *clusterService) findReadyNode(ctx context.Context, name string) (*state
 	}
 	if node.State != pb.NodeState_NODE_STATE_READY {
 		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s is %s", node.Name, state.EnumText(node.State)).
-			Hint("start its agent first").At("node_id", 0)
+			Hint("start the node's agent first").At("node_id", 0)
 	}
 	return st, node, nil
 }
@@ -118,7 +118,7 @@ func (s *clusterService) findReadyNode(ctx context.Context, name string) (*state
 func (s *clusterService) agentClient(node *pb.Node) (pb.AgentServiceClient, error) {
 	conn, err := s.b.AgentConn(node)
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "reach node %s: %w", node.Name, err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot connect to node %s: %w", node.Name, err)
 	}
 	return pb.NewAgentServiceClient(conn), nil
 }
@@ -131,11 +131,11 @@ const (
 // validateMIGProfiles checks the number of MIG profiles for one GPU and the length of each name.
 func validateMIGProfiles(profiles []string) error {
 	if len(profiles) > maxMIGProfiles {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d slices of one GPU, at most %d", len(profiles), maxMIGProfiles).At("profiles", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d MIG instances were requested for one GPU; the limit is %d", len(profiles), maxMIGProfiles).At("profiles", 0)
 	}
 	for _, p := range profiles {
 		if p == "" || len(p) > maxMIGProfileNameLen {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%.40q is not a MIG profile", p).At("profiles", 0).Hint("write them as in 1g.10gb")
+			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid MIG profile %.40q", p).At("profiles", 0).Hint("use a profile such as 1g.10gb")
 		}
 	}
 	return nil
@@ -149,13 +149,13 @@ func translateAgentError(node *pb.Node, err error) error {
 		return nil
 	}
 	if status.Code(err) == codes.Unimplemented {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the agent of node %s is too old for that", node.Name).Hint("upgrade llmos there")
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the agent on node %s is too old to support this operation", node.Name).Hint("upgrade llmos on that node")
 	}
 	err = fault.Crossed(err, true)
 	switch fault.Kind(err) {
 	case pb.ErrorKind_ERROR_KIND_UNAVAILABLE, pb.ErrorKind_ERROR_KIND_UNKNOWN, pb.ErrorKind_ERROR_KIND_TIMEOUT:
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s (%s) does not answer, and may have done it or not", node.Name, node.Addr).
-			Hint("look at its agent's log; llmos devices %s says how it is", node.Name)
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s (%s) did not respond; the operation may or may not have been applied", node.Name, node.Addr).
+			Hint("check the agent's log; to see the current device state, run: llmos devices %s", node.Name)
 	}
 	return err
 }

@@ -3,17 +3,15 @@ package api
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobreport"
 	"llmos/server/jobspec"
 )
-
-const maxBlockersListed = 3 // dependencies named in one explanation
 
 // ExplainJob explains a job's current state. If the job or some of its ranks are pending, the
 // explanation is the controller's main reason. Otherwise the explanation is derived from the job's
@@ -61,7 +59,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 // fillPendingExplanation copies the controller's explanation, why, into x.
 func fillPendingExplanation(why, x *pb.Explanation) {
 	if why.GetReason() == "" {
-		x.Reason, x.Remedy = "the scheduler has not looked at it yet", "ask again in a moment"
+		x.Reason, x.Remedy = "the scheduler has not evaluated the job yet", "try again in a moment"
 		return
 	}
 	x.Reason, x.Remedy, x.Details = why.Reason, why.Remedy, why.Details
@@ -74,11 +72,8 @@ func (s *clusterService) pendingExplanation(job *pb.Job) *pb.Explanation {
 	if len(job.BlockedBy) == 0 {
 		return addDeadlineWarning(s.b.Now().UnixMilli(), job.Spec, s.b.ExplainPending(job.Id))
 	}
-	named := strings.Join(job.BlockedBy[:min(len(job.BlockedBy), maxBlockersListed)], ", ")
-	if more := len(job.BlockedBy) - maxBlockersListed; more > 0 {
-		named += fmt.Sprintf(" and %d more", more)
-	}
-	return &pb.Explanation{Reason: "waits for " + named, Remedy: "it is placed when these have ended as it asks; llmos why " + job.BlockedBy[0] + " says how far that is"}
+	return &pb.Explanation{Reason: jobreport.DependencyWaitReason(job.BlockedBy),
+		Remedy: "the job is scheduled after its dependencies are satisfied; to check a dependency, run: llmos why " + job.BlockedBy[0]}
 }
 
 // serviceExplanation returns the controller's explanation of a running service. It returns nil for
@@ -93,25 +88,30 @@ func (s *clusterService) serviceExplanation(job *pb.Job) *pb.Explanation {
 // explainParentJob sets the reason in x for a cron job, or for a service that is stopping or has
 // ended.
 func (s *clusterService) explainParentJob(job *pb.Job, x *pb.Explanation) {
+	child := "replica"
+	if job.Spec.GetCron() != nil {
+		child = "run"
+	}
+	total := humanize.Plural(job.Copies, child)
 	done := job.Copies - job.CopiesUnfinished - job.CopiesFailed
-	x.Details = append(x.Details, fmt.Sprintf("%d copies were made: %d unfinished, %d succeeded, %d failed", job.Copies, job.CopiesUnfinished, done, job.CopiesFailed))
+	x.Details = append(x.Details, fmt.Sprintf("%s created: %d unfinished, %d succeeded, %d failed", total, job.CopiesUnfinished, done, job.CopiesFailed))
 	x.Reason = job.Reason
 	switch {
 	case state.IsJobFinished(job.State):
 		if x.Reason == "" {
-			x.Reason = fmt.Sprintf("%d of its %d copies succeeded", done, job.Copies)
+			x.Reason = fmt.Sprintf("%d of %s succeeded", done, total)
 		}
 	case job.State == pb.JobState_JOB_STATE_SCHEDULED:
 		zone := job.Spec.Cron.TimeZone
 		if zone == "" {
 			zone = "UTC"
 		}
-		x.Reason = fmt.Sprintf("it starts a copy at each time of %s (%s)", job.Spec.Cron.Schedule, zone)
+		x.Reason = fmt.Sprintf("the cron job starts a run on the schedule %s (%s)", job.Spec.Cron.Schedule, zone)
 		x.ExpectedStartMs = s.nextCronRunMS(job)
 	case job.State == pb.JobState_JOB_STATE_STOPPING:
-		x.Reason = fmt.Sprintf("it is being stopped; %d copies have not ended", job.CopiesUnfinished)
+		x.Reason = fmt.Sprintf("the job is stopping; %s unfinished", humanize.Plural(job.CopiesUnfinished, child))
 	default:
-		x.Reason = fmt.Sprintf("%d of its %d copies have not ended", job.CopiesUnfinished, job.Copies)
+		x.Reason = fmt.Sprintf("%d of %s unfinished", job.CopiesUnfinished, total)
 	}
 }
 
@@ -146,10 +146,10 @@ func addDeadlineWarning(now int64, spec *pb.JobSpec, why *pb.Explanation) *pb.Ex
 	at := time.UnixMilli(deadline).UTC().Format("2006-01-02 15:04 UTC")
 	switch {
 	case deadline <= now:
-		why.Reason += "; its deadline, " + at + ", has passed"
-		why.Remedy += "; it runs all the same when its turn comes, unless llmos stop ends it"
+		why.Reason += "; the job's deadline (" + at + ") has passed"
+		why.Remedy += "; the job still runs after its deadline, unless you cancel it with llmos stop"
 	case max(now, why.ExpectedStartMs)+spec.ExpectedMs > deadline:
-		why.Reason += "; it cannot be done by its deadline, " + at
+		why.Reason += "; the job is expected to miss its deadline of " + at
 	}
 	return why
 }

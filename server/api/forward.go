@@ -75,7 +75,7 @@ func (i *authInterceptor) tryOnLeader(ctx context.Context, c callInfo, write boo
 	}
 	conn, err := i.b.LeaderConn(ctx)
 	if err != nil {
-		return false, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "reach the leader %s: %w", id, err)
+		return false, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot connect to the leader %s: %w", id, err)
 	}
 	ctx, cancel := i.cancelOnLeaderChange(ctx, id, write)
 	defer cancel(nil)
@@ -87,8 +87,8 @@ func (i *authInterceptor) tryOnLeader(ctx context.Context, c callInfo, write boo
 }
 
 var (
-	errLeaderChanged = errors.New("the cluster has another leader now")
-	errStopping      = errors.New("the server that asked it is stopping")
+	errLeaderChanged = errors.New("the cluster leader changed")
+	errStopping      = errors.New("the server that forwarded the request is stopping")
 )
 
 // cancelOnLeaderChange returns a context that is canceled when a server other than id becomes the
@@ -125,7 +125,7 @@ func isSafeToRetry(err error) bool {
 }
 
 func notLeaderError(serverID, leaderAddr string) error {
-	f := fault.New(pb.ErrorKind_ERROR_KIND_NOT_LEADER, "server %s does not lead the cluster", serverID)
+	f := fault.New(pb.ErrorKind_ERROR_KIND_NOT_LEADER, "server %s is not the cluster leader", serverID)
 	if leaderAddr != "" {
 		f.Hint("the leader is at %s", leaderAddr)
 	}
@@ -139,15 +139,15 @@ func leaderTimeoutError(last error) error {
 	if fault.Kind(last) != pb.ErrorKind_ERROR_KIND_NOT_LEADER {
 		return last
 	}
-	f := fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the cluster has no leader at the moment; nothing was done").
-		Hint("more than half of the servers must be up and reach each other")
+	f := fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the cluster currently has no leader; the request was not applied").
+		Hint("make sure that a majority of the servers are running and can reach each other")
 	f.Fault.LeaderAddr = fault.From(last).Fault.LeaderAddr
 	return f
 }
 
 // serverStoppingError returns the error for a call that was waiting when shutdown began.
 func serverStoppingError() error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this server is stopping").Hint("nothing was done; try another server")
+	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this server is stopping").Hint("the request was not applied; try another server")
 }
 
 func isStopping(b Backend) bool {
@@ -252,7 +252,7 @@ func parseCaller(s, clusterID string) (transport.Identity, error) {
 	role, err := transport.ParseRole(word)
 	id := transport.Identity{ClusterID: clusterID, Role: role, MemberID: member}
 	if err = errors.Join(err, id.Validate()); err != nil {
-		return transport.Identity{}, permissionDenied("a server forwarded a call for %q, which names no caller", s)
+		return transport.Identity{}, permissionDenied("a forwarded request has an invalid caller identity %q", s)
 	}
 	return id, nil
 }

@@ -33,7 +33,7 @@ func (s *clusterService) Exec(caller grpc.BidiStreamingServer[pb.ExecInput, pb.E
 	}
 	start := first.GetStart()
 	if start == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the first message must say what to run, and where")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the first message of the stream must specify a task and a command")
 	}
 	return proxyToTaskAgent(s, caller, first, start.JobId, start.Rank, func(ctx context.Context, agent pb.AgentServiceClient, taskID string) (grpc.BidiStreamingClient[pb.ExecInput, pb.ExecOutput], error) {
 		start.TaskId = taskID
@@ -50,7 +50,7 @@ func (s *clusterService) Forward(caller grpc.BidiStreamingServer[pb.ForwardInput
 	}
 	start := first.GetStart()
 	if start == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the first message must name a job and a port")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the first message of the stream must specify a job and a port")
 	}
 	return proxyToTaskAgent(s, caller, first, start.JobId, start.Rank, func(ctx context.Context, agent pb.AgentServiceClient, taskID string) (grpc.BidiStreamingClient[pb.ForwardInput, pb.ForwardOutput], error) {
 		start.TaskId = taskID
@@ -89,7 +89,7 @@ func (s *clusterService) cancelOnShutdown(ctx context.Context) (context.Context,
 	go func() {
 		select {
 		case <-stopping:
-			cancel(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s is stopping", s.b.ServerID()).Hint("the same command again asks another"))
+			cancel(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s is stopping", s.b.ServerID()).Hint("run the command again to try another server"))
 		case <-ctx.Done():
 		}
 	}()
@@ -143,7 +143,7 @@ func (s *clusterService) waitForTaskConn(ctx context.Context, name string, rank 
 			node := s.b.LocalState().Node(task.NodeId)
 			conn, err := s.b.AgentConn(node)
 			if err != nil {
-				return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "reach node %s: %w", node.GetName(), err)
+				return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot connect to node %s: %w", node.GetName(), err)
 			}
 			return conn, task, nil
 		}
@@ -166,8 +166,8 @@ func findRunningTask(ctx context.Context, st *state.State, name string, rank int
 		return nil, fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED, err
 	}
 	if state.IsParentJob(job) {
-		return nil, true, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s starts copies and has no tasks of its own", job.Id).
-			Hint("name a copy: %s_0", job.Id)
+		return nil, true, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is a job array, cron job or service, and has no tasks of its own", job.Id).
+			Hint("specify an array job, run or replica, such as %s_0", job.Id)
 	}
 	worldSize := int32(0)
 	for t := range st.JobTasks(job.Id, job.Epoch) {
@@ -179,12 +179,12 @@ func findRunningTask(ctx context.Context, st *state.State, name string, rank int
 	if rank < 0 || worldSize > 0 && rank >= worldSize {
 		return nil, true, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "job %s has no rank %d: its ranks are 0 to %d", job.Id, rank, max(0, worldSize-1)).At("rank", 0)
 	}
-	f := fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "rank %d of job %s does not run: the job is %s", rank, job.Id,
+	f := fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "rank %d of job %s is not running (job state: %s)", rank, job.Id,
 		strings.ToLower(strings.TrimPrefix(job.State.String(), "JOB_STATE_")))
 	if state.IsJobFinished(job.State) {
-		return nil, true, f.Hint("llmos run starts it again, as a new job")
+		return nil, true, f.Hint("to submit the job again, run: llmos run --again JOB")
 	}
-	return nil, false, f.Hint("llmos why %s says what it waits for", job.Id)
+	return nil, false, f.Hint("to see what the job is waiting for, run: llmos why %s", job.Id)
 }
 
 // authorizeExec rejects an exec or a port forward that would give the caller new rights: the task's
@@ -192,7 +192,7 @@ func findRunningTask(ctx context.Context, st *state.State, name string, rank int
 func authorizeExec(ctx context.Context, st *state.State, job *pb.Job, task *pb.Task) error {
 	p := auth.FromContext(ctx)
 	if slices.Contains(job.Spec.May, jobspec.PermissionSubmit) && !p.AccessTable().HoldsTaskRights(p.UserRecord(), job, st.Artifacts()) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the tasks of %s can submit jobs and transfer data as their owner, who has rights that you lack", job.Id).
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "cannot access the tasks of %s: the tasks can submit jobs and transfer data as the job's owner, who has permissions that you lack", job.Id).
 			Hint("the owner or a cluster operator can access the tasks; to share a job, submit it without may: [submit]")
 	}
 	return cmp.Or(authorizeUnconfinedMounts(p, job), callerRunAsPolicy(ctx, st, state.JobQueue(job.Spec)).AuthorizeExec(st, job, task))
@@ -205,6 +205,6 @@ func authorizeUnconfinedMounts(p *auth.Principal, job *pb.Job) error {
 	if !hasMounts || p.UserRecord().CanManageNodes() || !p.AccessTable().JobActor(job).CanManageNodes() {
 		return nil
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "job %s mounts host directories with the rights of a cluster operator", job.Id).
-		Hint("this requires the operator role on /, which an administrator can grant")
+	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "job %s mounts host directories with cluster operator permissions", job.Id).
+		Hint("access to this job's tasks requires the operator role on /, which an administrator can grant")
 }

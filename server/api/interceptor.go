@@ -69,7 +69,7 @@ func (i *authInterceptor) authorizeCall(ctx context.Context, method string) (con
 		if !c.authenticated {
 			level = slog.LevelDebug // otherwise anyone who can reach the port could flood the log
 		}
-		i.log.Log(ctx, level, "call refused", "method", method, "caller", formatCaller(c), "peer", c.peer.MemberID, "protocol", c.protocol, "err", err)
+		i.log.Log(ctx, level, "API call rejected", "method", method, "caller", formatCaller(c), "peer", c.peer.MemberID, "protocol", c.protocol, "err", err)
 		return ctx, c, err
 	}
 	return context.WithValue(ctx, callContextKey{}, c), c, nil
@@ -156,9 +156,9 @@ func (i *authInterceptor) interceptStream(srv any, ss grpc.ServerStream, info *g
 // error. The function must be deferred.
 func (i *authInterceptor) recoverAndConvertError(method string, err *error) {
 	if p := recover(); p != nil {
-		i.log.Error("panic in a handler", "method", method, "panic", p, "stack", string(debug.Stack()))
-		*err = fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "a defect of llmos ended %s", auth.ShortMethodName(method)).
-			Hint("the log of server %s has the details", i.b.ServerID())
+		i.log.Error("panic in API handler", "method", method, "panic", p, "stack", string(debug.Stack()))
+		*err = fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "internal error in %s", auth.ShortMethodName(method)).
+			Hint("see the log of server %s for details", i.b.ServerID())
 		return
 	}
 	if *err == nil {
@@ -166,7 +166,7 @@ func (i *authInterceptor) recoverAndConvertError(method string, err *error) {
 	}
 	f := fault.From(*err)
 	if f.Fault.Kind == pb.ErrorKind_ERROR_KIND_INTERNAL {
-		i.log.Error("call failed", "method", method, "err", *err)
+		i.log.Error("API call failed", "method", method, "err", *err)
 	}
 	*err = f
 }

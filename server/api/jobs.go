@@ -102,7 +102,7 @@ func proposeCommands(ctx context.Context, b Backend, commands []*pb.Command) ([]
 	}
 	results, err := b.Propose(ctx, commands...)
 	if err == nil && len(results) != len(commands) {
-		err = fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "%d commands gave %d results", len(commands), len(results))
+		err = fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "proposed %d Raft commands, but received %d results", len(commands), len(results))
 	}
 	return results, err
 }
@@ -114,7 +114,7 @@ func checkFieldLength(field, name string, limit int) error {
 	if len(name) <= limit {
 		return nil
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%d bytes are too many; the most is %d", len(name), limit).At(field, 0)
+	return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the value is %d bytes long; the limit is %d", len(name), limit).At(field, 0)
 }
 
 // GetJob returns the job with the given ID, or the latest job with the given name.
@@ -140,7 +140,7 @@ func (s *clusterService) findLiveOrArchivedJob(ctx context.Context, st *state.St
 	}
 	archived, job, failed := jobreport.LoadArchivedJob(s.b.Archive(), st, name)
 	if failed != nil {
-		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "read the archive of ended jobs: %w", failed)
+		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot read the job archive: %w", failed)
 	} else if job == nil {
 		return nil, nil, err
 	}

@@ -41,7 +41,7 @@ func (s *joinService) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinRe
 		err = s.consumeToken(ctx, req, sum)
 	}
 	if err != nil {
-		s.log.Warn("join refused", "member", id.MemberID, "role", transport.RoleName(id.Role), "token", req.GetTokenId(), "err", err)
+		s.log.Warn("join request rejected", "member", id.MemberID, "role", transport.RoleName(id.Role), "token", req.GetTokenId(), "err", err)
 		return nil, err
 	}
 	cert, err := s.b.IssueCertificate(req.GetCsrDer(), id, req.GetHosts())
@@ -59,7 +59,7 @@ func (s *joinService) consumeToken(ctx context.Context, req *pb.JoinRequest, sum
 	if access.CheckNodeRevoked(s.b.LocalState().AccessPolicy(), c.MemberId, nil) != nil {
 		csr, err := x509.ParseCertificateRequest(req.GetCsrDer())
 		if err != nil {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the certificate request cannot be used: %w", err).At("csr_der", 0)
+			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid certificate signing request: %w", err).At("csr_der", 0)
 		}
 		c.KeySha256 = transport.PublicKeyHash(csr.RawSubjectPublicKeyInfo)
 	}
@@ -68,7 +68,7 @@ func (s *joinService) consumeToken(ctx context.Context, req *pb.JoinRequest, sum
 		return err
 	}
 	if res.ClusterId != "" && res.ClusterId != s.b.ClusterID() {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the state belongs to cluster %s, this server to %s", res.ClusterId, s.b.ClusterID())
+		return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the stored state belongs to cluster %s, but this server belongs to cluster %s", res.ClusterId, s.b.ClusterID())
 	}
 	return nil
 }
@@ -85,13 +85,13 @@ func (s *joinService) checkJoinAllowed(ctx context.Context, req *pb.JoinRequest,
 		return false, err
 	}
 	if n := st.Node(id.MemberID); n != nil && n.State == pb.NodeState_NODE_STATE_READY {
-		return false, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s (%s) is a member and answers", n.Id, n.Name).
-			Hint("give each agent a data directory of its own")
+		return false, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s (%s) has already joined the cluster and is online", n.Id, n.Name).
+			Hint("use a separate data directory for each agent")
 	}
 	for _, other := range s.b.ClusterStatus(ctx, true).GetServers() {
 		if other.Id == id.MemberID {
-			return false, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "server %s is a member already", id.MemberID).
-				Hint("start the new server with an empty data directory; it takes an ID of its own")
+			return false, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "server %s has already joined the cluster", id.MemberID).
+				Hint("start the new server with an empty data directory, so that it gets a new ID")
 		}
 	}
 	tok := st.Token(req.GetTokenId())
@@ -115,7 +115,7 @@ func (s *joinService) checkJoinAllowed(ctx context.Context, req *pb.JoinRequest,
 func (s *joinService) Renew(ctx context.Context, req *pb.RenewRequest) (*pb.RenewResponse, error) {
 	id, ok := CallerFromContext(ctx)
 	if !ok {
-		return nil, permissionDenied("a certificate is renewed with the one that is still good")
+		return nil, permissionDenied("certificate renewal requires a valid, unexpired client certificate")
 	}
 	if err := validateCSR(req.GetCsrDer()); err != nil {
 		return nil, err
@@ -163,18 +163,18 @@ func validateJoinRequest(req *pb.JoinRequest, id transport.Identity) error {
 	}
 	server, agent := strings.HasPrefix(id.MemberID, serverIDPrefix), strings.HasPrefix(id.MemberID, agentIDPrefix)
 	if server != (id.Role == pb.MemberRole_MEMBER_ROLE_SERVER) || agent != (id.Role == pb.MemberRole_MEMBER_ROLE_AGENT) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%q is not an ID for role %s", id.MemberID, transport.RoleName(id.Role)).
-			Hint("IDs of servers begin with %s, of agents with %s, of people with neither", serverIDPrefix, agentIDPrefix).At("member_id", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid member ID %q for role %s", id.MemberID, transport.RoleName(id.Role)).
+			Hint("server IDs must start with %s, agent IDs must start with %s, and user IDs must have neither prefix", serverIDPrefix, agentIDPrefix).At("member_id", 0)
 	}
 	if len(req.GetTokenId()) > maxTokenIDLen || len(req.GetSecret()) == 0 || len(req.GetSecret()) > maxTokenSecretBytes {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "that is not a join token").Hint("copy the whole token").At("token_id", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid join token").Hint("make sure that you copied the whole token").At("token_id", 0)
 	}
 	if len(req.GetHosts()) > limits.CertificateHosts {
-		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%d hosts are too many; the most is %d", len(req.GetHosts()), limits.CertificateHosts).At("hosts", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request lists %d host names; the limit is %d", len(req.GetHosts()), limits.CertificateHosts).At("hosts", 0)
 	}
 	for _, h := range req.GetHosts() {
 		if h == "" || len(h) > limits.HostBytes {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%.40q is not the name of a host", h).At("hosts", 0)
+			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid host name %.40q", h).At("hosts", 0)
 		}
 	}
 	return validateCSR(req.GetCsrDer())

@@ -32,7 +32,7 @@ func unenforcedLimitWarnings(st *state.State, spec *pb.JobSpec) (out []string) {
 				continue
 			}
 			if names := nodesNotEnforcingLimit(st, spec, r, l.limit); len(names) > 0 {
-				out = append(out, fmt.Sprintf("role %s: its %s is not held on %s, whose agent may not limit tasks; start that as root, or in a group of its own "+
+				out = append(out, fmt.Sprintf("role %s: the %s is not enforced on %s, because the agent lacks permission to limit tasks; run the agent as root or in a delegated cgroup "+
 					"(systemd-run --user --scope -p Delegate=yes llmos agent ...)", r.GetName(), l.description, humanize.TruncatedList(names, maxNodesInWarning)))
 			}
 		}

@@ -82,6 +82,6 @@ func (t *taskLogReader) reportIncomplete(copied bool, err error) string {
 		return "" // the task has not started on the node yet
 	}
 	_ = t.emit(&pb.LogChunk{TaskId: t.task.Id, Rank: t.task.Rank, Offset: t.nextOffset,
-		Note: fmt.Sprintf("rank %d was read from a copy, because %s; what it wrote in the last seconds may be missing", t.task.Rank, why)})
+		Note: fmt.Sprintf("the log of rank %d was read from a replica, because %s; the last few seconds of output may be missing", t.task.Rank, why)})
 	return ""
 }

@@ -17,5 +17,5 @@ func truncationNotice(chunk *pb.LogChunk, requested int64) *pb.LogChunk {
 		chunk.Data, chunk.Offset = rest, chunk.Offset+int64(len(cut))+1
 	}
 	return &pb.LogChunk{TaskId: chunk.TaskId, Rank: chunk.Rank, Offset: requested, TimeMs: chunk.TimeMs,
-		Note: fmt.Sprintf("%d bytes that rank %d printed before this are no longer kept; log_max in a job file says how much is", chunk.Offset-requested, chunk.Rank)}
+		Note: fmt.Sprintf("%d earlier bytes of output from rank %d are no longer stored; to store more, increase log_max in the job file", chunk.Offset-requested, chunk.Rank)}
 }

@@ -49,8 +49,8 @@ func configuredProvider(st *state.State) (*pb.IdentityProvider, error) {
 	if p := st.AccessPolicy().GetProvider(); p != nil {
 		return p, nil
 	}
-	return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "people log in to this cluster with tokens: its policy names no identity provider").
-		Hint("an administrator makes you a token with llmos token create --for NAME, and you log in with llmos login TOKEN --server ADDR")
+	return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "this cluster has no identity provider configured, so login requires a token").
+		Hint("ask an administrator to create a token with llmos token create --for NAME, then run: llmos login TOKEN --server ADDR")
 }
 
 // Login verifies an ID token with the identity provider and issues a user certificate.
@@ -62,11 +62,11 @@ func (s *loginService) Login(ctx context.Context, req *pb.LoginRequest) (*pb.Log
 	case s.slots <- struct{}{}:
 		defer func() { <-s.slots }()
 	default:
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%d people are logging in at this moment", maxConcurrentLogins).Hint("try again")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "too many concurrent logins; the limit is %d", maxConcurrentLogins).Hint("try again")
 	}
 	who, err := s.verifyWithProvider(ctx, req)
 	if err != nil {
-		s.log.Warn("login refused", "err", err)
+		s.log.Warn("login rejected", "err", err)
 		return nil, err
 	}
 	randomID := s.b.NewRequestID()
@@ -102,8 +102,8 @@ func (s *loginService) verifyWithProvider(ctx context.Context, req *pb.LoginRequ
 		who, err = found.VerifyIDToken(ctx, req.GetIdToken(), req.GetAccessToken(), now)
 	}
 	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_UNAVAILABLE { // CONFLICT is not retried, and a retry would fail the same way
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "server %s was told who you are and cannot check it: %s", s.b.ServerID(), fault.From(err).Fault.Message).
-			Hint("every server has to reach the provider, as your machine does: look at firewalls, and at HTTPS_PROXY of the servers")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "server %s cannot verify your login with the identity provider: %s", s.b.ServerID(), fault.From(err).Fault.Message).
+			Hint("every server must be able to reach the identity provider; check the firewalls and HTTPS_PROXY on the servers")
 	}
 	if err != nil {
 		return nil, err
@@ -138,14 +138,14 @@ func (s *loginService) issueLoginResponse(ctx context.Context, id transport.Iden
 // the sender has the private key.
 func validateCSR(der []byte) error {
 	if len(der) > limits.CSRBytes {
-		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the certificate request has %d bytes; the most is %d", len(der), limits.CSRBytes).At("csr_der", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the certificate signing request is %d bytes long; the limit is %d", len(der), limits.CSRBytes).At("csr_der", 0)
 	}
 	csr, err := x509.ParseCertificateRequest(der)
 	if err == nil {
 		err = csr.CheckSignature()
 	}
 	if err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the certificate request cannot be used: %w", err).At("csr_der", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid certificate signing request: %w", err).At("csr_der", 0)
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"llmos/fsm/state"
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
+	"llmos/proto/humanize"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobreport"
@@ -82,8 +83,8 @@ func (s *clusterService) waitForLogJob(ctx context.Context, req *pb.ReadLogsRequ
 			timeout = replicationLagTimeout
 		}
 		if s.b.Now().Sub(started) >= timeout {
-			f := fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s knows the cluster's state up to %d, and not what is asked for", s.b.ServerID(), st.Index())
-			return nil, nil, f.Hint("ask another server")
+			f := fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s has not caught up with the requested cluster state (the server is at index %d)", s.b.ServerID(), st.Index())
+			return nil, nil, f.Hint("try another server")
 		}
 		if ctxtime.Sleep(ctx, leaderPollInterval) != nil {
 			return nil, nil, fault.From(ctx.Err())
@@ -110,8 +111,8 @@ func (s *clusterService) resolveLogRequest(ctx context.Context, now *state.State
 		b = archivedJobBackend{s.b, st}
 	}
 	if state.IsParentJob(job) {
-		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s starts copies, and what they print is theirs", job.Id).
-			Hint("llmos logs %s_%d shows the first copy's", job.Id, indices.Of(job.Spec.GetArray()).Min())
+		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is a job array, cron job or service, and has no log of its own", job.Id).
+			Hint("to see the log of its first child job, run: llmos logs %s_%d", job.Id, indices.Of(job.Spec.GetArray()).Min())
 	}
 	return b, job, validateLogsRequest(req, job)
 }
@@ -123,17 +124,17 @@ func validateLogsRequest(req *pb.ReadLogsRequest, job *pb.Job) error {
 	}
 	switch {
 	case req.GetOffset() < 0 || req.GetTailLines() < 0 || req.GetRank() < allRanks || slices.ContainsFunc(req.GetOffsets(), func(n int64) bool { return n < 0 }):
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "offset, lines and rank cannot be negative")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the offset, line count and rank must not be negative")
 	case req.GetRank() == allRanks && req.GetOffset() > 0:
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "an offset counts the bytes of one task: name its rank").At("offset", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a log offset applies to a single task and requires a rank").At("offset", 0)
 	case req.GetRank() >= worldSize:
 		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has no rank %d", job.Id, req.GetRank()).
-			Hint("its ranks are 0 to %d", worldSize-1).At("rank", 0)
+			Hint("use a rank from 0 to %d", worldSize-1).At("rank", 0)
 	case req.GetEpoch() > job.Epoch:
-		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has had no attempt %d yet", job.Id, req.GetEpoch()).At("epoch", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has no attempt %d yet", job.Id, req.GetEpoch()).At("epoch", 0)
 	case req.GetFollow() && req.GetRank() == allRanks && worldSize > maxFollowedTasks:
-		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%d ranks are too many to follow at once; the most is %d", worldSize, maxFollowedTasks).
-			Hint("name one with --rank")
+		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "cannot follow the logs of %d ranks at once; the limit is %d", worldSize, maxFollowedTasks).
+			Hint("select one rank with --rank")
 	}
 	return nil
 }
@@ -254,7 +255,7 @@ func (r *jobLogReader) waitForNextAttempt(ctx context.Context, epoch uint64) (ui
 		}
 		switch {
 		case job == nil:
-			return 0, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has been forgotten", r.job)
+			return 0, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the record of job %s no longer exists", r.job)
 		case job.Epoch > epoch:
 			return epoch + 1, nil
 		case state.IsJobFinished(job.State):
@@ -271,7 +272,7 @@ func (r *jobLogReader) waitForNextAttempt(ctx context.Context, epoch uint64) (ui
 // attemptEndedNotice returns the note that explains why an attempt ended, for a job that will be
 // retried.
 func attemptEndedNotice(a *pb.Attempt) string {
-	return fmt.Sprintf("attempt %d %s (%s); the log goes on with the next attempt", a.Epoch, jobreport.DescribeAttemptEnd(a), a.Cause)
+	return fmt.Sprintf("attempt %d %s (%s); the log continues with the next attempt", a.Epoch, jobreport.DescribeAttemptEnd(a), a.Cause)
 }
 
 // cancelWhenLeaderless cancels the call when this server stops, or when no leader has been known
@@ -286,8 +287,8 @@ func (r *jobLogReader) cancelWhenLeaderless(ctx context.Context) {
 			if id, _, _ := r.b.Leader(); id != "" {
 				leaderless = 0
 			} else if leaderless += leaderCheckInterval; leaderless >= followLeaderlessTimeout {
-				r.cancel(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s knows of no leader, and so not whether the job goes on", r.b.ServerID()).
-					Hint("without -f all that is there is read"))
+				r.cancel(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s cannot determine whether the job is still running, because the server has no contact with a leader", r.b.ServerID()).
+					Hint("to read the existing output, omit -f"))
 				return
 			}
 		case <-r.b.Stopping():
@@ -316,11 +317,11 @@ func (r *jobLogReader) incompleteLogError() error {
 	}
 	first, more := r.gaps[0], ""
 	if n := len(r.gaps) - 1; n > 0 {
-		more = fmt.Sprintf(", and so for %d more ranks", n)
+		more = fmt.Sprintf(" (%s also incomplete)", humanize.AppendIsOrAre(humanize.Plural(n, "other rank")))
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the output of rank %d of attempt %d is not complete: %s%s",
+	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the output of rank %d of attempt %d is incomplete: %s%s",
 		first.task.Rank, first.task.Epoch, first.reason, more).
-		Hint("everything else was shown; ask again when the node is back")
+		Hint("all other output was shown; try again when the node is back online")
 }
 
 // latestTaskRecord returns the current record of task, or task itself if the record has been

@@ -206,7 +206,7 @@ func identifyCaller(ctx context.Context, peerOf func(context.Context) (transport
 		return c, nil
 	}
 	if !known || peer.Role != pb.MemberRole_MEMBER_ROLE_SERVER || len(reported) != 1 {
-		return c, permissionDenied("only a server of the cluster may call on behalf of another")
+		return c, permissionDenied("only a cluster server can forward a request on behalf of another caller")
 	}
 	c.forwarded = true
 	c.caller, c.authenticated = transport.Identity{}, false
@@ -229,14 +229,14 @@ func authorizeMethod(method string, c callInfo) error {
 	case listed && r.public:
 		return nil
 	case !c.authenticated:
-		return permissionDenied("%s needs a certificate of this cluster", method).
-			Hint("join first: a token for people is made with llmos token create --role user")
+		return permissionDenied("%s requires a client certificate issued by this cluster", method).
+			Hint("log in with a token first; to create a user token, an administrator runs: llmos token create --role user")
 	case c.task != "":
 		return checkTaskCanCall(method)
 	case listed && slices.Contains(r.roles, c.caller.Role):
 		return nil
 	}
-	return permissionDenied("%s %s may not call %s", transport.RoleName(c.caller.Role), c.caller.MemberID, method)
+	return permissionDenied("%s %s is not allowed to call %s", transport.RoleName(c.caller.Role), c.caller.MemberID, method)
 }
 
 func permissionDenied(format string, args ...any) *fault.Error {

@@ -31,7 +31,7 @@ func (s *clusterService) RemoveNode(ctx context.Context, req *pb.RemoveNodeReque
 	case req.GetRevoke() && rejected:
 		if _, err = commitAccessCommands(ctx, s.b, revocationCommands(ctx, st, node)); err == nil {
 			f := state.LastCopiesFault(node, last)
-			f.Message = "the certificate is revoked, but " + f.Message
+			f.Message = "the node's certificate was revoked, but " + f.Message
 			err = fault.Of(f)
 		}
 	case req.GetRevoke():
@@ -56,7 +56,7 @@ func (s *clusterService) RemoveNode(ctx context.Context, req *pb.RemoveNodeReque
 // is connected. The commands revoke the agent's certificate and mark the node's tasks as lost. The
 // caller must already be authorized to manage nodes.
 func revocationCommands(ctx context.Context, st *state.State, node *pb.Node) []*pb.Command {
-	const why = "its agent was shut out"
+	const why = "the agent's certificate was revoked"
 	cmds := accessChangeCommands(ctx, &pb.ChangeAccess{Change: &pb.ChangeAccess_ShutNode{ShutNode: node.Id}})
 	if node.State == pb.NodeState_NODE_STATE_READY {
 		cmds = append(cmds, &pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: node.Id, State: pb.NodeState_NODE_STATE_SILENT, Reason: why}}})

@@ -55,7 +55,7 @@ func (s *clusterService) ListNodes(ctx context.Context, req *pb.ListNodesRequest
 // pageSize returns the maximum number of entries in a page. A limit of 0 means no maximum.
 func pageSize(limit int32) (int, error) {
 	if limit < 0 {
-		return 0, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d is not a number of entries", limit).Hint("leave it out to get all").At("limit", 0)
+		return 0, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid limit %d: must not be negative", limit).Hint("omit the limit to list all entries").At("limit", 0)
 	} else if limit == 0 {
 		return math.MaxInt, nil
 	}
@@ -142,7 +142,7 @@ func fillStatusCounts(st *state.State, status *pb.ClusterStatus) {
 func (s *clusterService) CreateJoinToken(ctx context.Context, req *pb.CreateJoinTokenRequest) (*pb.CreateJoinTokenResponse, error) {
 	role, err := transport.ParseRole(transport.RoleName(req.GetRole()))
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a token is for a server, an agent or a user").At("role", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid token role: must be server, agent or user").At("role", 0)
 	}
 	if req.GetPerson() != "" {
 		return createUserToken(ctx, s.b, req)
@@ -155,7 +155,7 @@ func (s *clusterService) CreateJoinToken(ctx context.Context, req *pb.CreateJoin
 		ttl = defaultJoinTokenTTL
 	}
 	if req.GetTtlMs() < 0 || req.GetTtlMs() > maxJoinTokenTTL.Milliseconds() {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a token lives for at most %v", maxJoinTokenTTL).At("ttl_ms", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid token lifetime: must be positive and at most %v", maxJoinTokenTTL).At("ttl_ms", 0)
 	}
 	if err := auth.FromContext(ctx).RequirePermission(map[bool]*access.Action{true: access.ManageNodes, false: access.Administer}[role == pb.MemberRole_MEMBER_ROLE_AGENT], access.RootQueue, ""); err != nil {
 		return nil, err
@@ -172,10 +172,10 @@ func (s *clusterService) CreateJoinToken(ctx context.Context, req *pb.CreateJoin
 	if err != nil {
 		return nil, err
 	}
-	s.log.Info("join token made", "token", record.Id, "role", transport.RoleName(role), "user", callerUserID(ctx), "life", ttl)
+	s.log.Info("join token created", "token", record.Id, "role", transport.RoleName(role), "user", callerUserID(ctx), "life", ttl)
 	resp := &pb.CreateJoinTokenResponse{Token: shown, ExpiresMs: record.ExpiresMs}
 	if role == pb.MemberRole_MEMBER_ROLE_USER && st.AccessPolicy().GetClosedMs() == 0 {
-		resp.Warnings = []string{"this token creates an administrator, because it names no user; to grant less, use --for NAME --role member --queue QUEUE"}
+		resp.Warnings = []string{"this token grants the administrator role, because no user is specified; to grant less, use --for NAME --role member --queue QUEUE"}
 	}
 	return resp, nil
 }

@@ -64,13 +64,13 @@ func compareQueuePaths(a, b string) int {
 // because only the state machine sees all queues at once.
 func (s *clusterService) SetQueues(ctx context.Context, req *pb.SetQueuesRequest) (*pb.SetQueuesResponse, error) {
 	if len(req.GetQueues())+len(req.GetRemove()) == 0 {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request changes no queue").At("queues", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request contains no queue changes").At("queues", 0)
 	}
 	if err := jobspec.ValidateQueues(req.GetQueues()); err != nil {
 		return nil, err
 	}
 	if n := len(req.GetRemove()); n > limits.Queues {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%d queues are to go, at most %d at a time", n, limits.Queues).At("remove", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "cannot remove %d queues in one request; the limit is %d", n, limits.Queues).At("remove", 0)
 	}
 	for _, name := range req.GetRemove() {
 		if err := checkFieldLength("remove", name, maxNameLen); err != nil {
@@ -99,7 +99,7 @@ func (s *clusterService) SetQueues(ctx context.Context, req *pb.SetQueuesRequest
 // allocations is not yet included.
 func (s *clusterService) ListUsage(ctx context.Context, req *pb.ListUsageRequest) (*pb.ListUsageResponse, error) {
 	if req.GetFromDay() < 0 || req.GetToDay() < 0 {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a day before 1970 holds no usage").At("from_day", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the date range must not include days before 1970").At("from_day", 0)
 	}
 	st, err := s.b.ConsistentState(ctx)
 	if err != nil {
@@ -110,7 +110,7 @@ func (s *clusterService) ListUsage(ctx context.Context, req *pb.ListUsageRequest
 		to = s.nowMS(st) / dayMS
 	}
 	if req.GetFromDay() > to {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the first day comes after the last").At("from_day", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the start date is after the end date").At("from_day", 0)
 	}
 	resp := &pb.ListUsageResponse{}
 	for day := range st.UsageDays(req.GetFromDay()) {
@@ -121,8 +121,8 @@ func (s *clusterService) ListUsage(ctx context.Context, req *pb.ListUsageRequest
 			continue
 		}
 		if len(resp.Days) == maxUsageRecords {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the answer would have more than %d lines", maxUsageRecords).
-				Hint("ask for fewer days").At("from_day", 0)
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the usage report would have more than %d rows", maxUsageRecords).
+				Hint("request a shorter date range").At("from_day", 0)
 		}
 		resp.Days = append(resp.Days, day)
 	}

@@ -65,7 +65,7 @@ func (s *recoveryService) Backup(req *pb.BackupRequest, stream grpc.ServerStream
 	case s.backupSlots <- struct{}{}:
 		defer func() { <-s.backupSlots }()
 	default:
-		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "this server sends %d backups already", maxConcurrentBackups).Hint("try again in a moment")
+		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "this server is already sending the maximum of %d concurrent backups", maxConcurrentBackups).Hint("try again in a moment")
 	}
 	now := s.server.LocalState()
 	if !req.GetStale() {

@@ -28,7 +28,7 @@ import (
 func renewExpiredCertificate(ctx context.Context, c Backend, req *pb.RenewLapsedRequest, hosts func(context.Context, transport.Identity) []string) (*pb.RenewResponse, error) {
 	id, key, err := verifyExpiredCertRequest(trustedCAsDER(c.NewJoinResponse(pb.MemberRole_MEMBER_ROLE_USER)), req)
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "renew an expired certificate: %w", err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "cannot renew the expired certificate: %w", err)
 	}
 	st, err := c.ConsistentState(ctx)
 	if err != nil {
@@ -39,7 +39,7 @@ func renewExpiredCertificate(ctx context.Context, c Backend, req *pb.RenewLapsed
 	}
 	if n := st.Node(id.MemberID); n == nil || subtle.ConstantTimeCompare(n.KeySha256, key) != 1 {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the certificate of node %s has expired, and the cluster has no record of its key", id.MemberID).
-			Hint("start its agent again with a new token: llmos token create --role agent")
+			Hint("restart the node's agent with a new join token; to create a token, run: llmos token create --role agent")
 	}
 	return c.IssueCertificate(req.GetCsrDer(), id, hosts(ctx, id))
 }
@@ -54,15 +54,15 @@ func trustedCAsDER(m *pb.JoinResponse) []byte {
 // identity and the hash of the agent's public key.
 func verifyExpiredCertRequest(caDER []byte, req *pb.RenewLapsedRequest) (id transport.Identity, key []byte, err error) {
 	if n := max(len(req.GetCsrDer()), len(req.GetCertificateDer())); n > limits.CSRBytes {
-		return id, nil, fmt.Errorf("it has %d bytes, at most %d", n, limits.CSRBytes)
+		return id, nil, fmt.Errorf("the certificate or signing request is %d bytes long; the limit is %d", n, limits.CSRBytes)
 	}
 	trusted, err := x509.ParseCertificates(caDER)
 	if err != nil || len(trusted) == 0 {
-		return id, nil, fmt.Errorf("parse the authority's certificate: %w", err)
+		return id, nil, fmt.Errorf("cannot parse the CA certificate: %w", err)
 	}
 	leaf, err := x509.ParseCertificate(req.GetCertificateDer())
 	if err != nil {
-		return id, nil, fmt.Errorf("parse the expired certificate: %w", err)
+		return id, nil, fmt.Errorf("cannot parse the expired certificate: %w", err)
 	}
 	ca := trusted[0]
 	if !slices.ContainsFunc(trusted, func(ca *x509.Certificate) bool { return leaf.CheckSignatureFrom(ca) == nil }) {
@@ -72,17 +72,17 @@ func verifyExpiredCertRequest(caDER []byte, req *pb.RenewLapsedRequest) (id tran
 		return id, nil, err
 	}
 	if len(ca.Subject.Organization) != 1 || id.ClusterID != ca.Subject.Organization[0] || id.Role != pb.MemberRole_MEMBER_ROLE_AGENT {
-		return id, nil, fmt.Errorf("the expired certificate is of %s, and only an agent's is renewed", id)
+		return id, nil, fmt.Errorf("the expired certificate belongs to %s, but only agent certificates can be renewed after expiry", id)
 	}
 	csr, err := x509.ParseCertificateRequest(req.GetCsrDer())
 	if err == nil {
 		err = csr.CheckSignature()
 	}
 	if err != nil {
-		return id, nil, fmt.Errorf("the certificate request cannot be used: %w", err)
+		return id, nil, fmt.Errorf("invalid certificate signing request: %w", err)
 	}
 	if public, ok := csr.PublicKey.(interface{ Equal(crypto.PublicKey) bool }); !ok || !public.Equal(leaf.PublicKey) {
-		return id, nil, errors.New("the certificate request is not signed with the key of the expired certificate")
+		return id, nil, errors.New("the certificate signing request is not signed with the key of the expired certificate")
 	}
 	return id, transport.CertificateKeyHash(leaf), nil
 }

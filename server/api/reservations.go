@@ -36,8 +36,8 @@ func (s *clusterService) CreateReservation(ctx context.Context, req *pb.CreateRe
 	r.User, r.CreatedMs, r.ModifyIndex = callerUserID(ctx), 0, 0
 	now := s.nowMS(st)
 	if now-r.StartMs > reservationStartTolerance.Milliseconds() {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the start of the reservation, %s, has passed", time.UnixMilli(r.StartMs).UTC().Format(time.RFC3339)).
-			Hint("give a start that is still to come, or now").At("start", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the reservation's start time %s is in the past", time.UnixMilli(r.StartMs).UTC().Format(time.RFC3339)).
+			Hint("specify a start time in the future, or \"now\"").At("start", 0)
 	}
 	if err := resolveReservationNodes(st, r); err != nil {
 		return nil, err
@@ -46,14 +46,14 @@ func (s *clusterService) CreateReservation(ctx context.Context, req *pb.CreateRe
 		return nil, queueNotFoundError(r.Queue)
 	}
 	if old := st.Reservation(r.Name); old != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "there is a reservation %s already", r.Name).
-			Hint("choose another name, or remove it: llmos reserve rm %s", r.Name).At("name", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "reservation %s already exists", r.Name).
+			Hint("choose another name; to remove the existing reservation, run: llmos reserve rm %s", r.Name).At("name", 0)
 	}
 	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_CreateReservation{CreateReservation: &pb.CreateReservation{Reservation: r}}})
 	if err != nil {
 		return nil, err
 	}
-	s.log.Info("reservation made", "name", r.Name, "user", r.User)
+	s.log.Info("reservation created", "name", r.Name, "user", r.User)
 	return &pb.CreateReservationResponse{Index: res.Index}, nil
 }
 
@@ -80,9 +80,9 @@ func resolveReservationNodes(st *state.State, r *pb.Reservation) error {
 	}
 	switch {
 	case r.Nodes > nodes:
-		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "the reservation is of %d nodes, and the cluster has %d", r.Nodes, nodes).At("nodes", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "the reservation requests %d nodes, but the cluster has %d", r.Nodes, nodes).At("nodes", 0)
 	case r.Gpus > gpus:
-		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "the reservation is of %d devices, and the cluster has %d", r.Gpus, gpus).At("gpus", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "the reservation requests %d GPUs, but the cluster has %d", r.Gpus, gpus).At("gpus", 0)
 	}
 	return nil
 }
@@ -98,7 +98,7 @@ func findNode(st *state.State, name string) (*pb.Node, error) {
 	if node := st.NodeByName(name); node != nil {
 		return node, nil
 	}
-	return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no node %q", name).Hint("llmos nodes lists them")
+	return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no node %q", name).Hint("to list the nodes, run: llmos nodes")
 }
 
 // RemoveReservation removes a reservation and releases the reserved capacity.
@@ -111,7 +111,7 @@ func (s *clusterService) RemoveReservation(ctx context.Context, req *pb.RemoveRe
 		return nil, err
 	}
 	if st.Reservation(req.GetName()) == nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no reservation %q", req.GetName()).Hint("llmos reserve ls lists them").At("name", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no reservation %q", req.GetName()).Hint("to list the reservations, run: llmos reserve ls").At("name", 0)
 	}
 	_, err = s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_RemoveReservation{RemoveReservation: &pb.RemoveReservation{Name: req.GetName(), User: callerUserID(ctx)}}})
 	if err != nil {

@@ -23,5 +23,5 @@ func rollbackCommand(st *state.State, spec *pb.JobSpec, user string) *pb.ChangeR
 	if !proto.Equal(before, spec) {
 		return nil
 	}
-	return &pb.ChangeReplicas{JobId: job.Id, Revision: v.Revision, Replicas: -1, Back: true, Reason: user + " went back to the version before"}
+	return &pb.ChangeReplicas{JobId: job.Id, Revision: v.Revision, Replicas: -1, Back: true, Reason: user + " rolled back to the previous revision"}
 }

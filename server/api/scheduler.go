@@ -44,7 +44,7 @@ func (s *clusterService) SetSchedulerConfig(ctx context.Context, req *pb.SetSche
 			return nil, err
 		}
 		if now := st.SchedulerConfig().ModifyIndex; now != config.ModifyIndex {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the policy has been changed meanwhile").Hint("look at it again: llmos config get")
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the scheduler configuration was changed by another request").Hint("to see the current configuration, run: llmos config get")
 		}
 		config.ModifyIndex = 0
 	}
@@ -63,8 +63,8 @@ func (s *clusterService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest
 		return nil, err
 	}
 	if req.GetStopAfterMs() > maxDrainDeadline.Milliseconds() {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is out of range", jobspec.FormatDuration(req.GetStopAfterMs())).
-			Hint("leave it out to let the tasks end by themselves").At("stop_after_ms", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "drain timeout %s is out of range", jobspec.FormatDuration(req.GetStopAfterMs())).
+			Hint("omit the timeout to let the tasks run to completion").At("stop_after_ms", 0)
 	}
 	st, err := s.b.ConsistentState(ctx)
 	if err != nil {
@@ -128,8 +128,8 @@ func (s *clusterService) GetForecast(ctx context.Context, req *pb.GetForecastReq
 		horizon = defaultForecastHorizon
 	}
 	if req.GetHorizonMs() < 0 || req.GetHorizonMs() > maxForecastHorizon.Milliseconds() {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d ms is out of range", req.GetHorizonMs()).
-			Hint("look at most %s ahead", jobspec.FormatDuration(maxForecastHorizon.Milliseconds())).At("horizon_ms", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a forecast horizon of %d ms is out of range", req.GetHorizonMs()).
+			Hint("use a horizon of at most %s", jobspec.FormatDuration(maxForecastHorizon.Milliseconds())).At("horizon_ms", 0)
 	}
 	st, err := s.b.ConsistentState(ctx)
 	if err != nil {

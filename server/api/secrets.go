@@ -66,7 +66,7 @@ func (s *secretService) SetSecret(ctx context.Context, req *pb.SetSecretRequest)
 		return nil, err
 	}
 	if n := len(req.GetValue()); n == 0 {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the value is empty").Hint("llmos secret set %s < FILE", access.SecretPath(queue, req.Name)).At("value", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the secret's value is empty").Hint("to read the value from a file, run: llmos secret set %s < FILE", access.SecretPath(queue, req.Name)).At("value", 0)
 	} else if n > limits.SecretBytes {
 		return nil, SecretTooLongError(int64(n))
 	}
@@ -77,7 +77,7 @@ func (s *secretService) SetSecret(ctx context.Context, req *pb.SetSecretRequest)
 		}
 		set := &pb.Secret{Queue: queue, Name: req.Name, Version: st.Secret(queue, req.Name).GetVersion() + 1}
 		if set.Sealed, err = s.server.KeyManager().EncryptSecret(req.Value, secretAssociatedData(set)); err != nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the value could not be sealed: %w", err)
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot encrypt the secret: %w", err)
 		}
 		index, err := s.proposeSecretChange(ctx, &pb.ChangeSecrets{Set: set})
 		if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_CONFLICT && fault.From(err).Fault.Field == "version" && try < maxSetSecretAttempts {
@@ -93,20 +93,20 @@ func (s *secretService) SetSecret(ctx context.Context, req *pb.SetSecretRequest)
 // SecretTooLongError returns the error for a secret value of n bytes that exceeds the limit. n is 0
 // if the size is unknown.
 func SecretTooLongError(n int64) *fault.Error {
-	has := "more bytes than"
+	has := "too large"
 	if n > 0 {
-		has = fmt.Sprintf("%d bytes, more than", n)
+		has = fmt.Sprintf("%d bytes long", n)
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the value has %s the %d that a secret may have", has, limits.SecretBytes).
-		Hint("push a large file as data, and give it to the job as an input: llmos data push").At("value", 0)
+	return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the secret's value is %s; the limit is %d bytes", has, limits.SecretBytes).
+		Hint("upload a large file with llmos data push, and pass the artifact to the job as an input").At("value", 0)
 }
 
 // authorizeSecretQueue validates a secret's name and checks that the caller may set secrets in
 // queue. It returns queue, or the caller's default queue if queue is empty.
 func authorizeSecretQueue(ctx context.Context, queue, name string) (string, error) {
 	if len(queue) > limits.IDBytes || !utf8.ValidString(queue) || !access.IsValidSecretName(name) {
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%.80q is not the name of a secret", access.SecretPath(queue, name)).
-			Hint("write QUEUE/NAME, such as vision/hf-token; a name has letters, digits, and . _ - between them").At("name", 0)
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid secret name %.80q", access.SecretPath(queue, name)).
+			Hint("use QUEUE/NAME, such as vision/hf-token; NAME consists of letters and digits, with . _ - allowed between them").At("name", 0)
 	}
 	principal := auth.FromContext(ctx)
 	if queue == "" {
@@ -193,7 +193,7 @@ func (s *secretService) GetSecrets(ctx context.Context, req *pb.GetSecretsReques
 func (s *secretService) decryptTaskSecrets(st *state.State, node string, req *pb.GetSecretsRequest) (*pb.GetSecretsResponse, error) {
 	task := st.Task(req.GetTaskId())
 	if task == nil || node == "" || task.NodeId != node || task.Epoch != req.Epoch || !state.IsTaskLive(task.State) || task.Desired != pb.TaskDesired_TASK_DESIRED_RUN {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s is not to run task %.200q of epoch %d", node, req.GetTaskId(), req.GetEpoch())
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s is not assigned to run task %.200q in attempt %d", node, req.GetTaskId(), req.GetEpoch())
 	}
 	job, resp := st.Job(task.JobId), &pb.GetSecretsResponse{}
 	for _, role := range job.GetSpec().GetRoles() {
@@ -204,12 +204,12 @@ func (s *secretService) decryptTaskSecrets(st *state.State, node string, req *pb
 			k := access.FindSecret(st, state.JobQueue(job.Spec), use.Secret)
 			if k == nil {
 				return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "secret %s of queue %s was removed", use.Secret, state.JobQueue(job.Spec)).
-					Hint("llmos secret set %s < FILE", access.SecretPath(state.JobQueue(job.Spec), use.Secret))
+					Hint("to create the secret again, run: llmos secret set %s < FILE", access.SecretPath(state.JobQueue(job.Spec), use.Secret))
 			}
 			value, err := s.server.KeyManager().DecryptSecret(k.Sealed, secretAssociatedData(k))
 			if err != nil {
-				return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "secret %s cannot be opened: %w", access.SecretPath(k.Queue, k.Name), err).
-					Hint("set it again: llmos secret set %s < FILE", access.SecretPath(k.Queue, k.Name))
+				return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot decrypt secret %s: %w", access.SecretPath(k.Queue, k.Name), err).
+					Hint("to set the secret again, run: llmos secret set %s < FILE", access.SecretPath(k.Queue, k.Name))
 			}
 			resp.Values = append(resp.Values, &pb.SecretValue{Name: use.Name, Value: value, Env: use.Env, Hide: use.Hide})
 		}

@@ -59,7 +59,7 @@ func (s *clusterService) GetSeries(ctx context.Context, req *pb.GetSeriesRequest
 }
 
 func (s *clusterService) tooManySeriesRequestsError() error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "server %s reads the steps of %d jobs already", s.b.ServerID(), maxSeriesRequests).Hint("ask again in a moment")
+	return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "server %s is already handling the maximum of %d concurrent requests for training metrics", s.b.ServerID(), maxSeriesRequests).Hint("try again in a moment")
 }
 
 // GetReport returns a job's goodput report, computed from the progress lines in the task logs. Time

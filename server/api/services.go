@@ -18,8 +18,8 @@ import (
 func (s *clusterService) ScaleService(ctx context.Context, req *pb.ScaleServiceRequest) (*pb.ScaleServiceResponse, error) {
 	low, high := req.GetReplicasMin(), req.GetReplicasMax()
 	if low < 0 || high < 1 || low > high || high > limits.Replicas {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d to %d replicas are out of range", low, high).
-			Hint("give a number such as 2, or a span such as 1..8; at most %d", limits.Replicas).At("replicas", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid replica range %d..%d", low, high).
+			Hint("use a number such as 2, or a range such as 1..8; the limit is %d", limits.Replicas).At("replicas", 0)
 	}
 	st, err := s.b.ConsistentState(ctx)
 	if err != nil {
@@ -46,12 +46,12 @@ func findActiveService(ctx context.Context, st *state.State, name string) (*pb.J
 	case err != nil:
 		return nil, err
 	case state.IsReplica(job):
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is one replica of the service %s", job.Id, job.Parent).Hint("name the service").At("job_id", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is a replica of service %s, not a service", job.Id, job.Parent).Hint("specify the service instead").At("job_id", 0)
 	case !state.IsService(job):
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is a batch job, not a service", job.Id).
-			Hint("the number of its tasks is in its file: count: 2..8").At("job_id", 0)
+			Hint("set the number of tasks of a batch job in its job file, such as count: 2..8").At("job_id", 0)
 	case state.IsJobFinished(job.State):
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the service %s has ended", job.Id).Hint("llmos serve starts it again").At("job_id", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "service %s is no longer running", job.Id).Hint("start the service again with llmos serve").At("job_id", 0)
 	}
 	return job, nil
 }

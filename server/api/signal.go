@@ -53,7 +53,7 @@ func signalJobRanks(ctx context.Context, c Backend, req *pb.SignalJobRequest) (*
 		return nil, err
 	}
 	if taskconventions.ParseSignal(req.Signal) == 0 {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "there is no signal %s", fault.Quoted(req.Signal)).Hint("name one such as USR1").At("signal", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown signal %s", fault.Quoted(req.Signal)).Hint("use a signal name such as USR1").At("signal", 0)
 	}
 	resp := &pb.SignalJobResponse{JobId: job.Id}
 	var all sync.WaitGroup
@@ -71,7 +71,7 @@ func signalJobRanks(ctx context.Context, c Backend, req *pb.SignalJobRequest) (*
 			if rank.Processes, err = signalTask(ctx, c, st.Node(t.NodeId), &pb.SignalTaskRequest{TaskId: t.Id, Signal: req.Signal, Force: req.Force}); err != nil {
 				rank.Problem = fault.From(err).Fault.Message
 			} else if rank.Processes == 0 {
-				rank.Problem = "no program of it handles " + taskconventions.CanonicalSignalName(req.Signal)
+				rank.Problem = "no process of the task handles " + taskconventions.CanonicalSignalName(req.Signal)
 			}
 		})
 	}
@@ -83,13 +83,13 @@ func signalJobRanks(ctx context.Context, c Backend, req *pb.SignalJobRequest) (*
 func signalTask(ctx context.Context, c Backend, node *pb.Node, req *pb.SignalTaskRequest) (processes int32, err error) {
 	conn, err := c.AgentConn(node)
 	if err != nil {
-		return 0, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "reach node %s: %w", node.GetName(), err)
+		return 0, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot connect to node %s: %w", node.GetName(), err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, agentCallTimeout)
 	defer cancel()
 	resp, err := pb.NewAgentServiceClient(conn).SignalTask(ctx, req)
 	if status.Code(err) == codes.Unimplemented {
-		return 0, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s runs an older llmos, which passes no signals on", node.GetName())
+		return 0, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the llmos version on node %s is too old to deliver signals", node.GetName())
 	}
 	return resp.GetProcesses(), fault.Crossed(err, true)
 }
@@ -100,12 +100,12 @@ func undeliveredSignalError(resp *pb.SignalJobResponse, req *pb.SignalJobRequest
 		return nil
 	}
 	if len(resp.Ranks) == 0 {
-		which := "nothing of job " + resp.JobId
+		which := "job " + resp.JobId
 		if req.Rank != nil {
 			which = fmt.Sprintf("rank %d of job %s", *req.Rank, resp.JobId)
 		}
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s got the signal: it does not run", which).Hint("llmos ps %s shows how it is; a copy of an array is named %s_0", resp.JobId, resp.JobId)
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the signal was not delivered: %s has no running task", which).Hint("check the job's state with llmos ps %s; to signal an array job, add its index, such as %s_0", resp.JobId, resp.JobId)
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "job %s got no signal: of rank %d, %s", resp.JobId, resp.Ranks[0].Rank, resp.Ranks[0].Problem).
-		Hint("a program that does not handle a signal ends by it; --force sends it all the same")
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the signal was not delivered to job %s: rank %d: %s", resp.JobId, resp.Ranks[0].Rank, resp.Ranks[0].Problem).
+		Hint("an unhandled signal terminates the process; to send the signal anyway, add --force")
 }

@@ -17,7 +17,7 @@ import (
 // checkDeadlineNotPassed returns an error if the job's deadline is at or before now.
 func checkDeadlineNotPassed(now int64, spec *pb.JobSpec) error {
 	if spec.GetDeadlineMs() > 0 && spec.GetDeadlineMs() <= now {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the deadline has passed").Hint("give a later one, or none").At("deadline", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the deadline is in the past").Hint("set a later deadline, or omit the deadline").At("deadline", 0)
 	}
 	return nil
 }
@@ -42,7 +42,7 @@ func validateSpecAgainstState(ctx context.Context, now int64, st *state.State, s
 	for i, dep := range spec.GetAfter() {
 		if auth.FindReferencedJob(ctx, st, dep.GetJob(), state.JobQueue(spec)) == nil {
 			return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to wait for", dep.GetJob()).
-				Hint("submit it first, or both at once: llmos run first.yaml second.yaml").At(fmt.Sprintf("after[%d].job", i), 0)
+				Hint("submit that job first, or submit both jobs together: llmos run first.yaml second.yaml").At(fmt.Sprintf("after[%d].job", i), 0)
 		}
 	}
 	if err := checkDeadlineNotPassed(now, spec); err != nil {
@@ -52,11 +52,11 @@ func validateSpecAgainstState(ctx context.Context, now int64, st *state.State, s
 		r := st.Reservation(name)
 		switch {
 		case r == nil:
-			return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no reservation %q", name).Hint("llmos reserve ls lists them").At("reservation", 0)
+			return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no reservation %q", name).Hint("to list the reservations, run: llmos reserve ls").At("reservation", 0)
 		case r.Kind == pb.ReservationKind_RESERVATION_KIND_MAINTENANCE:
-			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is a maintenance window: nobody runs there", name).At("reservation", 0)
+			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is a maintenance window, in which no jobs can run", name).At("reservation", 0)
 		case r.EndMs <= now:
-			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the reservation %s has ended", name).Hint("llmos reserve ls lists those to come").At("reservation", 0)
+			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "reservation %s has ended", name).Hint("to list the upcoming reservations, run: llmos reserve ls").At("reservation", 0)
 		}
 	}
 	return nil
@@ -72,17 +72,17 @@ func checkQueueAcceptsJob(st *state.State, spec *pb.JobSpec) error {
 	}
 	for child := range st.Queues() {
 		if child.Parent == name {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "jobs go to the queues below %s, not to itself", name).
-				Hint("such as %s; llmos queue ls lists them", child.Name).At("queue", 0)
+			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "queue %s has child queues and does not accept jobs directly", name).
+				Hint("submit to a child queue such as %s; to list the queues, run: llmos queue ls", child.Name).At("queue", 0)
 		}
 	}
 	if rules := state.RulesForQueue(st, name); rules.PriorityMax > 0 && spec.GetPriority() > rules.PriorityMax {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "priority %d is above what queue %s admits, %d", spec.GetPriority(), rules.PriorityMaxFrom, rules.PriorityMax).
-			Hint("lower it, or choose another queue").At("priority", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "priority %d exceeds the maximum priority of queue %s, which is %d", spec.GetPriority(), rules.PriorityMaxFrom, rules.PriorityMax).
+			Hint("lower the priority, or choose another queue").At("priority", 0)
 	}
 	return nil
 }
 
 func queueNotFoundError(name string) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no queue %q", name).Hint("llmos queue ls lists them").At("queue", 0)
+	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no queue %q", name).Hint("to list the queues, run: llmos queue ls").At("queue", 0)
 }

@@ -25,10 +25,10 @@ import (
 // bound the cost of validation.
 func normalizeAndValidateSpec(spec *pb.JobSpec) error {
 	if spec == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request has no job").At("spec", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request contains no job spec").At("spec", 0)
 	}
 	if n := proto.Size(spec); n > limits.SpecBytes {
-		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the job takes %d bytes; the most is %d", n, limits.SpecBytes).
+		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the job spec is %d bytes long; the limit is %d", n, limits.SpecBytes).
 			Hint("put large inputs into files that the tasks read").At("spec", 0)
 	}
 	jobspec.ApplyDefaults(spec)
@@ -45,11 +45,11 @@ func buildSubmitCommand(ctx context.Context, st *state.State, now int64, req *pb
 	}
 	key := req.GetRequestId()
 	if len(key) > limits.IDBytes {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%d bytes are too many; the most is %d", len(key), limits.IDBytes).At("request_id", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request ID is %d bytes long; the limit is %d", len(key), limits.IDBytes).At("request_id", 0)
 	}
 	if req.GetUpdate() && req.Spec.Kind != pb.JobKind_JOB_KIND_SERVICE {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only a service can be updated, and this is a batch job").
-			Hint("submit it without update").At("update", 0)
+			Hint("submit the job without the update option").At("update", 0)
 	}
 	if keepReplicas {
 		inheritReplicaRange(st, req.Spec)
@@ -123,13 +123,13 @@ const (
 // returns no commands and an error that names the first invalid job.
 func buildSubmitCommands(ctx context.Context, st *state.State, now int64, req *pb.SubmitJobsRequest, newID func() string) ([]*pb.Command, error) {
 	if n, size := len(req.GetJobs()), proto.Size(req); n == 0 || n > maxJobsPerSubmit || size > maxSubmitBytes {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request has %d jobs of %d bytes; 1 to %d of at most %d bytes are possible", n, size, maxJobsPerSubmit, maxSubmitBytes).
-			Hint("divide it").At("jobs", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request contains %d jobs and is %d bytes long; a request must contain 1 to %d jobs and be at most %d bytes long", n, size, maxJobsPerSubmit, maxSubmitBytes).
+			Hint("split the jobs across several requests").At("jobs", 0)
 	}
 	commands := make([]*pb.Command, 0, len(req.Jobs))
 	for i, one := range req.Jobs {
 		if one.GetUpdate() {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a service is updated by a request of its own").At(fmt.Sprintf("jobs[%d].update", i), 0)
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a service update must be sent in a separate request").At(fmt.Sprintf("jobs[%d].update", i), 0)
 		}
 		cmd, err := buildSubmitCommand(ctx, st, now, one, newID)
 		if err != nil {

@@ -44,7 +44,7 @@ func checkTaskCanCall(method string) error {
 	if taskCallableMethods[method] {
 		return nil
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task may not call %s", method).Hint("log in there to do it: llmos login")
+	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task is not allowed to call %s with its task credentials", method).Hint("to use your own credentials inside the task, run: llmos login")
 }
 
 // callingTaskID returns the ID of the task on whose behalf an agent calls. It returns "" if the

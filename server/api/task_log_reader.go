@@ -130,16 +130,16 @@ func (t *taskLogReader) describeReadError(err error) string {
 	case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND && now.StartedMs == 0:
 		return ""
 	case node == nil:
-		return fmt.Sprintf("its node %s has been removed", t.task.NodeId)
+		return fmt.Sprintf("node %s was removed from the cluster", t.task.NodeId)
 	case fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND:
-		return fmt.Sprintf("node %s no longer has it", node.Name)
+		return fmt.Sprintf("node %s no longer stores the log", node.Name)
 	case errors.Is(err, errAgentIdle) || fault.Kind(err) == pb.ErrorKind_ERROR_KIND_UNAVAILABLE:
-		return fmt.Sprintf("node %s (%s) does not answer", node.Name, node.Addr)
+		return fmt.Sprintf("node %s (%s) is unreachable", node.Name, node.Addr)
 	}
 	return fmt.Sprintf("node %s: %s", node.Name, fault.From(err).Fault.Message)
 }
 
-var errAgentIdle = errors.New("the agent is silent")
+var errAgentIdle = errors.New("the agent stopped responding")
 
 // readFromOwnNode reads one stream from the agent that runs the task. The idle timeout applies once
 // armed is closed, or while the node is not ready.
@@ -162,7 +162,7 @@ func (t *taskLogReader) readFromOwnNode(ctx context.Context, armed <-chan struct
 func (t *taskLogReader) readFromNode(ctx context.Context, armed <-chan struct{}, node *pb.Node, req *pb.ReadLogsRequest) error {
 	conn, err := t.r.b.AgentConn(node)
 	if err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "reach node %s: %w", node.Name, err)
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot connect to node %s: %w", node.Name, err)
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

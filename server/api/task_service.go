@@ -63,14 +63,14 @@ func findCallingTask(st *state.State, node string, of *pb.Attempted) (callingTas
 		return callingTask{}, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no task %s", fault.Quoted(of.GetTaskId()))
 	}
 	if t.NodeId != node {
-		return callingTask{}, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "task %s runs on another node than %s, which asks for it", t.Id, node)
+		return callingTask{}, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "task %s is not assigned to node %s, which sent the request", t.Id, node)
 	}
 	a := callingTask{st: st, task: t, job: st.Job(t.JobId)}
 	switch {
 	case of.Epoch != t.Epoch || a.job.GetEpoch() != t.Epoch:
-		return a, fault.New(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, "attempt %d of %s is over: its newest is %d", of.Epoch, t.JobId, a.job.GetEpoch())
+		return a, fault.New(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, "attempt %d of job %s has ended; the latest attempt is %d", of.Epoch, t.JobId, a.job.GetEpoch())
 	case state.IsTaskTerminal(t.State) || state.IsJobFinished(a.job.State):
-		return a, fault.New(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, "task %s has ended", t.Id)
+		return a, fault.New(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, "task %s has finished", t.Id)
 	}
 	return a, nil
 }
@@ -85,7 +85,7 @@ func (s *taskService) SubmitForTask(ctx context.Context, req *pb.SubmitForTaskRe
 		return nil, err
 	}
 	if n := len(req.RequestId); n > limits.IDBytes {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%d bytes are too many; the most is %d", n, limits.IDBytes).At("request_id", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request ID is %d bytes long; the limit is %d", n, limits.IDBytes).At("request_id", 0)
 	}
 	spec := req.Spec
 	if spec == nil {
@@ -113,7 +113,7 @@ func (c callingTask) checkCanSubmit() error {
 		return err
 	}
 	if c.job.StopRequested {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s was told to stop, and submits nothing any more", c.job.Id)
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "job %s is stopping and can no longer submit jobs", c.job.Id)
 	}
 	return nil
 }
@@ -123,11 +123,11 @@ func (c callingTask) checkSubmitPermission() error {
 	if slices.Contains(c.job.Spec.May, jobspec.PermissionSubmit) {
 		return nil
 	}
-	f := fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the tasks of %s may not submit jobs", c.job.Id)
+	f := fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the tasks of %s are not allowed to submit jobs", c.job.Id)
 	if strings.HasPrefix(c.job.RequestId, auth.TaskRequestIDPrefix("")) || strings.HasPrefix(c.st.Job(c.job.Parent).GetRequestId(), auth.TaskRequestIDPrefix("")) {
-		return f.Hint("a task has submitted it, and the jobs of tasks submit no others: submit them all from there")
+		return f.Hint("a job that was submitted by a task cannot submit jobs; submit all jobs from the original task")
 	}
-	return f.Hint("write may: [submit] into its job file, or give llmos run --may submit")
+	return f.Hint("add may: [submit] to the job file, or pass --may submit to llmos run")
 }
 
 // confineSubmittedSpec restricts a job that a task submits. The job must use the same queue, and
@@ -139,18 +139,18 @@ func (c callingTask) confineSubmittedSpec(spec *pb.JobSpec) error {
 		spec.Queue = own
 	}
 	if queue := state.JobQueue(spec); queue != own {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the tasks of %s submit to its own queue, %s, and not to %s", c.job.Id, own, queue).
-			Hint("leave queue out").At("queue", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the tasks of %s can submit jobs only to their own queue %s, not to %s", c.job.Id, own, queue).
+			Hint("omit the queue field").At("queue", 0)
 	}
 	if len(spec.May) > 0 {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a job that a task submits may not submit others").
-			Hint("leave may out, and submit them all from here").At("may", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a job that is submitted by a task cannot have permission to submit jobs").
+			Hint("omit the may field, and submit all jobs from this task").At("may", 0)
 	}
 	user := c.runAsUser()
 	for i, r := range spec.Roles {
 		if r.GetUser() != "" && r.User != user {
-			return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a job that a task submits runs as the task's own user, and not as %s", fault.Quoted(r.User)).
-				Hint("leave user out").At(fmt.Sprintf("roles[%d].user", i), 0)
+			return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a job that is submitted by a task must run as the same user as the task, not as %s", fault.Quoted(r.User)).
+				Hint("omit the user field").At(fmt.Sprintf("roles[%d].user", i), 0)
 		}
 		if r != nil {
 			r.User = user
@@ -196,8 +196,8 @@ func (s *taskService) GetForTask(ctx context.Context, req *pb.GetForTaskRequest)
 		submitted = a.st.Job(job.Parent)
 	}
 	if !strings.HasPrefix(submitted.GetRequestId(), auth.TaskRequestIDPrefix(a.job.Id)) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "%s has submitted no job %s", a.job.Id, fault.Quoted(req.JobId)).
-			Hint("a task sees the jobs that its own has submitted, by the IDs that it got")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s did not submit a job with ID %s", a.job.Id, fault.Quoted(req.JobId)).
+			Hint("a task can access only the jobs that its own job submitted; use the job ID that the submission returned")
 	}
 	reason := job.Reason
 	if view.WaitingReason != "" {

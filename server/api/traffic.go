@@ -18,7 +18,7 @@ const (
 // ReportTraffic validates and records a gateway's traffic report.
 func (s *clusterService) ReportTraffic(ctx context.Context, req *pb.ReportTrafficRequest) (*pb.ReportTrafficResponse, error) {
 	if req.GetGatewayId() == "" {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the report does not say of which gateway it is").At("gateway_id", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the traffic report has no gateway ID").At("gateway_id", 0)
 	}
 	if err := checkFieldLength("gateway_id", req.GetGatewayId(), maxNameLen); err != nil {
 		return nil, err
@@ -31,7 +31,7 @@ func (s *clusterService) ReportTraffic(ctx context.Context, req *pb.ReportTraffi
 		{"charges", len(req.GetCharges()), maxReportedCharges},
 	} {
 		if list.count > list.limit {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the report has %d entries, at most %d", list.count, list.limit).At(list.field, 0)
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the traffic report has %d entries; the limit is %d", list.count, list.limit).At(list.field, 0)
 		}
 	}
 	return s.b.ReportTraffic(ctx, req)

@@ -33,7 +33,7 @@ const (
 // applyJobUpdates atomically applies req.Change to all jobs named in req.
 func applyJobUpdates(ctx context.Context, b Backend, req *pb.UpdateJobsRequest) (*pb.UpdateJobsResponse, error) {
 	if n := len(req.GetJobIds()); n == 0 || n > maxJobsPerUpdate {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d jobs cannot be changed at once", n).Hint("name 1 to %d", maxJobsPerUpdate).At("job_ids", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot update %d jobs in one request", n).Hint("specify 1 to %d jobs", maxJobsPerUpdate).At("job_ids", 0)
 	}
 	st, err := b.ConsistentState(ctx)
 	if err != nil {
@@ -101,7 +101,7 @@ func resolveDependencyNames(ctx context.Context, st *state.State, spec *pb.JobSp
 		job := auth.FindReferencedJob(ctx, st, d.GetJob(), spec.Queue)
 		if job == nil {
 			return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to wait for", d.GetJob()).
-				Hint("submit it first; llmos ps --all lists the jobs").At(fmt.Sprintf("after[%d].job", i), 0)
+				Hint("submit that job first; to list the jobs, run: llmos ps --all").At(fmt.Sprintf("after[%d].job", i), 0)
 		}
 		d.Job = job.Id
 	}
@@ -164,22 +164,22 @@ func (r *updateReporter) describeEffect(job *pb.Job) string {
 	if job.Spec.Array != nil {
 		for c := range r.st.Children(job.Id) {
 			if c.State == pb.JobState_JOB_STATE_PENDING {
-				job, name = c, fmt.Sprintf("%s, whose next copy is %s,", job.Id, c.Id)
+				job, name = c, fmt.Sprintf("%s (next array job: %s)", job.Id, c.Id)
 				break
 			}
 		}
 	}
 	switch {
 	case job.State == pb.JobState_JOB_STATE_SCHEDULED && job.Held:
-		return name + " is held, and starts no copies"
+		return name + " is held and will not start new runs"
 	case job.State == pb.JobState_JOB_STATE_SCHEDULED:
-		return name + " starts its next copies so"
+		return name + " will use the new settings for future runs"
 	case job.State != pb.JobState_JOB_STATE_PENDING:
 		return name + r.describeRunningJob(job)
 	case len(job.BlockedBy) > 0:
-		return name + " " + job.Reason
+		return name + " is " + jobreport.DependencyWaitReason(job.BlockedBy)
 	case state.IsJobHeld(r.st, job):
-		return name + " waits: " + state.ExplainHold(r.st, job).Reason
+		return name + " is pending: " + state.ExplainHold(r.st, job).Reason
 	}
 	return name + r.describePendingJob(job)
 }
@@ -188,7 +188,7 @@ func (r *updateReporter) describeEffect(job *pb.Job) string {
 func (r *updateReporter) describeRunningJob(job *pb.Job) string {
 	attempt := r.st.Attempt(job.Id, job.Epoch)
 	if limit := job.Spec.TimeLimitMs; limit > 0 && attempt.GetRunningMs() > 0 {
-		return " runs, and is stopped at " + time.UnixMilli(attempt.RunningMs+limit).UTC().Format("2006-01-02 15:04 UTC") + " at the latest"
+		return " is running and reaches its time limit at " + time.UnixMilli(attempt.RunningMs+limit).UTC().Format("2006-01-02 15:04 UTC")
 	}
 	return " is " + state.EnumText(job.State)
 }
@@ -196,7 +196,7 @@ func (r *updateReporter) describeRunningJob(job *pb.Job) string {
 // describePendingJob describes when a pending job would start. It plans the job as if it were
 // submitted now, so the result holds only for this moment.
 func (r *updateReporter) describePendingJob(job *pb.Job) string {
-	as := fmt.Sprintf(" waits in queue %s with priority %d", state.JobQueue(job.Spec), job.Spec.Priority)
+	as := fmt.Sprintf(" is pending in queue %s with priority %d", state.JobQueue(job.Spec), job.Spec.Priority)
 	if r.plans++; r.plans > maxPlansPerUpdate {
 		return as
 	}
@@ -207,7 +207,7 @@ func (r *updateReporter) describePendingJob(job *pb.Job) string {
 	case err != nil:
 		return as
 	case plan.GetStartsNow() && len(plan.Evicts) > 0:
-		return " can start now, by stopping " + strings.Join(plan.Evicts, ", ")
+		return " can start now by preempting " + strings.Join(plan.Evicts, ", ")
 	case plan.GetStartsNow():
 		return " can start now"
 	case plan.GetExplanation().GetReason() != "":

@@ -19,14 +19,14 @@ const (
 // createUserToken creates a login token for a named user or service account.
 func createUserToken(ctx context.Context, b Backend, req *pb.CreateJoinTokenRequest) (*pb.CreateJoinTokenResponse, error) {
 	if req.GetRole() != pb.MemberRole_MEMBER_ROLE_USER {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only people and programs have names").At("person", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only a user token can have a name; server and agent tokens cannot").At("person", 0)
 	}
 	ttl := time.Duration(req.GetTtlMs()) * time.Millisecond
 	if ttl == 0 {
 		ttl = defaultJoinTokenTTL
 	}
 	if ttl < 0 || ttl > maxUserTokenTTL {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a token lives for at most 366 days").At("ttl_ms", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid token lifetime: must be positive and at most 366 days").At("ttl_ms", 0)
 	}
 	if req.LoginTtlMs < 0 || req.LoginTtlMs > maxUserTokenTTL.Milliseconds() {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a login can be limited to at most 366 days").At("login_ttl_ms", 0)

@@ -133,11 +133,11 @@ func (w *whatIfSearch) tryDroppingConstraints() {
 		what  string
 		drop  func(*pb.PlacementSpec)
 	}{
-		{p.GetWhere() != nil, "without its where", func(p *pb.PlacementSpec) { p.Where = nil }},
+		{p.GetWhere() != nil, "without the where condition", func(p *pb.PlacementSpec) { p.Where = nil }},
 		{p.GetWithin() != "", "without within: " + p.GetWithin(), func(p *pb.PlacementSpec) { p.Within = "" }},
 		{p.GetSpread() != "", "without spread: " + p.GetSpread(), func(p *pb.PlacementSpec) { p.Spread, p.SpreadSkew = "", 0 }},
-		{len(p.GetNear()) > 0, "without near", func(p *pb.PlacementSpec) { p.Near = nil }},
-		{len(p.GetApart()) > 0, "without apart", func(p *pb.PlacementSpec) { p.Apart = nil }},
+		{len(p.GetNear()) > 0, "without the near constraint", func(p *pb.PlacementSpec) { p.Near = nil }},
+		{len(p.GetApart()) > 0, "without the apart constraint", func(p *pb.PlacementSpec) { p.Apart = nil }},
 	} {
 		if c.given {
 			w.tryChange(c.what, func(s *pb.JobSpec) { c.drop(s.Placement) })
@@ -181,7 +181,7 @@ func (w *whatIfSearch) tryHigherPriority() {
 	case len(plan.Evicts) == 0:
 		w.suggestions = append(w.suggestions, fmt.Sprintf("with priority %d", top))
 	default:
-		w.suggestions = append(w.suggestions, fmt.Sprintf("with priority %d, by stopping %s", top, humanize.Plural(int32(len(plan.Evicts)), "job")))
+		w.suggestions = append(w.suggestions, fmt.Sprintf("with priority %d, by preempting %s", top, humanize.Plural(int32(len(plan.Evicts)), "job")))
 	}
 }
 

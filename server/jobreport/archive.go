@@ -26,7 +26,7 @@ func LoadArchivedJob(a *archive.Archive, st *state.State, name string) (*state.S
 	}
 	single, err := buildSingleJobState(e, st)
 	if err != nil {
-		return nil, nil, fmt.Errorf("recall job %s: %w", e.Job.Id, err)
+		return nil, nil, fmt.Errorf("cannot load archived job %s: %w", e.Job.Id, err)
 	}
 	return single, single.Job(e.Job.Id), nil
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
+	"llmos/proto/humanize"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 )
@@ -15,6 +16,7 @@ const (
 	maxReasonGroups     = 20 // distinct reasons; array jobs with further reasons are only counted
 	maxGroupsInSummary  = 2  // groups named in the summary
 	maxIndexRangesShown = 8  // index ranges shown per group
+	maxBlockersListed   = 3  // dependencies named in one reason
 )
 
 // reasonGroup is a set of array jobs with the same outcome and reason.
@@ -24,7 +26,7 @@ type reasonGroup struct {
 }
 
 func (g *reasonGroup) format() string {
-	return fmt.Sprintf("%s %s: %s", indices.From(g.indices).Text(maxIndexRangesShown), g.outcome, g.reason)
+	return fmt.Sprintf("%s %s %s: %s", humanize.PluralForm(len(g.indices), "index", "indices"), indices.From(g.indices).Text(maxIndexRangesShown), g.outcome, g.reason)
 }
 
 // reasonGroups lists groups in order of first appearance.
@@ -57,7 +59,7 @@ func (g reasonGroups) summarize() string {
 		left = append(left[:largest], left[largest+1:]...)
 	}
 	if len(left) > 0 {
-		parts = append(parts, "others for other reasons")
+		parts = append(parts, "more array jobs did not succeed for other reasons")
 	}
 	return strings.Join(parts, "; ")
 }
@@ -73,24 +75,25 @@ func ExplainArray(st *state.State, array *pb.Job, tasks iter.Seq[*pb.Job], waiti
 		case c.State == pb.JobState_JOB_STATE_SUCCEEDED:
 		case state.IsJobFinished(c.State):
 			failed = append(failed, c.ArrayIndex)
-			fails.add(c.ArrayIndex, strings.ToLower(strings.TrimPrefix(c.State.String(), "JOB_STATE_")), indexIndependentReason(array, c), "")
+			fails.add(c.ArrayIndex, strings.ToLower(strings.TrimPrefix(c.State.String(), "JOB_STATE_")), withoutDependencyIndex(array, c, c.Reason), "")
 		case c.State != pb.JobState_JOB_STATE_PENDING:
 			running++
 		default:
 			pending++
 			if len(c.BlockedBy) > 0 {
-				waits.add(c.ArrayIndex, "wait", "each "+strings.TrimPrefix(indexIndependentReason(array, c), "waits "), "llmos why "+parentOrOwnID(st, c.BlockedBy[0])+" says how far that is")
+				waits.add(c.ArrayIndex, "pending", withoutDependencyIndex(array, c, DependencyWaitReason(c.BlockedBy)),
+					"to check the dependency, run: llmos why "+parentOrOwnID(st, c.BlockedBy[0]))
 			} else if asked++; asked <= maxExplainedPending {
 				reason := waiting(c)
-				waits.add(c.ArrayIndex, "wait", reason.GetReason(), reason.GetRemedy())
+				waits.add(c.ArrayIndex, "pending", reason.GetReason(), reason.GetRemedy())
 			}
 		}
 	}
 	x.FailedIndices = indices.From(failed).String()
-	x.Details = append(x.Details, fmt.Sprintf("%d copies were made: %d unfinished, %d succeeded, %d failed", array.Copies, array.CopiesUnfinished,
+	x.Details = append(x.Details, fmt.Sprintf("%s created: %d unfinished, %d succeeded, %d failed", humanize.Plural(array.Copies, "array job"), array.CopiesUnfinished,
 		array.Copies-array.CopiesUnfinished-array.CopiesFailed, array.CopiesFailed))
 	if limit := array.Spec.Array.Parallel; limit > 0 && array.CopiesUnfinished > 0 {
-		x.Details = append(x.Details, fmt.Sprintf("at most %d of them run at a time", limit))
+		x.Details = append(x.Details, fmt.Sprintf("at most %s can run at a time", humanize.Plural(limit, "array job")))
 	}
 	for _, g := range append(waits, fails...) {
 		x.Details = append(x.Details, g.format())
@@ -98,14 +101,14 @@ func ExplainArray(st *state.State, array *pb.Job, tasks iter.Seq[*pb.Job], waiti
 	x.Reason = array.Reason
 	switch {
 	case array.State == pb.JobState_JOB_STATE_STOPPING:
-		x.Reason = fmt.Sprintf("it is being stopped; %d copies have not ended", array.CopiesUnfinished)
+		x.Reason = fmt.Sprintf("the job array is stopping; %s unfinished", humanize.Plural(array.CopiesUnfinished, "array job"))
 	case !state.IsJobFinished(array.State):
-		x.Reason = fmt.Sprintf("%d of its %d copies have not ended", array.CopiesUnfinished, array.Copies)
+		x.Reason = fmt.Sprintf("%d of %d array jobs are unfinished", array.CopiesUnfinished, array.Copies)
 		if running > 0 {
-			x.Reason += fmt.Sprintf("; %d run", running)
+			x.Reason += fmt.Sprintf("; %d running", running)
 		}
 		if len(waits) > 0 {
-			x.Reason += fmt.Sprintf("; %d wait: %s", pending, waits[0].reason)
+			x.Reason += fmt.Sprintf("; %d pending: %s", pending, waits[0].reason)
 			x.Remedy = waits[0].remedy
 		}
 	}
@@ -113,7 +116,7 @@ func ExplainArray(st *state.State, array *pb.Job, tasks iter.Seq[*pb.Job], waiti
 		x.Reason += "; " + fails.summarize()
 	}
 	if len(fails) > 0 && state.IsJobFinished(array.State) {
-		x.Remedy = "llmos run --again " + array.Id + " runs these copies again"
+		x.Remedy = "to rerun the unsuccessful array jobs, run: llmos run --again " + array.Id
 	}
 }
 
@@ -134,13 +137,18 @@ func countRunningArrayTasks(st *state.State, array *pb.Job) (n int32) {
 	return n
 }
 
-// indexIndependentReason returns the reason of array job c without the index of a per-index
-// dependency, so that the array's jobs share one reason and can be grouped.
-func indexIndependentReason(array, c *pb.Job) string {
-	text := c.Reason
+// DependencyWaitReason returns the pending reason of a job that is blocked by the given jobs.
+func DependencyWaitReason(blockedBy []string) string {
+	return "waiting for " + humanize.TruncatedList(blockedBy, maxBlockersListed) + " to finish"
+}
+
+// withoutDependencyIndex replaces the ID of each per-index dependency of array job c in text with
+// the ID of that dependency's array, so that array jobs share one reason and can be grouped. The ID
+// stays a whole word, which the redaction of hidden jobs requires.
+func withoutDependencyIndex(array, c *pb.Job, text string) string {
 	for _, d := range array.Spec.After {
-		if id := state.ChildJobID(d.Job, c.ArrayIndex); d.Each {
-			text = strings.ReplaceAll(strings.ReplaceAll(text, "job "+id, id), id, "its copy of "+d.Job)
+		if d.Each {
+			text = strings.ReplaceAll(text, state.ChildJobID(d.Job, c.ArrayIndex), d.Job+" (same index)")
 		}
 	}
 	return text

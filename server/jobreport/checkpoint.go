@@ -33,10 +33,10 @@ func BuildCheckpointView(st *state.State, step *state.SavedStep) *pb.CheckpointV
 		v.State = pb.CheckpointState_CHECKPOINT_STATE_BROKEN
 	case !step.Usable:
 		v.State = pb.CheckpointState_CHECKPOINT_STATE_PARTIAL
-		v.Reason = fmt.Sprintf("%d of the %d ranks that it needs have saved it", v.RanksSaved, v.RanksNeeded)
+		v.Reason = fmt.Sprintf("only %d of the %d required ranks have saved this checkpoint", v.RanksSaved, v.RanksNeeded)
 	case !step.IsReachable(st.Node):
 		v.State = pb.CheckpointState_CHECKPOINT_STATE_UNREACHABLE
-		v.Reason = "no node that holds it answers, for one rank at least"
+		v.Reason = "for at least one rank, no node that stores this checkpoint is reachable"
 	}
 	return v
 }

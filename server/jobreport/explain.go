@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -34,14 +35,14 @@ func ExplainJobState(st *state.State, job *pb.Job, x *pb.Explanation) {
 	case pb.JobState_JOB_STATE_RUNNING:
 		x.Reason = runningReason(st, job, running+ended, total) + replicaReadinessSuffix(job.Replica)
 		if unreachable > 0 {
-			x.Details = append(x.Details, fmt.Sprintf("%d of its tasks are on nodes that do not answer; they run on", unreachable))
+			x.Details = append(x.Details, fmt.Sprintf("%s on unreachable nodes and not yet considered lost", humanize.AppendIsOrAre(humanize.Plural(unreachable, "task"))))
 		}
 	case pb.JobState_JOB_STATE_STOPPING:
 		if x.Reason == "" {
-			x.Reason = "it is being stopped"
+			x.Reason = "the job's tasks are being stopped"
 		}
-		x.Remedy = "nothing: its tasks have their grace period to end"
-		x.Details = append(x.Details, fmt.Sprintf("%d of %d tasks have ended", ended, total))
+		x.Remedy = "no action is needed; the tasks have until the end of their grace period to exit"
+		x.Details = append(x.Details, fmt.Sprintf("%d of %d tasks have exited", ended, total))
 	default:
 		if x.Reason == "" {
 			x.Reason = finishedReason(job)
@@ -70,7 +71,7 @@ func firewallHint(st *state.State, job *pb.Job) string {
 	if !multiNode || low == 0 {
 		return ""
 	}
-	return fmt.Sprintf("where its ranks did not reach each other, have the hosts' firewalls let TCP in from one another at ports %d to %d", low, high)
+	return fmt.Sprintf("if the ranks could not connect to each other, allow TCP ports %d to %d between the hosts in their firewalls", low, high)
 }
 
 // replicaReadinessSuffix returns text that explains why a replica is not accepting new requests. It
@@ -78,13 +79,13 @@ func firewallHint(st *state.State, job *pb.Job) string {
 func replicaReadinessSuffix(r *pb.ReplicaStatus) string {
 	switch {
 	case r.GetRetireMs() > 0:
-		return "; it takes no new requests: " + r.Reason
+		return "; the replica accepts no new requests: " + r.Reason
 	case r == nil || r.Ready:
 		return ""
 	case r.Reason == "":
-		return "; it takes no requests yet"
+		return "; the replica is not ready yet"
 	}
-	return "; it takes no requests: " + r.Reason
+	return "; the replica is not ready: " + r.Reason
 }
 
 // runningReason describes how many tasks have started and on which nodes. For an elastic job, it
@@ -106,7 +107,7 @@ func runningReason(st *state.State, job *pb.Job, started, total int) string {
 	}
 	text := fmt.Sprintf("%d of %d tasks have started, on %s", started, total, where)
 	if started == total && total == 1 {
-		text = "its task is on " + where
+		text = "the task is on " + where
 	} else if started == total {
 		text = fmt.Sprintf("all %d tasks are on %s", total, where)
 	}
@@ -115,7 +116,7 @@ func runningReason(st *state.State, job *pb.Job, started, total int) string {
 		limit += int(r.Count)
 	}
 	if total < limit {
-		text += fmt.Sprintf("; it is elastic and may have up to %d", limit)
+		text += fmt.Sprintf("; the job is elastic and can grow to %d tasks", limit)
 	}
 	if job.Epoch > 1 {
 		text += fmt.Sprintf(" (attempt %d)", job.Epoch)
@@ -126,11 +127,11 @@ func runningReason(st *state.State, job *pb.Job, started, total int) string {
 func finishedReason(job *pb.Job) string {
 	switch job.State {
 	case pb.JobState_JOB_STATE_SUCCEEDED:
-		return "every task ended with exit code 0"
+		return "all tasks exited with code 0"
 	case pb.JobState_JOB_STATE_FAILED:
-		return fmt.Sprintf("it failed with exit code %d", job.ExitCode)
+		return fmt.Sprintf("exited with code %d", job.ExitCode)
 	case pb.JobState_JOB_STATE_CANCELLED:
-		return "it was stopped on request"
+		return "stopped on request"
 	}
 	return ""
 }
@@ -140,7 +141,7 @@ func finishedReason(job *pb.Job) string {
 func FirstTaskWarning(progress []*pb.Progress) string {
 	for _, p := range progress {
 		if p.GetWarning() != "" {
-			return fmt.Sprintf("rank %d %s", p.Rank, p.Warning)
+			return fmt.Sprintf("rank %d: %s", p.Rank, p.Warning)
 		}
 	}
 	return ""

@@ -148,11 +148,11 @@ const genericEndText = "ended"
 func DescribeAttemptEnd(a *pb.Attempt) string {
 	switch {
 	case a.Eviction == pb.EvictionKind_EVICTION_KIND_RESIZE:
-		return "was stopped to run with another number of tasks"
+		return "was stopped to resize the job"
 	case a.Eviction == pb.EvictionKind_EVICTION_KIND_HUNG:
 		return "hung"
 	case a.Eviction == pb.EvictionKind_EVICTION_KIND_SLOW:
-		return "left a slow node"
+		return "was stopped to move off a slow node"
 	case a.Preempted && a.EvictedFor != "":
 		return "was preempted for " + a.EvictedFor
 	case a.Preempted:

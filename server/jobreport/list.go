@@ -24,7 +24,7 @@ const (
 // counts toward the page size.
 func ListJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, visible func(*pb.Job) bool, decorate func(*pb.JobView)) (*pb.ListJobsResponse, error) {
 	if req.GetLimit() < 0 {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d is not a number of jobs", req.GetLimit()).At("limit", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid limit %d: must not be negative", req.GetLimit()).At("limit", 0)
 	}
 	limit := int(req.GetLimit())
 	if limit == 0 || limit > maxJobsPerPage {
@@ -43,7 +43,7 @@ func ListJobs(a *archive.Archive, st *state.State, req *pb.ListJobsRequest, visi
 	var old []*state.ArchivedJob
 	if req.GetAll() {
 		if old, err = a.ListJobs(p); err != nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "read the archive of ended jobs: %w", err)
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot read the job archive: %w", err)
 		}
 	}
 	page := &pb.ListJobsResponse{Index: st.Index()}
@@ -83,11 +83,11 @@ func resolveCursorJob(a *archive.Archive, st *state.State, req *pb.ListJobsReque
 	}
 	e, err := a.FindJob(id)
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "read the archive of ended jobs: %w", err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot read the job archive: %w", err)
 	}
 	if e == nil || e.Job.Id != id {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %q, at which the list was to go on, has been forgotten", id).
-			Hint("list from the beginning").At(field, 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "cannot continue the list from job %q, because the job's record no longer exists", id).
+			Hint("restart the list from the first page").At(field, 0)
 	}
 	return e.Job, nil
 }

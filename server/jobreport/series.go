@@ -63,11 +63,11 @@ func NewSeriesCollector(req *pb.GetSeriesRequest) (*SeriesCollector, error) {
 		c.pointLimit = defaultPointsPerSeries
 	}
 	if c.pointLimit < 2 || c.pointLimit > maxPointsPerSeries {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a curve has 2 to %d points, not %d", maxPointsPerSeries, req.GetPoints()).
-			Hint("leave it out to get %d", defaultPointsPerSeries).At("points", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the number of points per series must be from 2 to %d, not %d", maxPointsPerSeries, req.GetPoints()).
+			Hint("omit the field to get %d points", defaultPointsPerSeries).At("points", 0)
 	}
 	if req.GetRank() < 0 || req.GetEpoch() < 0 {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "ranks are counted from 0, and attempts from 1").Hint("leave them out to get all")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the rank and the attempt number must not be negative").Hint("ranks start at 0 and attempts start at 1; omit a field to select all")
 	}
 	for _, list := range req.GetNames() {
 		for name := range strings.SplitSeq(list, ",") {
@@ -75,8 +75,8 @@ func NewSeriesCollector(req *pb.GetSeriesRequest) (*SeriesCollector, error) {
 		}
 	}
 	if delete(c.names, ""); len(c.names) > maxSeriesNames {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%d names are too many; the most is %d", len(c.names), maxSeriesNames).
-			Hint("without names all curves are given").At("names", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request lists %d series names; the limit is %d", len(c.names), maxSeriesNames).
+			Hint("omit the names to get all series").At("names", 0)
 	}
 	return c, nil
 }
