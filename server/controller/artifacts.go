@@ -198,7 +198,7 @@ func describeInputLocality(st *state.State, inputs []scheduler.InputArtifact, ta
 		}
 	}
 	if holding == len(nodes) {
-		return "its inputs lie there already"
+		return "the job's inputs are already on the selected nodes"
 	}
-	return fmt.Sprintf("its inputs lie on %d of %d nodes, and are fetched to the others", holding, len(nodes))
+	return fmt.Sprintf("the job's inputs are already on %d of %d nodes; the other nodes will download them", holding, len(nodes))
 }

@@ -73,11 +73,11 @@ func (c *Controller) checkpointWaitFor(j *pb.Job) *checkpointWait {
 }
 
 func (w *checkpointWait) explain(nowMS int64) *pb.Explanation {
-	otherwise := "it begins anew"
+	otherwise := "the job restarts from the beginning"
 	if w.fallback != nil {
-		otherwise = fmt.Sprintf("it goes on from step %d", w.fallback.Step)
+		otherwise = fmt.Sprintf("the job resumes from step %d", w.fallback.Step)
 	}
 	left := (time.Duration(w.untilMS-nowMS) * time.Millisecond).Round(time.Second)
-	return &pb.Explanation{Reason: fmt.Sprintf("waits for node %s, which alone has checkpoint %d and does not answer", w.node.Name, w.step),
-		Remedy: fmt.Sprintf("%s in %s unless the node is back; at once after llmos nodes rm %s --force, which gives up the checkpoint", otherwise, left, w.node.Name), ExpectedStartMs: w.untilMS}
+	return &pb.Explanation{Reason: fmt.Sprintf("waiting for unreachable node %s, which has the only copy of checkpoint %d", w.node.Name, w.step),
+		Remedy: fmt.Sprintf("%s in %s unless the node reconnects; to abandon the checkpoint and continue now, run: llmos nodes rm %s --force", otherwise, left, w.node.Name), ExpectedStartMs: w.untilMS}
 }

@@ -166,7 +166,7 @@ func (c *Controller) missingTaskReports(s *session) []*pb.TaskReport {
 	for t := range c.st.NodeTasks(s.node) {
 		if s.tasks[t.Id] == nil && (t.State == pb.TaskState_TASK_STATE_RUNNING || t.State == pb.TaskState_TASK_STATE_LOST) {
 			missing = append(missing, &pb.TaskReport{TaskId: t.Id, Epoch: t.Epoch, State: pb.TaskState_TASK_STATE_LOST,
-				Reason: "the agent has no trace of it"})
+				Reason: "the agent has no record of the task"})
 		}
 	}
 	return missing

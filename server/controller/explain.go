@@ -36,17 +36,17 @@ func (c *Controller) Explain(jobID string) *pb.Explanation {
 		return state.ExplainHold(c.st, j)
 	}
 	if c.st.Cluster().GetPaused() {
-		return &pb.Explanation{Reason: "the cluster was restored from a backup, and places nothing yet", Remedy: "llmos resume has it place work again"}
+		return &pb.Explanation{Reason: "scheduling is paused, because the cluster was restored from a backup", Remedy: "to resume scheduling, run: llmos resume"}
 	}
 	if len(j.BlockedBy) > 0 {
 		return c.explainBlocked(j)
 	}
 	if r := c.planning.backoffs[jobID]; r != nil && r.until > c.now {
-		return &pb.Explanation{Reason: "its placement was refused: " + r.reason, Remedy: fmt.Sprintf("it is tried again within %s", maxPlacementBackoff)}
+		return &pb.Explanation{Reason: "the job's placement was rejected: " + r.reason, Remedy: fmt.Sprintf("the scheduler retries within %s", maxPlacementBackoff)}
 	}
 	if wait := j.RetryMs - c.wallClockMS(); wait > 0 {
-		return &pb.Explanation{Reason: fmt.Sprintf("%d attempts in a row made no progress; the last ended by %s", j.Fruitless, c.st.Attempt(j.Id, j.Epoch).GetCause()),
-			Remedy: "it is tried again in " + (time.Duration(wait) * time.Millisecond).Round(time.Second).String(), ExpectedStartMs: j.RetryMs}
+		return &pb.Explanation{Reason: fmt.Sprintf("%d consecutive attempts made no progress; cause of the last failure: %s", j.Fruitless, c.st.Attempt(j.Id, j.Epoch).GetCause()),
+			Remedy: "the next attempt starts in " + (time.Duration(wait) * time.Millisecond).Round(time.Second).String(), ExpectedStartMs: j.RetryMs}
 	}
 	if w := c.checkpointWaitFor(j); w != nil {
 		return w.explain(c.wallClockMS())
@@ -64,12 +64,12 @@ func (c *Controller) Explain(jobID string) *pb.Explanation {
 			return x
 		}
 	}
-	return &pb.Explanation{Reason: "the scheduler is about to look at it", Remedy: "nothing needs to be done"}
+	return &pb.Explanation{Reason: "waiting for the next scheduling pass", Remedy: "no action is needed"}
 }
 
 // explainBlocked returns an explanation that lists a job's unfinished dependencies.
 func (c *Controller) explainBlocked(j *pb.Job) *pb.Explanation {
-	x := &pb.Explanation{Remedy: "it is scheduled once they have ended as it asks"}
+	x := &pb.Explanation{Remedy: "the job is scheduled after its dependencies are satisfied"}
 	var names []string
 	for _, id := range j.BlockedBy {
 		on, latest := c.st.Job(id), int64(0)
@@ -83,9 +83,9 @@ func (c *Controller) explainBlocked(j *pb.Job) *pb.Explanation {
 		if len(names) < maxBlockersShown {
 			names = append(names, text)
 		}
-		x.Details = append(x.Details, "after "+text)
+		x.Details = append(x.Details, "depends on "+text)
 	}
-	x.Reason = "comes after " + strings.Join(names, "; and after ")
+	x.Reason = "waiting for " + strings.Join(names, "; and for ")
 	if more := len(j.BlockedBy) - len(names); more > 0 {
 		x.Reason += fmt.Sprintf("; and %d more", more)
 	}

@@ -260,7 +260,7 @@ func (c *Controller) explainService(job *pb.Job) *pb.Explanation {
 	}
 	x := k.Explain(c.serviceSnapshot(job), c.Explain)
 	if k.rejectReason != "" {
-		x.Details = append(x.Details, "the last change was refused, and is tried again: "+k.rejectReason)
+		x.Details = append(x.Details, "the last change to the replicas was rejected and will be retried: "+k.rejectReason)
 	}
 	return x
 }

@@ -138,20 +138,20 @@ func (c *Controller) explainStartBarrier(j *pb.Job) *pb.Explanation {
 	if len(late) == 0 {
 		return nil
 	}
-	x := &pb.Explanation{Remedy: "it begins when all of its ranks are ready; llmos stop " + j.Id + " gives it up"}
+	x := &pb.Explanation{Remedy: "the job starts when all ranks are ready; to cancel the job, run: llmos stop " + j.Id}
 	var names []string
 	for _, t := range late[:min(len(late), maxUnreadyRanksShown)] {
 		names = append(names, fmt.Sprintf("rank %d on %s", t.Rank, c.nodeName(t.NodeId)))
 		if s := c.sessions[t.NodeId]; s == nil {
-			x.Details = append(x.Details, fmt.Sprintf("node %s does not answer; after the job's lost_after the ranks start elsewhere", c.nodeName(t.NodeId)))
+			x.Details = append(x.Details, fmt.Sprintf("node %s is unreachable; the ranks restart on other nodes after the job's lost_after timeout", c.nodeName(t.NodeId)))
 		}
 	}
 	if more := len(late) - len(names); more > 0 {
 		names = append(names, fmt.Sprintf("%d more", more))
 	}
-	x.Reason = fmt.Sprintf("%d of %d ranks are ready to begin; waits for %s", int(a.WorldSize)-len(late), a.WorldSize, strings.Join(names, ", "))
+	x.Reason = fmt.Sprintf("%d of %d ranks are ready to start; waiting for %s", int(a.WorldSize)-len(late), a.WorldSize, strings.Join(names, ", "))
 	if at := a.GetResume(); at != nil {
-		x.Details = append(x.Details, fmt.Sprintf("each first gets its checkpoint of step %d", at.Step))
+		x.Details = append(x.Details, fmt.Sprintf("each rank must first fetch its checkpoint of step %d", at.Step))
 	}
 	return x
 }

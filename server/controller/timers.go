@@ -104,7 +104,7 @@ func (t *timerScan) checkTimedJobs() {
 			if t.isDue(e.attempt.RunningMs + j.Spec.TimeLimitMs + t.c.cfg.ClockJumpSince(e.attempt.RunningMs)) {
 				limit := time.Duration(j.Spec.TimeLimitMs) * time.Millisecond
 				t.commands = append(t.commands, &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: j.Id, Failed: true,
-					Reason: fmt.Sprintf("it reached its time limit of %s", limit)}}})
+					Reason: fmt.Sprintf("the job reached its time limit of %s", limit)}}})
 			}
 		}
 	}
@@ -128,7 +128,7 @@ func (t *timerScan) collectEvictions() {
 			continue
 		}
 		for _, h := range e.value.Holdings {
-			evict(t.c.view.jobs[h.JobID], &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_DRAIN, Reason: fmt.Sprintf("node %s is drained", e.node.Name)})
+			evict(t.c.view.jobs[h.JobID], &pb.Eviction{Kind: pb.EvictionKind_EVICTION_KIND_DRAIN, Reason: fmt.Sprintf("node %s is being drained", e.node.Name)})
 		}
 	}
 	for _, e := range t.c.view.running {

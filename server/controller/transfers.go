@@ -77,7 +77,7 @@ func (c *Controller) trackTransfer(s *session, t *pb.Transfer) []SourceAssignmen
 	if wanted == nil {
 		if t.TicketWanted {
 			c.effects = append(c.effects, SendRoute{NodeID: s.node, Session: s.id, Route: &pb.Route{ContentSha256: t.ContentSha256, Fault: &pb.Fault{
-				Kind: pb.ErrorKind_ERROR_KIND_UNAVAILABLE, Message: "the leader does not want this content on this node now"}}})
+				Kind: pb.ErrorKind_ERROR_KIND_UNAVAILABLE, Message: "the leader has not scheduled a transfer of this content to this node"}}})
 		}
 		return nil
 	}
@@ -143,7 +143,7 @@ func (c *Controller) sendRoutes(orders []SourceAssignment) {
 			}
 		}
 		if len(r.Sources) == 0 {
-			r.Fault = &pb.Fault{Kind: pb.ErrorKind_ERROR_KIND_NOT_FOUND, Message: "no node that answers holds this content"}
+			r.Fault = &pb.Fault{Kind: pb.ErrorKind_ERROR_KIND_NOT_FOUND, Message: "no reachable node stores this content"}
 		}
 		c.effects = append(c.effects, SendRoute{NodeID: s.node, Session: s.id, Route: r, Bases: c.deltaBases(s.node, digest)})
 	}

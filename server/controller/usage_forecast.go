@@ -191,6 +191,6 @@ func (c *Controller) predictMemoryExhaustion(e *jobEntry, nowMS int64) (reason s
 	if math.IsInf(x.Soonest, 1) || x.Soonest > age+exhaustionLeadMS/1000 {
 		return "", false
 	}
-	return fmt.Sprintf("its memory grows by %.0f MiB an hour and would pass the %.0f MiB it asked for in %.0f s",
+	return fmt.Sprintf("the job's memory usage is growing by %.0f MiB per hour and would exceed the requested %.0f MiB in %.0f s",
 		series.FittedLine().Slope*3600/(1<<20), limit/(1<<20), max(0, x.Soonest-age)), true
 }

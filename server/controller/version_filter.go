@@ -13,7 +13,7 @@ const stateVersionDevices = 3
 
 // agentTooOldReason is the unfit reason for a node whose agent release is no longer supported. The
 // node gets no new tasks, but running tasks continue.
-const agentTooOldReason = "its agent is more than two releases older than the servers: upgrade llmos there"
+const agentTooOldReason = "the agent is more than two releases older than the servers; upgrade llmos on this node"
 
 // filterNodeByVersion adapts a node report to the cluster's versions. A node with an unsupported
 // agent is marked as unfit. Before stateVersionDevices, a BLOCKED device is reported as FAILED,

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
 )
@@ -24,12 +25,12 @@ func (o TaskObservation) describeRank(st *state.State) string {
 
 // activityPhrases describes each activity, in singular and plural form.
 var activityPhrases = map[pb.Doing][2]string{
-	pb.Doing_DOING_WAITING:  {"sleeps", "wait"},
+	pb.Doing_DOING_WAITING:  {"is sleeping", "are sleeping"},
 	pb.Doing_DOING_BUSY:     {"is busy", "are busy"},
-	pb.Doing_DOING_MOVING:   {"reads or writes much", "read or write much"},
-	pb.Doing_DOING_KERNEL:   {"is held in the kernel", "are held in the kernel"},
+	pb.Doing_DOING_MOVING:   {"is doing heavy I/O", "are doing heavy I/O"},
+	pb.Doing_DOING_KERNEL:   {"is blocked in the kernel", "are blocked in the kernel"},
 	pb.Doing_DOING_STOPPED:  {"is stopped by a signal", "are stopped by a signal"},
-	pb.Doing_DOING_DEBUGGED: {"is held by a debugger", "are held by a debugger"},
+	pb.Doing_DOING_DEBUGGED: {"is paused by a debugger", "are paused by a debugger"},
 }
 
 // DiagnoseStall identifies the rank that blocks a stalled gang and describes that rank's activity.
@@ -42,14 +43,14 @@ func DiagnoseStall(st *state.State, all []TaskObservation) (reason string, culpr
 	blocking := findBlockingRanks(all)
 	if len(blocking) == 0 || len(blocking) == len(all) && len(all) > 1 {
 		if all[0].activity() == pb.Doing_DOING_WAITING {
-			return fmt.Sprintf("all %d ranks wait, for each other or for something outside", len(all)), nil
+			return fmt.Sprintf("all %d ranks are waiting, either for each other or for an external event", len(all)), nil
 		}
 		return fmt.Sprintf("all %d ranks %s%s", len(all), activityPhrases[all[0].activity()][1], waitChannelSuffix(all[0])), nil
 	}
 	first := blocking[0]
 	reason = first.describeRank(st) + " " + activityPhrases[first.activity()][0] + waitChannelSuffix(first)
 	if len(blocking) > 1 {
-		reason += fmt.Sprintf(", like %d more", len(blocking)-1)
+		reason += fmt.Sprintf(", along with %s", humanize.Plural(len(blocking)-1, "other rank"))
 	}
 	rest := slices.DeleteFunc(all, func(s TaskObservation) bool {
 		return s.activity() == first.activity() && s.Progress.Step == first.Progress.Step
@@ -57,9 +58,9 @@ func DiagnoseStall(st *state.State, all []TaskObservation) (reason string, culpr
 	switch waiting := len(filterByActivity(rest, pb.Doing_DOING_WAITING)); {
 	case len(rest) == 0:
 	case waiting == len(rest):
-		reason += "; the others wait for it"
+		reason += "; the other ranks are waiting for this rank"
 	case len(filterByActivity(rest, pb.Doing_DOING_BUSY)) == len(rest):
-		reason += "; the others are busy, as ranks are that wait on a GPU"
+		reason += "; the other ranks are busy, which is typical of ranks that wait on a GPU"
 	}
 	return reason, first.Task
 }

@@ -130,7 +130,7 @@ func (d *Detector) evaluateStall(st *state.State, lead *pb.Task, seenMS int64, n
 		return
 	}
 	all := d.runningTasks(st, lead)
-	summary := fmt.Sprintf("it told no step for %s after step %d", stalledFor.Round(time.Second), d.step)
+	summary := fmt.Sprintf("no training step reported for %s since step %d", stalledFor.Round(time.Second), d.step)
 	if exemption := d.stallExemption(st, all, stalledFor, now); exemption != "" {
 		d.excusedMS, d.stallReason = seenMS, summary+": "+exemption
 		return
@@ -180,13 +180,13 @@ func (d *Detector) allRanksSampled(all []TaskObservation, now time.Duration) boo
 // such reason.
 func (d *Detector) stallExemption(st *state.State, all []TaskObservation, stalledFor time.Duration, now Timestamp) string {
 	if held := filterByActivity(all, pb.Doing_DOING_DEBUGGED); len(held) > 0 {
-		return held[0].describeRank(st) + " is held by a debugger"
+		return held[0].describeRank(st) + " is paused by a debugger"
 	}
 	for _, s := range all {
 		// An agent that has just reconnected may send a current sample before it has read the steps
 		// that were completed in the meantime.
 		if n := st.Node(s.Task.NodeId); stalledFor < maxUnobservedDuration && (n.GetState() != pb.NodeState_NODE_STATE_READY || durationFromMS(now.WallMS-n.StateSinceMs) < sampleInterval) {
-			return "nothing is known of " + s.describeRank(st) + ", whose node does not answer"
+			return "the state of " + s.describeRank(st) + " is unknown, because the node is unreachable"
 		}
 	}
 	if len(filterByActivity(all, pb.Doing_DOING_STOPPED)) > 0 { // a stopped rank blocks the gang, whatever the other ranks are doing
@@ -203,7 +203,7 @@ func (d *Detector) stallExemption(st *state.State, all []TaskObservation, stalle
 		}
 	}
 	if moving := filterByActivity(all, pb.Doing_DOING_MOVING); len(moving) > 0 && stalledFor < maxHeavyIODuration {
-		return moving[0].describeRank(st) + " reads or writes much"
+		return moving[0].describeRank(st) + " is doing heavy I/O"
 	}
 	return ""
 }
@@ -234,7 +234,7 @@ func (d *Detector) Explain(j *pb.Job) *pb.Explanation {
 	switch {
 	case d.epoch != j.Epoch:
 	case d.stallReason != "" && j.GetSpec().GetHungAfterMs() == 0:
-		return &pb.Explanation{Reason: d.stallReason, Remedy: "a job that says hung_after is stopped when it hangs, and goes on from its checkpoint"}
+		return &pb.Explanation{Reason: d.stallReason, Remedy: "to restart a hung job from its checkpoint automatically, set hung_after in the job file"}
 	case d.stallReason != "":
 		return &pb.Explanation{Reason: d.stallReason}
 	case d.straggler.reason != "":

@@ -116,9 +116,9 @@ func reasonToSkipEviction(st *state.State, task *pb.Task) string {
 	switch prevTask := st.Task(before.GetCauseTask()); {
 	case before.GetEviction() != pb.EvictionKind_EVICTION_KIND_SLOW || prevTask == nil:
 	case prevTask.NodeId == task.NodeId:
-		return "the job has left that node once and found no other; llmos drain has it wait for one"
+		return "the job already tried to move off the slow node, but no other node was available; to make the job wait for another node, run: llmos drain NODE"
 	case prevTask.Rank == task.Rank:
-		return "the rank was slow on another node too, so the job stays; look at what the program gives it to do"
+		return "the same rank was also slow on another node, so the job will not be moved; check how much work the program assigns to that rank"
 	}
 	return ""
 }
@@ -128,13 +128,13 @@ func (s *stragglerState) remedy(j *pb.Job) string {
 	after := durationFromMS(j.GetSpec().GetSlowAfterMs())
 	switch {
 	case after <= 0:
-		return "llmos drain has the job go on without that node; a job that says slow_after leaves it by itself"
+		return "to move off slow nodes automatically, set slow_after in the job file; to move off this node manually, run: llmos drain NODE"
 	case s.skipReason != "":
 		return s.skipReason
 	case s.savedAtTimeoutMS > 0:
-		return "the job leaves that node at its next checkpoint"
+		return "the job will move off the slow node at its next checkpoint"
 	}
-	return fmt.Sprintf("the job leaves that node at the first checkpoint after %s of this", after)
+	return fmt.Sprintf("the job will move off the slow node at the first checkpoint after the slowdown has lasted %s", after)
 }
 
 // StragglerToEvict returns the task whose node the attempt should leave, and the reason. taskID is
@@ -153,13 +153,13 @@ func (d *Detector) findStraggler(st *state.State, all []TaskObservation, stepMS 
 		if work < median*slowWorkRatio {
 			return nil, ""
 		}
-		return busiest.Task, fmt.Sprintf("%s is slow: its own work in a step takes %.0f %% longer than the others'", busiest.describeRank(st), 100*(work/median-1))
+		return busiest.Task, fmt.Sprintf("%s is slow: its compute time per step is %.0f%% longer than that of the other ranks", busiest.describeRank(st), 100*(work/median-1))
 	}
 	busiest, work, median := d.busiestRank(all, workMeasured)
 	if busiest == nil || work < median*slowWorkRatio || work < median+minExcessCPUMilli || stepMS < d.straggler.bestStepMS*slowStepRatio {
 		return nil, ""
 	}
-	return busiest.Task, fmt.Sprintf("%s is slow: steps take %.0f %% longer than they did, and it wants %.2f processors while the others want %.2f",
+	return busiest.Task, fmt.Sprintf("%s is slow: steps take %.0f%% longer than before, and the rank's CPU demand is %.2f cores, compared with %.2f for the other ranks",
 		busiest.describeRank(st), 100*(stepMS/d.straggler.bestStepMS-1), work/1000, median/1000)
 }
 

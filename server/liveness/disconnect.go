@@ -37,7 +37,7 @@ func (m *Monitor) AbandonDisconnectedTasks(st *state.State, now time.Duration) (
 		if n == nil || !n.NoSharedFolder {
 			continue
 		}
-		lost := &pb.LoseTasks{NodeId: id, Reason: fmt.Sprintf("node %s has no connection, and the rest of the gang has ended", n.Name)}
+		lost := &pb.LoseTasks{NodeId: id, Reason: fmt.Sprintf("node %s is disconnected, and the job's other tasks have exited", n.Name)}
 		for t := range st.NodeTasks(id) {
 			if state.IsTaskLive(t.State) && st.Attempt(t.JobId, t.Epoch).GetState() == pb.AttemptState_ATTEMPT_STATE_ENDING && canAbandonEarly(st.Job(t.JobId)) {
 				lost.TaskIds = append(lost.TaskIds, t.Id)
@@ -47,7 +47,7 @@ func (m *Monitor) AbandonDisconnectedTasks(st *state.State, now time.Duration) (
 			continue
 		}
 		if n.State == pb.NodeState_NODE_STATE_READY { // prevents placing the next attempt on this node
-			commands = append(commands, setNodeStateCommand(id, pb.NodeState_NODE_STATE_SILENT, "its connection has ended"))
+			commands = append(commands, setNodeStateCommand(id, pb.NodeState_NODE_STATE_SILENT, "the agent disconnected"))
 		}
 		commands = append(commands, loseTasksCommand(lost))
 	}

@@ -7,6 +7,7 @@ import (
 
 	"llmos/fsm/state"
 	"llmos/proto/ganglease"
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -26,22 +27,22 @@ func (m *Monitor) Explain(st *state.State, j *pb.Job, now time.Duration) *pb.Exp
 		node, sinceHeard := st.Node(r.node), m.timeSinceHeard(r.node, now).Truncate(time.Second)
 		switch {
 		case g.reportedNodes[r.node]:
-			return &pb.Explanation{Reason: fmt.Sprintf("node %s has answered neither the servers nor the gang's other hosts for %s", node.GetName(), sinceHeard),
-				Remedy: fmt.Sprintf("its ranks are replaced after %s; with `lease: act` they would have been after %s", m.lostTimeout(j), ganglease.ExpiryTimeout)}
+			return &pb.Explanation{Reason: fmt.Sprintf("node %s has been unreachable from both the servers and the job's other nodes for %s", node.GetName(), sinceHeard),
+				Remedy: fmt.Sprintf("the node's ranks will be replaced after %s; with lease: act in the job file, they would be replaced after %s", m.lostTimeout(j), ganglease.ExpiryTimeout)}
 		case x == nil && node.GetState() != pb.NodeState_NODE_STATE_READY && r.isSeenByWitness(now):
-			x = &pb.Explanation{Reason: fmt.Sprintf("node %s has not answered the servers for %s, but the gang's other hosts hear rank %d there", node.GetName(), sinceHeard, r.number),
-				Remedy: "look at its agent, and at its way to the servers; the job goes on meanwhile"}
+			x = &pb.Explanation{Reason: fmt.Sprintf("node %s has been unreachable from the servers for %s, but the job's other nodes still receive heartbeats from rank %d on that node", node.GetName(), sinceHeard, r.number),
+				Remedy: "check the node's agent and its network connection to the servers; the job keeps running in the meantime"}
 			if !g.enforced {
-				x.Remedy = fmt.Sprintf("its ranks are replaced after %s all the same; with `lease: act` they would go on", m.lostTimeout(j))
+				x.Remedy = fmt.Sprintf("the node's ranks will still be replaced after %s; with lease: act in the job file, they would keep running", m.lostTimeout(j))
 			}
 		case !r.bound && r.report != nil && now-g.firstSeenAt > witnessReportTTL:
 			unbound = append(unbound, r)
 		}
 	}
 	if x == nil && g.enforced && len(unbound) > 0 {
-		return &pb.Explanation{Reason: fmt.Sprintf("%d of its ranks have no lease, such as rank %d on %s: the gang's other hosts do not answer them",
-			len(unbound), unbound[0].number, st.Node(unbound[0].node).GetName()),
-			Remedy: "let UDP through between the hosts, and upgrade agents of an older release; until then a silent host is waited for as long as lost_after says"}
+		return &pb.Explanation{Reason: fmt.Sprintf("fast failure detection (lease) is inactive for %s, such as rank %d on %s: the job's other nodes do not respond to heartbeats",
+			humanize.Plural(len(unbound), "rank"), unbound[0].number, st.Node(unbound[0].node).GetName()),
+			Remedy: "allow UDP traffic between the nodes, and upgrade older agents; until then, llmos waits for the lost_after timeout before replacing an unreachable node"}
 	}
 	return x
 }

@@ -115,7 +115,7 @@ func (m *Monitor) markFencedRanksLost(st *state.State, unreachable []*rankLease,
 	for _, r := range fenced {
 		if r.lossProposed = true; lost[r.node] == nil {
 			lost[r.node] = &pb.LoseTasks{NodeId: r.node,
-				Reason: fmt.Sprintf("node %s has answered neither the servers nor the gang's other hosts for %s", st.Node(r.node).GetName(), ganglease.ExpiryTimeout)}
+				Reason: fmt.Sprintf("node %s has been unreachable from both the servers and the job's other nodes for %s", st.Node(r.node).GetName(), ganglease.ExpiryTimeout)}
 			commands = append(commands, loseTasksCommand(lost[r.node]))
 		}
 		lost[r.node].TaskIds = append(lost[r.node].TaskIds, r.task)
@@ -137,14 +137,14 @@ func (m *Monitor) reportExpiryWithoutEnforcing(st *state.State, g *gangLeases, u
 			return witness.reportAbout(r).GetSilentMs() >= ganglease.ExpiryTimeout.Milliseconds() && now-witness.reportedAt < ganglease.SuspectTimeout
 		}) {
 			g.reportedNodes[r.node] = true
-			emitEvent(r, "lease.lapsed", "node %s has answered neither the servers nor the gang's other hosts for %s; with `lease: act` its ranks would be replaced now",
+			emitEvent(r, "lease.lapsed", "node %s has been unreachable from both the servers and the job's other nodes for %s; with lease: act in the job file, the node's ranks would be replaced now",
 				st.Node(r.node).GetName(), ganglease.ExpiryTimeout)
 		}
 	}
 	for _, r := range g.sortedRanks {
 		if g.reportedNodes[r.node] && m.timeSinceHeard(r.node, now) < ganglease.SuspectTimeout && state.IsTaskLive(st.Task(r.task).GetState()) {
 			delete(g.reportedNodes, r.node)
-			emitEvent(r, "lease.regained", "node %s answers again; with `lease: act` the attempt would have ended", st.Node(r.node).GetName())
+			emitEvent(r, "lease.regained", "node %s is reachable again; with lease: act in the job file, the attempt would have been stopped", st.Node(r.node).GetName())
 		}
 	}
 	return commands

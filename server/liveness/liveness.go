@@ -89,15 +89,15 @@ func (m *Monitor) EvaluateNode(st *state.State, n *pb.Node, connected bool, now 
 	if sinceHeard < m.timeouts.UnreachableAfter {
 		// The session of a revoked node can outlive the revocation for a moment.
 		if n.State != pb.NodeState_NODE_STATE_READY && connected && access.CheckNodeRevoked(st.AccessPolicy(), n.Id, nil) == nil {
-			commands = append(commands, setNodeStateCommand(n.Id, pb.NodeState_NODE_STATE_READY, "it answers again"))
+			commands = append(commands, setNodeStateCommand(n.Id, pb.NodeState_NODE_STATE_READY, "the node is reachable again"))
 		}
 		return commands, heardAt + m.timeouts.UnreachableAfter
 	}
 	if n.State == pb.NodeState_NODE_STATE_READY {
 		return append(commands, setNodeStateCommand(n.Id, pb.NodeState_NODE_STATE_SILENT,
-			fmt.Sprintf("nothing was heard of it for %s", m.timeouts.UnreachableAfter))), 0
+			fmt.Sprintf("no heartbeat received for %s", m.timeouts.UnreachableAfter))), 0
 	}
-	lost := &pb.LoseTasks{NodeId: n.Id, Reason: fmt.Sprintf("node %s has been silent for %s", n.Name, sinceHeard.Truncate(time.Second))}
+	lost := &pb.LoseTasks{NodeId: n.Id, Reason: fmt.Sprintf("node %s has been unreachable for %s", n.Name, sinceHeard.Truncate(time.Second))}
 	for t := range st.NodeTasks(n.Id) {
 		if !state.IsTaskLive(t.State) {
 			continue

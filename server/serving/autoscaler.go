@@ -126,7 +126,7 @@ func (a *Autoscaler) Decide(spec *pb.ServiceSpec, replicas int, l LoadSample, no
 		need = max(need, quick)
 	}
 	if predicted > need {
-		need, reason = predicted, fmt.Sprintf("in %s it will need about %.1f replicas", in.Round(time.Second), predicted)
+		need, reason = predicted, fmt.Sprintf("the forecast load in %s needs about %.1f replicas", in.Round(time.Second), predicted)
 	}
 	v := a.applyBoundsAndDelays(spec, replicas, l, int(math.Ceil(need/(1+scaleUpTolerance))), reason)
 	a.recordScaleEvent(scale, replicas, v.Replicas)
@@ -145,19 +145,19 @@ func (a *Autoscaler) applyBoundsAndDelays(spec *pb.ServiceSpec, replicas int, l 
 	}
 	switch {
 	case replicas < minReplicas:
-		return decide(minReplicas, "it has at least %s", formatReplicaCount(minReplicas))
+		return decide(minReplicas, "the configured minimum is %s", formatReplicaCount(minReplicas))
 	case replicas > limit:
-		return decide(limit, "it has at most %s", formatReplicaCount(limit))
+		return decide(limit, "the configured maximum is %s", formatReplicaCount(limit))
 	case minReplicas == limit:
 		return ScaleDecision{Replicas: replicas}
 	case replicas == 0 && l.Waiting+l.Outstanding > 0:
-		return decide(min(max(need, 1), limit), "a request came while it slept")
+		return decide(min(max(need, 1), limit), "a request arrived while the service was scaled to zero")
 	case replicas > 0 && need > replicas && replicas < limit && a.lastEvalAt-a.scaledUpAt >= durationOrDefault(scale.GetUpEveryMs(), defaultScaleUpInterval):
 		return decide(min(need, limit), "%s", reason)
 	case replicas > 0 && minReplicas == 0 && a.lastEvalAt-a.lastRequestAt >= scaleToZeroAfter:
-		return decide(0, "no request came for %s", scaleToZeroAfter)
+		return decide(0, "no requests for %s", scaleToZeroAfter)
 	case a.lastEvalAt-max(a.startedAt, a.scaledUpAt) >= downAfter && enough < replicas:
-		return decide(enough, "%s would have been enough for %s", formatReplicaCount(enough), downAfter)
+		return decide(enough, "%s would have handled the load for the last %s", formatReplicaCount(enough), downAfter)
 	}
 	if replicas == 0 || (replicas == minReplicas && l.Outstanding+l.Waiting == 0 && a.longTermNeed.value() < scaleUpTolerance) {
 		return ScaleDecision{Replicas: replicas} // only new requests can change the decision

@@ -96,9 +96,9 @@ func (p *reconcilePass) allowedStarts(missing int, replicas []*Replica, c crashH
 
 // describe returns a message about the most recent exit.
 func (c crashHistory) describe() string {
-	text := fmt.Sprintf("replica %s ended: %s", c.newest.GetId(), c.newest.GetReason())
+	text := fmt.Sprintf("replica %s exited: %s", c.newest.GetId(), c.newest.GetReason())
 	if c.consecutive >= crashLoopThreshold {
-		text += fmt.Sprintf("; so did %d before it, each soon after its start", c.consecutive-1)
+		text += fmt.Sprintf("; the previous %s also exited shortly after starting", formatReplicaCount(c.consecutive-1))
 	}
 	return text
 }

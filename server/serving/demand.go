@@ -51,20 +51,20 @@ func (d *demandEstimator) replicasNeeded(spec *pb.ServiceSpec, l LoadSample, dt 
 		target = bound
 	}
 	if target > 0 {
-		consider(concurrency/target, "%.0f requests at a time, and a replica should have %g", concurrency, target)
+		consider(concurrency/target, "%.0f concurrent requests; the target is %g per replica", concurrency, target)
 	}
 	if limit := time.Duration(scale.GetQueueMs()) * time.Millisecond; limit > 0 {
-		consider(d.replicasForQueueTime(spec, l, concurrency, limit), "requests wait %s for a replica, and should at most %s", l.Wait.Round(time.Millisecond), limit)
+		consider(d.replicasForQueueTime(spec, l, concurrency, limit), "requests wait %s for a replica; the target is at most %s", l.Wait.Round(time.Millisecond), limit)
 	}
 	if t := scale.GetTokensPerS(); t > 0 {
 		rate := d.tokenRate.value()
 		if running := float64(l.Outstanding - l.Queued); running > 0 {
 			rate *= max(concurrency/running, 1) // include the tokens that queued requests would produce
 		}
-		consider(rate/t, "%.0f tokens/s, and a replica should make %g", rate, t)
+		consider(rate/t, "%.0f tokens/s; the target is %g per replica", rate, t)
 	}
 	if t := scale.GetMetricTarget(); scale.GetMetric() != "" && t > 0 {
-		consider(float64(l.Ready)*l.Metric/t, "%s is %.4g, and should be %g", scale.GetMetric(), l.Metric, t)
+		consider(float64(l.Ready)*l.Metric/t, "metric %s is %.4g; the target is %g", scale.GetMetric(), l.Metric, t)
 	}
 	return need, reason
 }

@@ -15,7 +15,7 @@ func (rc *Reconciler) Explain(snapshot *ServiceSnapshot, waits func(jobID string
 	x := &pb.Explanation{}
 	d.explain(x, waits)
 	if d.status.GetReason() != "" {
-		x.Details = append(x.Details, "the last decision: "+d.status.GetReason())
+		x.Details = append(x.Details, "last scaling or rollout decision: "+d.status.GetReason())
 	}
 	x.Details = append(x.Details, d.serviceView().Next)
 	return x
@@ -23,21 +23,21 @@ func (rc *Reconciler) Explain(snapshot *ServiceSnapshot, waits func(jobID string
 
 func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explanation) {
 	ready := countAvailable(p.current) + countAvailable(p.old)
-	summary := fmt.Sprintf("%d of %s answer", ready, formatReplicaCount(p.desired))
+	summary := fmt.Sprintf("%d of %s ready", ready, formatReplicaCount(p.desired))
 	rollingOut := p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY || p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_ROLLING
 	short := ready < p.desired || rollingOut
 	all := append(append([]*Replica(nil), p.current...), p.old...)
 	if c := p.crashHistoryFor(p.status.GetRevision()); c.consecutive > 0 && short && countAvailable(p.current) < p.desired {
-		x.Reason, x.Remedy = summary+": "+c.describe(), "llmos logs "+c.newest.GetId()+" shows what it wrote"
+		x.Reason, x.Remedy = summary+": "+c.describe(), "to see the replica's output, run: llmos logs "+c.newest.GetId()
 		if c.backoffUntilMS > 0 {
-			x.Details = append(x.Details, fmt.Sprintf("the next one starts in %s", (time.Duration(c.backoffUntilMS-p.NowMS)*time.Millisecond).Round(time.Second)))
+			x.Details = append(x.Details, fmt.Sprintf("the next replica starts in %s", (time.Duration(c.backoffUntilMS-p.NowMS)*time.Millisecond).Round(time.Second)))
 		}
 		return
 	}
 	for _, r := range all {
 		if r.Job.GetState() == pb.JobState_JOB_STATE_PENDING && short {
 			reason := waits(r.Job.GetId())
-			x.Reason, x.Remedy = fmt.Sprintf("%s: replica %s waits for a place: %s", summary, r.Job.GetId(), reason.GetReason()), cmp.Or(p.singleReplicaRemedy(), reason.GetRemedy())
+			x.Reason, x.Remedy = fmt.Sprintf("%s: replica %s is pending: %s", summary, r.Job.GetId(), reason.GetReason()), cmp.Or(p.singleReplicaRemedy(), reason.GetRemedy())
 			x.Details, x.ExpectedStartMs = reason.GetDetails(), reason.GetExpectedStartMs()
 			return
 		}
@@ -47,11 +47,11 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 			break
 		}
 		if r.Unreachable {
-			x.Reason, x.Remedy = fmt.Sprintf("%s: the node of replica %s does not answer", summary, r.Job.GetId()), "llmos nodes shows which nodes do not answer"
+			x.Reason, x.Remedy = fmt.Sprintf("%s: the node of replica %s is unreachable", summary, r.Job.GetId()), "to see which nodes are unreachable, run: llmos nodes"
 			return
 		}
 		if !r.isAvailable() {
-			x.Reason, x.Remedy = fmt.Sprintf("%s: replica %s does not answer yet", summary, r.Job.GetId()), "llmos logs "+r.Job.GetId()+" shows how far it is"
+			x.Reason, x.Remedy = fmt.Sprintf("%s: replica %s is not ready yet", summary, r.Job.GetId()), "to see the replica's progress, run: llmos logs "+r.Job.GetId()
 			if reason := r.Job.GetReplica().GetReason(); reason != "" {
 				x.Reason += ": " + reason
 			}
@@ -60,18 +60,18 @@ func (p *reconcilePass) explain(x *pb.Explanation, waits func(string) *pb.Explan
 	}
 	for _, r := range all {
 		if r.isAvailable() && p.Traffic.IsUnresponsive(r.Job.GetId(), p.Now) {
-			x.Reason = fmt.Sprintf("replica %s answers its check and no request; others get them", r.Job.GetId())
-			x.Remedy = "llmos logs " + r.Job.GetId() + " shows what it did last"
+			x.Reason = fmt.Sprintf("replica %s passes its health check but does not respond to requests; requests are routed to other replicas", r.Job.GetId())
+			x.Remedy = "to see the replica's output, run: llmos logs " + r.Job.GetId()
 			return
 		}
 	}
 	switch {
 	case p.status.GetRollout() == pb.RolloutState_ROLLOUT_STATE_CANARY:
-		x.Reason = fmt.Sprintf("revision %d is tried on %s beside the one before", p.status.GetRevision(), formatReplicaCount(len(p.current)))
+		x.Reason = fmt.Sprintf("revision %d is running as a canary on %s, alongside the previous revision", p.status.GetRevision(), formatReplicaCount(len(p.current)))
 	case rollingOut:
-		x.Reason = fmt.Sprintf("revision %d takes over: %d of %s are of it", p.status.GetRevision(), countAvailable(p.current), formatReplicaCount(p.desired))
+		x.Reason = fmt.Sprintf("rolling out revision %d: %d of %s updated", p.status.GetRevision(), countAvailable(p.current), formatReplicaCount(p.desired))
 	case p.desired == 0:
-		x.Reason, x.Remedy = "it sleeps, because no request came", "a request wakes it"
+		x.Reason, x.Remedy = "scaled to zero, because the service received no requests", "the next request starts a replica"
 	default:
 		x.Reason = summary
 	}
@@ -94,22 +94,22 @@ func (a *Autoscaler) describeNextScaling(spec *pb.ServiceSpec, replicas int) str
 	minReplicas, limit := int(spec.GetReplicasMin()), int(spec.GetReplicasMax())
 	switch {
 	case minReplicas == limit:
-		return fmt.Sprintf("it always has %s", formatReplicaCount(minReplicas))
+		return fmt.Sprintf("the service is fixed at %s", formatReplicaCount(minReplicas))
 	case replicas == 0:
-		return "a request wakes it"
+		return "the next request starts a replica"
 	}
-	text := fmt.Sprintf("its requests need %.1f replicas", a.longTermNeed.value())
+	text := fmt.Sprintf("the current load needs %.1f replicas", a.longTermNeed.value())
 	if replicas < limit {
-		text += fmt.Sprintf(", and above %.1f it gets another one", float64(replicas)*(1+scaleUpTolerance))
+		text += fmt.Sprintf("; the service scales up above %.1f", float64(replicas)*(1+scaleUpTolerance))
 	} else {
-		text += fmt.Sprintf(", and it has at most %d", limit)
+		text += fmt.Sprintf("; the service is at its maximum of %d", limit)
 	}
 	after := max(a.scaleDownBackoff, 1) * durationOrDefault(spec.GetScale().GetDownAfterMs(), defaultScaleDownDelay)
 	switch {
 	case replicas > max(minReplicas, 1):
-		return text + fmt.Sprintf("; one goes when fewer would have been enough for %s", after)
+		return text + fmt.Sprintf("; the service scales down after %s of lower load", after)
 	case minReplicas == 0:
-		return text + fmt.Sprintf("; it sleeps when no request has come for %s", durationOrDefault(spec.GetScale().GetSleepAfterMs(), defaultScaleToZeroDelay))
+		return text + fmt.Sprintf("; the service scales to zero after %s without requests", durationOrDefault(spec.GetScale().GetSleepAfterMs(), defaultScaleToZeroDelay))
 	}
 	return text
 }

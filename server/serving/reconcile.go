@@ -107,7 +107,7 @@ func (p *reconcilePass) replacementReason() string {
 	if p.isRollback() {
 		return p.status.GetReason()
 	}
-	return fmt.Sprintf("revision %d takes the place of the one before", p.status.GetRevision())
+	return fmt.Sprintf("revision %d is replacing the previous revision", p.status.GetRevision())
 }
 
 func (p *reconcilePass) startReason(c crashHistory, replicas []*Replica) string {
@@ -116,13 +116,13 @@ func (p *reconcilePass) startReason(c crashHistory, replicas []*Replica) string 
 	}
 	for _, r := range replicas {
 		if r.Unreachable {
-			return fmt.Sprintf("nothing is heard of the node of replica %s, and another one takes its place", r.Job.GetId())
+			return fmt.Sprintf("replacing replica %s, because its node is unreachable", r.Job.GetId())
 		}
 	}
 	if len(p.old) > 0 {
 		return p.replacementReason()
 	}
-	return fmt.Sprintf("it has %s", formatReplicaCount(p.desired))
+	return fmt.Sprintf("the service needs %s", formatReplicaCount(p.desired))
 }
 
 // retireSurplus retires the replicas in excess of limit. Replicas on unreachable nodes are ignored
@@ -136,6 +136,6 @@ func (p *reconcilePass) retireSurplus(replicas []*Replica, limit int) {
 	}
 	if n := len(reachable) - limit; n > 0 {
 		p.retireReplicas(reachable, n)
-		p.setReasonIfEmpty(fmt.Sprintf("it needs %s and had %d", formatReplicaCount(limit), len(reachable)))
+		p.setReasonIfEmpty(fmt.Sprintf("the service needs %s but had %d", formatReplicaCount(limit), len(reachable)))
 	}
 }

@@ -18,9 +18,9 @@ func (p *reconcilePass) advanceRollout() {
 		p.setRolloutState(pb.RolloutState_ROLLOUT_STATE_DONE, p.status.GetReason())
 	case len(p.old) == 0 && countAvailable(p.current) >= p.desired && !p.isNewRevisionStable():
 	case len(p.old) == 0 && countAvailable(p.current) >= p.desired:
-		p.setRolloutState(pb.RolloutState_ROLLOUT_STATE_DONE, fmt.Sprintf("revision %d has taken over", revision))
+		p.setRolloutState(pb.RolloutState_ROLLOUT_STATE_DONE, fmt.Sprintf("the rollout of revision %d is complete", revision))
 	case state == pb.RolloutState_ROLLOUT_STATE_CANARY && len(p.old) == 0:
-		p.setRolloutState(pb.RolloutState_ROLLOUT_STATE_ROLLING, fmt.Sprintf("nothing is left that revision %d could be compared with", revision))
+		p.setRolloutState(pb.RolloutState_ROLLOUT_STATE_ROLLING, fmt.Sprintf("skipping the canary trial of revision %d, because no old replicas remain for comparison", revision))
 	case state == pb.RolloutState_ROLLOUT_STATE_CANARY:
 		if good := p.canaryPromotionReason(); good != "" {
 			p.setRolloutState(pb.RolloutState_ROLLOUT_STATE_ROLLING, good)
@@ -49,10 +49,10 @@ func (p *reconcilePass) rollBackIfFailing() bool {
 		return false
 	}
 	if p.spec.GetRollout().GetKeep() {
-		p.setReasonIfEmpty(fmt.Sprintf("revision %d fails, and stays because rollout.keep says so: %s", p.status.GetRevision(), reason))
+		p.setReasonIfEmpty(fmt.Sprintf("revision %d is failing, but rollout.keep prevents a rollback: %s", p.status.GetRevision(), reason))
 		return false
 	}
-	p.change.Back, p.change.Reason = true, fmt.Sprintf("revision %d was taken back: %s", p.status.GetRevision(), reason)
+	p.change.Back, p.change.Reason = true, fmt.Sprintf("revision %d was rolled back: %s", p.status.GetRevision(), reason)
 	return true
 }
 
@@ -71,7 +71,7 @@ func (p *reconcilePass) rolloutFailureReason() string {
 			p.requeueAfter(left)
 			continue
 		}
-		text := fmt.Sprintf("replica %s did not get ready within %s", r.Job.GetId(), progress)
+		text := fmt.Sprintf("replica %s did not become ready within %s", r.Job.GetId(), progress)
 		if reason := r.Job.GetReplica().GetReason(); reason != "" {
 			text += ": " + reason
 		}
@@ -149,13 +149,13 @@ func (p *reconcilePass) canaryFailureReason() string {
 	share, before := canary.errorRate(), old.errorRate()
 	excess := share - before - limit
 	if canary.Failed >= minCanaryFailures && excess > 0 && (over || excess > canaryConfidenceSigmas*math.Sqrt(share*(1-share)/float64(canary.Ended))) {
-		return fmt.Sprintf("%.0f %% of %d requests to its canary failed, and %.0f %% of the others", 100*share, canary.Ended, 100*before)
+		return fmt.Sprintf("%.0f%% of %d canary requests failed, compared with %.0f%% on the old replicas", 100*share, canary.Ended, 100*before)
 	}
 	if old.Ended < minCanaryRequests || !over {
 		return ""
 	}
 	if slow, baseline := canary.meanTimeToFirstByte(), old.meanTimeToFirstByte(); slow > maxCanaryLatencyRatio*baseline+canaryLatencySlack {
-		return fmt.Sprintf("its canary takes %s to begin an answer, and the others %s", slow.Round(time.Millisecond), baseline.Round(time.Millisecond))
+		return fmt.Sprintf("the canary's mean time to first byte is %s, compared with %s on the old replicas", slow.Round(time.Millisecond), baseline.Round(time.Millisecond))
 	}
 	return ""
 }
@@ -168,9 +168,9 @@ func (p *reconcilePass) canaryPromotionReason() string {
 	case !ok || span < duration:
 		return ""
 	case canary.Ended >= minCanaryRequests:
-		return fmt.Sprintf("revision %d did well on its canary: %d of %d requests failed", p.status.GetRevision(), canary.Failed, canary.Ended)
+		return fmt.Sprintf("revision %d passed its canary trial: %d of %d requests failed", p.status.GetRevision(), canary.Failed, canary.Ended)
 	case span >= canaryTimeoutFactor*duration:
-		return fmt.Sprintf("revision %d takes over although only %d requests reached its canary in %s", p.status.GetRevision(), canary.Ended, span.Truncate(time.Second))
+		return fmt.Sprintf("promoting revision %d, although the canary received only %d requests in %s", p.status.GetRevision(), canary.Ended, span.Truncate(time.Second))
 	}
 	return ""
 }

@@ -70,7 +70,7 @@ func (p *reconcilePass) retireOldToFreeCapacity() {
 	if r := p.firstPendingLongerThan(p.current, freeCapacityDelay); r != nil {
 		p.retireReplicas(p.old, 1)
 		p.service.capacity.freedAt = p.Now
-		p.change.Reason = fmt.Sprintf("replica %s finds no place beside the others, and one of the old revision makes room", r.Job.GetId())
+		p.change.Reason = fmt.Sprintf("stopping a replica of the old revision to free capacity for the pending replica %s", r.Job.GetId())
 	}
 }
 
@@ -95,7 +95,7 @@ func (p *reconcilePass) unschedulableReason() string {
 		return ""
 	}
 	if r := p.firstPendingLongerThan(p.current, unschedulableTimeout); r != nil {
-		return fmt.Sprintf("replica %s finds no place, although another one has made room", r.Job.GetId())
+		return fmt.Sprintf("replica %s cannot be scheduled, even after an old replica was stopped to free capacity", r.Job.GetId())
 	}
 	return ""
 }
@@ -106,5 +106,5 @@ func (p *reconcilePass) singleReplicaRemedy() string {
 	if p.desired != 1 || countAvailable(p.old) != 1 || len(p.current) == 0 {
 		return ""
 	}
-	return "free what it asks for; or have the old one go first, and nobody answers meanwhile: llmos serve --stop-first FILE"
+	return "free the resources that the new replica needs; to stop the old replica first, which causes downtime, run: llmos serve --stop-first FILE"
 }
