@@ -164,10 +164,10 @@ func ParseCursor(text string, req *pb.ReadLogsRequest) error {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, format, args...)
 	}
 	bad := func() error {
-		return invalid("%q is no cursor", text).Hint("llmos logs -o json prints them, such as 1.5120")
+		return invalid("invalid log cursor %q", text).Hint("use a cursor from the output of llmos logs -o json, such as 1.5120")
 	}
 	if req.TailLines > 0 || req.Epoch > 0 {
-		return invalid("a cursor says where to begin, and so do the number of lines and the attempt").Hint("leave one out")
+		return invalid("a log cursor cannot be combined with a line count or an attempt number").Hint("omit either the cursor or the other options")
 	}
 	epoch, rest, _ := strings.Cut(text, ".")
 	var err error

@@ -181,7 +181,7 @@ func (p *TextPrinter) applyTimestamp(s *taskStream, ms int64) error {
 	}
 	if ms == 0 && !p.warnedNoTimestamps {
 		p.warnedNoTimestamps = true
-		if err := p.err.renderMessage(p.opts.Err, "llmos: this log was kept without times"); err != nil {
+		if err := p.err.renderMessage(p.opts.Err, "llmos: this log was stored without timestamps"); err != nil {
 			return err
 		}
 	}

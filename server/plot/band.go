@@ -41,7 +41,7 @@ func WriteBandChart(title, xLabel, yLabel string, bands []Band, points []Series,
 	x0, x1, okX := finiteRange(xs...)
 	y0, y1, okY := finiteRange(ys...)
 	if !okX || !okY {
-		return invalidf("%s: no value is a finite number", title)
+		return invalidf("%s: the chart has no finite values", title)
 	}
 	x := newLinearAxis(x0, x1, xLabel, targetTimeTickCount)
 	x.clipToData(x0, x1)

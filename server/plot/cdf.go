@@ -31,9 +31,9 @@ func WriteCDFChart(title, xLabel string, series []Series, file string) error {
 		return err
 	}
 	if lo > hi {
-		return invalidf("%s: no value is above zero, so that a logarithmic axis has nothing to show", title)
+		return invalidf("%s: a logarithmic axis requires at least one value greater than 0", title)
 	}
-	x, y := newLogAxis(lo, hi, xLabel), newLinearAxis(0, 100, "share at or below (%)", 5)
+	x, y := newLogAxis(lo, hi, xLabel), newLinearAxis(0, 100, "cumulative share (%)", 5)
 	return renderToFile(file, pageWidth, pageHeight, func(c draw.Canvas) {
 		f := drawFrame(c, title, legend, x, y)
 		for i := range series {

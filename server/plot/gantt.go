@@ -48,14 +48,14 @@ func WriteGanttChart(title string, rows []string, bars []GanttBar, file string) 
 
 func validateGanttBars(title string, rows []string, bars []GanttBar) error {
 	if len(rows) == 0 || len(rows) > maxGanttRows {
-		return invalidf("%s: a Gantt chart has 1 to %d rows, not %d", title, maxGanttRows, len(rows)).Hint("draw fewer nodes")
+		return invalidf("%s: a Gantt chart must have 1 to %d rows, not %d", title, maxGanttRows, len(rows)).Hint("draw fewer nodes")
 	}
 	for i, b := range bars {
 		switch {
 		case b.Row < 0 || b.Row >= len(rows):
-			return invalidf("%s: bar %d is in row %d of %d", title, i, b.Row, len(rows))
+			return invalidf("%s: bar %d is in row %d, but the chart has %d rows", title, i, b.Row, len(rows))
 		case !isFinite(b.From) || !isFinite(b.To) || b.To < b.From:
-			return invalidf("%s: bar %d goes from %g to %g hours", title, i, b.From, b.To)
+			return invalidf("%s: bar %d has an invalid time range of %g to %g hours", title, i, b.From, b.To)
 		}
 	}
 	return validateCounts(title, 1, len(bars))

@@ -15,7 +15,7 @@ const maxBarGroups = 60 // groups per chart
 // start at zero.
 func WriteGroupedBarChart(title, yLabel string, labels []string, series []Series, file string) error {
 	if len(labels) == 0 || len(labels) > maxBarGroups {
-		return invalidf("%s: bars come in 1 to %d groups, not %d", title, maxBarGroups, len(labels))
+		return invalidf("%s: a bar chart must have 1 to %d groups, not %d", title, maxBarGroups, len(labels))
 	}
 	top, legend := 0.0, make([]legendEntry, len(series))
 	for i, s := range series {
@@ -24,7 +24,7 @@ func WriteGroupedBarChart(title, yLabel string, labels []string, series []Series
 		}
 		for _, v := range s.Y {
 			if v < 0 || math.IsInf(v, 0) {
-				return invalidf("%s: the series %q has the value %g", title, s.Name, v).Hint("bars show values from zero upwards")
+				return invalidf("%s: the series %q has the invalid value %g", title, s.Name, v).Hint("bar values must be finite and not negative")
 			}
 			if isFinite(v) {
 				top = math.Max(top, v)

@@ -62,19 +62,19 @@ func renderToFile(file string, width, height vg.Length, paint func(draw.Canvas))
 		c := vgsvg.New(width, height)
 		paint(draw.New(c))
 		if _, err := c.WriteTo(&out); err != nil {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "draw %s: %w", file, err)
+			return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot draw chart %s: %w", file, err)
 		}
 	case ".png":
 		c := vgimg.NewWith(vgimg.UseWH(width, height), vgimg.UseDPI(pngDPI))
 		paint(draw.New(c))
 		if _, err := (vgimg.PngCanvas{Canvas: c}).WriteTo(&out); err != nil {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "draw %s: %w", file, err)
+			return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot draw chart %s: %w", file, err)
 		}
 	default:
-		return invalidf("%s: there is no drawing of the kind %q", file, ext).Hint("name a file that ends in .svg or .png")
+		return invalidf("%s: unsupported image format %q", file, ext).Hint("use a file name that ends in .svg or .png")
 	}
 	if err := os.WriteFile(file, out.Bytes(), 0o644); err != nil {
-		return invalidf("write the drawing: %w", err).Hint("name a folder that exists and that you may write to")
+		return invalidf("cannot write the chart: %w", err).Hint("specify an existing, writable directory")
 	}
 	return nil
 }
@@ -89,7 +89,7 @@ func validateSeries(title string, series []Series) error {
 	points := 0
 	for _, s := range series {
 		if len(s.X) != len(s.Y) {
-			return invalidf("%s: the series %q has %d X for %d Y", title, s.Name, len(s.X), len(s.Y))
+			return invalidf("%s: the series %q has %d X values but %d Y values", title, s.Name, len(s.X), len(s.Y))
 		}
 		points += len(s.Y)
 	}
@@ -99,11 +99,11 @@ func validateSeries(title string, series []Series) error {
 func validateCounts(title string, series, points int) error {
 	switch {
 	case points == 0:
-		return invalidf("%s: there is nothing to draw", title).Hint("give at least one series with one point")
+		return invalidf("%s: the chart has no data", title).Hint("provide at least one series with one point")
 	case series > maxSeries:
-		return invalidf("%s: %d series are more than the %d that a chart can show", title, series, maxSeries).Hint("draw fewer")
+		return invalidf("%s: the chart has %d series; the limit is %d", title, series, maxSeries).Hint("draw fewer series")
 	case points > maxPoints:
-		return invalidf("%s: %d points are more than the %d that a chart takes", title, points, maxPoints).Hint("thin them out")
+		return invalidf("%s: the chart has %d points; the limit is %d", title, points, maxPoints).Hint("downsample the series")
 	}
 	return nil
 }

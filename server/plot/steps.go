@@ -19,7 +19,7 @@ func WriteStepChart(title, yLabel string, series []Series, file string) error {
 	legend := make([]legendEntry, len(series))
 	for i, s := range series {
 		if !slices.IsSorted(s.X) {
-			return invalidf("%s: the series %q goes back in time", title, s.Name).Hint("sort its points by X")
+			return invalidf("%s: the series %q is not sorted by time", title, s.Name).Hint("sort the points by X")
 		}
 		xs[i], ys[i] = s.X, s.Y
 		legend[i] = legendEntry{name: s.Name, line: seriesLineStyle(i, len(series))}
@@ -27,7 +27,7 @@ func WriteStepChart(title, yLabel string, series []Series, file string) error {
 	x0, x1, okX := finiteRange(xs...)
 	y0, y1, okY := finiteRange(ys...)
 	if !okX || !okY {
-		return invalidf("%s: no value is a finite number", title)
+		return invalidf("%s: the chart has no finite values", title)
 	}
 	x, scale := newTimeAxis(x0, x1)
 	return renderToFile(file, pageWidth, pageHeight, func(c draw.Canvas) {

@@ -75,7 +75,7 @@ func loadFonts() *font.Cache {
 	}{{stdfont.WeightNormal, liberationsansregular.TTF}, {stdfont.WeightBold, liberationsansbold.TTF}} {
 		face, err := opentype.Parse(f.ttf)
 		if err != nil {
-			panic(fmt.Sprintf("plot: an embedded font does not parse: %v", err))
+			panic(fmt.Sprintf("plot: cannot parse an embedded font: %v", err))
 		}
 		faces = append(faces, font.Face{Font: font.Font{Typeface: typeface, Variant: "Sans", Weight: f.weight}, Face: face})
 	}

@@ -34,7 +34,7 @@ func WriteCharts(ctx context.Context, dir string, results []*Result) ([]string, 
 			}
 			file := filepath.Join(dir, name+kind)
 			if err := paint(file); err != nil {
-				return fmt.Errorf("draw %s: %w", name, err)
+				return fmt.Errorf("cannot draw chart %s: %w", name, err)
 			}
 			files = append(files, file)
 		}
@@ -43,11 +43,11 @@ func WriteCharts(ctx context.Context, dir string, results []*Result) ([]string, 
 	if err := draw("utilisation", func(f string) error { return plot.WriteStepChart("Devices in use", "% of devices", used, f) }); err != nil {
 		return files, err
 	}
-	if err := draw("waiting", func(f string) error { return plot.WriteStepChart("Waiting jobs", "jobs", waiting, f) }); err != nil {
+	if err := draw("waiting", func(f string) error { return plot.WriteStepChart("Pending jobs", "jobs", waiting, f) }); err != nil {
 		return files, err
 	}
 	if err := draw("completion", func(f string) error {
-		return plot.WriteCDFChart("Job completion times", "hours from submit to end", jct, f)
+		return plot.WriteCDFChart("Job completion times", "hours from submission to completion", jct, f)
 	}); err != nil {
 		return files, err
 	}
@@ -56,7 +56,9 @@ func WriteCharts(ctx context.Context, dir string, results []*Result) ([]string, 
 			continue // no job used a device
 		}
 		rows, bars := r.ganttData()
-		if err := draw("gantt-"+r.Policy, func(f string) error { return plot.WriteGanttChart("Cluster under "+r.Policy, rows, bars, f) }); err != nil {
+		if err := draw("gantt-"+r.Policy, func(f string) error {
+			return plot.WriteGanttChart("Cluster allocation with policy "+r.Policy, rows, bars, f)
+		}); err != nil {
 			return files, err
 		}
 	}

@@ -37,7 +37,7 @@ func peekFirstByte(name string, r io.Reader) (byte, *bufio.Reader, error) {
 		return 0, nil, wrapReadError(name, err)
 	}
 	if head = bytes.TrimSpace(head); len(head) == 0 {
-		return 0, nil, invalidAtf(name, 1, "", "the file is empty").Hint("the first line must name the columns")
+		return 0, nil, invalidAtf(name, 1, "", "the file is empty").Hint("the first line must list the column names")
 	}
 	return head[0], rest, nil
 }
@@ -49,12 +49,12 @@ func newCSVReader(name string, r io.Reader, known func(header []string) bool) (*
 	}
 	t := &csvReader{fileName: name, sheet: s, columns: map[string]int{}, header: s.Header, line: s.Line()}
 	if len(t.header) > maxColumns {
-		return nil, invalidAtf(name, t.line, "", "the header has %d columns, at most %d", len(t.header), maxColumns).
-			Hint("this does not look like a trace")
+		return nil, invalidAtf(name, t.line, "", "the header has %d columns; the limit is %d", len(t.header), maxColumns).
+			Hint("check that the file is a job trace")
 	}
 	for i, h := range t.header {
 		if _, twice := t.columns[h]; twice && h != "" {
-			return nil, invalidAtf(name, t.line, truncateText(h), "the column is named twice").Hint("each column has a name of its own")
+			return nil, invalidAtf(name, t.line, truncateText(h), "duplicate column name").Hint("give each column a unique name")
 		}
 		t.columns[h] = i
 	}
@@ -71,15 +71,15 @@ func (r *csvReader) unknownHeaderError(hint string) error {
 	if err != nil && !errors.Is(err, io.EOF) {
 		return wrapReadError(r.fileName, err)
 	}
-	return invalidAtf(r.fileName, max(r.sheet.Line(), 1), "", "the columns %s are of no format that is known", truncateText(strings.Join(first, ","))).Hint("%s", hint)
+	return invalidAtf(r.fileName, max(r.sheet.Line(), 1), "", "the columns %s do not match any known trace format", truncateText(strings.Join(first, ","))).Hint("%s", hint)
 }
 
 // requireColumns returns an error if the header lacks any of the columns.
 func (r *csvReader) requireColumns(f TraceFormat, columns ...string) error {
 	for _, c := range columns {
 		if !r.hasColumns(c) {
-			return invalidAtf(r.fileName, r.line, c, "a file of format %s needs this column, and it is missing", f).
-				Hint("the columns here are %s", truncateText(strings.Join(r.header, ",")))
+			return invalidAtf(r.fileName, r.line, c, "this column is missing, but the %s format requires it", f).
+				Hint("the file's columns are %s", truncateText(strings.Join(r.header, ",")))
 		}
 	}
 	return nil
@@ -96,7 +96,7 @@ func (r *csvReader) nextRow() (bool, error) {
 	}
 	r.row, r.line = row, r.sheet.Line()
 	if r.rows++; r.rows > MaxTraceRows {
-		return false, limitErrorf(r.fileName, r.line, "there are more than %d rows", MaxTraceRows).Hint("divide the file")
+		return false, limitErrorf(r.fileName, r.line, "the file has more than %d rows", MaxTraceRows).Hint("split the file into smaller files")
 	}
 	return true, nil
 }
@@ -105,7 +105,7 @@ func (r *csvReader) nextRow() (bool, error) {
 func wrapReadError(name string, err error) error {
 	var inputErr *fault.Error
 	if !errors.As(err, &inputErr) {
-		return fmt.Errorf("read %s: %w", name, err)
+		return fmt.Errorf("cannot read %s: %w", name, err)
 	}
 	if inputErr.Fault.Line > 0 {
 		name = fmt.Sprintf("%s:%d", name, inputErr.Fault.Line)
@@ -128,7 +128,7 @@ func (r *csvReader) rawField(column string) string {
 func (r *csvReader) nameField(column string) (string, error) {
 	s := r.rawField(column)
 	if len(s) > maxNameBytes || !utf8.ValidString(s) {
-		return "", r.fieldErrorf(column, "%s is no name: at most %d bytes of UTF-8", quoteTruncated(s), maxNameBytes)
+		return "", r.fieldErrorf(column, "invalid name %s: must be valid UTF-8 of at most %d bytes", quoteTruncated(s), maxNameBytes)
 	}
 	return strings.Clone(s), nil
 }
@@ -157,12 +157,12 @@ func (r *csvReader) intField(column string, low, high int64) (int64, error) {
 	if err != nil {
 		f, ferr := strconv.ParseFloat(s, 64)
 		if ferr != nil || f != math.Trunc(f) || math.Abs(f) > 1<<53 {
-			return 0, r.fieldErrorf(column, "%s is not a whole number", quoteTruncated(s)).Hint("write it in digits")
+			return 0, r.fieldErrorf(column, "%s is not an integer", quoteTruncated(s)).Hint("use decimal digits only")
 		}
 		n = int64(f)
 	}
 	if n < low || n > high {
-		return 0, r.fieldErrorf(column, "%d is not possible here", n).Hint("%d to %d are", low, high)
+		return 0, r.fieldErrorf(column, "%d is out of range", n).Hint("use a number from %d to %d", low, high)
 	}
 	return n, nil
 }
@@ -176,13 +176,13 @@ func (r *csvReader) secondsFieldAsMillis(column string, low int64) (int64, error
 	}
 	f, err := strconv.ParseFloat(s, 64)
 	if err != nil || math.IsNaN(f) || math.IsInf(f, 0) {
-		return 0, r.fieldErrorf(column, "%s is not a number of seconds", quoteTruncated(s)).Hint("write it in digits, such as 66.0")
+		return 0, r.fieldErrorf(column, "invalid number of seconds %s", quoteTruncated(s)).Hint("use a decimal number, such as 66.0")
 	}
 	if f < float64(low) {
-		return 0, r.fieldErrorf(column, "%s seconds are negative", s).Hint("times and durations are at least %d", low)
+		return 0, r.fieldErrorf(column, "invalid number of seconds %s: must not be negative", s).Hint("times and durations must be at least %d", low)
 	}
 	if f > maxSeconds {
-		return 0, r.fieldErrorf(column, "%s seconds are too many", s).Hint("at most %d; is the unit seconds?", int64(maxSeconds))
+		return 0, r.fieldErrorf(column, "the value of %s seconds is too large", s).Hint("the limit is %d; check that the unit is seconds", int64(maxSeconds))
 	}
 	return int64(math.Round(f * 1000)), nil
 }

@@ -79,7 +79,7 @@ func (g *GangSimulation) runUntilNewAttempt(ctx context.Context, after uint64) e
 		}
 		at, ok := w.controller.NextTick()
 		if !ok || at > end {
-			return fmt.Errorf("the gang does not run again after attempt %d: %s", after, w.explainFirstPending())
+			return fmt.Errorf("the job did not restart after attempt %d: %s", after, w.explainFirstPending())
 		}
 		w.advanceClock(max(at, w.now+time.Millisecond))
 	}

@@ -66,7 +66,7 @@ func (h *HistoryWriter) Write(records []HistoryRecord) error {
 	if h.csvWriter == nil {
 		for i := range records {
 			if err := h.jsonEncoder.Encode(&records[i]); err != nil {
-				return fmt.Errorf("write job %s: %w", records[i].ID, err)
+				return fmt.Errorf("cannot write job %s: %w", records[i].ID, err)
 			}
 		}
 		return nil
@@ -76,7 +76,7 @@ func (h *HistoryWriter) Write(records []HistoryRecord) error {
 	}
 	h.csvWriter.Flush()
 	if err := h.csvWriter.Error(); err != nil {
-		return fmt.Errorf("write the history: %w", err)
+		return fmt.Errorf("cannot write the job history: %w", err)
 	}
 	return nil
 }
@@ -102,7 +102,7 @@ func readHistoryJSONL(name string, r *bufio.Reader) ([]TraceJob, error) {
 			continue
 		}
 		if len(jobs) >= MaxTraceRows {
-			return nil, limitErrorf(name, line, "there are more than %d jobs", MaxTraceRows).Hint("divide the file")
+			return nil, limitErrorf(name, line, "the file has more than %d jobs", MaxTraceRows).Hint("split the file into smaller files")
 		}
 		rec, err := parseHistoryLine(name, line, text)
 		if err != nil {
@@ -117,7 +117,7 @@ func readHistoryJSONL(name string, r *bufio.Reader) ([]TraceJob, error) {
 		}
 	}
 	if errors.Is(lines.Err(), bufio.ErrTooLong) {
-		return nil, limitErrorf(name, line+1, "the line is longer than %d bytes", maxLineBytes).Hint("each job has a line of its own")
+		return nil, limitErrorf(name, line+1, "the line is longer than %d bytes", maxLineBytes).Hint("put each job on a separate line")
 	}
 	if err := lines.Err(); err != nil {
 		return nil, wrapReadError(name, err)
@@ -144,15 +144,15 @@ func parseHistoryLine(name string, line int, text []byte) (HistoryRecord, error)
 		return w.HistoryRecord, jsonLineError(name, line, err)
 	}
 	if column := findNullNumericColumn(text); column != "" {
-		return w.HistoryRecord, invalidAtf(name, line, column, "%s is null, where a number must be", column).Hint("write the number, or remove the line")
+		return w.HistoryRecord, invalidAtf(name, line, column, "%s must be a number, not null", column).Hint("add a number, or remove the line")
 	}
 	if w.Submit == nil {
-		return w.HistoryRecord, invalidAtf(name, line, "submit", "the job does not say when it was submitted").Hint("llmos history export writes submit, in seconds since 1970")
+		return w.HistoryRecord, invalidAtf(name, line, "submit", "the job has no submit time").Hint("add a submit field in Unix seconds, as llmos history export does")
 	}
 	for i, value := range []float64{w.Tasks, w.GPUs, w.CPUMilli, w.MemoryBytes, w.Share, w.Attempts} {
 		column := []string{"tasks", "gpus", "cpu_milli", "memory_bytes", "share", "attempts"}[i]
 		if value != math.Trunc(value) || math.Abs(value) > maxMemoryBytes {
-			return w.HistoryRecord, invalidAtf(name, line, column, "%v is not possible here", value).Hint("write a whole number")
+			return w.HistoryRecord, invalidAtf(name, line, column, "%v is not an integer, or is out of range", value).Hint("use an integer")
 		}
 	}
 	rec := w.HistoryRecord
@@ -180,9 +180,9 @@ func jsonLineError(name string, line int, err error) error {
 	var kind *json.UnmarshalTypeError
 	if errors.As(err, &kind) {
 		field := kind.Field[strings.LastIndex(kind.Field, ".")+1:] // omit the names of embedded structs
-		return invalidAtf(name, line, field, "%s cannot be a JSON %s", field, kind.Value).Hint("numbers go without quotation marks, and text with them")
+		return invalidAtf(name, line, field, "%s cannot be a JSON %s", field, kind.Value).Hint("write numbers without quotes and strings with quotes")
 	}
-	return invalidAtf(name, line, "", "the line is not JSON: %v", err).Hint("each line is one object, as llmos history export writes them")
+	return invalidAtf(name, line, "", "the line is not valid JSON: %v", err).Hint("each line must be one JSON object, as in the output of llmos history export")
 }
 
 // readHistoryCSV reads a history in CSV format. Jobs that never ran are skipped.
@@ -233,7 +233,7 @@ func (r *csvReader) parseHistoryRecord() (rec HistoryRecord, err error) {
 			return rec, err
 		}
 		if *f.to, err = strconv.ParseFloat(text, 64); err != nil {
-			return rec, r.fieldErrorf(f.column, "%s is not a number of seconds", quoteTruncated(r.rawField(f.column))).Hint("write it in digits, such as 1700000000.250")
+			return rec, r.fieldErrorf(f.column, "invalid number of seconds %s", quoteTruncated(r.rawField(f.column))).Hint("use a decimal number, such as 1700000000.250")
 		}
 	}
 	ints := []struct {
@@ -269,7 +269,7 @@ func (r *HistoryRecord) toJob(name string, line int) (j TraceJob, ran bool, err 
 		value  float64
 	}{{"submit", r.Submit}, {"start", r.Start}, {"end", r.End}, {"run", r.Run}} {
 		if !(f.value >= 0 && f.value <= maxUnixSeconds) {
-			return j, false, bad(f.column, "%v is no time", f.value).Hint("times are seconds since 1970, and never negative")
+			return j, false, bad(f.column, "invalid time %v", f.value).Hint("use non-negative Unix time in seconds")
 		}
 	}
 	for _, f := range []struct {
@@ -279,20 +279,20 @@ func (r *HistoryRecord) toJob(name string, line int) (j TraceJob, ran bool, err 
 	}{{"tasks", int64(r.Tasks), 1, maxGPUs}, {"gpus", int64(r.GPUs), 0, maxGPUs}, {"cpu_milli", r.CPUMilli, 0, maxCPUMilli},
 		{"memory_bytes", r.MemoryBytes, 0, maxMemoryBytes}, {"share", int64(r.Share), 0, 1000}, {"attempts", int64(r.Attempts), 0, math.MaxInt32}} {
 		if f.value < f.low || f.value > f.high {
-			return j, false, bad(f.column, "%d is not possible here", f.value).Hint("%d to %d are", f.low, f.high)
+			return j, false, bad(f.column, "%d is out of range", f.value).Hint("use a number from %d to %d", f.low, f.high)
 		}
 	}
 	switch {
 	case r.ID == "" || len(r.ID) > maxNameBytes:
-		return j, false, bad("id", "%s is no job ID", quoteTruncated(r.ID)).Hint("each job has one, such as train-3")
+		return j, false, bad("id", "invalid job ID %s", quoteTruncated(r.ID)).Hint("give each job an ID, such as train-3")
 	case r.Start == 0:
 		return j, false, nil
 	case r.Start < r.Submit:
-		return j, false, bad("start", "the job starts %.3f s before it is submitted", r.Submit-r.Start).Hint("submit, start and end follow each other")
+		return j, false, bad("start", "the job starts %.3f s before it is submitted", r.Submit-r.Start).Hint("the times must satisfy submit <= start <= end")
 	case r.End-r.Start > maxSeconds:
-		return j, false, bad("end", "the job ran %.0f s, at most %d", r.End-r.Start, int64(maxSeconds)).Hint("times are seconds since 1970")
+		return j, false, bad("end", "the job ran for %.0f s; the limit is %d s", r.End-r.Start, int64(maxSeconds)).Hint("use Unix time in seconds")
 	case r.End < r.Start:
-		return j, false, bad("end", "the job ends %.3f s before it starts", r.Start-r.End).Hint("submit, start and end follow each other")
+		return j, false, bad("end", "the job ends %.3f s before it starts", r.Start-r.End).Hint("the times must satisfy submit <= start <= end")
 	}
 	ms := func(s float64) int64 { return int64(math.Round(s * 1000)) }
 	j = TraceJob{Name: r.ID, User: r.User, Queue: r.Queue, Submit: ms(r.Submit), Start: ms(r.Start), End: ms(r.End), Tasks: r.Tasks, GPUs: r.GPUs,
@@ -300,8 +300,8 @@ func (r *HistoryRecord) toJob(name string, line int) (j TraceJob, ran bool, err 
 	j.Duration = max(1, j.End-j.Start)
 	if run := ms(r.Run); run > 0 {
 		if run > j.Duration {
-			return j, false, bad("run", "the job ran %.3f s between a start and an end that are %.3f s apart", r.Run, r.End-r.Start).
-				Hint("run is at most end - start")
+			return j, false, bad("run", "the job's run time is %.3f s, but its start and end are only %.3f s apart", r.Run, r.End-r.Start).
+				Hint("run must be at most end - start")
 		}
 		j.Duration = run
 	}

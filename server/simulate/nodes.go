@@ -49,26 +49,26 @@ func ReadNodes(name string, r io.Reader) ([]Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	const hint = "the columns are sn,cpu_milli,memory_mib,gpu,model; or give a shape such as 64x8xH100-80GB"
+	const hint = "use the columns sn,cpu_milli,memory_mib,gpu,model, or specify a cluster shape such as 64x8xH100-80GB"
 	if t.header == nil {
 		return nil, t.unknownHeaderError(hint)
 	}
 	for _, c := range nodeColumns {
 		if !t.hasColumns(c) {
-			return nil, invalidAtf(name, t.line, c, "a list of nodes needs this column, and it is missing").Hint(hint)
+			return nil, invalidAtf(name, t.line, c, "this column is missing, but a node list requires it").Hint(hint)
 		}
 	}
 	var nodes []Node
 	for {
 		more, err := t.nextRow()
 		if err == nil && !more && len(nodes) == 0 {
-			return nil, invalidAtf(name, t.line, "", "no node is in the list").Hint("write one on each line below the header; or give a shape such as 64x8xH100-80GB")
+			return nil, invalidAtf(name, t.line, "", "the node list is empty").Hint("add one line per node below the header, or specify a cluster shape such as 64x8xH100-80GB")
 		}
 		if err != nil || !more {
 			return nodes, err
 		}
 		if len(nodes) >= maxNodes {
-			return nil, limitErrorf(name, t.line, "there are more than %d nodes", maxNodes).Hint("simulate a part of it")
+			return nil, limitErrorf(name, t.line, "the file has more than %d nodes", maxNodes).Hint("simulate a subset of the nodes")
 		}
 		n, err := t.parseNode()
 		if err != nil {
@@ -110,14 +110,14 @@ func IsClusterShape(text string) bool { return clusterShapePattern().MatchString
 func ParseClusterShape(text string) ([]Node, error) {
 	m := clusterShapePattern().FindStringSubmatch(text)
 	if m == nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is not the shape of a cluster", quoteTruncated(text)).
-			Hint("write nodes x devices x model, such as 64x8xH100-80GB").At("nodes", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid cluster shape %s", quoteTruncated(text)).
+			Hint("use NODESxGPUSxMODEL, such as 64x8xH100-80GB").At("nodes", 0)
 	}
 	count, _ := strconv.Atoi(m[1]) // cannot fail, as the pattern limits the digits
 	gpus, _ := strconv.Atoi(m[2])
 	if count < 1 || count > maxNodes || gpus > 1024 {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a cluster of %d nodes with %d devices each cannot be simulated", count, gpus).
-			Hint("1 to %d nodes with up to 1024 devices are possible", maxNodes).At("nodes", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot simulate a cluster of %d nodes with %d GPUs each", count, gpus).
+			Hint("use 1 to %d nodes with at most 1024 GPUs each", maxNodes).At("nodes", 0)
 	}
 	model := m[3]
 	if model == "" {

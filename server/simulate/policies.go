@@ -53,6 +53,6 @@ func findPolicy(name string) (Policy, error) {
 		}
 		names = append(names, p.Name)
 	}
-	return Policy{}, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "there is no policy %q", name).
+	return Policy{}, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown scheduling policy %q", name).
 		Hint("the policies are %s", strings.Join(names, ", ")).At("policy", 0)
 }

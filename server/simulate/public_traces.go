@@ -54,7 +54,7 @@ func (r *csvReader) timeField(column string) (time.Time, error) {
 			return at, nil
 		}
 	}
-	return time.Time{}, r.fieldErrorf(column, "%s is not a time", quoteTruncated(r.rawField(column))).Hint("write it as 2017-10-09 07:01:55")
+	return time.Time{}, r.fieldErrorf(column, "invalid timestamp %s", quoteTruncated(r.rawField(column))).Hint("use the format 2017-10-09 07:01:55")
 }
 
 // maxGPUsPerTask is the largest number of GPUs per node in the Philly and Pollux clusters.
@@ -123,7 +123,7 @@ func readOpenbTrace(t *csvReader) ([]TraceJob, error) {
 		}
 		if deletedAt < j.Submit {
 			return nil, t.fieldErrorf("deletion_time", "the pod is deleted %d s before it is created", (j.Submit-deletedAt)/1000).
-				Hint("deletion_time is at least creation_time")
+				Hint("deletion_time must not be earlier than creation_time")
 		}
 		j.Duration = max(1, deletedAt-j.Submit)
 		if scheduled := t.rawField("scheduled_time"); scheduled != "" { // the run time starts at scheduled_time
@@ -161,9 +161,9 @@ func (r *csvReader) parseOpenbResources(j *TraceJob) error {
 	case gpus == 0:
 		milli = 0
 	case milli == 0:
-		return r.fieldErrorf("gpu_milli", "a pod with %d devices uses 0 thousandths of each", gpus).Hint("1 to 1000 are possible")
+		return r.fieldErrorf("gpu_milli", "gpu_milli is 0, but the pod's GPU count is %d", gpus).Hint("use a number from 1 to 1000")
 	case gpus > 1 && milli < 1000:
-		return r.fieldErrorf("gpu_milli", "%d thousandths of each of %d devices", milli, gpus).Hint("only a single device can be shared")
+		return r.fieldErrorf("gpu_milli", "gpu_milli %d requests a fraction of a GPU, but the pod has %d GPUs", milli, gpus).Hint("only a pod with one GPU can request a fraction of a GPU")
 	}
 	j.GPUs, j.GPUMilli = int(gpus), int(milli)
 	spec, err := r.nameField("gpu_spec")
@@ -194,8 +194,8 @@ func readPolluxTrace(t *csvReader) ([]TraceJob, error) {
 		return nil, err
 	}
 	if !t.hasColumns("duration") {
-		return nil, invalidAtf(t.fileName, 1, "duration", "Pollux workloads do not say how long a job runs, and this column is missing").
-			Hint("add it: the seconds that the job takes on num_replicas devices, from the profiles (make bench-elastic prints them)")
+		return nil, invalidAtf(t.fileName, 1, "duration", "the duration column is missing; Pollux workloads do not include run times").
+			Hint("add a duration column with each job's run time in seconds on num_replicas GPUs; to print the run times from the profiles, run: make bench-elastic")
 	}
 	var jobs []TraceJob
 	for {

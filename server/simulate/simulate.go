@@ -41,10 +41,10 @@ const (
 
 func (o Options) withDefaults() (Options, error) {
 	if len(o.Nodes) == 0 {
-		return o, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the cluster has no nodes").Hint("give a list of nodes or a shape such as 64x8xH100-80GB").At("nodes", 0)
+		return o, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the cluster has no nodes").Hint("specify a node list, or a cluster shape such as 64x8xH100-80GB").At("nodes", 0)
 	}
 	if len(o.Jobs) == 0 {
-		return o, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the trace has no jobs that ran").Hint("a history needs jobs with a start and an end").At("trace", 0)
+		return o, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the trace has no jobs that ran").Hint("use a history that contains jobs with a start time and an end time").At("trace", 0)
 	}
 	if o.Policy == "" {
 		o.Policy = DefaultPolicy
@@ -78,7 +78,7 @@ func Run(ctx context.Context, o Options) (*Result, error) {
 		return nil, err
 	}
 	if err := w.run(ctx); err != nil {
-		return nil, fmt.Errorf("simulate policy %s: %w", o.Policy, err)
+		return nil, fmt.Errorf("cannot simulate policy %s: %w", o.Policy, err)
 	}
 	return w.buildResult(), nil
 }

@@ -78,7 +78,7 @@ func newSimulation(ctx context.Context, o Options, p Policy) (*simulation, error
 // configurePolicyAndQueues stores the policy and the trace's queues in the state.
 func (s *simulation) configurePolicyAndQueues(p Policy) error {
 	if _, err := s.applyCommand(&pb.Command{Op: &pb.Command_SetSchedulerConfig{SetSchedulerConfig: &pb.SetSchedulerConfig{Config: p.Config}}}); err != nil {
-		return fmt.Errorf("set the policy: %w", err)
+		return fmt.Errorf("cannot set the scheduling policy: %w", err)
 	}
 	set := &pb.SetQueues{}
 	seen := map[string]bool{"": true, "default": true}
@@ -92,7 +92,7 @@ func (s *simulation) configurePolicyAndQueues(p Policy) error {
 		return nil
 	}
 	if _, err := s.applyCommand(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: set}}); err != nil {
-		return fmt.Errorf("make the queues of the trace: %w", err)
+		return fmt.Errorf("cannot create the queues of the trace: %w", err)
 	}
 	return nil
 }
@@ -120,7 +120,7 @@ func (s *simulation) dropInfeasibleJobs() error {
 	s.stats.mix, s.stats.sampleInterval = typicalTaskMix(possible), fragmentationSampleInterval(possible)
 	if s.unfinished == 0 {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "none of the %d jobs fits on the cluster", s.stats.infeasible).
-			Hint("look at the device models and the size of the nodes").At("nodes", 0)
+			Hint("check the GPU models and the size of the nodes").At("nodes", 0)
 	}
 	return nil
 }
@@ -147,8 +147,8 @@ func (s *simulation) run(ctx context.Context) error {
 			last = at
 		}
 		if !ok || at-last > maxStallDuration {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "%d jobs wait and nothing happens: %s", s.unfinished, s.explainFirstPending()).
-				Hint("this is a defect of the scheduler; please report it with the trace")
+			return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the simulation stalled with %d unfinished jobs: %s", s.unfinished, s.explainFirstPending()).
+				Hint("this is a bug in the scheduler; report it together with the trace")
 		}
 		s.advanceClock(max(at, s.now))
 		s.submitDueJobs()
@@ -233,8 +233,8 @@ func (s *simulation) runUntilIdle(ctx context.Context) error {
 			}
 		}
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the control loop does not come to rest at %s", s.now).
-		Hint("this is a defect of the scheduler; please report it with the trace")
+	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the control loop did not converge at simulated time %s", s.now).
+		Hint("this is a bug in the scheduler; report it together with the trace")
 }
 
 func (s *simulation) flushReports() {
@@ -266,10 +266,10 @@ func (s *simulation) explainFirstPending() string {
 	for j := range s.machine.State().UnfinishedJobs() {
 		if j.State == pb.JobState_JOB_STATE_PENDING {
 			reason := s.controller.Explain(j.Id).GetReason()
-			return fmt.Sprintf("job %s waits because %s", s.byID[j.Id].trace.Name, reason)
+			return fmt.Sprintf("job %s is pending: %s", s.byID[j.Id].trace.Name, reason)
 		}
 	}
-	return errors.New("none is pending").Error()
+	return errors.New("no job is pending").Error()
 }
 
 // simulatedJob tracks one trace job during a simulation.

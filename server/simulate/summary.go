@@ -27,19 +27,19 @@ func (r *Result) MetricRows() []MetricRow {
 	percent := func(part float64) string { return fmt.Sprintf("%.1f", 100*part) }
 	figures := []MetricRow{
 		{"job completion, mean s", formatSeconds(r.JCT.Mean)}, {"  median", formatSeconds(r.JCT.P50)}, {"  p99", formatSeconds(r.JCT.P99)},
-		{"waiting, mean s", formatSeconds(r.Queue.Mean)}, {"  median", formatSeconds(r.Queue.P50)}, {"  p99", formatSeconds(r.Queue.P99)},
+		{"queue wait, mean s", formatSeconds(r.Queue.Mean)}, {"  median", formatSeconds(r.Queue.P50)}, {"  p99", formatSeconds(r.Queue.P99)},
 		{"bounded slowdown, mean", formatRatio(r.Slowdown.Mean)}, {"  median", formatRatio(r.Slowdown.P50)}, {"  p99", formatRatio(r.Slowdown.P99)},
 		{"makespan, h", fmt.Sprintf("%.2f", r.Makespan/3600)},
 		{"utilisation, %", percent(r.Utilisation)},
-		{"goodput, % of it", percent(r.Goodput)},
+		{"goodput, % of allocated", percent(r.Goodput)},
 		{"fragmented, % of idle", percent(r.Fragmented)},
-		{"unfair share, % of jobs", percent(r.Unfair)},
-		{"  worst rho", formatRatio(r.WorstFairness)},
+		{"unfairly delayed, % of jobs", percent(r.Unfair)},
+		{"  worst finish-time fairness", formatRatio(r.WorstFairness)},
 		{"  Jain's index", fmt.Sprintf("%.3f", r.Jain)},
 		{"preemptions", strconv.Itoa(r.Preemptions)},
-		{"lost work, device h", fmt.Sprintf("%.2f", (r.LostWork+r.Restarts)/3600)},
+		{"lost work, GPU h", fmt.Sprintf("%.2f", (r.LostWork+r.Restarts)/3600)},
 		{"starved users", strconv.Itoa(starved)},
-		{"worst user", displayUserName(worst.Name)}, {"  mean slowdown", formatRatio(worst.Slowdown)}, {"  longest wait, s", formatSeconds(worst.WaitWorst)},
+		{"most delayed user", displayUserName(worst.Name)}, {"  mean slowdown", formatRatio(worst.Slowdown)}, {"  longest wait, s", formatSeconds(worst.WaitWorst)},
 	}
 	return figures
 }

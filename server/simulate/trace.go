@@ -98,7 +98,7 @@ func CheckRowLimit(name string, r io.Reader) error {
 	for {
 		n, err := r.Read(buf)
 		if rows += bytes.Count(buf[:n], []byte{'\n'}); rows > MaxTraceRows+maxHeaderLines {
-			return limitErrorf(name, rows, "there are more than %d rows", MaxTraceRows).Hint("divide the file")
+			return limitErrorf(name, rows, "the file has more than %d rows", MaxTraceRows).Hint("split the file into smaller files")
 		}
 		if errors.Is(err, io.EOF) {
 			return nil
@@ -119,7 +119,7 @@ func ReadTrace(name string, r io.Reader) (*Trace, error) {
 		jobs, err := readHistoryJSONL(name, rest)
 		return newSortedTrace(name, FormatHistory, jobs, err)
 	case first == '[':
-		return nil, invalidAtf(name, 1, "", "the file is one list in JSON").Hint("each line is one job: jq -c '.[]' FILE makes lines of it")
+		return nil, invalidAtf(name, 1, "", "the file is a JSON array, but a trace must have one JSON object per line").Hint("to convert the file, run: jq -c '.[]' FILE")
 	}
 	t, err := newCSVReader(name, rest, func(header []string) bool {
 		return slices.ContainsFunc(csvFormats, func(k csvFormat) bool { return k.matchesHeader(header) })
@@ -133,8 +133,8 @@ func ReadTrace(name string, r io.Reader) (*Trace, error) {
 			return newSortedTrace(name, k.format, jobs, err)
 		}
 	}
-	return nil, t.unknownHeaderError("openb has num_gpu and gpu_milli, Philly timestamp and num_gpus, Pollux application, " +
-		"and llmos history export writes id and submit")
+	return nil, t.unknownHeaderError("the supported formats and their columns are openb (num_gpu, gpu_milli), Philly (timestamp, num_gpus), Pollux (application) " +
+		"and llmos history export (id, submit)")
 }
 
 // csvFormat describes one CSV trace format.
@@ -167,8 +167,8 @@ func newSortedTrace(name string, f TraceFormat, jobs []TraceJob, err error) (*Tr
 	slices.SortStableFunc(jobs, func(a, b TraceJob) int { return cmp.Compare(a.Submit, b.Submit) })
 	for i := 1; i < len(jobs); i++ {
 		if gap := time.Duration(jobs[i].Submit-jobs[i-1].Submit) * time.Millisecond; gap > maxSubmitGap {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s: job %s is submitted %d days after %s, and none between them",
-				name, quoteTruncated(jobs[i].Name), int(gap.Hours()/24), quoteTruncated(jobs[i-1].Name)).Hint("look at the times of both")
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s: job %s is submitted %d days after the previous job, %s; the gap is too long",
+				name, quoteTruncated(jobs[i].Name), int(gap.Hours()/24), quoteTruncated(jobs[i-1].Name)).Hint("check the submit times of both jobs")
 		}
 	}
 	return &Trace{Format: f, Jobs: jobs}, nil
