@@ -19,14 +19,14 @@ const (
 // ErrAddressChanged is returned by Run when the server's detected address has changed. A new Server
 // on the same data directory detects the new address. A server with an explicitly configured
 // address never returns this error.
-var ErrAddressChanged = errors.New("this server is reached at another address now")
+var ErrAddressChanged = errors.New("this server's address has changed")
 
 // knownPeerAddrs returns the configured and saved addresses of other servers. It can be called
 // before Raft is opened.
 func (s *Server) knownPeerAddrs() []string {
 	var saved []string
 	if _, err := datadir.ReadJSON(s.dir.Path(serversFile), &saved); err != nil {
-		s.log.Warn("where the other servers were could not be read; going on with --join", "err", err)
+		s.log.Warn("failed to read the saved server addresses; using only the --join addresses", "err", err)
 	}
 	return slices.Concat(s.cfg.Join, saved)
 }
@@ -40,7 +40,7 @@ func (s *Server) savePeerAddrs(addrs []string) {
 		return
 	}
 	if err := s.dir.WriteJSON(serversFile, addrs); err != nil {
-		s.log.Warn("where the other servers are could not be kept", "err", err)
+		s.log.Warn("failed to save the addresses of the other servers", "err", err)
 	}
 }
 
@@ -48,14 +48,14 @@ func (s *Server) savePeerAddrs(addrs []string) {
 // and gains another. The loop also saves the peer addresses and requests dial-backs.
 func (s *Server) watchAddress(ctx context.Context) {
 	if host, _, err := net.SplitHostPort(s.addr); err == nil && net.ParseIP(host).IsLoopback() {
-		s.log.Warn("this server is reached from its own host alone; for other hosts name an address that they reach with --listen", "addr", s.addr)
+		s.log.Warn("this server has a loopback address, so other hosts cannot connect; to allow other hosts, set --listen to an address that those hosts can reach", "addr", s.addr)
 	}
 	for ctxtime.Sleep(ctx, addressCheckInterval) == nil {
 		known := s.members.seedAddrs()
 		s.savePeerAddrs(slices.Clone(known))
 		s.requestDialBack(ctx, known)
 		if s.advertiser.CheckAddrLost(known) {
-			s.log.Warn("this host has another address now; starting again with it", "was", s.addr)
+			s.log.Warn("the host's address has changed; restarting the server with the new address", "was", s.addr)
 			s.failFatally(ErrAddressChanged)
 			return
 		}

@@ -60,8 +60,8 @@ func (s *Server) waitLeaderReady(ctx context.Context) error {
 		default:
 		}
 		if ctxtime.Sleep(ctx, readyPollInterval) != nil {
-			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s has just become the leader and is not ready", s.ServerID()).
-				Hint("nothing was done; try again in a moment")
+			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s has just become the leader and is not ready yet", s.ServerID()).
+				Hint("nothing was changed; try again in a moment")
 		}
 	}
 	return s.notLeaderError()
@@ -122,7 +122,7 @@ func (s *Server) DryRunJob(ctx context.Context, spec *pb.JobSpec, user string) (
 	case <-t.ctx.Done():
 		return nil, s.notLeaderError()
 	case <-ctx.Done():
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "other dry runs took too long").Hint("try again in a moment")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "timed out waiting for other dry runs to finish").Hint("try again in a moment")
 	}
 	// Only the preparation runs on the controller's goroutine, so the scheduling pass does not
 	// block the controller.
@@ -236,7 +236,7 @@ func (s *Server) NewJoinToken(role pb.MemberRole, ttl time.Duration) (string, *p
 func (s *Server) NewJoinResponse(role pb.MemberRole) *pb.JoinResponse {
 	r := &pb.JoinResponse{ClusterId: s.ClusterID(), ServerAddrs: s.serverAddrs(), Generation: s.dir.generation.Number, GenerationTag: s.dir.generation.Tag}
 	if err := s.dir.keys.FillJoinResponse(r, role); err != nil { // the joiner rejects a response without the key
-		s.log.Error("the authority's key could not be encoded", "err", err)
+		s.log.Error("failed to encode the CA private key", "err", err)
 	}
 	return r
 }

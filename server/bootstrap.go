@@ -81,8 +81,8 @@ func openDataDir(ctx context.Context, cfg Config) (h *serverDir, err error) {
 		}
 		return h, h.joinCluster(ctx, cfg)
 	}
-	return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "data directory %s is empty, and neither --bootstrap nor a token was given", cfg.DataDir).
-		Hint("start the first server of a cluster with --bootstrap, and the others with --join HOST:PORT --token TOKEN")
+	return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "data directory %s is empty, and neither --bootstrap nor a join token was specified", cfg.DataDir).
+		Hint("start the first server of a cluster with --bootstrap, and start additional servers with --join HOST:PORT --token TOKEN")
 }
 
 // checkTokenCluster returns an error if the join token and the data directory belong to different
@@ -96,8 +96,8 @@ func checkTokenCluster(cfg Config, id transport.Identity) error {
 		return err
 	}
 	if token.ClusterID != id.ClusterID {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s belongs to cluster %s, and the token to cluster %s", cfg.DataDir, id.ClusterID, token.ClusterID).
-			Hint("leave the token away to start the server of cluster %s, or give another --data-dir", id.ClusterID)
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s belongs to cluster %s, but the join token is for cluster %s", cfg.DataDir, id.ClusterID, token.ClusterID).
+			Hint("omit the token to start the existing server of cluster %s, or use a different --data-dir", id.ClusterID)
 	}
 	return nil
 }
@@ -111,7 +111,7 @@ func (d *serverDir) bootstrapCluster(cfg Config) (err error) {
 	if d.creds, err = d.keys.NewMemberCredentials(d.id, cfg.certificateHosts(), transport.NodeCertificateLifetime, time.Now()); err != nil {
 		return err
 	}
-	cfg.Log.Info("a new cluster is made", "cluster", d.id.ClusterID, "server", d.id.MemberID, "dir", d.Path())
+	cfg.Log.Info("new cluster created", "cluster", d.id.ClusterID, "server", d.id.MemberID, "dir", d.Path())
 	return d.initialize(consensus.StartBootstrap)
 }
 
@@ -161,29 +161,29 @@ func (d *serverDir) writeAdminClientConfig(dir, addr string) error {
 	found, err := datadir.ReadJSON(path, &existing)
 	switch {
 	case err != nil:
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "client file %s cannot be read: %w", path, err).Hint("move it away and start the server again")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot read the client configuration file %s: %w", path, err).Hint("move the file elsewhere and start the server again")
 	case !found:
 		if err := d.issueAdminCredentials(dir); err != nil {
 			return err
 		}
 		existing = clientConfig{ClusterID: d.id.ClusterID}
 	case existing.ClusterID != d.id.ClusterID:
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "client directory %s holds the credentials of cluster %s, and this is cluster %s", dir, existing.ClusterID, d.id.ClusterID).
-			Hint("set LLMOS_CLIENT_DIR to another directory, or move %s away if that cluster is gone", dir)
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "client directory %s contains credentials for cluster %s, but this server belongs to cluster %s", dir, existing.ClusterID, d.id.ClusterID).
+			Hint("set LLMOS_CLIENT_DIR to another directory, or move %s elsewhere if the other cluster no longer exists", dir)
 	case slices.Contains(existing.Servers, addr):
 		return nil
 	}
 	existing.Servers = append([]string{addr}, existing.Servers...)
 	text, err := json.MarshalIndent(existing, "", "  ")
 	if err != nil {
-		return fmt.Errorf("encode %s: %w", path, err)
+		return fmt.Errorf("cannot encode %s: %w", path, err)
 	}
 	return transport.WriteFileAtomic(path, append(text, '\n'), 0o600)
 }
 
 func (d *serverDir) issueAdminCredentials(dir string) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "client directory %s cannot be made: %w", dir, err).Hint("set LLMOS_CLIENT_DIR to a directory you own")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot create the client directory %s: %w", dir, err).Hint("set LLMOS_CLIENT_DIR to a directory that you own")
 	}
 	admin := transport.Identity{ClusterID: d.id.ClusterID, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: randomID("admin-", idBytes)}
 	creds, err := d.keys.NewMemberCredentials(admin, nil, transport.UserCertificateLifetime, time.Now())

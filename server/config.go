@@ -146,24 +146,24 @@ func (c Config) Validate() error {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, format, args...).At(field, 0)
 	}
 	if c.DataDir == "" {
-		return bad("data-dir", "no data directory is given")
+		return bad("data-dir", "a data directory is required")
 	}
 	if _, _, err := net.SplitHostPort(c.Listen); err != nil {
-		return bad("listen", "%q is not host:port", c.Listen)
+		return bad("listen", "invalid address %q: must be HOST:PORT", c.Listen)
 	}
 	if c.Log == nil {
-		return bad("log", "no logger is given")
+		return bad("log", "a logger is required")
 	}
 	if c.Bootstrap && c.Token != "" {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a server either bootstraps a cluster or joins one").
-			Hint("give --bootstrap to the first server alone, and a token to the others")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--bootstrap cannot be used together with a join token").
+			Hint("use --bootstrap only for the first server of a cluster, and a join token for the other servers")
 	}
 	if err := audit.ValidateForwardTarget(c.AuditForwardTo); err != nil {
-		return bad("audit-to", "%w", err).Hint("name a file by its whole path, such as /var/log/llmos-audit.jsonl, or say journald")
+		return bad("audit-to", "%w", err).Hint("specify journald or an absolute file path, such as /var/log/llmos-audit.jsonl")
 	}
 	for _, addr := range c.Join {
 		if _, _, err := net.SplitHostPort(addr); err != nil {
-			return bad("join", "%q is not host:port", addr)
+			return bad("join", "invalid address %q: must be HOST:PORT", addr)
 		}
 	}
 	return c.Timing.validate()
@@ -175,22 +175,22 @@ func (t Timing) validate() error {
 		value time.Duration
 	}{
 		{"heartbeat timeout", t.HeartbeatTimeout}, {"election timeout", t.ElectionTimeout}, {"leader lease", t.LeaderLease},
-		{"commit timeout", t.CommitTimeout}, {"snapshot interval", t.SnapshotInterval}, {"agent heartbeat", t.AgentHeartbeatInterval},
-		{"silent-after", t.UnreachableAfter}, {"health interval", t.HealthInterval}, {"stable-after", t.StableAfter}, {"dead-after", t.DeadAfter},
+		{"commit timeout", t.CommitTimeout}, {"snapshot interval", t.SnapshotInterval}, {"agent heartbeat interval", t.AgentHeartbeatInterval},
+		{"silent-after", t.UnreachableAfter}, {"health check interval", t.HealthInterval}, {"stable-after", t.StableAfter}, {"dead-after", t.DeadAfter},
 	} {
 		if d.value <= 0 {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the %s of %s is not positive", d.name, d.value).At("timing", 0)
+			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid %s %s: must be greater than 0", d.name, d.value).At("timing", 0)
 		}
 	}
 	for _, rule := range []struct {
 		ok   bool
 		text string
 	}{
-		{t.ElectionTimeout >= t.HeartbeatTimeout, "the election timeout is shorter than the heartbeat timeout"},
-		{t.LeaderLease <= t.HeartbeatTimeout, "the leader lease is longer than the heartbeat timeout"},
-		{t.UnreachableAfter >= 2*t.AgentHeartbeatInterval, "silent-after is less than two agent heartbeats"},
-		{t.SnapshotThreshold > 0, "the snapshot threshold is 0"},
-		{t.TrailingLogs > 0, "no trailing log entries are kept"},
+		{t.ElectionTimeout >= t.HeartbeatTimeout, "the election timeout must not be shorter than the heartbeat timeout"},
+		{t.LeaderLease <= t.HeartbeatTimeout, "the leader lease must not be longer than the heartbeat timeout"},
+		{t.UnreachableAfter >= 2*t.AgentHeartbeatInterval, "silent-after must be at least twice the agent heartbeat interval"},
+		{t.SnapshotThreshold > 0, "the snapshot threshold must be greater than 0"},
+		{t.TrailingLogs > 0, "the number of trailing Raft log entries must be greater than 0"},
 	} {
 		if !rule.ok {
 			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s", rule.text).At("timing", 0)

@@ -67,7 +67,7 @@ func (c *connPool) getOrDial(key connKey) (*grpc.ClientConn, error) {
 	}
 	cc, err := transport.NewGRPCMemberClient(key.addr, c.creds, key.role, key.id)
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "connect to %s: %w", key.addr, err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot connect to %s: %w", key.addr, err)
 	}
 	c.open[key] = &pooledConn{ClientConn: cc, lastUsed: c.useCounter}
 	return cc, nil

@@ -48,7 +48,7 @@ func (t *leaderTerm) sendContentRoute(e controller.SendRoute) {
 	if e.Route.Fault == nil {
 		ticket, err := t.server.signContentTicket(e.NodeID, e.Route.ContentSha256, e.Bases)
 		if err != nil {
-			t.server.log.Error("a ticket could not be signed", "err", err)
+			t.server.log.Error("failed to sign a data transfer ticket", "err", err)
 			return // the node retries
 		}
 		e.Route.Ticket = ticket

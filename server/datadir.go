@@ -91,7 +91,7 @@ func (d *serverDir) readFirstStartMode() (string, error) {
 	}
 	first := strings.TrimSpace(string(text))
 	if first != consensus.StartBootstrap && first != consensus.StartJoin {
-		return "", datadir.CorruptError(d.Path(), firstStartFile, fmt.Errorf("it says %.20q", first))
+		return "", datadir.CorruptError(d.Path(), firstStartFile, fmt.Errorf("unexpected file content %.20q", first))
 	}
 	return first, nil
 }

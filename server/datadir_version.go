@@ -89,10 +89,10 @@ func (d *serverDir) raiseStateVersion(version uint32) error {
 // outdatedBinaryError returns the error for a directory that needs a newer binary. program is the
 // oldest llmos version known to support the directory, or "" if unknown.
 func outdatedBinaryError(dir string, version uint32, program string) error {
-	f := fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "the state in data directory %s has version %d, and this llmos knows up to %d; nothing was changed",
+	f := fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "data directory %s has state version %d, but this llmos binary supports only versions up to %d; nothing was changed",
 		dir, version, fsm.StateVersion)
 	if program == "" {
-		return f.Hint("start the version of llmos that the other servers run")
+		return f.Hint("use the same llmos version as the other servers")
 	}
-	return f.Hint("start llmos %s or a newer one", program)
+	return f.Hint("use llmos %s or later", program)
 }

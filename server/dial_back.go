@@ -20,7 +20,7 @@ const maxCallbackAddrLen = 300
 func (ss *sessionService) CallBack(ctx context.Context, req *pb.CallBackRequest) (*pb.CallBackResponse, error) {
 	id, known := transport.PeerIdentity(ctx)
 	if !known || len(req.GetAddr()) > maxCallbackAddrLen {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a call back needs a member's certificate and an address of at most %d bytes", maxCallbackAddrLen)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a reachability check requires a cluster member's certificate and an address of at most %d bytes", maxCallbackAddrLen)
 	}
 	reason := agentsessions.CheckReachable(ctx, ss.server.dir.creds, id, req.GetAddr())
 	if id.Role == pb.MemberRole_MEMBER_ROLE_SERVER {
@@ -53,7 +53,7 @@ func (s *Server) requestDialBack(ctx context.Context, servers []string) {
 		ctx, cancel := context.WithTimeout(ctx, statusTimeout+statusTimeout)
 		resp, err := pb.NewSessionServiceClient(conn).CallBack(ctx, &pb.CallBackRequest{Addr: s.addr})
 		if cancel(); err == nil && resp.GetUnreached() != "" {
-			s.log.Warn("this server has joined and is no member yet, for others cannot reach it: let TCP and UDP in at its port, or name an address that they reach with --advertise",
+			s.log.Warn("this server has joined but is not a Raft member yet, because other servers cannot connect to this server; allow inbound TCP and UDP on the server's port, or set --advertise to a reachable address",
 				"addr", s.addr, "by", addr, "why", resp.GetUnreached())
 		}
 	}

@@ -21,8 +21,8 @@ func checkDiskSpaceForSubmit(commands []*pb.Command, server, dir string, free, s
 	}
 	for _, c := range commands {
 		if c.GetSubmitJob() != nil {
-			return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the disk of server %s, which leads, has %d MiB left at %s: no job is taken below %d MiB", server, free>>20, dir, minFreeDiskBytes>>20).
-				Hint("make room there, or stop that server so that another one leads; jobs that are there go on")
+			return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the leader, server %s, has only %d MiB of free disk space in %s; new jobs are rejected below %d MiB", server, free>>20, dir, minFreeDiskBytes>>20).
+				Hint("free disk space on that server, or stop that server so that another server becomes the leader; existing jobs are not affected")
 		}
 	}
 	return nil

@@ -29,7 +29,7 @@ func (s *Server) openGateway(context.Context) error {
 	}
 	g, err := gateway.Listen(cfg)
 	if err != nil && s.cfg.GatewayOptional {
-		s.log.Warn("no requests to services are taken here", "err", err)
+		s.log.Warn("failed to start the gateway; this server does not accept requests to services", "err", err)
 		return nil
 	}
 	s.gateway = g
@@ -46,7 +46,7 @@ func (s *Server) startGateway() {
 	s.goBackground(func() {
 		defer close(done)
 		if err := s.gateway.Run(ctx); err != nil {
-			s.log.Error("no more requests to services are taken", "err", err)
+			s.log.Error("the gateway failed; this server no longer accepts requests to services", "err", err)
 		}
 	})
 }

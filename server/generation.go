@@ -54,8 +54,8 @@ func (d *serverDir) checkNotSuperseded() error {
 }
 
 func (d *serverDir) supersededError(by compat.Generation) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "cluster %s goes on without this server: it is of generation %s, and agents obey generation %s", d.id.ClusterID, d.generation, by).
-		Hint("keep %s for what only it may know, and join with an empty --data-dir and a token of the cluster that goes on", d.Path())
+	return fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "cluster %s was recovered or restored without this server: this server has cluster generation %s, but the agents have moved to generation %s", d.id.ClusterID, d.generation, by).
+		Hint("keep %s, which may contain data that no other server has; to rejoin, use an empty --data-dir and a join token from the running cluster", d.Path())
 }
 
 // checkGeneration compares an agent's generation with this server's generation. A newer generation
@@ -65,18 +65,18 @@ func (s *Server) checkGeneration(node string, g compat.Generation) error {
 	switch own.Compare(g) {
 	case compat.NewerGeneration:
 		if !raftrecovery.VerifyGenerationTag(s.dir.taskSecret, g) {
-			return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s speaks of generation %s, which no server of this cluster began", node, g)
+			return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s reports cluster generation %s, which no server of this cluster created", node, g)
 		}
 		if err := s.dir.WriteJSON(newerGenerationFile, g); err != nil {
-			s.log.Warn("that this server's generation has ended could not be written down; it may start again", "err", err)
+			s.log.Warn("failed to record that a newer cluster generation has replaced this server; the outdated server might start again", "err", err)
 		}
 		done := s.dir.supersededError(g)
 		s.failFatally(done)
 		return done
 	case compat.DivergedGeneration:
-		s.log.Warn("a node obeys another restore of the same backup: keep one of the two clusters and stop the other",
+		s.log.Warn("a node belongs to another cluster that was restored from the same backup; keep one of the two clusters and stop the other",
 			"node", node, "its generation", g.String(), "this generation", own.String())
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s obeys generation %s, and this cluster has generation %s: two restores of one backup run", node, g, own).
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s has cluster generation %s, but this cluster has generation %s: two clusters that were restored from the same backup are running", node, g, own).
 			Hint("keep one of the two clusters and stop the servers of the other")
 	}
 	return nil
@@ -113,7 +113,7 @@ func (s *Server) IsNodeConnected(nodeID string) bool {
 func (s *Server) BackupContents(of *state.State) (backup.Contents, error) {
 	keys, err := s.dir.keys.ExportForBackup()
 	if err != nil {
-		return backup.Contents{}, fmt.Errorf("encode the authority's key: %w", err)
+		return backup.Contents{}, fmt.Errorf("cannot encode the CA private key: %w", err)
 	}
 	members, _, err := s.raft.Members()
 	if err != nil {

@@ -49,6 +49,6 @@ func (m *membership) syncKeysAndRevocations(ctx context.Context) {
 		err = keyring.AdvanceRotation(ctx, s)
 	}
 	if err != nil {
-		s.log.Warn("the rotation of a key does not go on; trying again", "err", err)
+		s.log.Warn("failed to advance the key rotation; retrying", "err", err)
 	}
 }

@@ -154,7 +154,7 @@ func (s *Server) runLeaderTerm(ctx context.Context) {
 		if err == nil {
 			break
 		}
-		s.log.Error("the cluster's first record was not written", "err", err)
+		s.log.Error("failed to write the initial cluster record", "err", err)
 		if !s.raft.IsLeader() || ctxtime.Sleep(ctx, initClusterRetryDelay) != nil {
 			return
 		}
@@ -167,13 +167,13 @@ func (s *Server) runLeaderTerm(ctx context.Context) {
 	s.reader.Enable(term)
 	s.leaderTerm.Store(t)
 	s.goBackground(func() { s.clock.MonitorSkew(ctx, s.peerServers(), s.log) })
-	s.log.Info("this server leads", "term", term, "index", t.lastState.Index())
+	s.log.Info("this server is now the leader", "term", term, "index", t.lastState.Index())
 	calls := s.announceLeader(t)
 	t.runController()
 	calls.Wait()
 	s.leaderTerm.CompareAndSwap(t, nil)
 	s.reader.Disable(term)
-	s.log.Info("this server no longer leads", "term", term)
+	s.log.Info("this server is no longer the leader", "term", term)
 }
 
 // initCluster writes the cluster record after a bootstrap. If the record exists and this is the

@@ -87,7 +87,7 @@ func (m *membership) joinGossipLoop(ctx context.Context) {
 		if addrs := m.seedAddrs(); len(addrs) == 0 {
 			wait = gossipRejoinInterval
 		} else if _, err := m.gossip.Join(addrs); err != nil {
-			m.server.log.Debug("no other server was reached by gossip", "addrs", addrs, "err", err)
+			m.server.log.Debug("failed to reach any other server by gossip", "addrs", addrs, "err", err)
 			if m.server.cfg.Timing.FastGossip {
 				wait = m.server.cfg.Timing.HealthInterval
 			}
@@ -272,7 +272,7 @@ func (m *membership) probePeer(ctx context.Context, id, addr string, w *peerProb
 	if ok := err == nil; ok != w.ok || w.since.IsZero() {
 		w.ok, w.since = ok, time.Now()
 		if maxVersion, version := max(status.GetStateVersionKnown(), autopilot.BaselineStateVersion), m.server.stateVersion(); ok && maxVersion < version {
-			m.server.log.Warn("this server's program is too old for the cluster: it is not admitted until it is upgraded",
+			m.server.log.Warn("a server's llmos version is too old for the cluster; that server cannot become a member until it is upgraded",
 				"server", id, "addr", addr, "program", status.GetVersion(), "knows", maxVersion, "state version", version)
 		}
 	}
@@ -319,13 +319,13 @@ func (m *membership) applyAutopilotChange() {
 		return
 	}
 	if c.AddOrUpdate != nil {
-		m.server.log.Info("server configured", "server", c.AddOrUpdate.ID, "addr", c.AddOrUpdate.Addr, "voter", c.AddOrUpdate.Voter, "why", c.Reason)
+		m.server.log.Info("server added or updated in the Raft configuration", "server", c.AddOrUpdate.ID, "addr", c.AddOrUpdate.Addr, "voter", c.AddOrUpdate.Voter, "why", c.Reason)
 		err = m.server.raft.AddOrUpdateMember(*c.AddOrUpdate, index)
 	} else {
 		m.server.log.Warn("server removed", "server", c.Remove, "why", c.Reason)
 		err = m.server.raft.RemoveMember(c.Remove, index)
 	}
 	if err != nil {
-		m.server.log.Warn("the servers' configuration was not changed; trying again", "err", err)
+		m.server.log.Warn("failed to change the Raft configuration; retrying", "err", err)
 	}
 }

@@ -16,8 +16,8 @@ func (s *Server) openMetrics(context.Context) (err error) {
 		return nil
 	}
 	if s.metricsListener, err = net.Listen("tcp", s.cfg.MetricsAddr); err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "listen for Prometheus on %s: %w", s.cfg.MetricsAddr, err).At("metrics", 0).
-			Hint("choose a free address of this host, such as 127.0.0.1:7390")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot listen on %s for Prometheus metrics: %w", s.cfg.MetricsAddr, err).At("metrics", 0).
+			Hint("choose an unused address on this host, such as 127.0.0.1:7390")
 	}
 	return nil
 }
@@ -25,7 +25,7 @@ func (s *Server) openMetrics(context.Context) (err error) {
 // serveMetrics serves Prometheus metrics until ctx is done.
 func (s *Server) serveMetrics(ctx context.Context) {
 	if err := metrics.Serve(ctx, s.metricsListener, s, s.cfg.MetricsToken); err != nil {
-		s.log.Error("Prometheus is not served any more", "err", err)
+		s.log.Error("the Prometheus metrics endpoint failed", "err", err)
 	}
 }
 

@@ -28,6 +28,6 @@ func profileTargetDialer(self string, others clock.PeerServers, now func() *stat
 		if node := cmp.Or(now().Node(member), now().NodeByName(member)); node != nil {
 			return agent(node)
 		}
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no server and no node %q", member).Hint("llmos status lists the servers, llmos nodes the nodes")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no server or node %q", member).Hint("to list the servers, run: llmos status; to list the nodes, run: llmos nodes")
 	}
 }

@@ -53,7 +53,7 @@ func OpenOffline(dataDir string) (s *OfflineServer, err error) {
 		return nil, err
 	}
 	if id == nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "data directory %s holds no server", dataDir).Hint("name that of a server with --data-dir")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "data directory %s contains no server state", dataDir).Hint("set --data-dir to a server's data directory")
 	}
 	h.id = *id
 	if err := h.loadSecrets(); err != nil {
@@ -82,19 +82,19 @@ func (s *OfflineServer) Recover(ctx context.Context, others []raftrecovery.LastL
 	}
 	for _, o := range others {
 		if s.Last.IsBehind(o) {
-			return none, conflict("run llmos server recover on that server, or it is lost what only it has", "this server is at %s, and another one is ahead at %s", s.Last, o)
+			return none, conflict("to avoid losing data, run this command on the server that is ahead: llmos server recover", "this server's Raft log is at position %s, but another server is ahead at position %s", s.Last, o)
 		}
 	}
 	if s.State.Cluster() == nil {
-		return none, conflict("start the cluster anew with --bootstrap in an empty folder", "server %s has never heard of its cluster's state", s.ID)
+		return none, conflict("create a new cluster with --bootstrap and an empty data directory", "server %s never received the cluster state", s.ID)
 	}
 	addr, member := s.Servers[s.ID]
 	if !member {
-		return none, conflict("recover a server that was a member", "server %s is no member of its cluster", s.ID)
+		return none, conflict("recover from a server that was a member of the cluster", "server %s is not a member of its cluster", s.ID)
 	}
 	delete(s.Servers, s.ID)
 	if up := listReachableServers(ctx, s.dir.creds, s.dir.id.ClusterID, s.Servers); up != "" {
-		return none, conflict("a majority that runs needs no recovery; else stop it, and compare both with llmos server recover --look", "server %s answers", up)
+		return none, conflict("a cluster that still has quorum needs no recovery; otherwise stop that server, and compare the log positions by running on each server: llmos server recover --look", "server %s is still running", up)
 	}
 	next, err := raftrecovery.NextGenerationState(s.State, s.dir.taskSecret, false, 0, time.Now())
 	if err != nil {
@@ -174,8 +174,8 @@ func RestoreBackup(ctx context.Context, cfg RestoreConfig) (meta backup.Metadata
 	if id, err := h.LoadIdentity(pb.MemberRole_MEMBER_ROLE_SERVER); err != nil {
 		return meta, err
 	} else if id != nil {
-		return meta, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s holds server %s already; nothing was changed", cfg.DataDir, id.MemberID).
-			Hint("restore into an empty --data-dir; a server whose majority is lost goes on with llmos server recover")
+		return meta, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s already contains the state of server %s; nothing was changed", cfg.DataDir, id.MemberID).
+			Hint("restore into an empty --data-dir; to recover this server after the cluster has lost quorum, run: llmos server recover")
 	}
 	var next *state.State
 	if cfg.AsNew {
@@ -203,7 +203,7 @@ func RestoreBackup(ctx context.Context, cfg RestoreConfig) (meta backup.Metadata
 		})
 	})
 	if err != nil && !errors.Is(err, backup.ErrNoPart) {
-		return meta, fmt.Errorf("read the ended jobs of the backup: %w", err)
+		return meta, fmt.Errorf("cannot read the job history from the backup: %w", err)
 	}
 	if err := h.initialize(""); err != nil {
 		return meta, err
@@ -237,7 +237,7 @@ const archiveBackupPart = "ended"
 // the operator confirmed the cluster name.
 func checkRestoreAllowed(ctx context.Context, creds *transport.Credentials, meta backup.Metadata, confirmed string) error {
 	if confirmed != "" && confirmed != meta.Name {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the backup is of cluster %s, and not of %s; nothing was changed", meta.Name, confirmed).At("cluster-name", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the backup is from cluster %s, not %s; nothing was changed", meta.Name, confirmed).At("cluster-name", 0)
 	}
 	servers := map[string]string{}
 	for _, s := range meta.Servers {
@@ -247,8 +247,8 @@ func checkRestoreAllowed(ctx context.Context, creds *transport.Credentials, meta
 		return nil
 	}
 	if up := listReachableServers(ctx, creds, meta.ClusterID, servers); up != "" {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cluster %s still runs: server %s answers; nothing was changed", meta.Name, up).
-			Hint("stop its servers first; or, if it is to end, restore with --cluster-name %s", meta.Name)
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cluster %s is still running: server %s is reachable; nothing was changed", meta.Name, up).
+			Hint("stop the cluster's servers first; to replace the running cluster anyway, restore with --cluster-name %s", meta.Name)
 	}
 	return nil
 }

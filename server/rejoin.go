@@ -27,14 +27,14 @@ const (
 // then rejoins under a new ID, unless it is the only voter.
 func (d *serverDir) rejoinIfStale(ctx context.Context, cfg Config) error {
 	if d.PendingIdentity(d.id) != nil {
-		return d.resetAsNewServer(cfg, "a return that was cut off goes on")
+		return d.resetAsNewServer(cfg, "resuming an interrupted rejoin")
 	}
 	if d.roster.IsRemoved(d.id.MemberID) && !cfg.Rejoin {
 		return removedError(d.id.MemberID, d.Path())
 	}
 	reason, err := raftrecovery.DetectCopiedDir(d.Dir)
 	if cfg.Rejoin {
-		reason = "is to join anew (--rejoin)"
+		reason = "is being reset by --rejoin"
 	} else if err != nil || reason == "" || cfg.Moved {
 		return err
 	}
@@ -75,7 +75,7 @@ func (d *serverDir) resetAsNewServer(cfg Config, reason string) (err error) {
 	if d.id, err = d.BeginJoin(serverIdentity(old.ClusterID, randomID("s-", idBytes))); err != nil {
 		return err
 	}
-	cfg.Log.Warn("the server comes back as a new one, which votes once it has caught up", "was", old.MemberID, "server", d.id.MemberID, "why", reason)
+	cfg.Log.Warn("rejoining the cluster with a new server ID; the server becomes a voter after catching up with the Raft log", "was", old.MemberID, "server", d.id.MemberID, "why", reason)
 	if d.creds, err = d.keys.NewMemberCredentials(d.id, cfg.certificateHosts(), transport.NodeCertificateLifetime, time.Now()); err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func (s *Server) pollVotersAfterRestart(ctx context.Context) {
 		}
 		return pb.NewClusterServiceClient(conn).GetStatus(ctx, &pb.GetStatusRequest{Local: true})
 	}, func(status *pb.ClusterStatus, more bool) {
-		s.log.Debug("another server was heard", "other", status.ServerId, "knows more", more)
+		s.log.Debug("received the status of another server", "other", status.ServerId, "knows more", more)
 		if slices.Contains(status.RemovedServers, s.ServerID()) {
 			_, err := s.RemoveServer(ctx, &pb.RemoveServerRequest{Server: s.ServerID(), Local: true})
 			s.members.logRosterError(err)

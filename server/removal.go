@@ -20,11 +20,11 @@ const removalTimeout = 9 * time.Second
 
 // ErrRemoved indicates that a server was removed from its cluster and cannot restart with the same
 // identity.
-var ErrRemoved = errors.New("was taken out of its cluster for good")
+var ErrRemoved = errors.New("was permanently removed from its cluster")
 
 func removedError(id, dir string) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "server %s %w; its data directory %s is kept", id, ErrRemoved, dir).
-		Hint("to have this host as a new server of the cluster, start it once with llmos server --rejoin")
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "server %s %w; its data directory %s was not deleted", id, ErrRemoved, dir).
+		Hint("to add this host to the cluster as a new server, start the server once with: llmos server --rejoin")
 }
 
 // RemoveServer permanently removes a server from the cluster and must run on the leader. If
@@ -59,8 +59,8 @@ func (m *membership) removeServer(ctx context.Context, req *pb.RemoveServerReque
 		}
 	}
 	if reason := seen.RemovalBlocker(id); reason != "" {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "server %s stays, for without it nobody could decide anything: %s; nothing was changed", id, reason).
-			Hint("start the servers that do not answer, or let a new one join first; if they are lost for good, go on from one with llmos server recover")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot remove server %s, because the cluster would lose quorum: %s; nothing was changed", id, reason).
+			Hint("start the unreachable servers, or add a new server first; if the unreachable servers are permanently lost, run on a surviving server: llmos server recover")
 	}
 	if id == m.server.ServerID() {
 		return m.removeSelfViaNewLeader(ctx, req)
@@ -75,7 +75,7 @@ func (m *membership) removeServer(ctx context.Context, req *pb.RemoveServerReque
 	}
 	for m.isMember(id) {
 		if m.applyAutopilotChange(); ctx.Err() != nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s is not out yet: too few of the others answer; the leader goes on trying", id)
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s has not been removed yet, because too few other servers are reachable; the leader keeps retrying", id)
 		}
 	}
 	if addr, known := m.gossipAddr(id); known {
@@ -104,7 +104,7 @@ func (m *membership) resolveServerName(ctx context.Context, name string) (s auto
 			return s, "", err
 		}
 		if asked = m.allProbedSince(start, s.Members); !asked && ctxtime.Sleep(ctx, readyPollInterval) != nil {
-			return s, "", fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the other servers were not asked in time; nothing was changed").Hint("try again in a moment")
+			return s, "", fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "timed out checking the health of the other servers; nothing was changed").Hint("try again in a moment")
 		}
 	}
 	if s, _, err = m.observeCluster(); err != nil {
@@ -118,11 +118,11 @@ func (m *membership) resolveServerName(ctx context.Context, name string) (s auto
 	case len(found) == 1:
 		return s, found[0], nil
 	case len(found) > 1:
-		return s, "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d servers are called %s", len(found), fault.Quoted(name)).Hint("name one by its ID, as llmos status shows it")
+		return s, "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d servers are named %s", len(found), fault.Quoted(name)).Hint("specify the server by its ID; to list the IDs, run: llmos status")
 	case s.Removed[name]:
 		return s, name, nil
 	}
-	return s, "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the cluster has no server %s", fault.Quoted(name)).Hint("llmos status lists the servers")
+	return s, "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the cluster has no server %s", fault.Quoted(name)).Hint("to list the servers, run: llmos status")
 }
 
 func (m *membership) isMember(id string) bool {
@@ -136,7 +136,7 @@ func (m *membership) removeSelfViaNewLeader(ctx context.Context, req *pb.RemoveS
 	s := m.server
 	s.flushServiceUsage()
 	if err := s.transferLeadership(); err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s leads and could not hand over: %w; nothing was changed", s.ServerID(), err).Hint("try again in a moment")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s is the leader and failed to transfer leadership: %w; nothing was changed", s.ServerID(), err).Hint("try again in a moment")
 	}
 	for {
 		if id, addr, _ := s.Leader(); id != "" && id != s.ServerID() {
@@ -178,7 +178,7 @@ func (m *membership) mergeRoster(ctx context.Context, id string, conn *grpc.Clie
 	roster := m.server.dir.roster
 	m.logRosterError(errors.Join(roster.MarkRemoved(status.RemovedServers...), roster.SetName(id, status.ServerName)))
 	if roster.IsRemoved(id) && !m.isMember(id) {
-		m.server.log.Warn("a server that is out for good is told to end", "server", id)
+		m.server.log.Warn("requesting shutdown of a permanently removed server", "server", id)
 		m.logRosterError(sendRemovalNotice(ctx, conn, id))
 	}
 }
@@ -187,6 +187,6 @@ func (m *membership) mergeRoster(ctx context.Context, id string, conn *grpc.Clie
 // have their own rosters.
 func (m *membership) logRosterError(err error) {
 	if err != nil {
-		m.server.log.Warn("what is known of the other servers was not kept", "err", err)
+		m.server.log.Warn("failed to save the list of known servers", "err", err)
 	}
 }

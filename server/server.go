@@ -122,7 +122,7 @@ func (s *Server) openDataDir(ctx context.Context) (err error) {
 	}
 	s.conns = newConnPool(s.dir.creds)
 	if err := transport.RenewCertificateIfDue(ctx, s.dir.creds, s.renewOwnCertificate, func() error { return s.dir.SaveCredentials(s.dir.creds) }); err != nil {
-		s.log.Warn("certificate not renewed; trying again", "err", err)
+		s.log.Warn("failed to renew the server certificate; will retry", "err", err)
 	}
 	s.audit = audit.Open(audit.Config{Dir: s.dir.Path("audit"), ForwardTo: s.cfg.AuditForwardTo, Log: s.log})
 	s.backups = backup.NewScheduler(s.dir.Path(backupsDir), s.BackupContents, s.log)
@@ -171,7 +171,7 @@ func (s *Server) openRaft(context.Context) (err error) {
 		return err
 	}
 	if err := raftrecovery.RecordDirLocation(s.dir.Dir); err != nil { // not fatal: a full disk must not keep the server out of the cluster
-		s.log.Warn("the data directory does not remember its host", "err", err)
+		s.log.Warn("failed to record the data directory's location, which is used to detect copied directories", "err", err)
 	}
 	s.members.refreshRaftAddrs()
 	s.proposer = consensus.NewProposer(s.raft, s.ServerID(), s.clock.Now, s.notLeaderError, s.stateVersion)
@@ -193,7 +193,7 @@ func (s *Server) openGossip(context.Context) (err error) {
 		Creds: s.dir.creds, Log: s.log.With("part", "gossip"), Profile: profile,
 	})
 	if err != nil {
-		return fmt.Errorf("start gossip: %w", err)
+		return fmt.Errorf("cannot start the gossip protocol: %w", err)
 	}
 	return nil
 }
@@ -217,7 +217,7 @@ func (s *Server) startServices(context.Context) error {
 	listener := s.port.Listener(transport.ProtoGRPC)
 	s.goBackground(func() {
 		if err := s.grpc.Serve(listener); err != nil && ctx.Err() == nil {
-			s.failFatally(fmt.Errorf("serve gRPC on %s: %w", s.addr, err))
+			s.failFatally(fmt.Errorf("cannot serve gRPC on %s: %w", s.addr, err))
 		}
 	})
 	webListener := s.port.Listener(transport.ProtoHTTP)
@@ -233,7 +233,7 @@ func (s *Server) startServices(context.Context) error {
 	})
 	s.goBackground(func() {
 		if err := s.port.Serve(); err != nil && ctx.Err() == nil {
-			s.failFatally(fmt.Errorf("serve %s: %w", s.addr, err))
+			s.failFatally(fmt.Errorf("cannot accept connections on %s: %w", s.addr, err))
 		}
 	})
 	if s.metricsListener != nil {
@@ -280,7 +280,7 @@ func (s *Server) Addr() string { return s.addr }
 func (s *Server) failFatally(err error) {
 	s.fatalOnce.Do(func() {
 		if !errors.Is(err, ErrAddressChanged) {
-			s.log.Error("the server must stop", "err", err)
+			s.log.Error("stopping the server because of a fatal error", "err", err)
 		}
 		s.fatalErr = err
 		close(s.fatalCh)
@@ -296,7 +296,7 @@ func (s *Server) Run(ctx context.Context) error {
 		return s.Close()
 	case <-s.fatalCh:
 		if err := s.Close(); err != nil { // only logged: the fatal error is the root cause
-			s.log.Warn("closing after the failure", "err", err)
+			s.log.Warn("failed to shut down cleanly after a fatal error", "err", err)
 		}
 		return s.fatalErr
 	}
@@ -324,7 +324,7 @@ func (s *Server) shutdown() error {
 	var errs []error
 	if s.members != nil && s.members.gossip != nil && !failed {
 		if err := s.members.gossip.Leave(gossipLeaveTimeout); err != nil {
-			s.log.Debug("gossip was not told", "err", err)
+			s.log.Debug("failed to announce this server's shutdown by gossip", "err", err)
 		}
 	}
 	if s.grpc != nil {
@@ -378,7 +378,7 @@ func (s *Server) waitForBackground(clean bool) {
 	select {
 	case <-done:
 	case <-time.After(drainTimeout):
-		s.log.Warn("some background work did not end")
+		s.log.Warn("timed out waiting for background work to stop")
 	}
 }
 
@@ -407,10 +407,10 @@ func (s *Server) stepDownGracefully() {
 	select {
 	case err := <-done:
 		if err != nil {
-			s.log.Warn("leadership was not handed over; the others will elect", "err", err)
+			s.log.Warn("failed to transfer leadership; the other servers will elect a new leader", "err", err)
 		}
 	case <-time.After(leaderTransferTimeout):
-		s.log.Warn("leadership was not handed over in time; the others will elect")
+		s.log.Warn("timed out transferring leadership; the other servers will elect a new leader")
 	}
 }
 
@@ -424,15 +424,15 @@ func (s *Server) transferLeadership() error {
 // is known and the server is stopping, it returns consensus.StoppingError instead.
 func (s *Server) notLeaderError() error {
 	_, addr := s.raft.Leader()
-	f := fault.New(pb.ErrorKind_ERROR_KIND_NOT_LEADER, "server %s does not lead the cluster", s.ServerID())
+	f := fault.New(pb.ErrorKind_ERROR_KIND_NOT_LEADER, "server %s is not the leader", s.ServerID())
 	if addr == "" || addr == s.addr {
 		select {
 		case <-s.stopping:
 			return consensus.StoppingError()
 		default:
 		}
-		return f.Hint("no leader is known now; try again in a moment")
+		return f.Hint("no leader is currently known; try again in a moment")
 	}
 	f.Fault.LeaderAddr = addr
-	return f.Hint("ask the leader at %s", addr)
+	return f.Hint("send the request to the leader at %s", addr)
 }

@@ -70,17 +70,17 @@ func lastKnownNode(st *state.State, node string) agentsessions.LastKnownNode {
 func (ss *sessionService) validateHello(ctx context.Context, hello *pb.Hello) error {
 	id, _ := transport.PeerIdentity(ctx)
 	if id.MemberID != hello.Node.Id {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the certificate is of %s, and the hello of node %s", id, hello.Node.Id)
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the agent's certificate was issued to %s, but the agent identified itself as node %s", id, hello.Node.Id)
 	}
 	if hello.ClusterId != ss.server.ClusterID() {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s belongs to cluster %q, and this is cluster %s", hello.Node.Id, hello.ClusterId, ss.server.ClusterID()).
-			Hint("give the agent a data directory of this cluster, or join it with a token")
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s belongs to cluster %q, but this server belongs to cluster %s", hello.Node.Id, hello.ClusterId, ss.server.ClusterID()).
+			Hint("start the agent with a data directory from this cluster, or join the agent to this cluster with a token")
 	}
 	if err := ss.server.checkGeneration(hello.Node.Name, compat.NewGeneration(hello.Generation, hello.GenerationTag)); err != nil {
 		return err
 	}
 	if len(hello.Tasks) > maxReportsPerMessage {
-		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "a hello lists %d tasks, at most %d", len(hello.Tasks), maxReportsPerMessage)
+		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the agent's hello message lists %d tasks; the limit is %d", len(hello.Tasks), maxReportsPerMessage)
 	}
 	ss.recordNodeKey(ctx, hello.Node)
 	return nil
@@ -179,12 +179,12 @@ func (ss *sessionService) receiveLoop(stream agentsessions.Stream, t *leaderTerm
 		case m.GetReports() != nil:
 			r := m.GetReports()
 			if n := len(r.Reports) + len(r.Checkpoints); n > maxReportsPerMessage {
-				return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "a message holds %d reports, at most %d", n, maxReportsPerMessage)
+				return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the agent's message contains %d reports; the limit is %d", n, maxReportsPerMessage)
 			}
 			ev = controller.ReportsReceived{NodeID: s.Node, Session: s.Number, Seq: r.Seq, Reports: r.Reports, Checkpoints: r.Checkpoints}
 		case m.GetInventory() != nil:
 			if m.GetInventory().Id != s.Node {
-				return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s sent the inventory of node %s", s.Node, m.GetInventory().Id)
+				return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s sent the hardware inventory of a different node, %s", s.Node, m.GetInventory().Id)
 			}
 			ss.recordNodeKey(ctx, m.GetInventory())
 			ev = controller.InventoryChanged{NodeID: s.Node, Node: m.GetInventory()}
@@ -197,7 +197,7 @@ func (ss *sessionService) receiveLoop(stream agentsessions.Stream, t *leaderTerm
 		case m.GetHeartbeat() != nil:
 			ss.server.clock.RecordPeerTime(s.Node, m.GetHeartbeat().TimeMs)
 		case m.GetHello() != nil:
-			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a second hello came in one session")
+			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the agent sent a second hello message in the same session")
 		}
 		if _, isHeartbeat := ev.(controller.HeartbeatReceived); isHeartbeat && ss.server.fsm.State().Node(s.Node).GetState() == pb.NodeState_NODE_STATE_READY {
 			t.hub.RecordHeartbeat(s)

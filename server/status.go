@@ -42,7 +42,7 @@ func (s *Server) ClusterStatus(ctx context.Context, local bool) *pb.ClusterStatu
 	}
 	members, _, err := s.raft.Members()
 	if err != nil {
-		s.log.Debug("the servers could not be listed", "err", err)
+		s.log.Debug("failed to list the Raft members", "err", err)
 	}
 	for _, m := range members {
 		v := &pb.ServerStatus{Id: m.ID, Addr: m.Addr, Voter: m.Voter, Leader: m.ID == out.LeaderId, Name: s.dir.roster.Name(m.ID)}

@@ -16,7 +16,7 @@ const usageFlushTimeout = 2 * time.Second
 // transfer leadership rejects the report, so the gateway resends the report to the next leader.
 func (s *Server) ReportTraffic(_ context.Context, req *pb.ReportTrafficRequest) (resp *pb.ReportTrafficResponse, err error) {
 	if s.usageFlushed.Load() {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s hands over", s.ServerID()).Hint("tell the next leader")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s is transferring leadership", s.ServerID()).Hint("send the traffic report to the new leader")
 	}
 	if !s.queryController(func(c *controller.Controller) { resp = c.ReportTraffic(req) }) {
 		return nil, s.notLeaderError()
@@ -42,6 +42,6 @@ func (s *Server) flushServiceUsage() {
 	ctx, cancel := context.WithTimeout(context.Background(), usageFlushTimeout)
 	defer cancel()
 	if _, err := s.proposer.Propose(ctx, &pb.Command{Op: &pb.Command_ChargeTokens{ChargeTokens: &pb.ChargeTokens{Charges: charges}}}); err != nil {
-		s.log.Warn("the last minute's usage of services was not charged", "err", err)
+		s.log.Warn("failed to record the last minute of service usage", "err", err)
 	}
 }

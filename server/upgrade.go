@@ -54,7 +54,7 @@ func (m *membership) raiseVersionIfDue(ctx context.Context) {
 		return
 	}
 	if _, err := m.raiseVersionIf(ctx, "", func(u *pb.Upgrade) bool { return u.RaiseInMs == 0 }); err != nil {
-		m.server.log.Warn("the state version was not raised; trying again", "err", err)
+		m.server.log.Warn("failed to raise the cluster's state version; retrying", "err", err)
 	}
 }
 
@@ -69,7 +69,7 @@ func (m *membership) raiseVersionIf(ctx context.Context, user string, due func(*
 	}
 	ctx, cancel := context.WithTimeout(ctx, versionRaiseTimeout)
 	defer cancel()
-	m.server.log.Info("the state version is raised", "from", u.StateVersion, "to", u.StateVersionNext, "by", user)
+	m.server.log.Info("raising the cluster's state version", "from", u.StateVersion, "to", u.StateVersionNext, "by", user)
 	return u, m.server.proposeVersionRaise(ctx, u.StateVersionNext, user)
 }
 
@@ -88,7 +88,7 @@ func (s *Server) FinishUpgrade(ctx context.Context, user string) (*pb.Upgrade, e
 		return nil, err
 	}
 	if u.GetWaitsFor() != "" {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the upgrade cannot be finished: %s; nothing was changed", u.WaitsFor).Hint("%s", autopilot.UpgradeHint(u))
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot finish the upgrade: %s; nothing was changed", u.WaitsFor).Hint("%s", autopilot.UpgradeHint(u))
 	}
 	return s.members.upgradeStatus(), nil
 }
@@ -112,8 +112,8 @@ func (s *Server) HoldUpgrade(ctx context.Context, release, local bool) (*pb.Upgr
 			continue
 		}
 		if err := s.sendUpgradeHold(ctx, m, release); err != nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "server %s at %s was not told: %w", m.ID, m.Addr, err).
-				Hint("the others were; start that server and try again")
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot update the upgrade hold on server %s at %s: %w", m.ID, m.Addr, err).
+				Hint("start that server and try again; other servers may already have been updated")
 		}
 	}
 	return s.members.upgradeStatus(), nil

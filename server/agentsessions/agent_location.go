@@ -56,8 +56,8 @@ func (l LastKnownNode) allowsConnectFrom(p AgentLocation) bool {
 // nodeMovedError returns the error for an agent that connects from a new host while the leader
 // still waits for the old host. Agents retry after this error.
 func nodeMovedError(node *pb.Node, holder, newcomer AgentLocation) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s was last heard from host %s, where its tasks may run, and host %s comes under its name", node.GetName(), holder, newcomer).
-		Hint("if the node has moved, it is admitted when its tasks there are given up")
+	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s last connected from host %s and may still have tasks running there, but host %s is now connecting as the same node", node.GetName(), holder, newcomer).
+		Hint("if the node has moved, wait: the new host is accepted after the tasks on the old host are marked as lost")
 }
 
 func (l AgentLocation) String() string {
@@ -67,9 +67,9 @@ func (l AgentLocation) String() string {
 // duplicateIdentityError returns the error for an agent whose node identity is in use on another
 // host. Agents exit after this error; see duplicateIdentityField.
 func duplicateIdentityError(node *pb.Node, holder, newcomer AgentLocation) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "host %s works as node %s already, and host %s has a copy of its identity", holder, node.GetName(), newcomer).
-		At(duplicateIdentityField, 0).Hint("on %s, start the agent with a --data-dir of its own and a token (llmos token create --role agent); "+
-		"if node %s has moved there, stop its agent on %s first", newcomer, node.GetName(), holder)
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "host %s is already connected as node %s, and host %s is using a copy of the same node identity", holder, node.GetName(), newcomer).
+		At(duplicateIdentityField, 0).Hint("on %s, start the agent with a new --data-dir and a join token (llmos token create --role agent); "+
+		"if node %s has moved to that host, first stop the old agent on %s", newcomer, node.GetName(), holder)
 }
 
 // duplicateIdentityField is the error field by which agents recognize duplicateIdentityError.

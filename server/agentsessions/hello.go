@@ -34,10 +34,10 @@ func ReceiveHello(stream Stream) (*pb.Hello, error) {
 		}
 		hello := r.m.GetHello()
 		if hello.GetNode() == nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the first message of a session is not a hello with a node")
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the first message of an agent session must be a hello message that identifies the node")
 		}
 		return hello, nil
 	case <-timer.C:
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "no hello came within %s", helloTimeout)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "the agent sent no hello message within %s", helloTimeout)
 	}
 }

@@ -46,15 +46,15 @@ func describeDialError(err error) string {
 	var name *net.DNSError
 	switch {
 	case errors.As(err, &name):
-		return "its name is not known here"
+		return "the hostname cannot be resolved"
 	case errors.Is(err, syscall.ECONNREFUSED):
-		return "nobody listens there"
+		return "connection refused"
 	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
-		return "no way leads there"
+		return "no route to host"
 	case errors.Is(err, context.DeadlineExceeded), errors.As(err, &network) && network.Timeout():
-		return "nobody answers there: a firewall, a NAT, or an address of another network"
+		return "connection timed out, possibly because of a firewall, NAT or an address on another network"
 	}
-	return "somebody else is there"
+	return "the handshake failed; another program may be using that address"
 }
 
 // UnreachableJoiner is a server that has joined the cluster but failed the dial-back check.
@@ -94,7 +94,7 @@ func (r *ReverseConns) Serve(l net.Listener) {
 func (r *ReverseConns) registerConn(conn net.Conn) error {
 	c, ok := conn.(*transport.Conn)
 	if !ok {
-		return errors.New("the connection did not come through a port")
+		return errors.New("the reverse connection did not arrive on the cluster port")
 	}
 	id, _ := c.Peer() // always known: the port admits only agents here
 	client, err := transport.NewGRPCClientFromConn(c)

@@ -129,10 +129,10 @@ func (h *Hub) replaceSession(node string, from AgentLocation) (s, old *Session, 
 	defer h.mu.Unlock()
 	old = h.sessions[node]
 	if old == nil && len(h.sessions) >= MaxSessions {
-		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the leader has %d agents connected, as many as it takes", MaxSessions)
+		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the leader has reached its limit of %d connected agents", MaxSessions)
 	}
 	if old != nil {
-		old.terminate(fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "a newer session of node %s has taken over", node))
+		old.terminate(fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "a newer session of node %s has replaced this session", node))
 	}
 	h.lastSessionNumber++
 	s = &Session{Node: node, Number: h.lastSessionNumber, location: from, Out: make(chan *pb.ServerMessage, sendQueueSize), Done: make(chan struct{}), streamClosed: make(chan struct{})}
@@ -179,7 +179,7 @@ func (s *Session) enqueueMessage(m *pb.ServerMessage) {
 	select {
 	case s.Out <- m:
 	default:
-		s.terminate(fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "node %s reads too slowly: %d messages wait for it", s.Node, sendQueueSize))
+		s.terminate(fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "node %s is reading messages too slowly: %d messages are queued", s.Node, sendQueueSize))
 	}
 }
 

@@ -86,7 +86,7 @@ func NextMembershipChange(s Observation) *MembershipChange {
 func removeDecommissioned(s Observation) *MembershipChange {
 	for _, m := range s.Members {
 		if s.Removed[m.ID] && s.safeToRemove(m) {
-			return &MembershipChange{Remove: m.ID, Reason: "it was taken out for good"}
+			return &MembershipChange{Remove: m.ID, Reason: "the server was permanently removed"}
 		}
 	}
 	return nil
@@ -99,7 +99,7 @@ func updateMemberAddress(s Observation) *MembershipChange {
 		if !seen || addr == m.Addr || !s.isHealthy(m.ID) || s.memberByAddr(addr) != nil {
 			continue
 		}
-		return &MembershipChange{AddOrUpdate: &Member{ID: m.ID, Addr: addr, Voter: m.Voter}, Reason: "it answers at another address than " + m.Addr}
+		return &MembershipChange{AddOrUpdate: &Member{ID: m.ID, Addr: addr, Voter: m.Voter}, Reason: "the server's address changed from " + m.Addr}
 	}
 	return nil
 }
@@ -115,10 +115,10 @@ func addNewServer(s Observation) *MembershipChange {
 		}
 		old := s.memberByAddr(addr)
 		if old == nil {
-			return &MembershipChange{AddOrUpdate: &Member{ID: id, Addr: addr}, Reason: "a new server"}
+			return &MembershipChange{AddOrUpdate: &Member{ID: id, Addr: addr}, Reason: "a new server joined"}
 		}
 		if !s.isHealthy(old.ID) && s.safeToRemove(*old) {
-			return &MembershipChange{Remove: old.ID, Reason: "server " + id + " has taken its address " + addr}
+			return &MembershipChange{Remove: old.ID, Reason: "server " + id + " now uses the same address, " + addr}
 		}
 	}
 	return nil
@@ -131,7 +131,7 @@ func promoteNonVoter(s Observation) *MembershipChange {
 		if m.Voter || !h.OK || h.Duration < s.StableAfter || h.AppliedIndex+maxPromotionLag < s.LastIndex {
 			continue
 		}
-		return &MembershipChange{AddOrUpdate: &Member{ID: m.ID, Addr: m.Addr, Voter: true}, Reason: "it is healthy and has caught up"}
+		return &MembershipChange{AddOrUpdate: &Member{ID: m.ID, Addr: m.Addr, Voter: true}, Reason: "the server is healthy and has caught up with the Raft log"}
 	}
 	return nil
 }
@@ -141,7 +141,7 @@ func removeFormerIdentity(s Observation) *MembershipChange {
 	for _, m := range s.Members {
 		old := s.memberByID(s.Health[m.ID].Replaces)
 		if m.Voter && s.isHealthy(m.ID) && old != nil && old.ID != m.ID && !s.isHealthy(old.ID) && s.safeToRemove(*old) {
-			return &MembershipChange{Remove: old.ID, Reason: "it has come back as server " + m.ID + ", which votes"}
+			return &MembershipChange{Remove: old.ID, Reason: "the server rejoined as server " + m.ID + ", which is now a voter"}
 		}
 	}
 	return nil
@@ -157,11 +157,11 @@ func removeDeadServer(s Observation) *MembershipChange {
 			continue
 		}
 		if !m.Voter {
-			return &MembershipChange{Remove: m.ID, Reason: "it has not answered for " + s.DeadAfter.String() + " and has no vote"}
+			return &MembershipChange{Remove: m.ID, Reason: "the server has been unreachable for " + s.DeadAfter.String() + " and is not a voter"}
 		}
 		voters := s.voterCount()
 		if voters%2 == 0 && voters > minVoters && s.safeToRemove(m) {
-			return &MembershipChange{Remove: m.ID, Reason: "it has not answered for " + s.DeadAfter.String() + " and a replacement votes"}
+			return &MembershipChange{Remove: m.ID, Reason: "the server has been unreachable for " + s.DeadAfter.String() + " and another voter has replaced it"}
 		}
 	}
 	return nil
@@ -191,9 +191,9 @@ func (ob Observation) RemovalBlocker(id string) string {
 	}
 	switch {
 	case remaining == 0:
-		return "it is the only voter"
+		return "the server is the only voter"
 	case healthy < remaining/2+1:
-		return fmt.Sprintf("of the %d voters that would remain %d answer, which is no majority", remaining, healthy)
+		return fmt.Sprintf("of the %d remaining voters, only %d would be reachable, which is not a majority", remaining, healthy)
 	}
 	return ""
 }
@@ -215,14 +215,14 @@ func (ob Observation) CheckReplacement(id string, before []string) (missing stri
 			return "", before
 		}
 	}
-	missing = "no new server has joined yet (if it votes already, llmos server rm does the rest)"
+	missing = "no new server has joined yet (if the new server is already a voter, remove the old server with llmos server rm)"
 	for _, m := range ob.Members {
 		switch {
 		case slices.Contains(before, m.ID) || !ob.isHealthy(m.ID):
 		case m.Voter:
 			return "", before
 		default:
-			missing = "server " + m.ID + " has joined, and has no vote before it has caught up and was well for " + ob.StableAfter.String()
+			missing = "server " + m.ID + " has joined, and becomes a voter after catching up with the Raft log and staying healthy for " + ob.StableAfter.String()
 		}
 	}
 	return missing, before

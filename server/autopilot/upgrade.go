@@ -64,12 +64,12 @@ func PlanUpgrade(current, newest uint32, servers []ServerVersion) *pb.Upgrade {
 func upgradeBlocker(current uint32, servers []ServerVersion) string {
 	for _, s := range servers {
 		if !s.Reachable {
-			return fmt.Sprintf("server %s at %s does not answer, and its program may be an older one", s.ID, s.Addr)
+			return fmt.Sprintf("server %s at %s is unreachable and may run an older llmos version", s.ID, s.Addr)
 		}
 	}
 	for _, s := range servers {
 		if s.effectiveMaxStateVersion() <= current {
-			return fmt.Sprintf("server %s at %s runs llmos %s, which knows state version %d and no newer one", s.ID, s.Addr, s.BinaryVersion, s.effectiveMaxStateVersion())
+			return fmt.Sprintf("server %s at %s runs llmos %s, which supports only state versions up to %d", s.ID, s.Addr, s.BinaryVersion, s.effectiveMaxStateVersion())
 		}
 	}
 	return ""
@@ -79,9 +79,9 @@ func upgradeBlocker(current uint32, servers []ServerVersion) string {
 func UpgradeHint(u *pb.Upgrade) string {
 	switch {
 	case u.WaitsFor != "":
-		return "upgrade and start that server, or take it out of the cluster: llmos server rm SERVER"
+		return "upgrade and start that server, or remove the server from the cluster: llmos server rm SERVER"
 	case u.StateVersionNext > u.StateVersion:
-		return "run llmos upgrade finish once no server has to go back to the older program"
+		return "when you no longer need to roll back any server to the previous version, run: llmos upgrade finish"
 	}
 	return ""
 }

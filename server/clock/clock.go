@@ -103,10 +103,10 @@ func (c *Clock) MonitorSkew(ctx context.Context, others PeerServers, log *slog.L
 		c.pollPeers(ctx, others)
 		switch ahead := c.LocalSkew(); {
 		case ahead != 0 && !skewed:
-			log.Warn("the clock of this host differs from most others', which count; let a time server keep it", "ahead", ahead.Round(time.Second))
+			log.Warn("this host's clock differs from the majority of the cluster, so the majority's time is used; synchronize the clock with NTP", "ahead", ahead.Round(time.Second))
 			skewed = true
 		case ahead == 0 && skewed:
-			log.Info("the clock of this host agrees with most others' again")
+			log.Info("this host's clock is back in sync with the cluster")
 			skewed = false
 		}
 		select {
