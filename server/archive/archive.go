@@ -56,7 +56,7 @@ const DBFile = "archive.db"
 func Open(path string, limits RetentionLimits, report func(damage error)) (*Archive, error) {
 	a := &Archive{path: path, limits: limits, report: report}
 	if err := errors.Join(removeIfExists(path+partialSuffix), removeIfExists(path+receivedSuffix)); err != nil {
-		return nil, fmt.Errorf("remove an unfinished archive: %w", err)
+		return nil, fmt.Errorf("cannot remove an incomplete job archive file: %w", err)
 	}
 	err := verifyPath(path)
 	switch {
@@ -81,7 +81,7 @@ func Open(path string, limits RetentionLimits, report func(damage error)) (*Arch
 func openDB(path string) (*bbolt.DB, error) {
 	db, err := bbolt.Open(path, 0o600, &bbolt.Options{Timeout: boltLockTimeout, FreelistType: bbolt.FreelistMapType, InitialMmapSize: initialMmapSize})
 	if err != nil {
-		return nil, fmt.Errorf("open the archive %s: %w", path, err)
+		return nil, fmt.Errorf("cannot open the job archive %s: %w", path, err)
 	}
 	return db, nil
 }
@@ -106,7 +106,7 @@ func (a *Archive) Header() (h *pb.ArchiveHeader, err error) {
 }
 
 // errAlreadyArchived rolls back the transaction of a replayed log entry.
-var errAlreadyArchived = errors.New("the log entry is already archived")
+var errAlreadyArchived = errors.New("the jobs of this Raft log entry are already archived")
 
 // AddFinishedJobs stores the jobs that the log entry at index removed from the state. The jobs are
 // durable when the call returns. An entry that was already archived, as during replay after a

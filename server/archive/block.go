@@ -21,7 +21,7 @@ const (
 var zstdEncoder = sync.OnceValue(func() *zstd.Encoder {
 	e, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(zstdWindowBytes), zstd.WithLowerEncoderMem(true))
 	if err != nil {
-		panic(fmt.Sprintf("archive: the options of zstd are wrong: %v", err))
+		panic(fmt.Sprintf("archive: invalid zstd options: %v", err))
 	}
 	return e
 })
@@ -29,7 +29,7 @@ var zstdEncoder = sync.OnceValue(func() *zstd.Encoder {
 var zstdDecoder = sync.OnceValue(func() *zstd.Decoder {
 	d, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(2), zstd.WithDecoderLowmem(true), zstd.WithDecoderMaxMemory(maxDecodedBlockBytes))
 	if err != nil {
-		panic(fmt.Sprintf("archive: the options of zstd are wrong: %v", err))
+		panic(fmt.Sprintf("archive: invalid zstd options: %v", err))
 	}
 	return d
 })
@@ -55,13 +55,13 @@ func (b *blockBuilder) addJob(e *state.ArchivedJob) error {
 	}
 	records, err := deterministicMarshal.Marshal(boundedRecords(e))
 	if err != nil {
-		return fmt.Errorf("encode the records of job %s: %w", e.Job.Id, err)
+		return fmt.Errorf("cannot encode the records of job %s: %w", e.Job.Id, err)
 	}
 	withoutSpec := state.CopyJob(e.Job)
 	withoutSpec.Spec = nil
 	text, err := deterministicMarshal.Marshal(&pb.ArchivedJob{Job: withoutSpec, Spec: spec, Records: records, Gathered: e.Gathered})
 	if err != nil {
-		return fmt.Errorf("encode job %s: %w", e.Job.Id, err)
+		return fmt.Errorf("cannot encode job %s: %w", e.Job.Id, err)
 	}
 	b.runs = appendToRuns(b.runs, e, len(b.block.Jobs))
 	b.block.Jobs, b.rawBytes = append(b.block.Jobs, text), b.rawBytes+len(text)
@@ -75,7 +75,7 @@ func (b *blockBuilder) internSpec(job *pb.Job) (uint32, error) {
 	}
 	text, err := deterministicMarshal.Marshal(job.GetSpec())
 	if err != nil {
-		return 0, fmt.Errorf("encode the spec of job %s: %w", job.Id, err)
+		return 0, fmt.Errorf("cannot encode the spec of job %s: %w", job.Id, err)
 	}
 	if b.specs == nil {
 		b.specs, b.specsByContent = map[*pb.JobSpec]uint32{}, map[string]uint32{}
@@ -108,7 +108,7 @@ func boundedRecords(e *state.ArchivedJob) *pb.ArchivedRecords {
 func (b *blockBuilder) compress() ([]byte, error) {
 	raw, err := deterministicMarshal.Marshal(&b.block)
 	if err != nil {
-		return nil, fmt.Errorf("encode a block: %w", err)
+		return nil, fmt.Errorf("cannot encode a job archive block: %w", err)
 	}
 	return zstdEncoder().EncodeAll(raw, nil), nil
 }
@@ -122,11 +122,11 @@ type decodedBlock struct {
 func decodeBlock(data []byte) (*decodedBlock, error) {
 	raw, err := zstdDecoder().DecodeAll(data, nil)
 	if err != nil {
-		return nil, fmt.Errorf("unpack a block: %w", err)
+		return nil, fmt.Errorf("cannot decompress a job archive block: %w", err)
 	}
 	b := &decodedBlock{specs: map[uint32]*pb.JobSpec{}}
 	if err := proto.Unmarshal(raw, &b.ArchiveBlock); err != nil {
-		return nil, fmt.Errorf("decode a block: %w", err)
+		return nil, fmt.Errorf("cannot decode a job archive block: %w", err)
 	}
 	return b, nil
 }
@@ -135,20 +135,20 @@ func decodeBlock(data []byte) (*decodedBlock, error) {
 // only if withRecords is true.
 func (b *decodedBlock) jobAt(at int, withRecords bool) (*state.ArchivedJob, error) {
 	if at < 0 || at >= len(b.Jobs) {
-		return nil, damagef("a block has %d jobs, and number %d is looked for", len(b.Jobs), at)
+		return nil, damagef("the block contains %d jobs, so job index %d is out of range", len(b.Jobs), at)
 	}
 	var j pb.ArchivedJob
 	if err := proto.Unmarshal(b.Jobs[at], &j); err != nil {
-		return nil, fmt.Errorf("decode an archived job: %w", err)
+		return nil, fmt.Errorf("cannot decode an archived job: %w", err)
 	}
 	spec := b.specs[j.Spec]
 	if spec == nil {
 		if int(j.Spec) >= len(b.Specs) || j.Job == nil {
-			return nil, fmt.Errorf("an archived job has no spec")
+			return nil, fmt.Errorf("an archived job record has no job spec")
 		}
 		spec = &pb.JobSpec{}
 		if err := proto.Unmarshal(b.Specs[j.Spec], spec); err != nil {
-			return nil, fmt.Errorf("decode the spec of job %s: %w", j.Job.Id, err)
+			return nil, fmt.Errorf("cannot decode the spec of job %s: %w", j.Job.Id, err)
 		}
 		b.specs[j.Spec] = spec
 	}
@@ -157,7 +157,7 @@ func (b *decodedBlock) jobAt(at int, withRecords bool) (*state.ArchivedJob, erro
 	if withRecords {
 		var r pb.ArchivedRecords
 		if err := proto.Unmarshal(j.Records, &r); err != nil {
-			return nil, fmt.Errorf("decode the records of job %s: %w", j.Job.Id, err)
+			return nil, fmt.Errorf("cannot decode the records of job %s: %w", j.Job.Id, err)
 		}
 		e.Attempts, e.Tasks, e.Events = r.Attempts, r.Tasks, r.Events
 	}

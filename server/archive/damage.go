@@ -18,7 +18,7 @@ const repairRetryDelay = time.Minute
 
 // errDamaged marks the errors that prove damage. Other errors, such as a full disk or a lack of
 // file descriptors or memory, never cause a repair.
-var errDamaged = errors.New("the archive is damaged")
+var errDamaged = errors.New("the job archive is corrupt")
 
 func damagef(format string, args ...any) error { return asDamage(fmt.Errorf(format, args...)) }
 
@@ -32,8 +32,8 @@ func asDamage(err error) error {
 // LogDamage returns a report function for Open that writes to log.
 func LogDamage(log *slog.Logger) func(error) {
 	return func(damage error) {
-		log.Error("the job history has damaged data, which is skipped; running jobs are not affected. Check the disk. To copy lost jobs "+
-			"from another server, move this data directory away and join again with a token", "err", damage)
+		log.Error("skipping corrupt data in the job history; running jobs are not affected. Check the disk. To copy the lost jobs "+
+			"from another server, move this data directory elsewhere and rejoin with a token", "err", damage)
 	}
 }
 

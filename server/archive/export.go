@@ -25,7 +25,7 @@ const magic = "llmos\x00a\n"
 // to w, so a slow writer does not block the archive.
 func (a *Archive) Export(w io.Writer, upTo uint64) error {
 	if err := a.scrub(); err != nil {
-		return fmt.Errorf("verify the archive: %w", err)
+		return fmt.Errorf("cannot verify the job archive: %w", err)
 	}
 	h, err := a.Header()
 	if err != nil {
@@ -33,7 +33,7 @@ func (a *Archive) Export(w io.Writer, upTo uint64) error {
 	}
 	buffered := bufio.NewWriter(w)
 	if _, err := buffered.WriteString(magic); err != nil {
-		return fmt.Errorf("write the archive: %w", err)
+		return fmt.Errorf("cannot write the job archive: %w", err)
 	}
 	out := &snapshotframes.Writer{W: buffered}
 	end := &pb.ArchiveHeader{Index: min(h.Index, upTo), NewestMs: h.NewestMs}
@@ -55,7 +55,7 @@ func (a *Archive) Export(w io.Writer, upTo uint64) error {
 		return err
 	}
 	if err := buffered.Flush(); err != nil {
-		return fmt.Errorf("write the archive: %w", err)
+		return fmt.Errorf("cannot write the job archive: %w", err)
 	}
 	return nil
 }
@@ -125,7 +125,7 @@ func ImportToFile(path string, r io.Reader, report func(damage error)) error {
 	in := bufio.NewReader(r)
 	head := make([]byte, len(magic))
 	if _, err := io.ReadFull(in, head); err != nil || string(head) != magic {
-		return errors.Join(errors.New("it begins with other bytes than an archive"), err)
+		return errors.Join(errors.New("the data is not a job archive: unrecognized header"), err)
 	}
 	a, err := Open(path, DefaultRetention, report)
 	if err != nil {
@@ -154,7 +154,7 @@ func (a *Archive) StageImport(r *bufio.Reader) error {
 	}
 	if err != nil {
 		a.discardImport()
-		return fmt.Errorf("receive the archive: %w", err)
+		return fmt.Errorf("cannot receive the job archive: %w", err)
 	}
 	return nil
 }
@@ -171,14 +171,14 @@ func (i *stagedImport) receive(in *snapshotframes.Reader, report func(error)) er
 				return err
 			}
 			if count != end.Next {
-				return fmt.Errorf("the export has %d blocks instead of %d", count, end.Next)
+				return fmt.Errorf("the job archive export has %d blocks, expected %d", count, end.Next)
 			}
 			limitEntries(i.blocks, end.Index)
 			return nil
 		}
 		s := &pb.ArchiveSegment{}
 		if kind != snapshotframes.KindRecord {
-			return fmt.Errorf("a part of kind %q is not known", kind)
+			return fmt.Errorf("unknown frame type %q in the job archive export", kind)
 		} else if err := proto.Unmarshal(payload, s); err != nil {
 			return err
 		}
@@ -198,7 +198,7 @@ func (i *stagedImport) receive(in *snapshotframes.Reader, report func(error)) er
 // blocks, because the sender may have lost some.
 func (a *Archive) CommitImport() error {
 	if a.staged == nil {
-		return errors.New("no import of the archive is staged")
+		return errors.New("there is no staged job archive import to commit")
 	}
 	defer a.discardImport()
 	a.writeMu.Lock()

@@ -64,7 +64,7 @@ func (r *jobRun) encode() []byte {
 	return append(b, 0)
 }
 
-var errCorruptIndex = damagef("an entry of the index is broken")
+var errCorruptIndex = damagef("invalid index entry")
 
 func decodeJobRun(b []byte) (jobRun, error) {
 	var n [3]uint64
@@ -122,7 +122,7 @@ func (r *jobRun) indexEntries() ([]indexEntry, error) {
 	}
 	parent, n, ok := ParseChildJobID(r.first.Id)
 	if !ok || parent != r.first.Parent {
-		return nil, fmt.Errorf("%q is no copy of %q", r.first.Id, r.first.Parent)
+		return nil, fmt.Errorf("job %q is not a child job of %q", r.first.Id, r.first.Parent)
 	}
 	return append(out, indexEntry{bucketChildren, childKey(parent, n), value}), nil
 }

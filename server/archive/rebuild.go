@@ -31,7 +31,7 @@ func (a *Archive) rebuild(received []blockRef, cause error) error {
 		own, before, err = salvage(old)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("read the archive: %w", err)
+		return fmt.Errorf("cannot read the job archive: %w", err)
 	}
 	blocks := slices.Concat(received, own)
 	slices.SortStableFunc(blocks, func(x, y blockRef) int { return cmp.Compare(x.entry, y.entry) })
@@ -39,7 +39,7 @@ func (a *Archive) rebuild(received []blockRef, cause error) error {
 	part := a.path + partialSuffix
 	db, after, err := createFile(part, blocks, a.limits)
 	if err != nil {
-		return errors.Join(fmt.Errorf("write the archive %s: %w", part, err), removeIfExists(part))
+		return errors.Join(fmt.Errorf("cannot write the job archive %s: %w", part, err), removeIfExists(part))
 	}
 	lost := before.GetJobs() - after.Jobs
 	if cause == nil && received == nil && lost > 0 {
@@ -54,7 +54,7 @@ func (a *Archive) rebuild(received []blockRef, cause error) error {
 		err = os.Rename(part, a.path)
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("replace the archive: %w", err), db.Close(), removeIfExists(part))
+		return errors.Join(fmt.Errorf("cannot replace the job archive: %w", err), db.Close(), removeIfExists(part))
 	}
 	if replaced := a.db.Swap(db); replaced != nil {
 		// Close waits for readers, and blocks forever if bbolt panicked while it held a lock.
@@ -65,7 +65,7 @@ func (a *Archive) rebuild(received []blockRef, cause error) error {
 		if before != nil {
 			outcome = fmt.Sprintf("%d jobs were lost", max(lost, 0))
 		}
-		a.report(fmt.Errorf("%w; the archive was rebuilt with %d jobs, and %s; the damaged file is %s", cause, after.Jobs, outcome, a.path+corruptSuffix))
+		a.report(fmt.Errorf("%w; the archive was rebuilt with %d jobs, and %s; the corrupt file was saved as %s", cause, after.Jobs, outcome, a.path+corruptSuffix))
 	}
 	return transport.SyncDir(filepath.Dir(a.path))
 }

@@ -29,7 +29,7 @@ func PrependToSnapshot(a *Archive, dir string, index uint64, snapshot io.Reader,
 	// writes to the archive.
 	f, err := os.CreateTemp(dir, "archive-*.sent")
 	if err != nil {
-		return nil, 0, nil, fmt.Errorf("copy the archive: %w", err)
+		return nil, 0, nil, fmt.Errorf("cannot copy the job archive: %w", err)
 	}
 	cleanup = func() error { return errors.Join(f.Close(), os.Remove(f.Name())) }
 	if err := a.Export(f, index); err != nil {
@@ -40,7 +40,7 @@ func PrependToSnapshot(a *Archive, dir string, index uint64, snapshot io.Reader,
 		_, err = f.Seek(0, io.SeekStart)
 	}
 	if err != nil {
-		return nil, 0, nil, errors.Join(fmt.Errorf("copy the archive: %w", err), cleanup())
+		return nil, 0, nil, errors.Join(fmt.Errorf("cannot copy the job archive: %w", err), cleanup())
 	}
 	return io.MultiReader(f, snapshot), length + size, cleanup, nil
 }
@@ -82,7 +82,7 @@ type splittingSink struct {
 	done     chan error
 }
 
-var errCancelled = errors.New("the snapshot was given up")
+var errCancelled = errors.New("the snapshot was cancelled")
 
 // Write appends to the archive or the snapshot.
 func (s *splittingSink) Write(p []byte) (int, error) {

@@ -91,7 +91,7 @@ func update(db *bbolt.DB, write func(*writeTx) error) error {
 func (w *writeTx) writeHeader() error {
 	text, err := deterministicMarshal.Marshal(w.header)
 	if err != nil {
-		return fmt.Errorf("encode the archive's header: %w", err)
+		return fmt.Errorf("cannot encode the job archive header: %w", err)
 	}
 	b := w.tx.Bucket(bucketHeader)
 	if err = b.Put(bucketHeader, text); err == nil {

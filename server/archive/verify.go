@@ -80,7 +80,7 @@ type verifier struct {
 }
 
 // errUnsealed means that a release without checksums wrote the file last.
-var errUnsealed = errors.New("the archive has no current checksum")
+var errUnsealed = errors.New("the job archive has no up-to-date checksum")
 
 // verifyFile checks the structure and the checksum of the transaction that m describes.
 func verifyFile(f io.ReaderAt, m fileMeta) error {
@@ -114,7 +114,7 @@ func walkFile(f io.ReaderAt, m fileMeta) (*verifier, error) {
 		return v, err
 	}
 	if v.buckets != len(buckets) || uint64(len(v.claimed))+2 != m.pages {
-		return v, damagef("a bucket or a page is missing")
+		return v, damagef("a database bucket or page is missing")
 	}
 	return v, nil
 }

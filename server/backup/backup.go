@@ -75,7 +75,7 @@ type Contents struct {
 func (c Contents) Write(w io.Writer) error {
 	cluster := c.State.Cluster()
 	if cluster == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this server has no state yet").Hint("try again in a moment")
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this server has not received the cluster state yet").Hint("try again in a moment")
 	}
 	meta := Metadata{ClusterID: cluster.ClusterId, Name: cluster.Name, Generation: compat.ClusterGeneration(cluster), Index: c.State.Index(),
 		TimeMS: c.State.TimeMS(), BinaryVersion: c.BinaryVersion, RecoveryKey: cluster.RecoveryKey, Servers: c.Servers}
@@ -90,7 +90,7 @@ func (c Contents) Write(w io.Writer) error {
 	}
 	for _, p := range append(parts, c.ExtraParts...) {
 		if err := out.writePart(p, time.UnixMilli(meta.TimeMS)); err != nil {
-			return fmt.Errorf("write %s of the backup: %w", p.Name, err)
+			return fmt.Errorf("cannot write %s to the backup: %w", p.Name, err)
 		}
 	}
 	return out.close()
@@ -167,13 +167,13 @@ type File struct {
 func Open(path string) (*File, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "backup %s cannot be read: %w", path, err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "cannot read the backup %s: %w", path, err)
 	}
 	defer f.Close()
 	size, err := verifyFile(f)
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is no whole backup: %w", path, err).
-			Hint("take another one; servers keep some in the folder backups of their data folder")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is not a valid backup: %w", path, err).
+			Hint("use another backup; each server stores automatic backups in the backups subdirectory of its data directory")
 	}
 	out := &File{path: path, size: size}
 	text, err := out.readSmallPart(partMetadata)
@@ -181,7 +181,7 @@ func Open(path string) (*File, error) {
 		err = json.Unmarshal(text, &out.Metadata)
 	}
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "backup %s does not say of which cluster it is: %w", path, err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot read the cluster metadata in backup %s: %w", path, err)
 	}
 	return out, nil
 }
@@ -195,13 +195,13 @@ func verifyFile(f *os.File) (size int64, err error) {
 	size = info.Size() - int64(len(magic)) - int64(sum.Size())
 	head := make([]byte, len(magic))
 	if _, err := io.ReadFull(f, head); err != nil || size < 0 {
-		return 0, errors.New("it is too short")
+		return 0, errors.New("the file is too short")
 	}
 	if !bytes.Equal(head, []byte(magic)) {
 		if bytes.HasPrefix(head, []byte(magicPrefix)) {
-			return 0, errors.New("it is of a newer version of llmos")
+			return 0, errors.New("the file was written by a newer llmos version")
 		}
-		return 0, errors.New("it begins with other bytes than a backup")
+		return 0, errors.New("the file does not start with the llmos backup header")
 	}
 	sum.Write(head)
 	if _, err := io.CopyN(sum, f, size); err != nil {
@@ -209,13 +209,13 @@ func verifyFile(f *os.File) (size int64, err error) {
 	}
 	want, err := io.ReadAll(io.LimitReader(f, int64(sum.Size())+1))
 	if err == nil && !bytes.Equal(want, sum.Sum(nil)) {
-		err = errors.New("its checksum is another one: it was cut short or changed")
+		err = errors.New("checksum mismatch: the file was truncated or modified")
 	}
 	return size, err
 }
 
 // ErrNoPart indicates that a backup does not contain the requested part.
-var ErrNoPart = errors.New("it is not in the backup")
+var ErrNoPart = errors.New("not found in the backup")
 
 // ReadPart calls read with the content of the named part. If the part is missing, the error wraps
 // ErrNoPart.
@@ -243,7 +243,7 @@ func (f *File) readSmallPart(name string) (text []byte, err error) {
 	err = f.ReadPart(name, func(r io.Reader) (err error) {
 		text, err = io.ReadAll(io.LimitReader(r, maxSmallPartBytes+1))
 		if err == nil && len(text) > maxSmallPartBytes {
-			err = fmt.Errorf("%s has more than %d bytes", name, maxSmallPartBytes)
+			err = fmt.Errorf("%s is larger than the limit of %d bytes", name, maxSmallPartBytes)
 		}
 		return err
 	})
@@ -254,10 +254,10 @@ func (f *File) readSmallPart(name string) (text []byte, err error) {
 func (f *File) ReadState() (s *state.State, err error) {
 	err = f.ReadPart(partState, func(r io.Reader) (err error) { s, err = fsm.ReadSnapshot(r); return err })
 	if errors.Is(err, fsm.ErrOutdated) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "backup %s is of a newer version of llmos: %w", f.path, err).Hint("take llmos %s or a newer one", f.Metadata.BinaryVersion)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "backup %s was written by a newer llmos version: %w", f.path, err).Hint("use llmos %s or later", f.Metadata.BinaryVersion)
 	}
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the state in backup %s cannot be read: %w", f.path, err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot read the cluster state in backup %s: %w", f.path, err)
 	}
 	return s, nil
 }

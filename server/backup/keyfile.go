@@ -20,8 +20,8 @@ const maxKeyFileBytes = 64 << 10
 // in the file secretName.
 func LoadRecoveryKey(path, secretName string, number uint32) (string, error) {
 	if path == "" {
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the keys in the backup are sealed with recovery key %d, and none is given", number).
-			Hint("give --key with a file that holds what llmos backup key showed, or with the data folder of any server of that cluster").At("key", 0)
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the keys in the backup are encrypted with recovery key %d, but no recovery key was specified", number).
+			Hint("set --key to a file that contains the output of llmos backup key, or to the data directory of any server of that cluster").At("key", 0)
 	}
 	secretFile := filepath.Join(path, secretName)
 	if info, err := os.Stat(path); err == nil && !info.IsDir() {
@@ -29,7 +29,7 @@ func LoadRecoveryKey(path, secretName string, number uint32) (string, error) {
 	}
 	text, err := open.ReadFile(context.Background(), secretFile, maxKeyFileBytes)
 	if err != nil {
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the recovery key cannot be read: %w", err).At("key", 0)
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot read the recovery key: %w", err).At("key", 0)
 	}
 	if secretFile == path {
 		return string(text), nil

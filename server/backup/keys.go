@@ -46,7 +46,7 @@ const (
 func DeriveRecoveryKey(taskSecret []byte, number uint32) (string, error) {
 	key, err := hkdf.Key(sha256.New, taskSecret, nil, fmt.Sprintf(recoveryKeyKDFInfo, number), recoveryKeyBytes)
 	if err != nil {
-		return "", fmt.Errorf("derive the recovery key: %w", err)
+		return "", fmt.Errorf("cannot derive the recovery key: %w", err)
 	}
 	text := strings.ToLower(base32.StdEncoding.EncodeToString(key))
 	var groups []string
@@ -80,7 +80,7 @@ func (k ClusterKeys) writeEncrypted(w io.Writer, number uint32) error {
 func (f *File) DecryptKeys(recoveryKey string) (k ClusterKeys, err error) {
 	encrypted, err := f.readSmallPart(partKeys)
 	if err != nil {
-		return k, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the keys in backup %s cannot be read: %w", f.path, err)
+		return k, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot read the keys in backup %s: %w", f.path, err)
 	}
 	identity, err := age.NewScryptIdentity(strings.ToLower(strings.TrimSpace(recoveryKey)))
 	if err == nil {
@@ -91,8 +91,8 @@ func (f *File) DecryptKeys(recoveryKey string) (k ClusterKeys, err error) {
 		}
 	}
 	if err != nil {
-		return k, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "this key does not open backup %s, which has recovery key %d of cluster %s", f.path, f.Metadata.RecoveryKey, f.Metadata.ClusterID).
-			Hint("give the key that llmos backup key showed then, or the data folder of any server of that cluster; --as-new needs none")
+		return k, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "wrong recovery key: backup %s is encrypted with recovery key %d of cluster %s", f.path, f.Metadata.RecoveryKey, f.Metadata.ClusterID).
+			Hint("use the key that llmos backup key printed at the time of the backup, or the data directory of any server of that cluster; a restore with --as-new needs no key")
 	}
 	return k, nil
 }

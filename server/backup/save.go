@@ -16,11 +16,11 @@ import (
 // renames the file to path. An existing file is replaced only if force is true.
 func SaveAndVerify(path string, force bool, write func(io.Writer) error) (*File, error) {
 	if _, err := os.Lstat(path); err == nil && !force {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s exists already", path).Hint("give another name, or --force to replace it")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", path).Hint("choose another file name, or use --force to overwrite the file")
 	}
 	out, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".*.part")
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "backup %s cannot be written: %w", path, err).Hint("name a file in a folder that you may write")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot create the backup %s: %w", path, err).Hint("choose a directory that you have permission to write to")
 	}
 	defer os.Remove(out.Name())
 	buffered := bufio.NewWriter(out)
@@ -29,14 +29,14 @@ func SaveAndVerify(path string, force bool, write func(io.Writer) error) (*File,
 		return nil, err
 	}
 	if err := errors.Join(buffered.Flush(), out.Sync(), out.Close()); err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "backup %s was not written: %w", path, err).Hint("free some space, or name a file elsewhere")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot write the backup %s: %w", path, err).Hint("free disk space, or choose another location")
 	}
 	saved, err := Open(out.Name())
 	if err != nil {
 		return nil, err
 	}
 	if err := os.Rename(out.Name(), path); err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "backup %s was not written: %w", path, err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot write the backup %s: %w", path, err)
 	}
 	saved.path = path
 	return saved, transport.SyncDir(filepath.Dir(path))

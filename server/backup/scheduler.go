@@ -131,13 +131,13 @@ func (sc *Scheduler) writeAndPrune(ctx context.Context, name string, s *state.St
 		_, err = SaveAndVerify(sc.backupPath(name), true, func(w io.Writer) error { return source.Write(NewThrottledWriter(ctx, w)) })
 	}
 	if err != nil {
-		sc.log.Warn("this server's own backup was not written", "error", err)
+		sc.log.Warn("failed to write an automatic backup", "error", err)
 		return
 	}
 	files := sc.listBackups(kind)
 	for _, old := range files[:max(len(files)-limit, 0)] {
 		if err := os.Remove(old); err != nil {
-			sc.log.Warn("an old backup was not removed", "error", err)
+			sc.log.Warn("failed to remove an old backup", "error", err)
 		}
 	}
 }

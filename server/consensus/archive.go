@@ -18,10 +18,10 @@ func openArchive(dir string, p *raftstore.WriteGuard, machine *fsm.FSM, log *slo
 		err = archive.RemoveTempExports(dir)
 	}
 	if err != nil {
-		return nil, raftstore.DiskWriteError(dir, "opening the archive of ended jobs", err)
+		return nil, raftstore.DiskWriteError(dir, "opening the job archive", err)
 	}
 	machine.SetArchiver(func(index uint64, ended []state.ArchivedJob) error {
-		return p.Write("archiving ended jobs", func() error { return a.AddFinishedJobs(index, ended) })
+		return p.Write("archiving finished jobs", func() error { return a.AddFinishedJobs(index, ended) })
 	})
 	return a, nil
 }

@@ -51,26 +51,26 @@ func (a *fsmAdapter) Apply(l *raft.Log) any {
 func (a *fsmAdapter) decodeAndApply(l *raft.Log) (results []*pb.Result, err error) {
 	defer func() {
 		if r := recover(); r != nil {
-			err = fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "applying log entry %d failed by a defect of llmos: %v", l.Index, r).
-				Hint("keep the data directory and report this; the server stops so that its state stays equal to the others'")
+			err = fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "failed to apply Raft log entry %d because of a bug in llmos: %v", l.Index, r).
+				Hint("keep the data directory and report this bug; the server stops so that its state does not diverge from the other servers")
 		}
 	}()
 	var entry pb.Entry
 	if err := proto.Unmarshal(l.Data, &entry); err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "log entry %d cannot be decoded: %w", l.Index, err).
-			Hint("if this server is older than the others, upgrade it; nothing is lost")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot decode Raft log entry %d: %w", l.Index, err).
+			Hint("if this server runs an older llmos version than the other servers, upgrade this server; no data is lost")
 	}
 	if err := a.notifyVersionRaise(fsm.RequiredStateVersion(&entry)); err != nil {
 		return nil, err
 	}
 	if field, ok := findUnknownCommand(&entry); ok {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "log entry %d holds a command that this version does not know (field %d)", l.Index, field).
-			Hint("upgrade this server to the version of the others; nothing is lost")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "Raft log entry %d contains a command that this llmos version does not support (field %d)", l.Index, field).
+			Hint("upgrade this server to the same llmos version as the other servers; no data is lost")
 	}
 	results = a.fsm.Apply(l.Index, &entry)
 	if err := a.fsm.Diverged(); err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the state of this server differs from the leader's: %w", err).
-			Hint("keep a copy of the data directory for a report, move it away and join again with a token")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "this server's state differs from the leader's state: %w", err).
+			Hint("move the data directory elsewhere, keep the directory for a bug report, and rejoin with a token")
 	}
 	a.audit.RecordApplied(l.Index, &entry, results, len(l.Data))
 	return results, nil
@@ -102,7 +102,7 @@ func findUnknownCommand(e *pb.Entry) (field int, ok bool) {
 // writes the snapshot.
 func (a *fsmAdapter) Snapshot() (raft.FSMSnapshot, error) {
 	if a.halted.Load() {
-		return nil, fmt.Errorf("this server has stopped applying")
+		return nil, fmt.Errorf("this server has stopped applying Raft log entries")
 	}
 	return &stateSnapshot{a.fsm.State(), a.audit, &a.trigger}, nil
 }
@@ -116,8 +116,8 @@ func (a *fsmAdapter) Restore(r io.ReadCloser) error {
 	} else if errors.Is(err, fsm.ErrOutdated) {
 		err = raftstore.NewerSnapshotError(err)
 	} else {
-		err = fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "a snapshot cannot be restored: %w", err).
-			Hint("move the data directory away and join again with a token; the other servers have the data")
+		err = fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot restore a Raft snapshot: %w", err).
+			Hint("move the data directory elsewhere and rejoin with a token; the other servers have the cluster's data")
 	}
 	if err != nil {
 		a.halted.Store(true)
@@ -140,7 +140,7 @@ func (s *stateSnapshot) Persist(sink raft.SnapshotSink) error {
 	s.audit.Flush() // Raft may delete the audited entries after the snapshot
 	if err := fsm.WriteSnapshot(s.trigger.TrackSnapshot(sink), s.state); err != nil {
 		sink.Cancel()
-		return fmt.Errorf("write the snapshot: %w", err)
+		return fmt.Errorf("cannot write the Raft snapshot: %w", err)
 	}
 	return sink.Close()
 }

@@ -59,7 +59,7 @@ func Open(c Config, machine *fsm.FSM) (n *Node, err error) {
 		return nil, err
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, raftstore.DiskWriteError(c.DataDir, "making the Raft folder", err)
+		return nil, raftstore.DiskWriteError(c.DataDir, "creating the Raft directory", err)
 	}
 	n = &Node{id: c.ID, writeGuard: raftstore.NewWriteGuard(c.DataDir, c.OnFatal)}
 	n.fsm = &fsmAdapter{fsm: machine, audit: c.Audit, fatal: c.OnFatal, beforeVersionRaise: c.BeforeVersionRaise, requestSnapshot: func() {
@@ -74,7 +74,7 @@ func Open(c Config, machine *fsm.FSM) (n *Node, err error) {
 	}
 	list, err := snaps.List()
 	if err != nil {
-		return nil, datadir.CorruptError(c.DataDir, "the snapshot folder", err)
+		return nil, datadir.CorruptError(c.DataDir, "the snapshot directory", err)
 	}
 	snapshotIndex := uint64(0)
 	if len(list) > 0 {
@@ -105,13 +105,13 @@ func Open(c Config, machine *fsm.FSM) (n *Node, err error) {
 func prepareRaftDir(c Config, dir string) error {
 	if c.FirstStart != "" {
 		if err := os.RemoveAll(dir); err != nil {
-			return raftstore.DiskWriteError(c.DataDir, "clearing the Raft folder", err)
+			return raftstore.DiskWriteError(c.DataDir, "clearing the Raft directory", err)
 		}
 		return nil
 	}
 	_, err := os.Stat(filepath.Join(dir, raftstore.DBFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return datadir.CorruptError(c.DataDir, "the Raft state", fmt.Errorf("%s of a server that has run is missing", raftstore.DBFile))
+		return datadir.CorruptError(c.DataDir, "the Raft state", fmt.Errorf("%s is missing, although this server has run before", raftstore.DBFile))
 	}
 	return nil
 }
@@ -127,12 +127,12 @@ func (n *Node) startRaft(c Config, logger hclog.Logger, stable *raftstore.Stable
 	if c.FirstStart == StartBootstrap {
 		first := raft.Configuration{Servers: []raft.Server{{ID: conf.LocalID, Address: raft.ServerAddress(c.Advertise)}}}
 		if err := raft.BootstrapCluster(conf, n.logs, stable, snaps, n.Transport, first); err != nil {
-			return fmt.Errorf("write the first Raft configuration: %w", err)
+			return fmt.Errorf("cannot write the initial Raft configuration: %w", err)
 		}
 	}
 	if c.FirstStart != "" {
 		if err := errors.Join(transport.SyncDir(filepath.Join(c.DataDir, "raft")), transport.SyncDir(c.DataDir)); err != nil {
-			return raftstore.DiskWriteError(c.DataDir, "syncing the Raft folder", err)
+			return raftstore.DiskWriteError(c.DataDir, "syncing the Raft directory", err)
 		}
 		if err := c.OnInitialized(); err != nil {
 			return err
@@ -183,9 +183,9 @@ type applyResult struct {
 // Errors wrapped by applyFuture.Wait.
 var (
 	// errNotApplied means that the entry is not in the log and never will be.
-	errNotApplied = errors.New("not applied")
+	errNotApplied = errors.New("the Raft log entry was not applied")
 	// errOutcomeUnknown means that the entry may or may not be applied, now or later.
-	errOutcomeUnknown = errors.New("may or may not have been applied")
+	errOutcomeUnknown = errors.New("the Raft log entry may or may not have been applied")
 )
 
 // applyFuture is the pending result of an entry submitted to Raft.
@@ -209,7 +209,7 @@ func (a raftApplyFuture) Wait() (applyResult, error) {
 	}
 	results, ok := a.future.Response().([]*pb.Result)
 	if !ok {
-		return applyResult{}, fmt.Errorf("%w: this server has stopped applying", errOutcomeUnknown)
+		return applyResult{}, fmt.Errorf("%w: this server has stopped applying Raft log entries", errOutcomeUnknown)
 	}
 	return applyResult{index: a.future.Index(), results: results}, nil
 }
@@ -315,7 +315,7 @@ func (n *Node) lastCommandIndex(high, low uint64) (uint64, error) {
 func (n *Node) Members() ([]autopilot.Member, uint64, error) {
 	f := n.raft.GetConfiguration()
 	if err := f.Error(); err != nil {
-		return nil, 0, fmt.Errorf("read Raft's configuration: %w", err)
+		return nil, 0, fmt.Errorf("cannot read the Raft configuration: %w", err)
 	}
 	var out []autopilot.Member
 	for _, s := range f.Configuration().Servers {
@@ -375,7 +375,7 @@ func (n *Node) Close() error {
 	case err = <-done:
 	case <-timer.C:
 		n.Transport.Close()
-		return errors.New("stop Raft: it did not stop in time; its files stay open until the process ends")
+		return errors.New("timed out stopping Raft; the Raft files stay open until the process exits")
 	}
 	return errors.Join(err, n.Transport.Close(), n.logs.WaitAllDurable(), n.DB.Close(), n.Archive.Close())
 }

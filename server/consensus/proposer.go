@@ -111,8 +111,8 @@ func (p *Proposer) Propose(ctx context.Context, commands ...*pb.Command) ([]*pb.
 	case <-ctx.Done():
 	}
 	if pr.state.CompareAndSwap(proposalPending, proposalAbandoned) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the write was given up before it was proposed: %w", context.Cause(ctx)).
-			Hint("it was not applied; try again")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the write was cancelled before being submitted to the Raft log: %w", context.Cause(ctx)).
+			Hint("nothing was changed; try again")
 	}
 	select {
 	case o := <-ch:
@@ -133,12 +133,12 @@ func (p *Proposer) Enqueue(commands []*pb.Command, done func([]*pb.Result, error
 	pr := &proposal{commands: commands, done: done, term: p.raft.Term()}
 	for _, c := range commands {
 		if c.GetOp() == nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a command without an operation was proposed")
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the proposed Raft command has no operation")
 		}
 		pr.bytes += proto.Size(c)
 	}
 	if len(commands) == 0 || pr.bytes > maxProposalBytes {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "a write of %d commands and %d bytes was proposed; 1 command or more and at most %d bytes are possible",
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "invalid Raft proposal with %d commands and %d bytes: must have at least 1 command and at most %d bytes",
 			len(commands), pr.bytes, maxProposalBytes)
 	}
 	if !p.raft.IsLeader() {
@@ -232,7 +232,7 @@ func (p *Proposer) submitBatch(batch []*proposal) {
 		return
 	}
 	if err != nil {
-		batch[0].done(nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "encode the write: %w", err))
+		batch[0].done(nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot encode the Raft log entry: %w", err))
 		<-p.slots
 		return
 	}
@@ -256,7 +256,7 @@ func (p *Proposer) deliverResults(proposals []*proposal, out applyResult, err er
 		want += len(pr.commands)
 	}
 	if err == nil && len(out.results) != want {
-		err = fmt.Errorf("%w: %d commands gave %d results", errOutcomeUnknown, want, len(out.results))
+		err = fmt.Errorf("%w: %d commands returned %d results", errOutcomeUnknown, want, len(out.results))
 	}
 	if err != nil {
 		err = p.translateApplyError(err)
@@ -281,7 +281,7 @@ func (p *Proposer) translateApplyError(err error) error {
 	if !p.raft.IsLeader() {
 		return p.notLeader()
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the leader could not take the write: %w", err).Hint("it was not applied; try again")
+	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the leader could not accept the write: %w", err).Hint("nothing was changed; try again")
 }
 
 // rejectQueued fails next and all queued proposals with StoppingError.
@@ -317,15 +317,15 @@ func unknownOutcomeError(cause error) error {
 	if errors.As(cause, &f) { // drop the hint, which is meant for the operator
 		cause = errors.New(f.Fault.Message)
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_UNKNOWN, "the outcome of the write is not known: %w", cause).
-		Hint("it may or may not be applied; try again with the same request ID")
+	return fault.New(pb.ErrorKind_ERROR_KIND_UNKNOWN, "the outcome of the write is unknown: %w", cause).
+		Hint("the change may or may not have been applied; retry with the same request ID")
 }
 
 func queueFullError() error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the leader has too many writes waiting").Hint("it was not applied; try again in a moment")
+	return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the leader has too many pending writes").Hint("nothing was changed; try again in a moment")
 }
 
 // StoppingError returns the error for a request that a stopping server did not apply.
 func StoppingError() error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this server is stopping").Hint("it was not applied; try another server")
+	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this server is shutting down").Hint("nothing was changed; try another server")
 }

@@ -127,7 +127,7 @@ func (r *LinearizableReader) confirmReadIndex(round *readIndexRound) {
 		return
 	}
 	if r.readyTerm.Load() != round.term {
-		round.err = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this server has just become the leader and is not ready to answer").Hint("try again in a moment")
+		round.err = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this server has just become the leader and is not ready to serve reads yet").Hint("try again in a moment")
 		return
 	}
 	round.index = r.raft.CommitIndex()
@@ -146,7 +146,7 @@ func (r *LinearizableReader) waitApplied(ctx context.Context, index uint64) (*st
 		}
 		target, err := r.raft.lastCommandIndex(index, s.Index())
 		if err != nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "read the log to wait for the state: %w", err)
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot read the Raft log to check that the state is up to date: %w", err)
 		}
 		if target <= s.Index() {
 			atomicStoreMax(&r.appliedThrough, index)
@@ -170,6 +170,6 @@ func atomicStoreMax(v *atomic.Uint64, to uint64) {
 }
 
 func readTimeoutError(ctx context.Context) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "the read was given up before the servers agreed: %w", context.Cause(ctx)).
-		Hint("try again, or read a possibly older state with --stale")
+	return fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "the read timed out or was cancelled before a quorum of servers confirmed the current state: %w", context.Cause(ctx)).
+		Hint("try again, or use --stale to read state that may be out of date")
 }

@@ -139,7 +139,7 @@ func (p addressProvider) ServerAddr(id raft.ServerID) (raft.ServerAddress, error
 	if addr, ok := p.locate(string(id)); ok {
 		return raft.ServerAddress(string(id) + idAddrSeparator + addr), nil
 	}
-	return "", fmt.Errorf("no address of server %s is known", id)
+	return "", fmt.Errorf("the address of server %s is unknown", id)
 }
 
 // idAddrSeparator separates the ID from the address. Neither part can contain the separator.
@@ -171,7 +171,7 @@ func (s *streamLayer) Addr() net.Addr { return advertisedAddr(s.advertise) }
 func (s *streamLayer) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	id, addr, ok := strings.Cut(string(to), idAddrSeparator)
 	if !ok {
-		return nil, fmt.Errorf("no server is known at %s", to)
+		return nil, fmt.Errorf("no known server has the address %s", to)
 	}
 	ctx, cancel := context.WithTimeout(s.running, timeout)
 	defer cancel()

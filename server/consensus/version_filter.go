@@ -28,9 +28,9 @@ func filterByVersion(commands []*pb.Command, version uint32) ([]*pb.Command, err
 		if name == "" {
 			continue
 		} else if !isAgentReport(c) {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s needs state version %d, and this cluster has version %d",
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s requires state version %d, but this cluster is at state version %d",
 				strings.TrimPrefix(name, "submit_job.spec."), requiredVersion, version).
-				Hint("upgrade every server, then run llmos upgrade finish")
+				Hint("upgrade every server, then run: llmos upgrade finish")
 		}
 		c = proto.CloneOf(c)
 		compat.ClearNewerFields(c, version)

@@ -49,7 +49,7 @@ func CloneAsNewCluster(s *state.State, clusterID string, now time.Time) (*state.
 
 // removeNodeAndTasks marks a node's tasks as lost and removes the node.
 func removeNodeAndTasks(machine *fsm.FSM, node string, now time.Time) error {
-	lost := &pb.LoseTasks{NodeId: node, Reason: "this cluster is a copy, and has no nodes yet"}
+	lost := &pb.LoseTasks{NodeId: node, Reason: "the cluster was restored as a new cluster and has no nodes yet"}
 	for t := range machine.State().NodeTasks(node) {
 		lost.TaskIds = append(lost.TaskIds, t.Id)
 	}

@@ -38,7 +38,7 @@ func CopyReason(prev, now DirLocation) string {
 	case isDifferentFile(prev.FileID, now.FileID, prev.Shared || now.Shared):
 		return fmt.Sprintf("is a copy of %s", from)
 	case isDifferentFile(prev.Log, now.Log, prev.Shared || now.Shared):
-		return "was put back from a copy"
+		return "was restored from a copy"
 	}
 	return ""
 }

@@ -43,7 +43,7 @@ func (p LastLogPosition) String() string { return fmt.Sprintf("%d/%d", p.Term, p
 func ParseLastLogPosition(text string) (p LastLogPosition, err error) {
 	var rest string
 	if n, _ := fmt.Sscanf(text+" .", "%d/%d %s", &p.Term, &p.Index, &rest); n != 3 || rest != "." {
-		return p, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%q is no position", text).Hint("give what llmos server recover --look says, such as 7/1234")
+		return p, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid Raft log position %q", text).Hint("use a position such as 7/1234; to print a server's position, run: llmos server recover --look")
 	}
 	return p, nil
 }
@@ -60,7 +60,7 @@ type RaftHistory struct {
 func ReadRaftHistory(dataDir string) (h *RaftHistory, err error) {
 	defer func() {
 		if err != nil { // replace the stores' hints, which assume other running servers
-			err = fault.From(err).Hint("recover another server that is left, or restore a backup: llmos server restore")
+			err = fault.From(err).Hint("recover from another surviving server, or restore a backup: llmos server restore")
 		}
 	}()
 	dir := filepath.Join(dataDir, raftDir)
@@ -82,7 +82,7 @@ func ReadRaftHistory(dataDir string) (h *RaftHistory, err error) {
 	}
 	list, err := snaps.List()
 	if err != nil {
-		return nil, datadir.CorruptError(dataDir, "the snapshot folder", err)
+		return nil, datadir.CorruptError(dataDir, "the snapshot directory", err)
 	}
 	if len(list) > 0 {
 		h.Last = LastLogPosition{Term: list[0].Term, Index: list[0].Index}
@@ -179,24 +179,24 @@ func ReplaceRaftDir(dataDir string, s *state.State, term uint64, self SoleServer
 	// Both generations share the archive through a hard link. The archive has no jobs of the new
 	// generation yet, and an archive that is ahead of the state is harmless.
 	if err := os.Link(filepath.Join(dir, archive.DBFile), filepath.Join(fresh, archive.DBFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return errors.Join(raftstore.DiskWriteError(dataDir, "keeping the archive of ended jobs", err), os.RemoveAll(fresh))
+		return errors.Join(raftstore.DiskWriteError(dataDir, "preserving the job archive", err), os.RemoveAll(fresh))
 	}
 	kept := oldRaftDirPath(dataDir, compat.Generation{Number: compat.ClusterGeneration(s.Cluster()).Number - 1})
 	if err := os.Rename(dir, kept); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return raftstore.DiskWriteError(dataDir, "keeping the old Raft folder", err)
+		return raftstore.DiskWriteError(dataDir, "renaming the old Raft directory", err)
 	}
 	if err := saveGeneration(); err != nil {
 		return err
 	}
 	if err := os.Rename(fresh, dir); err != nil {
-		return raftstore.DiskWriteError(dataDir, "beginning the new Raft folder", err)
+		return raftstore.DiskWriteError(dataDir, "activating the new Raft directory", err)
 	}
 	return transport.SyncDir(dataDir)
 }
 
 func createRaftDir(dataDir, dir string, s *state.State, term uint64, self raft.Server) (err error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return raftstore.DiskWriteError(dataDir, "making the Raft folder", err)
+		return raftstore.DiskWriteError(dataDir, "creating the Raft directory", err)
 	}
 	guard := raftstore.NewWriteGuard(dataDir, func(error) {})
 	snaps, err := raftstore.OpenSnapshots(dir, guard, hclog.NewNullLogger(), func(io.Reader) error { return nil })

@@ -37,10 +37,10 @@ func NextGenerationState(s *state.State, taskSecret []byte, restored bool, highe
 			}
 		}
 	}
-	reason := "a server whose majority was lost goes on alone"
+	reason := "the cluster was recovered from a single server after losing quorum"
 	if restored {
 		reason = "a backup was restored"
 	}
-	t.AddEvent(&pb.Event{Kind: "cluster.generation", Message: fmt.Sprintf("generation %s begins after index %d: %s", g, s.Index(), reason)})
+	t.AddEvent(&pb.Event{Kind: "cluster.generation", Message: fmt.Sprintf("cluster generation %s started after Raft index %d: %s", g, s.Index(), reason)})
 	return t.Commit(), nil
 }

@@ -159,12 +159,12 @@ func (r RejoinRequest) fetchLeaderStatus(ctx context.Context, clients []pb.Clust
 }
 
 func (r RejoinRequest) duplicateServerError(addr string) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s %s, and server %s runs at %s; nothing was changed", r.Dir, r.Reason, r.ID, addr).
-		At("data-dir", 0).Hint("give this server an empty --data-dir and a token of its own (llmos token create --role server)")
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s %s, but server %s is still running at %s; nothing was changed", r.Dir, r.Reason, r.ID, addr).
+		At("data-dir", 0).Hint("start this server with an empty --data-dir and a new join token; to create the token, run: llmos token create --role server")
 }
 
 func (r RejoinRequest) noQuorumError() error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "data directory %s %s, so server %s may only come back as a new one, and no majority of its cluster answers to take it in; nothing was changed",
+	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "data directory %s %s, so server %s must rejoin with a new ID, but no quorum of servers is reachable to admit the server; nothing was changed",
 		r.Dir, r.Reason, r.ID).At("data-dir", 0).
-		Hint("start the other servers; if they are lost, go on from the newest folder with llmos server recover; if this is the only copy and was moved here, start it once with --moved")
+		Hint("start the other servers; if the other servers are lost, run llmos server recover on the most recent data directory; if this directory was moved here and no other copy exists, start the server once with --moved")
 }

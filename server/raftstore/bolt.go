@@ -93,12 +93,12 @@ func verifyBoltFile(path string) (err error) {
 	defer db.Close()
 	return db.View(func(tx *bbolt.Tx) error {
 		if tx.Size() > info.Size() {
-			return fmt.Errorf("the file has %d bytes and should have at least %d", info.Size(), tx.Size())
+			return fmt.Errorf("the file is truncated: the size is %d bytes, expected at least %d", info.Size(), tx.Size())
 		}
 		return tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
 			return b.ForEach(func(k, v []byte) error {
 				if v == nil {
-					return fmt.Errorf("bucket %q holds a bucket", name)
+					return fmt.Errorf("database bucket %q contains an unexpected nested bucket", name)
 				}
 				runtime.KeepAlive(crc32.ChecksumIEEE(k) ^ crc32.ChecksumIEEE(v)) // forces a read of every byte
 				return nil
@@ -124,7 +124,7 @@ func verifyLogEntries(store raft.LogStore, snapshotIndex uint64) (err error) {
 		return nil
 	}
 	if first > snapshotIndex+1 {
-		return fmt.Errorf("entries %d to %d, behind the newest snapshot, are missing", snapshotIndex+1, first-1)
+		return fmt.Errorf("entries %d to %d, which follow the latest snapshot, are missing", snapshotIndex+1, first-1)
 	}
 	for i := first; i <= last; i++ {
 		var l raft.Log

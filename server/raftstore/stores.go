@@ -75,14 +75,14 @@ func DiskWriteError(dir, operation string, err error) error {
 	switch {
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT),
 		strings.Contains(text, syscall.ENOSPC.Error()), strings.Contains(text, syscall.EDQUOT.Error()):
-		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%s in data directory %s: the disk is full: %w", operation, dir, err).
-			Hint("free space on the file system of %s, then start the server again; nothing acknowledged is lost", dir)
+		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "failed while %s in data directory %s: the disk is full: %w", operation, dir, err).
+			Hint("free space on the filesystem that contains %s, then start the server again; no acknowledged write is lost", dir)
 	case errors.Is(err, syscall.EROFS):
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s in data directory %s: the file system is read-only: %w", operation, dir, err).
-			Hint("mount %s writable, check the kernel log for disk errors, then start the server again", dir)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "failed while %s in data directory %s: the filesystem is read-only: %w", operation, dir, err).
+			Hint("remount %s as writable, check the kernel log for disk errors, then start the server again", dir)
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "%s in data directory %s: the write failed: %w", operation, dir, err).
-		Hint("check the disk and the kernel log, then start the server again; if the disk is bad, replace it and join with a new token")
+	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "failed while %s in data directory %s: %w", operation, dir, err).
+		Hint("check the disk and the kernel log, then start the server again; if the disk has failed, replace the disk and rejoin with a new token")
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -154,7 +154,7 @@ func (s *LogStore) GetLog(index uint64, l *raft.Log) error {
 
 func verifyAndStripChecksum(index uint64, l *raft.Log) error {
 	if l.Index != index || len(l.Extensions) != 4 || binary.LittleEndian.Uint32(l.Extensions) != entryChecksum(l) {
-		return fmt.Errorf("entry %d fails its checksum", index)
+		return fmt.Errorf("checksum mismatch in entry %d", index)
 	}
 	l.Extensions = nil
 	return nil
@@ -229,7 +229,7 @@ func (s *StableStore) GetUint64(key []byte) (uint64, error) {
 func (s *StableStore) readVote() ([]byte, error) {
 	record, err := s.StableStore.Get([]byte(keyVote))
 	if err == nil && len(record) < 8 {
-		err = datadir.CorruptError(s.guard.dir, "the Raft vote", fmt.Errorf("record of %d bytes", len(record)))
+		err = datadir.CorruptError(s.guard.dir, "the Raft vote", fmt.Errorf("the record is only %d bytes long", len(record)))
 		s.guard.fatal(err)
 	}
 	return record, err
@@ -239,7 +239,7 @@ func (s *StableStore) readVote() ([]byte, error) {
 // cannot store the term, and the stack trace would hide the real error. The guard has already
 // started the server's shutdown.
 func (s *StableStore) writeOrBlockForever(do func() error) error {
-	if err := s.guard.Write("recording Raft's term or vote", do); err != nil {
+	if err := s.guard.Write("saving the Raft term or vote", do); err != nil {
 		select {}
 	}
 	return nil
@@ -282,7 +282,7 @@ func (s *guardedSnapshotSink) Write(p []byte) (n int, err error) {
 // Close makes the snapshot durable and visible. The underlying store syncs the file and the
 // directory.
 func (s *guardedSnapshotSink) Close() error {
-	return s.guard.Write("finishing a snapshot", s.SnapshotSink.Close)
+	return s.guard.Write("finalizing a snapshot", s.SnapshotSink.Close)
 }
 
 const retainedSnapshots = 2
@@ -302,20 +302,20 @@ func OpenSnapshots(dir string, p *WriteGuard, log hclog.Logger, check func(io.Re
 	if unfinished, err := filepath.Glob(filepath.Join(snapshotDir, "*.tmp")); err == nil {
 		for _, d := range unfinished {
 			if err := os.RemoveAll(d); err != nil {
-				return nil, DiskWriteError(p.dir, "removing an unfinished snapshot", err)
+				return nil, DiskWriteError(p.dir, "removing an incomplete snapshot", err)
 			}
 		}
 	}
 	files, err := raft.NewFileSnapshotStoreWithLogger(dir, retainedSnapshots, log)
 	if err != nil {
-		return nil, DiskWriteError(p.dir, "opening the snapshot folder", err)
+		return nil, DiskWriteError(p.dir, "opening the snapshot directory", err)
 	}
 	if err := transport.SyncDir(dir); err != nil {
-		return nil, DiskWriteError(p.dir, "syncing the Raft folder", err)
+		return nil, DiskWriteError(p.dir, "syncing the Raft directory", err)
 	}
 	list, err := files.List()
 	if err != nil {
-		return nil, datadir.CorruptError(p.dir, "the snapshot folder", err)
+		return nil, datadir.CorruptError(p.dir, "the snapshot directory", err)
 	}
 	snapshotDirs, _ := filepath.Glob(filepath.Join(snapshotDir, "*-*-*"))
 	if len(snapshotDirs) > 0 && len(list) == 0 {
@@ -350,6 +350,6 @@ func recoverAsError(err *error) {
 
 // NewerSnapshotError returns the error for a snapshot that requires a newer binary.
 func NewerSnapshotError(err error) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "the cluster's state is newer than this program: %w", err).
-		Hint("start the version of llmos that the other servers run; nothing is lost")
+	return fault.New(pb.ErrorKind_ERROR_KIND_OUTDATED, "the cluster state was written by a newer llmos version: %w", err).
+		Hint("use the same llmos version as the other servers; no data is lost")
 }
