@@ -26,10 +26,10 @@ func ValidateForwardTarget(to string) error {
 		return nil
 	}
 	if !filepath.IsAbs(to) {
-		return fmt.Errorf("%.60q is neither a path from the root nor %s", to, journaldTarget)
+		return fmt.Errorf("invalid audit log destination %.60q: must be an absolute path or %s", to, journaldTarget)
 	}
 	if info, err := os.Stat(to); err == nil && info.IsDir() {
-		return fmt.Errorf("%.60q is a folder", to)
+		return fmt.Errorf("invalid audit log destination %.60q: the path is a directory", to)
 	}
 	return nil
 }
@@ -65,7 +65,7 @@ func (f *forwarder) run() {
 			f.lost.Add(countLines(lines))
 		}
 		if err != nil && !failing {
-			f.log.Warn("audit lines are not passed on; the server's own log has them", "err", err)
+			f.log.Warn("failed to forward audit log entries; the entries are still in this server's local audit log", "err", err)
 		}
 		failing = err != nil
 	}
@@ -108,7 +108,7 @@ func appendToFile(name string, lines []byte) error {
 func writeToJournald(socket string, lines []byte) error {
 	conn, err := net.DialUnix("unixgram", nil, &net.UnixAddr{Name: socket, Net: "unixgram"})
 	if err != nil {
-		return fmt.Errorf("reach the journal: %w", err)
+		return fmt.Errorf("cannot connect to journald: %w", err)
 	}
 	defer conn.Close()
 	for line := range bytes.Lines(lines) {

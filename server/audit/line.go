@@ -64,8 +64,8 @@ type Gap struct {
 
 // Values of Gap.Reason.
 const (
-	gapReasonSnapshot    = "they came with a snapshot"
-	gapReasonWriteFailed = "they could not be written"
+	gapReasonSnapshot    = "the server received these changes in a Raft snapshot"
+	gapReasonWriteFailed = "the audit log entries could not be written"
 )
 
 // prevHashMarker starts the PrevHash field, the only part of a line that depends on earlier lines.

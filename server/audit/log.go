@@ -97,7 +97,7 @@ func Open(cfg Config) *Log {
 		calls:   rotatingFile{dir: cfg.Dir, kind: kindCalls, maxBytes: maxCallsBytes, now: cfg.Now}}
 	for _, s := range []*rotatingFile{&l.changes, &l.calls, &l.auth} {
 		if err := s.recoverTail(); err != nil {
-			cfg.Log.Warn("the audit log begins anew: what is there cannot be read", "dir", cfg.Dir, "files", s.kind, "err", err)
+			cfg.Log.Warn("failed to read the existing audit log; starting a new log", "dir", cfg.Dir, "files", s.kind, "err", err)
 		}
 	}
 	l.resumeIndex, l.resumePart = l.changes.last.Index, l.changes.last.Part
@@ -248,6 +248,6 @@ func (l *Log) Close() {
 	select {
 	case <-l.done:
 	case <-time.After(closeTimeout):
-		l.cfg.Log.Warn("the end of the audit log was not written in time")
+		l.cfg.Log.Warn("timed out writing the last audit log entries")
 	}
 }

@@ -162,7 +162,7 @@ func serverAuditStatus(r ServerReply, differ []changeID) *pb.AuditStanding {
 	if len(differ) == 0 {
 		return s
 	}
-	text := "changes that other servers have otherwise, or that one of them lacks:"
+	text := "the entries for these changes differ between servers or are missing on a server:"
 	for i, c := range differ {
 		if i == maxListedChanges {
 			text += fmt.Sprintf(" and %d more", len(differ)-i)

@@ -126,7 +126,7 @@ func (l *Log) searchFiles(kind string, q Query, a *QueryResult) (found []ParsedL
 		}
 		if i == 0 && strings.HasSuffix(name, firstFileSuffix) { // no file was ever pruned
 			if first = 0; nextPrevHash != "" {
-				a.IntegrityErrors = append(a.IntegrityErrors, filepath.Base(name)+": its first lines are gone")
+				a.IntegrityErrors = append(a.IntegrityErrors, filepath.Base(name)+": the first lines of the file are missing")
 			}
 		}
 	}
@@ -142,18 +142,18 @@ func parseAndVerifyChain(file string, lines [][]byte, nextPrevHash string) (pars
 		text = bytes.TrimSuffix(text, []byte("\n"))
 		p := ParsedLine{Text: text}
 		if json.Unmarshal(text, &p.Line) != nil {
-			broken = append(broken, fmt.Sprintf("%s: line %d cannot be read", file, i+1))
+			broken = append(broken, fmt.Sprintf("%s: line %d is not valid JSON", file, i+1))
 			prevHash = ""
 			continue
 		}
 		if i > 0 && p.Line.PrevHash != prevHash {
-			broken = append(broken, fmt.Sprintf("%s: line %d does not follow on line %d: one of them was changed, or lines between them are gone", file, i+1, i))
+			broken = append(broken, fmt.Sprintf("%s: the hash chain is broken at line %d: that line or line %d was modified, or lines between the two were deleted", file, i+1, i))
 		}
 		prevHash = hashLine(text)
 		parsed = append(parsed, p)
 	}
 	if nextPrevHash != "" && prevHash != "" && nextPrevHash != prevHash {
-		broken = append(broken, fmt.Sprintf("%s: its last line is not the one that the next file follows on", file))
+		broken = append(broken, fmt.Sprintf("%s: the hash chain is broken between the last line and the next file", file))
 	}
 	return parsed, broken
 }

@@ -52,8 +52,8 @@ func RegisterService(s *grpc.Server, id string, log *Log, peers PeerServers, mem
 // server's lines.
 func (s *auditService) ListAudit(req *pb.ListAuditRequest, stream grpc.ServerStreamingServer[pb.AuditPart]) error {
 	if req.GetLimit() < 0 || req.GetLimit() > maxQueryLines {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%d lines were asked for; at most %d are given", req.GetLimit(), maxQueryLines).
-			Hint("ask for a shorter time").At("limit", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid limit of %d audit log entries: must be from 0 to %d", req.GetLimit(), maxQueryLines).
+			Hint("request fewer entries, and use a shorter time range").At("limit", 0)
 	}
 	limit := int(req.GetLimit())
 	if limit == 0 {
@@ -91,7 +91,7 @@ func (s *auditService) readLocal(req *pb.ListAuditRequest, limit int) (ServerRep
 	a, err := s.log.Search(Query{MemberIDs: who, Method: req.GetMethod(), Job: req.GetJob(), SinceMS: req.GetSinceMs(), Limit: limit,
 		Deadline: time.Now().Add(readTimeout)})
 	if err != nil {
-		return ServerReply{}, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "read the audit log of server %s: %w", s.id, err)
+		return ServerReply{}, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot read the audit log of server %s: %w", s.id, err)
 	}
 	return ServerReply{Server: s.id, Result: a, Lost: s.log.LostLines()}, nil
 }
@@ -133,7 +133,7 @@ func (s *auditService) queryPeer(ctx context.Context, id string, req *pb.ListAud
 
 func describePeerError(err error) string {
 	if status.Code(err) == codes.Unimplemented {
-		return "its program is older than the audit log"
+		return "the server's llmos version does not support the audit log"
 	}
 	return fault.From(err).Fault.Message
 }
@@ -155,7 +155,7 @@ func receiveReply(ctx context.Context, id string, client pb.AuditServiceClient, 
 		for _, text := range part.GetLines() {
 			f := ParsedLine{Text: []byte(text)}
 			if err := json.Unmarshal(f.Text, &f.Line); err != nil {
-				return r, fmt.Errorf("a line of its log is not JSON: %w", err)
+				return r, fmt.Errorf("the server returned an audit log entry that is not valid JSON: %w", err)
 			}
 			f.Line.Request = nil
 			if f.Line.Index > 0 {

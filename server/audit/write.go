@@ -110,7 +110,7 @@ func (l *Log) writeLines(s *rotatingFile, lines []*Line) {
 		}
 		if l.failing {
 			l.failing = false
-			l.cfg.Log.Info("the audit log is written again", "lost", l.lost.Load())
+			l.cfg.Log.Info("audit log writes have resumed", "lost", l.lost.Load())
 		}
 		l.forwarder.enqueue(out)
 		return
@@ -129,7 +129,7 @@ func (l *Log) writeLines(s *rotatingFile, lines []*Line) {
 	}
 	if !l.failing {
 		l.failing = true
-		l.cfg.Log.Warn("the audit log cannot be written; lines are lost until it can", "dir", l.cfg.Dir, "err", err)
+		l.cfg.Log.Warn("failed to write the audit log; entries are lost until writes succeed again", "dir", l.cfg.Dir, "err", err)
 	}
 }
 
@@ -156,7 +156,7 @@ func (l *Log) syncToDisk(it queueItem) {
 		err = os.Rename(name+".new", name)
 	}
 	if err != nil {
-		l.cfg.Log.Warn("the audit log may lack its last lines after a crash", "dir", l.cfg.Dir, "err", err)
+		l.cfg.Log.Warn("failed to sync the audit log to disk; the latest entries could be lost in a crash", "dir", l.cfg.Dir, "err", err)
 	}
 }
 

@@ -46,11 +46,11 @@ func FindVisibleArtifact(ctx context.Context, st *state.State, name string) (*pb
 
 func artifactNotFoundError(name string) *fault.Error {
 	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no artifact %q", name).
-		Hint("llmos data ls lists them; llmos data push PATH NAME makes one")
+		Hint("to list the artifacts, run: llmos data ls; to create one, run: llmos data push PATH NAME")
 }
 
 func artifactNameTakenError(name, queue string) *fault.Error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the name %q is taken", name).Hint("choose another one, such as %s/%s", queue, name)
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the artifact name %q is already in use", name).Hint("choose another name, such as %s/%s", queue, name)
 }
 
 // authorizeInputsAndOutputs rejects a job with an input that the caller may not pull, or an output
@@ -154,9 +154,9 @@ func ResolveAccessKeyID(ctx context.Context, st *state.State, id string) (string
 	}
 	switch {
 	case len(found) == 0:
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no access key %q", id).Hint("llmos key ls shows them").At("id", 0)
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no API key %q", id).Hint("to list the API keys, run: llmos key ls").At("id", 0)
 	case len(found) > 1 && !slices.Contains(found, id):
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "access keys %s and %s are both called %q", found[0], found[1], id).Hint("name one by its ID").At("id", 0)
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "API keys %s and %s are both named %q", found[0], found[1], id).Hint("specify the API key by its ID").At("id", 0)
 	case len(found) > 1:
 		return id, nil
 	}

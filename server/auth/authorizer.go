@@ -197,7 +197,7 @@ func (p *Principal) RequirePermission(action *access.Action, queue, owner string
 
 func (p *Principal) requireAndRecord(q permissionCheck) error {
 	if p == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "nobody knows who calls")
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the request is not authenticated")
 	}
 	s := p.currentAccess()
 	if s.revoked != nil {

@@ -17,10 +17,10 @@ const maxJobNameLen = 2 * limits.IDBytes // maximum bytes of a job ID or name in
 // is a job ID, a job name (meaning the newest job with that name) or a child job such as sweep_3.
 func FindAuthorizedJob(ctx context.Context, st *state.State, name string, action *access.Action) (*pb.Job, error) {
 	if name == "" {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request names no job").At("job_id", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a job name or ID is required").At("job_id", 0)
 	}
 	if len(name) > maxJobNameLen {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%d bytes are too many; the most is %d", len(name), maxJobNameLen).At("job_id", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the job name is %d bytes long; the limit is %d", len(name), maxJobNameLen).At("job_id", 0)
 	}
 	job := newestVisibleJob(ctx, st, name)
 	if base, index, found := strings.Cut(name, "_"); job == nil && found { // sweep_3 is child 3 of the newest job named sweep
@@ -36,7 +36,7 @@ func FindAuthorizedJob(ctx context.Context, st *state.State, name string, action
 func AuthorizeFoundJob(ctx context.Context, name string, action *access.Action, job *pb.Job) (*pb.Job, error) {
 	if job == nil || !JobVisibilityFilter(ctx)(job) {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q", name).
-			Hint("llmos ps --all lists the jobs that are remembered")
+			Hint("to list the jobs, run: llmos ps --all")
 	}
 	return job, AuthorizeJobAction(ctx, action, job)
 }

@@ -70,7 +70,7 @@ func (l *JoinRateLimiter) CheckAttempt(ctx context.Context) error {
 		l.global, ok = l.global.takeToken(now, joinsPerSecond, joinsBurst)
 	}
 	if !ok {
-		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "too many attempts to join").Hint("wait a few seconds and try again")
+		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "too many attempts to join the cluster").Hint("wait a few seconds and try again")
 	}
 	return nil
 }

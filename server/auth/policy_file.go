@@ -61,7 +61,7 @@ type policyTestEntry struct {
 // ParsePolicyFile parses an access policy file. name is used in error messages.
 func ParsePolicyFile(name string, src []byte) (*pb.AccessPolicy, error) {
 	if len(src) > MaxPolicyFileBytes {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%s has %d bytes, at most %d", name, len(src), MaxPolicyFileBytes)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%s is %d bytes long; the limit is %d", name, len(src), MaxPolicyFileBytes)
 	}
 	src, err := textfile.NormalizeYAML(src)
 	if err != nil {
@@ -69,8 +69,8 @@ func ParsePolicyFile(name string, src []byte) (*pb.AccessPolicy, error) {
 	}
 	var f policyFile
 	if line, problem := textfile.UnmarshalYAML(src, &f); problem != "" {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s does not say who may do what: %s", name, problem).At("", line).
-			Hint("write it as llmos access show does")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is not a valid access policy: %s", name, problem).At("", line).
+			Hint("to see the expected format, run: llmos access show")
 	}
 	policy := &pb.AccessPolicy{}
 	for i, g := range f.Grants {
@@ -119,7 +119,7 @@ func FormatPolicyFile(policy *pb.AccessPolicy) (string, error) {
 func ParseRole(word string) (pb.AccessRole, error) {
 	role, ok := access.ParseRole(strings.TrimSpace(word))
 	if !ok {
-		return 0, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%q is no role", word).Hint("say viewer, member, operator, admin or gateway")
+		return 0, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown role %q", word).Hint("use viewer, member, operator, admin or gateway")
 	}
 	return role, nil
 }

@@ -37,7 +37,7 @@ func AuthorizeQueueChanges(ctx context.Context, st *state.State, req *pb.SetQueu
 			if !w.unchanged && !p.UserRecord().CanManageNodes() {
 				denied := p.AccessTable().DeniedError(p.UserRecord(), access.ManageNodes, access.RootQueue)
 				return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "queue %s cannot have %s, because %s", q.Name, w.setting, w.cause).
-					Hint("remove the setting, or let a cluster operator change the parent queue; that requires the operator role on /, and %s", denied.Hint).
+					Hint("remove the setting; changing the parent queue requires the operator role on /, so contact a cluster operator, or %s", denied.Hint).
 					At(fmt.Sprintf("queues[%d]", i), 0)
 			}
 		}
@@ -76,7 +76,7 @@ func findWidenings(tree state.QueueReader, table *access.Table, q, old *pb.Queue
 			all = append(all, widening{setting, "queue " + above.AccountFrom + " runs all tasks as " + above.Account, true, unchanged})
 		case above.Account != "":
 		case above.RunAsFrom == "":
-			all = append(all, widening{setting, "no queue above it lists that account in run_as", false, unchanged})
+			all = append(all, widening{setting, "no parent queue lists that account in run_as", false, unchanged})
 		case !above.AdmitsAccount(account):
 			all = append(all, widening{setting, "run_as of queue " + above.RunAsFrom + " does not allow that account", true, unchanged})
 		}
@@ -115,7 +115,7 @@ func quotaWidenings(tree state.QueueReader, q, old *pb.Queue) (all []widening) {
 			})
 		}
 		if !covered {
-			all = append(all, widening{setting: "a quota for " + l.Resource, cause: "no queue above it has a quota for that resource",
+			all = append(all, widening{setting: "a quota for " + l.Resource, cause: "no parent queue has a quota for that resource",
 				unchanged: slices.ContainsFunc(old.GetLimits(), func(was *pb.QuotaLimit) bool { return was.Resource == l.Resource && l.Nominal <= was.Nominal })})
 		}
 	}
@@ -129,7 +129,7 @@ func logWidenings(tree state.QueueReader, q, old *pb.Queue) []widening {
 	}
 	for name := state.QueueParent(q.Name); name != ""; name = state.QueueParent(name) {
 		if exceeds(tree.Queue(name).GetLogs()) {
-			return []widening{{setting: "this log retention", cause: "queue " + name + " keeps fewer logs",
+			return []widening{{setting: "this log retention", cause: "queue " + name + " has a lower log retention",
 				unchanged: q.Logs.GetKeepMs() <= old.GetLogs().GetKeepMs() && q.Logs.GetSizeBytes() <= old.GetLogs().GetSizeBytes()}}
 		}
 	}

@@ -31,8 +31,8 @@ func (a *Authorizer) checkRecentLeader(t *access.Table) error {
 		return nil
 	}
 	if since := time.Duration(now-a.lastLeaderSeenMS.Load()) * time.Millisecond; t.HasRestrictions() && since >= maxLeaderlessTime {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this server has had no word from a leader for %s, and cannot know whose access has ended", since.Round(time.Second)).
-			Hint("ask another server, or wait until more than half of them reach each other")
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this server has had no contact with a leader for %s, so the server cannot check whether your access has been revoked", since.Round(time.Second)).
+			Hint("use another server, or wait until the servers regain quorum")
 	}
 	return nil
 }

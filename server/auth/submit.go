@@ -17,7 +17,7 @@ func AuthorizeSubmit(ctx context.Context, st *state.State, spec *pb.JobSpec, upd
 	p, queue := FromContext(ctx), state.JobQueue(spec)
 	if err := p.RequirePermission(access.SubmitJobs, queue, ""); err != nil {
 		if own := access.DefaultQueueFor(p.UserRecord(), access.SubmitJobs); spec.GetQueue() == "" && own != queue {
-			fault.From(err).Hint("say where: --queue %s, or queue: %s in the file", own, own)
+			fault.From(err).Hint("specify a queue with --queue %s, or with queue: %s in the job file", own, own)
 		}
 		return err
 	}
@@ -30,7 +30,7 @@ func AuthorizeSubmit(ctx context.Context, st *state.State, spec *pb.JobSpec, upd
 		return nil
 	case !p.inTaskScope(job):
 		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task can update only the services that its own job submitted, and the name %q is in use by another job", spec.GetName()).
-			Hint("choose another name, or let the service's owner run llmos serve").At("name", 0)
+			Hint("choose another name, or ask the service's owner to update the service with llmos serve").At("name", 0)
 	}
 	return AuthorizeJobAction(ctx, access.ManageJobs, job)
 }
@@ -55,11 +55,11 @@ func checkReferencedJobsVisible(ctx context.Context, st *state.State, spec *pb.J
 	for i, d := range spec.GetAfter() {
 		if isHidden(d.Job) {
 			return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to wait for", d.Job).
-				Hint("submit it first; llmos ps --all lists the jobs").At(fmt.Sprintf("after[%d].job", i), 0)
+				Hint("submit that job first; to list the jobs, run: llmos ps --all").At(fmt.Sprintf("after[%d].job", i), 0)
 		}
 	}
 	if r := spec.GetResume(); r != nil && isHidden(r.Job) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to go on from", r.Job).Hint("llmos ps --all lists the jobs").At("resume", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to resume from", r.Job).Hint("to list the jobs, run: llmos ps --all").At("resume", 0)
 	}
 	return nil
 }

@@ -44,11 +44,11 @@ type CA struct {
 func NewCA(clusterID string, now time.Time) (*CA, error) {
 	probe := transport.Identity{ClusterID: clusterID, Role: pb.MemberRole_MEMBER_ROLE_SERVER, MemberID: "ca"}
 	if err := probe.Validate(); err != nil {
-		return nil, fmt.Errorf("make a certificate authority: %w", err)
+		return nil, fmt.Errorf("cannot create a certificate authority: %w", err)
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make the authority's key: %w", err)
+		return nil, fmt.Errorf("cannot generate the CA private key: %w", err)
 	}
 	serial, err := newSerial()
 	if err != nil {
@@ -66,11 +66,11 @@ func NewCA(clusterID string, now time.Time) (*CA, error) {
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("sign the authority's certificate: %w", err)
+		return nil, fmt.Errorf("cannot sign the CA certificate: %w", err)
 	}
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
-		return nil, fmt.Errorf("parse the authority's certificate: %w", err)
+		return nil, fmt.Errorf("cannot parse the CA certificate: %w", err)
 	}
 	return &CA{key: key, cert: cert}, nil
 }
@@ -88,21 +88,21 @@ func NewSuccessorCA(old *CA, now time.Time) (*CA, error) {
 func ParseCA(keyDER, certDER []byte) (*CA, error) {
 	parsed, err := x509.ParsePKCS8PrivateKey(keyDER)
 	if err != nil {
-		return nil, fmt.Errorf("parse the authority's key: %w", err)
+		return nil, fmt.Errorf("cannot parse the CA private key: %w", err)
 	}
 	key, ok := parsed.(*ecdsa.PrivateKey)
 	if !ok {
-		return nil, fmt.Errorf("the authority's key is a %T, want ECDSA", parsed)
+		return nil, fmt.Errorf("the CA private key has type %T; must be ECDSA", parsed)
 	}
 	cert, err := x509.ParseCertificate(certDER)
 	if err != nil {
-		return nil, fmt.Errorf("parse the authority's certificate: %w", err)
+		return nil, fmt.Errorf("cannot parse the CA certificate: %w", err)
 	}
 	if !cert.IsCA || len(cert.Subject.Organization) != 1 {
-		return nil, errors.New("the certificate is not an llmos authority's")
+		return nil, errors.New("the certificate is not an llmos CA certificate")
 	}
 	if !key.PublicKey.Equal(cert.PublicKey) {
-		return nil, errors.New("the authority's key does not belong to its certificate")
+		return nil, errors.New("the CA private key does not match the CA certificate")
 	}
 	return &CA{key: key, cert: cert}, nil
 }
@@ -112,7 +112,7 @@ func ParseCA(keyDER, certDER []byte) (*CA, error) {
 func (c *CA) KeyDER() ([]byte, error) {
 	der, err := x509.MarshalPKCS8PrivateKey(c.key)
 	if err != nil {
-		return nil, fmt.Errorf("encode the authority's key: %w", err)
+		return nil, fmt.Errorf("cannot encode the CA private key: %w", err)
 	}
 	return der, nil
 }
@@ -134,11 +134,11 @@ func (c *CA) NewJoinToken(role pb.MemberRole, ttl time.Duration, now time.Time) 
 		ttl = DefaultTokenTTL
 	}
 	if ttl < 0 || ttl > maxTokenTTL {
-		return transport.Token{}, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "make a join token: a life of %s is not between 0 and %s", ttl, maxTokenTTL).
-			Hint("give a shorter life, such as 1h")
+		return transport.Token{}, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid join token lifetime %s: must be from 0 to %s", ttl, maxTokenTTL).
+			Hint("use a shorter lifetime, such as 1h")
 	}
 	if _, err := transport.ParseRole(transport.RoleName(role)); err != nil {
-		return transport.Token{}, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "make a join token: %w", err).At("role", 0)
+		return transport.Token{}, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot create a join token: %w", err).At("role", 0)
 	}
 	token, err := transport.NewToken(c.ClusterID(), c.cert)
 	if err != nil {
@@ -152,7 +152,7 @@ func (c *CA) NewJoinToken(role pb.MemberRole, ttl time.Duration, now time.Time) 
 func newSerial() (*big.Int, error) {
 	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), serialBits-1))
 	if err != nil {
-		return nil, fmt.Errorf("draw a serial number: %w", err)
+		return nil, fmt.Errorf("cannot generate a certificate serial number: %w", err)
 	}
 	return serial.Add(serial, big.NewInt(1)), nil
 }

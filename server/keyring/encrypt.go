@@ -30,7 +30,7 @@ const (
 func deriveAEAD(taskSecret []byte, info string) (cipher.AEAD, error) {
 	key, err := hkdf.Key(sha256.New, taskSecret, nil, info, encryptionKeyBytes)
 	if err != nil {
-		return nil, fmt.Errorf("derive the key that seals others: %w", err)
+		return nil, fmt.Errorf("cannot derive the encryption key: %w", err)
 	}
 	block, err := aes.NewCipher(key)
 	if err != nil {
@@ -57,7 +57,7 @@ func decryptKey(taskSecret []byte, kind pb.KeyKind, k *pb.SealedKey) ([]byte, er
 	}
 	secret, err := aead.Open(nil, nil, k.GetSealed(), keyAssociatedData(kind, k))
 	if err != nil {
-		return nil, fmt.Errorf("open the sealed key %s: %w", k.GetFingerprint(), err)
+		return nil, fmt.Errorf("cannot decrypt key %s: %w", k.GetFingerprint(), err)
 	}
 	return secret, nil
 }

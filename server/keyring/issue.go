@@ -27,11 +27,11 @@ const maxDNSLabelLen = 63 // maximum bytes in one label of a DNS name
 // ECDSA P-256. Invalid arguments produce a *fault.Error.
 func (c *CA) IssueCertificate(csrDER []byte, id transport.Identity, hosts []string, ttl time.Duration, now time.Time) ([]byte, error) {
 	if err := c.checkIdentity(id, ttl); err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "issue a certificate: %w", err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot issue a certificate: %w", err)
 	}
 	public, err := verifiedCSRKey(csrDER)
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "issue a certificate for %s: %w", id, err).At("csr_der", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot issue a certificate for %s: %w", id, err).At("csr_der", 0)
 	}
 	serial, err := newSerial()
 	if err != nil {
@@ -51,11 +51,11 @@ func (c *CA) IssueCertificate(csrDER []byte, id transport.Identity, hosts []stri
 		template.NotAfter = c.cert.NotAfter
 	}
 	if err := addSubjectAltNames(template, hosts); err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "issue a certificate for %s: %w", id, err).At("hosts", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot issue a certificate for %s: %w", id, err).At("hosts", 0)
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, c.cert, public, c.key)
 	if err != nil {
-		return nil, fmt.Errorf("sign the certificate of %s: %w", id, err)
+		return nil, fmt.Errorf("cannot sign the certificate for %s: %w", id, err)
 	}
 	return der, nil
 }
@@ -68,7 +68,7 @@ func (c *CA) checkIdentity(id transport.Identity, ttl time.Duration) error {
 		return fmt.Errorf("%s does not belong to cluster %s", id, c.ClusterID())
 	}
 	if ttl <= 0 {
-		return fmt.Errorf("a life of %s is not positive", ttl)
+		return fmt.Errorf("invalid certificate lifetime %s: must be greater than 0", ttl)
 	}
 	return nil
 }
@@ -86,25 +86,25 @@ func extKeyUsages(role pb.MemberRole) []x509.ExtKeyUsage {
 // returns the public key.
 func verifiedCSRKey(csrDER []byte) (*ecdsa.PublicKey, error) {
 	if len(csrDER) > limits.CSRBytes {
-		return nil, fmt.Errorf("the certificate request has %d bytes, at most %d", len(csrDER), limits.CSRBytes)
+		return nil, fmt.Errorf("the certificate request is %d bytes long; the limit is %d", len(csrDER), limits.CSRBytes)
 	}
 	csr, err := x509.ParseCertificateRequest(csrDER)
 	if err != nil {
-		return nil, fmt.Errorf("parse the certificate request: %w", err)
+		return nil, fmt.Errorf("cannot parse the certificate request: %w", err)
 	}
 	public, ok := csr.PublicKey.(*ecdsa.PublicKey)
 	if !ok || public.Curve != elliptic.P256() {
-		return nil, errors.New("the key of the certificate request is not ECDSA P-256")
+		return nil, errors.New("the certificate request must use an ECDSA P-256 key")
 	}
 	if err := csr.CheckSignature(); err != nil {
-		return nil, fmt.Errorf("check the signature of the certificate request: %w", err)
+		return nil, fmt.Errorf("the certificate request has an invalid signature: %w", err)
 	}
 	return public, nil
 }
 
 func addSubjectAltNames(template *x509.Certificate, hosts []string) error {
 	if len(hosts) > limits.CertificateHosts {
-		return fmt.Errorf("%d names and addresses, at most %d", len(hosts), limits.CertificateHosts)
+		return fmt.Errorf("the certificate request lists %d hostnames and IP addresses; the limit is %d", len(hosts), limits.CertificateHosts)
 	}
 	for _, host := range hosts {
 		if ip := net.ParseIP(host); ip != nil {
@@ -112,7 +112,7 @@ func addSubjectAltNames(template *x509.Certificate, hosts []string) error {
 			continue
 		}
 		if !isValidDNSName(host) {
-			return fmt.Errorf("%q is neither an IP address nor a host name", host)
+			return fmt.Errorf("%q is not a valid IP address or hostname", host)
 		}
 		template.DNSNames = append(template.DNSNames, host)
 	}

@@ -57,7 +57,7 @@ func NewManager(authority *CA, gossip, taskSecret []byte) *Manager {
 func FromJoinResult(j *transport.JoinResult) (*Manager, error) {
 	authority, err := ParseCA(j.CAKeyDER, j.Credentials.CA().Raw)
 	if err != nil {
-		return nil, fmt.Errorf("read the authority that the cluster sent: %w", err)
+		return nil, fmt.Errorf("cannot read the CA that the cluster sent: %w", err)
 	}
 	return NewManager(authority, j.GossipKey, j.TaskSecret), nil
 }
@@ -66,7 +66,7 @@ func FromJoinResult(j *transport.JoinResult) (*Manager, error) {
 func GenerateClusterKeys(clusterID string, taskSecret []byte) (*Manager, error) {
 	authority, err := NewCA(clusterID, time.Now())
 	if err != nil {
-		return nil, fmt.Errorf("make the cluster's authority: %w", err)
+		return nil, fmt.Errorf("cannot create the cluster's CA: %w", err)
 	}
 	return NewManager(authority, newGossipKey(), taskSecret), nil
 }
@@ -113,7 +113,7 @@ func (m *Manager) Save(dir *datadir.Dir) error {
 // key is skipped, because InstallKeyRing later installs the key from the state. At least one CA
 // must have a key.
 func parseCAKeys(text []byte, certs []*x509.Certificate) (out []*CA, err error) {
-	err = errors.New("it is not PEM")
+	err = errors.New("the file is not in PEM format")
 	var keys [][]byte
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		keys = append(keys, block.Bytes)
@@ -161,7 +161,7 @@ func (m *Manager) GossipKeys() [][]byte { return m.currentKeys().gossip }
 func (m *Manager) NewMemberCredentials(id transport.Identity, hosts []string, ttl time.Duration, now time.Time) (*transport.Credentials, error) {
 	key, err := transport.GenerateKey()
 	if err != nil {
-		return nil, fmt.Errorf("make a private key: %w", err)
+		return nil, fmt.Errorf("cannot generate a private key: %w", err)
 	}
 	csr, err := transport.NewCSR(key)
 	if err != nil {
@@ -169,7 +169,7 @@ func (m *Manager) NewMemberCredentials(id transport.Identity, hosts []string, tt
 	}
 	r, err := m.IssueCertificates(csr, id, hosts, ttl, now)
 	if err != nil {
-		return nil, fmt.Errorf("issue a certificate for %s: %w", id, err)
+		return nil, fmt.Errorf("cannot issue a certificate for %s: %w", id, err)
 	}
 	creds, err := transport.NewCredentials(r.CertificateDer, key, m.currentKeys().authorities[0].CertificateDER())
 	if err == nil && len(r.LaterDer) > 0 {
@@ -236,7 +236,7 @@ func (m *Manager) ExportForBackup() (backup.ClusterKeys, error) {
 func FromBackup(b backup.ClusterKeys) (*Manager, error) {
 	authority, err := ParseCA(b.CAKey, b.CA)
 	if err != nil {
-		return nil, fmt.Errorf("read the authority of the backup: %w", err)
+		return nil, fmt.Errorf("cannot read the CA from the backup: %w", err)
 	}
 	return NewManager(authority, b.Gossip, b.TaskSecret), nil
 }

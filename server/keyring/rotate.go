@@ -64,15 +64,15 @@ func (m *Manager) StartRotation(ctx context.Context, c RotationBackend, st *stat
 	force := r != nil && req.Now && !r.Now && r.Kind == kind
 	switch {
 	case kind != pb.KeyKind_KEY_KIND_GOSSIP && kind != pb.KeyKind_KEY_KIND_AUTHORITY:
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "there is no such key to rotate").At("kind", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown key type: only the CA and the gossip key can be rotated").At("kind", 0)
 	case kind == pb.KeyKind_KEY_KIND_GOSSIP && (req.Now || req.KeepMs != 0):
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the gossip key goes as soon as all members have the new one").Hint("leave --now and --keep away").At("now", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--now and --keep do not apply to the gossip key, because the old gossip key is removed as soon as all members have the new key").Hint("omit --now and --keep").At("now", 0)
 	case req.KeepMs < 0 || req.KeepMs > maxCARetention.Milliseconds() || req.KeepMs > 0 && req.Now:
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the old authority is kept for 0 to %d days, and with --now for no longer than it must", maxCARetention/(24*time.Hour)).At("keep", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--keep must be from 0 to %d days, and cannot be used together with --now", maxCARetention/(24*time.Hour)).At("keep", 0)
 	case st.Cluster().GetStateVersion() < minRotationStateVersion:
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "no key can be rotated before the upgrade of the servers is finished").Hint("see how far it is: llmos upgrade")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot rotate keys until the server upgrade is finished").Hint("to see the upgrade status, run: llmos upgrade")
 	case r != nil && !force:
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is being rotated already", state.KeyKindText[r.Kind]).Hint("see who is waited for: llmos keys")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is already being rotated", state.KeyKindText[r.Kind]).Hint("to see what the rotation is waiting for, run: llmos keys")
 	}
 	servers, err := c.ServerKeyStatuses()
 	if err != nil {

@@ -104,7 +104,7 @@ func pendingMembers(ring *pb.KeyRing, servers []ServerKeyStatus, nodes iter.Seq[
 		case !s.Reachable:
 			out = append(out, unreachableServerEntry(s))
 		default:
-			out = append(out, &pb.MissingMember{Member: "server " + s.ID + " at " + s.Addr, Why: "it has not followed yet"})
+			out = append(out, &pb.MissingMember{Member: "server " + s.ID + " at " + s.Addr, Why: "the server has not applied the key change yet"})
 		}
 	}
 	authority := r.Kind == pb.KeyKind_KEY_KIND_AUTHORITY
@@ -113,14 +113,14 @@ func pendingMembers(ring *pb.KeyRing, servers []ServerKeyStatus, nodes iter.Seq[
 	}
 	waitForOffline := authority && r.Step == pb.RotationStep_ROTATION_STEP_USE && !r.Now
 	if authority && r.Step == pb.RotationStep_ROTATION_STEP_USE && ms < r.KeepUntilMs {
-		out = append(out, &pb.MissingMember{Member: "people's clients", Why: "they may learn of the new authority until " + time.UnixMilli(r.KeepUntilMs).UTC().Format(time.DateTime) + " UTC"})
+		out = append(out, &pb.MissingMember{Member: "users' clients", Why: "clients have until " + time.UnixMilli(r.KeepUntilMs).UTC().Format(time.DateTime) + " UTC to fetch the new CA"})
 	}
 	late := r.Now && ms-r.StepMs > forcedRotationGrace.Milliseconds()
 	for n := range nodes {
 		switch {
 		case n.KeysRevision >= ring.Revision:
 		case n.State == pb.NodeState_NODE_STATE_READY && !late:
-			out = append(out, pendingNodeEntry(n, "it has not followed yet"))
+			out = append(out, pendingNodeEntry(n, "the agent has not applied the key change yet"))
 		case n.State != pb.NodeState_NODE_STATE_READY && waitForOffline:
 			out = append(out, pendingNodeEntry(n, ""))
 		}
@@ -144,15 +144,15 @@ func rotationBlockers(kind pb.KeyKind, servers []ServerKeyStatus, nodes iter.Seq
 }
 
 func unreachableServerEntry(s ServerKeyStatus) *pb.MissingMember {
-	return &pb.MissingMember{Member: "server " + s.ID + " at " + s.Addr, Why: "it does not answer"}
+	return &pb.MissingMember{Member: "server " + s.ID + " at " + s.Addr, Why: "the server is unreachable"}
 }
 
 func pendingNodeEntry(n *pb.Node, reason string) *pb.MissingMember {
 	switch {
 	case isLegacyAgent(n):
-		reason = "its agent is llmos " + n.Version + ", which cannot take new keys: upgrade it"
+		reason = "the agent runs llmos " + n.Version + ", which does not support key rotation; upgrade the agent"
 	case reason == "":
-		reason = "it does not answer"
+		reason = "the node is unreachable"
 	}
 	return &pb.MissingMember{Member: "node " + n.Name, Why: reason}
 }

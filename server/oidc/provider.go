@@ -34,8 +34,8 @@ type Provider struct {
 // ValidateCAPEM returns an error if text is not empty and contains no PEM certificate.
 func ValidateCAPEM(text string) error {
 	if text != "" && !x509.NewCertPool().AppendCertsFromPEM([]byte(text)) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "there is no certificate in it").
-			Hint("put the text of the authority's PEM file there, not its name: ca: | and the text below it, indented").At("provider.ca", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the value contains no PEM certificate").
+			Hint("use the contents of the CA's PEM file, not the file name: write \"ca: |\" and indent the contents on the following lines").At("provider.ca", 0)
 	}
 	return nil
 }
@@ -68,19 +68,19 @@ func (p *Provider) discoveryError(err error) error {
 	issuer := p.settings.GetIssuer()
 	var other *oidc.IssuerMismatchError
 	if errors.As(err, &other) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s calls itself %s", issuer, SanitizeForTerminal(other.Discovered)).
-			Hint("an administrator writes the issuer as the provider does: llmos access show, provider.issuer")
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s reports a different issuer URL, %s", issuer, SanitizeForTerminal(other.Discovered)).
+			Hint("ask an administrator to set provider.issuer in the access policy to the provider's exact issuer URL; to see the policy, run: llmos access show")
 	}
-	f := fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s does not answer as one: %s", issuer, SanitizeForTerminal(err.Error()))
+	f := fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the identity provider at %s returned an invalid OIDC discovery response: %s", issuer, SanitizeForTerminal(err.Error()))
 	var netErr interface{ Timeout() bool } // matches only errors from the HTTP client
 	if errors.As(err, &netErr) {
-		f = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the identity provider at %s cannot be asked: %s", issuer, SanitizeForTerminal(err.Error()))
+		f = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot reach the identity provider at %s: %s", issuer, SanitizeForTerminal(err.Error()))
 	}
 	var unknown x509.UnknownAuthorityError
 	if errors.As(err, &unknown) {
-		return f.Hint("an administrator puts the authority of its certificate into the policy: llmos access show, provider.ca")
+		return f.Hint("ask an administrator to set provider.ca in the access policy to the provider's CA certificate; to see the policy, run: llmos access show")
 	}
-	return f.Hint("try again; while the provider is down an administrator logs in with a token")
+	return f.Hint("try again; while the identity provider is down, administrators can log in with a token")
 }
 
 // SanitizeForTerminal prepares untrusted text for display in a terminal. It replaces newlines and
@@ -108,7 +108,7 @@ type restrictedTransport struct {
 // RoundTrip implements http.RoundTripper. It also records the status and the provider's clock skew.
 func (t restrictedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	if host := r.URL.Hostname(); r.URL.Scheme != "https" && host != "127.0.0.1" && host != "::1" && host != "localhost" {
-		return nil, fmt.Errorf("it names an address without https, %s", SanitizeForTerminal(r.URL.Redacted()))
+		return nil, fmt.Errorf("the identity provider's URL %s does not use HTTPS", SanitizeForTerminal(r.URL.Redacted()))
 	}
 	resp, err := t.RoundTripper.RoundTrip(r)
 	if err != nil {

@@ -32,30 +32,30 @@ type UserInfo struct {
 // time.
 func (p *Provider) VerifyIDToken(ctx context.Context, raw, accessToken string, now time.Time) (*UserInfo, error) {
 	if raw == "" || len(raw) > maxTokenBytes {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "an ID token has at most %d bytes, and this one has %d", maxTokenBytes, len(raw)).At("id_token", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the ID token must be from 1 to %d bytes long, but is %d bytes long", maxTokenBytes, len(raw)).At("id_token", 0)
 	}
 	// The library checks only the signature. The claims are checked below, for clearer error
 	// messages.
 	verifier := p.VerifierContext(p.ClientContext(ctx), &oidc.Config{SkipClientIDCheck: true, SkipExpiryCheck: true, SkipIssuerCheck: true})
 	token, err := verifier.Verify(ctx, raw)
 	if err != nil && strings.Contains(err.Error(), "fetching keys") {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the identity provider at %s does not show its keys: %s", p.settings.Issuer, SanitizeForTerminal(err.Error())).Hint("try again")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot fetch the signing keys of the identity provider at %s: %s", p.settings.Issuer, SanitizeForTerminal(err.Error())).Hint("try again")
 	}
 	if err != nil {
-		return nil, tokenDeniedError("the identity provider at %s has not signed the ID token: %s", p.settings.Issuer, SanitizeForTerminal(err.Error()))
+		return nil, tokenDeniedError("the ID token has no valid signature from the identity provider at %s: %s", p.settings.Issuer, SanitizeForTerminal(err.Error()))
 	}
 	claims := map[string]any{}
 	if err := token.Claims(&claims); err != nil {
-		return nil, tokenDeniedError("the ID token cannot be read: %s", SanitizeForTerminal(err.Error()))
+		return nil, tokenDeniedError("cannot parse the ID token: %s", SanitizeForTerminal(err.Error()))
 	}
 	azp, _ := claims["azp"].(string)
 	switch client := p.settings.ClientId; {
 	case token.Issuer != p.settings.Issuer:
-		return nil, tokenDeniedError("the ID token is by %s, and people log in here through %s", SanitizeForTerminal(token.Issuer), p.settings.Issuer)
+		return nil, tokenDeniedError("the ID token was issued by %s, but this cluster's identity provider is %s", SanitizeForTerminal(token.Issuer), p.settings.Issuer)
 	case !slices.Contains(token.Audience, client) || azp != "" && azp != client:
-		return nil, tokenDeniedError("the ID token is for %s, and the provider knows this cluster as %s", SanitizeForTerminal(strings.Join(token.Audience, ", ")), client)
+		return nil, tokenDeniedError("the ID token was issued for %s, but this cluster's client ID is %s", SanitizeForTerminal(strings.Join(token.Audience, ", ")), client)
 	case token.Subject == "":
-		return nil, tokenDeniedError("the ID token does not say whose it is")
+		return nil, tokenDeniedError("the ID token has no subject (sub) claim")
 	}
 	if err := p.checkTokenTimes(token, now); err != nil {
 		return nil, err
@@ -69,7 +69,7 @@ func (p *Provider) VerifyIDToken(ctx context.Context, raw, accessToken string, n
 }
 
 func tokenDeniedError(format string, args ...any) *fault.Error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, format, args...).Hint("log in again: llmos login")
+	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, format, args...).Hint("to log in again, run: llmos login")
 }
 
 // checkTokenTimes rejects a token that is expired, too old or issued in the future. If the
@@ -84,14 +84,14 @@ func (p *Provider) checkTokenTimes(token *oidc.IDToken, now time.Time) error {
 		if p.clockSkew > 0 {
 			side = "ahead of"
 		}
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the identity provider's clock is %s %s this server's, so that it cannot be told whether the login is new", skew, side).
-			Hint("let a time server keep both clocks; until then an administrator logs in with a token")
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the identity provider's clock is %s %s this server's clock, so the age of the ID token cannot be verified", skew, side).
+			Hint("synchronize both clocks with NTP; until then, administrators can log in with a token")
 	}
 	switch {
 	case age < -allowedClockSkew:
-		return tokenDeniedError("the ID token will be made in %s only", -age)
+		return tokenDeniedError("the ID token's issue time is %s in the future", -age)
 	case age > maxTokenAge:
-		return tokenDeniedError("the ID token was made %s ago, and serves for %s", age, maxTokenAge)
+		return tokenDeniedError("the ID token was issued %s ago; the maximum age is %s", age, maxTokenAge)
 	}
 	return tokenDeniedError("the ID token expired %s ago", now.Sub(token.Expiry).Round(time.Second))
 }
@@ -107,8 +107,8 @@ func (p *Provider) userFromClaims(subject string, claims map[string]any) (*UserI
 	}
 	claim := p.groupsClaim()
 	if distributedClaims, _ := claims["_claim_names"].(map[string]any); distributedClaims[claim] != nil && claims[claim] == nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the identity provider leaves your groups out of the ID token, because there are too many").
-			Hint("at the provider, have the token name only groups that are assigned to llmos")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the identity provider omitted your groups from the ID token, because you belong to too many groups").
+			Hint("configure the identity provider to include only the groups that are assigned to llmos")
 	}
 	switch groups := claims[claim].(type) {
 	case string:

@@ -18,7 +18,7 @@ func (p *Provider) fetchGroupsClaim(ctx context.Context, accessToken, subject st
 		return nil, nil
 	}
 	if len(accessToken) > maxTokenBytes {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "an access token has at most %d bytes, and this one has %d", maxTokenBytes, len(accessToken)).At("access_token", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the access token must be at most %d bytes long, but is %d bytes long", maxTokenBytes, len(accessToken)).At("access_token", 0)
 	}
 	p.lastStatus = 0
 	info, err := p.UserInfo(p.ClientContext(ctx), oauth2.StaticTokenSource(&oauth2.Token{AccessToken: accessToken}))
