@@ -36,7 +36,7 @@ func (ah *apiHandler) authenticate(r *http.Request) (transport.AuthInfo, error) 
 	if given := r.Header.Get("Authorization"); given != "" {
 		scheme, text, _ := strings.Cut(given, " ")
 		if !strings.EqualFold(scheme, "Bearer") {
-			return transport.AuthInfo{}, deniedf("the header Authorization has no token of this cluster").Hint("Authorization: Bearer TOKEN, with one from llmos token create --for NAME")
+			return transport.AuthInfo{}, deniedf("the Authorization header does not contain a bearer token").Hint("send \"Authorization: Bearer TOKEN\"; to create a token, run: llmos token create --for NAME")
 		}
 		return ah.authenticateBearer(r.Context(), text)
 	}
@@ -45,8 +45,8 @@ func (ah *apiHandler) authenticate(r *http.Request) (transport.AuthInfo, error) 
 		return guest, err
 	}
 	if !known {
-		return who, deniedf("the request does not say who you are").
-			Hint("send the header Authorization: Bearer TOKEN, with a token from llmos token create --for NAME, or the certificate in your client folder")
+		return who, deniedf("the request has no credentials").
+			Hint("send the header \"Authorization: Bearer TOKEN\", or use the certificate in your client directory; to create a token, run: llmos token create --for NAME")
 	}
 	return who, nil
 }
@@ -59,7 +59,7 @@ func (ah *apiHandler) authenticateBearer(ctx context.Context, text string) (who 
 		return who, fault.From(err).At("Authorization", 0)
 	}
 	if token.ClusterID != ah.src.ClusterID() {
-		return who, deniedf("the token is for cluster %s, and this is %s", token.ClusterID, ah.src.ClusterID()).At("Authorization", 0)
+		return who, deniedf("the token is for cluster %s, but this is cluster %s", token.ClusterID, ah.src.ClusterID()).At("Authorization", 0)
 	}
 	known := ah.lookupToken(ctx, token.ID)
 	sum := sha256.Sum256(token.Secret)
@@ -68,8 +68,8 @@ func (ah *apiHandler) authenticateBearer(ctx context.Context, text string) (who 
 		return who, fault.From(fault.Of(f)).At("Authorization", 0)
 	}
 	if known.Person == "" {
-		return who, deniedf("join token %s admits one member, and no program", token.ID).
-			Hint("llmos token create --for NAME --role member --queue QUEUE --ttl 90d").At("Authorization", 0)
+		return who, deniedf("token %s is a single-use join token and cannot authenticate API requests", token.ID).
+			Hint("to create a token for API requests, run: llmos token create --for NAME --role member --queue QUEUE --ttl 90d").At("Authorization", 0)
 	}
 	return transport.TokenAuthInfo(token.ClusterID, token.ID), nil
 }
@@ -98,8 +98,8 @@ func (s *streamLimiter) acquire(who string) (release func(), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.total >= maxOpenStreams || s.byUser[who] >= maxOpenStreamsPerUser {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%d answers are followed at this server, %d of them by you", s.total, s.byUser[who]).
-			Hint("close some, or ask another server")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "too many open streams: this server has %d, of which %d are yours", s.total, s.byUser[who]).
+			Hint("close some streams, or use another server")
 	}
 	s.total++
 	s.byUser[who]++

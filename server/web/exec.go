@@ -38,7 +38,7 @@ func (ah *apiHandler) serveExec(w http.ResponseWriter, r *http.Request) {
 	writes := *r
 	writes.Method = http.MethodPost
 	if ah.csrf.Check(&writes) != nil {
-		writeErrorWithStatus(w, http.StatusForbidden, deniedf("a page of another origin may not open a shell").Hint("open the page from this server itself"))
+		writeErrorWithStatus(w, http.StatusForbidden, deniedf("cross-origin requests cannot open a shell").Hint("open the web console directly from this server"))
 		return
 	}
 	start, err := parseExecRequest(r, rank)
@@ -48,7 +48,7 @@ func (ah *apiHandler) serveExec(w http.ResponseWriter, r *http.Request) {
 	}
 	if !strings.EqualFold(r.Header.Get("Upgrade"), "websocket") {
 		w.Header().Set("Upgrade", "websocket")
-		writeErrorWithStatus(w, http.StatusUpgradeRequired, invalidf("a shell is a WebSocket").Hint("use a client of WebSockets, which speaks HTTP/1.1, or llmos exec"))
+		writeErrorWithStatus(w, http.StatusUpgradeRequired, invalidf("this endpoint requires a WebSocket connection").Hint("connect with a WebSocket client over HTTP/1.1, or use llmos exec"))
 		return
 	}
 	who, _ := transport.PeerIdentity(r.Context())
@@ -78,7 +78,7 @@ func parseExecRequest(r *http.Request, rank string) (*pb.ExecStart, error) {
 	start, size := &pb.ExecStart{JobId: r.PathValue("job_id")}, &pb.TerminalSize{}
 	n, err := strconv.ParseInt(rank, 10, 32)
 	if err != nil || n < 0 {
-		return nil, invalidf("%s is no rank", fault.Quoted(rank)).Hint("ranks count from 0").At("rank", 0)
+		return nil, invalidf("invalid rank %s", fault.Quoted(rank)).Hint("use an integer; ranks start at 0").At("rank", 0)
 	}
 	start.Rank = int32(n)
 	for name, values := range r.URL.Query() { // map order only affects which error is reported
@@ -95,10 +95,10 @@ func parseExecRequest(r *http.Request, rank string) (*pb.ExecStart, error) {
 		case "cols":
 			size.Columns, err = parseTerminalDimension(text)
 		default:
-			return nil, invalidf("there is no parameter %s", fault.Quoted(name)).Hint("there are cols, command, rows, tty").At(name, 0)
+			return nil, invalidf("there is no parameter %s", fault.Quoted(name)).Hint("the valid parameters are cols, command, rows and tty").At(name, 0)
 		}
 		if err != nil {
-			return nil, invalidf("%s cannot be %s", name, fault.Quoted(text)).Hint("tty is true or false, rows and cols are numbers up to 65535").At(name, 0)
+			return nil, invalidf("parameter %s has the invalid value %s", name, fault.Quoted(text)).Hint("set tty to true or false, and set rows and cols to integers up to 65535").At(name, 0)
 		}
 	}
 	if start.Terminal {
@@ -154,8 +154,8 @@ func (s *execSession) readInput(m proto.Message) error {
 	case err == nil && payload.Rows > 0 && payload.Cols > 0:
 		in.Input = &pb.ExecInput_Size{Size: &pb.TerminalSize{Rows: uint32(payload.Rows), Columns: uint32(payload.Cols)}}
 	default:
-		err := invalidf("%s is nothing that a shell is told", fault.Quoted(string(data[:min(len(data), 100)]))).
-			Hint(`text is {"rows": 24, "cols": 80} or {"end": true}; what is typed goes as binary messages`)
+		err := invalidf("invalid shell control message %s", fault.Quoted(string(data[:min(len(data), 100)]))).
+			Hint(`send {"rows": 24, "cols": 80} or {"end": true} as a text message, and send keyboard input as binary messages`)
 		s.cancel(err)
 		return err
 	}
@@ -209,7 +209,7 @@ func (s *execSession) closeWithStatus(err error) {
 		Reason   string `json:"reason,omitempty"`
 	}{s.exit.GetExitCode(), s.exit.GetReason()})
 	if err == nil && s.exit == nil {
-		err = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the connection to the task has ended").Hint("open it again")
+		err = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the connection to the task was closed").Hint("reconnect to the task")
 	}
 	if err != nil {
 		last, _ = marshalErrorJSON(err)

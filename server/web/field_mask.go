@@ -39,7 +39,7 @@ type maskField struct {
 func parseFieldMask(text string, desc protoreflect.MessageDescriptor) (fieldMask, error) {
 	names := strings.Split(text, ",")
 	if len(names) > maxMaskPaths {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%d fields are too many to name; the most is %d", len(names), maxMaskPaths).Hint("name the message that has them").At("fields", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the fields parameter lists %d fields; the limit is %d", len(names), maxMaskPaths).Hint("list the parent field instead of each subfield").At("fields", 0)
 	}
 	var out fieldMask
 	for _, name := range names {
@@ -65,7 +65,7 @@ func (f *fieldMask) addPath(path []string, desc protoreflect.MessageDescriptor) 
 	case len(path) == 1:
 		to.sub = nil // select the whole field
 	case d.Message() == nil || d.IsMap():
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s has no fields", d.Name()).Hint("name it alone").At("fields", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "field %s has no subfields", d.Name()).Hint("specify the field without a subfield").At("fields", 0)
 	case fresh || to.sub != nil:
 		if err := to.sub.addPath(path[1:], d.Message()); err != nil {
 			return err
@@ -84,7 +84,7 @@ func unknownMaskFieldError(name string, desc protoreflect.MessageDescriptor) err
 	if near, _ := jobspec.SuggestField(name, known); near != "" {
 		return f.Hint("did you mean %s?", near)
 	}
-	return f.Hint("it has %s", strings.Join(known, ", "))
+	return f.Hint("the valid fields are %s", strings.Join(known, ", "))
 }
 
 // marshalMessage returns the selected fields of m as JSON. An unset field is written with its zero

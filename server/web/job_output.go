@@ -78,7 +78,7 @@ func (ah *apiHandler) findJobOutput(ctx context.Context, name, artifact string) 
 	}
 	var newest *pb.ArtifactVersion
 	if artifact == "" {
-		return nil, "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has no output, or more than one", job.GetId()).Hint("name the artifact: /jobs/%s/outputs/NAME", job.GetId())
+		return nil, "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s does not have exactly one output", job.GetId()).Hint("specify the artifact name in the path: /jobs/%s/outputs/NAME", job.GetId())
 	}
 	for v := range ah.waitForStateIndex(ctx, view.Index).ArtifactVersions(artifact) {
 		if v.JobId == job.GetId() && v.Rank == 0 {
@@ -86,8 +86,8 @@ func (ah *apiHandler) findJobOutput(ctx context.Context, name, artifact string) 
 		}
 	}
 	if newest == nil {
-		return nil, "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has left no artifact %s", job.GetId(), fault.Quoted(artifact)).
-			Hint("a task leaves its outputs when it has succeeded; llmos why %s says how far it is", job.GetId())
+		return nil, "", fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has not published the artifact %s", job.GetId(), fault.Quoted(artifact)).
+			Hint("outputs are published after the task succeeds; to see the job's status, run: llmos why %s", job.GetId())
 	}
 	return newest, state.JobQueue(job.GetSpec()), nil
 }

@@ -131,16 +131,16 @@ func (l *LocalInvoker) callStream(ctx context.Context, name string, bidi bool, r
 func (l *LocalInvoker) findMethod(name string) (registeredMethod, error) {
 	m, known := l.methods[name]
 	if !known {
-		return m, fmt.Errorf("no service has it")
+		return m, fmt.Errorf("no gRPC service implements this method")
 	}
 	return m, nil
 }
 
 func methodLookupError(name string, err error) error {
 	if err == nil {
-		err = fmt.Errorf("it is not called so")
+		err = fmt.Errorf("the call type (unary or streaming) does not match the method")
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "call %s: %w", name, err)
+	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot call %s: %w", name, err)
 }
 
 // localServerStream implements grpc.ServerStream for an in-process call.

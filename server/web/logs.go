@@ -31,7 +31,7 @@ func (ah *apiHandler) serveLogs(w http.ResponseWriter, a *apiRequest) {
 	a.extraParams = map[string]func(string) error{
 		"find": func(text string) error {
 			if find = text; len(find) > maxLogFilterBytes || strings.ContainsAny(find, "\r\n") {
-				return invalidf("what is looked for is a part of one line, of at most %d bytes", maxLogFilterBytes).At("find", 0)
+				return invalidf("the search text must be a single line of at most %d bytes", maxLogFilterBytes).At("find", 0)
 			}
 			return nil
 		},
@@ -87,7 +87,7 @@ func (ah *apiHandler) parseLogRequest(a *apiRequest, req *pb.ReadLogsRequest, cu
 		return nil, err
 	}
 	if req.TaskId != "" || req.CopyOf != "" || req.Queue != "" || req.Progress {
-		return nil, invalidf("the task is told by its rank").At("rank", 0)
+		return nil, invalidf("task_id, copy_of, queue and progress are not supported for this endpoint; select the task with rank").At("rank", 0)
 	}
 	if id := a.Header.Get("Last-Event-ID"); id != "" {
 		*cursor = id

@@ -16,7 +16,7 @@ type jsonObject = map[string]any
 // so the output is deterministic.
 func buildOpenAPIDocument(table []*route) ([]byte, error) {
 	d := &openAPIBuilder{schemas: jsonObject{"Error": jsonObject{
-		"type": "object", "description": "What every failed call answers.", "required": []string{"error"},
+		"type": "object", "description": "The response body of every failed request.", "required": []string{"error"},
 		"properties": jsonObject{"error": schemaRef("Fault")}, "additionalProperties": false,
 	}, "LogLine": logLineSchema}}
 	paths := jsonObject{}
@@ -34,16 +34,16 @@ func buildOpenAPIDocument(table []*route) ([]byte, error) {
 		"openapi": "3.1.0",
 		"info": jsonObject{
 			"title": "llmos", "version": "v1",
-			"description": "The API of an llmos cluster. Within v1, fields, values and paths are only added: clients must bear new ones.",
+			"description": "The HTTP API of an llmos cluster. Within v1, fields, enum values and paths are added but never removed. Clients must tolerate unknown fields and values.",
 		},
-		"servers":  []any{jsonObject{"url": "/", "description": "any server of the cluster"}},
+		"servers":  []any{jsonObject{"url": "/", "description": "Any server of the cluster."}},
 		"security": []any{jsonObject{"token": []string{}}, jsonObject{"certificate": []string{}}},
 		"paths":    paths,
 		"components": jsonObject{
 			"schemas": d.schemas,
 			"securitySchemes": jsonObject{
-				"token":       jsonObject{"type": "http", "scheme": "bearer", "description": "from llmos token create --for NAME"},
-				"certificate": jsonObject{"type": "mutualTLS", "description": "that llmos login has put into the client folder"},
+				"token":       jsonObject{"type": "http", "scheme": "bearer", "description": "A bearer token. To create a token, run: llmos token create --for NAME"},
+				"certificate": jsonObject{"type": "mutualTLS", "description": "The client certificate that llmos login stores in the client directory."},
 			},
 		},
 	})
@@ -51,15 +51,15 @@ func buildOpenAPIDocument(table []*route) ([]byte, error) {
 
 // logLineSchema is the schema of a JSON log line, which has no protobuf message.
 var logLineSchema = jsonObject{
-	"type": "object", "description": "A line of a task, a note of llmos, or a cursor.",
+	"type": "object", "description": "A line of task output, a note from llmos, or a cursor.",
 	"properties": jsonObject{
-		"time":    jsonObject{"type": "string", "format": "date-time", "description": "of the line's end, by its node's clock"},
+		"time":    jsonObject{"type": "string", "format": "date-time", "description": "The time at which the line was completed, according to the clock of the task's node."},
 		"attempt": jsonObject{"type": "integer"},
 		"rank":    jsonObject{"type": "integer"},
 		"stream":  jsonObject{"type": "string", "enum": []string{"stdout", "stderr"}},
 		"text":    jsonObject{"type": "string"},
-		"note":    jsonObject{"type": "string", "description": "what llmos says of the log"},
-		"cursor":  jsonObject{"type": "string", "description": "to go on behind everything above"},
+		"note":    jsonObject{"type": "string", "description": "A message from llmos about the log. A note is not task output."},
+		"cursor":  jsonObject{"type": "string", "description": "Pass this value as the cursor parameter to resume reading after the preceding lines."},
 	},
 }
 
@@ -73,7 +73,7 @@ func (b *openAPIBuilder) buildOperation(r *route) jsonObject {
 	out := jsonObject{
 		"operationId": string(r.rpc.Name()), "tags": []string{tag},
 		"parameters": b.buildParameters(r),
-		"responses":  jsonObject{"200": b.buildSuccessResponse(r), "default": jsonObject{"description": "a fault", "content": jsonObject{"application/json": jsonObject{"schema": schemaRef("Error")}}}},
+		"responses":  jsonObject{"200": b.buildSuccessResponse(r), "default": jsonObject{"description": "The request failed.", "content": jsonObject{"application/json": jsonObject{"schema": schemaRef("Error")}}}},
 	}
 	if text := protoComment(r.rpc); text != "" {
 		out["description"] = text
@@ -84,7 +84,7 @@ func (b *openAPIBuilder) buildOperation(r *route) jsonObject {
 	b.addMessageSchema(r.rpc.Input())
 	content := jsonObject{"application/json": jsonObject{"schema": schemaRef(string(r.rpc.Input().Name()))}}
 	if r.acceptsJobFile() {
-		content["application/yaml"] = jsonObject{"schema": jsonObject{"type": "string", "description": "a job file, as llmos run takes it"}}
+		content["application/yaml"] = jsonObject{"schema": jsonObject{"type": "string", "description": "A job file in the format that llmos run accepts."}}
 	}
 	out["requestBody"] = jsonObject{"content": content, "required": r.rpc.Input().Fields().Len() > len(r.pathParams())}
 	return out
@@ -94,10 +94,10 @@ func (b *openAPIBuilder) buildSuccessResponse(r *route) jsonObject {
 	answer := schemaRef(string(r.rpc.Output().Name()))
 	switch {
 	case r.isLogStream():
-		return jsonObject{"description": "what the tasks print", "content": jsonObject{
+		return jsonObject{"description": "The output of the job's tasks.", "content": jsonObject{
 			"text/plain": jsonObject{"schema": jsonObject{"type": "string"}}, "application/jsonl": jsonObject{"schema": schemaRef("LogLine")}, "text/event-stream": jsonObject{"schema": schemaRef("LogLine")}}}
 	case r.rpc.IsStreamingServer():
-		return jsonObject{"description": "one in each line, or in each event; the last may be an Error", "content": jsonObject{
+		return jsonObject{"description": "A stream with one message per line or per event. The last message may be an Error.", "content": jsonObject{
 			"application/jsonl": jsonObject{"schema": answer}, "text/event-stream": jsonObject{"schema": answer}}}
 	}
 	return jsonObject{"description": "done", "content": jsonObject{"application/json": jsonObject{"schema": answer}}}
@@ -111,11 +111,11 @@ func (b *openAPIBuilder) buildParameters(r *route) []any {
 		out = append(out, parameterObject(name, "path", b.valueSchema(fields.ByName(protoreflect.Name(name))), protoComment(fields.ByName(protoreflect.Name(name)))))
 	}
 	if r.isLogStream() {
-		out = append(out, parameterObject("find", "query", jsonObject{"type": "string"}, "lines alone that have this in them"),
-			parameterObject("cursor", "query", jsonObject{"type": "string"}, "go on behind it; lines of JSON tell them"))
+		out = append(out, parameterObject("find", "query", jsonObject{"type": "string"}, "Return only the lines that contain this text."),
+			parameterObject("cursor", "query", jsonObject{"type": "string"}, "Resume reading after this cursor. JSON responses include cursors."))
 	}
 	if r.method == http.MethodGet && !r.isLogStream() && !r.rpc.IsStreamingServer() {
-		out = append(out, parameterObject("fields", "query", jsonObject{"type": "string"}, "of the answer, these alone: names apart by commas, such as nodes.node.name,nodes.tasks"))
+		out = append(out, parameterObject("fields", "query", jsonObject{"type": "string"}, "Return only these comma-separated response fields, such as nodes.node.name,nodes.tasks"))
 	}
 	for i := range fields.Len() {
 		f := fields.Get(i)
@@ -124,12 +124,12 @@ func (b *openAPIBuilder) buildParameters(r *route) []any {
 		}
 		text := protoComment(f)
 		if r.acceptsJobFile() {
-			text = strings.TrimSpace(text + " (with a job file)")
+			text = strings.TrimSpace(text + " (only if the request body is a job file)")
 		}
 		out = append(out, parameterObject(string(f.Name()), "query", b.fieldSchema(f), text))
 	}
 	if r.method == http.MethodPost && r.rpc.Input().Fields().ByName("request_id") != nil {
-		out = append(out, parameterObject("Idempotency-Key", "header", jsonObject{"type": "string"}, "a request that is sent again with the same key is carried out once"))
+		out = append(out, parameterObject("Idempotency-Key", "header", jsonObject{"type": "string"}, "A unique key that makes retries safe. The server executes requests with the same key only once."))
 	}
 	return out
 }
@@ -209,7 +209,7 @@ func (b *openAPIBuilder) valueSchema(f protoreflect.FieldDescriptor) jsonObject 
 	case protoreflect.Int32Kind, protoreflect.Sint32Kind, protoreflect.Uint32Kind, protoreflect.Fixed32Kind, protoreflect.Sfixed32Kind:
 		return jsonObject{"type": "integer", "format": f.Kind().String()}
 	}
-	return jsonObject{"type": "string", "format": f.Kind().String(), "description": "a number of 64 bits, which JavaScript would round"}
+	return jsonObject{"type": "string", "format": f.Kind().String(), "description": "A 64-bit integer, encoded as a string because JavaScript would round the number."}
 }
 
 // addEnumSchema adds the schema of an enum. The schema also accepts any string, because later

@@ -55,10 +55,10 @@ func (a *apiRequest) readBody(w http.ResponseWriter) (status int, err error) {
 	_ = http.NewResponseController(w).SetReadDeadline(time.Time{})
 	var large *http.MaxBytesError
 	if errors.As(err, &large) {
-		return http.StatusRequestEntityTooLarge, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the body has more than %d bytes", maxBodyBytes).
-			Hint("put large inputs into files that the tasks read")
+		return http.StatusRequestEntityTooLarge, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request body is larger than the limit of %d bytes", maxBodyBytes).
+			Hint("store large inputs in files that the tasks read")
 	} else if err != nil {
-		return http.StatusBadRequest, invalidf("the body did not arrive whole: %w", err)
+		return http.StatusBadRequest, invalidf("cannot read the complete request body: %w", err)
 	}
 	a.body = body
 	return 0, nil
@@ -107,13 +107,13 @@ func (a *apiRequest) checkContentType() error {
 	kind, _, err := mime.ParseMediaType(given)
 	switch {
 	case err != nil:
-		return invalidf("%s is no type of a body", fault.Quoted(given)).At("Content-Type", 0)
+		return invalidf("invalid Content-Type %s", fault.Quoted(given)).At("Content-Type", 0)
 	case !strings.HasSuffix(kind, "yaml") && kind != "multipart/form-data":
 		return nil
 	case !takesJobFile(a.route.rpc.Input()):
-		return invalidf("this call takes JSON, and not %s", kind).At("Content-Type", 0)
+		return invalidf("this endpoint accepts JSON, not %s", kind).At("Content-Type", 0)
 	case kind == "multipart/form-data":
-		return invalidf("a form is not read").Hint("send JSON, or a job file as it is: --data-binary @job.yaml, with Content-Type: %s", contentTypeYAML).At("Content-Type", 0)
+		return invalidf("multipart form data is not supported").Hint("send JSON, or send the job file as the request body (curl --data-binary @job.yaml) with Content-Type: %s", contentTypeYAML).At("Content-Type", 0)
 	}
 	a.isJobFile = true
 	return nil
@@ -153,9 +153,9 @@ func (a *apiRequest) annotateError(err error) error {
 		return f
 	}
 	if a.Header.Get("Idempotency-Key") != "" {
-		return f.Hint("send it again with the same Idempotency-Key: nothing is done twice")
+		return f.Hint("retry with the same Idempotency-Key; the request is executed at most once")
 	}
-	return f.Hint("look whether it was done before you send it again; with a header Idempotency-Key nothing is done twice")
+	return f.Hint("check whether the request took effect before you retry; to make retries safe, send an Idempotency-Key header")
 }
 
 // protojsonErrorPattern matches a protojson error, which has a normal or non-breaking space after
@@ -177,12 +177,12 @@ func unmarshalBody(body []byte, m proto.Message) error {
 	if err == nil {
 		return nil
 	}
-	f := invalidf("the body cannot be read: %s", err.Error())
+	f := invalidf("cannot parse the request body: %s", err.Error())
 	if found := protojsonErrorPattern().FindStringSubmatch(err.Error()); found != nil {
 		line, _ := strconv.Atoi(found[1]) // 0 if the error has no position
-		f = invalidf("the body cannot be read: %s", found[2]).At("", line)
+		f = invalidf("cannot parse the request body: %s", found[2]).At("", line)
 	}
-	f.Hint("it is JSON with the fields of %s, which GET %s/openapi.json describes; a job file is sent with Content-Type: %s", m.ProtoReflect().Descriptor().Name(), apiPrefix, contentTypeYAML)
+	f.Hint("send JSON that matches the %s schema in %s/openapi.json, or send a job file with Content-Type: %s", m.ProtoReflect().Descriptor().Name(), apiPrefix, contentTypeYAML)
 	if name := unknownFieldPattern().FindStringSubmatch(f.Fault.Message); name != nil {
 		f.Fault.Field = name[1]
 	}
@@ -233,13 +233,13 @@ func (a *apiRequest) unknownParamError(to protoreflect.Message, name string) err
 	}
 	switch near, _ := jobspec.SuggestField(name, known); {
 	case a.route.hasBody && !a.isJobFile:
-		return f.Hint("the body has the fields of this call")
+		return f.Hint("send the fields of this request in the body, not as query parameters")
 	case near != "":
 		return f.Hint("did you mean %s?", near)
 	case len(known) == 0:
-		return f.Hint("this call takes none")
+		return f.Hint("this endpoint accepts no query parameters")
 	}
-	return f.Hint("there are %s", strings.Join(sortedStrings(known), ", "))
+	return f.Hint("the valid parameters are %s", strings.Join(sortedStrings(known), ", "))
 }
 
 func (a *apiRequest) bindPathParam(to protoreflect.Message, name string) error {
@@ -249,7 +249,7 @@ func (a *apiRequest) bindPathParam(to protoreflect.Message, name string) error {
 		return err
 	}
 	if to.Has(field) && !to.Get(field).Equal(v) {
-		return invalidf("the address says %s, and the request %s", fault.Quoted(v.String()), fault.Quoted(to.Get(field).String())).Hint("leave it out of the request").At(name, 0)
+		return invalidf("the URL path specifies %s, but the request specifies %s", fault.Quoted(v.String()), fault.Quoted(to.Get(field).String())).Hint("specify the value only in the URL path").At(name, 0)
 	}
 	to.Set(field, v)
 	return nil
@@ -258,12 +258,12 @@ func (a *apiRequest) bindPathParam(to protoreflect.Message, name string) error {
 // parseScalarParam parses text as one value of field.
 func parseScalarParam(field protoreflect.FieldDescriptor, text string) (v protoreflect.Value, err error) {
 	bad := func(want string) error {
-		return invalidf("%s is no %s", fault.Quoted(text), want).At(string(field.Name()), 0)
+		return invalidf("invalid value %s: must be %s", fault.Quoted(text), want).At(string(field.Name()), 0)
 	}
 	switch field.Kind() {
 	case protoreflect.StringKind:
 		if !utf8.ValidString(text) {
-			return v, bad("text in UTF-8")
+			return v, bad("valid UTF-8 text")
 		}
 		return protoreflect.ValueOfString(text), nil
 	case protoreflect.BoolKind:
@@ -275,25 +275,25 @@ func parseScalarParam(field protoreflect.FieldDescriptor, text string) (v protor
 	case protoreflect.Int32Kind:
 		n, err := strconv.ParseInt(text, 10, 32)
 		if err != nil {
-			return v, bad("number of that size")
+			return v, bad("a 32-bit integer")
 		}
 		return protoreflect.ValueOfInt32(int32(n)), nil
 	case protoreflect.Int64Kind:
 		n, err := strconv.ParseInt(text, 10, 64)
 		if err != nil {
-			return v, bad("number of that size")
+			return v, bad("a 64-bit integer")
 		}
 		return protoreflect.ValueOfInt64(n), nil
 	case protoreflect.Uint64Kind:
 		n, err := strconv.ParseUint(text, 10, 64)
 		if err != nil {
-			return v, bad("number from 0 on")
+			return v, bad("a non-negative integer")
 		}
 		return protoreflect.ValueOfUint64(n), nil
 	case protoreflect.EnumKind:
 		return parseEnumParam(field, text)
 	}
-	return v, invalidf("%s cannot be given in the address", field.Name()).At(string(field.Name()), 0)
+	return v, invalidf("%s cannot be set in the URL", field.Name()).At(string(field.Name()), 0)
 }
 
 // parseEnumParam parses an enum value by full name (JOB_STATE_RUNNING) or by the short name that
@@ -312,7 +312,7 @@ func parseEnumParam(field protoreflect.FieldDescriptor, text string) (v protoref
 			known = append(known, short)
 		}
 	}
-	return v, invalidf("%s is none of %s", fault.Quoted(text), strings.Join(known, ", ")).At(string(field.Name()), 0)
+	return v, invalidf("invalid value %s: must be one of %s", fault.Quoted(text), strings.Join(known, ", ")).At(string(field.Name()), 0)
 }
 
 // applyPageLimit validates the request's limit field, and sets the default limit for ListJobs.
@@ -326,7 +326,7 @@ func applyPageLimit(to protoreflect.Message) error {
 	case n == 0:
 		to.Set(field, protoreflect.ValueOfInt32(defaultPageSize))
 	case n < 0 || n > maxPageSize:
-		return invalidf("a page has 1 to %d entries, not %d", maxPageSize, n).Hint("go on behind the last one with after").At("limit", 0)
+		return invalidf("the page size must be from 1 to %d, not %d", maxPageSize, n).Hint("to get the next page, set the after parameter to the last entry of the current page").At("limit", 0)
 	}
 	return nil
 }

@@ -34,12 +34,12 @@ func marshalProtoJSON(m proto.Message) ([]byte, error) {
 		raw, err = options.Marshal(transport.CloneWithValidUTF8(m))
 	}
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "write the answer as JSON: %w", err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot encode the response as JSON: %w", err)
 	}
 	var out bytes.Buffer
 	out.Grow(len(raw) + 1)
 	if err := json.Compact(&out, raw); err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "write the answer as JSON: %w", err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot encode the response as JSON: %w", err)
 	}
 	return out.Bytes(), nil
 }

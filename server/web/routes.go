@@ -145,12 +145,12 @@ func (ah *apiHandler) serveNotFound(w http.ResponseWriter, r *http.Request) {
 			near = append(near, known.method+" "+known.path)
 		}
 	}
-	f := fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no %s %s", r.Method, fault.Quoted(r.URL.Path))
+	f := fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no %s %s endpoint", r.Method, fault.Quoted(r.URL.Path))
 	switch {
 	case len(near) > 0:
-		f.Hint("there are %s", strings.Join(near, ", "))
+		f.Hint("similar endpoints: %s", strings.Join(near, ", "))
 	default:
-		f.Hint("GET %s/openapi.json lists what there is", apiPrefix)
+		f.Hint("for the list of endpoints, see GET %s/openapi.json", apiPrefix)
 	}
 	if len(methods) > 0 {
 		w.Header().Set("Allow", strings.Join(slices.Compact(slices.Sorted(slices.Values(methods))), ", "))

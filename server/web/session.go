@@ -82,12 +82,12 @@ func (ah *apiHandler) authenticateSession(r *http.Request) (who transport.AuthIn
 	}
 	g, ok := ah.verifySession(cookie.Value)
 	if !ok || !ah.src.Now().Before(g.expiresAt) {
-		return who, true, deniedf("your session has ended").Hint("ask whoever gave you the link for another, or type llmos console where you use llmos")
+		return who, true, deniedf("your session has expired").Hint("ask for a new login link, or run this command on a machine where you are logged in: llmos console")
 	}
 	// Until CloseAccess is called, a member ID without a record has administrator rights. A browser
 	// session must therefore have a record.
 	if !ah.isSessionActive(r.Context(), g) {
-		return who, true, deniedf("your access to this cluster has ended").Hint("ask whoever gave you the link")
+		return who, true, deniedf("your access to this cluster has expired or was revoked").Hint("contact the user who sent you the login link")
 	}
 	return transport.TokenAuthInfo(ah.src.ClusterID(), g.memberID), true, nil
 }
@@ -116,7 +116,7 @@ func (ah *apiHandler) serveSession(w http.ResponseWriter, r *http.Request, who t
 	case err != nil:
 		writeErrorWithStatus(w, http.StatusUnauthorized, err)
 	case r.Method != http.MethodGet:
-		writeErrorWithStatus(w, http.StatusMethodNotAllowed, invalidf("a session is asked for by GET, and begun by POST"))
+		writeErrorWithStatus(w, http.StatusMethodNotAllowed, invalidf("method not allowed: use GET to read the session, or POST to create a session"))
 	default:
 		user, f := access.NewTable(ah.src.LocalState()).Authenticate(who.Peer.MemberID, ah.src.Now().UnixMilli())
 		if f != nil {
@@ -134,7 +134,7 @@ func (ah *apiHandler) createSession(w http.ResponseWriter, r *http.Request) {
 		Code string `json:"code"`
 	}
 	if err := json.NewDecoder(http.MaxBytesReader(w, r.Body, maxLoginBodyBytes)).Decode(&payload); err != nil {
-		writeErrorWithStatus(w, http.StatusBadRequest, invalidf("the request has no code: %w", err).At("code", 0))
+		writeErrorWithStatus(w, http.StatusBadRequest, invalidf("cannot read the login code from the request: %w", err).At("code", 0))
 		return
 	}
 	g, err := ah.redeemLoginLink(r, payload.Code)
@@ -150,10 +150,10 @@ func (ah *apiHandler) createSession(w http.ResponseWriter, r *http.Request) {
 // redeemLoginLink consumes the token of a login link. It calls Join on the browser's behalf, as
 // llmos login does for the CLI.
 func (ah *apiHandler) redeemLoginLink(r *http.Request, code string) (g browserSession, err error) {
-	used := deniedf("this link was used already, or is too old").Hint("ask whoever gave it to you for another")
+	used := deniedf("this login link has expired or was already used").Hint("ask the sender for a new link")
 	token, err := transport.ParseToken(code)
 	if err != nil {
-		return g, deniedf("this link is not whole").Hint("copy all of it, with what stands behind the #")
+		return g, deniedf("this login link is incomplete").Hint("copy the entire link, including the part after the #")
 	}
 	known := ah.lookupToken(r.Context(), token.ID)
 	if known.GetPerson() == "" || known.UsedBy != "" {

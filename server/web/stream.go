@@ -186,7 +186,7 @@ func (ah *apiHandler) streamWithResume(ctx context.Context, a *apiRequest, f *st
 	if id := a.Header.Get("Last-Event-ID"); after != nil && id != "" {
 		n, err := strconv.ParseUint(id, 10, 64)
 		if err != nil {
-			return invalidf("%s is no event of this stream", fault.Quoted(id)).At("Last-Event-ID", 0)
+			return invalidf("invalid event ID %s for this stream", fault.Quoted(id)).At("Last-Event-ID", 0)
 		}
 		seen = n
 	}

@@ -77,7 +77,7 @@ func Serve(ctx context.Context, listener net.Listener, services *LocalInvoker, s
 	if !stop() {
 		<-ended
 	} else if !errors.Is(err, http.ErrServerClosed) {
-		log.Error("the HTTP API is served no longer", "err", err)
+		log.Error("the HTTP API server failed", "err", err)
 	}
 }
 
@@ -112,7 +112,7 @@ func (ah *apiHandler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.Set("Cache-Control", "private, no-cache") // revalidate cached responses by ETag
 	if ah.csrf.Check(r) != nil {
 		// A browser sends its client certificate with cross-origin requests too.
-		writeErrorWithStatus(w, http.StatusForbidden, deniedf("a page of another origin may not change the cluster").Hint("open the page from this server itself"))
+		writeErrorWithStatus(w, http.StatusForbidden, deniedf("cross-origin requests cannot modify the cluster").Hint("open the web console directly from this server"))
 		return
 	}
 	who, err := ah.authenticate(r)
