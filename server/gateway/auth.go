@@ -78,10 +78,10 @@ func (g *Gateway) authenticate(t *routingTable, c *clientConn) (caller, error) {
 			k = &accessKey{}
 		}
 		if !routes.SecretMatches(k.AccessKey, secret) {
-			return caller{}, invalidAPIKeyError("the access key %s%s-... is unknown", routes.KeyPrefix, id)
+			return caller{}, invalidAPIKeyError("unknown API key %s%s-...", routes.KeyPrefix, id)
 		}
 		if k.isExpired() {
-			return caller{}, invalidAPIKeyError("the access key %q has expired", k.Name)
+			return caller{}, invalidAPIKeyError("the API key %q has expired", k.Name)
 		}
 		c.authCache = cachedAuth{routesIndex: t.index, headerValue: append(c.authCache.headerValue[:0], f.Value...), caller: caller{key: k, keyHeader: f.Kind}}
 		return c.authCache.caller, nil
@@ -89,7 +89,7 @@ func (g *Gateway) authenticate(t *routingTable, c *clientConn) (caller, error) {
 	if g.cfg.AllowLocalWithoutKey && c.isLoopback && c.isLocalRequest() {
 		return caller{}, nil
 	}
-	return caller{}, invalidAPIKeyError("an access key is needed: llmos key create makes one, and clients send it as their API key")
+	return caller{}, invalidAPIKeyError("an API key is required; to create a key, run: llmos key create")
 }
 
 // callerForKeyID returns the caller for an API key ID. An empty ID stands for a caller that needs
@@ -101,7 +101,7 @@ func (t *routingTable) callerForKeyID(id string) (caller, error) {
 	if k := t.keys[id]; k != nil && !k.isExpired() {
 		return caller{key: k}, nil
 	}
-	return caller{}, invalidAPIKeyError("the access key %s%s-... is no longer valid", routes.KeyPrefix, id)
+	return caller{}, invalidAPIKeyError("the API key %s%s-... is no longer valid", routes.KeyPrefix, id)
 }
 
 // apiKeyFromHeader extracts the credential from an Authorization or X-API-Key header.

@@ -123,7 +123,7 @@ func (c *clientConn) readRequestHead() error {
 			return c.parseRequestHead(end)
 		}
 		if c.w >= maxHeadBytes {
-			return &http1.Error{Status: 431, Text: "the head of the request is too long"}
+			return &http1.Error{Status: 431, Text: "the request headers are too large"}
 		}
 		if c.w == len(c.buf) {
 			c.buf = append(c.buf, make([]byte, len(c.buf))...)
@@ -142,7 +142,7 @@ func (c *clientConn) readRequestHead() error {
 			continue
 		}
 		if errors.Is(err, os.ErrDeadlineExceeded) && c.w > 0 {
-			return &http1.Error{Status: 408, Text: "the head of the request did not come in time"}
+			return &http1.Error{Status: 408, Text: "timed out reading the request headers"}
 		}
 		return err
 	}
@@ -245,7 +245,7 @@ func (c *clientConn) readWithBodyDeadline(to []byte) (int, error) {
 		return n, nil
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return 0, &openai.Error{Status: 408, Type: openai.TypeInvalidRequest, Message: "the body of the request came too slowly"}
+		return 0, &openai.Error{Status: 408, Type: openai.TypeInvalidRequest, Message: "timed out reading the request body"}
 	}
 	if err == nil || errors.Is(err, io.EOF) {
 		err = io.ErrUnexpectedEOF

@@ -43,8 +43,8 @@ func parseCORSPolicy(origins []string) (p corsPolicy, err error) {
 			p.allowAll = true
 		case o == "none" && len(origins) == 1:
 		case err != nil || u.Scheme == "" || u.Host == "" || u.Path != "" || u.RawQuery != "" || u.User != nil || strings.Contains(strings.TrimPrefix(u.Host, "*."), "*"):
-			return p, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%q is no origin of pages", o).At("gateway-origins", 0).
-				Hint("write such as https://chat.example.org, https://*.example.org, http://localhost:3000, * for all, or none")
+			return p, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid CORS origin %q", o).At("gateway-origins", 0).
+				Hint("use origins such as https://chat.example.org, https://*.example.org or http://localhost:3000; use * to allow all origins, or none to reject all origins")
 		case strings.HasPrefix(u.Host, "*."):
 			p.wildcards = append(p.wildcards, u.Scheme+"://", u.Host[1:])
 		default:

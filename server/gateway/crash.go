@@ -196,9 +196,9 @@ func isListenerGone(dial func(ctx context.Context, network, addr string) (net.Co
 // number of crashes.
 func quarantinedRequestError(crashes int) *openai.Error {
 	e := &openai.Error{Status: http.StatusBadGateway, Type: openai.TypeServerError, Code: openai.CodeRequestCrashesReplicas, NoRetry: true,
-		Message: "a replica ended when it was given this request, and the last one that works is not given it: see the replica's log, and ask for something else"}
+		Message: "a replica crashed while handling this request, so the gateway does not send the request to the last working replica; check the replica's log and change the request"}
 	if crashes >= quarantineCrashCount {
-		e.Message = fmt.Sprintf("%d replicas ended when they were given this request, and no other is given it: see their logs, and ask for something else", crashes)
+		e.Message = fmt.Sprintf("%d replicas crashed while handling this request, so the gateway does not send the request to other replicas; check the replicas' logs and change the request", crashes)
 	}
 	return e
 }

@@ -42,9 +42,9 @@ func (ex *exchange) decompressBody(limit int64) error {
 	case errors.Is(err, errDecompressedTooLarge):
 		return bodyTooLargeError(limit)
 	case errors.Is(err, errUnsupportedEncoding):
-		return &openai.Error{Status: 415, Type: openai.TypeInvalidRequest, Message: "a body in the coding " + coding + " cannot be read; send it as it is, or in one of " + supportedEncodings}
+		return &openai.Error{Status: 415, Type: openai.TypeInvalidRequest, Message: "unsupported Content-Encoding " + coding + "; send the body uncompressed, or use one of " + supportedEncodings}
 	}
-	return &openai.Error{Status: 400, Type: openai.TypeInvalidRequest, Message: "the body is not " + coding + ", as its Content-Encoding says: " + err.Error()}
+	return &openai.Error{Status: 400, Type: openai.TypeInvalidRequest, Message: "cannot decompress the request body with Content-Encoding " + coding + ": " + err.Error()}
 }
 
 const (
@@ -57,9 +57,9 @@ const (
 
 var (
 	// errUnsupportedEncoding is returned for an encoding that is not in supportedEncodings.
-	errUnsupportedEncoding = errors.New("the coding is not known")
+	errUnsupportedEncoding = errors.New("unsupported content encoding")
 	// errDecompressedTooLarge is returned when the decompressed body exceeds the size limit.
-	errDecompressedTooLarge = errors.New("the body unfolds to more than its limit")
+	errDecompressedTooLarge = errors.New("the decompressed body exceeds the size limit")
 )
 
 // decompress decodes body with the given content encoding. The limit is enforced during decoding,

@@ -19,7 +19,7 @@ const (
 	maxEngineResponseBytes = 4 << 20     // size limit for a metrics or model list response
 )
 
-var errNoMetrics = errors.New("the engine shows no metrics")
+var errNoMetrics = errors.New("the inference engine exposes no metrics")
 
 // engineMetrics is the result of the last metrics scrape of a replica's engine.
 type engineMetrics struct {

@@ -12,17 +12,17 @@ import (
 var (
 	// errClientGone means that the client has disconnected or cannot receive anything more. The
 	// connection is closed without an error response.
-	errClientGone = errors.New("the client has left")
+	errClientGone = errors.New("the client disconnected")
 	// errRequestTimeout means that the service's request timeout has expired.
-	errRequestTimeout = errors.New("the deadline has passed")
+	errRequestTimeout = errors.New("the request timed out")
 	// errNotOnReplica means that the replica does not have the requested stored response.
-	errNotOnReplica = errors.New("another replica may have it")
+	errNotOnReplica = errors.New("the stored response was not found on this replica")
 	// errReplicaUnresponsive means that the replica appears stalled and the request cannot be
 	// hedged, because the request is suspected of crashing replicas.
-	errReplicaUnresponsive = errors.New("the replica does not answer")
+	errReplicaUnresponsive = errors.New("the replica is not responding")
 	// errIdleConnClosed means that a pooled connection was closed before the request reached the
 	// replica.
-	errIdleConnClosed = errors.New("the connection was closed while it rested")
+	errIdleConnClosed = errors.New("the idle connection to the replica was closed")
 )
 
 // replicaError is a failure of one replica. The request may succeed on another replica.
@@ -50,12 +50,12 @@ func (e *replicaError) clientError() *openai.Error {
 
 // malformedResponseError returns the replicaError for a response that is not valid HTTP.
 func malformedResponseError(err error) error {
-	return &replicaError{connBroken: true, message: "the replica's answer is not HTTP", err: err}
+	return &replicaError{connBroken: true, message: "the replica returned an invalid HTTP response", err: err}
 }
 
 func requestTimeoutError() *openai.Error {
 	return &openai.Error{Status: 504, Type: openai.TypeServerError, Code: "deadline",
-		Message: "the time that the service gives a request is over"}
+		Message: "the request exceeded the service's request timeout"}
 }
 
 func isTimeout(err error) bool { return errors.Is(err, os.ErrDeadlineExceeded) }

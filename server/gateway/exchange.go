@@ -149,7 +149,7 @@ func (ex *exchange) reserveBodyMemory(n int64) error {
 	if more := n - ex.reservedBytes; more > 0 {
 		if !ex.g.bodyMemory.tryReserve(more) {
 			return &openai.Error{Status: 503, Type: openai.TypeServerError, Code: "no_memory", RetryAfter: retryAfterOverloaded,
-				Message: fmt.Sprintf("the bodies of others' requests take all of the %d bytes that this gateway has for them", ex.g.bodyMemory.capacity())}
+				Message: fmt.Sprintf("the gateway is overloaded: other requests are using all %d bytes of its request buffer memory", ex.g.bodyMemory.capacity())}
 		}
 		ex.reservedBytes = n
 	}
@@ -302,7 +302,7 @@ func (ex *exchange) proxyViaPool(p *connPool, started *upstreamConn) error {
 		if l == nil {
 			var err error
 			if l, err = p.get(fresh); err != nil {
-				return &replicaError{connBroken: asked, message: "no replica could be reached", err: err}
+				return &replicaError{connBroken: asked, message: "cannot connect to any replica", err: err}
 			}
 		}
 		if !ex.setUpstream(l) {
@@ -433,7 +433,7 @@ func (ex *exchange) readResponseHead(l *upstreamConn) error {
 				break
 			}
 			if l.w == len(l.buf) {
-				return malformedResponseError(errors.New("the head of the answer is too long"))
+				return malformedResponseError(errors.New("the response headers are too large"))
 			}
 			if err := ex.fillUpstreamBuffer(l); err != nil {
 				return ex.classifyReadError(l, err)
@@ -444,7 +444,7 @@ func (ex *exchange) readResponseHead(l *upstreamConn) error {
 			return nil
 		}
 		if l.resp.Status == 101 {
-			return malformedResponseError(errors.New("the replica changed the protocol unasked"))
+			return malformedResponseError(errors.New("the replica switched protocols, although the request did not ask for an upgrade"))
 		}
 	}
 }
@@ -457,9 +457,9 @@ func (ex *exchange) classifyReadError(l *upstreamConn, err error) error {
 	case errors.Is(err, errHedgeWon):
 		return err
 	case errors.Is(err, errReplicaUnresponsive):
-		return &replicaError{message: "no replica answers", err: err}
+		return &replicaError{message: "no replica is responding", err: err}
 	case l.reused && l.w == 0 && ex.hedge == nil:
 		return errIdleConnClosed
 	}
-	return &replicaError{connBroken: true, message: "the replica ended before it answered", err: err}
+	return &replicaError{connBroken: true, message: "the replica closed the connection before responding", err: err}
 }

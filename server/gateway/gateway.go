@@ -111,8 +111,8 @@ func Listen(cfg Config) (*Gateway, error) {
 	}
 	l, err := net.Listen("tcp", cfg.Listen)
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "listen for requests to services on %s: %w", cfg.Listen, err).At("gateway", 0).
-			Hint("choose a free address of this host, such as 127.0.0.1:7380")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the gateway cannot listen on %s: %w", cfg.Listen, err).At("gateway", 0).
+			Hint("choose an unused address on this host, such as 127.0.0.1:7380")
 	}
 	if cfg.TLS != nil {
 		conf := cfg.TLS.Clone()
@@ -198,7 +198,7 @@ func (g *Gateway) acceptLoop() error {
 			return err
 		}
 		if err != nil {
-			g.cfg.Log.Warn("a connection was not accepted", "err", err)
+			g.cfg.Log.Warn("failed to accept a gateway connection", "err", err)
 			time.Sleep(acceptRetryDelay)
 			continue
 		}

@@ -11,7 +11,7 @@ import (
 )
 
 // errHedgeWon means that the hedged request received a response before the primary request.
-var errHedgeWon = errors.New("another replica was quicker")
+var errHedgeWon = errors.New("another replica responded first")
 
 // hedgedRequest is a duplicate of a slow request, sent to a second replica. The first replica to
 // start responding wins, and the connection to the other replica is closed.

@@ -75,7 +75,7 @@ func (c *clientConn) writeError(e *openai.Error) error {
 	if e.Status == http.StatusUnauthorized {
 		add("WWW-Authenticate", `Bearer realm="llmos"`)
 		if len(c.x.pathPrefix) > 0 { // a browser prompts for the key and reuses it for subresources
-			add("WWW-Authenticate", `Basic realm="llmos access key as password"`)
+			add("WWW-Authenticate", `Basic realm="llmos API key as password"`)
 		}
 	}
 	return c.writeResponse(e.Status, "application/json", append(e.JSON(), '\n'), fields...)

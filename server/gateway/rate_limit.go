@@ -87,7 +87,7 @@ func (ex *exchange) checkRateLimits() error {
 		b.mu.Unlock()
 		if wait > 0 {
 			return &openai.Error{Status: 429, Type: openai.TypeRateLimit, Code: "rate_limit_exceeded", RetryAfter: wait,
-				Message: fmt.Sprintf("%s has used up its %s a minute", b.description, formatRateLimit(limit))}
+				Message: fmt.Sprintf("%s has reached its rate limit of %s per minute", b.description, formatRateLimit(limit))}
 		}
 	}
 	ex.chargeRateLimits(second, routes.Usage{Requests: 1, Tokens: int64(ex.pickReq.Tokens)})

@@ -47,11 +47,11 @@ func (ex *exchange) chooseBufferMode(resp *http1.Response) bufferMode {
 // for another replica, it returns an error without forwarding anything.
 func (ex *exchange) relayResponseBody(l *upstreamConn) error {
 	if ex.shouldRetryOverloaded(l.resp.Status) {
-		return &replicaError{message: "no replica has room"}
+		return &replicaError{message: "all replicas are overloaded"}
 	}
 	if isReplicaErrorStatus(l.resp.Status) && ex.isModelAPI && ex.isRetryable() && (ex.failedReplica == nil && ex.route.svc.shouldRetryServerError(ex.replica, ex.tried) || ex.failedReplica == ex.replica && ex.tries < maxSameReplicaTries) {
 		ex.failedReplica = ex.replica
-		return &replicaError{status: l.resp.Status, message: "a replica failed, and no other could be asked"}
+		return &replicaError{status: l.resp.Status, message: "a replica failed, and no other replica was available"}
 	}
 	if ex.tryNextOnNotFound && l.resp.Status == http.StatusNotFound {
 		ex.firstContentAt = time.Now()
@@ -132,7 +132,7 @@ func (ex *exchange) shouldRetryOverloaded(status int) bool {
 // abortResponse handles a response body that the replica did not finish. A client that is reading
 // an event stream receives an error event.
 func (ex *exchange) abortResponse(mode bufferMode, err error) error {
-	f := &replicaError{connBroken: true, message: "the replica ended in the middle of its answer", err: err}
+	f := &replicaError{connBroken: true, message: "the replica closed the connection in the middle of the response", err: err}
 	ex.status = http.StatusBadGateway
 	var apiErr *openai.Error
 	if errors.Is(err, errRequestTimeout) {

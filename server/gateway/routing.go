@@ -41,7 +41,7 @@ func (ex *exchange) routeRequest() error {
 	}
 	enginePath, modelOptional := openai.ResolveEnginePath(p)
 	if enginePath == "" {
-		return notFoundError("", "there is nothing at %s; models are asked at %schat/completions and the like, other services at %sNAME/", path, apiPathPrefix, servicePathPrefix)
+		return notFoundError("", "unknown path %s; use a model endpoint such as %schat/completions, or use %sNAME/ for other services", path, apiPathPrefix, servicePathPrefix)
 	}
 	if enginePath != p {
 		ex.c.req.Target = append([]byte(enginePath), ex.c.req.Target[len(path):]...)
@@ -49,7 +49,7 @@ func (ex *exchange) routeRequest() error {
 	if enginePath == modelsPath || strings.HasPrefix(enginePath, modelsPath+"/") {
 		name, err := url.PathUnescape(strings.TrimPrefix(enginePath[len(modelsPath):], "/")) // clients encode the slash in org/model as %2F
 		if err != nil {
-			return &openai.Error{Status: 400, Type: openai.TypeInvalidRequest, Param: "model", Message: "the address cannot be read: " + err.Error()}
+			return &openai.Error{Status: 400, Type: openai.TypeInvalidRequest, Param: "model", Message: "invalid request URL: " + err.Error()}
 		}
 		return ex.serveModelList(name)
 	}
@@ -62,7 +62,7 @@ func (ex *exchange) routeRequest() error {
 // servePreflight responds to a CORS preflight request.
 func (ex *exchange) servePreflight() error {
 	if ex.g.cors.allowOriginValue(ex.c.req.Origin) == "" {
-		return &openai.Error{Status: 403, Type: openai.TypePermission, Message: fmt.Sprintf("pages of %s may not use this gateway; --gateway-origins allows them", ex.c.req.Origin)}
+		return &openai.Error{Status: 403, Type: openai.TypePermission, Message: fmt.Sprintf("the origin %s is not allowed to use this gateway; an administrator can allow the origin with --gateway-origins", ex.c.req.Origin)}
 	}
 	return ex.c.writeResponse(204, "", nil, preflightHeaders(&ex.c.req)...)
 }
@@ -84,13 +84,13 @@ func (ex *exchange) serveModelRequest(path string, modelOptional bool) error {
 		return ex.serveModelWebSocket(t)
 	}
 	if strings.Contains(path, "//") || strings.Contains(path, "/.") || strings.Contains(path, "%") {
-		return notFoundError("", "there is nothing at %s", path) // an engine could normalize this to a different path
+		return notFoundError("", "unknown path %s", path) // an engine could normalize this to a different path
 	}
 	if id := responseIDFromPath(path); id != "" {
 		return ex.serveStoredResponse(t, id)
 	}
 	if string(ex.c.req.Method) != "POST" {
-		return openai.UnsupportedEndpointErrorOr(path, &openai.Error{Status: 405, Type: openai.TypeInvalidRequest, Message: "models are asked with POST"})
+		return openai.UnsupportedEndpointErrorOr(path, &openai.Error{Status: 405, Type: openai.TypeInvalidRequest, Message: "method not allowed: model endpoints require POST"})
 	}
 	if err := ex.readFullBody(t.largestBodyLimit); err != nil {
 		return err
@@ -134,7 +134,7 @@ func (ex *exchange) serveModelWebSocket(t *routingTable) error {
 	_, query, _ := strings.Cut(string(ex.c.req.Target), "?")
 	values, err := url.ParseQuery(query)
 	if err != nil || len(values["model"]) != 1 {
-		return &openai.Error{Status: 400, Type: openai.TypeInvalidRequest, Param: "model", Message: "the address must name one model: ?model=NAME"}
+		return &openai.Error{Status: 400, Type: openai.TypeInvalidRequest, Param: "model", Message: "the URL must specify exactly one model: ?model=NAME"}
 	}
 	if err := ex.readFullBody(maxBufferedBytes); err != nil {
 		return err
@@ -172,7 +172,7 @@ func (ex *exchange) parseModelRequest() (openai.ModelRequest, error) {
 func (ex *exchange) modelNotFoundError(t *routingTable) error {
 	names := t.modelNames(ex.caller)
 	if len(names) == 0 {
-		e := notFoundError("model_not_found", "the model %q does not exist: no model is served", ex.modelReq.Model)
+		e := notFoundError("model_not_found", "the model %q does not exist; no models are available", ex.modelReq.Model)
 		e.Param = "model"
 		return e
 	}
@@ -180,7 +180,7 @@ func (ex *exchange) modelNotFoundError(t *routingTable) error {
 	if len(names) > maxModelsInError {
 		names, more = names[:maxModelsInError], " and others"
 	}
-	e := notFoundError("model_not_found", "the model %q does not exist; there are: %s%s", ex.modelReq.Model, strings.Join(names, ", "), more)
+	e := notFoundError("model_not_found", "the model %q does not exist; available models: %s%s", ex.modelReq.Model, strings.Join(names, ", "), more)
 	e.Param = "model"
 	return e
 }
@@ -251,5 +251,5 @@ func (ex *exchange) servePlainService(path string) error {
 }
 
 func bodyTooLargeError(limit int64) error {
-	return &openai.Error{Status: 413, Type: openai.TypeInvalidRequest, Code: "request_too_large", Message: fmt.Sprintf("the body is longer than %d bytes", limit)}
+	return &openai.Error{Status: 413, Type: openai.TypeInvalidRequest, Code: "request_too_large", Message: fmt.Sprintf("the request body is larger than the limit of %d bytes", limit)}
 }

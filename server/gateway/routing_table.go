@@ -68,7 +68,7 @@ func (g *Gateway) SetRoutes(routes *pb.ServiceRoutes) {
 	for _, k := range routes.Keys {
 		t.keys[k.Id] = &accessKey{AccessKey: k}
 		if k.Limit != nil {
-			t.keys[k.Id].rateLimit = g.rateLimits.getOrCreate(k.Id, "the access key "+cmp.Or(k.Name, k.Id), k.Limit)
+			t.keys[k.Id].rateLimit = g.rateLimits.getOrCreate(k.Id, "the API key "+cmp.Or(k.Name, k.Id), k.Limit)
 		}
 	}
 	g.table.Store(t)

@@ -188,7 +188,7 @@ func (s *service) acquireReplica(x *exchange) (*replica, error) {
 	switch {
 	case s.removed:
 		s.mu.Unlock()
-		return nil, noReplicaError("the service %s has ended", s.name)
+		return nil, noReplicaError("the service %s has been stopped", s.name)
 	case x.blamedCrashes > 0 && len(s.route.GetEndpoints()) < 2 && s.route.GetService().GetReplicasMin() < 2: // the service has no other replica to try
 		s.mu.Unlock()
 		return nil, quarantinedRequestError(x.blamedCrashes)
@@ -197,11 +197,11 @@ func (s *service) acquireReplica(x *exchange) (*replica, error) {
 			s.arrived--
 		}
 		s.mu.Unlock()
-		return nil, overloadedError("no replica of %s has room beside others", s.name)
+		return nil, overloadedError("no replica of %s has spare capacity for batch requests", s.name)
 	case s.waiting.Len() >= limit:
 		s.rejected++
 		s.mu.Unlock()
-		return nil, overloadedError("%d requests wait for a replica of %s already", limit, s.name)
+		return nil, overloadedError("the request queue is full: %d requests are already waiting for a replica of %s", limit, s.name)
 	}
 	w := &queuedRequest{pickReq: x.pickReq, tried: x.tried, suspect: x.blamedCrashes > 0, crashedTryAt: x.crashedTryAt, enqueuedAt: x.pickReq.Now, assigned: make(chan *replica, 1)}
 	var place *list.Element
@@ -232,7 +232,7 @@ func (s *service) waitForReplica(x *exchange, w *queuedRequest, place *list.Elem
 		select {
 		case r := <-w.assigned:
 			if r == nil {
-				return nil, noReplicaError("the service %s has ended", s.name)
+				return nil, noReplicaError("the service %s has been stopped", s.name)
 			}
 			return r, nil
 		case <-again.C: // the replicas that failed earlier may have recovered
@@ -260,9 +260,9 @@ func (s *service) waitForReplica(x *exchange, w *queuedRequest, place *list.Elem
 				return nil, s.cancelWait(w, place, quarantinedRequestError(x.blamedCrashes))
 			}
 			if ready == 0 {
-				return nil, s.cancelWait(w, place, noReplicaError("no replica of %s became ready in time", s.name))
+				return nil, s.cancelWait(w, place, noReplicaError("timed out waiting for a replica of %s to become ready", s.name))
 			}
-			return nil, s.cancelWait(w, place, overloadedError("no replica of %s had room in time", s.name))
+			return nil, s.cancelWait(w, place, overloadedError("timed out waiting for a replica of %s to have free capacity", s.name))
 		}
 	}
 }

@@ -39,7 +39,7 @@ func (ex *exchange) serveStoredResponse(t *routingTable, id string) error {
 			return err
 		}
 	}
-	return notFoundError("", "no model that is served keeps %q", id)
+	return notFoundError("", "the stored response %q was not found on any replica", id)
 }
 
 // storedResponseCandidates returns the replicas that may have the stored response id and that the

@@ -25,14 +25,14 @@ const certReloadInterval = time.Minute
 // certificate stays in use.
 func LoadTLSConfig(name, certFile, keyFile string, log *slog.Logger) (*tls.Config, error) {
 	if (certFile == "") != (keyFile == "") {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--%s-cert and --%s-key belong together", name, name)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "--%s-cert and --%s-key must be used together", name, name).At(name+"-cert", 0)
 	} else if certFile == "" {
 		return nil, nil
 	}
 	c := &certReloader{certFile: certFile, keyFile: keyFile, log: log}
 	if err := c.reloadIfChanged(time.Now()); err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "read the %s's certificate: %w", name, err).At(name+"-cert", 0).
-			Hint("name two PEM files: --%s-cert the chain, --%s-key its private key", name, name)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot load the %s TLS certificate: %w", name, err).At(name+"-cert", 0).
+			Hint("set --%s-cert to a PEM file with the certificate chain, and --%s-key to a PEM file with the private key", name, name)
 	}
 	return &tls.Config{MinVersion: tls.VersionTLS12, GetCertificate: c.getCertificate}, nil
 }
@@ -77,7 +77,7 @@ func verifyPeerChain(ownCert *tls.Certificate, chain []*x509.Certificate) error 
 		}
 	}
 	if name == "" || len(chain) == 0 {
-		return errors.New("the gateway's certificate has no name by which others could be known")
+		return errors.New("cannot verify another gateway, because this gateway's TLS certificate has no DNS name or the other gateway sent no certificate")
 	}
 	intermediates := x509.NewCertPool()
 	for _, c := range chain[1:] {
@@ -102,7 +102,7 @@ func (c *certReloader) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, e
 	defer c.mu.Unlock()
 	if now := time.Now(); now.Sub(c.checkedAt) > certReloadInterval {
 		if err := c.reloadIfChanged(now); err != nil {
-			c.log.Warn("the renewed certificate cannot be read; the one before is shown", "err", err)
+			c.log.Warn("failed to load the renewed TLS certificate; still using the previous certificate", "err", err)
 		}
 	}
 	return c.cert, nil

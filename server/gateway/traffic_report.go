@@ -109,7 +109,7 @@ func (r *trafficReporter) sendReport(ctx context.Context, final bool) {
 	defer cancel()
 	resp, err := r.g.cfg.ReportTraffic(ctx, r.unacked)
 	if err != nil {
-		r.g.cfg.Log.Debug("the leader was not told of the traffic", "err", err)
+		r.g.cfg.Log.Debug("failed to send the traffic report to the leader", "err", err)
 		return
 	}
 	r.unacked = nil

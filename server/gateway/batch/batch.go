@@ -98,7 +98,7 @@ type runner struct {
 // input is invalid. Invalid input lines are reported as *InputErrors.
 func Run(ctx context.Context, cfg Config) (Progress, error) {
 	if len(cfg.Gateways) == 0 {
-		return Progress{}, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no gateway is known").Hint("llmos gateway starts one, and --gateway names one")
+		return Progress{}, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no gateway is available").Hint("specify a gateway with --gateway URL, or start a gateway: llmos gateway")
 	}
 	in, all, err := openAndScanInput(ctx, &cfg)
 	if err != nil {
@@ -126,7 +126,7 @@ func Run(ctx context.Context, cfg Config) (Progress, error) {
 func openAndScanInput(ctx context.Context, cfg *Config) (*open.TextReader, *inputSummary, error) {
 	in, err := open.File(ctx, cfg.Input, open.Unlimited)
 	if err != nil {
-		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the requests cannot be read: %w", err)
+		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot read the input file: %w", err)
 	}
 	all, err := scanInput(in, cfg)
 	if err != nil {
@@ -163,7 +163,7 @@ func newRunner(cfg Config, out *outputFile, requests int) *runner {
 // requests in flight have DrainTimeout to finish.
 func (r *runner) sendAll(ctx context.Context, in *open.TextReader) error {
 	if err := in.Rewind(); err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the requests cannot be read again: %w", err)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot reread the input file: %w", err)
 	}
 	wg, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
@@ -185,7 +185,7 @@ func (r *runner) sendAll(ctx context.Context, in *open.TextReader) error {
 		}
 		req, bad := parseInputLine(line, r.Model)
 		if bad != nil {
-			r.stopSending(fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the file %s has changed meanwhile: line %d: %s", r.Input, lines.lineNumber, bad.Fault.Message))
+			r.stopSending(fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the input file %s changed while the batch was running: line %d: %s", r.Input, lines.lineNumber, bad.Fault.Message))
 			break
 		}
 		if r.out.hasResult(req.id) {

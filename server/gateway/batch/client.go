@@ -76,7 +76,7 @@ func (r *runner) apiKey(ctx context.Context, rejected string, again bool) (strin
 		return "", err
 	}
 	if again && key == rejected {
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the gateway refuses the access key").Hint("llmos key create makes one, and --key or LLMOS_API_KEY gives it")
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the gateway rejected the API key").Hint("pass a valid API key with --key or LLMOS_API_KEY; to create a key, run: llmos key create")
 	}
 	g.key, g.haveKey = key, true
 	return key, nil
@@ -109,7 +109,7 @@ func (r *runner) sendAuthenticated(ctx context.Context, method, path string, bod
 			return got, nil
 		}
 		if again {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the gateway refuses the access key").Hint("llmos key create makes one, and --key or LLMOS_API_KEY gives it")
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the gateway rejected the API key").Hint("pass a valid API key with --key or LLMOS_API_KEY; to create a key, run: llmos key create")
 		}
 		key, err = r.apiKey(ctx, key, true)
 	}
@@ -119,7 +119,7 @@ func (r *runner) sendAuthenticated(ctx context.Context, method, path string, bod
 func (r *runner) sendOnce(ctx context.Context, method, url, key string, body []byte) (*gatewayResponse, error) {
 	req, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is no gateway: %w", url, err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid gateway URL %s: %w", url, err)
 	}
 	req.Header.Set("Content-Type", "application/json")
 	req.Header.Set(priorityHeader, priorityBatch)
@@ -137,7 +137,7 @@ func (r *runner) sendOnce(ctx context.Context, method, url, key string, body []b
 		return nil, err
 	}
 	if len(answer) > maxResponseBytes {
-		answer = fmt.Appendf(nil, `{"error": {"message": "the answer is longer than %d bytes"}}`, maxResponseBytes)
+		answer = fmt.Appendf(nil, `{"error": {"message": "the response is larger than the limit of %d bytes"}}`, maxResponseBytes)
 		return &gatewayResponse{status: http.StatusRequestEntityTooLarge, body: answer}, nil
 	}
 	seconds, _ := strconv.Atoi(resp.Header.Get("Retry-After"))
@@ -186,7 +186,7 @@ func (r *runner) sendWithRetries(ctx context.Context, req inputRequest) *resultL
 			got.retryAfter = max(got.retryAfter, minRetryDelay<<min(rejections, 4))
 			rejections++
 		case errorCode(got.body) == codeModelNotFound:
-			r.stopSending(fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "%s", errorMessage(got.body)).Hint("when the model is served again, the same command goes on"))
+			r.stopSending(fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "%s", errorMessage(got.body)).Hint("when the model is available again, run the same command to resume the batch"))
 			return nil
 		case got.status >= 500 && failures+1 < maxTries:
 			got.retryAfter = max(got.retryAfter, minRetryDelay<<failures)
@@ -217,7 +217,7 @@ func (r *runner) abortIfUnreachable(err error) bool {
 	if elapsed < r.UnreachableTimeout {
 		return false
 	}
-	r.stopSending(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no gateway has answered for %s: %w", elapsed.Round(time.Second), err).Hint("the same command goes on where it was"))
+	r.stopSending(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no gateway has responded for %s: %w", elapsed.Round(time.Second), err).Hint("run the same command again to resume the batch"))
 	return true
 }
 
@@ -248,7 +248,7 @@ func (r *runner) checkModelsServed(ctx context.Context, asked []string) error {
 			return err
 		}
 		if tries >= len(r.Gateways) {
-			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no gateway answers: %w", err).Hint("llmos status shows them; --gateway names another")
+			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot reach any gateway: %w", err).Hint("specify another gateway with --gateway URL; to list the gateways, run: llmos status")
 		}
 	}
 	var list struct {
@@ -257,7 +257,7 @@ func (r *runner) checkModelsServed(ctx context.Context, asked []string) error {
 		} `json:"data"`
 	}
 	if got.status != http.StatusOK || json.Unmarshal(got.body, &list) != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%s does not say which models it serves: %s", r.gateways.currentURL(), cmp.Or(errorMessage(got.body), strconv.Itoa(got.status)))
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot list the models of the gateway at %s: %s", r.gateways.currentURL(), cmp.Or(errorMessage(got.body), strconv.Itoa(got.status)))
 	}
 	var served []string
 	for _, m := range list.Data {
@@ -267,11 +267,11 @@ func (r *runner) checkModelsServed(ctx context.Context, asked []string) error {
 		if slices.Contains(served, model) {
 			continue
 		}
-		e := fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "nobody serves the model %s", model)
+		e := fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "no service serves the model %s", model)
 		if len(served) == 0 {
-			return e.Hint("llmos serve starts one")
+			return e.Hint("to deploy a model, use llmos serve")
 		}
-		return e.Hint("there are %s; --model gives all requests one of them", strings.Join(served, ", "))
+		return e.Hint("the available models are %s; to use one model for all requests, set --model", strings.Join(served, ", "))
 	}
 	return nil
 }

@@ -24,7 +24,7 @@ type ClientConn interface {
 func (s *Server) HandleRequest(c ClientConn, req *http1.Request, owner string) error {
 	target, err := url.ParseRequestURI(string(req.Target))
 	if err != nil {
-		return openai.InvalidRequestf("", "the address cannot be read: %v", err)
+		return openai.InvalidRequestf("", "invalid request URL: %v", err)
 	}
 	r := &http.Request{Method: string(req.Method), URL: target, Header: http.Header{}, Body: io.NopCloser(c)}
 	for _, f := range req.Fields {

@@ -62,7 +62,7 @@ func (s *Server) routeRequest(w http.ResponseWriter, r *http.Request, owner stri
 		}
 		return s.handleBatch(w, owner, id, len(parts) > 2)
 	}
-	return &openai.Error{Status: 404, Type: openai.TypeInvalidRequest, Message: "there is no " + r.Method + " " + r.URL.Path + "; files and batches are asked as OpenAI's clients do"}
+	return &openai.Error{Status: 404, Type: openai.TypeInvalidRequest, Message: "unknown endpoint " + r.Method + " " + r.URL.Path + "; use the endpoints of the OpenAI Files and Batch APIs"}
 }
 
 // notFoundError returns the error for a file or batch ID that does not exist or belongs to another
@@ -72,7 +72,7 @@ func notFoundError(id string) error {
 	if strings.HasPrefix(id, openai.BatchIDPrefix) {
 		action, list = "batch", "batches.list"
 	}
-	return &openai.Error{Status: 404, Type: openai.TypeInvalidRequest, Param: "id", Message: "there is no " + action + " " + strconv.Quote(id) + "; " + list + " tells yours"}
+	return &openai.Error{Status: 404, Type: openai.TypeInvalidRequest, Param: "id", Message: "there is no " + action + " " + strconv.Quote(id) + "; " + list + " returns the IDs that you can access"}
 }
 
 // writeJSON sends v as a JSON response.
@@ -99,7 +99,7 @@ func (s *Server) handleList(w http.ResponseWriter, r *http.Request, owner, of st
 		return err
 	}
 	if s.cfg.Dir == "" && isLocalOnly(r) {
-		return &openai.Error{Status: 404, Type: openai.TypeInvalidRequest, Message: "no files are kept here"}
+		return &openai.Error{Status: 404, Type: openai.TypeInvalidRequest, Message: "this gateway does not store files"}
 	}
 	var all []openai.ListItem
 	s.mu.Lock()
@@ -137,7 +137,7 @@ func (s *Server) handleFile(w http.ResponseWriter, method, owner, id string, con
 	}
 	data, err := os.Open(s.path(id + contentSuffix))
 	if err != nil {
-		return s.internalError("read a file", err)
+		return s.internalError("read the file", err)
 	}
 	defer data.Close()
 	w.Header().Set("Content-Type", "application/octet-stream")
@@ -155,10 +155,10 @@ func (s *Server) deleteFile(owner, id string) error {
 		return notFoundError(id)
 	}
 	if by := s.activeBatchForFile(id); by != "" {
-		return openai.InvalidRequestf("id", "the batch %s has yet to read the file; cancel it first", by)
+		return openai.InvalidRequestf("id", "batch %s still needs this file; cancel the batch before you delete the file", by)
 	}
 	if err := s.removeRecord(id, r); err != nil {
-		return s.internalError("delete a file", err)
+		return s.internalError("delete the file", err)
 	}
 	return nil
 }
@@ -170,8 +170,8 @@ func (s *Server) internalError(action string, err error) error {
 	if errors.As(err, &typedErr) {
 		return typedErr
 	}
-	s.cfg.Log.Warn("a client's file", "what", action, "err", err)
-	return &openai.Error{Status: 500, Type: openai.TypeServerError, Message: "the server could not " + action + "; its log says why"}
+	s.cfg.Log.Warn("Files or Batch API operation failed", "what", action, "err", err)
+	return &openai.Error{Status: 500, Type: openai.TypeServerError, Message: "the server could not " + action + "; see the server's log for the cause"}
 }
 
 // handleUpload stores an uploaded file. An incomplete upload leaves nothing on disk.
@@ -181,44 +181,44 @@ func (s *Server) handleUpload(w http.ResponseWriter, r *http.Request, owner stri
 	}
 	form, err := r.MultipartReader()
 	if err != nil {
-		return openai.InvalidRequestf("file", "a file is sent as a form of the type multipart/form-data, with the members purpose and file")
+		return openai.InvalidRequestf("file", "upload the file as multipart/form-data with the fields purpose and file")
 	}
 	s.mu.Lock()
 	count := s.countOwned(owner, openai.FileIDPrefix)
 	s.mu.Unlock()
 	if count >= s.limits.filesPerKey {
-		return openai.InvalidRequestf("file", "an access key has at most %d files here; delete some", s.limits.filesPerKey)
+		return openai.InvalidRequestf("file", "the API key has reached the limit of %d files on this server; delete some files", s.limits.filesPerKey)
 	}
 	tmp, err := s.createTempFile(owner, true)
 	if err != nil {
-		return s.internalError("take the file", err)
+		return s.internalError("receive the file", err)
 	}
 	defer tmp.discard()
 	name, fields, err := readUploadForm(form, tmp)
 	if err != nil {
-		return s.internalError("take the file", err)
+		return s.internalError("receive the file", err)
 	}
 	ttl := retentionPeriod
 	if text, ok := fields["expires_after[seconds]"]; ok {
 		n, err := strconv.Atoi(text)
 		if ttl = time.Duration(n) * time.Second; err != nil || ttl < time.Hour || ttl > retentionPeriod {
-			return openai.InvalidRequestf("expires_after", "a file is kept for 3600 to %d seconds", int(retentionPeriod.Seconds()))
+			return openai.InvalidRequestf("expires_after", "expires_after must be from 3600 to %d seconds", int(retentionPeriod.Seconds()))
 		}
 	}
 	switch purpose := fields["purpose"]; {
 	case name == "":
-		return openai.InvalidRequestf("file", "the form has no member file with a filename")
+		return openai.InvalidRequestf("file", "the form must have a field named file that includes a filename")
 	case purpose != openai.PurposeBatch:
-		return openai.InvalidRequestf("purpose", "the purpose is %.40q, and files are kept for batches alone: it must be %q", purpose, openai.PurposeBatch)
+		return openai.InvalidRequestf("purpose", "unsupported purpose %.40q: must be %q", purpose, openai.PurposeBatch)
 	}
 	if err := tmp.sync(); err != nil {
-		return s.internalError("keep the file", err)
+		return s.internalError("store the file", err)
 	}
 	s.mu.Lock()
 	f, err := tmp.commit(openai.File{Filename: name, Purpose: openai.PurposeBatch}, "", ttl)
 	s.mu.Unlock()
 	if err != nil {
-		return s.internalError("keep the file", err)
+		return s.internalError("store the file", err)
 	}
 	return writeJSON(w, f)
 }
@@ -244,7 +244,7 @@ func readUploadForm(form *multipart.Reader, data io.Writer) (name string, fields
 			continue
 		}
 		if name != "" {
-			return "", nil, openai.InvalidRequestf("file", "one file is sent at a time")
+			return "", nil, openai.InvalidRequestf("file", "the form contains more than one file; upload one file per request")
 		}
 		if name = filepath.Base(part.FileName()); part.FileName() == "" || len(name) > maxFilenameBytes {
 			name = "file"
@@ -263,7 +263,7 @@ func truncatedFormError(err error) error {
 	if errors.As(err, &typedErr) || errors.As(err, &path) {
 		return err
 	}
-	return openai.InvalidRequestf("file", "the form ends before it is whole: %v", err)
+	return openai.InvalidRequestf("file", "the multipart form is incomplete: %v", err)
 }
 
 // handleCreateBatch creates a batch, or forwards the request to the gateway that stores the input
@@ -295,14 +295,14 @@ func (s *Server) submitBatch(owner string, b *openai.Batch) (obj openai.Batch, e
 		return obj, notFoundError(b.InputFile)
 	}
 	if s.countOwned(owner, openai.BatchIDPrefix) >= s.limits.filesPerKey {
-		return obj, openai.InvalidRequestf("", "an access key has at most %d batches here; the oldest go %d days after they were made", s.limits.filesPerKey, int(retentionPeriod.Hours()/24))
+		return obj, openai.InvalidRequestf("", "the API key has reached the limit of %d batches on this server; batches are deleted %d days after creation", s.limits.filesPerKey, int(retentionPeriod.Hours()/24))
 	}
 	now := time.Now()
 	b.ID = s.newID(openai.BatchIDPrefix, now)
 	b.SetCreatedAt(openai.NullableInt(now.Unix()))
 	rec := &objectRecord{Owner: owner, Batch: b, OutputTTL: b.OutputTTL}
 	if err := s.saveRecord(b.ID, rec); err != nil {
-		return obj, s.internalError("keep the batch", err)
+		return obj, s.internalError("store the batch", err)
 	}
 	s.records[b.ID], obj = rec, *b
 	s.startBatch(b.ID, rec)
@@ -329,11 +329,11 @@ func (s *Server) getOrCancelBatch(owner, id string, cancel bool) (obj openai.Bat
 		return *r.Batch, nil
 	}
 	if r.Batch.IsTerminal() {
-		return obj, openai.InvalidRequestf("id", "the batch %s is %s, and cannot be cancelled", id, r.Batch.Status)
+		return obj, openai.InvalidRequestf("id", "cannot cancel batch %s, because its status is %s", id, r.Batch.Status)
 	}
 	r.Batch.SetStatus(openai.StatusCancelling, openai.NullableInt(time.Now().Unix()))
 	if err := s.saveRecord(id, r); err != nil {
-		return obj, s.internalError("keep that the batch is cancelled", err)
+		return obj, s.internalError("record the cancellation of the batch", err)
 	}
 	if stop := s.cancels[id]; stop != nil {
 		stop(errCancelled)

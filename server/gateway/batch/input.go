@@ -100,13 +100,13 @@ func scanInput(in io.Reader, cfg *Config) (*inputSummary, error) {
 		}
 		req, lineErr := parseInputLine(line, cfg.Model)
 		if at, taken := c.ids[req.id]; lineErr == nil && taken {
-			lineErr = invalidf("the custom_id %.60q is that of line %d", req.id, at)
+			lineErr = invalidf("duplicate custom_id %.60q: already used on line %d", req.id, at)
 		}
 		if lineErr == nil && cfg.Endpoint != "" && req.path != cfg.Endpoint {
-			lineErr = invalidf("the url is %s, and the batch is for %s", req.path, cfg.Endpoint)
+			lineErr = invalidf("the request's url is %s, but the batch's endpoint is %s", req.path, cfg.Endpoint)
 		}
 		if lineErr == nil && len(c.ids) == cfg.MaxRequests && cfg.MaxRequests > 0 {
-			return nil, invalidf("the file has more than %d requests", cfg.MaxRequests).At("", l.lineNumber).Hint("divide it")
+			return nil, invalidf("the input file has more than the limit of %d requests", cfg.MaxRequests).At("", l.lineNumber).Hint("split the file into smaller files")
 		}
 		if lineErr != nil {
 			if len(bad.Lines) < maxReportedErrors {
@@ -125,7 +125,7 @@ func scanInput(in io.Reader, cfg *Config) (*inputSummary, error) {
 		return nil, bad
 	}
 	if len(c.ids) == 0 {
-		return nil, invalidf("the file holds no request").Hint(`each line is one, such as {"custom_id": "1", "method": "POST", "url": "/v1/chat/completions", "body": {...}}`)
+		return nil, invalidf("the input file contains no requests").Hint(`write one JSON request per line, such as {"custom_id": "1", "method": "POST", "url": "/v1/chat/completions", "body": {...}}`)
 	}
 	return c, nil
 }
@@ -144,31 +144,31 @@ func parseInputLine(line []byte, model string) (inputRequest, *fault.Error) {
 		Body   map[string]json.RawMessage `json:"body"`
 	}
 	if err := json.Unmarshal(line, &shape); err != nil {
-		return inputRequest{}, invalidf("it is no request in JSON: %s", strings.TrimPrefix(err.Error(), "json: "))
+		return inputRequest{}, invalidf("the line is not a valid JSON request: %s", strings.TrimPrefix(err.Error(), "json: "))
 	}
 	switch {
 	case shape.ID == nil || *shape.ID == "":
 		return inputRequest{}, invalidf("the request has no custom_id")
 	case len(*shape.ID) > maxCustomIDBytes:
-		return inputRequest{}, invalidf("the custom_id is %d bytes long, at most %d", len(*shape.ID), maxCustomIDBytes)
+		return inputRequest{}, invalidf("the custom_id is %d bytes long; the limit is %d", len(*shape.ID), maxCustomIDBytes)
 	case shape.Method != "POST" && shape.Method != "":
-		return inputRequest{}, invalidf("the method is %.20q, and models are asked with POST", shape.Method)
+		return inputRequest{}, invalidf("invalid method %.20q: must be POST", shape.Method)
 	case !strings.HasPrefix(shape.URL, "/v1/") || strings.ContainsAny(shape.URL, "?#% \n"):
-		return inputRequest{}, invalidf("the url %.60q is none of OpenAI's, such as /v1/chat/completions", shape.URL)
+		return inputRequest{}, invalidf("invalid url %.60q: must be an OpenAI API path, such as /v1/chat/completions", shape.URL)
 	case shape.Body == nil:
 		return inputRequest{}, invalidf("the request has no body")
 	case string(shape.Body["stream"]) == "true":
-		return inputRequest{}, invalidf("the answer of a batch comes as a whole, and the request asks for a stream")
+		return inputRequest{}, invalidf("batch requests do not support streaming; remove \"stream\": true")
 	}
 	if model != "" {
 		shape.Body["model"], _ = json.Marshal(model) // cannot fail for a string
 	}
 	body, err := json.Marshal(shape.Body)
 	if err != nil {
-		return inputRequest{}, invalidf("the body cannot be sent: %v", err)
+		return inputRequest{}, invalidf("cannot encode the request body: %v", err)
 	}
 	if modelFromBody(body) == "" {
-		return inputRequest{}, invalidf("the request names no model")
+		return inputRequest{}, invalidf("the request body does not specify a model")
 	}
 	return inputRequest{id: *shape.ID, path: shape.URL, body: body}, nil
 }

@@ -106,7 +106,7 @@ type outputFile struct {
 func openOutput(path string, ids map[string]int) (*outputFile, error) {
 	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
-		return nil, invalidf("the answers cannot be written: %w", err)
+		return nil, invalidf("cannot open the output file: %w", err)
 	}
 	if err := lockOutputFile(f, path); err != nil {
 		return nil, errors.Join(err, f.Close())
@@ -125,10 +125,10 @@ func openOutput(path string, ids map[string]int) (*outputFile, error) {
 func lockOutputFile(f *os.File, path string) error {
 	err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "another llmos batch writes to %s", path).Hint("wait for it, or name another file with --answers")
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "another llmos batch command is writing to %s", path).Hint("wait for that command to finish, or choose another output file with --answers")
 	}
 	if err != nil {
-		return fmt.Errorf("lock %s: %w", path, err)
+		return fmt.Errorf("cannot lock %s: %w", path, err)
 	}
 	return nil
 }
@@ -149,11 +149,11 @@ func (o *outputFile) loadResults(path string, ids map[string]int) (intact bool, 
 		var a resultLine
 		switch {
 		case torn > 0:
-			return false, invalidf("line %d of %s is no answer of a batch", torn, path).Hint("name another file with --answers")
+			return false, invalidf("line %d of %s is not a batch response", torn, path).Hint("choose another output file with --answers")
 		case json.Unmarshal(line, &a) != nil || a.CustomID == "":
 			torn = l.lineNumber // allowed only for the last line
 		case ids[a.CustomID] == 0:
-			return false, invalidf("%s holds an answer to %.60q, which is none of these requests", path, a.CustomID).Hint("name another file with --answers")
+			return false, invalidf("%s contains a response for custom_id %.60q, which is not in the input file", path, a.CustomID).Hint("choose another output file with --answers")
 		case !a.isFinal() || o.done[a.CustomID]:
 			intact = false
 		case a.succeeded():
@@ -165,7 +165,7 @@ func (o *outputFile) loadResults(path string, ids map[string]int) (intact bool, 
 		}
 	}
 	if torn == 1 && len(o.done) == 0 && l.endsWithNewline {
-		return false, invalidf("%s is no file of answers", path).Hint("name another file with --answers")
+		return false, invalidf("%s is not a batch output file", path).Hint("choose another output file with --answers")
 	}
 	return intact && torn == 0 && l.endsWithNewline, nil
 }
@@ -175,7 +175,7 @@ func (o *outputFile) compact(path string) error {
 	old, temp := o.f, path+".new"
 	next, err := os.OpenFile(temp, os.O_WRONLY|os.O_CREATE|os.O_TRUNC|os.O_APPEND, 0o644)
 	if err != nil {
-		return invalidf("the answers cannot be written: %w", err)
+		return invalidf("cannot rewrite the output file: %w", err)
 	}
 	o.f = next
 	defer old.Close()
@@ -183,7 +183,7 @@ func (o *outputFile) compact(path string) error {
 		return err
 	}
 	if err := o.copyFinalResults(old, next); err != nil {
-		return fmt.Errorf("write %s: %w", temp, err)
+		return fmt.Errorf("cannot write %s: %w", temp, err)
 	}
 	return os.Rename(temp, path)
 }
@@ -220,12 +220,12 @@ func (o *outputFile) appendResult(a *resultLine) error {
 	e := json.NewEncoder(&line)
 	e.SetEscapeHTML(false) // keep the output readable
 	if err := e.Encode(a); err != nil {
-		return fmt.Errorf("write the answer to %q: %w", a.CustomID, err)
+		return fmt.Errorf("cannot encode the response for custom_id %q: %w", a.CustomID, err)
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if _, err := o.f.Write(line.Bytes()); err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "an answer could not be written: %w", err).Hint("make room; the same command goes on where it was")
+		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "cannot write a response to the output file: %w", err).Hint("free disk space, then run the same command again to resume the batch")
 	}
 	return nil
 }

@@ -87,7 +87,7 @@ func (s *Server) forwardToPeers(w http.ResponseWriter, r *http.Request, id strin
 		}
 	}
 	if unreachable {
-		return &openai.Error{Status: 503, Type: openai.TypeServerError, Code: "file_away", RetryAfter: retryAfterPeerUnreachable, Message: "the server that may keep " + id + " does not answer; it is there again when that is"}
+		return &openai.Error{Status: 503, Type: openai.TypeServerError, Code: "file_away", RetryAfter: retryAfterPeerUnreachable, Message: "the server that may store " + id + " is unreachable; try again when that server is back online"}
 	}
 	return notFoundError(id)
 }
@@ -118,7 +118,7 @@ func (s *Server) listFromPeers(r *http.Request) (all []openai.ListItem, more boo
 		wg.Go(func() {
 			resp, err := s.sendToPeer(r, peerURL, http.MethodGet, r.URL.RequestURI(), nil)
 			if err != nil {
-				s.cfg.Log.Warn("the files at another gateway were not listed", "gateway", peerURL, "err", err)
+				s.cfg.Log.Warn("failed to list the files and batches of another gateway", "gateway", peerURL, "err", err)
 				return
 			}
 			defer resp.Body.Close()
@@ -172,9 +172,9 @@ func (s *Server) uploadToPeer(w http.ResponseWriter, r *http.Request) error {
 		body := &detachableReader{src: r.Body}
 		defer body.detach()
 		if resp, err = s.sendToPeer(r, peerURL, r.Method, r.URL.RequestURI(), body); err != nil {
-			return &openai.Error{Status: 502, Type: openai.TypeServerError, Message: "the server that was to keep the file has left; send it again"}
+			return &openai.Error{Status: 502, Type: openai.TypeServerError, Message: "the connection to the server that stores files was lost; upload the file again"}
 		}
 		return relayResponse(w, resp)
 	}
-	return &openai.Error{Status: 503, Type: openai.TypeServerError, Code: "no_folder", RetryAfter: retryAfterPeerUnreachable, Message: "no server that keeps files can be reached; they come back by themselves"}
+	return &openai.Error{Status: 503, Type: openai.TypeServerError, Code: "no_folder", RetryAfter: retryAfterPeerUnreachable, Message: "no server that stores files is reachable; try again later"}
 }

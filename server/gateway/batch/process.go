@@ -26,8 +26,8 @@ const (
 // Reasons for stopping a batch before all requests are answered.
 var (
 	errCancelled = errors.New("the batch was cancelled")
-	errExpired   = errors.New("the completion window is over")
-	errDiskFull  = errors.New("the disk of the server that keeps the answers is nearly full")
+	errExpired   = errors.New("the batch's completion window has expired")
+	errDiskFull  = errors.New("the disk of the server that stores the batch output is nearly full")
 )
 
 // startBatch processes a batch in a new goroutine. If the server is not running, startBatch does
@@ -84,15 +84,15 @@ func (s *Server) processBatch(ctx context.Context, cancel context.CancelCauseFun
 	switch cause := context.Cause(ctx); {
 	case err == nil:
 	case errors.Is(cause, errCancelled):
-		ended, reason = openai.StatusCancelled, requestError{Code: "batch_cancelled", Message: "This request was not asked before the batch was cancelled."}
+		ended, reason = openai.StatusCancelled, requestError{Code: "batch_cancelled", Message: "The batch was cancelled before this request was executed."}
 	case errors.Is(cause, errExpired):
-		ended, reason = openai.StatusExpired, requestError{Code: "batch_expired", Message: "This request could not be answered before the completion window was over."}
+		ended, reason = openai.StatusExpired, requestError{Code: "batch_expired", Message: "This request could not be executed before the completion window expired."}
 	case errors.Is(cause, errDiskFull):
 		ended, reason, err = openai.StatusFailed, requestError{Code: "no_room", Message: errDiskFull.Error()}, errDiskFull
 	case isShuttingDown(ctx):
 		return
 	default:
-		ended, reason = openai.StatusFailed, requestError{Code: "batch_failed", Message: "The batch failed before this request was answered."}
+		ended, reason = openai.StatusFailed, requestError{Code: "batch_failed", Message: "The batch failed before this request was completed."}
 	}
 	s.finalizeBatch(id, r, cfg, ended, reason, err)
 }
@@ -140,7 +140,7 @@ func (s *Server) updateBatch(id string, r *objectRecord, do func(*openai.Batch, 
 	defer s.mu.Unlock()
 	do(r.Batch, openai.NullableInt(time.Now().Unix()))
 	if err := s.saveRecord(id, r); err != nil {
-		s.cfg.Log.Warn("the state of a batch was not kept", "batch", id, "err", err) // a restart resumes from the previous state
+		s.cfg.Log.Warn("failed to save the batch state", "batch", id, "err", err) // a restart resumes from the previous state
 	}
 }
 
@@ -150,8 +150,8 @@ func (s *Server) finalizeBatch(id string, r *objectRecord, cfg Config, ended str
 	s.updateBatch(id, r, func(b *openai.Batch, now openai.NullableInt) { b.SetStatus(openai.StatusFinalizing, now) })
 	good, bad, at, err := s.splitToTempFiles(r.Owner, cfg, reason)
 	if err != nil {
-		s.cfg.Log.Warn("the answers of a batch were not kept", "batch", id, "err", err)
-		ended, failed = openai.StatusFailed, errors.New("the answers could not be written; make the batch again")
+		s.cfg.Log.Warn("failed to save the batch output", "batch", id, "err", err)
+		ended, failed = openai.StatusFailed, errors.New("cannot write the batch output; create the batch again")
 	}
 	s.updateBatch(id, r, func(b *openai.Batch, now openai.NullableInt) {
 		if err == nil && (ended != openai.StatusFailed || at.Succeeded > 0) {
@@ -194,7 +194,7 @@ func (s *Server) commitResultFile(w *tempFile, id, action string, ttl time.Durat
 	}
 	f, err := w.commit(openai.File{Filename: fmt.Sprintf("%s_%s.jsonl", id, action), Purpose: openai.PurposeBatchOutput}, id, cmp.Or(ttl, retentionPeriod))
 	if err != nil {
-		s.cfg.Log.Warn("the answers of a batch were not kept", "batch", id, "err", err)
+		s.cfg.Log.Warn("failed to save the batch output", "batch", id, "err", err)
 		return ""
 	}
 	return openai.NullableString(f.ID)
@@ -208,7 +208,7 @@ func toBatchErrors(err error) (out []openai.BatchError) {
 			out = append(out, openai.BatchError{Code: "invalid_request", Line: openai.NullableInt(e.Fault.Line), Message: e.Fault.Message})
 		}
 		if lines.Omitted > 0 {
-			out = append(out, openai.BatchError{Code: "invalid_request", Message: fmt.Sprintf("%d more lines are no requests", lines.Omitted)})
+			out = append(out, openai.BatchError{Code: "invalid_request", Message: fmt.Sprintf("%d more lines are not valid requests", lines.Omitted)})
 		}
 		return out
 	}
@@ -218,11 +218,11 @@ func toBatchErrors(err error) (out []openai.BatchError) {
 		one.Message, one.Line = typedErr.Fault.Message, openai.NullableInt(typedErr.Fault.Line)
 		switch typedErr.Fault.Kind {
 		case pb.ErrorKind_ERROR_KIND_NOT_FOUND:
-			one.Code, one.Message = "model_not_found", typedErr.Fault.Message+"; models.list tells those that there are"
+			one.Code, one.Message = "model_not_found", typedErr.Fault.Message+"; to list the available models, call models.list"
 		case pb.ErrorKind_ERROR_KIND_INVALID:
 			one.Code = "invalid_request"
 		case pb.ErrorKind_ERROR_KIND_DENIED:
-			one.Code, one.Message = "invalid_api_key", "the access key that made the batch is no longer valid"
+			one.Code, one.Message = "invalid_api_key", "the API key that created the batch is no longer valid"
 		}
 	}
 	return []openai.BatchError{one}

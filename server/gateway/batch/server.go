@@ -110,7 +110,7 @@ func NewServer(cfg ServerConfig) *Server {
 		err = d.loadRecords()
 	}
 	if err != nil {
-		cfg.Log.Warn("clients' files are not kept here until the next start", "folder", cfg.Dir, "err", err)
+		cfg.Log.Warn("failed to open the storage directory of the Files API; this server stores no files until restarted", "folder", cfg.Dir, "err", err)
 		d.cfg.Dir, d.storeID, d.records = "", "", map[string]*objectRecord{}
 	}
 	return d

@@ -54,7 +54,7 @@ func (s *Server) loadRecords() error {
 				err = json.Unmarshal(b, r)
 			}
 			if err != nil || r.File == nil && r.Batch == nil {
-				s.cfg.Log.Warn("what describes a client's file cannot be read, and is left as it is", "file", s.path(e.Name()), "err", err)
+				s.cfg.Log.Warn("skipping an unreadable file or batch record", "file", s.path(e.Name()), "err", err)
 				unreadable[id] = true
 				continue
 			}
@@ -111,7 +111,7 @@ func (s *Server) removeExpired(now time.Time) {
 	for id, r := range s.records {
 		if r.isExpired(now) && s.activeBatchForFile(id) == "" {
 			if err := s.removeRecord(id, r); err != nil {
-				s.cfg.Log.Warn("an expired file stays", "err", err)
+				s.cfg.Log.Warn("failed to remove an expired file or batch", "err", err)
 			}
 		}
 	}
@@ -161,7 +161,7 @@ func (t *tempFile) Write(b []byte) (int, error) {
 		}
 	}
 	if t.enforceQuota && next > t.d.limits.fileBytes {
-		return 0, fileTooLargeError("the file is larger than %d bytes; divide it", t.d.limits.fileBytes)
+		return 0, fileTooLargeError("the file is larger than the limit of %d bytes; split the file into smaller files", t.d.limits.fileBytes)
 	}
 	t.d.mu.Lock()
 	over := t.enforceQuota && t.d.usedBytes[t.owner]+int64(len(b)) > t.d.limits.bytesPerKey
@@ -171,7 +171,7 @@ func (t *tempFile) Write(b []byte) (int, error) {
 	}
 	t.d.mu.Unlock()
 	if over {
-		return 0, fileTooLargeError("all files of an access key have %d bytes here together; delete some", t.d.limits.bytesPerKey)
+		return 0, fileTooLargeError("the API key's files would exceed the storage limit of %d bytes on this server; delete some files", t.d.limits.bytesPerKey)
 	}
 	return t.f.Write(b)
 }
@@ -221,7 +221,7 @@ func hasFreeDiskSpace(dir string) bool {
 
 func diskFullError() error {
 	return &openai.Error{Status: 507, Type: openai.TypeServerError, Code: "no_room", NoRetry: true,
-		Message: "the disk of the server that keeps files is nearly full; delete some, or ask those who keep the cluster"}
+		Message: "the disk of the server that stores files is nearly full; delete some files, or contact the cluster administrator"}
 }
 
 func fileTooLargeError(format string, args ...any) error {

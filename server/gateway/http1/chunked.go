@@ -60,12 +60,12 @@ func (c *ChunkDecoder) consumeFramingByte(b byte) error {
 		return c.consumeSizeLineByte(b)
 	case stateDataCR:
 		if b != '\r' {
-			return protocolErrorf(400, "a chunk is longer than it says")
+			return protocolErrorf(400, "invalid chunked encoding: a chunk is longer than its declared size")
 		}
 		c.state = stateDataLF
 	case stateDataLF:
 		if b != '\n' {
-			return protocolErrorf(400, "a chunk does not end with CR LF")
+			return protocolErrorf(400, "invalid chunked encoding: a chunk does not end with CRLF")
 		}
 		*c = ChunkDecoder{}
 	default:
@@ -76,12 +76,12 @@ func (c *ChunkDecoder) consumeFramingByte(b byte) error {
 
 func (c *ChunkDecoder) consumeSizeLineByte(b byte) error {
 	if c.length++; c.length > maxChunkSizeLineBytes {
-		return protocolErrorf(400, "the line of a chunk's size is too long")
+		return protocolErrorf(400, "invalid chunked encoding: the chunk size line is too long")
 	}
 	switch {
 	case c.state == stateSizeLF:
 		if b != '\n' {
-			return protocolErrorf(400, "a chunk's size does not end with CR LF")
+			return protocolErrorf(400, "invalid chunked encoding: the chunk size line does not end with CRLF")
 		}
 		if c.length, c.lineEmpty = 0, true; c.remaining > 0 {
 			c.state = stateData
@@ -92,7 +92,7 @@ func (c *ChunkDecoder) consumeSizeLineByte(b byte) error {
 		c.state = stateSizeLF
 	case c.state == stateExtension:
 		if b < ' ' && b != '\t' || b == 0x7f {
-			return protocolErrorf(400, "a chunk's extension has a control character")
+			return protocolErrorf(400, "invalid chunked encoding: a chunk extension contains a control character")
 		}
 	case b == ';' && c.digits > 0:
 		c.state = stateExtension
@@ -101,7 +101,7 @@ func (c *ChunkDecoder) consumeSizeLineByte(b byte) error {
 	default:
 		d := hexDigitValue(b)
 		if d < 0 || c.state == stateSizeSpace || c.digits == maxChunkSizeDigits {
-			return protocolErrorf(400, "a chunk's size is not a number")
+			return protocolErrorf(400, "invalid chunked encoding: the chunk size is not a valid hexadecimal number")
 		}
 		c.digits++
 		c.remaining = c.remaining<<4 | int64(d)
@@ -112,12 +112,12 @@ func (c *ChunkDecoder) consumeSizeLineByte(b byte) error {
 // consumeTrailerByte processes one byte of the trailer section. Trailers are discarded.
 func (c *ChunkDecoder) consumeTrailerByte(b byte) error {
 	if c.length++; c.length > maxTrailerBytes {
-		return protocolErrorf(431, "the trailers are longer than %d bytes", maxTrailerBytes)
+		return protocolErrorf(431, "the HTTP trailers are larger than the limit of %d bytes", maxTrailerBytes)
 	}
 	switch {
 	case c.state == stateTrailerLF:
 		if b != '\n' {
-			return protocolErrorf(400, "a trailer does not end with CR LF")
+			return protocolErrorf(400, "an HTTP trailer does not end with CRLF")
 		}
 		if c.state = stateTrailer; c.lineEmpty {
 			c.state = stateDone
@@ -126,7 +126,7 @@ func (c *ChunkDecoder) consumeTrailerByte(b byte) error {
 	case b == '\r':
 		c.state = stateTrailerLF
 	case b < ' ' && b != '\t':
-		return protocolErrorf(400, "a trailer has a control character")
+		return protocolErrorf(400, "an HTTP trailer contains a control character")
 	default:
 		c.lineEmpty = false
 	}

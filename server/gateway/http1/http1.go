@@ -155,7 +155,7 @@ func FindHeadEnd(b []byte, from int) (end, next int, err error) {
 		}
 		i += from
 		if i == 0 || b[i-1] != '\r' {
-			return 0, 0, protocolErrorf(400, "a line of the head does not end with CR LF")
+			return 0, 0, protocolErrorf(400, "an HTTP header line does not end with CRLF")
 		}
 		if i == from+1 && from > 0 { // empty line
 			return i + 1, i + 1, nil
@@ -193,7 +193,7 @@ func (h *messageHead) parseFields(b []byte) error {
 			break
 		}
 		if len(h.Fields) == maxHeaderFields {
-			return protocolErrorf(431, "the head has more than %d fields", maxHeaderFields)
+			return protocolErrorf(431, "too many HTTP headers; the limit is %d", maxHeaderFields)
 		}
 		f, err := parseField(l)
 		if err != nil {
@@ -211,7 +211,7 @@ func (h *messageHead) parseFields(b []byte) error {
 		return nil
 	}
 	if h.contentLengthCount > 0 {
-		return protocolErrorf(400, "the head has both Content-Length and Transfer-Encoding")
+		return protocolErrorf(400, "the Content-Length and Transfer-Encoding headers cannot be used together")
 	}
 	return h.applyTransferEncoding()
 }
@@ -255,19 +255,19 @@ func equalFoldASCII[T []byte | string](a []byte, b T) bool {
 
 func parseField(l []byte) (Field, error) {
 	if l[0] == ' ' || l[0] == '\t' {
-		return Field{}, protocolErrorf(400, "a field is folded over two lines")
+		return Field{}, protocolErrorf(400, "HTTP headers that are folded across multiple lines are not supported")
 	}
 	colon := bytes.IndexByte(l, ':')
 	if colon <= 0 {
-		return Field{}, protocolErrorf(400, "a line of the head has no name")
+		return Field{}, protocolErrorf(400, "an HTTP header line has no header name")
 	}
 	name, value := l[:colon], trimSpaceAndTab(l[colon+1:])
 	if !isToken(name) {
-		return Field{}, protocolErrorf(400, "a field's name has a character that names may not have")
+		return Field{}, protocolErrorf(400, "an HTTP header name contains an invalid character")
 	}
 	for _, c := range value {
 		if c < ' ' && c != '\t' || c == 0x7f {
-			return Field{}, protocolErrorf(400, "the field %s has a control character", name)
+			return Field{}, protocolErrorf(400, "the HTTP header %s contains a control character", name)
 		}
 	}
 	return Field{Name: name, Value: value, Kind: classifyFieldName(name)}, nil
@@ -279,11 +279,11 @@ func (h *messageHead) applyFramingField(f Field) error {
 	case FieldContentLength:
 		n, ok := parseLength(f.Value)
 		if !ok {
-			return protocolErrorf(400, "Content-Length is not a number")
+			return protocolErrorf(400, "the Content-Length header is not a valid number")
 		}
 		h.Body.Length = n
 		if h.contentLengthCount++; h.contentLengthCount > 1 {
-			return protocolErrorf(400, "Content-Length is there twice")
+			return protocolErrorf(400, "duplicate Content-Length header")
 		}
 	case FieldTransferEncoding:
 		h.transferEncodingCount++

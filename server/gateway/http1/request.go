@@ -30,7 +30,7 @@ func (r *Request) Parse(b []byte) error {
 	}
 	if r.IsHTTP10 {
 		if r.transferEncodingCount > 0 {
-			return protocolErrorf(400, "HTTP/1.0 has no Transfer-Encoding")
+			return protocolErrorf(400, "HTTP/1.0 does not support Transfer-Encoding")
 		}
 		r.Close = r.Close || !r.keepAlive
 	}
@@ -41,7 +41,7 @@ func (r *Request) Parse(b []byte) error {
 		case FieldHost:
 			hosts++
 			if len(f.Value) > 0 && !isValidHost(f.Value) {
-				return protocolErrorf(400, "Host is not a name and a port")
+				return protocolErrorf(400, "invalid Host header: must be HOST or HOST:PORT")
 			}
 			if len(r.Host) == 0 { // the host of an absolute target takes precedence
 				r.Host = f.Value
@@ -58,13 +58,13 @@ func (r *Request) Parse(b []byte) error {
 			}
 		case FieldExpect:
 			if !equalFoldASCII(f.Value, "100-continue") {
-				return protocolErrorf(417, "only 100-continue can be expected")
+				return protocolErrorf(417, "unsupported Expect header: only 100-continue is supported")
 			}
 			r.ExpectsContinue = !r.IsHTTP10
 		}
 	}
 	if hosts > 1 || hosts == 0 && !r.IsHTTP10 {
-		return protocolErrorf(400, "a request names its Host once")
+		return protocolErrorf(400, "the request must have exactly one Host header")
 	}
 	return nil
 }
@@ -73,7 +73,7 @@ func (r *Request) parseRequestLine(l []byte) error {
 	method, rest, ok := bytes.Cut(l, []byte(" "))
 	target, version, ok2 := bytes.Cut(rest, []byte(" "))
 	if !ok || !ok2 || !isToken(method) {
-		return protocolErrorf(400, "the first line is not METHOD TARGET HTTP/1.1")
+		return protocolErrorf(400, "invalid request line: must be METHOD TARGET HTTP/1.1")
 	}
 	switch string(version) {
 	case "HTTP/1.1":
@@ -82,13 +82,13 @@ func (r *Request) parseRequestLine(l []byte) error {
 		r.IsHTTP10 = true
 	default:
 		if bytes.HasPrefix(version, []byte("HTTP/")) {
-			return protocolErrorf(505, "only version 1.1 of HTTP is spoken here")
+			return protocolErrorf(505, "unsupported HTTP version; use HTTP/1.1")
 		}
-		return protocolErrorf(400, "the first line is not METHOD TARGET HTTP/1.1")
+		return protocolErrorf(400, "invalid request line: must be METHOD TARGET HTTP/1.1")
 	}
 	for _, c := range target {
 		if c <= ' ' || c >= 0x7f {
-			return protocolErrorf(400, "the target has a character that must be written as %%XX")
+			return protocolErrorf(400, "the request URL contains a character that must be percent-encoded (%%XX)")
 		}
 	}
 	r.Method, r.Host = method, nil
@@ -114,7 +114,7 @@ func (r *Request) parseTarget(t []byte) error {
 		r.Host, r.Target = t[:slash], t[slash:]
 		return nil
 	}
-	return protocolErrorf(400, "the target is not a path")
+	return protocolErrorf(400, "the request target is not a valid URL path")
 }
 
 // IsIdempotent reports whether the request method is idempotent, so that the request can safely be

@@ -14,16 +14,16 @@ func (r *Response) Parse(b []byte, method string) error {
 	first, rest := cutLine(b)
 	const version = len("HTTP/1.1 ")
 	if len(first) < version+3 || string(first[:7]) != "HTTP/1." || first[8] != ' ' || first[7] != '0' && first[7] != '1' {
-		return protocolErrorf(502, "the answer does not begin with HTTP/1.1 and a status")
+		return protocolErrorf(502, "the response does not start with an HTTP/1.x status line")
 	}
 	r.StatusLine = first[version:]
 	status, ok := parseLength(r.StatusLine[:3])
 	if !ok || status < 100 || status > 599 || len(r.StatusLine) > 3 && r.StatusLine[3] != ' ' {
-		return protocolErrorf(502, "the answer has no status")
+		return protocolErrorf(502, "the response has an invalid status code")
 	}
 	for _, c := range r.StatusLine {
 		if c < ' ' && c != '\t' || c == 0x7f {
-			return protocolErrorf(502, "the status has a control character")
+			return protocolErrorf(502, "the response status line contains a control character")
 		}
 	}
 	r.Status = int(status)

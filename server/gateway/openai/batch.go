@@ -110,22 +110,22 @@ func ParseCreateBatchRequest(body []byte) (*Batch, error) {
 		} `json:"output_expires_after"`
 	}
 	if err := json.Unmarshal(body, &req); err != nil {
-		return nil, InvalidRequestf("", "the request cannot be read: %s", strings.TrimPrefix(err.Error(), "json: "))
+		return nil, InvalidRequestf("", "cannot parse the request body: %s", strings.TrimPrefix(err.Error(), "json: "))
 	}
 	window, err := time.ParseDuration(req.Window)
 	switch {
 	case StoreIDFromObjectID(FileIDPrefix, req.Input) == "":
-		return nil, InvalidRequestf("input_file_id", "%q is no ID of a file, which begins with %s; files.create gives one", req.Input, FileIDPrefix)
+		return nil, InvalidRequestf("input_file_id", "invalid file ID %q: must start with %s; use the ID that files.create returns", req.Input, FileIDPrefix)
 	case !strings.HasPrefix(req.Endpoint, "/v1/"):
-		return nil, InvalidRequestf("endpoint", "the endpoint %q is none of OpenAI's, such as /v1/chat/completions", req.Endpoint)
+		return nil, InvalidRequestf("endpoint", "invalid endpoint %q: must be an OpenAI API path, such as /v1/chat/completions", req.Endpoint)
 	case err != nil || window < time.Hour || window > maxCompletionWindow:
-		return nil, InvalidRequestf("completion_window", "the completion_window %q is no time from 1h to %dh; write such as 24h", req.Window, int(maxCompletionWindow.Hours()))
+		return nil, InvalidRequestf("completion_window", "invalid completion_window %q: must be a duration from 1h to %dh, such as 24h", req.Window, int(maxCompletionWindow.Hours()))
 	case len(req.Metadata) > maxMetadataEntries:
-		return nil, InvalidRequestf("metadata", "the metadata has %d members, at most %d", len(req.Metadata), maxMetadataEntries)
+		return nil, InvalidRequestf("metadata", "metadata has %d entries; the limit is %d", len(req.Metadata), maxMetadataEntries)
 	}
 	for name, value := range req.Metadata { // unordered: every oversized entry gives the same error
 		if utf8.RuneCountInString(name) > maxMetadataKeyLen || utf8.RuneCountInString(value) > maxMetadataValueLen {
-			return nil, InvalidRequestf("metadata", "a name in the metadata has at most %d characters, and a value %d", maxMetadataKeyLen, maxMetadataValueLen)
+			return nil, InvalidRequestf("metadata", "metadata keys are limited to %d characters, and metadata values to %d characters", maxMetadataKeyLen, maxMetadataValueLen)
 		}
 	}
 	b := &Batch{Object: "batch", Endpoint: req.Endpoint, InputFile: req.Input, Window: req.Window, Status: statusValidating, Metadata: req.Metadata}

@@ -128,7 +128,7 @@ func ParseListQuery(get func(string) string, defaultLimit, maxLimit int) (a List
 	a = ListQuery{After: get("after"), Limit: defaultLimit, Purpose: get("purpose")}
 	if text := get("limit"); text != "" {
 		if a.Limit, err = strconv.Atoi(text); err != nil || a.Limit < 1 || a.Limit > maxLimit {
-			return a, InvalidRequestf("limit", "the limit %q is no number from 1 to %d", text, maxLimit)
+			return a, InvalidRequestf("limit", "invalid limit %q: must be an integer from 1 to %d", text, maxLimit)
 		}
 	}
 	switch order := get("order"); order {
@@ -136,7 +136,7 @@ func ParseListQuery(get func(string) string, defaultLimit, maxLimit int) (a List
 		a.Ascending = true
 	case "", "desc":
 	default:
-		return a, InvalidRequestf("order", "the order %q is neither asc nor desc", order)
+		return a, InvalidRequestf("order", "invalid order %q: must be asc or desc", order)
 	}
 	return a, nil
 }

@@ -13,28 +13,28 @@ import (
 func ParseMultipartRequest(contentType string, body []byte) (ModelRequest, error) {
 	_, params, err := mime.ParseMediaType(contentType)
 	if err != nil || params["boundary"] == "" {
-		return ModelRequest{}, invalidParamError("", "the form's Content-Type names no boundary")
+		return ModelRequest{}, invalidParamError("", "the Content-Type header of the multipart form has no boundary parameter")
 	}
 	var a ModelRequest
 	named := 0
 	mark := []byte("--" + params["boundary"])
 	if !bytes.HasPrefix(body, mark) {
-		return a, invalidParamError("", "the form does not begin with its boundary")
+		return a, invalidParamError("", "the multipart form does not start with its boundary")
 	}
 	mark, body = append([]byte("\r\n"), mark...), body[len(mark):]
 	for !bytes.HasPrefix(body, []byte("--")) {
 		end := bytes.Index(body, mark)
 		if end < 0 {
-			return a, invalidParamError("", "the form does not end with its boundary")
+			return a, invalidParamError("", "the multipart form does not end with its boundary")
 		}
 		head, value, ok := bytes.Cut(body[:end], []byte("\r\n\r\n"))
 		body = body[end+len(mark):]
 		switch name := formFieldName(head); {
 		case !ok:
-			return a, invalidParamError("", "a part of the form has no end of its head")
+			return a, invalidParamError("", "a part of the multipart form has no blank line after its headers")
 		case name == "model":
 			if named++; named > 1 || len(value) > limits.IDBytes {
-				return a, invalidParamError("model", "model is there twice, or is too long")
+				return a, invalidParamError("model", "the model field appears more than once or is too long")
 			}
 			a.Model = string(value)
 		case name == "stream":

@@ -18,13 +18,13 @@ type jsonScanner struct {
 func (s *jsonScanner) scanDocument(member func(key, value []byte) error) error {
 	s.skipWhitespace()
 	if s.peek() != '{' {
-		return jsonSyntaxError(s.i, "an object should begin")
+		return jsonSyntaxError(s.i, "expected an object")
 	}
 	if err := s.scanObject(member); err != nil {
 		return err
 	}
 	if s.skipWhitespace(); s.i != len(s.b) {
-		return jsonSyntaxError(s.i, "there is something after the object")
+		return jsonSyntaxError(s.i, "unexpected data after the object")
 	}
 	return nil
 }
@@ -65,12 +65,12 @@ func (s *jsonScanner) scanValue() error {
 	case c == 'n':
 		return s.scanLiteral("null")
 	}
-	return jsonSyntaxError(s.i, "a value should begin")
+	return jsonSyntaxError(s.i, "expected a value")
 }
 
 func (s *jsonScanner) increaseDepth() error {
 	if s.depth++; s.depth > maxJSONDepth {
-		return jsonSyntaxError(s.i, "values lie more than %d deep", maxJSONDepth)
+		return jsonSyntaxError(s.i, "nesting exceeds %d levels", maxJSONDepth)
 	}
 	return nil
 }
@@ -89,14 +89,14 @@ func (s *jsonScanner) scanObject(member func(key, value []byte) error) error {
 		}
 		from := s.i
 		if s.peek() != '"' {
-			return jsonSyntaxError(s.i, "a name in quotes should begin")
+			return jsonSyntaxError(s.i, "expected a quoted object key")
 		}
 		if err := s.scanString(); err != nil {
 			return err
 		}
 		key := s.b[from:s.i]
 		if s.skipWhitespace(); s.peek() != ':' {
-			return jsonSyntaxError(s.i, "a colon is missing")
+			return jsonSyntaxError(s.i, "expected a colon")
 		}
 		s.i++
 		s.skipWhitespace()
@@ -113,7 +113,7 @@ func (s *jsonScanner) scanObject(member func(key, value []byte) error) error {
 			break
 		}
 		if s.peek() != ',' {
-			return jsonSyntaxError(s.i, "a comma or } is missing")
+			return jsonSyntaxError(s.i, "expected a comma or }")
 		}
 		s.i++
 	}
@@ -139,7 +139,7 @@ func (s *jsonScanner) scanArray() error {
 			break
 		}
 		if s.peek() != ',' {
-			return jsonSyntaxError(s.i, "a comma or ] is missing")
+			return jsonSyntaxError(s.i, "expected a comma or ]")
 		}
 		s.i++
 	}
@@ -176,14 +176,14 @@ func (s *jsonScanner) scanString() error {
 		s.i = i
 		switch {
 		case i == len(b):
-			return jsonSyntaxError(i, "a string does not end")
+			return jsonSyntaxError(i, "unterminated string")
 		case b[i] == '"':
 			s.i = i + 1
 			return nil
 		case b[i] != '\\':
-			return jsonSyntaxError(i, "a string has a control character")
+			return jsonSyntaxError(i, "unescaped control character in a string")
 		case i+1 == len(b):
-			return jsonSyntaxError(i, "a string does not end")
+			return jsonSyntaxError(i, "unterminated string")
 		}
 		switch b[i+1] {
 		case '"', '\\', '/', 'b', 'f', 'n', 'r', 't':
@@ -194,7 +194,7 @@ func (s *jsonScanner) scanString() error {
 			}
 			i += 6
 		default:
-			return jsonSyntaxError(i, "an escape is unknown")
+			return jsonSyntaxError(i, "invalid escape sequence")
 		}
 	}
 }
@@ -215,12 +215,12 @@ func (s *jsonScanner) scanNumber() error {
 	if s.peek() == '0' {
 		s.i++
 	} else if !s.scanDigits() {
-		return jsonSyntaxError(s.i, "a digit is missing")
+		return jsonSyntaxError(s.i, "expected a digit")
 	}
 	if s.peek() == '.' {
 		s.i++
 		if !s.scanDigits() {
-			return jsonSyntaxError(s.i, "a digit is missing")
+			return jsonSyntaxError(s.i, "expected a digit")
 		}
 	}
 	if s.peek()|0x20 == 'e' {
@@ -229,7 +229,7 @@ func (s *jsonScanner) scanNumber() error {
 			s.i++
 		}
 		if !s.scanDigits() {
-			return jsonSyntaxError(s.i, "a digit is missing")
+			return jsonSyntaxError(s.i, "expected a digit")
 		}
 	}
 	return nil
@@ -245,7 +245,7 @@ func (s *jsonScanner) scanDigits() bool {
 
 func (s *jsonScanner) scanLiteral(w string) error {
 	if len(s.b)-s.i < len(w) || string(s.b[s.i:s.i+len(w)]) != w {
-		return jsonSyntaxError(s.i, "a value should begin")
+		return jsonSyntaxError(s.i, "expected a value")
 	}
 	s.i += len(w)
 	return nil

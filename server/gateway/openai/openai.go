@@ -35,7 +35,7 @@ func ParseJSONRequest(body []byte) (ModelRequest, error) {
 	var a ModelRequest
 	named, streams := 0, 0
 	if !utf8.Valid(body) { // parsers handle invalid UTF-8 inconsistently
-		return a, &Error{Status: 400, Type: TypeInvalidRequest, Message: "the body is not JSON: it is not UTF-8"}
+		return a, &Error{Status: 400, Type: TypeInvalidRequest, Message: "the request body is not valid JSON: invalid UTF-8"}
 	}
 	s := jsonScanner{b: body}
 	err := s.scanDocument(func(key, value []byte) error {
@@ -62,9 +62,9 @@ func ParseJSONRequest(body []byte) (ModelRequest, error) {
 	case err != nil:
 		return a, err
 	case named > 1:
-		return a, invalidParamError("model", "model is there twice")
+		return a, invalidParamError("model", "the model parameter appears more than once")
 	case streams > 1:
-		return a, invalidParamError("stream", "stream is there twice")
+		return a, invalidParamError("stream", "the stream parameter appears more than once")
 	case a.Model == "":
 		return a, ErrNoModel
 	}
@@ -87,5 +87,5 @@ func invalidParamError(param, message string) *Error {
 }
 
 func jsonSyntaxError(at int, format string, args ...any) *Error {
-	return &Error{Status: 400, Type: TypeInvalidRequest, Message: fmt.Sprintf("the body is not JSON: %s at byte %d", fmt.Sprintf(format, args...), at)}
+	return &Error{Status: 400, Type: TypeInvalidRequest, Message: fmt.Sprintf("the request body is not valid JSON: %s at byte %d", fmt.Sprintf(format, args...), at)}
 }

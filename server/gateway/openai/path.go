@@ -64,5 +64,5 @@ func UnsupportedEndpointErrorOr(path string, fallback error) error {
 	if !strings.HasPrefix(path, v1Prefix+"/") || isSupportedEndpoint(part) {
 		return fallback
 	}
-	return &Error{Status: 404, Type: TypeInvalidRequest, Message: v1Prefix + "/" + part + " of OpenAI's API is not offered here; models are asked at /v1/chat/completions and the like, and /v1/files and /v1/batches take files of requests"}
+	return &Error{Status: 404, Type: TypeInvalidRequest, Message: v1Prefix + "/" + part + " is not supported by this gateway; use a model endpoint such as /v1/chat/completions, or use /v1/files and /v1/batches for batch requests"}
 }
