@@ -32,7 +32,7 @@ const (
 )
 
 func main() {
-	bin := flag.String("bin", "bin", "folder of the built programs")
+	bin := flag.String("bin", "bin", "directory that contains the built binaries")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	ctx, cancel := context.WithTimeout(ctx, demoTimeout)
@@ -57,7 +57,7 @@ func run(ctx context.Context, bin string) error {
 	}
 	defer os.RemoveAll(dir)
 
-	printTitle("Three servers and three agents start, as six processes with mutual TLS")
+	printTitle("Starting three servers and three agents as six local processes with mutual TLS")
 	cluster, err := rig.Start(ctx, rig.Config{Bin: bin, Dir: dir, Servers: serversCount, Agents: agentsCount, Devices: agentDevices})
 	if err != nil {
 		return err
@@ -75,20 +75,20 @@ func run(ctx context.Context, bin string) error {
 		return err
 	}
 
-	printTitle("Four ranks train a character-level language model on this repository's documentation")
+	printTitle("Training a character-level language model with four ranks on this repository's documentation")
 	s := &demoRun{cluster: cluster, client: cl}
 	if err := s.train(ctx); err != nil {
 		return err
 	}
-	printTitle("The job is done, and the ledger is back to zero")
+	printTitle("The job succeeded, and all of its resources are free again")
 	if err := s.showFinalState(ctx); err != nil {
 		return err
 	}
 	cluster.Close()
 	if left := cluster.TaskProcesses(); len(left) > 0 {
-		return fmt.Errorf("processes are left: %v", left)
+		return fmt.Errorf("task processes are still running after the cluster stopped: %v", left)
 	}
-	fmt.Printf("\nAll of it in %.0f s; nothing is left running. Next: bin/llmos dev\n", time.Since(began).Seconds())
+	fmt.Printf("\nThe demo finished in %.0f s and stopped all of its processes. To start your own local cluster, run: bin/llmos dev\n", time.Since(began).Seconds())
 	return nil
 }
 
@@ -126,11 +126,11 @@ func (r *demoRun) train(ctx context.Context) error {
 		return err
 	}
 	if len(jobs.Jobs) != 1 {
-		return fmt.Errorf("%d jobs are there, want the one submitted", len(jobs.Jobs))
+		return fmt.Errorf("found %d jobs, expected only the submitted job", len(jobs.Jobs))
 	}
 	r.job = jobs.Jobs[0].Job.Id
 	if err := r.client.WatchJob(ctx, r.job, func(v *pb.JobView) error { return r.onUpdate(ctx, v) }); err != nil {
-		return fmt.Errorf("watch the job: %w", err)
+		return fmt.Errorf("cannot watch the job: %w", err)
 	}
 	return r.verify()
 }
@@ -150,7 +150,7 @@ func (r *demoRun) onUpdate(ctx context.Context, v *pb.JobView) error {
 	r.losses = append(r.losses, rank0.Values["loss"])
 	if time.Since(r.lastLog) >= reportInterval || rank0.Step == rank0.Steps {
 		r.lastLog = time.Now()
-		fmt.Printf("  step %4d/%d  loss %.3f  %6.0f tokens/s  epoch %d  %s\n", rank0.Step, rank0.Steps,
+		fmt.Printf("  step %4d/%d  loss %.3f  %6.0f tokens/s  attempt %d  %s\n", rank0.Step, rank0.Steps,
 			rank0.Values["loss"], rank0.Values["tokens_per_s"], v.Job.Epoch, sparkline(r.losses))
 	}
 	if r.killed == "" && float64(rank0.Step) >= killAtStep*float64(rank0.Steps) {
@@ -167,13 +167,13 @@ func (r *demoRun) killLeader(ctx context.Context) error {
 	r.killed = leader.Addr
 	leader.Kill()
 	began := time.Now()
-	fmt.Printf("\n\x1b[31m  kill -9 the leader, %s at %s\x1b[0m\n", leader.Name, leader.Addr)
+	fmt.Printf("\n\x1b[31m  Killing the leader, %s at %s, with kill -9\x1b[0m\n", leader.Name, leader.Addr)
 	for {
 		callCtx, cancel := context.WithTimeout(ctx, 2*time.Second)
 		now, err := r.cluster.Leader(callCtx)
 		cancel()
 		if err == nil && now.Addr != r.killed {
-			fmt.Printf("\x1b[32m  %s at %s leads after %d ms; the ranks never stopped\x1b[0m\n\n", now.Name, now.Addr, time.Since(began).Milliseconds())
+			fmt.Printf("\x1b[32m  %s at %s became the new leader after %d ms; training was not interrupted\x1b[0m\n\n", now.Name, now.Addr, time.Since(began).Milliseconds())
 			return nil
 		}
 		if ctx.Err() != nil {
@@ -188,13 +188,13 @@ func (r *demoRun) verify() error {
 	job := r.final.GetJob()
 	switch {
 	case job.GetState() != pb.JobState_JOB_STATE_SUCCEEDED:
-		return fmt.Errorf("the job ended as %v: %s", job.GetState(), job.GetReason())
+		return fmt.Errorf("the job finished in state %v: %s", job.GetState(), job.GetReason())
 	case r.killed == "":
-		return errors.New("the job ended before the leader could be killed")
+		return errors.New("the job finished before the demo could kill the leader")
 	case job.Epoch != 1:
-		return fmt.Errorf("the job was restarted: epoch %d", job.Epoch)
+		return fmt.Errorf("the job restarted unexpectedly and finished in attempt %d", job.Epoch)
 	case len(r.losses) < 2 || r.losses[len(r.losses)-1] >= r.losses[0]:
-		return fmt.Errorf("the loss did not fall: %v", r.losses)
+		return fmt.Errorf("the training loss did not decrease: %v", r.losses)
 	}
 	return nil
 }
@@ -220,7 +220,7 @@ func (r *demoRun) showFinalState(ctx context.Context) error {
 			held += int64(d.ShareAllocated)
 		}
 		if held != 0 {
-			return fmt.Errorf("node %s still holds resources of a finished job", n.Node.Name)
+			return fmt.Errorf("node %s still has resources allocated to the finished job", n.Node.Name)
 		}
 	}
 	return nil
