@@ -20,19 +20,19 @@ func (a *applier) admitJob(spec *pb.JobSpec) *pb.Fault {
 	queue := state.JobQueue(spec)
 	if spec.Name != "" {
 		if taken := a.txn.UnfinishedJobByName(queue, spec.Name); taken != nil {
-			f := conflictError(fmt.Sprintf("stop it with llmos stop %s, or choose another name", taken.Id),
-				"a job named %q is still %s as %s", spec.Name, unfinishedStateText[taken.State], taken.Id)
+			f := a.storableError(pb.ErrorKind_ERROR_KIND_CONFLICT, fmt.Sprintf("choose another name, or stop the existing job: llmos stop %s", taken.Id),
+				"the name %q is already used by the %s job %s", spec.Name, a.txn.Text(unfinishedStateText[taken.State]), taken.Id)
 			if state.IsService(taken) && spec.Service != nil && taken.State == pb.JobState_JOB_STATE_RUNNING {
-				f.Hint = "change it with llmos serve, or choose another name"
+				f.Hint = "choose another name, or update the existing service with llmos serve"
 			}
 			return withField(f, "name")
 		}
 	}
 	if n := a.txn.UnfinishedJobCount(); n+jobCountForSpec(spec) > a.txn.MaxUnfinishedJobs() {
-		return limitError("wait until some have finished", "the cluster has %d unfinished jobs already", n)
+		return a.storableError(pb.ErrorKind_ERROR_KIND_LIMIT, "wait until some jobs have finished", "the cluster already has %d unfinished jobs and cannot accept more", n)
 	}
 	if n := a.txn.JobNameCount(); a.stateVersion() < versionArchive && n >= maxJobNames && !a.txn.HasJobName(state.JobName(spec)) {
-		return limitError("use a name that was used before", "the cluster has seen %d names of jobs already", n)
+		return a.storableError(pb.ErrorKind_ERROR_KIND_LIMIT, "reuse the name of an earlier job", "the cluster has reached the limit of %d distinct job names", n)
 	}
 	return a.admitToReservation(spec.Reservation)
 }
@@ -45,10 +45,10 @@ func (a *applier) admitToReservation(name string) *pb.Fault {
 	}
 	r := a.txn.Reservation(name)
 	if r == nil {
-		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos reserve makes one", "there is no reservation %q", truncateText(name)), "reservation")
+		return withField(a.storableError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "create the reservation with llmos reserve", "there is no reservation %q", truncateText(name)), "reservation")
 	}
 	if r.Kind != pb.ReservationKind_RESERVATION_KIND_USE {
-		return withField(conflictError("leave reservation out", "reservation %s is a maintenance window: nothing runs there", r.Name), "reservation")
+		return withField(a.storableError(pb.ErrorKind_ERROR_KIND_CONFLICT, "omit the reservation field", "reservation %s is a maintenance window and cannot run jobs", r.Name), "reservation")
 	}
 	return nil
 }
@@ -60,13 +60,14 @@ func (a *applier) admitToQueue(spec *pb.JobSpec, pending int, from string) *pb.F
 	queue := a.txn.Queue(name)
 	switch {
 	case queue == nil && name != state.DefaultQueue:
-		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "leave queue out, or use "+a.formatLeafQueues(""), "there is no queue %q", name), "queue")
+		return withField(a.storableError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "omit the queue, or use "+a.formatLeafQueues(""), "there is no queue %q", name), "queue")
 	case a.txn.IsInnerQueue(name):
-		return withField(withHint(invalidFieldError("queue", "queue %s has queues below it, which take its jobs", name), "use %s", a.formatLeafQueues(name)), "queue")
+		return withField(a.storableError(pb.ErrorKind_ERROR_KIND_INVALID, "use "+a.formatLeafQueues(name), "queue %s has child queues and cannot accept jobs itself", name), "queue")
 	}
 	for ; queue != nil; queue = a.limitingParent(queue) {
 		if queue.PriorityMax > 0 && spec.Priority > queue.PriorityMax {
-			return withHint(invalidFieldError("priority", "priority %d is more than queue %s allows", spec.Priority, queue.Name), "at most %d", queue.PriorityMax)
+			return withField(a.storableError(pb.ErrorKind_ERROR_KIND_INVALID, fmt.Sprintf("use a priority of at most %d", queue.PriorityMax),
+				"priority %d exceeds the maximum priority of queue %s", spec.Priority, queue.Name), "priority")
 		}
 	}
 	return a.checkPendingLimit(name, pending, from)
@@ -92,7 +93,7 @@ func (a *applier) checkPendingLimit(name string, more int, from string) *pb.Faul
 			n += int(a.txn.QueueCount(leaf).Pending)
 		}
 		if n+more > int(queue.PendingMax) {
-			return withField(limitError("wait until some have started", "queue %s may have %d jobs waiting, and %d wait already: no room for %d more", queue.Name, queue.PendingMax, n, more), "queue")
+			return withField(a.storableError(pb.ErrorKind_ERROR_KIND_LIMIT, "wait until some of the pending jobs have started", "queue %s allows %d pending jobs and already has %d, so it cannot accept %d more", queue.Name, queue.PendingMax, n, more), "queue")
 		}
 	}
 	return nil
@@ -106,7 +107,7 @@ func (a *applier) formatLeafQueues(below string) string {
 		names = []string{state.DefaultQueue}
 	}
 	if len(names) > maxQueuesInHint {
-		return strings.Join(names[:maxQueuesInHint], ", ") + " or another"
+		return strings.Join(names[:maxQueuesInHint], ", ") + " or another queue"
 	}
 	if last := len(names) - 1; last > 0 {
 		return strings.Join(names[:last], ", ") + " or " + names[last]
@@ -115,7 +116,7 @@ func (a *applier) formatLeafQueues(below string) string {
 }
 
 var unfinishedStateText = map[pb.JobState]string{
-	pb.JobState_JOB_STATE_PENDING:   "waiting",
+	pb.JobState_JOB_STATE_PENDING:   "pending",
 	pb.JobState_JOB_STATE_RUNNING:   "running",
 	pb.JobState_JOB_STATE_STOPPING:  "stopping",
 	pb.JobState_JOB_STATE_SCHEDULED: "scheduled",

@@ -52,7 +52,7 @@ func (a *applier) adoptArtifactVersion(c *pb.HoldArtifact) *pb.Fault {
 	}
 	artifact := a.txn.Artifact(c.Artifact)
 	if why := a.adoptionObstacle(c, artifact); why != "" {
-		return conflictError("run llmos data quarantine", "version %d of artifact %s cannot be adopted: %s", c.Version, truncateText(c.Artifact), why)
+		return conflictError("to list the quarantined data, run: llmos data quarantine", "version %d of artifact %s cannot be adopted: %s", c.Version, truncateText(c.Artifact), why)
 	}
 	next := &pb.ArtifactVersion{Artifact: c.Artifact, Version: c.Version, ManifestSha256: c.ManifestSha256, ContentName: c.Content.GetContentName(),
 		SizeBytes: c.Content.GetSizeBytes(), Files: c.Content.GetFiles(), CreatedMs: min(max(c.Content.GetCreatedMs(), 0), a.txn.TimeMS()),
@@ -77,7 +77,7 @@ func (a *applier) adoptArtifactVersion(c *pb.HoldArtifact) *pb.Fault {
 func (a *applier) adoptionObstacle(c *pb.HoldArtifact, artifact *pb.Artifact) string {
 	switch from := c.Provenance; {
 	case from == nil || len(from.Owner) > state.MaxIDBytes:
-		return "the node does not know the owner"
+		return "the node has no record of the owner"
 	case c.Version == 0 || a.txn.ArtifactVersion(c.Artifact, c.Version) != nil:
 		return "the version number is not available"
 	case artifact == nil && a.txn.ArtifactCount() >= maxArtifacts, len(a.txn.ArtifactVersions(c.Artifact)) >= maxArtifactVersions+maxArrayVersions:

@@ -34,7 +34,7 @@ func (f *FSM) Apply(index uint64, entry *pb.Entry) []*pb.Result {
 	a.propagatePending()
 	if ended := txn.ArchivedJobs(); f.archive != nil && len(ended) > 0 && a.stateVersion() >= versionArchive {
 		if err := f.archive(index, ended); err != nil {
-			return f.halt(index, entry, fmt.Errorf("%w: the ended jobs of entry %d were not kept: %w", errDiverged, index, err))
+			return f.halt(index, entry, fmt.Errorf("%w: cannot archive the finished jobs of log entry %d: %w", errDiverged, index, err))
 		}
 	}
 	f.publish(txn.Commit())
@@ -164,7 +164,7 @@ func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
 	case *pb.Command_ChargeTokens:
 		return a.chargeTokens(op.ChargeTokens)
 	}
-	return state.NewFault(pb.ErrorKind_ERROR_KIND_INTERNAL, "", "a command of type %T is not known", c.GetOp())
+	return state.NewFault(pb.ErrorKind_ERROR_KIND_INTERNAL, "", "unknown command type %T", c.GetOp())
 }
 
 // initCluster creates the cluster record and the default queue. If the record exists, initCluster
@@ -173,14 +173,14 @@ func (a *applier) dispatchServing(c *pb.Command, r *pb.Result) *pb.Fault {
 func (a *applier) initCluster(c *pb.InitCluster, r *pb.Result) *pb.Fault {
 	m := c.GetMeta()
 	if !state.IsValidID(m.GetClusterId()) {
-		return invalidFieldError("meta.cluster_id", "%q cannot be a cluster's ID", truncateText(m.GetClusterId()))
+		return invalidFieldError("meta.cluster_id", "invalid cluster ID %q", truncateText(m.GetClusterId()))
 	}
 	if len(m.Name) > maxTextBytes {
-		return invalidFieldError("meta.name", "the cluster's name is %d bytes long, at most %d", len(m.Name), maxTextBytes)
+		return invalidFieldError("meta.name", "the cluster name is %d bytes long; the limit is %d", len(m.Name), maxTextBytes)
 	}
 	if now := a.txn.Cluster(); now != nil && now.ClusterId != m.ClusterId {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "give another data directory to make another cluster",
-			"this is cluster %s already, and cannot become %s", now.ClusterId, m.ClusterId)
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "to create a new cluster, use a different data directory",
+			"the cluster is already initialized with ID %s and cannot change its ID to %s", now.ClusterId, m.ClusterId)
 	} else if version := initialStateVersion(m); now != nil && version > now.StateVersion {
 		a.setStateVersion(now, version)
 	} else if now == nil {
@@ -199,12 +199,18 @@ func (a *applier) verifyHash(c *pb.VerifyHash) *pb.Fault {
 	if !ok || string(local[:]) == string(c.Hash) {
 		return nil
 	}
-	f := state.NewFault(pb.ErrorKind_ERROR_KIND_INTERNAL, "keep a copy of this server's data directory for a report, and join it again",
-		"state hash at index %d differs", c.Index)
-	a.diverged = fmt.Errorf("%w: state hash at index %d differs: %x here, %x at the leader", errDiverged, c.Index, local, c.Hash)
+	f := state.NewFault(pb.ErrorKind_ERROR_KIND_INTERNAL, "save a copy of this server's data directory for a bug report, then join the server to the cluster again",
+		"the state hash at log index %d differs from the leader's", c.Index)
+	a.diverged = fmt.Errorf("%w: state hash mismatch at log index %d: %x on this server, %x on the leader", errDiverged, c.Index, local, c.Hash)
 	return f
 }
 
+// storableError returns an error whose message can also end up in a record, for example as the
+// reason that a cron run was skipped or that a spare was not created.
+func (a *applier) storableError(kind pb.ErrorKind, hint, format string, args ...any) *pb.Fault {
+	return &pb.Fault{Kind: kind, Message: a.txn.Textf(format, args...), Hint: hint}
+}
+
 func (a *applier) addEvent(kind, jobID, taskID, nodeID, format string, args ...any) {
-	a.txn.AddEvent(&pb.Event{Kind: kind, JobId: jobID, TaskId: taskID, NodeId: nodeID, Message: fmt.Sprintf(format, args...)})
+	a.txn.AddEvent(&pb.Event{Kind: kind, JobId: jobID, TaskId: taskID, NodeId: nodeID, Message: a.txn.Textf(format, args...)})
 }

@@ -21,7 +21,7 @@ func (a *applier) createAccessKey(c *pb.CreateAccessKey) *pb.Fault {
 // checkRateLimit validates a requests-per-minute and tokens-per-minute limit.
 func checkRateLimit(field string, l *pb.RateLimit) *pb.Fault {
 	if !isValidQuantity(l.GetRequestsPerMin()) || !isValidQuantity(l.GetTokensPerMin()) {
-		return withHint(invalidFieldError(field, "%d requests or %d tokens a minute are not possible", l.GetRequestsPerMin(), l.GetTokensPerMin()), "0 means no bound")
+		return withHint(invalidFieldError(field, "invalid rate limit of %d requests and %d tokens per minute", l.GetRequestsPerMin(), l.GetTokensPerMin()), "use 0 for no limit")
 	}
 	return nil
 }
@@ -31,18 +31,18 @@ func checkRateLimit(field string, l *pb.RateLimit) *pb.Fault {
 // day.
 func (a *applier) chargeTokens(c *pb.ChargeTokens) *pb.Fault {
 	if len(c.Charges) > maxCharges {
-		return limitError("charge in parts", "%d charges came at once, at most %d", len(c.Charges), maxCharges)
+		return limitError("split the request into smaller batches", "the command has %d usage records; the limit is %d", len(c.Charges), maxCharges)
 	}
 	today := a.txn.TimeMS() / state.DayMS
 	for i, t := range c.Charges {
 		field := fmt.Sprintf("charges[%d]", i)
 		switch {
 		case !state.IsValidID(t.GetQueue()):
-			return invalidFieldError(field+".queue", "%q cannot be a queue's name", truncateText(t.GetQueue()))
+			return invalidFieldError(field+".queue", "invalid queue name %q", truncateText(t.GetQueue()))
 		case len(t.User) > state.MaxIDBytes:
-			return invalidFieldError(field+".user", "the user's name is %d bytes long, at most %d", len(t.User), state.MaxIDBytes)
+			return invalidFieldError(field+".user", "the user name is %d bytes long; the limit is %d", len(t.User), state.MaxIDBytes)
 		case !isValidQuantity(t.Requests) || !isValidQuantity(t.PromptTokens) || !isValidQuantity(t.CompletionTokens):
-			return invalidFieldError(field, "%d requests with %d and %d tokens cannot be charged", t.Requests, t.PromptTokens, t.CompletionTokens)
+			return invalidFieldError(field, "invalid usage record: %d requests, %d prompt tokens and %d completion tokens", t.Requests, t.PromptTokens, t.CompletionTokens)
 		}
 		a.addUsage(&pb.UsageDay{Queue: t.Queue, User: t.User, Day: min(max(t.Day, today-usageRetentionDays, 0), today), Requests: t.Requests,
 			PromptTokens: t.PromptTokens, CompletionTokens: t.CompletionTokens})
@@ -59,7 +59,7 @@ func (a *applier) consumeToken(c *pb.ConsumeToken, r *pb.Result) *pb.Fault {
 // changeAccessOrOwner applies a ChangeAccess or GiveJob command.
 func (a *applier) changeAccessOrOwner(c *pb.Command, r *pb.Result) (f *pb.Fault) {
 	if a.stateVersion() < versionAccess {
-		return conflictError("upgrade every server, then run llmos upgrade finish", "this cluster's state version does not know people yet")
+		return conflictError("upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support users yet")
 	}
 	if c.GetGiveJob() == nil {
 		return access.ApplyChange(a.txn, c.GetChangeAccess())

@@ -31,10 +31,10 @@ const (
 func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault {
 	input := c.GetVersion()
 	if !a.supportsArtifacts() {
-		return conflictError("upgrade every server", "this cluster's state version does not know artifacts yet")
+		return conflictError("upgrade every server", "the cluster's state version does not support artifacts yet")
 	}
 	if a.txn.Node(c.NodeId) == nil {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "push it again", "there is no node %q", truncateText(c.NodeId))
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "push the artifact again", "there is no node %q", truncateText(c.NodeId))
 	}
 	if f := checkPublishedVersion(input, c); f != nil {
 		return f
@@ -75,7 +75,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	a.txn.PutArtifactVersion(next)
 	r.Version = next.Version
 	a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.published", JobId: next.JobId,
-		Message: fmt.Sprintf("version %d of artifact %s is there, from %s", next.Version, next.Artifact, next.Source)})
+		Message: a.txn.Textf("version %d of artifact %s was published from %s", next.Version, next.Artifact, next.Source)})
 	return a.putArtifactWithTag(artifact, c.Tag, next.Version)
 }
 
@@ -101,10 +101,10 @@ func (a *applier) artifactForWrite(name string, by artifactWriter) (*pb.Artifact
 		return existing, a.checkArtifactAccess(existing, by.actor)
 	}
 	if by.scope != "" && a.txn.Queue(by.scope) == nil {
-		return nil, withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos queue lists them", "there is no queue %q", truncateText(by.scope)), "queue")
+		return nil, withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the queues, run: llmos queue ls", "there is no queue %q", truncateText(by.scope)), "queue")
 	}
 	if a.txn.ArtifactCount() >= maxArtifacts {
-		return nil, limitError("remove some with llmos data rm", "the cluster has %d artifacts already", maxArtifacts)
+		return nil, limitError("remove unused data with llmos data rm", "the cluster has reached the limit of %d artifacts", maxArtifacts)
 	}
 	return &pb.Artifact{Name: name, Owner: by.user, Queue: by.scope, CreatedMs: a.txn.TimeMS()}, nil
 }
@@ -118,8 +118,8 @@ func (a *applier) checkArtifactAccess(existing *pb.Artifact, by actor) *pb.Fault
 		}
 		return a.dataDeniedError(by, existing.Queue)
 	}
-	return state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, fmt.Sprintf("work in queue %s or one below it, or ask %s to share it", existing.Queue, existing.Owner),
-		"artifact %s belongs to queue %s, and queue %s may not use it", existing.Name, existing.Queue, truncateText(by.queue))
+	return a.storableError(pb.ErrorKind_ERROR_KIND_DENIED, fmt.Sprintf("use queue %s or one of its child queues, or ask %s to share the artifact", existing.Queue, existing.Owner),
+		"artifact %s belongs to queue %s and is not shared with queue %s", existing.Name, existing.Queue, truncateText(by.queue))
 }
 
 // findDuplicateVersion returns the existing version that next duplicates, or nil if next is new. A
@@ -149,7 +149,7 @@ func (a *applier) versionFromTask(name, jobID string, epoch uint64, rank int32) 
 // there is no such reason.
 func (a *applier) retentionReason(artifact *pb.Artifact, v *pb.ArtifactVersion) string {
 	if i := slices.IndexFunc(artifact.Tags, func(t *pb.ArtifactTag) bool { return t.Version == v.Version }); i >= 0 {
-		return "it has tag " + artifact.Tags[i].Name
+		return "the version has the tag " + artifact.Tags[i].Name
 	}
 	return a.inUseReason(v)
 }
@@ -158,10 +158,10 @@ func (a *applier) retentionReason(artifact *pb.Artifact, v *pb.ArtifactVersion) 
 // removed.
 func (a *applier) inUseReason(v *pb.ArtifactVersion) string {
 	if v.Pin != nil {
-		return "it is pinned" + byUserSuffix(v.Pin.User)
+		return "the version is pinned" + a.txn.ByUserSuffix(v.Pin.User)
 	}
 	if job := a.txn.FirstJobUsingArtifact(v.Artifact, v.Version); job != "" {
-		return "job " + job + " takes it in"
+		return "job " + job + " uses the version as an input"
 	}
 	return ""
 }
@@ -196,7 +196,7 @@ func setTag(artifact *pb.Artifact, tag string, version uint64) *pb.Fault {
 		tags = slices.Insert(tags, i, &pb.ArtifactTag{Name: tag, Version: version})
 	}
 	if len(tags) > maxTags {
-		return limitError("drop some with llmos data tag --drop", "artifact %s has %d tags already", artifact.Name, maxTags)
+		return limitError("remove tags with llmos data tag --drop", "artifact %s has reached the limit of %d tags", artifact.Name, maxTags)
 	}
 	artifact.Tags = tags
 	return nil
@@ -244,7 +244,7 @@ func (a *applier) removeArtifactHolder(existing *pb.ArtifactVersion, nodeID, rea
 	next.NodeIds = slices.DeleteFunc(slices.Clone(existing.NodeIds), func(id string) bool { return id == nodeID })
 	a.txn.PutArtifactVersion(next)
 	if len(next.NodeIds) == 0 {
-		a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.lost", Message: fmt.Sprintf("version %d of artifact %s is lost: no node holds it any more; %s was the last: %s",
+		a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.lost", Message: a.txn.Textf("version %d of artifact %s is lost because its last copy, on node %s, is gone: %s",
 			existing.Version, existing.Artifact, a.nodeName(nodeID), reason)})
 	}
 }

@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
@@ -13,7 +12,7 @@ import (
 // referenced version.
 func (a *applier) changeArtifact(c *pb.ChangeArtifact, r *pb.Result) *pb.Fault {
 	if len(c.Tags)+len(c.DropTags) > maxTagChanges {
-		return limitError("change them in parts", "%d tags are changed at once, at most %d", len(c.Tags)+len(c.DropTags), maxTagChanges)
+		return limitError("change fewer tags per request", "the request changes %d tags; the limit is %d", len(c.Tags)+len(c.DropTags), maxTagChanges)
 	}
 	v, f := a.resolveArtifactRef(c.GetArtifact(), actor{user: c.User, queue: queueOrDefault(c.AsQueue)})
 	if f != nil {
@@ -30,20 +29,20 @@ func (a *applier) changeArtifact(c *pb.ChangeArtifact, r *pb.Result) *pb.Fault {
 	}
 	for _, tag := range c.DropTags {
 		if state.TaggedVersion(artifact, tag) == 0 {
-			return tagNotFoundError(artifact.Name, tag)
+			return a.tagNotFoundError(artifact.Name, tag)
 		}
 		artifact.Tags = slices.DeleteFunc(slices.Clone(artifact.Tags), func(t *pb.ArtifactTag) bool { return t.Name == tag })
 	}
 	if c.Scope != nil {
 		if q := c.Scope.Queue; q != "" && a.txn.Queue(q) == nil {
-			return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos queue lists them", "there is no queue %q", truncateText(q)), "queue")
+			return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the queues, run: llmos queue ls", "there is no queue %q", truncateText(q)), "queue")
 		}
 		artifact.Queue = c.Scope.Queue
 	}
 	next := state.CopyArtifactVersion(v)
 	switch {
 	case c.Copies < 0 || c.Copies > maxVersionReplicas:
-		return invalidFieldError("copies", "%d copies are not possible, 1 to %d are", c.Copies, maxVersionReplicas)
+		return invalidFieldError("copies", "invalid number of copies %d: must be from 1 to %d", c.Copies, maxVersionReplicas)
 	case c.Copies > 0:
 		next.Copies = c.Copies
 	}
@@ -71,13 +70,13 @@ func (a *applier) removeArtifact(c *pb.RemoveArtifact, r *pb.Result) *pb.Fault {
 	}
 	for _, one := range removed {
 		if why := a.inUseReason(one); why != "" {
-			return conflictError("llmos data unpin, or wait until the job has ended", "version %d of artifact %s cannot be removed: %s", one.Version, one.Artifact, why)
+			return conflictError("unpin the version with llmos data unpin, or wait until the job has finished", "version %d of artifact %s cannot be removed: %s", one.Version, one.Artifact, why)
 		}
 	}
 	for _, one := range removed {
 		a.txn.DeleteArtifactVersion(one)
 	}
-	a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.removed", Message: fmt.Sprintf("%s removed%s", formatRemovedVersions(removed), byUserSuffix(c.User))})
+	a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.removed", Message: a.txn.Textf("%s removed%s", a.formatRemovedVersions(removed), a.txn.ByUserSuffix(c.User))})
 	if !c.All {
 		r.Version = v.Version
 	}
@@ -93,11 +92,11 @@ func (a *applier) removeArtifact(c *pb.RemoveArtifact, r *pb.Result) *pb.Fault {
 	return nil
 }
 
-func formatRemovedVersions(all []*pb.ArtifactVersion) string {
+func (a *applier) formatRemovedVersions(all []*pb.ArtifactVersion) string {
 	if len(all) == 1 {
-		return fmt.Sprintf("version %d of artifact %s was", all[0].Version, all[0].Artifact)
+		return a.txn.Textf("version %d of artifact %s was", all[0].Version, all[0].Artifact)
 	}
-	return fmt.Sprintf("artifact %s was, with %d versions,", all[0].Artifact, len(all))
+	return a.txn.Textf("artifact %s and its %d versions were", all[0].Artifact, len(all))
 }
 
 // resolveArtifactRef returns the version that ref refers to, or an error if the version does not
@@ -108,7 +107,7 @@ func (a *applier) resolveArtifactRef(ref *pb.ArtifactRef, who actor) (*pb.Artifa
 	}
 	artifact := a.txn.Artifact(ref.Name)
 	if artifact == nil {
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos data ls lists them; llmos data push PATH NAME makes one", "there is no artifact %q", ref.Name)
+		return nil, a.storableError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the artifacts, run: llmos data ls; to create one, run: llmos data push PATH NAME", "there is no artifact %q", ref.Name)
 	}
 	if f := a.checkArtifactAccess(artifact, who); f != nil {
 		return nil, f
@@ -117,22 +116,22 @@ func (a *applier) resolveArtifactRef(ref *pb.ArtifactRef, who actor) (*pb.Artifa
 		return v, nil
 	}
 	if ref.Tag != "" && state.TaggedVersion(artifact, ref.Tag) == 0 {
-		return nil, tagNotFoundError(ref.Name, ref.Tag)
+		return nil, a.tagNotFoundError(ref.Name, ref.Tag)
 	}
-	what := fmt.Sprintf("version %d", ref.Version)
+	what := a.txn.Textf("version %d", ref.Version)
 	if ref.Version == 0 {
-		what = fmt.Sprintf("single version whose digest begins with %x", ref.ManifestSha256)
+		what = a.txn.Textf("unique version with the digest prefix %x", ref.ManifestSha256)
 	}
-	return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos data ls "+ref.Name+" lists the versions", "artifact %s has no %s", ref.Name, what)
+	return nil, a.storableError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the versions, run: llmos data ls "+ref.Name, "artifact %s has no %s", ref.Name, what)
 }
 
-func tagNotFoundError(name, tag string) *pb.Fault {
-	return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos data ls "+name+" lists the tags", "artifact %s has no tag %q", name, truncateText(tag))
+func (a *applier) tagNotFoundError(name, tag string) *pb.Fault {
+	return a.storableError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the tags, run: llmos data ls "+name, "artifact %s has no tag %q", name, truncateText(tag))
 }
 
 func checkTag(tag string) *pb.Fault {
 	if !state.IsValidTag(tag) {
-		return invalidFieldError("tag", "%q cannot be a tag", truncateText(tag))
+		return invalidFieldError("tag", "invalid tag %q", truncateText(tag))
 	}
 	return nil
 }
@@ -141,21 +140,21 @@ func checkTag(tag string) *pb.Fault {
 func checkPublishedVersion(v *pb.ArtifactVersion, c *pb.PublishArtifact) *pb.Fault {
 	switch {
 	case !state.IsValidArtifactName(v.GetArtifact()):
-		return invalidFieldError("artifact", "%q cannot be the name of an artifact", truncateText(v.GetArtifact()))
+		return invalidFieldError("artifact", "invalid artifact name %q", truncateText(v.GetArtifact()))
 	case len(v.ManifestSha256) != manifestDigestBytes:
-		return invalidFieldError("manifest_sha256", "a digest has %d bytes, not %d", manifestDigestBytes, len(v.ManifestSha256))
+		return invalidFieldError("manifest_sha256", "the digest must be %d bytes long, not %d", manifestDigestBytes, len(v.ManifestSha256))
 	case !isValidQuantity(v.SizeBytes):
-		return invalidFieldError("size_bytes", "%d bytes are not possible", v.SizeBytes)
+		return invalidFieldError("size_bytes", "invalid size of %d bytes", v.SizeBytes)
 	case v.Files < 0 || v.Files > maxCheckpointFiles:
-		return invalidFieldError("files", "%d files are not possible, at most %d", v.Files, maxCheckpointFiles)
+		return invalidFieldError("files", "invalid number of files %d: must be from 0 to %d", v.Files, maxCheckpointFiles)
 	case v.ContentName == "" || len(v.ContentName) > maxContentNameBytes || strings.Contains(v.ContentName, "/"):
-		return invalidFieldError("content_name", "%q cannot be the name of a file or folder", truncateText(v.ContentName))
+		return invalidFieldError("content_name", "invalid file or directory name %q", truncateText(v.ContentName))
 	case len(v.Source) > maxTextBytes:
-		return invalidFieldError("source", "the source is %d bytes long, at most %d", len(v.Source), maxTextBytes)
+		return invalidFieldError("source", "the source is %d bytes long; the limit is %d", len(v.Source), maxTextBytes)
 	case v.Copies < 0 || v.Copies > maxVersionReplicas:
-		return invalidFieldError("copies", "%d copies are not possible, 1 to %d are", v.Copies, maxVersionReplicas)
+		return invalidFieldError("copies", "invalid number of copies %d: must be from 1 to %d", v.Copies, maxVersionReplicas)
 	case len(c.User) > state.MaxIDBytes || c.AsQueue != "" && !state.IsValidID(c.AsQueue):
-		return invalidFieldError("user", "%q in queue %q cannot be a user", truncateText(c.User), truncateText(c.AsQueue))
+		return invalidFieldError("user", "invalid user %q or queue %q", truncateText(c.User), truncateText(c.AsQueue))
 	case c.Tag != "":
 		return checkTag(c.Tag)
 	}

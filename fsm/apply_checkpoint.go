@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"crypto/sha256"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -27,14 +26,14 @@ const (
 func (a *applier) registerCheckpoint(c *pb.RegisterCheckpoint) *pb.Fault {
 	input, inMemory := a.checkpointAtStateVersion(c.GetCheckpoint()), c.InMemory && a.stateVersion() >= versionRetryBackoff
 	if !a.supportsCheckpoints() {
-		return conflictError("upgrade every server", "this cluster's state version does not know checkpoints yet")
+		return conflictError("upgrade every server", "the cluster's state version does not support checkpoints yet")
 	}
 	if a.txn.Node(c.NodeId) == nil {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "register the node first", "there is no node %q", truncateText(c.NodeId))
 	}
 	job := a.txn.Job(input.GetJobId())
 	if job == nil {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "drop it", "there is no job %q", truncateText(input.GetJobId()))
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "discard the report", "there is no job %q", truncateText(input.GetJobId()))
 	}
 	refused := input.Fault != "" && len(input.ManifestSha256) == 0
 	if !refused {
@@ -58,7 +57,7 @@ func (a *applier) registerCheckpoint(c *pb.RegisterCheckpoint) *pb.Fault {
 	}
 	if refused {
 		a.txn.ReplaceEvent(&pb.Event{Kind: state.EventCheckpointRefused, JobId: job.Id, TaskId: task.Id, NodeId: c.NodeId,
-			Message: fmt.Sprintf("checkpoint %s of rank %d was refused: %s", truncateText(input.Name), task.Rank, truncateText(input.Fault))})
+			Message: a.txn.Textf("checkpoint %s of rank %d was rejected: %s", truncateText(input.Name), task.Rank, truncateText(input.Fault))})
 		return nil
 	}
 	return a.storeCheckpoint(job, c.NodeId, input, inMemory)
@@ -79,15 +78,15 @@ func (a *applier) checkpointAtStateVersion(c *pb.Checkpoint) *pb.Checkpoint {
 // checkpoint belongs to the job's newest attempt and the reporting node runs the checkpoint's rank.
 func (a *applier) findReportingTask(job *pb.Job, nodeID string, input *pb.Checkpoint) (*pb.Task, *pb.Fault) {
 	if job == nil {
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "drop it", "there is no job %q", truncateText(input.JobId))
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "discard the report", "there is no job %q", truncateText(input.JobId))
 	}
 	if input.Epoch != job.Epoch || input.Epoch == 0 {
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, "drop it", "the checkpoint is of attempt %d of job %s, and the newest is %d",
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, "discard the report", "the report is from attempt %d of job %s, but the latest attempt is %d",
 			input.Epoch, job.Id, job.Epoch)
 	}
 	task := a.txn.Task(state.TaskID(job.Id, input.Epoch, input.Rank))
 	if task == nil || task.NodeId != nodeID {
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, "drop it", "node %s has no task of rank %d of job %s", nodeID, input.Rank, job.Id)
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, "discard the report", "node %s does not run rank %d of job %s", nodeID, input.Rank, job.Id)
 	}
 	return task, nil
 }
@@ -95,17 +94,17 @@ func (a *applier) findReportingTask(job *pb.Job, nodeID string, input *pb.Checkp
 func checkCheckpoint(c *pb.Checkpoint) *pb.Fault {
 	switch {
 	case len(c.ManifestSha256) != manifestDigestBytes:
-		return invalidFieldError("checkpoint.manifest_sha256", "a digest has %d bytes, not %d", manifestDigestBytes, len(c.ManifestSha256))
+		return invalidFieldError("checkpoint.manifest_sha256", "the digest must be %d bytes long, not %d", manifestDigestBytes, len(c.ManifestSha256))
 	case c.Step < 0 || c.Step > maxTimeMS:
-		return invalidFieldError("checkpoint.step", "step %d is not possible", c.Step)
+		return invalidFieldError("checkpoint.step", "invalid step %d", c.Step)
 	case c.Rank < 0 || c.Rank >= maxTasks:
-		return invalidFieldError("checkpoint.rank", "rank %d is not possible", c.Rank)
+		return invalidFieldError("checkpoint.rank", "invalid rank %d", c.Rank)
 	case !isValidQuantity(c.SizeBytes):
-		return invalidFieldError("checkpoint.size_bytes", "%d bytes are not possible", c.SizeBytes)
+		return invalidFieldError("checkpoint.size_bytes", "invalid size of %d bytes", c.SizeBytes)
 	case c.Files < 0 || c.Files > maxCheckpointFiles:
-		return invalidFieldError("checkpoint.files", "%d files are not possible, at most %d", c.Files, maxCheckpointFiles)
+		return invalidFieldError("checkpoint.files", "invalid number of files %d: must be from 0 to %d", c.Files, maxCheckpointFiles)
 	case c.Name == "" || len(c.Name) > maxCheckpointNameBytes || strings.Contains(c.Name, "/"):
-		return invalidFieldError("checkpoint.name", "%q cannot be the name of a checkpoint", truncateText(c.Name))
+		return invalidFieldError("checkpoint.name", "invalid checkpoint name %q", truncateText(c.Name))
 	}
 	return nil
 }
@@ -118,7 +117,7 @@ func (a *applier) storeCheckpoint(job *pb.Job, nodeID string, input *pb.Checkpoi
 			return f
 		}
 		if a.txn.CheckpointCount(job.Id, maxCheckpointsPerJob) >= maxCheckpointsPerJob {
-			return limitError("keep fewer", "job %s has %d parts of checkpoints already", job.Id, maxCheckpointsPerJob)
+			return limitError("lower checkpoint.keep to store fewer checkpoints", "job %s has reached the limit of %d checkpoint shards", job.Id, maxCheckpointsPerJob)
 		}
 	}
 	next := state.CopyCheckpoint(input)
@@ -160,7 +159,7 @@ func (a *applier) refreshSavedStep(jobID string, ranks ...int32) *pb.Fault {
 		return f
 	}
 	if good != nil && next.SavedMs == a.txn.TimeMS() {
-		a.txn.ReplaceEvent(&pb.Event{Kind: "checkpoint.saved", JobId: jobID, Message: fmt.Sprintf("step %d is saved; another attempt goes on from it", good.Step)})
+		a.txn.ReplaceEvent(&pb.Event{Kind: "checkpoint.saved", JobId: jobID, Message: a.txn.Textf("checkpoint saved at step %d", good.Step)})
 	}
 	return nil
 }
@@ -171,7 +170,7 @@ func (a *applier) loseCheckpoint(c *pb.LoseCheckpoint) *pb.Fault {
 	if existing == nil || !slices.Contains(existing.NodeIds, c.NodeId) {
 		return nil
 	}
-	a.addEvent("checkpoint.copy_lost", existing.JobId, "", c.NodeId, "node %s has no good copy of rank %d's step %d: %s", a.nodeName(c.NodeId), existing.Rank, existing.Step, truncateText(c.Reason))
+	a.addEvent("checkpoint.copy_lost", existing.JobId, "", c.NodeId, "node %s no longer has a valid copy of the checkpoint of rank %d at step %d: %s", a.nodeName(c.NodeId), existing.Rank, existing.Step, truncateText(c.Reason))
 	return a.removeCheckpointHolder(existing, c.NodeId)
 }
 
@@ -196,7 +195,7 @@ func (a *applier) removeCheckpointHolder(existing *pb.Checkpoint, nodeID string)
 	if a.stateVersion() >= VersionLastCopies && !slices.Contains(existing.MemoryNodeIds, nodeID) {
 		a.txn.CountLostCheckpoint()
 	}
-	a.addEvent("checkpoint.lost", existing.JobId, "", nodeID, "step %d of rank %d is lost: no node holds it any more", existing.Step, existing.Rank)
+	a.addEvent("checkpoint.lost", existing.JobId, "", nodeID, "the checkpoint at step %d of rank %d is lost: no node has a copy", existing.Step, existing.Rank)
 	return a.refreshSavedStep(existing.JobId)
 }
 

@@ -12,7 +12,7 @@ import (
 // keys are deleted oldest first. The command's limit applies to each kind separately.
 func (a *applier) collectGarbage(c *pb.Collect) *pb.Fault {
 	if c.Limit < 0 || c.Limit > maxCollectLimit {
-		return invalidFieldError("limit", "a limit of %d is not possible, 0 to %d are", c.Limit, maxCollectLimit)
+		return invalidFieldError("limit", "invalid garbage collection limit %d: must be from 0 to %d", c.Limit, maxCollectLimit)
 	}
 	limit := int(c.Limit)
 	if limit == 0 {

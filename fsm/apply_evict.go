@@ -14,30 +14,30 @@ import (
 func (a *applier) evictAttempt(e *pb.Eviction) *pb.Fault {
 	job := a.txn.Job(e.GetJobId())
 	if job == nil {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "plan again", "there is no job %q", truncateText(e.GetJobId()))
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "retry scheduling", "there is no job %q", truncateText(e.GetJobId()))
 	}
-	words := state.DescribeEviction(e.Kind)
+	words := a.txn.Text(state.DescribeEviction(e.Kind))
 	if words == "" {
-		return invalidFieldError("kind", "%d is no reason to end an attempt", e.Kind)
+		return invalidFieldError("kind", "unknown eviction kind %d", e.Kind)
 	}
 	attempt := a.txn.Attempt(job.Id, e.Epoch)
 	if attempt == nil || e.Epoch != job.Epoch {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, "plan again",
-			"the eviction is of attempt %d of job %s, and the newest is %d", e.Epoch, job.Id, job.Epoch)
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, "retry scheduling",
+			"the eviction is for attempt %d of job %s, but the latest attempt is %d", e.Epoch, job.Id, job.Epoch)
 	}
 	if attempt.State != pb.AttemptState_ATTEMPT_STATE_LIVE {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "plan again", "attempt %d of job %s is %s already", e.Epoch, job.Id,
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "retry scheduling", "attempt %d of job %s is already %s", e.Epoch, job.Id,
 			state.EnumText(attempt.State))
 	}
 	if job.Spec.NoPreempt && state.IsPreemption(e.Kind) {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "choose another job", "job %s may not be stopped for another one", job.Id)
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "preempt a different job", "job %s cannot be preempted", job.Id)
 	}
 	if e.ForJob != "" && e.ForJob != job.Id {
 		if other := a.txn.Job(e.ForJob); other == nil || state.IsJobFinished(other.State) {
-			return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "plan again", "job %q, for which %s would be stopped, does not wait any more",
+			return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "retry scheduling", "job %q no longer needs capacity, so job %s is not preempted for it",
 				truncateText(e.ForJob), job.Id)
 		}
-		words += " for job " + e.ForJob
+		words += a.txn.Textf(" (to free capacity for job %s)", e.ForJob)
 	}
 	if e.Reason != "" {
 		words += ": " + e.Reason
@@ -49,7 +49,7 @@ func (a *applier) evictAttempt(e *pb.Eviction) *pb.Fault {
 	if e.Kind == pb.EvictionKind_EVICTION_KIND_RESIZE {
 		kind = "job.resized"
 	}
-	a.addEvent(kind, job.Id, "", "", "attempt %d is %s", e.Epoch, truncateText(words))
+	a.addEvent(kind, job.Id, "", "", "attempt %d was %s", e.Epoch, truncateText(words))
 	return nil
 }
 
@@ -80,7 +80,7 @@ func (a *applier) requeueEvicted(job *pb.Job, attempt *pb.Attempt) *pb.Fault {
 func (a *applier) setClaim(c *pb.SetClaim) *pb.Fault {
 	job := a.txn.Job(c.GetJobId())
 	if job == nil {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "plan again", "there is no job %q", truncateText(c.GetJobId()))
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "retry scheduling", "there is no job %q", truncateText(c.GetJobId()))
 	}
 	if c.Claim == nil {
 		return a.putClaim(job, nil)
@@ -101,7 +101,7 @@ func (a *applier) setClaim(c *pb.SetClaim) *pb.Fault {
 	if claim.Reason != "" {
 		why = ": " + claim.Reason
 	}
-	a.addEvent("job.claimed", job.Id, "", "", "room for %s is kept %s%s", formatTaskCount(len(claim.Slots)), a.formatClaimNodes(claim), why)
+	a.addEvent("job.claimed", job.Id, "", "", "capacity for %s is reserved %s%s", formatTaskCount(len(claim.Slots)), a.formatClaimNodes(claim), why)
 	return nil
 }
 
@@ -111,18 +111,18 @@ func (a *applier) checkClaim(job *pb.Job, c *pb.Claim) *pb.Fault {
 	}
 	switch {
 	case c.Kind < pb.ClaimKind_CLAIM_KIND_REPAIR || c.Kind > pb.ClaimKind_CLAIM_KIND_RESIZE:
-		return invalidFieldError("claim.kind", "%d is no kind of claim", c.Kind)
+		return invalidFieldError("claim.kind", "unknown kind %d of capacity claim", c.Kind)
 	case c.UntilMs <= a.txn.TimeMS():
-		return invalidFieldError("claim.until_ms", "the claim would have lapsed before it was made")
+		return invalidFieldError("claim.until_ms", "the expiry time of the capacity claim is in the past")
 	case len(c.Slots) == 0 || len(c.Slots) > maxTasks:
-		return invalidFieldError("claim.slots", "room for %d tasks cannot be kept, for 1 to %d it can", len(c.Slots), maxTasks)
+		return invalidFieldError("claim.slots", "invalid capacity claim for %d tasks: must be for 1 to %d tasks", len(c.Slots), maxTasks)
 	case job.Claim == nil && a.txn.ClaimCount() >= maxClaims:
-		return limitError("wait until some have lapsed", "room is kept for %d jobs already", a.txn.ClaimCount())
+		return limitError("wait until some capacity claims have expired", "the cluster has reached the limit of %d jobs with reserved capacity", a.txn.ClaimCount())
 	}
 	for i, slot := range c.Slots {
 		field := fmt.Sprintf("claim.slots[%d]", i)
 		if !isValidQuantity(slot.GetCpuMilli()) || !isValidQuantity(slot.GetMemoryBytes()) || !isValidQuantity(slot.GetDiskBytes()) || len(slot.GetDevices()) > maxDevices {
-			return invalidFieldError(field, "%d millicores, %d bytes and %d devices cannot be kept", slot.GetCpuMilli(), slot.GetMemoryBytes(), len(slot.GetDevices()))
+			return invalidFieldError(field, "invalid capacity claim of %d millicores, %d bytes of memory and %d devices", slot.GetCpuMilli(), slot.GetMemoryBytes(), len(slot.GetDevices()))
 		}
 	}
 	if len(c.Counts) > 0 {
@@ -142,7 +142,7 @@ func (a *applier) checkCanClaim(job *pb.Job) *pb.Fault {
 	if job.State == pb.JobState_JOB_STATE_RUNNING && attempt.GetState() == pb.AttemptState_ATTEMPT_STATE_ENDING && (attempt.Preempted || attempt.Lost) {
 		return nil
 	}
-	return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "plan again", "job %s does not wait for a placement: it is %s", job.Id, state.EnumText(job.State))
+	return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "retry scheduling", "job %s is not waiting to be scheduled: its state is %s", job.Id, state.EnumText(job.State))
 }
 
 // putClaim stores a job's claim. A nil claim releases the reserved capacity.

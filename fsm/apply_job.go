@@ -35,23 +35,23 @@ func (a *applier) submitJob(c *pb.SubmitJob, r *pb.Result) *pb.Fault {
 		return f
 	}
 	if len(c.User) > state.MaxIDBytes {
-		return invalidFieldError("user", "the user's name is %d bytes long, at most %d", len(c.User), state.MaxIDBytes)
+		return invalidFieldError("user", "the user name is %d bytes long; the limit is %d", len(c.User), state.MaxIDBytes)
 	}
 	encoded, err := proto.MarshalOptions{Deterministic: true}.Marshal(spec)
 	if err != nil {
-		return invalidFieldError("spec", "the job cannot be encoded: %v", err)
+		return invalidFieldError("spec", "cannot encode the job spec: %v", err)
 	}
 	if len(encoded) > maxSpecBytes {
-		return invalidFieldError("spec", "the job is %d bytes long, at most %d", len(encoded), maxSpecBytes)
+		return invalidFieldError("spec", "the job spec is %d bytes long; the limit is %d", len(encoded), maxSpecBytes)
 	}
 	if total := a.arraySpecBytes(len(encoded), spec.Array); total > maxArrayBytes {
-		return withHint(invalidFieldError("array.count", "the copies of the array would take %d bytes, at most %d", total, maxArrayBytes), "make the job's text shorter, or fewer copies")
+		return withHint(invalidFieldError("array.count", "the specs of the array jobs would total %d bytes; the limit is %d", total, maxArrayBytes), "make the job spec smaller, or use fewer array indices")
 	}
 	digest := sha256.Sum256(encoded)
 	request := submitRequest{by: a.submitter(c), digest: digest[:]}
 	if c.RequestId != "" {
 		if !state.IsValidID(c.RequestId) {
-			return invalidFieldError("request_id", "%q cannot be a request's ID", truncateText(c.RequestId))
+			return invalidFieldError("request_id", "invalid request ID %q", truncateText(c.RequestId))
 		}
 		var seen *pb.RequestRecord
 		if request.key, seen = a.findRequest(c); seen != nil {
@@ -116,8 +116,8 @@ func (a *applier) recordRequest(request submitRequest, jobID string, revision ui
 // key. It returns a conflict if the specs differ.
 func replayRequestResult(seen *pb.RequestRecord, digest []byte, r *pb.Result) *pb.Fault {
 	if !bytes.Equal(seen.SpecSha256, digest) {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "use a new request ID for another job",
-			"request %s has submitted another job before, %s", seen.RequestId, seen.JobId)
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "use a new request ID for each different job",
+			"request ID %s was already used to submit a different job, %s", seen.RequestId, seen.JobId)
 	}
 	r.JobId, r.Revision, r.RepeatedRequest = seen.JobId, seen.Revision, true
 	return nil
@@ -129,23 +129,23 @@ func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []s
 	name := state.JobName(spec)
 	job := &pb.Job{Id: state.JobID(name, a.txn.NextJobNumber(name)), Spec: spec, State: pb.JobState_JOB_STATE_PENDING,
 		SubmitIndex: a.txn.Index(), SubmitOrdinal: a.txn.NextSubmitOrdinal(), User: request.by.user, SubmittedMs: a.txn.TimeMS(),
-		Reason: reasonAwaitingPlacement, RetriesLeft: spec.Retries, RequestId: request.key, Limit: request.by.limit}
+		Reason: a.pendingReason(nil), RetriesLeft: spec.Retries, RequestId: request.key, Limit: request.by.limit}
 	with := formatTaskCount(state.WorldSize(spec))
 	switch {
 	case spec.Array != nil:
 		job.State, job.Copies, job.CopiesUnfinished = pb.JobState_JOB_STATE_RUNNING, spec.Array.Count, spec.Array.Count
-		job.Reason = fmt.Sprintf("runs in %d copies", job.Copies)
-		with = fmt.Sprintf("%d copies of %s", job.Copies, with)
+		job.Reason = a.txn.Textf("job array of size %d", job.Copies)
+		with = a.txn.Textf("%d array jobs of %s each", job.Copies, with)
 	case spec.Cron != nil:
-		job.State, job.Reason = pb.JobState_JOB_STATE_SCHEDULED, truncateText("starts copies at "+spec.Cron.Schedule)
-		with = fmt.Sprintf("copies of %s at %s", with, truncateText(spec.Cron.Schedule))
+		job.State, job.Reason = pb.JobState_JOB_STATE_SCHEDULED, truncateText(a.txn.Textf("runs on the schedule %s", spec.Cron.Schedule))
+		with = a.txn.Textf("%s per run, on the schedule %s", with, truncateText(spec.Cron.Schedule))
 	case spec.Service != nil:
 		job.State, job.Serving = pb.JobState_JOB_STATE_RUNNING, a.initialServiceStatus(spec.Service)
-		job.Reason, r.Revision = formatReplicaTarget(job.Serving.Replicas), job.Serving.Revision
+		job.Reason, r.Revision = a.formatReplicaTarget(job.Serving.Replicas), job.Serving.Revision
 		a.claimNames(job, nil, request.by)
-		with = "replicas of " + with
+		with = a.txn.Textf("%s per replica", with)
 	case len(blocked) > 0:
-		job.BlockedBy, job.Reason = blocked, pendingReason(blocked)
+		job.BlockedBy, job.Reason = blocked, a.pendingReason(blocked)
 	default:
 		job.ReadyMs = a.readyMS()
 	}
@@ -158,7 +158,7 @@ func (a *applier) createJob(request submitRequest, spec *pb.JobSpec, blocked []s
 		return f
 	}
 	a.recordRequest(request, job.Id, r.Revision)
-	a.addEvent("job.submitted", job.Id, "", "", "submitted%s with %s", byUserSuffix(job.User), with)
+	a.addEvent("job.submitted", job.Id, "", "", "submitted%s with %s", a.txn.ByUserSuffix(job.User), with)
 	r.JobId = job.Id
 	if spec.Array != nil {
 		return a.createArrayTasks(job, blocked)
@@ -178,13 +178,10 @@ func formatTaskCount(n int) string {
 func (a *applier) stopJob(c *pb.StopJob, r *pb.Result) *pb.Fault {
 	job := a.txn.FindJob(c.JobId)
 	if job == nil {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos ps --all lists the jobs", "there is no job %q", truncateText(c.JobId))
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the jobs, run: llmos ps --all", "there is no job %q", truncateText(c.JobId))
 	}
 	r.JobId = job.Id
-	why := "stopped"
-	if c.User != "" {
-		why += " by " + c.User
-	}
+	why := "stopped" + a.txn.ByUserSuffix(c.User)
 	if c.Reason != "" {
 		why += ": " + c.Reason
 	}

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -45,16 +44,16 @@ type jobChanger struct {
 func (a *applier) changeJob(c *pb.ChangeJob, r *pb.Result) *pb.Fault {
 	txn := a.txn
 	if txn.Cluster().GetStateVersion() < versionJobChanges {
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "upgrade every server, then run llmos upgrade finish", "this cluster's state version does not know changes of jobs yet")
+		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support job updates yet")
 	}
 	if c.GetChange() == nil || proto.Equal(c.Change, &pb.JobChange{}) {
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "change", "name a priority, or another field that jobs have", "the command changes nothing")
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "change", "specify a field to change, such as the priority", "the request changes nothing")
 	}
 	first := ""
 	for _, id := range strings.Split(c.JobId, JobIDSeparator) {
 		job := txn.FindJob(id)
 		if job == nil {
-			return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "", "llmos ps --all lists the jobs", "there is no job %.80q", id)
+			return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "", "to list the jobs, run: llmos ps --all", "there is no job %.80q", id)
 		}
 		if first == "" {
 			first = job.Id
@@ -63,7 +62,7 @@ func (a *applier) changeJob(c *pb.ChangeJob, r *pb.Result) *pb.Fault {
 		if f := k.applyToJob(job); f != nil {
 			return f
 		}
-		txn.AddEvent(&pb.Event{Kind: "job.changed", JobId: job.Id, Message: "changed" + byUserSuffix(c.User) + ": " + DescribeJobChange(c.Change)})
+		txn.AddEvent(&pb.Event{Kind: "job.changed", JobId: job.Id, Message: "changed" + a.txn.ByUserSuffix(c.User) + ": " + a.describeJobChange(c.Change)})
 	}
 	r.JobId = first
 	return nil
@@ -99,25 +98,25 @@ func (jc *jobChanger) checkAllowed(job *pb.Job) *pb.Fault {
 	c, isPending := jc.change, job.State == pb.JobState_JOB_STATE_PENDING || job.State == pb.JobState_JOB_STATE_SCHEDULED || job.Spec.Array != nil
 	switch {
 	case state.IsJobFinished(job.State):
-		return fieldConflictError("", "submit it again", "job %s has ended: it %s", job.Id, finalStateText[job.State])
+		return fieldConflictError("", "submit the job again", "job %s %s, and a finished job cannot be changed", job.Id, finalStateText[job.State])
 	case job.State == pb.JobState_JOB_STATE_STOPPING:
-		return fieldConflictError("", "submit it again when it has ended", "job %s is being stopped", job.Id)
+		return fieldConflictError("", "submit the job again after it has stopped", "job %s is being stopped", job.Id)
 	case state.IsService(job) || state.IsReplica(job):
-		return fieldConflictError("", "change its file, and run llmos serve FILE", "%s is a service", cmp.Or(job.Parent, job.Id))
+		return fieldConflictError("", "edit the service file, then run: llmos serve FILE", "%s is a service and cannot be changed like a job", cmp.Or(job.Parent, job.Id))
 	case !isPending && c.Queue != nil && *c.Queue != state.JobQueue(job.Spec):
-		return fieldConflictError("queue", "leave the queue out; only what waits changes it", "job %s runs already, and what it holds counts in queue %s until it ends", job.Id, state.JobQueue(job.Spec))
+		return fieldConflictError("queue", "omit the queue; only a pending job can move to another queue", "job %s is already running, and its resources count against queue %s until it finishes", job.Id, state.JobQueue(job.Spec))
 	case !isPending && c.GetHeld():
-		return fieldConflictError("held", "llmos stop "+job.Id+" ends it", "job %s runs already, and can be held only while it waits", job.Id)
+		return fieldConflictError("held", "to stop the job, run: llmos stop "+job.Id, "job %s is already running; only a pending job can be held", job.Id)
 	case !isPending && c.After != nil:
-		return fieldConflictError("after", "leave after out", "job %s runs already, and waits for nobody", job.Id)
+		return fieldConflictError("after", "omit the after field", "job %s is already running, so its dependencies cannot be changed", job.Id)
 	case !isPending && c.First:
-		return fieldConflictError("first", "leave first out", "job %s runs already", job.Id)
+		return fieldConflictError("first", "omit the first option", "job %s is already running, so it cannot be moved ahead of other jobs", job.Id)
 	case job.Parent != "" && (c.Queue != nil || c.After != nil):
-		return fieldConflictError("", "change "+job.Parent, "job %s is a copy, and its queue and what it waits for are those of all copies of %s", job.Id, job.Parent)
+		return fieldConflictError("", "update the parent job "+job.Parent, "job %s inherits its queue and dependencies from its parent job %s", job.Id, job.Parent)
 	case c.Priority != nil && (*c.Priority < 0 || *c.Priority > limits.Priority):
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "priority", "", "priority %d is not one of 0 to %d", *c.Priority, limits.Priority)
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "priority", "", "invalid priority %d: must be from 0 to %d", *c.Priority, limits.Priority)
 	case c.GetDeadlineMs() > 0 && c.GetDeadlineMs() <= jc.txn.TimeMS():
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "deadline", "give a later one, or none", "the deadline has passed")
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "deadline", "specify a later deadline, or none", "the deadline is in the past")
 	}
 	return jc.checkTimeLimit(job)
 }
@@ -140,7 +139,7 @@ func (jc *jobChanger) checkTimeLimit(job *pb.Job) *pb.Fault {
 			continue
 		}
 		if ran := jc.txn.TimeMS() - attempt.RunningMs; ran >= limit {
-			return fieldConflictError("time_limit", "give a longer one, or stop the job: llmos stop "+id, "job %s has run for %s, and a time limit of %s would end it at once", id, formatDuration(ran), formatDuration(limit))
+			return fieldConflictError("time_limit", "specify a longer time limit, or stop the job: llmos stop "+id, "job %s has already run for %s, so a time limit of %s would stop it immediately", id, formatDuration(ran), formatDuration(limit))
 		}
 	}
 	return nil
@@ -167,7 +166,7 @@ func (jc *jobChanger) buildSpec(job *pb.Job) (*pb.JobSpec, *pb.Fault) {
 	}
 	if moves && spec.Name != "" && job.Parent == "" {
 		if taken := jc.txn.UnfinishedJobByName(state.JobQueue(spec), spec.Name); taken != nil {
-			return nil, fieldConflictError("queue", "stop that one, or choose another queue", "queue %s has an unfinished job named %q already, %s", state.JobQueue(spec), spec.Name, taken.Id)
+			return nil, fieldConflictError("queue", "stop the existing job, or choose another queue", "queue %s already has an unfinished job named %q: %s", state.JobQueue(spec), spec.Name, taken.Id)
 		}
 	}
 	if jc.change.After == nil {
@@ -178,7 +177,7 @@ func (jc *jobChanger) buildSpec(job *pb.Job) (*pb.JobSpec, *pb.Fault) {
 		return nil, f
 	}
 	if jc.createsDependencyCycle(resolved, job) {
-		return nil, fieldConflictError("after", "let one of them wait for nobody", "job %s would wait for itself: what it is to wait for waits for it", job.Id)
+		return nil, fieldConflictError("after", "remove one of the dependencies in the cycle", "dependency cycle: job %s would depend on itself", job.Id)
 	}
 	jc.changedSpecs[job.Spec], jc.change, jc.blocked = resolved, withDependencies(jc.change, resolved.After), blocked
 	return resolved, nil
@@ -279,7 +278,7 @@ func (jc *jobChanger) putJob(job *pb.Job, spec *pb.JobSpec, blocked []string) *p
 		if f := jc.applier.checkNewDependencies(job, spec.After); f != nil {
 			return f
 		}
-		next.BlockedBy, next.Reason = blocked, pendingReason(blocked)
+		next.BlockedBy, next.Reason = blocked, jc.applier.pendingReason(blocked)
 		if len(blocked) == 0 && len(job.BlockedBy) > 0 {
 			next.ReadyMs = jc.txn.TimeMS()
 		}
@@ -293,10 +292,10 @@ func (jc *jobChanger) putJob(job *pb.Job, spec *pb.JobSpec, blocked []string) *p
 	return jc.txn.PutJob(next)
 }
 
-// DescribeJobChange returns a human-readable summary of a job change.
-func DescribeJobChange(c *pb.JobChange) string {
+// describeJobChange returns a human-readable summary of a job change.
+func (a *applier) describeJobChange(c *pb.JobChange) string {
 	var all []string
-	add := func(format string, args ...any) { all = append(all, fmt.Sprintf(format, args...)) }
+	add := func(format string, args ...any) { all = append(all, a.txn.Textf(format, args...)) }
 	if c.Priority != nil {
 		add("priority %d", *c.Priority)
 	}
@@ -310,7 +309,7 @@ func DescribeJobChange(c *pb.JobChange) string {
 		add("deadline %s", formatOrNone(*c.DeadlineMs, func(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02 15:04 UTC") }))
 	}
 	if c.After != nil {
-		add("waits for %d jobs", len(c.After.After))
+		add("dependency count %d", len(c.After.After))
 	}
 	if c.Held != nil && *c.Held {
 		add("held")
@@ -318,7 +317,7 @@ func DescribeJobChange(c *pb.JobChange) string {
 		add("released")
 	}
 	if c.First {
-		add("before its owner's other jobs")
+		add("moved ahead of the owner's other jobs")
 	}
 	return strings.Join(all, ", ")
 }

@@ -29,14 +29,14 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	}
 	if holder := a.txn.NodeUsingName(n.Name, n.Id); holder != nil {
 		f := state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT,
-			fmt.Sprintf("start the agent with another --name, or forget the other node with llmos nodes rm %s", holder.Id),
-			"the name %s is taken by node %s", n.Name, holder.Id)
+			fmt.Sprintf("start the agent with a different --name, or remove the other node: llmos nodes rm %s", holder.Id),
+			"the node name %s is already used by node %s", n.Name, holder.Id)
 		f.Field = "name"
 		return f
 	}
 	old := a.txn.Node(n.Id)
 	if count := a.txn.NodeCount(); old == nil && count >= maxNodes {
-		return limitError("remove nodes that are gone", "the cluster has %d nodes already", count)
+		return limitError("remove unused nodes with llmos nodes rm", "the cluster has reached the limit of %d nodes", count)
 	}
 	next := state.CopyNode(n)
 	next.State, next.RegisteredMs, next.StateSinceMs = pb.NodeState_NODE_STATE_READY, a.txn.TimeMS(), a.txn.TimeMS()
@@ -91,17 +91,17 @@ func (a *applier) addNodeEvents(old, n *pb.Node) {
 		a.addEvent("node.registered", "", "", n.Id, "node %s joined with %d devices", n.Name, len(n.Devices))
 		return
 	case old.BootId != n.BootId:
-		a.addEvent("node.rebooted", "", "", n.Id, "node %s has started again", n.Name)
+		a.addEvent("node.rebooted", "", "", n.Id, "node %s rebooted", n.Name)
 	case old.State != n.State:
-		a.addEvent("node.ready", "", "", n.Id, "node %s answers again", n.Name)
+		a.addEvent("node.ready", "", "", n.Id, "node %s is reachable again", n.Name)
 	default:
-		a.addEvent("node.changed", "", "", n.Id, "node %s reports other capacity, devices or details", n.Name)
+		a.addEvent("node.changed", "", "", n.Id, "node %s reported a change in its capacity, devices or configuration", n.Name)
 	}
 	switch {
 	case old.Unfit != n.Unfit && n.Unfit != "":
-		a.addEvent("node.unfit", "", "", n.Id, "node %s takes no new work: %s", n.Name, n.Unfit)
+		a.addEvent("node.unfit", "", "", n.Id, "node %s is unschedulable: %s", n.Name, n.Unfit)
 	case old.Unfit != n.Unfit:
-		a.addEvent("node.fit", "", "", n.Id, "node %s takes new work again", n.Name)
+		a.addEvent("node.fit", "", "", n.Id, "node %s is schedulable again", n.Name)
 	}
 	for _, d := range n.Devices {
 		i := slices.IndexFunc(old.Devices, func(o *pb.Device) bool { return o.Id == d.Id })
@@ -110,7 +110,7 @@ func (a *applier) addNodeEvents(old, n *pb.Node) {
 			if d.Reason != "" && a.supportsDeviceDetails() {
 				why = ": " + truncateText(d.Reason)
 			}
-			a.addEvent("device.health", "", "", n.Id, "device %s went from %s to %s%s", d.Id, state.EnumText(old.Devices[i].Health), state.EnumText(d.Health), why)
+			a.addEvent("device.health", "", "", n.Id, "the health of device %s changed from %s to %s%s", d.Id, state.EnumText(old.Devices[i].Health), state.EnumText(d.Health), why)
 		}
 	}
 }
@@ -120,40 +120,40 @@ func (a *applier) addNodeEvents(old, n *pb.Node) {
 func checkNode(n *pb.Node, worst pb.DeviceHealth) *pb.Fault {
 	switch {
 	case !state.IsValidID(n.GetId()):
-		return invalidFieldError("node.id", "%q cannot be a node's ID", truncateText(n.GetId()))
+		return invalidFieldError("node.id", "invalid node ID %q", truncateText(n.GetId()))
 	case !state.IsValidID(n.Name):
-		return invalidFieldError("node.name", "%q cannot be a node's name", truncateText(n.Name))
+		return invalidFieldError("node.name", "invalid node name %q", truncateText(n.Name))
 	case len(n.Addr) > maxTextBytes || len(n.RanksHost) > maxTextBytes:
-		return invalidFieldError("node.addr", "the address is %d bytes long, at most %d", max(len(n.Addr), len(n.RanksHost)), maxTextBytes)
+		return invalidFieldError("node.addr", "the address is %d bytes long; the limit is %d", max(len(n.Addr), len(n.RanksHost)), maxTextBytes)
 	case !isValidQuantity(n.CpuMilli):
-		return invalidFieldError("node.cpu_milli", "%d millicores are not possible", n.CpuMilli)
+		return invalidFieldError("node.cpu_milli", "invalid CPU amount of %d millicores", n.CpuMilli)
 	case !isValidQuantity(n.MemoryBytes):
-		return invalidFieldError("node.memory_bytes", "%d bytes are not possible", n.MemoryBytes)
+		return invalidFieldError("node.memory_bytes", "invalid size of %d bytes", n.MemoryBytes)
 	case !isValidQuantity(n.DiskTakenBytes) || !isValidQuantity(n.MemoryKeptBytes):
-		return invalidFieldError("node", "%d bytes of its disk cannot be taken, nor %d of its memory kept", n.DiskTakenBytes, n.MemoryKeptBytes)
+		return invalidFieldError("node", "invalid node report: %d bytes of used disk space and %d bytes of reserved memory", n.DiskTakenBytes, n.MemoryKeptBytes)
 	case !isValidQuantity(n.TaskDiskBytes):
-		return invalidFieldError("node.task_disk_bytes", "%d bytes are not possible", n.TaskDiskBytes)
+		return invalidFieldError("node.task_disk_bytes", "invalid size of %d bytes", n.TaskDiskBytes)
 	case n.PortMin < 0 || n.PortMax > 65535 || n.PortMin > n.PortMax:
-		return invalidFieldError("node.port_min", "ports %d to %d are not possible", n.PortMin, n.PortMax)
+		return invalidFieldError("node.port_min", "invalid port range %d to %d", n.PortMin, n.PortMax)
 	case len(n.Devices) > maxDevices:
-		return invalidFieldError("node.devices", "the node has %d devices, at most %d", len(n.Devices), maxDevices)
+		return invalidFieldError("node.devices", "the node has %d devices; the limit is %d", len(n.Devices), maxDevices)
 	case len(n.Labels) > maxLabels:
-		return invalidFieldError("node.labels", "the node has %d labels, at most %d", len(n.Labels), maxLabels)
+		return invalidFieldError("node.labels", "the node has %d labels; the limit is %d", len(n.Labels), maxLabels)
 	case proto.Size(n) > maxNodeBytes:
-		return invalidFieldError("node", "the node's record is %d bytes long, at most %d", proto.Size(n), maxNodeBytes)
+		return invalidFieldError("node", "the node record is %d bytes long; the limit is %d", proto.Size(n), maxNodeBytes)
 	}
 	seen := make(map[string]bool, len(n.Devices))
 	for i, d := range n.Devices {
 		field := fmt.Sprintf("node.devices[%d]", i)
 		switch {
 		case !state.IsValidID(d.GetId()):
-			return invalidFieldError(field+".id", "%q cannot be a device's ID", truncateText(d.GetId()))
+			return invalidFieldError(field+".id", "invalid device ID %q", truncateText(d.GetId()))
 		case seen[d.Id]:
-			return invalidFieldError(field+".id", "device %s is there twice", d.Id)
+			return invalidFieldError(field+".id", "duplicate device %s", d.Id)
 		case !isValidQuantity(d.MemoryBytes):
-			return invalidFieldError(field+".memory_bytes", "%d bytes are not possible", d.MemoryBytes)
+			return invalidFieldError(field+".memory_bytes", "invalid size of %d bytes", d.MemoryBytes)
 		case d.Health < pb.DeviceHealth_DEVICE_HEALTH_OK || d.Health > worst:
-			return invalidFieldError(field+".health", "device %s has no health", d.Id)
+			return invalidFieldError(field+".health", "device %s has an invalid health value", d.Id)
 		}
 		seen[d.Id] = true
 	}
@@ -168,7 +168,7 @@ func (a *applier) setNodeState(c *pb.SetNodeState) *pb.Fault {
 	}
 	kind, known := nodeStateEventKinds[c.State]
 	if !known {
-		return invalidFieldError("state", "%d is no state of a node", c.State)
+		return invalidFieldError("state", "unknown node state %d", c.State)
 	}
 	if old.State == c.State {
 		return nil
@@ -182,8 +182,14 @@ func (a *applier) setNodeState(c *pb.SetNodeState) *pb.Fault {
 	if c.Reason != "" {
 		why = ": " + truncateText(c.Reason)
 	}
-	a.addEvent(kind, "", "", old.Id, "node %s is %s%s", old.Name, kind[len("node."):], why)
+	a.addEvent(kind, "", "", old.Id, "node %s is %s%s", old.Name, a.txn.Text(nodeStateText[c.State]), why)
 	return nil
+}
+
+var nodeStateText = map[pb.NodeState]string{
+	pb.NodeState_NODE_STATE_READY:  "ready",
+	pb.NodeState_NODE_STATE_SILENT: "unreachable",
+	pb.NodeState_NODE_STATE_LOST:   "lost",
 }
 
 var nodeStateEventKinds = map[pb.NodeState]string{
@@ -197,21 +203,21 @@ var nodeStateEventKinds = map[pb.NodeState]string{
 func (a *applier) removeNode(c *pb.RemoveNode) *pb.Fault {
 	n := a.txn.Node(c.NodeId)
 	if n == nil {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos nodes lists them", "there is no node %q", truncateText(c.NodeId))
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the nodes, run: llmos nodes", "there is no node %q", truncateText(c.NodeId))
 	}
 	tasks := a.txn.NodeTasks(n.Id)
 	for _, task := range tasks {
 		// Checked first because this also blocks removal of an unreachable node.
 		if state.IsTaskLive(task.State) {
 			return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT,
-				fmt.Sprintf("stop the job with llmos stop %s, or wait until its tasks are lost", task.JobId),
-				"node %s runs task %s", n.Name, task.Id)
+				fmt.Sprintf("wait until the job's tasks are marked as lost, or stop the job: llmos stop %s", task.JobId),
+				"node %s is still running task %s", n.Name, task.Id)
 		}
 	}
 	// The agent would keep running without a node record.
 	if n.State == pb.NodeState_NODE_STATE_READY {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "stop its agent first, and wait until the node is silent",
-			"node %s is connected", n.Name)
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "stop the node's agent, and wait until the node is unreachable",
+			"node %s is still connected", n.Name)
 	}
 	if c.KeepLastCopies && a.stateVersion() >= VersionLastCopies {
 		if last := a.txn.LastCopies(n.Id); last != nil {
@@ -220,7 +226,7 @@ func (a *applier) removeNode(c *pb.RemoveNode) *pb.Fault {
 	}
 	for _, task := range tasks {
 		a.releaseAndCharge(task)
-		a.addEvent("task.released", task.JobId, task.Id, n.Id, "node %s was removed; what rank %d held is gone with it", n.Name, task.Rank)
+		a.addEvent("task.released", task.JobId, task.Id, n.Id, "node %s was removed, so the resources of rank %d were released", n.Name, task.Rank)
 	}
 	if f := a.removeNodeFromClaims(n.Id); f != nil {
 		return f
@@ -230,7 +236,7 @@ func (a *applier) removeNode(c *pb.RemoveNode) *pb.Fault {
 		return f
 	}
 	for _, v := range a.txn.NodeArtifacts(n.Id) {
-		a.removeArtifactHolder(v, n.Id, "it was removed")
+		a.removeArtifactHolder(v, n.Id, a.txn.Text("the node was removed"))
 	}
 	a.txn.DeleteNode(n.Id)
 	a.addEvent("node.removed", "", "", "", "node %s (%s) was removed", n.Name, n.Id)

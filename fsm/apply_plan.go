@@ -16,10 +16,10 @@ import (
 // claim.
 func (a *applier) applyPlan(c *pb.ApplyPlan, r *pb.Result) *pb.Fault {
 	if len(c.Gangs) > maxGangs {
-		return limitError("plan in parts", "the plan has %d gangs, at most %d", len(c.Gangs), maxGangs)
+		return limitError("split the request into smaller batches", "the plan has %d gangs; the limit is %d", len(c.Gangs), maxGangs)
 	}
 	if len(c.Evictions) > maxGangs || len(c.Claims) > maxGangs {
-		return limitError("plan in parts", "the plan has %d evictions and %d claims, at most %d of each", len(c.Evictions), len(c.Claims), maxGangs)
+		return limitError("split the request into smaller batches", "the plan has %d evictions and %d capacity claims; the limit is %d of each", len(c.Evictions), len(c.Claims), maxGangs)
 	}
 	for _, e := range c.Evictions {
 		before := a.txn.Savepoint()
@@ -53,24 +53,24 @@ func (a *applier) applyPlan(c *pb.ApplyPlan, r *pb.Result) *pb.Fault {
 func (a *applier) placeGang(g *pb.GangPlacement) *pb.Fault {
 	job := a.txn.Job(g.GetJobId())
 	if job == nil {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "plan again", "there is no job %q", truncateText(g.GetJobId()))
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "retry scheduling", "there is no job %q", truncateText(g.GetJobId()))
 	}
 	if next := compat.ClusterGeneration(a.txn.Cluster()).NextNumberAfter(job.Epoch); g.Epoch != next {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, "plan again",
-			"the placement is of attempt %d of job %s, and the next one is %d", g.Epoch, job.Id, next)
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, "retry scheduling",
+			"the placement is for attempt %d of job %s, but the next attempt is %d", g.Epoch, job.Id, next)
 	}
 	if job.State != pb.JobState_JOB_STATE_PENDING {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "plan again", "job %s does not wait for a placement: it is %s",
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "retry scheduling", "job %s is not waiting to be scheduled: its state is %s",
 			job.Id, state.EnumText(job.State))
 	}
 	if state.IsParentJob(job) {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "place its copies", "job %s runs in copies, and not itself", job.Id)
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "place the child jobs instead", "job %s is a job array, cron job or service and has no tasks of its own", job.Id)
 	}
 	if len(job.BlockedBy) > 0 {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "plan again", "job %s waits for job %s to end", job.Id, job.BlockedBy[0])
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "retry scheduling", "job %s is waiting for job %s to finish", job.Id, job.BlockedBy[0])
 	}
 	if why := state.ExplainHold(a.txn, job); why != nil {
-		return conflictError("plan again", "job %s does not start: %s", job.Id, why.Reason)
+		return conflictError("retry scheduling", "job %s cannot start: %s", job.Id, why.Reason)
 	}
 	counts, f := resolveRoleCounts(job, g.Counts)
 	if f != nil {
@@ -78,7 +78,7 @@ func (a *applier) placeGang(g *pb.GangPlacement) *pb.Fault {
 	}
 	world := sumCounts(counts)
 	if len(g.Tasks) != world {
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "job %s has %d tasks, and the placement %d", job.Id, world, len(g.Tasks))
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "job %s has %d tasks, but the placement has %d", job.Id, world, len(g.Tasks))
 	}
 	attempt := &pb.Attempt{JobId: job.Id, Epoch: g.Epoch, State: pb.AttemptState_ATTEMPT_STATE_LIVE, PlacedMs: a.txn.TimeMS(),
 		WorldSize: int32(world), RendezvousHost: rankaddr.Host(a.txn.Node(g.Tasks[0].GetNodeId()))}
@@ -162,9 +162,9 @@ func (a *applier) checkNodeSchedulable(nodeID string) *pb.Fault {
 	n := a.txn.Node(nodeID)
 	switch {
 	case n.GetDrain() != nil:
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "plan again with the newest state", "node %s is drained", nodeID)
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "retry scheduling with the latest cluster state", "node %s is drained", nodeID)
 	case n.GetUnfit() != "":
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "plan again with the newest state", "node %s takes no new work: %s", nodeID, n.Unfit)
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "retry scheduling with the latest cluster state", "node %s is unschedulable: %s", nodeID, n.Unfit)
 	}
 	return nil
 }
@@ -174,7 +174,7 @@ func (a *applier) checkNodeSchedulable(nodeID string) *pb.Fault {
 func (a *applier) buildAllocation(task *pb.Task, role *pb.RoleSpec, p *pb.TaskPlacement, rendezvous bool) (*pb.Allocation, *pb.Fault) {
 	account := a.txn.Account(p.GetNodeId())
 	if account == nil {
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "plan again", "there is no node %q", truncateText(p.GetNodeId()))
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "retry scheduling", "there is no node %q", truncateText(p.GetNodeId()))
 	}
 	want := role.Resources
 	ports := len(role.Ports)
@@ -182,14 +182,14 @@ func (a *applier) buildAllocation(task *pb.Task, role *pb.RoleSpec, p *pb.TaskPl
 		ports++
 	}
 	if len(p.Ports) != ports {
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "task %s needs %d ports, and the placement has %d", task.Id, ports, len(p.Ports))
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "task %s needs %d ports, but the placement has %d", task.Id, ports, len(p.Ports))
 	}
 	if len(p.Devices) != int(want.GetGpus()) {
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "task %s needs %d devices, and the placement has %d", task.Id,
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "task %s needs %d devices, but the placement has %d", task.Id,
 			want.GetGpus(), len(p.Devices))
 	}
 	if e := a.txn.Node(task.NodeId).GetEngine(); role.Image != "" && e != nil && e.Kind == "" {
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "plan again with the newest state", "node %s has no container engine for image %s", task.NodeId, truncateText(role.Image))
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "retry scheduling with the latest cluster state", "node %s has no container runtime to run image %s", task.NodeId, truncateText(role.Image))
 	}
 	out := &pb.Allocation{TaskId: task.Id, JobId: task.JobId, Epoch: task.Epoch, NodeId: task.NodeId,
 		CpuMilli: want.GetCpuMilli(), MemoryBytes: want.GetMemoryBytes(), Ports: p.Ports, HoldsRendezvous: rendezvous,
@@ -227,7 +227,7 @@ func (a *applier) checkMIGProfile(task *pb.Task, want *pb.Resources, deviceID st
 			return nil
 		}
 	}
-	return state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "task %s asks for a MIG slice of profile %s, and %s is none", task.Id, want.MigProfile, truncateText(deviceID))
+	return state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "task %s requests a MIG slice with profile %s, but device %s does not have that profile", task.Id, want.MigProfile, truncateText(deviceID))
 }
 
 func (a *applier) formatGangNodes(g *pb.GangPlacement) string {

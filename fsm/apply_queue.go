@@ -26,10 +26,10 @@ const (
 // anything is written. Unchanged queues are not rewritten.
 func (a *applier) setQueues(c *pb.SetQueues) *pb.Fault {
 	if len(c.User) > state.MaxIDBytes {
-		return invalidFieldError("user", "the user's name is %d bytes long, at most %d", len(c.User), state.MaxIDBytes)
+		return invalidFieldError("user", "the user name is %d bytes long; the limit is %d", len(c.User), state.MaxIDBytes)
 	}
 	if len(c.Queues) > maxQueues || len(c.Remove) > maxQueues {
-		return limitError("use fewer queues", "%d queues came at once, at most %d", max(len(c.Queues), len(c.Remove)), maxQueues)
+		return limitError("use fewer queues", "the request has %d queues; the limit is %d", max(len(c.Queues), len(c.Remove)), maxQueues)
 	}
 	tree := newQueueTree(a.txn.Queues())
 	for i, q := range c.Queues {
@@ -58,28 +58,28 @@ func (a *applier) setQueues(c *pb.SetQueues) *pb.Fault {
 func (a *applier) checkQueueRemovable(tree *queueTree, i int, name string) *pb.Fault {
 	field := fmt.Sprintf("remove[%d]", i)
 	if tree.queues[name] == nil {
-		f := state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos queue lists them", "there is no queue %q", truncateText(name))
+		f := state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the queues, run: llmos queue ls", "there is no queue %q", truncateText(name))
 		f.Field = field
 		return f
 	}
 	if name == state.DefaultQueue {
-		return withField(conflictError("submit to another queue, and give it no weight to speak of", "queue %s cannot be removed: jobs that name no queue go there", name), field)
+		return withField(conflictError("to discourage its use, give the queue a low weight and submit jobs to another queue", "queue %s cannot be removed because it receives the jobs that specify no queue", name), field)
 	}
 	for _, r := range a.txn.Reservations() {
 		if r.Queue == name {
-			return withField(conflictError("remove the reservation first", "reservation %s is for queue %s", r.Name, name), field)
+			return withField(conflictError("remove the reservation first", "reservation %s still refers to queue %s", r.Name, name), field)
 		}
 	}
 	for k := range a.txn.AccessKeys() {
 		if k.Queue == name {
-			return withField(conflictError("remove the key first", "access key %s is for queue %s", k.Id, name), field)
+			return withField(conflictError("remove the API key first", "API key %s still refers to queue %s", k.Id, name), field)
 		}
 	}
 	if f := access.CheckQueueHasNoSecrets(a.txn, name); f != nil {
 		return withField(f, field)
 	}
 	if n := a.txn.QueueCount(name).Unfinished(); n > 0 {
-		return withField(conflictError("stop them, or wait until they have finished", "queue %s has %s", name, formatUnfinishedCount(n)), field)
+		return withField(conflictError("stop the jobs, or wait until they have finished", "queue %s still has %s", name, formatUnfinishedCount(n)), field)
 	}
 	return nil
 }
@@ -92,10 +92,10 @@ func (a *applier) checkJobsStayInLeafQueues(tree *queueTree) *pb.Fault {
 			continue
 		}
 		if name == state.DefaultQueue {
-			return withField(conflictError("choose another parent", "queue %s takes the jobs that name no queue, and can have none below it", name), tree.fieldPath(tree.children[name][0], ""))
+			return withField(conflictError("choose another parent queue", "queue %s receives the jobs that specify no queue, so it cannot have child queues", name), tree.fieldPath(tree.children[name][0], ""))
 		}
 		if n := a.txn.QueueCount(name).Unfinished(); n > 0 {
-			return withField(conflictError("wait until they have finished, or stop them", "queue %s has %s, and jobs belong in queues that have none below them", name, formatUnfinishedCount(n)),
+			return withField(conflictError("stop the jobs, or wait until they have finished", "cannot add child queues to queue %s while it has %s", name, formatUnfinishedCount(n)),
 				tree.fieldPath(tree.children[name][0], ""))
 		}
 	}
@@ -145,7 +145,7 @@ func (a *applier) writeQueues(c *pb.SetQueues, tree *queueTree) {
 	if len(gone) > 0 {
 		parts = append(parts, "removed "+truncatedList(gone))
 	}
-	a.addEvent("queue.changed", "", "", "", "%s%s", strings.Join(parts, ", "), byUserSuffix(c.User))
+	a.addEvent("queue.changed", "", "", "", "queues changed%s: %s", a.txn.ByUserSuffix(c.User), strings.Join(parts, ", "))
 }
 
 func formatUnfinishedCount(n int) string {
@@ -161,13 +161,6 @@ func truncatedList(names []string) string {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamesInMessage], ", "), len(names)-maxNamesInMessage)
 	}
 	return strings.Join(names, ", ")
-}
-
-func byUserSuffix(user string) string {
-	if user == "" {
-		return ""
-	}
-	return " by " + user
 }
 
 func conflictError(hint, format string, args ...any) *pb.Fault {
@@ -213,7 +206,7 @@ func (t *queueTree) setQueue(i int, q *pb.Queue) *pb.Fault {
 		return f
 	}
 	if t.commandPosition[q.Name] != 0 {
-		return invalidFieldError(field+".name", "queue %s is there twice", q.Name)
+		return invalidFieldError(field+".name", "duplicate queue %s", q.Name)
 	}
 	t.commandPosition[q.Name] = i + 1
 	parent := cmp.Or(q.Parent, state.QueueParent(q.Name))
@@ -242,7 +235,7 @@ func (t *queueTree) validate() *pb.Fault {
 	}
 	slices.Sort(t.names)
 	if len(t.names) > maxQueues {
-		return limitError("remove queues that nobody uses", "there would be %d queues, at most %d", len(t.names), maxQueues)
+		return limitError("remove unused queues", "the cluster would have %d queues; the limit is %d", len(t.names), maxQueues)
 	}
 	for _, name := range t.names {
 		q := t.queues[name]
@@ -250,14 +243,14 @@ func (t *queueTree) validate() *pb.Fault {
 			continue
 		}
 		if t.queues[q.Parent] == nil {
-			return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "add it, or remove the queues below it too", "queue %s is below queue %q, which does not exist",
+			return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "add the parent queue, or also remove its child queues", "queue %s has the parent queue %q, which does not exist",
 				name, truncateText(q.Parent)), t.fieldPath(name, ".parent"))
 		}
 		if f := t.checkAcyclic(name); f != nil {
 			return f
 		}
 		if want := state.QueueParent(name); q.Parent != want {
-			return withHint(invalidFieldError(t.fieldPath(name, ".parent"), "queue %s cannot be below %s: its name says where it is", name, q.Parent), "call it %s%s%s",
+			return withHint(invalidFieldError(t.fieldPath(name, ".parent"), "queue %s cannot have the parent %s: the name of a queue must start with the name of its parent", name, q.Parent), "rename the queue to %s%s%s",
 				q.Parent, state.QueueSeparator, name[strings.LastIndex(name, state.QueueSeparator)+1:])
 		}
 		t.children[q.Parent] = append(t.children[q.Parent], name)
@@ -276,7 +269,7 @@ func (t *queueTree) checkAcyclic(name string) *pb.Fault {
 	for at := t.queues[name].Parent; at != ""; at = t.queues[at].GetParent() {
 		path = append(path, at)
 		if at == name || len(path) > len(t.queues)+1 {
-			return withHint(invalidFieldError(t.fieldPath(name, ".parent"), "queue %s is below itself: %s", name, truncateText(strings.Join(path, " is below "))), "put one of them directly below the root")
+			return withHint(invalidFieldError(t.fieldPath(name, ".parent"), "queue %s is its own ancestor: %s", name, truncateText(strings.Join(path, " is a child of "))), "make one of these queues a top-level queue")
 		}
 		if t.queues[at] == nil {
 			return nil // validate reports the missing parent
@@ -304,8 +297,8 @@ func (t *queueTree) checkChildQuotas(name string) *pb.Fault {
 			if t.commandPosition[last] == 0 {
 				field = t.fieldPath(name, ".limits")
 			}
-			return withHint(invalidFieldError(field, "the queues below %s are guaranteed %d of %s, and %s itself has %d", name, input, l.Resource, name, l.Nominal),
-				"give %s at least %d, or the queues below it %d less", name, input, input-l.Nominal)
+			return withHint(invalidFieldError(field, "the child queues of %s have a total quota of %d for %s, but %s itself has only %d", name, input, l.Resource, name, l.Nominal),
+				"raise the quota of %s to at least %d, or lower the quotas of its child queues by %d", name, input, input-l.Nominal)
 		}
 	}
 	return nil
@@ -329,20 +322,20 @@ func (t *queueTree) guaranteedQuota(name, resource string) (n int64) {
 func checkQueue(field string, q *pb.Queue) *pb.Fault {
 	switch {
 	case !isValidQueueName(q.GetName()):
-		return withHint(invalidFieldError(field+".name", "%q cannot be a queue's name", truncateText(q.GetName())), "letters, digits, - _ . in parts with %s between them, such as vision/detection",
+		return withHint(invalidFieldError(field+".name", "invalid queue name %q", truncateText(q.GetName())), "use letters, digits, - _ and ., with %s between levels, such as vision/detection",
 			state.QueueSeparator)
 	case q.Weight < 1 || q.Weight > maxQueueWeight:
-		return withHint(invalidFieldError(field+".weight", "queue %s has a weight of %d, and 1 to %d are possible", q.Name, q.Weight, maxQueueWeight), "leave the weight out for 1")
+		return withHint(invalidFieldError(field+".weight", "queue %s has an invalid weight of %d: must be from 1 to %d", q.Name, q.Weight, maxQueueWeight), "omit the weight to use the default of 1")
 	case len(q.Limits) > maxQueueLimits:
-		return invalidFieldError(field+".limits", "queue %s has %d limits, at most %d", q.Name, len(q.Limits), maxQueueLimits)
+		return invalidFieldError(field+".limits", "queue %s has %d quota limits; the maximum is %d", q.Name, len(q.Limits), maxQueueLimits)
 	case len(q.RunAs) > limits.RunAs || slices.ContainsFunc(q.RunAs, func(u string) bool { return u == "" || len(u) > limits.IDBytes }):
-		return invalidFieldError(field+".run_as", "queue %s lists %d users, at most %d with short names", q.Name, len(q.RunAs), limits.RunAs)
+		return invalidFieldError(field+".run_as", "invalid run_as list in queue %s with %d users: at most %d are allowed, and no name may be empty or too long", q.Name, len(q.RunAs), limits.RunAs)
 	case q.PriorityMax < 0 || q.PriorityMax > maxPriority:
-		return invalidFieldError(field+".priority_max", "priority %d is not one of 0 to %d", q.PriorityMax, maxPriority)
+		return invalidFieldError(field+".priority_max", "invalid priority %d: must be from 0 to %d", q.PriorityMax, maxPriority)
 	case !isValidQuantity(q.UserGpuMilliMax):
-		return invalidFieldError(field+".user_gpu_milli_max", "%d thousandths of a device are not possible", q.UserGpuMilliMax)
+		return invalidFieldError(field+".user_gpu_milli_max", "invalid per-user GPU limit of %d thousandths of a GPU", q.UserGpuMilliMax)
 	case !isValidQuantity(q.Logs.GetKeepMs()) || !isValidQuantity(q.Logs.GetSizeBytes()):
-		return withHint(invalidFieldError(field+".logs", "logs cannot be kept for %d ms or in %d bytes", q.Logs.GetKeepMs(), q.Logs.GetSizeBytes()), "0 means the default")
+		return withHint(invalidFieldError(field+".logs", "invalid log retention of %d ms or log size of %d bytes", q.Logs.GetKeepMs(), q.Logs.GetSizeBytes()), "use 0 for the default")
 	}
 	if f := checkRateLimit(field+".requests", q.Requests); f != nil {
 		return f
@@ -352,20 +345,20 @@ func checkQueue(field string, q *pb.Queue) *pb.Fault {
 		n    int32
 	}{{"running_max", q.RunningMax}, {"pending_max", q.PendingMax}, {"user_running_max", q.UserRunningMax}} {
 		if bound.n < 0 {
-			return withHint(invalidFieldError(field+"."+bound.name, "%d jobs are not possible", bound.n), "0 means no bound")
+			return withHint(invalidFieldError(field+"."+bound.name, "invalid job limit %d", bound.n), "use 0 for no limit")
 		}
 	}
 	for i, l := range q.Limits {
 		path := fmt.Sprintf("%s.limits[%d]", field, i)
 		switch {
 		case !isValidResource(l.GetResource()):
-			return withHint(invalidFieldError(path+".resource", "%q cannot be limited", truncateText(l.GetResource())), "gpu, gpu:MODEL, cpu and memory can")
+			return withHint(invalidFieldError(path+".resource", "cannot set a quota on the unknown resource %q", truncateText(l.GetResource())), "use gpu, gpu:MODEL, cpu or memory")
 		case slices.ContainsFunc(q.Limits[:i], func(o *pb.QuotaLimit) bool { return o.Resource == l.Resource }):
-			return invalidFieldError(path+".resource", "queue %s limits %s twice", q.Name, l.Resource)
+			return invalidFieldError(path+".resource", "queue %s has more than one limit for %s", q.Name, l.Resource)
 		case !isValidQuantity(l.Nominal):
-			return withHint(invalidFieldError(path+".nominal", "a quota of %d of %s is not possible", l.Nominal, l.Resource), "0 or more; borrow and lend may be negative for no bound")
+			return withHint(invalidFieldError(path+".nominal", "invalid quota %d for %s", l.Nominal, l.Resource), "use 0 or more; only borrow and lend can be negative, which means no limit")
 		case l.Borrow > maxQuantity || l.Lend > l.Nominal:
-			return withHint(invalidFieldError(path+".lend", "queue %s cannot lend %d of its %d of %s, or borrow %d", q.Name, l.Lend, l.Nominal, l.Resource, l.Borrow), "a negative lend lends all")
+			return withHint(invalidFieldError(path+".lend", "invalid limits in queue %s: cannot lend %d out of a quota of %d for %s, or cannot borrow %d", q.Name, l.Lend, l.Nominal, l.Resource, l.Borrow), "to lend the whole quota, set lend to a negative value")
 		}
 	}
 	return nil

@@ -1,11 +1,11 @@
 package fsm
 
 import (
-	"fmt"
 	"strings"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 )
 
 // signalExitBase is added to a signal number to form an exit code, following the shell convention.
@@ -18,7 +18,7 @@ func (a *applier) reportTasks(c *pb.ReportTasks, r *pb.Result) *pb.Fault {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "register the node first", "there is no node %q", truncateText(c.NodeId))
 	}
 	if len(c.Reports) > maxReports {
-		return limitError("report in parts", "%d reports came at once, at most %d", len(c.Reports), maxReports)
+		return limitError("split the request into smaller batches", "the command has %d task reports; the limit is %d", len(c.Reports), maxReports)
 	}
 	for _, report := range c.Reports {
 		task := a.txn.Task(report.GetTaskId())
@@ -90,7 +90,7 @@ func (a *applier) applyTaskReport(task *pb.Task, report *pb.TaskReport) (bool, *
 		} else if report.Unkept != "" && a.stateVersion() >= versionResults {
 			next.Unkept = truncateText(report.Unkept)
 		} else if name := a.missingOutput(task); name != "" {
-			next.State, next.ExitCode, next.Reason = pb.TaskState_TASK_STATE_FAILED, 1, "its output "+name+" was not recorded"
+			next.State, next.ExitCode, next.Reason = pb.TaskState_TASK_STATE_FAILED, 1, a.txn.Textf("output %s was not recorded", name)
 		}
 		return true, a.finishTask(next, report.Blameless && a.stateVersion() >= versionRetryBackoff)
 	}
@@ -105,7 +105,7 @@ func (a *applier) releaseLostTask(task *pb.Task, report *pb.TaskReport) bool {
 		return false
 	}
 	a.releaseAndCharge(task)
-	a.addEvent("task.returned", task.JobId, task.Id, task.NodeId, "the node answered for rank %d; what it held is free", task.Rank)
+	a.addEvent("task.returned", task.JobId, task.Id, task.NodeId, "the node reported that the lost rank %d has exited, so its resources were released", task.Rank)
 	return true
 }
 
@@ -134,7 +134,7 @@ func (a *applier) markJobStarted(jobID string) *pb.Fault {
 	if f := a.txn.PutJob(next); f != nil {
 		return f
 	}
-	a.addEvent("job.started", jobID, "", "", "the first task runs")
+	a.addEvent("job.started", jobID, "", "", "the first task started")
 	if parent := a.txn.Job(job.Parent); (parent.GetSpec().GetArray() != nil || state.IsService(parent)) && parent.StartedMs == 0 {
 		of := state.CopyJob(parent)
 		of.StartedMs = a.txn.TimeMS()
@@ -169,10 +169,10 @@ func (a *applier) finishTask(task *pb.Task, blameless bool) *pb.Fault {
 		}
 	}
 	if task.State != pb.TaskState_TASK_STATE_SUCCEEDED {
-		why := endCauseFromTask(task)
+		why := a.endCauseFromTask(task)
 		// The exit code is not meaningful.
 		if why.blameless = blameless && !why.lost; why.blameless && task.Reason != "" {
-			why.cause = fmt.Sprintf("rank %d: %s", task.Rank, task.Reason)
+			why.cause = a.txn.Textf("rank %d: %s", task.Rank, task.Reason)
 		}
 		if f := a.beginEndingAttempt(a.txn.Attempt(task.JobId, task.Epoch), why); f != nil {
 			return f
@@ -185,25 +185,34 @@ func (a *applier) finishTask(task *pb.Task, blameless bool) *pb.Fault {
 
 // endCauseFromTask returns the cause to record for an attempt that ends because task did not
 // succeed.
-func endCauseFromTask(task *pb.Task) attemptEndCause {
+func (a *applier) endCauseFromTask(task *pb.Task) attemptEndCause {
 	why := attemptEndCause{task: task}
 	switch {
 	case task.State == pb.TaskState_TASK_STATE_LOST:
-		why.lost, why.cause = true, fmt.Sprintf("rank %d: the node lost the task", task.Rank)
+		why.lost, why.cause = true, a.txn.Textf("rank %d was lost: its node no longer has the task", task.Rank)
 	case task.State == pb.TaskState_TASK_STATE_STOPPED:
-		why.lost, why.cause = true, fmt.Sprintf("rank %d: stopped by its node", task.Rank)
+		why.lost, why.cause = true, a.txn.Textf("rank %d was stopped by its node", task.Rank)
 	case task.Signal != 0:
-		why.exitCode, why.cause = signalExitBase+task.Signal, fmt.Sprintf("rank %d: signal %d", task.Rank, task.Signal)
+		why.exitCode, why.cause = signalExitBase+task.Signal, a.txn.Textf("rank %d was killed by signal %d", task.Rank, task.Signal)
 	case task.ExitCode != 0:
-		why.exitCode, why.cause = task.ExitCode, fmt.Sprintf("rank %d: exit %d", task.Rank, task.ExitCode)
+		why.exitCode, why.cause = task.ExitCode, a.txn.Textf("rank %d exited with code %d", task.Rank, task.ExitCode)
 	default:
-		why.exitCode, why.cause = 1, fmt.Sprintf("rank %d: could not start", task.Rank)
+		why.exitCode, why.cause = 1, a.txn.Textf("rank %d could not start", task.Rank)
 	}
-	// Avoid "exit 3 (exit 3)".
-	if task.Reason != "" && !strings.HasSuffix(why.cause, ": "+task.Reason) {
+	if task.Reason != "" && !a.reasonRepeatsCause(task, why.cause) {
 		why.cause += " (" + task.Reason + ")"
 	}
 	return why
+}
+
+// reasonRepeatsCause reports whether a task's reason only restates the exit code or the signal that
+// cause already contains.
+func (a *applier) reasonRepeatsCause(task *pb.Task, cause string) bool {
+	if a.txn.UsesReleasedWording() {
+		return strings.HasSuffix(cause, ": "+task.Reason)
+	}
+	return task.State == pb.TaskState_TASK_STATE_FAILED &&
+		(task.Reason == taskconventions.ExitReason(int(task.ExitCode)) || task.Signal != 0 && taskconventions.IsSignalReason(task.Reason))
 }
 
 // markTasksLost marks live tasks on an unreachable node as lost. The tasks may still be running, so
@@ -214,7 +223,7 @@ func (a *applier) markTasksLost(c *pb.LoseTasks, r *pb.Result) *pb.Fault {
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "", "there is no node %q", truncateText(c.NodeId))
 	}
 	if len(c.TaskIds) > maxReports {
-		return limitError("report in parts", "%d tasks were lost at once, at most %d", len(c.TaskIds), maxReports)
+		return limitError("split the request into smaller batches", "the command marks %d tasks as lost; the limit is %d", len(c.TaskIds), maxReports)
 	}
 	var affected []*pb.Task // first lost task of each attempt
 	for _, id := range c.TaskIds {
@@ -229,9 +238,9 @@ func (a *applier) markTasksLost(c *pb.LoseTasks, r *pb.Result) *pb.Fault {
 		if f := a.txn.PutTask(next); f != nil {
 			return f
 		}
-		a.addEvent("task.lost", task.JobId, task.Id, task.NodeId, "rank %d was lost with node %s; what it holds stays taken until the node answers",
+		a.addEvent("task.lost", task.JobId, task.Id, task.NodeId, "rank %d was lost with node %s; its resources stay allocated until the node is reachable again",
 			task.Rank, node.Name)
-		why := attemptEndCause{task: next, lost: true, nodeLost: true, cause: fmt.Sprintf("rank %d: node %s was lost", task.Rank, node.Name)}
+		why := attemptEndCause{task: next, lost: true, nodeLost: true, cause: a.txn.Textf("rank %d was lost with node %s", task.Rank, node.Name)}
 		if f := a.beginEndingAttempt(a.txn.Attempt(task.JobId, task.Epoch), why); f != nil {
 			return f
 		}

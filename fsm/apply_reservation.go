@@ -33,7 +33,7 @@ func (a *applier) createReservation(c *pb.CreateReservation) *pb.Fault {
 		return f
 	}
 	if n := a.txn.ReservationCount(); n >= maxReservations {
-		return limitError("remove some that are not needed", "there are %d reservations already", n)
+		return limitError("remove unused reservations with llmos reserve rm", "the cluster has reached the limit of %d reservations", n)
 	}
 	next := proto.CloneOf(r)
 	next.CreatedMs, next.StartMs, next.Reason = a.txn.TimeMS(), max(r.StartMs, a.txn.TimeMS()), truncateText(r.Reason)
@@ -42,7 +42,7 @@ func (a *applier) createReservation(c *pb.CreateReservation) *pb.Fault {
 	if next.Reason != "" {
 		why = ": " + next.Reason
 	}
-	a.addEvent("reservation.created", "", "", "", "%s %s%s sets %s aside from %s to %s%s", reservationKindText[next.Kind], next.Name, byUserSuffix(next.User),
+	a.addEvent("reservation.created", "", "", "", "%s %s was created%s for %s from %s to %s%s", reservationKindText[next.Kind], next.Name, a.txn.ByUserSuffix(next.User),
 		formatReservationSize(next), formatTime(next.StartMs), formatTime(next.EndMs), why)
 	return nil
 }
@@ -77,19 +77,19 @@ func (a *applier) checkReservation(r *pb.Reservation) *pb.Fault {
 	now := a.txn.TimeMS()
 	switch {
 	case r == nil || !isValidName(r.Name):
-		return withHint(invalidFieldError("name", "%q cannot be a reservation's name", truncateText(r.GetName())), "at most %d characters without spaces, dots and slashes", maxNameBytes)
+		return withHint(invalidFieldError("name", "invalid reservation name %q", truncateText(r.GetName())), "use at most %d characters, without spaces, dots or slashes", maxNameBytes)
 	case reservationKindText[r.Kind] == "":
-		return withHint(invalidFieldError("kind", "%d is no kind of reservation", r.Kind), "use or maintenance")
+		return withHint(invalidFieldError("kind", "unknown reservation kind %d", r.Kind), "set the kind to use or maintenance")
 	case r.StartMs != 0 && r.StartMs < now-reservationStartGraceMS:
-		return withHint(invalidFieldError("start_ms", "reservation %s would start at %s, which is past", r.Name, formatTime(r.StartMs)), "it is %s; leave the start out for now", formatTime(now))
+		return withHint(invalidFieldError("start_ms", "reservation %s would start at %s, which is in the past", r.Name, formatTime(r.StartMs)), "the current time is %s; omit the start time to start now", formatTime(now))
 	case r.StartMs > now+maxReservationLeadMS:
-		return withHint(invalidFieldError("start_ms", "reservation %s would start in more than five years", r.Name), "reserve nearer to the time")
+		return withHint(invalidFieldError("start_ms", "reservation %s would start more than 5 years from now", r.Name), "choose an earlier start time")
 	case r.EndMs <= max(r.StartMs, now):
-		return withHint(invalidFieldError("end_ms", "reservation %s would end at %s, before it starts or now", r.Name, formatTime(r.EndMs)), "give an end after %s", formatTime(max(r.StartMs, now)))
+		return withHint(invalidFieldError("end_ms", "reservation %s would end at %s, which is before its start or in the past", r.Name, formatTime(r.EndMs)), "specify an end time after %s", formatTime(max(r.StartMs, now)))
 	case r.EndMs-max(r.StartMs, now) > maxReservationDurationMS:
-		return withHint(invalidFieldError("end_ms", "reservation %s would last longer than a year", r.Name), "reserve a year at a time")
+		return withHint(invalidFieldError("end_ms", "reservation %s would last longer than 1 year", r.Name), "reserve at most 1 year at a time")
 	case r.Nodes < 0 || r.Gpus < 0 || len(r.NodeIds) > maxReservedNodes:
-		return invalidFieldError("nodes", "%d nodes, %d devices and %d named nodes cannot be reserved", r.Nodes, r.Gpus, len(r.NodeIds))
+		return invalidFieldError("nodes", "invalid reservation size: %d nodes, %d GPUs and %d named nodes", r.Nodes, r.Gpus, len(r.NodeIds))
 	}
 	sizes := 0
 	for _, input := range []bool{len(r.NodeIds) > 0, r.Nodes > 0, r.Gpus > 0} {
@@ -99,11 +99,11 @@ func (a *applier) checkReservation(r *pb.Reservation) *pb.Fault {
 	}
 	switch {
 	case sizes == 0:
-		return withHint(invalidFieldError("nodes", "reservation %s is of nothing", r.Name), "name nodes, or say how many nodes or devices")
+		return withHint(invalidFieldError("nodes", "reservation %s reserves no nodes or GPUs", r.Name), "specify node names, a number of nodes or a number of GPUs")
 	case sizes > 1:
-		return withHint(invalidFieldError("nodes", "reservation %s has more than one size", r.Name), "name nodes, or say how many nodes, or how many devices")
+		return withHint(invalidFieldError("nodes", "reservation %s specifies its size in more than one way", r.Name), "specify only one of: node names, a number of nodes, a number of GPUs")
 	case len(r.User) > state.MaxIDBytes:
-		return invalidFieldError("user", "the user's name is %d bytes long, at most %d", len(r.User), state.MaxIDBytes)
+		return invalidFieldError("user", "the user name is %d bytes long; the limit is %d", len(r.User), state.MaxIDBytes)
 	}
 	return checkExpr("where", r.Where)
 }
@@ -112,7 +112,7 @@ func (a *applier) checkReservation(r *pb.Reservation) *pb.Fault {
 // and nodes do not conflict with another reservation.
 func (a *applier) checkReservationConflicts(r *pb.Reservation) *pb.Fault {
 	if a.txn.Reservation(r.Name) != nil {
-		return withField(conflictError("choose another name, or remove that one first", "there is a reservation %s already", r.Name), "name")
+		return withField(conflictError("choose another name, or remove the existing reservation first", "reservation %s already exists", r.Name), "name")
 	}
 	if r.Queue != "" && a.txn.Queue(r.Queue) == nil {
 		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "use "+a.formatLeafQueues(""), "there is no queue %q", truncateText(r.Queue)), "queue")
@@ -121,10 +121,10 @@ func (a *applier) checkReservationConflicts(r *pb.Reservation) *pb.Fault {
 	place := make(map[string]int, len(r.NodeIds))
 	for i, id := range r.NodeIds {
 		if a.txn.Node(id) == nil {
-			return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos nodes lists them", "there is no node %q", truncateText(id)), nodeField(i))
+			return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the nodes, run: llmos nodes", "there is no node %q", truncateText(id)), nodeField(i))
 		}
 		if _, twice := place[id]; twice {
-			return invalidFieldError(nodeField(i), "node %s is named twice", id)
+			return invalidFieldError(nodeField(i), "node %s is listed twice", id)
 		}
 		place[id] = i
 	}
@@ -138,7 +138,7 @@ func (a *applier) checkReservationConflicts(r *pb.Reservation) *pb.Fault {
 		for _, id := range other.NodeIds {
 			if i, both := place[id]; both {
 				return withField(conflictError(fmt.Sprintf("choose another node, or a time before %s or after %s", formatTime(other.StartMs), formatTime(other.EndMs)),
-					"node %s is set aside by reservation %s already", id, other.Name), nodeField(i))
+					"node %s is already reserved by reservation %s", id, other.Name), nodeField(i))
 			}
 		}
 	}
@@ -149,13 +149,13 @@ func (a *applier) checkReservationConflicts(r *pb.Reservation) *pb.Fault {
 func (a *applier) removeReservation(c *pb.RemoveReservation) *pb.Fault {
 	r := a.txn.Reservation(c.Name)
 	if r == nil {
-		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos reserve lists them", "there is no reservation %q", truncateText(c.Name)), "name")
+		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the reservations, run: llmos reserve ls", "there is no reservation %q", truncateText(c.Name)), "name")
 	}
 	if len(c.User) > state.MaxIDBytes {
-		return invalidFieldError("user", "the user's name is %d bytes long, at most %d", len(c.User), state.MaxIDBytes)
+		return invalidFieldError("user", "the user name is %d bytes long; the limit is %d", len(c.User), state.MaxIDBytes)
 	}
 	a.txn.DeleteReservation(r.Name)
-	a.addEvent("reservation.removed", "", "", "", "reservation %s was removed%s", r.Name, byUserSuffix(c.User))
+	a.addEvent("reservation.removed", "", "", "", "reservation %s was removed%s", r.Name, a.txn.ByUserSuffix(c.User))
 	return nil
 }
 
@@ -173,7 +173,7 @@ func (a *applier) removeNodeFromReservations(nodeID string) {
 			continue
 		}
 		a.txn.DeleteReservation(r.Name)
-		a.addEvent("reservation.removed", "", "", "", "reservation %s has ended: its only node %s was removed", r.Name, nodeID)
+		a.addEvent("reservation.removed", "", "", "", "reservation %s ended because its only node, %s, was removed", r.Name, nodeID)
 	}
 }
 
@@ -181,7 +181,7 @@ func (a *applier) removeNodeFromReservations(nodeID string) {
 func (a *applier) drainNode(c *pb.DrainNode) *pb.Fault {
 	old := a.txn.Node(c.NodeId)
 	if old == nil {
-		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos nodes lists them", "there is no node %q", truncateText(c.NodeId)), "node_id")
+		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the nodes, run: llmos nodes", "there is no node %q", truncateText(c.NodeId)), "node_id")
 	}
 	if c.Drain == nil && old.Drain == nil {
 		return nil
@@ -190,10 +190,10 @@ func (a *applier) drainNode(c *pb.DrainNode) *pb.Fault {
 	next.Drain = nil
 	if d := c.Drain; d != nil {
 		if d.StopAtMs < 0 || d.StopAtMs > maxTimeMS {
-			return withHint(invalidFieldError("drain.stop_at_ms", "the time %d is not possible", d.StopAtMs), "0 means that tasks are never stopped")
+			return withHint(invalidFieldError("drain.stop_at_ms", "invalid time %d for stopping the node's tasks", d.StopAtMs), "use 0 to let the tasks keep running")
 		}
 		if len(d.User) > state.MaxIDBytes {
-			return invalidFieldError("drain.user", "the user's name is %d bytes long, at most %d", len(d.User), state.MaxIDBytes)
+			return invalidFieldError("drain.user", "the user name is %d bytes long; the limit is %d", len(d.User), state.MaxIDBytes)
 		}
 		next.Drain = &pb.Drain{SinceMs: a.txn.TimeMS(), StopAtMs: d.StopAtMs, Reason: truncateText(d.Reason), User: d.User}
 		if old.Drain != nil {
@@ -208,16 +208,16 @@ func (a *applier) drainNode(c *pb.DrainNode) *pb.Fault {
 	}
 	switch d := next.Drain; {
 	case d == nil:
-		a.addEvent("node.undrained", "", "", old.Id, "node %s takes new work again", old.Name)
+		a.addEvent("node.undrained", "", "", old.Id, "node %s is no longer drained and accepts new tasks", old.Name)
 	default:
 		why, stop := "", ""
 		if d.Reason != "" {
 			why = ": " + d.Reason
 		}
 		if d.StopAtMs > 0 {
-			stop = "; its tasks are stopped at " + formatTime(d.StopAtMs)
+			stop = a.txn.Textf("; running tasks will be stopped at %s", formatTime(d.StopAtMs))
 		}
-		a.addEvent("node.drained", "", "", old.Id, "node %s was drained%s and takes no new work%s%s", old.Name, byUserSuffix(d.User), stop, why)
+		a.addEvent("node.drained", "", "", old.Id, "node %s was drained%s and accepts no new tasks%s%s", old.Name, a.txn.ByUserSuffix(d.User), stop, why)
 	}
 	return nil
 }

@@ -34,7 +34,7 @@ func (a *applier) setSchedulerConfig(c *pb.SetSchedulerConfig) *pb.Fault {
 		return f
 	}
 	if len(c.User) > state.MaxIDBytes {
-		return invalidFieldError("user", "the user's name is %d bytes long, at most %d", len(c.User), state.MaxIDBytes)
+		return invalidFieldError("user", "the user name is %d bytes long; the limit is %d", len(c.User), state.MaxIDBytes)
 	}
 	next.ModifyIndex = old.ModifyIndex
 	changes := describeConfigChanges(old, next)
@@ -42,20 +42,20 @@ func (a *applier) setSchedulerConfig(c *pb.SetSchedulerConfig) *pb.Fault {
 		return nil
 	}
 	a.txn.PutSchedulerConfig(next)
-	a.addEvent("config.changed", "", "", "", "scheduling policy%s: %s", byUserSuffix(c.User), truncateText(strings.Join(changes, ", ")))
+	a.addEvent("config.changed", "", "", "", "scheduler configuration changed%s: %s", a.txn.ByUserSuffix(c.User), truncateText(strings.Join(changes, ", ")))
 	return nil
 }
 
 func checkSchedulerConfig(p *pb.SchedulerConfig) *pb.Fault {
 	switch {
 	case p == nil:
-		return invalidFieldError("config", "there is no policy")
+		return invalidFieldError("config", "the request contains no scheduler configuration")
 	case !slices.Contains(validOrders, p.Order):
-		return withHint(invalidFieldError("config.order", "%q is no order", truncateText(p.Order)), "one of %s", strings.Join(validOrders[1:], ", "))
+		return withHint(invalidFieldError("config.order", "unknown scheduling order %q", truncateText(p.Order)), "use one of: %s", strings.Join(validOrders[1:], ", "))
 	case !slices.Contains(validBackfillModes, p.Backfill):
-		return withHint(invalidFieldError("config.backfill", "%q is no way to backfill", truncateText(p.Backfill)), "one of %s", strings.Join(validBackfillModes[1:], ", "))
+		return withHint(invalidFieldError("config.backfill", "unknown backfill mode %q", truncateText(p.Backfill)), "use one of: %s", strings.Join(validBackfillModes[1:], ", "))
 	case p.ReservationsMax < 0 || p.ReservationsMax > maxBlockedJobs:
-		return withHint(invalidFieldError("config.reservations_max", "%d jobs cannot have a reservation", p.ReservationsMax), "0 to %d; 0 means the default", maxBlockedJobs)
+		return withHint(invalidFieldError("config.reservations_max", "invalid maximum number of jobs with a backfill reservation: %d", p.ReservationsMax), "use a value from 0 to %d; 0 selects the default", maxBlockedJobs)
 	}
 	for _, d := range []struct {
 		name     string
@@ -67,7 +67,7 @@ func checkSchedulerConfig(p *pb.SchedulerConfig) *pb.Fault {
 		{"checkpoint_retention_ms", p.CheckpointRetentionMs, false},
 	} {
 		if d.ms > maxPolicyDurationMS || d.ms < -maxPolicyDurationMS || d.ms < 0 && !d.negative {
-			return withHint(invalidFieldError("config."+d.name, "%d ms are not possible", d.ms), "0 means the default, and a year is the most")
+			return withHint(invalidFieldError("config."+d.name, "invalid duration of %d ms", d.ms), "use at most 1 year, or 0 for the default")
 		}
 	}
 	return nil

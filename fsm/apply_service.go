@@ -1,8 +1,6 @@
 package fsm
 
 import (
-	"fmt"
-
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/access"
@@ -11,7 +9,7 @@ import (
 )
 
 // staleDecisionHint is the hint for a rejected ChangeReplicas command.
-const staleDecisionHint = "decide again with the newest state"
+const staleDecisionHint = "retry with the latest cluster state"
 
 // initialServiceStatus returns the status of a newly submitted service. The service has no replicas
 // yet; the leader starts all replicas with ChangeReplicas commands.
@@ -20,14 +18,14 @@ func (a *applier) initialServiceStatus(v *pb.ServiceSpec) *pb.ServiceStatus {
 		ScaledMs: a.txn.TimeMS()}
 }
 
-func formatReplicaTarget(replicas int32) string {
+func (a *applier) formatReplicaTarget(replicas int32) string {
 	switch replicas {
 	case 0:
-		return "sleeps until a request comes"
+		return a.txn.Text("scaled to zero until a request arrives")
 	case 1:
-		return "keeps 1 replica"
+		return a.txn.Text("maintaining 1 replica")
 	}
-	return fmt.Sprintf("keeps %d replicas", replicas)
+	return a.txn.Textf("maintaining %d replicas", replicas)
 }
 
 // findServiceToUpdate returns the running service that a SubmitJob command updates, or nil if the
@@ -61,13 +59,13 @@ func (a *applier) updateService(job *pb.Job, spec *pb.JobSpec, request submitReq
 		next := state.CopyJob(job)
 		next.Spec, next.Serving, next.RetriesLeft = spec, state.CopyServiceStatus(job.Serving), spec.Retries
 		if sameReplicaSpec(spec, job.Spec) {
-			a.addEvent("service.changed", job.Id, "", "", "changed%s; its replicas stay", byUserSuffix(request.by.user))
+			a.addEvent("service.changed", job.Id, "", "", "service updated%s without restarting its replicas", a.txn.ByUserSuffix(request.by.user))
 		} else {
 			if a.stateVersion() >= versionTenants {
 				next.Limit = access.LimitAfterUpdate(job, a.rightsOf(request.by))
 			}
 			a.startNextRevision(next, job)
-			a.addEvent("service.revised", job.Id, "", "", "revision %d takes the place of revision %d%s", next.Serving.Revision, r.Revision, byUserSuffix(request.by.user))
+			a.addEvent("service.revised", job.Id, "", "", "revision %d replaces revision %d%s", next.Serving.Revision, r.Revision, a.txn.ByUserSuffix(request.by.user))
 		}
 		r.Revision = next.Serving.Revision
 		a.claimNames(next, job.Spec, request.by)
@@ -102,7 +100,7 @@ func clampReplicas(replicas int32, v *pb.ServiceSpec) int32 {
 // setDesiredReplicas sets the desired replica count of a service. next must be a mutable copy.
 func (a *applier) setDesiredReplicas(next *pb.Job, replicas int32) {
 	if next.Serving.Replicas != replicas {
-		next.Serving.Replicas, next.Serving.ScaledMs, next.Reason = replicas, a.txn.TimeMS(), formatReplicaTarget(replicas)
+		next.Serving.Replicas, next.Serving.ScaledMs, next.Reason = replicas, a.txn.TimeMS(), a.formatReplicaTarget(replicas)
 	}
 }
 
@@ -112,16 +110,16 @@ func (a *applier) scaleService(c *pb.ScaleService, r *pb.Result) *pb.Fault {
 		return f
 	}
 	if len(c.User) > state.MaxIDBytes {
-		return invalidFieldError("user", "the user's name is %d bytes long, at most %d", len(c.User), state.MaxIDBytes)
+		return invalidFieldError("user", "the user name is %d bytes long; the limit is %d", len(c.User), state.MaxIDBytes)
 	}
 	job := a.txn.FindJob(c.JobId)
 	switch {
 	case job == nil:
-		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos ps lists the jobs", "there is no job %q", truncateText(c.JobId)), "job_id")
+		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the jobs, run: llmos ps", "there is no job %q", truncateText(c.JobId)), "job_id")
 	case !state.IsService(job):
-		return withField(conflictError("scale a service", "job %s is no service, and has no replicas", job.Id), "job_id")
+		return withField(conflictError("specify a service instead of a job", "job %s is not a service, so it cannot be scaled", job.Id), "job_id")
 	case job.State != pb.JobState_JOB_STATE_RUNNING:
-		return withField(conflictError("submit it again", "service %s is %s", job.Id, state.EnumText(job.State)), "job_id")
+		return withField(conflictError("deploy the service again with llmos serve", "service %s is %s", job.Id, state.EnumText(job.State)), "job_id")
 	}
 	r.JobId, r.Revision = job.Id, job.Serving.Revision
 	if v := job.Spec.Service; v.ReplicasMin == c.ReplicasMin && v.ReplicasMax == c.ReplicasMax {
@@ -133,7 +131,7 @@ func (a *applier) scaleService(c *pb.ScaleService, r *pb.Result) *pb.Fault {
 	if f := a.txn.PutJob(next); f != nil {
 		return f
 	}
-	a.addEvent("service.scaled", job.Id, "", "", "has %d to %d replicas from now on%s, and %s", c.ReplicasMin, c.ReplicasMax, byUserSuffix(c.User), next.Reason)
+	a.addEvent("service.scaled", job.Id, "", "", "replica range changed to %d-%d%s; %s", c.ReplicasMin, c.ReplicasMax, a.txn.ByUserSuffix(c.User), next.Reason)
 	return nil
 }
 
@@ -153,14 +151,14 @@ func (a *applier) changeReplicas(c *pb.ChangeReplicas) *pb.Fault {
 	case service.State != pb.JobState_JOB_STATE_RUNNING:
 		return withField(conflictError(staleDecisionHint, "service %s is %s", service.Id, state.EnumText(service.State)), "job_id")
 	case c.Revision != service.Serving.Revision:
-		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, staleDecisionHint, "the decision is about revision %d of service %s, and the newest is %d", c.Revision,
+		return withField(state.NewFault(pb.ErrorKind_ERROR_KIND_STALE_EPOCH, staleDecisionHint, "the replica change is for revision %d of service %s, but the latest revision is %d", c.Revision,
 			service.Id, service.Serving.Revision), "revision")
 	case len(c.Retire) > maxGangs || len(c.Stop) > maxGangs:
-		return limitError("decide in parts", "%d replicas would go at once, at most %d", max(len(c.Retire), len(c.Stop)), maxGangs)
+		return limitError("split the request into smaller batches", "the command would retire or stop %d replicas; the limit is %d", max(len(c.Retire), len(c.Stop)), maxGangs)
 	}
 	reason := truncateText(c.Reason)
 	if reason == "" {
-		reason = "its service needs it no more"
+		reason = a.txn.Text("the service no longer needs this replica")
 	}
 	if c.Back {
 		if f := a.rollBackService(service, reason); f != nil {
@@ -203,7 +201,7 @@ func (a *applier) applyReplicaDecision(service *pb.Job, c *pb.ChangeReplicas) *p
 	}
 	if c.Replicas >= 0 {
 		if clampReplicas(c.Replicas, next.Spec.Service) != c.Replicas {
-			return withField(conflictError(staleDecisionHint, "service %s has %d to %d replicas, not %d", service.Id, next.Spec.Service.ReplicasMin, next.Spec.Service.ReplicasMax, c.Replicas),
+			return withField(conflictError(staleDecisionHint, "service %s allows %d to %d replicas, not %d", service.Id, next.Spec.Service.ReplicasMin, next.Spec.Service.ReplicasMax, c.Replicas),
 				"replicas")
 		}
 		a.setDesiredReplicas(next, c.Replicas)
@@ -221,7 +219,7 @@ func (a *applier) applyReplicaDecision(service *pb.Job, c *pb.ChangeReplicas) *p
 		return f
 	}
 	if v.Replicas != service.Serving.Replicas {
-		a.addEvent("service.scaled", service.Id, "", "", "%s instead of %d: %s", next.Reason, service.Serving.Replicas, v.Reason)
+		a.addEvent("service.scaled", service.Id, "", "", "%s (previously %d): %s", next.Reason, service.Serving.Replicas, v.Reason)
 	}
 	return nil
 }
@@ -231,9 +229,9 @@ var rolloutPhases = map[pb.RolloutState]struct {
 	after int
 	words string
 }{
-	pb.RolloutState_ROLLOUT_STATE_CANARY:  {1, "is tried on a few replicas"},
-	pb.RolloutState_ROLLOUT_STATE_ROLLING: {2, "takes over one replica after the other"},
-	pb.RolloutState_ROLLOUT_STATE_DONE:    {3, "has taken over"},
+	pb.RolloutState_ROLLOUT_STATE_CANARY:  {1, "is being tested on canary replicas"},
+	pb.RolloutState_ROLLOUT_STATE_ROLLING: {2, "is being rolled out"},
+	pb.RolloutState_ROLLOUT_STATE_DONE:    {3, "is fully rolled out"},
 }
 
 // advanceRollout moves a rollout to a later phase. Moving to an earlier phase is rejected, because
@@ -244,10 +242,10 @@ func (a *applier) advanceRollout(next *pb.Job, to pb.RolloutState) *pb.Fault {
 		return nil
 	}
 	if rolloutPhases[to].after <= rolloutPhases[v.Rollout].after {
-		return withField(conflictError(staleDecisionHint, "the rollout of service %s cannot go from %s to %s", next.Id, state.EnumText(v.Rollout), state.EnumText(to)), "rollout")
+		return withField(conflictError(staleDecisionHint, "the rollout of service %s cannot change from %s to %s", next.Id, state.EnumText(v.Rollout), state.EnumText(to)), "rollout")
 	}
 	v.Rollout, v.RolloutSinceMs = to, a.txn.TimeMS()
-	a.addEvent("service.rollout", next.Id, "", "", "revision %d %s", v.Revision, rolloutPhases[to].words)
+	a.addEvent("service.rollout", next.Id, "", "", "revision %d %s", v.Revision, a.txn.Text(rolloutPhases[to].words))
 	return nil
 }
 
@@ -255,13 +253,13 @@ func (a *applier) advanceRollout(next *pb.Job, to pb.RolloutState) *pb.Fault {
 // service.
 func (a *applier) startRequestedReplicas(next *pb.Job, c *pb.ChangeReplicas) *pb.Fault {
 	if c.Start < 0 || c.StartPrevious < 0 || c.Start > maxReplicas || c.StartPrevious > maxReplicas {
-		return invalidFieldError("start", "%d and %d replicas cannot be started", c.Start, c.StartPrevious)
+		return invalidFieldError("start", "invalid number of replicas to start: %d of the current revision and %d of the previous revision", c.Start, c.StartPrevious)
 	}
 	if c.Start == 0 && c.StartPrevious == 0 {
 		return nil
 	}
 	if c.StartPrevious > 0 && next.Serving.Previous == nil {
-		return withField(conflictError(staleDecisionHint, "service %s has no revision before", next.Id), "start_previous")
+		return withField(conflictError(staleDecisionHint, "service %s has no previous revision", next.Id), "start_previous")
 	}
 	existingCount := int32(0)
 	for _, job := range a.txn.Replicas(next.Id) {
@@ -272,7 +270,7 @@ func (a *applier) startRequestedReplicas(next *pb.Job, c *pb.ChangeReplicas) *pb
 	v := next.Spec.Service
 	// Allow twice the maximum: replicas on unreachable nodes are replaced, but may come back.
 	if upper := 2*v.ReplicasMax + max(v.Rollout.GetSurge(), 1) + v.Rollout.GetCanary(); existingCount+c.Start+c.StartPrevious > upper {
-		return withField(limitError(staleDecisionHint, "service %s would have %d replicas beside those that retire, at most %d", next.Id, existingCount+c.Start+c.StartPrevious, upper), "start")
+		return withField(limitError(staleDecisionHint, "service %s would have %d replicas, excluding retiring replicas; the limit is %d", next.Id, existingCount+c.Start+c.StartPrevious, upper), "start")
 	}
 	if f := a.startReplicas(next, next.Spec, next.Serving.Revision, c.Start); f != nil {
 		return f
@@ -286,7 +284,7 @@ func (a *applier) startRequestedReplicas(next *pb.Job, c *pb.ChangeReplicas) *pb
 func (a *applier) rollBackService(service *pb.Job, reason string) *pb.Fault {
 	was := service.Serving
 	if was.Previous == nil {
-		return withField(conflictError(staleDecisionHint, "service %s has no revision to go back to", service.Id), "back")
+		return withField(conflictError(staleDecisionHint, "service %s has no previous revision to roll back to", service.Id), "back")
 	}
 	next := state.CopyJob(service)
 	next.Spec = withReplicaBounds(was.Previous, service.Spec.Service.ReplicasMin, service.Spec.Service.ReplicasMax)
@@ -307,6 +305,6 @@ func (a *applier) rollBackService(service *pb.Job, reason string) *pb.Fault {
 			return f
 		}
 	}
-	a.addEvent("service.back", service.Id, "", "", "revision %d is what revision %d was: %s", v.Revision, was.PreviousRevision, reason)
+	a.addEvent("service.back", service.Id, "", "", "rolled back: revision %d restores revision %d: %s", v.Revision, was.PreviousRevision, reason)
 	return a.txn.PutJob(next)
 }

@@ -26,11 +26,11 @@ func (a *applier) checkArrayIndices(array *pb.ArraySpec) *pb.Fault {
 	}
 	for _, input := range []struct{ field, text string }{{"array.indices", array.GetIndices()}, {"array.whole", array.GetWhole()}} {
 		if _, err := indices.Parse(input.text); input.text != "" && err != nil {
-			return invalidFieldError(input.field, "the array's copies cannot be made: %v", err)
+			return invalidFieldError(input.field, "invalid array indices: %v", err)
 		}
 	}
 	if n := indices.Of(array).Count(); n != int(array.GetCount()) {
-		return invalidFieldError("array.count", "an array of %d copies names %d", array.GetCount(), n)
+		return invalidFieldError("array.count", "the array count is %d, but the array lists %d indices", array.GetCount(), n)
 	}
 	return nil
 }
@@ -54,7 +54,7 @@ func (a *applier) isPerIndexDependency(d *pb.Dependency) bool {
 // index in the array job on, and that at least one array task could still start.
 func (a *applier) checkPerIndexDependency(spec *pb.JobSpec, d *pb.Dependency, on *pb.Job, field string) *pb.Fault {
 	if spec.Array == nil || on.GetSpec().GetArray() == nil {
-		return withHint(invalidFieldError(field, "each copy of an array can wait for one of another, and one of the two jobs is none"), "wait for all of %s with ok", on.Id)
+		return withHint(invalidFieldError(field, "a per-index dependency requires both jobs to be job arrays"), "to wait for the whole job %s, use the condition ok", on.Id)
 	}
 	var missing []int32
 	canStart := false
@@ -67,10 +67,10 @@ func (a *applier) checkPerIndexDependency(spec *pb.JobSpec, d *pb.Dependency, on
 	}
 	switch {
 	case len(missing) > 0:
-		return withHint(invalidFieldError(field, "%s has no copies %s, for which those of this job could wait", on.Id, indices.From(missing).Text(maxNamesInMessage)),
-			"give both arrays the same indices, or wait for all of %s with ok", on.Id)
+		return withHint(invalidFieldError(field, "job array %s does not have the indices %s that this job's per-index dependency needs", on.Id, indices.From(missing).Text(maxNamesInMessage)),
+			"give both arrays the same indices, or wait for the whole array %s with the condition ok", on.Id)
 	case !canStart:
-		return withField(conflictError(fmt.Sprintf("run %s again", state.JobName(on.Spec)), "the copies of %s ended already, and none as asked, so the job would never start", on.Id), field)
+		return withField(conflictError(fmt.Sprintf("run %s again", state.JobName(on.Spec)), "the array jobs of %s have already finished and none met the dependency condition, so this job would never start", on.Id), field)
 	}
 	return nil
 }

@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"cmp"
-	"fmt"
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
@@ -63,7 +62,7 @@ func (a *applier) beginEndingAttempt(attempt *pb.Attempt, why attemptEndCause) *
 func (a *applier) attributeFailureToNode(attempt *pb.Attempt, why attemptEndCause) *pb.Fault {
 	next := state.CopyAttempt(attempt)
 	next.Lost, next.Blameless, next.ExitCode, next.CauseTask = why.nodeLost, why.blameless, 0, why.task.Id
-	next.Cause = truncateText(fmt.Sprintf("%s; before that, %s", why.cause, attempt.Cause))
+	next.Cause = truncateText(a.txn.Textf("%s; earlier failure: %s", why.cause, attempt.Cause))
 	return a.txn.PutAttempt(next)
 }
 
@@ -96,7 +95,7 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 	switch {
 	case succeeded == attempt.WorldSize:
 		job.Unkept = a.describeUnsavedOutputs(jobID, epoch)
-		return a.finishJob(job, pb.JobState_JOB_STATE_SUCCEEDED, 0, "every task succeeded")
+		return a.finishJob(job, pb.JobState_JOB_STATE_SUCCEEDED, 0, a.txn.Text("all tasks succeeded"))
 	case job.StopRequested:
 		final, code := finalStateAfterStop(job)
 		return a.finishJob(job, final, code, job.Reason)
@@ -108,7 +107,7 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 		return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, attempt.Cause)
 	case attempt.Lost || attempt.Blameless:
 		if why := a.giveUpReason(job, attempt); why != "" {
-			return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, fmt.Sprintf("%s; %s", attempt.Cause, why))
+			return a.finishJob(job, pb.JobState_JOB_STATE_FAILED, 1, a.txn.Textf("%s; %s", attempt.Cause, why))
 		}
 		return a.requeueJob(job, attempt)
 	case job.RetriesLeft > 0:
@@ -121,11 +120,11 @@ func (a *applier) finishAttemptIfDone(jobID string, epoch uint64) *pb.Fault {
 // requeueJob makes a job pending again after an attempt has ended. job must be a mutable copy.
 func (a *applier) requeueJob(job *pb.Job, attempt *pb.Attempt) *pb.Fault {
 	job.State, job.ReadyMs = pb.JobState_JOB_STATE_PENDING, a.readyMS()
-	job.Reason = truncateText(fmt.Sprintf("attempt %d ended (%s); waits for another placement", attempt.Epoch, attempt.Cause))
+	job.Reason = truncateText(a.txn.Textf("attempt %d ended (%s); waiting to be rescheduled", attempt.Epoch, attempt.Cause))
 	a.setRetryBackoff(job, attempt)
 	if f := a.txn.PutJob(job); f != nil {
 		return f
 	}
-	a.addEvent("job.requeued", job.Id, attempt.CauseTask, "", "%s; %d retries left", job.Reason, job.RetriesLeft)
+	a.addEvent("job.requeued", job.Id, attempt.CauseTask, "", "%s; retries left: %d", job.Reason, job.RetriesLeft)
 	return a.promoteSpares(job, attempt)
 }

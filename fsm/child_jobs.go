@@ -1,8 +1,6 @@
 package fsm
 
 import (
-	"fmt"
-
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/state"
@@ -45,14 +43,12 @@ func (a *applier) createChildJob(parent *pb.Job, spec *pb.JobSpec, n int32, bloc
 
 func (a *applier) newChildJob(parent *pb.Job, spec *pb.JobSpec, n int32, blocked []string) *pb.Job {
 	c := &pb.Job{Id: state.ChildJobID(parent.Id, n), Parent: parent.Id, Spec: spec, State: pb.JobState_JOB_STATE_PENDING, SubmitIndex: a.txn.Index(),
-		SubmitOrdinal: a.txn.NextSubmitOrdinal(), User: parent.User, SubmittedMs: a.txn.TimeMS(), Reason: reasonAwaitingPlacement, RetriesLeft: spec.Retries,
+		SubmitOrdinal: a.txn.NextSubmitOrdinal(), User: parent.User, SubmittedMs: a.txn.TimeMS(), Reason: a.pendingReason(blocked), RetriesLeft: spec.Retries,
 		BlockedBy: blocked, Limit: parent.Limit}
 	if parent.Spec.Array != nil {
 		c.ArrayIndex = n
 	}
-	if len(blocked) > 0 {
-		c.Reason = pendingReason(blocked)
-	} else {
+	if len(blocked) == 0 {
 		c.ReadyMs = a.readyMS()
 	}
 	return c
@@ -92,21 +88,21 @@ func (a *applier) handleChildEnd(c *pb.Job) *pb.Fault {
 		return a.handleReplicaEnd(next)
 	}
 	if c.Unkept != "" && next.Unkept == "" {
-		next.Unkept = truncateText(fmt.Sprintf("copy %s: %s", c.Id, c.Unkept))
+		next.Unkept = truncateText(a.txn.Textf("job %s: %s", c.Id, c.Unkept))
 	}
 	if next.Spec.Array == nil || next.CopiesUnfinished > 0 {
 		return a.txn.PutJob(next)
 	}
 	switch {
 	case next.CopiesFailed == 0:
-		return a.finishJob(next, pb.JobState_JOB_STATE_SUCCEEDED, 0, "every copy succeeded")
+		return a.finishJob(next, pb.JobState_JOB_STATE_SUCCEEDED, 0, a.txn.Text("all array jobs succeeded"))
 	case next.StopRequested:
 		final, code := finalStateAfterStop(next)
 		return a.finishJob(next, final, code, next.Reason)
 	case next.CopiesFailed == next.CopiesSkipped:
 		return a.finishSkippedArray(next)
 	}
-	return a.finishJob(next, pb.JobState_JOB_STATE_FAILED, 1, fmt.Sprintf("%d of %d copies failed or were cancelled", next.CopiesFailed, next.Copies))
+	return a.finishJob(next, pb.JobState_JOB_STATE_FAILED, 1, a.txn.Textf("%d of %d array jobs failed or were cancelled", next.CopiesFailed, next.Copies))
 }
 
 // finishSkippedArray cancels an array job whose tasks have all succeeded or been skipped. array must
@@ -117,7 +113,7 @@ func (a *applier) finishSkippedArray(array *pb.Job) *pb.Fault {
 		return f
 	}
 	return a.finishJob(state.CopyJob(array), pb.JobState_JOB_STATE_CANCELLED, 0,
-		fmt.Sprintf("%d of %d array jobs were skipped because their dependencies were not met", array.CopiesSkipped, array.Copies))
+		a.txn.Textf("%d of %d array jobs were skipped because their dependencies were not met", array.CopiesSkipped, array.Copies))
 }
 
 // fireCron starts the cron run that is due at c.DueMs, subject to the job's overlap policy. A due
@@ -129,11 +125,11 @@ func (a *applier) fireCron(c *pb.FireCron, r *pb.Result) *pb.Fault {
 	case job == nil:
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "", "there is no job %q", truncateText(c.JobId))
 	case job.Spec.GetCron() == nil:
-		return conflictError("", "job %s is no cron job", job.Id)
+		return conflictError("", "job %s is not a cron job", job.Id)
 	case job.State != pb.JobState_JOB_STATE_SCHEDULED || c.DueMs <= max(job.FiredMs, job.SubmittedMs):
 		return nil
 	case c.DueMs > a.txn.TimeMS():
-		return invalidFieldError("due_ms", "the copy of job %s is due at %d, and it is %d", job.Id, c.DueMs, a.txn.TimeMS())
+		return invalidFieldError("due_ms", "the run of cron job %s is not due until %d, and the current time is %d", job.Id, c.DueMs, a.txn.TimeMS())
 	}
 	next := state.CopyJob(job)
 	next.FiredMs = c.DueMs
@@ -142,7 +138,7 @@ func (a *applier) fireCron(c *pb.FireCron, r *pb.Result) *pb.Fault {
 		if f := a.txn.PutJob(next); f != nil {
 			return f
 		}
-		a.addEvent("cron.skipped", job.Id, "", "", "no copy was started for %s: %s", formatTime(c.DueMs), why)
+		a.addEvent("cron.skipped", job.Id, "", "", "skipped the run scheduled for %s: %s", formatTime(c.DueMs), why)
 		return nil
 	}
 	replaced := a.waitForReplacedRuns(job, spec)
@@ -155,7 +151,7 @@ func (a *applier) fireCron(c *pb.FireCron, r *pb.Result) *pb.Fault {
 	if f := a.txn.PutJob(next); f != nil {
 		return f
 	}
-	a.addEvent("cron.fired", job.Id, "", "", "copy %s was started for %s", created.Id, formatTime(c.DueMs))
+	a.addEvent("cron.fired", job.Id, "", "", "started run %s, scheduled for %s", created.Id, formatTime(c.DueMs))
 	a.addEvent("job.submitted", created.Id, "", "", "submitted by cron job %s with %s", job.Id, formatTaskCount(state.WorldSize(created.Spec)))
 	r.JobId = created.Id
 	if job.Spec.Cron.Overlap != pb.CronOverlap_CRON_OVERLAP_REPLACE {
@@ -208,7 +204,7 @@ func (a *applier) cronSkipReason(job *pb.Job) string {
 	}
 	overlap := job.Spec.Cron.Overlap
 	if overlap != pb.CronOverlap_CRON_OVERLAP_ALLOW && overlap != pb.CronOverlap_CRON_OVERLAP_REPLACE && job.CopiesUnfinished > 0 {
-		return "the one before has not finished"
+		return a.txn.Text("the previous run has not finished")
 	}
 	if a.txn.UnfinishedJobCount() >= a.txn.MaxUnfinishedJobs() {
 		return "the cluster has too many unfinished jobs"

@@ -23,18 +23,18 @@ func (a *applier) resolveDependencies(spec *pb.JobSpec, by actor) (*pb.JobSpec, 
 		field := fmt.Sprintf("after[%d].job", i)
 		job := a.findReferencedJob(d.Job, by)
 		if job == nil {
-			return nil, nil, withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "submit it first; llmos ps --all lists the jobs",
+			return nil, nil, withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "submit that job first; to list the jobs, run: llmos ps --all",
 				"there is no job %q to wait for", truncateText(d.Job)), field)
 		}
 		if slices.ContainsFunc(spec.After[:i], func(o *pb.Dependency) bool { return o.Job == job.Id }) {
-			return nil, nil, withHint(invalidFieldError(field, "job %s is waited for twice", job.Id), "name it once")
+			return nil, nil, withHint(invalidFieldError(field, "job %s is listed twice as a dependency", job.Id), "list each dependency only once")
 		}
 		d.Job = job.Id
 		switch {
 		case job.GetSpec().GetCron() != nil:
-			return nil, nil, withField(conflictError("wait for one of its copies", "job %s is a cron job, which does not end", job.Id), field)
+			return nil, nil, withField(conflictError("depend on one of its runs instead", "cannot depend on %s because it is a cron job, which never finishes", job.Id), field)
 		case state.IsService(job) && !state.IsJobFinished(job.State):
-			return nil, nil, withField(conflictError("leave it out", "job %s is a service, which does not end", job.Id), field)
+			return nil, nil, withField(conflictError("remove the dependency", "cannot depend on %s because it is a service, which never finishes", job.Id), field)
 		case a.isPerIndexDependency(d):
 			if f := a.checkPerIndexDependency(spec, d, job, field); f != nil {
 				return nil, nil, f
@@ -42,8 +42,8 @@ func (a *applier) resolveDependencies(spec *pb.JobSpec, by actor) (*pb.JobSpec, 
 		case !state.IsJobFinished(job.State):
 			blocked = append(blocked, job.Id)
 		case !a.isDependencySatisfied(d.Kind, job):
-			return nil, nil, withField(conflictError(fmt.Sprintf("run %s again, or wait for it with another condition", state.JobName(job.Spec)),
-				"job %s %s already, so the job would never start", job.Id, finalStateText[job.State]), field)
+			return nil, nil, withField(conflictError(fmt.Sprintf("run %s again, or use a different dependency condition", state.JobName(job.Spec)),
+				"the dependency can never be met because job %s %s", job.Id, finalStateText[job.State]), field)
 		}
 	}
 	return spec, blocked, nil
@@ -70,17 +70,15 @@ func (a *applier) countsAsFailed(job *pb.Job) bool {
 }
 
 // pendingReason returns the pending reason of a job that is blocked by the given job IDs.
-func pendingReason(blocked []string) string {
+func (a *applier) pendingReason(blocked []string) string {
 	switch len(blocked) {
 	case 0:
-		return reasonAwaitingPlacement
+		return a.txn.Text("waiting to be scheduled")
 	case 1:
-		return "waits for job " + blocked[0] + " to end"
+		return a.txn.Textf("waiting for job %s to finish", blocked[0])
 	}
-	return "waits for jobs " + truncatedList(blocked) + " to end"
+	return a.txn.Textf("waiting for jobs %s to finish", truncatedList(blocked))
 }
-
-const reasonAwaitingPlacement = "waits for a placement"
 
 // handleDependencyEnd updates a blocked job after one of its dependencies has finished. The job is
 // cancelled if the dependency's condition was not met.
@@ -95,26 +93,26 @@ func (a *applier) handleDependencyEnd(ended, blockedID string, outputs outputInd
 	if !met {
 		next.Skipped = a.stateVersion() >= versionPipelines && !a.countsAsFailed(on)
 		return a.finishJob(next, pb.JobState_JOB_STATE_CANCELLED, 0,
-			fmt.Sprintf("job %s, for which it waited, %s", ended, finalStateText[final]))
+			a.txn.Textf("dependency not met: job %s %s", ended, a.txn.Text(finalStateText[final])))
 	}
 	next.BlockedBy = slices.DeleteFunc(slices.Clone(next.BlockedBy), func(id string) bool { return id == ended })
 	if f := a.bindUpstreamInputs(next, outputs); f != nil {
 		return a.finishJob(next, pb.JobState_JOB_STATE_FAILED, missingInputExitCode, f.Message)
 	}
 	if len(next.BlockedBy) > 0 {
-		next.Reason = pendingReason(next.BlockedBy)
+		next.Reason = a.pendingReason(next.BlockedBy)
 		return a.txn.PutJob(next)
 	}
-	next.BlockedBy, next.Reason, next.ReadyMs = nil, reasonAwaitingPlacement, a.readyMS()
+	next.BlockedBy, next.Reason, next.ReadyMs = nil, a.pendingReason(nil), a.readyMS()
 	if f := a.txn.PutJob(next); f != nil {
 		return f
 	}
-	a.addEvent("job.unblocked", blockedID, "", "", "job %s %s; %s", ended, finalStateText[final], next.Reason)
+	a.addEvent("job.unblocked", blockedID, "", "", "job %s %s; %s", ended, a.txn.Text(finalStateText[final]), next.Reason)
 	return nil
 }
 
 var finalStateText = map[pb.JobState]string{
-	pb.JobState_JOB_STATE_UNSPECIFIED: "is gone",
+	pb.JobState_JOB_STATE_UNSPECIFIED: "no longer exists",
 	pb.JobState_JOB_STATE_SUCCEEDED:   "succeeded",
 	pb.JobState_JOB_STATE_FAILED:      "failed",
 	pb.JobState_JOB_STATE_CANCELLED:   "was cancelled",

@@ -24,11 +24,11 @@ import (
 const hashHistoryLen = 4096
 
 // errDiverged is wrapped by every error that Diverged returns.
-var errDiverged = errors.New("the state of this server cannot follow the log")
+var errDiverged = errors.New("this server cannot apply the Raft log")
 
 // ErrOutdated is wrapped by errors about a log entry or snapshot that requires a newer llmos
 // release.
-var ErrOutdated = errors.New("upgrade this llmos")
+var ErrOutdated = errors.New("upgrade llmos on this host")
 
 // FSM is the replicated state machine. It holds the latest committed state.
 type FSM struct {
@@ -113,15 +113,15 @@ func (f *FSM) Restore(s *state.State) {
 
 func checkEntryApplicable(now *state.State, index uint64, entry *pb.Entry) error {
 	if index <= now.Index() {
-		return fmt.Errorf("%w: entry %d comes after entry %d", errDiverged, index, now.Index())
+		return fmt.Errorf("%w: log entry %d is out of order: entry %d was already applied", errDiverged, index, now.Index())
 	}
 	for i, c := range entry.GetCommands() {
 		if c.GetOp() == nil {
-			return fmt.Errorf("%w: command %d of entry %d is of a kind that this version does not know: %w", errDiverged, i, index, ErrOutdated)
+			return fmt.Errorf("%w: command %d of log entry %d is unknown to this llmos version: %w", errDiverged, i, index, ErrOutdated)
 		}
 	}
 	if version := RequiredStateVersion(entry); version > StateVersion {
-		return fmt.Errorf("%w: entry %d brings state version %d, and this llmos knows up to %d: %w", errDiverged, index, version, StateVersion, ErrOutdated)
+		return fmt.Errorf("%w: log entry %d requires state version %d, but this llmos version supports only up to %d: %w", errDiverged, index, version, StateVersion, ErrOutdated)
 	}
 	return nil
 }
@@ -131,7 +131,7 @@ func (f *FSM) halt(index uint64, entry *pb.Entry, err error) []*pb.Result {
 	results := make([]*pb.Result, len(entry.GetCommands()))
 	for i := range results {
 		results[i] = &pb.Result{Index: index, Fault: state.NewFault(pb.ErrorKind_ERROR_KIND_INTERNAL,
-			"this server has stopped; its log says what to do, and the other servers have the data", "%v", err)}
+			"this server has halted, but the other servers still have the data; see this server's log for recovery steps", "%v", err)}
 	}
 	return results
 }

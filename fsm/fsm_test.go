@@ -121,7 +121,7 @@ func TestOrder(t *testing.T) {
 	f.Apply(5, &pb.Entry{TimeMs: 1})
 	before := f.State()
 	results := f.Apply(5, &pb.Entry{TimeMs: 1, Commands: []*pb.Command{submitCommand(parseWords("submit a"))}})
-	if err := f.Diverged(); !errors.Is(err, errDiverged) || !strings.Contains(err.Error(), "entry 5 comes after entry 5") {
+	if err := f.Diverged(); !errors.Is(err, errDiverged) || !strings.Contains(err.Error(), "log entry 5 is out of order") {
 		t.Errorf("diverged: %v", err)
 	}
 	if f.State() != before || results[0].Fault.GetKind() != pb.ErrorKind_ERROR_KIND_INTERNAL {
@@ -189,15 +189,15 @@ func TestLimits(t *testing.T) {
 	}{
 		{"tokens", many(access.MaxJoinTokens+1, func(i int) *pb.Command {
 			return commands["token"](nil, words{args: []string{fmt.Sprint("t", i)}, set: map[string]string{"role": "user", "expires": "99"}})
-		}), "the cluster has 10000 join tokens already"},
+		}), "the cluster has reached the limit of 10000 join tokens"},
 		{"gangs", many(1, func(int) *pb.Command {
 			return &pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: make([]*pb.GangPlacement, maxGangs+1)}}}
-		}), "the plan has 10001 gangs, at most 10000"},
+		}), "the plan has 10001 gangs; the limit is 10000"},
 		{"spec", many(1, func(int) *pb.Command {
 			s := submitCommand(parseWords("submit a"))
 			s.GetSubmitJob().Spec.Roles[0].Command = []string{strings.Repeat("x", maxSpecBytes)}
 			return s
-		}), "the job is 1048603 bytes long, at most 1048576"},
+		}), "the job spec is 1048603 bytes long; the limit is 1048576"},
 	} {
 		results := New().Apply(1, c.entry)
 		if f := results[len(results)-1].Fault; f.GetMessage() != c.want {
@@ -239,7 +239,7 @@ func TestHalfDoneCommandIsUndone(t *testing.T) {
 	before := f.State()
 	results := f.Apply(2, &pb.Entry{TimeMs: 2, Commands: []*pb.Command{
 		commands["report"](nil, parseWords("report n-a SUCCEEDED a-1.e1.r0"))}})
-	if got := results[0].Fault.GetMessage(); got != "job a-1 cannot go from pending to succeeded" {
+	if got := results[0].Fault.GetMessage(); got != "job a-1 cannot change state from pending to succeeded" {
 		t.Errorf("the fault says %q", got)
 	}
 	if f.State().Hash() != before.Hash() || f.State().Task("a-1.e1.r0").State != pb.TaskState_TASK_STATE_RUNNING {
@@ -275,7 +275,7 @@ func TestServicesAreOfVersion5(t *testing.T) {
 	k := newTalk(t)
 	got := k.line("init c-1 version=4") + k.line("submit chat replicas=1/1 ports=http") + k.line("key k1 secret=x") + k.line("queues q:1") +
 		k.line("init c-1") + k.line("submit chat replicas=1/1 ports=http") + k.line("key k1 secret=x")
-	const unknown = "this cluster's state version does not know services yet (hint: upgrade every server)\n"
+	const unknown = "the cluster's state version does not support services yet (hint: upgrade every server)\n"
 	if want := "ok c-1\nCONFLICT kind: " + unknown + "CONFLICT: " + unknown + "ok\nok c-1\nok chat-1 revision=1\nok\n"; got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}

@@ -17,7 +17,7 @@ import (
 func resolveRoleCounts(job *pb.Job, asked []int32) ([]int32, *pb.Fault) {
 	roles := job.Spec.Roles
 	if len(asked) != 0 && len(asked) != len(roles) {
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "job %s has %d roles, and %d counts came", job.Id, len(roles), len(asked))
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "job %s has %d roles, but the plan has %d task counts", job.Id, len(roles), len(asked))
 	}
 	counts := make([]int32, len(roles))
 	for i, role := range roles {
@@ -30,7 +30,7 @@ func resolveRoleCounts(job *pb.Job, asked []int32) ([]int32, *pb.Fault) {
 			lower = role.CountMin
 		}
 		if asked[i] < lower || asked[i] > role.Count {
-			return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "role %s of job %s has %d to %d tasks, not %d", role.Name, job.Id, lower,
+			return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "role %s of job %s allows %d to %d tasks, not %d", role.Name, job.Id, lower,
 				role.Count, asked[i])
 		}
 		counts[i] = asked[i]
@@ -60,14 +60,14 @@ func buildDeviceGrant(task *pb.Task, account *pb.NodeAccount, want *pb.Resources
 	}
 	page := state.DeviceAccount(account, d.GetDeviceId())
 	if page == nil {
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "plan again with the newest state", "node %s has no device %q",
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "retry scheduling with the latest cluster state", "node %s has no device %q",
 			account.NodeId, displayID)
 	}
 	if len(want.GpuModels) > 0 && !slices.Contains(want.GpuModels, page.Model) {
-		return refuse("task %s asks for a device of model %s, and %s is %s", task.Id, strings.Join(want.GpuModels, " or "), page.DeviceId, page.Model)
+		return refuse("task %s requests the GPU model %s, but device %s is model %s", task.Id, strings.Join(want.GpuModels, " or "), page.DeviceId, page.Model)
 	}
 	if want.GpuModel != "" && len(want.GpuModels) == 0 && page.Model != want.GpuModel {
-		return refuse("task %s asks for a device of model %s, and %s is %s", task.Id, want.GpuModel, page.DeviceId, page.Model)
+		return refuse("task %s requests the GPU model %s, but device %s is model %s", task.Id, want.GpuModel, page.DeviceId, page.Model)
 	}
 	share, memory := int32(wholeDeviceMilli), page.MemoryCapacity
 	if want.GpuShareMilli > 0 {
@@ -76,18 +76,18 @@ func buildDeviceGrant(task *pb.Task, account *pb.NodeAccount, want *pb.Resources
 			memory = page.MemoryCapacity / wholeDeviceMilli * int64(share)
 		}
 	} else if page.MemoryCapacity < want.GpuMemoryBytes {
-		return refuse("task %s asks for a device of %d bytes, and %s has %d", task.Id, want.GpuMemoryBytes, page.DeviceId, page.MemoryCapacity)
+		return refuse("task %s requests %d bytes of GPU memory, but device %s has %d", task.Id, want.GpuMemoryBytes, page.DeviceId, page.MemoryCapacity)
 	}
 	part := share
 	if want.GpuShareMilli > 0 && parts {
 		part = taskconventions.EffectiveGPUShare(share, max(memory, d.MemoryBytes), page.MemoryCapacity)
 	}
 	if d.ShareMilli != share && d.ShareMilli != part && d.ShareMilli != 0 {
-		return refuse("task %s asks for %d thousandths of a device, and the placement has %d", task.Id, share, d.ShareMilli)
+		return refuse("task %s requests %d thousandths of a GPU, but the placement has %d", task.Id, share, d.ShareMilli)
 	}
 	if d.MemoryBytes != 0 {
 		if d.MemoryBytes < memory {
-			return refuse("task %s needs %d bytes of device %s, and the placement has %d", task.Id, memory, page.DeviceId, d.MemoryBytes)
+			return refuse("task %s needs %d bytes of memory on device %s, but the placement has %d", task.Id, memory, page.DeviceId, d.MemoryBytes)
 		}
 		memory = d.MemoryBytes
 	}

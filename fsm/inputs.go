@@ -28,7 +28,7 @@ func (a *applier) resolveInputs(spec *pb.JobSpec, who actor) (*pb.JobSpec, *pb.F
 		return spec, nil
 	}
 	if !a.supportsArtifacts() {
-		return nil, conflictError("upgrade every server", "this cluster's state version does not know artifacts yet")
+		return nil, a.storableError(pb.ErrorKind_ERROR_KIND_CONFLICT, "upgrade every server", "the cluster's state version does not support artifacts yet")
 	}
 	next := proto.CloneOf(spec)
 	for i, role := range next.Roles {
@@ -61,7 +61,8 @@ func (a *applier) pinInput(in *pb.InputSpec, ref *pb.ArtifactRef, who actor) *pb
 		return f
 	}
 	if len(v.NodeIds) == 0 {
-		return conflictError(fmt.Sprintf("push it again: llmos data push PATH %s", v.Artifact), "version %d of artifact %s is lost: no node holds it any more", v.Version, v.Artifact)
+		return a.storableError(pb.ErrorKind_ERROR_KIND_CONFLICT, fmt.Sprintf("push the artifact again: llmos data push PATH %s", v.Artifact),
+			"version %d of artifact %s is lost: no node has a copy", v.Version, v.Artifact)
 	}
 	in.Artifact = &pb.ArtifactRef{Name: v.Artifact, Tag: ref.Tag, Version: v.Version, ManifestSha256: v.ManifestSha256}
 	return nil
@@ -72,8 +73,8 @@ func (a *applier) checkInputsReachable(job *pb.Job) *pb.Fault {
 	for in := range state.JobInputs(job.Spec) {
 		v := a.txn.ArtifactVersion(in.Artifact.Name, in.Artifact.Version)
 		if !slices.ContainsFunc(v.GetNodeIds(), func(id string) bool { return a.txn.Node(id).GetState() == pb.NodeState_NODE_STATE_READY }) {
-			return state.NewFault(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "wait until a node that holds it is back, or push the same files again",
-				"version %d of artifact %s, which job %s takes in, is on no node that answers", in.Artifact.Version, in.Artifact.Name, job.Id)
+			return state.NewFault(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "wait until a node with a copy is reachable, or push the same files again",
+				"no reachable node has version %d of artifact %s, which is an input of job %s", in.Artifact.Version, in.Artifact.Name, job.Id)
 		}
 	}
 	return nil
@@ -96,7 +97,7 @@ func (a *applier) authorizeOutput(task *pb.Task, name string) (artifactWriter, s
 			return by, fmt.Sprintf("job %s, %s", job.Id, out.Path), f
 		}
 	}
-	return artifactWriter{}, "", state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, "drop it", "rank %d of job %s leaves no artifact %s", task.Rank, job.Id, truncateText(name))
+	return artifactWriter{}, "", state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, "discard the report", "rank %d of job %s does not declare the output artifact %s", task.Rank, job.Id, truncateText(name))
 }
 
 // checkOutputAccess returns an error unless a job's output may become a version of an existing
@@ -130,7 +131,7 @@ func (a *applier) keepsOutputAfterTransfer(job *pb.Job, artifact *pb.Artifact) b
 // checkInputsAndOutputs validates the inputs and outputs of a role.
 func checkInputsAndOutputs(path string, role *pb.RoleSpec) *pb.Fault {
 	if len(role.Inputs) > maxInputs || len(role.Outputs) > maxOutputs {
-		return invalidFieldError(path+".inputs", "%d inputs and %d outputs are too many: %d and %d are the most", len(role.Inputs), len(role.Outputs), maxInputs, maxOutputs)
+		return invalidFieldError(path+".inputs", "the role has %d inputs and %d outputs; the limits are %d inputs and %d outputs", len(role.Inputs), len(role.Outputs), maxInputs, maxOutputs)
 	}
 	for i, in := range role.Inputs {
 		field := fmt.Sprintf("%s.inputs[%d]", path, i)
@@ -138,20 +139,20 @@ func checkInputsAndOutputs(path string, role *pb.RoleSpec) *pb.Fault {
 			return withField(f, field+".artifact")
 		}
 		if len(in.Path) > maxTextBytes || in.Shard < 0 || in.Shard > pb.InputShard_INPUT_SHARD_BY_RANK {
-			return invalidFieldError(field, "a path of %d bytes, shard %d: this cannot be an input", len(in.Path), in.Shard)
+			return invalidFieldError(field, "invalid input: the path is too long (%d bytes) or the shard mode %d is unknown", len(in.Path), in.Shard)
 		}
 	}
 	for i, out := range role.Outputs {
 		field := fmt.Sprintf("%s.outputs[%d]", path, i)
 		switch {
 		case !state.IsValidArtifactName(state.OutputArtifactName(out, state.NoArrayIndex, maxTasks)):
-			return invalidFieldError(field+".artifact", "%q cannot be the name of an artifact", truncateText(out.GetArtifact()))
+			return invalidFieldError(field+".artifact", "invalid artifact name %q", truncateText(out.GetArtifact()))
 		case out.Tag != "" && !state.IsValidTag(out.Tag):
-			return invalidFieldError(field+".tag", "%q cannot be a tag", truncateText(out.Tag))
+			return invalidFieldError(field+".tag", "invalid tag %q", truncateText(out.Tag))
 		case out.Path == "" || len(out.Path) > maxTextBytes || out.Ranks < 0 || out.Ranks > pb.OutputRanks_OUTPUT_RANKS_EACH:
-			return invalidFieldError(field, "a path of %d bytes, ranks %d: this cannot be an output", len(out.Path), out.Ranks)
+			return invalidFieldError(field, "invalid output: the path is empty or too long (%d bytes), or the ranks value %d is unknown", len(out.Path), out.Ranks)
 		case slices.ContainsFunc(role.Outputs[:i], func(o *pb.OutputSpec) bool { return o.Artifact == out.Artifact }):
-			return invalidFieldError(field+".artifact", "two outputs are called %q", out.Artifact)
+			return invalidFieldError(field+".artifact", "duplicate output artifact %q", out.Artifact)
 		}
 	}
 	return nil

@@ -48,11 +48,11 @@ func (a *applier) evictOldestVersionIfFull(artifact *pb.Artifact, next *pb.Artif
 		a.txn.DeleteArtifactVersion(v)
 		if v.Array != "" {
 			a.txn.ReplaceEvent(&pb.Event{Kind: "artifact.forgotten",
-				Message: fmt.Sprintf("artifact %s has %d results of arrays: the oldest, those of %s, make room", artifact.Name, upper, v.Array)})
+				Message: a.txn.Textf("artifact %s reached the limit of %d job array results, so the oldest results, from %s, are being deleted", artifact.Name, upper, v.Array)})
 		}
 		return nil
 	}
-	return limitError("remove some with llmos data rm", "artifact %s has %d versions already, all of them pinned, tagged or in use", artifact.Name, len(all))
+	return limitError("remove unused data with llmos data rm", "artifact %s has reached the limit of %d versions, and all of them are pinned, tagged or in use", artifact.Name, len(all))
 }
 
 // checkArrayOutputNames checks that output names remain valid with the largest array index
@@ -66,7 +66,7 @@ func (a *applier) checkArrayOutputNames(spec *pb.JobSpec) *pb.Fault {
 	for i, role := range spec.Roles {
 		for k, out := range role.Outputs {
 			if !state.IsValidArtifactName(state.OutputArtifactName(out, highest, maxTasks)) {
-				return invalidFieldError(fmt.Sprintf("roles[%d].outputs[%d].artifact", i, k), "%q cannot be the name of an artifact", truncateText(out.GetArtifact()))
+				return invalidFieldError(fmt.Sprintf("roles[%d].outputs[%d].artifact", i, k), "invalid artifact name %q", truncateText(out.GetArtifact()))
 			}
 		}
 	}
@@ -87,7 +87,7 @@ func (a *applier) describeUnsavedOutputs(jobID string, epoch uint64) string {
 		}
 	}
 	if others > 0 {
-		text = fmt.Sprintf("%s; so it is with %d other tasks", text, others)
+		text = a.txn.Textf("%s; outputs of %d other tasks were also not stored", text, others)
 	}
 	return truncateText(text)
 }

@@ -143,15 +143,15 @@ func TestArrayBounds(t *testing.T) {
 		}
 		return k.apply([]*pb.Command{c})
 	}
-	if got := submit(10_000, 7000, 0); got != "INVALID array.count: the copies of the array would take 70300000 bytes, at most 67108864 "+
-		"(hint: make the job's text shorter, or fewer copies)\n" {
+	if got := submit(10_000, 7000, 0); got != "INVALID array.count: the specs of the array jobs would total 70300000 bytes; the limit is 67108864 "+
+		"(hint: make the job spec smaller, or use fewer array indices)\n" {
 		t.Error(got)
 	}
-	if got := submit(10_000, 1, 11); got != "INVALID after: 10000 copies that wait for 11 jobs each are too many "+
-		"(hint: let one job wait for the others, and the array for that one)\n" {
+	if got := submit(10_000, 1, 11); got != "INVALID after: too many dependencies: 10000 array jobs with 11 dependencies each "+
+		"(hint: make a single job depend on the other jobs, and make the array depend on that job)\n" {
 		t.Error(got)
 	}
-	if got := submit(1, 1, maxDependencies+1); got != "INVALID after: the job waits for 65 jobs, at most 64\n" {
+	if got := submit(1, 1, maxDependencies+1); got != "INVALID after: the job has 65 dependencies; the limit is 64\n" {
 		t.Error(got)
 	}
 }

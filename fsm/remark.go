@@ -19,11 +19,11 @@ func recordRemark(txn *state.Txn, c *pb.Remark) *pb.Fault {
 	task := txn.Task(c.GetTaskId())
 	switch {
 	case txn.Cluster().GetStateVersion() < versionJobChanges:
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "upgrade every server, then run llmos upgrade finish", "this cluster's state version knows no remarks yet")
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support task remarks yet")
 	case !slices.Contains(remarkEventKinds, c.GetKind()) || len(c.GetMessage()) > maxRemarkBytes:
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "a remark is one of %v, in at most %d bytes", remarkEventKinds, maxRemarkBytes)
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "invalid task remark: the kind must be one of %v, and the message at most %d bytes long", remarkEventKinds, maxRemarkBytes)
 	case task == nil:
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "", "the task of a remark is not known")
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "", "the remark refers to an unknown task")
 	}
 	txn.AddEvent(&pb.Event{Kind: c.Kind, JobId: task.JobId, TaskId: task.Id, NodeId: task.NodeId, Message: c.Message})
 	return nil

@@ -24,7 +24,7 @@ func (a *applier) claimSurvivorResources(jobID string, epoch uint64) *pb.Fault {
 	if repairMS == 0 {
 		repairMS = defaultRepairMS
 	}
-	claim := &pb.Claim{Kind: pb.ClaimKind_CLAIM_KIND_REPAIR, UntilMs: min(a.txn.TimeMS()+repairMS, maxTimeMS), Reason: state.RepairClaimReason(job)}
+	claim := &pb.Claim{Kind: pb.ClaimKind_CLAIM_KIND_REPAIR, UntilMs: min(a.txn.TimeMS()+repairMS, maxTimeMS), Reason: a.txn.Text(state.RepairClaimReason(job))}
 	if isElastic(job.Spec) {
 		claim.Counts = attempt.Counts
 	}
@@ -55,7 +55,7 @@ func (a *applier) claimSurvivorResources(jobID string, epoch uint64) *pb.Fault {
 	if len(claim.Slots) == len(job.Claim.GetSlots()) && job.Claim.Kind == claim.Kind {
 		return nil // the event was already recorded
 	}
-	a.addEvent("job.claimed", jobID, "", "", "room for %s is kept %s: %s", formatTaskCount(len(claim.Slots)), a.formatClaimNodes(claim), claim.Reason)
+	a.addEvent("job.claimed", jobID, "", "", "capacity for %s is reserved %s: %s", formatTaskCount(len(claim.Slots)), a.formatClaimNodes(claim), claim.Reason)
 	return nil
 }
 
@@ -85,14 +85,14 @@ func (a *applier) addRepairedEvent(job *pb.Job, g *pb.GangPlacement) {
 		return
 	}
 	kept := state.CountReusedSlots(job.Claim, g.Tasks)
-	a.addEvent("job.repaired", job.Id, "", "", "attempt %d keeps the room of %d of %s, and has %d elsewhere", g.Epoch, kept,
+	a.addEvent("job.repaired", job.Id, "", "", "attempt %d reuses the reserved capacity for %d of %s and places %d elsewhere", g.Epoch, kept,
 		formatTaskCount(len(job.Claim.Slots)), len(g.Tasks)-kept)
 }
 
 // expireClaims releases the claims of the listed jobs if the claims have expired.
 func (a *applier) expireClaims(c *pb.LapseClaims) *pb.Fault {
 	if len(c.JobIds) > maxClaims {
-		return limitError("lapse in parts", "%d claims came at once, at most %d", len(c.JobIds), maxClaims)
+		return limitError("split the request into smaller batches", "the command expires %d capacity claims; the limit is %d", len(c.JobIds), maxClaims)
 	}
 	for _, id := range c.JobIds {
 		job := a.txn.Job(id)
@@ -102,7 +102,7 @@ func (a *applier) expireClaims(c *pb.LapseClaims) *pb.Fault {
 		if f := cmp.Or(a.putClaim(job, nil), a.stopSpares(job)); f != nil {
 			return f
 		}
-		a.addEvent("job.claim_lapsed", id, "", "", "the room that was kept for %s is given up", formatTaskCount(len(job.Claim.Slots)))
+		a.addEvent("job.claim_lapsed", id, "", "", "the capacity reserved for %s was released", formatTaskCount(len(job.Claim.Slots)))
 	}
 	return nil
 }

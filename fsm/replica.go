@@ -51,9 +51,9 @@ func (a *applier) refreshReplicaReadiness(jobID string) *pb.Fault {
 		return f
 	}
 	if r.Ready {
-		a.txn.ReplaceEvent(&pb.Event{Kind: "replica.ready", JobId: jobID, Message: "it takes requests"})
+		a.txn.ReplaceEvent(&pb.Event{Kind: "replica.ready", JobId: jobID, Message: a.txn.Text("the replica is ready for requests")})
 	} else {
-		a.txn.ReplaceEvent(&pb.Event{Kind: "replica.unready", JobId: jobID, Message: "it takes no requests: " + why})
+		a.txn.ReplaceEvent(&pb.Event{Kind: "replica.unready", JobId: jobID, Message: a.txn.Textf("the replica is not ready: %s", why)})
 	}
 	return nil
 }
@@ -63,13 +63,13 @@ func (a *applier) refreshReplicaReadiness(jobID string) *pb.Fault {
 func (a *applier) notReadyReason(job *pb.Job) string {
 	attempt := a.txn.Attempt(job.Id, job.Epoch)
 	if attempt.GetState() != pb.AttemptState_ATTEMPT_STATE_LIVE {
-		return truncateText(fmt.Sprintf("attempt %d ends (%s)", job.Epoch, attempt.GetCause()))
+		return truncateText(a.txn.Textf("attempt %d is ending (%s)", job.Epoch, attempt.GetCause()))
 	}
 	if _, running, _ := a.txn.AttemptTaskCounts(job.Id, job.Epoch); running < attempt.WorldSize {
-		return "not all its tasks run"
+		return a.txn.Text("not all tasks are running")
 	}
 	if first := a.txn.Task(state.TaskID(job.Id, job.Epoch, 0)); !first.GetReady() {
-		return cmp.Or(first.GetReason(), "its probes fail")
+		return cmp.Or(first.GetReason(), a.txn.Text("health probes are failing"))
 	}
 	return ""
 }
@@ -113,7 +113,7 @@ func (a *applier) retireReplica(job *pb.Job, reason string) *pb.Fault {
 	if f := a.txn.PutJob(next); f != nil {
 		return f
 	}
-	a.addEvent("replica.retired", job.Id, "", "", "it takes no new requests: %s", reason)
+	a.addEvent("replica.retired", job.Id, "", "", "the replica is retiring and accepts no new requests: %s", reason)
 	return nil
 }
 
@@ -138,7 +138,7 @@ func (a *applier) startReplicas(service *pb.Job, spec *pb.JobSpec, revision uint
 	for started := range n {
 		f := a.checkPendingLimit(state.JobQueue(spec), 1, "")
 		if existing := a.txn.UnfinishedJobCount(); f == nil && existing >= a.txn.MaxUnfinishedJobs() {
-			f = limitError("wait until some have finished", "the cluster has %d unfinished jobs already", existing)
+			f = limitError("wait until some jobs have finished", "the cluster already has %d unfinished jobs and cannot accept more", existing)
 		}
 		if f != nil && started > 0 {
 			return nil

@@ -17,7 +17,7 @@ import (
 func (a *applier) chooseResumePoint(job *pb.Job) (*pb.ResumePoint, *pb.Fault) {
 	steps := a.txn.SavedSteps(job.Id)
 	newestGood := state.NewestUsableStep(steps)
-	if why := state.DescribeIncompleteStep(job, steps); why != "" && a.stateVersion() >= versionRetryBackoff {
+	if why := a.txn.DescribeIncompleteStep(job, steps); why != "" && a.stateVersion() >= versionRetryBackoff {
 		a.addEvent("checkpoint.partial", job.Id, "", "", "%s", why)
 	}
 	for i := range steps {
@@ -26,10 +26,10 @@ func (a *applier) chooseResumePoint(job *pb.Job) (*pb.ResumePoint, *pb.Fault) {
 		}
 	}
 	if job.Spec.Resume != nil {
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "wait until a node that holds it is back", "the checkpoint that job %s goes on from is on no node that answers", job.Id)
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "wait until a node with a copy of the checkpoint is reachable", "no reachable node has the checkpoint that job %s resumes from", job.Id)
 	}
 	if newestGood != nil {
-		a.addEvent("checkpoint.unreachable", job.Id, "", "", "no node that holds step %d answers, nor one that holds an older step: the attempt begins anew", newestGood.Step)
+		a.addEvent("checkpoint.unreachable", job.Id, "", "", "no reachable node has the checkpoint at step %d or an older one, so the attempt starts from the beginning", newestGood.Step)
 	}
 	return nil, nil
 }
@@ -49,11 +49,11 @@ func (a *applier) markResumeStepBroken(task *pb.Task, reason string, badCopyNode
 		return nil
 	}
 	if reason == "" {
-		a.setStepFault(step, fmt.Sprintf("rank %d could not go on from it", task.Rank))
+		a.setStepFault(step, a.txn.Textf("rank %d could not resume from this checkpoint", task.Rank))
 	} else {
-		a.setStepFault(step, fmt.Sprintf("rank %d could not go on from it: %s", task.Rank, reason))
+		a.setStepFault(step, a.txn.Textf("rank %d could not resume from this checkpoint: %s", task.Rank, reason))
 	}
-	a.addEvent("checkpoint.broken", task.JobId, task.Id, task.NodeId, "rank %d could not go on from step %d: %s", task.Rank, step.Step, truncateText(reason))
+	a.addEvent("checkpoint.broken", task.JobId, task.Id, task.NodeId, "rank %d could not resume from step %d: %s", task.Rank, step.Step, truncateText(reason))
 	return a.refreshSavedStep(task.JobId)
 }
 
@@ -92,7 +92,7 @@ func (a *applier) rejectStepWithUnknownShards(attempt *pb.Attempt) *pb.Fault {
 		fault := fmt.Sprintf("rank %d was interrupted before it could save a shard of this first checkpoint; "+
 			"if rank 0 saves for all ranks, set checkpoint: {ranks: first}", task.Rank)
 		a.setStepFault(step, fault)
-		a.addEvent("checkpoint.partial", job.Id, task.Id, task.NodeId, "step %d is not used: %s", step.Step, fault)
+		a.addEvent("checkpoint.partial", job.Id, task.Id, task.NodeId, "the checkpoint at step %d cannot be used: %s", step.Step, fault)
 		return a.refreshSavedStep(job.Id)
 	}
 	return nil
@@ -112,15 +112,15 @@ func (a *applier) resolveResume(spec *pb.JobSpec, by actor) (*pb.JobSpec, []*pb.
 		return spec, nil, nil
 	}
 	if !a.supportsCheckpoints() {
-		return nil, nil, withField(conflictError("upgrade every server", "this cluster's state version does not know checkpoints yet"), "resume")
+		return nil, nil, withField(conflictError("upgrade every server", "the cluster's state version does not support checkpoints yet"), "resume")
 	}
 	job := a.findReferencedJob(want.Job, by)
 	if job == nil {
-		return nil, nil, withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos ps --all lists the jobs", "there is no job %q to go on from", truncateText(want.Job)), "resume")
+		return nil, nil, withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the jobs, run: llmos ps --all", "there is no job %q to resume from", truncateText(want.Job)), "resume")
 	}
 	if job.User != by.user && state.JobQueue(job.Spec) != state.JobQueue(spec) {
-		return nil, nil, withField(state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, fmt.Sprintf("submit to queue %s, or let %s do it", state.JobQueue(job.Spec), job.User),
-			"job %s is another user's, and of another queue", job.Id), "resume")
+		return nil, nil, withField(state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, fmt.Sprintf("submit to queue %s, or ask %s to submit the job", state.JobQueue(job.Spec), job.User),
+			"cannot resume from job %s, which belongs to another user and another queue", job.Id), "resume")
 	}
 	if f := a.checkCanUseData(by, state.JobQueue(job.Spec)); f != nil {
 		return nil, nil, withField(f, "resume")
@@ -128,11 +128,11 @@ func (a *applier) resolveResume(spec *pb.JobSpec, by actor) (*pb.JobSpec, []*pb.
 	steps := a.txn.SavedSteps(job.Id)
 	i := slices.IndexFunc(steps, func(s state.SavedStep) bool { return s.Usable && (want.Step == 0 || s.Step == want.Step) })
 	if i < 0 {
-		what := "no good checkpoint"
+		what := "no usable checkpoint"
 		if want.Step != 0 {
-			what = fmt.Sprintf("no good checkpoint of step %d", want.Step)
+			what = fmt.Sprintf("no usable checkpoint at step %d", want.Step)
 		}
-		return nil, nil, withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "llmos checkpoints "+job.Id+" lists them", "job %s has %s", job.Id, what), "resume")
+		return nil, nil, withField(state.NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "to list the checkpoints, run: llmos checkpoints "+job.Id, "job %s has %s", job.Id, what), "resume")
 	}
 	spec = proto.CloneOf(spec)
 	spec.Resume = &pb.ResumeSpec{Job: job.Id, Step: steps[i].Step}
@@ -160,22 +160,22 @@ func checkCheckpointAndResumeSpec(s *pb.JobSpec) *pb.Fault {
 	if c := s.Checkpoint; c != nil {
 		switch {
 		case len(c.Path) > maxTextBytes:
-			return invalidFieldError("checkpoint.path", "the path is %d bytes long, at most %d", len(c.Path), maxTextBytes)
+			return invalidFieldError("checkpoint.path", "the path is %d bytes long; the limit is %d", len(c.Path), maxTextBytes)
 		case c.Keep < 0 || c.Keep > maxCheckpointsKept:
-			return invalidFieldError("checkpoint.keep", "%d checkpoints cannot be kept, 1 to %d can", c.Keep, maxCheckpointsKept)
+			return invalidFieldError("checkpoint.keep", "invalid number of checkpoints to keep, %d: must be from 1 to %d", c.Keep, maxCheckpointsKept)
 		case c.Ranks < 0 || c.Ranks > pb.CheckpointRanks_CHECKPOINT_RANKS_EACH:
-			return invalidFieldError("checkpoint.ranks", "%d says nothing of ranks", c.Ranks)
+			return invalidFieldError("checkpoint.ranks", "unknown value %d for checkpoint.ranks", c.Ranks)
 		}
 	}
 	switch r := s.Resume; {
 	case r == nil:
 		return nil
 	case !state.IsValidID(r.Job):
-		return invalidFieldError("resume", "%q cannot be a job", truncateText(r.Job))
+		return invalidFieldError("resume", "invalid job name or ID %q", truncateText(r.Job))
 	case r.Step < 0 || r.Step > maxTimeMS:
-		return invalidFieldError("resume", "step %d is not possible", r.Step)
+		return invalidFieldError("resume", "invalid step %d", r.Step)
 	case s.Array != nil || s.Cron != nil:
-		return withHint(invalidFieldError("resume", "the copies of a job do not go on from a checkpoint"), "let one job go on from it")
+		return withHint(invalidFieldError("resume", "a job array or cron job cannot resume from a checkpoint"), "resume the checkpoint in a single job")
 	}
 	return nil
 }

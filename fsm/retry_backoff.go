@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"fmt"
 	"time"
 
 	pb "llmos/proto/llmos/v1"
@@ -49,12 +48,12 @@ func (a *applier) attemptsWithoutProgress(job *pb.Job, ended *pb.Attempt) int32 
 func (a *applier) giveUpReason(job *pb.Job, ended *pb.Attempt) string {
 	if a.stateVersion() < versionRetryBackoff {
 		if n := a.txn.CountLostAttempts(job.Id); n >= maxLostAttempts {
-			return fmt.Sprintf("%d attempts were lost with their nodes", n)
+			return a.txn.Textf("%d attempts were lost with their nodes", n)
 		}
 		return ""
 	}
 	if n := a.attemptsWithoutProgress(job, ended); n >= maxLostAttempts {
-		return fmt.Sprintf("%d attempts in a row made no progress", n)
+		return a.txn.Textf("%d attempts in a row made no progress", n)
 	}
 	return ""
 }

@@ -41,7 +41,7 @@ func WriteSnapshot(w io.Writer, s *state.State) error {
 	out := &snapshotframes.Writer{W: io.MultiWriter(buffered, sum)}
 	hash := s.Hash()
 	if _, err := io.WriteString(out.W, snapshotMagic); err != nil {
-		return fmt.Errorf("write the snapshot: %w", err)
+		return fmt.Errorf("cannot write the snapshot: %w", err)
 	}
 	header := &pb.SnapshotHeader{Version: snapshotVersion, MinReaderVersion: minReaderVersion(s), Index: s.Index(),
 		TimeMs: s.TimeMS(), StateHash: hash[:]}
@@ -60,7 +60,7 @@ func WriteSnapshot(w io.Writer, s *state.State) error {
 		return err
 	}
 	if err := buffered.Flush(); err != nil {
-		return fmt.Errorf("write the snapshot: %w", err)
+		return fmt.Errorf("cannot write the snapshot: %w", err)
 	}
 	return nil
 }
@@ -92,18 +92,18 @@ func ReadSnapshotWith(r io.Reader, wrap func(snapshotframes.RecordSeq) snapshotf
 	in := &snapshotframes.Reader{R: bufio.NewReaderSize(r, snapshotBufferBytes)}
 	magic, err := in.ReadExactly(len(snapshotMagic))
 	if err != nil {
-		return nil, fmt.Errorf("read the snapshot: %w", err)
+		return nil, fmt.Errorf("cannot read the snapshot: %w", err)
 	}
 	if string(magic) != snapshotMagic {
-		return nil, fmt.Errorf("this is not a snapshot of llmos: it begins with %q", magic)
+		return nil, fmt.Errorf("not an llmos snapshot: the file starts with %q", magic)
 	}
 	header, err := readSnapshotHeader(in)
 	if err != nil {
-		return nil, fmt.Errorf("read the snapshot's header: %w", err)
+		return nil, fmt.Errorf("cannot read the snapshot header: %w", err)
 	}
 	s, err := restoreState(header, wrap(in.Records(new(specCache).decodeRecord)))
 	if err != nil {
-		return nil, fmt.Errorf("read the snapshot of index %d: %w", header.Index, err)
+		return nil, fmt.Errorf("cannot read the snapshot at log index %d: %w", header.Index, err)
 	}
 	return s, nil
 }
@@ -115,20 +115,20 @@ func readSnapshotHeader(f *snapshotframes.Reader) (*pb.SnapshotHeader, error) {
 	}
 	header := &pb.SnapshotHeader{}
 	if kind != snapshotframes.KindHeader {
-		return nil, fmt.Errorf("it is of kind %q, not %q", kind, snapshotframes.KindHeader)
+		return nil, fmt.Errorf("unexpected frame kind %q, expected %q", kind, snapshotframes.KindHeader)
 	}
 	if err := proto.Unmarshal(payload, header); err != nil {
 		return nil, err
 	}
 	if header.MinReaderVersion > snapshotVersion {
-		return nil, fmt.Errorf("the snapshot has format %d, which needs a reader of format %d; this llmos reads up to %d: %w",
+		return nil, fmt.Errorf("the snapshot has format %d and requires support for format %d, but this llmos version supports only up to %d: %w",
 			header.Version, header.MinReaderVersion, snapshotVersion, ErrOutdated)
 	}
 	if header.Version == 0 || header.MinReaderVersion == 0 || header.MinReaderVersion > header.Version {
-		return nil, fmt.Errorf("a format %d for readers of %d cannot be", header.Version, header.MinReaderVersion)
+		return nil, fmt.Errorf("invalid snapshot format %d with minimum reader format %d", header.Version, header.MinReaderVersion)
 	}
 	if header.TimeMs < 0 {
-		return nil, fmt.Errorf("the time %d cannot be", header.TimeMs)
+		return nil, fmt.Errorf("invalid snapshot timestamp %d", header.TimeMs)
 	}
 	return header, nil
 }
@@ -146,7 +146,7 @@ func restoreState(header *pb.SnapshotHeader, records snapshotframes.RecordSeq) (
 	}
 	s := restorer.Finish(header.Index, header.TimeMs)
 	if hash := s.Hash(); !bytes.Equal(hash[:], header.StateHash) {
-		return nil, fmt.Errorf("the state hash is %x, and the header says %x", hash, header.StateHash)
+		return nil, fmt.Errorf("state hash mismatch: the records hash to %x, but the snapshot header has %x", hash, header.StateHash)
 	}
 	return s, nil
 }

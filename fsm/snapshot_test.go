@@ -145,20 +145,20 @@ func TestSnapshotRefusals(t *testing.T) {
 		data []byte
 		want string
 	}{
-		{"foreign", []byte("PK\x03\x04 something else"), "this is not a snapshot of llmos"},
+		{"foreign", []byte("PK\x03\x04 something else"), "not an llmos snapshot"},
 		{"newer", forge(t, &pb.SnapshotHeader{Version: 99, MinReaderVersion: 97}),
-			"the snapshot has format 99, which needs a reader of format 97; this llmos reads up to 7: upgrade this llmos"},
-		{"none", forge(t, &pb.SnapshotHeader{}), "a format 0 for readers of 0 cannot be"},
-		{"odd", forge(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, TimeMs: -1}), "the time -1 cannot be"},
-		{"hash", forge(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, StateHash: empty[1:]}), "the state hash is"},
-		{"lost record", forge(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, StateHash: empty[:]}, job), "the state hash is"},
-		{"unknown", forge(t, v1, &pb.SnapshotRecord{}), "record 0: a record is of a kind that this version does not know"},
-		{"twice", forge(t, v1, job, job), `record 1: record "a-1" of table 2 is there twice`},
-		{"one place", forge(t, v1, job, other), "record 1: two jobs were submitted at index 0.0"},
+			"the snapshot has format 99 and requires support for format 97, but this llmos version supports only up to 7: upgrade llmos on this host"},
+		{"none", forge(t, &pb.SnapshotHeader{}), "invalid snapshot format 0 with minimum reader format 0"},
+		{"odd", forge(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, TimeMs: -1}), "invalid snapshot timestamp -1"},
+		{"hash", forge(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, StateHash: empty[1:]}), "state hash mismatch"},
+		{"lost record", forge(t, &pb.SnapshotHeader{Version: 1, MinReaderVersion: 1, StateHash: empty[:]}, job), "state hash mismatch"},
+		{"unknown", forge(t, v1, &pb.SnapshotRecord{}), "record 0: the snapshot contains a record type that is unknown to this llmos version"},
+		{"twice", forge(t, v1, job, job), `record 1: duplicate record "a-1" in table 2`},
+		{"one place", forge(t, v1, job, other), "record 1: two jobs have the same submit index 0.0"},
 		{"no key", forge(t, v1, nobody), "record 0: a record of table 2 has no key"},
 		{"order", forge(t, v1, task), `record 0: task "a-1.e1.r0" belongs to no attempt`},
-		{"no task", forge(t, v1, held), `record 0: an allocation is of task "a-1.e1.r0", which does not exist`},
-		{"no task ID", forge(t, v1, wild), `record 0: an allocation is of "a", which is no task`},
+		{"no task", forge(t, v1, held), `record 0: an allocation refers to task "a-1.e1.r0", which does not exist`},
+		{"no task ID", forge(t, v1, wild), `record 0: an allocation has the invalid task ID "a"`},
 	} {
 		if _, err := ReadSnapshot(bytes.NewReader(c.data)); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, want %q", c.name, err, c.want)

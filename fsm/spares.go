@@ -34,7 +34,7 @@ func (a *applier) createMissingSpares(gang *pb.Job) *pb.Fault {
 	for len(ids) < min(int(gang.Spec.Spares), limits.Spares) && len(gang.Spec.Roles) == 1 {
 		spec, created := state.SpareSpec(gang.Spec, state.JobName(gang.Spec)), &pb.Result{}
 		if f := a.admitJob(spec); f != nil {
-			a.addEvent("job.no_spare", gang.Id, "", "", "it gets no spare in this attempt: %s", f.Message)
+			a.addEvent("job.no_spare", gang.Id, "", "", "cannot create a spare for this attempt: %s", f.Message)
 			return nil
 		}
 		if f := a.createJob(submitRequest{by: jobActor(gang)}, spec, nil, created); f != nil {
@@ -65,10 +65,10 @@ func (a *applier) promoteSpares(gang *pb.Job, ended *pb.Attempt) (f *pb.Fault) {
 			continue
 		}
 		if claim := state.AssignSpareToClaim(gang.Claim, places[0], a.txn.Allocation(tasks[0].Id)); claim != nil {
-			a.addEvent("job.spare_called", gang.Id, "", tasks[0].NodeId, "its spare %s takes the place of rank %d", spare.Id, places[0]-1)
+			a.addEvent("job.spare_called", gang.Id, "", tasks[0].NodeId, "spare %s replaces rank %d", spare.Id, places[0]-1)
 			gang, places, slotless = state.CopyJob(gang), places[1:], slotless-1
 			gang.Claim, gang.RetryMs = claim, a.txn.TimeMS()+spareHandoverTimeoutMS
-			f = cmp.Or(f, a.txn.PutJob(gang), a.requestStop(spare, "it has become a rank of "+gang.Id, false))
+			f = cmp.Or(f, a.txn.PutJob(gang), a.requestStop(spare, a.txn.Textf("the spare replaced a rank of job %s", gang.Id), false))
 		}
 	}
 	if f == nil && slotless > 0 {
@@ -80,7 +80,7 @@ func (a *applier) promoteSpares(gang *pb.Job, ended *pb.Attempt) (f *pb.Fault) {
 // stopSpares stops all unfinished spares of a gang.
 func (a *applier) stopSpares(gang *pb.Job) (f *pb.Fault) {
 	for _, spare := range a.unfinishedSpares(gang) {
-		f = cmp.Or(f, a.requestStop(spare, gang.Id+" needs it no more", false))
+		f = cmp.Or(f, a.requestStop(spare, a.txn.Textf("job %s no longer needs this spare", gang.Id), false))
 	}
 	return f
 }

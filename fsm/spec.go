@@ -13,29 +13,29 @@ import (
 // full validation earlier.
 func checkJobSpec(s *pb.JobSpec) *pb.Fault {
 	if s == nil {
-		return invalidFieldError("spec", "there is no job spec")
+		return invalidFieldError("spec", "the request contains no job spec")
 	}
 	switch {
 	case s.Name != "" && s.GenerateName != "":
-		return invalidFieldError("generate_name", "the job has a name and a generate_name")
+		return invalidFieldError("generate_name", "the job cannot have both name and generate_name")
 	case s.Name == "" && s.GenerateName == "":
 		return invalidFieldError("name", "the job has no name")
 	case !isValidName(state.JobName(s)):
-		return invalidFieldError("name", "%q cannot be a job's name", truncateText(state.JobName(s)))
+		return invalidFieldError("name", "invalid job name %q", truncateText(state.JobName(s)))
 	case s.Kind < pb.JobKind_JOB_KIND_UNSPECIFIED || s.Kind > pb.JobKind_JOB_KIND_SERVICE:
-		return invalidFieldError("kind", "kind %d is not supported by this version", s.Kind)
+		return invalidFieldError("kind", "job kind %d is not supported by this llmos version", s.Kind)
 	case s.Queue != "" && !state.IsValidID(s.Queue):
-		return invalidFieldError("queue", "%q cannot be a queue's name", truncateText(s.Queue))
+		return invalidFieldError("queue", "invalid queue name %q", truncateText(s.Queue))
 	case s.Priority < 0 || s.Priority > maxPriority:
-		return invalidFieldError("priority", "priority %d is not one of 0 to %d", s.Priority, maxPriority)
+		return invalidFieldError("priority", "invalid priority %d: must be from 0 to %d", s.Priority, maxPriority)
 	case s.Retries < 0 || s.Retries > maxRetries:
-		return invalidFieldError("retries", "%d retries are not 0 to %d", s.Retries, maxRetries)
+		return invalidFieldError("retries", "invalid number of retries %d: must be from 0 to %d", s.Retries, maxRetries)
 	case !isValidQuantity(s.LostAfterMs) || !isValidQuantity(s.HungAfterMs):
-		return invalidFieldError("lost_after", "%d ms and %d ms cannot both be waited", s.LostAfterMs, s.HungAfterMs)
+		return invalidFieldError("lost_after", "invalid duration: lost_after is %d ms and hung_after is %d ms", s.LostAfterMs, s.HungAfterMs)
 	case len(s.Roles) == 0:
-		return invalidFieldError("roles", "the job has no role, so nothing to run")
+		return invalidFieldError("roles", "the job has no roles")
 	case len(s.Roles) > maxRoles:
-		return invalidFieldError("roles", "the job has %d roles, at most %d", len(s.Roles), maxRoles)
+		return invalidFieldError("roles", "the job has %d roles; the limit is %d", len(s.Roles), maxRoles)
 	}
 	tasks := int64(0)
 	seen := make(map[string]bool, len(s.Roles))
@@ -46,7 +46,7 @@ func checkJobSpec(s *pb.JobSpec) *pb.Fault {
 		tasks += int64(role.Count)
 	}
 	if tasks > maxTasks {
-		return invalidFieldError("roles", "the job has %d tasks, at most %d", tasks, maxTasks)
+		return invalidFieldError("roles", "the job has %d tasks; the limit is %d", tasks, maxTasks)
 	}
 	return nil
 }
@@ -65,15 +65,15 @@ func checkRole(i int, role *pb.RoleSpec, seen map[string]bool) *pb.Fault {
 	path := fmt.Sprintf("roles[%d]", i)
 	switch {
 	case !isValidName(role.GetName()):
-		return invalidFieldError(path+".name", "%q cannot be a role's name", truncateText(role.GetName()))
+		return invalidFieldError(path+".name", "invalid role name %q", truncateText(role.GetName()))
 	case seen[role.Name]:
-		return invalidFieldError(path+".name", "two roles are called %q", role.Name)
+		return invalidFieldError(path+".name", "duplicate role name %q", role.Name)
 	case role.Count < 1 || role.Count > maxTasks:
-		return invalidFieldError(path+".count", "a role of %d tasks is not possible, 1 to %d are", role.Count, maxTasks)
+		return invalidFieldError(path+".count", "invalid task count %d: must be from 1 to %d", role.Count, maxTasks)
 	case role.CountMin < 0 || role.CountMin > role.Count:
-		return invalidFieldError(path+".count_min", "at least %d of %d tasks are not possible", role.CountMin, role.Count)
+		return invalidFieldError(path+".count_min", "invalid minimum task count %d: must be from 0 to the task count, %d", role.CountMin, role.Count)
 	case len(role.Ports) > maxPorts:
-		return invalidFieldError(path+".ports", "the role has %d ports, at most %d", len(role.Ports), maxPorts)
+		return invalidFieldError(path+".ports", "the role has %d ports; the limit is %d", len(role.Ports), maxPorts)
 	}
 	seen[role.Name] = true
 	if f := checkInputsAndOutputs(path, role); f != nil {
@@ -83,21 +83,21 @@ func checkRole(i int, role *pb.RoleSpec, seen map[string]bool) *pb.Fault {
 	path += ".resources"
 	switch {
 	case !isValidQuantity(r.GetCpuMilli()):
-		return invalidFieldError(path+".cpu", "%d millicores are not possible", r.GetCpuMilli())
+		return invalidFieldError(path+".cpu", "invalid CPU amount of %d millicores", r.GetCpuMilli())
 	case !isValidQuantity(r.GetMemoryBytes()):
-		return invalidFieldError(path+".memory", "%d bytes are not possible", r.GetMemoryBytes())
+		return invalidFieldError(path+".memory", "invalid size of %d bytes", r.GetMemoryBytes())
 	case r.GetGpus() < 0 || r.GetGpus() > maxDevices:
-		return invalidFieldError(path+".gpus", "%d devices are not possible, at most %d", r.GetGpus(), maxDevices)
+		return invalidFieldError(path+".gpus", "invalid number of GPUs %d: must be from 0 to %d", r.GetGpus(), maxDevices)
 	case !isValidQuantity(r.GetGpuMemoryBytes()):
-		return invalidFieldError(path+".gpu_memory", "%d bytes are not possible", r.GetGpuMemoryBytes())
+		return invalidFieldError(path+".gpu_memory", "invalid size of %d bytes", r.GetGpuMemoryBytes())
 	case r.GetGpuShareMilli() < 0 || r.GetGpuShareMilli() >= wholeDeviceMilli:
-		return invalidFieldError(path+".gpu_share", "a share of %d thousandths is not possible, 1 to 999 are", r.GetGpuShareMilli())
+		return invalidFieldError(path+".gpu_share", "invalid GPU share of %d thousandths: must be from 1 to 999", r.GetGpuShareMilli())
 	case len(r.GetMigProfile()) > state.MaxIDBytes || r.GetMigProfile() != "" && r.GetGpuShareMilli() > 0:
-		return invalidFieldError(path+".mig_profile", "a share of a MIG slice of profile %q is not possible", truncateText(r.GetMigProfile()))
+		return invalidFieldError(path+".mig_profile", "invalid MIG profile %q: the name is too long, or the task also requests a GPU share", truncateText(r.GetMigProfile()))
 	case len(r.GetGpuModels()) > maxGPUModels:
-		return invalidFieldError(path+".gpu_models", "%d models are named, at most %d", len(r.GetGpuModels()), maxGPUModels)
+		return invalidFieldError(path+".gpu_models", "the role lists %d GPU models; the limit is %d", len(r.GetGpuModels()), maxGPUModels)
 	case r.GetGpuShareMilli() > 0 && r.GetGpus() != 1:
-		return invalidFieldError(path+".gpu_share", "a share is of one device, and the task asks for %d", r.GetGpus())
+		return invalidFieldError(path+".gpu_share", "a GPU share requires exactly 1 GPU, but the task requests %d", r.GetGpus())
 	}
 	return nil
 }

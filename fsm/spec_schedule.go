@@ -33,14 +33,14 @@ func checkSchedulingSpec(s *pb.JobSpec) *pb.Fault {
 		{"checkpoint_every", s.CheckpointEveryMs}, {"restart", s.RestartMs},
 	} {
 		if !isValidQuantity(d.ms) {
-			return invalidFieldError(d.name, "%d ms are not possible", d.ms)
+			return invalidFieldError(d.name, "invalid duration of %d ms", d.ms)
 		}
 	}
 	switch {
 	case s.RepairMs > maxQuantity:
-		return invalidFieldError("repair", "%d ms cannot be waited", s.RepairMs)
+		return invalidFieldError("repair", "invalid duration of %d ms", s.RepairMs)
 	case s.Reservation != "" && !isValidName(s.Reservation):
-		return invalidFieldError("reservation", "%q cannot be a reservation's name", truncateText(s.Reservation))
+		return invalidFieldError("reservation", "invalid reservation name %q", truncateText(s.Reservation))
 	}
 	if f := checkDependencies(s); f != nil {
 		return f
@@ -53,17 +53,17 @@ func checkSchedulingSpec(s *pb.JobSpec) *pb.Fault {
 
 func checkDependencies(s *pb.JobSpec) *pb.Fault {
 	if len(s.After) > maxDependencies {
-		return invalidFieldError("after", "the job waits for %d jobs, at most %d", len(s.After), maxDependencies)
+		return invalidFieldError("after", "the job has %d dependencies; the limit is %d", len(s.After), maxDependencies)
 	}
 	for i, d := range s.After {
 		field := fmt.Sprintf("after[%d]", i)
 		switch {
 		case !state.IsValidID(d.GetJob()):
-			return invalidFieldError(field+".job", "%q cannot be a job", truncateText(d.GetJob()))
+			return invalidFieldError(field+".job", "invalid job name or ID %q", truncateText(d.GetJob()))
 		case d.Job == state.JobName(s):
-			return withHint(invalidFieldError(field+".job", "job %s waits for itself", d.Job), "name the ID of an earlier job if one of this name is meant")
+			return withHint(invalidFieldError(field+".job", "job %s cannot depend on itself", d.Job), "to depend on an earlier job with the same name, use its job ID")
 		case d.Kind < pb.DependencyKind_DEPENDENCY_KIND_UNSPECIFIED || d.Kind > pb.DependencyKind_DEPENDENCY_KIND_FAILED:
-			return invalidFieldError(field+".kind", "%d is no kind of dependency", d.Kind)
+			return invalidFieldError(field+".kind", "unknown dependency condition %d", d.Kind)
 		}
 	}
 	return nil
@@ -73,21 +73,21 @@ func checkArrayAndCron(s *pb.JobSpec) *pb.Fault {
 	array, cron := s.Array, s.Cron
 	switch {
 	case array != nil && cron != nil:
-		return withHint(invalidFieldError("cron", "a job cannot be an array and a cron job"), "let the cron job submit the array")
+		return withHint(invalidFieldError("cron", "a job cannot be both a job array and a cron job"), "use a cron job that submits the job array")
 	case array != nil && (array.Count < 1 || array.Count > maxArraySize):
-		return invalidFieldError("array.count", "an array of %d copies is not possible, 1 to %d are", array.Count, maxArraySize)
+		return invalidFieldError("array.count", "invalid array size %d: must be from 1 to %d", array.Count, maxArraySize)
 	case array != nil && array.Parallel < 0:
-		return withHint(invalidFieldError("array.parallel", "%d copies at a time are not possible", array.Parallel), "0 means no bound")
+		return withHint(invalidFieldError("array.parallel", "invalid number of parallel array jobs %d", array.Parallel), "use 0 for no limit")
 	case array != nil && len(s.After)*int(array.Count) > maxArrayDependencies:
-		return withHint(invalidFieldError("after", "%d copies that wait for %d jobs each are too many", array.Count, len(s.After)), "let one job wait for the others, and the array for that one")
+		return withHint(invalidFieldError("after", "too many dependencies: %d array jobs with %d dependencies each", array.Count, len(s.After)), "make a single job depend on the other jobs, and make the array depend on that job")
 	case cron != nil && (cron.Schedule == "" || len(cron.Schedule) > maxScheduleBytes):
-		return invalidFieldError("cron.schedule", "%q is no schedule", truncateText(cron.Schedule))
+		return invalidFieldError("cron.schedule", "invalid cron schedule %q", truncateText(cron.Schedule))
 	case cron != nil && len(cron.TimeZone) > state.MaxIDBytes:
-		return invalidFieldError("cron.time_zone", "%q is no time zone", truncateText(cron.TimeZone))
+		return invalidFieldError("cron.time_zone", "invalid time zone %q", truncateText(cron.TimeZone))
 	case cron != nil && (cron.Overlap < 0 || cron.Overlap > pb.CronOverlap_CRON_OVERLAP_REPLACE):
-		return invalidFieldError("cron.overlap", "%d is no rule for overlaps", cron.Overlap)
+		return invalidFieldError("cron.overlap", "unknown cron overlap policy %d", cron.Overlap)
 	case cron != nil && len(s.After) > 0:
-		return withHint(invalidFieldError("after", "a cron job starts by its schedule, and waits for no job"), "leave after out")
+		return withHint(invalidFieldError("after", "a cron job cannot have dependencies"), "omit the after field")
 	}
 	return nil
 }
@@ -98,7 +98,7 @@ func checkPlacement(p *pb.PlacementSpec) *pb.Fault {
 	}
 	for _, label := range []struct{ name, text string }{{"within", p.Within}, {"prefer_within", p.PreferWithin}, {"spread", p.Spread}} {
 		if label.text != "" && !state.IsValidID(label.text) {
-			return invalidFieldError("placement."+label.name, "%q cannot be a label", truncateText(label.text))
+			return invalidFieldError("placement."+label.name, "invalid label %q", truncateText(label.text))
 		}
 	}
 	for _, names := range []struct {
@@ -106,16 +106,16 @@ func checkPlacement(p *pb.PlacementSpec) *pb.Fault {
 		list []string
 	}{{"near", p.Near}, {"apart", p.Apart}} {
 		if len(names.list) > maxAffinityNames {
-			return invalidFieldError("placement."+names.name, "%d jobs are named, at most %d", len(names.list), maxAffinityNames)
+			return invalidFieldError("placement."+names.name, "the list names %d jobs; the limit is %d", len(names.list), maxAffinityNames)
 		}
 		for i, name := range names.list {
 			if !isValidName(name) {
-				return invalidFieldError(fmt.Sprintf("placement.%s[%d]", names.name, i), "%q cannot be a job's name", truncateText(name))
+				return invalidFieldError(fmt.Sprintf("placement.%s[%d]", names.name, i), "invalid job name %q", truncateText(name))
 			}
 		}
 	}
 	if p.SpreadSkew < 0 {
-		return invalidFieldError("placement.spread_skew", "a difference of %d tasks is not possible", p.SpreadSkew)
+		return invalidFieldError("placement.spread_skew", "invalid spread skew %d: must not be negative", p.SpreadSkew)
 	}
 	return checkExpr("placement.where", p.Where)
 }
@@ -133,7 +133,7 @@ func checkExpr(field string, e *pb.Expr) *pb.Fault {
 func checkSubExpr(field string, e *pb.Expr, depth int, left *int) *pb.Fault {
 	*left--
 	if depth > maxExprDepth || *left < 0 {
-		return invalidFieldError(field, "the condition is deeper than %d or has more than %d parts", maxExprDepth, maxExprNodes)
+		return invalidFieldError(field, "the constraint is nested more than %d levels deep or has more than %d terms", maxExprDepth, maxExprNodes)
 	}
 	var parts []*pb.Expr
 	word := ""
@@ -146,11 +146,11 @@ func checkSubExpr(field string, e *pb.Expr, depth int, left *int) *pb.Fault {
 		return checkSubExpr(field+".not", x.Not, depth+1, left)
 	case *pb.Expr_Match:
 		if !state.IsValidID(x.Match.GetKey()) || len(x.Match.Values) > maxExprValues {
-			return invalidFieldError(field+".match", "%q with %d values is no condition", truncateText(x.Match.GetKey()), len(x.Match.GetValues()))
+			return invalidFieldError(field+".match", "invalid match constraint with key %q and %d values", truncateText(x.Match.GetKey()), len(x.Match.GetValues()))
 		}
 		return nil
 	default:
-		return withHint(invalidFieldError(field, "the condition is empty"), "one of all, any, not and match")
+		return withHint(invalidFieldError(field, "the constraint is empty"), "specify one of all, any, not or match")
 	}
 	for i, part := range parts {
 		if f := checkSubExpr(fmt.Sprintf("%s.%s[%d]", field, word, i), part, depth+1, left); f != nil {

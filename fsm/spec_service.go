@@ -41,13 +41,13 @@ func checkServiceSpec(s *pb.JobSpec) *pb.Fault {
 	v := s.Service
 	switch {
 	case s.Kind != pb.JobKind_JOB_KIND_SERVICE && v != nil:
-		return withHint(invalidFieldError("service", "a job that runs to completion serves nothing"), "say kind: service")
+		return withHint(invalidFieldError("service", "a batch job cannot have service settings"), "set kind: service")
 	case s.Kind != pb.JobKind_JOB_KIND_SERVICE:
 		return nil
 	case v == nil:
-		return withHint(invalidFieldError("service", "the service does not say how many replicas it has"), "give it at least replicas")
+		return withHint(invalidFieldError("service", "the service does not specify a number of replicas"), "set the replicas field")
 	case s.Name == "":
-		return withHint(invalidFieldError("name", "the service has no name of its own"), "a service is found by its name, and updated under it")
+		return withHint(invalidFieldError("name", "the service has no name"), "set the name field; llmos finds and updates a service by its name")
 	}
 	if f := checkReplicaBounds("service.", v.ReplicasMin, v.ReplicasMax); f != nil {
 		return f
@@ -68,9 +68,9 @@ func checkServiceSpec(s *pb.JobSpec) *pb.Fault {
 func checkReplicaBounds(path string, lower, upper int32) *pb.Fault {
 	switch {
 	case upper < 1 || upper > maxReplicas:
-		return invalidFieldError(path+"replicas_max", "at most %d replicas are not possible, 1 to %d are", upper, maxReplicas)
+		return invalidFieldError(path+"replicas_max", "invalid maximum number of replicas %d: must be from 1 to %d", upper, maxReplicas)
 	case lower < 0 || lower > upper:
-		return invalidFieldError(path+"replicas_min", "at least %d and at most %d replicas are not possible", lower, upper)
+		return invalidFieldError(path+"replicas_min", "invalid minimum number of replicas %d: must be from 0 to the maximum, %d", lower, upper)
 	}
 	return nil
 }
@@ -82,25 +82,25 @@ func rejectBatchOnlyFields(s *pb.JobSpec) *pb.Fault {
 		given bool
 		hint  string
 	}{
-		{"array", s.Array != nil, "say with replicas how many answer"},
-		{"cron", s.Cron != nil, "change its replicas by a cron job that runs llmos scale"},
-		{"after", len(s.After) > 0, "submit it when they have ended"},
-		{"time_limit", s.TimeLimitMs > 0, "traffic.request bounds a request"},
-		{"expected", s.ExpectedMs > 0, "leave it out"},
-		{"deadline", s.DeadlineMs > 0, "leave it out"},
-		{"checkpoint", s.Checkpoint != nil, "take the weights in as an input"},
-		{"resume", s.Resume != nil, "take the weights in as an input"},
+		{"array", s.Array != nil, "use the replicas field to scale the service"},
+		{"cron", s.Cron != nil, "to scale on a schedule, use a cron job that runs llmos scale"},
+		{"after", len(s.After) > 0, "deploy the service after those jobs have finished"},
+		{"time_limit", s.TimeLimitMs > 0, "to limit the duration of a request, set traffic.request"},
+		{"expected", s.ExpectedMs > 0, "omit the field"},
+		{"deadline", s.DeadlineMs > 0, "omit the field"},
+		{"checkpoint", s.Checkpoint != nil, "load the model weights from an input instead"},
+		{"resume", s.Resume != nil, "load the model weights from an input instead"},
 	} {
 		if not.given {
-			return withHint(invalidFieldError(not.field, "a service is kept running, and cannot have %s", not.field), "%s", not.hint)
+			return withHint(invalidFieldError(not.field, "a service runs continuously and cannot have the field %s", not.field), "%s", not.hint)
 		}
 	}
 	for i, role := range s.Roles {
 		switch path := fmt.Sprintf("roles[%d]", i); {
 		case role.CountMin > 0 && role.CountMin < role.Count:
-			return withHint(invalidFieldError(path+".count_min", "a replica of a service has always as many tasks"), "say with replicas how many answer")
+			return withHint(invalidFieldError(path+".count_min", "the replicas of a service must have a fixed number of tasks"), "use the replicas field to scale the service")
 		case len(role.Outputs) > 0:
-			return withHint(invalidFieldError(path+".outputs", "a service leaves no artifact, because it does not end"), "leave outputs out")
+			return withHint(invalidFieldError(path+".outputs", "a service cannot have outputs because it never finishes"), "omit the outputs field")
 		}
 	}
 	return nil
@@ -114,7 +114,7 @@ func checkServicePorts(s *pb.JobSpec) *pb.Fault {
 		port = defaultServicePort
 	}
 	if first := s.Roles[0]; !slices.Contains(first.Ports, port) {
-		return withHint(invalidFieldError("service.port", "role %s, whose first task takes the requests, has no port %q", first.Name, truncateText(port)),
+		return withHint(invalidFieldError("service.port", "the first role, %s, receives the requests but has no port %q", first.Name, truncateText(port)),
 			"add %s to the ports of the role", truncateText(port))
 	}
 	for _, p := range serviceProbes(s.Service) {
@@ -146,17 +146,17 @@ func checkProbe(path string, p *pb.Probe, roles []*pb.RoleSpec) *pb.Fault {
 	}
 	switch {
 	case ways != 1:
-		return withHint(invalidFieldError(path, "the probe asks in %d ways", ways), "give one of http_path, tcp and command")
+		return withHint(invalidFieldError(path, "the probe specifies %d check methods but needs exactly 1", ways), "specify exactly one of http_path, tcp or command")
 	case p.HttpPath != "" && (p.HttpPath[0] != '/' || len(p.HttpPath) > maxTextBytes):
-		return invalidFieldError(path+".http_path", "%q is no path", truncateText(p.HttpPath))
+		return invalidFieldError(path+".http_path", "invalid HTTP path %q", truncateText(p.HttpPath))
 	case len(p.Command) > maxProbeArgs:
-		return invalidFieldError(path+".command", "the command has %d words, at most %d", len(p.Command), maxProbeArgs)
+		return invalidFieldError(path+".command", "the probe command has %d arguments; the limit is %d", len(p.Command), maxProbeArgs)
 	case p.Port != "" && !slices.ContainsFunc(roles, func(r *pb.RoleSpec) bool { return slices.Contains(r.Ports, p.Port) }):
-		return withHint(invalidFieldError(path+".port", "no role has a port %q", truncateText(p.Port)), "name one of the ports of a role")
+		return withHint(invalidFieldError(path+".port", "no role has a port %q", truncateText(p.Port)), "specify a port that one of the roles declares")
 	case !isValidQuantity(p.PeriodMs) || !isValidQuantity(p.TimeoutMs):
-		return invalidFieldError(path+".period_ms", "a probe each %d ms that may take %d ms is not possible", p.PeriodMs, p.TimeoutMs)
+		return invalidFieldError(path+".period_ms", "invalid probe period of %d ms or timeout of %d ms", p.PeriodMs, p.TimeoutMs)
 	case p.Failures < 0 || p.Failures > maxProbeThreshold || p.Successes < 0 || p.Successes > maxProbeThreshold:
-		return invalidFieldError(path+".failures", "%d failures or %d successes in a row cannot be waited for", p.Failures, p.Successes)
+		return invalidFieldError(path+".failures", "invalid probe thresholds: %d failures and %d successes", p.Failures, p.Successes)
 	}
 	return nil
 }
@@ -164,15 +164,15 @@ func checkProbe(path string, p *pb.Probe, roles []*pb.RoleSpec) *pb.Fault {
 // checkModelNames validates the model names that route client requests to a service.
 func checkModelNames(models []string) *pb.Fault {
 	if len(models) > maxServedModels {
-		return invalidFieldError("service.models", "the service has %d models, at most %d", len(models), maxServedModels)
+		return invalidFieldError("service.models", "the service has %d models; the limit is %d", len(models), maxServedModels)
 	}
 	for i, name := range models {
 		field := fmt.Sprintf("service.models[%d]", i)
 		switch {
 		case !state.IsValidID(name):
-			return invalidFieldError(field, "%q cannot be a model's name", truncateText(name))
+			return invalidFieldError(field, "invalid model name %q", truncateText(name))
 		case slices.Contains(models[:i], name):
-			return invalidFieldError(field, "model %s is named twice", name)
+			return invalidFieldError(field, "model %s is listed twice", name)
 		}
 	}
 	return nil
@@ -193,7 +193,7 @@ func checkServiceTuning(v *pb.ServiceSpec) *pb.Fault {
 		{"traffic.request_ms", t.GetRequestMs()}, {"traffic.body_bytes", t.GetBodyBytes()}, {"traffic.hedge_ms", t.GetHedgeMs()},
 	} {
 		if !isValidQuantity(amount.n) {
-			return withHint(invalidFieldError("service."+amount.name, "%d is not possible", amount.n), "0 means the default")
+			return withHint(invalidFieldError("service."+amount.name, "value %d is out of range", amount.n), "use 0 for the default")
 		}
 	}
 	for _, share := range []struct {
@@ -205,21 +205,21 @@ func checkServiceTuning(v *pb.ServiceSpec) *pb.Fault {
 		{"scale.tokens_per_s", c.GetTokensPerS(), float64(maxQuantity)}, {"scale.metric_target", c.GetMetricTarget(), float64(maxQuantity)},
 	} {
 		if !(share.n >= 0 && share.n <= share.most) { // the negated form also rejects NaN
-			return invalidFieldError("service."+share.name, "%g is not possible, 0 to %g are", share.n, share.most)
+			return invalidFieldError("service."+share.name, "invalid value %g: must be from 0 to %g", share.n, share.most)
 		}
 	}
 	for _, word := range []struct{ name, text string }{{"engine", v.Engine}, {"scale.metric", c.GetMetric()}, {"traffic.affinity", t.GetAffinity()}} {
 		if word.text != "" && !state.IsValidID(word.text) {
-			return invalidFieldError("service."+word.name, "%q is not possible", truncateText(word.text))
+			return invalidFieldError("service."+word.name, "invalid value %q", truncateText(word.text))
 		}
 	}
 	switch {
 	case r.GetSurge() < 0 || r.GetSurge() > maxReplicas:
-		return invalidFieldError("service.rollout.surge", "%d replicas more are not possible, 0 to %d are", r.GetSurge(), maxReplicas)
+		return invalidFieldError("service.rollout.surge", "invalid number of surge replicas %d: must be from 0 to %d", r.GetSurge(), maxReplicas)
 	case r.GetCanary() < 0 || r.GetCanary() > maxReplicas:
-		return invalidFieldError("service.rollout.canary", "%d replicas first are not possible, 0 to %d are", r.GetCanary(), maxReplicas)
+		return invalidFieldError("service.rollout.canary", "invalid number of canary replicas %d: must be from 0 to %d", r.GetCanary(), maxReplicas)
 	case (c.GetMetric() != "") != (c.GetMetricTarget() > 0):
-		return withHint(invalidFieldError("service.scale.metric", "metric %q has a target of %g", truncateText(c.GetMetric()), c.GetMetricTarget()), "give both, or neither")
+		return withHint(invalidFieldError("service.scale.metric", "incomplete autoscaling metric: the name is %q and the target is %g", truncateText(c.GetMetric()), c.GetMetricTarget()), "set both the metric and its target, or neither")
 	}
 	return nil
 }

@@ -40,7 +40,7 @@ func (a *applier) checkNewDependencies(job *pb.Job, after []*pb.Dependency) *pb.
 		for in := range state.JobInputs(job.Spec) {
 			if ref := in.Artifact; ref.GetVersion() > 0 && a.upstreamOutputName(d, &pb.ArtifactRef{Name: ref.Name, Tag: ref.Tag}, job.ArrayIndex) != "" {
 				return fieldConflictError("after", "stop the job, and submit it again with the new dependency",
-					"job %s writes %s, but job %s already uses version %d of it", d.Job, ref.Name, job.Id, ref.Version)
+					"job %s writes artifact %s, but job %s already uses version %d of that artifact", d.Job, ref.Name, job.Id, ref.Version)
 			}
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/fsm/access"
-	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -102,7 +101,7 @@ func RequiredStateVersion(entry *pb.Entry) (version uint32) {
 func (a *applier) raiseVersion(c *pb.RaiseVersion) *pb.Fault {
 	now := a.txn.Cluster()
 	if now == nil {
-		return conflictError("start the first server with --bootstrap", "there is no cluster yet whose state version could be raised")
+		return conflictError("start the first server with --bootstrap", "cannot raise the state version because the cluster is not initialized")
 	}
 	if c.Version > now.StateVersion {
 		a.setStateVersion(now, c.Version)
@@ -110,12 +109,13 @@ func (a *applier) raiseVersion(c *pb.RaiseVersion) *pb.Fault {
 	return nil
 }
 
-// setStateVersion stores a higher state version in the cluster record.
+// setStateVersion stores a higher state version in the cluster record. The event has the wording of
+// the new version.
 func (a *applier) setStateVersion(now *pb.ClusterMeta, version uint32) {
 	next := proto.CloneOf(now)
 	next.StateVersion = version
 	a.txn.PutCluster(next)
-	a.addEvent("cluster.upgraded", "", "", "", "commands mean what state version %d says", version)
+	a.addEvent("cluster.upgraded", "", "", "", "the cluster was upgraded to state version %d", version)
 }
 
 // changeCluster applies a cluster-wide change, such as resuming after a restore, rotating keys or
@@ -123,9 +123,9 @@ func (a *applier) setStateVersion(now *pb.ClusterMeta, version uint32) {
 func (a *applier) changeCluster(c *pb.ChangeCluster) *pb.Fault {
 	now := a.txn.Cluster()
 	if now == nil || a.stateVersion() < versionRecovery {
-		return conflictError("upgrade every server, then run llmos upgrade finish", "this cluster's state version does not know backups yet")
+		return conflictError("upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support backups yet")
 	}
-	next, event, f := state.ApplyClusterChange(now, c)
+	next, event, f := a.txn.ApplyClusterChange(now, c)
 	if f != nil {
 		return f
 	}
@@ -183,7 +183,7 @@ func (a *applier) requireServiceSupport() *pb.Fault {
 	if a.supportsServices() {
 		return nil
 	}
-	return conflictError("upgrade every server", "this cluster's state version does not know services yet")
+	return conflictError("upgrade every server", "the cluster's state version does not support services yet")
 }
 
 // readyMS returns the value of Job.ReadyMs for a job that becomes schedulable now, or 0 before

@@ -171,23 +171,23 @@ func (t *Table) Authenticate(member string, nowMS int64) (*User, *pb.Fault) {
 	case !known && isProviderID(member):
 		// The record of a login is written before the certificate is issued. A missing record has
 		// not been replicated to this server yet, or was deleted because the login expired.
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "try again in a moment; if it stays so, log in again: llmos login",
-			"this server does not know of your login")
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "try again in a moment; if the error persists, run: llmos login",
+			"this server has no record of your login")
 	case !known && t.open:
 		return &User{ID: member, Name: member, unregistered: true, implicitAdmin: true, bindings: []roleBinding{{role: pb.AccessRole_ACCESS_ROLE_ADMIN, queue: RootQueue}}}, nil
 	case !known:
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, t.contactAdminHint("let you in again", "llmos token create --for NAME --role ROLE --queue QUEUE"),
-			"certificate %s is nobody's, and since access was closed it opens nothing", member)
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, t.contactAdminHint("restore your access", "llmos token create --for NAME --role ROLE --queue QUEUE"),
+			"certificate %s does not belong to a registered user, and unregistered certificates are rejected since llmos access close was run", member)
 	case k.revoked:
 		text := "the access of " + k.user.Name + " was revoked"
 		if !k.user.revoked {
-			text = fmt.Sprintf("certificate %s of %s opens nothing any more", member, k.user.Name)
+			text = fmt.Sprintf("certificate %s of user %s was revoked", member, k.user.Name)
 		}
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, t.contactAdminHint("let you in again", k.user.readmitCommand()), "%s", text)
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, t.contactAdminHint("restore your access", k.user.readmitCommand()), "%s", text)
 	case k.expiresMS > 0 && nowMS >= k.expiresMS && k.user.fromProvider:
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, "log in again: llmos login", "the login of %s has ended", k.user.Name)
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, "log in again: llmos login", "the login of %s has expired", k.user.Name)
 	case k.expiresMS > 0 && nowMS >= k.expiresMS:
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, t.contactAdminHint("make another", "llmos token create --for "+k.user.Name),
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, t.contactAdminHint("create a new token", "llmos token create --for "+k.user.Name),
 			"the token of %s has expired", k.user.Name)
 	}
 	return k.user.Within(k.limit), nil
@@ -201,10 +201,10 @@ func (t *Table) ResolveOwner(id string) (*User, *pb.Fault) {
 	case p == nil && t.open:
 		return &User{ID: id, Name: id, unregistered: true, implicitAdmin: true, bindings: []roleBinding{{role: pb.AccessRole_ACCESS_ROLE_ADMIN, queue: RootQueue}}}, nil
 	case p == nil:
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, t.contactAdminHint("let them in again", "llmos token create --for NAME --role ROLE --queue QUEUE"),
-			"there is no record of the owner, %q, and since access was closed they may do nothing", id)
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, t.contactAdminHint("restore the owner's access", "llmos token create --for NAME --role ROLE --queue QUEUE"),
+			"the owner %q is not a registered user, and unregistered users have no rights since llmos access close was run", id)
 	case p.revoked:
-		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, t.contactAdminHint("let them in again", "llmos token create --for "+p.Name), "the access of %s, the owner, was revoked", p.Name)
+		return nil, state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, t.contactAdminHint("restore the owner's access", "llmos token create --for "+p.Name), "the access of the owner %s was revoked", p.Name)
 	}
 	return p, nil
 }

@@ -13,23 +13,23 @@ type Action struct {
 
 // Actions and their required roles.
 var (
-	ViewJobs          = &Action{name: "see", description: "see jobs", minRole: pb.AccessRole_ACCESS_ROLE_VIEWER}
+	ViewJobs          = &Action{name: "see", description: "view jobs", minRole: pb.AccessRole_ACCESS_ROLE_VIEWER}
 	SubmitJobs        = &Action{name: "submit", description: "submit jobs", minRole: pb.AccessRole_ACCESS_ROLE_MEMBER}
 	SetSecrets        = &Action{name: "secrets", description: "set secrets", minRole: pb.AccessRole_ACCESS_ROLE_MEMBER}
 	UseData           = &Action{name: "push", description: "read and write data", minRole: pb.AccessRole_ACCESS_ROLE_MEMBER}
-	ManageJobs        = &Action{name: "stop", description: "stop or change jobs of others", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR, ownerAllowed: true}
-	ExecInTasks       = &Action{name: "exec", description: "enter tasks of others", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR, ownerAllowed: true}
-	ExecInSharedTasks = &Action{description: "enter shared tasks", minRole: pb.AccessRole_ACCESS_ROLE_MEMBER}
+	ManageJobs        = &Action{name: "stop", description: "stop or change other users' jobs", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR, ownerAllowed: true}
+	ExecInTasks       = &Action{name: "exec", description: "run commands in other users' tasks", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR, ownerAllowed: true}
+	ExecInSharedTasks = &Action{description: "run commands in shared tasks", minRole: pb.AccessRole_ACCESS_ROLE_MEMBER}
 	ManageQueues      = &Action{name: "queues", description: "change queues", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR}
-	ManageKeys        = &Action{name: "keys", description: "handle access keys", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR}
-	AdmitUsers        = &Action{name: "admit", description: "admit people", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR}
-	ManageNodes       = &Action{name: "drain", description: "handle nodes", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR, clusterWide: true}
+	ManageKeys        = &Action{name: "keys", description: "manage API keys", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR}
+	AdmitUsers        = &Action{name: "admit", description: "add users", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR}
+	ManageNodes       = &Action{name: "drain", description: "manage nodes", minRole: pb.AccessRole_ACCESS_ROLE_OPERATOR, clusterWide: true}
 	Administer        = &Action{name: "administer", description: "administer the cluster", minRole: pb.AccessRole_ACCESS_ROLE_ADMIN, clusterWide: true}
 	RouteRequests     = &Action{name: "route", description: "route requests", minRole: pb.AccessRole_ACCESS_ROLE_GATEWAY, clusterWide: true}
 )
 
 // QueryCluster is allowed for every user who holds a role.
-var QueryCluster = &Action{description: "ask the cluster"}
+var QueryCluster = &Action{description: "query the cluster"}
 
 // policyActions returns the actions that policy tests can name. QueryCluster and ExecInSharedTasks
 // are excluded; a job's owner, not the policy, decides whether tasks are shared.

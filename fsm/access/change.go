@@ -67,7 +67,7 @@ func beginChange(txn *state.Txn, user string) (*accessChange, *pb.Fault) {
 	a := &accessChange{txn: txn, before: NewTable(txn), caller: ServerUser("")}
 	if user != "" {
 		if a.caller = a.before.findUser(user); a.caller == nil || a.caller.revoked {
-			return nil, fieldError(pb.ErrorKind_ERROR_KIND_DENIED, "", "llmos login enters the cluster", "%q has no access", user)
+			return nil, fieldError(pb.ErrorKind_ERROR_KIND_DENIED, "", "to log in, run: llmos login", "user %q has no access to the cluster", user)
 		}
 	}
 	return a, nil
@@ -101,7 +101,7 @@ func (a *accessChange) apply(c *pb.ChangeAccess) *pb.Fault {
 		if policy.ClosedMs == 0 {
 			policy.ClosedMs = a.txn.TimeMS()
 			a.txn.PutAccessPolicy(policy)
-			a.addEvent("access.closed", "certificates that have not called yet open nothing any more%s", a.byCallerSuffix())
+			a.addEvent("access.closed", "access was closed: certificates without a user record are now rejected%s", a.byCallerSuffix())
 		}
 		return nil
 	}
@@ -120,16 +120,16 @@ func (a *accessChange) clonePolicy() *pb.AccessPolicy {
 // also rejects removing the caller's own administrator role, unless GiveUpAdmin is set.
 func (a *accessChange) checkAdminsRemain(after *Table, c *pb.ChangeAccess) *pb.Fault {
 	if me := after.findUser(c.User); me != nil && !c.GiveUpAdmin && a.caller.hasRole(roleAdmin, RootQueue) && !me.hasRole(roleAdmin, RootQueue) {
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "--give-up-admin does it all the same, and another administrator can do it for you",
-			"you would be no administrator any more")
+		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "pass --give-up-admin to confirm, or ask another administrator to make the change",
+			"this change would remove your own admin role")
 	}
 	if after.countPermanentAdmins() == 0 && (a.before.countPermanentAdmins() > 0 || !after.open) {
 		if slices.ContainsFunc(after.users, func(p *User) bool { return p.fromProvider && p.hasRole(roleAdmin, RootQueue) }) {
-			return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "keep an administrator who has logged in with a token: llmos user add NAME --role admin",
-				"nobody would be left who can administer the cluster while the identity provider is down")
+			return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "keep at least one administrator who logs in with a token; to add one, run: llmos user add NAME --role admin",
+				"this change would leave no administrator who can log in while the identity provider is down")
 		}
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "make somebody who has logged in an administrator first: llmos user role NAME admin",
-			"nobody would be left who can administer the cluster")
+		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "first give the admin role to a user who has logged in: llmos user role NAME admin",
+			"this change would leave the cluster without an administrator")
 	}
 	return nil
 }
@@ -162,10 +162,10 @@ func (t *Table) findUser(idOrName string) *User {
 func (a *accessChange) setPolicy(p *pb.AccessPolicy) *pb.Fault {
 	now := a.clonePolicy()
 	if p.ModifyIndex != 0 && p.ModifyIndex != now.ModifyIndex {
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "look at it again: llmos access show", "who may do what has been changed meanwhile")
+		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "to see the current policy, run: llmos access show", "the access policy has changed since you read it")
 	}
 	if len(p.GetGrants()) == 0 {
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "grants", "grants: [{to: [ann], role: member, queue: vision}]", "it grants nothing to anybody")
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "grants", "add a grant, for example: grants: [{to: [ann], role: member, queue: vision}]", "the access policy has no grants")
 	}
 	for i, g := range p.GetGrants() {
 		field := fmt.Sprintf("grants[%d]", i)
@@ -173,7 +173,7 @@ func (a *accessChange) setPolicy(p *pb.AccessPolicy) *pb.Fault {
 			return f
 		}
 		if len(g.To) == 0 || g.Role == roleNone {
-			return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field, "say to whom, and which role: {to: [ann], role: member, queue: vision}", "it grants nothing to anybody")
+			return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field, "set both to and role, for example: {to: [ann], role: member, queue: vision}", "the grant has no users or no role")
 		}
 		for k, name := range g.To {
 			if f := a.acceptGrantee(fmt.Sprintf("%s.to[%d]", field, k), name, p.Provider); f != nil {
@@ -188,7 +188,7 @@ func (a *accessChange) setPolicy(p *pb.AccessPolicy) *pb.Fault {
 	if f := a.putPolicy(now); f != nil {
 		return f
 	}
-	a.addEvent("access.changed", "%d grants say who may do what%s", len(p.Grants), a.byCallerSuffix())
+	a.addEvent("access.changed", "the access policy was replaced and now has %d grants%s", len(p.Grants), a.byCallerSuffix())
 	return nil
 }
 
@@ -200,10 +200,10 @@ func (a *accessChange) acceptGrantee(field, name string, provider *pb.IdentityPr
 	}
 	p := a.before.findUser(name)
 	if p == nil || p.Name != name {
-		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, field, "llmos user ls lists people; llmos token create --for NAME admits one", "nobody is called %q", name)
+		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, field, "to list the users, run: llmos user ls; to add a user, run: llmos token create --for NAME", "there is no user %q", name)
 	}
 	if p.revoked {
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, field, "leave them out, or admit them anew: "+p.readmitCommand(), "the access of %s was revoked", name)
+		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, field, "remove the user from the grant, or restore their access: "+p.readmitCommand(), "the access of %s was revoked", name)
 	}
 	a.clearImplicitAdmin(p.ID)
 	return nil
@@ -221,7 +221,7 @@ func (a *accessChange) clearImplicitAdmin(id string) {
 
 func (a *accessChange) putPolicy(p *pb.AccessPolicy) *pb.Fault {
 	if n := proto.Size(p); n > maxPolicyBytes {
-		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", "grant to fewer people at a time at a queue above", "the policy would have %d bytes, at most %d", n, maxPolicyBytes)
+		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", "use fewer grants, for example by granting roles on a parent queue", "the access policy would be %d bytes long; the limit is %d", n, maxPolicyBytes)
 	}
 	a.txn.PutAccessPolicy(p)
 	return nil
@@ -230,16 +230,16 @@ func (a *accessChange) putPolicy(p *pb.AccessPolicy) *pb.Fault {
 // checkRole returns an error if role cannot be granted on queue.
 func (a *accessChange) checkRole(field string, role pb.AccessRole, queue string) *pb.Fault {
 	if _, known := pb.AccessRole_name[int32(role)]; !known {
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field+".role", "", "%d is no role", role)
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field+".role", "", "unknown role %d", role)
 	}
 	if queue == "" {
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field+".queue", "name a queue, or / for all", "it does not say where")
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field+".queue", "specify a queue, or / for all queues", "no queue is specified for the role")
 	}
 	if roleIncludes(role, pb.AccessRole_ACCESS_ROLE_GATEWAY) && queue != RootQueue {
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field+".queue", "leave the queue out, or say /", "the role %s is for the whole cluster, not for queue %s", RoleName(role), queue)
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field+".queue", "omit the queue, or specify /", "the role %s applies to the whole cluster and cannot be granted on queue %s", RoleName(role), queue)
 	}
 	if queue != RootQueue && a.txn.Queue(queue) == nil {
-		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, field+".queue", "llmos queue ls lists them", "there is no queue %q", queue)
+		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, field+".queue", "to list the queues, run: llmos queue ls", "there is no queue %q", queue)
 	}
 	return nil
 }
@@ -250,17 +250,17 @@ func (t *Table) runPolicyTest(i int, test *pb.AccessTest) *pb.Fault {
 	field := fmt.Sprintf("tests[%d]", i)
 	user := t.findUser(test.Who)
 	if user == nil {
-		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, field+".who", "llmos user ls lists people", "nobody is called %q", test.Who)
+		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, field+".who", "to list the users, run: llmos user ls", "there is no user %q", test.Who)
 	}
 	queue := cmp.Or(test.Queue, RootQueue)
 	for _, word := range slices.Concat(test.May, test.MayNot) {
 		act, must := actionByName(word), slices.Contains(test.May, word)
 		if act == nil {
-			return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field, "say one of "+actionNameList(), "%q is nothing that people do", word)
+			return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field, "use one of: "+actionNameList(), "unknown action %q", word)
 		}
 		if Allow(user, act, queue, "") != must {
-			text := map[bool]string{true: "could not", false: "could"}[must]
-			return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, field, "change the grants, or the test", "%s %s %s %s", user.Name, text, act.description, formatScope(queue))
+			text := map[bool]string{true: "would not be allowed to", false: "would be allowed to"}[must]
+			return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, field, "change the grants or the test", "%s %s %s %s", user.Name, text, act.description, formatScope(queue))
 		}
 	}
 	return nil
@@ -294,5 +294,5 @@ func (a *accessChange) addEvent(kind, format string, args ...any) {
 }
 
 func addEvent(txn *state.Txn, kind, format string, args ...any) {
-	txn.AddEvent(&pb.Event{Kind: kind, Message: fmt.Sprintf(format, args...)})
+	txn.AddEvent(&pb.Event{Kind: kind, Message: txn.Textf(format, args...)})
 }

@@ -74,7 +74,7 @@ func (t *Table) CanRevoke(user *User, k ListedCredential) bool {
 
 // CredentialNotFoundError returns the error for a credential that is missing, invalid or hidden.
 func CredentialNotFoundError(id string) *pb.Fault {
-	return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "id", "llmos token ls lists the tokens and logins that you can revoke; an administrator can revoke any",
+	return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "id", "only an administrator can revoke every credential; to list the tokens and logins that you can revoke, run: llmos token ls",
 		"no valid token or login has the ID %q", truncateText(id))
 }
 

@@ -17,16 +17,16 @@ func ChangeJobOwner(txn *state.Txn, c *pb.GiveJob) (jobID string, f *pb.Fault) {
 	}
 	job := txn.FindJob(c.JobId)
 	if job == nil {
-		return "", fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job_id", "llmos ps lists the jobs", "there is no job %q", truncateText(c.JobId))
+		return "", fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job_id", "to list the jobs, run: llmos ps", "there is no job %q", truncateText(c.JobId))
 	}
 	queue := state.JobQueue(job.Spec)
 	switch {
 	case !Allow(a.caller, ManageJobs, queue, job.User):
 		return "", a.before.DeniedError(a.caller, ManageJobs, queue)
 	case job.Parent != "":
-		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", fmt.Sprintf("llmos give %s %s", job.Parent, truncateText(c.Person)), "%s goes with %s", job.Id, job.Parent)
+		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", fmt.Sprintf("transfer the parent job instead: llmos give %s %s", job.Parent, truncateText(c.Person)), "job %s always has the same owner as its parent job %s", job.Id, job.Parent)
 	case state.IsJobFinished(job.State):
-		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", "", "%s has ended, and stays whose it was", job.Id)
+		return "", fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "job_id", "", "cannot change the owner of job %s because the job has finished", job.Id)
 	}
 	// Return the same error for an unknown user and a non-member, so that the caller cannot
 	// discover the users of other queues.
@@ -48,15 +48,15 @@ func ChangeJobOwner(txn *state.Txn, c *pb.GiveJob) (jobID string, f *pb.Fault) {
 			return "", f
 		}
 	}
-	txn.AddEvent(&pb.Event{Kind: "job.given", JobId: job.Id, Message: fmt.Sprintf("%s became the owner in place of %s%s", owner.Name, a.displayName(job.User), a.byCallerSuffix())})
+	txn.AddEvent(&pb.Event{Kind: "job.given", JobId: job.Id, Message: txn.Textf("owner changed from %s to %s%s", a.displayName(job.User), owner.Name, a.byCallerSuffix())})
 	return job.Id, nil
 }
 
 // notMemberError returns the error for a user who is not a member of queue. The hint lists users
 // who can grant the role.
 func (t *Table) notMemberError(name, queue string) *pb.Fault {
-	return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "person", formatContactHint(t.usersWhoCanGrant(roleMember, queue), "give it", fmt.Sprintf("llmos user role %s member --queue %s", name, queue)),
-		"nobody called %q holds the role %s", name, roleBinding{roleMember, queue})
+	return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "person", formatContactHint(t.usersWhoCanGrant(roleMember, queue), "grant the role", fmt.Sprintf("llmos user role %s member --queue %s", name, queue)),
+		"no user named %q has the role %s", name, roleBinding{roleMember, queue})
 }
 
 // displayName returns the name for a user ID, or the ID itself if the user has no record.
@@ -65,7 +65,7 @@ func (a *accessChange) displayName(user string) string {
 		return p.Name
 	}
 	if user == "" {
-		return "nobody"
+		return a.txn.Text("(none)")
 	}
 	return user
 }

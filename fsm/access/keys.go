@@ -15,32 +15,32 @@ const maxAccessKeys = 10_000 // API keys per cluster
 func CreateKey(txn *state.Txn, k *pb.AccessKey, queues string) *pb.Fault {
 	switch {
 	case !state.IsValidID(k.GetId()):
-		return invalidFieldError("key.id", "%q cannot be an access key's ID", truncateText(k.GetId()))
+		return invalidFieldError("key.id", "invalid API key ID %q", truncateText(k.GetId()))
 	case len(k.SecretSha256) != sha256.Size:
-		return invalidFieldError("key.secret_sha256", "the hash of the secret is %d bytes long, not %d", len(k.SecretSha256), sha256.Size)
+		return invalidFieldError("key.secret_sha256", "the hash of the secret is %d bytes long, expected %d", len(k.SecretSha256), sha256.Size)
 	case len(k.Name) > state.MaxIDBytes:
-		return invalidFieldError("key.name", "the name is %d bytes long, at most %d", len(k.Name), state.MaxIDBytes)
+		return invalidFieldError("key.name", "the name is %d bytes long; the limit is %d", len(k.Name), state.MaxIDBytes)
 	case len(k.User) > state.MaxIDBytes:
-		return invalidFieldError("key.user", "the user's name is %d bytes long, at most %d", len(k.User), state.MaxIDBytes)
+		return invalidFieldError("key.user", "the user name is %d bytes long; the limit is %d", len(k.User), state.MaxIDBytes)
 	case k.ExpiresMs != 0 && k.ExpiresMs <= txn.TimeMS():
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "key.expires_ms", "0 means never", "the access key would have expired before it was made")
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "key.expires_ms", "use 0 for a key that never expires", "the expiry time of the API key is in the past")
 	case k.ExpiresMs > maxTimeMS:
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "key.expires_ms", "0 means never", "the access key would expire at %d", k.ExpiresMs)
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "key.expires_ms", "use 0 for a key that never expires", "invalid expiry time %d for the API key: too far in the future", k.ExpiresMs)
 	case k.Queue != "" && txn.Queue(k.Queue) == nil:
-		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "key.queue", "use "+queues+", or none for all queues", "there is no queue %q", truncateText(k.Queue))
+		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "key.queue", "use "+queues+", or omit the queue to allow all queues", "there is no queue %q", truncateText(k.Queue))
 	case txn.AccessKey(k.Id) != nil:
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "make another", "there is an access key %s already", k.Id)
+		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "create the key again to get a new ID", "API key %s already exists", k.Id)
 	case txn.AccessKeyCount() >= maxAccessKeys:
-		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", "remove those that nobody uses", "the cluster has %d access keys already", txn.AccessKeyCount())
+		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", "remove unused keys with llmos key rm", "the cluster has reached the limit of %d API keys", txn.AccessKeyCount())
 	}
 	for other := range txn.AccessKeys() {
 		if k.Name != "" && other.Name == k.Name && other.Queue == k.Queue {
-			return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "key.name", "choose another name, or remove that one first", "access key %s of this queue is called %q already", other.Id, k.Name)
+			return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "key.name", "choose another name, or remove the existing key first", "API key %s in this queue already has the name %q", other.Id, k.Name)
 		}
 	}
 	txn.PutAccessKey(&pb.AccessKey{Id: k.Id, SecretSha256: k.SecretSha256, Name: k.Name, Queue: k.Queue, User: k.User, CreatedMs: txn.TimeMS(),
 		ExpiresMs: k.ExpiresMs, Limit: k.Limit})
-	addEvent(txn, "key.created", "access key %s%s opens %s", formatKey(k), byUserSuffix(k.User), formatKeyScope(k))
+	addEvent(txn, "key.created", "API key %s was created%s for %s", formatKey(k), txn.ByUserSuffix(k.User), formatKeyScope(k))
 	return nil
 }
 
@@ -58,17 +58,10 @@ func formatKeyScope(k *pb.AccessKey) string {
 	return "the services of queue " + k.Queue
 }
 
-func byUserSuffix(user string) string {
-	if user == "" {
-		return ""
-	}
-	return " by " + user
-}
-
 // RemoveKey revokes an API key, identified by its ID or by an unambiguous name.
 func RemoveKey(txn *state.Txn, c *pb.RemoveAccessKey) *pb.Fault {
 	if len(c.User) > state.MaxIDBytes {
-		return invalidFieldError("user", "the user's name is %d bytes long, at most %d", len(c.User), state.MaxIDBytes)
+		return invalidFieldError("user", "the user name is %d bytes long; the limit is %d", len(c.User), state.MaxIDBytes)
 	}
 	found := txn.AccessKey(c.Id)
 	if found == nil && c.Id != "" {
@@ -77,15 +70,15 @@ func RemoveKey(txn *state.Txn, c *pb.RemoveAccessKey) *pb.Fault {
 				continue
 			}
 			if found != nil {
-				return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "id", "name one by its ID", "access keys %s and %s are both called %q", found.Id, k.Id, c.Id)
+				return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "id", "specify the key by its ID", "API keys %s and %s are both named %q", found.Id, k.Id, c.Id)
 			}
 			found = k
 		}
 	}
 	if found == nil {
-		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "id", "llmos key list shows them", "there is no access key %q", truncateText(c.Id))
+		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "id", "to list the API keys, run: llmos key ls", "there is no API key %q", truncateText(c.Id))
 	}
 	txn.DeleteAccessKey(found.Id)
-	addEvent(txn, "key.removed", "access key %s was removed%s", formatKey(found), byUserSuffix(c.User))
+	addEvent(txn, "key.removed", "API key %s was removed%s", formatKey(found), txn.ByUserSuffix(c.User))
 	return nil
 }

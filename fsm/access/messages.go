@@ -20,11 +20,11 @@ func (t *Table) DeniedError(user *User, action *Action, queue string) *pb.Fault 
 	role := max(action.minRole, pb.AccessRole_ACCESS_ROLE_VIEWER)
 	if user.limit != nil { // the same error whether or not the user holds the role, which the caller must not learn
 		return state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, t.contactAdminHint("grant the role and create a token without a limit", "llmos token create --for "+user.Name),
-			"%s may not %s: that requires the role %s, and this credential or job is limited to the member role in: %s",
+			"%s is not allowed to %s: this requires the role %s, but this credential or job is limited to the member role in: %s",
 			user.Name, action.description, roleBinding{role, queue}, strings.Join(user.limit.Queues, ", "))
 	}
-	return state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, formatContactHint(t.usersWhoCanGrant(role, queue), "give it", fmt.Sprintf("llmos user role %s %s --queue %s", user.Name, RoleName(role), queue)),
-		"%s may not %s: it takes the role %s", user.Name, action.description, roleBinding{role, queue})
+	return state.NewFault(pb.ErrorKind_ERROR_KIND_DENIED, formatContactHint(t.usersWhoCanGrant(role, queue), "grant the role", fmt.Sprintf("llmos user role %s %s --queue %s", user.Name, RoleName(role), queue)),
+		"%s is not allowed to %s: this requires the role %s", user.Name, action.description, roleBinding{role, queue})
 }
 
 // usersWhoCanGrant returns the names of the users who can grant role on queue.
@@ -56,7 +56,7 @@ func formatContactHint(names []string, help, command string) string {
 	case more > 0:
 		user += fmt.Sprintf(" and %d more", more)
 	}
-	return fmt.Sprintf("%s can %s: %s", user, help, command)
+	return fmt.Sprintf("ask %s to %s: %s", user, help, command)
 }
 
 func formatScope(queue string) string {
@@ -96,36 +96,36 @@ func DescribeChanges(before, after *Table) (out []string) {
 		old := was[p.ID]
 		if old == nil {
 			old = &User{Name: p.Name}
-			out = append(out, p.Name+" is admitted")
+			out = append(out, p.Name+" is added as a user")
 		}
 		if old.Name != p.Name {
-			out = append(out, old.Name+" is now called "+p.Name)
+			out = append(out, old.Name+" is renamed to "+p.Name)
 		}
 		if old.Account != p.Account {
 			out = append(out, describeAccount(p.Name, p.Account))
 		}
 		if p.revoked && !old.revoked {
-			out = append(out, p.Name+" is shut out")
+			out = append(out, p.Name+" loses all access")
 		}
 		for _, h := range old.bindings {
 			if !slices.Contains(p.bindings, h) {
-				out = append(out, p.Name+" is no longer "+h.String())
+				out = append(out, p.Name+" loses the role "+h.String())
 			}
 		}
 		for _, h := range p.bindings {
 			if !slices.Contains(old.bindings, h) {
-				out = append(out, p.Name+" becomes "+h.String())
+				out = append(out, p.Name+" gets the role "+h.String())
 			}
 		}
 	}
 	if before.issuer != after.issuer && before.issuer != "" {
-		out = append(out, "people log in through "+before.issuer+" no longer; who is in stays until their login ends")
+		out = append(out, "login through "+before.issuer+" is disabled; existing logins stay valid until they expire")
 	}
 	if before.issuer != after.issuer && after.issuer != "" {
-		out = append(out, "people log in through "+after.issuer)
+		out = append(out, "users log in through "+after.issuer)
 	}
 	if before.open && !after.open {
-		out = append(out, "certificates that have not called yet open nothing any more")
+		out = append(out, "certificates without a user record are now rejected")
 	}
 	return out
 }

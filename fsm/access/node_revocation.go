@@ -33,7 +33,7 @@ func isReadmittedKey(known, key []byte) bool {
 }
 
 func nodeRevokedError(node string) *pb.Fault {
-	return fieldError(pb.ErrorKind_ERROR_KIND_DENIED, tokenField, "start its agent again with a new token: llmos token create --role agent", "node %s was shut out", node)
+	return fieldError(pb.ErrorKind_ERROR_KIND_DENIED, tokenField, "restart the node's agent with a new join token; to create one, run: llmos token create --role agent", "the access of node %s was revoked", node)
 }
 
 // CheckNodeRevoked returns an error if the node is revoked, unless the node has since rejoined with
@@ -52,18 +52,18 @@ func (a *accessChange) revokeNode(node string) *pb.Fault {
 	case !Allow(a.caller, ManageNodes, RootQueue, ""):
 		return a.before.DeniedError(a.caller, ManageNodes, RootQueue)
 	case !state.IsValidID(node):
-		return invalidFieldError("shut_node", "%q cannot be a node's ID", truncateText(node))
+		return invalidFieldError("shut_node", "invalid node ID %q", truncateText(node))
 	case CheckNodeRevoked(a.txn.AccessPolicy(), node, nil) != nil:
 		return nil
 	}
 	policy := a.clonePolicy()
 	policy.ShutNodes = slices.DeleteFunc(policy.ShutNodes, func(n *pb.ShutNode) bool { return n.Id == node || n.ShutMs+credentialRetentionMS < a.txn.TimeMS() })
 	if len(policy.ShutNodes) >= maxRevokedNodes {
-		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", "llmos keys rotate ca --now shuts all out that do not join again", "%d nodes are shut out already", maxRevokedNodes)
+		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", "to revoke all nodes that do not rejoin, run: llmos keys rotate ca --now", "the cluster has reached the limit of %d revoked nodes", maxRevokedNodes)
 	}
 	policy.ShutNodes = append(policy.ShutNodes, &pb.ShutNode{Id: node, ShutMs: a.txn.TimeMS()})
 	a.txn.PutAccessPolicy(policy)
-	a.addEvent("node.shut_out", "the agent of node %s was shut out%s", node, a.byCallerSuffix())
+	a.addEvent("node.shut_out", "the access of node %s was revoked%s", node, a.byCallerSuffix())
 	return nil
 }
 

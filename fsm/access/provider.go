@@ -54,20 +54,20 @@ func checkProvider(p *pb.IdentityProvider) *pb.Fault {
 	case p == nil:
 		return nil
 	case !isSecureURL(p.Issuer):
-		return bad("issuer", "write the provider's issuer with https://, such as https://sso.example.org/realms/lab; http:// is for 127.0.0.1 alone",
-			"%.80q is no address at which a provider can be asked in confidence", p.Issuer)
+		return bad("issuer", "use the provider's https:// issuer URL, such as https://sso.example.org/realms/lab; http:// is allowed only for 127.0.0.1",
+			"invalid issuer %.80q: not a secure URL", p.Issuer)
 	case p.ClientId == "":
-		return bad("client_id", "make a public client for llmos at the provider, with the device flow, and write its ID", "it does not say by which ID the provider knows llmos")
+		return bad("client_id", "register llmos at the identity provider as a public client with the device flow, and set client_id to its ID", "the identity provider has no client_id")
 	case !word(p.ClientId):
-		return bad("client_id", "copy it from the provider", "%.80q is no client ID", p.ClientId)
+		return bad("client_id", "copy the client ID from the identity provider", "invalid client ID %.80q", p.ClientId)
 	case !word(p.ClientSecret):
-		return bad("client_secret", "copy it from the provider", "it is no client's secret")
+		return bad("client_secret", "copy the client secret from the identity provider", "invalid client secret")
 	case !word(p.GroupsClaim):
-		return bad("groups_claim", "such as groups", "%.80q is no name of a claim", p.GroupsClaim)
+		return bad("groups_claim", "use a claim name such as groups", "invalid claim name %.80q", p.GroupsClaim)
 	case !word(p.NameClaim):
-		return bad("name_claim", "such as preferred_username", "%.80q is no name of a claim", p.NameClaim)
+		return bad("name_claim", "use a claim name such as preferred_username", "invalid claim name %.80q", p.NameClaim)
 	case len(p.Scopes) > maxScopes || slices.ContainsFunc(p.Scopes, func(s string) bool { return s == "" || !word(s) }):
-		return bad("scopes", "such as [profile, groups]", "they are at most %d words", maxScopes)
+		return bad("scopes", "use a list such as [profile, groups]", "invalid scopes: must be a list of at most %d single words", maxScopes)
 	}
 	return nil
 }
@@ -96,16 +96,16 @@ func (a *accessChange) addProviderLogin(c *pb.EnterByProvider) *pb.Fault {
 	case !a.caller.isServer:
 		return a.before.DeniedError(a.caller, Administer, RootQueue)
 	case issuer == "" || !strings.HasPrefix(c.Subject, QualifiedSubject(issuer, "")):
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "log in again", "the identity provider in force is not the one that you have asked")
+		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "log in again", "you logged in through an identity provider that the cluster does not currently use")
 	case len(c.Subject) == len(QualifiedSubject(issuer, "")) || len(c.Subject) > maxSubjectBytes:
-		return invalidFieldError("subject", "the provider names somebody by %d bytes", len(c.Subject))
+		return invalidFieldError("subject", "the subject from the identity provider has an invalid length of %d bytes", len(c.Subject))
 	case !strings.HasPrefix(c.MemberId, loginPrefix) || !state.IsValidID(c.MemberId):
-		return invalidFieldError("member_id", "%q is not an ID for who enters by the provider", truncateText(c.MemberId))
+		return invalidFieldError("member_id", "invalid member ID %q for a login through the identity provider", truncateText(c.MemberId))
 	case c.ExpiresMs <= a.txn.TimeMS() || c.ExpiresMs > maxTimeMS:
-		return invalidFieldError("expires_ms", "the login would have ended before it began, or never end")
+		return invalidFieldError("expires_ms", "the expiry time of the login is in the past or too far in the future")
 	}
 	if _, taken := a.before.credentials[c.MemberId]; taken {
-		return deniedError("log in again", "%s is somebody's certificate already", c.MemberId)
+		return deniedError("log in again", "certificate %s already belongs to a user", c.MemberId)
 	}
 	sum := sha256.Sum256([]byte(c.Subject))
 	id := providerUserPrefix + hex.EncodeToString(sum[:userIDBytes])
@@ -115,9 +115,9 @@ func (a *accessChange) addProviderLogin(c *pb.EnterByProvider) *pb.Fault {
 		return tooManyUsersError()
 	case rec == nil:
 		rec = &pb.Person{Id: id, Name: a.before.uniqueUserName(c.Name), CreatedMs: a.txn.TimeMS(), Subject: c.Subject}
-		a.addEvent("access.entered", "%s has logged in through the identity provider for the first time", rec.Name)
+		a.addEvent("access.entered", "%s logged in through the identity provider for the first time", rec.Name)
 	case rec.RevokedMs > 0:
-		return deniedError(a.before.contactAdminHint("let you in again", a.before.byID[id].readmitCommand()), "the access of %s was revoked", rec.Name)
+		return deniedError(a.before.contactAdminHint("restore your access", a.before.byID[id].readmitCommand()), "the access of %s was revoked", rec.Name)
 	}
 	rec = proto.CloneOf(rec)
 	rec.Groups = limitGroups(c.Groups, a.txn.AccessPolicy().GetGrants())
@@ -191,11 +191,11 @@ func (u *User) readmitCommand() string {
 // reports such groups, because the name may be misspelled.
 func checkGroup(field, group string, provider *pb.IdentityProvider) *pb.Fault {
 	if provider == nil {
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field, "name it in the same file: provider: {issuer: https://sso.example.org, client_id: llmos}",
-			"only an identity provider says who is in group %.80q, and the policy has none", group)
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field, "add a provider to the same file, for example: provider: {issuer: https://sso.example.org, client_id: llmos}",
+			"group %.80q requires an identity provider, but the access policy has none", group)
 	}
 	if group == "" || len(group) > maxClaimBytes {
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field, "group:vision", "%.80q is no name of a group", group)
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field, "use the form group:NAME, such as group:vision", "invalid group name %.80q", group)
 	}
 	return nil
 }
@@ -208,9 +208,9 @@ func PolicyWarnings(r Reader) (out []string) {
 	}
 	slices.Sort(known)
 	known = slices.Compact(known)
-	shown := "nobody's login has shown any group yet"
+	shown := "no login has reported any group yet"
 	if len(known) > 0 {
-		shown = fmt.Sprintf("logins have shown %.200q", known[:min(len(known), maxGroupsInMessage)])
+		shown = fmt.Sprintf("groups seen in logins so far: %.200q", known[:min(len(known), maxGroupsInMessage)])
 		if more := len(known) - maxGroupsInMessage; more > 0 {
 			shown += fmt.Sprintf(" and %d more", more)
 		}
@@ -221,7 +221,7 @@ func PolicyWarnings(r Reader) (out []string) {
 			group, ok := strings.CutPrefix(name, groupPrefix)
 			if _, seen := slices.BinarySearch(known, group); ok && !seen && !slices.Contains(text, group) {
 				text = append(text, group)
-				out = append(out, fmt.Sprintf("nobody of group %q has logged in yet, if the provider has one: %s", group, shown))
+				out = append(out, fmt.Sprintf("no member of group %q has logged in yet, so the group may not exist at the identity provider; %s", group, shown))
 			}
 		}
 	}

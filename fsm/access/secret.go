@@ -62,15 +62,15 @@ func CheckJobSecrets(r SecretReader, spec *pb.JobSpec) *pb.Fault {
 	for i, role := range spec.GetRoles() {
 		field := fmt.Sprintf("roles[%d].secrets", i)
 		if len(role.Secrets) > limits.Secrets {
-			return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, field, "", "the role has %d secrets, at most %d", len(role.Secrets), limits.Secrets)
+			return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, field, "", "the role has %d secrets; the limit is %d", len(role.Secrets), limits.Secrets)
 		}
 		for _, use := range role.Secrets {
 			if !IsValidSecretName(use.GetSecret()) || !IsValidSecretName(use.GetName()) {
-				return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field, "", "%.80q as %.80q cannot be a secret of a task", use.GetSecret(), use.GetName())
+				return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, field, "", "invalid secret reference: secret %.80q with the name %.80q", use.GetSecret(), use.GetName())
 			}
 			if FindSecret(r, queue, use.Secret) == nil {
-				return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, field+"."+use.Name, "llmos secret set "+SecretPath(queue, use.Secret)+" < FILE",
-					"queue %s has no secret %s, and none above it has", queue, use.Secret)
+				return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, field+"."+use.Name, "to create the secret, run: llmos secret set "+SecretPath(queue, use.Secret)+" < FILE",
+					"queue %s and its parent queues have no secret %s", queue, use.Secret)
 			}
 		}
 	}
@@ -82,7 +82,7 @@ func CheckQueueHasNoSecrets(r SecretReader, queue string) *pb.Fault {
 	for k := range r.Secrets() {
 		if k.Queue == queue {
 			path := SecretPath(k.Queue, k.Name)
-			return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "remove it first: llmos secret rm "+path, "the queue keeps secret %s", path)
+			return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "remove the secret first: llmos secret rm "+path, "the queue still contains secret %s", path)
 		}
 	}
 	return nil
@@ -93,10 +93,10 @@ func CheckQueueHasNoSecrets(r SecretReader, queue string) *pb.Fault {
 // must encrypt the value again.
 func ChangeSecret(txn *state.Txn, c *pb.ChangeSecrets) *pb.Fault {
 	if txn.Cluster().GetStateVersion() < secretsStateVersion {
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "upgrade every server, then run llmos upgrade finish", "this cluster's state version does not know secrets yet")
+		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "upgrade every server, then run: llmos upgrade finish", "the cluster's state version does not support secrets yet")
 	}
 	if len(c.User) > state.MaxIDBytes {
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "user", "", "the user's name is %d bytes long, at most %d", len(c.User), state.MaxIDBytes)
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "user", "", "the user name is %d bytes long; the limit is %d", len(c.User), state.MaxIDBytes)
 	}
 	if c.Set == nil {
 		return removeSecret(txn, c)
@@ -105,15 +105,15 @@ func ChangeSecret(txn *state.Txn, c *pb.ChangeSecrets) *pb.Fault {
 	now := txn.Secret(set.Queue, set.Name)
 	switch {
 	case !IsValidSecretName(set.Name):
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "name", "use letters, digits, and . _ - between them", "a secret cannot be called %.80q", set.Name)
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "name", "use letters and digits, optionally separated by . _ or -", "invalid secret name %.80q", set.Name)
 	case set.Queue != RootQueue && txn.Queue(set.Queue) == nil:
-		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "queue", "llmos queue ls lists them", "there is no queue %.80q", set.Queue)
+		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "queue", "to list the queues, run: llmos queue ls", "there is no queue %.80q", set.Queue)
 	case len(set.Sealed) == 0:
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "value", "", "the secret has no sealed value")
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "value", "", "the secret has no encrypted value")
 	case len(set.Sealed) > limits.SecretBytes+maxEncryptionOverhead:
-		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "value", "", "the sealed value has %d bytes, at most %d", len(set.Sealed), limits.SecretBytes+maxEncryptionOverhead)
+		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "value", "", "the encrypted value is %d bytes long; the limit is %d", len(set.Sealed), limits.SecretBytes+maxEncryptionOverhead)
 	case set.Version != now.GetVersion()+1:
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "version", "try again", "somebody has set %s meanwhile", SecretPath(set.Queue, set.Name))
+		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "version", "try again", "secret %s was changed by another request at the same time", SecretPath(set.Queue, set.Name))
 	}
 	if f := checkSecretLimits(txn, now, set); f != nil {
 		return f
@@ -134,7 +134,7 @@ func checkSecretLimits(txn *state.Txn, old, set *pb.Secret) *pb.Fault {
 		count, size = count+1, size+len(k.Sealed)
 	}
 	if count > limits.ClusterSecrets || size > limits.ClusterSecretsBytes {
-		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", "remove some that no job needs: llmos secret ls", "the cluster would keep %d secrets of %d bytes, at most %d of %d",
+		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", "remove unused secrets; to list the secrets, run: llmos secret ls", "the cluster would store %d secrets with a total of %d bytes; the limits are %d secrets and %d bytes",
 			count, size, limits.ClusterSecrets, limits.ClusterSecretsBytes)
 	}
 	return nil
@@ -143,7 +143,7 @@ func checkSecretLimits(txn *state.Txn, old, set *pb.Secret) *pb.Fault {
 func removeSecret(txn *state.Txn, c *pb.ChangeSecrets) *pb.Fault {
 	path := SecretPath(c.RemoveQueue, c.RemoveName)
 	if txn.Secret(c.RemoveQueue, c.RemoveName) == nil {
-		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "name", "llmos secret ls lists them", "there is no secret %.200s", strings.ToValidUTF8(path, "?"))
+		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "name", "to list the secrets, run: llmos secret ls", "there is no secret %.200s", strings.ToValidUTF8(path, "?"))
 	}
 	txn.DeleteSecret(c.RemoveQueue, c.RemoveName)
 	addEvent(txn, "secret.removed", "secret %s was removed%s", path, byUserNameSuffix(txn, c.User))
@@ -151,7 +151,7 @@ func removeSecret(txn *state.Txn, c *pb.ChangeSecrets) *pb.Fault {
 }
 
 // byUserNameSuffix returns " by NAME" for a user ID, for use in event messages. It returns "" for
-// an empty ID.
+// an empty ID. Unlike Txn.ByUserSuffix, it looks up the name at every state version.
 func byUserNameSuffix(txn *state.Txn, user string) string {
 	if name := txn.User(user).GetName(); name != "" {
 		user = name

@@ -41,21 +41,21 @@ func CreateToken(txn *state.Txn, k *pb.JoinToken) *pb.Fault {
 func createTokenForUser(txn *state.Txn, k *pb.JoinToken, person, creator string) *pb.Fault {
 	switch {
 	case !state.IsValidID(k.GetId()):
-		return invalidFieldError("token.id", "%q cannot be a token's ID", truncateText(k.GetId()))
+		return invalidFieldError("token.id", "invalid token ID %q", truncateText(k.GetId()))
 	case len(k.SecretSha256) != sha256.Size:
-		return invalidFieldError("token.secret_sha256", "the hash of the secret is %d bytes long, not %d", len(k.SecretSha256), sha256.Size)
+		return invalidFieldError("token.secret_sha256", "the hash of the secret is %d bytes long, expected %d", len(k.SecretSha256), sha256.Size)
 	case memberRoleText[k.Role] == "":
-		return invalidFieldError("token.role", "%d is no role of a member", k.Role)
+		return invalidFieldError("token.role", "unknown member role %d", k.Role)
 	case k.ExpiresMs <= txn.TimeMS():
-		return invalidFieldError("token.expires_ms", "the token would have expired before it was made")
+		return invalidFieldError("token.expires_ms", "the expiry time of the token is in the past")
 	case k.ExpiresMs > maxTimeMS:
-		return invalidFieldError("token.expires_ms", "the token would never expire")
+		return invalidFieldError("token.expires_ms", "the expiry time of the token is too far in the future")
 	case k.UsedBy != "":
-		return invalidFieldError("token.used_by", "the token is used already")
+		return invalidFieldError("token.used_by", "a new token must not be marked as used")
 	case txn.Token(k.Id) != nil:
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "make another", "there is a token %s already", k.Id)
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "create the token again to get a new ID", "token %s already exists", k.Id)
 	case txn.TokenCount() >= MaxJoinTokens:
-		return state.NewFault(pb.ErrorKind_ERROR_KIND_LIMIT, "wait until some have expired", "the cluster has %d join tokens already", txn.TokenCount())
+		return state.NewFault(pb.ErrorKind_ERROR_KIND_LIMIT, "wait until some tokens have expired", "the cluster has reached the limit of %d join tokens", txn.TokenCount())
 	}
 	stored := &pb.JoinToken{Id: k.Id, SecretSha256: k.SecretSha256, Role: k.Role, CreatedMs: txn.TimeMS(), ExpiresMs: k.ExpiresMs, Person: person}
 	if supportsLimits(txn) {
@@ -66,7 +66,7 @@ func createTokenForUser(txn *state.Txn, k *pb.JoinToken, person, creator string)
 	if person != "" {
 		grantee = txn.User(person).Name
 	}
-	addEvent(txn, "token.created", "token %s admits %s", k.Id, grantee)
+	addEvent(txn, "token.created", "join token %s was created for %s", k.Id, grantee)
 	return nil
 }
 
@@ -74,14 +74,14 @@ func createTokenForUser(txn *state.Txn, k *pb.JoinToken, person, creator string)
 func truncateText(s string) string { return s[:min(len(s), maxQuotedBytes)] }
 
 // newTokenHint is the common hint for a rejected join token.
-const newTokenHint = "make another token with llmos token create"
+const newTokenHint = "create a new token with llmos token create"
 
 // ConsumeToken redeems a single-use join token for a new member. A caller without the token's
 // secret learns only whether the token exists. records is true if the state version supports user
 // records.
 func ConsumeToken(txn *state.Txn, c *pb.ConsumeToken, records bool) *pb.Fault {
 	if !state.IsValidID(c.MemberId) {
-		return invalidFieldError("member_id", "%q cannot be a member's ID", truncateText(c.MemberId))
+		return invalidFieldError("member_id", "invalid member ID %q", truncateText(c.MemberId))
 	}
 	k := txn.Token(c.Id)
 	if f := CheckToken(k, c, txn.TimeMS()); f != nil {
@@ -105,15 +105,15 @@ func CheckToken(k *pb.JoinToken, c *pb.ConsumeToken, nowMS int64) *pb.Fault {
 	case k == nil:
 		return deniedError(newTokenHint, "this cluster has no join token %q", truncateText(c.Id))
 	case subtle.ConstantTimeCompare(k.SecretSha256, c.SecretSha256) != 1:
-		return deniedError("copy the whole token, as llmos token create printed it", "the secret of join token %s is wrong", k.Id)
+		return deniedError("copy the whole token exactly as llmos token create printed it", "the secret of join token %s is incorrect", k.Id)
 	case k.UsedBy != "":
-		return deniedError("a token admits one member; "+newTokenHint, "join token %s was used by %s already", k.Id, k.UsedBy)
+		return deniedError("a join token can be used only once; "+newTokenHint, "join token %s was already used by %s", k.Id, k.UsedBy)
 	case nowMS >= k.ExpiresMs:
-		return deniedError(newTokenHint+", with a longer --ttl if it is needed", "join token %s has expired", k.Id)
+		return deniedError(newTokenHint+", with a longer --ttl if needed", "join token %s has expired", k.Id)
 	case c.Role != k.Role && memberRoleText[c.Role] == "":
-		return invalidFieldError("role", "%d is no role of a member", c.Role)
+		return invalidFieldError("role", "unknown member role %d", c.Role)
 	case c.Role != k.Role:
-		return deniedError(newTokenHint+" and the --role that joins", "join token %s admits %s, not %s", k.Id, memberRoleText[k.Role], memberRoleText[c.Role])
+		return deniedError(newTokenHint+" and the matching --role", "join token %s is for %s, not for %s", k.Id, memberRoleText[k.Role], memberRoleText[c.Role])
 	}
 	return nil
 }
@@ -133,20 +133,20 @@ func addTokenLogin(txn *state.Txn, k *pb.JoinToken, member string) *pb.Fault {
 	now := NewTable(txn)
 	known, taken := now.credentials[member]
 	if isProviderID(member) {
-		return invalidFieldError("member_id", "%q is not an ID for who enters by a token", truncateText(member))
+		return invalidFieldError("member_id", "invalid member ID %q for a login with a token", truncateText(member))
 	}
 	if k.Person == "" {
 		if taken && !known.revoked || !taken && now.open {
 			return (&accessChange{txn: txn, before: now, caller: ServerUser("")}).backfillUser(member)
 		}
-		return deniedError(now.contactAdminHint("admit you", "llmos token create --for NAME --role member --queue QUEUE"), "join token %s does not say whom it admits, which it must since access was closed", k.Id)
+		return deniedError(now.contactAdminHint("create a token for you", "llmos token create --for NAME --role member --queue QUEUE"), "join token %s does not name a user, which is required since llmos access close was run", k.Id)
 	}
 	rec := txn.User(k.Person)
 	switch {
 	case rec == nil || rec.RevokedMs > 0:
-		return deniedError(now.contactAdminHint("let you in again", "llmos token create --for "+k.Person), "the access of %s was revoked", k.Person)
+		return deniedError(now.contactAdminHint("restore your access", "llmos token create --for "+k.Person), "the access of %s was revoked", k.Person)
 	case taken:
-		return deniedError("log in again, under another ID", "%s is somebody's certificate already", member)
+		return deniedError("log in again to get a new certificate ID", "certificate %s already belongs to a user", member)
 	}
 	rec = proto.CloneOf(rec)
 	login := &pb.Credential{Id: member, IssuedMs: txn.TimeMS(), ExpiresMs: loginExpiryMS(k, txn.TimeMS())}
@@ -176,7 +176,7 @@ func addCredential(txn *state.Txn, rec *pb.Person, c *pb.Credential) *pb.Fault {
 		return c.ExpiresMs > 0 && c.ExpiresMs+credentialRetentionMS < txn.TimeMS()
 	})
 	if len(rec.Credentials) >= maxCredentials {
-		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", "revoke their access, and admit them anew under another name", "%s has %d ways in already", rec.Name, len(rec.Credentials))
+		return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", "revoke the user's access, and add the user again under another name", "user %s has reached the limit of %d logins and tokens", rec.Name, len(rec.Credentials))
 	}
 	rec.Credentials = append(rec.Credentials, c)
 	txn.PutUser(rec)
@@ -186,7 +186,7 @@ func addCredential(txn *state.Txn, rec *pb.Person, c *pb.Credential) *pb.Fault {
 // admitUser creates a join token for a user, and creates the user record if needed.
 func (a *accessChange) admitUser(c *pb.AdmitPerson) *pb.Fault {
 	if c.GetToken().GetRole() != pb.MemberRole_MEMBER_ROLE_USER {
-		return invalidFieldError("token.role", "only people and programs have names")
+		return invalidFieldError("token.role", "only a user token can have a user name")
 	}
 	p := a.before.findUser(c.Name)
 	if p != nil && !canManageUser(a.caller, p) {
@@ -195,15 +195,15 @@ func (a *accessChange) admitUser(c *pb.AdmitPerson) *pb.Fault {
 	if p != nil && p.fromProvider {
 		// A token would remain valid after the identity provider removes the user or changes the
 		// user's groups.
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "name", "a program of theirs gets a name of its own: llmos token create --for NAME --role member --queue QUEUE",
-			"%s logs in through the identity provider", p.Name)
+		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "name", "for a script or program, create a separate user: llmos token create --for NAME --role member --queue QUEUE",
+			"cannot create a token for %s, who logs in through the identity provider", p.Name)
 	}
 	if p == nil {
 		if f := a.checkUserName(c.Name); f != nil {
 			return f
 		}
 		if c.Role == roleNone {
-			return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "access_role", "--role member --queue QUEUE", "nobody is called %s yet, and the token says no role", c.Name)
+			return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "access_role", "to create the user, add: --role member --queue QUEUE", "user %s does not exist yet, and no role was specified", c.Name)
 		}
 		if len(a.before.users) >= maxUsers {
 			return tooManyUsersError()

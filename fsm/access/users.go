@@ -27,7 +27,7 @@ func (a *accessChange) backfillUser(member string) *pb.Fault {
 		_, f := a.before.Authenticate(member, 0)
 		return f
 	case a.before.findUser(member) != nil:
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "", "somebody else is called %s", member)
+		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "", "", "another user already has the name %s", member)
 	case len(a.before.users) >= maxUsers:
 		return tooManyUsersError()
 	}
@@ -37,7 +37,7 @@ func (a *accessChange) backfillUser(member string) *pb.Fault {
 }
 
 func tooManyUsersError() *pb.Fault {
-	return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", "", "the cluster knows %d people already", maxUsers)
+	return fieldError(pb.ErrorKind_ERROR_KIND_LIMIT, "", "", "the cluster has reached the limit of %d users", maxUsers)
 }
 
 // canGrant reports whether p may grant or remove role on queue.
@@ -63,7 +63,7 @@ func (a *accessChange) resolveUser(name string) (*User, *pb.Fault) {
 		}
 		return NewTable(a.txn).findUser(name), nil
 	}
-	return nil, fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "person", "llmos user ls lists people; llmos token create --for NAME admits one", "nobody is called %q", name)
+	return nil, fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "person", "to list the users, run: llmos user ls; to add a user, run: llmos token create --for NAME", "there is no user %q", name)
 }
 
 // looksLikeMemberID reports whether word has the form of a member ID in a certificate.
@@ -80,7 +80,7 @@ func (a *accessChange) setRole(c *pb.SetRole) *pb.Fault {
 	}
 	if p.revoked {
 		if !p.fromProvider || c.Role == roleNone {
-			return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "person", "admit them anew: "+p.readmitCommand(), "the access of %s was revoked", p.Name)
+			return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "person", "restore the user's access: "+p.readmitCommand(), "the access of %s was revoked", p.Name)
 		}
 		if !Allow(a.caller, Administer, RootQueue, "") {
 			return a.before.DeniedError(a.caller, Administer, RootQueue)
@@ -145,7 +145,7 @@ func (a *accessChange) renameUser(p *User, name string) *pb.Fault {
 	rec := proto.CloneOf(a.txn.User(p.ID))
 	rec.Name = name
 	a.txn.PutUser(rec)
-	a.addEvent("access.renamed", "%s is now called %s%s", p.Name, name, a.byCallerSuffix())
+	a.addEvent("access.renamed", "user %s was renamed to %s%s", p.Name, name, a.byCallerSuffix())
 	p.Name = name // safe because the table is private to this change
 	return a.putPolicy(policy)
 }
@@ -164,11 +164,11 @@ func (a *accessChange) checkUserName(name string) *pb.Fault {
 	hasInvalidRune := strings.ContainsFunc(name, func(r rune) bool { return !strings.ContainsRune(nameAlphanumerics+namePunctuation, r) })
 	switch {
 	case name == "" || len(name) > maxNameBytes || hasInvalidRune || strings.Contains(namePunctuation, name[:1]):
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "name", "use letters, digits and "+namePunctuation+", such as ann or ann@example.org", "%.80q is no name for a person or a program", name)
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "name", "use letters, digits and "+namePunctuation+", such as ann or ann@example.org", "invalid user name %.80q", name)
 	case looksLikeMemberID(name):
-		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "name", "choose one without its first part", "%s looks like the ID of a machine or a certificate", name)
+		return fieldError(pb.ErrorKind_ERROR_KIND_INVALID, "name", "choose a name without that prefix", "invalid user name %s: it looks like a node ID or a certificate ID", name)
 	case a.before.findUser(name) != nil:
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "name", "choose another name", "somebody is called %s already", name)
+		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "name", "choose another name", "user %s already exists", name)
 	}
 	return nil
 }
@@ -195,19 +195,19 @@ func (a *accessChange) grantRole(p *User, role pb.AccessRole, queue string) *pb.
 		return a.before.DeniedError(a.caller, AdmitUsers, queue)
 	}
 	if role == roleNone && previous == roleNone && slices.ContainsFunc(p.bindings, func(h roleBinding) bool { return h.queue == queue }) && !p.implicitAdmin {
-		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "role", "change what the group holds: llmos access show prints the grants", "%s holds their role %s by a group", p.Name, formatScope(queue))
+		return fieldError(pb.ErrorKind_ERROR_KIND_CONFLICT, "role", "change the group's grant instead; to see the grants, run: llmos access show", "%s has a role %s only through a group", p.Name, formatScope(queue))
 	}
 	if role == roleNone && previous == roleNone && !p.implicitAdmin {
-		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "role", "llmos user ls says which they hold", "%s holds no role %s", p.Name, formatScope(queue))
+		return fieldError(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "role", "to list the users and their roles, run: llmos user ls", "%s has no role %s", p.Name, formatScope(queue))
 	}
 	a.clearImplicitAdmin(p.ID)
 	policy := a.clonePolicy()
 	policy.Grants = removeFromGrants(policy.Grants, p.Name, func(g *pb.AccessGrant) bool { return g.Queue == queue })
 	if role != roleNone {
 		addGrant(policy, p.Name, role, queue)
-		a.addEvent("access.changed", "%s becomes %s%s", p.Name, roleBinding{role, queue}, a.byCallerSuffix())
+		a.addEvent("access.changed", "%s was granted the role %s%s", p.Name, roleBinding{role, queue}, a.byCallerSuffix())
 	} else {
-		a.addEvent("access.changed", "%s is nothing any more %s%s", p.Name, formatScope(queue), a.byCallerSuffix())
+		a.addEvent("access.changed", "the role of %s %s was removed%s", p.Name, formatScope(queue), a.byCallerSuffix())
 	}
 	return a.putPolicy(policy)
 }

@@ -42,22 +42,22 @@ type Writer struct {
 func (w *Writer) Write(kind byte, m proto.Message) error {
 	buf, err := marshalOptions.MarshalAppend(append(w.buf[:0], kind, 0, 0, 0, 0), m)
 	if err != nil {
-		return fmt.Errorf("encode a record of the snapshot: %w", err)
+		return fmt.Errorf("cannot encode a snapshot record: %w", err)
 	}
 	w.buf = buf
 	size := len(buf) - 5
 	if size > maxRecordBytes {
-		return fmt.Errorf("a record of the snapshot has %d bytes, at most %d", size, maxRecordBytes)
+		return fmt.Errorf("a snapshot record is %d bytes long; the limit is %d", size, maxRecordBytes)
 	}
 	binary.BigEndian.PutUint32(buf[1:5], uint32(size))
 	if _, err := w.W.Write(buf); err != nil {
-		return fmt.Errorf("write the snapshot: %w", err)
+		return fmt.Errorf("cannot write the snapshot: %w", err)
 	}
 	return nil
 }
 
 // errTruncated is returned when a snapshot ends before its trailer is complete.
-var errTruncated = errors.New("the snapshot ends too early")
+var errTruncated = errors.New("the snapshot is truncated")
 
 // Reader reads frames from R.
 type Reader struct {
@@ -94,7 +94,7 @@ func (r *Reader) NextFrame() (kind byte, payload []byte, err error) {
 		limit = maxRecordBytes
 	}
 	if size > limit {
-		return 0, nil, fmt.Errorf("a part of kind %q says it has %d bytes, at most %d", kind, size, limit)
+		return 0, nil, fmt.Errorf("a snapshot frame of kind %q declares a size of %d bytes; the limit is %d", kind, size, limit)
 	}
 	payload, err = r.ReadExactly(int(size))
 	return kind, payload, err

@@ -45,7 +45,7 @@ func (r *Reader) readRecord(count uint64, decode DecodeFunc) (*pb.SnapshotRecord
 	case kind == KindTrailer:
 		return nil, r.verifyTrailer(payload, count, sum)
 	case kind != KindRecord:
-		return nil, fmt.Errorf("a part of kind %q is not known", kind)
+		return nil, fmt.Errorf("unknown snapshot frame kind %q", kind)
 	}
 	rec, err := decode(payload)
 	if err != nil {
@@ -57,20 +57,20 @@ func (r *Reader) readRecord(count uint64, decode DecodeFunc) (*pb.SnapshotRecord
 func (r *Reader) verifyTrailer(payload []byte, count uint64, sum uint32) error {
 	trailer := &pb.SnapshotTrailer{}
 	if err := proto.Unmarshal(payload, trailer); err != nil {
-		return fmt.Errorf("the trailer: %w", err)
+		return fmt.Errorf("cannot decode the snapshot trailer: %w", err)
 	}
 	if again, err := marshalOptions.Marshal(trailer); err != nil || !bytes.Equal(again, payload) {
 		// The checksum does not cover the trailer.
-		return errors.New("the trailer is not as it was written")
+		return errors.New("the snapshot trailer is corrupt")
 	}
 	if trailer.Crc32C != sum {
-		return fmt.Errorf("the checksum is %08x, and the trailer says %08x", sum, trailer.Crc32C)
+		return fmt.Errorf("checksum mismatch: computed %08x, but the snapshot trailer has %08x", sum, trailer.Crc32C)
 	}
 	if trailer.Records != count {
-		return fmt.Errorf("there are %d records, and the trailer says %d", count, trailer.Records)
+		return fmt.Errorf("the snapshot has %d records, but its trailer lists %d", count, trailer.Records)
 	}
 	if _, err := r.R.ReadByte(); err == nil {
-		return errors.New("something follows the trailer")
+		return errors.New("unexpected data after the snapshot trailer")
 	} else if !errors.Is(err, io.EOF) {
 		return err
 	}

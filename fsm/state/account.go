@@ -58,7 +58,7 @@ func reconcileAccount(n *pb.Node, old *pb.NodeAccount) *pb.NodeAccount {
 // withMissingDevices sets n.Devices to exactly the devices in account a, and returns n. The
 // reported devices come first, followed by the devices of old that have disappeared but are still
 // allocated.
-func withMissingDevices(n, old *pb.Node, a *pb.NodeAccount) *pb.Node {
+func (t *Txn) withMissingDevices(n, old *pb.Node, a *pb.NodeAccount) *pb.Node {
 	devices := make([]*pb.Device, 0, len(a.Devices))
 	for _, d := range n.Devices {
 		if DeviceAccount(a, d.Id) != nil {
@@ -69,16 +69,16 @@ func withMissingDevices(n, old *pb.Node, a *pb.NodeAccount) *pb.Node {
 		held := DeviceAccount(a, d.Id) != nil
 		known := slices.ContainsFunc(n.Devices, func(x *pb.Device) bool { return x.Id == d.Id })
 		if held && !known {
-			devices = append(devices, markDeviceGone(d))
+			devices = append(devices, markDeviceGone(d, t.Text("the node no longer reports this device")))
 		}
 	}
 	n.Devices = devices
 	return n
 }
 
-func markDeviceGone(d *pb.Device) *pb.Device {
+func markDeviceGone(d *pb.Device, reason string) *pb.Device {
 	return &pb.Device{Id: d.Id, Kind: d.Kind, Vendor: d.Vendor, Model: d.Model, MemoryBytes: d.MemoryBytes,
-		Health: pb.DeviceHealth_DEVICE_HEALTH_GONE, Reason: "the node no longer reports it", Index: d.Index,
+		Health: pb.DeviceHealth_DEVICE_HEALTH_GONE, Reason: reason, Index: d.Index,
 		NumaNode: d.NumaNode, BusId: d.BusId, Path: d.Path, Island: d.Island, MigProfile: d.MigProfile, Parent: d.Parent,
 		PciePath: d.PciePath, Nvlinks: d.Nvlinks}
 }

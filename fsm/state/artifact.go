@@ -285,7 +285,7 @@ func (r *Restorer) addArtifact(a *pb.Artifact) error {
 
 func (r *Restorer) addArtifactVersion(v *pb.ArtifactVersion) error {
 	if r.txn.Artifact(v.GetArtifact()) == nil {
-		return fmt.Errorf("a version is of artifact %q, which does not exist", v.GetArtifact())
+		return fmt.Errorf("an artifact version refers to artifact %q, which does not exist", v.GetArtifact())
 	}
 	key := artifactVersionKey(v.Artifact, v.Version)
 	if err := loadRecord(r, &r.txn.versions, key, v); err != nil {
@@ -343,11 +343,11 @@ func CheckArtifactRef(r *pb.ArtifactRef) *pb.Fault {
 	digest := len(r.GetManifestSha256())
 	switch {
 	case !IsValidArtifactName(r.GetName()):
-		return invalidRef("%.*q cannot be the name of an artifact", maxQuotedNameLen, r.GetName())
+		return invalidRef("invalid artifact name %.*q", maxQuotedNameLen, r.GetName())
 	case r.Tag != "" && !IsValidTag(r.Tag):
-		return invalidRef("%.*q cannot be a tag", maxQuotedNameLen, r.Tag)
+		return invalidRef("invalid tag %.*q", maxQuotedNameLen, r.Tag)
 	case digest != 0 && digest < minDigestPrefixBytes || digest > sha256.Size:
-		return invalidRef("%d bytes of a digest name nothing: %d to %d do", digest, minDigestPrefixBytes, sha256.Size)
+		return invalidRef("invalid digest prefix of %d bytes: must be from %d to %d bytes long", digest, minDigestPrefixBytes, sha256.Size)
 	}
 	return nil
 }

@@ -294,7 +294,7 @@ func (t *Txn) deleteJobCheckpoints(jobID string) {
 
 func (r *Restorer) addCheckpoint(c *pb.Checkpoint) error {
 	if r.txn.Job(c.GetJobId()) == nil {
-		return fmt.Errorf("a checkpoint is of job %q, which does not exist", c.GetJobId())
+		return fmt.Errorf("a checkpoint refers to job %q, which does not exist", c.GetJobId())
 	}
 	key := checkpointKey(c)
 	if err := loadRecord(r, &r.txn.checkpoints, key, c); err != nil {

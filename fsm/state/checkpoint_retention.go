@@ -2,7 +2,6 @@ package state
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
 	pb "llmos/proto/llmos/v1"
@@ -121,7 +120,7 @@ func StepInUse(a *pb.Attempt, steps []SavedStep) *SavedStep {
 
 // DescribeIncompleteStep explains why the newest step of a job's last attempt cannot be resumed, if
 // the checkpoint of a required rank is missing. Otherwise it returns "".
-func DescribeIncompleteStep(job *pb.Job, steps []SavedStep) string {
+func (t *Txn) DescribeIncompleteStep(job *pb.Job, steps []SavedStep) string {
 	if len(steps) == 0 || steps[0].Epoch != job.Epoch || steps[0].Usable || steps[0].FailureReason() != "" {
 		return ""
 	}
@@ -134,13 +133,13 @@ func DescribeIncompleteStep(job *pb.Job, steps []SavedStep) string {
 	for first < len(saved) && saved[first].Rank == s.RequiredRanks[first] {
 		first++
 	}
-	who := fmt.Sprintf("rank %d has", s.RequiredRanks[first])
+	who := t.Textf("rank %d has", s.RequiredRanks[first])
 	if others := len(s.RequiredRanks) - len(saved) - 1; others > 0 {
-		who = fmt.Sprintf("rank %d and %d more have", s.RequiredRanks[first], others)
+		who = t.Textf("rank %d and %d more have", s.RequiredRanks[first], others)
 	}
-	summary := "no step was saved by all"
+	summary := t.Text("no step is complete")
 	if good := NewestUsableStep(steps); good != nil {
-		summary = fmt.Sprintf("the newest that all have saved is step %d", good.Step)
+		summary = t.Textf("the newest complete step is %d", good.Step)
 	}
-	return fmt.Sprintf("step %d is passed over, for rank %d has saved it and %s not; %s", s.Step, saved[0].Rank, who, summary)
+	return t.Textf("skipped the incomplete checkpoint at step %d: rank %d has saved it, but %s not; %s", s.Step, saved[0].Rank, who, summary)
 }

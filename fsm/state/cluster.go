@@ -16,9 +16,9 @@ type ClusterEvent struct{ Kind, Message string }
 
 // ApplyClusterChange returns the cluster record that results from an operator command or a key
 // rotation step, and the event to record. It does not modify now.
-func ApplyClusterChange(now *pb.ClusterMeta, c *pb.ChangeCluster) (next *pb.ClusterMeta, e ClusterEvent, f *pb.Fault) {
+func (t *Txn) ApplyClusterChange(now *pb.ClusterMeta, c *pb.ChangeCluster) (next *pb.ClusterMeta, e ClusterEvent, f *pb.Fault) {
 	if c.RecoveryKey > 0 && c.RecoveryKey != now.RecoveryKey+1 {
-		return nil, e, NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "ask for the present key first", "recovery key %d does not follow on %d", c.RecoveryKey, now.RecoveryKey)
+		return nil, e, NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "fetch the current recovery key first", "recovery key number %d is not the successor of the current number %d", c.RecoveryKey, now.RecoveryKey)
 	}
 	if c.Keys != nil {
 		if f := checkKeyRing(now.Keys, c.Keys); f != nil {
@@ -30,13 +30,10 @@ func ApplyClusterChange(now *pb.ClusterMeta, c *pb.ChangeCluster) (next *pb.Clus
 	if c.Keys != nil {
 		next.Keys = proto.CloneOf(c.Keys)
 	}
-	by := ""
-	if c.User != "" {
-		by = " by " + c.User
-	}
+	by := t.ByUserSuffix(c.User)
 	switch was, is := now.Keys.GetRotation(), next.Keys.GetRotation(); {
 	case now.Paused && !next.Paused:
-		e = ClusterEvent{"cluster.resumed", "the restored cluster places work again" + by}
+		e = ClusterEvent{"cluster.resumed", t.Textf("scheduling on the restored cluster was resumed%s", by)}
 	case was == nil && is != nil:
 		e = ClusterEvent{"cluster.rotation", KeyKindText[is.Kind] + " is being rotated" + by}
 	case was != nil && is == nil:
@@ -50,10 +47,10 @@ var KeyKindText = map[pb.KeyKind]string{pb.KeyKind_KEY_KIND_AUTHORITY: "the cert
 
 func checkKeyRing(now, next *pb.KeyRing) *pb.Fault {
 	if next.Revision != now.GetRevision()+1 {
-		return NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "look at llmos keys and try again", "the keys have changed meanwhile: revision %d does not follow on %d", next.Revision, now.GetRevision())
+		return NewFault(pb.ErrorKind_ERROR_KIND_CONFLICT, "check the current keys with llmos keys, then try again", "the cluster keys were changed at the same time: revision %d is not the successor of revision %d", next.Revision, now.GetRevision())
 	}
 	if n := proto.Size(next); n > maxKeyRingBytes {
-		return NewFault(pb.ErrorKind_ERROR_KIND_LIMIT, "", "the keys have %d bytes, at most %d", n, maxKeyRingBytes)
+		return NewFault(pb.ErrorKind_ERROR_KIND_LIMIT, "", "the cluster keys total %d bytes; the limit is %d", n, maxKeyRingBytes)
 	}
 	return nil
 }

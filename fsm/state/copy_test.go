@@ -66,7 +66,7 @@ func TestCopies(t *testing.T) {
 	for _, m := range []proto.Message{serving, replica, job, attempt, task, node, page, account, device, reservation, checkpoint, artifact, version} {
 		fill(m.ProtoReflect(), 3)
 	}
-	gone := markDeviceGone(device)
+	gone := markDeviceGone(device, "gone")
 	gone.Health, gone.Reason = device.Health, device.Reason
 	for _, c := range []struct{ got, want proto.Message }{
 		{CopyJob(job), job}, {CopyAttempt(attempt), attempt}, {CopyTask(task), task}, {CopyNode(node), node},

@@ -24,7 +24,7 @@ func (r encodedRecord[T]) decode() (rec T) {
 	rec = rec.ProtoReflect().Type().New().Interface().(T)
 	// Cannot happen: PutRecord produced the encoding.
 	if err := proto.Unmarshal([]byte(r), rec); err != nil {
-		panic(fmt.Sprintf("a record of the state cannot be decoded: %v", err))
+		panic(fmt.Sprintf("cannot decode a state record: %v", err))
 	}
 	return rec
 }

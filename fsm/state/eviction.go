@@ -13,12 +13,12 @@ func IsPreemption(kind pb.EvictionKind) bool {
 func DescribeEviction(kind pb.EvictionKind) string { return evictionText[kind] }
 
 var evictionText = map[pb.EvictionKind]string{
-	pb.EvictionKind_EVICTION_KIND_PRIORITY: "preempted by a higher priority",
-	pb.EvictionKind_EVICTION_KIND_RECLAIM:  "preempted: a queue took back its quota",
-	pb.EvictionKind_EVICTION_KIND_RESIZE:   "stopped to run with another number of tasks",
-	pb.EvictionKind_EVICTION_KIND_DRAIN:    "stopped because its node is drained or reserved",
-	pb.EvictionKind_EVICTION_KIND_FAIR:     "preempted: its turn was over",
-	pb.EvictionKind_EVICTION_KIND_FORECAST: "stopped before it ran out of memory or disk",
-	pb.EvictionKind_EVICTION_KIND_HUNG:     "stopped because it hung",
-	pb.EvictionKind_EVICTION_KIND_SLOW:     "stopped to leave a slow node",
+	pb.EvictionKind_EVICTION_KIND_PRIORITY: "preempted by a higher-priority job",
+	pb.EvictionKind_EVICTION_KIND_RECLAIM:  "preempted because another queue reclaimed its quota",
+	pb.EvictionKind_EVICTION_KIND_RESIZE:   "stopped to resize the job",
+	pb.EvictionKind_EVICTION_KIND_DRAIN:    "stopped because a node is drained or reserved",
+	pb.EvictionKind_EVICTION_KIND_FAIR:     "preempted for fair share",
+	pb.EvictionKind_EVICTION_KIND_FORECAST: "stopped because the job was about to run out of memory or disk",
+	pb.EvictionKind_EVICTION_KIND_HUNG:     "stopped because the job hung",
+	pb.EvictionKind_EVICTION_KIND_SLOW:     "stopped to move off a slow node",
 }

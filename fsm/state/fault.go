@@ -14,5 +14,5 @@ func NewFault(kind pb.ErrorKind, hint, format string, args ...any) *pb.Fault {
 
 // internalError returns the error for a state change that only a bug in llmos can request.
 func internalError(format string, args ...any) *pb.Fault {
-	return NewFault(pb.ErrorKind_ERROR_KIND_INTERNAL, "report this; nothing was changed", format, args...)
+	return NewFault(pb.ErrorKind_ERROR_KIND_INTERNAL, "this is a bug in llmos, please report it; nothing was changed", format, args...)
 }

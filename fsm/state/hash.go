@@ -90,7 +90,7 @@ func (h *recordHasher) hashRecord(table byte, key []byte, rec proto.Message) (ha
 	head := h.encodePrefix(table, key)
 	buf, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend(head, rec)
 	if err != nil { // only invalid UTF-8 fails, which decoding the command has already rejected
-		panic(fmt.Sprintf("record %q of table %d cannot be encoded: %v", string(key), table, err))
+		panic(fmt.Sprintf("cannot encode record %q of table %d: %v", string(key), table, err))
 	}
 	h.buf = buf
 	return hashSumFromDigest(sha256.Sum256(buf)), buf[len(head):]

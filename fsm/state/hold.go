@@ -38,8 +38,8 @@ func ExplainHold(of QueueGetter, j *pb.Job) *pb.Explanation {
 	case !IsJobHeld(of, j):
 		return nil
 	case j.Held:
-		return &pb.Explanation{Reason: "it is held until somebody releases it", Remedy: fmt.Sprintf("llmos update %s --release", j.Id)}
+		return &pb.Explanation{Reason: "the job is held", Remedy: fmt.Sprintf("to release the job, run: llmos update %s --release", j.Id)}
 	}
-	return &pb.Explanation{Reason: "queue " + findHeldQueue(of, JobQueue(j.Spec)) + " is held: what runs there goes on, and nothing new starts",
-		Remedy: "it may start when the queue's operator takes held out of its file and applies that: llmos queue apply FILE"}
+	return &pb.Explanation{Reason: "queue " + findHeldQueue(of, JobQueue(j.Spec)) + " is held, so running jobs continue but no new jobs start",
+		Remedy: "ask the queue's operator to remove held from the queue file and run: llmos queue apply FILE"}
 }

@@ -15,48 +15,48 @@ var invariants = []struct {
 	what string
 	hold func(*invariantChecker)
 }{
-	{"I1", "every node has one account and every account a node; 0 <= allocated <= capacity of CPU and memory; " +
-		"an account is available exactly while its node is ready, and its capacity is what the node reports, " +
-		"or what is allocated where that is more", checkAccounts},
-	{"I2", "a device's page has 0 to 1,000 shares and 0 to capacity bytes allocated, pages are in order and unique, " +
-		"there is one for each device of the node, and it is available exactly while the device is OK", checkDevices},
-	{"I3", "for every node and device, what allocations hold is what the account says is allocated: " +
+	{"I1", "nodes and resource accounts correspond one to one; 0 <= allocated <= capacity for CPU and memory; " +
+		"an account is available if and only if its node is ready, and its capacity is the reported capacity " +
+		"or the allocated amount, whichever is larger", checkAccounts},
+	{"I2", "a device account has 0 to 1,000 shares and 0 to capacity bytes allocated; device accounts are sorted and unique; " +
+		"each device of a node has an account, which is available if and only if the device is healthy", checkDevices},
+	{"I3", "for every node and device, the sum of the allocations equals the allocated amount in the account: " +
 		"free + allocated + unavailable = capacity", checkAllocationSums},
-	{"I4", "a node's allocated ports are in order and unique", checkPorts},
-	{"I5", "every live task has exactly one allocation, which names its job, epoch and node; " +
-		"every other allocation is of a lost task, fenced until its node answers", checkTaskAllocations},
-	{"I6", "a whole device has one holder", checkExclusiveDevices},
-	{"I7", "a job's epoch is that of its newest attempt; epochs count up from 1, " +
-		"without a gap among the 2,000 newest; at most the newest attempt has not ended", checkEpochs},
-	{"I8", "a job is running or stopping exactly while an attempt of it has not ended, or, of an array or a service, while it has not ended; " +
-		"stopping has been asked for; exactly cron jobs that go on are scheduled", checkJobStates},
-	{"I9", "a live attempt has a live task and none that failed, was stopped or lost; the live tasks of an ending attempt " +
-		"are asked to stop; an ended attempt has no live task; the newest attempt has all its tasks by rank", checkAttempts},
-	{"I10", "a finished job holds nothing but what its lost tasks hold, and has a time of its end; another job has none", checkFinishedJobs},
-	{"I11", "the indexes are those that the tables give", checkIndexes},
-	{"I12", "the state hash is that of the records", checkHash},
-	{"I13", "a record's key is made of its own fields; a job's number is below the next of its name; a request's job bears its ID", checkIdentities},
+	{"I4", "a node's allocated ports are sorted and unique", checkPorts},
+	{"I5", "every live task has exactly one allocation, which matches its job, epoch and node; " +
+		"every other allocation belongs to a lost task and is fenced until its node is reachable", checkTaskAllocations},
+	{"I6", "an exclusively allocated device has exactly one allocation", checkExclusiveDevices},
+	{"I7", "a job's epoch equals the epoch of its latest attempt; epochs count up from 1, " +
+		"with no gap among the latest 2,000; every attempt except the latest has ended", checkEpochs},
+	{"I8", "a job is running or stopping if and only if it has an active attempt or is an unfinished job array or service; " +
+		"a stopping job has a stop request; a job is scheduled if and only if it is an unfinished cron job", checkJobStates},
+	{"I9", "a live attempt has a live task and no failed, stopped or lost task; the live tasks of an ending attempt " +
+		"have a stop request; an ended attempt has no live task; the latest attempt has a task for every rank", checkAttempts},
+	{"I10", "a finished job has a finish time and no allocations except those of lost tasks; an unfinished job has no finish time", checkFinishedJobs},
+	{"I11", "the indexes match the tables", checkIndexes},
+	{"I12", "the state hash matches the records", checkHash},
+	{"I13", "a record's key matches its fields; a job's number is below the next number for its name; a request record matches its job's request ID", checkIdentities},
 	{"I14", "no record is newer than the state", checkNoFutureRecords},
-	{"I15", "at most 64 events are kept of a job, a node, and the cluster", checkEvents},
-	{"I16", "a join token was used by somebody at some time, or by nobody", checkTokens},
-	{"I17", "unfinished jobs of a queue have different names, but for generated ones and copies", checkUniqueJobNames},
-	{"I18", "room is kept only for unfinished jobs without a live attempt, until some time, on nodes that exist", checkClaims},
-	{"I19", "a queue's name is below its parent's, which exists; no queue guarantees more than it has; unfinished jobs are in " +
-		"queues that have none below them, and the default queue is one of those", checkQueues},
-	{"I20", "only pending jobs wait for others, each of which exists and is named by the spec, once", checkBlockedJobs},
-	{"I21", "a copy has a parent, and the parent's counts are those of its copies; a parent is never placed; an array that has " +
-		"not ended has all its copies, and one that has ended has no unfinished one", checkChildJobs},
-	{"I22", "a reservation is of something, of nodes that exist, and ends after it starts", checkReservations},
-	{"I23", "what was used is not negative and not of the future; a job avoids at most 16 nodes", checkUsage},
-	{"I24", "a checkpoint is of a job and of an attempt that it has had, of a rank that is known to save, and nodes that exist hold " +
-		"it; the parts of a step agree; a job's record names its newest good step; an attempt goes on from an older one", checkCheckpoints},
-	{"I25", "an artifact has its newest version, and a version for each tag; nodes that exist hold a version; what unfinished jobs take in " +
-		"exists, with the content that it had at their submit", checkArtifacts},
-	{"I26", "a service wants as many replicas as its bounds allow, and its newest revision is behind those that it was before; a replica is of " +
-		"a service and of a revision that it has had; it is ready exactly while all tasks of its live attempt run and the first answers", checkServices},
-	{"I27", "an access key has a secret and opens a queue that exists; keys of a queue have different names", checkAccessKeys},
-	{"I28", "a credential lets in one person, and people have different names", checkUsers},
-	{"I29", "a secret is sealed, has a name and a version, and is kept by the root or a queue that exists", checkSecrets},
+	{"I15", "at most 64 events are stored for each job, each node and the cluster", checkEvents},
+	{"I16", "a join token has both a user and a time of use, or neither", checkTokens},
+	{"I17", "unfinished jobs in a queue have unique names, except for generated names and child jobs", checkUniqueJobNames},
+	{"I18", "a capacity claim belongs to an unfinished job without a live attempt, has an expiry time, and refers to existing nodes", checkClaims},
+	{"I19", "a queue's parent exists and matches the queue's name; child quotas do not exceed the parent's quota; unfinished jobs are in " +
+		"leaf queues, and the default queue is a leaf queue", checkQueues},
+	{"I20", "only pending jobs are blocked, and each blocking job exists, is a dependency in the spec and is listed once", checkBlockedJobs},
+	{"I21", "a child job has a parent whose counters match its children; a parent is never placed; an unfinished job array " +
+		"has all its array jobs, and a finished job array has no unfinished array job", checkChildJobs},
+	{"I22", "a reservation is not empty, refers to existing nodes, and ends after it starts", checkReservations},
+	{"I23", "recorded usage is not negative and not dated in the future; a job avoids at most 16 nodes", checkUsage},
+	{"I24", "a checkpoint belongs to an attempt of an existing job and to a rank that saves checkpoints, and is stored on existing " +
+		"nodes; the shards of a step are consistent; a job records its newest usable step; an attempt resumes from an earlier attempt", checkCheckpoints},
+	{"I25", "an artifact's newest version and tagged versions exist; versions are stored on existing nodes; the inputs of unfinished jobs " +
+		"exist and have the same content as at submission", checkArtifacts},
+	{"I26", "a service's replica count is within its range, and its current revision is higher than earlier revisions; a replica belongs to " +
+		"a revision of a service, and is ready if and only if all tasks of its live attempt are running and the first task is ready", checkServices},
+	{"I27", "an API key has a secret and refers to an existing queue; API key names are unique within a queue", checkAccessKeys},
+	{"I28", "a credential belongs to one user, and user names are unique", checkUsers},
+	{"I29", "a secret is encrypted, has a name and a version, and belongs to the root or an existing queue", checkSecrets},
 }
 
 // invariantChecker collects the invariant violations of one state.

@@ -20,7 +20,7 @@ func checkIndexes(c *invariantChecker) {
 	r := NewRestorer()
 	for rec := range c.s.SnapshotRecords() {
 		if err := r.Add(rec); err != nil {
-			c.fail("the records do not build a state: %v", err)
+			c.fail("cannot rebuild the state from its records: %v", err)
 			return
 		}
 	}
@@ -56,14 +56,14 @@ func checkIndexes(c *invariantChecker) {
 // index must reference the same record as its table.
 func checkIndexEqual[V comparable](c *invariantChecker, name string, got, want *btree.Tree[V]) {
 	for d := range btree.Diff(got, want) {
-		c.fail("index %s has %v at %q (there: %t), and %v is due (there: %t)", name, d.Old, d.Key, d.InOld, d.New, d.InNew)
+		c.fail("index %s has %v at key %q (present: %t), expected %v (present: %t)", name, d.Old, d.Key, d.InOld, d.New, d.InNew)
 		return
 	}
 }
 
 func checkHash(c *invariantChecker) {
 	if c.sum != nil && *c.sum != c.s.hash { // if sum is nil, I11 was skipped or has already failed
-		c.fail("the state hash is %x, and that of the records %x", c.s.hash.Bytes(), c.sum.Bytes())
+		c.fail("the state hash is %x, but the records hash to %x", c.s.hash.Bytes(), c.sum.Bytes())
 	}
 }
 
@@ -73,29 +73,29 @@ func checkIdentities(c *invariantChecker) {
 		if j.Parent != "" {
 			_, number, _ := cutLast(j.Id, "_")
 			if n, err := strconv.ParseInt(number, 10, 32); err != nil || ChildJobID(j.Parent, int32(n)) != j.Id || n < 0 {
-				c.fail("job %s is a copy of %q", j.Id, j.Parent)
+				c.fail("the ID of job %s does not match its parent %q", j.Id, j.Parent)
 			}
 			continue
 		}
 		_, number, _ := cutLast(j.Id, "-")
 		n, err := strconv.ParseUint(number, 10, 64)
 		if err != nil || JobID(name, n) != j.Id {
-			c.fail("job %s is called %q", j.Id, name)
+			c.fail("the ID of job %s does not match its name %q", j.Id, name)
 		}
 		if next := lookupRecord(c.s.sequences, []byte(name)).GetNext(); n >= next {
-			c.fail("job %s has a number that is not below %d, the next of its name", j.Id, next)
+			c.fail("the number of job %s is not below %d, the next number for its name", j.Id, next)
 		}
 		if j.RequestId != "" && !IsJobFinished(j.State) && c.s.RequestRecord(j.RequestId).GetJobId() != j.Id {
-			c.fail("request %s of job %s is not remembered", j.RequestId, j.Id)
+			c.fail("request ID %s of job %s has no request record", j.RequestId, j.Id)
 		}
 	}
 	for r := range valuesWithPrefix(c.s.tasks.Root(), nil) {
 		k := r.rec
 		if TaskID(k.JobId, k.Epoch, k.Rank) != k.Id || c.s.Task(k.Id) != k {
-			c.fail("task %s is rank %d of attempt %d of job %s", k.Id, k.Rank, k.Epoch, k.JobId)
+			c.fail("the ID of task %s does not match rank %d of attempt %d of job %s", k.Id, k.Rank, k.Epoch, k.JobId)
 		}
 		if c.s.Attempt(k.JobId, k.Epoch) == nil {
-			c.fail("task %s is of no attempt", k.Id)
+			c.fail("task %s belongs to no attempt", k.Id)
 		}
 	}
 }
@@ -103,13 +103,13 @@ func checkIdentities(c *invariantChecker) {
 func checkNoFutureRecords(c *invariantChecker) {
 	newest := func(what, id string, index uint64) {
 		if index > c.s.index {
-			c.fail("%s %s was changed at index %d, and the state is at %d", what, id, index, c.s.index)
+			c.fail("%s %s was modified at log index %d, but the state is only at index %d", what, id, index, c.s.index)
 		}
 	}
 	for j := range recordsWithPrefix(c.s.jobs, nil) {
 		newest("job", j.Id, max(j.ModifyIndex, j.SubmitIndex))
 		if max(j.SubmittedMs, j.StartedMs, j.FinishedMs) > c.s.timeMS {
-			c.fail("job %s is newer than the state", j.Id)
+			c.fail("job %s has a timestamp later than the state's time", j.Id)
 		}
 	}
 	for r := range valuesWithPrefix(c.s.tasks.Root(), nil) {
@@ -127,7 +127,7 @@ func checkEvents(c *invariantChecker) {
 	scope, kept := "", 0
 	report := func() {
 		if kept > RetainedEvents {
-			c.fail("%d events are kept of %s", kept, scope)
+			c.fail("too many events (%d) are stored for %s", kept, scope)
 		}
 	}
 	for key := range keysWithPrefix(c.s.events.Root(), nil) {
@@ -143,10 +143,10 @@ func checkEvents(c *invariantChecker) {
 func checkTokens(c *invariantChecker) {
 	for k := range c.s.Tokens() {
 		if k.Role == pb.MemberRole_MEMBER_ROLE_UNSPECIFIED || len(k.SecretSha256) == 0 {
-			c.fail("token %s has role %s and a hash of %d bytes", k.Id, EnumText(k.Role), len(k.SecretSha256))
+			c.fail("token %s has an invalid role (%s) or secret hash (%d bytes)", k.Id, EnumText(k.Role), len(k.SecretSha256))
 		}
 		if (k.UsedBy != "") != (k.UsedMs != 0) {
-			c.fail("token %s was used by %q at %d", k.Id, k.UsedBy, k.UsedMs)
+			c.fail("token %s has an inconsistent user (%q) and time of use (%d)", k.Id, k.UsedBy, k.UsedMs)
 		}
 	}
 }

@@ -9,13 +9,13 @@ import (
 func checkAccounts(c *invariantChecker) {
 	for n := range c.s.Nodes() {
 		if c.s.Account(n.Id) == nil {
-			c.fail("node %s has no account", n.Id)
+			c.fail("node %s has no resource account", n.Id)
 		}
 	}
 	for a := range c.s.Accounts() {
 		n := c.s.Node(a.NodeId)
 		if n == nil {
-			c.fail("account %s has no node", a.NodeId)
+			c.fail("resource account %s has no node", a.NodeId)
 			continue
 		}
 		if a.CpuAllocated < 0 || a.CpuAllocated > a.CpuCapacity {
@@ -28,7 +28,7 @@ func checkAccounts(c *invariantChecker) {
 			c.fail("node %s has %d of %d bytes of disk allocated", a.NodeId, a.DiskAllocated, a.DiskCapacity)
 		}
 		if want := reconcileAccount(n, a); !proto.Equal(want, a) {
-			c.fail("the account of node %s does not agree with the node: it is {%v}, and should be {%v}", n.Id, a, want)
+			c.fail("the resource account of node %s does not match the node: got {%v}, expected {%v}", n.Id, a, want)
 		}
 	}
 }
@@ -37,19 +37,19 @@ func checkDevices(c *invariantChecker) {
 	for a := range c.s.Accounts() {
 		n := c.s.Node(a.NodeId)
 		if len(a.Devices) != len(n.GetDevices()) {
-			c.fail("node %s has %d devices and %d pages", a.NodeId, len(n.GetDevices()), len(a.Devices))
+			c.fail("node %s has %d devices but %d device accounts", a.NodeId, len(n.GetDevices()), len(a.Devices))
 		}
 		for _, d := range n.GetDevices() {
 			p := DeviceAccount(a, d.Id)
 			if p == nil {
-				c.fail("device %s of node %s has no page", d.Id, n.Id)
+				c.fail("device %s of node %s has no device account", d.Id, n.Id)
 			} else if p.Available != (d.Health == pb.DeviceHealth_DEVICE_HEALTH_OK) {
-				c.fail("device %s of node %s is %s, and its page says available=%t", d.Id, n.Id, EnumText(d.Health), p.Available)
+				c.fail("device %s of node %s is %s, but its account has available=%t", d.Id, n.Id, EnumText(d.Health), p.Available)
 			}
 		}
 		for i, p := range a.Devices {
 			if i > 0 && a.Devices[i-1].DeviceId >= p.DeviceId {
-				c.fail("page %s of node %s is out of order", p.DeviceId, a.NodeId)
+				c.fail("device account %s of node %s is out of order", p.DeviceId, a.NodeId)
 			}
 			if p.ShareAllocated < 0 || p.ShareAllocated > wholeDeviceMilli {
 				c.fail("device %s of node %s has %d of 1000 shares allocated", p.DeviceId, a.NodeId, p.ShareAllocated)
@@ -105,24 +105,24 @@ func checkAllocationSums(c *invariantChecker) {
 		h := nodes[a.NodeId]
 		delete(nodes, a.NodeId)
 		if h.cpu != a.CpuAllocated || h.memory != a.MemoryAllocated || h.ports != len(a.PortsAllocated) {
-			c.fail("node %s: allocations hold %d millicores, %d bytes, %d ports; its account says %d, %d, %d", a.NodeId,
+			c.fail("node %s: allocations total %d millicores, %d bytes and %d ports, but the account has %d, %d and %d", a.NodeId,
 				h.cpu, h.memory, h.ports, a.CpuAllocated, a.MemoryAllocated, len(a.PortsAllocated))
 		}
 		if h.disk != a.DiskAllocated || h.blocked != a.GpusBlockedMilli {
-			c.fail("node %s: allocations hold %d bytes of disk and block %d thousandths of GPUs; its account says %d and %d", a.NodeId, h.disk, h.blocked, a.DiskAllocated, a.GpusBlockedMilli)
+			c.fail("node %s: allocations total %d bytes of disk and block %d thousandths of GPUs, but the account has %d and %d", a.NodeId, h.disk, h.blocked, a.DiskAllocated, a.GpusBlockedMilli)
 		}
 		for _, p := range a.Devices {
 			key := deviceKey{a.NodeId, p.DeviceId}
 			d := devices[key]
 			delete(devices, key)
 			if d.share != int64(p.ShareAllocated) || d.memory != p.MemoryAllocated {
-				c.fail("device %s of node %s: allocations hold %d thousandths, %d bytes; its page says %d, %d", p.DeviceId, a.NodeId,
+				c.fail("device %s of node %s: allocations total %d thousandths and %d bytes, but the account has %d and %d", p.DeviceId, a.NodeId,
 					d.share, d.memory, p.ShareAllocated, p.MemoryAllocated)
 			}
 		}
 	}
 	if len(nodes) > 0 || len(devices) > 0 {
-		c.fail("allocations hold something of %d nodes and %d devices that have no account", len(nodes), len(devices))
+		c.fail("allocations refer to %d nodes and %d devices that have no resource account", len(nodes), len(devices))
 	}
 }
 
@@ -136,7 +136,7 @@ func checkPorts(c *invariantChecker) {
 		}
 		for _, p := range a.Ports {
 			if other, taken := ports[p]; taken {
-				c.fail("port %d of node %s is held by %s and %s", p, a.NodeId, other, a.TaskId)
+				c.fail("port %d of node %s is allocated to both %s and %s", p, a.NodeId, other, a.TaskId)
 			}
 			ports[p] = a.TaskId
 		}
@@ -144,10 +144,10 @@ func checkPorts(c *invariantChecker) {
 	for a := range c.s.Accounts() {
 		for i, p := range a.PortsAllocated {
 			if p < 1 || p > 65535 || i > 0 && a.PortsAllocated[i-1] >= p {
-				c.fail("port %d of node %s is out of order", p, a.NodeId)
+				c.fail("allocated port %d of node %s is invalid or out of order", p, a.NodeId)
 			}
 			if held[a.NodeId][p] == "" {
-				c.fail("port %d of node %s is allocated to nobody", p, a.NodeId)
+				c.fail("port %d of node %s is marked as allocated but belongs to no task", p, a.NodeId)
 			}
 		}
 	}
@@ -159,16 +159,16 @@ func checkTaskAllocations(c *invariantChecker) {
 		a := c.s.Allocation(k.Id)
 		switch {
 		case a == nil && IsTaskLive(k.State):
-			c.fail("live task %s holds no allocation", k.Id)
+			c.fail("live task %s has no allocation", k.Id)
 		case a != nil && !IsTaskLive(k.State) && k.State != pb.TaskState_TASK_STATE_LOST:
-			c.fail("task %s is %s and holds an allocation", k.Id, EnumText(k.State))
+			c.fail("task %s is %s but still has an allocation", k.Id, EnumText(k.State))
 		case a != nil && (a.JobId != k.JobId || a.Epoch != k.Epoch || a.NodeId != k.NodeId):
-			c.fail("the allocation of task %s is of job %s, epoch %d, node %s", k.Id, a.JobId, a.Epoch, a.NodeId)
+			c.fail("the allocation of task %s has a mismatched job (%s), epoch (%d) or node (%s)", k.Id, a.JobId, a.Epoch, a.NodeId)
 		}
 	}
 	for a := range c.s.Allocations() {
 		if c.s.Task(a.TaskId) == nil {
-			c.fail("the allocation of %s is of no task", a.TaskId)
+			c.fail("an allocation refers to task %s, which does not exist", a.TaskId)
 		}
 	}
 }
@@ -179,7 +179,7 @@ func checkExclusiveDevices(c *invariantChecker) {
 		for _, p := range a.Devices {
 			d := devices[deviceKey{a.NodeId, p.DeviceId}]
 			if d.whole && len(d.holders) > 1 {
-				c.fail("device %s of node %s is held by %v", p.DeviceId, a.NodeId, d.holders)
+				c.fail("device %s of node %s is allocated exclusively but has several tasks: %v", p.DeviceId, a.NodeId, d.holders)
 			}
 		}
 	}

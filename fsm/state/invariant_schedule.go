@@ -14,14 +14,14 @@ func checkClaims(c *invariantChecker) {
 		}
 		newest := c.s.Attempt(j.Id, j.Epoch).GetState()
 		if IsJobFinished(j.State) || IsParentJob(j) || newest == pb.AttemptState_ATTEMPT_STATE_LIVE {
-			c.fail("room is kept for job %s, which is %s with its attempt %s", j.Id, EnumText(j.State), EnumText(newest))
+			c.fail("job %s has a capacity claim, but the job is %s and its attempt is %s", j.Id, EnumText(j.State), EnumText(newest))
 		}
 		if claim.UntilMs <= 0 || claim.Kind < pb.ClaimKind_CLAIM_KIND_REPAIR || claim.Kind > pb.ClaimKind_CLAIM_KIND_RESIZE {
-			c.fail("the room kept for job %s is of kind %d, until %d", j.Id, claim.Kind, claim.UntilMs)
+			c.fail("the capacity claim of job %s has an invalid kind (%d) or expiry time (%d)", j.Id, claim.Kind, claim.UntilMs)
 		}
 		for _, slot := range claim.Slots {
 			if c.s.Node(slot.GetNodeId()) == nil {
-				c.fail("room is kept for job %s on node %q, which does not exist", j.Id, slot.GetNodeId())
+				c.fail("the capacity claim of job %s refers to node %q, which does not exist", j.Id, slot.GetNodeId())
 			}
 		}
 	}
@@ -31,10 +31,10 @@ func checkQueues(c *invariantChecker) {
 	inner := map[string]bool{}
 	for q := range c.s.Queues() {
 		if q.Parent != QueueParent(q.Name) || q.Parent != "" && c.s.Queue(q.Parent) == nil {
-			c.fail("queue %s is below queue %q", q.Name, q.Parent)
+			c.fail("queue %s has the parent %q, which is missing or does not match the queue's name", q.Name, q.Parent)
 		}
 		if q.Weight < 1 {
-			c.fail("queue %s has a weight of %d", q.Name, q.Weight)
+			c.fail("queue %s has the invalid weight %d", q.Name, q.Weight)
 		}
 		inner[q.Parent] = true
 		for _, l := range q.Limits {
@@ -45,19 +45,19 @@ func checkQueues(c *invariantChecker) {
 				}
 			}
 			if l.Nominal < 0 || guaranteed > l.Nominal {
-				c.fail("queue %s has %d of %s, and guarantees %d", q.Name, l.Nominal, l.Resource, guaranteed)
+				c.fail("queue %s has a quota of %d for %s, but its child queues total %d", q.Name, l.Nominal, l.Resource, guaranteed)
 			}
 		}
 	}
 	if inner[DefaultQueue] {
-		c.fail("queue %s has queues below it", DefaultQueue)
+		c.fail("queue %s must not have child queues", DefaultQueue)
 	}
 	if c.s.Cluster() != nil && c.s.Queue(DefaultQueue) == nil {
 		c.fail("there is no queue %s", DefaultQueue)
 	}
 	for queue := range c.s.QueueCounts() {
 		if inner[queue] || queue != DefaultQueue && c.s.Queue(queue) == nil {
-			c.fail("queue %s has unfinished jobs, and takes none", queue)
+			c.fail("queue %s has unfinished jobs but is not an existing leaf queue", queue)
 		}
 	}
 }
@@ -81,12 +81,12 @@ func guaranteedQuota(s *State, q *pb.Queue, resource string) (n int64) {
 func checkBlockedJobs(c *invariantChecker) {
 	for j := range recordsWithPrefix(c.s.jobs, nil) {
 		if len(j.BlockedBy) > 0 && j.State != pb.JobState_JOB_STATE_PENDING {
-			c.fail("job %s is %s and waits for %v", j.Id, EnumText(j.State), j.BlockedBy)
+			c.fail("job %s is %s but is blocked by %v", j.Id, EnumText(j.State), j.BlockedBy)
 		}
 		for i, id := range j.BlockedBy {
 			named := slices.ContainsFunc(j.Spec.GetAfter(), func(d *pb.Dependency) bool { return DependencyMatches(j, d, id) })
 			if !named || c.s.Job(id) == nil || slices.Contains(j.BlockedBy[:i], id) {
-				c.fail("job %s waits for job %q, which does not exist or is not named once", j.Id, id)
+				c.fail("job %s is blocked by job %q, which is missing, listed twice or not a dependency", j.Id, id)
 			}
 		}
 	}
@@ -101,7 +101,7 @@ func checkChildJobs(c *invariantChecker) {
 		}
 		parent := c.s.Job(j.Parent)
 		if parent == nil || !IsParentJob(parent) || IsParentJob(j) {
-			c.fail("job %s is a copy of %q, which makes none", j.Id, j.Parent)
+			c.fail("job %s has the parent %q, which cannot have this child job", j.Id, j.Parent)
 			continue
 		}
 		n := found[j.Parent]
@@ -117,19 +117,19 @@ func checkChildJobs(c *invariantChecker) {
 		n := found[j.Id]
 		if !IsParentJob(j) {
 			if j.Copies != 0 || j.CopiesUnfinished != 0 {
-				c.fail("job %s makes no copies, and has %d", j.Id, j.Copies)
+				c.fail("job %s is not a parent job but counts %d child jobs", j.Id, j.Copies)
 			}
 			continue
 		}
 		if j.CopiesUnfinished != n.unfinished || j.CopiesFailed < n.failed || j.Copies < n.all {
-			c.fail("job %s has %d copies, %d unfinished and %d failed, and there are %d, %d and %d", j.Id, j.Copies, j.CopiesUnfinished,
+			c.fail("job %s counts %d child jobs (%d unfinished, %d failed), but the state has %d (%d unfinished, %d failed)", j.Id, j.Copies, j.CopiesUnfinished,
 				j.CopiesFailed, n.all, n.unfinished, n.failed)
 		}
 		if array := j.Spec.GetArray(); array != nil && !IsJobFinished(j.State) && (j.Copies != array.Count || n.all != j.Copies || n.failed != j.CopiesFailed || n.unfinished == 0) {
-			c.fail("array %s of %d copies is %s, and there are %d, %d of them unfinished", j.Id, array.Count, EnumText(j.State), n.all, n.unfinished)
+			c.fail("job array %s of size %d is %s, but the state has %d array jobs, %d of them unfinished", j.Id, array.Count, EnumText(j.State), n.all, n.unfinished)
 		}
 		if j.Epoch != 0 || j.Spec.GetCron() == nil && IsJobFinished(j.State) && n.unfinished > 0 {
-			c.fail("job %s is %s, with %d unfinished copies, at epoch %d", j.Id, EnumText(j.State), n.unfinished, j.Epoch)
+			c.fail("parent job %s is %s but has %d unfinished child jobs and epoch %d", j.Id, EnumText(j.State), n.unfinished, j.Epoch)
 		}
 	}
 }
@@ -137,14 +137,14 @@ func checkChildJobs(c *invariantChecker) {
 func checkReservations(c *invariantChecker) {
 	for r := range c.s.Reservations() {
 		if r.StartMs <= 0 || r.EndMs <= r.StartMs || r.Nodes < 0 || r.Gpus < 0 {
-			c.fail("reservation %s of %d nodes and %d devices is from %d to %d", r.Name, r.Nodes, r.Gpus, r.StartMs, r.EndMs)
+			c.fail("reservation %s has an invalid size (%d nodes, %d GPUs) or time range (%d to %d)", r.Name, r.Nodes, r.Gpus, r.StartMs, r.EndMs)
 		}
 		if len(r.NodeIds) == 0 && r.Nodes == 0 && r.Gpus == 0 {
-			c.fail("reservation %s is of nothing", r.Name)
+			c.fail("reservation %s reserves no nodes or GPUs", r.Name)
 		}
 		for i, id := range r.NodeIds {
 			if c.s.Node(id) == nil || slices.Contains(r.NodeIds[:i], id) {
-				c.fail("reservation %s is of node %q, which does not exist or is there twice", r.Name, id)
+				c.fail("reservation %s refers to node %q, which does not exist or is listed twice", r.Name, id)
 			}
 		}
 	}
@@ -153,15 +153,15 @@ func checkReservations(c *invariantChecker) {
 func checkUsage(c *invariantChecker) {
 	for u := range recordsWithPrefix(c.s.usage, nil) {
 		if u.Day < 0 || u.GpuMilliMs < 0 || u.CpuMilliMs < 0 || u.Jobs < 0 || u.Requests < 0 || u.PromptTokens < 0 || u.CompletionTokens < 0 || u.Day > c.s.timeMS/DayMS {
-			c.fail("on day %d %q used %d, %d through queue %s for %d jobs", u.Day, u.User, u.GpuMilliMs, u.CpuMilliMs, u.Queue, u.Jobs)
+			c.fail("invalid usage record for day %d and user %q: GPU time %d, CPU time %d, queue %s, %d jobs", u.Day, u.User, u.GpuMilliMs, u.CpuMilliMs, u.Queue, u.Jobs)
 		}
 	}
 	for j := range recordsWithPrefix(c.s.jobs, nil) {
 		if j.GpuMilliMs < 0 || j.RunMs < 0 || j.Preemptions < 0 || j.Resizes < 0 || max(j.ReadyMs, j.FiredMs) > c.s.timeMS {
-			c.fail("job %s used %d, ran %d ms, is ready since %d", j.Id, j.GpuMilliMs, j.RunMs, j.ReadyMs)
+			c.fail("job %s has invalid usage: GPU time %d, run time %d ms, ready time %d", j.Id, j.GpuMilliMs, j.RunMs, j.ReadyMs)
 		}
 		if len(j.Avoid) > MaxAvoidedNodes {
-			c.fail("job %s avoids %d nodes", j.Id, len(j.Avoid))
+			c.fail("job %s avoids too many nodes (%d)", j.Id, len(j.Avoid))
 		}
 	}
 }

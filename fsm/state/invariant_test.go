@@ -112,14 +112,14 @@ func TestCheckNotices(t *testing.T) {
 		want   string
 		damage func(*Txn)
 	}{
-		{"I1: node n-a has no account", func(x *Txn) { x.accounts.removeRecord([]byte("n-a")) }},
+		{"I1: node n-a has no resource account", func(x *Txn) { x.accounts.removeRecord([]byte("n-a")) }},
 		{"I1: node n-a has 9000 of 8000 millicores allocated", func(x *Txn) {
 			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.CpuAllocated = 9000 })
 		}},
 		{"I1: node n-a has -1 of 100 bytes allocated", func(x *Txn) {
 			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.MemoryAllocated = -1 })
 		}},
-		{"I1: the account of node n-a does not agree with the node", func(x *Txn) {
+		{"I1: the resource account of node n-a does not match the node", func(x *Txn) {
 			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.Available = false })
 		}},
 		{"I2: device g0 of node n-a has 1001 of 1000 shares allocated", func(x *Txn) {
@@ -128,64 +128,64 @@ func TestCheckNotices(t *testing.T) {
 		{"I2: device g0 of node n-a has 81 of 80 bytes allocated", func(x *Txn) {
 			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.Devices[0].MemoryAllocated = 81 })
 		}},
-		{"I2: page g0 of node n-a is out of order", func(x *Txn) {
+		{"I2: device account g0 of node n-a is out of order", func(x *Txn) {
 			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.Devices[0], a.Devices[1] = a.Devices[1], a.Devices[0] })
 		}},
 		{"I2: device g0 of node n-a is failed", func(x *Txn) {
 			edited(&x.nodes, []byte("n-a"), func(n *pb.Node) { n.Devices[0].Health = pb.DeviceHealth_DEVICE_HEALTH_FAILED })
 		}},
-		{"I3: node n-a: allocations hold 3000 millicores", func(x *Txn) {
+		{"I3: node n-a: allocations total 3000 millicores, 30 bytes and 3 ports, but the account has 2000, 30 and 3", func(x *Txn) {
 			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.CpuAllocated = 2000 })
 		}},
-		{"I3: device g1 of node n-a: allocations hold 500 thousandths", func(x *Txn) {
+		{"I3: device g1 of node n-a: allocations total 500 thousandths and 40 bytes, but the account has 0 and 40", func(x *Txn) {
 			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.Devices[1].ShareAllocated = 0 })
 		}},
-		{"I4: port 20000 of node n-a is held by", func(x *Txn) {
+		{"I4: port 20000 of node n-a is allocated to both", func(x *Txn) {
 			edited(&x.allocations, task("lost-1"), func(a *pb.Allocation) { a.Ports[0] = 20000 })
 		}},
-		{"I4: port 20009 of node n-a is allocated to nobody", func(x *Txn) {
+		{"I4: port 20009 of node n-a is marked as allocated but belongs to no task", func(x *Txn) {
 			edited(&x.accounts, []byte("n-a"), func(a *pb.NodeAccount) { a.PortsAllocated = append(a.PortsAllocated, 20009) })
 		}},
-		{"I5: live task run-1.e1.r0 holds no allocation", func(x *Txn) { x.ReleaseAllocation(x.Task("run-1.e1.r0")) }},
-		{"I5: task lost-1.e1.r0 is failed and holds an allocation", func(x *Txn) {
+		{"I5: live task run-1.e1.r0 has no allocation", func(x *Txn) { x.ReleaseAllocation(x.Task("run-1.e1.r0")) }},
+		{"I5: task lost-1.e1.r0 is failed but still has an allocation", func(x *Txn) {
 			edited(&x.tasks, task("lost-1"), func(k *pb.Task) { k.State = pb.TaskState_TASK_STATE_FAILED })
 		}},
-		{"I5: the allocation of task lost-1.e1.r0 is of job run-1", func(x *Txn) {
+		{"I5: the allocation of task lost-1.e1.r0 has a mismatched job (run-1), epoch (1) or node (n-a)", func(x *Txn) {
 			edited(&x.allocations, task("lost-1"), func(a *pb.Allocation) { a.JobId = "run-1" })
 		}},
-		{"I6: device g0 of node n-a is held by [run-1.e1.r0 run-1.e1.r1]", func(x *Txn) {
+		{"I6: device g0 of node n-a is allocated exclusively but has several tasks: [run-1.e1.r0 run-1.e1.r1]", func(x *Txn) {
 			edited(&x.allocations, task("run-1"), func(a *pb.Allocation) { a.Devices[0].ShareMilli = 1000 })
 		}},
-		{"I7: job run-1 is at epoch 2, and its newest attempt is 1", func(x *Txn) {
+		{"I7: job run-1 is at epoch 2, but its latest attempt is 1", func(x *Txn) {
 			edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Epoch = 2 })
 		}},
-		{"I7: attempt 1 of job lost-1 is ending, and is not the newest", func(x *Txn) {
+		{"I7: attempt 1 of job lost-1 is ending, but the latest attempt is 2", func(x *Txn) {
 			edited(&x.jobs, []byte("lost-1"), func(j *pb.Job) { j.Epoch = 2 })
 			edited(&x.attempts, attemptKey("lost-1", 1), func(a *pb.Attempt) { a.State = pb.AttemptState_ATTEMPT_STATE_ENDING })
 		}},
 		{"I8: job wait-1 is running", func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.State = pb.JobState_JOB_STATE_RUNNING })
 		}},
-		{"I8: job run-1 is stopping, with stop_requested=false", func(x *Txn) {
+		{"I8: job run-1 is stopping, but stop_requested=false and its attempt is live", func(x *Txn) {
 			edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.State = pb.JobState_JOB_STATE_STOPPING })
 		}},
-		{"I8: job wait-1 has 3 of 0 retries left", func(x *Txn) {
+		{"I8: job wait-1 has an invalid retry count: 3 of 0 left", func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.RetriesLeft = 3 })
 		}},
-		{"I9: task run-1.e1.r0 is stopped, and its attempt is live", func(x *Txn) {
+		{"I9: task run-1.e1.r0 is stopped, but its attempt is live", func(x *Txn) {
 			edited(&x.tasks, task("run-1"), func(k *pb.Task) { k.State = pb.TaskState_TASK_STATE_STOPPED })
 		}},
-		{"I9: task run-1.e1.r0 is asked to run, and its attempt is ending", func(x *Txn) {
+		{"I9: task run-1.e1.r0 has the desired state run, but its attempt is ending", func(x *Txn) {
 			edited(&x.attempts, attemptKey("run-1", 1), func(a *pb.Attempt) { a.State = pb.AttemptState_ATTEMPT_STATE_ENDING })
 		}},
-		{"I9: attempt 1 of job run-1 is ended with 2 live tasks", func(x *Txn) {
+		{"I9: attempt 1 of job run-1 is ended but has 2 live tasks", func(x *Txn) {
 			edited(&x.attempts, attemptKey("run-1", 1), func(a *pb.Attempt) { a.State = pb.AttemptState_ATTEMPT_STATE_ENDED })
 		}},
-		{"I9: attempt 1 of job run-1 has 1 tasks of 2", func(x *Txn) { x.tasks.removeRecord(taskKey("run-1", 1, 1)) }},
-		{"I10: job run-1 is failed, and its task run-1.e1.r0 holds an allocation", func(x *Txn) {
+		{"I9: attempt 1 of job run-1 has 1 tasks, expected 2", func(x *Txn) { x.tasks.removeRecord(taskKey("run-1", 1, 1)) }},
+		{"I10: job run-1 is failed, but its task run-1.e1.r0 still has an allocation", func(x *Txn) {
 			edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.State = pb.JobState_JOB_STATE_FAILED })
 		}},
-		{"I10: job done-1 is succeeded and has no time of its end", func(x *Txn) {
+		{"I10: job done-1 is succeeded but has no finish time", func(x *Txn) {
 			edited(&x.jobs, []byte("done-1"), func(j *pb.Job) { j.FinishedMs = 0 })
 		}},
 		{"I11: index unfinished", func(x *Txn) { x.unfinished.Remove(submitOrderKey(x.Job("wait-1"))) }},
@@ -193,26 +193,26 @@ func TestCheckNotices(t *testing.T) {
 		{"I11: index nodeTasks", func(x *Txn) { x.nodeTasks.Remove(nodeTaskKey("n-a", task("lost-1"))) }},
 		{"I11: index requestTimes", func(x *Txn) { x.requestTimes.Put([]byte("later"), "r") }},
 		{"I12: the state hash is", func(x *Txn) { x.hash.Add(hashSum{1}) }},
-		{"I13: job x-1 is called", func(x *Txn) {
+		{`I13: the ID of job x-1 does not match its name "wait"`, func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Id = "x-1" })
 		}},
-		{"I13: job wait-1 has a number that is not below 1", func(x *Txn) {
+		{"I13: the number of job wait-1 is not below 1, the next number for its name", func(x *Txn) {
 			x.sequences.putRecord([]byte("wait"), &pb.NameSequence{Name: "wait", Next: 1})
 		}},
-		{"I13: request r-wait of job wait-1 is not remembered", func(x *Txn) { x.DeleteRequestRecord("r-wait") }},
-		{"I14: job wait-1 was changed at index 99, and the state is at 2", func(x *Txn) {
+		{"I13: request ID r-wait of job wait-1 has no request record", func(x *Txn) { x.DeleteRequestRecord("r-wait") }},
+		{"I14: job wait-1 was modified at log index 99, but the state is only at index 2", func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.ModifyIndex = 99 })
 		}},
-		{"I15: 65 events are kept of c", func(x *Txn) {
+		{"I15: too many events (65) are stored for c", func(x *Txn) {
 			for n := range uint32(RetainedEvents + 1) {
 				e := &pb.Event{Index: 1, Ordinal: 1000 + n}
 				x.events.PutRecord(eventKey(e), e)
 			}
 		}},
-		{`I16: token t1 was used by "n-b" at 0`, func(x *Txn) {
+		{`I16: token t1 has an inconsistent user ("n-b") and time of use (0)`, func(x *Txn) {
 			edited(&x.tokens, []byte("t1"), func(k *pb.JoinToken) { k.UsedBy = "n-b" })
 		}},
-		{"I17: jobs wait-1 and run-1 are unfinished and have one name", func(x *Txn) {
+		{"I17: unfinished jobs wait-1 and run-1 have the same name", func(x *Txn) {
 			edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Spec.Name = "wait" })
 			j := x.Job("run-1")
 			x.unfinished.Put(submitOrderKey(j), j)
@@ -224,94 +224,94 @@ func TestCheckNotices(t *testing.T) {
 		{"I11: index dependents", func(x *Txn) { x.dependents.Put(nulTerminatedKey("run-1", "wait-1"), "wait-1") }},
 		{"I11: index unsettled", func(x *Txn) { x.queuePropagation(propagateEnd, "done-1") }},
 		{"I11: index claims", func(x *Txn) { x.claims.Put([]byte("wait-1"), "wait-1") }},
-		{"I18: room is kept for job run-1, which is running with its attempt live", func(x *Txn) {
+		{"I18: job run-1 has a capacity claim, but the job is running and its attempt is live", func(x *Txn) {
 			edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Claim = &pb.Claim{Kind: pb.ClaimKind_CLAIM_KIND_REPAIR, UntilMs: 9} })
 		}},
-		{`I18: room is kept for job wait-1 on node "n-x", which does not exist`, func(x *Txn) {
+		{`I18: the capacity claim of job wait-1 refers to node "n-x", which does not exist`, func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
 				j.Claim = &pb.Claim{Kind: pb.ClaimKind_CLAIM_KIND_REPAIR, UntilMs: 9, Slots: []*pb.ClaimSlot{{NodeId: "n-x"}}}
 			})
 		}},
-		{"I18: the room kept for job wait-1 is of kind 0, until 0", func(x *Txn) {
+		{"I18: the capacity claim of job wait-1 has an invalid kind (0) or expiry time (0)", func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Claim = &pb.Claim{} })
 		}},
-		{`I19: queue a/b is below queue "a"`, func(x *Txn) { x.PutQueue(&pb.Queue{Name: "a/b", Parent: "a", Weight: 1}) }},
-		{"I19: queue a has a weight of 0", func(x *Txn) { x.PutQueue(&pb.Queue{Name: "a"}) }},
-		{"I19: queue a has 1 of gpu, and guarantees 2", func(x *Txn) {
+		{`I19: queue a/b has the parent "a", which is missing or does not match the queue's name`, func(x *Txn) { x.PutQueue(&pb.Queue{Name: "a/b", Parent: "a", Weight: 1}) }},
+		{"I19: queue a has the invalid weight 0", func(x *Txn) { x.PutQueue(&pb.Queue{Name: "a"}) }},
+		{"I19: queue a has a quota of 1 for gpu, but its child queues total 2", func(x *Txn) {
 			x.PutQueue(&pb.Queue{Name: "a", Weight: 1, Limits: []*pb.QuotaLimit{{Resource: "gpu", Nominal: 1}}})
 			x.PutQueue(&pb.Queue{Name: "a/b", Parent: "a", Weight: 1})
 			x.PutQueue(&pb.Queue{Name: "a/b/c", Parent: "a/b", Weight: 1, Limits: []*pb.QuotaLimit{{Resource: "gpu", Nominal: 2}}})
 		}},
-		{"I19: queue default has queues below it", func(x *Txn) { x.PutQueue(&pb.Queue{Name: "default/a", Parent: "default", Weight: 1}) }},
+		{"I19: queue default must not have child queues", func(x *Txn) { x.PutQueue(&pb.Queue{Name: "default/a", Parent: "default", Weight: 1}) }},
 		{"I19: there is no queue default", func(x *Txn) { x.DeleteQueue("default") }},
-		{"I19: queue x has unfinished jobs, and takes none", func(x *Txn) {
+		{"I19: queue x has unfinished jobs but is not an existing leaf queue", func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Spec.Queue = "x" })
 			x.queueCounts.Put([]byte("x"), QueueCount{Pending: 1})
 		}},
-		{"I20: job run-1 is running and waits for [wait-1]", func(x *Txn) {
+		{"I20: job run-1 is running but is blocked by [wait-1]", func(x *Txn) {
 			edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.BlockedBy = []string{"wait-1"} })
 		}},
-		{`I20: job wait-1 waits for job "nobody-1", which does not exist`, func(x *Txn) {
+		{`I20: job wait-1 is blocked by job "nobody-1", which is missing, listed twice or not a dependency`, func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
 				j.BlockedBy, j.Spec.After = []string{"nobody-1"}, []*pb.Dependency{{Job: "nobody-1"}}
 			})
 		}},
-		{`I21: job wait-1 is a copy of "run-1", which makes none`, func(x *Txn) {
+		{`I21: job wait-1 has the parent "run-1", which cannot have this child job`, func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Parent = "run-1" })
 		}},
-		{"I21: job wait-1 makes no copies, and has 3", func(x *Txn) {
+		{"I21: job wait-1 is not a parent job but counts 3 child jobs", func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Copies = 3 })
 		}},
-		{"I21: array wait-1 of 2 copies is running, and there are 0, 0 of them unfinished", func(x *Txn) {
+		{"I21: job array wait-1 of size 2 is running, but the state has 0 array jobs, 0 of them unfinished", func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
 				j.State, j.Copies, j.CopiesUnfinished, j.Spec.Array = pb.JobState_JOB_STATE_RUNNING, 2, 0, &pb.ArraySpec{Count: 2}
 			})
 		}},
-		{"I21: job wait-1 has 1 copies, 1 unfinished and 0 failed, and there are 0, 0 and 0", func(x *Txn) {
+		{"I21: job wait-1 counts 1 child jobs (1 unfinished, 0 failed), but the state has 0 (0 unfinished, 0 failed)", func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
 				j.State, j.Copies, j.CopiesUnfinished, j.Spec.Cron = pb.JobState_JOB_STATE_SCHEDULED, 1, 1, &pb.CronSpec{}
 			})
 		}},
-		{"I22: reservation v of 1 nodes and 0 devices is from 9 to 9", func(x *Txn) {
+		{"I22: reservation v has an invalid size (1 nodes, 0 GPUs) or time range (9 to 9)", func(x *Txn) {
 			x.PutReservation(&pb.Reservation{Name: "v", StartMs: 9, EndMs: 9, Nodes: 1})
 		}},
-		{"I22: reservation v is of nothing", func(x *Txn) { x.PutReservation(&pb.Reservation{Name: "v", StartMs: 8, EndMs: 9}) }},
-		{`I22: reservation v is of node "n-x"`, func(x *Txn) {
+		{"I22: reservation v reserves no nodes or GPUs", func(x *Txn) { x.PutReservation(&pb.Reservation{Name: "v", StartMs: 8, EndMs: 9}) }},
+		{`I22: reservation v refers to node "n-x", which does not exist or is listed twice`, func(x *Txn) {
 			x.PutReservation(&pb.Reservation{Name: "v", StartMs: 8, EndMs: 9, NodeIds: []string{"n-x"}})
 		}},
-		{`I23: on day 7 "ann" used 1, 1 through queue q for 1 jobs`, func(x *Txn) {
+		{`I23: invalid usage record for day 7 and user "ann": GPU time 1, CPU time 1, queue q, 1 jobs`, func(x *Txn) {
 			x.AddUsage(&pb.UsageDay{Day: 7, Queue: "q", User: "ann", GpuMilliMs: 1, CpuMilliMs: 1, Jobs: 1})
 		}},
-		{`I26: service wait-1 of "" serves nothing`, func(x *Txn) {
+		{`I26: service wait-1 (parent "") has no service spec or is a child job`, func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Serving = &pb.ServiceStatus{} })
 		}},
-		{"I26: service wait-1 wants 3 replicas, and has 0 to 2", func(x *Txn) { serve(x, &pb.ServiceStatus{Revision: 1, Replicas: 3}) }},
-		{"I26: service wait-1 is at revision 2, after 0, and 2 was taken back", func(x *Txn) { serve(x, &pb.ServiceStatus{Revision: 2, FailedRevision: 2}) }},
-		{"I26: the rollout of service wait-1 is 0 since 0", func(x *Txn) { serve(x, &pb.ServiceStatus{Revision: 1}) }},
-		{`I26: job run-1 is a replica of "", of revision 1`, func(x *Txn) {
+		{"I26: service wait-1 has a target of 3 replicas, outside its range of 0 to 2", func(x *Txn) { serve(x, &pb.ServiceStatus{Revision: 1, Replicas: 3}) }},
+		{"I26: service wait-1 has inconsistent revisions: current 2, previous 0, rolled back 2", func(x *Txn) { serve(x, &pb.ServiceStatus{Revision: 2, FailedRevision: 2}) }},
+		{"I26: service wait-1 has an invalid rollout state (0) or rollout time (0)", func(x *Txn) { serve(x, &pb.ServiceStatus{Revision: 1}) }},
+		{`I26: replica run-1 has an invalid service ("") or revision (1)`, func(x *Txn) {
 			edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Replica = &pb.ReplicaStatus{Revision: 1} })
 		}},
-		{"I26: replica run-1 retires since 7, index 0", func(x *Txn) { replicate(x, &pb.ReplicaStatus{Revision: 1, RetireMs: 7}) }},
-		{"I26: replica run-1 has ready=true, and its attempt is live with 0 tasks that run", func(x *Txn) {
+		{"I26: replica run-1 has an invalid retirement time (7) or log index (0)", func(x *Txn) { replicate(x, &pb.ReplicaStatus{Revision: 1, RetireMs: 7}) }},
+		{"I26: replica run-1 has ready=true, but its attempt is live with 0 running tasks", func(x *Txn) {
 			replicate(x, &pb.ReplicaStatus{Revision: 1, Ready: true})
 		}},
-		{"I26: task run-1.e1.r0 is assigned and answers", func(x *Txn) { edited(&x.tasks, task("run-1"), func(k *pb.Task) { k.Ready = true }) }},
-		{"I27: access key k has a hash of 0 bytes", func(x *Txn) { x.PutAccessKey(&pb.AccessKey{Id: "k"}) }},
-		{"I28: a and b have the same credential u", func(x *Txn) {
+		{"I26: task run-1.e1.r0 is assigned and marked as ready, but is not a running task of a replica", func(x *Txn) { edited(&x.tasks, task("run-1"), func(k *pb.Task) { k.Ready = true }) }},
+		{`I27: API key k has an invalid secret hash (0 bytes) or queue ("")`, func(x *Txn) { x.PutAccessKey(&pb.AccessKey{Id: "k"}) }},
+		{"I28: users a and b have the same credential u", func(x *Txn) {
 			for _, id := range []string{"a", "b"} {
 				x.PutUser(&pb.Person{Id: id, Name: id, Credentials: []*pb.Credential{{Id: "u"}}})
 			}
 		}},
-		{`I27: access keys k and l of queue "" are both called "a"`, func(x *Txn) {
+		{`I27: API keys k and l of queue "" are both named "a"`, func(x *Txn) {
 			x.PutAccessKey(&pb.AccessKey{Id: "k", Name: "a", SecretSha256: []byte("x")})
 			x.PutAccessKey(&pb.AccessKey{Id: "l", Name: "a", SecretSha256: []byte("x")})
 		}},
 		{"I11: index nodeAddrs", func(x *Txn) { x.nodeAddrs.Remove([]byte("n-a")) }},
 		{"I11: index replicas", func(x *Txn) { x.replicas.Put([]byte("x"), x.Job("run-1")) }},
-		{"I23: job wait-1 used -1, ran 0 ms", func(x *Txn) {
+		{"I23: job wait-1 has invalid usage: GPU time -1, run time 0 ms, ready time 0", func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.GpuMilliMs = -1 })
 		}},
-		{"I23: job wait-1 avoids 17 nodes", func(x *Txn) {
+		{"I23: job wait-1 avoids too many nodes (17)", func(x *Txn) {
 			edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) { j.Avoid = make([]*pb.AvoidedNode, MaxAvoidedNodes+1) })
 		}},
 	} {

@@ -37,11 +37,11 @@ func (t *Txn) Allocation(taskID string) *pb.Allocation {
 func (t *Txn) Allocate(task *pb.Task, a *pb.Allocation) *pb.Fault {
 	account := t.Account(a.NodeId)
 	if account == nil {
-		return NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "plan again", "there is no node %q", a.NodeId)
+		return NewFault(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "retry scheduling", "there is no node %q", a.NodeId)
 	}
 	key := taskKey(task.JobId, task.Epoch, task.Rank)
 	if _, held := t.allocations.Get(key); held {
-		return internalError("task %s holds an allocation already", task.Id)
+		return internalError("task %s already has an allocation", task.Id)
 	}
 	next := copyAccount(account)
 	if f := debitAccount(next, a); f != nil {
@@ -59,13 +59,13 @@ func debitAccount(next *pb.NodeAccount, a *pb.Allocation) *pb.Fault {
 		return noCapacityError("node %s is not ready", a.NodeId)
 	}
 	if free := next.CpuCapacity - next.CpuAllocated; a.CpuMilli < 0 || a.CpuMilli > free {
-		return noCapacityError("node %s has %d of %d millicores free, and the task asks for %d", a.NodeId, free, next.CpuCapacity, a.CpuMilli)
+		return noCapacityError("node %s has %d of %d millicores free, but the task requests %d", a.NodeId, free, next.CpuCapacity, a.CpuMilli)
 	}
 	if free := next.MemoryCapacity - next.MemoryAllocated; a.MemoryBytes < 0 || a.MemoryBytes > free {
-		return noCapacityError("node %s has %d of %d bytes of memory free, and the task asks for %d", a.NodeId, free, next.MemoryCapacity, a.MemoryBytes)
+		return noCapacityError("node %s has %d of %d bytes of memory free, but the task requests %d", a.NodeId, free, next.MemoryCapacity, a.MemoryBytes)
 	}
 	if free := next.DiskCapacity - next.DiskAllocated; a.DiskBytes < 0 || a.DiskBytes > free {
-		return noCapacityError("node %s has %d of %d bytes of disk free, and the task asks for %d", a.NodeId, free, next.DiskCapacity, a.DiskBytes)
+		return noCapacityError("node %s has %d of %d bytes of disk free, but the task requests %d", a.NodeId, free, next.DiskCapacity, a.DiskBytes)
 	}
 	next.CpuAllocated += a.CpuMilli
 	next.MemoryAllocated += a.MemoryBytes
@@ -73,17 +73,17 @@ func debitAccount(next *pb.NodeAccount, a *pb.Allocation) *pb.Fault {
 	next.GpusBlockedMilli += a.GpusBlockedMilli
 	for _, port := range a.Ports {
 		if port <= 0 || port < next.PortMin || port > next.PortMax {
-			return noCapacityError("port %d is not one that node %s gives to tasks (%d to %d)", port, a.NodeId, next.PortMin, next.PortMax)
+			return noCapacityError("port %d is outside the task port range of node %s (%d to %d)", port, a.NodeId, next.PortMin, next.PortMax)
 		}
 		at, taken := slices.BinarySearch(next.PortsAllocated, port)
 		if taken {
-			return noCapacityError("port %d of node %s is taken", port, a.NodeId)
+			return noCapacityError("port %d of node %s is already allocated", port, a.NodeId)
 		}
 		next.PortsAllocated = slices.Insert(slices.Clip(next.PortsAllocated), at, port)
 	}
 	for i, g := range a.Devices {
 		if slices.ContainsFunc(a.Devices[:i], func(o *pb.DeviceGrant) bool { return o.DeviceId == g.DeviceId }) {
-			return NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "task %s is given device %s twice", a.TaskId, g.DeviceId)
+			return NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "task %s is assigned device %s twice", a.TaskId, g.DeviceId)
 		}
 		if f := debitDevice(next, g); f != nil {
 			return f
@@ -100,13 +100,13 @@ func debitDevice(next *pb.NodeAccount, g *pb.DeviceGrant) *pb.Fault {
 	case !p.Available:
 		return noCapacityError("device %s of node %s is not available", g.DeviceId, next.NodeId)
 	case g.ShareMilli < 1 || g.ShareMilli > wholeDeviceMilli || g.MemoryBytes < 0:
-		return NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "a grant of %d thousandths and %d bytes of device %s is not possible",
+		return NewFault(pb.ErrorKind_ERROR_KIND_INVALID, "", "invalid allocation of %d thousandths and %d bytes of device %s",
 			g.ShareMilli, g.MemoryBytes, g.DeviceId)
 	case g.ShareMilli > wholeDeviceMilli-p.ShareAllocated:
-		return noCapacityError("device %s of node %s has %d thousandths free, and the task asks for %d", g.DeviceId, next.NodeId,
+		return noCapacityError("device %s of node %s has %d thousandths free, but the task requests %d", g.DeviceId, next.NodeId,
 			wholeDeviceMilli-p.ShareAllocated, g.ShareMilli)
 	case g.MemoryBytes > p.MemoryCapacity-p.MemoryAllocated:
-		return noCapacityError("device %s of node %s has %d bytes free, and the task asks for %d", g.DeviceId, next.NodeId,
+		return noCapacityError("device %s of node %s has %d bytes free, but the task requests %d", g.DeviceId, next.NodeId,
 			p.MemoryCapacity-p.MemoryAllocated, g.MemoryBytes)
 	}
 	p = copyDeviceAccount(p)
@@ -117,7 +117,7 @@ func debitDevice(next *pb.NodeAccount, g *pb.DeviceGrant) *pb.Fault {
 }
 
 func noCapacityError(format string, args ...any) *pb.Fault {
-	return NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "plan again with the newest state", format, args...)
+	return NewFault(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "retry scheduling with the latest cluster state", format, args...)
 }
 
 // ReleaseAllocation moves a task's resources back to its node's account and returns the released
@@ -183,5 +183,5 @@ func (t *Txn) reconcileAfterRelease(n *pb.Node, next *pb.NodeAccount) {
 	}
 	n = CopyNode(n)
 	n.ModifyIndex = t.index
-	t.nodes.putRecord([]byte(n.Id), withMissingDevices(n, nil, account))
+	t.nodes.putRecord([]byte(n.Id), t.withMissingDevices(n, nil, account))
 }

@@ -99,7 +99,7 @@ func (t *Txn) PutNode(n *pb.Node) *pb.Fault {
 	}
 	account := reconcileAccount(n, t.Account(n.Id))
 	t.accounts.putRecord(key, account)
-	t.nodes.putRecord(key, withMissingDevices(n, old, account))
+	t.nodes.putRecord(key, t.withMissingDevices(n, old, account))
 	return nil
 }
 

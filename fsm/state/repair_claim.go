@@ -44,9 +44,9 @@ func claimSlotFromAllocation(held *pb.Allocation, place int32) *pb.ClaimSlot {
 // RepairClaimReason returns the user-facing reason for a job's repair claim.
 func RepairClaimReason(job *pb.Job) string {
 	if ParksProcesses(job) {
-		return "its gang lost a rank, and the processes of the others wait"
+		return "the job lost a rank, and the other ranks are waiting for its replacement"
 	}
-	return "its gang lost a node"
+	return "the job lost a node"
 }
 
 // CountReusedSlots returns the number of claim slots that a new placement reuses, matched by node.

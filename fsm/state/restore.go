@@ -145,7 +145,7 @@ func (r *Restorer) Add(rec *pb.SnapshotRecord) error {
 	case *pb.SnapshotRecord_Secret:
 		return loadRecord(r, &t.secrets, nulTerminatedKey(rec.Secret.GetQueue(), rec.Secret.GetName()), rec.Secret)
 	}
-	return fmt.Errorf("a record is of a kind that this version does not know")
+	return fmt.Errorf("the snapshot contains a record type that is unknown to this llmos version")
 }
 
 func loadRecord[T proto.Message](r *Restorer, table *tableEditor[T], key []byte, rec T) error {
@@ -160,7 +160,7 @@ func checkLoadedKey(id tableID, key []byte, twice bool) error {
 	if len(key) == 0 {
 		return fmt.Errorf("a record of table %d has no key", id)
 	} else if twice {
-		return fmt.Errorf("record %q of table %d is there twice", key, id)
+		return fmt.Errorf("duplicate record %q in table %d", key, id)
 	}
 	return nil
 }
@@ -173,7 +173,7 @@ func (r *Restorer) addJob(j *pb.Job) error {
 	order := submitOrderKey(j)
 	_, unfinished := t.unfinished.Get(order)
 	if _, ended := t.finishedByOrder.Get(order); unfinished || ended {
-		return fmt.Errorf("two jobs were submitted at index %d.%d", j.SubmitIndex, j.SubmitOrdinal)
+		return fmt.Errorf("two jobs have the same submit index %d.%d", j.SubmitIndex, j.SubmitOrdinal)
 	}
 	t.markJobChanged(j.Id)
 	t.indexJob(nil, j)
@@ -206,11 +206,11 @@ func (r *Restorer) addTask(k *pb.Task) error {
 func (r *Restorer) addAllocation(a *pb.Allocation) error {
 	key, ok := taskIDKey(a.GetTaskId())
 	if !ok {
-		return fmt.Errorf("an allocation is of %q, which is no task", a.GetTaskId())
+		return fmt.Errorf("an allocation has the invalid task ID %q", a.GetTaskId())
 	}
 	task := r.txn.tasks.record(key)
 	if task == nil {
-		return fmt.Errorf("an allocation is of task %q, which does not exist", a.GetTaskId())
+		return fmt.Errorf("an allocation refers to task %q, which does not exist", a.GetTaskId())
 	}
 	if err := loadRecord(r, &r.txn.allocations, key, a); err != nil {
 		return err

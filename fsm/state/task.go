@@ -65,7 +65,7 @@ func (t *Txn) PutTask(k *pb.Task) *pb.Fault {
 		return f
 	}
 	if old.GetDesired() == pb.TaskDesired_TASK_DESIRED_STOP && k.Desired != pb.TaskDesired_TASK_DESIRED_STOP {
-		return internalError("task %s cannot be asked to run after it was asked to stop", k.Id)
+		return internalError("cannot change the desired state of task %s from stop back to run", k.Id)
 	}
 	k.ModifyIndex = t.index
 	t.tasks.putRecord(key, k)

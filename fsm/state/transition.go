@@ -18,7 +18,7 @@ func checkTransition[S stateEnum](table map[S][]S, what, id string, from, to S) 
 	if IsLegalTransition(table, from, to) {
 		return nil
 	}
-	return internalError("%s %s cannot go from %s to %s", what, id, EnumText(from), EnumText(to))
+	return internalError("%s %s cannot change state from %s to %s", what, id, EnumText(from), EnumText(to))
 }
 
 // EnumText returns the lowercase name of an enum value without its prefix, such as "running".

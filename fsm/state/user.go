@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"iter"
 
 	pb "llmos/proto/llmos/v1"
@@ -28,6 +29,18 @@ func (t *Txn) User(id string) *pb.Person { return t.users.record([]byte(id)) }
 // Users iterates over the users in ID order. The transaction must not be written to during the
 // iteration.
 func (t *Txn) Users() iter.Seq[*pb.Person] { return t.users.recordsWithPrefix(nil) }
+
+// ByUserSuffix returns " by NAME" for a user ID, or "" for an empty ID. The suffix has the ID
+// instead of the name if the user has no record, or before versionPlainText.
+func (t *Txn) ByUserSuffix(id string) string {
+	if id == "" {
+		return ""
+	}
+	if t.UsesReleasedWording() {
+		return " by " + id
+	}
+	return " by " + cmp.Or(t.User(id).GetName(), id)
+}
 
 // PutUser stores a user record.
 func (t *Txn) PutUser(p *pb.Person) { t.users.putRecord([]byte(p.Id), p) }
