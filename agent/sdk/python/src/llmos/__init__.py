@@ -89,7 +89,7 @@ _MODULES = ("collective", "jax", "tensorflow", "torch")
 
 
 def __getattr__(name: str) -> Any:
-    """Imports what is named."""
+    """Import a public name or submodule on first use."""
     if name in _MODULES:
         return importlib.import_module(f"{__name__}.{name}")
     if name not in _WHERE:

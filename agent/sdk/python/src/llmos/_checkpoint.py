@@ -61,7 +61,7 @@ def should_save(*, share: float = 0.005) -> bool:
     checkpoints, use `llmos.torch.any_should_save()`, which returns the same result on all ranks.
     """
     if not 0 < share <= 1:
-        raise ValueError(f"share {share} is not above 0 and at most 1")
+        raise ValueError(f"invalid share {share}: must be greater than 0 and at most 1")
     now = time.monotonic()
     if _pace.last is None:
         _pace.last = now
@@ -156,11 +156,11 @@ def checkpoint_saved(path: Union[str, "os.PathLike[str]"], step: int) -> None:
     """
     where = Path(path)
     if not where.exists():
-        raise FileNotFoundError(f"there is no checkpoint {where}")
+        raise FileNotFoundError(f"the checkpoint {where} does not exist")
     if step < 0:
-        raise ValueError(f"step {step} is negative")
+        raise ValueError(f"invalid step {step}: must not be negative")
     if "\n" in str(where):
-        raise ValueError("the checkpoint's path has a line break")
+        raise ValueError("the checkpoint path must not contain a line break")
     _refuse_stale()
     me = task()
     shared = _shared()
@@ -176,7 +176,7 @@ def _refuse_stale() -> None:
         return  # llmos refuses what a replaced attempt saves
     newest = max((r.epoch for r in _records(shared)), default=0)
     if newest > me.epoch:
-        raise StaleAttemptError(f"attempt {me.epoch} has been replaced: attempt {newest} has saved already")
+        raise StaleAttemptError(f"cannot save a checkpoint in attempt {me.epoch}: the newer attempt {newest} has already saved a checkpoint")
 
 
 def _told(path: Path) -> Path:

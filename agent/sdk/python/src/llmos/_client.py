@@ -156,7 +156,7 @@ class Job:
         try:
             done = call(["wait", "-o", "json", self.id], timeout)
         except subprocess.TimeoutExpired:
-            raise timeout_error(f"job {self.id} has not ended after {timeout} s") from None
+            raise timeout_error(f"job {self.id} did not finish within {timeout} seconds") from None
         if not done.stdout.strip():
             raise LlmosError(done.stderr.strip(), done.returncode)
         return _result(json.loads(done.stdout))
@@ -323,6 +323,6 @@ def run(
         arguments.append(os.fspath(job))
     elif job is not None or again is None:
         if not job:
-            raise ValueError("the command is empty; give its words, a job file, or again")
+            raise ValueError("nothing to run: pass a command as a list of arguments, the path of a job file, or again=JOB")
         arguments += ["--", *job]
     return Job(str(json.loads(checked(arguments))["job_id"]))

@@ -74,7 +74,7 @@ class Reducer:
 
     def __init__(self, compress: str) -> None:
         if compress not in _hub.CODECS:
-            raise ValueError(f"compress is {compress!r}, want one of {', '.join(_hub.CODECS)}")
+            raise ValueError(f"invalid compress {compress!r}: must be one of {', '.join(_hub.CODECS)}")
         self._compress = compress
         self._hub: Optional[_hub.Hub] = None
         self._plain = False  # no hub: torch sums by itself
@@ -150,11 +150,11 @@ class Reducer:
             hub = self._hub = collective.join(dist.distributed_c10d._get_default_store())
         except collective.NoProgramError as error:
             self._plain = True
-            said = f"torch sums the gradients itself: {error}"
+            said = f"using PyTorch's all-reduce for gradients, without compression: {error}"
         else:
-            said = f"gradients travel between {hub.hosts} hosts as {self._codec(hub)}; the links carry {hub.mbit:.0f} Mbit/s"
+            said = f"exchanging gradients between {hub.hosts} hosts with compression {self._codec(hub)}; the measured bandwidth is {hub.mbit:.0f} Mbit/s"
             if hub.hosts == 1:
-                said = "gradients are summed exactly, in the shared memory of this host"
+                said = "summing gradients in this host's shared memory, without compression"
         if task().rank == 0:
             print(f"llmos: {said}", file=sys.stderr, flush=True)
 

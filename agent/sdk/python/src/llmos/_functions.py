@@ -149,7 +149,7 @@ def _options(function: Callable[..., Any], **given: Any) -> Dict[str, Any]:
     for word in given:
         if word in own and own[word].kind is not inspect.Parameter.POSITIONAL_ONLY and not hasattr(function, "func"):
             called = name_of(function)
-            raise TypeError(f"{word} is for the cluster, and {called} has an argument of that name: give it by functools.partial({called}, {word}=...)")
+            raise TypeError(f"{word} is both an llmos job option and a parameter of {called}; to pass it to the function, use functools.partial({called}, {word}=...)")
     return given
 
 
@@ -161,7 +161,7 @@ def _start(function: Callable[..., Any], calls: Iterable[Call], options: Dict[st
         with open(path, "w+b") as to:
             count = pack(to, function, calls)
         if count > _COPIES_MOST:
-            raise LlmosError(f"{name_of(function)} has more than {_COPIES_MOST} inputs\nhint: give each call several", 7)
+            raise LlmosError(f"cannot map {name_of(function)} over more than {_COPIES_MOST} inputs\nhint: pass a batch of inputs to each call", 7)
         own = _own(servers) if servers.by_agent else {"may": ["submit"]}
         queue = str(options.get("queue") or own.get("queue") or "default")
         job = {**own, **_described(options, queue, count)}

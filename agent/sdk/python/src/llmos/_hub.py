@@ -122,7 +122,7 @@ class Hub:
             except OSError as error:
                 connection.close()
                 if time.monotonic() > until:
-                    raise RankError(f"the first rank of this host has not started its hub within {within_s:.0f} s") from error
+                    raise RankError(f"the first rank on this host did not start the collective hub process within {within_s:.0f} seconds") from error
             time.sleep(0.01)
 
     def interrupt(self) -> None:
@@ -142,19 +142,19 @@ class Hub:
             return hmac.new(key, who + number + ours + theirs, hashlib.sha256).digest()
 
         if not hmac.compare_digest(proof, prove(b"hub")):
-            raise RankError("who listens in place of this host's hub does not hold the attempt's key")
+            raise RankError("the process that listens on the collective hub's socket does not have the attempt's key")
         self._socket.sendall(prove(b"rank"))
 
     def _packet(self, want: int) -> Dict[str, Any]:
         packet = self._socket.recv(_PACKET_MAX)
         if len(packet) < 4:
-            raise RankError("the hub of this host has ended without a word: see the log of its first rank")
+            raise RankError("the collective hub process on this host exited unexpectedly; see the log of the host's first rank")
         status, body = int.from_bytes(packet[:4], "little"), packet[4:]
         if status == _FAULT:
             fault = json.loads(body)
             raise RankError(fault["text"], fault["rank"] if fault["rank"] >= 0 else None)
         if status != want:
-            raise RankError(f"the hub answers {status}, want {want}")
+            raise RankError(f"the collective hub responded with status {status}, expected {want}")
         return dict(json.loads(body)) if body else {}
 
     def _ask(self, kind: int, descriptors: Tuple[int, ...] = (), operation: int = 0, codec: int = 0, memory: int = 0,
@@ -240,7 +240,7 @@ class Hub:
         try:
             self._packet(_DONE)
         except Exception as error:
-            self._end(error if isinstance(error, RankError) else RankError(f"the hub of this host cannot be heard: {error}"))
+            self._end(error if isinstance(error, RankError) else RankError(f"cannot read from the collective hub on this host: {error}"))
             return False
         with self._lock:
             pending = self._pending.popleft()
@@ -266,7 +266,7 @@ class Hub:
         with contextlib.suppress(OSError):
             if self._error is None:
                 self._ask(_LEAVE)
-                self._error = RankError("this rank has left its hub")
+                self._error = RankError("this rank has closed its connection to the other ranks")
                 if self._reader is None:
                     self._socket.settimeout(_LEAVE_S)
                     self._socket.recv(_PACKET_MAX)

@@ -32,7 +32,7 @@ class Identity(NamedTuple):
         if any(name.startswith(f"spiffe://{self.cluster}/server/") for name in names):
             return wire
         wire.close()
-        raise ssl.SSLError(f"this is no server of cluster {self.cluster}, but {', '.join(names) or 'a stranger'}")
+        raise ssl.SSLError(f"the peer is not a server of cluster {self.cluster}; its certificate identifies {', '.join(names) or 'no cluster member'}")
 
 
 class ByAgent:
@@ -77,7 +77,7 @@ def of_token(token: str) -> Identity:
     pin = base64.b32decode(text.upper() + "=" * (-len(text) % 8))
     anybody = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     anybody.check_hostname, anybody.verify_mode = False, ssl.CERT_NONE  # nothing is said on this connection
-    why: Exception = ValueError("LLMOS_SERVER names no server")
+    why: Exception = ValueError("LLMOS_TOKEN is set, but LLMOS_SERVER contains no server address")
     for address in _asked():
         try:
             with _dial(address, anybody, _name(pin)) as wire:
@@ -87,7 +87,7 @@ def of_token(token: str) -> Identity:
             continue
         if shown:
             return Identity(_asked(), cluster, _name(pin), _trusting(shown[0]), {"Authorization": f"Bearer {token.strip()}"})
-        why = ssl.SSLError(f"{address} is of another cluster than the token in LLMOS_TOKEN")
+        why = ssl.SSLError(f"{address} belongs to a different cluster than the token in LLMOS_TOKEN")
     raise why
 
 

@@ -62,10 +62,10 @@ def restartable(function: F) -> F:
 
 def _stand_by() -> None:
     """Returns when this process has become a rank, and ends it when it never will."""
-    print(f"llmos: waits to take the place of a lost rank of {os.environ[_SPARE]}", file=sys.stderr, flush=True)
+    print(f"llmos: this spare is waiting to replace a failed rank of job {os.environ[_SPARE]}", file=sys.stderr, flush=True)
     status, _ = _Question("/v1/attempt/watch").ask()
     if status != 204 or not _take_next(""):
-        raise SystemExit("llmos: this spare is not needed any more")
+        raise SystemExit("llmos: this spare is no longer needed")
 
 
 def _may_be_kept() -> bool:
@@ -140,7 +140,7 @@ class _Attempt:
         if self._refused or _task.should_stop() or not (self._over or _lost_peer(error)):
             return False
         why = f"{type(error).__name__}: {error}".splitlines()[0][:400]
-        print(f"llmos: rank {_task.rank()} leaves attempt {_task.epoch()} and waits for the next ({why})", file=sys.stderr, flush=True)
+        print(f"llmos: rank {_task.rank()} left attempt {_task.epoch()} and is waiting for the next attempt ({why})", file=sys.stderr, flush=True)
         with self._cutting:
             self._left.set()
             _cut(self._before)

@@ -38,7 +38,7 @@ def ended(servers: Servers, job: str, timeout: Optional[float]) -> Optional[Dict
         if now["job"]["state"] == "JOB_STATE_SCHEDULED" or now["job"].get("spec", {}).get("kind") == "JOB_KIND_SERVICE":
             return None
         if until is not None and time.monotonic() >= until:
-            raise timeout_error(f"job {job} has not ended after {timeout} s")
+            raise timeout_error(f"job {job} did not finish within {timeout} seconds")
         servers.watch(f"/jobs/{quote(now['job']['id'], safe='')}:watch", until)
         now = view(servers, now["job"]["id"])
         if not _over(now):
@@ -55,7 +55,7 @@ def outcome(job: str, timeout: Optional[float]) -> Any:
     servers = found()
     end = ended(servers, job, timeout)
     if end is None:
-        raise LlmosError(f"job {job} runs no function, and has no value", 2)
+        raise LlmosError(f"job {job} is a service or a cron job, so it has no return value", 2)
     if end["job"]["state"] != "JOB_STATE_SUCCEEDED":
         raise _failure(servers, end["job"])
     return _value(servers, end["job"])
@@ -66,7 +66,7 @@ def raised(job: str, timeout: Optional[float]) -> Optional[BaseException]:
     servers = found()
     end = ended(servers, job, timeout)
     if end is None:
-        raise LlmosError(f"job {job} runs no function, and has no end", 2)
+        raise LlmosError(f"job {job} is a service or a cron job, so it does not finish", 2)
     if end["job"]["state"] == "JOB_STATE_SUCCEEDED":
         return None
     return _failure(servers, end["job"])
@@ -75,17 +75,17 @@ def raised(job: str, timeout: Optional[float]) -> Optional[BaseException]:
 def _value(servers: Servers, job: Dict[str, Any]) -> Any:
     name = str(job["id"])
     if job.get("unkept"):
-        raise LlmosError(f"the value of {name} is not in the cluster: {job['unkept']}", 7)
+        raise LlmosError(f"the return value of job {name} was not stored: {job['unkept']}", 7)
     try:
         held, pickled = servers.file(f"/jobs/{quote(name, safe='')}/outputs/", VALUE_FILE, _LOADED_MOST)
     except LlmosError as e:
         if e.code == 3:
-            raise LlmosError(f"job {name} has left no value: it ran a command, or what it left was removed\nhint: {name!r} has logs() and wait()", 3) from None
+            raise LlmosError(f"job {name} has no return value: the job ran a command, or the value was deleted\nhint: use llmos.Job({name!r}).wait() or .logs()", 3) from None
         raise
     if pickled is None:
         raise LlmosError(
-            f"the value of {name} has more than {_LOADED_MOST >> 30} GiB, which is not taken into memory"
-            f"\nhint: llmos data pull {held} fetches it as {VALUE_FILE}, and pickle.load reads that", 7,
+            f"the return value of job {name} is larger than {_LOADED_MOST >> 30} GiB, which is the limit for loading it into memory"
+            f"\nhint: download {VALUE_FILE} with llmos data pull {held}, and read the file with pickle.load", 7,
         )  # fmt: skip
     return pickle.loads(pickled)
 
@@ -122,7 +122,7 @@ def _failure(servers: Servers, job: Dict[str, Any]) -> BaseException:
     missing = _MISSING.search(f"{reason}\n{log}")
     if missing:
         what = missing["program"] or f"the Python package llmos in {missing['python']}"
-        hint = "nodes need the Python environment from which you submit, at the same path"
-        return LlmosError(f"job {name} failed: {what} is not on its node\nhint: {hint}", 2)
-    last = f"\nit printed last:\n{log.rstrip()}" if log.strip() else ""
+        hint = "make the Python environment from which you submit available on the nodes, at the same path"
+        return LlmosError(f"job {name} failed: {what} was not found on the job's node\nhint: {hint}", 2)
+    last = f"\nlast lines of the log:\n{log.rstrip()}" if log.strip() else ""
     return LlmosError(f"job {name} failed: {reason}{last}", int(job.get("exit_code") or 1))

@@ -15,7 +15,7 @@ from ._error import LlmosError
 
 Call = Tuple[Sequence[Any], Mapping[str, Any]]
 
-MISSING = "pip install cloudpickle"
+MISSING = "run: pip install cloudpickle"
 
 WORKER_ARGUMENTS = ["-m", "llmos._worker"]  # the agent recognizes a function by these arguments
 VALUE_FILE = "value.pickle"  # in which the function's value comes back
@@ -35,7 +35,7 @@ def pack(to: BinaryIO, function: Callable[..., Any], calls: Iterable[Call]) -> i
     try:
         import cloudpickle  # noqa: F401
     except ImportError:
-        raise LlmosError(f"a function goes to the cluster by cloudpickle, which is not installed\nhint: {MISSING}", 2) from None
+        raise LlmosError(f"submitting a function requires cloudpickle, which is not installed\nhint: {MISSING}", 2) from None
     ends: List[int] = []
     calls_with_definitions: List[int] = []
     _dump(function, to, name_of(function))
@@ -59,7 +59,7 @@ def _dump(what: Any, to: BinaryIO, name: str) -> bool:
     try:
         return dump_with_definitions(what, to)
     except Exception as e:  # of any object's own methods
-        raise LlmosError(f"{name} cannot be sent: {type(e).__name__}: {e}\nhint: open files, locks and connections inside the function", 2) from e
+        raise LlmosError(f"cannot pickle {name}: {type(e).__name__}: {e}\nhint: create files, locks and connections inside the function instead of passing them in", 2) from e
 
 
 class Packed:
@@ -77,8 +77,8 @@ class Packed:
         theirs, own = self.about["python"], list(sys.version_info[:3])
         if theirs[:2] == own[:2]:
             return None
-        node = os.environ.get("LLMOS_NODE_NAME", "here")
-        return f"the function is of Python {_dotted(theirs)}, and {sys.executable} on node {node} is {_dotted(own)}"
+        node = os.environ.get("LLMOS_NODE_NAME", "(unknown)")
+        return f"the function was submitted from Python {_dotted(theirs)}, but {sys.executable} on node {node} is Python {_dotted(own)}"
 
     def function(self) -> Callable[..., Any]:
         """The function."""

@@ -31,7 +31,7 @@ def checked(arguments: Sequence[str]) -> str:
     """What it prints when it succeeds."""
     done = call(arguments)
     if done.returncode != 0:
-        raise LlmosError(done.stderr.strip() or f"llmos {arguments[0]} exited with {done.returncode}", done.returncode)
+        raise LlmosError(done.stderr.strip() or f"llmos {arguments[0]} exited with code {done.returncode}", done.returncode)
     return done.stdout
 
 
@@ -60,4 +60,4 @@ def _checked_lines(process: "subprocess.Popen[str]") -> Iterator[str]:
 
 
 def _missing() -> LlmosError:
-    return LlmosError(f"the program {program()} is not here; put llmos in PATH, or its path in LLMOS_PROGRAM", 127)
+    return LlmosError(f"the llmos binary was not found (tried {program()}); add llmos to PATH, or set LLMOS_PROGRAM to its path", 127)

@@ -23,7 +23,7 @@ _LOG_PREFIX = "@llmos raised "  # earlier SDKs print the exception as a log line
 
 
 class RemoteTraceback(Exception):
-    """The traceback on the node, which is shown above the exception's own."""
+    """The traceback from the node, which Python prints above the local traceback."""
 
     def __init__(self, text: str) -> None:
         super().__init__(text)
@@ -68,7 +68,7 @@ def decode(content: bytes, job: str, attempt: int) -> Optional[BaseException]:
 
 
 def _unreadable(job: str, cause: Exception) -> LlmosError:
-    return LlmosError(f"job {job} raised an exception that cannot be read here: {cause}\nhint: llmos logs {job}", 1)
+    return LlmosError(f"job {job} raised an exception that cannot be unpickled on this machine: {cause}\nhint: to see the traceback, run: llmos logs {job}", 1)
 
 
 def _with_traceback(error: BaseException, traceback: str) -> BaseException:

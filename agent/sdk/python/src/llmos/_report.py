@@ -42,16 +42,16 @@ def report(*, step: int, steps: Optional[int] = None, loss: Optional[Number] = N
     most 32 metrics, including the loss.
     """
     if step < 0 or (steps is not None and steps < 0):
-        raise ValueError(f"step {step} of {steps}: steps count from 0")
+        raise ValueError(f"step and steps must not be negative, got step={step} and steps={steps}")
     words = [f"step={int(step)}"]
     if steps is not None:
         words.append(f"steps={int(steps)}")
     told = dict(values) if loss is None else {"loss": loss, **values}
     if len(told) > _VALUES_MAX:
-        raise ValueError(f"{len(told)} values are too many, at most {_VALUES_MAX}")
+        raise ValueError(f"cannot report {len(told)} metrics; the limit is {_VALUES_MAX}")
     for key, value in told.items():
         if not _KEY.match(key):
-            raise ValueError(f"{key!r} is not a value's name: use letters, digits, _ . and -, at most 64")
+            raise ValueError(f"invalid metric name {key!r}: must start with a letter or '_', and have at most 64 letters, digits, '_', '.' or '-'")
         number = float(value)
         if math.isfinite(number):
             words.append(f"{key}={number:.8g}")

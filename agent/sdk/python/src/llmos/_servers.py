@@ -70,7 +70,7 @@ class Servers:
 
         def take(response: http.client.HTTPResponse) -> Tuple[str, Optional[bytes]]:
             if response.msg.get_filename() != name:
-                raise LlmosError(f"there is no {name}", 3)
+                raise LlmosError(f"the job's output is not the file {name}", 3)
             large = int(response.headers["Content-Length"]) > most
             return response.headers.get("ETag", "").strip('"'), None if large else response.read()
 
@@ -157,14 +157,14 @@ class Servers:
 
 
 def _silent(why: str) -> LlmosError:
-    return LlmosError(f"no server of the cluster answers: {why}\nhint: llmos status says more", 5)
+    return LlmosError(f"no llmos server is reachable: {why}\nhint: to check the cluster, run: llmos status", 5)
 
 
 def _refusal(status: int, body: bytes) -> LlmosError:
     try:
         said = json.loads(body)["error"]
     except (ValueError, KeyError, TypeError):
-        said = {"message": f"the server answered with status {status}"}
+        said = {"message": f"the server responded with HTTP status {status}"}
     text = str(said.get("message", ""))
     if said.get("field"):
         text = f"{said['field']}: {text}"
@@ -207,7 +207,7 @@ def found(patience: float = _PATIENCE_S) -> Servers:
                 _known[key] = (times, servers)
             return _known[key][1]
         except (OSError, ValueError, KeyError, AttributeError) as e:
-            raise LlmosError(f"no cluster is known here: {e}\nhint: llmos login TOKEN --server ADDR, or llmos dev on this machine", 5) from None
+            raise LlmosError(f"cannot load the cluster credentials: {e}\nhint: log in with llmos login TOKEN --server ADDR, or start a local cluster with llmos dev", 5) from None
 
 
 def _of_task(path: str, patience: float) -> Servers:
@@ -219,6 +219,6 @@ def _of_task(path: str, patience: float) -> Servers:
         except LlmosError as e:
             if e.code != 3:
                 raise
-            raise LlmosError("the agent of this node is of an older release, and lets tasks submit by llmos run alone\nhint: upgrade it", 5) from None
+            raise LlmosError("this node's agent is an older release that lets tasks submit jobs only with llmos run\nhint: upgrade the agent", 5) from None
         _known[path] = ([], servers)
     return _known[path][1]

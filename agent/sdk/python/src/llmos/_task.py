@@ -70,7 +70,7 @@ class Task:
         if world == 1:  # mpirun may have started several ranks in one task, and tells them their numbers
             world, number = _number(env, "OMPI_COMM_WORLD_SIZE", world), _number(env, "OMPI_COMM_WORLD_RANK", number)
         if number < 0 or number >= world:
-            raise ValueError(f"RANK is {number} and WORLD_SIZE {world}: a rank is from 0 to WORLD_SIZE - 1")
+            raise ValueError(f"invalid RANK {number} for WORLD_SIZE {world}: must be from 0 to WORLD_SIZE - 1")
         port = _number(env, "MASTER_PORT", 0)
         # LOCAL_RANK counts the processes of one task, and there may be other tasks on the node.
         local, processes = _number(env, "LOCAL_RANK", 0), _number(env, "LOCAL_WORLD_SIZE", 1)
@@ -101,7 +101,7 @@ def _number(env: Mapping[str, str], name: str, otherwise: int) -> int:
     try:
         return int(text)
     except ValueError:
-        raise ValueError(f"{name} is {text!r}, want a number") from None
+        raise ValueError(f"the environment variable {name} is {text!r}, but must be an integer") from None
 
 
 class _State:

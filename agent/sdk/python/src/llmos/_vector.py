@@ -102,11 +102,11 @@ def library(array: Any) -> Library:
         if module is not None and isinstance(array, getattr(module, kind)):
             made: Library = make(module)
             return made
-    raise TypeError(f"a {type(array).__name__} is no array: pass one of numpy or torch")
+    raise TypeError(f"expected a NumPy array or a PyTorch tensor, got {type(array).__name__}")
 
 
 def check_sum(array: Any) -> None:
     """Refuses what cannot be summed in float32."""
     kind = str(array.dtype).replace("torch.", "")
     if kind != "float32" and kind not in HALVES:
-        raise TypeError(f"an array of {kind} cannot be summed without loss: convert it to float32 first")
+        raise TypeError(f"cannot sum an array of {kind} without losing precision; convert the array to float32 first")

@@ -33,7 +33,7 @@ def as_completed(jobs: Iterable[Job], timeout: Optional[float] = None) -> Iterat
             return
         left = _LOOK_MOST_S if until is None else until - time.monotonic()
         if left <= 0:
-            raise timeout_error(f"{len(waiting)} jobs have not ended after {timeout} s")
+            raise timeout_error(f"{len(waiting)} of the jobs did not finish within {timeout} seconds")
         pause = _LOOK_S if over else min(pause * 1.5, _LOOK_MOST_S)
         time.sleep(min(pause, left))
 
@@ -45,7 +45,7 @@ def wait_any(jobs: Iterable[Job], timeout: Optional[float] = None) -> Job:
     """
     for job in as_completed(jobs, timeout):
         return job
-    raise ValueError("there is no job to wait for")
+    raise ValueError("wait_any requires at least one job")
 
 
 def ended_of(jobs: List[Job]) -> List[Job]:

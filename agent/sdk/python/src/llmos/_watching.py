@@ -70,7 +70,7 @@ def _call(function: _Callback, job: Job) -> None:
     try:
         function(job)
     except Exception:
-        logging.getLogger("llmos").exception("a callback of %s has failed", job.id)
+        logging.getLogger("llmos").exception("a done callback of job %s raised an exception", job.id)
 
 
 _watch = _Watch()
@@ -85,7 +85,7 @@ def call_when_done(job: Job, function: _Callback) -> None:
 
 
 class _JobFuture(Future):  # type: ignore[type-arg]  # Python 3.9 takes no argument here at run time
-    """The future of a job."""
+    """A future that completes when a job finishes. Cancelling the future cancels the job."""
 
     def __init__(self, job: Job) -> None:
         super().__init__()

@@ -22,11 +22,11 @@ def main() -> int:
         with _sent() as source:
             packed = Packed(source)
             if refusal := packed.refusal():
-                raise LlmosError(f"{refusal}\nhint: submit from the Python version that the nodes have", 2)
+                raise LlmosError(f"{refusal}\nhint: submit from the same Python version that the nodes use", 2)
             try:
                 import cloudpickle
             except ImportError:
-                raise LlmosError(f"cloudpickle is missing in {sys.executable} on the node\nhint: {MISSING}", 2) from None
+                raise LlmosError(f"cloudpickle is not installed for {sys.executable} on the node\nhint: {MISSING}", 2) from None
             _settle(packed)
             _main.replace_main_module()
             function = packed.function()
@@ -75,7 +75,7 @@ def _settle(packed: Packed) -> None:
     try:
         os.chdir(packed.about["folder"])
     except OSError as e:
-        print(f"llmos: the function runs in an empty folder, because {packed.about['folder']} cannot be entered here: {e.strerror}", file=sys.stderr)
+        print(f"llmos: running the function in an empty directory, because {packed.about['folder']} is not accessible on this node: {e.strerror}", file=sys.stderr)
 
 
 def _leave(cloudpickle: Any, value: Any, path: str) -> None:
@@ -85,7 +85,7 @@ def _leave(cloudpickle: Any, value: Any, path: str) -> None:
     except OSError:
         raise  # a full disk, for one
     except Exception as e:  # of any object's own methods
-        raise LlmosError(f"the value cannot be sent back: {type(e).__name__}: {e}\nhint: return numbers, texts, arrays or the path of a file", 2) from e
+        raise LlmosError(f"cannot pickle the function's return value: {type(e).__name__}: {e}\nhint: return a picklable value, such as a number, a string, an array or a file path", 2) from e
     os.rename(path + ".part", path)
 
 

@@ -41,9 +41,11 @@ class NoProgramError(RankError):
 class Store(Protocol):
     """A key-value store through which ranks can find each other, such as `torch.distributed.Store`."""
 
-    def set(self, key: str, value: str) -> None: ...
+    def set(self, key: str, value: str) -> None:
+        """Store `value` under `key`."""
 
-    def get(self, key: str) -> bytes: ...
+    def get(self, key: str) -> bytes:
+        """Wait until `key` is set, and return its value."""
 
 
 class _State:
@@ -88,7 +90,7 @@ def join(store: Optional[Store] = None, patience_s: float = 1800) -> _hub.Hub:
                                "LLMOS_LOCAL_RANK": "0", "LLMOS_LOCAL_WORLD_SIZE": "1"}
                 program = _program()
                 if program is None:
-                    raise NoProgramError("the llmos program is not there: put it in PATH, or its path in LLMOS_PROGRAM")
+                    raise NoProgramError("the llmos binary was not found; add llmos to PATH, or set LLMOS_PROGRAM to its path")
                 _hub.start(program, environment, ["--local", str(local), "--patience", f"{patience_s}s", *arguments], key, tuple(s.fileno() for s in keep))
             for listener in keep:
                 listener.close()
@@ -101,7 +103,7 @@ def _alone(me: Task) -> Tuple[bytes, bool, int, List[str], List[socket.socket]]:
     """What a task of llmos knows by its environment."""
     path = os.environ.get("LLMOS_ATTEMPT_KEY_FILE")
     if not path:
-        raise RankError("LLMOS_ATTEMPT_KEY_FILE is not set: outside llmos, give join() a store, such as that of torch.distributed")
+        raise RankError("LLMOS_ATTEMPT_KEY_FILE is not set; outside an llmos job, pass a store such as torch.distributed.Store to join()")
     with open(path, encoding="ascii") as file:
         return bytes.fromhex(file.read().strip()), me.node_index == 0, me.node_ranks, [], []
 
@@ -115,7 +117,7 @@ def _meet(me: Task, store: Store) -> Tuple[bytes, bool, int, List[str], List[soc
     hosts = [store.get(prefix + str(rank)).decode() for rank in range(me.world_size)]
     lacking = [rank for rank, text in enumerate(hosts) if text.endswith(" -")]
     if lacking:  # every rank sees it, and none waits for the others
-        raise NoProgramError(f"the llmos program is not there for rank {lacking[0]}: put it in PATH, or its path in LLMOS_PROGRAM")
+        raise NoProgramError(f"rank {lacking[0]} cannot find the llmos binary; add llmos to PATH, or set LLMOS_PROGRAM to its path")
     mine = [rank for rank, text in enumerate(hosts) if text == host]
     path, keep, arguments = os.environ.get("LLMOS_ATTEMPT_KEY_FILE"), [], []
     if me.rank == 0:
@@ -146,7 +148,7 @@ def _listen(address: str) -> socket.socket:
 
 
 def interrupt() -> None:
-    """Makes the collective fail in which another thread waits, and all later ones."""
+    """Abort the collective operation that another thread is waiting for. All later operations also fail."""
     hub = _state.hub
     if hub is not None:
         hub.interrupt()
@@ -207,9 +209,9 @@ def all_reduce(array: Any, op: str = "sum", compress: str = "none") -> Any:
     in the next call.
     """
     if op not in ("sum", "mean"):
-        raise ValueError(f"op is {op!r}, want sum or mean")
+        raise ValueError(f"invalid op {op!r}: must be sum or mean")
     if compress not in _hub.CODECS:
-        raise ValueError(f"compress is {compress!r}, want one of {', '.join(_hub.CODECS)}")
+        raise ValueError(f"invalid compress {compress!r}: must be one of {', '.join(_hub.CODECS)}")
     check_sum(array)
     world, lib = task().world_size, library(array)
     if world > 1:
@@ -319,4 +321,4 @@ def _run(lib: Library, row: Any, operation: int, **how: Any) -> None:
 
 
 if sys.platform != "linux":
-    raise ImportError("llmos.collective works on Linux alone")
+    raise ImportError("llmos.collective is supported only on Linux")

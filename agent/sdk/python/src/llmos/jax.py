@@ -23,7 +23,7 @@ def init() -> None:
     if me.world_size == 1:
         return
     if me.master_port is None:
-        raise RuntimeError("MASTER_PORT is not set: the ranks cannot meet")
+        raise RuntimeError("cannot initialize distributed training: MASTER_PORT is not set")
     jax.distributed.initialize(
         coordinator_address=f"{me.master_addr}:{me.master_port}",
         num_processes=me.world_size,

@@ -32,7 +32,7 @@ def init(backend: Optional[str] = None) -> Any:
         torch.cuda.set_device(device)
     if me.world_size > 1 and not torch.distributed.is_initialized():
         if me.master_port is None:
-            raise RuntimeError("MASTER_PORT is not set: the ranks cannot meet")
+            raise RuntimeError("cannot initialize distributed training: MASTER_PORT is not set")
         torch.distributed.init_process_group(
             backend or ("nccl" if cuda else "gloo"),
             init_method=f"tcp://{me.master_addr}:{me.master_port}",
