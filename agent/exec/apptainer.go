@@ -78,15 +78,15 @@ func (s *shim) pullApptainerImage(l launchConfig) (o stopCause, startErr *startE
 		if sandbox.WithUserFileAccess(l.credential, func() { present = f.IsCached() }); present {
 			return nil
 		}
-		s.logNotice("fetching image " + s.spec.Image)
+		s.logNotice("pulling image " + s.spec.Image)
 		if l.credential == nil {
 			f.RegistryAuth = container.LookupRegistryAuth(ctx, s.spec.Image, s.logNotice)
 		}
-		s.status.update(true, func(st *Status) { st.WaitReason = "fetches image " + s.spec.Image })
+		s.status.update(true, func(st *Status) { st.WaitReason = "pulling image " + s.spec.Image })
 		defer s.status.update(true, func(st *Status) { st.WaitReason = "" })
 		sandbox.WithUserFileAccess(l.credential, func() { err = k.retryTransient(ctx, func() error { return f.Run(ctx) }) })
 		if err != nil {
-			return newStartError(ExitCannotStart, "image %s is not on node %s and could not be fetched: %v", s.spec.Image, s.spec.NodeName, err)
+			return newStartError(ExitCannotStart, "image %s is not on node %s and could not be pulled: %v", s.spec.Image, s.spec.NodeName, err)
 		}
 		return nil
 	})

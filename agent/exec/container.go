@@ -69,7 +69,7 @@ func (s *shim) executeContainer() Exit {
 	}
 	id, err := k.writeIdentity()
 	if err != nil {
-		return s.startFailureExit(newStartError(ExitCannotStart, "the task's identity could not be written on node %s: %v%s", s.spec.NodeName, err, diskFullHint(err)))
+		return s.startFailureExit(newStartError(ExitCannotStart, "cannot write the task's process record on node %s: %v%s", s.spec.NodeName, err, diskFullHint(err)))
 	}
 	if s.leaveQueueTable, err = markContainer(id); err != nil {
 		return s.startFailureExit(newStartError(ExitCannotStart, "the task could not be separated from the isolated queues on node %s: %v", s.spec.NodeName, err))
@@ -127,7 +127,7 @@ func (t *containerTask) start(ctx context.Context) *startError {
 	}
 	defer func() {
 		if t.unpinErr = unpinMounts(s.dir); t.unpinErr != nil {
-			s.logWarning("unpin the mounts", t.unpinErr)
+			s.logWarning("cannot remove the task's temporary mounts", t.unpinErr)
 		}
 	}()
 	if startErr := pinMounts(s.dir, spec); startErr != nil {
@@ -255,7 +255,7 @@ func (t *containerTask) reattach() *docker.Stream {
 			output, aerr := t.client.Attach(ctx, t.id)
 			if aerr == nil {
 				cancel()
-				t.shim.logNotice("the container engine has let go of the task's output; what it said meanwhile is lost")
+				t.shim.logNotice("the container runtime closed the task's output stream; output from the time until llmos reconnected is lost")
 				return output
 			}
 		}
@@ -335,7 +335,7 @@ func (t *containerTask) signalInit(sig unix.Signal) {
 	ctx, cancel := context.WithTimeout(context.Background(), runtimeCallTimeout)
 	defer cancel()
 	if err := t.client.Kill(ctx, t.id, unix.SignalName(sig)); err != nil && !docker.IsNotFound(err) && !docker.IsConflict(err) {
-		t.shim.logWarning("signal the container", err)
+		t.shim.logWarning("cannot send a signal to the container", err)
 	}
 }
 
@@ -345,7 +345,7 @@ func (t *containerTask) describeExit(code int) exitInfo {
 	e := exitInfo{code: code, description: taskconventions.ExitReason(code)}
 	if name := unix.SignalName(unix.Signal(code - 128)); code > 128 && name != "" {
 		e.signal = code - 128
-		e.description = fmt.Sprintf("ended by signal %s", name)
+		e.description = taskconventions.SignalReason(name)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), runtimeCallTimeout)
 	defer cancel()
@@ -366,6 +366,6 @@ func (t *containerTask) cleanup() {
 	ctx, cancel := context.WithTimeout(context.Background(), runtimeCallTimeout)
 	defer cancel()
 	if err := removeTaskContainer(ctx, t.client, t.shim.dir, t.shim.spec); err != nil {
-		t.shim.logWarning("remove the container", err)
+		t.shim.logWarning("cannot remove the container", err)
 	}
 }

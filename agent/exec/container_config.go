@@ -40,7 +40,7 @@ func (t *containerTask) buildConfig(ctx context.Context, finder *container.Image
 		return c, newStartError(ExitCannotStart, "%v", err)
 	}
 	if len(spec.Command) == 0 && len(image.Config.Cmd) == 0 && len(image.Config.Entrypoint) == 0 {
-		return docker.ContainerConfig{}, newStartError(ExitCannotStart, "the task has no command, and image %s names none", spec.Image)
+		return docker.ContainerConfig{}, newStartError(ExitCannotStart, "the task has no command, and image %s has no default command", spec.Image)
 	}
 	processsetup.ResolveGPUIndices(spec.GPUVariables, func(file string) bool { return slices.Contains(spec.Devices, file) }, spec.Env, spec.Command)
 	c = docker.ContainerConfig{Image: image.ID, WorkingDir: cmp.Or(spec.Workdir, image.Config.WorkingDir), Cmd: spec.Command,
@@ -89,7 +89,7 @@ func (t *containerTask) addDevices(ctx context.Context, c *docker.ContainerConfi
 	}
 	info, err := t.client.Info(ctx)
 	if err != nil {
-		return newStartError(ExitCannotStart, "the container engine of node %s does not say what it can do: %v", spec.NodeName, err)
+		return newStartError(ExitCannotStart, "cannot query the capabilities of the container runtime on node %s: %v", spec.NodeName, err)
 	}
 	var limit unix.Rlimit
 	if !info.Rootless() && unix.Getrlimit(unix.RLIMIT_MEMLOCK, &limit) == nil {
@@ -107,11 +107,11 @@ func (t *containerTask) addDevices(ctx context.Context, c *docker.ContainerConfi
 func (t *containerTask) gpuUnavailableError(id string) *startError {
 	spec := t.shim.spec
 	if t.client.Version().Kind == "podman" { // containers/podman#19338
-		return newStartError(ExitCannotStart, "node %s cannot give device %s to a container: Podman brings no GPU of NVIDIA's to those who speak Docker's language "+
-			"(install Docker there, or name its socket with `llmos agent --engine`)", spec.NodeName, id)
+		return newStartError(ExitCannotStart, "node %s cannot attach device %s to a container: Podman does not support NVIDIA GPUs through its Docker-compatible API "+
+			"(install Docker on the node, or select the Docker socket with llmos agent --engine)", spec.NodeName, id)
 	}
-	return newStartError(ExitCannotStart, "node %s cannot give device %s to a container: its engine knows no CDI device of it and no runtime of NVIDIA's "+
-		"(run `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml` there)", spec.NodeName, id)
+	return newStartError(ExitCannotStart, "node %s cannot attach device %s to a container: the container runtime has neither a CDI specification for the device nor the NVIDIA runtime "+
+		"(on the node, run: nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml)", spec.NodeName, id)
 }
 
 // joinGangNamespaces configures c to share memory and namespaces with the attempt's other ranks on
@@ -123,7 +123,7 @@ func (t *containerTask) joinGangNamespaces(ctx context.Context, c *docker.Contai
 	}
 	group := container.GangNamespaces{Name: s.spec.gangContainerName(), Labels: map[string]string{nodeLabel: s.spec.NodeID}, Dir: s.dir, ShmBytes: hostMemoryBytes()}
 	if err := t.retryTransient(ctx, func() error { return group.Join(ctx, t.client, c) }); err != nil {
-		s.logNotice(fmt.Sprintf("it cannot share memory with the other ranks on this node, which will be slow: %v", err))
+		s.logNotice(fmt.Sprintf("the task cannot share memory with the other ranks on this node, so communication between them will be slow: %v", err))
 	}
 }
 
@@ -268,14 +268,14 @@ func (t *containerTask) checkLauncherRunnable(ctx context.Context, program strin
 	spec := t.shim.spec
 	loader, err := processsetup.ELFInterpreter(program)
 	if err != nil {
-		return newStartError(ExitCannotStart, "the llmos program, which starts the ranks of MPI, cannot be read on node %s: %v", spec.NodeName, err)
+		return newStartError(ExitCannotStart, "cannot read the llmos binary, which launches the MPI ranks, on node %s: %v", spec.NodeName, err)
 	}
 	if loader == "" {
 		return nil
 	}
 	if _, err := t.client.StatPath(ctx, t.id, loader); docker.IsNotFound(err) {
-		return newStartError(exitNotFound, "the llmos program, which starts the ranks of MPI, does not run in image %s: it has no glibc (%s); "+
-			"take one of Debian, Ubuntu, Red Hat or their like", spec.Image, loader)
+		return newStartError(exitNotFound, "the llmos binary, which launches the MPI ranks, cannot run in image %s, because the image has no glibc (%s); "+
+			"use an image based on Debian, Ubuntu, Red Hat or a similar distribution", spec.Image, loader)
 	}
 	return nil // starting the container will report any other problem
 }
@@ -297,14 +297,14 @@ func containerStartError(err error, spec Spec) *startError {
 	case errors.As(err, &startErr): // already converted
 		return startErr
 	case slices.ContainsFunc(spec.Mounts, spec.needsPin) && strings.Contains(text, "/"+pinsDirName+"/") && strings.Contains(text, "does not exist"):
-		return newStartError(ExitCannotStart, "the container runtime of node %s cannot see the mounts that the agent creates; "+
+		return newStartError(ExitCannotStart, "the container runtime on node %s cannot see the mounts that the agent creates; "+
 			"run the agent in the host's mount namespace, or mount its data directory with shared propagation: %v", spec.NodeName, err)
 	case errors.Is(err, context.Canceled):
-		return newStartError(ExitCannotStart, "the start was cut off")
+		return newStartError(ExitCannotStart, "the container start was interrupted")
 	case starterror.Classify(err).Source == starterror.Runtime:
-		return newStartError(ExitCannotStart, "the container engine of node %s does not answer: %v", spec.NodeName, err)
+		return newStartError(ExitCannotStart, "the container runtime on node %s is not responding: %v", spec.NodeName, err)
 	case strings.Contains(text, "executable file not found"), strings.Contains(text, "no such file or directory") && strings.Contains(text, "exec"):
-		return newStartError(exitNotFound, "command %q was not found in image %s on node %s, or its interpreter was not", name, spec.Image, spec.NodeName)
+		return newStartError(exitNotFound, "command %q was not found in image %s on node %s, or its interpreter is missing", name, spec.Image, spec.NodeName)
 	case strings.Contains(text, "permission denied") && strings.Contains(text, "exec"):
 		return newStartError(exitNotExecutable, "command %q is not executable in image %s on node %s", name, spec.Image, spec.NodeName)
 	}

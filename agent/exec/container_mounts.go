@@ -73,14 +73,14 @@ func pinMounts(dir string, spec Spec) *startError {
 	// The pins are in a tmpfs, so that a runtime that cannot see the shim's mounts reports a missing
 	// source instead of mounting an empty directory.
 	if err := cmp.Or(os.Mkdir(pinsDir(dir), 0o700), unix.Mount("llmos", pinsDir(dir), "tmpfs", 0, "mode=700")); err != nil {
-		return newStartError(ExitCannotStart, "the agent of node %s cannot create mounts, which needs CAP_SYS_ADMIN: %v", spec.NodeName, err)
+		return newStartError(ExitCannotStart, "the agent on node %s cannot create mounts, which requires CAP_SYS_ADMIN: %v", spec.NodeName, err)
 	}
 	for i, m := range spec.Mounts {
 		if !spec.needsPin(m) {
 			continue
 		}
 		if err := pinMount(spec, m, pinPath(dir, i)); err != nil {
-			return newStartError(ExitCannotStart, "%s cannot be mounted for user %s on node %s: %s", m.Source, userDisplayName(spec.User), spec.NodeName, err.Error())
+			return newStartError(ExitCannotStart, "cannot mount %s for %s on node %s: %s", m.Source, userDisplayName(spec.User), spec.NodeName, err.Error())
 		}
 	}
 	return nil

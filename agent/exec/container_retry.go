@@ -24,7 +24,7 @@ const runtimeRestartTimeout = 10 * time.Minute
 
 // errNoRuntimeSocket means that no container runtime socket exists on this node. The error is
 // transient, because a runtime may remove the socket while restarting.
-var errNoRuntimeSocket = starterror.Wrap(starterror.Runtime, true, errors.New("there is no socket"))
+var errNoRuntimeSocket = starterror.Wrap(starterror.Runtime, true, errors.New("the container runtime socket does not exist"))
 
 // retryTransient calls attempt and retries while the error is transient. Between attempts, the
 // task's status reports the cause as the wait reason.
@@ -34,10 +34,10 @@ func (t *containerTask) retryTransient(ctx context.Context, attempt func() error
 	return starterror.Retry(ctx, time.Duration(s.spec.RetryTimeoutMS)*time.Millisecond, func(v starterror.Class, timeout time.Duration) {
 		waits := ""
 		if timeout > 0 {
-			waits = "waits for " + s.spec.describeFaultSource(v) + ", which does not answer"
+			waits = "waiting for " + s.spec.describeFaultSource(v) + ", which is not responding"
 		}
 		if waits != message && waits != "" {
-			s.logNotice(fmt.Sprintf("it %s; it is asked again for %s", waits, timeout))
+			s.logNotice(fmt.Sprintf("%s; retrying for up to %s", waits, timeout))
 		}
 		message = waits
 		s.status.update(true, func(st *Status) { st.WaitReason = waits })
@@ -49,7 +49,7 @@ func (spec Spec) describeFaultSource(v starterror.Class) string {
 	if v.Source == starterror.Registry {
 		return "registry " + docker.RegistryHost(spec.Image)
 	}
-	return "the container engine of node " + spec.NodeName
+	return "the container runtime on node " + spec.NodeName
 }
 
 // connectRuntime connects to the container runtime.
@@ -67,13 +67,13 @@ func (t *containerTask) connectRuntime(ctx context.Context) *startError {
 		return err
 	})
 	if errors.Is(err, errNoRuntimeSocket) {
-		startErr := newStartError(ExitCannotStart, "node %s has no container engine: %s is not there (start Docker or Podman, or name its socket with `llmos agent --engine`)",
+		startErr := newStartError(ExitCannotStart, "node %s has no container runtime: no socket was found at %s (start Docker or Podman, or select the socket with llmos agent --engine)",
 			spec.NodeName, docker.DescribeSocketCandidates(spec.RuntimeSocket))
 		startErr.blameless = true
 		return startErr
 	}
 	if err != nil {
-		return newStartError(ExitCannotStart, "the container engine of node %s cannot be used: %v", spec.NodeName, starterror.Wrap(starterror.Runtime, false, err))
+		return newStartError(ExitCannotStart, "cannot use the container runtime on node %s: %v", spec.NodeName, starterror.Wrap(starterror.Runtime, false, err))
 	}
 	if t.client.Version().Kind == "docker" { // Podman containers do not depend on a daemon
 		t.monitor = t.client.MonitorDaemon()
@@ -171,13 +171,13 @@ func (t *containerTask) awaitExit() {
 			}
 			return
 		case docker.IsNotFound(err):
-			t.exit = exitInfo{code: 137, signal: int(unix.SIGKILL), description: "somebody removed the task's container"}
+			t.exit = exitInfo{code: 137, signal: int(unix.SIGKILL), description: "the task's container was removed outside llmos"}
 			return
 		case err == nil:
 			unwritten++
 		case !limit.IsZero() && time.Now().After(limit):
 			t.exit = exitInfo{code: ExitCannotStart, blameless: true,
-				description: fmt.Sprintf("the container engine of node %s does not answer, so nobody knows how the task ended", t.shim.spec.NodeName)}
+				description: fmt.Sprintf("the container runtime on node %s is not responding, so the task's exit status is unknown", t.shim.spec.NodeName)}
 			return
 		}
 		time.Sleep(delay)
@@ -204,5 +204,5 @@ func (t *containerTask) waitExitCode() (int, error) {
 // is ignored, because a program that saves a checkpoint on SIGTERM may exit with 0.
 func (t *containerTask) runtimeShutdownExit() exitInfo {
 	return exitInfo{code: 128 + int(unix.SIGTERM), signal: int(unix.SIGTERM), blameless: true,
-		description: fmt.Sprintf("the container engine of node %s was stopped or restarted, and ended the task", t.shim.spec.NodeName)}
+		description: fmt.Sprintf("the task was terminated because the container runtime on node %s was stopped or restarted", t.shim.spec.NodeName)}
 }

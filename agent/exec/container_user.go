@@ -97,7 +97,7 @@ func (t *containerTask) ensureTmpDir(ctx context.Context) {
 	}
 	if mode, err := t.client.StatPath(ctx, t.id, "/tmp"); docker.IsNotFound(err) || err == nil && mode.IsDir() && mode.Perm() != 0o777 {
 		if err := t.client.MkdirInContainer(ctx, t.id, "tmp", 0o1777); err != nil {
-			t.shim.logWarning("make /tmp", err)
+			t.shim.logWarning("cannot create /tmp in the container", err)
 		}
 	}
 }
@@ -117,7 +117,7 @@ func (t *containerTask) copyOutResults(o stopCause) {
 		defer close(done)
 		for _, path := range t.shim.spec.Results {
 			if err := t.copyOutResult(ctx, home, path); err != nil && !docker.IsNotFound(err) {
-				t.shim.logNotice("its result " + path + " could not be taken out of the container: " + err.Error())
+				t.shim.logNotice("cannot copy the result " + path + " out of the container: " + err.Error())
 			}
 		}
 	}()

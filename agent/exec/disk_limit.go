@@ -40,9 +40,9 @@ func (s *shim) enforceDiskLimit(done <-chan struct{}, dirs []string, members fun
 		}
 		switch {
 		case errors.Is(err, diskusage.ErrTooDeep):
-			s.handleRequest(controlRequest{Op: opFail, Reason: diskusage.ErrTooDeep.Error() + ", where its disk cannot be counted"})
+			s.handleRequest(controlRequest{Op: opFail, Reason: diskusage.ErrTooDeep.Error() + ", so its disk usage cannot be measured"})
 		case used > limit:
-			s.handleRequest(controlRequest{Op: opFail, Reason: fmt.Sprintf("used more than the %s of disk it asked for", humanize.LimitBytes(limit))})
+			s.handleRequest(controlRequest{Op: opFail, Reason: fmt.Sprintf("exceeded its disk limit of %s", humanize.LimitBytes(limit))})
 		}
 		took := time.Since(start)
 		delay = diskScanInterval(limit-used, min(took, before)) // a single slow scan may be due to a host stall

@@ -78,7 +78,7 @@ func NewDriver(cfg DriverConfig) *Driver {
 			d.errLog = f
 		}
 		if err != nil {
-			cfg.Log.Warn("the shims' own log is not there", "error", err)
+			cfg.Log.Warn("failed to open the log file for task shims", "error", err)
 		}
 	}
 	d.pool = newShimPool(cfg.WarmShims, func() (*shimConn, error) { return d.spawnShim(startChildShim) }, cfg.Log)
@@ -101,14 +101,14 @@ func (d *Driver) Close() {
 func (d *Driver) spawnShim(start func(*osexec.Cmd) error) (*shimConn, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("start a shim: %w", err)
+		return nil, fmt.Errorf("cannot start the task's shim process: %w", err)
 	}
 	ours, childEnds := os.NewFile(uintptr(fds[0]), "shim"), os.NewFile(uintptr(fds[1]), "agent")
 	defer childEnds.Close()
 	conn, err := net.FileConn(ours)
 	ours.Close()
 	if err != nil {
-		return nil, fmt.Errorf("start a shim: %w", err)
+		return nil, fmt.Errorf("cannot start the task's shim process: %w", err)
 	}
 	slot := ""
 	if d.cfg.NodeID != "" {
@@ -120,7 +120,7 @@ func (d *Driver) spawnShim(start func(*osexec.Cmd) error) (*shimConn, error) {
 	}
 	if err != nil {
 		conn.Close()
-		return nil, fmt.Errorf("start a shim: %w", err)
+		return nil, fmt.Errorf("cannot start the task's shim process: %w", err)
 	}
 	return &shimConn{conn: conn.(*net.UnixConn), cgroup: slot, reusable: true}, nil
 }
@@ -187,7 +187,7 @@ func (d *Driver) assignToShim(dir string, spec Spec) (*shimConn, error) {
 			if !spec.InAttemptDomain && (errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET)) {
 				continue // the idle shim died before reading the task
 			}
-			return nil, fmt.Errorf("hand the task to its shim: %w", err)
+			return nil, fmt.Errorf("cannot send the task to its shim process: %w", err)
 		}
 		return w, nil
 	}
@@ -251,7 +251,7 @@ const shimPollInterval = 5 * time.Millisecond
 const reconnectDelay = 200 * time.Millisecond
 
 // errShimExiting means that the shim is alive but has closed the control socket.
-var errShimExiting = errors.New("the shim is about to end")
+var errShimExiting = errors.New("the shim process is exiting")
 
 // connectShim makes one attempt to connect to the shim of the task in dir. It returns nil, nil if
 // the exit record exists. If the task is unclaimed, connectShim places a void claim and returns
@@ -309,7 +309,7 @@ func (d *Driver) cleanUpDeadShim(dir string) error {
 	if spec.Image != "" && spec.ApptainerPath == "" {
 		d.removeOrphanContainer(dir, spec)
 		if err := unpinMounts(dir); err != nil {
-			d.cfg.Log.Warn("the mounts of a task whose shim is gone could not be removed", "task", spec.TaskID, "error", err)
+			d.cfg.Log.Warn("failed to remove the mounts of a task whose shim has died", "task", spec.TaskID, "error", err)
 		}
 	}
 	defer spec.Secrets.Remove()
@@ -330,7 +330,7 @@ func (d *Driver) removeOrphanContainer(dir string, spec Spec) {
 		return removeTaskContainer(ctx, e, dir, spec)
 	})
 	if err != nil {
-		d.cfg.Log.Warn("the container of a task whose shim is gone could not be removed", "task", spec.TaskID, "error", err)
+		d.cfg.Log.Warn("failed to remove the container of a task whose shim has died", "task", spec.TaskID, "error", err)
 	}
 }
 
@@ -347,7 +347,7 @@ func (d *Driver) removeStaleContainers() {
 			return held || err != nil && !errors.Is(err, os.ErrNotExist)
 		})
 		if n > 0 {
-			d.cfg.Log.Info("removed containers that dead shims had left", "count", n)
+			d.cfg.Log.Info("removed orphaned task containers", "count", n)
 		}
 		for _, gang := range shared {
 			err = errors.Join(err, container.RemoveUnusedPauseContainer(ctx, e, gang))
@@ -355,7 +355,7 @@ func (d *Driver) removeStaleContainers() {
 		return err
 	})
 	if err != nil {
-		d.cfg.Log.Warn("containers that dead shims have left could not be looked for", "error", err)
+		d.cfg.Log.Warn("failed to list orphaned task containers", "error", err)
 	}
 }
 
@@ -367,7 +367,7 @@ func (d *Driver) PruneImages() {
 		return
 	}
 	if err := withRuntimeClient(d.cfg.RuntimeSocket, func(ctx context.Context, e *docker.Client) error { return store.NewPruner(ctx, e).PruneIfLow(ctx) }); err != nil {
-		d.cfg.Log.Debug("no unused image could be removed", "error", err)
+		d.cfg.Log.Debug("failed to remove unused images", "error", err)
 	}
 }
 

@@ -26,7 +26,7 @@ type ExecRequest struct {
 }
 
 // ErrNoTask means that no task is running in the directory.
-var ErrNoTask = errors.New("the task does not run")
+var ErrNoTask = errors.New("the task is not running")
 
 // ExecSession is the agent's handle to a command that runs inside a task. The caller may use each
 // of Stdin, Stdout and Stderr from one goroutine. Close terminates the command.
@@ -52,7 +52,7 @@ func openExecSession(dir string, b ExecRequest, what execWireRequest) (*ExecSess
 		return nil, ErrNoTask
 	}
 	if err != nil {
-		return nil, fmt.Errorf("reach the task's shim: %w", err)
+		return nil, fmt.Errorf("cannot connect to the task's shim process: %w", err)
 	}
 	_ = conn.SetDeadline(b.Deadline)
 	s := &ExecSession{conn: conn}
@@ -108,7 +108,7 @@ func chownTerminal(dir string, terminal *os.File) error {
 		return nil
 	}
 	if err := terminal.Chown(int(credential.Uid), int(credential.Gid)); err != nil {
-		return fmt.Errorf("give the terminal to user %s: %w", spec.User, err)
+		return fmt.Errorf("cannot make user %s the owner of the terminal: %w", spec.User, err)
 	}
 	return nil
 }
@@ -143,7 +143,7 @@ func (s *ExecSession) sendRequest(request execWireRequest, childEnds []*os.File)
 		fds = []int{int(childEnds[0].Fd()), int(childEnds[1].Fd()), int(childEnds[2].Fd())}
 	}
 	if _, _, err := s.conn.WriteMsgUnix(line, unix.UnixRights(fds...), nil); err != nil {
-		return fmt.Errorf("hand the command to the task's shim: %w", err)
+		return fmt.Errorf("cannot send the command to the task's shim process: %w", err)
 	}
 	a, err := s.readResponse()
 	if err != nil {
@@ -163,7 +163,7 @@ func (s *ExecSession) readResponse() (a execWireResponse, err error) {
 		err = io.EOF
 	}
 	if err != nil {
-		return a, fmt.Errorf("%w: its shim has gone", ErrNoTask)
+		return a, fmt.Errorf("%w: the task's shim process has exited", ErrNoTask)
 	}
 	return a, json.Unmarshal(buf[:n], &a)
 }

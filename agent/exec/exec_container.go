@@ -23,7 +23,7 @@ func (t *containerTask) handleExec(c *net.UnixConn, request execWireRequest, fil
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	if len(request.Command) == 0 || request.Command[0] == "" {
-		writeExecResponse(c, execWireResponse{Error: "there is no command", Code: ExitCannotStart})
+		writeExecResponse(c, execWireResponse{Error: "no command was specified", Code: ExitCannotStart})
 		return
 	}
 	env := append(slices.Clone(t.env), request.Env...)
@@ -62,11 +62,11 @@ func (t *containerTask) handleExec(c *net.UnixConn, request execWireRequest, fil
 	}
 	if !known {
 		writeExecResponse(c, execWireResponse{Ended: true, Code: ExitCannotStart,
-			Error: "the container engine of node " + t.shim.spec.NodeName + " was stopped or restarted, and let go of the command"})
+			Error: "lost the connection to the command, because the container runtime on node " + t.shim.spec.NodeName + " was stopped or restarted"})
 		return
 	}
 	if err != nil {
-		t.shim.logWarning("carry a command beside the container", err)
+		t.shim.logWarning("cannot stream the input and output of an exec session", err)
 	}
 	writeExecResponse(c, execWireResponse{Ended: true, Code: code})
 }

@@ -91,7 +91,7 @@ func (s *shim) serveExec(l *net.UnixListener) {
 			return
 		}
 		if !isTrustedPeer(c) || !s.execs.tryAcquire() {
-			writeExecResponse(c, execWireResponse{Error: fmt.Sprintf("a task has at most %d commands beside it, and none once it ends", maxExecSessions), Code: ExitCannotStart})
+			writeExecResponse(c, execWireResponse{Error: fmt.Sprintf("the task is exiting, or has reached its limit of %d concurrent exec sessions", maxExecSessions), Code: ExitCannotStart})
 			c.Close()
 			continue
 		}
@@ -205,14 +205,14 @@ func readExecRequest(c *net.UnixConn) (execWireRequest, []*os.File, error) {
 	buf, oob := make([]byte, maxExecRequestBytes), make([]byte, unix.CmsgSpace(3*4))
 	n, oobn, flags, _, err := c.ReadMsgUnix(buf, oob)
 	if err != nil {
-		return request, nil, fmt.Errorf("the request could not be read: %w", err)
+		return request, nil, fmt.Errorf("cannot read the exec request: %w", err)
 	}
 	files := parseUnixRights(oob[:oobn])
 	if flags&unix.MSG_CTRUNC != 0 || len(files) != 3 {
-		return request, files, fmt.Errorf("the request came with %d descriptors instead of 3", len(files))
+		return request, files, fmt.Errorf("the exec request has %d file descriptors, expected 3", len(files))
 	}
 	if err := json.Unmarshal(buf[:n], &request); err != nil {
-		return request, files, fmt.Errorf("the request is damaged: %w", err)
+		return request, files, fmt.Errorf("cannot decode the exec request: %w", err)
 	}
 	return request, files, nil
 }

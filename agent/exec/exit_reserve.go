@@ -24,7 +24,7 @@ func reserveExitSpace(dir string) error {
 	err := os.WriteFile(filepath.Join(dir, exitReserveFile), make([]byte, exitReserveBytes), 0o600)
 	if err != nil {
 		_ = os.Remove(filepath.Join(dir, exitReserveFile))
-		return fmt.Errorf("keep room for the record of its end: %w", err)
+		return fmt.Errorf("cannot reserve disk space for the task's exit status: %w", err)
 	}
 	return nil
 }
@@ -34,7 +34,7 @@ func reserveExitSpace(dir string) error {
 // record.
 func writeToReservedSpace(dir, name string, record []byte) error {
 	if len(record) > exitReserveBytes {
-		return fmt.Errorf("a record of %d bytes: %w", len(record), os.ErrNotExist)
+		return fmt.Errorf("the exit record of %d bytes is larger than the reserved space: %w", len(record), os.ErrNotExist)
 	}
 	reserved := filepath.Join(dir, exitReserveFile)
 	f, err := os.OpenFile(reserved, os.O_WRONLY, 0)

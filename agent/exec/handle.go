@@ -231,7 +231,7 @@ func (d *Driver) reconnect(ctx context.Context, dir, refused string) (*net.UnixC
 			if errors.Is(err, ErrNotStarted) {
 				return nil, err
 			}
-			d.cfg.Log.Warn("the end of a task is not known yet", "dir", dir, "error", err)
+			d.cfg.Log.Warn("cannot determine the task's exit status yet", "dir", dir, "error", err)
 			delay = reconnectDelay
 		}
 		_ = ctxtime.Sleep(ctx, delay)

@@ -120,11 +120,11 @@ func createPrivateDirs(dirs []string, spec Spec, credential *syscall.Credential)
 			var info fs.FileInfo
 			to, _ := os.Readlink(p)
 			if info, err = os.Lstat(p); err == nil && !info.IsDir() && (to == "" || to != spec.MemoryTierDir && to != spec.AttemptTempDir) {
-				return newStartError(ExitCannotStart, "%s on node %s is no folder of the task's own", p, spec.NodeName)
+				return newStartError(ExitCannotStart, "%s on node %s is not a private directory of the task", p, spec.NodeName)
 			}
 		}
 		if err != nil {
-			return newStartError(ExitCannotStart, "a folder for the task could not be made on node %s: %v%s", spec.NodeName, err, diskFullHint(err))
+			return newStartError(ExitCannotStart, "cannot create a directory for the task on node %s: %v%s", spec.NodeName, err, diskFullHint(err))
 		}
 	}
 	if credential == nil {
@@ -132,7 +132,7 @@ func createPrivateDirs(dirs []string, spec Spec, credential *syscall.Credential)
 	}
 	for _, p := range slices.Concat(dirs, spec.OwnedPaths, []string{spec.MemoryTierDir}) {
 		if err := chownPrivate(dirs, p, credential); err != nil && p != "" {
-			return newStartError(ExitCannotStart, "%s could not be given to user %s on node %s: %v", p, spec.User, spec.NodeName, err)
+			return newStartError(ExitCannotStart, "cannot change the owner of %s to user %s on node %s: %v", p, spec.User, spec.NodeName, err)
 		}
 	}
 	return nil
@@ -146,7 +146,7 @@ func checkWorkdir(dir, workdir string, view sandbox.View, spec Spec) *startError
 	case errors.Is(err, fs.ErrNotExist):
 		return newStartError(ExitCannotStart, "working directory %s does not exist on node %s", workdir, spec.NodeName)
 	case err != nil:
-		return newStartError(ExitCannotStart, "working directory %s cannot be entered on node %s: %v", workdir, spec.NodeName, err)
+		return newStartError(ExitCannotStart, "cannot access working directory %s on node %s: %v", workdir, spec.NodeName, err)
 	case !info.IsDir():
 		return newStartError(ExitCannotStart, "working directory %s on node %s is not a directory", workdir, spec.NodeName)
 	case spec.HiddenDir == "" && spec.Isolation.Tag == 0, workdir == HomeDir(dir):
@@ -154,7 +154,7 @@ func checkWorkdir(dir, workdir string, view sandbox.View, spec Spec) *startError
 	}
 	real, err := filepath.EvalSymlinks(workdir)
 	if err != nil {
-		return newStartError(ExitCannotStart, "working directory %s cannot be entered on node %s: %v", workdir, spec.NodeName, err)
+		return newStartError(ExitCannotStart, "cannot access working directory %s on node %s: %v", workdir, spec.NodeName, err)
 	}
 	for _, own := range []string{dir, spec.JobDir} {
 		if own != "" && isWithinDir(real, own) {
@@ -162,7 +162,7 @@ func checkWorkdir(dir, workdir string, view sandbox.View, spec Spec) *startError
 		}
 	}
 	if spec.HiddenDir != "" && isWithinDir(real, spec.HiddenDir) {
-		return newStartError(ExitCannotStart, "working directory %s leads to %s on node %s, which is the agent's own", workdir, real, spec.NodeName)
+		return newStartError(ExitCannotStart, "working directory %s resolves to %s on node %s, which is private to the agent", workdir, real, spec.NodeName)
 	}
 	if cover := view.Conceals(real); cover != "" {
 		return newStartError(ExitCannotStart, "working directory %s is not available on node %s, because the task sandbox hides that part of %s; choose another working directory", workdir, spec.NodeName, cover)
@@ -192,7 +192,7 @@ func diskFullHint(err error) string {
 func taskCredential(spec Spec) (*syscall.Credential, *startError) {
 	switch {
 	case spec.User != "" && spec.Account == nil: // never fall back to root because the lookup is missing
-		return nil, newStartError(ExitCannotStart, "user %q was not looked up on node %s", spec.User, spec.NodeName)
+		return nil, newStartError(ExitCannotStart, "the account of user %q was not resolved on node %s", spec.User, spec.NodeName)
 	case spec.Account != nil && spec.Account.Error != "":
 		return nil, newStartError(ExitCannotStart, "%s", spec.Account.Error)
 	}
@@ -212,20 +212,21 @@ func forkStartError(err error, spec Spec, l launchConfig) *startError {
 	case errors.Is(err, unix.ENOENT) && cover != "":
 		return newStartError(exitNotFound, "command %q is not available on node %s, because the task sandbox hides that part of %s; move the program to another directory", name, spec.NodeName, cover)
 	case errors.Is(err, unix.ENOENT):
-		return newStartError(exitNotFound, "command %q on node %s names an interpreter that does not exist (see the first line of %s)", name, spec.NodeName, l.path)
+		return newStartError(exitNotFound, "command %q on node %s requires an interpreter that does not exist (see the first line of %s)", name, spec.NodeName, l.path)
 	case errors.Is(err, unix.ENOEXEC):
-		return newStartError(exitNotExecutable, "command %q on node %s is not a program for this machine; a script must begin with #!", name, spec.NodeName)
+		return newStartError(exitNotExecutable, "command %q on node %s is not a valid executable for this machine; a script must start with #!", name, spec.NodeName)
 	case errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM):
-		return newStartError(exitNotExecutable, "command %q or working directory %s on node %s may not be used by user %s: %v", name, l.workdir, spec.NodeName, userDisplayName(spec.User), err)
+		return newStartError(exitNotExecutable, "cannot run command %q in working directory %s on node %s as %s: %v", name, l.workdir, spec.NodeName, userDisplayName(spec.User), err)
 	case errors.Is(err, unix.E2BIG):
-		return newStartError(exitNotExecutable, "command %q with its arguments and environment is longer than the kernel of node %s takes", name, spec.NodeName)
+		return newStartError(exitNotExecutable, "the arguments and environment of command %q exceed the kernel's size limit on node %s", name, spec.NodeName)
 	}
 	return newStartError(ExitCannotStart, "command %q could not be started on node %s: %v", name, spec.NodeName, err)
 }
 
+// userDisplayName returns a phrase such as "user ann" for use in messages.
 func userDisplayName(name string) string {
 	if name == "" {
-		return "of the agent"
+		return "the agent's user"
 	}
-	return name
+	return "user " + name
 }

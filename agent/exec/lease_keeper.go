@@ -212,7 +212,7 @@ func (k *leaseKeeper) ensureUDPListener(host string) bool {
 		udp, err = net.ListenUDP("udp", nil)
 	}
 	if err != nil {
-		k.logNoticeAsync("this rank has no lease: " + err.Error())
+		k.logNoticeAsync("cannot open the socket that renews this rank's lease: " + err.Error())
 		return false
 	}
 	k.udp, k.timer = udp, time.AfterFunc(ganglease.RequestInterval, func() { k.applyAndTick(func(time.Duration) {}) })
@@ -271,15 +271,15 @@ func (k *leaseKeeper) applyAndTick(do func(now time.Duration)) {
 
 // setFrozen suspends the task if the lease has expired, and resumes the task otherwise.
 func (k *leaseKeeper) setFrozen(expired bool) {
-	const reason = "neither the gang's other hosts nor the servers answer"
+	const reason = "neither the job's other nodes nor the servers are reachable"
 	switch {
 	case expired && !k.task.Freeze():
-		k.task.Kill(reason + ", and its container cannot be suspended")
+		k.task.Kill(reason + ", and the task's container cannot be suspended")
 	case expired && !k.frozen:
-		k.logNoticeAsync("this rank is suspended: " + reason)
+		k.logNoticeAsync("this rank is suspended, because " + reason)
 	case !expired && k.frozen:
 		k.task.Thaw()
-		k.logNoticeAsync("this rank goes on: it has its lease again")
+		k.logNoticeAsync("this rank has resumed, because its lease was renewed")
 	}
 	k.frozen = expired
 }
@@ -294,7 +294,7 @@ func (s *shim) startLeaseKeeper(processes stop.Freezer) {
 	}
 	l, err := listenUnixInDir(s.dir, "unix", leaseSocketFile)
 	if err != nil {
-		s.logWarning("keep its lease", err)
+		s.logWarning("cannot listen on the lease socket", err)
 		return
 	}
 	s.lease.Store(newLeaseKeeper(l, leasedTask{Freezer: processes, LogNotice: s.logNotice, Kill: func(reason string) { s.handleRequest(controlRequest{Op: opFail, Reason: reason}) }}))

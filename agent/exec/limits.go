@@ -45,7 +45,7 @@ func exceededLimitReason(g *cgroup.Group, spec Spec, how string) string {
 	case g.OOMKills() > 0:
 		return oomReason(spec)
 	case g.PIDLimitHits() > 0:
-		return fmt.Sprintf("met its limit of %d processes and threads (%s)", pidLimit(spec), how)
+		return fmt.Sprintf("reached its limit of %d processes and threads (%s)", pidLimit(spec), how)
 	}
 	return ""
 }
@@ -56,7 +56,7 @@ func oomReason(spec Spec) string {
 		return fmt.Sprintf("OOM killed: %s limit", humanize.LimitBytes(spec.MemoryBytes))
 	}
 	if spec.FallbackMemoryLimit > 0 {
-		return fmt.Sprintf("OOM killed: it names no memory limit, and took the %s that node %s could give", humanize.LimitBytes(spec.FallbackMemoryLimit), spec.NodeName)
+		return fmt.Sprintf("OOM killed: the task sets no memory limit, and used all %s available on node %s", humanize.LimitBytes(spec.FallbackMemoryLimit), spec.NodeName)
 	}
-	return fmt.Sprintf("OOM killed: node %s ran out of memory, and the task has no limit of its own", spec.NodeName)
+	return fmt.Sprintf("OOM killed: node %s ran out of memory, and the task sets no memory limit", spec.NodeName)
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // ErrNotListening means that no process of the task listens on the port.
-var ErrNotListening = errors.New("nothing listens there")
+var ErrNotListening = errors.New("the task is not listening on the port")
 
 // FindListenAddr returns a local address at which a process of the task in dir listens on port.
 func FindListenAddr(dir string, port int) (addr string, err error) {
@@ -30,5 +30,5 @@ func FindListenAddr(dir string, port int) (addr string, err error) {
 			}
 		}
 	}
-	return "", fmt.Errorf("%w: the port belongs to somebody else", ErrNotListening)
+	return "", fmt.Errorf("%w: a process outside the task is using the port", ErrNotListening)
 }

@@ -60,7 +60,7 @@ func EnsureTmpfsDir(prefix string, places ...string) (string, error) {
 			return dir, nil
 		}
 	}
-	return "", errors.New("the node has no folder in memory for them: mount a tmpfs at /run or /dev/shm")
+	return "", errors.New("the node has no writable in-memory directory; mount a tmpfs at /run or /dev/shm")
 }
 
 // TmpfsCandidates returns the usual locations of in-memory file systems, in order of preference.
@@ -83,12 +83,12 @@ func SecretsRootPatterns() (patterns []string) {
 func WriteSecrets(memory, node, task string, values []Secret) (g SecretFiles, err error) {
 	RemoveUnusedSecrets(memory, node, func(other string) bool { return other != task })
 	if g.Dir, err = os.MkdirTemp(memory, secretsDirPrefix(node, task)+"*"); err != nil {
-		return g, fmt.Errorf("make a folder in memory: %w", err)
+		return g, fmt.Errorf("cannot create the in-memory secrets directory: %w", err)
 	}
 	for _, v := range values {
 		path := filepath.Join(g.Dir, v.Name)
 		if filepath.Dir(path) != g.Dir {
-			err = fmt.Errorf("%q cannot be the name of a file", v.Name)
+			err = fmt.Errorf("the secret name %q is not a valid file name", v.Name)
 		} else {
 			err = os.WriteFile(path, v.Value, 0o400)
 		}
@@ -156,7 +156,7 @@ func (f SecretFiles) load() (o loadedSecrets, err error) {
 	}
 	entries, err := os.ReadDir(f.Dir)
 	if err != nil {
-		return o, fmt.Errorf("the secrets of the task are gone: %w", err)
+		return o, fmt.Errorf("cannot read the task's secrets: %w", err)
 	}
 	for _, e := range entries {
 		value, err := os.ReadFile(filepath.Join(f.Dir, e.Name()))
@@ -165,7 +165,7 @@ func (f SecretFiles) load() (o loadedSecrets, err error) {
 		}
 		if slices.Contains(f.Env, e.Name()) {
 			if slices.Contains(value, 0) {
-				return o, fmt.Errorf("secret %s holds a zero byte, and cannot be a variable of the environment", e.Name())
+				return o, fmt.Errorf("secret %s contains a null byte, so it cannot be an environment variable", e.Name())
 			}
 			o.env = append(o.env, e.Name()+"="+string(value))
 		}

@@ -33,7 +33,7 @@ import (
 // disconnects. The result is the exit status for the shim process.
 func ShimMain(args []string) int {
 	flags := flag.NewFlagSet("shim", flag.ContinueOnError)
-	slot := flags.String("cgroup", "", "name of the cgroup to make")
+	slot := flags.String("cgroup", "", "name of the cgroup to create")
 	if err := flags.Parse(args); err != nil {
 		return ExitCannotStart
 	}
@@ -47,7 +47,7 @@ func ShimMain(args []string) int {
 	// QEMU user-mode emulation returns EINVAL. In that case orphans can be found only through the
 	// cgroup.
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil && err != unix.EINVAL {
-		fmt.Fprintln(os.Stderr, "shim: become subreaper:", err)
+		fmt.Fprintln(os.Stderr, "shim: cannot become a child subreaper:", err)
 		return ExitCannotStart
 	}
 	oomscore.Protect()
@@ -55,7 +55,7 @@ func ShimMain(args []string) int {
 	container.RaiseMemlockLimit()
 	agent, err := net.FileConn(os.Stdin)
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "shim: descriptor 0 is no socket:", err)
+		fmt.Fprintln(os.Stderr, "shim: standard input is not a socket:", err)
 		return ExitCannotStart
 	}
 	os.Stdin.Close()
@@ -188,7 +188,7 @@ func (s *shim) acceptControlConns(l *net.UnixListener) {
 // executeTask starts the task and waits for the task to exit.
 func (s *shim) executeTask() Exit {
 	if found, err := readJSON(s.dir, specFile, &s.spec); err != nil || !found {
-		return s.startFailureExit(newStartError(ExitCannotStart, "the task's description cannot be read: %v", err))
+		return s.startFailureExit(newStartError(ExitCannotStart, "cannot read the task's specification: %v", err))
 	}
 	if s.spec.InheritsView {
 		sandbox.CloseInheritedViewOnExec()
@@ -218,7 +218,7 @@ func (s *shim) executeTask() Exit {
 		// must not run.
 		s.tree.kill()
 		s.supervise()
-		return s.startFailureExit(newStartError(ExitCannotStart, "the task's identity could not be written on node %s: %v%s", s.spec.NodeName, err, diskFullHint(err)))
+		return s.startFailureExit(newStartError(ExitCannotStart, "cannot write the task's process record on node %s: %v%s", s.spec.NodeName, err, diskFullHint(err)))
 	}
 	left := make(chan struct{})
 	defer s.startExecServer(left)()
@@ -277,7 +277,7 @@ func (s *shim) startProcess() (o stopCause, startErr *startError) {
 	}
 	<-s.forkThread.ready
 	if err := s.forkThread.group.SetLimits(cgroupLimits(s.spec)); err != nil {
-		return o, newStartError(ExitCannotStart, "the task's limits could not be set on node %s: %v", s.spec.NodeName, starterror.Wrap(starterror.Node, false, err))
+		return o, newStartError(ExitCannotStart, "cannot set the task's resource limits on node %s: %v", s.spec.NodeName, starterror.Wrap(starterror.Node, false, err))
 	}
 	if startErr := s.isolateQueue(); startErr != nil {
 		return o, startErr
@@ -308,7 +308,7 @@ func (s *shim) startProcess() (o stopCause, startErr *startError) {
 func (s *shim) openLog() *startError {
 	log, err := tasklog.NewWriter(filepath.Join(cmp.Or(s.spec.RecordDir, s.dir), tasklog.DirName), s.spec.LogMaxBytes, s.now)
 	if err != nil {
-		return newStartError(ExitCannotStart, "the task's log could not be made on node %s: %v%s", s.spec.NodeName, err, diskFullHint(err))
+		return newStartError(ExitCannotStart, "cannot create the task's log on node %s: %v%s", s.spec.NodeName, err, diskFullHint(err))
 	}
 	s.log = log
 	return nil
@@ -320,7 +320,7 @@ func (s *shim) openPipes() (stdout, stderr *os.File, startErr *startError) {
 	for i := 0; i < len(ends); i += 2 {
 		var fds [2]int
 		if err := unix.Pipe2(fds[:], unix.O_CLOEXEC); err != nil {
-			return nil, nil, newStartError(ExitCannotStart, "a pipe for the task's output could not be made on node %s: %v", s.spec.NodeName, starterror.Wrap(starterror.Node, false, err))
+			return nil, nil, newStartError(ExitCannotStart, "cannot create a pipe for the task's output on node %s: %v", s.spec.NodeName, starterror.Wrap(starterror.Node, false, err))
 		}
 		_ = unix.SetNonblock(fds[0], true)
 		ends[i], ends[i+1] = os.NewFile(uintptr(fds[0]), "pipe"), os.NewFile(uintptr(fds[1]), "pipe")

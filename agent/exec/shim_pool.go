@@ -82,7 +82,7 @@ func (s *shimPool) Fill() {
 			defer s.mu.Unlock()
 			s.starting--
 			if err != nil {
-				s.log.Warn("no shim could be made ready", "error", err)
+				s.log.Warn("failed to pre-start a task shim process", "error", err)
 				return
 			}
 			s.addIdleLocked(w, 0)

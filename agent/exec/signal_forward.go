@@ -14,7 +14,7 @@ import (
 func SignalTask(dir string, sig unix.Signal, force bool) (processes int, err error) {
 	s, err := openExecSession(dir, ExecRequest{}, execWireRequest{Signal: int(sig), Force: force})
 	if _, old := StartErrorCode(err); old {
-		return 0, fmt.Errorf("it was started by an older llmos, which passes no signals on: %w", err)
+		return 0, fmt.Errorf("the task was started by an older llmos release that cannot forward signals: %w", err)
 	}
 	if err != nil {
 		return 0, err

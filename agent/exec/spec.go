@@ -65,7 +65,7 @@ func PruneTaskDir(dir string) error {
 		err = procfs.CheckNoMountsUnder(dir)
 	}
 	if err != nil {
-		return fmt.Errorf("shrink the task: %w", err)
+		return fmt.Errorf("cannot clean up the task's directory: %w", err)
 	}
 	for _, e := range entries {
 		switch name := e.Name(); {
@@ -81,7 +81,7 @@ func PruneTaskDir(dir string) error {
 // mount point.
 func RemoveTaskDir(dir string) error {
 	if err := procfs.CheckNoMountsUnder(dir); err != nil {
-		return fmt.Errorf("remove the task: %w", err)
+		return fmt.Errorf("cannot remove the task's directory: %w", err)
 	}
 	return os.RemoveAll(dir)
 }
@@ -265,4 +265,4 @@ var ErrNotStarted = errors.New("the task was never started")
 
 // ErrShimDied means that the shim exited without writing an exit record. The task's remaining
 // processes have been killed.
-var ErrShimDied = errors.New("the task's shim is gone and left no record of the end")
+var ErrShimDied = errors.New("the task's shim process died without recording an exit status")

@@ -2,7 +2,6 @@ package exec
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -94,14 +93,14 @@ func (s *shim) waitForRelease() (o stopCause, startErr *startError) {
 }
 
 // errStoppedBeforeStart is the start error of a task that was stopped before running.
-var errStoppedBeforeStart = newStartError(ExitCannotStart, "the task was ended before it ran")
+var errStoppedBeforeStart = newStartError(ExitCannotStart, "the task was stopped before it started")
 
 // exitBeforeStart returns the exit record for a task that did not start. A stop or fail request in
 // o overrides startErr.
 func (s *shim) exitBeforeStart(o stopCause, startErr *startError) Exit {
 	exit := s.startFailureExit(startErr)
 	if o.stopRequested {
-		exit.State, exit.Code, exit.Reason, exit.Blameless = Stopped, 0, "stopped before it ran", false
+		exit.State, exit.Code, exit.Reason, exit.Blameless = Stopped, 0, "stopped before it was started", false
 	} else if o.failReason != "" {
 		exit.Reason, exit.Blameless = o.failReason, false
 	}
@@ -206,7 +205,7 @@ func (s *shim) describeExit(status unix.WaitStatus) exitInfo {
 	if status.Signaled() {
 		e.signal = int(status.Signal())
 		e.code = 128 + e.signal
-		e.description = fmt.Sprintf("ended by signal %s", unix.SignalName(status.Signal()))
+		e.description = taskconventions.SignalReason(unix.SignalName(status.Signal()))
 	}
 	if e.code != 0 {
 		e.limitExceeded = exceededLimitReason(s.forkThread.group, s.spec, e.description)
@@ -220,7 +219,7 @@ func (s *shim) finalizeExit(id TaskIdentity, o stopCause, end exitInfo) Exit {
 	e := Exit{StartedMS: id.StartedMS, EndedMS: s.now().UnixMilli(), LeftoverTree: o.hadLeftovers, Code: end.code, Signal: end.signal, Reason: end.description, ProgramFailed: end.code != 0}
 	s.lease.Load().Close(end.code == 0 && !o.stopRequested && !o.graceful)
 	if o.failReason != "" {
-		s.log.WriteNotice(e.EndedMS, "ended: "+o.failReason)
+		s.log.WriteNotice(e.EndedMS, "task terminated: "+o.failReason)
 	}
 	s.closeLog()
 	e.LogDropped, e.LogEnd = s.log.DroppedBytes(), s.log.End()

@@ -68,7 +68,7 @@ func readJSON(dir, name string, v any) (found bool, err error) {
 	defer f.Close()
 	data, err := io.ReadAll(io.LimitReader(f, maxSpecBytes+1))
 	if err == nil && len(data) > maxSpecBytes {
-		err = fmt.Errorf("it is longer than %d bytes", maxSpecBytes)
+		err = fmt.Errorf("the file is larger than %d bytes", maxSpecBytes)
 	}
 	if err == nil {
 		err = json.Unmarshal(data, v)
@@ -143,7 +143,7 @@ func tryClaim(dir string, c shimClaim) (held *os.File, won bool, err error) {
 	}
 	f, err := os.CreateTemp(dir, "."+claimFile+".*")
 	if err != nil {
-		return nil, false, fmt.Errorf("claim the task: %w", err)
+		return nil, false, fmt.Errorf("cannot create the task's lock file: %w", err)
 	}
 	defer os.Remove(f.Name())
 	_, err = f.Write(data)
@@ -158,7 +158,7 @@ func tryClaim(dir string, c shimClaim) (held *os.File, won bool, err error) {
 		if errors.Is(err, os.ErrExist) {
 			return nil, false, nil
 		}
-		return nil, false, fmt.Errorf("claim the task: %w", err)
+		return nil, false, fmt.Errorf("cannot create the task's lock file: %w", err)
 	}
 	return f, true, nil
 }
@@ -167,7 +167,7 @@ func tryClaim(dir string, c shimClaim) (held *os.File, won bool, err error) {
 func isClaimLocked(dir string) (bool, error) {
 	f, err := os.Open(filepath.Join(dir, claimFile))
 	if err != nil {
-		return false, fmt.Errorf("look at the claim: %w", err)
+		return false, fmt.Errorf("cannot check the task's lock file: %w", err)
 	}
 	defer f.Close()
 	err = unix.Flock(int(f.Fd()), unix.LOCK_SH|unix.LOCK_NB)
@@ -175,7 +175,7 @@ func isClaimLocked(dir string) (bool, error) {
 		return true, nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("look at the claim: %w", err)
+		return false, fmt.Errorf("cannot check the task's lock file: %w", err)
 	}
 	return false, nil
 }

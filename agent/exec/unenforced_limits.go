@@ -21,7 +21,7 @@ func (d *Driver) CanRestrictEgress() bool { return d.hierarchies.CanRestrictEgre
 // missing permissions. A feature with an equivalent fallback produces no warning.
 func (d *Driver) IsolationWarnings() (warnings []string) {
 	if unenforced := d.UnenforcedLimits(); len(unenforced) > 0 {
-		warnings = append(warnings, fmt.Sprintf("tasks are not held to these limits on this node: %s; start the agent as root, or in a group of its own "+
+		warnings = append(warnings, fmt.Sprintf("these task limits are not enforced on this node: %s; start the agent as root, or in a delegated cgroup "+
 			"(systemd-run --user --scope -p Delegate=yes llmos agent ...)", strings.Join(unenforced, ", ")))
 	}
 	if os.Geteuid() != 0 {
@@ -29,10 +29,10 @@ func (d *Driver) IsolationWarnings() (warnings []string) {
 	}
 	warnings = append(warnings, sandboxWarnings(sandbox.MountNamespacesSupported(), sandbox.LandlockSupported(), sandbox.LandlockScopesSupported())...)
 	if !sandbox.SeccompSupported() {
-		warnings = append(warnings, "tasks may make every system call, also those of people who operate no nodes: the kernel filters none")
+		warnings = append(warnings, "the kernel does not support seccomp filters, so all tasks can make any system call, including the tasks of users who are not node operators")
 	}
 	if d.hierarchies.Unified != "" && !cgroup.CanFilterDevices() {
-		warnings = append(warnings, "a task can open every device file that its user may, also of devices that it does not hold: the kernel takes no program that guards them (Linux 4.15 does)")
+		warnings = append(warnings, "a task can open any device file that its user can access, including devices that are not allocated to the task: the kernel does not support the cgroup device filter; use Linux 4.15 or later")
 	}
 	return warnings
 }

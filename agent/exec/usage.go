@@ -46,7 +46,7 @@ func (d *Driver) NewUsageMeter() *UsageMeter {
 	if d.hierarchies.Unified != "" && d.cfg.NodeID != "" {
 		var err error
 		if m.traffic, err = cgroup.NewTrafficCounter(); err != nil {
-			d.cfg.Log.Info("of what tasks send and receive, TCP alone is known on this node", "error", err)
+			d.cfg.Log.Info("task network metrics on this node include only TCP traffic", "error", err)
 		}
 	}
 	return m

@@ -67,13 +67,13 @@ func canLoadEgressFilter() bool {
 // and the filter lasts as long as the cgroup.
 func attachEgressFilter(group int, hosts []netip.AddrPort) error {
 	if len(hosts) > maxAllowedHosts {
-		return fmt.Errorf("%d hosts are too many, at most %d", len(hosts), maxAllowedHosts)
+		return fmt.Errorf("the network allowlist has %d hosts; the limit is %d", len(hosts), maxAllowedHosts)
 	}
 	hosts = append([]netip.AddrPort{netip.AddrPortFrom(netip.IPv6Loopback(), 0), netip.AddrPortFrom(netip.IPv6Unspecified(), 0),
 		netip.AddrPortFrom(netip.IPv4Unspecified(), 0)}, hosts...) // an unspecified destination means the local host
 	table, err := bpfSyscall(unix.BPF_MAP_CREATE, &struct{ kind, key, value, entries, _ uint32 }{unix.BPF_MAP_TYPE_HASH, hostKeyBytes, 4, uint32(len(hosts)), 0})
 	if err != nil {
-		return fmt.Errorf("make the table of hosts: %w", err)
+		return fmt.Errorf("cannot create the BPF map of allowed hosts: %w", err)
 	}
 	defer unix.Close(table)
 	for _, h := range hosts {
@@ -82,18 +82,18 @@ func attachEgressFilter(group int, hosts []netip.AddrPort) error {
 		runtime.KeepAlive(&key)
 		runtime.KeepAlive(&value)
 		if err != nil {
-			return fmt.Errorf("write the table of hosts: %w", err)
+			return fmt.Errorf("cannot write the BPF map of allowed hosts: %w", err)
 		}
 	}
 	for _, h := range egressHooks {
 		fd, err := loadBPFProgram(unix.BPF_PROG_TYPE_CGROUP_SOCK_ADDR, h.kind, buildEgressFilter(table, h.ip6))
 		if err != nil {
-			return fmt.Errorf("load the program that guards connections: %w", err)
+			return fmt.Errorf("cannot load the BPF egress filter: %w", err)
 		}
 		_, err = bpfSyscall(unix.BPF_PROG_ATTACH, &bpfProgAttachAttr{target: uint32(group), program: uint32(fd), kind: h.kind, flags: unix.BPF_F_ALLOW_MULTI})
 		unix.Close(fd)
 		if err != nil {
-			return fmt.Errorf("bind the program that guards connections: %w", err)
+			return fmt.Errorf("cannot attach the BPF egress filter: %w", err)
 		}
 	}
 	return nil
@@ -135,7 +135,7 @@ func (g *Group) restrictEgress(hosts []netip.AddrPort) error {
 	}
 	dir := g.openV2Dir()
 	if dir == nil {
-		return errors.New("this host has no group of the unified hierarchy for it")
+		return errors.New("the task has no cgroup v2 on this host")
 	}
 	defer dir.Close()
 	return attachEgressFilter(int(dir.Fd()), hosts)

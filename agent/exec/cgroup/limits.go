@@ -60,10 +60,10 @@ func (g *Group) SetLimits(l Limits) error {
 		}
 	}
 	if err := g.LimitDevices(l.Devices); err != nil {
-		return fmt.Errorf("hold it to its devices: %w", err)
+		return fmt.Errorf("cannot restrict the task's device access: %w", err)
 	}
 	if err := g.restrictEgress(l.AllowedHosts); err != nil {
-		return fmt.Errorf("bound whom it reaches over the network: %w", err)
+		return fmt.Errorf("cannot restrict the task's network access: %w", err)
 	}
 	return nil
 }

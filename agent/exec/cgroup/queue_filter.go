@@ -25,22 +25,22 @@ func (g *Group) IsolateQueue(tag QueueTag) (release func(), err error) {
 	defer dir.Close()
 	table, err := openQueueTable()
 	if err != nil {
-		return nil, fmt.Errorf("open the queue table: %w", err)
+		return nil, fmt.Errorf("cannot open the BPF map for queue isolation: %w", err)
 	}
 	defer table.close()
 	allTasks := filepath.Dir(filepath.Dir(g.Dir))
 	if err := errors.Join(table.setTag(allTasks, 0), table.setTag(g.Dir, tag)); err != nil {
-		return nil, fmt.Errorf("write the queue table: %w", err)
+		return nil, fmt.Errorf("cannot write the BPF map for queue isolation: %w", err)
 	}
 	for _, direction := range trafficDirections {
 		fd, err := loadBPFProgram(unix.BPF_PROG_TYPE_CGROUP_SKB, direction, buildQueueFilter(table, tag, direction == unix.BPF_CGROUP_INET_INGRESS))
 		if err != nil {
-			return nil, fmt.Errorf("load the queue filter: %w", err)
+			return nil, fmt.Errorf("cannot load the BPF filter for queue isolation: %w", err)
 		}
 		_, err = bpfSyscall(unix.BPF_PROG_ATTACH, &bpfProgAttachAttr{target: uint32(dir.Fd()), program: uint32(fd), kind: direction, flags: unix.BPF_F_ALLOW_MULTI})
 		unix.Close(fd)
 		if err != nil {
-			return nil, fmt.Errorf("attach the queue filter: %w", err)
+			return nil, fmt.Errorf("cannot attach the BPF filter for queue isolation: %w", err)
 		}
 	}
 	return removeFromQueueTable(g.Dir), nil

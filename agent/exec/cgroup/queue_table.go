@@ -130,7 +130,7 @@ func (h Hierarchies) MarkAsTask(name string) (unmark func(), err error) {
 	}
 	defer t.close()
 	if err := t.setTag(dir, 0); err != nil && !errors.Is(err, unix.ENOENT) {
-		return unmark, fmt.Errorf("add cgroup %s to the queue table: %w", name, err)
+		return unmark, fmt.Errorf("cannot add cgroup %s to the BPF map for queue isolation: %w", name, err)
 	}
 	return unmark, nil
 }

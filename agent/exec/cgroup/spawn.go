@@ -26,7 +26,7 @@ func ForkExecInGroup(group, path string, argv []string, attr *syscall.ProcAttr) 
 	}
 	dir, err := os.Open(group)
 	if err != nil {
-		return 0, fmt.Errorf("enter its cgroup: %v", err) // not wrapped, so that ENOENT is not blamed on the program
+		return 0, fmt.Errorf("cannot move the process into the task's cgroup: %v", err) // not wrapped, so that ENOENT is not blamed on the program
 	}
 	defer dir.Close()
 	attr.Sys.UseCgroupFD, attr.Sys.CgroupFD = true, int(dir.Fd())
@@ -89,7 +89,7 @@ func forkExecWithPtrace(group, path string, argv []string, attr *syscall.ProcAtt
 	if err != nil {
 		_ = unix.Kill(pid, unix.SIGKILL) // an unreaped child, so the PID cannot have been reused
 		_, _ = unix.Wait4(pid, nil, 0, nil)
-		return 0, fmt.Errorf("enter its cgroup: %v", err) // not wrapped, so that ENOENT is not blamed on the program
+		return 0, fmt.Errorf("cannot move the process into the task's cgroup: %v", err) // not wrapped, so that ENOENT is not blamed on the program
 	}
 	if attr.Sys.Ptrace {
 		err = unix.PtraceDetach(pid)
@@ -109,7 +109,7 @@ func waitForPtraceStop(pid int) error {
 		case status.Stopped():
 			return nil
 		default:
-			return fmt.Errorf("it ended before its program began: %v", status)
+			return fmt.Errorf("the process exited before its program started: %v", status)
 		}
 	}
 }

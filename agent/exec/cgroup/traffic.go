@@ -57,7 +57,7 @@ func NewTrafficCounter() (*TrafficCounter, error) {
 		}
 		if err != nil {
 			t.Close()
-			return nil, fmt.Errorf("load the program that counts what sockets carry: %w", err)
+			return nil, fmt.Errorf("cannot load the BPF program that counts network traffic: %w", err)
 		}
 	}
 	return t, nil
@@ -84,7 +84,7 @@ func (t *TrafficCounter) ReadBytes(dir string) (received, sent int64, err error)
 	w := t.groups[dir]
 	if w == nil {
 		if w, err = t.attach(dir); err != nil {
-			return 0, 0, fmt.Errorf("count what the sockets of %s carry: %w", dir, err)
+			return 0, 0, fmt.Errorf("cannot attach the network traffic counter to cgroup %s: %w", dir, err)
 		}
 		t.groups[dir] = w
 	}
@@ -95,7 +95,7 @@ func (t *TrafficCounter) ReadBytes(dir string) (received, sent int64, err error)
 			key: uint64(uintptr(unsafe.Pointer(&key))), value: uint64(uintptr(unsafe.Pointer(&sums[i])))})
 		runtime.KeepAlive(&key)
 		if err != nil {
-			return 0, 0, fmt.Errorf("read what the sockets of %s carry: %w", dir, err)
+			return 0, 0, fmt.Errorf("cannot read the network traffic counter of cgroup %s: %w", dir, err)
 		}
 	}
 	return sums[0], sums[1], nil

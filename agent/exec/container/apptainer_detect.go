@@ -62,7 +62,7 @@ func DetectApptainer(ctx context.Context) (DetectedApptainer, error) {
 	}
 	output, err := exec.CommandContext(ctx, path, "--version").Output()
 	if err != nil {
-		return DetectedApptainer{}, fmt.Errorf("ask %s for its version: %w", path, err)
+		return DetectedApptainer{}, fmt.Errorf("cannot get the version of %s: %w", path, err)
 	}
 	return parseApptainerVersion(path, string(output))
 }
@@ -77,10 +77,10 @@ func parseApptainerVersion(path, output string) (DetectedApptainer, error) {
 	}
 	var major, minor int
 	if _, err := fmt.Sscanf(version, "%d.%d", &major, &minor); err != nil {
-		return DetectedApptainer{}, fmt.Errorf("%s does not say its version, but %q", path, output)
+		return DetectedApptainer{}, fmt.Errorf("cannot parse the version output of %s: %q", path, output)
 	}
 	if minVersion := minApptainerVersions[found.Kind]; major < minVersion[0] || major == minVersion[0] && minor < minVersion[1] {
-		return DetectedApptainer{}, fmt.Errorf("%s has version %s, and images need %d.%d or newer", path, version, minVersion[0], minVersion[1])
+		return DetectedApptainer{}, fmt.Errorf("%s is version %s, but running images requires %d.%d or later", path, version, minVersion[0], minVersion[1])
 	}
 	return found, nil
 }

@@ -26,12 +26,12 @@ func DiagnoseImageFile(path, user, node string) string {
 	case "":
 		return ""
 	case problemUnreadable:
-		what += " by user " + user
+		what += " by " + user
 	}
 	return "image " + path + " " + what + " on node " + node + hint
 }
 
-const problemUnreadable = "may not be read"
+const problemUnreadable = "is not readable"
 
 func imageFileProblem(path string) (what, hint string) {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0) // opening a FIFO would otherwise block
@@ -45,7 +45,7 @@ func imageFileProblem(path string) (what, hint string) {
 	}
 	defer f.Close()
 	if info, err := f.Stat(); err == nil && info.IsDir() {
-		return "is a folder", ""
+		return "is a directory", ""
 	}
 	head := make([]byte, imageHeaderBytes)
 	n, err := io.ReadFull(f, head)
@@ -57,5 +57,5 @@ func imageFileProblem(path string) (what, hint string) {
 			return "", ""
 		}
 	}
-	return "is neither SIF nor squashfs", " (apptainer build makes one)"
+	return "is not a SIF or SquashFS file", " (create an image file with apptainer build)"
 }

@@ -36,40 +36,40 @@ var pullErrorPatterns = []struct {
 	kind      PullErrorKind
 	message   string
 }{
-	{"no space left on device", PullErrorOther, "node NODE has no room left for image IMAGE (llmos removes only images that it has fetched and that nobody uses: make room there)"},
-	{"disk quota exceeded", PullErrorOther, "the disk quota of node NODE has no room left for image IMAGE"},
+	{"no space left on device", PullErrorOther, "node NODE does not have enough disk space for image IMAGE (free space on the node; llmos removes only unused images that it pulled itself)"},
+	{"disk quota exceeded", PullErrorOther, "image IMAGE exceeds the disk quota on node NODE"},
 	{"invalid reference format", PullErrorOther, msgInvalidName},
 	{"name must be lowercase", PullErrorOther, msgInvalidName},
-	{"repository does not exist or may require", PullErrorNotFound, "registry REGISTRY has no image IMAGE that node NODE may fetch (look at its name; if it is private, run `docker login REGISTRY` there)"},
+	{"repository does not exist or may require", PullErrorNotFound, "image IMAGE does not exist in registry REGISTRY, or node NODE has no access to it (check the image name; for a private image, run on the node: docker login REGISTRY)"},
 	{"manifest unknown", PullErrorNotFound, msgImageNotFound},
 	{"name unknown", PullErrorNotFound, msgImageNotFound},
-	{"no such host", PullErrorNotFound, "there is no registry REGISTRY, so image IMAGE cannot be fetched (look at its name, or at the name servers of node NODE)"},
+	{"no such host", PullErrorNotFound, "cannot pull image IMAGE, because the host name of registry REGISTRY does not resolve (check the image name and the DNS configuration of node NODE)"},
 	{"no matching manifest", PullErrorOther, msgNoPlatformMatch},
 	{"no image found in", PullErrorOther, msgNoPlatformMatch},
 	{"no basic auth credentials", PullErrorOther, msgAuthRequired},
 	{"authentication required", PullErrorOther, msgAuthRequired},
 	{": unauthorized", PullErrorOther, msgAuthRequired},
 	{"invalid username", PullErrorOther, msgAuthRequired},
-	{"denied:", PullErrorOther, "registry REGISTRY does not let node NODE fetch image IMAGE (ask its owner, or run `docker login REGISTRY` there as somebody who may)"},
+	{"denied:", PullErrorOther, "registry REGISTRY denied node NODE access to image IMAGE (ask the image's owner for access, or log in on the node with an account that has access: docker login REGISTRY)"},
 	{"toomanyrequests:", PullErrorOther, msgRateLimited},
 	{"too many requests", PullErrorOther, msgRateLimited},
-	{"server gave http response to https", PullErrorOther, "registry REGISTRY speaks HTTP alone, which the container engine of node NODE does not trust (name it in the engine's insecure registries, or give it a certificate)"},
-	{"x509:", PullErrorOther, "the container engine of node NODE does not trust the certificate of registry REGISTRY (put the authority's into /etc/docker/certs.d/REGISTRY/ca.crt there)"},
+	{"server gave http response to https", PullErrorOther, "registry REGISTRY supports only plain HTTP, which the container runtime on node NODE rejects (add the registry to the runtime's insecure registries, or enable TLS on the registry)"},
+	{"x509:", PullErrorOther, "the container runtime on node NODE does not trust the certificate of registry REGISTRY (copy the CA certificate to /etc/docker/certs.d/REGISTRY/ca.crt on the node)"},
 	{"verification failed for digest", PullErrorOther, msgCorruptImage},
 	{"does not match expected", PullErrorOther, msgCorruptImage},
 	{"digest did not match", PullErrorOther, msgCorruptImage},
-	{"unexpected eof", PullErrorOther, "registry REGISTRY sends only a part of image IMAGE and hangs up (look at it, or at what lies between it and node NODE)"},
+	{"unexpected eof", PullErrorOther, "registry REGISTRY closed the connection after sending only part of image IMAGE (check the registry and the network between the registry and node NODE)"},
 }
 
 // Messages shared by several patterns.
 const (
-	msgInvalidName     = "IMAGE is not the name of an image (write such as docker.io/library/python:3.12, all in lower case)"
-	msgImageNotFound   = "registry REGISTRY has no image IMAGE (look at its name and its tag)"
-	msgNoPlatformMatch = "image IMAGE is not made for MACHINE, which node NODE has (build it for that too)"
-	msgAuthRequired    = "registry REGISTRY wants a login for image IMAGE, and node NODE has none (run `docker login REGISTRY` there, as the agent's user)"
-	msgAuthRejected    = "registry REGISTRY does not take the login that node NODE has for it; it may have expired (run `docker login REGISTRY` there again, as the agent's user)"
-	msgCorruptImage    = "registry REGISTRY sends image IMAGE damaged (push it again, or look at what lies between it and node NODE)"
-	msgRateLimited     = "registry REGISTRY gives node NODE no more images for now (a login there may have a higher limit)"
+	msgInvalidName     = "invalid image name IMAGE (use a lowercase name such as docker.io/library/python:3.12)"
+	msgImageNotFound   = "image IMAGE was not found in registry REGISTRY (check the image name and tag)"
+	msgNoPlatformMatch = "image IMAGE is not built for MACHINE, the architecture of node NODE (build the image for that architecture too)"
+	msgAuthRequired    = "registry REGISTRY requires authentication for image IMAGE, but node NODE has no credentials (on the node, run as the agent's user: docker login REGISTRY)"
+	msgAuthRejected    = "registry REGISTRY rejected the credentials of node NODE, which may have expired (on the node, run as the agent's user: docker login REGISTRY)"
+	msgCorruptImage    = "registry REGISTRY sent a corrupt copy of image IMAGE (push the image again, or check the network between the registry and node NODE)"
+	msgRateLimited     = "node NODE has reached the pull rate limit of registry REGISTRY (logging in to the registry on the node may raise the limit)"
 )
 
 // ExplainPullError returns a user-facing message for a failed pull. If the error is not recognized,
@@ -94,16 +94,16 @@ func (c ErrorContext) ExplainPullError(err error) (message string, kind PullErro
 
 // mountErrorPatterns maps substrings of a runtime's mount errors to reasons.
 var mountErrorPatterns = []struct{ substring, reason string }{
-	{"source path does not exist", "it is not there"},
-	{"no such file or directory", "it is not there"},
-	{"duplicate mount", "something else lies there already"},
-	{"not a directory", "one of them is a file, and the other a folder"},
-	{"inside /proc", "the kernel keeps that place"},
-	{"not of type proc", "the kernel keeps that place"},
-	{"read-only file system", "nothing can be made there"},
-	{"permission denied", "the engine may not read it"},
-	{"operation not permitted", "the engine may not mount it"},
-	{"destination can't be '/'", "that is all of the image"},
+	{"source path does not exist", "the path does not exist"},
+	{"no such file or directory", "the path does not exist"},
+	{"duplicate mount", "another mount already uses the target path"},
+	{"not a directory", "one path is a file and the other is a directory"},
+	{"inside /proc", "the target path is reserved by the kernel"},
+	{"not of type proc", "the target path is reserved by the kernel"},
+	{"read-only file system", "the mount point cannot be created on a read-only file system"},
+	{"permission denied", "the container runtime has no permission to read the path"},
+	{"operation not permitted", "the container runtime has no permission to mount the path"},
+	{"destination can't be '/'", "the target cannot be the root directory of the image"},
 }
 
 // ExplainMountError returns a user-facing message if err is a recognized failure to mount source at
@@ -119,7 +119,7 @@ func (c ErrorContext) ExplainMountError(err error, source, target string) (messa
 	}
 	for _, row := range mountErrorPatterns {
 		if strings.Contains(low, row.substring) {
-			return "folder " + source + " of node " + c.Node + " cannot be mounted at " + target + " in image " + c.Image + ": " + row.reason, true
+			return "directory " + source + " on node " + c.Node + " cannot be mounted at " + target + " in image " + c.Image + ": " + row.reason, true
 		}
 	}
 	return "", false

@@ -50,7 +50,7 @@ type GangNamespaces struct {
 func (g GangNamespaces) Join(ctx context.Context, e *docker.Client, c *docker.ContainerConfig) error {
 	code := pauseBinary()
 	if code == nil {
-		return fmt.Errorf("no program is known here that could hold them")
+		return fmt.Errorf("llmos has no pause binary for this architecture to hold the shared namespaces")
 	}
 	path := filepath.Join(g.Dir, "pause")
 	if err := os.WriteFile(path, code, 0o755); err != nil && !errors.Is(err, unix.ETXTBSY) { // ETXTBSY: the pause binary is already running
@@ -64,7 +64,7 @@ func (g GangNamespaces) Join(ctx context.Context, e *docker.Client, c *docker.Co
 	h.LogConfig.Type, h.RestartPolicy.Name = "none", "no"
 	h.Ulimits, h.Mounts = c.HostConfig.Ulimits, []docker.Mount{docker.BindMount(path, pauseMountPath, true)}
 	if err := ensurePauseContainer(ctx, e, g.Name, holder); err != nil {
-		return fmt.Errorf("start the container that holds them: %w", err)
+		return fmt.Errorf("cannot start the pause container that holds the shared namespaces: %w", err)
 	}
 	c.Labels[GangLabel] = g.Name
 	own := &c.HostConfig

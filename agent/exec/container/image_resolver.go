@@ -64,7 +64,7 @@ func (r *ImageResolver) Resolve(ctx context.Context) (docker.Image, ResolvedImag
 // finishResolve checks the image's architecture, sets found.ID and rewrites err for users.
 func (r *ImageResolver) finishResolve(image docker.Image, found ResolvedImage, fetched bool, err error) (docker.Image, ResolvedImage, error) {
 	if err == nil && isUnsupportedArch(image.Architecture) {
-		err = fmt.Errorf("image %s is made for %s, and node %s has %s", r.Name, image.Architecture, r.Node, runtime.GOARCH)
+		err = fmt.Errorf("image %s is built for %s, but the architecture of node %s is %s", r.Name, image.Architecture, r.Node, runtime.GOARCH)
 	} else if err != nil && !errors.Is(err, context.Canceled) {
 		err = r.explainError(err, fetched)
 	}
@@ -95,7 +95,7 @@ func (r *ImageResolver) ResolvePeerImage(ctx context.Context, other ResolvedImag
 		}
 		return r.finishResolve(image, ResolvedImage{Reference: repoDigest(image, r.Name), Lookups: other.Lookups + 1}, true, err)
 	}
-	r.LogNotice("the ranks have different images under " + r.Name + ", and no registry has one: node " + r.Node + " runs its own")
+	r.LogNotice("the ranks have different local images named " + r.Name + ", and no registry has the image, so node " + r.Node + " uses its local image")
 	image, _, err = r.ensureImage(ctx, r.Name, retry)
 	return r.finishResolve(image, ResolvedImage{NodeLocal: true}, true, err)
 }
@@ -119,7 +119,7 @@ func (r *ImageResolver) ensureImage(ctx context.Context, reference string, retry
 		if image, err = r.Client.InspectImage(ctx, reference); docker.IsNotFound(err) {
 			if !fetched {
 				fetched = true
-				r.LogNotice("fetching image " + reference)
+				r.LogNotice("pulling image " + reference)
 			}
 			if err = r.pull(ctx, reference); err == nil {
 				image, err = r.Client.InspectImage(ctx, reference)
@@ -149,9 +149,9 @@ func (r *ImageResolver) refreshMutableTag(ctx context.Context, old docker.Image)
 	if err != nil || newest {
 		return err == nil
 	}
-	r.LogNotice("fetching image " + r.Name + ", which is newer at its registry")
+	r.LogNotice("pulling image " + r.Name + ", because the registry has a newer version")
 	if err := r.pull(ctx, r.Name); err != nil {
-		r.LogNotice("the older image of the node is used: " + r.explainError(err, true).Error())
+		r.LogNotice("using the node's older copy of the image: " + r.explainError(err, true).Error())
 		return false
 	}
 	return true
@@ -162,7 +162,7 @@ func (r *ImageResolver) refreshMutableTag(ctx context.Context, old docker.Image)
 func LookupRegistryAuth(ctx context.Context, image string, note func(string)) string {
 	login, err := docker.RegistryAuthHeader(ctx, docker.RegistryHost(image), docker.AuthFilePaths(os.Getenv, os.Geteuid()))
 	if err != nil {
-		note("without a login: " + err.Error())
+		note("pulling without registry credentials: " + err.Error())
 	}
 	return login
 }
@@ -198,9 +198,9 @@ func (r *ImageResolver) pull(ctx context.Context, reference string) error {
 func (r *ImageResolver) reportPullProgress(p docker.PullProgress) {
 	switch {
 	case p.Done < p.Total:
-		r.SetWaitReason("fetches image " + r.Name + ": " + p.String())
+		r.SetWaitReason("pulling image " + r.Name + ": " + p.String())
 	case p.Total > 0:
-		r.SetWaitReason("unpacks image " + r.Name)
+		r.SetWaitReason("extracting image " + r.Name)
 	default:
 		r.SetWaitReason("")
 	}
@@ -215,14 +215,14 @@ func (r *ImageResolver) errorContext() ErrorContext {
 func (r *ImageResolver) explainError(err error, fetched bool) error {
 	v, a := starterror.Classify(err), r.errorContext()
 	if message, _, ok := a.ExplainPullError(err); ok && fetched {
-		r.LogNotice("the container engine says: " + err.Error())
+		r.LogNotice("container runtime error: " + err.Error())
 		return rewordError(message, err)
 	}
 	switch {
 	case v.Source == starterror.Registry && v.Transient:
-		return fmt.Errorf("registry %s does not answer, and image %s is not on node %s: %w", a.Registry, r.Name, r.Node, err)
+		return fmt.Errorf("registry %s is unreachable, and image %s is not on node %s: %w", a.Registry, r.Name, r.Node, err)
 	case fetched && v.Source != starterror.Runtime:
-		return fmt.Errorf("image %s is not on node %s and could not be fetched: %w", r.Name, r.Node, err)
+		return fmt.Errorf("image %s is not on node %s and could not be pulled: %w", r.Name, r.Node, err)
 	}
 	return fmt.Errorf("image %s cannot be used on node %s: %w", r.Name, r.Node, err)
 }

@@ -89,7 +89,7 @@ func readImageFile(ctx context.Context, path string, open OpenArchiveFunc) ([]by
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read %s of the image: %w", path, err)
+		return nil, fmt.Errorf("cannot read %s from the image: %w", path, err)
 	}
 	return io.ReadAll(io.LimitReader(files, maxImageFileBytes))
 }

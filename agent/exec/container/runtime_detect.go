@@ -13,7 +13,7 @@ import (
 const dialTimeout = 30 * time.Second
 
 // ErrNoRuntime means that no container runtime socket was found on this host.
-var ErrNoRuntime = errors.New("no container engine listens on this host")
+var ErrNoRuntime = errors.New("no container runtime is running on this host")
 
 // DetectedRuntime describes the host's Docker or Podman installation.
 type DetectedRuntime struct {

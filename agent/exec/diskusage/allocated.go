@@ -21,7 +21,7 @@ const (
 
 // ErrTooDeep is returned when directories are nested deeper than MaxDepth. Files below that depth
 // cannot be counted.
-var ErrTooDeep = fmt.Errorf("its private folder is nested more than %d folders deep", MaxDepth)
+var ErrTooDeep = fmt.Errorf("the task's private directory is nested more than %d levels deep", MaxDepth)
 
 // AllocatedBytes returns the disk space allocated to all files under dirs. The total includes files
 // that were deleted from dirs but are still open in a process in pids. A file with several hard

@@ -72,11 +72,11 @@ func RegistryAuthHeader(ctx context.Context, registry string, files []string) (s
 		}
 		var kept authFile
 		if err := json.Unmarshal(text, &kept); err != nil {
-			return "", fmt.Errorf("read the logins in %s: %w", file, err)
+			return "", fmt.Errorf("cannot parse the registry credentials in %s: %w", file, err)
 		}
 		found, err := kept.lookupCredentials(ctx, registry)
 		if err != nil {
-			return "", fmt.Errorf("look for the login at %s in %s: %w", registry, file, err)
+			return "", fmt.Errorf("cannot look up the credentials for registry %s in %s: %w", registry, file, err)
 		}
 		if found != (registryCredentials{}) {
 			found.Server = registryAddress(registry)

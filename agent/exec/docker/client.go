@@ -78,18 +78,18 @@ func DialCached(ctx context.Context, socket, file string) (*Client, error) {
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) { return c.dial(ctx) }}}
 	resp, err := c.ping(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("the engine at %s does not answer: %w", socket, err)
+		return nil, fmt.Errorf("the container runtime at %s is not responding: %w", socket, err)
 	}
 	info := versionInfo{RuntimeVersion: parsePodmanPing(resp)}
 	if info.RuntimeVersion.Kind == "" {
 		if info, err = c.cachedVersion(ctx, resp, file); err != nil {
-			return nil, fmt.Errorf("the engine at %s does not answer: %w", socket, err)
+			return nil, fmt.Errorf("the container runtime at %s is not responding: %w", socket, err)
 		}
 	}
 	c.version, c.hasInit = info.RuntimeVersion, info.Init
 	minor, err := negotiateAPIVersion(c.version.API, info.Least)
 	if err != nil {
-		return nil, fmt.Errorf("the engine at %s: %w", socket, err)
+		return nil, fmt.Errorf("cannot use the container runtime at %s: %w", socket, err)
 	}
 	c.prefix = fmt.Sprintf("/v%d.%d", versionMajor, minor)
 	return c, nil
@@ -133,7 +133,7 @@ func negotiateAPIVersion(newest, oldest string) (int, error) {
 		low = 0 // old Podman versions report no minimum
 	}
 	if high < minVersionMinor {
-		return 0, fmt.Errorf("it speaks version %s of the API, at least %d.%d is needed", newest, versionMajor, minVersionMinor)
+		return 0, fmt.Errorf("the runtime's API version is %s, but %d.%d or later is required", newest, versionMajor, minVersionMinor)
 	}
 	return max(min(versionMinor, high), low), nil
 }
@@ -142,7 +142,7 @@ func parseMinorVersion(version string) (int, error) {
 	major, minor, found := strings.Cut(version, ".")
 	n, err := strconv.Atoi(minor)
 	if !found || major != strconv.Itoa(versionMajor) || err != nil {
-		return 0, fmt.Errorf("it speaks version %q of the API, which is not known here", version)
+		return 0, fmt.Errorf("unsupported API version %q", version)
 	}
 	return n, nil
 }
@@ -175,7 +175,7 @@ func (c *Client) callJSON(ctx context.Context, method, path string, query url.Va
 		return markUnreachable(err)
 	}
 	if err := json.Unmarshal(data, dst); err != nil {
-		return fmt.Errorf("the engine's answer to %s %s cannot be read: %w", method, path, err)
+		return fmt.Errorf("cannot parse the container runtime's response to %s %s: %w", method, path, err)
 	}
 	return nil
 }

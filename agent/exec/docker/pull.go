@@ -100,7 +100,7 @@ func (c *Client) sendWithAuth(ctx context.Context, auth, method, path string, qu
 	return c.do(r)
 }
 
-var errPullStalled = starterror.Wrap(starterror.Registry, true, fmt.Errorf("nothing more of the image has come for %s", pullStallTimeout))
+var errPullStalled = starterror.Wrap(starterror.Registry, true, fmt.Errorf("the image pull has made no progress for %s", pullStallTimeout))
 
 // readPullProgress reads the JSON message stream of a pull, and passes the combined progress of all
 // layers to onProgress. An error message in the stream is returned as an *APIError.

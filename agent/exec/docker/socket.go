@@ -43,7 +43,7 @@ func DescribeSocketCandidates(configured string) string {
 	if configured != "" {
 		return configured
 	}
-	return "neither " + defaultSockets[0] + " nor " + defaultSockets[len(defaultSockets)-1]
+	return defaultSockets[0] + " or " + defaultSockets[len(defaultSockets)-1]
 }
 
 // SocketFingerprint returns a string that changes when a candidate socket is created, replaced or

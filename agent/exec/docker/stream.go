@@ -97,7 +97,7 @@ func (s *Stream) Demux(stdout, stderr io.Writer) error {
 			dst = stderr
 		case 0, 1:
 		default:
-			return fmt.Errorf("the engine's stream holds a frame of kind %d", header[0])
+			return fmt.Errorf("the container's output stream has a frame of unknown type %d", header[0])
 		}
 		if _, err := io.CopyN(dst, s.r, int64(binary.BigEndian.Uint32(header[4:]))); err != nil {
 			return err

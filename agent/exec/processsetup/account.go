@@ -50,13 +50,13 @@ func lookupAccount(name, node string) (*Account, error) {
 	uid, uidErr := strconv.ParseUint(u.Uid, 10, 32)
 	gid, gidErr := strconv.ParseUint(u.Gid, 10, 32)
 	if uidErr != nil || gidErr != nil {
-		return nil, fmt.Errorf("user %q has no usable IDs on node %s", name, node)
+		return nil, fmt.Errorf("user %q has an invalid UID or GID on node %s", name, node)
 	}
 	if os.Geteuid() != 0 {
 		if int(uid) == os.Geteuid() {
 			return &Account{IsCurrentUser: true}, nil
 		}
-		return nil, fmt.Errorf("the task cannot run as user %q: the agent of node %s does not run as root", name, node)
+		return nil, fmt.Errorf("the task cannot run as user %q, because the agent on node %s does not run as root", name, node)
 	}
 	a := &Account{UID: uint32(uid), GID: uint32(gid)}
 	groups, err := u.GroupIds()

@@ -140,8 +140,8 @@ func checkPythonFallback(name, found string, env, missing []string, node string)
 	for _, v := range pythonEnvVars {
 		envDir := Getenv(env, v)
 		if envDir != "" && slices.Contains(missing, filepath.Join(envDir, "bin")) && isPythonProgram(found) {
-			return newCommandError(ExitNotFound, "%s: the environment %s does not exist on node %s, and %q would run in another one, by %s; "+
-				"make it where the node sees it, or leave it out with llmos run --no-environment", v, envDir, node, name, found)
+			return newCommandError(ExitNotFound, "%s: the Python environment %s does not exist on node %s, so %q would run %s from a different environment; "+
+				"create the environment on a file system that the node can access, or submit with llmos run --no-environment", v, envDir, node, name, found)
 		}
 	}
 	return nil
@@ -167,7 +167,7 @@ func missingDirsWarning(missing []string, node string) string {
 	case 0:
 		return ""
 	case 1:
-		return fmt.Sprintf("PATH names %s, which does not exist on node %s", missing[0], node)
+		return fmt.Sprintf("PATH contains %s, which does not exist on node %s", missing[0], node)
 	}
-	return fmt.Sprintf("PATH names %s, which do not exist on node %s", strings.Join(missing, ", "), node)
+	return fmt.Sprintf("PATH contains %s, which do not exist on node %s", strings.Join(missing, ", "), node)
 }

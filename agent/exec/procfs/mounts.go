@@ -16,7 +16,7 @@ import (
 func CheckNoMountsUnder(dir string) error {
 	table, err := selfMounts.read()
 	if err != nil {
-		return fmt.Errorf("look for mounts: %w", err)
+		return fmt.Errorf("cannot read the mount table: %w", err)
 	}
 	if at := findMountUnder(table, dir); at != "" {
 		return fmt.Errorf("a file system is mounted at %s: unmount it first", at)

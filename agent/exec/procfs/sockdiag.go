@@ -34,7 +34,7 @@ type ConnBytes struct{ Received, Sent int64 }
 func TCPConnBytes() (map[uint64]ConnBytes, error) {
 	out := map[uint64]ConnBytes{}
 	if err := dumpTCPSockets(tcpAllStatesMask&^tcpListenMask, func(data []byte) { parseConnBytes(data, out) }); err != nil {
-		return nil, fmt.Errorf("ask for the connections of this host: %w", err)
+		return nil, fmt.Errorf("cannot list the host's TCP connections: %w", err)
 	}
 	return out, nil
 }
@@ -113,7 +113,7 @@ func ListeningPorts() ([]int32, error) {
 		}
 	})
 	if err != nil {
-		return nil, fmt.Errorf("look for the ports that are in use: %w", err)
+		return nil, fmt.Errorf("cannot list the host's listening ports: %w", err)
 	}
 	return slices.Sorted(maps.Keys(ports)), nil
 }

@@ -68,12 +68,12 @@ func ReadStat(pid int) (Stat, error) {
 	// The parenthesized command name can contain any character, so count fields from the last ')'.
 	end := bytes.LastIndexByte(data, ')')
 	if end < 0 {
-		return Stat{}, fmt.Errorf("process %d: stat has no name", pid)
+		return Stat{}, fmt.Errorf("the stat file of process %d has no command name", pid)
 	}
 	fields := strings.Fields(string(data[end+1:]))
 	const stateField, ppidField, startField = 0, 1, 19
 	if len(fields) <= startField {
-		return Stat{}, fmt.Errorf("process %d: stat has %d fields", pid, len(fields))
+		return Stat{}, fmt.Errorf("the stat file of process %d has only %d fields", pid, len(fields))
 	}
 	ppid, err := strconv.Atoi(fields[ppidField])
 	if err != nil {

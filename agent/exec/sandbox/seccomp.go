@@ -68,7 +68,7 @@ func ApplySeccomp(allowNamespaces bool) error {
 		_, _, errno = unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&filter)))
 	}
 	if errno != 0 {
-		return fmt.Errorf("hold it to a list of system calls: %w", errno)
+		return fmt.Errorf("cannot apply the seccomp filter: %w", errno)
 	}
 	return nil
 }
@@ -113,7 +113,7 @@ func parseSyscallList(list string, allowNamespaces bool) (tables [archCount]sysc
 			wanted = allowNamespaces || name != "[spaces]"
 			continue
 		case n <= archCount:
-			return tables, fmt.Errorf("list of system calls: %q has no number for each architecture", name)
+			return tables, fmt.Errorf("invalid system call list: %q needs a number for every architecture", name)
 		}
 		action, cond := uint32(actionAllow), argCondition{}
 		switch {
@@ -124,12 +124,12 @@ func parseSyscallList(list string, allowNamespaces bool) (tables [archCount]sysc
 		case n > 1+archCount:
 			action = actionConditional
 			if cond, err = parseArgCondition(words[1+archCount]); err != nil {
-				return tables, fmt.Errorf("list of system calls: %s: %w", name, err)
+				return tables, fmt.Errorf("invalid system call list: %s: %w", name, err)
 			}
 		}
 		for i := range tables {
 			if err := tables[i].setAction(words[1+i], action, cond); err != nil {
-				return tables, fmt.Errorf("list of system calls: %s: %w", name, err)
+				return tables, fmt.Errorf("invalid system call list: %s: %w", name, err)
 			}
 		}
 	}
@@ -170,7 +170,7 @@ func (t *syscallTable) setAction(text string, action uint32, cond argCondition) 
 func parseArgCondition(text string) (c argCondition, err error) {
 	at := strings.IndexAny(text, "=&")
 	if at != 1 {
-		return c, fmt.Errorf("%q is no condition", text)
+		return c, fmt.Errorf("invalid argument condition %q", text)
 	}
 	c.argument = uint32(text[0] - '0')
 	for word := range strings.SplitSeq(text[2:], ",") {

@@ -44,7 +44,7 @@ func (r Request) dumpStacks() {
 			}
 		})
 	}
-	r.LogStacks(fmt.Sprintf("the attempt hangs, and is stopped; the stacks of its processes here (%d):", len(all)))
+	r.LogStacks(fmt.Sprintf("stopping the attempt because it is hung; stack traces of this task's processes (%d):", len(all)))
 	for _, p := range all {
 		r.LogStacks(fmt.Sprintf("process %d (%s)%s", p.PID, p.program, summarizeThreads(p.PID)))
 		if !strings.HasPrefix(p.program, "python") {
@@ -57,7 +57,7 @@ func (r Request) dumpStacks() {
 			r.Send(p, unix.SIGCONT)
 			_ = ctxtime.Sleep(ctx, stackWriteDelay/10) // keeps the output of different processes from interleaving
 		} else {
-			r.LogStacks("its Python tells no stacks: install py-spy on the node, or call llmos.init()")
+			r.LogStacks("no Python stack trace is available; install py-spy on the node, or call llmos.init() in the program")
 		}
 	}
 	_ = ctxtime.Sleep(ctx, stackWriteDelay)
@@ -118,7 +118,7 @@ func runPySpy(ctx context.Context, pid int) string {
 		cmd.WaitDelay = stackWriteDelay
 		out, _ := cmd.Output()
 		if _, dump, found := strings.Cut(string(out[:min(len(out), maxPySpyBytes)]), "\nThread "); found {
-			return "by py-spy:\nThread " + strings.TrimSpace(dump)
+			return "stack trace from py-spy:\nThread " + strings.TrimSpace(dump)
 		}
 	}
 	return ""

@@ -40,7 +40,7 @@ func appendRecord(buf []byte, r record) []byte {
 
 // errTruncatedRecord means that the data ends in the middle of a record. Either the record is still
 // being written, or the writer died.
-var errTruncatedRecord = errors.New("the log record is cut")
+var errTruncatedRecord = errors.New("the log record is truncated")
 
 // decodeRecordHeader parses a record header. It returns the record without data, and the length of
 // the data.
@@ -50,7 +50,7 @@ func decodeRecordHeader(b []byte) (r record, length int, err error) {
 	}
 	n := binary.LittleEndian.Uint32(b[4:])
 	if b[0] != recordMagic || b[1] > flagStderr || n == 0 || n > maxRecordBytes {
-		return record{}, 0, fmt.Errorf("the log is corrupt: no record begins with % x", b[:8])
+		return record{}, 0, fmt.Errorf("the log is corrupt: invalid record header % x", b[:8])
 	}
 	return record{stderr: b[1] == flagStderr, timeMS: int64(binary.LittleEndian.Uint64(b[8:]))}, int(n), nil
 }

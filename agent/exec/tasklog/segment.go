@@ -24,7 +24,7 @@ type segmentWriter struct {
 // newSegmentWriter creates dir. The first segment is created on the first write.
 func newSegmentWriter(dir string, maxBytes int64) (*segmentWriter, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make the log: %w", err)
+		return nil, fmt.Errorf("cannot create the log directory: %w", err)
 	}
 	return &segmentWriter{dir: dir, maxBytes: maxBytes, maxSegmentBytes: maxBytes / segmentsPerLog}, nil
 }
@@ -35,7 +35,7 @@ func (s *segmentWriter) rotate() error {
 	s.close()
 	f, err := os.OpenFile(segmentPath(s.dir, s.offset), os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
 	if err != nil {
-		return fmt.Errorf("begin a log segment: %w", err)
+		return fmt.Errorf("cannot create a log segment: %w", err)
 	}
 	s.file, s.fileBytes = f, 0
 	offsets, err := listSegmentOffsets(s.dir)
@@ -108,7 +108,7 @@ func listSegmentOffsets(dir string) ([]int64, error) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("list the log: %w", err)
+		return nil, fmt.Errorf("cannot list the log segments: %w", err)
 	}
 	var offsets []int64
 	for _, e := range entries {

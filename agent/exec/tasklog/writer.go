@@ -100,7 +100,7 @@ func (w *Writer) writeLoop() {
 		}
 		if dropped := w.dropped.Load(); dropped > reported && len(w.queue) == 0 {
 			w.lagging.Store(false)
-			notice := fmt.Sprintf("llmos: %d bytes of output were dropped here because the disk did not take them\n", dropped-reported)
+			notice := fmt.Sprintf("llmos: %d bytes of output were dropped here, because the disk was too slow or could not be written\n", dropped-reported)
 			batch = append(batch, record{stderr: true, timeMS: w.now().UnixMilli(), data: []byte(notice)})
 			reported = dropped
 		}

@@ -177,7 +177,7 @@ func writeSyscallLines(out *bytes.Buffer, conditions map[string]string, numbers 
 		if found {
 			lines = append(lines, strings.TrimSpace(line+" "+condition))
 		} else {
-			fmt.Fprintln(os.Stderr, "no architecture here has", name)
+			fmt.Fprintln(os.Stderr, "no supported architecture has the system call", name)
 		}
 	}
 	slices.Sort(lines)
