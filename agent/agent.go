@@ -53,7 +53,7 @@ func New(cfg Config) (*Agent, error) {
 	if cfg.Executable == "" {
 		self, err := os.Executable()
 		if err != nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "find this program's own file: %w", err)
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot find the path of the llmos binary: %w", err)
 		}
 		cfg.Executable = self
 	}
@@ -106,7 +106,7 @@ func (a *Agent) Run(ctx context.Context) error {
 
 // errRestart indicates that the agent must rebuild its components because its address, its name or
 // the cluster generation changed.
-var errRestart = errors.New("this agent is known by another address or name now")
+var errRestart = errors.New("the agent's address or name has changed")
 
 // runUntilRestart builds the agent's components and serves until ctx is canceled or a restart is
 // needed (errRestart). Tasks keep running across a restart.
@@ -139,7 +139,7 @@ func (a *Agent) runUntilRestart(ctx context.Context) error {
 	a.readyOnce.Do(func() {
 		close(a.ready)
 		if a.cfg.RunsTasksAsRoot() {
-			a.cfg.Log.Warn("tasks that name no user run as root on this node; give another user with --user")
+			a.cfg.Log.Warn("tasks that do not specify a user run as root on this node; to run them as another user, start the agent with --user")
 		}
 	})
 	return p.run(ctx, cancel)
@@ -172,9 +172,9 @@ func (c *components) run(ctx context.Context, cancel context.CancelFunc) error {
 	}
 	// The port rejects a protocol that has no listener, so create the listeners before serving.
 	requests, bulk := c.port.Listener(transport.ProtoGRPC), c.port.Listener(transport.ProtoBulk)
-	serve("serve the port", c.port.Serve)
-	serve("serve requests", func() error { return c.server.Serve(requests) })
-	serve("serve content", func() error { return c.content.ServePeers(ctx, bulk) })
+	serve("cannot accept connections", c.port.Serve)
+	serve("cannot serve gRPC requests", func() error { return c.server.Serve(requests) })
+	serve("cannot serve content to other nodes", func() error { return c.content.ServePeers(ctx, bulk) })
 	work.Go(func() { c.supervisor.run(ctx) })
 	work.Go(func() {
 		if err := c.sessions.run(ctx); err != nil {

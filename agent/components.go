@@ -158,11 +158,11 @@ func openTaskCaches(cfg Config, h *dataDir) (*taskenv.DownloadCaches, error) {
 	c, err := taskenv.NewDownloadCaches(dir, cfg.CacheBytes, cfg.Log)
 	// An error such as a full disk must not prevent the agent from supervising its tasks.
 	if err != nil && cfg.CacheDir == "" {
-		cfg.Log.Warn("tasks share no downloads until the agent is started again", "error", err)
+		cfg.Log.Warn("failed to open the download cache; tasks run without the cache until the agent restarts", "error", err)
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%w", err).At("cache-dir", 0).Hint("name a folder that the agent can write, or %s", NoCache)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%w", err).At("cache-dir", 0).Hint("set --cache-dir to a directory that the agent can write to, or to %s to disable the cache", NoCache)
 	}
 	return c, nil
 }
@@ -172,7 +172,7 @@ func openTaskCaches(cfg Config, h *dataDir) (*taskenv.DownloadCaches, error) {
 func startExecDriver(ctx context.Context, cfg Config, h *dataDir) *exec.Driver {
 	shimPath, err := shimbinary.Install(ctx, h.Path(shimDirName))
 	if err != nil {
-		cfg.Log.Info("tasks start a little slower: the program for them cannot be used here, and llmos itself takes its place", "folder", h.Path(shimDirName), "error", err)
+		cfg.Log.Info("failed to install the task shim binary; using the llmos binary instead, so tasks start slightly more slowly", "folder", h.Path(shimDirName), "error", err)
 		shimPath = ""
 	}
 	d := exec.NewDriver(exec.DriverConfig{Self: cfg.Executable, ShimBinary: shimPath, Args: []string{"shim"}, NodeID: h.id.MemberID, WarmShims: warmShimCount, Log: cfg.Log, RuntimeSocket: cfg.RuntimeSocket,

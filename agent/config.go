@@ -151,22 +151,22 @@ func (c Config) Validate() error {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, format, args...).At(field, 0)
 	}
 	if c.DataDir == "" {
-		return invalid("data-dir", "no data directory is given").Hint("name a directory of this agent's own with --data-dir")
+		return invalid("data-dir", "no data directory is set").Hint("set --data-dir to a directory that only this agent uses")
 	}
 	if _, _, err := net.SplitHostPort(c.Listen); err != nil {
-		return invalid("listen", "%q is not host:port", c.Listen).Hint("give it as in --listen :7301")
+		return invalid("listen", "invalid listen address %q: must be HOST:PORT", c.Listen).Hint("for example, use --listen :7301")
 	}
 	if c.Log == nil {
-		return invalid("log", "no logger is given")
+		return invalid("log", "no logger is configured")
 	}
 	for _, addr := range c.Join {
 		if _, _, err := net.SplitHostPort(addr); err != nil {
-			return invalid("join", "%q is not host:port", addr).Hint("name a server as in --join 10.0.0.1:7300")
+			return invalid("join", "invalid server address %q: must be HOST:PORT", addr).Hint("for example, use --join 10.0.0.1:7300")
 		}
 	}
 	if c.Name != "" && !nodestatus.IsValidNodeName(c.Name) {
-		return invalid("name", "%q cannot be a node's name", c.Name).
-			Hint("use letters, digits, '.', '_' and '-', at most %d of them", nodestatus.MaxNodeNameBytes)
+		return invalid("name", "invalid node name %q", c.Name).
+			Hint("use only letters, digits, '.', '_' and '-', and at most %d characters", nodestatus.MaxNodeNameBytes)
 	}
 	return c.validateTaskSettings(invalid)
 }
@@ -174,62 +174,62 @@ func (c Config) Validate() error {
 // validateTaskSettings checks the fields that affect tasks.
 func (c Config) validateTaskSettings(invalid func(field, format string, args ...any) *fault.Error) error {
 	if c.PortMin < 1 || c.PortMax > 65535 || c.PortMin > c.PortMax {
-		return invalid("port-range", "the ports for tasks, %d to %d, are not a range within 1 to 65535", c.PortMin, c.PortMax).
-			Hint("give them as in --port-range 20000-29999")
+		return invalid("port-range", "invalid task port range %d-%d: must be an ascending range within 1-65535", c.PortMin, c.PortMax).
+			Hint("for example, use --port-range 20000-29999")
 	}
 	switch c.OverrunPolicy {
 	case "", OverrunEnd, overrunWarn, overrunOff:
 	default:
-		return invalid("memory-overrun", "%q says nothing", c.OverrunPolicy).Hint("choose %s, %s or %s", OverrunEnd, overrunWarn, overrunOff)
+		return invalid("memory-overrun", "unknown memory overrun policy %q", c.OverrunPolicy).Hint("use %s, %s or %s", OverrunEnd, overrunWarn, overrunOff)
 	}
 	if c.CPUMilli < 0 {
-		return invalid("cpu", "the CPU capacity of %d millicores is negative", c.CPUMilli)
+		return invalid("cpu", "invalid CPU capacity of %d millicores: must not be negative", c.CPUMilli)
 	}
 	if c.MemoryBytes < 0 {
-		return invalid("memory", "the memory capacity of %d bytes is negative", c.MemoryBytes)
+		return invalid("memory", "invalid memory capacity of %d bytes: must not be negative", c.MemoryBytes)
 	}
 	if c.DiskBytes < 0 {
-		return invalid("disk", "the disk capacity of %d bytes is negative", c.DiskBytes)
+		return invalid("disk", "invalid disk capacity of %d bytes: must not be negative", c.DiskBytes)
 	}
 	if c.CacheDir != "" && c.CacheDir != NoCache && !filepath.IsAbs(c.CacheDir) {
 		return invalid("cache-dir", "%q is not an absolute path", c.CacheDir)
 	}
 	if c.CacheBytes < 0 {
-		return invalid("cache-size", "%d bytes for the caches are negative", c.CacheBytes).Hint("--cache-dir %s is no cache at all", NoCache)
+		return invalid("cache-size", "invalid cache size of %d bytes: must not be negative", c.CacheBytes).Hint("to disable the cache, use --cache-dir %s", NoCache)
 	}
 	if c.LinkBytes != 0 && c.LinkBytes < minLinkBytesPerSecond {
-		return invalid("link-limit", "%d bytes a second are too few for content to arrive", c.LinkBytes).Hint("give at least 100K, or nothing for no limit")
+		return invalid("link-limit", "the bandwidth limit of %d bytes per second is too low for data transfers", c.LinkBytes).Hint("use at least 100K, or omit --link-limit for no limit")
 	}
 	if c.SharedDir != "" {
 		if !filepath.IsAbs(c.SharedDir) {
 			return invalid("shared-dir", "%q is not an absolute path", c.SharedDir)
 		}
 		if info, err := os.Stat(c.SharedDir); err != nil || !info.IsDir() {
-			return invalid("shared-dir", "%s is not a directory on this node", c.SharedDir).Hint("mount or make it before the agent starts")
+			return invalid("shared-dir", "%s is not a directory on this node", c.SharedDir).Hint("create or mount the directory before you start the agent")
 		}
 	}
 	if c.TaskUser != "" {
 		if err := taskenv.CheckCanRunAsUser(c.TaskUser); err != nil {
-			return invalid("user", "%w", err).Hint("name a user that `id %s` knows", c.TaskUser)
+			return invalid("user", "%w", err).Hint("use a user that exists on this node; to check, run: id %s", c.TaskUser)
 		}
 	}
 	if c.RuntimeSocket != "" && !filepath.IsAbs(c.RuntimeSocket) {
-		return invalid("engine", "%q is no socket's absolute path", c.RuntimeSocket).Hint("give it as in --engine /run/docker.sock")
+		return invalid("engine", "the container runtime socket %q is not an absolute path", c.RuntimeSocket).Hint("for example, use --engine /run/docker.sock")
 	}
 	for _, pattern := range c.AllowDevices {
 		if _, err := filepath.Match(pattern, ""); err != nil || !strings.HasPrefix(pattern, "/dev/") {
-			return invalid("allow-device", "%q is no device file", pattern).Hint("name one or several as in --allow-device /dev/fuse or '/dev/video*'")
+			return invalid("allow-device", "invalid device %q: must be a path or glob pattern under /dev/", pattern).Hint("for example, use --allow-device /dev/fuse or --allow-device '/dev/video*'")
 		}
 	}
 	if err := taskenv.CheckMountDirs(c.MountDirs); err != nil {
 		return fault.From(err).At("allow-mount", 0)
 	}
 	if len(c.Labels) > maxLabels {
-		return invalid("labels", "the node has %d labels, at most %d", len(c.Labels), maxLabels)
+		return invalid("labels", "the node has %d labels; the limit is %d", len(c.Labels), maxLabels)
 	}
 	for key, value := range c.Labels {
 		if key == "" || len(key)+len(value) > maxLabelBytes {
-			return invalid("labels", "the label %q has no name or is longer than %d bytes", key+"="+value, maxLabelBytes)
+			return invalid("labels", "invalid label %q: the key must not be empty, and the key and value together must be at most %d bytes", key+"="+value, maxLabelBytes)
 		}
 	}
 	return nil

@@ -75,8 +75,8 @@ func openDataDir(cfg Config) (h *dataDir, err error) {
 	h.id, h.joined = *id, true
 	if cfg.Token != "" {
 		if token, err := transport.ParseToken(cfg.Token); err == nil && token.ClusterID != h.id.ClusterID {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s belongs to cluster %s, and the token admits to cluster %s", h.Path(), h.id.ClusterID, token.ClusterID).
-				Hint("give this agent an empty --data-dir to join the other cluster")
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s belongs to cluster %s, but the token is for cluster %s", h.Path(), h.id.ClusterID, token.ClusterID).
+				Hint("to join the other cluster, start the agent with an empty --data-dir")
 		}
 	}
 	if h.creds, err = h.LoadCredentials(h.id); err != nil {
@@ -105,8 +105,8 @@ func (d *dataDir) createSubdirs() error {
 // joinCluster joins the cluster with cfg.Token and saves the new identity.
 func (d *dataDir) joinCluster(ctx context.Context, cfg Config) error {
 	if cfg.Token == "" {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "data directory %s belongs to no cluster yet and no join token is given", d.Path()).
-			Hint("make one with `llmos token create --role agent` and give it with --token")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "data directory %s does not belong to a cluster yet, and no join token was provided", d.Path()).
+			Hint("pass a join token with --token; to create a token, run: llmos token create --role agent")
 	}
 	token, err := transport.ParseToken(cfg.Token)
 	if err != nil {

@@ -26,16 +26,16 @@ func (sup *supervisor) stopTasksOnFailedDevices(n devicesFailedEvent) {
 	for _, order := range n.orders {
 		affected := sup.activeTasksOnDevices(order.Devices)
 		if order.CausedByTask && len(affected) > 1 {
-			sup.log.Warn("one of several tasks has made an error of the device they share; it fails by itself", "tasks", affected, "reason", order.Reason)
+			sup.log.Warn("one of the tasks that share a device caused a device error; not stopping any task, because the responsible task will fail on its own", "tasks", affected, "reason", order.Reason)
 			continue
 		}
 		for _, id := range affected {
 			t := sup.tasks[id]
 			if order.CausedByTask {
-				sup.log.Warn("stopping task for what it did", "task", id, "reason", order.Reason)
+				sup.log.Warn("stopping task because it caused a device error", "task", id, "reason", order.Reason)
 				t.selfInflictedFault, t.atFault = order.Reason, true
 			} else {
-				sup.log.Warn("stopping task, to be started again", "task", id, "reason", order.Reason)
+				sup.log.Warn("stopping task after a device error; the task will be restarted", "task", id, "reason", order.Reason)
 				t.deviceFault = order.Reason
 			}
 			t.stopAt = sup.now()
@@ -88,7 +88,7 @@ func (sup *supervisor) handleDeviceFaultCheck(n deviceFaultCheckedEvent) {
 		return
 	}
 	if n.deviceFault != "" {
-		t.deviceFault = n.deviceFault + ", and it failed: " + n.exit.Reason
+		t.deviceFault = n.deviceFault + ", and the task failed: " + n.exit.Reason
 	}
 	sup.finalizeTaskExit(t, n.exit)
 }
@@ -127,7 +127,7 @@ func (sup *supervisor) setTaskWarning(n taskWarningEvent) {
 	}
 	// Log only the first warning, because the usage figure in the text changes with every poll.
 	if n.text != "" && t.progress.GetWarning() == "" {
-		sup.log.Warn("task is warned", "task", n.id, "warning", n.text)
+		sup.log.Warn("task warning", "task", n.id, "warning", n.text)
 	}
 	sup.updateProgress(t, func(p *pb.Progress) { p.Warning = n.text })
 }

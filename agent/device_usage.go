@@ -29,7 +29,7 @@ func (sup *supervisor) killForViolation(n taskViolationEvent) {
 	if t == nil || t.phase != reconcile.Running || t.handle == nil {
 		return
 	}
-	sup.log.Warn("ending task", "task", n.id, "reason", n.reason)
+	sup.log.Warn("killing task", "task", n.id, "reason", n.reason)
 	t.stopAt, t.atFault = sup.now(), true
 	sup.setPhaseAndStopProbes(t, reconcile.Stopping)
 	t.handle.KillAndFail(n.reason)
@@ -119,7 +119,7 @@ func (m *deviceUsageMonitor) pollIfDue(ctx context.Context, now time.Time) {
 	if err != nil {
 		m.overuseCounts = nil
 		if !m.lastPollFailed && ctx.Err() == nil {
-			m.log.Warn("who uses the devices is not known; no task is held to its part of a device", "error", err)
+			m.log.Warn("failed to read per-process GPU usage; limits on shared GPUs are not enforced", "error", err)
 		}
 		m.lastPollFailed = true
 		return

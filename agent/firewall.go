@@ -41,7 +41,7 @@ func diagnoseFirewall(ctx context.Context, dial dialFunc, a *pb.Assignment, node
 	if !isFirewallError(err) {
 		return ""
 	}
-	return fmt.Sprintf("node %s cannot reach rank 0 at %s; if a firewall is between the hosts, it must let through TCP ports %d to %d, both ways",
+	return fmt.Sprintf("node %s cannot reach rank 0 at %s; if there is a firewall between the hosts, allow TCP ports %d to %d in both directions",
 		node.GetName(), addr, node.GetPortMin(), node.GetPortMax())
 }
 

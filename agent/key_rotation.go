@@ -42,7 +42,7 @@ func (c *components) runKeyRotation(ctx context.Context) {
 		case <-again:
 		}
 		if err := c.applyKeys(ctx, keys); err != nil {
-			c.cfg.Log.Warn("the cluster's new keys are not taken up yet; trying again", "error", err)
+			c.cfg.Log.Warn("failed to apply the cluster's rotated keys; retrying", "error", err)
 			again = time.After(keyRotationRetryDelay)
 			continue
 		}
@@ -73,7 +73,7 @@ func (c *components) applyKeys(ctx context.Context, keys *pb.MemberKeys) error {
 	}
 	for _, pin := range keys.GetAuthorities() {
 		if !creds.TrustsCA(pin) {
-			return errors.New("the server that was asked does not know the new authority yet")
+			return errors.New("the server that responded does not have the new certificate authority yet")
 		}
 	}
 	if dropped := creds.PruneCAs(keys.GetAuthorities()); dropped || needsRenewal {

@@ -20,7 +20,7 @@ type leaderAnnouncer struct {
 // seen. A leader of an earlier generation shuts down when it receives the response.
 func (a *leaderAnnouncer) Summon(ctx context.Context, req *pb.SummonRequest) (*pb.SummonResponse, error) {
 	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only servers summon agents")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can tell an agent to connect to the leader")
 	}
 	own := a.sessions.fence.Current()
 	switch own.Compare(compat.NewGeneration(req.GetGeneration(), req.GetGenerationTag())) {

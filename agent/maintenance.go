@@ -65,7 +65,7 @@ func (c *components) maintainGossip(ctx context.Context) {
 		case <-again.C:
 			if len(c.gossip.Members()) < 2 {
 				if _, err := c.gossip.Join(c.sessions.addrBook.candidates()); err != nil {
-					c.cfg.Log.Debug("nobody to gossip with yet", "error", err)
+					c.cfg.Log.Debug("no gossip peers are reachable yet", "error", err)
 				}
 			}
 			again.Reset(gossipRejoinInterval)
@@ -77,7 +77,7 @@ func (c *components) maintainGossip(ctx context.Context) {
 // with the key that the cluster has on record. If that fails and the certificate has expired or its
 // CA was replaced, the agent rejoins with Config.Token.
 func (c *components) renewCertificate(ctx context.Context, csr []byte) ([]byte, error) {
-	err := fmt.Errorf("no server is known")
+	err := fmt.Errorf("no server address is known")
 	addrs := c.sessions.addrBook.candidates()
 	for _, addr := range addrs {
 		var der []byte
@@ -118,10 +118,10 @@ func (c *components) rejoinAfterRevocation(ctx context.Context) bool {
 		c.tokenRejected = fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED
 	}
 	if err != nil || c.tokenRejected {
-		c.cfg.Log.Debug("this node was shut out, and no token lets it in again", "error", err)
+		c.cfg.Log.Debug("this node's access was revoked, and the agent has no valid token to rejoin", "error", err)
 		return false
 	}
-	c.cfg.Log.Info("this node was shut out, and has joined again with its new token")
+	c.cfg.Log.Info("rejoined the cluster with a new token after this node's access was revoked")
 	return true
 }
 

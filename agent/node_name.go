@@ -41,9 +41,9 @@ func (a *Agent) renameOnConflict(rejection error) bool {
 		return false
 	}
 	if err := a.dataDir.WriteJSON(nodeNameFile, stored); err != nil {
-		a.cfg.Log.Warn("the node's new name could not be kept", "error", err)
+		a.cfg.Log.Warn("failed to save the node's new name", "error", err)
 		return false
 	}
-	a.cfg.Log.Warn("another node has the name of this host; this one is known by another, and --name NAME --save gives it a better one", "taken", a.cfg.Name, "name", stored.Name)
+	a.cfg.Log.Warn("another node already uses this host's name, so this node uses a different name; to choose the name, start the agent with --name NAME --save", "taken", a.cfg.Name, "name", stored.Name)
 	return true
 }

@@ -62,7 +62,7 @@ func (sup *supervisor) releaseHeldTask(t *task) {
 func (sup *supervisor) transferParkedProcesses(old *task, id string, r taskRunner) func(ctx, stagingCtx context.Context, a *pb.Assignment, localWorld int, limits []int64) {
 	err := sup.site.TransferProcessDir(old.id(), id)
 	if err == nil {
-		sup.log.Info("task takes over processes", "task", id, "from", old.id())
+		sup.log.Info("task is reusing the processes of a previous task", "task", id, "from", old.id())
 		old.parked, sup.needsReconcile = nil, true
 		old.parking.MarkTransferred()
 	}
@@ -82,7 +82,7 @@ func (r taskRunner) parkProcesses(ctx context.Context, id string, h *exec.Handle
 	saver.Stop()
 	end, err := r.parking.RecordParkedExit(end, r.now())
 	if err != nil { // Without the record, the next agent process would treat the task as running.
-		r.warn("the end of a task could not be recorded", "task", id, "error", err)
+		r.warn("failed to record the task's exit status", "task", id, "error", err)
 		h.Kill()
 	}
 	r.waitWhileParked(ctx, h, end)
@@ -153,7 +153,7 @@ func (r taskRunner) translateShimStatus(a *pb.Assignment, h *exec.Handle, status
 func (r taskRunner) recordExitIfParkable(id string, end exec.Exit) *exec.Exit {
 	if r.parking != nil {
 		if err := r.site.RecordExit(id, end); err != nil {
-			r.warn("the end of a task could not be recorded", "task", id, "error", err)
+			r.warn("failed to record the task's exit status", "task", id, "error", err)
 		}
 	}
 	return &end

@@ -24,7 +24,7 @@ func (sup *supervisor) watchForeignPorts(ctx context.Context) {
 	runPeriodically(ctx, portScanInterval, func(time.Time) {
 		now, err := procfs.ListeningPorts()
 		if err != nil {
-			sup.log.Debug("the ports in use are not known", "error", err)
+			sup.log.Debug("failed to list the ports in use", "error", err)
 			return
 		}
 		node := sup.devices.Record.Current()

@@ -47,7 +47,7 @@ func newProber(host string) *prober {
 func (p *prober) runProbe(ctx context.Context, dir string, q probe.Spec) probe.Result {
 	a := p.dispatchProbe(ctx, dir, q)
 	if a.OK && q.Kind == probe.Startup && q.Port > 0 && isPortHeldByOlderProcess(dir, q.Port) {
-		return failedProbe("is answered by another program, which had port %d before the task", q.Port)
+		return failedProbe("reached another program, which was listening on port %d before the task started", q.Port)
 	}
 	return a
 }
@@ -59,7 +59,7 @@ func (p *prober) dispatchProbe(parent context.Context, dir string, q probe.Spec)
 	case len(q.Command) > 0:
 		return probeExec(ctx, dir, q)
 	case q.Port == 0:
-		return failedProbe("is no port of the task's role")
+		return failedProbe("is not a port of the task's role")
 	case q.Path != "":
 		return p.probeHTTP(ctx, q)
 	}
@@ -87,7 +87,7 @@ func inconclusiveProbe(format string, args ...any) probe.Result {
 func (p *prober) probeHTTP(ctx context.Context, q probe.Spec) probe.Result {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.targetAddr(q)+q.Path, nil)
 	if err != nil {
-		return failedProbe("is no request: %v", err)
+		return failedProbe("is not a valid HTTP request: %v", err)
 	}
 	request.Header.Set("User-Agent", "llmos-probe")
 	resp, err := p.client.RoundTrip(request)
@@ -97,7 +97,7 @@ func (p *prober) probeHTTP(ctx context.Context, q probe.Spec) probe.Result {
 	defer resp.Body.Close()
 	_, _ = io.CopyN(io.Discard, resp.Body, maxProbeBodyBytes)
 	if resp.StatusCode < 200 || resp.StatusCode > 399 {
-		return failedProbe("answered %d", resp.StatusCode)
+		return failedProbe("returned status %d", resp.StatusCode)
 	}
 	return probe.Result{OK: true}
 }
@@ -110,19 +110,19 @@ func (p *prober) classifyConnError(ctx context.Context, q probe.Spec, err error)
 	}
 	switch {
 	case errors.Is(err, syscall.EMFILE), errors.Is(err, syscall.ENFILE), errors.Is(err, syscall.EADDRNOTAVAIL), errors.Is(err, syscall.ENOBUFS):
-		return inconclusiveProbe("could not be asked: %v", err) // local resource exhaustion
+		return inconclusiveProbe("could not be probed: %v", err) // local resource exhaustion
 	case errors.Is(err, syscall.ECONNREFUSED):
 		if p.listensOnLoopbackOnly(ctx, q) {
-			return failedProbe("accepts connections%s from its own host alone: let it listen on 0.0.0.0", to)
+			return failedProbe("accepts connections%s only from localhost (make the program listen on 0.0.0.0)", to)
 		}
 		if q.Path == "" {
-			return failedProbe("accepted no connection")
+			return failedProbe("refused the connection")
 		}
-		return failedProbe("found no connection%s", to)
+		return failedProbe("could not connect%s", to)
 	case ctx.Err() != nil, errors.Is(err, os.ErrDeadlineExceeded):
-		return failedProbe("did not answer%s within %s", to, q.Timeout)
+		return failedProbe("did not respond%s within %s", to, q.Timeout)
 	}
-	return failedProbe("gave no answer%s: %s", to, rootCauseText(err))
+	return failedProbe("failed%s: %s", to, rootCauseText(err))
 }
 
 // listensOnLoopbackOnly reports whether a port that refused a connection on the external address
@@ -168,16 +168,16 @@ func probeExec(ctx context.Context, dir string, q probe.Spec) probe.Result {
 	code, err := session.Wait()
 	switch {
 	case ctx.Err() != nil:
-		return failedProbe("did not end within %s", q.Timeout)
+		return failedProbe("did not exit within %s", q.Timeout)
 	case err != nil:
-		return inconclusiveProbe("could not be followed: %v", err)
+		return inconclusiveProbe("returned no exit status: %v", err)
 	case code == 0:
 		return probe.Result{OK: true}
 	}
 	if line := lastOutputLine(outputs); line != "" {
-		return failedProbe("ended with %d (%s)", code, line)
+		return failedProbe("exited with code %d (%s)", code, line)
 	}
-	return failedProbe("ended with %d", code)
+	return failedProbe("exited with code %d", code)
 }
 
 // readTail reads r to the end and returns the last maxProbeOutputBytes bytes.

@@ -42,7 +42,7 @@ func newTaskProbeScheduler(s taskenv.Site, host string, post func(event) bool, l
 		// Save the change before reporting it.
 		if prev.Started != status.Started || prev.Ready != status.Ready {
 			if err := saveProbeStatus(s.TaskDir(id), status); err != nil {
-				log.Warn("whether a task answers could not be written down", "task", id, "error", err)
+				log.Warn("failed to save the task's probe status", "task", id, "error", err)
 			}
 		}
 		post(probeStatusEvent{id, status})
@@ -106,7 +106,7 @@ func (t *task) isServing() bool {
 // unreadyReason returns why a probed task is not serving, or "" if it has not been probed yet.
 func (t *task) unreadyReason() string {
 	if t.probeStatus.UnreadyReason == "" && t.phase == reconcile.Stopping {
-		return "it is being stopped"
+		return "the task is stopping"
 	}
 	return t.probeStatus.UnreadyReason
 }
@@ -145,13 +145,13 @@ func (sup *supervisor) handleProbeStatus(n probeStatusEvent) {
 	t.probeStatus = n.status
 	if prev.Ready != n.status.Ready {
 		t.unreported = true
-		sup.log.Info("task's readiness has changed", "task", n.id, "ready", n.status.Ready, "reason", n.status.UnreadyReason)
+		sup.log.Info("task readiness changed", "task", n.id, "ready", n.status.Ready, "reason", n.status.UnreadyReason)
 	}
 	if prev.UnreadyReason != n.status.UnreadyReason {
 		sup.updateProgress(t, func(p *pb.Progress) { p.Unready = n.status.UnreadyReason })
 	}
 	if n.status.FailureReason != "" && t.handle != nil {
-		sup.log.Warn("ending task", "task", n.id, "reason", n.status.FailureReason)
+		sup.log.Warn("killing task after a failed probe", "task", n.id, "reason", n.status.FailureReason)
 		sup.setPhaseAndStopProbes(t, reconcile.Stopping)
 		t.stopAt = sup.now() // atFault stays false, so a device error can still excuse the failure
 		t.handle.StopAndFail(n.status.FailureReason)

@@ -60,14 +60,14 @@ func (p *secretProvider) injectSecrets(ctx context.Context, a *pb.Assignment, sp
 	}
 	memory, err := exec.EnsureSecretsRoot(exec.TmpfsCandidates()...)
 	if err != nil {
-		return starterror.Wrap(starterror.Node, false, fmt.Errorf("its secrets have no place: %w", err))
+		return starterror.Wrap(starterror.Node, false, fmt.Errorf("cannot store the task's secrets: %w", err))
 	}
 	values, err := p.fetchWithRetry(ctx, &pb.GetSecretsRequest{TaskId: a.GetTask().GetId(), Epoch: a.GetTask().GetEpoch()}, reportWaiting)
 	if err != nil {
 		return err
 	}
 	if spec.Secrets, err = exec.WriteSecrets(memory, p.nodeID, a.GetTask().GetId(), values); err != nil {
-		return starterror.Wrap(starterror.Node, false, fmt.Errorf("its secrets cannot be put into memory: %w", err))
+		return starterror.Wrap(starterror.Node, false, fmt.Errorf("cannot write the task's secrets to memory: %w", err))
 	}
 	spec.Env = append(spec.Env, secretsEnvVar+"="+spec.Secrets.Dir)
 	spec.OwnedPaths = append(spec.OwnedPaths, spec.Secrets.Paths()...)
@@ -79,7 +79,7 @@ func (p *secretProvider) injectSecrets(ctx context.Context, a *pb.Assignment, sp
 func (p *secretProvider) fetchWithRetry(ctx context.Context, req *pb.GetSecretsRequest, reportWaiting func(string)) ([]exec.Secret, error) {
 	defer reportWaiting("")
 	for delay := minSecretsRetryDelay; ; delay = min(2*delay, maxSecretsRetryDelay) {
-		err := error(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no server is known"))
+		err := error(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no server address is known"))
 		for _, addr := range p.servers() {
 			var resp *pb.GetSecretsResponse
 			if resp, err = p.fetchFromServer(ctx, addr, req); err == nil {
@@ -89,8 +89,8 @@ func (p *secretProvider) fetchWithRetry(ctx context.Context, req *pb.GetSecretsR
 				return nil, err
 			}
 		}
-		p.log.Debug("no secrets yet", "task", req.TaskId, "error", err)
-		reportWaiting("waits for its secrets, which no server gives: " + fault.From(err).Fault.Message)
+		p.log.Debug("failed to fetch the task's secrets; retrying", "task", req.TaskId, "error", err)
+		reportWaiting("waiting for a server to provide the task's secrets: " + fault.From(err).Fault.Message)
 		if err := ctxtime.Sleep(ctx, delay); err != nil {
 			return nil, err
 		}

@@ -39,7 +39,7 @@ func newServerAddrBook(cfg Config, h *dataDir, g *gossip.Gossip) *serverAddrBook
 
 func (d *dataDir) loadServerAddrs(log *slog.Logger) (stored []string) {
 	if _, err := datadir.ReadJSON(d.Path(serversFile), &stored); err != nil {
-		log.Warn("the servers' addresses could not be read; going on with those of --join", "error", err)
+		log.Warn("failed to read the saved server addresses; using only the addresses in --join", "error", err)
 	}
 	return stored
 }
@@ -113,6 +113,6 @@ func (b *serverAddrBook) saveServerAddrs(addrs []string) {
 	b.saveFailed = err != nil
 	b.mu.Unlock()
 	if err != nil {
-		b.log.Warn("the servers' addresses could not be kept", "error", err)
+		b.log.Warn("failed to save the server addresses", "error", err)
 	}
 }

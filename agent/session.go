@@ -74,13 +74,13 @@ type sessionManager struct {
 
 // errStaleServer ends a session with a server whose state is older than the state this node has
 // seen.
-var errStaleServer = errors.New("the server is behind what this node has seen")
+var errStaleServer = errors.New("the server's state is older than the state that this node has already seen")
 
 // errServerUnresponsive ends a session with a server that has stopped responding.
-var errServerUnresponsive = errors.New("the server is silent")
+var errServerUnresponsive = errors.New("the server has not responded")
 
 // errSessionClosed indicates that the server closed the session without an error.
-var errSessionClosed = errors.New("the server closed it")
+var errSessionClosed = errors.New("the server closed the session")
 
 // run maintains a session until ctx is canceled. It returns errRestart if the agent must restart,
 // or an error if another host uses this node's identity.
@@ -117,7 +117,7 @@ const duplicateIdentityErrorField = "data-dir"
 func (s *sessionManager) tryAllServers(ctx context.Context) (wasStable bool, fatalErr error) {
 	candidates := s.addrBook.candidates()
 	if len(candidates) == 0 {
-		s.log.Warn("no server is known; name one with --join")
+		s.log.Warn("no server address is known; start the agent with --join HOST:PORT")
 	}
 	search := serverconn.NewLeaderSearch(s.conns.SortConnectedFirst(candidates))
 	for addr, unreachable, ok := search.Next(); ok && ctx.Err() == nil; addr, unreachable, ok = search.Next() {
@@ -140,7 +140,7 @@ func (s *sessionManager) tryAllServers(ctx context.Context) (wasStable bool, fat
 			if s.renameOnConflict != nil && s.renameOnConflict(err) {
 				return false, errRestart
 			}
-			s.log.Info("session ended; the tasks run on", "server", addr, "error", err)
+			s.log.Info("server session ended; tasks keep running", "server", addr, "error", err)
 			if next := serverconn.LeaderAddrFromError(err); next != "" && next != addr || errors.Is(err, errStaleServer) || errors.Is(err, errServerUnresponsive) {
 				s.addrBook.setLeader(next)
 			}
@@ -149,7 +149,7 @@ func (s *sessionManager) tryAllServers(ctx context.Context) (wasStable bool, fat
 		if s.rejoin != nil && fault.Kind(err) == pb.ErrorKind_ERROR_KIND_DENIED && fault.From(err).Fault.GetField() == revokedErrorField && s.rejoin(ctx) {
 			return true, nil
 		}
-		s.log.Debug("no session", "server", addr, "error", err)
+		s.log.Debug("failed to open a server session", "server", addr, "error", err)
 		s.outage.RecordFailure(addr, err)
 		if next := search.RecordFailure(addr, err); next != "" {
 			s.addrBook.setLeader(next)
@@ -334,7 +334,7 @@ func (l *leaderSession) sendHeartbeat(now time.Time) error {
 	case sinceReceived > l.heartbeatTimeout()+l.timeoutAllowance:
 		return fmt.Errorf("%w for %s", errServerUnresponsive, sinceReceived.Round(time.Millisecond))
 	case now.Sub(l.ackedAt) > reportAckTimeout:
-		return fmt.Errorf("%w with reports that are not acknowledged", errServerUnresponsive)
+		return fmt.Errorf("%w to the agent's status reports", errServerUnresponsive)
 	}
 	requestAck := sinceReceived+l.heartbeatInterval > l.minServerTimeout*3/5+l.timeoutAllowance
 	if !requestAck || now.Sub(l.lastClockReport) >= clockReportInterval {
@@ -385,7 +385,7 @@ func (l *leaderSession) handleServerMessage(m *pb.ServerMessage) error {
 	case *pb.ServerMessage_Welcome:
 		w := m.Welcome
 		if w.GetClusterId() != l.clusterID {
-			return fmt.Errorf("server %s is of cluster %s, and this node of %s", l.addr, w.GetClusterId(), l.clusterID)
+			return fmt.Errorf("server %s belongs to cluster %s, but this node belongs to cluster %s", l.addr, w.GetClusterId(), l.clusterID)
 		}
 		if err := l.fence.Observe(l.addr, compat.NewGeneration(w.GetGeneration(), w.GetGenerationTag())); errors.Is(err, serverconn.ErrNewGeneration) {
 			l.addrBook.saveServerAddrs(w.GetServerAddrs())
@@ -403,9 +403,9 @@ func (l *leaderSession) handleServerMessage(m *pb.ServerMessage) error {
 		l.heartbeatInterval = max(time.Duration(w.GetHeartbeatMs())*time.Millisecond*2/3, minHeartbeatInterval)
 		l.heartbeat.Reset(l.heartbeatInterval)
 		l.ackedAt, l.timeoutAllowance = l.lastReceived, serverconn.LeaderTimeoutAllowance(w.GetNodes())
-		l.log.Info("session open", "leader", w.GetLeaderId(), "addr", l.addr)
+		l.log.Info("server session opened", "leader", w.GetLeaderId(), "addr", l.addr)
 		if compat.NegotiateProtocol(w.GetProtocol()) < compat.ProtocolVersion {
-			l.log.Warn("the servers are of an older release than this agent: upgrade them first", "leader", w.GetLeaderId())
+			l.log.Warn("the servers run an older release than this agent; upgrade the servers first", "leader", w.GetLeaderId())
 		}
 	case *pb.ServerMessage_Desired:
 		if d := l.desiredParts.Add(m.Desired); d != nil {
@@ -436,10 +436,10 @@ func (l *leaderSession) handleServerMessage(m *pb.ServerMessage) error {
 // stale server, because applying it would stop tasks that the server has no record of yet.
 func (l *leaderSession) handleDesiredState(d *pb.Desired) error {
 	if !l.welcomed || !l.hasFullDesiredState && !d.GetFull() {
-		return fmt.Errorf("it did not begin with a welcome and a full desired set")
+		return fmt.Errorf("the server did not start the session with a welcome message and the full desired state")
 	}
 	if seen := l.supervisor.seenIndex.Load(); d.GetFull() && d.GetIndex() < seen {
-		return fmt.Errorf("its desired set is of index %d, seen is %d: %w", d.GetIndex(), seen, errStaleServer)
+		return fmt.Errorf("the server sent the desired state at index %d, but this node has seen index %d: %w", d.GetIndex(), seen, errStaleServer)
 	}
 	l.hasFullDesiredState = true
 	l.logs.SetRetentionRules(d.GetLogRules())

@@ -141,7 +141,7 @@ func (sup *supervisor) run(ctx context.Context) {
 func (sup *supervisor) markAdoptionsDone(n int) {
 	if sup.pendingAdoptions -= n; sup.pendingAdoptions == 0 {
 		if err := sup.journal.RecordBootID(procfs.BootID()); err != nil {
-			sup.log.Warn("tasks that get ready begin anew when this agent is started again", "error", err)
+			sup.log.Warn("failed to record the boot ID; tasks that are still starting will start over if the agent restarts", "error", err)
 		}
 		sup.publishSnapshots()
 		close(sup.adoptionDone)
@@ -158,7 +158,7 @@ func (sup *supervisor) waitForAdoption(ctx context.Context) {
 	case <-ctx.Done():
 	case <-sup.adoptionDone:
 	case <-timeout.C:
-		sup.log.Warn("some tasks could not be looked at yet; they are taken as running")
+		sup.log.Warn("timed out while adopting existing tasks; assuming that the remaining tasks are running")
 	}
 }
 
@@ -292,7 +292,7 @@ func (sup *supervisor) forgetUnstartedTask(id string) {
 		return
 	}
 	if err := sup.journal.RemoveTasks([]string{id}); err != nil {
-		sup.log.Warn("the journal keeps a task that is started anew", "task", id, "error", err)
+		sup.log.Warn("failed to remove an unstarted task from the journal before starting it again", "task", id, "error", err)
 	}
 	sup.devices.TaskEnded(t.assignment, exec.Exit{})
 	delete(sup.tasks, id)
@@ -312,7 +312,7 @@ func (sup *supervisor) finalizeTaskExit(t *task, e exec.Exit) {
 	sup.setPhase(t, reconcile.Ended)
 	sup.logs.FlushTaskLogs(id)
 	sup.devices.TaskEnded(cmp.Or(sup.desired[id], t.assignment), e)
-	sup.log.Info("task ended", "task", id, "state", string(e.State), "exit_code", e.Code, "reason", e.Reason)
+	sup.log.Info("task finished", "task", id, "state", string(e.State), "exit_code", e.Code, "reason", e.Reason)
 }
 
 // setPhase sets the task's phase and schedules a report to the servers.
@@ -336,7 +336,7 @@ func (sup *supervisor) reconcileOnce(ctx context.Context) time.Time {
 	result := reconcile.Plan(desired, seen, sup.now())
 	for id, reason := range result.PendingReasons {
 		if sup.pendingReasons[id] != reason {
-			sup.log.Info("task waits", "task", id, "reason", reason)
+			sup.log.Info("task is waiting to start", "task", id, "reason", reason)
 		}
 	}
 	sup.pendingReasons = result.PendingReasons
@@ -362,7 +362,7 @@ func (sup *supervisor) reconcileOnce(ctx context.Context) time.Time {
 			t.parkRequestedAt = sup.now()
 			t.parking.NotifyAttemptEnded()
 		case reconcile.KillParked:
-			sup.log.Info("ending the processes that were kept", "task", a.TaskID, "reason", a.Reason)
+			sup.log.Info("killing processes that were waiting for the next attempt", "task", a.TaskID, "reason", a.Reason)
 			t.killed = true
 			t.parked.Kill()
 		case reconcile.Kill:
@@ -392,7 +392,7 @@ func (sup *supervisor) journalAndStartTasks(ctx context.Context, actions []recon
 	for i, a := range actions {
 		if a.Kind == reconcile.Start && sup.devices != nil {
 			if reason := sup.devices.RejectionReason(a.Assignment); reason != "" {
-				sup.log.Warn("a task is not started", "task", a.TaskID, "reason", reason)
+				sup.log.Warn("task rejected", "task", a.TaskID, "reason", reason)
 				actions[i].Kind, actions[i].Reason = reconcile.SkipStart, reason
 			}
 		}
@@ -416,9 +416,9 @@ func (sup *supervisor) journalAndStartTasks(ctx context.Context, actions []recon
 			// A task must not start unless it is journaled, or a restarted agent could start it
 			// twice.
 			sup.needsReconcile = true
-			sup.log.Error("a task was not started because it could not be journaled", "task", id, "error", err)
+			sup.log.Error("task not started: failed to record the task in the journal", "task", id, "error", err)
 			sup.handleTaskExit(id, exec.Exit{TaskID: id, State: exec.Failed, Code: exec.ExitCannotStart, Blameless: true, EndedMS: sup.now().UnixMilli(),
-				Reason: fmt.Sprintf("node %s could not journal the task: %v", sup.site.NodeName, err)})
+				Reason: fmt.Sprintf("node %s could not record the task in its journal: %v", sup.site.NodeName, err)})
 		case a.Kind == reconcile.SkipStart:
 			sup.work.Go(func() { sup.runner.recordNeverStarted(id, a.Reason) })
 		default:
@@ -465,7 +465,7 @@ func (sup *supervisor) removeTasks(ids []string) {
 		return
 	}
 	if err := sup.journal.RemoveTasks(ids); err != nil {
-		sup.log.Warn("the journal keeps tasks that could be forgotten", "error", err)
+		sup.log.Warn("failed to remove finished tasks from the journal", "error", err)
 	}
 	for _, id := range ids {
 		queue := sup.tasks[id].assignment.GetQueue()

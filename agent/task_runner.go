@@ -107,7 +107,7 @@ func (r taskRunner) adoptTask(ctx context.Context, a *pb.Assignment, thisBoot bo
 			r.post(taskNeverStartedEvent{id})
 			return
 		}
-		r.warn("a task that was getting ready cannot begin anew", "task", id, "error", err)
+		r.warn("failed to reset a task that was still starting when the agent stopped", "task", id, "error", err)
 	}
 	for {
 		// A task without a directory has no shim, but AdoptTask needs the directory for the claim
@@ -129,7 +129,7 @@ func (r taskRunner) adoptTask(ctx context.Context, a *pb.Assignment, thisBoot bo
 			r.recordAndPostExit(id, exit)
 			return
 		}
-		r.warn("a task cannot be adopted yet", "task", id, "error", err)
+		r.warn("failed to adopt task; retrying", "task", id, "error", err)
 		if ctxtime.Sleep(ctx, adoptRetryDelay) != nil {
 			return
 		}
@@ -156,7 +156,7 @@ func (r taskRunner) killAndWait(ctx context.Context, id string) {
 		err = r.site.RecordExit(id, exit)
 	}
 	if err != nil {
-		r.warn("a task that nobody follows cannot be ended", "task", id, "error", err)
+		r.warn("failed to kill an untracked task", "task", id, "error", err)
 	}
 }
 
@@ -174,12 +174,12 @@ func (r taskRunner) exitFromShimError(err error, adopted bool) (exec.Exit, bool)
 		return exec.Exit{State: exec.Failed, Code: exec.ExitCannotStart, Blameless: true,
 			Reason: fmt.Sprintf("the task could not be started on node %s: %v", r.site.NodeName, err)}, true
 	case errors.Is(err, exec.ErrNotStarted):
-		return exec.Exit{State: exec.Lost, Reason: fmt.Sprintf("the agent of node %s ended before the task was started", r.site.NodeName)}, true
+		return exec.Exit{State: exec.Lost, Reason: fmt.Sprintf("the agent on node %s exited before the task was started", r.site.NodeName)}, true
 	case errors.Is(err, exec.ErrShimDied) && adopted:
-		return exec.Exit{State: exec.Lost, Reason: fmt.Sprintf("node %s lost the task while its agent was away", r.site.NodeName)}, true
+		return exec.Exit{State: exec.Lost, Reason: fmt.Sprintf("node %s lost the task while its agent was not running", r.site.NodeName)}, true
 	case errors.Is(err, exec.ErrShimDied):
 		return exec.Exit{State: exec.Failed, Code: exec.ExitCannotStart,
-			Reason: fmt.Sprintf("the task's shim on node %s was killed; the task was killed with it", r.site.NodeName)}, true
+			Reason: fmt.Sprintf("the task was killed because its shim process on node %s was killed", r.site.NodeName)}, true
 	}
 	return exec.Exit{}, false
 }
@@ -217,7 +217,7 @@ func (r taskRunner) monitorTask(ctx context.Context, a *pb.Assignment, h *exec.H
 			return
 		case <-r.parking.JoinTimedOut():
 			r.parking.RejectParking()
-			h.KillAndFail(fmt.Sprintf("its process was kept, and has not joined within %s", reconcile.ParkTimeout))
+			h.KillAndFail(fmt.Sprintf("the process reused from the previous attempt did not join the new attempt within %s", reconcile.ParkTimeout))
 		case status, open := <-h.Updates():
 			if !open {
 				saver = r.ensureCheckpointSaver(ctx, a, saver)
@@ -225,7 +225,7 @@ func (r taskRunner) monitorTask(ctx context.Context, a *pb.Assignment, h *exec.H
 				if exit, isFinal := r.exitFromShimError(h.Err(), adopted); isFinal {
 					r.recordAndPostExit(id, exit)
 				} else {
-					r.recordAndPostExit(id, exec.Exit{State: exec.Lost, Reason: fmt.Sprintf("the end of the task cannot be read on node %s: %v", r.site.NodeName, h.Err())})
+					r.recordAndPostExit(id, exec.Exit{State: exec.Lost, Reason: fmt.Sprintf("cannot read the task's exit status on node %s: %v", r.site.NodeName, h.Err())})
 				}
 				return
 			}
@@ -323,7 +323,7 @@ func (r taskRunner) saveFinalCheckpoint(id string, saver *content.CheckpointSave
 func (r taskRunner) recordAndPostExit(id string, e exec.Exit) {
 	e.TaskID, e.EndedMS = id, r.now().UnixMilli()
 	if err := r.site.RecordExit(id, e); err != nil {
-		r.warn("the end of a task could not be recorded", "task", id, "error", err)
+		r.warn("failed to record the task's exit status", "task", id, "error", err)
 	}
 	r.post(taskExitedEvent{id, e})
 }

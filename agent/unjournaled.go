@@ -35,7 +35,7 @@ func openJournal(dataDir string, log *slog.Logger) (*journal.Journal, error) {
 				return fmt.Errorf("the entry of the running task %s is unreadable", e.Name())
 			}
 		}
-		log.Warn("the last write to the journal is incomplete and is discarded; a crash or a power loss interrupted the write")
+		log.Warn("discarding the incomplete last write to the journal, which a crash or power loss interrupted")
 		return nil
 	})
 }
@@ -46,7 +46,7 @@ func (sup *supervisor) killUnjournaledTasks(ctx context.Context, ids []string) {
 	sup.unjournaled = slices.Clone(ids)
 	for _, id := range ids {
 		sup.work.Go(func() {
-			sup.log.Warn("killing a task that the journal does not know", "task", id)
+			sup.log.Warn("killing a task that has no journal entry", "task", id)
 			if sup.runner.killAndWait(ctx, id); ctx.Err() == nil {
 				sup.post(unjournaledTaskEndedEvent{id})
 			}

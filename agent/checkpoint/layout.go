@@ -84,7 +84,7 @@ func (e *Entry) inspectDir(root chunk.Root, dir string) {
 	})
 	for _, name := range names {
 		if weightsFileRE().MatchString(name) && isTruncatedZip(readHeadAndTail(root, path.Join(dir, name))) {
-			e.Truncated, e.IncompleteReason = true, fmt.Sprintf("%s in it is cut off", name)
+			e.Truncated, e.IncompleteReason = true, fmt.Sprintf("the file %s is truncated", name)
 		}
 	}
 	if at < 0 {
@@ -93,7 +93,7 @@ func (e *Entry) inspectDir(root chunk.Root, dir string) {
 	l := frameworkLayouts[at]
 	lastFileWritten := newestWrite(root, dir, names, l.lastFilePattern)
 	if lastFileWritten.IsZero() {
-		e.IncompleteReason = fmt.Sprintf("%s, which %s writes last, is not in it", strings.TrimPrefix(l.lastFilePattern, "*"), l.framework)
+		e.IncompleteReason = fmt.Sprintf("the file %s, which %s writes last, is missing", strings.TrimPrefix(l.lastFilePattern, "*"), l.framework)
 		return
 	}
 	e.Complete, e.MayGrow = true, l.mayGrow
@@ -101,7 +101,7 @@ func (e *Entry) inspectDir(root chunk.Root, dir string) {
 	e.Extended = e.ChangeTime.After(lastFileWritten)
 	for _, name := range names {
 		if isTruncatedFile(root, path.Join(dir, name)) {
-			e.Complete, e.IncompleteReason = false, fmt.Sprintf("%s in it is cut off", name)
+			e.Complete, e.IncompleteReason = false, fmt.Sprintf("the file %s is truncated", name)
 			return
 		}
 	}
@@ -140,7 +140,7 @@ func (e *Entry) inspectFile(root chunk.Root, name string) {
 	head, end := readHeadAndTail(root, name)
 	switch {
 	case isTruncatedFile(root, name):
-		e.IncompleteReason, e.Truncated = "its end is missing", isTruncatedZip(head, end)
+		e.IncompleteReason, e.Truncated = "the file is truncated", isTruncatedZip(head, end)
 	case bytes.HasPrefix(head, zipHeaderMagic):
 		e.Complete, e.Step = hasZipEndRecord(end), parseLightningStep(head)
 	}

@@ -41,10 +41,10 @@ func (m *MemoryTier) freeBytes() int64 {
 // NoSpaceReason returns why size more bytes cannot be stored in memory, or "" if they fit.
 func (m *MemoryTier) NoSpaceReason(size int64) string {
 	if free := m.freeBytes(); free < size+tmpfsReserveBytes {
-		return fmt.Sprintf("%s has %d MiB free, and %d are needed", m.tmpfsDir, free>>20, (size+tmpfsReserveBytes)>>20)
+		return fmt.Sprintf("%s has %d MiB free, but %d MiB are needed", m.tmpfsDir, free>>20, (size+tmpfsReserveBytes)>>20)
 	}
 	if available, all := readHostMemory(); available < size+all/hostReserveDivisor {
-		return fmt.Sprintf("the host has %d MiB of memory available, and %d are needed", available>>20, (size+all/hostReserveDivisor)>>20)
+		return fmt.Sprintf("the host has %d MiB of memory available, but %d MiB are needed", available>>20, (size+all/hostReserveDivisor)>>20)
 	}
 	return ""
 }

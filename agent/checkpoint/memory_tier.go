@@ -76,7 +76,7 @@ func (m *MemoryTier) openJobStore(id string) (err error) {
 		return nil
 	}
 	if !filepath.IsLocal(id) || strings.Contains(id, "/") {
-		return fmt.Errorf("%q cannot be a job", id)
+		return fmt.Errorf("invalid job ID %q", id)
 	}
 	if m.root == nil {
 		if m.root, err = createTmpfsRoot(m.tmpfsDir, m.link); err != nil {

@@ -40,12 +40,12 @@ func WatchRenames(root chunk.Root, dir string) (*RenameWatcher, error) {
 	// O_NONBLOCK, because dir could be a FIFO.
 	dirFile, err := root.OpenFile(dir, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
-		return nil, fmt.Errorf("watch for checkpoints: %w", err)
+		return nil, fmt.Errorf("cannot watch the checkpoint directory: %w", err)
 	}
 	defer dirFile.Close()
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 	if err != nil {
-		return nil, fmt.Errorf("watch for checkpoints: %w", err)
+		return nil, fmt.Errorf("cannot watch the checkpoint directory: %w", err)
 	}
 	w := &RenameWatcher{events: os.NewFile(uintptr(fd), "inotify"), changed: make(chan struct{}, 1), renamed: map[string]time.Time{}}
 	// Watch through the file descriptor, because the name may refer to a different directory by
@@ -54,11 +54,11 @@ func WatchRenames(root chunk.Root, dir string) (*RenameWatcher, error) {
 	const mask = unix.IN_MOVED_TO | unix.IN_MOVED_FROM | unix.IN_DELETE | unix.IN_CREATE | unix.IN_CLOSE_WRITE | unix.IN_ONLYDIR
 	if _, err := unix.InotifyAddWatch(fd, path, mask); err != nil {
 		w.events.Close()
-		return nil, fmt.Errorf("watch for checkpoints: %w", err)
+		return nil, fmt.Errorf("cannot watch the checkpoint directory: %w", err)
 	}
 	if w.raw, err = w.events.SyscallConn(); err != nil {
 		w.events.Close()
-		return nil, fmt.Errorf("watch for checkpoints: %w", err)
+		return nil, fmt.Errorf("cannot watch the checkpoint directory: %w", err)
 	}
 	w.done.Go(func() {
 		for w.raw.Read(w.drainEvents) == nil {

@@ -33,15 +33,15 @@ func ScanDir(root chunk.Root, dir string, known func(name string) Fingerprint) (
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, nil
 	case chunk.IsSymlinkEscape(root, dir, err):
-		return nil, fmt.Errorf("%w: %s is a symbolic link out of the working directory", ErrRejected, dir)
+		return nil, fmt.Errorf("%w: %s is a symbolic link that points outside the working directory", ErrRejected, dir)
 	case errors.Is(err, taskfs.ErrHidden):
 		return nil, fmt.Errorf("%w: %w", ErrRejected, err)
 	case errors.Is(err, fs.ErrPermission):
-		return nil, fmt.Errorf("%w: the folder %s may not be read; chmod u+rwx opens it", ErrRejected, dir)
+		return nil, fmt.Errorf("%w: no permission to read the directory %s; grant access with chmod u+rwx", ErrRejected, dir)
 	case errors.Is(err, syscall.ENOTDIR):
-		return nil, fmt.Errorf("%w: %s is no folder; checkpoint.path names the one in which checkpoints are saved", ErrRejected, dir)
+		return nil, fmt.Errorf("%w: %s is not a directory; set checkpoint.path to the directory in which the task saves checkpoints", ErrRejected, dir)
 	case err != nil:
-		return nil, fmt.Errorf("look for checkpoints: %w", err)
+		return nil, fmt.Errorf("cannot scan the checkpoint directory: %w", err)
 	}
 	var out []Entry
 	for _, name := range names {
@@ -70,7 +70,7 @@ func ScanEntry(root chunk.Root, name string, skip Fingerprint) (Entry, bool) {
 	case s.Fingerprint == skip:
 		return s, false
 	case info.Mode()&fs.ModeSymlink != 0:
-		s.RejectReason = "it is a symbolic link out of the working directory"
+		s.RejectReason = "the checkpoint is a symbolic link that points outside the working directory"
 		_, err := root.Stat(name)
 		return s, chunk.IsSymlinkEscape(root, name, err)
 	case info.Mode().IsRegular():
@@ -78,7 +78,7 @@ func ScanEntry(root chunk.Root, name string, skip Fingerprint) (Entry, bool) {
 		s.inspectFile(root, name)
 		return s, true
 	case !s.IsDir: // for example, a socket or FIFO
-		s.RejectReason = "it is neither a file nor a folder"
+		s.RejectReason = "the checkpoint is not a regular file or a directory"
 		return s, IsCheckpointName(s.Name)
 	}
 	if s.summarizeTree(root, name, maxScanEntries); s.Fingerprint == skip {
@@ -166,7 +166,7 @@ func WatchForChanges(root chunk.Root, name string, s Entry) (verify func() error
 	}
 	return func() error {
 		if current(limit).Fingerprint != want {
-			return fmt.Errorf("%w: %s was written while it was copied", ErrChanged, s.Name)
+			return fmt.Errorf("%w: %s was modified while llmos was copying it", ErrChanged, s.Name)
 		}
 		return nil
 	}

@@ -50,7 +50,7 @@ func OpenStore(dir string) (*Store, error) {
 	}
 	s := &Store{Store: content, dir: dir, refs: map[Key]Ref{}}
 	if err := s.loadRefs(refsDirName, func(f storedRef) { s.refs[f.Key] = f.Ref }); err != nil {
-		return nil, fmt.Errorf("open the store of checkpoints: %w", err)
+		return nil, fmt.Errorf("cannot open the checkpoint store: %w", err)
 	}
 	return s, nil
 }
@@ -188,7 +188,7 @@ func (s *Store) CopyFrom(ctx context.Context, from *Store, r Ref) error {
 // PutRef adds r, replacing any Ref with the same key. The content must already be in the store.
 func (s *Store) PutRef(r Ref) error {
 	if !s.Has(r.Digest) {
-		return fmt.Errorf("keep %s: %w", r.Key, ErrNotFound)
+		return fmt.Errorf("cannot store %s: %w", r.Key, ErrNotFound)
 	}
 	data, err := json.Marshal(storedRef{Ref: r, Digest: r.Digest.String()})
 	if err != nil {
@@ -197,11 +197,11 @@ func (s *Store) PutRef(r Ref) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := s.Pin(r.Digest); err != nil {
-		return fmt.Errorf("keep %s: %w", r.Key, err)
+		return fmt.Errorf("cannot store %s: %w", r.Key, err)
 	}
 	if err := chunk.WriteSynced(s.refPath(r.Key), data); err != nil {
 		s.Unpin(r.Digest)
-		return fmt.Errorf("keep %s: %w", r.Key, err)
+		return fmt.Errorf("cannot store %s: %w", r.Key, err)
 	}
 	old, had := s.refs[r.Key]
 	s.refs[r.Key] = r

@@ -62,7 +62,7 @@ func randomName() string { return rand.Text()[:16] }
 func createTmpfsRoot(tmpfsDir, link string) (*tmpfsRoot, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(tmpfsDir, &st); err != nil || st.Type != unix.TMPFS_MAGIC {
-		return nil, fmt.Errorf("%s is no tmpfs", tmpfsDir)
+		return nil, fmt.Errorf("%s is not a tmpfs", tmpfsDir)
 	}
 	tmpfsDir, err := filepath.EvalSymlinks(tmpfsDir)
 	if err != nil {
@@ -74,7 +74,7 @@ func createTmpfsRoot(tmpfsDir, link string) (*tmpfsRoot, error) {
 	}
 	r := lockTmpfsRoot(dir)
 	if r == nil {
-		return nil, errors.Join(fmt.Errorf("%s cannot be locked", dir), os.Remove(dir))
+		return nil, errors.Join(fmt.Errorf("cannot lock the directory %s", dir), os.Remove(dir))
 	}
 	_ = os.Remove(link) // may be left over from before a reboot
 	if err := cmp.Or(os.Chmod(dir, 0o711), os.Symlink(dir, link), os.Symlink(mountNamespaceID(), filepath.Join(dir, mountNamespaceLink)),

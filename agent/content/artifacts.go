@@ -20,7 +20,7 @@ func (mgr *Manager) linkHeldArtifacts(all []*pb.Holding) {
 		}
 		ref := refFromProto(c, d)
 		if err := mgr.putRef(ref); err != nil {
-			mgr.log.Warn("an artifact could not be named", "artifact", ref.Key, "error", err)
+			mgr.log.Warn("failed to record an artifact version in the local store", "artifact", ref.Key, "error", err)
 			continue
 		}
 		mgr.acks.markAcked(ref.Key) // the key came from the servers
@@ -32,7 +32,7 @@ func (mgr *Manager) linkHeldArtifacts(all []*pb.Holding) {
 func (mgr *Manager) makeSpareEvictable(holding *pb.Holding, d checkpoint.Digest) {
 	mgr.Store.RemoveRefKeepContent(KeyFromProto(holding.GetCheckpoint()))
 	if !mgr.Store.Has(d) {
-		mgr.reportMissing(holding.GetCheckpoint(), d, "its room was needed, and there are other copies")
+		mgr.reportMissing(holding.GetCheckpoint(), d, "the replica was evicted to free disk space, because other replicas exist")
 	}
 }
 
@@ -45,6 +45,6 @@ func (mgr *Manager) updateProvenance(ref checkpoint.Ref, holding *pb.Holding) {
 	}
 	ref.Provenance = listed
 	if err := mgr.Store.PutRef(ref); err != nil {
-		mgr.log.Warn("the owner of an artifact version could not be stored", "artifact", ref.Key, "error", err)
+		mgr.log.Warn("failed to record the owner of an artifact version", "artifact", ref.Key, "error", err)
 	}
 }

@@ -42,7 +42,7 @@ func (mgr *Manager) prepareCheckpointDir(ctx context.Context, a *pb.Assignment) 
 	err := mgr.placeResumeCheckpoint(ctx, a, name)
 	if err != nil && ctx.Err() == nil {
 		mgr.reportRejected(checkpoint.Key{Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}, name,
-			"a framework that looks for it in the checkpoint folder does not find it: "+err.Error())
+			"cannot restore the checkpoint into the checkpoint directory, so a framework that looks there will not find it: "+err.Error())
 	}
 	// So that the installed files are not detected as a new checkpoint.
 	mgr.site.MarkPrepared(task.GetId())
@@ -183,7 +183,7 @@ func (d *checkpointDir) moveIncompleteAside(dir, keep string, since time.Time) e
 			return err
 		}
 		if err := d.root.Rename(path.Join(dir, s.Name), to); err != nil {
-			return fmt.Errorf("put the half-written %s aside: %w", s.Name, err)
+			return fmt.Errorf("cannot move the incomplete checkpoint %s aside: %w", s.Name, err)
 		}
 	}
 	return nil

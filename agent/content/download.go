@@ -53,22 +53,22 @@ func download(ctx context.Context, r downloadRequest, destDir string) (name stri
 	}
 	u, err := url.Parse(r.URL)
 	if err != nil || u.Host == "" {
-		return "", invalidArgumentError("%q is no address", r.URL).Hint("write such as https://host/file or s3://bucket/prefix")
+		return "", invalidArgumentError("invalid URL %q", r.URL).Hint("use a URL such as https://host/file or s3://bucket/prefix")
 	}
 	if len(r.SHA256) != 0 && len(r.SHA256) != sha256.Size {
-		return "", invalidArgumentError("a SHA-256 has %d bytes, not %d", sha256.Size, len(r.SHA256))
+		return "", invalidArgumentError("a SHA-256 checksum must be %d bytes long, not %d", sha256.Size, len(r.SHA256))
 	}
 	if u.Scheme == "http" || u.Scheme == "https" {
 		return r.downloadHTTP(ctx, u, destDir)
 	}
-	return "", invalidArgumentError("%s cannot be fetched by %s", redactURL(r.URL), u.Scheme).Hint("http, https and s3 can")
+	return "", invalidArgumentError("cannot download %s: unsupported URL scheme %s", redactURL(r.URL), u.Scheme).Hint("use an http, https or s3 URL")
 }
 
 // redactURL returns address without its user info, query and fragment, which may contain secrets.
 func redactURL(address string) string {
 	u, err := url.Parse(address)
 	if err != nil {
-		return "the address"
+		return "the URL"
 	}
 	return (&url.URL{Scheme: u.Scheme, Host: u.Host, Path: u.Path}).String()
 }
@@ -95,10 +95,10 @@ func newDownloadClient(transport http.RoundTripper) *http.Client {
 		Transport: transport,
 		CheckRedirect: func(next *http.Request, before []*http.Request) error {
 			if len(before) >= maxRedirects {
-				return redirectError(fmt.Sprintf("it was sent on %d times", maxRedirects))
+				return redirectError(fmt.Sprintf("stopped after %d redirects", maxRedirects))
 			}
 			if before[0].URL.Scheme == "https" && next.URL.Scheme != "https" {
-				return redirectError("it was sent on to an address without TLS")
+				return redirectError("the server redirected an HTTPS request to an unencrypted URL")
 			}
 			return nil
 		},
@@ -125,7 +125,7 @@ func (r downloadRequest) downloadHTTP(ctx context.Context, u *url.URL, destDir s
 	defer out.Close()
 	file := &fileDownload{out: out, maxBytes: r.maxBytes, open: r.openHTTPRange, onProgress: r.onProgress}
 	if err := file.run(ctx, r.retrier); err != nil {
-		return "", fmt.Errorf("fetch %s: %w", redactURL(r.URL), err)
+		return "", fmt.Errorf("cannot download %s: %w", redactURL(r.URL), err)
 	}
 	if len(r.SHA256) == 0 {
 		return name, nil
@@ -135,7 +135,7 @@ func (r downloadRequest) downloadHTTP(ctx context.Context, u *url.URL, destDir s
 		return "", err
 	}
 	if got := sum.Sum(nil); string(got) != string(r.SHA256) {
-		return "", invalidArgumentError("the SHA-256 of %s is %x, not %x", redactURL(r.URL), got, r.SHA256).Hint("the file is another one, or was damaged on its way")
+		return "", invalidArgumentError("the SHA-256 checksum of %s is %x, but %x was expected", redactURL(r.URL), got, r.SHA256).Hint("check the URL and the checksum; if both are correct, the file was corrupted in transit")
 	}
 	return name, nil
 }
@@ -153,14 +153,14 @@ func (r downloadRequest) openHTTPRange(ctx context.Context, from int64, validato
 	}
 	resp, err := r.httpClient().Do(req)
 	if no := blockedAddrError(""); errors.As(err, &no) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s", no).Hint("fetch it yourself, and push the file")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s", no).Hint("download the file yourself, and upload it with llmos data push")
 	}
 	if err != nil {
 		var urlErr *url.Error
 		if errors.As(err, &urlErr) {
 			err = urlErr.Err // drop the URL, which may contain a secret
 		}
-		return nil, retryableError{error: fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%w", err).Hint("the node must reach it, not you")}
+		return nil, retryableError{error: fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%w", err).Hint("a node downloads the file, not your machine; check that the node can reach the URL")}
 	}
 	switch status := resp.StatusCode; {
 	case status == http.StatusOK: // the whole file, even if a range was requested
@@ -171,7 +171,7 @@ func (r downloadRequest) openHTTPRange(ctx context.Context, from int64, validato
 		return partialResponse(resp.Body, resp.Header.Get("Content-Range"), validator)
 	}
 	resp.Body.Close()
-	err = invalidArgumentError("it answers %s", resp.Status).Hint("try the address in a browser")
+	err = invalidArgumentError("the server responded with %s", resp.Status).Hint("check that the URL works, for example in a browser")
 	switch contentRange := resp.Header.Get("Content-Range"); {
 	case objstore.IsTransientStatus(resp.StatusCode):
 		return nil, retryableError{err, retryAfter(resp.Header)}
@@ -184,8 +184,8 @@ func (r downloadRequest) openHTTPRange(ctx context.Context, from int64, validato
 }
 
 func tooLargeError(size, limit int64) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "it has %d bytes or more, and the node has room for %d", size, limit).
-		Hint("llmos data rm makes room")
+	return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "the download is at least %d bytes, but the node has space for only %d bytes", size, limit).
+		Hint("to free space, delete unused artifacts with llmos data rm")
 }
 
 // progressReader is an io.Reader that reports the number of bytes read.

@@ -41,7 +41,7 @@ func rejectOwnHostAddr(to netip.Addr) error {
 	to = to.Unmap().WithZone("")
 	hostAddrs, err := net.InterfaceAddrs()
 	if to.IsLoopback() || to.IsUnspecified() || slices.ContainsFunc(hostAddrs, func(a net.Addr) bool { return strings.HasPrefix(a.String(), to.String()+"/") }) {
-		return blockedAddrError(to.String() + " is an address of the node itself, which takes the role operator at /")
+		return blockedAddrError(to.String() + " is an address of the node itself; downloading from the node requires the operator role for the whole cluster (/)")
 	}
 	return err
 }

@@ -72,10 +72,10 @@ func (r *retrier) run(ctx context.Context, attempt func() (progressed bool, err 
 			failures = 1
 		}
 		if !r.responded.Load() && failures >= maxConnectAttempts {
-			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%s", fault.From(err).Fault.Message).Hint("check the address, and that the node can reach it")
+			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%s", fault.From(err).Fault.Message).Hint("check that the URL is correct and that the node can reach it")
 		}
 		if failures >= maxDownloadAttempts {
-			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no progress in %d attempts: %s", failures, fault.From(err).Fault.Message).Hint("run the command again later")
+			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the download made no progress in %d attempts: %s", failures, fault.From(err).Fault.Message).Hint("run the command again later")
 		}
 		delay := min(firstRetryDelay<<(failures-1), maxRetryDelay)
 		delay -= rand.N(delay / 4) // Parallel requests should not retry at the same time.

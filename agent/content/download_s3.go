@@ -39,7 +39,7 @@ func (r downloadRequest) downloadS3(ctx context.Context, destDir string) (string
 		return "", err
 	}
 	if len(r.SHA256) > 0 {
-		return "", invalidArgumentError("a sum can be checked of one file, and %s names objects", address).Hint("leave --sha256 out")
+		return "", invalidArgumentError("a checksum applies only to a single file, but %s is an S3 address, which can contain several objects", address).Hint("omit --sha256")
 	}
 	var transport http.RoundTripper = externalTransport
 	if r.externalOnly { // The request may use neither this host's credentials nor its addresses.
@@ -106,7 +106,7 @@ func (s s3Import) downloadKey(ctx context.Context, key, destDir string) (name st
 			return "", err
 		}
 		if isObject {
-			return "", invalidArgumentError("%q is an object, and others are below %q", key, prefix).Hint("with a / at its end the address names those below it")
+			return "", invalidArgumentError("the S3 address is ambiguous: %q is an object, and other objects have the prefix %q", key, prefix).Hint("to import the objects under the prefix, end the address with /")
 		}
 	}
 	if err := s.downloadObjectTree(ctx, t, to); err != nil {
@@ -145,7 +145,7 @@ func (s s3Import) listTree(ctx context.Context, prefix string) (*objectTree, err
 		if objects++; t.totalBytes > s.maxBytes {
 			invalid = tooLargeError(t.totalBytes, s.maxBytes)
 		} else if len(t.files) > maxBucketObjects || objects-len(t.files) > maxBucketObjects {
-			invalid = invalidArgumentError("%s holds more than %d objects", s.address, maxBucketObjects).Hint("name a longer prefix")
+			invalid = invalidArgumentError("%s contains more than %d objects, which is the limit for one import", s.address, maxBucketObjects).Hint("use a longer prefix")
 		}
 		return invalid == nil
 	})
@@ -189,12 +189,12 @@ func (t *objectTree) addKey(k objstore.BucketObject) error {
 	isDir := strings.HasSuffix(below, "/") || below == ""
 	at := strings.TrimSuffix(below, "/")
 	if isDir && k.Bytes > 0 {
-		return invalidArgumentError("object %q has the name of a folder, and %d bytes", k.Name, k.Bytes).Hint("copy it to a key without the last /")
+		return invalidArgumentError("object %q has a directory name, but contains %d bytes", k.Name, k.Bytes).Hint("copy the object to a key that does not end with /")
 	}
 	for part := range strings.SplitSeq(at, "/") {
 		if at != "" && (part == "" || part == "." || part == ".." || len(part) > maxFileNameBytes || strings.ContainsRune(part, 0)) {
-			return invalidArgumentError("object %q cannot be a file: its key has a part that no file can be called by, %q", k.Name, part).
-				Hint("copy it to another key, or name a prefix without it")
+			return invalidArgumentError("cannot import object %q: its key contains %q, which is not a valid file name", k.Name, part).
+				Hint("copy the object to another key, or use a prefix that excludes it")
 		}
 	}
 	for dir := at; dir != "" && dir != "."; dir = path.Dir(dir) {
@@ -219,7 +219,7 @@ func (t *objectTree) addKey(k objstore.BucketObject) error {
 func (t *objectTree) checkNameConflicts() error {
 	for _, k := range t.files {
 		if t.dirs[strings.TrimPrefix(k.Name, t.prefix)] {
-			return invalidArgumentError("object %q cannot be a file: there are others below %q", k.Name, k.Name+"/").Hint("copy it to another key, or name a prefix without it")
+			return invalidArgumentError("cannot import object %q as a file, because other objects have the prefix %q", k.Name, k.Name+"/").Hint("copy the object to another key, or use a prefix that excludes it")
 		}
 	}
 	return nil
@@ -278,12 +278,12 @@ func (s s3Import) describeError(err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, objstore.ErrNotFound):
-		return invalidArgumentError("there is nothing at %s", s.address).Hint("list it with the service's own tools; the node's credentials are used")
+		return invalidArgumentError("no objects were found at %s", s.address).Hint("check the address with an S3 client; llmos accesses the bucket with the node's credentials")
 	case s.externalOnly && errors.Is(err, objstore.ErrForbidden):
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s is not public, and the credentials of the node are for those who operate the nodes", s.address).
-			Hint("give a signed https:// address of each file, or ask one of them")
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s is not public, and only node operators can use the node's S3 credentials", s.address).
+			Hint("use a presigned https:// URL for each file, or ask a node operator to import the files")
 	}
-	return fmt.Errorf("fetch %s: %w", s.address, err)
+	return fmt.Errorf("cannot download %s: %w", s.address, err)
 }
 
 // downloadObject downloads one object to the new file to. If listed is not nil, the object must be
@@ -291,7 +291,7 @@ func (s s3Import) describeError(err error) error {
 func (s s3Import) downloadObject(ctx context.Context, key string, listed *objstore.BucketObject, to string, onProgress func(have, total int64)) error {
 	out, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 	if err != nil {
-		return fmt.Errorf("object %q cannot be a file: %w", key, err)
+		return fmt.Errorf("cannot create a file for object %q: %w", key, err)
 	}
 	file := &fileDownload{out: out, maxBytes: s.maxBytes, onProgress: onProgress}
 	file.open = func(ctx context.Context, from int64, etag string) (*rangeResponse, error) {

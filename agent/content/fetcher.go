@@ -144,7 +144,7 @@ func (ft *Fetcher) waitForRoute(ctx context.Context, e *pendingFetch) (*pb.Route
 	}
 }
 
-var errNoRoute = fmt.Errorf("no leader has said within %s where it is", routeTimeout)
+var errNoRoute = fmt.Errorf("the leader did not report the location of the content within %s", routeTimeout)
 
 // Changed returns a channel that is signaled when TransferReport should be sent immediately.
 func (ft *Fetcher) Changed() <-chan struct{} { return ft.changed }
@@ -160,7 +160,7 @@ func (ft *Fetcher) SetRoute(r *pb.Route) {
 	}
 	t := &pb.Ticket{}
 	if err := proto.Unmarshal(r.GetTicket().GetTicket(), t); err != nil {
-		ft.log.Warn("the leader's ticket cannot be read", "error", err)
+		ft.log.Warn("failed to decode the transfer ticket from the leader", "error", err)
 		return
 	}
 	ft.mu.Lock()

@@ -39,7 +39,7 @@ func (mgr *Manager) stageInputs(ctx context.Context, a *pb.Assignment) (dir stri
 	}
 	dir = filepath.Join(mgr.site.TaskDir(a.GetTask().GetId()), inputsDirName)
 	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
-		return "", fmt.Errorf("make the folder of inputs: %w", err)
+		return "", fmt.Errorf("cannot create the inputs directory: %w", err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -67,7 +67,7 @@ func (mgr *Manager) stageInputs(ctx context.Context, a *pb.Assignment) (dir stri
 func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInput, dir string, uid, gid int) error {
 	d, err := checkpoint.ParseDigest(in.GetContent().GetCheckpoint().GetManifestSha256())
 	if err != nil || !filepath.IsLocal(in.GetPath()) {
-		return fmt.Errorf("input %s cannot be staged in %q: %w", in.GetName(), in.GetPath(), errors.Join(err))
+		return fmt.Errorf("cannot stage input %s at %q: %w", in.GetName(), in.GetPath(), errors.Join(err))
 	}
 	defer mgr.pinDigest(d)()
 	deadline := mgr.now().Add(inputFetchTimeout)
@@ -80,10 +80,10 @@ func (mgr *Manager) stageInputWithRetry(ctx context.Context, in *pb.AssignedInpu
 			return fmt.Errorf("input %s is corrupt on this node, and no other node has an intact copy; push the same files again with llmos data push: %w", in.GetName(), err)
 		}
 		if ctx.Err() != nil || errors.Is(err, checkpoint.ErrNoSpace) || isPermanentFetchError(err) {
-			return fmt.Errorf("input %s cannot be had: %w", in.GetName(), err)
+			return fmt.Errorf("cannot fetch input %s: %w", in.GetName(), err)
 		}
 		if mgr.now().After(deadline) {
-			return starterror.Wrap(starterror.ContentPeers, false, fmt.Errorf("input %s cannot be had, for the nodes that have it do not answer: %w", in.GetName(), err))
+			return starterror.Wrap(starterror.ContentPeers, false, fmt.Errorf("cannot fetch input %s, because the nodes that store it are unreachable: %w", in.GetName(), err))
 		}
 		_ = ctxtime.Sleep(ctx, wait)
 	}
@@ -121,7 +121,7 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 
 // errTryAnotherReplica marks local corruption as retryable, because another node may have an intact
 // replica.
-var errTryAnotherReplica = errors.New("another copy is tried")
+var errTryAnotherReplica = errors.New("trying another replica")
 
 // shardFileFilter returns a filter that selects the files of the task's shard of an input. It
 // returns nil if the input is not sharded.

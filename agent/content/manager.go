@@ -302,7 +302,7 @@ func (mgr *Manager) fetchMissingHoldings(ctx context.Context) (next time.Time) {
 		mgr.retry[d] = wait
 		mgr.mu.Unlock()
 		next = earliestNonzero(next, wait.until)
-		mgr.log.Warn("a copy of a checkpoint could not be fetched", "checkpoint", KeyFromProto(holding.GetCheckpoint()), "error", err)
+		mgr.log.Warn("failed to fetch checkpoint replica", "checkpoint", KeyFromProto(holding.GetCheckpoint()), "error", err)
 	}
 	return next
 }
@@ -354,7 +354,7 @@ func (mgr *Manager) reconcileHolding(holding *pb.Holding, d checkpoint.Digest) b
 		return false // the content is in memory under a different key
 	}
 	if holding.GetHeld() { // the servers list a replica that this node does not have
-		mgr.reportMissing(holding.GetCheckpoint(), d, "the node has no trace of it")
+		mgr.reportMissing(holding.GetCheckpoint(), d, "the replica is missing from the node's store")
 	}
 	return len(holding.GetSources()) == 0
 }
@@ -370,7 +370,7 @@ func (mgr *Manager) linkAndReport(holding *pb.Holding, d checkpoint.Digest) erro
 }
 
 // errNoSource indicates that no node has a replica to fetch.
-var errNoSource = errors.New("no other node holds it")
+var errNoSource = errors.New("no other node has a replica")
 
 // fetchHolding fetches a replica from the nodes that have it. A background fetch has lower priority
 // than a fetch that a task is waiting for.
@@ -393,7 +393,7 @@ func (mgr *Manager) fetchHolding(ctx context.Context, holding *pb.Holding, d che
 	if err := mgr.linkInWantedTier(ctx, holding, d); err != nil {
 		return err
 	}
-	mgr.log.Info("a copy of a checkpoint is held", "checkpoint", KeyFromProto(c), "bytes", c.GetSizeBytes(), "took", mgr.now().Sub(start))
+	mgr.log.Info("checkpoint replica stored", "checkpoint", KeyFromProto(c), "bytes", c.GetSizeBytes(), "took", mgr.now().Sub(start))
 	return nil
 }
 

@@ -42,7 +42,7 @@ func (mgr *Manager) setUpMemoryDir(a *pb.Assignment, spec *exec.Spec) error {
 	}
 	if reason != "" {
 		mgr.reportRejected(checkpoint.Key{Job: task.GetJobId(), Epoch: task.GetEpoch(), Rank: task.GetRank()}, "memory",
-			fmt.Sprintf("%s, so it saves on the disk of node %s; llmos agent --memory-dir names another tmpfs", reason, mgr.site.NodeName))
+			fmt.Sprintf("%s, so the task saves checkpoints to the disk of node %s instead of memory; to use another tmpfs, start the agent with --memory-dir", reason, mgr.site.NodeName))
 		return nil
 	}
 	spec.VisiblePaths = append(spec.VisiblePaths, memoryDir)

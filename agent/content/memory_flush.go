@@ -51,7 +51,7 @@ func (mgr *Manager) flushWantedToDisk(ctx context.Context) (ok bool) {
 			continue
 		}
 		if err := mgr.flushToDisk(ctx, ref); err != nil && ctx.Err() == nil {
-			mgr.log.Warn("a checkpoint could not be written from memory to the disk", "checkpoint", ref.Key, "error", err)
+			mgr.log.Warn("failed to write checkpoint from memory to disk", "checkpoint", ref.Key, "error", err)
 			ok = false
 		} else if err == nil && (lowMemory || holding.GetTier() == pb.Tier_TIER_UNSPECIFIED) {
 			mgr.memory.DropRef(ref.Key)
@@ -73,11 +73,11 @@ func (mgr *Manager) flushToDisk(ctx context.Context, ref checkpoint.Ref) error {
 		if errors.Is(err, checkpoint.ErrCorrupt) {
 			mgr.ReportCorrupt(ref.Digest, err.Error())
 		} else if errors.Is(err, checkpoint.ErrNoSpace) && ref.Artifact == "" {
-			mgr.reportRejected(ref.Key, ref.Name, "it stays in memory, for the disk of node "+mgr.site.NodeName+" has no room for it")
+			mgr.reportRejected(ref.Key, ref.Name, "the checkpoint is stored only in memory, because node "+mgr.site.NodeName+" does not have enough disk space")
 		}
 		return err
 	}
-	mgr.log.Info("a checkpoint is written to the disk", "checkpoint", ref.Key, "bytes", ref.Size, "took", mgr.now().Sub(start))
+	mgr.log.Info("checkpoint written to disk", "checkpoint", ref.Key, "bytes", ref.Size, "took", mgr.now().Sub(start))
 	mgr.reportStored(ref)
 	return nil
 }

@@ -50,7 +50,7 @@ func (mgr *Manager) StoreOutputs(ctx context.Context, a *pb.Assignment, end exec
 		if errs[i] == nil {
 			continue
 		}
-		reason := fmt.Sprintf("its output %s, for artifact %s, could not be kept: %s", out.GetPath(), out.GetArtifact(), rejectionReason(errs[i]))
+		reason := fmt.Sprintf("cannot store output %s as artifact %s: %s", out.GetPath(), out.GetArtifact(), rejectionReason(errs[i]))
 		path, exists := mgr.findOutput(a, out.GetPath())
 		if !exists {
 			end.State, end.Code, end.Reason = exec.Failed, 1, reason
@@ -76,7 +76,7 @@ func (mgr *Manager) findOutput(a *pb.Assignment, name string) (path string, exis
 
 // errOutputCorrupt indicates that a stored output was found to be corrupt before the servers
 // recorded it.
-var errOutputCorrupt = errors.New("its copy was found broken before the servers had recorded it")
+var errOutputCorrupt = errors.New("the stored copy was found to be corrupt before the servers recorded it")
 
 // storeOutput adds one output to the store, reports it, and returns the pending acknowledgment.
 func (mgr *Manager) storeOutput(ctx context.Context, a *pb.Assignment, out *pb.OutputSpec, warn func(reason string)) (*reportAck, error) {
@@ -110,7 +110,7 @@ func (mgr *Manager) storeOutput(ctx context.Context, a *pb.Assignment, out *pb.O
 		if !errors.Is(err, checkpoint.ErrNoSpace) || mgr.now().After(deadline) {
 			return nil, err
 		}
-		warn(fmt.Sprintf("its output %s waits for room on the disk of node %s", out.GetPath(), mgr.site.NodeName))
+		warn(fmt.Sprintf("output %s is waiting for free disk space on node %s", out.GetPath(), mgr.site.NodeName))
 		if err := ctxtime.Sleep(ctx, outputSpaceRetryDelay); err != nil {
 			return nil, err
 		}

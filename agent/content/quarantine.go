@@ -22,10 +22,10 @@ func (mgr *Manager) addToQuarantine(ctx context.Context, ref checkpoint.Ref) (er
 		err = mgr.quarantine.Add(checkpoint.QuarantinedRef{Ref: ref, ExpiresMS: mgr.now().Add(quarantineRetention).UnixMilli()})
 	}
 	if err != nil {
-		mgr.log.Warn("content could not be quarantined and stays in the store", "content", ref.Key, "error", err)
+		mgr.log.Warn("failed to quarantine content; the content stays in the store", "content", ref.Key, "error", err)
 		return err
 	}
-	mgr.log.Warn("content is quarantined because the servers have no record of it; see llmos data quarantine", "content", ref.Key, "bytes", ref.Size)
+	mgr.log.Warn("content quarantined because the servers have no record of it; to list quarantined content, run: llmos data quarantine", "content", ref.Key, "bytes", ref.Size)
 	return nil
 }
 
@@ -45,7 +45,7 @@ func (mgr *Manager) reportQuarantined() {
 // expireQuarantine deletes the quarantined content that has expired.
 func (mgr *Manager) expireQuarantine() {
 	for _, ref := range ExpiredRefs(mgr.quarantine.Refs(), mgr.now().UnixMilli()) {
-		mgr.log.Info("quarantined content has expired", "content", ref.Key, "bytes", ref.Size)
+		mgr.log.Info("quarantined content expired", "content", ref.Key, "bytes", ref.Size)
 		mgr.quarantine.Remove(ref)
 	}
 }
@@ -81,7 +81,7 @@ func (mgr *Manager) putRef(ref checkpoint.Ref) error {
 // ListQuarantine lists the content in the node's quarantine.
 func (s *Service) ListQuarantine(ctx context.Context, _ *pb.ListQuarantineRequest) (*pb.ListQuarantineResponse, error) {
 	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can list a node's quarantine").Hint("run llmos data quarantine")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can list a node's quarantine").Hint("to list quarantined content, run: llmos data quarantine")
 	}
 	out := &pb.ListQuarantineResponse{}
 	for _, r := range s.manager.quarantine.Refs() {

@@ -89,7 +89,7 @@ func (r *contentReporter) findRef(key checkpoint.Key, d checkpoint.Digest) (chec
 // reportRejected reports why a saved checkpoint was not stored. The servers show the reason to the
 // user.
 func (r *contentReporter) reportRejected(key checkpoint.Key, name, reason string) {
-	r.log.Warn("a checkpoint is refused", "job", key.Job, "rank", key.Rank, "name", name, "reason", reason)
+	r.log.Warn("checkpoint rejected", "job", key.Job, "rank", key.Rank, "name", name, "reason", reason)
 	r.send(&pb.CheckpointReport{Checkpoint: &pb.Checkpoint{JobId: key.Job, Epoch: key.Epoch, Step: key.Step, Rank: key.Rank,
 		Name: name, Fault: reason}})
 }
@@ -113,7 +113,7 @@ func (r *contentReporter) ReportCorrupt(d checkpoint.Digest, reason string) {
 			continue
 		}
 		r.acks.markLost(ref.Key)
-		r.log.Warn("a checkpoint is lost", "checkpoint", ref.Key, "reason", reason)
+		r.log.Warn("checkpoint replica lost", "checkpoint", ref.Key, "reason", reason)
 		r.send(&pb.CheckpointReport{Checkpoint: refToProto(ref), Lost: true, Reason: corruptCopyPrefix + reason})
 	}
 }
@@ -146,7 +146,7 @@ func (r *contentReporter) MarkAcked(recorded []*pb.CheckpointReport, unknown ...
 // reportOutput reports a task output to the servers and returns the pending acknowledgment.
 func (r *contentReporter) reportOutput(ref checkpoint.Ref, tag string) *reportAck {
 	ack := r.acks.expectAck(ref.Key)
-	r.log.Info("an output is kept", "output", ref.Key, "bytes", ref.Size)
+	r.log.Info("task output stored", "output", ref.Key, "bytes", ref.Size)
 	r.send(&pb.CheckpointReport{Checkpoint: refToProto(ref), Tag: tag})
 	return ack
 }

@@ -33,7 +33,9 @@ type NoIntactCopyError struct {
 	err       error
 }
 
-func (e *NoIntactCopyError) Error() string { return "its checkpoint cannot be had: " + e.err.Error() }
+func (e *NoIntactCopyError) Error() string {
+	return "cannot load the checkpoint to resume from: " + e.err.Error()
+}
 func (e *NoIntactCopyError) Unwrap() error { return e.err }
 
 func newNoIntactCopyError(holding *pb.Holding, cause error) error {
@@ -88,8 +90,8 @@ func (mgr *Manager) stageResumeCheckpoint(ctx context.Context, a *pb.Assignment)
 			return nil, err
 		}
 		if mgr.now().After(deadline) {
-			return nil, starterror.Wrap(starterror.Node, false, fmt.Errorf("checkpoint step %d of rank %d could not be fetched or read, "+
-				"and the next attempt tries the same step again: %w", c.GetStep(), c.GetRank(), err))
+			return nil, starterror.Wrap(starterror.Node, false, fmt.Errorf("cannot fetch or read the checkpoint at step %d of rank %d; "+
+				"the next attempt will retry the same step: %w", c.GetStep(), c.GetRank(), err))
 		}
 		if err := ctxtime.Sleep(ctx, wait); err != nil {
 			return nil, err

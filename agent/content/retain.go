@@ -14,15 +14,15 @@ import (
 func (mgr *Manager) retainUnstoredPath(taskID, path string) string {
 	dir := mgr.site.TaskDir(taskID)
 	if mgr.memory.ContainsPath(path) {
-		return fmt.Sprintf("it lay in the memory of node %s, and goes with its task", mgr.site.NodeName)
+		return fmt.Sprintf("the data was in memory on node %s, and will be deleted with the task", mgr.site.NodeName)
 	}
 	if rel, err := filepath.Rel(dir, path); err != nil || !filepath.IsLocal(rel) {
-		return fmt.Sprintf("it stays on node %s, in %s", mgr.site.NodeName, path)
+		return fmt.Sprintf("the data remains on node %s, in %s", mgr.site.NodeName, path)
 	}
 	if err := exec.RetainWorkdir(dir); err != nil {
-		return fmt.Sprintf("it will go from node %s with its task: %v", mgr.site.NodeName, err)
+		return fmt.Sprintf("the data will be deleted from node %s with the task, because the working directory cannot be retained: %v", mgr.site.NodeName, err)
 	}
-	return fmt.Sprintf("it stays on node %s for %d days, in %s", mgr.site.NodeName, exec.WorkdirRetention/(24*time.Hour), path)
+	return fmt.Sprintf("the data remains on node %s for %d days, in %s", mgr.site.NodeName, exec.WorkdirRetention/(24*time.Hour), path)
 }
 
 // retainUnstoredCheckpoint is like retainUnstoredPath for a saver path.

@@ -306,11 +306,11 @@ func (sv *CheckpointSaver) applyAnnouncements(announced []exec.CheckpointNotice)
 		}
 		sv.lastAnnouncement = t.Number
 		rel, err := sv.resolveTaskPath(t.Path)
-		if reason := "is not below the working directory"; err != nil || path.Base(rel) == "." {
+		if reason := "is outside the working directory"; err != nil || path.Base(rel) == "." {
 			if err == nil {
-				reason = "is the working directory itself; save in a folder below it, such as step-1200"
+				reason = "is the working directory itself; save in a subdirectory, such as step-1200"
 			}
-			sv.manager.reportRejected(sv.baseKey, path.Base(t.Path), "the task called it finished, and "+t.Path+" "+reason)
+			sv.manager.reportRejected(sv.baseKey, path.Base(t.Path), "the task announced a checkpoint, but the path "+t.Path+" "+reason)
 			continue
 		}
 		state := sv.state(rel)

@@ -193,7 +193,7 @@ func (sv *CheckpointSaver) flushLastCheckpoint(ctx context.Context) {
 	end, err := exec.ReadExit(sv.manager.site.TaskDir(sv.taskID))
 	if ref, kept := sv.manager.memory.Ref(sv.newest.Key); kept && err == nil && end != nil && end.State == exec.Succeeded {
 		if err := sv.manager.flushToDisk(ctx, ref); err != nil {
-			sv.manager.log.Warn("a task's last checkpoint stays in memory", "checkpoint", ref.Key, "error", err)
+			sv.manager.log.Warn("failed to write the task's last checkpoint to disk; the checkpoint is stored only in memory", "checkpoint", ref.Key, "error", err)
 		}
 	}
 }
@@ -219,10 +219,10 @@ func (sv *CheckpointSaver) ExcuseMemoryExhaustion(end exec.Exit) exec.Exit {
 	}
 	v, reason := sv.manager, ""
 	if v.memory.IsFull() || sv.lastFullMS.Load() > end.EndedMS-tmpfsFullBlameWindow.Milliseconds() {
-		reason = fmt.Sprintf("%s of node %s was too small for its checkpoint", v.memory.TmpfsPath(), v.site.NodeName)
+		reason = fmt.Sprintf("%s on node %s was too small for the task's checkpoint", v.memory.TmpfsPath(), v.site.NodeName)
 	} else if end.OOMKilled {
 		if held := diskusage.Summarize(filepath.Join(sv.memoryDir, checkpoint.SavesDirName), maxUsageScanFiles).Bytes; sv.memoryLimit > 0 && held > sv.memoryLimit/oomBlameDivisor {
-			reason = fmt.Sprintf("its checkpoints took %d MiB of its memory", held>>20)
+			reason = fmt.Sprintf("in-memory checkpoints used %d MiB of the task's memory", held>>20)
 		}
 	}
 	if reason == "" {
@@ -230,6 +230,6 @@ func (sv *CheckpointSaver) ExcuseMemoryExhaustion(end exec.Exit) exec.Exit {
 	}
 	v.markJobDiskOnly(sv.baseKey.Job)
 	end.Blameless = true
-	end.Reason = fmt.Sprintf("%s (%s), so the job saves on the disk of node %s from now on", reason, end.Reason, v.site.NodeName)
+	end.Reason = fmt.Sprintf("%s (%s), so the job now saves checkpoints to the disk of node %s", reason, end.Reason, v.site.NodeName)
 	return end
 }

@@ -137,7 +137,7 @@ func (sv *CheckpointSaver) listAnnouncedCandidates() (out []checkpointCandidate)
 		}
 		state.announcement = nil
 		if _, stored := sv.latestSaveOf(f.step()); !stored {
-			sv.manager.reportRejected(sv.baseKey, f.Name, "the task wrote to it after announcing it and before llmos had copied it; save each step under a new name")
+			sv.manager.reportRejected(sv.baseKey, f.Name, "the task modified the checkpoint after announcing it and before llmos had copied it; save each step under a new name")
 		}
 	}
 	return out
@@ -249,28 +249,28 @@ func (sv *CheckpointSaver) reportSkipped(f checkpointCandidate, e checkpoint.Evi
 
 // skipReason returns why an entry is not stored, or "" if the entry does not look like a checkpoint.
 func (sv *CheckpointSaver) skipReason(f checkpointCandidate, e checkpoint.Evidence) string {
-	fix := "; rename it when it is finished, or print @llmos checkpoint step=N path=" + f.Name
+	fix := "; save under a temporary name and rename the checkpoint when it is complete, or print @llmos checkpoint step=N path=" + f.Name
 	switch {
 	case f.IncompleteReason != "":
-		return "it is not whole: " + f.IncompleteReason
+		return "the checkpoint is incomplete: " + f.IncompleteReason
 	case e.Announced:
-		return "it is smaller than the previous save, and the task may have been writing the next save"
+		return "the checkpoint is smaller than the previous one, and the task may have been overwriting it with the next one"
 	case sv.peekState(f.path).wasAnnounced:
-		return "it has changed since the task last announced it"
+		return "the checkpoint has changed since the task last announced it"
 	case f.HasCheckpoints && strings.HasPrefix(f.path, homePathPrefix):
-		return "it holds checkpoints, and is none itself; save them in $LLMOS_CHECKPOINT_DIR, and in no folder below it"
+		return "the directory is not a checkpoint, but contains checkpoints; save checkpoints directly in $LLMOS_CHECKPOINT_DIR, not in a subdirectory"
 	case f.HasCheckpoints:
-		return "it holds checkpoints, and is none itself; write checkpoint: {path: " + f.path + "}"
+		return "the directory is not a checkpoint, but contains checkpoints; in the job file, set checkpoint: {path: " + f.path + "}"
 	case f.IsDir && (f.Overwriting || e.Reused):
-		return "it was overwritten in place, so it may mix two saves" + fix
+		return "the checkpoint was overwritten in place, so it may mix files from two saves" + fix
 	case f.IsDir && !f.HasStep() && f.HasWeights && !sv.hasStored:
-		return "it was written in place, and its name has no number" + fix
+		return "the checkpoint was written in place, and its name has no step number" + fix
 	case f.IsDir && !f.HasStep(), !e.Reused && !checkpoint.IsCheckpointName(f.Name):
 		return ""
 	case e.Task != checkpoint.TaskRunning:
-		return "the task ended before it was clear that the save was complete" + fix
+		return "the task exited before llmos could confirm that the checkpoint was complete" + fix
 	}
-	return "it was written in place, and llmos cannot tell whether the save is complete" + fix
+	return "the checkpoint was written in place, so llmos cannot detect whether it is complete" + fix
 }
 
 // savesPerRank reports whether each rank of the job saves its own shard.

@@ -34,7 +34,7 @@ func (sv *CheckpointSaver) storeCandidate(f checkpointCandidate, ended bool) {
 	switch {
 	case err == nil:
 		sv.markStored(f, ref)
-		sv.manager.log.Info("a checkpoint is taken", "checkpoint", ref.Key, "bytes", ref.Size, "took", sv.manager.now().Sub(start))
+		sv.manager.log.Info("checkpoint stored", "checkpoint", ref.Key, "bytes", ref.Size, "took", sv.manager.now().Sub(start))
 		sv.manager.reportStored(ref)
 	case sv.ctx.Err() != nil:
 	case errors.Is(err, checkpoint.ErrChanged) && !ended:

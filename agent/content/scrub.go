@@ -22,7 +22,7 @@ func (mgr *Manager) runScrubLoop(ctx context.Context) {
 	for ctx.Err() == nil {
 		cost, err := scrubber.Step(ctx, time.Now())
 		if err != nil && ctx.Err() == nil {
-			mgr.log.Warn("the scrub could not verify stored content", "error", err)
+			mgr.log.Warn("background integrity check of stored content failed", "error", err)
 		}
 		pause := scrubIdleDelay
 		if cost > 0 {
@@ -41,7 +41,7 @@ func (mgr *Manager) runRepairLoop(ctx context.Context) {
 			return
 		case <-mgr.Store.SuspectsChanged():
 			if err := mgr.Store.VerifySuspects(ctx); err != nil && ctx.Err() == nil {
-				mgr.log.Warn("stored content could not be verified", "error", err)
+				mgr.log.Warn("failed to verify stored content", "error", err)
 			}
 			mgr.reportDamagedRefs()
 		}
@@ -85,7 +85,7 @@ func (mgr *Manager) repairFromUpload(ctx context.Context, d checkpoint.Digest, r
 	defer mgr.repairMu.Unlock()
 	for _, ref := range refs {
 		if err := mgr.Store.PutRef(ref); err != nil {
-			mgr.log.Warn("repaired content could not be recorded", "content", ref.Key, "error", err)
+			mgr.log.Warn("failed to record repaired content", "content", ref.Key, "error", err)
 			continue
 		}
 		mgr.reportStored(ref)

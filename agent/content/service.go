@@ -35,11 +35,11 @@ func NewService(v *Manager) *Service { return &Service{manager: v} }
 // releases.
 func (s *Service) admitTransfer(stream grpc.ServerStream) (done func(), err error) {
 	if id, ok := transport.PeerIdentity(stream.Context()); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "content is exchanged with an agent by servers alone").Hint("ask a server: llmos data --help")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can transfer content to or from an agent through this API").Hint("connect to a server instead; to list the commands, run: llmos data --help")
 	}
 	if s.transfers.Add(1) > maxConcurrentTransfers {
 		s.transfers.Add(-1)
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "node %s has %d transfers under way already", s.manager.site.NodeName, maxConcurrentTransfers).Hint("try again in a moment")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "node %s has reached its limit of %d concurrent transfers", s.manager.site.NodeName, maxConcurrentTransfers).Hint("try again in a moment")
 	}
 	return func() { s.transfers.Add(-1) }, nil
 }
@@ -95,9 +95,9 @@ func (s *Service) ReadContent(req *pb.ReadContentRequest, stream grpc.ServerStre
 func (s *Service) toAPIError(err error) error {
 	switch {
 	case errors.Is(err, chunk.ErrNotFound), errors.Is(err, chunk.ErrCorrupt):
-		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s has no good copy of it: %w", s.manager.site.NodeName, err).Hint("push the same files again")
+		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s has no intact copy of the content: %w", s.manager.site.NodeName, err).Hint("push the same files again")
 	case errors.Is(err, chunk.ErrNoSpace):
-		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "node %s: %w", s.manager.site.NodeName, err).Hint("llmos data rm makes room; llmos data du says who takes it")
+		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "node %s: %w", s.manager.site.NodeName, err).Hint("to free space, delete artifacts with llmos data rm; to show the space usage, run: llmos data du")
 	case errors.Is(err, chunk.ErrUnsupportedSource):
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%w", err)
 	}
@@ -108,7 +108,7 @@ func (s *Service) toAPIError(err error) error {
 // the request names an uploader, the uploader must have uploaded or imported the content.
 func (s *Service) StatContent(ctx context.Context, req *pb.StatContentRequest) (*pb.ContentStat, error) {
 	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "servers alone ask an agent for content")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can query the content that an agent stores")
 	}
 	d, err := checkpoint.ParseDigest(req.GetManifestSha256())
 	if err != nil {

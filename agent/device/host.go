@@ -68,7 +68,7 @@ func readMemTotal(path string) (int64, error) {
 	value := readKeyedField(path, "MemTotal", ":")
 	kib, err := strconv.ParseInt(strings.TrimSuffix(value, " kB"), 10, 64)
 	if err != nil || kib > math.MaxInt64>>10 || kib<<10 < minHostMemoryBytes {
-		return 0, fmt.Errorf("read the memory of this host from %s: MemTotal is %q", path, value)
+		return 0, fmt.Errorf("cannot read the host's memory size from %s: invalid MemTotal %q", path, value)
 	}
 	return kib << 10, nil
 }

@@ -20,7 +20,7 @@ const (
 	maxSimMemoryGiB   = 4096      // maximum memory of one simulated device
 )
 
-const simSpecHint = "write COUNTxMODEL-SIZEGB, such as 4xH100-80GB or 2xA100-40GB,1xL4-24GB, or the path of a YAML file"
+const simSpecHint = "use COUNTxMODEL-SIZEGB, such as 4xH100-80GB or 2xA100-40GB,1xL4-24GB, or the path of a YAML file"
 
 var (
 	groupPattern        = lazyregexp.New(`^([0-9]{1,4})x([A-Za-z0-9][A-Za-z0-9.-]*)$`)
@@ -139,17 +139,17 @@ func simConfigError(format string, args ...any) *fault.Error {
 
 func parseDeviceGroups(spec string) ([]simDeviceGroup, error) {
 	if spec == "" {
-		return nil, simConfigError("the description of scripted devices is empty").At("devices", 0)
+		return nil, simConfigError("the list of simulated devices is empty").At("devices", 0)
 	}
 	var groups []simDeviceGroup
 	for part := range strings.SplitSeq(spec, ",") {
 		m := groupPattern().FindStringSubmatch(strings.TrimSpace(part))
 		if m == nil {
-			return nil, simConfigError("%q does not describe devices", part).At("devices", 0)
+			return nil, simConfigError("invalid simulated device specification %q", part).At("devices", 0)
 		}
 		count, err := strconv.Atoi(m[1])
 		if err != nil {
-			return nil, simConfigError("%q does not begin with a count", part).At("devices", 0)
+			return nil, simConfigError("the simulated device specification %q does not start with a count", part).At("devices", 0)
 		}
 		groups = append(groups, simDeviceGroup{Model: m[2], Count: &count})
 	}
@@ -164,13 +164,13 @@ func (s *simulatedProber) loadConfig(ctx context.Context) (simConfig, error) {
 	var faultErr *fault.Error
 	switch {
 	case errors.As(err, &faultErr):
-		return simConfig{}, simConfigError("the script of devices %s: %s", s.path, faultErr.Fault.Message).At("devices", int(faultErr.Fault.Line))
+		return simConfig{}, simConfigError("invalid simulated devices file %s: %s", s.path, faultErr.Fault.Message).At("devices", int(faultErr.Fault.Line))
 	case err != nil:
-		return simConfig{}, simConfigError("read the script of devices: %w", err).At("devices", 0)
+		return simConfig{}, simConfigError("cannot read the simulated devices file: %w", err).At("devices", 0)
 	}
 	var sc simConfig
 	if line, problem := textfile.UnmarshalYAML(text, &sc); problem != "" {
-		return simConfig{}, simConfigError("the script of devices %s: %s", s.path, problem).At("devices", line)
+		return simConfig{}, simConfigError("invalid simulated devices file %s: %s", s.path, problem).At("devices", line)
 	}
 	devices, err := s.expandGroups(sc.Devices)
 	if err == nil {
@@ -180,7 +180,7 @@ func (s *simulatedProber) loadConfig(ctx context.Context) (simConfig, error) {
 		err = validateSimXIDs(sc.XIDs, devices)
 	}
 	if err != nil {
-		return simConfig{}, fmt.Errorf("the script of devices %s: %w", s.path, err)
+		return simConfig{}, fmt.Errorf("invalid simulated devices file %s: %w", s.path, err)
 	}
 	return sc, nil
 }
@@ -197,7 +197,7 @@ func (s *simulatedProber) expandGroups(groups []simDeviceGroup) ([]*pb.Device, e
 		for range count {
 			index := len(devices)
 			if index == MaxDevices {
-				return nil, simConfigError("more than %d devices on one node", MaxDevices).At(field+".count", 0)
+				return nil, simConfigError("too many devices: a node can have at most %d", MaxDevices).At(field+".count", 0)
 			}
 			d := &pb.Device{Id: g.ID, Kind: "gpu", Vendor: "scripted", Model: g.Model, MemoryBytes: memory,
 				Health: health, Reason: g.Reason, Index: int32(index), NumaNode: -1, BusId: g.BusID,
@@ -227,26 +227,26 @@ func (g simDeviceGroup) validate(field string) (memory int64, health pb.DeviceHe
 	}
 	switch {
 	case count < 1 || count > MaxDevices:
-		return 0, 0, 0, simConfigError("%d devices of model %q, want 1 to %d", count, g.Model, MaxDevices).At(field+".count", 0)
+		return 0, 0, 0, simConfigError("invalid count %d for model %q: must be from 1 to %d", count, g.Model, MaxDevices).At(field+".count", 0)
 	case g.ID != "" && count != 1:
-		return 0, 0, 0, simConfigError("one ID for %d devices", count).At(field+".id", 0)
+		return 0, 0, 0, simConfigError("id can be set only for a single device, but count is %d", count).At(field+".id", 0)
 	case g.Model == "" || max(len(g.Model), len(g.ID), len(g.BusID), len(g.Island), len(g.Parent)) > MaxIDBytes:
-		return 0, 0, 0, simConfigError("model %q: the model is required, and it and the IDs have at most %d bytes", g.Model, MaxIDBytes).At(field+".model", 0)
+		return 0, 0, 0, simConfigError("invalid device with model %q: the model is required, and the model and each ID must be at most %d bytes long", g.Model, MaxIDBytes).At(field+".model", 0)
 	case g.MIG != "" && migMemoryPattern().FindString(g.MIG) == "":
 		return 0, 0, 0, simConfigError("%.40q is not a MIG profile such as 1g.10gb", g.MIG).At(field+".mig", 0)
 	case g.Percent != nil && (*g.Percent < 0 || *g.Percent > 100):
-		return 0, 0, 0, simConfigError("busy for %d %%, want 0 to 100", *g.Percent).At(field+".percent", 0)
+		return 0, 0, 0, simConfigError("invalid utilization %d%%: must be from 0 to 100", *g.Percent).At(field+".percent", 0)
 	}
 	size, err := g.memoryGiB(field)
 	if err != nil {
 		return 0, 0, 0, err
 	}
 	if size < 1 || size > maxSimMemoryGiB {
-		return 0, 0, 0, simConfigError("%d GiB of memory, want 1 to %d", size, maxSimMemoryGiB).At(field+".memory_gb", 0)
+		return 0, 0, 0, simConfigError("invalid memory size %d GiB: must be from 1 to %d", size, maxSimMemoryGiB).At(field+".memory_gb", 0)
 	}
 	health, ok := healthByName[strings.ToLower(g.Health)]
 	if !ok {
-		return 0, 0, 0, simConfigError("health %q, want ok, stale, failed or gone", g.Health).At(field+".health", 0)
+		return 0, 0, 0, simConfigError("invalid health %q: must be ok, stale, failed or gone", g.Health).At(field+".health", 0)
 	}
 	return int64(size) << 30, health, count, nil
 }
@@ -262,11 +262,11 @@ func (g simDeviceGroup) memoryGiB(field string) (int, error) {
 		m = memorySuffixPattern().FindStringSubmatch(g.Model)
 	}
 	if m == nil {
-		return 0, simConfigError("model %q does not end with its memory", g.Model).At(field+".model", 0)
+		return 0, simConfigError("model %q does not end with a memory size, such as -80GB", g.Model).At(field+".model", 0)
 	}
 	size, err := strconv.Atoi(m[1])
 	if err != nil {
-		return 0, simConfigError("model %q does not end with its memory", g.Model).At(field+".model", 0)
+		return 0, simConfigError("model %q does not end with a memory size, such as -80GB", g.Model).At(field+".model", 0)
 	}
 	return size, nil
 }

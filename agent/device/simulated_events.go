@@ -22,12 +22,12 @@ type simXID struct {
 // validateSimXIDs checks that every XID error has a code and refers to a configured device.
 func validateSimXIDs(xids []simXID, devices []*pb.Device) error {
 	if len(xids) > MaxEvents {
-		return simConfigError("%d XID errors, at most %d", len(xids), MaxEvents).At("xids", 0)
+		return simConfigError("the file lists %d XID errors; the limit is %d", len(xids), MaxEvents).At("xids", 0)
 	}
 	for i, x := range xids {
 		known := slices.ContainsFunc(devices, func(d *pb.Device) bool { return d.Id == x.Device || d.Parent == x.Device })
 		if !known || x.XID == 0 {
-			return simConfigError("an XID error has the ID of a device and a code; here they are %.60q and %d", x.Device, x.XID).At(fmt.Sprintf("xids[%d]", i), 0)
+			return simConfigError("an XID error needs the ID of an existing device and a nonzero code, got %.60q and %d", x.Device, x.XID).At(fmt.Sprintf("xids[%d]", i), 0)
 		}
 	}
 	return nil
@@ -59,7 +59,7 @@ func (s *simulatedProber) Events(ctx context.Context) ([]XIDEvent, error) {
 func (s *simulatedProber) PartitionMIG(ctx context.Context, gpu string, profiles []string) error {
 	for _, p := range profiles {
 		if migMemoryPattern().FindString(p) == "" {
-			return fmt.Errorf("the GPU has no profile %.40q", p)
+			return fmt.Errorf("the GPU has no MIG profile %.40q", p)
 		}
 	}
 	s.mu.Lock()

@@ -32,7 +32,7 @@ type simProcessUsage struct {
 // validateSimUsage checks that every usage entry is well-formed and refers to a configured device.
 func validateSimUsage(uses []simProcessUsage, devices []*pb.Device) error {
 	if len(uses) > MaxProcessUsages {
-		return simConfigError("%d uses, at most %d", len(uses), MaxProcessUsages).At("uses", 0)
+		return simConfigError("uses has %d entries; the limit is %d", len(uses), MaxProcessUsages).At("uses", 0)
 	}
 	known := map[string]bool{}
 	for _, d := range devices {
@@ -44,11 +44,11 @@ func validateSimUsage(uses []simProcessUsage, devices []*pb.Device) error {
 		case !known[u.Device]:
 			return simConfigError("no device has the ID %.60q", u.Device).At(field+".device", 0)
 		case (u.PID > 0) == (u.PIDFile != "") || u.PID < 0 || u.PID > math.MaxInt32:
-			return simConfigError("a use has either the number of a process or a file with it").At(field+".pid", 0)
+			return simConfigError("each entry of uses must set either a valid pid or pid_file, but not both").At(field+".pid", 0)
 		case u.PIDFile != "" && !filepath.IsAbs(u.PIDFile):
 			return simConfigError("%.60q is not an absolute path", u.PIDFile).At(field+".pid_file", 0)
 		case u.MemoryMB < 0 || u.MemoryMB > maxSimProcessMiB:
-			return simConfigError("%d MiB, want 0 to %d", u.MemoryMB, maxSimProcessMiB).At(field+".memory_mb", 0)
+			return simConfigError("invalid memory size %d MiB: must be from 0 to %d", u.MemoryMB, maxSimProcessMiB).At(field+".memory_mb", 0)
 		}
 	}
 	return nil
@@ -123,11 +123,11 @@ func readPIDFile(path string) (int, error) {
 		return 0, nil
 	}
 	if err != nil {
-		return 0, fmt.Errorf("read the number of a process: %w", err)
+		return 0, fmt.Errorf("cannot read the PID file: %w", err)
 	}
 	pid, err := strconv.Atoi(strings.TrimSpace(string(text[:min(len(text), maxPIDFileBytes)])))
 	if err != nil || pid < 1 || pid > math.MaxInt32 {
-		return 0, fmt.Errorf("%s holds no number of a process", path)
+		return 0, fmt.Errorf("%s does not contain a valid PID", path)
 	}
 	return pid, nil
 }

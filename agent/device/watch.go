@@ -60,7 +60,7 @@ type UnusableError string
 func (e UnusableError) Error() string { return string(e) }
 
 // reasonInitializing is the health reason for devices whose driver has not responded yet.
-const reasonInitializing = "its driver is being asked for the first time, which can take two minutes after a start of the host"
+const reasonInitializing = "waiting for the first response from the device driver, which can take two minutes after the host boots"
 
 // Poller merges the results of several probers into an Inventory and tracks their failures.
 // It is not safe for concurrent use.
@@ -91,11 +91,11 @@ func NewPoller(nodeID string, probers []Prober, log *slog.Logger) *Poller {
 // resources cannot be read.
 func Watch(ctx context.Context, nodeID string, probers []Prober, interval time.Duration, log *slog.Logger) (first Inventory, changes <-chan Inventory, err error) {
 	if interval < minWatchInterval {
-		return Inventory{}, nil, fmt.Errorf("watch devices: period %v, want at least %v", interval, minWatchInterval)
+		return Inventory{}, nil, fmt.Errorf("invalid device polling interval %v: must be at least %v", interval, minWatchInterval)
 	}
 	host, err := ProbeHost()
 	if err != nil {
-		return Inventory{}, nil, fmt.Errorf("watch devices of node %s: %w", nodeID, err)
+		return Inventory{}, nil, fmt.Errorf("cannot monitor the devices of node %s: %w", nodeID, err)
 	}
 	w := NewPoller(nodeID, probers, log)
 	w.host, w.timeout = host, firstProbeTimeout
@@ -171,7 +171,7 @@ func (pl *Poller) Poll(ctx context.Context) Inventory {
 	if len(dropped) != pl.droppedCount {
 		pl.droppedCount = len(dropped)
 		if len(dropped) > 0 {
-			pl.log.Warn("devices left out: their ID is listed twice or there are too many", "node", pl.nodeID, "devices", dropped, "limit", MaxDevices)
+			pl.log.Warn("ignoring devices that have a duplicate ID or exceed the device limit", "node", pl.nodeID, "devices", dropped, "limit", MaxDevices)
 		}
 	}
 	return Inventory{Host: pl.host, Devices: devices}
@@ -207,11 +207,11 @@ func (p *proberState) recordTimeout(ctx context.Context, log *slog.Logger) {
 		return
 	}
 	if p.answered || p.failures > 0 {
-		p.recordResult(nil, errors.New("it has not answered yet"), log)
+		p.recordResult(nil, errors.New("the previous device query has not returned yet"), log)
 		return
 	}
 	if p.reason == "" {
-		log.Info("devices are being read; the agent goes on meanwhile", "prober", p.prober.Name())
+		log.Info("device discovery is still running; the agent continues in the meantime", "prober", p.prober.Name())
 	}
 	p.reason = reasonInitializing
 }
@@ -220,7 +220,7 @@ func (p *proberState) recordTimeout(ctx context.Context, log *slog.Logger) {
 func (p *proberState) recordResult(devices []*pb.Device, err error, log *slog.Logger) {
 	if err == nil {
 		if p.failures > 0 {
-			log.Info("device prober answers again", "prober", p.prober.Name(), "devices", len(devices), "failures", p.failures)
+			log.Info("device discovery recovered", "prober", p.prober.Name(), "devices", len(devices), "failures", p.failures)
 		}
 		p.devices, p.failures, p.reason, p.answered = devices, 0, "", true
 		return
@@ -229,18 +229,18 @@ func (p *proberState) recordResult(devices []*pb.Device, err error, log *slog.Lo
 	var unusable UnusableError
 	if errors.As(err, &unusable) {
 		if p.reason != string(unusable) {
-			log.Warn("devices take no new work", "prober", p.prober.Name(), "reason", string(unusable))
+			log.Warn("devices cannot accept new tasks", "prober", p.prober.Name(), "reason", string(unusable))
 		}
 		p.failures, p.reason = max(p.failures, failuresUntilStale), string(unusable)
 		return
 	}
 	if p.failures == 1 {
-		log.Warn("device prober failed", "prober", p.prober.Name(), "err", err)
+		log.Warn("device discovery failed", "prober", p.prober.Name(), "err", err)
 	}
 	if p.failures <= failuresUntilStale {
 		// Freeze the reason once the devices are stale. Otherwise an error text that varies between
 		// attempts would change the inventory on every poll.
-		p.reason = fmt.Sprintf("prober %s is silent: %v", p.prober.Name(), err)
+		p.reason = fmt.Sprintf("%s device discovery is failing: %v", p.prober.Name(), err)
 	}
 }
 

@@ -102,9 +102,9 @@ func (b *DeviceBlocker) UpdateBlocked(foreign map[string]ForeignUsage) map[strin
 // description describes the foreign usage. It is computed only when a device becomes blocked, so
 // that a growing process does not change the node status on every poll.
 func (u ForeignUsage) description() string {
-	size := fmt.Sprintf("%.1f GiB of its memory are held by ", float64(u.Bytes)/(1<<30))
+	size := fmt.Sprintf("%.1f GiB of GPU memory is in use by ", float64(u.Bytes)/(1<<30))
 	if len(u.PIDs) == 0 {
-		return size + "no process that can be seen: it needs a reset, or a process of another PID namespace to end"
+		return size + "no visible process; reset the GPU, or stop the process in another PID namespace that uses it"
 	}
 	var names []string
 	for _, pid := range u.PIDs[:min(len(u.PIDs), maxListedPIDs)] {
@@ -118,5 +118,5 @@ func (u ForeignUsage) description() string {
 	if len(u.PIDs) > 1 {
 		noun = "processes "
 	}
-	return size + noun + strings.Join(names, ", ") + more + ", of no task of this node"
+	return size + noun + strings.Join(names, ", ") + more + ", outside this node's tasks"
 }

@@ -60,9 +60,9 @@ func (f DeviceFault) description() string {
 }
 
 var remedyByAction = map[xid.Action]string{
-	xid.ActionDrainDevice: "no new work until llmos repair or a restart of the host",
-	xid.ActionNeedsReset:  "it needs a reset, then llmos repair, or a restart of the host",
-	xid.ActionDrainNode:   "the host needs a restart, or llmos repair",
+	xid.ActionDrainDevice: "the GPU accepts no new tasks until you run llmos repair or reboot the host",
+	xid.ActionNeedsReset:  "reset the GPU and run llmos repair, or reboot the host",
+	xid.ActionDrainNode:   "reboot the host, or run llmos repair",
 }
 
 // StopOrder requests that the tasks on a set of devices be stopped.

@@ -16,16 +16,16 @@ func (f *findings) checkAMD(s AgentSettings, r Facts) {
 	all := humanize.Plural(len(a.GPUs), "GPU")
 	switch {
 	case a.GPUs[0].Driver != "amdgpu":
-		f.addFailure("driver", "sudo modprobe amdgpu; what it says is explained by: sudo dmesg | grep -i amdgpu", "AMD's driver amdgpu does not run %s", all)
+		f.addFailure("driver", "run: sudo modprobe amdgpu; if that fails, run: sudo dmesg | grep -i amdgpu", "the amdgpu driver is not loaded for %s", all)
 	case !a.KFD.Exists:
-		f.addFailure("driver", "install amdgpu-dkms of ROCm, or a kernel with CONFIG_HSA_AMD", "amdgpu runs %s without /dev/kfd, by which ROCm computes", all)
+		f.addFailure("driver", "install the ROCm package amdgpu-dkms, or a kernel with CONFIG_HSA_AMD", "the amdgpu driver is loaded for %s, but /dev/kfd, which ROCm requires, is missing", all)
 	case a.RenderNodes < len(a.GPUs):
-		f.addFailure("device files", "sudo udevadm trigger --subsystem-match=drm", "%s in /dev/dri for %s", humanize.Plural(a.RenderNodes, "renderD file"), all)
+		f.addFailure("device files", "run: sudo udevadm trigger --subsystem-match=drm", "/dev/dri has only %s for %s", humanize.Plural(a.RenderNodes, "renderD file"), all)
 	case !a.KFD.allows(r.TaskUser, 6):
-		f.addFailure("device files", "sudo usermod -a -G render,video "+r.TaskUser.Name+", and restart the agent",
-			"tasks run as %s, who may not open /dev/kfd", r.TaskUser.Name)
+		f.addFailure("device files", "run sudo usermod -a -G render,video "+r.TaskUser.Name+", then restart the agent",
+			"tasks run as user %s, which has no permission to open /dev/kfd", r.TaskUser.Name)
 	default:
-		f.addOK("driver", "amdgpu for %s of AMD, which %s may use", all, r.TaskUser.Name)
+		f.addOK("driver", "amdgpu is loaded for %s, and user %s has access", all, r.TaskUser.Name)
 	}
 }
 
@@ -37,13 +37,13 @@ func (f *findings) checkInfiniBand(r Facts) {
 		return
 	}
 	if ib.Active == 0 {
-		f.addWarning("InfiniBand", "ibstat; InfiniBand needs a subnet manager (opensm) on one host or a switch", "%s and no port that is active, so ranks speak over TCP", humanize.Plural(ib.Adapters, "adapter"))
+		f.addWarning("InfiniBand", "check the ports with ibstat; InfiniBand requires a subnet manager (opensm) on a host or a switch", "found %s but no active port, so ranks communicate over TCP", humanize.Plural(ib.Adapters, "adapter"))
 	} else {
 		f.addOK("InfiniBand", "%s, %s active", humanize.Plural(ib.Adapters, "adapter"), humanize.Plural(ib.Active, "port"))
 	}
 	if r.Limits.LockedBytes >= 0 {
-		f.addWarning("locked memory", "LimitMEMLOCK=infinity in the agent's unit (sudo systemctl edit llmos-agent), or ulimit -l unlimited before it starts",
-			"a process started here may lock %s, and NCCL fails over InfiniBand: cannot allocate memory", humanize.WholeBytes(r.Limits.LockedBytes))
+		f.addWarning("locked memory", "set LimitMEMLOCK=infinity in the agent's systemd unit (sudo systemctl edit llmos-agent), or run ulimit -l unlimited before you start the agent",
+			"the locked memory limit is %s, so NCCL over InfiniBand fails with \"cannot allocate memory\"", humanize.WholeBytes(r.Limits.LockedBytes))
 	} else {
 		f.addOK("locked memory", "no limit")
 	}
@@ -52,12 +52,12 @@ func (f *findings) checkInfiniBand(r Facts) {
 	}
 	switch {
 	case ib.PeerMem:
-		f.addOK("GPUDirect", "nvidia-peermem is loaded: adapters read the GPUs' memory themselves")
+		f.addOK("GPUDirect", "nvidia-peermem is loaded, so network adapters can access GPU memory directly")
 	case r.NVIDIA.OpenModule:
-		f.addOK("GPUDirect", "the driver's open module shares the GPUs' memory with the adapters (DMA-BUF)")
+		f.addOK("GPUDirect", "the open NVIDIA kernel module lets network adapters access GPU memory directly (DMA-BUF)")
 	default:
-		f.addWarning("GPUDirect", "sudo modprobe nvidia-peermem; echo nvidia-peermem | sudo tee /etc/modules-load.d/nvidia-peermem.conf",
-			"nvidia-peermem is not loaded, so what GPUs send to other hosts goes by way of the host's memory")
+		f.addWarning("GPUDirect", "run: sudo modprobe nvidia-peermem; echo nvidia-peermem | sudo tee /etc/modules-load.d/nvidia-peermem.conf",
+			"nvidia-peermem is not loaded, so GPU traffic to other hosts is copied through host memory")
 	}
 }
 
@@ -67,21 +67,21 @@ func (f *findings) checkContainers(s AgentSettings, r Facts) {
 	c := r.Containers
 	switch {
 	case c.Socket == "" && s.RuntimeSocket != "":
-		f.addWarning("containers", "start the engine, or name its socket with --engine", "%s is no socket, so jobs with an image run on other hosts", s.RuntimeSocket)
+		f.addWarning("containers", "start the container runtime, or select its socket with --engine", "%s is not a socket, so jobs with an image cannot run on this host", s.RuntimeSocket)
 	case c.Socket == "" && c.Apptainer != "" && c.NoNamespaces:
 		f.addWarning("containers", "raise user.max_user_namespaces with sysctl; on Debian, set kernel.unprivileged_userns_clone to 1 as well",
-			"the kernel gives users no namespaces of their own, so %s runs no images", c.Apptainer)
+			"unprivileged user namespaces are disabled, so %s cannot run images", c.Apptainer)
 	case c.Socket == "" && c.Apptainer != "":
-		f.addOK("containers", "no engine listens, and %s runs images", c.Apptainer)
+		f.addOK("containers", "no Docker or Podman is running; images run with %s", c.Apptainer)
 	case c.Socket == "":
-		f.addOK("containers", "no engine listens (Docker, Podman): jobs with an image run on other hosts")
+		f.addOK("containers", "no container runtime (Docker or Podman) is running, so jobs with an image cannot run on this host")
 	case s.NoDevices || len(r.NVIDIA.GPUs) == 0:
-		f.addOK("containers", "an engine listens at %s", c.Socket)
+		f.addOK("containers", "a container runtime is listening at %s", c.Socket)
 	case !c.CDI && !c.NVIDIARuntime:
-		f.addWarning("containers", "install nvidia-container-toolkit, then: sudo nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml",
-			"the engine knows neither a CDI file of the GPUs nor NVIDIA's runtime, so jobs with an image get no GPU here")
+		f.addWarning("containers", "install nvidia-container-toolkit, then run: sudo nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml",
+			"the container runtime has neither a CDI specification for the GPUs nor the NVIDIA runtime, so jobs with an image cannot use GPUs on this host")
 	default:
-		f.addOK("containers", "an engine listens at %s, and knows the GPUs by %s", c.Socket, map[bool]string{true: "CDI", false: "NVIDIA's runtime"}[c.CDI])
+		f.addOK("containers", "a container runtime is listening at %s, and supports GPUs through %s", c.Socket, map[bool]string{true: "CDI", false: "the NVIDIA runtime"}[c.CDI])
 	}
 }
 
@@ -99,14 +99,14 @@ func (f *findings) checkKernel(r Facts) {
 	}
 	switch {
 	case k.Cgroups == "":
-		f.addWarning("cgroups", "sudo mount -t cgroup2 none /sys/fs/cgroup", "none are mounted, so nothing holds tasks to their memory and processors")
+		f.addWarning("cgroups", "run: sudo mount -t cgroup2 none /sys/fs/cgroup", "no cgroup file system is mounted, so the memory and CPU limits of tasks are not enforced")
 	case k.ReadOnly || r.AgentUser.UID != 0:
-		f.addWarning("cgroups", "run the agent as root, outside a container or in one with --privileged --cgroupns=host",
-			"this user may not make any, so nothing holds tasks to their memory and processors")
+		f.addWarning("cgroups", "run the agent as root, either outside a container or in a container with --privileged --cgroupns=host",
+			"the agent cannot create cgroups, so the memory and CPU limits of tasks are not enforced")
 	case len(missing) > 0:
-		f.addWarning("cgroups", "take cgroup_disable and its like off the kernel's command line; in a container: --cgroupns=host",
-			"tasks are not held by %s: the kernel does not hand %s down", joinWithAnd(missing), humanize.PluralForm(len(missing), "it", "them"))
+		f.addWarning("cgroups", "remove cgroup_disable and similar options from the kernel command line; in a container, use --cgroupns=host",
+			"task limits are not enforced for %s, because the cgroup %s not available", joinWithAnd(missing), humanize.PluralForm(len(missing), "controller is", "controllers are"))
 	default:
-		f.addOK("cgroups", "%s, with cpu, memory and pids", k.Cgroups)
+		f.addOK("cgroups", "%s, with the cpu, memory and pids controllers", k.Cgroups)
 	}
 }

@@ -20,19 +20,19 @@ func (f *findings) checkNVIDIA(r Facts) {
 	}
 	switch known := len(n.Libraries) > 0; {
 	case known && !slices.Contains(n.Libraries, n.ModuleVersion):
-		f.addFailure("driver", "restart the host, or unload the old module: sudo rmmod nvidia_uvm nvidia_drm nvidia_modeset nvidia && sudo modprobe nvidia",
-			"the kernel runs NVIDIA's driver %s, and its libraries are of %s: they were updated since the host started", n.ModuleVersion, joinWithAnd(n.Libraries))
+		f.addFailure("driver", "reboot the host, or reload the kernel modules: sudo rmmod nvidia_uvm nvidia_drm nvidia_modeset nvidia && sudo modprobe nvidia",
+			"the loaded NVIDIA driver is version %s, but its libraries are version %s: the libraries were updated after the host booted", n.ModuleVersion, joinWithAnd(n.Libraries))
 		return
 	case !known && n.SMI == nil: // if nvidia-smi works, the libraries are in a directory that was not searched
-		f.addFailure("driver", "install the driver's libraries of the same version, such as: sudo apt install libnvidia-compute-"+textBefore(n.ModuleVersion, "."),
-			"the kernel runs NVIDIA's driver %s, and libcuda and libnvidia-ml are not installed", n.ModuleVersion)
+		f.addFailure("driver", "install the libraries that match the driver version, for example: sudo apt install libnvidia-compute-"+textBefore(n.ModuleVersion, "."),
+			"NVIDIA driver %s is loaded, but libcuda and libnvidia-ml are not installed", n.ModuleVersion)
 		return
 	}
 	f.addOK("driver", "NVIDIA %s for %s%s", n.ModuleVersion, humanize.Plural(len(n.GPUs), "GPU"), n.SMI.modelListSuffix())
 	f.checkNVIDIADeviceFiles(r)
 	f.checkFabricManager(n)
 	if n.SMI == nil {
-		f.addWarning("GPU state", "sudo nvidia-smi", "nvidia-smi does not answer, so the GPUs' memory errors and modes are not known")
+		f.addWarning("GPU state", "to see the error, run: sudo nvidia-smi", "nvidia-smi failed or did not respond, so GPU memory errors and modes were not checked")
 		return
 	}
 	f.checkLostGPUs(n)
@@ -45,21 +45,21 @@ func (f *findings) diagnoseUnloadedDriver(r Facts) {
 	n, all := r.NVIDIA, humanize.Plural(len(r.NVIDIA.GPUs), "GPU")
 	switch driver := n.GPUs[0].Driver; {
 	case driver == "nouveau":
-		f.addFailure("driver", `echo "blacklist nouveau" | sudo tee /etc/modprobe.d/nouveau.conf; sudo update-initramfs -u (dracut -f on Red Hat); install NVIDIA's driver; restart the host`,
-			"nouveau drives %s in place of NVIDIA's driver, and knows no CUDA", all)
+		f.addFailure("driver", `run echo "blacklist nouveau" | sudo tee /etc/modprobe.d/nouveau.conf; run sudo update-initramfs -u (dracut -f on Red Hat); install the NVIDIA driver; reboot the host`,
+			"the nouveau driver, which does not support CUDA, is loaded for %s instead of the NVIDIA driver", all)
 	case driver == "vfio-pci":
-		f.addFailure("driver", "take the GPUs out of vfio-pci's list of IDs in /etc/modprobe.d and on the kernel's command line, and restart the host",
-			"%s %s kept for virtual machines (vfio-pci)", all, humanize.PluralForm(len(n.GPUs), "is", "are"))
+		f.addFailure("driver", "remove the GPUs from the vfio-pci ID list in /etc/modprobe.d and on the kernel command line, then reboot the host",
+			"%s %s reserved for virtual machines (vfio-pci)", all, humanize.PluralForm(len(n.GPUs), "is", "are"))
 	case slices.Contains(n.BuiltForKernels, r.Kernel.Release) && r.Kernel.SecureBoot:
-		f.addFailure("driver", "sudo mokutil --import /var/lib/shim-signed/mok/MOK.der (Ubuntu, Debian), restart, and enrol the key at the console; or turn Secure Boot off",
-			"NVIDIA's driver is installed and not loaded; Secure Boot is on, and refuses modules whose key it does not know")
+		f.addFailure("driver", "run sudo mokutil --import /var/lib/shim-signed/mok/MOK.der (Ubuntu, Debian), reboot, and enroll the key at the console; or disable Secure Boot",
+			"the NVIDIA driver is installed but not loaded; Secure Boot is enabled and rejects modules whose signing key is not enrolled")
 	case slices.Contains(n.BuiltForKernels, r.Kernel.Release):
-		f.addFailure("driver", "sudo modprobe nvidia; what it says is explained by: sudo dmesg | grep -i nvrm", "NVIDIA's driver is installed for %s and not loaded", all)
+		f.addFailure("driver", "run: sudo modprobe nvidia; if that fails, run: sudo dmesg | grep -i nvrm", "the NVIDIA driver is installed for %s, but is not loaded", all)
 	case len(n.BuiltForKernels) > 0:
-		f.addFailure("driver", "sudo apt install linux-headers-"+r.Kernel.Release+" && sudo dkms autoinstall && sudo modprobe nvidia",
-			"NVIDIA's driver is built for kernel %s, and %s runs", n.BuiltForKernels[len(n.BuiltForKernels)-1], r.Kernel.Release)
+		f.addFailure("driver", "run: sudo apt install linux-headers-"+r.Kernel.Release+" && sudo dkms autoinstall && sudo modprobe nvidia",
+			"the NVIDIA driver is built for kernel %s, but the running kernel is %s", n.BuiltForKernels[len(n.BuiltForKernels)-1], r.Kernel.Release)
 	default:
-		f.addFailure("driver", "install it from the distribution or from NVIDIA, such as: sudo ubuntu-drivers install --gpgpu", "%s of NVIDIA and no driver for %s", all, humanize.PluralForm(len(n.GPUs), "it", "them"))
+		f.addFailure("driver", "install the driver from your distribution or from NVIDIA, for example: sudo ubuntu-drivers install --gpgpu", "found %s from NVIDIA, but no driver is installed for %s", all, humanize.PluralForm(len(n.GPUs), "it", "them"))
 	}
 }
 
@@ -67,7 +67,7 @@ func (f *findings) diagnoseUnloadedDriver(r Facts) {
 // on demand, but a task lacks the privileges to do so. An agent that runs as root can create the
 // files, so missing files are then only a warning.
 func (f *findings) checkNVIDIADeviceFiles(r Facts) {
-	const remedy = "sudo nvidia-smi -L && sudo nvidia-modprobe -u -c=0"
+	const remedy = "run: sudo nvidia-smi -L && sudo nvidia-modprobe -u -c=0"
 	n, single, add := r.NVIDIA, 0, f.addFailure
 	if r.AgentUser.UID == 0 {
 		add = f.addWarning
@@ -79,13 +79,13 @@ func (f *findings) checkNVIDIADeviceFiles(r Facts) {
 	}
 	switch {
 	case !slices.Contains(n.Files, "nvidiactl") || single == 0:
-		add("device files", remedy, "/dev/nvidiactl or /dev/nvidia0 is missing: nobody has used the driver since the host started")
+		add("device files", remedy, "/dev/nvidiactl or /dev/nvidia0 is missing, because no program has used the driver since the host booted")
 	case !slices.Contains(n.Files, "nvidia-uvm"):
-		add("device files", remedy, "/dev/nvidia-uvm is missing, and CUDA does not start without it")
+		add("device files", remedy, "/dev/nvidia-uvm, which CUDA requires, is missing")
 	case single < len(n.GPUs):
-		f.addWarning("device files", remedy, "%s of %d GPUs in /dev", humanize.Plural(single, "file"), len(n.GPUs))
+		f.addWarning("device files", remedy, "/dev has only %s for %d GPUs", humanize.Plural(single, "file"), len(n.GPUs))
 	default:
-		f.addOK("device files", "/dev/nvidiactl, /dev/nvidia-uvm and one for each GPU")
+		f.addOK("device files", "/dev/nvidiactl, /dev/nvidia-uvm and a device file for each GPU exist")
 	}
 }
 
@@ -101,16 +101,16 @@ func (f *findings) checkFabricManager(n NVIDIAFacts) {
 			}
 		}
 	}
-	const refuses = "CUDA ends with error 802, system not yet initialized"
+	const refuses = "CUDA fails with error 802 (system not yet initialized)"
 	switch {
 	case n.Switches > 0 && !n.FabricManagerRunning:
-		f.addFailure("fabric manager", "sudo apt install nvidia-fabricmanager-"+textBefore(n.ModuleVersion, ".")+" && sudo systemctl enable --now nvidia-fabricmanager",
-			"the host has %s and no fabric manager runs: %s", humanize.Plural(n.Switches, "NVSwitch"), refuses)
+		f.addFailure("fabric manager", "run: sudo apt install nvidia-fabricmanager-"+textBefore(n.ModuleVersion, ".")+" && sudo systemctl enable --now nvidia-fabricmanager",
+			"the host has %s, but the fabric manager is not running, so %s", humanize.Plural(n.Switches, "NVSwitch"), refuses)
 	case pending > 0:
-		f.addFailure("fabric manager", "wait a minute; then: sudo journalctl -u nvidia-fabricmanager, here or where the switches are managed (its version must be the driver's, "+n.ModuleVersion+")",
-			"%s %s not joined the NVLink fabric: %s", humanize.Plural(pending, "GPU"), humanize.PluralForm(pending, "has", "have"), refuses)
+		f.addFailure("fabric manager", "wait a minute, then run sudo journalctl -u nvidia-fabricmanager on the host that manages the switches (the fabric manager version must match the driver version, "+n.ModuleVersion+")",
+			"%s %s not joined the NVLink fabric, so %s", humanize.Plural(pending, "GPU"), humanize.PluralForm(pending, "has", "have"), refuses)
 	case n.Switches > 0:
-		f.addOK("fabric manager", "runs, for %s", humanize.Plural(n.Switches, "NVSwitch"))
+		f.addOK("fabric manager", "running for %s", humanize.Plural(n.Switches, "NVSwitch"))
 	}
 }
 
@@ -126,12 +126,12 @@ func (f *findings) checkLostGPUs(n NVIDIAFacts) {
 			lost = append(lost, g.Address)
 		}
 	}
-	const remedy = "sudo dmesg | grep -i -e nvrm -e xid; restart the host, and have the GPU replaced when it is lost again"
+	const remedy = "check the kernel log with sudo dmesg | grep -i -e nvrm -e xid, then reboot the host; replace the GPU if it disappears again"
 	switch {
 	case len(lost) == len(n.GPUs):
-		f.addFailure("GPU state", remedy, "the driver sees none of the %s on the PCI bus", humanize.Plural(len(lost), "GPU"))
+		f.addFailure("GPU state", remedy, "the PCI bus has %s, but the driver detects none", humanize.Plural(len(lost), "GPU"))
 	case len(lost) > 0:
-		f.addWarning("GPU state", remedy, "the driver does not see %s, which %s on the PCI bus", joinWithAnd(lost), humanize.PluralForm(len(lost), "is", "are"))
+		f.addWarning("GPU state", remedy, "the driver does not detect %s, which %s on the PCI bus", joinWithAnd(lost), humanize.PluralForm(len(lost), "is", "are"))
 	}
 }
 
@@ -159,18 +159,18 @@ func (f *findings) checkGPUMemoryErrors(list []SMIGPU) {
 		}
 	}
 	if len(broken) > 0 {
-		f.addWarning("GPU memory", "have it replaced", "%s no spare rows left for memory that failed", gpuListPhrase(broken, "has", "have"))
+		f.addWarning("GPU memory", "replace the GPU", "%s no spare rows left to remap failed memory", gpuListPhrase(broken, "has", "have"))
 	}
 	if len(pending) > 0 {
-		f.addWarning("GPU memory", "while no job runs: sudo nvidia-smi --gpu-reset -i "+strings.Join(pending, ",")+", or restart the host",
-			"%s for a reset, in which spare rows take the place of memory that failed", gpuListPhrase(pending, "waits", "wait"))
+		f.addWarning("GPU memory", "when no job is running, run sudo nvidia-smi --gpu-reset -i "+strings.Join(pending, ",")+", or reboot the host",
+			"%s a reset to remap failed memory rows", gpuListPhrase(pending, "needs", "need"))
 	}
 	if len(uncorrected) > 0 {
-		f.addWarning("GPU memory", "sudo dmesg | grep -i xid; while no job runs: sudo nvidia-smi --gpu-reset -i "+strings.Join(uncorrected, ","),
-			"%s had memory errors that could not be corrected since the driver was loaded", gpuListPhrase(uncorrected, "has", "have"))
+		f.addWarning("GPU memory", "check the kernel log with sudo dmesg | grep -i xid; when no job is running, run: sudo nvidia-smi --gpu-reset -i "+strings.Join(uncorrected, ","),
+			"%s had uncorrectable ECC errors since the driver was loaded", gpuListPhrase(uncorrected, "has", "have"))
 	}
 	if len(broken)+len(pending)+len(uncorrected) == 0 {
-		f.addOK("GPU memory", "no uncorrected errors, and no rows that wait for a reset")
+		f.addOK("GPU memory", "no uncorrectable ECC errors and no pending row remapping")
 	}
 }
 
@@ -194,18 +194,18 @@ func (f *findings) checkGPUModes(list []SMIGPU) {
 		}
 	}
 	if idle {
-		f.addWarning("persistence", "sudo nvidia-smi -pm 1; to keep it: sudo systemctl enable --now nvidia-persistenced, without --no-persistence-mode in its unit", "the driver lets go of GPUs that nobody uses, and the next job waits for them for seconds")
+		f.addWarning("persistence", "run: sudo nvidia-smi -pm 1; to make the setting permanent, remove --no-persistence-mode from the unit of nvidia-persistenced and run: sudo systemctl enable --now nvidia-persistenced", "persistence mode is off, so a job waits several seconds for an idle GPU to initialize")
 	} else {
-		f.addOK("persistence", "the driver keeps the GPUs ready")
+		f.addOK("persistence", "persistence mode is on")
 	}
 	if len(exclusive) > 0 {
-		f.addWarning("compute mode", "sudo nvidia-smi -c DEFAULT", "%s one process at a time or none: tasks have parts of a GPU through MPS alone", gpuListPhrase(exclusive, "serves", "serve"))
+		f.addWarning("compute mode", "run: sudo nvidia-smi -c DEFAULT", "%s in exclusive or prohibited compute mode, so tasks can share a GPU only through MPS", gpuListPhrase(exclusive, "is", "are"))
 	}
 	if len(emptyMIG) > 0 {
-		f.addWarning("MIG", "llmos mig NODE GPU 7x1g.10gb (with llmos agent --allow-mig), or while no job runs: sudo nvidia-smi -mig 0 -i "+strings.Join(emptyMIG, ","),
-			"%s in MIG mode without slices, so nobody can use what is there", gpuListPhrase(emptyMIG, "is", "are"))
+		f.addWarning("MIG", "create slices with llmos mig NODE GPU 7x1g.10gb (requires llmos agent --allow-mig), or disable MIG when no job is running: sudo nvidia-smi -mig 0 -i "+strings.Join(emptyMIG, ","),
+			"%s unusable: MIG mode is enabled, but there are no MIG slices", gpuListPhrase(emptyMIG, "is", "are"))
 	}
 	if len(partitioned) > 0 {
-		f.addOK("MIG", "%s divided; the slices are devices of their own", gpuListPhrase(partitioned, "is", "are"))
+		f.addOK("MIG", "%s partitioned; each MIG slice is a separate device", gpuListPhrase(partitioned, "is", "are"))
 	}
 }

@@ -24,28 +24,28 @@ func (f *findings) checkDirectories(s AgentSettings, r Facts) {
 	d := r.DataDir
 	switch {
 	case d.UnwritableDir != "":
-		f.addFailure("data folder", "run the agent as root, or give it a folder of its own with --data-dir", "%s cannot be made: %s does not let this user write", s.DataDir, d.UnwritableDir)
+		f.addFailure("data folder", "run the agent as root, or set --data-dir to a directory that the agent can write to", "cannot create %s: this user has no permission to write to %s", s.DataDir, d.UnwritableDir)
 	case d.UntraversableDir != "":
-		f.addFailure("data folder", "sudo chmod o+x "+d.UntraversableDir+", or choose another folder with --data-dir", "tasks run as %s, who cannot pass through %s to %s", r.TaskUser.Name, d.UntraversableDir, s.DataDir)
+		f.addFailure("data folder", "run sudo chmod o+x "+d.UntraversableDir+", or choose another directory with --data-dir", "tasks run as user %s, which has no permission to traverse %s to reach %s", r.TaskUser.Name, d.UntraversableDir, s.DataDir)
 	case d.Total > 0 && d.Free < minDiskBytes:
-		f.addFailure("data folder", "make room, or choose another disk with --data-dir", "%s has %s free", s.DataDir, humanize.WholeBytes(d.Free))
+		f.addFailure("data folder", "free disk space, or choose another disk with --data-dir", "%s has only %s free", s.DataDir, humanize.WholeBytes(d.Free))
 	case d.Total > 0 && d.Free < recommendedDiskBytes:
-		f.addWarning("data folder", "choose a larger disk with --data-dir: images, models and checkpoints are kept there", "%s has %s free of %s", s.DataDir, humanize.WholeBytes(d.Free), humanize.WholeBytes(d.Total))
+		f.addWarning("data folder", "choose a larger disk with --data-dir; the directory stores images, models and checkpoints", "%s has only %s free of %s", s.DataDir, humanize.WholeBytes(d.Free), humanize.WholeBytes(d.Total))
 	default:
 		f.addOK("data folder", "%s, with %s free", s.DataDir, humanize.WholeBytes(d.Free))
 	}
 	if d.Mount.NoExec {
-		f.addWarning("data folder", "mount it without noexec", "%s lies on a file system without programs (noexec), where tasks cannot load what Triton and PyTorch compile", s.DataDir)
+		f.addWarning("data folder", "mount the file system without noexec", "%s is on a file system that is mounted noexec, so tasks cannot load the code that Triton and PyTorch compile", s.DataDir)
 	}
 	if r.Tmp.NoExec {
-		f.addWarning("/tmp", "sudo mount -o remount,exec /tmp, and without noexec in /etc/fstab", "it is mounted noexec: installers and compilers that unpack themselves there fail")
+		f.addWarning("/tmp", "run sudo mount -o remount,exec /tmp, and remove noexec from /etc/fstab", "/tmp is mounted noexec, so installers and compilers that run programs from /tmp fail")
 	}
 	wanted := int64(max(len(r.NVIDIA.GPUs)+len(r.AMD.GPUs), 1)) * recommendedShmPerGPU
 	switch m := r.SharedMem; {
 	case !m.Exists:
-		f.addWarning("shared memory", "sudo mount -t tmpfs shm /dev/shm", "/dev/shm is not mounted, and PyTorch's loaders and NCCL need it")
+		f.addWarning("shared memory", "run: sudo mount -t tmpfs shm /dev/shm", "/dev/shm is not mounted, but PyTorch data loaders and NCCL require it")
 	case m.Bytes > 0 && m.Bytes < wanted:
-		f.addWarning("shared memory", "sudo mount -o remount,size=50% /dev/shm; in a container: --shm-size", "/dev/shm has %s: PyTorch's loaders end with a bus error when it is full", humanize.WholeBytes(m.Bytes))
+		f.addWarning("shared memory", "run: sudo mount -o remount,size=50% /dev/shm; in a container, use --shm-size", "/dev/shm has only %s; PyTorch data loaders fail with a bus error when it is full", humanize.WholeBytes(m.Bytes))
 	default:
 		f.addOK("shared memory", "/dev/shm is large enough")
 	}
@@ -54,26 +54,26 @@ func (f *findings) checkDirectories(s AgentSettings, r Facts) {
 // checkSystemSettings checks the task user, clock synchronization, hostname and open-file limit.
 func (f *findings) checkSystemSettings(s AgentSettings, r Facts) {
 	if r.TaskUser.UID == 0 {
-		f.addWarning("user", "sudo useradd -m train, and llmos agent --user train", "tasks that name no user run as root")
+		f.addWarning("user", "create a user with sudo useradd -m train, then start the agent with --user train", "tasks that do not specify a user run as root")
 	} else {
-		f.addOK("user", "tasks that name none run as %s", r.TaskUser.Name)
+		f.addOK("user", "tasks that do not specify a user run as %s", r.TaskUser.Name)
 	}
 	switch r.Clock {
 	case ClockSynchronized:
-		f.addOK("clock", "kept by a time server")
+		f.addOK("clock", "synchronized with a time server")
 	case ClockUnsynchronized:
-		f.addWarning("clock", "sudo timedatectl set-ntp true, or install chrony", "no time server keeps it; certificates fail when it is days off")
+		f.addWarning("clock", "run sudo timedatectl set-ntp true, or install chrony", "the clock is not synchronized with a time server; certificate validation fails if the clock is wrong by days")
 	}
 	if slices.ContainsFunc(r.HostAddrs, func(a string) bool { return strings.HasPrefix(a, "127.") }) {
-		f.addWarning("host name", "put this host's own address in front of "+r.HostName+" in /etc/hosts",
-			"%s is %s here, and Gloo and others tell ranks on other hosts to connect there", r.HostName, r.HostAddrs[0])
+		f.addWarning("host name", "map the host's network address to "+r.HostName+" in /etc/hosts",
+			"%s resolves to the loopback address %s, which Gloo and similar libraries advertise to ranks on other hosts", r.HostName, r.HostAddrs[0])
 	} else {
 		f.addOK("host name", "%s", r.HostName)
 	}
 	if n := r.Limits.Files; n >= 0 && n < recommendedOpenFiles {
-		f.addWarning("open files", "LimitNOFILE=65536 in the agent's unit, or ulimit -Hn 65536 before it starts", "a process started here may open %d at most, and loaders and servers need more", n)
+		f.addWarning("open files", "set LimitNOFILE=65536 in the agent's systemd unit, or run ulimit -Hn 65536 before you start the agent", "the open file limit is %d, which is too low for data loaders and servers", n)
 	} else {
-		f.addOK("open files", "enough")
+		f.addOK("open files", "the limit is high enough")
 	}
 }
 
@@ -82,7 +82,7 @@ func (f *findings) checkSystemSettings(s AgentSettings, r Facts) {
 func (f *findings) checkPorts(s AgentSettings, r Facts) {
 	_, own, _ := net.SplitHostPort(s.Listen)
 	if n, err := strconv.Atoi(own); err == nil && slices.Contains(r.ListeningPorts, n) {
-		f.addWarning("port "+own, "sudo ss -ltnp sport = :"+own+"; choose another with --listen", "somebody listens there: this host's agent, if it runs already")
+		f.addWarning("port "+own, "find the process with sudo ss -ltnp sport = :"+own+", or choose another port with --listen", "the port is in use, possibly by an agent that is already running on this host")
 	}
 	var inUse []string
 	for _, p := range r.ListeningPorts {
@@ -96,17 +96,17 @@ func (f *findings) checkPorts(s AgentSettings, r Facts) {
 		if len(inUse) > maxListedPorts {
 			inUse = append(inUse[:maxListedPorts], "others")
 		}
-		f.addWarning("task ports", "sudo ss -ltnp; choose another range with --port-range", "%s of %s %s in use, and a task that is given one fails", joinWithAnd(inUse), span, humanize.PluralForm(len(inUse), "is", "are"))
+		f.addWarning("task ports", "find the processes with sudo ss -ltnp, or choose another range with --port-range", "%s in the task port range %s %s in use; a task that is assigned such a port fails", joinWithAnd(inUse), span, humanize.PluralForm(len(inUse), "is", "are"))
 	case r.EphemeralPorts[0] <= s.PortMax && r.EphemeralPorts[1] >= s.PortMin:
-		f.addWarning("task ports", "sudo sysctl -w net.ipv4.ip_local_reserved_ports="+span+", or choose another range with --port-range",
-			"the kernel takes ports of %s for connections to other hosts (%d-%d)", span, r.EphemeralPorts[0], r.EphemeralPorts[1])
+		f.addWarning("task ports", "run sudo sysctl -w net.ipv4.ip_local_reserved_ports="+span+", or choose another range with --port-range",
+			"the task port range %s overlaps the kernel's ephemeral port range (%d-%d)", span, r.EphemeralPorts[0], r.EphemeralPorts[1])
 	default:
-		f.addOK("task ports", "%s are free; the firewall must let hosts reach each other there and at port %s (TCP and UDP)", span, own)
+		f.addOK("task ports", "ports %s are free; the firewall must allow traffic between hosts on these ports and on port %s (TCP and UDP)", span, own)
 	}
 	for _, addr := range r.UnreachableServers {
-		f.addFailure("server", "start it, or open its port (TCP and UDP) in the firewalls between", "%s does not answer", addr)
+		f.addFailure("server", "start the server, or open its port (TCP and UDP) in the firewalls between the hosts", "%s is unreachable", addr)
 	}
 	if n := len(s.Join) - len(r.UnreachableServers); n > 0 {
-		f.addOK("server", "%s of --join %s", humanize.Plural(n, "server"), humanize.PluralForm(n, "answers", "answer"))
+		f.addOK("server", "%s in --join %s reachable", humanize.Plural(n, "server"), humanize.PluralForm(n, "is", "are"))
 	}
 }

@@ -60,12 +60,12 @@ func Evaluate(s AgentSettings, r Facts) []Finding {
 		f.addFailure("configuration", s.ConfigHint, "%s", s.ConfigError)
 	}
 	if s.NoDevices {
-		f.addOK("devices", "not looked at, for the agent is told by --devices what there is")
+		f.addOK("devices", "not checked, because --devices specifies the devices")
 	} else {
 		f.checkNVIDIA(r)
 		f.checkAMD(s, r)
 		if len(r.NVIDIA.GPUs)+len(r.AMD.GPUs) == 0 {
-			f.addOK("devices", "no GPU of NVIDIA or AMD on the PCI bus: the host runs jobs that need none")
+			f.addOK("devices", "no NVIDIA or AMD GPU was found on the PCI bus; the host can run only jobs that need no GPU")
 		}
 	}
 	f.checkInfiniBand(r)

@@ -58,7 +58,7 @@ func summaryLine(list []Finding) string {
 		text = fmt.Sprintf("Not ready for jobs: %s.", humanize.Plural(n, "fault"))
 	}
 	if n := of[Warning]; n > 0 {
-		text += fmt.Sprintf(" %s: jobs run, and lose time, room or safety.", humanize.Plural(n, "warning"))
+		text += fmt.Sprintf(" %s: jobs can run, but with reduced performance, capacity or security.", humanize.Plural(n, "warning"))
 	}
 	return text
 }

@@ -34,7 +34,7 @@ func (t *terminal) attach(start *pb.ExecStart) (*attachment, *pb.ExecStarted, er
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if reattach != nil && !reattach.Take && t.clientID != start.Visitor {
-		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "another program has taken the terminal meanwhile").Hint("llmos attach takes it back")
+		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "another client has taken over this terminal session").Hint("to take the session back, run: llmos attach JOB")
 	}
 	if old := t.attached; old != nil {
 		old.detached, old.takenOver = true, t.clientID != start.Visitor
@@ -73,7 +73,7 @@ func (a *attachment) nextOutput() (out *pb.ExecOutput, written bool) {
 		}
 		switch {
 		case a.takenOver:
-			return execEndMessage(&pb.ExecEnd{ExitCode: hangupExitCode, Cut: true, Reason: "another program has taken this terminal; llmos attach takes it back"}), false
+			return execEndMessage(&pb.ExecEnd{ExitCode: hangupExitCode, Cut: true, Reason: "another client has taken over this terminal session; to take the session back, run: llmos attach JOB"}), false
 		case a.detached:
 			return nil, false
 		case len(a.injectedOutput) > 0:

@@ -48,15 +48,15 @@ func (s *Service) admitSession(stream grpc.ServerStream, taskID string, p *sessi
 		return "", nil, err
 	}
 	if limit := p.acquire(taskID); limit > 0 {
-		return "", nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "people have %d %s to task %s and its node %s already", limit, what, taskID, s.site.NodeName).
-			Hint("close one of them")
+		return "", nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the limit of %d open %s has been reached for task %s or its node %s", limit, what, taskID, s.site.NodeName).
+			Hint("close a session or connection that you no longer need")
 	}
 	return dir, func() { p.release(taskID) }, nil
 }
 
 func (s *Service) notRunningError(taskID string) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "task %s does not run on node %s", taskID, s.site.NodeName).
-		Hint("llmos ps shows where the job is")
+	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "task %s is not running on node %s", taskID, s.site.NodeName).
+		Hint("to show the state of the job, run: llmos ps")
 }
 
 // Exec runs a command inside a task, or reattaches to a terminal, for a client connected through a
@@ -68,9 +68,9 @@ func (s *Service) Exec(stream grpc.BidiStreamingServer[pb.ExecInput, pb.ExecOutp
 	}
 	start := first.GetStart()
 	if start == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the first message of a command must say what to run")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the first message of an exec stream must be a start message")
 	}
-	dir, done, err := s.admitSession(stream, start.TaskId, &s.execLimit, "commands")
+	dir, done, err := s.admitSession(stream, start.TaskId, &s.execLimit, "exec sessions")
 	if err != nil {
 		return err
 	}
@@ -89,7 +89,7 @@ func (s *Service) Exec(stream grpc.BidiStreamingServer[pb.ExecInput, pb.ExecOutp
 	case errors.Is(err, exec.ErrNoTask):
 		return s.notRunningError(start.TaskId)
 	case err != nil:
-		return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "start a command beside task %s: %w", start.TaskId, err)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot start the command in task %s: %w", start.TaskId, err)
 	}
 	if start.Terminal {
 		return s.serveTerminal(stream, s.registerTerminal(session, start), start)
@@ -177,7 +177,7 @@ func execEndFromExit(code int, err error) *pb.ExecEnd {
 	switch {
 	case errors.Is(err, exec.ErrNoTask):
 		// The task may be restarted.
-		return &pb.ExecEnd{ExitCode: 128 + 9, Reason: "the task has ended", Cut: true}
+		return &pb.ExecEnd{ExitCode: 128 + 9, Reason: "the task has exited", Cut: true}
 	case err != nil:
 		return &pb.ExecEnd{ExitCode: int32(code), Reason: err.Error(), Cut: true}
 	}
@@ -204,7 +204,7 @@ func (e *pipedExec) send(m *pb.ExecOutput) error {
 	e.sendMu.Lock()
 	defer e.sendMu.Unlock()
 	if err := e.stream.Send(m); err != nil {
-		return fmt.Errorf("send to the caller: %w", err)
+		return fmt.Errorf("cannot send output to the client: %w", err)
 	}
 	return nil
 }

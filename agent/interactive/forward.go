@@ -34,22 +34,22 @@ func (s *Service) Forward(stream grpc.BidiStreamingServer[pb.ForwardInput, pb.Fo
 	}
 	start := first.GetStart()
 	if start == nil || start.Port < 1 || start.Port > 65535 {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a connection needs a port, 1 to 65535").At("port", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid port: must be from 1 to 65535").At("port", 0)
 	}
-	dir, done, err := s.admitSession(stream, start.TaskId, &s.connLimit, "connections")
+	dir, done, err := s.admitSession(stream, start.TaskId, &s.connLimit, "forwarded connections")
 	if err != nil {
 		return err
 	}
 	defer done()
 	addr, err := s.listeners.lookup(dir, int(start.Port))
 	if err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no process of task %s listens on port %d of node %s: %w", start.TaskId, start.Port, s.site.NodeName, err).
-			Hint("start the program first, or look at its log: llmos logs %s", jobIDFromTaskID(start.TaskId))
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no process of task %s is listening on port %d of node %s: %w", start.TaskId, start.Port, s.site.NodeName, err).
+			Hint("start the program first; to check its log, run: llmos logs %s", jobIDFromTaskID(start.TaskId))
 	}
 	dialer := net.Dialer{Timeout: connectTimeout}
 	conn, err := dialer.DialContext(stream.Context(), "tcp", net.JoinHostPort(addr, strconv.Itoa(int(start.Port))))
 	if err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "connect to port %d of task %s: %w", start.Port, start.TaskId, err)
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot connect to port %d of task %s: %w", start.Port, start.TaskId, err)
 	}
 	defer conn.Close()
 	if err := stream.Send(&pb.ForwardOutput{Output: &pb.ForwardOutput_Connected{Connected: true}}); err != nil {
@@ -103,7 +103,7 @@ func copyConnToStream(stream grpc.BidiStreamingServer[pb.ForwardInput, pb.Forwar
 		if n > 0 {
 			used()
 			if err := stream.Send(&pb.ForwardOutput{Output: &pb.ForwardOutput_Data{Data: append([]byte(nil), buf[:n]...)}}); err != nil {
-				return fmt.Errorf("send to the caller: %w", err)
+				return fmt.Errorf("cannot send data to the client: %w", err)
 			}
 		}
 		if err != nil {

@@ -58,13 +58,13 @@ func (t *IdleTracker) CheckIdleTimeouts(limits map[string]time.Duration) map[str
 		switch {
 		case limit <= 0:
 		case left < 0:
-			expired[id] = fmt.Sprintf("nobody has used it and nothing has run in it for %s", formatDuration(limit))
+			expired[id] = fmt.Sprintf("idle timeout: no user activity and no running command for %s", formatDuration(limit))
 			if t.setExitReason != nil {
 				t.setExitReason(id, expired[id])
 			}
 		case left <= min(max(limit/idleWarningDivisor, minIdleWarningLead), maxIdleWarningLead, limit/2):
 			if !t.warned[id].Equal(at) && t.warn != nil {
-				t.warn(id, fmt.Sprintf("llmos: nobody has used this and nothing has run in it for %s: it ends in %s. Any key keeps it",
+				t.warn(id, fmt.Sprintf("llmos: this session has been idle for %s and will be stopped in %s. Press any key to keep it running.",
 					formatDuration(idle.Round(time.Second)), formatDuration(left.Round(time.Second))))
 			}
 			warned[id] = at

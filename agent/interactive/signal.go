@@ -19,14 +19,14 @@ func (s *Service) SignalTask(ctx context.Context, req *pb.SignalTaskRequest) (*p
 	}
 	sig := taskconventions.ParseSignal(req.Signal)
 	if sig == 0 {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "node %s knows no signal %s", s.site.NodeName, fault.Quoted(req.Signal)).At("signal", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "node %s does not recognize the signal %s", s.site.NodeName, fault.Quoted(req.Signal)).At("signal", 0)
 	}
 	n, err := exec.SignalTask(dir, sig, req.Force)
 	if errors.Is(err, exec.ErrNoTask) {
 		return nil, s.notRunningError(req.TaskId)
 	}
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "send a signal to task %s: %w", req.TaskId, err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot send the signal to task %s: %w", req.TaskId, err)
 	}
 	return &pb.SignalTaskResponse{Processes: int32(n)}, nil
 }
@@ -34,7 +34,7 @@ func (s *Service) SignalTask(ctx context.Context, req *pb.SignalTaskRequest) (*p
 // authorizeAndFindTask checks that the caller is a server and returns the task's directory.
 func (s *Service) authorizeAndFindTask(ctx context.Context, taskID string) (dir string, err error) {
 	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "tasks are entered by servers alone").Hint("ask a server: llmos exec JOB -- COMMAND")
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can access a task through its agent").Hint("to connect through a server, run: llmos exec JOB -- COMMAND")
 	}
 	dir, ok := s.site.FindTaskDir(taskID)
 	if !ok {

@@ -36,8 +36,8 @@ func (s *Service) registerTerminal(session *exec.ExecSession, start *pb.ExecStar
 // serveTerminal streams a terminal to the client until the command exits or the client detaches.
 func (s *Service) serveTerminal(stream grpc.BidiStreamingServer[pb.ExecInput, pb.ExecOutput], t *terminal, start *pb.ExecStart) error {
 	if t == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "task %s has no terminal that could be come back to: it was left, or node %s was restarted", start.TaskId, s.site.NodeName).
-			Hint("llmos exec %s opens another", jobIDFromTaskID(start.TaskId))
+		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "task %s has no terminal session to attach to: the session has exited, or node %s was restarted", start.TaskId, s.site.NodeName).
+			Hint("to open a new session, run: llmos exec %s", jobIDFromTaskID(start.TaskId))
 	}
 	v, started, err := t.attach(start)
 	if err != nil {
@@ -50,7 +50,7 @@ func (s *Service) serveTerminal(stream grpc.BidiStreamingServer[pb.ExecInput, pb
 		return err
 	}
 	if start.TerminalId != "" && t.id == "" {
-		t.showNotice(fmt.Sprintf("llmos: this task has %d terminals already, so this one ends when its connection breaks", maxTerminalsPerTask))
+		t.showNotice(fmt.Sprintf("llmos: this task already has %d terminal sessions, so this session cannot be reattached and ends if its connection is lost", maxTerminalsPerTask))
 	}
 	s.idle.MarkActive(start.TaskId)
 	go s.forwardTerminalInput(stream, v, start.TaskId)

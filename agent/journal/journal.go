@@ -63,8 +63,8 @@ func OpenChecked(dir string, confirmTorn func(kept []*pb.Assignment) error) (*Jo
 		err = confirmTorn(kept)
 	}
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the journal %s is damaged: %w", j.path, err).
-			Hint("stop this node's tasks, remove the journal folder and start the agent again; the tasks' jobs are then restarted")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the journal %s is corrupt: %w", j.path, err).
+			Hint("stop this node's tasks, remove the journal directory and restart the agent; llmos then restarts the affected jobs")
 	}
 	if j.file, err = os.OpenFile(j.path, os.O_CREATE|os.O_RDWR, 0o600); err != nil {
 		return nil, datadir.UnusableError(dir, err)
@@ -89,10 +89,10 @@ func (j *Journal) RecordAssignments(index uint64, assignments []*pb.Assignment) 
 	for _, a := range assignments {
 		body, err := proto.Marshal(a)
 		if err != nil {
-			return fmt.Errorf("journal task %s: %w", a.GetTask().GetId(), err)
+			return fmt.Errorf("cannot record task %s in the journal: %w", a.GetTask().GetId(), err)
 		}
 		if len(body) >= maxRecordBytes {
-			return fmt.Errorf("journal task %s: its assignment has %d bytes", a.GetTask().GetId(), len(body))
+			return fmt.Errorf("cannot record task %s in the journal: its assignment is too large (%d bytes)", a.GetTask().GetId(), len(body))
 		}
 		buf = appendRecord(buf, kindAssigned, body)
 	}

@@ -22,7 +22,7 @@ func (j *Journal) replay(data []byte) (validBytes int64, err error) {
 		n, record, ok := parseRecord(data[at:])
 		if !ok {
 			if at < synced || !isTorn(data, at, n, frameEnd) {
-				return 0, fmt.Errorf("a record at byte %d of %d does not fit its checksum", at, len(data))
+				return 0, fmt.Errorf("checksum mismatch in the record at byte %d of %d", at, len(data))
 			}
 			break
 		}
@@ -40,7 +40,7 @@ func (j *Journal) replay(data []byte) (validBytes int64, err error) {
 			pending, validBytes, err = nil, int64(at+n), j.applyFinalRecord(record)
 		}
 		if err != nil {
-			return 0, fmt.Errorf("the record at byte %d: %w", at, err)
+			return 0, fmt.Errorf("invalid record at byte %d: %w", at, err)
 		}
 		at += n
 	}
@@ -58,11 +58,11 @@ func (j *Journal) applyFinalRecord(record []byte) error {
 	case kindIndex:
 		index, n := binary.Uvarint(body)
 		if n <= 0 {
-			return errors.New("read an index: it is cut")
+			return errors.New("the index record is truncated")
 		}
 		j.index = max(j.index, index)
 	default:
-		return fmt.Errorf("its kind %d is unknown: a newer llmos wrote it", record[0])
+		return fmt.Errorf("unknown record type %d: a newer version of llmos wrote the journal", record[0])
 	}
 	return nil
 }

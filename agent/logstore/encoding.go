@@ -22,7 +22,7 @@ const (
 )
 
 // errCorruptReplica indicates that a log replica contains data that cannot be decoded.
-var errCorruptReplica = errors.New("the copy is damaged")
+var errCorruptReplica = errors.New("the log replica is corrupt")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -52,7 +52,7 @@ func compressChunks(chunks []*pb.LogChunk) ([]byte, error) {
 		plain = binary.AppendUvarint(plain, uint64(proto.Size(c)))
 		var err error
 		if plain, err = (proto.MarshalOptions{}).MarshalAppend(plain, c); err != nil {
-			return nil, fmt.Errorf("pack a piece of log: %w", err)
+			return nil, fmt.Errorf("cannot encode log data: %w", err)
 		}
 	}
 	return zstdEncoder().EncodeAll(plain, nil), nil
@@ -86,7 +86,7 @@ func decompressChunks(packed []byte) (chunks []*pb.LogChunk, err error) {
 func encodeFrame(p *pb.LogPiece) ([]byte, error) {
 	body, err := proto.Marshal(&pb.LogPiece{After: p.After, Next: p.Next, Chunks: p.Chunks, End: p.End, TimeMs: p.TimeMs})
 	if err != nil {
-		return nil, fmt.Errorf("write a piece of log: %w", err)
+		return nil, fmt.Errorf("cannot encode a log frame: %w", err)
 	}
 	out := make([]byte, frameHeaderBytes, frameHeaderBytes+len(body))
 	binary.LittleEndian.PutUint32(out, uint32(len(body)))

@@ -50,7 +50,7 @@ func (rs *replicaStore) prune(ctx context.Context, rules *pb.LogRules, now time.
 	all := map[string][]segmentInfo{}
 	for info, err := range rs.store.List(ctx, "") {
 		if err != nil {
-			return 0, fmt.Errorf("look for old logs: %w", err)
+			return 0, fmt.Errorf("cannot list the stored logs: %w", err)
 		}
 		part := queueFromSegmentKey(info.Name)
 		all[part] = append(all[part], segmentInfo{info.Modified.UnixNano(), info.Bytes})
@@ -77,7 +77,7 @@ func (rs *replicaStore) prune(ctx context.Context, rules *pb.LogRules, now time.
 	}
 	for info, err := range rs.store.List(ctx, "") {
 		if err != nil {
-			return deleted, fmt.Errorf("look for old logs: %w", err)
+			return deleted, fmt.Errorf("cannot list the stored logs: %w", err)
 		}
 		if info.Modified.UnixNano() > max(last[queueFromSegmentKey(info.Name)], globalCutoff) {
 			continue

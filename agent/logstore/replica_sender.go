@@ -166,7 +166,7 @@ func (s *replicaSender) sendBatch(ctx context.Context, due []*logCursor) (sent i
 			}
 			continue
 		case err != nil:
-			s.shipper.log.Warn("a log cannot be copied", "task", g.log.TaskID, "error", err)
+			s.shipper.log.Warn("failed to read a task log for replication", "task", g.log.TaskID, "error", err)
 		}
 		s.scheduleNextPoll(g, p != nil)
 		if p != nil {
@@ -239,7 +239,7 @@ func (s *replicaSender) backOffAfterError(ctx context.Context, due []*logCursor,
 	}
 	wait := min(minShipRetryDelay<<min(s.failures, 10), maxShipRetryDelay)
 	if s.failures++; s.failures == 3 {
-		s.shipper.log.Warn("copies of logs wait for their keeper", "keeper", s.name, "error", err)
+		s.shipper.log.Warn("log replication is delayed, because sending to the replica store keeps failing", "keeper", s.name, "error", err)
 	}
 	sleepOrWake(ctx, wait, nil)
 }

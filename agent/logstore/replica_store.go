@@ -110,7 +110,7 @@ func (rs *replicaStore) getOrCreateLog(at string) *replicaLog {
 // piece that does not start at the end offset is ignored.
 func (rs *replicaStore) appendPiece(ctx context.Context, node string, p *pb.LogPiece) (int64, error) {
 	if len(p.Chunks) > maxPieceBytes || p.After < 0 || p.Next < p.After {
-		return 0, fmt.Errorf("a piece of the log of %s cannot be: %d bytes from %d to %d", p.TaskId, len(p.Chunks), p.After, p.Next)
+		return 0, fmt.Errorf("invalid log data for task %s: %d bytes for offsets %d to %d", p.TaskId, len(p.Chunks), p.After, p.Next)
 	}
 	at := logKeyPrefix(node, p.Queue, p.TaskId)
 	l := rs.getOrCreateLog(at)
@@ -189,7 +189,7 @@ func (rs *replicaStore) writeToSegment(ctx context.Context, at string, l *replic
 		err = rs.store.Put(ctx, name, bytes.NewReader(l.openSegment), int64(len(l.openSegment)))
 	}
 	if err != nil {
-		return fmt.Errorf("keep a log: %w", err)
+		return fmt.Errorf("cannot store the log replica: %w", err)
 	}
 	l.segmentBytes, l.endOffset, l.ended = l.segmentBytes+int64(len(add)), p.Next, p.End
 	return nil

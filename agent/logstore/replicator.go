@@ -105,7 +105,7 @@ func (r *Replicator) resumeShipping() error {
 		}
 		// A host crash can leave the record empty. It is rewritten if the task is still running.
 		if err != nil {
-			r.Log.Warn("a log is not copied any further", "task", e.Name(), "error", err)
+			r.Log.Warn("failed to resume the replication of a task log", "task", e.Name(), "error", err)
 			_ = os.Remove(filepath.Join(r.shippingDir, e.Name()))
 			continue
 		}
@@ -162,7 +162,7 @@ func (r *Replicator) recordAndShipLog(s shippingRecord) {
 		err = r.writeShippingRecord(s.Log, data)
 	}
 	if err != nil {
-		r.Log.Warn("a restart of the agent would not go on copying a log", "task", s.Log.TaskID, "error", err)
+		r.Log.Warn("failed to save log replication state; replication of this log will not resume after an agent restart", "task", s.Log.TaskID, "error", err)
 	}
 	r.startShipping(s)
 }
@@ -223,7 +223,7 @@ func (r *Replicator) Run(ctx context.Context) {
 		if r.external != nil && time.Now().After(nextExternalPrune) {
 			nextExternalPrune = time.Now().Add(rand.N(2 * externalPruneInterval))
 			if _, err := r.external.prune(ctx, rules, time.Now(), 0); err != nil && ctx.Err() == nil {
-				r.Log.Warn("old logs outside the cluster cannot be deleted", "error", err)
+				r.Log.Warn("failed to delete expired logs from external storage", "error", err)
 			}
 		}
 	}
@@ -236,10 +236,10 @@ func (r *Replicator) pruneLocalLogs(ctx context.Context, rules *pb.LogRules) (st
 	bytesToFree := r.BytesToFree()
 	deleted, err := r.local.prune(ctx, rules, time.Now(), bytesToFree)
 	if err != nil && ctx.Err() == nil {
-		r.Log.Warn("old copies of logs cannot be deleted", "error", err)
+		r.Log.Warn("failed to delete old log replicas", "error", err)
 	}
 	if deleted > 0 {
-		r.Log.Info("old copies of logs are deleted", "segments", deleted, "short_of_disk", bytesToFree > 0)
+		r.Log.Info("old log replicas deleted", "segments", deleted, "short_of_disk", bytesToFree > 0)
 	}
 	r.PruneTaskDirs(rules, r.BytesToFree())
 	return bytesToFree > 0 && r.BytesToFree() >= bytesToFree
@@ -256,7 +256,7 @@ func (r *Replicator) dialReplica(name string) (replicaConn, error) {
 	// Verifies the peer's node ID.
 	conn, err := transport.NewGRPCMemberClient(addr, r.Creds, pb.MemberRole_MEMBER_ROLE_AGENT, name)
 	if err != nil {
-		return nil, fmt.Errorf("reach %s: %w", addr, err)
+		return nil, fmt.Errorf("cannot connect to %s: %w", addr, err)
 	}
 	return &peerConn{conn}, nil
 }
@@ -282,4 +282,4 @@ func (s *externalStoreConn) AppendPieces(ctx context.Context, pieces []*pb.LogPi
 func (s *externalStoreConn) Close() error { return nil }
 
 // errAckCountMismatch indicates that a replica did not return one offset per piece.
-var errAckCountMismatch = errors.New("the keeper answered for other pieces than it was given")
+var errAckCountMismatch = errors.New("the log replica node acknowledged a different number of log pieces than were sent")

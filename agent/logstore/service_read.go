@@ -31,11 +31,11 @@ func NewService(s taskenv.Site, replicator *Replicator) *Service {
 // end. With Follow, it continues until the task ends. Only servers may call it.
 func (s *Service) ReadLogs(req *pb.ReadLogsRequest, stream grpc.ServerStreamingServer[pb.LogChunk]) error {
 	if id, ok := transport.PeerIdentity(stream.Context()); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "logs are read from an agent by servers alone").
-			Hint("ask a server: llmos logs JOB")
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can read logs from an agent").
+			Hint("to read logs through a server, run: llmos logs JOB")
 	}
 	if req.GetOffset() < 0 || req.GetTailLines() < 0 {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the log of task %s cannot be read from a negative place", req.GetTaskId())
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot read the log of task %s: the offset and the number of lines must not be negative", req.GetTaskId())
 	}
 	if req.GetCopyOf() != "" && req.GetCopyOf() != s.site.NodeID {
 		return s.streamReplica(req, stream)
@@ -43,7 +43,7 @@ func (s *Service) ReadLogs(req *pb.ReadLogsRequest, stream grpc.ServerStreamingS
 	task, isUse := strings.CutSuffix(req.GetTaskId(), taskconventions.UsageLogSuffix)
 	if _, ok := s.site.FindTaskDir(task); !ok {
 		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s has no log of task %q", s.site.NodeName, req.GetTaskId()).
-			Hint("logs are kept as long as the job's queue says: llmos queue ls -o json")
+			Hint("the job's queue sets how long logs are stored; to show the setting, run: llmos queue ls -o json")
 	}
 	dir := s.site.RecordDir(task)
 	log := dir
@@ -163,7 +163,7 @@ func (s *logStreamer) sendAvailable() error {
 }
 
 func (s *logStreamer) wrapReadError(err error) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "read the log of task %s: %w", s.taskID, err)
+	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot read the log of task %s: %w", s.taskID, err)
 }
 
 // withProgressFilter returns send, wrapped to pass only progress lines if req.Progress is set. A

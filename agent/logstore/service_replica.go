@@ -34,13 +34,13 @@ func (c *peerConn) Close() error { return c.conn.Close() }
 func (s *Service) KeepLogs(ctx context.Context, req *pb.KeepLogsRequest) (*pb.KeepLogsResponse, error) {
 	id, ok := transport.PeerIdentity(ctx)
 	if !ok || id.Role != pb.MemberRole_MEMBER_ROLE_AGENT {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s keeps the logs of other nodes, and %s is none", s.site.NodeName, id)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "node %s accepts log replicas only from other nodes, and %s is not a node", s.site.NodeName, id)
 	}
 	resp := &pb.KeepLogsResponse{}
 	for _, p := range req.GetPieces() {
 		kept, err := s.replicator.local.appendPiece(ctx, id.MemberID, p)
 		if err != nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s cannot keep the log of task %s: %w", s.site.NodeName, p.GetTaskId(), err)
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s cannot store the log of task %s: %w", s.site.NodeName, p.GetTaskId(), err)
 		}
 		resp.Kept = append(resp.Kept, kept)
 	}
@@ -66,7 +66,7 @@ func (s *Service) streamReplica(req *pb.ReadLogsRequest, stream grpc.ServerStrea
 			continue
 		}
 		if err != nil {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "read the copy of the log of task %s: %w", req.GetTaskId(), err)
+			return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot read the log replica of task %s: %w", req.GetTaskId(), err)
 		}
 		if ended {
 			return stream.Send(&pb.LogChunk{TaskId: req.GetTaskId(), Rank: rank, Offset: next, End: true})
@@ -80,5 +80,5 @@ func (s *Service) streamReplica(req *pb.ReadLogsRequest, stream grpc.ServerStrea
 }
 
 func (s *Service) noReplicaError(req *pb.ReadLogsRequest) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s keeps no copy of the log of task %q", s.site.NodeName, req.GetTaskId())
+	return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s has no replica of the log of task %q", s.site.NodeName, req.GetTaskId())
 }

@@ -68,7 +68,7 @@ func (tdr *TaskDirRetention) LoadEndedTasks(journaled []*pb.Assignment) (orphans
 	}
 	entries, err := os.ReadDir(tdr.site.TasksDir)
 	if err != nil {
-		tdr.log.Warn("the tasks' folder cannot be read", "error", err)
+		tdr.log.Warn("failed to read the tasks directory", "error", err)
 		return nil
 	}
 	type retired struct {
@@ -119,7 +119,7 @@ func (tdr *TaskDirRetention) RetireTask(id, queue string) {
 		err = os.WriteFile(filepath.Join(tdr.site.TaskDir(id), queueFile), []byte(queue), 0o600)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		tdr.log.Warn("an ended task's files cannot be deleted", "task", id, "error", err)
+		tdr.log.Warn("failed to delete the files of a finished task", "task", id, "error", err)
 	}
 	tdr.mu.Lock()
 	defer tdr.mu.Unlock()
@@ -138,7 +138,7 @@ func (tdr *TaskDirRetention) enforceMaxTasks() {
 func (tdr *TaskDirRetention) removeTaskDir(id string) {
 	delete(tdr.infoCache, id)
 	if err := exec.RemoveTaskDir(tdr.site.TaskDir(id)); err != nil {
-		tdr.log.Warn("an old task's directory cannot be deleted", "task", id, "error", err)
+		tdr.log.Warn("failed to delete the directory of an old task", "task", id, "error", err)
 	}
 }
 
@@ -205,7 +205,7 @@ func (tdr *TaskDirRetention) releaseExpiredHolds() {
 			return false
 		}
 		if err := exec.PruneTaskDir(tdr.site.TaskDir(id)); err != nil {
-			tdr.log.Warn("an ended task's files cannot be deleted", "task", id, "error", err)
+			tdr.log.Warn("failed to delete the files of a finished task", "task", id, "error", err)
 		}
 		tdr.retained = slices.Insert(tdr.retained, 0, id)
 		return true

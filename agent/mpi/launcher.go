@@ -25,7 +25,7 @@ func runRemoteLauncher(host, command string) (int, error) {
 		return exitSetupFailed, err
 	}
 	if err := os.WriteFile(startedMarkerPath(os.Getenv(stateFileEnvVar), rank), nil, 0o600); err != nil {
-		return exitSetupFailed, fmt.Errorf("note that rank %d is started: %w", rank, err)
+		return exitSetupFailed, fmt.Errorf("cannot record that rank %d was started: %w", rank, err)
 	}
 	conf, err := collective.TLS(p.Config)
 	if err != nil {
@@ -35,15 +35,15 @@ func runRemoteLauncher(host, command string) (int, error) {
 	defer cancel()
 	conn, err := dialWithRetry(ctx, conf, p.peers[rank])
 	if err != nil {
-		return exitSetupFailed, fmt.Errorf("rank %d at %s cannot be told to start: %w", rank, p.peers[rank], err)
+		return exitSetupFailed, fmt.Errorf("cannot connect to rank %d at %s to start it: %w", rank, p.peers[rank], err)
 	}
 	defer conn.Close()
 	if err := json.NewEncoder(conn).Encode(launchRequest{Command: command}); err != nil {
-		return exitSetupFailed, fmt.Errorf("tell rank %d to start: %w", rank, err)
+		return exitSetupFailed, fmt.Errorf("cannot send the start request to rank %d: %w", rank, err)
 	}
 	var a launchResponse
 	if err := json.NewDecoder(conn).Decode(&a); err != nil {
-		return 1, fmt.Errorf("the task of rank %d has gone: %w", rank, err)
+		return 1, fmt.Errorf("lost the connection to the task of rank %d: %w", rank, err)
 	}
 	return a.Code, nil
 }

@@ -89,7 +89,7 @@ func Main(command string, args []string) int {
 	case command == RankCommand && len(args) >= 2 && args[0] == "--":
 		code, err = runRank(args[1:])
 	default:
-		code, err = exitSetupFailed, errors.New("this verb is llmos' own: it runs in the tasks of jobs with framework: mpi")
+		code, err = exitSetupFailed, errors.New("this is an internal command; llmos runs it in the tasks of jobs with framework: mpi")
 	}
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "llmos: %v\n", err)
@@ -110,7 +110,7 @@ func rankConfigFromEnv() (rankConfig, error) {
 	}
 	p := rankConfig{Config: conf, peers: strings.Split(os.Getenv(PeersEnvVar), ",")}
 	if len(p.peers) != conf.World {
-		return rankConfig{}, fmt.Errorf("%s names %d tasks, and the attempt has %d", PeersEnvVar, len(p.peers), conf.World)
+		return rankConfig{}, fmt.Errorf("%s lists %d tasks, but the attempt has %d", PeersEnvVar, len(p.peers), conf.World)
 	}
 	return p, nil
 }
@@ -129,7 +129,7 @@ func rankFromHostname(host string, world int) (int, error) {
 	text, named := strings.CutPrefix(host, hostPrefix)
 	rank, err := strconv.Atoi(text)
 	if !named || err != nil || rank < 1 || rank >= world {
-		return 0, fmt.Errorf("mpirun asks for host %q, and the hosts of this job are %s1 to %s%d: leave its host file to llmos",
+		return 0, fmt.Errorf("mpirun requested host %q, but the hosts of this job are %s1 to %s%d; do not override the host file that llmos provides",
 			host, hostPrefix, hostPrefix, world-1)
 	}
 	return rank, nil

@@ -50,7 +50,7 @@ func (s rankState) writeFile(path string) error {
 func runRank(command []string) (int, error) {
 	path := os.Getenv(stateFileEnvVar)
 	if path == "" {
-		return exitSetupFailed, fmt.Errorf("%s is not set: the rank does not run in a task of llmos", stateFileEnvVar)
+		return exitSetupFailed, fmt.Errorf("%s is not set: the MPI rank is not running in an llmos task", stateFileEnvVar)
 	}
 	cmd := exec.Command(command[0], command[1:]...)
 	if temp := filepath.Dir(path); os.Getenv("TMPDIR") == temp { // restore the task's TMPDIR; see runTask
@@ -66,12 +66,12 @@ func runRank(command []string) (int, error) {
 	}
 	s := rankState{Pid: os.Getpid()}
 	if err := s.writeFile(path); err != nil {
-		return exitSetupFailed, fmt.Errorf("tell the task that the rank has started: %w", err)
+		return exitSetupFailed, fmt.Errorf("cannot record that the MPI rank has started: %w", err)
 	}
 	if err := cmd.Start(); err != nil {
 		s.Ended, s.Code = true, exitSetupFailed
 		_ = s.writeFile(path)
-		return s.Code, fmt.Errorf("start the rank: %w", err)
+		return s.Code, fmt.Errorf("cannot start the MPI rank: %w", err)
 	}
 	done := make(chan struct{})
 	go func() { _ = cmd.Wait(); close(done) }()

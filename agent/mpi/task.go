@@ -90,7 +90,7 @@ func (t *taskRunner) runMpirun(command []string) (int, error) {
 	if t.World > 1 { // a single task runs as many ranks as its mpirun command specifies
 		hosts := filepath.Join(os.TempDir(), "mpi-hosts")
 		if err := os.WriteFile(hosts, []byte(formatHostFile(t.World)), 0o644); err != nil {
-			return exitSetupFailed, fmt.Errorf("write the host file: %w", err)
+			return exitSetupFailed, fmt.Errorf("cannot write the MPI host file: %w", err)
 		}
 		env = append(env, "OMPI_MCA_orte_default_hostfile="+hosts, "PRTE_MCA_prte_default_hostfile="+hosts)
 	}
@@ -126,9 +126,9 @@ func (t *taskRunner) runMpirun(command []string) (int, error) {
 func programNotFoundError(program string) error {
 	where, remedy := "on this node", "install Open MPI (openmpi-bin) on every node"
 	if image := os.Getenv(imageEnvVar); image != "" {
-		where, remedy = "in image "+image, "take one that has Open MPI"
+		where, remedy = "in image "+image, "use an image that includes Open MPI"
 	}
-	return fmt.Errorf("%s is not in PATH (%s) %s: %s", program, os.Getenv("PATH"), where, remedy)
+	return fmt.Errorf("%s was not found in PATH (%s) %s; %s", program, os.Getenv("PATH"), where, remedy)
 }
 
 // startedMarkerPath returns the path of the file that records that mpirun launched a daemon in the
@@ -229,7 +229,7 @@ func (t *taskRunner) serveLaunchRequest() (int, error) {
 	}
 	listener, err := net.Listen("tcp", ":"+os.Getenv(portEnvVar))
 	if err != nil {
-		return exitSetupFailed, fmt.Errorf("listen for rank 0: %w", err)
+		return exitSetupFailed, fmt.Errorf("cannot listen for the start request from rank 0: %w", err)
 	}
 	defer listener.Close()
 	ctx, cancel := context.WithCancel(context.Background())

@@ -58,8 +58,8 @@ func (m *RuntimeMonitor) Run(ctx context.Context, interval time.Duration, onReco
 		// Podman's service is socket-activated and exits when idle.
 		if m.disconnected == nil && n.GetEngine().GetKind() == "docker" {
 			var err error
-			// Docker has stopped since the last query.
 			if m.disconnected, err = container.WatchRuntimeDisconnect(ctx, n.GetEngine().GetSocket()); err != nil {
+				// Docker has stopped since the last query.
 				m.refreshRuntimeStatus(ctx, runtimeInitialTimeout, true)
 				n, _ = m.node.Watch()
 			}
@@ -121,9 +121,9 @@ func (m *RuntimeMonitor) refreshRuntimeStatus(ctx context.Context, timeout time.
 	}
 	switch {
 	case now.Kind != "":
-		m.log.Info("tasks with an image can run here", "engine", now.Kind, "version", now.Version, "socket", now.Socket, "files", now.FileRunner)
+		m.log.Info("container runtime detected", "engine", now.Kind, "version", now.Version, "socket", now.Socket, "files", now.FileRunner)
 	case n.GetEngine().GetKind() != "" || !errors.Is(err, container.ErrNoRuntime):
-		m.log.Warn("no tasks with an image are taken", "error", err)
+		m.log.Warn("container runtime is unavailable; this node does not accept tasks with an image", "error", err)
 	}
 	m.node.Update(func(n *pb.Node) { n.Engine = now })
 }
@@ -134,7 +134,7 @@ func (m *RuntimeMonitor) detectApptainer(ctx context.Context, now *pb.ContainerE
 	if apptainerPath := container.ApptainerFingerprint(); apptainerPath != m.apptainerPath {
 		found, err := container.DetectApptainer(ctx)
 		if err != nil {
-			m.log.Warn("no images that are files are run", "error", err)
+			m.log.Warn("Apptainer is unusable; this node cannot run image files", "error", err)
 		}
 		m.apptainer, m.apptainerPath = found, apptainerPath
 	}

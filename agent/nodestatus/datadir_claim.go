@@ -15,7 +15,7 @@ import (
 func ClaimDataDir(d *datadir.Dir, tasks string, log *slog.Logger) (DataDirLocation, error) {
 	var prev DataDirLocation
 	if _, err := datadir.ReadJSON(d.Path(locationFile), &prev); err != nil {
-		log.Warn("on which host the data directory was is not known any more", "error", err)
+		log.Warn("failed to read which host last used the data directory", "error", err)
 	}
 	now := datadir.CurrentLocation(d.Path())
 	if prev == now {
@@ -32,7 +32,7 @@ func ClaimDataDir(d *datadir.Dir, tasks string, log *slog.Logger) (DataDirLocati
 	}
 	// An error such as a full disk must not prevent the agent from supervising its tasks.
 	if err := d.WriteJSON(locationFile, now); err != nil {
-		log.Warn("the data directory does not remember its host", "error", err)
+		log.Warn("failed to record this host in the data directory", "error", err)
 	}
 	return now, nil
 }

@@ -30,8 +30,8 @@ func checkDataDirOwner(prev, now DataDirLocation, seen dataDirEvidence) error {
 	case prev == (DataDirLocation{}):
 		return nil
 	case seen.OriginalInUse:
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s on host %s is a copy of %s, in which an agent of the same host works", now.Path, now.Host, prev.Path).
-			At("data-dir", 0).Hint("give this agent an empty --data-dir and a token of its own (llmos token create --role agent)")
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s on host %s is a copy of %s, which another agent on the same host is using", now.Path, now.Host, prev.Path).
+			At("data-dir", 0).Hint("start this agent with an empty --data-dir and a new token; to create a token, run: llmos token create --role agent")
 	case seen.HeldElsewhere || isDifferentHost(prev, now):
 		return foreignDataDirError(prev, now)
 	}
@@ -42,10 +42,10 @@ func checkDataDirOwner(prev, now DataDirLocation, seen dataDirEvidence) error {
 func foreignDataDirError(prev, now DataDirLocation) error {
 	first, second := cmp.Or(prev.Host, "unnamed"), cmp.Or(now.Host, "unnamed")
 	if first == second {
-		second += " (another one of that name)"
+		second += " (a different host with the same name)"
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s is that of host %s, and this is host %s", now.Path, first, second).
-		At("data-dir", 0).Hint("give each host a --data-dir of its own, on its own disk; if the directory has moved here for good and %s has stopped, delete %s", first, fmt.Sprintf("%s/%s", now.Path, locationFile))
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s belongs to host %s, but this host is %s", now.Path, first, second).
+		At("data-dir", 0).Hint("give each host its own --data-dir on a local disk; if the directory has moved here permanently and the agent on %s has stopped, delete %s", first, fmt.Sprintf("%s/%s", now.Path, locationFile))
 }
 
 // locationFile is the file in which a data directory records its location.

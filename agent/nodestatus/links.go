@@ -145,7 +145,7 @@ func (m LinkMonitor) Run(ctx context.Context) {
 			if to, ok := m.Rates.nextPeerToProbe(m.otherAgents()); ok {
 				rate, err := m.measureBandwidth(ctx, to)
 				if err != nil {
-					m.Log.Debug("a link could not be measured", "node", to.ID, "error", err)
+					m.Log.Debug("failed to measure the bandwidth to a node", "node", to.ID, "error", err)
 				} else {
 					m.Rates.recordRate(to.ID, rate, true)
 				}
@@ -195,7 +195,7 @@ func (m LinkMonitor) measureBandwidth(ctx context.Context, from gossip.Member) (
 		bytes += len(piece.GetData())
 	}
 	if bytes == 0 || !ended.After(start) {
-		return 0, fmt.Errorf("%d bytes came", bytes)
+		return 0, fmt.Errorf("the bandwidth probe received too little data to measure (%d bytes)", bytes)
 	}
 	return float64(bytes) / ended.Sub(start).Seconds(), nil
 }
@@ -215,10 +215,10 @@ func NewLinkProbeService(nodeName string) *LinkProbeService {
 // maxLinkProbeBytes.
 func (s *LinkProbeService) Probe(_ *pb.ProbeRequest, stream grpc.ServerStreamingServer[pb.ProbeData]) error {
 	if id, ok := transport.PeerIdentity(stream.Context()); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_AGENT {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "agents alone measure the way between them").Hint("llmos links shows what they found")
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only an agent can measure the bandwidth to another agent").Hint("to show the measurements, run: llmos links")
 	}
 	if !s.busy.CompareAndSwap(false, true) {
-		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "node %s is being probed by another one", s.nodeName)
+		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "another node is already measuring its bandwidth to node %s", s.nodeName)
 	}
 	defer s.busy.Store(false)
 	piece := &pb.ProbeData{Data: make([]byte, linkProbeChunkBytes)}

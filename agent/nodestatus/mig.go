@@ -18,7 +18,7 @@ import (
 func (m *Monitor) partitionGPU(ctx context.Context, gpu string, profiles []string, findTask DeviceOwnerFunc) ([]*pb.Device, error) {
 	name := m.Node.GetName()
 	if !m.AllowMIG {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the agent of node %s does not divide GPUs", name).Hint("start it with --allow-mig")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "MIG partitioning is disabled on node %s", name).Hint("start the node's agent with --allow-mig")
 	}
 	if len(profiles) > 0 {
 		if _, err := device.ParseMIGProfiles(strings.Join(profiles, ",")); err != nil {
@@ -33,22 +33,22 @@ func (m *Monitor) partitionGPU(ctx context.Context, gpu string, profiles []strin
 	holder, err := findTask(ctx, parts)
 	switch {
 	case err != nil:
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the agent of node %s is ending: %w", name, err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the agent on node %s is shutting down: %w", name, err)
 	case holder != "":
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "task %s holds GPU %s of node %s", holder, gpu, name).
-			Hint("llmos drain %s, wait for its end, then ask again", name).At("device_id", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "task %s is using GPU %s of node %s", holder, gpu, name).
+			Hint("drain the node with llmos drain %s, wait for the task to exit, and try again", name).At("device_id", 0)
 	}
-	m.Log.Info("dividing a GPU", "gpu", gpu, "profiles", profiles)
+	m.Log.Info("partitioning GPU into MIG slices", "gpu", gpu, "profiles", profiles)
 	done, found, err := device.PartitionGPU(ctx, m.Probers, gpu, profiles)
 	if found && done.After != nil {
 		m.applyPartitionResult(done)
 	}
 	switch {
 	case !found:
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "no driver of node %s divides GPU %s", name, gpu).At("device_id", 0)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "no driver on node %s can partition GPU %s", name, gpu).At("device_id", 0)
 	case err != nil:
-		m.Log.Warn("a GPU could not be divided as asked", "gpu", gpu, "error", err)
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "divide GPU %s of node %s: %w", gpu, name, err).Hint("llmos devices %s shows what it has now", name)
+		m.Log.Warn("failed to partition GPU", "gpu", gpu, "error", err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot partition GPU %s of node %s: %w", gpu, name, err).Hint("to show the current partitioning, run: llmos devices %s", name)
 	}
 	var now []*pb.Device
 	for _, d := range done.After {
@@ -72,9 +72,9 @@ func (m *Monitor) beginPartitioning(gpu string) (map[string]bool, error) {
 	switch {
 	case len(parts) == 0 || slices.ContainsFunc(m.inventory.Devices, func(d *pb.Device) bool { return d.GetId() == gpu && d.GetParent() != "" }):
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s has no GPU %q", m.Node.GetName(), gpu).At("device_id", 0).
-			Hint("llmos devices %s lists them", m.Node.GetName())
+			Hint("to list the node's GPUs, run: llmos devices %s", m.Node.GetName())
 	case m.partitioning[gpu]:
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "GPU %s of node %s is being divided already", gpu, m.Node.GetName()).Hint("wait a moment")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "GPU %s of node %s is already being partitioned", gpu, m.Node.GetName()).Hint("try again in a moment")
 	}
 	m.partitioning[gpu] = true
 	m.publishIfChanged()
@@ -118,7 +118,7 @@ func requireServerPeer(ctx context.Context) error {
 		return nil // an in-process call, as in tests, has no peer
 	}
 	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "an agent is operated by servers alone").Hint("ask a server: llmos mig, llmos repair")
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can send administrative requests to an agent").Hint("use llmos mig or llmos repair, which connect through a server")
 	}
 	return nil
 }

@@ -95,11 +95,11 @@ func NewMonitor(o MonitorOptions) *Monitor {
 	var stored storedFaults
 	switch _, err := datadir.ReadJSON(o.Dir.Path(faultsFile), &stored); {
 	case err != nil:
-		ds.Log.Warn("the faults of devices could not be read; errors before this start are forgotten", "error", err)
+		ds.Log.Warn("failed to read the saved device faults; faults from before this agent start are discarded", "error", err)
 	case stored.BootID == procfs.BootID():
 		ds.faults.RestoreFaults(stored.Faults)
 		for _, f := range stored.Faults {
-			ds.Log.Warn("a device still waits for its repair", "gpu", f.GPU, "xid", f.XID, "meaning", f.Meaning, "action", f.Action)
+			ds.Log.Warn("device has a fault that has not been repaired", "gpu", f.GPU, "xid", f.XID, "meaning", f.Meaning, "action", f.Action)
 		}
 	}
 	disk := device.StatDisk(o.Dir.Path())
@@ -197,7 +197,7 @@ func (m *Monitor) fillNodeStatus(n *pb.Node) {
 		}
 		for _, d := range m.inventory.Devices {
 			if m.partitioning[d.GetId()] || m.partitioning[d.GetParent()] {
-				blocked[d.GetId()] = "it is being divided"
+				blocked[d.GetId()] = "the GPU is being partitioned"
 			}
 		}
 	}
@@ -208,7 +208,7 @@ func (m *Monitor) fillNodeStatus(n *pb.Node) {
 		}
 		for _, s := range m.orphans {
 			for _, id := range s.DeviceIds {
-				blocked[id] = "task " + s.TaskId + " of before the restore holds it"
+				blocked[id] = "in use by task " + s.TaskId + ", which was started before the cluster was restored from a backup"
 			}
 		}
 	}
@@ -236,9 +236,9 @@ func (m *Monitor) updateDiskStatus(d device.DiskStats) {
 	}
 	m.diskFullReason = reason
 	if reason != "" {
-		m.Log.Warn("this node takes no new work: " + reason)
+		m.Log.Warn("this node accepts no new tasks: " + reason)
 	} else {
-		m.Log.Info("this node's disk takes new work again")
+		m.Log.Info("the disk is usable again; this node accepts new tasks")
 	}
 	m.publishIfChanged()
 }
@@ -252,7 +252,7 @@ func (m *Monitor) PollDeviceErrors(ctx context.Context, timeout time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if err != nil && !m.errorPollFailed && ctx.Err() == nil {
-		m.Log.Warn("errors of devices are not heard of", "error", err)
+		m.Log.Warn("failed to poll for device errors", "error", err)
 	}
 	m.errorPollFailed = err != nil
 	m.faults.ExpireRecentErrors(m.now())
@@ -277,7 +277,7 @@ func (m *Monitor) PollDeviceErrors(ctx context.Context, timeout time.Duration) {
 // saveFaults writes faultsFile. m.mu must be held.
 func (m *Monitor) saveFaults() {
 	if err := m.Dir.WriteJSON(faultsFile, storedFaults{BootID: procfs.BootID(), Faults: m.faults.Faults()}); err != nil {
-		m.Log.Warn("the faults of devices could not be stored; a restart of the agent forgets them", "error", err)
+		m.Log.Warn("failed to save the device faults; they will be lost if the agent restarts", "error", err)
 	}
 }
 
@@ -301,7 +301,7 @@ func (m *Monitor) ObserveDeviceUsage(use device.Usage, isTaskPID func(pid int) b
 	blocked := m.blocker.UpdateBlocked(foreignUsage)
 	for id, reason := range blocked {
 		if m.blocked[id] == "" {
-			m.Log.Warn("device takes no new work: "+reason, "device", id)
+			m.Log.Warn("device accepts no new tasks: "+reason, "device", id)
 		}
 	}
 	if !maps.Equal(blocked, m.blocked) {
@@ -317,7 +317,7 @@ func (m *Monitor) clearFaults(id string) []string {
 	defer m.mu.Unlock()
 	cleared := m.faults.ClearFaults(id, m.inventory.Devices)
 	if len(cleared) > 0 {
-		m.Log.Info("devices were repaired", "cleared", cleared)
+		m.Log.Info("device faults cleared", "cleared", cleared)
 		m.saveFaults()
 		m.publishIfChanged()
 	}
@@ -331,13 +331,13 @@ func (m *Monitor) RejectionReason(a *pb.Assignment) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.diskFullReason != "" {
-		return fmt.Sprintf("node %s takes no new work: %s", m.Node.GetName(), m.diskFullReason)
+		return fmt.Sprintf("node %s accepts no new tasks: %s", m.Node.GetName(), m.diskFullReason)
 	}
 	for _, g := range a.GetAllocation().GetDevices() {
 		if d := m.findDevice(g.GetDeviceId()); d == nil {
 			return fmt.Sprintf("node %s no longer has device %s", m.Node.GetName(), g.GetDeviceId())
 		} else if m.partitioning[d.GetId()] || m.partitioning[d.GetParent()] {
-			return fmt.Sprintf("device %s of node %s is being divided", g.GetDeviceId(), m.Node.GetName())
+			return fmt.Sprintf("device %s of node %s is being partitioned", g.GetDeviceId(), m.Node.GetName())
 		}
 	}
 	return ""

@@ -35,12 +35,12 @@ func (l *LinkRates) comparePeerBandwidth(others []gossip.Member, slowdownFactor 
 	// peer.
 	rand.Shuffle(len(others), func(a, b int) { others[a], others[b] = others[b], others[a] })
 	slices.SortStableFunc(others, func(a, b gossip.Member) int { return cmp.Compare(min(1, known[b.ID]), min(1, known[a.ID])) })
-	err = errors.New("it knows no other node")
+	err = errors.New("no other node is known to test the network against")
 	slow := 0
 	for _, other := range others[:min(len(others), maxPeersTested)] {
 		now, failed := probe(other)
 		if failed != nil { // the peer may be busy or behind a firewall
-			err = fmt.Errorf("node %s sends nothing: %w", other.Meta.Name, failed)
+			err = fmt.Errorf("cannot measure the bandwidth from node %s: %w", other.Meta.Name, failed)
 			continue
 		}
 		if name, rate, expected = other.Meta.Name, now, known[other.ID]; rate*slowdownFactor >= expected {
@@ -52,7 +52,7 @@ func (l *LinkRates) comparePeerBandwidth(others []gossip.Member, slowdownFactor 
 		return name, rate, expected, nil
 	}
 	if slow == 1 {
-		err = fmt.Errorf("bytes come slowly from node %s, and no other can say whose fault that is", name)
+		err = fmt.Errorf("the link from node %s is slow, but no second node is available to determine which node is the cause", name)
 	}
 	return "", 0, 0, err
 }

@@ -18,21 +18,21 @@ func (m *Monitor) EnableSelfTests(program string, meter LinkMonitor) {
 		if err != nil {
 			return selftest.CheckResult{SkipReason: err.Error()}
 		}
-		return selftest.CheckResult{Summary: "bytes come from " + peerName, Speed: rate, ExpectedSpeed: expected}
+		return selftest.CheckResult{Summary: "received data from " + peerName, Speed: rate, ExpectedSpeed: expected}
 	}}
 	m.selfTests = selftest.NewManager(selftest.Options{Checkers: host, Node: m.Record.Current, SetUnfit: m.setSelfTestFailure, Dir: m.Dir, Log: m.Log})
 }
 
 func (m *Monitor) simulatedTestResult(ctx context.Context, id string) (selftest.CheckResult, bool) {
 	t, ok := device.LookupSimulatedSelfTest(ctx, m.Probers, id)
-	return selftest.CheckResult{Summary: "it is pretended", Mismatch: t.Failure, Speed: t.GFLOPS * 1e9}, ok
+	return selftest.CheckResult{Summary: "simulated device", Mismatch: t.Failure, Speed: t.GFLOPS * 1e9}, ok
 }
 
 func (m *Monitor) setSelfTestFailure(reason string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if reason != m.selfTestFailure && reason != "" {
-		m.Log.Warn("this node takes no new work: " + reason)
+		m.Log.Warn("this node accepts no new tasks: " + reason)
 	}
 	m.selfTestFailure = reason
 	m.publishIfChanged()

@@ -166,9 +166,9 @@ func (t *Tracker) markFailed(q *Spec, r *resultStreak, howOften string) {
 
 // failureMessage describes the latest failure and how often the probe failed in a row.
 func (s Spec) failureMessage(r *resultStreak, howOften string) string {
-	message := fmt.Sprintf("%s: %s %s", s.Kind, s.describeTarget(), r.lastMessage)
+	message := fmt.Sprintf("%s probe: %s %s", s.Kind, s.describeTarget(), r.lastMessage)
 	if r.sameFailures < r.failures {
-		return message + "; it failed " + howOften
+		return message + "; the probe failed " + howOften
 	}
 	return strings.TrimSpace(message + " " + howOften)
 }

@@ -131,13 +131,13 @@ func (p *planner) planKillParked(o ObservedTask) {
 	})
 	switch {
 	case !o.hasReusableProcesses():
-		reason = "they were told to stop, or their device has failed"
+		reason = "the processes were told to stop, or their device has failed"
 	case next >= 0:
-		reason = fmt.Sprintf("no task of attempt %d here has the same program and devices", p.desired.Assignments[next].GetTask().GetEpoch())
+		reason = fmt.Sprintf("no task of attempt %d on this node uses the same program and devices", p.desired.Assignments[next].GetTask().GetEpoch())
 	case p.desired.Forget[id]:
-		reason = "no room is kept for them any more"
+		reason = "the scheduler no longer reserves resources for the processes"
 	case !p.now.Before(due):
-		reason = fmt.Sprintf("no server has been heard for %s", GangHoldTimeout)
+		reason = fmt.Sprintf("no server has been reachable for %s", GangHoldTimeout)
 	default:
 		p.replanAt(due)
 		return

@@ -227,7 +227,7 @@ func (p *planner) planHeldTask(o ObservedTask) {
 		p.replanAt(due)
 		return
 	}
-	p.addAction(Action{Kind: Stop, TaskID: id, Reason: fmt.Sprintf("it was ready, and no server has said for %s that it may begin", GangHoldTimeout)})
+	p.addAction(Action{Kind: Stop, TaskID: id, Reason: fmt.Sprintf("the task was ready, but no server confirmed the start of the gang within %s", GangHoldTimeout)})
 }
 
 // stopReason returns why a live task must be stopped, or "" if it should keep running. A task keeps
@@ -237,11 +237,11 @@ func (p *planner) stopReason(o ObservedTask) string {
 	a, found := p.assigned[id]
 	switch {
 	case found && a.GetTask().GetDesired() == pb.TaskDesired_TASK_DESIRED_STOP:
-		return "the servers asked it to stop"
+		return "the servers requested that the task stop"
 	case found:
 	case p.desired.Orphans[id]:
 	case p.desired.Complete:
-		return "the servers no longer know it"
+		return "the servers no longer have a record of the task"
 	}
 	job, epoch := o.Assignment.GetTask().GetJobId(), o.Assignment.GetTask().GetEpoch()
 	if newest := p.newestEpoch[job]; newest > epoch {
@@ -304,23 +304,23 @@ func (p *planner) startBlockedReason(a *pb.Assignment) string {
 	exclusive := len(a.GetAllocation().GetDevices()) > 0 || len(a.GetAllocation().GetPorts()) > 0
 	for _, id := range p.desired.Unjournaled {
 		if exclusive || strings.HasPrefix(id, a.GetTask().GetJobId()+".") {
-			return fmt.Sprintf("task %s has no journal entry and has not ended yet", id)
+			return fmt.Sprintf("task %s has no journal entry and has not exited yet", id)
 		}
 	}
 	shares := map[string]int32{}
 	check := func(other *pb.Assignment) string {
 		if a.GetTask().GetJobId() == other.GetTask().GetJobId() && a.GetTask().GetEpoch() > other.GetTask().GetEpoch() {
-			return fmt.Sprintf("task %s of an older attempt has not ended yet", taskID(other))
+			return fmt.Sprintf("task %s of an earlier attempt has not exited yet", taskID(other))
 		}
 		if port := conflictingPort(a.GetAllocation(), other.GetAllocation()); port > 0 {
-			return fmt.Sprintf("task %s still holds port %d", taskID(other), port)
+			return fmt.Sprintf("task %s is still using port %d", taskID(other), port)
 		}
 		for _, grant := range other.GetAllocation().GetDevices() {
 			shares[grant.GetDeviceId()] += grant.GetShareMilli()
 		}
 		for _, grant := range a.GetAllocation().GetDevices() {
 			if held := shares[grant.GetDeviceId()]; held > 0 && held+grant.GetShareMilli() > WholeDeviceMilli {
-				return fmt.Sprintf("task %s still holds device %s", taskID(other), grant.GetDeviceId())
+				return fmt.Sprintf("task %s is still using device %s", taskID(other), grant.GetDeviceId())
 			}
 		}
 		return ""

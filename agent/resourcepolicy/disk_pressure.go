@@ -61,11 +61,11 @@ func (p *DiskPressure) Evaluate(d DiskStats) (reason string) {
 	}
 	switch {
 	case d.ReadOnly:
-		reason = "its disk is read-only: look into the kernel log, mend it and mount it again"
+		reason = "the disk is read-only; check the kernel log, repair the file system and remount it"
 	case d.FreeBytes < need || d.FreeBytes == 0:
-		reason = fmt.Sprintf("its disk is full: %d MiB of %d MiB are free, and it needs %d; free some space in the agent's data directory", d.FreeBytes>>20, d.Bytes>>20, max(need>>20, 1))
+		reason = fmt.Sprintf("the disk is full: %d MiB of %d MiB are free, but %d MiB are required; free space in the agent's data directory", d.FreeBytes>>20, d.Bytes>>20, max(need>>20, 1))
 	case d.FreeFiles < files:
-		reason = fmt.Sprintf("its disk can hold only %d more files, and it needs %d; delete some", d.FreeFiles, files)
+		reason = fmt.Sprintf("the disk has only %d free inodes, but %d are required; delete files to free inodes", d.FreeFiles, files)
 	}
 	p.full = reason != ""
 	return reason

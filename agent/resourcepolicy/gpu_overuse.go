@@ -45,7 +45,7 @@ type Overuse struct {
 
 // Reason returns the message for the task's warning or failure.
 func (o Overuse) Reason() string {
-	return fmt.Sprintf("used %s of device %s, %s were granted", humanize.UsageBytes(o.Used), o.DeviceID, humanize.UsageBytes(o.Granted))
+	return fmt.Sprintf("used %s of memory on device %s, but only %s was allocated", humanize.UsageBytes(o.Used), o.DeviceID, humanize.UsageBytes(o.Granted))
 }
 
 // FindOveruse returns the tasks to warn: those that exceed their grants in this poll, with no

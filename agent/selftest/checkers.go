@@ -54,7 +54,7 @@ func (c Checkers) runAll(ctx context.Context, node *pb.Node, taskByDevice map[st
 	}
 	parts[0].CheckResult = c.RunCheck(ctx, componentCPU, "", 0, !idle)
 	parts[1].CheckResult = c.RunCheck(ctx, componentMemory, "", memory, !idle)
-	if parts[2].SkipReason = "tasks run, and may need it"; idle {
+	if parts[2].SkipReason = "running tasks may be using the network"; idle {
 		parts[2].CheckResult = c.CheckLink(ctx)
 	}
 	all.Wait()
@@ -63,16 +63,16 @@ func (c Checkers) runAll(ctx context.Context, node *pb.Node, taskByDevice map[st
 
 func (c Checkers) checkDevice(ctx context.Context, d *pb.Device, holder string, idle bool) CheckResult {
 	if holder != "" {
-		return CheckResult{SkipReason: "task " + holder + " holds it"}
+		return CheckResult{SkipReason: "in use by task " + holder}
 	}
 	if d.Health != pb.DeviceHealth_DEVICE_HEALTH_OK {
-		return CheckResult{SkipReason: "it takes no work: " + d.Reason}
+		return CheckResult{SkipReason: "the device accepts no new tasks: " + d.Reason}
 	}
 	if o, ok := c.Simulated(ctx, d.Id); ok {
 		return o
 	}
 	if d.Vendor != "nvidia" {
-		return CheckResult{SkipReason: "only NVIDIA's devices can be tested"}
+		return CheckResult{SkipReason: "only NVIDIA devices can be tested"}
 	}
 	return c.RunCheck(ctx, componentGPU, d.Id, 0, !idle)
 }
@@ -97,14 +97,14 @@ func runCheckProcess(ctx context.Context, cmd *exec.Cmd) (o CheckResult) {
 		oomscore.StartKillable(childOOMScore, func() { err = cmd.Start() })
 	}
 	if err != nil {
-		return CheckResult{SkipReason: fmt.Sprintf("its program does not start: %v", err)}
+		return CheckResult{SkipReason: fmt.Sprintf("cannot start the test process: %v", err)}
 	}
 	answer, gone := make(chan CheckResult, 1), make(chan struct{})
 	go func() {
 		defer close(gone)
 		var result CheckResult
 		if json.NewDecoder(out).Decode(&result) != nil {
-			answer <- CheckResult{SkipReason: fmt.Sprintf("its program has ended without an answer: %v", cmd.Wait())}
+			answer <- CheckResult{SkipReason: fmt.Sprintf("the test process exited without a result: %v", cmd.Wait())}
 			return
 		}
 		answer <- result
@@ -113,7 +113,7 @@ func runCheckProcess(ctx context.Context, cmd *exec.Cmd) (o CheckResult) {
 	select {
 	case o = <-answer:
 	case <-ctx.Done():
-		o = CheckResult{SkipReason: "the time was over"}
+		o = CheckResult{SkipReason: "the test timed out"}
 	}
 	_ = cmd.Process.Kill() // the process may already have exited
 	select {

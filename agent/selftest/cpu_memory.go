@@ -9,6 +9,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"llmos/proto/humanize"
 )
 
 const (
@@ -24,7 +26,7 @@ const (
 func testCPUs(multiply func(*matmulProblem, []float32)) CheckResult {
 	var all unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &all); err != nil {
-		return skippedResult("the processors cannot be listed: %v", err)
+		return skippedResult("cannot list the CPUs: %v", err)
 	}
 	defer func() { _ = unix.SchedSetaffinity(0, &all) }()
 	p, c := newMatmulProblem(cpuMatrixSize), make([]float32, cpuMatrixSize*cpuMatrixSize)
@@ -40,16 +42,16 @@ func testCPUs(multiply func(*matmulProblem, []float32)) CheckResult {
 			multiply(p, c)
 			fastest = min(fastest, threadCPUTime()-start)
 			if row := p.findWrongRow(c); row >= 0 {
-				return CheckResult{Mismatch: fmt.Sprintf("processor %d computes row %d of a product wrongly", cpu, row)}
+				return CheckResult{Mismatch: fmt.Sprintf("CPU %d computed an incorrect result in row %d of a matrix multiplication", cpu, row)}
 			}
 		}
 		speeds = append(speeds, ratePerSecond(p.flopCount(), fastest))
 	}
 	if len(speeds) == 0 {
-		return skippedResult("no processor can be chosen")
+		return skippedResult("cannot pin the test to any CPU")
 	}
 	slices.Sort(speeds)
-	return CheckResult{Summary: fmt.Sprintf("products are right on each of %d", len(speeds)), Speed: speeds[0], ExpectedSpeed: speeds[len(speeds)/2]}
+	return CheckResult{Summary: fmt.Sprintf("matrix multiplication is correct on %s", humanize.Plural(len(speeds), "CPU")), Speed: speeds[0], ExpectedSpeed: speeds[len(speeds)/2]}
 }
 
 // ratePerSecond returns amount divided by took. If the clock was too coarse to measure took, the
@@ -78,7 +80,7 @@ func testMemory(maxBytes int64, beforeVerify func([]uint64)) CheckResult {
 		chunks = append(chunks, words)
 	}
 	if len(chunks) == 0 {
-		return skippedResult("too little is free")
+		return skippedResult("not enough free memory to test")
 	}
 	fastest := time.Hour
 	for _, flip := range []uint64{0, ^uint64(0)} {
@@ -87,14 +89,14 @@ func testMemory(maxBytes int64, beforeVerify func([]uint64)) CheckResult {
 			start := threadCPUTime()
 			for i, got := range words {
 				if want := memoryPattern(n, i) ^ flip; got != want {
-					return CheckResult{Mismatch: fmt.Sprintf("a word that was written as %#x is read as %#x", want, got)}
+					return CheckResult{Mismatch: fmt.Sprintf("memory corruption: wrote %#x, but read back %#x", want, got)}
 				}
 			}
 			fillPattern(words, n, ^flip)
 			fastest = min(fastest, threadCPUTime()-start)
 		}
 	}
-	return CheckResult{Summary: fmt.Sprintf("%d MiB keep two patterns", len(chunks)*memoryChunkBytes>>20), Speed: ratePerSecond(2*memoryChunkBytes, fastest)}
+	return CheckResult{Summary: fmt.Sprintf("%d MiB verified with two bit patterns", len(chunks)*memoryChunkBytes>>20), Speed: ratePerSecond(2*memoryChunkBytes, fastest)}
 }
 
 // memoryPattern returns a different value for every word, which exposes two addresses that map to

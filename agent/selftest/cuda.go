@@ -25,13 +25,13 @@ var kernelsPTX string
 type cudaError int
 
 // hardwareErrors describes the CUDA errors that only faulty hardware can cause.
-var hardwareErrors = map[cudaError]string{214: "an error of its memory that cannot be corrected", 220: "an error of NVLink that cannot be corrected"}
+var hardwareErrors = map[cudaError]string{214: "uncorrectable ECC error", 220: "uncorrectable NVLink error"}
 
 func (e cudaError) Error() string {
 	if e.isHardwareFault() {
-		return fmt.Sprintf("CUDA's error %d, %s", int(e), hardwareErrors[e])
+		return fmt.Sprintf("CUDA error %d (%s)", int(e), hardwareErrors[e])
 	}
-	return fmt.Sprintf("CUDA's error %d", int(e))
+	return fmt.Sprintf("CUDA error %d", int(e))
 }
 
 // isHardwareFault reports whether the error indicates faulty hardware.

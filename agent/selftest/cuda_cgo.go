@@ -48,7 +48,7 @@ type cudaDriver struct{ library, product, differ unsafe.Pointer }
 func openCUDA(library string) (*cudaGPU, error) {
 	g := &cudaGPU{}
 	if g.library = C.dlopen(C.CString(library), C.RTLD_LAZY); g.library == nil {
-		return nil, fmt.Errorf("%s cannot be loaded", library)
+		return nil, fmt.Errorf("cannot load %s", library)
 	}
 	var device C.int
 	var module, product, differ unsafe.Pointer
@@ -71,7 +71,7 @@ func (g *cudaGPU) call(name string, with func(f unsafe.Pointer) C.int) {
 	symbol := C.CString(name)
 	defer C.free(unsafe.Pointer(symbol))
 	if f := C.dlsym(g.library, symbol); f == nil {
-		g.err = fmt.Errorf("the driver has no %s", name)
+		g.err = fmt.Errorf("the CUDA driver does not provide the function %s", name)
 	} else if result := with(f); result != 0 {
 		g.err = fmt.Errorf("%s: %w", name, cudaError(result))
 	}

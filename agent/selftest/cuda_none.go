@@ -8,7 +8,9 @@ import "errors"
 type cudaDriver struct{}
 
 // openCUDA always fails in a build without cgo.
-func openCUDA(string) (*cudaGPU, error) { return nil, errors.New("this llmos was built without cgo") }
+func openCUDA(string) (*cudaGPU, error) {
+	return nil, errors.New("this llmos binary was built without cgo, which CUDA support requires")
+}
 
 // FreeBytes returns the amount of free GPU memory.
 func (g *cudaGPU) FreeBytes() (int64, error) { return 0, nil }

@@ -33,11 +33,11 @@ func suspiciousExitReason(a *pb.Assignment, e exec.Exit, now time.Time) string {
 	}
 	switch crash := crashSignals[syscall.Signal(e.Code-128)]; { // a shell reports a signal as exit code 128+signal
 	case e.State == exec.Lost:
-		return fmt.Sprintf("task %s was lost with its host", task.GetId())
+		return fmt.Sprintf("task %s was lost when the host went down", task.GetId())
 	case task.GetState() == pb.TaskState_TASK_STATE_LOST:
-		return fmt.Sprintf("the host did not answer while task %s ran", task.GetId())
+		return fmt.Sprintf("the host was unreachable while task %s was running", task.GetId())
 	case e.State == exec.Failed && !e.Blameless && crash != "":
-		return fmt.Sprintf("task %s was ended by %s", task.GetId(), crash)
+		return fmt.Sprintf("task %s crashed with %s", task.GetId(), crash)
 	}
 	return ""
 }
@@ -96,9 +96,9 @@ func (f findings) recordResults(parts []componentResult, idle bool) (results []*
 		case p.Stuck != "":
 			r.Says = p.Stuck
 		case !idle || p.Speed == 0:
-			r.Verdict, r.Says = pb.TestVerdict_TEST_VERDICT_PASSED, p.Summary+"; the speed is not judged"
+			r.Verdict, r.Says = pb.TestVerdict_TEST_VERDICT_PASSED, p.Summary+"; speed not evaluated"
 		case p.Speed*p.kind.maxSlowdown < expected:
-			r.Says = fmt.Sprintf("%s, where %s are usual", p.kind.formatSpeed(p.Speed), p.kind.formatSpeed(expected))
+			r.Says = fmt.Sprintf("too slow: measured %s, expected %s", p.kind.formatSpeed(p.Speed), p.kind.formatSpeed(expected))
 		default:
 			r.Verdict, r.Says = pb.TestVerdict_TEST_VERDICT_PASSED, p.Summary+", at "+p.kind.formatSpeed(p.Speed)
 			if !f.Failed[p.name].NeedsRepair {
@@ -158,7 +158,7 @@ func (f findings) unfitReason() string {
 	}
 	until := "a test passes"
 	if f.needsRepair() {
-		until = "llmos repair"
+		until = "you run llmos repair"
 	}
-	return fmt.Sprintf("it has failed a test, until %s (%s)", until, strings.Join(f.failureMessages(), "; "))
+	return fmt.Sprintf("failed a hardware test and accepts no new tasks until %s (%s)", until, strings.Join(f.failureMessages(), "; "))
 }

@@ -42,7 +42,7 @@ func testGPU(library string, duration, timeout time.Duration) CheckResult {
 	case o := <-done:
 		return o
 	case <-time.After(timeout):
-		return CheckResult{Stuck: fmt.Sprintf("it has not ended the work of a few seconds in %v", timeout)}
+		return CheckResult{Stuck: fmt.Sprintf("the GPU did not finish within %v a test that normally takes a few seconds", timeout)}
 	}
 }
 
@@ -59,11 +59,11 @@ func testGPUMatmul(g *cudaGPU, duration time.Duration) (CheckResult, error) {
 			return CheckResult{}, err
 		}
 		if row := p.findWrongRow(c); row >= 0 {
-			return CheckResult{Mismatch: fmt.Sprintf("it computes row %d of a product wrongly", row)}, nil
+			return CheckResult{Mismatch: fmt.Sprintf("the GPU computed an incorrect result in row %d of a matrix multiplication", row)}, nil
 		}
 		fastest = min(fastest, took)
 	}
-	return CheckResult{Summary: fmt.Sprintf("%d products are right", rounds), Speed: ratePerSecond(p.flopCount(), fastest)}, nil
+	return CheckResult{Summary: fmt.Sprintf("%d matrix multiplications are correct", rounds), Speed: ratePerSecond(p.flopCount(), fastest)}, nil
 }
 
 // testGPUMemory tests GPU memory for about duration and adds the result to o.
@@ -79,10 +79,10 @@ func testGPUMemory(g *cudaGPU, duration time.Duration, o *CheckResult) error {
 			return err
 		}
 		if differ > 0 {
-			*o = CheckResult{Mismatch: fmt.Sprintf("%d words of its memory are not read as they were written", differ)}
+			*o = CheckResult{Mismatch: fmt.Sprintf("GPU memory corruption: %d words differ from the values that were written", differ)}
 			return nil
 		}
 	}
-	o.Summary += fmt.Sprintf(", %d MiB keep two patterns", chunks*gpuChunkBytes>>20)
+	o.Summary += fmt.Sprintf(", %d MiB verified with two bit patterns", chunks*gpuChunkBytes>>20)
 	return nil
 }

@@ -74,7 +74,7 @@ type Manager struct {
 func NewManager(o Options) *Manager {
 	k := &Manager{Options: o, tasks: map[string]*pb.Assignment{}}
 	if _, err := datadir.ReadJSON(o.Dir.Path(stateFile), &k.persistedState); err != nil {
-		k.Log.Warn("what tests of this host have found could not be read, and is forgotten", "error", err)
+		k.Log.Warn("failed to read earlier hardware test results; discarding them", "error", err)
 	}
 	if k.Failed == nil || k.Best == nil {
 		k.findings = newFindings()
@@ -114,7 +114,7 @@ func (m *Manager) startTestIfDue(now time.Time) {
 	case m.needsTest() && now.Sub(m.Suspect.At).Abs() >= postFailureDelay: // Abs, because the clock may have been set back
 		m.startTestLocked(m.Suspect.Reason)
 	case len(m.Failed) > 0 && !m.needsRepair() && len(m.tasks) == 0 && now.Sub(m.lastTest) >= slowRetestInterval:
-		m.startTestLocked("it was slow")
+		m.startTestLocked("the previous hardware test was too slow")
 	}
 }
 
@@ -144,7 +144,7 @@ func (m *Manager) AdoptTask(a *pb.Assignment) {
 // holds an explanation, which is reset to "" afterward.
 func (m *Manager) AdmitTask(ctx context.Context, a *pb.Assignment, setWaitReason func(reason string)) error {
 	if t := m.registerTask(a); t != nil {
-		setWaitReason(fmt.Sprintf("node %s is being tested, for a minute at most", m.Node().GetName()))
+		setWaitReason(fmt.Sprintf("waiting for a hardware test of node %s, which takes at most a minute", m.Node().GetName()))
 		defer setWaitReason("")
 		select {
 		case <-t.done:
@@ -187,7 +187,7 @@ func (m *Manager) RecordTaskExit(a *pb.Assignment, e exec.Exit) {
 	delete(m.tasks, task.GetId())
 	if reason := suspiciousExitReason(a, e, now); reason != "" && now.Sub(m.Cleared).Abs() >= retestCooldown {
 		m.Suspect = &suspiciousFailure{Reason: reason, Job: task.GetJobId(), Epoch: task.GetEpoch(), At: now}
-		m.Log.Info("this host is tested before it works for another job", "reason", reason)
+		m.Log.Info("this host will run a hardware test before it starts tasks of another job", "reason", reason)
 		m.saveLocked()
 	}
 }
@@ -195,7 +195,7 @@ func (m *Manager) RecordTaskExit(a *pb.Assignment, e exec.Exit) {
 // RunTest starts a test, or joins the running test, and returns the result.
 func (m *Manager) RunTest(ctx context.Context) (*pb.TestNodeResponse, error) {
 	m.mu.Lock()
-	t := m.startTestLocked("an operator asks for it")
+	t := m.startTestLocked("requested by an operator")
 	m.mu.Unlock()
 	select {
 	case <-t.done:
@@ -203,7 +203,7 @@ func (m *Manager) RunTest(ctx context.Context) (*pb.TestNodeResponse, error) {
 		return nil, ctx.Err()
 	}
 	if t.result == nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the test of node %s has given way to a job that begins again, or its agent ends", m.Node().GetName()).Hint("ask again")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the test of node %s was interrupted by a restarting job or by an agent shutdown", m.Node().GetName()).Hint("run the test again")
 	}
 	return t.result, nil
 }
@@ -239,7 +239,7 @@ func (m *Manager) startTestLocked(reason string) *testRun {
 	var ctx context.Context
 	ctx, t.cancel = context.WithTimeout(context.Background(), testTimeout)
 	m.current = t
-	m.Log.Info("this host is being tested", "reason", reason)
+	m.Log.Info("hardware test started", "reason", reason)
 	start, idle, clearsSuspicion := time.Now(), len(m.tasks) == 0, m.needsTest()
 	m.wg.Go(func() {
 		defer close(t.done)
@@ -274,6 +274,6 @@ func (m *Manager) finishTestLocked(parts []componentResult, idle, clearsSuspicio
 func (m *Manager) saveLocked() {
 	m.SetUnfit(m.unfitReason())
 	if err := m.Dir.WriteJSON(stateFile, m.persistedState); err != nil {
-		m.Log.Warn("what is known of this host's tests could not be stored; a restart of the agent forgets it", "error", err)
+		m.Log.Warn("failed to save the hardware test results; they will be lost if the agent restarts", "error", err)
 	}
 }

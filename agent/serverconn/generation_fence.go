@@ -14,7 +14,7 @@ import (
 
 // ErrNewGeneration indicates that a later cluster generation was observed and saved. The agent must
 // restart the components that advertised the old generation.
-var ErrNewGeneration = errors.New("the cluster has begun a new generation")
+var ErrNewGeneration = errors.New("the cluster has started a new generation after a restore or recovery")
 
 // staleGenerationWarnInterval is the minimum time between warnings about a server of a different
 // generation.
@@ -61,13 +61,13 @@ func (f *GenerationFence) Observe(server string, g compat.Generation) error {
 		if err := f.dir.WriteJSON(compat.GenerationFile, g); err != nil {
 			return err // without the saved value, a restarted agent would accept the old generation
 		}
-		f.log.Info("the cluster has begun a new generation; the tasks run on", "generation", g.String(), "server", server)
+		f.log.Info("the cluster has started a new generation after a restore or recovery; tasks keep running", "generation", g.String(), "server", server)
 		f.current = g
 		return ErrNewGeneration
 	}
 	if now := time.Now(); now.Sub(f.lastWarned) > staleGenerationWarnInterval {
 		f.lastWarned = now
-		f.log.Warn("a server of another history of this cluster is not obeyed: stop it", "server", server, "its generation", g.String(), "generation", f.current.String())
+		f.log.Warn("ignoring a server from a different generation of this cluster; stop that server", "server", server, "its generation", g.String(), "generation", f.current.String())
 	}
-	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "server %s is of generation %s, and this node obeys generation %s", server, g, f.current)
+	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "server %s belongs to cluster generation %s, but this node follows generation %s", server, g, f.current)
 }

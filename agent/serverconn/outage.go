@@ -35,7 +35,7 @@ func (o *OutageTracker) WarnIfProlonged(now time.Time, log *slog.Logger) {
 		return
 	}
 	o.lastWarned = now
-	log.Warn("no server takes this node in; its tasks run on. "+o.recoveryHint(), "since", o.since.Format(time.TimeOnly), "server", o.server, "error", o.err)
+	log.Warn("cannot establish a session with any server; tasks keep running. "+o.recoveryHint(), "since", o.since.Format(time.TimeOnly), "server", o.server, "error", o.err)
 }
 
 // recoveryHint suggests a fix for the last error. It matches on text, because gRPC does not
@@ -47,10 +47,10 @@ func (o *OutageTracker) recoveryHint() string {
 	}
 	switch {
 	case strings.Contains(message, x509.UnknownAuthorityError{}.Error()):
-		return "The cluster's authority was replaced while the node was away: start the agent with a new token (llmos token create --role agent)"
+		return "The cluster's certificate authority was replaced while the node was offline. Start the agent with a new token; to create a token, run: llmos token create --role agent"
 	case strings.Contains(message, badCertificateMessage):
-		return "The servers do not accept this node's certificate, as when the cluster's authority was replaced while the node was away: " +
-			"start the agent with a new token (llmos token create --role agent)"
+		return "The servers reject this node's certificate, possibly because the cluster's certificate authority was replaced while the node was offline. " +
+			"Start the agent with a new token; to create a token, run: llmos token create --role agent"
 	}
-	return "If the servers have moved, start the agent with --join HOST:PORT of one of them"
+	return "If the server addresses have changed, start the agent with --join HOST:PORT"
 }

@@ -72,13 +72,13 @@ func (m *ReachabilityMonitor) isCheckDue() bool {
 func (m *ReachabilityMonitor) recordResult(node *pb.Node, reason string) {
 	host := localAddrInNetwork(m.TaskNetwork)
 	if m.TaskNetwork != "" && host == "" {
-		m.Log.Warn("this host has no address in the network of --task-network; tasks meet where the agent is reached", "network", m.TaskNetwork)
+		m.Log.Warn("this host has no address in the --task-network range; tasks use the agent's address instead", "network", m.TaskNetwork)
 	}
 	if node.GetUnreached() == reason && node.GetRanksHost() == host {
 		return
 	}
 	if reason != "" {
-		m.Log.Warn("servers cannot connect to this agent: it gets only tasks that nobody has to reach. Let TCP and UDP in at its port, or name an address that they reach with --advertise",
+		m.Log.Warn("servers cannot connect to this agent, so the node receives only tasks that need no inbound connections; allow inbound TCP and UDP on the agent's port, or set a reachable address with --advertise",
 			"addr", node.GetAddr(), "why", reason)
 	} else if node.GetUnreached() != "" {
 		m.Log.Info("servers can connect to this agent again", "addr", node.GetAddr())

@@ -59,7 +59,7 @@ func installCompressed(ctx context.Context, dir string, compressed []byte) (stri
 	}
 	r, err := gzip.NewReader(bytes.NewReader(compressed))
 	if err != nil {
-		return "", fmt.Errorf("unpack the shim: %w", err)
+		return "", fmt.Errorf("cannot extract the task shim binary: %w", err)
 	}
 	// Stream the binary, because a copy in memory would double the agent's peak memory.
 	err = transport.WriteFileAtomicFunc(path, 0o700, func(w io.Writer) error {
@@ -67,7 +67,7 @@ func installCompressed(ctx context.Context, dir string, compressed []byte) (stri
 		return err
 	})
 	if err != nil {
-		return "", fmt.Errorf("unpack the shim: %w", err)
+		return "", fmt.Errorf("cannot extract the task shim binary: %w", err)
 	}
 	return path, checkExecutable(ctx, path)
 }

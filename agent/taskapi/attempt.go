@@ -37,8 +37,8 @@ func (t *TaskSocket) tryServeAttemptRequest(w http.ResponseWriter, r *http.Reque
 		// The socket is closing. Send no response, so that the program retries on the next socket.
 		panic(http.ErrAbortHandler)
 	case errors.Is(err, errParkingRejected):
-		writeError(w, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the processes of task %s end with it", t.task.GetTask().GetId()).
-			Hint("they are kept when another rank is lost, in a job with on_failure: replace and no image"))
+		writeError(w, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the processes of task %s cannot be reused by the next attempt", t.task.GetTask().GetId()).
+			Hint("processes are reused only after another rank fails, in a job that sets on_failure: replace and has no image"))
 	case err != nil:
 		writeError(w, err)
 	case variables == nil:
@@ -60,7 +60,7 @@ func (t *TaskSocket) waitForAttemptChange(w http.ResponseWriter, r *http.Request
 		Error string `json:"error"`
 	}
 	if json.Unmarshal(text, &body) != nil || body.Task == "" {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the body does not say which task the program is").At("task_id", 0).
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request body must be a JSON object with a task_id").At("task_id", 0).
 			Hint(`send {"task_id": "$LLMOS_TASK_ID"}`)
 	}
 	slot := t.api.parking.Lookup(t.task.GetTask().GetId())

@@ -65,13 +65,13 @@ func (t *TaskSocket) authorize(w http.ResponseWriter, r *http.Request) error {
 		return nil
 	}
 	w.Header().Set("Connection", "close")
-	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "this is the socket of task %s, and the process that calls is not one of its own", t.task.GetTask().GetId()).
-		Hint("each task has its own in $LLMOS_API")
+	return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "this socket belongs to task %s, and the calling process is not part of that task", t.task.GetTask().GetId()).
+		Hint("use your own task's socket, whose path is in $LLMOS_API")
 }
 
 func (t *TaskSocket) routeRequest(w http.ResponseWriter, r *http.Request) (proto.Message, error) {
 	if !t.requestLimiter.Allow() {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the task asks more than %d times a second", requestsPerSecond).Hint("report every few steps")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the task exceeded the limit of %d requests per second", requestsPerSecond).Hint("report progress less often, such as every few steps")
 	}
 	job, ofJob := strings.CutPrefix(r.URL.Path, "/v1/jobs/")
 	switch {
@@ -84,7 +84,7 @@ func (t *TaskSocket) routeRequest(w http.ResponseWriter, r *http.Request) (proto
 	case r.Method == http.MethodGet && ofJob && job != "":
 		return t.getJobFromLeader(r.Context(), job)
 	}
-	return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no %s %s here", r.Method, fault.Quoted(r.URL.Path)).Hint("a task has %s", supportedRoutes)
+	return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the task API has no endpoint %s %s", r.Method, fault.Quoted(r.URL.Path)).Hint("the endpoints are %s", supportedRoutes)
 }
 
 func (t *TaskSocket) taskAttemptProto() *pb.Attempted {
@@ -145,7 +145,7 @@ func (t *TaskSocket) handleSubmitJob(w http.ResponseWriter, r *http.Request) (*p
 	if kind, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); kind == protobufContentType {
 		req.File, req.Spec = nil, &pb.JobSpec{}
 		if err := proto.Unmarshal(text, req.Spec); err != nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the body is no spec of a job: %w", err)
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request body is not a valid job spec: %w", err)
 		}
 	}
 	if req.RequestId == "" {
@@ -158,7 +158,7 @@ func (t *TaskSocket) handleSubmitJob(w http.ResponseWriter, r *http.Request) (*p
 	defer done()
 	resp, err := t.api.leaderClient().SubmitForTask(ctx, req)
 	if kind := fault.Kind(err); kind == pb.ErrorKind_ERROR_KIND_UNKNOWN || kind == pb.ErrorKind_ERROR_KIND_TIMEOUT {
-		return nil, fault.From(err).Hint("the job may have been submitted; with the header Idempotency-Key: %s it is submitted once", req.RequestId)
+		return nil, fault.From(err).Hint("the job may have been submitted; to retry without creating a duplicate, send the header Idempotency-Key: %s", req.RequestId)
 	}
 	return resp, err
 }
@@ -176,8 +176,8 @@ func (t *TaskSocket) getJobFromLeader(ctx context.Context, job string) (*pb.GetF
 // beginLeaderRequest applies the rate limit and timeout for a request to the leader.
 func (t *TaskSocket) beginLeaderRequest(ctx context.Context) (context.Context, context.CancelFunc, error) {
 	if !t.leaderLimiter.Allow() {
-		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the task asks the servers more than %d times a second", leaderRequestsPerSecond).
-			Hint("wait a second; copies of one job are an array")
+		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the task exceeded the limit of %d server requests per second", leaderRequestsPerSecond).
+			Hint("wait a second and try again; to submit many similar jobs, use a job array")
 	}
 	ctx, done := context.WithTimeout(ctx, leaderRequestTimeout)
 	return ctx, done, nil
@@ -188,10 +188,10 @@ func readBody(w http.ResponseWriter, r *http.Request, limit int64) ([]byte, erro
 	text, err := io.ReadAll(http.MaxBytesReader(w, r.Body, limit))
 	var large *http.MaxBytesError
 	if errors.As(err, &large) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the body has more than %d bytes", limit)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the request body is larger than %d bytes", limit)
 	}
 	if err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the body has not come whole: %w", err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot read the request body: %w", err)
 	}
 	return text, nil
 }
@@ -215,7 +215,7 @@ func writeJSON(w http.ResponseWriter, status int, m proto.Message, wrapperKey st
 		text, err = json.Marshal(map[string]json.RawMessage{wrapperKey: text})
 	}
 	if err != nil { // not expected, because messages contain only valid UTF-8
-		status, text = http.StatusInternalServerError, []byte(`{"error": {"message": "the answer cannot be written"}}`)
+		status, text = http.StatusInternalServerError, []byte(`{"error": {"message": "cannot encode the response"}}`)
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)

@@ -32,7 +32,7 @@ const peerLossGracePeriod = 300 * time.Millisecond
 const nextAttemptEnvFile = "next.json"
 
 // errParkingRejected indicates that the process will not be parked and should exit normally.
-var errParkingRejected = errors.New("the process is not kept")
+var errParkingRejected = errors.New("the process cannot be reused by the next attempt")
 
 // ParkingRegistry holds the parking slots of the node's tasks. It is safe for concurrent use.
 // Register and Unregister do nothing on a nil registry.
@@ -168,9 +168,9 @@ func (s *ParkingSlot) emitParkExit(reason string) {
 	select {
 	case <-s.rejected.done:
 	case <-s.attemptEnded.done:
-		s.parkRequests <- exec.Exit{State: exec.Stopped, Reason: "its process waits for the next attempt"}
+		s.parkRequests <- exec.Exit{State: exec.Stopped, Reason: "the process is waiting for the next attempt"}
 	case <-timer.C:
-		s.parkRequests <- exec.Exit{State: exec.Failed, Code: 1, Reason: "it has lost the other ranks: " + reason}
+		s.parkRequests <- exec.Exit{State: exec.Failed, Code: 1, Reason: "lost the connection to the other ranks: " + reason}
 	}
 }
 

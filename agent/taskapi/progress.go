@@ -21,7 +21,7 @@ func parseProgress(text []byte) (p exec.Progress, err error) {
 	}
 	var fields map[string]json.Number
 	if err := json.Unmarshal(text, &fields); err != nil || len(fields) == 0 {
-		return p, invalid("", "progress is a JSON object of numbers").Hint(`such as {"step": 120, "steps": 400, "loss": 1.83}`)
+		return p, invalid("", "a progress report must be a non-empty JSON object with numeric values").Hint(`for example, send {"step": 120, "steps": 400, "loss": 1.83}`)
 	}
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
 		number := fields[name]
@@ -30,7 +30,7 @@ func parseProgress(text []byte) (p exec.Progress, err error) {
 		switch {
 		case name == "step" || name == "steps":
 			if intErr != nil || integer < 0 {
-				return p, invalid(name, "%s is no number of steps", fault.Quoted(number.String())).Hint("count whole steps from 0")
+				return p, invalid(name, "invalid step count %s", fault.Quoted(number.String())).Hint("use an integer that is 0 or greater")
 			}
 			if name == "step" {
 				p.Step = integer
@@ -38,11 +38,11 @@ func parseProgress(text []byte) (p exec.Progress, err error) {
 				p.Steps = integer
 			}
 		case name == "" || len(name) > limits.ProgressNameBytes || strings.ContainsAny(name, "= \t\r\n"):
-			return p, invalid(name, "a value's name has 1 to %d bytes, and neither spaces nor =", limits.ProgressNameBytes)
+			return p, invalid(name, "a metric name must be 1 to %d bytes long and must not contain whitespace or =", limits.ProgressNameBytes)
 		case floatErr != nil:
-			return p, invalid(name, "%s is no finite number", fault.Quoted(number.String()))
+			return p, invalid(name, "%s is not a finite number", fault.Quoted(number.String()))
 		case len(p.Values) >= limits.ProgressValues:
-			return p, invalid("", "there are more than %d values", limits.ProgressValues).Hint("report those that people look at")
+			return p, invalid("", "the progress report has more than %d metrics", limits.ProgressValues).Hint("report only the most important metrics")
 		default:
 			if p.Values == nil {
 				p.Values = map[string]float64{}

@@ -82,7 +82,7 @@ func (s *Server) newReverseProxy(alpn string, protocols http.Protocols) *httputi
 			r.Out.Header.Set(compat.TaskMetadataKey, r.In.Context().Value(taskIDContextKey{}).(string))
 		},
 		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, err error) {
-			writeError(w, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no server of the cluster answers this node: %w", err))
+			writeError(w, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this node cannot reach any server of the cluster: %w", err))
 		}}
 }
 
@@ -90,7 +90,7 @@ type taskIDContextKey struct{}
 
 // dialAnyServer connects to the first reachable server.
 func (s *Server) dialAnyServer(ctx context.Context, alpn string) (net.Conn, error) {
-	failed := errors.New("none is known")
+	failed := errors.New("no server address is known")
 	for _, addr := range s.Servers() {
 		c, err := s.Connect(ctx, addr, alpn)
 		if err == nil {
@@ -133,7 +133,7 @@ func (t *TaskSocket) tryProxyToCluster(w http.ResponseWriter, r *http.Request) b
 // ignores the task ID and would authorize the call as coming from the agent.
 func (p *clusterProxy) serveGRPC(w http.ResponseWriter, req *http.Request) {
 	if !strings.HasPrefix(req.URL.Path, clusterServicePrefix) {
-		writeError(w, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task may not call %s", fault.Quoted(req.URL.Path)))
+		writeError(w, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "a task is not allowed to call %s", fault.Quoted(req.URL.Path)))
 		return
 	}
 	req.Context().Value(connContextKey{}).(*upgradedConn).socket.proxyRateLimited(w, req, p.grpcProxy)

@@ -95,7 +95,7 @@ func (s *Server) OpenSocket(a *pb.Assignment) *TaskSocket {
 		return nil
 	}
 	if err != nil {
-		s.Log.Warn("a task cannot speak to its agent", "task", id, "error", err)
+		s.Log.Warn("failed to open the task's API socket", "task", id, "error", err)
 		return nil
 	}
 	t := &TaskSocket{api: s, task: a, started: make(chan struct{}), requestLimiter: rate.NewLimiter(requestsPerSecond, requestsBurst), leaderLimiter: rate.NewLimiter(leaderRequestsPerSecond, leaderRequestsBurst),

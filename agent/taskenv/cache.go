@@ -55,11 +55,11 @@ type DownloadCaches struct {
 // 0 means 10% of the file system.
 func NewDownloadCaches(dir string, bytes int64, log *slog.Logger) (*DownloadCaches, error) {
 	if err := cmp.Or(os.MkdirAll(dir, 0o711), os.Chmod(dir, 0o711)); err != nil {
-		return nil, fmt.Errorf("make the folder of the caches: %w", err)
+		return nil, fmt.Errorf("cannot create the cache directory: %w", err)
 	}
 	var disk unix.Statfs_t
 	if err := unix.Statfs(dir, &disk); bytes == 0 && err != nil {
-		return nil, fmt.Errorf("see how large the disk of the caches is: %w", err)
+		return nil, fmt.Errorf("cannot determine the size of the cache disk: %w", err)
 	}
 	secret, err := loadOrCreateCacheSecret(dir)
 	return &DownloadCaches{Dir: dir, MaxBytes: cmp.Or(bytes, int64(disk.Blocks)*disk.Bsize/cacheDiskDivisor), Log: log, secret: secret}, err
@@ -73,7 +73,7 @@ func loadOrCreateCacheSecret(dir string) ([]byte, error) {
 	}
 	secret := []byte(rand.Text())
 	if err := os.WriteFile(path, secret, 0o600); err != nil {
-		return nil, fmt.Errorf("keep the secret of the caches: %w", err)
+		return nil, fmt.Errorf("cannot write the secret key of the cache directory: %w", err)
 	}
 	return secret, nil
 }
@@ -117,7 +117,7 @@ func (s Site) attachCache(a *pb.Assignment) {
 		owner = os.Geteuid()
 	}
 	if err := s.Caches.createAndLinkCache(s.Caches.cacheDirName(owner, a.GetQueue(), a.GetOwner()), filepath.Join(s.TaskDir(a.GetTask().GetId()), cacheLinkName), uid, gid); err != nil {
-		s.Caches.Log.Warn("a task begins without a cache", "task", a.GetTask().GetId(), "error", err)
+		s.Caches.Log.Warn("failed to set up the download cache; the task runs without a cache", "task", a.GetTask().GetId(), "error", err)
 	}
 }
 
@@ -196,7 +196,7 @@ func (s Site) trimCaches() {
 			continue
 		}
 		if err := removeCacheEntry(c.Dir, t); err != nil {
-			c.Log.Warn("an old thing in a cache cannot be deleted", "cache", t.cacheName, "path", t.path, "error", err)
+			c.Log.Warn("failed to evict a cache entry", "cache", t.cacheName, "path", t.path, "error", err)
 			continue
 		}
 		total, sizes[t.cacheName] = total-t.bytes, sizes[t.cacheName]-t.bytes
@@ -208,7 +208,7 @@ func (s Site) trimCaches() {
 		}
 	}
 	if largest != "" {
-		c.Log.Warn("the caches are too large and in use; new tasks begin without the largest", "cache", largest, "bytes", total, "limit", c.MaxBytes)
+		c.Log.Warn("the download caches exceed their size limit and are in use; new tasks will not use the largest cache", "cache", largest, "bytes", total, "limit", c.MaxBytes)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()

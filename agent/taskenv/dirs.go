@@ -45,7 +45,7 @@ func makeJobDir(path string) (ours bool, err error) {
 		return false, err
 	}
 	if !info.IsDir() {
-		return false, fmt.Errorf("%s is no folder", path)
+		return false, fmt.Errorf("%s is not a directory", path)
 	}
 	stat, ok := info.Sys().(*syscall.Stat_t)
 	return ok && int(stat.Uid) == os.Geteuid() && isEmptyDir(path), nil
@@ -64,7 +64,7 @@ func isEmptyDir(path string) bool {
 // MakeTaskDir creates the task directory if it does not exist.
 func (s Site) MakeTaskDir(id string) error {
 	if err := os.Mkdir(s.TaskDir(id), 0o711); err != nil && !errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("make the task's directory: %w", err)
+		return fmt.Errorf("cannot create the task's directory: %w", err)
 	}
 	return nil
 }
@@ -134,7 +134,7 @@ func RelPathWithin(dir, path string) (string, error) {
 	}
 	path = filepath.Clean(path)
 	if !filepath.IsLocal(path) || strings.ContainsRune(path, 0) {
-		return "", fmt.Errorf("%s is not below the working directory", path)
+		return "", fmt.Errorf("%s is outside the working directory", path)
 	}
 	return filepath.ToSlash(path), nil
 }

@@ -28,7 +28,7 @@ func (s Site) checkCanIsolate(a *pb.Assignment, spec *exec.Spec) error {
 	case spec.Image != "" && spec.ApptainerPath == "":
 		return fmt.Errorf("queue %s is isolated, and llmos cannot isolate Docker or Podman containers; run the image with Apptainer, or use another queue", queue)
 	case s.Attempts == nil || s.Node == nil || !s.Node().GetIsolatesQueues():
-		return fmt.Errorf("queue %s is isolated, which requires an agent that runs as root on Linux 5.8 or later with cgroup v2; run `llmos agent --check` on the node", queue)
+		return fmt.Errorf("queue %s is isolated, which requires an agent that runs as root on Linux 5.8 or later with cgroup v2; on the node, run: llmos agent --check", queue)
 	}
 	return nil
 }

@@ -22,8 +22,8 @@ func parseMountDir(text string) (*pb.HostFolder, error) {
 	}
 	path, readOnly := strings.CutSuffix(path, ":ro")
 	if !filepath.IsAbs(path) || strings.ContainsAny(path, ":\x00") || strings.HasPrefix(text, "=") || strings.ContainsAny(name, "/: ") {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%q is no folder for tasks to mount", text).
-			Hint("write /datasets, /datasets:ro to read alone, or datasets=/mnt/nfs/datasets, which jobs find by that name")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid mount directory %q", text).
+			Hint("use an absolute path such as /datasets, /datasets:ro for read-only access, or datasets=/mnt/nfs/datasets to let jobs mount the directory by name")
 	}
 	return &pb.HostFolder{Name: name, Path: filepath.Clean(path), ReadOnly: readOnly}, nil
 }
@@ -61,7 +61,7 @@ func (s Site) resolveMounts(a *pb.Assignment) (all []exec.Mount, err error) {
 }
 
 func (s Site) resolveMount(m *pb.MountSpec) (exec.Mount, error) {
-	deniedErr := fmt.Errorf("its owner lets no task mount %s (llmos agent --allow-mount)", m.GetSource())
+	deniedErr := fmt.Errorf("the node does not allow tasks to mount %s; an administrator can allow the mount with llmos agent --allow-mount", m.GetSource())
 	for _, f := range s.Node().GetFolders() {
 		path, ok := resolveMountSource(f, m.GetSource())
 		if !ok {
@@ -69,19 +69,19 @@ func (s Site) resolveMount(m *pb.MountSpec) (exec.Mount, error) {
 		}
 		root, err := filepath.EvalSymlinks(f.GetPath())
 		if err != nil {
-			return exec.Mount{}, fmt.Errorf("mount %s: %w", m.GetSource(), err)
+			return exec.Mount{}, fmt.Errorf("cannot mount %s: %w", m.GetSource(), err)
 		}
 		real, err := filepath.EvalSymlinks(path)
 		if err != nil {
-			return exec.Mount{}, fmt.Errorf("mount %s: %w", m.GetSource(), err)
+			return exec.Mount{}, fmt.Errorf("cannot mount %s: %w", m.GetSource(), err)
 		}
 		if !isWithinDir(real, root) {
-			deniedErr = fmt.Errorf("%s leads to %s, which its owner lets no task mount", path, real)
+			deniedErr = fmt.Errorf("%s resolves to %s, which the node does not allow tasks to mount", path, real)
 			continue
 		}
 		// The container runtime may have more access than the agent.
 		if err := unix.Access(real, unix.R_OK); err != nil {
-			return exec.Mount{}, fmt.Errorf("mount %s: %w", m.GetSource(), err)
+			return exec.Mount{}, fmt.Errorf("cannot mount %s: %w", m.GetSource(), err)
 		}
 		target := m.GetTarget()
 		if target == "" {
@@ -145,7 +145,7 @@ func isWithinDir(path, dirPath string) bool {
 func CheckMountDirs(dirs []*pb.HostFolder) error {
 	for _, f := range dirs {
 		if info, err := os.Stat(f.GetPath()); err != nil || !info.IsDir() {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is not a folder of this node", f.GetPath()).Hint("mount or make it before the agent starts")
+			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is not a directory on this node", f.GetPath()).Hint("create or mount the directory before you start the agent")
 		}
 	}
 	return nil

@@ -62,7 +62,7 @@ func (s Site) linkSeparateProcessDir(a *pb.Assignment) (record string, err error
 		err = os.Symlink(filepath.Join("..", id+exec.ReusedDirSuffix), filepath.Join(s.RecordDir(id), processDirLink))
 	}
 	if err != nil && !errors.Is(err, fs.ErrExist) {
-		return "", fmt.Errorf("make the task's directory: %w", err)
+		return "", fmt.Errorf("cannot create the task's directory: %w", err)
 	}
 	s.ProcessDirs.names.Store(id, id+exec.ReusedDirSuffix)
 	return s.RecordDir(id), nil
@@ -95,7 +95,7 @@ func (s Site) TransferProcessDir(from, to string) error {
 		err = os.Rename(filepath.Join(s.RecordDir(from), processDirLink), filepath.Join(s.RecordDir(to), processDirLink))
 	}
 	if err != nil {
-		return fmt.Errorf("take over the processes of task %s: %w", from, err)
+		return fmt.Errorf("cannot reuse the processes of task %s: %w", from, err)
 	}
 	s.ProcessDirs.names.Store(to, s.ProcessDirs.dirNameForTask(from))
 	s.ProcessDirs.names.Delete(from)

@@ -97,10 +97,10 @@ func (s Site) installTaskSiteCustomize(a *pb.Assignment) (string, error) {
 		return "", nil
 	}
 	if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
-		return "", fmt.Errorf("make the folder for Python: %w", err)
+		return "", fmt.Errorf("cannot create the directory for sitecustomize.py: %w", err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, siteCustomizeFile), siteCustomizeSource, 0o644); err != nil {
-		return "", fmt.Errorf("write what Python imports: %w", err)
+		return "", fmt.Errorf("cannot write sitecustomize.py: %w", err)
 	}
 	return dir, nil
 }

@@ -39,7 +39,7 @@ func (s Site) configureAPISocket(a *pb.Assignment, spec *exec.Spec) error {
 	if RunsInContainer(a) {
 		dirPath := filepath.Join(s.TaskDir(a.GetTask().GetId()), socketDirName)
 		if err := os.Mkdir(dirPath, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
-			return fmt.Errorf("make the folder of the task's socket: %w", err)
+			return fmt.Errorf("cannot create the directory for the task's API socket: %w", err)
 		}
 		taskPath = filepath.Join(spec.ShortDir, containerSocketPath)
 		spec.Mounts = append(spec.Mounts, exec.Mount{Source: dirPath, Target: filepath.Dir(taskPath), ReadOnly: true})

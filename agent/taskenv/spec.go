@@ -96,7 +96,7 @@ func (s Site) Prepare(a *pb.Assignment, localWorld int) (exec.Spec, error) {
 	if jobDir := s.sharedJobDir(a); jobDir != "" {
 		ours, err := makeJobDir(jobDir)
 		if err != nil {
-			return exec.Spec{}, fmt.Errorf("make the job's folder in the shared directory: %w", err)
+			return exec.Spec{}, fmt.Errorf("cannot create the job's directory in the shared directory: %w", err)
 		}
 		if ours {
 			owned = append(owned, jobDir)
@@ -155,7 +155,7 @@ func (s Site) configureContainer(a *pb.Assignment, spec *exec.Spec) (err error) 
 	}
 	spec.PrivatePaths = s.hiddenPaths()
 	if spec.ApptainerPath == "" && len(spec.AllowedHosts) > 0 {
-		return fmt.Errorf("queue %s bounds whom its tasks reach over the network, which no container engine does", a.GetQueue())
+		return fmt.Errorf("queue %s restricts the network access of its tasks, which llmos cannot enforce in Docker or Podman containers", a.GetQueue())
 	}
 	if spec.ApptainerPath != "" {
 		// Apptainer mounts the image with FUSE; the copy limits this to one task.
@@ -197,7 +197,7 @@ func (s Site) apptainerForImage(image string) (string, error) {
 	}
 	switch {
 	case taskconventions.IsImageFile(image) && engine.GetFileRunner() == "":
-		return "", fmt.Errorf("image %s is a file, and node %s has no Apptainer that could run it", image, s.NodeName)
+		return "", fmt.Errorf("image %s is an image file, which requires Apptainer, but node %s has no Apptainer", image, s.NodeName)
 	case taskconventions.IsImageFile(image) || engine.GetKind() != "" && engine.GetSocket() == "":
 		return engine.GetFileRunner(), nil
 	}

@@ -47,7 +47,7 @@ func asUser(user *syscall.Credential, f func() error) error {
 	}
 	// unix.Setgroups affects only this thread, unlike syscall.Setgroups.
 	if err := unix.Setgroups(task.groups); err != nil {
-		return fmt.Errorf("use the groups of user %d: %w", task.uid, err)
+		return fmt.Errorf("cannot switch to the groups of user %d: %w", task.uid, err)
 	}
 	defer func() {
 		if err := errors.Join(own.setIDs(), unix.Setgroups(own.groups)); err != nil {
@@ -74,7 +74,7 @@ func (id identity) setIDs() error {
 	gid, _ := unix.SetfsgidRetGid(-1)
 	uid, _ := unix.SetfsuidRetUid(-1)
 	if uid != id.uid || gid != id.gid {
-		return fmt.Errorf("use the file permissions of user %d: %w", id.uid, unix.EPERM)
+		return fmt.Errorf("cannot switch to the file permissions of user %d: %w", id.uid, unix.EPERM)
 	}
 	return nil
 }

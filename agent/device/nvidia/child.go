@@ -49,13 +49,13 @@ func startChild(command, env []string) (*nvmlChild, error) {
 	isolateChildProcess(cmd)
 	in, err := cmd.StdinPipe()
 	if err != nil {
-		return nil, fmt.Errorf("start the NVML child: %w", err)
+		return nil, fmt.Errorf("cannot start the NVML helper process: %w", err)
 	}
 	// Use os.Pipe, because cmd.Wait would close a StdoutPipe while it is still being read.
 	out, childEnd, err := os.Pipe()
 	if err != nil {
 		in.Close()
-		return nil, fmt.Errorf("start the NVML child: %w", err)
+		return nil, fmt.Errorf("cannot start the NVML helper process: %w", err)
 	}
 	cmd.Stdout = childEnd
 	err = cmd.Start()
@@ -63,7 +63,7 @@ func startChild(command, env []string) (*nvmlChild, error) {
 	if err != nil {
 		in.Close()
 		out.Close()
-		return nil, fmt.Errorf("start the NVML child: %w", err)
+		return nil, fmt.Errorf("cannot start the NVML helper process: %w", err)
 	}
 	c := &nvmlChild{cmd: cmd, in: in, out: out, results: make(chan childResult, 1), exited: make(chan struct{}), stderr: text}
 	go func() {
@@ -104,7 +104,7 @@ func (c *nvmlChild) killAndExplain(ctx context.Context, err error) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-	text := fmt.Sprintf("the NVML child broke off (%v): %v", c.cmd.ProcessState, err)
+	text := fmt.Sprintf("the NVML helper process exited unexpectedly (%v): %v", c.cmd.ProcessState, err)
 	if stderr := c.stderr.String(); stderr != "" {
 		text += ": " + stderr
 	}

@@ -108,10 +108,10 @@ type childDevice struct {
 func writeFrame(w io.Writer, v any) error {
 	body, err := json.Marshal(v)
 	if err != nil {
-		return fmt.Errorf("encode a frame: %w", err)
+		return fmt.Errorf("cannot encode the NVML helper message: %w", err)
 	}
 	if len(body) > maxFrameBytes {
-		return fmt.Errorf("a frame of %d bytes, at most %d", len(body), maxFrameBytes)
+		return fmt.Errorf("the NVML helper message is %d bytes long; the limit is %d", len(body), maxFrameBytes)
 	}
 	frame := binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(body)), uint32(len(body)))
 	_, err = w.Write(append(frame, body...))
@@ -126,7 +126,7 @@ func readFrame(r io.Reader, v any) error {
 	}
 	n := binary.BigEndian.Uint32(head[:])
 	if n == 0 || n > maxFrameBytes {
-		return fmt.Errorf("a frame that says it has %d bytes, want 1 to %d", n, maxFrameBytes)
+		return fmt.Errorf("invalid NVML helper message length %d: must be from 1 to %d bytes", n, maxFrameBytes)
 	}
 	// Grow the buffer while reading, so that a false length does not cause a large allocation.
 	body, err := io.ReadAll(io.LimitReader(r, int64(n)))
@@ -137,7 +137,7 @@ func readFrame(r io.Reader, v any) error {
 		return io.ErrUnexpectedEOF
 	}
 	if err := json.Unmarshal(body, v); err != nil {
-		return fmt.Errorf("a frame that is not understood: %w", err)
+		return fmt.Errorf("cannot decode the NVML helper message: %w", err)
 	}
 	return nil
 }
@@ -145,15 +145,15 @@ func readFrame(r io.Reader, v any) error {
 // validate returns an error if the response is malformed or does not match the request ID.
 func (r childResponse) validate(id uint64) error {
 	if r.ID != id {
-		return fmt.Errorf("an answer to question %d, asked was %d", r.ID, id)
+		return fmt.Errorf("the response is for request %d, expected request %d", r.ID, id)
 	}
 	if len(r.Devices) > device.MaxDevices {
-		return fmt.Errorf("%d devices, at most %d", len(r.Devices), device.MaxDevices)
+		return fmt.Errorf("the response lists %d devices; the limit is %d", len(r.Devices), device.MaxDevices)
 	}
 	seen := map[string]bool{}
 	for _, d := range r.Devices {
 		if d.UUID == "" || d.longestFieldLen() > device.MaxIDBytes || len(d.PCIePath) > maxPCIePathBytes || d.MemoryBytes < 0 || d.ParentMemoryBytes < 0 || d.NVLinks < 0 {
-			return fmt.Errorf("device %d is not well-formed (UUID %.40q)", d.Index, d.UUID)
+			return fmt.Errorf("the record of device %d is malformed (UUID %.40q)", d.Index, d.UUID)
 		}
 		if seen[d.UUID] {
 			return fmt.Errorf("device %s is listed twice", d.UUID)
@@ -170,7 +170,7 @@ func (d childDevice) longestFieldLen() int {
 
 func (r childResponse) validateUsage() error {
 	if len(r.Processes) > device.MaxProcessUsages || len(r.Metrics) > device.MaxDevices || len(r.Events) > device.MaxEvents {
-		return fmt.Errorf("%d processes, %d devices in use and %d events, at most %d, %d and %d", len(r.Processes), len(r.Metrics), len(r.Events),
+		return fmt.Errorf("the response lists %d processes, %d device metrics and %d events; the limits are %d, %d and %d", len(r.Processes), len(r.Metrics), len(r.Events),
 			device.MaxProcessUsages, device.MaxDevices, device.MaxEvents)
 	}
 	type holder struct {
@@ -181,21 +181,21 @@ func (r childResponse) validateUsage() error {
 	for _, u := range r.Processes {
 		h := holder{u.UUID, u.PID}
 		if u.UUID == "" || len(u.UUID) > device.MaxIDBytes || u.PID == 0 || u.PID > math.MaxInt32 || u.Bytes < 0 || seen[h] {
-			return fmt.Errorf("the use of device %.40q by process %d is not well-formed or is listed twice", u.UUID, u.PID)
+			return fmt.Errorf("the usage record of device %.40q for process %d is malformed or duplicated", u.UUID, u.PID)
 		}
 		seen[h] = true
 	}
 	for _, f := range r.Metrics {
 		if f.UUID == "" || len(f.UUID) > device.MaxIDBytes || f.Percent < device.Unknown || f.Percent > 100 {
-			return fmt.Errorf("device %.40q is busy for %d %%", f.UUID, f.Percent)
+			return fmt.Errorf("device %.40q reports an invalid utilization of %d%%", f.UUID, f.Percent)
 		}
 		if min(f.UsedBytes, int64(f.Celsius), f.Milliwatt, f.ECCCorrected, f.ECCUncorrected) < device.Unknown {
-			return fmt.Errorf("a figure of device %.40q is negative", f.UUID)
+			return fmt.Errorf("device %.40q reports a negative metric", f.UUID)
 		}
 	}
 	for _, e := range r.Events {
 		if len(e.UUID) > device.MaxIDBytes || e.AtMS < 0 {
-			return fmt.Errorf("the event of device %.40q is not well-formed", e.UUID)
+			return fmt.Errorf("an event of device %.40q is malformed", e.UUID)
 		}
 	}
 	return nil

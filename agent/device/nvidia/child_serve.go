@@ -16,13 +16,13 @@ func serveChild(in io.Reader, out io.Writer, reply func(childRequest) childRespo
 			if errors.Is(err, io.EOF) {
 				return 0
 			}
-			fmt.Fprintf(os.Stderr, "nvml-probe: read a question: %v\n", err)
+			fmt.Fprintf(os.Stderr, "nvml-probe: cannot read the request: %v\n", err)
 			return 1
 		}
 		a := reply(q)
 		a.ID = q.ID
 		if err := writeFrame(out, a); err != nil {
-			fmt.Fprintf(os.Stderr, "nvml-probe: write an answer: %v\n", err)
+			fmt.Fprintf(os.Stderr, "nvml-probe: cannot write the response: %v\n", err)
 			return 1
 		}
 	}

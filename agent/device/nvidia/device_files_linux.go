@@ -25,7 +25,7 @@ func (f DeviceFile) create(root string) error {
 	next := fmt.Sprintf("%s.llmos-%d", path, os.Getpid())
 	defer os.Remove(next)
 	if err := unix.Mknod(next, unix.S_IFCHR|uint32(f.mode), int(unix.Mkdev(uint32(f.Major), uint32(f.Minor)))); err != nil {
-		return fmt.Errorf("make device file %s: %w", f.Path, err)
+		return fmt.Errorf("cannot create the device file %s: %w", f.Path, err)
 	}
 	if err := os.Chmod(next, f.mode); err != nil { // restore the bits that the umask cleared
 		return err

@@ -6,4 +6,6 @@ import "errors"
 
 func (f DeviceFile) exists(string) bool { return true }
 
-func (f DeviceFile) create(string) error { return errors.New("device files are made on Linux alone") }
+func (f DeviceFile) create(string) error {
+	return errors.New("creating device files is supported only on Linux")
+}

@@ -17,7 +17,7 @@ const (
 	// Timeout for loading the kernel modules; the driver probes every GPU on load.
 	moduleLoadTimeout = 90 * time.Second
 	maxSetupAttempts  = 5 // consecutive failures after which setup is left to an operator
-	modprobeHint      = "run nvidia-modprobe -u -c 0 as root, or the agent as root"
+	modprobeHint      = "start the agent as root, or run as root: nvidia-modprobe -u -c 0"
 )
 
 // toolDirs are the directories searched for nvidia-modprobe and modprobe. The agent's PATH may not
@@ -83,7 +83,7 @@ func (d *driverSetup) loadModules(ctx context.Context, s DriverState) error {
 	}
 	program := d.findTool("modprobe")
 	if program == "" {
-		return errors.New("there is neither nvidia-modprobe nor modprobe")
+		return errors.New("neither nvidia-modprobe nor modprobe is installed")
 	}
 	if s.Version == "" {
 		if err := d.run(ctx, program, "nvidia"); err != nil {
@@ -114,7 +114,7 @@ func (s DriverState) UnusableReason(path string) string {
 	}
 	for _, f := range s.MissingFiles {
 		if f.Path == path || f.Path == "/dev/nvidiactl" || f.Path == "/dev/nvidia-uvm" {
-			return fmt.Sprintf("the device file %s is missing: %s", f.Path, modprobeHint)
+			return fmt.Sprintf("the device file %s is missing; %s", f.Path, modprobeHint)
 		}
 	}
 	return ""
@@ -136,21 +136,21 @@ func (s DriverState) notReadyError(cause error) error {
 	case len(s.UsableGPUs()) == 0:
 		return nil
 	case s.Version == "" && s.usesNouveau():
-		return errors.New("the kernel's driver nouveau has the GPU, and CUDA needs NVIDIA's: install it, which turns nouveau off, and restart the host")
+		return errors.New("the GPU uses the nouveau driver, but CUDA requires the NVIDIA driver; install the NVIDIA driver, which disables nouveau, and reboot the host")
 	case s.Version == "":
-		what = "NVIDIA's driver is not loaded"
+		what = "the NVIDIA driver is not loaded"
 	case !s.UVM:
-		what = "the module nvidia-uvm, without which CUDA does not start, is not loaded"
+		what = "the kernel module nvidia-uvm, which CUDA requires, is not loaded"
 	case len(s.MissingFiles) > 0:
 		what = "the device file " + s.MissingFiles[0].Path + " is missing"
 		if more := len(s.MissingFiles) - 1; more > 0 {
-			what += fmt.Sprintf(", and %d more", more)
+			what += fmt.Sprintf(", along with %d more", more)
 		}
 	default:
 		return nil
 	}
 	if cause != nil {
-		return fmt.Errorf("%s: %s (%w)", what, modprobeHint, cause)
+		return fmt.Errorf("%s; %s (%w)", what, modprobeHint, cause)
 	}
-	return fmt.Errorf("%s: %s", what, modprobeHint)
+	return fmt.Errorf("%s; %s", what, modprobeHint)
 }

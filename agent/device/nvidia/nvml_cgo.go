@@ -92,12 +92,12 @@ func (s *nvmlServer) initAndCountGPUs() (childResponse, int) {
 		case nvml.ERROR_LIB_RM_VERSION_MISMATCH:
 			return childResponse{Unusable: reasonVersionMismatch}, 0
 		default:
-			return childResponse{Error: "initialise: " + nvmlErrorText(ret)}, 0
+			return childResponse{Error: "initialization failed: " + nvmlErrorText(ret)}, 0
 		}
 	}
 	count, ret := safeCallValue(s.lib.DeviceGetCount)
 	if ret != nvml.SUCCESS {
-		return childResponse{Error: "count the devices: " + nvmlErrorText(ret)}, 0
+		return childResponse{Error: "cannot count the GPUs: " + nvmlErrorText(ret)}, 0
 	}
 	return childResponse{}, min(count, device.MaxDevices)
 }
@@ -111,7 +111,7 @@ func (s *nvmlServer) fillDevices(a *childResponse, count int) {
 	}
 	s.xids.start()
 	if failure := s.xids.lastFailure(); failure != "" {
-		a.Error = "XID errors are not heard of: " + failure
+		a.Error = "cannot monitor XID errors: " + failure
 		return
 	}
 	var whole []unpartitionedGPU
@@ -192,16 +192,16 @@ func (s *nvmlServer) describeGPU(index int) ([]childDevice, nvml.Device, error) 
 	}
 	uuid, ret := safeCallValue(handle.GetUUID)
 	if ret != nvml.SUCCESS {
-		return nil, nil, fmt.Errorf("UUID of device %d: %s", index, nvmlErrorText(ret))
+		return nil, nil, fmt.Errorf("cannot read the UUID of device %d: %s", index, nvmlErrorText(ret))
 	}
 	name, ret := safeCallValue(handle.GetName)
 	if ret != nvml.SUCCESS {
-		return nil, nil, fmt.Errorf("name of device %d: %s", index, nvmlErrorText(ret))
+		return nil, nil, fmt.Errorf("cannot read the name of device %d: %s", index, nvmlErrorText(ret))
 	}
 	migMode := inMIGMode(handle)
 	memory, ret := safeCallValue(handle.GetMemoryInfo)
 	if ret != nvml.SUCCESS && !migMode { // in MIG mode only root can read the GPU's total memory
-		return nil, nil, fmt.Errorf("memory of device %d: %s", index, nvmlErrorText(ret))
+		return nil, nil, fmt.Errorf("cannot read the memory size of device %d: %s", index, nvmlErrorText(ret))
 	}
 	d := childDevice{UUID: uuid, Name: name, MemoryBytes: int64(memory.Total), Index: int32(index), Minor: -1, NUMANode: -1}
 	// The remaining properties are optional and stay unknown if a call fails.
@@ -228,19 +228,19 @@ func (s *nvmlServer) describeGPU(index int) ([]childDevice, nvml.Device, error) 
 
 // reasonVersionMismatch is the health reason when the library was upgraded but the old kernel
 // module is still loaded, so that new processes cannot use the driver.
-const reasonVersionMismatch = "the NVIDIA driver was updated and the one of before is still loaded (driver/library version mismatch): restart the host, " +
-	"or stop the agent and all that uses GPUs and load the modules anew; tasks that run are left alone"
+const reasonVersionMismatch = "the NVIDIA driver was updated, but the old version is still loaded (driver/library version mismatch); reboot the host, " +
+	"or stop the agent and all GPU processes and reload the kernel modules; llmos does not stop running tasks"
 
-const reasonFabricNotReady = "its NVLink fabric is not set up: start the service nvidia-fabricmanager, of the driver's version"
+const reasonFabricNotReady = "the GPU's NVLink fabric is not initialized; start the nvidia-fabricmanager service, in the same version as the driver"
 
 // errorRemedies maps NVML errors to an explanation and a fix for operators.
 var errorRemedies = map[nvml.Return]string{
-	nvml.ERROR_GPU_IS_LOST:        "the GPU has fallen off the bus: restart the host; when it falls off again, the card, its cable or its slot is broken",
-	nvml.ERROR_RESET_REQUIRED:     "the GPU needs a reset: when no task uses it, nvidia-smi --gpu-reset, or restart the host",
-	nvml.ERROR_INSUFFICIENT_POWER: "the GPU has too little power: plug in its power cables",
-	nvml.ERROR_NO_PERMISSION:      "this user may not open the GPU: start the agent as root, or let its user open /dev/nvidia*",
-	nvml.ERROR_IRQ_ISSUE:          "the GPU's interrupts do not arrive: restart the host, and look for a newer firmware of its board",
-	nvml.ERROR_CORRUPTED_INFOROM:  "the GPU's store of settings is broken: ask its vendor",
+	nvml.ERROR_GPU_IS_LOST:        "the GPU has fallen off the bus; reboot the host, and if the error recurs, check the card, its cable and its slot",
+	nvml.ERROR_RESET_REQUIRED:     "the GPU needs a reset; reboot the host, or when no task uses the GPU, run: nvidia-smi --gpu-reset",
+	nvml.ERROR_INSUFFICIENT_POWER: "the GPU has insufficient power; check that its power cables are connected",
+	nvml.ERROR_NO_PERMISSION:      "the agent has no permission to open the GPU; start the agent as root, or give its user access to /dev/nvidia*",
+	nvml.ERROR_IRQ_ISSUE:          "the kernel does not receive the GPU's interrupts; reboot the host, and check for a firmware update for the board",
+	nvml.ERROR_CORRUPTED_INFOROM:  "the GPU's InfoROM is corrupt; contact the vendor",
 }
 
 // nvmlErrorText returns the message for an NVML error, including a fix if one is known.
@@ -286,9 +286,9 @@ func (s *nvmlServer) fabricProblem(gpu nvml.Device) string {
 	case info.State == nvml.GPU_FABRIC_STATE_NOT_STARTED:
 		return reasonFabricNotReady
 	case info.State == nvml.GPU_FABRIC_STATE_IN_PROGRESS:
-		return "its NVLink fabric is being set up: it is offered when that is done; when it takes minutes, look at the log of nvidia-fabricmanager"
+		return "the GPU is unavailable while its NVLink fabric initializes; if this takes minutes, check the nvidia-fabricmanager log"
 	case nvml.Return(info.Status) != nvml.SUCCESS:
-		return "its NVLink fabric could not be set up (" + nvml.ErrorString(nvml.Return(info.Status)) + "): look at the log of nvidia-fabricmanager, then restart the host"
+		return "the GPU's NVLink fabric failed to initialize (" + nvml.ErrorString(nvml.Return(info.Status)) + "); check the nvidia-fabricmanager log, then reboot the host"
 	}
 	return ""
 }
@@ -309,12 +309,12 @@ func hasSymbol(lib nvml.Interface, function string) (found bool) {
 func gpuWarnings(gpu nvml.Device) string {
 	var warnings []string
 	if mode, ret := safeCallValue(gpu.GetPersistenceMode); ret == nvml.SUCCESS && mode == nvml.FEATURE_DISABLED {
-		warnings = append(warnings, "persistence mode is off, so that the GPU is set up anew, for seconds, whenever nobody has it open: nvidia-smi -pm 1")
+		warnings = append(warnings, "persistence mode is off, so an idle GPU takes seconds to reinitialize; to enable persistence mode, run: nvidia-smi -pm 1")
 	}
 	now, pending := 0, 0
 	ret := safeCall(func() (ret nvml.Return) { now, pending, ret = gpu.GetMigMode(); return ret })
 	if ret == nvml.SUCCESS && now != pending {
-		warnings = append(warnings, "its MIG mode changes at its next reset: when no task uses it, nvidia-smi --gpu-reset, or restart the host")
+		warnings = append(warnings, "a MIG mode change is pending until the GPU is reset; reboot the host, or when no task uses the GPU, run: nvidia-smi --gpu-reset")
 	}
 	return strings.Join(warnings, "; ")
 }

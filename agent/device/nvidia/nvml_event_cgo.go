@@ -106,12 +106,12 @@ func (l *xidListener) run() {
 func (l *xidListener) subscribeAndWait() (failure string) {
 	set, ret := safeCallValue(l.lib.EventSetCreate)
 	if ret != nvml.SUCCESS {
-		return l.tolerateUnsupported(fmt.Sprintf("make a set of events: %s", nvml.ErrorString(ret)), ret)
+		return l.tolerateUnsupported(fmt.Sprintf("cannot create an NVML event set: %s", nvml.ErrorString(ret)), ret)
 	}
 	defer safeCall(set.Free)
 	count, ret := safeCallValue(l.lib.DeviceGetCount)
 	if ret != nvml.SUCCESS {
-		return fmt.Sprintf("count the devices: %s", nvml.ErrorString(ret))
+		return fmt.Sprintf("cannot count the GPUs: %s", nvml.ErrorString(ret))
 	}
 	registered := 0
 	for i := range min(count, device.MaxDevices) {
@@ -133,7 +133,7 @@ func (l *xidListener) subscribeAndWait() (failure string) {
 			l.recordEvent(e)
 		case nvml.ERROR_TIMEOUT:
 		default:
-			return fmt.Sprintf("wait for an event: %s", nvml.ErrorString(ret))
+			return fmt.Sprintf("cannot wait for NVML events: %s", nvml.ErrorString(ret))
 		}
 		l.clearFailure()
 	}

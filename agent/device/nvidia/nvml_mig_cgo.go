@@ -13,7 +13,7 @@ import (
 // maxMIGDevices is the maximum number of MIG slices queried per GPU. Current GPUs have at most 7.
 const maxMIGDevices = 32
 
-const reasonNoMIGDevices = "MIG is enabled and the GPU has no slices: make some with nvidia-smi mig -cgi PROFILE -C, or turn MIG off with nvidia-smi -mig 0"
+const reasonNoMIGDevices = "MIG is enabled, but the GPU has no MIG slices; create slices with nvidia-smi mig -cgi PROFILE -C, or disable MIG with nvidia-smi -mig 0"
 
 // inMIGMode reports whether MIG is currently enabled. It returns false if the query fails.
 func inMIGMode(handle nvml.Device) bool {
@@ -29,7 +29,7 @@ func inMIGMode(handle nvml.Device) bool {
 func migHandles(handle nvml.Device) ([]nvml.Device, error) {
 	count, ret := safeCallValue(handle.GetMaxMigDeviceCount)
 	if ret != nvml.SUCCESS {
-		return nil, fmt.Errorf("count the MIG slices: %s", nvmlErrorText(ret))
+		return nil, fmt.Errorf("cannot count the MIG slices: %s", nvmlErrorText(ret))
 	}
 	var out []nvml.Device
 	for i := range min(count, maxMIGDevices) {
@@ -60,20 +60,20 @@ func describeMIGDevices(handle nvml.Device, gpu childDevice) ([]childDevice, err
 	for i, h := range handles {
 		uuid, ret := safeCallValue(h.GetUUID)
 		if ret != nvml.SUCCESS {
-			return nil, fmt.Errorf("UUID of MIG slice %d of device %d: %s", i, gpu.Index, nvmlErrorText(ret))
+			return nil, fmt.Errorf("cannot read the UUID of MIG slice %d of device %d: %s", i, gpu.Index, nvmlErrorText(ret))
 		}
 		memory, ret := safeCallValue(h.GetMemoryInfo)
 		if ret != nvml.SUCCESS {
-			return nil, fmt.Errorf("memory of MIG slice %d of device %d: %s", i, gpu.Index, nvmlErrorText(ret))
+			return nil, fmt.Errorf("cannot read the memory size of MIG slice %d of device %d: %s", i, gpu.Index, nvmlErrorText(ret))
 		}
 		name, ret := safeCallValue(h.GetName)
 		if ret != nvml.SUCCESS {
-			return nil, fmt.Errorf("name of MIG slice %d of device %d: %s", i, gpu.Index, nvmlErrorText(ret))
+			return nil, fmt.Errorf("cannot read the name of MIG slice %d of device %d: %s", i, gpu.Index, nvmlErrorText(ret))
 		}
 		slice := gpu
 		slice.UUID, slice.Parent, slice.ParentMemoryBytes, slice.MemoryBytes = uuid, gpu.UUID, gpu.MemoryBytes, int64(memory.Total)
 		if slice.Profile = parseMIGProfile(name); slice.Profile == "" && slice.Failed == "" {
-			slice.Failed = fmt.Sprintf("NVML does not say which MIG profile it has: its name is %.60q", name)
+			slice.Failed = fmt.Sprintf("cannot determine the MIG profile from the NVML device name %.60q", name)
 		}
 		out = append(out, slice)
 	}

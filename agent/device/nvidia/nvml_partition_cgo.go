@@ -39,7 +39,7 @@ func planMIGPlacements(gpu nvml.Device, wanted []migProfile) ([]migProfile, erro
 		for _, p := range wanted {
 			names = append(names, p.name)
 		}
-		return nil, fmt.Errorf("slices of %s do not fit on the GPU beside each other: a slice takes memory too, some more than its part", strings.Join(names, ", "))
+		return nil, fmt.Errorf("the MIG profiles %s do not fit on the GPU together; some profiles use a larger share of the GPU's memory than of its compute", strings.Join(names, ", "))
 	}
 	return placed, nil
 }
@@ -83,11 +83,11 @@ var computeProfiles = map[uint32]int{1: nvml.COMPUTE_INSTANCE_PROFILE_1_SLICE, 2
 func partitionGPU(lib nvml.Interface, req partitionRequest) error {
 	gpu, ret := safeCallValue(func() (nvml.Device, nvml.Return) { return lib.DeviceGetHandleByUUID(req.UUID) })
 	if ret != nvml.SUCCESS {
-		return fmt.Errorf("find GPU %s: %s", req.UUID, nvml.ErrorString(ret))
+		return fmt.Errorf("cannot find GPU %s: %s", req.UUID, nvml.ErrorString(ret))
 	}
 	profiles := listMIGProfiles(lib, gpu)
 	if len(profiles) == 0 && len(req.Profiles) > 0 {
-		return fmt.Errorf("GPU %s cannot be divided", req.UUID)
+		return fmt.Errorf("GPU %s does not support MIG", req.UUID)
 	}
 	wanted, err := selectMIGProfiles(profiles, req.Profiles)
 	if err != nil {
@@ -115,7 +115,7 @@ func partitionGPU(lib nvml.Interface, req partitionRequest) error {
 	}
 	for i, p := range wanted {
 		if err := createMIGInstance(gpu, p); err != nil {
-			return fmt.Errorf("slice %d of %d: %w", i+1, len(wanted), err)
+			return fmt.Errorf("MIG slice %d of %d: %w", i+1, len(wanted), err)
 		}
 	}
 	return nil
@@ -136,11 +136,11 @@ func setMIGMode(gpu nvml.Device, mode int) error {
 	ret = safeCall(func() (ret nvml.Return) { activation, ret = gpu.SetMigMode(mode); return ret })
 	switch {
 	case ret != nvml.SUCCESS:
-		return fmt.Errorf("set the MIG mode: %s", nvml.ErrorString(ret))
+		return fmt.Errorf("cannot set the MIG mode: %s", nvml.ErrorString(ret))
 	case activation == nvml.ERROR_RESET_REQUIRED || activation == nvml.ERROR_IN_USE:
-		return errors.New("the new MIG mode takes effect at the next reset of the GPU: nvidia-smi --gpu-reset, then ask again")
+		return errors.New("the new MIG mode takes effect only after a GPU reset; reset the GPU with nvidia-smi --gpu-reset, then try again")
 	case activation != nvml.SUCCESS:
-		return fmt.Errorf("activate the MIG mode: %s", nvml.ErrorString(activation))
+		return fmt.Errorf("cannot activate the MIG mode: %s", nvml.ErrorString(activation))
 	}
 	return nil
 }
@@ -203,10 +203,10 @@ func selectMIGProfiles(profiles []migProfile, names []string) ([]migProfile, err
 			for _, p := range profiles {
 				known = append(known, p.name)
 			}
-			return nil, fmt.Errorf("the GPU has no profile %.40q; it has %s", name, strings.Join(known, ", "))
+			return nil, fmt.Errorf("the GPU has no MIG profile %.40q; the available profiles are %s", name, strings.Join(known, ", "))
 		}
 		if counts[name]++; counts[name] > profiles[i].maxInstances {
-			return nil, fmt.Errorf("%d slices of %s do not fit on the GPU, at most %d do", counts[name], name, profiles[i].maxInstances)
+			return nil, fmt.Errorf("%d MIG slices of profile %s do not fit on the GPU; the limit is %d", counts[name], name, profiles[i].maxInstances)
 		}
 		total += profiles[i].slices
 		out = append(out, profiles[i])
@@ -216,7 +216,7 @@ func selectMIGProfiles(profiles []migProfile, names []string) ([]migProfile, err
 		whole = max(whole, p.slices)
 	}
 	if total > whole {
-		return nil, fmt.Errorf("the profiles take %d slices, and the GPU has %d", total, whole)
+		return nil, fmt.Errorf("the MIG profiles need %d compute slices, but the GPU has only %d", total, whole)
 	}
 	slices.SortStableFunc(out, func(a, b migProfile) int { return int(b.slices) - int(a.slices) })
 	return out, nil
@@ -231,7 +231,7 @@ func destroyMIGInstances(gpu nvml.Device, profiles []migProfile) error {
 	for _, p := range profiles {
 		instances, ret := safeCallValue(func() ([]nvml.GpuInstance, nvml.Return) { return gpu.GetGpuInstances(&p.info) })
 		if ret != nvml.SUCCESS {
-			return fmt.Errorf("list the slices of profile %s: %s", p.name, nvml.ErrorString(ret))
+			return fmt.Errorf("cannot list the MIG slices of profile %s: %s", p.name, nvml.ErrorString(ret))
 		}
 		for _, gi := range instances {
 			if err := destroyMIGInstance(gi, p); err != nil {
@@ -252,16 +252,16 @@ func destroyMIGInstance(gi nvml.GpuInstance, p migProfile) error {
 		}
 		found, ret := safeCallValue(func() ([]nvml.ComputeInstance, nvml.Return) { return gi.GetComputeInstances(&info) })
 		if ret != nvml.SUCCESS {
-			return fmt.Errorf("list what computes in a slice of profile %s: %s", p.name, nvml.ErrorString(ret))
+			return fmt.Errorf("cannot list the compute instances in a MIG slice of profile %s: %s", p.name, nvml.ErrorString(ret))
 		}
 		for _, ci := range found {
 			if ret := safeCall(ci.Destroy); ret != nvml.SUCCESS {
-				return fmt.Errorf("destroy a slice of profile %s: %s", p.name, nvml.ErrorString(ret))
+				return fmt.Errorf("cannot destroy a compute instance in a MIG slice of profile %s: %s", p.name, nvml.ErrorString(ret))
 			}
 		}
 	}
 	if ret := safeCall(gi.Destroy); ret != nvml.SUCCESS {
-		return fmt.Errorf("destroy a slice of profile %s: %s", p.name, nvml.ErrorString(ret))
+		return fmt.Errorf("cannot destroy a MIG slice of profile %s: %s", p.name, nvml.ErrorString(ret))
 	}
 	return nil
 }
@@ -275,7 +275,7 @@ func createMIGInstance(gpu nvml.Device, p migProfile) error {
 		return gpu.CreateGpuInstance(&p.info)
 	})
 	if ret != nvml.SUCCESS {
-		return fmt.Errorf("make a slice of profile %s: %s", p.name, nvml.ErrorString(ret))
+		return fmt.Errorf("cannot create a MIG slice of profile %s: %s", p.name, nvml.ErrorString(ret))
 	}
 	info, ret := safeCallValue(func() (nvml.ComputeInstanceProfileInfo, nvml.Return) {
 		return gi.GetComputeInstanceProfileInfo(computeProfiles[p.slices], nvml.COMPUTE_INSTANCE_ENGINE_PROFILE_SHARED)
@@ -285,7 +285,7 @@ func createMIGInstance(gpu nvml.Device, p migProfile) error {
 	}
 	if ret != nvml.SUCCESS {
 		safeCall(gi.Destroy)
-		return fmt.Errorf("make a slice of profile %s compute: %s", p.name, nvml.ErrorString(ret))
+		return fmt.Errorf("cannot create a compute instance in a MIG slice of profile %s: %s", p.name, nvml.ErrorString(ret))
 	}
 	return nil
 }

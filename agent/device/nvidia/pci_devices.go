@@ -11,10 +11,10 @@ import (
 )
 
 const (
-	reasonDriverGone    = "the NVIDIA driver is not there any more: load it again with modprobe nvidia, or restart the host; tasks that run are left alone"
-	reasonNoLibrary     = "NVIDIA's driver is loaded and its library libnvidia-ml.so.1 is not found: install the libraries of driver %s; they are looked for every 30 s"
-	reasonNotListed     = "it is on the PCI bus and driver %s does not offer it: dmesg | grep NVRM says why; each generation of GPUs needs a driver that knows it"
-	reasonDriverPending = "NVIDIA's driver has come and is asked within 30 s"
+	reasonDriverGone    = "the NVIDIA driver is no longer loaded; load it with modprobe nvidia, or reboot the host; llmos does not stop running tasks"
+	reasonNoLibrary     = "the NVIDIA driver is loaded, but libnvidia-ml.so.1 was not found; install the libraries for driver %s (the agent checks again every 30s)"
+	reasonNotListed     = "the GPU is on the PCI bus, but driver %s does not list it; check that the driver supports this GPU generation; for the cause, run: dmesg | grep NVRM"
+	reasonDriverPending = "the NVIDIA driver was just loaded; the agent will query it within 30s"
 )
 
 // kernelDriver provides information about NVIDIA GPUs without using NVML.

@@ -29,7 +29,7 @@ const (
 	maxRestartDelay      = 60 * time.Second
 	childCommand         = "nvml-probe"
 	maxChildStderrBytes  = 4 << 10 // maximum bytes kept from the child's stderr
-	reasonVanished       = "it was there and NVML lists it no longer"
+	reasonVanished       = "NVML no longer lists the GPU"
 )
 
 // nvmlProber is a Prober that makes all NVML calls in a child process, because a broken driver can
@@ -90,13 +90,13 @@ func (n *nvmlProber) Probe(ctx context.Context) ([]*pb.Device, error) {
 		if n.noDriver && !n.foundDevices {
 			return n.driver.devicesWithoutDriver(), nil
 		}
-		return nil, fmt.Errorf("waits %v before it starts the NVML child again: %w", wait.Round(time.Second), n.lastErr)
+		return nil, fmt.Errorf("waiting %v before restarting the NVML helper process: %w", wait.Round(time.Second), n.lastErr)
 	}
 	a, err := n.listDevices(ctx)
 	if err == nil && a.LibraryReplaced {
 		// The driver was upgraded, but the child still has the old library loaded. Start a new
 		// child, which sees the driver as a new task would.
-		n.log.Info("the NVIDIA driver was replaced: NVML is started anew")
+		n.log.Info("NVIDIA driver changed; restarting NVML")
 		n.stopChild()
 		a, err = n.listDevices(ctx)
 	}
@@ -119,7 +119,7 @@ func (n *nvmlProber) Probe(ctx context.Context) ([]*pb.Device, error) {
 		return n.driver.devicesWithoutDriver(), nil
 	}
 	if n.noDriver || !n.foundDevices {
-		n.log.Info("NVML answers", "driver", a.Driver, "devices", len(a.Devices))
+		n.log.Info("NVML initialized", "driver", a.Driver, "devices", len(a.Devices))
 	}
 	n.noDriver, n.backoff = false, 0
 	n.foundDevices = n.foundDevices || len(a.Devices) > 0
@@ -140,7 +140,7 @@ func (n *nvmlProber) listDevices(ctx context.Context) (childResponse, error) {
 		problem = err.Error()
 	}
 	if problem != "" && problem != n.lastSetupError {
-		n.log.Warn("GPUs cannot be used as they are", "reason", problem)
+		n.log.Warn("NVIDIA driver setup is incomplete; GPUs are not usable", "reason", problem)
 	}
 	n.lastSetupError = problem
 	a, err := n.callChild(ctx, childRequest{}, timeout)
@@ -190,7 +190,7 @@ func (n *nvmlProber) lock(ctx context.Context) error {
 	case n.sem <- struct{}{}:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("wait for the NVML child: %w", context.Cause(ctx))
+		return fmt.Errorf("stopped waiting for the NVML helper process: %w", context.Cause(ctx))
 	}
 }
 
@@ -207,9 +207,9 @@ func (n *nvmlProber) Usage(ctx context.Context) (device.Usage, error) {
 	case n.child == nil && n.noDriver && !n.foundDevices:
 		return device.Usage{}, nil // without a driver there are no devices and no usage
 	case n.inPIDNamespace():
-		return device.Usage{}, errors.New("NVML counts the host's processes and this agent sees others: run it in the host's PID namespace")
+		return device.Usage{}, errors.New("NVML reports host process IDs, but the agent runs in a separate PID namespace; run the agent in the host's PID namespace")
 	case n.child == nil:
-		return device.Usage{}, errors.New("the NVML child does not run")
+		return device.Usage{}, errors.New("the NVML helper process is not running")
 	}
 	a, err := n.callRunningChild(ctx, childRequest{Usage: true}, n.responseTimeout)
 	if err != nil {
@@ -250,7 +250,7 @@ func (n *nvmlProber) PartitionMIG(ctx context.Context, gpu string, profiles []st
 	}
 	defer n.unlock()
 	if n.child == nil {
-		return errors.New("the NVML child does not run")
+		return errors.New("the NVML helper process is not running")
 	}
 	_, err := n.callRunningChild(ctx, childRequest{Partition: &partitionRequest{UUID: gpu, Profiles: profiles}}, partitionTimeout)
 	return err
@@ -269,7 +269,7 @@ func (n *nvmlProber) callRunningChild(ctx context.Context, q childRequest, timeo
 	case a.Unusable != "" || a.Error != "":
 		return childResponse{}, fmt.Errorf("NVML: %s", cmp.Or(a.Unusable, a.Error))
 	case a.NoDriver:
-		return childResponse{}, errors.New("the NVIDIA driver is not there")
+		return childResponse{}, errors.New("the NVIDIA driver is not loaded")
 	}
 	return a, nil
 }
@@ -285,7 +285,7 @@ func inPIDNamespace() bool {
 
 // callChild starts a child if necessary, sends a request and validates the response.
 func (n *nvmlProber) callChild(ctx context.Context, q childRequest, timeout time.Duration) (childResponse, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("the NVML child did not answer within %v", timeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, timeout, fmt.Errorf("the NVML helper process did not respond within %v", timeout))
 	defer cancel()
 	if n.killedChild != nil {
 		// Do not start a new child until the killed child has exited. Otherwise a hung driver would
@@ -294,7 +294,7 @@ func (n *nvmlProber) callChild(ctx context.Context, q childRequest, timeout time
 		case <-n.killedChild.exited:
 			n.killedChild = nil
 		case <-ctx.Done():
-			return childResponse{}, fmt.Errorf("the NVML child %d is stuck in the driver and cannot be ended: %w", n.killedChild.cmd.Process.Pid, context.Cause(ctx))
+			return childResponse{}, fmt.Errorf("the NVML helper process (PID %d) is stuck in the driver and cannot be killed: %w", n.killedChild.cmd.Process.Pid, context.Cause(ctx))
 		}
 	}
 	if n.child == nil {
@@ -311,7 +311,7 @@ func (n *nvmlProber) callChild(ctx context.Context, q childRequest, timeout time
 		return childResponse{}, err
 	}
 	if err := a.validate(n.lastRequestID); err != nil {
-		return childResponse{}, fmt.Errorf("the NVML child answered nonsense: %w", err)
+		return childResponse{}, fmt.Errorf("invalid response from the NVML helper process: %w", err)
 	}
 	n.childResponded = true
 	return a, nil

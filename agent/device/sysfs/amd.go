@@ -71,7 +71,7 @@ func (a *AMDProber) listGPUs() ([]amdGPU, error) {
 		}
 		p := a.fs.readProperties(dir, "properties")
 		if len(p) == 0 {
-			return nil, fmt.Errorf("GPU %s of KFD has no properties: the driver is being loaded, or this user may not read them", gpuID)
+			return nil, fmt.Errorf("cannot read the KFD properties of AMD GPU %s: the driver is still loading, or the agent has no permission to read them", gpuID)
 		}
 		if len(gpus) == maxDevices {
 			break

@@ -52,7 +52,7 @@ func (p *TPUProber) Probe(context.Context) ([]*pb.Device, error) {
 			Health: pb.DeviceHealth_DEVICE_HEALTH_OK, Index: int32(len(out)), BusId: pci, NumaNode: p.fs.numaNode(pci), PciePath: p.fs.pciePath(pci),
 			Path: p.deviceFile(pci)}
 		if d.Path == "" {
-			d.Health, d.Reason = pb.DeviceHealth_DEVICE_HEALTH_FAILED, "no driver offers it to programs: there is neither /dev/accel* nor /dev/vfio/* of it"
+			d.Health, d.Reason = pb.DeviceHealth_DEVICE_HEALTH_FAILED, "no driver exposes the TPU: it has no device file in /dev/accel* or /dev/vfio/*"
 		}
 		out = append(out, d)
 	}

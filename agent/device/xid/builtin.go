@@ -39,7 +39,7 @@ func parseBuiltinTable(text string) (rows []Entry) {
 func parseBuiltinLine(line string) (x Entry, first, last uint32, err error) {
 	parts := strings.Split(line, "|")
 	if len(parts) != 5 {
-		return x, 0, 0, fmt.Errorf("%d columns, want 5", len(parts))
+		return x, 0, 0, fmt.Errorf("the line has %d columns, expected 5", len(parts))
 	}
 	for i := range parts {
 		parts[i] = strings.TrimSpace(parts[i])
@@ -52,7 +52,7 @@ func parseBuiltinLine(line string) (x Entry, first, last uint32, err error) {
 	high, err2 := strconv.ParseUint(to, 10, 16)
 	action, known := parseAction(parts[2])
 	if err1 != nil || err2 != nil || low > high || !known {
-		return x, 0, 0, fmt.Errorf("codes %q or action %q are not understood", parts[0], parts[2])
+		return x, 0, 0, fmt.Errorf("invalid XID codes %q or action %q", parts[0], parts[2])
 	}
 	return Entry{Advice: parts[1], Action: action, Meaning: parts[3], Rationale: parts[4]}, uint32(low), uint32(high), nil
 }

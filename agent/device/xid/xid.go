@@ -70,12 +70,12 @@ type Table struct {
 }
 
 const (
-	unknownMeaning       = "not in the table"
+	unknownMeaning       = "unknown XID code"
 	unknownAction        = ActionDrainDevice
 	unknownKeyword       = "unknown"
 	maxOverrideFileBytes = 64 << 10
 	maxCode              = 100_000
-	overrideHint         = "write CODE=ACTION, such as 79=drain node; the actions are ignore, stop task, restart task, drain device, needs reset and drain node"
+	overrideHint         = "use CODE=ACTION, such as 79=drain node; the actions are ignore, stop task, restart task, drain device, needs reset and drain node"
 	inlineSeparator      = ","
 )
 
@@ -136,11 +136,11 @@ func ParseOverrides(ctx context.Context, spec string) (Table, error) {
 		var faultErr *fault.Error
 		switch {
 		case errors.Is(err, fs.ErrNotExist):
-			return Table{}, overrideError(0, "there is no file %q", spec)
+			return Table{}, overrideError(0, "the file %q does not exist", spec)
 		case errors.As(err, &faultErr):
 			return Table{}, overrideError(int(faultErr.Fault.Line), "%s: %s", spec, faultErr.Fault.Message)
 		case err != nil:
-			return Table{}, overrideError(0, "read the XID actions: %w", err)
+			return Table{}, overrideError(0, "cannot read the XID actions: %w", err)
 		}
 		return parseOverrideLines(strings.Split(string(text), "\n"), spec)
 	}
@@ -165,12 +165,12 @@ func parseOverrideLines(lines []string, file string) (Table, error) {
 		}
 		cut := strings.IndexAny(line, "=:")
 		if cut < 0 {
-			return Table{}, bad("%.60q has no action", line)
+			return Table{}, bad("the XID rule %.60q has no action", line)
 		}
 		code, word := strings.TrimSpace(line[:cut]), strings.Trim(strings.TrimSpace(line[cut+1:]), `"'`)
 		action, known := parseAction(word)
 		if !known {
-			return Table{}, bad("%.60q is no action", word)
+			return Table{}, bad("unknown XID action %.60q", word)
 		}
 		if strings.EqualFold(code, unknownKeyword) {
 			t.unknown = &action
@@ -178,10 +178,10 @@ func parseOverrideLines(lines []string, file string) (Table, error) {
 		}
 		n, err := strconv.ParseUint(code, 10, 32)
 		if err != nil || n == 0 || n > maxCode {
-			return Table{}, bad("%.60q is no XID code", code)
+			return Table{}, bad("invalid XID code %.60q", code)
 		}
 		if _, duplicate := t.overrides[uint32(n)]; duplicate {
-			return Table{}, bad("XID %d is there twice", n)
+			return Table{}, bad("XID %d is listed twice", n)
 		}
 		t.overrides[uint32(n)] = action
 	}
