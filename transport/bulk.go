@@ -61,7 +61,7 @@ func (b *BulkConn) Close() error {
 // response, the client sends one plaintext byte, and only then may the server send plaintext data.
 func DialBulk(ctx context.Context, addr string, creds *Credentials, want pb.MemberRole, memberID string, request []byte) (*BulkConn, []byte, error) {
 	if len(request) > maxBulkMessageBytes {
-		return nil, nil, fmt.Errorf("open a bulk connection: the request has %d bytes, at most %d", len(request), maxBulkMessageBytes)
+		return nil, nil, fmt.Errorf("cannot open a bulk transfer connection: the request is %d bytes long; the limit is %d", len(request), maxBulkMessageBytes)
 	}
 	c, err := dialTLS(ctx, creds.network, addr, clientTLSConfig(creds, ProtoBulk, want, memberID))
 	if err != nil {
@@ -78,7 +78,7 @@ func DialBulk(ctx context.Context, addr string, creds *Credentials, want pb.Memb
 		if ctx.Err() != nil {
 			err = ctx.Err()
 		}
-		return nil, nil, fmt.Errorf("open a bulk connection to %s: %w", addr, err)
+		return nil, nil, fmt.Errorf("cannot open a bulk transfer connection to %s: %w", addr, err)
 	}
 	return &BulkConn{Conn: raw, peer: c.peer}, response, nil
 }
@@ -102,7 +102,7 @@ func sendBulkRequest(c *tls.Conn, raw net.Conn, request []byte) ([]byte, error) 
 	if head[0] != bulkAccepted {
 		f := &pb.Fault{}
 		if err := proto.Unmarshal(response, f); err != nil || f.Kind == pb.ErrorKind_ERROR_KIND_UNSPECIFIED {
-			return nil, errors.New("the other end refused and did not say why")
+			return nil, errors.New("the peer rejected the request without a reason")
 		}
 		return nil, fault.Of(f)
 	}
@@ -119,7 +119,7 @@ func readBulkMessage(r io.Reader) ([]byte, error) {
 	}
 	size := binary.BigEndian.Uint32(head[:])
 	if size > maxBulkMessageBytes {
-		return nil, fmt.Errorf("a message has %d bytes, at most %d", size, maxBulkMessageBytes)
+		return nil, fmt.Errorf("the message is %d bytes long; the limit is %d", size, maxBulkMessageBytes)
 	}
 	message := make([]byte, size)
 	_, err := io.ReadFull(r, message)
@@ -149,7 +149,7 @@ func ReadBulkRequest(c net.Conn) (*BulkRequest, error) {
 	}
 	if err != nil {
 		conn.closeWithoutAlert()
-		return nil, fmt.Errorf("read the request of a bulk connection from %s: %w", conn.RemoteAddr(), err)
+		return nil, fmt.Errorf("cannot read the bulk transfer request from %s: %w", conn.RemoteAddr(), err)
 	}
 	return &BulkRequest{Peer: conn.peer, Message: message, conn: conn}, nil
 }
@@ -159,7 +159,7 @@ func ReadBulkRequest(c net.Conn) (*BulkRequest, error) {
 func (r *BulkRequest) Accept(response []byte) (*BulkConn, error) {
 	if len(response) > maxBulkMessageBytes {
 		r.conn.closeWithoutAlert()
-		return nil, fmt.Errorf("accept a bulk connection: the answer has %d bytes, at most %d", len(response), maxBulkMessageBytes)
+		return nil, fmt.Errorf("cannot accept the bulk transfer connection: the response is %d bytes long; the limit is %d", len(response), maxBulkMessageBytes)
 	}
 	raw := r.conn.NetConn()
 	err := r.writeResponse(bulkAccepted, response)
@@ -168,7 +168,7 @@ func (r *BulkRequest) Accept(response []byte) (*BulkConn, error) {
 		// the marker is the next byte on the raw connection.
 		var mark [1]byte
 		if _, err = io.ReadFull(raw, mark[:]); err == nil && mark[0] != bulkPlaintextMarker {
-			err = fmt.Errorf("it goes on with byte %#x in place of plain data", mark[0])
+			err = fmt.Errorf("received byte %#x instead of the plaintext marker", mark[0])
 		}
 	}
 	if err == nil {
@@ -176,7 +176,7 @@ func (r *BulkRequest) Accept(response []byte) (*BulkConn, error) {
 	}
 	if err != nil {
 		r.conn.closeWithoutAlert()
-		return nil, fmt.Errorf("leave TLS with %s: %w", r.Peer, err)
+		return nil, fmt.Errorf("cannot switch the connection with %s from TLS to plaintext: %w", r.Peer, err)
 	}
 	return &BulkConn{Conn: raw, peer: r.Peer, onClose: r.conn.onClose}, nil
 }

@@ -112,7 +112,7 @@ func (c *Credentials) CertificatesDER() (der []byte) {
 func parseCertificateBundle(der []byte, key crypto.Signer, known []*x509.Certificate) (pairs []certWithCA, id Identity, err error) {
 	certs, err := x509.ParseCertificates(der)
 	if err != nil || len(certs) == 0 || len(certs) > 2*maxAuthorities {
-		return nil, id, fmt.Errorf("parse the certificate: %w", cmp.Or(err, errors.New("there is none, or there are too many")))
+		return nil, id, fmt.Errorf("parse the certificate: %w", cmp.Or(err, errors.New("the bundle has no certificates, or too many")))
 	}
 	for _, cert := range certs {
 		if cert.IsCA {
@@ -128,23 +128,23 @@ func parseCertificateBundle(der []byte, key crypto.Signer, known []*x509.Certifi
 			return nil, id, err
 		}
 		if id != (Identity{}) && next != id {
-			return nil, id, fmt.Errorf("one certificate is for %s, and one for %s", id, next)
+			return nil, id, fmt.Errorf("the bundle has certificates for different identities: %s and %s", id, next)
 		}
 		id = next
 		public, ok := leaf.PublicKey.(interface{ Equal(crypto.PublicKey) bool })
 		if !ok || !public.Equal(key.Public()) {
-			return nil, id, fmt.Errorf("the certificate of %s does not belong to the private key", id)
+			return nil, id, fmt.Errorf("the certificate of %s does not match the private key", id)
 		}
 		at := slices.IndexFunc(known, func(ca *x509.Certificate) bool { return leaf.CheckSignatureFrom(ca) == nil })
 		if at < 0 {
-			return nil, id, fmt.Errorf("the certificate of %s was not issued by its authority", id)
+			return nil, id, fmt.Errorf("the certificate of %s was not issued by a known certificate authority", id)
 		}
 		// If a CA issued several leaves, the last leaf is used.
 		pairs = slices.DeleteFunc(pairs, func(p certWithCA) bool { return p.ca.Equal(known[at]) })
 		pairs = append(pairs, certWithCA{&tls.Certificate{PrivateKey: key, Leaf: leaf}, known[at]})
 	}
 	if len(pairs) == 0 {
-		return nil, id, errors.New("there is an authority and no certificate")
+		return nil, id, errors.New("the bundle has a CA certificate but no member certificate")
 	}
 	return pairs, id, nil
 }

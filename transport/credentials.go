@@ -60,10 +60,10 @@ func GenerateKey() (crypto.Signer, error) {
 func NewCredentials(certDER []byte, key crypto.Signer, caDER []byte) (*Credentials, error) {
 	ca, err := x509.ParseCertificate(caDER)
 	if err != nil {
-		return nil, fmt.Errorf("parse the authority's certificate: %w", err)
+		return nil, fmt.Errorf("cannot parse the CA certificate: %w", err)
 	}
 	if !ca.IsCA {
-		return nil, errors.New("the authority's certificate may not sign certificates")
+		return nil, errors.New("the CA certificate is not allowed to sign certificates")
 	}
 	return newCredentials(certDER, key, ca)
 }
@@ -104,14 +104,14 @@ func (c *Credentials) CSR() ([]byte, error) { return NewCSR(c.certs.Load().key) 
 func NewCSR(key crypto.Signer) ([]byte, error) {
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{}, key)
 	if err != nil {
-		return nil, fmt.Errorf("make a certificate request: %w", err)
+		return nil, fmt.Errorf("cannot create a certificate signing request: %w", err)
 	}
 	return der, nil
 }
 
 func invalidCredentialsError(path string, err error) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "read credentials from %s: %w", path, err).
-		Hint("remove the folder and join the cluster again with a new token")
+	return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot read the credentials in %s: %w", path, err).
+		Hint("remove the credentials directory, and join the cluster again with a new token")
 }
 
 func readPEM(path, kind string) ([]byte, error) {
@@ -120,7 +120,7 @@ func readPEM(path, kind string) ([]byte, error) {
 		return nil, fmt.Errorf("read credentials: %w", err)
 	}
 	if info.Size() > maxCredentialFileBytes {
-		return nil, invalidCredentialsError(path, fmt.Errorf("the file has %d bytes, at most %d", info.Size(), maxCredentialFileBytes))
+		return nil, invalidCredentialsError(path, fmt.Errorf("the file is %d bytes long; the limit is %d", info.Size(), maxCredentialFileBytes))
 	}
 	text, err := os.ReadFile(path)
 	if err != nil {
@@ -128,10 +128,10 @@ func readPEM(path, kind string) ([]byte, error) {
 	}
 	block, rest := pem.Decode(text)
 	if block == nil || block.Type != kind {
-		return nil, invalidCredentialsError(path, fmt.Errorf("the file holds no PEM block of type %s", kind))
+		return nil, invalidCredentialsError(path, fmt.Errorf("the file contains no PEM block of type %s", kind))
 	}
 	if len(bytes.TrimSpace(rest)) > 0 {
-		return nil, invalidCredentialsError(path, errors.New("the file holds more than one PEM block"))
+		return nil, invalidCredentialsError(path, errors.New("the file contains more than one PEM block"))
 	}
 	return block.Bytes, nil
 }

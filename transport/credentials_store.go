@@ -25,7 +25,7 @@ func (c *Credentials) Save(dir string) error {
 		return fmt.Errorf("encode the private key: %w", err)
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("make the credentials folder: %w", err)
+		return fmt.Errorf("cannot create the credentials directory: %w", err)
 	}
 	first, later := current.oldest(), current.pairs[1:]
 	block := func(kind string, der []byte) []byte { return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}) }
@@ -57,7 +57,7 @@ func (c *Credentials) Save(dir string) error {
 		return nil
 	}
 	if err := os.Remove(filepath.Join(dir, nextCertificateFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("remove what a later authority had issued: %w", err)
+		return fmt.Errorf("cannot remove the obsolete certificate file of a CA rotation: %w", err)
 	}
 	return nil
 }
@@ -92,7 +92,7 @@ func readCredentialsDir(dir string) (*Credentials, error) {
 	}
 	signer, ok := key.(crypto.Signer)
 	if !ok {
-		return nil, invalidCredentialsError(filepath.Join(dir, KeyFile), fmt.Errorf("a %T cannot sign", key))
+		return nil, invalidCredentialsError(filepath.Join(dir, KeyFile), fmt.Errorf("a private key of type %T cannot sign", key))
 	}
 	c, err := NewCredentials(certDER, signer, caDER)
 	if later := readNextCertificates(filepath.Join(dir, nextCertificateFile)); len(later) > 0 {

@@ -166,7 +166,7 @@ func NewGRPCClientFromConn(conn *Conn) (*grpc.ClientConn, error) {
 		case c := <-once:
 			return c, nil
 		default:
-			return nil, errors.New("the connection broke")
+			return nil, errors.New("the connection was lost")
 		}
 	}
 	return grpc.NewClient("passthrough:///"+conn.RemoteAddr().String(), append(grpcClientOptions(), grpc.WithContextDialer(dial))...)

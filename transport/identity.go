@@ -43,7 +43,7 @@ func ParseRole(name string) (pb.MemberRole, error) {
 			return role, nil
 		}
 	}
-	return pb.MemberRole_MEMBER_ROLE_UNSPECIFIED, fmt.Errorf("%q is no role: use server, agent or user", name)
+	return pb.MemberRole_MEMBER_ROLE_UNSPECIFIED, fmt.Errorf("invalid role %q: must be server, agent or user", name)
 }
 
 // String returns a description such as "agent n-1f… of cluster c-2e…".
@@ -62,7 +62,7 @@ func (i Identity) Validate() error {
 		return err
 	}
 	if _, ok := roleNames[i.Role]; !ok {
-		return fmt.Errorf("role %v is none of server, agent, user", i.Role)
+		return fmt.Errorf("invalid role %v: must be server, agent or user", i.Role)
 	}
 	return validateID("member ID", i.MemberID)
 }
@@ -73,11 +73,11 @@ func validateID(label, s string) error {
 		return fmt.Errorf("the %s is empty", label)
 	}
 	if len(s) > maxIDBytes {
-		return fmt.Errorf("the %s has %d bytes, at most %d", label, len(s), maxIDBytes)
+		return fmt.Errorf("the %s is %d bytes long; the limit is %d", label, len(s), maxIDBytes)
 	}
 	for _, r := range s {
 		if (r < 'a' || r > 'z') && (r < '0' || r > '9') && r != '-' {
-			return fmt.Errorf("the %s has the character %q; small letters, digits and - are allowed", label, r)
+			return fmt.Errorf("the %s contains the invalid character %q; only lowercase letters, digits and - are allowed", label, r)
 		}
 	}
 	return nil
@@ -87,7 +87,7 @@ func validateID(label, s string) error {
 // the certificate. Connections returned by this package are already verified.
 func ParseIdentity(cert *x509.Certificate) (Identity, error) {
 	if len(cert.URIs) != 1 {
-		return Identity{}, fmt.Errorf("certificate has %d URIs, want the one that names its owner", len(cert.URIs))
+		return Identity{}, fmt.Errorf("the certificate has %d URIs, expected exactly one that identifies its owner", len(cert.URIs))
 	}
 	return parseSPIFFEURI(cert.URIs[0])
 }

@@ -50,7 +50,7 @@ type JoinResult struct {
 }
 
 // errPinMismatch means that the server's CA does not match the expected pin.
-var errPinMismatch = errors.New("the authority is not the one that the token names")
+var errPinMismatch = errors.New("the server's certificate authority does not match the fingerprint in the token")
 
 // Join obtains a certificate from the first server that can issue one. Join sends the token's
 // secret only to a server whose certificate was issued by the CA that the token pins.
@@ -60,11 +60,11 @@ var errPinMismatch = errors.New("the authority is not the one that the token nam
 func Join(ctx context.Context, req JoinRequest) (*JoinResult, error) {
 	id := Identity{ClusterID: req.Token.ClusterID, Role: req.Role, MemberID: req.MemberID}
 	if err := id.Validate(); err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "join the cluster: %w", err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot join the cluster: %w", err)
 	}
 	if len(req.Addrs) == 0 {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "join cluster %s: no server address is given", id.ClusterID).
-			Hint("name a server with --join host:port")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot join cluster %s: no server address was provided", id.ClusterID).
+			Hint("specify a server with --join HOST:PORT")
 	}
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
@@ -73,7 +73,7 @@ func Join(ctx context.Context, req JoinRequest) (*JoinResult, error) {
 	}
 	j := &joiner{req: req, id: id}
 	if err := j.prepareRequest(); err != nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "join cluster %s: %w", id.ClusterID, err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot join cluster %s: %w", id.ClusterID, err)
 	}
 	return j.run(ctx)
 }
@@ -91,7 +91,7 @@ func (j *joiner) prepareRequest() (err error) {
 	if j.req.Existing != nil {
 		j.key = j.req.Existing.certs.Load().key
 	} else if j.key, err = GenerateKey(); err != nil {
-		return fmt.Errorf("make a private key: %w", err)
+		return fmt.Errorf("cannot generate a private key: %w", err)
 	}
 	csr, err := NewCSR(j.key)
 	if err != nil {
@@ -180,21 +180,21 @@ func (j *joiner) tryServer(ctx context.Context, addr string) (*JoinResult, error
 // stored.
 func (j *joiner) validateResponse(addr string, resp *pb.JoinResponse) (*JoinResult, error) {
 	bad := func(err error) error {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "join cluster %s: the answer of %s is wrong: %w", j.id.ClusterID, addr, err)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot join cluster %s: invalid response from %s: %w", j.id.ClusterID, addr, err)
 	}
 	creds, err := Pin(j.req.Token.CAPin).CredentialsFromResponse(resp, j.key, j.id.ClusterID)
 	if err != nil {
 		return nil, bad(err)
 	}
 	if creds.Identity() != j.id {
-		return nil, bad(fmt.Errorf("it certifies %s, not %s", creds.Identity(), j.id))
+		return nil, bad(fmt.Errorf("the certificate is for %s, not for %s", creds.Identity(), j.id))
 	}
 	server := j.id.Role == pb.MemberRole_MEMBER_ROLE_SERVER
 	if (server || j.id.Role == pb.MemberRole_MEMBER_ROLE_AGENT) && len(resp.GossipKey) != gossipKeyBytes {
-		return nil, bad(fmt.Errorf("its gossip key has %d bytes, not %d", len(resp.GossipKey), gossipKeyBytes))
+		return nil, bad(fmt.Errorf("the gossip key is %d bytes long, expected %d", len(resp.GossipKey), gossipKeyBytes))
 	}
 	if server && (len(resp.CaKeyDer) == 0 || len(resp.TaskSecret) == 0) {
-		return nil, bad(errors.New("it lacks the authority's key or the task secret"))
+		return nil, bad(errors.New("the CA key or the task secret is missing"))
 	}
 	return &JoinResult{Credentials: creds, ClusterID: resp.ClusterId, ServerAddrs: resp.ServerAddrs, GossipKey: resp.GossipKey,
 		CAKeyDER: resp.CaKeyDer, TaskSecret: resp.TaskSecret, Generation: compat.NewGeneration(resp.Generation, resp.GenerationTag)}, nil

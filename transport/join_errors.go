@@ -83,20 +83,20 @@ func (e *joinErrors) summaryError(ctx context.Context, j *joiner) error {
 	case e.permanent != nil:
 		return e.permanent
 	case e.transient != nil:
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "join cluster %s: no server could admit in time; the last answer was: %w", cluster, e.transient).
-			Hint("look at the cluster with `llmos status`; when it has a leader, join again with the same token")
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot join cluster %s: no server accepted the request in time; last error: %w", cluster, e.transient).
+			Hint("check the cluster with llmos status; when the cluster has a leader, join again with the same token")
 	case e.pinMismatchAddr != "":
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the cluster at %s does not have the certificate authority that the token names", e.pinMismatchAddr).
-			Hint("check the address, and that the token was made in this cluster; the token's secret was not sent")
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the certificate authority of the cluster at %s does not match the token", e.pinMismatchAddr).
+			Hint("check the address, and that the token was created in this cluster; the token's secret was not sent")
 	case ctx.Err() == nil && isMTUBlackHole(ctx, j.req.Addrs[0], ProtoGRPC):
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "join cluster %s: only small packets get through to %s and back: the network between carries less than the hosts' MTU", cluster, j.req.Addrs[0]).
-			Hint("give the network cards of all hosts the MTU of what is between them, such as ip link set dev eth0 mtu 1400")
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot join cluster %s: only small packets reach %s and return, because the network's MTU is smaller than the hosts' MTU", cluster, j.req.Addrs[0]).
+			Hint("lower the MTU of every host's network interface to the MTU of the network, for example: ip link set dev eth0 mtu 1400")
 	case len(e.unverified) > 0:
-		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "join cluster %s: cannot verify the server at %s", cluster, strings.Join(e.unverified, ", ")).
-			Hint("check that the address is an llmos server's and that the clocks agree; the token's secret was not sent")
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "cannot join cluster %s: cannot verify the server at %s", cluster, strings.Join(e.unverified, ", ")).
+			Hint("check that the address belongs to an llmos server and that both clocks are correct; the token's secret was not sent")
 	default:
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "join cluster %s: nobody answers at %s", cluster, e.describeUnreachable(j)).
-			Hint("check the addresses, that a server runs there, and that no firewall is between")
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "cannot join cluster %s: no server is reachable at %s", cluster, e.describeUnreachable(j)).
+			Hint("check that the addresses are correct, that a server is running there, and that no firewall blocks the connection")
 	}
 }
 

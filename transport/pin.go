@@ -29,8 +29,8 @@ func (p Pin) String() string { return tokenEncoding.EncodeToString(p[:]) }
 func ParsePin(text string) (Pin, error) {
 	b, ok := decodeCanonicalBase32(text)
 	if !ok || len(b) != len(Pin{}) {
-		return Pin{}, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is not the fingerprint of a cluster", fault.Quoted(text)).
-			Hint("copy the whole address as `llmos status` prints it, HOST:PORT#FINGERPRINT")
+		return Pin{}, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid cluster fingerprint %s", fault.Quoted(text)).
+			Hint("copy the whole address, HOST:PORT#FINGERPRINT, from the output of llmos status")
 	}
 	return Pin(b), nil
 }
@@ -44,13 +44,13 @@ func (p Pin) DiscoverCluster(ctx context.Context, addr string) (clusterID string
 		return id.ClusterID, nil
 	}
 	if errors.Is(err, errPinMismatch) {
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the cluster at %s does not have the fingerprint that you gave", addr).
-			Hint("ask for the address again: `llmos status` prints it; nothing was sent")
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the cluster at %s does not match the fingerprint in the address", addr).
+			Hint("no credentials were sent; get the correct address from a user of the cluster, who can print it with llmos status")
 	}
 	if isHandshakeFailure(err) {
-		return "", fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the server at %s cannot be verified: %w", addr, err).Hint("check that the address is an llmos server's, and this machine's clock")
+		return "", fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "cannot verify the server at %s: %w", addr, err).Hint("check that the address belongs to an llmos server and that this machine's clock is correct")
 	}
-	return "", fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "nobody answers at %s: %w", addr, err).Hint("check the address, that a server runs there, and that no firewall is between")
+	return "", fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no server is reachable at %s: %w", addr, err).Hint("check that the address is correct, that a server is running there, and that no firewall blocks the connection")
 }
 
 // NewGRPCClient returns a gRPC client that verifies the server against the pin and presents no
@@ -79,7 +79,7 @@ func (p Pin) CredentialsFromResponse(resp *pb.JoinResponse, key crypto.Signer, c
 		return nil, errPinMismatch
 	}
 	if id := creds.Identity(); id.ClusterID != clusterID || resp.ClusterId != clusterID {
-		return nil, fmt.Errorf("it is for cluster %s and certifies %s", resp.ClusterId, id)
+		return nil, fmt.Errorf("the response is for a different cluster: it names cluster %s, and its certificate is for %s", resp.ClusterId, id)
 	}
 	return creds, nil
 }
@@ -111,7 +111,7 @@ func pinnedTLSConfig(pin Pin, clusterID string) *tls.Config {
 			return err
 		}
 		if id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
-			return fmt.Errorf("the peer is %s, want a server", id)
+			return fmt.Errorf("the peer is %s, expected a server", id)
 		}
 		if state.NegotiatedProtocol != ProtoGRPC {
 			return fmt.Errorf("%s %s", compat.UnsupportedProtocol, ProtoGRPC)

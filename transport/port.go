@@ -81,8 +81,8 @@ func CheckCanListen(addr string) error {
 func bindWithRetry(addr string) (*net.TCPListener, *net.UDPConn, error) {
 	_, port, err := net.SplitHostPort(addr)
 	if err != nil {
-		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "listen on %q: %w", addr, err).
-			Hint("give host:port, such as 0.0.0.0:7300")
+		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot listen on %q: %w", addr, err).
+			Hint("use HOST:PORT, such as 0.0.0.0:7300")
 	}
 	var last error
 	for range maxBindAttempts {
@@ -96,11 +96,11 @@ func bindWithRetry(addr string) (*net.TCPListener, *net.UDPConn, error) {
 		}
 	}
 	if errors.Is(last, syscall.EADDRINUSE) {
-		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "listen on %s: %w", addr, last).
-			Hint("another program uses the port; stop it or choose another one")
+		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot listen on %s: %w", addr, last).
+			Hint("stop the program that is using the port, or choose another port")
 	}
-	return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "listen on %s: %w", addr, last).
-		Hint("give an address of this host and a port that it may use")
+	return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot listen on %s: %w", addr, last).
+		Hint("use an address of this host and a port that this user is allowed to bind")
 }
 
 func bindTCPAndUDP(addr string) (*net.TCPListener, *net.UDPConn, error) {
@@ -179,7 +179,7 @@ func (p *Port) Serve() error {
 		if errors.Is(err, net.ErrClosed) {
 			return fmt.Errorf("accept on %s: %w", p.tcp.Addr(), err)
 		}
-		p.log.Warn("accept failed; trying again", "error", err, "wait", delay)
+		p.log.Warn("failed to accept a connection; retrying", "error", err, "wait", delay)
 		select {
 		case <-p.closed:
 			return nil
@@ -275,7 +275,7 @@ func (p *Port) routeToListener(c *Conn, raw net.Conn, alpn string) error {
 	defer p.mu.Unlock()
 	l, ok := p.listeners[alpn]
 	if !ok {
-		return fmt.Errorf("%s is not served here", alpn)
+		return fmt.Errorf("this port does not serve the protocol %s", alpn)
 	}
 	if c.authenticated {
 		p.conns[raw] = c.ConnectionState().PeerCertificates[0]
@@ -288,7 +288,7 @@ func (p *Port) routeToListener(c *Conn, raw net.Conn, alpn string) error {
 		}
 	} else {
 		if p.anonymousConns >= maxAnonymousConns {
-			return fmt.Errorf("%d connections without a certificate are open", p.anonymousConns)
+			return fmt.Errorf("too many open connections without a client certificate (%d)", p.anonymousConns)
 		}
 		p.limitAnonymousConn(c, raw)
 	}
@@ -296,7 +296,7 @@ func (p *Port) routeToListener(c *Conn, raw net.Conn, alpn string) error {
 	case l.queue <- c:
 		return nil
 	default:
-		return fmt.Errorf("%d connections for %s wait to be accepted", acceptQueueSize, alpn)
+		return fmt.Errorf("the accept queue is full: %d connections for %s are waiting", acceptQueueSize, alpn)
 	}
 }
 
@@ -369,7 +369,7 @@ func (p *Port) logRejection(raw net.Conn, err error) {
 		return
 	}
 	if suppressed, ok := p.rejectionLog.allow(time.Now()); ok {
-		p.log.Warn("connection refused", "from", raw.RemoteAddr(), "error", err, "more", suppressed)
+		p.log.Warn("connection rejected", "from", raw.RemoteAddr(), "error", err, "more", suppressed)
 	}
 }
 

@@ -144,11 +144,11 @@ func (r *certRenewer) logFailure(ctx context.Context, err error, delay time.Dura
 		return
 	}
 	if r.isExpired() {
-		r.log.Error("the certificate has expired and is not renewed yet; trying again. If the servers do not know its key, start this agent again with a new token (llmos token create --role agent)",
+		r.log.Error("the certificate has expired and renewal failed; retrying. If the servers no longer recognize the certificate's key, restart this agent with a new token from llmos token create --role agent",
 			"expired", r.creds.NotAfter(), "wait", delay, "error", err)
 		return
 	}
-	r.log.Warn("certificate not renewed; trying again", "until", r.creds.NotAfter(), "wait", delay, "error", err)
+	r.log.Warn("failed to renew the certificate; retrying", "until", r.creds.NotAfter(), "wait", delay, "error", err)
 }
 
 func (r *certRenewer) renewAndSave(ctx context.Context) error {
@@ -174,10 +174,10 @@ func (r *certRenewer) requestNewCertificate(ctx context.Context) error {
 	defer cancel()
 	der, err := r.renew(ctx, csr)
 	if err != nil {
-		return fmt.Errorf("ask for a new certificate: %w", err)
+		return fmt.Errorf("cannot get a new certificate: %w", err)
 	}
 	if certs, err := x509.ParseCertificates(der); err == nil && len(certs) > 0 && !r.now().Before(certs[0].NotAfter) && !r.isExpired() {
-		return fmt.Errorf("the new certificate ended on %s: this host's clock is wrong, or that of the server that made it", certs[0].NotAfter.Format(time.DateTime))
+		return fmt.Errorf("the new certificate already expired on %s: the clock of this host or of the issuing server is wrong", certs[0].NotAfter.Format(time.DateTime))
 	}
 	return r.creds.ReplaceCertificates(der)
 }

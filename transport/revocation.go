@@ -30,7 +30,7 @@ func (c *Credentials) checkNotRevoked(id Identity, leaf *x509.Certificate) error
 		return nil
 	}
 	if key, revoked := (*nodes)[id.MemberID]; revoked && (len(key) == 0 || !bytes.Equal(key, CertificateKeyHash(leaf))) {
-		return fmt.Errorf("%s was shut out", id)
+		return fmt.Errorf("the access of %s was revoked", id)
 	}
 	return nil
 }

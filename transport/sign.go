@@ -40,21 +40,21 @@ func (c *Credentials) Sign(purpose string, message []byte) (signature, certDER [
 // purpose, and returns the signer's identity.
 func (c *Credentials) VerifySigned(purpose string, message, signature, certDER []byte, want pb.MemberRole) (Identity, error) {
 	if len(message)+len(certDER) > maxSignedBytes {
-		return Identity{}, fmt.Errorf("verify %s: it has more than %d bytes", purpose, maxSignedBytes)
+		return Identity{}, fmt.Errorf("verify %s: the signed message is larger than %d bytes", purpose, maxSignedBytes)
 	}
 	leaf, err := x509.ParseCertificate(certDER)
 	if err != nil {
-		return Identity{}, fmt.Errorf("verify %s: parse its signer's certificate: %w", purpose, err)
+		return Identity{}, fmt.Errorf("verify %s: cannot parse the signer's certificate: %w", purpose, err)
 	}
 	if err := verifyWithAnyCA(leaf, c.TrustedCAs(), x509.ExtKeyUsageServerAuth, time.Now()); err != nil {
-		return Identity{}, fmt.Errorf("verify %s: its signer's certificate: %w", purpose, err)
+		return Identity{}, fmt.Errorf("verify %s: invalid signer certificate: %w", purpose, err)
 	}
 	id, err := ParseIdentity(leaf)
 	if err != nil {
 		return Identity{}, fmt.Errorf("verify %s: %w", purpose, err)
 	}
 	if id.ClusterID != c.identity.ClusterID || id.Role != want {
-		return Identity{}, fmt.Errorf("verify %s: it was signed by %s", purpose, id)
+		return Identity{}, fmt.Errorf("verify %s: unexpected signer %s", purpose, id)
 	}
 	key, ok := leaf.PublicKey.(*ecdsa.PublicKey)
 	if !ok || !ecdsa.VerifyASN1(key, digestForSigning(purpose, message), signature) {
@@ -63,4 +63,4 @@ func (c *Credentials) VerifySigned(purpose string, message, signature, certDER [
 	return id, nil
 }
 
-var errInvalidSignature = errors.New("the signature does not fit")
+var errInvalidSignature = errors.New("invalid signature")

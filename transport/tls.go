@@ -72,10 +72,10 @@ func clientTLSConfig(creds *Credentials, alpn string, want pb.MemberRole, member
 			return err
 		}
 		if want != pb.MemberRole_MEMBER_ROLE_UNSPECIFIED && id.Role != want {
-			return fmt.Errorf("the peer is %s, want role %s", id, RoleName(want))
+			return fmt.Errorf("the peer is %s, expected role %s", id, RoleName(want))
 		}
 		if memberID != "" && id.MemberID != memberID {
-			return fmt.Errorf("the peer is %s, want member %s", id, memberID)
+			return fmt.Errorf("the peer is %s, expected member %s", id, memberID)
 		}
 		if id.Role == pb.MemberRole_MEMBER_ROLE_SERVER {
 			creds.detectOutdatedCAs(state.PeerCertificates[1:])
@@ -112,7 +112,7 @@ func verifyClient(creds *Credentials, state tls.ConnectionState) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("%s may not speak %s", id, state.NegotiatedProtocol)
+	return fmt.Errorf("%s is not allowed to use the protocol %s", id, state.NegotiatedProtocol)
 }
 
 // verifyPeer checks that the peer's certificate was issued directly by one of the CAs, has not
@@ -130,7 +130,7 @@ func verifyPeer(authorities []*x509.Certificate, clusterID string, usage x509.Ex
 		return Identity{}, err
 	}
 	if id.ClusterID != clusterID {
-		return Identity{}, fmt.Errorf("the peer is %s, this is cluster %s", id, clusterID)
+		return Identity{}, fmt.Errorf("the peer is %s, but this is cluster %s", id, clusterID)
 	}
 	return id, nil
 }

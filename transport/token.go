@@ -48,7 +48,7 @@ func ComputeCAPin(ca *x509.Certificate) [sha256.Size]byte {
 func NewToken(clusterID string, ca *x509.Certificate) (Token, error) {
 	random := make([]byte, tokenIDBytes+tokenSecretBytes)
 	if _, err := rand.Read(random); err != nil {
-		return Token{}, fmt.Errorf("draw a token: %w", err)
+		return Token{}, fmt.Errorf("cannot generate a token: %w", err)
 	}
 	return Token{ClusterID: clusterID, CAPin: ComputeCAPin(ca), ID: tokenIDPrefix + hex.EncodeToString(random[:tokenIDBytes]),
 		Secret: random[tokenIDBytes:]}, nil
@@ -68,17 +68,17 @@ func (t Token) LogValue() slog.Value { return slog.StringValue(t.ID) }
 func ParseToken(text string) (Token, error) {
 	text = strings.TrimSpace(text)
 	if text == "" {
-		return Token{}, invalidTokenError("it is empty")
+		return Token{}, invalidTokenError("the token is empty")
 	}
 	if len(text) > maxTokenBytes {
-		return Token{}, invalidTokenError("it has %d bytes, at most %d", len(text), maxTokenBytes)
+		return Token{}, invalidTokenError("the token is %d bytes long; the limit is %d", len(text), maxTokenBytes)
 	}
 	parts := strings.Split(text, ".")
 	if parts[0] != tokenVersion {
-		return Token{}, invalidTokenError("it does not begin with %s.", tokenVersion)
+		return Token{}, invalidTokenError("the token does not start with \"%s.\"", tokenVersion)
 	}
 	if len(parts) != tokenParts {
-		return Token{}, invalidTokenError("it has %d parts between dots, not %d", len(parts), tokenParts)
+		return Token{}, invalidTokenError("the token has %d dot-separated parts, expected %d", len(parts), tokenParts)
 	}
 	t := Token{ClusterID: parts[1], ID: parts[3]}
 	if err := validateID("cluster ID", t.ClusterID); err != nil {
@@ -89,14 +89,14 @@ func ParseToken(text string) (Token, error) {
 	}
 	pin, ok := decodeCanonicalBase32(parts[2])
 	if !ok || len(pin) != len(t.CAPin) {
-		return Token{}, invalidTokenError("its third part is not the fingerprint of an authority")
+		return Token{}, invalidTokenError("the third part is not a valid CA fingerprint")
 	}
 	copy(t.CAPin[:], pin)
 	if t.Secret, ok = decodeCanonicalBase32(parts[4]); !ok {
-		return Token{}, invalidTokenError("its secret has characters that do not belong there or has lost some")
+		return Token{}, invalidTokenError("the secret is truncated or contains invalid characters")
 	}
 	if len(t.Secret) < minTokenSecretBytes || len(t.Secret) > maxTokenSecretBytes {
-		return Token{}, invalidTokenError("its secret has %d bytes, not %d to %d", len(t.Secret), minTokenSecretBytes, maxTokenSecretBytes)
+		return Token{}, invalidTokenError("the secret is %d bytes long, expected %d to %d", len(t.Secret), minTokenSecretBytes, maxTokenSecretBytes)
 	}
 	return t, nil
 }
@@ -109,6 +109,6 @@ func decodeCanonicalBase32(s string) ([]byte, bool) {
 }
 
 func invalidTokenError(format string, args ...any) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "read the join token: "+format, args...).
-		Hint("copy the whole token as `llmos token create` printed it")
+	return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid join token: "+format, args...).
+		Hint("copy the whole token from the output of llmos token create")
 }

@@ -84,7 +84,7 @@ func webTLSConfig(creds *Credentials) *tls.Config {
 // hold p.mu.
 func (p *Port) limitAnonymousWebConn(c *Conn, raw net.Conn) error {
 	if p.anonymousWebConns >= maxAnonymousWebConns {
-		return fmt.Errorf("%d clients of HTTP without a certificate are connected", p.anonymousWebConns)
+		return fmt.Errorf("too many HTTP clients without a certificate are connected (%d)", p.anonymousWebConns)
 	}
 	p.anonymousWebConns++
 	c.onClose = sync.OnceFunc(func() {

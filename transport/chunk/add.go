@@ -64,7 +64,7 @@ func (s *Store) addListedFiles(ctx context.Context, a *addOperation) (*Manifest,
 	m := a.manifest
 	defer a.cleanup()
 	if err := a.reserveSpace(); err != nil {
-		return nil, fmt.Errorf("add %s: %w", m.Name(), wrapNoSpace(err))
+		return nil, fmt.Errorf("cannot store %s: %w", m.Name(), wrapNoSpace(err))
 	}
 	var sums []chunkHashes
 	for i := range m.Entries {
@@ -86,7 +86,7 @@ func (s *Store) addListedFiles(ctx context.Context, a *addOperation) (*Manifest,
 		return nil, unsupportedSourceError("%v", err)
 	}
 	if err := a.commitToStore(ctx); err != nil {
-		return nil, fmt.Errorf("add %s: %w", m.Name(), wrapNoSpace(err))
+		return nil, fmt.Errorf("cannot store %s: %w", m.Name(), wrapNoSpace(err))
 	}
 	return m, nil
 }
@@ -183,15 +183,15 @@ func (a *addOperation) copyFile(ctx context.Context, i int) ([]chunkHashes, erro
 	}
 	before, err := in.Stat()
 	if err != nil || !before.Mode().IsRegular() || before.Size() != e.Size {
-		return nil, fmt.Errorf("%w: %s has another size", ErrSourceChanged, e.Path)
+		return nil, fmt.Errorf("%w: the size of %s has changed", ErrSourceChanged, e.Path)
 	}
 	if st, ok := before.Sys().(*syscall.Stat_t); ok && a.src.OwnerUID >= 0 && int(st.Uid) != a.src.OwnerUID && !hasStoreXattr(in) {
-		return nil, unsupportedSourceError("%s is not a file of the task's user", e.Path)
+		return nil, unsupportedSourceError("%s is not owned by the task's user", e.Path)
 	}
 	from, out := in, in
 	if name := filepath.Join(a.dir, dataFileName(i)); !a.src.HardLink || hardLinkOpenFile(in, name) != nil {
 		if out, err = os.OpenFile(name, os.O_RDWR, 0); err != nil {
-			return nil, fmt.Errorf("add %s: %w", e.Path, err)
+			return nil, fmt.Errorf("cannot store %s: %w", e.Path, err)
 		}
 		defer out.Close()
 	}
@@ -201,11 +201,11 @@ func (a *addOperation) copyFile(ctx context.Context, i int) ([]chunkHashes, erro
 	e.spans = codec.DetectLayout(from, e.Size)
 	sums, err := copyAndHashChunks(ctx, from, out, e.spans)
 	if err != nil {
-		return nil, fmt.Errorf("add %s: %w", e.Path, wrapNoSpace(err))
+		return nil, fmt.Errorf("cannot store %s: %w", e.Path, wrapNoSpace(err))
 	}
 	after, err := in.Stat()
 	if err != nil || after.Size() != before.Size() || !after.ModTime().Equal(before.ModTime()) {
-		return nil, fmt.Errorf("%w: %s has changed meanwhile", ErrSourceChanged, e.Path)
+		return nil, fmt.Errorf("%w: %s changed while llmos was reading it", ErrSourceChanged, e.Path)
 	}
 	return sums, nil
 }
@@ -385,7 +385,7 @@ func (src *Source) openEntry(e *Entry) (*os.File, error) {
 	name := path.Join(path.Dir(src.Path), e.Path)
 	in, err := src.Root.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if IsSymlinkEscape(src.Root, name, err) {
-		return nil, unsupportedSourceError("%s is a symbolic link out of the working directory", e.Path)
+		return nil, unsupportedSourceError("%s is a symbolic link that points outside the working directory", e.Path)
 	}
 	if err != nil {
 		return nil, sourceReadError(e.Path, err)

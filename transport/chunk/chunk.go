@@ -37,7 +37,7 @@ func (d Digest) String() string { return hex.EncodeToString(d[:]) }
 func DigestFromBytes(b []byte) (Digest, error) {
 	var d Digest
 	if len(b) != len(d) {
-		return d, fmt.Errorf("a digest has %d bytes, not %d", len(d), len(b))
+		return d, fmt.Errorf("a digest must be %d bytes long, not %d", len(d), len(b))
 	}
 	copy(d[:], b)
 	return d, nil
@@ -60,16 +60,16 @@ type Range struct{ From, To int }
 // Errors of this package. Test for them with errors.Is.
 var (
 	// ErrUnsupportedSource means that the source files cannot be stored. Retrying does not help.
-	ErrUnsupportedSource = errors.New("these files cannot be kept")
+	ErrUnsupportedSource = errors.New("the files cannot be stored")
 	// ErrSourceChanged means that a source file changed while being read, so the file is probably
 	// still being written.
-	ErrSourceChanged = errors.New("it is still being written")
+	ErrSourceChanged = errors.New("the files are still being written")
 	// ErrCorrupt means that data does not match its hash, or that a manifest does not match its
 	// digest.
-	ErrCorrupt = errors.New("its content is not what its digest says")
+	ErrCorrupt = errors.New("the content is corrupt")
 	// ErrNotFound means that the store does not have the content, or does not have the requested
 	// chunk yet.
-	ErrNotFound = errors.New("it is not in the store")
+	ErrNotFound = errors.New("the content is not in the store")
 	// ErrNoSpace means that the disk is too full or that the store has reached its size limit.
-	ErrNoSpace = errors.New("the disk is too full")
+	ErrNoSpace = errors.New("not enough disk space")
 )

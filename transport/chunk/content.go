@@ -102,7 +102,7 @@ func (c *Content) loadState() error {
 		data, err = root.ReadFile(manifestFile)
 	}
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.EIO) {
-		return fmt.Errorf("%w: its manifest: %w", ErrCorrupt, err)
+		return fmt.Errorf("%w: cannot read the manifest: %w", ErrCorrupt, err)
 	}
 	if err != nil {
 		return err

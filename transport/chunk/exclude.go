@@ -18,11 +18,11 @@ func NewExcludeFilter(patterns []string) (skip func(path string, dir bool) bool,
 	var all []gitignore.Pattern
 	for _, p := range patterns {
 		if strings.Trim(p, "/! ") == "" {
-			return nil, fmt.Errorf("%q excludes nothing", p)
+			return nil, fmt.Errorf("%q is an empty pattern", p)
 		}
 		for part := range strings.SplitSeq(p, "/") {
 			if _, err := path.Match(part, ""); err != nil {
-				return nil, fmt.Errorf("%q is no pattern: %w", p, err)
+				return nil, fmt.Errorf("%q is not a valid pattern: %w", p, err)
 			}
 		}
 		all = append(all, gitignore.ParsePattern(p, nil))

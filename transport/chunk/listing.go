@@ -141,7 +141,7 @@ func (l *Listing) HasChanged(i int) bool {
 
 func (l *Listing) appendEntry(name, link string, e compactEntry) error {
 	if len(l.entries) >= maxListingEntries || int64(len(l.names)+len(name)+len(link)) > maxListingNameBytes {
-		return &UnsupportedFileError{l.rootPath, fmt.Sprintf("has more than %d files and folders", maxListingEntries), "push its folders one by one"}
+		return &UnsupportedFileError{l.rootPath, fmt.Sprintf("has more than %d files and directories", maxListingEntries), "push the subdirectories separately"}
 	}
 	e.nameOffset, e.nameLen, e.linkLen = uint32(len(l.names)), uint16(len(name)), uint16(len(link))
 	l.names = append(append(l.names, name...), link...)
@@ -155,11 +155,11 @@ func (l *Listing) appendFile(at, name string, parent int32, info fs.FileInfo) er
 	case mode.IsRegular():
 		return l.appendEntry(name, "", compactEntry{parent: parent, size: info.Size(), modified: info.ModTime().UnixNano(), mode: mode.Perm()})
 	case mode&fs.ModeNamedPipe != 0:
-		return &UnsupportedFileError{at, "is a named pipe", "--exclude leaves it out"}
+		return &UnsupportedFileError{at, "is a named pipe", "skip the file with --exclude"}
 	case mode&fs.ModeSocket != 0:
-		return &UnsupportedFileError{at, "is a socket", "--exclude leaves it out"}
+		return &UnsupportedFileError{at, "is a socket", "skip the file with --exclude"}
 	}
-	return &UnsupportedFileError{at, "is a device", "--exclude leaves it out"}
+	return &UnsupportedFileError{at, "is a device file", "skip the file with --exclude"}
 }
 
 // treeWalker builds a Listing by walking a directory tree.
@@ -177,7 +177,7 @@ type treeWalker struct {
 // and for a directory reached through a link.
 func (w *treeWalker) walkDir(at, name, below string, in int32, info fs.FileInfo, resolved *string) error {
 	if len(w.ancestors) == maxListingDepth {
-		return &UnsupportedFileError{at, fmt.Sprintf("is more than %d folders deep", maxListingDepth), "--exclude leaves it out"}
+		return &UnsupportedFileError{at, fmt.Sprintf("is nested more than %d directories deep", maxListingDepth), "skip the directory with --exclude"}
 	}
 	if resolved == nil {
 		resolvedPath, err := filepath.EvalSymlinks(at)
@@ -248,7 +248,7 @@ func (w *treeWalker) walkEntry(at, name, below string, in int32, resolved string
 		return w.walkDir(at, name, below, in, info, &resolvedPath)
 	}
 	if slices.ContainsFunc(w.ancestors, func(f fs.FileInfo) bool { return os.SameFile(f, info) }) {
-		return &UnsupportedFileError{at, "is a symbolic link in a circle: to a folder that it lies in", "--exclude leaves it out"}
+		return &UnsupportedFileError{at, "is a symbolic link to one of its parent directories, which creates a loop", "skip the link with --exclude"}
 	}
 	if text := w.internalLinkTarget(at, resolved, info); text != "" {
 		return w.appendEntry(name, text, compactEntry{parent: in, mode: fs.ModeSymlink})
@@ -290,9 +290,9 @@ func statFollowingLinks(at string) (fs.FileInfo, error) {
 	if text, lerr := os.Readlink(at); lerr == nil {
 		switch {
 		case errors.Is(err, syscall.ELOOP):
-			return nil, &UnsupportedFileError{at, "is a symbolic link in a circle", "--exclude leaves it out"}
+			return nil, &UnsupportedFileError{at, "is a symbolic link that creates a loop", "skip the link with --exclude"}
 		case errors.Is(err, fs.ErrNotExist):
-			return nil, &UnsupportedFileError{at, "is a symbolic link to " + text + ", where nothing is", "--exclude leaves it out"}
+			return nil, &UnsupportedFileError{at, "is a symbolic link to " + text + ", which does not exist", "skip the link with --exclude"}
 		}
 	}
 	return nil, describePathError(at, err)
@@ -301,13 +301,13 @@ func statFollowingLinks(at string) (fs.FileInfo, error) {
 func describePathError(at string, err error) error {
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		return &UnsupportedFileError{at, "may not be read by you", "chmod u+rX opens what is yours, and --exclude leaves it out"}
+		return &UnsupportedFileError{at, "cannot be read: permission denied", "if you own the path, grant access with chmod u+rX; otherwise, skip it with --exclude"}
 	case errors.Is(err, fs.ErrNotExist):
-		return &UnsupportedFileError{at, "is not there", "look at the path again"}
+		return &UnsupportedFileError{at, "does not exist", "check the path"}
 	}
 	var pathErr *fs.PathError
 	if errors.As(err, &pathErr) {
 		err = pathErr.Err
 	}
-	return &UnsupportedFileError{at, "cannot be read: " + err.Error(), "look at its disk"}
+	return &UnsupportedFileError{at, "cannot be read: " + err.Error(), "check the disk that stores the path"}
 }

@@ -59,7 +59,7 @@ func HashListing(ctx context.Context, list *Listing, onRead func(bytes int64)) (
 	}
 	for i := range list.Len() {
 		if at := list.EntryAt(i); at.Mode.IsRegular() && list.HasChanged(i) {
-			return nil, fmt.Errorf("%w: %s has changed meanwhile", ErrSourceChanged, list.DiskPath(i))
+			return nil, fmt.Errorf("%w: %s changed while llmos was reading it", ErrSourceChanged, list.DiskPath(i))
 		}
 	}
 	if err := m.finalize(sums); err != nil {
@@ -151,7 +151,7 @@ func (l *LocalFiles) readCurrentChunk(k Chunk, buf []byte) ([]byte, error) {
 	}
 	buf = buf[:k.Size]
 	if _, err := in.ReadAt(buf, k.Offset); errors.Is(err, io.EOF) {
-		return nil, fmt.Errorf("%w: %s has become shorter", ErrSourceChanged, l.changedFilePath(k))
+		return nil, fmt.Errorf("%w: %s was truncated while llmos was reading it", ErrSourceChanged, l.changedFilePath(k))
 	} else if err != nil {
 		return nil, fmt.Errorf("read %s: %w", l.displayPath(k.File), err)
 	}
@@ -174,7 +174,7 @@ func (l *LocalFiles) ReadChunk(i int, dst []byte) ([]byte, error) {
 		clear(raw)
 	}
 	if computeChecksum(raw) != l.checksums[i] {
-		return nil, fmt.Errorf("%w: %s has changed since it was looked at", ErrSourceChanged, l.changedFilePath(k))
+		return nil, fmt.Errorf("%w: %s has changed since its checksum was computed", ErrSourceChanged, l.changedFilePath(k))
 	}
 	return raw, nil
 }

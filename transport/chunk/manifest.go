@@ -87,7 +87,7 @@ func (m *Manifest) NumChunks() int { return m.numChunks }
 // Chunk returns the description of chunk i. It panics if i is out of range.
 func (m *Manifest) Chunk(i int) Chunk {
 	if i < 0 || i >= m.numChunks {
-		panic(fmt.Sprintf("chunk %d of %d", i, m.numChunks))
+		panic(fmt.Sprintf("chunk index %d is out of range for %d chunks", i, m.numChunks))
 	}
 	r := &m.runs[sort.Search(len(m.runs), func(k int) bool { return m.runs[k].firstChunk > i })-1]
 	from := int64(i-r.firstChunk) * MaxSize
@@ -135,25 +135,25 @@ func chunkCountForSize(size int64) int { return int((size + MaxSize - 1) / MaxSi
 // validateEntries checks the number, paths, order and total size of the entries.
 func (m *Manifest) validateEntries() error {
 	if len(m.Entries) == 0 {
-		return errors.New("it lists nothing")
+		return errors.New("there are no entries")
 	}
 	if len(m.Entries) > MaxEntries {
-		return fmt.Errorf("it has more than %d files and folders", MaxEntries)
+		return fmt.Errorf("there are more than %d files and directories", MaxEntries)
 	}
 	total := int64(0)
 	dirs := map[string]bool{}
 	for i, e := range m.Entries {
 		switch parent := path.Dir(e.Path); {
 		case e.Path == "" || len(e.Path) > maxPathBytes || strings.ContainsRune(e.Path, 0) || path.Clean(e.Path) != e.Path || !filepath.IsLocal(e.Path) || e.Path == ".":
-			return fmt.Errorf("entry %d: %q cannot be a path", i+1, e.Path)
+			return fmt.Errorf("entry %d: invalid path %q", i+1, e.Path)
 		case i == 0 && parent != ".":
-			return fmt.Errorf("entry 1: %q is not the content itself", e.Path)
+			return fmt.Errorf("entry 1: %q is not the top-level file or directory", e.Path)
 		case i > 0 && !dirs[parent]:
-			return fmt.Errorf("entry %d: %q is in no folder of the content", i+1, e.Path)
+			return fmt.Errorf("entry %d: the parent directory of %q is not listed", i+1, e.Path)
 		case i > 0 && e.Path <= m.Entries[i-1].Path:
 			return fmt.Errorf("entry %d: %q is out of order", i+1, e.Path)
 		case e.Size < 0 || e.Size > maxContentBytes-total:
-			return fmt.Errorf("entry %d: the files have more than %d bytes", i+1, maxContentBytes)
+			return fmt.Errorf("entry %d: the total size exceeds %d bytes", i+1, maxContentBytes)
 		}
 		total += e.Size
 		if e.Dir {

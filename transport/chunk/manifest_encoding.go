@@ -87,11 +87,11 @@ func (m *Manifest) finalize(sums []Sum) error {
 	}
 	m.buildChunkIndex()
 	if m.sums = sums; len(sums) != m.numChunks {
-		panic(fmt.Sprintf("%d sums for %d chunks", len(sums), m.numChunks))
+		panic(fmt.Sprintf("got %d checksums for %d chunks", len(sums), m.numChunks))
 	}
 	data := m.Encode()
 	if len(data) > MaxManifestBytes {
-		return fmt.Errorf("its manifest has %d bytes, at most %d", len(data), MaxManifestBytes)
+		return fmt.Errorf("the manifest is %d bytes long; the limit is %d", len(data), MaxManifestBytes)
 	}
 	m.digest = sha256.Sum256(data)
 	return nil
@@ -103,14 +103,14 @@ func (m *Manifest) finalize(sums []Sum) error {
 // directory.
 func DecodeManifest(d Digest, data []byte) (*Manifest, error) {
 	if len(data) > MaxManifestBytes {
-		return nil, fmt.Errorf("%w: its manifest has %d bytes, at most %d", ErrCorrupt, len(data), MaxManifestBytes)
+		return nil, fmt.Errorf("%w: the manifest is %d bytes long; the limit is %d", ErrCorrupt, len(data), MaxManifestBytes)
 	}
 	if sha256.Sum256(data) != d {
-		return nil, fmt.Errorf("%w: its manifest", ErrCorrupt)
+		return nil, fmt.Errorf("%w: the manifest does not match its digest", ErrCorrupt)
 	}
 	m, err := parseManifest(data)
 	if err != nil {
-		return nil, fmt.Errorf("%w: its manifest: %w", ErrCorrupt, err)
+		return nil, fmt.Errorf("%w: invalid manifest: %w", ErrCorrupt, err)
 	}
 	m.digest = d
 	return m, nil
@@ -125,10 +125,10 @@ func parseManifest(data []byte) (*Manifest, error) {
 	for n := 1; len(text) > 0; n++ {
 		line, after, ended := bytes.Cut(text, []byte("\n"))
 		if !ended {
-			return nil, errors.New("its last line is cut")
+			return nil, errors.New("the last line is truncated")
 		}
 		if n > MaxEntries {
-			return nil, fmt.Errorf("it has more than %d entries", MaxEntries)
+			return nil, fmt.Errorf("there are more than %d entries", MaxEntries)
 		}
 		e, err := parseEntryLine(string(line), m.version == manifestV1)
 		if err != nil {
@@ -143,7 +143,7 @@ func parseManifest(data []byte) (*Manifest, error) {
 	m.buildChunkIndex()
 	if m.version != manifestV1 {
 		if len(sums) != m.numChunks*len(Sum{}) {
-			return nil, fmt.Errorf("it has %d chunks and not as many sums", m.numChunks)
+			return nil, fmt.Errorf("the number of checksums does not match the %d chunks", m.numChunks)
 		}
 		m.sums = make([]Sum, m.numChunks)
 		for i := range m.sums {
@@ -151,7 +151,7 @@ func parseManifest(data []byte) (*Manifest, error) {
 		}
 	}
 	if !bytes.Equal(m.encodeEntries(0), data[:len(data)-len(sums)]) {
-		return nil, errors.New("it is not written as manifests are")
+		return nil, errors.New("the encoding is not canonical")
 	}
 	return m, nil
 }
@@ -170,12 +170,12 @@ func (m *Manifest) parseHeader(data []byte) (text, sums []byte, err error) {
 		count, now = bytes.CutPrefix(line, []byte(manifestHeaderV2))
 	}
 	if !now {
-		return nil, nil, errors.New("it does not begin as a manifest")
+		return nil, nil, errors.New("the manifest header is missing")
 	}
 	n, err := strconv.ParseUint(string(count), 10, 32)
 	rest := data[min(len(line)+1, len(data)):]
 	if err != nil || n > uint64(len(rest)/len(Sum{})) {
-		return nil, nil, fmt.Errorf("it cannot have %q chunks", count)
+		return nil, nil, fmt.Errorf("invalid chunk count %q", count)
 	}
 	at := len(rest) - int(n)*len(Sum{})
 	return rest[:at], rest[at:], nil
@@ -185,12 +185,12 @@ func parseEntryLine(line string, first bool) (e Entry, err error) {
 	kind, rest, _ := strings.Cut(line, " ")
 	e.Dir = kind == "d"
 	if !e.Dir && kind != "f" {
-		return e, fmt.Errorf("%q is neither a file nor a folder", kind)
+		return e, fmt.Errorf("unknown entry type %q", kind)
 	}
 	mode, rest, _ := strings.Cut(rest, " ")
 	bits, err := strconv.ParseUint(mode, 8, 32)
 	if err != nil || bits > uint64(fs.ModePerm) {
-		return e, fmt.Errorf("%q are no permissions", mode)
+		return e, fmt.Errorf("invalid file mode %q", mode)
 	}
 	e.Mode = fs.FileMode(bits)
 	if !e.Dir {
@@ -208,7 +208,7 @@ func parseEntryLine(line string, first bool) (e Entry, err error) {
 		}
 	}
 	if e.Path, err = strconv.Unquote(rest); err != nil || !strings.HasPrefix(rest, `"`) {
-		return e, fmt.Errorf("%s is no path", rest)
+		return e, fmt.Errorf("invalid path %s", rest)
 	}
 	return e, nil
 }
@@ -225,7 +225,7 @@ func (e *Entry) decodeSpans(text string) error {
 		t, err := strconv.ParseUint(kind, 10, 8)
 		n, nerr := strconv.ParseInt(size, 10, 64)
 		if err != nil || nerr != nil || n <= 0 || n > maxContentBytes-e.Size {
-			return fmt.Errorf("%q is no part of a file", one)
+			return fmt.Errorf("invalid file span %q", one)
 		}
 		e.spans = append(e.spans, codec.Span{Offset: e.Size, Size: n, DType: codec.DType(t)})
 		e.Size += n
@@ -236,11 +236,11 @@ func (e *Entry) decodeSpans(text string) error {
 // decodeV1SizeAndSum parses a file's size and hash in a version 1 manifest.
 func (e *Entry) decodeV1SizeAndSum(size, sum string) (err error) {
 	if e.Size, err = strconv.ParseInt(size, 10, 64); err != nil || e.Size < 0 || e.Size > maxContentBytes {
-		return fmt.Errorf("%q is no size", size)
+		return fmt.Errorf("invalid file size %q", size)
 	}
 	raw, err := hex.DecodeString(sum)
 	if err != nil || len(raw) != len(e.sum) {
-		return fmt.Errorf("%q is no sum", sum)
+		return fmt.Errorf("invalid checksum %q", sum)
 	}
 	copy(e.sum[:], raw)
 	if e.Size > 0 {

@@ -19,11 +19,11 @@ func (s *Store) MoveOut(d Digest, dst string) error {
 	m := c.Manifest()
 	complete := c.IsComplete()
 	if err := c.Close(); err != nil || !complete {
-		return errors.Join(err, fmt.Errorf("move %s out: %w", d, ErrNotFound))
+		return errors.Join(err, fmt.Errorf("cannot move %s out of the content store: %w", d, ErrNotFound))
 	}
 	tmp := dst + ".moving"
 	if err := errors.Join(os.RemoveAll(tmp), os.Mkdir(tmp, 0o755)); err != nil {
-		return fmt.Errorf("move %s out: %w", d, err)
+		return fmt.Errorf("cannot move %s out of the content store: %w", d, err)
 	}
 	if _, packed := m.packedFileCount(); packed {
 		return s.moveOutPacked(d, tmp, dst)
@@ -36,18 +36,18 @@ func (s *Store) MoveOut(d Digest, dst string) error {
 			err = os.Chmod(path, e.Mode)
 		}
 		if err != nil {
-			return fmt.Errorf("move %s out: %w", e.Path, err)
+			return fmt.Errorf("cannot move %s out of the content store: %w", e.Path, err)
 		}
 	}
 	for i := len(m.Entries) - 1; i >= 0; i-- { // innermost first, because a directory's mode may forbid writing
 		if e := m.Entries[i]; e.Dir {
 			if err := os.Chmod(filepath.Join(tmp, filepath.FromSlash(e.Path)), e.Mode); err != nil {
-				return fmt.Errorf("move %s out: %w", e.Path, err)
+				return fmt.Errorf("cannot move %s out of the content store: %w", e.Path, err)
 			}
 		}
 	}
 	if err := os.Rename(tmp, dst); err != nil {
-		return fmt.Errorf("move %s out: %w", d, err)
+		return fmt.Errorf("cannot move %s out of the content store: %w", d, err)
 	}
 	s.Unpin(d)
 	s.RemoveIfUnpinned(d)
@@ -71,7 +71,7 @@ func (s *Store) moveOutPacked(d Digest, tmp, dst string) error {
 	s.Unpin(d)
 	s.RemoveIfUnpinned(d)
 	if err != nil {
-		return errors.Join(fmt.Errorf("move %s out: %w", d, wrapNoSpace(err)), os.RemoveAll(tmp))
+		return errors.Join(fmt.Errorf("cannot move %s out of the content store: %w", d, wrapNoSpace(err)), os.RemoveAll(tmp))
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ const (
 )
 
 // errTooManyEntries means that a manifest cannot list the source, so the source has to be packed.
-var errTooManyEntries = unsupportedSourceError("it has more than %d files and folders", MaxEntries)
+var errTooManyEntries = unsupportedSourceError("there are more than %d files and directories", MaxEntries)
 
 // packedFileCount returns the number of files inside the content's packs, and whether the content
 // is packed.
@@ -98,7 +98,7 @@ func (p *packWriter) writeDir(ctx context.Context, at, dstPath string) error {
 	}
 	head := &tar.Header{Typeflag: tar.TypeDir, Name: dstPath + "/", Mode: int64(info.Mode().Perm())}
 	if len(p.ancestors) == maxPackDepth {
-		return unsupportedSourceError("%s is more than %d folders deep", dstPath, maxPackDepth)
+		return unsupportedSourceError("%s is nested more than %d directories deep", dstPath, maxPackDepth)
 	}
 	if err := p.writeHeader(head); err != nil {
 		return err
@@ -135,11 +135,11 @@ func (p *packWriter) writeEntry(ctx context.Context, at, dstPath string) error {
 	case isSocketOrPipe(info):
 		return nil
 	case !info.Mode().IsRegular():
-		return unsupportedSourceError("%s is neither a file nor a folder", dstPath)
+		return unsupportedSourceError("%s is not a regular file or a directory", dstPath)
 	}
 	in, err := p.src.Root.OpenFile(at, os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if IsSymlinkEscape(p.src.Root, at, err) {
-		return unsupportedSourceError("%s is a symbolic link out of the working directory", dstPath)
+		return unsupportedSourceError("%s is a symbolic link that points outside the working directory", dstPath)
 	}
 	if err != nil {
 		return sourceReadError(dstPath, err)
@@ -152,10 +152,10 @@ func (p *packWriter) writeEntry(ctx context.Context, at, dstPath string) error {
 func (p *packWriter) writeFile(in *os.File, dstPath string) error {
 	info, err := in.Stat()
 	if err != nil || !info.Mode().IsRegular() {
-		return unsupportedSourceError("%s is neither a file nor a folder, or a symbolic link to a folder", dstPath)
+		return unsupportedSourceError("%s is a special file or a symbolic link to a directory", dstPath)
 	}
 	if st, ok := info.Sys().(*syscall.Stat_t); ok && p.src.OwnerUID >= 0 && int(st.Uid) != p.src.OwnerUID && !hasStoreXattr(in) {
-		return unsupportedSourceError("%s is not a file of the task's user", dstPath)
+		return unsupportedSourceError("%s is not owned by the task's user", dstPath)
 	}
 	if p.ensureSpace != nil && info.Size() > smallPackBytes {
 		if err := p.ensureSpace(info.Size()); err != nil {
@@ -167,13 +167,13 @@ func (p *packWriter) writeFile(in *os.File, dstPath string) error {
 	}
 	n, err := io.CopyBuffer(struct{ io.Writer }{p.tar}, struct{ io.Reader }{io.LimitReader(in, info.Size())}, p.buf)
 	if err != nil {
-		return fmt.Errorf("pack %s: %w", dstPath, wrapNoSpace(err))
+		return fmt.Errorf("cannot archive %s: %w", dstPath, wrapNoSpace(err))
 	}
 	p.size += (n + tarBlockSize - 1) / tarBlockSize * tarBlockSize
 	p.files++
 	after, err := in.Stat()
 	if err != nil || n != info.Size() || after.Size() != n || !after.ModTime().Equal(info.ModTime()) {
-		return fmt.Errorf("%w: %s has changed meanwhile", ErrSourceChanged, dstPath)
+		return fmt.Errorf("%w: %s changed while llmos was reading it", ErrSourceChanged, dstPath)
 	}
 	return nil
 }
@@ -196,7 +196,7 @@ func (p *packWriter) writeHeader(h *tar.Header) error {
 	}
 	p.size += tarBlockSize
 	if err := p.tar.WriteHeader(h); err != nil {
-		return fmt.Errorf("pack %s: %w", h.Name, wrapNoSpace(err))
+		return fmt.Errorf("cannot archive %s: %w", h.Name, wrapNoSpace(err))
 	}
 	return nil
 }

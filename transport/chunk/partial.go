@@ -34,13 +34,13 @@ func (s *Store) OpenForWrite(ctx context.Context, m *Manifest) (*Content, error)
 		c, err = s.tryOpenForWrite(ctx, m)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("begin %s: %w", m.digest, wrapNoSpace(err))
+		return nil, fmt.Errorf("cannot open content %s for writing: %w", m.digest, wrapNoSpace(err))
 	}
 	if err = c.reuseLocalChunks(ctx); err == nil {
 		err = c.syncProgress(true)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("begin %s: %w", m.digest, wrapNoSpace(err)), c.Close())
+		return nil, errors.Join(fmt.Errorf("cannot open content %s for writing: %w", m.digest, wrapNoSpace(err)), c.Close())
 	}
 	return c, nil
 }

@@ -32,11 +32,11 @@ func (c *Content) reuseLocalChunks(ctx context.Context) error {
 			continue
 		}
 		if err := c.recoverWrittenChunks(ctx, i); err != nil {
-			return fmt.Errorf("look through %s: %w", e.Path, err)
+			return fmt.Errorf("cannot check %s for chunks that were already written: %w", e.Path, err)
 		}
 	}
 	if err := c.reuseFromOtherContent(ctx); err != nil {
-		return fmt.Errorf("take chunks from other content: %w", err)
+		return fmt.Errorf("cannot reuse chunks of other stored content: %w", err)
 	}
 	c.reuseDone = true
 	return nil

@@ -55,7 +55,7 @@ func unsupportedSourceError(format string, args ...any) error {
 func (src *Source) buildManifestEntries(m *Manifest) error {
 	name := path.Base(src.Path)
 	if !utf8.ValidString(name) || len(name) > maxNameBytes {
-		return unsupportedSourceError("its name is not text, or too long")
+		return unsupportedSourceError("the file name is too long or is not valid UTF-8")
 	}
 	if err := src.appendEntries(m, src.Path, name, maxManifestDepth); err != nil {
 		return err
@@ -84,9 +84,9 @@ func (src *Source) appendEntries(m *Manifest, name, dstPath string, depth int) e
 	}
 	switch {
 	case IsSymlinkEscape(src.Root, name, err):
-		return unsupportedSourceError("%s is a symbolic link out of the working directory", dstPath)
+		return unsupportedSourceError("%s is a symbolic link that points outside the working directory", dstPath)
 	case errors.Is(err, fs.ErrNotExist) && top:
-		return unsupportedSourceError("there is no %s in the working directory", name)
+		return unsupportedSourceError("%s does not exist in the working directory", name)
 	case err != nil:
 		return sourceReadError(dstPath, err)
 	case len(m.Entries) >= MaxEntries:
@@ -96,7 +96,7 @@ func (src *Source) appendEntries(m *Manifest, name, dstPath string, depth int) e
 	case !top && isSocketOrPipe(info):
 		return nil
 	case !info.IsDir() && !info.Mode().IsRegular():
-		return unsupportedSourceError("%s is neither a file nor a folder", dstPath)
+		return unsupportedSourceError("%s is not a regular file or a directory", dstPath)
 	}
 	if !info.IsDir() {
 		m.Entries = append(m.Entries, Entry{Path: dstPath, Mode: info.Mode().Perm(), Size: info.Size(), diskBytes: allocatedBytes(info)})
@@ -125,7 +125,7 @@ func sourceReadError(dstPath string, err error) error {
 		return unsupportedSourceError("%v", err) // the Root has rejected the path
 	}
 	if errors.Is(err, fs.ErrPermission) {
-		return unsupportedSourceError("%s may not be read by the user who is to read it; chmod u+rX opens it", dstPath)
+		return unsupportedSourceError("no permission to read %s; grant access with chmod u+rX", dstPath)
 	}
 	return fmt.Errorf("%w: %s: %w", ErrSourceChanged, dstPath, err)
 }

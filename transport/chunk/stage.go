@@ -55,7 +55,7 @@ func (s *Store) StageSubset(ctx context.Context, d Digest, dst string, uid, gid 
 		err = os.Rename(tmp, dst)
 	}
 	if errors.Is(err, ErrNotFound) { // a concurrent reader found the corruption
-		err = fmt.Errorf("%w: a part of it is missing", ErrCorrupt)
+		err = fmt.Errorf("%w: some chunks are missing", ErrCorrupt)
 	}
 	if errors.Is(err, ErrCorrupt) {
 		_ = s.verifyContent(ctx, d, start) // find all damage, so that one fetch repairs the content
@@ -93,7 +93,7 @@ func (o *stageOperation) stagedSize() (size int64) {
 // and owners, innermost first.
 func (o *stageOperation) stageAll(ctx context.Context) error {
 	if !o.content.IsComplete() {
-		return fmt.Errorf("%w: a part of it is missing", ErrCorrupt)
+		return fmt.Errorf("%w: some chunks are missing", ErrCorrupt)
 	}
 	if err := os.Mkdir(o.dir, 0o700); err != nil {
 		return err

@@ -11,7 +11,7 @@ import (
 
 // errHasSymlinks means that a directory has symbolic links to keep. Packs can hold links, but a
 // manifest cannot.
-var errHasSymlinks = unsupportedSourceError("it has links that are no files")
+var errHasSymlinks = unsupportedSourceError("the directory contains symbolic links that do not point to regular files")
 
 // needsPacks reports whether err means that the source can be stored only as packs.
 func needsPacks(err error) bool {
@@ -34,12 +34,12 @@ func (src *Source) resolveSymlink(name, dstPath string) (text string, err error)
 		return text, nil
 	}
 	if err == nil {
-		return "", unsupportedSourceError("%s is a symbolic link to a folder that is not part of it", dstPath)
+		return "", unsupportedSourceError("%s is a symbolic link to a directory outside the stored directory", dstPath)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		return "", unsupportedSourceError("%s is a symbolic link to nothing", dstPath)
+		return "", unsupportedSourceError("%s is a broken symbolic link", dstPath)
 	}
-	return "", unsupportedSourceError("%s is a symbolic link out of the working directory", dstPath)
+	return "", unsupportedSourceError("%s is a symbolic link that points outside the working directory", dstPath)
 }
 
 // internalLinkTarget returns the target of a link, relative to the link's directory, and whether

@@ -64,7 +64,7 @@ func (e *packExtractor) extractPack(ctx context.Context, in *tar.Reader) error {
 			return nil
 		}
 		if errors.Is(err, tar.ErrHeader) || errors.Is(err, io.ErrUnexpectedEOF) {
-			return fmt.Errorf("%w: it is no pack: %w", ErrCorrupt, err)
+			return fmt.Errorf("%w: invalid tar archive: %w", ErrCorrupt, err)
 		}
 		if err != nil {
 			return err
@@ -83,7 +83,7 @@ func (e *packExtractor) extractEntry(h *tar.Header, in io.Reader) error {
 	at := strings.TrimSuffix(h.Name, "/")
 	isDir := h.Typeflag == tar.TypeDir
 	if !filepath.IsLocal(at) || path.Clean(at) != at || at != e.name && !strings.HasPrefix(at, e.name+"/") || !isDir && h.Typeflag != tar.TypeReg && !isSafeSymlink(h) {
-		return fmt.Errorf("%w: a pack cannot hold that", ErrCorrupt)
+		return fmt.Errorf("%w: the archive entry has an unsafe path or an unsupported type", ErrCorrupt)
 	}
 	mode := fs.FileMode(h.Mode) & fs.ModePerm
 	for _, f := range e.openDirs {
@@ -136,7 +136,7 @@ func (e *packExtractor) enterDir(dir string) (*os.Root, error) {
 			return f.root, e.closeDirs(i + 1)
 		}
 	}
-	return nil, fmt.Errorf("%w: its folder does not come before it", ErrCorrupt)
+	return nil, fmt.Errorf("%w: the archive entry precedes its parent directory", ErrCorrupt)
 }
 
 // closeDirs applies the final mode and owner to openDirs[from:], innermost first, and closes those

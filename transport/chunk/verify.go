@@ -174,10 +174,10 @@ func (c *Content) checkFileSize(file int) (fs.FileInfo, error) {
 	size := c.manifest.Entries[file].Size
 	info, err := c.root.Stat(dataFileName(file))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("%w: a file is gone", ErrCorrupt)
+		return nil, fmt.Errorf("%w: a data file is missing", ErrCorrupt)
 	}
 	if err == nil && info.Size() != size {
-		err = fmt.Errorf("%w: a file has %d of %d bytes", ErrCorrupt, info.Size(), size)
+		err = fmt.Errorf("%w: a data file is %d bytes long, expected %d", ErrCorrupt, info.Size(), size)
 	}
 	return info, err
 }

@@ -44,7 +44,7 @@ func (l *Listing) NewVirtualTar(first, last int) (*VirtualTar, error) {
 	for _, i := range entries {
 		head, err := l.tarHeader(i)
 		if err != nil {
-			return nil, &UnsupportedFileError{l.DiskPath(i), "cannot be in an archive: " + err.Error(), "give it another name"}
+			return nil, &UnsupportedFileError{l.DiskPath(i), "cannot be added to a tar archive: " + err.Error(), "rename the file"}
 		}
 		v.members = append(v.members, tarMember{offset: v.size, entry: int32(i), headerSize: int32(len(head))})
 		v.size += int64(len(head)) + tarPaddedSize(l.entries[i].size)

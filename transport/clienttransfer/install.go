@@ -161,7 +161,7 @@ func copyAcrossFilesystems(from, tmpPath, to string, info fs.FileInfo) error {
 	}
 	_, err = io.Copy(out, in)
 	if err = errors.Join(err, out.Chmod(info.Mode().Perm()), out.Close()); err != nil {
-		return fmt.Errorf("copy %s to its disk: %w", to, err)
+		return fmt.Errorf("cannot copy the file to %s: %w", to, err)
 	}
 	return os.Rename(tmpPath, to)
 }
@@ -217,7 +217,7 @@ func removeUnlisted(top, relPath string, names map[string]bool) error {
 			err = removeUnlisted(top, path, names)
 		}
 		if err != nil {
-			return fmt.Errorf("remove what the artifact does not have: %w", err)
+			return fmt.Errorf("cannot delete files that are not in the artifact: %w", err)
 		}
 	}
 	return nil

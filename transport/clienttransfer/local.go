@@ -35,11 +35,11 @@ func invalidArgumentError(format string, args ...any) *fault.Error {
 func PreparePush(ctx context.Context, path, artifact string, exclude []string, read func(bytes int64)) (*chunk.LocalFiles, error) {
 	excluded, err := chunk.NewExcludeFilter(exclude)
 	if err != nil {
-		return nil, invalidArgumentError("--exclude %w", err).Hint("patterns are those of a .gitignore, such as '*.bin', checkpoints/ or /data/raw")
+		return nil, invalidArgumentError("%w", err).At("--exclude", 0).Hint("use .gitignore patterns, such as '*.bin', checkpoints/ or /data/raw")
 	}
 	name := contentName(path, artifact)
 	if !utf8.ValidString(name) {
-		return nil, invalidArgumentError("%q cannot be pushed: its name is not text in UTF-8", path).Hint("rename it; what is in a folder may be called anything")
+		return nil, invalidArgumentError("cannot push %q: the name is not valid UTF-8", path).Hint("rename the file or directory; the names inside a directory are not restricted")
 	}
 	skip := func(path string, dir bool) bool { return isStagingPath(path) || excluded != nil && excluded(path, dir) }
 	list, err := chunk.ListTree(ctx, path, name, skip)
@@ -78,7 +78,7 @@ func WrapPushError(path string, err error) error {
 		return invalidArgumentError("%w", unsupported).Hint("%s; nothing was pushed", unsupported.Hint)
 	}
 	if errors.Is(err, chunk.ErrUnsupportedSource) || errors.Is(err, chunk.ErrSourceChanged) {
-		return invalidArgumentError("%s cannot be pushed: %w", path, err).Hint("nothing was pushed")
+		return invalidArgumentError("cannot push %s: %w", path, err).Hint("nothing was pushed")
 	}
 	return err
 }
@@ -158,11 +158,11 @@ func wrapPullError(o PullRequest, err error) error {
 	to := filepath.Join(o.DestDir, o.Name)
 	if errors.Is(err, chunk.ErrNoSpace) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		_, detail, _ := strings.Cut(err.Error(), chunk.ErrNoSpace.Error())
-		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "there is no room for %s: %w%s", to, chunk.ErrNoSpace, detail).
-			Hint("make room, and type the same again; what was there is as it was")
+		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "cannot write %s: %w%s", to, chunk.ErrNoSpace, detail).
+			Hint("free disk space and run the command again; the existing files are unchanged")
 	}
 	if errors.Is(err, fs.ErrPermission) || errors.Is(err, syscall.EROFS) {
-		return invalidArgumentError("%s cannot be written: %w", to, err).Hint("name a folder that you may write to")
+		return invalidArgumentError("cannot write %s: %w", to, err).Hint("choose a directory that you can write to")
 	}
 	return err
 }

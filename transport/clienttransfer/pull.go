@@ -20,7 +20,7 @@ import (
 func ServeContent(ctx context.Context, store *chunk.Store, req *pb.ReadContentRequest, send func(*pb.ContentPart) error) error {
 	d, err := chunk.DigestFromBytes(req.GetManifestSha256())
 	if err != nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "content cannot be read by this name: %w", err)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid content digest: %w", err)
 	}
 	c, err := store.Open(d)
 	if err != nil {
@@ -113,7 +113,7 @@ func fetchSubset(ctx context.Context, part *chunk.Manifest, indexes []int32, sto
 		}
 	}
 	if !c.IsComplete() {
-		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the transfer ended before everything had come").Hint("the same command again goes on from there")
+		return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the transfer ended before all data was received").Hint("run the same command again to resume the transfer")
 	}
 	return store.Pin(part.Digest())
 }
@@ -151,7 +151,7 @@ func fetchManifest(ctx context.Context, d chunk.Digest, read OpenStreamFunc) (*c
 			return nil, fault.Crossed(err, false)
 		}
 		if text = append(text, part.GetManifest()...); len(text) > chunk.MaxManifestBytes {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the manifest has more than %d bytes", chunk.MaxManifestBytes)
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the manifest is larger than %d bytes", chunk.MaxManifestBytes)
 		}
 	}
 }

@@ -54,7 +54,7 @@ func SendContent(ctx context.Context, stream grpc.BidiStreamingClient[pb.SendCon
 		return nil, err
 	}
 	if response.GetWhole() == nil {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the node did not say that it has everything")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the node did not confirm that it received all data")
 	}
 	return response.GetWhole(), nil
 }
@@ -89,7 +89,7 @@ func (s sendStream) receive() (*pb.SendContentOutput, error) {
 func ReceiveContent(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput], start *pb.SendContentStart, store *chunk.Store) (*chunk.Manifest, error) {
 	d, err := chunk.DigestFromBytes(start.GetManifestSha256())
 	if err != nil || start.GetManifestBytes() <= 0 || start.GetManifestBytes() > chunk.MaxManifestBytes {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "a manifest of %d bytes with a digest of %d cannot be taken", start.GetManifestBytes(),
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid upload request: the manifest is %d bytes long and its digest is %d bytes long", start.GetManifestBytes(),
 			len(start.GetManifestSha256()))
 	}
 	by := uploaderFromProto(start.GetUploader())
@@ -122,7 +122,7 @@ func ReceiveContent(stream grpc.BidiStreamingServer[pb.SendContentInput, pb.Send
 		return nil, err
 	}
 	if err := upload.Commit(); errors.Is(err, chunk.ErrUploadIncomplete) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the transfer ended before everything had come").Hint("the same command again goes on from there")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the transfer ended before all data was received").Hint("run the same command again to resume the transfer")
 	} else if err != nil {
 		return nil, err
 	}

@@ -32,7 +32,7 @@ func StreamFile(d chunk.Digest, readParts ReadPartsFunc, begin func(name string,
 			return err
 		}
 		if p.next == from && p.manifest.NumChunks() > 0 {
-			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the transfer ended before everything had come").Hint("ask again")
+			return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "the transfer ended before all data was received").Hint("try again")
 		}
 	}
 	return nil
@@ -53,7 +53,7 @@ type fileStreamer struct {
 func (s *fileStreamer) handlePart(part *pb.ContentPart) error {
 	if text := part.GetManifest(); text != nil && s.manifest == nil {
 		if s.manifestData = append(s.manifestData, text...); len(s.manifestData) > chunk.MaxManifestBytes {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the manifest has more than %d bytes", chunk.MaxManifestBytes)
+			return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "the manifest is larger than %d bytes", chunk.MaxManifestBytes)
 		}
 		return nil
 	}
@@ -63,7 +63,7 @@ func (s *fileStreamer) handlePart(part *pb.ContentPart) error {
 	k := part.GetChunk()
 	i := int(k.GetNumber())
 	if k == nil || i < s.next || i >= min(s.next+windowChunks, s.manifest.NumChunks()) || k.Codec < 0 || k.Codec > 255 {
-		return fmt.Errorf("chunk %d was not asked for: %w", i, codec.ErrCorrupt)
+		return fmt.Errorf("received chunk %d, which was not requested: %w", i, codec.ErrCorrupt)
 	}
 	at := s.manifest.Chunk(i)
 	raw := make([]byte, at.Size)
@@ -82,7 +82,7 @@ func (s *fileStreamer) handlePart(part *pb.ContentPart) error {
 }
 
 // errIsDir means that the content is a directory, not a single file.
-var errIsDir = errors.New("it is a folder")
+var errIsDir = errors.New("the content is a directory")
 
 // ensureManifestDecoded decodes the buffered manifest and opens the writer, unless that is already
 // done. The whole manifest arrives before the first chunk.
@@ -95,7 +95,7 @@ func (s *fileStreamer) ensureManifestDecoded() error {
 		return err
 	}
 	if m.Entries[0].Dir {
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s cannot be sent as one file: %w", m.Name(), errIsDir).Hint("llmos data pull fetches folders")
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot download %s as a single file: %w", m.Name(), errIsDir).Hint("to download a directory, use llmos data pull")
 	}
 	s.manifest, s.manifestData, s.w = m, nil, s.openWriter(m.Name(), m.TotalSize())
 	return nil

@@ -145,7 +145,7 @@ func (o *syncOperation) inspectDest() error {
 
 // checkDirReplaceable returns an error unless a file or symbolic link may replace the directory dir.
 func (o *syncOperation) checkDirReplaceable(dir string) error {
-	conflict := fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is a directory, and the artifact has a file of this name", dir)
+	conflict := fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s is a directory, but the artifact has a file with the same name", dir)
 	if dir == o.Dest {
 		return conflict.Hint("move the directory, or pull into another directory")
 	}
@@ -153,7 +153,7 @@ func (o *syncOperation) checkDirReplaceable(dir string) error {
 		return nil
 	}
 	if entries, err := os.ReadDir(dir); err != nil || len(entries) > 0 {
-		return conflict.Hint("move it away, or add --delete")
+		return conflict.Hint("move the directory, or add --delete")
 	}
 	return nil
 }
@@ -335,7 +335,7 @@ func (o *syncOperation) applyChanges(ctx context.Context, from string, upToDate 
 	for i, e := range o.Manifest.Entries {
 		if info := o.existing[i]; upToDate[i] && !e.Dir && info != nil && info.Mode().Perm() != e.Mode {
 			if err := os.Chmod(o.localPath(e.Path), e.Mode); err != nil {
-				return fmt.Errorf("give %s its permissions: %w", o.localPath(e.Path), err)
+				return fmt.Errorf("cannot set the permissions of %s: %w", o.localPath(e.Path), err)
 			}
 		}
 	}

@@ -114,7 +114,7 @@ const minClassifiedPlaneLen = 1024
 // decodeClassifiedPlane decodes a plane of kind planeClasses and returns the rest of src.
 func (d *Decoder) decodeClassifiedPlane(plane []byte, t DType, base, src []byte) ([]byte, error) {
 	if len(src) < 1 || base == nil || t.Width() == 1 {
-		return nil, fmt.Errorf("classes: %w", ErrCorrupt)
+		return nil, fmt.Errorf("invalid byte class header: %w", ErrCorrupt)
 	}
 	d.classes.loadExponents(t, base)
 	d.classes.assignClasses(t, src[0])

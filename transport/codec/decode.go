@@ -42,7 +42,7 @@ func (d *Decoder) Decode(dst []byte, c Codec, t DType, src []byte) error {
 // contents of dst are undefined.
 func (d *Decoder) DecodeDelta(dst []byte, t DType, base, src []byte) error {
 	if len(base) != len(dst) {
-		return fmt.Errorf("decode %d bytes against %d: %w", len(dst), len(base), ErrBaseLength)
+		return fmt.Errorf("cannot decode %d bytes against a delta base of %d bytes: %w", len(dst), len(base), ErrBaseLength)
 	}
 	if len(dst) > MaxChunkBytes {
 		return fmt.Errorf("decode %d bytes: %w", len(dst), errTooLong)

@@ -135,18 +135,18 @@ type digitLevel struct {
 func (d *digitCoder) decodePlane(plane, src []byte) ([]byte, error) {
 	d.allocateBuffers()
 	if len(src) < digitsHeaderBytes {
-		return nil, fmt.Errorf("head of digits: %w", ErrCorrupt)
+		return nil, fmt.Errorf("digit encoding: truncated header: %w", ErrCorrupt)
 	}
 	low, count, base := uint(src[0]&15), int(src[0]>>4), src[1]
 	inverse, ok := invertRankTable(src[2:digitsHeaderBytes])
 	if low > maxRawLowBits || count > maxLevels || !ok || len(src) < digitsHeaderBytes+digitsLevelBytes*count {
-		return nil, fmt.Errorf("head of digits: %w", ErrCorrupt)
+		return nil, fmt.Errorf("digit encoding: invalid header: %w", ErrCorrupt)
 	}
 	var space [maxLevels]digitLevel
 	levels, n := space[:count], len(plane)
 	lows, rest, ok := parseDigitLevels(levels, src[digitsHeaderBytes:], low, n)
 	if !ok {
-		return nil, fmt.Errorf("levels of digits: %w", ErrCorrupt)
+		return nil, fmt.Errorf("digit encoding: invalid level table: %w", ErrCorrupt)
 	}
 	full := plane[:paddedDigitCount(n)]
 	from, to := d.ranks[0], d.ranks[1]
@@ -162,10 +162,10 @@ func (d *digitCoder) decodePlane(plane, src []byte) ([]byte, error) {
 		}
 		took, err := d.decodeLevel(&levels[i], to, from)
 		if err != nil {
-			return nil, fmt.Errorf("level %d of digits: %w", i, err)
+			return nil, fmt.Errorf("digit encoding: level %d: %w", i, err)
 		}
 		if took != levels[i].next {
-			return nil, fmt.Errorf("level %d of digits hands on %d, not %d: %w", i, took, levels[i].next, ErrCorrupt)
+			return nil, fmt.Errorf("digit encoding: level %d passes %d values to the next level, expected %d: %w", i, took, levels[i].next, ErrCorrupt)
 		}
 		from, to = to, from
 	}

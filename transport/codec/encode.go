@@ -48,7 +48,7 @@ func (e *Encoder) Encode(dst []byte, c Codec, t DType, src []byte) (out []byte, 
 // and ok is false; the caller should then use Encode.
 func (e *Encoder) EncodeDelta(dst []byte, t DType, base, src []byte) (out []byte, ok bool, err error) {
 	if len(base) != len(src) {
-		return dst, false, fmt.Errorf("encode %d bytes against %d: %w", len(src), len(base), ErrBaseLength)
+		return dst, false, fmt.Errorf("cannot encode %d bytes against a delta base of %d bytes: %w", len(src), len(base), ErrBaseLength)
 	}
 	if len(src) > MaxChunkBytes {
 		return dst, false, fmt.Errorf("encode %d bytes: %w", len(src), errTooLong)

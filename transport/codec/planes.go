@@ -197,7 +197,7 @@ func (d *Decoder) decodeBlock(dst []byte, t DType, base, src []byte) ([]byte, er
 	width := t.Width()
 	n := len(dst) / width
 	if len(src) < width {
-		return nil, fmt.Errorf("head of a block: %w", ErrCorrupt)
+		return nil, fmt.Errorf("truncated block header: %w", ErrCorrupt)
 	}
 	kinds, src := src[:width], src[width:]
 	var err error
@@ -241,7 +241,7 @@ func (d *Decoder) decodePlane(plane []byte, kind byte, src []byte) ([]byte, erro
 	case kind == planeHuff:
 		return d.digits.huff.decodeBlock(plane, src)
 	}
-	return nil, fmt.Errorf("kind %d with %d bytes left: %w", kind, len(src), ErrCorrupt)
+	return nil, fmt.Errorf("invalid plane of type %d with %d bytes remaining: %w", kind, len(src), ErrCorrupt)
 }
 
 func fillBytes(p []byte, b byte) {

@@ -40,6 +40,6 @@ func (r *SelectionReport) String() string {
 			fmt.Fprintf(&line, "%v %s/%s, ", Codec(c), formatRate(r.Predicted[c].Rate), formatRate(measured))
 		}
 	}
-	fmt.Fprintf(&line, "chosen %v, best %v, lost %.1f %%", r.Chosen, r.Best(), 100*r.Regret())
+	fmt.Fprintf(&line, "chosen %v, best %v, throughput lost %.1f%%", r.Chosen, r.Best(), 100*r.Regret())
 	return line.String()
 }

@@ -149,7 +149,7 @@ func (sl *Selector) Explain() string {
 	}
 	chosen, plain := s.expected[s.codec], s.expected[Plain]
 	if s.codec != Plain {
-		return fmt.Sprintf("%v goes as %v, %.0f %% of its size: %s expected, %s if sent plain (limit: %s)",
+		return fmt.Sprintf("sending %v data as %v at %.0f%% of its size: expected throughput is %s, compared with %s uncompressed (bottleneck: %s)",
 			sl.lastDType, s.codec, 100*chosen.Ratio, formatRate(chosen.Rate), formatRate(plain.Rate), chosen.Bottleneck)
 	}
 	second := Plain
@@ -159,9 +159,9 @@ func (sl *Selector) Explain() string {
 		}
 	}
 	if second == Plain {
-		return fmt.Sprintf("%v goes plain: no codec makes it smaller", sl.lastDType)
+		return fmt.Sprintf("sending %v data uncompressed: no codec reduces its size", sl.lastDType)
 	}
-	return fmt.Sprintf("%v goes plain: %s expected, %s as %v, which would hold up the %s",
+	return fmt.Sprintf("sending %v data uncompressed: expected throughput is %s, compared with %s as %v (bottleneck: %s)",
 		sl.lastDType, formatRate(plain.Rate), formatRate(s.expected[second].Rate), second, s.expected[second].Bottleneck)
 }
 

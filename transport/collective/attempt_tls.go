@@ -31,7 +31,7 @@ type WrongKeyError struct {
 
 // Error returns a message that names both attempts.
 func (e *WrongKeyError) Error() string {
-	return fmt.Sprintf("the other side does not hold the key of job %s (epoch %d); it says it is %s", e.Job, e.Epoch, e.Theirs)
+	return fmt.Sprintf("the peer does not have the key of job %s (epoch %d); the peer identifies itself as %s", e.Job, e.Epoch, e.Theirs)
 }
 
 // peerEpoch returns the epoch that the peer's certificate claims. The second result is false unless
@@ -52,7 +52,7 @@ func TLS(c Config) (*tls.Config, error) {
 		return nil, err
 	}
 	if len(c.Key) != keyBytes {
-		return nil, fmt.Errorf("an attempt key of %d bytes, want %d", len(c.Key), keyBytes)
+		return nil, fmt.Errorf("the attempt key is %d bytes long, expected %d", len(c.Key), keyBytes)
 	}
 	return newAttemptTLSConfig(c)
 }
@@ -70,7 +70,7 @@ func newAttemptTLSConfig(c Config) (*tls.Config, error) {
 		NotBefore: time.Unix(0, 0), NotAfter: certificateNotAfter}
 	der, err := x509.CreateCertificate(nil, template, template, public, private)
 	if err != nil {
-		return nil, fmt.Errorf("make the certificate of %s: %w", c.describeAttempt(), err)
+		return nil, fmt.Errorf("cannot create the certificate of %s: %w", c.describeAttempt(), err)
 	}
 	return &tls.Config{
 		MinVersion:             tls.VersionTLS13,
@@ -84,7 +84,7 @@ func newAttemptTLSConfig(c Config) (*tls.Config, error) {
 		InsecureSkipVerify: true,
 		VerifyConnection: func(s tls.ConnectionState) error {
 			if len(s.PeerCertificates) != 1 {
-				return errors.New("the other side showed no certificate of its own")
+				return errors.New("the peer did not present exactly one certificate")
 			}
 			remote := s.PeerCertificates[0]
 			if key, ok := remote.PublicKey.(ed25519.PublicKey); !ok || !public.Equal(key) {

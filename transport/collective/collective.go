@@ -59,10 +59,10 @@ func (g *Group) AllReduceCoded(ctx context.Context, data []float32, codec gradie
 // the same root and length.
 func (g *Group) Broadcast(ctx context.Context, root int, data []float32) error {
 	if root < 0 || root >= g.cfg.World {
-		return fmt.Errorf("broadcast from rank %d: the ranks are 0 to %d", root, g.cfg.World-1)
+		return fmt.Errorf("invalid broadcast root rank %d: must be from 0 to %d", root, g.cfg.World-1)
 	}
 	if len(data) > ElementsMax {
-		return fmt.Errorf("broadcast of %d elements: at most %d", len(data), ElementsMax)
+		return fmt.Errorf("cannot broadcast %d elements; the limit is %d", len(data), ElementsMax)
 	}
 	return g.runExchange(ctx, opBroadcast, Exchange{Vector: sliceVector(data), Length: len(data), Reduce: true, Spread: true}, root)
 }
@@ -71,7 +71,7 @@ func (g *Group) Broadcast(ctx context.Context, root int, data []float32) error {
 // between ranks, up to GatherBytesMax. The caller owns the result.
 func (g *Group) AllGather(ctx context.Context, local []byte) ([][]byte, error) {
 	if len(local) > GatherBytesMax {
-		return nil, fmt.Errorf("all-gather of %d bytes: at most %d a rank", len(local), GatherBytesMax)
+		return nil, fmt.Errorf("cannot all-gather %d bytes; the limit is %d per rank", len(local), GatherBytesMax)
 	}
 	return g.allGatherBytes(ctx, opAllGather, local)
 }
@@ -105,7 +105,7 @@ func (e *RankError) Error() string {
 		s += ": " + e.Detail
 	}
 	if e.Via >= 0 {
-		s += fmt.Sprintf(" (told by rank %d)", e.Via)
+		s += fmt.Sprintf(" (reported by rank %d)", e.Via)
 	}
 	return s
 }

@@ -55,7 +55,7 @@ func FromEnv() (Config, error) {
 		c.Job = "local"
 	}
 	if err := errors.Join(e.errs...); err != nil {
-		return Config{}, fmt.Errorf("the environment does not describe a rank: %w", err)
+		return Config{}, fmt.Errorf("the environment variables that identify the rank are missing or invalid: %w", err)
 	}
 	return c, c.validate()
 }
@@ -78,7 +78,7 @@ func (e *envReader) requireInt(name string, lower, upper int) int {
 	}
 	n, err := strconv.Atoi(v)
 	if err != nil || n < lower || n > upper {
-		e.errs = append(e.errs, fmt.Errorf("%s is %q, want a number from %d to %d", name, v, lower, upper))
+		e.errs = append(e.errs, fmt.Errorf("%s is %q, but must be a number from %d to %d", name, v, lower, upper))
 		return lower
 	}
 	return n
@@ -97,7 +97,7 @@ func (e *envReader) readKeyFile(name string) []byte {
 	key, err := hex.DecodeString(strings.TrimSpace(string(text)))
 	if err != nil || len(key) != keyBytes {
 		// Never include the file's contents in the error, because the key is secret.
-		e.errs = append(e.errs, fmt.Errorf("%s: %s does not hold %d bytes in hex", name, path, keyBytes))
+		e.errs = append(e.errs, fmt.Errorf("%s: %s does not contain a hex-encoded key of %d bytes", name, path, keyBytes))
 		return nil
 	}
 	return key
@@ -107,13 +107,13 @@ func (e *envReader) readKeyFile(name string) []byte {
 func (c Config) validate() error {
 	switch {
 	case c.World < 1 || c.World > WorldMax:
-		return fmt.Errorf("a world of %d ranks, want 1 to %d", c.World, WorldMax)
+		return fmt.Errorf("invalid world size %d: must be from 1 to %d", c.World, WorldMax)
 	case c.Rank < 0 || c.Rank >= c.World:
-		return fmt.Errorf("rank %d in a world of %d: ranks are 0 to %d", c.Rank, c.World, c.World-1)
+		return fmt.Errorf("invalid rank %d for world size %d: must be from 0 to %d", c.Rank, c.World, c.World-1)
 	case len(c.Job) > maxJobIDBytes:
-		return fmt.Errorf("a job ID of %d bytes, at most %d", len(c.Job), maxJobIDBytes)
+		return fmt.Errorf("the job ID is %d bytes long; the limit is %d", len(c.Job), maxJobIDBytes)
 	case c.World > 1 && len(c.Key) != keyBytes:
-		return fmt.Errorf("an attempt key of %d bytes, want %d", len(c.Key), keyBytes)
+		return fmt.Errorf("the attempt key is %d bytes long, expected %d", len(c.Key), keyBytes)
 	case c.World > 1 && c.MasterAddr == "":
 		return errors.New("the address of rank 0 is empty")
 	}
@@ -126,7 +126,7 @@ func (c Config) validateProxiedRanks(rank int, also []int) error {
 	last := rank
 	for _, r := range also {
 		if r <= last || r >= c.World {
-			return fmt.Errorf("rank %d speaks for ranks %v: they must rise and be below %d", rank, also, c.World)
+			return fmt.Errorf("rank %d cannot represent ranks %v: the ranks must be in ascending order and less than %d", rank, also, c.World)
 		}
 		last = r
 	}

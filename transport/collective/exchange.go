@@ -119,7 +119,7 @@ func (e *exchangeState) receiveLoop(l *peerConn) {
 		var err error
 		switch {
 		case h.codec != e.Codec:
-			err = fmt.Errorf("it sends %s, and this rank %s", h.codec, e.Codec)
+			err = fmt.Errorf("that rank uses the codec %s, but this rank uses %s", h.codec, e.Codec)
 		case h.kind == kindPart && parts < partsWanted && e.isExpectedFrame(h, e.g.cfg.Rank, parts, e.ownSlice):
 			l.parts[parts], l.readBuf = body, l.parts[parts]
 			parts++
@@ -128,11 +128,11 @@ func (e *exchangeState) receiveLoop(l *peerConn) {
 			err = e.storeReceivedSum(l.rank, e.chunkSpan(remote, sums), sums, body)
 			sums++
 		default:
-			err = fmt.Errorf("it sent chunk %d of slice %d with %d bytes, which does not belong here: all ranks must pass %d elements",
+			err = fmt.Errorf("that rank sent an unexpected chunk %d of slice %d (%d bytes); all ranks must pass %d elements",
 				h.chunk, h.slice, h.length, e.Length)
 		}
 		if err != nil {
-			e.reportFailure(failureReport{err: e.newRankError(l.rank, "broke step", err.Error()), definitive: true})
+			e.reportFailure(failureReport{err: e.newRankError(l.rank, "was out of sync", err.Error()), definitive: true})
 			return
 		}
 	}
@@ -142,7 +142,7 @@ func (e *exchangeState) receiveLoop(l *peerConn) {
 func (e *exchangeState) storeReceivedSum(owner int, at elementRange, chunk int, code []byte) error {
 	// The sum may overwrite the memory of this rank's part, so that part must already be sent.
 	if e.contributes(e.g.cfg.Rank) && !e.hasSentChunk(owner, chunk) {
-		return fmt.Errorf("it sent a sum before all its parts")
+		return fmt.Errorf("that rank sent a sum before it had received all inputs")
 	}
 	if err := e.Codec.Decode(e.Vector.Target(at.from, at.len()), code); err != nil {
 		return err
@@ -257,7 +257,7 @@ func (e *exchangeState) reduceOwnSlice() {
 		}
 		if e.Spread && e.Codec != gradient.Exact {
 			if err := e.Codec.Decode(target, e.sums[chunk]); err != nil {
-				panic("collective: this rank cannot read its own sum: " + err.Error())
+				panic("collective: cannot decode this rank's own sum: " + err.Error())
 			}
 		} else {
 			copy(target, total)
@@ -291,7 +291,7 @@ func (e *exchangeState) sumChunkParts(total, own []float32, at elementRange, chu
 			err = e.Codec.Accumulate(total, e.g.peers[rank].parts[chunk])
 		}
 		if err != nil {
-			return &failureReport{err: e.newRankError(rank, "broke the protocol", err.Error()), definitive: true}
+			return &failureReport{err: e.newRankError(rank, "violated the protocol", err.Error()), definitive: true}
 		}
 		first = false
 	}

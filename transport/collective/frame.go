@@ -70,7 +70,7 @@ func elementsPerChunk(c gradient.Codec) int {
 
 // errCorruptFrame means that a frame is malformed, so the rest of the connection cannot be read
 // either.
-var errCorruptFrame = errors.New("a frame is damaged")
+var errCorruptFrame = errors.New("corrupt frame")
 
 // frameHeader precedes every payload. The fields are big-endian, with these sizes in bytes:
 //
@@ -98,21 +98,21 @@ func (h frameHeader) appendTo(b []byte) []byte {
 // decodeHeader decodes and validates a header of exactly headerBytes.
 func decodeHeader(b []byte) (frameHeader, error) {
 	if len(b) != headerBytes {
-		return frameHeader{}, fmt.Errorf("%w: its header has %d bytes, want %d", errCorruptFrame, len(b), headerBytes)
+		return frameHeader{}, fmt.Errorf("%w: the header is %d bytes long, expected %d", errCorruptFrame, len(b), headerBytes)
 	}
 	if b[1] != wireVersion {
-		return frameHeader{}, fmt.Errorf("%w: it is of wire version %d, and this program speaks %d", errCorruptFrame, b[1], wireVersion)
+		return frameHeader{}, fmt.Errorf("%w: the frame has protocol version %d, but this program supports version %d", errCorruptFrame, b[1], wireVersion)
 	}
 	h := frameHeader{kind: frameKind(b[0]), op: operation(b[2]), codec: gradient.Codec(b[3]), slice: binary.BigEndian.Uint16(b[4:]),
 		chunk: binary.BigEndian.Uint32(b[8:]), seq: binary.BigEndian.Uint32(b[12:]), length: binary.BigEndian.Uint32(b[16:])}
 	if h.kind == 0 || h.kind > maxFrameKind || h.op > maxOperation || !h.codec.Valid() || b[6] != 0 || b[7] != 0 {
-		return frameHeader{}, fmt.Errorf("%w: its header % x is not understood", errCorruptFrame, b)
+		return frameHeader{}, fmt.Errorf("%w: invalid header % x", errCorruptFrame, b)
 	}
 	if h.length > maxPayloadBytes {
-		return frameHeader{}, fmt.Errorf("%w: it has %d bytes, at most %d", errCorruptFrame, h.length, maxPayloadBytes)
+		return frameHeader{}, fmt.Errorf("%w: the payload is %d bytes long; the limit is %d", errCorruptFrame, h.length, maxPayloadBytes)
 	}
 	if (h.kind == kindPart || h.kind == kindSum) && h.length == 0 {
-		return frameHeader{}, fmt.Errorf("%w: it lacks the values that it should have", errCorruptFrame)
+		return frameHeader{}, fmt.Errorf("%w: the data frame has no payload", errCorruptFrame)
 	}
 	return h, nil
 }

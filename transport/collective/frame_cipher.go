@@ -54,7 +54,7 @@ func (c *peerConn) switchToFrameEncryption(dialled bool) error {
 	state := c.tls.ConnectionState()
 	keys, err := state.ExportKeyingMaterial(keyExporterLabel, nil, 2*frameKeyBytes)
 	if err != nil {
-		return fmt.Errorf("derive the keys of a link: %w", err)
+		return fmt.Errorf("cannot derive the connection's encryption keys: %w", err)
 	}
 	local, remote := keys[:frameKeyBytes], keys[frameKeyBytes:]
 	if !dialled {
@@ -115,7 +115,7 @@ func (c *peerConn) readFrame() (frameHeader, []byte, error) {
 	}
 	if c.decrypter != nil {
 		if c.readBuf, err = c.decrypter.aead.Open(c.readBuf[:0], c.decrypter.nextNonce(), c.readBuf, c.head[:]); err != nil {
-			return frameHeader{}, nil, fmt.Errorf("%w: frame %d was changed on its way, or another came in its place", errCorruptFrame, c.decrypter.count-1)
+			return frameHeader{}, nil, fmt.Errorf("%w: frame %d was modified or replaced in transit", errCorruptFrame, c.decrypter.count-1)
 		}
 	}
 	return h, c.readBuf, nil

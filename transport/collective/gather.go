@@ -40,7 +40,7 @@ func (g *Group) allGatherBytes(ctx context.Context, op operation, local []byte) 
 				return
 			}
 			if h.kind != kindGather || h.length > GatherBytesMax {
-				t.reportFailure(failureReport{err: t.newRankError(l.rank, "broke the protocol", "its frame is not part of "+t.description), definitive: true})
+				t.reportFailure(failureReport{err: t.newRankError(l.rank, "violated the protocol", "that rank sent a frame that is not part of "+t.description), definitive: true})
 				return
 			}
 			all[l.rank] = slices.Clone(body)

@@ -31,11 +31,11 @@ func (g *Group) Goodput(ctx context.Context) (bytesPerSecond float64, err error)
 	for n := minProbeElements; n <= maxProbeElements && total < probeDuration.Seconds(); n *= probeGrowth {
 		from := time.Now()
 		if err := g.AllReduce(ctx, make([]float32, n)); err != nil {
-			return 0, fmt.Errorf("measure the links: %w", err)
+			return 0, fmt.Errorf("cannot measure the bandwidth between ranks: %w", err)
 		}
 		all, err := g.AllGather(ctx, binary.BigEndian.AppendUint64(nil, math.Float64bits(time.Since(from).Seconds())))
 		if err != nil {
-			return 0, fmt.Errorf("measure the links: %w", err)
+			return 0, fmt.Errorf("cannot measure the bandwidth between ranks: %w", err)
 		}
 		slowest := 0.0
 		for _, b := range all {

@@ -15,10 +15,10 @@ const lingerTimeout = time.Second
 
 // ErrBusy is returned by a call that overlaps another call on the same Group. The earlier call is
 // not affected.
-var ErrBusy = errors.New("another collective is running in this group: calls must come one after the other")
+var ErrBusy = errors.New("another collective operation is running in this group; calls must not overlap")
 
 // ErrClosed is returned by collectives that are called after Close.
-var ErrClosed = errors.New("the group is closed")
+var ErrClosed = errors.New("the collective group is closed")
 
 // Group is one rank's handle to the group of an attempt. Collectives must be called one at a time
 // and in the same order on every rank. After a collective fails, every later collective returns the
@@ -305,7 +305,7 @@ func (m *failureMonitor) extendWriteDeadline(l *peerConn) bool {
 // reportConnError reports a read or write error on l.
 func (m *failureMonitor) reportConnError(l *peerConn, err error) {
 	if errors.Is(err, errCorruptFrame) {
-		m.reportFailure(failureReport{err: m.newRankError(l.rank, "could not be understood", err.Error()), definitive: true})
+		m.reportFailure(failureReport{err: m.newRankError(l.rank, "sent invalid data", err.Error()), definitive: true})
 		return
 	}
 	problem := "closed its connection"
@@ -314,7 +314,7 @@ func (m *failureMonitor) reportConnError(l *peerConn, err error) {
 		if m.isHalted() {
 			return // halt caused the timeout
 		}
-		problem = fmt.Sprintf("was silent for %v", m.g.cfg.stallTimeout())
+		problem = fmt.Sprintf("did not respond for %v", m.g.cfg.stallTimeout())
 	}
 	m.reportFailure(failureReport{err: m.newRankError(l.rank, problem, "")})
 }
@@ -332,7 +332,7 @@ func (m *failureMonitor) reportWriteError(l *peerConn, err error, op operation, 
 func (m *failureMonitor) handleAbortMessage(l *peerConn, body []byte) {
 	var a abortMessage
 	if err := json.Unmarshal(body, &a); err != nil || a.Rank < 0 || a.Rank >= m.g.cfg.World {
-		m.reportFailure(failureReport{err: m.newRankError(l.rank, "broke the protocol", "an abort that is not understood"), definitive: true})
+		m.reportFailure(failureReport{err: m.newRankError(l.rank, "violated the protocol", "invalid abort message"), definitive: true})
 		return
 	}
 	e := m.newRankError(a.Rank, truncateMessage(a.Problem), truncateMessage(a.Detail))
@@ -362,7 +362,7 @@ func (m *failureMonitor) readFrame(l *peerConn, op operation, seq uint32) (h fra
 		return frameHeader{}, nil, false
 	}
 	if h.op != op || h.seq != seq {
-		m.reportFailure(failureReport{err: m.newRankError(l.rank, "broke step", fmt.Sprintf("it is in %s %d", h.op, h.seq)), definitive: true})
+		m.reportFailure(failureReport{err: m.newRankError(l.rank, "was out of sync", fmt.Sprintf("that rank is in %s %d", h.op, h.seq)), definitive: true})
 		return frameHeader{}, nil, false
 	}
 	return h, body, true

@@ -54,7 +54,7 @@ func (c *peerConn) sendJSON(k frameKind, v any) error {
 		return fmt.Errorf("encode a frame: %w", err)
 	}
 	if len(body) > maxPayloadBytes {
-		return fmt.Errorf("a frame of %d bytes, at most %d", len(body), maxPayloadBytes)
+		return fmt.Errorf("the frame is %d bytes long; the limit is %d", len(body), maxPayloadBytes)
 	}
 	return c.sendFrame(frameHeader{kind: k}, body)
 }
@@ -112,15 +112,15 @@ type rejectMessage struct {
 func (c Config) validateHello(h helloMessage) error {
 	switch {
 	case h.Job != c.Job:
-		return fmt.Errorf("rank %d of job %.100q knocked at %s", h.Rank, h.Job, c.describeAttempt())
+		return fmt.Errorf("rank %d of job %.100q tried to connect to %s", h.Rank, h.Job, c.describeAttempt())
 	case h.Epoch < c.Epoch:
 		return fmt.Errorf("rank %d of job %s has epoch %d, which has been replaced by epoch %d", h.Rank, h.Job, h.Epoch, c.Epoch)
 	case h.Epoch > c.Epoch:
-		return fmt.Errorf("rank %d of job %s has epoch %d, and knocked at epoch %d, which it has replaced", h.Rank, h.Job, h.Epoch, c.Epoch)
+		return fmt.Errorf("rank %d of job %s has epoch %d, but tried to connect to the older epoch %d", h.Rank, h.Job, h.Epoch, c.Epoch)
 	case h.World != c.World:
-		return fmt.Errorf("rank %d says the world has %d ranks, rank %d says %d", h.Rank, h.World, c.Rank, c.World)
+		return fmt.Errorf("rank %d has world size %d, but rank %d has world size %d", h.Rank, h.World, c.Rank, c.World)
 	case h.Rank <= c.Rank || h.Rank >= c.World:
-		return fmt.Errorf("rank %d dialled rank %d: only higher ranks of the %d do", h.Rank, c.Rank, c.World)
+		return fmt.Errorf("rank %d connected to rank %d, which accepts only higher ranks within the world size of %d", h.Rank, c.Rank, c.World)
 	}
 	return c.validateProxiedRanks(h.Rank, h.Also)
 }
@@ -135,14 +135,14 @@ func serverHandshake(ctx context.Context, c Config, conf *tls.Config, raw net.Co
 	l := newPeerConn(raw, conn)
 	head, body, err := l.readFrame()
 	if err != nil {
-		return nil, helloMessage{}, fmt.Errorf("hello from %s: %w", raw.RemoteAddr(), err)
+		return nil, helloMessage{}, fmt.Errorf("cannot read the hello message from %s: %w", raw.RemoteAddr(), err)
 	}
 	var h helloMessage
 	if head.kind != kindHello {
-		return nil, helloMessage{}, fmt.Errorf("connection from %s does not begin with a hello", raw.RemoteAddr())
+		return nil, helloMessage{}, fmt.Errorf("the connection from %s did not start with a hello message", raw.RemoteAddr())
 	}
 	if err := json.Unmarshal(body, &h); err != nil {
-		return nil, helloMessage{}, fmt.Errorf("hello from %s: %w", raw.RemoteAddr(), err)
+		return nil, helloMessage{}, fmt.Errorf("invalid hello message from %s: %w", raw.RemoteAddr(), err)
 	}
 	if err := c.validateHello(h); err != nil {
 		if l.sendJSON(kindReject, rejectMessage{Epoch: c.Epoch, Text: err.Error()}) == nil {
@@ -164,7 +164,7 @@ type RefusedError struct {
 
 // Error returns a message that includes both epochs.
 func (e *RefusedError) Error() string {
-	return fmt.Sprintf("rank %d (epoch %d) refused this rank (epoch %d): %s", e.By, e.Epoch, e.Mine, e.Reason)
+	return fmt.Sprintf("rank %d (epoch %d) rejected this rank (epoch %d): %s", e.By, e.Epoch, e.Mine, e.Reason)
 }
 
 // clientHandshake runs the client side of the TLS handshake, sends h and waits for the
@@ -188,16 +188,16 @@ func clientHandshake(ctx context.Context, c Config, conf *tls.Config, raw net.Co
 	case kindReject:
 		var r rejectMessage
 		if err := json.Unmarshal(body, &r); err != nil {
-			return nil, welcomeMessage{}, fmt.Errorf("refusal: %w", err)
+			return nil, welcomeMessage{}, fmt.Errorf("invalid rejection message: %w", err)
 		}
 		return nil, welcomeMessage{}, &RefusedError{By: rank, Epoch: r.Epoch, Mine: c.Epoch, Reason: r.Text}
 	case kindWelcome:
 		var w welcomeMessage
 		if err := json.Unmarshal(body, &w); err != nil {
-			return nil, welcomeMessage{}, fmt.Errorf("welcome: %w", err)
+			return nil, welcomeMessage{}, fmt.Errorf("invalid welcome message: %w", err)
 		}
 		if w.Rank != rank {
-			return nil, welcomeMessage{}, fmt.Errorf("rank %d answers where rank %d should", w.Rank, rank)
+			return nil, welcomeMessage{}, fmt.Errorf("connected to rank %d, expected rank %d", w.Rank, rank)
 		}
 		if !stop() {
 			return nil, welcomeMessage{}, context.Cause(ctx) // the AfterFunc has expired the connection's deadline, or is about to
@@ -205,5 +205,5 @@ func clientHandshake(ctx context.Context, c Config, conf *tls.Config, raw net.Co
 		l.rank = rank
 		return l, w, l.switchToFrameEncryption(true)
 	}
-	return nil, welcomeMessage{}, fmt.Errorf("a frame of kind %d in place of a welcome", head.kind)
+	return nil, welcomeMessage{}, fmt.Errorf("received a frame of type %d instead of a welcome message", head.kind)
 }

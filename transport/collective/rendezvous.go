@@ -28,7 +28,7 @@ const (
 // lower ranks. The error lists the missing ranks or explains why this rank was rejected.
 func Join(ctx context.Context, c Config) (*Group, error) {
 	if err := c.validate(); err != nil {
-		return nil, fmt.Errorf("join %s: %w", c.describeAttempt(), err)
+		return nil, fmt.Errorf("cannot join %s: %w", c.describeAttempt(), err)
 	}
 	g := newGroup(c)
 	if c.World == 1 {
@@ -51,7 +51,7 @@ func Join(ctx context.Context, c Config) (*Group, error) {
 	}
 	if err != nil {
 		g.Close()
-		return nil, fmt.Errorf("rank %d joins %s: %w", c.Rank, c.describeAttempt(), err)
+		return nil, fmt.Errorf("rank %d cannot join %s: %w", c.Rank, c.describeAttempt(), err)
 	}
 	return g, nil
 }
@@ -103,7 +103,7 @@ func (r *rendezvous) joinAsRankZero(ctx context.Context) error {
 			continue
 		}
 		if err := l.sendWelcome(welcomeMessage{Rank: 0, Addrs: addrs, ProxyRanks: proxyRanks}); err != nil {
-			return fmt.Errorf("tell rank %d where the others are: %w", l.rank, err)
+			return fmt.Errorf("cannot send the peer addresses to rank %d: %w", l.rank, err)
 		}
 	}
 	r.group.proxyRanks = proxyRanks
@@ -159,7 +159,7 @@ func (r *rendezvous) joinAsPeer(ctx context.Context) error {
 	r.group.peers[0] = l
 	r.group.proxyRanks = w.ProxyRanks
 	if len(w.Addrs) != r.cfg.World || len(w.ProxyRanks) != r.cfg.World {
-		return fmt.Errorf("rank 0 knows %d ranks, want %d", len(w.Addrs), r.cfg.World)
+		return fmt.Errorf("rank 0 sent the addresses of %d ranks, expected %d", len(w.Addrs), r.cfg.World)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -223,7 +223,7 @@ func (r *rendezvous) dialWithRetry(ctx context.Context, rank int, addr string, o
 			return nil, welcomeMessage{}, err
 		}
 		if ctxtime.Sleep(ctx, dialRetryDelay) != nil {
-			return nil, welcomeMessage{}, fmt.Errorf("rank %d at %s is not there within %v: %w", rank, addr, r.cfg.joinTimeout(), last)
+			return nil, welcomeMessage{}, fmt.Errorf("cannot connect to rank %d at %s within %v: %w", rank, addr, r.cfg.joinTimeout(), last)
 		}
 	}
 }
@@ -340,12 +340,12 @@ func (r *rendezvous) acceptLoop(ctx context.Context, listener net.Listener, resu
 
 // missingRanksError returns the error for ranks that did not join in time.
 func (r *rendezvous) missingRanksError(cause error, ranks []int, lastRejection error) error {
-	err := fmt.Errorf("ranks %v did not come within %v", ranks, r.cfg.joinTimeout())
+	err := fmt.Errorf("ranks %v did not connect within %v", ranks, r.cfg.joinTimeout())
 	if errors.Is(cause, context.Canceled) {
 		err = fmt.Errorf("stopped while ranks %v were still missing: %w", ranks, cause)
 	}
 	if lastRejection != nil {
-		err = fmt.Errorf("%w; the last that was turned away: %w", err, lastRejection)
+		err = fmt.Errorf("%w; last rejected connection: %w", err, lastRejection)
 	}
 	return err
 }

@@ -56,11 +56,11 @@ type Exchange struct {
 func (e Exchange) validate(g *Group) error {
 	switch {
 	case e.Length < 0 || e.Length > ElementsMax:
-		return fmt.Errorf("a vector of %d elements: at most %d", e.Length, ElementsMax)
+		return fmt.Errorf("invalid vector length %d: must be from 0 to %d", e.Length, ElementsMax)
 	case e.Residual != nil && len(e.Residual) != e.Length:
-		return fmt.Errorf("a residual of %d elements for a vector of %d", len(e.Residual), e.Length)
+		return fmt.Errorf("the residual has %d elements, but the vector has %d", len(e.Residual), e.Length)
 	case !e.Codec.Valid():
-		return fmt.Errorf("gradient %s is not known", e.Codec)
+		return fmt.Errorf("unknown gradient %s", e.Codec)
 	}
 	if e.Owned == nil {
 		return nil
@@ -73,7 +73,7 @@ func (e Exchange) validate(g *Group) error {
 		total += n
 	}
 	if total != e.Length || len(e.Owned) != g.cfg.World {
-		return fmt.Errorf("%d ranks own %d elements, want %d and %d", len(e.Owned), total, g.cfg.World, e.Length)
+		return fmt.Errorf("the partition has %d ranks and %d elements, expected %d ranks and %d elements", len(e.Owned), total, g.cfg.World, e.Length)
 	}
 	return nil
 }
@@ -100,7 +100,7 @@ func (g *Group) Exchange(ctx context.Context, x Exchange) error {
 		return g.runExchange(ctx, x.operation(), x, noRoot)
 	}
 	if x.Root < 0 || x.Root >= g.cfg.World || (x.Root != g.cfg.Rank && g.peers[x.Root] == nil) {
-		return fmt.Errorf("%s from rank %d: the ranks are %v", opBroadcast, x.Root, g.Members())
+		return fmt.Errorf("invalid %s root rank %d: must be one of %v", opBroadcast, x.Root, g.Members())
 	}
 	return g.runExchange(ctx, opBroadcast, x, x.Root)
 }

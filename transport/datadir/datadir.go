@@ -67,8 +67,8 @@ func Open(path string, mode fs.FileMode) (*Dir, error) {
 	}
 	if !ok {
 		pid, _ := os.ReadFile(file)
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "another llmos is running on data directory %s (pid %s)", path, strings.TrimSpace(string(pid))).
-			Hint("stop it first, or give this one another --data-dir")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "another llmos process is using data directory %s (pid %s)", path, strings.TrimSpace(string(pid))).
+			Hint("stop that process first, or use a different --data-dir")
 	}
 	d.previousRunID = readRunID(file)
 	if err := os.WriteFile(file, []byte(strconv.Itoa(os.Getpid())+"\n"), 0o600); err != nil {
@@ -142,7 +142,7 @@ func (d *Dir) ReadSecret(name string) ([]byte, error) {
 	}
 	secret, err := hex.DecodeString(strings.TrimSpace(string(text)))
 	if err != nil || len(secret) != SecretBytes {
-		return nil, CorruptError(d.path, name, fmt.Errorf("it does not hold %d bytes in hex", SecretBytes))
+		return nil, CorruptError(d.path, name, fmt.Errorf("the file does not contain %d hex-encoded bytes", SecretBytes))
 	}
 	return secret, nil
 }

@@ -20,16 +20,16 @@ func UnusableError(dir string, err error) error {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "data directory %s is not a directory: %w", dir, err).
 			Hint("choose another --data-dir")
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
-		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "data directory %s has no room left: %w", dir, err).
-			Hint("free some space on its file system, then start again")
+		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "data directory %s has no free space: %w", dir, err).
+			Hint("free space on the file system, then start llmos again")
 	}
 	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "data directory %s cannot be used: %w", dir, err).
-		Hint("check the disk and the kernel log, then start again, or choose another --data-dir")
+		Hint("check the disk and the kernel log, then start llmos again, or choose another --data-dir")
 }
 
 // CorruptError returns a fault reporting that the named entry of the data directory is corrupt,
 // with a hint for recovery.
 func CorruptError(dir, what string, err error) error {
 	return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "%s in data directory %s is corrupt: %w", what, dir, err).
-		Hint("move %s away and join again with a token (llmos token create); the cluster's data is with the other servers", dir)
+		Hint("move %s aside and join the cluster again with a new token from llmos token create; the other servers still have the cluster's data", dir)
 }

@@ -67,12 +67,12 @@ func (d *Dir) LoadIdentity(role pb.MemberRole) (*transport.Identity, error) {
 		return nil, d.checkEmpty()
 	}
 	if want := transport.RoleName(role); s.effectiveRole() != want {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s belongs to %s %s of cluster %s, and this is to be a member of role %s", d.path, s.effectiveRole(), s.MemberID, s.ClusterID, want).
-			Hint("give each member a --data-dir of its own")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s belongs to %s %s of cluster %s, so it cannot be used for the role %s", d.path, s.effectiveRole(), s.MemberID, s.ClusterID, want).
+			Hint("give each server and agent its own --data-dir")
 	}
 	id := s.identity()
 	if id == (transport.Identity{}) {
-		return nil, CorruptError(d.path, IdentityFile, fmt.Errorf("%s %q of cluster %q cannot be", s.effectiveRole(), s.MemberID, s.ClusterID))
+		return nil, CorruptError(d.path, IdentityFile, fmt.Errorf("invalid identity: %s %q of cluster %q", s.effectiveRole(), s.MemberID, s.ClusterID))
 	}
 	return &id, nil
 }
@@ -82,7 +82,7 @@ func (d *Dir) LoadIdentity(role pb.MemberRole) (*transport.Identity, error) {
 func (d *Dir) checkEmpty() error {
 	for _, name := range []string{"raft", "journal", "tasks"} {
 		if _, err := os.Stat(d.Path(name)); err == nil {
-			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "data directory %s has a folder %s but no %s", d.path, name, IdentityFile).
+			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "data directory %s contains the directory %s, but %s is missing", d.path, name, IdentityFile).
 				Hint("restore %s from a backup, or choose an empty --data-dir", IdentityFile)
 		}
 	}
@@ -159,8 +159,8 @@ func (d *Dir) LoadCredentials(want transport.Identity) (*transport.Credentials, 
 		return nil, fmt.Errorf("read the certificate of data directory %s: %w", d.path, err)
 	}
 	if got := c.Identity(); got != want {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s is of %s, but its certificate is of %s", d.path, want, got).
-			Hint("restore %s and %s of one member", IdentityFile, TLSDir)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "data directory %s belongs to %s, but its certificate is for %s", d.path, want, got).
+			Hint("restore %s and %s from the same server or agent", IdentityFile, TLSDir)
 	}
 	return c, nil
 }

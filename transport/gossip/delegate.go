@@ -96,7 +96,7 @@ func (d *memberlistDelegate) NotifyAlive(n *memberlist.Node) error {
 		return fmt.Errorf("member %s: %w", n.Name, err)
 	}
 	if m.Cluster != d.cluster {
-		return fmt.Errorf("member %s belongs to cluster %q, this is %s", n.Name, m.Cluster, d.cluster)
+		return fmt.Errorf("member %s belongs to cluster %q, but this is cluster %s", n.Name, m.Cluster, d.cluster)
 	}
 	return nil
 }

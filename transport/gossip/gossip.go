@@ -137,7 +137,7 @@ func (c Config) validate() error {
 	case c.ID == "" || c.ClusterID == "":
 		return errors.New("the member ID or the cluster ID is empty")
 	case c.Port == nil || c.Creds == nil || c.Log == nil:
-		return errors.New("a port, credentials and a log are needed")
+		return errors.New("a port, credentials and a logger are required")
 	}
 	return nil
 }
@@ -145,11 +145,11 @@ func (c Config) validate() error {
 // SetKeys replaces the gossip keys at run time. The first key encrypts all later messages.
 func (g *Gossip) SetKeys(keys [][]byte) error {
 	if len(keys) == 0 {
-		return errors.New("there is no gossip key")
+		return errors.New("no gossip key is configured")
 	}
 	for _, key := range keys {
 		if len(key) != KeyBytes {
-			return fmt.Errorf("the gossip key has %d bytes, not %d", len(key), KeyBytes)
+			return fmt.Errorf("the gossip key is %d bytes long, expected %d", len(key), KeyBytes)
 		}
 		if err := g.keys.AddKey(key); err != nil {
 			return err
@@ -203,7 +203,7 @@ func (c Config) memberlistConfig(g *Gossip) *memberlist.Config {
 // if at least one responded.
 func (g *Gossip) Join(addrs []string) (int, error) {
 	if len(addrs) == 0 {
-		return 0, errors.New("join gossip: no address is given")
+		return 0, errors.New("cannot join the gossip network: no address was provided")
 	}
 	// Resolve host names here, because memberlist would first query the DNS server over TCP.
 	var ips []string
@@ -216,7 +216,7 @@ func (g *Gossip) Join(addrs []string) (int, error) {
 	if n > 0 {
 		return n, nil
 	}
-	return 0, fmt.Errorf("join gossip: %w", errors.Join(append(errs, err)...))
+	return 0, fmt.Errorf("cannot join the gossip network: %w", errors.Join(append(errs, err)...))
 }
 
 // Members returns the live members, including this member, sorted by ID. The result comes from a
@@ -240,7 +240,7 @@ func (g *Gossip) Events() <-chan Event { return g.events.out }
 func (g *Gossip) UpdateMeta(meta Meta, timeout time.Duration) error {
 	next := wireMeta{Cluster: g.cluster, Role: meta.Role, Name: meta.Name, Addr: meta.Addr}
 	if _, err := encodeMeta(next); err != nil {
-		return fmt.Errorf("update gossip: %w", err)
+		return fmt.Errorf("cannot update the gossip metadata: %w", err)
 	}
 	return g.broadcastMeta(next, timeout)
 }
@@ -255,7 +255,7 @@ func (g *Gossip) broadcastMeta(next wireMeta, timeout time.Duration) error {
 	g.meta = next
 	g.mu.Unlock()
 	if err := g.list.UpdateNode(timeout); err != nil {
-		return fmt.Errorf("update gossip: %w", err)
+		return fmt.Errorf("cannot update the gossip metadata: %w", err)
 	}
 	return nil
 }
@@ -277,7 +277,7 @@ func (g *Gossip) Leave(timeout time.Duration) error {
 	// report Failed instead of Left.
 	first := g.broadcastMeta(next, timeout/2)
 	if err := g.list.Leave(timeout / 2); err != nil {
-		return fmt.Errorf("leave gossip: %w", errors.Join(first, err))
+		return fmt.Errorf("cannot leave the gossip network: %w", errors.Join(first, err))
 	}
 	return nil
 }
@@ -306,7 +306,7 @@ func encodeMeta(m wireMeta) ([]byte, error) {
 		return nil, fmt.Errorf("encode gossip metadata: %w", err)
 	}
 	if len(b) > MaxMetaBytes {
-		return nil, fmt.Errorf("a name of %d bytes and an address of %d do not fit into %d", len(m.Name), len(m.Addr), MaxMetaBytes)
+		return nil, fmt.Errorf("the name (%d bytes) and the address (%d bytes) exceed the gossip metadata limit of %d bytes", len(m.Name), len(m.Addr), MaxMetaBytes)
 	}
 	return b, nil
 }

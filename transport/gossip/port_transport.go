@@ -69,7 +69,7 @@ func (t *portTransport) readPackets() {
 			if t.isShutDown(err) {
 				return
 			}
-			t.log.Debug("gossip packet not read", "error", err)
+			t.log.Debug("failed to read a gossip packet", "error", err)
 			select {
 			case <-t.done:
 				return
@@ -123,7 +123,7 @@ func (t *portTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	if h, p, err := net.SplitHostPort(t.advertise); err == nil {
 		n, err := strconv.ParseUint(p, 10, 16)
 		if err != nil {
-			return nil, 0, fmt.Errorf("advertise %q: %w", t.advertise, err)
+			return nil, 0, fmt.Errorf("invalid advertise address %q: %w", t.advertise, err)
 		}
 		host = h
 		if n != 0 {
@@ -155,7 +155,7 @@ func advertiseIP(host string, bound net.IP) (net.IP, error) {
 	}
 	ips, err := lookupHostIPs(host)
 	if err != nil {
-		return nil, fmt.Errorf("advertise %q: %w", host, err)
+		return nil, fmt.Errorf("cannot resolve the advertise address %q: %w", host, err)
 	}
 	return ips[0], nil
 }
@@ -170,11 +170,11 @@ func lookupHostIPs(host string) ([]net.IP, error) {
 func resolveHostPort(addr string) ([]string, error) {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil {
-		return nil, fmt.Errorf("address %q: %w", addr, err)
+		return nil, fmt.Errorf("invalid address %q: %w", addr, err)
 	}
 	ips, err := lookupHostIPs(host)
 	if err != nil {
-		return nil, fmt.Errorf("address %q: %w", addr, err)
+		return nil, fmt.Errorf("cannot resolve the address %q: %w", addr, err)
 	}
 	out := make([]string, 0, len(ips))
 	for _, ip := range ips {
@@ -217,7 +217,7 @@ func (t *portTransport) WriteToAddress(b []byte, addr memberlist.Address) (time.
 	}
 	to, err := net.ResolveUDPAddr("udp", addr.Addr)
 	if err != nil {
-		return time.Time{}, fmt.Errorf("gossip to %s: %w", addr.Addr, err)
+		return time.Time{}, fmt.Errorf("cannot send gossip to %s: %w", addr.Addr, err)
 	}
 	_, err = t.udp.WriteTo(b, to)
 	return time.Now(), err
@@ -257,7 +257,7 @@ func (t *portTransport) Shutdown() error {
 		// The Port owns the socket, so unblock the reader with a past deadline instead of closing
 		// the socket.
 		if err := t.udp.SetReadDeadline(time.Unix(1, 0)); err != nil && !errors.Is(err, os.ErrClosed) && !errors.Is(err, net.ErrClosed) {
-			t.log.Warn("gossip socket not stopped", "error", err)
+			t.log.Warn("failed to stop reading from the gossip socket", "error", err)
 		}
 	})
 	t.readers.Wait()

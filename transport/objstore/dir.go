@@ -22,7 +22,7 @@ type dirStore struct{ root string }
 func openDirStore(root string) (Store, error) {
 	root = filepath.Clean(root)
 	if err := os.MkdirAll(root, 0o700); err != nil {
-		return nil, invalidArgumentError("objects cannot be kept in %s: %w", root, err).Hint("name a folder that llmos may write to")
+		return nil, invalidArgumentError("cannot create the storage directory %s: %w", root, err).Hint("choose a directory that llmos can write to")
 	}
 	return &dirStore{root: root}, nil
 }
@@ -51,7 +51,7 @@ func (s *dirStore) writeAtomically(ctx context.Context, path string, data io.Rea
 	defer os.Remove(file.Name())
 	n, err := io.Copy(file, &contextReader{ctx, io.LimitReader(data, size+1)})
 	if err == nil && n != size {
-		err = fmt.Errorf("%d bytes came, and not %d", n, size)
+		err = fmt.Errorf("received %d bytes, expected %d", n, size)
 	}
 	if err == nil {
 		err = file.Sync()

@@ -18,7 +18,7 @@ import (
 const maxExternalTries = 2
 
 // ErrReplaced means that an object has changed since its ETag was read.
-var ErrReplaced = errors.New("it was replaced meanwhile")
+var ErrReplaced = errors.New("the object was replaced during the download")
 
 // ExternalBucket is a read-only view of an S3 bucket that llmos does not manage. Keys may be
 // arbitrary strings; the naming rules of Store do not apply.

@@ -25,10 +25,10 @@ const (
 )
 
 // ErrNotFound means that the object does not exist.
-var ErrNotFound = errors.New("there is no such object")
+var ErrNotFound = errors.New("the object does not exist")
 
 // ErrForbidden is wrapped by errors for operations that the credentials do not permit.
-var ErrForbidden = errors.New("the credentials do not open it")
+var ErrForbidden = errors.New("access denied with the current credentials")
 
 // Store is a set of named objects. All methods are safe for concurrent use, including by processes
 // on different hosts.
@@ -58,7 +58,7 @@ type ObjectInfo struct {
 	Modified time.Time // according to the storage system's clock
 }
 
-const locationHint = "use an absolute folder, or s3://BUCKET/PREFIX?endpoint=https://HOST:PORT"
+const locationHint = "use an absolute directory path, or s3://BUCKET/PREFIX?endpoint=https://HOST:PORT"
 
 // Open returns the store at location. The location is either an absolute directory path, which is
 // created if necessary, or a URL of the form
@@ -74,7 +74,7 @@ func Open(location string) (Store, error) {
 	}
 	u, err := url.Parse(location)
 	if err != nil || u.Scheme != "s3" {
-		return nil, invalidArgumentError("%q is no place for objects", location).Hint(locationHint)
+		return nil, invalidArgumentError("invalid storage location %q", location).Hint(locationHint)
 	}
 	return openS3Store(u)
 }
@@ -86,11 +86,11 @@ func invalidArgumentError(format string, args ...any) *fault.Error {
 // validateName returns an error if name is not a valid object name.
 func validateName(name string) error {
 	if len(name) > maxNameBytes {
-		return invalidArgumentError("the name of an object is %d bytes long, at most %d", len(name), maxNameBytes)
+		return invalidArgumentError("the object name is %d bytes long; the limit is %d", len(name), maxNameBytes)
 	}
 	for part := range strings.SplitSeq(name, "/") {
 		if part == "" || part[0] == '.' || len(part) > maxNameSegmentBytes || strings.IndexFunc(part, isInvalidNameRune) >= 0 {
-			return invalidArgumentError("%q cannot be the name of an object", name)
+			return invalidArgumentError("invalid object name %q", name)
 		}
 	}
 	return nil
@@ -103,7 +103,7 @@ func isInvalidNameRune(r rune) bool {
 // validatePut returns an error if the name or size of a new object is invalid.
 func validatePut(name string, size int64) error {
 	if size < 0 || size > maxObjectBytes {
-		return invalidArgumentError("object %s would have %d bytes; 0 to %d can be kept", name, size, int64(maxObjectBytes))
+		return invalidArgumentError("object %s has the invalid size %d: must be from 0 to %d bytes", name, size, int64(maxObjectBytes))
 	}
 	return validateName(name)
 }

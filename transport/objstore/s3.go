@@ -36,12 +36,12 @@ func openS3Store(u *url.URL) (Store, error) {
 		prefix += "/"
 	}
 	if u.Host == "" {
-		return nil, invalidArgumentError("%s is no place for objects: the bucket name is missing", u).Hint(locationHint)
+		return nil, invalidArgumentError("invalid storage location %s: the bucket name is missing", u).Hint(locationHint)
 	}
 	query := u.Query()
 	for key := range query {
 		if key != "endpoint" && key != "region" {
-			return nil, invalidArgumentError("%s says %s=, which means nothing", u, key).Hint("endpoint and region can be given")
+			return nil, invalidArgumentError("%s has the unknown option %s", u, key).Hint("the options are endpoint and region")
 		}
 	}
 	core, err := newS3Client(query.Get("endpoint"), minio.Options{Creds: defaultCredentials(), Region: query.Get("region"), MaxRetries: maxS3Retries})
@@ -61,7 +61,7 @@ func newS3Client(endpoint string, opts minio.Options) (none minio.Core, err erro
 	}
 	endpointURL, err := url.Parse(endpoint)
 	if err != nil || endpointURL.Host == "" || endpointURL.Scheme != "https" && endpointURL.Scheme != "http" || strings.Trim(endpointURL.Path, "/") != "" {
-		return none, invalidArgumentError("%q is no endpoint of S3", endpoint).Hint("use https://HOST:PORT")
+		return none, invalidArgumentError("invalid S3 endpoint %q", endpoint).Hint("use https://HOST:PORT")
 	}
 	opts.Secure = endpointURL.Scheme == "https"
 	client, err := minio.New(endpointURL.Host, &opts)

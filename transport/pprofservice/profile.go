@@ -54,15 +54,15 @@ func (s *service) TakeProfile(req *pb.TakeProfileRequest, stream grpc.ServerStre
 	needsDuration, known := needsDurationByKind[req.GetKind()]
 	switch {
 	case !known:
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%q is no kind of profile", req.GetKind()).Hint("ask for cpu, heap, allocs, goroutine, block or mutex").At("kind", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "unknown profile type %q", req.GetKind()).Hint("use cpu, heap, allocs, goroutine, block or mutex").At("kind", 0)
 	case duration < 0 || duration > maxDuration:
-		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is no time for a profile", duration).Hint("at most %s", maxDuration).At("span_ms", 0)
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid profile duration %s", duration).Hint("use a duration of at most %s", maxDuration).At("span_ms", 0)
 	case duration == 0:
 		duration = defaultDuration
 	}
 	if s.dialMember == nil {
 		if id, ok := transport.PeerIdentity(stream.Context()); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
-			return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "agents show their profiles to servers alone").Hint("ask a server: llmos debug profile NODE")
+			return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can request a profile from an agent").Hint("to request the profile through a server, run: llmos debug profile NODE")
 		}
 	} else if conn, err := s.dialMember(stream.Context(), req.GetMember()); err != nil {
 		return err
@@ -73,7 +73,7 @@ func (s *service) TakeProfile(req *pb.TakeProfileRequest, stream grpc.ServerStre
 	case s.busy <- struct{}{}:
 		defer func() { <-s.busy }()
 	default:
-		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "somebody takes a profile of it already").Hint("try again in a moment")
+		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "another profile of this process is already being collected").Hint("try again in a moment")
 	}
 	if !needsDuration {
 		duration = 0
@@ -87,7 +87,7 @@ func writeProfile(ctx context.Context, w io.Writer, kind string, duration time.D
 	switch kind {
 	case "cpu":
 		if err := pprof.StartCPUProfile(w); err != nil {
-			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "take the profile: %w", err)
+			return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "cannot start the CPU profile: %w", err)
 		}
 		defer pprof.StopCPUProfile()
 		return ctxtime.Sleep(ctx, duration)

@@ -65,7 +65,7 @@ func (f *activeFetch) downloadFrom(ctx context.Context, worker *sourceWorker) (m
 	defer stop()
 	welcome := &pb.BulkWelcome{}
 	if err := proto.Unmarshal(answer, welcome); err != nil {
-		return false, fmt.Errorf("read a source's answer: %w", err)
+		return false, fmt.Errorf("cannot decode the source node's response: %w", err)
 	}
 	in := &downloadConn{fetch: f, source: worker.source, conn: conn, reader: bufio.NewReaderSize(conn, 64<<10), wake: newBroadcastSignal(), cancel: cancel}
 	if err := in.ensureContentOpen(ctx, welcome.ManifestBytes); err != nil {
@@ -200,7 +200,7 @@ func (d *downloadConn) readFrame() (h frameHeader, frame []byte, err error) {
 			return h, nil, ErrContentUnavailable
 		}
 		if h.length == 0 && h.kind != kindKeepalive {
-			return h, nil, fmt.Errorf("%w: a source sends none of kind %d", errInvalidFrame, h.kind)
+			return h, nil, fmt.Errorf("%w: unexpected frame type %d from the source node", errInvalidFrame, h.kind)
 		}
 	}
 	frame = append(getBuffer(headerBytes+h.length), head[:]...)[:headerBytes+h.length]
@@ -284,7 +284,7 @@ func (f *activeFetch) isContentReady() bool {
 // downloadManifest downloads the encoded manifest. The caller must verify the digest.
 func (d *downloadConn) downloadManifest(size int64) ([]byte, error) {
 	if size <= 0 || size > chunk.MaxManifestBytes {
-		return nil, fmt.Errorf("%w: a manifest of %d bytes", errInvalidFrame, size)
+		return nil, fmt.Errorf("%w: invalid manifest size of %d bytes", errInvalidFrame, size)
 	}
 	var ask [headerBytes]byte
 	(&frameHeader{kind: kindRequestManifest}).marshalTo(ask[:])
@@ -301,7 +301,7 @@ func (d *downloadConn) downloadManifest(size int64) ([]byte, error) {
 			return nil, err
 		}
 		if h.kind != kindManifest || h.index != i || int64(len(data)+h.size) > size || h.size == 0 {
-			return nil, fmt.Errorf("%w: piece %d of the manifest was to come", errInvalidFrame, i)
+			return nil, fmt.Errorf("%w: expected part %d of the manifest", errInvalidFrame, i)
 		}
 		body, err := d.fetch.grant.sealer.open(make([]byte, 0, h.length), frame, h, chunk.Digest{})
 		if err == nil {

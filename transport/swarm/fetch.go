@@ -61,7 +61,7 @@ type FetchRequest struct {
 }
 
 // ErrStalled means that no chunk arrived within the request's StallTimeout.
-var ErrStalled = errors.New("nothing more has come")
+var ErrStalled = errors.New("the transfer made no progress")
 
 // Fetch downloads content into the store and returns when the content is complete and synced to
 // disk. Chunks from earlier attempts are not downloaded again. If the content is already being
@@ -84,7 +84,7 @@ func (s *Swarm) Fetch(ctx context.Context, o FetchRequest) error {
 	}
 	if !s.Store.Has(p.content) {
 		f.err = f.run(ctx)
-		s.Log.Debug("a fetch has ended", "content", p.content, "name", o.Name, "took", time.Since(f.startedAt), "bytes", f.receivedBytes.Load(),
+		s.Log.Debug("content fetch finished", "content", p.content, "name", o.Name, "took", time.Since(f.startedAt), "bytes", f.receivedBytes.Load(),
 			"wire", f.wireBytes.Load(), "useless", f.duplicateBytes.Load(), "why", f.codecExplanation, "error", f.err)
 	}
 	s.mu.Lock()
@@ -215,11 +215,11 @@ func (f *activeFetch) joinAndWait(ctx context.Context, o FetchRequest) error {
 }
 
 // errSourceStalled closes the connection to a source that sends none of the requested chunks.
-var errSourceStalled = fmt.Errorf("it has sent nothing for %s", sourceStallTimeout)
+var errSourceStalled = fmt.Errorf("the source node sent no data for %s", sourceStallTimeout)
 
 // errPromotedToForeground closes the connections of a promoted background fetch, so that they
 // reconnect in the foreground.
-var errPromotedToForeground = errors.New("somebody waits for it now")
+var errPromotedToForeground = errors.New("the background transfer is restarting at foreground priority")
 
 // run is the main loop of a fetch. It maintains a connection to every source and monitors progress
 // until the fetch completes or fails.
@@ -333,7 +333,7 @@ func (f *activeFetch) closeContent() {
 	}
 	if f.content != nil {
 		if err := f.content.Close(); err != nil {
-			f.swarm.Log.Warn("what was fetched may have to be fetched again", "content", f.grant.content, "error", err)
+			f.swarm.Log.Warn("failed to save the fetched content; it may need to be fetched again", "content", f.grant.content, "error", err)
 		}
 	}
 }

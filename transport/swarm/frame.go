@@ -95,10 +95,10 @@ func (h *frameHeader) chunkChecksum() chunk.Checksum {
 
 // errInvalidFrame means that a frame violates the protocol, so the connection cannot be used
 // further.
-var errInvalidFrame = errors.New("a frame is damaged")
+var errInvalidFrame = errors.New("invalid frame")
 
 // errIntegrityCheck means that a payload does not match its tag. Only that frame is affected.
-var errIntegrityCheck = errors.New("a chunk is damaged")
+var errIntegrityCheck = errors.New("chunk integrity check failed")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -115,10 +115,10 @@ func (h *frameHeader) marshalTo(b []byte) {
 // parseHeader decodes and validates a frame header.
 func parseHeader(b []byte) (h frameHeader, err error) {
 	if len(b) < headerBytes {
-		return h, fmt.Errorf("%w: its header is cut", errInvalidFrame)
+		return h, fmt.Errorf("%w: the header is truncated", errInvalidFrame)
 	}
 	if binary.LittleEndian.Uint32(b[crcOffset:]) != crc32.Checksum(b[:crcOffset], castagnoli) {
-		return h, fmt.Errorf("%w: its header does not fit its sum", errInvalidFrame)
+		return h, fmt.Errorf("%w: header checksum mismatch", errInvalidFrame)
 	}
 	h = frameHeader{kind: frameKind(b[0]), codec: codec.Codec(b[1]), integrity: integrityMode(b[2]), index: int(binary.LittleEndian.Uint32(b[4:])),
 		size: int(binary.LittleEndian.Uint32(b[8:])), length: int(binary.LittleEndian.Uint32(b[12:]))}
@@ -136,22 +136,22 @@ func (h *frameHeader) invalidReason(zero byte) string {
 	case kindChunk, kindManifest, kindCodecExplanation:
 		switch {
 		case h.integrity != integrityChecksum && h.integrity != integrityAEAD:
-			return "its guard is unknown"
+			return "unknown integrity mode"
 		case h.size > chunk.MaxSize || h.length < tagBytes || h.length > h.size+tagBytes:
-			return fmt.Sprintf("a chunk of %d bytes cannot have a payload of %d", h.size, h.length)
+			return fmt.Sprintf("a chunk of %d bytes cannot have a payload of %d bytes", h.size, h.length)
 		}
 	case kindKeepalive, kindUnavailable, kindRequestChunks, kindCancelChunks, kindRequestManifest, kindReportCorrupt:
 		if h.length != 0 || h.codec != 0 || h.integrity != 0 || h.nonce != [nonceBytes]byte{} {
-			return "it carries what its kind does not"
+			return "the control frame has fields that only data frames may set"
 		}
 		if h.size > maxChunksPerRequest {
-			return fmt.Sprintf("it is about %d chunks, at most %d", h.size, maxChunksPerRequest)
+			return fmt.Sprintf("the frame refers to %d chunks; the limit is %d", h.size, maxChunksPerRequest)
 		}
 	default:
-		return fmt.Sprintf("its kind is %d", h.kind)
+		return fmt.Sprintf("unknown frame type %d", h.kind)
 	}
 	if zero != 0 || h.index > maxChunkIndex {
-		return "it is about nothing that can be"
+		return "the chunk index is out of range, or a reserved byte is not zero"
 	}
 	return ""
 }
@@ -170,7 +170,7 @@ func newFrameSealer(d chunk.Digest, key []byte) (*frameSealer, error) {
 		return s, nil
 	}
 	if len(key) != keyBytes {
-		return nil, fmt.Errorf("a content's key has %d bytes, not %d", keyBytes, len(key))
+		return nil, fmt.Errorf("the content key must be %d bytes long, not %d", keyBytes, len(key))
 	}
 	block, err := aes.NewCipher(key)
 	if err != nil {
@@ -217,20 +217,20 @@ func (s *frameSealer) seal(buf []byte, h frameHeader, base chunk.Digest) []byte 
 // frame. frame is not modified, so it can be relayed.
 func (s *frameSealer) open(dst, frame []byte, h frameHeader, base chunk.Digest) ([]byte, error) {
 	if h.integrity != s.integrityMode() {
-		return nil, fmt.Errorf("%w: it is guarded in another way than was agreed", errIntegrityCheck)
+		return nil, fmt.Errorf("%w: the frame does not use the negotiated integrity mode", errIntegrityCheck)
 	}
 	body := frame[headerBytes:]
 	if s.aead == nil {
 		at := len(frame) - tagBytes
 		sum := s.checksum(frame[:at], base)
 		if subtle.ConstantTimeCompare(sum[:], frame[at:]) != 1 {
-			return nil, fmt.Errorf("%w: chunk %d does not fit its sum", errIntegrityCheck, h.index)
+			return nil, fmt.Errorf("%w: checksum mismatch in chunk %d", errIntegrityCheck, h.index)
 		}
 		return body[:len(body)-tagBytes], nil
 	}
 	out, err := s.aead.Open(dst[:0], h.nonce[:], body, s.associatedData(frame, base))
 	if err != nil {
-		return nil, fmt.Errorf("%w: chunk %d does not fit its seal", errIntegrityCheck, h.index)
+		return nil, fmt.Errorf("%w: chunk %d failed authentication", errIntegrityCheck, h.index)
 	}
 	return out, nil
 }

@@ -31,7 +31,7 @@ func (d *downloadConn) receiveLoop(ctx context.Context) error {
 			continue
 		}
 		if h.kind != kindChunk || h.index >= f.manifest.NumChunks() || h.size != f.manifest.Chunk(h.index).Size {
-			return fmt.Errorf("%w: there is no chunk %d of %d bytes", errInvalidFrame, h.index, h.size)
+			return fmt.Errorf("%w: the manifest has no chunk %d of %d bytes", errInvalidFrame, h.index, h.size)
 		}
 		f.wireBytes.Add(int64(len(frame)))
 		if f.foreground.Load() {
@@ -152,7 +152,7 @@ func (f *activeFetch) claimReceivedChunk(a receivedChunk) bool {
 	if !fresh {
 		f.duplicateBytes.Add(int64(a.header.size))
 		if a.conn.duplicates.Add(1) > maxPendingPerSource {
-			a.conn.cancel(fmt.Errorf("%w: it sends chunks that nobody wants", errInvalidFrame))
+			a.conn.cancel(fmt.Errorf("%w: the source node sent too many chunks that were not requested", errInvalidFrame))
 		}
 		return false
 	}
@@ -172,7 +172,7 @@ func (f *activeFetch) wakeIfComplete() {
 }
 
 // errBaseUnreadable means that the base chunk needed to decode a delta cannot be read.
-var errBaseUnreadable = errors.New("the base of a delta is damaged")
+var errBaseUnreadable = errors.New("the base content for delta decoding is corrupt")
 
 // reportCorruptChunk reports a corrupt chunk to the source, so that the source verifies its copy,
 // and then ends the connection.
@@ -185,7 +185,7 @@ func (d *downloadConn) reportCorruptChunk(i int, reason error) {
 
 // retryChunk requests a chunk again after the received copy proved unusable.
 func (f *activeFetch) retryChunk(a receivedChunk, err error) {
-	f.swarm.Log.Warn("a chunk is fetched again", "content", f.grant.content, "chunk", a.header.index, "from", a.conn.source.NodeID, "error", err)
+	f.swarm.Log.Warn("received chunk is unusable; fetching it again", "content", f.grant.content, "chunk", a.header.index, "from", a.conn.source.NodeID, "error", err)
 	f.mu.Lock()
 	f.picker.markMissing(a.header.index)
 	f.wakeConnsLocked()

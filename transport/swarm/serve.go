@@ -34,12 +34,12 @@ func (s *Swarm) Serve(ctx context.Context, l net.Listener) error {
 			if ctx.Err() != nil {
 				return nil
 			}
-			return fmt.Errorf("serve bulk data: %w", err)
+			return fmt.Errorf("cannot accept bulk transfer connections: %w", err)
 		}
 		serving.Go(func() {
 			defer func() { <-slots }()
 			if err := s.serveConn(ctx, c); err != nil && ctx.Err() == nil {
-				s.Log.Debug("a bulk connection has ended", "from", c.RemoteAddr(), "reason", err)
+				s.Log.Debug("bulk transfer connection closed", "from", c.RemoteAddr(), "reason", err)
 			}
 		})
 	}
@@ -61,7 +61,7 @@ func (s *Swarm) serveConn(ctx context.Context, c net.Conn) error {
 	defer leave()
 	hello := &pb.BulkHello{}
 	if err := proto.Unmarshal(r.Message, hello); err != nil {
-		r.Reject(fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request for bulk data cannot be read"))
+		r.Reject(fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot decode the bulk transfer request"))
 		return err
 	}
 	p, err := verifyTicket(s.Creds, hello.Ticket, r.Peer, time.Now())
@@ -97,10 +97,10 @@ func (s *Swarm) admitPeer(peer transport.Identity) (limit *rate.Limiter, leave f
 	defer s.mu.Unlock()
 	v := s.peers[peerID]
 	if v != nil && v.connections >= maxUploadsPerPeer {
-		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%s has %d bulk connections to this node, as many as it may", peer, maxUploadsPerPeer)
+		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "%s has reached the limit of %d bulk transfer connections to this node", peer, maxUploadsPerPeer)
 	}
 	if s.numUploads >= maxUploads {
-		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "this node sends to %d readers, as many as it can", maxUploads)
+		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "this node has reached its limit of %d concurrent uploads", maxUploads)
 	}
 	if v == nil {
 		v = &peerState{}
@@ -161,8 +161,8 @@ func (s *Swarm) openOrAwaitContent(ctx context.Context, d chunk.Digest) (*chunk.
 			return s.Store.Open(d)
 		case <-f.done:
 		case <-wait.Done():
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%s is only just being fetched here", d)
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "this node has only just started to fetch content %s", d)
 		}
 	}
-	return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "%s is not here: %w", d, err)
+	return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "this node does not have content %s: %w", d, err)
 }

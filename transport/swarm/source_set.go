@@ -88,7 +88,7 @@ func (ss *sourceSet) reconcile() (done bool, err error) {
 }
 
 // ErrAllSourcesRejected means that every source of a fetch has failed permanently.
-var ErrAllSourcesRejected = errors.New("no source gives it")
+var ErrAllSourcesRejected = errors.New("no source node can provide the content")
 
 func (ss *sourceSet) allFailedPermanently(sources []Source) bool {
 	return !slices.ContainsFunc(sources, func(s Source) bool {
@@ -134,7 +134,7 @@ func (ss *sourceSet) startWorker(s Source) {
 			done := isPermanentError(err) || corrupt >= maxCorruptChunks || notFound >= maxNotFoundResponses
 			ss.fetch.setSourceFailing(s.NodeID, done || !errors.Is(err, errPromotedToForeground) && !isSourceNotReady(err))
 			worker.recordError(err, done)
-			ss.fetch.swarm.Log.Debug("a source does not send", "content", ss.fetch.grant.content, "node", s.NodeID, "for_good", done, "error", err)
+			ss.fetch.swarm.Log.Debug("failed to fetch from a source node", "content", ss.fetch.grant.content, "node", s.NodeID, "for_good", done, "error", err)
 			ss.fetch.wake.broadcast()
 			if moved {
 				wait = minRetryDelay

@@ -25,7 +25,7 @@ const (
 func SignTicket(creds *transport.Credentials, t *pb.Ticket) (*pb.SignedTicket, error) {
 	message, err := proto.Marshal(t)
 	if err != nil {
-		return nil, fmt.Errorf("encode a ticket: %w", err)
+		return nil, fmt.Errorf("cannot encode the transfer ticket: %w", err)
 	}
 	signature, cert, err := creds.Sign(ticketPurpose, message)
 	if err != nil {
@@ -48,18 +48,18 @@ type accessGrant struct {
 func parseTicket(signed *pb.SignedTicket) (*pb.Ticket, *accessGrant, error) {
 	t := &pb.Ticket{}
 	if err := proto.Unmarshal(signed.GetTicket(), t); err != nil {
-		return nil, nil, fmt.Errorf("decode a ticket: %w", err)
+		return nil, nil, fmt.Errorf("cannot decode the transfer ticket: %w", err)
 	}
 	d, err := chunk.DigestFromBytes(t.ContentSha256)
 	if err != nil {
-		return nil, nil, fmt.Errorf("read a ticket: %w", err)
+		return nil, nil, fmt.Errorf("invalid transfer ticket: %w", err)
 	}
 	if len(t.BasesSha256) > maxBases {
-		return nil, nil, fmt.Errorf("read a ticket: it names %d bases, at most %d", len(t.BasesSha256), maxBases)
+		return nil, nil, fmt.Errorf("invalid transfer ticket: the ticket lists %d delta bases; the limit is %d", len(t.BasesSha256), maxBases)
 	}
 	s, err := newFrameSealer(d, t.Key)
 	if err != nil {
-		return nil, nil, fmt.Errorf("read a ticket: %w", err)
+		return nil, nil, fmt.Errorf("invalid transfer ticket: %w", err)
 	}
 	return t, &accessGrant{content: d, sealer: s, key: string(t.Key), bases: t.BasesSha256}, nil
 }
@@ -68,10 +68,10 @@ func parseTicket(signed *pb.SignedTicket) (*pb.Ticket, *accessGrant, error) {
 // to reader, and that the ticket has not expired.
 func verifyTicket(creds *transport.Credentials, signed *pb.SignedTicket, reader transport.Identity, now time.Time) (*accessGrant, error) {
 	refuse := func(err error) (*accessGrant, error) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s may not read here: %w", reader, err)
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s is not allowed to read this content: %w", reader, err)
 	}
 	if signed == nil {
-		return refuse(errors.New("it shows no ticket"))
+		return refuse(errors.New("the request has no transfer ticket"))
 	}
 	if _, err := creds.VerifySigned(ticketPurpose, signed.Ticket, signed.Signature, signed.CertificateDer, pb.MemberRole_MEMBER_ROLE_SERVER); err != nil {
 		return refuse(err)
@@ -81,9 +81,9 @@ func verifyTicket(creds *transport.Credentials, signed *pb.SignedTicket, reader 
 	case err != nil:
 		return refuse(err)
 	case t.ClusterId != reader.ClusterID || t.Role != reader.Role || t.ReaderId != reader.MemberID:
-		return refuse(fmt.Errorf("its ticket is for %s %s", transport.RoleName(t.Role), t.ReaderId))
+		return refuse(fmt.Errorf("the transfer ticket was issued to %s %s", transport.RoleName(t.Role), t.ReaderId))
 	case now.Add(-maxClockSkew).UnixMilli() > t.ExpiresMs:
-		return refuse(fmt.Errorf("its ticket ended at %s", time.UnixMilli(t.ExpiresMs).UTC().Format(time.RFC3339)))
+		return refuse(fmt.Errorf("the transfer ticket expired at %s", time.UnixMilli(t.ExpiresMs).UTC().Format(time.RFC3339)))
 	}
 	return p, nil
 }

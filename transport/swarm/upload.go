@@ -80,7 +80,7 @@ func (c *uploadConn) close() {
 
 // errPeerDisconnected means that the receiver closed the connection, which is the normal end of an
 // upload.
-var errPeerDisconnected = errors.New("the reader has gone")
+var errPeerDisconnected = errors.New("the receiving node disconnected")
 
 // run serves requests until the receiver disconnects or an error occurs.
 func (c *uploadConn) run(ctx context.Context) error {
@@ -139,7 +139,7 @@ func (c *uploadConn) readRequests(context.Context) error {
 		case kindRequestManifest:
 			err = c.queueChunks(manifestIndex, 1)
 		default:
-			err = fmt.Errorf("%w: a reader sends none of kind %d", errInvalidFrame, h.kind)
+			err = fmt.Errorf("%w: unexpected frame type %d from the receiving node", errInvalidFrame, h.kind)
 		}
 		if err != nil {
 			return err
@@ -154,7 +154,7 @@ func (c *uploadConn) queueChunks(from, count int) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if from+count > c.content.Manifest().NumChunks() || len(c.requested)+count > maxQueuedRequests {
-		return fmt.Errorf("%w: the reader wants chunks %d to %d, and waits for %d", errInvalidFrame, from, from+count-1, len(c.requested))
+		return fmt.Errorf("%w: the request for chunks %d to %d is out of range or exceeds the queue limit (%d already queued)", errInvalidFrame, from, from+count-1, len(c.requested))
 	}
 	for i := from; i < from+count; i++ {
 		c.requested = append(c.requested, i)
@@ -214,7 +214,7 @@ func (c *uploadConn) nextAvailableChunk(ctx context.Context) (int, error) {
 
 // ErrContentUnavailable means that a source lacks a requested chunk and is not fetching the
 // content.
-var ErrContentUnavailable = errors.New("the source will not have all of it")
+var ErrContentUnavailable = errors.New("the source node cannot provide the complete content")
 
 func (c *uploadConn) frameKeyFor(i int) frameKey {
 	return frameKey{content: c.grant.content, key: c.grant.key, index: i}

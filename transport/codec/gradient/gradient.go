@@ -46,7 +46,7 @@ func Parse(name string) (Codec, error) {
 	if i := slices.Index(codecNames[:], name); i >= 0 {
 		return Codec(i), nil
 	}
-	return Exact, fmt.Errorf("there is no gradient codec %.40q: write none, bf16, int8 or topk", name)
+	return Exact, fmt.Errorf("unknown gradient codec %.40q: must be none, bf16, int8 or topk", name)
 }
 
 // Lossy reports whether the codec uses a residual for error feedback. BF16 rounds values but uses
@@ -72,7 +72,7 @@ func (c Codec) EncodedMax(n int) int {
 // discarded. Otherwise residual must have the same length as values.
 func (c Codec) Encode(dst []byte, values, residual []float32) []byte {
 	if residual != nil && len(residual) != len(values) {
-		panic(fmt.Sprintf("gradient: a residual of %d elements for %d values", len(residual), len(values)))
+		panic(fmt.Sprintf("gradient: the residual has %d elements, but there are %d values", len(residual), len(values)))
 	}
 	switch c {
 	case Exact:
@@ -84,7 +84,7 @@ func (c Codec) Encode(dst []byte, values, residual []float32) []byte {
 	case TopK:
 		return appendTopK(dst, values, residual)
 	}
-	panic("gradient: encode by " + c.String())
+	panic("gradient: cannot encode with unknown " + c.String())
 }
 
 // Decode decodes code, which must hold exactly len(dst) values, into dst. After an error, the
@@ -98,7 +98,7 @@ func (c Codec) decode(dst []float32, code []byte, add bool) error {
 	switch c {
 	case Exact, BF16, Int8:
 		if want := c.EncodedMax(len(dst)); len(code) != want {
-			return fmt.Errorf("%d bytes of %s for %d values, want %d", len(code), c, len(dst), want)
+			return fmt.Errorf("got %d bytes of %s data for %d values, expected %d bytes", len(code), c, len(dst), want)
 		}
 	}
 	switch c {
@@ -114,7 +114,7 @@ func (c Codec) decode(dst []float32, code []byte, add bool) error {
 		}
 		return addTopK(dst, code)
 	default:
-		return fmt.Errorf("decode by %s", c)
+		return fmt.Errorf("cannot decode with unknown %s", c)
 	}
 	return nil
 }

@@ -96,7 +96,7 @@ func appendTopK(dst []byte, values, residual []float32) []byte {
 // addTopK decodes code and adds each value to the corresponding element of dst.
 func addTopK(dst []float32, code []byte) error {
 	if len(code) < 4 {
-		return errors.New("topk: there is no count")
+		return errors.New("topk: the value count is missing")
 	}
 	count, code := binary.LittleEndian.Uint32(code), code[4:]
 	if count == topKNonFiniteMarker && len(code) == 0 {
@@ -106,11 +106,11 @@ func addTopK(dst []float32, code []byte) error {
 		return nil
 	}
 	if int64(count) > int64(maxTopKCount(len(dst))) {
-		return fmt.Errorf("topk: %d values of %d, at most %d", count, len(dst), maxTopKCount(len(dst)))
+		return fmt.Errorf("topk: the data has %d of %d values; the limit is %d", count, len(dst), maxTopKCount(len(dst)))
 	}
 	tail := int8EncodedSize(int(count))
 	if len(code) < tail {
-		return fmt.Errorf("topk: %d bytes for %d values", len(code), count)
+		return fmt.Errorf("topk: %d bytes are too few for %d values", len(code), count)
 	}
 	gaps, coded := code[:len(code)-tail], code[len(code)-tail:]
 	chosen := make([]float32, count)
@@ -122,18 +122,18 @@ func addTopK(dst []float32, code []byte) error {
 			gaps = gaps[1:]
 		}
 		if len(gaps) == 0 {
-			return errors.New("topk: fewer places than values")
+			return errors.New("topk: fewer indices than values")
 		}
 		at += int(gaps[0])
 		gaps = gaps[1:]
 		if at >= len(dst) {
-			return fmt.Errorf("topk: a value at place %d of %d", at, len(dst))
+			return fmt.Errorf("topk: index %d is out of range for %d values", at, len(dst))
 		}
 		dst[at] += x
 		at++
 	}
 	if len(gaps) != 0 {
-		return errors.New("topk: more places than values")
+		return errors.New("topk: more indices than values")
 	}
 	return nil
 }

@@ -26,7 +26,7 @@ func (h *hub) runCollectives(ctx context.Context) error {
 			}
 			<-m.pendingSlots
 			if !next.isSameCollective(first) {
-				return h.newRankError(m.rank, "broke step", fmt.Sprintf("it %s; rank %d %s", next, h.ranks[0].rank, first))
+				return h.newRankError(m.rank, "was out of sync", fmt.Sprintf("that rank %s, but rank %d %s", next, h.ranks[0].rank, first))
 			}
 			m.current = next
 		}
@@ -75,7 +75,7 @@ func (h *hub) awaitRequests(ctx context.Context, stallTimer *time.Timer) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-stallTimer.C:
-			return h.newRankError(missing, fmt.Sprintf("was silent for %v", h.stallTimeout()*9/10), "")
+			return h.newRankError(missing, fmt.Sprintf("did not respond for %v", h.stallTimeout()*9/10), "")
 		case e := <-h.events:
 			if err := h.handleEvent(e); err != nil {
 				return err
@@ -100,10 +100,10 @@ func (h *hub) handleEvent(e rankEvent) error {
 		s, err := mapSegment(e.fd, e.request.Count)
 		if err == nil && (len(m.segments) >= maxSegments || m.segments[e.request.Segment] != nil || e.request.Segment == 0) {
 			s.close()
-			err = fmt.Errorf("shared memory %d: its number is taken, or there are %d already", e.request.Segment, len(m.segments))
+			err = fmt.Errorf("cannot map shared memory segment %d: the ID is invalid or in use, or the rank has too many segments (%d)", e.request.Segment, len(m.segments))
 		}
 		if err != nil {
-			return h.newRankError(m.rank, "broke the protocol", err.Error())
+			return h.newRankError(m.rank, "violated the protocol", err.Error())
 		}
 		m.segments[e.request.Segment] = s
 	default: // includes kindUnmap, because earlier requests may still use the segment
@@ -134,7 +134,7 @@ func (c *rankConn) currentVector() ([]float32, error) {
 	}
 	s := c.segments[r.Segment]
 	if s == nil {
-		return nil, fmt.Errorf("shared memory %d is not there", r.Segment)
+		return nil, fmt.Errorf("shared memory segment %d is not mapped", r.Segment)
 	}
 	return s.floatsAt(r.Offset, r.Count)
 }
@@ -145,7 +145,7 @@ func (h *hub) runCollective(ctx context.Context, r request) error {
 	for i, m := range h.ranks {
 		part, err := m.currentVector()
 		if err != nil {
-			return h.newRankError(m.rank, "broke the protocol", err.Error())
+			return h.newRankError(m.rank, "violated the protocol", err.Error())
 		}
 		v.parts[i] = part
 	}
@@ -156,7 +156,7 @@ func (h *hub) runCollective(ctx context.Context, r request) error {
 		return h.broadcast(ctx, r, v)
 	case opAllGather, opReduceScatter:
 		if r.Count%uint64(h.cfg.Group.World) != 0 {
-			return fmt.Errorf("%s of %d elements, which are no equal parts for %d ranks", r.Operation, r.Count, h.cfg.Group.World)
+			return fmt.Errorf("cannot run %s: %d elements cannot be divided equally among %d ranks", r.Operation, r.Count, h.cfg.Group.World)
 		}
 		if r.Operation == opAllGather {
 			return h.allGather(ctx, v)
@@ -194,11 +194,11 @@ func (h *hub) residualBuffer(r request) ([]float32, error) {
 	}
 	s := m.segments[m.current.ResidualSegment]
 	if s == nil {
-		return nil, h.newRankError(m.rank, "broke the protocol", "the memory of its residual is not there")
+		return nil, h.newRankError(m.rank, "violated the protocol", "the shared memory segment of the residual is not mapped")
 	}
 	residual, err := s.floatsAt(m.current.ResidualOffset, r.Count)
 	if err != nil {
-		return nil, h.newRankError(m.rank, "broke the protocol", err.Error())
+		return nil, h.newRankError(m.rank, "violated the protocol", err.Error())
 	}
 	return residual, nil
 }
@@ -206,7 +206,7 @@ func (h *hub) residualBuffer(r request) ([]float32, error) {
 func (h *hub) broadcast(ctx context.Context, r request, v localVectors) error {
 	root := int(r.Root)
 	if root >= h.cfg.Group.World {
-		return fmt.Errorf("broadcast from rank %d: the ranks are 0 to %d", root, h.cfg.Group.World-1)
+		return fmt.Errorf("invalid broadcast root rank %d: must be from 0 to %d", root, h.cfg.Group.World-1)
 	}
 	from := 0
 	for i, m := range h.ranks {

@@ -63,25 +63,25 @@ func (h *hub) authenticateRank(conn *net.UnixConn) (int, error) {
 	b := make([]byte, 128)
 	n, err := conn.Read(b)
 	if err != nil {
-		return 0, fmt.Errorf("greeting: %w", err)
+		return 0, fmt.Errorf("cannot read the rank's handshake: %w", err)
 	}
 	if n != len(handshakeMagic)+4+nonceBytes || string(b[:len(handshakeMagic)]) != handshakeMagic {
-		return 0, errors.New("somebody connected who is no rank, or of another version of llmos")
+		return 0, errors.New("the client is not a rank, or runs a different version of llmos")
 	}
 	rank, rankNonce := binary.LittleEndian.Uint32(b[len(handshakeMagic):]), bytes.Clone(b[len(handshakeMagic)+4:n])
 	hubNonce := make([]byte, nonceBytes)
 	rand.Read(hubNonce)
 	if _, err := conn.Write(append(bytes.Clone(hubNonce), handshakeMAC(key, "hub", rank, rankNonce, hubNonce)...)); err != nil {
-		return 0, fmt.Errorf("greet rank %d: %w", rank, err)
+		return 0, fmt.Errorf("handshake with rank %d: %w", rank, err)
 	}
 	if n, err = conn.Read(b); err != nil {
-		return 0, fmt.Errorf("greet rank %d: %w", rank, err)
+		return 0, fmt.Errorf("handshake with rank %d: %w", rank, err)
 	}
 	if !hmac.Equal(b[:n], handshakeMAC(key, "rank", rank, rankNonce, hubNonce)) {
-		return 0, fmt.Errorf("somebody says it is rank %d and does not hold the attempt's key", rank)
+		return 0, fmt.Errorf("a client claims to be rank %d, but does not have the attempt's key", rank)
 	}
 	if int64(rank) >= int64(h.cfg.Group.World) {
-		return 0, fmt.Errorf("rank %d in a world of %d", rank, h.cfg.Group.World)
+		return 0, fmt.Errorf("rank %d is out of range for world size %d", rank, h.cfg.Group.World)
 	}
 	return int(rank), nil
 }
@@ -105,7 +105,7 @@ func clientHandshake(conn *net.UnixConn, secret []byte, rank uint32) error {
 		return err
 	}
 	if n != nonceBytes+sha256.Size || !hmac.Equal(b[nonceBytes:n], handshakeMAC(key, "hub", rank, rankNonce, b[:nonceBytes])) {
-		return errors.New("who listens there does not hold the attempt's key")
+		return errors.New("the process that listens on the collective hub's socket does not have the attempt's key")
 	}
 	_, err = conn.Write(handshakeMAC(key, "rank", rank, rankNonce, b[:nonceBytes]))
 	return err

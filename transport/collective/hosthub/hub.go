@@ -55,11 +55,11 @@ func configFromEnv() (config, error) {
 	c := config{Group: group, Local: group.World, Node: os.Getenv("LLMOS_NODE_ID")}
 	if text := os.Getenv("LOCAL_WORLD_SIZE"); text != "" {
 		if c.Local, err = strconv.Atoi(text); err != nil || c.Local < 1 || c.Local > group.World {
-			return config{}, fmt.Errorf("LOCAL_WORLD_SIZE is %q, want a number from 1 to %d", text, group.World)
+			return config{}, fmt.Errorf("LOCAL_WORLD_SIZE is %q, but must be a number from 1 to %d", text, group.World)
 		}
 	}
 	if c.Local > maxLocalRanks {
-		return config{}, fmt.Errorf("%d ranks on one host, at most %d", c.Local, maxLocalRanks)
+		return config{}, fmt.Errorf("this host has %d ranks; the limit is %d", c.Local, maxLocalRanks)
 	}
 	return c, nil
 }
@@ -101,7 +101,7 @@ type rankEvent struct {
 // Listen binds the attempt's socket on this host and returns a hub that is ready to Serve.
 func Listen(c config) (*hub, error) {
 	if c.Local < 1 || c.Local > c.Group.World || c.Local > maxLocalRanks {
-		return nil, fmt.Errorf("%d ranks on this host of %d in all", c.Local, c.Group.World)
+		return nil, fmt.Errorf("invalid number of local ranks %d for world size %d", c.Local, c.Group.World)
 	}
 	name, err := socketName(c.Group.Key, c.Node)
 	if err != nil {
@@ -169,7 +169,7 @@ func (h *hub) acceptRanks(ctx context.Context) error {
 			for i, m := range h.ranks {
 				ranks[i] = m.rank
 			}
-			return errors.Join(fmt.Errorf("of the %d ranks on this host only %v came within %v", h.cfg.Local, ranks, h.joinTimeout()), lastRejection)
+			return errors.Join(fmt.Errorf("expected %d ranks on this host, but only ranks %v connected within %v", h.cfg.Local, ranks, h.joinTimeout()), lastRejection)
 		}
 	}
 	return nil
@@ -214,7 +214,7 @@ func (h *hub) addRank(m *rankConn) error {
 	at := 0
 	for ; at < len(h.ranks) && h.ranks[at].rank <= m.rank; at++ {
 		if h.ranks[at].rank == m.rank {
-			return fmt.Errorf("rank %d has come twice", m.rank)
+			return fmt.Errorf("rank %d connected twice", m.rank)
 		}
 	}
 	h.ranks = append(h.ranks[:at], append([]*rankConn{m}, h.ranks[at:]...)...)

@@ -27,7 +27,7 @@ func Main(args []string) int {
 	err := runFromArgs(args)
 	var cause *collective.RankError
 	if err != nil && !errors.As(err, &cause) { // the ranks print a RankError themselves
-		fmt.Fprintf(os.Stderr, "llmos: collectives have ended: %v\n", err)
+		fmt.Fprintf(os.Stderr, "llmos: the collective hub has stopped: %v\n", err)
 	}
 	if err != nil {
 		return 1
@@ -43,7 +43,7 @@ func localTaskPosition() (first bool, tasks int, err error) {
 		return true, 1, nil
 	}
 	if tasks, err = strconv.Atoi(count); err != nil || tasks < 1 || tasks > maxLocalRanks {
-		return false, 0, fmt.Errorf("%s is %q, want a number from 1 to %d", taskconventions.EnvLocalWorldSize, count, maxLocalRanks)
+		return false, 0, fmt.Errorf("%s is %q, but must be a number from 1 to %d", taskconventions.EnvLocalWorldSize, count, maxLocalRanks)
 	}
 	return place == "0", tasks, nil
 }
@@ -54,10 +54,10 @@ func runFromArgs(args []string) error {
 		return err
 	}
 	flags := flag.NewFlagSet(Subcommand, flag.ContinueOnError)
-	flags.IntVar(&c.Local, "local", c.Local, "ranks on this host")
-	flags.DurationVar(&c.Group.Stall, "patience", 30*time.Minute, "how long a rank may let the others wait")
-	master := flags.String("master", "", "where the hub of rank 0 listens, in place of MASTER_ADDR and MASTER_PORT")
-	listen := flags.Int("listen", -1, "descriptor of a socket on which the hub of rank 0 listens")
+	flags.IntVar(&c.Local, "local", c.Local, "number of ranks on this host")
+	flags.DurationVar(&c.Group.Stall, "patience", 30*time.Minute, "how long to wait for a late rank")
+	master := flags.String("master", "", "address of rank 0's hub; overrides MASTER_ADDR and MASTER_PORT")
+	listen := flags.Int("listen", -1, "file descriptor of the listening socket for rank 0's hub")
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
@@ -73,17 +73,17 @@ func runFromArgs(args []string) error {
 	if *master != "" {
 		host, port, err := net.SplitHostPort(*master)
 		if err != nil {
-			return fmt.Errorf("--master: %w", err)
+			return fmt.Errorf("invalid --master address: %w", err)
 		}
 		if c.Group.MasterPort, err = strconv.Atoi(port); err != nil {
-			return fmt.Errorf("--master: port %q is no number", port)
+			return fmt.Errorf("invalid --master address: port %q is not a number", port)
 		}
 		c.Group.MasterAddr = host
 	}
 	if *listen >= 0 {
 		file := os.NewFile(uintptr(*listen), "listener")
 		if c.Group.Listener, err = net.FileListener(file); err != nil {
-			return fmt.Errorf("--listen: %w", err)
+			return fmt.Errorf("cannot use the --listen socket: %w", err)
 		}
 		file.Close()
 	}

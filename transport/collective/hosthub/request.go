@@ -82,7 +82,7 @@ func (r request) encode() []byte {
 
 func decodeRequest(b []byte) (request, error) {
 	if len(b) != requestBytes {
-		return request{}, fmt.Errorf("a request of %d bytes, want %d", len(b), requestBytes)
+		return request{}, fmt.Errorf("the request is %d bytes long, expected %d", len(b), requestBytes)
 	}
 	r := request{Kind: requestKind(b[0]), Operation: operation(b[1]), Codec: b[2],
 		Segment: binary.LittleEndian.Uint32(b[4:]), Offset: binary.LittleEndian.Uint64(b[8:]),
@@ -91,13 +91,13 @@ func decodeRequest(b []byte) (request, error) {
 		Scale: math.Float32frombits(binary.LittleEndian.Uint32(b[40:]))}
 	switch {
 	case r.Kind < kindMap || r.Kind > kindLeave:
-		return request{}, fmt.Errorf("a request of kind %d is not known", r.Kind)
+		return request{}, fmt.Errorf("unknown request type %d", r.Kind)
 	case r.Kind == kindCollective && (r.Operation < opAllReduce || r.Operation > maxOperation):
-		return request{}, fmt.Errorf("collective %d is not known", r.Operation)
+		return request{}, fmt.Errorf("unknown collective operation %d", r.Operation)
 	case r.Codec != codecAuto && !gradient.Codec(r.Codec).Valid():
-		return request{}, fmt.Errorf("gradient %s is not known", gradient.Codec(r.Codec))
+		return request{}, fmt.Errorf("unknown gradient %s", gradient.Codec(r.Codec))
 	case r.Count > collective.ElementsMax && r.Kind == kindCollective:
-		return request{}, fmt.Errorf("%s of %d elements: at most %d", r.Operation, r.Count, uint64(collective.ElementsMax))
+		return request{}, fmt.Errorf("cannot run %s on %d elements; the limit is %d", r.Operation, r.Count, uint64(collective.ElementsMax))
 	}
 	return r, nil
 }
@@ -111,7 +111,7 @@ func (r request) isSameCollective(other request) bool {
 // String describes the request for use in error messages.
 func (r request) String() string {
 	if r.Kind == kindLeave {
-		return "has left"
+		return "has left the group"
 	}
 	return fmt.Sprintf("is in %s of %d elements (codec %d, root %d, scale %g)", r.Operation, r.Count, r.Codec, r.Root, r.Scale)
 }
@@ -131,7 +131,7 @@ func readRequest(conn *net.UnixConn) (r request, fd int, err error) {
 	if oobn > 0 {
 		messages, err := unix.ParseSocketControlMessage(oob[:oobn])
 		if err != nil {
-			return request{}, -1, fmt.Errorf("what came with a request: %w", err)
+			return request{}, -1, fmt.Errorf("cannot parse the request's control message: %w", err)
 		}
 		for _, m := range messages {
 			if fds, err := unix.ParseUnixRights(&m); err == nil && len(fds) == 1 {
@@ -141,7 +141,7 @@ func readRequest(conn *net.UnixConn) (r request, fd int, err error) {
 	}
 	r, err = decodeRequest(b[:n])
 	if err == nil && (r.Kind == kindMap) != (fd >= 0) {
-		err = errors.New("a request without its memory, or memory without a request for it")
+		err = errors.New("a file descriptor must be sent with every request to map shared memory, and with no other request")
 	}
 	if err != nil {
 		closeFD(fd)

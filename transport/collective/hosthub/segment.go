@@ -15,10 +15,10 @@ func mapSegment(fd int, size uint64) (*sharedSegment, error) {
 	defer unix.Close(fd)
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil {
-		return nil, fmt.Errorf("look at shared memory: %w", err)
+		return nil, fmt.Errorf("cannot stat the shared memory segment: %w", err)
 	}
 	if size == 0 || size > uint64(st.Size) {
-		return nil, fmt.Errorf("shared memory of %d bytes, said to have %d", st.Size, size)
+		return nil, fmt.Errorf("the shared memory segment is %d bytes long, but the request specifies %d", st.Size, size)
 	}
 	b, err := unix.Mmap(fd, 0, int(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
@@ -34,7 +34,7 @@ func (s *sharedSegment) close() { unix.Munmap(s.bytes) }
 func (s *sharedSegment) floatsAt(offset, n uint64) ([]float32, error) {
 	size := uint64(len(s.bytes))
 	if offset%4 != 0 || offset > size || n > (size-offset)/4 {
-		return nil, fmt.Errorf("%d elements at byte %d of %d", n, offset, size)
+		return nil, fmt.Errorf("%d elements at offset %d are misaligned or do not fit in the shared memory segment of %d bytes", n, offset, size)
 	}
 	if n == 0 {
 		return nil, nil
