@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"llmos/proto/fault"
+	"llmos/proto/humanize"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 )
@@ -112,6 +113,6 @@ func (r *arrayLogReader) finalError(ctx context.Context) error {
 		return r.firstReadErr
 	}
 	f := fault.From(r.firstReadErr)
-	f.Fault.Message += fmt.Sprintf("; and so for %d more copies", r.otherFailures)
+	f.Fault.Message += fmt.Sprintf("; the logs of %s also could not be read", humanize.Plural(r.otherFailures, "more array job"))
 	return f
 }

@@ -181,7 +181,7 @@ func (r *retryState) nextServer() (*serverConn, error) {
 		r.queue = r.c.serverList()
 		if len(r.queue) == 0 {
 			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "no server address is known").
-				Hint("name one with --server, or join a cluster first")
+				Hint("specify a server with --server, or log in to a cluster with llmos login")
 		}
 		if r.denied == len(r.queue) {
 			return nil, r.lastErr
@@ -233,12 +233,12 @@ func (r *retryState) recordFailure(s *serverConn, sent bool, err error) error {
 func (r *retryState) contextError() error {
 	why := r.ctx.Err()
 	if r.lastErr == nil {
-		return fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "the call was given up before it was sent: %w", why)
+		return fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "the request was canceled or timed out before it was sent: %w", why)
 	}
 	last := fault.From(r.lastErr).Fault
-	kind, format := last.Kind, "given up after %d rounds of the servers; the last answer: %s (%w)"
+	kind, format := last.Kind, "gave up after trying every server %d times; last error: %s (%w)"
 	if r.outcomeUnknown {
-		kind, format = pb.ErrorKind_ERROR_KIND_UNKNOWN, "given up after %d rounds of the servers without knowing whether it was done; the last answer: %s (%w)"
+		kind, format = pb.ErrorKind_ERROR_KIND_UNKNOWN, "gave up after trying every server %d times, and the request may or may not have taken effect; last error: %s (%w)"
 	} else if errors.Is(why, context.Canceled) {
 		kind = pb.ErrorKind_ERROR_KIND_TIMEOUT
 	}

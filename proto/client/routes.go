@@ -25,7 +25,7 @@ func (c *Client) WatchRoutes(ctx context.Context, fn func(*pb.ServiceRoutes)) er
 		for {
 			routes, err := stream.Recv()
 			if errors.Is(err, io.EOF) {
-				return progress, streamEndedError("the watch of the routes")
+				return progress, streamEndedError("the stream of service route updates")
 			}
 			if err != nil {
 				return progress, err

@@ -134,7 +134,7 @@ func (c *Client) getOrDial(s *serverConn) (*grpc.ClientConn, error) {
 	if s.conn == nil {
 		conn, err := c.dial(s.addr)
 		if err != nil {
-			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "server address %q cannot be used: %w", s.addr, err)
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot use server address %q: %w", s.addr, err)
 		}
 		s.conn = conn
 	}
@@ -175,7 +175,7 @@ func (c *Client) connectReady(ctx context.Context, s *serverConn) (*grpc.ClientC
 func diagnoseConnectFailure(ctx context.Context, addr string, conn *grpc.ClientConn) error {
 	_, err := pb.NewClusterServiceClient(conn).GetStatus(ctx, &pb.GetStatusRequest{Local: true})
 	if err == nil {
-		err = fmt.Errorf("its connection broke and came back")
+		err = fmt.Errorf("the connection was interrupted and has since recovered")
 	}
 	return unreachableError(addr, err)
 }

@@ -42,7 +42,7 @@ func (w *jobWatcher) run(ctx context.Context, conn *grpc.ClientConn) (progress b
 	for {
 		view, err := stream.Recv()
 		if errors.Is(err, io.EOF) {
-			return progress, streamEndedError("the watch of job " + w.req.JobId)
+			return progress, streamEndedError("the stream of updates for job " + w.req.JobId)
 		}
 		if err != nil {
 			return progress, err
@@ -70,5 +70,5 @@ func Finished(s pb.JobState) bool {
 }
 
 func streamEndedError(what string) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%s ended early", what)
+	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%s ended unexpectedly", what)
 }

@@ -171,7 +171,7 @@ func Crossed(err error, write bool) error {
 	case codes.Unauthenticated:
 		f.Fault.Kind = pb.ErrorKind_ERROR_KIND_DENIED
 	case codes.Unimplemented: // the peer does not have this method
-		return New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the llmos that was asked is older than this one and does not know the call").
+		return New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the server or agent runs an older version of llmos that does not support this request").
 			Hint("upgrade every server, then the agents")
 	case codes.Unavailable, codes.Unknown, codes.Internal, codes.Aborted:
 		f.Fault.Kind = pb.ErrorKind_ERROR_KIND_UNAVAILABLE

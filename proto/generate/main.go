@@ -131,7 +131,7 @@ func runPlugin(plugin string, request *pluginpb.CodeGeneratorRequest) error {
 	}
 	response := &pluginpb.CodeGeneratorResponse{}
 	if err := proto.Unmarshal(out, response); err != nil {
-		return fmt.Errorf("read %s's answer: %w", plugin, err)
+		return fmt.Errorf("cannot decode the response of %s: %w", plugin, err)
 	}
 	if response.Error != nil {
 		return fmt.Errorf("%s: %s", plugin, response.GetError())

@@ -11,7 +11,7 @@ func UnavailableNodes(unreachable, drained, unfit []string) string {
 	for _, group := range []struct {
 		names []string
 		what  string
-	}{{unreachable, "silent"}, {drained, "drained"}, {unfit, "unfit"}} {
+	}{{unreachable, "unreachable"}, {drained, "drained"}, {unfit, "unschedulable"}} {
 		if n := len(group.names); n > 0 {
 			parts = append(parts, TruncatedList(group.names, maxNodesListed)+" "+IsOrAre(n)+" "+group.what)
 		}
@@ -23,9 +23,9 @@ func UnavailableNodes(unreachable, drained, unfit []string) string {
 func UnavailableNodesHint(unreachable, drained []string) string {
 	switch {
 	case len(unreachable)+len(drained) == 0:
-		return "llmos nodes says what is wrong with them; llmos repair NODE when it is put right"
+		return "find the cause with llmos nodes; after you fix it, run: llmos repair NODE"
 	case len(unreachable) == 0:
-		return "end the drain: llmos drain NODE --undo"
+		return "to end the drain, run: llmos drain NODE --undo"
 	}
-	return "start the agents again; llmos nodes shows since when they are silent"
+	return "restart the agents; to see how long the nodes have been unreachable, run: llmos nodes"
 }

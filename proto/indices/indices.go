@@ -78,11 +78,11 @@ func Parse(text string) (s Set, err error) {
 	for part := range strings.SplitSeq(text, ",") {
 		next, ok := parseRange(part)
 		if !ok || next.first <= last {
-			return nil, fmt.Errorf("%.40q is no range of indices behind %d", part, last)
+			return nil, fmt.Errorf("invalid index range %.40q: use N, N-M or N-M:STEP (where M-N is a multiple of STEP), in ascending order and without overlap", part)
 		}
 		last = next.last
 		if count += next.count(); count > limits.ArraySize {
-			return nil, fmt.Errorf("these are more than %d indices", limits.ArraySize)
+			return nil, fmt.Errorf("there are more than %d indices", limits.ArraySize)
 		}
 		s = append(s, next)
 	}

@@ -78,7 +78,7 @@ func (r *CSVReader) NextRow() ([]string, error) {
 			continue
 		}
 		if isTotalRow(row) {
-			return nil, invalidLineError(r.line, "the row is a sum: its first field is %s", fault.Quoted(row[0])).Hint("remove it; each row is counted by itself")
+			return nil, invalidLineError(r.line, "the row is a totals row: its first field is %s", fault.Quoted(row[0])).Hint("remove the row, because llmos counts each row separately")
 		}
 		if r.Header == nil {
 			return row, nil
@@ -87,8 +87,8 @@ func (r *CSVReader) NextRow() ([]string, error) {
 			row = row[:len(row)-1]
 		}
 		if len(row) != len(r.Header) {
-			return nil, invalidLineError(r.line, "the row has %d fields, and the header %d", len(row), len(r.Header)).
-				Hint("a separator may be missing, or the file may have been cut off")
+			return nil, invalidLineError(r.line, "the row has %d fields, but the header has %d", len(row), len(r.Header)).
+				Hint("check for a missing separator or a truncated file")
 		}
 		return row, nil
 	}
@@ -107,9 +107,9 @@ func (r *CSVReader) readRow() ([]string, error) {
 		return row, nil
 	case errors.Is(err, errRowTooLong):
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the row is longer than %d bytes", maxRowBytes).At("", r.line+1).
-			Hint("look for a quotation mark without a second one")
+			Hint("check for an unclosed quotation mark")
 	case errors.As(err, &syntax):
-		return nil, invalidLineError(syntax.StartLine, "the row is not CSV: %v", syntax.Err).Hint("look for a stray quotation mark")
+		return nil, invalidLineError(syntax.StartLine, "the row is not valid CSV: %v", syntax.Err).Hint("check for a stray quotation mark")
 	}
 	return nil, err
 }

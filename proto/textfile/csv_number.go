@@ -62,7 +62,7 @@ func (r *CSVReader) NormalizeNumber(text string) (string, error) {
 			return asFraction, nil
 		case r.decimal == 0, r.decimal == mixedDecimal:
 			small, _ := strconv.ParseFloat(asFraction, 64) // the pattern guarantees a valid number
-			return "", invalidLineError(r.line, "%s may be %s or %v", text, m[1]+m[3], small).Hint("write it without a sign between thousands")
+			return "", invalidLineError(r.line, "the number %s is ambiguous: it could mean %s or %v", text, m[1]+m[3], small).Hint("write the number without a thousands separator")
 		}
 		return strings.Replace(text, m[2], "", 1), nil
 	}

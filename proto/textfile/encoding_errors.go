@@ -11,11 +11,11 @@ import (
 // nonTextSignatures lists the leading bytes of file types that users often pass by mistake instead
 // of plain text.
 var nonTextSignatures = []struct{ head, what, hint string }{
-	{"PK\x03\x04", "the file is a workbook of a spreadsheet, or another ZIP archive", "save the sheet as CSV, or unpack it"},
-	{"\x1f\x8b", "the file is compressed with gzip", "unpack it: gunzip FILE"},
-	{"\x28\xb5\x2f\xfd", "the file is compressed with zstd", "unpack it: unzstd FILE"},
-	{"%PDF", "the file is a PDF", "give the text itself"},
-	{"```", "the file begins with the ``` of a Markdown page", "remove the lines with it"},
+	{"PK\x03\x04", "the file is a spreadsheet workbook or another ZIP archive", "save the sheet as CSV, or extract the archive"},
+	{"\x1f\x8b", "the file is compressed with gzip", "to decompress the file, run: gunzip FILE"},
+	{"\x28\xb5\x2f\xfd", "the file is compressed with zstd", "to decompress the file, run: unzstd FILE"},
+	{"%PDF", "the file is a PDF", "provide a plain text file"},
+	{"```", "the file starts with a Markdown code fence (```)", "remove the lines that contain the code fence"},
 }
 
 // checkFileSignature returns an error if head matches an entry of nonTextSignatures.
@@ -31,19 +31,19 @@ func checkFileSignature(head []byte) error {
 // encodingError returns the error for the invalid byte text[at].
 func encodingError(text []byte, at, line int, utf16 bool) *fault.Error {
 	if utf16 {
-		return invalidLineError(line, "the file is UTF-16, and a character is broken here").Hint("save it as UTF-8")
+		return invalidLineError(line, "the file is UTF-16, and contains an invalid character").Hint("save the file as UTF-8")
 	}
 	if text[at] == 0 {
-		return invalidLineError(line, "the file is no text: it holds a zero byte").Hint("give a text file, saved as UTF-8")
+		return invalidLineError(line, "the file is not a text file: it contains a null byte").Hint("provide a UTF-8 text file")
 	}
 	word := wordAround(text, at)
 	encoding, charset := guessEncoding(word)
 	if encoding == "" {
-		return invalidLineError(line, "the file is not UTF-8, which all text here is").Hint("save it as UTF-8")
+		return invalidLineError(line, "the file is not valid UTF-8").Hint("save the file as UTF-8")
 	}
 	decoded, _ := charmap.Windows1252.NewDecoder().Bytes(word) // guessEncoding has excluded undefined bytes
-	return invalidLineError(line, "the file is not UTF-8: it seems to be %s, in which this says %s", encoding, fault.Quoted(string(decoded))).
-		Hint("save it as UTF-8, or: iconv -f %s -t UTF-8 FILE", charset)
+	return invalidLineError(line, "the file is not valid UTF-8; it appears to be %s, in which the invalid text reads %s", encoding, fault.Quoted(string(decoded))).
+		Hint("save the file as UTF-8, or convert it: iconv -f %s -t UTF-8 FILE", charset)
 }
 
 const maxWordBytes = 24 // on each side of the invalid byte

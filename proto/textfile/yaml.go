@@ -24,9 +24,9 @@ var lookalikeSpaces = map[rune]string{'\u00a0': "a no-break space", '\u202f': "a
 const (
 	typographicQuotes = "“”„‟‘’‚‛"
 	replacementChar   = '\ufffd' // inserted by editors for undecodable bytes
-	spaceHint         = "type it anew as a plain space; where it is meant, put the text in quotes"
+	spaceHint         = "replace the character with a regular space; if the character is intended, put the text in quotes"
 	suspiciousChars   = "\t" + typographicQuotes + "\ufffd\u00a0\u202f\u2007\u200b\u2060\ufeff\u00ad"
-	tabMessage        = "a tab stands where spaces belong"
+	tabMessage        = "found a tab where YAML requires spaces"
 )
 
 // NormalizeYAML normalizes a YAML file and rejects lookalike characters. An error is a *fault.Error
@@ -58,7 +58,7 @@ func checkTokenChars(t *token.Token, block int) error {
 		return nil
 	}
 	if t.Type == token.InvalidType && strings.Contains(t.Origin, "\t") {
-		return errorWithHint(t.Position.Line, "the file is not YAML: "+tabMessage, "indent with spaces")
+		return errorWithHint(t.Position.Line, "the file is not valid YAML: "+tabMessage, "indent with spaces")
 	}
 	quoted := t.Type == token.DoubleQuoteType || t.Type == token.SingleQuoteType
 	written, line := strings.TrimLeft(t.Origin, " \n"), t.Position.Line
@@ -66,7 +66,7 @@ func checkTokenChars(t *token.Token, block int) error {
 		written, line = t.Origin, block
 	}
 	if c := firstRune(written); !quoted && block == 0 && strings.ContainsRune(typographicQuotes, c) {
-		return errorWithHint(t.Position.Line, "typographic quotes ("+string(c)+") are no quotes in YAML", `write " or '; where they are meant, put the text in such quotes`)
+		return errorWithHint(t.Position.Line, "typographic quotes ("+string(c)+") are not valid quotes in YAML", `use " or ' instead; if the typographic quotes are part of the value, enclose the value in " or '`)
 	}
 	begins := true // only indentation so far on this line
 	for _, c := range written {
@@ -76,9 +76,9 @@ func checkTokenChars(t *token.Token, block int) error {
 			line, begins = line+1, true
 			continue
 		case c == replacementChar:
-			return errorWithHint(line, "a letter is lost here: an editor has put a replacement character (U+FFFD) in its place", "write the letter again, and save the file as UTF-8")
+			return errorWithHint(line, "the line contains a Unicode replacement character (U+FFFD), which an editor inserts for a character that it cannot decode", "retype the original character, and save the file as UTF-8")
 		case space && !quoted && (block == 0 || begins):
-			return errorWithHint(line, name+" stands where YAML knows plain spaces alone", spaceHint)
+			return errorWithHint(line, name+" appears where YAML allows only regular spaces", spaceHint)
 		}
 		begins = begins && c == ' '
 	}
@@ -101,7 +101,7 @@ func errorWithHint(line int, message, hint string) error {
 func RunYAMLParser(parse func() error) (line int, message string) {
 	defer func() {
 		if recover() != nil {
-			line, message = 0, "the parser gave up"
+			line, message = 0, "the YAML parser failed on this input"
 		}
 	}()
 	err := parse()

@@ -18,7 +18,7 @@ const (
 // problem concerns the whole file.
 func CheckYAMLLimits(tokens token.Tokens, limit int) (line int, reason string) {
 	if len(tokens) > limit {
-		return 0, fmt.Sprintf("the file has %d words and signs, at most %d", len(tokens), limit)
+		return 0, fmt.Sprintf("the file has %d YAML tokens; the limit is %d", len(tokens), limit)
 	}
 	var open []indentBlock
 	flow, lastLine, marks := 0, 0, 0
@@ -50,7 +50,7 @@ func CheckYAMLLimits(tokens token.Tokens, limit int) (line int, reason string) {
 			return tk.Position.Line, fmt.Sprintf("a key is longer than %d bytes", maxKeyBytes)
 		case flow == 0 && len(open) > 0:
 			if last := &open[len(open)-1]; last.keys == maxMappingKeys {
-				return tk.Position.Line, fmt.Sprintf("more than %d fields are side by side", maxMappingKeys)
+				return tk.Position.Line, fmt.Sprintf("a mapping has more than %d keys", maxMappingKeys)
 			} else {
 				last.keys++
 			}

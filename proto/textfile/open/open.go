@@ -30,7 +30,7 @@ func (t *TextReader) CanRewind() bool { return t.rewind != nil }
 // Rewind restarts reading at the beginning. It fails unless the source is a regular file.
 func (t *TextReader) Rewind() (err error) {
 	if t.rewind == nil {
-		return errors.New("it can be read only once")
+		return errors.New("the input can be read only once")
 	}
 	t.Reader, err = t.rewind()
 	return err
@@ -126,7 +126,7 @@ func ReadFile(ctx context.Context, path string, limit int64) ([]byte, error) {
 
 // tooLargeError returns the error for a file that exceeds the size limit.
 func tooLargeError(size, limit int64) error {
-	return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the file has %d bytes, at most %d", size, limit)
+	return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the file is %d bytes long; the limit is %d", size, limit)
 }
 
 // contextReader fails all reads once ctx is done.
@@ -152,7 +152,7 @@ type limitedReader struct {
 func (l *limitedReader) Read(p []byte) (int, error) {
 	n, err := l.src.Read(p)
 	if l.read += int64(n); l.read > l.limit {
-		return 0, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "there are more than %d bytes", l.limit)
+		return 0, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "the input is larger than the limit of %d bytes", l.limit)
 	}
 	return n, err
 }
