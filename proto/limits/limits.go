@@ -80,3 +80,6 @@ const (
 	CertificateHosts = 32 // DNS names and IP addresses
 	HostBytes        = 253
 )
+
+// NameLookups is the maximum number of user IDs that one ListPeople request resolves to names.
+const NameLookups = 1000

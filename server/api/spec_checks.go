@@ -42,7 +42,7 @@ func validateSpecAgainstState(ctx context.Context, now int64, st *state.State, s
 	for i, dep := range spec.GetAfter() {
 		if auth.FindReferencedJob(ctx, st, dep.GetJob(), state.JobQueue(spec)) == nil {
 			return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job %q to wait for", dep.GetJob()).
-				Hint("submit that job first, or submit both jobs together: llmos run first.yaml second.yaml").At(fmt.Sprintf("after[%d].job", i), 0)
+				Hint("submit that job first; to list the jobs, run: llmos ps --all").At(fmt.Sprintf("after[%d].job", i), 0)
 		}
 	}
 	if err := checkDeadlineNotPassed(now, spec); err != nil {

@@ -7,6 +7,7 @@ import (
 	"llmos/fsm/access"
 	"llmos/fsm/state"
 	"llmos/proto/fault"
+	"llmos/proto/limits"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/auth"
 )
@@ -104,10 +105,23 @@ func unfinishedJobsOfUser(st *state.State, id string) func(func(*pb.Job) bool) {
 }
 
 // ListPeople returns the caller and the users whose access the caller may manage, sorted by name.
-func (s *accessService) ListPeople(ctx context.Context, _ *pb.ListPeopleRequest) (*pb.ListPeopleResponse, error) {
+// If the request has user IDs, ListPeople returns only their names. Any user may look up a name,
+// because the caller has already seen the ID on a job or another object.
+func (s *accessService) ListPeople(ctx context.Context, req *pb.ListPeopleRequest) (*pb.ListPeopleResponse, error) {
 	st, err := s.b.ConsistentState(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if ids := req.GetNameIds(); len(ids) > limits.NameLookups {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the request has %d user IDs; the limit is %d", len(ids), limits.NameLookups).Hint("split the request").At("name_ids", 0)
+	} else if len(ids) > 0 {
+		resp := &pb.ListPeopleResponse{Caller: auth.FromContext(ctx).UserID(), Names: map[string]string{}}
+		for _, id := range ids {
+			if user := st.User(id); user != nil {
+				resp.Names[id] = user.Name
+			}
+		}
+		return resp, nil
 	}
 	jobs := map[string]int32{}
 	for job := range st.UnfinishedJobs() {

@@ -86,7 +86,7 @@ func (p *Plan) explainReservedNodes(job *Job) (PendingReason, bool) {
 func (p *Plan) explainQuota(job *Job, b *blockReason) PendingReason {
 	r := PendingReason{Cause: CauseQuota}
 	if r.Text, r.Remedy = explainQuotaNeverFits(p.snapshot.Queues, TotalCapacity(p.snapshot.Nodes), job.Queue, job.User, minDemand(job), job.NoPreempt); r.Text == "" {
-		r.Text, r.Remedy = describeQuotaRejection(&b.verdict, job.User, minDemand(job))
+		r.Text, r.Remedy = describeQuotaRejection(&b.verdict, minDemand(job))
 	}
 	return r
 }

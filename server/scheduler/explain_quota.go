@@ -38,7 +38,7 @@ func explainQuotaNeverFits(queues []fairshare.Queue, capacity fairshare.Demand, 
 
 // describeQuotaRejection returns the reason and remedy for a job that must wait because other jobs
 // use the quota.
-func describeQuotaRejection(v *fairshare.QuotaDecision, user string, request fairshare.Demand) (text, remedy string) {
+func describeQuotaRejection(v *fairshare.QuotaDecision, request fairshare.Demand) (text, remedy string) {
 	if text, remedy = describeBlockedGPUs(v, request); text != "" {
 		return text, remedy
 	}
@@ -58,10 +58,10 @@ func describeQuotaRejection(v *fairshare.QuotaDecision, user string, request fai
 		return fmt.Sprintf("job limit reached: %s has %s", queue, humanize.Plural(v.Used, "running job")),
 			"wait for a running job to finish, or ask an operator to raise the queue's running_max"
 	case fairshare.CauseUserRunning:
-		return fmt.Sprintf("user limit reached: %s has %s in %s", user, humanize.Plural(v.Used, "running job"), queue),
+		return fmt.Sprintf("user limit reached: the job's owner has %s in %s", humanize.Plural(v.Used, "running job"), queue),
 			"wait for one of the user's jobs to finish"
 	case fairshare.CauseUserShare:
-		return fmt.Sprintf("user limit reached: %s uses %s of the allowed %s in %s", user, have, limit, queue),
+		return fmt.Sprintf("user limit reached: the job's owner uses %s of the allowed %s in %s", have, limit, queue),
 			"wait for one of the user's jobs to finish"
 	}
 	return fmt.Sprintf("waiting for quota: %s uses %s of the allowed %s", queue, have, limit), "wait for jobs in the queue to finish, or ask an operator to raise the queue's quota"

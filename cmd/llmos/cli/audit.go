@@ -31,7 +31,9 @@ const auditLong = `Show the audit log, oldest entry first. The audit log records
 
 The command queries every server and compares their logs. The command prints a warning to standard
 error if a server is unreachable. The command also warns if one server's record of changes differs
-from the other servers' records, which can indicate tampering.`
+from the other servers' records, which can indicate tampering.
+
+With -o json, each entry is one line of JSON and includes the request parameters.`
 
 // auditCommand returns the `llmos audit` command.
 func (a *app) auditCommand() *cobra.Command {
@@ -39,16 +41,18 @@ func (a *app) auditCommand() *cobra.Command {
 	var since string
 	var raw bool
 	cmd := &cobra.Command{Use: "audit", Short: "Show the audit log", Long: auditLong, Args: requireArgCount(0, 0, "no arguments"),
-		Example: "  llmos audit --since 2d\n  llmos audit --who ann --method StopJob\n  llmos audit --job train --json"}
+		Example: "  llmos audit --since 2d\n  llmos audit --who ann --method StopJob\n  llmos audit --job train -o json"}
 	var c connectionFlags
+	var output outputFormat
 	c.addFlags(cmd)
+	output.addFlag(cmd)
 	f := cmd.Flags()
 	f.StringVar(&req.Who, "who", "", "show only requests from this `USER`, or from a server or agent ID such as s-3f9c02d1a4be")
 	f.StringVar(&since, "since", "", "show only entries newer than `DURATION`, such as 2d or 90m")
 	f.StringVar(&req.Method, "method", "", "show only calls to this API `METHOD`, such as StopJob")
 	f.StringVar(&req.Job, "job", "", "show only entries about this `JOB`, given as a job ID or name")
 	f.Int32Var(&req.Limit, "limit", 1000, "show at most the `N` most recent entries")
-	f.BoolVar(&raw, "json", false, "print each entry as one line of JSON, including the request parameters")
+	f.BoolVar(&raw, "json", false, "print JSON; the same as -o json")
 	cmd.RunE = func(*cobra.Command, []string) error {
 		if req.Limit <= 0 {
 			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid limit %d: must be at least 1", req.Limit).At("--limit", 0).Hint("omit --limit to show up to 1000 entries")
@@ -60,7 +64,7 @@ func (a *app) auditCommand() *cobra.Command {
 			}
 			req.SinceMs = time.Now().UnixMilli() - ms
 		}
-		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error { return a.showAudit(ctx, s, &req, raw) })
+		return a.withSession(cmd, &c, func(ctx context.Context, s *session) error { return a.showAudit(ctx, s, &req, raw || output.json) })
 	}
 	return cmd
 }

@@ -68,6 +68,7 @@ func (a *app) dataListCommand() *cobra.Command {
 				if f.json || name == "" {
 					return a.printResult(&f, list, func() { a.showArtifacts(list) })
 				}
+				replaceUserIDs(ctx, s, list.Artifacts[0].Versions, func(v *pb.ArtifactVersion) *string { return &v.User })
 				a.printTable(a.artifactVersionTable(list.Artifacts[0], fetchNodeNames(ctx, s)))
 				return nil
 			})

@@ -35,13 +35,24 @@ Only administrators can list quarantined content.`,
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, &pb.ListQuarantineResponse{Contents: found.Quarantined}, func() { a.showQuarantine(found) })
+				return a.printResult(&f, &pb.ListQuarantineResponse{Contents: found.Quarantined}, func() {
+					replaceUserIDs(ctx, s, found.Quarantined, quarantineOwnerField)
+					a.showQuarantine(found)
+				})
 			})
 		},
 	}
 	c.addFlags(cmd)
 	f.addFlag(cmd)
 	return cmd
+}
+
+// quarantineOwnerField returns the field with the owner of quarantined content, or nil.
+func quarantineOwnerField(q *pb.QuarantinedContent) *string {
+	if p := q.GetContent().GetProvenance(); p != nil {
+		return &p.Owner
+	}
+	return nil
 }
 
 func (a *app) showQuarantine(found *pb.ResumeResponse) {

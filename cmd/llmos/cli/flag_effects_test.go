@@ -80,7 +80,7 @@ var commandsWithoutFlagModes = []string{
 	"access show", "attach", "audit", "checkpoints", "config get", "console", "data du", "data ls", "data pull", "data quarantine",
 	"debug profile", "devices", "exec", "forecast", "forward", "history export", "key ls", "keys", "links", "logs", "nodes", "ps",
 	"queue ls", "queue usage", "report", "reserve ls", "secret ls", "simulate", "ssh-proxy", "status", "token ls", "top", "transfers",
-	"upgrade", "user ls", "version", "wait", "why", "xid", "completion bash", "completion fish", "completion powershell", "completion zsh",
+	"upgrade", "user ls", "version", "wait", "whoami", "why", "xid", "completion bash", "completion fish", "completion powershell", "completion zsh",
 	// The flags of these commands are daemon settings.
 	"agent", "agent config", "dev", "gateway", "server", "server config", "service install agent", "service install server",
 	// These commands do not use the cluster API for their work.

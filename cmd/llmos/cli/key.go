@@ -136,6 +136,7 @@ func (a *app) keyListCommand() *cobra.Command {
 						a.eprintf("no API keys found; to create a key, run: llmos key create --name NAME\n")
 						return
 					}
+					replaceUserIDs(ctx, s, resp.Keys, func(k *pb.AccessKey) *string { return &k.User })
 					a.printTable(a.apiKeyTable(resp.Keys))
 				})
 			})

@@ -38,7 +38,12 @@ whether the runtime supports the Container Device Interface (CDI).`,
 				if err := filterToNode(nodes, name); err != nil {
 					return err
 				}
-				return a.printResult(&f, nodes, func() { a.showNodes(nodes) })
+				return a.printResult(&f, nodes, func() {
+					if !stale { // the lookup needs a leader
+						replaceUserIDs(ctx, s, nodes.Nodes, drainUserField)
+					}
+					a.showNodes(nodes)
+				})
 			})
 		},
 	}
@@ -132,6 +137,14 @@ func formatLabels(labels map[string]string) string {
 		parts = append(parts, name+"="+labels[name])
 	}
 	return cmp.Or(strings.Join(parts, ", "), "-")
+}
+
+// drainUserField returns the field with the user who drained a node, or nil.
+func drainUserField(n *pb.NodeView) *string {
+	if d := n.GetNode().GetDrain(); d != nil {
+		return &d.User
+	}
+	return nil
 }
 
 // formatNodeDrain describes a drained node: who drained it, why, and what happens to the remaining

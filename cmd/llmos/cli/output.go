@@ -3,6 +3,7 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 	"google.golang.org/protobuf/encoding/protojson"
@@ -11,30 +12,41 @@ import (
 	"llmos/cmd/llmos/display"
 )
 
-// outputFormat is the value of the -o flag: table or json.
-type outputFormat struct{ json bool }
+// outputFormat is the value of the -o flag: table or json. A command that sets hasWide also accepts
+// wide.
+type outputFormat struct{ json, wide, hasWide bool }
+
+func (f *outputFormat) choices() (names []string, text string) {
+	if f.hasWide {
+		return []string{"table", "wide", "json"}, "table, wide or json"
+	}
+	return []string{"table", "json"}, "table or json"
+}
 
 // String, Set and Type implement pflag.Value.
 func (f *outputFormat) String() string {
 	if f.json {
 		return "json"
+	} else if f.wide {
+		return "wide"
 	}
 	return "table"
 }
 
 func (f *outputFormat) Set(text string) error {
-	if text != "table" && text != "json" {
-		return errors.New("the format must be table or json")
+	if names, list := f.choices(); !slices.Contains(names, text) {
+		return errors.New("the format must be " + list)
 	}
-	f.json = text == "json"
+	f.json, f.wide = text == "json", text == "wide"
 	return nil
 }
 
 func (f *outputFormat) Type() string { return "FORMAT" }
 
 func (f *outputFormat) addFlag(cmd *cobra.Command) {
-	cmd.Flags().VarP(f, "output", "o", "print the output in this `FORMAT`: table or json")
-	_ = cmd.RegisterFlagCompletionFunc("output", cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp))
+	names, list := f.choices()
+	cmd.Flags().VarP(f, "output", "o", "print the output in this `FORMAT`: "+list)
+	_ = cmd.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(names, cobra.ShellCompDirectiveNoFileComp))
 }
 
 // printResult prints m as JSON if -o json is set, and otherwise calls table. The JSON uses the

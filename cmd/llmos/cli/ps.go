@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -35,29 +36,40 @@ type psFlags struct {
 }
 
 func (a *app) psCommand() *cobra.Command {
-	o := &psFlags{}
+	o := &psFlags{output: outputFormat{hasWide: true}}
 	cmd := &cobra.Command{
-		Use: "ps", Short: "List jobs and services", Args: requireArgCount(0, 0, "no arguments"),
+		Use: "ps [JOB...]", Short: "List jobs and services",
 		Long: `List pending and running jobs and services. Each row shows a job's progress, and either its nodes or
 the reason why the job is pending. Use -a to include finished jobs, with the newest job last.
 
 A service's row shows the number of ready and desired replicas, and the request rate. A cron job's
 row shows the time of the next run. A job array or a service appears as one row unless you set
---copies.`,
-		Example: "  llmos ps\n  llmos ps -a\n  llmos ps --user ann --state pending,running\n  llmos ps --copies\n  llmos ps -o json",
-		RunE: func(cmd *cobra.Command, _ []string) error {
+--copies.
+
+With JOB arguments, the command lists only those jobs, even if the jobs have finished. Use -o wide to
+add each job's owner and priority, and to prevent truncation.`,
+		Example: "  llmos ps\n  llmos ps -a\n  llmos ps -o wide train\n  llmos ps --user ann --state pending,running\n  llmos ps --copies\n  llmos ps -o json",
+		RunE: func(cmd *cobra.Command, args []string) error {
 			states, err := parseJobStates(o.states)
 			if err != nil {
 				return err
 			}
+			if len(args) > 0 && (o.user != "" || o.queue != "" || len(states) > 0 || o.limit != 0) {
+				return invalidInputf("job arguments cannot be combined with --user, --queue, --state or --limit").Hint("omit either the jobs or the flags")
+			}
 			return a.withSession(cmd, &o.conn, func(ctx context.Context, s *session) error {
-				jobs, err := o.listJobs(ctx, s, states)
+				jobs, err := o.selectJobs(ctx, s, args, states)
 				if err != nil {
 					return err
 				}
 				return a.printResult(&o.output, jobs, func() {
 					if len(jobs.Jobs) == 0 && (o.user != "" || o.queue != "" || len(states) > 0) {
 						a.eprintf("no jobs match the filters\n")
+						return
+					}
+					if o.output.wide && len(jobs.Jobs) > 0 {
+						replaceUserIDs(ctx, s, jobs.Jobs, func(v *pb.JobView) *string { return &v.Job.User })
+						a.showWideJobs(jobs, fetchNodeNamesIfRunning(ctx, s, jobs), o.copies)
 						return
 					}
 					a.showJobs(jobs, fetchNodeNamesIfRunning(ctx, s, jobs), o.all, o.copies)
@@ -91,12 +103,48 @@ func parseJobStates(names []string) (states []pb.JobState, err error) {
 	return states, nil
 }
 
-// listJobs fetches pages of jobs until the row limit is reached. In a table without --copies, the
-// jobs of an array count as one row.
-func (f *psFlags) listJobs(ctx context.Context, s *session, states []pb.JobState) (*pb.ListJobsResponse, error) {
+// selectJobs returns the named jobs, or the jobs that match the filters if there are no names.
+func (f *psFlags) selectJobs(ctx context.Context, s *session, names []string, states []pb.JobState) (*pb.ListJobsResponse, error) {
+	if len(names) == 0 {
+		return f.listJobs(ctx, s, &pb.ListJobsRequest{User: f.user, Queue: f.queue, State: states})
+	}
+	out, seen := &pb.ListJobsResponse{}, map[string]bool{}
+	add := func(v *pb.JobView) {
+		if !seen[v.GetJob().GetId()] {
+			seen[v.GetJob().GetId()], out.Jobs = true, append(out.Jobs, v)
+		}
+	}
+	for _, name := range names {
+		view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: name, Stale: f.stale})
+		if err != nil {
+			return nil, err
+		}
+		add(view)
+		out.Index = view.Index
+		job := view.GetJob()
+		if job.GetCopies() == 0 || !f.copies && !isService(job) { // a service's row counts its replicas
+			continue
+		}
+		related, err := f.listJobs(ctx, s, &pb.ListJobsRequest{Name: job.GetSpec().GetName(), Queue: job.GetSpec().GetQueue(), All: client.Finished(job.State)})
+		if err != nil {
+			return nil, err
+		}
+		out.More = out.More || related.More
+		for _, v := range related.Jobs {
+			if v.GetJob().GetParent() == job.Id {
+				add(v)
+			}
+		}
+	}
+	return out, nil
+}
+
+// listJobs fetches pages of the jobs that match the filters in req, until the row limit is reached.
+// In a table without --copies, the jobs of an array count as one row.
+func (f *psFlags) listJobs(ctx context.Context, s *session, req *pb.ListJobsRequest) (*pb.ListJobsResponse, error) {
 	each := f.output.json || f.copies
-	req := &pb.ListJobsRequest{All: f.all, Newest: f.all, Stale: f.stale, Limit: f.limit, Gathered: !each,
-		User: f.user, Queue: f.queue, State: states}
+	req.All = req.All || f.all
+	req.Newest, req.Stale, req.Limit, req.Gathered = req.All, f.stale, f.limit, !each
 	all, err := s.ListJobs(ctx, req)
 	if err != nil {
 		return nil, err
@@ -149,6 +197,23 @@ func (a *app) showJobs(jobs *pb.ListJobsResponse, nodes map[string]string, all, 
 		return
 	}
 	a.printTable(a.jobTable(jobs, nodes, copies))
+	a.warnOfMoreJobs(jobs)
+}
+
+// showWideJobs prints the job table with the columns USER and PRIORITY, and does not truncate rows.
+func (a *app) showWideJobs(jobs *pb.ListJobsResponse, nodes map[string]string, copies bool) {
+	const afterQueue = 3
+	t := a.jobTable(jobs, nodes, copies)
+	t.header, t.optionalColumns = slices.Insert(t.header, afterQueue, "USER", "PRIORITY"), nil
+	for i, row := range groupJobsIntoRows(jobs.Jobs, copies) {
+		job := row.view.GetJob()
+		t.rows[i] = slices.Insert(t.rows[i], afterQueue, plainCell(cmp.Or(job.GetUser(), "-")), plainCell(fmt.Sprint(job.GetSpec().GetPriority())))
+	}
+	a.printf("%s", t.render(0, a.stdoutColorizer()))
+	a.warnOfMoreJobs(jobs)
+}
+
+func (a *app) warnOfMoreJobs(jobs *pb.ListJobsResponse) {
 	if jobs.More {
 		a.eprintf("more jobs exist than are shown; to list more, raise --limit\n")
 	}

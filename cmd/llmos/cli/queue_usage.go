@@ -42,7 +42,10 @@ The usage of running jobs is counted up to the most recent midnight UTC.`,
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, resp, func() { a.showQueueUsage(resp.Days) })
+				return a.printResult(&f, resp, func() {
+					replaceUserIDs(ctx, s, resp.Days, func(d *pb.UsageDay) *string { return &d.User })
+					a.showQueueUsage(resp.Days)
+				})
 			})
 		},
 	}

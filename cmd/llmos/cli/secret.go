@@ -125,7 +125,10 @@ func (a *app) secretListCommand() *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.printResult(&output, resp, func() { a.showSecrets(resp.Secrets) })
+			return a.printResult(&output, resp, func() {
+				replaceUserIDs(ctx, s, resp.Secrets, func(v *pb.SecretView) *string { return &v.User })
+				a.showSecrets(resp.Secrets)
+			})
 		})
 	}
 	return cmd

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"os"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -17,7 +18,7 @@ func (a *app) serviceCommand() *cobra.Command {
 	// Cobra validates arguments only for a command that has a run function.
 	showHelp := func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 	example := "  llmos service install " + agentExample
-	top := &cobra.Command{Use: "service", Short: "Install the llmos server or agent as a systemd unit", Args: requireArgCount(0, 0, "the subcommand install"), Example: example, RunE: showHelp,
+	top := &cobra.Command{Use: "service", Short: "Install or uninstall the systemd unit of the llmos server or agent", Args: requireArgCount(0, 0, "the subcommand install or uninstall"), Example: example, RunE: showHelp,
 		Long: `Install the llmos server or agent as a systemd unit, so that the daemon starts at boot and restarts
 after a failure.
 
@@ -32,7 +33,7 @@ daemon once and saves the flags in the daemon's data directory. If the daemon st
 llmos enables and starts the unit.`,
 		Args: requireArgCount(0, 0, "the subcommand server or agent"), Example: example, RunE: showHelp,
 	}
-	top.AddCommand(install)
+	top.AddCommand(install, a.serviceUninstallCommand())
 	server, agent := &serverFlags{}, &agentFlags{}
 	install.AddCommand(a.serviceInstallCommand("server", "server --bootstrap --listen 10.0.0.1:7300", &server.processFlags, server.addFlags),
 		a.serviceInstallCommand("agent", agentExample, &agent.processFlags, agent.addFlags))
@@ -60,4 +61,25 @@ func (a *app) serviceInstallCommand(kind, example string, p *processFlags, addFl
 		return s.Install(cmd.Context())
 	}
 	return cmd
+}
+
+func (a *app) serviceUninstallCommand() *cobra.Command {
+	return &cobra.Command{
+		Use: "uninstall server|agent", Short: "Stop and remove the systemd unit of the server or agent",
+		Long: `Stop the llmos server or agent, disable its systemd unit, and delete the unit file that "llmos service
+install" wrote. You must run this command as root.
+
+The command keeps the data directory, and the host remains a member of the cluster. Running tasks
+continue after the agent stops, so drain the node first.`,
+		Args: requireArgCount(1, 1, "server or agent"), ValidArgs: []string{"server", "agent"}, Example: "  llmos service uninstall agent",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !slices.Contains(cmd.ValidArgs, args[0]) {
+				return invalidInputf("unknown daemon %q", args[0]).Hint("specify server or agent")
+			}
+			if os.Geteuid() != 0 {
+				return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "uninstalling a systemd unit requires root privileges").Hint("run the command with sudo")
+			}
+			return (&daemonutil.SystemdService{Kind: args[0], Out: a.errOut}).Uninstall(cmd.Context())
+		},
+	}
 }

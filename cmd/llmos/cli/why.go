@@ -1,17 +1,27 @@
 package cli
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/logview"
 )
 
-const maxWhyEvents = 20 // most recent events shown by `why -v`
+const (
+	maxWhyEvents   = 20       // most recent events shown by `why -v`
+	whyLogLines    = 12       // last lines of the failed rank's log
+	maxWhyLogBytes = 64 << 10 // limits those lines, which can be very long
+
+	whyLogTimeout = 3 * time.Second // the node with the log may be unreachable
+)
 
 func (a *app) whyCommand() *cobra.Command {
 	var c connectionFlags
@@ -22,7 +32,8 @@ func (a *app) whyCommand() *cobra.Command {
 		Long: `Explain why a job is in its current state.
 
 For a pending job, the command shows the main reason, the expected start time, and the changes that
-would let the job start sooner. Use -v to show all reasons and the job's recent events.`,
+would let the job start sooner. For a failed job, the command shows the last lines of the log of the
+rank that failed. Use -v to show all reasons and the job's recent events.`,
 		Example: "  llmos why train-1\n  llmos why -v train-1",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
@@ -30,7 +41,12 @@ would let the job start sooner. Use -v to show all reasons and the job's recent 
 				if err != nil {
 					return err
 				}
-				return a.printResult(&f, answer, func() { a.showExplanation(answer, verbose) })
+				return a.printResult(&f, answer, func() {
+					a.showExplanation(answer, verbose)
+					if answer.State == pb.JobState_JOB_STATE_FAILED {
+						a.showFailedRankLog(ctx, s, answer.JobId)
+					}
+				})
 			})
 		},
 	}
@@ -70,6 +86,35 @@ func (a *app) showExplanation(e *pb.Explanation, verbose bool) {
 	for _, ev := range e.Events[max(len(e.Events)-maxWhyEvents, 0):] {
 		at := time.UnixMilli(ev.TimeMs).In(a.location).Format(time.TimeOnly)
 		a.printf("  %s  %s\n", t.colorize(styleFaint, at), sanitizeLine(cmp.Or(ev.Message, ev.Kind)))
+	}
+}
+
+// showFailedRankLog prints the end of the log of the rank that caused a job to fail. It prints
+// nothing if the log is empty or unavailable, or if the job has no tasks of its own.
+func (a *app) showFailedRankLog(ctx context.Context, s *session, jobID string) {
+	view, err := s.GetJob(ctx, &pb.GetJobRequest{JobId: jobID})
+	if err != nil || len(view.Tasks) == 0 {
+		return
+	}
+	var rank int32
+	if i := slices.IndexFunc(view.Tasks, func(t *pb.Task) bool { return t.Id == view.GetAttempt().GetCauseTask() }); i >= 0 {
+		rank = view.Tasks[i].Rank
+	}
+	ctx, cancel := context.WithTimeout(ctx, whyLogTimeout)
+	defer cancel()
+	var text bytes.Buffer
+	p := logview.NewTextPrinter(logview.Options{Out: &text, Err: &text, Columns: a.terminalWidth})
+	// Whatever arrived before an error is still worth showing.
+	_ = s.ReadLogs(ctx, &pb.ReadLogsRequest{JobId: jobID, Rank: rank, TailLines: whyLogLines}, func(c *pb.LogChunk) error {
+		text.Next(max(text.Len()-maxWhyLogBytes, 0))
+		return p.Print("", c)
+	})
+	if p.Close() != nil || text.Len() == 0 {
+		return
+	}
+	a.printf("\n%s\n", a.stdoutColorizer().colorize(styleFaint, fmt.Sprintf("end of the log of rank %d:", rank)))
+	for line := range strings.Lines(text.String()) {
+		a.printf("  %s\n", sanitizeLine(strings.TrimSuffix(line, "\n")))
 	}
 }
 

@@ -71,6 +71,34 @@ func (s *SystemdService) Install(ctx context.Context) error {
 	return nil
 }
 
+// Uninstall stops and disables the unit, and deletes the local unit file. It keeps a packaged unit
+// file, drop-in files and the data directory. Uninstalling a unit that is not installed succeeds.
+func (s *SystemdService) Uninstall(ctx context.Context) error {
+	if s.Systemctl == nil {
+		s.Systemctl = runSystemctl
+	}
+	local := filepath.Join(s.Root+localUnitDir, s.unitName())
+	_, localErr := os.Lstat(local)
+	_, packagedErr := os.Lstat(filepath.Join(s.Root+packagedUnitDir, s.unitName()))
+	if errors.Is(localErr, fs.ErrNotExist) && errors.Is(packagedErr, fs.ErrNotExist) {
+		_, _ = fmt.Fprintf(s.Out, "%s is not installed\n", s.unitName())
+		return nil
+	}
+	if err := s.Systemctl(ctx, "disable", "--now", s.unitName()); err != nil {
+		return err
+	}
+	if localErr == nil {
+		if err := os.Remove(local); err != nil {
+			return fmt.Errorf("cannot delete the systemd unit file: %w", err)
+		}
+		if err := s.Systemctl(ctx, "daemon-reload"); err != nil {
+			return err
+		}
+	}
+	_, _ = fmt.Fprintf(s.Out, "%s is stopped and will not start at boot; the data directory was not deleted\n", s.unitName())
+	return nil
+}
+
 // runUntilReady starts the process, waits for READY=1 on a temporary notify socket, and then stops
 // the process.
 func (s *SystemdService) runUntilReady(ctx context.Context) error {

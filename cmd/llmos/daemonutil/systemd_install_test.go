@@ -82,3 +82,41 @@ func TestInstall(t *testing.T) {
 		})
 	}
 }
+
+func TestUninstallDeletesOnlyTheLocalUnitFile(t *testing.T) {
+	const unit = "llmos-agent.service"
+	for _, c := range []struct {
+		name, unitDir, wantCalls string
+		disableFails, wantKept   bool
+	}{
+		{name: "local unit", unitDir: localUnitDir, wantCalls: "disable --now " + unit + "; daemon-reload"},
+		{name: "packaged unit", unitDir: packagedUnitDir, wantCalls: "disable --now " + unit, wantKept: true},
+		{name: "systemctl fails", unitDir: localUnitDir, wantCalls: "disable --now " + unit, disableFails: true, wantKept: true},
+		{name: "not installed", unitDir: "/elsewhere", wantKept: true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			root := t.TempDir()
+			path := filepath.Join(root, c.unitDir, unit)
+			if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, nil, 0o644)); err != nil {
+				t.Fatal(err)
+			}
+			var calls []string
+			s := &SystemdService{Kind: "agent", Out: &bytes.Buffer{}, Root: root, Systemctl: func(_ context.Context, args ...string) error {
+				calls = append(calls, strings.Join(args, " "))
+				if c.disableFails {
+					return errors.New("systemctl failed")
+				}
+				return nil
+			}}
+			if err := s.Uninstall(t.Context()); (err != nil) != c.disableFails {
+				t.Errorf("Uninstall returned %v", err)
+			}
+			if got := strings.Join(calls, "; "); got != c.wantCalls {
+				t.Errorf("systemctl calls = %q, want %q", got, c.wantCalls)
+			}
+			if _, err := os.Stat(path); (err == nil) != c.wantKept {
+				t.Errorf("stat of the unit file = %v, want the file kept: %v", err, c.wantKept)
+			}
+		})
+	}
+}

@@ -1146,7 +1146,9 @@ func (x *EnterByProvider) GetExpiresMs() int64 {
 }
 
 type ListPeopleRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// User IDs to look up, at most 1,000. If set, the response contains only caller and names.
+	NameIds       []string `protobuf:"bytes,950,rep,name=name_ids,json=nameIds,proto3" json:"name_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1181,6 +1183,13 @@ func (*ListPeopleRequest) Descriptor() ([]byte, []int) {
 	return file_llmos_v1_access_proto_rawDescGZIP(), []int{11}
 }
 
+func (x *ListPeopleRequest) GetNameIds() []string {
+	if x != nil {
+		return x.NameIds
+	}
+	return nil
+}
+
 type ListPeopleResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Sorted by name.
@@ -1188,7 +1197,9 @@ type ListPeopleResponse struct {
 	// User ID of the caller.
 	Caller string `protobuf:"bytes,361,opt,name=caller,proto3" json:"caller,omitempty"`
 	// True if certificates without a user record still have administrator access.
-	Open          bool `protobuf:"varint,362,opt,name=open,proto3" json:"open,omitempty"`
+	Open bool `protobuf:"varint,362,opt,name=open,proto3" json:"open,omitempty"`
+	// User names by ID, for the known IDs in name_ids.
+	Names         map[string]string `protobuf:"bytes,950,rep,name=names,proto3" json:"names,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1242,6 +1253,13 @@ func (x *ListPeopleResponse) GetOpen() bool {
 		return x.Open
 	}
 	return false
+}
+
+func (x *ListPeopleResponse) GetNames() map[string]string {
+	if x != nil {
+		return x.Names
+	}
+	return nil
 }
 
 // PersonView is a user with the user's roles and job count.
@@ -2272,12 +2290,18 @@ const file_llmos_v1_access_proto_rawDesc = "" +
 	"\x06groups\x18\xf6\x03 \x03(\tR\x06groups\x12\x1c\n" +
 	"\tmember_id\x18\xf7\x03 \x01(\tR\bmemberId\x12\x1e\n" +
 	"\n" +
-	"expires_ms\x18\xf8\x03 \x01(\x03R\texpiresMs\"\x13\n" +
-	"\x11ListPeopleRequest\"q\n" +
+	"expires_ms\x18\xf8\x03 \x01(\x03R\texpiresMs\"/\n" +
+	"\x11ListPeopleRequest\x12\x1a\n" +
+	"\bname_ids\x18\xb6\a \x03(\tR\anameIds\"\xeb\x01\n" +
 	"\x12ListPeopleResponse\x12-\n" +
 	"\x06people\x18\xe8\x02 \x03(\v2\x14.llmos.v1.PersonViewR\x06people\x12\x17\n" +
 	"\x06caller\x18\xe9\x02 \x01(\tR\x06caller\x12\x13\n" +
-	"\x04open\x18\xea\x02 \x01(\bR\x04open\"z\n" +
+	"\x04open\x18\xea\x02 \x01(\bR\x04open\x12>\n" +
+	"\x05names\x18\xb6\a \x03(\v2'.llmos.v1.ListPeopleResponse.NamesEntryR\x05names\x1a8\n" +
+	"\n" +
+	"NamesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"z\n" +
 	"\n" +
 	"PersonView\x12)\n" +
 	"\x06person\x18\xe8\x02 \x01(\v2\x10.llmos.v1.PersonR\x06person\x12,\n" +
@@ -2374,7 +2398,7 @@ func file_llmos_v1_access_proto_rawDescGZIP() []byte {
 }
 
 var file_llmos_v1_access_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_llmos_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_llmos_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_llmos_v1_access_proto_goTypes = []any{
 	(AccessRole)(0),                  // 0: llmos.v1.AccessRole
 	(*Person)(nil),                   // 1: llmos.v1.Person
@@ -2406,13 +2430,14 @@ var file_llmos_v1_access_proto_goTypes = []any{
 	(*GiveJobRequest)(nil),           // 27: llmos.v1.GiveJobRequest
 	(*GiveJobResponse)(nil),          // 28: llmos.v1.GiveJobResponse
 	(*GiveJob)(nil),                  // 29: llmos.v1.GiveJob
-	(*RightsLimit)(nil),              // 30: llmos.v1.RightsLimit
-	(*JoinToken)(nil),                // 31: llmos.v1.JoinToken
-	(MemberRole)(0),                  // 32: llmos.v1.MemberRole
+	nil,                              // 30: llmos.v1.ListPeopleResponse.NamesEntry
+	(*RightsLimit)(nil),              // 31: llmos.v1.RightsLimit
+	(*JoinToken)(nil),                // 32: llmos.v1.JoinToken
+	(MemberRole)(0),                  // 33: llmos.v1.MemberRole
 }
 var file_llmos_v1_access_proto_depIdxs = []int32{
 	2,  // 0: llmos.v1.Person.credentials:type_name -> llmos.v1.Credential
-	30, // 1: llmos.v1.Credential.limit:type_name -> llmos.v1.RightsLimit
+	31, // 1: llmos.v1.Credential.limit:type_name -> llmos.v1.RightsLimit
 	6,  // 2: llmos.v1.AccessPolicy.grants:type_name -> llmos.v1.AccessGrant
 	7,  // 3: llmos.v1.AccessPolicy.tests:type_name -> llmos.v1.AccessTest
 	5,  // 4: llmos.v1.AccessPolicy.provider:type_name -> llmos.v1.IdentityProvider
@@ -2424,40 +2449,41 @@ var file_llmos_v1_access_proto_depIdxs = []int32{
 	11, // 10: llmos.v1.ChangeAccess.enter:type_name -> llmos.v1.EnterByProvider
 	0,  // 11: llmos.v1.SetRole.role:type_name -> llmos.v1.AccessRole
 	0,  // 12: llmos.v1.AdmitPerson.role:type_name -> llmos.v1.AccessRole
-	31, // 13: llmos.v1.AdmitPerson.token:type_name -> llmos.v1.JoinToken
+	32, // 13: llmos.v1.AdmitPerson.token:type_name -> llmos.v1.JoinToken
 	14, // 14: llmos.v1.ListPeopleResponse.people:type_name -> llmos.v1.PersonView
-	1,  // 15: llmos.v1.PersonView.person:type_name -> llmos.v1.Person
-	6,  // 16: llmos.v1.PersonView.roles:type_name -> llmos.v1.AccessGrant
-	3,  // 17: llmos.v1.SetAccessRequest.policy:type_name -> llmos.v1.AccessPolicy
-	9,  // 18: llmos.v1.SetRoleRequest.change:type_name -> llmos.v1.SetRole
-	22, // 19: llmos.v1.RevokeAccessResponse.created_credentials:type_name -> llmos.v1.CredentialView
-	32, // 20: llmos.v1.CredentialView.role:type_name -> llmos.v1.MemberRole
-	30, // 21: llmos.v1.CredentialView.limit:type_name -> llmos.v1.RightsLimit
-	22, // 22: llmos.v1.ListCredentialsResponse.credentials:type_name -> llmos.v1.CredentialView
-	22, // 23: llmos.v1.RevokeCredentialResponse.credential:type_name -> llmos.v1.CredentialView
-	12, // 24: llmos.v1.AccessService.ListPeople:input_type -> llmos.v1.ListPeopleRequest
-	15, // 25: llmos.v1.AccessService.GetAccess:input_type -> llmos.v1.GetAccessRequest
-	16, // 26: llmos.v1.AccessService.SetAccess:input_type -> llmos.v1.SetAccessRequest
-	17, // 27: llmos.v1.AccessService.SetRole:input_type -> llmos.v1.SetRoleRequest
-	20, // 28: llmos.v1.AccessService.RevokeAccess:input_type -> llmos.v1.RevokeAccessRequest
-	23, // 29: llmos.v1.AccessService.ListCredentials:input_type -> llmos.v1.ListCredentialsRequest
-	25, // 30: llmos.v1.AccessService.RevokeCredential:input_type -> llmos.v1.RevokeCredentialRequest
-	18, // 31: llmos.v1.AccessService.CloseAccess:input_type -> llmos.v1.CloseAccessRequest
-	27, // 32: llmos.v1.AccessService.GiveJob:input_type -> llmos.v1.GiveJobRequest
-	13, // 33: llmos.v1.AccessService.ListPeople:output_type -> llmos.v1.ListPeopleResponse
-	3,  // 34: llmos.v1.AccessService.GetAccess:output_type -> llmos.v1.AccessPolicy
-	19, // 35: llmos.v1.AccessService.SetAccess:output_type -> llmos.v1.AccessChanges
-	19, // 36: llmos.v1.AccessService.SetRole:output_type -> llmos.v1.AccessChanges
-	21, // 37: llmos.v1.AccessService.RevokeAccess:output_type -> llmos.v1.RevokeAccessResponse
-	24, // 38: llmos.v1.AccessService.ListCredentials:output_type -> llmos.v1.ListCredentialsResponse
-	26, // 39: llmos.v1.AccessService.RevokeCredential:output_type -> llmos.v1.RevokeCredentialResponse
-	19, // 40: llmos.v1.AccessService.CloseAccess:output_type -> llmos.v1.AccessChanges
-	28, // 41: llmos.v1.AccessService.GiveJob:output_type -> llmos.v1.GiveJobResponse
-	33, // [33:42] is the sub-list for method output_type
-	24, // [24:33] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	30, // 15: llmos.v1.ListPeopleResponse.names:type_name -> llmos.v1.ListPeopleResponse.NamesEntry
+	1,  // 16: llmos.v1.PersonView.person:type_name -> llmos.v1.Person
+	6,  // 17: llmos.v1.PersonView.roles:type_name -> llmos.v1.AccessGrant
+	3,  // 18: llmos.v1.SetAccessRequest.policy:type_name -> llmos.v1.AccessPolicy
+	9,  // 19: llmos.v1.SetRoleRequest.change:type_name -> llmos.v1.SetRole
+	22, // 20: llmos.v1.RevokeAccessResponse.created_credentials:type_name -> llmos.v1.CredentialView
+	33, // 21: llmos.v1.CredentialView.role:type_name -> llmos.v1.MemberRole
+	31, // 22: llmos.v1.CredentialView.limit:type_name -> llmos.v1.RightsLimit
+	22, // 23: llmos.v1.ListCredentialsResponse.credentials:type_name -> llmos.v1.CredentialView
+	22, // 24: llmos.v1.RevokeCredentialResponse.credential:type_name -> llmos.v1.CredentialView
+	12, // 25: llmos.v1.AccessService.ListPeople:input_type -> llmos.v1.ListPeopleRequest
+	15, // 26: llmos.v1.AccessService.GetAccess:input_type -> llmos.v1.GetAccessRequest
+	16, // 27: llmos.v1.AccessService.SetAccess:input_type -> llmos.v1.SetAccessRequest
+	17, // 28: llmos.v1.AccessService.SetRole:input_type -> llmos.v1.SetRoleRequest
+	20, // 29: llmos.v1.AccessService.RevokeAccess:input_type -> llmos.v1.RevokeAccessRequest
+	23, // 30: llmos.v1.AccessService.ListCredentials:input_type -> llmos.v1.ListCredentialsRequest
+	25, // 31: llmos.v1.AccessService.RevokeCredential:input_type -> llmos.v1.RevokeCredentialRequest
+	18, // 32: llmos.v1.AccessService.CloseAccess:input_type -> llmos.v1.CloseAccessRequest
+	27, // 33: llmos.v1.AccessService.GiveJob:input_type -> llmos.v1.GiveJobRequest
+	13, // 34: llmos.v1.AccessService.ListPeople:output_type -> llmos.v1.ListPeopleResponse
+	3,  // 35: llmos.v1.AccessService.GetAccess:output_type -> llmos.v1.AccessPolicy
+	19, // 36: llmos.v1.AccessService.SetAccess:output_type -> llmos.v1.AccessChanges
+	19, // 37: llmos.v1.AccessService.SetRole:output_type -> llmos.v1.AccessChanges
+	21, // 38: llmos.v1.AccessService.RevokeAccess:output_type -> llmos.v1.RevokeAccessResponse
+	24, // 39: llmos.v1.AccessService.ListCredentials:output_type -> llmos.v1.ListCredentialsResponse
+	26, // 40: llmos.v1.AccessService.RevokeCredential:output_type -> llmos.v1.RevokeCredentialResponse
+	19, // 41: llmos.v1.AccessService.CloseAccess:output_type -> llmos.v1.AccessChanges
+	28, // 42: llmos.v1.AccessService.GiveJob:output_type -> llmos.v1.GiveJobResponse
+	34, // [34:43] is the sub-list for method output_type
+	25, // [25:34] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_access_proto_init() }
@@ -2485,7 +2511,7 @@ func file_llmos_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_access_proto_rawDesc), len(file_llmos_v1_access_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   29,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1,0 +1,39 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"llmos/proto/limits"
+	pb "llmos/proto/llmos/v1"
+)
+
+// replaceUserIDs replaces the user ID in a field of each item with the user's name, for output that
+// people read. field returns nil for an item without a user. An ID stays if its name is unavailable.
+func replaceUserIDs[T any](ctx context.Context, s *session, items []T, field func(T) *string) {
+	var fields []*string
+	var ids []string
+	for _, item := range items {
+		if f := field(item); f != nil && *f != "" {
+			fields, ids = append(fields, f), append(ids, *f)
+		}
+	}
+	slices.Sort(ids)
+	names := map[string]string{}
+	for batch := range slices.Chunk(slices.Compact(ids), limits.NameLookups) {
+		resp, err := pb.NewAccessServiceClient(s).ListPeople(ctx, &pb.ListPeopleRequest{NameIds: batch})
+		if err != nil {
+			break
+		}
+		for id, name := range resp.Names {
+			names[id] = name
+		}
+		for _, v := range resp.People { // older servers ignore NameIds and list users instead
+			names[v.GetPerson().GetId()] = v.GetPerson().GetName()
+		}
+	}
+	for _, f := range fields {
+		*f = cmp.Or(names[*f], *f)
+	}
+}
