@@ -15,8 +15,9 @@ import (
 	"llmos/server/gateway/batch"
 )
 
-// TestBatch has a file answered through a gateway that wants a key, which the verb makes.
-func TestBatch(t *testing.T) {
+// TestBatchCommandUsesTemporaryAPIKey runs llmos batch against a gateway that requires an API key.
+// The command must create the key and delete it afterwards.
+func TestBatchCommandUsesTemporaryAPIKey(t *testing.T) {
 	gateway := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, _ := io.ReadAll(r.Body)
 		switch {
@@ -49,11 +50,11 @@ func TestBatch(t *testing.T) {
 		out   string
 		err   string
 	}{
-		{[]string{ask("1", "x"), ask("2", "x")}, "batch FILE", exitNotFound, "", "nobody serves the model gpt\nhint: there are smollm2"},
-		{[]string{ask("1", "x"), ask("2", "x")}, "batch FILE --model smollm2", exitOK, "2 of 2 requests are answered after 0s, with 3k tokens of prompts and 40 of answers\n", ""},
+		{[]string{ask("1", "x"), ask("2", "x")}, "batch FILE", exitNotFound, "", "no service serves the model gpt\nhint: there are smollm2"},
+		{[]string{ask("1", "x"), ask("2", "x")}, "batch FILE --model smollm2", exitOK, "2 of 2 requests are answered after 0s, using 3k prompt tokens and 40 completion tokens\n", ""},
 		{[]string{ask("1", "x"), ask("2", "x")}, "batch FILE --model smollm2", exitOK, "2 of 2 requests are answered, as they were before\n", ""},
 		{[]string{ask("1", "x"), ask("2", "x"), ask("3", "bad")}, "batch FILE --model smollm2 -o json", exitFailed, `{"requests":3,"answered":2,"failed":1,`, ""},
-		{[]string{ask("1", "x"), "", "hello", ask("1", "x")}, "batch FILE", exitInvalid, "", "ask.jsonl:4: the custom_id \"1\" is that of line 1\nllmos: nothing was sent: its file has 2 faults"},
+		{[]string{ask("1", "x"), "", "hello", ask("1", "x")}, "batch FILE", exitInvalid, "", "ask.jsonl:4: duplicate custom_id \"1\": already used on line 1\nllmos: nothing was sent: its file has 2 faults"},
 		{[]string{ask("1", "x")}, "batch missing.jsonl", exitInvalid, "", "no such file"},
 	} {
 		write(c.lines...)
@@ -69,7 +70,7 @@ func TestBatch(t *testing.T) {
 	}
 }
 
-func TestTally(t *testing.T) {
+func TestBatchProgressStatusAndSummaryLines(t *testing.T) {
 	n := &batchProgress{name: "ask.jsonl", startTime: noon}
 	at := batch.Progress{Requests: 1000, Resumed: 100, Succeeded: 398, Failed: 2, InFlight: 16}
 	later := noon.Add(10 * time.Second)

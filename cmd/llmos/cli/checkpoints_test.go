@@ -7,26 +7,28 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestCheckpointTable holds what llmos checkpoints shows, in a pipe.
-func TestCheckpointTable(t *testing.T) {
+// TestCheckpointsCommandPrintsTable checks the output of llmos checkpoints when it is not a
+// terminal.
+func TestCheckpointsCommandPrintsTable(t *testing.T) {
 	a, out, _ := testApp()
 	at := func(seconds int64) int64 { return noon.UnixMilli() - 1000*seconds }
 	a.showCheckpoints(&pb.ListCheckpointsResponse{JobId: "train-1", Checkpoints: []*pb.CheckpointView{
 		{Epoch: 2, Step: 1300, SavedMs: at(5), SizeBytes: 3 << 30, State: pb.CheckpointState_CHECKPOINT_STATE_PARTIAL, RanksNeeded: 4, RanksSaved: 3,
-			NodeNames: []string{"gpu-1"}, Reason: "3 of the 4 ranks that it needs have saved it"},
+			NodeNames: []string{"gpu-1"}, Reason: "only 3 of the 4 required ranks have saved this checkpoint"},
 		{Epoch: 2, Step: 1200, SavedMs: at(605), SizeBytes: 4 << 30, State: pb.CheckpointState_CHECKPOINT_STATE_GOOD, RanksNeeded: 4, RanksSaved: 4, NodeNames: []string{"gpu-1", "gpu-2"}},
 		{Epoch: 1, Step: 1100, SavedMs: at(1205), SizeBytes: 4 << 30, State: pb.CheckpointState_CHECKPOINT_STATE_BROKEN, RanksNeeded: 4, RanksSaved: 4,
-			NodeNames: []string{"gpu-3"}, Reason: "rank 1 could not go on from it: its content is not what its digest says"},
+			NodeNames: []string{"gpu-3"}, Reason: "rank 1 could not resume from this checkpoint: the content is corrupt"},
 		{Step: 900, SavedMs: at(90_000), SizeBytes: 4 << 30, State: pb.CheckpointState_CHECKPOINT_STATE_UNREACHABLE, RanksNeeded: 4, RanksSaved: 4,
-			NodeNames: []string{"gpu-4"}, Origin: "base-7@900", Reason: "no node that holds it answers, for one rank at least"},
+			NodeNames: []string{"gpu-4"}, Origin: "base-7@900", Reason: "for at least one rank, no node that stores this checkpoint is reachable"},
 	}})
 	golden(t, "checkpoints.golden", out.String())
 }
 
-// TestRefusedCheckpoint: what looked like a checkpoint and was not taken is named, by why until a newer one was taken.
-func TestRefusedCheckpoint(t *testing.T) {
+// TestRejectedCheckpointIsReported checks that llmos checkpoints and llmos why report a rejected
+// checkpoint. llmos why stops reporting it once a newer checkpoint is accepted.
+func TestRejectedCheckpointIsReported(t *testing.T) {
 	a, out, note := testApp()
-	const why = "checkpoint checkpoint-30 of rank 0 was refused: it is not whole: trainer_state.json, which Trainer writes last, is not in it"
+	const why = "checkpoint checkpoint-30 of rank 0 was rejected: it is not whole: the file trainer_state.json, which Trainer writes last, is missing"
 	refused := &pb.Event{TimeMs: noon.UnixMilli() - 5000, Kind: "checkpoint.refused", Message: why}
 	a.showCheckpoints(&pb.ListCheckpointsResponse{JobId: "train-1", Refused: []*pb.Event{refused}})
 	if want := "5s ago: " + why + "\n"; !strings.HasSuffix(note.String(), want) {

@@ -20,21 +20,21 @@ import (
 	"llmos/transport"
 )
 
-// fakeServer is a server that answers the public API with what a test wrote down.
+// fakeServer implements the public API with responses that the test sets.
 type fakeServer struct {
-	member string // whose certificate the client has; empty: u-1
+	member string // member ID in the client's certificate; the default is u-1
 	pb.UnimplementedClusterServiceServer
 	addr string
 
 	mu        sync.Mutex
 	submitted []*pb.SubmitJobRequest
 	stopped   []string
-	views     []*pb.JobView  // what WatchJob sends
-	logs      []*pb.LogChunk // what ReadLogs sends
+	views     []*pb.JobView  // views that WatchJob sends
+	logs      []*pb.LogChunk // chunks that ReadLogs sends
 	read      *pb.ReadLogsRequest
-	job       *pb.JobView   // what GetJob gives; nil: one that runs
-	refuse    error         // of SubmitJob
-	hang      bool          // WatchJob never ends
+	job       *pb.JobView   // response of GetJob; nil means a running job
+	refuse    error         // error that SubmitJob returns
+	hang      bool          // if true, WatchJob never returns
 	watching  chan struct{} // closed when a hanging WatchJob has sent its views
 	status    *pb.ClusterStatus
 	queues    []*pb.SetQueuesRequest
@@ -124,8 +124,8 @@ func (s *fakeServer) CreateJoinToken(_ context.Context, r *pb.CreateJoinTokenReq
 	return &pb.CreateJoinTokenResponse{Token: "llmos1.c-1.pin.t-1.secret", ExpiresMs: noon.UnixMilli() + r.TtlMs}, nil
 }
 
-// startFakeServer serves s over mutual TLS on loopback and gives an app whose client folder
-// knows it.
+// startFakeServer serves s over mutual TLS on loopback. It returns an app whose client directory
+// has the address of s and credentials for it.
 func startFakeServer(t *testing.T, s *fakeServer) (a *app, out, errOut *stream, dir string) {
 	t.Helper()
 	server := grpc.NewServer(transport.GRPCServerOptions()...)
@@ -184,22 +184,23 @@ func serveOverTLS(t *testing.T, server *grpc.Server, member string, setAddr func
 	return a, out, errOut, dir
 }
 
-// TestVerbs runs every verb that asks and prints against a scripted server.
-func TestVerbs(t *testing.T) {
+// TestCommandOutputAndExitCodes runs the commands that send a request and print the response
+// against a fakeServer.
+func TestCommandOutputAndExitCodes(t *testing.T) {
 	s := &fakeServer{logs: []*pb.LogChunk{{Rank: 1, Data: []byte("hello\n"), End: true}}}
 	a, out, errOut, _ := startFakeServer(t, s)
 	for _, c := range []struct {
 		line string
 		code int
-		out  string // in standard output
-		err  string // in standard error
+		out  string // expected substring of standard output
+		err  string // expected substring of standard error
 	}{
 		{"run --name train -- python train.py", 0, "train-1\n", "llmos logs -f train-1"},
 		{"run -o json -- true", 0, `"job_id":"train-1"`, ""},
 		{"ps", 0, "train-1  running  default  2/2    2", ""},
 		{"ps -o json", 0, `"jobs":[{`, ""},
 		{"nodes", 0, "gpu-1  ready", ""},
-		{"nodes rm gpu-2", 0, "node gpu-2 is forgotten", "its agent may come back; llmos nodes rm --revoke shuts one out"},
+		{"nodes rm gpu-2", 0, "node gpu-2 is forgotten", "the node rejoins the cluster if its agent reconnects; to prevent a node from rejoining, use: llmos nodes rm NODE --revoke"},
 		{"nodes rm gpu-9", exitNotFound, "", "llmos: there is no node gpu-9"},
 		{"status", 0, "cluster   c-1", ""},
 		{"why train", 0, "train-1 is pending: no node has 9 devices", ""},
@@ -235,7 +236,7 @@ func TestVerbs(t *testing.T) {
 	}
 }
 
-func TestRunWaits(t *testing.T) {
+func TestRunFollowPrintsLogsAndReturnsJobExitCode(t *testing.T) {
 	failed := story()
 	end := failed[len(failed)-1]
 	end.Job.State, end.Job.ExitCode, end.Job.Reason = pb.JobState_JOB_STATE_FAILED, 42, "rank 0: exit 42"
@@ -258,7 +259,7 @@ func TestRunWaits(t *testing.T) {
 	}
 }
 
-func TestInterruptDetaches(t *testing.T) {
+func TestInterruptDetachesWithoutStoppingJob(t *testing.T) {
 	for _, follow := range []string{"--wait", "--follow"} {
 		s := &fakeServer{views: story()[:3], hang: true, watching: make(chan struct{})}
 		a, _, errOut, _ := startFakeServer(t, s)
@@ -276,7 +277,7 @@ func TestInterruptDetaches(t *testing.T) {
 	}
 }
 
-func TestRefusedSubmit(t *testing.T) {
+func TestRejectedSubmitPrintsErrorAndHint(t *testing.T) {
 	s := &fakeServer{refuse: fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, `a job named "x" is still running as x-3`).Hint("stop it with llmos stop x-3")}
 	a, out, errOut, _ := startFakeServer(t, s)
 	if code := a.run(t.Context(), []string{"run", "--wait", "--", "x"}); code != exitConflict || out.Len() > 0 {
@@ -287,8 +288,9 @@ func TestRefusedSubmit(t *testing.T) {
 	}
 }
 
-// TestServersAreLearned holds the client folder, and the verb that runs, to the cluster's own list of servers.
-func TestServersAreLearned(t *testing.T) {
+// TestClientDiscoversAndSavesServerAddresses checks that the CLI fetches the cluster's server list,
+// uses it in the running command and saves it in the client directory.
+func TestClientDiscoversAndSavesServerAddresses(t *testing.T) {
 	s := &fakeServer{}
 	a, _, _, dir := startFakeServer(t, s)
 	session, err := a.openSession(t.Context(), &connectionFlags{timeout: defaultCallTimeout})
@@ -307,7 +309,7 @@ func TestServersAreLearned(t *testing.T) {
 	}
 }
 
-func TestUnreachableCluster(t *testing.T) {
+func TestUnreachableClusterExitsAsUnavailable(t *testing.T) {
 	a, _, errOut, dir := startFakeServer(t, &fakeServer{})
 	if err := (&credentials.ClientConfig{ClusterID: "c-1", Servers: []string{"127.0.0.1:1"}}).Write(dir); err != nil {
 		t.Fatal(err)
@@ -327,10 +329,10 @@ func TestUnreachableCluster(t *testing.T) {
 	}
 }
 
-func TestExpiredCertificate(t *testing.T) {
+func TestExpiredCertificateErrorExplainsRenewal(t *testing.T) {
 	for member, want := range map[string]string{
-		"u-1":     "llmos: your certificate of cluster c-1 expired on .*\nhint: ask for a new token .*",
-		"login-1": "llmos: your login to cluster c-1 ended on .*\nhint: log in again: llmos login\n",
+		"u-1":     "llmos: your certificate for cluster c-1 expired on .*\nhint: ask for a new token .*",
+		"login-1": "llmos: your login to cluster c-1 expired on .*\nhint: log in again: llmos login\n",
 	} {
 		a, _, errOut, _ := startFakeServer(t, &fakeServer{member: member})
 		a.now = func() time.Time { return time.Now().Add(1000 * time.Hour) }

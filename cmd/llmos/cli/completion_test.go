@@ -13,7 +13,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// cluster has a job in each state, oldest first.
+// cluster is a fake API client that lists one job in each state, oldest first.
 type cluster struct {
 	pb.ClusterServiceClient
 	hangs bool
@@ -21,7 +21,7 @@ type cluster struct {
 
 func (c cluster) ListJobs(ctx context.Context, r *pb.ListJobsRequest, _ ...grpc.CallOption) (*pb.ListJobsResponse, error) {
 	if c.hangs {
-		<-make(chan struct{}) // not even the caller's time ends it
+		<-make(chan struct{}) // blocks forever, even after the caller's deadline
 	}
 	resp := &pb.ListJobsResponse{}
 	for _, j := range []struct {
@@ -39,9 +39,10 @@ func (cluster) ListQueues(context.Context, *pb.ListQueuesRequest, ...grpc.CallOp
 	return &pb.ListQueuesResponse{Queues: []*pb.QueueView{{Queue: &pb.Queue{Name: "vision"}}}}, nil
 }
 
-// TestNames: verbs are completed by what their usage calls the arguments; jobs that run come first, and nothing is said when there
-// is no answer.
-func TestNames(t *testing.T) {
+// TestShellCompletionSuggestsArgumentNames checks that completion picks its suggestions from the
+// argument placeholders in a command's usage line. Running jobs come first. If the cluster does not
+// respond, completion suggests nothing.
+func TestShellCompletionSuggestsArgumentNames(t *testing.T) {
 	complete := func(ask completionDialer, line string) string {
 		t.Helper()
 		root := &cobra.Command{Use: "llmos"}

@@ -10,7 +10,8 @@ import (
 	"llmos/transport/clienttransfer"
 )
 
-// TestComputeDiskUsage counts what versions and artifacts share once, on every disk.
+// TestComputeDiskUsage checks that a file shared by several versions or artifacts is counted once
+// per disk.
 func TestComputeDiskUsage(t *testing.T) {
 	file := func(sum byte, size int64) clienttransfer.FileFingerprint {
 		return clienttransfer.FileFingerprint{Sum: [16]byte{sum}, Size: size}

@@ -12,7 +12,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// status is what server s-<id> of three knows; leader is whom it follows.
+// status returns the cluster status that server s-<id> of a three-server cluster reports when it
+// follows the given leader.
 func status(id, leader string) *pb.ClusterStatus {
 	s := &pb.ClusterStatus{ServerId: "s-" + id, LeaderId: leader}
 	for _, other := range []string{"1", "2", "3"} {
@@ -21,7 +22,7 @@ func status(id, leader string) *pb.ClusterStatus {
 	return s
 }
 
-func TestJudge(t *testing.T) {
+func TestClusterOutageDiagnosisNamesCauseAndFix(t *testing.T) {
 	addrs := []string{"10.0.0.1:7300", "10.0.0.2:7300", "10.0.0.3:7300"}
 	for name, c := range map[string]struct {
 		answers []*pb.ClusterStatus
@@ -29,14 +30,14 @@ func TestJudge(t *testing.T) {
 		want    string
 	}{
 		"one of three": {[]*pb.ClusterStatus{nil, status("2", ""), nil}, false,
-			"the cluster has no majority: 1 of its 3 servers answer, and 2 must | start the servers at 10.0.0.1:7300, 10.0.0.3:7300; running tasks go on"},
+			"the cluster has no quorum: 1 of its 3 servers responded, but 2 are required | start the servers at 10.0.0.1:7300, 10.0.0.3:7300; running tasks are not affected"},
 		"two of three that do not reach each other": {[]*pb.ClusterStatus{status("1", ""), status("2", ""), nil}, false,
-			"the cluster has no leader at the moment, and 2 of its 3 servers are up | try again in a moment; if it stays so, see whether the servers reach each other"},
+			"the cluster currently has no leader, although 2 of its 3 servers are up | try again shortly; if the problem persists, check that the servers can reach each other"},
 		"somebody leads": {[]*pb.ClusterStatus{status("1", ""), status("2", "s-3"), nil}, false, " | "},
 		"nobody": {make([]*pb.ClusterStatus, 3), false,
-			"no server answers at 10.0.0.1:7300, 10.0.0.2:7300, 10.0.0.3:7300 | start the servers there (llmos server, or their service), or name another with --server; running tasks go on"},
+			"no server answers at 10.0.0.1:7300, 10.0.0.2:7300, 10.0.0.3:7300 | start llmos server (or its systemd unit) on those hosts, or specify another server with --server; running tasks are not affected"},
 		"nobody on a machine of its own": {make([]*pb.ClusterStatus, 3), true,
-			"no server answers at 10.0.0.1:7300, 10.0.0.2:7300, 10.0.0.3:7300 | start the cluster of this machine again with `llmos dev`, or name a server with --server"},
+			"no server answers at 10.0.0.1:7300, 10.0.0.2:7300, 10.0.0.3:7300 | specify another server with --server, or restart the local cluster with: llmos dev"},
 	} {
 		if missing, remedy := diagnoseQuorum(addrs, c.answers, c.dev); missing+" | "+remedy != c.want {
 			t.Errorf("%s: %s | %s", name, missing, remedy)
@@ -44,8 +45,9 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// TestExplain: what a caller has to know of a write stays, and other errors are left alone.
-func TestExplain(t *testing.T) {
+// TestOutageDiagnosisKeepsUnknownWriteWarning checks that explainClusterUnavailable keeps the
+// warning that a write may have succeeded, and returns unrelated errors unchanged.
+func TestOutageDiagnosisKeepsUnknownWriteWarning(t *testing.T) {
 	nobody := func(string) (*grpc.ClientConn, error) { return nil, errors.New("nobody is there") }
 	unsure := fault.New(pb.ErrorKind_ERROR_KIND_UNKNOWN, "given up").Hint("the same command submits it once")
 	f := fault.From(explainClusterUnavailable(context.Background(), unsure, []string{"10.0.0.1:7300"}, nobody, false)).Fault

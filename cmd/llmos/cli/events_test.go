@@ -7,8 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestEvents holds what people see of one node and of the cluster with their events.
-func TestEvents(t *testing.T) {
+// TestNodeAndClusterOutputListsEvents checks how the CLI prints the events of one node and of the
+// cluster.
+func TestNodeAndClusterOutputListsEvents(t *testing.T) {
 	a, out, _ := testApp()
 	nodes := someNodes()
 	if err := filterToNode(nodes, "gpu-1"); err != nil {

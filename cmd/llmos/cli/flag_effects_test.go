@@ -322,7 +322,7 @@ func TestFlagCombinations(t *testing.T) {
 		"data push run.log file --queue vision":       "PublishArtifact",
 		"run --again done --secret TOKEN=new":         "SubmitJob.spec.roles.secrets.name=KEPT",
 		"data push run.log file --queue audio": "llmos: --queue applies only to a new artifact, and file exists with another sharing setting\n" +
-			"hint: omit --queue, or first run llmos data share file --queue audio\n",
+			"hint: omit --queue, or first run: llmos data share file --queue audio\n",
 		"reserve r --for 1h --gpus 1 --dry-run -o json":     "llmos: --output json cannot be used with --dry-run, which prints only text\nhint: omit one of the flags\n",
 		"server recover --data-dir none --look --seen 7/12": "llmos: --seen cannot be used with --look, which prints only this server's position\nhint: omit one of the flags\n",
 		"server restore none --as-new --key k":              "llmos: --key cannot be used with --as-new, which creates a separate cluster with new keys\nhint: omit one of the flags\n",

@@ -13,8 +13,8 @@ import (
 	"llmos/server/usageforecast"
 )
 
-// usage is what the samples of one job look like: a flat demand, one that grows, one that
-// grows and then holds, and one in steps.
+// usage returns resource samples for one job with four demand patterns: flat, growing, growing to a
+// plateau, and stepped.
 func usage(samples int) []usageSample {
 	var out []usageSample
 	wobble := func(i int) float64 { return math.Sin(float64(i * i)) }
@@ -29,14 +29,13 @@ func usage(samples int) []usageSample {
 	return out
 }
 
-func TestForecastText(t *testing.T) {
+func TestForecastOutputMatchesGoldenFile(t *testing.T) {
 	a, out, _ := testApp()
 	a.showForecast("train-1", fitResourceForecasts(usage(361), 0))
 	golden(t, "forecast.golden", out.String())
 }
 
-// On a terminal no line is wider than it.
-func TestForecastOnTerminal(t *testing.T) {
+func TestForecastChartFitsTerminalWidth(t *testing.T) {
 	for _, width := range []int{minTerminalWidth, 60, 200} {
 		a, out, _ := testApp()
 		a.outTTY, a.terminalWidth = true, func() int { return width }
@@ -53,8 +52,9 @@ func TestForecastOnTerminal(t *testing.T) {
 	}
 }
 
-// Whatever the samples, a chart has its rows and the verb does not fall over.
-func TestForecastOfAnything(t *testing.T) {
+// TestForecastRendersArbitrarySamples checks that random samples always produce a chart with the
+// expected rows and never cause a panic.
+func TestForecastRendersArbitrarySamples(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var samples []usageSample
 		at := 0.0
@@ -70,9 +70,9 @@ func TestForecastOfAnything(t *testing.T) {
 	})
 }
 
-// What reads samples takes every file that is written by the rules, and any faulty field is
-// named with its own line.
-func TestReadSamples(t *testing.T) {
+// TestReadSamplesCSV checks that every well-formed file is accepted, and that the error for an
+// invalid field has the right line number.
+func TestReadSamplesCSV(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var text strings.Builder
 		lines := rapid.IntRange(1, 30).Draw(t, "lines")
@@ -92,7 +92,7 @@ func TestReadSamples(t *testing.T) {
 	})
 }
 
-func TestExampleComesFromTheFit(t *testing.T) {
+func TestForecastExampleUsesFittedValues(t *testing.T) {
 	a, out, _ := testApp()
 	if err := a.runForecastExample(&forecastFlags{}); err != nil {
 		t.Fatal(err)

@@ -10,7 +10,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// story is a job's life as its watcher sees it: it waits, runs, fails, runs again, ends.
+// story returns the views that WatchJob sends for a job that is pending, runs, fails, runs again
+// and finishes.
 func story() []*pb.JobView {
 	step := func(epoch uint64, at int64) *pb.JobView {
 		v := jobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0)
@@ -32,8 +33,9 @@ func story() []*pb.JobView {
 	return []*pb.JobView{pending, pending, step(1, 0), step(1, 10), step(1, 120), ending, again, step(2, 0), step(2, 100), step(2, 300), done}
 }
 
-// TestNarration tells one story to a pipe and to a terminal, a view every six seconds.
-func TestNarration(t *testing.T) {
+// TestJobStatusOutputOnPipeAndTerminal formats the same sequence of job views for a pipe and for a
+// terminal. The views arrive six seconds apart.
+func TestJobStatusOutputOnPipeAndTerminal(t *testing.T) {
 	var b strings.Builder
 	for _, tty := range []bool{false, true} {
 		n := &jobStatusFormatter{tty: tty}
@@ -53,8 +55,9 @@ func TestNarration(t *testing.T) {
 	golden(t, "narration.golden", b.String())
 }
 
-// TestNarrationOfSilentRanks: a rank that tells nothing of its progress is at no step, though what it uses is known.
-func TestNarrationOfSilentRanks(t *testing.T) {
+// TestJobStatusIgnoresRanksWithoutProgress checks that a rank that reports resource usage but no
+// progress is not shown as being at step 0.
+func TestJobStatusIgnoresRanksWithoutProgress(t *testing.T) {
 	measured := &pb.Progress{Sample: &pb.Sample{CpuMilli: 900}}
 	transient := jobView("train-1", pb.JobState_JOB_STATE_RUNNING, 2, 0)
 	transient.Progress = []*pb.Progress{measured}
@@ -77,8 +80,9 @@ func TestNarrationOfSilentRanks(t *testing.T) {
 	}
 }
 
-// TestHowFarIsSaidNowAndThen: a reason of which only the numbers change is no news each second.
-func TestHowFarIsSaidNowAndThen(t *testing.T) {
+// TestPendingReasonUpdatesAreRateLimited checks that a pending reason is not printed again every
+// second when only its numbers change.
+func TestPendingReasonUpdatesAreRateLimited(t *testing.T) {
 	n, reported := &jobStatusFormatter{}, ""
 	for second := range 25 {
 		v := jobView("train-1", pb.JobState_JOB_STATE_RUNNING, 0, 1)
@@ -92,7 +96,7 @@ func TestHowFarIsSaidNowAndThen(t *testing.T) {
 	}
 }
 
-func TestLiveLineFits(t *testing.T) {
+func TestJobStatusLineFitsTerminalWidth(t *testing.T) {
 	for _, tinted := range []colorizer{false, true} {
 		for width := 20; width < 120; width++ {
 			n := &jobStatusFormatter{tty: true, colors: tinted}
@@ -110,7 +114,7 @@ func TestLiveLineFits(t *testing.T) {
 	}
 }
 
-func TestSummaries(t *testing.T) {
+func TestFinishedJobSummaryAndExitCode(t *testing.T) {
 	failed := jobView("a-1", pb.JobState_JOB_STATE_FAILED, 1, 0)
 	failed.Job.StartedMs, failed.Job.FinishedMs, failed.Job.ExitCode, failed.Job.Reason = 1000, 13_000, 3, "rank 0: exit 3"
 	stopped := jobView("a-1", pb.JobState_JOB_STATE_CANCELLED, 1, 0)

@@ -6,7 +6,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestLinkMatrix(t *testing.T) {
+func TestLinkBandwidthMatrixRendering(t *testing.T) {
 	node := func(name string, links ...*pb.LinkSample) *pb.NodeView {
 		return &pb.NodeView{Node: &pb.Node{Id: "n-" + name, Name: name}, Sample: &pb.NodeSample{Links: links}}
 	}

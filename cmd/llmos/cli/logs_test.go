@@ -9,8 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestLogsForPrograms prints lines as objects, and a cursor from which the next call goes on.
-func TestLogsForPrograms(t *testing.T) {
+// TestLogsPrintsJSONLinesAndCursor checks that llmos logs -o json prints one object per log line,
+// and a cursor from which the next call can resume.
+func TestLogsPrintsJSONLinesAndCursor(t *testing.T) {
 	const zero, one = "train-1.e2.r0", "train-1.e2.r1"
 	s := &fakeServer{logs: []*pb.LogChunk{
 		{TaskId: zero, Data: []byte("a\nb"), TimeMs: 1000}, {TaskId: one, Rank: 1, Data: []byte("\"x\"\n"), Stderr: true, TimeMs: 2000},
@@ -33,7 +34,7 @@ func TestLogsForPrograms(t *testing.T) {
 	}
 	for _, c := range []struct{ line, want string }{
 		{"logs -t train-1", "1970-01-01T00:00:01.000Z [0] a\n1970-01-01T00:00:03.000Z [0] bc\n"},
-		{"logs --since 1970-01-01T00:00:02Z train-1", ""}, // a year before 2000 is a slip
+		{"logs --since 1970-01-01T00:00:02Z train-1", ""}, // a year before 2000 is treated as a typo
 		{"logs --since 1h train-1", ""},
 	} {
 		out.Reset()
@@ -52,8 +53,9 @@ func TestLogsForPrograms(t *testing.T) {
 	}
 }
 
-// TestFollowEndsWithTheJob: logs -f has the job's exit code, and tells what llmos says of the log.
-func TestFollowEndsWithTheJob(t *testing.T) {
+// TestLogsFollowReturnsJobExitCode checks that llmos logs -f exits with the job's exit code and
+// prints the server's notes about the log.
+func TestLogsFollowReturnsJobExitCode(t *testing.T) {
 	for state, want := range map[pb.JobState]int{pb.JobState_JOB_STATE_SUCCEEDED: 0, pb.JobState_JOB_STATE_FAILED: 42, pb.JobState_JOB_STATE_CANCELLED: exitFailed} {
 		job := jobView("train-1", state, 2, 0)
 		if job.Job.State = state; state == pb.JobState_JOB_STATE_FAILED {

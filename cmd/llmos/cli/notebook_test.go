@@ -16,8 +16,9 @@ import (
 	"llmos/server/jobspec"
 )
 
-// TestNotebookJobFile: the example job file starts the same as the verb, and the verb finds it.
-func TestNotebookJobFile(t *testing.T) {
+// TestJupyterExampleMatchesNotebookCommand checks that deploy/jobs/jupyterlab.yaml starts the same
+// job as llmos notebook, and that the command recognizes that job as a notebook.
+func TestJupyterExampleMatchesNotebookCommand(t *testing.T) {
 	path, err := filepath.Abs("../../../deploy/jobs/jupyterlab.yaml")
 	if err != nil {
 		t.Fatal(err)
@@ -36,9 +37,10 @@ func TestNotebookJobFile(t *testing.T) {
 	}
 }
 
-// TestNotebookScript: the token reaches Jupyter by its environment alone, and is the one that is asked for beside the task. Without
-// Jupyter one sentence says what to do.
-func TestNotebookScript(t *testing.T) {
+// TestNotebookScriptPassesTokenInEnvironment checks that Jupyter receives its token only through
+// the environment, and that the CLI obtains the same token through exec. If Jupyter is not
+// installed, the script prints how to install it.
+func TestNotebookScriptPassesTokenInEnvironment(t *testing.T) {
 	dir := t.TempDir()
 	key, programs := filepath.Join(dir, "key"), filepath.Join(dir, "bin")
 	if err := os.Mkdir(programs, 0o755); err != nil {
@@ -59,7 +61,7 @@ func TestNotebookScript(t *testing.T) {
 	run := func(script string) string {
 		cmd := exec.Command("/bin/sh", "-c", script)
 		cmd.Env = []string{"PATH=" + programs, "LLMOS_ATTEMPT_KEY_FILE=" + key, "LLMOS_PORT_NOTEBOOK=7", "LLMOS_NODE_NAME=gpu-1"}
-		out, _ := cmd.CombinedOutput() // the missing program is an error
+		out, _ := cmd.CombinedOutput() // the script fails when Jupyter is missing
 		return string(out)
 	}
 	if got, want := run(jupyterStartScript), "JupyterLab is not installed on node gpu-1: pip install jupyterlab there, or run it in an image that has it (--image)\n"; got != want {
@@ -76,8 +78,9 @@ func TestNotebookScript(t *testing.T) {
 	}
 }
 
-// TestBrowse: a browser gets the address by a file that nobody else reads, and not in a command line.
-func TestBrowse(t *testing.T) {
+// TestBrowserReceivesURLThroughPrivateFile checks that the URL reaches the browser in a file that
+// only the user can read. Other users could read a command line.
+func TestBrowserReceivesURLThroughPrivateFile(t *testing.T) {
 	dir := t.TempDir()
 	pipe, opener := filepath.Join(dir, "pipe"), filepath.Join(dir, "open")
 	script := "#!/bin/sh\n{ stat -c %a \"$1\"; echo \"$@\"; cat \"$1\"; } >" + pipe + "\n"

@@ -148,7 +148,7 @@ completion zsh
 
 // notInFullDiskScript lists the remaining commands, with the reason.
 var notInFullDiskScript = map[string]string{
-	"dev":                    "TestOutputFailures runs its cluster with /dev/full as the output",
+	"dev":                    "TestCLIHandlesFullDiskClosedPipeAndInterrupt runs its cluster with /dev/full as the output",
 	"attach":                 "requires a terminal as its output",
 	"sftp-server":            "writes only responses to a connected client",
 	"forward":                "prints only to standard error",
@@ -190,8 +190,9 @@ func fakeJupyterMain() {
 	_ = http.ListenAndServe("127.0.0.1:"+os.Getenv("LLMOS_PORT_NOTEBOOK"), http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 }
 
-// TestOutputFailures runs llmos as a process with a full disk, a closed pipe and Ctrl-C.
-func TestOutputFailures(t *testing.T) {
+// TestCLIHandlesFullDiskClosedPipeAndInterrupt runs llmos as a process and checks how it exits when
+// standard output is full or closed, and on Ctrl-C.
+func TestCLIHandlesFullDiskClosedPipeAndInterrupt(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}

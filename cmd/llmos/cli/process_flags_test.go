@@ -2,7 +2,7 @@ package cli
 
 import "testing"
 
-func TestProcessConfigs(t *testing.T) {
+func TestFlagsBuildServerAndAgentConfigs(t *testing.T) {
 	a, _, _ := testApp()
 	s := &serverFlags{processFlags: processFlags{dataDir: "s", listen: "127.0.0.1:1", join: []string{"h:1"}, token: "t", name: "n", logFormat: "json", logLevel: "warn"},
 		clientDir: "/c", timing: "fast", snapshotThreshold: 9}
@@ -18,8 +18,9 @@ func TestProcessConfigs(t *testing.T) {
 	}
 }
 
-// TestVariablesAreDefaults holds variables to count less than flags and more than defaults.
-func TestVariablesAreDefaults(t *testing.T) {
+// TestFlagsOverrideEnvironmentVariables checks the order of precedence: flags, then environment
+// variables, then defaults.
+func TestFlagsOverrideEnvironmentVariables(t *testing.T) {
 	a, _, _ := testApp()
 	a.lookupEnv = func(name string) (string, bool) { return "10.0.0.1:7300,10.0.0.2:7300", name == "LLMOS_JOIN" }
 	for _, args := range [][]string{nil, {"--join", "h:1"}} {

@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestWrite(t *testing.T) {
+func TestJobReportTextOutput(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		report *pb.JobReport
@@ -22,8 +22,8 @@ train-1 held 16 GPUs for 1h 0m, in 2 attempts, and waited 4.00s between them.
 
 PART          TIME   SHARE  MEANS
 steps      58m 20s  97.2 %  steps that count
-again       1m 30s   2.5 %  steps that were done again later
-preparing    9.50s   0.3 %  its files, images and checkpoint were fetched
+again       1m 30s   2.5 %  steps that were lost and had to be repeated
+preparing    9.50s   0.3 %  downloading files, images and the checkpoint
 
 What the end of an attempt cost, up to the next step:
 
@@ -36,11 +36,11 @@ and 3 that cost less
 plain-1 has held the place of 1 task for 1d 1h, in 1 attempt.
 
 PART      TIME    SHARE  MEANS
-unknown  1d 1h  100.0 %  its tasks told no steps, or their logs are gone
+unknown  1d 1h  100.0 %  the tasks reported no steps, or their logs are gone
 
 A task tells its steps by lines such as "@llmos step=120".
 `},
-		{"one that waits", &pb.JobReport{JobId: "next-1"}, "\nnext-1 has not held anything yet\n"},
+		{"one that waits", &pb.JobReport{JobId: "next-1"}, "\nnext-1 has not been allocated any resources yet\n"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var out strings.Builder

@@ -6,8 +6,9 @@ import (
 	"testing"
 )
 
-// TestOneVerb: a verb that is called is made alone, under the name by which it is found.
-func TestOneVerb(t *testing.T) {
+// TestRootCommandBuildsOnlyInvokedSubcommand checks that rootCommand constructs only the subcommand
+// named in the arguments, and that each subcommand is registered under its own name.
+func TestRootCommandBuildsOnlyInvokedSubcommand(t *testing.T) {
 	a := newApp()
 	all := a.rootCommand().Commands()
 	if len(all) < 50 {
@@ -26,7 +27,7 @@ func TestOneVerb(t *testing.T) {
 	}
 }
 
-func TestUnknownCommandsFailWithASuggestion(t *testing.T) {
+func TestUnknownCommandFailsWithSuggestion(t *testing.T) {
 	rig := newFlagRig(t, "")
 	for line, want := range map[string]string{
 		"submit": "llmos run?", "jobs": "llmos ps?", "kill train": "llmos stop?", "describe": "llmos why?",
@@ -38,7 +39,7 @@ func TestUnknownCommandsFailWithASuggestion(t *testing.T) {
 	}
 }
 
-func TestVersionFlagMatchesTheVersionCommand(t *testing.T) {
+func TestVersionFlagMatchesVersionCommand(t *testing.T) {
 	rig := newFlagRig(t, "")
 	got, want := rig.observe(t, []string{"--version"}), rig.observe(t, []string{"version"})
 	if got.code != 0 || got.output != want.output {
@@ -46,7 +47,7 @@ func TestVersionFlagMatchesTheVersionCommand(t *testing.T) {
 	}
 }
 
-func TestPSSendsItsFilters(t *testing.T) {
+func TestPSCommandSendsFiltersToServer(t *testing.T) {
 	rig := newFlagRig(t, "ps")
 	got := rig.observe(t, strings.Fields("ps --user ann --queue vision --state failed"))
 	for _, want := range []string{"ann", "vision", "state"} {

@@ -10,7 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// The rpcs of the scheduler, as the scripted server answers them.
+// The following methods implement the scheduling RPCs of fakeServer.
 
 func (s *fakeServer) SetQueues(_ context.Context, r *pb.SetQueuesRequest) (*pb.SetQueuesResponse, error) {
 	s.mu.Lock()
@@ -109,7 +109,7 @@ func somePlan() *pb.PlanJobResponse {
 	return p
 }
 
-// manyJobs has arrays, cron jobs and elastic jobs, besides what someJobs has.
+// manyJobs returns a job list that includes array jobs, cron jobs and elastic jobs.
 func manyJobs() *pb.ListJobsResponse {
 	array := jobView("sweep-1", pb.JobState_JOB_STATE_RUNNING, 0, 60)
 	array.Job.Spec = &pb.JobSpec{Queue: "a/b", Array: &pb.ArraySpec{Count: 100, Parallel: 2}, Roles: array.Job.Spec.Roles}
@@ -134,8 +134,9 @@ func manyJobs() *pb.ListJobsResponse {
 	return &pb.ListJobsResponse{Jobs: append(jobs, cron, made, small, pending)}
 }
 
-// TestScheduleTables holds what people see of queues, usage, reservations, plans and jobs.
-func TestScheduleTables(t *testing.T) {
+// TestSchedulingTablesMatchGoldenFile checks the output for queues, usage, reservations, plans and
+// jobs.
+func TestSchedulingTablesMatchGoldenFile(t *testing.T) {
 	a, out, _ := testApp()
 	part := func(name string, show func()) {
 		a.printf("--- %s\n", name)
@@ -165,8 +166,9 @@ func TestScheduleTables(t *testing.T) {
 	golden(t, "schedule.golden", out.String())
 }
 
-// TestScheduleVerbs runs the verbs against a scripted server.
-func TestScheduleVerbs(t *testing.T) {
+// TestSchedulingCommandsSendExpectedRequests runs the scheduling commands against a fakeServer and
+// checks their output, exit codes and requests.
+func TestSchedulingCommandsSendExpectedRequests(t *testing.T) {
 	s := &fakeServer{}
 	a, out, errOut, _ := startFakeServer(t, s)
 	a.in = strings.NewReader("queues:\n  - name: a\n    children: [{name: b}]\n")
@@ -182,7 +184,7 @@ func TestScheduleVerbs(t *testing.T) {
 		{"queue rm a-team a/b", 0, "removed a-team and a/b\n", ""},
 		{"queue usage", 0, "a/b", "UTC"},
 		{"queue usage -o json", 0, `"gpu_milli_ms"`, ""},
-		{"drain gpu-1 --stop-after 10m --reason fan", 0, "gpu-1 takes no new work; what still runs there in 10m is stopped", ""},
+		{"drain gpu-1 --stop-after 10m --reason fan", 0, "gpu-1 no longer accepts new tasks; tasks that are still running in 10m is stopped", ""},
 		{"drain gpu-1 --now", 0, "is being stopped and placed again", ""},
 		{"drain gpu-1 --undo", 0, "gpu-1 takes work again", ""},
 		{"config get backfill", 0, "none\n", ""},
@@ -217,7 +219,7 @@ func TestScheduleVerbs(t *testing.T) {
 	}
 }
 
-func TestClock(t *testing.T) {
+func TestFormatLocalTime(t *testing.T) {
 	a, _, _ := testApp()
 	for want, at := range map[string]time.Time{"13:30": noon.Add(90 * time.Minute), "Mar 2 12:00": noon.Add(24 * time.Hour), "2027-03-01 12:00": noon.AddDate(1, 0, 0)} {
 		if got := a.formatLocalTime(at.UnixMilli()); got != want {

@@ -17,8 +17,8 @@ func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"llmos": func() { Main("") }, "jupyter-lab": fakeJupyterMain})
 }
 
-// TestScripts runs llmos as a process: testdata/script reads as prose.
-func TestScripts(t *testing.T) {
+// TestCLIScripts runs the testscript files in testdata/script, which start llmos as a process.
+func TestCLIScripts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -40,8 +40,8 @@ const (
 	eventuallyEvery = 50 * time.Millisecond
 )
 
-// eventually runs a command until it succeeds; `eventually grep PATTERN COMMAND...` until
-// its output matches as well.
+// eventually is a script command that repeats a command until it succeeds. With `eventually grep
+// PATTERN COMMAND...`, the output must also match PATTERN.
 func eventually(ts *testscript.TestScript, neg bool, args []string) {
 	pattern := regexp.MustCompile("")
 	if len(args) > 2 && args[0] == "grep" {

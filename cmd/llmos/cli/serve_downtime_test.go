@@ -13,7 +13,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// fakeServiceQuerier knows jobs by name and ID, and has room or not.
+// fakeServiceQuerier looks up jobs by name or ID. Its room field sets whether the cluster has
+// capacity for another replica.
 type fakeServiceQuerier struct {
 	jobs map[string]*pb.JobView
 	room bool
@@ -35,7 +36,7 @@ func spec(version string) *pb.JobSpec {
 		Roles: []*pb.RoleSpec{{Name: "replica", Count: 1, Command: []string{"serve", version}, Inputs: []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: "weights"}}}}}}
 }
 
-// running is a cluster with a service of one replica that took 40 s to start.
+// running returns a fake cluster with a one-replica service that took 40 s to start.
 func running() fakeServiceQuerier {
 	has := spec("1")
 	has.Roles[0].Inputs[0] = &pb.InputSpec{Path: "weights", Artifact: &pb.ArtifactRef{Name: "weights", Version: 3, ManifestSha256: []byte("sum")}}
@@ -47,7 +48,7 @@ func running() fakeServiceQuerier {
 	}}
 }
 
-func TestGap(t *testing.T) {
+func TestServiceUpdatePredictsDowntime(t *testing.T) {
 	many := spec("1")
 	many.Service = &pb.ServiceSpec{ReplicasMin: 2, ReplicasMax: 4, Models: []string{"other"}}
 	elsewhere := spec("2")
@@ -89,9 +90,9 @@ func TestGap(t *testing.T) {
 	}
 }
 
-func TestAgree(t *testing.T) {
+func TestUpdateWithDowntimeRequiresConfirmation(t *testing.T) {
 	g := &updateDowntime{Service: "chat-1", Revision: 4, Duration: 40 * time.Second}
-	const cost = "no second replica of chat-1 finds a place: its only one has to go first, and nobody answers until the new one is ready, about 40s"
+	const cost = "the cluster has no capacity for a second replica of chat-1, so the only replica must stop first, and the service will be unavailable until the new replica is ready, about 40s"
 	var out strings.Builder
 	if err := g.confirmWithUser(strings.NewReader("Yes\n"), &out, true); err != nil || out.String() != cost+".\nGo on? [y/N] " {
 		t.Errorf("%v: %q", err, out.String())
@@ -102,12 +103,12 @@ func TestAgree(t *testing.T) {
 		}
 	}
 	err := fault.From(g.confirmWithUser(strings.NewReader("y\n"), &out, false))
-	if !strings.HasPrefix(err.Error(), cost) || err.Fault.Hint != "--stop-first accepts that; nothing was changed" {
+	if !strings.HasPrefix(err.Error(), cost) || err.Fault.Hint != "no changes were made; to accept the downtime, add --stop-first" {
 		t.Errorf("without a terminal: %v", err.Fault)
 	}
 }
 
-func TestBefore(t *testing.T) {
+func TestFetchPreviousServiceSpec(t *testing.T) {
 	k := running()
 	v := k.jobs["chat"]
 	says := func(want string) {
@@ -116,9 +117,9 @@ func TestBefore(t *testing.T) {
 			t.Errorf("%v, not %q", err, want)
 		}
 	}
-	says("there is no version of chat-1 to go back to: it has had only one")
+	says("cannot roll back service chat-1: the service has had only one revision")
 	v.Job.Serving.FailedRevision = 3
-	says("there is no version of chat-1 to go back to: revision 3 was taken back, and the one before it answers")
+	says("service chat-1 has no revision to roll back to: revision 3 was already rolled back, and the previous revision is serving requests")
 	v.Job.Serving.Previous, v.EnvHidden = spec("0"), true
 	says("the environment of chat-1 is for its owner and operators alone")
 	v.EnvHidden = false
@@ -130,7 +131,7 @@ func TestBefore(t *testing.T) {
 	v.Job.State = pb.JobState_JOB_STATE_CANCELLED
 	says("the service chat-1 has ended")
 	k.jobs["chat"] = &pb.JobView{Job: &pb.Job{Id: "train-1", Spec: &pb.JobSpec{}}}
-	says("train-1 is no service, and has no versions")
+	says("train-1 is not a service, so there is no revision to roll back to")
 	k.jobs = nil
 	says(`there is no job "chat"`)
 }

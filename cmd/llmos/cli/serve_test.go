@@ -39,7 +39,7 @@ func (s *fakeServer) RemoveAccessKey(_ context.Context, r *pb.RemoveAccessKeyReq
 	return &pb.RemoveAccessKeyResponse{}, nil
 }
 
-// serviceView is a service of revision 1 that wants so many replicas.
+// serviceView returns a view of a service at revision 1 with the given desired replica count.
 func serviceView(wanted int32, replicas ...*pb.ReplicaView) *pb.JobView {
 	return &pb.JobView{Job: &pb.Job{Id: "chat-1", State: pb.JobState_JOB_STATE_RUNNING, Spec: &pb.JobSpec{Name: "chat", Kind: pb.JobKind_JOB_KIND_SERVICE},
 		Serving: &pb.ServiceStatus{Replicas: wanted, Revision: 1, Rollout: pb.RolloutState_ROLLOUT_STATE_DONE}}, Replicas: replicas}
@@ -54,8 +54,9 @@ const (
 	jobRuns  = pb.JobState_JOB_STATE_RUNNING
 )
 
-// TestUnfolding tells the stories of services that become ready, or do not.
-func TestUnfolding(t *testing.T) {
+// TestServiceRolloutProgressOutput checks the progress messages for services that become ready and
+// for services that do not.
+func TestServiceRolloutProgressOutput(t *testing.T) {
 	back := serviceView(1, replicaView(1, jobRuns, false, ""))
 	back.Job.Serving.FailedRevision, back.Job.Serving.Revision, back.Job.Serving.Reason = 1, 2, "31 % of its requests failed"
 	canary := serviceView(2, replicaView(0, jobRuns, true, ""))
@@ -103,8 +104,9 @@ func TestUnfolding(t *testing.T) {
 	golden(t, "unfolding.golden", b.String())
 }
 
-// TestServe runs the verbs of services against a scripted server.
-func TestServe(t *testing.T) {
+// TestServiceCommandsOutputAndRequests runs llmos serve and the related commands against a
+// fakeServer.
+func TestServiceCommandsOutputAndRequests(t *testing.T) {
 	s := &fakeServer{views: []*pb.JobView{serviceView(1), serviceView(1, replicaView(0, jobRuns, true, ""))},
 		status: &pb.ClusterStatus{Gateways: []string{"http://10.0.0.1:7380", "http://127.0.0.1:7380"}}}
 	a, out, errOut, _ := startFakeServer(t, s)
@@ -145,8 +147,7 @@ func TestServe(t *testing.T) {
 	}
 }
 
-// TestServiceLines holds what ps says of services and their replicas.
-func TestServiceLines(t *testing.T) {
+func TestPSShowsServicesAndReplicas(t *testing.T) {
 	of := func(service string, replicas int32, status *pb.ServiceStatus) *pb.JobView {
 		v := jobView(service, jobRuns, 1, 7200)
 		v.Tasks, v.Job.Serving, v.Job.Spec.Kind = nil, status, pb.JobKind_JOB_KIND_SERVICE

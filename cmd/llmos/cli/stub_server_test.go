@@ -18,7 +18,7 @@ import (
 	"llmos/transport"
 )
 
-// Responses that several tests use.
+// Several tests share these stubServer responses.
 const (
 	stubService = `job {id: "web-1" state: JOB_STATE_RUNNING spec {name: "web" kind: JOB_KIND_SERVICE service {}}
 		serving {previous {name: "web" kind: JOB_KIND_SERVICE service {}}}}`

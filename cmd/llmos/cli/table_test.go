@@ -9,7 +9,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// jobView makes a view of a job of so many tasks, submitted so many seconds before noon.
+// jobView returns a view of a job with the given number of tasks, submitted secondsAgo seconds
+// before noon.
 func jobView(id string, state pb.JobState, tasks int, secondsAgo int64) *pb.JobView {
 	v := &pb.JobView{Job: &pb.Job{Id: id, State: state, SubmittedMs: noon.UnixMilli() - secondsAgo*1000, Epoch: 1,
 		Spec: &pb.JobSpec{Roles: []*pb.RoleSpec{{Name: "worker", Count: int32(tasks), Resources: &pb.Resources{Gpus: 1}}}}}}
@@ -53,7 +54,7 @@ func someNodes() *pb.ListNodesResponse {
 		{Node: &pb.Node{Id: "n-b", Name: "gpu-2", Addr: "10.0.0.2:7301", State: pb.NodeState_NODE_STATE_SILENT, CpuMilli: 8000, MemoryBytes: 16 << 30,
 			Devices: []*pb.Device{stale, device("GPU-4", "H100-80GB", 1, ok)}}, Account: &pb.NodeAccount{}},
 		{Node: &pb.Node{Id: "n-c", Name: "cpu-1", Addr: "10.0.0.3:7301", State: pb.NodeState_NODE_STATE_LOST, CpuMilli: 4000, MemoryBytes: 8 << 30,
-			Engine: &pb.ContainerEngine{Socket: "/run/docker.sock"}}, Account: &pb.NodeAccount{}}, // it has gone away
+			Engine: &pb.ContainerEngine{Socket: "/run/docker.sock"}}, Account: &pb.NodeAccount{}}, // the container runtime is no longer available
 	}}
 }
 
@@ -64,11 +65,12 @@ func someStatus() *pb.ClusterStatus {
 			{Id: "s-1", Addr: "10.0.0.1:7300", Voter: true, Leader: true, Reachable: true, AppliedIndex: 120, Version: "1.1"},
 			{Id: "s-2", Addr: "10.0.0.2:7300", Voter: true, Reachable: true, AppliedIndex: 119, Version: "1.0"},
 			{Id: "s-3", Addr: "10.0.0.3:7300"}},
-		Upgrade: &pb.Upgrade{StateVersion: 5, StateVersionNext: 5, RaiseInMs: -1, WaitsFor: "server s-3 at 10.0.0.3:7300 does not answer, and its program may be an older one"}}
+		Upgrade: &pb.Upgrade{StateVersion: 5, StateVersionNext: 5, RaiseInMs: -1, WaitsFor: "server s-3 at 10.0.0.3:7300 is unreachable and may run an older llmos version"}}
 }
 
-// TestTables holds what people see: ps, nodes, status and why, in a pipe.
-func TestTables(t *testing.T) {
+// TestPSNodesStatusAndWhyMatchGoldenFiles checks the output of ps, nodes, status and why when it is
+// not a terminal.
+func TestPSNodesStatusAndWhyMatchGoldenFiles(t *testing.T) {
 	a, out, _ := testApp()
 	names := map[string]string{"n-a": "gpu-1", "n-b": "gpu-2"}
 	a.showJobs(someJobs(), names, true, false)
@@ -92,8 +94,9 @@ func TestTables(t *testing.T) {
 	golden(t, "why.golden", out.String())
 }
 
-// TestDeviceTables holds what people see of devices and their errors, in a pipe.
-func TestDeviceTables(t *testing.T) {
+// TestDeviceTablesShowDevicesAndErrors checks the tables of devices and device errors when the
+// output is not a terminal.
+func TestDeviceTablesShowDevicesAndErrors(t *testing.T) {
 	a, out, _ := testApp()
 	nodes := someNodes()
 	nodes.Nodes[0].Node.Unfit = "device GPU-1: XID 79 (the GPU has fallen off the bus)"
@@ -101,7 +104,7 @@ func TestDeviceTables(t *testing.T) {
 		d.Reason = "persistence mode is off: nvidia-smi -pm 1"
 	}
 	slice := nodes.Nodes[1].Node.Devices[1]
-	slice.MigProfile, slice.MemoryBytes, slice.Health, slice.Reason = "1g.10gb", 10<<30, pb.DeviceHealth_DEVICE_HEALTH_BLOCKED, "3.0 GiB of its memory are held by process 17, of no task of this node"
+	slice.MigProfile, slice.MemoryBytes, slice.Health, slice.Reason = "1g.10gb", 10<<30, pb.DeviceHealth_DEVICE_HEALTH_BLOCKED, "3.0 GiB of GPU memory is in use by process 17, outside this node's tasks"
 	nodes.Nodes[0].Sample = &pb.NodeSample{Devices: []*pb.DeviceSample{
 		{DeviceId: "GPU-1", Percent: 97, MemoryUsedBytes: 61 << 30, Celsius: 64, Milliwatt: 688_700, EccCorrected: 3},
 		{DeviceId: "GPU-2", Percent: -1, MemoryUsedBytes: -1, Celsius: -1, Milliwatt: -1, EccCorrected: -1, EccUncorrected: -1}}}
@@ -119,8 +122,9 @@ func TestDeviceTables(t *testing.T) {
 	}
 }
 
-// TestTablesOnTerminal holds tables to the width of the terminal and colours to their place.
-func TestTablesOnTerminal(t *testing.T) {
+// TestTablesFitTerminalAndRespectNoColor checks that no table line is wider than the terminal, and
+// that tables use color unless NO_COLOR is set.
+func TestTablesFitTerminalAndRespectNoColor(t *testing.T) {
 	for _, width := range []int{minTerminalWidth, 60, maxOutputWidth, 200} {
 		a, out, _ := testApp()
 		jobs := someJobs()
@@ -147,7 +151,7 @@ func TestTablesOnTerminal(t *testing.T) {
 	}
 }
 
-func TestEmptyListsSayWhatToDo(t *testing.T) {
+func TestEmptyListsSuggestNextCommand(t *testing.T) {
 	a, out, errOut := testApp()
 	a.showJobs(&pb.ListJobsResponse{}, nil, false, false)
 	a.showJobs(&pb.ListJobsResponse{}, nil, true, false)
@@ -157,7 +161,7 @@ func TestEmptyListsSayWhatToDo(t *testing.T) {
 	}
 }
 
-func TestOneLine(t *testing.T) {
+func TestSanitizeLineRemovesControlCharacters(t *testing.T) {
 	if got := sanitizeLine("a\x1b[31mb\nc\td\x07"); got != "a[31mb c d" {
 		t.Errorf("got %q", got)
 	}

@@ -18,10 +18,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// noon is the clock of the tests.
+// noon is the fixed current time in these tests.
 var noon = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 
-// stream is a buffer that several goroutines may write to, as they may to a file.
+// stream is a buffer that is safe for concurrent writes, as a file is.
 type stream struct {
 	mu sync.Mutex
 	bytes.Buffer
@@ -33,7 +33,7 @@ func (s *stream) Write(b []byte) (int, error) {
 	return s.Buffer.Write(b)
 }
 
-// testApp is an app whose streams are buffers, without a terminal.
+// testApp returns an app that has no terminal and writes its output to buffers.
 func testApp() (a *app, out, errOut *stream) {
 	out, errOut = &stream{}, &stream{}
 	return &app{
@@ -43,7 +43,7 @@ func testApp() (a *app, out, errOut *stream) {
 	}, out, errOut
 }
 
-// golden compares with a file of testdata, or writes it with -rewrite.
+// golden compares got with the named file in testdata. With -rewrite, it updates the file instead.
 func golden(t *testing.T, name, got string) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
@@ -61,7 +61,7 @@ func golden(t *testing.T, name, got string) {
 	}
 }
 
-func TestExitCodes(t *testing.T) {
+func TestEveryErrorKindHasExitCode(t *testing.T) {
 	for number, name := range pb.ErrorKind_name {
 		kind := pb.ErrorKind(number)
 		code, known := exitCodeByKind[kind]
@@ -97,8 +97,9 @@ func TestExitCodes(t *testing.T) {
 	}
 }
 
-// TestHelp holds every verb to a sentence, an example, and a way to be wrong.
-func TestHelp(t *testing.T) {
+// TestEveryCommandHasHelpExampleAndArgCheck checks that every command has a summary, an example and
+// argument validation, and that no help line is too long.
+func TestEveryCommandHasHelpExampleAndArgCheck(t *testing.T) {
 	a, _, _ := testApp()
 	var walk func(c *cobra.Command)
 	walk = func(c *cobra.Command) {
@@ -120,7 +121,7 @@ func TestHelp(t *testing.T) {
 	walk(a.rootCommand())
 }
 
-func TestAge(t *testing.T) {
+func TestFormatDuration(t *testing.T) {
 	for want, d := range map[string]time.Duration{"0s": -time.Second, "12s": 12 * time.Second, "3m": 3 * time.Minute, "3m5s": 185 * time.Second,
 		"45m": 45*time.Minute + 9*time.Second, "2h5m": 125 * time.Minute, "30h": 30 * time.Hour, "4d": 100 * time.Hour} {
 		if got := formatDuration(d); got != want {
@@ -129,7 +130,7 @@ func TestAge(t *testing.T) {
 	}
 }
 
-func TestValueText(t *testing.T) {
+func TestFormatMetricValue(t *testing.T) {
 	for want, v := range map[string]float64{"1.831": 1.83112, "5400": 5400.4, "54.0k": 54000, "0.0003": 0.0003, "0": 0, "-12.5": -12.5} {
 		if got := formatMetricValue(v); got != want {
 			t.Errorf("valueText(%v) = %s, want %s", v, got, want)
@@ -137,7 +138,7 @@ func TestValueText(t *testing.T) {
 	}
 }
 
-func TestMergeServers(t *testing.T) {
+func TestMergeServerAddrs(t *testing.T) {
 	for _, c := range []struct{ known, named, want string }{
 		{"a b", "", "a b"}, {"a", "b c a", "a b c"}, {"a b", "b c", "b c"}, {"", "x", "x"},
 	} {
@@ -147,7 +148,7 @@ func TestMergeServers(t *testing.T) {
 	}
 }
 
-func TestClientDir(t *testing.T) {
+func TestResolveClientDirPrecedence(t *testing.T) {
 	a, _, _ := testApp()
 	vars := map[string]string{}
 	a.lookupEnv = func(name string) (string, bool) { v, ok := vars[name]; return v, ok }

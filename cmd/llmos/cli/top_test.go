@@ -9,7 +9,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// someUse is a look at someJobs and someNodes with what their tasks use.
+// someUse returns a snapshot of someJobs and someNodes that includes the resource usage of their
+// tasks.
 func someUse() topSnapshot {
 	jobs := someJobs().Jobs[:3]
 	sample := func(cpu, mem, gpuMem int64, percent int32) *pb.Sample {
@@ -25,8 +26,9 @@ func someUse() topSnapshot {
 	return topSnapshot{nodes: someNodes().Nodes, jobs: jobs}
 }
 
-// TestTop holds what top shows in a pipe, and with a job's ranks.
-func TestTop(t *testing.T) {
+// TestTopRendersJobsAndRanks checks the job list and the per-rank view of llmos top without a
+// terminal.
+func TestTopRendersJobsAndRanks(t *testing.T) {
 	a, _, _ := testApp()
 	b := newTopDashboard(a)
 	for range 3 {
@@ -37,7 +39,7 @@ func TestTop(t *testing.T) {
 	golden(t, "top.golden", text+"\nwith the ranks of the first job:\n"+b.render(0, 0))
 }
 
-func TestTopKeys(t *testing.T) {
+func TestTopKeyboardNavigation(t *testing.T) {
 	a, _, _ := testApp()
 	b := newTopDashboard(a)
 	b.applySnapshot(someUse())
@@ -70,7 +72,7 @@ func TestTopKeys(t *testing.T) {
 	}
 }
 
-func TestKeyNames(t *testing.T) {
+func TestDecodeKeystrokes(t *testing.T) {
 	for typed, want := range map[string]string{"q": "q", "\x1b[A\x1b[Bs": "up down s", "\x1bOB": "down", "\x1b": "esc", "\r": "enter", "\x03": "ctrl+c", "\x1b[15~": "", "j\x1b[A": "j up"} {
 		if got := strings.Join(decodeKeystrokes([]byte(typed)), " "); got != want {
 			t.Errorf("%q is %q, want %q", typed, got, want)
@@ -78,9 +80,9 @@ func TestKeyNames(t *testing.T) {
 	}
 }
 
-// TestTopFits: no line is wider than the terminal, no more lines than it has, and a look that
-// failed leaves the last one on the screen.
-func TestTopFits(t *testing.T) {
+// TestTopFitsTerminalAndSurvivesFailedPoll checks that the dashboard fits the terminal's width and
+// height, and that a failed poll leaves the previous data on the screen.
+func TestTopFitsTerminalAndSurvivesFailedPoll(t *testing.T) {
 	a, _, _ := testApp()
 	b := newTopDashboard(a)
 	b.applySnapshot(someUse())

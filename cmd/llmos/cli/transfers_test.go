@@ -6,8 +6,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestTransferTable holds what llmos transfers shows, in a pipe.
-func TestTransferTable(t *testing.T) {
+// TestTransfersCommandPrintsTable checks the output of llmos transfers when it is not a terminal.
+func TestTransfersCommandPrintsTable(t *testing.T) {
 	a, out, _ := testApp()
 	a.showTransfers(&pb.ListTransfersResponse{Transfers: []*pb.TransferView{
 		{NodeName: "gpu-2", SourceNames: []string{"gpu-1", "gpu-3"}, Transfer: &pb.Transfer{Name: "checkpoint train-1@1200, rank 0", SizeBytes: 8 << 30, DoneBytes: 3 << 30,

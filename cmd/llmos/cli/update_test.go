@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestChange(t *testing.T) {
+func TestUpdateFlagsBuildJobChange(t *testing.T) {
 	for _, c := range []struct {
 		terms updateFlags
 		given []string
@@ -24,8 +24,8 @@ func TestChange(t *testing.T) {
 		{updateFlags{after: []string{"prep:any", "data"}}, []string{"after"},
 			&pb.JobChange{After: &pb.Dependencies{After: []*pb.Dependency{{Job: "prep", Kind: pb.DependencyKind_DEPENDENCY_KIND_ANY}, {Job: "data", Kind: pb.DependencyKind_DEPENDENCY_KIND_OK}}}}, ""},
 		{updateFlags{after: []string{clearFlagValue}, release: true, first: true}, []string{"after"}, &pb.JobChange{After: &pb.Dependencies{}, Held: proto.Bool(false), First: true}, ""},
-		{updateFlags{}, nil, nil, "it does not say what to change"},
-		{updateFlags{hold: true, release: true}, nil, nil, "--hold: a job is either held or released"},
+		{updateFlags{}, nil, nil, "no change was specified"},
+		{updateFlags{hold: true, release: true}, nil, nil, "--hold: a job cannot be held and released at the same time"},
 		{updateFlags{timeLimit: "soon"}, []string{"time-limit"}, nil, `--time-limit: "soon" is not a duration`},
 	} {
 		got, err := c.terms.buildJobChange(func(name string) bool { return slices.Contains(c.given, name) }, time.UTC)

@@ -9,12 +9,12 @@ import (
 	"time"
 )
 
-// newDoor gives a door to a cluster without servers, whose clock the test moves.
+// newDoor returns a Proxy for a cluster without servers. The proxy reads the current time from now.
 func newDoor(now *time.Time) *Proxy {
 	return New(Config{Servers: func() []string { return nil }, Now: func() time.Time { return *now }})
 }
 
-// ask sends a request as a browser does; headers are NAME: VALUE.
+// ask sends a browser-like request to the proxy. Each header has the form "NAME: VALUE".
 func ask(d *Proxy, method, target, body string, headers ...string) *httptest.ResponseRecorder {
 	r := httptest.NewRequest(method, target, strings.NewReader(body))
 	for _, h := range headers {
@@ -28,7 +28,7 @@ func ask(d *Proxy, method, target, body string, headers ...string) *httptest.Res
 
 const home = "http://llmos.localhost:7382"
 
-// enter uses a link up, and gives the header with the cookie that it is worth.
+// enter redeems a new login link and returns the Cookie header for the resulting session.
 func enter(t *testing.T, d *Proxy) string {
 	t.Helper()
 	link := d.NewLoginURL(&net.TCPAddr{Port: 7382})
@@ -47,14 +47,15 @@ func enter(t *testing.T, d *Proxy) string {
 	return "Cookie: " + cookies[0].Name + "=" + cookies[0].Value
 }
 
-func TestDoorWantsACode(t *testing.T) {
+func TestProxyRequiresValidLoginCode(t *testing.T) {
 	now := time.UnixMilli(0)
 	d := newDoor(&now)
 	if w := ask(d, "GET", home+"/api/v1/jobs", ""); w.Code != http.StatusUnauthorized || !strings.Contains(w.Body.String(), "type llmos console") {
 		t.Errorf("a stranger gets %d %s", w.Code, w.Body)
 	}
 	cookie := enter(t, d)
-	// Nobody answers in this cluster, which is said; the door itself lets the request through.
+	// The proxy accepts the request. It returns 503 only because the cluster has no reachable
+	// server.
 	if w := ask(d, "GET", home+"/api/v1/jobs", "", cookie); w.Code != http.StatusServiceUnavailable || w.Result().Header.Get("Retry-After") == "" {
 		t.Errorf("a guest gets %d %s", w.Code, w.Body)
 	}
@@ -72,8 +73,9 @@ func TestDoorWantsACode(t *testing.T) {
 	}
 }
 
-// TestDoorRefusesOtherPages has pages of other origins try what a browser lets them.
-func TestDoorRefusesOtherPages(t *testing.T) {
+// TestProxyRejectsCrossOriginRequests sends the requests that a browser allows pages of other
+// origins to make.
+func TestProxyRejectsCrossOriginRequests(t *testing.T) {
 	now := time.UnixMilli(0)
 	d := newDoor(&now)
 	cookie := enter(t, d)
@@ -96,13 +98,13 @@ func TestDoorRefusesOtherPages(t *testing.T) {
 	}
 }
 
-func TestReadOnlyDoor(t *testing.T) {
+func TestReadOnlyProxyRejectsWrites(t *testing.T) {
 	now := time.UnixMilli(0)
 	d := newDoor(&now)
 	d.ReadOnly = true
 	cookie := enter(t, d)
 	for target, status := range map[string]int{
-		"GET /api/v1/jobs":                      http.StatusServiceUnavailable, // it would be passed on
+		"GET /api/v1/jobs":                      http.StatusServiceUnavailable, // 503 means that the proxy tried to forward it
 		"POST /api/v1/jobs:plan":                http.StatusServiceUnavailable,
 		"POST /api/v1/jobs":                     http.StatusForbidden,
 		"DELETE /api/v1/nodes/n-1":              http.StatusForbidden,
@@ -115,7 +117,7 @@ func TestReadOnlyDoor(t *testing.T) {
 	}
 }
 
-func TestListen(t *testing.T) {
+func TestListenLoopbackRejectsPublicOrBusyAddress(t *testing.T) {
 	for _, addr := range []string{"0.0.0.0:7382", "10.0.0.1:7382", ":7382", "7382"} {
 		if l, err := ListenLoopback(addr); err == nil {
 			l.Close()

@@ -10,7 +10,7 @@ import (
 	"llmos/proto/fault"
 )
 
-// flagsOf gives the flags of a small process, with a command line taken in.
+// flagsOf returns a small set of agent flags after parsing args.
 func flagsOf(t *testing.T, args ...string) *pflag.FlagSet {
 	t.Helper()
 	f := pflag.NewFlagSet("agent", pflag.ContinueOnError)
@@ -32,11 +32,12 @@ func flagsOf(t *testing.T, args ...string) *pflag.FlagSet {
 	return f
 }
 
-// TestInForce holds flags to win over variables, those over the file, and that over the defaults.
-func TestInForce(t *testing.T) {
+// TestSettingPrecedenceFlagEnvFileDefault checks the order of precedence: flags, environment
+// variables, the settings file, defaults.
+func TestSettingPrecedenceFlagEnvFileDefault(t *testing.T) {
 	for _, c := range []struct {
 		args                 []string
-		variable, file, want string // want: the setting, its value and its source
+		variable, file, want string // want has the form "NAME=VALUE SOURCE"
 	}{
 		{nil, "", "", "name= default"},
 		{nil, "", "name: gpu-1", "name=gpu-1 F:1"},
@@ -71,19 +72,18 @@ func TestInForce(t *testing.T) {
 	}
 }
 
-// TestWrongFiles holds each fault to its line and its way out.
-func TestWrongFiles(t *testing.T) {
+func TestInvalidSettingsFileErrorHasLineAndHint(t *testing.T) {
 	for _, c := range []struct{ file, want string }{
 		{"name: a\nnaem: b", `F:2: there is no setting "naem" (hint: did you mean name?)`},
 		{"shared_dir: /srv", `F:1: there is no setting "shared_dir" (hint: did you mean shared-dir?)`},
-		{"check: true", `F:1: there is no setting "check" (hint: its settings are the flags that --help lists, without their dashes)`},
-		{"\n\nname:", "F:3: name has no value of one word or line (hint: write it as in name: VALUE, or leave the line out)"},
-		{"name: [a]", "F:1: name has no value of one word or line (hint: write it as in name: VALUE, or leave the line out)"},
-		{"label: {rack: r7}", "F:1: label has no value of one word or line (hint: write it as in label: [one, another])"},
-		{"name: a\nallow-mig: perhaps", `F:2: allow-mig is "perhaps", and neither true nor false`},
-		{"just words", "F:1: the file is no list of settings (hint: write a setting as in name: gpu-1)"},
-		{"name: a\nname: b", `F:2: the file is not YAML: mapping key "name" already defined at [1:1] (hint: write a setting as in name: gpu-1)`},
-		{strings.Repeat("#", MaxFileBytes+1), "F:1: the file is longer than 16384 bytes (hint: it has one line for each setting)"},
+		{"check: true", `F:1: there is no setting "check" (hint: use the flag names that --help lists, without the leading dashes)`},
+		{"\n\nname:", "F:3: the setting name has a missing or invalid value (hint: use the form name: VALUE, or remove the line)"},
+		{"name: [a]", "F:1: the setting name has a missing or invalid value (hint: use the form name: VALUE, or remove the line)"},
+		{"label: {rack: r7}", "F:1: the setting label has a missing or invalid value (hint: use a list, such as label: [first, second])"},
+		{"name: a\nallow-mig: perhaps", `F:2: the setting allow-mig must be true or false, not "perhaps"`},
+		{"just words", "F:1: the settings file must be a single YAML mapping of settings (hint: write each setting as KEY: VALUE, such as name: gpu-1)"},
+		{"name: a\nname: b", `F:2: the file is not YAML: mapping key "name" already defined at [1:1] (hint: write each setting as KEY: VALUE, such as name: gpu-1)`},
+		{strings.Repeat("#", MaxFileBytes+1), "F:1: the settings file is larger than the limit of 16384 bytes (hint: check that this is a settings file, with one line for each setting)"},
 	} {
 		f := flagsOf(t)
 		entries, err := ParseFile(f, "F", []byte(c.file))
@@ -96,8 +96,9 @@ func TestWrongFiles(t *testing.T) {
 	}
 }
 
-// TestKept holds what a start is given to be found again by the next one, and says what differs.
-func TestKept(t *testing.T) {
+// TestSavedSettingsRoundTripAndDiff checks that saved flags are read back unchanged at the next
+// start, and that differences between the flags and the file are reported.
+func TestSavedSettingsRoundTripAndDiff(t *testing.T) {
 	f := flagsOf(t, "--name", "no", "--label", "a=b, c", "--label", "d=#e", "--token", "secret", "--shared-dir", "srv", "--check")
 	kept := PersistableEntries(f, func(path string) string { return "/" + path })
 	text, err := MarshalFile("two\nlines", kept)
@@ -125,15 +126,16 @@ func TestKept(t *testing.T) {
 	}
 }
 
-// TestBlame holds a value that was found wrong later to be found in its file.
-func TestBlame(t *testing.T) {
+// TestAddErrorLocationPointsToSettingsFile checks that a validation error found after parsing gets
+// the file name and line number of the setting.
+func TestAddErrorLocationPointsToSettingsFile(t *testing.T) {
 	f := flagsOf(t)
 	entries, err := ParseFile(f, "F", []byte("name: a\nport-range: many"))
 	if err != nil || ApplyFileEntries(f, "F", entries) != nil {
 		t.Fatal(err)
 	}
 	_, _, parseErr := ParsePortRange("many")
-	if got := AddErrorLocation(f, parseErr).Error(); got != `F:2: --port-range "many" is not a range of ports (hint: write it as 20000-29999)` {
+	if got := AddErrorLocation(f, parseErr).Error(); got != `F:2: invalid port range "many" (hint: write it as 20000-29999)` {
 		t.Errorf("a flag in the sentence: %s", got)
 	}
 	if got := AddErrorLocation(f, invalidInputf("it is odd").At("name", 0)).Error(); got != "F:1: name: it is odd" {
@@ -144,7 +146,7 @@ func TestBlame(t *testing.T) {
 	}
 }
 
-func TestPortRange(t *testing.T) {
+func TestParsePortRange(t *testing.T) {
 	for _, text := range []string{"", "1", "5-2", "0-9", "1-70000", "a-b"} {
 		if _, _, err := ParsePortRange(text); err == nil || !strings.Contains(err.Error(), "is not a range of ports") {
 			t.Errorf("PortRange(%q): %v", text, err)

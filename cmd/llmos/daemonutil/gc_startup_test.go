@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// collect runs collections until what was to follow the first of them has been done.
+// collect runs garbage collections until a cleanup registered before the first collection has run.
 func collect() {
 	cleaned := make(chan struct{})
 	runtime.AddCleanup(new([64]byte), func(struct{}) { close(cleaned) }, struct{}{})
@@ -21,15 +21,16 @@ func collect() {
 	}
 }
 
-// growth is the percentage that is set.
+// growth returns the current GOGC percentage.
 func growth() uint64 {
 	set := []metrics.Sample{{Name: "/gc/gogc:percent"}}
 	metrics.Read(set)
 	return set[0].Value.Uint64()
 }
 
-// TestLater: the first collection sets back what it was put off by.
-func TestLater(t *testing.T) {
+// TestDelayFirstGCRestoresGCPercent checks that the original GOGC value is restored after the first
+// collection.
+func TestDelayFirstGCRestoresGCPercent(t *testing.T) {
 	t.Setenv("GOGC", "")
 	defaultPercent := debug.SetGCPercent(70)
 	defer debug.SetGCPercent(defaultPercent)
@@ -37,13 +38,14 @@ func TestLater(t *testing.T) {
 	if set := growth(); set != initialGCPercent {
 		t.Fatalf("the first collection comes at %d%%", set)
 	}
-	for growth() != 70 { // the test's own limit of time ends it
+	for growth() != 70 { // the test timeout bounds this loop
 		collect()
 	}
 }
 
-// TestLaterLeavesWhatAVerbHasSet, such as a simulation that makes much garbage, though it be the same.
-func TestLaterLeavesWhatAVerbHasSet(t *testing.T) {
+// TestDelayFirstGCKeepsExplicitGCPercent checks that the first collection does not undo a
+// SetGCPercent call by a command, even if the value equals initialGCPercent.
+func TestDelayFirstGCKeepsExplicitGCPercent(t *testing.T) {
 	t.Setenv("GOGC", "")
 	defaultPercent := debug.SetGCPercent(70)
 	defer debug.SetGCPercent(defaultPercent)

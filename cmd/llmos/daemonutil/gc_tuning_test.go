@@ -4,8 +4,9 @@ import "testing"
 
 const mib = 1 << 20
 
-// TestMemoryIsGivenBackOnceAfterABurst, and neither while it lasts nor behind the little that an idle process does.
-func TestMemoryIsGivenBackOnceAfterABurst(t *testing.T) {
+// TestMemoryIsReleasedOnceAfterAllocationBurst also checks that memory is not released during a
+// burst or after the small allocations of an idle process.
+func TestMemoryIsReleasedOnceAfterAllocationBurst(t *testing.T) {
 	var w burstDetector
 	allocated := uint64(0)
 	for i, look := range []struct {
@@ -14,7 +15,7 @@ func TestMemoryIsGivenBackOnceAfterABurst(t *testing.T) {
 	}{
 		{40, 40, false}, {40, 0, false},
 		{90, 200, false}, {90, 200, false}, {90, 1, true}, {50, 1, false},
-		{1000, 500, false}, {1000, 0, false}, // too little for so large a heap
+		{1000, 500, false}, {1000, 0, false}, // too small to be a burst for a heap of this size
 		{1000, 600, false}, {1000, 9, true},
 	} {
 		allocated += look.more * mib
@@ -24,7 +25,7 @@ func TestMemoryIsGivenBackOnceAfterABurst(t *testing.T) {
 	}
 }
 
-func TestLargeHeapsGrowLess(t *testing.T) {
+func TestGCPercentDecreasesForLargeHeaps(t *testing.T) {
 	for live, want := range map[uint64]int{0: 100, 384 * mib: 100, 768 * mib: 50, 8192 * mib: 30} {
 		if got := gcPercentForHeap(live); got != want {
 			t.Errorf("%d MiB grow by %d%%, want %d", live/mib, got, want)

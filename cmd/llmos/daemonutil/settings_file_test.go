@@ -13,7 +13,8 @@ import (
 	"llmos/cmd/llmos/daemonconfig"
 )
 
-// start is one start of a process with a data folder: what it is named and what it says.
+// start simulates one start of an agent whose data directory is under root. It returns the
+// effective --name setting and the log output or error message.
 func start(t *testing.T, root string, args ...string) (name, said string) {
 	t.Helper()
 	f := pflag.NewFlagSet("agent", pflag.ContinueOnError)
@@ -36,8 +37,9 @@ func start(t *testing.T, root string, args ...string) (name, said string) {
 	return name, log.String()
 }
 
-// TestStarts goes through the life of a data folder.
-func TestStarts(t *testing.T) {
+// TestSettingsPersistAcrossDaemonRestarts starts a daemon repeatedly on one data directory with
+// different flags and settings files.
+func TestSettingsPersistAcrossDaemonRestarts(t *testing.T) {
 	root := t.TempDir()
 	for _, dir := range []string{"data", "etc"} {
 		if err := os.Mkdir(filepath.Join(root, dir), 0o700); err != nil {
@@ -53,10 +55,10 @@ func TestStarts(t *testing.T) {
 	for _, c := range []struct {
 		do         func()
 		args       []string
-		name, said string // said: a part of it; empty: it is silent
+		name, said string // said is a substring of the output; empty means no output
 	}{
-		{nil, nil, "host", ""}, // a folder of the released program, started without flags
-		{nil, []string{"--name", "one"}, "one", "a start without flags finds these again"},
+		{nil, nil, "host", ""}, // a data directory from an older release, started without flags
+		{nil, []string{"--name", "one"}, "one", "saved flags to the settings file for later starts"},
 		{nil, nil, "one", ""},
 		{nil, []string{"--name", "one"}, "one", ""},
 		{nil, []string{"--name", "two"}, "two", "name is two, not one"},
@@ -65,8 +67,8 @@ func TestStarts(t *testing.T) {
 		{nil, nil, "two", ""},
 		{func() { write("etc/agent.yaml", "name: site") }, nil, "site", ""},
 		{nil, []string{"--name", "three"}, "three", "name is three, not site"},
-		{nil, []string{"--name", "three", "--save"}, "", "--save keeps flags in /data/config.yaml, and /etc/agent.yaml is in force in its place (hint: write them to /etc/agent.yaml yourself)"},
-		{nil, []string{"--config", other}, "", "no such file or directory (hint: name another file with --config)"},
+		{nil, []string{"--name", "three", "--save"}, "", "--save would have no effect: it writes to /data/config.yaml, but /etc/agent.yaml is used instead of that file (hint: write them to /etc/agent.yaml yourself)"},
+		{nil, []string{"--config", other}, "", "no such file or directory (hint: choose another file with --config)"},
 		{func() { write("other.yaml", "name: other") }, []string{"--config", other}, "other", ""},
 		{func() { write("other.yaml", "nome: other") }, []string{"--config", other}, "", `/other.yaml:1: there is no setting "nome" (hint: did you mean name?)`},
 	} {

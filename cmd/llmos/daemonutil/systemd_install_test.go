@@ -13,7 +13,8 @@ import (
 	"testing"
 )
 
-// pretendVariable has this test's program behave as a server or an agent: it says what it was given, and is ready or fails.
+// pretendVariable is the environment variable that makes the test binary act as a server or an
+// agent. The binary prints its arguments, then becomes ready or fails.
 const pretendVariable = "LLMOS_TEST_UNIT"
 
 func TestMain(m *testing.M) {
@@ -32,11 +33,11 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func TestInstall(t *testing.T) {
+func TestInstallWritesAndEnablesSystemdUnit(t *testing.T) {
 	for _, c := range []struct {
 		name, what, folder, start string
 		packaged, booted, active  bool
-		asked, unit, said         string // systemctl's words; a line of the unit; what the user reads
+		asked, unit, said         string // expected systemctl calls, unit file line and user output
 	}{
 		{name: "with a package", what: "agent", folder: "/var/lib/llmos/agent", start: "joins", packaged: true, booted: true,
 			asked: "is-active --quiet llmos-agent.service; enable --now llmos-agent.service", said: "agent --data-dir /var/lib/llmos/agent --join=h:7300"},
@@ -44,7 +45,7 @@ func TestInstall(t *testing.T) {
 			asked: "is-active --quiet llmos-server.service; daemon-reload; enable --now llmos-server.service",
 			unit:  ` server --data-dir "/srv/our llmos/100%%"` + "\n", said: "journalctl -u llmos-server"},
 		{name: "a start that fails", what: "agent", folder: "/var/lib/llmos/agent", start: "fails", booted: true,
-			asked: "is-active --quiet llmos-agent.service", said: "the token is unknown\n! the first start of the agent failed with exit code 2, and nothing was installed"},
+			asked: "is-active --quiet llmos-agent.service", said: "the token is unknown\n! the first start of the agent failed with exit code 2, so the systemd unit was not installed"},
 		{name: "runs already", what: "agent", start: "joins", booted: true, active: true, asked: "is-active --quiet llmos-agent.service", said: "! llmos-agent.service runs already"},
 		{name: "no systemd", what: "agent", start: "joins", said: "! this host was not started by systemd"},
 	} {
@@ -83,7 +84,7 @@ func TestInstall(t *testing.T) {
 	}
 }
 
-func TestUninstallDeletesOnlyTheLocalUnitFile(t *testing.T) {
+func TestUninstallDeletesOnlyLocalUnitFile(t *testing.T) {
 	const unit = "llmos-agent.service"
 	for _, c := range []struct {
 		name, unitDir, wantCalls string

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// pretended is a process that is ready at once and runs until its context ends.
+// pretended is a fake daemon that is ready immediately and runs until its context is canceled.
 type pretended struct{ ready chan struct{} }
 
 func (p pretended) Ready() <-chan struct{} { return p.ready }
@@ -18,8 +18,9 @@ func (p pretended) Run(ctx context.Context) error {
 	return nil
 }
 
-// TestSystemdIsTold holds Serve to the words that Type=notify waits for.
-func TestSystemdIsTold(t *testing.T) {
+// TestServeSendsSystemdNotifications checks that Serve sends the sd_notify messages that a unit
+// with Type=notify expects.
+func TestServeSendsSystemdNotifications(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "notify")
 	socket, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: path, Net: "unixgram"})
 	if err != nil {
@@ -29,12 +30,12 @@ func TestSystemdIsTold(t *testing.T) {
 	p := pretended{ready: make(chan struct{})}
 	close(p.ready)
 	buf := make([]byte, 64)
-	for range 100 { // who notices the end first is chance
+	for range 100 { // repeat, because the goroutines race to see the shutdown
 		ctx, cancel := context.WithCancel(t.Context())
 		if err := RunWithSystemdNotify(ctx, path, p, func() { cancel(); runtime.Gosched() }); err != nil {
 			t.Fatal(err)
 		}
-		notifySystemd(path, "nothing more") // so that a missing word is not waited for
+		notifySystemd(path, "nothing more") // a sentinel, so that a missing message does not block the read
 		for _, want := range []string{"READY=1", "STOPPING=1", "nothing more"} {
 			n, err := socket.Read(buf)
 			if err != nil || string(buf[:n]) != want {

@@ -14,9 +14,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// desk notes which jobs come together, each as NAME<what it waits for, and refuses those that are called full.
+// desk is a fake server that records the jobs in each request, in the form NAME<DEPENDENCY. It
+// rejects jobs named "full" or "wrong".
 type desk struct {
-	old   bool // it does not know requests of several jobs
+	old   bool // if true, the server does not support SubmitJobs
 	taken []string
 	keys  map[string]bool
 }
@@ -59,10 +60,11 @@ func (d *desk) SubmitJobs(_ context.Context, req *pb.SubmitJobsRequest, _ ...grp
 	return resp, nil
 }
 
-// TestNext: jobs go together as far as none waits for another of them, in their order, and what is wrong is named by its place.
-func TestNext(t *testing.T) {
+// TestBatcherSplitsBatchesAtDependencies checks that consecutive jobs share a request unless one of
+// them depends on another. An error must identify the invalid job by its index.
+func TestBatcherSplitsBatchesAtDependencies(t *testing.T) {
 	for _, c := range []struct {
-		jobs string // NAME<PLACE waits for that one
+		jobs string // NAME<INDEX depends on the job at INDEX
 		old  bool
 		want string
 	}{
@@ -100,8 +102,9 @@ func TestNext(t *testing.T) {
 	}
 }
 
-// TestBounds: a request has few enough jobs and bytes that servers take it, and one that is too large alone is sent for its refusal.
-func TestBounds(t *testing.T) {
+// TestBatcherLimitsJobsAndBytesPerRequest checks that each request stays within the server's
+// limits. A single oversized job is still sent, so that the server can reject it.
+func TestBatcherLimitsJobsAndBytesPerRequest(t *testing.T) {
 	large := &pb.JobSpec{Name: strings.Repeat("x", maxRequestBytes/2)}
 	small := &pb.JobSpec{Name: "s"}
 	for _, c := range []struct {
@@ -119,8 +122,9 @@ func TestBounds(t *testing.T) {
 	}
 }
 
-// TestUnknown: nobody knows what became of a request that broke; the keys make it safe to send again.
-func TestUnknown(t *testing.T) {
+// TestBatcherReturnsErrorOfFailedRequest checks the error and job index returned when a request
+// fails with an unknown outcome. Idempotency keys make it safe to send the request again.
+func TestBatcherReturnsErrorOfFailedRequest(t *testing.T) {
 	j := &Batcher{Specs: []*pb.JobSpec{{Name: "a"}, {Name: "b"}}, Dependencies: make([][]int, 2), RequestID: "k"}
 	_, failedIndex, err := j.SubmitNextBatch(t.Context(), broken{}, nil)
 	if failedIndex != 0 || !errors.Is(err, errBroken) {

@@ -13,8 +13,9 @@ import (
 	"llmos/proto/taskconventions"
 )
 
-// TestJoin has jobs submitted from the shells that people have.
-func TestJoin(t *testing.T) {
+// TestJobInheritsActiveVenvOrCondaEnvironment checks which environment variables a job inherits
+// from shells with different active Python environments.
+func TestJobInheritsActiveVenvOrCondaEnvironment(t *testing.T) {
 	conda := t.TempDir()
 	for path, text := range map[string]string{
 		"etc/conda/activate.d/gdal.sh": "# sets\nif true; then\n  export GDAL_DATA=\"$CONDA_PREFIX/share/gdal\"\nfi\nexport HOME=/x PATH=/x RANK=1\n",
@@ -34,7 +35,7 @@ func TestJoin(t *testing.T) {
 		name  string
 		shell map[string]string
 		role  *pb.RoleSpec
-		want  string // the role's variables then; PATH without the usual folders
+		want  string // the role's resulting environment; * is the default PATH
 	}{
 		{"nothing active", map[string]string{"PATH": "/usr/bin"}, &pb.RoleSpec{}, ""},
 		{"venv", venv, &pb.RoleSpec{}, "PATH=/v/bin:* VIRTUAL_ENV=/v VIRTUAL_ENV_PROMPT=v"},

@@ -12,7 +12,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// known is a cluster that knows jobs by their IDs, and of arrays which copies failed.
+// known is a fake cluster that returns jobs by ID and the failed indices of array jobs.
 type known struct {
 	jobs   map[string]*pb.Job
 	failed map[string]string
@@ -31,7 +31,7 @@ func (k known) ExplainJob(_ context.Context, req *pb.ExplainJobRequest, _ ...grp
 	return &pb.Explanation{FailedIndices: k.failed[req.JobId]}, nil
 }
 
-func TestSpec(t *testing.T) {
+func TestBuildRerunSpec(t *testing.T) {
 	const ended = pb.JobState_JOB_STATE_FAILED
 	array := func(a *pb.ArraySpec) *pb.JobSpec { return &pb.JobSpec{Name: "sweep", Array: a} }
 	k := known{failed: map[string]string{"sweep-1": "3,7", "part-1": "7", "all-1": "0-1"}, jobs: map[string]*pb.Job{
@@ -55,9 +55,9 @@ func TestSpec(t *testing.T) {
 		"tick-1_0":  `generate_name:"tick"`,
 		"train-1":   `name:"train" after:{job:"good-1"}`,
 		"good-1":    "no copy of good-1 has failed",
-		"mute-1":    "the server does not say which copies of mute-1 failed",
-		"tick-1":    "tick-1 starts copies by its schedule",
-		"chat-1":    "chat-1 is of a service, which is kept running",
+		"mute-1":    "the server did not report which indices of job array mute-1 failed",
+		"tick-1":    "cannot rerun tick-1, which is a cron job",
+		"chat-1":    "cannot rerun chat-1, which is a service or a replica of a service",
 		"runs-1":    "runs-1 has not ended",
 		"nobody-1":  `there is no job "nobody-1"`,
 	} {
@@ -74,7 +74,7 @@ func TestSpec(t *testing.T) {
 	}
 }
 
-func TestChange(t *testing.T) {
+func TestApplyRoleOverrides(t *testing.T) {
 	given := &pb.RoleSpec{Count: 1, Resources: &pb.Resources{MemoryBytes: 32, Gpus: 9}, Env: map[string]string{"A": "1"}}
 	changed := func(flag string) bool { return flag == "memory" || flag == "env" }
 	spec := &pb.JobSpec{Roles: []*pb.RoleSpec{{Name: "w", Count: 4, Resources: &pb.Resources{MemoryBytes: 1, Gpus: 2}, Env: map[string]string{"B": "2"}}}}
@@ -85,12 +85,12 @@ func TestChange(t *testing.T) {
 		t.Errorf("memory and a variable were given, and the role is %v", r)
 	}
 	spec.Roles = append(spec.Roles, &pb.RoleSpec{Name: "ps"})
-	if err := ApplyRoleOverrides(spec, given, changed); err == nil || !strings.Contains(err.Error(), "the job has the roles w, ps, and --memory does not say of which") {
+	if err := ApplyRoleOverrides(spec, given, changed); err == nil || !strings.Contains(err.Error(), "the job has several roles (w, ps), so --memory is ambiguous") {
 		t.Errorf("two roles: %v", err)
 	}
 }
 
-// producerQuerier answers GetJob with one job.
+// producerQuerier returns the same job for every GetJob call.
 type producerQuerier struct {
 	JobQuerier
 	spec *pb.JobSpec
@@ -100,7 +100,7 @@ func (q producerQuerier) GetJob(context.Context, *pb.GetJobRequest, ...grpc.Call
 	return &pb.JobView{Job: &pb.Job{Spec: q.spec}}, nil
 }
 
-func TestRerunReadsTheOutputsOfNewDependencies(t *testing.T) {
+func TestRerunReadsOutputsOfNewDependencies(t *testing.T) {
 	producer := producerQuerier{spec: &pb.JobSpec{Roles: []*pb.RoleSpec{{Outputs: []*pb.OutputSpec{{Artifact: "rows"}, {Artifact: "shard", ByCopy: true}}}}}}
 	for name, want := range map[string]uint64{"rows": 0, "shard-3": 0, "rows-3": 7, "shards": 7, "other": 7} {
 		in := &pb.InputSpec{Artifact: &pb.ArtifactRef{Name: name, Version: 7}}
