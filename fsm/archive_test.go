@@ -10,7 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// end makes jobs that have ended, one an entry, and has the state let go of them.
+// end submits and stops each named job, then garbage-collects the finished jobs from the state.
 func end(k *talk, names ...string) {
 	for _, name := range names {
 		k.line("submit " + name)
@@ -19,9 +19,10 @@ func end(k *talk, names ...string) {
 	k.apply([]*pb.Command{{Op: &pb.Command_Collect{Collect: &pb.Collect{JobsFinishedBeforeMs: math.MaxInt64}}}})
 }
 
-// TestEndedJobsAreHandedOver: before any reader can miss them, in order, and not while a server may run the release that
-// knows no archive. The state is the same with and without somebody who takes them.
-func TestEndedJobsAreHandedOver(t *testing.T) {
+// TestFinishedJobsAreArchivedBeforeRemoval checks that finished jobs reach the archiver in order,
+// before readers see them removed. State versions that predate the archive must archive nothing.
+// The state is the same with and without an archiver.
+func TestFinishedJobsAreArchivedBeforeRemoval(t *testing.T) {
 	for version, want := range map[int]string{versionFirstRelease: "", versionArchive: "[a-1 b-1]"} {
 		k, alone := newTalk(t), newTalk(t)
 		got := ""
@@ -46,8 +47,9 @@ func TestEndedJobsAreHandedOver(t *testing.T) {
 	}
 }
 
-// TestWhatIsNotKeptStops the machine, with the jobs still in its state.
-func TestWhatIsNotKeptStops(t *testing.T) {
+// TestArchiveWriteFailureHaltsStateMachine also checks that the jobs that could not be archived
+// remain in the state.
+func TestArchiveWriteFailureHaltsStateMachine(t *testing.T) {
 	k := newTalk(t)
 	full := errors.New("the disk is full")
 	k.fsm.SetArchiver(func(uint64, []state.ArchivedJob) error { return full })
@@ -58,8 +60,9 @@ func TestWhatIsNotKeptStops(t *testing.T) {
 	}
 }
 
-// TestKeysAreBoundByNumber: of ended jobs, whose keys are young, only so many stay; older servers would keep them.
-func TestKeysAreBoundByNumber(t *testing.T) {
+// TestIdempotencyKeyCountIsBounded checks that only a limited number of keys of finished jobs is
+// kept, even if the keys have not expired. Older state versions keep all of them.
+func TestIdempotencyKeyCountIsBounded(t *testing.T) {
 	for version, want := range map[int]int{versionFirstRelease: 5, versionArchive: 2} {
 		k := newTalk(t)
 		k.line(fmt.Sprintf("init c-1 version=%d", version))

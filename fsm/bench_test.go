@@ -9,7 +9,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// benchNodes is the size of the benchmarks' cluster: nodes of 8 devices.
+// benchNodes is the number of nodes in the benchmark cluster. Each node has 8 devices.
 const benchNodes = 1000
 
 type benchCluster struct {
@@ -73,7 +73,7 @@ func (c *benchCluster) place(jobID string, tasks, seed int) *pb.Command {
 	return &pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Gangs: []*pb.GangPlacement{g}}}}
 }
 
-// reports makes the reports of a gang, one command for each node.
+// reports returns one ReportTasks command per node that moves the job's tasks to the given state.
 func (c *benchCluster) reports(jobID string, to pb.TaskState) (out []*pb.Command) {
 	var last *pb.ReportTasks
 	for task := range c.fsm.State().JobTasks(jobID, 1) {
@@ -86,8 +86,8 @@ func (c *benchCluster) reports(jobID string, to pb.TaskState) (out []*pb.Command
 	return out
 }
 
-// BenchmarkLife is the hot path: submit, place, run and end a job, one command an entry, in a
-// cluster of 1,000 nodes with 8 devices each and 10,000 jobs that wait.
+// BenchmarkLife measures the hot path: submitting, placing, running and finishing a job, with one
+// command per log entry. The cluster has 1,000 nodes with 8 devices each and 10,000 pending jobs.
 func BenchmarkLife(b *testing.B) {
 	for _, tasks := range []int{1, 8, 64} {
 		b.Run(fmt.Sprintf("tasks=%d", tasks), func(b *testing.B) {
@@ -128,7 +128,7 @@ func BenchmarkBatch(b *testing.B) {
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/1000/float64(n), "µs/command")
 }
 
-// BenchmarkArray submits an array of 1,000 copies in one command, and stops it in another.
+// BenchmarkArray submits an array job with 1,000 indices in one command and stops it in another.
 func BenchmarkArray(b *testing.B) {
 	c := newBenchCluster(b, 10_000)
 	n := 0
@@ -145,7 +145,7 @@ func BenchmarkArray(b *testing.B) {
 	b.ReportMetric(float64(b.Elapsed().Nanoseconds())/1000/1000/float64(n), "µs/copy")
 }
 
-// BenchmarkUnfinished walks 10,000 waiting jobs, as a scheduling pass does.
+// BenchmarkUnfinished iterates over 10,000 pending jobs, as a scheduling pass does.
 func BenchmarkUnfinished(b *testing.B) {
 	s := newBenchCluster(b, 10_000).fsm.State()
 	for b.Loop() {

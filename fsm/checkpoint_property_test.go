@@ -10,10 +10,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// savedModel is what should be known of the checkpoints of a job of two ranks that never prunes.
+// savedModel is a reference model of the checkpoints of a two-rank job that never prunes them.
 type savedModel struct {
 	epoch  uint64
-	saved  map[savedAt]map[int32]bool // step -> ranks
+	saved  map[savedAt]map[int32]bool // the ranks that saved each step
 	broken map[savedAt]bool
 	savers map[int32]bool
 }
@@ -23,15 +23,15 @@ type savedAt struct {
 	step  int64
 }
 
-// newest is the newest good step.
+// newest returns the latest step that is complete and not marked broken.
 func (m *savedModel) newest() (best savedAt, found bool) {
 	needed := m.savers
 	if len(needed) == 0 {
 		needed = map[int32]bool{0: true}
 	}
-	for at, ranks := range m.saved { // unordered: the newest is the same in any order
+	for at, ranks := range m.saved { // unordered: the maximum does not depend on the order
 		good := !m.broken[at]
-		for rank := range needed { // unordered: all are needed
+		for rank := range needed { // unordered: every rank must be present
 			good = good && ranks[rank]
 		}
 		if good && (!found || at.epoch > best.epoch || at.epoch == best.epoch && at.step > best.step) {
@@ -41,10 +41,10 @@ func (m *savedModel) newest() (best savedAt, found bool) {
 	return best, found
 }
 
-// TestSavedProperties holds the state to a model over random lives of a job: what an older attempt
-// says is never taken, the same word twice changes nothing, and every attempt goes on from the newest
-// good step.
-func TestSavedProperties(t *testing.T) {
+// TestCheckpointStateMatchesReferenceModel runs random job histories against savedModel.
+// Checkpoints from an older attempt must be rejected, a duplicate report must change nothing, and
+// every attempt must resume from the latest usable step.
+func TestCheckpointStateMatchesReferenceModel(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -88,7 +88,8 @@ func TestSavedProperties(t *testing.T) {
 	}
 }
 
-// save lets a rank of the newest, an older or a later attempt register a step, twice.
+// save registers a checkpoint twice for a rank of the current, the previous or a future attempt. It
+// reports whether the checkpoint was accepted.
 func (m *savedModel) save(t *rapid.T, k *talk) (taken bool) {
 	at := savedAt{epoch: m.epoch, step: int64(rapid.IntRange(1, 6).Draw(t, "step"))}
 	if chance(t, 30) {
@@ -118,7 +119,8 @@ func (m *savedModel) save(t *rapid.T, k *talk) (taken bool) {
 	return taken
 }
 
-// again ends the attempt, with broken because it could not go on from its step, and places the next.
+// again ends the current attempt and places the next one. If broken is true, the attempt fails
+// because it cannot resume from its checkpoint.
 func (m *savedModel) again(t *rapid.T, k *talk, broken bool) {
 	more := ""
 	if broken {
@@ -129,7 +131,7 @@ func (m *savedModel) again(t *rapid.T, k *talk, broken bool) {
 	k.line(fmt.Sprintf("report n-1 STOPPED train-1.e%d.r0%s", m.epoch, more))
 	k.line(fmt.Sprintf("report n-2 STOPPED train-1.e%d.r1", m.epoch))
 	if j := k.fsm.State().Job("train-1"); j.State != pb.JobState_JOB_STATE_PENDING {
-		t.Skip("it has failed too often") // and is over
+		t.Skip("it has failed too often") // the job has no attempts left
 	}
 	m.epoch++
 	if answer := k.line(fmt.Sprintf("plan train-1 %d n-1//20000 n-2", m.epoch)); answer != "ok\n  train-1 placed\n" {

@@ -69,7 +69,8 @@ func contentOf(text string) []byte {
 	return digest[:]
 }
 
-// refOf reads name, name:tag, name@3 and name@sha256:CONTENT, of which the first 8 bytes count.
+// refOf parses an artifact reference: name, name:tag, name@3 or name@sha256:CONTENT. Only the first
+// 8 bytes of a digest are used.
 func refOf(text string) *pb.ArtifactRef {
 	name, version, numbered := strings.Cut(text, "@")
 	ref := &pb.ArtifactRef{}
@@ -82,12 +83,12 @@ func refOf(text string) *pb.ArtifactRef {
 	return ref
 }
 
-// publishOf reads `NODE NAME[:TAG] CONTENT user= as= queue= size= task=`.
+// publishOf parses the arguments `NODE NAME[:TAG] CONTENT user= as= queue= size= task=`.
 func publishOf(w words) *pb.PublishArtifact {
 	name, tag, _ := strings.Cut(w.arg(1), ":")
 	v := &pb.ArtifactVersion{Artifact: name, ManifestSha256: contentOf(w.arg(2))[:w.n("digest", 32)], ContentName: "model", SizeBytes: w.n("size", 100), Files: 2,
 		Source: "a_folder"}
-	if task := strings.ReplaceAll(w.set["task"], " ", "_"); task != "" { // a word of a set has none
+	if task := strings.ReplaceAll(w.set["task"], " ", "_"); task != "" { // undo the parser's replacement of underscores with spaces
 		c := checkpointOf(words{args: []string{"", task, "0"}})
 		v.JobId, v.Epoch, v.Rank = c.JobId, c.Epoch, c.Rank
 	}
@@ -100,7 +101,7 @@ func holdCommand(w words, lost bool) *pb.Command {
 		ManifestSha256: contentOf(w.arg(2)), Lost: lost, Reason: "broken"}}}
 }
 
-// filesOf reads in=REF,... and out=NAME of a submit.
+// filesOf parses the submit options in=REF,... and out=NAME into the inputs and outputs of spec.
 func filesOf(w words, spec *pb.JobSpec) {
 	if len(spec.Roles) == 0 {
 		return
@@ -120,7 +121,8 @@ func filesOf(w words, spec *pb.JobSpec) {
 	}
 }
 
-// drawArtifact publishes, holds, changes and removes among few names, so that they meet.
+// drawArtifact generates a random command that publishes, holds, changes or removes an artifact. It
+// uses few names, so that commands often affect the same artifact.
 func drawArtifact(t *rapid.T, s *state.State) *pb.Command {
 	name := rapid.SampledFrom([]string{"a", "b/c"}).Draw(t, "artifact")
 	content := rapid.SampledFrom([]string{"x", "y", "z"}).Draw(t, "content")

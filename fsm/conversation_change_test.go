@@ -10,7 +10,8 @@ import (
 )
 
 func init() {
-	// change JOB,JOB priority= queue= limit= deadline= after=JOB:KIND,... held=yes|no first=yes user=WHO
+	// The change command updates jobs. Its syntax is `change JOB,JOB priority= queue= limit=
+	// deadline= after=JOB:KIND,... held=yes|no first=yes user=USER`.
 	commands["change"] = func(_ *talk, w words) *pb.Command {
 		c := &pb.JobChange{First: w.set["first"] != ""}
 		if _, input := w.set["priority"]; input {
@@ -35,7 +36,7 @@ func init() {
 		}
 		return &pb.Command{Op: &pb.Command_ChangeJob{ChangeJob: &pb.ChangeJob{JobId: w.arg(0), Change: c, User: w.set["user"]}}}
 	}
-	// terms JOB... shows what can be changed of jobs.
+	// The query `terms JOB...` prints the job fields that the change command can update.
 	shows["terms"] = func(s *state.State, w words) string {
 		var out strings.Builder
 		for _, id := range w.args {

@@ -25,8 +25,8 @@ func init() {
 	shows["saved"] = showSaved
 }
 
-// checkpointOf reads `NODE TASK STEP saved= as=CONTENT size= name= fault= revision= level=`; of the task the epoch
-// may be 0.
+// checkpointOf parses the arguments `NODE TASK STEP saved= as=CONTENT size= name= fault= revision=
+// level=`. The epoch in the task ID may be 0.
 func checkpointOf(w words) *pb.Checkpoint {
 	jobID, rest, _ := strings.Cut(w.arg(1), ".e")
 	epoch, rank, _ := strings.Cut(rest, ".r")
@@ -47,7 +47,7 @@ func checkpointOf(w words) *pb.Checkpoint {
 	return c
 }
 
-// resumeOf reads keep=, ranks= and resume=JOB@STEP of a submit.
+// resumeOf parses the submit options keep=, ranks= and resume=JOB@STEP into spec.
 func resumeOf(w words, spec *pb.JobSpec) {
 	if w.set["keep"] != "" || w.set["ranks"] != "" {
 		spec.Checkpoint = &pb.CheckpointSpec{Path: "ckpt", Keep: w.n32("keep", 0),
@@ -59,7 +59,8 @@ func resumeOf(w words, spec *pb.JobSpec) {
 	}
 }
 
-// showSaved shows the steps of a job, newest first, and what its newest attempt goes on from.
+// showSaved prints a job's checkpoint steps, newest first, and the step from which its latest
+// attempt resumes.
 func showSaved(s *state.State, w words) string {
 	j := s.FindJob(w.arg(0))
 	if j == nil {
@@ -97,8 +98,8 @@ func revisionText(revision uint32) string {
 	return fmt.Sprintf(" revision %d", revision)
 }
 
-// drawCheckpoint registers, loses or prunes: mostly what a running task may have saved, sometimes
-// what an older attempt or another node says.
+// drawCheckpoint generates a random command that registers, loses or prunes a checkpoint. Most
+// checkpoints come from a running task, and some from an older attempt or the wrong node.
 func drawCheckpoint(t *rapid.T, s *state.State) *pb.Command {
 	j := drawJob(t, s, func(j *pb.Job) bool { return j.Epoch > 0 })
 	if chance(t, 15) {

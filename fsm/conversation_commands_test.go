@@ -9,10 +9,11 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// words is a command line: a verb, arguments, and key=value pairs. A value has _ for spaces.
+// words is a parsed script line: a command name, arguments and key=value options. An underscore in
+// a value stands for a space.
 type words struct {
 	verb string
-	rest string // the line behind the verb
+	rest string // the text after the command name
 	args []string
 	set  map[string]string
 }
@@ -41,7 +42,7 @@ func (w words) arg(i int) string {
 	return ""
 }
 
-// number reads an amount with a suffix k, M or G.
+// number parses an integer with an optional suffix k, M or G.
 func (w words) number(key string, missing int64, text string) int64 {
 	if key != "" {
 		text = w.set[key]
@@ -66,7 +67,7 @@ func (w words) n(key string, missing int64) int64 { return w.number(key, missing
 
 func (w words) n32(key string, missing int32) int32 { return int32(w.number(key, int64(missing), "")) }
 
-// commands make a command of each verb.
+// commands maps each script command to a function that builds the state machine command.
 var commands = map[string]func(*talk, words) *pb.Command{
 	"init": func(_ *talk, w words) *pb.Command {
 		return &pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: w.arg(0), Name: "test",
@@ -148,13 +149,14 @@ func roleOf(text string) pb.MemberRole {
 	return pb.MemberRole(pb.MemberRole_value["MEMBER_ROLE_"+strings.ToUpper(text)])
 }
 
-// resourcesOf reads cpu, mem, gpus, share, gmem and model.
+// resourcesOf parses the options cpu, mem, disk, gpus, share, gmem and model.
 func resourcesOf(w words) *pb.Resources {
 	return &pb.Resources{CpuMilli: w.n("cpu", 0), MemoryBytes: w.n("mem", 0), Gpus: w.n32("gpus", 0), GpuShareMilli: w.n32("share", 0),
 		GpuMemoryBytes: w.n("gmem", 0), GpuModel: w.set["model"], DiskBytes: w.n("disk", 0)}
 }
 
-// submitCommand reads `submit NAME count= cpu= ...`; more roles follow as role=NAME:COUNT, equal but for that.
+// submitCommand parses `submit NAME count= cpu= ...`. The option role=NAME:COUNT adds a role that
+// differs from the first only in its name and task count.
 func submitCommand(w words) *pb.Command {
 	spec := &pb.JobSpec{Name: w.arg(0), GenerateName: w.set["generate"], Queue: w.set["queue"], Retries: w.n32("retries", 0),
 		Priority: w.n32("priority", 50), Kind: pb.JobKind(w.n32("kind", 1))}
@@ -181,7 +183,8 @@ func submitCommand(w words) *pb.Command {
 	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: w.set["req"], Spec: spec, User: w.set["user"], Update: w.set["update"] != ""}}}
 }
 
-// nodeCommand reads `node ID name= cpu= mem= gpus=ID[:HEALTH],... gmem= ports=A-B boot= unfit= rack= logstore=`.
+// nodeCommand parses the script line `node ID name= cpu= mem= gpus=ID[:HEALTH],... gmem= ports=A-B
+// boot= unfit= rack= logstore=`.
 func nodeCommand(w words) *pb.Command {
 	n := &pb.Node{Id: w.arg(0), Name: w.arg(0) + "-host", Addr: w.arg(0) + ".example:7301", BootId: w.set["boot"], Unfit: w.set["unfit"],
 		CpuMilli: w.n("cpu", 4000), MemoryBytes: w.n("mem", 64e9), PortMin: 20000, PortMax: 20009,
@@ -212,7 +215,7 @@ func nodeCommand(w words) *pb.Command {
 	return &pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: n}}}
 }
 
-// reportCommand reads `report NODE STATE TASK... exit= signal= reason= epoch=`.
+// reportCommand parses the script line `report NODE STATE TASK... exit= signal= reason= epoch=`.
 func reportCommand(w words) *pb.Command {
 	c := &pb.ReportTasks{NodeId: w.arg(0)}
 	for _, id := range w.args[2:] {

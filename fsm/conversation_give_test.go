@@ -9,7 +9,7 @@ import (
 )
 
 func init() {
-	// admit NAME ROLE QUEUE lets somebody in.
+	// The command `admit NAME ROLE QUEUE` adds a user with a role in a queue.
 	commands["admit"] = func(_ *talk, w words) *pb.Command {
 		role, _ := access.ParseRole(w.arg(1))
 		secret := sha256.Sum256([]byte(w.arg(0)))
@@ -17,7 +17,7 @@ func init() {
 			Name: w.arg(0), Role: role, Queue: w.arg(2), Token: &pb.JoinToken{Id: "t-" + w.arg(0), SecretSha256: secret[:],
 				Role: pb.MemberRole_MEMBER_ROLE_USER, ExpiresMs: 1e9}}}}}}
 	}
-	// give JOB PERSON user=WHO
+	// The command `give JOB PERSON user=USER` transfers ownership of a job to PERSON.
 	commands["give"] = func(_ *talk, w words) *pb.Command {
 		return &pb.Command{Op: &pb.Command_GiveJob{GiveJob: &pb.GiveJob{JobId: w.arg(0), Person: w.arg(1), User: w.set["user"]}}}
 	}

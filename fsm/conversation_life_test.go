@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// showLife tells of a job what the scheduler goes by.
+// showLife prints the job fields that the scheduler uses.
 func showLife(s *state.State, w words) string {
 	j := s.FindJob(w.arg(0))
 	if j == nil {
@@ -55,8 +55,8 @@ func showQueue(s *state.State, q *pb.Queue) string {
 	return fmt.Sprintf("%s; %d pending, %d running, %d parents", plain(q), n.Pending, n.Running, n.Parents)
 }
 
-// plain shows the fields of a record that are set, in their order. The text format of the library
-// varies its spaces on purpose.
+// plain formats the populated fields of a record in declaration order. The prototext package is
+// unsuitable because it randomizes its whitespace.
 func plain[M proto.Message](rec M) string {
 	var parts []string
 	m := rec.ProtoReflect()

@@ -8,7 +8,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// waitFor reads after=JOB[:KIND],... array=COUNT[/PARALLEL] or array=INDICES[/PARALLEL] whole=INDICES cron=SCHEDULE overlap= min= nopreempt= repair= reservation= models= where=KEY:VALUE.
+// waitFor parses these scheduling options of a submit line into spec:
+//
+//	after=JOB[:KIND],... array=COUNT[/PARALLEL] array=INDICES[/PARALLEL] whole=INDICES
+//	cron=SCHEDULE overlap= min= nopreempt= repair= reservation= models= where=KEY:VALUE
 func waitFor(w words, spec *pb.JobSpec) {
 	for _, text := range list(w.set["after"]) {
 		job, kind, _ := strings.Cut(text, ":")
@@ -51,8 +54,14 @@ func list(text string) []string {
 	return strings.Split(text, ",")
 }
 
-// planCommand reads parts with ; between them: a gang `JOB EPOCH PLACE... counts=N,N reason=`, `evict JOB EPOCH KIND for= reason=`,
-// or `claim JOB KIND PLACE... until= counts= reason=`. A place is NODE[/DEVICE[:SHARE]+DEVICE[/PORT+PORT]].
+// planCommand parses a scheduling plan. Its parts are separated by " ; " and place a gang, evict a
+// job or claim capacity:
+//
+//	JOB EPOCH PLACE... counts=N,N reason=
+//	evict JOB EPOCH KIND for= reason=
+//	claim JOB KIND PLACE... until= counts= reason=
+//
+// A PLACE has the form NODE[/DEVICE[:SHARE]+DEVICE[/PORT+PORT]].
 func planCommand(w words) *pb.Command {
 	plan := &pb.ApplyPlan{}
 	for _, text := range strings.Split(w.rest, " ; ") {
@@ -111,7 +120,9 @@ func numbers(text string) (out []int32) {
 	return out
 }
 
-// queuesCommand reads `queues NAME:WEIGHT[:RESOURCE=NOMINAL/BORROW/LEND...]... remove=NAME,NAME user=`; a part NAME!KEY:N sets a bound.
+// queuesCommand parses `queues NAME[<PARENT][:WEIGHT][;KEY:VALUE]... remove=NAME,NAME user=`. KEY
+// is running, pending, held, priority or a resource name. The VALUE of a resource is its quota,
+// NOMINAL/BORROW/LEND.
 func queuesCommand(w words) *pb.Command {
 	c := &pb.SetQueues{Remove: list(w.set["remove"]), User: w.set["user"]}
 	for _, text := range w.args {
@@ -142,7 +153,8 @@ func queuesCommand(w words) *pb.Command {
 	return &pb.Command{Op: &pb.Command_SetQueues{SetQueues: c}}
 }
 
-// policyCommand reads `policy order= backfill= hold= max= half= min= restart= elastic= avoid= claim= nopreempt= user=`.
+// policyCommand parses the script line `policy order= backfill= hold= max= half= min= restart=
+// elastic= avoid= claim= nopreempt= user=`.
 func policyCommand(w words) *pb.Command {
 	return &pb.Command{Op: &pb.Command_SetSchedulerConfig{SetSchedulerConfig: &pb.SetSchedulerConfig{User: w.set["user"], Config: &pb.SchedulerConfig{
 		Order: w.set["order"], Backfill: w.set["backfill"], HoldAfterMs: w.n("hold", 0), ReservationsMax: w.n32("max", 0),
@@ -150,7 +162,8 @@ func policyCommand(w words) *pb.Command {
 		AvoidMs: w.n("avoid", 0), ClaimMs: w.n("claim", 0), NoPreempt: w.set["nopreempt"] != ""}}}}
 }
 
-// reserveCommand reads `reserve NAME KIND start= end= on=NODE,NODE nodes= gpus= queue= user= reason= where=KEY:VALUE`.
+// reserveCommand parses the script line `reserve NAME KIND start= end= on=NODE,NODE nodes= gpus=
+// queue= user= reason= where=KEY:VALUE`.
 func reserveCommand(w words) *pb.Command {
 	r := &pb.Reservation{Name: w.arg(0), Kind: pb.ReservationKind(pb.ReservationKind_value["RESERVATION_KIND_"+w.arg(1)]), StartMs: w.n("start", 0),
 		EndMs: w.n("end", 0), NodeIds: list(w.set["on"]), Nodes: w.n32("nodes", 0), Gpus: w.n32("gpus", 0), Queue: w.set["queue"], User: w.set["user"],
@@ -165,7 +178,7 @@ func unreserveCommand(w words) *pb.Command {
 	return &pb.Command{Op: &pb.Command_RemoveReservation{RemoveReservation: &pb.RemoveReservation{Name: w.arg(0), User: w.set["user"]}}}
 }
 
-// drainCommand reads `drain NODE stop= reason= user=` and `undrain NODE`.
+// drainCommand parses the script lines `drain NODE stop= reason= user=` and `undrain NODE`.
 func drainCommand(w words, on bool) *pb.Command {
 	c := &pb.DrainNode{NodeId: w.arg(0)}
 	if on {

@@ -37,7 +37,7 @@ func init() {
 	}
 }
 
-// rateOf reads REQUESTS/TOKENS a minute.
+// rateOf parses a per-minute rate limit of the form REQUESTS/TOKENS.
 func rateOf(text string) *pb.RateLimit {
 	requests, tokens, ok := strings.Cut(text, "/")
 	if !ok {
@@ -46,7 +46,8 @@ func rateOf(text string) *pb.RateLimit {
 	return &pb.RateLimit{RequestsPerMin: words{}.number("", 0, requests), TokensPerMin: words{}.number("", 0, tokens)}
 }
 
-// serves reads replicas=MIN/MAX serve=PORT called=MODEL,... canary= surge= metric=NAME:TARGET drain= probe=WAY:PORT.
+// serves parses the service options of a submit line into spec: replicas=MIN/MAX serve=PORT
+// called=MODEL,... canary= surge= metric=NAME:TARGET drain= probe=KIND:PORT.
 func serves(w words, spec *pb.JobSpec) {
 	lower, upper, ok := strings.Cut(w.set["replicas"], "/")
 	if !ok {
@@ -72,7 +73,8 @@ func serves(w words, spec *pb.JobSpec) {
 	spec.Service = v
 }
 
-// replicasCommand reads `replicas SERVICE REVISION want= start= previous= retire=N,... stop=N,... rollout= back= reason=`.
+// replicasCommand parses the script line `replicas SERVICE REVISION want= start= previous=
+// retire=N,... stop=N,... rollout= back= reason=`.
 func replicasCommand(w words) *pb.Command {
 	numbered := func(text string) (ids []string) {
 		for _, n := range list(text) {
@@ -85,7 +87,7 @@ func replicasCommand(w words) *pb.Command {
 		Rollout: pb.RolloutState(pb.RolloutState_value["ROLLOUT_STATE_"+strings.ToUpper(w.set["rollout"])]), Back: w.set["back"] != "", Reason: w.set["reason"]}}}
 }
 
-// showService shows a service and its unfinished replicas.
+// showService prints a service and its unfinished replicas.
 func showService(s *state.State, w words) string {
 	j := s.FindJob(w.arg(0))
 	if !state.IsService(j) {
@@ -120,7 +122,7 @@ func showService(s *state.State, w words) string {
 	return out
 }
 
-// drawServing draws a command for a state that is mostly about services.
+// drawServing generates a random command, usually one that affects a service.
 func drawServing(t *rapid.T, s *state.State) *pb.Command {
 	if s.Index() < 3 {
 		return drawNode(t, s)
@@ -131,7 +133,8 @@ func drawServing(t *rapid.T, s *state.State) *pb.Command {
 	}).Draw(t, "kind")(t, s)
 }
 
-// drawService submits a service or changes one, and now and then the keys to it.
+// drawService generates a random command that submits or updates a service, or occasionally changes
+// an API key.
 func drawService(t *rapid.T, s *state.State) *pb.Command {
 	w := words{set: map[string]string{}}
 	switch rapid.IntRange(0, 7).Draw(t, "serves") {
@@ -164,7 +167,8 @@ func drawServiceSpec(t *rapid.T) *pb.Command {
 	return submitCommand(w)
 }
 
-// drawReplicas decides about a service, mostly as a leader might.
+// drawReplicas generates a random ChangeReplicas command, usually one that a real leader could
+// propose.
 func drawReplicas(t *rapid.T, s *state.State) *pb.Command {
 	c := &pb.ChangeReplicas{JobId: "s-1", Replicas: int32(rapid.IntRange(-1, 3).Draw(t, "want")), Reason: "it is drawn"}
 	for j := range s.Services() {

@@ -9,7 +9,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// shows tell of the state after each verb.
+// shows maps each script query to a function that prints part of the state.
 var shows = map[string]func(*state.State, words) string{
 	"job":      showJob,
 	"attempts": showAttempts,

@@ -16,10 +16,13 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what the state machine answers into testdata; commit it only when you understand every change")
 
-// TestConversations holds the state machine to the conversations in testdata: blocks of command
-// lines, a line of dashes, and what is answered. Every invariant is checked after every command,
-// and a command that was refused must have left the state hash as it was.
-func TestConversations(t *testing.T) {
+// TestStateMachineScripts runs the scripts ("conversations") in testdata/*.txt. Blank lines
+// separate the blocks of a script. A block has command lines, a line of dashes and the expected
+// output. A block without dashes is a comment, and so is a line that starts with #.
+//
+// The test checks every invariant after every command. A rejected command must leave the state hash
+// unchanged. Run the test with -rewrite to update the expected output.
+func TestStateMachineScripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)
@@ -39,7 +42,7 @@ func converse(t *testing.T, file string) {
 	blocks := strings.Split(strings.TrimRight(string(src), "\n"), "\n\n")
 	for n, block := range blocks {
 		ask, want, asked := strings.Cut(block, "\n----")
-		if !asked { // prose
+		if !asked { // a block without dashes is a comment
 			out.WriteString(block + "\n")
 		} else {
 			var got strings.Builder
@@ -66,7 +69,8 @@ func converse(t *testing.T, file string) {
 	}
 }
 
-// talk is one conversation with a state machine.
+// talk drives one state machine with script lines, and tracks the log index and the simulated time.
+// A line is an entry of commands, a query from shows, or `at MS`, which sets the time.
 type talk struct {
 	t      *testing.T
 	fsm    *FSM
@@ -90,7 +94,7 @@ func (t *talk) line(line string) string {
 		t.t.Fatalf("%q: no such command", line)
 	}
 	var entry []*pb.Command
-	for _, part := range strings.Split(line, " & ") { // several commands in one entry
+	for _, part := range strings.Split(line, " & ") { // " & " joins several commands into one log entry
 		if part = strings.TrimSpace(part); part != line {
 			w = parseWords(part)
 			make = commands[w.verb]

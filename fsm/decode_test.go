@@ -28,8 +28,7 @@ func recordOf(t testing.TB, j *pb.Job) []byte {
 	return encoded(t, &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Job{Job: j}})
 }
 
-// TestEqualSpecsAreOne after they are read.
-func TestEqualSpecsAreOne(t *testing.T) {
+func TestDecodedEqualSpecsSharePointer(t *testing.T) {
 	var k specCache
 	read := func(id, name string) *pb.JobSpec {
 		rec, err := k.decodeRecord(recordOf(t, job(id, name)))
@@ -44,7 +43,8 @@ func TestEqualSpecsAreOne(t *testing.T) {
 	}
 }
 
-// FuzzDecode: any bytes give what the library makes of them, whether their spec is known or not.
+// FuzzDecode checks that decodeRecord returns the same result as proto.Unmarshal for any input,
+// whether or not the job spec is cached.
 func FuzzDecode(f *testing.F) {
 	whole := recordOf(f, job("a-1", "a"))
 	queue := encoded(f, &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Queue{Queue: &pb.Queue{Name: "q"}}})

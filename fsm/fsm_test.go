@@ -20,9 +20,9 @@ func closed(ch <-chan struct{}) bool {
 	}
 }
 
-// TestChanged: every committed entry and every restore wakes who waits, and by then the new
-// state is there.
-func TestChanged(t *testing.T) {
+// TestStateChangedFiresOnApplyAndRestore also checks that the new state is visible by the time the
+// channel is closed.
+func TestStateChangedFiresOnApplyAndRestore(t *testing.T) {
 	k := newTalk(t)
 	changed := k.fsm.StateChanged()
 	if closed(changed) {
@@ -39,8 +39,7 @@ func TestChanged(t *testing.T) {
 	}
 }
 
-// TestWatchJob: a job's watch wakes for its own changes, and no other's.
-func TestWatchJob(t *testing.T) {
+func TestWatchJobFiresOnlyForWatchedJob(t *testing.T) {
 	k := newTalk(t)
 	absent := k.fsm.State().WatchJob("a-1")
 	k.line("node n-a gpus=g0")
@@ -71,8 +70,9 @@ func TestWatchJob(t *testing.T) {
 	}
 }
 
-// TestRestoreManyWatches: a restore wakes the watches of all jobs, and a state given to two machines does not tie them together.
-func TestRestoreManyWatches(t *testing.T) {
+// TestRestoreFiresAllJobWatches also checks that two state machines restored from the same state do
+// not share their watches.
+func TestRestoreFiresAllJobWatches(t *testing.T) {
 	e := &pb.Entry{TimeMs: 1}
 	for range 9000 {
 		e.Commands = append(e.Commands, submitCommand(words{set: map[string]string{"generate": "g"}}))
@@ -95,8 +95,9 @@ func TestRestoreManyWatches(t *testing.T) {
 	}
 }
 
-// TestHashAt keeps the last hashHistoryLen indexes, and only those that were applied.
-func TestHashAt(t *testing.T) {
+// TestHashAtKeepsRecentAppliedIndexes checks that hashes are available only for the last
+// hashHistoryLen applied entries.
+func TestHashAtKeepsRecentAppliedIndexes(t *testing.T) {
 	f := New()
 	for i := range uint64(hashHistoryLen) {
 		f.Apply(2*i+1, &pb.Entry{TimeMs: int64(i)})
@@ -115,8 +116,9 @@ func TestHashAt(t *testing.T) {
 	}
 }
 
-// TestOrder: an entry that comes twice or late is never applied.
-func TestOrder(t *testing.T) {
+// TestOutOfOrderLogEntryIsNotApplied checks that a repeated log index marks the state machine as
+// diverged and changes nothing.
+func TestOutOfOrderLogEntryIsNotApplied(t *testing.T) {
 	f := New()
 	f.Apply(5, &pb.Entry{TimeMs: 1})
 	before := f.State()
@@ -129,8 +131,9 @@ func TestOrder(t *testing.T) {
 	}
 }
 
-// TestIsolation: a state that a reader holds stays as it was, whatever is applied later.
-func TestIsolation(t *testing.T) {
+// TestCommittedStateIsImmutable checks that later log entries do not change a state that a reader
+// already has.
+func TestCommittedStateIsImmutable(t *testing.T) {
 	k := told(t, "gang")
 	old := k.fsm.State()
 	before := written(t, old)
@@ -142,8 +145,9 @@ func TestIsolation(t *testing.T) {
 	}
 }
 
-// TestLostAttemptsEnd: a job whose nodes never last fails in the end, without a retry spent.
-func TestLostAttemptsEnd(t *testing.T) {
+// TestJobFailsAfterTooManyLostAttempts checks that a job that keeps losing its node eventually
+// fails, although lost attempts do not count as retries.
+func TestJobFailsAfterTooManyLostAttempts(t *testing.T) {
 	k := newTalk(t)
 	k.line("node n-a")
 	k.line("submit a retries=3")
@@ -173,8 +177,9 @@ func TestLostAttemptsEnd(t *testing.T) {
 	}
 }
 
-// TestLimits meets the bounds that a conversation is too short for.
-func TestLimits(t *testing.T) {
+// TestCommandsBeyondStateLimitsAreRejected covers the limits that are too large to reach in a
+// testdata script.
+func TestCommandsBeyondStateLimitsAreRejected(t *testing.T) {
 	many := func(n int, make func(i int) *pb.Command) *pb.Entry {
 		e := &pb.Entry{TimeMs: 1}
 		for i := range n {
@@ -206,8 +211,7 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// TestTextIsBounded: text of any length from outside is cut between characters.
-func TestTextIsBounded(t *testing.T) {
+func TestTruncateTextCutsAtRuneBoundary(t *testing.T) {
 	for n := maxTextBytes - 4; n < maxTextBytes+4; n++ {
 		text := strings.Repeat("x", n) + "é漢😀"
 		got := truncateText(text)
@@ -220,9 +224,10 @@ func TestTextIsBounded(t *testing.T) {
 	}
 }
 
-// TestHalfDoneCommandIsUndone: a command that meets a defect after it has written leaves no
-// trace. The state is one that no log makes: a job that waits while its attempt is live.
-func TestHalfDoneCommandIsUndone(t *testing.T) {
+// TestPartiallyAppliedCommandIsRolledBack checks that a command that hits an internal error after
+// its first write leaves the state unchanged. To cause the error, the test builds an impossible
+// state: a pending job with a live attempt.
+func TestPartiallyAppliedCommandIsRolledBack(t *testing.T) {
 	r := state.NewRestorer()
 	for _, rec := range []*pb.SnapshotRecord{
 		{Record: &pb.SnapshotRecord_Job{Job: &pb.Job{Id: "a-1", Spec: &pb.JobSpec{Name: "a"}, State: pb.JobState_JOB_STATE_PENDING, Epoch: 1}}},
@@ -247,8 +252,9 @@ func TestHalfDoneCommandIsUndone(t *testing.T) {
 	}
 }
 
-// TestOldReplicasAreForgotten: a service whose replicas fail again and again keeps the last ones alone.
-func TestOldReplicasAreForgotten(t *testing.T) {
+// TestOldFinishedReplicasArePruned checks that a service whose replicas keep failing retains only
+// the most recent ones.
+func TestOldFinishedReplicasArePruned(t *testing.T) {
 	k := newTalk(t)
 	k.line("init c-1")
 	k.line("node n-a")
@@ -270,8 +276,9 @@ func TestOldReplicasAreForgotten(t *testing.T) {
 	}
 }
 
-// TestServicesAreOfVersion5: an older state holds nothing of them, and refuses whoever wants it to.
-func TestServicesAreOfVersion5(t *testing.T) {
+// TestServicesRequireStateVersion5 checks that state version 4 rejects commands that create
+// services or API keys.
+func TestServicesRequireStateVersion5(t *testing.T) {
 	k := newTalk(t)
 	got := k.line("init c-1 version=4") + k.line("submit chat replicas=1/1 ports=http") + k.line("key k1 secret=x") + k.line("queues q:1") +
 		k.line("init c-1") + k.line("submit chat replicas=1/1 ports=http") + k.line("key k1 secret=x")

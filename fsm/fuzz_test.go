@@ -10,8 +10,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// fuzzGround is a state with something of everything: waiting, running, ending and finished
-// jobs, a fenced allocation, a failed device, tokens.
+// fuzzGround returns the initial state for fuzzing. It has pending, running, stopping and finished
+// jobs, a fenced allocation, a failed device and join tokens.
 func fuzzGround(t testing.TB) *state.State {
 	k := &talk{fsm: New(), timeMS: 1000}
 	if real, ok := t.(*testing.T); ok {
@@ -37,9 +37,9 @@ func fuzzGround(t testing.TB) *state.State {
 	return k.fsm.State()
 }
 
-// FuzzApply applies any entry that decodes to a state with something of everything. Nothing
-// panics, every invariant holds, refused commands leave no trace, and the state can be
-// snapshotted and restored.
+// FuzzApply applies any decodable entry to the state from fuzzGround. Apply must not panic or
+// violate an invariant, rejected commands must change nothing, and the state must survive a
+// snapshot round trip.
 func FuzzApply(f *testing.F) {
 	for _, line := range []string{
 		"init c-2", "node n-a gpus=g0", "node n-d gpus=h0,h1:GONE", "submit new count=3 role=ps:2 gpus=1 share=10 ports=http,grpc req=r3",
@@ -66,7 +66,7 @@ func FuzzApply(f *testing.F) {
 	f.Fuzz(func(t *testing.T, data []byte) {
 		entry := &pb.Entry{}
 		if proto.Unmarshal(data, entry) != nil {
-			return // the server refuses it before
+			return // the server rejects such an entry before it is logged
 		}
 		machine := New()
 		machine.Restore(ground)
@@ -95,8 +95,8 @@ func FuzzApply(f *testing.F) {
 	})
 }
 
-// FuzzSnapshotRead reads any bytes. Nothing panics, and what is read is written again as the
-// same state.
+// FuzzSnapshotRead checks that ReadSnapshot does not panic on any input, and that an accepted
+// snapshot survives a round trip.
 func FuzzSnapshotRead(f *testing.F) {
 	var out bytes.Buffer
 	if err := WriteSnapshot(&out, fuzzGround(f)); err != nil {
@@ -126,7 +126,8 @@ func FuzzSnapshotRead(f *testing.F) {
 	})
 }
 
-// FuzzRestorer gives the records of a snapshot whose frames and checksum are right.
+// FuzzRestorer passes arbitrary records to the Restorer, as a snapshot with valid framing and a
+// valid checksum could.
 func FuzzRestorer(f *testing.F) {
 	for rec := range fuzzGround(f).SnapshotRecords() {
 		data, err := proto.Marshal(rec)
@@ -146,6 +147,6 @@ func FuzzRestorer(f *testing.F) {
 				t.Fatal("a record is taken twice")
 			}
 		}
-		_ = state.CheckInvariants(r.Finish(1, 1)) // it may be violated, and must not panic
+		_ = state.CheckInvariants(r.Finish(1, 1)) // invariants may be violated, but the check must not panic
 	})
 }

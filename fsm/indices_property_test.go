@@ -11,9 +11,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestIndicesProperties demands what TestProperties does of logs that are mostly about arrays with indices, and
-// of copies that each wait for one of another array.
-func TestIndicesProperties(t *testing.T) {
+// TestRandomArrayJobLogsKeepInvariants runs the checks of TestRandomLogsKeepInvariantsAndReplay on
+// logs that mostly contain array jobs with explicit indices and per-index dependencies.
+func TestRandomArrayJobLogsKeepInvariants(t *testing.T) {
 	checkLogs(t, drawIndices, "array", "array ended", "blocked", "unblocked", "copy placed")
 }
 

@@ -6,9 +6,10 @@ import (
 	"llmos/fsm/state"
 )
 
-// TestBoundsNeverChange: servers of every version apply the same log, and a command that one of them
-// refuses and another takes would part their states.
-func TestBoundsNeverChange(t *testing.T) {
+// TestValidationLimitsNeverChange pins the limits that commands are validated against. Servers of
+// different versions apply the same log, so their states would diverge if one accepted a command
+// that another rejected.
+func TestValidationLimitsNeverChange(t *testing.T) {
 	for _, b := range []struct {
 		name      string
 		is, never int64

@@ -6,9 +6,10 @@ import (
 	"testing"
 )
 
-// TestVersionsThatStay: an array keeps what every copy leaves, beside the newest versions of everybody else. Under
-// an older state version the oldest of all go.
-func TestVersionsThatStay(t *testing.T) {
+// TestArrayOutputsAreExemptFromVersionLimit checks that an artifact keeps the output of every index
+// of an array job, in addition to the newest other versions. State version 5 prunes the oldest
+// versions regardless of their source.
+func TestArrayOutputsAreExemptFromVersionLimit(t *testing.T) {
 	const copies = maxArtifactVersions + 5
 	for version, want := range map[int]int{5: maxArtifactVersions, versionResults: copies + maxArtifactVersions} {
 		k := newTalk(t)

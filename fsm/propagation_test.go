@@ -9,8 +9,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// settled applies empty entries until nothing is unsettled, and gives how many it took. Half way
-// the machine goes on from a snapshot.
+// settled applies empty entries until no propagation is pending, and returns the number of entries.
+// Before the second entry, it restores the state machine from a snapshot.
 func settled(t *testing.T, k *talk) (entries int) {
 	t.Helper()
 	for k.fsm.State().HasPendingPropagation() {
@@ -41,7 +41,7 @@ func countStates(s *state.State) map[pb.JobState]int {
 	return out
 }
 
-// submitMany submits jobs in one entry.
+// submitMany submits n jobs in one log entry.
 func (t *talk) submitMany(n int, set func(i int) map[string]string) {
 	e := &pb.Entry{TimeMs: t.timeMS}
 	for i := range n {
@@ -51,8 +51,9 @@ func (t *talk) submitMany(n int, set func(i int) map[string]string) {
 	t.fsm.Apply(t.index, e)
 }
 
-// TestLongChain: a chain of jobs that wait for each other is cancelled a bounded number an entry.
-func TestLongChain(t *testing.T) {
+// TestDependencyChainIsCanceledInBoundedBatches checks that each log entry cancels a limited number
+// of the jobs in a long dependency chain.
+func TestDependencyChainIsCanceledInBoundedBatches(t *testing.T) {
 	k := newTalk(t)
 	const length = 3*maxPropagationsPerEntry + 10
 	k.submitMany(length, func(i int) map[string]string {
@@ -67,7 +68,7 @@ func TestLongChain(t *testing.T) {
 	if got := countStates(s); got[pb.JobState_JOB_STATE_CANCELLED] != maxPropagationsPerEntry+1 || !s.HasPendingPropagation() {
 		t.Errorf("after one entry: %v", got)
 	}
-	for range 3 { // what others have still to hear of is not forgotten
+	for range 3 { // garbage collection must keep jobs whose dependents are not yet updated
 		k.timeMS++
 		k.line("collect jobs=99999")
 	}
@@ -80,8 +81,9 @@ func TestLongChain(t *testing.T) {
 	}
 }
 
-// TestManyWait: however many wait for one job, an entry tells a bounded number of them.
-func TestManyWait(t *testing.T) {
+// TestDependentsAreUnblockedInBoundedBatches checks that when a job with many dependents succeeds,
+// each log entry updates a limited number of them.
+func TestDependentsAreUnblockedInBoundedBatches(t *testing.T) {
 	k := newTalk(t)
 	const n = 2*maxPropagationsPerEntry + 500
 	k.line("node n-a")
@@ -103,9 +105,10 @@ func TestManyWait(t *testing.T) {
 	}
 }
 
-// TestLargeArray: an array of the largest size is made in one command, stopped a bounded number an
-// entry, and forgotten with its copies.
-func TestLargeArray(t *testing.T) {
+// TestLargestArrayJobIsStoppedInBoundedBatches creates an array job of the maximum size in one
+// command. Stopping it must take several log entries, and garbage collection must remove all its
+// child jobs.
+func TestLargestArrayJobIsStoppedInBoundedBatches(t *testing.T) {
 	k := newTalk(t)
 	k.submitMany(1, func(int) map[string]string {
 		return map[string]string{"generate": "a", "array": fmt.Sprint(maxArraySize)}
@@ -131,8 +134,8 @@ func TestLargeArray(t *testing.T) {
 	}
 }
 
-// TestArrayBounds: what an array would take of the state is bounded.
-func TestArrayBounds(t *testing.T) {
+// TestOversizedArrayJobIsRejected checks the limits on how much state one array job can occupy.
+func TestOversizedArrayJobIsRejected(t *testing.T) {
 	k := newTalk(t)
 	submit := func(count int32, bytes, after int) string {
 		c := submitCommand(words{set: map[string]string{"generate": "a", "array": fmt.Sprint(count)}})
@@ -156,9 +159,9 @@ func TestArrayBounds(t *testing.T) {
 	}
 }
 
-// TestManyAttempts: a job may be resized any number of times, and a bounded number of its attempts
-// is kept.
-func TestManyAttempts(t *testing.T) {
+// TestResizedJobRetainsBoundedAttempts checks that a job can be resized any number of times while
+// the state keeps only its recent attempts.
+func TestResizedJobRetainsBoundedAttempts(t *testing.T) {
 	k := newTalk(t)
 	k.line("node n-a")
 	k.line("submit a min=1 count=2")

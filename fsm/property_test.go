@@ -12,7 +12,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// history is a log: encoded entries, and the state hash after each.
+// history records the encoded entries of a log and the state hash after each entry.
 type history struct {
 	entries [][]byte
 	hashes  [][32]byte
@@ -34,7 +34,8 @@ func encode(t rapid.TB, entry *pb.Entry) []byte {
 	return data
 }
 
-// replay applies the entries behind f's state and compares the hash after each.
+// replay applies the entries after f's current index, and compares the state hash after each one
+// with the recorded hash.
 func (h *history) replay(t rapid.TB, f *FSM, what string) {
 	for i := int(f.State().Index()); i < len(h.entries); i++ {
 		f.Apply(uint64(i+1), decode(t, h.entries[i]))
@@ -44,7 +45,7 @@ func (h *history) replay(t rapid.TB, f *FSM, what string) {
 	}
 }
 
-// accepted gives the entry without what was refused.
+// accepted returns a copy of entry without the rejected commands.
 func accepted(entry *pb.Entry, results []*pb.Result) *pb.Entry {
 	out := &pb.Entry{TimeMs: entry.TimeMs}
 	for i, c := range entry.Commands {
@@ -70,20 +71,22 @@ func accepted(entry *pb.Entry, results []*pb.Result) *pb.Entry {
 	return out
 }
 
-// TestProperties draws random logs and demands: every invariant holds after every entry; a
-// state machine that never sees what was refused has the same hash; replay gives the same
-// hashes; a snapshot at any index and the rest of the log give the same hashes.
-func TestProperties(t *testing.T) {
+// TestRandomLogsKeepInvariantsAndReplay generates random logs and checks that every invariant holds
+// after every entry. The state hashes must be the same when the log is replayed, when rejected
+// commands are omitted, and when replay starts from a snapshot at any index.
+func TestRandomLogsKeepInvariantsAndReplay(t *testing.T) {
 	checkLogs(t, drawCommand, "placed", "finished", "lost", "preempted", "claimed", "blocked", "array", "copy placed", "cron copy", "avoids", "used",
 		"waits in a queue", "saved", "takes over")
 }
 
-// TestServiceProperties demands the same of logs that are mostly about services.
-func TestServiceProperties(t *testing.T) {
+// TestRandomServiceLogsKeepInvariants runs the checks of TestRandomLogsKeepInvariantsAndReplay on
+// logs that mostly contain service commands.
+func TestRandomServiceLogsKeepInvariants(t *testing.T) {
 	checkLogs(t, drawServing, "ready", "retires", "revised", "goes back", "replica ended", "lost")
 }
 
-// roundsMax bounds how often logs are drawn again until they have brought about all that is demanded.
+// roundsMax limits how many rounds of random logs checkLogs generates to reach every required
+// situation.
 const roundsMax = 20
 
 func checkLogs(t *testing.T, draw func(*rapid.T, *state.State) *pb.Command, demanded ...string) {
@@ -96,12 +99,13 @@ func checkLogs(t *testing.T, draw func(*rapid.T, *state.State) *pb.Command, dema
 		rapid.Check(t, checkLog(draw, seen))
 	}
 	t.Log(seen)
-	if slices.ContainsFunc(demanded, missing) { // or the test shows nothing of it
+	if slices.ContainsFunc(demanded, missing) { // a situation that never occurred was not tested
 		t.Errorf("the random logs have seen %v, want each of %q", seen, demanded)
 	}
 }
 
-// checkLog draws one log and demands the properties of it.
+// checkLog returns a rapid property that generates one random log and checks its invariants and
+// hashes.
 func checkLog(draw func(*rapid.T, *state.State) *pb.Command, seen map[string]int) func(*rapid.T) {
 	return func(t *rapid.T) {
 		h := &history{}
@@ -153,10 +157,11 @@ func checkLog(draw func(*rapid.T, *state.State) *pb.Command, seen map[string]int
 	}
 }
 
-// notice counts what random logs have brought about.
+// notice counts the situations that job j is in, so that the test can verify the coverage of its
+// random logs.
 func notice(seen map[string]int, s *state.State, j *pb.Job) {
 	parent := s.Job(j.Parent)
-	for what, is := range map[string]bool{ // unordered: each is counted for itself
+	for what, is := range map[string]bool{ // unordered: the counters are independent
 		"placed": j.Epoch > 0, "finished": state.IsJobFinished(j.State), "preempted": j.Preemptions > 0, "resized": j.Resizes > 0,
 		"claimed": j.Claim != nil, "blocked": len(j.BlockedBy) > 0, "unblocked": len(j.Spec.After) > 0 && j.ReadyMs > j.SubmittedMs,
 		"array": j.Spec.Array != nil, "array ended": j.Spec.Array != nil && state.IsJobFinished(j.State), "copy placed": j.Parent != "" && j.Epoch > 0,

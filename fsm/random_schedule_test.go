@@ -11,7 +11,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// drawSchedule draws a command of those that serve the order, the time and the place of jobs.
+// drawSchedule generates a random scheduling command, such as an eviction, a queue change or a
+// reservation.
 func drawSchedule(t *rapid.T, s *state.State) *pb.Command {
 	draws := []func(*rapid.T, *state.State) *pb.Command{
 		drawEvict, drawEvict, drawEvict, drawEvict, drawClaim, drawClaim, drawQueues, drawQueues, drawFire, drawFire, drawReservation, drawDrain, drawPolicy, drawLapse,
@@ -34,10 +35,12 @@ func drawJob(t *rapid.T, s *state.State, fits func(*pb.Job) bool) *pb.Job {
 func runs(j *pb.Job) bool    { return j.State == pb.JobState_JOB_STATE_RUNNING && !state.IsParentJob(j) }
 func pending(j *pb.Job) bool { return j.State == pb.JobState_JOB_STATE_PENDING }
 
-// evictionKinds are the kinds that random logs draw; resizes often.
+// evictionKinds lists the eviction kinds for random logs. Resize is repeated to make it more
+// likely.
 var evictionKinds = []pb.EvictionKind{1, 2, 3, 3, 3, 3, 4, 5, 6, 0}
 
-// drawEvict evicts one or two jobs, mostly for a pending one, and keeps room for it.
+// drawEvict generates a plan that evicts one or two jobs, usually in favor of a pending job that
+// claims the freed capacity.
 func drawEvict(t *rapid.T, s *state.State) *pb.Command {
 	plan := &pb.ApplyPlan{}
 	for range rapid.IntRange(1, 2).Draw(t, "evictions") {
@@ -71,7 +74,7 @@ func drawSetClaim(t *rapid.T, s *state.State, job *pb.Job) *pb.SetClaim {
 	return &pb.SetClaim{JobId: job.Id, Claim: c}
 }
 
-// drawCounts draws how many tasks each role has, mostly what it may have.
+// drawCounts generates a task count for each role, usually within the role's allowed range.
 func drawCounts(t *rapid.T, spec *pb.JobSpec) (counts []int32) {
 	for _, role := range spec.Roles {
 		lower := role.Count
@@ -102,7 +105,8 @@ func drawLapse(_ *rapid.T, s *state.State) *pb.Command {
 	return &pb.Command{Op: &pb.Command_LapseClaims{LapseClaims: c}}
 }
 
-// drawChange changes one or two jobs, mostly such as wait, into what is often possible.
+// drawChange generates an update of one or two jobs. The jobs are usually pending, and the update
+// is often valid.
 func drawChange(t *rapid.T, s *state.State) *pb.Command {
 	c, ids := &pb.JobChange{First: chance(t, 20)}, drawJob(t, s, pending).Id
 	if chance(t, 20) {
@@ -129,10 +133,11 @@ func drawChange(t *rapid.T, s *state.State) *pb.Command {
 	return &pb.Command{Op: &pb.Command_ChangeJob{ChangeJob: &pb.ChangeJob{JobId: ids, Change: c}}}
 }
 
-// queueNames are the queues of random logs.
+// queueNames lists the queues that random logs use.
 var queueNames = []string{"default", "q", "q/a", "q/b", "q/b/c", "r"}
 
-// drawQueues sets or removes a few queues; parents often come along.
+// drawQueues generates a command that sets or removes a few queues, often together with their
+// parent queues.
 func drawQueues(t *rapid.T, s *state.State) *pb.Command {
 	c := &pb.SetQueues{}
 	for _, name := range queueNames {
@@ -193,7 +198,8 @@ func drawPolicy(t *rapid.T, _ *state.State) *pb.Command {
 	return policyCommand(w)
 }
 
-// drawWaiting gives a submit something to wait for, copies, a queue, or another number of tasks.
+// drawWaiting randomly adds scheduling options to a submit line: dependencies, an array, a queue or
+// a different task count.
 func drawWaiting(t *rapid.T, s *state.State, w words) {
 	if chance(t, 25) {
 		w.set["after"] = drawJob(t, s, func(j *pb.Job) bool { return !state.IsJobFinished(j.State) }).Id + rapid.SampledFrom([]string{"", ":any", ":failed"}).Draw(t, "condition")

@@ -10,7 +10,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// drawCommand draws a command for a state: most often one that fits it, sometimes one that does not.
+// drawCommand generates a random command. The command is usually valid in state s, and sometimes
+// invalid.
 func drawCommand(t *rapid.T, s *state.State) *pb.Command {
 	draws := []func(*rapid.T, *state.State) *pb.Command{
 		drawSubmit, drawSubmit, drawPlan, drawPlan, drawPlan, drawPlan, drawPlan, drawReport, drawReport, drawReport, drawReport, drawReport, drawReport,
@@ -18,7 +19,7 @@ func drawCommand(t *rapid.T, s *state.State) *pb.Command {
 		drawCheckpoint, drawCheckpoint, drawCheckpoint, drawCheckpoint, drawArtifact, drawArtifact, drawArtifact,
 		drawReplicas,
 	}
-	if s.Index() < 8 && chance(t, 50) { // nothing can be placed before there are nodes
+	if s.Index() < 8 && chance(t, 50) { // register nodes early, so that jobs can be placed
 		return drawNode(t, s)
 	}
 	return rapid.SampledFrom(draws).Draw(t, "kind")(t, s)
@@ -66,7 +67,8 @@ func drawSubmit(t *rapid.T, s *state.State) *pb.Command {
 	return submitCommand(w)
 }
 
-// drawPlan places one to three jobs, mostly pending ones, where there may be room.
+// drawPlan generates a plan that places one to three jobs, usually pending ones, on nodes that may
+// have capacity.
 func drawPlan(t *rapid.T, s *state.State) *pb.Command {
 	plan := &pb.ApplyPlan{}
 	jobs := slices.Collect(s.Jobs())
@@ -74,7 +76,7 @@ func drawPlan(t *rapid.T, s *state.State) *pb.Command {
 		jobs = slices.DeleteFunc(jobs, func(j *pb.Job) bool { return !pending(j) || len(j.BlockedBy) > 0 })
 	}
 	if saved := slices.DeleteFunc(slices.Clone(jobs), func(j *pb.Job) bool { return j.SavedMs == 0 }); len(saved) > 0 && chance(t, 70) {
-		jobs = saved // what goes on from a checkpoint is rare enough
+		jobs = saved // prefer jobs with a checkpoint, because resuming is rare otherwise
 	}
 	if len(jobs) == 0 {
 		return drawSubmit(t, s)
@@ -119,7 +121,8 @@ func drawPlacement(t *rapid.T, s *state.State, spec *pb.JobSpec, rank, world int
 	return p
 }
 
-// someTasks gives the tasks that hold something, and a few others.
+// someTasks returns the tasks that have an allocation on the node, and sometimes other tasks as
+// well.
 func someTasks(t *rapid.T, s *state.State, nodeID string) []*pb.Task {
 	tasks := slices.Collect(s.NodeTasks(nodeID))
 	if chance(t, 20) {
@@ -138,7 +141,7 @@ func drawReport(t *rapid.T, s *state.State) *pb.Command {
 		}
 		states := []pb.TaskState{pb.TaskState_TASK_STATE_RUNNING, pb.TaskState_TASK_STATE_SUCCEEDED, pb.TaskState_TASK_STATE_SUCCEEDED,
 			pb.TaskState_TASK_STATE_FAILED, pb.TaskState_TASK_STATE_STOPPED, pb.TaskState_TASK_STATE_LOST, pb.TaskState_TASK_STATE_ASSIGNED}
-		if state.IsReplica(s.Job(task.JobId)) && chance(t, 80) { // they are there to stay
+		if state.IsReplica(s.Job(task.JobId)) && chance(t, 80) { // service replicas usually keep running
 			states = states[:1]
 		}
 		c.Reports = append(c.Reports, &pb.TaskReport{TaskId: task.Id, Epoch: task.Epoch,
@@ -183,7 +186,7 @@ func drawStop(t *rapid.T, s *state.State) *pb.Command {
 	return &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: id, User: "ann", Failed: chance(t, 20)}}}
 }
 
-// drawRest draws the commands that are rare.
+// drawRest generates one of the less common commands.
 func drawRest(t *rapid.T, s *state.State) *pb.Command {
 	token := fmt.Sprintf("t%d", rapid.IntRange(1, 3).Draw(t, "token"))
 	switch rapid.IntRange(0, 6).Draw(t, "rest") {

@@ -17,7 +17,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// told gives the state machine after the commands of a conversation.
+// told runs the commands of the script testdata/<name>.txt and returns the resulting state machine.
 func told(t *testing.T, name string) *talk {
 	t.Helper()
 	src, err := os.ReadFile(filepath.Join("testdata", name+".txt"))
@@ -48,8 +48,8 @@ func written(t *testing.T, s *state.State) []byte {
 	return out.Bytes()
 }
 
-// TestSnapshotRoundTrip also demands that the same records give the same bytes, and that what
-// cannot be seen in the tables survives: requests and the numbers of names.
+// TestSnapshotRoundTrip also checks that equal records produce identical bytes, and that
+// idempotency keys and job name counters survive a restore.
 func TestSnapshotRoundTrip(t *testing.T) {
 	for _, name := range []string{"seed", "submit", "gang", "lost", "node", "share", "token", "checkpoint"} {
 		t.Run(name, func(t *testing.T) {
@@ -84,8 +84,9 @@ func TestSnapshotRoundTrip(t *testing.T) {
 	}
 }
 
-// TestSnapshotCorruption cuts a snapshot at every byte and flips every bit: each is an error.
-func TestSnapshotCorruption(t *testing.T) {
+// TestCorruptSnapshotIsRejected truncates a snapshot at every byte and flips every bit.
+// ReadSnapshot must return an error each time.
+func TestCorruptSnapshotIsRejected(t *testing.T) {
 	k := newTalk(t)
 	for _, line := range []string{"init c-1", "node n-a cpu=4000 gpus=g0", "submit a gpus=1 req=r1", "plan a-1 1 n-a/g0"} {
 		k.line(line)
@@ -111,7 +112,7 @@ func TestSnapshotCorruption(t *testing.T) {
 	}
 }
 
-// forge builds a snapshot with a right checksum.
+// forge builds a snapshot with a valid checksum from arbitrary records.
 func forge(t *testing.T, header *pb.SnapshotHeader, records ...*pb.SnapshotRecord) []byte {
 	t.Helper()
 	out := []byte(snapshotMagic)
@@ -131,7 +132,7 @@ func forge(t *testing.T, header *pb.SnapshotHeader, records ...*pb.SnapshotRecor
 	return out
 }
 
-func TestSnapshotRefusals(t *testing.T) {
+func TestSnapshotWithInvalidContentIsRejected(t *testing.T) {
 	job := &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Job{Job: &pb.Job{Id: "a-1", Spec: &pb.JobSpec{Name: "a"}}}}
 	other := &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Job{Job: &pb.Job{Id: "b-1", Spec: &pb.JobSpec{Name: "b"}}}}
 	nobody := &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Job{Job: &pb.Job{}}}
@@ -170,7 +171,7 @@ func TestSnapshotRefusals(t *testing.T) {
 	}
 }
 
-func TestSnapshotWriteFails(t *testing.T) {
+func TestWriteSnapshotReturnsWriteError(t *testing.T) {
 	k := told(t, "gang")
 	size := len(written(t, k.fsm.State()))
 	for _, room := range []int{0, 1, size - 1} {
@@ -180,7 +181,7 @@ func TestSnapshotWriteFails(t *testing.T) {
 	}
 }
 
-// small is a disk with little room.
+// small is a writer that simulates a full disk after room bytes.
 type small struct{ room int }
 
 func (s *small) Write(p []byte) (int, error) {

@@ -6,8 +6,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSame: an equal spec is the one that was stored, as long as it is used now and then, and no more are remembered than may be.
-func TestSame(t *testing.T) {
+// TestSpecCacheReusesSpecsAndStaysBounded checks that a recently used spec stays cached, that the
+// cache size is limited, and that large specs are not cached.
+func TestSpecCacheReusesSpecsAndStaysBounded(t *testing.T) {
 	var k specCache
 	first := &pb.JobSpec{}
 	for i := range 10 * specCacheSize {

@@ -13,9 +13,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestOlderLogs replays logs that the programs of state versions 1 to 6 wrote. They hold their hashes
-// in VerifyHash: a server of this version must come to the same ones, or it could not join the others.
-func TestOlderLogs(t *testing.T) {
+// TestOlderVersionLogsReplayToSameHashes replays logs written by the releases with state versions 1
+// to 6. Their VerifyHash entries contain the original hashes. A server that computed different
+// hashes could not join a cluster of those releases.
+func TestOlderVersionLogsReplayToSameHashes(t *testing.T) {
 	files, err := filepath.Glob("testdata/v*/*.log")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no logs: %v", err)
@@ -47,9 +48,10 @@ func TestOlderLogs(t *testing.T) {
 	}
 }
 
-// TestVersion6Snapshots restores the snapshots that commit 16a3ba5 wrote. Read compares the hash of the
-// restored state with the hash in the snapshot, so a record that is lost or changed fails the test.
-func TestVersion6Snapshots(t *testing.T) {
+// TestVersion6SnapshotsRestoreWithSameHash restores the snapshots that commit 16a3ba5 wrote.
+// ReadSnapshot compares the hash of the restored state with the hash in the snapshot, so a lost or
+// changed record fails the test.
+func TestVersion6SnapshotsRestoreWithSameHash(t *testing.T) {
 	files, err := filepath.Glob("testdata/v6/*.snapshot")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no snapshots: %v", err)
@@ -69,9 +71,10 @@ func TestVersion6Snapshots(t *testing.T) {
 	}
 }
 
-// TestVersion1Snapshots restores snapshots of format 1, and goes on from them: as version 1 until
-// a leader raises the version, as version 2 afterwards.
-func TestVersion1Snapshots(t *testing.T) {
+// TestVersion1SnapshotsRestoreAndUpgrade restores snapshots in format 1 and applies more commands.
+// The state machine must behave as version 1 until a leader raises the version, and as version 2
+// afterwards.
+func TestVersion1SnapshotsRestoreAndUpgrade(t *testing.T) {
 	for _, name := range []string{"gang", "lost"} {
 		data, err := os.ReadFile(filepath.Join("testdata/v1", name+".snapshot"))
 		if err != nil {
@@ -104,9 +107,10 @@ func TestVersion1Snapshots(t *testing.T) {
 	}
 }
 
-// TestVersion3Snapshots: what ran before disk was accounted holds none when it is; what starts
-// afterwards does, once its node has said what it has.
-func TestVersion3Snapshots(t *testing.T) {
+// TestDiskAccountingAfterVersion3Upgrade restores a snapshot that predates disk accounting. Tasks
+// that were already running have no disk allocation. New tasks get one after their node reports its
+// disk capacity.
+func TestDiskAccountingAfterVersion3Upgrade(t *testing.T) {
 	data, err := os.ReadFile("testdata/v3/gang.snapshot")
 	if err != nil {
 		t.Fatal(err)
@@ -126,9 +130,9 @@ func TestVersion3Snapshots(t *testing.T) {
 	}
 }
 
-// TestSnapshotReaders: a cluster that knows no checkpoints yet writes snapshots that its older servers
-// can read.
-func TestSnapshotReaders(t *testing.T) {
+// TestSnapshotMinReaderFollowsStateVersion checks that a cluster at an older state version writes
+// snapshots that servers of that version can read.
+func TestSnapshotMinReaderFollowsStateVersion(t *testing.T) {
 	for line, want := range map[string]uint32{"init c-1 version=2": 2, "init c-1 version=3": 3, "init c-1 version=4": 4, "init c-1 version=5": 5, "init c-1 version=6": 6, "init c-1": StateVersion} {
 		k := newTalk(t)
 		k.line(line)

@@ -16,9 +16,11 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what is answered into testdata; commit it only when you understand every change")
 
-// TestConversations holds who may do what to the conversations in testdata: command lines, a line of dashes, and what
-// is answered. A change says who gains and who loses; one that is refused leaves everything as it was.
-func TestConversations(t *testing.T) {
+// TestAccessControlScripts runs the scripts in testdata/*.txt. Each block of a script has command
+// lines, a line of dashes and the expected output. The output of a change lists who gains or loses
+// access. A rejected change must leave the state unchanged. Run the test with -rewrite to update
+// the expected output.
+func TestAccessControlScripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)
@@ -64,10 +66,11 @@ type talk struct {
 	now    *state.State
 	ms     int64
 	asker  string
-	policy *pb.AccessPolicy // being written
+	policy *pb.AccessPolicy // the policy that the script is building
 }
 
-// line carries out one command: a verb, its words, and settings such as queue=vision.
+// line executes one script line, which has a command name, arguments, and options such as
+// queue=vision.
 func (t *talk) line(fields []string) string {
 	set := map[string]string{}
 	var w []string

@@ -11,9 +11,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSecretConversation replays testdata/secrets/conversation.txt. Each block has command lines, a line of dashes
-// and the expected output. After each block, the test checks the invariants and a snapshot round trip.
-func TestSecretConversation(t *testing.T) {
+// TestSecretCommandsScript runs testdata/secrets/conversation.txt. Each block has command lines, a
+// line of dashes and the expected output. After each block, the test checks the invariants and a
+// snapshot round trip.
+func TestSecretCommandsScript(t *testing.T) {
 	src, err := os.ReadFile("testdata/secrets/conversation.txt")
 	if err != nil {
 		t.Fatal(err)
@@ -23,7 +24,7 @@ func TestSecretConversation(t *testing.T) {
 	for i, block := range blocks {
 		ask, want, asked := strings.Cut(block, "\n----\n")
 		if !asked {
-			continue // a comment
+			continue // the block is a comment
 		}
 		var answer []string
 		for _, line := range strings.Split(ask, "\n") {
@@ -58,24 +59,24 @@ func (s *secretScript) line(w []string) string {
 		return s.do(func(x *state.Txn) *pb.Fault { x.PutQueue(&pb.Queue{Name: w[1], Weight: 1}); return nil })
 	case "person":
 		return s.do(func(x *state.Txn) *pb.Fault { x.PutUser(&pb.Person{Id: w[1], Name: w[2]}); return nil })
-	case "set": // QUEUE NAME VERSION BYTES USER
+	case "set": // arguments: QUEUE NAME VERSION BYTES USER
 		return s.do(func(x *state.Txn) *pb.Fault {
 			return ChangeSecret(x, &pb.ChangeSecrets{User: w[5], Set: &pb.Secret{Queue: w[1], Name: w[2], Version: uint64(parseInt(w[3])), Sealed: make([]byte, parseInt(w[4]))}})
 		})
-	case "rm": // QUEUE NAME USER
+	case "rm": // arguments: QUEUE NAME USER
 		return s.do(func(x *state.Txn) *pb.Fault {
 			return ChangeSecret(x, &pb.ChangeSecrets{User: w[3], RemoveQueue: w[1], RemoveName: w[2]})
 		})
 	case "leave":
 		return formatFault(CheckQueueHasNoSecrets(s.now, w[1]))
-	case "job": // QUEUE, and secrets that the second role is given
+	case "job": // arguments: QUEUE, then the secrets of the job's second role
 		role := &pb.RoleSpec{}
 		for _, use := range w[2:] {
 			name, secret, _ := strings.Cut(use, "=")
 			role.Secrets = append(role.Secrets, &pb.SecretUse{Name: name, Secret: secret})
 		}
 		return formatFault(CheckJobSecrets(s.now, &pb.JobSpec{Queue: w[1], Roles: []*pb.RoleSpec{{}, role}}))
-	case "means": // QUEUE NAME
+	case "means": // arguments: QUEUE NAME
 		return SecretPath(FindSecret(s.now, w[1], w[2]).GetQueue(), w[2])
 	case "events":
 		var out []string

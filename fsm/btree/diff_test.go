@@ -9,7 +9,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// checkDiff holds Diff against the maps of two versions.
+// checkDiff compares the result of Diff with the difference between the reference maps of two
+// versions.
 func (v version) checkDiff(t *rapid.T, older version) {
 	all := maps.Clone(older.want)
 	maps.Copy(all, v.want)
@@ -27,8 +28,9 @@ func (v version) checkDiff(t *rapid.T, older version) {
 	}
 }
 
-// TestDiffSkips: what two versions share is not looked at. A value that is not equal to itself would show as a change.
-func TestDiffSkips(t *testing.T) {
+// TestDiffSkipsSharedSubtrees fills a tree with NaN values. NaN is not equal to itself, so every
+// entry that Diff compares shows up as a change.
+func TestDiffSkipsSharedSubtrees(t *testing.T) {
 	zero := 0.0
 	txn := New[float64]().Txn()
 	for i := range 50 * maxEntries * maxEntries {
@@ -42,8 +44,9 @@ func TestDiffSkips(t *testing.T) {
 	}
 }
 
-// TestBoth: two trees are walked as one, from any key and in either direction.
-func TestBoth(t *testing.T) {
+// TestMergeValuesIteratesTwoTreesInOrder checks merged iteration from any start key and in both
+// directions.
+func TestMergeValuesIteratesTwoTreesInOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		key := func(n int) []byte { return fmt.Appendf(nil, "%04d", n) }
 		from, reverse := rapid.IntRange(-1, 300).Draw(t, "from"), rapid.Bool().Draw(t, "back")

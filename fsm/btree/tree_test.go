@@ -10,14 +10,16 @@ import (
 	"pgregory.net/rapid"
 )
 
-// version is a tree with what it has to hold.
+// version pairs a tree with a map of the entries that the tree must contain.
 type version struct {
 	tree *Tree[int]
 	want map[string]int
 }
 
-// TestTree: a tree holds what a map holds, in order, and a transaction leaves the versions of before as they were.
-func TestTree(t *testing.T) {
+// TestTreeMatchesMapAndKeepsOldVersions applies random transactions to a tree and to a reference
+// map. The tree must have the same entries in sorted order, and earlier versions of the tree must
+// not change.
+func TestTreeMatchesMapAndKeepsOldVersions(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		versions := []version{{New[int](), map[string]int{}}}
 		for round := range rapid.IntRange(1, 8).Draw(t, "transactions") {
@@ -35,7 +37,7 @@ func TestTree(t *testing.T) {
 	})
 }
 
-// write inserts or deletes a run of keys, in order or not.
+// write inserts or deletes a random series of keys, in sequential or scattered order.
 func write(t *rapid.T, txn *Txn[int], want map[string]int, value int) {
 	first, count := rapid.IntRange(0, 3000).Draw(t, "first"), rapid.IntRange(0, 1500).Draw(t, "count")
 	step := rapid.SampledFrom([]int{1, -1, 7, 1009}).Draw(t, "step")
@@ -91,7 +93,7 @@ func (v version) check(t *rapid.T) {
 	full(t, root, true)
 }
 
-// walked gives the keys of a walk, whose values have to be right.
+// walked returns the keys that an iterator yields, and checks each value against the reference map.
 func (v version) walked(t *rapid.T, walk func(func(string, int) bool)) (keys []string) {
 	for key, value := range walk {
 		if want, ok := v.want[key]; !ok || value != want {
@@ -102,7 +104,8 @@ func (v version) walked(t *rapid.T, walk func(func(string, int) bool)) (keys []s
 	return keys
 }
 
-// full looks whether a node has as many entries as it may, and none of them is empty. It gives its depth.
+// full checks that no node in the subtree has too many keys and that only the root is empty. It
+// returns the depth of the subtree.
 func full(t *rapid.T, n *Node[int], root bool) (depth int) {
 	if n.keys.len() > maxEntries || n.keys.len() == 0 && !root {
 		t.Fatalf("a node has %d keys", n.keys.len())
@@ -117,8 +120,7 @@ func full(t *rapid.T, n *Node[int], root bool) (depth int) {
 	return depth + 1
 }
 
-// TestInOrder: keys that come in order fill their nodes.
-func TestInOrder(t *testing.T) {
+func TestSequentialInsertsFillLeaves(t *testing.T) {
 	txn := New[int]().Txn()
 	for i := range maxEntries * maxEntries {
 		txn.Insert(fmt.Appendf(nil, "%08d", i), i)

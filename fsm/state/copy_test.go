@@ -9,7 +9,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// fill sets every field of a message to something.
+// fill sets every field of a message to a nonzero value.
 func fill(m protoreflect.Message, depth int) {
 	fields := m.Descriptor().Fields()
 	for i := range fields.Len() {
@@ -57,8 +57,9 @@ func something(f protoreflect.FieldDescriptor) protoreflect.Value {
 	return protoreflect.ValueOfString("s")
 }
 
-// TestCopies fails when a record gets a field that its copy does not take over.
-func TestCopies(t *testing.T) {
+// TestCopyFunctionsCopyEveryField fails if a field is added to a record type but not to its copy
+// function.
+func TestCopyFunctionsCopyEveryField(t *testing.T) {
 	job, attempt, task, node := &pb.Job{}, &pb.Attempt{}, &pb.Task{}, &pb.Node{}
 	page, account, device, reservation := &pb.DeviceAccount{}, &pb.NodeAccount{}, &pb.Device{}, &pb.Reservation{}
 	checkpoint, artifact, version := &pb.Checkpoint{}, &pb.Artifact{}, &pb.ArtifactVersion{}

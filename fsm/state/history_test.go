@@ -2,13 +2,14 @@ package state
 
 import "testing"
 
-// TestList: of any number the newest are there, in order, and an older list keeps its own.
-func TestList(t *testing.T) {
+// TestHistoryKeepsNewestItemsInOrder also checks that adding an item does not change earlier
+// versions of the history.
+func TestHistoryKeepsNewestItemsInOrder(t *testing.T) {
 	lists := make([]history[int], 1, 5*minHistoryLen)
 	for i := range 5*minHistoryLen - 1 {
 		lists = append(lists, lists[i].add(i))
 	}
-	for n, list := range lists { // of n things, the last of which is n-1
+	for n, list := range lists { // list n was built by adding the values 0 to n-1
 		next := n - 1
 		for v := range list.newestFirst() {
 			if *v != next {

@@ -16,8 +16,8 @@ func must(t testing.TB, f *pb.Fault) {
 	}
 }
 
-// sample is a state with a waiting job, a running one with two tasks, one whose task is lost
-// and fenced, and a finished one.
+// sample returns a state with four jobs: a pending job, a running job with two tasks, a job whose
+// task is lost and fenced, and a finished job.
 func sample(t testing.TB) *State {
 	t.Helper()
 	x := New().Begin(1, 1000)
@@ -85,28 +85,29 @@ func endSample(t testing.TB, x *Txn, jobID string, task pb.TaskState, job pb.Job
 	must(t, x.PutJob(j))
 }
 
-// edited writes a changed record past every guard.
+// edited changes a record directly in its table, bypassing all validation.
 func edited[T proto.Message](table *tableEditor[T], key []byte, change func(T)) {
 	rec := proto.CloneOf(table.record(key))
 	change(rec)
 	table.putRecord(key, rec)
 }
 
-// serve makes job wait-1 a service that stands so.
+// serve turns job wait-1 into a running service with status v.
 func serve(x *Txn, v *pb.ServiceStatus) {
 	edited(&x.jobs, []byte("wait-1"), func(j *pb.Job) {
 		j.State, j.Serving, j.Spec.Service = pb.JobState_JOB_STATE_RUNNING, v, &pb.ServiceSpec{ReplicasMax: 2}
 	})
 }
 
-// replicate makes job run-1 a replica of it.
+// replicate turns job run-1 into a replica of the service wait-1.
 func replicate(x *Txn, r *pb.ReplicaStatus) {
 	serve(x, &pb.ServiceStatus{Revision: 1, Rollout: pb.RolloutState_ROLLOUT_STATE_DONE})
 	edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Parent, j.Replica = "wait-1", r })
 }
 
-// TestCheckNotices breaks every invariant, and demands that Check names it.
-func TestCheckNotices(t *testing.T) {
+// TestCheckInvariantsDetectsEachViolation violates each invariant in turn and checks that the error
+// identifies it.
+func TestCheckInvariantsDetectsEachViolation(t *testing.T) {
 	task := func(jobID string) []byte { return taskKey(jobID, 1, 0) }
 	for _, c := range []struct {
 		want   string
@@ -325,8 +326,7 @@ func TestCheckNotices(t *testing.T) {
 	}
 }
 
-// TestInvariantsAreNumbered: numbers count up and every one has a sentence and a broken case above.
-func TestInvariantsAreNumbered(t *testing.T) {
+func TestInvariantsHaveNumberAndDescription(t *testing.T) {
 	for i, text := range DescribeInvariants() {
 		number, sentence, _ := strings.Cut(text, ": ")
 		if number != invariants[i].name || len(sentence) < 20 {

@@ -11,8 +11,9 @@ type number int
 
 func (n number) Plus(o number) number { return n + o }
 
-// TestSumsAreThoseOfAMap adds and takes at random, with few keys and with many.
-func TestSumsAreThoseOfAMap(t *testing.T) {
+// TestOrderedSumsMatchesReferenceMap adds and removes random keys, with key counts below and above
+// maxLinearScanKeys.
+func TestOrderedSumsMatchesReferenceMap(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		var s OrderedSums[int, number]
 		want, order := map[int]number{}, []int{}

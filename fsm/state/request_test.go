@@ -7,8 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestForgottenNamesGoOnBehindTheirNumbers: no number is given twice, whatever was forgotten, and a name that jobs bear stays.
-func TestForgottenNamesGoOnBehindTheirNumbers(t *testing.T) {
+// TestJobIDsAreNotReusedAfterNameIsPruned checks that job numbers stay unique after a name's
+// counter is removed, and that the counter of a name still in use is kept.
+func TestJobIDsAreNotReusedAfterNameIsPruned(t *testing.T) {
 	x := New().Begin(1, 1)
 	guaranteed := map[string]bool{}
 	for round := range 3 {
@@ -37,8 +38,9 @@ func TestForgottenNamesGoOnBehindTheirNumbers(t *testing.T) {
 	}
 }
 
-// TestSurplusKeys: the oldest go, but for those of unfinished jobs.
-func TestSurplusKeys(t *testing.T) {
+// TestSurplusRequestsSkipsUnfinishedJobs checks that the oldest idempotency keys are selected for
+// removal, except for the keys of unfinished jobs.
+func TestSurplusRequestsSkipsUnfinishedJobs(t *testing.T) {
 	x := New().Begin(1, 1)
 	for n := range 10 {
 		id := fmt.Sprintf("job-%d", n)

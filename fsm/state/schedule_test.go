@@ -9,8 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestUsage: days are read in order from any one, users may be called anything, and sums do not overflow.
-func TestUsage(t *testing.T) {
+// TestUsageDaysAreOrderedAndDoNotOverflow checks that usage records are returned in order from any
+// start day, that user names may contain any byte, and that sums do not overflow.
+func TestUsageDaysAreOrderedAndDoNotOverflow(t *testing.T) {
 	x := New().Begin(1, 9*DayMS)
 	add := func(day int64, user string, gpu, cpu, jobs int64) {
 		x.AddUsage(&pb.UsageDay{Day: day, Queue: "q", User: user, GpuMilliMs: gpu, CpuMilliMs: cpu, Jobs: jobs})
@@ -34,7 +35,7 @@ func TestUsage(t *testing.T) {
 	if got := show(-1); len(got) != 8 {
 		t.Errorf("%q", got)
 	}
-	for range s.UsageDays(0) { // an early end of a walk is heard
+	for range s.UsageDays(0) { // the iterator must support an early break
 		break
 	}
 	x = s.Begin(2, 0)
@@ -49,9 +50,10 @@ func TestUsage(t *testing.T) {
 	}
 }
 
-// TestCopiesOfParents: copies are found by their parent and not by name, counted in their queue, and
-// unsettled while a stop of their parent has not reached them; a restore finds the same.
-func TestCopiesOfParents(t *testing.T) {
+// TestChildJobsAreIndexedByParent checks that the child jobs of an array are found by parent and
+// not by name, and are counted in their queue. Propagation stays pending until a stop of the parent
+// has reached every child. A restored state must give the same results.
+func TestChildJobsAreIndexedByParent(t *testing.T) {
 	x := New().Begin(1, 1000)
 	x.NextJobNumber("a")
 	spec := &pb.JobSpec{Name: "a", Array: &pb.ArraySpec{Count: 2}}

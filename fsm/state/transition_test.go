@@ -9,7 +9,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// legal lists the legal transitions of a table.
+// legal formats the transitions that a table allows as a list of "from>to" pairs.
 func legal[S interface {
 	stateEnum
 	~int32
@@ -26,8 +26,9 @@ func legal[S interface {
 	return strings.Join(out, " ")
 }
 
-// TestTransitions holds every pair of states to the list that people agreed on.
-func TestTransitions(t *testing.T) {
+// TestTransitionTablesMatchExpectedLists pins the allowed state transitions, so that any change to
+// them is deliberate.
+func TestTransitionTablesMatchExpectedLists(t *testing.T) {
 	for _, c := range []struct{ what, got, want string }{
 		{"job", legal(jobTransitions), "pending>cancelled pending>failed pending>running running>failed running>pending running>stopping " +
 			"running>succeeded scheduled>cancelled scheduled>failed stopping>cancelled stopping>failed stopping>succeeded " +
@@ -46,8 +47,9 @@ func TestTransitions(t *testing.T) {
 	}
 }
 
-// TestIllegalTransitionsAreRefused: the tables guard the writes, and a refused write changes nothing.
-func TestIllegalTransitionsAreRefused(t *testing.T) {
+// TestIllegalTransitionsAreRejected checks that writes are validated against the transition tables,
+// and that a rejected write changes nothing.
+func TestIllegalTransitionsAreRejected(t *testing.T) {
 	s := sample(t)
 	for name, write := range map[string]func(*Txn) *pb.Fault{
 		"job": func(x *Txn) *pb.Fault {

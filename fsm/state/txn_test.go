@@ -8,8 +8,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestRollback: what is written after a savepoint leaves no trace in records, indexes or hash.
-func TestRollback(t *testing.T) {
+// TestRollbackUndoesWritesAfterSavepoint checks that a rollback restores the records, the indexes
+// and the state hash.
+func TestRollbackUndoesWritesAfterSavepoint(t *testing.T) {
 	s := sample(t)
 	x := s.Begin(2, 2000)
 	before := x.Savepoint()
@@ -36,8 +37,9 @@ func TestRollback(t *testing.T) {
 	}
 }
 
-// TestHashIsOfTheRecords: the way to a state does not matter.
-func TestHashIsOfTheRecords(t *testing.T) {
+// TestStateHashDependsOnlyOnRecords checks that different sequences of writes give the same hash if
+// they produce the same records.
+func TestStateHashDependsOnlyOnRecords(t *testing.T) {
 	token := func(id string) *pb.JoinToken { return &pb.JoinToken{Id: id} }
 	x := New().Begin(1, 1)
 	x.PutToken(token("a"))
@@ -61,7 +63,7 @@ func TestHashIsOfTheRecords(t *testing.T) {
 	}
 }
 
-func TestTaskIDs(t *testing.T) {
+func TestTaskIDKeyRejectsMalformedIDs(t *testing.T) {
 	for _, id := range []string{"a-1.e1.r0", "x.e2-1.e18446744073709551615.r2147483647"} {
 		if _, ok := taskIDKey(id); !ok {
 			t.Errorf("%s is a task's ID", id)
@@ -75,7 +77,7 @@ func TestTaskIDs(t *testing.T) {
 	}
 }
 
-func TestValidID(t *testing.T) {
+func TestIsValidID(t *testing.T) {
 	for id, want := range map[string]bool{"a": true, "n-0123456789ab": true, "": false, "a b": false, "a\x00": false, "é": false, "\x7f": false,
 		fmt.Sprintf("%0*d", MaxIDBytes, 1): true, fmt.Sprintf("%0*d", MaxIDBytes+1, 1): false} {
 		if IsValidID(id) != want {
@@ -84,7 +86,7 @@ func TestValidID(t *testing.T) {
 	}
 }
 
-func TestReads(t *testing.T) {
+func TestStateLookupsAndIterators(t *testing.T) {
 	s := sample(t)
 	if s.FindJob("run") != s.Job("run-1") || s.FindJob("run-1") == nil || s.FindJob("nobody") != nil || s.Task("nobody") != nil || s.Allocation("x") != nil {
 		t.Error("jobs are found by name and ID")
@@ -96,7 +98,7 @@ func TestReads(t *testing.T) {
 	if !slices.Equal(unfinished, []string{"wait-1", "run-1", "lost-1"}) || s.JobCount() != 4 {
 		t.Errorf("unfinished: %v", unfinished)
 	}
-	for range s.Jobs() { // an early end of a walk is heard
+	for range s.Jobs() { // the iterator must support an early break
 		break
 	}
 	for range s.SnapshotRecords() {
