@@ -13,10 +13,11 @@ import (
 	"llmos/transport"
 )
 
-// absence is longer than the certificate of a member lives.
+// absence is a downtime that exceeds the lifetime of a server or agent certificate.
 const absence = 40 * 24 * time.Hour
 
-// age gives members that do not run the certificates that they would have after an absence.
+// age replaces the certificates of stopped servers and agents with expired ones, as if they had
+// been down for the duration absence.
 func (d *desk) age(members ...*rig.Process) {
 	d.t.Helper()
 	key, err := os.ReadFile(filepath.Join(d.c.Servers[0].DataDir, "ca.key"))
@@ -59,9 +60,10 @@ func (d *desk) runOnBoth(name string) {
 	d.seeDone(id)
 }
 
-// TestReturnAfterLongAbsence: a cluster that was off for longer than certificates live comes back by itself. An agent whose
-// node was removed meanwhile does not, but with a new token, on its old folder and as the node that it was.
-func TestReturnAfterLongAbsence(t *testing.T) {
+// TestRestartAfterCertificatesExpire checks that a cluster recovers automatically after being down
+// for longer than its certificates are valid. An agent whose node was removed in the meantime needs
+// a new token. It then rejoins with its old data directory and node ID.
+func TestRestartAfterCertificatesExpire(t *testing.T) {
 	slow(t)
 	d := sit(t, 2, "1xH100-80GB")
 	all := []*rig.Process{d.c.Servers[0], d.c.Agents[0], d.c.Agents[1]}
@@ -83,7 +85,7 @@ func TestReturnAfterLongAbsence(t *testing.T) {
 	}
 	a.Stop(patience)
 	d.age(a)
-	waitFor(t, "the node is removed", func() bool { // once it is silent
+	waitFor(t, "the node is removed", func() bool { // removal succeeds once the node is unreachable
 		_, err := d.c.Run(d.ctx, "nodes", "rm", a.Name)
 		return err == nil
 	})

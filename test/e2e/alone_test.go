@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// TestTasksAlone: tasks of two agents on one host, each alone in its job, have different ports to meet themselves, also
-// those that begin after the agents were killed.
-func TestTasksAlone(t *testing.T) {
+// TestSingleTaskJobsGetDistinctPorts checks that single-task jobs of two agents on one host get
+// different rendezvous ports, including jobs that start after the agents are killed and restarted.
+func TestSingleTaskJobsGetDistinctPorts(t *testing.T) {
 	slow(t)
 	d := sit(t, 2, "4xH100-80GB")
 	var jobs []string

@@ -30,8 +30,8 @@ import (
 	"llmos/test/rig"
 )
 
-// TestGuideAPI runs the examples of the HTTP API reference.
-func TestGuideAPI(t *testing.T) {
+// TestHTTPAPIReferenceExamplesRun runs the examples in docs/reference/http-api.md.
+func TestHTTPAPIReferenceExamplesRun(t *testing.T) {
 	slow(t)
 	bin, err := rig.BinDir()
 	if err != nil {
@@ -77,7 +77,7 @@ func TestGuideAPI(t *testing.T) {
 	}
 }
 
-// website is the HTTP API of one server, as its administrator sees it.
+// website is a client for the HTTP API of one server, with administrator credentials.
 type website struct {
 	t      *testing.T
 	addr   string
@@ -119,7 +119,7 @@ func (w *website) do(method, path, body string) (int, []byte) {
 	return resp.StatusCode, text
 }
 
-// first gives the first line of a stream that has no end.
+// first returns the status code and the first line of an endless streaming response.
 func (w *website) first(path string) (int, []byte) {
 	w.t.Helper()
 	resp, err := w.client.Get("https://" + w.addr + path)
@@ -134,7 +134,7 @@ func (w *website) first(path string) (int, []byte) {
 	return resp.StatusCode, line
 }
 
-// description is the OpenAPI document, as far as it is looked at here.
+// description is the part of the OpenAPI document that these tests read.
 type description struct {
 	OpenAPI string `json:"openapi"`
 	Paths   map[string]map[string]struct {
@@ -145,17 +145,18 @@ type description struct {
 	} `json:"components"`
 }
 
-// request is one of an operation: what stands in the place of fields in the path, what follows it, the body, and the
-// status that is right here.
+// request describes one call of an API operation: the path parameter, the query string, the body
+// and the expected status code.
 type request struct {
 	at, query, body string
 	status          int
 }
 
-// agreeMost is how often two answers that differ are asked for again.
+// agreeMost is the maximum number of retries when the HTTP and gRPC responses differ.
 const agreeMost = 100
 
-// requests are those of each operation, in an order in which they work.
+// requests lists the calls for every operation. The order matters, because later calls depend on
+// earlier ones.
 var requests = []struct {
 	operation string
 	request
@@ -208,9 +209,10 @@ var requests = []struct {
 	{"RemoveServer", request{"nowhere", "", `{}`, 404}},
 }
 
-// TestAPIIsAsDescribed calls every operation of the OpenAPI document, at a server that may have to ask the leader, and
-// holds the answers to their schemas. Nothing may be answered that is not described. What gRPC answers is the same.
-func TestAPIIsAsDescribed(t *testing.T) {
+// TestHTTPAPIMatchesOpenAPIAndGRPC calls every operation in the OpenAPI document on a server that
+// may have to forward to the leader. Each response must match its schema, contain no undocumented
+// field, and equal the gRPC response.
+func TestHTTPAPIMatchesOpenAPIAndGRPC(t *testing.T) {
 	ctx, c := start(t, 2, 1, "2xA100-40GB")
 	direct, err := c.Client()
 	if err != nil {
@@ -280,7 +282,7 @@ func TestAPIIsAsDescribed(t *testing.T) {
 				t.Errorf("%s: by HTTP\n%v\nby gRPC\n%v", r.operation, a, b)
 				break
 			}
-			_, body = ask() // the jobs may have gone on between the two
+			_, body = ask() // the jobs may have progressed between the two calls
 			said = askGRPC(ctx, t, direct, method, r.request)
 		}
 	}
@@ -298,7 +300,8 @@ func methodOf(t *testing.T, name string) protoreflect.MethodDescriptor {
 	return d.(protoreflect.MethodDescriptor)
 }
 
-// schemas are those of the document, made strict: an answer has the fields that are described, and no others.
+// schemas validates responses against strict versions of the OpenAPI schemas, which reject
+// undocumented fields.
 type schemas struct {
 	t        *testing.T
 	compiler *jsonschema.Compiler
@@ -341,13 +344,14 @@ func (s *schemas) hold(name string, body []byte) {
 	}
 }
 
-// moving are fields that change from one moment to the next.
+// moving lists the response fields whose values change between calls. Comparisons ignore them.
 var moving = map[string]bool{"index": true, "clock_ms": true, "clock_ahead_ms": true, "commit_index": true, "applied_index": true, "state_hash": true, "state_index": true,
 	"last_log_index": true, "state_version_known_for_ms": true, "sample": true, "raise_in_ms": true, "server_id": true, "server_name": true, "last_seen_ms": true, "upgrade": true,
 	"past_usage": true, "modify_index": true, "days": true, "events": true,
-	"repeated_request": true, "token": true, "expires_ms": true, "key": true, "created_ms": true} // made anew, or a second time
+	"repeated_request": true, "token": true, "expires_ms": true, "key": true, "created_ms": true} // these differ when a write is repeated
 
-// askGRPC asks the same by gRPC, and gives the last that is answered as JSON, or the fault as HTTP has it.
+// askGRPC sends request r over gRPC. It returns the last response as JSON, or the error in the
+// format of the HTTP API.
 func askGRPC(ctx context.Context, t *testing.T, c *client.Client, m protoreflect.MethodDescriptor, r request) string {
 	t.Helper()
 	in, errIn := protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName())
@@ -365,7 +369,7 @@ func askGRPC(ctx context.Context, t *testing.T, c *client.Client, m protoreflect
 	if m.Name() == "ReadLogs" {
 		req.Set(m.Input().Fields().ByName("rank"), protoreflect.ValueOfInt32(-1))
 	}
-	if r.at != "" { // the field that the path names is the first
+	if r.at != "" { // the path parameter is the request's first field
 		req.Set(m.Input().Fields().ByNumber(1), protoreflect.ValueOfString(r.at))
 	}
 	name, said := fmt.Sprintf("/%s/%s", m.Parent().FullName(), m.Name()), ""
@@ -394,7 +398,7 @@ func askGRPC(ctx context.Context, t *testing.T, c *client.Client, m protoreflect
 	}
 	for err == nil {
 		if err = stream.RecvMsg(resp.Interface()); err == nil {
-			if show(); m.Name() == "WatchChanges" { // it has no end
+			if show(); m.Name() == "WatchChanges" { // this stream never ends
 				return said
 			}
 		}
@@ -414,7 +418,7 @@ func faultText(t *testing.T, err error) string {
 	return `{"error":` + string(text) + "}"
 }
 
-// still reads an answer without what moves.
+// still parses a JSON response and removes the fields listed in moving.
 func still(t *testing.T, body string) any {
 	t.Helper()
 	var v any
@@ -426,7 +430,7 @@ func still(t *testing.T, body string) any {
 		switch v := v.(type) {
 		case map[string]any:
 			for key, of := range v {
-				if moving[key] || key == "id" && v["secret_sha256"] != nil { // an access key is made twice
+				if moving[key] || key == "id" && v["secret_sha256"] != nil { // each call creates an API key with a new ID
 					delete(v, key)
 				}
 				strip(of)
@@ -441,8 +445,9 @@ func still(t *testing.T, body string) any {
 	return v
 }
 
-// TestWatchSurvivesTheLeader watches a job by HTTP at a server that stays while the one that leads is killed.
-func TestWatchSurvivesTheLeader(t *testing.T) {
+// TestWatchOverHTTPSurvivesLeaderFailover watches a job through a follower's HTTP API while the
+// leader is killed.
+func TestWatchOverHTTPSurvivesLeaderFailover(t *testing.T) {
 	ctx, c := start(t, 3, 1, "none")
 	leader, err := c.Leader(ctx)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"llmos/test/rig/apptainer"
 )
 
-// TestMain lets the test's program stand in for Apptainer.
+// TestMain makes the test binary act as a fake Apptainer when it is invoked as one.
 func TestMain(m *testing.M) {
 	if apptainer.Invoked() {
 		os.Exit(apptainer.Main())
@@ -18,9 +18,9 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestImageFileJob: where Apptainer is, a job runs in an image that is a file, survives its agent and can be entered; where it is not, the
-// job waits and says for what.
-func TestImageFileJob(t *testing.T) {
+// TestApptainerJobRunsFromImageFile checks that a job with a .sif image runs, survives an agent
+// restart and supports exec. Without Apptainer, the job must stay pending with a reason.
+func TestApptainerJobRunsFromImageFile(t *testing.T) {
 	slow(t)
 	dir := t.TempDir()
 	image := filepath.Join(dir, "train.sif")
@@ -31,7 +31,7 @@ func TestImageFileJob(t *testing.T) {
 	d := sit(t, 1, "none")
 	filed := func(name, script string) *pb.JobSpec {
 		spec := d.job(name, 1, 0)
-		spec.Roles[0].Resources.MemoryBytes = 512 << 20 // of which the runner takes its part
+		spec.Roles[0].Resources.MemoryBytes = 512 << 20 // the fake Apptainer process counts toward this limit
 		spec.Roles[0].Image, spec.Roles[0].Command = image, []string{"sh", "-c", script}
 		return spec
 	}
@@ -63,7 +63,7 @@ func TestImageFileJob(t *testing.T) {
 	if s := llmos(t, d.c, "exec", id, "--", "sh", "-c", `echo $FROM`); s.code != 0 || s.out != "image\n" {
 		t.Errorf("exec: %+v", s)
 	}
-	llmos(t, d.c, "exec", id, "--", "sh", "-c", `touch "$LLMOS_JOB_DIR/end"`) // the task's end may kill it before it ends by itself
+	llmos(t, d.c, "exec", id, "--", "sh", "-c", `touch "$LLMOS_JOB_DIR/end"`) // ignore the result: the task's exit may kill the command
 	d.seeDone(id)
 	if s := llmos(t, d.c, "logs", id); s.out != "from image\nend\n" {
 		t.Errorf("logs: %+v", s)

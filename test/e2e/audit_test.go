@@ -52,7 +52,7 @@ func requestWithHeader(t *testing.T, c *rig.Cluster, path, header, value string)
 	return resp.StatusCode
 }
 
-func TestAuditRecordsEachPullOnce(t *testing.T) {
+func TestAuditRecordsEachArtifactPullOnce(t *testing.T) {
 	_, c := start(t, 1, 1, "none")
 	file := filepath.Join(t.TempDir(), "job.yaml")
 	job := "name: make\ncommand: [sh, -c, 'head -c 20000000 /dev/urandom > model.bin']\noutputs: [{path: model.bin, artifact: model}]\n"

@@ -11,14 +11,15 @@ import (
 	"llmos/test/rig"
 )
 
-// clear demands what every user's error must be: a non-zero exit, a sentence that holds
-// the wanted words, a hint on a line of its own, and no stack trace.
+// clear checks that a command failed with a helpful error: a nonzero exit code, a message that
+// contains the given words, a hint on its own line, and no stack trace.
 func clear(t *testing.T, s said, words ...string) {
 	t.Helper()
 	refused(t, s, append(words, "\nhint: ")...)
 }
 
-// refused is clear for faults of a job file, which carry their hints in the line.
+// refused is like clear, but does not require a separate hint line. Errors in a job file have their
+// hint on the same line.
 func refused(t *testing.T, s said, words ...string) {
 	t.Helper()
 	if s.code == 0 {
@@ -36,7 +37,7 @@ func refused(t *testing.T, s said, words ...string) {
 	}
 }
 
-func TestBadSubmits(t *testing.T) {
+func TestInvalidSubmitFailsWithClearError(t *testing.T) {
 	_, c := start(t, 1, 2, "4xH100-80GB")
 	file := func(text string) string {
 		path := filepath.Join(t.TempDir(), "job.yaml")
@@ -71,8 +72,9 @@ func TestBadSubmits(t *testing.T) {
 	}
 }
 
-// TestJobsThatCannotStart: what only the node can know is told by the job's end.
-func TestJobsThatCannotStart(t *testing.T) {
+// TestJobStartFailureReportsCause checks that errors that only the node can detect, such as a
+// missing command, appear in the job's final status.
+func TestJobStartFailureReportsCause(t *testing.T) {
 	_, c := start(t, 1, 1, "")
 	for _, tc := range []struct {
 		name  string
@@ -99,7 +101,7 @@ func TestJobsThatCannotStart(t *testing.T) {
 	}
 }
 
-func TestDuplicateName(t *testing.T) {
+func TestDuplicateActiveJobNameIsRejected(t *testing.T) {
 	slow(t)
 	_, c := start(t, 1, 1, "")
 	if s := llmos(t, c, "run", "--name", "solo", "--", "sleep", "60"); s.code != 0 {
@@ -111,7 +113,7 @@ func TestDuplicateName(t *testing.T) {
 	}
 }
 
-func TestJoining(t *testing.T) {
+func TestJoinWithBadTokenIsRejected(t *testing.T) {
 	ctx, c := start(t, 1, 0, "")
 	agent := func(dir string, args ...string) said {
 		return call(t, nil, c.LLMOS(), append([]string{"agent", "--listen", "127.0.0.1:0", "--data-dir", dir}, args...)...)
@@ -155,7 +157,7 @@ func TestJoining(t *testing.T) {
 	})
 }
 
-func TestDataFolders(t *testing.T) {
+func TestDaemonRejectsBadDataDirOrBusyPort(t *testing.T) {
 	slow(t)
 	ctx, c := start(t, 1, 1, "")
 	server := func(dir string, args ...string) said {
@@ -190,8 +192,9 @@ func TestDataFolders(t *testing.T) {
 	})
 }
 
-// TestDamagedServer: each damaged file of a stopped server ends its start in one sentence.
-func TestDamagedServer(t *testing.T) {
+// TestCorruptServerFileFailsStartup corrupts each file of a stopped server in turn. The server must
+// fail to start with a short error message.
+func TestCorruptServerFileFailsStartup(t *testing.T) {
 	ctx, c := start(t, 1, 0, "")
 	for range 5 {
 		if s := llmos(t, c, "token", "create", "--role", "user"); s.code != 0 {
@@ -202,7 +205,7 @@ func TestDamagedServer(t *testing.T) {
 	p.Stop(patience)
 	var files []string
 	err := filepath.Walk(filepath.Join(p.DataDir, "raft"), func(path string, info os.FileInfo, err error) error {
-		if err == nil && info.Mode().IsRegular() && info.Size() > 0 && info.Name() != archive.DBFile { // without its past a server works on
+		if err == nil && info.Mode().IsRegular() && info.Size() > 0 && info.Name() != archive.DBFile { // a server can run without its job archive
 			files = append(files, path)
 		}
 		return err
@@ -239,8 +242,9 @@ func TestDamagedServer(t *testing.T) {
 	}
 }
 
-// TestFullDisk runs a server on a small file system and fills it.
-func TestFullDisk(t *testing.T) {
+// TestFullDiskStopsServerUntilSpaceIsFreed runs a server on a small file system and fills it. The
+// server must exit with an error that names the full disk, and start again once there is space.
+func TestFullDiskStopsServerUntilSpaceIsFreed(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root may mount the small file system that this test fills")
 	}
@@ -287,7 +291,7 @@ func TestFullDisk(t *testing.T) {
 	}
 }
 
-// fill writes a file until the disk has no more room.
+// fill writes to a file until the disk is full.
 func fill(path string) error {
 	f, err := os.Create(path)
 	if err != nil {

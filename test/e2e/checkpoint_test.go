@@ -12,15 +12,15 @@ import (
 	"llmos/test/rig"
 )
 
-// trains is a program that counts steps as a training does: it goes on from its checkpoint, saves
-// itself ten steps further each time it is told to, and once more when it is asked to stop.
+// trains is a shell script that simulates a training job. It resumes from its checkpoint, saves a
+// checkpoint ten steps later each time the test requests one, and saves once more on SIGTERM.
 const trains = `n=0; [ -n "$LLMOS_RESUME" ] && n=$(cat "$LLMOS_RESUME/n")
 echo "rank $RANK began at $n, resumed from ${LLMOS_RESUME_STEP:-nothing}"
 save() { mkdir ckpt/.new; echo $1 > ckpt/.new/n; head -c 100000 /dev/urandom > ckpt/.new/weights; mv ckpt/.new ckpt/step-$1; n=$1; }
 trap 'save $((n+1)); exit 0' TERM
 while [ ! -e "$END" ]; do [ -e "$END.save-$((n+10))" ] && save $((n+10)); sleep 0.05; done`
 
-// training is a job of count ranks that train.
+// training returns the spec of a job whose count ranks run the script trains.
 func (d *desk) training(name string, count, gpus int32) *pb.JobSpec {
 	spec := d.job(name, count, gpus)
 	spec.Roles[0].Command = []string{"sh", "-c", trains}
@@ -28,8 +28,8 @@ func (d *desk) training(name string, count, gpus int32) *pb.JobSpec {
 	return spec
 }
 
-// save lets the ranks of a training save a step, and waits until it is good and every part has copies
-// on so many nodes.
+// save makes the ranks of a training job save the given step. It waits until the checkpoint is
+// usable and each rank's files are stored on the given number of nodes.
 func (d *desk) save(name, id string, step int64, copies int) *pb.CheckpointView {
 	d.t.Helper()
 	if err := os.WriteFile(fmt.Sprintf("%s.save-%d", d.endFile(name), step), nil, 0o644); err != nil {
@@ -41,7 +41,7 @@ func (d *desk) save(name, id string, step int64, copies int) *pb.CheckpointView 
 	})
 }
 
-// seeSaved waits until a job has a checkpoint as wanted.
+// seeSaved waits until the job has a checkpoint that satisfies ok, and returns it.
 func (d *desk) seeSaved(id, what string, ok func(*pb.CheckpointView) bool) *pb.CheckpointView {
 	d.t.Helper()
 	var list *pb.ListCheckpointsResponse
@@ -59,7 +59,7 @@ func (d *desk) seeSaved(id, what string, ok func(*pb.CheckpointView) bool) *pb.C
 	return list.Checkpoints[at]
 }
 
-// began waits until the log of a rank says where its newest attempt began.
+// began waits until a rank logs that its latest attempt started at the given step.
 func (d *desk) began(id string, rank, at int) {
 	d.t.Helper()
 	want := fmt.Sprintf("rank %d began at %d, resumed from %d\n", rank, at, at)
@@ -78,13 +78,13 @@ func (d *desk) runsAgain(id string, epoch uint64) *pb.JobView {
 	return d.see(id, fmt.Sprintf("running in attempt %d", epoch), func(v *pb.JobView) bool { return running(v) && v.Job.Epoch == epoch })
 }
 
-// TestResumeElsewhere: a host is lost for good, and the gang goes on from the copy that another node
-// holds; another job starts from what it saved.
-func TestResumeElsewhere(t *testing.T) {
+// TestResumeFromCheckpointAfterHostLoss permanently loses a host. The gang must resume from the
+// checkpoint replica on another node. A second job then starts from the same checkpoint.
+func TestResumeFromCheckpointAfterHostLoss(t *testing.T) {
 	d := sit(t, 3, "1xH100-80GB")
 	spec := d.training("train", 2, 1)
 	spec.LostAfterMs = shortLostAfterMs
-	spec.Checkpoint.Ranks = pb.CheckpointRanks_CHECKPOINT_RANKS_EACH // else rank 0 alone may make the first step good
+	spec.Checkpoint.Ranks = pb.CheckpointRanks_CHECKPOINT_RANKS_EACH // otherwise rank 0 could complete the first checkpoint by itself
 	id := d.submit(spec)
 	v := d.seeRunning(id)
 	d.began(id, 0, 0)
@@ -104,7 +104,7 @@ func TestResumeElsewhere(t *testing.T) {
 	}
 	d.end("train")
 	d.seeDone(id)
-	if s := llmos(t, d.c, "run", "--resume", "train@11", "--name", "none", "--", "true"); s.code != 3 || !strings.Contains(s.err, "job train-1 has no good checkpoint of step 11") {
+	if s := llmos(t, d.c, "run", "--resume", "train@11", "--name", "none", "--", "true"); s.code != 3 || !strings.Contains(s.err, "job train-1 has no usable checkpoint at step 11") {
 		t.Errorf("a step that was never saved: %d %s", s.code, s.err)
 	}
 	s = llmos(t, d.c, "run", "--wait", "--resume", "train@10", "--name", "more", "--", "sh", "-c", `cat "$LLMOS_RESUME/n"; test $(stat -c %s "$LLMOS_RESUME/weights") = 100000`)
@@ -116,7 +116,7 @@ func TestResumeElsewhere(t *testing.T) {
 	}
 }
 
-// storedContent gives the files of a checkpoint in the store of an agent.
+// storedContent returns the paths of a checkpoint's files in an agent's store.
 func storedContent(t *testing.T, a *rig.Process, c *pb.Checkpoint) []string {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(a.DataDir, "checkpoints", "objects", fmt.Sprintf("%x", c.ManifestSha256), "[0-9]*"))
@@ -126,9 +126,10 @@ func storedContent(t *testing.T, a *rig.Process, c *pb.Checkpoint) []string {
 	return files
 }
 
-// TestTruncatedCheckpoint: the only copy of the newest step on a host that answers is truncated. It is refused by its
-// digest, and the attempt after goes on from the step before. The copy of the host that is away is as good as it was.
-func TestTruncatedCheckpoint(t *testing.T) {
+// TestTruncatedCheckpointFallsBackOneStep truncates the only reachable replica of the latest
+// checkpoint. The digest check must reject it, and the next attempt must resume from the previous
+// checkpoint. The replica on the unreachable host stays valid.
+func TestTruncatedCheckpointFallsBackOneStep(t *testing.T) {
 	slow(t)
 	d := sit(t, 2, "1xH100-80GB")
 	spec := d.training("train", 1, 1)
@@ -152,7 +153,8 @@ func TestTruncatedCheckpoint(t *testing.T) {
 	if !happened(v, "checkpoint.copy_lost", "step 20", "the copy is corrupt", "7 of 100000 bytes") || v.Job.RetriesLeft != v.Job.Spec.Retries {
 		t.Errorf("events %v", v.Events)
 	}
-	// The third attempt may have saved its own step 20 by now, which takes the broken one's place.
+	// The third attempt may already have saved its own step 20, which replaces the corrupt
+	// checkpoint.
 	list, err := d.api().ListCheckpoints(d.ctx, &pb.ListCheckpointsRequest{JobId: id})
 	if err != nil {
 		t.Fatal(err)
@@ -164,16 +166,17 @@ func TestTruncatedCheckpoint(t *testing.T) {
 	}
 }
 
-// TestCheckpointLinkOut: a checkpoint with a symbolic link out of the working directory is refused in
-// words, and nothing of it is kept; the next good one is.
-func TestCheckpointLinkOut(t *testing.T) {
+// TestCheckpointRejectsEscapingSymlink checks that a checkpoint with a symbolic link out of the
+// working directory is rejected with an event and is not stored. The next valid checkpoint must be
+// accepted.
+func TestCheckpointRejectsEscapingSymlink(t *testing.T) {
 	d := sit(t, 1, "1xH100-80GB")
 	spec := d.training("train", 1, 1)
 	spec.Roles[0].Command = []string{"sh", "-c", `mkdir ckpt/.a && ln -s /etc/passwd ckpt/.a/model && mv ckpt/.a ckpt/step-1
 ` + trains}
 	id := d.submit(spec)
 	d.see(id, "told of the link", func(v *pb.JobView) bool {
-		return happened(v, "checkpoint.refused", "checkpoint step-1 of rank 0 was refused: step-1/model is a symbolic link out of the working directory")
+		return happened(v, "checkpoint.refused", "checkpoint step-1 of rank 0 was rejected: step-1/model is a symbolic link that points outside the working directory")
 	})
 	d.save("train", id, 10, 1)
 	list, err := d.api().ListCheckpoints(d.ctx, &pb.ListCheckpointsRequest{JobId: id})
@@ -186,8 +189,9 @@ func TestCheckpointLinkOut(t *testing.T) {
 	}
 }
 
-// TestPreemptionSaves: a job that is asked to make room saves itself, and goes on from there.
-func TestPreemptionSaves(t *testing.T) {
+// TestPreemptedJobResumesFromCheckpoint checks that a job saves a checkpoint when it is preempted,
+// and later resumes from it.
+func TestPreemptedJobResumesFromCheckpoint(t *testing.T) {
 	slow(t)
 	d := sit(t, 2, "1xH100-80GB")
 	d.configure(func(c *pb.SchedulerConfig) { c.MinRunMs = 1 })
@@ -210,8 +214,9 @@ func TestPreemptionSaves(t *testing.T) {
 	d.began(lowID, 1, 1)
 }
 
-// TestToldCheckpoint: what a task announces is taken, wherever it lies below its working directory.
-func TestToldCheckpoint(t *testing.T) {
+// TestTaskAnnouncedCheckpointIsStored checks that a task can register any path under its working
+// directory as a checkpoint by printing an "@llmos checkpoint" line.
+func TestTaskAnnouncedCheckpointIsStored(t *testing.T) {
 	d := sit(t, 1, "1xH100-80GB")
 	spec := d.job("train", 1, 1)
 	spec.CheckpointEveryMs = 60_000

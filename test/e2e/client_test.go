@@ -9,8 +9,9 @@ import (
 
 const clientGenerator = "openapi-python-client==0.29.1"
 
-// TestGeneratedClient makes a Python client out of the OpenAPI document. It submits a job, waits for it, and reads its curves.
-func TestGeneratedClient(t *testing.T) {
+// TestGeneratedOpenAPIClientRunsJob generates a Python client from the OpenAPI document. The client
+// submits a job, waits for it and reads its metrics.
+func TestGeneratedOpenAPIClientRunsJob(t *testing.T) {
 	if os.Getenv("LLMOS_TEST_CLIENT") == "" {
 		t.Skip("make e2e-client runs it: the generator takes a minute to install")
 	}

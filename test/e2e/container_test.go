@@ -10,11 +10,11 @@ import (
 	"llmos/test/rig"
 )
 
-// TestContainerJob: a job with an image runs in a container of it, survives its agent, can be
-// entered, and leaves nothing; the ranks of MPI find each other from their containers, and those with GPUs share memory; a job whose
-// image is absent says so. An engine that goes is noticed, and one that comes back takes what has
-// waited for it.
-func TestContainerJob(t *testing.T) {
+// TestContainerJobLifecycle checks, for each container runtime, that a job with an image runs in a
+// container, survives an agent restart, supports exec and leaves nothing behind. MPI ranks must
+// reach each other, and GPU ranks on one node must share memory. A missing image must be reported.
+// The agent must detect a stopped runtime, and pending jobs must start when the runtime returns.
+func TestContainerJobLifecycle(t *testing.T) {
 	slow(t)
 	for _, kind := range rig.EngineKinds {
 		t.Run(kind, func(t *testing.T) { containerJob(t, kind) })
@@ -67,16 +67,16 @@ func containerJob(t *testing.T, kind string) {
 	}
 	ranks := d.job("ranks", 2, 0)
 	ranks.Framework, ranks.Roles[0].Image = pb.Framework_FRAMEWORK_MPI, rig.EngineImage
-	ranks.Roles[0].Command, ranks.Roles[0].Resources.MemoryBytes = []string{"env"}, 64<<20 // llmos starts it, and is a part of the task
+	ranks.Roles[0].Command, ranks.Roles[0].Resources.MemoryBytes = []string{"env"}, 64<<20 // the llmos launcher counts toward the task's memory
 	id = d.submit(ranks)
 	d.seeDone(id)
-	for rank := range 2 { // each speaks in its own task's log
+	for rank := range 2 { // each rank writes to its own task's log
 		s := llmos(t, d.c, "logs", "--rank", fmt.Sprint(rank), id)
 		if !strings.Contains(s.out, fmt.Sprintf("\nRANK=%d\n", rank)) || !strings.Contains(s.out, "\nLLMOS_IMAGE="+rig.EngineImage+"\n") {
 			t.Errorf("MPI's rank %d: %+v", rank, s)
 		}
 	}
-	near := d.job("near", 2, 1) // ranks with GPUs on one node share memory: each ends when it sees the other's file
+	near := d.job("near", 2, 1) // GPU ranks on one node share memory; each exits when it sees the other's file
 	near.Roles[0].Image = rig.EngineImage
 	near.Roles[0].Command = []string{"sh", "-c", `touch /dev/shm/$RANK; until [ -e /dev/shm/0 ] && [ -e /dev/shm/1 ]; do sleep 0.05; done`}
 	d.seeDone(d.submit(near))
@@ -107,7 +107,7 @@ func containerJob(t *testing.T, kind string) {
 	seeAlone(t, agent)
 }
 
-// submitsFromWithin has a process in the task's container submit a job, by the socket that the container was given.
+// submitsFromWithin submits a job from inside the task's container, through the task API socket.
 func (d *desk) submitsFromWithin(id string) {
 	d.t.Helper()
 	if s := llmos(d.t, d.c, "exec", id, "--", "sh", "-c", `"$LLMOS_PROGRAM" run --wait --name inner -- sh -c 'exit 4'`); s.code != 4 || !strings.HasPrefix(s.out, "inner-") {
@@ -115,7 +115,7 @@ func (d *desk) submitsFromWithin(id string) {
 	}
 }
 
-// seeNode waits until the only node is as it should be.
+// seeNode waits until the cluster's only node satisfies ok.
 func (d *desk) seeNode(what string, ok func(n *pb.Node) bool) {
 	d.t.Helper()
 	var last *pb.Node

@@ -9,8 +9,9 @@ import (
 	"llmos/transport"
 )
 
-// TestCredentialCommands lists and revokes tokens and logins, logs out, and maps a Unix account.
-func TestCredentialCommands(t *testing.T) {
+// TestCredentialsCanBeListedAndRevoked lists and revokes tokens and logins, logs out, and maps a
+// Unix account.
+func TestCredentialsCanBeListedAndRevoked(t *testing.T) {
 	slow(t)
 	_, c := start(t, 1, 0, "none")
 	dir := filepath.Join(t.TempDir(), "client")

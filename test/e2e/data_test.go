@@ -18,7 +18,8 @@ import (
 	"llmos/test/rig"
 )
 
-// dataSet makes a folder of random files and gives its path and what is in it.
+// dataSet creates a directory of random files with the given sizes. It returns the directory and
+// the contents of the files by path.
 func dataSet(t *testing.T, name string, sizes ...int) (string, map[string][]byte) {
 	t.Helper()
 	dir, files := filepath.Join(t.TempDir(), name), map[string][]byte{}
@@ -35,7 +36,7 @@ func dataSet(t *testing.T, name string, sizes ...int) (string, map[string][]byte
 	return dir, files
 }
 
-// must runs a verb that has to succeed and gives what it printed.
+// must runs an llmos command, fails the test if the command fails, and returns its output.
 func must(t *testing.T, c *rig.Cluster, args ...string) string {
 	t.Helper()
 	s := llmos(t, c, args...)
@@ -54,9 +55,9 @@ func jobFile(t *testing.T, text string) string {
 	return path
 }
 
-// TestArtifacts pushes a data set, lets three ranks on three nodes take in all of it and each its part,
-// and pulls what they leave.
-func TestArtifacts(t *testing.T) {
+// TestArtifactPushShardedReadAndPull pushes a data set and runs three ranks on three nodes, which
+// read it both whole and in shards. It then pulls the job's outputs.
+func TestArtifactPushShardedReadAndPull(t *testing.T) {
 	slow(t)
 	_, c := start(t, 1, 3, "1xH100-80GB")
 	dir, files := dataSet(t, "corpus", 3_000_000, 10, 2_000_000, 1_000_000, 0, 700_000, 1_500_000)
@@ -127,9 +128,9 @@ command: |
 	}
 }
 
-// TestLostArtifact: the node with the only copy is lost. A job that takes it in waits and says why, and
-// runs once somebody has pushed the files again.
-func TestLostArtifact(t *testing.T) {
+// TestLostArtifactBlocksJobUntilRepushed loses the node with the only copy of an artifact. A job
+// that reads the artifact must be pending with a reason, and run once the files are pushed again.
+func TestLostArtifactBlocksJobUntilRepushed(t *testing.T) {
 	slow(t)
 	d := sit(t, 3, "1xH100-80GB")
 	dir, _ := dataSet(t, "data", 100_000)
@@ -144,14 +145,15 @@ func TestLostArtifact(t *testing.T) {
 	job := jobFile(t, "name: read\ninputs: data\ncommand: ls $LLMOS_INPUTS/data\n")
 	must(t, d.c, "run", job)
 	waitFor(t, "the reason", func() bool {
-		return strings.Contains(must(t, d.c, "why", "read"), "version 1 of artifact data, which job read-1 takes in, is on no node that answers")
+		return strings.Contains(must(t, d.c, "why", "read"), "no reachable node has version 1 of artifact data, which is an input of job read-1")
 	})
 	must(t, d.c, "data", "push", dir, "data")
 	must(t, d.c, "wait", "read")
 }
 
-// TestArtifactOfQueue: jobs of another queue may neither read nor write it.
-func TestArtifactOfQueue(t *testing.T) {
+// TestArtifactIsPrivateToQueue checks that jobs in another queue can neither read nor write a
+// queue's artifact.
+func TestArtifactIsPrivateToQueue(t *testing.T) {
 	ctx, c := start(t, 1, 1, "none")
 	queues := filepath.Join(t.TempDir(), "queues.yaml")
 	if err := os.WriteFile(queues, []byte("queues: [{name: vision}, {name: text}]\n"), 0o644); err != nil {
@@ -170,7 +172,7 @@ func TestArtifactOfQueue(t *testing.T) {
 	must(t, c, "data", "push", "--queue", "vision", dir, "yolo")
 	job := jobFile(t, "name: read\ninputs: yolo\ncommand: ls $LLMOS_INPUTS/yolo\n")
 	as := func(args ...string) said { return call(t, []string{"LLMOS_CLIENT_DIR=" + other}, c.LLMOS(), args...) }
-	if s := as("run", "--queue", "text", job); s.code != 4 || !strings.Contains(s.err, "artifact yolo belongs to queue vision, and queue text may not use it") {
+	if s := as("run", "--queue", "text", job); s.code != 4 || !strings.Contains(s.err, "artifact yolo belongs to queue vision and is not shared with queue text") {
 		t.Errorf("from another queue: %d %s", s.code, s.err)
 	}
 	if s := as("data", "pull", "yolo", t.TempDir()); s.code != 4 {
@@ -181,9 +183,9 @@ func TestArtifactOfQueue(t *testing.T) {
 	}
 }
 
-// TestPushFrom lets a node fetch a file by HTTP, and refuses one with another sum, links to nothing, and bad
-// names.
-func TestPushFrom(t *testing.T) {
+// TestPushFromURLVerifiesChecksum makes a node download a file over HTTP. It also checks that llmos
+// data push rejects a wrong checksum, dangling symbolic links and invalid names.
+func TestPushFromURLVerifiesChecksum(t *testing.T) {
 	slow(t)
 	_, c := start(t, 1, 1, "none")
 	data := bytes.Repeat([]byte("llmos "), 100_000)
@@ -232,8 +234,9 @@ func TestPushFrom(t *testing.T) {
 	}
 }
 
-// TestLinksBetweenNodes: agents measure the way between them, and llmos links draws it.
-func TestLinksBetweenNodes(t *testing.T) {
+// TestLinksCommandShowsNodeBandwidth checks that two agents measure the bandwidth between them in
+// both directions, and that llmos links prints it.
+func TestLinksCommandShowsNodeBandwidth(t *testing.T) {
 	slow(t)
 	_, c := start(t, 1, 2, "none")
 	waitFor(t, "both directions", func() bool { return strings.Count(must(t, c, "links"), "i") >= 2 })

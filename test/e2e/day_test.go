@@ -13,13 +13,13 @@ import (
 	"llmos/test/rig"
 )
 
-// jupyter stands in for JupyterLab: it answers at the port that it is told.
+// jupyter is a fake JupyterLab that serves HTTP on the port given by --port.
 const jupyter = `#!/bin/sh
 for word; do case $word in --port=*) port=${word#*=};; esac; done
 exec python3 -m http.server --bind 127.0.0.1 "$port"
 `
 
-// day is a person with a Python environment, in a folder of theirs.
+// day simulates a user who runs commands in a working directory with an active Python environment.
 type day struct {
 	*desk
 	env []string
@@ -41,7 +41,7 @@ func (d *day) enter(line string) string {
 	return string(out)
 }
 
-// visit opens a notebook until it answers, and presses Ctrl-C.
+// visit runs a notebook command, waits until the notebook responds, and then sends Ctrl-C.
 func (d *day) visit(line string) string {
 	d.t.Helper()
 	cmd := d.command(line)
@@ -116,9 +116,9 @@ func (d *day) runBlock(block manual.Block, outputs map[string]string) {
 	}
 }
 
-// TestGuideDay runs the manual's examples of everyday work on one cluster: jobs, logs, a shell, a
-// notebook and a sweep. The examples have the attribute test=day.
-func TestGuideDay(t *testing.T) {
+// TestEverydayWorkflowExamplesRun runs the manual's examples of everyday work on one cluster: jobs,
+// logs, a shell, a notebook and a sweep. The examples have the attribute test=day.
+func TestEverydayWorkflowExamplesRun(t *testing.T) {
 	slow(t)
 	python := withCloudpickle(t)
 	python, err := filepath.EvalSymlinks(python)

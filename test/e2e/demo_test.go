@@ -11,8 +11,8 @@ import (
 	"llmos/test/rig"
 )
 
-// TestDemo runs what `make demo` runs after its build, and looks at the story that it tells.
-func TestDemo(t *testing.T) {
+// TestDemoRunsToCompletion runs the program behind `make demo` and checks its output.
+func TestDemoRunsToCompletion(t *testing.T) {
 	slow(t)
 	bin, err := rig.BinDir()
 	if err != nil {
@@ -22,7 +22,8 @@ func TestDemo(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The job file starts bin/charlm of the repository, as a reader of the README has built it.
+	// The demo's job file runs bin/charlm from the repository, so that binary must already be
+	// built.
 	if _, err := os.Stat(filepath.Join(root, "bin", "charlm")); err != nil {
 		t.Skip("bin/charlm is not built; make test builds it first")
 	}

@@ -13,13 +13,15 @@ import (
 	"llmos/test/rig"
 )
 
-// desk is a person at a cluster: it submits jobs that run until it says so, and looks.
+// desk is the main harness of the end-to-end tests: a running cluster with an API client. Create
+// one with sit or sitWith. Its methods submit jobs that run until the test calls end, and its see
+// methods wait for a job to reach a state.
 type desk struct {
 	t   *testing.T
 	ctx context.Context
 	c   *rig.Cluster
 	cl  *client.Client
-	dir string // of the files that end jobs
+	dir string // directory of the marker files that end jobs
 }
 
 func sit(t *testing.T, agents int, devices string) *desk {
@@ -38,15 +40,16 @@ func sitWith(t *testing.T, cfg rig.Config) *desk {
 	return &desk{t: t, ctx: ctx, c: c, cl: cl, dir: t.TempDir()}
 }
 
-// untilTold is a program that runs until the file $END is there, and on a stop signal says
-// what it had done and ends at once, as a training does that has just saved itself.
+// untilTold is a shell script that runs until the file $END exists. On SIGTERM it prints "saved"
+// and exits, like a training job that has just written a checkpoint.
 const untilTold = `trap 'echo saved; exit 0' TERM; while [ ! -e "$END" ]; do sleep 0.05; done`
 
 // shortLostAfterMs is the lost_after of a job in a test that waits for a lost node to be replaced.
 // Other jobs use 60 s, so that a busy machine does not look like a lost node.
 const shortLostAfterMs = 5000
 
-// job is a job of count tasks with gpus devices each that runs until d.end(name).
+// job returns the spec of a job with count tasks and gpus devices per task. The job runs until
+// d.end(name) is called.
 func (d *desk) job(name string, count, gpus int32) *pb.JobSpec {
 	return &pb.JobSpec{Name: name, Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 50, LostAfterMs: 60_000, Roles: []*pb.RoleSpec{{
 		Name: "worker", Count: count, Command: []string{"sh", "-c", untilTold}, GraceMs: 5000,
@@ -56,7 +59,7 @@ func (d *desk) job(name string, count, gpus int32) *pb.JobSpec {
 
 func (d *desk) endFile(name string) string { return filepath.Join(d.dir, name) }
 
-// end lets the job of a name run to its end.
+// end creates the marker file that makes the named job exit successfully.
 func (d *desk) end(name string) {
 	d.t.Helper()
 	if err := os.WriteFile(d.endFile(name), nil, 0o644); err != nil {
@@ -84,7 +87,8 @@ func (d *desk) view(id string) *pb.JobView {
 	return v
 }
 
-// see waits until a job looks as wanted.
+// see waits until the job's view satisfies ok, and returns that view. On timeout, it fails the test
+// and prints the job's events.
 func (d *desk) see(id, what string, ok func(v *pb.JobView) bool) *pb.JobView {
 	d.t.Helper()
 	var last *pb.JobView
@@ -109,7 +113,7 @@ func (d *desk) seeDone(id string) *pb.JobView {
 	return d.see(id, "done", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_SUCCEEDED })
 }
 
-// seeWaiting waits until the scheduler has looked at the job and left it waiting.
+// seeWaiting waits until the scheduler has evaluated the job and given it a pending reason.
 func (d *desk) seeWaiting(id string) {
 	d.t.Helper()
 	d.see(id, "waiting with a reason", func(v *pb.JobView) bool {
@@ -117,7 +121,7 @@ func (d *desk) seeWaiting(id string) {
 	})
 }
 
-// running says whether every task of the newest attempt runs.
+// running reports whether every task of the job's latest attempt is running.
 func running(v *pb.JobView) bool {
 	return v.Job.State == pb.JobState_JOB_STATE_RUNNING && len(v.Tasks) > 0 &&
 		!slices.ContainsFunc(v.Tasks, func(t *pb.Task) bool { return t.State != pb.TaskState_TASK_STATE_RUNNING })
@@ -125,7 +129,8 @@ func running(v *pb.JobView) bool {
 
 func pending(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_PENDING }
 
-// happened says whether the job's diary has an event of a kind with these words.
+// happened reports whether the job has an event of the given kind whose message contains all the
+// words.
 func happened(v *pb.JobView, kind string, words ...string) bool {
 	return slices.ContainsFunc(v.Events, func(e *pb.Event) bool {
 		return e.Kind == kind && !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(e.Message, w) })

@@ -10,7 +10,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// bench is a desk with one node whose devices a script describes.
+// bench is a desk with one node whose simulated devices are described by a YAML file. Tests rewrite
+// that file to inject device errors.
 type bench struct {
 	*desk
 	script string
@@ -27,7 +28,7 @@ func sitAtBench(t *testing.T, script string) *bench {
 	return b
 }
 
-// write changes the script, whole at once.
+// write atomically replaces the file that describes the simulated devices.
 func (b *bench) write(script string) {
 	b.t.Helper()
 	if err := os.WriteFile(b.script+".new", []byte(script), 0o644); err != nil {
@@ -47,7 +48,7 @@ func (b *bench) node() *pb.NodeView {
 	return nodes.Nodes[0]
 }
 
-// seeNode waits until the node is as it should be.
+// seeNode waits until the node satisfies ok, and returns its view.
 func (b *bench) seeNode(what string, ok func(*pb.NodeView) bool) *pb.NodeView {
 	b.t.Helper()
 	for {
@@ -62,7 +63,7 @@ func (b *bench) seeNode(what string, ok func(*pb.NodeView) bool) *pb.NodeView {
 	}
 }
 
-// health writes the devices of a node as text: gpu-a:ok gpu-b:failed.
+// health formats the health of a node's devices, for example "gpu-a:ok gpu-b:failed".
 func health(n *pb.NodeView) string {
 	var out []string
 	for _, d := range n.Node.Devices {
@@ -76,7 +77,7 @@ func (b *bench) seeHealth(want string) *pb.NodeView {
 	return b.seeNode(want, func(n *pb.NodeView) bool { return health(n) == want })
 }
 
-// deviceOf gives the device that a job's only task holds.
+// deviceOf returns the ID of the device allocated to a job's only task.
 func (b *bench) deviceOf(id string) string {
 	b.t.Helper()
 	a := b.view(id).Allocations
@@ -86,7 +87,7 @@ func (b *bench) deviceOf(id string) string {
 	return a[0].Devices[0].DeviceId
 }
 
-// on is a job whose task runs on one device.
+// on starts a job with one task on one device, and returns the job ID.
 func (b *bench) on(name string) string {
 	b.t.Helper()
 	spec := b.job(name, 1, 1)
@@ -103,7 +104,7 @@ func (b *bench) says(want string, args ...string) {
 	}
 }
 
-// repaired says that a node, or a device of it, is repaired, until its agent answers.
+// repaired runs llmos repair for a node or a device, and retries until the agent responds.
 func (b *bench) repaired(want string, args ...string) {
 	b.t.Helper()
 	for b.ctx.Err() == nil {
@@ -127,9 +128,10 @@ func untouched(t *testing.T, v *pb.JobView) {
 
 const threeGPUs = "devices:\n  - {model: H100-80GB, id: gpu-a}\n  - {model: H100-80GB, id: gpu-b}\n  - {model: H100-80GB, id: gpu-c}\n"
 
-// TestXID48: the task on the device is started again elsewhere and loses no retry, the device
-// takes no new work until it is repaired, its neighbour is untouched.
-func TestXID48(t *testing.T) {
+// TestXID48MovesTaskAndDisablesGPU checks that the task on the failed GPU restarts on another GPU
+// without using a retry. The failed GPU gets no new tasks until it is repaired, and the task on the
+// neighboring GPU is unaffected.
+func TestXID48MovesTaskAndDisablesGPU(t *testing.T) {
 	b := sitAtBench(t, threeGPUs)
 	hurt, other := b.on("hurt"), b.on("other")
 	device := b.deviceOf(hurt)
@@ -152,9 +154,9 @@ func TestXID48(t *testing.T) {
 	}
 }
 
-// TestXID79: the task on the device is stopped, and the whole node takes no new work, also after
-// its agent has started again; what else runs there runs on.
-func TestXID79(t *testing.T) {
+// TestXID79StopsTaskAndMarksNodeUnfit checks that the task on the failed GPU is stopped and that
+// the node gets no new tasks, even after an agent restart. Other tasks on the node keep running.
+func TestXID79StopsTaskAndMarksNodeUnfit(t *testing.T) {
 	slow(t)
 	b := sitAtBench(t, threeGPUs)
 	hurt, other := b.on("hurt"), b.on("other")
@@ -170,11 +172,11 @@ func TestXID79(t *testing.T) {
 	b.says("unfit", "nodes")
 	agent := b.c.Agents[0]
 	agent.Stop(patience)
-	b.write(threeGPUs) // the new agent would be told again
+	b.write(threeGPUs) // clear the error, or the restarted agent would see it again
 	if err := agent.Start(); err != nil {
 		t.Fatal(err)
 	}
-	// Asked about another device it says that nothing is held, once it is there again.
+	// Repairing a healthy device changes nothing, but shows that the restarted agent is reachable.
 	b.repaired("nothing was held", name, b.deviceOf(other))
 	if v := b.view(hurt); v.Job.State != pb.JobState_JOB_STATE_PENDING {
 		t.Errorf("an unfit node was given work: %v", v.Job)
@@ -184,9 +186,10 @@ func TestXID79(t *testing.T) {
 	untouched(t, b.view(other))
 }
 
-// TestSilentDriver: while the driver says nothing running work is untouched and there is no new
-// work; then it heals by itself.
-func TestSilentDriver(t *testing.T) {
+// TestUnresponsiveGPUDriverBlocksNewTasks checks that running tasks continue while the driver
+// returns errors, and that no new task starts. The node recovers automatically when the driver
+// does.
+func TestUnresponsiveGPUDriverBlocksNewTasks(t *testing.T) {
 	slow(t)
 	b := sitAtBench(t, threeGPUs)
 	before := b.on("before")
@@ -201,9 +204,10 @@ func TestSilentDriver(t *testing.T) {
 	untouched(t, b.view(before))
 }
 
-// TestVanishedAndReorderedGPUs: a device that goes while it is held stays taken until its task
-// has ended, and indexes that are given anew mean nothing.
-func TestVanishedAndReorderedGPUs(t *testing.T) {
+// TestVanishedGPUDoesNotShiftAllocations removes an allocated GPU and reorders the others. The
+// missing GPU stays allocated until its task ends, and allocations follow device IDs and not
+// indexes.
+func TestVanishedGPUDoesNotShiftAllocations(t *testing.T) {
 	slow(t)
 	b := sitAtBench(t, threeGPUs)
 	first, second := b.on("first"), b.on("second")
@@ -225,8 +229,9 @@ func TestVanishedAndReorderedGPUs(t *testing.T) {
 	}
 }
 
-// TestGPUIsDivided: never while a task holds it; then its slices are granted.
-func TestGPUIsDivided(t *testing.T) {
+// TestGPUIsSplitIntoMIGSlicesOnlyWhenIdle checks that llmos mig is rejected while a task uses the
+// GPU. After the task ends, the GPU is partitioned and a job can use a slice.
+func TestGPUIsSplitIntoMIGSlicesOnlyWhenIdle(t *testing.T) {
 	slow(t)
 	b := sitAtBench(t, "devices: [{model: A100-80GB, id: gpu-a}]\n")
 	holder := b.on("holder")

@@ -1,5 +1,5 @@
-// Package e2e tests llmos as its users meet it: built programs, real processes, the
-// sentences on the screen. It looks at no package's insides.
+// Package e2e tests llmos as a user would: it runs the built binaries as real processes and checks
+// their output. The tests do not inspect the internals of any package.
 package e2e
 
 import (
@@ -17,8 +17,8 @@ import (
 
 const testTimeout = 5 * time.Minute
 
-// patience is how long something that must come is waited for. A machine with other work on it is many
-// times slower than one without, and a test that passes waits no longer than it must.
+// patience is the timeout for an expected event. It is generous because a busy machine is many
+// times slower, and a passing test does not wait for it.
 const patience = 2 * time.Minute
 
 // slow skips the test in `make test`, which passes -short. `make test-all` runs it. Call slow in a
@@ -30,7 +30,7 @@ func slow(t *testing.T) {
 	}
 }
 
-// eventually asks until something is so, and reports whether it was within patience.
+// eventually polls ok, and reports whether it returned true before the timeout patience.
 func eventually(ok func() bool) bool {
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
@@ -42,13 +42,14 @@ func eventually(ok func() bool) bool {
 	return false
 }
 
-// start brings up a cluster for one test.
+// start starts a cluster that is shut down when the test ends.
 func start(t *testing.T, servers, agents int, devices string) (context.Context, *rig.Cluster) {
 	t.Helper()
 	return startWith(t, rig.Config{Servers: servers, Agents: agents, Devices: devices})
 }
 
-// startWith starts a cluster that is described but for where it lies and its timing.
+// startWith starts the cluster described by cfg with fast timing in a temporary directory. If the
+// test fails, the end of each process's log is printed.
 func startWith(t *testing.T, cfg rig.Config) (context.Context, *rig.Cluster) {
 	t.Helper()
 	bin, err := rig.BinDir()
@@ -82,13 +83,14 @@ func logTails(t *testing.T, c *rig.Cluster) {
 	}
 }
 
-// said is what a command printed and how it ended.
+// said is the standard output, standard error and exit code of a command.
 type said struct {
 	out, err string
 	code     int
 }
 
-// call runs a program with an environment of its own and a deadline.
+// call runs a program with additional environment variables, and fails the test if the program runs
+// longer than patience.
 func call(t *testing.T, env []string, name string, args ...string) said {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
@@ -111,7 +113,7 @@ func call(t *testing.T, env []string, name string, args ...string) said {
 	return s
 }
 
-// llmos runs a verb against a cluster.
+// llmos runs an llmos command against the cluster.
 func llmos(t *testing.T, c *rig.Cluster, args ...string) said {
 	t.Helper()
 	return call(t, []string{"LLMOS_CLIENT_DIR=" + c.ClientDir()}, c.LLMOS(), args...)

@@ -20,20 +20,23 @@ import (
 	"llmos/test/rig"
 )
 
-// breaksVariable says how often the engine is stopped, and killed, and upgraded; without it each once, by turns.
+// breaksVariable is the environment variable that sets how many times the container runtime is
+// stopped, killed and upgraded. By default, the test injects each failure once, spread across the
+// runtimes.
 const breaksVariable = "LLMOS_TEST_ENGINE_BREAKS"
 
-// steps is a training that saves itself every ten steps.
+// steps is a shell script that simulates a training job and saves a checkpoint every ten steps.
 const steps = `n=0; [ -n "$LLMOS_RESUME" ] && n=$(cat "$LLMOS_RESUME/n")
 echo "attempt $LLMOS_EPOCH of rank $RANK began at $n"
 save() { busybox mkdir ckpt/.new; echo $n > ckpt/.new/n; busybox mv ckpt/.new ckpt/step-$n; }
 trap 'exit 0' TERM
 while sleep 0.1; do n=$((n+1)); [ $((n%10)) = 0 ] && save; done`
 
-// TestEngineBreaks: under a training of two ranks, a service and a shell, the container engine is stopped, killed and upgraded. Of the training
-// nothing is lost but the steps since it saved itself, though its user grants it no retry; the service answers again, the shell can be entered
-// again, and no container is left over.
-func TestEngineBreaks(t *testing.T) {
+// TestJobsSurviveContainerRuntimeRestart stops, kills and upgrades the container runtime under a
+// two-rank training job, a service and a shell. The training job has no retries, but may lose only
+// the steps since its last checkpoint. The service and the shell must work again afterwards, and no
+// container may be left behind.
+func TestJobsSurviveContainerRuntimeRestart(t *testing.T) {
 	slow(t)
 	breaks, err := strconv.Atoi(os.Getenv(breaksVariable))
 	if err != nil {
@@ -61,10 +64,11 @@ func TestEngineBreaks(t *testing.T) {
 	}
 }
 
-// containersOfWork are those of two ranks, of what holds their memory, of the service and of the shell.
+// containersOfWork is the number of containers that the workload uses: two ranks, their
+// shared-memory container, the service and the shell.
 const containersOfWork = 5
 
-// engineBreak is one way for an engine to go.
+// engineBreak is one way to make the container runtime fail.
 type engineBreak struct {
 	name string
 	goes func(*rig.Engine) error
@@ -76,14 +80,15 @@ var engineBreaks = []engineBreak{
 	{"upgraded", func(e *rig.Engine) error { e.Stop(); return e.Replace() }},
 }
 
-// work is what runs on an engine that breaks.
+// work is the workload that runs while the container runtime fails: a training job, a service and a
+// shell.
 type work struct {
 	*desk
 	engine    *rig.Engine
 	training  string
 	shell     *visit
-	site, key string // the service's address, and what opens it
-	epoch     uint64 // of the training's attempt
+	site, key string // the service's URL and API key
+	epoch     uint64 // epoch of the training job's current attempt
 }
 
 func underEngine(t *testing.T, kind string, ends bool, most time.Duration) *work {
@@ -138,7 +143,7 @@ func underEngine(t *testing.T, kind string, ends bool, most time.Duration) *work
 	return w
 }
 
-// begin starts all of the work.
+// begin starts the training job, the service and the shell.
 func (w *work) begin() {
 	w.t.Helper()
 	train := w.job("train", 2, 1)
@@ -156,7 +161,7 @@ func (w *work) begin() {
 	w.answers()
 }
 
-// saved gives the newest step that is safe.
+// saved returns the step of the training job's latest usable checkpoint.
 func (w *work) saved() int64 {
 	w.t.Helper()
 	list, err := w.api().ListCheckpoints(w.ctx, &pb.ListCheckpointsRequest{JobId: w.training})
@@ -183,7 +188,7 @@ func (w *work) answers() {
 	}
 }
 
-// ask gives the service's answer, or why there is none.
+// ask sends a request to the service, and returns the response or the error text.
 func (w *work) ask() string {
 	r, err := http.NewRequestWithContext(w.ctx, http.MethodGet, w.site, nil)
 	if err != nil {
@@ -204,7 +209,7 @@ func (w *work) openShell() {
 	w.shell = w.enter("shell", "--name", "desk", "--image", rig.EngineImage, "--cpu", "10m", "--memory", "16Mi")
 }
 
-// visit is somebody in a shell beside a task.
+// visit is an interactive shell session inside a task.
 type visit struct {
 	cmd  *exec.Cmd
 	in   io.WriteCloser
@@ -212,7 +217,7 @@ type visit struct {
 	errs bytes.Buffer
 }
 
-// enter begins a visit by a verb of llmos, and types a line.
+// enter opens a shell session with the given llmos command and types one line into it.
 func (w *work) enter(verb ...string) *visit {
 	w.t.Helper()
 	v := &visit{cmd: w.c.Command(w.ctx, append(verb, "--", "sh")...)}
@@ -237,7 +242,7 @@ func (w *work) enter(verb ...string) *visit {
 	return v
 }
 
-// isCut waits until the visit has ended, and looks for the reason.
+// isCut waits until the shell session ends, and checks that the CLI reported the reason.
 func (w *work) isCut(v *visit) {
 	w.t.Helper()
 	_, _ = io.Copy(io.Discard, v.said)
@@ -247,7 +252,7 @@ func (w *work) isCut(v *visit) {
 	}
 }
 
-// broken breaks the engine under the work, and looks what becomes of it.
+// broken injects failure b into the container runtime and checks that the workload recovers.
 func (w *work) broken(t *testing.T, b engineBreak) {
 	t.Helper()
 	began := time.Now()
@@ -283,14 +288,14 @@ func (w *work) broken(t *testing.T, b engineBreak) {
 	}) {
 		t.Errorf("%d containers are there, and not %d: %v", len(there), containersOfWork, there)
 	}
-	if w.engine.StopsContainers { // a job that is ended again and again without any progress waits longer each time
+	if w.engine.StopsContainers { // restart backoff grows if a job repeatedly fails without progress
 		w.closeShell()
 		w.openShell()
 	}
 	t.Logf("%s: %.1f s", b.name, time.Since(began).Seconds())
 }
 
-// goesOn checks that the newest attempt began where the training had saved itself, or later.
+// goesOn checks that every rank of the latest attempt resumed from step saved or a later step.
 func (w *work) goesOn(saved int64) {
 	w.t.Helper()
 	for rank := range 2 {
@@ -306,16 +311,16 @@ func (w *work) goesOn(saved int64) {
 	}
 }
 
-// closeShell leaves the shell, and ends its job.
+// closeShell exits the shell and stops its job.
 func (w *work) closeShell() {
 	w.t.Helper()
 	w.shell.in.Close()
 	_ = w.shell.cmd.Wait()
-	llmos(w.t, w.c, "stop", "desk") // one that llmos shell began has ended with it
+	llmos(w.t, w.c, "stop", "desk") // a job started by llmos shell has already ended
 	w.see("desk", "over", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })
 }
 
-// leaves ends the work, and looks for what is left of it.
+// leaves stops the workload and checks that no container is left behind.
 func (w *work) leaves(t *testing.T) {
 	t.Helper()
 	w.closeShell()

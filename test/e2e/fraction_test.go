@@ -10,8 +10,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// shared is a job that holds a quarter of a device and memory of it, says by a child of
-// its own which process that is, and runs until it is told to end.
+// shared returns the spec of a job that requests a quarter of a GPU and the given GPU memory. The
+// task starts a child process, which writes its PID to pidFile, and runs until the test ends it.
 func (d *desk) shared(name, pidFile string, memory int64) *pb.JobSpec {
 	spec := d.job(name, 1, 1)
 	role := spec.Roles[0]
@@ -21,9 +21,9 @@ func (d *desk) shared(name, pidFile string, memory int64) *pb.JobSpec {
 	return spec
 }
 
-// TestFractionIsHeld: of two tasks on one device, the one that takes more of its memory than
-// it was granted is ended and says so; its neighbour runs on.
-func TestFractionIsHeld(t *testing.T) {
+// TestFractionalGPUMemoryLimitIsEnforced runs two tasks on one GPU. The task that exceeds its GPU
+// memory must fail with that reason, and the other task must keep running.
+func TestFractionalGPUMemoryLimitIsEnforced(t *testing.T) {
 	slow(t)
 	dir := t.TempDir()
 	greedyPID, modestPID := filepath.Join(dir, "greedy.pid"), filepath.Join(dir, "modest.pid")
@@ -58,8 +58,7 @@ func alive(pid string) bool {
 	return err == nil
 }
 
-// TestSlice: a task that asks for a MIG slice gets one, and is shown it alone.
-func TestSlice(t *testing.T) {
+func TestTaskSeesOnlyRequestedMIGSlice(t *testing.T) {
 	dir := t.TempDir()
 	devices := filepath.Join(dir, "devices.yaml")
 	if err := os.WriteFile(devices, []byte("devices:\n  - {model: A100-80GB, id: gpu-0}\n  - {model: A100-80GB, id: mig-1, mig: 1g.10gb, parent: gpu-1}\n"), 0o644); err != nil {

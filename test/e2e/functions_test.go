@@ -10,7 +10,8 @@ import (
 	"llmos/cmd/llmos/credentials"
 )
 
-// withCloudpickle gives a Python that can send functions, or skips.
+// withCloudpickle returns the path of a Python interpreter that can import cloudpickle. It skips
+// the test if there is none.
 func withCloudpickle(t *testing.T) string {
 	t.Helper()
 	python, err := exec.LookPath("python3")
@@ -24,9 +25,9 @@ func withCloudpickle(t *testing.T) string {
 	return python
 }
 
-// TestGuideFunctions runs the Python examples of the manual's page on functions as one notebook, on a real cluster. Each
-// example must print the text of its comment.
-func TestGuideFunctions(t *testing.T) {
+// TestDocumentedPythonFunctionExamplesRun runs the examples in docs/jobs/python-functions.md as one
+// program on a real cluster. Each example must print the text of its comment.
+func TestDocumentedPythonFunctionExamplesRun(t *testing.T) {
 	slow(t)
 	python := withCloudpickle(t)
 	ctx, c := start(t, 1, 1, "")
@@ -48,7 +49,8 @@ func TestGuideFunctions(t *testing.T) {
 	}
 }
 
-// outliver submits a function that ends when a file is there, and says when the servers know of it.
+// outliver is a Python program that submits a function, prints a line once it is submitted, and
+// waits for the result. The function returns when a given file exists.
 const outliver = `
 import os, sys, time, llmos
 
@@ -64,9 +66,10 @@ open(sys.argv[2], "w").close()
 print(job.result())
 `
 
-// TestValueOutlivesTheLeader kills the server that leads, the only one that the notebook's folder knows, while a function runs,
-// and then the node that has its value.
-func TestValueOutlivesTheLeader(t *testing.T) {
+// TestPythonResultSurvivesLeaderFailover kills the leader, which is the only server in the client's
+// configuration, while a function runs. The client must still get the result. The test then kills
+// the node that stores the result, and checks the error.
+func TestPythonResultSurvivesLeaderFailover(t *testing.T) {
 	slow(t)
 	python := withCloudpickle(t)
 	ctx, c := start(t, 3, 1, "none")
@@ -106,7 +109,7 @@ func TestValueOutlivesTheLeader(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.Agents[0].Kill() // and with it the only copy of the value
+	c.Agents[0].Kill() // this also loses the only copy of the result
 	out, _ := submits(ctx, t, c, python, `
 import llmos
 try:
@@ -120,7 +123,7 @@ except llmos.LlmosError as e:
 	}
 }
 
-// knowsAlone leaves one server in a client folder.
+// knowsAlone rewrites a client directory so that it lists only the server at addr.
 func knowsAlone(dir, addr string) error {
 	file, err := credentials.ReadClientConfig(dir)
 	if err != nil {
@@ -130,8 +133,9 @@ func knowsAlone(dir, addr string) error {
 	return file.Write(dir)
 }
 
-// TestAskByToken asks as a program that has a token, and neither a client folder nor the llmos program.
-func TestAskByToken(t *testing.T) {
+// TestClientSDKAuthenticatesWithTokenOnly uses the Python SDK with only a token, without a client
+// directory or the llmos binary.
+func TestClientSDKAuthenticatesWithTokenOnly(t *testing.T) {
 	slow(t)
 	python, err := exec.LookPath("python3")
 	if err != nil || exec.Command(python, "-c", "import sys; sys.exit(sys.version_info < (3, 10))").Run() != nil {
@@ -152,8 +156,9 @@ func TestAskByToken(t *testing.T) {
 	}
 }
 
-// within submits a function that submits others: one that returns, one that raises, one with more than a description holds, and a
-// command whose log it reads.
+// within is a Python program whose remote function submits more work: a function that returns, a
+// function that raises, a function too large to fit in a job spec, and a command whose log it
+// reads.
 const within = `
 import llmos
 
@@ -169,7 +174,8 @@ def outer():
 print(llmos.submit(outer).result())
 `
 
-// futures treats jobs as those of concurrent.futures, and reads a log that is no text.
+// futures is a Python program that uses jobs as concurrent.futures futures and reads a log with
+// binary data.
 const futures = `
 import concurrent.futures, queue, time, llmos
 
@@ -190,8 +196,9 @@ except concurrent.futures.CancelledError as e:
     print(str(e).partition(":")[0])
 `
 
-// TestFunctionsWithinATask: a function that runs on a node sends others, without a login there. Then its jobs are futures at a desk.
-func TestFunctionsWithinATask(t *testing.T) {
+// TestFunctionCanSubmitNestedFunctions checks that a function running on a node can submit other
+// functions without a login. It also checks that jobs work with concurrent.futures on the client.
+func TestFunctionCanSubmitNestedFunctions(t *testing.T) {
 	slow(t)
 	python := withCloudpickle(t)
 	ctx, c := start(t, 1, 1, "")
@@ -207,7 +214,8 @@ func TestFunctionsWithinATask(t *testing.T) {
 	}
 }
 
-// failures checks the results of functions that raise an exception or crash, and follows their logs.
+// failures is a Python program that checks the results of functions that raise an exception or
+// crash, and follows their logs.
 const failures = `
 import atexit, os, sys, llmos
 
@@ -230,7 +238,7 @@ except llmos.LlmosError as e:
     print(e.code)
 `
 
-func TestFunctionFailures(t *testing.T) {
+func TestFunctionExceptionOrCrashIsReported(t *testing.T) {
 	slow(t)
 	python := withCloudpickle(t)
 	ctx, c := start(t, 1, 1, "")

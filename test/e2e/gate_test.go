@@ -14,7 +14,8 @@ import (
 	"llmos/test/rig"
 )
 
-// signalWarmShims signals the shims of an agent that wait for a task, or have one that does not run.
+// signalWarmShims sends sig to each of an agent's shims that is idle or whose task has not started
+// yet.
 func signalWarmShims(t *testing.T, a *rig.Process, sig syscall.Signal) {
 	t.Helper()
 	hit := 0
@@ -29,10 +30,10 @@ func signalWarmShims(t *testing.T, a *rig.Process, sig syscall.Signal) {
 	}
 }
 
-// TestRanksBeginTogether: one of two ranks cannot be made ready, because its shim is suspended. The
-// other does not begin, not under another leader either; `llmos why` and `ps` say for whom it waits.
-// When the first is ready, both begin.
-func TestRanksBeginTogether(t *testing.T) {
+// TestRanksStartOnlyWhenAllAreReady suspends the shim of one of two ranks. The other rank must not
+// start, even after a leader change, and `llmos why` and `llmos ps` must name the rank that is not
+// ready. Both ranks start once the shim resumes.
+func TestRanksStartOnlyWhenAllAreReady(t *testing.T) {
 	ctx, c := start(t, 3, 2, "1xH100-80GB")
 	cl, err := c.Client()
 	if err != nil {
@@ -46,7 +47,7 @@ func TestRanksBeginTogether(t *testing.T) {
 	spec.Roles[0].Command = []string{"sh", "-c", `touch "$END.$RANK"; ` + untilTold}
 	id := d.submit(spec)
 	waits := func(v *pb.JobView) bool {
-		return strings.HasPrefix(v.WaitingReason, "1 of 2 ranks are ready to begin; waits for rank ") && strings.HasSuffix(v.WaitingReason, " on "+late.Name)
+		return strings.HasPrefix(v.WaitingReason, "1 of 2 ranks are ready to start; waiting for rank ") && strings.HasSuffix(v.WaitingReason, " on "+late.Name)
 	}
 	v := d.see(id, "waiting for one rank", waits)
 	leader, err := c.Leader(ctx)
@@ -72,8 +73,7 @@ func TestRanksBeginTogether(t *testing.T) {
 	}
 }
 
-// TestNobodyBeginsAlone: the command of one rank is not there, so that no rank ever begins.
-func TestNobodyBeginsAlone(t *testing.T) {
+func TestNoRankStartsIfOneCommandIsMissing(t *testing.T) {
 	d := sit(t, 2, "1xH100-80GB")
 	spec := d.job("pair", 1, 1)
 	spec.Roles[0].Command = []string{"touch", d.endFile("began")}

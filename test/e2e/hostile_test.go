@@ -14,10 +14,10 @@ import (
 
 const agentMemoryMax = 40 << 20
 
-// TestHostileTasksAreContained: tasks that exhaust their memory, processes and disk, that
-// log 1 GB and that do not want to end are each held to what they asked for, named by what
-// they met, and leave nothing. The agent's own memory stays under 40 MiB.
-func TestHostileTasksAreContained(t *testing.T) {
+// TestHostileTasksHitResourceLimits runs tasks that exhaust memory, processes or disk, log 1 GB, or
+// ignore the stop signal. Each task must be confined to its request, report the limit that it hit,
+// and leave nothing behind. The agent's own memory must stay under 40 MiB.
+func TestHostileTasksHitResourceLimits(t *testing.T) {
 	slow(t)
 	if os.Geteuid() != 0 {
 		t.Skip("only root's agent can hold tasks by cgroups")
@@ -32,10 +32,10 @@ func TestHostileTasksAreContained(t *testing.T) {
 		return d.submit(spec)
 	}
 	keep := func(*pb.RoleSpec) {}
-	ends := map[string]string{ // job: what its task's end says, as far as it is the same everywhere
+	ends := map[string]string{ // job ID to the platform-independent part of the failure reason
 		hostile("memory", "tail /dev/zero", keep): "OOM killed: 64 MiB limit",
 		hostile("bomb", "bomb() { bomb | bomb & bomb; }; bomb", func(r *pb.RoleSpec) { r.Resources.Pids = 64 }):                   "met its limit of 64 processes and threads (",
-		hostile("disk", "head -c 30000000 /dev/zero > big; sleep 600", func(r *pb.RoleSpec) { r.Resources.DiskBytes = 16 << 20 }): "used more than the 16 MiB of disk it asked for",
+		hostile("disk", "head -c 30000000 /dev/zero > big; sleep 600", func(r *pb.RoleSpec) { r.Resources.DiskBytes = 16 << 20 }): "exceeded its disk limit of 16 MiB",
 	}
 	loud := hostile("loud", "head -c 1000000000 /dev/zero; echo done", func(r *pb.RoleSpec) { r.LogMaxBytes = 1 << 20 })
 	const deaf = `trap "" TERM HUP; `
@@ -52,7 +52,7 @@ func TestHostileTasksAreContained(t *testing.T) {
 	}
 	d.see(stubborn, "cancelled", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })
 	d.see(loud, "done", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_SUCCEEDED })
-	// What it has read of the program's file is the kernel's to drop, and shared with every shim.
+	// Exclude the pages of the llmos binary. The kernel can drop them, and every shim shares them.
 	peak, program := memoryOf(t, agent, "VmHWM:"), memoryOf(t, agent, "RssFile:")
 	t.Logf("the agent took at most %.1f MiB, %.1f of them pages of the program's file", float64(peak)/(1<<20), float64(program)/(1<<20))
 	if peak-program > agentMemoryMax {
@@ -71,7 +71,7 @@ func TestHostileTasksAreContained(t *testing.T) {
 	}
 }
 
-// seeAlone waits until no process of a task is left on the agent's host.
+// seeAlone waits until no task process is left on the agent's host.
 func seeAlone(t *testing.T, agent *rig.Process) {
 	t.Helper()
 	var left []string
@@ -83,7 +83,7 @@ func seeAlone(t *testing.T, agent *rig.Process) {
 	}
 }
 
-// taskProcesses lists the agent's children that work in a task's folder.
+// taskProcesses lists the agent's child processes whose working directory is in a task directory.
 func taskProcesses(agent *rig.Process) (left []string) {
 	for _, pid := range agent.Children() {
 		cwd, err := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid))
@@ -94,7 +94,7 @@ func taskProcesses(agent *rig.Process) (left []string) {
 	return left
 }
 
-// memoryOf reads a size of /proc/PID/status, bytes.
+// memoryOf returns the value of a memory field in /proc/PID/status, in bytes.
 func memoryOf(t *testing.T, p *rig.Process, key string) int64 {
 	t.Helper()
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Pid()))

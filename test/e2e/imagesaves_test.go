@@ -9,8 +9,9 @@ import (
 	"llmos/test/rig"
 )
 
-// TestCheckpointsInTheImage: a script saves itself at a path of its image that is written into it, and goes on from there after a failure.
-func TestCheckpointsInTheImage(t *testing.T) {
+// TestCheckpointAtContainerPathIsRestored runs a script that saves checkpoints to a hard-coded path
+// inside its container. After a failure, the script must resume from that path.
+func TestCheckpointAtContainerPathIsRestored(t *testing.T) {
 	slow(t)
 	for _, kind := range rig.EngineKinds {
 		t.Run(kind, func(t *testing.T) {

@@ -9,9 +9,10 @@ import (
 	"llmos/test/rig"
 )
 
-// TestRanksHaveOneImage: the tag of an image has moved since a node fetched it. All ranks of a job run what the tag leads to now, also
-// when the registry has dropped what a node still has. An image that was never pushed runs as each node has it.
-func TestRanksHaveOneImage(t *testing.T) {
+// TestRanksUseSameImageAfterTagMoves moves an image tag after one node has pulled it. All ranks
+// must run the image that the tag points to now, even if the registry has deleted the image that a
+// node has cached. For an image that was never pushed, each node uses its local version.
+func TestRanksUseSameImageAfterTagMoves(t *testing.T) {
 	slow(t)
 	if why := rig.RegistrySkipReason(); why != "" {
 		t.Skip(why)

@@ -15,9 +15,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestExec: a command beside a task, with its input, output and exit code, and what it says
-// when it cannot be.
-func TestExec(t *testing.T) {
+// TestExecForwardsStdioAndExitCode runs a command inside a task with llmos exec. It also checks the
+// errors that llmos exec prints when it cannot run the command.
+func TestExecForwardsStdioAndExitCode(t *testing.T) {
 	d := sit(t, 2, "2xH100-80GB")
 	id := d.submit(d.job("held", 2, 1))
 	d.seeRunning(id)
@@ -40,14 +40,13 @@ func TestExec(t *testing.T) {
 	refused(t, llmos(t, d.c, "exec", id, "--", "true"), "does not run", "succeeded")
 }
 
-// ask reads a variable of a task's environment by a command beside it.
+// ask returns the value of an environment variable in a task, using llmos exec.
 func (d *desk) ask(task, variable string) string {
 	d.t.Helper()
 	return strings.TrimSpace(llmos(d.t, d.c, "exec", task, "--", "printenv", variable).out)
 }
 
-// TestExecOnATerminal: keys go to the command, and its terminal has the size of ours.
-func TestExecOnATerminal(t *testing.T) {
+func TestExecForwardsKeysAndTerminalSize(t *testing.T) {
 	d := sit(t, 1, "none")
 	id := d.submit(d.job("held", 1, 0))
 	d.seeRunning(id)
@@ -60,15 +59,16 @@ func TestExecOnATerminal(t *testing.T) {
 	if _, err := io.WriteString(screen, "stty size; exit 4\n"); err != nil {
 		t.Fatal(err)
 	}
-	shown, _ := io.ReadAll(screen) // ends with EIO when the program has
+	shown, _ := io.ReadAll(screen) // ends with EIO when the command exits
 	err = cmd.Wait()
 	if cmd.ProcessState.ExitCode() != 4 || !strings.Contains(string(shown), "33 111") {
 		t.Errorf("%v; on the screen:\n%s", err, shown)
 	}
 }
 
-// TestShellEndsWhenItIsLeft: a shell's job ends with it, one that is kept when nobody uses it.
-func TestShellEndsWhenItIsLeft(t *testing.T) {
+// TestShellJobEndsOnExitOrIdleTimeout checks that the job of llmos shell ends when the shell exits.
+// With --keep, the job ends after the idle timeout.
+func TestShellJobEndsOnExitOrIdleTimeout(t *testing.T) {
 	slow(t)
 	d := sit(t, 1, "1xH100-80GB")
 	left := llmos(t, d.c, "shell", "--gpus", "1", "--", "sh", "-c", "echo I have $CUDA_VISIBLE_DEVICES; exit 6")
@@ -80,20 +80,21 @@ func TestShellEndsWhenItIsLeft(t *testing.T) {
 		t.Fatalf("%+v", kept)
 	}
 	v := d.see("kept", "ended since nobody uses it", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_FAILED })
-	if !strings.Contains(v.Job.Reason, "nobody has used it and nothing has run in it for 1s") {
+	if !strings.Contains(v.Job.Reason, "idle timeout: no user activity and no running command for 1s") {
 		t.Errorf("it ended because %q", v.Job.Reason)
 	}
 }
 
-// server answers on the port that the ledger gave it.
+// server is a Python HTTP server that listens on the port allocated to its task.
 const server = `import http.server, os
 class H(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
         self.send_response(200); self.end_headers(); self.wfile.write(("hello from rank " + os.environ["RANK"]).encode())
 http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["LLMOS_PORT_HTTP"])), H).serve_forever()`
 
-// TestForward: a port of a task is reached from here, one of somebody else is not.
-func TestForward(t *testing.T) {
+// TestForwardReachesOnlyTargetTaskPorts checks that llmos forward connects a local port to a task's
+// port, but not to a port of another task.
+func TestForwardReachesOnlyTargetTaskPorts(t *testing.T) {
 	if _, err := exec.LookPath("python3"); err != nil {
 		t.Skip("the test's server is written in Python, and there is none")
 	}
@@ -139,7 +140,7 @@ func TestForward(t *testing.T) {
 	readMatch(t, said, regexp.MustCompile(`no process of task .* listens on port \d+ .*somebody else`))
 }
 
-// readMatch reads until what has been read matches.
+// readMatch reads from a stream until the text read so far matches pattern.
 func readMatch(t *testing.T, from io.Reader, pattern *regexp.Regexp) string {
 	t.Helper()
 	var text []byte

@@ -12,14 +12,14 @@ import (
 	"llmos/test/rig"
 )
 
-// rotated waits until no key is being rotated any more.
+// rotated waits until no key rotation is in progress.
 func rotated(t *testing.T, c *rig.Cluster) {
 	t.Helper()
 	ended := func() bool {
 		s := llmos(t, c, "keys")
 		return s.code == 0 && !strings.Contains(s.out, "being rotated")
 	}
-	for range 2 { // it has several steps, and members are started again meanwhile
+	for range 2 { // wait twice as long, because members restart during the rotation
 		if eventually(ended) {
 			return
 		}
@@ -27,7 +27,7 @@ func rotated(t *testing.T, c *rig.Cluster) {
 	t.Fatalf("the rotation does not end: %s", llmos(t, c, "keys").out)
 }
 
-// gossipKey is the key that a member has on its disk.
+// gossipKey returns the gossip key stored in the data directory of a server or agent.
 func gossipKey(t *testing.T, p *rig.Process) string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(p.DataDir, "gossip.key"))
@@ -37,14 +37,15 @@ func gossipKey(t *testing.T, p *rig.Process) string {
 	return strings.TrimSpace(string(text))
 }
 
-// TestGossipKeyRotates replaces the key under a server that is killed and an agent that is away.
-func TestGossipKeyRotates(t *testing.T) {
+// TestGossipKeyRotationSurvivesOutages rotates the gossip key while a server is killed and an agent
+// is down.
+func TestGossipKeyRotationSurvivesOutages(t *testing.T) {
 	_, c := start(t, 3, 2, "1xH100-80GB")
 	old := gossipKey(t, c.Servers[0])
 	if plan := did(t, c, "keys", "rotate", "gossip", "--dry-run"); !strings.Contains(plan, "nobody is missing; nothing was changed") || strings.Contains(did(t, c, "keys"), "being rotated") {
 		t.Errorf("a dry run said %q", plan)
 	}
-	refuses(t, c, `"raft" is no key of the cluster`, "keys", "rotate", "raft")
+	refuses(t, c, `unknown cluster key "raft"`, "keys", "rotate", "raft")
 
 	killed, away := c.Servers[2], c.Agents[1]
 	away.Kill()
@@ -53,7 +54,7 @@ func TestGossipKeyRotates(t *testing.T) {
 	waitFor(t, "the killed server to be waited for", func() bool {
 		return strings.Contains(llmos(t, c, "keys").out, "at "+killed.Addr+": it does not answer")
 	})
-	refuses(t, c, "the gossip key is being rotated already", "keys", "rotate", "gossip")
+	refuses(t, c, "the gossip key is already being rotated", "keys", "rotate", "gossip")
 	if err := killed.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -77,7 +78,7 @@ func TestGossipKeyRotates(t *testing.T) {
 	}
 }
 
-// notInClear looks for a key in all that a server replicates.
+// notInClear checks that the key does not appear unencrypted in a server's replicated data.
 func notInClear(t *testing.T, dir, key string) {
 	t.Helper()
 	secret, err := hex.DecodeString(key)
@@ -98,7 +99,8 @@ func notInClear(t *testing.T, dir, key string) {
 	}
 }
 
-// asking runs a verb over and over until the function that it gives is called, which gives what went wrong.
+// asking runs an llmos command in a loop in the background. The returned function stops the loop
+// and returns the errors.
 func asking(t *testing.T, c *rig.Cluster) func() []string {
 	t.Helper()
 	stop, failed := make(chan struct{}), make(chan []string)
@@ -122,8 +124,9 @@ func asking(t *testing.T, c *rig.Cluster) func() []string {
 	return func() []string { close(stop); return <-failed }
 }
 
-// TestAuthorityRotates replaces the authority under a running gang, people who work, and a server that is killed.
-func TestAuthorityRotates(t *testing.T) {
+// TestCARotationKeepsClusterAvailable rotates the certificate authority while a gang runs, users
+// send requests and a server is killed.
+func TestCARotationKeepsClusterAvailable(t *testing.T) {
 	slow(t)
 	ctx, c := start(t, 3, 2, "2xH100-80GB")
 	did(t, c, "run", "--name", "gang", "--tasks", "2", "--gpus", "1", "--", "sleep", "1000")
@@ -165,7 +168,7 @@ func TestAuthorityRotates(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Agents = append(c.Agents, next)
-	for _, p := range append(c.Servers, c.Agents[:2]...) { // what is on their disks is good as well
+	for _, p := range append(c.Servers, c.Agents[:2]...) { // restart each member to check the certificates on its disk
 		p.Kill()
 		if err := p.Start(); err != nil {
 			t.Fatal(err)
@@ -178,16 +181,17 @@ func TestAuthorityRotates(t *testing.T) {
 	same(t, c, tasks)
 }
 
-// TestAwayFromALeakedAuthority replaces the authority at once while an agent is away. It comes back by a new token, as the node that
-// it was, and its task has run on.
-func TestAwayFromALeakedAuthority(t *testing.T) {
+// TestAgentRejoinsAfterForcedCARotation replaces a leaked certificate authority immediately while
+// an agent is down. The agent must rejoin with a new token under its old node ID, and its task must
+// still be running.
+func TestAgentRejoinsAfterForcedCARotation(t *testing.T) {
 	slow(t)
 	ctx, c := start(t, 1, 1, "1xH100-80GB")
 	did(t, c, "run", "--name", "lasting", "--gpus", "1", "--", "sleep", "1000")
 	waitFor(t, "the job to run", func() bool { return len(c.TaskProcesses()) == 1 })
 	tasks, away := c.TaskProcesses(), c.Agents[0]
 	away.Kill()
-	asker := filepath.Join(t.TempDir(), "asker") // who is not seen again before the old authority has gone
+	asker := filepath.Join(t.TempDir(), "asker") // a client that does not reconnect before the old CA is removed
 	if err := os.CopyFS(asker, os.DirFS(c.ClientDir())); err != nil {
 		t.Fatal(err)
 	}

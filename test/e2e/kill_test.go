@@ -28,9 +28,9 @@ func trainArgs(root string) []string {
 	return []string{"-steps", fmt.Sprint(trainSteps), "-batch", "512", "-corpus", strings.Join(corpus, ","), "-checkpoint-every", "10", "-sample", "0"}
 }
 
-// result is what charlm writes at its end.
+// result is the summary that the charlm example writes when it finishes.
 type result struct {
-	Loss        float64 `json:"held_out_loss"` // a function of the final parameters alone
+	Loss        float64 `json:"held_out_loss"` // depends only on the final parameters
 	Steps       int     `json:"steps"`
 	ResumedFrom int     `json:"resumed_from"`
 	Epoch       uint64  `json:"epoch"`
@@ -45,7 +45,7 @@ func readResult(path string) (result, error) {
 	return r, err
 }
 
-// reference is the loss of the same training in one process, without llmos.
+// reference returns the loss of the same training run in a single process, without llmos.
 var reference = sync.OnceValues(func() (float64, error) {
 	bin, err := rig.BinDir()
 	if err != nil {
@@ -68,9 +68,9 @@ var reference = sync.OnceValues(func() (float64, error) {
 	return r.Loss, err
 })
 
-// TestTrainingSurvives kills what can be killed in the middle of a training of four ranks
-// and holds the job to the loss of an undisturbed run.
-func TestTrainingSurvives(t *testing.T) {
+// TestTrainingLossIsUnchangedByCrashes kills a different component in each subtest during a
+// four-rank training job. The final loss must equal that of an undisturbed run.
+func TestTrainingLossIsUnchangedByCrashes(t *testing.T) {
 	slow(t)
 	want, err := reference()
 	if err != nil {
@@ -78,7 +78,7 @@ func TestTrainingSurvives(t *testing.T) {
 	}
 	cases := []struct {
 		name    string
-		restart bool // the gang starts again with a higher epoch, from its checkpoint
+		restart bool // whether the gang restarts from its checkpoint in a new epoch
 		brk     func(ctx context.Context, c *rig.Cluster, victim *rig.Process) error
 	}{
 		{"leader killed", false, func(ctx context.Context, c *rig.Cluster, _ *rig.Process) error {
@@ -115,7 +115,7 @@ func TestTrainingSurvives(t *testing.T) {
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
 			ctx, c := start(t, 3, 3, "2xH100-80GB")
-			at := 0.1 + 0.5*rand.Float64() // share of the steps: any time is as good as another
+			at := 0.1 + 0.5*rand.Float64() // the fraction of the steps after which the failure is injected
 			t.Logf("breaking at %.2f of the steps", at)
 			view := train(ctx, t, c, at, tc.restart, tc.brk)
 			if view.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {
@@ -138,8 +138,9 @@ func TestTrainingSurvives(t *testing.T) {
 	}
 }
 
-// train submits the job, breaks something at the wanted step, and gives the last view. A node that is to
-// be given up is so soon; one that comes back has its time, however busy this machine is.
+// train submits the training job, calls brk when the fraction at of the steps is done, and returns
+// the job's final view. If givenUp is true, the job uses a short lost_after. Otherwise the node has
+// ample time to return, even on a busy machine.
 func train(ctx context.Context, t *testing.T, c *rig.Cluster, at float64, givenUp bool, brk func(context.Context, *rig.Cluster, *rig.Process) error) *pb.JobView {
 	t.Helper()
 	cl, err := c.Client()
@@ -184,7 +185,7 @@ func train(ctx context.Context, t *testing.T, c *rig.Cluster, at float64, givenU
 	return last
 }
 
-// agentOf is the agent process of a node.
+// agentOf returns the agent process of a node.
 func agentOf(c *rig.Cluster, nodeID string) *rig.Process {
 	for _, a := range c.Agents {
 		b, err := os.ReadFile(filepath.Join(a.DataDir, "identity.json"))
@@ -195,8 +196,9 @@ func agentOf(c *rig.Cluster, nodeID string) *rig.Process {
 	return nil
 }
 
-// TestTasksOutliveEverything: with agent and servers dead a task runs on, and is adopted.
-func TestTasksOutliveEverything(t *testing.T) {
+// TestTaskSurvivesAgentAndServerCrash checks that a task keeps running while its agent and the
+// servers are dead, and that the restarted agent adopts it.
+func TestTaskSurvivesAgentAndServerCrash(t *testing.T) {
 	ctx, c := start(t, 1, 1, "")
 	end := filepath.Join(t.TempDir(), "end")
 	script := fmt.Sprintf("until [ -e %s ]; do sleep 0.05; done; echo done; exit 7", end)
@@ -229,7 +231,7 @@ func TestTasksOutliveEverything(t *testing.T) {
 	}
 }
 
-// waitFor polls a condition with a deadline.
+// waitFor polls ok and fails the test if it is still false after the timeout patience.
 func waitFor(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	if !eventually(ok) {

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestLastCopyNeedsForce retires the only node that stores an artifact.
-func TestLastCopyNeedsForce(t *testing.T) {
+// TestRemovingLastArtifactCopyNeedsForce retires the only node that stores an artifact.
+func TestRemovingLastArtifactCopyNeedsForce(t *testing.T) {
 	slow(t)
 	_, c := start(t, 1, 1, "1xH100-80GB")
 	node := c.Agents[0].Name
@@ -19,10 +19,10 @@ func TestLastCopyNeedsForce(t *testing.T) {
 			t.Errorf("llmos %v: exit code %d, output %q; want %d and %q", args, s.code, s.out+s.err, code, want)
 		}
 	}
-	const toCopy, exitConflict = ": still to be copied to a ready node that is not drained: " + weights, 6
+	const toCopy, exitConflict = ": data that must still be copied to another ready node: " + weights, 6
 	expect(0, node+toCopy, "drain", node)
 	expect(0, node+toCopy, "nodes")
-	expect(exitConflict, "the certificate is revoked, but node "+node+" was not removed, because no other ready node has a copy of "+weights, "nodes", "rm", node, "--revoke")
+	expect(exitConflict, "the node's certificate was revoked, but node "+node+" was not removed, because no other ready node has a copy of "+weights, "nodes", "rm", node, "--revoke")
 	expect(0, "unavailable, all copies are on unreachable nodes: "+weights, "status")
 	if got := must(t, c, "keys", "rotate", "ca", "--dry-run"); strings.Contains(got, node) {
 		t.Errorf("a key rotation would wait for the revoked node: %s", got)

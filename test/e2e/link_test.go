@@ -11,9 +11,10 @@ import (
 	"testing"
 )
 
-// TestConsoleLink lets a browser without a certificate in by a link: once, with the rights of a viewer, at every server, and
-// until their access is taken away.
-func TestConsoleLink(t *testing.T) {
+// TestConsoleLinkLogsInViewerOnce checks that a single-use link gives a browser without a client
+// certificate a viewer session. The session works on every server until the user's access is
+// revoked.
+func TestConsoleLinkLogsInViewerOnce(t *testing.T) {
 	slow(t)
 	ctx, c := start(t, 2, 1, "2xA100-40GB")
 	said, err := c.Run(ctx, "console", "link")
@@ -67,7 +68,7 @@ func TestConsoleLink(t *testing.T) {
 	}
 	want(403, "this link was used already")(ask("POST", home+"/session", `{"code":"`+code+`"}`))
 	cookie = resp.Cookies()[0].Name + "=" + resp.Cookies()[0].Value
-	for _, s := range c.Servers { // each knows whom another has let in
+	for _, s := range c.Servers { // every server accepts a session that another server created
 		home = "https://" + s.Addr
 		want(200, `"user":"guest"`)(ask("GET", home+"/session", ""))
 		want(200, `"read_only":true`)(ask("GET", home+"/session", ""))
@@ -77,7 +78,8 @@ func TestConsoleLink(t *testing.T) {
 	if _, err := c.Run(ctx, "user", "revoke", "guest"); err != nil {
 		t.Fatal(err)
 	}
-	// This server says so, or the leader where the news has not come here yet.
+	// This server rejects the request, or the leader does if the revocation has not replicated here
+	// yet.
 	if status, text, _ := ask("GET", home+"/api/v1/jobs", ""); status != 401 && status != 403 || !strings.Contains(text, "access") {
 		t.Errorf("a guest who was shut out gets %d %s", status, text)
 	}

@@ -20,7 +20,8 @@ import (
 
 var asksForCode = regexp.MustCompile(`open (\S+) in any browser and type the code`)
 
-// browse runs llmos login and does what it asks for: a person opens the address and types the code.
+// browse runs llmos login and acts as the user, who opens the printed URL and enters the device
+// code.
 func browse(t *testing.T, c *rig.Cluster, args ...string) said {
 	t.Helper()
 	cmd := c.Command(t.Context(), append([]string{"login"}, args...)...)
@@ -49,11 +50,11 @@ func browse(t *testing.T, c *rig.Cluster, args ...string) said {
 			page = ""
 		}
 	}
-	_ = cmd.Wait() // its code says how it ended
+	_ = cmd.Wait() // the exit code is returned to the caller
 	return said{out: out.String(), err: errs.String(), code: cmd.ProcessState.ExitCode()}
 }
 
-// provided starts a provider, and has the cluster let people in by it.
+// provided starts a fake OIDC provider and configures the cluster to accept its logins.
 func provided(t *testing.T, c *rig.Cluster) *sso.Provider {
 	t.Helper()
 	p, err := sso.Start()
@@ -82,7 +83,7 @@ func provided(t *testing.T, c *rig.Cluster) *sso.Provider {
 	return p
 }
 
-// entrance is the address that llmos status prints for people who enter.
+// entrance returns the login address that llmos status prints.
 func entrance(t *testing.T, c *rig.Cluster) string {
 	t.Helper()
 	_, address, found := strings.Cut(did(t, c, "status"), "people enter by llmos login ")
@@ -92,8 +93,9 @@ func entrance(t *testing.T, c *rig.Cluster) string {
 	return strings.TrimSpace(address)
 }
 
-// TestLoginByProvider: a person whom the provider knows works with the roles of their groups until they are shut out.
-func TestLoginByProvider(t *testing.T) {
+// TestOIDCLoginGrantsRolesFromGroups checks that a user who logs in through the OIDC provider has
+// the roles of their groups until their access is revoked.
+func TestOIDCLoginGrantsRolesFromGroups(t *testing.T) {
 	ctx, c := start(t, 3, 1, "1xH100-80GB")
 	address := entrance(t, c)
 	leader, err := c.Leader(ctx)
@@ -101,11 +103,11 @@ func TestLoginByProvider(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, s := range c.Servers {
-		if s != leader { // any server takes a login
+		if s != leader { // a follower must also accept logins
 			address = s.Addr + address[strings.IndexByte(address, '#'):]
 		}
 	}
-	if s := browse(t, c, address, "--client-dir", filepath.Join(t.TempDir(), "early")); !strings.Contains(s.err, "people log in to this cluster with tokens: its policy names no identity provider") {
+	if s := browse(t, c, address, "--client-dir", filepath.Join(t.TempDir(), "early")); !strings.Contains(s.err, "this cluster has no identity provider configured, so login requires a token") {
 		t.Errorf("without a provider: %s", s.err)
 	}
 	p := provided(t, c)
@@ -115,13 +117,13 @@ func TestLoginByProvider(t *testing.T) {
 		t.Fatalf("logged in: %s%s", s.out, s.err)
 	}
 	did(t, c, "run", "--queue", "vision", "--client-dir", carol, "--", "true")
-	refuses(t, c, "carol may not submit jobs: it takes the role member in queue language", "run", "--queue", "language", "--client-dir", carol, "--", "true")
-	refuses(t, c, "carol logs in through the identity provider", "token", "create", "--for", "carol")
+	refuses(t, c, "carol is not allowed to submit jobs: this requires the role member in queue language", "run", "--queue", "language", "--client-dir", carol, "--", "true")
+	refuses(t, c, "cannot create a token for carol, who logs in through the identity provider", "token", "create", "--for", "carol")
 	lasts(t, c, carol)
 	audited := regexp.MustCompile(`(?s) ann .* SetAccess .* carol .* Login .*done`)
 	waitFor(t, "the audit log to tell of the policy and the login", func() bool { return audited.MatchString(llmos(t, c, "audit").out) })
 
-	// The roles are what the provider says now; the same person comes back.
+	// A second login maps to the same user, with the roles from the provider's current groups.
 	p.Set(sso.Behavior{Claims: map[string]any{"preferred_username": "caroline\x1b[31m"}})
 	if s := browse(t, c, "--client-dir", carol); s.code != 0 || !strings.Contains(s.out, "you are carol in cluster ") || !strings.Contains(s.out, ": without a role\n") {
 		t.Fatalf("logged in again: %s%s", s.out, s.err)
@@ -136,7 +138,7 @@ func TestLoginByProvider(t *testing.T) {
 	}
 }
 
-// lasts holds a login's certificate to its twelve hours, also when it is renewed.
+// lasts checks that a login certificate expires after twelve hours, even if it is renewed.
 func lasts(t *testing.T, c *rig.Cluster, folder string) {
 	t.Helper()
 	creds, err := transport.LoadCredentials(filepath.Join(folder, "tls"))
@@ -160,8 +162,9 @@ func lasts(t *testing.T, c *rig.Cluster, folder string) {
 	}
 }
 
-// TestLoginRefused: whatever is wrong with a login is said in a sentence, and the folder stays as it was.
-func TestLoginRefused(t *testing.T) {
+// TestOIDCLoginFailureReportsCause checks that each kind of failed login prints a clear error and
+// does not create a client directory.
+func TestOIDCLoginFailureReportsCause(t *testing.T) {
 	slow(t)
 	_, c := start(t, 1, 0, "")
 	p := provided(t, c)
@@ -171,11 +174,11 @@ func TestLoginRefused(t *testing.T) {
 		answer sso.Behavior
 		want   string
 	}{
-		{sso.Behavior{Claims: map[string]any{"aud": "wiki"}}, "llmos: the ID token is for wiki, and the provider knows this cluster as llmos"},
+		{sso.Behavior{Claims: map[string]any{"aud": "wiki"}}, "llmos: the ID token was issued for wiki, but this cluster's client ID is llmos"},
 		{sso.Behavior{Forged: true}, "llmos: the identity provider at " + p.URL + " has not signed the ID token"},
 		{sso.Behavior{Expired: true}, "llmos: the ID token expired 1h0m"},
 		{sso.Behavior{ClockSkew: time.Hour}, "llmos: the identity provider's clock is 1h0m0s ahead of this server's"},
-		{sso.Behavior{Denied: true}, "llmos: the login was refused on the identity provider's page\nhint: llmos login asks again"},
+		{sso.Behavior{Denied: true}, "llmos: the login was denied on the identity provider's page\nhint: llmos login asks again"},
 	} {
 		p.Set(r.answer)
 		if s := browse(t, c, address, "--client-dir", folder); s.code == 0 || !strings.Contains(s.err, r.want) {
@@ -194,12 +197,12 @@ func TestLoginRefused(t *testing.T) {
 	if _, err := os.Stat(folder); err == nil {
 		t.Error("a refused login has left a folder")
 	}
-	did(t, c, "ps") // who has a token needs no provider
+	did(t, c, "ps") // users with token credentials do not need the provider
 }
 
-// TestLoginWithoutPKCE checks that the CLI sends no PKCE parameters to a provider that does not
-// support PKCE. In the other tests, the provider requires PKCE.
-func TestLoginWithoutPKCE(t *testing.T) {
+// TestOIDCLoginWorksWithoutPKCE checks that the CLI sends no PKCE parameters to a provider that
+// does not support PKCE. In the other tests, the provider requires PKCE.
+func TestOIDCLoginWorksWithoutPKCE(t *testing.T) {
 	slow(t)
 	_, c := start(t, 1, 1, "none")
 	provided(t, c).Set(sso.Behavior{NoPKCE: true, Claims: map[string]any{"groups": []string{"vision"}}})

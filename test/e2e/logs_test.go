@@ -18,10 +18,10 @@ import (
 	"llmos/test/rig"
 )
 
-// follower is a running `llmos logs -f` of a job with one task that counts.
+// follower is a running `llmos logs -f` process that follows the job created by counting.
 type follower struct {
 	mu    sync.Mutex
-	lines []string // of standard output
+	lines []string // lines of standard output
 	errs  strings.Builder
 	cmd   *exec.Cmd
 	done  chan error
@@ -50,14 +50,15 @@ func follow(ctx context.Context, t *testing.T, c *rig.Cluster, job string) *foll
 	return f
 }
 
-// heard reports whether a line has come.
+// heard reports whether any log line has arrived.
 func (f *follower) heard() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return len(f.lines) > 0
 }
 
-// counted gives how far the count of an attempt has been read, and fails when a line is lost or doubled.
+// counted returns how many numbered lines of an attempt have arrived. It fails the test if a line
+// is missing or duplicated.
 func (f *follower) counted(t *testing.T, attempt int) (n int) {
 	t.Helper()
 	f.mu.Lock()
@@ -74,8 +75,8 @@ func (f *follower) counted(t *testing.T, attempt int) (n int) {
 	return n
 }
 
-// counting is a job whose task counts on its log twenty times a second, and then by a dot in the shared
-// folder, until the file `enough` is there.
+// counting submits a job that logs twenty numbered lines per second until the file `enough` exists.
+// After each line, the task appends a dot to a file in the shared directory.
 func counting(t *testing.T, c *rig.Cluster) (id string) {
 	t.Helper()
 	cl, err := c.Client()
@@ -92,13 +93,13 @@ func counting(t *testing.T, c *rig.Cluster) (id string) {
 	return answer.JobId
 }
 
-// written is how far the task of an attempt has counted.
+// written returns how many lines the task of an attempt has written.
 func written(c *rig.Cluster, job string, attempt int) int {
 	dots, _ := os.ReadFile(filepath.Join(c.SharedDir(), job, fmt.Sprintf("at.%d", attempt)))
 	return len(dots)
 }
 
-// placed is the task of a job's newest attempt once it runs.
+// placed waits until the task of a job's latest attempt is running, and returns it.
 func placed(t *testing.T, c *rig.Cluster, job string) (task *pb.Task) {
 	t.Helper()
 	cl, err := c.Client()
@@ -117,9 +118,10 @@ func placed(t *testing.T, c *rig.Cluster, job string) (task *pb.Task) {
 	return task
 }
 
-// TestLogsOutliveTheirHost follows a job while a keeper of its log, the leader, the agent and in the end
-// the whole host go, with its disk: nothing is read twice and nothing is lost but the last seconds.
-func TestLogsOutliveTheirHost(t *testing.T) {
+// TestLogsSurviveHostLoss follows a job's log while killing a node with a log replica, the leader,
+// the agent, and finally the whole host with its disk. No line may be duplicated, and only the last
+// few seconds may be lost.
+func TestLogsSurviveHostLoss(t *testing.T) {
 	slow(t)
 	ctx, c := start(t, 3, 4, "")
 	job := counting(t, c)
@@ -150,7 +152,7 @@ func TestLogsOutliveTheirHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	more("the agent was killed and started")
-	const seconds = 5 // of twenty lines
+	const seconds = 5 // the task logs twenty lines per second
 	waitFor(t, "a log of some length", func() bool { return written(c, job, 1) > 2*seconds*20 })
 	host.KillHost()
 	if err := os.RemoveAll(host.DataDir); err != nil {
@@ -180,9 +182,9 @@ func TestLogsOutliveTheirHost(t *testing.T) {
 	}
 }
 
-// TestFloodOfLog: a task that prints a gigabyte fills neither its node nor its keepers, and the end of
-// its log is kept.
-func TestFloodOfLog(t *testing.T) {
+// TestLogFloodUsesBoundedDiskAndKeepsTail runs a task that prints 1 GB. The log must stay within
+// its size limit on the task's node and on the replica nodes, and its last lines must be readable.
+func TestLogFloodUsesBoundedDiskAndKeepsTail(t *testing.T) {
 	slow(t)
 	_, c := start(t, 1, 3, "")
 	s := llmos(t, c, "run", "--name", "flood", "--wait", "--", "sh", "-c", "head -c 750000000 /dev/urandom | base64; echo the end")
@@ -190,7 +192,7 @@ func TestFloodOfLog(t *testing.T) {
 		t.Fatal(s.err)
 	}
 	task := ended(t, c, "flood-1")
-	const bound = 90 << 20 // 64 MiB of output, a segment more, and what packing adds
+	const bound = 90 << 20 // 64 MiB of output, one more segment, and encoding overhead
 	for _, id := range task.LogKeepers {
 		keeper := agentOf(c, id)
 		waitFor(t, "the end of the log at its keeper", func() bool {
@@ -238,9 +240,9 @@ func folderBytes(dir string) (size int64) {
 	return size
 }
 
-// TestLogStore keeps logs in a bucket outside the cluster. With the only host of the task gone, any
-// other agent reads them there.
-func TestLogStore(t *testing.T) {
+// TestLogsAreReadFromS3AfterHostLoss stores logs in an S3 bucket. After the task's host is lost,
+// another agent must serve the log from the bucket.
+func TestLogsAreReadFromS3AfterHostLoss(t *testing.T) {
 	slow(t)
 	t.Setenv("LLMOS_LOG_STORE", fakes3.NewBucket(t))
 	ctx, c := start(t, 1, 2, "")

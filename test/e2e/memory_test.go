@@ -12,14 +12,16 @@ import (
 	"llmos/test/rig"
 )
 
-// inMemory has a training save in memory: each step goes to a peer, and none to a disk while it runs.
+// inMemory configures a training job for in-memory checkpoints. Each checkpoint is replicated to a
+// peer, and none is written to disk while the job runs.
 func inMemory(spec *pb.JobSpec) *pb.JobSpec {
 	spec.Checkpoint.MemoryEveryMs, spec.CheckpointEveryMs = 1000, 3_600_000
 	spec.Checkpoint.Ranks = pb.CheckpointRanks_CHECKPOINT_RANKS_EACH
 	return spec
 }
 
-// below lists what the agents have that fits a pattern, below a folder of each.
+// below returns the paths that match pattern in a directory of each agent. The function dir selects
+// that directory.
 func below(c *rig.Cluster, dir func(*rig.Process) string, pattern string) (all []string) {
 	for _, a := range c.Agents {
 		if dir(a) != "" {
@@ -32,13 +34,14 @@ func below(c *rig.Cluster, dir func(*rig.Process) string, pattern string) (all [
 
 func dataOf(a *rig.Process) string { return a.DataDir }
 
-// TestCheckpointsInMemory: a training saves in memory without a copy, goes on after the loss of a rank, of an agent and of a host, and
-// has its last step on two disks and nothing in memory when it has ended.
-func TestCheckpointsInMemory(t *testing.T) {
+// TestInMemoryCheckpointsSurviveFailures checks that a job saves checkpoints in memory without
+// copying them, and resumes after the loss of a rank, an agent and a host. When the job ends, its
+// last checkpoint must be on two disks and no longer in memory.
+func TestInMemoryCheckpointsSurviveFailures(t *testing.T) {
 	slow(t)
 	d := sit(t, 3, "1xH100-80GB")
 	spec := inMemory(d.training("train", 2, 1))
-	spec.Retries, spec.LostAfterMs = 1, 20_000 // an agent that is started again is not lost; a host is, later
+	spec.Retries, spec.LostAfterMs = 1, 20_000 // long enough for an agent restart, short enough to detect a lost host
 	spec.Roles[0].Command[2] = strings.Replace(trains, "'save $((n+1)); exit 0'", "'exit 0'", 1)
 	spec.Roles[0].Command[2] += "; echo final > ckpt/.model"
 	spec.Roles[0].Outputs = []*pb.OutputSpec{{Path: "ckpt", Artifact: "model"}}
@@ -97,8 +100,9 @@ func TestCheckpointsInMemory(t *testing.T) {
 	}
 }
 
-// TestBadCheckpointsInMemory: what goes wrong with a save is said in one sentence, and the training goes on from what is whole.
-func TestBadCheckpointsInMemory(t *testing.T) {
+// TestInvalidInMemoryCheckpointIsReported checks that each kind of failed save produces a clear
+// event, and that the job resumes from the last complete checkpoint.
+func TestInvalidInMemoryCheckpointIsReported(t *testing.T) {
 	slow(t)
 	small := t.TempDir()
 	if err := syscall.Mount("small", small, "tmpfs", 0, "size=136m,mode=1777"); err != nil {
@@ -116,11 +120,11 @@ save 10; `
 		onDisk             bool
 	}{
 		{"half", `mkdir ckpt/checkpoint-20; echo x > ckpt/checkpoint-20/training_args.bin; kill -9 $$`,
-			"checkpoint checkpoint-20 of rank 0 was refused: it is not whole: trainer_state.json, which Trainer writes last, is not in it", 1, 1, 16, false},
+			"checkpoint checkpoint-20 of rank 0 was rejected: it is not whole: the file trainer_state.json, which Trainer writes last, is missing", 1, 1, 16, false},
 		{"apart", `if [ $RANK = 1 ]; then touch "$END"; exec sleep 600; fi; until [ -e "$END" ]; do sleep 0.05; done; save 20; exit 1`,
-			"step 20 is passed over, for rank 0 has saved it and rank 1 has not; the newest that all have saved is step 10", 2, 1, 16, false},
+			"skipped the incomplete checkpoint at step 20: rank 0 has saved it, but rank 1 has not; the newest complete step is 10", 2, 1, 16, false},
 		{"full", `head -c 200M /dev/zero > ckpt/.big`,
-			small + " of node agent-0 was too small for its checkpoint (exit 1", 1, 0, 512, true},
+			small + " on node agent-0 was too small for the task's checkpoint (exit 1", 1, 0, 512, true},
 	} {
 		spec := d.training(c.name, c.ranks, 0)
 		spec.Roles[0].Command[2], spec.Retries, spec.Roles[0].Resources.MemoryBytes = begin+c.script, c.retries, c.memory<<20

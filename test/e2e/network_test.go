@@ -9,8 +9,9 @@ import (
 	"llmos/agent/exec/cgroup"
 )
 
-// TestNetworkOfAQueue: tasks of a queue with `network: none` reach themselves and nobody else. Naming a peer to a UDP socket sends nothing.
-func TestNetworkOfAQueue(t *testing.T) {
+// TestQueueNetworkNoneIsolatesTasks checks that tasks in a queue with `network: none` can reach
+// only themselves. The probe connects a UDP socket, which sends no packets.
+func TestQueueNetworkNoneIsolatesTasks(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("an agent without root cannot bound whom its tasks reach")
 	}
@@ -26,7 +27,7 @@ func TestNetworkOfAQueue(t *testing.T) {
 	if !cgroup.DetectHierarchies().CanRestrictEgress(cgroup.RootName) {
 		must(t, c, "run", "--queue", "closed/inner", "--name", "waits", "--", "true")
 		waitFor(t, "the reason", func() bool {
-			return strings.Contains(llmos(t, c, "why", "waits").out, "its tasks are kept to the network that queue closed gives them")
+			return strings.Contains(llmos(t, c, "why", "waits").out, "the agent can enforce the network policy of queue closed gives them")
 		})
 		return
 	}

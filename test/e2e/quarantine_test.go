@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// TestQuarantineAndAdopt restores a backup that lacks a job, and recovers the job's checkpoint as
-// an artifact.
-func TestQuarantineAndAdopt(t *testing.T) {
+// TestQuarantinedCheckpointCanBeAdopted restores a backup that lacks a job, and recovers the job's
+// checkpoint as an artifact.
+func TestQuarantinedCheckpointCanBeAdopted(t *testing.T) {
 	slow(t)
 	d := sit(t, 1, "1xH100-80GB")
 	c, dir := d.c, t.TempDir()

@@ -14,7 +14,8 @@ import (
 	"llmos/test/rig"
 )
 
-// shell runs README commands in one sandbox: a home of its own, and the built program.
+// shell runs commands from the documentation with a temporary home directory and the built llmos
+// binary.
 type shell struct {
 	t    *testing.T
 	root string
@@ -58,7 +59,7 @@ func (s *shell) run(line string) string {
 	return out.text.String()
 }
 
-// background starts a command that a person would leave running.
+// background starts a long-running command, such as a server, and stops it when the test ends.
 func (s *shell) background(line, name string) {
 	s.t.Helper()
 	log, err := os.Create(filepath.Join(s.t.TempDir(), name+".log"))
@@ -87,7 +88,7 @@ func (s *shell) background(line, name string) {
 	})
 }
 
-// until repeats a command until its output holds a word.
+// until repeats a command until its output contains word.
 func (s *shell) until(line, word string) string {
 	s.t.Helper()
 	var out []byte
@@ -111,9 +112,10 @@ func newShell(t *testing.T) *shell {
 	return &shell{t: t, root: root, env: []string{"HOME=" + home, "XDG_CONFIG_HOME=", "XDG_DATA_HOME=", "LLMOS_CLIENT_DIR="}}
 }
 
-// TestReadmeFirstMinute runs the commands of the README and the quickstart that are marked with
-// test=readme. The commands run in the repository, where the example job finds its training text.
-func TestReadmeFirstMinute(t *testing.T) {
+// TestReadmeAndQuickstartCommandsRun runs the commands of the README and the quickstart that are
+// marked with test=readme. The commands run in the repository, where the example job finds its
+// training text.
+func TestReadmeAndQuickstartCommandsRun(t *testing.T) {
 	slow(t)
 	bin, err := rig.BinDir()
 	if err != nil {

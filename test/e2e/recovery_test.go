@@ -13,10 +13,11 @@ import (
 	"llmos/test/rig"
 )
 
-// placedWithin is how long a lost cluster may take from the first command of its recovery to the next job that runs.
+// placedWithin is the maximum time from the first recovery command until the cluster runs a new
+// job.
 const placedWithin = 2 * time.Minute
 
-// did runs a verb that has to succeed.
+// did runs an llmos command and fails the test if the command fails.
 func did(t *testing.T, c *rig.Cluster, args ...string) string {
 	t.Helper()
 	s := llmos(t, c, args...)
@@ -26,7 +27,7 @@ func did(t *testing.T, c *rig.Cluster, args ...string) string {
 	return s.out
 }
 
-// refuses runs a verb that must not succeed, and whose sentence has to hold what is given.
+// refuses runs an llmos command that must fail with a short error message that contains says.
 func refuses(t *testing.T, c *rig.Cluster, says string, args ...string) {
 	t.Helper()
 	if s := llmos(t, c, args...); s.code == 0 || !strings.Contains(s.err, says) || strings.Count(s.err, "\n") > 2 {
@@ -34,7 +35,7 @@ func refuses(t *testing.T, c *rig.Cluster, says string, args ...string) {
 	}
 }
 
-// runsNext submits a job and waits until it runs to its end.
+// runsNext submits a job and waits until it succeeds.
 func runsNext(t *testing.T, c *rig.Cluster, name string) {
 	t.Helper()
 	if s := llmos(t, c, "run", "--wait", "--name", name, "--gpus", "1", "--", "true"); s.code != 0 {
@@ -42,10 +43,10 @@ func runsNext(t *testing.T, c *rig.Cluster, name string) {
 	}
 }
 
-// same fails when a task has been restarted or has ended.
+// same fails the test if any task process in before has ended or been restarted.
 func same(t *testing.T, c *rig.Cluster, before []string) {
 	t.Helper()
-	now := c.TaskProcesses() // also a replica in place of one whose node took its time to find the servers
+	now := c.TaskProcesses() // may include a replacement replica if a node was slow to reconnect
 	for _, task := range before {
 		if !slices.Contains(now, task) {
 			t.Errorf("tasks run as %v, and ran as %v", now, before)
@@ -53,9 +54,9 @@ func same(t *testing.T, c *rig.Cluster, before []string) {
 	}
 }
 
-// TestClusterIsBroughtBack loses two of three servers for good, and then the last one as well, under a gang and a
-// service that run on.
-func TestClusterIsBroughtBack(t *testing.T) {
+// TestDisasterRecoveryKeepsTasksRunning recovers from the permanent loss of two of three servers,
+// and then of all servers. A gang and a service must keep running throughout.
+func TestDisasterRecoveryKeepsTasksRunning(t *testing.T) {
 	slow(t)
 	if _, err := exec.LookPath("python3"); err != nil {
 		t.Skip("the test's service is written in Python, and there is none")
@@ -113,14 +114,14 @@ func majorityLost(t *testing.T, c *rig.Cluster) {
 	}
 }
 
-// until runs until its file is there.
+// until starts a job that runs until file exists, and waits until the job is running.
 func until(t *testing.T, c *rig.Cluster, name, file string) {
 	t.Helper()
 	did(t, c, "run", "--name", name, "--gpus", "1", "--", "sh", "-c", "while [ ! -e "+file+" ]; do sleep 0.1; done")
 	waitFor(t, name+" to run", func() bool { return shown(t, c, name, "running") })
 }
 
-// shown says whether llmos ps has a line with both words.
+// shown reports whether llmos ps lists the named job in the given state.
 func shown(t *testing.T, c *rig.Cluster, name, state string) bool {
 	t.Helper()
 	for line := range strings.Lines(llmos(t, c, "ps").out) {
@@ -159,7 +160,7 @@ func allLost(ctx context.Context, t *testing.T, c *rig.Cluster) {
 		waitFor(t, found, func() bool { return strings.Contains(did(t, c, "resume", "--look"), found) })
 	}
 	sees("gang-1  runs\n")
-	sees("does not run any more, and starts again")
+	sees("is no longer running and will restart")
 	sees("is not in the backup, and runs on")
 	did(t, c, "stop", "ended-since")
 	did(t, c, "resume")
@@ -168,7 +169,8 @@ func allLost(ctx context.Context, t *testing.T, c *rig.Cluster) {
 		t.Errorf("%s passed before the next job ran", took)
 	}
 
-	// Three of four devices are taken, one of them by the task that the cluster does not know.
+	// Three of the four devices are in use, one of them by the task that the restored cluster has
+	// no record of.
 	did(t, c, "run", "--name", "two", "--tasks", "2", "--gpus", "1", "--", "true")
 	waitFor(t, "the second job to wait", func() bool {
 		why := llmos(t, c, "why", "two").out
@@ -177,7 +179,7 @@ func allLost(ctx context.Context, t *testing.T, c *rig.Cluster) {
 	did(t, c, "stop", "--stray")
 	did(t, c, "wait", "two")
 
-	// The old cluster is started again beside the new one.
+	// Restart a server of the old cluster while the restored cluster is running.
 	if err := old[0].Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -186,7 +188,8 @@ func allLost(ctx context.Context, t *testing.T, c *rig.Cluster) {
 	}
 	runsNext(t, c, "beside-the-old")
 
-	// The backup is from before the restore, whose generation the agents have met.
+	// Restore again from a backup that predates the first restore. The agents have already seen a
+	// newer generation than the backup's.
 	c.Servers[0].Kill()
 	if err := os.RemoveAll(c.Servers[0].DataDir); err != nil {
 		t.Fatal(err)

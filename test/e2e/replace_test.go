@@ -15,8 +15,8 @@ import (
 	"llmos/test/rig"
 )
 
-// keptRank meets the other ranks again and again. It saves when it is told to, and says in each
-// attempt which process it is.
+// keptRank is a Python program that runs collective operations in a loop. It saves a checkpoint
+// when the test requests one, and prints its PID in each attempt.
 const keptRank = `
 import itertools, os, time
 import llmos, llmos.collective
@@ -42,7 +42,7 @@ def train():
 train()
 `
 
-// replacing is a job of keptRank whose ranks have a node each.
+// replacing returns the spec of a job that runs keptRank with one rank per node.
 func (d *desk) replacing(name string, count int32) *pb.JobSpec {
 	python, err := exec.LookPath("python3")
 	if err != nil {
@@ -59,8 +59,8 @@ func (d *desk) replacing(name string, count int32) *pb.JobSpec {
 	return spec
 }
 
-// processes waits until every rank of an attempt has said that it begins from something, and gives their process numbers by rank.
-// The log of an attempt has to hold nothing of another.
+// processes waits until every rank of an attempt logs that it starts from the given checkpoint, and
+// returns the PIDs by rank. The log of an attempt must not contain lines from another attempt.
 func (d *desk) processes(id string, epoch uint64, from string) (pids []string) {
 	d.t.Helper()
 	v := d.runsAgain(id, epoch)
@@ -78,7 +78,7 @@ func (d *desk) processes(id string, epoch uint64, from string) (pids []string) {
 	return pids
 }
 
-// newRanks fails unless just these ranks have other processes than before.
+// newRanks fails the test unless exactly the ranks in want have a new PID.
 func newRanks(t *testing.T, before, after []string, want ...int) {
 	t.Helper()
 	var got []int
@@ -94,7 +94,7 @@ func newRanks(t *testing.T, before, after []string, want ...int) {
 	}
 }
 
-// host gives the agent and the ID of the newest task of a rank.
+// host returns the agent and the ID of a rank's latest task.
 func (d *desk) host(id string, rank int) (*rig.Process, string) {
 	d.t.Helper()
 	task := d.view(id).Tasks[rank].Id
@@ -118,8 +118,9 @@ func (d *desk) noProcessIsLeft() {
 	waitFor(d.t, "all processes to end", func() bool { return len(d.c.TaskProcesses()) == 0 })
 }
 
-// TestReplace: whatever is lost, the other ranks go on in their processes, from the newest checkpoint.
-func TestReplace(t *testing.T) {
+// TestRankReplacementKeepsOtherProcesses injects several kinds of failure into one rank. The other
+// ranks must keep their processes and resume from the latest checkpoint.
+func TestRankReplacementKeepsOtherProcesses(t *testing.T) {
 	slow(t)
 	d := sit(t, 4, "1xH100-80GB")
 	spec := d.replacing("kept", 3)
@@ -141,7 +142,7 @@ func TestReplace(t *testing.T) {
 	newRanks(t, second, third, 0)
 	silent.KillHost()
 
-	d.killRank(id, 2) // the attempt has got nowhere, which may be for a process that was kept
+	d.killRank(id, 2) // this attempt made no progress, so a kept process could be the cause
 	newRanks(t, third, d.processes(id, 4, "step 20"), 0, 1, 2)
 
 	d.save("kept", id, 30, 2)
@@ -152,8 +153,9 @@ func TestReplace(t *testing.T) {
 	d.noProcessIsLeft()
 }
 
-// TestParkedProcessesEndWithTheirJob: nothing waits for an attempt that never comes, and the devices serve the next job.
-func TestParkedProcessesEndWithTheirJob(t *testing.T) {
+// TestParkedProcessesExitWhenJobEnds checks that processes kept for the next attempt exit when
+// there will be no next attempt, and that another job can use their devices.
+func TestParkedProcessesExitWhenJobEnds(t *testing.T) {
 	slow(t)
 	d := sit(t, 2, "1xH100-80GB")
 	spec := d.replacing("last", 2)
@@ -162,7 +164,7 @@ func TestParkedProcessesEndWithTheirJob(t *testing.T) {
 	d.processes(id, 1, "nothing")
 	d.killRank(id, 1)
 	d.processes(id, 2, "nothing")
-	restarted, _ := d.host(id, 0) // the next run of an agent finds a process that was kept
+	restarted, _ := d.host(id, 0) // a restarted agent must adopt the parked process
 	restarted.Kill()
 	if err := restarted.Start(); err != nil {
 		t.Fatal(err)
@@ -189,8 +191,9 @@ func TestParkedProcessesEndWithTheirJob(t *testing.T) {
 	runsNext(t, d.c, "next")
 }
 
-// TestCharlmIsKept: the model that is trained through the loss of a rank is the one that is trained without.
-func TestCharlmIsKept(t *testing.T) {
+// TestCharlmLossUnchangedByRankReplacement checks that the charlm example reports the same training
+// loss with and without the replacement of a failed rank.
+func TestCharlmLossUnchangedByRankReplacement(t *testing.T) {
 	slow(t)
 	d := sit(t, 1, "2xH100-80GB")
 	root, err := rig.Root()
@@ -216,7 +219,7 @@ func TestCharlmIsKept(t *testing.T) {
 		t.Errorf("of the processes %v these were kept: %v, want rank 0", before, kept)
 	}
 	last := ""
-	waitFor(t, "a tenth step", func() bool { // which every run tells
+	waitFor(t, "a tenth step", func() bool { // every run reports every tenth step
 		all := losses()
 		if at := slices.IndexFunc(all[done:len(all)-1], func(line string) bool { return strings.Contains(line, "0,") }); at >= 0 {
 			last = all[done+at]

@@ -16,15 +16,16 @@ import (
 )
 
 const (
-	requestsFor  = 5 * time.Second // or as LLMOS_TEST_REQUESTS says
+	requestsFor  = 5 * time.Second // default duration; LLMOS_TEST_REQUESTS overrides it
 	requestSeed  = 5384
-	requestsEach = 2 * time.Second // streams have no end, and some calls wait for a node
+	requestsEach = 2 * time.Second // per-request timeout, because some calls stream or wait for a node
 	requesters   = 4
 )
 
-// TestGeneratedRequests sends the API what its description allows, and what it does not: nothing of it may be a defect of ours.
-// The cluster has no agent by then, so that nothing runs of what is submitted.
-func TestGeneratedRequests(t *testing.T) {
+// TestFuzzedAPIRequestsCauseNoServerError sends random valid and invalid requests generated from
+// the OpenAPI document. None may cause an internal error. The agent is stopped first, so that no
+// submitted job runs.
+func TestFuzzedAPIRequestsCauseNoServerError(t *testing.T) {
 	slow(t)
 	patience, err := time.ParseDuration(os.Getenv("LLMOS_TEST_REQUESTS"))
 	if err != nil {
@@ -71,7 +72,8 @@ func TestGeneratedRequests(t *testing.T) {
 	}
 }
 
-// send gives the status of an answer, and the beginning of what it says; 0: none came in time.
+// send returns the status code and the start of the response body. The status is 0 if the request
+// timed out.
 func (w *website) send(ctx context.Context, r drawn.Request) (status int, said string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestsEach)
 	defer cancel()
@@ -88,6 +90,6 @@ func (w *website) send(ctx context.Context, r drawn.Request) (status int, said s
 		return 0, "", err
 	}
 	defer resp.Body.Close()
-	begin, _ := io.ReadAll(io.LimitReader(resp.Body, 1000)) // a stream may say nothing until the time is up
+	begin, _ := io.ReadAll(io.LimitReader(resp.Body, 1000)) // a stream may send nothing before the timeout
 	return resp.StatusCode, string(begin), nil
 }

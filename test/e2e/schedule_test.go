@@ -9,8 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestPreemption: an urgent job stops one of lower priority, which resumes afterwards.
-func TestPreemption(t *testing.T) {
+// TestUrgentJobPreemptsLowerPriorityJob also checks that the preempted job restarts after the
+// urgent job ends.
+func TestUrgentJobPreemptsLowerPriorityJob(t *testing.T) {
 	d := sit(t, 2, "2xH100-80GB")
 	d.configure(func(c *pb.SchedulerConfig) { c.MinRunMs = 1 })
 	low := d.job("low", 2, 2)
@@ -21,7 +22,7 @@ func TestPreemption(t *testing.T) {
 	log := follow(d.ctx, t, d.c, lowID)
 	waitFor(t, "a line of the followed log", log.heard)
 	small := d.job("small", 1, 1)
-	smallID := d.submit(small) // of higher priority than low, too
+	smallID := d.submit(small) // this job also has a higher priority than low
 	d.seeRunning(smallID)
 	view := d.see(lowID, "waiting again", pending)
 	if view.Job.Preemptions != 1 || view.Job.RetriesLeft != low.Retries || !happened(view, "job.preempted", smallID) {
@@ -39,8 +40,9 @@ func TestPreemption(t *testing.T) {
 	}
 }
 
-// TestReclaim: a queue takes back what it had lent, and no more.
-func TestReclaim(t *testing.T) {
+// TestQueueReclaimsOnlyLentQuota checks that a queue preempts only as many borrowing jobs as it
+// needs to get its quota back.
+func TestQueueReclaimsOnlyLentQuota(t *testing.T) {
 	d := sit(t, 2, "2xH100-80GB")
 	d.configure(func(c *pb.SchedulerConfig) { c.MinRunMs = 1 })
 	if _, err := d.api().SetQueues(d.ctx, &pb.SetQueuesRequest{Queues: []*pb.Queue{gpuQueue("red", 2, -1), gpuQueue("blue", 2, -1)}}); err != nil {
@@ -73,8 +75,9 @@ func TestReclaim(t *testing.T) {
 	}
 }
 
-// TestElastic: a job shrinks for another and grows back when that has ended.
-func TestElastic(t *testing.T) {
+// TestElasticJobShrinksAndGrowsBack checks that an elastic job gives up tasks for another job and
+// regains them when that job ends.
+func TestElasticJobShrinksAndGrowsBack(t *testing.T) {
 	d := sit(t, 2, "2xH100-80GB")
 	d.configure(func(c *pb.SchedulerConfig) { c.MinRunMs, c.ElasticEveryMs = 1, 500 })
 	job := d.job("elastic", 4, 1)
@@ -97,8 +100,9 @@ func TestElastic(t *testing.T) {
 	d.seeDone(elastic)
 }
 
-// TestBackfill: behind a blocked gang only what ends in time passes.
-func TestBackfill(t *testing.T) {
+// TestBackfillDoesNotDelayBlockedGang checks that a job may start ahead of a blocked gang only if
+// it will finish before the gang can start.
+func TestBackfillDoesNotDelayBlockedGang(t *testing.T) {
 	d := sit(t, 2, "2xH100-80GB")
 	d.configure(func(c *pb.SchedulerConfig) { c.HoldAfterMs = 1 })
 	long := d.job("long", 1, 2)
@@ -124,8 +128,9 @@ func TestBackfill(t *testing.T) {
 	}
 }
 
-// TestReservation: nodes are kept for those who reserved them, from the start on.
-func TestReservation(t *testing.T) {
+// TestReservationKeepsNodeForReservedJobs checks that other jobs cannot use a reserved node, and
+// that the reservation's job does not start before the reservation does.
+func TestReservationKeepsNodeForReservedJobs(t *testing.T) {
 	slow(t)
 	d := sit(t, 2, "2xH100-80GB")
 	start := time.Now().Add(6 * time.Second)
@@ -152,8 +157,9 @@ func TestReservation(t *testing.T) {
 	}
 }
 
-// TestArray: copies run a few at a time, each with its index, and the array ends with them.
-func TestArray(t *testing.T) {
+// TestArrayJobRespectsParallelLimit also checks that each child job receives its index, and that
+// the array job finishes with its last child.
+func TestArrayJobRespectsParallelLimit(t *testing.T) {
 	d := sit(t, 1, "4xH100-80GB")
 	spec := d.job("sweep", 1, 1)
 	spec.Array = &pb.ArraySpec{Count: 5, Parallel: 2}
@@ -172,8 +178,9 @@ func TestArray(t *testing.T) {
 	}
 }
 
-// TestDependencies: after waits, and what can never be met cancels.
-func TestDependencies(t *testing.T) {
+// TestDependenciesDelayOrCancelJobs checks that a job stays pending until its dependency is met,
+// and is canceled if the dependency can never be met.
+func TestDependenciesDelayOrCancelJobs(t *testing.T) {
 	d := sit(t, 1, "4xH100-80GB")
 	first := d.submit(d.job("first", 1, 1))
 	fails := d.job("fails", 1, 1)
@@ -206,8 +213,7 @@ func TestDependencies(t *testing.T) {
 	}
 }
 
-// TestCron: copies start by the clock until the cron job is stopped.
-func TestCron(t *testing.T) {
+func TestCronJobFiresUntilStopped(t *testing.T) {
 	slow(t)
 	d := sit(t, 1, "4xH100-80GB")
 	spec := d.job("nightly", 1, 1)
@@ -223,9 +229,9 @@ func TestCron(t *testing.T) {
 	d.see(id, "stopped", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })
 }
 
-// TestGangRepair: when a host is lost, the slots that survive are kept for the gang, and a
-// job that wants them waits.
-func TestGangRepair(t *testing.T) {
+// TestGangKeepsSurvivingSlotsOnHostLoss checks that the slots on a gang's surviving hosts are
+// reserved for its next attempt. Another job that could use them must stay pending.
+func TestGangKeepsSurvivingSlotsOnHostLoss(t *testing.T) {
 	slow(t)
 	d := sit(t, 3, "2xH100-80GB")
 	spec := d.job("gang", 2, 2)
@@ -251,7 +257,7 @@ func TestGangRepair(t *testing.T) {
 	}
 }
 
-func TestStopListsAndStopsTheRunsOfACronJob(t *testing.T) {
+func TestStopListsAndStopsCronRuns(t *testing.T) {
 	slow(t)
 	d := sit(t, 1, "4xH100-80GB")
 	spec := d.job("nightly", 1, 1)
@@ -267,7 +273,7 @@ func TestStopListsAndStopsTheRunsOfACronJob(t *testing.T) {
 	d.see(run, "cancelled", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })
 }
 
-func TestNodeRunsTasksWhoseAssignmentsExceedOneMessage(t *testing.T) {
+func TestNodeAssignmentsCanExceedOneMessage(t *testing.T) {
 	slow(t)
 	d := sit(t, 1, "none")
 	role := &pb.RoleSpec{Name: "main", Count: 30, Workdir: "/", Command: []string{"sh", "-c", `test ${#V11} = 60000`},

@@ -12,8 +12,8 @@ import (
 	"llmos/test/rig"
 )
 
-// submitter is a person's program: it submits a job of two ranks, reads what they say and how
-// they end, and then one that is refused.
+// submitter is a Python client program. It submits a two-rank job, reads the job's logs and result,
+// and then submits a job that is rejected.
 const submitter = `
 import sys
 import llmos
@@ -54,9 +54,10 @@ while not (llmos.resume_path() and os.path.exists(os.environ["FOLLOWING"])):
 raise SystemExit(3)
 `
 
-// TestSDK submits from Python, on a real cluster: the ranks report, save, are asked to stop when
-// one fails, and go on from what was saved.
-func TestSDK(t *testing.T) {
+// TestSDKJobResumesAfterRankFailure submits a job from Python to a real cluster. The ranks report
+// progress and save a checkpoint. When one rank fails, the other is stopped, and both resume from
+// the checkpoint.
+func TestSDKJobResumesAfterRankFailure(t *testing.T) {
 	slow(t)
 	python, err := exec.LookPath("python3")
 	if err != nil {
@@ -68,14 +69,15 @@ func TestSDK(t *testing.T) {
 		t.Fatal(err)
 	}
 	out, err := submits(ctx, t, c, python, submitter, rank, source, filepath.Join(t.TempDir(), "following"))
-	want := fmt.Sprintf("True succeeded 2 2 True\nFalse 7 rank 0: exit 7\n2 --framework: %q is not a framework; did you mean pytorch?\n", "torch")
+	want := fmt.Sprintf("True succeeded 2 2 True\nFalse 7 rank 0: exit 7\n2 --framework: unknown framework %q; did you mean pytorch?\n", "torch")
 	if err != nil || out != want {
 		logs, _ := c.Command(ctx, "why", "-v", "sdk").CombinedOutput()
 		t.Fatalf("%v: got\n%s\nwant\n%s\n%s", err, strings.TrimSpace(out), want, logs)
 	}
 }
 
-// sweeper submits copies of which one fails, what comes after each of them, and the failed one again.
+// sweeper is a Python program that submits an array job in which one index fails, and a job with
+// per-index dependencies on it. It then reruns the failed index.
 const sweeper = `
 import llmos
 
@@ -90,8 +92,7 @@ alone = llmos.run(["sh", "-c", script], array=[7])
 print(alone.wait(60).state, alone.failed_indices())
 `
 
-// TestSDKArrays: the copies of an array are named, waited for and run again from Python.
-func TestSDKArrays(t *testing.T) {
+func TestSDKSubmitsAndRerunsArrayJobs(t *testing.T) {
 	slow(t)
 	python, err := exec.LookPath("python3")
 	if err != nil {
@@ -105,13 +106,13 @@ func TestSDKArrays(t *testing.T) {
 	}
 }
 
-// sdk gives the folder of the Python package.
+// sdk returns the source directory of the Python SDK.
 func sdk() (string, error) {
 	root, err := rig.Root()
 	return filepath.Join(root, "agent", "sdk", "python", "src"), err
 }
 
-// submits runs a person's Python program that submits jobs to the cluster, and gives what it prints.
+// submits runs a Python client program against the cluster and returns its output.
 func submits(ctx context.Context, t *testing.T, c *rig.Cluster, python, program string, args ...string) (string, error) {
 	t.Helper()
 	source, err := sdk()

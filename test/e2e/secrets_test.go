@@ -16,10 +16,11 @@ import (
 
 const secretValue = "hf_QmVzdFNlY3JldE9mQWxs"
 
-// TestSecretsAreGivenToTasksAlone: a task has its secret as a file and a variable, whatever becomes of its agent and of the leader,
-// and nobody else finds it: not in a folder of servers or agents, nor in what any verb shows, nor in a backup. A cluster that is
-// restored from that gives it again.
-func TestSecretsAreGivenToTasksAlone(t *testing.T) {
+// TestSecretsAreVisibleOnlyToTasks checks that a task receives its secret as a file and as an
+// environment variable, even after agent and leader failures. The secret must not appear in any
+// data directory, command output or backup. A cluster restored from the backup must still deliver
+// it.
+func TestSecretsAreVisibleOnlyToTasks(t *testing.T) {
 	slow(t)
 	ctx, c := start(t, 3, 1, "none")
 	keep(t, c)
@@ -83,7 +84,8 @@ func TestSecretsAreGivenToTasksAlone(t *testing.T) {
 	did(t, c, "run", "--wait", "--name", "again", "--secret", "TOKEN=hf-token", "--", "sh", "-c", `[ "$(sha256sum < "$LLMOS_SECRETS/TOKEN")" = "`+strings.TrimSpace(sum)+`" ]`)
 }
 
-// TestSecretsReachContainers: as they reach processes, by the same path.
+// TestSecretsReachContainers checks that a task in a container receives secrets at the same path as
+// a task on the host.
 func TestSecretsReachContainers(t *testing.T) {
 	slow(t)
 	for _, kind := range rig.EngineKinds {
@@ -111,7 +113,7 @@ func TestSecretsReachContainers(t *testing.T) {
 	}
 }
 
-// keep has the cluster keep the secret.
+// keep stores secretValue in the cluster as the secret hf-token.
 func keep(t *testing.T, c *rig.Cluster) {
 	t.Helper()
 	if s := call(t, []string{"LLMOS_CLIENT_DIR=" + c.ClientDir()}, "sh", "-c", "echo "+secretValue+" | "+c.LLMOS()+" secret set hf-token"); s.code != 0 {
@@ -119,7 +121,8 @@ func keep(t *testing.T, c *rig.Cluster) {
 	}
 }
 
-// searchFolders looks for the secret in all that servers and agents have written, and in other files.
+// searchFolders fails the test if the secret appears in the given files or in any file that the
+// servers and agents have written.
 func searchFolders(t *testing.T, c *rig.Cluster, files ...string) {
 	t.Helper()
 	for _, p := range append(append([]*rig.Process{}, c.Servers...), c.Agents...) {
@@ -127,7 +130,7 @@ func searchFolders(t *testing.T, c *rig.Cluster, files ...string) {
 	}
 	seen := 0
 	for _, root := range files {
-		_ = filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error { // what goes meanwhile holds nothing
+		_ = filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error { // ignore files that are deleted during the walk
 			if err != nil || !d.Type().IsRegular() {
 				return nil
 			}

@@ -7,9 +7,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestAHostIsTested: one that computes wrongly is drained with the reason until it is repaired, and its task runs on. Since a task
-// runs, no speed is judged.
-func TestAHostIsTested(t *testing.T) {
+// TestFailedGPUSelfTestDrainsNode checks that a node whose GPU computes wrong results is drained
+// with that reason until it is repaired. Its running task continues, so the self-test does not
+// evaluate performance.
+func TestFailedGPUSelfTestDrainsNode(t *testing.T) {
 	slow(t)
 	b := sitAtBench(t, threeGPUs)
 	busy, node := b.on("busy"), b.node().Node

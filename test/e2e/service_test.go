@@ -19,7 +19,8 @@ import (
 	"llmos/test/rig"
 )
 
-// echo answers every chat with the word in $WORD after a moment, and ends at once when it is "broken".
+// echo is a fake model server that responds to every chat request with $WORD after a short delay.
+// It exits immediately if $WORD is "broken".
 const echo = `import http.server, json, os, sys, time
 word = os.environ["WORD"]
 if word == "broken": sys.exit("there is no model")
@@ -40,7 +41,8 @@ class H(http.server.BaseHTTPRequestHandler):
     def log_message(self, *a): pass
 http.server.ThreadingHTTPServer(("", int(os.environ["LLMOS_PORT_HTTP"])), H).serve_forever()`
 
-// callers ask a service without a pause, through every door, and count what they are answered.
+// callers sends a continuous stream of requests to a service through every gateway, and counts the
+// responses.
 type callers struct {
 	doors []string
 	key   string
@@ -63,7 +65,7 @@ func (c *callers) run(ctx context.Context, n int) {
 	}
 }
 
-// ask gives the word that was answered, or what went wrong.
+// ask sends one chat request through a gateway, and returns the response word or the error text.
 func (c *callers) ask(door string) string {
 	req, err := http.NewRequest("POST", "http://"+door+"/v1/chat/completions", strings.NewReader(`{"model":"echo","messages":[{"role":"user","content":"hello"}]}`))
 	if err != nil {
@@ -84,7 +86,7 @@ func (c *callers) ask(door string) string {
 	return fmt.Sprintf("%s: %v: %s", resp.Status, err, body)
 }
 
-// take gives what was answered since it was last asked.
+// take returns the response counts since the previous call.
 func (c *callers) take() map[string]int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -93,7 +95,7 @@ func (c *callers) take() map[string]int {
 	return got
 }
 
-// killReplica ends the program of one replica the hard way, and gives the replica's name.
+// killReplica kills the process of one replica and returns the replica's name.
 func killReplica(t *testing.T, c *rig.Cluster) string {
 	t.Helper()
 	for _, p := range c.TaskProcesses() {
@@ -114,9 +116,9 @@ func killReplica(t *testing.T, c *rig.Cluster) string {
 	return ""
 }
 
-// TestService: a service loses a replica, rolls to another revision, takes a broken one back, and is
-// scaled. Of all the requests that come meanwhile none fails.
-func TestService(t *testing.T) {
+// TestServiceRolloutDropsNoRequests sends requests while a service loses a replica, rolls out a new
+// revision, rolls back a broken revision and is scaled. No request may fail.
+func TestServiceRolloutDropsNoRequests(t *testing.T) {
 	slow(t)
 	if _, err := exec.LookPath("python3"); err != nil {
 		t.Skip("the test's model is written in Python, and there is none")
@@ -159,13 +161,13 @@ func TestService(t *testing.T) {
 	sees := func(words ...string) {
 		t.Helper()
 		got := load.take()
-		waitFor(t, fmt.Sprint("answers ", words), func() bool { // a replica that is new may not have been asked yet
+		waitFor(t, fmt.Sprint("answers ", words), func() bool { // a new replica may not have received a request yet
 			for word, n := range load.take() {
 				got[word] += n
 			}
 			return !slices.ContainsFunc(words, func(word string) bool { return got[word] == 0 })
 		})
-		delete(got, "one") // a replica that retires may answer it last of all
+		delete(got, "one") // a draining replica may still return the old word
 		delete(got, "two")
 		if len(got) > 0 {
 			t.Errorf("requests failed: %v", got)

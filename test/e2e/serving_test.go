@@ -13,7 +13,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// helloService is a service whose replicas run helloProgram.
+// helloService is the spec file of a service whose replicas run helloProgram.
 const helloService = `name: hello
 service:
   replicas: 1
@@ -23,7 +23,8 @@ ports: [http]
 resources: {cpu: 100m, memory: 128Mi}
 `
 
-// helloProgram answers, and ends the answer to /hold only when its file is there.
+// helloProgram is a Python HTTP server. It finishes its response to /hold only when a marker file
+// exists.
 const helloProgram = `
 import http.server, os, time
 class H(http.server.BaseHTTPRequestHandler):
@@ -34,9 +35,9 @@ class H(http.server.BaseHTTPRequestHandler):
 http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["LLMOS_PORT_HTTP"])), H).serve_forever()
 `
 
-// TestReplicaOutlivesItsAgent: kill -9 of the agent and its next start cut no answer that is under way,
-// and take no replica out of service for a moment.
-func TestReplicaOutlivesItsAgent(t *testing.T) {
+// TestReplicaServesThroughAgentRestart kills the agent with SIGKILL and restarts it. A response in
+// flight must complete, and the replica must stay ready throughout.
+func TestReplicaServesThroughAgentRestart(t *testing.T) {
 	slow(t)
 	ctx, c := start(t, 1, 1, "none")
 	cl, err := c.Client()
@@ -70,7 +71,7 @@ func TestReplicaOutlivesItsAgent(t *testing.T) {
 	if err := c.WaitReady(ctx); err != nil {
 		t.Fatal(err)
 	}
-	// Its readiness is asked anew: from here on a change would come from the agent that was started now.
+	// The restarted agent has probed readiness, so any later change would come from that agent.
 	if err := os.WriteFile(gate, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -83,7 +84,7 @@ func TestReplicaOutlivesItsAgent(t *testing.T) {
 	}
 }
 
-// awaitReplica waits for a replica that is as wanted.
+// awaitReplica waits for a replica that satisfies ok, and returns it.
 func awaitReplica(ctx context.Context, t *testing.T, api pb.ClusterServiceClient, ok func(*pb.Job) bool) *pb.Job {
 	t.Helper()
 	tick := time.NewTicker(50 * time.Millisecond)
@@ -103,7 +104,7 @@ func awaitReplica(ctx context.Context, t *testing.T, api pb.ClusterServiceClient
 	}
 }
 
-// addrOf gives where the only task of a job takes requests.
+// addrOf returns the address at which a job's only task serves requests.
 func addrOf(ctx context.Context, t *testing.T, api pb.ClusterServiceClient, job string) string {
 	t.Helper()
 	stream, err := api.WatchRoutes(ctx, &pb.WatchRoutesRequest{})

@@ -10,7 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// spare waits until the nth spare of a gang stands by, and gives its process number.
+// spare waits until the nth spare of a gang is on standby, and returns its PID.
 func (d *desk) spare(name string, n int) string {
 	d.t.Helper()
 	id, said := fmt.Sprintf("%s-spare-%d", name, n), regexp.MustCompile(`process (\d+) has started`)
@@ -23,9 +23,10 @@ func (d *desk) spare(name string, n int) string {
 	return found[1]
 }
 
-// TestSpares: the process of a spare goes on as a rank that has failed, and as one whose host is lost. Another spare follows where there
-// is room, and ends with the gang.
-func TestSpares(t *testing.T) {
+// TestSpareProcessReplacesFailedRank checks that a spare's process takes over from a rank that
+// crashed and from a rank whose host was lost. A new spare starts if there is capacity, and ends
+// with the gang.
+func TestSpareProcessReplacesFailedRank(t *testing.T) {
 	slow(t)
 	d := sit(t, 4, "1xH100-80GB")
 	spec := d.replacing("warm", 2)
@@ -51,7 +52,7 @@ func TestSpares(t *testing.T) {
 	}
 
 	d.spare("warm", 3)
-	d.save("warm", id, 30, 2) // by a process that began as a spare
+	d.save("warm", id, 30, 2) // one rank now runs in a process that started as a spare
 	d.end("warm")
 	d.seeDone(id)
 	d.see("warm-spare-3", "stopped", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })

@@ -9,8 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestEnvironmentGoesAlong submits from a shell in which an environment is active, until its folder has gone.
-func TestEnvironmentGoesAlong(t *testing.T) {
+// TestJobUsesSubmittersVirtualEnv submits jobs from a shell with an active Python virtual
+// environment, before and after the environment's directory is deleted.
+func TestJobUsesSubmittersVirtualEnv(t *testing.T) {
 	slow(t)
 	d := sit(t, 1, "none")
 	venv := filepath.Join(t.TempDir(), "venv")
@@ -36,7 +37,7 @@ func TestEnvironmentGoesAlong(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat("/usr/bin/python3"); err != nil {
-		return // no other Python could run
+		return // the remaining checks need a system Python
 	}
 	if s := call(t, shell, d.c.LLMOS(), "run", "--follow", "--", "python3", "-c", "print('another')"); s.code != 127 || strings.Contains(s.out, "another") ||
 		!strings.Contains(s.err, "VIRTUAL_ENV: the environment "+venv+" does not exist on node") {
@@ -47,8 +48,9 @@ func TestEnvironmentGoesAlong(t *testing.T) {
 	}
 }
 
-// TestPythonIsSeenAsItPrints: a Python that still runs has told its progress, without flushing.
-func TestPythonIsSeenAsItPrints(t *testing.T) {
+// TestPythonOutputIsUnbuffered checks that the progress line of a running Python task is received
+// although the program does not flush its output.
+func TestPythonOutputIsUnbuffered(t *testing.T) {
 	slow(t)
 	if _, err := os.Stat("/usr/bin/python3"); err != nil {
 		t.Skip("there is no Python")

@@ -10,7 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestTaskOutputIsFilteredOnlyOnATerminal(t *testing.T) {
+func TestTaskEscapesAreFilteredOnlyOnTerminal(t *testing.T) {
 	const (
 		printf   = `printf '\033[32mgreen\033[0m\033]52;c;aGk=\007\033[6n\rbar\n'`
 		written  = "\x1b[32mgreen\x1b[0m\x1b]52;c;aGk=\a\x1b[6n\rbar\n"
@@ -43,7 +43,7 @@ func TestTaskOutputIsFilteredOnlyOnATerminal(t *testing.T) {
 	}
 }
 
-func TestSeriesWithInvalidUTF8Name(t *testing.T) {
+func TestMetricWithInvalidUTF8NameIsReadable(t *testing.T) {
 	ctx, c := start(t, 1, 1, "none")
 	did(t, c, "run", "--wait", "--name", "train", "--", "printf", `@llmos step=1 loss=2 b\377d=3\n`)
 	api, err := c.Client()

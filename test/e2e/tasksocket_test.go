@@ -12,7 +12,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// curl has a process of the task make a request of the socket whose path is given, as the shell reads it, and gives the answer.
+// curl sends a request to a Unix socket from inside a task, and returns the decoded JSON response.
+// The task's shell expands variables in the socket path.
 func (d *desk) curl(task, socket, path string, args ...string) (answer map[string]any) {
 	d.t.Helper()
 	line := append([]string{"exec", task, "--", "sh", "-c", `s=$1; shift; exec curl -sS --unix-socket "$(eval echo "$s")" "$@"`, "sh", socket, "http://llmos" + path}, args...)
@@ -30,16 +31,17 @@ func (d *desk) curl(task, socket, path string, args ...string) (answer map[strin
 
 const ownSocket = "$LLMOS_API"
 
-// refusal gives the sentence of a refused request.
+// refusal returns the error message in a task API response.
 func refusal(answer map[string]any) string {
 	said, _ := answer["error"].(map[string]any)
 	text, _ := said["message"].(string)
 	return text
 }
 
-// TestTaskSocket: a task reads what it is, says how far it is and submits jobs, by its socket alone; other processes get nothing
-// there, and the agent may be killed in between.
-func TestTaskSocket(t *testing.T) {
+// TestTaskAPISocketServesOnlyOwnTask checks that a task can read its own description, report
+// progress and submit jobs through its socket, also after an agent restart. The socket must reject
+// other processes.
+func TestTaskAPISocketServesOnlyOwnTask(t *testing.T) {
 	slow(t)
 	if _, err := exec.LookPath("curl"); err != nil {
 		t.Skip("tasks speak by curl here, and there is none")
@@ -70,7 +72,7 @@ func TestTaskSocket(t *testing.T) {
 	if s := llmos(t, d.c, "exec", rank, "--", "sh", "-c", again); s.code != 4 || !strings.HasPrefix(s.out, "sh-") {
 		t.Errorf("llmos run in the task: %+v", s)
 	}
-	if said := refusal(d.curl(plain, ownSocket, "/v1/jobs", "--data-binary", step)); said != "the tasks of plain-1 may not submit jobs" {
+	if said := refusal(d.curl(plain, ownSocket, "/v1/jobs", "--data-binary", step)); said != "the tasks of plain-1 are not allowed to submit jobs" {
 		t.Errorf("without the right: %q", said)
 	}
 	if said := refusal(d.curl(rank, ownSocket, "/v1/jobs", "--data-binary", step+"queue: elsewhere\n")); !strings.Contains(said, "and not to elsewhere") {
@@ -93,7 +95,7 @@ func TestTaskSocket(t *testing.T) {
 		t.Fatal(err)
 	}
 	d.seeRunning(line)
-	// A client that finds nobody tries again.
+	// The client retries until the restarted agent listens again.
 	patiently := []string{"--retry", "100", "--retry-connrefused", "--retry-delay", "1"}
 	if again := d.curl(rank, ownSocket, "/v1/jobs", append(patiently, "--data-binary", step, "-H", "Idempotency-Key: one")...); again["job_id"] != submitted || again["repeated_request"] != true {
 		t.Errorf("after the agent's restart the same request gives %v, want %s", again, submitted)
@@ -105,8 +107,8 @@ func TestTaskSocket(t *testing.T) {
 	d.seeDone(line)
 }
 
-// TestGuideOfTaskSocket runs the manual's examples of the task API inside a task.
-func TestGuideOfTaskSocket(t *testing.T) {
+// TestDocumentedTaskAPIExamplesRun runs the manual's examples of the task API inside a task.
+func TestDocumentedTaskAPIExamplesRun(t *testing.T) {
 	slow(t)
 	if _, err := exec.LookPath("curl"); err != nil {
 		t.Skip("tasks speak by curl here, and there is none")
@@ -115,7 +117,7 @@ func TestGuideOfTaskSocket(t *testing.T) {
 	d := sit(t, 1, "none")
 	spec := d.job("pipeline", 1, 0)
 	spec.May = []string{"submit"}
-	if os.Geteuid() == 0 { // as another user than the agent's, who has to reach the task's folder and the program
+	if os.Geteuid() == 0 { // use another user than the agent's, to check file permissions
 		if err := errors.Join(os.Chmod(filepath.Dir(d.dir), 0o711), os.Chmod(d.c.Bin, 0o755)); err != nil {
 			t.Fatal(err)
 		}

@@ -11,9 +11,9 @@ import (
 	"llmos/test/rig"
 )
 
-// TestThreeTeams runs the commands of docs/admin/users.md, and then checks that each user has only
-// the permissions of their role. The user dave is logged in on the host laptop.
-func TestThreeTeams(t *testing.T) {
+// TestUserGuideRolesLimitPermissions runs the commands of docs/admin/users.md, and then checks that
+// each user has only the permissions of their role. The user dave is logged in on the host laptop.
+func TestUserGuideRolesLimitPermissions(t *testing.T) {
 	slow(t)
 	bin, err := rig.BinDir()
 	if err != nil {
@@ -28,7 +28,7 @@ func TestThreeTeams(t *testing.T) {
 	s.until(bin+"/llmos nodes", "ready")
 	blocks := testBlocks(t, "docs/admin/users.md", "teams")
 	work := t.TempDir()
-	if err := os.Chmod(filepath.Dir(work), 0o755); err != nil { // tasks run there as nobody
+	if err := os.Chmod(filepath.Dir(work), 0o755); err != nil { // tasks use this directory as the user nobody
 		t.Fatal(err)
 	}
 	home := strings.TrimPrefix(s.env[0], "HOME=")
@@ -65,7 +65,7 @@ func TestThreeTeams(t *testing.T) {
 ! LLMOS_CLIENT_DIR=laptop llmos run --queue vision/detection --user root -- true
 ! LLMOS_TOKEN="$(cat ci.token)" LLMOS_SERVER="$SERVER" llmos user revoke bob
 `)
-	for _, want := range []string{"dave may not submit jobs: it takes the role member in queue language", "dave may not handle nodes", "may not run as \"root\": who operates no nodes may not choose a user", "ci may not administer the cluster"} {
+	for _, want := range []string{"dave is not allowed to submit jobs: this requires the role member in queue language", "dave may not handle nodes", "may not run as \"root\": choosing a Unix account requires the cluster operator role", "ci may not administer the cluster"} {
 		if !strings.Contains(refused, want) {
 			t.Errorf("nobody said %q", want)
 		}
@@ -84,7 +84,7 @@ llmos user add frank --role admin --as-server "` + "$(dirname \"$(find \"$HOME\"
 LLMOS_CLIENT_DIR=frank llmos login "$(cat frank.token)" --server "$SERVER"
 LLMOS_CLIENT_DIR=frank llmos access show
 `)
-	for _, want := range []string{"ci is shut out", "you would be no administrator any more", "- frank\n", "role: operator"} {
+	for _, want := range []string{"ci is shut out", "this change would remove your own admin role", "- frank\n", "role: operator"} {
 		if !strings.Contains(strings.ReplaceAll(out, "to: [frank]", "- frank\n"), want) {
 			t.Errorf("nobody said %q", want)
 		}

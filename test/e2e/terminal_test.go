@@ -14,7 +14,7 @@ import (
 	"github.com/creack/pty"
 )
 
-// wire carries connections to an address, until it is cut.
+// wire is a TCP proxy that a test can cut to simulate a network failure.
 type wire struct {
 	t  *testing.T
 	to string
@@ -24,7 +24,8 @@ type wire struct {
 	ends []net.Conn
 }
 
-// lay makes a wire that listens on an address of its own, or on one that an earlier wire had.
+// lay starts a wire that listens at the address at and forwards to the address to. Reusing the
+// address of a cut wire restores the connection.
 func lay(t *testing.T, at, to string) *wire {
 	t.Helper()
 	l, err := net.Listen("tcp", at)
@@ -65,7 +66,7 @@ func (w *wire) cut() {
 	}
 }
 
-// window is a program on a terminal, and what it has shown.
+// window is a command running on a pseudo-terminal, with the output that it has printed so far.
 type window struct {
 	t    *testing.T
 	cmd  *exec.Cmd
@@ -91,7 +92,7 @@ func (w *window) write(text string) {
 	}
 }
 
-// until reads until the program has shown a text since the last look.
+// until reads from the terminal until text appears in the new output.
 func (w *window) until(text string) {
 	w.t.Helper()
 	from := len(w.seen)
@@ -104,9 +105,10 @@ func (w *window) until(text string) {
 	}
 }
 
-// TestTerminalOutlivesItsConnection: what runs on a terminal goes on without its caller, who comes back by itself and loses
-// no key; another program takes it over, and the command's end is that program's.
-func TestTerminalOutlivesItsConnection(t *testing.T) {
+// TestTerminalSessionSurvivesDisconnect checks that a command on a terminal keeps running when the
+// connection drops. The CLI must reconnect without losing keystrokes. A second CLI then takes over
+// the session and receives the command's exit code.
+func TestTerminalSessionSurvivesDisconnect(t *testing.T) {
 	slow(t)
 	d := sit(t, 1, "none")
 	id := d.submit(d.job("held", 1, 0))
@@ -118,7 +120,7 @@ func TestTerminalOutlivesItsConnection(t *testing.T) {
 	first.write("one\n")
 	first.until("got one")
 	w.cut()
-	first.write("two\n") // there is nobody to take it
+	first.write("two\n") // typed while disconnected
 	first.until("there is no connection")
 	lay(t, w.l.Addr().String(), d.c.ServerAddrs())
 	first.until("got two")
@@ -128,7 +130,7 @@ func TestTerminalOutlivesItsConnection(t *testing.T) {
 		t.Errorf("it has shown:\n%s", first.seen)
 	}
 	second := d.open("attach", id)
-	second.until("got three") // the screen as it was
+	second.until("got three") // the earlier output is replayed
 	first.until("another program has taken this terminal")
 	second.write("end\n")
 	second.until("got end")
@@ -138,9 +140,10 @@ func TestTerminalOutlivesItsConnection(t *testing.T) {
 	}
 }
 
-// TestSignal: a signal reaches the program that handles it behind a shell that does not, in one rank or in all, and the job
-// goes on. Where nobody handles it nothing is sent.
-func TestSignal(t *testing.T) {
+// TestSignalReachesHandlerBehindShell sends a signal to one rank and to all ranks. It must reach
+// the process that handles it without killing the parent shell. A signal that no process handles is
+// not sent.
+func TestSignalReachesHandlerBehindShell(t *testing.T) {
 	slow(t)
 	d := sit(t, 1, "none")
 	job := d.job("saving", 2, 0)
@@ -162,16 +165,16 @@ func TestSignal(t *testing.T) {
 	}
 	says("1", "saved", 2)
 	says("0", "saved", 1)
-	refused(t, llmos(t, d.c, "signal", id, "SIGUSR2"), "no program of it handles SIGUSR2", "--force")
+	refused(t, llmos(t, d.c, "signal", id, "SIGUSR2"), "no process of the task handles SIGUSR2", "--force")
 	refused(t, llmos(t, d.c, "signal", id, "USR9"), `there is no signal "USR9"`)
 	d.end("saving")
 	d.seeDone(id)
 	refused(t, llmos(t, d.c, "signal", id, "USR1"), "does not run")
 }
 
-// TestForwardLasts: a page opens a hundred connections at once, new ones work when the cluster is back, and it all ends with
-// the job.
-func TestForwardLasts(t *testing.T) {
+// TestForwardSurvivesLoadAndDisconnect checks that llmos forward serves 100 concurrent connections,
+// accepts new ones after the cluster is reachable again, and exits when the job ends.
+func TestForwardSurvivesLoadAndDisconnect(t *testing.T) {
 	slow(t)
 	if _, err := exec.LookPath("python3"); err != nil {
 		t.Skip("the test's server is written in Python, and there is none")
@@ -190,10 +193,10 @@ func TestForwardLasts(t *testing.T) {
 		t.Error("of 100 connections at a time not all were answered")
 	}
 	w.cut()
-	go answers(address, 1) // somebody loads the page
+	go answers(address, 1) // a request arrives during the outage
 	f.until("there is no connection to the cluster")
 	lay(t, w.l.Addr().String(), d.c.ServerAddrs())
-	f.until("the cluster is reached again")
+	f.until("reconnected to the cluster")
 	if !answers(address, 1) {
 		t.Error("a connection after the cut was not answered")
 	}
@@ -205,7 +208,7 @@ func TestForwardLasts(t *testing.T) {
 	}
 }
 
-// answers says whether each of n connections that are open at the same time is answered.
+// answers opens n connections at the same time, and reports whether each one gets a response.
 func answers(address string, n int) bool {
 	var open []net.Conn
 	for range n {
@@ -225,8 +228,9 @@ func answers(address string, n int) bool {
 	return true
 }
 
-// TestSSH: the clients of SSH run commands in a task, and copy files to and from it.
-func TestSSH(t *testing.T) {
+// TestSSHAndSCPReachTask uses the OpenSSH clients to run commands in a task and to copy files in
+// both directions.
+func TestSSHAndSCPReachTask(t *testing.T) {
 	slow(t)
 	for _, client := range []string{"ssh", "scp"} {
 		if _, err := exec.LookPath(client); err != nil {

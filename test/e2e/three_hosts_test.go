@@ -13,8 +13,9 @@ import (
 	"llmos/test/rig"
 )
 
-// TestReadmeThreeHosts runs the foreground commands of the cluster setup page on loopback addresses.
-func TestReadmeThreeHosts(t *testing.T) {
+// TestSetupGuideBuildsThreeHostCluster runs the foreground commands of the cluster setup page on
+// loopback addresses.
+func TestSetupGuideBuildsThreeHostCluster(t *testing.T) {
 	bin, err := rig.BinDir()
 	if err != nil {
 		t.Fatal(err)
@@ -34,7 +35,7 @@ func TestReadmeThreeHosts(t *testing.T) {
 		for _, line := range strings.Split(strings.TrimSpace(b.Text), "\n") {
 			verb := strings.Fields(line)[1]
 			s.env = append(append([]string{}, base...), "LLMOS_DATA_DIR="+filepath.Join(shared, host, verb))
-			if host == "laptop" { // somebody else's, with no credentials yet
+			if host == "laptop" { // another user's machine, which has no credentials yet
 				s.env = append(s.env, "HOME="+filepath.Join(shared, "laptop"))
 			}
 			local := addresses.Replace(strings.Replace(line, "llmos ", bin+"/llmos ", 1))
@@ -53,7 +54,7 @@ func TestReadmeThreeHosts(t *testing.T) {
 				if strings.Contains(line, "--bootstrap") {
 					s.until(bin+"/llmos status", "leader")
 				}
-				if strings.Contains(line, "llmos server --listen") { // its token is used; the next server needs its own
+				if strings.Contains(line, "llmos server --listen") { // a token works once, so the next server needs a new one
 					s.until(bin+"/llmos status", strings.Fields(addresses.Replace(strings.TrimPrefix(line, "llmos server --listen ")))[0])
 					tokens["$SERVER_TOKEN"] = s.token(bin + "/llmos token create --role server")
 				}
@@ -80,7 +81,7 @@ func testBlocks(t *testing.T, path, name string) []manual.Block {
 	return blocks
 }
 
-// token makes a join token as printed for people, and takes it out of the text.
+// token runs a command that creates a join token, and extracts the token from its output.
 func (s *shell) token(line string) string {
 	s.t.Helper()
 	for _, word := range strings.Fields(s.run(line)) {

@@ -15,11 +15,11 @@ import (
 	"llmos/test/rig/wires"
 )
 
-// card is a host with two network cards: the first has the same address everywhere and leads nowhere, and by the
-// second the hosts reach each other.
+// card is a simulated host with two network interfaces. The first has the same address on every
+// host and is not connected. The second connects the hosts.
 type card struct {
 	t    *testing.T
-	name string // of its namespace
+	name string // name of the host's network namespace
 	bin  string
 	dir  string
 }
@@ -30,7 +30,8 @@ func (c card) command(args ...string) *exec.Cmd {
 	return cmd
 }
 
-// start runs a process of the host until the test ends, and gives what it says.
+// start runs a process on the host until the test ends, and returns the buffer that receives its
+// log.
 func (c card) start(args ...string) *bytes.Buffer {
 	c.t.Helper()
 	log, cmd := &bytes.Buffer{}, c.command(args...)
@@ -45,7 +46,7 @@ func (c card) start(args ...string) *bytes.Buffer {
 	return log
 }
 
-// until repeats a command of the host until ok likes its answer.
+// until repeats a command on the host until its output satisfies ok.
 func (c card) until(ok func(answer []byte) bool, args ...string) []byte {
 	c.t.Helper()
 	tick := time.NewTicker(50 * time.Millisecond)
@@ -61,8 +62,9 @@ func (c card) until(ok func(answer []byte) bool, args ...string) []byte {
 	}
 }
 
-// TestTwoCards: an agent that is started with --join alone is known by the card that leads to its servers.
-func TestTwoCards(t *testing.T) {
+// TestMultiNICAgentAdvertisesRoutableIP checks that an agent started with only --join advertises
+// the address of the interface that reaches its servers.
+func TestMultiNICAgentAdvertisesRoutableIP(t *testing.T) {
 	slow(t)
 	if err := wires.CheckSupport(); err != nil {
 		t.Skip("hosts with two cards cannot be made: ", err)

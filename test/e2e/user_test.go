@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// TestQueueListsUsers: tasks of a queue run as the users that it lists, and never as root because nobody was named.
-func TestQueueListsUsers(t *testing.T) {
+// TestQueueRunAsRestrictsTaskUsers checks that a queue's tasks run only as the users in its run_as
+// list. A job that names no user must not run as root.
+func TestQueueRunAsRestrictsTaskUsers(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("other users' tasks need root")
 	}
@@ -19,14 +20,14 @@ func TestQueueListsUsers(t *testing.T) {
 	}
 	must(t, c, "queue", "apply", file)
 	if s := llmos(t, c, "run", "--queue", "vision", "--user", "root", "--", "id", "-u"); s.code != 4 ||
-		!strings.Contains(s.err, `--user: the job may not run as "root": run_as of queue vision does not list that user`) || !strings.Contains(s.err, "leave it out, or take nobody") {
+		!strings.Contains(s.err, `--user: the job is not allowed to run as "root": run_as of queue vision does not include that account`) || !strings.Contains(s.err, "leave it out, or take nobody") {
 		t.Errorf("as root: %d %s", s.code, s.err)
 	}
 	if out := must(t, c, "run", "--queue", "vision", "--user", "nobody", "--workdir", "/", "--follow", "--", "id", "-un"); !strings.Contains(out, "nobody") {
 		t.Errorf("as nobody: %s", out)
 	}
-	must(t, c, "run", "--queue", "vision", "--name", "waits", "--", "id", "-u") // the agent runs as root, and names no other user
+	must(t, c, "run", "--queue", "vision", "--name", "waits", "--", "id", "-u") // the agent runs as root and has no default task user
 	waitFor(t, "the reason", func() bool {
-		return strings.Contains(llmos(t, c, "why", "waits").out, "tasks that name no user do not run as root: run_as of queue vision does not list that user")
+		return strings.Contains(llmos(t, c, "why", "waits").out, "the default task user is not root (running as root is not allowed: run_as of queue vision does not include that account")
 	})
 }

@@ -8,8 +8,9 @@ import (
 	"github.com/coder/websocket"
 )
 
-// TestShellByWebSocket opens a terminal beside a task at a server that does not lead, sizes it, types, and gets the exit code.
-func TestShellByWebSocket(t *testing.T) {
+// TestWebSocketExecRunsTerminalSession opens a terminal in a task through a follower's WebSocket
+// API. It sets the terminal size, sends input and checks the exit code.
+func TestWebSocketExecRunsTerminalSession(t *testing.T) {
 	ctx, c := start(t, 2, 1, "none")
 	w := newWebsite(t, c, c.Servers[1].Addr)
 	if status, body := w.do("POST", "/api/v1/jobs", `{"spec": {"name": "long", "roles": [{"name": "worker", "count": 1, "command": ["sleep", "600"]}]}}`); status != 200 {

@@ -1,8 +1,10 @@
-// Package operate runs the commands of the administration pages in docs/admin, on servers and agents
-// that are real processes. It runs every block that has a host attribute and no test attribute.
+// Package operate runs the commands of the administration pages in docs/admin, on servers and
+// agents that are real processes. It runs every block that has a host attribute and no test
+// attribute.
 //
-// Each host is a loopback address and a directory. Stand-ins on the PATH (standin_test.go) replace
-// systemctl and the package manager, and the room (room_test.go) starts and stops the services.
+// Each host is a loopback address and a directory. Fake commands on the PATH (standin_test.go)
+// replace systemctl and the package manager. The type room (room_test.go) starts and stops the
+// services.
 package operate
 
 import (
@@ -41,7 +43,7 @@ var steps = []step{
 	{page: auditPage, section: "Search the audit log", output: `SubmitJob`},
 	{page: auditPage, section: "Rotate the cluster's keys", output: `(?s)ca would be rotated.*gossip is being rotated.*FINGERPRINT`},
 	{page: recoveryPage, section: "Recover from quorum loss", before: func(r *room) { r.lose("10.0.0.2"); r.lose("10.0.0.4") }, output: `goes on alone`},
-	{page: recoveryPage, section: "Restore from a backup", before: func(r *room) { r.lose("10.0.0.1") }, output: `(?s)is restored.*the cluster places work again`},
+	{page: recoveryPage, section: "Restore from a backup", before: func(r *room) { r.lose("10.0.0.1") }, output: `(?s)is restored.*scheduling has resumed`},
 }
 
 func (s step) contains(b manual.Block) bool { return b.Page == s.page && b.Section == s.section }
@@ -76,8 +78,9 @@ func checkBlocks(all []manual.Block) error {
 	return nil
 }
 
-// TestNewBlocksSayWhatToAdd checks the error messages for blocks that the test cannot run.
-func TestNewBlocksSayWhatToAdd(t *testing.T) {
+// TestUnrunnableDocBlockErrorExplainsFix checks the error messages for blocks that the test cannot
+// run.
+func TestUnrunnableDocBlockErrorExplainsFix(t *testing.T) {
 	for text, want := range map[string]string{
 		"## Rotate keys\n\n```sh host=10.0.0.1\nllmos keys\n```\n":             `:4: no step runs the section "Rotate keys". Add the section to steps`,
 		"## Set up the cluster\n\n```sh host=10.0.0.1\ncat /etc/passwd\n```\n": ":4: the test hosts have no path /etc/passwd. Add its directory to places",
@@ -91,9 +94,9 @@ func TestNewBlocksSayWhatToAdd(t *testing.T) {
 	}
 }
 
-// TestCommandsOfThePage runs all steps. After each step, the cluster must run a new job, and the
-// first task must never have been restarted.
-func TestCommandsOfThePage(t *testing.T) {
+// TestAdminGuideCommandsRunOnRealCluster runs all steps. After each step, the cluster must run a
+// new job, and the first task must never have been restarted.
+func TestAdminGuideCommandsRunOnRealCluster(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}

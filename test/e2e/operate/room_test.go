@@ -25,38 +25,41 @@ import (
 )
 
 const (
-	patience  = 3 * time.Minute // for every single wait: machines are shared
+	patience  = 3 * time.Minute // timeout for each wait; generous because test machines are shared
 	lookEvery = 100 * time.Millisecond
 )
 
-// room is the hosts of the page, by their addresses there.
+// room simulates the hosts that the manual pages use, keyed by their addresses in the manual. It
+// also acts as systemd for all of them.
 type room struct {
 	t     *testing.T
 	dir   string
-	bin   string // folder of the built programs
+	bin   string // directory of the built binaries
 	hosts map[string]*host
-	names *strings.Replacer // from what the page says to what is here
+	names *strings.Replacer // maps the manual's addresses and names to the test's
 	back  *strings.Replacer
 	typed []string   // every command block that ran, with its output
-	first string     // the process of the task that runs on
-	turn  sync.Mutex // of who works on the hosts: the test, or a systemctl for which it waits
+	first string     // process of the task that must survive every step
+	turn  sync.Mutex // held by the test or by a fake systemctl call while it changes hosts
 }
 
-// host has a loopback address, and a folder in the place of its file system.
+// host is a simulated machine. It has a loopback address, and a directory that acts as its file
+// system.
 type host struct {
 	room     *room
-	addr     string // on the page
+	addr     string // the host's address in the manual
 	dir      string
 	services map[string]*service
 }
 
-// service is a process that systemd would keep.
+// service is a running process of a simulated systemd unit.
 type service struct {
 	cmd  *exec.Cmd
 	done chan struct{}
 }
 
-// places are the paths that the page names and hosts have. Those in shared are the same on all.
+// places lists the paths in the manual that each host has its own copy of. The paths in shared are
+// common to all hosts.
 var (
 	places = []string{"/var/lib/llmos"}
 	shared = []string{"/mnt/safe", "/mnt/vault"}
@@ -73,7 +76,7 @@ func newRoom(t *testing.T, root string) *room {
 		t.Fatal(err)
 	}
 	r := &room{t: t, dir: t.TempDir(), bin: bin, hosts: map[string]*host{}}
-	net := fmt.Sprintf("127.%d.%d.", 8+os.Getpid()/250%200, os.Getpid()%250) // two runs side by side do not meet
+	net := fmt.Sprintf("127.%d.%d.", 8+os.Getpid()/250%200, os.Getpid()%250) // a per-process subnet, so that concurrent runs do not collide
 	self, err := user.Current()
 	if err != nil {
 		t.Fatal(err)
@@ -103,7 +106,7 @@ func newRoom(t *testing.T, root string) *room {
 	return r
 }
 
-// host gives the host of an address, which is made when it is first named.
+// host returns the host with the given address, and creates it on first use.
 func (r *room) host(addr string) *host {
 	r.turn.Lock()
 	defer r.turn.Unlock()
@@ -122,7 +125,7 @@ func (r *room) install(addr string) {
 	r.host(addr).types(manual.Block{Text: "dpkg -i llmos_VERSION_amd64.deb\n"})
 }
 
-// lose breaks a host for good: nothing runs there, and nothing is left of its disk.
+// lose simulates the permanent loss of a host by killing its processes and deleting its files.
 func (r *room) lose(addr string) {
 	h := r.host(addr)
 	for _, s := range h.services {
@@ -134,7 +137,7 @@ func (r *room) lose(addr string) {
 	}
 }
 
-// wait looks until something holds.
+// wait polls until holds returns true, and fails the test on timeout.
 func (r *room) wait(what string, holds func() bool) {
 	r.t.Helper()
 	deadline, look := time.NewTimer(patience), time.NewTicker(lookEvery)
@@ -149,19 +152,21 @@ func (r *room) wait(what string, holds func() bool) {
 	}
 }
 
-// allVote waits until every server has a vote: two of three decide only then.
+// allVote waits until every server is a voter. Only then does the cluster keep quorum when one of
+// three servers fails.
 func (r *room) allVote() {
 	r.wait("three servers that vote", func() bool { return !strings.Contains(r.host("10.0.0.1").llmos("status"), " learner ") })
 }
 
-// environ is what the programs of a host find: nothing of the person's who runs the test.
+// environ returns the environment for a host's processes. It excludes the llmos settings and the
+// home directory of the user who runs the test.
 func (h *host) environ(more ...string) []string {
 	kept := slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "LLMOS_") })
 	return append(append(kept, "HOME="+filepath.Join(h.dir, "root"), "XDG_CONFIG_HOME=", "XDG_DATA_HOME=",
-		"LLMOS_GATEWAY=none"), more...) // the usual port is for tests of what people type
+		"LLMOS_GATEWAY=none"), more...) // leave the default gateway port free for other tests
 }
 
-// types has a shell of the host run a block, and gives what it says.
+// types runs a code block in a shell on the host, and returns its output.
 func (h *host) types(b manual.Block) string {
 	t := h.room.t
 	t.Helper()
@@ -193,7 +198,8 @@ func (h *host) types(b manual.Block) string {
 	return said
 }
 
-// llmos runs a verb as the operator, until it succeeds: there may be no leader for a moment.
+// llmos runs an llmos command as the administrator. It retries until the command succeeds, because
+// the cluster may briefly have no leader.
 func (h *host) llmos(args ...string) string {
 	t := h.room.t
 	t.Helper()
@@ -213,7 +219,7 @@ func (h *host) llmos(args ...string) string {
 	return out
 }
 
-// works has the cluster run one more job, and looks whether the first one's task still runs.
+// works checks that the cluster can run a new job, and that the first job's task is still running.
 func (h *host) works(section string) {
 	h.room.t.Helper()
 	name := strings.Trim(regexp.MustCompile(`[^a-z0-9]+`).ReplaceAllString(strings.ToLower(section), "-"), "-")
@@ -231,7 +237,7 @@ func (h *host) works(section string) {
 	}
 }
 
-// listen answers the hosts' systemctl.
+// listen serves the requests of the fake systemctl command on a Unix socket.
 func (r *room) listen() {
 	r.t.Helper()
 	l, err := net.Listen("unix", filepath.Join(r.dir, "s"))
@@ -256,7 +262,7 @@ func (r *room) listen() {
 	r.t.Cleanup(func() { _ = s.Close(); <-served })
 }
 
-// systemctl does what systemd would do with the units of a host.
+// systemctl simulates a systemctl command on the host's units.
 func (h *host) systemctl(args []string) error {
 	verb, rest := args[0], slices.DeleteFunc(slices.Clone(args[1:]), func(a string) bool { return strings.HasPrefix(a, "--") })
 	if verb == "daemon-reload" {
@@ -303,7 +309,7 @@ func (h *host) stop(name string) {
 	}
 }
 
-// start starts a unit and returns once it says that it is ready, as systemd does for Type=notify.
+// start starts a unit and waits for its readiness notification, as systemd does for Type=notify.
 func (h *host) start(name string) error {
 	if h.runs(name) {
 		return nil
@@ -350,7 +356,7 @@ func (h *host) start(name string) error {
 
 func (h *host) log(name string) string { return filepath.Join(h.dir, name+".log") }
 
-// end ends everything that the host runs, tasks too.
+// end kills all of the host's processes, including tasks.
 func (h *host) end() {
 	for _, s := range h.services {
 		_ = s.cmd.Process.Kill()
@@ -359,10 +365,10 @@ func (h *host) end() {
 	(&rig.Process{DataDir: filepath.Join(h.dir, "var/lib/llmos/agent")}).KillHost()
 }
 
-// tell shows the end of what the host's services said.
+// tell logs the end of the output of each of the host's services.
 func (h *host) tell() {
 	for name := range h.services {
-		text, _ := os.ReadFile(h.log(name)) // absent: it said nothing
+		text, _ := os.ReadFile(h.log(name)) // a missing file means that there was no output
 		h.room.t.Logf("%s at %s said last:\n%s", name, h.addr, text[max(0, len(text)-3000):])
 	}
 }

@@ -20,21 +20,23 @@ import (
 	"llmos/cmd/llmos/daemonutil"
 )
 
-// The stand-ins are this test's program under their names. These variables tell them where they are.
+// The fake commands are the test binary invoked under other names. These environment variables
+// identify the simulated host that they run on.
 const (
-	hostVariable = "OPERATE_HOST" // its address on the page
-	dirVariable  = "OPERATE_DIR"  // its folder
-	roomVariable = "OPERATE_ROOM" // socket of the room
-	pathVariable = "OPERATE_PATH" // the PATH of the machine
+	hostVariable = "OPERATE_HOST" // the host's address in the manual
+	dirVariable  = "OPERATE_DIR"  // the host's directory
+	roomVariable = "OPERATE_ROOM" // the socket on which room.listen serves systemctl requests
+	pathVariable = "OPERATE_PATH" // the real machine's PATH
 )
 
-// standIns are the commands that a host of the page has and a test has not.
+// standIns maps each command that the test replaces to its fake implementation.
 var standIns = map[string]func([]string) error{"dpkg": dpkg, "systemctl": systemctl, "llmos": llmos, "curl": curl, "useradd": useradd}
 
-// tools are the machine's own that hosts have as well.
+// tools lists the real commands that are also available on the simulated hosts.
 var tools = []string{"cat", "cp", "date", "grep", "mkdir"}
 
-// TestMain lets the test's program be the stand-ins.
+// TestMain runs a fake command instead of the tests if the binary is invoked under a name in
+// standIns.
 func TestMain(m *testing.M) {
 	if do := standIns[filepath.Base(os.Args[0])]; do != nil && os.Getenv(hostVariable) != "" {
 		if err := do(os.Args[1:]); err != nil {
@@ -46,7 +48,8 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// furnish makes the folder of a host: a PATH with the stand-ins, and what shows that systemd has started it.
+// furnish creates a host's directory, with the fake commands on its PATH and the marker that shows
+// that the host was booted with systemd.
 func (h *host) furnish() error {
 	for _, dir := range []string{"path", "root", "run/systemd/system", "usr/bin"} {
 		if err := os.MkdirAll(filepath.Join(h.dir, dir), 0o700); err != nil {
@@ -55,7 +58,7 @@ func (h *host) furnish() error {
 	}
 	self, err := os.Executable()
 	for name := range standIns {
-		if name != "llmos" { // a package brings it
+		if name != "llmos" { // the fake dpkg installs llmos later
 			err = errors.Join(err, os.Symlink(self, filepath.Join(h.dir, "path", name)))
 		}
 	}
@@ -70,7 +73,8 @@ func program() string { return filepath.Join(os.Getenv(dirVariable), "usr/bin/ll
 
 var packageName = regexp.MustCompile(`^llmos_\w+_amd64\.deb$`)
 
-// dpkg puts the program in its place, as the package does, and restarts nothing.
+// dpkg simulates installing the llmos package. Like the real package, it installs the binary and
+// restarts nothing.
 func dpkg(args []string) error {
 	if len(args) != 2 || args[0] != "-i" || !packageName.MatchString(args[1]) {
 		return fmt.Errorf("the test's dpkg installs llmos_VERSION_amd64.deb by -i, and was asked for %q", args)
@@ -92,7 +96,7 @@ func dpkg(args []string) error {
 // taskUser is the Unix user that the pages create for tasks.
 const taskUser = "train"
 
-// useradd checks its arguments and creates no user. The room starts agents with the test's own user.
+// useradd checks its arguments and creates no user. The agents run tasks as the test's own user.
 func useradd(args []string) error {
 	if !slices.Equal(args, []string{"-m", taskUser}) {
 		return fmt.Errorf("the test's useradd accepts only -m %s, but got %q", taskUser, args)
@@ -100,7 +104,7 @@ func useradd(args []string) error {
 	return nil
 }
 
-// systemctl has the room do it, in which processes outlive the shell.
+// systemctl forwards its arguments to the test process, so that started services outlive the shell.
 func systemctl(args []string) error {
 	dial := func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return (&net.Dialer{}).DialContext(ctx, "unix", os.Getenv(roomVariable))
@@ -120,8 +124,8 @@ func systemctl(args []string) error {
 	return nil
 }
 
-// llmos is the installed program, with the host's folder in the place of /var/lib/llmos. A service is installed as the program does it,
-// below the host's folder and without asking who may.
+// llmos runs the real binary with /var/lib/llmos mapped into the host's directory. For llmos
+// service install, it installs the unit under the host's directory and skips the root check.
 func llmos(args []string) error {
 	if err := os.Setenv("PATH", os.Getenv(pathVariable)); err != nil {
 		return err
@@ -138,7 +142,7 @@ func llmos(args []string) error {
 	return syscall.Exec(program(), append([]string{"llmos"}, args...), os.Environ())
 }
 
-// curl prints what is at an address.
+// curl prints the response body for a URL.
 func curl(args []string) error {
 	if len(args) != 1 {
 		return fmt.Errorf("the test's curl takes an address alone, and was given %q", args)
