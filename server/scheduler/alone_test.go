@@ -2,9 +2,9 @@ package scheduler
 
 import "testing"
 
-// TestAloneNeedsNoRendezvous: an elastic job that runs with one task holds no port for a
-// rendezvous, for the state refuses one; with two it does.
-func TestAloneNeedsNoRendezvous(t *testing.T) {
+// TestSingleTaskElasticJobGetsNoRendezvousPort checks that an elastic job needs a rendezvous port
+// only if it runs with at least two tasks. The state machine rejects such a port for a single task.
+func TestSingleTaskElasticJobGetsNoRendezvousPort(t *testing.T) {
 	job := Job{ID: "e", Rendezvous: true, Roles: []Role{{Name: "worker", Count: 4, Min: 1, Task: TaskRequest{CPU: 10}}}}
 	for _, n := range []int32{1, 2, 4} {
 		if got := job.withCounts([]int32{n}); got.Rendezvous != (n > 1) {

@@ -7,7 +7,7 @@ import (
 	"llmos/server/scheduler"
 )
 
-// bigCluster is 5,000 nodes of five kinds, partly used.
+// bigCluster returns a partly allocated cluster with five kinds of nodes.
 func bigCluster(nodes int) []scheduler.Node {
 	cluster := make([]scheduler.Node, nodes)
 	for i := range cluster {
@@ -35,7 +35,7 @@ func bigCluster(nodes int) []scheduler.Node {
 	return cluster
 }
 
-// mixedJobs is a queue of shapes as users submit them, mostly small.
+// mixedJobs returns count pending jobs with realistic resource requests, most of them small.
 func mixedJobs(count int) []scheduler.Job {
 	shapes := []scheduler.Role{
 		{Count: 1, Task: scheduler.TaskRequest{CPU: 8000, Memory: 64 << 30, GPUs: 1}},
@@ -69,12 +69,14 @@ func benchmark(b *testing.B, s scheduler.Snapshot, policy scheduler.Policy) {
 
 var whole = scheduler.Policy{MaxGangs: 1 << 20, MaxTasks: 1 << 20}
 
-// One pass over 1,000 mixed jobs on 5,000 nodes.
+// BenchmarkMixed5000Nodes1000Jobs measures one scheduling pass over 1,000 mixed jobs on 5,000
+// nodes.
 func BenchmarkMixed5000Nodes1000Jobs(b *testing.B) {
 	benchmark(b, scheduler.Snapshot{Nodes: bigCluster(5000), Pending: mixedJobs(1000)}, whole)
 }
 
-// 10,000 equal single tasks: the cost of one more placement of a known shape.
+// BenchmarkEqual5000Nodes10000Jobs schedules 10,000 identical single-task jobs, to measure the cost
+// of one more placement of a known shape.
 func BenchmarkEqual5000Nodes10000Jobs(b *testing.B) {
 	jobs := mixedJobs(10_000)
 	for i := range jobs {
@@ -84,12 +86,14 @@ func BenchmarkEqual5000Nodes10000Jobs(b *testing.B) {
 	benchmark(b, scheduler.Snapshot{Nodes: bigCluster(5000), Pending: jobs}, whole)
 }
 
-// What a submit waits for: one job on 5,000 nodes.
+// BenchmarkOneJob5000Nodes measures the scheduling latency that a single submit sees on 5,000
+// nodes.
 func BenchmarkOneJob5000Nodes(b *testing.B) {
 	benchmark(b, scheduler.Snapshot{Nodes: bigCluster(5000), Pending: mixedJobs(1)}, whole)
 }
 
-// A full cluster and 1,000 jobs that cannot be placed, the first of them holding.
+// BenchmarkNothingFits5000Nodes1000Jobs measures a pass over a full cluster with 1,000 jobs that do
+// not fit. The first job reserves capacity.
 func BenchmarkNothingFits5000Nodes1000Jobs(b *testing.B) {
 	nodes := bigCluster(5000)
 	for i := range nodes {

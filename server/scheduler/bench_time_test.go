@@ -7,8 +7,8 @@ import (
 	"llmos/server/scheduler"
 )
 
-// busyCluster is full but for a few devices: every attempt holds one or eight devices and
-// has a predicted end.
+// busyCluster returns a cluster with only a few free devices. Every running attempt uses one or
+// eight devices and has a predicted end time.
 func busyCluster(nodes, pending int) scheduler.Snapshot {
 	s := scheduler.Snapshot{NowMS: 10_000_000}
 	for i := range nodes {
@@ -17,7 +17,7 @@ func busyCluster(nodes, pending int) scheduler.Snapshot {
 			n.Devices = append(n.Devices, scheduler.Device{ID: fmt.Sprintf("%s.%d", n.ID, d), Model: "H100-80GB", Memory: 80 << 30, Available: true})
 		}
 		for d := range 8 {
-			if i%20 == 0 && d < 3 { // free
+			if i%20 == 0 && d < 3 { // Leave this device free.
 				n.Devices[d].ShareFree, n.Devices[d].MemFree = 1000, 80<<30
 				continue
 			}
@@ -40,8 +40,9 @@ func busyCluster(nodes, pending int) scheduler.Snapshot {
 	return s
 }
 
-// A pass over a full cluster of 10,000 nodes with 10,000 jobs waiting, the first of them a gang
-// of 64 devices for which the earliest start is looked for among 78,500 ends.
+// BenchmarkReservation10000Nodes measures a pass over a full cluster of 10,000 nodes with 10,000
+// pending jobs. The first job needs 64 devices, so the scheduler searches 78,500 predicted end
+// times for its earliest start.
 func BenchmarkReservation10000Nodes(b *testing.B) {
 	s := busyCluster(10_000, 10_000)
 	var cache scheduler.PassCache
@@ -50,7 +51,8 @@ func BenchmarkReservation10000Nodes(b *testing.B) {
 	}
 }
 
-// The same with a reservation for each of the first 100.
+// BenchmarkConservative10000Nodes measures a pass over a full cluster with conservative backfill,
+// which reserves capacity for each of the first 100 jobs.
 func BenchmarkConservative10000Nodes(b *testing.B) {
 	s := busyCluster(10_000, 1_000)
 	var cache scheduler.PassCache
@@ -59,7 +61,8 @@ func BenchmarkConservative10000Nodes(b *testing.B) {
 	}
 }
 
-// The same with 8 jobs of higher priority that look for victims.
+// BenchmarkPreemption10000Nodes measures a pass over a full cluster in which 8 high-priority jobs
+// search for jobs to preempt.
 func BenchmarkPreemption10000Nodes(b *testing.B) {
 	s := busyCluster(10_000, 8)
 	for i := range s.Pending {
@@ -73,7 +76,8 @@ func BenchmarkPreemption10000Nodes(b *testing.B) {
 	}
 }
 
-// The same in 30 queues with quotas.
+// BenchmarkQueues10000Nodes measures a pass over a full cluster whose jobs are in 30 queues with
+// quotas.
 func BenchmarkQueues10000Nodes(b *testing.B) {
 	s := busyCluster(10_000, 10_000)
 	for q := range 30 {

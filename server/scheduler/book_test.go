@@ -7,7 +7,7 @@ import (
 	"llmos/server/scheduler"
 )
 
-// book checks placements the slow and obvious way, with nothing of the scheduler's own.
+// book is a simple reference ledger that validates placements without using any scheduler code.
 type book struct {
 	nodes map[string]*page
 	jobs  map[string]scheduler.Job
@@ -37,7 +37,7 @@ func newBook(s scheduler.Snapshot) *book {
 	return b
 }
 
-// take enters a placement and says what is wrong with it.
+// take records a placement, and returns an error if the placement is invalid.
 func (b *book) take(p scheduler.Placement) error {
 	job, ok := b.jobs[p.JobID]
 	if !ok {
@@ -49,7 +49,7 @@ func (b *book) take(p scheduler.Placement) error {
 	}
 	for rank, task := range p.Tasks {
 		want := requests[rank]
-		if rank == 0 && job.Rendezvous && len(requests) > 1 { // a task alone meets nobody
+		if rank == 0 && job.Rendezvous && len(requests) > 1 { // A single task needs no rendezvous port.
 			want.Ports++
 		}
 		n := b.nodes[task.NodeID]
@@ -112,7 +112,7 @@ func (p *page) take(want scheduler.TaskRequest, task scheduler.TaskPlacement) er
 	return nil
 }
 
-// suits says whether a device is one that the request accepts.
+// suits reports whether device d satisfies the request.
 func suits(r scheduler.TaskRequest, d *scheduler.Device) bool {
 	ofModel := r.Model == "" || d.Model == r.Model
 	if r.Models != nil {
@@ -136,7 +136,7 @@ func grantIsRight(want scheduler.TaskRequest, g scheduler.DeviceGrant, d *schedu
 	return nil
 }
 
-// admits says whether one task fits.
+// admits reports whether one task with request r fits on the node.
 func (p *page) admits(r scheduler.TaskRequest) bool {
 	free := p.node.PortMax - p.node.PortMin + 1 - int32(len(p.ports))
 	if p.node.Status != scheduler.NodeReady || p.node.CPUFree < r.CPU || p.node.MemFree < r.Memory || free < r.Ports {

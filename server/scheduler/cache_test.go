@@ -13,9 +13,9 @@ import (
 	"llmos/server/scheduler"
 )
 
-// TestCacheIsSchedule: through whatever happens to a cluster, a Cache gives the plans that
-// Schedule gives without one.
-func TestCacheIsSchedule(t *testing.T) {
+// TestPassCacheMatchesUncachedSchedule changes a cluster at random, and checks that a PassCache
+// always produces the same plan as Schedule.
+func TestPassCacheMatchesUncachedSchedule(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var cache scheduler.PassCache
 		d := drawDice(t)
@@ -44,9 +44,9 @@ func TestCacheIsSchedule(t *testing.T) {
 	})
 }
 
-// TestCacheForLong: through many passes over machines of one kind, in which classes and logs
-// are cut and used again, a cache gives the plans of Schedule.
-func TestCacheForLong(t *testing.T) {
+// TestPassCacheStaysCorrectOverManyPasses runs enough passes over identical nodes that the cache
+// trims and reuses its node classes and change logs. Its plans must still equal those of Schedule.
+func TestPassCacheStaysCorrectOverManyPasses(t *testing.T) {
 	var cache scheduler.PassCache
 	d := dice{rand.New(rand.NewSource(1))}
 	var s scheduler.Snapshot
@@ -78,7 +78,7 @@ func TestCacheForLong(t *testing.T) {
 	}
 }
 
-// free ends everything on a node.
+// free releases all resources of a node.
 func free(n *scheduler.Node, version *uint64) {
 	n.CPUFree, n.MemFree, n.Ports = n.CPU, n.Memory, nil
 	n.Devices = slices.Clone(n.Devices)
@@ -89,7 +89,7 @@ func free(n *scheduler.Node, version *uint64) {
 	n.Version = *version
 }
 
-// apply enters most placements of a plan into the nodes, which are the caller's own.
+// apply allocates most of a plan's placements on the snapshot's nodes, which it modifies in place.
 func (d dice) apply(s *scheduler.Snapshot, plan *scheduler.Plan, version *uint64) {
 	book := newBook(scheduler.Snapshot{Pending: s.Pending})
 	for _, p := range plan.Placements {
@@ -115,8 +115,8 @@ func (d dice) apply(s *scheduler.Snapshot, plan *scheduler.Plan, version *uint64
 	}
 }
 
-// happens gives a later snapshot: some placements are applied, some nodes changed, came or
-// went, and other jobs wait.
+// happens returns a later snapshot, in which some placements are applied, some nodes are changed,
+// added or removed, and other jobs are pending.
 func (d dice) happens(s scheduler.Snapshot, plan *scheduler.Plan, version *uint64) scheduler.Snapshot {
 	next := s
 	next.Nodes = slices.Clone(s.Nodes)
@@ -126,9 +126,9 @@ func (d dice) happens(s scheduler.Snapshot, plan *scheduler.Plan, version *uint6
 		n := &next.Nodes[i]
 		*version++
 		switch d.Intn(16) {
-		case 0: // another machine
+		case 0: // Replace the node with a different machine.
 			*n = d.node(n.ID, true)
-		case 1: // jobs ended
+		case 1: // The node's jobs have finished.
 			free(n, version)
 		case 2:
 			n.CPUFree = d.Int63n(n.CPU + 1)
@@ -167,7 +167,7 @@ func (d dice) happens(s scheduler.Snapshot, plan *scheduler.Plan, version *uint6
 	return next
 }
 
-// queue divides the cluster between two queues, mostly.
+// queue divides the cluster between two queues in two of three cases.
 func (d dice) queue(s *scheduler.Snapshot) {
 	if d.one(3) {
 		return
@@ -187,9 +187,9 @@ func (d dice) queue(s *scheduler.Snapshot) {
 	}
 }
 
-// TestNamesDoNotMatter: with other node IDs, and jobs named otherwise, the same jobs start,
-// on nodes that are as they were.
-func TestNamesDoNotMatter(t *testing.T) {
+// TestPlanIsIndependentOfNodeAndJobIDs renames all nodes and jobs. The same jobs must start, on
+// equivalent nodes.
+func TestPlanIsIndependentOfNodeAndJobIDs(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := drawDice(t)
 		var s scheduler.Snapshot
@@ -197,7 +197,7 @@ func TestNamesDoNotMatter(t *testing.T) {
 			s.Nodes = append(s.Nodes, d.node(fmt.Sprintf("n%02d", i), false))
 			if i > 0 && d.one(2) {
 				id := s.Nodes[i].ID
-				s.Nodes[i] = s.Nodes[i-1] // alike
+				s.Nodes[i] = s.Nodes[i-1] // Make the node identical to the previous one.
 				s.Nodes[i].ID = id
 			}
 		}
@@ -219,7 +219,7 @@ func TestNamesDoNotMatter(t *testing.T) {
 	})
 }
 
-// startedOn says by submit order which jobs start, and on what kinds of nodes.
+// startedOn describes, in submit order, which jobs start and on what kinds of nodes.
 func startedOn(s scheduler.Snapshot, plan *scheduler.Plan) []string {
 	var lines []string
 	for _, p := range plan.Placements {

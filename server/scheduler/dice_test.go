@@ -11,21 +11,21 @@ import (
 
 var someNames = []string{"store", "web", "shard"}
 
-// dice draw a cluster by a seed. Drawn value by value, most clusters would be too small for
-// anything to happen.
+// dice generates random clusters from one seed. If rapid drew each value separately, most clusters
+// would be too small to exercise the scheduler.
 type dice struct{ *rand.Rand }
 
 func drawDice(t *rapid.T) dice {
 	return dice{rand.New(rand.NewSource(rapid.Int64().Draw(t, "seed")))}
 }
 
-// one says yes once in n times.
+// one returns true with a probability of 1/n.
 func (d dice) one(n int) bool { return d.Intn(n) == 0 }
 
 func of[T any](d dice, choice ...T) T { return choice[d.Intn(len(choice))] }
 
-// demanding is a snapshot in which nodes have labels, islands, NUMA nodes and slices, and
-// jobs ask something of their nodes.
+// demanding returns a random snapshot whose nodes have labels, GPU islands, NUMA nodes and MIG
+// slices, and whose jobs have placement constraints.
 func (d dice) demanding() scheduler.Snapshot {
 	var s scheduler.Snapshot
 	for i := range 3 + d.Intn(6) {
@@ -50,7 +50,8 @@ func (d dice) demanding() scheduler.Snapshot {
 	return s
 }
 
-// node is mostly ready and free; furnished, it has what constraints ask about.
+// node returns a random node that is usually ready and idle. If furnished is true, the node also
+// has the attributes that placement constraints refer to.
 func (d dice) node(id string, furnished bool) scheduler.Node {
 	n := scheduler.Node{ID: id, Name: "host-" + id, CPU: 1000 * (4 + d.Int63n(13)), Memory: (8 + d.Int63n(25)) << 30, PortMin: 20000, PortMax: 20000 + d.Int31n(8)}
 	if d.one(8) {
@@ -131,7 +132,7 @@ func (d dice) expr(depth int) scheduler.NodeExpr {
 	return scheduler.NodeExpr{Match: m}
 }
 
-// demand makes a job ask something of its nodes.
+// demand adds random placement constraints to a job.
 func (d dice) demand(j *scheduler.Job, nodes []scheduler.Node) {
 	label := func() string { return of(d, "node", "rack", "zone", "disk") }
 	switch d.Intn(10) {

@@ -10,7 +10,8 @@ import (
 	"llmos/server/scheduler"
 )
 
-// nodeWord reads a word of a node, or of set NODE, about where it is and what lies there:
+// nodeWord parses one option of the node and set commands that describes a node's topology or
+// stored data:
 //
 //	label=KEY:VALUE numa=0,0,1,1 island=x,x,y,y mig=3:1g.10gb (the last 3 devices are slices)
 //	drained=yes|no holds=ARTIFACT:GIB link=GIB_PER_SECOND
@@ -42,9 +43,9 @@ func nodeWord(t *testing.T, n *scheduler.Node, key, value string) bool {
 		n.Artifacts = append(slices.Clone(n.Artifacts), scheduler.InputArtifact{ID: name, Bytes: number(t, rest) << 30})
 	case "disk":
 		n.Disk, n.DiskFree = number(t, value)<<30, number(t, value)<<30
-	case "kept": // of its memory
+	case "kept": // The value is an amount of the node's memory.
 		n.MemReserved = number(t, value) << 30
-	case "taken": // of its disk
+	case "taken": // The value is an amount of the node's disk space.
 		n.DiskTaken = number(t, value) << 30
 		n.DiskFree -= n.DiskTaken
 	case "engine":
@@ -57,11 +58,12 @@ func nodeWord(t *testing.T, n *scheduler.Node, key, value string) bool {
 	return true
 }
 
-// placeWord reads a word of a job about its nodes:
+// placeWord parses one placement option of the job command:
 //
 //	where=EXPR within=L prefer=L spread=L skew=N near=JOB,.. apart=JOB,.. avoid=NODE,.. scatter=GROUP input=ARTIFACT:GIB,..
 //
-// EXPR: key=a|b or key, joined by & or by ; (or), each with ! for not.
+// EXPR consists of terms of the form key=a|b or key, joined by & (and) or ; (or). A ! negates a
+// term.
 func placeWord(t *testing.T, job *scheduler.Job, key, value string) bool {
 	t.Helper()
 	switch key {
@@ -123,7 +125,7 @@ func parseExpr(s string) *scheduler.NodeExpr {
 	return &scheduler.NodeExpr{Match: m}
 }
 
-// roleWord reads a word of a role about its devices: models=A+B profile=1g.10gb numa=yes.
+// roleWord parses one device option of a role: models=A+B, profile=1g.10gb or numa=yes.
 func roleWord(role *scheduler.Role, key, value string) bool {
 	switch key {
 	case "models":
@@ -143,7 +145,8 @@ func roleWord(role *scheduler.Role, key, value string) bool {
 	return true
 }
 
-// rack adds nodes of a rack: rack ZONE/RACK COUNT WORDS-OF-A-NODE. They are named RACK-1 on.
+// rack runs the command "rack ZONE/RACK COUNT NODE-OPTIONS", which adds nodes named RACK-1, RACK-2
+// and so on.
 func (w *world) rack(t *testing.T, words []string) {
 	t.Helper()
 	zone, rack, _ := strings.Cut(words[0], "/")

@@ -1,6 +1,6 @@
 package scheduler
 
-// Thorough is the policy with every search for victims gone through.
+// Thorough returns p with all shortcuts in the search for preemption victims disabled.
 func Thorough(p Policy) Policy {
 	p.thorough = true
 	return p

@@ -10,16 +10,16 @@ import (
 	"llmos/server/scheduler"
 )
 
-// What holds over time: a cluster is drawn, and plans are applied one after the other, with
-// every job running exactly as long as is predicted.
+// The tests in this file check properties over time. They generate a random cluster and apply one
+// plan after another, with every job running exactly as long as predicted.
 
-// minute is the grid of drawn times.
+// minute is the granularity of generated times, in milliseconds.
 const minute = int64(60_000)
 
-// stopMS is how long a stop takes.
+// stopMS is the time that an attempt takes to stop, in milliseconds.
 const stopMS = 5_000
 
-// drawWorld draws a small cluster of whole devices.
+// drawWorld generates a small cluster without fractional GPU use.
 func drawWorld(t *rapid.T) *world {
 	w := &world{running: map[string]started{}}
 	w.nowMS = 100 * minute
@@ -40,7 +40,8 @@ func drawWholeNode(t *rapid.T, id string) scheduler.Node {
 	return n
 }
 
-// drawGang draws a job of one role; it runs for a drawn time, or for ever when unknown allows it.
+// drawGang generates a job with one role and a random run time. If unknown is true, the job may run
+// forever.
 func (w *world) drawGang(t *rapid.T, unknown bool) scheduler.Job {
 	w.submits++
 	j := scheduler.Job{ID: fmt.Sprintf("j%02d", w.submits), Priority: 50, Submit: w.submits, Attempt: 1}
@@ -52,7 +53,7 @@ func (w *world) drawGang(t *rapid.T, unknown bool) scheduler.Job {
 	return j
 }
 
-// plan schedules, and checks what must hold of every plan in a running cluster.
+// plan runs the scheduler and checks the invariants that every plan must satisfy.
 func (w *world) plan(t *rapid.T) *scheduler.Plan {
 	s := w.snapshot()
 	plan := scheduler.Schedule(s, w.policy)
@@ -66,7 +67,7 @@ func (w *world) plan(t *rapid.T) *scheduler.Plan {
 	return plan
 }
 
-// apply makes the plan true. Attempts that are stopped end stopMS later.
+// apply carries out the plan. Preempted attempts end stopMS later.
 func (w *world) apply(plan *scheduler.Plan) {
 	for _, p := range plan.Placements {
 		w.commit(p)
@@ -74,7 +75,7 @@ func (w *world) apply(plan *scheduler.Plan) {
 	w.evict(plan)
 }
 
-// endTime is when an attempt ends; 0: never.
+// endOf returns the time at which an attempt ends, or 0 if it never ends.
 func (w *world) endOf(r started) int64 {
 	switch {
 	case r.ending:
@@ -85,7 +86,8 @@ func (w *world) endOf(r started) int64 {
 	return 0
 }
 
-// advance goes to the next time at which something ends, at most to a limit, and ends it.
+// advance moves the clock to the next end of an attempt, but not past limit, and finishes the
+// attempts that are due.
 func (w *world) advance(t *testing.T, limit int64) {
 	next := limit
 	for _, r := range w.running {
@@ -105,8 +107,8 @@ func (w *world) advance(t *testing.T, limit int64) {
 	}
 }
 
-// checkClaims holds claims and placements to their rooms: no device is claimed twice, and
-// nobody is placed on a device that is claimed for another job.
+// checkClaims checks that no device is claimed twice, and that no job is placed on a device that is
+// claimed for another job.
 func (w *world) checkClaims(t *rapid.T, plan *scheduler.Plan) {
 	owners := map[string]string{}
 	claim := func(owner string, c *scheduler.Claim) {
@@ -148,7 +150,8 @@ func (w *world) checkClaims(t *rapid.T, plan *scheduler.Plan) {
 	}
 }
 
-// startOf runs the cluster until a job starts, and gives the time; false: it never does.
+// startOf runs the cluster until the job starts, and returns the start time. It returns false if
+// the job never starts.
 func (w *world) startOf(t *testing.T, rt *rapid.T, id string) (int64, bool) {
 	for range 200 {
 		plan := w.plan(rt)
@@ -166,7 +169,7 @@ func (w *world) startOf(t *testing.T, rt *rapid.T, id string) (int64, bool) {
 	return 0, false
 }
 
-// copied is a cluster with the same state, whose pending jobs are those that keep accepts.
+// copied returns a copy of the cluster with only the pending jobs that keep accepts.
 func (w *world) copied(keep func(scheduler.Job) bool) *world {
 	c := *w
 	c.nodes, c.pending, c.running = slices.Clone(w.nodes), nil, map[string]started{}
@@ -181,7 +184,7 @@ func (w *world) copied(keep func(scheduler.Job) bool) *world {
 	return &c
 }
 
-// fill starts some jobs that run when the test begins.
+// fill starts some random jobs, so that the test begins with a busy cluster.
 func (w *world) fill(t *rapid.T, unknown bool) {
 	for range rapid.IntRange(0, 6).Draw(t, "running") {
 		w.pending = append(w.pending, w.drawGang(t, unknown))
@@ -190,9 +193,9 @@ func (w *world) fill(t *rapid.T, unknown bool) {
 	w.pending = nil
 }
 
-// TestBackfillDelaysNoHead: with predictions that are exact the first job starts as early as
-// if nobody waited behind it.
-func TestBackfillDelaysNoHead(t *testing.T) {
+// TestBackfillNeverDelaysFirstPendingJob checks that, with exact predictions, the first pending job
+// starts as early as it would with no jobs behind it.
+func TestBackfillNeverDelaysFirstPendingJob(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := drawWorld(rt)
 		w.policy.Backfill = scheduler.BackfillPolicy(rapid.IntRange(0, 1).Draw(rt, "backfill"))
@@ -205,7 +208,7 @@ func TestBackfillDelaysNoHead(t *testing.T) {
 		alone := w.copied(func(j scheduler.Job) bool { return j.ID == head.ID })
 		want, ok := alone.startOf(t, rt, head.ID)
 		if !ok {
-			return // it fits nowhere
+			return // The job can never fit.
 		}
 		if got, ok := w.startOf(t, rt, head.ID); !ok || got > want {
 			rt.Fatalf("the head starts at %d min (%v), alone at %d", got/minute, ok, want/minute)
@@ -213,12 +216,12 @@ func TestBackfillDelaysNoHead(t *testing.T) {
 	})
 }
 
-// TestConservativeKeepsPromises: under conservative backfill no job starts later than was
-// expected when the plan was made, as long as all predictions are exact and nobody starts earlier than was
-// expected: a reservation is foreseen with its whole room taken as soon as it overlaps, and when its time is
-// near the room beside it may do. With one node: where there are several, a job may start on another one than was
-// foreseen, and move the next.
-func TestConservativeKeepsPromises(t *testing.T) {
+// TestConservativeBackfillMeetsExpectedStarts checks that no job starts later than its expected
+// start time, provided that all predictions are exact and no job starts early. A job can start
+// early because the forecast counts an overlapping reservation in full, while the real placement
+// may fit beside it. The test uses one node, because with several nodes a job may start on an
+// unexpected node and delay the next job.
+func TestConservativeBackfillMeetsExpectedStarts(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := drawWorld(rt)
 		w.nodes = w.nodes[:1]
@@ -254,8 +257,7 @@ func TestConservativeKeepsPromises(t *testing.T) {
 	})
 }
 
-// TestMoreCapacityHelpsTheHead: another node never makes the first job wait longer.
-func TestMoreCapacityHelpsTheHead(t *testing.T) {
+func TestAddingNodeNeverDelaysFirstPendingJob(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := drawWorld(rt)
 		w.fill(rt, false)

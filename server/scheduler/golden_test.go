@@ -15,9 +15,9 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected parts of testdata")
 
-// TestConversations runs testdata/*.txt: commands up to a line "----", then what they
-// printed up to an empty line. See world.do for the commands.
-func TestConversations(t *testing.T) {
+// TestSchedulerScenarioFiles runs the scenarios in testdata/*.txt. Each block has commands, a line
+// "----", and the expected output up to an empty line. See world.do for the commands.
+func TestSchedulerScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)
@@ -62,7 +62,7 @@ func converse(t *testing.T, file string) {
 	}
 }
 
-// world is a cluster that a conversation builds up.
+// world is the simulated cluster that a scenario's commands build and modify.
 type world struct {
 	nodes   []scheduler.Node
 	pending []scheduler.Job
@@ -79,23 +79,23 @@ type started struct {
 	saved     int64 // time of its newest checkpoint
 	ending    bool
 	stopAt    int64
-	again     bool // it is pending again when it has stopped
+	again     bool // whether the job becomes pending again after it stops
 	claim     *scheduler.Claim
 }
 
-// do runs one command:
+// do runs one scenario command and returns its output. The commands are:
 //
 //	node NAME cpu=4 mem=16 gpus=2xH100-80 [status=silent] [ports=20000-20003]
 //	job NAME [prio=50] [waited=60000] ROLE:COUNT,cpu=2,mem=1,gpus=1,share=250,gpumem=10,model=H100-80,ports=1 ...
-//	rack ZONE/RACK COUNT ...  that many nodes of a rack, with the words of a node; see nodeWord
+//	rack ZONE/RACK COUNT ...  add COUNT nodes to a rack, with the options of node; see nodeWord
 //	set NAME status=... | sick=DEVICE
-//	wait JOB MS     it has waited so long
-//	schedule        place, commit, and say what was placed and why the others wait
-//	finish JOB      release what the job holds
-//	feasible JOB    could it ever fit? (the job is then forgotten)
-//	details JOB     the reason with its remedy and details
+//	wait JOB MS     set how long the job has been pending
+//	schedule        run a pass, apply it, and print the placements and pending reasons
+//	finish JOB      release the job's resources
+//	feasible JOB    print whether the job could ever fit, and then remove the job
+//	details JOB     print the pending reason with its remedy and details
 //
-// timeline.doInTime has the commands about time, queues and what runs.
+// See doInTime for the commands about time, queues and running jobs.
 func (w *world) do(t *testing.T, line string) string {
 	t.Helper()
 	words := strings.Fields(line)
@@ -211,7 +211,7 @@ func (w *world) finish(t *testing.T, id string) {
 	w.move(run.job, run.placement, -1)
 }
 
-// move takes (sign 1) or gives back (-1) what a placement holds.
+// move allocates (sign 1) or releases (sign -1) the resources of a placement.
 func (w *world) move(job scheduler.Job, p scheduler.Placement, sign int64) {
 	requests := requestsByRank(job, p.Counts)
 	for rank, task := range p.Tasks {

@@ -9,7 +9,7 @@ import (
 	"llmos/server/scheduler"
 )
 
-// begun applies placements to the nodes of the snapshot and gives the attempts.
+// begun applies placements to the snapshot's nodes and returns the resulting running attempts.
 func begun(s *scheduler.Snapshot, placements []scheduler.Placement) []scheduler.RunningAttempt {
 	jobs := map[string]scheduler.Job{}
 	for _, j := range s.Pending {
@@ -27,7 +27,7 @@ func begun(s *scheduler.Snapshot, placements []scheduler.Placement) []scheduler.
 			hold(s, &run.Slots[i], -1)
 			n := nodeCalled(*s, run.Slots[i].NodeID)
 			for range p.Tasks[i].Ports {
-				n.PortMax-- // as good as taking them
+				n.PortMax-- // Shrinking the port range has the same effect as allocating a port.
 			}
 		}
 		running = append(running, run)
@@ -35,7 +35,7 @@ func begun(s *scheduler.Snapshot, placements []scheduler.Placement) []scheduler.
 	return running
 }
 
-// hold takes a slot's CPU, memory and devices from its node, or gives them back.
+// hold allocates or releases a slot's CPU, memory and devices on its node, depending on sign.
 func hold(s *scheduler.Snapshot, slot *scheduler.Slot, sign int64) {
 	n := nodeCalled(*s, slot.NodeID)
 	n.CPUFree += sign * slot.CPU
@@ -50,9 +50,10 @@ func hold(s *scheduler.Snapshot, slot *scheduler.Slot, sign int64) {
 	}
 }
 
-// TestPreemptionOfParts: with shares and device memory, slices and conditions, what a plan
-// claims is really there once its victims have stopped, and its owner is placed then.
-func TestPreemptionOfParts(t *testing.T) {
+// TestPreemptionClaimsAreUsableWithFractionalGPUs uses GPU shares, GPU memory, MIG slices and
+// constraints. Once the victims have stopped, the claimed capacity must be free and the preempting
+// job must be placed.
+func TestPreemptionClaimsAreUsableWithFractionalGPUs(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := drawDice(t)
 		s := d.demanding()
@@ -121,10 +122,10 @@ func TestPreemptionOfParts(t *testing.T) {
 	})
 }
 
-// TestDeadlineGoesFirst: a job that must start within ten minutes to meet its deadline goes
-// before others of its priority, and of no higher one; one with time enough, or that has
-// missed it, keeps its turn.
-func TestDeadlineGoesFirst(t *testing.T) {
+// TestJobNearDeadlineGoesFirstWithinPriority checks that a job that must start within ten minutes
+// to meet its deadline goes before jobs of the same priority, but not of a higher one. A job with
+// enough time, or with a missed deadline, keeps its position.
+func TestJobNearDeadlineGoesFirstWithinPriority(t *testing.T) {
 	const now, minute = int64(1_000_000_000), int64(60_000)
 	for _, c := range []struct {
 		name     string

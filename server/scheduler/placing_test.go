@@ -10,7 +10,7 @@ import (
 	"llmos/server/scheduler"
 )
 
-// meets evaluates a condition the plain way.
+// meets is a simple reference implementation that reports whether node n satisfies expression e.
 func meets(e *scheduler.NodeExpr, n *scheduler.Node) bool {
 	switch {
 	case e.All != nil:
@@ -44,8 +44,8 @@ func domain(n *scheduler.Node, label string) (string, bool) {
 	return v, ok
 }
 
-// stands gives the nodes on which jobs of a name are: those that run, and those placed
-// before in the plan.
+// stands returns the nodes that run a job with the given name, or on which the plan has already
+// placed such a job.
 func stands(s scheduler.Snapshot, before []scheduler.Placement, name string, ending bool) map[string]bool {
 	on := map[string]bool{}
 	for _, run := range s.Running {
@@ -65,7 +65,7 @@ func stands(s scheduler.Snapshot, before []scheduler.Placement, name string, end
 	return on
 }
 
-// broken says which constraint a placement breaks.
+// broken returns an error if placement p violates one of its job's constraints.
 func broken(s scheduler.Snapshot, book *book, before []scheduler.Placement, p scheduler.Placement) error {
 	job := book.jobs[p.JobID]
 	domains := map[string]bool{}
@@ -108,8 +108,8 @@ func broken(s scheduler.Snapshot, book *book, before []scheduler.Placement, p sc
 	return nil
 }
 
-// uneven checks the spread of one role: the domains that count are those with a node in
-// service that meets the conditions and could hold a task if it were empty.
+// uneven returns an error if a role's tasks violate the spread constraint. A domain counts only if
+// it has an available node that matches the job's constraints and could fit a task when empty.
 func uneven(s scheduler.Snapshot, job *scheduler.Job, role *scheduler.Role, tasks []scheduler.TaskPlacement) error {
 	if job.Spread == "" {
 		return nil
@@ -135,7 +135,7 @@ func uneven(s scheduler.Snapshot, job *scheduler.Job, role *scheduler.Role, task
 		}
 		for _, name := range append(slices.Clone(job.Near), job.Apart...) {
 			_ = name
-			inScope = false // which nodes count is not checked here: those used are below
+			inScope = false // With near or apart constraints, count only the domains that have a task.
 		}
 		if inScope && n.Status == scheduler.NodeReady && !n.Drained && n.CPU >= role.Task.CPU && n.Memory >= role.Task.Memory && (role.Task.GPUs == 0 || matching >= role.Task.GPUs) {
 			counts[d] += 0
@@ -152,7 +152,7 @@ func uneven(s scheduler.Snapshot, job *scheduler.Job, role *scheduler.Role, task
 	for _, n := range counts {
 		low, high = min(low, n), max(high, n)
 	}
-	if len(job.Avoid) > 0 { // a first try leaves domains of avoided nodes out
+	if len(job.Avoid) > 0 { // The scheduler's first attempt omits the domains of avoided nodes.
 		low = max(low, high-int(job.Skew))
 	}
 	if high-low > int(job.Skew) {
@@ -165,9 +165,10 @@ func nodeCalled(s scheduler.Snapshot, id string) *scheduler.Node {
 	return &s.Nodes[slices.IndexFunc(s.Nodes, func(n scheduler.Node) bool { return n.ID == id })]
 }
 
-// TestConstraintsHold: no placement breaks what its job asks of nodes and devices, gangs are
-// whole, and who waits is told why.
-func TestConstraintsHold(t *testing.T) {
+// TestPlacementsSatisfyAllConstraints checks on random clusters that no placement violates its
+// job's node or device constraints, that gangs are placed completely, and that every pending job
+// has a reason.
+func TestPlacementsSatisfyAllConstraints(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawDice(t).demanding()
 		plan := scheduler.Schedule(s, scheduler.Policy{MaxHolds: -1, NoPreempt: true})
@@ -189,9 +190,9 @@ func TestConstraintsHold(t *testing.T) {
 	})
 }
 
-// TestSubmitRefusesOnlyTheImpossible: what Feasible refuses is not placed on the same nodes,
-// empty and ready.
-func TestSubmitRefusesOnlyTheImpossible(t *testing.T) {
+// TestInfeasibleConstrainedJobIsNeverPlaced checks that a job that fails the feasibility check
+// cannot be placed even if all nodes are empty and ready.
+func TestInfeasibleConstrainedJobIsNeverPlaced(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawDice(t).demanding()
 		for i := range s.Nodes {

@@ -11,7 +11,7 @@ import (
 	"llmos/server/scheduler"
 )
 
-// gpuNode is a free node with devices of one model.
+// gpuNode returns a node with one GPU of the given model for each free share.
 func gpuNode(id, model string, cpu int64, free ...int32) scheduler.Node {
 	n := scheduler.Node{ID: id, CPU: 128_000, CPUFree: cpu, Memory: 1 << 40, MemFree: 1 << 40}
 	for i, share := range free {
@@ -25,7 +25,8 @@ func one(task scheduler.TaskRequest) scheduler.Job {
 	return scheduler.Job{ID: "job", Roles: []scheduler.Role{{Name: "task", Count: 1, Task: task}}}
 }
 
-// learned gives prices after so many arrivals of each task.
+// learned returns a snapshot whose prices were learned from the given number of arrivals of each
+// task.
 func learned(nodes []scheduler.Node, times int, tasks ...scheduler.TaskRequest) scheduler.Snapshot {
 	var l scheduler.PriceLearner
 	for _, task := range tasks {
@@ -36,7 +37,7 @@ func learned(nodes []scheduler.Node, times int, tasks ...scheduler.TaskRequest) 
 	return scheduler.Snapshot{Nodes: nodes, Packing: l.Prices(nodes)}
 }
 
-func TestPlacesByPrices(t *testing.T) {
+func TestSchedulerChoosesDeviceByLearnedPrices(t *testing.T) {
 	any := scheduler.TaskRequest{CPU: 8000, GPUs: 1}
 	pinned := scheduler.TaskRequest{CPU: 8000, GPUs: 1, Model: "rare"}
 	part := func(share int32) scheduler.TaskRequest {
@@ -46,7 +47,7 @@ func TestPlacesByPrices(t *testing.T) {
 		name string
 		s    scheduler.Snapshot
 		task scheduler.TaskRequest
-		want string // device
+		want string // ID of the expected device
 	}{
 		{"the model that others must have is spared, although it is first by ID",
 			learned([]scheduler.Node{gpuNode("a", "rare", 32_000, 1000, 1000), gpuNode("b", "plain", 32_000, 1000, 1000)}, 50, any, pinned), any, "b.0"},
@@ -79,9 +80,10 @@ func TestPlacesByPrices(t *testing.T) {
 	}
 }
 
-// TestPricedPlansAreSound: by prices too, nothing is given twice, gangs are whole, equal
-// snapshots give equal plans, and a cache changes nothing.
-func TestPricedPlansAreSound(t *testing.T) {
+// TestPlansWithPricesAreValidAndDeterministic checks that with learned prices no resource is
+// allocated twice, gangs are placed completely, equal snapshots produce equal plans, and a cache
+// does not change the plan.
+func TestPlansWithPricesAreValidAndDeterministic(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawSnapshot(t)
 		var l scheduler.PriceLearner
@@ -108,7 +110,7 @@ func TestPricedPlansAreSound(t *testing.T) {
 	})
 }
 
-func TestLearner(t *testing.T) {
+func TestPriceLearnerTracksDemandAndClusterSize(t *testing.T) {
 	var l scheduler.PriceLearner
 	nodes := []scheduler.Node{gpuNode("a", "large", 64_000, 1000, 1000), gpuNode("b", "small", 64_000, 1000, 1000)}
 	for i := range nodes[1].Devices {

@@ -12,7 +12,7 @@ import (
 	"llmos/server/scheduler"
 )
 
-// drawQueues draws two levels of queues with limits on devices, and gives the leaves.
+// drawQueues generates a two-level queue tree with GPU quotas, and returns the leaf queues.
 func (w *world) drawQueues(t *rapid.T) []string {
 	var leaves []string
 	for o := range rapid.IntRange(1, 2).Draw(t, "orgs") {
@@ -37,7 +37,7 @@ func (w *world) drawQueues(t *rapid.T) []string {
 	return leaves
 }
 
-// drawSubmission draws a job of some queue, user and priority.
+// drawSubmission generates a job with a random queue, user and priority.
 func (w *world) drawSubmission(t *rapid.T, leaves []string) scheduler.Job {
 	j := w.drawGang(t, true)
 	j.Queue = rapid.SampledFrom(leaves).Draw(t, "queue")
@@ -51,7 +51,8 @@ func (w *world) drawSubmission(t *rapid.T, leaves []string) scheduler.Job {
 	return j
 }
 
-// held sums the devices that running attempts hold, in thousandths, by queue and those above.
+// held returns the GPUs that running attempts use, in thousandths, for each queue including its
+// descendants.
 func (w *world) held() map[string]int64 {
 	parents := map[string]string{}
 	for _, q := range w.queues {
@@ -81,9 +82,9 @@ func (w *world) checkQuotas(t *rapid.T) {
 	}
 }
 
-// TestQuotasHold: whatever comes and goes, no queue holds more than its quota and what it may
-// borrow, and no job that may not be stopped is.
-func TestQuotasHold(t *testing.T) {
+// TestQueuesNeverExceedQuotaOverTime submits and finishes random jobs. No queue may exceed its
+// quota plus its borrowing limit, and no protected job may be preempted.
+func TestQueuesNeverExceedQuotaOverTime(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := drawWorld(rt)
 		leaves := w.drawQueues(rt)
@@ -108,12 +109,13 @@ func TestQuotasHold(t *testing.T) {
 	})
 }
 
-// evictionsPerJob bounds the evictions until nothing changes any more; most worlds need far fewer.
+// evictionsPerJob limits the evictions per job before the cluster must be stable. Most random
+// clusters need far fewer.
 const evictionsPerJob = 8
 
-// TestStoppingComesToAnEnd: with jobs that run for ever the evictions stop: nobody takes back
-// from a job what that took from it before, whether by priority, quota or index.
-func TestStoppingComesToAnEnd(t *testing.T) {
+// TestPreemptionTerminates uses jobs that never finish, and checks that evictions eventually stop.
+// Jobs must not preempt each other in a cycle, whether by priority, quota or Gittins index.
+func TestPreemptionTerminates(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := drawWorld(rt)
 		leaves := w.drawQueues(rt)
@@ -123,13 +125,14 @@ func TestStoppingComesToAnEnd(t *testing.T) {
 	})
 }
 
-// TestStoppingEndsWhereDevicesAreScarce is the same where nearly every job is in the way of others: one
-// node or two, jobs that ask for most of it, and quotas that the cluster can meet or not.
-func TestStoppingEndsWhereDevicesAreScarce(t *testing.T) {
+// TestPreemptionTerminatesWithScarceGPUs checks that evictions eventually stop when nearly all jobs
+// conflict. It uses one or two nodes, jobs that request most of a node, and quotas that may exceed
+// the cluster's capacity.
+func TestPreemptionTerminatesWithScarceGPUs(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
-	const worlds = 10 // for each draw: few of them have what it takes to go in a circle
+	const worlds = 10 // Try several clusters per draw, because few of them could produce a preemption cycle.
 	rapid.Check(t, func(rt *rapid.T) {
 		d := drawDice(rt)
 		for range worlds {
@@ -144,7 +147,7 @@ func TestStoppingEndsWhereDevicesAreScarce(t *testing.T) {
 	})
 }
 
-// scarceQueues adds queues of one or two levels, and gives the leaves.
+// scarceQueues adds one or two levels of random queues to w, and returns the leaf queues.
 func (d dice) scarceQueues(w *world) []string {
 	limits := func() []scheduler.QuotaLimit {
 		if d.one(5) {
@@ -184,7 +187,8 @@ func (d dice) scarceJob(w *world, queue string) scheduler.Job {
 	return j
 }
 
-// settle submits so many jobs one after the other, and waits until nothing starts or stops any more.
+// settle submits the given number of jobs one at a time, and runs the cluster until no job starts
+// or stops.
 func (w *world) settle(t *testing.T, rt *rapid.T, jobs int, next func() scheduler.Job) {
 	evictions, quiet := 0, 0
 	for n := 0; quiet < 4; n++ {
@@ -207,9 +211,10 @@ func (w *world) settle(t *testing.T, rt *rapid.T, jobs int, next func() schedule
 	}
 }
 
-// TestReservedNodesAreFree: when a reservation starts nobody runs on its nodes who may be
-// stopped and is not of it; predictions are exact, or there are none.
-func TestReservedNodesAreFree(t *testing.T) {
+// TestReservedNodesAreVacatedAtReservationStart checks that no preemptible job from outside a
+// reservation runs on its nodes once it has started. Run time predictions are either exact or
+// absent.
+func TestReservedNodesAreVacatedAtReservationStart(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := drawWorld(rt)
 		r := scheduler.Reservation{Name: "r", StartMS: w.nowMS + rapid.Int64Range(3, 40).Draw(rt, "start")*minute, Maintenance: rapid.Bool().Draw(rt, "maintenance")}
@@ -250,11 +255,10 @@ func TestReservedNodesAreFree(t *testing.T) {
 	})
 }
 
-// TestPlanOfARunningCluster: equal snapshots give equal plans in whatever order their parts
-// are listed, and a plan leaves its snapshot alone.
-// TestSearchesCutShort: what is not searched, since a search before was in vain or too little
-// is held by all who might stop, would have found nothing.
-func TestSearchesCutShort(t *testing.T) {
+// TestPreemptionShortcutsMatchFullSearch checks that skipping a search for victims never changes
+// the evictions. The scheduler skips a search if an earlier one failed, or if all candidates
+// together use too few GPUs.
+func TestPreemptionShortcutsMatchFullSearch(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := drawWorld(rt)
 		var leaves []string
@@ -277,7 +281,9 @@ func TestSearchesCutShort(t *testing.T) {
 	})
 }
 
-func TestPlanOfARunningCluster(t *testing.T) {
+// TestPlanWithRunningJobsIsDeterministic checks that the order of the parts of a snapshot does not
+// affect the plan, and that Schedule does not modify the snapshot.
+func TestPlanWithRunningJobsIsDeterministic(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := drawWorld(rt)
 		leaves := w.drawQueues(rt)

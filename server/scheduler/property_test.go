@@ -71,9 +71,10 @@ func drawSnapshot(t *rapid.T) scheduler.Snapshot {
 	return s
 }
 
-// TestPlanIsSound holds every plan to the rules: gangs whole, nothing given twice, every
-// grant as asked, every job either placed or waiting with a reason.
-func TestPlanIsSound(t *testing.T) {
+// TestPlanIsValidAndCoversEveryJob checks on random clusters that gangs are placed completely, no
+// resource is allocated twice, and every grant matches its request. Every job must be either placed
+// or pending with a reason.
+func TestPlanIsValidAndCoversEveryJob(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawSnapshot(t)
 		plan := scheduler.Schedule(s, scheduler.Policy{})
@@ -104,8 +105,8 @@ func TestPlanIsSound(t *testing.T) {
 	})
 }
 
-// TestPlanIsDeterministic holds equal snapshots to equal plans, in whatever order the nodes
-// and jobs are listed, and the snapshot to being left alone.
+// TestPlanIsDeterministic checks that the order of nodes and jobs does not affect the plan, and
+// that Schedule does not modify the snapshot.
 func TestPlanIsDeterministic(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawSnapshot(t)
@@ -125,8 +126,7 @@ func TestPlanIsDeterministic(t *testing.T) {
 	})
 }
 
-// TestEqualShapesKeepOrder: of jobs that ask the same, the ones first in order are placed.
-func TestEqualShapesKeepOrder(t *testing.T) {
+func TestIdenticalJobsArePlacedInQueueOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawSnapshot(t)
 		role := drawRole(t)
@@ -149,9 +149,9 @@ func TestEqualShapesKeepOrder(t *testing.T) {
 	})
 }
 
-// TestNothingFitsAfterwards: without holds, a waiting job of one task finds no room on what
-// the plan leaves.
-func TestNothingFitsAfterwards(t *testing.T) {
+// TestNoPendingSingleTaskJobFitsAfterPass checks that, if no capacity is reserved, a single-task
+// job stays pending only if it fits on no node after the plan is applied.
+func TestNoPendingSingleTaskJobFitsAfterPass(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawSnapshot(t)
 		for i := range s.Pending {
@@ -177,8 +177,9 @@ func TestNothingFitsAfterwards(t *testing.T) {
 	})
 }
 
-// TestNeverFitsIsTrue: what Feasible refuses is not placed on the empty cluster.
-func TestNeverFitsIsTrue(t *testing.T) {
+// TestFeasibilityMatchesPlacementOnEmptyCluster compares the feasibility check with the scheduler's
+// result on an empty cluster.
+func TestFeasibilityMatchesPlacementOnEmptyCluster(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawSnapshot(t)
 		for i := range s.Nodes {

@@ -9,7 +9,7 @@ import (
 	"llmos/server/scheduler"
 )
 
-// twoModels is a cluster of H100s and A100s with nothing on it, one node of each.
+// twoModels returns an empty cluster with one H100 node and one A100 node.
 func twoModels(perTask int) []scheduler.Node {
 	var nodes []scheduler.Node
 	for i, m := range someModels {
@@ -22,9 +22,9 @@ func twoModels(perTask int) []scheduler.Node {
 	return nodes
 }
 
-// TestQuotaByModel: a job that names no model starts on one that its queue may have more of,
-// and an elastic one with as many tasks as the quota of the model admits.
-func TestQuotaByModel(t *testing.T) {
+// TestJobStartsOnGPUModelWithRemainingQuota checks that a job that accepts any GPU model starts on
+// a model for which its queue has quota. An elastic job gets as many tasks as that quota allows.
+func TestJobStartsOnGPUModelWithRemainingQuota(t *testing.T) {
 	for i := range someModels {
 		forbidden, other := someModels[i].name, someModels[1-i].name
 		for _, min := range []int32{0, 1} {
@@ -44,9 +44,10 @@ func TestQuotaByModel(t *testing.T) {
 	}
 }
 
-// TestNoPlanBreaksAQuotaByModel: what queues hold after a plan, measured by what others cannot use any more, is within their quotas, with
-// shares, memory, CPUs that other devices need, whole devices, elastic sizes and lists of models.
-func TestNoPlanBreaksAQuotaByModel(t *testing.T) {
+// TestPlansNeverExceedPerModelQuota measures a queue's usage as the GPU capacity that other jobs
+// can no longer use. It covers GPU shares, GPU memory, CPU requests that strand other GPUs, whole
+// GPUs, elastic sizes and lists of models.
+func TestPlansNeverExceedPerModelQuota(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := drawDice(t)
 		var s scheduler.Snapshot
@@ -74,7 +75,7 @@ func TestNoPlanBreaksAQuotaByModel(t *testing.T) {
 			if task := &job.Roles[0].Task; d.one(3) && task.GPUs > 0 {
 				task.Model, task.Models = "", []string{"A100-40", "H100-80"}
 			}
-			if on := &s.Nodes[d.Intn(len(s.Nodes))]; d.one(3) { // it takes nearly all of some node
+			if on := &s.Nodes[d.Intn(len(s.Nodes))]; d.one(3) { // This task takes nearly all of one node.
 				job.Roles[0].Count, job.Roles[0].Min = 1, 0
 				job.Roles[0].Task.CPU, job.Roles[0].Task.Memory = on.CPUFree-200*d.Int63n(8), 0
 			}
@@ -96,7 +97,7 @@ func TestNoPlanBreaksAQuotaByModel(t *testing.T) {
 			for rank, task := range p.Tasks {
 				holds[queue+" gpu"] += 1000 * devicesWithoutCPU(nodes[task.NodeID], len(task.Devices), requestsByRank(book.jobs[p.JobID], p.Counts)[rank].CPU)
 				for _, g := range task.Devices {
-					taken := max(int64(g.Share), g.Memory*1000/memory[g.DeviceID]) // what nobody else can start on any more
+					taken := max(int64(g.Share), g.Memory*1000/memory[g.DeviceID]) // Count the share that no other task can use any more.
 					holds[queue+" gpu"] += taken
 					holds[queue+" gpu:"+g.Model] += taken
 				}
@@ -110,8 +111,9 @@ func TestNoPlanBreaksAQuotaByModel(t *testing.T) {
 	})
 }
 
-// devicesWithoutCPU counts the node's other devices that find no core, or not a quarter of their even part of a small node, beside a task
-// with so many devices and so much CPU.
+// devicesWithoutCPU counts the node's other GPUs that are stranded by a task with the given devices
+// and CPU. A GPU is stranded if less than one core remains for it or, on a small node, less than a
+// quarter of its even share.
 func devicesWithoutCPU(n *scheduler.Node, devices int, cpu int64) (without int64) {
 	able := 0
 	for _, dev := range n.Devices {
@@ -128,9 +130,10 @@ func devicesWithoutCPU(n *scheduler.Node, devices int, cpu int64) (without int64
 	return without
 }
 
-// TestRefusedByModelSaysSo: who waits although there is room, of a model that its quota
-// refuses, is told of the quota, and nothing is held for it.
-func TestRefusedByModelSaysSo(t *testing.T) {
+// TestJobBlockedByModelQuotaReportsQuota covers a job for which GPUs are free, but only of a model
+// whose quota is too small. The pending reason must be the quota, and no capacity may be reserved
+// for the job.
+func TestJobBlockedByModelQuotaReportsQuota(t *testing.T) {
 	s := scheduler.Snapshot{Nodes: twoModels(2)[:1],
 		Queues: []scheduler.Queue{{Name: "a", Weight: 1, Limits: []scheduler.QuotaLimit{{Resource: "gpu:" + someModels[0].name, Nominal: 1000}}}},
 		Pending: []scheduler.Job{{ID: "j", Queue: "a", WaitedMS: 1_000_000,
@@ -141,8 +144,8 @@ func TestRefusedByModelSaysSo(t *testing.T) {
 	}
 }
 
-// full lets one attempt of queue b hold each node; that on the node of the model may be kept
-// from being stopped.
+// full fills each node with one running attempt of queue b. The attempt on the node with the GPU
+// model kept cannot be preempted.
 func full(nodes []scheduler.Node, kept string) []scheduler.RunningAttempt {
 	var running []scheduler.RunningAttempt
 	for i := range nodes {
@@ -159,9 +162,9 @@ func full(nodes []scheduler.Node, kept string) []scheduler.RunningAttempt {
 	return running
 }
 
-// TestVictimsWithinQuotaByModel: nobody is stopped for devices that the quota of their model
-// does not admit.
-func TestVictimsWithinQuotaByModel(t *testing.T) {
+// TestPreemptionRespectsPerModelQuota checks that no job is preempted to free GPUs of a model for
+// which the pending job's queue has no quota.
+func TestPreemptionRespectsPerModelQuota(t *testing.T) {
 	for i := range someModels {
 		forbidden, other := someModels[i].name, someModels[1-i].name
 		for _, kept := range []string{"", other} {

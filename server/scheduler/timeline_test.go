@@ -9,28 +9,30 @@ import (
 	"llmos/server/scheduler"
 )
 
-// timeline is what a conversation knows beyond nodes and jobs.
+// timeline is the state of a scenario other than nodes and jobs, such as the time, queues and
+// reservations.
 type timeline struct {
 	nowMS        int64
 	queues       []scheduler.Queue
 	reservations []scheduler.Reservation
 	sizes        []scheduler.DesiredSize
-	reasons      bool // placements are printed with their reasons
+	reasons      bool // if true, placements are printed with their reasons
 }
 
-// doInTime runs one command about time, queues and what runs. Spans are written 90s, 10m, 2h.
+// doInTime runs one scenario command about time, queues or running jobs. A SPAN is a duration such
+// as 90s, 10m or 2h.
 //
-//	now SPAN                         the time, from 1970-01-01
+//	now SPAN                         set the time, relative to 1970-01-01
 //	policy KEY=VALUE ...             backfill=easy|conservative|none order=fair|fifo|index holdafter=SPAN minrun=SPAN ...
 //	queue NAME [parent=P] [weight=2] [gpu=NOMINAL,BORROW,LEND] [running=N] [userrunning=N] [usergpus=N]
 //	reserve NAME from=SPAN to=SPAN [nodes=a,b] [count=2] [queue=Q] [maintenance]
-//	saved JOB                        it writes a checkpoint now
-//	stopped JOB                      an attempt that was being stopped has stopped
-//	lost NODE                        the node is gone; gangs on it stop, and their other slots are claimed for 2 minutes
-//	size JOB COUNT                   the elastic job should run with so many tasks
-//	cancel JOB                       a pending job is gone
-//	unsize                           no job has a wished size any more
-//	reasons                          print the reasons of placements from here on
+//	saved JOB                        record a checkpoint of the job at the current time
+//	stopped JOB                      finish stopping a preempted attempt
+//	lost NODE                        lose the node: its gangs stop, and claim their other slots for 2 minutes
+//	size JOB COUNT                   set the desired task count of an elastic job
+//	cancel JOB                       remove a pending job
+//	unsize                           clear the desired task counts of all jobs
+//	reasons                          print the reasons for all later placements
 func (w *world) doInTime(t *testing.T, words []string) string {
 	t.Helper()
 	switch words[0] {
@@ -151,7 +153,7 @@ func (w *world) addReservation(t *testing.T, words []string) {
 	w.reservations = append(w.reservations, r)
 }
 
-// jobWord reads a word of a job about time, queues or preemption.
+// jobWord parses one option of the job command that concerns time, queues or preemption.
 func (w *world) jobWord(t *testing.T, job *scheduler.Job, key, value string) bool {
 	t.Helper()
 	switch key {
@@ -180,7 +182,7 @@ func (w *world) jobWord(t *testing.T, job *scheduler.Job, key, value string) boo
 	return true
 }
 
-// addTimingDetails adds to a snapshot what the timeline knows.
+// inTime adds the timeline's clock, queues, reservations and running attempts to a snapshot.
 func (w *world) inTime(s scheduler.Snapshot) scheduler.Snapshot {
 	s.NowMS, s.Queues, s.Reservations, s.Sizes = w.nowMS, w.queues, w.reservations, w.sizes
 	var ids []string
@@ -212,7 +214,7 @@ func (w *world) inTime(s scheduler.Snapshot) scheduler.Snapshot {
 	return s
 }
 
-// slotsOf is what the tasks of a placement hold.
+// slotsOf returns the resources that each task of a placement uses.
 func slotsOf(job scheduler.Job, p scheduler.Placement) []scheduler.Slot {
 	var slots []scheduler.Slot
 	requests := requestsByRank(job, p.Counts)
@@ -230,7 +232,7 @@ func (w *world) whyPlaced(p scheduler.Placement) string {
 	return " (" + p.Reason + ")"
 }
 
-// evict applies a plan's evictions and claims, and prints them.
+// evict applies a plan's evictions and claims, and returns them as text.
 func (w *world) evict(plan *scheduler.Plan) string {
 	out := ""
 	kinds := []string{"", "priority", "reclaim", "resize", "drain", "fair", "forecast"}

@@ -9,9 +9,10 @@ import (
 	"llmos/server/scheduler"
 )
 
-// TestTwinWaitsToo: after a pass that changes nothing, another one does nothing for jobs that come behind and ask what one asks
-// that waits. The leader spares such passes.
-func TestTwinWaitsToo(t *testing.T) {
+// TestJobIdenticalToBlockedJobAlsoStaysPending checks that after a pass that changes nothing,
+// another pass does nothing for new jobs that are identical to a pending job. The controller relies
+// on this property to skip such passes.
+func TestJobIdenticalToBlockedJobAlsoStaysPending(t *testing.T) {
 	quiet := 0
 	rapid.Check(t, func(rt *rapid.T) {
 		w := drawWorld(rt)
@@ -48,7 +49,8 @@ func TestTwinWaitsToo(t *testing.T) {
 	}
 }
 
-// checkWait holds a plan to do nothing for twins. It may do something for others: room is then kept for other jobs than before.
+// checkWait fails the test if the plan does anything for a job whose ID starts with "twin-". The
+// plan may act on other jobs, because the new jobs can change which jobs get reserved capacity.
 func checkWait(t *rapid.T, plan *scheduler.Plan) {
 	twin := func(id string) bool { return strings.HasPrefix(id, "twin-") }
 	for _, p := range plan.Placements {

@@ -11,9 +11,9 @@ import (
 	"llmos/server/scheduler/fairshare"
 )
 
-// TestUsageIsTheSum: however attempts come, go, change and change places, the sums are those
-// of counting each one, and the tree that gets the sums admits what one does that gets each.
-func TestUsageIsTheSum(t *testing.T) {
+// TestUsageCacheMatchesRecount adds, removes, changes and reorders running attempts at random. The
+// cached sums must equal a full recount, and must lead to the same quota decisions.
+func TestUsageCacheMatchesRecount(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		random := rand.New(rand.NewSource(rapid.Int64().Draw(t, "seed")))
 		var u usageCache
@@ -39,7 +39,7 @@ func TestUsageIsTheSum(t *testing.T) {
 	})
 }
 
-// runOn gives the attempts of a later snapshot.
+// runOn returns a randomly modified copy of the running attempts.
 func runOn(random *rand.Rand, running []RunningAttempt) []RunningAttempt {
 	next := append([]RunningAttempt(nil), running...)
 	for range random.Intn(4) {

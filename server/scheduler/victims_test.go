@@ -8,13 +8,13 @@ import (
 	"llmos/server/scheduler"
 )
 
-// Against all subsets: what Choose gives is enough, nothing in it is superfluous, and with few
-// candidates nothing is cheaper.
-func TestChoose(t *testing.T) {
+// TestChooseCheapestVictimsMatchesBruteForce compares the chosen victims with all subsets. The set
+// must be sufficient and minimal and, if there are few candidates, the cheapest.
+func TestChooseCheapestVictimsMatchesBruteForce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 9).Draw(t, "candidates")
 		candidates := make([]scheduler.VictimCandidate, n)
-		capacity := make([][]int, n) // on each of three nodes
+		capacity := make([][]int, n) // capacity that each candidate frees on each of three nodes
 		order := make([]int, n)
 		for i := range candidates {
 			candidates[i].Cost = float64(rapid.IntRange(1, 50).Draw(t, "cost"))
@@ -22,7 +22,7 @@ func TestChoose(t *testing.T) {
 			order[i] = i
 		}
 		need := rapid.IntRange(1, 8).Draw(t, "need")
-		sufficient := func(set []int) bool { // some node becomes free enough
+		sufficient := func(set []int) bool { // A set is sufficient if it frees enough capacity on one node.
 			for node := range 3 {
 				sum := 0
 				for _, i := range set {
@@ -64,8 +64,9 @@ func TestChoose(t *testing.T) {
 	})
 }
 
-// Those that shrink are asked before any is stopped, even when that is dearer.
-func TestTiers(t *testing.T) {
+// TestChooseCheapestVictimsShrinksBeforeStopping checks that jobs that can shrink are chosen before
+// any job is stopped, even at a higher cost.
+func TestChooseCheapestVictimsShrinksBeforeStopping(t *testing.T) {
 	candidates := []scheduler.VictimCandidate{{Cost: 1, Tier: 1}, {Cost: 5}, {Cost: 7}}
 	set, ok := scheduler.ChooseCheapestVictims(candidates, [][]int{{0, 1, 2}}, func(set []int) bool { return len(set) >= 2 })
 	if !ok || len(set) != 2 || set[0] != 1 || set[1] != 2 {
@@ -73,8 +74,9 @@ func TestTiers(t *testing.T) {
 	}
 }
 
-// With many candidates the tests stay bounded.
-func TestBound(t *testing.T) {
+// TestChooseCheapestVictimsBoundsSearchEffort checks that the number of evaluated sets stays small
+// with 5,000 candidates.
+func TestChooseCheapestVictimsBoundsSearchEffort(t *testing.T) {
 	candidates := make([]scheduler.VictimCandidate, 5000)
 	order := make([]int, len(candidates))
 	for i := range candidates {

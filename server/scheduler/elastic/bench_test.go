@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// BenchmarkDecide measures a decision over so many jobs on as many nodes of eight GPUs, half
-// of the jobs new.
+// BenchmarkDecide measures AllocateGPUs for n jobs on n nodes with eight GPUs each. Half of the
+// jobs are new.
 func BenchmarkDecide(b *testing.B) {
 	for _, n := range []int{16, 100, 1000} {
 		b.Run(fmt.Sprint(n), func(b *testing.B) {
@@ -26,7 +26,7 @@ func BenchmarkDecide(b *testing.B) {
 	}
 }
 
-// BenchmarkObserve measures one new configuration and the fit it calls for.
+// BenchmarkObserve measures the cost to record a new configuration and refit the throughput model.
 func BenchmarkObserve(b *testing.B) {
 	p := profiled(typical)
 	for b.Loop() {
@@ -34,7 +34,7 @@ func BenchmarkObserve(b *testing.B) {
 	}
 }
 
-// BenchmarkCurve measures the speeds of all sizes on 16 nodes of four.
+// BenchmarkCurve measures NewSpeedCurve for all job sizes on 16 nodes with four GPUs each.
 func BenchmarkCurve(b *testing.B) {
 	p := profiled(typical)
 	for b.Loop() {

@@ -6,7 +6,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// drawOffers draws a small case with values that need not be concave.
+// drawOffers generates a few job bids and a GPU total. The values of a bid need not be concave.
 func drawOffers(t *rapid.T) ([]jobBid, int) {
 	bids := make([]jobBid, rapid.IntRange(1, 5).Draw(t, "jobs"))
 	for i := range bids {
@@ -28,7 +28,7 @@ func worth(bids []jobBid) (value float64, gpus int) {
 	return value, gpus
 }
 
-// try gives the highest value by looking at every combination.
+// try returns the highest total value, found by trying every combination of sizes.
 func try(bids []jobBid, left int) float64 {
 	if len(bids) == 0 {
 		return 0
@@ -42,7 +42,7 @@ func try(bids []jobBid, left int) float64 {
 	return best
 }
 
-func TestExactIsExact(t *testing.T) {
+func TestKnapsackSizingMatchesBruteForce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		bids, total := drawOffers(t)
 		chooseSizesByKnapsack(bids, total)
@@ -53,10 +53,10 @@ func TestExactIsExact(t *testing.T) {
 	})
 }
 
-// TestGreedyIsNear bounds what the greedy choice of large clusters loses. At each step it
-// takes the best gain per GPU, so it can lose only what the last enlargement that no longer
-// fitted would have brought, and that is at most the largest value of one job.
-func TestGreedyIsNear(t *testing.T) {
+// TestGreedySizingIsCloseToOptimal bounds the loss of the greedy algorithm that large clusters use.
+// Each step takes the best gain per GPU, so the algorithm loses at most the gain of the first step
+// that does not fit. That gain is at most the largest value of one job.
+func TestGreedySizingIsCloseToOptimal(t *testing.T) {
 	sum, all := 0.0, 0.0
 	rapid.Check(t, func(t *rapid.T) {
 		bids, total := drawOffers(t)

@@ -18,7 +18,7 @@ func uniform(nodes, gpus int) []Node {
 	return out
 }
 
-// drawJobs draws jobs with random curves; what they hold comes from an earlier decision.
+// drawJobs generates up to upper jobs with random speed curves.
 func drawJobs(t *rapid.T, nodes []Node, upper int) []Job {
 	gpusPerNode := MaxGPUsPerNode(nodes)
 	jobs := make([]Job, rapid.IntRange(1, upper).Draw(t, "jobs"))
@@ -54,7 +54,7 @@ func hold(jobs []Job, allocations []Allocation, since float64) []Job {
 	return out
 }
 
-// check tells what an allocation breaks.
+// check returns an error if the allocations violate a constraint.
 func check(jobs []Job, nodes []Node, got []Allocation) error {
 	free, wide := map[string]int{}, map[string]int{}
 	for _, n := range nodes {
@@ -86,10 +86,10 @@ func check(jobs []Job, nodes []Node, got []Allocation) error {
 	return nil
 }
 
-// TestDecideKeepsTheRules draws clusters and jobs, decides twice in a row with changes
-// between, and checks capacity, sizes, that jobs on several nodes share none, and that the
-// order of jobs and nodes changes nothing.
-func TestDecideKeepsTheRules(t *testing.T) {
+// TestAllocateGPUsRespectsCapacityAndJobLimits allocates twice on random clusters, with changes in
+// between. It checks node capacity, job sizes, that multi-node jobs share no node, and that the
+// order of the inputs does not matter.
+func TestAllocateGPUsRespectsCapacityAndJobLimits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes := uniform(rapid.IntRange(1, 6).Draw(t, "nodes"), rapid.IntRange(1, 8).Draw(t, "per"))
 		jobs := drawJobs(t, nodes, 12)
@@ -114,8 +114,7 @@ func TestDecideKeepsTheRules(t *testing.T) {
 	})
 }
 
-// TestAloneRuns gives one job a cluster for itself: it runs if any of its sizes fits.
-func TestAloneRuns(t *testing.T) {
+func TestOnlyJobRunsIfAnySizeFits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes := uniform(rapid.IntRange(1, 4).Draw(t, "nodes"), rapid.IntRange(1, 8).Draw(t, "per"))
 		jobs := drawJobs(t, nodes, 1)
@@ -125,9 +124,9 @@ func TestAloneRuns(t *testing.T) {
 	})
 }
 
-// TestUnequalNodes checks capacity where elastic jobs get unequal parts of nodes, and that a
-// node which went away takes its jobs off it.
-func TestUnequalNodes(t *testing.T) {
+// TestAllocateGPUsHandlesUnequalAndRemovedNodes checks capacity when nodes offer different numbers
+// of GPUs, and that jobs leave a node that is removed.
+func TestAllocateGPUsHandlesUnequalAndRemovedNodes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes := uniform(5, 0)
 		for i := range nodes {
@@ -146,9 +145,9 @@ func TestUnequalNodes(t *testing.T) {
 	})
 }
 
-// TestDecisionsSettle repeats a decision with nothing changed but the time: what was decided
-// stays.
-func TestDecisionsSettle(t *testing.T) {
+// TestRepeatedAllocationConverges repeats the allocation while only time advances. The result must
+// stop changing.
+func TestRepeatedAllocationConverges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes := uniform(4, 4)
 		jobs := drawJobs(t, nodes, 10)
@@ -174,8 +173,9 @@ func TestDecisionsSettle(t *testing.T) {
 	})
 }
 
-// TestStarvedJobRuns keeps a cluster full of short jobs and one long job waiting.
-func TestStarvedJobRuns(t *testing.T) {
+// TestShortJobsDoNotStarveLongJob keeps the cluster full of new short jobs while one long job is
+// pending.
+func TestShortJobsDoNotStarveLongJob(t *testing.T) {
 	nodes, policy := uniform(1, 4), DefaultPolicy()
 	curve := func(lower int) *SpeedCurve {
 		return &SpeedCurve{Sizes: []CurvePoint{{GPUs: lower, Nodes: 1, Speed: float64(lower)}}}
@@ -186,7 +186,7 @@ func TestStarvedJobRuns(t *testing.T) {
 	}
 	ran, longest, waited := 0.0, 0.0, 0.0
 	for now := 0.0; now < 6*3600; now += 60 {
-		jobs := []Job{long, short(1), short(2), short(3), short(4)} // fresh ones every time
+		jobs := []Job{long, short(1), short(2), short(3), short(4)} // Each round has new short jobs.
 		a := AllocateGPUs(jobs, nodes, policy)[0]
 		if a.Changed {
 			long.SinceS = 0
@@ -204,10 +204,11 @@ func TestStarvedJobRuns(t *testing.T) {
 	}
 }
 
-// TestConversation follows three jobs of 2..8 GPUs that report only their steps.
-func TestConversation(t *testing.T) {
+// TestGPUsGoToJobsThatScaleBest simulates three jobs that accept 2 to 8 GPUs and report only their
+// step times.
+func TestGPUsGoToJobsThatScaleBest(t *testing.T) {
 	nodes, lim := uniform(2, 8), FixedBatchLimits(2, 8)
-	truth := map[string]float64{"a": 0.9, "b": 0.9, "c": 0.2} // power by which each speeds up
+	truth := map[string]float64{"a": 0.9, "b": 0.9, "c": 0.2} // Each job's speed is its GPU count raised to this power.
 	profiles := map[string]ThroughputProfile{}
 	job := func(id string, left float64) Job {
 		p := profiles[id]

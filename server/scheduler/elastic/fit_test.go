@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// measure gives what a job that follows the model exactly would report.
+// measure returns the observation that a job would report if it followed the model exactly.
 func measure(t ThroughputModel, nodes, gpus, local int) Observation {
 	sync := t.syncTime(nodes, gpus)
 	grad := t.computeTime(float64(local))
@@ -17,10 +17,11 @@ func measure(t ThroughputModel, nodes, gpus, local int) Observation {
 	return Observation{Nodes: nodes, GPUs: gpus, Local: local, StepS: step, SyncS: step - grad}
 }
 
-// ran are configurations of a job that grew from one GPU to four nodes.
+// ran lists the nodes, GPUs and local batch size of each configuration of a job that grew from one
+// GPU to four nodes.
 var ran = [][3]int{{1, 1, 16}, {1, 1, 32}, {1, 2, 32}, {1, 4, 32}, {1, 4, 64}, {2, 8, 32}, {2, 8, 64}, {4, 16, 32}, {4, 16, 128}}
 
-func TestFitFollowsTheModel(t *testing.T) {
+func TestFitRecoversTrueThroughputModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		within := func(name string, lo, hi float64) float64 {
 			return math.Exp(rapid.Float64Range(math.Log(lo), math.Log(hi)).Draw(t, name))
@@ -42,8 +43,7 @@ func TestFitFollowsTheModel(t *testing.T) {
 	})
 }
 
-// TestFitOfLittle checks what is assumed where nothing was measured.
-func TestFitOfLittle(t *testing.T) {
+func TestFitUsesPriorsForUnmeasuredConfigurations(t *testing.T) {
 	var p ThroughputProfile
 	p = p.Observe(Observation{Nodes: 1, GPUs: 1, Local: 32, StepS: 1, SyncS: 0})
 	if g := p.Fit.computeTime(64); g < 1.4 || g > 1.6 {
@@ -55,7 +55,7 @@ func TestFitOfLittle(t *testing.T) {
 	}
 }
 
-func TestObserveAverages(t *testing.T) {
+func TestObserveAveragesRepeatedMeasurements(t *testing.T) {
 	var p ThroughputProfile
 	for _, s := range []float64{1, 2, 3} {
 		p = p.Observe(Observation{Nodes: 1, GPUs: 2, Local: 8, StepS: s, SyncS: s / 2})
@@ -75,7 +75,7 @@ func TestObserveAverages(t *testing.T) {
 	}
 }
 
-func TestProfileIsPlain(t *testing.T) {
+func TestThroughputProfileRoundTripsThroughJSON(t *testing.T) {
 	var p, q ThroughputProfile
 	for _, c := range ran {
 		p = p.Observe(Observation{Nodes: c[0], GPUs: c[1], Local: c[2], StepS: 1 / float64(c[1]), SyncS: -1})
@@ -89,8 +89,7 @@ func TestProfileIsPlain(t *testing.T) {
 	}
 }
 
-// TestFitOfNonsense checks that no report, however wrong, gives a speed that is no number.
-func TestFitOfNonsense(t *testing.T) {
+func TestInvalidObservationsNeverProduceNaNSpeed(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var p ThroughputProfile
 		for range rapid.IntRange(1, 6).Draw(t, "reports") {

@@ -10,7 +10,7 @@ import (
 
 var adaptive = JobLimits{MinGPUs: 1, MinBatch: 128, MaxBatch: 4096, MinLocalBatch: 32, MaxLocalBatch: 1024}
 
-// typical is a job that scales well on a node and less well across.
+// typical models a job that scales well within a node and less well across nodes.
 var typical = ThroughputModel{GradBase: 0.02, GradSample: 0.0005, SyncBase: 0.02, SyncMore: 0.001, AcrossBase: 0.06, AcrossMore: 0.001, Gamma: 1.5}
 
 func profiled(t ThroughputModel) ThroughputProfile {
@@ -21,8 +21,9 @@ func profiled(t ThroughputModel) ThroughputProfile {
 	return p
 }
 
-// TestBestAgainstAll compares the search with a look at every total batch.
-func TestBestAgainstAll(t *testing.T) {
+// TestBestBatchSplitIsCloseToExhaustiveSearch compares BestBatchSplit with the best result over
+// every total batch size.
+func TestBestBatchSplitIsCloseToExhaustiveSearch(t *testing.T) {
 	p := profiled(typical)
 	rapid.Check(t, func(t *rapid.T) {
 		noise := GradientNoise{Sqr: 1, Var: math.Exp(rapid.Float64Range(-2, 6).Draw(t, "log noise"))}
@@ -42,7 +43,7 @@ func TestBestAgainstAll(t *testing.T) {
 	})
 }
 
-func TestNoiseWidensTheBatch(t *testing.T) {
+func TestBatchSizeGrowsWithGradientNoise(t *testing.T) {
 	p := profiled(typical)
 	last := 0
 	for _, v := range []float64{0.1, 1, 10, 100, 1000} {
@@ -57,7 +58,7 @@ func TestNoiseWidensTheBatch(t *testing.T) {
 	}
 }
 
-func TestDivide(t *testing.T) {
+func TestTotalBatchIsSplitAcrossGPUsWithinLimits(t *testing.T) {
 	bert := JobLimits{MinBatch: 12, MaxBatch: 384, MinLocalBatch: 4, MaxLocalBatch: 12}
 	for _, c := range []struct {
 		name        string
@@ -78,7 +79,7 @@ func TestDivide(t *testing.T) {
 	}
 }
 
-func TestSizes(t *testing.T) {
+func TestCandidateGPUCountsFollowNodesAndLimits(t *testing.T) {
 	for _, c := range []struct {
 		per, nodes int
 		lim        JobLimits
@@ -95,8 +96,9 @@ func TestSizes(t *testing.T) {
 	}
 }
 
-// TestFixedJob follows a job that reports nothing but its steps.
-func TestFixedJob(t *testing.T) {
+// TestFixedBatchSpeedCurveFollowsObservations builds the speed curve of a job that reports only its
+// step times.
+func TestFixedBatchSpeedCurveFollowsObservations(t *testing.T) {
 	lim := FixedBatchLimits(2, 8)
 	var p ThroughputProfile
 	p = p.Observe(FixedBatchObservation(1, 2, 1.0))
@@ -119,7 +121,7 @@ func TestFixedJob(t *testing.T) {
 	}
 }
 
-func TestRemaining(t *testing.T) {
+func TestRemainingStepsAreEstimatedFromProgress(t *testing.T) {
 	for _, c := range []struct {
 		done, total, began float64
 		epoch, epochs      int

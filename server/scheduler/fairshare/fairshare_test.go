@@ -16,7 +16,8 @@ func limit(nominal, borrow, lend int64) []fairshare.QuotaLimit {
 	return []fairshare.QuotaLimit{{Resource: "gpu", Nominal: nominal * 1000, Borrow: borrow * 1000, Lend: lend * 1000}}
 }
 
-// cohort is two teams of an org with 16 devices on a cluster of 20.
+// cohort returns a queue tree for a cluster of 20 GPUs, in which two teams share their
+// organization's quota of 16.
 func cohort() *fairshare.QueueTree {
 	return fairshare.NewQueueTree([]fairshare.Queue{
 		{Name: "org/a", Parent: "org", Weight: 1, Limits: limit(8, -1, -1)},
@@ -26,7 +27,7 @@ func cohort() *fairshare.QueueTree {
 	}, nil, gpus(20))
 }
 
-func TestQuota(t *testing.T) {
+func TestCheckQuotaEnforcesBorrowAndLendLimits(t *testing.T) {
 	tree := cohort()
 	a, b, free := tree.LeafIndex("org/a"), tree.LeafIndex("org/b"), tree.LeafIndex("free")
 	for _, step := range []struct {
@@ -39,14 +40,14 @@ func TestQuota(t *testing.T) {
 		start     bool
 	}{
 		{leaf: a, gpus: 8, noPreempt: true, reclaim: true, start: true},
-		{leaf: a, gpus: 1, noPreempt: true, why: fairshare.CauseGuarantee, queue: "org/a", reclaim: true}, // the org is within its own
-		{leaf: a, gpus: 6, reclaim: true, start: true},                                                    // borrows what b lends
-		{leaf: a, gpus: 1, why: fairshare.CauseQuota, queue: "org", reclaim: true},                        // 2 of b's are never lent
+		{leaf: a, gpus: 1, noPreempt: true, why: fairshare.CauseGuarantee, queue: "org/a", reclaim: true}, // The organization is within its quota.
+		{leaf: a, gpus: 6, reclaim: true, start: true},                                                    // Queue a borrows what b lends.
+		{leaf: a, gpus: 1, why: fairshare.CauseQuota, queue: "org", reclaim: true},                        // Queue b never lends 2 of its GPUs.
 		{leaf: b, gpus: 2, reclaim: true, start: true},
 		{leaf: b, gpus: 1, why: fairshare.CauseLent, queue: "org", reclaim: true},
 		{leaf: b, gpus: 11, why: fairshare.CauseQuota, queue: "org/b"},
 		{leaf: free, gpus: 4, start: true},
-		{leaf: free, gpus: 1}, // that there is no room is not the quota's affair
+		{leaf: free, gpus: 1}, // The quota check does not consider free capacity.
 	} {
 		v := tree.CheckQuota(step.leaf, "u", gpus(step.gpus), step.noPreempt)
 		if v.OK != (step.why == fairshare.CauseNone) || v.Cause != step.why || v.Queue != step.queue || v.WithinGuarantee != step.reclaim {
@@ -70,7 +71,7 @@ func TestQuota(t *testing.T) {
 	}
 }
 
-func TestCounts(t *testing.T) {
+func TestCheckQuotaEnforcesRunningAndPerUserLimits(t *testing.T) {
 	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "q", Weight: 1, MaxRunning: 3, MaxUserRunning: 2, MaxUserShare: 3000}}, nil, gpus(100))
 	q := tree.LeafIndex("q")
 	tree.AddAttempt(q, "ann", gpus(2))
@@ -111,7 +112,7 @@ func sequence(tree *fairshare.QueueTree, items []fairshare.PendingJob, place fun
 
 func always(int) bool { return true }
 
-func TestOrder(t *testing.T) {
+func TestJobsAreOrderedByPriorityThenFairShare(t *testing.T) {
 	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "a", Weight: 1}, {Name: "b", Weight: 2}}, nil, gpus(60))
 	a, b := tree.LeafIndex("a"), tree.LeafIndex("b")
 	var items []fairshare.PendingJob
@@ -121,16 +122,17 @@ func TestOrder(t *testing.T) {
 	for range 6 {
 		items = append(items, fairshare.PendingJob{Leaf: b, User: "bob", Priority: 50, Demand: gpus(2)})
 	}
-	items = append(items, fairshare.PendingJob{Leaf: a, User: "zoe", Priority: 90, Demand: gpus(30)}) // 10
-	items = append(items, fairshare.PendingJob{Leaf: b, User: "eve", Priority: 50, Demand: gpus(1)})  // 11
+	items = append(items, fairshare.PendingJob{Leaf: a, User: "zoe", Priority: 90, Demand: gpus(30)}) // index 10
+	items = append(items, fairshare.PendingJob{Leaf: b, User: "eve", Priority: 50, Demand: gpus(1)})  // index 11
 	got := sequence(tree, items, always)
-	// Priority first; then b alone until its share by weight reaches a's 30, eve before bob.
+	// The high-priority job goes first. Then only queue b runs, eve before bob, until its weighted
+	// share reaches queue a's 30 GPUs.
 	if want := []int{10, 11, 4, 5, 6, 7, 8, 9, 0, 1, 2, 3}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }
 
-func TestOrderPutsTheGuaranteedFirst(t *testing.T) {
+func TestJobsWithinGuaranteeAreOrderedFirst(t *testing.T) {
 	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "a", Weight: 100}, {Name: "b", Weight: 1, Limits: limit(8, -1, -1)}}, nil, gpus(16))
 	a, b := tree.LeafIndex("a"), tree.LeafIndex("b")
 	items := []fairshare.PendingJob{{Leaf: a, Demand: gpus(4)}, {Leaf: b, Demand: gpus(4)}, {Leaf: b, Demand: gpus(4)}, {Leaf: b, Demand: gpus(4)}}
@@ -139,7 +141,7 @@ func TestOrderPutsTheGuaranteedFirst(t *testing.T) {
 	}
 }
 
-func TestPastUsageCounts(t *testing.T) {
+func TestPastUsageLowersUserPosition(t *testing.T) {
 	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "q", Weight: 1}}, []fairshare.PastUsage{{Queue: "q", User: "ann", Fraction: 0.5}}, gpus(10))
 	q := tree.LeafIndex("q")
 	items := []fairshare.PendingJob{{Leaf: q, User: "ann", Demand: gpus(1)}, {Leaf: q, User: "bob", Demand: gpus(1)}, {Leaf: q, User: "bob", Demand: gpus(1)}}
@@ -148,7 +150,8 @@ func TestPastUsageCounts(t *testing.T) {
 	}
 }
 
-// randomTree draws a two-level tree whose children's guarantees sum to their parent's.
+// randomTree generates a two-level queue tree in which the children's guarantees sum to their
+// parent's.
 func randomTree(t *rapid.T) ([]fairshare.Queue, []string) {
 	var queues []fairshare.Queue
 	var leaves []string
@@ -168,9 +171,10 @@ func randomTree(t *rapid.T) ([]fairshare.Queue, []string) {
 	return queues, leaves
 }
 
-// What Admits lets in never takes any queue beyond its quota and borrowing limit, and a
-// queue that keeps everything from being lent always finds its guarantee.
-func TestQuotaHolds(t *testing.T) {
+// TestAdmittedJobsNeverExceedQuotaPlusBorrowing admits random jobs through CheckQuota. No queue may
+// exceed its quota plus its borrowing limit, and a queue that lends nothing must always get its
+// guarantee.
+func TestAdmittedJobsNeverExceedQuotaPlusBorrowing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		queues, leaves := randomTree(t)
 		tree := fairshare.NewQueueTree(queues, nil, gpus(1000))
@@ -198,9 +202,10 @@ func TestQuotaHolds(t *testing.T) {
 	})
 }
 
-// However queues reclaim from each other, it comes to an end: after each reclaim the taker
-// is within its guarantee, so the sum of what is held beyond guarantees only falls.
-func TestReclaimEnds(t *testing.T) {
+// TestReclaimBetweenQueuesTerminates checks that queues cannot preempt each other forever. After
+// each reclaim the reclaiming queue is within its guarantee, so the total usage above guarantees
+// only falls.
+func TestReclaimBetweenQueuesTerminates(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		queues, leaves := randomTree(t)
 		tree := fairshare.NewQueueTree(queues, nil, gpus(1000))
@@ -239,8 +244,9 @@ func TestReclaimEnds(t *testing.T) {
 	})
 }
 
-// Without limits, whoever places everything it is given holds by weight, within one job.
-func TestSharesFollowWeights(t *testing.T) {
+// TestQueueSharesAreProportionalToWeights checks that queues without limits get GPUs in proportion
+// to their weights, to within one job.
+func TestQueueSharesAreProportionalToWeights(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(2, 5).Draw(t, "queues")
 		var queues []fairshare.Queue

@@ -6,19 +6,20 @@ import (
 	"llmos/server/scheduler/fairshare"
 )
 
-// What is a queue's own is kept from who is not, and from its own jobs that would borrow.
-func TestOwn(t *testing.T) {
-	tree := cohort() // 8 for each of two teams of an org that has 16
+// TestGuaranteedCapacityIsProtectedFromBorrowers checks that a queue's guaranteed capacity is
+// protected from other queues, and from the queue's own jobs that would need to borrow.
+func TestGuaranteedCapacityIsProtectedFromBorrowers(t *testing.T) {
+	tree := cohort() // Each of the two teams is guaranteed 8 of the organization's 16 GPUs.
 	a, b, free := tree.LeafIndex("org/a"), tree.LeafIndex("org/b"), tree.LeafIndex("free")
 	four := gpus(4)
 	own := tree.ComputeGuarantees([]fairshare.Attempt{
 		{Leaf: a, Priority: 10, Demand: gpus(6)},
-		{Leaf: a, Priority: 90, Demand: gpus(9)}, // more than a has: borrowed, whatever its priority
+		{Leaf: a, Priority: 90, Demand: gpus(9)}, // This attempt exceeds a's guarantee, so it borrows despite its priority.
 		{Leaf: b, Priority: 50, Demand: gpus(4), PreemptionCost: 1},
 		{Leaf: b, Priority: 50, Demand: gpus(4), PreemptionCost: 2},
 		{Leaf: b, Priority: 50, Demand: gpus(4), PreemptionCost: 3},
 		{Leaf: free, Priority: 50, Demand: gpus(1)},
-		{Priority: 99, Demand: gpus(8)}, // it is being stopped
+		{Priority: 99, Demand: gpus(8)}, // This attempt is being stopped.
 	})
 	const small, wide, cheap, dearer, dearest, guest = 0, 1, 2, 3, 4, 5
 	for _, c := range []struct {
@@ -53,8 +54,9 @@ func TestOwn(t *testing.T) {
 	}
 }
 
-// A queue that limits devices alone does not borrow the cores beside them.
-func TestWhatIsNotLimitedIsNotBorrowed(t *testing.T) {
+// TestResourceWithoutQuotaIsNotCountedAsBorrowed checks that a queue with only a GPU quota does not
+// count as borrowing the CPUs that its jobs use.
+func TestResourceWithoutQuotaIsNotCountedAsBorrowed(t *testing.T) {
 	tree := fairshare.NewQueueTree([]fairshare.Queue{
 		{Name: "a", Weight: 1, Limits: limit(4, -1, -1)},
 		{Name: "b", Weight: 1, Limits: limit(4, -1, -1)},

@@ -6,8 +6,8 @@ import (
 	"llmos/server/scheduler/packing"
 )
 
-// opening is what the first whole device of an idle node of 8 costs more than one of a node
-// in use.
+// opening returns how much more it costs to take one GPU on an idle 8-GPU node than on a node that
+// is already in use.
 func opening(p *packing.Prices, model int) int64 {
 	s := packing.TaskShape{CPU: 8000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
 	part, _ := p.LossAndDevice(&s, &packing.Node{Model: model, CPU: 96_000, Free: []int32{0, 0, 0, 0, 1000, 1000, 1000, 1000}}, nil)
@@ -15,17 +15,17 @@ func opening(p *packing.Prices, model int) int64 {
 	return full - part
 }
 
-// TestEmptyClusterKeepsNodesWhole: while little is taken an idle node costs a little to open,
-// before any task asked for several devices and though nothing leaves; when half is taken, or
-// where only shares are asked, it costs nothing.
-func TestEmptyClusterKeepsNodesWhole(t *testing.T) {
+// TestIdleNodeHasOpeningCostAtLowUtilization checks that using an idle node has a small cost while
+// the cluster is mostly empty, even before any multi-GPU task has arrived. The cost is zero once
+// half of the GPUs are allocated, or if tasks request only GPU shares.
+func TestIdleNodeHasOpeningCostAtLowUtilization(t *testing.T) {
 	one := packing.TaskShape{CPU: 8000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
 	half := packing.TaskShape{CPU: 4000, GPUs: 1, Share: 500, Models: packing.AllModels}
 	for _, c := range []struct {
 		name  string
 		asked packing.TaskShape
 		tasks int
-		taken int64 // of 800 devices
+		taken int64 // allocated GPUs, out of 800
 		costs bool
 	}{
 		{"empty", one, 100, 0, true},
@@ -44,9 +44,9 @@ func TestEmptyClusterKeepsNodesWhole(t *testing.T) {
 	}
 }
 
-// TestNodesThatHoldTheTask: whole nodes are worth more of the model that more tasks of
-// several devices can run on, and nothing where no node can hold such a task.
-func TestNodesThatHoldTheTask(t *testing.T) {
+// TestIdleNodeValueDependsOnMultiGPUTasksThatFit checks that an idle node is worth more if more
+// multi-GPU tasks fit on its model, and is worth nothing if none fits.
+func TestIdleNodeValueDependsOnMultiGPUTasksThatFit(t *testing.T) {
 	var m packing.WorkloadMix
 	for _, cpu := range []int64{88_000, 120_000} {
 		m.RecordArrivals(packing.TaskShape{CPU: cpu, GPUs: 8, Share: packing.WholeDeviceShare, Models: packing.AllModels}, 100)

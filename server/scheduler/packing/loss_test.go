@@ -30,7 +30,7 @@ func drawMix(t *rapid.T) *packing.WorkloadMix {
 	return m
 }
 
-// drawNode draws a node and a task that it admits.
+// drawNode generates a random node and a task that fits on it.
 func drawNode(t *rapid.T) (packing.Node, packing.TaskShape) {
 	n := packing.Node{Model: rapid.IntRange(-1, modelsDrawn).Draw(t, "model")}
 	for range rapid.IntRange(1, 8).Draw(t, "node devices") {
@@ -53,9 +53,9 @@ func drawNode(t *rapid.T) (packing.Node, packing.TaskShape) {
 	return n, s
 }
 
-// TestLossIsSound: a loss is finite, the same every time and for devices in any order, and
-// the device given is one that admits the task and loses least.
-func TestLossIsSound(t *testing.T) {
+// TestPackingLossIsFiniteAndDeterministic checks that the loss is finite, repeatable and
+// independent of device order. The returned device must be the best one that fits the task.
+func TestPackingLossIsFiniteAndDeterministic(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		fleet, mix := drawFleet(t), drawMix(t)
 		prices := packing.ComputePrices(mix, fleet)
@@ -99,8 +99,7 @@ func TestLossIsSound(t *testing.T) {
 	})
 }
 
-// TestBestMindsAdmits: a device that may not be taken is not given.
-func TestBestMindsAdmits(t *testing.T) {
+func TestLossAndDeviceSkipsDisallowedDevices(t *testing.T) {
 	var mix packing.WorkloadMix
 	s := packing.TaskShape{CPU: 1000, GPUs: 1, Share: 500, Models: packing.AllModels}
 	mix.RecordArrivals(s, 10)
@@ -114,9 +113,9 @@ func TestBestMindsAdmits(t *testing.T) {
 	}
 }
 
-// TestSharesGoToTheFullest: of the devices of a node a share takes the fullest that admits it,
-// whatever the rests are worth.
-func TestSharesGoToTheFullest(t *testing.T) {
+// TestGPUShareGoesToFullestDeviceThatFits checks that the choice of device does not depend on the
+// value of the capacity that remains.
+func TestGPUShareGoesToFullestDeviceThatFits(t *testing.T) {
 	small, large := packing.TaskShape{CPU: 1000, GPUs: 1, Share: 300, Models: packing.AllModels}, packing.TaskShape{CPU: 1000, GPUs: 1, Share: 600, Models: packing.AllModels}
 	n := packing.Node{CPU: 64_000, Free: []int32{700, 600, 200, 1000}}
 	var mix packing.WorkloadMix
@@ -131,8 +130,9 @@ func TestSharesGoToTheFullest(t *testing.T) {
 	}
 }
 
-// TestNothingLearned: before anything arrived and without devices every place is as good.
-func TestNothingLearned(t *testing.T) {
+// TestAllNodesHaveEqualLossWithoutHistory checks that all placements are equally good before any
+// task has arrived, also in a fleet without GPUs.
+func TestAllNodesHaveEqualLossWithoutHistory(t *testing.T) {
 	for _, fleet := range []packing.Fleet{nil, {{Name: "A", GPUs: 8, CPU: 64_000}}, {{Name: "A"}}} {
 		prices := packing.ComputePrices(&packing.WorkloadMix{}, fleet)
 		s := packing.TaskShape{CPU: 1000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
@@ -144,8 +144,9 @@ func TestNothingLearned(t *testing.T) {
 	}
 }
 
-// TestWhatTheTermsAreFor: each term alone decides as it is meant to.
-func TestWhatTheTermsAreFor(t *testing.T) {
+// TestEachLossTermPrefersIntendedNode has one case for each term of the loss function, in which
+// only that term decides between two nodes.
+func TestEachLossTermPrefersIntendedNode(t *testing.T) {
 	fleet := packing.Fleet{{Name: "common", GPUs: 100, CPU: 800_000, Memory: 1}, {Name: "scarce", GPUs: 10, CPU: 80_000, Memory: 1}}
 	any := packing.TaskShape{CPU: 8000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
 	half := packing.TaskShape{CPU: 4000, GPUs: 1, Share: 500, Models: packing.AllModels}
@@ -184,7 +185,7 @@ func TestWhatTheTermsAreFor(t *testing.T) {
 			t.Errorf("%s: loses %d there and %d elsewhere", c.name, good, bad)
 		}
 	}
-	// The price of opening a node comes with the turnover.
+	// The cost of using an idle node grows with task turnover.
 	opening := func(p *packing.Prices) int64 {
 		part, _ := p.LossAndDevice(&any, node(0, 64_000, 0, 0, 0, 1000, 1000, 1000, 1000, 1000), nil)
 		full, _ := p.LossAndDevice(&any, node(0, 64_000, 1000, 1000, 1000, 1000, 1000, 1000, 1000, 1000), nil)
@@ -195,8 +196,7 @@ func TestWhatTheTermsAreFor(t *testing.T) {
 	}
 }
 
-// TestNothingAllocates: the hot path allocates nothing.
-func TestNothingAllocates(t *testing.T) {
+func TestLossAndDeviceDoesNotAllocate(t *testing.T) {
 	var mix packing.WorkloadMix
 	s := packing.TaskShape{CPU: 4000, GPUs: 1, Share: 500, Models: packing.AllModels}
 	mix.RecordArrivals(s, 100)

@@ -7,11 +7,11 @@ import (
 	"pgregory.net/rapid"
 )
 
-// optimum is the greatest worth over all vertices: every choice of as many tight
-// constraints as there are variables is solved.
+// optimum solves the linear program by brute force. It returns the highest value over all vertices,
+// which it finds by solving for every choice of n tight constraints.
 func optimum(columns []lpColumn, supply []float64) float64 {
 	n, rows := len(columns), len(supply)
-	// Constraints: rows first, then x_j >= 0.
+	// The constraints are the supply rows, followed by x_j >= 0.
 	coefficient := func(constraint, variable int) float64 {
 		if constraint >= rows {
 			if constraint-rows == variable {
@@ -104,9 +104,9 @@ func feasible(columns []lpColumn, supply, x []float64) bool {
 	return true
 }
 
-// TestSimplexFindsTheOptimum compares with all vertices; many supplies are equal, so that
-// ratios tie and vertices are degenerate.
-func TestSimplexFindsTheOptimum(t *testing.T) {
+// TestSimplexMatchesBruteForceOptimum compares the solver with an enumeration of all vertices. Many
+// supplies are equal, so that ratios tie and vertices are degenerate.
+func TestSimplexMatchesBruteForceOptimum(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rows := rapid.IntRange(1, 4).Draw(t, "rows")
 		supply := make([]float64, rows)
@@ -133,7 +133,8 @@ func TestSimplexFindsTheOptimum(t *testing.T) {
 		if want := optimum(x.pool, supply); math.Abs(x.value-want) > 1e-6 {
 			t.Fatalf("value %v, want %v", x.value, want)
 		}
-		// The duals prove it: they are feasible and price the supplies at the value.
+		// The dual solution proves optimality: it is feasible, and its price for the supplies
+		// equals the primal value.
 		priced := 0.0
 		for i := range supply {
 			if x.dual[i] < -1e-6 {
@@ -152,9 +153,9 @@ func TestSimplexFindsTheOptimum(t *testing.T) {
 	})
 }
 
-// TestBoundIsAbove: no way to put whole tasks on the devices of one node allocates more than
-// the bound, and where everything fits the bound is the demand.
-func TestBoundIsAbove(t *testing.T) {
+// TestLPBoundIsAtLeastBestIntegerPacking checks that no packing of whole tasks on one node
+// allocates more than the LP bound. If all tasks fit, the bound must equal the demand.
+func TestLPBoundIsAtLeastBestIntegerPacking(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		devices := rapid.IntRange(1, 3).Draw(t, "devices")
 		cpu := int64(rapid.IntRange(1, 12).Draw(t, "cpu")) * 1000
@@ -187,7 +188,7 @@ func TestBoundIsAbove(t *testing.T) {
 	})
 }
 
-// packed is the most that can be allocated, by trying everything.
+// packed returns the largest possible allocation, found by exhaustive search.
 func packed(tasks []TaskShape, free []int32, cpu int64) float64 {
 	if len(tasks) == 0 {
 		return 0
@@ -214,9 +215,9 @@ func packed(tasks []TaskShape, free []int32, cpu int64) float64 {
 	return best
 }
 
-// TestResidualsArePatterns: what a rest is worth never falls as it grows, and no two rests
-// are worth more apart than together.
-func TestResidualsArePatterns(t *testing.T) {
+// TestResidualGPUValueIsMonotonicAndSuperadditive checks that a larger free share of a GPU is never
+// worth less, and that two free shares are never worth more apart than combined.
+func TestResidualGPUValueIsMonotonicAndSuperadditive(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var mix WorkloadMix
 		for range rapid.IntRange(1, 6).Draw(t, "shapes") {
@@ -233,9 +234,9 @@ func TestResidualsArePatterns(t *testing.T) {
 	})
 }
 
-// TestScarcityLevels: restricted demand is spread so that no shift between models that it
-// accepts would lower the higher load.
-func TestScarcityLevels(t *testing.T) {
+// TestScarcityPricesBalanceDemandAcrossModels checks that demand for a set of GPU models is spread
+// so that no shift within the set would lower the highest load.
+func TestScarcityPricesBalanceDemandAcrossModels(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		fleet := Fleet{{GPUs: int64(rapid.IntRange(1, 50).Draw(t, "A"))}, {GPUs: int64(rapid.IntRange(1, 50).Draw(t, "B"))}, {GPUs: int64(rapid.IntRange(1, 50).Draw(t, "C"))}}
 		shapes := []weightedShape{{TaskShape{GPUs: 1, Share: WholeDeviceShare, Models: 3}, 0.2}, {TaskShape{GPUs: 1, Share: WholeDeviceShare, Models: 6}, 0.3}, {TaskShape{GPUs: 1, Share: WholeDeviceShare, Models: AllModels}, 0.5}}
@@ -250,7 +251,7 @@ func TestScarcityLevels(t *testing.T) {
 		if want := 0.5 * fleet.totalDevices(); sum > want*1.0001+1e-3 {
 			t.Fatalf("prices %v put %v on the models, the demand is %v", price, sum, want)
 		}
-		// B is in both sets: if it is dearer than A and C, everything of both avoids it.
+		// Both restricted shapes accept model B, so B cannot cost more than both A and C.
 		if price[1] > price[0]+1e-3 && price[1] > price[2]+1e-3 && price[1] > 1e-3 {
 			t.Fatalf("prices %v of fleet %v: demand stays where it is dearest", price, fleet)
 		}

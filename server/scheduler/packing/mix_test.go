@@ -8,7 +8,7 @@ import (
 	"llmos/server/scheduler/packing"
 )
 
-// drawShape draws a request as users make them.
+// drawShape generates a realistic task request.
 func drawShape(t *rapid.T, models int) packing.TaskShape {
 	s := packing.TaskShape{CPU: int64(rapid.IntRange(0, 40).Draw(t, "cpu")) * 500, Memory: int64(rapid.IntRange(0, 64).Draw(t, "memory")),
 		GPUs: int32(rapid.SampledFrom([]int{0, 1, 1, 1, 2, 4, 8}).Draw(t, "gpus")), Models: packing.AllModels}
@@ -26,7 +26,7 @@ func drawShape(t *rapid.T, models int) packing.TaskShape {
 	return s
 }
 
-func TestMixIsDue(t *testing.T) {
+func TestWorkloadMixRefreshesAtGrowingIntervals(t *testing.T) {
 	var m packing.WorkloadMix
 	s := packing.TaskShape{CPU: 1000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
 	if m.NeedsRefresh() {
@@ -60,7 +60,7 @@ func TestMixIsDue(t *testing.T) {
 	}
 }
 
-func TestTurnover(t *testing.T) {
+func TestTurnoverTracksDeparturesPerArrival(t *testing.T) {
 	var m packing.WorkloadMix
 	s := packing.TaskShape{CPU: 1000}
 	if m.Turnover() != 0 {
@@ -89,8 +89,7 @@ func TestTurnover(t *testing.T) {
 	}
 }
 
-// TestMixForgets: what is asked now outweighs what was asked long ago.
-func TestMixForgets(t *testing.T) {
+func TestWorkloadMixDecaysOldDemand(t *testing.T) {
 	fleet := packing.Fleet{{Name: "A", GPUs: 1000, CPU: 8_000_000, Memory: 64_000}, {Name: "B", GPUs: 1000, CPU: 8_000_000, Memory: 64_000}}
 	old := packing.TaskShape{CPU: 1000, GPUs: 1, Share: packing.WholeDeviceShare, Models: 1}
 	young := packing.TaskShape{CPU: 1000, GPUs: 1, Share: packing.WholeDeviceShare, Models: 2}
@@ -107,8 +106,9 @@ func TestMixForgets(t *testing.T) {
 	}
 }
 
-// TestMixIsBounded: however many shapes come, so many are kept, and the frequent ones.
-func TestMixIsBounded(t *testing.T) {
+// TestWorkloadMixKeepsFrequentShapesWhenFull records far more than MaxShapes task shapes, and
+// checks that a frequent shape is not evicted.
+func TestWorkloadMixKeepsFrequentShapesWhenFull(t *testing.T) {
 	fleet := packing.Fleet{{Name: "A", GPUs: 100, CPU: 800_000, Memory: 6400}, {Name: "B", GPUs: 100, CPU: 800_000, Memory: 6400}}
 	var m packing.WorkloadMix
 	frequent := packing.TaskShape{CPU: 12_000, GPUs: 1, Share: packing.WholeDeviceShare, Models: 2}

@@ -23,9 +23,10 @@ func taught(runs map[string][]int64) *predict.GittinsRanker {
 	return r
 }
 
-// A new job of somebody whose jobs are short goes before one of somebody whose are long, and
-// a mixed one falls behind once it has outlived its short siblings.
-func TestOrder(t *testing.T) {
+// TestGittinsIndexPrefersLikelyShortJobs checks that a new job from a group with short jobs ranks
+// before one from a group with long jobs. A job from a mixed group drops in rank once it has
+// outlived the group's short jobs.
+func TestGittinsIndexPrefersLikelyShortJobs(t *testing.T) {
 	r := taught(map[string][]int64{"short": {20 * second}, "long": {100_000 * second}, "mixed": {60 * second, 50_000 * second}})
 	at := func(name string, age int64) float64 {
 		return r.PriorityIndex(predict.RankerKey{Group: name, Width: 1}, age)
@@ -44,8 +45,9 @@ func TestOrder(t *testing.T) {
 	}
 }
 
-// With no history at all every age has an index, and old age counts against a job.
-func TestNobodyKnown(t *testing.T) {
+// TestGittinsIndexWithoutHistoryPenalizesAge checks that, without any history, the index is defined
+// at every age and ranks old jobs lower.
+func TestGittinsIndexWithoutHistoryPenalizesAge(t *testing.T) {
 	r := &predict.GittinsRanker{}
 	k := predict.RankerKey{Group: "new", Width: 1}
 	for age := int64(0); age < 4_000_000*second; age = predict.NextIndexChangeAge(age) {
@@ -58,8 +60,9 @@ func TestNobodyKnown(t *testing.T) {
 	}
 }
 
-// The index changes at the ages that NextIndexChangeAge gives and at no other.
-func TestGrid(t *testing.T) {
+// TestGittinsIndexChangesOnlyAtPredictedAges checks that the index is constant between the ages
+// that NextIndexChangeAge returns.
+func TestGittinsIndexChangesOnlyAtPredictedAges(t *testing.T) {
 	r := taught(map[string][]int64{"mixed": {60 * second, 5000 * second}})
 	k := predict.RankerKey{Group: "mixed", Width: 2}
 	rapid.Check(t, func(t *rapid.T) {
@@ -77,8 +80,9 @@ func TestGrid(t *testing.T) {
 	})
 }
 
-// The same teaching gives the same index, however many groups come and go.
-func TestSameTeachingSameIndex(t *testing.T) {
+// TestGittinsIndexIsDeterministic checks that the same observations produce the same index, even
+// when groups are evicted.
+func TestGittinsIndexIsDeterministic(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}

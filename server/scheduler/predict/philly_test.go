@@ -12,7 +12,7 @@ import (
 	"llmos/server/scheduler/predict"
 )
 
-// done is a job that runs, ordered by its end.
+// done is a running job in a heap that is ordered by end time.
 type done struct {
 	at    int64
 	key   predict.JobKey
@@ -31,11 +31,13 @@ func (r *running) Pop() any {
 	return last
 }
 
-// BenchmarkPhilly predicts each of the 82,247 Philly jobs at its start from those that have
-// ended by then (started when submitted; the virtual cluster stands for the user, as the
-// trace has neither users nor names). PHILLY names the CSV. It reports the share of run
-// times at or below Q50 and Q90 (0.5 and 0.9 would be perfect) and the pinball loss of both
-// against that of one quantile of all ended jobs.
+// BenchmarkPhilly predicts the run time of each of the 82,247 jobs in the Philly trace from the
+// jobs that ended before it started. Set PHILLY to the path of the CSV file. Jobs start when they
+// are submitted, and the virtual cluster serves as the user because the trace has no users or job
+// names.
+//
+// The benchmark reports the fraction of run times at or below Q50 and Q90, ideally 0.5 and 0.9. It
+// also reports the pinball loss of both, relative to a single quantile over all finished jobs.
 func BenchmarkPhilly(b *testing.B) {
 	file := os.Getenv("PHILLY")
 	if file == "" {
@@ -76,7 +78,7 @@ func BenchmarkPhilly(b *testing.B) {
 	}
 }
 
-// pinball is the loss that the quantile q minimises (Koenker and Bassett 1978).
+// pinball returns the loss that the quantile q minimizes (Koenker and Bassett 1978).
 func pinball(actual, predicted int64, q float64) float64 {
 	d := float64(actual - predicted)
 	return max(q*d, (q-1)*d)

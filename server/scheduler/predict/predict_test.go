@@ -13,7 +13,7 @@ const minute = int64(60_000)
 
 var nothing predict.Progress
 
-func TestKey(t *testing.T) {
+func TestJobKeyIgnoresNumericNameSuffix(t *testing.T) {
 	for _, c := range []struct{ a, b string }{{"train-17", "train-18"}, {"sweep_003", "sweep_4"}, {"eval.1", "eval"}} {
 		if predict.NewJobKey("u", c.a, 8) != predict.NewJobKey("u", c.b, 8) {
 			t.Errorf("%s and %s are one job's runs", c.a, c.b)
@@ -24,8 +24,9 @@ func TestKey(t *testing.T) {
 	}
 }
 
-// The ladder: each step takes a job that the narrower groups do not know.
-func TestFallBack(t *testing.T) {
+// TestPredictRuntimeFallsBackToBroaderGroups has one case per fallback level, each with a job for
+// which the narrower groups have no history.
+func TestPredictRuntimeFallsBackToBroaderGroups(t *testing.T) {
 	var h predict.RuntimeHistory
 	if got := h.PredictRuntime(predict.NewJobKey("ann", "train", 8), 0, nothing, 0); got != (predict.Prediction{}) {
 		t.Fatalf("nothing is known: %+v", got)
@@ -58,10 +59,10 @@ func TestFallBack(t *testing.T) {
 	}
 }
 
-func TestSurvival(t *testing.T) {
+func TestPredictRuntimeIsConditionedOnJobAge(t *testing.T) {
 	var h predict.RuntimeHistory
 	k := predict.NewJobKey("ann", "mix", 8)
-	for range 15 { // half fail within a minute, half run two hours
+	for range 15 { // Half of the runs fail within a minute, and half run for two hours.
 		h.Observe(k, minute)
 		h.Observe(k, 120*minute)
 	}
@@ -78,7 +79,7 @@ func TestSurvival(t *testing.T) {
 	}
 }
 
-func TestProgress(t *testing.T) {
+func TestPredictRuntimeUsesReportedProgress(t *testing.T) {
 	var h predict.RuntimeHistory
 	k := predict.NewJobKey("ann", "train", 8)
 	h.Observe(k, minute)
@@ -97,7 +98,7 @@ func TestProgress(t *testing.T) {
 	}
 }
 
-// history draws a history and a key that may be in it.
+// history generates a random run time history, and a key that may appear in it.
 func history(t *rapid.T) (*predict.RuntimeHistory, predict.JobKey) {
 	h := &predict.RuntimeHistory{}
 	key := func(label string) predict.JobKey {
@@ -110,7 +111,7 @@ func history(t *rapid.T) (*predict.RuntimeHistory, predict.JobKey) {
 	return h, key("asked")
 }
 
-func TestQuantilesAreInOrderAndNeverBelowTheAge(t *testing.T) {
+func TestRuntimeQuantilesAreOrderedAndAtLeastJobAge(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h, k := history(t)
 		age := rapid.Int64Range(0, 3e9).Draw(t, "age")
@@ -135,7 +136,7 @@ func TestQuantilesAreInOrderAndNeverBelowTheAge(t *testing.T) {
 	})
 }
 
-func TestAnOlderJobEndsNoSooner(t *testing.T) {
+func TestOlderJobIsNotPredictedToEndSooner(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h, k := history(t)
 		age := rapid.Int64Range(0, 1e9).Draw(t, "age")
@@ -147,7 +148,7 @@ func TestAnOlderJobEndsNoSooner(t *testing.T) {
 	})
 }
 
-func TestEqualRunsConverge(t *testing.T) {
+func TestPredictionConvergesForConstantRuntime(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h, k := history(t)
 		v := rapid.Int64Range(1, 1e9).Draw(t, "run time")
@@ -163,7 +164,7 @@ func TestEqualRunsConverge(t *testing.T) {
 	})
 }
 
-func TestMemoryIsBounded(t *testing.T) {
+func TestRuntimeHistoryEvictsUnusedKeys(t *testing.T) {
 	var h predict.RuntimeHistory
 	keep := predict.NewJobKey("kept", "job", 1)
 	for i := range 60_000 {
