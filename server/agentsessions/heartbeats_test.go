@@ -9,8 +9,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestHeard: each node that spoke is named once, with its last word.
-func TestHeard(t *testing.T) {
+func TestHubReportsLatestHeartbeatOncePerNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := NewHub(nobody)
 		one, two := open(t, h, "n-1", AgentLocation{}), open(t, h, "n-2", AgentLocation{})
@@ -29,15 +28,16 @@ func TestHeard(t *testing.T) {
 		h.RecordHeartbeat(two)
 		h.RecordHeartbeat(one)
 		open(t, h, "n-2", AgentLocation{})
-		h.RecordHeartbeat(two) // its agent has another session
+		h.RecordHeartbeat(two) // The node's agent has opened a newer session.
 		if got, want := h.DrainHeartbeats(), []Heartbeat{{"n-2", begun.Add(3 * time.Second)}, {"n-1", begun.Add(3 * time.Second)}}; !slices.Equal(got, want) {
 			t.Errorf("heard %v, want %v", got, want)
 		}
 	})
 }
 
-// TestRepeat: an agent that asks whether the leader lives gets its last acknowledgement again, and nobody else is asked.
-func TestRepeat(t *testing.T) {
+// TestResendAckRepeatsLastAckForEmptyReport checks that the session answers an empty report, which
+// an agent sends to check that the leader is alive, by resending the last acknowledgement.
+func TestResendAckRepeatsLastAckForEmptyReport(t *testing.T) {
 	h := NewHub(nobody)
 	s := open(t, h, "n-1", AgentLocation{})
 	h.Send("n-1", s.Number, &pb.ServerMessage{Message: &pb.ServerMessage_Acknowledge{Acknowledge: &pb.Acknowledge{Seq: 7}}})

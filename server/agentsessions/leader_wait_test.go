@@ -11,7 +11,7 @@ import (
 	"llmos/proto/compat"
 )
 
-// elected is server s-2 of a cluster that gets another leader after a while.
+// elected fakes server s-2 in a cluster that elects a new leader after a delay.
 type elected struct {
 	begun time.Time
 	after time.Duration
@@ -23,16 +23,16 @@ func (e elected) Stopping() <-chan struct{} { return nil }
 func (e elected) Leader() (id, addr string, isSelf bool) {
 	switch since := time.Since(e.begun); {
 	case since < e.after/2:
-		return "s-1", "old:7300", false // its death has not been noticed
+		return "s-1", "old:7300", false // The old leader's failure is not detected yet.
 	case since < e.after:
 		return "", "", false
 	case e.id == e.ServerID():
-		return e.id, "own:7300", since >= e.after+time.Second/10 // when it has read its log
+		return e.id, "own:7300", since >= e.after+time.Second/10 // The new leader is ready once it has applied its log.
 	}
 	return e.id, "new:7300", false
 }
 
-func TestAwaitLeader(t *testing.T) {
+func TestAwaitLeaderBlocksUntilNewLeaderIsReady(t *testing.T) {
 	for _, c := range []struct {
 		why, told, id string
 		after, least  time.Duration

@@ -10,7 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// nobody is a cluster without nodes.
+// nobody is a node iterator for a cluster that has no nodes.
 func nobody(func(*pb.Node) bool) {}
 
 func open(t *testing.T, h *Hub, node string, from AgentLocation) *Session {
@@ -31,7 +31,7 @@ func isCut(s *Session) bool {
 	}
 }
 
-func TestHubReplacesAndCuts(t *testing.T) {
+func TestHubClosesReplacedSession(t *testing.T) {
 	h := NewHub(nobody)
 	first, second := open(t, h, "n-1", AgentLocation{}), open(t, h, "n-1", AgentLocation{})
 	if !isCut(first) || fault.Kind(first.Err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
@@ -55,11 +55,13 @@ func TestHubReplacesAndCuts(t *testing.T) {
 	if !isCut(second) {
 		t.Fatal("an agent that does not read was not cut")
 	}
-	h.Send("n-2", 1, &pb.ServerMessage{}) // nobody there
+	h.Send("n-2", 1, &pb.ServerMessage{}) // Node n-2 has no session.
 }
 
-// Two agents with one identity, one of them in another place: what becomes of the second depends on whether the first lives.
-func TestOneIdentityOneHost(t *testing.T) {
+// TestDuplicateAgentIsRejectedWhileOriginalIsAlive connects two agents with the same node identity
+// from different locations. Whether the hub admits the second agent depends on whether the first
+// still responds.
+func TestDuplicateAgentIsRejectedWhileOriginalIsAlive(t *testing.T) {
 	first := AgentLocation{Host: "h1", Addr: "10.0.0.1:7301", BootID: "b1", DataDirID: "f1"}
 	copied := AgentLocation{Host: "h2", Addr: "10.0.0.2:7301", BootID: "b2", DataDirID: "f2"}
 	rebooted := AgentLocation{Host: "h1", Addr: "10.0.0.1:7301", BootID: "b3", DataDirID: "f1"}
@@ -67,7 +69,7 @@ func TestOneIdentityOneHost(t *testing.T) {
 	for _, c := range []struct {
 		what   string
 		next   AgentLocation
-		during func(h *Hub, s *Session) // what becomes of the first session while the second waits
+		during func(h *Hub, s *Session) // acts on the first session while the second agent waits
 		want   string
 	}{
 		{"the agent was started again", first, nil, ""},
@@ -75,8 +77,8 @@ func TestOneIdentityOneHost(t *testing.T) {
 		{"an older agent", AgentLocation{Addr: "10.0.0.2:7301"}, nil, ""},
 		{"the host was started again, and its old stream ends", rebooted, func(h *Hub, s *Session) { h.RemoveSession(s) }, ""},
 		{"a copy beside the first", copied, func(_ *Hub, s *Session) { speaks(s) },
-			"data-dir: host h1 (10.0.0.1:7301) works as node gpu-1 already, and host h2 (10.0.0.2:7301) has a copy of its identity " +
-				"(hint: on h2 (10.0.0.2:7301), start the agent with a --data-dir of its own and a token (llmos token create --role agent); if node gpu-1 has moved there, stop its agent on h1 (10.0.0.1:7301) first)"},
+			"data-dir: host h1 (10.0.0.1:7301) is already connected as node gpu-1, and host h2 (10.0.0.2:7301) is using a copy of the same node identity " +
+				"(hint: on h2 (10.0.0.2:7301), start the agent with a new --data-dir and a join token (llmos token create --role agent); if node gpu-1 has moved to that host, first stop the old agent on h1 (10.0.0.1:7301))"},
 	} {
 		h := NewHub(nobody)
 		s := open(t, h, "n-1", first)
@@ -104,23 +106,24 @@ func TestOneIdentityOneHost(t *testing.T) {
 	}
 }
 
-// awaited says whether somebody waits for a word of the agent.
+// awaited reports whether a goroutine is waiting for the agent's next message.
 func (s *Session) awaited() bool {
 	s.postMu.Lock()
 	defer s.postMu.Unlock()
 	return s.nextMessage != nil
 }
 
-// TestCopyBeforeTheFirst: no session stands, for a new leader has just begun or the first agent's connection has broken. Who comes is
-// held against what the ledger knows.
-func TestCopyBeforeTheFirst(t *testing.T) {
+// TestAgentWithoutSessionIsCheckedAgainstNodeRecord covers a node that has no session, as after a
+// leader change or a broken connection. The hub compares the connecting agent's location with the
+// node's record to detect a cloned identity.
+func TestAgentWithoutSessionIsCheckedAgainstNodeRecord(t *testing.T) {
 	first := AgentLocation{Host: "h1", Addr: "10.0.0.1:7301", BootID: "b1", DataDirID: "f1"}
 	with := func(change func(*AgentLocation)) AgentLocation { p := first; change(&p); return p }
 	const waits, ready, given = "node gpu-1 was last heard from host h1 (10.0.0.1:7301)", 0, 2
 	for _, c := range []struct {
 		what string
 		next AgentLocation
-		want [3]bool // admitted while the node is ready; silent, with tasks; silent, and its tasks given up
+		want [3]bool // whether the agent is admitted if the node is ready, unreachable with tasks, or unreachable with its tasks lost
 	}{
 		{"the first comes back", first, [3]bool{true, true, true}},
 		{"its host was started again", with(func(p *AgentLocation) { p.BootID = "b2" }), [3]bool{true, true, true}},
