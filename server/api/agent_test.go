@@ -12,7 +12,7 @@ import (
 	"llmos/transport"
 )
 
-// fakeAgent serves the output of tasks as an agent does, on a real port.
+// fakeAgent serves task logs over gRPC on a loopback port, as a real agent does.
 type fakeAgent struct {
 	pb.UnimplementedAgentServiceServer
 	addr string
@@ -21,17 +21,17 @@ type fakeAgent struct {
 	mu      sync.Mutex
 	changed chan struct{}
 	output  map[string]*taskOutput
-	hung    bool // answers nothing
-	cuts    int  // streams that break after their next chunk
+	hung    bool // if true, the agent never responds
+	cuts    int  // number of streams to break after their next chunk
 	streams int
-	asked   string                 // what an operator had it do last
-	timed   bool                   // it sends line by line, each with the time that it begins with
-	copies  map[string]*taskOutput // of other nodes' tasks
+	asked   string                 // the last operator request that the agent received
+	timed   bool                   // if true, each line is one chunk, and its leading number is the timestamp
+	copies  map[string]*taskOutput // log replicas of tasks that ran on other nodes
 }
 
 type taskOutput struct {
 	text  string
-	gone  int64 // bytes at its beginning that are no longer kept
+	gone  int64 // number of bytes truncated from the start of the log
 	ended bool
 	note  string // sent with the last chunk
 }
@@ -53,7 +53,7 @@ func (r *rig) agent(id string) *fakeAgent {
 	return a
 }
 
-// update changes the agent and wakes its followers.
+// update runs change under the agent's lock and wakes the streams that follow a log.
 func (a *fakeAgent) update(change func()) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -62,7 +62,7 @@ func (a *fakeAgent) update(change func()) {
 	a.changed = make(chan struct{})
 }
 
-// write adds to a task's output, which makes the task known.
+// write appends text to a task's log, and creates the log if necessary.
 func (a *fakeAgent) write(task, text string) {
 	a.update(func() {
 		if a.output[task] == nil {
@@ -94,7 +94,7 @@ func (a *fakeAgent) ReadLogs(req *pb.ReadLogsRequest, s grpc.ServerStreamingServ
 			next = max(next, out.gone)
 			chunk.Offset = next
 			chunk.Data = []byte(out.text[min(next, int64(len(out.text))):])
-			if end := bytes.IndexByte(chunk.Data, '\n') + 1; a.timed && end > 0 { // line by line, each with its time before it
+			if end := bytes.IndexByte(chunk.Data, '\n') + 1; a.timed && end > 0 { // Send one line per chunk, with its timestamp.
 				chunk.Data = chunk.Data[:end]
 				_, _ = fmt.Sscan(string(chunk.Data), &chunk.TimeMs)
 			}

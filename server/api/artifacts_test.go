@@ -7,8 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestArtifacts lists, changes and removes by the rights of the caller, and finds a node for a push.
-func TestArtifacts(t *testing.T) {
+// TestArtifactRPCsRespectCallerPermissions lists, updates and removes artifacts as different users.
+// It also checks that the server selects a node for a push.
+func TestArtifactRPCsRespectCallerPermissions(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	jane := pb.NewClusterServiceClient(r.conn(server, roleUser, "jane"))

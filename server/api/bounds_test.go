@@ -10,9 +10,10 @@ import (
 	"llmos/server/jobspec"
 )
 
-// TestBoundsHoldToTheEnd submits a job at each limit, which the replicated state must take too, and
-// one beyond it, which the rules of job files must refuse.
-func TestBoundsHoldToTheEnd(t *testing.T) {
+// TestSubmitAcceptsSpecAtLimitAndRejectsAbove checks that job validation and the state machine
+// agree on size limits. Both must accept a job at each limit, and validation must reject a job that
+// exceeds the limit by one.
+func TestSubmitAcceptsSpecAtLimitAndRejectsAbove(t *testing.T) {
 	words := func(n int) (out []string) {
 		for i := range n {
 			out = append(out, fmt.Sprintf("w%d", i))

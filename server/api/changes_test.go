@@ -7,8 +7,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestChanges: a watcher is told once that anything may have changed, and then of what has; of jobs, those that they see.
-func TestChanges(t *testing.T) {
+// TestWatchChangesReportsOnlyVisibleChanges checks that a new watcher first receives one message
+// that marks everything as changed, and then only actual changes. Jobs that the watcher may not
+// view are omitted.
+func TestWatchChangesReportsOnlyVisibleChanges(t *testing.T) {
 	r := newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
 	r.setLeader(leader.id)

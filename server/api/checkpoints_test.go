@@ -7,8 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestListCheckpoints shows every state of a step, and where its parts lie.
-func TestListCheckpoints(t *testing.T) {
+// TestListCheckpointsShowsStateAndLocations checks that the list shows the state of each checkpoint
+// step and the nodes that store its parts.
+func TestListCheckpointsShowsStateAndLocations(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	r.node("n-000000000001", "a", "127.0.0.1:1", 8)
@@ -33,7 +34,7 @@ func TestListCheckpoints(t *testing.T) {
 	save(1, 10)
 	save(0, 20)
 	got := list()
-	if len(got) != 2 || got[0].State != pb.CheckpointState_CHECKPOINT_STATE_PARTIAL || got[0].Reason != "1 of the 2 ranks that it needs have saved it" ||
+	if len(got) != 2 || got[0].State != pb.CheckpointState_CHECKPOINT_STATE_PARTIAL || got[0].Reason != "only 1 of the 2 required ranks have saved this checkpoint" ||
 		got[1].State != pb.CheckpointState_CHECKPOINT_STATE_GOOD || got[1].SizeBytes != 100 || got[1].SavedMs != 110 || got[1].RanksSaved != 2 || got[1].NodeNames[0] != "a" {
 		t.Errorf("listed: %v", got)
 	}

@@ -10,7 +10,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// DivideGPU and RepairNode of the fake agent note what they were asked.
+// DivideGPU records the request in a.asked. It fails with a conflict if the request has no
+// profiles.
 func (a *fakeAgent) DivideGPU(_ context.Context, req *pb.DivideGPURequest) (*pb.DivideGPUResponse, error) {
 	a.asked = "divide " + req.DeviceId + " " + strings.Join(req.Profiles, ",")
 	if len(req.Profiles) == 0 {
@@ -24,7 +25,7 @@ func (a *fakeAgent) RepairNode(_ context.Context, req *pb.RepairNodeRequest) (*p
 	return &pb.RepairNodeResponse{Cleared: []string{"XID 79"}}, nil
 }
 
-func TestOperatingDevices(t *testing.T) {
+func TestDivideGPUAndRepairNodeAreForwardedToAgent(t *testing.T) {
 	r := newRig(t)
 	srv := r.server("s-1")
 	r.setLeader("s-1")
@@ -48,7 +49,7 @@ func TestOperatingDevices(t *testing.T) {
 		{"m-2", "divide g-whole 1g.10gb", "", []string{"1g.10gb"}},
 		{"0", "divide " + first + " ", "a task holds it", nil},
 		{"9", "", `device_id: node gpu-1 has no device "9" (hint: llmos devices gpu-1 lists them)`, []string{"1g.10gb"}},
-		{"0", "", `profiles: "" is not a MIG profile (hint: write them as in 1g.10gb)`, []string{""}},
+		{"0", "", `profiles: "" is not a MIG profile (hint: use a profile such as 1g.10gb)`, []string{""}},
 	} {
 		agent.asked = ""
 		resp, err := c.DivideGPU(ctx, &pb.DivideGPURequest{NodeId: "gpu-1", DeviceId: x.gpu, Profiles: x.profiles})

@@ -8,7 +8,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// accelerators registers a node with devices that are like one.
+// accelerators registers a node with count devices that are modeled on like.
 func (r *rig) accelerators(id, name string, count int, like *pb.Device) {
 	r.t.Helper()
 	n := &pb.Node{Id: id, Name: name, Addr: "127.0.0.1:1", BootId: "boot", CpuMilli: 8000, MemoryBytes: 16 << 30, PortMin: 20000, PortMax: 20099}
@@ -19,28 +19,29 @@ func (r *rig) accelerators(id, name string, count int, like *pb.Device) {
 	r.must(&pb.Command{Op: &pb.Command_RegisterNode{RegisterNode: &pb.RegisterNode{Node: n}}})
 }
 
-// TestSubmitTellsDevicesApart: TPUs and MIG slices are no GPUs, and a job that could only run on
-// one is refused at submit, by the reason that holds.
-func TestSubmitTellsDevicesApart(t *testing.T) {
+// TestSubmitDistinguishesGPUsFromTPUsAndMIGSlices checks that TPUs and MIG slices do not count as
+// whole GPUs. A job that requests a device type that the cluster lacks is rejected with the correct
+// reason.
+func TestSubmitDistinguishesGPUsFromTPUsAndMIGSlices(t *testing.T) {
 	tpu := &pb.Device{Kind: "tpu", Model: "TPU-v5e-16GB", MemoryBytes: 16 << 30}
 	slice := &pb.Device{Kind: "gpu", Model: "H100-80GB", MigProfile: "1g.10gb", MemoryBytes: 10 << 30}
 	for _, c := range []struct {
 		name  string
 		has   *pb.Device
 		asks  *pb.Resources
-		words string // empty: accepted
+		words string // expected error text; empty if the job is accepted
 	}{
 		{"a GPU of TPUs", tpu, &pb.Resources{Gpus: 1},
-			"roles[0].resources: asks 1 GPU; all that the cluster has are TPUs (hint: name only TPUs as gpu_model to use them, or add a node with GPUs)"},
+			"roles[0].resources: asks 1 GPU, but all matching devices are TPUs (hint: to use the TPUs, list only TPU models in gpu_model; otherwise, add a node with GPUs)"},
 		{"a GPU or a TPU of TPUs", tpu, &pb.Resources{Gpus: 1, GpuModels: []string{"L4-24GB", "TPU-v5e-16GB"}},
-			"roles[0].resources: asks 1 L4-24GB or TPU-v5e-16GB GPU; all that the cluster has are TPUs (hint: name only TPUs as gpu_model to use them, or add a node with GPUs)"},
+			"roles[0].resources: asks 1 L4-24GB or TPU-v5e-16GB GPU, but all matching devices are TPUs (hint: to use the TPUs, list only TPU models in gpu_model; otherwise, add a node with GPUs)"},
 		{"a TPU", tpu, &pb.Resources{Gpus: 4, GpuModel: "TPU-v5e-16GB"}, ""},
 		{"too many TPUs", tpu, &pb.Resources{Gpus: 8, GpuModel: "TPU-v5e-16GB"},
-			"roles[0].resources: asks 8 TPU-v5e-16GB GPUs; the largest node has 4, the cluster 4 (hint: ask for at most 4 a task, and spread the work over more tasks)"},
+			"roles[0].resources: asks 8 TPU-v5e-16GB GPUs, but the largest node has 4 (4 in the whole cluster) (hint: ask for at most 4 a task, and spread the work over more tasks)"},
 		{"another model than the TPUs'", tpu, &pb.Resources{Gpus: 1, GpuModel: "L4-24GB"},
-			"roles[0].resources: asks 1 L4-24GB GPU; no node has that model, the cluster has 4 TPU-v5e-16GB (hint: ask for one of the models that llmos nodes shows, or leave gpu_model out)"},
+			"roles[0].resources: asks 1 L4-24GB GPU, but no node has that model; the cluster has 4 TPU-v5e-16GB (hint: request an available model, or omit gpu_model; to list the models, run: llmos nodes)"},
 		{"a GPU of slices", slice, &pb.Resources{Gpus: 1},
-			"roles[0].resources: asks 1 GPU; all that the cluster has are cut into MIG slices (hint: ask for a slice by its mig_profile, which llmos nodes shows, or add a node with whole GPUs)"},
+			"roles[0].resources: asks 1 GPU, but all matching GPUs are partitioned into MIG instances (hint: request a MIG instance with resources.mig, or add a node with whole GPUs; to list the profiles, run: llmos nodes)"},
 		{"a slice", slice, &pb.Resources{Gpus: 1, MigProfile: "1g.10gb"}, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {

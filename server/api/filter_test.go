@@ -7,8 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestListsAreFiltered asks for some jobs of the state and of the archive.
-func TestListsAreFiltered(t *testing.T) {
+func TestListJobsFiltersLiveAndArchivedJobs(t *testing.T) {
 	r := newRig(t)
 	r.archived()
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))

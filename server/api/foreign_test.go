@@ -11,8 +11,9 @@ import (
 	"llmos/server/auth"
 )
 
-// TestForeignJobsAreAbsent: of a job in a queue that the caller does not see, every method says what it says of one that does not exist.
-func TestForeignJobsAreAbsent(t *testing.T) {
+// TestHiddenJobLooksLikeMissingJob checks that every RPC returns the same error for a job in a
+// queue that the caller may not view as for a job that does not exist.
+func TestHiddenJobLooksLikeMissingJob(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -45,7 +46,7 @@ func TestForeignJobsAreAbsent(t *testing.T) {
 		spec.Queue, spec.After = "vision", []*pb.Dependency{{Job: job}}
 		_, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: spec})
 		wantKind(t, "wait for "+job, err, pb.ErrorKind_ERROR_KIND_NOT_FOUND)
-		if f := fault.From(err).Fault; f.Message != `there is no job "`+job+`" to wait for` || f.Field != "after[0].job" || f.Hint != "submit it first; llmos ps --all lists the jobs" {
+		if f := fault.From(err).Fault; f.Message != `there is no job "`+job+`" to wait for` || f.Field != "after[0].job" || f.Hint != "submit that job first; to list the jobs, run: llmos ps --all" {
 			t.Errorf("it says %v", f)
 		}
 	}
@@ -64,8 +65,9 @@ func TestForeignJobsAreAbsent(t *testing.T) {
 	}
 }
 
-// TestForeignNamesAreAbsent: so it is with artifacts and access keys.
-func TestForeignNamesAreAbsent(t *testing.T) {
+// TestHiddenArtifactsAndAPIKeysLookMissing checks that an artifact or API key that the caller may
+// not view produces the same error as one that does not exist.
+func TestHiddenArtifactsAndAPIKeysLookMissing(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	r.populate()

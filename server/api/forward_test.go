@@ -20,9 +20,9 @@ func simpleSpec(name string, count int32) *pb.JobSpec {
 	}}}
 }
 
-// TestForwarding asks the follower for everything: writes and reads are answered by the
-// leader, in the caller's name.
-func TestForwarding(t *testing.T) {
+// TestFollowerForwardsCallsWithCallerIdentity sends reads and writes to a follower. The leader must
+// handle them as the original caller.
+func TestFollowerForwardsCallsWithCallerIdentity(t *testing.T) {
 	r := newRig(t)
 	r.server("s-000000000001")
 	follower := r.server("s-000000000002")
@@ -51,9 +51,9 @@ func TestForwarding(t *testing.T) {
 	}
 }
 
-// TestFaultsTravelWhole lets every kind of fault arise on the leader and arrive at a
-// caller of the follower.
-func TestFaultsTravelWhole(t *testing.T) {
+// TestForwardingPreservesErrorDetails raises every kind of error on the leader and checks that a
+// client of the follower receives the error unchanged.
+func TestForwardingPreservesErrorDetails(t *testing.T) {
 	r := newRig(t)
 	r.server("s-000000000001")
 	follower := r.server("s-000000000002")
@@ -62,7 +62,7 @@ func TestFaultsTravelWhole(t *testing.T) {
 		kind := pb.ErrorKind(number)
 		switch kind {
 		case pb.ErrorKind_ERROR_KIND_UNSPECIFIED, pb.ErrorKind_ERROR_KIND_NOT_LEADER:
-			continue // no fault; and a wait for the leader, below
+			continue // These kinds mean success or trigger a wait for the leader, which is tested separately.
 		}
 		want := kinded(kind)
 		r.script(func(context.Context, func() []*pb.Result) ([]*pb.Result, error) { return nil, want })
@@ -78,8 +78,8 @@ func TestFaultsTravelWhole(t *testing.T) {
 	wantKind(t, "an error that is no fault", err, pb.ErrorKind_ERROR_KIND_INTERNAL)
 }
 
-// TestNoLoops has two servers each of which takes the other for the leader.
-func TestNoLoops(t *testing.T) {
+// TestForwardingDoesNotLoop uses two servers that each consider the other the leader.
+func TestForwardingDoesNotLoop(t *testing.T) {
 	r := newRig(t)
 	a, b := r.server("s-000000000001"), r.server("s-000000000002")
 	a.thinks, b.thinks = b.id, a.id
@@ -93,8 +93,9 @@ func TestNoLoops(t *testing.T) {
 	}
 }
 
-// TestWaitsForALeader asks while nobody leads, and lets one come.
-func TestWaitsForALeader(t *testing.T) {
+// TestCallWaitsForLeaderElection checks that a call fails as UNAVAILABLE if no leader appears, and
+// succeeds if a leader is elected during the wait.
+func TestCallWaitsForLeaderElection(t *testing.T) {
 	r := newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
 	api := pb.NewClusterServiceClient(r.conn(follower, roleUser, "jane"))
@@ -118,14 +119,15 @@ func TestWaitsForALeader(t *testing.T) {
 	}
 }
 
-// TestBrokenForwardIsUnknown stops the leader while it handles a write of the follower's.
-func TestBrokenForwardIsUnknown(t *testing.T) {
+// TestInterruptedForwardedWriteReturnsUnknown stops the leader while it handles a write that a
+// follower forwarded.
+func TestInterruptedForwardedWriteReturnsUnknown(t *testing.T) {
 	r := newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
 	r.script(func(ctx context.Context, apply func() []*pb.Result) ([]*pb.Result, error) {
 		results := apply()
 		go leader.grpc.Stop()
-		<-ctx.Done() // the connection is cut
+		<-ctx.Done() // Wait until the connection is closed.
 		return results, nil
 	})
 	_, err := pb.NewClusterServiceClient(r.conn(follower, roleUser, "jane")).
@@ -133,9 +135,9 @@ func TestBrokenForwardIsUnknown(t *testing.T) {
 	wantKind(t, "a write whose answer was lost", err, pb.ErrorKind_ERROR_KIND_UNKNOWN)
 }
 
-// TestSubmitIsNeverDoubled applies submits and denies it, refuses them and denies that,
-// and moves the leader about, under a client that tries again by itself.
-func TestSubmitIsNeverDoubled(t *testing.T) {
+// TestRetriedSubmitCreatesOneJob injects errors before and after a submit is applied, and changes
+// the leader. The client retries automatically, and no job may be created twice.
+func TestRetriedSubmitCreatesOneJob(t *testing.T) {
 	r := newRig(t)
 	a, b := r.server("s-000000000001"), r.server("s-000000000002")
 	c := r.client("jane", a, b)
@@ -170,9 +172,10 @@ func TestSubmitIsNeverDoubled(t *testing.T) {
 	}
 }
 
-// TestDeposedLeader lets the leader hang, as one that was stopped does, and names another:
-// a read is answered by that one, a write is UNKNOWN, and neither waits for the old.
-func TestDeposedLeader(t *testing.T) {
+// TestForwardedCallsDoNotWaitForDeposedLeader makes the leader hang like a paused process and then
+// elects another server. A pending read must be retried on the new leader, and a pending write must
+// fail as UNKNOWN.
+func TestForwardedCallsDoNotWaitForDeposedLeader(t *testing.T) {
 	r := newRig(t)
 	old, next, follower := r.server("s-000000000001"), r.server("s-000000000002"), r.server("s-000000000003")
 	old.thinks = old.id

@@ -7,8 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestGiveJob: a job goes to whom its owner names, and what its owner may do goes with it.
-func TestGiveJob(t *testing.T) {
+func TestGiveJobTransfersOwnerPermissions(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	r.populate()
@@ -17,7 +16,7 @@ func TestGiveJob(t *testing.T) {
 	r.must(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{RequestId: "s", Spec: spec, User: "member"}}})
 	owner, next := r.conn(server, roleUser, "u-member"), r.conn(server, roleUser, "u-member-of-all")
 	_, err := pb.NewAccessServiceClient(owner).GiveJob(testContext(t), &pb.GiveJobRequest{JobId: "train", Person: "viewer"})
-	if wantKind(t, "give to a viewer", err, pb.ErrorKind_ERROR_KIND_CONFLICT); !strings.Contains(err.Error(), `nobody called "viewer" holds the role member in queue vision`) {
+	if wantKind(t, "give to a viewer", err, pb.ErrorKind_ERROR_KIND_CONFLICT); !strings.Contains(err.Error(), `no user named "viewer" has the role member in queue vision`) {
 		t.Errorf("it says %v", err)
 	}
 	given, err := pb.NewAccessServiceClient(owner).GiveJob(testContext(t), &pb.GiveJobRequest{JobId: "train", Person: "member-of-all"})
@@ -31,8 +30,9 @@ func TestGiveJob(t *testing.T) {
 	}
 }
 
-// TestUpdateAsksTheServicesOwner: another job whose generated name begins alike speaks for nobody's service.
-func TestUpdateAsksTheServicesOwner(t *testing.T) {
+// TestServiceUpdateIsAuthorizedAgainstServiceOwner checks that a user cannot update another user's
+// service by owning a job whose generated name starts with the service's name.
+func TestServiceUpdateIsAuthorizedAgainstServiceOwner(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	r.populate()

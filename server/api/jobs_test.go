@@ -19,8 +19,9 @@ const (
 	kindNoCapacity = pb.ErrorKind_ERROR_KIND_NO_CAPACITY
 )
 
-// TestSubmitRefuses what can never run, in words that name the field.
-func TestSubmitRefuses(t *testing.T) {
+// TestSubmitRejectsJobThatCanNeverRun submits invalid and infeasible jobs, and checks that each
+// error names the offending field.
+func TestSubmitRejectsJobThatCanNeverRun(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	ask := func(name string, gpus int32) *pb.JobSpec {
@@ -46,13 +47,13 @@ func TestSubmitRefuses(t *testing.T) {
 		kind  pb.ErrorKind
 		words string
 	}{
-		{"16 GPUs", &pb.SubmitJobRequest{Spec: ask("x", 16)}, kindNoCapacity, "asks 16 GPUs; the largest node has 8, the cluster 24"},
-		{"9 CPUs", &pb.SubmitJobRequest{Spec: both}, kindNoCapacity, "asks 9 CPUs; the largest node has 8 CPUs, the cluster 24"},
+		{"16 GPUs", &pb.SubmitJobRequest{Spec: ask("x", 16)}, kindNoCapacity, "asks 16 GPUs, but the largest node has 8 (24 in the whole cluster)"},
+		{"9 CPUs", &pb.SubmitJobRequest{Spec: both}, kindNoCapacity, "asks 9 CPUs, but the largest node has 8 CPUs (24 in the whole cluster)"},
 		{"a model that is not there", &pb.SubmitJobRequest{Spec: model}, kindNoCapacity, "no node has that model"},
 		{"no job", &pb.SubmitJobRequest{}, kindInvalid, "spec"},
 		{"no roles", &pb.SubmitJobRequest{Spec: &pb.JobSpec{Name: "x"}}, kindInvalid, "role"},
 		{"a long spec", &pb.SubmitJobRequest{Spec: long}, kindLimit, "the most is 786432"},
-		{"many tasks", &pb.SubmitJobRequest{Spec: simpleSpec("x", limits.Tasks+1)}, kindInvalid, "the job has 4097 tasks, at most 4096"},
+		{"many tasks", &pb.SubmitJobRequest{Spec: simpleSpec("x", limits.Tasks+1)}, kindInvalid, "the job has 4097 tasks; the limit is 4096"},
 		{"a long key", &pb.SubmitJobRequest{Spec: simpleSpec("x", 1), RequestId: strings.Repeat("k", 200)}, kindLimit, "request_id"},
 	} {
 		c.req.RequestId += "k"
@@ -69,8 +70,7 @@ func TestSubmitRefuses(t *testing.T) {
 	}
 }
 
-// TestSubmitMakesARequestID when the caller gave none.
-func TestSubmitMakesARequestID(t *testing.T) {
+func TestSubmitGeneratesMissingRequestID(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	resp, err := api.SubmitJob(testContext(t), &pb.SubmitJobRequest{Spec: simpleSpec("x", 1)})
@@ -82,8 +82,7 @@ func TestSubmitMakesARequestID(t *testing.T) {
 	}
 }
 
-// TestListJobsInPages walks the list by pages of two while jobs finish.
-func TestListJobsInPages(t *testing.T) {
+func TestListJobsPaginatesWhileJobsFinish(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	var want []string
@@ -112,7 +111,7 @@ func TestListJobsInPages(t *testing.T) {
 			break
 		}
 		after = got[len(got)-1]
-		stop(after) // the next page goes on behind a job that is not in the list any more
+		stop(after) // The next page starts after a job that is no longer listed.
 	}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
@@ -127,8 +126,9 @@ func TestListJobsInPages(t *testing.T) {
 	wantKind(t, "a forgotten mark", err, kindNotFound)
 }
 
-// TestStopJob by name and by ID, twice, and of what is not there.
-func TestStopJob(t *testing.T) {
+// TestStopJobAcceptsNameOrIDAndIsIdempotent stops a job by name and then again by ID. Stopping a
+// job that does not exist must fail.
+func TestStopJobAcceptsNameOrIDAndIsIdempotent(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	id := r.submit("x", 1)
@@ -146,8 +146,7 @@ func TestStopJob(t *testing.T) {
 	wantKind(t, "a very long name", err, kindLimit)
 }
 
-// TestExplain follows a job through its life.
-func TestExplain(t *testing.T) {
+func TestExplainDescribesEachJobState(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	const node = "n-000000000001"
@@ -184,8 +183,7 @@ func TestExplain(t *testing.T) {
 	explain("stopped", pb.JobState_JOB_STATE_CANCELLED, "", "attempt 1 ended")
 }
 
-// TestNodesAndStatus counts what there is.
-func TestNodesAndStatus(t *testing.T) {
+func TestListNodesAndGetStatusCountResources(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	const node = "n-000000000001"
@@ -223,9 +221,10 @@ func TestNodesAndStatus(t *testing.T) {
 	}
 }
 
-// TestSubmitSeveral: they are stored in their order, each can wait for one before it, and all of them or none if one is wrong. What
-// the others have changed can still refuse one.
-func TestSubmitSeveral(t *testing.T) {
+// TestSubmitJobsValidatesBatchAndKeepsOrder checks that jobs are stored in request order, so that a
+// job can depend on an earlier one. If any job is invalid, no job is stored. A valid job can still
+// be rejected individually because of state that an earlier job changed.
+func TestSubmitJobsValidatesBatchAndKeepsOrder(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	r.must(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "vision", Weight: 1}}}}})
@@ -242,10 +241,10 @@ func TestSubmitSeveral(t *testing.T) {
 	}
 	for _, c := range []struct {
 		req  *pb.SubmitJobsRequest
-		want string // their IDs, the fault of each, or that of all
+		want string // the ID or error of each job, or the error of the whole request
 	}{
 		{jobs("a", "after-a", "b"), "a-1 after-a-1 b-1"},
-		{jobs("a", "c"), "a-1 c-1"}, // the first of them again
+		{jobs("a", "c"), "a-1 c-1"}, // Job a was already submitted.
 		{jobs("d", ""), "jobs[1].name: "},
 		{jobs("e", "after-nobody", "f"), `e-1 (after[0].job: there is no job "nobody" to wait for) f-1`},
 		{jobs(), "jobs: the request has 0 jobs"},

@@ -12,9 +12,9 @@ import (
 	"llmos/transport"
 )
 
-// TestJoin makes tokens through the API and joins with them through transport, by a
-// follower; then it tries everything that must be refused.
-func TestJoin(t *testing.T) {
+// TestJoinAcceptsOnlyValidTokens creates join tokens through the API and uses them to join through
+// a follower. It then tries each kind of join that the server must reject.
+func TestJoinAcceptsOnlyValidTokens(t *testing.T) {
 	r := newRig(t)
 	r.server("s-000000000001")
 	follower := r.server("s-000000000002")
@@ -50,7 +50,7 @@ func TestJoin(t *testing.T) {
 	if err != nil || again == nil {
 		t.Errorf("the same agent with the same token: %v", err)
 	}
-	for _, unreachable := range []time.Duration{2 * joinRetryWindow, -2 * joinRetryWindow} { // the second: it was used by a clock that ran ahead
+	for _, unreachable := range []time.Duration{2 * joinRetryWindow, -2 * joinRetryWindow} { // The negative offset simulates a token that was used while the clock was ahead.
 		r.forward(unreachable)
 		if _, err := join(agentToken, roleAgent, "n-000000000001"); err == nil {
 			t.Errorf("the same agent was admitted again %s later with the token it had used", unreachable)
@@ -86,8 +86,7 @@ func TestJoin(t *testing.T) {
 	}
 }
 
-// TestJoinBounds holds the bounds on tokens and requests.
-func TestJoinBounds(t *testing.T) {
+func TestJoinValidatesTokenRequestsAndLimitsRate(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	api := pb.NewClusterServiceClient(r.conn(server, roleUser, "jane"))
@@ -113,8 +112,9 @@ func TestJoinBounds(t *testing.T) {
 	}
 }
 
-// TestRenew gives the caller's own identity and no other, on any server.
-func TestRenew(t *testing.T) {
+// TestRenewKeepsCallerIdentityWithoutLeader checks that any server can renew a certificate, and
+// that the new certificate has the caller's identity.
+func TestRenewKeepsCallerIdentityWithoutLeader(t *testing.T) {
 	r := newRig(t)
 	r.server("s-000000000001")
 	follower := r.server("s-000000000002")
@@ -141,9 +141,10 @@ func TestRenew(t *testing.T) {
 	wantKind(t, "junk", err, kindInvalid)
 }
 
-// TestRenewLapsed: an expired certificate gets a new one where its node is on record with the same key, by any server,
-// and nothing else.
-func TestRenewLapsed(t *testing.T) {
+// TestRenewLapsedRequiresRegisteredNodeKey checks that any server renews an expired agent
+// certificate if the node is registered with the same key. The expired certificate grants no other
+// access.
+func TestRenewLapsedRequiresRegisteredNodeKey(t *testing.T) {
 	r := newRig(t)
 	r.server("s-000000000001")
 	follower := r.server("s-000000000002")

@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestBefore(t *testing.T) {
+func TestTruncatedLogReportsMissingBytes(t *testing.T) {
 	for _, c := range []struct {
 		name, kept, shown, missing string
 		asked                      int64

@@ -9,8 +9,10 @@ import (
 	"llmos/transport"
 )
 
-// TestServerCannotAskProvider: who has logged in at the provider hears at once which server does not reach it, and nothing is written.
-func TestServerCannotAskProvider(t *testing.T) {
+// TestLoginReportsUnreachableOIDCProvider checks that a login fails immediately if the server
+// cannot reach the identity provider. The error names the server, and nothing is written to the
+// Raft log.
+func TestLoginReportsUnreachableOIDCProvider(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	p, err := sso.Start()
@@ -47,7 +49,7 @@ func TestServerCannotAskProvider(t *testing.T) {
 	}
 	p.Close()
 	index := server.LocalState().Index()
-	want := "server s-000000000001 was told who you are and cannot check it: the identity provider at " + p.URL + " cannot be asked"
+	want := "server s-000000000001 cannot verify your login with the identity provider: the identity provider at " + p.URL + " cannot be asked"
 	if _, err := cluster.Login(testContext(t), &pb.LoginRequest{IdToken: token, CsrDer: csr}); err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("said %v, want %s", err, want)
 	}

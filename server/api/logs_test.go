@@ -14,11 +14,11 @@ import (
 
 const testNode = "n-000000000001"
 
-// transcript gathers what a reader of logs got, by task.
+// transcript collects the output of a ReadLogs stream by task.
 type transcript struct {
 	mu      sync.Mutex
 	text    map[string]string
-	order   []string // tasks by their first chunk
+	order   []string // task IDs, in the order of their first chunk
 	notes   []string
 	changed chan struct{}
 	done    chan error
@@ -50,7 +50,7 @@ func (r *rig) read(c *client.Client, req *pb.ReadLogsRequest) *transcript {
 	return tr
 }
 
-// await waits until the task's text is as wanted.
+// await blocks until the task's collected output equals want.
 func (tr *transcript) await(t *testing.T, ctx context.Context, task, want string) {
 	t.Helper()
 	for {
@@ -76,7 +76,7 @@ func (tr *transcript) await(t *testing.T, ctx context.Context, task, want string
 	}
 }
 
-// running has one job of two ranks that runs on one fake agent.
+// running returns a rig in which one job with two ranks runs on a fake agent.
 func running(t *testing.T) (r *rig, a *fakeAgent, c *client.Client, id string) {
 	r = newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
@@ -88,8 +88,7 @@ func running(t *testing.T) (r *rig, a *fakeAgent, c *client.Client, id string) {
 	return r, a, r.client("jane", follower, leader), id
 }
 
-// TestLogsInTurn reads what there is, rank after rank.
-func TestLogsInTurn(t *testing.T) {
+func TestReadLogsReturnsRanksInOrder(t *testing.T) {
 	r, a, c, id := running(t)
 	a.write(taskID(id, 1, 1), "one\n")
 	a.write(taskID(id, 1, 0), "zero\n")
@@ -106,13 +105,14 @@ func TestLogsInTurn(t *testing.T) {
 	}
 }
 
-// TestLogsWithoutBeginning says so where the first of a log is no longer kept, but not to who asked for its end.
-func TestLogsWithoutBeginning(t *testing.T) {
+// TestReadLogsNotesTruncationExceptForTail checks that a note reports the truncated start of a log,
+// unless the client requested only the last lines.
+func TestReadLogsNotesTruncationExceptForTail(t *testing.T) {
 	r, a, c, id := running(t)
 	task := taskID(id, 1, 0)
 	a.write(task, "first\nlast\n")
 	a.update(func() { a.output[task].gone = 2 })
-	for tail, want := range map[int64]string{0: "[6 bytes that rank 0 printed before this are no longer kept; log_max in a job file says how much is] last\n", 9: "[] rst\nlast\n"} {
+	for tail, want := range map[int64]string{0: "[6 earlier bytes of output from rank 0 are no longer stored; to store more, increase log_max in the job file] last\n", 9: "[] rst\nlast\n"} {
 		tr := r.read(c, &pb.ReadLogsRequest{JobId: id, Rank: 0, TailLines: tail})
 		if err := <-tr.done; err != nil || fmt.Sprint(tr.notes)+" "+tr.text[task] != want {
 			t.Errorf("tail %d: %q, %v, %v", tail, tr.text, tr.notes, err)
@@ -120,8 +120,8 @@ func TestLogsWithoutBeginning(t *testing.T) {
 	}
 }
 
-// TestLogsByTime merges what there is in the order of time, with follow too.
-func TestLogsByTime(t *testing.T) {
+// TestReadLogsMergesRanksByTimestamp checks the merged order with and without follow.
+func TestReadLogsMergesRanksByTimestamp(t *testing.T) {
 	r, a, c, id := running(t)
 	a.update(func() { a.timed = true })
 	a.write(taskID(id, 1, 0), "1 zero\n4 zero\n5 zero\n")
@@ -145,9 +145,9 @@ func TestLogsByTime(t *testing.T) {
 	}
 }
 
-// TestLogsFromCopies reads on where a node has gone, from the nodes that keep copies: one has more than
-// the other. With no leader left, any server does it.
-func TestLogsFromCopies(t *testing.T) {
+// TestReadLogsFallsBackToReplicas reads the log of a lost node from two replicas of different
+// lengths. Any server must be able to do so, even without a leader.
+func TestReadLogsFallsBackToReplicas(t *testing.T) {
 	r := newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
 	hosts := map[string]*fakeAgent{}
@@ -181,9 +181,9 @@ func TestLogsFromCopies(t *testing.T) {
 	}
 }
 
-// TestLogsFollow reads a job from before it is placed, through an agent that breaks its
-// streams, a leader change and a restart of the gang, to its end.
-func TestLogsFollow(t *testing.T) {
+// TestFollowLogsSurvivesFailoverAndJobRestart follows a job's logs from before placement until the
+// job finishes. Meanwhile the agent breaks its streams, the leader changes and the gang restarts.
+func TestFollowLogsSurvivesFailoverAndJobRestart(t *testing.T) {
 	r := newRig(t)
 	leader, other := r.server("s-000000000001"), r.server("s-000000000002")
 	a := r.agent(testNode)
@@ -230,8 +230,9 @@ func TestLogsFollow(t *testing.T) {
 	}
 }
 
-// TestLogsOfADeadNode gives the other ranks and then says what is missing.
-func TestLogsOfADeadNode(t *testing.T) {
+// TestReadLogsReportsRanksOnDeadNode checks that the stream returns the logs of the reachable
+// ranks, and then an error that names the missing logs.
+func TestReadLogsReportsRanksOnDeadNode(t *testing.T) {
 	for _, follow := range []bool{false, true} {
 		r, a, c, id := running(t)
 		b := r.agent("n-000000000002")
@@ -263,8 +264,8 @@ func TestLogsOfADeadNode(t *testing.T) {
 	}
 }
 
-// TestLogsOfASilentAgent cuts off an agent that accepts the call and says nothing.
-func TestLogsOfASilentAgent(t *testing.T) {
+// TestReadLogsTimesOutOnHungAgent uses an agent that accepts the call but never responds.
+func TestReadLogsTimesOutOnHungAgent(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -274,8 +275,7 @@ func TestLogsOfASilentAgent(t *testing.T) {
 	wantKind(t, "a hung agent", <-tr.done, kindNotFound)
 }
 
-// TestLogsOfATaskThatNeverRan is no fault: there is nothing to show.
-func TestLogsOfATaskThatNeverRan(t *testing.T) {
+func TestReadLogsSucceedsForTaskThatNeverRan(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	a := r.agent(testNode)
@@ -295,8 +295,7 @@ func TestLogsOfATaskThatNeverRan(t *testing.T) {
 	}
 }
 
-// TestLogsRefused says what is wrong with a request.
-func TestLogsRefused(t *testing.T) {
+func TestReadLogsRejectsInvalidRequests(t *testing.T) {
 	r, _, c, id := running(t)
 	for name, x := range map[string]struct {
 		req  *pb.ReadLogsRequest
@@ -315,7 +314,7 @@ func TestLogsRefused(t *testing.T) {
 	}
 }
 
-func TestLogsAfterAPowerLoss(t *testing.T) {
+func TestReadLogsNotesIncompleteLogAfterPowerLoss(t *testing.T) {
 	const keeper, note = "n-000000000002", "the log of rank 0 is incomplete"
 	r := newRig(t)
 	leader := r.server("s-000000000001")

@@ -17,15 +17,16 @@ import (
 	"llmos/server/auth"
 )
 
-// rights repeats by hand who may call what: the least role, and where it is needed. "own" is the object's queue for
-// what belongs to others, and the role of a member there for what is the caller's.
+// rights is a hand-written copy of the access policy. It maps each RPC to the minimum role and the
+// scope in which the caller needs that role. With the scope "own", the caller needs the role in the
+// object's queue for another user's object, but only the member role for their own object.
 var rights = map[string][2]string{
 	"GetStatus": {"any", "anywhere"}, "ListPeople": {"any", "anywhere"},
 	"ListCredentials": {"none", "anywhere"}, "RevokeCredential": {"none", "anywhere"}, // filtered by the handlers, see TestCredentialsAreListedAndRevoked
 	"WatchChanges": {"viewer", "anywhere"}, "ListNodes": {"viewer", "anywhere"}, "ListQueues": {"viewer", "anywhere"}, "ListReservations": {"viewer", "anywhere"}, "GetSchedulerConfig": {"viewer", "anywhere"},
 	"GetJob": {"viewer", "queue"}, "WatchJob": {"viewer", "queue"}, "ExplainJob": {"viewer", "queue"}, "GetForecast": {"viewer", "queue"},
 	"ReadLogs": {"viewer", "queue"}, "ListCheckpoints": {"viewer", "queue"}, "GetSeries": {"viewer", "queue"}, "GetReport": {"viewer", "queue"},
-	// Lists leave out what the caller may not see, see TestListsLeaveOut.
+	// List RPCs omit objects that the caller may not view; see TestListRPCsOmitHiddenObjects.
 	"ListJobs": {"viewer", "anywhere"}, "ListUsage": {"viewer", "anywhere"}, "ListTransfers": {"viewer", "anywhere"},
 	"ListArtifacts": {"viewer", "anywhere"}, "ListAccessKeys": {"operator", "anywhere"},
 	"SubmitJob": {"member", "queue"}, "SubmitJobs": {"member", "queue"}, "PlanJob": {"member", "queue"},
@@ -41,19 +42,20 @@ var rights = map[string][2]string{
 	"GetAccess": {"admin", "root"}, "SetAccess": {"admin", "root"}, "RevokeAccess": {"admin", "root"}, "CloseAccess": {"admin", "root"},
 	"FinishUpgrade": {"admin", "root"}, "HoldUpgrade": {"admin", "root"}, "RemoveServer": {"admin", "root"},
 	"Backup": {"admin", "root"}, "GetRecoveryKey": {"admin", "root"}, "Resume": {"admin", "root"},
-	"ListSecrets": {"viewer", "anywhere"}, "SetSecret": {"member", "anywhere"}, "RemoveSecret": {"member", "anywhere"}, // whose queues are asked for by server/api
+	"ListSecrets": {"viewer", "anywhere"}, "SetSecret": {"member", "anywhere"}, "RemoveSecret": {"member", "anywhere"}, // The handlers check the queue permissions.
 	"ListKeys": {"admin", "root"}, "RotateKey": {"admin", "root"}, "ListAudit": {"admin", "root"}, "TakeProfile": {"admin", "root"},
 }
 
 var roleRanks = map[string]int{"": 0, "any": 1, "viewer": 1, "member": 2, "operator": 3, "admin": 4}
 
-// caller is somebody of the matrix: with a role at a queue, or shut out.
+// caller is a user in the permission matrix. The user has a role in a queue; out means that the
+// user's access is revoked or expired.
 type caller struct {
 	name, role, queue string
 	out               bool
 }
 
-// may works the answer out from the table above.
+// may reports whether c should be allowed to make a call that requires the given entry of rights.
 func (c caller) may(right [2]string, queue string, mine bool) bool {
 	least, where := right[0], right[1]
 	switch {
@@ -70,7 +72,8 @@ func (c caller) may(right [2]string, queue string, mine bool) bool {
 	return at && roleRanks[c.role] >= roleRanks[least]
 }
 
-// about makes requests that name a queue, and a job there.
+// about returns requests, keyed by RPC name, that refer to the given queue and to a job in that
+// queue.
 func about(queue, job, caller string) map[string]proto.Message {
 	spec := func() *pb.JobSpec { s := simpleSpec("new", 1); s.Queue = queue; return s }
 	data := &pb.ArtifactRef{Name: "data-" + queue}
@@ -93,9 +96,10 @@ func about(queue, job, caller string) map[string]proto.Message {
 	}
 }
 
-// TestMatrix calls every method as everybody, about what is theirs and what is not, in their queue and in another, and
-// holds the answers to the table. A method that people call and that has no row fails it.
-func TestMatrix(t *testing.T) {
+// TestEveryRPCEnforcesPermissionMatrix calls every RPC with every role, on the caller's own and
+// other users' objects, in the caller's queue and in another queue. It compares the results with
+// the rights table, and fails if a user-facing RPC is missing from that table.
+func TestEveryRPCEnforcesPermissionMatrix(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -124,7 +128,7 @@ func TestMatrix(t *testing.T) {
 						req = buildMethodTypes()[full].in.New().Interface()
 					}
 					err := callWith(t, conns[c.name], full, m, req)
-					absent := notThere(err, queue+"-of-"+owner, "data-"+queue, keyAbout(queue+"-of-"+owner, c.name)) // to who does not see it
+					absent := notThere(err, queue+"-of-"+owner, "data-"+queue, keyAbout(queue+"-of-"+owner, c.name)) // A hidden object is reported as not found.
 					if canSee := c.may([2]string{"viewer", "queue"}, queue, false); absent && canSee {
 						t.Errorf("%s by %s: %v", name, c.name, err)
 					}
@@ -138,10 +142,11 @@ func TestMatrix(t *testing.T) {
 	})
 }
 
-// keyAbout gives the ID of the key that a caller removes: each time there is another one.
+// keyAbout returns the ID of the API key that a caller removes. Each job and caller has a separate
+// key, because a key can be removed only once.
 func keyAbout(job, caller string) string { return "key-" + job + "-by-" + caller }
 
-// notThere says whether an error says that one of the names is nothing's.
+// notThere reports whether err is a not-found error for one of the names.
 func notThere(err error, names ...string) bool {
 	return err != nil && slices.ContainsFunc(names, func(name string) bool {
 		return slices.ContainsFunc([]string{"job", "artifact", "access key"}, func(kind string) bool {
@@ -150,7 +155,8 @@ func notThere(err error, names ...string) bool {
 	})
 }
 
-// populate makes queues, people with every role at one of them and at the root, and a job of each in both queues.
+// populate creates two queues, a user for each role in one queue and in the root queue, and a job
+// for each user in both queues.
 func (r *rig) populate() []caller {
 	callers := []caller{{name: "revoked", role: "operator", queue: "vision", out: true}, {name: "expired", role: "operator", queue: "vision", out: true},
 		{name: "roleless"}, {name: "gateway", role: "gateway", queue: "/"}, {name: "admin", role: "admin", queue: "/"}}
@@ -187,7 +193,8 @@ func changeAccess(c *pb.ChangeAccess) *pb.Command {
 	return &pb.Command{Op: &pb.Command_ChangeAccess{ChangeAccess: c}}
 }
 
-// admit gives somebody a record, a role, and a certificate for the member ID u-NAME; one who has expired holds a token that has.
+// admit registers c as a user with a role and a certificate for the member ID u-NAME. The user
+// named "expired" gets a short-lived credential.
 func (r *rig) admit(c caller) {
 	r.t.Helper()
 	role, queue := pb.AccessRole(pb.AccessRole_value["ACCESS_ROLE_"+strings.ToUpper(c.role)]), c.queue
@@ -196,7 +203,7 @@ func (r *rig) admit(c caller) {
 	}
 	secret, member := sha256.Sum256([]byte(c.name)), "u-"+c.name
 	token := &pb.JoinToken{Id: "t-" + c.name, SecretSha256: secret[:], Role: roleUser, ExpiresMs: time.Now().Add(time.Hour).UnixMilli()}
-	if c.name == "expired" { // once the servers' clock goes ahead, see populate
+	if c.name == "expired" { // The credential expires when populate advances the servers' clock.
 		token.Id = member
 	}
 	r.must(changeAccess(&pb.ChangeAccess{Change: &pb.ChangeAccess_Admit{Admit: &pb.AdmitPerson{Name: c.name, Role: role, Queue: queue, Token: token}}}))
@@ -208,8 +215,9 @@ func (r *rig) admit(c caller) {
 	}
 }
 
-// TestListsLeaveOut: a list has what its caller may see, and every page of it is full.
-func TestListsLeaveOut(t *testing.T) {
+// TestListRPCsOmitHiddenObjects checks that a list contains only objects that the caller may view,
+// and that filtering does not shorten its pages.
+func TestListRPCsOmitHiddenObjects(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	r.populate()

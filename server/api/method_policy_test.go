@@ -27,9 +27,9 @@ func dialAnonymous(addr string) (*grpc.ClientConn, error) {
 	})))
 }
 
-// TestEveryMethodHasARule walks the generated descriptors: a new method must be given a
-// rule, and a rule must belong to a method.
-func TestEveryMethodHasARule(t *testing.T) {
+// TestEveryRPCHasAccessPolicy compares methodPolicies with the generated service descriptors. Every
+// RPC must have a policy, and every policy must belong to an RPC.
+func TestEveryRPCHasAccessPolicy(t *testing.T) {
 	left := maps.Clone(methodPolicies)
 	forEachRPCMethod(func(full string, _ protoreflect.MethodDescriptor) {
 		if _, ok := methodPolicies[full]; !ok {
@@ -42,7 +42,8 @@ func TestEveryMethodHasARule(t *testing.T) {
 	}
 }
 
-// allowed repeats the intent of the table by hand: the roles that may call each method.
+// allowed is a hand-written copy of methodPolicies. It lists the member roles that may call each
+// RPC.
 var allowed = map[string][]pb.MemberRole{
 	"ClusterService": {roleUser, roleServer},
 	"Join":           {roleNone, roleUser, roleServer, roleAgent},
@@ -56,8 +57,8 @@ var allowed = map[string][]pb.MemberRole{
 	"GetSecrets":     {roleAgent},
 }
 
-// TestAccess calls every method as every role over real connections.
-func TestAccess(t *testing.T) {
+// TestEveryRPCEnforcesCertificateRole calls every RPC with every member role over real connections.
+func TestEveryRPCEnforcesCertificateRole(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	members := map[pb.MemberRole]string{roleNone: "", roleServer: "s-000000000009", roleAgent: "n-000000000009", roleUser: "jane"}
@@ -76,7 +77,7 @@ func TestAccess(t *testing.T) {
 	}
 }
 
-// callEmpty calls any method with an empty message and gives its first error.
+// callEmpty calls an RPC with an empty request and returns the first error.
 func callEmpty(t *testing.T, conn *grpc.ClientConn, full string, m protoreflect.MethodDescriptor) error {
 	return callWith(t, conn, full, m, buildMethodTypes()[full].in.New().Interface())
 }
@@ -96,16 +97,16 @@ func callWith(t *testing.T, conn *grpc.ClientConn, full string, m protoreflect.M
 	return stream.RecvMsg(reply)
 }
 
-// TestUnlistedMethodIsRefused holds the default.
-func TestUnlistedMethodIsRefused(t *testing.T) {
+func TestRPCWithoutPolicyIsDenied(t *testing.T) {
 	c := callInfo{authenticated: true}
 	c.caller.Role = roleServer
 	wantKind(t, "unlisted", authorizeMethod("/llmos.v1.ClusterService/DropEverything", c), pb.ErrorKind_ERROR_KIND_DENIED)
 }
 
-// TestSpoofedCaller sends the metadata by which servers vouch for callers, from
-// everybody: it is believed from a server alone, and only when it names a caller.
-func TestSpoofedCaller(t *testing.T) {
+// TestCallerMetadataIsTrustedOnlyFromServers sends the metadata that identifies the caller of a
+// forwarded call from every member role. The metadata is accepted only from a server, and only if
+// it names a valid caller.
+func TestCallerMetadataIsTrustedOnlyFromServers(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	for _, c := range []struct {
@@ -134,8 +135,9 @@ func TestSpoofedCaller(t *testing.T) {
 	}
 }
 
-// TestPanicIsAFault has a handler fall over; the server must live on.
-func TestPanicIsAFault(t *testing.T) {
+// TestHandlerPanicReturnsInternalError checks that a panic in a unary or streaming handler fails
+// the call without crashing the server.
+func TestHandlerPanicReturnsInternalError(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	api := pb.NewClusterServiceClient(r.conn(server, roleUser, "jane"))
@@ -153,8 +155,7 @@ func TestPanicIsAFault(t *testing.T) {
 	}
 }
 
-// TestHandlersSeeTheCaller checks Caller without and with a certificate.
-func TestHandlersSeeTheCaller(t *testing.T) {
+func TestCallerFromContextIsEmptyOutsideRPC(t *testing.T) {
 	if _, ok := CallerFromContext(context.Background()); ok {
 		t.Error("a context without a call has a caller")
 	}

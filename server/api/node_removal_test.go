@@ -13,7 +13,7 @@ import (
 
 const nodeA, nodeB, nodeC = "n-00000000000a", "n-00000000000b", "n-00000000000c"
 
-// newLastCopyRig returns three nodes, of which a and b store the artifact weights@1.
+// newLastCopyRig returns a rig with three nodes, of which a and b store the artifact weights@1.
 func newLastCopyRig(t *testing.T) (*rig, pb.ClusterServiceClient) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
@@ -89,7 +89,7 @@ func TestRemovalOfLastCopyNeedsForce(t *testing.T) {
 		JobId: job, Epoch: 1, Step: 10, Name: "s", SizeBytes: 50, Files: 1, SavedMs: 100, ManifestSha256: bytes.Repeat([]byte{1}, 32)}}}})
 	both := "1 artifact version and 1 checkpoint (55 bytes): artifact weights@1, checkpoint " + job + "@10 rank 0"
 	_, err := api.RemoveNode(ctx, &pb.RemoveNodeRequest{NodeId: "b", Revoke: true})
-	want := "the certificate is revoked, but node b was not removed, because no other ready node has a copy of " + both +
+	want := "the node's certificate was revoked, but node b was not removed, because no other ready node has a copy of " + both +
 		" (hint: start the agent of a node that has a copy, and wait until llmos status shows no under-replicated data; or accept the loss with llmos nodes rm b --force)"
 	if err = fault.Crossed(err, false); err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)

@@ -10,8 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestEventsOfNodesAndTheCluster come with the node, or the status, that is asked for them.
-func TestEventsOfNodesAndTheCluster(t *testing.T) {
+func TestNodeAndClusterEventsAreReturnedOnRequest(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	r.node("n-000000000001", "a", "127.0.0.1:1", 8)
@@ -50,8 +49,8 @@ func TestEventsOfNodesAndTheCluster(t *testing.T) {
 	}
 }
 
-// TestPages: lists of nodes and artifacts are whole, or come page by page.
-func TestPages(t *testing.T) {
+// TestListNodesAndListArtifactsPaginate requests each list in full and page by page.
+func TestListNodesAndListArtifactsPaginate(t *testing.T) {
 	r := newRig(t)
 	r.populate()
 	r.node("n-2", "gpu-2", "127.0.0.1:2", 0)

@@ -12,7 +12,7 @@ import (
 	"llmos/server/archive"
 )
 
-// archived gives the rig an archive.
+// archived attaches a job archive to the rig.
 func (r *rig) archived() {
 	r.t.Helper()
 	a, err := archive.Open(filepath.Join(r.t.TempDir(), "archive.db"), archive.DefaultRetention, func(damage error) { r.t.Error(damage) })
@@ -36,8 +36,9 @@ func (r *rig) stopped(name string) string {
 	return id
 }
 
-// TestForgottenJobsAnswer asks everything of a job before the state lets go of it and afterwards.
-func TestForgottenJobsAnswer(t *testing.T) {
+// TestJobRPCsReturnSameResultsAfterArchiving queries a job before and after it moves from the
+// replicated state to the archive.
+func TestJobRPCsReturnSameResultsAfterArchiving(t *testing.T) {
 	r := newRig(t)
 	r.archived()
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
@@ -82,8 +83,9 @@ func TestForgottenJobsAnswer(t *testing.T) {
 	}
 }
 
-// TestListsJoinStateAndArchive pages through jobs of which the state has let go of every other, from both ends.
-func TestListsJoinStateAndArchive(t *testing.T) {
+// TestListJobsMergesLiveAndArchivedJobs pages in both directions through a list in which every
+// second job is archived.
+func TestListJobsMergesLiveAndArchivedJobs(t *testing.T) {
 	r := newRig(t)
 	r.archived()
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
@@ -102,7 +104,7 @@ func TestListsJoinStateAndArchive(t *testing.T) {
 			all = append(all, array.Name+"-1")
 		}
 	}
-	each := func() (each []string) { // with the copies of the arrays
+	each := func() (each []string) { // The result includes the members of array jobs.
 		for _, id := range all {
 			each = append(each, id)
 			for n := range 4 {

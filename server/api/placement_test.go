@@ -7,9 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSubmitRefusesPlacement: what no registered node meets is refused with the field named,
-// and what some node meets is not.
-func TestSubmitRefusesPlacement(t *testing.T) {
+// TestSubmitRejectsUnsatisfiablePlacement checks that a placement constraint is rejected, with the
+// field name, only if no registered node satisfies it.
+func TestSubmitRejectsUnsatisfiablePlacement(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	match := func(key string, values ...string) *pb.Expr {
@@ -35,11 +35,11 @@ func TestSubmitRefusesPlacement(t *testing.T) {
 		field string
 		words string
 	}{
-		{"rack", 0, &pb.PlacementSpec{Where: match("rack", "r7")}, "placement.where", "asks for nodes where rack is r7; no node is so, and none has a label rack"},
+		{"rack", 0, &pb.PlacementSpec{Where: match("rack", "r7")}, "placement.where", "no eligible nodes: the job requires nodes where rack is r7, and none has a label rack"},
 		{"none", 0, &pb.PlacementSpec{Where: both(match("node", "a"), match("node", "b"))}, "placement.where",
-			"asks for nodes where node is a and node is b; each part is true of some node, but not all together"},
-		{"small", 8, &pb.PlacementSpec{Where: not(match("node", "a"))}, "placement.where", "asks 8 GPUs; the largest node has 2, the cluster 2 (of 1 node where not (node is a))"},
-		{"row", 0, &pb.PlacementSpec{Within: "row"}, "placement.within", "asks all tasks within one row; no node has a label row"},
+			"no eligible nodes: the job requires nodes where node is a and node is b, but no single node meets all of these conditions"},
+		{"small", 8, &pb.PlacementSpec{Where: not(match("node", "a"))}, "placement.where", "asks 8 GPUs, but the largest node has 2 (2 in the whole cluster) (of 1 node where not (node is a))"},
+		{"row", 0, &pb.PlacementSpec{Within: "row"}, "placement.within", "requires all tasks within one row; no node has a label row"},
 		{"over", 0, &pb.PlacementSpec{Spread: "row"}, "placement.spread", "asks to be spread over row; no node has a label row"},
 		{"fine", 8, &pb.PlacementSpec{Where: match("gpu_model", "H100-80GB"), Within: "node"}, "", ""},
 	} {

@@ -25,7 +25,7 @@ func newCA(t *testing.T, cluster string) *keyring.CA {
 	return a
 }
 
-// member is n-1, certified for an hour from a time on.
+// member returns credentials for member n-1 that are valid for one hour, starting at from.
 func member(t *testing.T, a *keyring.CA, role pb.MemberRole, from time.Time) *transport.Credentials {
 	t.Helper()
 	key, err := transport.GenerateKey()
@@ -47,8 +47,9 @@ func member(t *testing.T, a *keyring.CA, role pb.MemberRole, from time.Time) *tr
 	return creds
 }
 
-// TestCheck: an agent's expired certificate counts only with a request that its key has signed, and nobody else's does.
-func TestCheck(t *testing.T) {
+// TestExpiredCertRenewalRequiresAgentKeySignature checks that only an agent can renew an expired
+// certificate, and only with a request that is signed with the certificate's key.
+func TestExpiredCertRenewalRequiresAgentKeySignature(t *testing.T) {
 	authority := newCA(t, "c-1")
 	past := time.Now().Add(-40 * 24 * time.Hour)
 	request := func(a *keyring.CA, role pb.MemberRole, signer *transport.Credentials) *pb.RenewLapsedRequest {
@@ -65,7 +66,7 @@ func TestCheck(t *testing.T) {
 	cond := request(authority, agent, nil)
 	for name, c := range map[string]struct {
 		req  *pb.RenewLapsedRequest
-		want string // part of the refusal; empty: it counts
+		want string // substring of the expected error; empty if the request is accepted
 	}{
 		"an agent's":               {cond, ""},
 		"a person's":               {request(authority, user, nil), "only an agent's"},

@@ -8,8 +8,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestReport has a training do two steps again after a rank has failed.
-func TestReport(t *testing.T) {
+// TestJobReportCountsStepsRepeatedAfterFailure uses a training job that repeats two steps after a
+// rank fails.
+func TestJobReportCountsStepsRepeatedAfterFailure(t *testing.T) {
 	r := newRig(t)
 	leader, host := r.server("s-000000000001"), r.agent(testNode)
 	r.node(testNode, testNode, host.addr, 0)

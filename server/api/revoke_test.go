@@ -13,13 +13,14 @@ import (
 	"llmos/transport"
 )
 
-// TestRevocationEndsStreams: what somebody has open ends when they are shut out, or may no longer see what it shows, also
-// on a server that only passes it on; what others have open goes on.
-func TestRevocationEndsStreams(t *testing.T) {
+// TestRevocationClosesUserStreams checks that a user's streams are closed when the user is revoked
+// or loses permission to view the data, also on a follower that only forwards the stream. The
+// streams of other users stay open.
+func TestRevocationClosesUserStreams(t *testing.T) {
 	r := newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
 	r.populate()
-	id := r.submit("long", 1) // in the queue default
+	id := r.submit("long", 1) // The job is in the default queue.
 	watch := func(at *backend, member string) grpc.ServerStreamingClient[pb.JobView] {
 		t.Helper()
 		stream, err := pb.NewClusterServiceClient(r.conn(at, roleUser, member)).WatchJob(testContext(t), &pb.WatchJobRequest{JobId: id})
@@ -58,8 +59,7 @@ func TestRevocationEndsStreams(t *testing.T) {
 	}
 }
 
-// TestProgramsLogIn: a token for a name serves any number of times, until it expires or its bearer is shut out.
-func TestProgramsLogIn(t *testing.T) {
+func TestNamedTokenIsReusableUntilExpiredOrRevoked(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	ctx := testContext(t)
@@ -91,7 +91,7 @@ func TestProgramsLogIn(t *testing.T) {
 			t.Errorf("submit: %v", err)
 		}
 		_, err = api.DrainNode(ctx, &pb.DrainNodeRequest{NodeId: "n-1"})
-		if wantKind(t, "drain", err, pb.ErrorKind_ERROR_KIND_DENIED); !strings.Contains(err.Error(), "ci may not handle nodes: it takes the role operator in the whole cluster (hint: jane can give it") {
+		if wantKind(t, "drain", err, pb.ErrorKind_ERROR_KIND_DENIED); !strings.Contains(err.Error(), "ci is not allowed to handle nodes: this requires the role operator in the whole cluster (hint: jane can give it") {
 			t.Errorf("the denial says %v", err)
 		}
 	}
@@ -138,8 +138,10 @@ func (r *rig) as(to *backend, creds *transport.Credentials) pb.ClusterServiceCli
 	return pb.NewClusterServiceClient(conn)
 }
 
-// TestNewcomersAreWrittenDown: the first call of a certificate that is older than records makes one, by whichever server.
-func TestNewcomersAreWrittenDown(t *testing.T) {
+// TestLegacyCertificateGetsUserRecordOnFirstCall uses certificates that were issued before user
+// records existed. The first call with such a certificate creates the record, on the leader or on a
+// follower.
+func TestLegacyCertificateGetsUserRecordOnFirstCall(t *testing.T) {
 	r := newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
 	for _, s := range []*backend{leader, follower} {
@@ -166,9 +168,10 @@ func TestNewcomersAreWrittenDown(t *testing.T) {
 	}
 }
 
-// TestEnvironmentIsVeiled: people keep secrets there, so only those see it who may enter the tasks: the owner and operators, and
-// the members of the queue where the job is shared.
-func TestEnvironmentIsVeiled(t *testing.T) {
+// TestJobEnvIsHiddenFromUsersWithoutExecAccess checks who can read a job's environment variables,
+// which often contain secrets. Only users who may exec into the tasks can: the owner, operators
+// and, for a shared job, the members of its queue.
+func TestJobEnvIsHiddenFromUsersWithoutExecAccess(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	r.populate()
@@ -197,7 +200,7 @@ func TestEnvironmentIsVeiled(t *testing.T) {
 			}
 		}
 	}
-	// A shared job is entered, and not stopped.
+	// Queue members may exec into a shared job, but may not stop it.
 	member := r.conn(server, roleUser, "u-member-of-all")
 	_, err := pb.NewClusterServiceClient(member).StopJob(testContext(t), &pb.StopJobRequest{JobId: "common"})
 	wantKind(t, "a stop of a shared job", err, pb.ErrorKind_ERROR_KIND_DENIED)
@@ -209,14 +212,15 @@ func TestEnvironmentIsVeiled(t *testing.T) {
 		if err := stream.Send(&pb.ExecInput{Input: &pb.ExecInput_Start{Start: &pb.ExecStart{JobId: job}}}); err != nil {
 			t.Fatal(err)
 		}
-		_, err = stream.Recv() // CONFLICT: it does not run
+		_, err = stream.Recv() // CONFLICT means that access is granted but the job is not running.
 		wantKind(t, "exec in "+job, err, want)
 	}
 }
 
-// TestLonelyServer: a server that has heard of no leader for a while lets nobody into tasks, for it cannot know whose
-// access has ended. Where nobody has a role all goes on.
-func TestLonelyServer(t *testing.T) {
+// TestIsolatedServerDeniesExecWhenRolesExist checks that a server that has lost contact with the
+// leader denies access to tasks, because it may have missed a revocation. A cluster without user
+// roles is not affected.
+func TestIsolatedServerDeniesExecWhenRolesExist(t *testing.T) {
 	for _, divided := range []bool{true, false} {
 		r := newRig(t)
 		server := r.server("s-000000000001")
@@ -250,8 +254,9 @@ func TestLonelyServer(t *testing.T) {
 	}
 }
 
-// TestRightsAreKnownAtOnce: a right that was just given or taken counts on a server that has not heard of it yet.
-func TestRightsAreKnownAtOnce(t *testing.T) {
+// TestRoleChangeAppliesOnLaggingFollower checks that a granted or revoked role takes effect
+// immediately, even on a server that has not applied the change yet.
+func TestRoleChangeAppliesOnLaggingFollower(t *testing.T) {
 	r := newRig(t)
 	r.server("s-000000000001")
 	follower := r.server("s-000000000002")

@@ -25,14 +25,15 @@ import (
 
 const (
 	testCluster = "c-0123456789ab"
-	testTime    = time.Minute // bounds every wait
+	testTime    = time.Minute // timeout for every wait in a test
 	roleServer  = pb.MemberRole_MEMBER_ROLE_SERVER
 	roleAgent   = pb.MemberRole_MEMBER_ROLE_AGENT
 	roleUser    = pb.MemberRole_MEMBER_ROLE_USER
 )
 
-// rig is a cluster in one process: real certificates and ports on loopback, the real state
-// machine, and a scripted stand-in for Raft that all servers share.
+// rig is an in-process test cluster. Its servers use real certificates and loopback ports. They
+// share one real state machine and a fake Raft layer, whose behavior a test can override with
+// script.
 type rig struct {
 	t   *testing.T
 	ca  *keyring.CA
@@ -40,18 +41,18 @@ type rig struct {
 
 	mu       sync.Mutex
 	f        *fsm.FSM
-	archive  *archive.Archive // nil: what the state lets go of is gone
+	archive  *archive.Archive // if nil, jobs that leave the state are discarded
 	index    uint64
 	leader   string
 	servers  map[string]*backend
-	propose  func(ctx context.Context, apply func() []*pb.Result) ([]*pb.Result, error) // nil: apply
-	reason   string                                                                     // Explain's
+	propose  func(ctx context.Context, apply func() []*pb.Result) ([]*pb.Result, error) // if nil, proposals are applied normally
+	reason   string                                                                     // the pending reason that Explain returns
 	progress []*pb.Progress
-	ahead    time.Duration                              // of the servers' clock
-	plan     func(spec *pb.JobSpec) *pb.PlanJobResponse // nil: it waits
+	ahead    time.Duration                              // offset of the servers' clock from real time
+	plan     func(spec *pb.JobSpec) *pb.PlanJobResponse // if nil, a planned job is reported as pending
 }
 
-// backend is one server of the rig.
+// backend is one server of the rig. It implements Backend.
 type backend struct {
 	r     *rig
 	id    string
@@ -59,12 +60,12 @@ type backend struct {
 	creds *transport.Credentials
 	gate  *authInterceptor
 	grpc  *grpc.Server
-	// thinks, when set, is whom this server takes for the leader.
+	// thinks, if set, is the ID of the server that this server considers the leader.
 	thinks string
 	panics bool
-	behind atomic.Pointer[state.State] // when set, all that this server has heard of
-	hang   chan<- struct{}             // when set, reads are told to it and never answered
-	stop   chan struct{}               // closed when it begins to stop
+	behind atomic.Pointer[state.State] // if set, the stale state that this server sees
+	hang   chan<- struct{}             // if set, each read signals this channel and then blocks
+	stop   chan struct{}               // closed when the server starts to shut down
 }
 
 func newRig(t *testing.T) *rig {
@@ -79,7 +80,7 @@ func newRig(t *testing.T) *rig {
 	return r
 }
 
-// credentials makes a member's certificate.
+// credentials issues a certificate for a cluster member.
 func (r *rig) credentials(role pb.MemberRole, id string) *transport.Credentials {
 	r.t.Helper()
 	key, err := transport.GenerateKey()
@@ -101,7 +102,7 @@ func (r *rig) credentials(role pb.MemberRole, id string) *transport.Credentials 
 	return creds
 }
 
-// server starts one; the first to start leads.
+// server starts a server with the given ID. The first server of a rig becomes the leader.
 func (r *rig) server(id string) *backend {
 	r.t.Helper()
 	b := &backend{r: r, id: id, stop: make(chan struct{}), creds: r.credentials(roleServer, id)}
@@ -141,7 +142,8 @@ func (r *rig) setLeader(id string) {
 	r.leader = id
 }
 
-// conn connects to a server as a member; role UNSPECIFIED shows no certificate.
+// conn connects to a server as the given member. With the role UNSPECIFIED, the connection has no
+// client certificate.
 func (r *rig) conn(to *backend, role pb.MemberRole, id string) *grpc.ClientConn {
 	r.t.Helper()
 	var conn *grpc.ClientConn
@@ -158,7 +160,7 @@ func (r *rig) conn(to *backend, role pb.MemberRole, id string) *grpc.ClientConn 
 	return conn
 }
 
-// client makes a client of a person over the servers.
+// client returns a client that connects to the given servers as user.
 func (r *rig) client(user string, servers ...*backend) *client.Client {
 	creds := r.credentials(roleUser, user)
 	var addrs []string
@@ -172,7 +174,7 @@ func (r *rig) client(user string, servers ...*backend) *client.Client {
 	return c
 }
 
-// apply commits commands, past every script.
+// apply commits commands directly to the state machine, bypassing any script.
 func (r *rig) apply(cmds ...*pb.Command) []*pb.Result {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -194,7 +196,7 @@ func (r *rig) must(cmds ...*pb.Command) {
 	}
 }
 
-// forward sets how far the servers' clock is ahead.
+// forward sets the servers' clock ahead of real time by the given duration.
 func (r *rig) forward(by time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -369,7 +371,8 @@ func (b *backend) LocalState() *state.State {
 	return b.r.f.State()
 }
 
-// StateChanged is asked for by who waits for news: a server that is behind hears of them then.
+// StateChanged returns a channel that signals the next state change. The call also makes a lagging
+// server catch up, because its caller is waiting for newer state.
 func (b *backend) StateChanged() <-chan struct{} {
 	b.behind.Store(nil)
 	return b.r.f.StateChanged()
@@ -391,7 +394,8 @@ func (b *backend) NewRequestID() string {
 	return fmt.Sprintf("made-%d", b.r.index)
 }
 
-// asServer lets a handler be called without the gate.
+// asServer returns a context that is authenticated as this server, so that a test can call a
+// handler without the interceptor.
 func (b *backend) asServer(ctx context.Context) context.Context {
 	principal, err := b.gate.authorizer.Authenticate(transport.Identity{ClusterID: testCluster, Role: roleServer, MemberID: b.id}, nil)
 	if err != nil {
@@ -410,7 +414,7 @@ func kinded(kind pb.ErrorKind) *fault.Error {
 	return fault.New(kind, "scripted %v", kind).Hint("a hint").At("a.field", 3)
 }
 
-// wantKind fails the test unless err is a fault of the kind.
+// wantKind fails the test unless err has the given error kind.
 func wantKind(t *testing.T, action string, err error, kind pb.ErrorKind) {
 	t.Helper()
 	if fault.Kind(err) != kind {

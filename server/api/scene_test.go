@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// What happens to jobs and nodes in the tests, as commands of the log.
+// The helpers in this file set up jobs and nodes by applying Raft commands to the rig.
 
 func (r *rig) node(id, name, addr string, gpus int) {
 	r.t.Helper()
@@ -30,7 +30,7 @@ func (r *rig) submit(name string, count int32) string {
 	return res[0].JobId
 }
 
-// place puts the job's next attempt on one node.
+// place schedules all tasks of the job's next attempt on one node.
 func (r *rig) place(job, node string) {
 	r.t.Helper()
 	rec := r.f.State().Job(job)
@@ -50,7 +50,7 @@ func taskID(job string, epoch uint64, rank int) string {
 	return fmt.Sprintf("%s.e%d.r%d", job, epoch, rank)
 }
 
-// report tells one rank's transition, as its agent would.
+// report applies a task state change for one rank, as if its agent had reported it.
 func (r *rig) report(job, node string, rank int, s pb.TaskState, code int32) {
 	r.t.Helper()
 	epoch := r.f.State().Job(job).Epoch
@@ -60,7 +60,7 @@ func (r *rig) report(job, node string, rank int, s pb.TaskState, code int32) {
 	}}}}})
 }
 
-// reportAll tells the same of every rank.
+// reportAll applies the same task state change to every rank of the job.
 func (r *rig) reportAll(job, node string, s pb.TaskState) {
 	r.t.Helper()
 	for rank := range r.f.State().Job(job).Spec.Roles[0].Count {

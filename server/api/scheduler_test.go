@@ -14,7 +14,7 @@ const (
 	kindDenied   = pb.ErrorKind_ERROR_KIND_DENIED
 )
 
-// says holds an error to its kind and its words; kind 0 wants none.
+// says fails the test unless err has the given kind and contains words. Kind 0 expects no error.
 func says(t *testing.T, action string, err error, kind pb.ErrorKind, words string) {
 	t.Helper()
 	if kind == 0 {
@@ -29,8 +29,7 @@ func says(t *testing.T, action string, err error, kind pb.ErrorKind, words strin
 	}
 }
 
-// TestQueues sets a tree, lists it both ways, and is refused what cannot be.
-func TestQueues(t *testing.T) {
+func TestSetQueuesBuildsTreeAndRejectsInvalidChanges(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	set := func(action string, kind pb.ErrorKind, words string, remove []string, queues ...*pb.Queue) {
@@ -71,8 +70,7 @@ func TestQueues(t *testing.T) {
 	}
 }
 
-// TestReservations makes, lists and removes them, and is refused those that cannot be.
-func TestReservations(t *testing.T) {
+func TestReservationsAreValidatedListedAndRemoved(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	r.node("n-000000000001", "gpu-1", "127.0.0.1:1", 4)
@@ -101,7 +99,7 @@ func TestReservations(t *testing.T) {
 		{"the cluster has 8", kindNoCapacity, span("gpus", func(x *pb.Reservation) { x.Nodes, x.Gpus = 0, 9 })},
 		{`there is no node "gpu-9"`, kindNotFound, span("where", func(x *pb.Reservation) { x.Nodes, x.NodeIds = 0, []string{"gpu-9"} })},
 		{`there is no queue "nlp"`, kindNotFound, span("queue", func(x *pb.Reservation) { x.Queue = "nlp" })},
-		{"there is a reservation later already", kindConflict, span("later", func(*pb.Reservation) {})},
+		{"reservation later already exists", kindConflict, span("later", func(*pb.Reservation) {})},
 		{"there is no reservation", kindInvalid, nil},
 	} {
 		_, err := api.CreateReservation(testContext(t), &pb.CreateReservationRequest{Reservation: c.r})
@@ -134,8 +132,9 @@ func TestReservations(t *testing.T) {
 	}
 }
 
-// TestPolicy changes the scheduling policy as two people would at once.
-func TestPolicy(t *testing.T) {
+// TestSchedulerConfigRejectsConflictingUpdate simulates two users who change the scheduler
+// configuration at the same time.
+func TestSchedulerConfigRejectsConflictingUpdate(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	get := func() *pb.SchedulerConfig {
@@ -163,8 +162,7 @@ func TestPolicy(t *testing.T) {
 	says(t, "none", set(nil), kindInvalid, "no policy")
 }
 
-// TestDrain takes a node out and in again, by its name.
-func TestDrain(t *testing.T) {
+func TestDrainNodeDrainsAndUndrainsByName(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	r.node("n-000000000001", "gpu-1", "127.0.0.1:1", 1)
@@ -190,8 +188,9 @@ func TestDrain(t *testing.T) {
 	says(t, "a long reason", drain(&pb.DrainNodeRequest{NodeId: "gpu-1", Reason: strings.Repeat("x", 2000)}), kindLimit, "reason")
 }
 
-// TestPlan asks what would happen, and is refused what a submit would be.
-func TestPlan(t *testing.T) {
+// TestPlanJobValidatesLikeSubmit checks that a dry run returns the leader's plan, and rejects the
+// same jobs as SubmitJob.
+func TestPlanJobValidatesLikeSubmit(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	r.must(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{
@@ -224,7 +223,7 @@ func TestPlan(t *testing.T) {
 	says(t, "a submit past its deadline", err, kindInvalid, "deadline")
 }
 
-func TestForecastAndUsage(t *testing.T) {
+func TestForecastAndUsageRPCsReturnBackendResults(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	r.node("n-000000000001", "gpu-1", "127.0.0.1:1", 1)
@@ -250,8 +249,7 @@ func TestForecastAndUsage(t *testing.T) {
 	says(t, "before 1970", err, kindInvalid, "1970")
 }
 
-// TestParents explains arrays, cron jobs and jobs that wait for others.
-func TestParents(t *testing.T) {
+func TestExplainCoversArrayCronAndDependentJobs(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	submit := func(name string, change func(*pb.JobSpec)) string {

@@ -18,13 +18,13 @@ import (
 	"llmos/transport"
 )
 
-// fakeSecretsBackend is a server around a state machine, without others.
+// fakeSecretsBackend is a single-server backend that applies commands directly to a state machine.
 type fakeSecretsBackend struct {
 	t    *testing.T
 	f    *fsm.FSM
 	keys *keyring.Manager
-	log  bytes.Buffer // every entry, as it would be written
-	race func()       // runs once, before the next entry
+	log  bytes.Buffer // the serialized form of every Raft log entry
+	race func()       // if set, runs once before the next entry is applied
 	book *auth.Authorizer
 }
 
@@ -83,7 +83,7 @@ func (b *fakeSecretsBackend) must(cmds ...*pb.Command) {
 	}
 }
 
-// as gives the context of a call by somebody.
+// as returns the context of a call that is authenticated as the given member.
 func (b *fakeSecretsBackend) as(member string) context.Context {
 	principal, err := b.book.Authenticate(transport.Identity{ClusterID: "c-1", Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: member}, nil)
 	if err != nil {
@@ -94,22 +94,23 @@ func (b *fakeSecretsBackend) as(member string) context.Context {
 
 const value = "hf_0123456789abcdef"
 
-// TestQueuesKeepTheirSecrets: members set them where they are members, viewers see names, and others see nothing.
-func TestQueuesKeepTheirSecrets(t *testing.T) {
+// TestSecretAccessFollowsQueueRoles checks that members can set the secrets of their queue, that
+// viewers see only the names, and that other users see nothing.
+func TestSecretAccessFollowsQueueRoles(t *testing.T) {
 	c := newCluster(t)
 	s := &secretService{server: c}
 	for _, try := range []struct{ who, queue, name, value, want string }{
 		{"u-ann", "vision", "hf-token", value, ""},
-		{"u-ann", "", "wandb", value, ""}, // where she is a member
+		{"u-ann", "", "wandb", value, ""}, // The queue defaults to the user's own queue.
 		{"u-root", "language", "hf-token", value, ""},
 		{"u-root", "/", "hf-token", value, ""},
-		{"u-ann", "language", "hf-token", value, "ann may not set secrets: it takes the role member in queue language"},
-		{"u-ann", "/", "hf-token", value, "ann may not set secrets: it takes the role member in the whole cluster"},
-		{"u-eve", "vision", "hf-token", value, "eve may not set secrets: it takes the role member in queue vision"},
-		{"u-ann", "vision", "hf token", value, `"vision/hf token" is not the name of a secret`},
+		{"u-ann", "language", "hf-token", value, "ann is not allowed to set secrets: this requires the role member in queue language"},
+		{"u-ann", "/", "hf-token", value, "ann is not allowed to set secrets: this requires the role member in the whole cluster"},
+		{"u-eve", "vision", "hf-token", value, "eve is not allowed to set secrets: this requires the role member in queue vision"},
+		{"u-ann", "vision", "hf token", value, `invalid secret name "vision/hf token"`},
 		{"u-ann", "vision", "hf-token", "", "the value is empty"},
 		{"u-ann", "vision", "hf-token", strings.Repeat("x", limits.SecretBytes), ""},
-		{"u-ann", "vision", "hf-token", strings.Repeat("x", limits.SecretBytes+1), "the value has 65537 bytes, more than the 65536 that a secret may have"},
+		{"u-ann", "vision", "hf-token", strings.Repeat("x", limits.SecretBytes+1), "the secret's value is 65537 bytes, more than; the limit is 65536 bytes"},
 		{"u-root", "nowhere", "hf-token", value, `there is no queue "nowhere"`},
 	} {
 		_, err := s.SetSecret(c.as(try.who), &pb.SetSecretRequest{Queue: try.queue, Name: try.name, Value: []byte(try.value)})
@@ -141,8 +142,9 @@ func TestQueuesKeepTheirSecrets(t *testing.T) {
 	}
 }
 
-// TestTwoSetOneSecret: the one who comes second seals again, under the next version.
-func TestTwoSetOneSecret(t *testing.T) {
+// TestConcurrentSetSecretRetriesWithNextVersion checks that the call that loses the race encrypts
+// its value again under the next version.
+func TestConcurrentSetSecretRetriesWithNextVersion(t *testing.T) {
 	c := newCluster(t)
 	s := &secretService{server: c}
 	set := func(value string) *pb.SetSecretResponse {
@@ -161,8 +163,10 @@ func TestTwoSetOneSecret(t *testing.T) {
 	}
 }
 
-// TestOnlyTheNodeThatRunsATaskIsGiven: by its ID and epoch, while it is to run; and a sealed value opens in its own place alone.
-func TestOnlyTheNodeThatRunsATaskIsGiven(t *testing.T) {
+// TestSecretsAreSentOnlyToNodeRunningTask checks that a node gets a task's secrets only with the
+// right task ID and epoch, and only while the task should run. It also checks that an encrypted
+// value cannot be decrypted as a secret of another queue.
+func TestSecretsAreSentOnlyToNodeRunningTask(t *testing.T) {
 	c := newCluster(t)
 	s := &secretService{server: c}
 	for _, queue := range []string{"vision", "/"} {
@@ -182,10 +186,10 @@ func TestOnlyTheNodeThatRunsATaskIsGiven(t *testing.T) {
 	}{
 		{"n-1", "train-1.e1.r1", 1, "A=" + value + "vision true, B=" + value + "/ false"},
 		{"n-1", "train-1.e1.r0", 1, ""},
-		{"n-2", "train-1.e1.r1", 1, "node n-2 is not to run task \"train-1.e1.r1\" of epoch 1"},
-		{"n-1", "train-1.e1.r1", 2, "node n-1 is not to run task \"train-1.e1.r1\" of epoch 2"},
-		{"", "train-1.e1.r1", 1, "node  is not to run task \"train-1.e1.r1\" of epoch 1"},
-		{"n-1", "no-1.e1.r1", 1, "node n-1 is not to run task \"no-1.e1.r1\" of epoch 1"},
+		{"n-2", "train-1.e1.r1", 1, "node n-2 is not assigned to run task \"train-1.e1.r1\" in attempt 1"},
+		{"n-1", "train-1.e1.r1", 2, "node n-1 is not assigned to run task \"train-1.e1.r1\" in attempt 2"},
+		{"", "train-1.e1.r1", 1, "node  is not assigned to run task \"train-1.e1.r1\" in attempt 1"},
+		{"n-1", "no-1.e1.r1", 1, "node n-1 is not assigned to run task \"no-1.e1.r1\" in attempt 1"},
 	} {
 		resp, err := s.decryptTaskSecrets(c.LocalState(), ask.node, &pb.GetSecretsRequest{TaskId: ask.task, Epoch: ask.epoch})
 		var got []string

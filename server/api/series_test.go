@@ -8,8 +8,10 @@ import (
 	"llmos/proto/taskconventions"
 )
 
-// TestSeries draws what tasks told and used, over attempts, by any server, and on from copies when their node has gone.
-func TestSeries(t *testing.T) {
+// TestMetricSeriesSpanAttemptsAndSurviveNodeLoss reads the metrics and resource usage of tasks
+// across attempts, through any server. After the tasks' node is lost, the series come from
+// replicas.
+func TestMetricSeriesSpanAttemptsAndSurviveNodeLoss(t *testing.T) {
 	r := newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
 	hosts := map[string]*fakeAgent{}
@@ -60,8 +62,9 @@ func TestSeries(t *testing.T) {
 	}
 }
 
-// TestSeriesOfOneRank draws the curves of one task among more than are looked at when all are asked for.
-func TestSeriesOfOneRank(t *testing.T) {
+// TestMetricSeriesCanSelectRankBeyondTaskLimit requests the series of a single rank in a job that
+// has more than maxSeriesTasks tasks.
+func TestMetricSeriesCanSelectRankBeyondTaskLimit(t *testing.T) {
 	r := newRig(t)
 	leader, host := r.server("s-000000000001"), r.agent(testNode)
 	r.node(testNode, testNode, host.addr, 0)
@@ -80,7 +83,7 @@ func TestSeriesOfOneRank(t *testing.T) {
 		{0, "0:[0]"},
 		{maxSeriesTasks + 5, "69:[69]"},
 		{ranks, "rank: job " + id + " has no rank 70 (hint: its ranks are 0 to 69)"},
-		{-1, "ranks are counted from 0, and attempts from 1 (hint: leave them out to get all)"},
+		{-1, "the rank and the attempt number must not be negative (hint: ranks start at 0 and attempts start at 1; omit a field to select all)"},
 	} {
 		resp, err := r.client("jane", leader).GetSeries(testContext(t), &pb.GetSeriesRequest{JobId: id, Rank: &c.rank})
 		got := fmt.Sprint(err)

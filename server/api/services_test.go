@@ -16,8 +16,9 @@ func serviceSpec(name string) *pb.JobSpec {
 	return s
 }
 
-// TestServices submits a service, gives it a revision, scales it, and shows its replicas.
-func TestServices(t *testing.T) {
+// TestServiceSubmitUpdateAndScale submits a service, adds a revision, scales the service and lists
+// its replicas.
+func TestServiceSubmitUpdateAndScale(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	ctx := testContext(t)
@@ -87,8 +88,9 @@ func TestServices(t *testing.T) {
 	}
 }
 
-// TestReversal gives a service the spec back that it had before: while the new one takes over, its old replicas stay.
-func TestReversal(t *testing.T) {
+// TestServiceRollbackRestoresPreviousRevision returns a service to its previous spec during a
+// rollout. The replicas of the previous revision must be kept.
+func TestServiceRollbackRestoresPreviousRevision(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	ctx := testContext(t)
@@ -122,13 +124,13 @@ func TestReversal(t *testing.T) {
 		revisions[v.JobId] = v.Status.Revision
 	}
 	if s := view.Job.Serving; revisions[id+"_0"] != 3 || revisions[id+"_1"] != 3 || revisions[id+"_2"] != 2 || s.FailedRevision != 2 || view.Job.Spec.Service.ReplicasMin != 2 ||
-		s.Reason != "jane went back to the version before" {
+		s.Reason != "jane rolled back to the previous revision" {
 		t.Errorf("replicas are of revisions %v, and the service is %v", revisions, s)
 	}
 	if again := submit("old", 0); again.Revision != 3 {
 		t.Errorf("the same again gives revision %d", again.Revision)
 	}
-	// Once a version has taken over, the one before it comes as a new one that has to prove itself.
+	// After a rollout has finished, the previous spec becomes a new revision with its own rollout.
 	decide(&pb.ChangeReplicas{JobId: id, Revision: 3, Replicas: -1, Rollout: pb.RolloutState_ROLLOUT_STATE_DONE})
 	submit("new", 0)
 	decide(&pb.ChangeReplicas{JobId: id, Revision: 4, Replicas: -1, Rollout: pb.RolloutState_ROLLOUT_STATE_DONE})
@@ -138,8 +140,7 @@ func TestReversal(t *testing.T) {
 	}
 }
 
-// TestWatchService holds the watch of a service to tell what becomes of its replicas.
-func TestWatchService(t *testing.T) {
+func TestWatchJobReportsServiceReplicaChanges(t *testing.T) {
 	r := newRig(t)
 	c := r.client("jane", r.server("s-000000000001"))
 	ctx := testContext(t)
@@ -161,8 +162,8 @@ func TestWatchService(t *testing.T) {
 	wantKind(t, "the watch", err, kindLimit)
 }
 
-// TestAccessKeys makes, lists and removes keys; nobody sees their hashes.
-func TestAccessKeys(t *testing.T) {
+// TestAPIKeyRPCsNeverExposeKeyHashes creates, lists and removes API keys.
+func TestAPIKeyRPCsNeverExposeKeyHashes(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	ctx := testContext(t)
@@ -194,14 +195,15 @@ func TestAccessKeys(t *testing.T) {
 	wantKind(t, "removing it again", err, kindNotFound)
 }
 
-// TestUpdateWithoutANumber: an update that names no number of replicas keeps the one that somebody set by hand.
-func TestUpdateWithoutANumber(t *testing.T) {
+// TestServiceUpdateKeepsManualReplicaCount checks that an update without a replica count keeps the
+// count that a user set by scaling the service.
+func TestServiceUpdateKeepsManualReplicaCount(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	ctx := testContext(t)
 	for _, step := range []struct {
 		command      string
-		least, limit int32 // of the update; 0: it names none
+		least, limit int32 // replica range in the update; 0 if omitted
 		want         int32
 	}{{"first", 0, 0, 1}, {"second", 0, 0, 4}, {"third", 2, 2, 2}} {
 		spec := serviceSpec("chat")

@@ -9,10 +9,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestStoppingServerEndsWaits stops a server while calls wait on it: for a leader, for a
-// job's next change, for more output, and for the leader's answer to a read. Each is told
-// so, and none keeps the server from ending.
-func TestStoppingServerEndsWaits(t *testing.T) {
+// TestShutdownCancelsBlockedCalls stops a server while calls are waiting for a leader, a job
+// change, more log output and a forwarded read. Each call must fail as UNAVAILABLE, and no call may
+// delay the shutdown.
+func TestShutdownCancelsBlockedCalls(t *testing.T) {
 	r := newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
 	follower.gate.leaderTimeout = time.Hour

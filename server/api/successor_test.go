@@ -12,7 +12,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// bereft is the backend of a server whose leader dies, and which learns of the next one after a while.
+// bereft is a Backend whose leader has died. It reports the new leader after the delay in known.
 type bereft struct {
 	Backend
 	begun time.Time
@@ -29,8 +29,9 @@ func (b bereft) Leader() (id, addr string, isSelf bool) {
 	return "s-3", "new:7300", false
 }
 
-// TestNextLeaderIsAskedAtOnce has calls wait for no pause that was meant for a leader with too much to do.
-func TestNextLeaderIsAskedAtOnce(t *testing.T) {
+// TestCallRetriesImmediatelyOnNewLeader checks that a leader change interrupts the retry backoff,
+// which exists only to protect an overloaded leader.
+func TestCallRetriesImmediatelyOnNewLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := bereft{begun: time.Now(), known: 1300 * time.Millisecond}
 		g := &authInterceptor{b: b, leaderTimeout: leaderWaitTimeout}

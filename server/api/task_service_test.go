@@ -13,7 +13,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// pipeline runs a job of somebody in queue vision on node n-1, whose tasks may submit, and gives its ID.
+// pipeline starts a job for user in queue vision on node n-1 and returns its ID. may lists the API
+// permissions of the job's tasks.
 func (r *rig) pipeline(name, user string, may ...string) string {
 	r.t.Helper()
 	spec := simpleSpec(name, 2)
@@ -33,8 +34,9 @@ func attempted(job string, epoch uint64) *pb.Attempted {
 	return &pb.Attempted{TaskId: taskID(job, epoch, 0), Epoch: epoch}
 }
 
-// TestForTask lets agents ask on behalf of tasks, and holds the whole sentence of each refusal.
-func TestForTask(t *testing.T) {
+// TestTaskServiceEnforcesTaskPermissions makes agents call the API on behalf of tasks, and checks
+// the full message of each rejection.
+func TestTaskServiceEnforcesTaskPermissions(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	r.populate()
@@ -67,16 +69,16 @@ func TestForTask(t *testing.T) {
 		_, err := submit(c, of, "", file)
 		refused(action, want, err)
 	}
-	try("another node", there, attempted(line, 1), file, "task line-1.e1.r0 runs on another node than n-2, which asks for it")
+	try("another node", there, attempted(line, 1), file, "task line-1.e1.r0 is not assigned to node n-2, which sent the request")
 	try("a task that is not there", here, attempted(line, 7), file, `there is no task "line-1.e7.r0"`)
 	try("without the right", here, attempted(plain, 1), file,
-		"the tasks of plain-1 may not submit jobs (hint: write may: [submit] into its job file, or give llmos run --may submit)")
+		"the tasks of plain-1 are not allowed to submit jobs (hint: add may: [submit] to the job file, or pass --may submit to llmos run)")
 	try("another queue", here, attempted(line, 1), file+"queue: language\n",
-		"queue: the tasks of line-1 submit to its own queue, vision, and not to language (hint: leave queue out)")
+		"queue: the tasks of line-1 can submit jobs only to their own queue vision, not to language (hint: leave queue out)")
 	try("the right handed on", here, attempted(line, 1), file+"may: [submit]\n",
-		"may: a job that a task submits may not submit others (hint: leave may out, and submit them all from here)")
+		"may: a job that is submitted by a task cannot have permission to submit jobs (hint: omit the may field, and submit all jobs from this task)")
 	try("another user", here, attempted(line, 1), file+"user: root\n",
-		`roles[0].user: a job that a task submits runs as the task's own user, and not as "root" (hint: leave user out)`)
+		`roles[0].user: a job that is submitted by a task must run as the same user as the task, not as "root" (hint: leave user out)`)
 	try("a fault in the file", here, attempted(line, 1), file+"retries: many\n", "line 3: retries: must be a whole number, not text")
 	try("a relative folder", here, attempted(line, 1), file+"workdir: data\n", `line 3: workdir: "data" is relative, and the job file has no folder (hint: write an absolute path)`)
 
@@ -100,21 +102,20 @@ func TestForTask(t *testing.T) {
 	}
 	for _, foreign := range []string{"vision-of-member-1", plain, "language-of-somebody-1", "nothing"} {
 		_, err := get(attempted(line, 1), foreign)
-		refused(foreign, `line-1 has submitted no job "`+foreign+`" (hint: a task sees the jobs that its own has submitted, by the IDs that it got)`, err)
+		refused(foreign, `line-1 has submitted no job "`+foreign+`" (hint: a task can access only the jobs that its own job submitted; use the job ID that the submission returned)`, err)
 	}
 
 	r.report(line, "n-1", 0, pb.TaskState_TASK_STATE_FAILED, 1)
 	try("an attempt that has ended", here, attempted(line, 1), file, "task line-1.e1.r0 has ended")
 	r.report(line, "n-1", 1, pb.TaskState_TASK_STATE_STOPPED, 0)
 	r.place(line, "n-1")
-	try("an older epoch", here, attempted(line, 1), file, "attempt 1 of line-1 is over: its newest is 2")
+	try("an older epoch", here, attempted(line, 1), file, "attempt 1 of job line-1 has ended; the latest attempt is 2")
 	if again, err := submit(here, attempted(line, 2), "one", file); err != nil || again.JobId != first.JobId {
 		t.Errorf("the next attempt's request gives %v, %v; want %s once more", again, err, first.JobId)
 	}
 }
 
-// TestForTaskOfWhom: a task may do what its job's owner may at that moment.
-func TestForTaskOfWhom(t *testing.T) {
+func TestTaskHasCurrentPermissionsOfJobOwner(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	r.populate()
@@ -122,8 +123,8 @@ func TestForTaskOfWhom(t *testing.T) {
 	for _, owner := range []struct{ name, refusal string }{
 		{"member", ""},
 		{"viewer", "viewer may not submit jobs"},
-		{"revoked", "the access of revoked, the owner, was revoked"},
-		{"expired", ""}, // their certificate has; the person has not gone
+		{"revoked", "the access of the owner revoked was revoked"},
+		{"expired", ""}, // The certificate has expired, but the user still exists.
 		{"stranger", `there is no record of the owner, "stranger"`},
 	} {
 		job := r.pipeline("of-"+owner.name, owner.name, "submit")
@@ -135,14 +136,14 @@ func TestForTaskOfWhom(t *testing.T) {
 	job := r.pipeline("stopped", "member", "submit")
 	r.must(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: job}}})
 	_, err := c.SubmitForTask(testContext(t), &pb.SubmitForTaskRequest{Task: attempted(job, 1), File: []byte("command: [\"true\"]")})
-	if got, want := fault.From(err), "stopped-1 was told to stop, and submits nothing any more"; got == nil || got.Error() != want {
+	if got, want := fault.From(err), "job stopped-1 is stopping and can no longer submit jobs"; got == nil || got.Error() != want {
 		t.Errorf("got %v, want %s", got, want)
 	}
 }
 
-// TestCallsOfTasks: a task calls by its agent what people call, as the owner of its job, and through any server. Nobody else is
-// taken for it.
-func TestCallsOfTasks(t *testing.T) {
+// TestTaskCallsClusterAPIAsJobOwner checks that a task can call user RPCs through its agent and any
+// server, with the identity of the job's owner. No other member can impersonate the task.
+func TestTaskCallsClusterAPIAsJobOwner(t *testing.T) {
 	r := newRig(t)
 	leader, other := r.server("s-000000000001"), r.server("s-000000000002")
 	r.populate()
@@ -171,7 +172,7 @@ func TestCallsOfTasks(t *testing.T) {
 	_, without := here.ListJobs(as(taskID(plain, 1, 0)), &pb.ListJobsRequest{})
 	_, elsewhere := pb.NewClusterServiceClient(r.conn(leader, roleAgent, "n-2")).ListJobs(as(own), &pb.ListJobsRequest{})
 	_, foreign := here.StopJob(as(own), &pb.StopJobRequest{JobId: plain})
-	if list, err := here.ListJobs(as(own), &pb.ListJobsRequest{All: true}); err != nil || len(list.Jobs) != 3 { // itself, and what it has submitted
+	if list, err := here.ListJobs(as(own), &pb.ListJobsRequest{All: true}); err != nil || len(list.Jobs) != 3 { // The task sees its own job and the jobs that it submitted.
 		t.Errorf("it sees %d jobs, %v", len(list.GetJobs()), err)
 	}
 	if kind := fault.Kind(foreign); kind != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
@@ -179,7 +180,7 @@ func TestCallsOfTasks(t *testing.T) {
 	}
 	_, person := pb.NewClusterServiceClient(r.conn(leader, roleUser, "u-viewer")).StopJob(as(own), &pb.StopJobRequest{JobId: line})
 	for entry, err := range map[string]error{
-		"agent n-1 may not call": byAgent, "a task may not call": keys, "the tasks of plain-1 may not submit jobs": without,
+		"agent n-1 may not call": byAgent, "a task may not call": keys, "the tasks of plain-1 are not allowed to submit jobs": without,
 		"runs on another node than n-2": elsewhere, "viewer may not stop": person,
 	} {
 		if got := fault.From(err); got == nil || got.Fault.Kind != pb.ErrorKind_ERROR_KIND_DENIED || !strings.Contains(got.Fault.Message, entry) {

@@ -28,7 +28,7 @@ type contentAgent struct {
 	pb.UnimplementedAgentServiceServer
 	service             *content.Service
 	dir                 string
-	oldAgent, oldServer atomic.Bool // drop the fields that an earlier release does not know
+	oldAgent, oldServer atomic.Bool // if set, drop the fields that an earlier release does not have
 }
 
 func (t *teams) contentAgent() *contentAgent {
@@ -119,7 +119,7 @@ func (t *teams) pushModel(user, name, letters string, wantBytes int64) []byte {
 	return digest
 }
 
-func TestDigestDoesNotOpenOtherTeamsContent(t *testing.T) {
+func TestKnownDigestGrantsNoAccessToOtherTeamsContent(t *testing.T) {
 	c := newTeams(t)
 	c.contentAgent()
 	digest := c.pushModel("bea", "secret", "ab", 200)
@@ -130,7 +130,7 @@ func TestDigestDoesNotOpenOtherTeamsContent(t *testing.T) {
 			t.Errorf("hidden content: %v; missing content: %v", hidden, missing)
 		}
 	}
-	for _, user := range []string{"rita", "oscar", "nina"} { // nina comes last, because her copy is readable by all
+	for _, user := range []string{"rita", "oscar", "nina"} { // User nina comes last, because everyone can read the copy that nina publishes.
 		want := user != "rita"
 		to, err := c.cluster(user).PreparePush(c.ctx, &pb.PreparePushRequest{Name: "copy-" + user, ManifestSha256: digest})
 		if err != nil || to.Held != want {
@@ -142,11 +142,11 @@ func TestDigestDoesNotOpenOtherTeamsContent(t *testing.T) {
 	}
 }
 
-func TestUploadWithoutChunksProvesNothing(t *testing.T) {
+func TestManifestOnlyUploadGrantsNoContentAccess(t *testing.T) {
 	c := newTeams(t)
 	c.contentAgent()
 	secret := c.pushModel("bea", "secret", "ab", 200)
-	for _, letters := range []string{"ab", "a"} { // the stored manifest, and one that lists a stored file
+	for _, letters := range []string{"ab", "a"} { // "ab" is the stored manifest; "a" is a new manifest that lists a stored file.
 		files, digest := c.localModel(letters)
 		text := files.Manifest().Encode()
 		stream, err := c.cluster("rita").SendContent(c.ctx)
@@ -184,7 +184,7 @@ func TestPushSendsOnlyUnreadableOrCorruptChunks(t *testing.T) {
 	c.pushModel("olga", "red-model", "abc", 100)
 }
 
-func TestUploadCountsOnlyForTheSameRights(t *testing.T) {
+func TestPublishRequiresUploadBySameUserAndRights(t *testing.T) {
 	c := newTeams(t)
 	c.contentAgent()
 	files, digest := c.localModel("a")
@@ -208,7 +208,7 @@ func TestTaskPushesContent(t *testing.T) {
 	c.ok(task.PublishArtifact(ctx, req))
 }
 
-func TestImportCountsOnlyForTheImporter(t *testing.T) {
+func TestOnlyImporterCanPublishImportedContent(t *testing.T) {
 	c := newTeams(t)
 	c.contentAgent()
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("weights")) }))
@@ -223,7 +223,7 @@ func TestImportCountsOnlyForTheImporter(t *testing.T) {
 	c.ok(nil, c.publish("bea", "model", last.ManifestSha256))
 }
 
-func TestPublishWithEarlierRelease(t *testing.T) {
+func TestPublishArtifactWithOlderAgentOrServer(t *testing.T) {
 	for _, old := range []string{"agent", "server"} {
 		t.Run(old, func(t *testing.T) {
 			c := newTeams(t)

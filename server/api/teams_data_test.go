@@ -25,7 +25,7 @@ func (t *teams) publishOutput(job *pb.Job, artifact string) error {
 		Version: &pb.ArtifactVersion{Artifact: artifact, JobId: job.Id, Epoch: 1, ManifestSha256: digest[:], ContentName: "out", SizeBytes: 1, Files: 1}}}})[0].Fault)
 }
 
-func TestOutputNeedsThePermissionToPush(t *testing.T) {
+func TestJobOutputRequiresArtifactPushPermission(t *testing.T) {
 	c := newTeams(t)
 	c.push("nina", "base", "")
 	_, err := c.submitAs("rita", withOutput(teamJob("replace", "red"), "base"))
@@ -45,7 +45,7 @@ func TestOutputNeedsThePermissionToPush(t *testing.T) {
 	}
 }
 
-func TestOwnerLosesAccessWithTheRole(t *testing.T) {
+func TestArtifactOwnerLosesAccessWhenRoleIsRemoved(t *testing.T) {
 	c := newTeams(t)
 	c.push("bea", "corpus", "blue")
 	c.setRole("bea", memberRole, "red")
@@ -77,7 +77,7 @@ func readArtifact(c *teams, api pb.ClusterServiceClient, name string) error {
 	return fault.Crossed(err, false)
 }
 
-func TestViewerListsArtifactsButDoesNotPull(t *testing.T) {
+func TestViewerCanListButNotPullArtifacts(t *testing.T) {
 	c := newTeams(t)
 	c.push("rita", "corpus", "red")
 	c.setRole("vera", memberRole, "blue")
@@ -86,7 +86,7 @@ func TestViewerListsArtifactsButDoesNotPull(t *testing.T) {
 	c.wantError(readArtifact(c, vera, "corpus"), denied, "red")
 }
 
-func TestArtifactStaysOutOfOtherTeamsQueues(t *testing.T) {
+func TestArtifactCannotBePlacedInOtherTeamsQueue(t *testing.T) {
 	c := newTeams(t)
 	c.push("rita", "corpus", "red")
 	rita := c.cluster("rita")
@@ -100,7 +100,7 @@ func TestArtifactStaysOutOfOtherTeamsQueues(t *testing.T) {
 	c.ok(nil, move(""))
 }
 
-func TestGivenJobKeepsWritingItsOutputs(t *testing.T) {
+func TestTransferredJobCanStillPublishOutputs(t *testing.T) {
 	c := newTeams(t)
 	c.push("rita", "model", "")
 	spec := withOutput(teamJob("train", "red"), "model")

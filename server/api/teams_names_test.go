@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestAfterPrefersTheUsersOwnJob(t *testing.T) {
+func TestDependencyNameResolvesToUsersOwnJobFirst(t *testing.T) {
 	c := newTeams(t)
 	c.setRole("ralf", viewerRole, "blue")
 	own := c.mustSubmit("rita", teamJob("prepare", "red"))
@@ -39,7 +39,7 @@ func TestAfterPrefersTheUsersOwnJob(t *testing.T) {
 	c.wantError(err, notFound, "job "+own.Id+" has no good checkpoint")
 }
 
-func TestIdempotencyKeysBelongToOneUser(t *testing.T) {
+func TestIdempotencyKeysAreScopedPerUser(t *testing.T) {
 	c := newTeams(t)
 	for i, key := range []string{"nightly", "task/driver-1/0123", "user/0123"} {
 		ids := map[string]string{}
@@ -60,7 +60,7 @@ func TestIdempotencyKeysBelongToOneUser(t *testing.T) {
 	}
 }
 
-func TestLaterServiceYieldsItsNames(t *testing.T) {
+func TestNewerServiceLosesModelNameConflict(t *testing.T) {
 	c := newTeams(t)
 	conflicts := func(job *pb.Job) (names []string) {
 		for _, k := range c.f.State().Job(job.Id).Serving.Conflicts {
@@ -88,10 +88,10 @@ func TestLaterServiceYieldsItsNames(t *testing.T) {
 	want(c.mustSubmit("bea", teamService("chat", "blue", "assistant")))
 	want(c.mustSubmit("rita", teamService("chat", "red", "unrelated")), "chat of blue")
 	want(c.mustSubmit("rita", teamService("old", "red", "other")))
-	want(c.mustSubmit("nina", teamService("moved", "red", "assistant"))) // a member of both queues
+	want(c.mustSubmit("nina", teamService("moved", "red", "assistant"))) // User nina is a member of both queues.
 }
 
-func TestRollbackDoesNotTakeANameBack(t *testing.T) {
+func TestRollbackDoesNotReclaimModelName(t *testing.T) {
 	c := newTeams(t)
 	red := c.mustSubmit("rita", teamService("old", "red", "assistant"))
 	changed := teamService("old", "red", "other")
@@ -107,7 +107,7 @@ func TestRollbackDoesNotTakeANameBack(t *testing.T) {
 func TestResponsesHideOtherTeamsJobs(t *testing.T) {
 	c := newTeams(t)
 	secret := c.mustSubmit("bea", teamJob("merger", "blue"))
-	c.mustSubmit("bea", teamJob("gpu", "blue")) // its ID is also the name of a node
+	c.mustSubmit("bea", teamJob("gpu", "blue")) // The ID of this job is also the name of a node.
 	c.mustSubmit("ralf", teamJob("mate", "red"))
 	victim := c.mustSubmit("rita", teamJob("big", "red"))
 	c.start(victim)
@@ -160,7 +160,7 @@ func TestReferencesToOtherTeamsJobsAreHidden(t *testing.T) {
 	if text := fmt.Sprint(job, artifact); jobErr != nil || err != nil || strings.Contains(text, "merger") {
 		t.Errorf("got %s (%v, %v)", text, jobErr, err)
 	}
-	// An error must not confirm a guessed ID.
+	// The error must not reveal whether a guessed job ID exists.
 	waiting.Name = "guess"
 	resp, err := rita.SubmitJobs(c.ctx, &pb.SubmitJobsRequest{Jobs: []*pb.SubmitJobRequest{{Spec: waiting}}})
 	if err != nil || resp.Jobs[0].Refused.GetMessage() != `there is no job "merger-1" to wait for` {

@@ -83,7 +83,8 @@ func (m *rightsModel) jobRights(id string) rightSet {
 	return rights
 }
 
-// queueRights returns what a member without an own account may do in the leaf queues.
+// queueRights returns the rights that a member without a personal Unix account has in the leaf
+// queues.
 func (m *rightsModel) queueRights() rightSet {
 	st, table, rights := m.f.State(), m.table(), rightSet{}
 	for _, queue := range propertyLeaves {
@@ -205,7 +206,8 @@ func (m *rightsModel) changeQueue(t *rapid.T) {
 		if held["nodes in /"] {
 			return
 		}
-		// The caller operates at most red, so the limits of red and the earlier rights are the ceiling.
+		// The caller is an operator of queue red at most, so the result may not exceed the limits
+		// of red and the previous rights.
 		rules, granted := state.RulesForQueue(st, "red"), rightSet{}
 		granted["urgent in "+q.Name] = rules.PriorityMax == 0 || rules.PriorityMax > 50
 		granted["network in "+q.Name] = rules.Network == pb.NetworkReach_NETWORK_REACH_ALL
@@ -218,15 +220,16 @@ func (m *rightsModel) changeQueue(t *rapid.T) {
 	})
 }
 
-// TestNoPrincipalGainsRightsThatTheActorLacked makes random changes to roles, accounts, queues and
-// tokens, and transfers and updates services.
-func TestNoPrincipalGainsRightsThatTheActorLacked(t *testing.T) {
+// TestRandomAccessChangesNeverEscalatePrivileges makes random changes to roles, accounts, queues
+// and tokens, and transfers and updates services. No user, token or job may gain a right that the
+// caller lacked.
+func TestRandomAccessChangesNeverEscalatePrivileges(t *testing.T) {
 	loans := 0
 	rapid.Check(t, func(rt *rapid.T) {
 		c := newTeams(t)
 		c.must(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{{Name: "red/a", Weight: 1}, {Name: "red/b", Weight: 1}}}}})
 		m := &rightsModel{teams: c, jobs: &clusterService{b: c.backend, log: c.log}, accesses: &accessService{b: c.backend, log: c.log},
-			logins: []string{"admin", "admin", "olga"}} // extra weight for those who can change the most
+			logins: []string{"admin", "admin", "olga"}} // Duplicates make the most privileged login more likely.
 		for _, user := range teamUsers {
 			m.logins = append(m.logins, user.name)
 		}

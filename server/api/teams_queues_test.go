@@ -8,7 +8,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestTeamOperatorCannotWidenAChildQueue(t *testing.T) {
+func TestTeamOperatorCannotWidenChildQueueLimits(t *testing.T) {
 	c := newTeams(t)
 	gpus := func(n int64) []*pb.QuotaLimit {
 		return []*pb.QuotaLimit{{Resource: "gpu", Nominal: n * 1000, Borrow: -1, Lend: -1}}
@@ -64,7 +64,7 @@ func TestAncestorLimitsApplyToChildQueues(t *testing.T) {
 	c.wantError(err, pb.ErrorKind_ERROR_KIND_LIMIT, "queue red may have 2 jobs waiting")
 }
 
-func TestUnixAccounts(t *testing.T) {
+func TestJobRunsAsUnixAccountOfUserOrQueue(t *testing.T) {
 	c := newTeams(t)
 	account := "rita"
 	_, err := c.access("olga").SetRole(c.ctx, &pb.SetRoleRequest{Change: &pb.SetRole{Person: "rita", Account: &account}})
@@ -109,7 +109,7 @@ func TestUnixAccounts(t *testing.T) {
 	}
 }
 
-func TestReservationBelongsToItsQueue(t *testing.T) {
+func TestReservationIsRestrictedToOwningQueue(t *testing.T) {
 	c := newTeams(t)
 	now := c.backend.Now().UnixMilli()
 	for name, queue := range map[string]string{"for-blue": "blue", "for-all": ""} {
@@ -127,7 +127,7 @@ func TestReservationBelongsToItsQueue(t *testing.T) {
 	c.mustSubmit("nina", in("d", "red", "for-blue"))
 }
 
-func TestOperatorMovesAJobBetweenChildQueues(t *testing.T) {
+func TestOperatorMovesJobBetweenChildQueues(t *testing.T) {
 	c := newTeams(t)
 	c.ok(c.setQueues("admin", &pb.Queue{Name: "red", PendingMax: 1}, &pb.Queue{Name: "red/a"}, &pb.Queue{Name: "red/b"}))
 	c.setAccount("rita", "rita")

@@ -30,7 +30,8 @@ const (
 	operatorRole = pb.AccessRole_ACCESS_ROLE_OPERATOR
 )
 
-// teams is a closed cluster with the queues red and blue. The login of each user is u-NAME.
+// teams is a rig with access control enabled and the two team queues red and blue. Each user's
+// member ID is u-NAME.
 type teams struct {
 	*rig
 	backend *backend

@@ -18,7 +18,7 @@ func pipeline(name, queue string) *pb.JobSpec {
 	return spec
 }
 
-func TestGivenJobKeepsItsAuthorsRights(t *testing.T) {
+func TestTransferredJobIsLimitedToSubmitterRights(t *testing.T) {
 	c := newTeams(t)
 	c.push("bea", "corpus", "blue")
 	c.push("nina", "base", "")
@@ -46,7 +46,7 @@ func TestGivenJobKeepsItsAuthorsRights(t *testing.T) {
 	}
 }
 
-func TestUpdatedServiceKeepsTheUpdatersRights(t *testing.T) {
+func TestUpdatedServiceIsLimitedToUpdaterRights(t *testing.T) {
 	c := newTeams(t)
 	c.mustSubmit("nina", teamService("chat", "red"))
 	changed := teamService("chat", "red")
@@ -57,7 +57,7 @@ func TestUpdatedServiceKeepsTheUpdatersRights(t *testing.T) {
 	}
 }
 
-func TestTaskUpdatesOnlyItsOwnServices(t *testing.T) {
+func TestTaskUpdatesOnlyServicesFromSameJob(t *testing.T) {
 	c := newTeams(t)
 	c.mustSubmit("rita", teamService("chat", "red"))
 	task, ctx := c.start(c.mustSubmit("rita", pipeline("driver", "red")))
@@ -68,7 +68,7 @@ func TestTaskUpdatesOnlyItsOwnServices(t *testing.T) {
 	}
 }
 
-func TestExecDoesNotLendTheOwnersRights(t *testing.T) {
+func TestExecDoesNotGrantJobOwnerRights(t *testing.T) {
 	c := newTeams(t)
 	c.setRole("ralf", memberRole, "blue")
 	for _, owner := range []string{"rita", "ralf"} {
@@ -86,7 +86,7 @@ func TestExecDoesNotLendTheOwnersRights(t *testing.T) {
 	}
 }
 
-func TestOperatorsTokenDoesNotFollowAPromotion(t *testing.T) {
+func TestOperatorIssuedTokenGainsNoRightsOnPromotion(t *testing.T) {
 	c := newTeams(t)
 	c.mustSubmit("bea", teamJob("work", "blue"))
 	kept := c.login(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "ralf"}))
@@ -104,7 +104,7 @@ func TestOperatorsTokenDoesNotFollowAPromotion(t *testing.T) {
 	}
 }
 
-func TestLoginsExpireOnRequest(t *testing.T) {
+func TestLoginExpiresOnlyIfTokenRequestsExpiry(t *testing.T) {
 	c := newTeams(t)
 	const hourMS = 3_600_000
 	lasting := c.login(c.createToken("admin", &pb.CreateJoinTokenRequest{Person: "rita", TtlMs: hourMS}))
@@ -155,7 +155,7 @@ func TestCredentialsAreListedAndRevoked(t *testing.T) {
 	c.wantError(err, conflict, "nobody would be left")
 }
 
-func TestRevokingAUserListsWhatTheyCreated(t *testing.T) {
+func TestRevokeUserListsCredentialsCreatedByUser(t *testing.T) {
 	c := newTeams(t)
 	kept := c.login(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "ralf"}))
 	c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "rita"})
@@ -186,7 +186,7 @@ func TestAnonymousUserTokenWarns(t *testing.T) {
 	}
 }
 
-func TestExecDoesNotLendArtifactsOrMounts(t *testing.T) {
+func TestExecDoesNotExposeOwnerArtifactsOrMounts(t *testing.T) {
 	c := newTeams(t)
 	c.push("rita", "model", "")
 	c.setRole("ralf", viewerRole, "blue")

@@ -8,8 +8,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestServiceIsExplained: the leader's controller tells of a service, records of its replicas.
-func TestServiceIsExplained(t *testing.T) {
+// TestExplainDescribesServiceAndReplicas checks that the explanation of a service comes from the
+// leader's controller, and that of a replica from its job record.
+func TestExplainDescribesServiceAndReplicas(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	const node = "n-000000000001"
@@ -37,8 +38,7 @@ func TestServiceIsExplained(t *testing.T) {
 	}
 }
 
-// TestReportTraffic: a gateway says who it is, and within bounds what it had.
-func TestReportTraffic(t *testing.T) {
+func TestReportTrafficValidatesGatewayIDAndLimits(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	if got, err := api.ReportTraffic(testContext(t), &pb.ReportTrafficRequest{GatewayId: "abc"}); err != nil || got.Gateways != 3 {

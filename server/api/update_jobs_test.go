@@ -9,8 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestUpdateJobs: an owner changes several jobs at once, all or none, and a dry run says the same and changes nothing.
-func TestUpdateJobs(t *testing.T) {
+// TestUpdateJobsIsAtomicAndSupportsDryRun checks that an update changes all of the given jobs or
+// none. A dry run returns the same result without changing any job.
+func TestUpdateJobsIsAtomicAndSupportsDryRun(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	r.populate()
@@ -46,7 +47,7 @@ func TestUpdateJobs(t *testing.T) {
 	dryRun := high("first", "second")
 	dryRun.DryRun = true
 	entry, err := owner.UpdateJobs(testContext(t), dryRun)
-	if err != nil || len(entry.Jobs) != 2 || entry.Jobs[0].Job.Spec.Priority != 80 || !strings.Contains(entry.Effects[0], "first-1 waits in queue vision with priority 80: planned first for member") {
+	if err != nil || len(entry.Jobs) != 2 || entry.Jobs[0].Job.Spec.Priority != 80 || !strings.Contains(entry.Effects[0], "first-1 is pending in queue vision with priority 80: planned first for member") {
 		t.Fatalf("the dry run says %v, %v", entry, err)
 	}
 	want("a dry run", archived, archived, archived)

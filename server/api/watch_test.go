@@ -12,8 +12,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// views watches a job in the background and gives each view as it comes; the channel is
-// closed at the end of the watch, whose error is then in the second one.
+// views watches a job in the background and sends each view to the first channel. When the watch
+// ends, views closes that channel and sends the watch's error to the second.
 func (r *rig) views(c interface {
 	WatchJob(context.Context, string, func(*pb.JobView) error) error
 }, job string) (<-chan *pb.JobView, <-chan error) {
@@ -27,7 +27,7 @@ func (r *rig) views(c interface {
 	return out, end
 }
 
-// until reads views up to the first that is as wanted.
+// until returns the first view for which is returns true.
 func until(t *testing.T, action string, views <-chan *pb.JobView, is func(*pb.JobView) bool) *pb.JobView {
 	t.Helper()
 	for v := range views {
@@ -43,8 +43,9 @@ func inState(s pb.JobState) func(*pb.JobView) bool {
 	return func(v *pb.JobView) bool { return v.Job.State == s }
 }
 
-// TestWatchJob follows a job from its submit to its end over a leader change.
-func TestWatchJob(t *testing.T) {
+// TestWatchJobSurvivesLeaderChange watches a job from submission to completion while the leader
+// changes.
+func TestWatchJobSurvivesLeaderChange(t *testing.T) {
 	r := newRig(t)
 	a, b := r.server("s-000000000001"), r.server("s-000000000002")
 	const node = "n-000000000001"
@@ -67,7 +68,7 @@ func TestWatchJob(t *testing.T) {
 	r.say("", &pb.Progress{TaskId: taskID(id, 1, 0), Step: 7, Steps: 10})
 	until(t, "progress", views, func(v *pb.JobView) bool { return len(v.Progress) == 1 && v.Progress[0].Step == 7 })
 
-	r.setLeader(b.id) // the stream from a is cut, and resumed from b
+	r.setLeader(b.id) // The stream from server a breaks, and the client resumes it on server b.
 	r.say("", &pb.Progress{TaskId: taskID(id, 1, 0), Step: 8, Steps: 10})
 	until(t, "progress after the leader change", views, func(v *pb.JobView) bool { return len(v.Progress) == 1 && v.Progress[0].Step == 8 })
 	r.reportAll(id, node, taskRunning)
@@ -83,8 +84,7 @@ func TestWatchJob(t *testing.T) {
 	}
 }
 
-// TestWatchFromAnIndex asks only for what is newer.
-func TestWatchFromAnIndex(t *testing.T) {
+func TestWatchJobSendsOnlyViewsAfterGivenIndex(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	const node = "n-000000000001"
@@ -127,9 +127,9 @@ func TestWatchFromAnIndex(t *testing.T) {
 	wantKind(t, "a job that is not there", err, kindNotFound)
 }
 
-// TestSlowWatcher reads nothing while a job changes a hundred times, and then gets the
-// newest view soon: what it has missed did not queue up.
-func TestSlowWatcher(t *testing.T) {
+// TestSlowWatcherSkipsToLatestView blocks a watcher while a job changes 100 times. The missed views
+// must not be queued for the watcher.
+func TestSlowWatcherSkipsToLatestView(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	s := &clusterService{b: server, log: r.log}

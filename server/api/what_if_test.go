@@ -7,9 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestWhatIf lets a scripted leader say with how much a job would start, and reads the
-// counterfactuals of the plan.
-func TestWhatIf(t *testing.T) {
+// TestPlanSuggestsChangesThatWouldStartJob uses a fake scheduler that decides which job specs would
+// start, and checks the alternatives that PlanJob suggests.
+func TestPlanSuggestsChangesThatWouldStartJob(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	tries, remedy := 0, ""
@@ -29,7 +29,7 @@ func TestWhatIf(t *testing.T) {
 	}
 	gang := func(count, gpus int32) *pb.JobSpec {
 		s := simpleSpec("x", count)
-		s.Priority = urgentPriority // nothing higher
+		s.Priority = urgentPriority // The priority cannot be raised further.
 		s.Priority--
 		s.Roles[0].Resources.Gpus = gpus
 		return s
@@ -45,13 +45,13 @@ func TestWhatIf(t *testing.T) {
 		plan func(*pb.JobSpec) *pb.PlanJobResponse
 		want string
 	}{
-		{"devices of a task", gang(1, 8), free(6, nil), "with 6 GPUs; with priority 90, by stopping 2 jobs"},
-		{"tasks", gang(64, 1), free(37, nil), "with 37 GPUs (37 tasks); with priority 90, by stopping 2 jobs"},
-		{"tasks of two", gang(8, 2), free(5, nil), "with 4 GPUs (2 tasks); with priority 90, by stopping 2 jobs"},
-		{"an elastic one", elastic, free(10, nil), "with 10 GPUs (5 tasks); with priority 90, by stopping 2 jobs"},
-		{"nothing", gang(1, 1), free(0, nil), "with priority 90, by stopping 2 jobs"},
+		{"devices of a task", gang(1, 8), free(6, nil), "with 6 GPUs; with priority 90, by preempting 2 jobs"},
+		{"tasks", gang(64, 1), free(37, nil), "with 37 GPUs (37 tasks); with priority 90, by preempting 2 jobs"},
+		{"tasks of two", gang(8, 2), free(5, nil), "with 4 GPUs (2 tasks); with priority 90, by preempting 2 jobs"},
+		{"an elastic one", elastic, free(10, nil), "with 10 GPUs (5 tasks); with priority 90, by preempting 2 jobs"},
+		{"nothing", gang(1, 1), free(0, nil), "with priority 90, by preempting 2 jobs"},
 		{"conditions", narrow, free(0, func(s *pb.JobSpec) bool { return s.Placement.Within == "" || s.Roles[0].Resources.GpuModel == "" }),
-			"without within: rack; on GPUs of any model; with priority 90, by stopping 2 jobs"},
+			"without within: rack; on GPUs of any model; with priority 90, by preempting 2 jobs"},
 	} {
 		tries, remedy = 0, "wait"
 		r.mu.Lock()
