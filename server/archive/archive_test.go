@@ -32,7 +32,7 @@ func open(t testing.TB, l RetentionLimits) *Archive {
 	return a
 }
 
-// ended makes a job as the state lets go of it.
+// ended returns a failed job in the form in which the state machine archives it.
 func ended(id string, order uint64, ordinal uint32, endMS int64) state.ArchivedJob {
 	spec := &pb.JobSpec{Name: id[:len(id)-2], Roles: []*pb.RoleSpec{{Name: "worker", Count: 1, Command: []string{"train", id}}}}
 	return state.ArchivedJob{Job: &pb.Job{Id: id, Spec: spec, State: pb.JobState_JOB_STATE_FAILED, SubmitIndex: order, SubmitOrdinal: ordinal, Epoch: 1,
@@ -42,7 +42,7 @@ func ended(id string, order uint64, ordinal uint32, endMS int64) state.ArchivedJ
 		Events:   []*pb.Event{{JobId: id, Index: order, Kind: "job.failed", Message: "rank 0: exit 3"}}}
 }
 
-// array makes the copies of an array, and the array behind them.
+// array returns the members of an array job, followed by the array job itself.
 func array(id string, order uint64, copies int) (all []state.ArchivedJob) {
 	spec := &pb.JobSpec{Name: id[:len(id)-2]}
 	for n := range copies {
@@ -72,8 +72,9 @@ func find(t testing.TB, a *Archive, name string) string {
 	return e.Job.Id
 }
 
-// TestFindAsTheStateDoes looks jobs up by every way that the state knows, of both sides of a block's end.
-func TestFindAsTheStateDoes(t *testing.T) {
+// TestArchiveFindsJobsByIDNameAndArrayIndex checks that the archive resolves the same job
+// references as the live state, including array members on both sides of a block boundary.
+func TestArchiveFindsJobsByIDNameAndArrayIndex(t *testing.T) {
 	a := open(t, DefaultRetention)
 	one := ended("mine-1", 3, 0, 7)
 	add(t, a, 10, one)
@@ -100,8 +101,9 @@ func TestFindAsTheStateDoes(t *testing.T) {
 	}
 }
 
-// TestEntryAgainChangesNothing replays the log as a restart does.
-func TestEntryAgainChangesNothing(t *testing.T) {
+// TestReplayedEntriesDoNotDuplicateArchivedJobs adds the same Raft entries twice, as a server does
+// after a restart.
+func TestReplayedEntriesDoNotDuplicateArchivedJobs(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "archive.db")
 	for range 2 {
 		a, err := Open(path, DefaultRetention, failOnDamage(t))
@@ -120,14 +122,14 @@ func TestEntryAgainChangesNothing(t *testing.T) {
 	}
 }
 
-// TestListIsWhatASortedSliceGives holds List, from any job and in both directions, against a plain slice; some of the
-// jobs have been dropped by their age.
-func TestListIsWhatASortedSliceGives(t *testing.T) {
+// TestListJobsMatchesSortedSliceModel compares ListJobs with a sorted slice, from any starting job
+// and in both directions, while old jobs expire.
+func TestListJobsMatchesSortedSliceModel(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		a := open(t, RetentionLimits{MaxAge: 50 * time.Millisecond, MaxBytes: 1 << 30})
 		var all []*pb.Job
 		newest := int64(0)
-		oldest := map[string]int64{} // when the last of the job's block ended
+		oldest := map[string]int64{} // finish time of the last job in each job's block
 		for i := range uint64(rapid.IntRange(1, 12).Draw(rt, "entries")) {
 			var jobs []state.ArchivedJob
 			end := int64(rapid.IntRange(1, 100).Draw(rt, "end"))
@@ -146,7 +148,7 @@ func TestListIsWhatASortedSliceGives(t *testing.T) {
 			}
 			newest = max(newest, last)
 			add(t, a, i+1, jobs...)
-			for drop := true; drop && len(all) > len(jobs); { // the oldest blocks go, and never the newest
+			for drop := true; drop && len(all) > len(jobs); { // The oldest blocks expire, but the newest block is always kept.
 				if drop = oldest[all[0].Id] < newest-50; drop {
 					block := all[0].SubmitIndex
 					all = slices.DeleteFunc(all, func(j *pb.Job) bool { return j.SubmitIndex == block })
@@ -179,8 +181,9 @@ func TestListIsWhatASortedSliceGives(t *testing.T) {
 	})
 }
 
-// TestBoundByBytes keeps the newest, and drops what is found by the indexes too.
-func TestBoundByBytes(t *testing.T) {
+// TestSizeLimitEvictsOldestJobs checks that the archive keeps the newest jobs, and that evicted
+// jobs also disappear from its indexes.
+func TestSizeLimitEvictsOldestJobs(t *testing.T) {
 	a := open(t, RetentionLimits{MaxAge: time.Hour, MaxBytes: 2000})
 	for i := range uint64(50) {
 		add(t, a, i+1, ended(fmt.Sprintf("mine%d-1", i), i+1, 0, 7))
@@ -197,8 +200,9 @@ func TestBoundByBytes(t *testing.T) {
 	}
 }
 
-// TestCarriedUpToAnEntry gives another archive what belongs to a state, and cut off nothing at all.
-func TestCarriedUpToAnEntry(t *testing.T) {
+// TestExportStopsAtIndexAndImportIsAtomic copies the jobs up to a Raft index into another archive.
+// A truncated export must fail to import and leave the destination's jobs in place.
+func TestExportStopsAtIndexAndImportIsAtomic(t *testing.T) {
 	from, to := open(t, DefaultRetention), open(t, DefaultRetention)
 	add(t, from, 5, ended("old-1", 0, 0, 9))
 	add(t, from, 10, array("sweep-1", 1, 2000)...)
@@ -245,7 +249,7 @@ func TestCarriedUpToAnEntry(t *testing.T) {
 	}
 }
 
-// BenchmarkList reads a page of a thousand copies, as an export of the history does.
+// BenchmarkList reads a page of 1,000 array members, as a history export does.
 func BenchmarkList(b *testing.B) {
 	a := open(b, DefaultRetention)
 	all := array("sweep-1", 6, 10_000)
@@ -257,7 +261,7 @@ func BenchmarkList(b *testing.B) {
 	}
 }
 
-// BenchmarkNewest lists the last fifty arrays of a hundred, each of a thousand copies, as ps does.
+// BenchmarkNewest lists the newest 50 of 100 array jobs with 1,000 members each, as llmos ps does.
 func BenchmarkNewest(b *testing.B) {
 	a := open(b, DefaultRetention)
 	for i := range uint64(100) {
@@ -270,8 +274,10 @@ func BenchmarkNewest(b *testing.B) {
 	}
 }
 
-// TestSharedAndOwnSpecs: a server that has read a snapshot holds a spec for each copy, another one for all, and both keep the same.
-func TestSharedAndOwnSpecs(t *testing.T) {
+// TestArchiveIsIdenticalForSharedAndCopiedSpecs checks that the archived bytes do not depend on
+// whether array members share one spec in memory. They do not share it on a server that was
+// restored from a snapshot.
+func TestArchiveIsIdenticalForSharedAndCopiedSpecs(t *testing.T) {
 	written := func(jobs []state.ArchivedJob) string {
 		a := open(t, DefaultRetention)
 		add(t, a, 12, jobs...)

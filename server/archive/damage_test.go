@@ -127,7 +127,7 @@ func TestBitFlipLosesAtMostOneBlock(t *testing.T) {
 	}
 }
 
-func TestLostPageKeepsTheOtherPages(t *testing.T) {
+func TestRecoveryFromLostPageKeepsRemainingJobs(t *testing.T) {
 	whole, size := sampleFile(t), os.Getpagesize()
 	for at := 0; at < len(whole); at += size {
 		zeroed := slices.Clone(whole)
@@ -143,7 +143,7 @@ func TestLostPageKeepsTheOtherPages(t *testing.T) {
 	}
 }
 
-func TestDamageWhileOpenIsSkippedAndReported(t *testing.T) {
+func TestCorruptionInOpenArchiveIsSkippedAndReported(t *testing.T) {
 	whole := sampleFile(t)
 	for name, use := range map[string]func(*testing.T, *Archive) int{
 		"list": countJobs,
@@ -193,7 +193,8 @@ func TestImportMergesIncompleteArchives(t *testing.T) {
 	}
 }
 
-// Earlier releases wrote backups without checking the blocks.
+// Earlier releases wrote backups without verifying the blocks, so an import can contain a corrupt
+// block.
 func TestImportSkipsDamagedBlock(t *testing.T) {
 	export := bytes.NewBufferString(magic)
 	out := &snapshotframes.Writer{W: export}
@@ -216,9 +217,9 @@ func TestImportSkipsDamagedBlock(t *testing.T) {
 	}
 }
 
-func TestWriteByEarlierReleaseIsNotDamage(t *testing.T) {
+func TestWriteByOlderReleaseIsNotReportedAsCorruption(t *testing.T) {
 	a, _ := openBytes(t, sampleFile(t))
-	must(t, a.db.Load().Update(func(*bbolt.Tx) error { return nil })) // leaves the seal outdated
+	must(t, a.db.Load().Update(func(*bbolt.Tx) error { return nil })) // This write leaves the file's integrity seal outdated.
 	must(t, a.Close())
 	a, err := Open(a.path, DefaultRetention, failOnDamage(t))
 	must(t, err)
@@ -228,7 +229,7 @@ func TestWriteByEarlierReleaseIsNotDamage(t *testing.T) {
 	}
 }
 
-func TestResourceErrorLeavesTheFileInPlace(t *testing.T) {
+func TestOpenKeepsArchiveFileOnResourceError(t *testing.T) {
 	a, _ := openBytes(t, sampleFile(t))
 	must(t, a.Close())
 	var limit syscall.Rlimit
