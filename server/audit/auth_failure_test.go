@@ -47,7 +47,7 @@ func TestFailedCallsAreClassified(t *testing.T) {
 	}
 }
 
-func TestAuthFailureFloodDisplacesNothing(t *testing.T) {
+func TestAuthFailureFloodDoesNotEvictOtherEntries(t *testing.T) {
 	const requests = 10_000
 	dir := t.TempDir()
 	l := Open(Config{Dir: dir, Log: slog.New(slog.DiscardHandler), DenialFlushTick: make(chan time.Time)})

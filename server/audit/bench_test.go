@@ -6,7 +6,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// BenchmarkLine is what one submit costs the goroutine that writes.
+// BenchmarkLine measures the writer goroutine's cost to produce the audit line for one job
+// submission.
 func BenchmarkLine(b *testing.B) {
 	c, r := submit(1), &pb.Result{Index: 1, JobId: "train-1"}
 	b.ReportAllocs()

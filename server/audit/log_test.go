@@ -23,7 +23,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// open starts a log whose minutes never pass.
+// open opens an audit log whose once-a-minute flush of denials never fires.
 func open(t *testing.T, dir string) *Log {
 	t.Helper()
 	l := Open(Config{Dir: dir, Log: slog.New(slog.DiscardHandler), DenialFlushTick: make(chan time.Time)})
@@ -31,8 +31,8 @@ func open(t *testing.T, dir string) *Log {
 	return l
 }
 
-// entry is what stands at an index of the replicated log: a submit by bob, and now and then what the leader does by
-// itself, or two commands.
+// entry returns the test's Raft entry for an index. Most entries contain one job submission by bob.
+// Some contain an internal command of the leader, or two commands.
 func entry(index uint64) (*pb.Entry, []*pb.Result) {
 	e := &pb.Entry{TimeMs: int64(index) * 1000}
 	if index%5 == 0 {
@@ -64,7 +64,7 @@ func apply(l *Log, from, to uint64) {
 	}
 }
 
-// written gives the contents of all lines about changes.
+// written returns all lines in the audit log's change files.
 func written(t *testing.T, dir string) (lines []string) {
 	t.Helper()
 	names, err := listLogFiles(dir, kindChanges)
@@ -83,10 +83,9 @@ func written(t *testing.T, dir string) (lines []string) {
 	return lines
 }
 
-// TestRender writes every field of a command as protojson does.
-func TestRender(t *testing.T) {
+func TestRequestEncodingMatchesProtojson(t *testing.T) {
 	c := submit(1)
-	c.GetSubmitJob().Spec.Roles[0].Env = nil // secret
+	c.GetSubmitJob().Spec.Roles[0].Env = nil // Environment variables are sensitive and would be redacted.
 	fill(c.ProtoReflect(), 6)
 	for _, m := range []proto.Message{c, &pb.SubmitJob{}, c.GetSubmitJob()} {
 		raw, err := protojson.MarshalOptions{UseProtoNames: true}.Marshal(m)
@@ -103,7 +102,7 @@ func TestRender(t *testing.T) {
 	}
 }
 
-// fill gives every field that is not secret a value, so many messages deep.
+// fill sets every non-sensitive field of m, recursing up to depth messages deep.
 func fill(m protoreflect.Message, depth int) {
 	for i := range m.Descriptor().Fields().Len() {
 		f := m.Descriptor().Fields().Get(i)
@@ -156,7 +155,7 @@ func value(f protoreflect.FieldDescriptor) protoreflect.Value {
 	return protoreflect.ValueOfInt64(-1 << 60)
 }
 
-func TestLineOfAChange(t *testing.T) {
+func TestAppliedCommandProducesExpectedAuditLine(t *testing.T) {
 	dir := t.TempDir()
 	l := open(t, dir)
 	apply(l, 1, 1)
@@ -169,9 +168,10 @@ func TestLineOfAChange(t *testing.T) {
 	}
 }
 
-// TestRestarts ends a log at any byte of its files, as a crash or a lost power supply does, and has it applied again from
-// any snapshot before: in the end it has the lines of a log that was never ended, each once.
-func TestRestarts(t *testing.T) {
+// TestCrashRecoveryWritesEachLineExactlyOnce truncates the audit files at random offsets, as a
+// crash or power loss does, and replays the Raft log from an earlier snapshot. The result must
+// equal that of an uninterrupted run.
+func TestCrashRecoveryWritesEachLineExactlyOnce(t *testing.T) {
 	const last = 60
 	whole := t.TempDir()
 	l := open(t, whole)
@@ -222,7 +222,8 @@ func fileSize(t *testing.T, dir string) int64 {
 	return info.Size()
 }
 
-// cut takes away some of what was written after a file had a size, and may leave zeros as file systems do.
+// cut truncates the change file at a random offset after from. It may leave trailing zeros, as file
+// systems do after a crash.
 func cut(t *testing.T, dir string, from int64, dice *rand.Rand) {
 	t.Helper()
 	names, _ := listLogFiles(dir, kindChanges)
@@ -241,8 +242,9 @@ func cut(t *testing.T, dir string, from int64, dice *rand.Rand) {
 	}
 }
 
-// TestSnapshotLeavesAGap has a server get a snapshot in place of the entries that it missed.
-func TestSnapshotLeavesAGap(t *testing.T) {
+// TestSnapshotRestoreIsRecordedAsGap simulates a server that receives a snapshot instead of the
+// entries that it missed.
+func TestSnapshotRestoreIsRecordedAsGap(t *testing.T) {
 	l := open(t, t.TempDir())
 	apply(l, 1, 4)
 	l.RecordSnapshotRestore(30)
@@ -253,10 +255,11 @@ func TestSnapshotLeavesAGap(t *testing.T) {
 	}
 }
 
-// TestUnwritableFolder takes the folder away: nothing waits, what is lost is counted, and a line tells of it later.
-func TestUnwritableFolder(t *testing.T) {
+// TestUnwritableDirectoryCountsLostLines checks that write errors do not block the caller, that
+// lost lines are counted, and that the gap is recorded once writing works again.
+func TestUnwritableDirectoryCountsLostLines(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "audit")
-	if err := os.WriteFile(dir, nil, 0o600); err != nil { // a file in its place stops root, too
+	if err := os.WriteFile(dir, nil, 0o600); err != nil { // A file in place of the directory makes writes fail even for root.
 		t.Fatal(err)
 	}
 	l := open(t, dir)
@@ -275,8 +278,7 @@ func TestUnwritableFolder(t *testing.T) {
 	}
 }
 
-// TestSteadyFlow never pauses: lines are written all the same.
-func TestSteadyFlow(t *testing.T) {
+func TestLinesAreFlushedUnderContinuousLoad(t *testing.T) {
 	l := open(t, t.TempDir())
 	for i, end := uint64(1), time.Now().Add(time.Minute); fileSize(t, l.cfg.Dir) == 0; i++ {
 		apply(l, i, i)
@@ -286,8 +288,9 @@ func TestSteadyFlow(t *testing.T) {
 	}
 }
 
-// TestFullQueue has nobody write: taking goes on, and the queue stays bounded.
-func TestFullQueue(t *testing.T) {
+// TestFullQueueDropsLinesWithoutBlocking records entries while no writer drains the queue. The
+// queue must stay bounded, and the dropped lines must be recorded as a gap.
+func TestFullQueueDropsLinesWithoutBlocking(t *testing.T) {
 	l := &Log{queue: make(chan queueItem, 3)}
 	e := &pb.Entry{Commands: []*pb.Command{submit(1)}}
 	for i := range uint64(10) {
@@ -299,8 +302,7 @@ func TestFullQueue(t *testing.T) {
 	}
 }
 
-// TestOldFilesGo lets days pass and files fill.
-func TestOldFilesGo(t *testing.T) {
+func TestRotationDeletesFilesByAgeAndSize(t *testing.T) {
 	now := time.Now()
 	s := rotatingFile{dir: t.TempDir(), kind: kindCalls, maxBytes: maxCallsBytes, now: func() time.Time { return now }}
 	for range 3 {
@@ -312,7 +314,7 @@ func TestOldFilesGo(t *testing.T) {
 	if names, _ := listLogFiles(s.dir, kindCalls); len(names) != 3 {
 		t.Errorf("%d files after three days, want one of each", len(names))
 	}
-	s.maxBytes = maxFileBytes + s.size*2 // room for the next file and two of the others
+	s.maxBytes = maxFileBytes + s.size*2 // The limit fits the next file and two of the existing files.
 	if _, err := s.appendLines([]*Line{{Actor: "bob"}}); err != nil {
 		t.Fatal(err)
 	}
@@ -328,8 +330,9 @@ func TestOldFilesGo(t *testing.T) {
 	}
 }
 
-// TestDenialsAreCounted refuses one caller a million times, and many callers once.
-func TestDenialsAreCounted(t *testing.T) {
+// TestRepeatedDenialsAreAggregated records a million denials for one caller and one denial each for
+// many callers. The number of audit lines must stay bounded.
+func TestRepeatedDenialsAreAggregated(t *testing.T) {
 	minute := make(chan time.Time)
 	l := Open(Config{Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler), DenialFlushTick: minute})
 	defer l.Close()
@@ -351,7 +354,7 @@ func TestDenialsAreCounted(t *testing.T) {
 	}
 }
 
-func TestQueries(t *testing.T) {
+func TestSearchFiltersChangesAndCalls(t *testing.T) {
 	l := open(t, t.TempDir())
 	apply(l, 1, 40)
 	l.RecordCall(&Line{Time: formatTimestamp(50_000), Actor: "u-eve", Method: "Exec", Job: "train-3_7", Outcome: "begun"})
@@ -376,8 +379,9 @@ func TestQueries(t *testing.T) {
 	}
 }
 
-// TestTampering changes, removes and cuts lines.
-func TestTampering(t *testing.T) {
+// TestSearchDetectsTamperedLines edits or deletes lines in an audit file, and expects an integrity
+// error.
+func TestSearchDetectsTamperedLines(t *testing.T) {
 	for name, change := range map[string]func(lines [][]byte) [][]byte{
 		"another name": func(lines [][]byte) [][]byte {
 			lines[3] = bytes.Replace(lines[3], []byte("u-bob"), []byte("u-eve"), 1)
@@ -404,8 +408,9 @@ func TestTampering(t *testing.T) {
 	}
 }
 
-// TestOtherPlaces has a file and a journal of the test's own get the lines.
-func TestOtherPlaces(t *testing.T) {
+// TestLinesAreForwardedToFileAndJournal forwards audit lines to a temporary file and to a fake
+// systemd journal socket.
+func TestLinesAreForwardedToFileAndJournal(t *testing.T) {
 	dir := t.TempDir()
 	l := Open(Config{Dir: filepath.Join(dir, "audit"), ForwardTo: filepath.Join(dir, "copy"), Log: slog.New(slog.DiscardHandler)})
 	apply(l, 1, 6)

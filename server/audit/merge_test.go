@@ -10,8 +10,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// reply makes a server's answer of words: 7 is change 7, 7x another text of it, and a word without a number a call. Changes are
-// at the second of their index.
+// reply builds a server's reply with one line per word. "7" is the change at index 7, "7x" is the
+// same change with different text, and a word without a number is a call. The timestamp of a change
+// is its index in seconds.
 func reply(server string, first, last uint64, words ...string) ServerReply {
 	r := ServerReply{Server: server, Result: QueryResult{First: first, Last: last}}
 	for i, word := range words {
@@ -33,15 +34,15 @@ func reply(server string, first, last uint64, words ...string) ServerReply {
 	return r
 }
 
-func TestMerge(t *testing.T) {
+func TestMergeCombinesRepliesAndReportsMismatches(t *testing.T) {
 	gap := reply("s-2", 0, 9, "8", "9")
 	gap.Result.Gaps = []Gap{{From: 1, To: 7}}
 	gone := ServerReply{Server: "s-3", UnreachableReason: "it is off"}
 	for _, c := range []struct {
 		name    string
 		replies []ServerReply
-		want    string // lines
-		differ  string // servers
+		want    string // the expected merged lines
+		differ  string // the servers whose lines are expected to differ
 	}{
 		{"the same, and a call of each", []ServerReply{reply("s-1", 0, 9, "exec", "7", "9"), reply("s-2", 0, 9, "login", "7", "9")}, "exec login 7 9", ""},
 		{"one was changed", []ServerReply{reply("s-1", 0, 9, "7", "9"), reply("s-2", 0, 9, "7x", "9"), reply("s-3", 0, 9, "7", "9")}, "7 9", "s-2"},

@@ -11,10 +11,10 @@ import (
 	"llmos/server/audit"
 )
 
-// suspicious are parts of names that secrets have.
+// suspicious lists substrings of field names that suggest a secret.
 var suspicious = []string{"key", "token", "secret", "env", "password", "passphrase", "credential", "login", "private", "sealed", "auth"}
 
-// harmless are fields that look like secrets and are none, each with what it is.
+// harmless maps each field that looks like a secret but is not to the reason why it is safe to log.
 var harmless = map[string]string{
 	"llmos.v1.ArtifactRef.manifest_sha256":      "names content, which only those may read who may read its artifact",
 	"llmos.v1.ArtifactVersion.manifest_sha256":  "likewise",
@@ -43,9 +43,10 @@ var harmless = map[string]string{
 	"llmos.v1.TokenCharge.completion_tokens":    "likewise",
 }
 
-// TestSecretsAreMarked walks every message that a command can hold. A field that may be a secret is either marked as
-// sensitive in its proto file, and never written, or listed above as harmless.
-func TestSecretsAreMarked(t *testing.T) {
+// TestSecretLikeFieldsAreMarkedSensitive walks every message that a command can contain. A field
+// that may be a secret must either be marked as sensitive in its proto file, which keeps it out of
+// the audit log, or be listed in harmless.
+func TestSecretLikeFieldsAreMarkedSensitive(t *testing.T) {
 	seen, listed, marked := map[protoreflect.FullName]bool{}, map[string]bool{}, 0
 	var walk func(m protoreflect.MessageDescriptor)
 	walk = func(m protoreflect.MessageDescriptor) {

@@ -19,7 +19,7 @@ type server struct{}
 func (server) ServerID() string         { return "s-1" }
 func (server) LocalState() *state.State { return state.New() }
 
-// hasty is a caller that hangs up as soon as it has the exit code.
+// hasty is a server stream whose client disconnects as soon as it receives the exit code.
 type hasty struct {
 	grpc.ServerStream
 	ctx    context.Context
@@ -38,8 +38,7 @@ func (h *hasty) SendMsg(any) error {
 	return nil
 }
 
-// TestACommandThatHasEnded is done, however soon its caller hangs up.
-func TestACommandThatHasEnded(t *testing.T) {
+func TestFinishedExecIsLoggedAsDoneDespiteDisconnect(t *testing.T) {
 	dir := t.TempDir()
 	log := Open(Config{Dir: dir, Log: slog.New(slog.DiscardHandler)})
 	_, stream := Interceptors(log, server{})
