@@ -17,7 +17,8 @@ func (s source) LocalState() *state.State               { return s.st }
 func (s source) Now() time.Time                         { return time.UnixMilli(1000) }
 func (s source) Leader() (id, addr string, isSelf bool) { return "s-1", "", true }
 
-// BenchmarkCall is what a call costs before and in its handler, in a cluster of a thousand people.
+// BenchmarkCall measures the cost to authenticate and authorize one call in a cluster with 1,000
+// users.
 func BenchmarkCall(b *testing.B) {
 	txn := state.New().Begin(1, 1)
 	policy := &pb.AccessPolicy{}

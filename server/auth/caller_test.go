@@ -15,8 +15,7 @@ import (
 	"llmos/transport"
 )
 
-// TestAddress believes a server alone that says where a caller called from.
-func TestAddress(t *testing.T) {
+func TestForwardedAddressIsTrustedOnlyFromServers(t *testing.T) {
 	from := &net.TCPAddr{IP: net.IPv4(10, 0, 0, 7), Port: 4321}
 	for _, c := range []struct {
 		name string
@@ -42,14 +41,15 @@ func TestAddress(t *testing.T) {
 	}
 }
 
-// server is one whose cluster has a state version.
+// server is a fake server that provides a fixed state, and with it the cluster's state version.
 type server struct{ st *state.State }
 
 func (s server) LocalState() *state.State { return s.st }
 func (s server) ServerID() string         { return "s-1" }
 
-// TestSign leaves a command as it is while older programs may have to read it.
-func TestSign(t *testing.T) {
+// TestSetCommandCallerRequiresStateVersion6 checks that the caller is omitted from a command while
+// older servers may still have to decode it.
+func TestSetCommandCallerRequiresStateVersion6(t *testing.T) {
 	for version, want := range map[uint32]bool{5: false, 6: true} {
 		f := fsm.New()
 		f.Apply(1, &pb.Entry{Commands: []*pb.Command{{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{

@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// TestBuckets checks the arithmetic of the limiter on a clock of its own.
-func TestBuckets(t *testing.T) {
+func TestJoinRateLimiterEnforcesBurstAndRefillRate(t *testing.T) {
 	now := time.Unix(0, 0)
 	l := NewJoinRateLimiter(func() time.Time { return now })
 	admitted := func(n int) (ok int) {

@@ -31,8 +31,8 @@ provider:
     -----END CERTIFICATE-----
 `
 
-// TestRoundTrip: what is shown can be applied, and says the same.
-func TestRoundTrip(t *testing.T) {
+// TestPolicyFileRoundTrips checks that a formatted access policy parses back to the same policy.
+func TestPolicyFileRoundTrips(t *testing.T) {
 	policy, err := ParsePolicyFile("access.yaml", []byte(whole))
 	if err != nil {
 		t.Fatal(err)
@@ -47,11 +47,10 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// TestFaults: each names the line or the field, and what to write.
-func TestFaults(t *testing.T) {
+func TestPolicyFileErrorsNameLocationAndFix(t *testing.T) {
 	for src, want := range map[string]string{
-		"grants:\n- {to: [ann], role: king}\n":              `grants[0].role: "king" is no role (hint: say viewer, member, operator, admin or gateway)`,
-		"grants:\n- {to: [ann], roll: admin}\n":             `line 2: access.yaml does not say who may do what: unknown field "roll" (hint: write it as llmos access show does)`,
+		"grants:\n- {to: [ann], role: king}\n":              `grants[0].role: "king" is no role (hint: use viewer, member, operator, admin or gateway)`,
+		"grants:\n- {to: [ann], roll: admin}\n":             `line 2: access.yaml is not a valid access policy: unknown field "roll" (hint: to see the expected format, run: llmos access show)`,
 		"grants: {to: [ann]}\n":                             "",
 		"grants:\n- {to: [ann], role: admin\n":              "",
 		"grants:\n- to: [ann]\n  role: admin\nGrants: []\n": "",
