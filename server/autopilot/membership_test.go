@@ -8,8 +8,10 @@ import (
 	"time"
 )
 
-// world writes a Sighting as text: "v" voter, "n" non-voter, "-" no member; then "+" healthy
-// or "!" not, and how many seconds that has been so; "@addr" where gossip sees it, "@" nowhere.
+// world parses an Observation from text that has one word per server, such as "b:v+9@b1". After the
+// server ID, "v" means voter, "n" non-voter and "-" not a member. Next, "+" means healthy and "!"
+// unhealthy, followed by the number of seconds in that state. "@addr" is the server's gossip
+// address; a bare "@" means that it has none.
 func world(text string) Observation {
 	s := Observation{Self: "a", GossipAddrs: map[string]string{}, Health: map[string]ServerHealth{}, LastIndex: 1000, StableAfter: 10 * time.Second, DeadAfter: 600 * time.Second}
 	for _, word := range strings.Fields(text) {
@@ -35,7 +37,7 @@ func world(text string) Observation {
 	return s
 }
 
-func TestDecide(t *testing.T) {
+func TestNextMembershipChange(t *testing.T) {
 	for _, row := range []struct{ name, world, want string }{
 		{"nothing to do", "a:v+0@a1 b:v+9@b1 c:v+9@c1", "nothing"},
 		{"a new server comes in without a vote", "a:v+0@a1 b:-+0@b1", "set b b1 nonvoter"},
@@ -65,7 +67,7 @@ func TestDecide(t *testing.T) {
 	}
 }
 
-func TestLaggingServerWaits(t *testing.T) {
+func TestLaggingServerIsNotPromoted(t *testing.T) {
 	s := world("a:v+0@a1 b:n+60@b1")
 	s.LastIndex = 990 + maxPromotionLag + 1
 	if c := NextMembershipChange(s); c != nil {
@@ -89,7 +91,7 @@ func told(c *MembershipChange) string {
 	return "remove " + c.Remove
 }
 
-func TestOtherVoters(t *testing.T) {
+func TestOtherVotersExcludesSelfAndNonVoters(t *testing.T) {
 	members := []Member{{ID: "leader", Voter: true}, {ID: "joins"}, {ID: "votes", Voter: true}}
 	if got := OtherVoters(members, "leader"); !slices.Equal(got, []string{"votes"}) {
 		t.Errorf("got %v, want the other voter alone", got)

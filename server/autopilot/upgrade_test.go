@@ -22,7 +22,7 @@ func TestPlanUpgrade(t *testing.T) {
 		inForce, newest uint32
 		third           ServerVersion
 		next            uint32
-		in              time.Duration // -1: not by itself
+		in              time.Duration // time until the automatic upgrade; -1 if there is none
 		held            bool
 		waits           string
 	}{
@@ -32,9 +32,9 @@ func TestPlanUpgrade(t *testing.T) {
 		{"one clock a year ahead", 5, 6, server("c", func(s *ServerVersion) { s.SupportedFor = 365 * 24 * time.Hour }), 6, 0, false, ""},
 		{"held", 5, 6, server("c", func(s *ServerVersion) { s.Held = true }), 6, -1, true, ""},
 		{"one of the release before", 5, 6, server("c", func(s *ServerVersion) { s.BinaryVersion, s.MaxStateVersion = "1.0", 0 }), 5, -1, false,
-			"server c at c:7300 runs llmos 1.0, which knows state version 5 and no newer one"},
+			"server c at c:7300 runs llmos 1.0, which supports only state versions up to 5"},
 		{"one is away", 5, 6, server("c", func(s *ServerVersion) { s.Reachable = false }), 5, -1, false,
-			"server c at c:7300 does not answer, and its program may be an older one"},
+			"server c at c:7300 is unreachable and may run an older llmos version"},
 		{"as far as the oldest can follow", 5, 8, server("c", func(s *ServerVersion) { s.MaxStateVersion = 7 }), 6, 0, false, ""},
 	} {
 		u := PlanUpgrade(c.inForce, c.newest, []ServerVersion{a, b, c.third})
