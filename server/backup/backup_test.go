@@ -17,7 +17,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// source is a small cluster with a part of twice a piece's length beside it.
+// source returns the backup contents of a small cluster, with an additional part that spans several
+// chunks.
 func source(t *testing.T) Contents {
 	t.Helper()
 	m := fsm.New()
@@ -51,7 +52,7 @@ func save(t *testing.T, s Contents) (path string, f *File) {
 	return path, f
 }
 
-func TestBackupIsReadAsWritten(t *testing.T) {
+func TestBackupRoundTrips(t *testing.T) {
 	s := source(t)
 	path, f := save(t, s)
 	got, err := f.ReadState()
@@ -83,8 +84,8 @@ func TestBackupIsReadAsWritten(t *testing.T) {
 	}
 }
 
-// TestDamageIsFound cuts and changes a backup anywhere.
-func TestDamageIsFound(t *testing.T) {
+// TestCorruptBackupIsDetected truncates or modifies a backup file at random offsets.
+func TestCorruptBackupIsDetected(t *testing.T) {
 	path, _ := save(t, source(t))
 	whole, err := os.ReadFile(path)
 	if err != nil {
@@ -106,8 +107,9 @@ func TestDamageIsFound(t *testing.T) {
 	})
 }
 
-// TestKeptBackupsAreBounded writes more than are kept, and finds when the next one is due.
-func TestKeptBackupsAreBounded(t *testing.T) {
+// TestSchedulerPrunesOldBackups writes more than maxPeriodicBackups backups, and checks how many
+// remain and when the next backup is due.
+func TestSchedulerPrunesOldBackups(t *testing.T) {
 	s := source(t)
 	k := NewScheduler(t.TempDir(), func(*state.State) (Contents, error) { return s, nil }, slog.New(slog.DiscardHandler))
 	if newest := k.LastBackupTime(); !newest.IsZero() {
