@@ -7,14 +7,15 @@ import (
 	"time"
 )
 
-const noon = 56 * 365 * 24 * time.Hour // since 1970
+const noon = 56 * 365 * 24 * time.Hour // the test's start time, relative to the Unix epoch
 
-// room is a leader with other members. Their clocks are right but for what is said of them.
+// room simulates a leader and other cluster members. Their clocks are correct unless wrong has an
+// offset for them.
 type room struct {
 	t      *testing.T
 	a      timeEstimator
 	passed time.Duration
-	wrong  map[string]time.Duration // by member; "own" is the leader's
+	wrong  map[string]time.Duration // clock offset by member; the key "own" is the leader
 }
 
 func (r *room) now() clockReading {
@@ -29,8 +30,10 @@ func (r *room) hear() {
 	}
 }
 
-// play follows lines of the form "b is +24h", "leads after -1m", "1h passes", "now 1h", "ahead 24h", "skipped 24h"; times
-// that are given back are compared by the second, now and after since noon.
+// play runs a script that has one command per line. "b is +24h" sets a member's clock offset,
+// "leads after -1m" starts a term after an entry with that time, and "1h passes" advances time.
+// "now 1h", "ahead 24h" and "skipped 24h" check the estimator's results to the second. The times in
+// "now" and "leads after" are relative to noon.
 func (r *room) play(script string) {
 	for _, line := range strings.Split(strings.TrimSpace(script), "\n") {
 		words := strings.Fields(line)
@@ -48,7 +51,7 @@ func (r *room) play(script string) {
 		}
 		switch {
 		case words[len(words)-1] == "passes":
-			for end := r.passed + d; r.passed < end; { // entries are written all the time
+			for end := r.passed + d; r.passed < end; { // The leader writes entries continuously.
 				r.passed = min(r.passed+10*time.Second, end)
 				r.hear()
 				r.a.clusterTime(r.now())
@@ -70,7 +73,7 @@ func (r *room) play(script string) {
 	}
 }
 
-func TestAgreement(t *testing.T) {
+func TestClusterTimeFollowsMajorityOfClocks(t *testing.T) {
 	for name, script := range map[string]string{
 		"the leader's clock jumps a day ahead and back": `
 			b is 0s
@@ -148,8 +151,9 @@ func TestAgreement(t *testing.T) {
 	}
 }
 
-// TestTimeIsOrderly: whatever clocks are set to, time never goes back, and while most are right it is not ahead of them.
-func TestTimeIsOrderly(t *testing.T) {
+// TestClusterTimeIsMonotonicUnderClockJumps sets clocks at random. Cluster time must never go
+// backward, and must not run ahead while a majority of the clocks is correct.
+func TestClusterTimeIsMonotonicUnderClockJumps(t *testing.T) {
 	for seed := range uint64(200) {
 		rnd := rand.New(rand.NewPCG(seed, 1))
 		r := &room{t: t, wrong: map[string]time.Duration{"own": 0, "b": 0, "c": 0, "d": 0, "e": 0}}
