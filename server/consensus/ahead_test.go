@@ -14,7 +14,8 @@ import (
 	"llmos/server/raftstore"
 )
 
-// disk is a leader's log whose next write of a command waits for its outcome.
+// disk is a Raft log store that blocks each write of a command until the test sends the result to
+// outcome.
 type disk struct {
 	*raft.InmemStore
 	outcome chan error
@@ -29,7 +30,8 @@ func (d *disk) StoreLogs(logs []*raft.Log) error {
 	return d.InmemStore.StoreLogs(logs)
 }
 
-// obliging is a follower that says yes to everything, and tells of each command that it is sent.
+// obliging starts a fake follower that accepts every RPC and sends the index of each command that
+// it receives to commands.
 func obliging(t *testing.T) (addr raft.ServerAddress, commands <-chan uint64) {
 	follower, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, long, io.Discard)
 	if err != nil {
@@ -63,12 +65,12 @@ func obliging(t *testing.T) (addr raft.ServerAddress, commands <-chan uint64) {
 	return follower.LocalAddr(), sent
 }
 
-// leader is Raft on such a disk, with that follower.
+// leader is a Raft leader with a blocking log store (disk) and one fake follower (obliging).
 type leader struct {
 	*raft.Raft
 	disk     *disk
 	commands <-chan uint64
-	held     chan uint64 // the answers that the wire has held back for the disk
+	held     chan uint64 // indexes whose responses the transport delays until the disk write ends
 }
 
 func newLeader(t *testing.T, follower raft.ServerSuffrage) *leader {
@@ -108,7 +110,7 @@ func newLeader(t *testing.T, follower raft.ServerSuffrage) *leader {
 	return l
 }
 
-// answered proposes a command, and returns once the follower has got it and its answer has come.
+// answered proposes a command, and returns once the follower has received and acknowledged it.
 func (l *leader) answered() (raft.ApplyFuture, uint64) {
 	future := l.Apply([]byte("command"), 0)
 	index := <-l.commands
@@ -117,7 +119,7 @@ func (l *leader) answered() (raft.ApplyFuture, uint64) {
 	return future, index
 }
 
-func TestAnEntryIsSentWhileItIsWrittenAndCommitsAfterwards(t *testing.T) {
+func TestEntryReplicatesDuringWriteAndCommitsAfter(t *testing.T) {
 	l := newLeader(t, raft.Voter)
 	for range 3 {
 		future, index := l.answered()
@@ -131,18 +133,18 @@ func TestAnEntryIsSentWhileItIsWrittenAndCommitsAfterwards(t *testing.T) {
 	}
 }
 
-func TestAnEntryThatTheLeaderCannotWriteDoesNotCommit(t *testing.T) {
+func TestEntryDoesNotCommitIfLeaderWriteFails(t *testing.T) {
 	l := newLeader(t, raft.Voter)
 	future, index := l.answered()
 	l.disk.outcome <- errors.New("the disk is full")
-	for <-l.held != index { // the pipeline has ended, and the entry is sent again by a call of its own
+	for <-l.held != index { // The pipeline has closed, so Raft resends the entry in a separate RPC.
 	}
 	if l.Apply([]byte("next"), 0).Error() == nil || future.Error() == nil || l.CommitIndex() >= index {
 		t.Errorf("%d entries are committed, and %d was not written", l.CommitIndex(), index)
 	}
 }
 
-func TestTheOnlyVoterWaitsForItsDisk(t *testing.T) {
+func TestSoleVoterDoesNotCommitBeforeDiskWrite(t *testing.T) {
 	l := newLeader(t, raft.Nonvoter)
 	future := l.Apply([]byte("command"), 0)
 	l.disk.outcome <- errors.New("the disk is full")

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestWait(t *testing.T) {
+func TestBatchWindowComputesDelayForExpectedWriters(t *testing.T) {
 	const ms = time.Millisecond
 	for _, c := range []struct {
 		why               string
@@ -36,7 +36,7 @@ func TestWait(t *testing.T) {
 	}
 }
 
-func TestNextTakesWhoComesInTime(t *testing.T) {
+func TestBatchWindowCollectsWritesUntilDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var w batchWindow
 		for range 3 {

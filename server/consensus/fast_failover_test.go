@@ -13,10 +13,11 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// long is for clocks that must not bring an election about: without a succession no test here would end.
+// long is a Raft timeout that never fires during a test, so that only fast failover can trigger an
+// election.
 const long = time.Hour
 
-// named is a connection whose first line says who has opened it, as a certificate does.
+// named is a connection whose first line identifies the dialer, in place of a TLS certificate.
 type named struct {
 	net.Conn
 	in   *bufio.Reader
@@ -37,14 +38,14 @@ func (n naming) Accept() (net.Conn, error) {
 	return &named{Conn: conn, in: in, from: from[:max(0, len(from)-1)]}, nil
 }
 
-// applied is a state machine that says when an entry has come.
+// signalingFSM is a state machine that signals each applied entry on its channel.
 type signalingFSM chan struct{}
 
 func (f signalingFSM) Apply(*raft.Log) any               { f <- struct{}{}; return nil }
 func (signalingFSM) Snapshot() (raft.FSMSnapshot, error) { return nil, raft.ErrNothingNewToSnapshot }
 func (signalingFSM) Restore(io.ReadCloser) error         { return nil }
 
-// peer is one of three servers.
+// peer is one server of a three-server Raft cluster.
 type peer struct {
 	id      string
 	l       net.Listener
@@ -97,7 +98,7 @@ func threePeers(t *testing.T) []*peer {
 	return peers
 }
 
-// end is what others see of a process that ends: nobody listens, and its connections are closed.
+// end simulates the exit of the peer's process by closing its listener and connections.
 func (p *peer) end() {
 	_ = p.l.Close()
 	p.wire.abortCalls()
@@ -105,8 +106,9 @@ func (p *peer) end() {
 	_ = p.raft.Shutdown().Error()
 }
 
-// TestSuccession: the clocks of Raft stand still here, so only the end of the leader's connections can bring the next one.
-func TestSuccession(t *testing.T) {
+// TestClosedLeaderConnectionsTriggerFastFailover disables Raft's timeouts, so that only the closing
+// of the leader's connections can cause the next election.
+func TestClosedLeaderConnectionsTriggerFastFailover(t *testing.T) {
 	peers := threePeers(t)
 	first, second, third := peers[0], peers[1], peers[2]
 	first.wire.Gate.Campaign()

@@ -10,7 +10,7 @@ import (
 	"llmos/fsm"
 )
 
-func TestUndecodableEntriesHalt(t *testing.T) {
+func TestUndecodableEntryHaltsStateMachine(t *testing.T) {
 	future := protowire.AppendTag(nil, 999, protowire.BytesType)
 	future = protowire.AppendBytes(future, nil)
 	entry := protowire.AppendBytes(protowire.AppendTag(nil, 3, protowire.BytesType), future)

@@ -12,7 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// plainWire is a wire over loopback without TLS, whose only peer is at addr.
+// plainWire returns a Transport that listens on loopback without TLS and connects to its only peer
+// with dial.
 func plainWire(t *testing.T, isLeader *atomic.Bool, dial func(context.Context) (net.Conn, error)) *Transport {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -31,9 +32,10 @@ var (
 	entries = &raft.AppendEntriesRequest{RPCHeader: raft.RPCHeader{Addr: []byte("a")}, Term: 7, PrevLogEntry: 3, PrevLogTerm: 7}
 )
 
-// TestLogWaitsForASilentServer holds log back from a server that does not answer, so that
-// the library does not pile up its pauses, and sends it with the first heartbeat that arrives.
-func TestLogWaitsForASilentServer(t *testing.T) {
+// TestReplicationPausesUntilPeerAnswersHeartbeat checks that log entries for an unreachable server
+// are delayed, so that the Raft library's retry backoff does not grow. The entries are sent as soon
+// as a heartbeat succeeds.
+func TestReplicationPausesUntilPeerAnswersHeartbeat(t *testing.T) {
 	var up, isLeader atomic.Bool
 	isLeader.Store(true)
 	answer, err := net.Listen("tcp", "127.0.0.1:0")
@@ -90,7 +92,7 @@ func TestLogWaitsForASilentServer(t *testing.T) {
 	w.CloseStreams()
 	miss()
 	held = send()
-	isLeader.Store(false) // of this term, at least
+	isLeader.Store(false) // The server is no longer the leader of this term.
 	miss()
 	if err := <-held; err == nil {
 		t.Error("log was sent to nobody")
@@ -101,5 +103,5 @@ func TestLogWaitsForASilentServer(t *testing.T) {
 	w.abortCalls()
 	<-held
 	miss()
-	<-send() // a server that stops holds nothing back
+	<-send() // A server that is shutting down does not delay entries.
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-func TestRepeatedComplaintsAreQuiet(t *testing.T) {
+func TestRaftLoggerSuppressesRepeatedErrors(t *testing.T) {
 	var out bytes.Buffer
 	log := newRaftLogger(slog.New(slog.NewTextHandler(&out, nil)))
 	for range 5 {

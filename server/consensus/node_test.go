@@ -10,9 +10,9 @@ import (
 	"llmos/server/autopilot"
 )
 
-// TestVerifyCountsOnlyNewAnswers delivers the answer to a heartbeat that was sent before
-// the quorum was asked. It says nothing about who leads now.
-func TestVerifyCountsOnlyNewAnswers(t *testing.T) {
+// TestLeaderCheckIgnoresStaleHeartbeatResponses delivers the response to a heartbeat that was sent
+// before the quorum check began. Such a response does not prove current leadership.
+func TestLeaderCheckIgnoresStaleHeartbeatResponses(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -32,7 +32,7 @@ func TestVerifyCountsOnlyNewAnswers(t *testing.T) {
 		t.Error("a server without a vote, or one that follows another, was counted")
 	}
 	n.Transport.heartbeats.recordResponse("c", sentAt, true)
-	n.Transport.heartbeats.recordResponse("c", sent, true) // a slower answer on another connection
+	n.Transport.heartbeats.recordResponse("c", sent, true) // An older response arrives late on another connection.
 	if !n.quorumAckedSince(members, sentAt) || !n.quorumAckedSince(members[:1], sentAt) {
 		t.Error("a majority was not enough")
 	}

@@ -10,7 +10,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// pipelineTo opens a pipeline to a follower that takes the first call, and gives one answer to all others.
+// pipelineTo opens a pipeline to a fake follower that accepts the first AppendEntries call and
+// responds to all others with later.
 func pipelineTo(t *testing.T, later raft.AppendEntriesResponse) raft.AppendPipeline {
 	t.Helper()
 	follower, err := raft.NewTCPTransport("127.0.0.1:0", nil, 1, long, io.Discard)
@@ -47,8 +48,9 @@ func pipelineTo(t *testing.T, later raft.AppendEntriesResponse) raft.AppendPipel
 	return p
 }
 
-// TestPipelineEndsAtARefusal reads answers as Raft does, none after a refusal. Who sends on is told so, and does not wait for ever.
-func TestPipelineEndsAtARefusal(t *testing.T) {
+// TestPipelineClosesAfterRejectedAppend stops reading responses after a rejection, as Raft does.
+// Further sends must return an error instead of blocking forever.
+func TestPipelineClosesAfterRejectedAppend(t *testing.T) {
 	for name, refusal := range map[string]raft.AppendEntriesResponse{"another log": {Term: 1}, "a newer term": {Term: 2, Success: true}} {
 		t.Run(name, func(t *testing.T) {
 			p := pipelineTo(t, refusal)

@@ -18,16 +18,16 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// script is a Raft that answers as it is told.
+// script is a fake Raft whose responses the test controls.
 type script struct {
 	leader  atomic.Bool
 	term    atomic.Uint64
 	index   atomic.Uint64
 	mu      sync.Mutex
 	entries []*pb.Entry
-	answer  func(e *pb.Entry) error // nil error: applied
-	hold    chan struct{}           // when set, Wait blocks until it is closed
-	version atomic.Uint32           // of the state
+	answer  func(e *pb.Entry) error // returns nil if the entry is applied
+	hold    chan struct{}           // if set, Wait blocks until this channel is closed
+	version atomic.Uint32           // the cluster's state version
 }
 
 type scripted struct {
@@ -82,12 +82,12 @@ func newScript(t *testing.T) (*script, *Proposer) {
 	return s, p
 }
 
-// TestOutcomes is the table of RELIABILITY.md B1: only what is surely not in the log is
-// told as not applied.
-func TestOutcomes(t *testing.T) {
+// TestProposerMapsRaftErrorsToErrorKinds checks that a proposal is reported as not applied only if
+// it is certainly absent from the log. Every other failure has an unknown outcome.
+func TestProposerMapsRaftErrorsToErrorKinds(t *testing.T) {
 	for _, row := range []struct {
 		err    error
-		leader bool // afterwards
+		leader bool // whether the server still leads after the error
 		want   pb.ErrorKind
 	}{
 		{nil, true, pb.ErrorKind_ERROR_KIND_UNSPECIFIED},
@@ -119,7 +119,7 @@ func TestOutcomes(t *testing.T) {
 	}
 }
 
-func TestManyProposalsShareEntries(t *testing.T) {
+func TestConcurrentProposalsAreBatched(t *testing.T) {
 	const callers = 400
 	s, p := newScript(t)
 	s.hold = make(chan struct{})
@@ -150,7 +150,8 @@ func TestManyProposalsShareEntries(t *testing.T) {
 	queued.Wait()
 	close(s.hold)
 	wg.Wait()
-	// While the first entries are held, the others gather: far fewer entries than callers.
+	// Proposals accumulate while the first entries are blocked, so there must be far fewer entries
+	// than callers.
 	if n := len(s.entries); n > maxInflightEntries+2*callers*2/maxEntryCommands+2 {
 		t.Errorf("%d proposals made %d entries", callers, n)
 	}
@@ -169,7 +170,7 @@ func TestManyProposalsShareEntries(t *testing.T) {
 	}
 }
 
-func TestContextEnds(t *testing.T) {
+func TestCanceledProposalIsDroppedOnlyWhileQueued(t *testing.T) {
 	s, p := newScript(t)
 	s.hold = make(chan struct{})
 	ctx, cancel := context.WithCancel(context.Background())
@@ -182,7 +183,8 @@ func TestContextEnds(t *testing.T) {
 		_, err := p.Propose(ctx, stop("x"))
 		ch <- outcome{i, err}
 	}
-	// These fill every slot, one entry each, because each waits for the one before to be handed over.
+	// These proposals fill every in-flight slot. Each gets its own entry, because the loop waits
+	// until Raft has received the previous one.
 	for i := range maxInflightEntries {
 		go propose(i)
 		waitFor(t, func() bool { s.mu.Lock(); defer s.mu.Unlock(); return len(s.entries) == i+1 })
@@ -211,7 +213,7 @@ func TestContextEnds(t *testing.T) {
 	}
 }
 
-func TestProposalBounds(t *testing.T) {
+func TestProposerEnforcesSizeAndQueueLimits(t *testing.T) {
 	s, p := newScript(t)
 	big := stop(strings.Repeat("x", maxProposalBytes))
 	for name, row := range map[string]struct {
@@ -245,7 +247,7 @@ func TestProposalBounds(t *testing.T) {
 	}
 }
 
-// waitFor polls a condition that another goroutine brings about.
+// waitFor polls until another goroutine makes condition true.
 func waitFor(t *testing.T, condition func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
@@ -260,9 +262,9 @@ func waitFor(t *testing.T, condition func() bool) {
 	}
 }
 
-// TestQueueDoesNotOutliveTheTerm keeps a proposal waiting while another leadership comes
-// and goes. What was decided before it must not be proposed after it.
-func TestQueueDoesNotOutliveTheTerm(t *testing.T) {
+// TestProposalQueuedInEarlierTermIsRejected keeps a proposal queued while the server loses and
+// regains leadership. The proposal is based on stale state and must not reach the log.
+func TestProposalQueuedInEarlierTermIsRejected(t *testing.T) {
 	s, p := newScript(t)
 	s.hold = make(chan struct{})
 	first := make(chan error, maxInflightEntries)
@@ -276,7 +278,7 @@ func TestQueueDoesNotOutliveTheTerm(t *testing.T) {
 	if _, err := p.Enqueue([]*pb.Command{stop("b")}, func(_ []*pb.Result, err error) { late <- err }); err != nil {
 		t.Fatal(err)
 	}
-	s.term.Add(2) // lost, another's, and won again
+	s.term.Add(2) // The server loses leadership for one term and is reelected.
 	close(s.hold)
 	for range maxInflightEntries {
 		if err := <-first; err != nil {

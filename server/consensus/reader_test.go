@@ -13,12 +13,13 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// quorum is a Raft whose answers a test scripts.
+// quorum is a fake Raft for LinearizableReader. The test sets its term, commit index and quorum
+// check result.
 type quorum struct {
 	leader   atomic.Bool
 	term     atomic.Uint64
 	commit   atomic.Uint64
-	command  atomic.Uint64 // newest index whose entry is a command
+	command  atomic.Uint64 // index of the newest entry that contains a command
 	verifies atomic.Int32
 	verify   func() error
 }
@@ -50,7 +51,7 @@ func apply(f *fsm.FSM, index uint64) {
 	f.Apply(index, &pb.Entry{TimeMs: int64(index), Commands: []*pb.Command{{Op: &pb.Command_Collect{Collect: &pb.Collect{}}}}})
 }
 
-func TestReadRecipe(t *testing.T) {
+func TestLinearizableReadRequiresConfirmedLeadership(t *testing.T) {
 	for _, row := range []struct {
 		name string
 		do   func(q *quorum, r *LinearizableReader)
@@ -74,12 +75,11 @@ func TestReadRecipe(t *testing.T) {
 	}
 }
 
-// TestReadWaitsForTheState has entries committed that the state machine has not applied.
-func TestReadWaitsForTheState(t *testing.T) {
+func TestReadWaitsForCommittedEntriesToApply(t *testing.T) {
 	q, f, r := newReader()
 	apply(f, 1)
 	q.commit.Store(5)
-	q.command.Store(4) // 5 is a no-op, which the state never sees
+	q.command.Store(4) // Entry 5 is a no-op, which the state machine never receives.
 	got := make(chan uint64, 1)
 	go func() {
 		s, err := r.Read(context.Background())
@@ -111,8 +111,9 @@ func TestReadWaitsForTheState(t *testing.T) {
 	}
 }
 
-// TestReadersShareQuestions holds the first question; all who come meanwhile share the second.
-func TestReadersShareQuestions(t *testing.T) {
+// TestConcurrentReadsShareQuorumCheck blocks the first quorum check. All reads that arrive in the
+// meantime must share the second check.
+func TestConcurrentReadsShareQuorumCheck(t *testing.T) {
 	const readers = 100
 	q, f, r := newReader()
 	apply(f, 1)

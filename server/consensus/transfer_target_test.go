@@ -10,13 +10,14 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// says is what a server answers, and when; without an index it refuses.
+// says is a fake server's response: its log index and the delay before it responds. An index of 0
+// means that the request fails.
 type says struct {
 	index uint64
 	after time.Duration
 }
 
-func TestChoose(t *testing.T) {
+func TestLeadershipTransferPicksUpToDateServer(t *testing.T) {
 	const leaderIndex, ms, never = 5000, time.Millisecond, time.Hour
 	for _, c := range []struct {
 		why   string

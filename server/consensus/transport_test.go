@@ -10,9 +10,10 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestHeartbeatsHaveNoFastPath pins the answer to hashicorp/raft#695: the handler that
-// Raft sets must not reach the network transport, and pre-vote must stay.
-func TestHeartbeatsHaveNoFastPath(t *testing.T) {
+// TestTransportDisablesHeartbeatFastPath checks the workaround for hashicorp/raft#695. The
+// heartbeat handler that Raft installs must not reach the network transport, and pre-vote must
+// remain supported.
+func TestTransportDisablesHeartbeatFastPath(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

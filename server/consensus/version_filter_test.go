@@ -10,8 +10,9 @@ import (
 	"llmos/server/autopilot"
 )
 
-// What the released program knew, and the command that raises the version, are proposed under its version too.
-func TestReleasedCommandsNeedNoRaise(t *testing.T) {
+// TestBaselineVersionAcceptsExistingCommands checks that a cluster at the baseline state version
+// accepts the commands of that release, and also RaiseVersion.
+func TestBaselineVersionAcceptsExistingCommands(t *testing.T) {
 	s, p := newScript(t)
 	s.version.Store(autopilot.BaselineStateVersion)
 	for _, command := range []*pb.Command{
@@ -28,8 +29,9 @@ func TestReleasedCommandsNeedNoRaise(t *testing.T) {
 	}
 }
 
-// What version 5 does not know of arrays is refused by its name, and nothing is proposed.
-func TestOldClustersRefuseIndicesByName(t *testing.T) {
+// TestOldStateVersionRejectsNewArrayFieldsByName checks that a cluster at state version 5 rejects
+// newer array job fields with an error that names the field, and proposes nothing.
+func TestOldStateVersionRejectsNewArrayFieldsByName(t *testing.T) {
 	for want, spec := range map[string]*pb.JobSpec{
 		"array.indices needs state version 6": {Name: "a", Array: &pb.ArraySpec{Count: 2, Indices: "3,7"}},
 		"after.each needs state version 6":    {Name: "a", After: []*pb.Dependency{{Job: "b", Each: true}}},
