@@ -11,11 +11,11 @@ import (
 	"llmos/server/controller"
 )
 
-// fakeAgent is an agent as the contract describes it, with a journal that survives and
-// messages that arrive late but in order.
+// fakeAgent simulates an agent that follows the agent protocol. Its journal survives restarts, and
+// its messages can be delayed but not reordered.
 type fakeAgent struct {
 	node    string
-	session uint64 // 0: not connected
+	session uint64 // 0 if the agent is not connected
 	inbox   []*pb.ServerMessage
 	outbox  []controller.Event
 	seq     uint64
@@ -27,18 +27,18 @@ type fakeTask struct {
 	epoch   uint64
 	state   pb.TaskState
 	devices []string
-	serves  bool // it is a replica's, answers as long as it runs, and does not end by itself
+	serves  bool // true for a service replica, which is healthy while it runs and never exits by itself
 }
 
-// world is a cluster of one controller and some agents on a log whose outcomes, delays and
-// failures follow a seed. It fails the test at the first broken promise.
+// world simulates a cluster of one controller and several fake agents. A random seed determines
+// proposal outcomes, delays and failures. The test fails at the first violated invariant.
 type world struct {
 	*rig
 	random  *rand.Rand
 	agents  []*fakeAgent
-	started map[string]bool // task IDs
+	started map[string]bool // keyed by task ID
 	next    uint64
-	calm    bool // no faults any more
+	calm    bool // true once fault injection has stopped
 }
 
 func (w *world) agent(node string) *fakeAgent {
@@ -71,14 +71,14 @@ func (a *fakeAgent) describe(id string) *pb.TaskReport {
 
 func (a *fakeAgent) say(reports ...*pb.TaskReport) {
 	if a.session == 0 {
-		return // the next hello says it
+		return // The agent reports the state in its next hello message.
 	}
 	a.seq++
 	a.unacked[a.seq] = true
 	a.outbox = append(a.outbox, controller.ReportsReceived{NodeID: a.node, Session: a.session, Seq: a.seq, Reports: reports})
 }
 
-// receive takes one message as a real agent would.
+// receive handles one server message as a real agent would.
 func (w *world) receive(a *fakeAgent, m *pb.ServerMessage) {
 	switch m := m.Message.(type) {
 	case *pb.ServerMessage_Acknowledge:
@@ -112,7 +112,7 @@ func (w *world) receive(a *fakeAgent, m *pb.ServerMessage) {
 func (w *world) obey(a *fakeAgent, order *pb.Assignment) {
 	id := order.Task.Id
 	if order.Task.Desired == pb.TaskDesired_TASK_DESIRED_STOP {
-		if a.tasks[id] == nil { // never arrived: it never will
+		if a.tasks[id] == nil { // The task's assignment never arrived, and cannot arrive later.
 			a.tasks[id] = &fakeTask{epoch: order.Task.Epoch, state: pb.TaskState_TASK_STATE_STOPPED}
 			a.say(a.describe(id))
 			return
@@ -147,7 +147,7 @@ func (w *world) halt(a *fakeAgent, id string) {
 	}
 }
 
-// end lets one running task end by itself.
+// end makes one running task of the agent exit with the given state.
 func (w *world) end(a *fakeAgent, state pb.TaskState) {
 	for _, id := range slices.Sorted(maps.Keys(a.tasks)) {
 		if t := a.tasks[id]; t.state == pb.TaskState_TASK_STATE_RUNNING && (!t.serves || state == pb.TaskState_TASK_STATE_FAILED) {
@@ -158,7 +158,7 @@ func (w *world) end(a *fakeAgent, state pb.TaskState) {
 	}
 }
 
-// step lets one thing happen.
+// step performs one random event of the simulation.
 func (w *world) step() {
 	a := w.agents[w.random.Intn(len(w.agents))]
 	switch p := w.random.Intn(100); {
@@ -199,12 +199,12 @@ func (w *world) fault(a *fakeAgent, p int) {
 	switch p {
 	case 88:
 		w.end(a, pb.TaskState_TASK_STATE_FAILED)
-	case 89, 90: // the stream breaks; what was under way on it is gone
+	case 89, 90: // The stream breaks, and its in-flight messages are lost.
 		if a.session != 0 {
 			w.loop.Step(controller.SessionClosed{NodeID: a.node, Session: a.session}, w.now)
 			a.session = 0
 		}
-	case 91: // the host dies and comes back later with its journal
+	case 91: // The host crashes and later restarts with its journal.
 		for _, id := range slices.Sorted(maps.Keys(a.tasks)) {
 			if t := a.tasks[id]; t.state == pb.TaskState_TASK_STATE_RUNNING {
 				t.state = pb.TaskState_TASK_STATE_FAILED
@@ -213,7 +213,7 @@ func (w *world) fault(a *fakeAgent, p int) {
 		a.session = 0
 	case 92:
 		w.pass(time.Duration(w.random.Intn(30)) * time.Second)
-	case 93: // leader change: what is in flight may still be applied, before or after
+	case 93: // The leader changes. In-flight proposals may still be applied, before or after the change.
 		for _, f := range w.flight {
 			if w.random.Intn(2) == 0 {
 				w.entry(f.Commands...)
@@ -230,7 +230,7 @@ func (w *world) fault(a *fakeAgent, p int) {
 	}
 }
 
-// outcome ends the oldest proposal, mostly well.
+// outcome completes the oldest in-flight proposal, usually with success.
 func (w *world) outcome() {
 	if len(w.flight) == 0 {
 		return
@@ -247,7 +247,7 @@ func (w *world) outcome() {
 		done.Results, done.Err = nil, fmt.Errorf("no outcome")
 	}
 	changed := controller.StateChanged{State: w.log.State()}
-	if w.random.Intn(2) == 0 { // the outcome may be known before the state is seen
+	if w.random.Intn(2) == 0 { // The controller may receive the outcome before the new state.
 		w.loop.Step(done, w.now)
 		w.collectEffects()
 		w.loop.Step(changed, w.now)

@@ -9,8 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestLine: whatever comes and goes, a line has its jobs in order and counts those between two.
-func TestLine(t *testing.T) {
+// TestJobBucketKeepsOrderAndCountsRanges adds and removes jobs at random. The bucket must keep its
+// jobs in order and correctly count the jobs between any two.
+func TestJobBucketKeepsOrderAndCountsRanges(t *testing.T) {
 	const limit = 3 * maxJobsPerChunk
 	jobs := make([]*pb.Job, limit)
 	for i := range jobs {
@@ -53,8 +54,9 @@ func TestLine(t *testing.T) {
 	})
 }
 
-// TestKinds: jobs share a line if they differ only in what the scheduler does not look at.
-func TestKinds(t *testing.T) {
+// TestSchedulingEquivalentJobsShareBucket checks that two jobs share a backlog bucket only if they
+// differ solely in fields that the scheduler ignores.
+func TestSchedulingEquivalentJobsShareBucket(t *testing.T) {
 	job := func(at uint64) *pb.Job {
 		return &pb.Job{SubmitIndex: at, User: "u", Spec: &pb.JobSpec{Name: "run-1", Roles: []*pb.RoleSpec{{Count: 1, Resources: &pb.Resources{Gpus: 1}}}}}
 	}
@@ -64,7 +66,7 @@ func TestKinds(t *testing.T) {
 	}{
 		"command":  {func(j *pb.Job) { j.Spec.Roles[0].Command = []string{"--lr", "1"} }, true},
 		"number":   {func(j *pb.Job) { j.Spec.Name = "run-2" }, true},
-		"name":     {func(j *pb.Job) { j.Spec.Name = "other-1" }, false}, // run times are predicted by it
+		"name":     {func(j *pb.Job) { j.Spec.Name = "other-1" }, false}, // Run time prediction depends on the name.
 		"GPUs":     {func(j *pb.Job) { j.Spec.Roles[0].Resources.Gpus = 2 }, false},
 		"priority": {func(j *pb.Job) { j.Spec.Priority = 9 }, false},
 		"user":     {func(j *pb.Job) { j.User = "v" }, false},

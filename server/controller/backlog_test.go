@@ -9,7 +9,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// submitMany submits jobs name1, name2 and so on by one entry.
+// submitMany submits n jobs in one Raft entry. Their names are name followed by 1, 2 and so on.
 func (r *rig) submitMany(name string, n int, words ...string) {
 	commands := make([]*pb.Command, n)
 	for i := range commands {
@@ -19,11 +19,12 @@ func (r *rig) submitMany(name string, n int, words ...string) {
 	r.apply(commands[n-1])
 }
 
-// TestLongQueueKeepsOrder: a pass sees only the head of a long queue, and yet no job starts before one whose turn is earlier.
-func TestLongQueueKeepsOrder(t *testing.T) {
+// TestLongBacklogStartsJobsInOrder checks that jobs start in queue order, although a scheduling
+// pass sees only the head of a long backlog.
+func TestLongBacklogStartsJobsInOrder(t *testing.T) {
 	r := newRig(t)
 	r.submitMany("first", 5000, "gpus=1", "cpu=0")
-	for i := range 70 { // so many lines that a pass sees 64 jobs of each
+	for i := range 70 { // With this many buckets, a pass sees only 64 jobs of each.
 		r.submitMany(fmt.Sprintf("later%dx", i), 1, "gpus=1", "cpu=0", fmt.Sprint("retries=", i+1))
 	}
 	for _, node := range []string{"n-a", "n-b", "n-c"} {
@@ -42,9 +43,10 @@ func TestLongQueueKeepsOrder(t *testing.T) {
 	}
 }
 
-// TestBehindLongQueue: a job that asks something else starts from behind a long queue, and one that no pass has seen says why it
-// waits and where, without a pass.
-func TestBehindLongQueue(t *testing.T) {
+// TestDifferentJobStartsFromBehindLongBacklog checks that a job with different resource requests
+// can start behind a long backlog. A job that no pass has seen must report its pending reason and
+// position without triggering a pass.
+func TestDifferentJobStartsFromBehindLongBacklog(t *testing.T) {
 	r := newRig(t)
 	r.do("hello n-a/1 gpus=2")
 	r.submitMany("many", 6000, "gpus=2")

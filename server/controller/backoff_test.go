@@ -8,9 +8,9 @@ import (
 	"llmos/server/controller"
 )
 
-// TestRefusedStopsPause refuses every plan's evictions and every timer's commands, whatever
-// they are, for ten seconds: the loop must not propose the same without end.
-func TestRefusedStopsPause(t *testing.T) {
+// TestControllerBacksOffAfterRejectedStops rejects every eviction and every timer-driven command
+// for ten seconds. The controller must not repeat the proposals in a tight loop.
+func TestControllerBacksOffAfterRejectedStops(t *testing.T) {
 	for name, prepare := range map[string]string{
 		"eviction": `submit_job{request_id:"r2" user:"u" spec{name:"urgent" priority:90 kind:JOB_KIND_BATCH roles{name:"w" count:1 command:"x" resources{gpus:2}}}}`,
 		"drain":    `drain_node{node_id:"n-a" drain{since_ms:1700000000000 stop_at_ms:1700000000001 reason:"new disks"}}`,
@@ -28,7 +28,7 @@ func TestRefusedStopsPause(t *testing.T) {
 			r.do("settle")
 			r.do("log " + prepare)
 			proposals := 0
-			for range 10 * 50 { // a commit takes 20 ms
+			for range 10 * 50 { // Each commit takes 20 ms.
 				r.pass(20 * time.Millisecond)
 				r.heard("n-a")
 				r.flush()
@@ -36,7 +36,7 @@ func TestRefusedStopsPause(t *testing.T) {
 				r.flight = nil
 				for _, p := range inflight {
 					proposals++
-					results := r.entry() // the entry is applied, and what it asks for is refused
+					results := r.entry() // The entry is applied, but its commands are rejected.
 					for _, c := range p.Commands {
 						results = append(results, placementBackoff(c, r.index))
 					}
@@ -63,8 +63,9 @@ func placementBackoff(c *pb.Command, index uint64) *pb.Result {
 	return r
 }
 
-// TestPassesRest has a pass that took long: the next one waits as long, and is not forgotten.
-func TestPassesRest(t *testing.T) {
+// TestSlowSchedulingPassDelaysNextPass checks that the controller pauses for as long as the last
+// pass took, and then runs the delayed pass.
+func TestSlowSchedulingPassDelaysNextPass(t *testing.T) {
 	r := newRig(t)
 	r.do("hello n-a/1 gpus=2")
 	r.do("settle")

@@ -8,7 +8,7 @@ import (
 	"llmos/server/controller"
 )
 
-// crowd is a cluster of many registered and connected nodes, without a word to print.
+// crowd returns a rig with the given number of registered and connected nodes.
 func crowd(b *testing.B, nodes int) *rig {
 	r := newRig(b)
 	for i := range nodes {
@@ -19,7 +19,8 @@ func crowd(b *testing.B, nodes int) *rig {
 	return r
 }
 
-// quiet commits until nothing is in flight and counts the orders to run a task.
+// quiet commits proposals until none is in flight, and returns the number of task assignments that
+// were sent.
 func quiet(r *rig) (orders int) {
 	for {
 		for _, effect := range r.loop.Ready() {
@@ -43,8 +44,8 @@ func quiet(r *rig) (orders int) {
 	}
 }
 
-// BenchmarkSubmitToAssignment is the controller's and the state machine's whole part of
-// one job: submit, plan, assignment, running, end, release.
+// BenchmarkSubmitToAssignment measures the controller and state machine over a job's whole
+// lifecycle: submit, plan, assign, run, finish and release.
 func BenchmarkSubmitToAssignment(b *testing.B) {
 	for _, nodes := range []int{3, 1000, 5000} {
 		b.Run(fmt.Sprintf("%dnodes", nodes), func(b *testing.B) {
@@ -69,8 +70,8 @@ func BenchmarkSubmitToAssignment(b *testing.B) {
 	}
 }
 
-// BenchmarkUnchangedState is the cost of a Ready on a state in which nothing concerns the
-// controller, with 5,000 nodes and 1,000 pending jobs.
+// BenchmarkUnchangedState measures Ready on a state with no relevant changes, with 5,000 nodes and
+// 1,000 pending jobs.
 func BenchmarkUnchangedState(b *testing.B) {
 	r := crowd(b, 5000)
 	for i := range 1000 {

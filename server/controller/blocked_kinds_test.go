@@ -8,9 +8,10 @@ import (
 	"llmos/server/scheduler"
 )
 
-// TestFields: a job that differs from one that waits in anything that a pass looks at is not like it. A new field of a job fails
-// here until it is part of the kind, or listed as what tells equal jobs apart.
-func TestFields(t *testing.T) {
+// TestCanSkipPassComparesEverySchedulingField checks that a job that differs from a blocked job in
+// any scheduling field triggers a pass. A new field of scheduler.Job fails this test until it is
+// either compared or listed here as irrelevant.
+func TestCanSkipPassComparesEverySchedulingField(t *testing.T) {
 	job := func() scheduler.Job {
 		return scheduler.Job{ID: "a-1", Queue: "q", Roles: []scheduler.Role{{Name: "w", Count: 1}}}
 	}
@@ -41,7 +42,7 @@ func TestFields(t *testing.T) {
 	}
 }
 
-// differ gives a field another value.
+// differ changes v to a different value and reports whether it could.
 func differ(v reflect.Value) bool {
 	switch v.Kind() {
 	case reflect.String:
@@ -66,8 +67,9 @@ func differ(v reflect.Value) bool {
 	return true
 }
 
-// TestSaysNothing: a pass that placed something, was cut short, or left elastic jobs running, tells nothing of new jobs.
-func TestSaysNothing(t *testing.T) {
+// TestPassIsNotSkippedAfterInconclusivePass covers passes that placed a job, were truncated or left
+// elastic jobs running. Such a pass does not prove that an identical new job would be blocked.
+func TestPassIsNotSkippedAfterInconclusivePass(t *testing.T) {
 	job := scheduler.Job{Roles: []scheduler.Role{{Count: 1}}}
 	for _, plan := range []*scheduler.Plan{{Placements: make([]scheduler.Placement, 1)}, {PreemptionLimited: true}, {Truncated: true}} {
 		if w := blockedKindsAfterPass(plan, []scheduler.Job{job}, false); w.canSkipPass(&job) {

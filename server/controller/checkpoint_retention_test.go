@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestOtherJobsDoNotDisplaceJobsWithCheckpoints(t *testing.T) {
+func TestJobCleanupKeepsJobsWithRetainedCheckpoints(t *testing.T) {
 	for retention, want := range map[time.Duration][]string{
 		0:                {"plain-0", "plain-1", "plain-2"},
 		time.Millisecond: {"single", "tune", "plain-0", "plain-1", "plain-2"},
@@ -54,7 +54,7 @@ func TestOtherJobsDoNotDisplaceJobsWithCheckpoints(t *testing.T) {
 	}
 }
 
-func TestUserWithMostCheckpointedJobsLosesThemFirst(t *testing.T) {
+func TestCheckpointRetentionEvictsHeaviestUserFirst(t *testing.T) {
 	sweep := &pb.JobSpec{Array: &pb.ArraySpec{Count: 4}}
 	jobs := []*pb.Job{{Id: "train", User: "ann"}, {Id: "sweep-1", User: "bob", Spec: sweep}, {Id: "sweep-2", User: "bob", Spec: sweep}}
 	if got, want := retainCheckpointedJobs(jobs, 0, 8), map[string]bool{"train": true, "sweep-1": false, "sweep-2": true}; !maps.Equal(got, want) {

@@ -10,10 +10,11 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// world is a job whose one rank saves on node a, and nodes that do as they are told.
+// world simulates a single-rank job that saves checkpoints on node a, and nodes that carry out
+// every tier plan.
 type world struct {
 	tierPlanInput
-	sent, written []int64 // steps
+	sent, written []int64 // steps that were sent to a peer, and steps that were written to disk
 }
 
 func newWorld() *world {
@@ -23,13 +24,13 @@ func newWorld() *world {
 		ReplicaCount: 2, GangNodes: nodes[:2], Sources: nodes, Targets: nodes, Node: func(string) *pb.Node { return nil }}}
 }
 
-// save saves the step that is called as the second in which it is.
+// save registers a checkpoint whose step number is the current time in seconds.
 func (w *world) save() {
 	part := state.WithCheckpointHolder(&pb.Checkpoint{Epoch: 1, Step: w.NowMS / 1000, RegisteredMs: w.NowMS}, "a", true)
 	w.Steps = slices.Insert(w.Steps, 0, state.SavedStep{Epoch: 1, Step: part.Step, Ranks: []*pb.Checkpoint{part}, RequiredRanks: []int32{0}, Usable: true})
 }
 
-// obey carries out one plan; copies are made only if asked for.
+// obey computes one tier plan and carries it out. Copies to peers complete only if copies is true.
 func (w *world) obey(copies bool) tierPlan {
 	plan := planCheckpointTiers(w.tierPlanInput)
 	for i, o := range plan.Assignments {
@@ -51,7 +52,7 @@ func (w *world) obey(copies bool) tierPlan {
 	return plan
 }
 
-// train saves every so many seconds, for so many.
+// train advances time by the given number of seconds, and saves a checkpoint at the interval every.
 func (w *world) train(every, seconds int64) {
 	for range seconds {
 		if w.NowMS += 1000; w.NowMS%(every*1000) == 0 {
@@ -77,7 +78,7 @@ func (w *world) is(t *testing.T, want string) {
 	}
 }
 
-func TestEachStepGoesToAPeerAndEveryTwentiethToDisk(t *testing.T) {
+func TestCheckpointsGoToPeerAndEveryTwentiethToDisk(t *testing.T) {
 	w := newWorld()
 	w.train(30, 1860)
 	if len(w.sent) != 62 || !slices.Equal(w.written, []int64{600, 1200, 1800}) {
@@ -86,7 +87,7 @@ func TestEachStepGoesToAPeerAndEveryTwentiethToDisk(t *testing.T) {
 	w.is(t, "1860 memory [a b], 1800 disk [a b], 1200 disk [a b]")
 }
 
-func TestNoMoreIsLostThanTheJobSays(t *testing.T) {
+func TestCheckpointReplicationMeetsJobLossLimit(t *testing.T) {
 	for every := int64(1); every <= 30; every++ {
 		w := newWorld()
 		w.train(every, 300)
@@ -98,7 +99,7 @@ func TestNoMoreIsLostThanTheJobSays(t *testing.T) {
 	}
 }
 
-func TestAStepThatNoneFollowsIsSentAndWrittenInTime(t *testing.T) {
+func TestLastCheckpointIsReplicatedAndPersistedOnTime(t *testing.T) {
 	w := newWorld()
 	w.train(2, 4)
 	w.is(t, "4 memory [a], 2 memory [a b]")
@@ -111,7 +112,7 @@ func TestAStepThatNoneFollowsIsSentAndWrittenInTime(t *testing.T) {
 	w.is(t, "4 both [a b]")
 }
 
-func TestASlowCopyIsNotGivenUpForANewerOne(t *testing.T) {
+func TestSlowCheckpointCopyIsNotReplacedByNewerStep(t *testing.T) {
 	w := newWorld()
 	w.train(30, 30)
 	for range 5 {
@@ -125,7 +126,7 @@ func TestASlowCopyIsNotGivenUpForANewerOne(t *testing.T) {
 	}
 }
 
-func TestTheNewestGoesToDiskWhenNoAttemptFollows(t *testing.T) {
+func TestNewestCheckpointIsPersistedAfterLastAttempt(t *testing.T) {
 	w := newWorld()
 	w.train(2, 4)
 	w.Attempt.State, w.Attempt.EndedMs = pb.AttemptState_ATTEMPT_STATE_ENDED, w.NowMS
@@ -141,7 +142,7 @@ func TestTheNewestGoesToDiskWhenNoAttemptFollows(t *testing.T) {
 	w.is(t, "4 disk [a b]")
 }
 
-func TestWhatALostHostHeldIsCopiedAgain(t *testing.T) {
+func TestCheckpointIsReplicatedAgainAfterHostLoss(t *testing.T) {
 	w := newWorld()
 	w.train(2, 4)
 	w.Sources, w.Targets = []string{"b", "c"}, []string{"b", "c"}
@@ -149,8 +150,9 @@ func TestWhatALostHostHeldIsCopiedAgain(t *testing.T) {
 	w.is(t, "4 memory [a], 2 memory [a b c]")
 }
 
-// TestWhatAllRanksReadGoesAhead: a step that one rank has saved for all goes to its peer first, then to all that would wait for it.
-func TestWhatAllRanksReadGoesAhead(t *testing.T) {
+// TestSharedCheckpointIsPrefetchedToAllRanks covers a checkpoint that one rank saves for the whole
+// gang. It is copied to the peer first, and then to every node that would need it for a restart.
+func TestSharedCheckpointIsPrefetchedToAllRanks(t *testing.T) {
 	wide := strings.Fields("a b c d e f g h i j k l m n o p q")
 	for _, c := range []struct {
 		name   string
@@ -177,8 +179,9 @@ func TestWhatAllRanksReadGoesAhead(t *testing.T) {
 	}
 }
 
-// TestPeers: each node of a gang holds the copy of one other, of another rack where there is one.
-func TestPeers(t *testing.T) {
+// TestReplicaRingPrefersPeerInOtherRack checks that each node of a gang copies its checkpoints to
+// one other node, in another rack if possible.
+func TestReplicaRingPrefersPeerInOtherRack(t *testing.T) {
 	for _, c := range []struct{ gang, others, want string }{
 		{"a1 a2 a3", "", "a2 a3 a1"},
 		{"a1 a2 a3", "a4", "a2 a3 a1"},
@@ -195,7 +198,8 @@ func TestPeers(t *testing.T) {
 	}
 }
 
-// peersOf gives the peer of each node of a gang. A node's rack is its first letter.
+// peersOf returns the checkpoint peer of each node of a gang. The first letter of a node's name is
+// its rack.
 func peersOf(gang, others string) (out []string) {
 	all := slices.Sorted(slices.Values(strings.Fields(gang + " " + others)))
 	p := newReplicaRing(tierPlanInput{Job: &pb.Job{Id: "j-1"}, GangNodes: strings.Fields(gang), Targets: all,

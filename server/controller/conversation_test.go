@@ -16,10 +16,10 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected parts of testdata")
 
-// TestConversations runs testdata/*.txt: commands up to a line "----", then the effects
-// they had up to an empty line. rig.do lists the commands. The log and the state are the
-// real ones, and every invariant of the state is checked after each command.
-func TestConversations(t *testing.T) {
+// TestControllerScenarioFiles runs the scenarios in testdata/*.txt. Each block has commands, a line
+// "----", and the expected effects up to an empty line. See rig.do for the commands. The scenarios
+// use the real state machine, and all state invariants are checked after each command.
+func TestControllerScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)
@@ -67,32 +67,41 @@ func converse(t *testing.T, file string) {
 	}
 }
 
-// do runs one command and prints the effects that follow at once:
+// do runs one scenario command and returns its immediate effects as text. The commands are:
 //
-//	submit NAME [count=1] [cpu=1] [gpus=0] [lost=ms] [retries=n] [framework=n]   as the API would
-//	stop JOB
+//	submit NAME [count=1] [cpu=1] [gpus=0] [lost=ms] [retries=n] [framework=n]
+//	                submit a job, as the API would
+//	stop JOB        stop a job
 //	hello NODE/SESSION [cpu=8] [gpus=0] [name=NAME] [shared=no] [TASK=STATE ...]
-//	report NODE/SESSION SEQ TASK=STATE ...       FAILED ends with code 1; READY is held and ready, in a container READY:IMAGE/LOOKUPS; ANSWERS runs, and its probes are good
-//	save|lost NODE/SESSION SEQ TASK@STEP ...     reports checkpoints, or that they are not there
-//	close NODE/SESSION | heard NODE
-//	commit          apply the proposals in flight and tell their outcome
-//	early           apply them and tell their outcome, but show the state only afterwards
-//	remove NODE     as the API would
-//	settle          commit until none is in flight
-//	refuse          their outcome is an error, and they are not applied
-//	unknown         their outcome is an error, and they are applied all the same
-//	wait 5s         let time pass
-//	ticks 60s [NODE ...]   let time pass, ticking whenever it is wanted, and commit what follows;
-//	                the nodes send heartbeats meanwhile
-//	lead            another server leads: a new controller on the same state, no sessions
-//	show            the state in short
-//	explain JOB | place JOB    why it waits; and how many have their turn before it, with itself
-//	plan ...        a dry run of a job, in the words of submit
-//	forecast JOB    what is known of its demand in an hour, in short
-//	log COMMAND     a command of the log as text, such as log drain_node{node_id:"n-a" drain{}}
-//	traffic REPORT  what a gateway tells, as text; gives the answer
-//	view SERVICE    its traffic
+//	                open an agent session
+//	report NODE/SESSION SEQ TASK=STATE ...
+//	                report task states: FAILED exits with code 1, READY is prepared but not
+//	                started (READY:IMAGE/LOOKUPS in a container), ANSWERS runs and passes probes
+//	save|lost NODE/SESSION SEQ TASK@STEP ...
+//	                report checkpoints as saved or as missing
+//	close NODE/SESSION   close an agent session
+//	heard NODE      record a heartbeat
+//	commit          apply the in-flight proposals and deliver their outcomes
+//	early           like commit, but deliver the outcomes before the new state
+//	remove NODE     remove a node, as the API would
+//	settle          commit until no proposal is in flight
+//	refuse          fail the in-flight proposals without applying them
+//	unknown         fail the in-flight proposals, but apply them
+//	wait 5s         advance time
+//	ticks 60s [NODE ...]
+//	                advance time, run every due tick and commit its proposals, while the
+//	                given nodes send heartbeats
+//	lead            change the leader: a new controller with the same state and no sessions
+//	show            print a summary of the state
+//	explain JOB     print why the job is pending
+//	place JOB       print the job's position in the queue, starting at 1
+//	plan ...        dry-run a job, with the arguments of submit
+//	forecast JOB    print a summary of the job's usage forecast for the next hour
+//	log COMMAND     apply a Raft command in prototext: log drain_node{node_id:"n-a" drain{}}
+//	traffic REPORT  send a gateway's traffic report in prototext and print the response
+//	view SERVICE    print the service's traffic
 //	progress NODE TASK STEP/STEPS [MiB of memory]
+//	                report a task's progress
 func (r *rig) do(line string) string {
 	words := strings.Fields(line)
 	switch words[0] {
@@ -136,7 +145,7 @@ func (r *rig) do(line string) string {
 	case "ticks":
 		return r.ticks(duration(r.t, words[1]), words[2:]...)
 	case "lead":
-		if len(words) > 1 { // speaking this protocol with agents
+		if len(words) > 1 { // The optional argument is the agent protocol version of the new leader.
 			r.protocol = uint32(number(r.t, words[1]))
 		}
 		r.lead()
@@ -160,7 +169,7 @@ func (r *rig) do(line string) string {
 		r.apply(command(r.t, strings.TrimPrefix(line, "log ")))
 	case "progress":
 		r.loop.Step(controller.ProgressReceived{NodeID: words[1], Progress: []*pb.Progress{r.progress(words[2:])}}, r.now)
-	case "still": // the node looks at the task again, which has told nothing new for a while
+	case "still": // The node samples the task again, but the task has reported no new progress.
 		p := r.progress(append(words[2:4:4], "10"))
 		p.TimeMs -= duration(r.t, words[4]).Milliseconds()
 		r.loop.Step(controller.ProgressReceived{NodeID: words[1], Progress: []*pb.Progress{p}}, r.now)

@@ -8,8 +8,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// CheckSweep compares what sweeps have made of the states so far with what one walk over the
-// newest state makes of it.
+// CheckSweep returns an error if the incrementally updated scheduler view differs from a view that
+// is built from scratch from the newest state.
 func (c *Controller) CheckSweep() error {
 	c.syncView()
 	fresh := newSchedulerView()
@@ -48,8 +48,8 @@ func jobsOf(entries []*jobEntry) (jobs []any) {
 	return jobs
 }
 
-// PlanJob says what would happen if a job with the spec were submitted now by the user: a
-// pass over the present snapshot with that job behind all others. Nothing is proposed.
+// PlanJob runs a dry-run scheduling pass in which user submits a job with the given spec after all
+// existing jobs. It proposes nothing.
 func (c *Controller) PlanJob(spec *pb.JobSpec, user string) *pb.PlanJobResponse {
 	return c.PrepareDryRun(spec, user)()
 }

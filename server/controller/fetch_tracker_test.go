@@ -9,11 +9,12 @@ import (
 	"pgregory.net/rapid"
 )
 
-// fetchSimulation is what the orders have made of a cluster.
+// fetchSimulation simulates nodes that download content from the sources that a FetchTracker
+// assigns.
 type fetchSimulation struct {
 	*FetchTracker
 	holders map[string]bool
-	fetches map[string]int64 // by node: bytes that are there
+	fetches map[string]int64 // bytes downloaded so far, by node
 	sources map[string][]string
 	changes int
 }
@@ -60,7 +61,7 @@ func (f *fetchSimulation) kill(node string) {
 	f.obey(f.RemoveNode(node))
 }
 
-// leads reports whether a node's sources lead to a whole copy without a circle.
+// leads reports whether following a node's sources reaches a complete copy without a cycle.
 func (f *fetchSimulation) leads(node string, seen map[string]bool) bool {
 	if f.holders[node] {
 		return true
@@ -73,9 +74,10 @@ func (f *fetchSimulation) leads(node string, seen map[string]bool) bool {
 	return !slices.ContainsFunc(f.sources[node], func(s string) bool { return !f.leads(s, seen) })
 }
 
-// TestTrackerProperty: as long as there is a whole copy, every node that fetches has a way to one, and
-// no two wait for each other.
-func TestTrackerProperty(t *testing.T) {
+// TestEveryFetchHasAcyclicPathToCompleteCopy applies random events to a FetchTracker. While a
+// complete copy exists, every downloading node must have a path to one, and no nodes may wait for
+// each other.
+func TestEveryFetchHasAcyclicPathToCompleteCopy(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newFetchSimulation("h-0")
 		name := rapid.Custom(func(t *rapid.T) string { return fmt.Sprintf("n-%02d", rapid.IntRange(0, 40).Draw(t, "node")) })
@@ -120,8 +122,9 @@ func TestTrackerProperty(t *testing.T) {
 	})
 }
 
-// TestChain: one source sends the content once; the others get it from each other.
-func TestChain(t *testing.T) {
+// TestFetchTrackerChainsNodesBehindOneSource checks that the source sends the content only once,
+// and that the other nodes download it from each other.
+func TestFetchTrackerChainsNodesBehindOneSource(t *testing.T) {
 	w := newFetchSimulation("h-0")
 	for i := range 16 {
 		w.report(fmt.Sprintf("n-%02d", i), 0)
@@ -148,8 +151,7 @@ func TestChain(t *testing.T) {
 	}
 }
 
-// TestManyNodes: beyond 32 there is another chain.
-func TestManyNodes(t *testing.T) {
+func TestFetchTrackerStartsNewChainAfter32Nodes(t *testing.T) {
 	w := newFetchSimulation("h-0")
 	for i := range 100 {
 		w.report(fmt.Sprintf("n-%03d", i), 0)
@@ -165,8 +167,9 @@ func TestManyNodes(t *testing.T) {
 	}
 }
 
-// TestHoldersShare: one node fetches from all who hold it, and gives some up when another one comes.
-func TestHoldersShare(t *testing.T) {
+// TestFetchTrackerSplitsSourcesAmongFetchers checks that a single node downloads from all complete
+// copies, and gives up some of these sources when a second node starts to download.
+func TestFetchTrackerSplitsSourcesAmongFetchers(t *testing.T) {
 	w := newFetchSimulation("h-0", "h-1", "h-2")
 	w.report("n-0", 0)
 	if got := w.sources["n-0"]; len(got) != 3 {
@@ -179,8 +182,9 @@ func TestHoldersShare(t *testing.T) {
 	}
 }
 
-// TestSlowNode: a node that holds up those behind it goes to the end, once.
-func TestSlowNode(t *testing.T) {
+// TestFetchTrackerMovesSlowNodeToEndOfChain checks that a node that slows down its successors is
+// moved, and is moved only once.
+func TestFetchTrackerMovesSlowNodeToEndOfChain(t *testing.T) {
 	w := newFetchSimulation("h-0")
 	for _, n := range []string{"n-0", "n-1", "n-2", "n-3"} {
 		w.report(n, 0)
@@ -194,8 +198,7 @@ func TestSlowNode(t *testing.T) {
 	}
 }
 
-// TestFailingSource: who cannot reach its source gets another.
-func TestFailingSource(t *testing.T) {
+func TestFetchTrackerReplacesUnreachableSource(t *testing.T) {
 	w := newFetchSimulation("h-0")
 	for _, n := range []string{"n-0", "n-1", "n-2"} {
 		w.report(n, 0)
@@ -206,9 +209,9 @@ func TestFailingSource(t *testing.T) {
 	}
 }
 
-// TestNewLeader: a tracker that knows nothing leaves the chains as they are, in whatever order it hears
-// of them.
-func TestNewLeader(t *testing.T) {
+// TestFetchChainsSurviveLeaderChange checks that a new, empty tracker keeps the existing download
+// chains, in whatever order the nodes report them.
+func TestFetchChainsSurviveLeaderChange(t *testing.T) {
 	old := newFetchSimulation("h-0")
 	for i := range 8 {
 		old.report(fmt.Sprintf("n-%d", i), 0)

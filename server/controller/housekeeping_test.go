@@ -10,13 +10,14 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestArraysLeaveRoomForOthers has more finished copies than are kept: what goes is older arrays, and neither the
-// single jobs of before them nor the newest array, however large it is.
-func TestArraysLeaveRoomForOthers(t *testing.T) {
+// TestJobCleanupRemovesOldArraysBeforeSingleJobs exceeds the limit on finished jobs with array
+// members. Cleanup must remove older arrays, and keep both the earlier single jobs and the newest
+// array, whatever its size.
+func TestJobCleanupRemovesOldArraysBeforeSingleJobs(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		version uint32
-		copies  []int32 // of arrays, oldest first
+		copies  []int32 // size of each array job, oldest first
 		arrays  []string
 		old     int
 	}{
@@ -52,8 +53,9 @@ func TestArraysLeaveRoomForOthers(t *testing.T) {
 	}
 }
 
-// TestEndedJobsDoNotWaitForTheClock: when they end by the thousand they leave the state at once.
-func TestEndedJobsDoNotWaitForTheClock(t *testing.T) {
+// TestManyFinishedJobsTriggerImmediateCleanup checks that a large number of finished jobs is
+// removed from the state without waiting for the periodic cleanup.
+func TestManyFinishedJobsTriggerImmediateCleanup(t *testing.T) {
 	for ended, want := range map[int]bool{100: false, maxRecordsPerCollect + 1: true} {
 		c := New(Config{MaxRetainedJobs: 8}, state.New(), 0)
 		x := state.New().Begin(1, 1)

@@ -9,8 +9,8 @@ import (
 	"llmos/server/controller"
 )
 
-// busy is a cluster of 10,000 nodes with 5,000 running jobs and 10,000 that wait for more
-// than any node has.
+// busy returns a rig with 10,000 nodes, 5,000 running jobs and 10,000 pending jobs that fit on no
+// node.
 func busy(b *testing.B) *rig {
 	r := crowd(b, 10_000)
 	for i := range 5000 {
@@ -26,14 +26,14 @@ func busy(b *testing.B) *rig {
 	return r
 }
 
-// BenchmarkBusy is what the loop costs on a large cluster: on a state that says nothing new,
-// on a tick without anything due, on a message of progress, on a change of one job with the
-// pass that follows, and for questions. The first pass of a minute renews predictions.
+// BenchmarkBusy measures the control loop on a large cluster for an unchanged state, an idle tick,
+// a progress message, a job change with its scheduling pass, and queries. The first pass of each
+// minute also refreshes the run time predictions.
 func BenchmarkBusy(b *testing.B) {
 	r := busy(b)
 	b.Run("state", func(b *testing.B) {
 		for b.Loop() {
-			r.entry() // costs nothing beside the rest
+			r.entry() // The cost of this call is negligible.
 			r.loop.Step(controller.StateChanged{State: r.log.State()}, r.now)
 			r.loop.Ready()
 		}

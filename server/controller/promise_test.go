@@ -8,10 +8,10 @@ import (
 	"llmos/fsm/state"
 )
 
-// TestPromises runs small clusters under faults, then lets the faults stop. All the while
-// no task is started twice, no device is held by two running tasks, and the state's
-// invariants hold; afterwards every job comes to an end and the ledger to zero.
-func TestPromises(t *testing.T) {
+// TestInvariantsHoldUnderRandomFaults simulates small clusters with random faults. No task may
+// start twice, no device may be used by two running tasks, and the state invariants must hold.
+// After the faults stop, every job must finish and every allocation must be released.
+func TestInvariantsHoldUnderRandomFaults(t *testing.T) {
 	seeds := 25
 	if testing.Short() {
 		seeds = 10
@@ -65,7 +65,8 @@ func (w *world) unfinished() bool {
 	return false
 }
 
-// released says whether the ledger holds nothing and every agent has been told to forget.
+// released reports whether the ledger has no allocations and every agent has been told to forget
+// its tasks.
 func (w *world) released() bool {
 	for range w.log.State().Allocations() {
 		return false

@@ -7,7 +7,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestDryRunSeesNewestState asks between a state and Ready, as a user does right after a submit.
+// TestDryRunSeesNewestState requests a dry run after a state change but before the next Ready, as a
+// user does right after a submit.
 func TestDryRunSeesNewestState(t *testing.T) {
 	r := newRig(t)
 	r.do("hello n-a/1 gpus=1")
@@ -18,9 +19,9 @@ func TestDryRunSeesNewestState(t *testing.T) {
 	}
 }
 
-// TestDryRunBeside runs dry runs on other goroutines while the loop goes on; the race
-// detector says whether they share anything that changes.
-func TestDryRunBeside(t *testing.T) {
+// TestDryRunIsSafeConcurrentlyWithControlLoop runs dry runs on other goroutines while the control
+// loop continues. It relies on the race detector to find shared mutable state.
+func TestDryRunIsSafeConcurrentlyWithControlLoop(t *testing.T) {
 	r := newRig(t)
 	for i := range 4 {
 		r.do(fmt.Sprintf("hello n-%d/1 gpus=2", i))

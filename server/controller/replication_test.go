@@ -11,15 +11,15 @@ import (
 	"llmos/server/controller"
 )
 
-// saved reports checkpoints, TASK@STEP, as their node does.
+// saved reports checkpoints, written as TASK@STEP, as their node would.
 func (r *rig) saved(lost bool, words []string) {
 	node, session := r.session(words[0])
 	ev := controller.ReportsReceived{NodeID: node, Session: session, Seq: uint64(number(r.t, words[1]))}
 	for _, word := range words[2:] {
-		if ref, content, curr := strings.Cut(word, "="); curr { // NAME@VERSION=CONTENT, or NAME=CONTENT@TASK: what a task left
+		if ref, content, curr := strings.Cut(word, "="); curr { // NAME@VERSION=CONTENT is an artifact, and NAME=CONTENT@TASK is a task's output.
 			content, task, left := strings.Cut(content, "@")
 			digest := sha256.Sum256([]byte(content))
-			copy(digest[:], content[:len(content)/len(digest)*len(digest)]) // 32 letters are the digest itself
+			copy(digest[:], content[:len(content)/len(digest)*len(digest)]) // Content of 32 letters is used as the digest.
 			k := &pb.Checkpoint{ManifestSha256: digest[:], Name: "m", Files: 1, SizeBytes: 7}
 			name, version, _ := strings.Cut(ref, "@")
 			if k.Artifact = name; left {
@@ -49,7 +49,7 @@ func checkpointText(c *pb.Checkpoint) string {
 	return state.TaskID(c.JobId, c.Epoch, c.Rank) + fmt.Sprintf("@%d", c.Step)
 }
 
-// holdingText shows a checkpoint, whether it is there, and where it can be had.
+// holdingText formats a checkpoint, whether the node stores it, and its sources.
 func holdingText(h *pb.Holding) string {
 	text := checkpointText(h.Checkpoint)
 	if h.Held {
@@ -64,9 +64,9 @@ func holdingText(h *pb.Holding) string {
 	return text
 }
 
-// TestOldStateKnowsNoCheckpoints: below state version 3 reports of checkpoints are acknowledged, and
-// nothing is proposed that an older server could not follow.
-func TestOldStateKnowsNoCheckpoints(t *testing.T) {
+// TestCheckpointReportsAreIgnoredBelowVersion3 checks that the controller acknowledges checkpoint
+// reports at state version 2, but proposes no command that an older server could not apply.
+func TestCheckpointReportsAreIgnoredBelowVersion3(t *testing.T) {
 	r := newRigOf(t, 2)
 	r.do("hello n-a/1")
 	r.do("settle")

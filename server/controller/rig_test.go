@@ -14,7 +14,8 @@ import (
 	"llmos/server/controller"
 )
 
-// rig is a controller on a real state machine with a log that the test commits by hand.
+// rig runs a controller against a real state machine and a fake clock. Proposals stay in flight
+// until the test commits them.
 type rig struct {
 	t       testing.TB
 	log     *fsm.FSM
@@ -25,14 +26,14 @@ type rig struct {
 	leaders int
 	known   map[string]*pb.Node
 
-	protocol uint32 // of the servers; 0: this program's
+	protocol uint32 // the servers' agent protocol version; 0 means the current version
 }
 
 const wallStart = 1_700_000_000_000
 
 func newRig(t testing.TB) *rig { return newRigOf(t, fsm.StateVersion) }
 
-// newRigOf is a rig whose cluster is at a state version.
+// newRigOf returns a rig whose cluster has the given state version.
 func newRigOf(t testing.TB, version uint32) *rig {
 	r := &rig{t: t, log: fsm.New(), known: map[string]*pb.Node{}}
 	r.entry(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{
@@ -41,7 +42,7 @@ func newRigOf(t testing.TB, version uint32) *rig {
 	return r
 }
 
-// lead starts a new controller on the state.
+// lead simulates a leader change by starting a new controller on the current state.
 func (r *rig) lead() {
 	r.leaders++
 	r.flight = nil
@@ -54,7 +55,7 @@ func (r *rig) entry(commands ...*pb.Command) []*pb.Result {
 	return r.log.Apply(r.index, &pb.Entry{TimeMs: wallStart + r.now.Milliseconds(), Proposer: "s-1", Commands: commands})
 }
 
-// apply puts a command into the log as the API would.
+// apply commits a command as the API would, and fails the test if the command is rejected.
 func (r *rig) apply(command *pb.Command) {
 	r.t.Helper()
 	for _, result := range r.entry(command) {
@@ -74,7 +75,7 @@ const (
 	outcomeEarly
 )
 
-// commit ends the flight of every proposal.
+// commit completes every in-flight proposal with the given outcome.
 func (r *rig) commit(how outcome) string {
 	inflight := r.flight
 	r.flight = nil
@@ -115,7 +116,8 @@ func faults(result *pb.Result) string {
 	return out
 }
 
-// flush takes the effects, puts the proposals in flight and prints all.
+// flush collects the controller's effects, puts its proposals in flight, and returns all effects as
+// text.
 func (r *rig) flush() string {
 	out := ""
 	for _, effect := range r.loop.Ready() {
@@ -132,8 +134,8 @@ func (r *rig) pass(d time.Duration) {
 	r.loop.Tick(r.now)
 }
 
-// ticks lets time pass as package server would: waking when it is wanted.
-// The nodes send heartbeats meanwhile.
+// ticks advances time by d and runs each tick that the controller requests, as package server does.
+// The given nodes send heartbeats meanwhile.
 func (r *rig) ticks(d time.Duration, nodes ...string) string {
 	out := r.flush()
 	for end := r.now + d; r.now < end; {
@@ -206,7 +208,8 @@ func makeNode(id string, cpus int64, gpus int) *pb.Node {
 	return n
 }
 
-// taskReport reads TASK=STATE, or TASK=READY of one that is held, with READY:IMAGE/LOOKUPS[/own] of its image.
+// taskReport parses TASK=STATE. The state READY means that the task is prepared but not started;
+// READY:IMAGE/LOOKUPS[/own] also describes its container image.
 func taskReport(t testing.TB, word string) *pb.TaskReport {
 	t.Helper()
 	id, name, ok := strings.Cut(word, "=")
@@ -277,7 +280,7 @@ func submit(t testing.TB, words []string) *pb.Command {
 			spec.Retries = int32(n)
 		case "keep":
 			spec.Checkpoint = &pb.CheckpointSpec{Path: "ckpt", Keep: int32(n)}
-		case "copies": // behind keep
+		case "copies": // This option must follow the keep option.
 			spec.Checkpoint.Copies = int32(n)
 		case "every":
 			spec.CheckpointEveryMs = n
@@ -305,7 +308,7 @@ func number(t testing.TB, s string) int64 {
 	return n
 }
 
-// show prints jobs, the tasks that hold something, and nodes.
+// show formats the jobs, the tasks that have allocations, and the nodes of a state.
 func show(st *state.State) string {
 	out := ""
 	for j := range st.Jobs() {

@@ -10,10 +10,10 @@ import (
 	"llmos/server/controller"
 )
 
-// TestServicePromises runs a service beside other jobs on a small cluster under faults, while revisions
-// come, its bounds change and a gateway reports. When the faults stop it comes to rest: as many replicas
-// as are wanted answer, all of the newest revision. When it is stopped nothing of it is left.
-func TestServicePromises(t *testing.T) {
+// TestServiceConvergesAfterRandomFaults simulates a service and other jobs with random faults, new
+// revisions, scaling and traffic reports. After the faults stop, the desired number of replicas
+// must be healthy and on the newest revision. Stopping the service must remove all replicas.
+func TestServiceConvergesAfterRandomFaults(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -22,8 +22,8 @@ func TestServicePromises(t *testing.T) {
 	}
 }
 
-// judge fails the test when a decision about a service is refused for another reason than that it came
-// too late.
+// judge fails the test if the state machine rejects a ChangeReplicas command for any reason other
+// than being stale.
 func (w *world) judge(commands []*pb.Command, results []*pb.Result) {
 	for i, c := range commands {
 		if f := results[i].GetFault(); c.GetChangeReplicas() != nil && f != nil && f.Kind != pb.ErrorKind_ERROR_KIND_STALE_EPOCH &&
@@ -33,7 +33,8 @@ func (w *world) judge(commands []*pb.Command, results []*pb.Result) {
 	}
 }
 
-// served is a service of small replicas; each revision has another variable.
+// served returns a command that submits a service with small replicas. Revisions differ in one
+// environment variable.
 func served(revision int) *pb.Command {
 	spec := &pb.JobSpec{Name: "chat", Kind: pb.JobKind_JOB_KIND_SERVICE, Priority: 50, LostAfterMs: 10_000,
 		Roles: []*pb.RoleSpec{{Name: "replica", Count: 1, Command: []string{"x"}, Ports: []string{"http"}, Env: map[string]string{"N": fmt.Sprint(revision)},
@@ -84,14 +85,15 @@ func serveWorld(t *testing.T, seed int64) {
 	}
 }
 
-// offer applies a submit that may be refused: the service before may still be stopping.
+// offer applies a submit command and tolerates its rejection, because the previous service may
+// still be stopping.
 func (w *world) offer(c *pb.Command) {
 	w.entry(c)
 	w.loop.Step(controller.StateChanged{State: w.log.State()}, w.now)
 }
 
-// service gives the service that runs. When somebody stopped it a new one is submitted; nil while the old
-// one is still ending.
+// service returns the running service. If the service was stopped, it submits a new one. It returns
+// nil while the old service is still stopping.
 func (w *world) service() *pb.Job {
 	for j := range w.log.State().Services() {
 		if j.State == pb.JobState_JOB_STATE_RUNNING {
@@ -102,7 +104,7 @@ func (w *world) service() *pb.Job {
 	return nil
 }
 
-// tell reports a few requests at each replica that takes some.
+// tell sends a traffic report with a few requests for each replica that accepts requests.
 func (w *world) tell(seq uint64) {
 	st := w.log.State()
 	r := &pb.ReportTrafficRequest{GatewayId: "g", Seq: seq, Index: st.Index()}
@@ -118,7 +120,7 @@ func (w *world) tell(seq uint64) {
 	w.loop.ReportTraffic(r)
 }
 
-// serves says whether the service is as it should be.
+// serves reports whether the service has converged to its desired replicas.
 func (w *world) serves() bool {
 	j := w.service()
 	if j == nil {

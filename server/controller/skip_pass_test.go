@@ -5,9 +5,10 @@ import (
 	"testing"
 )
 
-// TestAlikeNeedsNoPass: behind a job that waits another one that asks the same wants no pass, and yet says why it waits, and
-// starts when room is released.
-func TestAlikeNeedsNoPass(t *testing.T) {
+// TestJobIdenticalToBlockedJobSkipsSchedulingPass checks that submitting a job that is identical to
+// a blocked job triggers no scheduling pass. The new job must still have a pending reason, and must
+// start when capacity is released.
+func TestJobIdenticalToBlockedJobSkipsSchedulingPass(t *testing.T) {
 	r := newRig(t)
 	r.do("hello n-a/1 gpus=2")
 	r.do("settle")
@@ -17,11 +18,11 @@ func TestAlikeNeedsNoPass(t *testing.T) {
 		line string
 		ran  bool
 	}{
-		{"submit two gpus=2", true},    // the first that finds no room
-		{"submit three gpus=2", false}, // as the one before
+		{"submit two gpus=2", true},    // This is the first job that does not fit.
+		{"submit three gpus=2", false}, // This job is identical to the previous one.
 		{"submit four gpus=1", true},
 		{"submit five gpus=1", false},
-		{"stop two", true}, // it may have kept room for itself
+		{"stop two", true}, // The stopped job may have had a backfill reservation.
 	} {
 		r.loop.TakePassStats()
 		r.do(c.line)

@@ -9,8 +9,8 @@ import (
 	"llmos/server/controller"
 )
 
-// fetches says what a node fetches, as it does itself: TASK@STEP, with the node that it gets it from,
-// and behind ! those that fail it; "whole" before those that have ended well.
+// fetches reports a node's downloads as its agent would. Each download is TASK@STEP with its source
+// node; sources that fail follow a "!". The word "whole" precedes the completed downloads.
 func (r *rig) fetches(words []string) {
 	node, session := r.session(words[0])
 	m := &pb.Transfers{}
@@ -39,7 +39,7 @@ func (r *rig) fetches(words []string) {
 	r.loop.Step(controller.TransfersReceived{NodeID: node, Session: session, Transfers: m}, r.now)
 }
 
-// guideText shows where a node is sent for content.
+// guideText formats the download sources that the controller assigns to a node.
 func guideText(g controller.SendRoute) string {
 	text := fmt.Sprintf("guide %s/%d:", g.NodeID, g.Session)
 	if g.Route.Fault != nil {

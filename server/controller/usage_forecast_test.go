@@ -6,10 +6,10 @@ import (
 	"testing"
 )
 
-// TestForecastDoesNotFlap runs a job whose memory climbs towards what it asked for with
-// every start. The first attempt is stopped before it is killed; the second, which climbs
-// the same way at once, is left alone for ten minutes, under a new leader too.
-func TestForecastDoesNotFlap(t *testing.T) {
+// TestPredictedOOMRestartHasCooldown runs a job whose memory use grows toward its request in every
+// attempt. The controller stops the first attempt before it runs out of memory. It must not stop
+// the second attempt for ten minutes, even after a leader change.
+func TestPredictedOOMRestartHasCooldown(t *testing.T) {
 	r := newRig(t)
 	r.do("hello n-a/1")
 	r.do("settle")
@@ -21,7 +21,7 @@ func TestForecastDoesNotFlap(t *testing.T) {
 		r.do(fmt.Sprintf("report n-a/%d %d %s=%s", session, seq, task, word))
 		r.do("settle")
 	}
-	climb := func(task string) (stopped bool) { // 8 MiB in 4 s
+	climb := func(task string) (stopped bool) { // Memory use grows by 8 MiB every 4 seconds.
 		for step := 1; step <= 100 && !stopped; step++ {
 			r.do("wait 4s")
 			out := r.do(fmt.Sprintf("progress n-a %s %d/1000 %d", task, step, 200+8*step))

@@ -9,8 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestKeep: the list holds who was wanted last, in order and once.
-func TestKeep(t *testing.T) {
+func TestUpdateSortedMaintainsSortedSet(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var list []int
 		want := map[int]bool{}

@@ -129,7 +129,7 @@ func viewText(v *pb.ServiceView) string {
 		v.GetRequestsPerS(), v.GetTokensPerS(), v.GetFailedShare(), v.GetNext())
 }
 
-// traffic reports what a gateway tells.
+// traffic sends a gateway traffic report, written in prototext, to the controller.
 func (r *rig) traffic(text string) string {
 	req := &pb.ReportTrafficRequest{}
 	if err := prototext.Unmarshal([]byte(text), req); err != nil {
@@ -206,7 +206,7 @@ func messageText(m *pb.ServerMessage) string {
 	return "nothing"
 }
 
-// command reads a command of the log.
+// command parses a Raft command from prototext.
 func command(t testing.TB, text string) *pb.Command {
 	t.Helper()
 	c := &pb.Command{}
@@ -216,7 +216,8 @@ func command(t testing.TB, text string) *pb.Command {
 	return c
 }
 
-// progress reads TASK STEP/STEPS [MiB]; the agent's clock is the log's.
+// progress parses TASK STEP/STEPS [MiB] into a progress report that is timestamped with the rig's
+// clock.
 func (r *rig) progress(words []string) *pb.Progress {
 	done, all, _ := strings.Cut(words[1], "/")
 	p := &pb.Progress{TaskId: words[0], Step: number(r.t, done), Steps: number(r.t, all), TimeMs: wallStart + r.now.Milliseconds()}
