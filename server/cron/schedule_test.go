@@ -25,26 +25,29 @@ func at(t *testing.T, text string) time.Time {
 	return v
 }
 
-// TestClocksSet asks for what is due while clocks are set.
-func TestClocksSet(t *testing.T) {
+func TestScheduleHandlesDaylightSavingTransitions(t *testing.T) {
 	for _, c := range []struct {
 		zone, schedule, from string
 		want                 []string
 	}{
-		// On March 8 from 2:00 to 3:00, on November 1 from 2:00 back to 1:00.
+		// New York's clocks go from 2:00 to 3:00 on March 8, and from 2:00 back to 1:00 on November
+		// 1.
 		{"America/New_York", "30 1 * * *", "2026-10-31T12:00:00-04:00", []string{"2026-11-01T01:30:00-04:00", "2026-11-02T01:30:00-05:00"}},
 		{"America/New_York", "30 2 * * *", "2026-03-07T12:00:00-05:00", []string{"2026-03-08T03:30:00-04:00", "2026-03-09T02:30:00-04:00"}},
 		{"America/New_York", "15,45 * * * *", "2026-11-01T01:30:00-04:00", []string{"2026-11-01T01:45:00-04:00", "2026-11-01T01:15:00-05:00", "2026-11-01T01:45:00-05:00"}},
 		{"America/New_York", "30 * * * *", "2026-03-08T01:00:00-05:00", []string{"2026-03-08T01:30:00-05:00", "2026-03-08T03:30:00-04:00"}},
 		{"America/New_York", "0 9 * * 1-5", "2026-03-06T10:00:00-05:00", []string{"2026-03-09T09:00:00-04:00"}},
 		{"America/New_York", "0 */6 * * *", "2026-11-01T00:00:00-04:00", []string{"2026-11-01T06:00:00-05:00", "2026-11-01T12:00:00-05:00"}},
-		// From midnight to one, and from midnight back to eleven.
+		// Cairo's clocks go from midnight to 1:00 in April, and from midnight back to 23:00 in
+		// October.
 		{"Africa/Cairo", "@daily", "2026-04-23T12:00:00+02:00", []string{"2026-04-24T01:00:00+03:00", "2026-04-25T00:00:00+03:00"}},
 		{"Africa/Cairo", "30 23 * * *", "2026-10-29T12:00:00+03:00", []string{"2026-10-29T23:30:00+03:00", "2026-10-30T23:30:00+02:00"}},
-		// By half an hour at two, and from 23:30 to midnight: as much later would be the next day.
+		// Lord Howe's clocks advance 30 minutes at 2:00. Pyongyang's went from 23:30 to midnight,
+		// where a delayed run would fall on the next day.
 		{"Australia/Lord_Howe", "15 2 * * *", "2026-10-03T12:00:00+10:30", []string{"2026-10-04T02:45:00+11:00", "2026-10-05T02:15:00+11:00"}},
 		{"Asia/Pyongyang", "45 23 * * *", "2018-05-04T12:00:00+08:30", []string{"2018-05-04T23:15:00+08:30", "2018-05-05T23:45:00+09:00"}},
-		// Samoa had no December 30, 2011: a daily job skips it, one of that day is a day late.
+		// Samoa skipped December 30, 2011. A daily job skips that day, and a job for the 30th runs
+		// a day late.
 		{"Pacific/Apia", "0 9 * * *", "2011-12-29T08:00:00-10:00", []string{"2011-12-29T09:00:00-10:00", "2011-12-31T09:00:00+14:00", "2012-01-01T09:00:00+14:00"}},
 		{"Pacific/Apia", "0 9 30 * *", "2011-12-29T08:00:00-10:00", []string{"2011-12-31T09:00:00+14:00", "2012-01-30T09:00:00+14:00"}},
 		{"", "@every 10m", "2026-11-01T00:03:00Z", []string{"2026-11-01T00:13:00Z", "2026-11-01T00:23:00Z"}},
@@ -61,12 +64,13 @@ func TestClocksSet(t *testing.T) {
 	}
 }
 
-// TestFields holds how fields are read that not every cron reads alike.
-func TestFields(t *testing.T) {
+// TestScheduleParsesNonPortableCronSyntax pins the meaning of fields that cron implementations
+// interpret differently.
+func TestScheduleParsesNonPortableCronSyntax(t *testing.T) {
 	const sunday, monday, friday, saturday = "2026-11-29", "2026-11-30", "2026-11-27", "2026-11-28"
 	for _, c := range []struct {
 		schedule string
-		want     []string // days from Friday, November 27, 2026 on
+		want     []string // expected run dates, starting on Friday, November 27, 2026
 	}{
 		{"0 0 * * 7", []string{sunday, "2026-12-06"}}, {"0 0 * * 0", []string{sunday, "2026-12-06"}}, {"0 0 * * SUN", []string{sunday, "2026-12-06"}},
 		{"0 0 * * mon-fri", []string{friday, monday}}, {"0 0 * * sat-sun", []string{saturday, sunday, "2026-12-05"}},
@@ -83,8 +87,9 @@ func TestFields(t *testing.T) {
 	}
 }
 
-// TestNewest holds the newest due time that was missed against going through all.
-func TestNewest(t *testing.T) {
+// TestLatestMissedRunMatchesBruteForce compares the computed time of the latest missed run with the
+// result of iterating over all run times.
+func TestLatestMissedRunMatchesBruteForce(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// allDays has each day of the years looked at, in each zone, beside those around one of each kind of change of a
-// clock. It takes minutes.
+// allDays makes the tests check every day of every year in each time zone, which takes minutes. By
+// default they check only the days around one example of each kind of clock transition.
 var allDays = os.Getenv("LLMOS_ALL_DAYS") != ""
 
 const (
@@ -22,13 +22,13 @@ const (
 	day                 = 24 * time.Hour
 )
 
-// change is one setting of a zone's clock.
+// change is one transition of a time zone's UTC offset.
 type change struct {
 	zone *time.Location
 	at   time.Time
 }
 
-// changes gives those of a zone in the years looked at.
+// changes returns the zone's transitions from firstYear to lastYear.
 func changes(zone *time.Location) (all []change) {
 	until := time.Date(lastYear+1, 1, 1, 0, 0, 0, 0, time.UTC)
 	for at := time.Date(firstYear, 1, 1, 0, 0, 0, 0, time.UTC); at.Before(until); at = at.Add(day) {
@@ -43,20 +43,21 @@ func changes(zone *time.Location) (all []change) {
 	return all
 }
 
-// clock is what stands on the wall, as a time of UTC.
+// clock returns the wall-clock time of t as a UTC time.
 func clock(t time.Time) time.Time {
 	return time.Date(t.Year(), t.Month(), t.Day(), t.Hour(), t.Minute(), t.Second(), t.Nanosecond(), time.UTC)
 }
 
-// kind is the same for changes that differ in nothing but their date.
+// kind returns a key that is equal for transitions that differ only in their date.
 func (c change) kind() string {
 	before, after := clock(c.at.Add(-time.Second)).Add(time.Second), clock(c.at)
 	return before.Format("15:04:05 ") + after.Sub(before).String()
 }
 
-// TestEveryDay holds the promise of a cron job: on each day that its schedule names it runs once, whatever is done to
-// the clock of whichever zone. A day that a zone left out is made up for on the next.
-func TestEveryDay(t *testing.T) {
+// TestCronRunsOncePerDayInEveryTimeZone checks that a cron job runs exactly once on each scheduled
+// day, across every kind of clock transition. If a zone skipped a day, the run happens on the next
+// day.
+func TestCronRunsOncePerDayInEveryTimeZone(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -95,7 +96,7 @@ func TestEveryDay(t *testing.T) {
 	}
 }
 
-// daysOf gives the days that a zone had between two times, without the first and the last, which are not whole.
+// daysOf returns the local dates between two times, without the partial first and last days.
 func daysOf(from, to time.Time) []time.Time {
 	var days []time.Time
 	for at := from; at.Before(to); at = at.Add(15 * time.Minute) {
@@ -106,7 +107,7 @@ func daysOf(from, to time.Time) []time.Time {
 	return days[1 : len(days)-1]
 }
 
-// everyDay asks a schedule at one time of day for each of some days.
+// everyDay checks that a schedule for one time of day fires once on each matching day in days.
 func everyDay(t *testing.T, c change, days []time.Time, wall time.Time, rest string, named func(time.Time) bool) {
 	t.Helper()
 	var want, got []string
@@ -135,8 +136,9 @@ func everyDay(t *testing.T, c change, days []time.Time, wall time.Time, rest str
 	}
 }
 
-// everyTime goes through two days minute by minute: a copy starts whenever the clock shows a time of the schedule,
-// at the second showing only if each hour is meant, and besides only in place of what the clock leaped over.
+// everyTime checks a schedule minute by minute over two days. A run must start whenever the wall
+// clock matches the schedule. A repeated time fires twice only for an hourly schedule, and the only
+// extra runs replace times that the clock skipped.
 func everyTime(t *testing.T, c change, schedule string) {
 	t.Helper()
 	s := read(t, schedule, c.zone.String())
@@ -159,8 +161,9 @@ func everyTime(t *testing.T, c change, schedule string) {
 	}
 }
 
-// TestZonesAreAll holds the list of names against the database that is built into the program.
-func TestZonesAreAll(t *testing.T) {
+// TestTimeZoneNamesMatchGoDatabase compares zones.txt with the time zone database that Go embeds in
+// the binary.
+func TestTimeZoneNamesMatchGoDatabase(t *testing.T) {
 	root, err := exec.Command("go", "env", "GOROOT").Output()
 	if err != nil {
 		t.Fatal(err)
