@@ -10,8 +10,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestAClientFindsItsReplicaAgain: its session is in that one's memory.
-func TestAClientFindsItsReplicaAgain(t *testing.T) {
+// TestSessionAffinityKeepsClientOnSameReplica covers cookie, client address and header affinity. A
+// client whose replica is removed must get another replica.
+func TestSessionAffinityKeepsClientOnSameReplica(t *testing.T) {
 	for _, affinity := range []string{"cookie", "client", "header X-Session"} {
 		r := newRig(t)
 		var addrs []string
@@ -52,7 +53,7 @@ func TestAClientFindsItsReplicaAgain(t *testing.T) {
 		if len(found) < 2 {
 			t.Errorf("%s: all users are with one replica", affinity)
 		}
-		route.Endpoints = route.Endpoints[:1] // the others go
+		route.Endpoints = route.Endpoints[:1] // Remove all other replicas.
 		r.publish()
 		if status, _, body := r.with("GET", "/services/page/", "", "X-Session", "7", "Cookie", "llmos-replica-page=1"); status != 200 {
 			t.Errorf("%s: with its replica gone a client gets %d %s", affinity, status, body)

@@ -8,8 +8,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestBatchesCount has a batch tell what it has not sent yet, so that its service grows.
-func TestBatchesCount(t *testing.T) {
+// TestBatchBacklogIsIncludedInTrafficReport checks that the gateway reports the requests that a
+// batch has not sent yet, so that the service can scale up.
+func TestBatchBacklogIsIncludedInTrafficReport(t *testing.T) {
 	r := newRig(t)
 	release, status := make(chan struct{}), make(chan int, 1)
 	r.service("m", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, _ *http.Request) { <-release; _, _ = io.WriteString(w, "{}") }))
@@ -32,9 +33,9 @@ func TestBatchesCount(t *testing.T) {
 	}
 }
 
-// TestBatchesLeaveTheRoomToOthers refuses a request that can wait while replicas are busy, and lets one
-// that cannot wait its turn.
-func TestBatchesLeaveTheRoomToOthers(t *testing.T) {
+// TestBusyServiceRejectsBatchButQueuesInteractive checks that a batch-priority request is rejected
+// while all replicas are busy, whereas a normal request waits in the queue.
+func TestBusyServiceRejectsBatchButQueuesInteractive(t *testing.T) {
 	r := newRig(t)
 	taken, release := make(chan string, 2), make(chan struct{})
 	addr := engineOf(t, func(w http.ResponseWriter, req *http.Request) {
@@ -49,7 +50,7 @@ func TestBatchesLeaveTheRoomToOthers(t *testing.T) {
 		status, _, _ := r.with("POST", "/v1/completions", `{"model": "m"}`, fields...)
 		return status
 	}
-	go func() { statuses <- ask("X-Llmos-Priority", "batch") }() // there is room
+	go func() { statuses <- ask("X-Llmos-Priority", "batch") }() // The replica is still idle.
 	<-taken
 	if status := ask("x-llmos-priority", "Batch"); status != http.StatusTooManyRequests {
 		t.Errorf("a batch beside a busy replica: %d", status)

@@ -10,8 +10,8 @@ import (
 	"llmos/server/gateway/routes"
 )
 
-func TestWhoseCountsAsAllowed(t *testing.T) {
-	for list, pickReq := range map[string]string{ // of three pages, those that may ask
+func TestCORSOriginListMatchesAllowedOrigins(t *testing.T) {
+	for list, pickReq := range map[string]string{ // Each value lists which of three test origins are allowed.
 		"*":                         "https://chat.example.org http://localhost:3000 https://evil-example.org",
 		"none":                      "",
 		"":                          "",
@@ -44,8 +44,9 @@ func TestWhoseCountsAsAllowed(t *testing.T) {
 	}
 }
 
-// TestPagesInBrowsersMayAsk: the browser's question comes without a key, and every answer says that the page may read it.
-func TestPagesInBrowsersMayAsk(t *testing.T) {
+// TestCORSPreflightNeedsNoAPIKey checks that a preflight request succeeds without an API key, and
+// that every response to an allowed origin has CORS headers.
+func TestCORSPreflightNeedsNoAPIKey(t *testing.T) {
 	const page = "https://chat.example.org"
 	response, record := routes.NewAccessKey(make([]byte, routes.KeyIDBytes+routes.KeySecretBytes))
 	record.Queue = "default"
@@ -53,7 +54,7 @@ func TestPagesInBrowsersMayAsk(t *testing.T) {
 		r := newRig(t, func(c *Config) { c.AllowLocalWithoutKey, c.AllowedOrigins = false, origins })
 		r.routes.Keys = []*pb.AccessKey{record}
 		r.service("m", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
-			if req.URL.Path == "/own" { // a service that answers pages itself
+			if req.URL.Path == "/own" { // On this path, the service sets its own CORS headers.
 				w.Header().Set("Access-Control-Allow-Origin", "https://own.example.org")
 			}
 			_, _ = io.WriteString(w, "{}")
@@ -89,8 +90,10 @@ func TestPagesInBrowsersMayAsk(t *testing.T) {
 	}
 }
 
-// TestAServiceMayAnswerPagesItself: on this machine, where no key is needed, its own word counts, and ours where it has none.
-func TestAServiceMayAnswerPagesItself(t *testing.T) {
+// TestServiceCORSHeadersOverrideGatewayLocally covers local requests, which need no API key. The
+// service's own CORS headers are passed through, and the gateway adds its headers only if the
+// service sets none.
+func TestServiceCORSHeadersOverrideGatewayLocally(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
 		if req.URL.Path == "/own" {

@@ -17,7 +17,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// mortals starts engines whose processes end at a prompt that holds "poison", and counts those that did.
+// mortals starts n fake engines that crash on a request that contains "poison". died counts the
+// crashes.
 func mortals(t *testing.T, n int) (addrs []string, died *atomic.Int32) {
 	died = &atomic.Int32{}
 	for range n {
@@ -31,7 +32,7 @@ func mortals(t *testing.T, n int) (addrs []string, died *atomic.Int32) {
 			}
 			died.Add(1)
 			_ = s.Listener.Close()
-			go s.CloseClientConnections() // it waits for the connections, and this handler holds one
+			go s.CloseClientConnections() // CloseClientConnections waits for this handler's connection, so it must run in a goroutine.
 			panic(http.ErrAbortHandler)
 		}))
 		t.Cleanup(s.Close)
@@ -40,8 +41,9 @@ func mortals(t *testing.T, n int) (addrs []string, died *atomic.Int32) {
 	return addrs, died
 }
 
-// TestARequestThatEndsReplicasIsStopped: whether a connection was new or had rested, and when the client asks again.
-func TestARequestThatEndsReplicasIsStopped(t *testing.T) {
+// TestRequestThatCrashesReplicasIsQuarantined covers new and reused upstream connections. The
+// request must stay blocked when the client retries it.
+func TestRequestThatCrashesReplicasIsQuarantined(t *testing.T) {
 	for _, c := range []struct {
 		replicas, died int
 		rested         bool
@@ -74,8 +76,9 @@ func TestARequestThatEndsReplicasIsStopped(t *testing.T) {
 	}
 }
 
-// TestTheLastReplicaThatWorksIsSpared: the request waits for another one, and in the end is refused.
-func TestTheLastReplicaThatWorksIsSpared(t *testing.T) {
+// TestSuspectRequestIsNotSentToLastHealthyReplica checks that a request that crashed one of two
+// replicas waits for a replacement, and is rejected when its queue timeout expires.
+func TestSuspectRequestIsNotSentToLastHealthyReplica(t *testing.T) {
 	r := newRig(t)
 	addrs, died := mortals(t, 2)
 	r.service("m", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{QueueMs: 300}}, addrs...)
@@ -87,8 +90,9 @@ func TestTheLastReplicaThatWorksIsSpared(t *testing.T) {
 	}
 }
 
-// TestASuspectDoesNotWaitForAMuteReplica: it is with one replica alone, and goes on to another.
-func TestASuspectDoesNotWaitForAMuteReplica(t *testing.T) {
+// TestSuspectRequestLeavesUnresponsiveReplica checks that a request that is suspected of causing
+// crashes, and so runs on only one replica at a time, moves to another replica if the first hangs.
+func TestSuspectRequestLeavesUnresponsiveReplica(t *testing.T) {
 	r := newRig(t)
 	over := make(chan struct{})
 	defer close(over)
@@ -104,7 +108,7 @@ func TestASuspectDoesNotWaitForAMuteReplica(t *testing.T) {
 	s := r.table.Load().services["m-1"]
 	request := &exchange{c: &clientConn{}}
 	var wg sync.WaitGroup
-	for i := range 12 { // of each one replica has died, and together they come to all
+	for i := range 12 { // Each request is blamed for one crash. Together, the requests reach every replica.
 		request.cachedFingerprint = 0
 		request.c.req.Target = []byte("/v1/completions")
 		request.body = fmt.Appendf(nil, `{"model":"m","n":%d}`, i)
@@ -119,8 +123,9 @@ func TestASuspectDoesNotWaitForAMuteReplica(t *testing.T) {
 	wg.Wait()
 }
 
-// TestASuspectWaitsForTheOthersToComeBack: of two replicas one is away for a moment, and the request may be innocent.
-func TestASuspectWaitsForTheOthersToComeBack(t *testing.T) {
+// TestSuspectRequestWaitsForReplicaToReturn briefly removes one of two replicas. A request that is
+// suspected of causing the crash may be harmless, so it must wait instead of failing.
+func TestSuspectRequestWaitsForReplicaToReturn(t *testing.T) {
 	r := newRig(t)
 	good := []string{script(t, answers(ok200)), script(t, answers(ok200))}
 	route := r.service("m", &pb.ServiceSpec{ReplicasMin: 2}, good...)
@@ -150,8 +155,9 @@ func TestASuspectWaitsForTheOthersToComeBack(t *testing.T) {
 	}
 }
 
-// TestDeserted: also when the listener closes only after the connection was made.
-func TestDeserted(t *testing.T) {
+// TestIsListenerGoneDetectsClosedListener includes a listener that closes only after the connection
+// is established.
+func TestIsListenerGoneDetectsClosedListener(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -16,8 +16,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestCompressedBodiesReachEnginesPlain: they read no other. What would become too much is refused.
-func TestCompressedBodiesReachEnginesPlain(t *testing.T) {
+// TestRequestBodyIsDecompressedForEngine checks that engines, which cannot decompress requests,
+// receive a plain body. A body that would expand beyond the size limit is rejected.
+func TestRequestBodyIsDecompressedForEngine(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
 		body, _ := io.ReadAll(req.Body)
@@ -38,7 +39,7 @@ func TestCompressedBodiesReachEnginesPlain(t *testing.T) {
 	}{
 		{"gzip", fold(plain), plain, 200},
 		{"identity", plain, plain, 200},
-		{"gzip", fold(strings.Repeat(" ", defaultMaxBodyBytes+1)), "the body is longer than 67108864 bytes", 413},
+		{"gzip", fold(strings.Repeat(" ", defaultMaxBodyBytes+1)), "the request body is larger than the limit of 67108864 bytes", 413},
 		{"gzip", plain, "the body is not gzip, as its Content-Encoding says", 400},
 		{"br", plain, "send it as it is, or in one of gzip, deflate, zstd", 415},
 	} {
@@ -50,7 +51,8 @@ func TestCompressedBodiesReachEnginesPlain(t *testing.T) {
 
 func free(int64) error { return nil }
 
-// fold compresses a text in each way that is known; raw is deflate as some clients send it.
+// fold compresses text with every supported content encoding, including the raw deflate format that
+// some clients send.
 func fold(t testing.TB, text []byte) map[string][]byte {
 	t.Helper()
 	out := map[string][]byte{"identity": text}
@@ -73,7 +75,7 @@ func fold(t testing.TB, text []byte) map[string][]byte {
 	return out
 }
 
-func TestBodiesUnfold(t *testing.T) {
+func TestDecompressHandlesEveryEncoding(t *testing.T) {
 	text := bytes.Repeat([]byte(`{"model":"m"}`), 5000)
 	for coding, body := range fold(t, text) {
 		if got, err := decompress(coding, body, int64(len(text)), free); err != nil || !bytes.Equal(got, text) {
@@ -94,8 +96,9 @@ func TestBodiesUnfold(t *testing.T) {
 	}
 }
 
-// TestNoMoreIsUnfoldedThanTheLimit of a body that would become a gigabyte.
-func TestNoMoreIsUnfoldedThanTheLimit(t *testing.T) {
+// TestDecompressionBombStopsAtSizeLimit checks the memory that is used for a body that would expand
+// to 256 MiB.
+func TestDecompressionBombStopsAtSizeLimit(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}

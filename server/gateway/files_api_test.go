@@ -21,13 +21,14 @@ import (
 	"llmos/server/gateway/routes"
 )
 
-// keeps is a gateway that keeps files, has a service m that answers with its prompt, and takes the keys of two people.
+// keeps starts a gateway that stores batch files in folder and has the given gateways as peers. Its
+// service m echoes the prompt. keeps also returns the API keys of two users.
 func keeps(t *testing.T, folder string, doors ...*rig) (r *rig, ann, bob string) {
 	t.Helper()
 	r = newRig(t, func(c *Config) {
 		c.AllowLocalWithoutKey, c.FilesDir = false, folder
 		c.ListGateways = func(context.Context) ([]string, error) {
-			urls := []string{"http://127.0.0.1:1"} // one that has ended
+			urls := []string{"http://127.0.0.1:1"} // This address stands for a peer gateway that is down.
 			for _, d := range doors {
 				urls = append(urls, d.URL())
 			}
@@ -52,7 +53,8 @@ func keeps(t *testing.T, folder string, doors ...*rig) (r *rig, ann, bob string)
 	return r, response[0], response[1]
 }
 
-// ask sends a request with a key, and reads the answer into out.
+// ask sends a request with an API key, decodes the JSON response into out, and returns the status
+// code.
 func (r *rig) ask(key, method, path, body string, out any) int {
 	r.t.Helper()
 	status, _, text := r.with(method, path, body, "Authorization", "Bearer "+key, "Content-Type", "application/json")
@@ -64,7 +66,7 @@ func (r *rig) ask(key, method, path, body string, out any) int {
 	return status
 }
 
-// form is an upload as OpenAI's clients send it.
+// form returns the body and content type of a multipart file upload, as OpenAI clients send it.
 func form(purpose, content string) (text, kind string) {
 	var b strings.Builder
 	w := multipart.NewWriter(&b)
@@ -93,7 +95,7 @@ func requests(contents ...string) string {
 	return b.String()
 }
 
-// batched makes a batch of a file and waits for its end.
+// batched creates a batch from an uploaded file and waits for the batch to finish.
 func (r *rig) batched(key, file string) openai.Batch {
 	r.t.Helper()
 	var b openai.Batch
@@ -115,14 +117,15 @@ func (r *rig) ended(key, id string) (b openai.Batch) {
 	return b
 }
 
-// TestABatchIsAnsweredAsOpenAIDoes: through any gateway, and nobody else sees anything of it.
-func TestABatchIsAnsweredAsOpenAIDoes(t *testing.T) {
+// TestBatchAPIWorksViaAnyGatewayAndIsolatesKeys runs an OpenAI-style batch through each of three
+// gateways, and checks that another API key cannot see the batch or its files.
+func TestBatchAPIWorksViaAnyGatewayAndIsolatesKeys(t *testing.T) {
 	home, ann, bob := keeps(t, t.TempDir())
 	other, _, _ := keeps(t, t.TempDir(), home)
 	bare, _, _ := keeps(t, "", home)
 	for _, r := range []*rig{home, other, bare} {
 		in := r.upload(ann, requests("one", "wrong", "two"))
-		if r == other { // one that the first gateway keeps
+		if r == other { // Use an input file that the first gateway stores.
 			in = home.upload(ann, requests("one", "wrong", "two"))
 		}
 		b := r.batched(ann, in.ID)
@@ -138,7 +141,7 @@ func TestABatchIsAnsweredAsOpenAIDoes(t *testing.T) {
 			}
 		}
 		for _, c := range [][2]string{{"GET", "/v1/files/" + in.ID}, {"GET", "/v1/files/" + in.ID + "/content"}, {"DELETE", "/v1/files/" + in.ID}, {"GET", "/v1/batches/" + b.ID}, {"POST", "/v1/batches/" + b.ID + "/cancel"}} {
-			if status := r.ask(bob, c[0], c[1], "", nil); status != 404 && status != 503 { // a gateway that has ended may have it
+			if status := r.ask(bob, c[0], c[1], "", nil); status != 404 && status != 503 { // The status can be 503, because the peer that is down might store the object.
 				t.Errorf("%s %s by somebody else: %d", c[0], c[1], status)
 			}
 		}
@@ -162,13 +165,14 @@ func TestABatchIsAnsweredAsOpenAIDoes(t *testing.T) {
 	}
 }
 
-// TestBadLinesAreNamed: a batch whose file has one sends nothing.
-func TestBadLinesAreNamed(t *testing.T) {
+// TestBatchWithInvalidLineFailsWithLineNumber checks that a batch fails validation, and sends no
+// requests, if its input file has an invalid line.
+func TestBatchWithInvalidLineFailsWithLineNumber(t *testing.T) {
 	r, ann, _ := keeps(t, t.TempDir())
 	for content, pickReq := range map[string]openai.BatchError{
-		requests("one") + "{]\n":                                   {Code: "invalid_request", Line: 2, Message: "it is no request in JSON: invalid character ']' looking for beginning of object key string"},
-		strings.Replace(requests("x"), "chat/", "", 1):             {Code: "invalid_request", Line: 1, Message: "the url is /v1/completions, and the batch is for /v1/chat/completions"},
-		strings.Replace(requests("x"), `"m"`, `"n"`, 1):            {Code: "model_not_found", Message: "nobody serves the model n; models.list tells those that there are"},
+		requests("one") + "{]\n":                                   {Code: "invalid_request", Line: 2, Message: "the line is not a valid JSON request: invalid character ']' looking for beginning of object key string"},
+		strings.Replace(requests("x"), "chat/", "", 1):             {Code: "invalid_request", Line: 1, Message: "the request's url is /v1/completions, but the batch's endpoint is /v1/chat/completions"},
+		strings.Replace(requests("x"), `"m"`, `"n"`, 1):            {Code: "model_not_found", Message: "no service serves the model n; to list the available models, call models.list"},
 		strings.Replace(requests("x"), `"custom_id":"r0",`, "", 1): {Code: "invalid_request", Line: 1, Message: "the request has no custom_id"},
 	} {
 		b := r.batched(ann, r.upload(ann, content).ID)
@@ -178,8 +182,7 @@ func TestBadLinesAreNamed(t *testing.T) {
 	}
 }
 
-// TestABrokenUploadLeavesNothing, and neither does one that is refused.
-func TestABrokenUploadLeavesNothing(t *testing.T) {
+func TestInterruptedOrRejectedUploadLeavesNoFiles(t *testing.T) {
 	folder := t.TempDir()
 	r, ann, _ := keeps(t, folder)
 	whole, kind := form("batch", requests("one"))
@@ -187,7 +190,7 @@ func TestABrokenUploadLeavesNothing(t *testing.T) {
 	nc := r.dial()
 	_, _ = io.WriteString(nc, head+whole[:len(whole)/2])
 	_ = nc.(interface{ CloseWrite() error }).CloseWrite()
-	_, _ = io.Copy(io.Discard, nc) // until the gateway has given up
+	_, _ = io.Copy(io.Discard, nc) // Wait until the gateway closes the connection.
 	_ = nc.Close()
 	for _, bad := range [][2]string{{"POST", "the form ends"}, {"", "purpose"}} {
 		text, kind := form("fine-tune", "x")
@@ -204,8 +207,9 @@ func TestABrokenUploadLeavesNothing(t *testing.T) {
 	}
 }
 
-// TestFilesOutliveTheirServer: a batch that was under way goes on, and what was not whole is cleared away.
-func TestFilesOutliveTheirServer(t *testing.T) {
+// TestBatchResumesAfterGatewayRestart checks that a restarted gateway resumes an unfinished batch
+// and deletes incomplete files.
+func TestBatchResumesAfterGatewayRestart(t *testing.T) {
 	folder := t.TempDir()
 	before, ann, _ := keeps(t, folder)
 	in := before.upload(ann, requests("one", "two"))
@@ -216,7 +220,7 @@ func TestFilesOutliveTheirServer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// As if it had ended before the last word of the batch was written.
+	// Simulate a gateway that exited before it wrote the batch's final status.
 	under := strings.Replace(string(kept), `"status":"completed"`, `"status":"in_progress"`, 1)
 	for name, text := range map[string]string{b.ID + ".json": under, ".new.1": "x", "file-lost.data": "x"} {
 		if err := os.WriteFile(filepath.Join(folder, name), []byte(text), 0o600); err != nil {
@@ -228,15 +232,16 @@ func TestFilesOutliveTheirServer(t *testing.T) {
 	if again.Status != openai.StatusCompleted || again.Counts.Completed != 2 || again.OutputFile == b.OutputFile {
 		t.Errorf("it went on to %+v", again)
 	}
-	after.end() // and has cleared up behind the batch
+	after.end() // Stopping the gateway waits for the batch's cleanup.
 	entries, _ := os.ReadDir(folder)
-	if len(entries) != 1+2+1+2 { // home, the requests, the batch, the answers
+	if len(entries) != 1+2+1+2 { // Expect the store ID, two files each for the input and output, and the batch record.
 		t.Errorf("the folder holds %v", entries)
 	}
 }
 
-// TestABatchIsCancelled while an engine works at it: what was answered is kept, and the rest says why it was not.
-func TestABatchIsCancelled(t *testing.T) {
+// TestCanceledBatchKeepsResultsAndReportsRest cancels a batch while an engine is processing it.
+// Completed results are kept, and each remaining request gets an error that gives the reason.
+func TestCanceledBatchKeepsResultsAndReportsRest(t *testing.T) {
 	r, ann, _ := keeps(t, t.TempDir())
 	taken, release := make(chan struct{}, 1), make(chan struct{})
 	r.service("slow", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{Concurrency: 1}}, script(t, func(nc net.Conn, in *bufio.Reader) {

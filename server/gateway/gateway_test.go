@@ -16,7 +16,7 @@ import (
 
 const completion = `{"id":"c","object":"chat.completion","choices":[],"usage":{"prompt_tokens":5,"total_tokens":12,"completion_tokens":7}}`
 
-func TestTheModelChoosesTheService(t *testing.T) {
+func TestRequestIsRoutedByModelName(t *testing.T) {
 	r := newRig(t)
 	for _, name := range []string{"small", "large"} {
 		r.service(name, &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
@@ -25,7 +25,7 @@ func TestTheModelChoosesTheService(t *testing.T) {
 			fmt.Fprintf(w, `{"by":%q,"path":%q,"got":%s}`, name, req.URL.Path, body)
 		}))
 	}
-	for range 3 { // over the same connection
+	for range 3 { // The requests reuse one connection.
 		for _, name := range []string{"small", "large"} {
 			resp, body := r.post(name, "")
 			pickReq := `{"by":"` + name + `","path":"/v1/chat/completions","got":{"messages":[{"role":"user","content":"hello"}],"model":"` + name + `"}}`
@@ -35,14 +35,15 @@ func TestTheModelChoosesTheService(t *testing.T) {
 		}
 	}
 	resp, body := r.post("other", "")
-	pickReq := `{"error":{"message":"the model \"other\" does not exist; there are: large, small","type":"invalid_request_error","param":"model","code":"model_not_found"}}` + "\n"
+	pickReq := `{"error":{"message":"the model \"other\" does not exist; available models: large, small","type":"invalid_request_error","param":"model","code":"model_not_found"}}` + "\n"
 	if resp.StatusCode != 404 || body != pickReq {
 		t.Errorf("%d %s, want 404 %s", resp.StatusCode, body, pickReq)
 	}
 }
 
-// TestStreamsPassEventByEvent holds the engine until the client has read what came before.
-func TestStreamsPassEventByEvent(t *testing.T) {
+// TestStreamedEventsAreForwardedWithoutBuffering blocks the engine after each event until the
+// client has read that event.
+func TestStreamedEventsAreForwardedWithoutBuffering(t *testing.T) {
 	r := newRig(t)
 	read := make(chan struct{})
 	r.service("m", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
@@ -76,9 +77,9 @@ func TestStreamsPassEventByEvent(t *testing.T) {
 	}
 }
 
-func TestAReplicaThatDiesIsReplacedBeforeTheFirstByte(t *testing.T) {
+func TestRequestIsRetriedIfReplicaDiesBeforeResponse(t *testing.T) {
 	r := newRig(t)
-	dies := func(nc net.Conn, in *bufio.Reader) { // after it has read the request
+	dies := func(nc net.Conn, in *bufio.Reader) { // This replica closes the connection after it reads the request.
 		_, _ = http.ReadRequest(in)
 	}
 	closed := script(t, dies)
@@ -86,7 +87,7 @@ func TestAReplicaThatDiesIsReplacedBeforeTheFirstByte(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_ = gone.Close() // nobody listens there any more
+	_ = gone.Close() // Connections to this address are now refused.
 	good := script(t, answers("HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}"))
 	r.service("m", &pb.ServiceSpec{}, closed, gone.Addr().String(), good)
 	for range 6 {
@@ -96,8 +97,9 @@ func TestAReplicaThatDiesIsReplacedBeforeTheFirstByte(t *testing.T) {
 	}
 }
 
-// TestAReplicaThatFailsFastIsLeftOut: it has the least to do, and would get nearly everything.
-func TestAReplicaThatFailsFastIsLeftOut(t *testing.T) {
+// TestFastFailingReplicaIsExcluded covers a replica that returns errors immediately. Such a replica
+// always has the lowest load, and would otherwise attract nearly all requests.
+func TestFastFailingReplicaIsExcluded(t *testing.T) {
 	r := newRig(t)
 	failed := atomic.Int32{}
 	fails := engineOf(t, func(w http.ResponseWriter, _ *http.Request) {
@@ -111,13 +113,14 @@ func TestAReplicaThatFailsFastIsLeftOut(t *testing.T) {
 			t.Errorf("a client gets %d, though others work", resp.StatusCode)
 		}
 	}
-	if n, limit := failed.Load(), int32(12); n == 0 || n > limit { // five open its circuit, and it is tried again after 1, 2, 4 s and so on
+	if n, limit := failed.Load(), int32(12); n == 0 || n > limit { // Five failures open the circuit breaker, which then allows trials after 1, 2, 4 seconds and so on.
 		t.Errorf("it got %d of 300 requests, want 1 to %d", n, limit)
 	}
 }
 
-// TestARequestThatAllReplicasFailIsAskedTwice and then its client is told not to come again.
-func TestARequestThatAllReplicasFailIsAskedTwice(t *testing.T) {
+// TestRequestFailingOnAllReplicasIsTriedTwice checks that the gateway gives up after two attempts
+// and tells the client not to retry.
+func TestRequestFailingOnAllReplicasIsTriedTwice(t *testing.T) {
 	r := newRig(t)
 	asked := atomic.Int32{}
 	addr := engineOf(t, func(w http.ResponseWriter, _ *http.Request) {
@@ -131,8 +134,7 @@ func TestARequestThatAllReplicasFailIsAskedTwice(t *testing.T) {
 	}
 }
 
-// TestModelsAreLookedUpByTheirNames: what the list names is found, also as clients write it in an address.
-func TestModelsAreLookedUpByTheirNames(t *testing.T) {
+func TestGetModelAcceptsPlainAndURLEncodedNames(t *testing.T) {
 	r := newRig(t)
 	r.service("org/chat:7b", &pb.ServiceSpec{Models: []string{"org/chat:7b"}}, engineOf(t, func(http.ResponseWriter, *http.Request) {}))
 	for path, pickReq := range map[string]int{"org/chat:7b": 200, "org%2Fchat%3A7b": 200, "org%2Fother": 404} {
@@ -145,8 +147,7 @@ func TestModelsAreLookedUpByTheirNames(t *testing.T) {
 	}
 }
 
-// TestEveryRequestHasAnID that its client, the gateway and the replica know it by.
-func TestEveryRequestHasAnID(t *testing.T) {
+func TestClientAndReplicaSeeSameRequestID(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
 		w.Header().Set("X-Request-Id", "the engine's")

@@ -15,15 +15,16 @@ import (
 
 const ok200 = "HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}"
 
-// ask is a request as it lies on the wire.
+// ask returns a raw HTTP/1.1 chat completion request with the given body and additional header
+// fields.
 func ask(body string, fields ...string) string {
 	return "POST /v1/chat/completions HTTP/1.1\r\nHost: localhost\r\n" + strings.Join(append(fields, ""), "\r\n") +
 		fmt.Sprintf("Content-Length: %d\r\n\r\n%s", len(body), body)
 }
 
-// TestBadRequestsAreRefusedAndNothingFollows sends a good request behind each bad one: it must not be
-// answered, because nobody knows where it began.
-func TestBadRequestsAreRefusedAndNothingFollows(t *testing.T) {
+// TestMalformedRequestClosesConnection sends a valid request after each malformed one. The gateway
+// must not process the valid request, because it cannot know where that request starts.
+func TestMalformedRequestClosesConnection(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, script(t, answers(ok200)))
 	good := ask(`{"model":"m"}`)
@@ -47,7 +48,7 @@ func TestBadRequestsAreRefusedAndNothingFollows(t *testing.T) {
 	}
 }
 
-func TestOneEmptyLineBeforeARequestIsIgnored(t *testing.T) {
+func TestOneEmptyLineBeforeRequestIsIgnored(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, script(t, answers(ok200)))
 	good := ask(`{"model":"m"}`)
@@ -57,8 +58,9 @@ func TestOneEmptyLineBeforeARequestIsIgnored(t *testing.T) {
 	}
 }
 
-// TestBadBodiesLeaveTheConnectionUsable: where they end is known.
-func TestBadBodiesLeaveTheConnectionUsable(t *testing.T) {
+// TestInvalidBodyKeepsConnectionOpen checks that a connection can be reused after a rejected body,
+// because the body's length is known.
+func TestInvalidBodyKeepsConnectionOpen(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{BodyBytes: 50}}, script(t, answers(ok200)))
 	last := ask(`{"model":"m"}`, "Connection: close")
@@ -76,7 +78,7 @@ func TestBadBodiesLeaveTheConnectionUsable(t *testing.T) {
 	}
 }
 
-func TestAnswersThatAreRubbish(t *testing.T) {
+func TestMalformedReplicaResponseReturnsBadGateway(t *testing.T) {
 	for name, c := range map[string]struct{ answer, want string }{
 		"not HTTP":            {"hello\r\n\r\n", "502"},
 		"both framings":       {"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nTransfer-Encoding: chunked\r\n\r\n{}", "502"},
@@ -102,8 +104,9 @@ func TestAnswersThatAreRubbish(t *testing.T) {
 	}
 }
 
-// TestAnAnswerThatNobodyAskedForReachesNobody: a replica says more than it was asked.
-func TestAnAnswerThatNobodyAskedForReachesNobody(t *testing.T) {
+// TestUnsolicitedReplicaResponseIsDiscarded uses a replica that sends two responses to one request.
+// No client may receive the second response.
+func TestUnsolicitedReplicaResponseIsDiscarded(t *testing.T) {
 	r := newRig(t)
 	secret := "HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\nsecret"
 	r.service("m", &pb.ServiceSpec{}, script(t, answers(ok200+secret)))
@@ -113,7 +116,7 @@ func TestAnAnswerThatNobodyAskedForReachesNobody(t *testing.T) {
 		}
 	}
 	said := make(chan struct{})
-	late := script(t, func(nc net.Conn, in *bufio.Reader) { // it comes while the connection rests
+	late := script(t, func(nc net.Conn, in *bufio.Reader) { // This replica sends the extra response while the connection is idle.
 		for {
 			if _, err := http.ReadRequest(in); err != nil {
 				return
@@ -132,21 +135,20 @@ func TestAnAnswerThatNobodyAskedForReachesNobody(t *testing.T) {
 	}
 }
 
-func TestAStreamThatBreaksEndsWithAnEvent(t *testing.T) {
+func TestBrokenStreamEndsWithErrorEvent(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, script(t, func(nc net.Conn, in *bufio.Reader) {
-		if _, err := http.ReadRequest(in); err == nil { // one event, and half of another
+		if _, err := http.ReadRequest(in); err == nil { // Send one complete event and half of a second event.
 			_, _ = io.WriteString(nc, "HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nTransfer-Encoding: chunked\r\n\r\nb\r\ndata: {}\n\n\n\r\n8\r\ndata: {\"\r\n")
 		}
 	}))
-	pickReq := "data: {}\n\n\ndata: " + `{"error":{"message":"the replica ended in the middle of its answer","type":"server_error","param":null,"code":"replica_failed"}}` + "\n\n"
+	pickReq := "data: {}\n\n\ndata: " + `{"error":{"message":"the replica closed the connection in the middle of the response","type":"server_error","param":null,"code":"replica_failed"}}` + "\n\n"
 	if resp, body := r.post("m", `,"stream":true`); resp.StatusCode != 200 || body != pickReq {
 		t.Errorf("%d %q, want %q", resp.StatusCode, body, pickReq)
 	}
 }
 
-// TestTheEngineIsToldAtOnceThatTheClientHasLeft: its connection ends while it works.
-func TestTheEngineIsToldAtOnceThatTheClientHasLeft(t *testing.T) {
+func TestClientDisconnectClosesEngineConnection(t *testing.T) {
 	r := newRig(t)
 	working, apiErr := make(chan struct{}), make(chan error, 1)
 	r.service("m", &pb.ServiceSpec{}, script(t, func(nc net.Conn, in *bufio.Reader) {
@@ -175,7 +177,7 @@ func TestTheEngineIsToldAtOnceThatTheClientHasLeft(t *testing.T) {
 	}
 }
 
-func TestExpectedBodiesAreAskedFor(t *testing.T) {
+func TestGatewayRespondsToExpect100Continue(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, script(t, answers(ok200)))
 	nc := r.dial()

@@ -9,12 +9,13 @@ import (
 
 var t0 = time.Unix(1_800_000_000, 0)
 
-// fall is the end of a replica so many seconds after t0, which had a request for so many milliseconds.
+// fall returns a crash of the replica s seconds after t0, when the request had been running for
+// requestAge milliseconds.
 func fall(replica string, s, requestAge int) crash {
 	return crash{replicaID: replica, at: t0.Add(time.Duration(s) * time.Second), requestAge: time.Duration(requestAge) * time.Millisecond}
 }
 
-// share has each gateway hear what the others have to tell, in their order.
+// share delivers each gateway's crash reports to all other gateways, in order.
 func share(books []quarantine) {
 	apiErr := make([][]*pb.Death, len(books))
 	for i := range books {
@@ -29,7 +30,7 @@ func share(books []quarantine) {
 	}
 }
 
-// count checks how many deaths count against requests 1, 2 and so on at each gateway.
+// count checks, at each gateway, the number of crashes that are blamed on requests 1, 2 and so on.
 func count(t *testing.T, books []quarantine, pickReq ...int) {
 	t.Helper()
 	for i := range books {
@@ -41,8 +42,9 @@ func count(t *testing.T, books []quarantine, pickReq ...int) {
 	}
 }
 
-// TestDeathsAddUpOverGateways: whoever comes again through another gateway is a suspect there, and ends no third replica.
-func TestDeathsAddUpOverGateways(t *testing.T) {
+// TestCrashCountsAddUpAcrossGateways checks that a request that crashed a replica is also a suspect
+// on other gateways, so that retries cannot crash a third replica.
+func TestCrashCountsAddUpAcrossGateways(t *testing.T) {
 	books := make([]quarantine, 3)
 	books[0].blameCrash(1, fall("a", 0, 2))
 	books[1].blameCrash(2, fall("a", 0, 200))
@@ -58,8 +60,9 @@ func TestDeathsAddUpOverGateways(t *testing.T) {
 	}
 }
 
-// TestRumoursDoNotAddUp: what everybody asks is met by any death, and answered between them.
-func TestRumoursDoNotAddUp(t *testing.T) {
+// TestCrashesDoNotAddUpForRequestThatAlsoSucceeds covers a very common request. It is in flight
+// during every crash, but succeeds between crashes, so it must not be quarantined.
+func TestCrashesDoNotAddUpForRequestThatAlsoSucceeds(t *testing.T) {
 	books := make([]quarantine, 2)
 	for i, replica := range []string{"a", "b"} {
 		books[0].blameCrash(1, fall(replica, i, 2))
@@ -71,7 +74,7 @@ func TestRumoursDoNotAddUp(t *testing.T) {
 	count(t, books[1:], 1)
 }
 
-func TestOtherServicesDeathsAreNotHeard(t *testing.T) {
+func TestCrashReportsOfOtherServicesAreIgnored(t *testing.T) {
 	var a, b quarantine
 	a.blameCrash(1, fall("a", 0, 2))
 	if b.applyRemoteReports("other", &pb.ReportTrafficResponse{Deaths: a.takeReports("chat", t0)}, t0); !b.isEmpty() {
@@ -79,8 +82,10 @@ func TestOtherServicesDeathsAreNotHeard(t *testing.T) {
 	}
 }
 
-// TestOneIsGuiltyOfADeath: three gateways try a suspect each at the replica that dies. Request 2 has ended both after the same time.
-func TestOneIsGuiltyOfADeath(t *testing.T) {
+// TestCrashIsBlamedOnRequestWithConsistentTiming makes three gateways each send a suspect request
+// to two replicas that crash. Request 2 is blamed, because both crashes happened after it had run
+// for about the same time.
+func TestCrashIsBlamedOnRequestWithConsistentTiming(t *testing.T) {
 	books := make([]quarantine, 3)
 	ages := [][2]int{{250, 20}, {40, 42}, {45, 38}}
 	for n, replica := range []string{"a", "b"} {
@@ -93,13 +98,13 @@ func TestOneIsGuiltyOfADeath(t *testing.T) {
 		share(books)
 	}
 	count(t, books[:2], 0, quarantineCrashCount)
-	count(t, books[2:], 0, quarantineCrashCount, 1) // its own is nearly as likely
+	count(t, books[2:], 0, quarantineCrashCount, 1) // The third gateway's own request is almost as likely to be the cause.
 	if left := books[1].verdictDelay(2, t0.Add(time.Second+peerVerdictTimeout)); left != 0 {
 		t.Errorf("the hearing goes on for %v", left)
 	}
 }
 
-func TestNoHearingWithoutOthers(t *testing.T) {
+func TestSoleGatewayQuarantinesWithoutDelay(t *testing.T) {
 	var b quarantine
 	b.blameCrash(1, fall("a", 0, 2))
 	if b.blameCrash(1, fall("b", 0, 2)) != quarantineCrashCount || b.verdictDelay(1, t0) != 0 {

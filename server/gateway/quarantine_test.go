@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestOneDeathIsADoubtAndTwoAreKnown(t *testing.T) {
+func TestQuarantineCountsDistinctCrashesUntilExpiry(t *testing.T) {
 	var b quarantine
 	first := crash{replicaID: "a", at: t0}
 	if n := b.blameCrash(7, first); n != 1 || b.isEmpty() {
@@ -32,8 +32,9 @@ func TestOneDeathIsADoubtAndTwoAreKnown(t *testing.T) {
 	}
 }
 
-// TestTheGuiltyOneExplains frees all others that a replica may have died of, also those that notice its end later.
-func TestTheGuiltyOneExplains(t *testing.T) {
+// TestQuarantiningRequestClearsOtherSuspects checks that once a crash is attributed to one request,
+// no other request is blamed for it, even if that request observes the crash later.
+func TestQuarantiningRequestClearsOtherSuspects(t *testing.T) {
 	var b quarantine
 	first, second := crash{replicaID: "a", at: t0}, crash{replicaID: "b", at: t0.Add(time.Second)}
 	for request := range uint64(4) {
@@ -43,7 +44,7 @@ func TestTheGuiltyOneExplains(t *testing.T) {
 	if n := b.crashCount(0, t0); n != 0 {
 		t.Errorf("what was answered counts %d deaths", n)
 	}
-	if n := b.blameCrash(0, second); n != 2 { // others answer it, and still replicas die of it
+	if n := b.blameCrash(0, second); n != 2 { // The request succeeded on another replica, but a second crash still counts.
 		t.Errorf("after its second death %d count", n)
 	}
 	if b.blameCrash(9, first) != 0 || b.blameCrash(9, second) != 0 {

@@ -12,7 +12,8 @@ import (
 	"time"
 )
 
-// pair gives the two ends of a connection: a quick one, and a plain one.
+// pair returns both ends of a TCP connection. The first uses the gateway's raw connection wrapper,
+// and the second is a plain net.TCPConn.
 func pair(t *testing.T) (net.Conn, *net.TCPConn) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -32,8 +33,9 @@ func pair(t *testing.T) (net.Conn, *net.TCPConn) {
 	return newRawConn(near), far.(*net.TCPConn)
 }
 
-// TestQuickMovesAll of more than the kernel holds, both ways at once, and then tells the end.
-func TestQuickMovesAll(t *testing.T) {
+// TestRawConnTransfersLargeDataInBothDirections echoes more data than the socket buffers can hold,
+// and then expects EOF.
+func TestRawConnTransfersLargeDataInBothDirections(t *testing.T) {
 	near, far := pair(t)
 	sent := make([]byte, 32<<20)
 	rand.Read(sent)
@@ -46,8 +48,9 @@ func TestQuickMovesAll(t *testing.T) {
 	}
 }
 
-// TestQuickFailsAsNetDoes: the gateway tells by these errors whether a request may be sent again.
-func TestQuickFailsAsNetDoes(t *testing.T) {
+// TestRawConnReturnsSameErrorsAsNetConn checks the timeout, close and reset errors, which the
+// gateway uses to decide whether it can retry a request.
+func TestRawConnReturnsSameErrorsAsNetConn(t *testing.T) {
 	for pickReq, cause := range map[error]func(near net.Conn, far *net.TCPConn){
 		os.ErrDeadlineExceeded: func(near net.Conn, _ *net.TCPConn) { _ = near.SetReadDeadline(time.Unix(1, 0)) },
 		net.ErrClosed:          func(near net.Conn, _ *net.TCPConn) { near.Close() },

@@ -10,8 +10,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestBodiesHaveOneBudget: what is kept of all requests together has a bound, and is given back.
-func TestBodiesHaveOneBudget(t *testing.T) {
+// TestRequestBodiesShareOneMemoryBudget checks that the total memory of buffered request bodies is
+// limited, and is released when a request finishes.
+func TestRequestBodiesShareOneMemoryBudget(t *testing.T) {
 	r := newRig(t, func(c *Config) { c.MaxBodyMemory = 1 << 20 })
 	started, finish := make(chan struct{}, 1), make(chan struct{})
 	r.service("m", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
@@ -39,8 +40,7 @@ func TestBodiesHaveOneBudget(t *testing.T) {
 	}
 }
 
-// TestSilentClientsGiveWay: they may not keep others out.
-func TestSilentClientsGiveWay(t *testing.T) {
+func TestIdleConnectionsAreEvictedAtClientLimit(t *testing.T) {
 	r := newRig(t, func(c *Config) { c.MaxClients = 3 })
 	r.service("m", &pb.ServiceSpec{}, script(t, answers(ok200)))
 	for range 10 {
@@ -55,7 +55,7 @@ func TestSilentClientsGiveWay(t *testing.T) {
 	}
 }
 
-func TestMemoryIsSharedOut(t *testing.T) {
+func TestMemoryBudgetReservesAndReleasesBytes(t *testing.T) {
 	m := newMemoryBudget(10)
 	if !m.tryReserve(6) || m.tryReserve(5) || !m.tryReserve(4) || m.tryReserve(1) {
 		t.Error("6 and 4 of 10 bytes can be taken, and no more")

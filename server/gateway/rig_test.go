@@ -17,10 +17,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// testTime bounds every wait: generous, since machines are shared.
+// testTime is the timeout for every wait. It is long because test machines can be overloaded.
 const testTime = time.Minute
 
-// rig is a gateway on loopback with the routes that a test gives it.
+// rig runs a Gateway on a loopback port. The test supplies its routes with service and publish.
 type rig struct {
 	*Gateway
 	t      *testing.T
@@ -30,8 +30,8 @@ type rig struct {
 	reports []*pb.ReportTrafficRequest
 	reply   *pb.ReportTrafficResponse
 	refuse  bool
-	told    chan struct{} // a place for each report
-	end     func()        // ends the gateway, once
+	told    chan struct{} // receives a value for each traffic report
+	end     func()        // stops the gateway; safe to call more than once
 }
 
 func newRig(t *testing.T, change ...func(*Config)) *rig {
@@ -75,7 +75,7 @@ func (r *rig) report(_ context.Context, req *pb.ReportTrafficRequest) (*pb.Repor
 	return r.reply, nil
 }
 
-// service adds a service called name with ready replicas at the addresses.
+// service adds a service with the given name and one ready replica at each address.
 func (r *rig) service(name string, spec *pb.ServiceSpec, addrs ...string) *pb.ServiceRoute {
 	s := &pb.ServiceRoute{JobId: name + "-1", Name: name, Queue: "default", Models: []string{name}, Service: spec}
 	for i, addr := range addrs {
@@ -91,7 +91,7 @@ func (r *rig) publish() {
 	r.SetRoutes(r.routes)
 }
 
-// engineOf starts an engine whose answers are net/http's.
+// engineOf starts a fake inference engine that serves h with net/http, and returns its address.
 func engineOf(t *testing.T, h http.HandlerFunc) string {
 	t.Helper()
 	s := httptest.NewServer(h)
@@ -99,7 +99,8 @@ func engineOf(t *testing.T, h http.HandlerFunc) string {
 	return s.Listener.Addr().String()
 }
 
-// script starts an engine that answers each connection by hand, byte for byte.
+// script starts a fake inference engine that passes each raw connection to talk, and returns its
+// address.
 func script(t *testing.T, talk func(nc net.Conn, in *bufio.Reader)) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -109,7 +110,7 @@ func script(t *testing.T, talk func(nc net.Conn, in *bufio.Reader)) string {
 	var talks sync.WaitGroup
 	ctx, cancel := context.WithCancel(context.Background())
 	t.Cleanup(func() { _ = l.Close(); cancel(); talks.Wait() })
-	talks.Go(func() { // among them, so that none begins once they are waited for
+	talks.Go(func() { // The accept loop is part of the wait group, so that no handler starts after Wait returns.
 		for {
 			nc, err := l.Accept()
 			if err != nil {
@@ -126,7 +127,7 @@ func script(t *testing.T, talk func(nc net.Conn, in *bufio.Reader)) string {
 	return l.Addr().String()
 }
 
-// answers reads a request and sends the text.
+// answers returns a connection handler for script that responds to every request with text.
 func answers(text string) func(net.Conn, *bufio.Reader) {
 	return func(nc net.Conn, in *bufio.Reader) {
 		for {
@@ -140,7 +141,8 @@ func answers(text string) func(net.Conn, *bufio.Reader) {
 	}
 }
 
-// raw sends the text as it is and gives all that comes until the gateway closes the connection.
+// raw sends text to the gateway unchanged, and returns everything that it receives until the
+// connection closes.
 func (r *rig) raw(text string) string {
 	r.t.Helper()
 	nc := r.dial()
@@ -167,7 +169,8 @@ func (r *rig) dial() net.Conn {
 
 func (r *rig) url(path string) string { return "http://" + r.Addr() + path }
 
-// post asks a chat completion of the model m with a body that names it.
+// post sends a chat completion request for the given model. more is appended to the fields of the
+// JSON body.
 func (r *rig) post(model, more string) (*http.Response, string) {
 	r.t.Helper()
 	resp, err := http.Post(r.url("/v1/chat/completions"), "application/json", strings.NewReader(`{"messages":[{"role":"user","content":"hello"}],"model":"`+model+`"`+more+`}`))

@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestNameConflictsReserveANameForItsFirstUser(t *testing.T) {
+func TestConflictingNameRoutesToOriginalOwner(t *testing.T) {
 	conflicts := []*pb.NameConflict{{Name: "assistant", Model: true, Queue: "blue"}, {Name: "chat", Queue: "blue"}}
 	red := &pb.ServiceRoute{JobId: "chat-1", Name: "chat", Queue: "red", Models: []string{"assistant", "other"}, SubmittedMs: 1, Conflicts: conflicts}
 	impostor := &pb.ServiceRoute{JobId: "chat-2-1", Name: "chat-2", Queue: "red", Models: []string{"third"}, SubmittedMs: 1}

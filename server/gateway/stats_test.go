@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestCounts(t *testing.T) {
+func TestRequestStatsCountStatusCodesAndLatency(t *testing.T) {
 	var tally RequestStats
 	for _, n := range []struct {
 		status       int

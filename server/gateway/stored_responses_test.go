@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// memories starts engines that keep responses each in its own memory, as vLLM does.
+// memories starts n fake engines that each store responses in their own memory, as vLLM does.
 func memories(t *testing.T, n int) (addrs []string) {
 	for i := range n {
 		var mu sync.Mutex
@@ -38,8 +38,9 @@ func memories(t *testing.T, n int) (addrs []string) {
 	return addrs
 }
 
-// TestAResponseIsFoundWhereItWasMade, also through a gateway that has not seen it made.
-func TestAResponseIsFoundWhereItWasMade(t *testing.T) {
+// TestStoredResponseIsRoutedToOriginalReplica looks up stored responses through the gateway that
+// created them, and through a gateway that has never seen them.
+func TestStoredResponseIsRoutedToOriginalReplica(t *testing.T) {
 	addrs := memories(t, 3)
 	made, other := newRig(t), newRig(t)
 	for _, r := range []*rig{made, other} {
@@ -65,8 +66,9 @@ func TestAResponseIsFoundWhereItWasMade(t *testing.T) {
 	}
 }
 
-// TestEnginesAreFoundUnderTheirOtherNames: clients leave out /v1, and engines have more than OpenAI.
-func TestEnginesAreFoundUnderTheirOtherNames(t *testing.T) {
+// TestAlternativeAPIPathsAreMappedToEnginePaths covers paths without /v1, Azure-style paths, and
+// engine endpoints that are not part of the OpenAI API.
+func TestAlternativeAPIPathsAreMappedToEnginePaths(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) { _, _ = io.WriteString(w, req.RequestURI) }))
 	for path, pickReq := range map[string]string{
@@ -81,7 +83,7 @@ func TestEnginesAreFoundUnderTheirOtherNames(t *testing.T) {
 	if status, _, body := r.with("GET", "/models", ""); status != 200 || !strings.Contains(body, `"m"`) {
 		t.Errorf("/models: %d %s", status, body)
 	}
-	if status, _, body := r.with("POST", "/tokenize", `{"content":"x"}`); status != 200 { // llama.cpp's names none
+	if status, _, body := r.with("POST", "/tokenize", `{"content":"x"}`); status != 200 { // A llama.cpp tokenize request has no model field.
 		t.Errorf("without a model, where there is one: %d %s", status, body)
 	}
 	r.service("n", &pb.ServiceSpec{}, "127.0.0.1:1")
@@ -92,8 +94,9 @@ func TestEnginesAreFoundUnderTheirOtherNames(t *testing.T) {
 	}
 }
 
-// TestCallsBesideResponses: below /v1/responses there are also calls that are about none, and their body names the model.
-func TestCallsBesideResponses(t *testing.T) {
+// TestResponsesUtilityEndpointsAreRoutedByModel covers paths under /v1/responses that do not refer
+// to a stored response. They are routed by the model in the request body.
+func TestResponsesUtilityEndpointsAreRoutedByModel(t *testing.T) {
 	r := newRig(t)
 	for _, name := range []string{"m", "n"} {
 		r.service(name, &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) { fmt.Fprintf(w, "%s by %s", req.URL.Path, name) }))
@@ -108,7 +111,7 @@ func TestCallsBesideResponses(t *testing.T) {
 	}
 }
 
-func TestAnswersAreFoundAgain(t *testing.T) {
+func TestStoredResponseIndexMapsIDsToReplicas(t *testing.T) {
 	var b storedResponseIndex
 	for text, id := range map[string]string{
 		`{"id":"resp_1","object":"response"}`: "resp_1",

@@ -30,8 +30,9 @@ func certificateOf(t *testing.T, names ...string) tls.Certificate {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
-// TestGatewaysKnowEachOther by the name that all of them show, wherever they are.
-func TestGatewaysKnowEachOther(t *testing.T) {
+// TestPeerGatewayIsVerifiedBySharedCertificate checks that a gateway verifies a peer against its
+// own certificate and host name, regardless of the peer's address.
+func TestPeerGatewayIsVerifiedBySharedCertificate(t *testing.T) {
 	ours, stranger, nameless := certificateOf(t, "models.example.org"), certificateOf(t, "models.example.org"), certificateOf(t)
 	for _, c := range []struct {
 		own, peer tls.Certificate

@@ -17,7 +17,8 @@ import (
 	"llmos/server/gateway/routes"
 )
 
-// with sends a request with fields and gives its status and body.
+// with sends a request whose headers are given as name and value pairs. It returns the response's
+// status, headers and body.
 func (r *rig) with(method, path, body string, fields ...string) (int, http.Header, string) {
 	r.t.Helper()
 	req, err := http.NewRequest(method, r.url(path), strings.NewReader(body))
@@ -42,7 +43,7 @@ func (r *rig) with(method, path, body string, fields ...string) (int, http.Heade
 	return resp.StatusCode, resp.Header, string(out)
 }
 
-func TestKeysOpenTheServicesOfTheirQueue(t *testing.T) {
+func TestAPIKeyGrantsAccessOnlyToServicesInOwnQueue(t *testing.T) {
 	r := newRig(t, func(c *Config) { c.AllowLocalWithoutKey = false })
 	random := make([]byte, routes.KeyIDBytes+routes.KeySecretBytes)
 	response, record := routes.NewAccessKey(random)
@@ -82,16 +83,16 @@ func TestKeysOpenTheServicesOfTheirQueue(t *testing.T) {
 	if _, _, body := r.with("GET", "/v1/models", "", "Authorization", "Bearer "+response); !strings.Contains(body, `"ours"`) || strings.Contains(body, "theirs") {
 		t.Errorf("models: %s", body)
 	}
-	r.routes.Keys = nil // over the same connection it opens nothing any more
+	r.routes.Keys = nil // A removed key must be rejected even on an existing connection.
 	r.publish()
 	if status, _, _ := r.with("GET", "/v1/models", "", "Authorization", "Bearer "+response); status != 401 {
 		t.Errorf("a key that was removed: %d", status)
 	}
 }
 
-// TestWhatWasMadeAMomentAgoIsFound: the server that has made a key or a service has said so before this gateway hears
-// of it.
-func TestWhatWasMadeAMomentAgoIsFound(t *testing.T) {
+// TestRequestWaitsForNewKeyAndServiceToPropagate covers a client that uses a new API key or service
+// before the gateway has received the updated routes.
+func TestRequestWaitsForNewKeyAndServiceToPropagate(t *testing.T) {
 	r := newRig(t, func(c *Config) { c.AllowLocalWithoutKey = false })
 	response, record := routes.NewAccessKey(make([]byte, routes.KeyIDBytes+routes.KeySecretBytes))
 	record.Queue = "default"
@@ -107,8 +108,9 @@ func TestWhatWasMadeAMomentAgoIsFound(t *testing.T) {
 	}
 }
 
-// TestWhatNeedsNoKeyIsForThisMachine: a page of another site that a browser here shows must not use it.
-func TestWhatNeedsNoKeyIsForThisMachine(t *testing.T) {
+// TestKeylessAccessRequiresLocalHostAndOrigin checks that a third-party web page in a local browser
+// cannot use the gateway without an API key.
+func TestKeylessAccessRequiresLocalHostAndOrigin(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, script(t, answers(ok200)))
 	for field, pickReq := range map[string]int{"Host: localhost": 200, "Host: evil.example": 401, "Origin: http://localhost:3000": 200, "Origin: https://evil.example": 401, "Origin: null": 401} {
@@ -119,14 +121,14 @@ func TestWhatNeedsNoKeyIsForThisMachine(t *testing.T) {
 	}
 }
 
-func TestLimitsHoldAcrossGateways(t *testing.T) {
+func TestRateLimitCountsRequestsOfOtherGateways(t *testing.T) {
 	r := newRig(t)
 	r.reply = &pb.ReportTrafficResponse{Spent: map[string]*pb.RateLimit{"default": {RequestsPerMin: 3}}}
 	r.routes.Queues = map[string]*pb.RateLimit{"default": {RequestsPerMin: 5}}
 	r.service("m", &pb.ServiceSpec{}, script(t, answers(ok200)))
 	r.reportSoon()
 	<-r.told
-	for r.rateLimits.byName["default"].spent() < 3 { // until the answer is taken in
+	for r.rateLimits.byName["default"].spent() < 3 { // Wait until the gateway has processed the leader's response.
 		<-r.told
 	}
 	for i, pickReq := range []int{200, 200, 429} {
@@ -137,7 +139,7 @@ func TestLimitsHoldAcrossGateways(t *testing.T) {
 	}
 }
 
-// spent is what counts of the bound's requests now.
+// spent returns the number of requests that currently count toward the limit.
 func (l *rateLimit) spent() (n int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -147,7 +149,7 @@ func (l *rateLimit) spent() (n int64) {
 	return n
 }
 
-func TestAFullQueueRefusesAndTheNextInLineIsServed(t *testing.T) {
+func TestFullQueueRejectsNewRequestsAndServesQueued(t *testing.T) {
 	r := newRig(t)
 	started, finish := make(chan struct{}, 10), make(chan struct{})
 	addr := engineOf(t, func(w http.ResponseWriter, _ *http.Request) {
@@ -173,7 +175,8 @@ func TestAFullQueueRefusesAndTheNextInLineIsServed(t *testing.T) {
 	wg.Wait()
 }
 
-// awaitWaiting returns once the gateway has told the leader that one request of m waits.
+// awaitWaiting blocks until the gateway reports to the leader that one request for service m is
+// queued.
 func (r *rig) awaitWaiting() {
 	for {
 		<-r.told
@@ -188,9 +191,9 @@ func (r *rig) awaitWaiting() {
 	}
 }
 
-// TestASleepingServiceIsWoken: the first request is reported at once, waits, and is served when a
-// replica is there.
-func TestASleepingServiceIsWoken(t *testing.T) {
+// TestRequestWaitsForServiceToScaleFromZero checks that the gateway reports the first request
+// immediately, queues it, and serves it once a replica is ready.
+func TestRequestWaitsForServiceToScaleFromZero(t *testing.T) {
 	r := newRig(t)
 	route := r.service("m", &pb.ServiceSpec{ReplicasMax: 1})
 	done := make(chan int)
@@ -208,10 +211,10 @@ func TestASleepingServiceIsWoken(t *testing.T) {
 	}
 }
 
-func TestUsageIsCharged(t *testing.T) {
+func TestTokenUsageIsReportedDespiteLostReports(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, script(t, answers(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", len(completion), completion))))
-	r.refuse = true // the first reports get lost, and what they told must not
+	r.refuse = true // The first reports fail, and their usage must be reported again later.
 	r.post("m", "")
 	r.post("m", "")
 	r.reportSoon()
@@ -240,7 +243,7 @@ func TestUsageIsCharged(t *testing.T) {
 	}
 }
 
-func TestPlainServicesSeeTheirOwnPaths(t *testing.T) {
+func TestHTTPServicePathsAndRedirectsAreRewritten(t *testing.T) {
 	r := newRig(t)
 	r.service("web", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
 		if req.URL.Path == "/old" {
@@ -264,7 +267,7 @@ func TestPlainServicesSeeTheirOwnPaths(t *testing.T) {
 	}
 }
 
-func TestOtherProtocolsPassBothWays(t *testing.T) {
+func TestWebSocketUpgradeIsProxiedInBothDirections(t *testing.T) {
 	r := newRig(t)
 	r.service("desk", &pb.ServiceSpec{}, script(t, func(nc net.Conn, in *bufio.Reader) {
 		req, err := http.ReadRequest(in)
@@ -297,8 +300,7 @@ func TestOtherProtocolsPassBothWays(t *testing.T) {
 	}
 }
 
-// TestAGatewayThatStopsFinishesItsStreams and tells the leader that it leaves.
-func TestAGatewayThatStopsFinishesItsStreams(t *testing.T) {
+func TestShutdownDrainsStreamsAndNotifiesLeader(t *testing.T) {
 	var mu sync.Mutex
 	left := false
 	ready, finish := make(chan struct{}), make(chan struct{})
@@ -324,7 +326,7 @@ func TestAGatewayThatStopsFinishesItsStreams(t *testing.T) {
 	ctx, stop := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- g.Run(ctx) }()
-	rests := r.dial() // a connection without a request must not hold it up
+	rests := r.dial() // An idle connection must not delay the shutdown.
 	defer rests.Close()
 	got := make(chan string)
 	go func() { _, body := r.post("m", ""); got <- body }()
@@ -342,8 +344,9 @@ func TestAGatewayThatStopsFinishesItsStreams(t *testing.T) {
 	}
 }
 
-// TestASlowReplicaIsOutrun where the service and the client allow it; it is told to stop.
-func TestASlowReplicaIsOutrun(t *testing.T) {
+// TestHedgedRequestCancelsSlowReplica checks that a slow request is also sent to a second replica
+// if the service and the client allow hedging. The request to the slow replica is then canceled.
+func TestHedgedRequestCancelsSlowReplica(t *testing.T) {
 	r := newRig(t)
 	asked, stopped := make(chan struct{}, 10), make(chan struct{}, 10)
 	slow := script(t, func(nc net.Conn, in *bufio.Reader) {
@@ -358,7 +361,7 @@ func TestASlowReplicaIsOutrun(t *testing.T) {
 	})
 	quick := script(t, answers(ok200))
 	r.service("m", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{HedgeMs: 1}}, slow, quick)
-	for met := false; !met; { // until it was the slow one's turn
+	for met := false; !met; { // Repeat until a request goes to the slow replica.
 		if status, _, body := r.with("POST", "/v1/embeddings", `{"model":"m"}`, "X-Llmos-Hedge", "yes"); status != 200 || body != "{}" {
 			t.Fatalf("%d %s", status, body)
 		}
@@ -369,7 +372,7 @@ func TestASlowReplicaIsOutrun(t *testing.T) {
 		default:
 		}
 	}
-	r.with("GET", "/v1/models", "") // over the same connection: the request before has been settled
+	r.with("GET", "/v1/models", "") // This request reuses the connection, so the previous request has finished when it returns.
 	if n := r.table.Load().services["m-1"].outstanding(); n != 0 {
 		t.Errorf("%d requests are still counted", n)
 	}
@@ -384,8 +387,9 @@ func (s *service) outstanding() (n int) {
 	return n
 }
 
-// TestAnswersAreCounted: each request is counted under what its client saw, and one whose client left under that.
-func TestAnswersAreCounted(t *testing.T) {
+// TestResponsesAreCountedByClientVisibleStatus checks that each request is counted under the status
+// that its client received. A client disconnect has its own status.
+func TestResponsesAreCountedByClientVisibleStatus(t *testing.T) {
 	r := newRig(t)
 	addr := engineOf(t, func(w http.ResponseWriter, req *http.Request) {
 		switch req.URL.Path {
@@ -398,7 +402,7 @@ func TestAnswersAreCounted(t *testing.T) {
 	r.service("site", &pb.ServiceSpec{}, addr).Queue = "vision"
 	r.service("away", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{QueueMs: 1}})
 	r.publish()
-	// On one connection a request is answered after the one before has been counted.
+	// The gateway counts a request before it handles the next one on the same connection.
 	for _, path := range []string{"site/", "site/", "site/bad", "site/dies", "away/"} {
 		r.raw("GET /services/" + path + " HTTP/1.1\r\nHost: localhost\r\n\r\nGET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
 	}

@@ -11,8 +11,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestNobodyWaitsForAReplicaThatNeverAnswers: it takes requests, also begins streams, and that is all. Others are asked too.
-func TestNobodyWaitsForAReplicaThatNeverAnswers(t *testing.T) {
+// TestRequestToHungReplicaIsServedByOtherReplica uses a replica that accepts requests, and may
+// start a stream, but never sends a body.
+func TestRequestToHungReplicaIsServedByOtherReplica(t *testing.T) {
 	for kind, more := range map[string]string{"application/json": "", "text/event-stream": `,"stream":true`} {
 		r := newRig(t)
 		over := make(chan struct{})
@@ -53,8 +54,9 @@ func TestNobodyWaitsForAReplicaThatNeverAnswers(t *testing.T) {
 	}
 }
 
-// TestBusyIsNotGone: replicas that are too busy to answer their checks are asked when there is no better one.
-func TestBusyIsNotGone(t *testing.T) {
+// TestUnhealthyReplicasAreUsedAsLastResort checks that replicas that are too busy to pass their
+// health checks still get requests if no healthy replica exists.
+func TestUnhealthyReplicasAreUsedAsLastResort(t *testing.T) {
 	r := newRig(t)
 	route := r.service("m", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{QueueMs: 1}}, script(t, answers(ok200)), script(t, answers(ok200)))
 	unhealthy := func(was *pb.ServiceRoute, from int) *pb.ServiceRoute {
@@ -71,7 +73,7 @@ func TestBusyIsNotGone(t *testing.T) {
 			t.Errorf("%d %s", resp.StatusCode, body)
 		}
 	}
-	started := unhealthy(r.service("new", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{QueueMs: 1}}), 0) // it has never been well
+	started := unhealthy(r.service("new", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{QueueMs: 1}}), 0) // This service's replica has never been ready.
 	started.Endpoints = []*pb.Endpoint{{JobId: "new-1_0", Addr: script(t, answers(ok200))}}
 	r.routes.Routes = []*pb.ServiceRoute{started}
 	r.publish()
@@ -80,8 +82,9 @@ func TestBusyIsNotGone(t *testing.T) {
 	}
 }
 
-// TestHelpThatDiesIsNoHelp: of a request that waits at a mute replica another one is asked, which ends; then the next one is.
-func TestHelpThatDiesIsNoHelp(t *testing.T) {
+// TestHungRequestTriesNextReplicaIfFallbackDies covers a request that hangs on one replica and
+// whose second replica crashes. The gateway must try a third replica.
+func TestHungRequestTriesNextReplicaIfFallbackDies(t *testing.T) {
 	r := newRig(t)
 	over := make(chan struct{})
 	defer close(over)

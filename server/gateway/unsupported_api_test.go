@@ -9,8 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestWhatIsNotOfferedIsSaid: OpenAI has more than engines do, and who asks for it is not told to name a model, or to use POST.
-func TestWhatIsNotOfferedIsSaid(t *testing.T) {
+// TestUnsupportedOpenAIEndpointsReturnClearError checks that the error says that the endpoint is
+// unsupported, instead of asking for a model name or another HTTP method.
+func TestUnsupportedOpenAIEndpointsReturnClearError(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) { _, _ = io.WriteString(w, req.RequestURI) }))
 	for _, c := range []struct {
@@ -22,12 +23,12 @@ func TestWhatIsNotOfferedIsSaid(t *testing.T) {
 		{"GET", "/v1/vector_stores", "", 404, "/v1/vector_stores of OpenAI's API is not offered here"},
 		{"GET", "/v1/fine_tuning/jobs?limit=1", "", 404, "/v1/fine_tuning of OpenAI's API is not offered here"},
 		{"POST", "/v1/conversations", "{}", 404, "/v1/conversations of OpenAI's API is not offered here"},
-		{"POST", "/v1/conversations", `{"model":"m"}`, 200, "/v1/conversations"}, // an engine may have it
+		{"POST", "/v1/conversations", `{"model":"m"}`, 200, "/v1/conversations"}, // An engine may implement this endpoint.
 		{"GET", "/v1/chat/completions", "", 405, "POST"},
 		{"POST", "/v1/chat/completions", "{}", 400, "model"},
-		{"POST", "/v1/moderations", `{"input":"x"}`, 200, "/v1/moderations"}, // OpenAI's need no model
+		{"POST", "/v1/moderations", `{"input":"x"}`, 200, "/v1/moderations"}, // OpenAI's moderation endpoint does not require a model.
 		{"POST", "/v1/images/generations", `{"prompt":"x"}`, 200, "/v1/images/generations"},
-		{"POST", "//v1/embeddings", `{"model":"m"}`, 200, "/v1/embeddings"}, // a base URL that ends with a slash
+		{"POST", "//v1/embeddings", `{"model":"m"}`, 200, "/v1/embeddings"}, // The client's base URL ends with a slash.
 	} {
 		if status, _, body := r.with(c.method, c.path, c.body); status != c.status || !strings.Contains(body, c.want) {
 			t.Errorf("%s %s %s: %d %s, want %d %q", c.method, c.path, c.body, status, body, c.status, c.want)

@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// fleet is a group of n replicas that have all answered once.
+// fleet returns a balancer with n replicas that have each responded once.
 func fleet(n int, seed uint64) *Balancer {
 	g := New(Policy{PrefixAffinity: true, Seed: seed})
 	set := make([]Replica, n)
@@ -24,7 +24,7 @@ func fleet(n int, seed uint64) *Balancer {
 	return g
 }
 
-// text is a prompt of so many bytes that no other seed has.
+// text returns a pseudorandom prompt of the given length that is unique to seed.
 func text(seed uint64, length int) []byte {
 	rng := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8), 1})
 	out := make([]byte, length)
@@ -36,7 +36,7 @@ func ask(now time.Time, prompt []byte) Request {
 	return Request{Now: now, Blocks: HashPromptBlocks(prompt), Tokens: len(prompt) / 4}
 }
 
-// answer lets a request go through at once.
+// answer picks a replica for r, completes the request immediately, and returns the replica's ID.
 func answer(t *testing.T, g *Balancer, r Request) string {
 	t.Helper()
 	chosen, ok := g.Pick(r)
@@ -48,7 +48,7 @@ func answer(t *testing.T, g *Balancer, r Request) string {
 	return chosen.ID
 }
 
-func TestAConversationStaysWhereItsPromptIs(t *testing.T) {
+func TestConversationStaysOnReplicaWithCachedPrefix(t *testing.T) {
 	g := fleet(8, 1)
 	talk := text(1, 8000)
 	first := answer(t, g, ask(t0, talk))
@@ -62,7 +62,7 @@ func TestAConversationStaysWhereItsPromptIs(t *testing.T) {
 	}
 }
 
-func TestACachedPromptIsLeftWhenItsReplicaHasMuchToRead(t *testing.T) {
+func TestPrefillBacklogOverridesPrefixAffinity(t *testing.T) {
 	g := fleet(3, 1)
 	talk := text(1, 4000)
 	first := answer(t, g, ask(t0, talk))
@@ -72,7 +72,7 @@ func TestACachedPromptIsLeftWhenItsReplicaHasMuchToRead(t *testing.T) {
 			tried = append(tried[:i:i], tried[i+1:]...)
 		}
 	}
-	for i := range 5 { // 50,000 tokens for the one that holds the prompt, nothing for the others
+	for i := range 5 { // Queue 50,000 tokens on the replica that caches the prompt, and none on the others.
 		if r, _ := g.Pick(ask(t0, text(uint64(10+i), 40000)), tried...); r.ID != first {
 			t.Fatalf("%s was tried before, and picked", r.ID)
 		}
@@ -82,9 +82,9 @@ func TestACachedPromptIsLeftWhenItsReplicaHasMuchToRead(t *testing.T) {
 	}
 }
 
-// TestWhatAllBeginWithDrawsNobody gives a hundred conversations one system prompt: they must spread
-// out although the first replica had it first.
-func TestWhatAllBeginWithDrawsNobody(t *testing.T) {
+// TestSharedSystemPromptDoesNotConcentrateLoad gives 60 conversations the same system prompt. They
+// must spread over all replicas, although one replica cached that prompt first.
+func TestSharedSystemPromptDoesNotConcentrateLoad(t *testing.T) {
 	g := fleet(6, 1)
 	system := text(1, 4096)
 	counts := map[string]int{}
@@ -99,14 +99,15 @@ func TestWhatAllBeginWithDrawsNobody(t *testing.T) {
 	}
 }
 
-// TestGatewaysAgreeWithoutAWord has every turn of a conversation come by another gateway.
-func TestGatewaysAgreeWithoutAWord(t *testing.T) {
+// TestIndependentGatewaysPickSameReplicaForPrefix sends each turn of a conversation through a
+// different gateway. The gateways share no state.
+func TestIndependentGatewaysPickSameReplicaForPrefix(t *testing.T) {
 	var gateways []*Balancer
 	for seed := range uint64(4) {
 		g := fleet(8, seed+1)
 		for range 200 {
 			for _, m := range g.members {
-				m.outstanding++ // one of the four that its engine has
+				m.outstanding++ // This gateway sent one of the engine's four running requests.
 				g.ObserveEngineLoad(m.ID, EngineLoad{Running: 4})
 				m.outstanding--
 			}
@@ -126,7 +127,7 @@ func TestGatewaysAgreeWithoutAWord(t *testing.T) {
 	}
 }
 
-func TestASlowReplicaGetsLess(t *testing.T) {
+func TestSlowReplicaReceivesFewerRequests(t *testing.T) {
 	g := fleet(2, 1)
 	now := t0
 	counts := map[string]int{}
@@ -170,7 +171,7 @@ func TestASlowReplicaGetsLess(t *testing.T) {
 	}
 }
 
-func TestBlocksOfPromptsThatBeginAlike(t *testing.T) {
+func TestPromptBlockHashesMatchOnlyInCommonPrefix(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		common := text(1, rapid.IntRange(0, 100_000).Draw(t, "common"))
 		a := append(bytes.Clone(common), text(2, rapid.IntRange(0, 50_000).Draw(t, "a"))...)
@@ -191,13 +192,13 @@ func TestBlocksOfPromptsThatBeginAlike(t *testing.T) {
 	})
 }
 
-func TestAHugePromptHasFewBlocks(t *testing.T) {
+func TestHugePromptHashesToFewBlocks(t *testing.T) {
 	if n := len(HashPromptBlocks(make([]byte, 64<<20))); n < 250 || n > 320 {
 		t.Errorf("64 MiB have %d blocks, want about 300", n)
 	}
 }
 
-func TestWhatIsRememberedIsBounded(t *testing.T) {
+func TestPrefixIndexSizeIsBounded(t *testing.T) {
 	p := prefixIndex{current: map[uint64]blockHolders{}, generationSize: 100}
 	for i := range uint64(10_000) {
 		p.add([]uint64{i}, uint16(i%7+1))
@@ -210,7 +211,8 @@ func TestWhatIsRememberedIsBounded(t *testing.T) {
 	}
 }
 
-// hasRoom says whether a replica other than "0" can take a request. One that is left out for its failures can only when all are.
+// hasRoom reports whether a replica other than "0" can accept a request. A replica that is excluded
+// for failures counts only if all replicas are excluded.
 func hasRoom(g *Balancer, room, model map[string]int, now time.Time) bool {
 	inUse, leftOut, works := false, false, false
 	for id, most := range room {
@@ -225,8 +227,9 @@ func hasRoom(g *Balancer, room, model map[string]int, now time.Time) bool {
 	return inUse || leftOut && !works
 }
 
-// TestCountsHold drives a group at random beside a plain model of it.
-func TestCountsHold(t *testing.T) {
+// TestBalancerRequestCountsMatchModel applies random operations to a Balancer and compares it with
+// a simple model.
+func TestBalancerRequestCountsMatchModel(t *testing.T) {
 	type given struct {
 		id string
 		r  Request

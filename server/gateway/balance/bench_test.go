@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// BenchmarkPick sends requests of 1,000 tokens through 500 replicas, 20 at a time each: all that a
-// gateway asks of a group for one request.
+// BenchmarkPick measures all balancer calls for one request, with prompts of 1,000 tokens and 500
+// replicas that each have 20 requests in flight.
 func BenchmarkPick(b *testing.B) {
 	g := fleet(500, 1)
 	asks := make([]Request, 10_000)

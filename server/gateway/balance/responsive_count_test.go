@@ -5,8 +5,9 @@ import (
 	"time"
 )
 
-// TestSound counts replicas that answer, and gives no request that another one had to one that may not.
-func TestSound(t *testing.T) {
+// TestCountResponsiveExcludesUnprovenReplicas counts the replicas that respond. It also checks that
+// a retried request is not used as the trial request for a replica that may be down.
+func TestCountResponsiveExcludesUnprovenReplicas(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	g := New(Policy{})
 	g.SetReplicas([]Replica{{ID: "a"}, {ID: "b"}, {ID: "c"}})
@@ -30,7 +31,7 @@ func TestSound(t *testing.T) {
 	if n := g.CountResponsive(now.Add(time.Second / 2)); n != 2 {
 		t.Errorf("%d answer while the first answer of a new one is not late yet", n)
 	}
-	later := now.Add(time.Hour) // the one that has ended may be tried again
+	later := now.Add(time.Hour) // By this time, the replica that exited is eligible for a trial.
 	for range 8 {
 		if to, ok := g.Pick(Request{Now: later, IsRetry: true}); !ok || to.ID == "b" {
 			t.Fatalf("a request that another one had is a trial for %v", to)
@@ -38,9 +39,10 @@ func TestSound(t *testing.T) {
 	}
 }
 
-// TestFullIsNotBroken: where the one that works is full, a request waits for it, and does not go to one that fails. Who is stuck at a mute
-// one does not wait.
-func TestFullIsNotBroken(t *testing.T) {
+// TestPickWaitsForFullReplicaInsteadOfFailingOne checks that a request waits if the only healthy
+// replica is full. A request that is stuck on an unresponsive replica is reassigned without
+// waiting.
+func TestPickWaitsForFullReplicaInsteadOfFailingOne(t *testing.T) {
 	r := Request{Now: time.Unix(1_800_000_000, 0)}
 	g := New(Policy{})
 	g.SetReplicas([]Replica{{ID: "fails", Concurrency: 1}, {ID: "works", Concurrency: 1}})
@@ -58,8 +60,9 @@ func TestFullIsNotBroken(t *testing.T) {
 	}
 }
 
-// TestYoungest finds who came to a replica last: a quarter, or more if they came lately.
-func TestYoungest(t *testing.T) {
+// TestRecentRequestsSinceSelectsNewestQuarter checks the cutoff time that selects the newest
+// quarter of a replica's requests, or more if they arrived recently.
+func TestRecentRequestsSinceSelectsNewestQuarter(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	g := New(Policy{})
 	g.SetReplicas([]Replica{{ID: "a"}})
@@ -70,7 +73,7 @@ func TestYoungest(t *testing.T) {
 	for i := range 40 {
 		g.Pick(Request{Now: now.Add(time.Duration(i) * time.Second)})
 	}
-	for after, want := range map[int]int{39: 30, 35: 30, 0: 30} { // seconds
+	for after, want := range map[int]int{39: 30, 35: 30, 0: 30} { // Keys and values are in seconds.
 		if at := g.RecentRequestsSince("a", now.Add(time.Duration(after)*time.Second)); !at.Equal(now.Add(time.Duration(want) * time.Second)) {
 			t.Errorf("after %d s: since %v", after, at.Sub(now))
 		}

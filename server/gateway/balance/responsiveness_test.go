@@ -5,10 +5,11 @@ import (
 	"time"
 )
 
-// TestAReplicaThatNeverAnswersIsLeftOut: clients that give up after a second are all that tells of it, and those that work
-// lose some of theirs as well.
-func TestAReplicaThatNeverAnswersIsLeftOut(t *testing.T) {
-	for _, duration := range []int{0, 5} { // each so many-th request takes longer than clients wait, wherever it goes
+// TestUnresponsiveReplicaIsExcluded checks that the balancer detects a hung replica only from
+// clients that time out after one second. Healthy replicas also have some timeouts, and must stay
+// in use.
+func TestUnresponsiveReplicaIsExcluded(t *testing.T) {
+	for _, duration := range []int{0, 5} { // If nonzero, every nth request times out on any replica.
 		g := New(Policy{PrefixAffinity: true})
 		g.SetReplicas([]Replica{{ID: "mute"}, {ID: "a"}, {ID: "b"}})
 		prompt := HashPromptBlocks(make([]byte, 40*blockBytes))
@@ -40,12 +41,13 @@ func TestAReplicaThatNeverAnswersIsLeftOut(t *testing.T) {
 	}
 }
 
-// TestAReplicaThatAnswersAgainComesBack after at most the longest time of a circuit.
-func TestAReplicaThatAnswersAgainComesBack(t *testing.T) {
+// TestRecoveredReplicaReceivesRequestsAgain checks that a replica returns to use within the circuit
+// breaker's maximum open time.
+func TestRecoveredReplicaReceivesRequestsAgain(t *testing.T) {
 	g := New(Policy{})
 	g.SetReplicas([]Replica{{ID: "a", Concurrency: 1}, {ID: "b", Concurrency: 1}})
 	now, well := t0, false
-	round := func() (muteGot int) { // both are asked, if they take requests
+	round := func() (muteGot int) { // Each replica that accepts requests gets one.
 		var given []Replica
 		r := Request{Now: now, Tokens: 10}
 		for range 2 {
@@ -81,8 +83,10 @@ func TestAReplicaThatAnswersAgainComesBack(t *testing.T) {
 	}
 }
 
-// TestFewWaitLongerForHelp: behind many gateways a replica has only one or two requests of each, and those are not left to it.
-func TestFewWaitLongerForHelp(t *testing.T) {
+// TestHangDetectionTakesLongerWithFewRequests checks that a replica with only one or two pending
+// requests is still detected as unresponsive, after a longer wait. Such low counts are normal when
+// there are many gateways.
+func TestHangDetectionTakesLongerWithFewRequests(t *testing.T) {
 	const usual = time.Second
 	for waiting, helped := range map[int]time.Duration{1: 3 * usual, 2: 3 * usual / 2} {
 		g := New(Policy{})

@@ -8,7 +8,7 @@ import (
 	"llmos/server/gateway/http1"
 )
 
-func TestBook(t *testing.T) {
+func TestBacklogTrackerCountsPendingBatchRequests(t *testing.T) {
 	var b BacklogTracker
 	now := time.Unix(1000, 0)
 	tell := func(value string) {

@@ -22,13 +22,14 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// door is a gateway that a test scripts. Request n is answered by "answer n".
+// door is a fake gateway whose behavior a test can override. By default it responds to the prompt N
+// with "answer N".
 type door struct {
 	mu     sync.Mutex
-	room   int // requests at a time; more are refused; 0: no bound
+	room   int // limit on concurrent requests, above which they are rejected; 0 means no limit
 	busy   int
-	asked  map[string]int                                             // by the prompt
-	answer func(w http.ResponseWriter, prompt string, times int) bool // true: it has answered
+	asked  map[string]int                                             // number of requests for each prompt
+	answer func(w http.ResponseWriter, prompt string, times int) bool // returns true if it has written the response
 	key    string
 }
 
@@ -69,7 +70,7 @@ func (d *door) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, `{"text": "answer %s <b>", "usage": {"prompt_tokens": 2, "completion_tokens": 3}}`, body.Prompt)
 }
 
-// asks writes n requests, and gives a Config that has them answered by the door.
+// asks writes an input file with n requests, and returns a Config that sends them to d.
 func asks(t testing.TB, d *door, n int) Config {
 	t.Helper()
 	server := httptest.NewServer(d)
@@ -86,7 +87,8 @@ func asks(t testing.TB, d *door, n int) Config {
 	return cfg
 }
 
-// answers reads the output: by custom ID the status, and fails when one is there twice.
+// answers returns the results in the output file by custom ID. It fails the test if an ID appears
+// twice.
 func answers(t interface{ Fatalf(string, ...any) }, path string) map[string]resultLine {
 	f, err := os.Open(path)
 	if err != nil {
@@ -107,8 +109,9 @@ func answers(t interface{ Fatalf(string, ...any) }, path string) map[string]resu
 	return out
 }
 
-// TestTroubledGateway has every request answered once though the gateway refuses, fails and breaks off.
-func TestTroubledGateway(t *testing.T) {
+// TestRunRetriesGatewayErrorsWithoutDuplicates checks that every request gets exactly one result,
+// although the gateway rejects requests, returns errors and drops connections.
+func TestRunRetriesGatewayErrorsWithoutDuplicates(t *testing.T) {
 	d := &door{room: 8, answer: func(w http.ResponseWriter, prompt string, times int) bool {
 		switch {
 		case strings.HasSuffix(prompt, "7") && times == 1:
@@ -141,7 +144,7 @@ func TestTroubledGateway(t *testing.T) {
 	if got["r33"].Response.Status != 400 || got["r44"].Response.Status != 500 || d.asked["44"] != maxTries {
 		t.Errorf("r33 %+v, r44 %+v after %d tries", got["r33"].Response, got["r44"].Response, d.asked["44"])
 	}
-	// Another start asks again what the replica failed, and nothing else.
+	// A second run retries only the request that failed on the replica.
 	d.answer = nil
 	at, err = Run(t.Context(), cfg)
 	if err != nil || at.Resumed != 99 || at.Succeeded != 99 || d.asked["33"] != 1 || d.asked["7"] != 2 || len(answers(t, cfg.Output)) != 100 {
@@ -149,8 +152,9 @@ func TestTroubledGateway(t *testing.T) {
 	}
 }
 
-// TestGoesOn cuts the output anywhere, as a kill may: the next start has the rest answered, and no more.
-func TestGoesOn(t *testing.T) {
+// TestRunResumesFromTruncatedOutput truncates the output file at random offsets, as a killed
+// process might. The next run must send only the requests that have no result.
+func TestRunResumesFromTruncatedOutput(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -173,7 +177,7 @@ func TestGoesOn(t *testing.T) {
 			rt.Fatal(err)
 		}
 		if got := answers(rt, cfg.Output); len(got) != 12 || len(d.asked) != 12-strings.Count(string(left), "\n") {
-			// a last line that lacks its end alone is whole, and is kept
+			// A last line that lacks only its newline is complete and is kept.
 			if len(got) != 12 || len(d.asked) != 11-strings.Count(string(left), "\n") || !json.Valid(left[strings.LastIndexByte(string(left), '\n')+1:]) {
 				rt.Fatalf("%d answers, %d asked again", len(got), len(d.asked))
 			}
@@ -181,8 +185,7 @@ func TestGoesOn(t *testing.T) {
 	})
 }
 
-// TestInterrupted ends early, keeps what was under way, and goes on.
-func TestInterrupted(t *testing.T) {
+func TestCanceledRunKeepsInFlightResultsAndResumes(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	stop := errors.New("enough")
 	d := &door{}
@@ -202,8 +205,9 @@ func TestInterrupted(t *testing.T) {
 	}
 }
 
-// TestEndsEarly holds what ends a batch before anything is lost.
-func TestEndsEarly(t *testing.T) {
+// TestRunStopsEarlyOnFatalErrors covers a missing model, an unreachable gateway, a concurrent run
+// and an unrelated output file. Each must stop the batch before any data is lost.
+func TestRunStopsEarlyOnFatalErrors(t *testing.T) {
 	gone := &door{answer: func(w http.ResponseWriter, prompt string, _ int) bool {
 		http.Error(w, `{"error": {"message": "the model \"m\" does not exist", "code": "model_not_found"}}`, http.StatusNotFound)
 		return true
@@ -240,8 +244,7 @@ func TestEndsEarly(t *testing.T) {
 	}
 }
 
-// TestKeys asks for another key when the first is refused, once.
-func TestKeys(t *testing.T) {
+func TestRunRefreshesRejectedAPIKeyOnce(t *testing.T) {
 	d := &door{key: "new"}
 	cfg := asks(t, d, 20)
 	keys := []string{"old", "new"}
@@ -262,18 +265,18 @@ func TestKeys(t *testing.T) {
 	}
 }
 
-func TestBadLines(t *testing.T) {
+func TestInvalidInputLinesAreReportedWithLineNumber(t *testing.T) {
 	const good = `{"custom_id": "a", "method": "POST", "url": "/v1/embeddings", "body": {"model": "m", "input": "x"}}`
 	for text, want := range map[string]string{
-		good + "\n" + good:                                             `line 2: the custom_id "a" is that of line 1`,
+		good + "\n" + good:                                             `line 2: duplicate custom_id "a": already used on line 1`,
 		"\n\n{]":                                                       "line 3: it is no request in JSON",
 		`{"url": "/v1/completions", "body": {}}`:                       "line 1: the request has no custom_id",
 		strings.Replace(good, "POST", "GET", 1):                        `line 1: the method is "GET"`,
 		strings.Replace(good, "/v1/", "http://elsewhere/", 1):          "line 1: the url",
-		strings.Replace(good, `"model": "m", `, "", 1):                 "line 1: the request names no model",
+		strings.Replace(good, `"model": "m", `, "", 1):                 "line 1: the request body does not specify a model",
 		strings.Replace(good, `"input"`, `"stream": true, "input"`, 1): "line 1: the answer of a batch comes as a whole",
 		`{"custom_id": "a", "url": "/v1/completions"}`:                 "line 1: the request has no body",
-		"": "the file holds no request",
+		"": "the input file contains no requests",
 	} {
 		if _, err := scanInput(strings.NewReader(text), &Config{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", text, err, want)
@@ -289,8 +292,9 @@ func TestBadLines(t *testing.T) {
 	}
 }
 
-// TestARequestThatEndsReplicasIsItsOwnError: it is asked once, and not again when the same command goes on.
-func TestARequestThatEndsReplicasIsItsOwnError(t *testing.T) {
+// TestRequestThatCrashesReplicasIsNotRetried checks that such a request is sent only once, even if
+// the batch is resumed.
+func TestRequestThatCrashesReplicasIsNotRetried(t *testing.T) {
 	d := &door{answer: func(w http.ResponseWriter, prompt string, _ int) bool {
 		if prompt == "1" {
 			w.Header().Set("X-Should-Retry", "false")

@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// ends are requests under way, by when they end.
+// ends is a heap of in-flight requests, ordered by completion time.
 type ends []struct{ sent, at time.Duration }
 
 func (e ends) Len() int           { return len(e) }
@@ -22,15 +22,15 @@ func (e *ends) Pop() any {
 	return last
 }
 
-// TestPaceFindsTheRoom runs the pace against an engine that works on so many requests at a time and
-// either refuses more or lets them wait: nearly as much is answered as could be.
-func TestPaceFindsTheRoom(t *testing.T) {
+// TestConcurrencyLimiterConvergesOnEngineCapacity simulates an engine with a fixed number of slots
+// that either rejects or queues further requests. Throughput must be close to the engine's maximum.
+func TestConcurrencyLimiterConvergesOnEngineCapacity(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		slots := rapid.IntRange(1, 300).Draw(t, "slots")
 		refuses := rapid.Bool().Draw(t, "refuses")
 		const each = time.Second
 		p, way, now := newConcurrencyLimiter(DefaultMaxConcurrency), &ends{}, time.Duration(0)
-		free := make([]time.Duration, slots) // when each slot is free again
+		free := make([]time.Duration, slots) // the time at which each slot becomes free
 		answered, from := 0, 60*each
 		for now < 120*each {
 			for way.Len() < p.currentLimit() {
@@ -42,7 +42,7 @@ func TestPaceFindsTheRoom(t *testing.T) {
 				}
 				if refuses && free[first] > now {
 					p.recordRejection(now, now)
-					heap.Push(way, struct{ sent, at time.Duration }{-1, now + each/4}) // it waits, and comes again
+					heap.Push(way, struct{ sent, at time.Duration }{-1, now + each/4}) // The rejected request is retried after a delay.
 					continue
 				}
 				free[first] = max(free[first], now) + each
@@ -65,9 +65,9 @@ func TestPaceFindsTheRoom(t *testing.T) {
 	})
 }
 
-// TestPaceFollowsTheRoom has a service grow from 4 requests at a time to 16 under a batch. Those that are refused come again, as ask
-// has them.
-func TestPaceFollowsTheRoom(t *testing.T) {
+// TestConcurrencyLimiterAdaptsToGrowingCapacity grows a service from 4 to 16 concurrent requests
+// during a batch. Rejected requests are retried after a delay, as in a real run.
+func TestConcurrencyLimiterAdaptsToGrowingCapacity(t *testing.T) {
 	const each, again = time.Second, 2200 * time.Millisecond
 	p, way, busy, now, answered := newConcurrencyLimiter(DefaultMaxConcurrency), &ends{}, &ends{}, time.Duration(0), 0
 	try := func(first bool) {

@@ -18,7 +18,7 @@ import (
 func opened(t *testing.T) *Server {
 	t.Helper()
 	d := NewServer(ServerConfig{Dir: t.TempDir(), Log: slog.New(slog.DiscardHandler)})
-	d.hasDiskSpace = func() bool { return true } // however full the disk of who tests it is
+	d.hasDiskSpace = func() bool { return true } // Ignore the free disk space of the test machine.
 	return d
 }
 
@@ -31,8 +31,9 @@ func send(d *Server, owner string, n int) error {
 	return d.routeRequest(httptest.NewRecorder(), r, owner)
 }
 
-// TestLimits: what is refused is not counted, and one key's files take nothing of another's.
-func TestLimits(t *testing.T) {
+// TestFileStorageLimitsApplyPerAPIKey checks that rejected uploads do not count toward the quota,
+// and that one key's files do not use another key's quota.
+func TestFileStorageLimitsApplyPerAPIKey(t *testing.T) {
 	d := opened(t)
 	d.limits = storageLimits{fileBytes: 100, bytesPerKey: 250, filesPerKey: 4}
 	for i, c := range []struct {
@@ -61,8 +62,9 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-// TestTurns: one batch of a key at a time, the oldest first, and as many keys as there is room for.
-func TestTurns(t *testing.T) {
+// TestBatchSchedulerRunsOneBatchPerKeyInOrder checks that each API key runs one batch at a time,
+// oldest first, and that at most maxConcurrentBatches run in total.
+func TestBatchSchedulerRunsOneBatchPerKeyInOrder(t *testing.T) {
 	ts := newBatchScheduler()
 	for i := range maxConcurrentBatches {
 		if !ts.acquire(t.Context(), "batch_1", fmt.Sprint(i)) {
@@ -78,7 +80,7 @@ func TestTurns(t *testing.T) {
 	for _, id := range []string{"batch_3", "batch_2"} {
 		go func() { ts.acquire(t.Context(), id, "0"); got <- id }()
 	}
-	for waiting := 0; waiting < 2; { // until both do
+	for waiting := 0; waiting < 2; { // Wait until both batches are queued.
 		ts.mu.Lock()
 		waiting = len(ts.pending)
 		ts.mu.Unlock()
@@ -91,8 +93,9 @@ func TestTurns(t *testing.T) {
 	}
 }
 
-// TestTheFolderIsRead, and what cannot be is left as it is: no server fails to start because of it.
-func TestTheFolderIsRead(t *testing.T) {
+// TestNewServerLoadsFilesAndSkipsCorruptRecords checks that an unreadable record stays on disk and
+// does not prevent the server from starting.
+func TestNewServerLoadsFilesAndSkipsCorruptRecords(t *testing.T) {
 	d := opened(t)
 	if err := send(d, "ann", 7); err != nil {
 		t.Fatal(err)
@@ -117,7 +120,7 @@ func TestTheFolderIsRead(t *testing.T) {
 	if _, err := os.Stat(d.path("file-x" + contentSuffix)); err != nil {
 		t.Errorf("what it described is gone: %v", err)
 	}
-	d.cfg.Dir = d.path(storeIDFile) // no folder at all
+	d.cfg.Dir = d.path(storeIDFile) // This path is a file, not a directory.
 	if without := NewServer(d.cfg); without.cfg.Dir != "" || send(without, "ann", 1) == nil {
 		t.Error("files are kept in a file")
 	}

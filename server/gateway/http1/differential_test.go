@@ -94,7 +94,7 @@ func compareWithNetHTTP(t *testing.T, raw []byte) bool {
 	stdInput := bufio.NewReader(bytes.NewReader(raw))
 	std, err := http.ReadRequest(stdInput)
 	if urlErr := (*url.Error)(nil); errors.As(err, &urlErr) || err != nil && strings.Contains(err.Error(), "bad trailer key") {
-		return false // the gateway forwards the target without decoding it, and drops Trailer
+		return false // The gateway forwards the target without decoding it, and drops the Trailer field.
 	}
 	if err != nil {
 		t.Fatalf("accepted %q, which net/http rejects: %v", raw, err)

@@ -11,7 +11,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// parse reads a request as a gateway does.
+// parse parses a request head as the gateway does.
 func parse(text string) (*Request, error) {
 	b := []byte(text)
 	end, _, err := FindHeadEnd(b, 0)
@@ -25,7 +25,7 @@ func parse(text string) (*Request, error) {
 	return r, r.Parse(b[:end])
 }
 
-func TestRequestsThatAreRefused(t *testing.T) {
+func TestParseRejectsMalformedRequests(t *testing.T) {
 	for _, c := range []struct {
 		name, text string
 		status     int
@@ -75,7 +75,7 @@ func TestRequestsThatAreRefused(t *testing.T) {
 	}
 }
 
-func TestRequestsThatAreRead(t *testing.T) {
+func TestParseAcceptsValidRequests(t *testing.T) {
 	r, err := parse("POST http://gate:80/v1/x?y=1 HTTP/1.1\r\nHost: other\r\nConnection: X-Secret, keep-alive, Host\r\nX-Secret: 1\r\ntransfer-encoding:  Chunked \r\nExpect: 100-continue\r\n\r\n")
 	if err != nil {
 		t.Fatal(err)
@@ -97,7 +97,7 @@ func TestRequestsThatAreRead(t *testing.T) {
 	}
 }
 
-func TestHeadsMayComeByteForByte(t *testing.T) {
+func TestFindHeadEndHandlesByteByByteInput(t *testing.T) {
 	text := "GET / HTTP/1.1\r\nHost: a\r\n\r\nrest"
 	looked := 0
 	for n := range len(text) {
@@ -115,7 +115,7 @@ func TestHeadsMayComeByteForByte(t *testing.T) {
 	}
 }
 
-func TestAnswers(t *testing.T) {
+func TestResponseParserDeterminesBodyFraming(t *testing.T) {
 	for _, c := range []struct{ method, text, want string }{
 		{"GET", "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n", "200 {3 false false} close=false"},
 		{"HEAD", "HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\n", "200 {0 false false} close=false"},
@@ -123,11 +123,11 @@ func TestAnswers(t *testing.T) {
 		{"GET", "HTTP/1.1 304 Not Modified\r\nContent-Length: 9\r\n\r\n", "304 {0 false false} close=false"},
 		{"GET", "HTTP/1.0 200 OK\r\n\r\n", "200 {0 false true} close=true"},
 		{"GET", "HTTP/1.1 200\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n", "200 {0 true false} close=true"},
-		{"GET", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 3\r\n\r\n", "the head has both Content-Length and Transfer-Encoding"},
-		{"GET", "HTTP/2 200\r\n\r\n", "the answer does not begin with HTTP/1.1 and a status"},
-		{"GET", "HTTP/1.1 99 No\r\n\r\n", "the answer has no status"},
-		{"GET", "HTTP/1.1 2000\r\n\r\n", "the answer has no status"},
-		{"GET", "HTTP/1.1 200 O\x00K\r\n\r\n", "the status has a control character"},
+		{"GET", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\nContent-Length: 3\r\n\r\n", "the Content-Length and Transfer-Encoding headers cannot be used together"},
+		{"GET", "HTTP/2 200\r\n\r\n", "the response does not start with an HTTP/1.x status line"},
+		{"GET", "HTTP/1.1 99 No\r\n\r\n", "the response has an invalid status code"},
+		{"GET", "HTTP/1.1 2000\r\n\r\n", "the response has an invalid status code"},
+		{"GET", "HTTP/1.1 200 O\x00K\r\n\r\n", "the response status line contains a control character"},
 	} {
 		var r Response
 		got := ""
@@ -142,8 +142,9 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-// TestChunksComeApartAnyhow cuts a body at any places and wants the same content.
-func TestChunksComeApartAnyhow(t *testing.T) {
+// TestChunkDecoderHandlesArbitrarySplits feeds a chunked body to the decoder in random pieces, and
+// expects the same content each time.
+func TestChunkDecoderHandlesArbitrarySplits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var wire, content []byte
 		for _, chunk := range rapid.SliceOf(rapid.SliceOfN(rapid.Byte(), 1, 40)).Draw(t, "chunks") {
@@ -152,7 +153,7 @@ func TestChunksComeApartAnyhow(t *testing.T) {
 			content = append(content, chunk...)
 		}
 		wire = append(wire, rapid.SampledFrom([]string{"0\r\n\r\n", "0\r\nA: b\r\nC: d\r\n\r\n"}).Draw(t, "end")...)
-		wire = append(wire, "GET"...) // of the next request
+		wire = append(wire, "GET"...) // These bytes start the next request.
 		var c ChunkDecoder
 		var got []byte
 		for done := false; !done; {
@@ -169,7 +170,7 @@ func TestChunksComeApartAnyhow(t *testing.T) {
 	})
 }
 
-func TestChunksThatAreRefused(t *testing.T) {
+func TestChunkDecoderRejectsMalformedChunks(t *testing.T) {
 	for _, text := range []string{"\r\n", "g\r\n", "-1\r\n", " 1\r\n", "1 \r\n", "1 1\r\n", "0x1\r\n", "1\n", "1\rx", ";a\r\n", "1;\x00\r\n",
 		"1\r\nab", "1\r\na\n", "1\r\na\rb", "0\r\n\n", "0\r\nA: \x01\r\n", "fffffffffffffffff\r\n",
 		"1;" + strings.Repeat("a", maxChunkSizeLineBytes) + "\r\n", "0\r\n" + strings.Repeat("A: b\r\n", maxTrailerBytes)} {
@@ -180,7 +181,7 @@ func TestChunksThatAreRefused(t *testing.T) {
 	}
 }
 
-func TestHostSyntax(t *testing.T) {
+func TestParseValidatesHostHeader(t *testing.T) {
 	for want, hosts := range map[bool][]string{
 		true:  {"", "a", "a:", "My_host.example.:80", "10.0.0.1:7380", "[::1]", "[::ffff:10.0.0.1]:80", "a%2Db"},
 		false: {`<a>"b:c`, "a:b", "a:1:2", ":80", "::1", "[::1", "[::1]x", "[]", "[a]", "[1.2.3.4]", "[::1%25lo]", "a,b", "a b", "u@a", "a%2", "a#", "é"},

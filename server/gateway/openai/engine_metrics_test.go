@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestEnginesAreRead(t *testing.T) {
+func TestEngineLoadIsParsedFromPrometheusMetrics(t *testing.T) {
 	for name, c := range map[string]struct {
 		text string
 		want EngineLoad
@@ -21,7 +21,8 @@ func TestEnginesAreRead(t *testing.T) {
 			t.Errorf("%s: %+v %v, want %+v", name, got, ok, c.want)
 		}
 	}
-	// SGLang tells a total and a part for each priority, for each rank: of two replicas of the model 3 and 1 requests wait.
+	// SGLang reports a total and a per-priority value for each rank. Here, the two data-parallel
+	// copies of the model have 3 and 1 queued requests.
 	text := ""
 	for dp, waiting := range []int{3, 1} {
 		for tp := range 2 {

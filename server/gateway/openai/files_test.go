@@ -6,8 +6,9 @@ import (
 	"testing"
 )
 
-// TestListsGoOn: parts of a list come from several folders, and go on behind one that has been deleted.
-func TestListsGoOn(t *testing.T) {
+// TestListPaginationSpansStoresAndDeletedCursor pages through objects from several gateways'
+// stores, and continues after a cursor whose object was deleted.
+func TestListPaginationSpansStoresAndDeletedCursor(t *testing.T) {
 	var all []ListItem
 	for i := range 7 {
 		id := NewObjectID(FileIDPrefix, int64(100+i), []string{"aaaaaa", "bbbbbb"}[i%2], uint64(i))
@@ -41,7 +42,7 @@ func TestListsGoOn(t *testing.T) {
 	}
 }
 
-func TestRefused(t *testing.T) {
+func TestInvalidBatchAndListParametersAreRejected(t *testing.T) {
 	const file = "file-0000000000000123450000000000abcd"
 	long := strings.Repeat("x", 513)
 	for body, want := range map[string]string{
@@ -64,8 +65,9 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// TestStates: a batch that is cancelled ends as cancelled, and one that has ended stays so.
-func TestStates(t *testing.T) {
+// TestBatchStatusKeepsCancellationAndFinalState checks that a batch that is being canceled ends
+// with the status "cancelled", and that a final status never changes.
+func TestBatchStatusKeepsCancellationAndFinalState(t *testing.T) {
 	b, err := ParseCreateBatchRequest([]byte(`{"input_file_id":"file-0000000000000123450000000000abcd","endpoint":"/v1/embeddings","completion_window":"24h"}`))
 	if err != nil {
 		t.Fatal(err)

@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 )
 
-func TestTheModelIsFound(t *testing.T) {
+func TestParseJSONRequestFindsTopLevelModel(t *testing.T) {
 	for body, want := range map[string]string{
 		`{"model":"m"}`: "m",
 		` { "messages" : [ {"role":"user","content":"{\"model\":\"x\"}"} ] , "model" : "a\/b\u0031" } `: "a/b1",
@@ -26,19 +26,19 @@ func TestTheModelIsFound(t *testing.T) {
 	}
 }
 
-func TestBodiesThatAreRefused(t *testing.T) {
+func TestParseJSONRequestRejectsInvalidBodies(t *testing.T) {
 	for body, want := range map[string]string{
-		``:                               "the body is not JSON: an object should begin at byte 0",
-		`[]`:                             "the body is not JSON: an object should begin at byte 0",
-		`{"model":"m"`:                   "the body is not JSON: a comma or } is missing at byte 12",
-		`{"model":"m"} x`:                "the body is not JSON: there is something after the object at byte 14",
-		`{"model":"m",}`:                 "the body is not JSON: a name in quotes should begin at byte 13",
+		``:                               "the request body is not valid JSON: an object should begin at byte 0",
+		`[]`:                             "the request body is not valid JSON: an object should begin at byte 0",
+		`{"model":"m"`:                   "the request body is not valid JSON: a comma or } is missing at byte 12",
+		`{"model":"m"} x`:                "the request body is not valid JSON: unexpected data after the object at byte 14",
+		`{"model":"m",}`:                 "the request body is not valid JSON: expected a quoted object key at byte 13",
 		`{"a":1}`:                        "you must provide a model parameter",
 		`{"model":7}`:                    "model must be a string",
 		`{"model":"a","model":"b"}`:      "model is there twice",
 		`{"model":"a","mode\u006c":"b"}`: "model is there twice",
 		`{"model":"a","stream":true,"stream":false}`:  "stream is there twice",
-		`{"a":` + strings.Repeat("[", maxJSONDepth+1): "the body is not JSON: values lie more than 200 deep at byte 204",
+		`{"a":` + strings.Repeat("[", maxJSONDepth+1): "the request body is not valid JSON: nesting exceeds 200 levels at byte 204",
 	} {
 		_, err := ParseJSONRequest([]byte(body))
 		if err == nil || err.Error() != want {
@@ -47,8 +47,8 @@ func TestBodiesThatAreRefused(t *testing.T) {
 	}
 }
 
-// FuzzRead holds the scanner to encoding/json: both find the same texts to be JSON, and the same model
-// in them.
+// FuzzRead compares ParseJSONRequest with encoding/json. Both must agree on whether the input is
+// valid JSON, and on the model that it names.
 func FuzzRead(f *testing.F) {
 	for _, s := range []string{`{"model":"m"}`, `{"a":[1,-0.5e+3,true,null,"\ud83d\n"],"model":"m"}`, `{"model":"a","x":{}} `, `{"a":01}`, `{"a":"` + "\x01" + `"}`} {
 		f.Add([]byte(s))
@@ -80,7 +80,7 @@ func FuzzRead(f *testing.F) {
 	})
 }
 
-func TestForms(t *testing.T) {
+func TestParseMultipartRequestFindsModel(t *testing.T) {
 	const kind = `multipart/form-data; boundary=x`
 	file := "--x\r\nContent-Disposition: form-data; name=\"file\"; filename=\"model\"\r\nContent-Type: audio/wav\r\n\r\n\r\n\r\nRIFF--x\r\n"
 	model := "--x\r\nContent-Disposition: form-data; name=\"model\"\r\n\r\nwhisper\r\n"
@@ -90,11 +90,11 @@ func TestForms(t *testing.T) {
 		}
 	}
 	for body, want := range map[string]string{
-		"":                      "the form does not begin with its boundary",
-		model:                   "the form does not end with its boundary",
+		"":                      "the multipart form does not start with its boundary",
+		model:                   "the multipart form does not end with its boundary",
 		file + "--x--":          "you must provide a model parameter",
-		model + model + "--x--": "model is there twice, or is too long",
-		"--x\r\nabc\r\n--x--":   "a part of the form has no end of its head",
+		model + model + "--x--": "the model field appears more than once or is too long",
+		"--x\r\nabc\r\n--x--":   "a part of the multipart form has no blank line after its headers",
 	} {
 		if _, err := ParseMultipartRequest(kind, []byte(body)); err == nil || err.Error() != want {
 			t.Errorf("%q: %v, want %s", body, err, want)
@@ -114,7 +114,7 @@ func FuzzForm(f *testing.F) {
 	})
 }
 
-func TestUsageIsReadHoweverItComes(t *testing.T) {
+func TestUsageMeterHandlesSplitAndStreamedResponses(t *testing.T) {
 	answer := `{"choices":[{"message":{"content":"say \"usage\": {\"prompt_tokens\": 9}"}}],"usage": {"prompt_tokens":11,"prompt_tokens_details":{"cached_tokens":3},"completion_tokens":22}, "id":"` + strings.Repeat("x", 3000) + `"}`
 	for _, size := range []int{1, 7, 100, 1000, len(answer)} {
 		var m UsageMeter
@@ -138,7 +138,7 @@ func TestUsageIsReadHoweverItComes(t *testing.T) {
 	}
 }
 
-func TestEventsEnd(t *testing.T) {
+func TestCompleteEventsLen(t *testing.T) {
 	for text, want := range map[string]int{"": 0, "data: 1": 0, "data: 1\n": 0, "data: 1\n\n": 9, "data: 1\n\ndata: 2\n": 9, "data: 1\r\n\r\nx": 11, "a\r\rb": 3} {
 		if got := CompleteEventsLen([]byte(text)); got != want {
 			t.Errorf("%q: %d, want %d", text, got, want)
@@ -146,7 +146,7 @@ func TestEventsEnd(t *testing.T) {
 	}
 }
 
-func TestErrorsHaveOpenAIsShape(t *testing.T) {
+func TestErrorJSONMatchesOpenAIFormat(t *testing.T) {
 	e := &Error{Status: 429, Type: TypeRateLimit, Code: "c", Message: `a "b"`, RetryAfter: 1500 * time.Millisecond}
 	if got, want := string(e.JSON()), `{"error":{"message":"a \"b\"","type":"rate_limit_error","param":null,"code":"c"}}`; got != want {
 		t.Errorf("%s, want %s", got, want)
@@ -156,8 +156,9 @@ func TestErrorsHaveOpenAIsShape(t *testing.T) {
 	}
 }
 
-// TestEightBytesAtOnce holds the quick look at a string to the slow one, for every two bytes at every place.
-func TestEightBytesAtOnce(t *testing.T) {
+// TestWordwiseStringScanMatchesBytewiseScan compares hasNoSpecialBytes, which checks eight bytes at
+// once, with the lookup table for every pair of bytes at every position.
+func TestWordwiseStringScanMatchesBytewiseScan(t *testing.T) {
 	for at := range 7 {
 		for two := range 1 << 16 {
 			b := []byte("abcdefgh")

@@ -7,7 +7,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestAMinutesWorthMayComeAtOnce(t *testing.T) {
+func TestRateWindowAllowsBurstUpToMinuteLimit(t *testing.T) {
 	var w RateWindow
 	most := Usage{Requests: 3}
 	for i := range int64(3) {
@@ -24,7 +24,7 @@ func TestAMinutesWorthMayComeAtOnce(t *testing.T) {
 	}
 }
 
-func TestOthersCountWhileTheyAreTold(t *testing.T) {
+func TestRateWindowCountsRemoteUsageUntilExpiry(t *testing.T) {
 	var w RateWindow
 	w.SetRemoteUsage(100, Usage{Tokens: 50})
 	w.AddUsage(100, Usage{Tokens: 40})
@@ -39,9 +39,9 @@ func TestOthersCountWhileTheyAreTold(t *testing.T) {
 	}
 }
 
-// TestNoMinuteExceedsTheBound spends only when there is room, and wants the wait that was told to be
-// long enough and no longer.
-func TestNoMinuteExceedsTheBound(t *testing.T) {
+// TestRateWindowNeverExceedsPerMinuteLimit sends requests at random times whenever the limit
+// allows. It also checks that RetryDelay returns the shortest sufficient delay.
+func TestRateWindowNeverExceedsPerMinuteLimit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var w RateWindow
 		most := Usage{Requests: rapid.Int64Range(1, 20).Draw(t, "bound")}

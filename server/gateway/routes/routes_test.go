@@ -15,7 +15,8 @@ func must(t *testing.T, f *pb.Fault) {
 	}
 }
 
-// scene is a service of two replicas of two tasks: one answers, the other has no place yet.
+// scene returns a state with one service that has two replicas of two tasks each. One replica is
+// ready, and the other is not scheduled yet.
 func scene(t *testing.T) *state.State {
 	x := state.New().Begin(7, 1000)
 	x.PutQueue(&pb.Queue{Name: "vision", Requests: &pb.RateLimit{RequestsPerMin: 9}})
@@ -40,7 +41,7 @@ func scene(t *testing.T) *state.State {
 	return x.Commit()
 }
 
-func TestRoutesLeadToTheFirstTask(t *testing.T) {
+func TestRoutesPointToFirstTaskOfReplica(t *testing.T) {
 	r := FromState(scene(t))
 	if r.Index != 7 || len(r.Keys) != 1 || r.Queues["vision"].GetRequestsPerMin() != 9 || len(r.Routes) != 1 {
 		t.Fatalf("%v", r)
@@ -57,7 +58,7 @@ func TestRoutesLeadToTheFirstTask(t *testing.T) {
 	}
 }
 
-func TestARetiringReplicaIsNamedAsThat(t *testing.T) {
+func TestRoutesMarkRetiringReplica(t *testing.T) {
 	st := scene(t)
 	x := st.Begin(8, 2000)
 	j := state.CopyJob(x.Job("chat-1_1"))
