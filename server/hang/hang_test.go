@@ -15,7 +15,8 @@ const (
 	kernel, stopped, debugged = pb.Doing_DOING_KERNEL, pb.Doing_DOING_STOPPED, pb.Doing_DOING_DEBUGGED
 )
 
-// gang is four ranks on four nodes, which say every five seconds what they do. Rank 0 tells steps.
+// gang simulates a job with four ranks on four nodes for a Detector. Each rank reports its activity
+// every five seconds, and rank 0 also reports training steps.
 type gang struct {
 	t       *testing.T
 	log     *fsm.FSM
@@ -36,7 +37,8 @@ func newGang(t *testing.T, hungAfter time.Duration) *gang {
 	return newGangOf(t, &pb.JobSpec{HungAfterMs: hungAfter.Milliseconds()})
 }
 
-// newGangOf completes a spec that says what is to be done about failures.
+// newGangOf returns a running gang. The caller sets the failure policy in spec, and newGangOf fills
+// in the other fields.
 func newGangOf(t *testing.T, spec *pb.JobSpec) *gang {
 	g := &gang{t: t, log: fsm.New(), now: time.Minute, doing: [4]pb.Doing{waiting, waiting, waiting, waiting}}
 	g.apply(&pb.Command{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: "c-1", StateVersion: fsm.StateVersion}}}})
@@ -52,7 +54,7 @@ func newGangOf(t *testing.T, spec *pb.JobSpec) *gang {
 	return g
 }
 
-// begin has the next attempt run on these nodes.
+// begin starts the job's next attempt on the given nodes.
 func (g *gang) begin(nodes ...string) {
 	g.epoch++
 	placed := &pb.GangPlacement{JobId: "train-1", Epoch: g.epoch}
@@ -64,7 +66,7 @@ func (g *gang) begin(nodes ...string) {
 	g.report(pb.TaskState_TASK_STATE_RUNNING)
 }
 
-// report has all ranks' nodes tell the same of them.
+// report applies the same task state to all ranks.
 func (g *gang) report(is pb.TaskState) {
 	for i := range 4 {
 		g.apply(&pb.Command{Op: &pb.Command_ReportTasks{ReportTasks: &pb.ReportTasks{NodeId: g.log.State().Task(g.taskID(i)).NodeId,
@@ -81,7 +83,8 @@ func (g *gang) apply(c *pb.Command) {
 	}
 }
 
-// run lets time pass, with so many steps between two samples, until the attempt is given up. It says after how long that was; 0: it was not.
+// run advances time by up to d, with the given number of steps per sample. It returns the time
+// after which the detector aborted the attempt, or 0 if the attempt is still running.
 func (g *gang) run(d time.Duration, steps int64) time.Duration {
 	for began := g.now; g.now-began < d; {
 		g.now += sampleInterval
@@ -111,20 +114,20 @@ func (g *gang) run(d time.Duration, steps int64) time.Duration {
 
 func (g *gang) why() string { return g.watch.Explain(g.log.State().Job("train-1")).GetReason() }
 
-func TestHangsAreNamed(t *testing.T) {
+func TestHangReasonNamesBlockingRank(t *testing.T) {
 	for want, doing := range map[string][4]pb.Doing{
-		"rank 2 on n-2 is stopped by a signal; the others wait for it":               {waiting, waiting, stopped, waiting},
-		"rank 1 on n-1 is held in the kernel, like 1 more; the others wait for it":   {waiting, kernel, waiting, kernel},
-		"rank 3 on n-3 is busy; the others wait for it":                              {waiting, waiting, waiting, busy},
-		"rank 0 on n-0 sleeps; the others are busy, as ranks are that wait on a GPU": {waiting, busy, busy, busy},
-		"all 4 ranks wait, for each other or for something outside":                  {waiting, waiting, waiting, waiting},
+		"rank 2 on n-2 is stopped by a signal; the other ranks are waiting for this rank":              {waiting, waiting, stopped, waiting},
+		"rank 1 on n-1 is held in the kernel, like 1 more; the other ranks are waiting for this rank":  {waiting, kernel, waiting, kernel},
+		"rank 3 on n-3 is busy; the other ranks are waiting for this rank":                             {waiting, waiting, waiting, busy},
+		"rank 0 on n-0 sleeps; the other ranks are busy, which is typical of ranks that wait on a GPU": {waiting, busy, busy, busy},
+		"all 4 ranks are waiting, either for each other or for an external event":                      {waiting, waiting, waiting, waiting},
 		"all 4 ranks are busy":                 {busy, busy, busy, busy},
 		"rank 1 on n-1 is stopped by a signal": {moving, stopped, waiting, waiting},
 	} {
 		g := newGang(t, 20*time.Second)
 		g.run(time.Minute, 10)
 		g.doing = doing
-		if after := g.run(time.Hour, 0); after != 20*time.Second || g.watch.HangReason(1) != "it told no step for 20s after step 120: "+want {
+		if after := g.run(time.Hour, 0); after != 20*time.Second || g.watch.HangReason(1) != "no training step reported for 20s since step 120: "+want {
 			t.Errorf("after %s: %q, want %q", after, g.watch.HangReason(1), want)
 		}
 		if g.watch.HangReason(2) != "" {
@@ -133,30 +136,30 @@ func TestHangsAreNamed(t *testing.T) {
 	}
 }
 
-func TestWhoIsBehindIsNamed(t *testing.T) {
+func TestDiagnoseStallNamesRankWithLowestStep(t *testing.T) {
 	g := newGang(t, 0)
 	st := g.log.State()
 	var all []TaskObservation
 	for i, step := range []int64{8, 8, 7, 8} {
 		all = append(all, TaskObservation{st.Task(g.taskID(i)), &pb.Progress{Step: step, Sample: &pb.Sample{Doing: waiting}}})
 	}
-	if said, busiest := DiagnoseStall(st, all); said != "rank 2 on n-2 sleeps; the others wait for it" || busiest.GetRank() != 2 {
+	if said, busiest := DiagnoseStall(st, all); said != "rank 2 on n-2 sleeps; the other ranks are waiting for this rank" || busiest.GetRank() != 2 {
 		t.Errorf("%q, of %v", said, busiest)
 	}
 }
 
-func TestWhatIsNoHang(t *testing.T) {
+func TestExpectedPausesAreNotTreatedAsHangs(t *testing.T) {
 	const after = 20 * time.Second
 	for _, c := range []struct {
 		why   string
 		begin func(*gang)
-		lasts time.Duration // 0: for ever
+		lasts time.Duration // time until the attempt is aborted; 0 means never
 	}{
 		{"rank 2 on n-2 is held by a debugger", func(g *gang) { g.doing[2] = debugged }, 0},
 		{"rank 0 on n-0 is saving", func(g *gang) { g.pause[0], g.doing[0] = "saving", kernel }, maxSaveDuration},
 		{"rank 3 on n-3 is evaluating", func(g *gang) { g.pause[3] = "evaluating" }, maxEvalDuration},
 		{"rank 1 on n-1 reads or writes much", func(g *gang) { g.doing[1] = moving }, maxHeavyIODuration},
-		{"nothing is known of rank 1 on n-1, whose node does not answer", func(g *gang) {
+		{"nothing is known of rank 1 on n-1 is unknown, because the node is unreachable", func(g *gang) {
 			g.mute[1] = true
 			g.apply(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "n-1", State: pb.NodeState_NODE_STATE_SILENT}}})
 		}, maxUnobservedDuration},
@@ -164,7 +167,7 @@ func TestWhatIsNoHang(t *testing.T) {
 		g := newGang(t, after)
 		g.run(time.Minute, 10)
 		c.begin(g)
-		if g.run(time.Minute, 0); g.why() != "it told no step for 1m0s after step 120: "+c.why || len(g.remarks) > 0 {
+		if g.run(time.Minute, 0); g.why() != "no training step reported for 1m0s since step 120: "+c.why || len(g.remarks) > 0 {
 			t.Errorf("why: %q, want %q; remarks %q", g.why(), c.why, g.remarks)
 		}
 		ended := g.run(3*time.Hour, 0)
@@ -177,10 +180,10 @@ func TestWhatIsNoHang(t *testing.T) {
 	}
 }
 
-func TestWhatIsOverExcusesNothing(t *testing.T) {
+func TestHangDetectionResumesAfterPauseEnds(t *testing.T) {
 	g := newGang(t, 20*time.Second)
 	g.run(time.Minute, 10)
-	g.pause[3] = "evaluating" // and never says another word
+	g.pause[3] = "evaluating" // Rank 3 announces a pause and never reports again.
 	g.run(time.Minute, 0)
 	g.run(time.Minute, 10)
 	g.doing[2] = debugged
@@ -191,7 +194,7 @@ func TestWhatIsOverExcusesNothing(t *testing.T) {
 	}
 }
 
-func TestFirstStepsTakeTheirTime(t *testing.T) {
+func TestSlowFirstStepsAreNotTreatedAsHang(t *testing.T) {
 	g := newGang(t, 20*time.Second)
 	g.run(15*time.Second, 1)
 	if after := g.run(time.Hour, 0); after != 0 {
@@ -199,11 +202,11 @@ func TestFirstStepsTakeTheirTime(t *testing.T) {
 	}
 }
 
-func TestAStandstillIsSaidOnce(t *testing.T) {
+func TestStallIsReportedOnce(t *testing.T) {
 	g := newGang(t, 0)
 	g.run(time.Minute, 10)
 	g.doing[2] = stopped
-	want := []string{"train-1.e1.r2: it told no step for 30s after step 120: rank 2 on n-2 is stopped by a signal; the others wait for it"}
+	want := []string{"train-1.e1.r2: no training step reported for 30s since step 120: rank 2 on n-2 is stopped by a signal; the other ranks are waiting for this rank"}
 	if after := g.run(time.Hour, 0); after != 0 || !slices.Equal(g.remarks, want) || g.why() == "" {
 		t.Errorf("given up after %s; remarks %q; why %q", after, g.remarks, g.why())
 	}
@@ -212,7 +215,7 @@ func TestAStandstillIsSaidOnce(t *testing.T) {
 	}
 }
 
-func TestStragglers(t *testing.T) {
+func TestDetectorIdentifiesStragglerRank(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		work  [4]int64
@@ -222,9 +225,9 @@ func TestStragglers(t *testing.T) {
 		want  string
 	}{
 		{"by what ranks tell", [4]int64{1000, 1000, 1000, 1000}, [4]float64{1, 1, 1.3, 1.02}, 10, 5 * time.Minute,
-			"rank 2 on n-2 is slow: its own work in a step takes 30 % longer than the others'"},
+			"rank 2 on n-2 is slow: its compute time per step is 30% longer than that of the other ranks"},
 		{"by what is measured", [4]int64{400, 410, 390, 900}, [4]float64{}, 5, 5 * time.Minute,
-			"rank 3 on n-3 is slow: steps take 100 % longer than they did, and it wants 0.90 processors while the others want 0.40"},
+			"rank 3 on n-3 is slow: steps take 100% longer than before, and the rank's CPU demand is 0.90 cores, compared with 0.40 for the other ranks"},
 		{"rank 0 has chores", [4]int64{900, 400, 400, 400}, [4]float64{}, 10, time.Hour, ""},
 		{"all are slower", [4]int64{900, 910, 890, 950}, [4]float64{}, 5, time.Hour, ""},
 		{"for a moment", [4]int64{400, 410, 390, 900}, [4]float64{}, 5, time.Minute, ""},

@@ -8,13 +8,14 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// save has rank 0 save the step that it is at.
+// save registers a checkpoint of rank 0 at the current step.
 func (g *gang) save() {
 	g.apply(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: "n-0", Checkpoint: &pb.Checkpoint{
 		JobId: "train-1", Epoch: g.epoch, Step: g.step, Name: "step", ManifestSha256: make([]byte, 32), SavedMs: g.now.Milliseconds()}}}})
 }
 
-// slowFor has one rank hold up the others, and gives the task whose node is to be left then; empty: none.
+// slowFor runs the gang for d with one slow rank. It returns the ID of the task whose node the job
+// should leave, or "" if there is none.
 func (g *gang) slowFor(d time.Duration, rank int) string {
 	g.told = [4]float64{1, 1, 1, 1}
 	g.told[rank] = 1.3
@@ -29,7 +30,7 @@ func slowGang(t *testing.T) *gang {
 	return newGangOf(t, &pb.JobSpec{SlowAfterMs: (10 * time.Minute).Milliseconds()})
 }
 
-func TestASlowNodeIsLeftAtTheNextCheckpoint(t *testing.T) {
+func TestJobLeavesSlowNodeAtNextCheckpoint(t *testing.T) {
 	g := slowGang(t)
 	g.slowFor(8*time.Minute, 2)
 	if g.save(); g.slowFor(time.Minute, 2) != "" || !strings.Contains(g.remedy(), "after 10m0s of this") {
@@ -43,7 +44,7 @@ func TestASlowNodeIsLeftAtTheNextCheckpoint(t *testing.T) {
 	}
 }
 
-func TestWhoMayStay(t *testing.T) {
+func TestJobStaysWithoutOptInOrPersistentStraggler(t *testing.T) {
 	g := newGang(t, 0)
 	g.slowFor(time.Hour, 2)
 	if g.save(); g.slowFor(time.Minute, 2) != "" {
@@ -58,8 +59,9 @@ func TestWhoMayStay(t *testing.T) {
 	}
 }
 
-// TestRanksOfASlowHostTakeTurns: it is named though the slowest is another one in each minute.
-func TestRanksOfASlowHostTakeTurns(t *testing.T) {
+// TestSlowHostIsDetectedWhenSlowestRankAlternates makes the two ranks of one host take turns as the
+// slowest rank.
+func TestSlowHostIsDetectedWhenSlowestRankAlternates(t *testing.T) {
 	g := slowGang(t)
 	g.report(pb.TaskState_TASK_STATE_LOST)
 	g.begin("n-0", "n-0", "n-1", "n-1")
@@ -71,8 +73,9 @@ func TestRanksOfASlowHostTakeTurns(t *testing.T) {
 	}
 }
 
-// TestWhatDidNotHelpIsNotDoneAgain: rank 2 has left n-2, and somebody is slow in the next attempt.
-func TestWhatDidNotHelpIsNotDoneAgain(t *testing.T) {
+// TestIneffectiveStragglerMoveIsNotRepeated moves slow rank 2 off node n-2, and checks the
+// detector's decision when a rank is slow again in the next attempt.
+func TestIneffectiveStragglerMoveIsNotRepeated(t *testing.T) {
 	for _, c := range []struct {
 		nodes  string
 		slow   int
