@@ -7,8 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestExplainArray has copies that run, wait and failed for several reasons.
-func TestExplainArray(t *testing.T) {
+// TestExplainArraySummarizesMembersByState uses an array job whose members are running, pending or
+// failed for different reasons.
+func TestExplainArraySummarizesMembersByState(t *testing.T) {
 	x := state.New().Begin(1, 1)
 	put := func(j *pb.Job) {
 		j.SubmitIndex, j.SubmitOrdinal = 1, x.NextSubmitOrdinal()
@@ -33,8 +34,8 @@ func TestExplainArray(t *testing.T) {
 		{State: pb.JobState_JOB_STATE_FAILED, Reason: "rank 0: exit 1"},
 		{State: pb.JobState_JOB_STATE_PENDING, BlockedBy: []string{"align-1_2"}, Reason: "waits for job align-1_2 to end"},
 		{State: pb.JobState_JOB_STATE_PENDING, BlockedBy: []string{"align-1_3"}, Reason: "waits for job align-1_3 to end"},
-		{State: pb.JobState_JOB_STATE_CANCELLED, Reason: "job align-1_4, for which it waited, failed"},
-		{State: pb.JobState_JOB_STATE_CANCELLED, Reason: "job align-1_5, for which it waited, failed"},
+		{State: pb.JobState_JOB_STATE_CANCELLED, Reason: "dependency not met: job align-1_4 failed"},
+		{State: pb.JobState_JOB_STATE_CANCELLED, Reason: "dependency not met: job align-1_5 failed"},
 		{State: pb.JobState_JOB_STATE_PENDING},
 	} {
 		c.Id, c.Parent, c.ArrayIndex, c.Spec = state.ChildJobID("count-1", int32(n)), "count-1", int32(n), &pb.JobSpec{Name: "count"}

@@ -8,7 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// story reads attempts: for each a line of moments in seconds, such as "placed 0, running 1, step 1 2.5, save 3, broken 4, ended 5".
+// story parses one attempt per line. Each line lists events with their times in seconds, such as
+// "placed 0, running 1, step 1 2.5, save 3, broken 4, ended 5".
 func story(t *testing.T, text string) (attempts []AttemptTimeline) {
 	t.Helper()
 	for line := range strings.SplitSeq(strings.TrimSpace(text), "\n") {
@@ -62,7 +63,7 @@ func (a AttemptBreakdown) String() string {
 	return strings.Join(text, ", ")
 }
 
-func TestAccounts(t *testing.T) {
+func TestGoodputSplitsAttemptTimeIntoPhases(t *testing.T) {
 	for _, c := range []struct{ name, story, want string }{
 		{"one attempt", `placed 1, running 3, step 1 10, step 2 11, step 3 12, broken 13, ended 13.5`,
 			"preparing 2, starting 6, steps 3, noticing 1, stopping 0.5"},
@@ -97,8 +98,9 @@ placed 21, running 22, resumed 15, step 20 27, step 30 37, step 40 47, broken 47
 	}
 }
 
-// TestAllTimeIsAccounted: whatever is told, in whatever order clocks put it, the parts add up to what was held.
-func TestAllTimeIsAccounted(t *testing.T) {
+// TestGoodputPhasesSumToAllocatedTime uses random events, including events that clock skew has
+// reordered. The phases of each attempt must add up to the time for which it had its devices.
+func TestGoodputPhasesSumToAllocatedTime(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		moment := rapid.Int64Range(0, 1_000_000)
 		var attempts []AttemptTimeline

@@ -7,8 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestTold hears two ranks, of which the second tells more, beside words that are no steps.
-func TestTold(t *testing.T) {
+// TestProgressCollectorUsesRankWithMostSteps collects from two ranks, of which the second reports
+// more steps. Output that is not a step report is ignored.
+func TestProgressCollectorUsesRankWithMostSteps(t *testing.T) {
 	collector := NewProgressCollector()
 	if collector.Task(1, 0, true) != nil {
 		t.Error("what a task uses is read for its steps")
@@ -28,8 +29,9 @@ func TestTold(t *testing.T) {
 	}
 }
 
-// TestToldForLong keeps to its bound, and to the first and the last that it heard.
-func TestToldForLong(t *testing.T) {
+// TestStepSamplesAreBoundedForLongRuns checks that downsampling keeps fewer than maxStepSamples
+// samples, including a recent step.
+func TestStepSamplesAreBoundedForLongRuns(t *testing.T) {
 	one := &taskProgress{sampleEvery: 1}
 	const steps = 5 * maxStepSamples
 	for step := range steps {

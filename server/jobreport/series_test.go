@@ -11,9 +11,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestThinned: whatever is told, a curve keeps to its bound, begins and ends where the values do, and loses neither the
-// least nor the most of them, nor their mean.
-func TestThinned(t *testing.T) {
+// TestDownsamplingPreservesRangeAndMean checks that a series of random values stays within its
+// point limit, and keeps its start, end, minimum, maximum and mean.
+func TestDownsamplingPreservesRangeAndMean(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		values := rapid.SliceOfN(rapid.Float64Range(-1000, 1000), 1, 400).Draw(t, "values")
 		limit := rapid.IntRange(2, 60).Draw(t, "most")
@@ -49,8 +49,9 @@ func TestThinned(t *testing.T) {
 	})
 }
 
-// TestManyCurves: many long curves stay within what one answer may have, and further names are left out.
-func TestManyCurves(t *testing.T) {
+// TestSeriesResponseIsBoundedForManySeries checks that many long series stay within the limits of
+// one response, and that further metric names are dropped.
+func TestSeriesResponseIsBoundedForManySeries(t *testing.T) {
 	c, err := NewSeriesCollector(&pb.GetSeriesRequest{Points: maxPointsPerSeries})
 	if err != nil {
 		t.Fatal(err)
@@ -75,8 +76,9 @@ func TestManyCurves(t *testing.T) {
 	}
 }
 
-// TestUsed: what was measured has its unit, and stays apart from what a task tells by the same name.
-func TestUsed(t *testing.T) {
+// TestMeasuredUsageIsSeparateFromTaskMetrics checks that measured resource usage has a unit, and is
+// not merged with a metric of the same name that the task prints.
+func TestMeasuredUsageIsSeparateFromTaskMetrics(t *testing.T) {
 	c, _ := NewSeriesCollector(&pb.GetSeriesRequest{})
 	c.Task(2, 0, true)(&pb.LogChunk{TimeMs: 20, Data: []byte("@llmos cpu=1.5 memory=9\n")})
 	collector := c.Task(2, 0, false)
@@ -91,13 +93,13 @@ func TestUsed(t *testing.T) {
 	}
 }
 
-func TestRefused(t *testing.T) {
+func TestSeriesCollectorRejectsInvalidPointCount(t *testing.T) {
 	for _, c := range []struct {
 		req  *pb.GetSeriesRequest
 		want string
 	}{
-		{&pb.GetSeriesRequest{Points: 2001}, "points: a curve has 2 to 2000 points, not 2001 (hint: leave it out to get 500)"},
-		{&pb.GetSeriesRequest{Points: -1}, "points: a curve has 2 to 2000 points, not -1 (hint: leave it out to get 500)"},
+		{&pb.GetSeriesRequest{Points: 2001}, "points: the number of points per series must be from 2 to 2000, not 2001 (hint: leave it out to get 500)"},
+		{&pb.GetSeriesRequest{Points: -1}, "points: the number of points per series must be from 2 to 2000, not -1 (hint: leave it out to get 500)"},
 	} {
 		if _, err := NewSeriesCollector(c.req); err == nil || fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID || err.Error() != c.want {
 			t.Errorf("%v: %v", c.req, err)
@@ -105,7 +107,7 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// BenchmarkTask takes in a log that is full of progress.
+// BenchmarkTask measures the collection of series from a log that contains only progress lines.
 func BenchmarkTask(b *testing.B) {
 	var data []byte
 	for i := 0; len(data) < 64<<10; i++ {
