@@ -7,7 +7,7 @@ import (
 	"llmos/proto/fault"
 )
 
-func TestParse(t *testing.T) {
+func TestArraySyntaxParsesCountsRangesAndLimits(t *testing.T) {
 	for text, want := range map[string]string{
 		"100":                   "100 copies, 0 at a time",
 		"100:10":                "100 copies, 10 at a time",
@@ -31,8 +31,8 @@ func TestParse(t *testing.T) {
 		"x:y":                   `"x:y" is not a number of copies`,
 		"10:y":                  `"y" is no number of copies that run at a time`,
 		"3,7%-1":                `"-1" is no number of copies that run at a time`,
-		"[]":                    "a copy without an index is named",
-		"3,,7":                  "a copy without an index is named",
+		"[]":                    "the array index list has an empty entry",
+		"3,,7":                  "the array index list has an empty entry",
 		"[3,7":                  `"[3,7" is no list of copies`,
 		"[3,7] 8":               `"[3,7] 8" is no list of copies`,
 		"5-3":                   `"5-3" ends before it begins`,

@@ -7,8 +7,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestMounts(t *testing.T) {
-	for _, c := range []struct{ text, says string }{ // of a role with an image
+func TestContainerMountsAreParsedAndValidated(t *testing.T) {
+	for _, c := range []struct{ text, says string }{ // Each mount belongs to a role that has an image.
 		{"/datasets", ""},
 		{"/datasets/imagenet:/data", ""},
 		{"/datasets:/data:ro", ""},
@@ -37,7 +37,7 @@ func TestMounts(t *testing.T) {
 	}
 }
 
-func TestMountsOfAProcess(t *testing.T) {
+func TestMountWithoutImageMustKeepHostPath(t *testing.T) {
 	for text, fine := range map[string]bool{"/data": true, "/data:/data:ro": true, "/data:/other": false, "data:/data": false} {
 		m, err := parseMount(text)
 		if err != nil {
@@ -53,8 +53,9 @@ func TestMountsOfAProcess(t *testing.T) {
 	}
 }
 
-// TestArguments: where they go, and that they need somebody who takes them.
-func TestArguments(t *testing.T) {
+// TestArgumentsRequireCommandOrImage checks how words are split between a role's command and its
+// arguments, and that arguments need a command or image to receive them.
+func TestArgumentsRequireCommandOrImage(t *testing.T) {
 	for _, c := range []struct {
 		image, command, args string
 		wantCommand, want    string
@@ -74,8 +75,7 @@ func TestArguments(t *testing.T) {
 	}
 }
 
-// TestImages: what is an image, and what the complaint about another says.
-func TestImages(t *testing.T) {
+func TestImageReferencesAreValidated(t *testing.T) {
 	for image, hintText := range map[string]string{
 		"python:3.12": "", "/shared/images/train.sif": "", "/shared/My Images/train 1.sif": "", "Python": `"Python" is not an image`,
 		"/shared/../etc/x.sif": `"/shared/../etc/x.sif" is no path of an image`, "/": `"/" is no path of an image`, "/a\nb": "is no path of an image", "/a\x00.sif": "is no path of an image",
@@ -87,7 +87,7 @@ func TestImages(t *testing.T) {
 	}
 }
 
-func TestNamed(t *testing.T) {
+func TestCommandOrImageName(t *testing.T) {
 	for image, want := range map[string]string{"": "--model x", "python": "python", "nvcr.io/nvidia/pytorch:24.01-py3": "pytorch", "localhost:5000/a/b@sha256:12": "b", "x:1@sha256:12": "x", "/shared/train.v2.sif": "train.v2"} {
 		if got := CommandOrImageName(image, []string{"--model", "x"}); strings.Join(got, " ") != want {
 			t.Errorf("%s is named %s, want %s", image, got, want)

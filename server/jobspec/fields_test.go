@@ -94,7 +94,7 @@ func fieldNames(mapping []fields.Field) (names []string) {
 	return names
 }
 
-func TestEveryFieldIsDescribed(t *testing.T) {
+func TestEveryParsedFieldIsDocumented(t *testing.T) {
 	for _, kind := range fileKinds {
 		compare := func(file, path string, described []fields.Field) {
 			if accepted := kind.acceptedKeys(t, file, path); !slices.Equal(accepted, fieldNames(described)) {
@@ -167,7 +167,8 @@ func exampleFile(t *testing.T, f describedField, value string) []byte {
 	return src
 }
 
-// merge adds the one path of mappings and lists in example to context, and puts value at its end.
+// merge copies the single chain of mappings and lists in example into context, and sets the
+// innermost element to value.
 func merge(context, example, value any) any {
 	switch e := example.(type) {
 	case map[string]any:
@@ -284,7 +285,7 @@ func TestSchemaAcceptsValidFiles(t *testing.T) {
 	}
 }
 
-func TestSchemaRejectsMistakes(t *testing.T) {
+func TestSchemaAndParserRejectSameInvalidFiles(t *testing.T) {
 	validate := compileSchema(t, fields.JobFile)
 	for _, mistake := range []string{
 		"retry: 3", "gpus: 1", "resources: {gpu: 1}", "resources: {memory: 4 gigs}", "time_limit: 60", "time_limit: 2 hours",

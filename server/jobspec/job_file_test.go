@@ -15,8 +15,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// conversation holds the answers of a txtar file, the files called want, to those that
-// answer gives to the files before each; or writes them with -rewrite.
+// conversation runs a txtar golden file. For each section that isWant selects, it passes the
+// preceding input sections to answer and compares the result with that section. With -rewrite, it
+// updates the golden file instead.
 func conversation(t *testing.T, name string, isWant func(string) bool, answer func(files []txtar.File) string) {
 	t.Helper()
 	archive, err := txtar.ParseFile(name)
@@ -45,7 +46,7 @@ func conversation(t *testing.T, name string, isWant func(string) bool, answer fu
 	}
 }
 
-func TestSets(t *testing.T) {
+func TestJobFileSetsMatchGoldenOutput(t *testing.T) {
 	conversation(t, "testdata/sets/all.txt", func(n string) bool { return n == "want" }, func(present []txtar.File) string {
 		var files []*File
 		for _, g := range present {
@@ -69,9 +70,9 @@ func TestSets(t *testing.T) {
 	})
 }
 
-// TestOrderIsOne draws graphs of files: an order is found exactly when there is no cycle,
-// and then every file comes behind those it waits for.
-func TestOrderIsOne(t *testing.T) {
+// TestJobFilesAreOrderedByDependencies generates random dependency graphs. Ordering must succeed
+// exactly if there is no cycle, and must put every file after its dependencies.
+func TestJobFilesAreOrderedByDependencies(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 8).Draw(t, "files")
 		var files []*File
@@ -99,7 +100,8 @@ func TestOrderIsOne(t *testing.T) {
 	})
 }
 
-// acyclic removes files that wait for nobody until none is left, or none can be removed.
+// acyclic reports whether the files' dependencies have no cycle. It repeatedly removes the files
+// that have no remaining dependencies.
 func acyclic(files []*File) bool {
 	left := map[string]*File{}
 	for _, f := range files {
@@ -148,7 +150,7 @@ func showQueues(queues []*pb.Queue, err error) string {
 	return b.String()
 }
 
-func TestQueueFiles(t *testing.T) {
+func TestQueueFilesMatchGoldenOutput(t *testing.T) {
 	conversation(t, "testdata/queues/all.txt", func(n string) bool { return strings.HasSuffix(n, ".want") }, func(present []txtar.File) string {
 		return showQueues(ParseQueues("/q/"+present[0].Name, present[0].Data))
 	})
@@ -161,7 +163,7 @@ func TestValidateQueues(t *testing.T) {
 		"queues[0].weight: 10001 is out of range":                          {{Name: "a", Weight: 10001}},
 		"queues[0].name: \"a/a/a/a/a/a/a/a/a\" is 9 levels deep":           {{Name: "a/a/a/a/a/a/a/a/a", Parent: "a/a/a/a/a/a/a/a", Weight: 1}},
 		"queues[0].quota.tpu: there is no resource":                        {{Name: "a", Weight: 1, Limits: []*pb.QuotaLimit{{Resource: "tpu"}}}},
-		"queues[0].quota.gpu: the quota of gpu is given twice":             {{Name: "a", Weight: 1, Limits: []*pb.QuotaLimit{{Resource: "gpu"}, {Resource: "gpu"}}}},
+		"queues[0].quota.gpu: the gpu quota is set twice":                  {{Name: "a", Weight: 1, Limits: []*pb.QuotaLimit{{Resource: "gpu"}, {Resource: "gpu"}}}},
 		"queues[0].user_running_max: -1 is out of range":                   {{Name: "a", Weight: 1, UserRunningMax: -1}},
 		"queues[0].quota.memory: -5 is out of range":                       {{Name: "a", Weight: 1, Limits: []*pb.QuotaLimit{{Resource: "memory", Nominal: -5, Lend: -1}}}},
 		"queues[1].name: \"b/x\" names another parent than \"a\" (hint: a": {{Name: "a", Weight: 1}, {Name: "b/x", Parent: "a", Weight: 1}},
@@ -176,7 +178,8 @@ func TestValidateQueues(t *testing.T) {
 	}
 }
 
-// FuzzQueues holds ParseQueues to: no panic, faults of the kind INVALID, and queues that validate.
+// FuzzQueues checks that ParseQueues never panics, returns only INVALID errors, and returns only
+// queues that pass validation.
 func FuzzQueues(f *testing.F) {
 	archive, err := txtar.ParseFile("testdata/queues/all.txt")
 	if err != nil {

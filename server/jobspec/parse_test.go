@@ -19,7 +19,7 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what Parse says into testdata")
 
-// show gives a spec as text, or one line a fault as the command line prints them.
+// show formats a spec as text, or formats its errors one per line as the CLI prints them.
 func show(spec *pb.JobSpec, err error) string {
 	var errs ErrorList
 	if errors.As(err, &errs) {
@@ -46,8 +46,9 @@ func show(spec *pb.JobSpec, err error) string {
 	return text.String()
 }
 
-// TestFiles reads every job file of testdata/*.txt and compares with the section behind it.
-func TestFiles(t *testing.T) {
+// TestJobFilesMatchGoldenOutput parses every job file in testdata/*.txt and compares the result
+// with the section that follows the file.
+func TestJobFilesMatchGoldenOutput(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)
@@ -74,7 +75,7 @@ func TestFiles(t *testing.T) {
 	}
 }
 
-func TestFileBounds(t *testing.T) {
+func TestParseEnforcesSizeAndNestingLimits(t *testing.T) {
 	deep := strings.Repeat("[", 5000)
 	cases := map[string]string{
 		"at most 1048576": "command: " + strings.Repeat("x", MaxFileBytes),
@@ -100,7 +101,7 @@ func keys(n int) string {
 	return b.String()
 }
 
-func TestManyFaultsAreBounded(t *testing.T) {
+func TestParseLimitsNumberOfErrors(t *testing.T) {
 	var src strings.Builder
 	src.WriteString("command: x\n")
 	for i := range 500 {
@@ -111,23 +112,24 @@ func TestManyFaultsAreBounded(t *testing.T) {
 	if !errors.As(err, &errs) || len(errs) != maxReportedErrors+1 {
 		t.Fatalf("got %d faults", len(errs))
 	}
-	if last := errs[maxReportedErrors].Fault.Message; last != "400 more faults are not shown" {
+	if last := errs[maxReportedErrors].Fault.Message; last != "400 more errors are not shown" {
 		t.Errorf("the last says %q", last)
 	}
 }
 
-func TestFaultsAsOne(t *testing.T) {
+func TestParseErrorsCombineIntoOneAPIError(t *testing.T) {
 	_, err := Parse("x.yaml", []byte("command: x\ncount: -1\npriority: 101\n"))
 	one := fault.From(err).Fault
 	if one.Kind != pb.ErrorKind_ERROR_KIND_INVALID || one.Field != "count" || one.Line != 2 {
 		t.Errorf("got %s", prototext.Format(one))
 	}
-	if want := "the role has -1 tasks, at least 1; priority: 101 is out of range"; one.Message != want {
+	if want := "invalid task count -1: must be at least 1; priority: 101 is out of range"; one.Message != want {
 		t.Errorf("got %q, want %q", one.Message, want)
 	}
 }
 
-// FuzzParse holds Parse to: no panic, every fault INVALID with a sentence, and a spec that validates.
+// FuzzParse checks that Parse never panics, returns only INVALID errors that have a message, and
+// returns only specs that pass validation.
 func FuzzParse(f *testing.F) {
 	files, _ := filepath.Glob("testdata/*.txt")
 	for _, name := range files {
@@ -159,8 +161,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// TestExampleJobs holds the example job files to what they promise: they parse.
-func TestExampleJobs(t *testing.T) {
+func TestExampleJobFilesParse(t *testing.T) {
 	files, err := filepath.Glob("../../deploy/jobs/*.yaml")
 	if err != nil {
 		t.Fatal(err)
@@ -171,7 +172,7 @@ func TestExampleJobs(t *testing.T) {
 			t.Fatal(err)
 		}
 		if filepath.Base(name) == "queues.yaml" {
-			continue // not a job; the test of deploy/jobs reads it
+			continue // This is not a job file. The tests in deploy/jobs cover it.
 		}
 		if _, err := Parse("/jobs/"+filepath.Base(name), src); err != nil {
 			t.Errorf("%s:\n%v", name, err)

@@ -9,8 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSettings sets every setting, reads it back, and sets it back to its default.
-func TestSettings(t *testing.T) {
+// TestSchedulerSettingsRoundTripAndReset sets every setting, reads it back, and resets it to its
+// default.
+func TestSchedulerSettingsRoundTripAndReset(t *testing.T) {
 	values := map[string]string{"order": "las", "backfill": "none", "hold_after": "1m30s", "reservations_max": "7", "usage_half_life": "off",
 		"preemption": "off", "min_run": "off", "restart": "5s", "elastic_every": "off", "avoid": "off", "checkpoint_retention": "720h", "claim": "3m"}
 	config := &pb.SchedulerConfig{}
@@ -29,7 +30,7 @@ func TestSettings(t *testing.T) {
 	if err := ValidateSchedulerConfig(config); err != nil {
 		t.Errorf("what was set does not validate: %v", err)
 	}
-	// Every field of the policy has a setting.
+	// Every field of SchedulerConfig must have a setting.
 	config.ModifyIndex = 1
 	fields := config.ProtoReflect()
 	for i := range fields.Descriptor().Fields().Len() {

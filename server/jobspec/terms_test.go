@@ -17,7 +17,7 @@ func TestParseTime(t *testing.T) {
 	for _, c := range []struct {
 		text string
 		zone *time.Location
-		want string // in UTC, or what the fault says
+		want string // the expected time in UTC, or the expected error text
 	}{
 		{"2026-12-01T08:00Z", nil, "2026-12-01T08:00:00Z"}, {"2026-12-01T08:00:30Z", nil, "2026-12-01T08:00:30Z"},
 		{"2026-12-01 09:00+01:00", nil, "2026-12-01T08:00:00Z"}, {"2026-12-01T09:00", berlin, "2026-12-01T08:00:00Z"},
@@ -36,7 +36,7 @@ func TestParseTime(t *testing.T) {
 	}
 }
 
-func TestParseWords(t *testing.T) {
+func TestParsePriorityAndDependency(t *testing.T) {
 	for text, want := range map[string]int32{"low": 25, "normal": 50, "high": 75, "urgent": 90, "LOW": 25, "0": 0, "100": 100, "7": 7} {
 		if got, err := ParsePriority(text); err != nil || got != want {
 			t.Errorf("priority %s is %d (%v), want %d", text, got, err, want)
@@ -59,8 +59,9 @@ func TestParseWords(t *testing.T) {
 	}
 }
 
-// TestCalendar holds what is refused of a schedule, and the hints at the zone that was perhaps meant.
-func TestCalendar(t *testing.T) {
+// TestParseCronScheduleRejectsInvalidInput checks the errors for invalid schedules, and the
+// suggestions for misspelled time zones.
+func TestParseCronScheduleRejectsInvalidInput(t *testing.T) {
 	for schedule, want := range map[string]string{"": "has 0 fields", "TZ=UTC": "1 fields", "CRON_TZ=UTC * * * *": "is not a minute", ", * * * *": "is not a minute",
 		"* * * * 8": "is not a day of week", "* * * * 5-8": "is not a day of week", "* * * * fri-mon": "is not a day of week", "1-0 * * * *": "is not a minute", "*/0 * * * *": "is not a minute", "* 24 * * *": "is not a hour",
 		"0 0 31 4 *": "matches no day", "0 0 31 2 *": "matches no day", "@every 1ms": "not a span of a second", strings.Repeat("1,", 300) + "1 * * * *": "bytes long"} {
@@ -71,7 +72,7 @@ func TestCalendar(t *testing.T) {
 	for zone, suggestion := range map[string]string{"europe/berlin": "Europe/Berlin", "Berlin": "Europe/Berlin", "Europe/Berln": "Europe/Berlin", "new york": "America/New_York",
 		"Local": "", "Mars/Olympus": "", "../../etc/passwd": "", strings.Repeat("x", 300): ""} {
 		_, err := ParseCronSchedule(&pb.CronSpec{Schedule: "* * * * *", TimeZone: zone})
-		hint := "write its name, such as Europe/Berlin, or leave it out for UTC"
+		hint := "use an IANA name such as Europe/Berlin, or omit the time zone to use UTC"
 		if suggestion != "" {
 			hint = "write " + suggestion + " if you mean that, or leave it out for UTC"
 		}

@@ -7,7 +7,7 @@ import (
 	"llmos/server/jobspec"
 )
 
-func TestOf(t *testing.T) {
+func TestTopologicalOrder(t *testing.T) {
 	for _, c := range []struct {
 		waits [][]int
 		want  []int
@@ -24,8 +24,9 @@ func TestOf(t *testing.T) {
 	}
 }
 
-// TestMany has each of many wait for the next: the work grows with their number, and the test would not end if it grew with its square.
-func TestMany(t *testing.T) {
+// TestTopologicalOrderScalesToLongChains sorts a chain of 200,000 dependencies. A quadratic
+// algorithm would time out.
+func TestTopologicalOrderScalesToLongChains(t *testing.T) {
 	deps := make([][]int, 200_000)
 	for i := range deps[:len(deps)-1] {
 		deps[i] = []int{i + 1}

@@ -15,7 +15,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// indentJSON writes raw with fixed spacing; protojson varies it on purpose.
+// indentJSON writes raw with fixed indentation, because protojson deliberately varies its
+// whitespace.
 func indentJSON(b *strings.Builder, raw []byte) {
 	var out bytes.Buffer
 	if err := json.Indent(&out, raw, "", "  "); err != nil {
@@ -30,7 +31,7 @@ func good() *pb.JobSpec {
 	return &pb.JobSpec{Name: "a", Roles: []*pb.RoleSpec{{Name: "worker", Count: 1, Command: []string{"true"}}}}
 }
 
-func TestValidate(t *testing.T) {
+func TestValidateReportsOneErrorPerInvalidField(t *testing.T) {
 	if err := Validate(good()); err != nil {
 		t.Fatalf("a plain spec: %v", err)
 	}
@@ -57,9 +58,9 @@ func TestValidate(t *testing.T) {
 		{`labels.-: "-" is not a label's name`, func(s *pb.JobSpec) { s.Labels = map[string]string{"-": ""} }},
 		{"roles: the job has no role", func(s *pb.JobSpec) { s.Roles = nil }},
 		{"roles[1]: the role is empty", func(s *pb.JobSpec) { s.Roles = append(s.Roles, nil) }},
-		{`roles[1].name: the name "worker" is taken by roles[0]`, func(s *pb.JobSpec) { s.Roles = append(s.Roles, s.Roles[0]) }},
+		{`roles[1].name: role name "worker" is already used by roles[0]`, func(s *pb.JobSpec) { s.Roles = append(s.Roles, s.Roles[0]) }},
 		{"roles[0].count: the role has 0 tasks", role(func(r *pb.RoleSpec) { r.Count = 0 })},
-		{"roles[0].count: the job has 5000 tasks, at most 4096", role(func(r *pb.RoleSpec) { r.Count = 5000 })},
+		{"roles[0].count: the job has 5000 tasks; the limit is 4096", role(func(r *pb.RoleSpec) { r.Count = 5000 })},
 		{"roles[0].command: the role has no command", role(func(r *pb.RoleSpec) { r.Command = nil })},
 		{"roles[0].command[1]: the text holds a zero byte", role(func(r *pb.RoleSpec) { r.Command = []string{"a", "b\x00"} })},
 		{"roles[0].command: \"./a\" is relative", role(func(r *pb.RoleSpec) { r.Command = []string{"./a"} })},
@@ -69,15 +70,15 @@ func TestValidate(t *testing.T) {
 		{`roles[0].user: "no one" is not a user's name`, role(func(r *pb.RoleSpec) { r.User = "no one" })},
 		{`roles[0].stop_signal: "TERM" is not a signal to stop with`, role(func(r *pb.RoleSpec) { r.StopSignal = "TERM" })},
 		{"roles[0].grace: -1ms is out of range", role(func(r *pb.RoleSpec) { r.GraceMs = -1 })},
-		{`roles[0].ports[1]: the name "a" is taken by ports[0]`, role(func(r *pb.RoleSpec) { r.Ports = []string{"a", "a"} })},
+		{`roles[0].ports[1]: port name "a" is already used by ports[0]`, role(func(r *pb.RoleSpec) { r.Ports = []string{"a", "a"} })},
 		{`roles[0].ports[0]: "80" is not a port's name`, role(func(r *pb.RoleSpec) { r.Ports = []string{"80"} })},
 		{"roles[0].log_max: 1 bytes is too little", role(func(r *pb.RoleSpec) { r.LogMaxBytes = 1 })},
 		{"roles[0].resources.cpu: -5 is negative", res(&pb.Resources{CpuMilli: -5})},
 		{"roles[0].resources.memory: 512 bytes is too little", res(&pb.Resources{MemoryBytes: 512})},
 		{"roles[0].resources.gpus: 2000 is out of range", res(&pb.Resources{Gpus: 2000})},
 		{"roles[0].resources.gpu_share: a share is of one device, and the task asks for 2", res(&pb.Resources{Gpus: 2, GpuShareMilli: 5})},
-		{"roles[0].resources.gpu_model: the task asks for a device model and for no device", res(&pb.Resources{GpuModel: "X"})},
-		{"roles[0].resources.gpu_memory: the task asks for device memory and for no device", res(&pb.Resources{GpuMemoryBytes: 1 << 30})},
+		{"roles[0].resources.gpu_model: gpu_model is set, but the task requests no GPUs", res(&pb.Resources{GpuModel: "X"})},
+		{"roles[0].resources.gpu_memory: gpu_memory is set, but the task requests no GPUs", res(&pb.Resources{GpuMemoryBytes: 1 << 30})},
 		{"the job is", func(s *pb.JobSpec) {
 			arg := strings.Repeat("x", maxArgBytes)
 			s.Roles[0].Command = append([]string{"echo"}, arg, arg, arg, arg, arg, arg, arg, arg, arg)
@@ -99,8 +100,9 @@ func TestValidate(t *testing.T) {
 	}
 }
 
-// TestWrittenSpecsValidate draws job files of the grammar and holds Parse and Validate to agree.
-func TestWrittenSpecsValidate(t *testing.T) {
+// TestGeneratedJobFilesParseAndValidate generates random valid job files and checks that both Parse
+// and Validate accept them.
+func TestGeneratedJobFilesParseAndValidate(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		name := rapid.StringMatching(`[a-z]([a-z0-9-]{0,8}[a-z0-9])?`)
 		var b strings.Builder
@@ -129,7 +131,7 @@ func TestWrittenSpecsValidate(t *testing.T) {
 	})
 }
 
-func TestUnits(t *testing.T) {
+func TestQuantitiesWithUnitsAreParsed(t *testing.T) {
 	cases := []struct {
 		read func(string) (int64, error)
 		text string
@@ -158,7 +160,7 @@ func TestUnits(t *testing.T) {
 	}
 }
 
-func TestFormats(t *testing.T) {
+func TestBytesAndDurationsAreFormattedCompactly(t *testing.T) {
 	for want, n := range map[string]int64{"4Gi": 4 << 30, "1.5Gi": 3 << 29, "512Mi": 512 << 20, "100": 100, "1Ti": 1 << 40} {
 		if got := humanize.CompactBytes(n); got != want {
 			t.Errorf("humanize.CompactBytes(%d) = %s, want %s", n, got, want)
@@ -171,7 +173,7 @@ func TestFormats(t *testing.T) {
 	}
 }
 
-func TestNameFor(t *testing.T) {
+func TestJobNameIsDerivedFromCommand(t *testing.T) {
 	for want, command := range map[string][]string{
 		"train":     {"python", "-u", "/x/Train.py", "--lr", "3"},
 		"echo":      {"/bin/echo", "hello"},
@@ -192,7 +194,7 @@ func TestNameFor(t *testing.T) {
 	})
 }
 
-func TestServiceNameFor(t *testing.T) {
+func TestServiceNameIsDerivedFromModelOrCommand(t *testing.T) {
 	for want, command := range map[string][]string{
 		"qwen3-0-6b":                 {"vllm", "serve", "Qwen/Qwen3-0.6B", "--port", "1"},
 		"smollm2-135m-instruct-q8-0": {"/opt/llama-server", "-m", "/models/SmolLM2-135M-Instruct-Q8_0.gguf"},

@@ -39,17 +39,17 @@ func TestParseWhere(t *testing.T) {
 		}
 	}
 	for text, want := range map[string]string{
-		"":                         "column 1: the end stands where the name of a label belongs",
-		"a":                        "column 2: the end stands where =, !=, in or not in belongs (hint: to ask only for the label: exists a)",
+		"":                         "column 1: the expected a label name, found end",
+		"a":                        "column 2: the expected =, !=, \"in\" or \"not in\", found end (hint: to require only that the label is set, use: exists a)",
 		"a == b":                   `column 3: "==" stands where =, !=, in or not in belongs (hint: write one =)`,
 		"a = b c = d":              `column 7: "c" stands where the condition should end`,
-		"a = and":                  `column 5: the word and stands where a value belongs (hint: if it is the value, put it in quotes: "and")`,
+		"a = and":                  `column 5: expected a value, found the keyword and (hint: to use the keyword as a value, put it in quotes: "and")`,
 		"(a = b":                   "column 7: the end stands where ) belongs",
 		"a in b":                   `column 6: "b" stands where ( belongs`,
 		"a in ()":                  `column 7: ")" stands where a value belongs`,
 		"a in (b,)":                `column 9: ")" stands where a value belongs`,
 		"a not b":                  "column 7: \"b\" stands where `in` belongs",
-		"a = 'b":                   "column 5: the quotation has no end",
+		"a = 'b":                   "column 5: missing closing quote",
 		"ä = b":                    `column 1: "ä" stands where the name of a label belongs`,
 		"x = ä":                    `column 5: "ä" stands where a value belongs`,
 		"a ~ b":                    `column 3: "~" stands`,
@@ -67,7 +67,7 @@ func TestParseWhere(t *testing.T) {
 		"gpu_model = H100-80GB AND rack = r1":          `column 23: "AND" stands where the condition should end`,
 		"a = b)":                                       `column 6: ")" stands where the condition should end`,
 		"\n\n a = b\n and":                             "column 14: the end stands",
-		"a != ":                                        "column 6: the end stands where a value belongs",
+		"a != ":                                        "column 6: the expected a value, found end",
 		`"" = b`:                                       `column 1: "" is not a label's name`,
 	} {
 		_, err := ParseWhere(text)
@@ -77,7 +77,8 @@ func TestParseWhere(t *testing.T) {
 	}
 }
 
-// genExpr draws conditions as the parser builds them: lists of two or more.
+// genExpr generates expressions in the form that the parser produces, in which every "and" or "or"
+// has at least two operands.
 func genExpr(depth int) *rapid.Generator[*pb.Expr] {
 	return rapid.Custom(func(t *rapid.T) *pb.Expr {
 		kind := 0
@@ -100,8 +101,7 @@ func genExpr(depth int) *rapid.Generator[*pb.Expr] {
 	})
 }
 
-// TestWhereIsReadAsItIsShown holds FormatWhere and ParseWhere to each other.
-func TestWhereIsReadAsItIsShown(t *testing.T) {
+func TestFormatWhereAndParseWhereRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		e := genExpr(3).Draw(t, "condition")
 		text := FormatWhere(e)
@@ -137,7 +137,7 @@ func FuzzWhere(f *testing.F) {
 	})
 }
 
-func TestWhereFromAnywhere(t *testing.T) {
+func TestMalformedWhereExpressionsAreRejected(t *testing.T) {
 	match := func(key string, values ...string) *pb.Expr {
 		return &pb.Expr{Expr: &pb.Expr_Match{Match: &pb.ExprMatch{Key: key, Values: values}}}
 	}
@@ -146,7 +146,7 @@ func TestWhereFromAnywhere(t *testing.T) {
 		deep = &pb.Expr{Expr: &pb.Expr_Not{Not: deep}}
 	}
 	for want, e := range map[string]*pb.Expr{
-		"where: a part of the condition is empty":            {},
+		"where: the condition has an empty subexpression":    {},
 		"where: the condition is nested":                     deep,
 		`where: "a b" is not a label's name`:                 match("a b"),
 		"where: a value of a is 200 bytes long":              match("a", strings.Repeat("x", 200)),
