@@ -66,8 +66,9 @@ func parse(t *testing.T, der []byte) *x509.Certificate {
 	return cert
 }
 
-// TestIssueSaysOnlyWhatTheIssuerDecides: a request that claims more gets nothing of it.
-func TestIssueSaysOnlyWhatTheIssuerDecides(t *testing.T) {
+// TestIssueCertificateIgnoresNamesAndUsagesInCSR checks that a signing request cannot add names,
+// extensions or CA status to its certificate.
+func TestIssueCertificateIgnoresNamesAndUsagesInCSR(t *testing.T) {
 	c := newCA(t)
 	greedy := x509.CertificateRequest{
 		Subject:        pkix.Name{CommonName: "s-1", Organization: []string{"root"}},
@@ -101,7 +102,7 @@ func TestIssueSaysOnlyWhatTheIssuerDecides(t *testing.T) {
 	}
 }
 
-func TestIssueByRole(t *testing.T) {
+func TestCertificateKeyUsageDependsOnRole(t *testing.T) {
 	c := newCA(t)
 	roots := x509.NewCertPool()
 	roots.AddCert(parse(t, c.CertificateDER()))
@@ -129,7 +130,7 @@ func TestIssueByRole(t *testing.T) {
 	}
 }
 
-func TestIssueRefuses(t *testing.T) {
+func TestIssueCertificateRejectsInvalidRequests(t *testing.T) {
 	c := newCA(t)
 	good := request(t, newKey(t), x509.CertificateRequest{})
 	broken := append([]byte(nil), good...)
@@ -176,7 +177,7 @@ func TestIssueRefuses(t *testing.T) {
 	}
 }
 
-func TestIssueEndsWithTheAuthority(t *testing.T) {
+func TestCertificateExpiresNoLaterThanCA(t *testing.T) {
 	c := newCA(t)
 	late := parse(t, c.CertificateDER()).NotAfter.Add(-time.Hour)
 	der, err := c.IssueCertificate(request(t, newKey(t), x509.CertificateRequest{}), nodeID, nil, 24*time.Hour, late)
@@ -188,7 +189,7 @@ func TestIssueEndsWithTheAuthority(t *testing.T) {
 	}
 }
 
-func TestLoad(t *testing.T) {
+func TestParseCARestoresValidCAAndRejectsInvalid(t *testing.T) {
 	c := newCA(t)
 	keyDER, err := c.KeyDER()
 	if err != nil {
@@ -228,7 +229,7 @@ func TestLoad(t *testing.T) {
 	}
 }
 
-func TestNewToken(t *testing.T) {
+func TestNewJoinTokenStoresHashAndValidatesInput(t *testing.T) {
 	c := newCA(t)
 	token, record, err := c.NewJoinToken(pb.MemberRole_MEMBER_ROLE_AGENT, 0, now)
 	if err != nil {

@@ -28,8 +28,9 @@ func show(ring *pb.KeyRing) string {
 	return strings.TrimSpace(fmt.Sprintf("%d %v %v %v", ring.Revision, names(ring.Authorities), names(ring.Gossip), ring.GetRotation().GetStep()))
 }
 
-// TestSteps walks through both rotations, one after the other.
-func TestSteps(t *testing.T) {
+// TestKeyRotationAdvancesThroughEachStep rotates the gossip key and then the CA, and checks the
+// keyring after every step.
+func TestKeyRotationAdvancesThroughEachStep(t *testing.T) {
 	ring := ringWithRotationStarted(nil, &pb.Rotation{Kind: gossip, BegunMs: 1}, sealedAs("old"), sealedAs("new"))
 	var got []string
 	for got = append(got, show(ring)); ring.Rotation != nil; got = append(got, show(ring)) {
@@ -48,8 +49,9 @@ func TestSteps(t *testing.T) {
 	}
 }
 
-// TestMissing: who is waited for in each step, by members of every condition.
-func TestMissing(t *testing.T) {
+// TestRotationStepWaitsForPendingMembers checks which up-to-date, lagging and unreachable members
+// each rotation step waits for.
+func TestRotationStepWaitsForPendingMembers(t *testing.T) {
 	servers := []ServerKeyStatus{{ID: "followed", Reachable: true, Revision: 9}, {ID: "behind", Reachable: true, Revision: 8}, {ID: "down"}, {ID: "down-since", Revision: 9}}
 	node := func(name string, revision uint64, s pb.NodeState) *pb.Node {
 		return &pb.Node{Name: name, Host: "h", KeysRevision: revision, State: s}
@@ -82,8 +84,9 @@ func TestMissing(t *testing.T) {
 	}
 }
 
-// TestSealedKeysOpenAsWhatTheyAre: not with another secret, as another kind, or under another name.
-func TestSealedKeysOpenAsWhatTheyAre(t *testing.T) {
+// TestEncryptedKeyIsBoundToSecretKindAndName checks that decryption fails with a different secret,
+// key kind or key name.
+func TestEncryptedKeyIsBoundToSecretKindAndName(t *testing.T) {
 	secret, other := bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
 	k, err := encryptKey(secret, []byte("a key"), gossip, sealedAs("name"))
 	if err != nil {
@@ -107,9 +110,9 @@ func TestSealedKeysOpenAsWhatTheyAre(t *testing.T) {
 	}
 }
 
-// TestHurryLeavesTimeToFollow: a rotation that was to keep the old authority for a week keeps it for the least time, counted from
-// when the new one is in use.
-func TestHurryLeavesTimeToFollow(t *testing.T) {
+// TestForcedRotationKeepsOldCAForMinimumTime forces a rotation that would have kept the old CA for
+// a week. The old CA must remain valid for the minimum time after the new CA comes into use.
+func TestForcedRotationKeepsOldCAForMinimumTime(t *testing.T) {
 	ring := ringWithRotationStarted(nil, &pb.Rotation{Kind: authority, BegunMs: 1000, KeepUntilMs: 1000 + (168 * time.Hour).Milliseconds()}, sealedAs("old"), sealedAs("new"))
 	ring = ringAtNextStep(ringWithRotationForced(ring, 50_000, 7*time.Second), 60_000)
 	for ms, waits := range map[int64]bool{60_000: true, 66_999: true, 67_000: false} {
