@@ -28,9 +28,10 @@ func drawFault(t *rapid.T, w *world, longest time.Duration, kinds ...string) fau
 		From: drawTime(t, "from", 6*second, 25*second), For: drawTime(t, "for", beat, longest)}
 }
 
-// TestNoRankRunsTwice: whatever breaks and comes back, a rank that its lease has lost has had none for a second, and gets none again.
-// One host is silent for about as long as a lease lasts, for that is where decisions cross.
-func TestNoRankRunsTwice(t *testing.T) {
+// TestRankIsMarkedLostOnlyAfterLeaseExpires injects random faults. A rank that is marked lost must
+// have had no lease for a second, and must never get one again. One host is unreachable for about
+// the lease duration, because races are most likely there.
+func TestRankIsMarkedLostOnlyAfterLeaseExpires(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := drawWorld(t)
 		w.faults = []fault{{rapid.SampledFrom([]string{"alone", "stopped"}).Draw(t, "silence"), 1, 8 * second, 8*second + drawTime(t, "more", 0, 8*second)}}
@@ -42,8 +43,9 @@ func TestNoRankRunsTwice(t *testing.T) {
 	})
 }
 
-// TestNoHealthyGangEnds: ranks that hear each other are neither lost nor suspended, for longer than lost_after too.
-func TestNoHealthyGangEnds(t *testing.T) {
+// TestConnectedGangSurvivesServerOutage checks that ranks that can reach each other are neither
+// marked lost nor suspended, even if the outage lasts longer than lost_after.
+func TestConnectedGangSurvivesServerOutage(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := drawWorld(t)
 		for range rapid.IntRange(1, 5).Draw(t, "faults") {
@@ -60,8 +62,9 @@ func TestNoHealthyGangEnds(t *testing.T) {
 	})
 }
 
-// TestSilentHostsAreReplaced: within ten seconds, and all ranks of a rack in one go.
-func TestSilentHostsAreReplaced(t *testing.T) {
+// TestUnreachableHostsAreMarkedLostInTenSeconds includes a rack failure, in which all ranks of the
+// rack must be marked lost together.
+func TestUnreachableHostsAreMarkedLostInTenSeconds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := drawWorld(t)
 		f := fault{rapid.SampledFrom([]string{"alone", "stopped", "rack"}).Draw(t, "kind"), 1 << rapid.IntRange(0, len(w.hosts)-1).Draw(t, "host"),
@@ -79,12 +82,12 @@ func TestSilentHostsAreReplaced(t *testing.T) {
 	})
 }
 
-func TestWhenRanksAreLost(t *testing.T) {
+func TestRankLossTimeDependsOnFaultAndLeaseMode(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		mode     pb.LeaseMode
 		faults   []fault
-		from, to time.Duration // 0: never
+		from, to time.Duration // range for the time of the loss; 0 means that no rank is lost
 	}{
 		{"a pause is forgiven", act, []fault{{"stopped", 1, 10 * second, 7 * second}}, 0, 0},
 		{"a switch starts again", act, []fault{{"alone", 15, 10 * second, 40 * second}}, 0, 0},
@@ -109,7 +112,7 @@ func TestWhenRanksAreLost(t *testing.T) {
 	}
 }
 
-func TestWhatIsSaid(t *testing.T) {
+func TestLeaseStatusAndEventsDescribeFaults(t *testing.T) {
 	w := newWorld(t, 1, pb.LeaseMode_LEASE_MODE_UNSPECIFIED, 3, 2)
 	w.faults = []fault{{"stopped", 2, 10 * second, 20 * second}, {"cut from servers", 4, 40 * second, 20 * second}}
 	unbound := newWorld(t, 1, act, 2, 1)
@@ -120,25 +123,26 @@ func TestWhatIsSaid(t *testing.T) {
 		want string
 	}{
 		{w, 9 * second, " / "},
-		{w, 25 * second, "node n-1 has answered neither the servers nor the gang's other hosts for 15s / its ranks are replaced after 1m0s; with `lease: act` they would have been after 9s"},
+		{w, 25 * second, "node n-1 has been unreachable from both the servers and the job's other nodes for 15s / the node's ranks will be replaced after 1m0s; with lease: act in the job file, they would be replaced after 9s"},
 		{w, 39 * second, " / "},
-		{w, 55 * second, "node n-2 has not answered the servers for 15s, but the gang's other hosts hear rank 4 there / its ranks are replaced after 1m0s all the same; with `lease: act` they would go on"},
+		{w, 55 * second, "node n-2 has been unreachable from the servers for 15s, but the job's other nodes still receive heartbeats from rank 4 on that node / the node's ranks will still be replaced after 1m0s; with lease: act in the job file, they would keep running"},
 		{unbound, 40 * second, "2 of its ranks have no lease, such as rank 0 on n-0: the gang's other hosts do not answer them / " +
-			"let UDP through between the hosts, and upgrade agents of an older release; until then a silent host is waited for as long as lost_after says"},
+			"allow UDP traffic between the nodes, and upgrade older agents; until then, llmos waits for the lost_after timeout before replacing an unreachable node"},
 	} {
 		if c.w.run(c.at); c.w.why() != c.want {
 			t.Errorf("at %s: %s", c.at, c.w.why())
 		}
 	}
-	want := []string{"node n-1 has answered neither the servers nor the gang's other hosts for 9s; with `lease: act` its ranks would be replaced now",
-		"node n-1 answers again; with `lease: act` the attempt would have ended"}
+	want := []string{"node n-1 has been unreachable from both the servers and the job's other nodes for 9s; with lease: act in the job file, the node's ranks would be replaced now",
+		"node n-1 is reachable again; with lease: act in the job file, the attempt would have been stopped"}
 	if !slices.Equal(w.events(), want) || w.lostAt != 0 {
 		t.Errorf("events: %q; lost at %s", w.events(), w.lostAt)
 	}
 }
 
-// TestCost: a rank sends the same few words in a gang of any size, and none where it has no lease.
-func TestCost(t *testing.T) {
+// TestLeaseTrafficPerRankIsConstant checks that each rank of a large gang sends only a few messages
+// per second. A gang on a single host, or with leases turned off, has no lease.
+func TestLeaseTrafficPerRankIsConstant(t *testing.T) {
 	w := newWorld(t, 1, act, 256, 1)
 	w.run(6 * second)
 	w.sent = 0

@@ -20,7 +20,8 @@ type failer interface {
 	Fatalf(format string, args ...any)
 }
 
-// world is a gang with its leader and the real state, and a network between them that delays, drops and overtakes.
+// world simulates a gang, the cluster leader and the real state machine. They communicate over a
+// network that delays, drops and reorders messages.
 type world struct {
 	t      failer
 	rng    *rand.Rand
@@ -31,36 +32,36 @@ type world struct {
 	shims  []*shim
 	faults []fault
 	flying []flight
-	sent   int // datagrams and reports
+	sent   int // number of datagrams and reports sent
 
-	commands []*pb.Command // proposed, and not in the log yet
+	commands []*pb.Command // commands that are proposed but not yet committed
 	commitAt time.Duration
-	lostAt   time.Duration // when the first rank was lost
+	lostAt   time.Duration // the time at which the first rank was marked lost
 }
 
 type host struct {
 	id       string
-	up, down []flight // its session, which keeps the order
+	up, down []flight // messages in flight on the host's session, which preserves their order
 }
 
 type shim struct {
-	*ganglease.Member // nil: it has ended
+	*ganglease.Member // nil once the task has exited
 	task              string
 	host              int
-	skew              time.Duration // of its host's clock
+	skew              time.Duration // offset of the host's clock
 	tickAt            time.Duration
 	end               pb.TaskState
 }
 
 type flight struct {
 	at     time.Duration
-	arrive func() bool // false: not yet
+	arrive func() bool // returns false if the message cannot be delivered yet
 }
 
-// fault is something that is wrong for a while with the hosts of a set.
+// fault is a failure that affects a set of hosts for a period of time.
 type fault struct {
 	Kind      string
-	Hosts     uint // bits
+	Hosts     uint // bitmask of host indexes
 	From, For time.Duration
 }
 
@@ -123,7 +124,7 @@ func (w *world) report(s *shim, to pb.TaskState) {
 		Reports: []*pb.TaskReport{{TaskId: s.task, Epoch: 1, State: to}}}}})
 }
 
-// delay is that of one message.
+// delay returns a random arrival time for a message of host h.
 func (w *world) delay(h int) time.Duration {
 	if w.has("slow", h) {
 		return w.now + w.within(12*time.Second)
@@ -131,7 +132,8 @@ func (w *world) delay(h int) time.Duration {
 	return w.now
 }
 
-// run goes on until a time, and checks at every moment that a rank which its lease has lost may not run.
+// run advances the simulation to the given time. At every tick, it checks that no rank that was
+// marked lost still has a lease.
 func (w *world) run(until time.Duration) {
 	for ; w.now < until; w.now += beat {
 		for _, s := range w.shims {
@@ -157,7 +159,7 @@ func (w *world) run(until time.Duration) {
 	}
 }
 
-// live is a moment of a shim and its agent.
+// live simulates one tick of a shim and its agent.
 func (w *world) live(s *shim) {
 	t := w.log.State().Task(s.task)
 	switch {
@@ -191,7 +193,7 @@ func (w *world) send(from *shim, words ...ganglease.Message) {
 		}
 		w.flying = append(w.flying, flight{w.delay(from.host), func() bool {
 			if w.has("stopped", to.host) {
-				return false // it waits in the socket
+				return false // The datagram stays in the socket buffer.
 			}
 			if to.Member != nil {
 				if answer, ok := to.HandleMessage(word, w.now+to.skew); ok {
@@ -220,7 +222,8 @@ func (w *world) tell(s *shim, r *pb.LeaseReport) {
 	}})
 }
 
-// serve is a moment of the leader. What one has proposed may be in the log before the next begins.
+// serve simulates one tick of the leader. The proposals of a failed leader may be committed before
+// the next leader starts.
 func (w *world) serve() {
 	if w.has("no servers", -1) {
 		if w.rng.IntN(2) == 0 {
