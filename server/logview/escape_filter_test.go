@@ -13,7 +13,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestSafeTerminal(t *testing.T) {
+func TestEscapeFilterStripsUnsafeSequences(t *testing.T) {
 	const bar = "\x1b[1;38:5:2m 10%█\x1b[0m\r\x1b[2K\x1b[1A\x1b[J\b\t❝é\r\n"
 	for text, want := range map[string]string{
 		bar:                             bar,
@@ -42,9 +42,9 @@ func TestSafeTerminal(t *testing.T) {
 	}
 }
 
-// TestTasksCannotControlATerminal interleaves random chunks of several streams in every display
-// mode.
-func TestTasksCannotControlATerminal(t *testing.T) {
+// TestTaskOutputCannotInjectTerminalControls interleaves random chunks of several streams in every
+// display mode. Only harmless escape sequences may reach the terminal.
+func TestTaskOutputCannotInjectTerminalControls(t *testing.T) {
 	allowed := regexp.MustCompile("\x1b\\[[0-9;:]*[mA-GJK]|[\r\n\t\b]")
 	pieces := rapid.SampledFrom([]string{"\x1b", "\x1b[", "[", "]", "P", "\\", "6", ";", "?", "n", "m", "A", "\a", "\r", "\n", "\b", "\xc2", "\x9b", "\x9d", "é"})
 	rapid.Check(t, func(t *rapid.T) {
@@ -66,7 +66,7 @@ func TestTasksCannotControlATerminal(t *testing.T) {
 	})
 }
 
-func TestOnlyTerminalsAreFiltered(t *testing.T) {
+func TestEscapeFilterAppliesToTerminalsButNotPipes(t *testing.T) {
 	const text = "a\x1b]52;c;aGk=\a\xff\n"
 	var pipe, terminal bytes.Buffer
 	v := NewTextPrinter(Options{Out: &pipe, Err: &terminal, ErrTTY: true, Live: true})

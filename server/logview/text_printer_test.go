@@ -19,7 +19,8 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what the program says into the files of expected texts")
 
-// play shows a log, in lines such as `0 err "50%\r"`, `beat` and `say text`.
+// play feeds a scripted log to v. The script has one event per line, such as `0 err "50%\r"` for
+// output of rank 0, `beat` for a refresh, and `say text` for a message.
 func play(t *testing.T, v *TextPrinter, log string) {
 	t.Helper()
 	for line := range strings.Lines(log) {
@@ -47,7 +48,7 @@ func play(t *testing.T, v *TextPrinter, log string) {
 	}
 }
 
-// onScreen is what a terminal shows in the end.
+// onScreen returns the text that a terminal displays after it has received written.
 func onScreen(written string) string {
 	terminal := &terminalBuffer{rows: []*terminalRow{{}}}
 	for data := []byte(written); len(data) > 0; {
@@ -60,9 +61,9 @@ func onScreen(written string) string {
 	return strings.TrimRight(shown.String(), "\n") + "\n"
 }
 
-// TestConversations shows logs as people see them: stored, in a pipe, and on a terminal; and what stood on the terminal
-// while they were written.
-func TestConversations(t *testing.T) {
+// TestTextPrinterMatchesGoldenOutput renders each log in testdata/*.txt as a stored log, in a pipe
+// and on a terminal. It also checks what the terminal displays while the log is being written.
+func TestTextPrinterMatchesGoldenOutput(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)
@@ -103,8 +104,9 @@ func TestConversations(t *testing.T) {
 	}
 }
 
-// TestNothingIsLostOrDoubled cuts lines of several ranks anywhere: in a pipe each rank's pieces give what it wrote.
-func TestNothingIsLostOrDoubled(t *testing.T) {
+// TestPipedOutputIsNeitherLostNorDuplicated splits the lines of several ranks at random positions.
+// The printed pieces of each rank must add up to what the rank wrote.
+func TestPipedOutputIsNeitherLostNorDuplicated(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		var out bytes.Buffer
 		v := NewTextPrinter(Options{Out: &out, Err: &out, Labels: true, Live: true})
@@ -142,8 +144,9 @@ func TestNothingIsLostOrDoubled(t *testing.T) {
 	})
 }
 
-// TestBarIsSeenWhileItMoves: the log's own time passes as well, and hides no bar from those who follow it in a pipe.
-func TestBarIsSeenWhileItMoves(t *testing.T) {
+// TestProgressBarUpdatesAppearInPipe checks that a user who follows a log through a pipe sees
+// regular progress bar updates, at any update rate.
+func TestProgressBarUpdatesAppearInPipe(t *testing.T) {
 	for every := int64(50); every <= 1600; every *= 2 {
 		var out bytes.Buffer
 		v := NewTextPrinter(Options{Out: &out, Err: &out, Labels: true, Live: true})
@@ -153,7 +156,7 @@ func TestBarIsSeenWhileItMoves(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			if (ms-1000)%450 == 0 { // each time after a beat of the log's own
+			if (ms-1000)%450 == 0 { // Refresh just after the log's timestamps have triggered a refresh.
 				if err := v.Refresh(); err != nil {
 					t.Fatal(err)
 				}
@@ -165,8 +168,9 @@ func TestBarIsSeenWhileItMoves(t *testing.T) {
 	}
 }
 
-// TestOneRankIsAsItWrote holds the output of one rank to its bytes, but for the states of its bars.
-func TestOneRankIsAsItWrote(t *testing.T) {
+// TestSingleRankOutputIsPrintedVerbatim checks that the output of a single rank is unchanged,
+// except that intermediate progress bar states are dropped.
+func TestSingleRankOutputIsPrintedVerbatim(t *testing.T) {
 	for _, c := range []struct {
 		o          Options
 		text, want string
@@ -191,8 +195,10 @@ func TestOneRankIsAsItWrote(t *testing.T) {
 	}
 }
 
-// TestTimes: a line has the time of its end, and what has ended before a time is left out, as is a bar that stood still then.
-func TestTimes(t *testing.T) {
+// TestLinesAreTimestampedAndFilteredBySince checks that a line's timestamp is the time at which the
+// line ended. Lines that ended before SinceMS are omitted, as are progress bars that last changed
+// before then.
+func TestLinesAreTimestampedAndFilteredBySince(t *testing.T) {
 	var out strings.Builder
 	v := NewTextPrinter(Options{Out: &out, Err: &out, Labels: true, Times: TimeOptions{SinceMS: 20, FormatTimestamp: func(ms int64) string { return strconv.FormatInt(ms, 10) }}})
 	for _, c := range []struct {
