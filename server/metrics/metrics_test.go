@@ -19,7 +19,8 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write testdata")
 
-// scripted is a server with one running job, one that waits, and two nodes.
+// scripted is a fake metrics.Source for a cluster with two nodes, one running job and one pending
+// job.
 type scripted struct {
 	st    *state.State
 	leads bool
@@ -93,7 +94,7 @@ func submit(name string, count int32) *pb.Command {
 	return &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: spec, User: "u"}}}
 }
 
-// cluster applies a short log.
+// cluster builds the test cluster's state by applying a few commands.
 func cluster(t *testing.T) *state.State {
 	t.Helper()
 	f := fsm.New()
@@ -126,7 +127,7 @@ func cluster(t *testing.T) *state.State {
 	return f.State()
 }
 
-// ours are the lines that are not about the process itself.
+// ours matches the llmos metrics, which excludes the Go runtime and process metrics.
 var ours = regexp.MustCompile(`(?m)^llmos_.*$`)
 
 func scrape(src metrics.Source) string {
@@ -135,8 +136,9 @@ func scrape(src metrics.Source) string {
 	return strings.Join(ours.FindAllString(answer.Body.String(), -1), "\n") + "\n"
 }
 
-// TestFigures holds every figure of a small cluster.
-func TestFigures(t *testing.T) {
+// TestLeaderMetricsMatchGoldenFile compares all metrics of a small cluster with
+// testdata/figures.txt. Run it with -rewrite to update that file.
+func TestLeaderMetricsMatchGoldenFile(t *testing.T) {
 	got := scrape(&scripted{st: cluster(t), leads: true})
 	const path = "testdata/figures.txt"
 	if *rewrite {
@@ -153,8 +155,9 @@ func TestFigures(t *testing.T) {
 	}
 }
 
-// TestFollowersTellOfThemselves: a sum over the servers counts no job twice.
-func TestFollowersTellOfThemselves(t *testing.T) {
+// TestFollowerExportsOnlyServerMetrics checks that a follower omits job and task metrics, so that a
+// sum over all servers counts each job once.
+func TestFollowerExportsOnlyServerMetrics(t *testing.T) {
 	got := scrape(&scripted{st: cluster(t)})
 	if strings.Contains(got, "llmos_jobs") || strings.Contains(got, "llmos_task") || !strings.Contains(got, "llmos_server_applied_index 11") {
 		t.Errorf("a follower shows:\n%s", got)

@@ -10,12 +10,13 @@ import (
 	"llmos/server/metrics"
 )
 
-// at is a rank that last moved so many seconds before the look, at 1,000 s.
+// at returns the progress of a rank that last advanced secondsAgo before the evaluation time of
+// 1,000 seconds.
 func at(rank int32, step int64, secondsAgo int64) metrics.RankProgress {
 	return metrics.RankProgress{Rank: rank, Step: step, Steps: 1000, LastAdvanceMS: (1000 - secondsAgo) * 1000, StepDurationMS: 1000}
 }
 
-func TestStalls(t *testing.T) {
+func TestStallDetectionReportsLaggingRanks(t *testing.T) {
 	slow := func(r metrics.RankProgress) metrics.RankProgress { r.StepDurationMS = 60_000; return r }
 	for _, c := range []struct {
 		name  string
@@ -46,8 +47,9 @@ func TestStalls(t *testing.T) {
 	}
 }
 
-// Whoever is at the front is never to blame, and who is blamed has not moved for a while.
-func TestOnlyTheLateAreBlamed(t *testing.T) {
+// TestStallIsBlamedOnlyOnIdleLaggingRanks checks that a rank at the highest step is never blamed
+// for a stall, and that a blamed rank has not advanced recently.
+func TestStallIsBlamedOnlyOnIdleLaggingRanks(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var ranks []metrics.RankProgress
 		maxStep := int64(0)

@@ -17,7 +17,7 @@ var (
 	matcher  = regexp.MustCompile(`([a-z_]+)\s*(?:=~|!~|!=|=)`)
 )
 
-// figures gives the labels of every figure by its name, as metrics.go declares them.
+// figures returns the labels of every metric that metrics.go declares, keyed by metric name.
 func figures(t *testing.T) map[string][]string {
 	t.Helper()
 	source, err := os.ReadFile("metrics.go")
@@ -38,8 +38,9 @@ func figures(t *testing.T) map[string][]string {
 	return out
 }
 
-// TestWatchedFiguresExist: alert rules and the board name figures and labels that servers show, or they would stay silent for ever.
-func TestWatchedFiguresExist(t *testing.T) {
+// TestAlertsAndDashboardUseExistingMetrics checks that the alert rules and the dashboard refer only
+// to metrics and labels that servers export. An alert on a missing metric would never fire.
+func TestAlertsAndDashboardUseExistingMetrics(t *testing.T) {
 	known := figures(t)
 	sc := func(where, expr string) {
 		names := used.FindAllStringSubmatch(expr, -1)
