@@ -20,8 +20,9 @@ func running(t *testing.T) (*sso.Provider, *pb.IdentityProvider) {
 	return p, &pb.IdentityProvider{Issuer: p.URL, ClientId: sso.ClientID}
 }
 
-// TestRead holds what is read of an ID token, and why one is refused, to whole sentences. URL stands for the provider's address.
-func TestRead(t *testing.T) {
+// TestIDTokenIsVerifiedAndClaimsAreExtracted checks the claims of valid ID tokens and the full
+// error message for invalid ones. In the expected text, URL stands for the provider's address.
+func TestIDTokenIsVerifiedAndClaimsAreExtracted(t *testing.T) {
 	sso1, settings := running(t)
 	for _, c := range []struct {
 		what   string
@@ -32,17 +33,17 @@ func TestRead(t *testing.T) {
 		{"one group, and an e-mail address for a name", sso.Behavior{Claims: map[string]any{"groups": "vision", "preferred_username": "", "email": "c@example.org"}}, "7 c@example.org [vision]"},
 		{"clocks that differ a little", sso.Behavior{ClockSkew: time.Minute}, "7 carol []"},
 		{"another issuer", sso.Behavior{Claims: map[string]any{"iss": "https://evil.example.org"}},
-			"the ID token is by https://evil.example.org, and people log in here through URL (hint: log in again: llmos login)"},
+			"the ID token was issued by https://evil.example.org, but this cluster's identity provider is URL (hint: log in again: llmos login)"},
 		{"another audience", sso.Behavior{Claims: map[string]any{"aud": []string{"wiki", "mail"}}},
-			"the ID token is for wiki, mail, and the provider knows this cluster as llmos (hint: log in again: llmos login)"},
+			"the ID token was issued for wiki, mail, but this cluster's client ID is llmos (hint: log in again: llmos login)"},
 		{"given to another program", sso.Behavior{Claims: map[string]any{"azp": "wiki"}},
-			"the ID token is for llmos, and the provider knows this cluster as llmos (hint: log in again: llmos login)"},
-		{"nobody", sso.Behavior{Claims: map[string]any{"sub": ""}}, "the ID token does not say whose it is (hint: log in again: llmos login)"},
+			"the ID token was issued for llmos, but this cluster's client ID is llmos (hint: log in again: llmos login)"},
+		{"nobody", sso.Behavior{Claims: map[string]any{"sub": ""}}, "the ID token has no subject (sub) claim (hint: log in again: llmos login)"},
 		{"another key", sso.Behavior{Forged: true},
-			"the identity provider at URL has not signed the ID token: failed to verify signature: failed to verify id token signature (hint: log in again: llmos login)"},
+			"the ID token has no valid signature from the identity provider at URL: failed to verify signature: failed to verify id token signature (hint: log in again: llmos login)"},
 		{"expired", sso.Behavior{Expired: true}, "the ID token expired 1h0m0s ago (hint: log in again: llmos login)"},
 		{"too many groups", sso.Behavior{Claims: map[string]any{"_claim_names": map[string]string{"groups": "src1"}, "_claim_sources": map[string]any{"src1": map[string]string{"endpoint": "https://example.org"}}}},
-			"the identity provider leaves your groups out of the ID token, because there are too many (hint: at the provider, have the token name only groups that are assigned to llmos)"},
+			"the identity provider omitted your groups from the ID token, because you belong to too many groups (hint: configure the identity provider to include only the groups that are assigned to llmos)"},
 	} {
 		t.Run(c.what, func(t *testing.T) {
 			found, err := Discover(t.Context(), settings)
@@ -66,17 +67,18 @@ func TestRead(t *testing.T) {
 	}
 }
 
-// TestOldToken: a token serves once it is made and not for long, and a clock that is wrong is named.
-func TestOldToken(t *testing.T) {
+// TestStaleOrFutureIDTokenIsRejected checks that an ID token is accepted only for a short time
+// after it is issued, and that the error points out clock skew.
+func TestStaleOrFutureIDTokenIsRejected(t *testing.T) {
 	p, settings := running(t)
 	for _, c := range []struct {
 		clock, later time.Duration
 		want         string
 	}{
-		{0, 11 * time.Minute, "the ID token was made 11m0s ago, and serves for 10m0s"},
-		{0, -time.Hour, "the ID token will be made in 1h0m0s only"},
-		{-time.Hour, 0, "the identity provider's clock is 1h0m0s behind this server's, so that it cannot be told whether the login is new"},
-		{time.Hour, 0, "the identity provider's clock is 1h0m0s ahead of this server's, so that it cannot be told whether the login is new"},
+		{0, 11 * time.Minute, "the ID token was issued 11m0s ago; the maximum age is 10m0s"},
+		{0, -time.Hour, "the ID token's issue time is 1h0m0s in the future"},
+		{-time.Hour, 0, "the identity provider's clock is 1h0m0s behind this server's clock, so the age of the ID token cannot be verified"},
+		{time.Hour, 0, "the identity provider's clock is 1h0m0s ahead of this server's clock, so the age of the ID token cannot be verified"},
 	} {
 		p.Set(sso.Behavior{ClockSkew: c.clock})
 		found, err := Discover(t.Context(), settings)
@@ -94,8 +96,9 @@ func TestOldToken(t *testing.T) {
 	}
 }
 
-// TestFind: what is wrong with a provider is said before anybody types a code.
-func TestFind(t *testing.T) {
+// TestDiscoverReportsMisconfiguredProvider checks that a wrong issuer or an unreachable provider is
+// reported before a user tries to log in.
+func TestDiscoverReportsMisconfiguredProvider(t *testing.T) {
 	p, settings := running(t)
 	down, _ := running(t)
 	down.Close()
@@ -109,13 +112,13 @@ func TestFind(t *testing.T) {
 		said = append(said, strings.NewReplacer(p.URL, "URL", down.URL, "DOWN", strings.TrimPrefix(down.URL, "http://"), "DOWN").Replace(err.Error()))
 	}
 	if want := []string{
-		"the identity provider at URL/ calls itself URL (hint: an administrator writes the issuer as the provider does: llmos access show, provider.issuer)",
-		"the identity provider at URL/nothing does not answer as one: 404 Not Found: 404 page not found (hint: try again; while the provider is down an administrator logs in with a token)",
-		`the identity provider at DOWN cannot be asked: Get "DOWN/.well-known/openid-configuration": dial tcp DOWN: connect: connection refused (hint: try again; while the provider is down an administrator logs in with a token)`,
+		"the identity provider at URL/ reports a different issuer URL, URL (hint: ask an administrator to set provider.issuer in the access policy to the provider's exact issuer URL; to see the policy, run: llmos access show)",
+		"the identity provider at URL/nothing returned an invalid OIDC discovery response: 404 Not Found: 404 page not found (hint: try again; while the identity provider is down, administrators can log in with a token)",
+		`the identity provider at DOWN cannot be asked: Get "DOWN/.well-known/openid-configuration": dial tcp DOWN: connect: connection refused (hint: try again; while the identity provider is down, administrators can log in with a token)`,
 	}; !slices.Equal(said, want) {
 		t.Errorf("said\n%s\nwant\n%s", strings.Join(said, "\n"), strings.Join(want, "\n"))
 	}
-	if err := ValidateCAPEM("/etc/ssl/lab.pem"); err == nil || !strings.HasPrefix(err.Error(), "provider.ca: there is no certificate in it") {
+	if err := ValidateCAPEM("/etc/ssl/lab.pem"); err == nil || !strings.HasPrefix(err.Error(), "provider.ca: the value contains no PEM certificate") {
 		t.Errorf("a file's name is taken for an authority: %v", err)
 	}
 }
