@@ -13,7 +13,8 @@ import (
 	"llmos/server/plot"
 )
 
-// outDir is where the drawings of the tests go: PLOT_OUT keeps them for a person to look at.
+// outDir returns the directory for the charts that the tests draw. Set PLOT_OUT to keep the charts
+// for inspection.
 func outDir(t *testing.T) string {
 	if dir := os.Getenv("PLOT_OUT"); dir != "" {
 		return dir
@@ -21,7 +22,7 @@ func outDir(t *testing.T) string {
 	return t.TempDir()
 }
 
-// wave is a series with n points over so many hours, without randomness.
+// wave returns a deterministic series of n points over the given number of hours.
 func wave(name string, n int, hours, level, swing float64) plot.Series {
 	s := plot.Series{Name: name}
 	for i := range n {
@@ -57,7 +58,7 @@ func gantt(rows, perRow int) ([]string, []plot.GanttBar) {
 	return names, bars
 }
 
-// drawings are one of each kind of chart, in their plain and their crowded form.
+// drawings returns functions that draw each kind of chart, in a simple and a crowded variant.
 func drawings() map[string]func(file string) error {
 	band := plot.Band{Name: "compute: 10.0 + 1.00 t cores", Observed: 60, Beyond: 100}
 	dots := plot.Series{Name: "samples"}
@@ -105,7 +106,7 @@ func drawings() map[string]func(file string) error {
 	}
 }
 
-func TestDrawings(t *testing.T) {
+func TestEveryChartKindRendersToSVGAndPNG(t *testing.T) {
 	dir := outDir(t)
 	for name, draw := range drawings() {
 		t.Run(name, func(t *testing.T) {
@@ -113,7 +114,7 @@ func TestDrawings(t *testing.T) {
 			if err := draw(svg); err != nil {
 				t.Fatal(err)
 			}
-			if !strings.Contains(name, "-") || os.Getenv("PLOT_OUT") != "" { // pixels are slow under -race
+			if !strings.Contains(name, "-") || os.Getenv("PLOT_OUT") != "" { // PNG rendering is slow under -race, so skip it for the variants.
 				if err := draw(raster); err != nil {
 					t.Fatal(err)
 				}
@@ -133,7 +134,7 @@ func TestDrawings(t *testing.T) {
 	}
 }
 
-// checkInked wants an image of the declared size with a good deal that is not paper.
+// checkInked checks that the image has the expected size and is not mostly blank.
 func checkInked(t *testing.T, file string) {
 	t.Helper()
 	f, err := os.Open(file)
@@ -158,7 +159,7 @@ func checkInked(t *testing.T, file string) {
 	}
 }
 
-func TestSameInputDrawsTheSameBytes(t *testing.T) {
+func TestChartRenderingIsDeterministic(t *testing.T) {
 	dir := t.TempDir()
 	for name, draw := range drawings() {
 		a, b := filepath.Join(dir, "a.svg"), filepath.Join(dir, "b.svg")
@@ -176,7 +177,7 @@ func TestSameInputDrawsTheSameBytes(t *testing.T) {
 	}
 }
 
-func TestRefusals(t *testing.T) {
+func TestInvalidChartInputIsRejectedWithoutOutput(t *testing.T) {
 	dir := t.TempDir()
 	one := []plot.Series{{Name: "a", X: []float64{0, 1}, Y: []float64{1, 2}}}
 	file := filepath.Join(dir, "x.svg")
@@ -207,8 +208,9 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// Odd but lawful input draws without a fault.
-func TestOddInput(t *testing.T) {
+// TestChartsRenderEdgeCaseInput checks that unusual but valid input, such as a single point or
+// extreme values, renders without an error.
+func TestChartsRenderEdgeCaseInput(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "x.svg")
 	for name, err := range map[string]error{
 		"one point":     plot.WriteStepChart("t", "y", []plot.Series{{X: []float64{5}, Y: []float64{0}}}, file),
