@@ -13,8 +13,9 @@ import (
 	"llmos/transport/datadir"
 )
 
-// A model of Raft whose servers lose their memory: directories are copied, put back to an earlier time, moved and started in any
-// order. The rules are the real ones: Copied and Return say who may vote, the steward who is a member.
+// This file simulates a Raft cluster whose data directories are copied, rolled back, moved and
+// started in any order. The simulation uses the production code to decide which servers may vote
+// (package raftrecovery) and which are members (package autopilot).
 
 var (
 	runs = flag.Int("rejoin.runs", 500, "how many random histories TestNoAcknowledgedJobIsLost goes through")
@@ -25,18 +26,18 @@ const steps = 400
 
 type entry struct {
 	term    uint64
-	job     int                // 0: none
-	members []autopilot.Member // of a change of the configuration
+	job     int                // 0 if the entry contains no job
+	members []autopilot.Member // set if the entry changes the configuration
 }
 
-// disk is what a data directory holds.
+// disk is the content of a server's data directory.
 type disk struct {
 	id, former string
 	term       uint64
 	votedIn    uint64
 	votedFor   string
 	log        []entry
-	home       raftrecovery.DirLocation // that it remembers
+	home       raftrecovery.DirLocation // the location that is recorded in the directory
 }
 
 func (d disk) copied() disk { d.log = slices.Clone(d.log); return d }
@@ -48,7 +49,7 @@ func (d disk) end() raftrecovery.LogPosition {
 	return raftrecovery.LogPosition{Term: d.log[len(d.log)-1].term, Index: uint64(len(d.log))}
 }
 
-// members gives the newest configuration, and where it stands.
+// members returns the newest Raft configuration and its log index.
 func (d disk) members() ([]autopilot.Member, int) {
 	for i := len(d.log); i > 0; i-- {
 		if m := d.log[i-1].members; m != nil {
@@ -67,21 +68,22 @@ func voters(members []autopilot.Member) (ids []string) {
 	return ids
 }
 
-// server is a directory at its place, and the process that may run on it.
+// server is a data directory at a location, and the server process that may be running on it.
 type server struct {
 	disk
 	at     raftrecovery.DirLocation
 	past   []disk                  // earlier states of the directory
-	forgot raftrecovery.PeerStatus // what it knew before it was put back
+	forgot raftrecovery.PeerStatus // its term and log position before the directory was rolled back
 	up     bool
 	way    *raftrecovery.Rejoin
 	since  time.Duration
 	leads  bool
-	match  map[string]int // as the leader: what each member has acknowledged
+	match  map[string]int // on a leader, the last index that each member has acknowledged
 	commit int
 }
 
-// faulty: it has forgotten something and not got it back.
+// faulty reports whether the server lost its term or log entries in a rollback and has not
+// recovered them yet.
 func (s *server) faulty() bool { return s.term < s.forgot.Term || s.end().Before(s.forgot.Log) }
 
 type world struct {
@@ -90,7 +92,7 @@ type world struct {
 	acked    []int
 	jobs     int
 	numbers  int
-	trusting string // which rule is left out: "places", "return"
+	trusting string // the safety rule to disable: "places" or "return"
 	lost     string
 	told     []string
 }
@@ -121,7 +123,7 @@ func (w *world) place(host string) raftrecovery.DirLocation {
 	return raftrecovery.DirLocation{Location: datadir.Location{Host: host, Path: "/d", FileID: fmt.Sprintf("f:%d", w.numbers)}}
 }
 
-// allowed says whether no more has failed than a majority bears: who is down and who has forgotten.
+// allowed reports whether the servers that are down or have lost data are a minority.
 func (w *world) allowed() bool {
 	leader := w.newest()
 	members, _ := leader.members()
@@ -143,7 +145,8 @@ func (w *world) newest() *server {
 	})
 }
 
-// start runs a process on a directory; one in doubt comes back as a new server if a leader takes it in.
+// start starts a server process. If its directory may be a copy, the server rejoins under a new ID,
+// provided that a leader admits it.
 func (w *world) start(s *server) {
 	if s.up {
 		return
@@ -152,7 +155,7 @@ func (w *world) start(s *server) {
 	if why := raftrecovery.CopyReason(s.home, s.at); why != "" && w.trusting != "places" {
 		twin := slices.ContainsFunc(w.servers, func(o *server) bool { return o.up && o.id == s.id })
 		if !slices.ContainsFunc(w.servers, func(o *server) bool { return w.rules(o) }) || twin {
-			return // refused, and nothing changed
+			return // The rejoin is rejected, and nothing changes.
 		}
 		w.numbers++
 		s.disk = disk{id: fmt.Sprintf("n%d", w.numbers), former: s.id}
@@ -166,7 +169,7 @@ func (w *world) start(s *server) {
 	}
 }
 
-// rules says whether a server leads with a majority that can still hear it.
+// rules reports whether l is a leader that can still reach a majority.
 func (w *world) rules(l *server) bool {
 	if !l.up || !l.leads {
 		return false
@@ -181,7 +184,7 @@ func (w *world) rules(l *server) bool {
 	return n > len(voters(members))/2
 }
 
-// listen has servers that were started hear those that run.
+// listen delivers the status of running servers to the servers that have just started.
 func (w *world) listen() {
 	for _, s := range w.servers {
 		if !s.up || len(s.way.PendingVoters()) == 0 {
@@ -196,8 +199,9 @@ func (w *world) listen() {
 	}
 }
 
-// wait lets the patience of a server end. What it has forgotten counts as a failure, as whom it does not hear does; and nothing
-// lapses as long as the others can elect without it.
+// wait expires a restarted server's timeout for hearing from its peers. Its lost data and its
+// unreachable peers both count as failures. The timeout does not expire while the other servers can
+// elect a leader without this server.
 func (w *world) wait(s *server) {
 	if !s.up || !w.allowed() {
 		return
@@ -217,7 +221,7 @@ func (w *world) running(members []autopilot.Member, but *server) (n int) {
 	return n
 }
 
-// elect has a server stand for election.
+// elect makes server c campaign for leadership.
 func (w *world) elect(c *server) {
 	members, _ := c.members()
 	who := voters(members)
@@ -253,7 +257,8 @@ func (w *world) elect(c *server) {
 	w.append(c, entry{term: c.term})
 }
 
-// append adds an entry at a leader, sends the log to those that can be reached, and counts what a majority has.
+// append adds an entry to a leader's log, replicates the log to reachable followers, and commits
+// the entries that a majority has.
 func (w *world) append(l *server, e entry) {
 	l.log = append(l.log, e)
 	for _, f := range w.servers {
@@ -295,7 +300,7 @@ func (w *world) append(l *server, e entry) {
 	}
 }
 
-// steer lets the leader's steward change the configuration, one change at a time.
+// steer applies the autopilot's next membership change on leader l, one change at a time.
 func (w *world) steer(l *server) {
 	members, at := l.members()
 	if !w.rules(l) || at > l.commit || l.commit == 0 {
@@ -311,7 +316,7 @@ func (w *world) steer(l *server) {
 			s.Health[o.id] = autopilot.ServerHealth{OK: true, Duration: time.Minute, AppliedIndex: uint64(l.match[o.id]), Replaces: o.former}
 		}
 	}
-	for i := range s.Members { // an address is no part of this
+	for i := range s.Members { // The simulation does not model addresses.
 		if addr := s.GossipAddrs[s.Members[i].ID]; addr != "" {
 			s.Members = slices.Clone(s.Members)
 			s.Members[i].Addr = addr
@@ -331,23 +336,23 @@ func (w *world) steer(l *server) {
 	w.append(l, entry{term: l.term, members: next})
 }
 
-// meddle does to directories what people and machines do.
+// meddle applies a random fault or operator action to a server and its data directory.
 func (w *world) meddle(s *server) {
 	switch w.IntN(10) {
 	case 0, 1:
 		s.up = false
-	case 2: // the power goes
+	case 2: // Power loss.
 		for _, o := range w.servers {
 			o.up = false
 		}
-	case 3, 4: // put back where it was
+	case 3, 4: // The directory is rolled back in place.
 		if s.up || len(s.past) == 0 || s.faulty() {
 			return
 		}
 		prev := s.disk
 		s.disk = s.past[w.IntN(len(s.past))].copied()
 		s.forgot = raftrecovery.PeerStatus{Term: prev.term, Log: prev.end()}
-		if prev.id != s.id { // it has become another one since, which is dead
+		if prev.id != s.id { // The server has since taken a new ID, and the rollback destroys that identity.
 			s.forgot = raftrecovery.PeerStatus{}
 		}
 		if !w.bears() {
@@ -355,7 +360,7 @@ func (w *world) meddle(s *server) {
 			return
 		}
 		w.say("%s is put back from %+v to %+v", s.id, prev.end(), s.end())
-	case 5: // copied elsewhere, from now or from an earlier time
+	case 5: // The current or an earlier state of the directory is copied to another location.
 		if len(w.servers) < 9 {
 			from := s.copied()
 			if len(s.past) > 0 && w.IntN(2) == 0 {
@@ -369,7 +374,7 @@ func (w *world) meddle(s *server) {
 	}
 }
 
-// bears says whether so few have forgotten something that a majority remembers.
+// bears reports whether a majority of the servers has not lost data.
 func (w *world) bears() bool {
 	members, _ := w.newest().members()
 	n := 0
@@ -409,7 +414,8 @@ func (w *world) run() string {
 	return ""
 }
 
-// TestNoAcknowledgedJobIsLost goes through random histories: every leader must have what was acknowledged before it.
+// TestNoAcknowledgedJobIsLost runs random histories. Every leader must have all jobs that were
+// acknowledged before its election.
 func TestNoAcknowledgedJobIsLost(t *testing.T) {
 	first := *seed
 	if first == 0 {
@@ -445,8 +451,9 @@ func TestDeposedLeaderCannotCommitThroughRestoredServer(t *testing.T) {
 	}
 }
 
-// TestWithoutTheRulesJobsAreLost shows that the histories are hard enough for each of them.
-func TestWithoutTheRulesJobsAreLost(t *testing.T) {
+// TestModelLosesJobsWhenSafetyRuleIsDisabled disables each safety rule in turn, to prove that the
+// random histories exercise that rule.
+func TestModelLosesJobsWhenSafetyRuleIsDisabled(t *testing.T) {
 	for _, rule := range []string{"places", "return"} {
 		lost := 0
 		for i := range uint64(500) {

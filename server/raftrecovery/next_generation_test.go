@@ -9,8 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestNextIsAfterWhatWasMet: agents and clients refuse a lower generation, and a lower index, than they have met.
-func TestNextIsAfterWhatWasMet(t *testing.T) {
+// TestNextGenerationExceedsHighestSeen checks the generation and index of a restored cluster.
+// Agents and clients reject values that are lower than those they have already seen.
+func TestNextGenerationExceedsHighestSeen(t *testing.T) {
 	txn := state.New().Begin(70, 1000)
 	txn.PutCluster(&pb.ClusterMeta{ClusterId: "c-1", Generation: 2, StateVersion: 6})
 	saved := txn.Commit()
