@@ -28,11 +28,12 @@ only because of library internals. Check in the new version that:
 Then run the Raft transport's tests and make chaos, and update reviewedRaftVersion.`
 
 func TestRaftVersionIsReviewed(t *testing.T) {
-	// go test caches results by the files that a test opens, and does not see those that go list opens.
+	// Read go.mod so that a change to it invalidates the test cache. go test tracks the files that
+	// a test opens, but not the files that go list opens.
 	if _, err := os.ReadFile("../../go.mod"); err != nil {
 		t.Fatal(err)
 	}
-	// A replace directive changes the output too.
+	// A replace directive also changes the output of go list.
 	cmd := exec.Command("go", "list", "-m", "github.com/hashicorp/raft")
 	var stderr strings.Builder
 	cmd.Stderr = &stderr

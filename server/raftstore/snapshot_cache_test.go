@@ -8,8 +8,9 @@ import (
 	"llmos/fsm/state"
 )
 
-// TestOnce: the state that was checked is given for the same snapshot, once, and for no other.
-func TestOnce(t *testing.T) {
+// TestVerifiedSnapshotStateIsReusedOnce checks that the state that was decoded during verification
+// is returned only once, and only for the same snapshot.
+func TestVerifiedSnapshotStateIsReusedOnce(t *testing.T) {
 	snapshot := func(index uint64) *bytes.Buffer {
 		var b bytes.Buffer
 		if err := fsm.WriteSnapshot(&b, state.New().Begin(index, 1).Commit()); err != nil {

@@ -11,9 +11,10 @@ func numbered(n int) *pb.SnapshotRecord {
 	return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Job{Job: &pb.Job{SubmitIndex: uint64(n)}}}
 }
 
-// TestDecodeBesideKeepsTheOrder, wherever in a batch the records end, and the error that comes behind them.
-func TestDecodeBesideKeepsTheOrder(t *testing.T) {
-	broken := errors.New("the snapshot ends too early")
+// TestDecodeInBackgroundPreservesOrder checks that the records, and any error after them, arrive in
+// order for record counts around the batch size.
+func TestDecodeInBackgroundPreservesOrder(t *testing.T) {
+	broken := errors.New("the snapshot is truncated")
 	for _, count := range []int{0, 1, recordsPerBatch - 1, recordsPerBatch, recordsPerBatch + 1, 3 * maxBufferedBatches * recordsPerBatch} {
 		for _, end := range []error{nil, broken} {
 			records := func(yield func(*pb.SnapshotRecord, error) bool) {
@@ -42,8 +43,9 @@ func TestDecodeBesideKeepsTheOrder(t *testing.T) {
 	}
 }
 
-// TestDecodeBesideEndsWithItsCaller, who closes the file next.
-func TestDecodeBesideEndsWithItsCaller(t *testing.T) {
+// TestDecodeInBackgroundStopsWhenCallerStops checks that reading has ended when the caller leaves
+// the loop, because the caller then closes the file.
+func TestDecodeInBackgroundStopsWhenCallerStops(t *testing.T) {
 	ended := false
 	endless := func(yield func(*pb.SnapshotRecord, error) bool) {
 		for yield(numbered(0), nil) {

@@ -5,8 +5,9 @@ import (
 	"testing"
 )
 
-// TestHeavyEntriesMakeASnapshotDue, and the larger the state is the more of them.
-func TestHeavyEntriesMakeASnapshotDue(t *testing.T) {
+// TestLargeEntriesTriggerSnapshot checks that the size of the log triggers a snapshot, and that the
+// threshold grows with the size of the state.
+func TestLargeEntriesTriggerSnapshot(t *testing.T) {
 	const entry = 1 << 20
 	var d SnapshotTrigger
 	until := func() (n int) {

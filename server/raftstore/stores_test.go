@@ -18,7 +18,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// failing is a log store whose writes fail once they are told to.
+// failing is a log store whose writes fail while err is set.
 type failing struct {
 	*raft.InmemStore
 	err    error
@@ -38,7 +38,7 @@ func testPoison(t *testing.T) (*WriteGuard, *[]error) {
 	return &WriteGuard{dir: "/data", fatal: func(err error) { told = append(told, err) }}, &told
 }
 
-func TestFirstFailedWritePoisons(t *testing.T) {
+func TestLogStoreRejectsWritesAfterFirstFailure(t *testing.T) {
 	p, told := testPoison(t)
 	under := &failing{InmemStore: raft.NewInmemStore()}
 	logs := &LogStore{LogStore: under, guard: p}
@@ -50,7 +50,7 @@ func TestFirstFailedWritePoisons(t *testing.T) {
 		if err := logs.StoreLog(&raft.Log{Index: 2}); err == nil {
 			t.Fatal("a failed write succeeded")
 		}
-		under.err = nil // the disk is well again, but what it holds is not known
+		under.err = nil // The disk works again, but its content is unknown.
 	}
 	if under.writes != 2 {
 		t.Errorf("%d writes reached the store, want 2: none after the failure", under.writes)
@@ -72,7 +72,7 @@ func TestFirstFailedWritePoisons(t *testing.T) {
 	}
 }
 
-func TestRottenEntryIsRefused(t *testing.T) {
+func TestLogStoreRejectsCorruptEntry(t *testing.T) {
 	p, told := testPoison(t)
 	under := raft.NewInmemStore()
 	logs := &LogStore{LogStore: under, guard: p}
@@ -105,8 +105,9 @@ func TestRottenEntryIsRefused(t *testing.T) {
 	}
 }
 
-// TestVoteIsOneRecord cuts a vote between Raft's two writes.
-func TestVoteIsOneRecord(t *testing.T) {
+// TestVoteIsStoredAtomically simulates a crash between Raft's writes of the vote's term and of its
+// candidate.
+func TestVoteIsStoredAtomically(t *testing.T) {
 	p, _ := testPoison(t)
 	under := raft.NewInmemStore()
 	open := func() *StableStore { return &StableStore{StableStore: under, guard: p} }
@@ -127,7 +128,7 @@ func TestVoteIsOneRecord(t *testing.T) {
 	}
 	_ = s.SetUint64([]byte(keyVoteTerm), 4)
 	_ = s.Set([]byte(keyVoteCandidate), []byte("a"))
-	_ = s.SetUint64([]byte(keyVoteTerm), 5) // and here the process dies
+	_ = s.SetUint64([]byte(keyVoteTerm), 5) // The process crashes after this write.
 	if got := vote(open()); got != "4 a" {
 		t.Fatalf("after the cut the vote is %q, want the whole older one", got)
 	}
@@ -143,7 +144,7 @@ func TestVoteIsOneRecord(t *testing.T) {
 	}
 }
 
-func TestBoltIsOpenedAsMeasured(t *testing.T) {
+func TestBoltOptionsSyncDataButNotFreelist(t *testing.T) {
 	p, _ := testPoison(t)
 	_, _, bolt, err := Open(t.TempDir(), p, 0)
 	if err != nil {
@@ -181,8 +182,7 @@ func fillBolt(t *testing.T, dir string) {
 	}
 }
 
-// TestDamagedBoltIsOneSentence damages the file in several ways: opening never panics.
-func TestDamagedBoltIsOneSentence(t *testing.T) {
+func TestCorruptBoltFileReturnsErrorWithoutPanic(t *testing.T) {
 	for name, damage := range map[string]func([]byte) []byte{
 		"truncated to half":  func(b []byte) []byte { return b[:len(b)/2] },
 		"truncated to pages": func(b []byte) []byte { return b[:4*os.Getpagesize()] },
@@ -224,7 +224,7 @@ func TestDamagedBoltIsOneSentence(t *testing.T) {
 	}
 }
 
-func TestMissingEntriesAreDamage(t *testing.T) {
+func TestMissingLogEntriesAreReportedAsCorruption(t *testing.T) {
 	dir := t.TempDir()
 	fillBolt(t, dir)
 	p, _ := testPoison(t)
@@ -247,7 +247,7 @@ func TestMissingEntriesAreDamage(t *testing.T) {
 	}
 }
 
-func TestSnapshots(t *testing.T) {
+func TestSnapshotStoreDetectsCorruptAndPartialFiles(t *testing.T) {
 	dir := t.TempDir()
 	p, told := testPoison(t)
 	good := func(io.Reader) error { return nil }
