@@ -8,8 +8,7 @@ import (
 	"llmos/server/scheduler"
 )
 
-// TestTPUsAreNoGPUs: a job gets a TPU when it asks for one by its model, and only then.
-func TestTPUsAreNoGPUs(t *testing.T) {
+func TestJobGetsTPUOnlyIfRequestedByModel(t *testing.T) {
 	for _, c := range []struct {
 		model  string
 		models []string
@@ -33,7 +32,7 @@ func TestTPUsAreNoGPUs(t *testing.T) {
 	}
 }
 
-func TestLabels(t *testing.T) {
+func TestNodeLabelsMergeCustomAndBuiltInLabels(t *testing.T) {
 	n := &pb.Node{Os: "linux", CpuModel: "EPYC", TaskUser: "train", BoundsNetwork: true, Labels: map[string]string{"os": "mine", "rack": "r7"}}
 	got := NodeLabels(n)
 	if len(got) != 3 || got["os"] != "mine" || got["cpu_model"] != "EPYC" || got["rack"] != "r7" || len(n.Labels) != 2 {
@@ -41,8 +40,9 @@ func TestLabels(t *testing.T) {
 	}
 }
 
-// TestImageFiles: an image that is a file runs where Apptainer is, beside an engine too, and others wherever something runs them.
-func TestImageFiles(t *testing.T) {
+// TestImageFileRequiresNodeWithApptainer checks that a job with an image file fits only on nodes
+// with Apptainer, whereas a registry image fits on any node with a container runtime.
+func TestImageFileRequiresNodeWithApptainer(t *testing.T) {
 	nodes := []*pb.Node{
 		{Id: "both", Engine: &pb.ContainerEngine{Kind: "docker", FileRunner: "/usr/bin/apptainer"}},
 		{Id: "docker", Engine: &pb.ContainerEngine{Kind: "docker"}},
@@ -55,7 +55,7 @@ func TestImageFiles(t *testing.T) {
 			reason := scheduler.CheckFeasible(job, []scheduler.Node{{ID: n.Id, Name: n.Id, Labels: NodeLabels(n), NoContainerRuntime: LacksContainerRuntime(n), CPU: 1}})
 			if reason.Cause == scheduler.CauseNone {
 				fits += " " + n.Id
-			} else if n.Id == "docker" && reason.Text != "asks for nodes where Apptainer can run /shared/train.sif; no node is so" {
+			} else if n.Id == "docker" && reason.Text != "no eligible nodes: the job requires nodes where Apptainer can run /shared/train.sif" {
 				t.Errorf("%s on %s: %s", image, n.Id, reason.Text)
 			}
 		}
@@ -65,8 +65,9 @@ func TestImageFiles(t *testing.T) {
 	}
 }
 
-// TestMounts: a job goes where all folders that it mounts are allowed, by path or by name, or one above them.
-func TestMounts(t *testing.T) {
+// TestJobFitsOnlyNodesThatAllowMountedPaths checks that a node must allow each mounted directory,
+// or a parent of it, by path or by name.
+func TestJobFitsOnlyNodesThatAllowMountedPaths(t *testing.T) {
 	nodes := []*pb.Node{
 		{Id: "all", Folders: []*pb.HostFolder{{Path: "/"}}},
 		{Id: "data", Folders: []*pb.HostFolder{{Path: "/mnt/datasets/", Name: "datasets", ReadOnly: true}}},

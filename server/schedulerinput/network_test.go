@@ -16,9 +16,9 @@ const (
 	nobody    = pb.NetworkReach_NETWORK_REACH_NONE
 )
 
-// TestNetworkOfQueues checks that a child queue cannot relax its parent's network policy or
+// TestQueueNetworkPolicyIsInheritedAndEnforced checks that a child queue cannot relax its parent's network policy or
 // isolation, and that jobs avoid the nodes that cannot enforce them.
-func TestNetworkOfQueues(t *testing.T) {
+func TestQueueNetworkPolicyIsInheritedAndEnforced(t *testing.T) {
 	st := stateWith(t, &pb.Queue{Name: "vision", Weight: 1, Network: nobody}, &pb.Queue{Name: "vision/small", Parent: "vision", Weight: 1},
 		&pb.Queue{Name: "vision/web", Parent: "vision", Weight: 1, Network: everybody}, &pb.Queue{Name: "free", Weight: 1},
 		&pb.Queue{Name: "private", Weight: 1, Isolated: true}, &pb.Queue{Name: "private/lab", Parent: "private", Weight: 1})
@@ -30,7 +30,7 @@ func TestNetworkOfQueues(t *testing.T) {
 		waits        string
 	}{
 		{"vision", "", &pb.Node{BoundsNetwork: true}, ""},
-		{"vision", "", &pb.Node{}, "its tasks are kept to the network that queue vision gives them, which takes an agent that runs as root and Linux 4.18"},
+		{"vision", "", &pb.Node{}, "the agent can enforce the network policy of queue vision gives them (the agent must run as root, on Linux 4.18 or later)"},
 		{"vision/small", "", &pb.Node{}, "queue vision gives them"},
 		{"vision/web", "", &pb.Node{}, "queue vision gives them"},
 		{"private/lab", "", &pb.Node{}, "the agent can isolate queue private"},
@@ -52,8 +52,9 @@ func TestNetworkOfQueues(t *testing.T) {
 	}
 }
 
-// TestReach: a task is told the hosts of its attempt or those of the cluster, by the network that ranks meet on too.
-func TestReach(t *testing.T) {
+// TestAllowedHostsFollowQueueNetworkPolicy checks that a task may reach the hosts of its attempt or
+// of the whole cluster, including their addresses on the network that ranks use.
+func TestAllowedHostsFollowQueueNetworkPolicy(t *testing.T) {
 	txn := stateWith(t, &pb.Queue{Name: "alone", Weight: 1, Network: nobody}, &pb.Queue{Name: "inside", Weight: 1, Network: cluster}, &pb.Queue{Name: "free", Weight: 1}).Begin(2, 0)
 	for _, n := range []*pb.Node{{Id: "n-1", Name: "a", Addr: "10.0.0.1:7301"}, {Id: "n-2", Name: "b", Addr: "10.0.0.2:7301", RanksHost: "10.9.0.2"}, {Id: "n-3", Name: "c", Addr: "gpu3:7301"}} {
 		n.State = pb.NodeState_NODE_STATE_READY

@@ -8,8 +8,9 @@ import (
 	"llmos/server/scheduler"
 )
 
-// TestReached: what others have to reach does not go where nobody can connect.
-func TestReached(t *testing.T) {
+// TestGangsAndServicesAvoidNonConnectableNodes checks that a job that needs inbound connections is
+// not placed on a node that cannot accept them.
+func TestGangsAndServicesAvoidNonConnectableNodes(t *testing.T) {
 	gang, service := &pb.JobSpec{Roles: []*pb.RoleSpec{{Count: 2}}}, &pb.JobSpec{Service: &pb.ServiceSpec{}, Roles: []*pb.RoleSpec{{Count: 1}}}
 	single := &pb.JobSpec{Roles: []*pb.RoleSpec{{Count: 1}}}
 	together := &pb.JobSpec{Placement: &pb.PlacementSpec{Within: "node"}, Roles: gang.Roles}
@@ -17,14 +18,14 @@ func TestReached(t *testing.T) {
 	for _, c := range []struct {
 		what  string
 		spec  *pb.JobSpec
-		reach bool // the node can be reached
+		reach bool // whether the node accepts inbound connections
 		want  string
 	}{
 		{"a single task", single, false, ""},
-		{"a gang", gang, false, "asks for nodes where ranks on other nodes can connect to its own, which --within node needs not; no node is so"},
+		{"a gang", gang, false, "no eligible nodes: the job requires nodes where tasks accept inbound connections from ranks on other nodes (not required with --within node)"},
 		{"a gang on one node", together, false, ""},
 		{"a gang, reached", gang, true, ""},
-		{"a service", service, false, "asks for nodes where gateways can connect to its tasks; no node is so"},
+		{"a service", service, false, "no eligible nodes: the job requires nodes where tasks accept inbound connections from gateways"},
 		{"a gang with a condition", condition, false, "asks for nodes where ranks on other nodes"},
 	} {
 		node := &pb.Node{Id: "n", Labels: map[string]string{"rack": "r1"}}

@@ -19,9 +19,9 @@ func policyFor(st *state.State, queue string, operator bool) RunAsPolicy {
 	return RunAsPolicyFor(st, access.NewTable(st), user, queue)
 }
 
-// TestUsers checks that an account must be in every run_as list from the queue up to the root, both
+// TestRunAsAccountMustBeAllowedByAllAncestors checks that an account must be in every run_as list from the queue up to the root, both
 // at submission and for pending jobs.
-func TestUsers(t *testing.T) {
+func TestRunAsAccountMustBeAllowedByAllAncestors(t *testing.T) {
 	st := stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train", "1000"}}, &pb.Queue{Name: "vision/small", Parent: "vision", Weight: 1},
 		&pb.Queue{Name: "vision/ops", Parent: "vision", Weight: 1, RunAs: []string{"root", "1000"}}, &pb.Queue{Name: "free", Weight: 1},
 		&pb.Queue{Name: "ops", Weight: 1, RunAs: []string{"root"}}, &pb.Queue{Name: "forced", Weight: 1, Account: "svc"})
@@ -29,14 +29,14 @@ func TestUsers(t *testing.T) {
 	nodes := func(taskUser string) []scheduler.Node {
 		return []scheduler.Node{{ID: "n", Name: "n", Labels: NodeLabels(&pb.Node{TaskUser: taskUser}), CPU: 1, PortMin: 1, PortMax: 9}}
 	}
-	for _, c := range []struct{ queue, user, taskUser, refused, waits string }{ // of somebody who operates the nodes
+	for _, c := range []struct{ queue, user, taskUser, refused, waits string }{ // In these cases, the job's owner is a cluster operator.
 		{"vision", "train", "root", "", ""},
 		{"vision", "1000", "root", "", ""},
 		{"vision", "", "train", "", ""},
-		{"vision", "", "root", "", "tasks that name no user do not run as root: run_as of queue vision does not list that user"},
+		{"vision", "", "root", "", "the default task user is not root (running as root is not allowed: run_as of queue vision does not include that account"},
 		{"vision", "", "0", "", "tasks that name no user do not run as root"},
-		{"vision", "", "", "", "tasks that name no user do not run as root"}, // an older agent
-		{"vision/small", "root", "train", `the job may not run as "root": run_as of queue vision does not list`, "tasks may run as root: run_as of queue vision"},
+		{"vision", "", "", "", "tasks that name no user do not run as root"}, // An older agent does not report its task user.
+		{"vision/small", "root", "train", `the job is not allowed to run as "root": run_as of queue vision does not list`, "tasks may run as root: run_as of queue vision"},
 		{"vision/small", "00", "train", `the job may not run as "00"`, "tasks may run as 00"},
 		{"ops", "0", "train", "", ""},
 		{"ops", "", "root", "", ""},
@@ -61,8 +61,9 @@ func TestUsers(t *testing.T) {
 	}
 }
 
-// TestMembersAreNotRoot: who operates no nodes has no user of the nodes but those of the queue's list and the nodes' own.
-func TestMembersAreNotRoot(t *testing.T) {
+// TestNonOperatorsCannotRunTasksAsRoot checks that a user who is not a cluster operator can use
+// only the accounts in the queue's run_as list and a node's non-root task user.
+func TestNonOperatorsCannotRunTasksAsRoot(t *testing.T) {
 	txn := stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train"}}, &pb.Queue{Name: "free", Weight: 1}).Begin(2, 0)
 	txn.PutUser(&pb.Person{Id: "u-ann", Name: "ann"})
 	txn.PutUser(&pb.Person{Id: "u-bob", Name: "bob"})
@@ -86,8 +87,10 @@ func TestMembersAreNotRoot(t *testing.T) {
 	}
 }
 
-// TestStanding: who operates no nodes is confined, and the home of a node's user is for those whose user it is.
-func TestStanding(t *testing.T) {
+// TestTaskConfinementAndHomeAccessDependOnOwner checks that tasks are confined unless their owner
+// is a cluster operator. A task gets an account's home directory only if the account is the
+// owner's, or is one that the owner may select.
+func TestTaskConfinementAndHomeAccessDependOnOwner(t *testing.T) {
 	txn := stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"bob", "eve"}}, &pb.Queue{Name: "free", Weight: 1}).Begin(2, 0)
 	txn.PutUser(&pb.Person{Id: "u-ann", Name: "ann"})
 	txn.PutUser(&pb.Person{Id: "u-bob", Name: "bob"})
@@ -100,13 +103,13 @@ func TestStanding(t *testing.T) {
 	}{
 		{"u-ann", "free", "bob", "train", false, true},
 		{"u-ann", "free", "", "train", false, false},
-		{"u-ann", "free", "", "", false, false}, // an older agent
+		{"u-ann", "free", "", "", false, false}, // An older agent does not report its task user.
 		{"u-bob", "free", "", "train", true, false},
 		{"u-bob", "free", "", "bob", true, true},
 		{"u-bob", "free", "", "ann", true, false},
 		{"u-bob", "vision", "", "eve", true, true},
 		{"u-bob", "vision", "eve", "train", true, true},
-		{"u-old", "free", "", "train", false, false}, // from before anybody had a role
+		{"u-old", "free", "", "train", false, false}, // This user predates the introduction of roles.
 	} {
 		got := guard.TaskPrivileges(st, &pb.Job{User: c.who, Spec: &pb.JobSpec{Queue: c.queue}}, &pb.RoleSpec{User: c.user}, &pb.Node{TaskUser: c.taskUser})
 		if got.Confined != c.confined || got.AtHome != c.atHome {
@@ -124,8 +127,9 @@ func stateWith(t *testing.T, queues ...*pb.Queue) *state.State {
 	return txn.Commit()
 }
 
-// TestVisits: nobody becomes by a shell in a task who their own jobs could not be.
-func TestVisits(t *testing.T) {
+// TestExecCannotUseAccountDeniedToOwnJobs checks that a user cannot open a shell in a task whose
+// Unix account the user's own jobs may not use.
+func TestExecCannotUseAccountDeniedToOwnJobs(t *testing.T) {
 	txn := stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train"}}, &pb.Queue{Name: "free", Weight: 1}).Begin(2, 0)
 	for _, user := range []string{"root", "tasks"} {
 		if f := txn.PutNode(&pb.Node{Id: "n-" + user, Name: user, TaskUser: user, State: pb.NodeState_NODE_STATE_READY}); f != nil {
@@ -138,10 +142,10 @@ func TestVisits(t *testing.T) {
 		refused           string
 	}{
 		{"free", "", "n-tasks", ""},
-		{"free", "", "n-root", `the task runs as "root", and yours may not: who operates no nodes may not choose a user`},
+		{"free", "", "n-root", `cannot access the task, because you are not allowed to use its Unix account "root": choosing a Unix account requires the cluster operator role`},
 		{"free", "0", "n-tasks", `the task runs as "0"`},
 		{"vision", "train", "n-root", ""},
-		{"vision", "deploy", "n-tasks", `the task runs as "deploy", and yours may not: run_as of queue vision does not list that user`},
+		{"vision", "deploy", "n-tasks", `cannot access the task, because you are not allowed to use its Unix account "deploy": run_as of queue vision does not include that account`},
 	} {
 		job := &pb.Job{Spec: &pb.JobSpec{Queue: c.queue, Roles: []*pb.RoleSpec{{Name: "worker", User: c.user}}}}
 		task := &pb.Task{Role: "worker", NodeId: c.node}
