@@ -12,25 +12,25 @@ import (
 	"llmos/server/serving"
 )
 
-// farm is a service with simulated requests, a second at a time: each replica works on a few at
-// a time, the others wait at the gateways.
+// farm simulates a service for an Autoscaler in steps of one second. Each replica handles a few
+// requests at a time, and the remaining requests wait at the gateways.
 type farm struct {
 	spec     *pb.ServiceSpec
 	scaler   *serving.Autoscaler
 	draw     *rand.Rand
-	takes    int           // seconds of a request
-	each     int           // requests that a replica works on at a time
-	start    time.Duration // of a replica
+	takes    int           // duration of a request, in seconds
+	each     int           // number of concurrent requests per replica
+	start    time.Duration // startup time of a replica
 	now      time.Duration
-	starting []time.Duration // when the replicas that start will be ready
+	starting []time.Duration // the time at which each starting replica becomes ready
 	wanted   int
 	ready    int
-	busy     []int // seconds that are left of each request
+	busy     []int // remaining seconds of each running request
 	queue    []time.Duration
 	load     serving.LoadSample
 	changes  []string
-	longest  time.Duration // that a request waited
-	held     time.Duration // summed over replicas
+	longest  time.Duration // the longest time that a request has waited
+	held     time.Duration // total running time of all replicas
 }
 
 func newFarm(spec *pb.ServiceSpec, seed uint64) *farm {
@@ -39,7 +39,7 @@ func newFarm(spec *pb.ServiceSpec, seed uint64) *farm {
 		start: 30 * time.Second, wanted: n, ready: n}
 }
 
-// second lets about rate requests come and gives the scaler its look.
+// second simulates one second, in which rate requests arrive on average, and runs the autoscaler.
 func (f *farm) second(rate float64) {
 	f.now += time.Second
 	for ; rate > 0; rate-- {
@@ -107,11 +107,11 @@ func steady(rate float64) func(time.Duration) float64 {
 	return func(time.Duration) float64 { return rate }
 }
 
-// TestScalerFollowsLoad: requests that ask for 5 replicas get about so many, and 1 remains when
-// they cease.
-func TestScalerFollowsLoad(t *testing.T) {
+// TestAutoscalerScalesUpAndDownWithLoad checks that a load that needs 5 replicas gets about that
+// many, and that 1 replica remains after the load ends.
+func TestAutoscalerScalesUpAndDownWithLoad(t *testing.T) {
 	f := newFarm(&pb.ServiceSpec{ReplicasMin: 1, ReplicasMax: 20, Scale: &pb.ScaleSpec{Outstanding: 6}}, 1)
-	f.run(10*time.Minute, steady(3.5)) // 28 at a time
+	f.run(10*time.Minute, steady(3.5)) // This rate results in 28 concurrent requests.
 	if f.wanted < 5 || f.wanted > 9 {
 		t.Errorf("%d replicas for 28 requests at a time, 6 each:\n%q", f.wanted, f.changes)
 	}
@@ -124,9 +124,9 @@ func TestScalerFollowsLoad(t *testing.T) {
 	}
 }
 
-// TestScalerSleeps: a service that may have none gives its last one up, and a request wakes it
-// at once.
-func TestScalerSleeps(t *testing.T) {
+// TestAutoscalerScalesToZeroAndUpOnRequest checks that an idle service with a minimum of 0 stops
+// its last replica, and that one request immediately starts a replica.
+func TestAutoscalerScalesToZeroAndUpOnRequest(t *testing.T) {
 	f := newFarm(&pb.ServiceSpec{ReplicasMax: 3, Scale: &pb.ScaleSpec{SleepAfterMs: 60_000}}, 1)
 	f.run(time.Minute, steady(0))
 	if f.wanted != 0 {
@@ -142,9 +142,10 @@ func TestScalerSleeps(t *testing.T) {
 	}
 }
 
-// TestScalerDoesNotOscillate: whatever the load, the number stays within its bounds and never
-// goes down sooner than down_after_ms after it went up; a steady load comes to rest.
-func TestScalerDoesNotOscillate(t *testing.T) {
+// TestAutoscalerDoesNotOscillate applies random loads. The replica count must stay within its
+// limits, must not decrease within down_after_ms of an increase, and must stabilize under a steady
+// load.
+func TestAutoscalerDoesNotOscillate(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		minReplicas := rapid.IntRange(0, 2).Draw(t, "least")
 		spec := &pb.ServiceSpec{ReplicasMin: int32(minReplicas), ReplicasMax: 16,

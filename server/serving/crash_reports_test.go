@@ -8,9 +8,10 @@ import (
 	"llmos/server/serving"
 )
 
-// TestDeathsAreToldToOthers: gateways hear of the requests that ended replicas through others, with their age, and one that has just
-// started of all that are guilty.
-func TestDeathsAreToldToOthers(t *testing.T) {
+// TestCrashReportsAreRelayedToOtherGateways checks that each gateway learns about the requests that
+// crashed replicas through other gateways, with the age of each crash. A new gateway learns about
+// all requests that are still quarantined.
+func TestCrashReportsAreRelayedToOtherGateways(t *testing.T) {
 	traffic := serving.NewTrafficTable(0)
 	report := func(gateway string, seq uint64, at time.Duration, deaths ...*pb.Death) []*pb.Death {
 		return traffic.HandleReport(&pb.ReportTrafficRequest{GatewayId: gateway, Seq: seq, Deaths: deaths}, at).Deaths

@@ -19,7 +19,7 @@ func (w *world) door(id string) *door {
 	return g
 }
 
-// learns shows a gateway the newest routes.
+// learns updates a gateway with the newest routes.
 func (w *world) learns(g *door) {
 	g.index, g.takes = w.index, nil
 	for _, r := range w.replicas {
@@ -29,7 +29,7 @@ func (w *world) learns(g *door) {
 	}
 }
 
-// serve lets requests come, be answered, and gateways report.
+// serve simulates one tick of traffic: requests arrive and finish, and the gateways report.
 func (w *world) serve() {
 	for _, g := range w.gateways {
 		if w.draw.IntN(3) > 0 {
@@ -59,8 +59,8 @@ func (w *world) serve() {
 	}
 }
 
-// pick gives the replica with the fewest requests of this gateway; one that does not exist any more, or
-// does not answer, refuses, and another is asked.
+// pick returns the replica that has the fewest requests from gateway g. It skips replicas that no
+// longer exist or are not ready.
 func (w *world) pick(g *door) string {
 	best, minReplicas := "", 0
 	for _, id := range g.takes {

@@ -10,7 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// drawn is a service of any size and way of rolling out.
+// drawn generates a service spec with a random size and rollout strategy.
 func drawn(t *rapid.T, scaled bool) *pb.ServiceSpec {
 	spec := &pb.ServiceSpec{ReplicasMin: int32(rapid.IntRange(1, 5).Draw(t, "least")),
 		Rollout: &pb.RolloutSpec{Surge: int32(rapid.IntRange(0, 3).Draw(t, "surge")), Canary: int32(rapid.IntRange(0, 2).Draw(t, "canary")),
@@ -27,7 +27,8 @@ func seconds(t *rapid.T, minReplicas, limit int, what string) time.Duration {
 	return time.Duration(rapid.IntRange(minReplicas, limit).Draw(t, what)) * time.Second
 }
 
-// drawnTemper is good, or bad in a way that shows before its replicas answer or by their answers.
+// drawnTemper generates the behavior of a revision, which is healthy, fails before it is ready, or
+// serves requests badly.
 func drawnTemper(t *rapid.T) temper {
 	m := temper{start: seconds(t, 1, 20, "start"), latency: 100 * time.Millisecond}
 	switch rapid.IntRange(0, 5).Draw(t, "kind") {
@@ -43,9 +44,10 @@ func drawnTemper(t *rapid.T) temper {
 	return m
 }
 
-// TestRolloutsNeverTakeAwayReplicas: whatever revisions come, good or bad, one after the other or into
-// each other, as many replicas answer as are wanted, and no request is cut.
-func TestRolloutsNeverTakeAwayReplicas(t *testing.T) {
+// TestRolloutsNeverReduceReadyReplicas rolls out good and bad revisions, in sequence and
+// overlapping. The desired number of replicas must always be ready, and no request may be
+// interrupted.
+func TestRolloutsNeverReduceReadyReplicas(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -76,8 +78,9 @@ func (w *world) story() string {
 	return text
 }
 
-// settles lets everything get well and the load cease: the newest revision must take over, or the one
-// before must be back, with as many replicas as are wanted and nothing left over.
+// settles ends all faults and load, and checks that the service converges. Either the newest
+// revision is rolled out or the previous one is restored, with exactly the desired number of
+// replicas.
 func (w *world) settles(t *rapid.T) {
 	clear(w.silent)
 	for _, g := range w.gateways {
@@ -105,9 +108,10 @@ func (w *world) settles(t *rapid.T) {
 	}
 }
 
-// TestServiceSurvivesEverything: crashes, silent nodes, new leaders, and gateways that come, go and fall
-// silent, while revisions roll and the load changes. No request is cut by a decision, and it always ends.
-func TestServiceSurvivesEverything(t *testing.T) {
+// TestServiceConvergesAfterFaultsDuringRollouts injects crashes, unreachable nodes, leader changes
+// and gateway failures during rollouts and load changes. No reconciler decision may interrupt a
+// request, and the service must always converge.
+func TestServiceConvergesAfterFaultsDuringRollouts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(drawn(t, true), 6, 2, rapid.Uint64().Draw(t, "seed"))
 		w.door("a")
@@ -134,7 +138,7 @@ func TestServiceSurvivesEverything(t *testing.T) {
 			case 5:
 				w.door(fmt.Sprint("g", step))
 			case 6:
-				w.report(w.gateways[0], false) // this leader knows it
+				w.report(w.gateways[0], false) // Report once, so that the current leader knows this gateway.
 				w.gateways[0].silent = true
 			default:
 				w.rate = rapid.Float64Range(0, 4).Draw(t, "rate")

@@ -12,10 +12,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSequencesEndAsAsked: updates, scalings, crashes and drained nodes, one after the other or into each other, on clusters that the
-// service may fill, under load. No decision cuts a request or takes the last replica that answers, and each sequence ends in the state
-// that was asked for, or with a sentence that says why not.
-func TestSequencesEndAsAsked(t *testing.T) {
+// TestServiceReachesDesiredStateOrExplainsWhyNot applies random, overlapping updates, scaling,
+// crashes and node drains to a loaded service that may fill its cluster. No reconciler decision may
+// interrupt a request or stop the last ready replica.
+func TestServiceReachesDesiredStateOrExplainsWhyNot(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		spec := drawn(t, rapid.Bool().Draw(t, "scaled"))
 		nodes := rapid.IntRange(1, 4).Draw(t, "nodes")
@@ -55,7 +55,7 @@ func (w *world) any(t *rapid.T) *sim {
 	return w.replicas[rapid.IntRange(0, len(w.replicas)-1).Draw(t, "replica")]
 }
 
-// resize is llmos scale.
+// resize sets the replica count, as llmos scale does.
 func (w *world) resize(n int32) {
 	w.say("scaled to %d by hand", n)
 	w.job.Spec.Service.ReplicasMin, w.job.Spec.Service.ReplicasMax, w.job.Serving.Replicas = n, n, n
@@ -63,8 +63,8 @@ func (w *world) resize(n int32) {
 	w.changed = true
 }
 
-// displace takes a replica's place away, as a drained node does and a more urgent job: its requests have ended before, and it waits for
-// another place.
+// displace evicts a replica from its node, as a drain or a preemption does. The replica's requests
+// finish first, and the replica becomes pending.
 func (w *world) displace(r *sim) {
 	if r.node < 0 {
 		return
@@ -78,7 +78,8 @@ func (w *world) displace(r *sim) {
 	w.changed = true
 }
 
-// answersOn lets time pass. Once one replica answers, there is one until it crashes or loses its place.
+// answersOn advances time and checks that the last ready replica is lost only to a crash or an
+// eviction.
 func (w *world) answersOn(t *rapid.T, duration time.Duration) {
 	for end := w.now + duration; w.now < end; {
 		answered := w.ready()
@@ -90,7 +91,8 @@ func (w *world) answersOn(t *rapid.T, duration time.Duration) {
 	}
 }
 
-// endsWell holds the end to what was asked for, or has llmos why name what is missing.
+// endsWell checks that the service has reached its desired state, or that llmos why names what is
+// missing.
 func (w *world) endsWell(t *rapid.T) {
 	v := w.job.Serving
 	if w.cut > 0 {

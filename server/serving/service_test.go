@@ -17,9 +17,9 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected parts of testdata")
 
-// TestConversations runs testdata/*.txt: commands up to a line "----", then what was decided
-// meanwhile, up to an empty line. do lists the commands.
-func TestConversations(t *testing.T) {
+// TestReconcilerScenarioFiles runs the scenarios in testdata/*.txt. Each block has commands, a line
+// "----", and the expected decisions up to an empty line. See do for the commands.
+func TestReconcilerScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)
@@ -68,16 +68,21 @@ func converse(t *testing.T, file string) {
 	}
 }
 
-// do runs one command:
+// do runs one scenario command. The commands are:
 //
-//	service SPEC             a service with this ServiceSpec, on 4 nodes with room for 2 replicas each
-//	nodes N SLOTS            another number of them
-//	gateway ID | load N      requests come by it, N a second in all
-//	wait 10s
-//	revise [start=5s] [crash=0s] [fails=0] [latency=200ms]   a newer revision, whose replicas behave so
-//	mute REPLICA             gateways find that it answers no requests
-//	crash REPLICA | silence NODE | answers NODE | lead
-//	why                      how it stands
+//	service SPEC     create a service from this ServiceSpec, on 4 nodes that fit 2 replicas each
+//	nodes N SLOTS    use N nodes that fit SLOTS replicas each
+//	gateway ID       add a gateway
+//	load N           send N requests per second in total
+//	wait 10s         advance time
+//	revise [start=5s] [crash=0s] [fails=0] [latency=200ms]
+//	                 add a revision whose replicas have this behavior
+//	mute REPLICA     make the gateways report the replica as unresponsive
+//	crash REPLICA    crash the replica
+//	silence NODE     make the node unreachable
+//	answers NODE     make the node reachable again
+//	lead             change the leader
+//	why              print the explanation of the service's state
 func do(t *testing.T, w *world, line string) *world {
 	t.Helper()
 	verb, rest, _ := strings.Cut(line, " ")

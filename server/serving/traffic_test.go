@@ -19,9 +19,10 @@ func tell(t *testing.T, table *serving.TrafficTable, now time.Duration, text str
 	return table.HandleReport(r, now)
 }
 
-// TestTrafficKnowsWhoIsIdle: a replica that retires is idle once every gateway knows of it and has
-// nothing there, and a gateway that fell silent with requests is waited for.
-func TestTrafficKnowsWhoIsIdle(t *testing.T) {
+// TestReplicaIsDrainedOnlyAfterAllGatewaysConfirm checks that a retiring replica is drained once
+// every gateway knows that it is retiring and has no requests on it. The table also waits for a
+// gateway that had requests and stopped reporting.
+func TestReplicaIsDrainedOnlyAfterAllGatewaysConfirm(t *testing.T) {
 	table := serving.NewTrafficTable(0)
 	if table.IsReplicaDrained("chat-1_1", 7, time.Second) {
 		t.Error("a new leader believes that nobody uses it, without having listened")
@@ -52,9 +53,10 @@ func TestTrafficKnowsWhoIsIdle(t *testing.T) {
 	}
 }
 
-// TestTrafficCountsOnce: a report that comes twice counts once, over all gateways, and each
-// gateway hears what the others let through.
-func TestTrafficCountsOnce(t *testing.T) {
+// TestTrafficTableSumsGatewaysAndIgnoresDuplicates checks that a repeated report counts once, that
+// load is summed over all gateways, and that each gateway receives the rate limit usage of the
+// others.
+func TestTrafficTableSumsGatewaysAndIgnoresDuplicates(t *testing.T) {
 	table := serving.NewTrafficTable(0)
 	report := `gateway_id: "a" seq: 1 index: 1
 		services { job_id: "chat-1" arrived: 6 waiting: 2 longest_wait_ms: 1500

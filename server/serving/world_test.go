@@ -16,57 +16,57 @@ const (
 	lostAfter  = time.Minute
 )
 
-// temper is how the replicas of a revision behave.
+// temper describes how the replicas of a revision behave.
 type temper struct {
-	start   time.Duration // until they answer; 0: never
-	crash   time.Duration // after which they end; 0: they do not
-	fails   float64       // share of their requests
-	latency time.Duration // to the first byte
+	start   time.Duration // time until a replica is ready; 0 means never
+	crash   time.Duration // time until a replica crashes; 0 means never
+	fails   float64       // fraction of requests that fail
+	latency time.Duration // time to first byte
 }
 
-// world is a service on a few nodes with gateways and requests. It takes decisions as the replicated
-// state does, in short.
+// world simulates a service with a few nodes, gateways and requests. It applies the Reconciler's
+// decisions with a simplified model of the state machine.
 type world struct {
 	service  *serving.Reconciler
 	traffic  *serving.TrafficTable
 	job      *pb.Job
-	replicas []*sim // unfinished ones
+	replicas []*sim // replicas that have not finished
 	past     []*pb.Job
-	tempers  map[uint64]temper // by revision
+	tempers  map[uint64]temper // keyed by revision
 	silent   map[int]time.Duration
 	nodes    int
-	slots    int // of each node
+	slots    int // number of replicas that fit on each node
 	gateways []*door
 	draw     *rand.Rand
-	rate     float64 // requests a second
+	rate     float64 // requests per second
 	takes    time.Duration
 	now      time.Duration
 	index    uint64
-	look     time.Duration // when the next decision is due; 0: when something changes
+	look     time.Duration // time of the next reconciliation; 0 means at the next change
 	changed  bool
 	told     []string
 
-	cut, failed, answered int // requests
+	cut, failed, answered int // numbers of interrupted, failed and successful requests
 }
 
 // sim is a simulated replica.
 type sim struct {
 	job    *pb.Job
-	node   int // -1: it waits for a place
+	node   int // -1 while the replica is pending
 	placed time.Duration
 }
 
-// door is a simulated gateway. It knows the world as it was a moment ago.
+// door is a simulated gateway. Its routes can lag behind the world's state.
 type door struct {
 	id       string
 	index    uint64
-	takes    []string // replicas
+	takes    []string // IDs of the replicas in its routes
 	requests []request
 	waiting  int
 	seq      uint64
 	replicas map[string]*pb.ReplicaTraffic
 	arrived  int64
-	silent   bool // it does not reach the leader
+	silent   bool // true if the gateway cannot reach the leader
 }
 
 type request struct {
@@ -83,7 +83,7 @@ func newWorld(spec *pb.ServiceSpec, nodes, slots int, seed uint64) *world {
 	return w
 }
 
-// lead lets another leader go on: it knows the records alone.
+// lead simulates a leader change. The new leader has only the replicated state.
 func (w *world) lead() {
 	w.service, w.traffic, w.changed = serving.NewReconciler(), serving.NewTrafficTable(w.now), true
 }
@@ -94,7 +94,7 @@ func (w *world) say(format string, args ...any) {
 	w.told = append(w.told, fmt.Sprintf("%6s ", w.now)+fmt.Sprintf(format, args...))
 }
 
-// revise gives the service a newer revision.
+// revise adds a revision whose replicas behave as t describes.
 func (w *world) revise(t temper) {
 	v := w.job.Serving
 	if v.Rollout == pb.RolloutState_ROLLOUT_STATE_DONE || v.Previous == nil {
@@ -110,7 +110,7 @@ func (w *world) revise(t temper) {
 	w.changed = true
 }
 
-// pass lets time go by.
+// pass advances the simulation by d.
 func (w *world) pass(d time.Duration) {
 	for end := w.now + d; w.now < end; {
 		w.now += worldTick
@@ -148,7 +148,7 @@ func (w *world) decide() {
 	}
 }
 
-// why tells how the service stands.
+// why logs the Reconciler's explanation of the service's state.
 func (w *world) why() {
 	x := w.service.Explain(w.scene(), func(string) *pb.Explanation { return &pb.Explanation{Reason: "no device is free"} })
 	w.say("%s (%s)", x.Reason, x.Remedy)
@@ -220,7 +220,7 @@ func (w *world) find(id string) *sim {
 	panic("no replica " + id)
 }
 
-// end takes a replica away with the requests that it had.
+// end removes a replica and its in-flight requests.
 func (w *world) end(r *sim, as pb.JobState, reason string) {
 	for _, g := range w.gateways {
 		g.requests = slices.DeleteFunc(g.requests, func(q request) bool {
@@ -241,7 +241,7 @@ func (w *world) end(r *sim, as pb.JobState, reason string) {
 	w.changed = true
 }
 
-// live lets replicas get ready, crash, and be lost.
+// live advances each replica by one tick, in which it may become ready, crash or be lost.
 func (w *world) live() {
 	for _, r := range slices.Clone(w.replicas) {
 		since, silent := w.silent[r.node]
@@ -249,7 +249,7 @@ func (w *world) live() {
 		switch {
 		case r.node < 0:
 		case silent:
-			if w.now-since >= lostAfter { // its job waits for another place
+			if w.now-since >= lostAfter { // The replica is lost, and its job becomes pending again.
 				r.node, r.job.State, r.job.Replica.Ready = -1, pb.JobState_JOB_STATE_PENDING, false
 				w.index++
 				w.changed = true
@@ -265,7 +265,7 @@ func (w *world) live() {
 	}
 }
 
-// place gives waiting replicas the emptiest node that answers.
+// place assigns each pending replica to the least loaded reachable node.
 func (w *world) place() {
 	for _, r := range w.replicas {
 		if r.node >= 0 {
@@ -291,7 +291,7 @@ func (w *world) place() {
 	}
 }
 
-// ready counts the replicas that take requests.
+// ready returns the number of replicas that accept requests.
 func (w *world) ready() int {
 	n := 0
 	for _, r := range w.replicas {
