@@ -11,7 +11,7 @@ import (
 	"llmos/server/simulate"
 )
 
-// readsOrRefuses checks that a reader gives possible jobs in order, or a fault.
+// readsOrRefuses checks that ReadTrace returns either valid jobs in submit order or a *fault.Error.
 func readsOrRefuses(t *testing.T, text string) {
 	got, err := simulate.ReadTrace("f", strings.NewReader(text))
 	var f *fault.Error
@@ -32,7 +32,7 @@ func readsOrRefuses(t *testing.T, text string) {
 	}
 }
 
-// sample seeds a fuzz target with a file of testdata and a header alone.
+// sample seeds a fuzz target with a testdata file, and with only its header line.
 func sample(f *testing.F, name string) {
 	text, err := os.ReadFile(filepath.Join("testdata", name))
 	if err != nil {

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// TestGangOutlivesItsFailures: more of them than a job without progress may have, each time on other hosts than the one that failed.
-func TestGangOutlivesItsFailures(t *testing.T) {
+// TestGangRestartsAfterEveryHostFailure injects more failures than a job without progress may have.
+// Each new attempt must avoid the host that failed.
+func TestGangRestartsAfterEveryHostFailure(t *testing.T) {
 	g, err := NewGangSimulation(t.Context(), 4, 8)
 	if err != nil {
 		t.Fatal(err)

@@ -17,7 +17,8 @@ import (
 	"llmos/server/simulate"
 )
 
-// read makes a trace of lines "submit s, duration s, devices, user".
+// jobs parses a trace that has one job per line: submit time in seconds, duration in seconds, GPU
+// count and user.
 func jobs(t *testing.T, lines string) []simulate.TraceJob {
 	t.Helper()
 	var out []simulate.TraceJob
@@ -55,8 +56,9 @@ func nodes(t *testing.T, shape string) []simulate.Node {
 	return n
 }
 
-// Two jobs of the whole node follow each other, and the figures can be worked out by hand.
-func TestTwoJobsInARow(t *testing.T) {
+// TestTwoSequentialJobsProduceExpectedMetrics runs two jobs that each need the whole node, so that
+// the metrics can be calculated by hand.
+func TestTwoSequentialJobsProduceExpectedMetrics(t *testing.T) {
 	r := attempt(t, simulate.Options{Nodes: nodes(t, "1x8"), Policy: "fifo", Jobs: jobs(t, `
 		0 100 8 ann
 		50 100 8 bob`)})
@@ -71,10 +73,10 @@ func TestTwoJobsInARow(t *testing.T) {
 	}
 }
 
-// What every policy must keep, on the same small but crowded trace: every job ends, no device
-// is held twice, no more work is done than there is room for, and the same input gives the
-// same result.
-func TestEveryPolicy(t *testing.T) {
+// TestEveryPolicyCompletesTraceDeterministically runs every policy on the same small, congested
+// trace. Every job must finish, no device may be allocated twice, work must not exceed capacity,
+// and a second run must produce the same result.
+func TestEveryPolicyCompletesTraceDeterministically(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -109,7 +111,8 @@ func TestEveryPolicy(t *testing.T) {
 	}
 }
 
-// wantApart fails when two bars of a row overlap: a device was held twice.
+// wantApart fails the test if two Gantt bars in one row overlap, which means that a device was
+// allocated twice.
 func wantApart(t *testing.T, bars []simulate.GanttBar) {
 	t.Helper()
 	byRow := map[int][]simulate.GanttBar{}
@@ -126,11 +129,11 @@ func wantApart(t *testing.T, bars []simulate.GanttBar) {
 	}
 }
 
-// A long job gives way to a short one when run times are known, loses what lies behind its
-// last checkpoint, and pays for the restart.
-func TestPreemptionIsCharged(t *testing.T) {
+// TestPreemptionCostsLostWorkAndRestartTime makes a short job preempt a long one. The long job
+// loses its work since the last checkpoint, and pays the restart time.
+func TestPreemptionCostsLostWorkAndRestartTime(t *testing.T) {
 	lines := ""
-	for i := range 30 { // what the users' jobs are like
+	for i := range 30 { // These jobs teach the scheduler each user's typical run time.
 		lines += fmt.Sprintf("%d 20 8 quick\n%d 3000 8 slow\n", 4000*i, 4000*i+30)
 	}
 	lines += "200000 9000 8 slow\n202000 20 8 quick\n"
@@ -148,8 +151,9 @@ func TestPreemptionIsCharged(t *testing.T) {
 	}
 }
 
-// A job that no node could hold is left out and counted; a trace of such jobs is refused.
-func TestImpossibleJobs(t *testing.T) {
+// TestJobsThatNeverFitAreSkippedAndCounted checks that the simulation omits and counts a job that
+// fits on no node, and rejects a trace in which no job fits.
+func TestJobsThatNeverFitAreSkippedAndCounted(t *testing.T) {
 	r := attempt(t, simulate.Options{Nodes: nodes(t, "2x4"), Policy: "fair", Jobs: jobs(t, "0 10 8 ann\n5 10 4 bob")})
 	if r.Impossible != 1 || r.Jobs != 1 {
 		t.Errorf("%d impossible, %d ended", r.Impossible, r.Jobs)
@@ -167,8 +171,9 @@ func TestImpossibleJobs(t *testing.T) {
 	}
 }
 
-// TestInterrupted: a simulation ends with its context, in the midst of the jobs and before the first.
-func TestInterrupted(t *testing.T) {
+// TestSimulationStopsWhenContextIsCanceled cancels a simulation during the run, and before its
+// first job.
+func TestSimulationStopsWhenContextIsCanceled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	last := 0
 	o := simulate.Options{Nodes: nodes(t, "1x8"), Jobs: jobs(t, "0 10 8 ann\n20 10 8 ann\n40 10 8 ann"), Progress: func(done, _ int) {
@@ -183,8 +188,7 @@ func TestInterrupted(t *testing.T) {
 	}
 }
 
-// The sample traces of every format run through.
-func TestSampleTraces(t *testing.T) {
+func TestSampleTraceOfEveryFormatRunsToCompletion(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}

@@ -29,7 +29,7 @@ func read(t *testing.T, name string) *simulate.Trace {
 	return got
 }
 
-// show writes a trace so that a difference is easy to read.
+// show formats a trace with one job per line, so that differences are easy to read.
 func show(t *simulate.Trace) string {
 	out := fmt.Sprintln(t.Format)
 	for _, j := range t.Jobs {
@@ -39,7 +39,7 @@ func show(t *simulate.Trace) string {
 	return out
 }
 
-func TestFormats(t *testing.T) {
+func TestReadTraceParsesEveryFormat(t *testing.T) {
 	for name, want := range map[string]string{
 		"philly.csv": `Philly
 philly-2 user=bbbb queue=bbbb submit=0 run=3600000 tasks=2 gpus=8/1000 cpu=0 memory=0 [] 
@@ -67,8 +67,7 @@ share-1 user=bob queue=default submit=30000 run=10000 tasks=1 gpus=1/250 cpu=100
 	}
 }
 
-// What is exported is read back the same, as lines of JSON and as CSV.
-func TestHistoryIsReadBack(t *testing.T) {
+func TestExportedHistoryReadsSameAsJSONAndCSV(t *testing.T) {
 	records := []simulate.HistoryRecord{
 		{ID: "train-1", User: "ann", Queue: "vision", Submit: 1.7e9, Start: 1.7e9 + 5.25, End: 1.7e9 + 105.25, Run: 90, Tasks: 4, GPUs: 8,
 			CPUMilli: 16000, MemoryBytes: 32 << 30, Model: "A|B", State: "succeeded", Attempts: 2},
@@ -89,8 +88,9 @@ func TestHistoryIsReadBack(t *testing.T) {
 	}
 }
 
-// A history as other programs write it again is the same: numbers with a point, columns in words, semicolons.
-func TestHistoryWrittenAgain(t *testing.T) {
+// TestReadTraceAcceptsHistoryResavedByOtherTools covers integers with a decimal point, reformatted
+// column names, and semicolons or tabs as separators.
+func TestReadTraceAcceptsHistoryResavedByOtherTools(t *testing.T) {
 	want := "llmos history\na-1 user= queue= submit=0 run=2500 tasks=2 gpus=1/1000 cpu=500 memory=1024 [] \n"
 	for _, text := range []string{
 		`{"id":"a-1","user":null,"submit":5.0,"start":6.5,"end":9.0,"tasks":2.0,"gpus":1.0,"cpu_milli":500.0,"memory_bytes":1.024e3}`,
@@ -104,8 +104,7 @@ func TestHistoryWrittenAgain(t *testing.T) {
 	}
 }
 
-// Each refusal names the file, the line and the column, and says what to do.
-func TestRefusals(t *testing.T) {
+func TestReadTraceErrorsNameLineColumnAndFix(t *testing.T) {
 	for _, c := range []struct {
 		text, field string
 		line        int32
@@ -159,7 +158,7 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-func TestNodes(t *testing.T) {
+func TestNodeListIsParsedAndScaled(t *testing.T) {
 	f, err := os.Open("testdata/nodes.csv")
 	if err != nil {
 		t.Fatal(err)
@@ -188,7 +187,7 @@ func TestNodes(t *testing.T) {
 	}
 }
 
-func TestShapes(t *testing.T) {
+func TestParseClusterShape(t *testing.T) {
 	nodes, err := simulate.ParseClusterShape("64x8xH100-80GB")
 	if err != nil || len(nodes) != 64 || nodes[63].GPUs != 8 || nodes[0].Model != "H100-80GB" {
 		t.Errorf("%d nodes, %v", len(nodes), err)
@@ -200,17 +199,18 @@ func TestShapes(t *testing.T) {
 	}
 }
 
-// TestFits: a file of too many rows is refused before any is kept.
-func TestFits(t *testing.T) {
+// TestCheckRowLimitRejectsOversizedTrace checks that a file with too many rows is rejected before
+// any row is loaded into memory.
+func TestCheckRowLimitRejectsOversizedTrace(t *testing.T) {
 	for rows, fits := range map[int64]bool{3: true, simulate.MaxTraceRows + 1: true, 2 * simulate.MaxTraceRows: false} {
 		err := simulate.CheckRowLimit("long.csv", io.LimitReader(emptyRows{}, rows))
-		if (err == nil) != fits || err != nil && !strings.Contains(err.Error(), "there are more than 5000000 rows") {
+		if (err == nil) != fits || err != nil && !strings.Contains(err.Error(), "the file has more than 5000000 rows") {
 			t.Errorf("%d rows: %v", rows, err)
 		}
 	}
 }
 
-// emptyRows never ends.
+// emptyRows is an endless reader of empty lines.
 type emptyRows struct{}
 
 func (emptyRows) Read(p []byte) (int, error) {
