@@ -15,24 +15,25 @@ import (
 	"llmos/server/usageforecast"
 )
 
-// track is one series of demand with what its job asked for.
+// track is one time series of resource usage, with the amount that its job requested.
 type track struct {
 	group   string
 	request float64
 	t, v    []float64
 }
 
-// foresight is what one method says at a moment of the value some time ahead: the point, and
-// the amount it would reserve.
+// foresight is a method's forecast for a future time: a point estimate, and the amount that the
+// method would reserve.
 type foresight struct{ point, reserve float64 }
 
-// method makes a function of (track, samples so far, seconds ahead) out of the group's past.
+// method is a forecasting method. Given a track and the other tracks of its group, make returns a
+// function that forecasts from the first seen samples for ahead seconds into the future.
 type method struct {
 	name string
 	make func(tr track, others []track) func(seen int, ahead float64) foresight
 }
 
-// methods are llmos' fit and four baselines.
+// methods returns the llmos forecaster and four baselines.
 func methods() []method {
 	return []method{
 		{"static request", func(tr track, _ []track) func(int, float64) foresight {
@@ -74,10 +75,10 @@ func methods() []method {
 	}
 }
 
-// score is how a method did.
+// score accumulates a method's accuracy over many forecasts.
 type score struct {
 	violations, checks       float64
-	reserved, unused         float64 // shares of the request, summed
+	reserved, unused         float64 // sums of fractions of the request
 	error5, error60, n5, n60 float64
 }
 
@@ -86,7 +87,7 @@ func (s score) row(name string) string {
 		name, 100*s.violations/s.checks, 100*s.reserved/s.checks, 100*s.unused/s.reserved, 100*s.error5/s.n5, 100*s.error60/s.n60)
 }
 
-// judge asks a method every ten minutes for 5 minutes and 1 hour ahead.
+// judge scores a method by requesting forecasts for 5 minutes and 1 hour ahead, every ten minutes.
 func judge(m method, tracks []track) score {
 	var s score
 	for i, tr := range tracks {
@@ -123,7 +124,7 @@ func (s *score) add(f foresight, actual, request, ahead float64) {
 	s.reserved += f.reserve / request
 	s.unused += max(f.reserve-actual, 0) / request
 	if actual < request/1000 {
-		return // a percentage of nothing
+		return // A relative error is meaningless for a value this small.
 	}
 	if e := math.Abs(f.point-actual) / actual; ahead == hour {
 		s.error60, s.n60 = s.error60+e, s.n60+1
@@ -132,8 +133,8 @@ func (s *score) add(f foresight, actual, request, ahead float64) {
 	}
 }
 
-// shapes are the ways in which demand of training and serving jobs runs over
-// time: what is flat after a warm-up, what grows, and what only looks as if.
+// shapes returns generators for typical usage patterns of training and serving jobs: flat after a
+// warm-up, growing, and only appearing to grow.
 func shapes() map[string]func(draw func() float64, level float64) func(t float64) float64 {
 	return map[string]func(func() float64, float64) func(float64) float64{
 		"flat (cpu, device memory)": func(draw func() float64, level float64) func(float64) float64 {
@@ -181,16 +182,16 @@ func synthetic(shape string) []track {
 		for t := 0.0; t < hoursOfShape*hour; t += every {
 			tr.t, tr.v = append(tr.t, t), append(tr.v, max(value(t), 0))
 		}
-		tr.request = 1.3 * slices.Max(tr.v) // people ask for the peak and a third more
+		tr.request = 1.3 * slices.Max(tr.v) // Users request their peak usage plus 30%.
 		out[job] = tr
 	}
 	return out
 }
 
-// TestAgainstBaselines prints the table with -v. It holds what is claimed: few values above
-// what is reserved, on every shape, and less reserved than asked for; better points an hour
-// ahead than the last value where demand grows.
-func TestAgainstBaselines(t *testing.T) {
+// TestForecastOutperformsBaselines checks on every usage pattern that few values exceed the
+// reserved amount, and that less is reserved than was requested. For growing usage, the one-hour
+// forecast must beat the last observed value. Run it with -v to print the comparison table.
+func TestForecastOutperformsBaselines(t *testing.T) {
 	var names []string
 	for name := range shapes() {
 		names = append(names, name)
@@ -205,7 +206,7 @@ func TestAgainstBaselines(t *testing.T) {
 			}
 			ours, static, last := got["llmos"], got["static request"], got["last + 20 %"]
 			limit := 0.04
-			if shape == "two phases" { // nobody sees the jump coming: an hour's questions before it
+			if shape == "two phases" { // No method can predict the jump, so allow for one hour of forecasts before it.
 				limit = 0.1
 			}
 			if share := ours.violations / ours.checks; share > limit {
@@ -221,15 +222,17 @@ func TestAgainstBaselines(t *testing.T) {
 	}
 }
 
-// realFiles are the series of Alibaba's cluster-trace-v2026-GenAI (serving, 208 pods, one
-// sample in 57 s over 22.8 h), unpacked, with what stands for the request.
+// realFiles lists the unpacked series of Alibaba's cluster-trace-v2026-GenAI, each with the value
+// that serves as its request. The trace has 208 serving pods, sampled every 57 seconds for 22.8
+// hours.
 var realFiles = []struct {
 	file    string
 	request float64
 }{{"pod_memory_util_anon.csv", 1}, {"pod_gpu_memory_used_bytes_anon.csv", 51_527_024_640}, {"pod_gpu_duty_cycle_anon.csv", 100}}
 
-// BenchmarkRealSeries compares on real series: FORECAST_DIR names the folder of realFiles. It
-// prints the table and reports in how many series, at their ends, a slope was significant.
+// BenchmarkRealSeries compares the methods on real series. Set FORECAST_DIR to the directory that
+// contains realFiles. It prints the comparison table and reports how many series end with a
+// significant trend.
 func BenchmarkRealSeries(b *testing.B) {
 	dir := os.Getenv("FORECAST_DIR")
 	if dir == "" {
@@ -260,7 +263,7 @@ func BenchmarkRealSeries(b *testing.B) {
 	}
 }
 
-const samplesLeast = 180 // of a real series: three hours
+const samplesLeast = 180 // minimum length of a real series, about three hours
 
 func readTracks(tb testing.TB, file string, request float64) []track {
 	f, err := os.Open(file)

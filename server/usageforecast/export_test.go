@@ -1,18 +1,18 @@
 package usageforecast
 
-// Flat is a demand that does not change and is known for certain: a static request.
+// Flat is a constant demand without uncertainty, like a static request.
 type Flat float64
 
-// Predict gives the constant.
+// Predict returns the constant.
 func (f Flat) Predict(float64) Prediction {
 	return Prediction{Mean: float64(f), Lo: float64(f), Hi: float64(f)}
 }
 
-// Growing is a straight line with a constant spread.
+// Growing is a demand that grows linearly, with a constant standard deviation.
 type Growing struct {
-	Intercept, Slope float64 // value at the start, and per second
+	Intercept, Slope float64 // the value at time 0, and the growth per second
 	Sigma            float64
 }
 
-// Predict gives the line at t with its interval.
+// Predict returns the line's value at t, with its prediction interval.
 func (g Growing) Predict(t float64) Prediction { return newPrediction(g.Intercept+g.Slope*t, g.Sigma) }

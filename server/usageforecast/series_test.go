@@ -16,7 +16,8 @@ const (
 	hour   = 3600.0
 )
 
-// feed observes value(t) from 0 for so many samples and gives the time of the last.
+// feed passes the given number of samples of value(t) to s, starting at time 0. It returns the time
+// of the last sample.
 func feed(s *usageforecast.Series, samples int, value func(t float64) float64) float64 {
 	t := 0.0
 	for i := range samples {
@@ -26,14 +27,15 @@ func feed(s *usageforecast.Series, samples int, value func(t float64) float64) f
 	return t
 }
 
-// noise gives independent normal values of deviation one from a seed.
+// noise returns a seeded generator of independent standard normal values.
 func noise(seed uint64) func() float64 {
 	r := rand.New(rand.NewPCG(seed, 1))
 	return r.NormFloat64
 }
 
-// The example's models, without noise: 110 cores, 110 GB, 15 units of scheduling at T = 100.
-func TestWorkedExample(t *testing.T) {
+// TestSeriesExtrapolatesNoiselessLines fits three exact lines, which must predict 110 cores, 110 GB
+// and 15 scheduling units at T = 100.
+func TestSeriesExtrapolatesNoiselessLines(t *testing.T) {
 	for _, c := range []struct {
 		zero, slope, want float64
 	}{{10, 1, 110}, {10, 1, 110}, {10, 0.05, 15}} {
@@ -51,7 +53,7 @@ func TestWorkedExample(t *testing.T) {
 	}
 }
 
-func TestLineIsRecovered(t *testing.T) {
+func TestSeriesRecoversLinearTrendFromNoise(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		zero := rapid.Float64Range(1, 1e12).Draw(t, "zero")
 		growth := rapid.Float64Range(0.5, 50).Draw(t, "growth per hour, of zero")
@@ -71,8 +73,7 @@ func TestLineIsRecovered(t *testing.T) {
 	})
 }
 
-// Samples may come once a second or once a day.
-func TestAnySpacing(t *testing.T) {
+func TestSeriesFitsTrendAtAnySampleInterval(t *testing.T) {
 	for _, gap := range []float64{0.01, 1, minute, hour, 24 * hour, 30 * 24 * hour} {
 		s := usageforecast.NewSeries(usageforecast.Prior{})
 		for i := range 60 {
@@ -84,9 +85,9 @@ func TestAnySpacing(t *testing.T) {
 	}
 }
 
-// One level with independent noise, 200 seeds: the slope is called significant hardly ever,
-// and the interval covers what comes.
-func TestNoiseIsNoSlope(t *testing.T) {
+// TestFlatNoisySeriesRarelyShowsTrend feeds a constant with independent noise for 200 seeds. The
+// slope must almost never be significant, and the prediction interval must cover future values.
+func TestFlatNoisySeriesRarelyShowsTrend(t *testing.T) {
 	false1, passed, trials := 0, 0, 200
 	for seed := range trials {
 		draw := noise(uint64(seed))
@@ -107,8 +108,9 @@ func TestNoiseIsNoSlope(t *testing.T) {
 	}
 }
 
-// Noise that resembles its neighbours drifts like a slope: the correction must hold it back.
-func TestDriftingNoiseIsRarelyASlope(t *testing.T) {
+// TestAutocorrelatedNoiseRarelyShowsTrend checks the correction for autocorrelation, without which
+// drifting noise would look like a trend.
+func TestAutocorrelatedNoiseRarelyShowsTrend(t *testing.T) {
 	wrong, trials := 0, 200
 	for seed := range trials {
 		draw, x := noise(uint64(seed)), 0.0
@@ -126,7 +128,7 @@ func TestDriftingNoiseIsRarelyASlope(t *testing.T) {
 	}
 }
 
-func TestOneOutlierChangesNothing(t *testing.T) {
+func TestSingleOutlierDoesNotChangeForecast(t *testing.T) {
 	draw := noise(7)
 	s := usageforecast.NewSeries(usageforecast.Prior{})
 	end := feed(&s, 200, func(x float64) float64 { return 100 + 10*x/hour + draw() })
@@ -139,14 +141,14 @@ func TestOneOutlierChangesNothing(t *testing.T) {
 	}
 }
 
-func TestPhaseChange(t *testing.T) {
+func TestSeriesDetectsEndOfWarmUp(t *testing.T) {
 	draw := noise(3)
 	s := usageforecast.NewSeries(usageforecast.Prior{})
 	end := feed(&s, 400, func(x float64) float64 {
-		if x < 200*every { // warm-up: grows fast
+		if x < 200*every { // Usage grows quickly during the warm-up.
 			return 10 + 60*x/hour + 0.5*draw()
 		}
-		return 110 + 0.5*draw() // steady
+		return 110 + 0.5*draw() // Usage is steady after the warm-up.
 	})
 	changes, start, _ := s.CurrentPhase()
 	if changes != 1 || math.Abs(start-200*every) > 5*every {
@@ -157,8 +159,9 @@ func TestPhaseChange(t *testing.T) {
 	}
 }
 
-// A disk that takes a checkpoint of 20 every ten minutes, and nothing between.
-func TestStaircase(t *testing.T) {
+// TestSeriesForecastsStepwiseGrowth models disk usage that grows by a checkpoint of size 20 every
+// ten minutes, and is flat in between.
+func TestSeriesForecastsStepwiseGrowth(t *testing.T) {
 	draw := noise(5)
 	stairs := func(x float64) float64 { return 5 + 20*math.Floor(x/(10*minute)) }
 	s := usageforecast.NewSeries(usageforecast.Prior{})
@@ -174,7 +177,7 @@ func TestStaircase(t *testing.T) {
 	}
 }
 
-func TestColdStart(t *testing.T) {
+func TestSeriesUsesPriorWithFewSamples(t *testing.T) {
 	s := usageforecast.NewSeries(usageforecast.Prior{Level: 8, Slope: 2, Spread: 1, Jobs: 5, Request: 32})
 	if got := s.Predict(2 * hour); got.Mean != 12 || got.Hi != 32 {
 		t.Errorf("before any sample: %+v, want 8 + 2*2 under the request of 32", got)
@@ -194,8 +197,9 @@ func TestColdStart(t *testing.T) {
 	}
 }
 
-// Whatever is observed, predictions are ordered finite numbers, and bad samples leave no trace.
-func TestPredictionsAreInOrder(t *testing.T) {
+// TestPredictionBoundsAreFiniteAndOrdered feeds random samples, including NaN, infinite and
+// negative values. The prediction must remain finite, with Lo <= Mean <= Hi.
+func TestPredictionBoundsAreFiniteAndOrdered(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := usageforecast.NewSeries(usageforecast.Prior{Request: rapid.Float64Range(0, 1e9).Draw(t, "request")})
 		x := 0.0
@@ -216,8 +220,7 @@ func TestPredictionsAreInOrder(t *testing.T) {
 	})
 }
 
-// The same series in another unit gives the same decisions.
-func TestUnitsDoNotMatter(t *testing.T) {
+func TestForecastIsIndependentOfUnit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		seed, slope := rapid.Uint64().Draw(t, "seed"), rapid.Float64Range(0, 20).Draw(t, "slope")
 		a, b := usageforecast.NewSeries(usageforecast.Prior{}), usageforecast.NewSeries(usageforecast.Prior{})
@@ -233,8 +236,9 @@ func TestUnitsDoNotMatter(t *testing.T) {
 	})
 }
 
-// A long series must not lose its fit to rounding or to a covariance wound up.
-func TestLongSeriesStaysSound(t *testing.T) {
+// TestLongSeriesStaysNumericallyStable checks that rounding errors and covariance windup do not
+// degrade the fit over 200,000 samples.
+func TestLongSeriesStaysNumericallyStable(t *testing.T) {
 	draw := noise(11)
 	s := usageforecast.NewSeries(usageforecast.Prior{})
 	end := feed(&s, 200_000, func(x float64) float64 { return 50 + 0.5*x/hour + draw() })
@@ -244,7 +248,7 @@ func TestLongSeriesStaysSound(t *testing.T) {
 	}
 }
 
-func TestSeriesIsAValue(t *testing.T) {
+func TestCopiedSeriesSharesNoState(t *testing.T) {
 	a := usageforecast.NewSeries(usageforecast.Prior{})
 	end := feed(&a, 50, func(float64) float64 { return 5 })
 	b := a

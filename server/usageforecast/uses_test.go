@@ -13,7 +13,7 @@ import (
 
 var never = math.Inf(1)
 
-// demands draws jobs with flat and growing demand on a node.
+// demands generates the jobs of one node, with flat or growing demand.
 func demands(t *rapid.T) []usageforecast.JobDemand {
 	out := make([]usageforecast.JobDemand, rapid.IntRange(0, 6).Draw(t, "jobs"))
 	for i := range out {
@@ -31,7 +31,7 @@ func demand(t *rapid.T, name string) usageforecast.JobDemand {
 	}
 	d.Curve = usageforecast.Growing{Intercept: rapid.Float64Range(0, 40).Draw(t, name+" at first"),
 		Slope: rapid.Float64Range(-10, 20).Draw(t, name+" growth") / hour, Sigma: rapid.Float64Range(0, 5).Draw(t, name+" noise")}
-	if rapid.Bool().Draw(t, name+" is fitted") { // flat, sloped, stepped or cold, as it comes
+	if rapid.Bool().Draw(t, name+" is fitted") { // Use a fitted series, which may be flat, sloped, stepped or nearly empty.
 		draw, s := noise(rapid.Uint64().Draw(t, name+" seed")), usageforecast.NewSeries(usageforecast.Prior{Request: 30})
 		slope, step := rapid.SampledFrom([]float64{0, 0, -4, 9}).Draw(t, name+" slope"), rapid.SampledFrom([]float64{0, 3}).Draw(t, name+" step")
 		feed(&s, rapid.IntRange(0, 200).Draw(t, name+" samples"), func(x float64) float64 {
@@ -42,7 +42,7 @@ func demand(t *rapid.T, name string) usageforecast.JobDemand {
 	return d
 }
 
-func TestExhaustion(t *testing.T) {
+func TestPredictExhaustionFindsTimeAndJobsToMove(t *testing.T) {
 	base := []usageforecast.JobDemand{
 		{Job: "flat", Curve: usageforecast.Flat(50), Finish: never, Lost: 1000},
 		{Job: "leak", Curve: usageforecast.Growing{Intercept: 20, Slope: 30 / hour}, Finish: never, Lost: 40},
@@ -70,8 +70,10 @@ func TestExhaustion(t *testing.T) {
 	}
 }
 
-// The set to move is enough, and no cheaper one is; greed (beyond twelve jobs) at least is enough.
-func TestMovesAreEnoughAndCheap(t *testing.T) {
+// TestPredictExhaustionMovesCheapSufficientSet checks that moving the chosen jobs prevents
+// exhaustion, and that no cheaper choice would. The greedy choice for more than twelve jobs only
+// has to be sufficient.
+func TestPredictExhaustionMovesCheapSufficientSet(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		all := demands(t)
 		for range rapid.SampledFrom([]int{0, 12}).Draw(t, "more") {
@@ -105,7 +107,7 @@ func TestMovesAreEnoughAndCheap(t *testing.T) {
 	})
 }
 
-func TestProfileShrinksUnderAGrowingJob(t *testing.T) {
+func TestFreeCapacityAccountsForGrowingJob(t *testing.T) {
 	free := usageforecast.FreeCapacityOverTime(100, []usageforecast.JobDemand{
 		{Job: "grows", Curve: usageforecast.Growing{Intercept: 10, Slope: 10 / hour}, Finish: 4 * hour},
 		{Job: "ends", Curve: usageforecast.Flat(50), Finish: hour},
@@ -116,13 +118,13 @@ func TestProfileShrinksUnderAGrowingJob(t *testing.T) {
 	}
 }
 
-func TestBatch(t *testing.T) {
+func TestMaxBatchWithinFitsTimeBudget(t *testing.T) {
 	draw := noise(1)
 	var w usageforecast.PassCostModel
 	if got := usageforecast.MaxBatchWithin(&w, 0.05, 5000); got != 5000 {
 		t.Errorf("with nothing known: %d", got)
 	}
-	for i := range 200 { // 2 ms and 10 us a job
+	for i := range 200 { // A pass takes 2 ms plus 10 µs per job.
 		jobs := float64(100 + i*37%3000)
 		w.Observe(jobs, 0.002+jobs*10e-6+0.0005*math.Abs(draw()))
 	}
@@ -141,7 +143,7 @@ func TestBatch(t *testing.T) {
 	}
 }
 
-func TestResourceWords(t *testing.T) {
+func TestResourceNamesRoundTrip(t *testing.T) {
 	for _, r := range usageforecast.AllResources() {
 		if back, ok := usageforecast.ParseResource(r.String()); !ok || back != r {
 			t.Errorf("%v does not survive its own word", r)
