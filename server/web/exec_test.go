@@ -17,7 +17,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// Exec is a task in which a command says what it is told, and ends with its input.
+// Exec fakes a command that echoes the messages that it receives, and exits when its input ends.
 func (c *cluster) Exec(stream grpc.BidiStreamingServer[pb.ExecInput, pb.ExecOutput]) error {
 	first, err := stream.Recv()
 	if err != nil {
@@ -56,8 +56,9 @@ func (c *cluster) Exec(stream grpc.BidiStreamingServer[pb.ExecInput, pb.ExecOutp
 	}
 }
 
-// TestShell talks to a command over a WebSocket: bytes both ways, and words about the terminal as JSON.
-func TestShell(t *testing.T) {
+// TestExecWebSocketRelaysDataAndControlMessages runs a command over a WebSocket, with binary
+// messages for data in both directions and JSON messages for terminal control.
+func TestExecWebSocketRelaysDataAndControlMessages(t *testing.T) {
 	c := &cluster{left: make(chan struct{})}
 	site := newSite(c)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -68,7 +69,8 @@ func TestShell(t *testing.T) {
 	dial := func(path, origin string) (*websocket.Conn, *http.Response, error) {
 		return websocket.Dial(t.Context(), server.URL+path, &websocket.DialOptions{HTTPHeader: http.Header{"Origin": {origin}}})
 	}
-	// talk sends messages, as text where they begin with a brace, and gives all answers.
+	// talk sends messages and returns all responses. A message that starts with a brace is sent as
+	// text.
 	talk := func(path string, messages ...string) (lastMessageAt []string) {
 		conn, _, err := dial(path, server.URL)
 		if err != nil {
@@ -127,14 +129,13 @@ func TestShell(t *testing.T) {
 	}
 }
 
-// TestShellRefused: what is wrong is said before there is a shell.
-func TestShellRefused(t *testing.T) {
+func TestExecRejectsInvalidRequestBeforeUpgrade(t *testing.T) {
 	site := newSite(&cluster{})
 	for path, want := range map[string]string{
 		"ranks/x:exec":              `400 rank: "x" is no rank (hint: ranks count from 0)`,
-		"ranks/0:exec?rows=-1":      `400 rows: rows cannot be "-1" (hint: tty is true or false, rows and cols are numbers up to 65535)`,
-		"ranks/0:exec?shell=fish":   `400 shell: there is no parameter "shell" (hint: there are cols, command, rows, tty)`,
-		"ranks/0:exec?command=true": `426 a shell is a WebSocket (hint: use a client of WebSockets, which speaks HTTP/1.1, or llmos exec)`,
+		"ranks/0:exec?rows=-1":      `400 rows: rows cannot be "-1" (hint: set tty to true or false, and set rows and cols to integers up to 65535)`,
+		"ranks/0:exec?shell=fish":   `400 shell: there is no parameter "shell" (hint: the valid parameters are cols, command, rows and tty)`,
+		"ranks/0:exec?command=true": `426 a shell is a WebSocket (hint: connect with a WebSocket client over HTTP/1.1, or use llmos exec)`,
 	} {
 		w := answer(site, request("GET", "/api/v1/jobs/x/"+path, ""))
 		if got := fmt.Sprint(w.Code, " ", fault.Of(said(t, w))); got != want {

@@ -19,8 +19,7 @@ func nodes() *pb.ListNodesResponse {
 	}}
 }
 
-// TestAsProtojson: all fields of an answer are those that protojson writes.
-func TestAsProtojson(t *testing.T) {
+func TestUnmaskedResponseMatchesProtojson(t *testing.T) {
 	rank := int32(0)
 	for _, m := range []proto.Message{nodes(), &pb.GetSeriesRequest{}, &pb.GetSeriesRequest{Rank: &rank}, &pb.GetSeriesResponse{Series: []*pb.Series{{AtS: []float64{0.1, 1e300}}}},
 		&pb.ServerMessage{Message: &pb.ServerMessage_Welcome{}}, &pb.JobView{Job: &pb.Job{Spec: &pb.JobSpec{Roles: []*pb.RoleSpec{{Env: map[string]string{"A": "é"}}}}}}} {
@@ -42,7 +41,7 @@ func TestAsProtojson(t *testing.T) {
 	}
 }
 
-func TestFields(t *testing.T) {
+func TestFieldMaskSelectsFieldsAndRejectsUnknown(t *testing.T) {
 	for _, c := range []struct{ fields, want string }{
 		{"nodes.tasks,nodes.node.devices.id, index", `{"nodes":[{"node":{"devices":[{"id":"d"}]},"tasks":2},{"node":null,"tasks":0}],"index":"1152921504606846976"}`},
 		{"nodes.node.labels", `{"nodes":[{"node":{"labels":{"a":"1","b":"2"}}},{"node":null}]}`},

@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// TestPagesAreForAnybody has a stranger open the console, who then learns from the API how to say who they are.
-func TestPagesAreForAnybody(t *testing.T) {
+// TestConsolePagesArePublicButAPIRequiresAuth checks that an unauthenticated client can load the
+// console's pages, but gets 401 from the API.
+func TestConsolePagesArePublicButAPIRequiresAuth(t *testing.T) {
 	site := newSite(&cluster{})
 	for at, status := range map[string]int{"/": http.StatusOK, "/jobs/train-1": http.StatusOK, "/api/v1/jobs": http.StatusUnauthorized, "/v1/models": http.StatusUnauthorized} {
 		w := httptest.NewRecorder()

@@ -11,8 +11,7 @@ import (
 	"llmos/proto/fault"
 )
 
-// TestEndedSession shows cookies that open nothing, each of which gets one clear sentence.
-func TestEndedSession(t *testing.T) {
+func TestInvalidSessionCookieGetsClearError(t *testing.T) {
 	s := &apiHandler{src: source{fsm.New()}}
 	now := s.src.Now()
 	good := s.signSession(browserSession{"p-1", "web-1", now.Add(time.Hour)})
@@ -20,10 +19,10 @@ func TestEndedSession(t *testing.T) {
 		t.Errorf("a cookie of ours is read as %v, %t", g, ok)
 	}
 	for _, c := range []struct{ why, cookie, want string }{
-		{"it is over", s.signSession(browserSession{"p-1", "web-1", now}), "your session has ended (hint: ask whoever gave you the link for another, or type llmos console where you use llmos)"},
-		{"somebody else's", strings.Replace(good, "p-1", "p-2", 1), "your session has ended (hint: ask whoever gave you the link for another, or type llmos console where you use llmos)"},
-		{"no cookie of ours", "x", "your session has ended (hint: ask whoever gave you the link for another, or type llmos console where you use llmos)"},
-		{"revoked, or of a later state", good, "your access to this cluster has ended (hint: ask whoever gave you the link)"},
+		{"it is over", s.signSession(browserSession{"p-1", "web-1", now}), "your session has ended (hint: ask for a new login link, or run this command on a machine where you are logged in: llmos console)"},
+		{"somebody else's", strings.Replace(good, "p-1", "p-2", 1), "your session has ended (hint: ask for a new login link, or run this command on a machine where you are logged in: llmos console)"},
+		{"no cookie of ours", "x", "your session has ended (hint: ask for a new login link, or run this command on a machine where you are logged in: llmos console)"},
+		{"revoked, or of a later state", good, "your access to this cluster has expired or was revoked (hint: contact the user who sent you the login link)"},
 	} {
 		r := httptest.NewRequest("GET", "/api/v1/jobs", nil)
 		r.TLS = &tls.ConnectionState{}
@@ -34,17 +33,16 @@ func TestEndedSession(t *testing.T) {
 	}
 }
 
-// TestLinkThatIsNone has a browser show what is no link of this cluster.
-func TestLinkThatIsNone(t *testing.T) {
+func TestInvalidLoginLinkIsRejected(t *testing.T) {
 	for _, c := range []struct {
 		body   string
 		status int
 		want   string
 	}{
-		{"", 400, "code: the request has no code: EOF"},
-		{`{"code": "ABC"}`, 403, "this link is not whole (hint: copy all of it, with what stands behind the #)"},
-		{`{"code": "llmos1.` + testCluster + "." + strings.Repeat("a", 52) + ".t-1." + strings.Repeat("a", 32) + `"}`, 403, "this link was used already, or is too old (hint: ask whoever gave it to you for another)"},
-		{`{"code": "` + strings.Repeat("a", maxLoginBodyBytes) + `"}`, 400, "code: the request has no code: http: request body too large"},
+		{"", 400, "code: cannot read the login code from the request: EOF"},
+		{`{"code": "ABC"}`, 403, "this link is not whole (hint: copy the entire link, including the part after the #)"},
+		{`{"code": "llmos1.` + testCluster + "." + strings.Repeat("a", 52) + ".t-1." + strings.Repeat("a", 32) + `"}`, 403, "this login link has expired or was already used (hint: ask the sender for a new link)"},
+		{`{"code": "` + strings.Repeat("a", maxLoginBodyBytes) + `"}`, 400, "code: cannot read the login code from the request: http: request body too large"},
 	} {
 		r := httptest.NewRequest("POST", "/session", strings.NewReader(c.body))
 		r.TLS = &tls.ConnectionState{}

@@ -17,7 +17,8 @@ import (
 
 func view(index uint64) *pb.JobView { return &pb.JobView{Job: &pb.Job{Id: "train-1"}, Index: index} }
 
-// changing is a job of which each call of a watch sees one change, until the leader goes. The last change is its end.
+// changing returns a fake cluster in which each WatchJob call sends one job change and then fails
+// as if the leader had changed. The last change finishes the job.
 func changing(t *testing.T, changes ...uint64) *cluster {
 	call := 0
 	return &cluster{watch: func(req *pb.WatchJobRequest, stream grpc.ServerStreamingServer[pb.JobView]) error {
@@ -34,7 +35,7 @@ func changing(t *testing.T, changes ...uint64) *cluster {
 	}}
 }
 
-func TestWatchGoesOnAtTheNextLeader(t *testing.T) {
+func TestWatchResumesAfterLeaderChange(t *testing.T) {
 	w := answer(newSite(changing(t, 5, 9, 12)), request("GET", "/api/v1/jobs/train:watch", ""))
 	lines := strings.Split(strings.TrimSpace(w.Body.String()), "\n")
 	if w.Code != 200 || w.Header().Get("Content-Type") != contentTypeJSONLines || len(lines) != 3 {
@@ -47,7 +48,7 @@ func TestWatchGoesOnAtTheNextLeader(t *testing.T) {
 	}
 }
 
-func TestWatchByEvents(t *testing.T) {
+func TestWatchStreamsServerSentEvents(t *testing.T) {
 	w := answer(newSite(changing(t, 5, 9)), request("GET", "/api/v1/jobs/train:watch", "", "Accept: text/event-stream"))
 	events := strings.Split(strings.TrimSpace(w.Body.String()), "\n\n")
 	if w.Code != 200 || len(events) != 2 || !strings.HasPrefix(events[0], "retry: 250\nid: 5\ndata: {") || !strings.HasPrefix(events[1], "id: 9\ndata: {") {
@@ -55,13 +56,14 @@ func TestWatchByEvents(t *testing.T) {
 	}
 }
 
-// TestWatchIsResumed has a browser come back with the last event that it saw.
-func TestWatchIsResumed(t *testing.T) {
+// TestWatchResumesFromLastEventID simulates a browser that reconnects with the ID of the last event
+// that it received.
+func TestWatchResumesFromLastEventID(t *testing.T) {
 	c := &cluster{watch: func(req *pb.WatchJobRequest, _ grpc.ServerStreamingServer[pb.JobView]) error {
 		if req.AfterIndex != 9 {
 			t.Errorf("asked for what comes after %d, want 9", req.AfterIndex)
 		}
-		return nil // the job has ended, and 9 was its last change
+		return nil // The job has finished, and its last change was at index 9.
 	}}
 	site := newSite(c)
 	if w := answer(site, request("GET", "/api/v1/jobs/train:watch", "", "Accept: text/event-stream", "Last-Event-ID: 9")); w.Code != http.StatusNoContent {
@@ -75,8 +77,9 @@ func TestWatchIsResumed(t *testing.T) {
 	}
 }
 
-// TestFailureEndsAStream has a fault come with its status before the first line, and as the last line after it.
-func TestFailureEndsAStream(t *testing.T) {
+// TestStreamErrorIsSentAsStatusOrLastLine checks that an error before the first line sets the HTTP
+// status, and that a later error is sent as the last line of the stream.
+func TestStreamErrorIsSentAsStatusOrLastLine(t *testing.T) {
 	gone := fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the access of bob was revoked")
 	for _, c := range []struct {
 		accept string
@@ -102,7 +105,7 @@ func TestFailureEndsAStream(t *testing.T) {
 	}
 }
 
-func TestStreamsAreBounded(t *testing.T) {
+func TestConcurrentStreamsAreLimited(t *testing.T) {
 	started := make(chan struct{})
 	site := newSite(&cluster{watch: func(_ *pb.WatchJobRequest, stream grpc.ServerStreamingServer[pb.JobView]) error {
 		started <- struct{}{}
@@ -134,7 +137,7 @@ func TestStreamsAreBounded(t *testing.T) {
 	}
 }
 
-// deaf is a client that takes one write and then hangs up.
+// deaf is a ResponseWriter whose client disconnects after one write.
 type deaf struct {
 	*httptest.ResponseRecorder
 	writes int
@@ -147,7 +150,7 @@ func (d *deaf) Write(p []byte) (int, error) {
 	return d.ResponseRecorder.Write(p)
 }
 
-func TestWatchEndsWithItsClient(t *testing.T) {
+func TestWatchEndsWhenClientDisconnects(t *testing.T) {
 	sent := 0
 	site := newSite(&cluster{watch: func(_ *pb.WatchJobRequest, stream grpc.ServerStreamingServer[pb.JobView]) error {
 		for {
@@ -163,7 +166,7 @@ func TestWatchEndsWithItsClient(t *testing.T) {
 	}
 }
 
-func TestLogs(t *testing.T) {
+func TestLogsEndpointFormatsAndResumesOutput(t *testing.T) {
 	chunk := func(rank int32, offset int64, text string) *pb.LogChunk {
 		return &pb.LogChunk{TaskId: "train-1.e1.r" + string(rune('0'+rank)), Rank: rank, Offset: offset, Data: []byte(text), TimeMs: 1000}
 	}
@@ -193,7 +196,7 @@ func TestLogs(t *testing.T) {
 	}
 }
 
-// timed is a client whose connection has a deadline for writes.
+// timed is a ResponseWriter that records its write deadline.
 type timed struct {
 	*httptest.ResponseRecorder
 	deadline time.Time
@@ -207,8 +210,9 @@ func (t *timed) Write(p []byte) (int, error) {
 	return t.ResponseRecorder.Write(p)
 }
 
-// TestSilentStreamsHaveNoDeadline keeps a stream open that has nothing to say, and bounds each write.
-func TestSilentStreamsHaveNoDeadline(t *testing.T) {
+// TestStreamHasDeadlineOnlyDuringWrites checks that each write has a deadline, but that an idle
+// stream stays open indefinitely.
+func TestStreamHasDeadlineOnlyDuringWrites(t *testing.T) {
 	client := &timed{ResponseRecorder: httptest.NewRecorder(), deadline: time.Now()}
 	site := newSite(&cluster{watch: func(_ *pb.WatchJobRequest, stream grpc.ServerStreamingServer[pb.JobView]) error {
 		for i := range uint64(3) {

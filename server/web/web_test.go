@@ -27,13 +27,14 @@ import (
 
 const testCluster = "c-test"
 
-// cluster answers calls as a test says, and remembers what it was asked.
+// cluster is a fake ClusterService that returns the responses that a test configures, and records
+// its calls.
 type cluster struct {
 	pb.UnimplementedClusterServiceServer
 	fail  error
 	watch func(req *pb.WatchJobRequest, stream grpc.ServerStreamingServer[pb.JobView]) error
 	logs  []*pb.LogChunk
-	left  chan struct{} // closed when the caller of a command has gone
+	left  chan struct{} // closed when the client of an Exec call has disconnected
 
 	mu    sync.Mutex
 	calls []string
@@ -94,7 +95,7 @@ func (c *cluster) ReadLogs(req *pb.ReadLogsRequest, stream grpc.ServerStreamingS
 	return nil
 }
 
-// source is a server that knows nothing and leads.
+// source is a fake leader with an empty state.
 type source struct{ *fsm.FSM }
 
 func (s source) LocalState() *state.State           { return s.State() }
@@ -112,7 +113,8 @@ func newSite(c *cluster) http.Handler {
 	return newHandler(services, source{fsm.New()})
 }
 
-// request is one of a person with a certificate; headers are NAME: VALUE.
+// request returns an HTTP request with the client certificate of user bob. Each header has the form
+// "NAME: VALUE".
 func request(method, target, body string, headers ...string) *http.Request {
 	r := httptest.NewRequest(method, target, strings.NewReader(body))
 	who := transport.Identity{ClusterID: testCluster, Role: pb.MemberRole_MEMBER_ROLE_USER, MemberID: "u-bob"}
@@ -130,7 +132,7 @@ func answer(site http.Handler, r *http.Request) *httptest.ResponseRecorder {
 	return w
 }
 
-// said reads the fault of an answer.
+// said decodes the error in a response body.
 func said(t *testing.T, w *httptest.ResponseRecorder) *pb.Fault {
 	t.Helper()
 	var body struct{ Error json.RawMessage }
@@ -144,8 +146,9 @@ func said(t *testing.T, w *httptest.ResponseRecorder) *pb.Fault {
 	return f
 }
 
-// TestEveryRouteCalls walks the annotations: each path leads to its own method, by the person whose certificate it is.
-func TestEveryRouteCalls(t *testing.T) {
+// TestEveryHTTPRouteCallsMatchingRPCAsUser requests every route in the proto annotations. Each must
+// call its own RPC with the identity in the client certificate.
+func TestEveryHTTPRouteCallsMatchingRPCAsUser(t *testing.T) {
 	table := buildRouteTable()
 	if len(table) < 35 {
 		t.Fatalf("only %d methods are annotated", len(table))
@@ -158,7 +161,7 @@ func TestEveryRouteCalls(t *testing.T) {
 		c := &cluster{fail: fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "as asked")}
 		w := answer(newSite(c), request(r.method, path, ""))
 		want := r.fullMethod
-		if want == pb.ClusterService_ReadLogs_FullMethodName { // it looks for the job first
+		if want == pb.ClusterService_ReadLogs_FullMethodName { // The logs route looks up the job first.
 			want = pb.ClusterService_GetJob_FullMethodName
 		}
 		if w.Code != http.StatusConflict || !slices.Contains(c.calls, want) || c.by != "u-bob" {
@@ -167,7 +170,7 @@ func TestEveryRouteCalls(t *testing.T) {
 	}
 }
 
-func TestEveryFaultHasAStatus(t *testing.T) {
+func TestEveryErrorKindMapsToHTTPStatus(t *testing.T) {
 	for kind, name := range pb.ErrorKind_name {
 		if kind == 0 {
 			continue
@@ -183,19 +186,19 @@ func TestEveryFaultHasAStatus(t *testing.T) {
 	}
 }
 
-func TestRequests(t *testing.T) {
+func TestHTTPRequestsAreDecodedIntoRPCMessages(t *testing.T) {
 	const yaml = "Content-Type: application/yaml"
 	for _, c := range []struct {
 		method, target, body string
 		headers              []string
 		status               int
-		want                 string // the request as text, or the fault as sentence
+		want                 string // the expected RPC request as text, or the expected error message
 	}{
 		{"GET", "/api/v1/jobs?all&limit=7&after=train-1", "", nil, 501, `{"all":true,"limit":7,"after":"train-1"}`},
 		{"GET", "/api/v1/jobs", "", nil, 501, `{"limit":100}`},
 		{"GET", "/api/v1/nodes?detail", "", nil, 501, `{"detail":true}`},
 		{"GET", "/api/v1/nodes?limit=2&after=n-1", "", nil, 501, `{"limit":2,"after":"n-1"}`},
-		{"GET", "/api/v1/jobs?limit=1001", "", nil, 400, "limit: a page has 1 to 1000 entries, not 1001 (hint: go on behind the last one with after)"},
+		{"GET", "/api/v1/jobs?limit=1001", "", nil, 400, "limit: the page size must be from 1 to 1000, not 1001 (hint: to get the next page, set the after parameter to the last entry of the current page)"},
 		{"GET", "/api/v1/jobs?limit=many", "", nil, 400, `limit: "many" is no number of that size`},
 		{"GET", "/api/v1/jobs?state=running&state=JOB_STATE_PENDING&brief", "", nil, 501, `{"limit":100,"state":["JOB_STATE_RUNNING","JOB_STATE_PENDING"],"brief":true}`},
 		{"GET", "/api/v1/jobs?state=asleep", "", nil, 400, `state: "asleep" is none of pending, running, stopping, succeeded, failed, cancelled, scheduled`},
@@ -206,31 +209,31 @@ func TestRequests(t *testing.T) {
 		{"GET", "/api/v1/jobs/train-1?stale=true", "", nil, 200, `{"job_id":"train-1","stale":true}`},
 		{"GET", "/api/v1/jobs/train-1?fields=job.id,tasks", "", nil, 200, `{"job_id":"train-1"}`},
 		{"GET", "/api/v1/jobs/train-1?fields=jb", "", nil, 400, `fields: JobView has no field "jb" (hint: did you mean job?)`},
-		{"GET", "/api/v1/jobs/train-1?job_id=other", "", nil, 400, `job_id: the address says "train-1", and the request "other" (hint: leave it out of the request)`},
+		{"GET", "/api/v1/jobs/train-1?job_id=other", "", nil, 400, `job_id: the URL path specifies "train-1", but the request specifies "other" (hint: specify the value only in the URL path)`},
 		{"POST", "/api/v1/jobs/train-1:stop", `{"reason": "enough"}`, nil, 501, `{"job_id":"train-1","reason":"enough"}`},
 		{"POST", "/api/v1/jobs/train-1:stop", "", nil, 501, `{"job_id":"train-1"}`},
-		{"POST", "/api/v1/jobs/train-1:stop?reason=x", "", nil, 400, `reason: there is no parameter "reason" (hint: the body has the fields of this call)`},
+		{"POST", "/api/v1/jobs/train-1:stop?reason=x", "", nil, 400, `reason: there is no parameter "reason" (hint: send the fields of this request in the body, not as query parameters)`},
 		{"POST", "/api/v1/servers/10.0.0.1:7300:remove", "", nil, 501, `{"server":"10.0.0.1:7300"}`},
 		{"POST", "/api/v1/jobs", `{"spec": {"name": "a"}}`, []string{"Idempotency-Key: k-1"}, 200, `{"request_id":"k-1","spec":{"name":"a"}}`},
-		{"POST", "/api/v1/jobs", "{\"spec\":\n {\"nam\": \"a\"}}", nil, 400, `line 2: nam: the body cannot be read: unknown field "nam" (hint: it is JSON with the fields of SubmitJobRequest, which GET /api/openapi.json describes; a job file is sent with Content-Type: application/yaml)`},
+		{"POST", "/api/v1/jobs", "{\"spec\":\n {\"nam\": \"a\"}}", nil, 400, `line 2: nam: cannot parse the request body: unknown field "nam" (hint: send JSON that matches the SubmitJobRequest schema in /api/openapi.json, or send a job file with Content-Type: application/yaml)`},
 		{"POST", "/api/v1/jobs", "name: a\ncommand: [sleep, 1]\nlabels: {k: \"<b>\"}\n", []string{yaml}, 200, `"name":"a"`},
 		{"POST", "/api/v1/jobs", "command: [sleep, 1]\n", []string{yaml}, 200, `"generate_name":"job"`},
 		{"POST", "/api/v1/jobs", "command: [sleep, 1]\n", []string{yaml, `Content-Disposition: attachment; filename="dir/Sweep_2.yaml"`}, 200, `"generate_name":"sweep-2"`},
-		{"GET", "/api/v1/jobs/train-1/outputs/", "", nil, 404, `job train-1 has no output, or more than one (hint: name the artifact: /jobs/train-1/outputs/NAME)`},
+		{"GET", "/api/v1/jobs/train-1/outputs/", "", nil, 404, `job train-1 does not have exactly one output (hint: specify the artifact name in the path: /jobs/train-1/outputs/NAME)`},
 		{"GET", "/api/v1/jobs/train-1/outputs/team/model", "", nil, 404,
-			`job train-1 has left no artifact "team/model" (hint: a task leaves its outputs when it has succeeded; llmos why train-1 says how far it is)`},
+			`job train-1 has not published the artifact "team/model" (hint: outputs are published after the task succeeds; to see the job's status, run: llmos why train-1)`},
 		{"GET", "/api/v1/jobs/nobody/outputs/model", "", nil, 404, `there is no job "nobody"`},
 		{"POST", "/api/v1/jobs?update=true", "name: a\ncommand: [sleep, 1]\n", []string{yaml}, 200, `"update":true`},
 		{"POST", "/api/v1/jobs", "name: a\ncommand: [sleep, 1]\nworkdir: data\n", []string{yaml}, 400, `line 3: workdir: "data" is relative, and the job file has no folder (hint: write an absolute path)`},
 		{"POST", "/api/v1/jobs", "command: [sleep, 1]\nname: taken\n", []string{yaml}, 409, "line 2: name: the name is taken"},
-		{"POST", "/api/v1/tokens", "name: a", []string{yaml}, 415, "Content-Type: this call takes JSON, and not application/yaml"},
-		{"POST", "/api/v1/jobs", "", []string{"Content-Type: multipart/form-data; boundary=x"}, 415, "Content-Type: a form is not read (hint: send JSON, or a job file as it is: --data-binary @job.yaml, with Content-Type: application/yaml)"},
+		{"POST", "/api/v1/tokens", "name: a", []string{yaml}, 415, "Content-Type: this endpoint accepts JSON, not application/yaml"},
+		{"POST", "/api/v1/jobs", "", []string{"Content-Type: multipart/form-data; boundary=x"}, 415, "Content-Type: a form is not read (hint: send JSON, or send the job file as the request body (curl --data-binary @job.yaml) with Content-Type: application/yaml)"},
 		{"POST", "/api/v1/jobs", strings.Repeat(" ", maxBodyBytes+1), nil, 413, "the body has more than 4194304 bytes (hint: put large inputs into files that the tasks read)"},
-		{"GET", "/api/v1/nothing", "", nil, 404, `there is no GET "/api/v1/nothing" (hint: GET /api/openapi.json lists what there is)`},
+		{"GET", "/api/v1/nothing", "", nil, 404, `there is no for the list of endpoints, see GET "/api/v1/nothing" (hint: GET /api/openapi.json)`},
 		{"DELETE", "/api/v1/nodes", "", nil, 405, `there is no DELETE "/api/v1/nodes" (hint: there are GET /api/v1/nodes, DELETE /api/v1/nodes/{node_id}, POST /api/v1/nodes/{node_id}:divide, POST /api/v1/nodes/{node_id}:drain, POST /api/v1/nodes/{node_id}:repair, POST /api/v1/nodes/{node_id}:test)`},
 		{"GET", "/api/v1/jobs/nobody/logs", "", nil, 404, `there is no job "nobody"`},
-		{"GET", "/api/v1/jobs/train-1/logs?cursor=x", "", nil, 400, `cursor: "x" is no cursor (hint: llmos logs -o json prints them, such as 1.5120)`},
-		{"GET", "/api/v1/jobs/train-1/logs?task_id=x", "", nil, 400, "rank: the task is told by its rank"},
+		{"GET", "/api/v1/jobs/train-1/logs?cursor=x", "", nil, 400, `cursor: "x" is no cursor (hint: use a cursor from the output of llmos logs -o json, such as 1.5120)`},
+		{"GET", "/api/v1/jobs/train-1/logs?task_id=x", "", nil, 400, "rank: task_id, copy_of, queue and progress are not supported for this endpoint; select the task with rank"},
 	} {
 		service := &cluster{}
 		w := answer(newSite(service), request(c.method, c.target, c.body, c.headers...))
@@ -250,7 +253,7 @@ func TestRequests(t *testing.T) {
 	}
 }
 
-func TestWhoMayAsk(t *testing.T) {
+func TestAPIRejectsAnonymousAndCrossOriginRequests(t *testing.T) {
 	site := newSite(&cluster{})
 	stranger := httptest.NewRequest("GET", "/api/v1/jobs", nil)
 	stranger.TLS = &tls.ConnectionState{}
@@ -278,7 +281,7 @@ func TestWhoMayAsk(t *testing.T) {
 	}
 }
 
-func TestUnchangedAnswers(t *testing.T) {
+func TestMatchingETagReturnsNotModified(t *testing.T) {
 	site := newSite(&cluster{})
 	first := answer(site, request("GET", "/api/v1/jobs/train-1", ""))
 	tag := first.Header().Get("ETag")
@@ -293,7 +296,7 @@ func TestUnchangedAnswers(t *testing.T) {
 	}
 }
 
-// FuzzRequest looks for an address or a body that is a defect of ours.
+// FuzzRequest searches for a URL or body that causes an internal server error.
 func FuzzRequest(f *testing.F) {
 	f.Add("GET", "/api/v1/jobs?all&limit=7", "", "")
 	f.Add("POST", "/api/v1/jobs", "name: a\ncommand: x", "application/yaml")

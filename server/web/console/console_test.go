@@ -19,8 +19,9 @@ func get(at string, headers ...string) (*httptest.ResponseRecorder, bool) {
 	return w, TryServe(w, r)
 }
 
-// TestServe holds with and without the bundled pages: a plain go build has only the page that says how to get them.
-func TestServe(t *testing.T) {
+// TestConsoleServesPageRoutesWithSecurityHeaders must pass with and without the bundled console. A
+// plain go build embeds only a page that explains how to build the console.
+func TestConsoleServesPageRoutesWithSecurityHeaders(t *testing.T) {
 	for _, at := range []string{"/", "/jobs/train-1", "/jobs/train-1/logs?rank=3", "/nodes", "/new", "/jobs/../nodes"} {
 		w, ours := get(at)
 		if h := w.Result().Header; !ours || w.Code != 200 || !strings.HasPrefix(h.Get("Content-Type"), "text/html") ||
@@ -38,7 +39,7 @@ func TestServe(t *testing.T) {
 	}
 }
 
-func TestServeUnchangedAndPacked(t *testing.T) {
+func TestConsoleSupportsETagAndGzip(t *testing.T) {
 	plain, _ := get("/")
 	tag := plain.Result().Header.Get("ETag")
 	if w, _ := get("/", "If-None-Match: "+tag); tag == "" || w.Code != http.StatusNotModified || w.Body.Len() > 0 {
@@ -54,8 +55,9 @@ func TestServeUnchangedAndPacked(t *testing.T) {
 	}
 }
 
-// TestSizes keeps the console light: what the first page needs, and all of it.
-func TestSizes(t *testing.T) {
+// TestConsoleBundleStaysWithinSizeBudget limits the compressed size of the first page's script and
+// of all assets together.
+func TestConsoleBundleStaysWithinSizeBudget(t *testing.T) {
 	if !isBuilt() {
 		t.Skip("this tree has no console: make build bundles it")
 	}
