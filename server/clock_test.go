@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// TestMostClocksCount: a server whose clock is a day behind those of two others dates what it writes by theirs, and says so.
-func TestMostClocksCount(t *testing.T) {
+// TestSkewedServerUsesMajorityTime uses a server whose clock is a day behind two other members. The
+// server must timestamp entries with the majority's time and report the skew in its status.
+func TestSkewedServerUsesMajorityTime(t *testing.T) {
 	s := alone(t)
 	const day = 24 * time.Hour
 	for start := time.Now(); s.fsm.State().TimeMS() < start.Add(day-time.Minute).UnixMilli(); {

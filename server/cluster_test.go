@@ -25,14 +25,14 @@ func spec(name string) *pb.JobSpec {
 		Name: "worker", Count: 1, Command: []string{"true"}, Resources: &pb.Resources{CpuMilli: 100, MemoryBytes: 1 << 20}}}}
 }
 
-func TestOneServerServesAndRestarts(t *testing.T) {
+func TestSingleServerKeepsJobsAcrossRestart(t *testing.T) {
 	c := cluster.Start(t, 1)
 	id := submit(t, c, "alone", "r-1")
 	s := c.Servers[0]
 	if err := s.Stop(); err != nil {
 		t.Fatalf("stop: %v", err)
 	}
-	s.Start() // Bootstrap is still set: a directory that holds a cluster just starts
+	s.Start() // Bootstrap is still set, but is ignored when the data directory already contains a cluster.
 	if again := submit(t, c, "alone", "r-1"); again != id {
 		t.Fatalf("the retry after a restart gave job %s, the first submit %s", again, id)
 	}
@@ -49,7 +49,7 @@ func TestOneServerServesAndRestarts(t *testing.T) {
 	}
 }
 
-func TestLeaderLossLosesNoSubmit(t *testing.T) {
+func TestAcknowledgedSubmitsSurviveLeaderLoss(t *testing.T) {
 	c := cluster.Start(t, 3)
 	acknowledged := map[string]string{}
 	for i := range 20 {
@@ -86,7 +86,7 @@ func TestLeaderLossLosesNoSubmit(t *testing.T) {
 	cluster.Wait(t, "equal states on all servers", same)
 }
 
-func TestFollowersSayWhoLeads(t *testing.T) {
+func TestFollowerErrorsIdentifyLeader(t *testing.T) {
 	c := cluster.Start(t, 3)
 	leader := c.Leader()
 	for _, s := range c.Servers {
@@ -103,9 +103,9 @@ func TestFollowersSayWhoLeads(t *testing.T) {
 	}
 }
 
-// TestReplacedServer loses a server's disk: it comes back on the same address under a new
-// ID, and takes the old one's place.
-func TestReplacedServer(t *testing.T) {
+// TestWipedServerReplacesOldMemberAtSameAddress simulates the loss of a server's disk. The server
+// rejoins at the same address with a new ID, and replaces its old Raft membership.
+func TestWipedServerReplacesOldMemberAtSameAddress(t *testing.T) {
 	c := cluster.Start(t, 3)
 	leader := c.Leader()
 	var lost *cluster.Server
@@ -131,7 +131,7 @@ func TestReplacedServer(t *testing.T) {
 	})
 }
 
-func TestWrongTokens(t *testing.T) {
+func TestServerJoinRejectsAgentAndMalformedTokens(t *testing.T) {
 	c := cluster.Start(t, 1)
 	cfg := c.Servers[0].Config
 	cfg.DataDir, cfg.Bootstrap, cfg.Listen = t.TempDir(), false, "127.0.0.1:0"

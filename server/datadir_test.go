@@ -42,7 +42,7 @@ func write(t *testing.T, cfg Config, name, text string) {
 	}
 }
 
-func TestWrongDataDirectories(t *testing.T) {
+func TestOpenDataDirRejectsUnusableDirectories(t *testing.T) {
 	for _, row := range []struct {
 		name    string
 		prepare func(t *testing.T) Config
@@ -117,9 +117,9 @@ func TestWrongDataDirectories(t *testing.T) {
 	}
 }
 
-func TestUnwritableDirectory(t *testing.T) {
+func TestUnwritableDataDirReturnsClearError(t *testing.T) {
 	if os.Getuid() == 0 {
-		// The superuser may write anywhere; the fault's words are checked without a directory.
+		// Root can write anywhere, so check only the wording of the error.
 		f := fault.From(datadir.UnusableError("/data", os.ErrPermission))
 		if !strings.Contains(f.Error(), "/data is not writable") || f.Fault.Hint == "" {
 			t.Errorf("told as %q", f.Error())
@@ -135,7 +135,7 @@ func TestUnwritableDirectory(t *testing.T) {
 	}
 }
 
-func TestOneServerAtATime(t *testing.T) {
+func TestDataDirIsLockedAgainstSecondServer(t *testing.T) {
 	cfg := bootstrapped(t)
 	h, err := openDataDir(context.Background(), cfg)
 	if err != nil {
@@ -158,7 +158,7 @@ func TestOneServerAtATime(t *testing.T) {
 	}
 }
 
-func TestClientDirectory(t *testing.T) {
+func TestClientCredentialsAreWrittenButNotOverwritten(t *testing.T) {
 	cfg, other := bootstrapped(t), bootstrapped(t)
 	dir := filepath.Join(t.TempDir(), "client")
 	h, err := openDataDir(context.Background(), cfg)
@@ -194,7 +194,7 @@ func TestClientDirectory(t *testing.T) {
 	}
 }
 
-func TestConfigFaults(t *testing.T) {
+func TestInvalidConfigErrorNamesField(t *testing.T) {
 	for field, change := range map[string]func(*Config){
 		"data-dir": func(c *Config) { c.DataDir = "" },
 		"listen":   func(c *Config) { c.Listen = "7300" },

@@ -14,8 +14,9 @@ import (
 	"llmos/transport/datadir"
 )
 
-// The day until an upgrade finishes by itself begins anew when another program had the directory meanwhile.
-func TestSinceWhenAProgramCanFollow(t *testing.T) {
+// TestAutoUpgradeTimerResetsAfterOtherBinaryRan checks that the one-day wait before an automatic
+// upgrade survives a restart, but starts over if another llmos binary opened the data directory.
+func TestAutoUpgradeTimerResetsAfterOtherBinaryRan(t *testing.T) {
 	cfg, start := bootstrapped(t), time.UnixMilli(1_000_000)
 	run := func(now time.Time) upgradeRecord {
 		h, err := openDataDir(context.Background(), cfg)
@@ -34,7 +35,7 @@ func TestSinceWhenAProgramCanFollow(t *testing.T) {
 	if got := run(start.Add(time.Hour)); got.SinceMS != start.UnixMilli() {
 		t.Errorf("after a restart: %+v", got)
 	}
-	other, err := datadir.Open(cfg.DataDir, 0o700) // as any program does
+	other, err := datadir.Open(cfg.DataDir, 0o700) // Every llmos release opens the directory this way.
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -44,8 +45,9 @@ func TestSinceWhenAProgramCanFollow(t *testing.T) {
 	}
 }
 
-// A directory of a newer program is refused before anything in it is touched, its lock file too.
-func TestDirectoryOfANewerProgram(t *testing.T) {
+// TestDataDirOfNewerReleaseIsRejectedUnmodified checks that the server rejects the directory before
+// it writes any file, including the lock file.
+func TestDataDirOfNewerReleaseIsRejectedUnmodified(t *testing.T) {
 	cfg := bootstrapped(t)
 	h, err := openDataDir(context.Background(), cfg)
 	if err != nil {
@@ -68,7 +70,7 @@ func TestDirectoryOfANewerProgram(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = openDataDir(context.Background(), cfg)
-	want := "the state in data directory " + cfg.DataDir + " has version 99, and this llmos knows up to 7; nothing was changed (hint: start llmos 1.5 or a newer one)"
+	want := "the state in data directory " + cfg.DataDir + " has version 99, and this llmos knows up to 7; nothing was changed (hint: use llmos 1.5 or later)"
 	if err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
@@ -77,8 +79,9 @@ func TestDirectoryOfANewerProgram(t *testing.T) {
 	}
 }
 
-// The released program reads the role in a directory's identity, and says with it what to do.
-func TestWhatTheReleasedProgramReads(t *testing.T) {
+// TestUpgradedDataDirGivesOldReleaseUpgradeHint checks the role field of the directory's identity
+// file. An older release prints that field in its error, so the field tells the user what to do.
+func TestUpgradedDataDirGivesOldReleaseUpgradeHint(t *testing.T) {
 	cfg := bootstrapped(t)
 	h, err := openDataDir(context.Background(), cfg)
 	if err != nil {

@@ -7,10 +7,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestCheck(t *testing.T) {
+func TestLowDiskSpaceRejectsNewJobs(t *testing.T) {
 	submit := &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{}}}
 	stop := &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{}}}
-	const sentence = "the disk of server s-1, which leads, has 100 MiB left at /data: no job is taken below 128 MiB"
+	const sentence = "the leader, server s-1, has only 100 MiB of free disk space in /data; new jobs are rejected below 128 MiB"
 	for name, c := range map[string]struct {
 		command    *pb.Command
 		free, size int64

@@ -18,7 +18,7 @@ import (
 	"llmos/transport"
 )
 
-// alone starts a server of its own cluster that leads.
+// alone starts a single-server cluster and returns its leader.
 func alone(t *testing.T) *Server {
 	t.Helper()
 	cfg := homeConfig(filepath.Join(t.TempDir(), "data"))
@@ -37,7 +37,7 @@ func begin(t *testing.T, cfg Config) *Server {
 	return s
 }
 
-// ended runs the server until it ends by itself and gives its sentence.
+// ended runs the server until it exits by itself, and returns its error.
 func ended(t *testing.T, s *Server) error {
 	t.Helper()
 	done := make(chan error, 1)
@@ -59,8 +59,8 @@ func job(name string) *pb.Command {
 		Roles: []*pb.RoleSpec{{Name: "worker", Count: 1, Command: []string{"true"}}}}}}}
 }
 
-// TestFailedWriteEndsTheServer takes the disk away under a running leader.
-func TestFailedWriteEndsTheServer(t *testing.T) {
+// TestServerExitsAfterRaftLogWriteFails closes the Raft database of a running leader.
+func TestServerExitsAfterRaftLogWriteFails(t *testing.T) {
 	s := alone(t)
 	if _, err := s.Propose(context.Background(), job("before")); err != nil {
 		t.Fatal(err)
@@ -80,8 +80,8 @@ func TestFailedWriteEndsTheServer(t *testing.T) {
 	}
 }
 
-// TestDivergedStateEndsTheServer has the log say that the state should be another.
-func TestDivergedStateEndsTheServer(t *testing.T) {
+// TestServerExitsOnStateHashMismatch proposes a VerifyHash command with a wrong hash.
+func TestServerExitsOnStateHashMismatch(t *testing.T) {
 	s := alone(t)
 	if _, err := s.Propose(context.Background(), job("a")); err != nil {
 		t.Fatal(err)
@@ -95,8 +95,8 @@ func TestDivergedStateEndsTheServer(t *testing.T) {
 	}
 }
 
-// TestDamagedDirectoryIsRefused damages what a stopped server left.
-func TestDamagedDirectoryIsRefused(t *testing.T) {
+// TestServerDoesNotStartWithCorruptDataDir corrupts the files of a stopped server.
+func TestServerDoesNotStartWithCorruptDataDir(t *testing.T) {
 	s := alone(t)
 	for range 3 {
 		if _, err := s.Propose(context.Background(), job("x"+randomID("", 4))); err != nil {
@@ -136,8 +136,9 @@ func TestDamagedDirectoryIsRefused(t *testing.T) {
 	begin(t, s.cfg)
 }
 
-// TestQuickChangesOfLeadership gives notifications faster than tenures begin and end.
-func TestQuickChangesOfLeadership(t *testing.T) {
+// TestServerHandlesRapidLeadershipChanges sends leadership notifications faster than the server can
+// start and stop its leader terms.
+func TestServerHandlesRapidLeadershipChanges(t *testing.T) {
 	s := alone(t)
 	first := s.leaderTerm.Load()
 	for range 5 {
@@ -161,7 +162,7 @@ func TestQuickChangesOfLeadership(t *testing.T) {
 	}
 }
 
-func TestCloseIsFinal(t *testing.T) {
+func TestCloseIsIdempotentAndReleasesResources(t *testing.T) {
 	s := alone(t)
 	if err := errors.Join(s.Close(), s.Close()); err != nil {
 		t.Fatal(err)
@@ -169,12 +170,12 @@ func TestCloseIsFinal(t *testing.T) {
 	if _, err := s.Propose(context.Background(), job("late")); err == nil {
 		t.Error("a closed server took a write")
 	}
-	begin(t, s.cfg) // the directory and the port are free again
+	begin(t, s.cfg) // The data directory and the port can be reused.
 }
 
-// TestCloseEndsWaits closes a server at which a call waits for a leader: the call is told
-// why it ends, which it would not be if it were cut off at the end of drainTimeout.
-func TestCloseEndsWaits(t *testing.T) {
+// TestCloseCancelsCallWaitingForLeader checks that the call fails with an error that gives the
+// reason. A call that is cut off after drainTimeout would get no reason.
+func TestCloseCancelsCallWaitingForLeader(t *testing.T) {
 	s := alone(t)
 	s.leaderCh <- false
 	waitFor(t, func() bool { return s.leaderTerm.Load() == nil })
@@ -210,9 +211,9 @@ func TestCloseEndsWaits(t *testing.T) {
 	}
 }
 
-// TestStuckWorkDoesNotKeepTheProcess has background work wait for a Raft that has been
-// parked by a failed write: the server must end with its sentence all the same.
-func TestStuckWorkDoesNotKeepTheProcess(t *testing.T) {
+// TestStuckBackgroundWorkDoesNotBlockFatalExit simulates background work that waits forever for
+// Raft after a failed write. The server must still exit with its error.
+func TestStuckBackgroundWorkDoesNotBlockFatalExit(t *testing.T) {
 	s := alone(t)
 	never := make(chan struct{})
 	defer close(never)
@@ -230,8 +231,9 @@ func TestStuckWorkDoesNotKeepTheProcess(t *testing.T) {
 	}
 }
 
-// TestClockThatRanAhead leaves the cluster's time a year in the future.
-func TestClockThatRanAhead(t *testing.T) {
+// TestTokensCanBeCreatedAfterClusterTimeRanAhead commits an entry whose timestamp is a year in the
+// future.
+func TestTokensCanBeCreatedAfterClusterTimeRanAhead(t *testing.T) {
 	s := alone(t)
 	data, err := proto.Marshal(&pb.Entry{TimeMs: time.Now().AddDate(1, 0, 0).UnixMilli(), Commands: []*pb.Command{job("ahead")}})
 	if err != nil {
@@ -250,7 +252,7 @@ func TestClockThatRanAhead(t *testing.T) {
 	}
 }
 
-// waitFor polls a condition that another goroutine brings about.
+// waitFor polls until another goroutine makes condition true.
 func waitFor(t *testing.T, condition func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)

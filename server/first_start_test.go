@@ -15,10 +15,10 @@ import (
 	"llmos/transport/datadir"
 )
 
-// TestLostRaftStateIsRefused takes Raft's folder away from a member. Without its log and
-// its vote it must not start as itself: it could vote twice in a term, and with --bootstrap
-// left in its unit it would make a second cluster of the same name.
-func TestLostRaftStateIsRefused(t *testing.T) {
+// TestServerDoesNotStartAfterLosingRaftState deletes a member's Raft directory. Without its log and
+// vote, the server could vote twice in one term. If --bootstrap is still set, it would also create
+// a second cluster with the same name.
+func TestServerDoesNotStartAfterLosingRaftState(t *testing.T) {
 	s := alone(t)
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -41,9 +41,10 @@ func TestLostRaftStateIsRefused(t *testing.T) {
 	}
 }
 
-// TestFirstStartIsCutOff ends a first start between the two writes of Raft's first
-// configuration, and before them. The next start, with --bootstrap or without, finishes it.
-func TestFirstStartIsCutOff(t *testing.T) {
+// TestInterruptedBootstrapCompletesOnRestart interrupts the first start before and between the two
+// writes of Raft's initial configuration. The next start must complete it, with or without
+// --bootstrap.
+func TestInterruptedBootstrapCompletesOnRestart(t *testing.T) {
 	for name, leave := range map[string]func(dir string) error{
 		"nothing":  func(string) error { return nil },
 		"a folder": func(dir string) error { return os.Mkdir(dir, 0o700) },
@@ -78,7 +79,7 @@ func TestFirstStartIsCutOff(t *testing.T) {
 	}
 }
 
-func TestMissingFilesAreNamed(t *testing.T) {
+func TestOpenDataDirErrorNamesMissingFile(t *testing.T) {
 	for _, name := range []string{keyring.CAKeyFile, datadir.GossipKeyFile, taskSecretFile, datadir.TLSDir} {
 		cfg := bootstrapped(t)
 		if err := os.RemoveAll(filepath.Join(cfg.DataDir, name)); err != nil {

@@ -10,13 +10,14 @@ import (
 	"llmos/fsm/state"
 )
 
-// TestNobodyWaitsForALongCheck: pages ask how the cluster stands all the time.
-func TestNobodyWaitsForALongCheck(t *testing.T) {
+// TestSlowInvariantCheckDoesNotBlockStatus checks that callers get the last known result while a
+// slow check runs, because the web console polls the cluster status constantly.
+func TestSlowInvariantCheckDoesNotBlockStatus(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var checks atomic.Int32
 		c := invariantChecker{check: func(*state.State) error {
 			checks.Add(1)
-			time.Sleep(5 * time.Second) // the bubble's time
+			time.Sleep(5 * time.Second) // The sleep uses synctest's fake clock.
 			return errors.New("a device is held twice")
 		}}
 		ask := func(s *state.State) (said string, elapsed time.Duration) {

@@ -7,12 +7,12 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// TestRaftSpeaksToTheServerItMeans has the address of one server taken over by another:
-// whoever answers there must not be counted as the one that was meant.
-func TestRaftSpeaksToTheServerItMeans(t *testing.T) {
+// TestRaftTransportVerifiesPeerServerID simulates a server that has taken over another server's
+// address. Its responses must not count as responses of the intended server.
+func TestRaftTransportVerifiesPeerServerID(t *testing.T) {
 	s := alone(t)
 	s.members.mu.Lock()
-	s.members.gossipAddrs["s-000000000001"] = s.addr // gone, and its address is ours now
+	s.members.gossipAddrs["s-000000000001"] = s.addr // That server is gone, and this server now has its address.
 	s.members.mu.Unlock()
 	var resp raft.RequestVoteResponse
 	ask := &raft.RequestVoteRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte(s.ServerID()), Addr: []byte(s.addr)},

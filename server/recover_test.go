@@ -12,9 +12,10 @@ import (
 	"llmos/server/raftrecovery"
 )
 
-// TestIndexLeaps has the only server that is left go on, and another one join it: Raft has to take a first entry behind
-// an index of 2^40, keep it over a restart, and send the snapshot from before it.
-func TestIndexLeaps(t *testing.T) {
+// TestRecoveredClusterWorksAfterIndexJump recovers a cluster from its last server and joins a
+// second server. Raft must accept a first entry after index 2^40, keep that entry across a restart,
+// and send the preceding snapshot to the new server.
+func TestRecoveredClusterWorksAfterIndexJump(t *testing.T) {
 	s := alone(t)
 	if _, err := s.Propose(context.Background(), job("before")); err != nil {
 		t.Fatal(err)

@@ -14,8 +14,8 @@ import (
 	"llmos/transport"
 )
 
-// TestReplacedSessionIsSilent has the older of two sessions with news still to hand on.
-func TestReplacedSessionIsSilent(t *testing.T) {
+// TestReplacedAgentSessionDeliversNoEvents replaces a session that still has an event to deliver.
+func TestReplacedAgentSessionDeliversNoEvents(t *testing.T) {
 	s := alone(t)
 	old, err := s.leaderTerm.Load().hub.OpenSession(context.Background(), &pb.Node{Id: "n-1"}, agentsessions.AgentLocation{}, agentsessions.LastKnownNode{})
 	if err != nil {
@@ -25,7 +25,7 @@ func TestReplacedSessionIsSilent(t *testing.T) {
 	if err := stream.Send(hello(s.ClusterID(), "n-1")); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := stream.Recv(); err != nil { // the newer session's welcome
+	if _, err := stream.Recv(); err != nil { // Receive the newer session's welcome message.
 		t.Fatal(err)
 	}
 	late := controller.InventoryChanged{NodeID: "n-1", Node: &pb.Node{Id: "n-1"}}
@@ -34,7 +34,7 @@ func TestReplacedSessionIsSilent(t *testing.T) {
 	}
 }
 
-// agentOf makes an agent's credentials as joining does.
+// agentOf issues credentials for an agent, as a join does.
 func agentOf(t *testing.T, s *Server, id string) *transport.Credentials {
 	t.Helper()
 	creds, err := s.dir.keys.NewMemberCredentials(transport.Identity{ClusterID: s.ClusterID(), Role: pb.MemberRole_MEMBER_ROLE_AGENT, MemberID: id},
@@ -66,7 +66,7 @@ func hello(cluster, node string) *pb.AgentMessage {
 		Id: node, Name: node, Addr: "127.0.0.1:1", CpuMilli: 1000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20010}}}}
 }
 
-func TestSessions(t *testing.T) {
+func TestAgentSessionHandshakeAndTermination(t *testing.T) {
 	s := alone(t)
 	refused := func(name string, m *pb.AgentMessage, creds *transport.Credentials, kind pb.ErrorKind) {
 		t.Helper()
@@ -100,7 +100,7 @@ func TestSessions(t *testing.T) {
 	if node := s.fsm.State().Node("n-1"); node == nil || node.State != pb.NodeState_NODE_STATE_READY {
 		t.Errorf("the node is %v", node)
 	}
-	// A newer session of the node ends this one.
+	// A newer session of the same node closes the first session.
 	newer := connect(t, s, own)
 	if err := newer.Send(hello(s.ClusterID(), "n-1")); err != nil {
 		t.Fatal(err)
@@ -114,7 +114,7 @@ func TestSessions(t *testing.T) {
 	if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT || !strings.Contains(err.Error(), "newer session") {
 		t.Errorf("the older session ended with %v", err)
 	}
-	// The end of the leadership ends every session.
+	// Losing leadership closes every session.
 	s.leaderCh <- false
 	for err = nil; err == nil; {
 		_, err = newer.Recv()
@@ -124,7 +124,7 @@ func TestSessions(t *testing.T) {
 	}
 }
 
-func TestProgressIsBounded(t *testing.T) {
+func TestProgressOfUnknownTaskIsDiscarded(t *testing.T) {
 	s := alone(t)
 	state := s.fsm.State()
 	s.progress.Record(state, "n-1", []*pb.Progress{{TaskId: "nobody's"}})
