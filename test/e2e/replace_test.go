@@ -142,7 +142,7 @@ func TestRankReplacementKeepsOtherProcesses(t *testing.T) {
 	newRanks(t, second, third, 0)
 	silent.KillHost()
 
-	d.killRank(id, 2) // this attempt made no progress, so a kept process could be the cause
+	d.killRank(id, 2) // after an attempt without progress, every rank gets a new process
 	newRanks(t, third, d.processes(id, 4, "step 20"), 0, 1, 2)
 
 	d.save("kept", id, 30, 2)

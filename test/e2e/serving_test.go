@@ -71,7 +71,7 @@ func TestReplicaServesThroughAgentRestart(t *testing.T) {
 	if err := c.WaitReady(ctx); err != nil {
 		t.Fatal(err)
 	}
-	// The restarted agent has probed readiness, so any later change would come from that agent.
+	// The restarted agent probes readiness again, so any change from here on comes from that agent.
 	if err := os.WriteFile(gate, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
