@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestPackageDocs(t *testing.T) {
+func TestEveryPackageHasOnePackageComment(t *testing.T) {
 	docs := map[string]int{}
 	for _, s := range sources(t) {
 		if s.generated() || (s.test && s.dir != "test") {
@@ -30,7 +30,7 @@ func TestPackageDocs(t *testing.T) {
 	}
 }
 
-func TestExportedDocs(t *testing.T) {
+func TestExportedNamesHaveDocComments(t *testing.T) {
 	for _, s := range sources(t) {
 		if s.test || s.generated() || s.file.Name.Name == "main" {
 			continue

@@ -21,9 +21,9 @@ func readContributing(t *testing.T) string {
 	return string(text)
 }
 
-// TestLifeOfAJob checks that each file in the walkthrough in CONTRIBUTING.md declares the functions
-// that are listed next to the file.
-func TestLifeOfAJob(t *testing.T) {
+// TestContributingWalkthroughFunctionsExist checks that each file in the walkthrough in
+// CONTRIBUTING.md declares the functions that are listed next to the file.
+func TestContributingWalkthroughFunctionsExist(t *testing.T) {
 	declared := map[string][]string{}
 	for _, s := range sources(t) {
 		for _, decl := range s.file.Decls {
@@ -53,8 +53,9 @@ func TestLifeOfAJob(t *testing.T) {
 	}
 }
 
-// TestContributingPaths checks that every file and directory named in CONTRIBUTING.md exists.
-func TestContributingPaths(t *testing.T) {
+// TestPathsInContributingGuideExist checks that every file and directory named in CONTRIBUTING.md
+// exists.
+func TestPathsInContributingGuideExist(t *testing.T) {
 	for _, span := range codeSpan.FindAllStringSubmatch(readContributing(t), -1) {
 		path := span[1]
 		if _, ours := layers[topLevel(path)]; !ours {

@@ -18,10 +18,10 @@ var machineTables = map[string]string{
 	"agent/exec/container/nvidia.go": "descriptions of devices that nvidia-ctk writes",
 }
 
-// TestHandwrittenFiles checks that files written by users are read through proto/textfile, which
-// handles the encodings of editors and spreadsheets and enforces size limits. The rule covers every
-// file that cmd opens, and all YAML and CSV.
-func TestHandwrittenFiles(t *testing.T) {
+// TestUserFilesAreReadThroughTextfilePackage checks that files written by users are read through
+// proto/textfile, which handles the encodings of editors and spreadsheets and enforces size limits.
+// The rule covers every file that cmd opens, and all YAML and CSV.
+func TestUserFilesAreReadThroughTextfilePackage(t *testing.T) {
 	used := map[string]bool{}
 	for _, s := range sources(t) {
 		if s.test || below(s.dir, "test") || below(s.dir, "deploy") || below(s.dir, "proto/textfile") {

@@ -20,8 +20,9 @@ var limitRow = regexp.MustCompile(`^\| ([^|]+) \| ([^|]+?) <!-- ([^|]+) --> \|`)
 var units = map[string]int64{"": 1, "KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40,
 	"seconds": 1000, "minutes": 60_000, "hours": 3_600_000, "days": 24 * 3_600_000}
 
-// TestLimits checks that each documented limit equals the constants that its row names.
-func TestLimits(t *testing.T) {
+// TestDocumentedLimitsMatchConstants checks that each limit in docs/reference/limits.md equals the
+// constants that its row names.
+func TestDocumentedLimitsMatchConstants(t *testing.T) {
 	text, err := os.ReadFile("../docs/reference/limits.md")
 	if err != nil {
 		t.Fatal(err)

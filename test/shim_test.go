@@ -7,9 +7,9 @@ import (
 	"golang.org/x/tools/go/packages"
 )
 
-// TestShimDependencies keeps the shim small. A shim starts for every task, so each task pays for
-// the memory and initialization of every package that the shim links.
-func TestShimDependencies(t *testing.T) {
+// TestShimLinksNoHeavyOrCgoPackages keeps the shim small. A shim starts for every task, so each
+// task pays for the memory and initialization of every package that the shim links.
+func TestShimLinksNoHeavyOrCgoPackages(t *testing.T) {
 	withCgo := build.Default
 	withCgo.CgoEnabled = true
 	shim := loadPackages(t, packages.NeedImports|packages.NeedDeps|packages.NeedFiles|packages.NeedModule, "cmd/shim")

@@ -11,8 +11,8 @@ import (
 	"llmos/test/rig"
 )
 
-// TestShortRun is half a minute of what `make chaos` does for longer.
-func TestShortRun(t *testing.T) {
+// TestShortChaosRunFindsNoViolations runs a 30-second version of `make chaos`.
+func TestShortChaosRunFindsNoViolations(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -41,8 +41,9 @@ func TestShortRun(t *testing.T) {
 	}
 }
 
-// TestTooLittle: a run that saw too little must not pass for a good one.
-func TestTooLittle(t *testing.T) {
+// TestRunWithInsufficientCoverageFails checks that a chaos run with too few operations or injected
+// faults does not pass.
+func TestRunWithInsufficientCoverageFails(t *testing.T) {
 	o := options{minutes: fullRunMinutes, isolated: true}
 	full := func() *report {
 		r := &report{AckedOps: 500, LeaderChanges: 5, TasksStarted: 1, TasksReplaced: 9, Faults: map[string]int{},
@@ -75,8 +76,9 @@ func TestTooLittle(t *testing.T) {
 	}
 }
 
-// TestJudge: each promise broken in the evidence is seen.
-func TestJudge(t *testing.T) {
+// TestCheckerDetectsTaskJournalViolations gives the checker a journal that violates each guarantee,
+// and expects every violation to be reported.
+func TestCheckerDetectsTaskJournalViolations(t *testing.T) {
 	dir := t.TempDir()
 	e, err := newJournal(dir)
 	if err != nil {

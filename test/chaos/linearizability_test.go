@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestLinearizability(t *testing.T) {
+func TestCheckerDetectsNonLinearizableHistories(t *testing.T) {
 	at := func(o op, call, ret int64) op {
 		o.job, o.calledAt, o.returnedAt = "a-1", time.Unix(call, 0), time.Unix(ret, 0)
 		return o
@@ -31,7 +31,7 @@ func TestLinearizability(t *testing.T) {
 	}
 }
 
-func TestFallbackBehindReplicatedStep(t *testing.T) {
+func TestCheckerDetectsResumeFromStaleCheckpoint(t *testing.T) {
 	replicated := []replicatedStep{{job: "t-1", epoch: 1, step: 50}, {job: "t-1", epoch: 2, step: 100, digests: []string{"flipped"}}}
 	lines := []journalEntry{{"resumed", "t-1", "1", "0", "0"}, {"resumed", "t-1", "2", "0", "25"}, {"resumed", "t-1", "3", "0", "50"}}
 	wantSeen(t, checkResumedSteps(replicated, lines, map[string]bool{"flipped": true}), "t-1 epoch 2 rank 0 resumed from step 25, although step 50")

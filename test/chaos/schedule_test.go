@@ -21,8 +21,9 @@ func wantSeen(t *testing.T, got []string, wants ...string) {
 	}
 }
 
-// TestJudgeSchedule: each promise of the scheduler broken in the evidence is seen.
-func TestJudgeSchedule(t *testing.T) {
+// TestCheckerDetectsSchedulingViolations gives the checker job records that violate each scheduling
+// guarantee, and expects every violation to be reported.
+func TestCheckerDetectsSchedulingViolations(t *testing.T) {
 	const ok, failed = pb.JobState_JOB_STATE_SUCCEEDED, pb.JobState_JOB_STATE_FAILED
 	jobs := map[string]*pb.JobView{}
 	put := func(id string, state pb.JobState, change func(*pb.Job)) {
@@ -55,13 +56,14 @@ func TestJudgeSchedule(t *testing.T) {
 		t.Errorf("the report is %+v", r)
 	}
 	firm := &pb.JobView{Job: &pb.Job{Spec: &pb.JobSpec{NoPreempt: true}}, Events: []*pb.Event{
-		{Kind: "job.preempted", Message: "attempt 1 is stopped because its node is drained or reserved"},
-		{Kind: "job.preempted", Message: "attempt 2 is preempted by a higher priority"}}}
+		{Kind: "job.preempted", Message: "attempt 1 is stopped because a node is drained or reserved"},
+		{Kind: "job.preempted", Message: "attempt 2 is preempted by a higher-priority job"}}}
 	wantSeen(t, checkNoPreempt("firm", firm), "firm must not be stopped for another job: attempt 2")
 }
 
-// TestObserver: what must never be seen is seen.
-func TestObserver(t *testing.T) {
+// TestObserverDetectsExceededLimits checks that the observer reports forbidden states, such as an
+// array job above its parallelism limit or a queue above its quota.
+func TestObserverDetectsExceededLimits(t *testing.T) {
 	array := &pb.JobView{Job: &pb.Job{Id: "a", Spec: &pb.JobSpec{Array: &pb.ArraySpec{Count: 9, Parallel: 1}}}}
 	copied := &pb.JobView{Job: &pb.Job{Parent: "a", State: pb.JobState_JOB_STATE_RUNNING}}
 	wantSeen(t, checkArrayParallelism([]*pb.JobView{array, copied}))
@@ -74,9 +76,9 @@ func TestObserver(t *testing.T) {
 	wantSeen(t, checkQuotas(held(3001)), "queue q holds 3001 of gpu: its quota is 2000 and it may borrow 1000")
 }
 
-// TestShapesFit: every job that is drawn can start when nothing else runs, so that a run that
-// does not settle shows a defect of the product and not of the load.
-func TestShapesFit(t *testing.T) {
+// TestGeneratedJobsFitEmptyCluster checks that every generated job can start on an idle cluster. A
+// chaos run that never finishes then indicates a bug in llmos and not in the workload.
+func TestGeneratedJobsFitEmptyCluster(t *testing.T) {
 	quota := map[string]int64{"": agents * maxGangSize * 1000}
 	nominal := map[string]int64{"": agents * maxGangSize * 1000}
 	for _, q := range queueTree(-1, 1) {
@@ -100,8 +102,9 @@ func TestShapesFit(t *testing.T) {
 	}
 }
 
-// TestJudgeHosts: each promise about hosts broken in the evidence is seen.
-func TestJudgeHosts(t *testing.T) {
+// TestCheckerDetectsHostFailureViolations gives the checker records that violate each guarantee
+// about host failures, and expects every violation to be reported.
+func TestCheckerDetectsHostFailureViolations(t *testing.T) {
 	const ok, failed = pb.JobState_JOB_STATE_SUCCEEDED, pb.JobState_JOB_STATE_FAILED
 	jobs := map[string]*pb.JobView{}
 	l := &workload{}

@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// jobViews makes jobs from a JSON object of job IDs and request IDs.
+// jobViews builds job views from a JSON object that maps job IDs to request IDs.
 func jobViews(t *testing.T, text string) map[string]*pb.JobView {
 	t.Helper()
 	requests := map[string]string{}

@@ -13,9 +13,10 @@ import (
 	"llmos/test/cluster"
 )
 
-// TestArchiveComesWithTheSnapshot ends jobs and has the state let go of them while one server is away, for so long that it
-// needs a snapshot; another one joins later. All find every job, and what they apply again after a restart is not written twice.
-func TestArchiveComesWithTheSnapshot(t *testing.T) {
+// TestArchiveIsTransferredWithSnapshot archives jobs while one server is down for so long that it
+// needs a snapshot. Another server joins later. Every server must find every job, and replaying the
+// log after a restart must not archive a job twice.
+func TestArchiveIsTransferredWithSnapshot(t *testing.T) {
 	t.Parallel()
 	timing := server.FastTiming()
 	timing.SnapshotThreshold, timing.SnapshotInterval, timing.TrailingLogs = 20, 50*time.Millisecond, 5

@@ -15,7 +15,8 @@ import (
 	"llmos/transport"
 )
 
-// auditOf asks one server for everybody's audit log, without the joins by which the cluster was made.
+// auditOf fetches the cluster-wide audit log through one server. It omits the join entries from the
+// cluster's setup.
 func auditOf(t *testing.T, c *cluster.Cluster, at *cluster.Server) (lines []audit.Line, servers map[string]*pb.AuditStanding) {
 	t.Helper()
 	stream, err := pb.NewAuditServiceClient(c.Conn(at)).ListAudit(c.Context(), &pb.ListAuditRequest{})
@@ -42,8 +43,9 @@ func auditOf(t *testing.T, c *cluster.Cluster, at *cluster.Server) (lines []audi
 	return lines, servers
 }
 
-// TestAudit changes a cluster by way of each of its servers, one of which is restarted and one of which is off at the end.
-func TestAudit(t *testing.T) {
+// TestAuditLogMergesEntriesFromAllServers makes changes through each server and reads the combined
+// audit log. One server is restarted during the test, and one is down at the end.
+func TestAuditLogMergesEntriesFromAllServers(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3, cluster.WithTiming(steady()))
 	leader := c.Leader()
@@ -118,8 +120,9 @@ func TestAudit(t *testing.T) {
 	}
 }
 
-// TestAuditOfDenials has an agent try what only people may do: equal calls make one line, of the server that was asked.
-func TestAuditOfDenials(t *testing.T) {
+// TestRepeatedDenialsProduceOneAuditEntry repeats a user-only call with an agent's credentials. The
+// server that received the calls must log them as one entry.
+func TestRepeatedDenialsProduceOneAuditEntry(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 1)
 	server := c.Servers[0]
@@ -134,7 +137,7 @@ func TestAuditOfDenials(t *testing.T) {
 			t.Fatalf("an agent lists the jobs: %v", err)
 		}
 	}
-	if err := server.Stop(); err != nil { // it writes what it has counted
+	if err := server.Stop(); err != nil { // stopping flushes the counted denials
 		t.Fatal(err)
 	}
 	server.Start()

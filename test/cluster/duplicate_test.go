@@ -12,8 +12,9 @@ func request(id string, spec *pb.JobSpec) *pb.SubmitJobRequest {
 	return &pb.SubmitJobRequest{RequestId: id, Spec: spec}
 }
 
-// TestDuplicateSubmit sends one request at once over eight connections to all servers.
-func TestDuplicateSubmit(t *testing.T) {
+// TestConcurrentDuplicateSubmitsCreateOneJob sends the same request concurrently over eight
+// connections spread across all servers.
+func TestConcurrentDuplicateSubmitsCreateOneJob(t *testing.T) {
 	t.Parallel()
 	const connections = 8
 	c := cluster.Start(t, 3)

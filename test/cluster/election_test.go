@@ -9,9 +9,9 @@ import (
 	"llmos/test/cluster"
 )
 
-// TestElection ends the leader in both ways: one that says goodbye and one that falls
-// silent. Each time another server leads in a later term and writes go on.
-func TestElection(t *testing.T) {
+// TestNewLeaderIsElectedAfterStopOrCrash first stops a leader gracefully and then kills the next
+// one. Each time, another server must become leader in a later term and accept writes.
+func TestNewLeaderIsElectedAfterStopOrCrash(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3)
 	term := uint64(0)
@@ -34,10 +34,9 @@ func TestElection(t *testing.T) {
 	}
 }
 
-// TestReturningServerDeposesNobody cuts a follower off until it has stood for election
-// several times in vain. Without pre-vote its term would have grown, and its return would
-// force an election.
-func TestReturningServerDeposesNobody(t *testing.T) {
+// TestReconnectedFollowerDoesNotForceElection partitions a follower for several election timeouts.
+// Without pre-vote, its term would grow, and its return would force an election.
+func TestReconnectedFollowerDoesNotForceElection(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -51,7 +50,7 @@ func TestReturningServerDeposesNobody(t *testing.T) {
 		id, _, _ := away.Leader()
 		return id == ""
 	})
-	<-time.After(3 * timing.ElectionTimeout) // the time itself is the point: room for candidacies
+	<-time.After(3 * timing.ElectionTimeout) // the follower needs real time to attempt elections
 	id := submit(t, c, job("meanwhile", 1, 1, 0), "")
 	if now := termOf(away); now > term {
 		t.Errorf("the server that was cut off raised its term from %d to %d", term, now)

@@ -8,16 +8,17 @@ import (
 	"llmos/test/cluster"
 )
 
-// TestStaleEpochIsRefused loses a node with a gang of two on it. The gang starts again on
-// another node as epoch 2. What the first node then says about epoch 1 changes nothing but
-// this: each task that it reports as ended gives up what it held, and not a moment sooner.
-func TestStaleEpochIsRefused(t *testing.T) {
+// TestStaleEpochReportsOnlyReleaseAllocations loses a node that runs a two-task gang, which
+// restarts on another node as epoch 2. Later reports from the first node about epoch 1 must not
+// affect the job. Each old task keeps its allocation until the node reports that the task has
+// ended.
+func TestStaleEpochReportsOnlyReleaseAllocations(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3, cluster.WithTiming(steady()))
 	one := c.Agent("one", 4, 2)
 	first := one.Connect()
 	gang := job("gang", 2, 1, 1)
-	gang.LostAfterMs = 100 // and so right after the node is silent
+	gang.LostAfterMs = 100 // the tasks are lost as soon as the node is unreachable
 	id := submit(t, c, gang, "")
 	cluster.Wait(t, "both tasks on the first node", func() bool { return len(first.AssignedTasks()) == 2 })
 	first.Report(reports(read(t, c), id, 1, running)...)
@@ -35,15 +36,16 @@ func TestStaleEpochIsRefused(t *testing.T) {
 	}
 	second.Report(reports(s, id, 2, running)...)
 
-	// The first node is back. Its tasks run on, which it says; and it claims the second one's.
+	// The first node reconnects and reports that its old tasks are still running. It also sends
+	// reports for the tasks of the second node.
 	back := one.Connect(reports(s, id, 1, running)...)
 	for _, o := range back.AssignedTasks() {
 		if a := back.AwaitAssignment(id, toStop); a.Task.Epoch != 1 {
 			t.Errorf("the returned node is to stop %s", o)
 		}
 	}
-	back.Report(reports(s, id, 2, succeeded)...)                                     // not its tasks
-	second.Report(&pb.TaskReport{TaskId: id + ".e2.r0", Epoch: 1, State: succeeded}) // not its epoch
+	back.Report(reports(s, id, 2, succeeded)...)                                     // these tasks belong to the other node
+	second.Report(&pb.TaskReport{TaskId: id + ".e2.r0", Epoch: 1, State: succeeded}) // the epoch is wrong
 	s = read(t, c)
 	wantEpoch(t, s, id, 2)
 	wantHeld(t, s, id, 1, 2)
@@ -74,7 +76,7 @@ func TestStaleEpochIsRefused(t *testing.T) {
 	wantEmptyLedger(t, c.WaitSameState())
 }
 
-// reports makes the reports of all tasks of an attempt in one state.
+// reports returns a report with the given state for every task of an attempt.
 func reports(s *state.State, job string, epoch uint64, as pb.TaskState) (out []*pb.TaskReport) {
 	for task := range s.JobTasks(job, epoch) {
 		out = append(out, cluster.NewReport(task, as))
@@ -92,7 +94,7 @@ func wantEpoch(t *testing.T, s *state.State, id string, epoch uint64) {
 	}
 }
 
-// wantHeld counts the devices that the tasks of an attempt hold.
+// wantHeld checks the number of devices allocated to the tasks of an attempt.
 func wantHeld(t *testing.T, s *state.State, id string, epoch uint64, want int) {
 	t.Helper()
 	held := 0

@@ -8,8 +8,8 @@ import (
 	"llmos/test/cluster"
 )
 
-// TestAnyServerTakesAnyRequest makes every kind of request of a follower, one try each.
-func TestAnyServerTakesAnyRequest(t *testing.T) {
+// TestFollowerServesEveryRequestType sends each type of request to a follower, without retries.
+func TestFollowerServesEveryRequestType(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3, cluster.WithTiming(steady()))
 	agent := c.Agent("node", 4, 0).Connect()
@@ -24,7 +24,8 @@ func TestAnyServerTakesAnyRequest(t *testing.T) {
 	}
 	made, err := api.SubmitJob(ctx, request("r-1", job("one", 1, 1, 0)))
 	must("submit", err)
-	// Read your writes: the follower asks the leader, so its own lag does not show.
+	// The follower forwards the read to the leader, so the client sees its own write even if the
+	// follower lags.
 	got, err := api.GetJob(ctx, &pb.GetJobRequest{JobId: "one"})
 	must("get", err)
 	if got.Job.Id != made.JobId || got.Job.User == "" {

@@ -18,7 +18,7 @@ func remove(c *cluster.Cluster, req *pb.RemoveServerRequest) (*pb.RemoveServerRe
 	return c.NewClient().RemoveServer(c.Context(), req)
 }
 
-// configured gives the IDs in Raft's configuration, and of those the voters.
+// configured returns the IDs of all servers in the Raft configuration and the IDs of the voters.
 func configured(c *cluster.Cluster) (ids, voters []string) {
 	for _, s := range c.Leader().ClusterStatus(context.Background(), true).Servers {
 		ids = append(ids, s.Id)
@@ -29,9 +29,10 @@ func configured(c *cluster.Cluster) (ids, voters []string) {
 	return ids, voters
 }
 
-// TestServersAreTakenOut removes the servers of a cluster one by one: a stopped one, which learns of it when it comes back, the
-// leader, and not the last. One of them joins anew.
-func TestServersAreTakenOut(t *testing.T) {
+// TestRemoveServerRemovesAllButLastServer removes a stopped server, which must detect its removal
+// when it restarts, and then the leader. Removing the last server must fail. One removed server
+// joins again.
+func TestRemoveServerRemovesAllButLastServer(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3)
 	kept := submit(t, c, job("kept", 1, 1, 0), "r-kept")
@@ -82,23 +83,25 @@ func TestServersAreTakenOut(t *testing.T) {
 	}
 }
 
-// TestQuorumIsNotTakenOut: with one of three dead, no living one may go.
-func TestQuorumIsNotTakenOut(t *testing.T) {
+// TestRemoveServerRefusesToBreakQuorum checks that a live server cannot be removed while one of
+// three servers is down.
+func TestRemoveServerRefusesToBreakQuorum(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3)
 	others := followers(c, c.Leader())
 	_ = others[0].Stop()
 	cluster.Wait(t, "a refusal", func() bool {
 		_, err := remove(c, &pb.RemoveServerRequest{Server: others[1].ServerID()})
-		return err != nil && strings.Contains(err.Error(), "of the 2 voters that would remain 1 answer, which is no majority; nothing was changed")
+		return err != nil && strings.Contains(err.Error(), "of the 2 remaining voters, only 1 would be reachable, which is not a majority; nothing was changed")
 	})
 	if _, voters := configured(c); len(voters) != 3 {
 		t.Errorf("%v vote", voters)
 	}
 }
 
-// TestServerIsReplaced removes a server once another has its place.
-func TestServerIsReplaced(t *testing.T) {
+// TestRemoveServerWaitsForReplacement checks that a removal with Replace set completes only after a
+// new server has joined.
+func TestRemoveServerWaitsForReplacement(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3)
 	old := followers(c, c.Leader())[0]
@@ -119,9 +122,10 @@ func TestServerIsReplaced(t *testing.T) {
 	}
 }
 
-// TestCopiedServer starts a copy of a server's folder: beside its original it is refused, without a majority too, and else it comes
-// back as a new server in the place of the old one.
-func TestCopiedServer(t *testing.T) {
+// TestCopiedServerJoinsOnlyAfterOriginalStops starts a server from a copy of another server's data
+// directory. The copy is rejected while the original runs. After the original stops, the copy
+// replaces it under a new server ID.
+func TestCopiedServerJoinsOnlyAfterOriginalStops(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -155,12 +159,13 @@ func TestCopiedServer(t *testing.T) {
 		ids, voters := configured(c)
 		return !slices.Contains(ids, old) && slices.Contains(voters, twin.ServerID()) && len(voters) == 3
 	})
-	original.Start() // it is no member any more; gossip takes it in as a new one, as a server that was long away
+	original.Start() // no longer a member, so gossip adds it as a new server
 	c.Leader()
 }
 
-// TestCopyWithoutMajority is refused with the ways out, of which one is that there is no other copy.
-func TestCopyWithoutMajority(t *testing.T) {
+// TestCopiedServerIsRejectedWithoutQuorum also checks that the error lists the recovery options,
+// including the one for when no other copy exists.
+func TestCopiedServerIsRejectedWithoutQuorum(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -196,8 +201,9 @@ func TestCopyWithoutMajority(t *testing.T) {
 	c.Leader()
 }
 
-// TestLonelyCopyGoesOn: a cluster of one server may be copied and moved at will.
-func TestLonelyCopyGoesOn(t *testing.T) {
+// TestCopiedSingleServerKeepsServerID checks that the data directory of a single-server cluster can
+// be copied or moved freely.
+func TestCopiedSingleServerKeepsServerID(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 1)
 	s := c.Servers[0]

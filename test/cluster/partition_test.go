@@ -11,11 +11,11 @@ import (
 	"llmos/test/cluster"
 )
 
-// TestMinorityLeader cuts the leader off from the two others, for Raft, gossip and calls
-// alike. Alone it may neither accept a write nor give a linearizable answer, from the first
-// moment on; the others go on without it; healed, all are equal and nothing that was
-// refused has happened.
-func TestMinorityLeader(t *testing.T) {
+// TestPartitionedLeaderRejectsReadsAndWrites cuts the leader's Raft, gossip and RPC traffic to the
+// other two servers. From that moment, the old leader must not accept a write or serve a
+// linearizable read, while the majority keeps working. After the partition heals, all states must
+// be equal and contain none of the rejected writes.
+func TestPartitionedLeaderRejectsReadsAndWrites(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3)
 	before := submit(t, c, job("before", 1, 1, 0), "r-before")
@@ -23,7 +23,7 @@ func TestMinorityLeader(t *testing.T) {
 	old := c.Leader()
 	c.Network.Cut(old.Config.Listen)
 
-	// At once, while it still believes that it leads.
+	// Send requests immediately, before the old leader detects that it has lost its quorum.
 	ctx := c.Context()
 	wrote := make(chan error, 1)
 	go func() {
@@ -36,7 +36,7 @@ func TestMinorityLeader(t *testing.T) {
 	wantKind(t, "a write to the minority's leader", err, notLeader, unavailable, pb.ErrorKind_ERROR_KIND_UNKNOWN)
 	maybe := fault.Kind(err) == pb.ErrorKind_ERROR_KIND_UNKNOWN
 
-	// Later, through the API, while the others go on.
+	// Send more requests to the old leader's API while the majority accepts writes.
 	var minority sync.WaitGroup
 	minority.Go(func() { wantMinority(t, ctx, c.API(old), before) })
 	var meanwhile []string
@@ -72,7 +72,7 @@ func TestMinorityLeader(t *testing.T) {
 	}
 }
 
-// wantMinority holds a server without a quorum to refusing everything but stale reads.
+// wantMinority checks that a server without a quorum rejects everything except stale reads.
 func wantMinority(t *testing.T, ctx context.Context, api pb.ClusterServiceClient, known string) {
 	var calls sync.WaitGroup
 	calls.Go(func() {

@@ -11,10 +11,10 @@ import (
 	"llmos/test/cluster"
 )
 
-// TestRejoinWithWipedDisk loses a server's disk. It comes back with a new ID, first without
-// a vote and after its time of proof with one, and the old ID goes. At no moment may the
-// configuration be one whose living voters are no quorum.
-func TestRejoinWithWipedDisk(t *testing.T) {
+// TestWipedServerRejoinsWithNewID erases a server's data directory. The server rejoins as a
+// non-voter with a new ID, becomes a voter after StableAfter, and replaces the old ID. The live
+// voters must form a quorum at all times.
+func TestWipedServerRejoinsWithNewID(t *testing.T) {
 	t.Parallel()
 	for name, move := range map[string]func(*cluster.Cluster, *cluster.Server) *cluster.Server{
 		"same address": func(c *cluster.Cluster, s *cluster.Server) *cluster.Server {
@@ -57,7 +57,8 @@ func TestRejoinWithWipedDisk(t *testing.T) {
 	}
 }
 
-// watchReplacement looks at every configuration until the new server has the old one's vote.
+// watchReplacement checks each Raft configuration until the new server has replaced the old one as
+// a voter.
 func watchReplacement(t *testing.T, c *cluster.Cluster, oldID, newID string) {
 	t.Helper()
 	seenWithout := false

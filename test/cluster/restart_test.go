@@ -8,12 +8,12 @@ import (
 	"llmos/test/cluster"
 )
 
-// TestRestart stops all servers at once and starts them: jobs that run, wait and have
-// ended, the ledger, the node and the keys are what they were, to the bit.
-func TestRestart(t *testing.T) {
+// TestStateSurvivesFullClusterRestart stops all servers and starts them again. Running, pending and
+// finished jobs, allocations, the node and idempotency keys must be unchanged.
+func TestStateSurvivesFullClusterRestart(t *testing.T) {
 	t.Parallel()
 	timing := steady()
-	timing.UnreachableAfter = time.Hour // the agent's silence must not change the state in between
+	timing.UnreachableAfter = time.Hour // the disconnected agent must not cause a state change
 	c := cluster.Start(t, 3, cluster.WithTiming(timing))
 	agent := c.Agent("rack1", 4, 2).Connect()
 	done := submit(t, c, job("done", 1, 1, 1), "r-done")
@@ -47,8 +47,9 @@ func TestRestart(t *testing.T) {
 	}
 }
 
-// TestDataDirectoryInUse starts a second server on the directory of a running one.
-func TestDataDirectoryInUse(t *testing.T) {
+// TestServerRejectsDataDirectoryInUse starts a second server on the data directory of a running
+// server.
+func TestServerRejectsDataDirectoryInUse(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 1)
 	second := &cluster.Server{Config: c.Servers[0].Config}
@@ -62,6 +63,6 @@ func TestDataDirectoryInUse(t *testing.T) {
 	if err := c.Servers[0].Stop(); err != nil {
 		t.Fatal(err)
 	}
-	c.Servers[0].Start() // the lock is free again
+	c.Servers[0].Start() // the directory lock has been released
 	submit(t, c, job("again", 1, 1, 0), "")
 }

@@ -11,7 +11,7 @@ import (
 	"llmos/test/cluster"
 )
 
-// The states and wishes that the conversations of this package speak of.
+// These constants are short names for the enum values that the tests in this package use.
 const (
 	running   = pb.TaskState_TASK_STATE_RUNNING
 	succeeded = pb.TaskState_TASK_STATE_SUCCEEDED
@@ -25,15 +25,15 @@ const (
 	conflict    = pb.ErrorKind_ERROR_KIND_CONFLICT
 )
 
-// steady is for conversations that a change of leader would interrupt: a busy machine must
-// not make one by accident.
+// steady returns timing with long election timeouts, for tests that a leader change would disturb.
+// A busy machine must not trigger an election by accident.
 func steady() server.Timing {
 	t := server.FastTiming()
 	t.HeartbeatTimeout, t.ElectionTimeout, t.LeaderLease = time.Second, time.Second, time.Second
 	return t
 }
 
-// job is a spec of count tasks with so much each.
+// job returns the spec of a batch job with count tasks, each with the given CPUs and GPUs.
 func job(name string, count int32, cpus int64, gpus int32) *pb.JobSpec {
 	return &pb.JobSpec{Name: name, Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 50, Roles: []*pb.RoleSpec{{
 		Name: "worker", Count: count, Command: []string{"true"},
@@ -58,7 +58,7 @@ func view(t *testing.T, c *cluster.Cluster, id string) *pb.JobView {
 	return v
 }
 
-// read gives a linearizable state of whoever leads.
+// read returns the state from a linearizable read on the current leader.
 func read(t *testing.T, c *cluster.Cluster) *state.State {
 	t.Helper()
 	var s *state.State
@@ -70,7 +70,7 @@ func read(t *testing.T, c *cluster.Cluster) *state.State {
 	return s
 }
 
-// awaitState waits until a state fulfils the condition, and gives that state.
+// awaitState waits until the cluster state satisfies the condition, and returns that state.
 func awaitState(t *testing.T, c *cluster.Cluster, what string, holds func(*state.State) bool) *state.State {
 	t.Helper()
 	var s *state.State
@@ -100,7 +100,7 @@ func wantKind(t *testing.T, what string, err error, kinds ...pb.ErrorKind) {
 	t.Errorf("%s: %v (%v), want %v", what, err, fault.Kind(err), kinds)
 }
 
-// wantEmptyLedger fails when anything is still allocated.
+// wantEmptyLedger fails the test if any resource is still allocated.
 func wantEmptyLedger(t *testing.T, s *state.State) {
 	t.Helper()
 	for a := range s.Allocations() {

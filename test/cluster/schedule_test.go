@@ -14,7 +14,7 @@ import (
 	"llmos/test/cluster"
 )
 
-// hasty is the policy of these conversations: a job may be stopped for another one at once.
+// hasty configures the scheduler so that a job can be preempted as soon as it starts.
 func hasty(t *testing.T, c *cluster.Cluster) *pb.SchedulerConfig {
 	t.Helper()
 	config := &pb.SchedulerConfig{MinRunMs: 1, UsageHalfLifeMs: -1}
@@ -24,7 +24,7 @@ func hasty(t *testing.T, c *cluster.Cluster) *pb.SchedulerConfig {
 	return config
 }
 
-// replace kills the leader, waits for the next one, and starts the killed one again.
+// replace kills the leader, waits for a new leader, and restarts the killed server.
 func replace(c *cluster.Cluster) {
 	killed := c.Leader()
 	c.Kill(killed)
@@ -32,16 +32,16 @@ func replace(c *cluster.Cluster) {
 	killed.Start()
 }
 
-// snapshotting is steady timing with a snapshot every few entries, so that a server that
-// starts again is restored from one.
+// snapshotting returns steady timing with a snapshot every few entries, so that a restarted server
+// restores from a snapshot.
 func snapshotting() server.Timing {
 	t := steady()
 	t.SnapshotThreshold, t.SnapshotInterval, t.TrailingLogs = 20, 50*time.Millisecond, 5
-	t.UnreachableAfter = time.Hour // an agent between two sessions is no event of these tests
+	t.UnreachableAfter = time.Hour // a reconnecting agent must not be marked unreachable
 	return t
 }
 
-// ran counts the events of a kind in a job's diary.
+// ran returns the messages of a job's events of the given kind.
 func ran(s *state.State, job, kind string) (out []string) {
 	for _, e := range s.JobEvents(job) {
 		if e.Kind == kind {
@@ -51,10 +51,10 @@ func ran(s *state.State, job, kind string) (out []string) {
 	return out
 }
 
-// TestPreemptionOutlivesTheLeader kills the leader while the victim of a preemption is being
-// stopped. The next leader neither stops anybody else nor gives the room away: the urgent
-// job gets it, and the victim comes back when that has ended.
-func TestPreemptionOutlivesTheLeader(t *testing.T) {
+// TestPreemptionSurvivesLeaderFailover kills the leader while a preempted job is stopping. The new
+// leader must not preempt another job or give the freed capacity away. The urgent job gets the
+// capacity, and the preempted job restarts after it.
+func TestPreemptionSurvivesLeaderFailover(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3, cluster.WithTiming(snapshotting()))
 	hasty(t, c)
@@ -116,7 +116,7 @@ func TestPreemptionOutlivesTheLeader(t *testing.T) {
 	wantEmptyLedger(t, c.WaitSameState())
 }
 
-// schedule is what operators have set and jobs have used, as a state holds it.
+// schedule is the scheduling configuration and the recorded usage in a state.
 type schedule struct {
 	config       *pb.SchedulerConfig
 	queues       []*pb.Queue
@@ -145,10 +145,10 @@ func equal[M proto.Message](t *testing.T, what string, got, want []M) {
 	}
 }
 
-// TestScheduleSurvivesRestart stops all servers with an array and a chain of dependencies
-// half way through. Queues, policy, reservation and usage are what they were, and the array
-// and the chain go on from where they stood, each copy and each job once.
-func TestScheduleSurvivesRestart(t *testing.T) {
+// TestSchedulingStateSurvivesRestart restarts all servers while an array job and a dependency chain
+// are half done. Queues, scheduler settings, reservations and usage must be unchanged. The array
+// job and the chain must continue and run each job exactly once.
+func TestSchedulingStateSurvivesRestart(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3, cluster.WithTiming(snapshotting()))
 	hasty(t, c)
@@ -219,10 +219,10 @@ func TestScheduleSurvivesRestart(t *testing.T) {
 	wantEmptyLedger(t, c.WaitSameState())
 }
 
-// TestUsageIsWhatWasHeld kills three leaders while jobs run and end, and then restores every
-// server. What the accounts of the days say is what the attempts held from their placement
-// to their end, no more and no less.
-func TestUsageIsWhatWasHeld(t *testing.T) {
+// TestUsageAccountingIsExactAcrossFailovers kills three leaders while jobs run and finish, and then
+// restores every server from a snapshot. The daily usage must equal the resources allocated to the
+// attempts from placement to end.
+func TestUsageAccountingIsExactAcrossFailovers(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -241,7 +241,7 @@ func TestUsageIsWhatWasHeld(t *testing.T) {
 		replace(c)
 		session = agent.Connect(append(reports(s, long, 1, running), reports(s, id, 1, running)...)...)
 		session.Report(reports(s, id, 1, succeeded)...)
-		session.Report(reports(s, id, 1, succeeded)...) // once more: it is charged once
+		session.Report(reports(s, id, 1, succeeded)...) // a duplicate report must not be charged twice
 	}
 	session.Report(reports(read(t, c), long, 1, succeeded)...)
 	s := c.WaitSameState()
@@ -259,7 +259,7 @@ func TestUsageIsWhatWasHeld(t *testing.T) {
 	wantSchedule(t, scheduleOf(after), scheduleOf(s))
 }
 
-// wantUsage compares the accounts of the days with the attempts of jobs of one task.
+// wantUsage compares the daily usage records with the attempts of the given single-task jobs.
 func wantUsage(t *testing.T, s *state.State, ids []string) {
 	t.Helper()
 	var gpu, cpu, jobs int64
@@ -283,9 +283,9 @@ func wantUsage(t *testing.T, s *state.State, ids []string) {
 	}
 }
 
-// TestCronFiresOnce kills the leader between the copies of a cron job: no due time starts
-// two copies, every copy has its due time, and the times follow the schedule.
-func TestCronFiresOnce(t *testing.T) {
+// TestCronFiresOncePerDueTimeAcrossFailovers kills the leader between the runs of a cron job. Each
+// run must have its own due time, and the due times must follow the schedule.
+func TestCronFiresOncePerDueTimeAcrossFailovers(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}

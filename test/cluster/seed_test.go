@@ -9,10 +9,10 @@ import (
 	"llmos/test/cluster"
 )
 
-// TestSeedExample runs the example: a node of 4 CPUs and 2 GPUs, job 1 with 2
-// CPUs and 1 GPU, job 2 with 1 CPU and 1 GPU. Both run at once; a third, which the example
-// would have failed, waits with a reason and runs when a GPU is free; nothing leaks.
-func TestSeedExample(t *testing.T) {
+// TestThirdJobIsPendingUntilGPUIsFree runs two single-GPU jobs at the same time on a node with 4
+// CPUs and 2 GPUs. A third job must be pending with a reason and start when a GPU is free. No
+// allocation may remain at the end.
+func TestThirdJobIsPendingUntilGPUIsFree(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3, cluster.WithTiming(steady()))
 	agent := c.Agent("node", 4, 2).Connect()
@@ -62,7 +62,7 @@ func TestSeedExample(t *testing.T) {
 	wantEmptyLedger(t, c.WaitSameState())
 }
 
-// wantAllocated checks the one node's page of the ledger.
+// wantAllocated checks the CPU and devices allocated on the cluster's only node.
 func wantAllocated(t *testing.T, s *state.State, cpuMilli int64, devices int) {
 	t.Helper()
 	for a := range s.Accounts() {

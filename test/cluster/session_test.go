@@ -9,9 +9,9 @@ import (
 	"llmos/test/cluster"
 )
 
-// TestOneSessionForEachNode opens a second session for a node: the first is ended with the
-// reason, and orders go to the second alone.
-func TestOneSessionForEachNode(t *testing.T) {
+// TestNewAgentSessionReplacesOldSession opens a second session for a node. The first session must
+// end with a conflict error, and only the second may receive assignments.
+func TestNewAgentSessionReplacesOldSession(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 1, cluster.WithTiming(steady()))
 	agent := c.Agent("node", 4, 0)
@@ -39,8 +39,7 @@ func TestOneSessionForEachNode(t *testing.T) {
 	}
 }
 
-// TestFollowersKeepNoSessions sends an agent to each follower: it is told who leads.
-func TestFollowersKeepNoSessions(t *testing.T) {
+func TestFollowersRedirectAgentsToLeader(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3, cluster.WithTiming(steady()))
 	agent := c.Agent("node", 4, 0)
@@ -54,9 +53,9 @@ func TestFollowersKeepNoSessions(t *testing.T) {
 	}
 }
 
-// TestReportsAreAcknowledgedAfterCommit cuts the leader off with an agent still connected to
-// it. It can commit nothing now, so it may not acknowledge; the next leader has the report
-// only when the agent, which kept it, sends it again.
+// TestReportsAreAcknowledgedAfterCommit partitions the leader while an agent is connected to it.
+// The leader cannot commit, so it must not acknowledge the agent's report. The new leader receives
+// the report only when the agent sends it again.
 func TestReportsAreAcknowledgedAfterCommit(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3, cluster.WithTiming(steady()))
@@ -89,9 +88,9 @@ func TestReportsAreAcknowledgedAfterCommit(t *testing.T) {
 	wantEmptyLedger(t, c.WaitSameState())
 }
 
-// TestTasksSurviveTheLeader kills the leader while a task runs: the agent finds the next
-// leader and nothing about the task has changed.
-func TestTasksSurviveTheLeader(t *testing.T) {
+// TestRunningTasksSurviveLeaderFailover kills the leader while a job runs. The agent must reconnect
+// to the new leader with its tasks unchanged.
+func TestRunningTasksSurviveLeaderFailover(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3, cluster.WithTiming(steady()))
 	agent := c.Agent("node", 4, 2)

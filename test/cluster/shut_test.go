@@ -8,9 +8,10 @@ import (
 	"llmos/transport"
 )
 
-// TestShutOutNode: the certificate of a node in foreign hands opens nothing at any server, and what runs there runs elsewhere; the node
-// comes back by a new token alone, and with another key. One that was only forgotten comes back by itself.
-func TestShutOutNode(t *testing.T) {
+// TestRevokedNodeIsRejectedByEveryServer revokes a compromised node. Every server must reject its
+// certificate, and its tasks must move to another node. The node can rejoin only with a new token
+// and a new key. A node that was removed without revocation rejoins automatically.
+func TestRevokedNodeIsRejectedByEveryServer(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3, cluster.WithTiming(steady()))
 	taken := c.Agent("taken", 4, 0)

@@ -14,8 +14,9 @@ import (
 	"llmos/test/cluster"
 )
 
-// snapshots gives the newest index of the snapshots in a server's directory, and their
-// names as <term>-<index>, which a snapshot keeps when it is sent to another server.
+// snapshots returns the highest snapshot index in a server's data directory, and the snapshot names
+// in the form <term>-<index>. That part of a name stays the same when the snapshot is sent to
+// another server.
 func snapshots(t *testing.T, s *cluster.Server) (newest uint64, names map[string]bool) {
 	t.Helper()
 	names = map[string]bool{}
@@ -24,7 +25,7 @@ func snapshots(t *testing.T, s *cluster.Server) (newest uint64, names map[string
 		t.Fatal(err)
 	}
 	for _, e := range entries {
-		parts := strings.Split(e.Name(), "-") // term, index, time; an unfinished one ends in .tmp
+		parts := strings.Split(e.Name(), "-") // TERM-INDEX-TIME; an unfinished snapshot ends in .tmp
 		if len(parts) != 3 || strings.HasSuffix(e.Name(), ".tmp") {
 			continue
 		}
@@ -38,10 +39,10 @@ func snapshots(t *testing.T, s *cluster.Server) (newest uint64, names map[string
 	return newest, names
 }
 
-// TestSnapshotAndRestore leaves a follower so far behind that the log no longer has what it
-// lacks: it must take the leader's snapshot. Afterwards its state is the others', and the
-// idempotency keys from before are in it, also when all servers start from their snapshots.
-func TestSnapshotAndRestore(t *testing.T) {
+// TestLaggingFollowerCatchesUpFromSnapshot lets a follower fall behind the truncated log, so that
+// it must install the leader's snapshot. Its state must then match the other servers and include
+// earlier idempotency keys, also after all servers restart from their snapshots.
+func TestLaggingFollowerCatchesUpFromSnapshot(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -66,7 +67,7 @@ func TestSnapshotAndRestore(t *testing.T) {
 	lagging.Start()
 	c.WaitSameState()
 	_, taken := snapshots(t, lagging)
-	_, newer := snapshots(t, leader) // it may have taken one more before it sent one
+	_, newer := snapshots(t, leader) // the leader may have taken a newer snapshot before sending one
 	maps.Copy(offered, newer)
 	if !overlap(offered, taken) {
 		t.Errorf("the follower has snapshots %v and the leader offered %v: none was installed", taken, offered)

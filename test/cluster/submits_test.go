@@ -11,8 +11,8 @@ import (
 	"llmos/test/cluster"
 )
 
-// The size of the storm: so many submits from so many clients. They come in waves of equal
-// size; in the middle of every wave but the last the leader is killed.
+// These constants size the submit load. The submits arrive in equal waves, and the leader is killed
+// in the middle of every wave except the last.
 const (
 	stormSubmits = 500
 	stormClients = 8
@@ -20,10 +20,10 @@ const (
 	wave         = stormSubmits / (stormKills + 1)
 )
 
-// TestSubmitStorm kills the leader again and again while eight clients submit. A submit
-// that was acknowledged is there, once; keys that are sent again give the same job; all
-// servers have the same state.
-func TestSubmitStorm(t *testing.T) {
+// TestAcknowledgedSubmitsSurviveLeaderKills repeatedly kills the leader while eight clients submit
+// jobs. Each acknowledged job must exist exactly once, a repeated idempotency key must return the
+// same job, and all servers must have the same state.
+func TestAcknowledgedSubmitsSurviveLeaderKills(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -52,7 +52,7 @@ func TestSubmitStorm(t *testing.T) {
 		leader := c.Leader()
 		terms[termOf(leader)] = true
 		c.Kill(leader)
-		c.Leader() // of the two that remain
+		c.Leader() // wait for the two remaining servers to elect a leader
 		leader.Start()
 		for range wave - wave/2 {
 			<-storm.ended
@@ -75,13 +75,13 @@ func TestSubmitStorm(t *testing.T) {
 
 type storm struct {
 	t     *testing.T
-	ended chan struct{} // one for each submit that has ended
+	ended chan struct{} // receives one value per completed submit
 
 	mu   sync.Mutex
-	jobs map[string]string // key to the acknowledged job
+	jobs map[string]string // acknowledged job ID by idempotency key
 }
 
-// submit sends the request number n until it is acknowledged.
+// submit sends request number n until it is acknowledged.
 func (s *storm) submit(api *client.Client, n int) {
 	ctx, cancel := context.WithTimeout(context.Background(), cluster.WaitTimeout)
 	defer cancel()
@@ -96,7 +96,7 @@ func (s *storm) submit(api *client.Client, n int) {
 	s.ended <- struct{}{}
 }
 
-// judge compares what was acknowledged with what is there.
+// judge checks that the jobs in the state match the acknowledged submits.
 func (s *storm) judge(st *state.State) {
 	s.t.Helper()
 	keys := map[string]string{}
@@ -116,7 +116,7 @@ func (s *storm) judge(st *state.State) {
 	}
 }
 
-// repeat sends a part of the keys again.
+// repeat sends every 25th request again with its original idempotency key.
 func (s *storm) repeat(api *client.Client, c *cluster.Cluster) {
 	s.t.Helper()
 	for n := 0; n < stormSubmits; n += 25 {

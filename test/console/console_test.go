@@ -1,5 +1,5 @@
-// Package console has a browser use the web console on real clusters, and take pictures of its pages. What it does there
-// is written in server/web/console/test.
+// Package console tests the web console in a browser against real clusters and takes screenshots of
+// its pages. The browser scripts are in server/web/console/test.
 package console
 
 import (
@@ -19,11 +19,12 @@ import (
 	"llmos/test/rig"
 )
 
-const patience = 5 * time.Minute // for everything that a browser does in one test
+const patience = 5 * time.Minute // timeout for all browser actions in one test
 
 var linkForm = regexp.MustCompile(`http://llmos\.localhost:\d+/#[A-Z0-9]+`)
 
-// tools gives what the tests need beside Go, which make test-console has made.
+// tools has the paths of the binaries, browser, scripts and screenshot directory that make
+// test-console prepares.
 type tools struct{ root, bin, chromium, scripts, pictures string }
 
 func find(t *testing.T) tools {
@@ -52,7 +53,7 @@ func find(t *testing.T) tools {
 	return tools{root, bin, chromium, filepath.Join(root, "server/web/console/node_modules/.cache/llmos-test"), pictures}
 }
 
-// browse has a script use the console that a link leads to.
+// browse runs a browser script against the console at link.
 func (tl tools) browse(t *testing.T, script, link string, env ...string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -66,7 +67,8 @@ func (tl tools) browse(t *testing.T, script, link string, env ...string) {
 	t.Logf("%s", out)
 }
 
-// open runs a command that prints a link to the console, until the test ends.
+// open starts a command that prints a console link, and returns the link. The command runs until
+// the test ends.
 func open(t *testing.T, cmd *exec.Cmd) (link string) {
 	t.Helper()
 	cmd.Stderr = os.Stderr
@@ -88,7 +90,7 @@ func open(t *testing.T, cmd *exec.Cmd) (link string) {
 	for lines := bufio.NewScanner(out); lines.Scan(); fmt.Fprintln(&said, lines.Text()) {
 		if link = linkForm.FindString(lines.Text()); link != "" {
 			go func() {
-				for lines.Scan() { // what else it says is for people
+				for lines.Scan() { // drain the remaining output
 				}
 			}()
 			return link
@@ -106,7 +108,7 @@ func freeAddr(t *testing.T) string {
 	return fmt.Sprintf("127.0.0.1:%d", port)
 }
 
-func TestDev(t *testing.T) {
+func TestConsoleInBrowserOnDevCluster(t *testing.T) {
 	f := find(t)
 	t.Parallel()
 	dir := t.TempDir()
@@ -115,7 +117,7 @@ func TestDev(t *testing.T) {
 	f.browse(t, "dev", open(t, cmd))
 }
 
-func TestThreeServers(t *testing.T) {
+func TestConsoleInBrowserOnThreeServerCluster(t *testing.T) {
 	f := find(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -1,5 +1,6 @@
-// Package copies runs clusters of real servers whose data folders are copied, put back to an earlier time and started in any order,
-// and holds them to what they have acknowledged. RUNS says how many; make copies goes through twenty.
+// Package copies checks that real servers lose no acknowledged write when their data directories
+// are copied, rolled back and started in any order. RUNS sets the number of runs; make copies does
+// twenty.
 package copies
 
 import (
@@ -23,7 +24,7 @@ const (
 	rounds    = 3
 )
 
-// history is one run: a cluster, and what it has acknowledged.
+// history is one test run: a cluster and the jobs that it has acknowledged.
 type history struct {
 	*testing.T
 	*rand.Rand
@@ -32,8 +33,7 @@ type history struct {
 	acked map[string]string // job ID by name
 }
 
-// TestNothingAcknowledgedIsLost is the promise.
-func TestNothingAcknowledgedIsLost(t *testing.T) {
+func TestAcknowledgedJobsSurviveDataDirRollback(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -68,7 +68,7 @@ func TestNothingAcknowledgedIsLost(t *testing.T) {
 	}
 }
 
-// submit has the servers that run acknowledge some jobs.
+// submit submits a few jobs to the running servers and records the acknowledged ones.
 func (h *history) submit() {
 	h.Helper()
 	cl, err := h.c.Client()
@@ -87,7 +87,8 @@ func (h *history) submit() {
 	}
 }
 
-// round puts one server back to an earlier time after another has lagged behind, or starts its copy.
+// round makes one server lag, and then either rolls back another server's data directory or starts
+// a copy of it.
 func (h *history) round() {
 	order := h.Perm(3)
 	old, lagging, knows := h.c.Servers[order[0]], h.c.Servers[order[1]], h.c.Servers[order[2]]
@@ -97,7 +98,7 @@ func (h *history) round() {
 	h.must(old.Start())
 	h.must(h.c.WaitReady(h.ctx))
 	lagging.Kill()
-	h.submit() // by the two others, of which one forgets
+	h.submit() // committed by the other two servers, one of which is rolled back later
 	old.Kill()
 	switch what := h.IntN(3); what {
 	case 0, 1:
@@ -127,7 +128,7 @@ func (h *history) round() {
 	}
 }
 
-// leader names who leads, if a server says that anybody does.
+// leader returns the ID of the current leader, or "" if no server reports one.
 func (h *history) leader() string {
 	ctx, cancel := context.WithTimeout(h.ctx, time.Second)
 	defer cancel()
@@ -138,7 +139,8 @@ func (h *history) leader() string {
 	return status.LeaderId
 }
 
-// check waits until all servers vote again, under whatever ID, and looks for every job.
+// check waits until all servers are voters again, possibly under new IDs, and verifies that every
+// acknowledged job exists.
 func (h *history) check() {
 	h.Helper()
 	if err := h.c.WaitReady(h.ctx); err != nil {

@@ -16,17 +16,17 @@ import (
 )
 
 const (
-	// installed names the variable by which make says that the frameworks are there.
+	// installed is the environment variable that make sets when the ML frameworks are installed.
 	installed = "LLMOS_TEST_FRAMEWORKS"
-	// place is the label by which the ranks of a job come to different nodes.
+	// place is the node label that spreads the ranks of a job across different nodes.
 	place = "place"
 )
 
-// example is a job file and what it must reach whatever is broken on the way.
+// example is an example job file and the loss that it must reach despite injected failures.
 type example struct {
 	field string
-	bound float64 // of the held-out loss
-	above float64 // what its loss at the first step exceeds: the bound is learned, not given
+	bound float64 // upper bound on the final held-out loss
+	above float64 // lower bound on the first loss, which proves that the model learned
 }
 
 var examples = []example{
@@ -36,12 +36,13 @@ var examples = []example{
 	{"recommendation", 0.92, 1.0},
 }
 
-// clusterTimeout is for a machine with many others at work; a quiet one takes a quarter of it.
+// clusterTimeout allows for a busy machine. An idle machine needs about a quarter of it.
 const clusterTimeout = 24 * time.Minute
 
-// TestFields runs the four examples one after the other on three servers and three agents, which
-// share no folder for them, and breaks all that can break under each; see story.
-func TestFields(t *testing.T) {
+// TestFrameworkExamplesTrainThroughFailures runs the four examples in turn on three servers and
+// three agents without a shared directory. It injects the failures described at story into each
+// job.
+func TestFrameworkExamplesTrainThroughFailures(t *testing.T) {
 	if os.Getenv(installed) == "" {
 		t.Skip("make e2e-frameworks installs the frameworks and runs this")
 	}
@@ -74,7 +75,7 @@ func TestFields(t *testing.T) {
 	}
 }
 
-// spec is the example's job file, with its ranks on different nodes.
+// spec loads the example's job file and places its ranks on different nodes.
 func (e example) spec(t *testing.T) *pb.JobSpec {
 	t.Helper()
 	root, err := rig.Root()
@@ -100,7 +101,7 @@ var (
 	ending    = regexp.MustCompile(`(?m)^\[\d+\] held-out loss ([0-9.]+) after (\d+) steps`)
 )
 
-// judge reads what the ranks of the first and of the last attempt said.
+// judge checks the logs of the first and the last attempt.
 func (s *story) judge() {
 	s.t.Helper()
 	last := s.said(lastAttempt)
@@ -135,7 +136,7 @@ func (s *story) judge() {
 
 func atoi(s string) int { n, _ := strconv.Atoi(s); return n }
 
-// said is the merged log of an attempt.
+// said returns the merged log of an attempt.
 func (s *story) said(attempt int) string {
 	s.t.Helper()
 	out, err := s.c.Command(s.ctx, "logs", "--attempt", strconv.Itoa(attempt), s.id).CombinedOutput()
@@ -145,7 +146,7 @@ func (s *story) said(attempt int) string {
 	return string(out)
 }
 
-// causes are the events of the job.
+// causes returns the messages of the job's events.
 func (s *story) causes() string {
 	var out []string
 	for _, e := range s.view().GetEvents() {

@@ -11,20 +11,22 @@ import (
 	"llmos/test/rig"
 )
 
-// withLightning names the variable by which make says that Lightning is there, which CI has no time to install.
+// withLightning is the environment variable that make sets when Lightning is installed. CI skips
+// Lightning because it takes too long to install.
 const withLightning = "LLMOS_TEST_LIGHTNING"
 
-// script is a program as the documentation of its framework writes it, and how a person runs it there.
+// script is a training program written as its framework's documentation recommends, with the
+// command that runs it.
 type script struct {
 	name    string
-	flags   string   // of llmos run
-	command []string // seen from the environments of make frameworks, and from testdata
-	want    []string // lines that it prints, without the numbers of tasks before them
+	flags   string   // flags for llmos run
+	command []string // paths are relative to the make frameworks environments or to testdata
+	want    []string // expected log lines, without the rank prefix
 }
 
-// TestScripts runs programs that know nothing of llmos, on two nodes with two devices each, without a framework, a variable
-// or a flag of theirs for it.
-func TestScripts(t *testing.T) {
+// TestUnmodifiedFrameworkScriptsRun runs programs that were not written for llmos on two nodes with
+// two devices each. The jobs use no framework-specific setting, environment variable or flag.
+func TestUnmodifiedFrameworkScriptsRun(t *testing.T) {
 	if os.Getenv(installed) == "" {
 		t.Skip("make e2e-frameworks installs the frameworks and runs this")
 	}
@@ -40,8 +42,9 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// TestLightning: Lightning starts a process for each device of a task by itself.
-func TestLightning(t *testing.T) {
+// TestLightningLaunchesOneProcessPerDevice checks that Lightning can start its own process for each
+// device of a task.
+func TestLightningLaunchesOneProcessPerDevice(t *testing.T) {
 	if os.Getenv(withLightning) == "" {
 		t.Skip("make e2e-lightning installs Lightning and runs this")
 	}
@@ -52,7 +55,8 @@ func TestLightning(t *testing.T) {
 			[]string{"rank 0 of 4 took 4 steps", "rank 1 of 4 took 4 steps", "rank 2 of 4 took 4 steps", "rank 3 of 4 took 4 steps"}},
 		{"fabric run", "-n 4 --gpus 1", []string{"lightning/bin/fabric", "run", "fabric_sum.py"},
 			[]string{"process 0 of 4: the sum is 10", "process 1 of 4: the sum is 10", "process 2 of 4: the sum is 10", "process 3 of 4: the sum is 10"}},
-		// Debian's PyTorch is older than torch.distributed.checkpoint.
+		// This case uses the Lightning environment because Debian's PyTorch predates
+		// torch.distributed.checkpoint.
 		{"dcp in memory", "-n 2 --retries 1 --checkpoint-memory 1s", []string{"lightning/bin/python", "sharded.py"},
 			[]string{"rank 0 went on from 20 to 30", "rank 1 went on from 20 to 130"}},
 	})

@@ -19,17 +19,16 @@ import (
 )
 
 const (
-	newVersion  = "upgraded" // what main.version is in the newer program
-	lastAttempt = 3          // one more for the rank that is killed, and one for the host that is lost
-	goesOn      = 3          // steps that prove that a training goes on
+	newVersion  = "upgraded" // value of main.version in the upgraded binary
+	lastAttempt = 3          // the first attempt, plus one each for the killed rank and the lost host
+	goesOn      = 3          // number of steps that shows that training continues
 	stopWithin  = 20 * time.Second
 	patience    = time.Minute
 	killRank    = 1
 )
 
-// story is the life of one job under which everything is broken in turn: the agent of a rank is killed
-// and started again, the agent of rank 0 is replaced by a newer program, a rank is killed, and the host
-// of rank 0 is lost.
+// story runs one training job through four failures in order. A rank's agent is killed and
+// restarted, the agent of rank 0 is upgraded, a rank is killed, and the host of rank 0 is lost.
 type story struct {
 	ctx     context.Context
 	t       *testing.T
@@ -37,16 +36,16 @@ type story struct {
 	cl      *client.Client
 	example example
 	id      string
-	upgrade string // path of the newer program
+	upgrade string // path of the upgraded binary
 	trail   *rig.LeakChecker
 	first   string // log of the first attempt
 
-	views  chan *pb.JobView // the newest
+	views  chan *pb.JobView // holds the latest view of the job
 	newest *pb.JobView
 	over   chan error
 }
 
-// begin submits the example and follows it.
+// begin submits the example job and starts watching it.
 func (e example) begin(ctx context.Context, t *testing.T, c *rig.Cluster) *story {
 	t.Helper()
 	cl, err := c.Client()
@@ -64,7 +63,7 @@ func (e example) begin(ctx context.Context, t *testing.T, c *rig.Cluster) *story
 	t.Cleanup(cancel)
 	go func() {
 		s.over <- cl.WatchJob(ctx, s.id, func(v *pb.JobView) error {
-			select { // the newest takes the place of one that nobody has looked at
+			select { // replace an unread view with the latest one
 			case <-s.views:
 			default:
 			}
@@ -77,7 +76,7 @@ func (e example) begin(ctx context.Context, t *testing.T, c *rig.Cluster) *story
 
 func (s *story) view() *pb.JobView { return s.newest }
 
-// until waits for a view as wanted. A job that ends before is a failure.
+// until waits for a job view that satisfies ok. It fails the test if the job ends first.
 func (s *story) until(what string, ok func(*pb.JobView) bool) {
 	s.t.Helper()
 	for {
@@ -95,7 +94,7 @@ func (s *story) until(what string, ok func(*pb.JobView) bool) {
 	}
 }
 
-// step is how far rank 0 is.
+// step returns the latest step that rank 0 has reported.
 func step(v *pb.JobView) int64 { return stepOf(v, 0) }
 
 func stepOf(v *pb.JobView, rank int) int64 {
@@ -107,7 +106,7 @@ func stepOf(v *pb.JobView, rank int) int64 {
 	return 0
 }
 
-// play goes through the whole story.
+// play injects each failure in turn and checks the job's recovery.
 func (s *story) play() {
 	s.until("progress", func(v *pb.JobView) bool { return v.GetJob().GetEpoch() == 1 && step(v) >= 1 })
 	s.note()
@@ -130,7 +129,7 @@ func (s *story) play() {
 	if want := fmt.Sprintf("rank %d: ", killRank); !strings.Contains(s.causes(), want) {
 		s.t.Errorf("the cause of the first end does not begin with %q: %s", want, s.causes())
 	}
-	s.first = s.said(1) // now, while all of its hosts are there
+	s.first = s.said(1) // read the log now, before one of its hosts is lost
 	s.note()
 
 	s.untilSafe(2)
@@ -157,8 +156,8 @@ func (s *story) play() {
 	s.gone("when the lost host is back")
 }
 
-// unharmed does something to the agent of a rank and holds the job to have noticed nothing: the same
-// processes in the same attempt, which go on. That the rank does is told by its new agent alone.
+// unharmed applies harm to a rank's agent and checks that the job is unaffected: the same processes
+// keep making progress in the same attempt. Only the new agent can report that progress.
 func (s *story) unharmed(what string, rank int, harm func(*rig.Process)) {
 	s.t.Helper()
 	before := s.processes()
@@ -178,7 +177,7 @@ func (s *story) unharmed(what string, rank int, harm func(*rig.Process)) {
 	s.t.Logf("%s: %d processes go on at step %d", what, len(before), step(s.view()))
 }
 
-// shown waits until `llmos nodes` shows the newer version of a node.
+// shown waits until `llmos nodes` shows the upgraded version for a node.
 func (s *story) shown(a *rig.Process) {
 	s.t.Helper()
 	s.eventually("llmos nodes to show the newer version of "+a.Name, func() (string, error) {
@@ -192,7 +191,7 @@ func (s *story) shown(a *rig.Process) {
 	})
 }
 
-// eventually asks again and again until nothing is missing.
+// eventually polls missing until it returns an empty string, and fails the test on timeout.
 func (s *story) eventually(what string, missing func() (string, error)) {
 	s.t.Helper()
 	deadline := time.Now().Add(patience)
@@ -212,7 +211,7 @@ func (s *story) eventually(what string, missing func() (string, error)) {
 	}
 }
 
-// untilSafe waits until a step that this attempt has saved is on two nodes, all parts of it.
+// untilSafe waits until a checkpoint of the given attempt is fully replicated on two nodes.
 func (s *story) untilSafe(epoch uint64) {
 	s.t.Helper()
 	safe := func(v *pb.CheckpointView) bool {
@@ -226,13 +225,13 @@ func (s *story) untilSafe(epoch uint64) {
 	})
 }
 
-// gone holds the job to have left no process and no cgroup with one.
+// gone checks that the job has left no process and no populated cgroup behind.
 func (s *story) gone(when string) {
 	s.t.Helper()
 	if s.trail.Cgroups() == 0 {
 		s.t.Errorf("no cgroup of a task was ever seen")
 	}
-	s.eventually("nothing to be left of "+s.id+" "+when, func() (string, error) { // a shim goes last, after it has told the end
+	s.eventually("nothing to be left of "+s.id+" "+when, func() (string, error) { // a shim exits last, after it has reported the task's end
 		left, err := s.trail.Leaks()
 		return strings.Join(left, "\n"), err
 	})
@@ -252,7 +251,7 @@ func (s *story) start(a *rig.Process) {
 	}
 }
 
-// agentOf is the agent of a rank's node.
+// agentOf returns the agent on a rank's node.
 func (s *story) agentOf(rank int) *rig.Process { return s.agent(s.view().GetTasks()[rank].GetNodeId()) }
 
 func (s *story) agent(node string) *rig.Process {
@@ -272,7 +271,7 @@ func (s *story) agent(node string) *rig.Process {
 	return nil
 }
 
-// processes gives every process that carries the job's environment, with the task that it is of.
+// processes maps the PID of every process that has the job's environment to its task.
 func (s *story) processes() map[int]string {
 	s.t.Helper()
 	entries, err := os.ReadDir("/proc")
@@ -295,7 +294,7 @@ func (s *story) processes() map[int]string {
 	return found
 }
 
-// killProgram ends the training program of a task by SIGKILL, and nothing else of it.
+// killProgram sends SIGKILL to a task's training program, but not to the task's other processes.
 func (s *story) killProgram(task string) {
 	s.t.Helper()
 	killed := 0

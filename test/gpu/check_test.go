@@ -1,5 +1,6 @@
-// Package gpu holds check.sh, which tries llmos on a host with real GPUs, and the test of its own logic on hosts
-// without one: pretended devices, and stand-ins for nvidia-smi and for the driver's library.
+// Package gpu contains check.sh, which tests llmos on a host with real GPUs. The Go tests check the
+// script itself on hosts without a GPU, using simulated devices and fakes for nvidia-smi and the
+// driver library.
 package gpu
 
 import (
@@ -23,10 +24,11 @@ const (
 	patience = 8 * time.Minute
 )
 
-// pretend gives the environment of a host with two GPUs, whose memory is in use as jobs take it.
+// pretend returns the environment of a host with two simulated GPUs, whose memory usage follows
+// what the jobs allocate.
 func pretend(t *testing.T, seen string) []string {
 	t.Helper()
-	dir, err := os.MkdirTemp("/tmp", "gpucheck") // jobs of any user write there
+	dir, err := os.MkdirTemp("/tmp", "gpucheck") // must be writable by jobs of any user
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,7 +61,7 @@ func pretend(t *testing.T, seen string) []string {
 		"LLMOS_CHECK_LIBCUDA="+library, "LLMOS_CHECK_INSTALL=no")
 }
 
-// free does the driver's part when a process ends: its memory is nobody's.
+// free simulates the driver by releasing the GPU memory of each process that exits.
 func free(t *testing.T, files []string) {
 	tick, done := time.NewTicker(50*time.Millisecond), make(chan struct{})
 	ended := make(chan struct{})
@@ -85,7 +87,7 @@ func free(t *testing.T, files []string) {
 	t.Cleanup(func() { tick.Stop(); close(done); <-ended })
 }
 
-// check runs the script and gives its table.
+// check runs check.sh, and returns its result table and whether it succeeded.
 func check(t *testing.T, env []string, parts ...string) (table string, good bool) {
 	t.Helper()
 	root, err := rig.Root()
@@ -100,7 +102,7 @@ func check(t *testing.T, env []string, parts ...string) (table string, good bool
 	defer cancel()
 	cmd := exec.CommandContext(ctx, filepath.Join(root, "test/gpu/check.sh"), append([]string{t.TempDir()}, parts...)...)
 	cmd.Env = append(env, "LLMOS_CHECK_PROGRAM="+filepath.Join(bin, "llmos"))
-	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // it ends what it has started
+	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // on SIGTERM, the script stops the processes that it started
 	cmd.WaitDelay = time.Minute
 	out, err := cmd.CombinedOutput()
 	t.Logf("%v\n%s", err, out)
@@ -108,8 +110,9 @@ func check(t *testing.T, env []string, parts ...string) (table string, good bool
 	return table, err == nil
 }
 
-// TestCheckOnPretendedGPUs has every part that needs neither PyTorch nor a model find all right.
-func TestCheckOnPretendedGPUs(t *testing.T) {
+// TestCheckScriptPassesOnSimulatedGPUs runs every part of check.sh that needs neither PyTorch nor a
+// model.
+func TestCheckScriptPassesOnSimulatedGPUs(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -122,7 +125,7 @@ func TestCheckOnPretendedGPUs(t *testing.T) {
 			}
 			for _, part := range strings.Fields(parts) {
 				want := "right   "
-				if part == "ranks" { // nothing is installed
+				if part == "ranks" { // skipped, because its dependencies are not installed
 					want = "untried "
 				}
 				if !strings.Contains(table, "\n"+want+" "+part+" ") {
@@ -133,8 +136,9 @@ func TestCheckOnPretendedGPUs(t *testing.T) {
 	}
 }
 
-// TestCheckFindsFaults gives nvidia-smi a GPU that the agent does not see.
-func TestCheckFindsFaults(t *testing.T) {
+// TestCheckScriptDetectsInventoryMismatch makes nvidia-smi list a GPU that the agent does not
+// detect.
+func TestCheckScriptDetectsInventoryMismatch(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}

@@ -18,9 +18,10 @@ import (
 	"llmos/server/jobspec"
 )
 
-// TestExamples validates every code block of the manual, and every command that a sentence mentions.
-// TestManualExamples in test/e2e also runs the blocks that are marked with "run".
-func TestExamples(t *testing.T) {
+// TestManualCodeBlocksAreValid validates every code block of the manual, and every command that a
+// sentence mentions. TestManualExamples in test/e2e also runs the blocks that are marked with
+// "run".
+func TestManualCodeBlocksAreValid(t *testing.T) {
 	root, tree := repositoryRoot(t), cli.CommandTree()
 	for _, page := range readAll(t) {
 		t.Run(page.Path, func(t *testing.T) {
@@ -127,7 +128,7 @@ func checkPython(src string) error {
 	return nil
 }
 
-func TestWrongBlocksAreReported(t *testing.T) {
+func TestInvalidCodeBlocksAreReported(t *testing.T) {
 	for _, markdown := range []string{
 		"```\nllmos ps\n```",
 		"```sh ran\nllmos ps\n```",

@@ -62,8 +62,8 @@ func checkLink(root string, from *Page, link string) error {
 	return nil
 }
 
-// TestLinks checks the links of every Markdown file in the repository.
-func TestLinks(t *testing.T) {
+// TestMarkdownLinksResolve checks the links of every Markdown file in the repository.
+func TestMarkdownLinksResolve(t *testing.T) {
 	root := repositoryRoot(t)
 	checked := 0
 	err := filepath.WalkDir(root, func(file string, entry os.DirEntry, err error) error {

@@ -142,7 +142,7 @@ func checkMention(tree *cobra.Command, words []string) error {
 	return nil
 }
 
-func TestWrongShellExamplesAreReported(t *testing.T) {
+func TestInvalidShellExamplesAreReported(t *testing.T) {
 	for script, want := range map[string]string{
 		`KEY=$(llmos key create --name "$USER") && sudo llmos ps -a | head`: "",
 		`make bench-compare BASE=main`:                                      "",
@@ -162,7 +162,7 @@ func TestWrongShellExamplesAreReported(t *testing.T) {
 	}
 }
 
-func TestWrongMentionsAreReported(t *testing.T) {
+func TestInvalidInlineCommandsAreReported(t *testing.T) {
 	tree := cli.CommandTree()
 	for mention, want := range map[string]string{
 		"logs -f":               "",

@@ -8,8 +8,9 @@ import (
 	"testing"
 )
 
-// TestMutantsMatchTheSource checks that each mutant still applies and names an existing test.
-func TestMutantsMatchTheSource(t *testing.T) {
+// TestMutantsApplyAndNameExistingTests checks that each mutant still matches the source code and
+// names a test that exists.
+func TestMutantsApplyAndNameExistingTests(t *testing.T) {
 	const root = "../.."
 	all, err := loadMutants(root)
 	if err != nil || len(all) == 0 {
@@ -29,7 +30,7 @@ func TestMutantsMatchTheSource(t *testing.T) {
 	}
 }
 
-func TestClassify(t *testing.T) {
+func TestClassifyParsesGoTestOutput(t *testing.T) {
 	for output, want := range map[string]outcome{
 		"=== RUN   TestA\n--- PASS: TestA (0.00s)\n":                                  passed,
 		"=== RUN   TestA\n--- FAIL: TestA (0.00s)\n    --- PASS: TestA/b (0.00s)\n":   failed,

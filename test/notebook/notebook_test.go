@@ -1,5 +1,5 @@
-// Package notebook has a real Jupyter server work in a job of a real cluster, and cuts the way to it. make test-notebook
-// installs Jupyter and runs it.
+// Package notebook runs a real Jupyter server as a job on a real cluster, and interrupts the
+// network connection to it. make test-notebook installs Jupyter and runs the test.
 package notebook
 
 import (
@@ -19,12 +19,13 @@ import (
 )
 
 const (
-	installed = "LLMOS_TEST_NOTEBOOK" // the virtual environment that has Jupyter
-	silence   = 2 * time.Minute       // of the network; LLMOS_TEST_CUT has another time
+	installed = "LLMOS_TEST_NOTEBOOK" // names the virtual environment in which Jupyter is installed
+	silence   = 2 * time.Minute       // default length of the outage; LLMOS_TEST_CUT overrides it
 	patience  = time.Minute
 )
 
-// cell defines a function, has the cluster call it, and counts on while nobody looks.
+// cell is notebook code that runs a function on the cluster and starts a background thread that
+// counts seconds.
 const cell = `
 import llmos, threading, time
 kept = {"factor": 7}
@@ -40,9 +41,10 @@ def on():
 threading.Thread(target=on, daemon=True).start()
 `
 
-// TestNotebook: a kernel in a job sends a function to the cluster, and goes on with its variables after two minutes without a
-// network, at the same address.
-func TestNotebook(t *testing.T) {
+// TestJupyterKernelSurvivesNetworkOutage submits a function from a kernel that runs in a job. After
+// a two-minute network outage, the kernel must be reachable at the same address and still have its
+// variables.
+func TestJupyterKernelSurvivesNetworkOutage(t *testing.T) {
 	venv := os.Getenv(installed)
 	if venv == "" {
 		t.Skip("make test-notebook installs Jupyter and runs this")
@@ -73,7 +75,7 @@ func TestNotebook(t *testing.T) {
 	}
 
 	verb := c.Command(ctx, "notebook", "--no-browser", "--gpus", "1", "--cpu", "500m", "-e", "PYTHONPATH="+filepath.Join(root, "agent/sdk/python/src"), "--server", way.addr())
-	verb.Env = append(verb.Env, "VIRTUAL_ENV="+venv, "PATH="+filepath.Join(venv, "bin")+":"+os.Getenv("PATH")) // as activate does
+	verb.Env = append(verb.Env, "VIRTUAL_ENV="+venv, "PATH="+filepath.Join(venv, "bin")+":"+os.Getenv("PATH")) // the same variables that the activate script sets
 	verb.Dir, verb.Stderr = t.TempDir(), t.Output()
 	verb.Cancel = func() error { return verb.Process.Signal(os.Interrupt) }
 	out, err := verb.StdoutPipe()
@@ -107,7 +109,7 @@ func TestNotebook(t *testing.T) {
 	way.silence(true)
 	t.Logf("there is no network for %s", cut)
 	select {
-	case <-time.After(cut): // what is tested is that time
+	case <-time.After(cut): // the length of the outage is part of the test
 	case <-ctx.Done():
 		t.Fatal(ctx.Err())
 	}

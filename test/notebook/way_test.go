@@ -5,13 +5,14 @@ import (
 	"sync"
 )
 
-// way passes connections on to an address, until the network is silent: then nothing comes through, and nobody is told. What was
-// open is forgotten when it speaks again, as routers do.
+// way is a TCP proxy that can simulate a network outage. During the outage, it drops all traffic
+// without closing connections. When the outage ends, it discards the old connections, as a NAT
+// router would.
 type way struct {
 	net.Listener
 	to   string
 	mu   sync.Mutex
-	mute chan struct{} // closed when it speaks again; nil: it does
+	mute chan struct{} // closed when the outage ends; nil if there is no outage
 	open map[net.Conn]bool
 }
 
@@ -77,7 +78,7 @@ func (w *way) wait() {
 	}
 }
 
-// silence cuts the network, or mends it.
+// silence starts or ends a simulated network outage.
 func (w *way) silence(on bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()

@@ -1,5 +1,6 @@
-// Package packages installs what `make packages` makes into roots that hold little more than a shell, as somebody would
-// on a host without Go and git, and runs jobs there. `make e2e-packages` calls it; it needs root and Debian's packages.
+// Package packages installs the output of `make packages` into minimal root file systems without Go
+// or git, and runs jobs there. `make e2e-packages` runs the tests, which need root and access to
+// Debian's packages.
 package packages
 
 import (
@@ -13,7 +14,8 @@ import (
 	"llmos/test/rig/oldkernel"
 )
 
-// TestMain lets the test's program be the one that refuses newer system calls.
+// TestMain lets the test binary act as a wrapper that blocks newer system calls, to simulate an old
+// kernel.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == oldkernel.Subcommand {
 		os.Exit(oldkernel.Main(os.Args[2:]))
@@ -21,7 +23,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// made gives the newest package of a pattern.
+// made returns the path of the newest built package that matches pattern.
 func made(t *testing.T, pattern string) string {
 	t.Helper()
 	dir := os.Getenv("LLMOS_TEST_PACKAGES")
@@ -35,7 +37,7 @@ func made(t *testing.T, pattern string) string {
 	return found[0]
 }
 
-// run runs a command and gives what it says.
+// run runs a command and returns its output.
 func run(t *testing.T, name string, args ...string) string {
 	t.Helper()
 	out, err := exec.Command(name, args...).CombinedOutput()
@@ -45,7 +47,8 @@ func run(t *testing.T, name string, args ...string) string {
 	return string(out)
 }
 
-// rootOf unpacks Debian packages, and those they depend on, into an empty folder, and tells dpkg there that it has them.
+// rootOf unpacks Debian packages and their dependencies into an empty directory, and registers them
+// in that directory's dpkg database.
 func rootOf(t *testing.T, names ...string) string {
 	t.Helper()
 	root, debs := t.TempDir(), t.TempDir()
@@ -75,11 +78,11 @@ func rootOf(t *testing.T, names ...string) string {
 	return root
 }
 
-// scriptLimit is how long a script may take, in seconds.
+// scriptLimit is the timeout for a script, in seconds.
 const scriptLimit = "400"
 
-// apart runs a script of testdata with namespaces of its own for processes, mounts and the network: nothing is left of it,
-// and nobody else is met. Newer system calls than the era's are refused to all of it.
+// apart runs a script from testdata in new PID, mount and network namespaces, so that it is
+// isolated and leaves nothing behind. System calls newer than era are blocked.
 func apart(t *testing.T, era, script string, args ...string) {
 	t.Helper()
 	command := []string{oldkernel.Subcommand, era, "unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "timeout", scriptLimit,
@@ -91,9 +94,10 @@ func apart(t *testing.T, era, script string, args ...string) {
 	t.Logf("%s", out)
 }
 
-// TestDeb installs the .deb over its predecessor while a job runs, and starts servers and agents as the units do, where an old
-// runtime of containers refuses what it does not know.
-func TestDeb(t *testing.T) {
+// TestDebPackageUpgradeKeepsJobRunning installs the .deb over an earlier version while a job runs,
+// and starts the server and agent as the systemd units do. Unknown system calls are blocked, as in
+// an old container runtime.
+func TestDebPackageUpgradeKeepsJobRunning(t *testing.T) {
 	deb := made(t, "llmos_*_amd64.deb")
 	root, parts := rootOf(t, "dash"), t.TempDir()
 	run(t, "dpkg-deb", "-R", deb, parts)
@@ -112,8 +116,9 @@ func TestDeb(t *testing.T) {
 	apart(t, "old-runtime", "deb.sh", root, before, deb)
 }
 
-// TestWheel installs the wheel beside a bare Python, and runs the first job of README.md on a kernel of 2013.
-func TestWheel(t *testing.T) {
+// TestWheelInstallsAndRunsJobOnOldKernel installs the wheel with a minimal Python, and runs the
+// first job in README.md with only the system calls of Linux 3.10.
+func TestWheelInstallsAndRunsJobOnOldKernel(t *testing.T) {
 	wheel := made(t, "llmos-*x86_64.whl")
 	root := rootOf(t, "dash", "python3-minimal", "libpython3-stdlib", "python3-pip-whl")
 	run(t, "cp", wheel, filepath.Join(root, "tmp"))

@@ -8,8 +8,9 @@ import (
 	"testing"
 )
 
-// TestMissingCommit: who names a commit that the clone lacks hears in one sentence how to get it.
-func TestMissingCommit(t *testing.T) {
+// TestMissingCommitErrorExplainsHowToFetch checks the error for a commit that is not in the clone,
+// for example because the clone is shallow.
+func TestMissingCommitErrorExplainsHowToFetch(t *testing.T) {
 	full, shallow := t.TempDir(), filepath.Join(t.TempDir(), "shallow")
 	run := func(args ...string) {
 		t.Helper()

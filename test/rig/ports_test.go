@@ -2,7 +2,7 @@ package rig
 
 import "testing"
 
-func TestClustersSideBySideShareNoPort(t *testing.T) {
+func TestConcurrentClustersUseDistinctPorts(t *testing.T) {
 	one, other := &Cluster{}, &Cluster{}
 	defer one.Close()
 	defer other.Close()
@@ -14,7 +14,7 @@ func TestClustersSideBySideShareNoPort(t *testing.T) {
 		t.Fatal(err)
 	}
 	portMu.Lock()
-	nextPort = port - 1 // as another process that comes by
+	nextPort = port - 1 // simulate another process that tries the same port
 	portMu.Unlock()
 	if again, err := FreePort(); err != nil || again == port {
 		t.Errorf("port %d was given again (%v)", port, err)

@@ -1,5 +1,5 @@
-// Package security tries what has broken other systems, on a cluster of its own, and holds llmos to its promises: each test is one of
-// them. It runs real processes on this machine alone.
+// Package security checks that llmos is not open to attacks that have affected similar systems.
+// Each test covers one security guarantee. The tests run real processes on the local machine only.
 package security
 
 import (
@@ -27,13 +27,14 @@ import (
 	"llmos/transport"
 )
 
-const patience = 3 * time.Minute // of a machine with other work on it
+const patience = 3 * time.Minute // a generous timeout, for busy machines
 
-// cluster is one for all tests of the package: they leave it as it was, but for jobs that have ended.
+// cluster is shared by all tests in the package. A test must leave it unchanged, apart from
+// finished jobs.
 type cluster struct {
 	*rig.Cluster
 	ctx    context.Context
-	member string // client folder of somebody who is a member of queue vision
+	member string // client directory of a member of the queue vision
 }
 
 var shared *cluster
@@ -50,7 +51,7 @@ func run(m *testing.M) int {
 	}
 	defer os.RemoveAll(dir)
 	shared, err = begin(ctx, dir)
-	if shared != nil { // also one that was not set up to its end
+	if shared != nil { // also clean up after an incomplete setup
 		defer shared.Close()
 	}
 	if err != nil {
@@ -66,10 +67,10 @@ func begin(ctx context.Context, dir string) (*cluster, error) {
 		return nil, err
 	}
 	cfg := rig.Config{Bin: bin, Dir: dir, Servers: 1, Agents: 2, Devices: "none", Timing: "fast"}
-	if os.Geteuid() == 0 { // members' tasks do not run as root
+	if os.Geteuid() == 0 { // a member's tasks cannot run as root
 		cfg.AgentArgs = func(int) []string { return []string{"--user", "nobody"} }
 	}
-	if err := os.Chmod(dir, 0o755); err != nil { // what protects the servers' files are their own modes
+	if err := os.Chmod(dir, 0o755); err != nil { // only their own permissions may protect the server's files
 		return nil, err
 	}
 	running, err := rig.Start(ctx, cfg)
@@ -92,7 +93,8 @@ func begin(ctx context.Context, dir string) (*cluster, error) {
 	return c, err
 }
 
-// as runs a verb with the credentials of a client folder, and gives all that it said.
+// as runs an llmos command with the credentials in the given client directory, and returns its
+// combined output.
 func (c *cluster) as(client string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(c.ctx, patience)
 	defer cancel()
@@ -102,7 +104,8 @@ func (c *cluster) as(client string, args ...string) (string, error) {
 	return string(out), err
 }
 
-// refused fails the test unless a verb was refused with a word.
+// refused returns a function that fails the test unless a command failed with output that contains
+// word.
 func refused(t *testing.T, word string) func(string, error) {
 	return func(out string, err error) {
 		t.Helper()
@@ -112,8 +115,9 @@ func refused(t *testing.T, word string) func(string, error) {
 	}
 }
 
-// TestNobodyWithoutALogin: Ray runs whatever reaches its port.
-func TestNobodyWithoutALogin(t *testing.T) {
+// TestUnauthenticatedRequestsAreRejected checks that a client without credentials cannot submit a
+// job. Ray, by contrast, runs any job that reaches its port.
+func TestUnauthenticatedRequestsAreRejected(t *testing.T) {
 	c := shared
 	server := c.Servers[0].Addr
 	spec := &pb.JobSpec{Name: "stranger", Roles: []*pb.RoleSpec{{Name: "worker", Count: 1, Command: []string{"true"}}}}
@@ -137,7 +141,8 @@ func TestNobodyWithoutALogin(t *testing.T) {
 	}
 }
 
-// http asks the HTTP API of the server, with credentials unless they are nil, and gives the status.
+// http sends a request to the server's HTTP API and returns the status code. If creds is nil, the
+// request has no client certificate.
 func (c *cluster) http(t *testing.T, creds *tls.Certificate, method, path string, header http.Header) int {
 	t.Helper()
 	conf := &tls.Config{InsecureSkipVerify: true}
@@ -163,8 +168,9 @@ func (c *cluster) http(t *testing.T, creds *tls.Certificate, method, path string
 	return resp.StatusCode
 }
 
-// TestNobodyTakesAnotherRole: a person's certificate neither is an agent's nor a server's, and an agent's is no other agent's.
-func TestNobodyTakesAnotherRole(t *testing.T) {
+// TestCertificateCannotActInAnotherRole checks that a user's certificate cannot be used as an agent
+// or a server, and that one agent cannot impersonate another.
+func TestCertificateCannotActInAnotherRole(t *testing.T) {
 	c := shared
 	person := load(t, filepath.Join(c.member, "tls"))
 	agent := load(t, filepath.Join(c.Agents[0].DataDir, "tls"))
@@ -208,8 +214,9 @@ func dial(t *testing.T, addr string, creds *transport.Credentials, want pb.Membe
 	return conn
 }
 
-// TestOldAttemptsSpeakForNobody: an agent's word counts for the attempt that it runs, and for no other.
-func TestOldAttemptsSpeakForNobody(t *testing.T) {
+// TestAgentCanActOnlyForOwnCurrentAttempt checks that the server denies an agent's request on
+// behalf of another agent's task or another attempt.
+func TestAgentCanActOnlyForOwnCurrentAttempt(t *testing.T) {
 	c := shared
 	if out, err := c.as(c.member, "run", "--queue", "vision", "--name", "lasting", "--", "sleep", "600"); err != nil {
 		t.Fatalf("%v: %s", err, out)
@@ -244,7 +251,7 @@ func TestOldAttemptsSpeakForNobody(t *testing.T) {
 	}
 }
 
-// reads tries every way to a file that a program has which runs for somebody else.
+// reads is a task script that tries several ways to read the private key at the path $1.
 const reads = `key=$1
 try() { "$@" 2>/dev/null | grep -q "PRIVATE KEY" && echo "read by: $*"; }
 try cat "$key"
@@ -258,8 +265,9 @@ ln "$key" out/hard 2>/dev/null
 echo tried
 `
 
-// TestTheAuthoritysKeyStaysWithTheServer: whoever has it can make any certificate. A server's host may run tasks too.
-func TestTheAuthoritysKeyStaysWithTheServer(t *testing.T) {
+// TestTaskCannotReadCAPrivateKey runs a task on the server's host, which is a supported setup.
+// Anyone with the CA key could issue any certificate.
+func TestTaskCannotReadCAPrivateKey(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("without root, agent and server run as the user that runs the tasks")
 	}
@@ -278,7 +286,7 @@ func TestTheAuthoritysKeyStaysWithTheServer(t *testing.T) {
 		t.Errorf("%v: %s", err, out)
 	}
 	pulled := filepath.Join(work, "pulled")
-	if out, err := c.as(c.member, "data", "pull", "found", pulled); err == nil { // what it left need not have been kept
+	if out, err := c.as(c.member, "data", "pull", "found", pulled); err == nil { // the job's output may not have been published
 		found, _ := exec.Command("grep", "-rl", "PRIVATE KEY", pulled).Output()
 		if len(found) > 0 {
 			t.Errorf("its results hold the key: %s %s", found, out)
@@ -288,8 +296,9 @@ func TestTheAuthoritysKeyStaysWithTheServer(t *testing.T) {
 	refused(t, "")(c.as(c.member, "plan", "--queue", "vision", "--mount", filepath.Dir(key)+":/data", "--", "cat", "/data/ca.key"))
 }
 
-// TestATokenLetsOneIn: whoever reads it in a log later is too late.
-func TestATokenLetsOneIn(t *testing.T) {
+// TestLoginTokenIsSingleUse checks that a used token is worthless, for example to someone who later
+// finds it in a log.
+func TestLoginTokenIsSingleUse(t *testing.T) {
 	c := shared
 	token, err := c.Run(c.ctx, "token", "create", "--for", "erin", "--role", "viewer", "--queue", "vision", "--quiet")
 	if err != nil {
@@ -304,8 +313,9 @@ func TestATokenLetsOneIn(t *testing.T) {
 	refused(t, "used")(login("thief"))
 }
 
-// TestPagesOfOthersChangeNothing: a browser sends its certificate along, whoever's page makes it ask.
-func TestPagesOfOthersChangeNothing(t *testing.T) {
+// TestCrossOriginWritesAreRejected checks the protection against cross-site request forgery. A
+// browser sends its client certificate regardless of which page makes the request.
+func TestCrossOriginWritesAreRejected(t *testing.T) {
 	c := shared
 	tlsDir := filepath.Join(c.ClientDir(), "tls")
 	admin, err := tls.LoadX509KeyPair(filepath.Join(tlsDir, "node.crt"), filepath.Join(tlsDir, "node.key"))
@@ -322,8 +332,9 @@ func TestPagesOfOthersChangeNothing(t *testing.T) {
 	}
 }
 
-// TestNamesStayText: what somebody calls a job or themselves writes into no terminal and begins no formula.
-func TestNamesStayText(t *testing.T) {
+// TestNamesCannotInjectEscapesOrFormulas checks that job and user names cannot inject terminal
+// escape sequences or spreadsheet formulas.
+func TestNamesCannotInjectEscapesOrFormulas(t *testing.T) {
 	c := shared
 	for _, name := range []string{"\x1b[2Jcleared", "=1+1", "@sum", "a\nb", "<b>"} {
 		refused(t, "name")(c.as(c.member, "run", "--queue", "vision", "--name", name, "--", "true"))

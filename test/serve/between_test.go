@@ -17,7 +17,8 @@ import (
 	"llmos/test/rig"
 )
 
-// pageText is a page that asks by OpenAI's own client, as it is in npm, and tells its server what it got.
+// pageText is a web page that calls the gateway with the unmodified OpenAI client from npm, and
+// posts the results to its own server.
 const pageText = `<!doctype html><script type="module">
 import OpenAI, { toFile } from "/openai/index.mjs";
 const said = {};
@@ -36,7 +37,7 @@ try {
 await fetch("/said", { method: "POST", body: JSON.stringify(said) });
 </script>`
 
-// page has a browser show a page of another origin, which asks the gateway.
+// page checks that a page from another origin can call the gateway in a browser.
 func (s *site) page(t *testing.T) {
 	chromium, err := exec.LookPath("chromium")
 	if err != nil {
@@ -66,7 +67,7 @@ func (s *site) page(t *testing.T) {
 	}
 }
 
-// begin starts a program; what it gives ends it, with its own children.
+// begin starts a program and returns a function that kills the program and its children.
 func begin(t *testing.T, cmd *exec.Cmd) (stop func()) {
 	t.Helper()
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
@@ -79,8 +80,9 @@ func begin(t *testing.T, cmd *exec.Cmd) (stop func()) {
 	}
 }
 
-// nginx stands before the gateway with Debian's configuration, of which only the folders are others. The first word of a stream must
-// come while the engine still waits for leave to write the second.
+// nginx checks streaming through nginx with Debian's default configuration, in which only the paths
+// are changed. The first word of a stream must arrive while the engine is still blocked before the
+// second.
 func (s *site) nginx(t *testing.T) {
 	installed := filepath.Join(s.root, "bin/engines/nginx")
 	conf, err := os.ReadFile(filepath.Join(installed, "etc/nginx/nginx.conf"))
@@ -124,7 +126,7 @@ func (s *site) nginx(t *testing.T) {
 	}
 }
 
-// through asks for a chat completion as soon as somebody listens.
+// through sends a chat completion request to url, and retries until the proxy accepts connections.
 func (s *site) through(t *testing.T, url, body string) *http.Response {
 	t.Helper()
 	tick := time.NewTicker(20 * time.Millisecond)
@@ -147,7 +149,7 @@ func (s *site) through(t *testing.T, url, body string) *http.Response {
 	}
 }
 
-// alone starts a gateway that belongs to no server, and gives its URL once it answers.
+// alone starts a standalone gateway, and returns its URL once it responds.
 func (s *site) alone(t *testing.T) (url string, stop func()) {
 	t.Helper()
 	port, err := rig.FreePort()

@@ -13,7 +13,8 @@ import (
 	"testing"
 )
 
-// calls are what OpenAI's clients for Python and Node get of a scribe, by the names of clients/every.py.
+// calls has the results that the OpenAI clients for Python and Node must get from the echo engine.
+// The keys are the call names in clients/every.py.
 var calls = map[string]any{
 	"chat":                         "You said: hello",
 	"chat, streamed":               []any{"You ", "said: ", "hello"},
@@ -67,16 +68,16 @@ var calls = map[string]any{
 	"a request's ID":               "req_",
 }
 
-// failure is an error that a client raises: its type, and a part of its words.
+// failure is an error that a client must raise: its type and a substring of its message.
 type failure struct{ kind, text string }
 
-// chained are what LangChain's clients get.
+// chained has the results that the LangChain clients must get.
 var chained = map[string]any{
 	"invoke": "You said: hello", "stream": "You said: hello", "usage": 5.0, "batch": []any{"You said: a", "You said: b"},
 	"tools": []any{[]any{"weather", object{"city": "Paris"}}}, "responses": "You said:", "embeddings": []any{[]any{1.0, 0.5}, []any{3.0, 0.5}},
 }
 
-// newScribes is a site where two replicas answer as org/scribe.
+// newScribes returns a site on which two replicas of the echo engine serve the model org/scribe.
 func newScribes(t *testing.T) *site {
 	t.Helper()
 	s := newSite(t)
@@ -94,16 +95,17 @@ func newScribes(t *testing.T) *site {
 	return s
 }
 
-// TestClients has the clients that people use go through all that they can ask, each at another door.
-func TestClients(t *testing.T) {
+// TestOpenAICompatibleClientsWorkThroughGateway runs every supported call of several popular
+// clients. The clients use different gateways.
+func TestOpenAICompatibleClientsWorkThroughGateway(t *testing.T) {
 	s := newScribes(t)
 	alone, stop := s.alone(t)
 	defer stop()
-	others := []string{s.doors[2], alone, ""} // who keeps no files of a client
+	others := []string{s.doors[2], alone, ""} // gateways that do not store a client's uploaded files
 	engines := filepath.Join(s.root, "bin", "engines")
 	python := filepath.Join(engines, "python/bin/python")
 	for i, c := range []struct {
-		name, needs string // a stamp of engines.sh
+		name, needs string // needs is a stamp file that engines.sh writes
 		command     []string
 		want        map[string]any
 	}{
@@ -129,7 +131,7 @@ func TestClients(t *testing.T) {
 	t.Run("behind nginx", s.nginx)
 }
 
-// compare holds what a client said to what it should have got.
+// compare checks a client's JSON output against the expected results.
 func compare(t *testing.T, out []byte, want map[string]any) {
 	t.Helper()
 	var got map[string]any

@@ -12,7 +12,8 @@ import (
 	"time"
 )
 
-// TestMain makes this program a counter or a scribe when it runs as a task.
+// TestMain runs the counting engine or the echo engine instead of the tests when the binary is
+// started as a task.
 func TestMain(m *testing.M) {
 	if os.Getenv(echoEngineEnv) != "" {
 		fmt.Fprintln(os.Stderr, runEchoEngine())
@@ -25,8 +26,7 @@ func TestMain(m *testing.M) {
 	os.Exit(1)
 }
 
-// TestLoadJudges holds the load to seeing what is wrong with an answer.
-func TestLoadJudges(t *testing.T) {
+func TestLoadGeneratorDetectsMalformedStreams(t *testing.T) {
 	chunk := func(content string) string {
 		return `data: {"choices":[{"index":0,"delta":{"content":"` + content + `"},"finish_reason":null}]}` + "\n\n"
 	}
@@ -49,9 +49,9 @@ func TestLoadJudges(t *testing.T) {
 	}
 }
 
-// TestCounterUnderLoad runs the load on a counter itself: every answer is whole, and a door that is
-// not there is passed by.
-func TestCounterUnderLoad(t *testing.T) {
+// TestLoadGeneratorSkipsUnreachableGateway runs the load generator directly against a counting
+// engine and one dead address. Every response must be complete.
+func TestLoadGeneratorSkipsUnreachableGateway(t *testing.T) {
 	engine := httptest.NewServer(&countingEngine{pause: time.Microsecond, name: "a"})
 	defer engine.Close()
 	gone := httptest.NewServer(http.NotFoundHandler())

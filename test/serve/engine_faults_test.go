@@ -15,13 +15,14 @@ import (
 )
 
 const (
-	illNumbers = 15  // of an answer, 20 ms each
-	illRounds  = 200 // requests of each client: a minute
+	illNumbers = 15  // tokens per response, at 20 ms each
+	illRounds  = 200 // requests per client, which take about a minute
 )
 
-// TestThreeOfFourAreIll: one replica hangs, one fails at once and one dies of a request that comes again and again. All others' requests
-// are answered, through one gateway and through three. It says how long the slowest took, beside the slowest of a service that is well.
-func TestThreeOfFourAreIll(t *testing.T) {
+// TestRequestsSucceedWithThreeOfFourReplicasFaulty makes one replica hang, one return errors and
+// one crash on a repeated poison request. All other requests must succeed, with one gateway and
+// with three. The test logs the worst latency next to that of a healthy service.
+func TestRequestsSucceedWithThreeOfFourReplicasFaulty(t *testing.T) {
 	for _, doors := range []int{1, 3} {
 		t.Run(fmt.Sprint(doors, " gateways"), func(t *testing.T) { threeOfFourAreIll(t, doors) })
 	}
@@ -52,7 +53,7 @@ func threeOfFourAreIll(t *testing.T, doors int) {
 		again := time.NewTicker(500 * time.Millisecond)
 		defer again.Stop()
 		for n := 0; ctx.Err() == nil; n++ {
-			_ = s.whole(ctx, n, poisonUser) // whatever becomes of it
+			_ = s.whole(ctx, n, poisonUser) // the result of the poison request does not matter
 			<-again.C
 		}
 	})
@@ -65,7 +66,7 @@ func threeOfFourAreIll(t *testing.T, doors int) {
 	}
 }
 
-// slowestOf has clients ask so often, and gives the longest time that a whole answer took.
+// slowestOf makes each client send the given number of requests, and returns the highest latency.
 func (s *site) slowestOf(name string, rounds int) time.Duration {
 	slowest := make([]time.Duration, streams)
 	var clients sync.WaitGroup
@@ -84,7 +85,8 @@ func (s *site) slowestOf(name string, rounds int) time.Duration {
 	return slices.Max(slowest).Round(time.Millisecond)
 }
 
-// whole asks for an answer that is no stream: a stream that has begun ends with its replica, whatever a gateway does.
+// whole sends a non-streaming request. A gateway can retry such a request, but cannot recover a
+// stream that has already started.
 func (s *site) whole(ctx context.Context, door int, user string) error {
 	body := fmt.Sprintf(`{"model":"count","max_tokens":%d,"user":%q,"messages":[{"role":"user","content":"Count"}]}`, illNumbers, user)
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, s.doors[door%len(s.doors)]+"/v1/chat/completions", strings.NewReader(body))

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// said is what a client got from the model; see clients.
+// said is the JSON output of a script in the clients directory, with the model's responses.
 type said struct {
 	Models        []string
 	Answers       []string
@@ -21,12 +21,13 @@ type said struct {
 	Unknown       string
 }
 
-// facts are in the answers to the clients' questions, in their order.
+// facts lists the word that must appear in the answer to each of the clients' questions.
 var facts = []string{"Tokyo", "Paris"}
 
-// TestModel serves SmolLM2-135M by the README's own command and asks it by OpenAI's clients for Python
-// and Node. Both get the same true answers, as one who asks the engine itself does.
-func TestModel(t *testing.T) {
+// TestRealModelAnswersOpenAIClients serves SmolLM2-135M with the command from the README, and
+// queries it with the OpenAI clients for Python and Node. Both must get correct answers that match
+// those from a direct request to the engine.
+func TestRealModelAnswersOpenAIClients(t *testing.T) {
 	s := newSite(t)
 	s.run(strings.Fields(s.readme("bin/llmos serve"))[1:]...)
 	v := s.until("smollm2", "replicas", ready(2))
@@ -55,7 +56,7 @@ func TestModel(t *testing.T) {
 	}
 	for name, other := range map[string]said{"Node": byNode, "the engine itself": direct} {
 		other.Alike, other.Unlike = byPython.Alike, byPython.Unlike // the last digits differ
-		other.Unknown = byPython.Unknown                            // each client has its words, and an engine takes any name
+		other.Unknown = byPython.Unknown                            // error texts differ by client, and the engine accepts any model name
 		if !reflect.DeepEqual(other, byPython) {
 			t.Errorf("%s says %+v, and Python got %+v", name, other, byPython)
 		}
@@ -63,7 +64,7 @@ func TestModel(t *testing.T) {
 	t.Logf("%q; texts that mean the same are %.2f alike, others %.2f", byPython.Answers, byPython.Alike, byPython.Unlike)
 }
 
-// readme gives the README's command that begins so.
+// readme returns the command in the README that starts with begin.
 func (s *site) readme(begin string) string {
 	s.t.Helper()
 	src, err := os.ReadFile(filepath.Join(s.root, "README.md"))
@@ -79,7 +80,7 @@ func (s *site) readme(begin string) string {
 	return ""
 }
 
-// ask runs a client against a door.
+// ask runs a client script against a gateway and returns the script's results.
 func (s *site) ask(door string, client []string) said {
 	s.t.Helper()
 	cmd := exec.CommandContext(s.ctx, client[0], client[1:]...)

@@ -15,16 +15,16 @@ import (
 )
 
 const (
-	sequences   = 3  // of each run; SEQUENCES asks for more
-	ofSite      = 20 // that one cluster is put through
-	devices     = 6  // of a site
+	sequences   = 3  // default number of sequences; SEQUENCES overrides it
+	ofSite      = 20 // maximum number of sequences per cluster
+	devices     = 6  // devices per cluster
 	askedAtOnce = 8
 )
 
-// TestSequences does to a service what months bring: updates, scalings, crashes, drained nodes and full clusters, in random order
-// and into each other, while others ask it. No request fails but those that a crashed replica had begun to answer, and each sequence
-// ends in the state that was asked for.
-func TestSequences(t *testing.T) {
+// TestServiceSurvivesRandomOperationSequences applies overlapping updates, scaling, crashes, node
+// drains and full clusters to a service under load, in random order. Only requests that a crashed
+// replica had started to answer may fail. Each sequence must end in the requested state.
+func TestServiceSurvivesRandomOperationSequences(t *testing.T) {
 	left := sequences
 	if many, err := strconv.Atoi(os.Getenv("SEQUENCES")); err == nil {
 		left = many
@@ -49,7 +49,7 @@ func TestSequences(t *testing.T) {
 	}
 }
 
-// months is one service, and what is done to it.
+// months applies random operations to one service under load, and tracks the expected state.
 type months struct {
 	*site
 	load     *loadGenerator
@@ -129,14 +129,14 @@ func (m *months) scale(replicas int32) {
 	m.run("scale", "count", fmt.Sprint(replicas))
 }
 
-// crash kills a replica, if others answer.
+// crash kills a replica if at least one other replica is ready.
 func (m *months) crash() {
 	m.t.Helper()
 	v, err := m.cl.GetJob(m.ctx, &pb.GetJobRequest{JobId: "count"})
 	if err != nil || v.GetService().GetReady() < 2 {
 		return
 	}
-	if m.killed(m.replica("count").GetJob().GetId()) { // else it has just given way to another one
+	if m.killed(m.replica("count").GetJob().GetId()) { // false if the replica has just been replaced
 		m.say("a crash")
 		m.crashes++
 	}
@@ -152,7 +152,7 @@ func (m *months) drain() {
 	m.run("drain", m.drained, "--now")
 }
 
-// fill takes all devices that the service leaves free.
+// fill starts jobs that occupy every device that the service does not use.
 func (m *months) fill() {
 	m.t.Helper()
 	if m.fillers > 0 {
@@ -165,7 +165,7 @@ func (m *months) fill() {
 	}
 }
 
-// clear ends what is in the way of the service.
+// clear removes the obstacles that earlier operations created, such as the jobs started by fill.
 func (m *months) clear() {
 	m.t.Helper()
 	for ; m.fillers > 0; m.fillers-- {

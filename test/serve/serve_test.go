@@ -17,23 +17,25 @@ import (
 )
 
 const (
-	// installed names the variable by which make says that the engines are there.
+	// installed is the environment variable that make sets when the inference engines are
+	// installed.
 	installed = "LLMOS_TEST_ENGINES"
 
-	patience   = 8 * time.Minute // for everything, on a machine with many others at work
-	streams    = 20              // at a time, while things break
-	between    = 100             // requests that end between two breakages
-	countTasks = 3               // replicas of the counter
+	patience   = 8 * time.Minute // overall timeout, generous enough for a busy machine
+	streams    = 20              // concurrent streams during the failures
+	between    = 100             // requests that complete between two failures
+	countTasks = 3               // replicas of the counting engine
 )
 
-// site is a cluster with a door at each server, and a key.
+// site is the harness of the serving tests: a cluster with a gateway on each server, and an API
+// key.
 type site struct {
 	ctx   context.Context
 	t     *testing.T
 	c     *rig.Cluster
 	cl    pb.ClusterServiceClient
 	root  string
-	doors []string // URLs
+	doors []string // gateway URLs
 	key   string
 }
 
@@ -78,7 +80,7 @@ func newSite(t *testing.T) *site {
 	return s
 }
 
-// run runs a verb of llmos in the repository, as the README does.
+// run runs an llmos command in the repository root, where the README's commands run.
 func (s *site) run(args ...string) string {
 	s.t.Helper()
 	cmd := s.c.Command(s.ctx, args...)
@@ -92,7 +94,7 @@ func (s *site) run(args ...string) string {
 	return string(out)
 }
 
-// until waits until the service is as wanted.
+// until waits until the named service satisfies ok, and returns its view.
 func (s *site) until(name, what string, ok func(*pb.JobView) bool) *pb.JobView {
 	s.t.Helper()
 	tick := time.NewTicker(50 * time.Millisecond)
@@ -124,7 +126,8 @@ func ready(n int32) func(*pb.JobView) bool {
 	}
 }
 
-// countJob is the job file of a counter, by this test's own program.
+// countJob writes the job file of a service that runs the test binary as a counting engine, and
+// returns its path.
 func (s *site) countJob(pause time.Duration) string {
 	s.t.Helper()
 	exe, err := os.Executable()
@@ -149,9 +152,10 @@ resources: {cpu: 100m, memory: 64Mi}
 	return path
 }
 
-// TestBreakage breaks what can break below twenty streams. No request may fail that had not begun to be
-// answered, and those that had end with an error event, or with the gateway that they went through.
-func TestBreakage(t *testing.T) {
+// TestFailuresAffectOnlyInFlightStreams injects failures while twenty streams run. A request whose
+// response has not started must not fail. A started stream may end only with an error event or with
+// the loss of its gateway.
+func TestFailuresAffectOnlyInFlightStreams(t *testing.T) {
 	s := newSite(t)
 	s.run("serve", s.countJob(20*time.Millisecond))
 	s.until("count", "replicas", ready(countTasks))
@@ -161,7 +165,8 @@ func TestBreakage(t *testing.T) {
 	ended := make(chan struct{})
 	go func() { defer close(ended); l.run(ctx, streams) }()
 	defer func() { stop(); <-ended }()
-	// after does something and says what became of the requests until the service is whole again.
+	// after injects one failure, and checks the outcome of the requests until the service has
+	// recovered.
 	after := func(what string, cutMax, tornMax int, do func()) {
 		t.Helper()
 		began := time.Now()
@@ -224,7 +229,7 @@ func (s *site) start(p *rig.Process) {
 	}
 }
 
-// replica is one of a service that takes requests.
+// replica returns one of the service's ready replicas.
 func (s *site) replica(service string) *pb.JobView {
 	s.t.Helper()
 	list, err := s.cl.ListJobs(s.ctx, &pb.ListJobsRequest{})
@@ -244,14 +249,14 @@ func (s *site) replica(service string) *pb.JobView {
 	return nil
 }
 
-// engine is the address of one of a service's engines.
+// engine returns the URL of the engine in one of the service's replicas.
 func (s *site) engine(service string) string {
 	s.t.Helper()
 	ports := s.replica(service).GetAllocations()[0].GetPorts()
-	return fmt.Sprintf("http://127.0.0.1:%d", ports[len(ports)-1]) // behind that of the rendezvous
+	return fmt.Sprintf("http://127.0.0.1:%d", ports[len(ports)-1]) // the engine's port follows the rendezvous port
 }
 
-// agentOf is the agent that runs the replica.
+// agentOf returns the agent that runs the replica.
 func (s *site) agentOf(v *pb.JobView) *rig.Process {
 	s.t.Helper()
 	nodes, err := s.cl.ListNodes(s.ctx, &pb.ListNodesRequest{})
@@ -269,7 +274,7 @@ func (s *site) agentOf(v *pb.JobView) *rig.Process {
 	return nil
 }
 
-// kill ends the program of a job by SIGKILL, and neither its shim nor its agent.
+// kill sends SIGKILL to a job's program, but not to its shim or agent.
 func (s *site) kill(job string) {
 	s.t.Helper()
 	if !s.killed(job) {
@@ -277,7 +282,7 @@ func (s *site) kill(job string) {
 	}
 }
 
-// killed does the same, if the program runs.
+// killed is like kill, but reports whether the program was running instead of failing the test.
 func (s *site) killed(job string) bool {
 	s.t.Helper()
 	exe, err := os.Executable()

@@ -13,7 +13,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// blueTeam describes blue's objects. Red may know every value here.
+// blueTeam describes the objects of team blue, the victim. Team red, the attacker, may know every
+// value here.
 type blueTeam struct {
 	identifiers []string          // names and IDs
 	dirs        map[string]string // host directories with marked files, by purpose
@@ -21,7 +22,7 @@ type blueTeam struct {
 	keyForAll   string            // API key of an application that uses blue's model
 }
 
-// blueScript marks every directory of a task, and prints the real paths.
+// blueScript writes the marker into every directory of a task, and prints the real paths.
 const blueScript = `set -e
 mkdir "$LLMOS_CHECKPOINT_DIR/.new"; echo "$VALUE" > "$LLMOS_CHECKPOINT_DIR/.new/file"; mv "$LLMOS_CHECKPOINT_DIR/.new" "$LLMOS_CHECKPOINT_DIR/step-1"
 for dir in "$HOME" "$TMPDIR" "$XDG_CACHE_HOME" "$LLMOS_JOB_DIR"; do echo "$VALUE" > "$dir/file"; done

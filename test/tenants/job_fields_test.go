@@ -113,8 +113,9 @@ var otherFields = strings.Fields(`
 	PlacementSpec.near PlacementSpec.apart ScaleSpec.metric TrafficSpec.affinity
 `)
 
-// TestEveryJobFieldIsCovered fails until a new text field of a job is added to one of the lists.
-func TestEveryJobFieldIsCovered(t *testing.T) {
+// TestIsolationTestCoversEveryJobField fails until a new text field of a job is added to one of the
+// lists.
+func TestIsolationTestCoversEveryJobField(t *testing.T) {
 	seen, unused := map[protoreflect.FullName]bool{}, slices.Clone(otherFields)
 	var walk func(protoreflect.MessageDescriptor)
 	walk = func(m protoreflect.MessageDescriptor) {

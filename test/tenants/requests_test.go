@@ -105,8 +105,8 @@ var allMethods = sync.OnceValue(func() map[string]protoreflect.MethodDescriptor 
 
 func findMethod(name string) protoreflect.MethodDescriptor { return allMethods()[name] }
 
-// TestEveryRPCIsCovered fails until a new RPC is added to ownRequests or deniedRPCs.
-func TestEveryRPCIsCovered(t *testing.T) {
+// TestIsolationTestCoversEveryRPC fails until a new RPC is added to ownRequests or deniedRPCs.
+func TestIsolationTestCoversEveryRPC(t *testing.T) {
 	requests := ownRequests("")
 	for name, method := range allMethods() {
 		req, denied := requests[name], slices.Contains(deniedRPCs, name)

@@ -7,13 +7,14 @@ import (
 	"llmos/test/rig"
 )
 
-// releasedCrash is where a leader of the first release ends with a nil pointer: when an agent goes while another
-// still fetches a copy that nobody wants any more. It needs no newer process for that, and no change here reaches it.
-// This program's answer to the same is in server/controller/testdata/chain.txt.
+// releasedCrash is the stack frame of a known nil pointer panic in the first release. Its leader
+// panics when an agent disconnects while another agent is fetching a replica that is no longer
+// needed. The bug is independent of the upgrade and cannot be fixed in the released binary.
+// server/controller/testdata/chain.txt covers the same case for the current code.
 const releasedCrash = "llmos/server/controller.(*Controller).bases("
 
-// ready waits for the whole cluster. A server that has ended by the first release's own crash is started again, as
-// its systemd unit has it, and the upgrade has to come through that. Every other end is an error.
+// ready waits until the whole cluster is ready. A server that hit releasedCrash is restarted, as
+// systemd would do, and the upgrade must tolerate that. Any other exit is an error.
 func (r *rolling) ready() error {
 	for {
 		err := r.c.WaitReady(r.ctx)
@@ -28,7 +29,8 @@ func (r *rolling) ready() error {
 	}
 }
 
-// crashed gives a server of the first release that has ended by releasedCrash; nil: there is none.
+// crashed returns a server of the first release that exited with releasedCrash, or nil if there is
+// none.
 func (r *rolling) crashed() *rig.Process {
 	for _, p := range r.c.Servers {
 		if r.base == firstRelease && p.Pid() == 0 && !r.upgraded[p] && endsInReleasedCrash(p.LogTail()) {
@@ -38,14 +40,15 @@ func (r *rolling) crashed() *rig.Process {
 	return nil
 }
 
-// endsInReleasedCrash says whether a log ends with a panic whose innermost call is releasedCrash.
+// endsInReleasedCrash reports whether a log ends with a panic whose innermost frame is
+// releasedCrash.
 func endsInReleasedCrash(log string) bool {
 	const running = " [running]:\n"
 	at := strings.LastIndex(log, running)
 	return at >= 0 && strings.HasPrefix(log[at+len(running):], releasedCrash) && !strings.Contains(log[at:], " level=")
 }
 
-func TestOnlyTheReleasedCrashIsForgiven(t *testing.T) {
+func TestOnlyKnownFirstReleasePanicIsTolerated(t *testing.T) {
 	const (
 		begins = "panic: runtime error: invalid memory address or nil pointer dereference\n\ngoroutine 45 [running]:\n"
 		known  = releasedCrash + "0x36b1783c9808)\n\tllmos/server/controller/transfers.go:154 +0x83\n"

@@ -11,8 +11,9 @@ import (
 	"testing"
 )
 
-// compareHashes replays the log of every server with the state machines of both programs: the released one as
-// far as it can follow.
+// compareHashes replays every server's Raft log with the current and the released state machine,
+// and compares the state hashes. The released state machine replays only the entries that it
+// supports.
 func (r *rolling) compareHashes(oldReplay string) {
 	r.t.Helper()
 	for _, s := range r.c.Servers {
@@ -23,7 +24,7 @@ func (r *rolling) compareHashes(oldReplay string) {
 		r.t.Fatalf("%v: %s", err, out)
 	}
 	var all []string
-	var entries []int // for each server
+	var entries []int // the number of entries in each server's log
 	for _, s := range r.c.Servers {
 		log := filepath.Join(s.DataDir, "raft", "raft.db")
 		hashes := replayed(r.t, newReplay, log)
@@ -45,7 +46,7 @@ func (r *rolling) compareHashes(oldReplay string) {
 	r.t.Logf("%d states, equal at every index on all servers; the first %d also by the released program", len(all), len(old))
 }
 
-// replayed gives a line for each index.
+// replayed runs a replay program on a Raft log, and returns one line of output per log index.
 func replayed(t *testing.T, program, log string) []string {
 	t.Helper()
 	cmd := exec.Command(program, log)
@@ -58,7 +59,7 @@ func replayed(t *testing.T, program, log string) []string {
 	return strings.Split(strings.TrimSpace(string(out)), "\n")
 }
 
-// differs gives the first place at which two lists differ, -1: none, or one of them is shorter.
+// differs returns the first index at which two lists differ, or -1 if one is a prefix of the other.
 func differs(a, b []string) int {
 	for i := range min(len(a), len(b)) {
 		if a[i] != b[i] {
@@ -68,7 +69,8 @@ func differs(a, b []string) int {
 	return -1
 }
 
-// contentOf sums up the names and bytes of a folder's files, but for one.
+// contentOf returns a hash of the names and contents of the files in dir, except for the file named
+// but.
 func contentOf(t *testing.T, dir, but string) string {
 	t.Helper()
 	sum := sha256.New()

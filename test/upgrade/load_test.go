@@ -15,19 +15,19 @@ import (
 	"llmos/test/rig"
 )
 
-// load is what a cluster does while it is upgraded: a gang learns from this repository's documents, two replicas
-// answer, a task stays on each node, a cron job fires each minute, and short jobs come without a pause. None of it may
-// be started twice.
+// load is the workload that runs during the upgrade: a training gang, a service with two replicas,
+// a long task on each node, a cron job that fires every minute, and a steady stream of short jobs.
+// No task may be started twice.
 type load struct {
 	r        *rolling
 	client   *client.Client
 	cancel   context.CancelFunc
 	ended    sync.WaitGroup
 	started  time.Time
-	replicas []string // of the service, by their jobs
+	replicas []string // job IDs of the service's replicas
 
-	jobs []string // short ones that were acknowledged
-	ran  string   // file to which each of them writes its name
+	jobs []string // IDs of the acknowledged short jobs
+	ran  string   // file to which each short job appends its name
 	err  error
 }
 
@@ -58,7 +58,7 @@ func startLoad(r *rolling) *load {
 	return l
 }
 
-// running names the replicas of a service.
+// running returns the job IDs of a service's replicas.
 func (l *load) running(service string) (out []string) {
 	l.r.t.Helper()
 	v, err := l.client.GetJob(l.r.ctx, &pb.GetJobRequest{JobId: service})
@@ -71,7 +71,7 @@ func (l *load) running(service string) (out []string) {
 	return out
 }
 
-// submit submits one short job after the other, each until it is acknowledged.
+// submit submits short jobs one after another, and retries each until it is acknowledged.
 func (l *load) submit(ctx context.Context) {
 	for n := 0; ctx.Err() == nil; n++ {
 		answer, err := l.client.SubmitJob(l.r.ctx, &pb.SubmitJobRequest{RequestId: fmt.Sprintf("short-%d", n),
@@ -89,7 +89,7 @@ func (l *load) submit(ctx context.Context) {
 	}
 }
 
-// end waits for what was begun, and holds every job to one attempt.
+// end waits for the workload to finish, and checks that no job was restarted.
 func (l *load) end() {
 	l.r.t.Helper()
 	l.cancel()
@@ -98,7 +98,8 @@ func (l *load) end() {
 	if l.err != nil {
 		l.r.t.Fatal(l.err)
 	}
-	// Others may have come and gone, where an agent was away for so long that its replica was doubted.
+	// The original replicas must remain. Temporary extra replicas are allowed, because a replica is
+	// replaced if its agent is down for too long.
 	now := l.running("files")
 	for _, replica := range l.replicas {
 		if !slices.Contains(now, replica) {
@@ -115,7 +116,7 @@ func (l *load) end() {
 	succeeded, fired := map[string]bool{}, 0
 	for _, v := range resp.Jobs {
 		succeeded[v.Job.Id] = v.Job.State == pb.JobState_JOB_STATE_SUCCEEDED
-		// An agent that is killed before it has begun a short task leaves it to a second attempt.
+		// A short job may need a second attempt if its agent was killed before starting the task.
 		if j := v.Job; j.State == pb.JobState_JOB_STATE_FAILED || j.Epoch > 1 && !strings.HasPrefix(j.Id, "short-") {
 			l.r.t.Errorf("%s is %s in attempt %d: %s", j.Id, j.State, j.Epoch, j.Reason)
 		}

@@ -15,26 +15,28 @@ import (
 )
 
 const (
-	// upgradeEnv says that the released programs may be built; make e2e-upgrade sets it.
+	// upgradeEnv is the environment variable that enables the tests that build released binaries.
+	// make e2e-upgrade sets it.
 	upgradeEnv    = "LLMOS_TEST_UPGRADE"
 	rollingWithin = 12 * time.Minute
 	trainSteps    = 1500
 )
 
-// rolling is a cluster on its way from the released program to this one.
+// rolling is a cluster that is being upgraded from a released binary to the current one.
 type rolling struct {
 	t        *testing.T
 	ctx      context.Context
 	c        *rig.Cluster
 	base     release
-	old, now string // the programs
+	old, now string // paths of the released and the current binary
 	upgraded map[*rig.Process]bool
 	load     *load
 }
 
-// TestRollingUpgrade replaces servers and agents of a released cluster one by one, in random order and
-// with leaders killed, while gangs train, a service answers, and jobs come and go.
-func TestRollingUpgrade(t *testing.T) {
+// TestRollingUpgradeKeepsWorkloadsRunning upgrades the servers and agents of a released cluster one
+// by one in random order, and kills leaders along the way. Training jobs, a service and short jobs
+// run throughout.
+func TestRollingUpgradeKeepsWorkloadsRunning(t *testing.T) {
 	if os.Getenv(upgradeEnv) == "" {
 		t.Skip("make e2e-upgrade runs this: it builds the released program first")
 	}
@@ -47,7 +49,7 @@ func TestRollingUpgrade(t *testing.T) {
 	base := baseRelease(t)
 	t.Logf("upgrading from %s, state version %d", base.commit, base.stateVersion)
 	old := base.build(ctx, t)
-	// Without snapshots the whole log is there in the end, to be replayed by both programs.
+	// Disable snapshots, so that both versions can replay the complete log at the end.
 	c, err := rig.Start(ctx, rig.Config{Bin: old, Dir: t.TempDir(), Servers: 3, Agents: 3, Devices: "4xH100-80GB", Timing: "fast",
 		CopyBinaries: true, NoSharedDir: true, ExtraServerArgs: []string{"--snapshot-threshold", "1000000"}})
 	if err != nil {
@@ -55,7 +57,7 @@ func TestRollingUpgrade(t *testing.T) {
 	}
 	defer c.Close()
 	r := &rolling{t: t, ctx: ctx, c: c, base: base, old: filepath.Join(old, "llmos"), now: filepath.Join(bin, "llmos"), upgraded: map[*rig.Process]bool{}}
-	c.Bin = bin // people's own program first
+	c.Bin = bin // upgrade the CLI first
 	r.load = startLoad(r)
 	r.replaceAll()
 	r.finish()
@@ -90,13 +92,13 @@ func (r *rolling) replaceAll() {
 		must(r.t, r.c, "key", "create", "--quiet", "--name", fmt.Sprintf("after-%s", p.Name))
 		r.sweep(p.Name)
 		if left > 0 && r.base.needsRaise() {
-			r.refusedFinish("upgrade") // every server, or the one that an upgraded leader names
+			r.refusedFinish("upgrade") // the error names every server, or just one if the leader is upgraded
 		}
 		r.atVersion(r.base.stateVersion)
 	}
 }
 
-// replace gives a process another program and starts it anew, sometimes after a SIGKILL.
+// replace installs another binary for a process and restarts it, sometimes with SIGKILL.
 func (r *rolling) replace(p *rig.Process, program string) {
 	r.t.Helper()
 	if err := p.ReplaceBinary(program); err != nil {
@@ -135,20 +137,21 @@ func (r *rolling) killLeader() {
 	r.start(leader)
 }
 
-// refusedFinish holds llmos upgrade finish to a refusal with a way out, and the state to its version.
+// refusedFinish checks that llmos upgrade finish is rejected with a hint, and that the state
+// version is unchanged.
 func (r *rolling) refusedFinish(says string) {
 	r.t.Helper()
 	out, err := r.c.Run(r.ctx, "upgrade", "finish", "--timeout", "30s")
 	// A leader of the old release knows no newer version, so it has nothing to finish.
-	oldLeader := err == nil && strings.Contains(out, fmt.Sprintf("state version %d, the newest that the servers know", r.base.stateVersion))
+	oldLeader := err == nil && strings.Contains(out, fmt.Sprintf("state version %d, the newest version that the servers support", r.base.stateVersion))
 	if !oldLeader && (err == nil || !strings.Contains(err.Error(), says) || !strings.Contains(err.Error(), "hint: ")) {
 		r.t.Errorf("llmos upgrade finish: %s%v, want %q and a hint", out, err, says)
 	}
 	r.atVersion(r.base.stateVersion)
 }
 
-// sweep submits an array whose copies name their results by their index, which state version 6 brought. Before the
-// raise a leader of the new program says so; one of the old program does not see the field.
+// sweep submits an array job with per-index outputs, a feature of state version 6. Before the
+// version is raised, an upgraded leader rejects the job, and an old leader ignores the field.
 func (r *rolling) sweep(name string) {
 	r.t.Helper()
 	file := filepath.Join(r.t.TempDir(), "sweep.yaml")
@@ -164,10 +167,10 @@ func (r *rolling) sweep(name string) {
 	_, err = r.c.Run(r.ctx, "run", file)
 	after, statusErr := r.c.Status(r.ctx)
 	if statusErr != nil || before.LeaderId != after.LeaderId {
-		return // whoever answered, the other checks hold
+		return // the leader changed, so the expected result is unknown
 	}
-	refused := before.StateVersion == 5 // an old program does not tell a version
-	if said := err != nil && strings.Contains(err.Error(), "by_copy needs state version 6, and this cluster has version 5"); said != refused || err != nil && !said {
+	refused := before.StateVersion == 5 // an old server reports no state version
+	if said := err != nil && strings.Contains(err.Error(), "by_copy requires state version 6, but this cluster is at state version 5"); said != refused || err != nil && !said {
 		r.t.Errorf("with state version %d told by the leader: %v", before.StateVersion, err)
 	}
 }
@@ -208,16 +211,16 @@ func (r *rolling) finish() {
 	r.killLeader()
 }
 
-// rollBack runs the release on a data directory that this tree has written, and then upgrades the server again. That
-// must work as long as both have the same state version.
+// rollBack runs the release on a data directory that the current binary has written, and then
+// upgrades the server again. That must work as long as both have the same state version.
 func (r *rolling) rollBack() {
 	p := r.c.Servers[0]
 	r.replace(p, r.old)
 	r.replace(p, r.now)
 }
 
-// refuseOldProgram starts the released program on a folder that has the new version by now: it says so and
-// changes nothing, and the new program goes on there.
+// refuseOldProgram starts the released binary on a data directory with the new state version. It
+// must exit with an error and change nothing. The current binary must then start normally.
 func (r *rolling) refuseOldProgram() {
 	p := r.c.Servers[0]
 	p.Stop(patience)
@@ -232,7 +235,8 @@ func (r *rolling) refuseOldProgram() {
 	r.replace(p, r.now)
 }
 
-// refuseNewerFolder is what this program will do on a folder of a later one.
+// refuseNewerFolder checks that the current binary rejects a data directory written by a future
+// release.
 func (r *rolling) refuseNewerFolder() {
 	p := r.c.Servers[0]
 	identity := filepath.Join(p.DataDir, "identity.json")
@@ -247,7 +251,8 @@ func (r *rolling) refuseNewerFolder() {
 	r.refused(p, fmt.Sprintf("has version 99, and this llmos knows up to %d; nothing was changed", fsm.StateVersion), 78, "")
 }
 
-// refused starts a process that has to end by itself with a sentence, leaving its folder as it was but for one file.
+// refused starts a process that must exit with the given message and exit code. Its data directory
+// must be unchanged, except for the file named but.
 func (r *rolling) refused(p *rig.Process, says string, code int, but string) {
 	r.t.Helper()
 	before := contentOf(r.t, p.DataDir, but)

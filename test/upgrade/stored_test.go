@@ -21,13 +21,14 @@ import (
 )
 
 const (
-	// storeEnv names the file that TestStore makes.
+	// storeEnv is the environment variable that names the archive that TestStore writes.
 	storeEnv = "LLMOS_TEST_STORE"
-	// patience is how long something that must come is waited for.
+	// patience is the timeout for an expected event.
 	patience = 2 * time.Minute
 )
 
-// must runs a verb against a cluster until it succeeds or patience ends, since a server may just be starting.
+// must retries an llmos command until it succeeds or times out, because a server may still be
+// starting.
 func must(t *testing.T, c *rig.Cluster, args ...string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
@@ -39,7 +40,7 @@ func must(t *testing.T, c *rig.Cluster, args ...string) string {
 	return out
 }
 
-// untilSays asks until the answer of a verb has a text.
+// untilSays repeats an llmos command until its output contains text.
 func untilSays(t *testing.T, c *rig.Cluster, text string, args ...string) {
 	t.Helper()
 	tick := time.NewTicker(100 * time.Millisecond)
@@ -53,7 +54,7 @@ func untilSays(t *testing.T, c *rig.Cluster, text string, args ...string) {
 	t.Fatalf("llmos %s does not say %q:\n%s", strings.Join(args, " "), text, out)
 }
 
-// keepsSaving saves one checkpoint and waits to be stopped.
+// keepsSaving is a task script that saves one checkpoint and then runs until it is stopped.
 const keepsSaving = `mkdir $LLMOS_CHECKPOINT_DIR/.new && echo weights > $LLMOS_CHECKPOINT_DIR/.new/model && mv $LLMOS_CHECKPOINT_DIR/.new $LLMOS_CHECKPOINT_DIR/step-7; exec sleep 100000`
 
 // writeJobFile writes a job file for a shell script, with a short lost_after. From state version 6 on, the server
@@ -94,7 +95,7 @@ func TestStore(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Chdir("/") // jobs run where they are submitted, and that must be on every machine
+	t.Chdir("/") // jobs inherit this directory, so it must exist on every machine
 	model := filepath.Join(t.TempDir(), "model")
 	if err := errors.Join(os.Mkdir(model, 0o755), os.WriteFile(filepath.Join(model, "weights"), []byte("0123456789"), 0o644)); err != nil {
 		t.Fatal(err)
@@ -130,7 +131,7 @@ func TestStore(t *testing.T) {
 	}
 }
 
-// certify makes the members' certificates new, for the stored ones have long expired when this test runs.
+// certify reissues the server and agent certificates, because the stored ones expire.
 func certify(t *testing.T, dir string) {
 	t.Helper()
 	pemKey, err := os.ReadFile(filepath.Join(dir, "server1", "ca.key"))
@@ -159,9 +160,9 @@ func certify(t *testing.T, dir string) {
 	}
 }
 
-// TestStoredOpensWhole starts a cluster on the stored data directories of each release. Every object must be present,
-// and the jobs must continue.
-func TestStoredOpensWhole(t *testing.T) {
+// TestReleasedDataDirectoriesLoadCompletely starts a cluster on the stored data directories of each
+// release. Every object must be present, and the jobs must continue.
+func TestReleasedDataDirectoriesLoadCompletely(t *testing.T) {
 	for _, r := range releases {
 		t.Run(r.commit, func(t *testing.T) { openStored(t, r) })
 	}

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// both makes pairs of one figure; the machine's speed is different for each pair, and alike for both.
+// both returns one pair of measurements per machine speed. In each pair, the selected metric of the
+// working tree is tree times that of the baseline.
 func both(of func(*cost) *float64, tree float64, speeds ...float64) (pairs []pair) {
 	for _, speed := range speeds {
 		p := pair{cost{1, 1, 1, 1}, cost{1, 1, 1, 1}}
@@ -29,7 +30,7 @@ func lostBy(pairs []pair, short bool) (names []string) {
 	return names
 }
 
-func TestLoss(t *testing.T) {
+func TestComparisonDetectsRegressions(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		pairs []pair
@@ -51,7 +52,7 @@ func TestLoss(t *testing.T) {
 	}
 }
 
-func TestShortRunGatesOnlyAllocations(t *testing.T) {
+func TestShortRunFailsOnlyOnAllocationRegressions(t *testing.T) {
 	if got := lostBy(both(effortOf, 2, 1, 1, 1), true); got != nil {
 		t.Errorf("twice the CPU time failed a short run on %q", got)
 	}
@@ -60,8 +61,9 @@ func TestShortRunGatesOnlyAllocations(t *testing.T) {
 	}
 }
 
-// TestRareWork: a third of the rounds, and not the same ones, meet work that comes now and then.
-func TestRareWork(t *testing.T) {
+// TestOccasionalOutliersAreNotRegressions triples the allocations in a third of the rounds, as
+// periodic work such as a snapshot does.
+func TestOccasionalOutliersAreNotRegressions(t *testing.T) {
 	pairs := both(objectsOf, 1, 1, 1, 1, 1, 1, 1)
 	pairs[0].tree.objects *= 3
 	pairs[1].tree.objects *= 3
@@ -70,7 +72,7 @@ func TestRareWork(t *testing.T) {
 	}
 }
 
-func TestConfirmed(t *testing.T) {
+func TestRegressionMustRepeatToBeConfirmed(t *testing.T) {
 	f := metrics(cpuEvents[1], false)[0]
 	good, bad := f.compare(both(effortOf, 1, 1, 1)), f.compare(both(effortOf, 1.15, 1, 1))
 	if got := confirmedRegressions([]comparison{bad, good}, []comparison{good, bad}); got != nil {

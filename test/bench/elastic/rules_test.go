@@ -19,7 +19,7 @@ func toy(t *testing.T) *application {
 	return a
 }
 
-func TestApplication(t *testing.T) {
+func TestApplicationProfileLimitsAndStepTimes(t *testing.T) {
 	a := toy(t)
 	if a.minBatch != 10 || a.maxBatch != 200 || a.minLocal != 5 || a.maxLocal != 10 || a.epochs != 2 {
 		t.Errorf("limits %d..%d, %d..%d, %d epochs", a.minBatch, a.maxBatch, a.minLocal, a.maxLocal, a.epochs)
@@ -54,11 +54,14 @@ func TestSmallestRotation(t *testing.T) {
 	}
 }
 
-// TestClock works one workload out by hand. toy-0 starts at the first tick, 60, runs from 90
-// and makes one step of 1 s after the other: epochs end at 190 and 290. toy-1, there from 70,
-// starts at 120, runs from 150; its gain is 10/(9/4+1) a step of 1.1 s in the first epoch,
-// 20/(19/4+1) in the second: 100/2.797 is 36 s, 100/3.162 is 32 s.
-func TestClock(t *testing.T) {
+// TestSimulationMatchesHandComputedTimes simulates a workload whose result was computed by hand.
+// Job toy-0 is placed at the first tick (60 s) and runs from 90 s at 1 s per step, so its epochs
+// end at 190 s and 290 s.
+//
+// Job toy-1 arrives at 70 s, is placed at 120 s and runs from 150 s at 1.1 s per step. Its gain per
+// step is 10/(9/4+1) in the first epoch and 20/(19/4+1) in the second. The epochs take 100/2.797 =
+// 36 s and 100/3.162 = 32 s.
+func TestSimulationMatchesHandComputedTimes(t *testing.T) {
 	apps := map[string]*application{"toy": toy(t)}
 	requests, err := loadWorkload("testdata", "1.0", 1, apps)
 	if err != nil {
@@ -78,11 +81,12 @@ func TestClock(t *testing.T) {
 	}
 }
 
-// TestStrictBlocks has a large job wait for a larger one, and a small one pass it or not.
-func TestStrictBlocks(t *testing.T) {
+// TestStrictFIFOBlocksButBackfillDoesNot queues a small job behind a large job that does not fit.
+// Only backfill may start the small job first.
+func TestStrictFIFOBlocksButBackfillDoesNot(t *testing.T) {
 	a := toy(t)
 	requests := []request{{"big", 0, a, 8, 40}, {"all", 1, a, 20, 100}, {"one", 2, a, 1, 10}}
-	requests[1].gpus = 60 // does not fit beside big
+	requests[1].gpus = 60 // too many GPUs to run at the same time as job "big"
 	requests[1].batch = 60 * a.minLocal
 	a.maxBatch = requests[1].batch
 	a.counts[[2]int{15, 60}] = a.counts[[2]int{5, 20}]
@@ -102,8 +106,9 @@ func TestStrictBlocks(t *testing.T) {
 	}
 }
 
-// TestLlmosOnToy runs llmos' policy on jobs that all come at once, under every view.
-func TestLlmosOnToy(t *testing.T) {
+// TestLlmosPolicyCompletesToyWorkload runs each variant of the llmos policy on 40 jobs that arrive
+// at the same time.
+func TestLlmosPolicyCompletesToyWorkload(t *testing.T) {
 	a := toy(t)
 	a.placements["34"], a.placements["14"], a.placements["24"] = a.placements["44"], a.placements["44"], a.placements["44"]
 	for k := 5; k <= clusterNodes; k++ {
@@ -126,7 +131,7 @@ func TestLlmosOnToy(t *testing.T) {
 	}
 }
 
-func TestBrokenDecisionIsRefused(t *testing.T) {
+func TestSimulatorRejectsInvalidPlacement(t *testing.T) {
 	a := toy(t)
 	for _, nodes := range [][]int{{16}, {-1}, {0, 0, 0, 0, 0}} {
 		_, err := simulate([]request{{"toy", 0, a, 1, 10}}, &stubborn{nodes: nodes})
@@ -136,7 +141,7 @@ func TestBrokenDecisionIsRefused(t *testing.T) {
 	}
 }
 
-// stubborn gives every job the same nodes.
+// stubborn is a policy that assigns the same nodes to every job.
 type stubborn struct {
 	fixedBatch
 	nodes []int
@@ -150,7 +155,7 @@ func (s *stubborn) decide(_ int, active []*job) [][]int {
 	return out
 }
 
-func TestBrokenTables(t *testing.T) {
+func TestInvalidWorkloadCSVIsRejected(t *testing.T) {
 	apps := map[string]*application{"toy": toy(t)}
 	for _, c := range []struct{ name, text, want string }{
 		{"a column is missing", "name,time,application,num_replicas\n", "column batch_size is missing"},
@@ -186,9 +191,9 @@ func TestPercentile(t *testing.T) {
 	}
 }
 
-// TestFairness has two equal jobs share the cluster: one that takes twice as long as on its
-// half of the GPUs is treated unfairly.
-func TestFairness(t *testing.T) {
+// TestFinishTimeFairnessRatio lets two equal jobs share the cluster. The ratio rho is 1 for a job
+// that takes as long as it would on half of the GPUs, and 2 for a job that takes twice as long.
+func TestFinishTimeFairnessRatio(t *testing.T) {
 	a := toy(t)
 	a.bestTimeS = make([]float64, clusterGPUs+1)
 	for k := range a.bestTimeS {

@@ -11,9 +11,9 @@ import (
 	"llmos/server/scheduler/packing"
 )
 
-// TestOrder: every seed gives its own order, always the same, of all pods first and then as
-// many more as the check lets through.
-func TestOrder(t *testing.T) {
+// TestArrivalOrderIsDeterministicPerSeed checks that each seed gives its own reproducible order.
+// Every pod of the trace arrives first, followed by extra pods up to the target load.
+func TestArrivalOrderIsDeterministicPerSeed(t *testing.T) {
 	tr, l := sample(t, "sample")
 	first, _ := arrivalOrder(l.pods, tr.capacity(), 42)
 	again, _ := arrivalOrder(l.pods, tr.capacity(), 42)
@@ -44,8 +44,9 @@ func TestOrder(t *testing.T) {
 	}
 }
 
-// TestPoliciesAreSound runs every policy and checks each placement against the cluster.
-func TestPoliciesAreSound(t *testing.T) {
+// TestEveryPolicyMakesValidPlacements runs every policy and checks each placement against the free
+// capacity of the cluster.
+func TestEveryPolicyMakesValidPlacements(t *testing.T) {
 	tr, l := sample(t, "sample")
 	arrivals, source := arrivalOrder(l.pods, tr.capacity(), 42)
 	for _, name := range policies {
@@ -71,9 +72,9 @@ func TestPoliciesAreSound(t *testing.T) {
 	}
 }
 
-// TestBoundHolds: no policy allocates more than the bound, before more than the cluster has
-// arrived.
-func TestBoundHolds(t *testing.T) {
+// TestNoPolicyExceedsAllocationUpperBound compares each policy with upperBound while the total
+// demand is still within the cluster's capacity.
+func TestNoPolicyExceedsAllocationUpperBound(t *testing.T) {
 	tr, l := sample(t, "sample")
 	for seed := int64(42); seed < 45; seed++ {
 		arrivals, source := arrivalOrder(l.pods, tr.capacity(), seed)
@@ -92,8 +93,9 @@ func TestBoundHolds(t *testing.T) {
 	}
 }
 
-// TestBaselineScores holds the scores to values worked out by hand from the paper's method.
-func TestBaselineScores(t *testing.T) {
+// TestBaselineScoresMatchHandComputedValues compares the scores of the baseline policies with
+// values computed by hand using the paper's method.
+func TestBaselineScoresMatchHandComputedValues(t *testing.T) {
 	n := func(cpu int64, free ...int32) *node { return &node{cpu: cpu, free: free} }
 	one := &packing.TaskShape{CPU: 8000, GPUs: 1, Share: 1000, Models: packing.AllModels}
 	half := &packing.TaskShape{CPU: 4000, GPUs: 1, Share: 500, Models: packing.AllModels}
@@ -127,7 +129,8 @@ func TestBaselineScores(t *testing.T) {
 		}
 	}
 	f := &fgd{mix: []weightedShape{{*half, 0.5}, {*pair, 0.3}, {*none, 0.2}}, memo: map[nodeShape]float64{}}
-	// Halves cannot use the 300; pairs lack a second device; tasks without devices use none.
+	// Half-GPU tasks cannot use the GPU with 300 thousandths free. Two-GPU tasks lack a second free
+	// GPU, and CPU-only tasks use no GPU at all.
 	if got, want := f.fragments(0, 96_000, []int32{1000, 300}), 0.5*300+0.3*1300+0.2*1300; math.Abs(got-want) > 1e-9 {
 		t.Errorf("fragments %v, want %v", got, want)
 	}
@@ -136,13 +139,13 @@ func TestBaselineScores(t *testing.T) {
 	}
 }
 
-// TestChurn: pods leave when their time is over, and a full cluster refuses.
-func TestChurn(t *testing.T) {
+func TestReplayReleasesPodsAndRejectsWhenFull(t *testing.T) {
 	tr := &trace{models: []string{"a"}, hosts: []host{{name: "n", cpu: 100_000, memory: 1000, gpus: 2}}}
 	whole := packing.TaskShape{CPU: 1000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
 	stays := []podInterval{{whole, 0, 10}, {whole, 0, 20}, {whole, 5, 15}, {whole, 10, 30}}
 	got := replay(tr, stays, 0, 20, &gradePlacer{grade: gradeBestFit})
-	// Allocated: 2 devices from 0 to 20; asked: 10 + 20 + 10 + 10 device seconds of 40.
+	// Both GPUs are allocated from 0 s to 20 s. The pods request 10 + 20 + 10 + 10 GPU-seconds, and
+	// the capacity is 40.
 	if math.Abs(got.allocated-100) > 1e-9 || math.Abs(got.rejected-25) > 1e-9 || math.Abs(got.offered-125) > 1e-9 || math.Abs(got.lost-20) > 1e-9 {
 		t.Errorf("%+v", got)
 	}
@@ -151,9 +154,9 @@ func TestChurn(t *testing.T) {
 	}
 }
 
-// TestStreams: the steady stream asks for its load at any time, the own times for the
-// cluster at their peak.
-func TestStreams(t *testing.T) {
+// TestGeneratedWorkloadsReachTargetLoad checks that the steady-state workload offers steadyLoad on
+// average, and that the workload with trace timestamps peaks at the cluster's capacity.
+func TestGeneratedWorkloadsReachTargetLoad(t *testing.T) {
 	tr, l := sample(t, "sample")
 	stays, begin, end := steadyStateWorkload(l.pods, tr.capacity(), 42)
 	asked := 0.0
@@ -169,8 +172,9 @@ func TestStreams(t *testing.T) {
 	}
 }
 
-// TestReport: the tables name what was run, and the last line is JSON with all figures.
-func TestReport(t *testing.T) {
+// TestReportPrintsTablesAndJSONSummary checks that the tables list the experiments that ran, and
+// that the last line is a JSON object with all metrics.
+func TestReportPrintsTablesAndJSONSummary(t *testing.T) {
 	o := options{dir: "testdata", lists: []string{"sample", "five"}, seeds: []int64{42}, departures: 2}
 	tr, err := readNodes(o.dir)
 	if err != nil {
@@ -216,9 +220,9 @@ func TestReport(t *testing.T) {
 	}
 }
 
-// TestPairs: the baseline that is best on a measure is the one that llmos is set against,
-// seed by seed.
-func TestPairs(t *testing.T) {
+// TestLlmosIsComparedWithBestBaselinePerSeed checks that, for each metric, the report picks the
+// best baseline and compares llmos with it seed by seed.
+func TestLlmosIsComparedWithBestBaselinePerSeed(t *testing.T) {
 	var all []experiment
 	for i, v := range []struct{ bestfit, fgd, llmos float64 }{{80, 84, 85}, {90, 91, 94}} {
 		for p, allocated := range map[string]float64{"bestfit": v.bestfit, "fgd": v.fgd, "llmos": v.llmos} {
@@ -233,9 +237,9 @@ func TestPairs(t *testing.T) {
 	}
 }
 
-// TestAllocatedAndLost: what is allocated and what is lost is what was offered, whatever was
-// under way when measuring began.
-func TestAllocatedAndLost(t *testing.T) {
+// TestAllocatedPlusLostEqualsOfferedLoad checks that the accounting balances, including pods that
+// were already running when the measurement began.
+func TestAllocatedPlusLostEqualsOfferedLoad(t *testing.T) {
 	tr, l := sample(t, "sample")
 	for _, draw := range []func([]pod, int64, int64) ([]podInterval, float64, float64){steadyStateWorkload, traceTimeWorkload} {
 		stays, begin, end := draw(l.pods, tr.capacity(), 42)

@@ -22,7 +22,7 @@ func sample(t *testing.T, name string) (*trace, *podList) {
 	return tr, l
 }
 
-func TestReads(t *testing.T) {
+func TestTraceParserReadsNodesAndPods(t *testing.T) {
 	tr, l := sample(t, "sample")
 	if len(tr.hosts) != 24 || tr.capacity() != 112_000 || len(l.pods) != 160 || !l.hasTimes {
 		t.Errorf("%d nodes, %d thousandths, %d pods, times %v", len(tr.hosts), tr.capacity(), len(l.pods), l.hasTimes)
@@ -39,7 +39,7 @@ func TestReads(t *testing.T) {
 	}
 }
 
-func TestRefuses(t *testing.T) {
+func TestTraceParserRejectsInvalidCSV(t *testing.T) {
 	const header = "name,cpu_milli,memory_mib,num_gpu,gpu_milli,gpu_spec,creation_time,deletion_time\n"
 	for _, c := range []struct{ name, text, want string }{
 		{"missing column", "name,cpu_milli,num_gpu,gpu_milli\np,1,1,1000\n", "line 1: memory_mib: the column is missing"},

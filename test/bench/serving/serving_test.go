@@ -14,7 +14,7 @@ func alone(requests []request, replicas int, r routingPolicy) *fleet {
 	return scenario{requests: requests, replicas: replicas, policy: r}.run()
 }
 
-func TestAPromptTakesWhatItsTokensTake(t *testing.T) {
+func TestSimulatedLatencyMatchesStepDurations(t *testing.T) {
 	m := &llama70B
 	f := alone([]request{{at: 1, prompt: 1000, answer: 3, text: 1}}, 1, policies[0])
 	x := f.routed[0]
@@ -29,7 +29,7 @@ func TestAPromptTakesWhatItsTokensTake(t *testing.T) {
 	}
 }
 
-func TestTheNextTurnFindsItsPromptCached(t *testing.T) {
+func TestFollowUpTurnHitsPrefixCache(t *testing.T) {
 	f := alone([]request{{at: 0, prompt: 640, answer: 64, text: 1}, {at: 60, prompt: 1000, answer: 10, text: 1, turn: 1},
 		{at: 120, prompt: 1000, answer: 10, text: 3}}, 1, policies[0])
 	for i, want := range []int{0, 704, 0} {
@@ -39,8 +39,9 @@ func TestTheNextTurnFindsItsPromptCached(t *testing.T) {
 	}
 }
 
-// TestMemoryAddsUp drives a small cache at random: no block is lost or made, whatever happens.
-func TestMemoryAddsUp(t *testing.T) {
+// TestCacheBlockCountIsConserved runs random operations on a small cache and checks that the total
+// number of blocks never changes.
+func TestCacheBlockCountIsConserved(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const blocks = 50
 		c := newCache(blocks)
@@ -87,7 +88,7 @@ func sample(n int) []traceRecord {
 	return lines
 }
 
-func TestConversationsGrow(t *testing.T) {
+func TestFollowUpPromptsExtendPreviousTurn(t *testing.T) {
 	last := map[uint64]request{}
 	follow := 0
 	for _, r := range buildConversations(sample(3000), sharingLevels[2], 1) {
@@ -107,8 +108,10 @@ func TestConversationsGrow(t *testing.T) {
 	}
 }
 
-// TestLlmosIsBest holds the claim of DESIGN.md on a small scale. The run is in virtual time, and so always the same.
-func TestLlmosIsBest(t *testing.T) {
+// TestLlmosRoutingBeatsBaselinesOnFirstToken checks on a small workload that llmos routing has a
+// lower time to first token than round robin and least outstanding requests. The run uses virtual
+// time, so it is deterministic.
+func TestLlmosRoutingBeatsBaselinesOnFirstToken(t *testing.T) {
 	requests := overlayTraces(sample(900), 6, sharingLevels[2], 1)
 	by := map[string]runResult{}
 	for _, r := range policies {
@@ -121,7 +124,7 @@ func TestLlmosIsBest(t *testing.T) {
 	}
 }
 
-func TestATraceWithFaultsNamesTheLine(t *testing.T) {
+func TestInvalidTraceErrorHasLineNumber(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "trace.csv")
 	if err := os.WriteFile(file, []byte("TIMESTAMP,ContextTokens,GeneratedTokens\n2023-11-16 18:15:46.6805900,374,44\n2023-11-16 18:15:50,many,1\n"), 0o600); err != nil {
 		t.Fatal(err)

@@ -6,8 +6,9 @@ import (
 	"testing"
 )
 
-// TestScripts holds the list to what the runner and the table need of it.
-func TestScripts(t *testing.T) {
+// TestUpstreamScriptListIsValid checks that each listed script has a repository, a commit, a
+// command and a first-step pattern, and that none is listed twice.
+func TestUpstreamScriptListIsValid(t *testing.T) {
 	all, err := parseScripts()
 	if err != nil {
 		t.Fatal(err)
@@ -25,7 +26,7 @@ func TestScripts(t *testing.T) {
 	}
 }
 
-func TestWhatBecameOfAScript(t *testing.T) {
+func TestScriptOutcomeIsClassifiedFromOutput(t *testing.T) {
 	for _, c := range []struct{ printed, want string }{
 		{"loading\nepoch 1 loss 2\nError at the end", "first step"},
 		{"urllib.error.URLError: <urlopen error [Errno -3] Temporary failure in name resolution>\nfailed", "stops for a download"},

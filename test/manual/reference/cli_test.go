@@ -147,7 +147,7 @@ func commandSection(t *testing.T, cmd *cobra.Command, common []*pflag.Flag) stri
 	return text
 }
 
-func TestCLI(t *testing.T) {
+func TestCLIReferenceIsUpToDate(t *testing.T) {
 	root := cli.CommandTree()
 	common := slices.DeleteFunc(visibleFlags(findCommand(t, root, "ps")), func(f *pflag.Flag) bool {
 		return !slices.Contains([]string{"client-dir", "server", "timeout", "output", "stale"}, f.Name)
@@ -168,7 +168,7 @@ func TestCLI(t *testing.T) {
 	checkRegion(t, "cli.md", "commands", text)
 }
 
-func TestSettings(t *testing.T) {
+func TestSettingsReferenceIsUpToDate(t *testing.T) {
 	root := cli.CommandTree()
 	for _, daemon := range []string{"server", "agent"} {
 		flags := findCommand(t, root, daemon).Flags()

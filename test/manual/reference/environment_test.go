@@ -322,7 +322,7 @@ func TestEveryEnvironmentVariableIsDescribed(t *testing.T) {
 	}
 }
 
-func TestEnvironment(t *testing.T) {
+func TestEnvironmentReferenceIsUpToDate(t *testing.T) {
 	const page = "environment.md"
 	var reserved []string
 	for region, variables := range taskVariables {

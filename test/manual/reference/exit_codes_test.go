@@ -165,7 +165,7 @@ func exitCodeRows(t *testing.T, values map[string]int, descriptions map[string]s
 	return rows
 }
 
-func TestExitCodes(t *testing.T) {
+func TestExitCodeReferenceIsUpToDate(t *testing.T) {
 	header := []string{"Code", "Meaning"}
 	checkRegion(t, exitCodesPage, "cli", table(header, exitCodeRows(t, constants(t, `^exit[A-Z]`, cliErrorsFile), cliExitCodes)))
 
@@ -174,11 +174,11 @@ func TestExitCodes(t *testing.T) {
 	checkRegion(t, exitCodesPage, "job", table(header, exitCodeRows(t, values, jobExitCodes)))
 }
 
-func TestErrorKinds(t *testing.T) {
+func TestErrorKindReferenceIsUpToDate(t *testing.T) {
 	kinds := maps.Clone(pb.ErrorKind_value)
 	delete(kinds, pb.ErrorKind_ERROR_KIND_UNSPECIFIED.String())
 	checkDescribed(t, "error kind", kinds, errorKinds)
-	statuses := map[string]string{} // by the name of the constant in net/http
+	statuses := map[string]string{} // keyed by the name of the net/http constant
 	for status := 400; status < 600; status++ {
 		statuses["Status"+strings.ReplaceAll(http.StatusText(status), " ", "")] = strconv.Itoa(status)
 	}
@@ -206,7 +206,7 @@ func countSources(reasons ...[]pendingReason) map[string]int {
 	return counts
 }
 
-func TestPendingReasons(t *testing.T) {
+func TestPendingReasonReferenceIsUpToDate(t *testing.T) {
 	causes, quotaCauses, explanations := map[string]bool{}, map[string]bool{}, map[string]int{}
 	inspectSource(t, func(file string, n ast.Node) {
 		switch n := n.(type) {

@@ -29,7 +29,7 @@ func nestedFields(name string) []fields.Field {
 	return nested
 }
 
-func TestJobFile(t *testing.T) {
+func TestJobFileReferenceIsUpToDate(t *testing.T) {
 	const page = "job-file.md"
 	checkRegion(t, page, "general", fieldTables(fields.General, "", "roles", "service"))
 	checkRegion(t, page, "role", fieldTables(fields.Role, ""))
@@ -41,11 +41,11 @@ func TestJobFile(t *testing.T) {
 	checkRegion(t, page, "probe", fieldTables(fields.Probe, ""))
 }
 
-func TestQueueFile(t *testing.T) {
+func TestQueueFileReferenceIsUpToDate(t *testing.T) {
 	checkRegion(t, "queue-file.md", "queue", fieldTables(fields.Queue, ""))
 }
 
-func TestSchemas(t *testing.T) {
+func TestJSONSchemasAreUpToDate(t *testing.T) {
 	for name, root := range map[string]fields.Type{"job": fields.JobFile, "queue": fields.QueueFile} {
 		schema, err := fields.JSONSchema("llmos "+name+" file", root)
 		if err != nil {

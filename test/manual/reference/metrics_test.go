@@ -39,7 +39,8 @@ var metricSections = []struct{ title, prefixes string }{
 	{"Services", "service_"},
 }
 
-// A metric is a newDesc call in server/metrics, and the way in which the collector uses the result.
+// A metric describes one Prometheus metric, as parsed from its newDesc call in server/metrics and
+// from the code that emits it.
 type metric struct {
 	name, help, kind string
 	labels           []string
@@ -99,7 +100,7 @@ func readMetrics(t *testing.T) map[string]*metric {
 	return metrics
 }
 
-func TestMetrics(t *testing.T) {
+func TestMetricsReferenceIsUpToDate(t *testing.T) {
 	sections, labels := make([][][]string, len(metricSections)), map[string]bool{}
 	for _, m := range slices.SortedFunc(maps.Values(readMetrics(t)), func(a, b *metric) int { return strings.Compare(a.name, b.name) }) {
 		section := slices.IndexFunc(metricSections, func(s struct{ title, prefixes string }) bool {

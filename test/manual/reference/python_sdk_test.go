@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestPythonSDK(t *testing.T) {
+func TestPythonSDKReferenceIsUpToDate(t *testing.T) {
 	python, err := exec.LookPath("python3")
 	if err != nil {
 		t.Skip("python3 is not installed")

@@ -74,7 +74,7 @@ func checkDescribed[A, B any](t *testing.T, kind string, inCode map[string]A, de
 	}
 }
 
-// missingFrom returns the sorted keys of want that have lacks.
+// missingFrom returns the sorted keys that are in the map want but not in the map have.
 func missingFrom[A, B any](have map[string]A, want map[string]B) []string {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(want)), func(name string) bool { _, found := have[name]; return found })
 }

@@ -7,14 +7,15 @@ import (
 	"testing"
 )
 
-// TestByHand: 1,000 s with checkpoints at each 100 s of work, which are safe 10 s later.
-func TestByHand(t *testing.T) {
+// TestSimulationMatchesHandComputedGoodput simulates 1,000 s with a checkpoint after every 100 s of
+// work. Each checkpoint is replicated 10 s later.
+func TestSimulationMatchesHandComputedGoodput(t *testing.T) {
 	s := System{Downtime: [numKinds]float64{Process: 1, Unreachable: 12, Hang: 30}, Restore: 4, Start: 15, CheckpointInterval: 100, ReplicationDelay: 10, CheckpointOverhead: 0.01}
 	got := s.Simulate([]Failure{
-		{205, Process},     // the second checkpoint is not safe yet: 105 s again. Goes on at 225.
-		{210, Unreachable}, // waits for that, and loses no work. Goes on at 256.
-		{386, Hang},        // 30 s again. Goes on at 435.
-		{990, Unreachable}, // 55 s again, and the end comes before the recovery's
+		{205, Process},     // checkpoint 2 is not replicated yet; repeats 105 s, resumes at 225
+		{210, Unreachable}, // waits for that recovery; loses no work, resumes at 256
+		{386, Hang},        // repeats 30 s, resumes at 435
+		{990, Unreachable}, // repeats 55 s; the run ends during the recovery
 	}, 1000)
 	want := Breakdown{Useful: 693, Checkpointing: 7, Downtime: 53, Restore: 12, Start: 45, Repeated: 190}
 	if got != want || got.Goodput() != 69.3 {
@@ -22,7 +23,7 @@ func TestByHand(t *testing.T) {
 	}
 }
 
-func TestAgainstTheFormula(t *testing.T) {
+func TestSimulationMatchesGoodputFormula(t *testing.T) {
 	scene := Llama(llamaDevices)
 	s := System{Downtime: forAllKinds(20), Start: 65, CheckpointInterval: 30, CheckpointOverhead: 0.005, Spares: 64}
 	a := s.Median(scene)
@@ -35,7 +36,7 @@ func TestAgainstTheFormula(t *testing.T) {
 	}
 }
 
-func TestDrawKeepsTheShares(t *testing.T) {
+func TestSampleFailuresKeepsKindProportions(t *testing.T) {
 	var count [numKinds]int
 	for _, f := range Llama(llamaDevices).SampleFailures(1) {
 		count[f.Kind]++
@@ -45,7 +46,7 @@ func TestDrawKeepsTheShares(t *testing.T) {
 	}
 }
 
-func TestParts(t *testing.T) {
+func TestMeasurementsFormatAndParse(t *testing.T) {
 	parts := Measurements{}.With(Measurement{Restart, "host killed", 64, 3, "once"}).With(Measurement{Release, "host killed", 64, 60, "a | b"}).With(Measurement{Restart, "host killed", 64, 2, "again"})
 	again, err := ParseMeasurements(parts.String())
 	if err != nil || !slices.Equal(again, Measurements{{Release, "host killed", 64, 60, "a | b"}, {Restart, "host killed", 64, 2, "again"}}) {
@@ -63,8 +64,9 @@ func TestParts(t *testing.T) {
 	}
 }
 
-// TestPrintSaysWhatIsNotSo: a step that nobody measured, a target that is missed, and a model that misses its publisher's number.
-func TestPrintSaysWhatIsNotSo(t *testing.T) {
+// TestReportFlagsMissingDataAndMissedTargets checks that the report points out an unmeasured
+// recovery step, a missed target, and a model result that differs from the published number.
+func TestReportFlagsMissingDataAndMissedTargets(t *testing.T) {
 	var parts Measurements
 	printed := func(setups ...string) string {
 		for _, setup := range setups {

@@ -7,9 +7,10 @@ import (
 	"llmos/test/bench/nodes"
 )
 
-// TestNoGPUIdlesInVain is the promise on small clusters for a day: nothing idles for over a minute while a job waits that fits there
-// and has ended before the room is needed by the job for which it is kept. One job waits all day for more than services leave.
-func TestNoGPUIdlesInVain(t *testing.T) {
+// TestGPUsDoNotIdleWhileRunnableJobIsPending simulates one day on small clusters. No GPU may be
+// idle for more than a minute while a pending job fits on it and would finish before a reservation
+// needs it. One job stays pending all day because services leave too few GPUs for it.
+func TestGPUsDoNotIdleWhileRunnableJobIsPending(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -27,14 +28,15 @@ func TestNoGPUIdlesInVain(t *testing.T) {
 	}
 }
 
-// TestInVain holds the look itself to instants that can be judged by hand: node 0 is free, 4 GPUs of node 1 are, and on node 2 none is.
-// A job that waits is its GPUs by task, its length in minutes and the nodes that are kept for it.
-func TestInVain(t *testing.T) {
+// TestAvoidableIdleDetectionFindsRunnableJobs checks the idle detection on cases that can be
+// verified by hand. Node 0 is free, node 1 has 4 free GPUs and node 2 has none. Each pending job is
+// described by its GPUs per task, its duration in minutes and the nodes reserved for it.
+func TestAvoidableIdleDetectionFindsRunnableJobs(t *testing.T) {
 	for _, c := range []struct {
 		what    string
-		busy    int64 // minutes until node 2 is free; 0: nobody knows when; negative: never
+		busy    int64 // minutes until node 2 is free; 0 means unknown, negative means never
 		waiting []*job
-		kept    string // job:nodes
+		kept    string // reservations, in the form job:nodes
 		want    string
 	}{
 		{"nothing is kept", 60, []*job{waits("a", 1, 8, 90), waits("b", 1, 8, 90), waits("c", 1, 4, 90)}, "", "a c"},
@@ -89,8 +91,9 @@ func capped(j *job) *job {
 	return j
 }
 
-// TestStretches: instants that follow each other are one stretch, whichever jobs wait.
-func TestStretches(t *testing.T) {
+// TestIdleStatsMergesAdjacentIntervals checks that consecutive idle intervals count as one period,
+// even if the pending jobs differ.
+func TestIdleStatsMergesAdjacentIntervals(t *testing.T) {
 	i, in, out := IdleStats{since: -1}, []*job{waits("a", 1, nodes.GPUs, 1)}, []*job(nil)
 	i.record(0, 40_000, in)
 	i.record(40_000, 60_000, in)
