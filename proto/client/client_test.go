@@ -27,9 +27,9 @@ func ok(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
 	return &pb.SubmitJobResponse{JobId: "x-1"}, nil
 }
 
-// TestSubmitKeepsItsRequestID lets a submit meet every transient outcome before it is
-// accepted: each try must carry one and the same key, which the caller did not give.
-func TestSubmitKeepsItsRequestID(t *testing.T) {
+// TestSubmitRetriesReuseRequestID makes a submit fail with every transient error before it
+// succeeds. Every attempt must carry the same request ID, which the client generates.
+func TestSubmitRetriesReuseRequestID(t *testing.T) {
 	var keys []string
 	outcomes := []error{kinded(unknown), kinded(unavailable), kinded(notLeader), kinded(timeout), nil}
 	f := &fake{}
@@ -57,9 +57,9 @@ func TestSubmitKeepsItsRequestID(t *testing.T) {
 	}
 }
 
-// TestFinalKindsAreNotRetried sends each kind back and holds the client to what its
-// meaning allows; the fault must arrive whole.
-func TestFinalKindsAreNotRetried(t *testing.T) {
+// TestPermanentErrorsAreNotRetried checks that each non-transient error kind reaches the caller
+// unchanged after a single attempt.
+func TestPermanentErrorsAreNotRetried(t *testing.T) {
 	for number := range pb.ErrorKind_name {
 		kind := pb.ErrorKind(number)
 		if slices.Contains([]pb.ErrorKind{0, unavailable, unknown, notLeader, timeout}, kind) {
@@ -78,9 +78,9 @@ func TestFinalKindsAreNotRetried(t *testing.T) {
 	}
 }
 
-// TestOnlyIdempotentCallsAreRepeated makes a token: after UNKNOWN or TIMEOUT it must not
-// be made a second time, after UNAVAILABLE and NOT_LEADER it may.
-func TestOnlyIdempotentCallsAreRepeated(t *testing.T) {
+// TestNonIdempotentCallIsRetriedOnlyWhenSafe creates a join token. The client must not retry after
+// UNKNOWN or TIMEOUT, because the token may exist. It retries after UNAVAILABLE and NOT_LEADER.
+func TestNonIdempotentCallIsRetriedOnlyWhenSafe(t *testing.T) {
 	for kind, again := range map[pb.ErrorKind]bool{unknown: false, timeout: false, unavailable: true, notLeader: true} {
 		calls := 0
 		f := &fake{token: func() (*pb.CreateJoinTokenResponse, error) {
@@ -97,9 +97,9 @@ func TestOnlyIdempotentCallsAreRepeated(t *testing.T) {
 	}
 }
 
-// TestBrokenWriteIsUnknown cuts the connection while a write is under way: the client
-// cannot know whether it was done, and must not do it again by itself.
-func TestBrokenWriteIsUnknown(t *testing.T) {
+// TestInterruptedWriteReturnsUnknownWithoutRetry cuts the connection during a write. The write may
+// have been applied, so the client must not repeat it.
+func TestInterruptedWriteReturnsUnknownWithoutRetry(t *testing.T) {
 	f, r := &fake{}, newRig(t)
 	f.addr = "server-0"
 	f.token = func() (*pb.CreateJoinTokenResponse, error) {
@@ -114,8 +114,9 @@ func TestBrokenWriteIsUnknown(t *testing.T) {
 	}
 }
 
-// TestFindsTheLiveServerAndStays has two dead addresses before the live one.
-func TestFindsTheLiveServerAndStays(t *testing.T) {
+// TestClientSkipsDeadServersAndPrefersLiveOne lists two dead addresses before the live one. The
+// client must find the live server without a backoff and try it first from then on.
+func TestClientSkipsDeadServersAndPrefersLiveOne(t *testing.T) {
 	f := &fake{addr: "live", submit: ok}
 	c, waits := newRig(t, f).client("dead-1", "dead-2", "live")
 	for range 3 {
@@ -131,8 +132,9 @@ func TestFindsTheLiveServerAndStays(t *testing.T) {
 	}
 }
 
-// TestServerThatComesBackIsUsed starts the only server after the first failure.
-func TestServerThatComesBackIsUsed(t *testing.T) {
+// TestClientReconnectsToRecoveredServer starts the only server after the client's first attempt has
+// failed.
+func TestClientReconnectsToRecoveredServer(t *testing.T) {
 	r := newRig(t)
 	started := false
 	c := client.New([]string{"a"}, r.dial, client.WithSleep(func(context.Context, time.Duration) {
@@ -150,8 +152,9 @@ func TestServerThatComesBackIsUsed(t *testing.T) {
 	}
 }
 
-// TestFollowsTheLeader has a follower that names a leader the client was not told of.
-func TestFollowsTheLeader(t *testing.T) {
+// TestClientFollowsLeaderRedirect uses a follower that redirects to a leader that is not in the
+// client's server list.
+func TestClientFollowsLeaderRedirect(t *testing.T) {
 	follower := &fake{addr: "follower", submit: func(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
 		err := fault.New(notLeader, "server s-1 does not lead")
 		err.Fault.LeaderAddr = "leader"
@@ -166,9 +169,9 @@ func TestFollowsTheLeader(t *testing.T) {
 	}
 }
 
-// TestHintsThatGoRound has two servers that name each other: the client must wait between
-// rounds rather than spin, and end with its context.
-func TestHintsThatGoRound(t *testing.T) {
+// TestCircularLeaderRedirectsBackOff uses two servers that redirect to each other. The client must
+// back off between rounds and stop when its context ends.
+func TestCircularLeaderRedirectsBackOff(t *testing.T) {
 	to := func(addr string) func(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
 		return func(*pb.SubmitJobRequest) (*pb.SubmitJobResponse, error) {
 			err := fault.New(notLeader, "not here")
@@ -191,8 +194,9 @@ func TestHintsThatGoRound(t *testing.T) {
 	}
 }
 
-// TestEndedContext tells what is known when the caller's time is over.
-func TestEndedContext(t *testing.T) {
+// TestExpiredContextReportsLastErrorKind checks that the error after the caller's deadline reflects
+// the last attempt, so that the caller can tell whether a write may have happened.
+func TestExpiredContextReportsLastErrorKind(t *testing.T) {
 	for _, c := range []struct{ last, want pb.ErrorKind }{{unavailable, unavailable}, {notLeader, notLeader}, {unknown, unknown}, {timeout, unknown}} {
 		t.Run(c.last.String(), func(t *testing.T) {
 			t.Parallel()
@@ -209,8 +213,9 @@ func TestEndedContext(t *testing.T) {
 	}
 }
 
-// TestAttemptLimit has a server that never answers and one that does.
-func TestAttemptLimit(t *testing.T) {
+// TestAttemptTimeoutSkipsHungServer checks that the client abandons a server that never responds
+// and tries the next one.
+func TestAttemptTimeoutSkipsHungServer(t *testing.T) {
 	hung := &fake{addr: "hung", get: func(ctx context.Context, _ *pb.GetJobRequest) (*pb.JobView, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -229,8 +234,9 @@ func TestAttemptLimit(t *testing.T) {
 	}
 }
 
-// TestStopResolvesNamesOnce must not stop a job that took the name between two tries.
-func TestStopResolvesNamesOnce(t *testing.T) {
+// TestStopJobResolvesNameOnceAcrossRetries checks that a retry does not stop a newer job that has
+// taken the same name.
+func TestStopJobResolvesNameOnceAcrossRetries(t *testing.T) {
 	newest := "x-1"
 	var stopped []string
 	f := &fake{
@@ -255,8 +261,7 @@ func TestStopResolvesNamesOnce(t *testing.T) {
 	}
 }
 
-// TestNoServers and a closed client say so at once.
-func TestNoServers(t *testing.T) {
+func TestClientFailsWithoutServersOrAfterClose(t *testing.T) {
 	r := newRig(t, &fake{submit: ok})
 	none, _ := r.client()
 	if _, err := none.SubmitJob(testContext(t), nil); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID {
@@ -272,8 +277,9 @@ func TestNoServers(t *testing.T) {
 	}
 }
 
-// TestGenericStream uses the embedded stub's own streaming call.
-func TestGenericStream(t *testing.T) {
+// TestGeneratedStreamingStubFindsLiveServer opens a stream through the embedded generated stub
+// while the first server is down.
+func TestGeneratedStreamingStubFindsLiveServer(t *testing.T) {
 	f := &fake{addr: "b", watch: func(_ *pb.WatchJobRequest, s grpc.ServerStreamingServer[pb.JobView]) error {
 		return s.Send(&pb.JobView{Index: 5})
 	}}

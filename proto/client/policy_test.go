@@ -9,8 +9,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestEveryMethodHasAPolicy walks the service's descriptor.
-func TestEveryMethodHasAPolicy(t *testing.T) {
+func TestEveryRPCHasRetryPolicy(t *testing.T) {
 	for _, m := range pb.ClusterService_ServiceDesc.Methods {
 		if _, ok := retryPolicies["/"+pb.ClusterService_ServiceDesc.ServiceName+"/"+m.MethodName]; !ok {
 			t.Errorf("%s has no policy", m.MethodName)
@@ -42,16 +41,16 @@ func TestBackoffIsBounded(t *testing.T) {
 	}
 }
 
-func TestCertificateTrouble(t *testing.T) {
+func TestCertificateErrorsAreClassifiedAsDenied(t *testing.T) {
 	for reason, want := range map[string]pb.ErrorKind{
-		`connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:1: connect: connection refused"`:                              pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
-		`connection error: desc = "transport: authentication handshake failed: x509: signed by unknown authority"`:                                  pb.ErrorKind_ERROR_KIND_DENIED,
-		`connection error: desc = "transport: authentication handshake failed: EOF"`:                                                                pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
-		`connection error: desc = "transport: Error while dialing: handshake with a: the peer does not support the protocol h2"`:                    pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
-		`connection error: desc = "transport: Error while dialing: handshake with a: remote error: tls: no application protocol"`:                   pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
-		`connection error: desc = "error reading server preface: remote error: tls: bad certificate"`:                                               pb.ErrorKind_ERROR_KIND_DENIED,
-		`connection error: desc = "transport: authentication handshake failed: read tcp 10.0.0.1:1: connection reset by peer"`:                      pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
-		`connection error: desc = "transport: Error while dialing: handshake with a:1: the peer is server s-1 of cluster c-1, this is cluster c-2"`: pb.ErrorKind_ERROR_KIND_DENIED,
+		`connection error: desc = "transport: Error while dialing: dial tcp 127.0.0.1:1: connect: connection refused"`:                                  pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
+		`connection error: desc = "transport: authentication handshake failed: x509: signed by unknown authority"`:                                      pb.ErrorKind_ERROR_KIND_DENIED,
+		`connection error: desc = "transport: authentication handshake failed: EOF"`:                                                                    pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
+		`connection error: desc = "transport: Error while dialing: handshake with a: the peer does not support the protocol h2"`:                        pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
+		`connection error: desc = "transport: Error while dialing: handshake with a: remote error: tls: no application protocol"`:                       pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
+		`connection error: desc = "error reading server preface: remote error: tls: bad certificate"`:                                                   pb.ErrorKind_ERROR_KIND_DENIED,
+		`connection error: desc = "transport: authentication handshake failed: read tcp 10.0.0.1:1: connection reset by peer"`:                          pb.ErrorKind_ERROR_KIND_UNAVAILABLE,
+		`connection error: desc = "transport: Error while dialing: handshake with a:1: the peer is server s-1 of cluster c-1, but this is cluster c-2"`: pb.ErrorKind_ERROR_KIND_DENIED,
 	} {
 		if got := fault.Kind(unreachableError("a:1", errors.New(reason))); got != want {
 			t.Errorf("%s: %v, want %v", reason, got, want)

@@ -18,10 +18,11 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// testTime bounds every test that could wait for ever.
+// testTime is the timeout for tests that could otherwise block forever.
 const testTime = time.Minute
 
-// fake is one scripted server. A nil script refuses with UNAVAILABLE.
+// fake is a server whose RPC handlers are functions that the test sets. An RPC without a handler
+// returns UNAVAILABLE.
 type fake struct {
 	pb.UnimplementedClusterServiceServer
 	addr   string
@@ -33,7 +34,7 @@ type fake struct {
 	logs   func(*pb.ReadLogsRequest, grpc.ServerStreamingServer[pb.LogChunk]) error
 
 	mu    sync.Mutex
-	calls []string // methods, in order
+	calls []string // names of the called methods, in order
 }
 
 func (f *fake) note(method string) {
@@ -98,17 +99,17 @@ func (f *fake) ReadLogs(r *pb.ReadLogsRequest, s grpc.ServerStreamingServer[pb.L
 	return f.logs(r, s)
 }
 
-// rig runs fakes on in-memory listeners, each under its name as the address. Only
-// addresses with a fake answer.
+// rig serves fake servers on in-memory listeners, using each fake's name as its address. Dialing
+// any other address fails.
 type rig struct {
 	t  *testing.T
 	mu sync.Mutex
 	ln map[string]*bufconn.Listener
 
-	conns []net.Conn // the clients' ends
+	conns []net.Conn // the client side of each connection
 }
 
-// cut breaks every connection there is.
+// cut closes every open connection.
 func (r *rig) cut() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -129,7 +130,7 @@ func newRig(t *testing.T, fakes ...*fake) *rig {
 	return r
 }
 
-// start serves a fake until the returned function, or the end of the test.
+// start serves a fake until the returned function is called or the test ends.
 func (r *rig) start(f *fake) (stop func()) {
 	ln := bufconn.Listen(1 << 16)
 	s := grpc.NewServer()
@@ -166,7 +167,8 @@ func (r *rig) dial(addr string) (*grpc.ClientConn, error) {
 		}))
 }
 
-// client makes a client whose backoffs take no time and are counted, and whose IDs count up.
+// client returns a client with sequential request IDs and instant backoffs, and a counter of those
+// backoffs.
 func (r *rig) client(addrs ...string) (*client.Client, *int) {
 	var mu sync.Mutex
 	ids, waits := 0, new(int)

@@ -18,9 +18,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestWatchResumes lets the stream break in every way and checks that the client goes on
-// from the last index, under the job's ID, until the final state.
-func TestWatchResumes(t *testing.T) {
+// TestWatchJobResumesAfterStreamBreaks breaks the stream in several ways. The client must resume by
+// job ID from the last index until the job finishes.
+func TestWatchJobResumesAfterStreamBreaks(t *testing.T) {
 	view := func(index uint64, s pb.JobState) *pb.JobView {
 		return &pb.JobView{Index: index, Job: &pb.Job{Id: "x-1", State: s}}
 	}
@@ -34,10 +34,10 @@ func TestWatchResumes(t *testing.T) {
 		case 1:
 			return errors.Join(s.Send(view(3, running)), s.Send(view(5, running)), kinded(notLeader))
 		case 2:
-			return nil // ends too early
+			return nil // end the stream before the job finishes
 		case 3:
 			err := s.Send(view(9, running))
-			<-s.Context().Done() // until the client's fn has cut the connection
+			<-s.Context().Done() // block until the client's callback cuts the connection
 			return err
 		}
 		return s.Send(view(12, done))
@@ -59,7 +59,7 @@ func TestWatchResumes(t *testing.T) {
 	}
 }
 
-func TestWatchEnds(t *testing.T) {
+func TestWatchJobStopsOnPermanentErrors(t *testing.T) {
 	mine := fault.New(unavailable, "fn has had enough")
 	f := &fake{watch: func(_ *pb.WatchJobRequest, s grpc.ServerStreamingServer[pb.JobView]) error {
 		return s.Send(&pb.JobView{Index: 1, Job: &pb.Job{Id: "x-1"}})
@@ -81,12 +81,12 @@ func TestWatchEnds(t *testing.T) {
 	}
 }
 
-// logStore is a job with the output of each rank in each of its attempts, served as the
-// real servers do, but cut after some chunks.
+// logStore is a fake log server for one job. It streams the output of each rank and attempt as a
+// real server does, but can break a stream after a number of chunks.
 type logStore struct {
-	output [][]string // by attempt from 1, by rank
-	chunk  int        // bytes
-	cuts   []int      // chunks after which the 1st, 2nd, ... stream breaks; then none does
+	output [][]string // indexed by attempt minus 1, then by rank
+	chunk  int        // chunk size in bytes
+	cuts   []int      // number of chunks after which each successive stream breaks
 
 	mu       sync.Mutex
 	streams  int
@@ -140,10 +140,10 @@ func (l *logStore) serve(req *pb.ReadLogsRequest, s grpc.ServerStreamingServer[p
 	return nil
 }
 
-// TestLogsResumeExactly breaks the streams at arbitrary places: each rank's bytes must
-// come once, in order, and with follow those of the later attempts too.
-func TestLogsResumeExactly(t *testing.T) {
-	var now atomic.Pointer[logStore] // a stream that the client has left may be served later
+// TestReadLogsResumesWithoutGapsOrDuplicates breaks the log streams at random points. Each rank's
+// bytes must arrive exactly once and in order. In follow mode, that includes later attempts.
+func TestReadLogsResumesWithoutGapsOrDuplicates(t *testing.T) {
+	var now atomic.Pointer[logStore] // atomic, because an abandoned stream may still be served
 	c, _ := newRig(t, &fake{
 		get: func(ctx context.Context, r *pb.GetJobRequest) (*pb.JobView, error) { return now.Load().get(ctx, r) },
 		logs: func(r *pb.ReadLogsRequest, s grpc.ServerStreamingServer[pb.LogChunk]) error {
@@ -153,7 +153,7 @@ func TestLogsResumeExactly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		world := rapid.IntRange(1, 5).Draw(t, "world")
 		if rapid.IntRange(0, 9).Draw(t, "huge") == 0 {
-			world = 70 // more than are resumed one by one
+			world = 70 // more ranks than the client resumes individually
 		}
 		store := &logStore{chunk: rapid.IntRange(1, 7).Draw(t, "chunk"), cuts: rapid.SliceOfN(rapid.IntRange(0, 9), 0, 6).Draw(t, "cuts")}
 		for range rapid.IntRange(1, 3).Draw(t, "attempts") {
@@ -198,8 +198,9 @@ func TestLogsResumeExactly(t *testing.T) {
 	})
 }
 
-// TestLogsTellWhatIsMissing passes a final fault on, after the bytes.
-func TestLogsTellWhatIsMissing(t *testing.T) {
+// TestReadLogsReturnsErrorAfterPartialData checks that the client delivers the available log data
+// before it returns a permanent error.
+func TestReadLogsReturnsErrorAfterPartialData(t *testing.T) {
 	store := &logStore{chunk: 4, output: [][]string{{"abcdef"}}}
 	f := &fake{get: store.get, logs: func(req *pb.ReadLogsRequest, s grpc.ServerStreamingServer[pb.LogChunk]) error {
 		return errors.Join(store.serve(req, s), kinded(pb.ErrorKind_ERROR_KIND_NOT_FOUND))
@@ -219,7 +220,7 @@ func TestLogsTellWhatIsMissing(t *testing.T) {
 	}
 }
 
-func TestFinished(t *testing.T) {
+func TestFinishedIsTrueOnlyForTerminalStates(t *testing.T) {
 	for s, name := range pb.JobState_name {
 		want := s >= int32(pb.JobState_JOB_STATE_SUCCEEDED) && s <= int32(pb.JobState_JOB_STATE_CANCELLED)
 		if client.Finished(pb.JobState(s)) != want {

@@ -10,9 +10,9 @@ func drawn(t *rapid.T, name string) Generation {
 	return NewGeneration(rapid.Uint64Range(0, 4).Draw(t, name), rapid.SampledFrom([]string{"a", "b"}).Draw(t, name+" tag"))
 }
 
-// TestNobodyObeysBoth holds the relation to what agents rest on: of two different generations at most one is obeyed
-// by who has met both, whichever came first.
-func TestNobodyObeysBoth(t *testing.T) {
+// TestGenerationCompareIsAntisymmetric checks a property that agents rely on. An agent that has
+// seen two different generations follows at most one of them, whichever it saw first.
+func TestGenerationCompareIsAntisymmetric(t *testing.T) {
 	opposite := map[GenerationRelation]GenerationRelation{SameGeneration: SameGeneration, OlderGeneration: NewerGeneration, NewerGeneration: OlderGeneration, DivergedGeneration: DivergedGeneration}
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := drawn(t, "a"), drawn(t, "b")
@@ -34,8 +34,9 @@ func TestNobodyObeysBoth(t *testing.T) {
 	})
 }
 
-// TestNumbersAreNotUsedTwice draws the last number before a cut and how far the old history went on since.
-func TestNumbersAreNotUsedTwice(t *testing.T) {
+// TestNewGenerationNeverReusesNumbers checks that a restored cluster issues no number that the old
+// cluster could have issued after the backup.
+func TestNewGenerationNeverReusesNumbers(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := NewGeneration(rapid.Uint64Range(1, 9).Draw(t, "generation"), "")
 		last := uint64(0)

@@ -6,7 +6,7 @@ import (
 	"llmos/proto/compat"
 )
 
-func TestProtocolOfTwoReleases(t *testing.T) {
+func TestServerSupportsAgentsTwoVersionsBack(t *testing.T) {
 	for _, c := range []struct {
 		server, agent uint32
 		serves        bool

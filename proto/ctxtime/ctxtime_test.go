@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-func TestSleep(t *testing.T) {
+func TestSleepEndsAfterDurationOrCancellation(t *testing.T) {
 	for _, tt := range []struct {
 		name                 string
 		sleep, timeout, want time.Duration

@@ -14,8 +14,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestEveryKindTravelsWhole sends a fault of each kind through a gRPC status and back.
-func TestEveryKindTravelsWhole(t *testing.T) {
+// TestEveryErrorKindSurvivesGRPCRoundTrip converts an error of each kind to a gRPC status and back.
+// No field may be lost.
+func TestEveryErrorKindSurvivesGRPCRoundTrip(t *testing.T) {
 	for number, name := range pb.ErrorKind_name {
 		kind := pb.ErrorKind(number)
 		if kind == pb.ErrorKind_ERROR_KIND_UNSPECIFIED {
@@ -35,7 +36,7 @@ func TestEveryKindTravelsWhole(t *testing.T) {
 	}
 }
 
-func TestCrossed(t *testing.T) {
+func TestTransportErrorKindForReadsAndWrites(t *testing.T) {
 	lost := status.Error(codes.Unavailable, "transport is closing")
 	for _, c := range []struct {
 		err         error
@@ -59,7 +60,7 @@ func TestCrossed(t *testing.T) {
 	}
 }
 
-func TestCausesAreKept(t *testing.T) {
+func TestErrorWrapsCauseAndFormatsLocation(t *testing.T) {
 	err := error(fault.New(pb.ErrorKind_ERROR_KIND_TIMEOUT, "wait for a leader: %w", context.DeadlineExceeded))
 	if !errors.Is(err, context.DeadlineExceeded) {
 		t.Error("the cause of a fault is lost")

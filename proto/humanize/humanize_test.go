@@ -2,7 +2,7 @@ package humanize
 
 import "testing"
 
-func TestByteFormats(t *testing.T) {
+func TestByteSizeFormatting(t *testing.T) {
 	for _, tt := range []struct {
 		n    int64
 		want [5]string // Bytes, CompactBytes, WholeBytes, LimitBytes, UsageBytes
@@ -22,7 +22,7 @@ func TestByteFormats(t *testing.T) {
 	}
 }
 
-func TestPlural(t *testing.T) {
+func TestPluralMatchesCount(t *testing.T) {
 	for _, tt := range []struct {
 		n                    int
 		noun, want, wantVerb string

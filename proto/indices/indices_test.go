@@ -8,8 +8,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSetIsItsNumbers holds sets against the numbers that they are made of.
-func TestSetIsItsNumbers(t *testing.T) {
+// TestSetRoundTripsRandomIndices builds sets from random indices, formats and parses them, and
+// compares the elements, count, minimum and maximum with the input.
+func TestSetRoundTripsRandomIndices(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 2000 {
 		var numbers []int32
@@ -32,7 +33,7 @@ func TestSetIsItsNumbers(t *testing.T) {
 	}
 }
 
-func TestForms(t *testing.T) {
+func TestSetStoredAndDisplayFormats(t *testing.T) {
 	for _, c := range []struct {
 		numbers       []int32
 		stored, shown string
@@ -54,7 +55,7 @@ func TestForms(t *testing.T) {
 	}
 }
 
-func TestOf(t *testing.T) {
+func TestIndicesOfArraySpec(t *testing.T) {
 	for _, c := range []struct {
 		array     *pb.ArraySpec
 		of, whole string

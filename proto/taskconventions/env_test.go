@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestExpand(t *testing.T) {
+func TestExpandReplacesOnlyLlmosVariables(t *testing.T) {
 	values := map[string]string{"LLMOS_PORT_HTTP": "20001", "RANK": "3", "HOME": "/root", "LLMOS_ODD": "${RANK}"}
 	for text, want := range map[string]string{
 		"":                                    "",
@@ -13,9 +13,9 @@ func TestExpand(t *testing.T) {
 		"${LLMOS_PORT_HTTP}":                  "20001",
 		"http://x:${LLMOS_PORT_HTTP}/${RANK}": "http://x:20001/3",
 		"$${LLMOS_PORT_HTTP}":                 "${LLMOS_PORT_HTTP}",
-		"${HOME} $${HOME}":                    "${HOME} $${HOME}", // not ours to replace
+		"${HOME} $${HOME}":                    "${HOME} $${HOME}", // llmos does not set HOME, so it is not expanded
 		"${LLMOS_NONE}":                       "${LLMOS_NONE}",
-		"${LLMOS_ODD}":                        "${RANK}", // a value is not read again
+		"${LLMOS_ODD}":                        "${RANK}", // expansion is not recursive
 		"${RANK:-0} ${RANK ${}":               "${RANK:-0} ${RANK ${}",
 	} {
 		got := ExpandEnv(text, func(name string) (string, bool) { v, ok := values[name]; return v, ok })
@@ -25,14 +25,14 @@ func TestExpand(t *testing.T) {
 	}
 }
 
-func TestReferences(t *testing.T) {
+func TestEnvReferencesListsOnlyLlmosVariables(t *testing.T) {
 	got := EnvReferences("${LLMOS_PORT_A}:${HOME}:$${RANK}:${MASTER_ADDR}")
 	if want := []string{"LLMOS_PORT_A", "MASTER_ADDR"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
-func TestOfPort(t *testing.T) {
+func TestPortEnvName(t *testing.T) {
 	if got := PortEnvName("my-debug2"); got != "LLMOS_PORT_MY_DEBUG2" || !IsPortEnv(got) || !IsReservedEnv(got) {
 		t.Errorf("got %s", got)
 	}

@@ -8,7 +8,7 @@ import (
 
 const gib = 1 << 30
 
-func TestOfASharedGPU(t *testing.T) {
+func TestEffectiveGPUShareIncludesMemoryRequest(t *testing.T) {
 	for _, c := range []struct {
 		share            int32
 		memory, capacity int64
@@ -18,7 +18,7 @@ func TestOfASharedGPU(t *testing.T) {
 		{250, 8 * gib, 80 * gib, 250},
 		{100, 70 * gib, 80 * gib, 875},
 		{100, 90 * gib, 80 * gib, 1000},
-		{100, 1 << 62, 1<<62 + 1, 999}, // no overflow
+		{100, 1 << 62, 1<<62 + 1, 999}, // the calculation must not overflow
 	} {
 		if got := taskconventions.EffectiveGPUShare(c.share, c.memory, c.capacity); got != c.want {
 			t.Errorf("a share of %d with %d of %d bytes takes %d, want %d", c.share, c.memory, c.capacity, got, c.want)
@@ -26,7 +26,7 @@ func TestOfASharedGPU(t *testing.T) {
 	}
 }
 
-func TestBlockedGPUs(t *testing.T) {
+func TestCPUAndMemoryRequestsBlockGPUs(t *testing.T) {
 	host, laptop := taskconventions.NodeCapacity{CPU: 128_000, Memory: 1024 * gib, GPUs: 8}, taskconventions.NodeCapacity{CPU: 2000, Memory: 4 * gib, GPUs: 8}
 	for _, c := range []struct {
 		name        string

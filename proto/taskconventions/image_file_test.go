@@ -2,7 +2,7 @@ package taskconventions
 
 import "testing"
 
-func TestFrom(t *testing.T) {
+func TestImageFilePathResolvesAgainstDirectory(t *testing.T) {
 	for _, c := range []struct {
 		folder, image, want string
 		file                bool

@@ -2,7 +2,7 @@ package taskconventions
 
 import "testing"
 
-func TestWhatIsPlainlyStarted(t *testing.T) {
+func TestDetectsMPIAndTorchrunCommands(t *testing.T) {
 	shell := func(text string) []string { return []string{"/bin/sh", "-c", text} }
 	for _, c := range []struct {
 		command       []string
@@ -36,7 +36,7 @@ func TestWhatIsPlainlyStarted(t *testing.T) {
 	}
 }
 
-func TestRedirects(t *testing.T) {
+func TestDetectsShellRedirectionInCommand(t *testing.T) {
 	for _, c := range []struct {
 		command []string
 		want    bool

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestEveryNameIsTheKernels(t *testing.T) {
+func TestStopSignalNamesMatchKernelNumbers(t *testing.T) {
 	for _, name := range StopSignalNames() {
 		if got, want := StopSignal(name), unix.SignalNum(name); want == 0 || got != want {
 			t.Errorf("%s stops with signal %d, the kernel's is %d", name, got, want)
@@ -18,7 +18,7 @@ func TestEveryNameIsTheKernels(t *testing.T) {
 	}
 }
 
-func TestStop(t *testing.T) {
+func TestStopSignalParsesNameOrDefaultsToSIGTERM(t *testing.T) {
 	for name, want := range map[string]syscall.Signal{"": syscall.SIGTERM, "INT": syscall.SIGINT, "usr1": syscall.SIGUSR1, "SIGSTOP": syscall.SIGTERM} {
 		if got := StopSignal(name); got != want {
 			t.Errorf("Stop(%q) is %v, want %v", name, got, want)

@@ -14,7 +14,8 @@ import (
 
 func nodes(header []string) bool { return slices.Contains(header, "sn") }
 
-// say gives a table as text: its header, and each row with its line; the second field is a number.
+// say parses CSV text and returns a summary with the header and each row with its line number, or
+// the error. It parses the second field as a number.
 func say(text string) string {
 	s, err := textfile.NewCSVReader(strings.NewReader(text), nodes)
 	if err != nil {
@@ -37,10 +38,11 @@ func say(text string) string {
 	}
 }
 
-// TestTables: however a spreadsheet writes a table, its fields are the same, and what may mean two things is refused.
-func TestTables(t *testing.T) {
+// TestCSVReaderHandlesSpreadsheetDialects checks that different delimiters and decimal separators
+// give the same fields, and that ambiguous input is rejected.
+func TestCSVReaderHandlesSpreadsheetDialects(t *testing.T) {
 	const same = "[sn gpu]; 2 a 1.5; 3 b 2"
-	const twice = "(hint: write it without a sign between thousands)"
+	const twice = "(hint: write the number without a thousands separator)"
 	for text, want := range map[string]string{
 		"sn,gpu\na,1.5\nb,2\n":                            same,
 		"sn;gpu\na;1,5\nb;2\n":                            same,
@@ -60,9 +62,9 @@ func TestTables(t *testing.T) {
 		"sn;gpu\na;1.234\n":                               "[sn gpu]; line 2: 1.234 may be 1234 or 1.234 " + twice,
 		"sn,gpu\na,\"64,000\"\n":                          "[sn gpu]; line 2: 64,000 may be 64000 or 64 " + twice,
 		"sn;gpu\na;1,5\nb;2.5\nc;1.234\n":                 "[sn gpu]; 2 a 1.5; 3 b 2.5; line 4: 1.234 may be 1234 or 1.234 " + twice,
-		"sn,gpu\na,1\nTotal,1\n":                          `[sn gpu]; 2 a 1; line 3: the row is a sum: its first field is "Total" (hint: remove it; each row is counted by itself)`,
-		"sn,gpu\na\n":                                     "[sn gpu]; line 2: the row has 1 fields, and the header 2 (hint: a separator may be missing, or the file may have been cut off)",
-		"sn,gpu\na,\"1\nb,2\n":                            "[sn gpu]; line 2: the row is not CSV: extraneous or missing \" in quoted-field (hint: look for a stray quotation mark)",
+		"sn,gpu\na,1\nTotal,1\n":                          `[sn gpu]; 2 a 1; line 3: the row is a totals row: its first field is "Total" (hint: remove the row, because llmos counts each row separately)`,
+		"sn,gpu\na\n":                                     "[sn gpu]; line 2: the row has 1 fields, but the header has 2 (hint: check for a missing separator or a truncated file)",
+		"sn,gpu\na,\"1\nb,2\n":                            "[sn gpu]; line 2: the row is not CSV: extraneous or missing \" in quoted-field (hint: check for a stray quotation mark)",
 		"a;1,5\nb;2\n":                                    "[]; 1 a 1.5; 2 b 2",
 		"":                                                "[]",
 	} {
@@ -72,7 +74,7 @@ func TestTables(t *testing.T) {
 	}
 }
 
-// endless gives a quotation mark that is never closed, and counts what is taken of it.
+// endless is an infinite reader that never closes a quoted field. It counts the bytes read.
 type endless struct{ taken int }
 
 func (e *endless) Read(p []byte) (int, error) {
@@ -83,8 +85,9 @@ func (e *endless) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// TestLongRow: a row beyond its bound is refused before the rest of the file is taken in.
-func TestLongRow(t *testing.T) {
+// TestCSVReaderRejectsOversizedRowEarly checks that a row over the size limit is rejected without
+// reading the rest of the file.
+func TestCSVReaderRejectsOversizedRowEarly(t *testing.T) {
 	rest := &endless{}
 	s, err := textfile.NewCSVReader(io.MultiReader(strings.NewReader("sn,gpu\na,1\nb,\""), rest), nodes)
 	if err != nil {
@@ -112,7 +115,7 @@ func FuzzSheet(f *testing.F) {
 				t.Fatalf("%d fields below %q: %q", len(row), s.Header, row)
 			}
 			for _, field := range row {
-				_, _ = s.NormalizeNumber(field) // whatever it is, it does not panic
+				_, _ = s.NormalizeNumber(field) // any result is acceptable, but it must not panic
 			}
 		}
 		if invalidErr := (*fault.Error)(nil); !errors.Is(err, io.EOF) && !errors.As(err, &invalidErr) {

@@ -18,7 +18,7 @@ import (
 
 const clean = "name: café\ncommand: echo 🙂\n"
 
-// utf16 gives text as Windows' Notepad saves it.
+// utf16 encodes text as UTF-16, as Windows Notepad can save it.
 func utf16(t *testing.T, order unicode.Endianness, mark unicode.BOMPolicy, text string) string {
 	t.Helper()
 	out, err := unicode.UTF16(order, mark).NewEncoder().String(text)
@@ -28,8 +28,9 @@ func utf16(t *testing.T, order unicode.Endianness, mark unicode.BOMPolicy, text 
 	return out
 }
 
-// TestAsSaved: whatever program saved a file, its text is that of the plain file, wherever its parts are cut.
-func TestAsSaved(t *testing.T) {
+// TestReaderNormalizesEncodingAndLineEndings checks that files saved by different editors decode to
+// the same text, however the input is split into reads.
+func TestReaderNormalizesEncodingAndLineEndings(t *testing.T) {
 	long := strings.Repeat(clean, 5000)
 	for name, c := range map[string]struct{ file, want string }{
 		"plain":                 {clean, clean},
@@ -59,22 +60,21 @@ func TestAsSaved(t *testing.T) {
 	}
 }
 
-// TestRefused: what is no text is refused with its line, and with what it seems to be.
-func TestRefused(t *testing.T) {
+func TestNonUTF8ErrorNamesLineAndLikelyEncoding(t *testing.T) {
 	windows, err := charmap.Windows1252.NewEncoder().String("# one\r\n# two\r\nnote: say “café” now\r\n")
 	if err != nil {
 		t.Fatal(err)
 	}
 	far := strings.Repeat("0123456789\r\n", 20_000)
 	for file, want := range map[string]string{
-		"name: latin1\ncommand: [echo, \"caf\xe9\"]\n": `line 2: the file is not UTF-8: it seems to be Latin-1, in which this says "café" (hint: save it as UTF-8, or: iconv -f ISO-8859-1 -t UTF-8 FILE)`,
-		windows:                `line 3: the file is not UTF-8: it seems to be Windows-1252, in which this says "“café”" (hint: save it as UTF-8, or: iconv -f WINDOWS-1252 -t UTF-8 FILE)`,
-		far + "caf\xe9":        `line 20001: the file is not UTF-8: it seems to be Latin-1, in which this says "café" (hint: save it as UTF-8, or: iconv -f ISO-8859-1 -t UTF-8 FILE)`,
-		"\x81\x8d":             "line 1: the file is not UTF-8, which all text here is (hint: save it as UTF-8)",
-		"a\nb\x00c":            "line 2: the file is no text: it holds a zero byte (hint: give a text file, saved as UTF-8)",
-		"\xff\xfea\x00\n\x00b": "line 2: the file is UTF-16, and a character is broken here (hint: save it as UTF-8)",
-		"```yaml\na: 1\n```\n": "the file begins with the ``` of a Markdown page (hint: remove the lines with it)",
-		"PK\x03\x04 and more":  "the file is a workbook of a spreadsheet, or another ZIP archive (hint: save the sheet as CSV, or unpack it)",
+		"name: latin1\ncommand: [echo, \"caf\xe9\"]\n": `line 2: the file is not valid UTF-8; it appears to be Latin-1, in which the invalid text reads "café" (hint: save the file as UTF-8, or convert it: iconv -f ISO-8859-1 -t UTF-8 FILE)`,
+		windows:                `line 3: the file is not valid UTF-8; it appears to be Windows-1252, in which the invalid text reads "“café”" (hint: save the file as UTF-8, or convert it: iconv -f WINDOWS-1252 -t UTF-8 FILE)`,
+		far + "caf\xe9":        `line 20001: the file is not valid UTF-8; it appears to be Latin-1, in which the invalid text reads "café" (hint: save the file as UTF-8, or convert it: iconv -f ISO-8859-1 -t UTF-8 FILE)`,
+		"\x81\x8d":             "line 1: the file is not valid UTF-8 (hint: save it as UTF-8)",
+		"a\nb\x00c":            "line 2: the file is not a text file: it contains a null byte (hint: provide a UTF-8 text file)",
+		"\xff\xfea\x00\n\x00b": "line 2: the file is UTF-16, and contains an invalid character (hint: save it as UTF-8)",
+		"```yaml\na: 1\n```\n": "the file starts with a Markdown code fence (```) (hint: remove the lines that contain the code fence)",
+		"PK\x03\x04 and more":  "the file is a spreadsheet workbook or another ZIP archive (hint: save the sheet as CSV, or extract the archive)",
 	} {
 		for _, in := range []io.Reader{strings.NewReader(file), iotest.HalfReader(strings.NewReader(file))} {
 			_, err := io.ReadAll(textfile.NewReader(in))
@@ -85,8 +85,7 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// TestBrokenSource: the error of what is read from is passed on, behind what came before it.
-func TestBrokenSource(t *testing.T) {
+func TestReaderReturnsSourceErrorAfterData(t *testing.T) {
 	broken := errors.New("unplugged")
 	got, err := io.ReadAll(textfile.NewReader(io.MultiReader(strings.NewReader("name: x\n"), iotest.ErrReader(broken))))
 	if string(got) != "name: x\n" || !errors.Is(err, broken) {
@@ -94,7 +93,8 @@ func TestBrokenSource(t *testing.T) {
 	}
 }
 
-// FuzzText: any bytes are refused by a fault, or are text without \r and zero bytes that stays as it is when it is read again.
+// FuzzText checks that any input is either rejected with a fault.Error or decoded to text without
+// carriage returns or NUL bytes. Decoding that text again must not change it.
 func FuzzText(f *testing.F) {
 	for _, s := range []string{clean, "\ufeff" + clean, "\xff\xfea\x00\r\x00\n\x00", "\xfe\xff\x00a", "caf\xe9", "a\r\r\nb", "a\x00b\x00c"} {
 		f.Add([]byte(s))

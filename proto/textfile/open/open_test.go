@@ -25,16 +25,17 @@ func write(t *testing.T, text string) string {
 	return path
 }
 
-// TestLimits: a file at its limit is read, one beyond it is refused with the limit and what it has.
-func TestLimits(t *testing.T) {
+// TestReadFileEnforcesSizeLimit checks that a file at the limit is read. The error for a larger
+// file must state its size and the limit.
+func TestReadFileEnforcesSizeLimit(t *testing.T) {
 	path := write(t, "a\r\nb\r\n")
 	if text, err := open.ReadFile(t.Context(), path, 6); err != nil || string(text) != "a\nb\n" {
 		t.Errorf("%q, %v", text, err)
 	}
-	if _, err := open.ReadFile(t.Context(), path, 5); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_LIMIT || err.Error() != "the file has 6 bytes, at most 5" {
+	if _, err := open.ReadFile(t.Context(), path, 5); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_LIMIT || err.Error() != "the file is 6 bytes long; the limit is 5" {
 		t.Errorf("a long file: %v", err)
 	}
-	for limit, want := range map[int64]string{6: "", 5: "there are more than 5 bytes"} {
+	for limit, want := range map[int64]string{6: "", 5: "the input is larger than the limit of 5 bytes"} {
 		text, err := io.ReadAll(open.Stream(t.Context(), strings.NewReader("a\r\nb\r\n"), limit))
 		if want == "" && (err != nil || string(text) != "a\nb\n") || want != "" && (err == nil || err.Error() != want) {
 			t.Errorf("a stream of at most %d: %q, %v", limit, text, err)
@@ -48,7 +49,7 @@ func TestLimits(t *testing.T) {
 	}
 }
 
-func TestAgain(t *testing.T) {
+func TestFileCanBeRewoundButStreamCannot(t *testing.T) {
 	f, err := open.File(t.Context(), write(t, "\ufeffa\r\n"), open.Unlimited)
 	if err != nil {
 		t.Fatal(err)
@@ -67,8 +68,9 @@ func TestAgain(t *testing.T) {
 	}
 }
 
-// TestInterrupted: neither a long file nor a pipe that nobody writes to holds up the end of a context.
-func TestInterrupted(t *testing.T) {
+// TestCanceledContextInterruptsRead checks that cancellation ends a read from a file and from a
+// pipe that has no writer.
+func TestCanceledContextInterruptsRead(t *testing.T) {
 	pipe := filepath.Join(t.TempDir(), "pipe")
 	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
 		t.Fatal(err)
