@@ -1,4 +1,4 @@
-// Package jobs tests that the example job files are ones that llmos takes.
+// Package jobs checks that the example job files are valid.
 package jobs
 
 import (
@@ -10,7 +10,7 @@ import (
 	"llmos/server/jobspec"
 )
 
-func TestExamplesAreGoodJobFiles(t *testing.T) {
+func TestExampleJobFilesAreValid(t *testing.T) {
 	paths, err := filepath.Glob("*.yaml")
 	if err != nil || len(paths) < 7 {
 		t.Fatalf("found %v (%v), want the examples", paths, err)

@@ -18,7 +18,7 @@ import (
 	"llmos/deploy/jobs/charlm/trainer"
 )
 
-// playVar makes the test program be charlm.
+// playVar is the environment variable that makes the test binary run as charlm.
 const playVar = "CHARLM_TEST_PLAY"
 
 func TestMain(m *testing.M) {
@@ -35,7 +35,7 @@ type rank struct {
 	errors bytes.Buffer
 }
 
-// gang starts a world of processes that learn from this folder's text.
+// gang starts world charlm processes that train on the text in this directory.
 func gang(t *testing.T, world int, epoch int, args ...string) []*rank {
 	t.Helper()
 	dir := t.TempDir()
@@ -77,7 +77,7 @@ func gang(t *testing.T, world int, epoch int, args ...string) []*rank {
 	return ranks
 }
 
-// until reads a rank's output up to a line that contains the words.
+// until reads a rank's output up to the first line that contains words, and returns that line.
 func (r *rank) until(t *testing.T, words string) string {
 	t.Helper()
 	for {
@@ -91,7 +91,7 @@ func (r *rank) until(t *testing.T, words string) string {
 	}
 }
 
-// end reads the rest and gives the exit code.
+// end waits for the rank to exit, and returns its exit code and remaining output.
 func (r *rank) end(t *testing.T) (code int, rest string) {
 	t.Helper()
 	text, err := io.ReadAll(r.out)
@@ -104,9 +104,9 @@ func (r *rank) end(t *testing.T) (code int, rest string) {
 
 var progressForm = regexp.MustCompile(`^@llmos step=\d+ steps=\d+ loss=\d+\.\d+ tokens_per_s=\d+\n$`)
 
-// TestGangEndsAndGoesOn runs three attempts of one job as processes: the first is asked to
-// end, the second loses a rank, the third finishes.
-func TestGangEndsAndGoesOn(t *testing.T) {
+// TestGangResumesAfterStopAndRankLoss runs three attempts of one job as real processes. The first
+// is stopped by a signal, the second loses a rank, and the third finishes.
+func TestGangResumesAfterStopAndRankLoss(t *testing.T) {
 	dir := t.TempDir()
 	csv := filepath.Join(dir, "loss.csv")
 	args := []string{"-checkpoint", dir, "-loss-log", csv, "-sample", "40", "-steps"}
@@ -161,13 +161,13 @@ func TestGangEndsAndGoesOn(t *testing.T) {
 	}
 }
 
-func TestWrongUsage(t *testing.T) {
+func TestInvalidArgumentsExitWithError(t *testing.T) {
 	for _, c := range []struct {
 		args []string
 		code int
 		want string
 	}{
-		{[]string{"-steps", "0"}, exitUsage, "charlm: 0 steps, want 1 to 1,000,000,000\n"},
+		{[]string{"-steps", "0"}, exitUsage, "charlm: invalid step count 0: must be from 1 to 1,000,000,000\n"},
 		{[]string{"more"}, exitUsage, "charlm: unexpected argument \"more\"\n"},
 		{[]string{"-nothing"}, exitUsage, "flag provided but not defined: -nothing"},
 		{[]string{"-corpus", "/does/not/exist"}, exitFailed, "charlm: read the corpus /does/not/exist: file does not exist\n"},

@@ -31,7 +31,7 @@ func mustSave(t *testing.T, s *checkpointStore, steps ...int) {
 	}
 }
 
-func TestNewestComesBack(t *testing.T) {
+func TestLoadLatestReturnsNewestCheckpoint(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "job", "x")
 	s := mustOpen(t, dir, 4)
 	if _, found, notes, err := s.LoadLatest("s"); found || notes != nil || err != nil {
@@ -52,9 +52,9 @@ func TestNewestComesBack(t *testing.T) {
 	}
 }
 
-// TestEveryDamageIsSeen cuts the newest file at every length and flips every byte: the state
-// must come from the file before, with a message.
-func TestEveryDamageIsSeen(t *testing.T) {
+// TestCorruptCheckpointFallsBackToPrevious truncates the newest checkpoint at every length and
+// flips every byte. LoadLatest must return the previous checkpoint with a warning.
+func TestCorruptCheckpointFallsBackToPrevious(t *testing.T) {
 	dir := t.TempDir()
 	s := mustOpen(t, dir, 1)
 	mustSave(t, s, 10, 20)
@@ -69,7 +69,7 @@ func TestEveryDamageIsSeen(t *testing.T) {
 			t.Fatal(err)
 		}
 		got, found, notes, err := s.LoadLatest("s")
-		if err != nil || !found || got.Step != 10 || len(notes) != 1 || !strings.HasPrefix(notes[0], "passed over checkpoint step-000000020.e1.ckpt: ") {
+		if err != nil || !found || got.Step != 10 || len(notes) != 1 || !strings.HasPrefix(notes[0], "skipped checkpoint step-000000020.e1.ckpt: ") {
 			t.Fatalf("%s at %d: %+v %v %v %v, want step 10 and one note", action, at, got, found, notes, err)
 		}
 	}
@@ -81,7 +81,7 @@ func TestEveryDamageIsSeen(t *testing.T) {
 	}
 }
 
-func TestOlderEpochIsRefused(t *testing.T) {
+func TestStaleEpochCannotSaveCheckpoint(t *testing.T) {
 	dir := t.TempDir()
 	old := mustOpen(t, dir, 1)
 	mustSave(t, old, 10)
@@ -98,10 +98,10 @@ func TestOlderEpochIsRefused(t *testing.T) {
 	}
 }
 
-// TestLateWriteOfAnOlderEpochIsNotGoneOnFrom has a process of epoch 9 look at the fence,
-// sleep through the start of epoch 10, and write then: what it leaves must neither be loaded
-// in place of what epoch 10 saved, nor push that out.
-func TestLateWriteOfAnOlderEpochIsNotGoneOnFrom(t *testing.T) {
+// TestLateCheckpointFromStaleEpochIsIgnored simulates a process of epoch 9 that passes the fence
+// check, pauses while epoch 10 starts, and then writes a checkpoint. That file must not be loaded
+// or cause the checkpoints of epoch 10 to be pruned.
+func TestLateCheckpointFromStaleEpochIsIgnored(t *testing.T) {
 	dir := t.TempDir()
 	old := mustOpen(t, dir, 9)
 	mustSave(t, old, 10, 20, 30)
@@ -127,7 +127,7 @@ func TestLateWriteOfAnOlderEpochIsNotGoneOnFrom(t *testing.T) {
 	}
 }
 
-func TestResultOfAnOlderEpochIsRefused(t *testing.T) {
+func TestStaleEpochCannotWriteResult(t *testing.T) {
 	dir := t.TempDir()
 	old := mustOpen(t, dir, 1)
 	if err := old.WriteResult("result.json", []byte("1")); err != nil {

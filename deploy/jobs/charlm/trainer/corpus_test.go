@@ -19,7 +19,7 @@ func write(t *testing.T, dir, name, text string) {
 	}
 }
 
-func TestReadTakesProse(t *testing.T) {
+func TestLoadCorpusReadsMarkdownAndGoComments(t *testing.T) {
 	dir := t.TempDir()
 	long := strings.Repeat("The quick brown fox. ", minCorpusSymbols/20)
 	write(t, dir, "a.md", "# Title\n\n\n\nIt\u2019s \u201cprose\u201d\n"+long)
@@ -49,11 +49,11 @@ func TestReadTakesProse(t *testing.T) {
 	}
 }
 
-func TestReadRefuses(t *testing.T) {
+func TestLoadCorpusRejectsShortOrMissingInput(t *testing.T) {
 	dir := t.TempDir()
 	write(t, dir, "a.md", "too short")
 	for source, want := range map[string]string{
-		dir:                      "the corpus has 10 characters in 1 files, at least 20480 are needed to learn from",
+		dir:                      "the corpus has 10 characters in 1 files, but training requires at least 20480 characters",
 		filepath.Join(dir, "no"): "file does not exist",
 	} {
 		if _, err := LoadCorpus([]string{source}); err == nil || !strings.Contains(err.Error(), want) {
@@ -62,7 +62,7 @@ func TestReadRefuses(t *testing.T) {
 	}
 }
 
-func TestSamplesDependOnSeedAndStepAlone(t *testing.T) {
+func TestSamplesDependOnlyOnSeedAndStep(t *testing.T) {
 	c := &Corpus{Text: slices.Repeat(encodeSymbols("abcdefghij klmnop\nqrstuvw. "), 4000)}
 	starts := map[string]int{}
 	for step := range 40 {
@@ -72,7 +72,7 @@ func TestSamplesDependOnSeedAndStepAlone(t *testing.T) {
 			if &window[0] != &again[0] || next != same {
 				t.Fatal("the same sample is another one the second time")
 			}
-			at := cap(c.Text) - cap(window) + len(window) // the window is a part of the text
+			at := cap(c.Text) - cap(window) + len(window) // the window is a subslice of Text, so this is its end offset
 			if isHeldOut(at) {
 				t.Fatalf("sample %d of step %d is in the part that is held out", i, step)
 			}

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// sample is one context with the character that follows it.
+// sample is one training example: a context and the character that follows it.
 type sample struct {
 	context []byte
 	next    byte
@@ -23,16 +23,16 @@ func samples(shape Shape) []sample {
 	return out
 }
 
-// TestGradientIsTheSlope compares backpropagation with differences of the loss, for every
-// parameter, in shapes that do and do not fill the unrolled loops.
-func TestGradientIsTheSlope(t *testing.T) {
+// TestGradientMatchesFiniteDifferences checks backpropagation for every parameter. The layer sizes
+// cover both the unrolled loops and their remainders.
+func TestGradientMatchesFiniteDifferences(t *testing.T) {
 	for _, shape := range []Shape{{Vocab: 7, Context: 3, Embed: 3, Hidden: 5}, {Vocab: 4, Context: 4, Embed: 2, Hidden: 8}, {Vocab: 2, Context: 1, Embed: 1, Hidden: 1}} {
 		net, err := NewNet(shape, 3)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for i := range net.layers.w2 {
-			net.layers.w2[i] *= 10 // larger slopes, so that rounding does not hide a mistake
+			net.layers.w2[i] *= 10 // larger gradients, so that rounding does not hide an error
 		}
 		data := samples(shape)
 		loss := func() (sum float64) {
@@ -71,7 +71,7 @@ func TestGradientIsTheSlope(t *testing.T) {
 	}
 }
 
-func TestProbabilitiesAddUpToOne(t *testing.T) {
+func TestPredictedProbabilitiesSumToOne(t *testing.T) {
 	net, err := NewNet(Shape{Vocab: 96, Context: 8, Embed: 4, Hidden: 16}, 1)
 	if err != nil {
 		t.Fatal(err)
@@ -90,7 +90,7 @@ func TestProbabilitiesAddUpToOne(t *testing.T) {
 	}
 }
 
-func TestAdamFindsAMinimum(t *testing.T) {
+func TestAdamConvergesOnQuadratic(t *testing.T) {
 	params := []float32{3, -2}
 	adam := NewAdam(2)
 	for step := 1; step <= 500; step++ {
@@ -103,7 +103,7 @@ func TestAdamFindsAMinimum(t *testing.T) {
 	}
 }
 
-func TestShapesThatAreRefused(t *testing.T) {
+func TestNewNetRejectsInvalidShapes(t *testing.T) {
 	for _, s := range []Shape{{}, {Vocab: 300, Context: 1, Embed: 1, Hidden: 1}, {Vocab: 96, Context: 60000, Embed: 60000, Hidden: 60000}} {
 		if _, err := NewNet(s, 1); err == nil {
 			t.Errorf("shape %+v is accepted", s)

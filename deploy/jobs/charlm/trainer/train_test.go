@@ -28,7 +28,8 @@ func text() *Corpus {
 	return &Corpus{Text: encodeSymbols(b.String()), Files: 1}
 }
 
-// recorder keeps what rank 0 reports, and can act at a step.
+// recorder stores the losses and notes that rank 0 reports, and calls an optional hook at each
+// step.
 type recorder struct {
 	losses map[int]float64
 	notes  []string
@@ -46,15 +47,15 @@ func (r *recorder) ReportStep(step, _ int, loss, _ float64) {
 	}
 }
 
-// outcome is what one world of ranks came to.
+// outcome is the result of one training run, with the error of each rank.
 type outcome struct {
 	result Result
 	errs   []error
 	*recorder
 }
 
-// world runs Run on so many ranks over loopback. change gives each rank its own options and
-// context.
+// world calls Run on n ranks that communicate over loopback. The function change can give each rank
+// its own options and context.
 func world(t *testing.T, n int, o Options, rec *recorder, change func(rank int, o *Options) context.Context) outcome {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -110,7 +111,7 @@ func mustWorld(t *testing.T, n int, o Options) outcome {
 	return out
 }
 
-// apart is the largest relative difference of two runs' losses.
+// apart returns the largest relative difference between the losses of two runs.
 func apart(t *testing.T, a, b outcome) float64 {
 	t.Helper()
 	worst := 0.0
@@ -124,7 +125,7 @@ func apart(t *testing.T, a, b outcome) float64 {
 	return worst
 }
 
-func TestLossDoesNotDependOnTheWorld(t *testing.T) {
+func TestLossIsIndependentOfWorldSize(t *testing.T) {
 	one := mustWorld(t, 1, small)
 	if first, last := one.losses[1], one.losses[30]; math.Abs(first-math.Log(VocabSize)) > 0.3 || last > first-1 {
 		t.Errorf("the loss goes from %v to %v: nothing was learned", first, last)
@@ -133,7 +134,8 @@ func TestLossDoesNotDependOnTheWorld(t *testing.T) {
 	if d := apart(t, four, again); d != 0 || four.result.Sample != again.result.Sample || four.result.HeldOutLoss != again.result.HeldOutLoss {
 		t.Errorf("two equal runs differ by %g", d)
 	}
-	// With as many ranks as lanes even the rounding is the same.
+	// When the number of ranks equals the number of lanes, the losses match exactly, including
+	// rounding.
 	if d := apart(t, one, four); d != 0 || one.result.HeldOutLoss != four.result.HeldOutLoss {
 		t.Errorf("1 rank and 4 ranks differ by %g", d)
 	}
@@ -144,9 +146,9 @@ func TestLossDoesNotDependOnTheWorld(t *testing.T) {
 	}
 }
 
-// TestResumeChangesNothing stops a run after some steps and goes on in a new attempt: the
-// losses must be those of a run that was never stopped.
-func TestResumeChangesNothing(t *testing.T) {
+// TestResumedRunMatchesUninterruptedRun stops a run after some steps and resumes it in a new
+// attempt. The losses must equal those of an uninterrupted run.
+func TestResumedRunMatchesUninterruptedRun(t *testing.T) {
 	whole := mustWorld(t, 4, small)
 	o := small
 	o.Dir = t.TempDir()
@@ -187,9 +189,9 @@ func TestResumeChangesNothing(t *testing.T) {
 	}
 }
 
-// TestLostRankLosesNoStep lets one rank go away: the others must name it, and rank 0 must
-// have saved the last step that was done.
-func TestLostRankLosesNoStep(t *testing.T) {
+// TestRankLossSavesLastCompletedStep stops one rank during training. The other ranks' errors must
+// name that rank, and rank 0 must have saved the last completed step.
+func TestRankLossSavesLastCompletedStep(t *testing.T) {
 	o := small
 	o.Dir, o.SaveEvery = t.TempDir(), 1000
 	ctx, cancel := context.WithCancel(context.Background())
@@ -215,19 +217,19 @@ func TestLostRankLosesNoStep(t *testing.T) {
 	}
 }
 
-func TestRanksMustAgree(t *testing.T) {
+func TestRanksWithDifferentOptionsAreRejected(t *testing.T) {
 	out := world(t, 2, small, &recorder{}, func(rank int, o *Options) context.Context {
 		o.Seed += uint64(rank)
 		return nil
 	})
 	for _, err := range out.errs {
-		if err == nil || err.Error() != "rank 1 was started with other options than rank 0" {
+		if err == nil || err.Error() != "rank 1 was started with different options than rank 0" {
 			t.Errorf("%v", err)
 		}
 	}
 }
 
-func TestOptionsThatAreRefused(t *testing.T) {
+func TestInvalidTrainingOptionsAreRejected(t *testing.T) {
 	for _, change := range []func(o *Options){
 		func(o *Options) { o.Steps = 0 }, func(o *Options) { o.Batch = 0 }, func(o *Options) { o.Lanes = 49 },
 		func(o *Options) { o.Rate = math.NaN() }, func(o *Options) { o.Sample = -1 }, func(o *Options) { o.SaveEvery = 0 },
