@@ -12,8 +12,9 @@ import (
 	"llmos/test/rig/apptainer"
 )
 
-// imageFile gives a runner of images and an image. LLMOS_TEST_APPTAINER names a real Apptainer, and LLMOS_TEST_SIF its image with
-// the files of apptainer.Image; without them it is the stand-in.
+// imageFile returns an Apptainer binary and an image file. By default both are fakes. To test a
+// real Apptainer, set LLMOS_TEST_APPTAINER to its binary and LLMOS_TEST_SIF to an image that
+// contains the files of apptainer.Image.
 func imageFile(t *testing.T) (runner, image string) {
 	t.Helper()
 	if runner, image = os.Getenv("LLMOS_TEST_APPTAINER"), os.Getenv("LLMOS_TEST_SIF"); runner != "" {
@@ -31,7 +32,7 @@ func imageFile(t *testing.T) (runner, image string) {
 	return runner, image
 }
 
-// openFolder gives a folder that every user may read.
+// openFolder returns a temporary directory that every user can read.
 func openFolder(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -51,7 +52,8 @@ func inFile(t *testing.T, dir, script string) Spec {
 	return spec
 }
 
-// outsideOfTemp gives a task's directory as a node has it: not below /tmp, of which a program in an image sees its own.
+// outsideOfTemp returns a task directory outside /tmp, as on a real node. A program in an image has
+// a private /tmp, which would hide the directory.
 func outsideOfTemp(t *testing.T, d *Driver) string {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -72,8 +74,9 @@ func outsideOfTemp(t *testing.T, d *Driver) string {
 	return dir
 }
 
-// TestImageFile: a program sees the image's files, its own folders and what is mounted, and its variables are the job's, then the image's.
-func TestImageFile(t *testing.T) {
+// TestApptainerTaskSeesMountsAndEnv checks that a program in an image sees the image's files, the
+// task's directories and the mounts. The job's environment variables must override the image's.
+func TestApptainerTaskSeesMountsAndEnv(t *testing.T) {
 	for _, user := range []string{"", "nobody"} {
 		t.Run("user "+user, func(t *testing.T) {
 			d := testDriver(t)
@@ -100,8 +103,9 @@ func TestImageFile(t *testing.T) {
 	}
 }
 
-// TestImageFileEntryPoint: without a command, or with arguments alone, the image's own is run.
-func TestImageFileEntryPoint(t *testing.T) {
+// TestApptainerRunsImageEntrypoint checks that the image's entrypoint runs if the task has no
+// command or only arguments.
+func TestApptainerRunsImageEntrypoint(t *testing.T) {
 	for arguments, want := range map[string]string{"": "entry point:\n", "--model '$x'": "entry point: --model '$x'\n"} {
 		d := testDriver(t)
 		dir := taskDir(t, d)
@@ -113,8 +117,10 @@ func TestImageFileEntryPoint(t *testing.T) {
 	}
 }
 
-// TestImageFileStops: what a script in the image started may save itself, and a command beside it sees the same files.
-func TestImageFileStops(t *testing.T) {
+// TestApptainerSupportsExecAndGracefulStop checks that an exec command sees the task's environment
+// and files, and that a child process in the image gets time to save its state when the task is
+// stopped.
+func TestApptainerSupportsExecAndGracefulStop(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	spec := inFile(t, dir, `sh -c 'trap "sleep 0.3; echo saved; exit 0" TERM; echo up; while :; do sleep 0.05; done'; echo not reached`)
@@ -131,8 +137,9 @@ func TestImageFileStops(t *testing.T) {
 	}
 }
 
-// TestImageFileDiesWithItsShim: nothing of it is left when its shim is killed.
-func TestImageFileDiesWithItsShim(t *testing.T) {
+// TestApptainerTaskDiesWithShim checks that killing the shim leaves none of the task's processes
+// running.
+func TestApptainerTaskDiesWithShim(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	h := start(t, d, dir, inFile(t, dir, "echo up; sleep 600"))
@@ -143,8 +150,8 @@ func TestImageFileDiesWithItsShim(t *testing.T) {
 		t.Fatal(err)
 	}
 	procfs.KillIf(c.PID, func() bool { return true })
-	procfs.WaitForExit(id.PID) // the kernel ends it with the thread that forked it, and
-	procfs.WaitForExit(c.PID)  // the claim is held until the last thread has gone
+	procfs.WaitForExit(id.PID) // The kernel kills the task when the thread that forked it exits.
+	procfs.WaitForExit(c.PID)  // The shim holds its claim until its last thread exits.
 	if _, err := d.AdoptTask(t.Context(), dir); !errors.Is(err, ErrShimDied) {
 		t.Errorf("adopted: %v", err)
 	}
@@ -155,8 +162,9 @@ func TestImageFileDiesWithItsShim(t *testing.T) {
 	}
 }
 
-// TestImageFileFaults: a sentence names the file and what is wrong with it.
-func TestImageFileFaults(t *testing.T) {
+// TestApptainerReportsUnusableImageFile checks that the exit reason names the image file and its
+// problem.
+func TestApptainerReportsUnusableImageFile(t *testing.T) {
 	dir := openFolder(t)
 	text, secret := filepath.Join(dir, "notes.sif"), filepath.Join(dir, "secret.sif")
 	for path, mode := range map[string]os.FileMode{text: 0o644, secret: 0o600} {
@@ -167,7 +175,7 @@ func TestImageFileFaults(t *testing.T) {
 	for _, c := range []struct{ image, user, want string }{
 		{"/no/such.sif", "", "image /no/such.sif does not exist on node n1"},
 		{dir, "", "image " + dir + " is a folder on node n1"},
-		{text, "", "image " + text + " is neither SIF nor squashfs on node n1 (apptainer build makes one)"},
+		{text, "", "image " + text + " is not a SIF or SquashFS file on node n1 (create an image file with apptainer build)"},
 		{secret, "nobody", "image " + secret + " may not be read by user nobody on node n1"},
 	} {
 		if c.user != "" && os.Geteuid() != 0 {
@@ -183,9 +191,10 @@ func TestImageFileFaults(t *testing.T) {
 	}
 }
 
-// TestImageOfARegistryBecomesAFile: it is fetched before the task is held, once for all tasks of its user, and an image that is not
-// there is the job's fault.
-func TestImageOfARegistryBecomesAFile(t *testing.T) {
+// TestApptainerPullsRegistryImageOnce checks that a registry image is converted to a file before
+// the task reaches the held state, and that the same user's other tasks reuse the file. A missing
+// image is the job's fault.
+func TestApptainerPullsRegistryImageOnce(t *testing.T) {
 	if os.Getenv("LLMOS_TEST_APPTAINER") != "" {
 		t.Skip("there is no registry for a real one")
 	}
@@ -221,14 +230,15 @@ func TestImageOfARegistryBecomesAFile(t *testing.T) {
 			t.Errorf("%+v, %q, want %q", e, out, want)
 		}
 	}
-	const want = "image team/other:1 is not on node n1 and could not be fetched: while making image from oci registry: reading manifest team/other:1: manifest unknown"
+	const want = "image team/other:1 is not on node n1 and could not be pulled: while making image from oci registry: reading manifest team/other:1: manifest unknown"
 	if e, _ := run("team/other:1", func() {}); e.Reason != want || e.Blameless {
 		t.Errorf("%+v, want %s", e, want)
 	}
 }
 
-// TestImageFileWithoutTheCommand: what the runner says when it runs nothing is the reason of the end.
-func TestImageFileWithoutTheCommand(t *testing.T) {
+// TestApptainerReportsMissingCommand checks that Apptainer's error message becomes the exit reason
+// if the image lacks the task's command.
+func TestApptainerReportsMissingCommand(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	spec := inFile(t, dir, "")

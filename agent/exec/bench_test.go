@@ -12,21 +12,23 @@ import (
 	"llmos/agent/exec/tasklog"
 )
 
-// BenchmarkStart measures the time from handing a task to a warm shim to what the task's
-// own program says is the time, and from there to the end as the agent hears of it.
+// BenchmarkStart measures two latencies: from handing a task to a warm shim until the task's
+// program runs, and from then until the agent learns of the exit.
 func BenchmarkStart(b *testing.B) { benchmarkStart(b, b.TempDir(), Spec{}) }
 
-// BenchmarkStartFenced does it for a task of another user, which is kept from others of his.
+// BenchmarkStartFenced is like BenchmarkStart for a task that runs as another user and is isolated
+// from that user's other tasks.
 func BenchmarkStartFenced(b *testing.B) { benchmarkFenced(b, false) }
 
-// BenchmarkStartConfined does it for a task of somebody who operates no nodes.
+// BenchmarkStartConfined is like BenchmarkStartFenced for a confined task, whose submitter is not a
+// node operator.
 func BenchmarkStartConfined(b *testing.B) { benchmarkFenced(b, true) }
 
 func benchmarkFenced(b *testing.B, confined bool) {
 	if os.Geteuid() != 0 {
 		b.Skip("only root can run tasks as another user")
 	}
-	home, err := os.MkdirTemp("/var/lib", "llmos-fence-") // no folder above it belongs to everybody
+	home, err := os.MkdirTemp("/var/lib", "llmos-fence-") // No parent directory may be world-writable.
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -51,7 +53,7 @@ func benchmarkStart(b *testing.B, home string, spec Spec) {
 		for d.pool.IdleCount() < 2 {
 			time.Sleep(5 * time.Millisecond)
 		}
-		time.Sleep(60 * time.Millisecond) // for the shims to have become warm
+		time.Sleep(60 * time.Millisecond) // Let the shims warm up.
 		dir, err := os.MkdirTemp(home, "")
 		if err == nil {
 			err = os.Chmod(dir, 0o711)

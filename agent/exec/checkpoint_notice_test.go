@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestToldLines(t *testing.T) {
+func TestCheckpointNoticeLinesAreParsed(t *testing.T) {
 	for _, c := range []struct{ line, want string }{
 		{"@llmos checkpoint step=1200 path=ckpt/step-1200", "1200 ckpt/step-1200"},
 		{"@llmos checkpoint path=my folder/a b step=3", "-1 my folder/a b step=3"},
@@ -32,8 +32,9 @@ func TestToldLines(t *testing.T) {
 	}
 }
 
-// TestToldReachesTheAgent: the newest lines are in the status, numbered, to the end of the task.
-func TestToldReachesTheAgent(t *testing.T) {
+// TestCheckpointNoticesAppearInTaskStatus checks that a task's final status contains its most
+// recent checkpoint notices, with sequence numbers.
+func TestCheckpointNoticesAppearInTaskStatus(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	h := start(t, d, dir, shell(dir, "echo @llmos step=4 steps=9; for i in 1 2 3 4 5 6 7 8 9 10; do echo @llmos checkpoint step=$i path=ckpt/$i; done"))

@@ -13,7 +13,8 @@ import (
 	"llmos/agent/exec/sandbox"
 )
 
-// confinedWork is what programs of people do who operate no nodes. Each line of its output is one thing that has to go well or be refused.
+// confinedWork is a Python program to run as a confined task. Each line of its output reports one
+// operation that must either succeed or be denied.
 const confinedWork = `import ctypes, mmap, multiprocessing, os, socket, subprocess, threading, time
 libc = ctypes.CDLL(None, use_errno=True)
 PTRACE_ATTACH, PTRACE_DETACH, CLONE_NEWUSER = 16, 17, 0x10000000
@@ -42,8 +43,10 @@ ctypes.set_errno(0)
 tell("a namespace", libc.unshare(CLONE_NEWUSER) == 0)
 `
 
-// TestConfined: the tasks of people who operate no nodes do what programs do, from their first instruction in their group, and no more.
-func TestConfined(t *testing.T) {
+// TestConfinedTaskIsDeniedOnlyRiskyCalls checks the confinement that applies to users who are not
+// node operators. The task must start inside its cgroup, ordinary operations must work, and
+// privileged operations must be denied.
+func TestConfinedTaskIsDeniedOnlyRiskyCalls(t *testing.T) {
 	if !sandbox.SeccompSupported() {
 		t.Skip("this machine filters no system calls")
 	}
@@ -74,8 +77,9 @@ func TestConfined(t *testing.T) {
 
 const makesSpace = "unshare --user --map-root-user --mount true 2>/dev/null"
 
-// TestWhoIsConfined: commands beside a confined task are as it is; who operates the nodes, and who may mount, is less so.
-func TestWhoIsConfined(t *testing.T) {
+// TestExecInheritsTaskConfinement checks that an exec command has the same restrictions as its
+// task. Tasks of node operators and tasks that may mount file systems have fewer restrictions.
+func TestExecInheritsTaskConfinement(t *testing.T) {
 	if !sandbox.SeccompSupported() {
 		t.Skip("this machine filters no system calls")
 	}
@@ -106,8 +110,9 @@ func TestWhoIsConfined(t *testing.T) {
 	}
 }
 
-// TestBoundHosts: a task that is kept to some hosts, and commands beside it, are refused others. Naming a peer to a UDP socket sends nothing.
-func TestBoundHosts(t *testing.T) {
+// TestEgressLimitAppliesToTaskAndExec checks that neither a task with an egress allowlist nor its
+// exec commands can connect to other hosts. Connecting a UDP socket sends no packets.
+func TestEgressLimitAppliesToTaskAndExec(t *testing.T) {
 	d := testDriver(t)
 	if !d.CanRestrictEgress() {
 		t.Skip("this host cannot keep tasks to some hosts")

@@ -12,8 +12,9 @@ import (
 	"llmos/test/rig"
 )
 
-// BenchmarkContainer measures what a task in a container costs beside the engine's own `run --rm` of the same image and command,
-// in turns: until the command says something, and until the container has gone again.
+// BenchmarkContainer compares a container task with the runtime's own `run --rm` of the same image
+// and command, alternating between the two. It measures the time until the first output and until
+// the container is removed.
 func BenchmarkContainer(b *testing.B) {
 	for _, kind := range rig.EngineKinds {
 		b.Run(kind, func(b *testing.B) {
@@ -31,18 +32,18 @@ func BenchmarkContainer(b *testing.B) {
 			d := NewDriver(DriverConfig{Self: self, Args: []string{"shim"}, NodeID: testNodeID, WarmShims: 1, RuntimeSocket: e.Socket,
 				ImageStoreDir: filepath.Join(b.TempDir(), "images"), Log: slog.New(slog.DiscardHandler)})
 			defer d.Close()
-			var task, own [2][]time.Duration // to its word, and to its end
+			var task, own [2][]time.Duration // time to first output, and time to exit
 			for b.Loop() {
 				for d.pool.IdleCount() < 1 {
 					time.Sleep(5 * time.Millisecond)
 				}
-				time.Sleep(60 * time.Millisecond) // for the shim to have become warm
+				time.Sleep(60 * time.Millisecond) // Let the shim warm up.
 				message, ended := taskCost(b, d, e)
 				task[0], task[1] = append(task[0], message), append(task[1], ended)
 				message, ended = runCost(b, e)
 				own[0], own[1] = append(own[0], message), append(own[1], ended)
 			}
-			b.ReportMetric(0, "ns/op") // which would be of both
+			b.ReportMetric(0, "ns/op") // The default metric would include both variants.
 			for i, what := range []string{"said", "ended"} {
 				slices.Sort(task[i])
 				slices.Sort(own[i])
@@ -55,7 +56,8 @@ func BenchmarkContainer(b *testing.B) {
 	}
 }
 
-// taskCost runs one task in a container.
+// taskCost runs one task in a container, and returns the times until its first output and until its
+// exit.
 func taskCost(b *testing.B, d *Driver, e *testEngine) (message, ended time.Duration) {
 	dir := b.TempDir()
 	spec := Spec{TaskID: "bench", NodeName: "n1", NodeID: testNodeID, Command: []string{"echo", "up"}, CPUMilli: 1000, Image: rig.EngineImage, RuntimeSocket: e.Socket,
@@ -76,7 +78,7 @@ func taskCost(b *testing.B, d *Driver, e *testEngine) (message, ended time.Durat
 	return time.UnixMilli(c.TimeMS).Sub(before), ended
 }
 
-// runCost has the engine's own program run the same.
+// runCost is like taskCost, but runs the command with the container runtime's own CLI.
 func runCost(b *testing.B, e *testEngine) (message, ended time.Duration) {
 	cmd := e.Command("run", "--rm", "--network", "host", rig.EngineImage, "echo", "up")
 	out, err := cmd.StdoutPipe()

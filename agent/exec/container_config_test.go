@@ -7,10 +7,11 @@ import (
 	"testing"
 )
 
-func TestContainerHasItsSurroundings(t *testing.T) { eachEngine(t, checkContainerHasItsSurroundings) }
+func TestContainerGetsShortPathsImagePATHAndCache(t *testing.T) { eachEngine(t, checkContainerHasItsSurroundings) }
 
-// checkContainerHasItsSurroundings: the task's folders go by their short names, its PATH refers to the image's, and what it
-// downloads stays on the node.
+// checkContainerHasItsSurroundings checks that a container sees the task's directories under their
+// short paths, that the task's PATH can extend the image's, and that files in the download cache
+// stay on the node.
 func checkContainerHasItsSurroundings(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)
 	dir, cache := taskDir(t, d), t.TempDir()

@@ -14,8 +14,9 @@ import (
 	"llmos/test/rig"
 )
 
-// TestEnginesAreUnderstood: what installed engines answer reaches a person as one sentence. Their words change with their releases.
-func TestEnginesAreUnderstood(t *testing.T) {
+// TestRealRuntimeErrorsAreExplained checks that errors from the installed container runtimes reach
+// the user as one clear sentence. The runtimes' wording changes between releases.
+func TestRealRuntimeErrorsAreExplained(t *testing.T) {
 	registry := startRegistry(t)
 	eachEngine(t, func(t *testing.T, e *testEngine) { checkEngineIsUnderstood(t, e, registry) })
 }
@@ -54,7 +55,7 @@ func checkEngineIsUnderstood(t *testing.T, e *testEngine, registry *rig.Registry
 		{"no login", "/no/such", image(locked + "/team/train:1"), "registry " + locked + " wants a login for image " + locked + "/team/train:1, and node n1 has none"},
 		{"an old login", logins, image(locked + "/team/train:1"), "registry " + locked + " does not take the login that node n1 has for it"},
 		{"no name", "", image(registry.Addr + "/team//train:1"), registry.Addr + "/team//train:1 is not the name of an image"},
-		{"mounted at the kernel's", "", mount(logins, "/proc/x"), "folder " + logins + " of node n1 cannot be mounted at /proc/x in image " + rig.EngineImage + ": the kernel keeps that place"},
+		{"mounted at the kernel's", "", mount(logins, "/proc/x"), "folder " + logins + " of node n1 cannot be mounted at /proc/x in image " + rig.EngineImage + ": the target path is reserved by the kernel"},
 		{"a file for a folder", "", mount(file, "/bin"), "folder " + file + " of node n1 cannot be mounted at /bin in image " + rig.EngineImage + ": one of them is a file"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -69,14 +70,14 @@ func checkEngineIsUnderstood(t *testing.T, e *testEngine, registry *rig.Registry
 	}
 }
 
-// host serves on this machine and gives the address.
+// host serves h on a loopback port and returns the address.
 func host(t *testing.T, h http.Handler) string {
 	s := httptest.NewServer(h)
 	t.Cleanup(s.Close)
 	return s.Listener.Addr().String()
 }
 
-// damager changes each last byte of what it passes on.
+// damager is an http.ResponseWriter that corrupts the last byte of each write.
 type damager struct {
 	http.ResponseWriter
 	on bool

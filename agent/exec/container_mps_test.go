@@ -8,8 +8,9 @@ import (
 	"testing"
 )
 
-// TestContainerReachesMPS has a task in a container look for what CUDA's Multi-Process Service shares with its clients.
-func TestContainerReachesMPS(t *testing.T) { eachEngine(t, checkContainerReachesMPS) }
+// TestContainerCanAccessCUDAMPS checks that a task in a container can access the resources that
+// CUDA's Multi-Process Service (MPS) shares with its clients.
+func TestContainerCanAccessCUDAMPS(t *testing.T) { eachEngine(t, checkContainerReachesMPS) }
 
 func checkContainerReachesMPS(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)

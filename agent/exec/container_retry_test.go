@@ -13,9 +13,10 @@ import (
 	"llmos/test/rig"
 )
 
-// TestEngineEndsItsContainers: a Docker that is stopped without live-restore stops its containers. Whatever they
-// make of that, their programs are not to blame; a signal from anybody else is the job's own affair.
-func TestEngineEndsItsContainers(t *testing.T) {
+// TestDockerShutdownIsNotBlamedOnJob stops a Docker daemon without live-restore, which also stops
+// its containers. The job is not blamed, however its program exits. A signal from any other source
+// counts as the job's failure.
+func TestDockerShutdownIsNotBlamedOnJob(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -37,7 +38,7 @@ func TestEngineEndsItsContainers(t *testing.T) {
 	again(true)
 	defer again(false)
 	d := containerDriver(t, e)
-	const taken = "the container engine of node n1 was stopped or restarted, and ended the task"
+	const taken = "the task was terminated because the container runtime on node n1 was stopped or restarted"
 	for _, c := range []struct {
 		name, script, reason string
 		meet                 func(TaskIdentity)
@@ -62,13 +63,14 @@ func TestEngineEndsItsContainers(t *testing.T) {
 				t.Errorf("got %+v", end)
 			}
 			again(true)
-			d.RemoveStaleResources() // as the agent does when the engine is back
+			d.RemoveStaleResources() // The agent does this when the runtime is back.
 			d.wg.Wait()
 		})
 	}
 }
 
-// playedEngine is an engine without images, whose registry answers as pull says.
+// playedEngine starts a fake container runtime that has no images and handles pull requests with
+// pull.
 func playedEngine(t *testing.T, pull http.HandlerFunc) (socket string) {
 	t.Helper()
 	socket = filepath.Join(t.TempDir(), "sock")
@@ -93,7 +95,7 @@ func playedEngine(t *testing.T, pull http.HandlerFunc) (socket string) {
 	return socket
 }
 
-// fetching starts a task whose image the engine has to fetch.
+// fetching starts a task whose image the runtime has to pull.
 func fetching(t *testing.T, socket string, patienceMS int64) *Handle {
 	d := testDriver(t)
 	dir := taskDir(t, d)
@@ -102,7 +104,7 @@ func fetching(t *testing.T, socket string, patienceMS int64) *Handle {
 	return start(t, d, dir, spec)
 }
 
-func TestRegistryIsWaitedFor(t *testing.T) {
+func TestPullRetriesWhileRegistryIsDown(t *testing.T) {
 	var asked atomic.Int32
 	received := make(chan struct{})
 	socket := playedEngine(t, func(w http.ResponseWriter, _ *http.Request) {
@@ -127,13 +129,13 @@ func TestRegistryIsWaitedFor(t *testing.T) {
 	}
 }
 
-func TestWaitingIsBounded(t *testing.T) {
+func TestPullRetriesStopAtTimeout(t *testing.T) {
 	socket := playedEngine(t, func(w http.ResponseWriter, _ *http.Request) {
 		w.WriteHeader(http.StatusInternalServerError)
 		_, _ = io.WriteString(w, `{"message": "dial tcp 192.0.2.1:443: connect: connection refused"}`)
 	})
 	end := awaitExit(t, fetching(t, socket, 1))
-	if !end.Blameless || !strings.HasPrefix(end.Reason, "registry r.example does not answer, and image r.example/a:1 is not on node n1: ") {
+	if !end.Blameless || !strings.HasPrefix(end.Reason, "registry r.example is unreachable, and image r.example/a:1 is not on node n1: ") {
 		t.Errorf("got %+v", end)
 	}
 }

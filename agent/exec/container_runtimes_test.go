@@ -17,16 +17,17 @@ import (
 	"llmos/test/rig"
 )
 
-// testEngine is a real container engine with a client of it.
+// testEngine is a real container runtime and a client that is connected to it.
 type testEngine struct {
 	*rig.Engine
 	client *docker.Client
 }
 
-// testEngines are those that tests have started, by kind; no two tests here run at a time.
+// testEngines holds the running container runtimes by kind. It needs no lock, because the tests in
+// this package do not run in parallel.
 var testEngines = map[string]*testEngine{}
 
-// stopEngines removes them; TestMain calls it.
+// stopEngines stops and removes the runtimes in testEngines.
 func stopEngines() {
 	for _, e := range testEngines {
 		if err := e.Remove(); err != nil {
@@ -35,7 +36,7 @@ func stopEngines() {
 	}
 }
 
-// eachEngine runs a test with every kind of container engine that is installed.
+// eachEngine runs f as a subtest for each installed container runtime.
 func eachEngine(t *testing.T, f func(t *testing.T, e *testEngine)) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
@@ -70,11 +71,13 @@ func engineOf(kind string) (*testEngine, error) {
 	return e, nil
 }
 
-// ordinaryUser is set where this test runs as somebody without root's rights: whether he has numbers for others in his containers.
+// ordinaryUser is the environment variable that is set when the test reruns itself without root.
+// Its value is "true" if the user has subordinate user IDs.
 const ordinaryUser = "LLMOS_TEST_ORDINARY_USER"
 
-// TestContainerOfAnOrdinaryUser: the agent and Podman are those of a user without root's rights. What a task writes is his.
-func TestContainerOfAnOrdinaryUser(t *testing.T) {
+// TestRootlessPodmanFilesBelongToAgentUser runs the driver and Podman as an unprivileged user. The
+// files that a task writes must belong to that user.
+func TestRootlessPodmanFilesBelongToAgentUser(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -86,7 +89,7 @@ func TestContainerOfAnOrdinaryUser(t *testing.T) {
 		t.Skip(reason)
 	}
 	user, has := findOrdinaryUser(t)
-	dir, err := os.MkdirTemp("", "u") // Podman takes no long path
+	dir, err := os.MkdirTemp("", "u") // Podman rejects long paths.
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,11 +98,11 @@ func TestContainerOfAnOrdinaryUser(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	program := filepath.Join(dir, "exec.test") // where he may read it
+	program := filepath.Join(dir, "exec.test") // a copy that the user can read
 	if out, err := exec.Command("sh", "-c", `cp "$1" "$2" && chown -R "$3" "$4"`, "sh", self, program, user.Uid, dir).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	// With the first process of its own PID namespace all that Podman leaves behind ends too.
+	// Use a PID namespace, so that Podman's leftover processes are killed when the command exits.
 	as := func(command ...string) *exec.Cmd {
 		return exec.Command("unshare", append([]string{"--pid", "--fork", "--kill-child", "--mount-proc", "setpriv", "--reuid", user.Uid, "--regid", user.Gid, "--clear-groups",
 			"--inh-caps=-all"}, command...)...)
@@ -116,7 +119,8 @@ func TestContainerOfAnOrdinaryUser(t *testing.T) {
 	}
 }
 
-// findOrdinaryUser gives one who may have other users in his containers, else nobody.
+// findOrdinaryUser returns a user who has subordinate user IDs, or the user nobody if there is
+// none.
 func findOrdinaryUser(t *testing.T) (who *user.User, has bool) {
 	var table []byte
 	if _, err := exec.LookPath("newuidmap"); err == nil {
@@ -161,7 +165,8 @@ func checkOrdinaryUser(t *testing.T, hasOthers bool) {
 	}
 }
 
-// startRegistry gives a registry that ends with the test, which is skipped where there can be none.
+// startRegistry starts an image registry for the duration of the test. It skips the test if this
+// host cannot run a registry.
 func startRegistry(t *testing.T) *rig.Registry {
 	t.Helper()
 	if reason := rig.RegistrySkipReason(); reason != "" {

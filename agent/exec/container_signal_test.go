@@ -9,7 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// saver is a script that saves itself as testdata/train.py does, where there is no Python.
+// saver is a shell script that saves a checkpoint on SIGTERM. It replaces testdata/train.py in
+// images without Python.
 const saver = `save() {
   trap 'echo told twice' TERM
   exec 3< "$GATE" 4> "$SAVED"
@@ -19,7 +20,7 @@ const saver = `save() {
 trap save TERM; echo up; while :; do sleep 0.01; done
 `
 
-// boxedSaver makes a task in a container that runs saver as start says.
+// boxedSaver starts a container task that launches the saver script with the shell command start.
 func boxedSaver(t *testing.T, d *Driver, e *testEngine, dir, start string) (h *Handle, job string, word *os.File) {
 	t.Helper()
 	job = t.TempDir()
@@ -33,9 +34,9 @@ func boxedSaver(t *testing.T, d *Driver, e *testEngine, dir, start string) (h *H
 	}), job, word
 }
 
-// TestStopLetsAContainerSave: a script that starts the training, as images have for an entrypoint, is
-// no more in its way than elsewhere.
-func TestStopLetsAContainerSave(t *testing.T) {
+// TestStopLetsContainerSaveCheckpoint checks that a training process in a container can save a
+// checkpoint on stop even if a wrapper script, such as an image's entrypoint, started the process.
+func TestStopLetsContainerSaveCheckpoint(t *testing.T) {
 	eachEngine(t, func(t *testing.T, e *testEngine) {
 		d := containerDriver(t, e)
 		for _, c := range []struct{ name, script string }{
@@ -70,9 +71,9 @@ func TestStopLetsAContainerSave(t *testing.T) {
 	})
 }
 
-// TestStopFromWithinAContainer: where its processes are not seen from here, the engine is asked to look
-// and to signal.
-func TestStopFromWithinAContainer(t *testing.T) {
+// TestStopSignalsHiddenProcessesViaRuntime checks that the shim lists and signals a container's
+// processes through the runtime if the shim cannot see those processes.
+func TestStopSignalsHiddenProcessesViaRuntime(t *testing.T) {
 	eachEngine(t, func(t *testing.T, e *testEngine) {
 		d := containerDriver(t, e)
 		dir := taskDir(t, d)
@@ -90,8 +91,9 @@ func TestStopFromWithinAContainer(t *testing.T) {
 	})
 }
 
-// TestUnseenContainerHasAFirstProcess: it is told even where no command can be run beside it.
-func TestUnseenContainerHasAFirstProcess(t *testing.T) {
+// TestContainerSignalFallsBackToPID1 checks that the shim still targets a container's first process
+// if it cannot run a command in the container to list the processes.
+func TestContainerSignalFallsBackToPID1(t *testing.T) {
 	eachEngine(t, func(t *testing.T, e *testEngine) {
 		k := &containerTask{shim: &shim{}, client: e.client, id: "no-such-container"}
 		top := k.listProcesses(unix.SIGTERM)

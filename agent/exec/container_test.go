@@ -16,7 +16,7 @@ import (
 	"llmos/test/rig"
 )
 
-// contain starts a task in a container of the test's image that runs a script.
+// contain starts a task that runs a shell script in a container of the test image.
 func contain(t *testing.T, d *Driver, e *testEngine, dir, script string, change func(*Spec)) *Handle {
 	t.Helper()
 	spec := shell(dir, script)
@@ -29,7 +29,8 @@ func contain(t *testing.T, d *Driver, e *testEngine, dir, script string, change 
 	return start(t, d, dir, spec)
 }
 
-// clear removes what a failed test has left.
+// clear removes the task's leftover containers. Leftovers are an error unless the test has already
+// failed.
 func (e *testEngine) clear(t *testing.T, dir string) {
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
@@ -45,9 +46,10 @@ func containerDriver(t *testing.T, e *testEngine) *Driver {
 	return d
 }
 
-// TestEndedContainerIsLeftAlone: an engine may say of a container that has ended that it runs. It is not
-// asked then, and there is none here to ask.
-func TestEndedContainerIsLeftAlone(t *testing.T) {
+// TestExitedContainerIsNotReattached checks that the shim does not query the runtime about a
+// container that has exited, because a runtime may still report it as running. The test provides no
+// runtime client.
+func TestExitedContainerIsNotReattached(t *testing.T) {
 	ended := make(chan struct{})
 	close(ended)
 	for _, k := range []*containerTask{{initExited: ended}, {exited: ended}} {
@@ -57,7 +59,7 @@ func TestEndedContainerIsLeftAlone(t *testing.T) {
 	}
 }
 
-func TestContainerRunsTheTask(t *testing.T) { eachEngine(t, checkContainerRunsTheTask) }
+func TestContainerTaskGetsUserEnvAndDirectories(t *testing.T) { eachEngine(t, checkContainerRunsTheTask) }
 
 func checkContainerRunsTheTask(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)
@@ -95,7 +97,7 @@ func checkContainerRunsTheTask(t *testing.T, e *testEngine) {
 	}
 }
 
-func TestContainerIsHeldToItsLimits(t *testing.T) { eachEngine(t, checkContainerIsHeldToItsLimits) }
+func TestContainerEnforcesMemoryPIDAndDiskLimits(t *testing.T) { eachEngine(t, checkContainerIsHeldToItsLimits) }
 
 func checkContainerIsHeldToItsLimits(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)
@@ -105,8 +107,8 @@ func checkContainerIsHeldToItsLimits(t *testing.T, e *testEngine) {
 	}{
 		{"memory", "tail /dev/zero; exit 1", "OOM killed: 64 MiB limit", func(s *Spec) { s.MemoryBytes = 64 << 20 }},
 		{"pids", `for i in $(seq 100); do sleep 600 & done; echo no`, "exit 2", func(s *Spec) { s.PIDLimit = 32 }},
-		{"disk of the private folder", `head -c 30000000 /dev/zero > "$HOME/f"; sleep 600`, "used more than the 20 MiB of disk it asked for", func(s *Spec) { s.DiskBytes = 20 << 20 }},
-		{"disk of the image", `head -c 30000000 /dev/zero > /f; sleep 600`, "used more than the 20 MiB of disk it asked for", func(s *Spec) { s.DiskBytes = 20 << 20 }},
+		{"disk of the private folder", `head -c 30000000 /dev/zero > "$HOME/f"; sleep 600`, "exceeded its disk limit of 20 MiB", func(s *Spec) { s.DiskBytes = 20 << 20 }},
+		{"disk of the image", `head -c 30000000 /dev/zero > /f; sleep 600`, "exceeded its disk limit of 20 MiB", func(s *Spec) { s.DiskBytes = 20 << 20 }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := taskDir(t, d)
@@ -117,7 +119,7 @@ func checkContainerIsHeldToItsLimits(t *testing.T, e *testEngine) {
 	}
 }
 
-func TestContainerIsStopped(t *testing.T) { eachEngine(t, checkContainerIsStopped) }
+func TestStopEndsContainerTask(t *testing.T) { eachEngine(t, checkContainerIsStopped) }
 
 func checkContainerIsStopped(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)
@@ -154,11 +156,11 @@ func checkContainerIsStopped(t *testing.T, e *testEngine) {
 	})
 }
 
-func TestContainerCannotStart(t *testing.T) { eachEngine(t, checkContainerCannotStart) }
+func TestContainerStartFailureReportsCodeAndReason(t *testing.T) { eachEngine(t, checkContainerCannotStart) }
 
 func checkContainerCannotStart(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)
-	foreign := filepath.Join(t.TempDir(), "llmos") // as one built for another C library
+	foreign := filepath.Join(t.TempDir(), "llmos") // simulates a binary built for another C library
 	if program, err := os.ReadFile("/bin/sh"); err != nil {
 		t.Fatal(err)
 	} else if err := os.WriteFile(foreign, bytes.ReplaceAll(program, []byte("/ld-linux"), []byte("/ld-other")), 0o755); err != nil {
@@ -170,8 +172,8 @@ func checkContainerCannotStart(t *testing.T, e *testEngine) {
 		code   int
 		reason string
 	}{
-		{"no engine", func(s *Spec) { s.RuntimeSocket = "/no/such.sock" }, 125, "node n1 has no container engine: /no/such.sock is not there (start Docker or Podman, or name its socket with `llmos agent --engine`)"},
-		{"no image", func(s *Spec) { s.Image = "localhost:9/no/such:1" }, 125, "registry localhost:9 does not answer, and image localhost:9/no/such:1 is not on node n1: "},
+		{"no engine", func(s *Spec) { s.RuntimeSocket = "/no/such.sock" }, 125, "node n1 has no container runtime: no socket was found at /no/such.sock (start Docker or Podman, or select the socket with llmos agent --engine)"},
+		{"no image", func(s *Spec) { s.Image = "localhost:9/no/such:1" }, 125, "registry localhost:9 is unreachable, and image localhost:9/no/such:1 is not on node n1: "},
 		{"no command", func(s *Spec) { s.Command = nil }, 125, "the task has no command, and image " + rig.EngineImage + " names none"},
 		{"command", func(s *Spec) { s.Command = []string{"pyhton"} }, 127, `command "pyhton" was not found in image ` + rig.EngineImage + ` on node n1`},
 		{"path", func(s *Spec) { s.Command = []string{"/no/such"} }, 127, `command "/no/such" was not found in image ` + rig.EngineImage + ` on node n1`},
@@ -199,8 +201,8 @@ func checkContainerCannotStart(t *testing.T, e *testEngine) {
 	}
 }
 
-// Both sides can go away under a container: the agent, and the engine itself.
-func TestContainerOutlivesItsDriverAndItsEngine(t *testing.T) {
+// A container task must survive a restart of the agent and a restart of the container runtime.
+func TestContainerSurvivesAgentAndRuntimeRestart(t *testing.T) {
 	eachEngine(t, checkContainerOutlivesItsDriverAndItsEngine)
 }
 
@@ -242,8 +244,8 @@ func checkContainerOutlivesItsDriverAndItsEngine(t *testing.T, e *testEngine) {
 	}
 }
 
-// What a dead shim has left is removed: by the adoption of its task, or when an agent starts.
-func TestContainerOfADeadShimIsRemoved(t *testing.T) {
+// A dead shim's container is removed when the agent adopts the task or when the agent starts.
+func TestContainerOfDeadShimIsRemoved(t *testing.T) {
 	eachEngine(t, checkContainerOfADeadShimIsRemoved)
 }
 
@@ -271,7 +273,7 @@ func checkContainerOfADeadShimIsRemoved(t *testing.T, e *testEngine) {
 				}
 			} else {
 				d.RemoveStaleResources()
-				d.Close() // waits for it
+				d.Close() // Close waits for the cleanup.
 			}
 			waitGone(t, id.PID)
 			if _, err := e.client.Inspect(ctx, id.Container); !docker.IsNotFound(err) {
@@ -281,7 +283,7 @@ func checkContainerOfADeadShimIsRemoved(t *testing.T, e *testEngine) {
 	}
 }
 
-func TestCommandBesideAContainer(t *testing.T) { eachEngine(t, checkCommandBesideAContainer) }
+func TestExecRunsInsideTaskContainer(t *testing.T) { eachEngine(t, checkCommandBesideAContainer) }
 
 func checkCommandBesideAContainer(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)
@@ -304,7 +306,7 @@ func checkCommandBesideAContainer(t *testing.T, e *testEngine) {
 	if message := readUntil(t, s.Stdout, "as large"); !strings.Contains(message, "/dev/pts/") {
 		t.Errorf("the terminal said %q", message)
 	}
-	s.Close() // hangs up
+	s.Close()
 	h.Stop()
 	if end := awaitExit(t, h); end.State != Stopped {
 		t.Errorf("got %+v", end)
@@ -312,7 +314,7 @@ func checkCommandBesideAContainer(t *testing.T, e *testEngine) {
 	gone(t, d, dir)
 }
 
-// readUntil reads until the text has come.
+// readUntil reads from r until the output contains text.
 func readUntil(t *testing.T, r io.Reader, text string) string {
 	t.Helper()
 	var message strings.Builder

@@ -11,9 +11,10 @@ import (
 	"llmos/test/rig"
 )
 
-func TestContainerIsAsItsImageMeans(t *testing.T) { eachEngine(t, checkContainerIsAsItsImageMeans) }
+func TestContainerDefaultsToImageUserAndWorkdir(t *testing.T) { eachEngine(t, checkContainerIsAsItsImageMeans) }
 
-// checkContainerIsAsItsImageMeans: without a word of the job's, the image's user works in the image's folder and home.
+// checkContainerIsAsItsImageMeans checks that a task uses the image's user, working directory and
+// home directory unless the job overrides them.
 func checkContainerIsAsItsImageMeans(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)
 	for _, c := range []struct {
@@ -42,10 +43,11 @@ func checkContainerIsAsItsImageMeans(t *testing.T, e *testEngine) {
 	}
 }
 
-func TestContainerLeavesItsResults(t *testing.T) { eachEngine(t, checkContainerLeavesItsResults) }
+func TestContainerResultsAndCheckpointsReachTaskDir(t *testing.T) { eachEngine(t, checkContainerLeavesItsResults) }
 
-// checkContainerLeavesItsResults: what a task writes into the image's working folder is found in its own, checkpoints at
-// once and results at its end; and it reads the folders of the node that its job mounts.
+// checkContainerLeavesItsResults checks that files written to the image's working directory appear
+// in the task's directory: checkpoints immediately, and results when the task exits. It also checks
+// that the task can read the job's mounts.
 func checkContainerLeavesItsResults(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)
 	dir, data := taskDir(t, d), t.TempDir()
@@ -75,8 +77,9 @@ func checkContainerLeavesItsResults(t *testing.T, e *testEngine) {
 	}
 }
 
-// TestMountedTempStaysAsItIs: who mounts a folder of the node's as /tmp has not asked for it to become everybody's.
-func TestMountedTempStaysAsItIs(t *testing.T) {
+// TestHostDirMountedAtTmpKeepsPermissions checks that mounting a host directory at /tmp does not
+// make that directory world-writable.
+func TestHostDirMountedAtTmpKeepsPermissions(t *testing.T) {
 	eachEngine(t, func(t *testing.T, e *testEngine) {
 		d := containerDriver(t, e)
 		data := t.TempDir()

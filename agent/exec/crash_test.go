@@ -15,10 +15,9 @@ import (
 	"llmos/agent/exec/procfs"
 )
 
-// A machine that loses its power soon after a task's start may keep the names of files that
-// were not synced, and of their content nothing or zeros. Such a task does not run, and the
-// agent has to find that out.
-func TestPowerLossLeavesATaskThatDoesNotRun(t *testing.T) {
+// After a power loss shortly after a task starts, the task's unsynced files may be empty or contain
+// only zeros. The agent must detect that such a task is not running.
+func TestTornTaskFilesAreReportedAsDeadShim(t *testing.T) {
 	d := testDriver(t)
 	for _, damage := range []struct {
 		name    string
@@ -44,7 +43,7 @@ func TestPowerLossLeavesATaskThatDoesNotRun(t *testing.T) {
 	}
 }
 
-// suspend stops the shim of dir and gives its number.
+// suspend suspends the shim of the task in dir and returns the shim's PID.
 func suspend(t *testing.T, dir string) int {
 	t.Helper()
 	var c shimClaim
@@ -64,7 +63,7 @@ func suspend(t *testing.T, dir string) int {
 	}
 }
 
-func TestStopReachesAShimThatIsSuspended(t *testing.T) {
+func TestStopWorksOnSuspendedShim(t *testing.T) {
 	d := testDriver(t)
 	for _, adopt := range []bool{false, true} {
 		dir := taskDir(t, d)
@@ -86,9 +85,9 @@ func TestStopReachesAShimThatIsSuspended(t *testing.T) {
 	}
 }
 
-// A task of root may have mounted a data set in its home and gone: cleaning up after it
-// must not delete the data set.
-func TestWhatATaskHasMountedIsNotDeleted(t *testing.T) {
+// A task that runs as root may exit with a data set still mounted in its home directory. Cleaning
+// up the task must not delete the data set.
+func TestTaskCleanupSparesMountedData(t *testing.T) {
 	data, dir := t.TempDir(), t.TempDir()
 	kept := filepath.Join(data, "precious")
 	if err := os.WriteFile(kept, nil, 0o600); err != nil {

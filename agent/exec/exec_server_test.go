@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// enter starts a command beside the task of dir.
+// enter starts an exec command in the task whose directory is dir.
 func enter(t *testing.T, dir string, b ExecRequest) *ExecSession {
 	t.Helper()
 	s, err := StartInTask(dir, b)
@@ -33,7 +33,7 @@ func running(t *testing.T) (d *Driver, h *Handle, dir string) {
 	return d, h, dir
 }
 
-func TestCommandBesideATask(t *testing.T) {
+func TestExecHasTaskEnvStdioAndExitCode(t *testing.T) {
 	_, _, dir := running(t)
 	s := enter(t, dir, ExecRequest{Command: []string{"sh", "-c", `read word; echo "$word $COLOUR $MORE"; pwd; echo oops >&2; exit 7`}, Env: []string{"MORE=x"}})
 	if _, err := io.WriteString(s.Stdin, "hello\n"); err != nil {
@@ -54,8 +54,8 @@ func TestCommandBesideATask(t *testing.T) {
 	}
 }
 
-// A command beside a task is a process of the task: in its cgroup, and of its shim.
-func TestCommandBesideATaskIsOneOfIt(t *testing.T) {
+// An exec command is part of the task: it runs in the task's cgroup as a child of the task's shim.
+func TestExecRunsInTaskCgroup(t *testing.T) {
 	_, _, dir := running(t)
 	s := enter(t, dir, ExecRequest{Command: []string{"sh", "-c", "cat /proc/self/cgroup; cat /proc/$(cat /proc/self/stat | cut -d' ' -f4)/cgroup"}})
 	out, err := io.ReadAll(s.Stdout)
@@ -67,13 +67,13 @@ func TestCommandBesideATaskIsOneOfIt(t *testing.T) {
 	}
 }
 
-func TestTerminalBesideATask(t *testing.T) {
+func TestExecAllocatesTerminal(t *testing.T) {
 	_, _, dir := running(t)
 	s := enter(t, dir, ExecRequest{Command: []string{"sh", "-c", "stty size; tty; read line; echo got $line; exit 3"}, Terminal: true, Rows: 40, Cols: 132})
 	if _, err := io.WriteString(s.Stdin, "abc\n"); err != nil {
 		t.Fatal(err)
 	}
-	out, _ := io.ReadAll(s.Stdout) // ends with EIO once nobody has the terminal open
+	out, _ := io.ReadAll(s.Stdout) // The read ends with EIO once no process has the terminal open.
 	for _, want := range []string{"40 132", "/dev/pts/", "got abc"} {
 		if !strings.Contains(string(out), want) {
 			t.Errorf("%q is not in %q", want, out)
@@ -84,8 +84,9 @@ func TestTerminalBesideATask(t *testing.T) {
 	}
 }
 
-// Whoever hangs up ends the command, even one that ignores it, and not the task.
-func TestHangingUpEndsTheCommandAlone(t *testing.T) {
+// Closing the session kills the exec command, even if it ignores SIGHUP, and leaves the task
+// running.
+func TestExecHangupKillsCommandButNotTask(t *testing.T) {
 	_, h, dir := running(t)
 	s := enter(t, dir, ExecRequest{Command: []string{"sh", "-c", "trap '' HUP; echo $$; sleep 600"}})
 	buf := make([]byte, 32)
@@ -108,8 +109,9 @@ func TestHangingUpEndsTheCommandAlone(t *testing.T) {
 	}
 }
 
-// The end of the task is the end of what runs beside it, which is not held against the task.
-func TestTaskEndsWhatRunsBesideIt(t *testing.T) {
+// When a task ends, its exec commands are killed. They do not count as leftover processes of the
+// task.
+func TestStoppingTaskKillsExecCommands(t *testing.T) {
 	_, h, dir := running(t)
 	s := enter(t, dir, ExecRequest{Command: []string{"sh", "-c", "echo here; sleep 600"}})
 	if _, err := s.Stdout.Read(make([]byte, 32)); err != nil {
@@ -125,7 +127,7 @@ func TestTaskEndsWhatRunsBesideIt(t *testing.T) {
 	}
 }
 
-func TestNothingRunsBesideAnEndedTask(t *testing.T) {
+func TestExecInFinishedTaskFails(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	h := start(t, d, dir, shell(dir, "exit 0"))
@@ -135,7 +137,7 @@ func TestNothingRunsBesideAnEndedTask(t *testing.T) {
 	}
 }
 
-func TestCommandThatCannotStart(t *testing.T) {
+func TestExecReportsMissingProgram(t *testing.T) {
 	_, _, dir := running(t)
 	_, err := StartInTask(dir, ExecRequest{Command: []string{"no-such-program"}})
 	if code, ok := StartErrorCode(err); !ok || code != exitNotFound || !strings.Contains(err.Error(), `"no-such-program" was not found on node n1`) {

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestReadExitInfersFieldsThatReleasedShimsOmit(t *testing.T) {
+func TestReadExitInfersFieldsOmittedByOlderShims(t *testing.T) {
 	for _, c := range []struct {
 		record                   string
 		programFailed, oomKilled bool

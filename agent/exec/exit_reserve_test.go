@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fill writes to a small file system until it takes nothing more.
+// fill writes to a small file system until it is full.
 func fill(t *testing.T, dir string) {
 	t.Helper()
 	f, err := os.Create(filepath.Join(dir, "fill"))
@@ -26,7 +26,7 @@ func fill(t *testing.T, dir string) {
 	}
 }
 
-func TestTheEndIsWrittenOnAFullDisk(t *testing.T) {
+func TestExitRecordIsWrittenOnFullDisk(t *testing.T) {
 	dir := t.TempDir()
 	if err := unix.Mount("lastword", dir, "tmpfs", 0, "size=1m"); err != nil {
 		t.Skip("no file system can be mounted here: ", err)
@@ -50,7 +50,7 @@ func TestTheEndIsWrittenOnAFullDisk(t *testing.T) {
 	}
 }
 
-func TestNothingReserved(t *testing.T) {
+func TestExitRecordNeedsLargeEnoughReservation(t *testing.T) {
 	dir := t.TempDir()
 	if err := writeToReservedSpace(dir, "exit.json", []byte("{}")); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("without room: %v", err)

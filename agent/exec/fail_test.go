@@ -2,9 +2,10 @@ package exec
 
 import "testing"
 
-// TestFailGivesGrace: a task that is to fail is asked to stop like any other, and has failed whatever
-// code it ends with; a stronger order overrules the grace.
-func TestFailGivesGrace(t *testing.T) {
+// TestFailOrderStopsTaskWithGracePeriod checks that a task that is ordered to fail is stopped
+// gracefully and counts as failed, whatever its exit code. A later kill cuts the grace period
+// short.
+func TestFailOrderStopsTaskWithGracePeriod(t *testing.T) {
 	d := testDriver(t)
 	const reason = "liveness: GET /health answered 500 three times"
 	for _, c := range []struct {

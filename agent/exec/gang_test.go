@@ -14,9 +14,10 @@ import (
 	"llmos/agent/exec/container"
 )
 
-// TestRanksInContainersReachEachOther: the containers of one attempt have one /dev/shm and see each other's processes, and
-// neither what they share nor the accounts of who runs what is left wrong.
-func TestRanksInContainersReachEachOther(t *testing.T) {
+// TestContainerRanksShareShmAndPIDNamespace checks that the containers of one attempt share
+// /dev/shm and see each other's processes. Processes must still be attributed to the right task,
+// and the shared resources must be cleaned up.
+func TestContainerRanksShareShmAndPIDNamespace(t *testing.T) {
 	eachEngine(t, checkRanksInContainersReachEachOther)
 }
 
@@ -52,7 +53,7 @@ func checkRanksInContainersReachEachOther(t *testing.T, e *testEngine) {
 	}
 	members := cgroup.Open(cgroup.DetectHierarchies(), idA.Cgroup).PIDs()
 	write("seen")
-	host, err := os.Hostname() // by which NCCL tells one host from another
+	host, err := os.Hostname() // NCCL identifies a host by its hostname.
 	if end := awaitExit(t, a); err != nil || end.State != Succeeded || output(t, first) != host+"\ntold\n" {
 		t.Errorf("got %+v, said %q on %s (%v)", end, output(t, first), host, err)
 	}
@@ -62,9 +63,9 @@ func checkRanksInContainersReachEachOther(t *testing.T, e *testEngine) {
 	for _, pid := range members {
 		waitGone(t, pid)
 	}
-	d.removeStaleContainers() // as an agent that starts: what the second rank needs stays
+	d.removeStaleContainers() // This startup cleanup must keep what the second rank needs.
 	last := enter(t, second, ExecRequest{Command: []string{"sh", "-c", "echo told > /dev/shm/go"}})
-	if _, err := last.Wait(); err != nil && !errors.Is(err, ErrNoTask) { // it may end with the task
+	if _, err := last.Wait(); err != nil && !errors.Is(err, ErrNoTask) { // The command may exit with the task.
 		t.Error(err)
 	}
 	if end := awaitExit(t, b); end.State != Succeeded {
@@ -81,9 +82,11 @@ func checkRanksInContainersReachEachOther(t *testing.T, e *testEngine) {
 	}
 }
 
-// TestRanksShareMemoryAfterARestart: what holds the memory of an attempt has ended with its engine, after the ranks' containers were made and
-// before they are started. One of them finds it ended, and others that it runs again by then. Or it was even removed, since nobody else was there yet.
-func TestRanksShareMemoryAfterARestart(t *testing.T) {
+// TestRanksShareShmAfterHolderContainerExits covers a runtime restart between creating and starting
+// the ranks' containers. The container that holds the attempt's shared memory has then exited, or
+// has been removed as unused. One rank must bring the holder back, and the other ranks must find it
+// running.
+func TestRanksShareShmAfterHolderContainerExits(t *testing.T) {
 	eachEngine(t, func(t *testing.T, e *testEngine) {
 		t.Run("ended", func(t *testing.T) {
 			ranksLoseHolder(t, e, func(ctx context.Context, holder string) error {
@@ -91,7 +94,7 @@ func TestRanksShareMemoryAfterARestart(t *testing.T) {
 				return err
 			})
 		})
-		if e.client.Version().Kind == "docker" { // Podman removes none on which others depend
+		if e.client.Version().Kind == "docker" { // Podman does not remove a container that others depend on.
 			t.Run("gone", func(t *testing.T) { ranksLoseHolder(t, e, e.client.Remove) })
 		}
 	})
@@ -122,9 +125,9 @@ func ranksLoseHolder(t *testing.T, e *testEngine, lost func(ctx context.Context,
 	}
 }
 
-// TestProcessorsAndLockedMemory: a task runs on the processors that it was given, as a process and in a container, and may
-// lock as much memory as the agent may allow.
-func TestProcessorsAndLockedMemory(t *testing.T) {
+// TestTaskGetsCPUAffinityAndMemlockLimit checks that both process tasks and container tasks run on
+// their allocated CPUs and get the highest memlock limit that the agent can grant.
+func TestTaskGetsCPUAffinityAndMemlockLimit(t *testing.T) {
 	var all unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &all); err != nil {
 		t.Fatal(err)

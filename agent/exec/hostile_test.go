@@ -17,7 +17,7 @@ import (
 	"llmos/agent/exec/tasklog"
 )
 
-// limited skips the test where this machine lets us make no cgroup of the controller.
+// limited skips the test if this process cannot create a cgroup with the given controller.
 func limited(t *testing.T, controller, v2File string) {
 	t.Helper()
 	h := cgroup.DetectHierarchies()
@@ -30,7 +30,7 @@ func limited(t *testing.T, controller, v2File string) {
 	}
 }
 
-// gone checks that nothing is left of an ended task: no process of its own, no cgroup.
+// gone checks that a finished task has left no process and no cgroup behind.
 func gone(t *testing.T, d *Driver, dir string) {
 	t.Helper()
 	for _, pid := range procfs.ListPIDs() {
@@ -47,7 +47,7 @@ func gone(t *testing.T, d *Driver, dir string) {
 	}
 }
 
-func TestOOMOfAChildIsNamed(t *testing.T) {
+func TestChildOOMKillAppearsInExitReason(t *testing.T) {
 	limited(t, "memory", "memory.max")
 	d := testDriver(t)
 	dir := taskDir(t, d)
@@ -72,7 +72,7 @@ func TestForkBombIsContained(t *testing.T) {
 	gone(t, d, dir)
 }
 
-func TestForksThatIgnoreEverythingAreKilled(t *testing.T) {
+func TestDaemonizedChildrenIgnoringSignalsAreKilled(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	const deaf = `trap "" TERM HUP INT; `
@@ -88,7 +88,7 @@ func TestForksThatIgnoreEverythingAreKilled(t *testing.T) {
 	gone(t, d, dir)
 }
 
-func TestDiskIsHeld(t *testing.T) {
+func TestTaskOverDiskLimitFails(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -103,7 +103,7 @@ func TestDiskIsHeld(t *testing.T) {
 			spec := shell(dir, c.script)
 			spec.Env = append(spec.Env, "TMPDIR="+TempDir(dir))
 			spec.DiskBytes = 20 << 20
-			if e := awaitExit(t, start(t, d, dir, spec)); e.State != Failed || e.Reason != "used more than the 20 MiB of disk it asked for" {
+			if e := awaitExit(t, start(t, d, dir, spec)); e.State != Failed || e.Reason != "exceeded its disk limit of 20 MiB" {
 				t.Errorf("got %+v", e)
 			}
 			gone(t, d, dir)
@@ -111,7 +111,7 @@ func TestDiskIsHeld(t *testing.T) {
 	}
 }
 
-func TestDiskIsCounted(t *testing.T) {
+func TestDiskUsageIgnoresLinksAndHoles(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name string, n int) {
 		t.Helper()
@@ -139,7 +139,7 @@ func TestDiskIsCounted(t *testing.T) {
 	if err := os.Symlink("/usr", filepath.Join(dir, "usr")); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Truncate(filepath.Join(dir, "a"), 1<<30); err != nil { // a hole
+	if err := os.Truncate(filepath.Join(dir, "a"), 1<<30); err != nil { // makes the file sparse
 		t.Fatal(err)
 	}
 	if n := count() - empty; n > one+64<<10 {
@@ -166,7 +166,7 @@ func TestDiskIsCounted(t *testing.T) {
 	}
 }
 
-func TestDiskPause(t *testing.T) {
+func TestDiskScanIntervalAdaptsToHeadroomAndCost(t *testing.T) {
 	for _, c := range []struct {
 		left int64
 		took time.Duration
@@ -181,8 +181,9 @@ func TestDiskPause(t *testing.T) {
 	}
 }
 
-// A task that logs much costs the node its log's limit and no memory.
-func TestHugeLogIsBounded(t *testing.T) {
+// A task with a huge amount of output uses no more disk space than its log limit, and little of the
+// shim's memory.
+func TestHugeLogUsesBoundedDiskAndMemory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -219,7 +220,7 @@ func TestHugeLogIsBounded(t *testing.T) {
 	}
 }
 
-// peakMemory is the most memory that a process has held, bytes.
+// peakMemory returns a process's peak resident memory in bytes.
 func peakMemory(pid int) int64 {
 	text, _ := keyedText("/proc/"+strconv.Itoa(pid)+"/status", "VmHWM:")
 	kib, _ := strconv.ParseInt(strings.TrimSuffix(text, " kB"), 10, 64)

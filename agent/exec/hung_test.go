@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// TestAHungTaskLeavesItsStacks: those of the kernel, and those of a Python that imports what agents give it.
-func TestAHungTaskLeavesItsStacks(t *testing.T) {
+// TestHungTaskDumpsKernelAndPythonStacks checks that stopping a hung task records its kernel
+// stacks, and its Python stacks if Python loads the agent's site module.
+func TestHungTaskDumpsKernelAndPythonStacks(t *testing.T) {
 	python, err := osexec.Command("python3", "-c", "import sys; print(sys.executable)").Output()
 	if err != nil {
 		t.Skip("no python3:", err)
@@ -19,7 +20,8 @@ func TestAHungTaskLeavesItsStacks(t *testing.T) {
 	}
 	d := testDriver(t)
 	dir := taskDir(t, d)
-	// It ignores the stop signal and is given all the time: it ends when it has written its stacks, however slowly.
+	// The task ignores the stop signal and has an unlimited grace period. It exits once it has
+	// written its stacks, however long that takes.
 	spec := shell(dir, "PYTHONPATH="+site+" exec "+strings.TrimSpace(string(python))+` -B -u -c '
 import signal, time
 signal.signal(signal.SIGTERM, signal.SIG_IGN)
@@ -40,7 +42,7 @@ all_reduce()'`)
 	}
 }
 
-func TestAPauseLastsUntilTheNextStep(t *testing.T) {
+func TestProgressPauseLastsUntilNextStep(t *testing.T) {
 	var now *Progress
 	s := &progressScanner{onProgress: func(p Progress) { now = p.mergeWithPrevious(now) }}
 	for _, c := range []struct {

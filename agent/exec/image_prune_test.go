@@ -11,9 +11,10 @@ import (
 	"llmos/test/rig"
 )
 
-// TestUnusedImagesMakeRoom: of the images of a node those go that llmos has fetched and nobody uses, the longest unused first. What a person has
-// fetched or tagged stays, and what a container is made of.
-func TestUnusedImagesMakeRoom(t *testing.T) {
+// TestUnusedImagesArePrunedInLRUOrder checks that pruning removes only unused images that llmos
+// pulled, least recently used first. Images that a user pulled or tagged, and images that a
+// container uses, must stay.
+func TestUnusedImagesArePrunedInLRUOrder(t *testing.T) {
 	registry := startRegistry(t)
 	eachEngine(t, func(t *testing.T, e *testEngine) { checkUnusedImagesMakeRoom(t, e, registry) })
 }
@@ -36,7 +37,8 @@ func checkUnusedImagesMakeRoom(t *testing.T, e *testEngine, registry *rig.Regist
 	run := func(what, script string) *Handle {
 		return contain(t, d, e, taskDir(t, d), script, func(s *Spec) { s.Image, s.TaskID = name(what), "t-"+what+".e1.r0" })
 	}
-	// Where the host's own disk is nearly full each fetch makes room at once, but not with what a task uses: so all are fetched first.
+	// If the host's real disk is nearly full, each pull prunes unused images. Keep every image in
+	// use until all of them have been pulled.
 	held := map[string]*Handle{}
 	for _, what := range []string{"second", "first", "tagged", "pulled", "used"} {
 		held[what] = run(what, "sleep 600")
@@ -46,7 +48,7 @@ func checkUnusedImagesMakeRoom(t *testing.T, e *testEngine, registry *rig.Regist
 		held[what].Kill()
 		awaitExit(t, held[what])
 	}
-	if end := awaitExit(t, run("second", "true")); end.State != Succeeded { // so the first is unused for the longest time
+	if end := awaitExit(t, run("second", "true")); end.State != Succeeded { // "first" is now the least recently used image.
 		t.Fatalf("second: %+v", end)
 	}
 	if _, err := e.Do(ctx, http.MethodPost, "/images/"+name("tagged")+"/tag?repo=mine&tag=1"); err != nil {
@@ -63,7 +65,7 @@ func checkUnusedImagesMakeRoom(t *testing.T, e *testEngine, registry *rig.Regist
 		return present
 	}
 	buf, free := container.ImageStore{Dir: d.cfg.ImageStoreDir}.NewPruner(ctx, e.client), int64(500)
-	buf.DiskSpace = func() (int64, int64, error) { return free + int64(len(all)-len(left())), 1000, nil } // an image has one byte
+	buf.DiskSpace = func() (int64, int64, error) { return free + int64(len(all)-len(left())), 1000, nil } // Each image counts as one byte.
 	see := func(when, want string) {
 		t.Helper()
 		if got := strings.Join(left(), " "); got != want {

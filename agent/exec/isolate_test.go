@@ -21,8 +21,9 @@ func asRoot(t *testing.T) {
 	}
 }
 
-// Both ways of holding a task to its devices are tried, whichever this machine prefers.
-func TestDevicesAreHeld(t *testing.T) {
+// The test covers both the cgroup v1 and the cgroup v2 device controls, whichever this machine
+// prefers.
+func TestCgroupRestrictsDeviceAccess(t *testing.T) {
 	asRoot(t)
 	for _, way := range []string{"v2", "v1"} {
 		t.Run(way, func(t *testing.T) {
@@ -35,7 +36,7 @@ func TestDevicesAreHeld(t *testing.T) {
 			case h.Unified == "":
 				t.Skip("no unified hierarchy is mounted")
 			}
-			node := filepath.Join(t.TempDir(), "zero2") // 1:5 by another name, and a disk
+			node := filepath.Join(t.TempDir(), "zero2") // device 1:5 (/dev/zero) under another name, and a disk
 			if err := unix.Mknod(node, unix.S_IFCHR|0o666, int(unix.Mkdev(1, 5))); err != nil {
 				t.Skip("no device files can be made here: ", err)
 			}
@@ -54,7 +55,7 @@ func TestDevicesAreHeld(t *testing.T) {
 	}
 }
 
-// runIn runs a script in the group and gives what it says.
+// runIn runs a shell script in the cgroup g and returns its output.
 func runIn(t *testing.T, g *cgroup.Group, script string) string {
 	t.Helper()
 	r, w, err := os.Pipe()
@@ -92,14 +93,14 @@ func runIn(t *testing.T, g *cgroup.Group, script string) string {
 	return b.String()
 }
 
-// A task of another user reaches its own folder and the job's, and neither a neighbour's,
-// though the user is the same, nor the agent's.
-func TestFence(t *testing.T) {
+// A task that runs as another user can access its own directory and the job's directory. It cannot
+// access the agent's files or another task's directory, even if that task runs as the same user.
+func TestLandlockHidesOtherTasksAndAgentFiles(t *testing.T) {
 	asRoot(t)
 	if !sandbox.LandlockSupported() {
 		t.Skip("this kernel has no Landlock that lets files be moved")
 	}
-	home, err := os.MkdirTemp("/var/lib", "llmos-fence-") // no folder above it belongs to everybody
+	home, err := os.MkdirTemp("/var/lib", "llmos-fence-") // No parent directory may be world-writable.
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -145,10 +146,10 @@ func TestFence(t *testing.T) {
 	}
 }
 
-func TestFenceIsNotPutWhereTheUserWouldMissIt(t *testing.T) {
+func TestLandlockIsSkippedForTaskDirUnderTmp(t *testing.T) {
 	asRoot(t)
 	d := testDriver(t)
-	dir := taskDir(t, d) // below /tmp, where the task makes files that it must read
+	dir := taskDir(t, d) // under /tmp, where the task must be able to read the files that it creates
 	for p := dir; p != "/tmp" && p != "/"; p = filepath.Dir(p) {
 		if err := os.Chmod(p, 0o711); err != nil {
 			t.Fatal(err)
@@ -161,7 +162,7 @@ func TestFenceIsNotPutWhereTheUserWouldMissIt(t *testing.T) {
 	}
 }
 
-func TestWorkdirThatLeadsToTheAgentsOwn(t *testing.T) {
+func TestWorkdirSymlinkIntoDataDirIsRejected(t *testing.T) {
 	d := testDriver(t)
 	home := t.TempDir()
 	dir, other := filepath.Join(home, "tasks/a"), filepath.Join(home, "tasks/b/work")
@@ -189,9 +190,10 @@ func TestWorkdirThatLeadsToTheAgentsOwn(t *testing.T) {
 	}
 }
 
-// TestNeighboursAreNotSeen: a fenced task and commands beside it see the task's processes, and not those of another task of the same
-// user, whose environment and arguments hold its keys.
-func TestNeighboursAreNotSeen(t *testing.T) {
+// TestIsolatedTaskCannotSeeOtherTasksProcesses checks that an isolated task and its exec commands
+// see only that task's processes. The environment and arguments of the same user's other tasks may
+// contain secrets.
+func TestIsolatedTaskCannotSeeOtherTasksProcesses(t *testing.T) {
 	asRoot(t)
 	if !sandbox.LandlockSupported() {
 		t.Skip("this kernel has no Landlock that lets files be moved")
@@ -222,7 +224,7 @@ func TestNeighboursAreNotSeen(t *testing.T) {
 		set -- /proc/[0-9]*; while [ $# -lt 3 ]; do set -- /proc/[0-9]*; done; echo $#`
 	s := enter(t, dirs[0], ExecRequest{Command: []string{"sh", "-c", list}})
 	out, err := io.ReadAll(s.Stdout)
-	if want := "/bin/sh -c sleep 600 & wait 1\n3\n"; err != nil || string(out) != want { // the script, its child once it has started, and this one
+	if want := "/bin/sh -c sleep 600 & wait 1\n3\n"; err != nil || string(out) != want { // the script, its child once started, and the exec command
 		t.Errorf("beside the first of two it says %q (%v), want %q", out, err, want)
 	}
 }

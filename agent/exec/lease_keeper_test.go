@@ -16,7 +16,8 @@ import (
 	"llmos/proto/ganglease"
 )
 
-// rank is a keeper with a clock of the test's, a real process, and the agent's end of its socket.
+// rank is a test harness for one leaseKeeper. It has a fake clock, a real process to suspend, and
+// the agent's end of the lease socket.
 type rank struct {
 	*leaseKeeper
 	t     *testing.T
@@ -33,7 +34,7 @@ func newRank(t *testing.T, number int32, acts bool) *rank {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _, _ = cmd.Process.Kill(), cmd.Wait() })
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Net: "unix"}) // the kernel names it
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Net: "unix"}) // The kernel assigns an abstract address.
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,14 +74,15 @@ func (r *rank) await(wanted func(LeaseReport) bool) LeaseReport {
 	}
 }
 
-// awaitProcess waits until it has been stopped (WUNTRACED), or goes on (WCONTINUED).
+// awaitProcess waits until the rank's process is suspended (WUNTRACED) or resumed (WCONTINUED).
 func (r *rank) awaitProcess(change int) {
 	for err := error(unix.EINTR); err == unix.EINTR; {
 		_, err = unix.Wait4(r.pid, nil, change, nil)
 	}
 }
 
-// orphan gives a rank that was bound, whose witness has gone and whose lease is over, with what it asks of the leader.
+// orphan returns a bound rank whose witness has disappeared and whose lease has expired. It also
+// returns the renewal that the rank requests from the leader.
 func orphan(t *testing.T, acts bool) (*rank, time.Duration) {
 	ward, witness := newRank(t, 0, acts), newRank(t, 1, acts)
 	ward.say(LeaseRequest{Order: &ganglease.LeaderOrder{Witnesses: []int32{1}}, Addrs: []netip.AddrPort{witness.addr}})
@@ -93,7 +95,7 @@ func orphan(t *testing.T, acts bool) (*rank, time.Duration) {
 	return ward, ward.await(func(r LeaseReport) bool { return r.RequestedAt > 0 }).RequestedAt
 }
 
-func TestATaskStandsWhileItHasNoLease(t *testing.T) {
+func TestTaskIsSuspendedWhileLeaseIsExpired(t *testing.T) {
 	t.Parallel()
 	ward, asks := orphan(t, true)
 	if ward.awaitProcess(unix.WUNTRACED); !ward.Expired() {
@@ -105,7 +107,7 @@ func TestATaskStandsWhileItHasNoLease(t *testing.T) {
 	}
 }
 
-func TestALeaseThatReportsSuspendsNothing(t *testing.T) {
+func TestReportOnlyLeaseDoesNotSuspendTask(t *testing.T) {
 	t.Parallel()
 	ward, _ := orphan(t, false)
 	if stat, err := procfs.ReadStat(ward.pid); err != nil || stat.State == 'T' || ward.Expired() {
@@ -113,7 +115,7 @@ func TestALeaseThatReportsSuspendsNothing(t *testing.T) {
 	}
 }
 
-func TestKeptProcessesBeginAnew(t *testing.T) {
+func TestNewEpochResumesTaskAndResetsLease(t *testing.T) {
 	t.Parallel()
 	ward, _ := orphan(t, true)
 	ward.awaitProcess(unix.WUNTRACED)

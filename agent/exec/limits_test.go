@@ -13,7 +13,7 @@ import (
 
 func testDeadline() time.Time { return time.Now().Add(testTimeout) }
 
-func TestUserOfTheTask(t *testing.T) {
+func TestTaskRunsAsConfiguredUser(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can run tasks as another user")
 	}
@@ -40,7 +40,7 @@ func TestUserOfTheTask(t *testing.T) {
 	}
 }
 
-func TestMemoryLimitIsNamed(t *testing.T) {
+func TestOOMExitReasonStatesMemoryLimit(t *testing.T) {
 	limited(t, "memory", "memory.max")
 	d := testDriver(t)
 	dir := taskDir(t, d)
@@ -52,7 +52,7 @@ func TestMemoryLimitIsNamed(t *testing.T) {
 	}
 }
 
-func TestNothingIsLeftOfAWarmShim(t *testing.T) {
+func TestDriverCloseRemovesWarmShimCgroups(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	awaitExit(t, start(t, d, dir, shell(dir, "true")))

@@ -17,7 +17,7 @@ import (
 	"llmos/test/rig/oldkernel"
 )
 
-// TestMain lets the test binary be its own shim, as the llmos binary is.
+// TestMain lets the test binary also act as the shim, as the llmos binary does.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "shim" {
 		os.Exit(ShimMain(os.Args[2:]))
@@ -50,7 +50,7 @@ func testDriver(t *testing.T) *Driver {
 	return d
 }
 
-// taskDir makes a task's directory whose tree is killed when the test ends.
+// taskDir creates a task directory. The task's processes are killed when the test ends.
 func taskDir(t *testing.T, d *Driver) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -117,8 +117,8 @@ func awaitExit(t *testing.T, h *Handle) Exit {
 	return *await(t, h, "exit", func(s Status) bool { return s.Exit != nil }).Exit
 }
 
-// output reads the whole log: what came on standard output, then what came on standard error. Between
-// the two nothing says which was first.
+// output returns a task's whole log: first standard output, then standard error. The order between
+// the two streams is not defined.
 func output(t *testing.T, dir string) string {
 	t.Helper()
 	r := tasklog.NewReader(dir, 0)
@@ -140,7 +140,7 @@ func output(t *testing.T, dir string) string {
 	}
 }
 
-// waitOutput follows the log until it holds text.
+// waitOutput follows a task's log until the log contains text.
 func waitOutput(t *testing.T, dir, text string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
@@ -174,7 +174,7 @@ func waitGone(t *testing.T, pid int) {
 	}
 }
 
-func TestStartAndEnd(t *testing.T) {
+func TestTaskExitStateAndOutputAreRecorded(t *testing.T) {
 	d := testDriver(t)
 	for _, c := range []struct {
 		name, script string
@@ -203,7 +203,7 @@ func TestStartAndEnd(t *testing.T) {
 	}
 }
 
-func TestEnvironmentIsExactlyTheGiven(t *testing.T) {
+func TestTaskDoesNotInheritAgentEnvironment(t *testing.T) {
 	t.Setenv("AGENT_SECRET", "hidden")
 	d := testDriver(t)
 	dir := taskDir(t, d)
@@ -217,7 +217,7 @@ func TestEnvironmentIsExactlyTheGiven(t *testing.T) {
 	}
 }
 
-func TestCannotStart(t *testing.T) {
+func TestStartFailureReportsExitCodeAndReason(t *testing.T) {
 	d := testDriver(t)
 	plain := filepath.Join(t.TempDir(), "plain")
 	if err := os.WriteFile(plain, []byte("x"), 0o644); err != nil {

@@ -7,23 +7,24 @@ import (
 	"testing"
 )
 
-// A task without a limit that takes all that its node can give is ended whole, though its first process survives the kernel's
-// choice and would call the end a success.
-func TestTaskWithoutALimitIsHeldToTheNode(t *testing.T) {
+// A task without a memory limit that uses all of the node's available memory is killed entirely.
+// Its main process would otherwise survive the OOM killer and exit successfully.
+func TestTaskWithoutMemoryLimitGetsFallbackLimit(t *testing.T) {
 	limited(t, "memory", "memory.max")
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	spec := shell(dir, "for i in 1 2 3; do tail /dev/zero & done; wait; sleep 600; exit 0")
 	spec.FallbackMemoryLimit = 64 << 20
 	e := awaitExit(t, start(t, d, dir, spec))
-	if want := "OOM killed: it names no memory limit, and took the 64 MiB that node n1 could give"; e.State != Failed || e.Reason != want {
+	if want := "OOM killed: the task sets no memory limit, and used all 64 MiB available on node n1"; e.State != Failed || e.Reason != want {
 		t.Errorf("got %+v, want %q", e, want)
 	}
 	gone(t, d, dir)
 }
 
-// Tasks are killed before their shim when the host's memory runs out, and those without a limit first.
-func TestWhoIsKilledFirst(t *testing.T) {
+// When the host runs out of memory, the kernel must kill tasks without a limit first, then other
+// tasks, and shims last.
+func TestOOMScoreRanksUnlimitedTasksFirstShimLast(t *testing.T) {
 	d := testDriver(t)
 	score := func(pid int) int {
 		data, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/oom_score_adj")

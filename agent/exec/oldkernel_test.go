@@ -1,6 +1,6 @@
 //go:build !race
 
-// The race detector sees the same tests without the filter.
+// Race builds skip this file. They still run the listed tests, without the system call filter.
 
 package exec
 
@@ -17,26 +17,28 @@ import (
 	"llmos/test/rig/oldkernel"
 )
 
-// onOldKernels are tests of what has to hold on every kernel: a task is started in its group, stopped, and killed whole, also
-// by an agent that finds it again and by one that finds its shim dead.
-var onOldKernels = []string{"TestStartAndEnd", "TestStopTakesTheWholeTree", "TestWhatOutlivesTheFirstProcessIsKilled", "TestGraceEndsInAKill",
-	"TestKillDoesNotWaitForTheGrace", "TestTaskOutlivesItsDriver", "TestStopGoesOnWithoutTheAgent", "TestDeathOfTheShimIsTheTasks",
-	"TestStopReachesAShimThatIsSuspended", "TestReapTakesTheStatus", "TestCommandBesideATask", "TestForksThatIgnoreEverythingAreKilled",
-	"TestMemoryLimitIsNamed", "TestTaskIsInItsGroup"}
+// onOldKernels lists the tests that must pass on every supported kernel. They check that a task
+// starts in its cgroup and is stopped or killed completely, even after an agent restart or the
+// death of its shim.
+var onOldKernels = []string{"TestTaskExitStateAndOutputAreRecorded", "TestStopKillsWholeProcessTree", "TestLeftoverProcessesAreKilledAfterMainExits", "TestTaskIsKilledAfterGracePeriod",
+	"TestKillSkipsGracePeriod", "TestTaskSurvivesDriverRestart", "TestShimCompletesStopWithoutAgent", "TestShimDeathKillsTask",
+	"TestStopWorksOnSuspendedShim", "TestReapCollectsChildExitStatus", "TestExecHasTaskEnvStdioAndExitCode", "TestDaemonizedChildrenIgnoringSignalsAreKilled",
+	"TestOOMExitReasonStatesMemoryLimit", "TestTaskStartsInsideCgroup"}
 
-// TestOldKernels runs them again where newer system calls are refused.
-func TestOldKernels(t *testing.T) {
+// TestTaskLifecycleWorksOnOldKernels reruns the tests in onOldKernels under filters that block
+// newer system calls.
+func TestTaskLifecycleWorksOnOldKernels(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
 	for _, era := range oldkernel.Profiles {
 		t.Run(era.Name, func(t *testing.T) {
 			out, err := osexec.Command(os.Args[0], oldkernel.Subcommand, era.Name, os.Args[0], "-test.v", "-test.timeout=5m",
-				"-test.run=^(TestNewCallsAreRefused|"+strings.Join(onOldKernels, "|")+")$").CombinedOutput()
+				"-test.run=^(TestOldKernelFilterBlocksPidfdOpen|"+strings.Join(onOldKernels, "|")+")$").CombinedOutput()
 			if err != nil {
 				t.Errorf("%v\n%s", err, out)
 			}
-			for _, name := range append(onOldKernels, "TestNewCallsAreRefused") {
+			for _, name := range append(onOldKernels, "TestOldKernelFilterBlocksPidfdOpen") {
 				if !regexp.MustCompile(`(?m)^--- (PASS|SKIP): ` + name + ` `).Match(out) {
 					t.Errorf("%s did not run to its end", name)
 				}
@@ -45,8 +47,9 @@ func TestOldKernels(t *testing.T) {
 	}
 }
 
-// TestNewCallsAreRefused holds TestOldKernels to its word; elsewhere nothing is refused.
-func TestNewCallsAreRefused(t *testing.T) {
+// TestOldKernelFilterBlocksPidfdOpen verifies that the filter of TestTaskLifecycleWorksOnOldKernels
+// is in effect. The test is skipped when it runs without that filter.
+func TestOldKernelFilterBlocksPidfdOpen(t *testing.T) {
 	fd, err := unix.PidfdOpen(os.Getpid(), 0)
 	if err == nil {
 		unix.Close(fd)
@@ -57,8 +60,8 @@ func TestNewCallsAreRefused(t *testing.T) {
 	}
 }
 
-// TestTaskIsInItsGroup: the first instruction of a task runs in its group already.
-func TestTaskIsInItsGroup(t *testing.T) {
+// TestTaskStartsInsideCgroup checks that a task is in its cgroup from its first instruction.
+func TestTaskStartsInsideCgroup(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	awaitExit(t, start(t, d, dir, shell(dir, "cat /proc/self/cgroup")))

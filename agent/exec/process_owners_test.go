@@ -11,7 +11,7 @@ import (
 	"llmos/test/rig"
 )
 
-// pidIn reads a process number that a task has written.
+// pidIn reads a PID that a task has written to a file.
 func pidIn(t *testing.T, path string) int {
 	t.Helper()
 	text, err := os.ReadFile(path)
@@ -25,9 +25,9 @@ func pidIn(t *testing.T, path string) int {
 	return pid
 }
 
-// TestEndIsAFailureWithItsReason: a task that is ended for what it did has failed, whatever
-// order comes after, and its log says so too.
-func TestEndIsAFailureWithItsReason(t *testing.T) {
+// TestKillAndFailRecordsFailureReason checks that KillAndFail fails the task even if Stop follows,
+// and that the reason appears in the task's log.
+func TestKillAndFailRecordsFailureReason(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	h := start(t, d, dir, shell(dir, "trap '' TERM; while :; do sleep 0.05; done"))
@@ -44,8 +44,7 @@ func TestEndIsAFailureWithItsReason(t *testing.T) {
 	}
 }
 
-// TestEndAfterAStopIsAStop: who was asked to stop before is not blamed.
-func TestEndAfterAStopIsAStop(t *testing.T) {
+func TestKillAndFailAfterStopCountsAsStopped(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	ready := filepath.Join(dir, "ready")
@@ -60,8 +59,9 @@ func TestEndAfterAStopIsAStop(t *testing.T) {
 	}
 }
 
-// TestEndSurvivesTheAgent: the reason is in the shim's record, whoever reads it.
-func TestEndSurvivesTheAgent(t *testing.T) {
+// TestKillAndFailReasonSurvivesAgentRestart checks that the shim records the failure reason, so
+// that a new driver that adopts the task can read it.
+func TestKillAndFailReasonSurvivesAgentRestart(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	h := start(t, d, dir, shell(dir, "sleep 60"))
@@ -78,9 +78,9 @@ func TestEndSurvivesTheAgent(t *testing.T) {
 	}
 }
 
-// TestOwners: a process belongs to the task from whose shim it descends, also when it has
-// left its parents and its environment names a neighbour.
-func TestOwners(t *testing.T) {
+// TestProcessIsAttributedToAncestorShim checks that a process belongs to the task whose shim it
+// descends from, even if the process has daemonized and its environment names another task.
+func TestProcessIsAttributedToAncestorShim(t *testing.T) {
 	d := testDriver(t)
 	mine, other := taskDir(t, d), taskDir(t, d)
 	away := filepath.Join(mine, "away")
@@ -109,7 +109,7 @@ func TestOwners(t *testing.T) {
 	}
 }
 
-// awaitPath waits for a file that a task makes.
+// awaitPath waits until a task has created the file at path.
 func awaitPath(t *testing.T, path string) {
 	t.Helper()
 	if !rig.AwaitChange(filepath.Dir(path), testTimeout, func() bool { _, err := os.Stat(path); return err == nil }) {

@@ -17,7 +17,7 @@ import (
 	"llmos/agent/exec/procfs"
 )
 
-// bothWays runs a test with cgroups, where this machine has them, and without.
+// bothWays runs f twice: with cgroups, if this machine has them, and without.
 func bothWays(t *testing.T, f func(t *testing.T, d *Driver)) {
 	t.Run("cgroups", func(t *testing.T) { f(t, testDriver(t)) })
 	t.Run("no cgroups", func(t *testing.T) {
@@ -31,15 +31,15 @@ func bothWays(t *testing.T, f func(t *testing.T, d *Driver)) {
 	})
 }
 
-// family is a script whose tree has a child in its own session, double-forked, and one
-// that ignores SIGTERM. Each prints its number.
+// family is a shell script that starts two children that ignore SIGTERM. One of them is
+// double-forked into its own session. Each process prints its PID.
 const family = `
 (setsid sh -c 'trap "" TERM; echo grandchild $$; while :; do sleep 300; done' &)
 sh -c 'trap "" TERM; echo sibling $$; while :; do sleep 300; done' &
 echo parent $$
 `
 
-// pids reads the numbers that the family has printed.
+// pids returns the PIDs that the family script has printed.
 func pids(t *testing.T, dir string) []int {
 	t.Helper()
 	var out []int
@@ -60,7 +60,7 @@ func pids(t *testing.T, dir string) []int {
 	return out
 }
 
-func TestStopTakesTheWholeTree(t *testing.T) {
+func TestStopKillsWholeProcessTree(t *testing.T) {
 	bothWays(t, func(t *testing.T, d *Driver) {
 		dir := taskDir(t, d)
 		spec := shell(dir, family+"wait")
@@ -77,7 +77,7 @@ func TestStopTakesTheWholeTree(t *testing.T) {
 	})
 }
 
-func TestWhatOutlivesTheFirstProcessIsKilled(t *testing.T) {
+func TestLeftoverProcessesAreKilledAfterMainExits(t *testing.T) {
 	bothWays(t, func(t *testing.T, d *Driver) {
 		dir := taskDir(t, d)
 		gate := fifo(t)
@@ -109,7 +109,7 @@ func open(t *testing.T, gate string) {
 	}
 }
 
-func TestGraceEndsInAKill(t *testing.T) {
+func TestTaskIsKilledAfterGracePeriod(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	spec := shell(dir, `trap "echo heard" TERM; echo up; while :; do sleep 0.05; done`)
@@ -125,7 +125,7 @@ func TestGraceEndsInAKill(t *testing.T) {
 	}
 }
 
-func TestStopSignalOfTheJob(t *testing.T) {
+func TestStopSendsConfiguredSignal(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	spec := shell(dir, `trap "echo int; exit 0" INT; echo up; while :; do sleep 0.05; done`)
@@ -138,7 +138,7 @@ func TestStopSignalOfTheJob(t *testing.T) {
 	}
 }
 
-func TestKillDoesNotWaitForTheGrace(t *testing.T) {
+func TestKillSkipsGracePeriod(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	spec := shell(dir, `trap "" TERM; echo up; while :; do sleep 300; done`)
@@ -152,7 +152,7 @@ func TestKillDoesNotWaitForTheGrace(t *testing.T) {
 	}
 }
 
-func TestTaskOutlivesItsDriver(t *testing.T) {
+func TestTaskSurvivesDriverRestart(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	gate := fifo(t)
@@ -173,7 +173,7 @@ func TestTaskOutlivesItsDriver(t *testing.T) {
 	if e := awaitExit(t, adopted); e.Code != 9 || output(t, dir) != "before\nafter\n" {
 		t.Fatalf("got %+v, output %q", e, output(t, dir))
 	}
-	// And once more, now that it has ended.
+	// Adopt the task again, now that it has exited.
 	ended, err := again.AdoptTask(context.Background(), dir)
 	if err != nil {
 		t.Fatal(err)
@@ -183,8 +183,8 @@ func TestTaskOutlivesItsDriver(t *testing.T) {
 	}
 }
 
-// A stop once taken is carried out by the shim, whatever becomes of the agent.
-func TestStopGoesOnWithoutTheAgent(t *testing.T) {
+// Once the shim has accepted a stop, the shim completes it even if the agent exits.
+func TestShimCompletesStopWithoutAgent(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	gate := fifo(t)
@@ -205,7 +205,7 @@ func TestStopGoesOnWithoutTheAgent(t *testing.T) {
 	}
 }
 
-func TestDeathOfTheShimIsTheTasks(t *testing.T) {
+func TestShimDeathKillsTask(t *testing.T) {
 	bothWays(t, func(t *testing.T, d *Driver) {
 		for _, adopt := range []bool{false, true} {
 			t.Run(fmt.Sprintf("adopted %v", adopt), func(t *testing.T) {
@@ -227,7 +227,7 @@ func TestDeathOfTheShimIsTheTasks(t *testing.T) {
 				if adopt {
 					h, err = d.AdoptTask(context.Background(), dir)
 				}
-				if err == nil { // the shim may still have been dying
+				if err == nil { // The shim may not have exited yet.
 					for range h.Updates() {
 					}
 					err = h.Err()
@@ -283,7 +283,7 @@ func TestTaskStartsAtMostOnce(t *testing.T) {
 		dir := taskDir(t, d)
 		awaitExit(t, start(t, d, dir, shell(dir, "echo ran")))
 		h := start(t, d, dir, shell(dir, "echo ran"))
-		awaitExit(t, h) // the first one's record
+		awaitExit(t, h) // returns the exit record of the first start
 		if out := output(t, dir); out != "ran\n" {
 			t.Fatalf("output %q", out)
 		}
@@ -300,8 +300,8 @@ func refused(t *testing.T, d *Driver, dir string) {
 	}
 }
 
-// A number that another process has got in the meantime is not the task's.
-func TestIdentityTellsProcessesApart(t *testing.T) {
+// A process that has reused the task's PID must not be mistaken for the task.
+func TestTaskIdentityDetectsReusedPID(t *testing.T) {
 	stat, err := procfs.ReadStat(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
@@ -315,7 +315,7 @@ func TestIdentityTellsProcessesApart(t *testing.T) {
 	if isProcessAlive(&other) {
 		t.Error("a process that started at another time is taken for this one")
 	}
-	// With that identity nothing may be killed, least of all this test.
+	// The mismatched identity must not cause any process to be killed, including this test.
 	if !killOrphanProcesses(t.TempDir(), &other, &cgroup.Group{}, testDeadline()) {
 		t.Error("something is left of a task that never was")
 	}

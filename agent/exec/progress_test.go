@@ -10,7 +10,7 @@ import (
 	"llmos/proto/taskconventions"
 )
 
-func TestProgressLines(t *testing.T) {
+func TestProgressLinesAreParsed(t *testing.T) {
 	for _, c := range []struct{ line, want string }{
 		{"@llmos step=120 steps=400 loss=1.8312 tokens_per_s=5400", "120/400 map[loss:1.8312 tokens_per_s:5400]"},
 		{"@llmos step=3", "3/0 map[]"},
@@ -31,8 +31,8 @@ func TestProgressLines(t *testing.T) {
 	}
 }
 
-// However the stream is cut into pieces, the same progress is seen.
-func TestProgressScannerIgnoresPieces(t *testing.T) {
+// The scanner must report the same progress however the output is split into writes.
+func TestProgressScannerHandlesSplitWrites(t *testing.T) {
 	text := "hello\n@llmos step=1\nx @llmos step=9\n@llmos " + strings.Repeat("y", 2*taskconventions.MaxProgressLineBytes) + " step=8\n@llmos step=2\r\n@llmos step=3"
 	rapid.Check(t, func(t *rapid.T) {
 		var got []int64
@@ -48,7 +48,7 @@ func TestProgressScannerIgnoresPieces(t *testing.T) {
 	})
 }
 
-func TestTaskProgressReachesTheAgent(t *testing.T) {
+func TestProgressAppearsInTaskStatus(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	gate := fifo(t)

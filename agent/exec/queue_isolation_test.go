@@ -127,7 +127,7 @@ func TestIsolatedAttemptHasPrivateDirectories(t *testing.T) {
 	}
 }
 
-func TestIsolatedTaskDoesNotRunWithoutItsFilter(t *testing.T) {
+func TestIsolatedTaskFailsWithoutNetworkFilter(t *testing.T) {
 	d := testDriver(t)
 	withoutCgroups := d.cfg
 	withoutCgroups.NodeID = ""

@@ -2,6 +2,7 @@
 
 package exec
 
-// shimPeakMax bounds the memory of a shim, whatever its task writes: it takes some 40 MiB of the test's program on a busy machine, and
-// one that kept its task's output would hold hundreds.
+// shimPeakMax is the limit on a shim's peak memory, however much its task prints. The test binary
+// uses about 40 MiB as a shim on a busy machine. A shim that buffered its task's output would use
+// hundreds of MiB.
 const shimPeakMax = 80 << 20

@@ -2,6 +2,6 @@
 
 package exec
 
-// shimPeakMax bounds the memory of a shim: under the race detector, which keeps several bytes
-// for each, this test binary is its own shim.
+// shimPeakMax is the limit on a shim's peak memory. The limit is higher in race builds, because the
+// test binary acts as the shim and the race detector multiplies its memory use.
 const shimPeakMax = 160 << 20

@@ -5,8 +5,9 @@ import (
 	"testing"
 )
 
-// TestReapTakesTheStatus: a child is waited for to its end, and leaves no zombie.
-func TestReapTakesTheStatus(t *testing.T) {
+// TestReapCollectsChildExitStatus checks that reaping waits for a child to exit and leaves no
+// zombie.
+func TestReapCollectsChildExitStatus(t *testing.T) {
 	cmd := osexec.Command("cat")
 	in, err := cmd.StdinPipe()
 	if err == nil {

@@ -14,7 +14,8 @@ import (
 	"llmos/agent/exec/tasklog"
 )
 
-// BenchmarkLog brings 64 MiB of a training's output to the disk, as a task without secrets writes it and as one with four does.
+// BenchmarkLog writes 64 MiB of training output to a task log on disk, once without secrets and
+// once with four secrets to redact.
 func BenchmarkLog(b *testing.B) {
 	var text bytes.Buffer
 	for i := 0; text.Len() < 64<<20; i++ {
@@ -47,7 +48,7 @@ func BenchmarkLog(b *testing.B) {
 					b.Fatal(err)
 				}
 				go func() {
-					for rest := text.Bytes(); len(rest) > 0; rest = rest[min(len(rest), 8<<10):] { // as C and Python write
+					for rest := text.Bytes(); len(rest) > 0; rest = rest[min(len(rest), 8<<10):] { // C and Python write in 8 KiB blocks.
 						_, _ = to.Write(rest[:min(len(rest), 8<<10)])
 					}
 					to.Close()
@@ -60,7 +61,8 @@ func BenchmarkLog(b *testing.B) {
 	}
 }
 
-// processorTime is what this process has used: on a busy host it says more than a clock.
+// processorTime returns the CPU time that this process has used. CPU time is more reliable than
+// wall time on a busy host.
 func processorTime() time.Duration {
 	var u unix.Rusage
 	_ = unix.Getrusage(unix.RUSAGE_SELF, &u)

@@ -7,8 +7,9 @@ import (
 	"llmos/agent/exec/cgroup"
 )
 
-// A task that is held while its agent is started again stays in its group, though nothing runs there yet.
-func TestHeldTaskKeepsItsGroup(t *testing.T) {
+// A task that is waiting for release must keep its cgroup across an agent restart, even though the
+// cgroup is still empty.
+func TestHeldTaskKeepsCgroupAcrossAgentRestart(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	spec := shell(dir, "cat /proc/self/cgroup")

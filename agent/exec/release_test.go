@@ -18,8 +18,9 @@ func awaitReady(t *testing.T, h *Handle) {
 	}
 }
 
-// TestHeld: a held task waits, whatever becomes of its agent, and runs once when it is told to begin.
-func TestHeld(t *testing.T) {
+// TestHeldTaskRunsOnceAfterRelease checks that a task with WaitForRelease keeps waiting across an
+// agent restart, and runs exactly once when it is released.
+func TestHeldTaskRunsOnceAfterRelease(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	h := start(t, d, dir, heldTask(dir, "echo ran"))
@@ -44,7 +45,7 @@ func TestHeld(t *testing.T) {
 	}
 }
 
-func TestHeldAndEnded(t *testing.T) {
+func TestHeldTaskCanBeStoppedBeforeRelease(t *testing.T) {
 	d := testDriver(t)
 	for _, c := range []struct {
 		name   string
@@ -65,15 +66,14 @@ func TestHeldAndEnded(t *testing.T) {
 			if e := awaitExit(t, h); e.State != c.state || e.Reason != c.reason || e.StartedMS != 0 {
 				t.Errorf("got %+v", e)
 			}
-			if out := output(t, dir); out != "llmos: the task was ended before it ran\n" {
+			if out := output(t, dir); out != "llmos: the task was stopped before it started\n" {
 				t.Errorf("it says %q", out)
 			}
 		})
 	}
 }
 
-// TestHeldOnlyWhenPrepared: what cannot be prepared ends without being told to begin.
-func TestHeldOnlyWhenPrepared(t *testing.T) {
+func TestSetupFailureEndsHeldTaskBeforeRelease(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	spec := heldTask(dir, "true")
@@ -83,9 +83,9 @@ func TestHeldOnlyWhenPrepared(t *testing.T) {
 	}
 }
 
-// TestContainerIsHeld: the container is made, its command is looked for in it, and nothing runs in it
-// before it is told to begin.
-func TestContainerIsHeld(t *testing.T) { eachEngine(t, checkContainerIsHeld) }
+// TestHeldContainerRunsOnlyAfterRelease checks that the shim creates a held task's container and
+// looks up the command in it, but runs nothing until the task is released.
+func TestHeldContainerRunsOnlyAfterRelease(t *testing.T) { eachEngine(t, checkContainerIsHeld) }
 
 func checkContainerIsHeld(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)
@@ -97,7 +97,7 @@ func checkContainerIsHeld(t *testing.T, e *testEngine) {
 		out   string
 	}{
 		{"begins", (*Handle).Release, Succeeded, "ran\n"},
-		{"is stopped", (*Handle).Stop, Stopped, "llmos: the task was ended before it ran\n"},
+		{"is stopped", (*Handle).Stop, Stopped, "llmos: the task was stopped before it started\n"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := taskDir(t, d)

@@ -13,7 +13,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// pieces gives a text in reads of the lengths that are drawn.
+// pieces is a reader that returns text in reads of randomly drawn lengths.
 type pieces struct {
 	text []byte
 	cut  func() int
@@ -28,7 +28,7 @@ func (p *pieces) Read(b []byte) (int, error) {
 	return n, nil
 }
 
-// pieceReader reads with little room, behind which nothing may be written.
+// pieceReader reads into a small buffer and checks that nothing is written past the buffer's end.
 type pieceReader struct {
 	from io.Reader
 	room int
@@ -43,8 +43,9 @@ func (p *pieceReader) Read(b []byte) (int, error) {
 	return copy(b, buf[:n]), err
 }
 
-// TestHiddenHoweverItIsCut compares with a search in the whole text, of few letters, so that values begin, overlap and nearly come.
-func TestHiddenHoweverItIsCut(t *testing.T) {
+// TestRedactionHandlesSecretsSplitAcrossReads compares streaming redaction with a search of the
+// whole text. The alphabet has two letters, so that partial and overlapping matches are common.
+func TestRedactionHandlesSecretsSplitAcrossReads(t *testing.T) {
 	rapid.Check(t, func(r *rapid.T) {
 		letters := rapid.SampledFrom([]byte("ab"))
 		values := rapid.SliceOfNDistinct(rapid.SliceOfN(letters, 4, 7), 1, 3, func(b []byte) string { return string(b) }).Draw(r, "values")
@@ -69,8 +70,9 @@ func TestHiddenHoweverItIsCut(t *testing.T) {
 	})
 }
 
-// TestASecretOfATask is its way: put, read, hidden in the log, removed; and what an earlier try of the same task left goes.
-func TestASecretOfATask(t *testing.T) {
+// TestSecretsAreWrittenLoadedRedactedAndRemoved follows a task's secrets through their lifecycle.
+// Secrets that an earlier start of the same task left behind must be removed too.
+func TestSecretsAreWrittenLoadedRedactedAndRemoved(t *testing.T) {
 	memory := t.TempDir()
 	values := []Secret{{Name: "TOKEN", Value: []byte("hf_0123456789\n"), Env: true, Redact: true}, {Name: "KEY", Value: []byte("-----BEGIN\nKEY\n"), Redact: true}, {Name: "PIN", Value: []byte("1234"), Env: true, Redact: true}, {Name: "SHOWN", Value: []byte("a value that is shown")}}
 	if _, err := WriteSecrets(memory, "n-1", "a-1.e1.r0", values[:1]); err != nil {

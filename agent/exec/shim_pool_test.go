@@ -12,7 +12,8 @@ import (
 	"time"
 )
 
-// house makes shims that are only connections; the other ends are theirs.
+// house creates fake shims that consist only of a socket connection. The test acts as the shim on
+// the other end of each connection.
 type house struct {
 	t     *testing.T
 	l     *net.UnixListener
@@ -47,7 +48,8 @@ func (h *house) start() (*shimConn, error) {
 	return &shimConn{conn: conn, cgroup: "g-" + strconv.Itoa(h.count), reusable: true}, nil
 }
 
-// letGo says whether the other side of a shim's connection has closed it; it waits for that.
+// letGo blocks on the shim's end of a connection, and reports whether the pool has closed the
+// connection.
 func letGo(end *net.UnixConn) bool {
 	_, err := end.Read(make([]byte, 1))
 	return errors.Is(err, io.EOF)
@@ -55,14 +57,16 @@ func letGo(end *net.UnixConn) bool {
 
 func (h *house) shims() *shimPool { return newShimPool(0, h.start, slog.New(slog.DiscardHandler)) }
 
-// back returns a shim whose task has ended, and waits until that is dealt with.
+// back returns a shim to the pool after its task has exited, and waits until the pool has processed
+// the shim.
 func back(s *shimPool, w *shimConn, group string) {
 	s.Recycle(w, bufio.NewScanner(w.conn), group)
 	s.wg.Wait()
 }
 
-// TestOneThatIsFreeIsTakenAgain, with its next group; what it has said of its last task before is dropped.
-func TestOneThatIsFreeIsTakenAgain(t *testing.T) {
+// TestPoolReusesIdleShim checks that a recycled shim is reused with its next cgroup, and that
+// pending messages about its previous task are discarded.
+func TestPoolReusesIdleShim(t *testing.T) {
 	h := newHouse(t)
 	s := h.shims()
 	w, err := s.Get()
@@ -72,7 +76,7 @@ func TestOneThatIsFreeIsTakenAgain(t *testing.T) {
 	if _, err := h.ends[0].Write([]byte("{\"exit\":{}}\n" + idleMessage + "\n")); err != nil {
 		t.Fatal(err)
 	}
-	if err := w.conn.SetWriteDeadline(time.Unix(1, 0)); err != nil { // an order to that task had one
+	if err := w.conn.SetWriteDeadline(time.Unix(1, 0)); err != nil { // left over from an order for the previous task
 		t.Fatal(err)
 	}
 	back(s, w, "g-1.1")
@@ -86,8 +90,7 @@ func TestOneThatIsFreeIsTakenAgain(t *testing.T) {
 	s.Close()
 }
 
-// TestOneThatEndsIsNotTaken: neither who went with his task, nor who runs only one.
-func TestOneThatEndsIsNotTaken(t *testing.T) {
+func TestPoolDropsExitedOrSingleUseShim(t *testing.T) {
 	h := newHouse(t)
 	s := h.shims()
 	defer s.Close()
@@ -112,8 +115,9 @@ func TestOneThatEndsIsNotTaken(t *testing.T) {
 	}
 }
 
-// TestATaskWaitsForOneThatComesBack, and starts a new one when that ends instead.
-func TestATaskWaitsForOneThatComesBack(t *testing.T) {
+// TestPoolWaitsForShimBeingRecycled checks that a task waits for a shim that is about to become
+// idle, and gets a new shim if that one exits instead.
+func TestPoolWaitsForShimBeingRecycled(t *testing.T) {
 	h := newHouse(t)
 	s := h.shims()
 	defer s.Close()
@@ -126,7 +130,7 @@ func TestATaskWaitsForOneThatComesBack(t *testing.T) {
 		s.Recycle(w, bufio.NewScanner(w.conn), "next")
 		next := make(chan *shimConn, 1)
 		s.mu.Lock()
-		s.waiters = append(s.waiters, next) // as Take does, which would not wait for ever
+		s.waiters = append(s.waiters, next) // as Get does, but without its timeout
 		s.mu.Unlock()
 		if comes {
 			_, err = end.Write([]byte(idleMessage + "\n"))
@@ -146,8 +150,9 @@ func TestATaskWaitsForOneThatComesBack(t *testing.T) {
 	}
 }
 
-// TestBounds: no more than so many wait, those above the least are let go of one by one, and all of them at the end.
-func TestBounds(t *testing.T) {
+// TestPoolCapsAndExpiresIdleShims checks that the pool keeps at most maxIdleShims, releases the
+// idle shims above its minimum one at a time, and releases all shims on Close.
+func TestPoolCapsAndExpiresIdleShims(t *testing.T) {
 	h := newHouse(t)
 	s := h.shims()
 	var made []*shimConn
@@ -185,8 +190,9 @@ func TestBounds(t *testing.T) {
 	}
 }
 
-// TestAtLeast: so many are started ahead, and a fault is only that of who needs one.
-func TestAtLeast(t *testing.T) {
+// TestPoolPrestartsMinimumIdleShims checks that the pool starts its minimum number of shims in
+// advance, and reports a start error only to a caller that needs a shim.
+func TestPoolPrestartsMinimumIdleShims(t *testing.T) {
 	h := newHouse(t)
 	s := newShimPool(1, h.start, slog.New(slog.DiscardHandler))
 	s.wg.Wait()

@@ -16,7 +16,7 @@ import (
 	"llmos/agent/exec/procfs"
 )
 
-// lone is a shim that runs the tasks of a test, one after the other.
+// lone is a test harness for a single real shim that runs a test's tasks one after another.
 type lone struct {
 	*shimConn
 	t     *testing.T
@@ -33,7 +33,7 @@ func newLone(t *testing.T, d *Driver) *lone {
 	return &lone{w, t, bufio.NewScanner(w.conn)}
 }
 
-// give has the shim run a task, as Driver.StartTask does.
+// give makes the shim run a task, as Driver.StartTask does.
 func (l *lone) give(dir string, spec Spec) {
 	l.t.Helper()
 	spec.Cgroup, spec.Account = l.cgroup, processsetup.ResolveAccount(spec.User, spec.NodeName)
@@ -50,7 +50,7 @@ func (l *lone) say(line string) {
 	}
 }
 
-// hear reads what the shim says until it is what is waited for.
+// hear reads status messages from the shim until one satisfies ok.
 func (l *lone) hear(ok func(Status) bool) (s Status) {
 	l.t.Helper()
 	for l.lines.Scan() {
@@ -65,10 +65,10 @@ func (l *lone) hear(ok func(Status) bool) (s Status) {
 	return s
 }
 
-// end waits for the end of the task.
+// end waits for the shim's current task to exit.
 func (l *lone) end() Exit { return *l.hear(func(s Status) bool { return s.Exit != nil }).Exit }
 
-// free waits until the shim takes another task.
+// free waits until the shim reports that it is idle.
 func (l *lone) free() {
 	l.t.Helper()
 	for l.lines.Scan() {
@@ -80,7 +80,7 @@ func (l *lone) free() {
 	l.t.Fatal("the shim takes no other task")
 }
 
-// shimThat gives who has claimed the task of dir.
+// shimThat returns the claim of the shim that runs the task in dir.
 func shimThat(t *testing.T, dir string) shimClaim {
 	t.Helper()
 	var c shimClaim
@@ -90,7 +90,7 @@ func shimThat(t *testing.T, dir string) shimClaim {
 	return c
 }
 
-// openFiles lists what a process has open, without the numbers of its sockets and pipes.
+// openFiles lists a process's open files, omitting the inode numbers of sockets and pipes.
 func openFiles(t *testing.T, pid int) (files []string) {
 	t.Helper()
 	dir := "/proc/" + strconv.Itoa(pid) + "/fd"
@@ -107,13 +107,13 @@ func openFiles(t *testing.T, pid int) (files []string) {
 	return files
 }
 
-// surroundings is a script that prints what a shim could have left to a task.
+// surroundings is a script that prints the process state that a task could inherit from its shim.
 const surroundings = `ls /proc/self/fd | wc -l; grep -E 'Uid|Groups|Seccomp:|NoNewPrivs|Cap|Sig[^Q]|Cpus_allowed_list' /proc/self/status; ` +
 	`cat /proc/self/oom_score_adj; ulimit -a; umask; readlink /proc/self/ns/mnt; env | grep -vE "LLMOS_TASK_DIR|PWD"; ls -d /sys /proc/1`
 
-// TestAShimRunsAnother: whatever ran before it, a task finds what the first one of its shim has found, and in the shim nothing is left of
-// earlier ones.
-func TestAShimRunsAnother(t *testing.T) {
+// TestReusedShimLeaksNoStateBetweenTasks checks that a shim's later tasks start with the same
+// process state as its first task, and that the shim keeps no files of earlier tasks open.
+func TestReusedShimLeaksNoStateBetweenTasks(t *testing.T) {
 	d := testDriver(t)
 	l := newLone(t, d)
 	list := func() string {
@@ -131,8 +131,8 @@ func TestAShimRunsAnother(t *testing.T) {
 	dir := taskDir(t, d)
 	spec := shell(dir, "umask 0777; ulimit -n 20; sleep 1000 & sleep 1000 & exit 3")
 	spec.Env, spec.MemoryBytes, spec.PIDLimit, spec.CPUMilli = append(spec.Env, "LEFT=behind"), 64<<20, 20, 10
-	if os.Geteuid() == 0 { // another user's, who is fenced and held to a list of system calls
-		home, err := os.MkdirTemp("/var/lib", "llmos-again-") // no folder above it belongs to everybody
+	if os.Geteuid() == 0 { // a sandboxed task of another user, with a seccomp filter
+		home, err := os.MkdirTemp("/var/lib", "llmos-again-") // No parent directory may be world-writable.
 		if err == nil {
 			err = os.Chmod(home, 0o755)
 		}
@@ -160,8 +160,9 @@ func TestAShimRunsAnother(t *testing.T) {
 	}
 }
 
-// TestATaskHasNothingOfItsShimsCalm: its timers are as punctual as others', and a program in Go has all processors.
-func TestATaskHasNothingOfItsShimsCalm(t *testing.T) {
+// TestTaskDoesNotInheritShimTimerSlackOrGOMAXPROCS checks that the settings that reduce the shim's
+// own CPU use do not apply to its task.
+func TestTaskDoesNotInheritShimTimerSlackOrGOMAXPROCS(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	if e := awaitExit(t, start(t, d, dir, shell(dir, `cat /proc/self/timerslack_ns; echo "procs=$GOMAXPROCS"`))); e.State != Succeeded {
@@ -172,8 +173,7 @@ func TestATaskHasNothingOfItsShimsCalm(t *testing.T) {
 	}
 }
 
-// TestAnOrderThatComesTooLate is not for the shim's next task.
-func TestAnOrderThatComesTooLate(t *testing.T) {
+func TestLateKillOrderDoesNotAffectNextTask(t *testing.T) {
 	d := testDriver(t)
 	l := newLone(t, d)
 	dir := taskDir(t, d)
@@ -189,8 +189,9 @@ func TestAnOrderThatComesTooLate(t *testing.T) {
 	}
 }
 
-// TestAFreeShimGoesWithItsAgent: nobody can give it another task.
-func TestAFreeShimGoesWithItsAgent(t *testing.T) {
+// TestIdleShimExitsWhenAgentDisconnects covers an idle shim without an agent, which could never
+// receive another task.
+func TestIdleShimExitsWhenAgentDisconnects(t *testing.T) {
 	d := testDriver(t)
 	l := newLone(t, d)
 	dir := taskDir(t, d)
@@ -201,8 +202,10 @@ func TestAFreeShimGoesWithItsAgent(t *testing.T) {
 	waitGone(t, shimThat(t, dir).PID)
 }
 
-// TestTheSecondTaskOfAShim is the only one whose its processes are, outlives its agent, and goes with the shim. The end of the first stays known.
-func TestTheSecondTaskOfAShim(t *testing.T) {
+// TestReusedShimCanBeAdoptedForSecondTask checks that a reused shim's processes are attributed only
+// to its second task, which survives an agent restart and dies with the shim. The first task's exit
+// record must remain readable.
+func TestReusedShimCanBeAdoptedForSecondTask(t *testing.T) {
 	d := testDriver(t)
 	l := newLone(t, d)
 	old, before := taskDir(t, d), l.cgroup
@@ -221,7 +224,7 @@ func TestTheSecondTaskOfAShim(t *testing.T) {
 	if of, _ := LoadProcessOwners([]string{dir, old}).TaskDir(id.PID); of != dir {
 		t.Errorf("it is taken for one of %q, not of %s", of, dir)
 	}
-	l.conn.Close() // the agent is killed
+	l.conn.Close() // simulates the agent's death
 	next := testDriver(t)
 	next.RemoveStaleResources()
 	if a, err := next.AdoptTask(t.Context(), old); err != nil || awaitExit(t, a).State != Succeeded {

@@ -8,9 +8,9 @@ import (
 	"llmos/proto/taskconventions"
 )
 
-// TestEveryStopSignalArrivesAsItself stops a task by each name that a job may use. The task keeps
-// the kernel's answer to the signal, so what ended it is what was sent.
-func TestEveryStopSignalArrivesAsItself(t *testing.T) {
+// TestEveryStopSignalIsDeliveredToTask stops a task with each signal name that a job may use. The
+// task keeps the default signal handlers, so its exit status shows which signal it received.
+func TestEveryStopSignalIsDeliveredToTask(t *testing.T) {
 	d := testDriver(t)
 	for _, name := range taskconventions.StopSignalNames() {
 		t.Run(name, func(t *testing.T) {

@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// TestTurns: no more tasks than turns are handed over at a time, and shims that say nothing hold up nobody for good.
-func TestTurns(t *testing.T) {
+// TestStartLimiterBoundsConcurrentStarts checks that the limiter caps the number of concurrent task
+// starts, and that an unresponsive shim does not hold its slot forever.
+func TestStartLimiterBoundsConcurrentStarts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		turns := make(startLimiter, 2)
 		var taken atomic.Int32

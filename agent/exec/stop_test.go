@@ -14,13 +14,15 @@ import (
 	"llmos/proto/taskconventions"
 )
 
-// noEnd is a grace that no test outlives: who ends, has ended by itself.
+// noEnd is a grace period, in milliseconds, that is longer than any test. A task that exits during
+// a test was therefore not killed by the timeout.
 const noEnd = 24 * 3600 * 1000
 
-// wholeSave is what testdata/train.py saves.
+// wholeSave is the content of a complete save by testdata/train.py.
 const wholeSave = "part 0\npart 1\npart 2\nwhole\n"
 
-// savingStarts are ways to start a training. $train is the training itself, and $launch a launcher.
+// savingStarts lists ways to start a training program. In each script, $train is the training
+// program and $launch is a launcher.
 var savingStarts = []struct{ name, script string }{
 	{"itself", `exec $train alone`},
 	{"sh -c of several commands", `cd /; $train alone; echo went on`},
@@ -55,8 +57,9 @@ var savingStarts = []struct{ name, script string }{
 	{"beside others that do not save", `sleep 1000 & $train alone & sleep 1000; echo went on`},
 }
 
-// TestStopLetsATaskSave: however a training is started, it saves itself whole, and is told once.
-func TestStopLetsATaskSave(t *testing.T) {
+// TestStopLetsTaskSaveUnderAnyLauncher checks that a training program receives the stop signal once
+// and completes its save, however the program was started.
+func TestStopLetsTaskSaveUnderAnyLauncher(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -83,7 +86,7 @@ func TestStopLetsATaskSave(t *testing.T) {
 				t.Errorf("got %+v", e)
 			}
 			out := output(t, dir)
-			if c.name == "timeout" { // it signals its program by its number and then by its group, which may be two signals to it
+			if c.name == "timeout" { // timeout signals its child by PID and again by process group, so the child may get two signals.
 				out = strings.ReplaceAll(out, "told twice\n", "")
 			}
 			checkSave(t, dir, out)
@@ -91,15 +94,15 @@ func TestStopLetsATaskSave(t *testing.T) {
 	}
 }
 
-// saving makes the spec of a task that saves itself part by part, and what gives it the word for each.
-// What both share lies in folder.
+// saving returns the spec of a task that saves its checkpoint in parts, and a FIFO through which
+// the test releases each part. The FIFO and the saved file are in folder.
 func saving(t *testing.T, dir, script, folder string) (Spec, *os.File) {
 	t.Helper()
 	path := filepath.Join(folder, "gate")
 	if err := unix.Mkfifo(path, 0o666); err != nil {
 		t.Fatal(err)
 	}
-	gate, err := os.OpenFile(path, os.O_RDWR, 0) // so that neither side waits for the other
+	gate, err := os.OpenFile(path, os.O_RDWR, 0) // O_RDWR keeps both sides from blocking in open.
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -110,7 +113,7 @@ func saving(t *testing.T, dir, script, folder string) (Spec, *os.File) {
 	return spec, gate
 }
 
-// saves gives the word for each part once the task has come so far.
+// saves releases each part of the task's save once the task has reached that part.
 func saves(t *testing.T, dir string, gate *os.File) {
 	t.Helper()
 	for _, part := range []string{"saving 0\n", "saving 1\n", "saving 2\n"} {
@@ -144,8 +147,9 @@ func checkSave(t *testing.T, dir, out string) {
 	}
 }
 
-// TestStopEndsAtOnceWhatDoesNotSave: nobody waits for the end of the grace.
-func TestStopEndsAtOnceWhatDoesNotSave(t *testing.T) {
+// TestStopEndsTaskWithoutSignalHandlerImmediately checks that a task that saves nothing on stop
+// exits without waiting for the grace period.
+func TestStopEndsTaskWithoutSignalHandlerImmediately(t *testing.T) {
 	d := testDriver(t)
 	for _, c := range []struct{ name, script string }{
 		{"a program", `echo up; exec sleep 1000`},
@@ -176,8 +180,7 @@ func TestStopEndsAtOnceWhatDoesNotSave(t *testing.T) {
 	}
 }
 
-// TestStopSignalIsSentAsItself: by every name that a job may give it.
-func TestStopSignalIsSentAsItself(t *testing.T) {
+func TestStopSignalNamesMapToSignals(t *testing.T) {
 	for name, want := range map[string]unix.Signal{
 		"": unix.SIGTERM, "SIGTERM": unix.SIGTERM, "SIGINT": unix.SIGINT, "SIGQUIT": unix.SIGQUIT, "SIGHUP": unix.SIGHUP, "SIGUSR1": unix.SIGUSR1,
 		"SIGUSR2": unix.SIGUSR2, "SIGABRT": unix.SIGABRT, "SIGALRM": unix.SIGALRM, "SIGKILL": unix.SIGKILL, "TERM": unix.SIGTERM, "USR1": unix.SIGUSR1,
@@ -188,8 +191,9 @@ func TestStopSignalIsSentAsItself(t *testing.T) {
 	}
 }
 
-// TestStopOfABereftTask: one that hangs because its gang has lost a task does not use up its grace.
-func TestStopOfABereftTask(t *testing.T) {
+// TestHungTaskOfBrokenGangIsKilledBeforeGraceEnds checks that a task that hangs because its gang
+// has lost a member does not use its whole grace period.
+func TestHungTaskOfBrokenGangIsKilledBeforeGraceEnds(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	spec := shell(dir, `trap "" TERM; echo up; while :; do sleep 1; done`)

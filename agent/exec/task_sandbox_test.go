@@ -133,7 +133,7 @@ print("ready")
 if len(sys.argv) == 6: signal.pause()
 `
 
-func TestAttemptIsTheUnitOfIsolation(t *testing.T) {
+func TestSandboxIsolatesAttemptsFromEachOther(t *testing.T) {
 	const everything = "read write chmod root signal memory trace getfd procfd socket tmpdir abstract "
 	for _, hasPeers := range []bool{false, true} {
 		t.Run("local peers "+strconv.FormatBool(hasPeers), func(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestSandboxWarnings(t *testing.T) {
+func TestSandboxWarningsNameMissingKernelFeatures(t *testing.T) {
 	for _, c := range []struct {
 		mountNamespaces, landlock, scopes bool
 		cause                             string

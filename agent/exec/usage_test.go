@@ -13,9 +13,10 @@ import (
 	"llmos/agent/exec/cgroup"
 )
 
-// TestMeter: what a task's processes wrote and sent is in its account, also when they have ended;
-// what they sent as the kernel counts it for their group, and as their connections say.
-func TestMeter(t *testing.T) {
+// TestMeterCountsDiskAndNetworkUsage checks that a task's usage includes the bytes that its
+// processes wrote and sent, even after those processes exit. Network usage is measured both per
+// cgroup and per connection.
+func TestMeterCountsDiskAndNetworkUsage(t *testing.T) {
 	t.Run("by group", func(t *testing.T) { checkMeter(t, true) })
 	t.Run("by connection", func(t *testing.T) { checkMeter(t, false) })
 }
@@ -71,7 +72,7 @@ func checkMeter(t *testing.T, byGroup bool) {
 	if n, err := io.CopyN(io.Discard, c, 3_000_000); err != nil {
 		t.Fatalf("%d bytes came; %v", n, err)
 	}
-	m.connections = connSnapshot{} // the next look is not so soon
+	m.connections = connSnapshot{} // discards the cached snapshot
 	now, ok := m.Read(dir, id.Cgroup)
 	c.Close()
 	if !ok || now.CPUNanos <= before.CPUNanos {
@@ -83,7 +84,7 @@ func checkMeter(t *testing.T, byGroup bool) {
 	} else if out, in := now.Disk.Out-before.Disk.Out, now.Disk.In-before.Disk.In; !now.Disk.Known || out < 8<<20 || out > 10<<20 || in < 8<<20 || in > 12<<20 {
 		t.Errorf("8 MiB were written and read, and %+v became %+v", before.Disk, now.Disk)
 	}
-	if out := now.Network.Out - before.Network.Out; !now.Network.Known || out < 2_500_000 || out > 4_000_000 { // the last acknowledgement may be on its way
+	if out := now.Network.Out - before.Network.Out; !now.Network.Known || out < 2_500_000 || out > 4_000_000 { // The last ACK may still be in flight.
 		t.Errorf("3 MB were sent, and %+v became %+v", before.Network, now.Network)
 	}
 	open()
@@ -93,8 +94,8 @@ func checkMeter(t *testing.T, byGroup bool) {
 	}
 }
 
-// TestMeterOnTheUnifiedHierarchyAlone reads files as a host without version 1 has them.
-func TestMeterOnTheUnifiedHierarchyAlone(t *testing.T) {
+// TestMeterReadsCgroupV2Files reads usage from files that mimic a host with only cgroup v2.
+func TestMeterReadsCgroupV2Files(t *testing.T) {
 	root := t.TempDir()
 	dir := filepath.Join(root, "llmos/n/slot-1")
 	if err := os.MkdirAll(dir, 0o755); err != nil {

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestChooseBase(t *testing.T) {
+func TestBaseCgroupDependsOnSystemdDelegation(t *testing.T) {
 	for _, c := range []struct {
 		own       string
 		delegated []string
@@ -16,7 +16,7 @@ func TestChooseBase(t *testing.T) {
 		moves     bool
 	}{
 		{"/", nil, "llmos", false},
-		{"/system.slice/llmos-agent.service", []string{"/system.slice/llmos-agent.service"}, "llmos", false}, // it could not be started again
+		{"/system.slice/llmos-agent.service", []string{"/system.slice/llmos-agent.service"}, "llmos", false}, // The service could not restart otherwise.
 		{"/system.slice/llmos-agent.service/agent", []string{"/system.slice/llmos-agent.service"}, "system.slice/llmos-agent.service/llmos", false},
 		{"/system.slice/llmos-agent.service/agent", nil, "llmos", false},
 		{"/user.slice/user-1000.slice/user@1000.service/app.slice/run-7.scope", []string{"/user.slice/user-1000.slice/user@1000.service/app.slice/run-7.scope"},
@@ -30,8 +30,9 @@ func TestChooseBase(t *testing.T) {
 	}
 }
 
-// The groups above the tasks weigh as much as the machine, and those of others are left alone.
-func TestWeights(t *testing.T) {
+// The agent's cgroups above the tasks get a CPU weight that matches the whole machine. Cgroups that
+// belong to other services keep their weight.
+func TestCPUWeightIsRaisedOnlyForAgentCgroups(t *testing.T) {
 	for _, c := range []struct{ name, raised string }{
 		{"llmos/n-1/slot", "llmos llmos/n-1"},
 		{"system.slice/agent.service/llmos/n-1/slot", "system.slice/agent.service system.slice/agent.service/llmos system.slice/agent.service/llmos/n-1"},

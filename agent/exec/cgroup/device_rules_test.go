@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestDeviceRules(t *testing.T) {
+func TestDeviceRulesCoverDriversAndGrantedDevices(t *testing.T) {
 	dir := t.TempDir()
 	table := filepath.Join(dir, "devices")
 	if err := os.WriteFile(table, []byte("Character devices:\n  1 mem\n511 nvidia-uvm\n\nBlock devices:\n  7 nvidia-uvm\n"), 0o600); err != nil {
@@ -23,16 +23,16 @@ func TestDeviceRules(t *testing.T) {
 	}
 }
 
-func TestOpen(t *testing.T) {
+func TestDeviceRulesDecideWhetherFileCanBeOpened(t *testing.T) {
 	some := BuildDeviceRules([]string{"/dev/full"}, nil)
 	for _, c := range []struct {
 		rules []DeviceRule
 		file  string
 		want  bool
 	}{
-		{nil, "/dev/kmsg", true}, // it is not held
+		{nil, "/dev/kmsg", true}, // Without rules, nothing is restricted.
 		{some, "/dev/full", true},
-		{some, "/dev/kmsg", false}, // it can be made, and not read
+		{some, "/dev/kmsg", false}, // The rules allow mknod but not reading.
 		{some, "/no/such", false},
 		{[]DeviceRule{{'c', 1, anyDeviceNumber, "rw"}}, "/dev/kmsg", true},
 		{[]DeviceRule{{'b', 1, anyDeviceNumber, "rw"}, {'c', 1, 11, "r"}}, "/dev/kmsg", false},

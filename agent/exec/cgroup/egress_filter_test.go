@@ -12,9 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestBoundHosts: a program of a bounded group reaches this host and those it was told, by either family and without a connection too. The
-// addresses lie in a network of the test's own, where all of them are this host's.
-func TestBoundHosts(t *testing.T) {
+// TestEgressFilterAllowsOnlyLocalAndListedHosts checks that a process in a filtered cgroup can
+// reach only the local host and the allowed hosts, over IPv4 and IPv6 and with TCP and UDP. The
+// test uses a private network namespace in which all addresses are local.
+func TestEgressFilterAllowsOnlyLocalAndListedHosts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -50,7 +51,7 @@ func TestBoundHosts(t *testing.T) {
 			if ip := netip.MustParseAddrPort(c.addr).Addr(); network == "mapped" && !ip.Is4() {
 				continue
 			}
-			try := exec.Command(os.Args[0], "-test.run", "^TestBoundHosts$")
+			try := exec.Command(os.Args[0], "-test.run", "^TestEgressFilterAllowsOnlyLocalAndListedHosts$")
 			try.Env = append(os.Environ(), "LLMOS_TEST_REACH="+network+" "+c.addr)
 			try.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(open.Fd()), Cloneflags: unix.CLONE_NEWNET}
 			out, err := try.Output()
@@ -64,7 +65,8 @@ func TestBoundHosts(t *testing.T) {
 	}
 }
 
-// reach tries one address in an empty network, where nobody answers, and says whether it was refused.
+// reach tries to contact one address in an empty network namespace, and prints whether the filter
+// denied the attempt.
 func reach(try string) {
 	network, addr, _ := strings.Cut(try, " ")
 	to := netip.MustParseAddrPort(addr)
@@ -93,5 +95,5 @@ func reach(try string) {
 		said = "refused"
 	}
 	_, _ = os.Stdout.WriteString(said + "\n")
-	os.Exit(0) // before the test's own words
+	os.Exit(0) // Exit before the testing package prints its result.
 }

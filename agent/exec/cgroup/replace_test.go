@@ -6,8 +6,9 @@ import (
 	"testing"
 )
 
-// TestControllersAreHandedDownAgain: plain folders stand for a hierarchy in which somebody has taken them from the node's group.
-func TestControllersAreHandedDownAgain(t *testing.T) {
+// TestDisabledControllersAreReenabledForNewCgroup uses plain directories to simulate a hierarchy in
+// which another program has cleared cgroup.subtree_control in the node's cgroup.
+func TestDisabledControllersAreReenabledForNewCgroup(t *testing.T) {
 	h := Hierarchies{Unified: t.TempDir()}
 	first := Create(h, FirstGroupName(RootName+"/n-1/slot"))
 	node := filepath.Dir(first.Dir)

@@ -14,7 +14,7 @@ import (
 	"llmos/test/rig/oldkernel"
 )
 
-// makeGroup makes a group of the unified hierarchy.
+// makeGroup creates a cgroup in the unified (v2) hierarchy.
 func makeGroup(t *testing.T) string {
 	t.Helper()
 	for _, mount := range []string{"/sys/fs/cgroup/unified", "/sys/fs/cgroup"} {
@@ -30,16 +30,17 @@ func makeGroup(t *testing.T) string {
 	return ""
 }
 
-// TestEveryWayIntoAGroup: a program is in its group by clone3, under ptrace, and where both are refused.
-func TestEveryWayIntoAGroup(t *testing.T) {
+// TestEverySpawnMethodPlacesProcessInCgroup checks that a new process ends up in its cgroup with
+// clone3, with the ptrace fallback, and when neither is allowed.
+func TestEverySpawnMethodPlacesProcessInCgroup(t *testing.T) {
 	for _, way := range []struct {
 		name  string
 		start func(group, path string, argv []string, attr *syscall.ProcAttr) (int, error)
-		lacks uint32 // a system call; 0: none
+		lacks uint32 // the system call to block, or 0 for none
 	}{{"as the kernel can", ForkExecInGroup, 0}, {"traced", forkExecWithPtrace, 0}, {"moved", forkExecWithPtrace, unix.SYS_PTRACE}} {
 		t.Run(way.name, func(t *testing.T) {
 			group := makeGroup(t)
-			runtime.LockOSThread() // for good: the thread ends with the test, and its filter
+			runtime.LockOSThread() // Never unlocked, so the thread and its seccomp filter end with the test.
 			if way.lacks != 0 {
 				if err := oldkernel.DenySyscall(way.lacks); err != nil {
 					t.Fatal(err)
@@ -62,8 +63,7 @@ func TestEveryWayIntoAGroup(t *testing.T) {
 	}
 }
 
-// TestProgramThatIsNotThere: the error is the program's, whichever way is taken.
-func TestProgramThatIsNotThere(t *testing.T) {
+func TestPtraceSpawnOfMissingProgramReturnsENOENT(t *testing.T) {
 	group := makeGroup(t)
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()

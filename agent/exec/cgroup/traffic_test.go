@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// group makes a group below the unified hierarchy of this host.
+// group creates a cgroup in this host's unified (v2) hierarchy.
 func group(t *testing.T) string {
 	t.Helper()
 	for _, mount := range []string{"/sys/fs/cgroup/unified", "/sys/fs/cgroup"} {
@@ -32,9 +32,9 @@ func group(t *testing.T) string {
 	return ""
 }
 
-// TestTraffic: the bytes that a program of a group sends are counted for it, and none for its
-// neighbour.
-func TestTraffic(t *testing.T) {
+// TestTrafficCounterCountsBytesPerCgroup checks that a process's network traffic is counted for its
+// own cgroup and not for a sibling cgroup.
+func TestTrafficCounterCountsBytesPerCgroup(t *testing.T) {
 	if os.Getenv("LLMOS_TEST_SEND") != "" {
 		send(t, os.Getenv("LLMOS_TEST_SEND"))
 		return
@@ -64,7 +64,7 @@ func TestTraffic(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer open.Close()
-	sender := exec.Command(os.Args[0], "-test.run", "^TestTraffic$")
+	sender := exec.Command(os.Args[0], "-test.run", "^TestTrafficCounterCountsBytesPerCgroup$")
 	sender.Env = append(os.Environ(), "LLMOS_TEST_SEND="+l.Addr().String())
 	sender.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(open.Fd())}
 	if err := sender.Start(); err != nil {
@@ -102,7 +102,7 @@ func TestTraffic(t *testing.T) {
 
 const sendBytes, answerBytes = 5 << 20, 1 << 20
 
-// send is the program of the group.
+// send runs in the child process inside the cgroup, and sends data to addr.
 func send(t *testing.T, addr string) {
 	c, err := net.Dial("tcp", addr)
 	if err != nil {

@@ -8,8 +8,9 @@ import (
 	"testing"
 )
 
-// TestFind: of the programs in the PATH Apptainer comes first, under whatever name, and one that is too old says so.
-func TestFind(t *testing.T) {
+// TestApptainerLookupDetectsKindAndVersion checks that the PATH search prefers Apptainer to
+// Singularity, recognizes Apptainer under either name, and reports a version that is too old.
+func TestApptainerLookupDetectsKindAndVersion(t *testing.T) {
 	for _, c := range []struct{ programs, says, kind, version, fault string }{
 		{"", "", "", "", ""},
 		{"apptainer singularity", "apptainer version 1.4.5-1.el9", apptainerName, "1.4.5-1.el9", ""},
@@ -35,8 +36,7 @@ func TestFind(t *testing.T) {
 	}
 }
 
-// TestLine holds the words that Apptainer reads.
-func TestLine(t *testing.T) {
+func TestApptainerCommandArgv(t *testing.T) {
 	c := ApptainerCommand{Binary: "/usr/bin/apptainer", Image: "/shared/train.sif", Command: []string{"python", "train.py"}, Workdir: "/workspace",
 		Env: []string{"HOME=/short/work"}, Home: "/data/work", Temp: "/data/tmp",
 		Binds: []BindMount{{"/data/work", "/short/work", false}, {`/mnt/a "b", c`, "/data", true}}, NVIDIA: true}
@@ -48,8 +48,10 @@ func TestLine(t *testing.T) {
 	}
 }
 
-// TestEnvironment: what each program takes for its own settings, and what it hands on above and below the image's.
-func TestEnvironment(t *testing.T) {
+// TestApptainerCommandPrefixesContainerEnv checks the environment of Apptainer and Singularity.
+// Variables that override the image's get the runtime's prefix, and defaults and the runtime's own
+// settings do not.
+func TestApptainerCommandPrefixesContainerEnv(t *testing.T) {
 	for runner, want := range map[string]string{
 		"/usr/bin/apptainer": "HOME=/t|TMPDIR=/t|PATH=/bin|HF_HOME=/cache/hf|" +
 			"APPTAINERENV_RANK=1|APPTAINERENV_PREPEND_PATH=/opt/bin|APPTAINERENV_APPEND_PATH=/last|APPTAINERENV_APPTAINER_BIND=/etc",

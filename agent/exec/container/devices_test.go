@@ -14,13 +14,14 @@ import (
 	"llmos/agent/exec/docker"
 )
 
-// cdi writes a CDI file as nvidia-ctk does: a GPU by its number, two by their UUIDs, and all.
+// cdi writes a CDI spec in the format of nvidia-ctk. The spec names one GPU by index, two by UUID,
+// and the device "all".
 func cdi(t *testing.T, file func(name string) string) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
 	node := func(name string) string { return "{path: " + file(name) + "}" }
 	text := "cdiVersion: 0.5.0\nkind: nvidia.com/gpu\ncontainerEdits:\n  deviceNodes: [" + node("nvidiactl") + ", " + node("nvidia-uvm") + "]\ndevices:\n" +
-		"- name: \"0\"\n  containerEdits: {deviceNodes: [" + node("nvidia1") + "]}\n" + // the first GPU has the second file
+		"- name: \"0\"\n  containerEdits: {deviceNodes: [" + node("nvidia1") + "]}\n" + // GPU 0 uses /dev/nvidia1.
 		"- name: GPU-b\n  containerEdits: {deviceNodes: [" + node("nvidia0") + "]}\n" +
 		"- name: MIG-c\n  containerEdits: {deviceNodes: [" + node("nvidia3") + ", " + node("nvidia-caps/nvidia-cap12") + "]}\n" +
 		"- name: all\n  containerEdits: {deviceNodes: [" + node("nvidia0") + ", " + node("nvidia1") + "]}\n"
@@ -32,13 +33,13 @@ func cdi(t *testing.T, file func(name string) string) (dir string) {
 	return dir
 }
 
-func TestCDINames(t *testing.T) {
+func TestGPUsResolveToCDIDeviceNames(t *testing.T) {
 	known := loadCDIDevices([]string{cdi(t, func(name string) string { return "/dev/" + name }), "/no/such"})
 	for _, c := range []struct{ files, ids, want, missing string }{
 		{"/dev/nvidia1 /dev/nvidia0", "GPU-a GPU-b", "nvidia.com/gpu=0 nvidia.com/gpu=GPU-b", ""},
-		{"/dev/nvidia0", "GPU-x", "nvidia.com/gpu=GPU-b", ""}, // known by a file alone
+		{"/dev/nvidia0", "GPU-x", "nvidia.com/gpu=GPU-b", ""}, // matched only by its device file
 		{"/dev/nvidia3", "MIG-c", "nvidia.com/gpu=MIG-c", ""},
-		{"/dev/nvidia1", "MIG-1", "", "MIG-1"}, // it would take its whole device
+		{"/dev/nvidia1", "MIG-1", "", "MIG-1"}, // A match by file would expose the whole GPU.
 		{"/dev/nvidia7", "GPU-7", "", "GPU-7"},
 	} {
 		names, missing := resolveCDINames(known, strings.Fields(c.files), strings.Fields(c.ids))
@@ -48,7 +49,7 @@ func TestCDINames(t *testing.T) {
 	}
 }
 
-func TestPlainDevices(t *testing.T) {
+func TestNonNVIDIADeviceFilesAreSelected(t *testing.T) {
 	if got := strings.Join(nonNVIDIADeviceFiles([]string{"/dev/nvidia0", "/dev/dri/renderD128"}), " "); got != "/dev/dri/renderD128 /dev/kfd /dev/vfio/vfio" {
 		t.Errorf("an AMD device beside one of NVIDIA: %s", got)
 	}
@@ -60,11 +61,12 @@ func TestPlainDevices(t *testing.T) {
 	}
 }
 
-// TestWaysOfGPUs: however the GPUs come, their files are named besides.
-func TestWaysOfGPUs(t *testing.T) {
+// TestEveryGPUPassthroughModeListsDeviceFiles checks that the container configuration lists the
+// GPUs' device files explicitly, whichever mechanism passes the GPUs in.
+func TestEveryGPUPassthroughModeListsDeviceFiles(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name string) string { return filepath.Join(dir, filepath.Base(name)) }
-	for _, name := range []string{"nvidiactl", "nvidia1", "nvidia-cap12", "nvidia3"} { // no nvidia-uvm: it is not loaded
+	for _, name := range []string{"nvidiactl", "nvidia1", "nvidia-cap12", "nvidia3"} { // nvidia-uvm is not loaded.
 		if err := unix.Mknod(file(name), unix.S_IFCHR|0o600, int(unix.Mkdev(1, 3))); err != nil {
 			t.Skip("no device files can be made here: ", err)
 		}
@@ -85,7 +87,7 @@ func TestWaysOfGPUs(t *testing.T) {
 	} {
 		var config docker.ContainerConfig
 		files := []string{c.file}
-		if c.name == "CDI" { // its files lie elsewhere in this test
+		if c.name == "CDI" { // In this test, the CDI device files are in another directory.
 			files = append(files, "/dev/nvidia9")
 		}
 		missing := AddDevices(&config, c.by, files, []string{c.id})
@@ -101,7 +103,7 @@ func TestWaysOfGPUs(t *testing.T) {
 	}
 }
 
-func TestNamesByNumber(t *testing.T) {
+func TestDevCharSymlinksAreCreatedOnlyForCharDevices(t *testing.T) {
 	dir := t.TempDir()
 	for _, file := range []string{"/dev/null", "/dev/null", "/dev/no-such", "/dev", dir} {
 		createDevCharSymlink(dir, file)

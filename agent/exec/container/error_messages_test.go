@@ -9,8 +9,8 @@ import (
 	"llmos/agent/exec/starterror"
 )
 
-// The answers are those of Docker 20.10 and Podman 4.3, of the registries behind them, and of runc 1.1.
-func TestFetch(t *testing.T) {
+// The error texts in these tests come from Docker 20.10, Podman 4.3, their registries and runc 1.1.
+func TestImagePullErrorsAreExplained(t *testing.T) {
 	for _, c := range []struct{ name, answer, want string }{
 		{"absent, of Docker", "manifest for r.example/trian:1 not found: manifest unknown: manifest unknown", "registry r.example has no image r.example/trian:1 (look at its name and its tag)"},
 		{"absent, of Podman", "initializing source docker://r.example/trian:1: reading manifest 1 in r.example/trian: manifest unknown: manifest unknown",
@@ -63,15 +63,15 @@ func TestFetch(t *testing.T) {
 	}
 }
 
-func TestMount(t *testing.T) {
+func TestContainerMountErrorsAreExplained(t *testing.T) {
 	const runc = "failed to create shim task: OCI runtime create failed: runc create failed: unable to start container process: error during container init: "
 	for _, c := range []struct{ source, target, answer, reason string }{
 		{"/no/such", "/data", `invalid mount config for type "bind": bind source path does not exist: /no/such`, "it is not there"},
-		{"/set", "/data", "Duplicate mount point: /data", "something else lies there already"},
-		{"/set", "/data", "fill out specgen: /data: duplicate mount destination", "something else lies there already"},
-		{"/set", "/bin/sh", runc + `error mounting "/set" to rootfs at "/bin/sh": mount /set:/bin/sh (via /proc/self/fd/6), flags: 0x5000: not a directory: unknown`, "one of them is a file, and the other a folder"},
-		{"/set", "/proc/x", runc + `error mounting "/set" to rootfs at "/proc/x": "/d/merged/proc/x" cannot be mounted because it is inside /proc: unknown`, "the kernel keeps that place"},
-		{"/set", "/sys/x", runc + `error mounting "/set" to rootfs at "/sys/x": mkdir /d/merged/sys/x: read-only file system: unknown`, "nothing can be made there"},
+		{"/set", "/data", "Duplicate mount point: /data", "another mount already uses the target path"},
+		{"/set", "/data", "fill out specgen: /data: duplicate mount destination", "another mount already uses the target path"},
+		{"/set", "/bin/sh", runc + `error mounting "/set" to rootfs at "/bin/sh": mount /set:/bin/sh (via /proc/self/fd/6), flags: 0x5000: not a directory: unknown`, "one path is a file and the other is a directory"},
+		{"/set", "/proc/x", runc + `error mounting "/set" to rootfs at "/proc/x": "/d/merged/proc/x" cannot be mounted because it is inside /proc: unknown`, "the target path is reserved by the kernel"},
+		{"/set", "/sys/x", runc + `error mounting "/set" to rootfs at "/sys/x": mkdir /d/merged/sys/x: read-only file system: unknown`, "the mount point cannot be created on a read-only file system"},
 		{"/set", "/data", "Duplicate mount point: /data2", ""},
 		{"/set", "/data", `exec: "/data": no such file or directory`, ""},
 	} {
@@ -85,8 +85,9 @@ func TestMount(t *testing.T) {
 	}
 }
 
-// TestWordsAreNoNames: an image may be called as it likes, and the sentence changes nothing about whose fault the error is.
-func TestWordsAreNoNames(t *testing.T) {
+// TestPullErrorPatternsCannotMatchImageNames checks that no error pattern can occur in an image
+// name, and that rewording an error does not change its classification.
+func TestPullErrorPatternsCannotMatchImageNames(t *testing.T) {
 	for _, row := range pullErrorPatterns {
 		if !strings.ContainsAny(row.substring, " :") || row.substring != strings.ToLower(row.substring) {
 			t.Errorf("%q could be a part of a name, or is never found", row.substring)

@@ -33,8 +33,9 @@ func file(name, text string) tar.Header {
 	return tar.Header{Name: name, Typeflag: tar.TypeReg, Mode: 0o640, PAXRecords: map[string]string{"LLMOS.text": text}}
 }
 
-// TestUnpack: a folder keeps its files, modes, times and links, under the path that the job gave it.
-func TestUnpack(t *testing.T) {
+// TestTarExtractionPreservesFilesAndMetadata checks that an extracted directory keeps its files,
+// modes, timestamps and links, under the path that the job specified.
+func TestTarExtractionPreservesFilesAndMetadata(t *testing.T) {
 	dir := t.TempDir()
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -64,8 +65,9 @@ func TestUnpack(t *testing.T) {
 	}
 }
 
-// TestNothingLandsOutside: a link out of the folder is kept as a link, and nothing is written through it.
-func TestNothingLandsOutside(t *testing.T) {
+// TestTarExtractionCannotEscapeDestination checks that extraction never writes outside the
+// destination, either through a symlink or through a path with "..".
+func TestTarExtractionCannotEscapeDestination(t *testing.T) {
 	outside := t.TempDir()
 	for _, b := range []*bytes.Buffer{
 		archive(t, tar.Header{Name: "out/", Typeflag: tar.TypeDir, Mode: 0o755}, tar.Header{Name: "out/a", Typeflag: tar.TypeSymlink, Linkname: outside}, file("out/a/x", "bad")),

@@ -16,13 +16,14 @@ import (
 	"llmos/agent/exec/docker"
 )
 
-// played is an engine with images, and a registry with others, by their references.
+// played is a fake container runtime with a set of local images and a set of images in its
+// registry.
 type played struct {
-	here, there map[string]string // reference -> ID
-	room        int               // images that the engine has room for; 0: any number
+	here, there map[string]string // local and registry images: ID by reference
+	room        int               // maximum number of local images, or 0 for no limit
 }
 
-// serve answers as Docker 20.10 does.
+// serve responds to API requests as Docker 20.10 does.
 func (p *played) serve(w http.ResponseWriter, r *http.Request) {
 	refuse := func(status int, message string) {
 		w.WriteHeader(status)
@@ -78,7 +79,7 @@ func (p *played) inspect(w io.Writer, refuse func(int, string), reference string
 	refuse(http.StatusNotFound, "No such image: "+reference)
 }
 
-// finderAt gives a Finder for team/train:1 with an engine of its own.
+// finderAt returns an ImageResolver for team/train:1 that is connected to the fake runtime p.
 func finderAt(t *testing.T, p *played) *ImageResolver {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "sock")
@@ -93,15 +94,16 @@ func finderAt(t *testing.T, p *played) *ImageResolver {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Setenv("HOME", t.TempDir()) // without logins
+	t.Setenv("HOME", t.TempDir()) // no registry credentials
 	f := &ImageResolver{Client: e, Name: "team/train:1", Node: "n1", Store: ImageStore{Dir: t.TempDir()}, LogNotice: func(string) {}, SetWaitReason: func(string) {},
 		Retry: func(_ context.Context, attempt func() error) error { return attempt() }}
 	t.Cleanup(f.Close)
 	return f
 }
 
-// TestTakeWhatAnotherRankHas: what a node makes of the image that another rank has found.
-func TestTakeWhatAnotherRankHas(t *testing.T) {
+// TestResolverUsesImagePinnedByOtherRank checks how a node obtains the exact image that another
+// rank has already resolved.
+func TestResolverUsesImagePinnedByOtherRank(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		there   map[string]string
@@ -128,8 +130,9 @@ func TestTakeWhatAnotherRankHas(t *testing.T) {
 	}
 }
 
-// TestFullDisk: an image that has no room takes the place of one that llmos has fetched, and never that of a person's.
-func TestFullDisk(t *testing.T) {
+// TestFullDiskEvictsOnlyImagesLlmosPulled checks that a pull on a full disk removes an unused
+// image that llmos pulled, and never an image that a user pulled.
+func TestFullDiskEvictsOnlyImagesLlmosPulled(t *testing.T) {
 	p := &played{here: map[string]string{"mine:1": "mine"}, there: map[string]string{"team/train:1": "one", "team/train:2": "two"}, room: 2}
 	f := finderAt(t, p)
 	if _, found, err := f.Resolve(t.Context()); err != nil || found.ID != "one" || found.Lookups != 1 {

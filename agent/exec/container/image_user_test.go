@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// image opens the files of an image, as an engine does.
+// image returns an OpenArchiveFunc that serves the given files, as a container runtime serves the
+// files of an image.
 func image(t *testing.T, files map[string]string) OpenArchiveFunc {
 	return func(_ context.Context, path string) (io.ReadCloser, error) {
 		text, found := files[path]

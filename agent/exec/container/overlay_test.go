@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestFolderIsTheUppermost(t *testing.T) {
+func TestDirModeComesFromTopmostImageLayer(t *testing.T) {
 	root := t.TempDir()
 	layer := func(name string, folder string, mode fs.FileMode) string {
 		t.Helper()
@@ -23,7 +23,7 @@ func TestFolderIsTheUppermost(t *testing.T) {
 	}
 	open, shut, bare := layer("open", "tmp", 0o777|fs.ModeSticky), layer("shut", "tmp", 0o700), layer("bare", "etc", 0o755)
 	deleted := layer("deleted", "etc", 0o755)
-	if err := os.WriteFile(filepath.Join(deleted, "tmp"), nil, 0o644); err != nil { // as a device is, which not everybody may make
+	if err := os.WriteFile(filepath.Join(deleted, "tmp"), nil, 0o644); err != nil { // A regular file stands in for a whiteout device, which only root can create.
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
@@ -45,8 +45,9 @@ func TestFolderIsTheUppermost(t *testing.T) {
 	}
 }
 
-// TestProgramOfAnImage: the uppermost layer that has something at the path decides, and no link leads to a program of this host.
-func TestProgramOfAnImage(t *testing.T) {
+// TestExecutableLookupUsesTopmostImageLayer checks that the topmost layer that contains a path
+// determines the result, and that a symlink never resolves to an executable on the host.
+func TestExecutableLookupUsesTopmostImageLayer(t *testing.T) {
 	root := t.TempDir()
 	layer := func(name string, files map[string]fs.FileMode, links map[string]string) string {
 		t.Helper()
@@ -78,9 +79,10 @@ func TestProgramOfAnImage(t *testing.T) {
 	}
 }
 
-// TestUpperFolder: Docker with containerd's image store names no folder, and the mounts of the container do. The line is what
-// containerd 1.6.20 leaves with its overlayfs snapshotter.
-func TestUpperFolder(t *testing.T) {
+// TestParseOverlayUpperDir covers Docker with the containerd image store, which does not report the
+// upper directory, so the agent reads it from the container's mount table. The sample comes from
+// the overlayfs snapshotter of containerd 1.6.20.
+func TestParseOverlayUpperDir(t *testing.T) {
 	mounts := `79 52 0:41 / / rw,relatime - overlay overlay rw,lowerdir=/c/snapshots/1/fs,upperdir=/c/snapshots/2/fs,workdir=/c/snapshots/2/work
 80 79 0:42 / /proc rw,nosuid - proc proc rw
 81 79 0:43 / /data rw - overlay overlay rw,lowerdir=/l,upperdir=/other,workdir=/w

@@ -13,8 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestPauseWaitsAndReaps: the program starts without anything around it, stays, and leaves no zombies.
-func TestPauseWaitsAndReaps(t *testing.T) {
+// TestPauseBinaryKeepsRunningAndReapsChildren checks that the pause binary runs without any
+// dependencies, does not exit, and leaves no zombie processes.
+func TestPauseBinaryKeepsRunningAndReapsChildren(t *testing.T) {
 	code := pauseBinary()
 	if code == nil {
 		t.Skip("no program is known for this machine")
@@ -23,7 +24,7 @@ func TestPauseWaitsAndReaps(t *testing.T) {
 	if err := os.WriteFile(path, code, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command("/bin/sh", "-c", `sh -c "exit 3" & exec `+path) // the child is the program's then
+	cmd := exec.Command("/bin/sh", "-c", `sh -c "exit 3" & exec `+path) // After exec, the pause binary inherits the child.
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -44,7 +45,7 @@ func TestPauseWaitsAndReaps(t *testing.T) {
 		if err != nil || strings.Contains(string(status), "State:\tZ") {
 			t.Fatalf("it has ended: %s", status)
 		}
-		if ignored>>(uint(unix.SIGCHLD)-1)&1 == 1 { // beside those that whoever runs the test ignores
+		if ignored>>(uint(unix.SIGCHLD)-1)&1 == 1 { // Other ignored signals may be inherited from the test runner.
 			return
 		}
 		select {
@@ -55,7 +56,7 @@ func TestPauseWaitsAndReaps(t *testing.T) {
 	}
 }
 
-func TestPauseIsAProgramForEachMachine(t *testing.T) {
+func TestPauseBinaryIsValidELFForEachArch(t *testing.T) {
 	for arch := range pauseMachineCode {
 		f, err := elf.NewFile(strings.NewReader(string(buildPauseBinary(arch))))
 		if err != nil {

@@ -8,8 +8,9 @@ import (
 	"time"
 )
 
-// TestLook sums up folders of more names than are read at once, in each other, and stops at the most.
-func TestLook(t *testing.T) {
+// TestSummaryCoversNestedDirsAndHonorsEntryLimit summarizes nested directories with more entries
+// than one read batch, and checks that the scan stops at the entry limit.
+func TestSummaryCoversNestedDirsAndHonorsEntryLimit(t *testing.T) {
 	dir := t.TempDir()
 	newest := time.Unix(4_000_000_000, 0)
 	for i := range 2 * readDirBatchSize {

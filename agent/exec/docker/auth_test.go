@@ -8,7 +8,8 @@ import (
 	"testing"
 )
 
-// home makes a home folder with these files.
+// home creates a home directory with the given files, and returns an environment lookup function
+// that points to it.
 func home(t *testing.T, files map[string]string) func(string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -28,8 +29,9 @@ func packed(user, password string) string {
 	return `{"auth":"` + base64.StdEncoding.EncodeToString([]byte(user+":"+password)) + `"}`
 }
 
-// TestHeader: logins of both programs are found, a helper is asked, and Docker's own registry goes by its old address.
-func TestHeader(t *testing.T) {
+// TestRegistryAuthHeaderFindsStoredCredentials covers Docker's and Podman's auth files, a
+// credential helper, and the legacy address under which Docker Hub credentials are stored.
+func TestRegistryAuthHeaderFindsStoredCredentials(t *testing.T) {
 	env := home(t, map[string]string{
 		".docker/config.json": `{"auths":{"127.0.0.1:5056":` + packed("ann", "one") + `,"https://index.docker.io/v1/":` + packed("ben", "two") +
 			`},"credHelpers":{"helped.example":"llmos-test"}}`,
@@ -52,7 +54,7 @@ func TestHeader(t *testing.T) {
 	}
 }
 
-func TestBrokenLogins(t *testing.T) {
+func TestMalformedAuthFileIsNamedInError(t *testing.T) {
 	env := home(t, map[string]string{".docker/config.json": `{"auths":`})
 	if _, err := RegistryAuthHeader(t.Context(), "docker.io", AuthFilePaths(env, 54321)); err == nil || !strings.Contains(err.Error(), ".docker/config.json") {
 		t.Errorf("got %v", err)

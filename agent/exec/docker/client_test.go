@@ -13,7 +13,8 @@ import (
 	"testing"
 )
 
-// fake answers as an engine does: each path has what it says.
+// fake starts a fake container runtime with one handler per API path, and returns a client that is
+// connected to it.
 func fake(t *testing.T, says map[string]http.HandlerFunc) *Client {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "sock")
@@ -46,14 +47,14 @@ func text(status int, body string) http.HandlerFunc {
 	}
 }
 
-func TestChoose(t *testing.T) {
+func TestAPIVersionNegotiation(t *testing.T) {
 	for _, c := range []struct {
 		newest, oldest, wrong string
 		want                  int
 	}{
 		{"1.41", "1.12", "", 41}, {"1.50", "1.24", "", 44}, {"1.60", "1.48", "", 48}, {"1.40", "", "", 40},
-		{"1.39", "1.12", "it speaks version 1.39 of the API, at least 1.40 is needed", 0},
-		{"2.0", "2.0", `it speaks version "2.0" of the API, which is not known here`, 0}, {"", "", `it speaks version "" of the API, which is not known here`, 0},
+		{"1.39", "1.12", "the runtime's API version is 1.39, but 1.40 or later is required", 0},
+		{"2.0", "2.0", `unsupported API version "2.0"`, 0}, {"", "", `unsupported API version ""`, 0},
 	} {
 		got, err := negotiateAPIVersion(c.newest, c.oldest)
 		if got != c.want || (err == nil) != (c.wrong == "") || err != nil && err.Error() != c.wrong {
@@ -62,7 +63,7 @@ func TestChoose(t *testing.T) {
 	}
 }
 
-func TestRefusals(t *testing.T) {
+func TestClientReportsDaemonErrors(t *testing.T) {
 	c := fake(t, map[string]http.HandlerFunc{
 		"/images/absent/json":  text(404, `{"message": "no such image: absent"}`),
 		"/containers/c/start":  text(500, "plain words"),
@@ -93,12 +94,12 @@ func TestRefusals(t *testing.T) {
 	if err := c.Pull(ctx, "private/image", "", func(PullProgress) {}); err == nil || err.Error() != "no basic auth credentials" {
 		t.Errorf("pull: %v", err)
 	}
-	if _, err := Dial(ctx, "/no/such.sock"); err == nil || !strings.HasPrefix(err.Error(), "the engine at /no/such.sock does not answer: ") {
+	if _, err := Dial(ctx, "/no/such.sock"); err == nil || !strings.HasPrefix(err.Error(), "the container runtime at /no/such.sock is not responding: ") {
 		t.Errorf("dial: %v", err)
 	}
 }
 
-func TestPullTakesOneTag(t *testing.T) {
+func TestPullDefaultsToLatestTag(t *testing.T) {
 	asked := make(chan string, 8)
 	c := fake(t, map[string]http.HandlerFunc{"/images/create": func(_ http.ResponseWriter, r *http.Request) { asked <- r.URL.Query().Encode() }})
 	for reference, want := range map[string]string{
@@ -121,7 +122,7 @@ func frame(kind byte, data string) []byte {
 	return append(header, data...)
 }
 
-func TestStreamIsSplit(t *testing.T) {
+func TestAttachSplitsStdoutAndStderr(t *testing.T) {
 	sent := bytes.Join([][]byte{frame(1, "one "), frame(2, "oops"), frame(1, ""), frame(1, "two")}, nil)
 	c := fake(t, map[string]http.HandlerFunc{"/containers/c/attach": func(w http.ResponseWriter, _ *http.Request) {
 		conn, _, err := w.(http.Hijacker).Hijack()
@@ -148,7 +149,7 @@ func TestStreamIsSplit(t *testing.T) {
 	}
 }
 
-func TestRegistryOf(t *testing.T) {
+func TestRegistryHost(t *testing.T) {
 	for image, want := range map[string]string{"busybox": "docker.io", "a/b:1": "docker.io", "localhost/a": "localhost",
 		"127.0.0.1:5000/a:1": "127.0.0.1:5000", "ghcr.io/a/b@sha256:00": "ghcr.io"} {
 		if got := RegistryHost(image); got != want {

@@ -12,8 +12,8 @@ import (
 	"llmos/agent/exec/starterror"
 )
 
-// leaving is an engine that can go away as Docker's does: it takes no new connection first, and lets go of
-// the old ones at its end.
+// leaving is a fake runtime that can shut down as Docker does: it first stops accepting
+// connections, and closes the existing connections only when it exits.
 type leaving struct {
 	listener net.Listener
 	server   *http.Server
@@ -40,7 +40,7 @@ func engineThatLeaves(t *testing.T, info string) *leaving {
 	return e
 }
 
-func TestPresence(t *testing.T) {
+func TestMonitorDetectsDaemonState(t *testing.T) {
 	const timeout = time.Minute
 	for _, c := range []struct {
 		name, info string
@@ -72,7 +72,7 @@ func TestPresence(t *testing.T) {
 	}
 }
 
-func TestHoldEndsWithTheEngine(t *testing.T) {
+func TestWatchDisconnectFiresOnDaemonExit(t *testing.T) {
 	e := engineThatLeaves(t, `{}`)
 	gone, err := e.client.WatchDisconnect(context.Background())
 	if err != nil {
@@ -90,8 +90,8 @@ func TestHoldEndsWithTheEngine(t *testing.T) {
 	}
 }
 
-// An engine that dies while it fetches an image is not the registry's fault.
-func TestPullIsCut(t *testing.T) {
+// If the runtime dies during an image pull, the failure is not the registry's fault.
+func TestInterruptedPullIsBlamedOnRuntime(t *testing.T) {
 	c := fake(t, map[string]http.HandlerFunc{"/images/create": func(w http.ResponseWriter, _ *http.Request) {
 		_, _ = io.WriteString(w, `{"status": "Pulling"}`+"\n")
 		_ = http.NewResponseController(w).Flush()

@@ -8,9 +8,10 @@ import (
 	"testing"
 )
 
-// TestPodman: it says at the first answer who it is, and is not asked for its version, which takes it seconds; and its own words
-// are used to wait for an end.
-func TestPodman(t *testing.T) {
+// TestPodmanIsDetectedFromPing checks that the client recognizes Podman from the ping response and
+// skips the version request, which takes Podman seconds. The client must also use Podman's own API
+// to wait for a container.
+func TestPodmanIsDetectedFromPing(t *testing.T) {
 	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "sock"))
 	if err != nil {
 		t.Fatal(err)

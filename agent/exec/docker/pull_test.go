@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// TestPullTellsHowFar: the words are those of Docker 20.10.
-func TestPullTellsHowFar(t *testing.T) {
+// TestPullReportsProgress replays the progress messages of Docker 20.10.
+func TestPullReportsProgress(t *testing.T) {
 	c := fake(t, map[string]http.HandlerFunc{"/images/create": func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("X-Registry-Auth") != "login" {
 			w.WriteHeader(http.StatusUnauthorized)
@@ -36,7 +36,7 @@ func TestPullTellsHowFar(t *testing.T) {
 	}
 }
 
-func TestIsNewest(t *testing.T) {
+func TestLocalDigestIsComparedWithRegistry(t *testing.T) {
 	c := fake(t, map[string]http.HandlerFunc{
 		"/distribution/lab/py/json": func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = w.Write([]byte(`{"Descriptor":{"mediaType":"x","digest":"sha256:2","size":1},"Platforms":[]}`))

@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// TestDialKnown: Docker is asked once what it is, and again when it has become another or what it said is not to be read.
-func TestDialKnown(t *testing.T) {
+// TestDaemonVersionIsCachedAcrossDials checks that the client requests Docker's version once, and
+// again only if the daemon has changed or the cached response is unreadable.
+func TestDaemonVersionIsCachedAcrossDials(t *testing.T) {
 	version, asked := "20.10", 0
 	mux := http.NewServeMux()
 	mux.HandleFunc("/_ping", func(w http.ResponseWriter, _ *http.Request) { w.Header().Set("Server", "Docker/"+version) })

@@ -6,8 +6,9 @@ import (
 	"testing"
 )
 
-// TestFind: a user is found by name and by number, and who is not there is a fault and never nobody: the task would run as the agent.
-func TestFind(t *testing.T) {
+// TestResolveAccountFindsUserOrReportsError looks up users by name and by UID. An unknown user must
+// yield an error and not a nil account, which would run the task as the agent's user.
+func TestResolveAccountFindsUserOrReportsError(t *testing.T) {
 	if a := ResolveAccount("", "gpu-1"); a != nil || a.Credential() != nil {
 		t.Errorf("no user is %+v", a)
 	}
@@ -17,7 +18,7 @@ func TestFind(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root runs tasks as others")
 	}
-	for _, name := range []string{"daemon", "1"} { // the same in every Linux
+	for _, name := range []string{"daemon", "1"} { // the same on every Linux distribution
 		if c := ResolveAccount(name, "gpu-1").Credential(); c == nil || c.Uid != 1 || c.Gid != 1 || len(c.Groups) == 0 {
 			t.Errorf("%s is %+v", name, c)
 		}

@@ -9,8 +9,9 @@ import (
 	"llmos/proto/taskconventions"
 )
 
-// TestCommand looks for programs in folders as they are on a node, some of which are missing there.
-func TestCommand(t *testing.T) {
+// TestCommandLookupFindsProgramOrExplainsFailure looks up programs in a directory tree that mimics
+// a node. Some of the PATH directories do not exist.
+func TestCommandLookupFindsProgramOrExplainsFailure(t *testing.T) {
 	node := t.TempDir()
 	for path, text := range map[string]string{"bin/python3": "", "bin/tool": "#!/bin/sh\n", "bin/trainer": "#!/usr/bin/env python3\n", "bin/data/x": "", "work/start": "",
 		"venv/bin/python3": ""} {
@@ -27,20 +28,20 @@ func TestCommand(t *testing.T) {
 	const gone = "VIRTUAL_ENV=/N/gone"
 	for _, c := range []struct {
 		name, path, environment string
-		want                    string // the file and the note, or the code and the reason; /N is the node's folder
+		want                    string // the file and note, or the exit code and reason; /N stands for the node's directory
 	}{
 		{"python3", "/N/venv/bin:/N/bin", "VIRTUAL_ENV=/N/venv", "/N/venv/bin/python3 "},
 		{"tool", "/N/bin:/N/none", "", "/N/bin/tool "},
-		{"tool", "/N/none:/N/bin", "", "/N/bin/tool PATH names /N/none, which does not exist on node n1"},
-		{"python3", "/N/none:/N/bin", "", "/N/bin/python3 PATH names /N/none, which does not exist on node n1"},
-		{"tool", "/N/gone/bin:/N/bin", gone, "/N/bin/tool PATH names /N/gone/bin, which does not exist on node n1"},
-		{"/N/bin/tool", "/N/gone/bin:/N/none:/N/bin", gone, "/N/bin/tool PATH names /N/gone/bin, which does not exist on node n1"},
-		{"python3", "/N/gone/bin:/N/bin", gone, `127 VIRTUAL_ENV: the environment /N/gone does not exist on node n1, and "python3" would run in another one, by /N/bin/python3; ` +
-			"make it where the node sees it, or leave it out with llmos run --no-environment"},
-		{"trainer", "/N/gone/bin:/N/bin", "CONDA_PREFIX=/N/gone", `127 CONDA_PREFIX: the environment /N/gone does not exist on node n1, and "trainer" would run in another one, by /N/bin/trainer; ` +
-			"make it where the node sees it, or leave it out with llmos run --no-environment"},
+		{"tool", "/N/none:/N/bin", "", "/N/bin/tool PATH contains /N/none, which does not exist on node n1"},
+		{"python3", "/N/none:/N/bin", "", "/N/bin/python3 PATH contains /N/none, which does not exist on node n1"},
+		{"tool", "/N/gone/bin:/N/bin", gone, "/N/bin/tool PATH contains /N/gone/bin, which does not exist on node n1"},
+		{"/N/bin/tool", "/N/gone/bin:/N/none:/N/bin", gone, "/N/bin/tool PATH contains /N/gone/bin, which does not exist on node n1"},
+		{"python3", "/N/gone/bin:/N/bin", gone, `127 VIRTUAL_ENV: the Python environment /N/gone does not exist on node n1, so "python3" would run /N/bin/python3 from a different environment; ` +
+			"create the environment on a file system that the node can access, or submit with llmos run --no-environment"},
+		{"trainer", "/N/gone/bin:/N/bin", "CONDA_PREFIX=/N/gone", `127 CONDA_PREFIX: the Python environment /N/gone does not exist on node n1, so "trainer" would run /N/bin/trainer from a different environment; ` +
+			"create the environment on a file system that the node can access, or submit with llmos run --no-environment"},
 		{"python3", "/N/venv/bin:/N/gone/bin:/N/bin", gone, "/N/venv/bin/python3 "},
-		{"torchrun", "/N/gone/bin:/N/none:/N/bin", gone, `127 command "torchrun" was not found on node n1 (PATH=/N/gone/bin:/N/none:/N/bin); PATH names /N/gone/bin, /N/none, which do not exist on node n1`},
+		{"torchrun", "/N/gone/bin:/N/none:/N/bin", gone, `127 command "torchrun" was not found on node n1 (PATH=/N/gone/bin:/N/none:/N/bin); PATH contains /N/gone/bin, /N/none, which do not exist on node n1`},
 		{"notes", "/N/bin", "", `126 command "notes" is not executable on node n1`},
 		{"data", "/N/bin", "", `126 command "data" is a directory on node n1`},
 		{"./start", "/N/bin", "", "/N/work/start "},

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-func TestNumber(t *testing.T) {
-	host := []string{"/dev/nvidia2", "/dev/nvidia0", "/dev/nvidia1", "/dev/nvidia3"} // by PCI bus
+func TestGPUIndicesCountOnlyAccessibleDevices(t *testing.T) {
+	host := []string{"/dev/nvidia2", "/dev/nvidia0", "/dev/nvidia1", "/dev/nvidia3"} // in PCI bus order
 	for _, c := range []struct {
 		name, own, open, unsure, want string
 	}{

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestMountsAreFound(t *testing.T) {
+func TestFindMountUnder(t *testing.T) {
 	const table = `22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw
 30 22 0:26 / /data/tasks/a/work/my\040set rw - nfs4 filer:/x rw
 31 22 0:27 / /data/tasks/ab rw - tmpfs tmpfs rw
@@ -24,8 +24,7 @@ func TestMountsAreFound(t *testing.T) {
 	}
 }
 
-// TestChangesAreSeen: the table that was read last does not hide what is mounted later, nor keep what has gone.
-func TestChangesAreSeen(t *testing.T) {
+func TestMountTableCacheTracksMountsAndUnmounts(t *testing.T) {
 	dir := t.TempDir()
 	at := filepath.Join(dir, "in it")
 	if err := os.Mkdir(at, 0o755); err != nil {

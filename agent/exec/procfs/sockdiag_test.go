@@ -7,8 +7,9 @@ import (
 	"testing"
 )
 
-// TestTCP: both ends of a connection tell what it has carried, over IPv4 and IPv6.
-func TestTCP(t *testing.T) {
+// TestSockDiagReportsTCPByteCounts checks the byte counts of both ends of a TCP connection, over
+// IPv4 and IPv6.
+func TestSockDiagReportsTCPByteCounts(t *testing.T) {
 	for _, addr := range []string{"127.0.0.1:0", "[::1]:0"} {
 		l, err := net.Listen("tcp", addr)
 		if err != nil {
@@ -40,7 +41,7 @@ func TestTCP(t *testing.T) {
 			t.Errorf("%s: the far end has %+v", addr, got)
 		}
 		if got := all[inode(t, near)]; got.Received != 0 || got.Sent < 1 || got.Sent > 50_001 {
-			t.Errorf("%s: the near end has %+v", addr, got) // an acknowledgement may be on its way
+			t.Errorf("%s: the near end has %+v", addr, got) // An ACK may still be in flight.
 		}
 	}
 }

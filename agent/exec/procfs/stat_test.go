@@ -11,8 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestSignalHitsNobodyElse: a number is signalled only for the process that had it when it was noted.
-func TestSignalHitsNobodyElse(t *testing.T) {
+// TestSignalRequiresMatchingProcessStartTime checks that a PID is signaled only if it still belongs
+// to the process that was recorded.
+func TestSignalRequiresMatchingProcessStartTime(t *testing.T) {
 	cmd := osexec.Command("cat")
 	in, err := cmd.StdinPipe()
 	if err == nil {
@@ -46,7 +47,7 @@ func TestSignalHitsNobodyElse(t *testing.T) {
 	}
 }
 
-// runApart runs the calling test again as the first process of a PID namespace, with its own /proc.
+// runApart reruns the calling test as PID 1 of a new PID namespace with its own /proc.
 func runApart(t *testing.T) {
 	t.Helper()
 	cmd := osexec.Command("unshare", "--pid", "--fork", "--mount-proc", os.Args[0], "-test.v", "-test.run", "^"+t.Name()+"$")
@@ -62,9 +63,10 @@ func runApart(t *testing.T) {
 
 const apart = "LLMOS_TEST_APART"
 
-// TestNumberThatIsGivenAgain: where there are no pidfds, a process that gets the number between the check and the signal
-// is not hit. One that gets it within the same tick is, so no other test's processes may be among these numbers.
-func TestNumberThatIsGivenAgain(t *testing.T) {
+// TestSignalWithoutPidfdSparesReusedPID checks that, without pidfds, a process that reuses a PID
+// between the check and the signal is not signaled. A reuse within the same clock tick cannot be
+// detected, so the test runs in its own PID namespace, away from other tests' processes.
+func TestSignalWithoutPidfdSparesReusedPID(t *testing.T) {
 	if os.Getenv(apart) == "" {
 		runApart(t)
 		return
@@ -94,7 +96,7 @@ func TestNumberThatIsGivenAgain(t *testing.T) {
 		}
 		stat, err := ReadStat(next.Process.Pid)
 		again := next.Process.Pid == pid && stat.StartTicks != first.StartTicks
-		_ = next.Process.Signal(unix.SIGTERM) // a kill from before would be its end
+		_ = next.Process.Signal(unix.SIGTERM) // An earlier SIGKILL would show in the exit status.
 		_ = next.Wait()
 		if ended := next.ProcessState.Sys().(interface{ Signal() unix.Signal }).Signal(); err != nil || again && ended != unix.SIGTERM {
 			t.Fatalf("the next process of number %d was hit: %v, %v", pid, ended, err)

@@ -10,8 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestDomainWithoutScopes covers the domain that kernels before 6.12 get.
-func TestDomainWithoutScopes(t *testing.T) {
+// TestUnscopedLandlockDomainHidesOtherProcesses covers the Landlock domain that is used on kernels
+// before 6.12, which have no Landlock scopes.
+func TestUnscopedLandlockDomainHidesOtherProcesses(t *testing.T) {
 	if !LandlockSupported() {
 		t.Skip("the test needs Landlock")
 	}

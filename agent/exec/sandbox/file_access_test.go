@@ -9,8 +9,9 @@ import (
 	"testing"
 )
 
-// TestDo: the user may read what is his, and not what is root's; who called may still.
-func TestDo(t *testing.T) {
+// TestFileAccessUsesTaskUserPermissions checks that code that runs with a user's permissions can
+// read that user's files but not root's, and that the caller keeps its own permissions afterwards.
+func TestFileAccessUsesTaskUserPermissions(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can take another user's rights")
 	}

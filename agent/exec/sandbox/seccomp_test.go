@@ -8,8 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestPut: the kernel refuses a filtered thread what the list leaves out, and answers the rest itself.
-func TestPut(t *testing.T) {
+// TestSeccompFilterDeniesUnlistedSyscalls installs the filter on a thread. System calls that are
+// not on the allowlist must be denied, and the others must reach the kernel.
+func TestSeccompFilterDeniesUnlistedSyscalls(t *testing.T) {
 	if !SeccompSupported() {
 		t.Skip("this machine filters no system calls")
 	}
@@ -20,7 +21,7 @@ func TestPut(t *testing.T) {
 		number, a1, a2, a3  uintptr
 		confined, withSpace unix.Errno
 	}{
-		{"a namespace", unix.SYS_UNSHARE, unix.CLONE_NEWUSER, 0, 0, unix.EPERM, unix.EINVAL}, // a process with threads gets none
+		{"a namespace", unix.SYS_UNSHARE, unix.CLONE_NEWUSER, 0, 0, unix.EPERM, unix.EINVAL}, // A multithreaded process gets EINVAL.
 		{"a namespace with a process", unix.SYS_CLONE, unix.CLONE_NEWUSER | unix.CLONE_THREAD, 0, 0, unix.EPERM, unix.EINVAL},
 		{"a process whose flags cannot be seen", unix.SYS_CLONE3, 0, 0, 0, unix.ENOSYS, unix.EINVAL},
 		{"a mount", unix.SYS_UMOUNT2, 0, none, 0, unix.EPERM, unix.EINVAL},
@@ -39,7 +40,7 @@ func TestPut(t *testing.T) {
 		for allowNamespaces, want := range map[bool]unix.Errno{false: c.confined, true: c.withSpace} {
 			got := make(chan unix.Errno)
 			go func() {
-				runtime.LockOSThread() // and never unlocked: the thread ends with its filter
+				runtime.LockOSThread() // Never unlocked, so the thread exits with its filter.
 				if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 					t.Error(err)
 				}
@@ -56,7 +57,8 @@ func TestPut(t *testing.T) {
 	}
 }
 
-// run is what the kernel does with a filter, as far as filters here go.
+// run interprets a BPF filter program for one system call, as the kernel would. It supports only
+// the instructions that these filters use.
 func run(t *testing.T, program []unix.SockFilter, number, argument uint32) uint32 {
 	t.Helper()
 	a := number
@@ -91,8 +93,7 @@ func run(t *testing.T, program []unix.SockFilter, number, argument uint32) uint3
 	return 0
 }
 
-// TestEveryNumber: on each architecture the program says of each call what the list does.
-func TestEveryNumber(t *testing.T) {
+func TestSeccompProgramMatchesSyscallListOnEveryArch(t *testing.T) {
 	for _, allowNamespaces := range []bool{false, true} {
 		tables, err := parseSyscallList(syscallList, allowNamespaces)
 		if err != nil {
@@ -106,7 +107,7 @@ func TestEveryNumber(t *testing.T) {
 					want = table.actions[number]
 				}
 				if want == actionConditional {
-					want = actionAllow // all take a 0
+					want = actionAllow // Every conditional call allows the argument 0.
 				}
 				if got != want {
 					t.Errorf("column %d, call %d: %x, want %x", column, number, got, want)
@@ -123,8 +124,9 @@ func TestEveryNumber(t *testing.T) {
 	}
 }
 
-// TestDamagedList: a list that cannot be read holds nobody to half of it.
-func TestDamagedList(t *testing.T) {
+// TestParseSyscallListRejectsMalformedLines checks that a malformed allowlist is an error, so that
+// a partial filter is never installed.
+func TestParseSyscallListRejectsMalformedLines(t *testing.T) {
 	for text, want := range map[string]string{"read 0": `"read" has no number for each architecture`, "read 0 3 63 x": "read: \"x\" is no condition", "read 0 3 63 0=zz": "read: strconv"} {
 		if _, err := parseSyscallList(text, false); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", text, err)

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// The sentences are those of Docker 20.10 and 27, Podman 4.3 and the registries behind them.
-func TestWhoseFault(t *testing.T) {
+// The error texts in these tests come from Docker 20.10 and 27, Podman 4.3 and their registries.
+func TestClassifyAttributesErrorsToFaultSource(t *testing.T) {
 	refused := Class{Registry, true}
 	for text, want := range map[string]Class{
 		`Get "http://127.0.0.1:5058/v2/": dial tcp 127.0.0.1:5058: connect: connection refused`:                                            refused,
@@ -49,8 +49,9 @@ func TestWhoseFault(t *testing.T) {
 	}
 }
 
-// The name of an image must not be taken for a reason: it has no space, and no colon at its end.
-func TestWordsAreNoNames(t *testing.T) {
+// An image name must not be mistaken for an error message. A name contains no space and does not
+// end in a colon, so every pattern must contain a space or a colon.
+func TestErrorPatternsCannotMatchImageNames(t *testing.T) {
 	for _, row := range errorPatterns {
 		if !strings.ContainsAny(row.substring, " :") || row.substring != strings.ToLower(row.substring) {
 			t.Errorf("%q could be a part of a name, or is never found", row.substring)
@@ -58,8 +59,7 @@ func TestWordsAreNoNames(t *testing.T) {
 	}
 }
 
-// Only what may pass is waited for.
-func TestPatience(t *testing.T) {
+func TestOnlyTransientErrorsHaveRetryTimeout(t *testing.T) {
 	for _, row := range errorPatterns {
 		if onWait := row.RetryTimeout() > 0; onWait != row.Transient {
 			t.Errorf("%q: waits %s", row.substring, row.RetryTimeout())
@@ -67,8 +67,7 @@ func TestPatience(t *testing.T) {
 	}
 }
 
-// TestInsist: what passes is asked for again, what does not is taken as it is, and patience ends.
-func TestInsist(t *testing.T) {
+func TestRetryRepeatsTransientErrorsUntilTimeout(t *testing.T) {
 	away, full := Wrap(Registry, true, io.EOF), Wrap(Node, false, io.EOF)
 	for _, c := range []struct {
 		name     string
@@ -77,7 +76,7 @@ func TestInsist(t *testing.T) {
 		told     int
 	}{
 		{"it is there", time.Hour, []error{nil}, 0},
-		{"it comes back", time.Hour, []error{away, nil}, 2}, // a pause, and its end
+		{"it comes back", time.Hour, []error{away, nil}, 2}, // one notification for the wait, and one for its end
 		{"a full disk stays full", time.Hour, []error{full}, 0},
 		{"it stays away", 1, []error{away}, 0},
 	} {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestWritesAreSeen(t *testing.T) {
+func TestWriteMonitorResetsIdleTimeOnWrite(t *testing.T) {
 	dir := t.TempDir()
 	w := newWriteMonitor(dir)
 	now := w.lastChange

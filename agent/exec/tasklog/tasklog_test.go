@@ -17,7 +17,7 @@ const testTimeout = time.Minute
 
 var fixed = func() time.Time { return time.UnixMilli(1_700_000_000_000) }
 
-// readAll reads chunks from offset on and checks that they join up.
+// readAll reads a log from offset to its end, and checks that the chunks are contiguous.
 func readAll(t interface {
 	Helper()
 	Fatalf(string, ...any)
@@ -46,7 +46,7 @@ func readAll(t interface {
 	}
 }
 
-func TestLogRotatesAndKeepsItsOffsets(t *testing.T) {
+func TestLogRotationPreservesOffsets(t *testing.T) {
 	dir := t.TempDir()
 	w, err := NewWriter(filepath.Join(dir, DirName), 0, fixed)
 	if err != nil {
@@ -84,7 +84,7 @@ func TestLogRotatesAndKeepsItsOffsets(t *testing.T) {
 	}
 }
 
-func TestLogTail(t *testing.T) {
+func TestLogTailReturnsLastLines(t *testing.T) {
 	dir := t.TempDir()
 	s, err := newSegmentWriter(filepath.Join(dir, DirName), 1<<20)
 	if err != nil {
@@ -168,8 +168,8 @@ func TestLogReaderFollowsAcrossSegments(t *testing.T) {
 	})
 }
 
-// A log cut anywhere, as by a crash, reads as a prefix of what was written.
-func TestLogReadsEveryTornEnd(t *testing.T) {
+// A log that a crash truncates at any byte must read as a prefix of what was written.
+func TestTruncatedLogReadsAsPrefix(t *testing.T) {
 	dir := t.TempDir()
 	s, err := newSegmentWriter(filepath.Join(dir, DirName), 1<<20)
 	if err != nil {
@@ -192,8 +192,8 @@ func TestLogReadsEveryTornEnd(t *testing.T) {
 	}
 }
 
-// blocked is a disk that does not take anything until it is opened.
-func TestSlowDiskDropsAndCounts(t *testing.T) {
+// The writer's goroutine is not running at first, which simulates a disk that accepts no writes.
+func TestSlowDiskDropsOutputAndCountsLostBytes(t *testing.T) {
 	dir := t.TempDir()
 	store, err := newSegmentWriter(filepath.Join(dir, DirName), DefaultMaxBytes)
 	if err != nil {
@@ -204,7 +204,7 @@ func TestSlowDiskDropsAndCounts(t *testing.T) {
 	w.CopyFrom(reader, false, nil)
 	piece := bytes.Repeat([]byte("x"), 1000)
 	const pieces = 50
-	for range pieces { // nobody writes: the task is not blocked for ever
+	for range pieces { // The task must not block although nothing drains the queue.
 		if _, err := pipe.Write(piece); err != nil {
 			t.Fatal(err)
 		}
@@ -223,7 +223,7 @@ func TestSlowDiskDropsAndCounts(t *testing.T) {
 	}
 }
 
-func TestFullDiskLosesOutputAndNotTheTask(t *testing.T) {
+func TestFullDiskDropsOutputAndCountsLostBytes(t *testing.T) {
 	s, err := newSegmentWriter(filepath.Join(t.TempDir(), DirName), 1<<20)
 	if err != nil {
 		t.Fatal(err)
