@@ -22,7 +22,7 @@ func probe(t *testing.T, p Prober) []*pb.Device {
 	return devices
 }
 
-func TestScriptedGroups(t *testing.T) {
+func TestSimulatedProberCreatesDevicesFromSpec(t *testing.T) {
 	p, err := NewSimulatedProber("2xA100-40GB, 1xL4-24GB", "n-0123456789ab")
 	if err != nil {
 		t.Fatal(err)
@@ -48,7 +48,7 @@ func TestScriptedGroups(t *testing.T) {
 	}
 }
 
-func TestScriptedFaults(t *testing.T) {
+func TestSimulatedProberRejectsInvalidSpecs(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name, text string) string {
 		path := filepath.Join(dir, name)
@@ -58,15 +58,15 @@ func TestScriptedFaults(t *testing.T) {
 		return path
 	}
 	for _, c := range []struct{ spec, want string }{
-		{"", "devices: the description of scripted devices is empty (hint: " + simSpecHint + ")"},
-		{"H100", `devices: "H100" does not describe devices (hint: ` + simSpecHint + ")"},
-		{"0xH100-80GB", `devices[0].count: 0 devices of model "H100-80GB", want 1 to 256 (hint: ` + simSpecHint + ")"},
-		{"4xH100", `devices[0].model: model "H100" does not end with its memory (hint: ` + simSpecHint + ")"},
-		{"200xH100-80GB,100xH100-80GB", "devices[1].count: more than 256 devices on one node (hint: " + simSpecHint + ")"},
-		{"1xL4-99999GB", "devices[0].memory_gb: 99999 GiB of memory, want 1 to 4096 (hint: " + simSpecHint + ")"},
-		{dir + "/none.yaml", "read the script of devices: stat " + dir + "/none.yaml"},
+		{"", "devices: the list of simulated devices is empty (hint: " + simSpecHint + ")"},
+		{"H100", `devices: invalid simulated device specification "H100" (hint: ` + simSpecHint + ")"},
+		{"0xH100-80GB", `devices[0].count: invalid count 0 for model "H100-80GB": must be from 1 to 256 (hint: ` + simSpecHint + ")"},
+		{"4xH100", `devices[0].model: model "H100" does not end with a memory size, such as -80GB (hint: ` + simSpecHint + ")"},
+		{"200xH100-80GB,100xH100-80GB", "devices[1].count: too many devices: a node can have at most 256 (hint: " + simSpecHint + ")"},
+		{"1xL4-99999GB", "devices[0].memory_gb: invalid memory size 99999 GiB: must be from 1 to 4096 (hint: " + simSpecHint + ")"},
+		{dir + "/none.yaml", "cannot read the simulated devices file: stat " + dir + "/none.yaml"},
 		{file("unknown.yaml", "devices:\n  - {model: L4-24GB, helth: bad}\n"), `line 2: devices: the script of devices ` + dir + `/unknown.yaml: unknown field "helth"`},
-		{file("health.yaml", "devices: [{model: L4-24GB, health: bad}]\n"), `health "bad", want ok, stale, failed or gone`},
+		{file("health.yaml", "devices: [{model: L4-24GB, health: bad}]\n"), `invalid health "bad": must be ok, stale, failed or gone`},
 		{file("twice.yaml", "devices: [{model: L4-24GB, id: a}, {model: L4-24GB, id: a}]\n"), `device ID "a" is used twice`},
 	} {
 		_, err := NewSimulatedProber(c.spec, "n-1")
@@ -76,13 +76,14 @@ func TestScriptedFaults(t *testing.T) {
 	}
 }
 
-// TestScriptIsReadAgain drives Watch by a file: each edit must arrive as one change, and a
-// probe that fails must leave the devices in place and stale.
-func TestScriptIsReadAgain(t *testing.T) {
+// TestSimulatedDeviceFileIsReloadedOnEdit edits the file that describes the simulated devices. Each
+// edit must produce one inventory change, and a failed probe must keep the devices but mark them
+// stale.
+func TestSimulatedDeviceFileIsReloadedOnEdit(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "devices.yaml")
 	write := func(text string) {
 		t.Helper()
-		next := path + ".new" // renamed, so that no probe sees half a file
+		next := path + ".new" // Write and rename, so that no probe reads a partial file.
 		if err := os.WriteFile(next, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -131,7 +132,7 @@ func TestScriptIsReadAgain(t *testing.T) {
 	}
 }
 
-// listed is a prober with a fixed list.
+// listed is a Prober that returns a fixed list of devices.
 type listed []*pb.Device
 
 func (l listed) Name() string                                { return "listed" }
@@ -150,8 +151,9 @@ func TestMergeKeepsOneDevicePerID(t *testing.T) {
 	}
 }
 
-// TestSlowFirstAnswer: the agent goes on while GPUs are set up, and says so; a GPU that a task uses has its name.
-func TestSlowFirstAnswer(t *testing.T) {
+// TestSlowFirstProbeReportsDevicesAsInitializing checks that a slow first probe does not block the
+// agent. Until the probe returns, the GPUs are reported under their IDs as initializing.
+func TestSlowFirstProbeReportsDevicesAsInitializing(t *testing.T) {
 	gate := make(chan struct{})
 	w := &Poller{probers: []*proberState{{prober: gated{gate}}}, log: slog.New(slog.DiscardHandler), timeout: time.Millisecond}
 	health := func() string {
@@ -165,14 +167,14 @@ func TestSlowFirstAnswer(t *testing.T) {
 	changes := make(chan Inventory, 1)
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	go w.run(ctx, Inventory{}, time.Hour, changes) // what comes is told at once, not at the next look
+	go w.run(ctx, Inventory{}, time.Hour, changes) // The result must arrive before the next poll.
 	close(gate)
 	if d := (<-changes).Devices[0]; d.Health != pb.DeviceHealth_DEVICE_HEALTH_OK || d.Reason != "" {
 		t.Error(d)
 	}
 }
 
-// gated answers when its gate opens.
+// gated is a Prober whose Probe method blocks until the test opens gate.
 type gated struct{ gate chan struct{} }
 
 func (gated) Name() string { return "gated" }
@@ -184,7 +186,7 @@ func (g gated) Probe(context.Context) ([]*pb.Device, error) {
 	return []*pb.Device{{Id: "GPU-1", Health: pb.DeviceHealth_DEVICE_HEALTH_OK}}, nil
 }
 
-func TestParseProfiles(t *testing.T) {
+func TestParseMIGProfiles(t *testing.T) {
 	for spec, want := range map[string]string{"1g.10gb": "[1g.10gb]", "2x1g.5gb, 3G.20GB": "[1g.5gb 1g.5gb 3g.20gb]", "1g.10gb+me": "[1g.10gb+me]"} {
 		if got, err := ParseMIGProfiles(spec); err != nil || fmt.Sprint(got) != want {
 			t.Errorf("%s: %v, %v", spec, got, err)

@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// fakeRoot writes files below a folder that stands for /.
+// fakeRoot writes the given files under a temporary directory that stands in for the root file
+// system.
 func fakeRoot(t *testing.T, files map[string]string) string {
 	t.Helper()
 	root := t.TempDir()
@@ -25,7 +26,7 @@ func fakeRoot(t *testing.T, files map[string]string) string {
 	return root
 }
 
-func TestProbeHost(t *testing.T) {
+func TestProbeHostReadsCPUMemoryAndOS(t *testing.T) {
 	plain := map[string]string{"proc/meminfo": "MemTotal:       65536000 kB\nMemFree: 1 kB\n",
 		"proc/cpuinfo": "processor: 0\nmodel name\t: EPYC 9654\nmodel name : other\n", "etc/os-release": "NAME=x\nPRETTY_NAME=\"Debian 12\"\n"}
 	with := func(more map[string]string) map[string]string {
@@ -70,7 +71,7 @@ func TestProbeHost(t *testing.T) {
 	}
 }
 
-func TestHostsPagesAndInterfaces(t *testing.T) {
+func TestHostReportsHugePagesAndNetworkRates(t *testing.T) {
 	root := fakeRoot(t, map[string]string{
 		"proc/meminfo": "MemTotal: 65536000 kB\nMemAvailable: 1024 kB\n",
 		"sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages": "512\n", "sys/kernel/mm/hugepages/hugepages-2048kB/free_hugepages": "100\n",
@@ -100,7 +101,7 @@ func TestHostsPagesAndInterfaces(t *testing.T) {
 	if r := w.Rates(h.Interfaces, at); len(r) != 0 {
 		t.Errorf("rates of one look: %v", r)
 	}
-	for name, text := range map[string]string{"rx_bytes": "21000\n", "tx_bytes": "4000\n"} { // what was sent has begun anew
+	for name, text := range map[string]string{"rx_bytes": "21000\n", "tx_bytes": "4000\n"} { // The tx_bytes counter has been reset.
 		if err := os.WriteFile(filepath.Join(root, "sys/class/net/eth0/statistics", name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestScriptedUses(t *testing.T) {
+func TestSimulatedProberReportsConfiguredUsage(t *testing.T) {
 	dir := t.TempDir()
 	path, pid := filepath.Join(dir, "devices.yaml"), filepath.Join(dir, "pid")
 	write := func(name, text string) {
@@ -52,11 +52,11 @@ func TestScriptedUses(t *testing.T) {
 	}
 }
 
-func TestScriptedUseFaults(t *testing.T) {
+func TestSimulatedProberRejectsInvalidUsageConfig(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "devices.yaml")
 	for text, want := range map[string]string{
 		"devices: [{model: L4-24GB, mig: 9x}]":                                                    `devices[0].mig: "9x" is not a MIG profile such as 1g.10gb`,
-		"devices: [{model: L4-24GB, percent: 101}]":                                               "devices[0].percent: busy for 101 %, want 0 to 100",
+		"devices: [{model: L4-24GB, percent: 101}]":                                               "devices[0].percent: invalid utilization 101%: must be from 0 to 100",
 		"devices: [{model: L4-24GB, id: a}]\nuses: [{device: b, pid: 1}]":                         `uses[0].device: no device has the ID "b"`,
 		"devices: [{model: L4-24GB, id: a}]\nuses: [{device: a}]":                                 "uses[0].pid: a use has either",
 		"devices: [{model: L4-24GB, id: a}]\nuses: [{device: a, pid: 1, pid_file: /x}]":           "uses[0].pid: a use has either",

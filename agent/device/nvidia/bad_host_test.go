@@ -19,9 +19,11 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// What an operator can meet: each is named in a sentence with a remedy, and nothing is offered that cannot work.
+// The tests in this file cover misconfigured hosts. Each problem must be reported with a remedy,
+// and no unusable GPU may be offered to jobs.
 
-// said lists the distinct reasons of devices, each with the health and the number of those that have it.
+// reasons probes the devices and returns one line for each distinct pair of health and reason. Each
+// line starts with one asterisk per affected device.
 func (s *sim) reasons() string {
 	counts, req := map[string]int{}, []string{}
 	for _, d := range s.look() {
@@ -43,9 +45,10 @@ func (s *sim) wantReasons(want string) {
 	}
 }
 
-// TestDriverUpdatedUnderTheAgent: the child's own library still answers, and a new task would fail. The devices
-// take no new work from the first look, and heal when the modules are loaded anew.
-func TestDriverUpdatedUnderTheAgent(t *testing.T) {
+// TestDriverUpdateMarksGPUsStaleUntilModuleReload updates the driver while the agent runs. The NVML
+// child's loaded library still works, but a new task would fail. The GPUs must be stale from the
+// next probe until the kernel modules are reloaded.
+func TestDriverUpdateMarksGPUsStaleUntilModuleReload(t *testing.T) {
 	s := newSim(t)
 	s.set(func(x *simState) { x.Update = true })
 	s.wantReasons("******** stale: " + reasonVersionMismatch)
@@ -59,8 +62,9 @@ func TestDriverUpdatedUnderTheAgent(t *testing.T) {
 	}
 }
 
-// TestFabricThatIsNotComplete: CUDA would answer 802.
-func TestFabricThatIsNotComplete(t *testing.T) {
+// TestIncompleteNVLinkFabricMarksGPUFailed checks that a GPU is unusable until its NVLink fabric is
+// set up, because CUDA would fail with error 802.
+func TestIncompleteNVLinkFabricMarksGPUFailed(t *testing.T) {
 	s := newSim(t)
 	s.set(func(x *simState) {
 		x.Fabric = map[int]int{0: nvml.GPU_FABRIC_STATE_COMPLETED, 1: nvml.GPU_FABRIC_STATE_IN_PROGRESS, 2: nvml.GPU_FABRIC_STATE_NOT_STARTED}
@@ -73,8 +77,9 @@ func TestFabricThatIsNotComplete(t *testing.T) {
 	s.want("where there is none", allWell)
 }
 
-// TestSwitchesWithoutFabricState: an A100 tells nothing of a fabric. Its links are down until the switches are set up.
-func TestSwitchesWithoutFabricState(t *testing.T) {
+// TestA100FabricReadinessIsInferredFromNVLinkState covers the A100, which reports no fabric state.
+// Its NVLinks stay down until the NVSwitches are set up.
+func TestA100FabricReadinessIsInferredFromNVLinkState(t *testing.T) {
 	root, lib, links := t.TempDir(), dgxa100.New(), nvml.FEATURE_DISABLED
 	for i := range lib.Devices {
 		gpu(t, lib, i).GetNvLinkStateFunc = func(int) (nvml.EnableState, nvml.Return) { return links, nvml.SUCCESS }
@@ -96,7 +101,7 @@ func TestSwitchesWithoutFabricState(t *testing.T) {
 	want("when they are", "")
 }
 
-func TestPersistenceModeIsNamed(t *testing.T) {
+func TestDisabledPersistenceModeIsReported(t *testing.T) {
 	s := newSim(t)
 	s.set(func(x *simState) { x.Lazy = true })
 	if reason := s.reasons(); !strings.HasPrefix(reason, "******** ok: persistence mode is off") || !strings.HasSuffix(reason, "nvidia-smi -pm 1") {
@@ -104,7 +109,7 @@ func TestPersistenceModeIsNamed(t *testing.T) {
 	}
 }
 
-func TestMIGModeThatWaitsForAReset(t *testing.T) {
+func TestPendingMIGModeChangeIsReported(t *testing.T) {
 	lib := dgxa100.New()
 	gpu(t, lib, 0).GetMigModeFunc = func() (int, int, nvml.Return) {
 		return nvml.DEVICE_MIG_DISABLE, nvml.DEVICE_MIG_ENABLE, nvml.SUCCESS
@@ -115,16 +120,16 @@ func TestMIGModeThatWaitsForAReset(t *testing.T) {
 	}
 }
 
-// TestGPUOffTheBus: the others go on.
-func TestGPUOffTheBus(t *testing.T) {
+func TestLostGPUFailsWithRemedyAndOthersStayHealthy(t *testing.T) {
 	s := newSim(t)
 	s.set(func(x *simState) { x.Lost = []int{3} })
 	s.wantReasons("******* ok: \n* failed: device 3: " + errorRemedies[nvml.ERROR_GPU_IS_LOST])
 }
 
-// TestTwoGenerations: a driver that no longer knows the older card leaves it out; it is named, and the other is
-// offered. Both are by their own model where the driver knows them.
-func TestTwoGenerations(t *testing.T) {
+// TestGPUUnsupportedByDriverIsReportedAsFailed covers a host with two GPU generations whose driver
+// has dropped support for the older one. The older GPU must be listed as failed under its own
+// model, and the newer GPU must stay usable.
+func TestGPUUnsupportedByDriverIsReportedAsFailed(t *testing.T) {
 	s := newSim(t)
 	s.nv.driver.readState = func() DriverState {
 		return DriverState{Version: "580.1", UVM: true, GPUs: []PCIGPU{{BusID: "0000:17:00.0", BoundDriver: "nvidia", KnownToDriver: true, Minor: -1}, {BusID: "0000:65:00.0", Name: "Tesla V100-SXM2-32GB", Minor: -1}}}
@@ -136,8 +141,9 @@ func TestTwoGenerations(t *testing.T) {
 	}
 }
 
-// TestMIGOnSomeGPUs: slices of one, the others whole, and one that waits for an operator.
-func TestMIGOnSomeGPUs(t *testing.T) {
+// TestInventoryMixesMIGSlicesAndWholeGPUs covers a host on which one GPU has MIG slices, one is in
+// MIG mode without slices and counts as failed, and the rest are whole.
+func TestInventoryMixesMIGSlicesAndWholeGPUs(t *testing.T) {
 	s := newSim(t)
 	s.set(func(x *simState) { x.Slices = map[int][]string{1: {"MIG-a 3g.20gb", "MIG-b 3g.20gb"}, 2: {}} })
 	s.want("divided", "0, MIG-a at 1, MIG-b at 1, 2 failed, 3, 4, 5, 6, 7")
@@ -146,8 +152,9 @@ func TestMIGOnSomeGPUs(t *testing.T) {
 	}
 }
 
-// TestDriverThatIsNotLoaded: GPUs are seen before they can be used, with what to do, and found when it comes.
-func TestDriverThatIsNotLoaded(t *testing.T) {
+// TestGPUsAreListedBeforeDriverLoads checks that GPUs on the PCI bus are listed with a remedy while
+// the driver is not loaded, and are probed normally once it loads.
+func TestGPUsAreListedBeforeDriverLoads(t *testing.T) {
 	r := newRig(t, "late")
 	state := DriverState{GPUs: []PCIGPU{{BusID: "0000:17:00.0", Minor: -1}, {BusID: "0000:18:00.0", Minor: -1, BoundDriver: "vfio-pci"}}}
 	r.driver.readState = func() DriverState { return state }
@@ -159,7 +166,7 @@ func TestDriverThatIsNotLoaded(t *testing.T) {
 			t.Errorf("%v, want %s: %s", devices, id, reason)
 		}
 	}
-	want("nvidia-0000:17:00.0", "NVIDIA's driver is not loaded: run nvidia-modprobe")
+	want("nvidia-0000:17:00.0", "the NVIDIA driver is not loaded: run nvidia-modprobe")
 	state = DriverState{}
 	r.raise(t)
 	r.clock = r.clock.Add(driverRetryInterval)
@@ -168,20 +175,20 @@ func TestDriverThatIsNotLoaded(t *testing.T) {
 	want("GPU-1", reasonDriverGone)
 }
 
-// TestMissingDeviceFile: CUDA could not open the GPU, whatever NVML says.
-func TestMissingDeviceFile(t *testing.T) {
+// TestGPUWithMissingDeviceFileIsReported checks that a missing device file is reported even if NVML
+// considers the GPU healthy, because CUDA could not open that GPU.
+func TestGPUWithMissingDeviceFileIsReported(t *testing.T) {
 	k := kernelDriver{readState: func() DriverState {
 		return DriverState{Version: "580.1", UVM: true, GPUs: []PCIGPU{{BusID: "a"}, {BusID: "b"}}, MissingFiles: []DeviceFile{{Path: "/dev/nvidia1"}}}
 	}}
 	ok := pb.DeviceHealth_DEVICE_HEALTH_OK
 	devices := k.reconcileDevices([]*pb.Device{{Id: "0", Path: "/dev/nvidia0", BusId: "a", Health: ok}, {Id: "1", Path: "/dev/nvidia1", BusId: "b", Health: ok}}, "580.1")
-	if len(devices) != 2 || devices[0].Health != ok || !strings.HasPrefix(devices[1].Reason, "the device file /dev/nvidia1 is missing: run nvidia-modprobe") {
+	if len(devices) != 2 || devices[0].Health != ok || !strings.HasPrefix(devices[1].Reason, "the device file /dev/nvidia1 is missing; run nvidia-modprobe") {
 		t.Errorf("%v", devices)
 	}
 }
 
-// TestDeviceFileThatWasDeleted is made again at the next look.
-func TestDeviceFileThatWasDeleted(t *testing.T) {
+func TestDeletedDeviceFileIsRecreatedOnNextProbe(t *testing.T) {
 	r := newRig(t, "good")
 	state := DriverState{Version: "580.1", UVM: true, GPUs: []PCIGPU{{BusID: "a"}}}
 	r.driver.readState = func() DriverState { return state }
@@ -191,15 +198,16 @@ func TestDeviceFileThatWasDeleted(t *testing.T) {
 	if d := r.firstDevice(t); d.Health != pb.DeviceHealth_DEVICE_HEALTH_OK {
 		t.Error(d)
 	}
-	r.driver.prepare = func(context.Context) error { return state.CheckReady() } // nobody who may
+	r.driver.prepare = func(context.Context) error { return state.CheckReady() } // The agent lacks permission to create the file.
 	state.MissingFiles = []DeviceFile{{Path: "/dev/nvidia-uvm"}}
-	if d := r.firstDevice(t); d.Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || !strings.HasPrefix(d.Reason, "the device file /dev/nvidia-uvm is missing: ") {
+	if d := r.firstDevice(t); d.Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || !strings.HasPrefix(d.Reason, "the device file /dev/nvidia-uvm is missing; ") {
 		t.Error(d)
 	}
 }
 
-// TestRecoveryThatAsksForNothing: after XID 154 the driver says what it asks for, which can be nothing.
-func TestRecoveryThatAsksForNothing(t *testing.T) {
+// TestXID154IsIgnoredWhenNoRecoveryIsNeeded checks that XID 154 is reported only if the driver
+// requests a recovery action, such as a GPU reset.
+func TestXID154IsIgnoredWhenNoRecoveryIsNeeded(t *testing.T) {
 	for action, heard := range map[nvml.DeviceGpuRecoveryAction]int{nvml.GPU_RECOVERY_ACTION_NONE: 0, nvml.GPU_RECOVERY_ACTION_GPU_RESET: 1} {
 		gpu := &mock.Device{
 			GetUUIDFunc: func() (string, nvml.Return) { return "GPU-1", nvml.SUCCESS },
@@ -216,8 +224,9 @@ func TestRecoveryThatAsksForNothing(t *testing.T) {
 	}
 }
 
-// TestErrorsWhileGPUsAreRead: who asks for errors meanwhile is not told that something is wrong.
-func TestErrorsWhileGPUsAreRead(t *testing.T) {
+// TestEventPollDuringProbeReturnsNoError checks that Events does not report an error merely because
+// the NVML child is busy reading the GPUs.
+func TestEventPollDuringProbeReturnsNoError(t *testing.T) {
 	r := newRig(t, "good")
 	if err := r.lock(context.Background()); err != nil {
 		t.Fatal(err)

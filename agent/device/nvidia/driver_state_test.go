@@ -10,13 +10,13 @@ import (
 	"testing"
 )
 
-// host is a folder that looks like the root of a host. The texts are of driver 575, as people have shown
-// them in public reports (NVIDIA/open-gpu-kernel-modules, NVIDIA/enroot#106).
+// host is a directory that mimics the root file system of a GPU host. The file contents match
+// driver 575, as quoted in public bug reports (NVIDIA/open-gpu-kernel-modules, NVIDIA/enroot#106).
 type host struct {
 	t    *testing.T
 	root string
 	ran  []string
-	load func() // what loading modules brings
+	load func() // simulates the effect of loading the kernel modules
 }
 
 func (h *host) write(path, text string) {
@@ -27,7 +27,8 @@ func (h *host) write(path, text string) {
 	}
 }
 
-// newHost has GPUs on its bus, each held by a driver of the kernel or by none.
+// newHost returns a host with one GPU on the PCI bus for each element of bound. The element names
+// the kernel driver that the GPU is bound to, or is empty.
 func newHost(t *testing.T, bound ...string) *host {
 	h := &host{t: t, root: t.TempDir(), load: func() {}}
 	for i, driver := range bound {
@@ -45,7 +46,8 @@ func newHost(t *testing.T, bound ...string) *host {
 	return h
 }
 
-// loaded is the driver with its modules; uvm is the number that nvidia-uvm has got this time.
+// loaded writes the files that exist once the driver's modules are loaded. The uvm argument is the
+// major number assigned to nvidia-uvm.
 func (h *host) loaded(uvm int) {
 	h.write("sys/module/nvidia/version", "575.51.03\n")
 	h.write("proc/devices", fmt.Sprintf("Character devices:\n  1 mem\n195 nvidia\n195 nvidiactl\n%d nvidia-uvm\n239 nvidia-caps\n238 nvidia-caps-imex-channels\n\nBlock devices:\n259 blkext\n", uvm))
@@ -91,8 +93,9 @@ nvidia-uvm-tools 236:1 666
 nvidia-caps-imex-channels/channel0 238:0 666
 nvidia-caps/nvidia-cap1 239:1 400`
 
-// TestColdHost: modules are loaded and files made, by NVIDIA's program where it is there, else by the kernel's.
-func TestColdHost(t *testing.T) {
+// TestEnsureReadyLoadsModulesAndCreatesDeviceFiles prepares a freshly booted host. EnsureReady must
+// use nvidia-modprobe if it is installed, and modprobe otherwise.
+func TestEnsureReadyLoadsModulesAndCreatesDeviceFiles(t *testing.T) {
 	needsMknod(t)
 	for program, want := range map[string]string{"usr/bin/nvidia-modprobe": "[nvidia-modprobe -u -c 0]", "sbin/modprobe": "[modprobe nvidia modprobe nvidia-uvm]"} {
 		h := newHost(t, "", "")
@@ -114,14 +117,14 @@ func TestColdHost(t *testing.T) {
 			t.Errorf("a host that lacks nothing is prepared: %v", h.ran)
 		}
 		h.load = func() {}
-		h.loaded(511) // loaded anew: nvidia-uvm has another number, and its files the old one
+		h.loaded(511) // After a reload, nvidia-uvm has a new major number and stale device files.
 		if err := h.preparer().EnsureReady(context.Background()); err != nil || !strings.Contains(h.files(), "nvidia-uvm 511:0 666\nnvidia-uvm-tools 511:1 666") {
 			t.Errorf("%v\n%s", err, h.files())
 		}
 	}
 }
 
-func TestWhatIsLeftAlone(t *testing.T) {
+func TestEnsureReadySkipsUnmanagedGPUsAndFiles(t *testing.T) {
 	for name, h := range map[string]*host{"no GPU": newHost(t), "lent to virtual machines": newHost(t, "vfio-pci", "vfio-pci")} {
 		if err := h.preparer().EnsureReady(context.Background()); err != nil || h.ran != nil {
 			t.Errorf("%s: %v, ran %v", name, err, h.ran)
@@ -138,7 +141,7 @@ func TestWhatIsLeftAlone(t *testing.T) {
 			t.Fatal("a driver that does not come is there")
 		}
 	}
-	h = newHost(t, "nvidia", "nvidia", "nvidia") // a container that was given two of three
+	h = newHost(t, "nvidia", "nvidia", "nvidia") // a container that has access to two of three GPUs
 	h.loaded(236)
 	if got := len(ReadDriverState(h.root).UsableGPUs()); got != 2 {
 		t.Errorf("%d GPUs, want the two that the driver tells of", got)
@@ -155,7 +158,7 @@ func TestWhatIsLeftAlone(t *testing.T) {
 	}
 }
 
-func TestNVSwitches(t *testing.T) {
+func TestHasNVSwitches(t *testing.T) {
 	h := newHost(t, "nvidia")
 	if !HasNVSwitches(h.root) || HasNVSwitches(t.TempDir()) {
 		t.Error("NVSwitches are known by the class of their devices")
@@ -166,8 +169,7 @@ func TestNVSwitches(t *testing.T) {
 	}
 }
 
-// TestLack: what is missing is said in a sentence that ends with what to do.
-func TestLack(t *testing.T) {
+func TestEnsureReadyErrorsStateProblemAndRemedy(t *testing.T) {
 	h := newHost(t, "", "")
 	p := h.preparer()
 	p.isRoot = false
@@ -177,15 +179,15 @@ func TestLack(t *testing.T) {
 			t.Errorf("%v\nwant %s", err, text)
 		}
 	}
-	want("NVIDIA's driver is not loaded: " + modprobeHint)
+	want("the NVIDIA driver is not loaded: " + modprobeHint)
 	h.loaded(236)
 	want("the device file /dev/nvidiactl is missing, and 6 more: " + modprobeHint)
 	h.write("proc/devices", "Character devices:\n195 nvidia\n")
-	want("the module nvidia-uvm, without which CUDA does not start, is not loaded: " + modprobeHint)
+	want("the kernel module nvidia-uvm, which CUDA requires, is not loaded: " + modprobeHint)
 	if h.ran != nil {
 		t.Errorf("one who is not root has run %v", h.ran)
 	}
 	needsMknod(t)
 	p.isRoot = true
-	want("the module nvidia-uvm, without which CUDA does not start, is not loaded: " + modprobeHint + " (there is neither nvidia-modprobe nor modprobe)")
+	want("the kernel module nvidia-uvm, which CUDA requires, is not loaded: " + modprobeHint + " (neither nvidia-modprobe nor modprobe is installed)")
 }

@@ -15,8 +15,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestDriversLibrary has the real child load a library of an older driver, which an update then replaces.
-func TestDriversLibrary(t *testing.T) {
+// TestChildLoadsOldNVMLLibraryAndDetectsUpdate makes a real NVML child process load a stub of an
+// older driver's library, and then replaces that library as a driver update would.
+func TestChildLoadsOldNVMLLibraryAndDetectsUpdate(t *testing.T) {
 	compiler, err := exec.LookPath("gcc")
 	if err != nil {
 		t.Skip("the library is made with gcc")
@@ -29,7 +30,7 @@ func TestDriversLibrary(t *testing.T) {
 		if out, err := exec.Command(compiler, append(options, "-shared", "-fPIC", "-o", next, "testdata/nvml.c")...).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
-		if err := os.Rename(next, library); err != nil { // as packages do: who has the old one open keeps it
+		if err := os.Rename(next, library); err != nil { // As in a package upgrade, the child keeps the old file open.
 			t.Fatal(err)
 		}
 	}

@@ -8,10 +8,12 @@ import (
 	"time"
 )
 
-// childModeVar makes the test program play an NVML child. Its value says which kind.
+// childModeVar is the environment variable that makes the test binary act as an NVML child process.
+// Its value selects the child's behavior.
 const childModeVar = "LLMOS_DEVICE_TEST_CHILD"
 
-// flagVar names a file whose presence changes what some of the children do.
+// flagVar is the environment variable that names a flag file. Some child modes behave differently
+// while that file exists.
 const flagVar = "LLMOS_DEVICE_TEST_FLAG"
 
 func TestMain(m *testing.M) {
@@ -31,7 +33,7 @@ func playChild(mode string) int {
 	switch mode {
 	case "sim":
 		return playSimulation()
-	case "nvml": // with the library that the loader finds
+	case "nvml": // uses the NVML library that the dynamic loader finds
 		return NVMLMain(os.Stdin, os.Stdout)
 	case "used":
 		return serveChild(os.Stdin, os.Stdout, func(q childRequest) childResponse {
@@ -59,14 +61,14 @@ func playChild(mode string) int {
 		})
 	case "good":
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse { return one })
-	case "late": // no driver until the file is there
+	case "late": // reports no driver until the flag file exists
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse {
 			if flagSet() {
 				return one
 			}
 			return childResponse{NoDriver: true}
 		})
-	case "crash": // as the loader does when a symbol is missing, while the file is there
+	case "crash": // exits with a missing-symbol error while the flag file exists
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse {
 			if flagSet() {
 				fmt.Fprintln(os.Stderr, "llmos: symbol lookup error: undefined symbol: nvmlDeviceGetCount_v2")
@@ -74,7 +76,7 @@ func playChild(mode string) int {
 			}
 			return one
 		})
-	case "hang": // while the file is there
+	case "hang": // hangs while the flag file exists
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse {
 			if flagSet() {
 				time.Sleep(time.Hour)
@@ -92,7 +94,7 @@ func playChild(mode string) int {
 		fmt.Print("Failed to initialise, please see the manual. ")
 		io.Copy(io.Discard, os.Stdin)
 		return 0
-	case "twice": // the same device two times
+	case "twice": // lists the same device twice
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse {
 			return childResponse{Devices: append(one.Devices, one.Devices...)}
 		})
@@ -101,5 +103,5 @@ func playChild(mode string) int {
 	return 99
 }
 
-// within bounds every answer of the child.
+// within sets the timeout for every response from the NVML child to d.
 func (n *nvmlProber) within(d time.Duration) { n.responseTimeout, n.firstResponseTimeout = d, d }

@@ -2,7 +2,7 @@ package nvidia
 
 import "testing"
 
-func TestModelNames(t *testing.T) {
+func TestGPUProductNamesMapToShortModelNames(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		mib  int64

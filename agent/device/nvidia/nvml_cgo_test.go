@@ -19,13 +19,14 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// askNVML plays the agent's half against serveNVML and gives its answers.
+// askNVML sends the given number of device requests to serveNVML, as the agent would, and returns
+// the responses.
 func askNVML(t *testing.T, lib nvml.Interface, sysfs string, questions int) []childResponse {
 	t.Helper()
 	return askNVMLFor(t, lib, sysfs, questions, false)
 }
 
-// askNVMLFor is askNVML, for the devices or for their use.
+// askNVMLFor is like askNVML, but requests device usage instead of the device list if use is true.
 func askNVMLFor(t *testing.T, lib nvml.Interface, sysfs string, questions int, use bool) []childResponse {
 	t.Helper()
 	var in, out bytes.Buffer
@@ -49,7 +50,7 @@ func askNVMLFor(t *testing.T, lib nvml.Interface, sysfs string, questions int, u
 	return answers
 }
 
-func TestMockedServersHaveEightGPUs(t *testing.T) {
+func TestChildListsAllEightGPUsOfMockDGX(t *testing.T) {
 	for model, lib := range map[string]nvml.Interface{"Mock-A100-40GB": dgxa100.New(), "H100-80GB": dgxh100.New()} {
 		a := askNVML(t, lib, t.TempDir(), 1)[0]
 		devices := a.toDevices()
@@ -77,7 +78,7 @@ func gpu(t *testing.T, lib *server.Server, i int) *mock.Device {
 	return &d.Device
 }
 
-func TestLostDeviceIsFailedAndTheOthersStay(t *testing.T) {
+func TestChildReportsOnlyLostGPUAsFailed(t *testing.T) {
 	lib := dgxh100.New()
 	calls := 0
 	gpu(t, lib, 3).GetMemoryInfoFunc = func() (nvml.Memory, nvml.Return) {
@@ -99,9 +100,9 @@ func TestLostDeviceIsFailedAndTheOthersStay(t *testing.T) {
 	}
 }
 
-func TestWhatADriverLacksDoesNotEndTheChild(t *testing.T) {
+func TestChildSurvivesMissingNVMLFunctions(t *testing.T) {
 	lib := dgxh100.New()
-	gpu(t, lib, 0).GetMinorNumberFunc = nil // the mock panics on what is not set
+	gpu(t, lib, 0).GetMinorNumberFunc = nil // The mock panics when a nil function is called.
 	gpu(t, lib, 0).GetPciInfoFunc = nil
 	gpu(t, lib, 1).GetMigModeFunc = func() (int, int, nvml.Return) {
 		return nvml.DEVICE_MIG_ENABLE, nvml.DEVICE_MIG_ENABLE, nvml.SUCCESS
@@ -119,7 +120,7 @@ func TestWhatADriverLacksDoesNotEndTheChild(t *testing.T) {
 	}
 }
 
-func TestNoCallBeforeInit(t *testing.T) {
+func TestChildMakesNoNVMLCallsAfterFailedInit(t *testing.T) {
 	for _, c := range []struct {
 		ret    nvml.Return
 		absent bool
@@ -134,7 +135,7 @@ func TestNoCallBeforeInit(t *testing.T) {
 	}
 }
 
-func TestNUMANodeOfABusID(t *testing.T) {
+func TestGPUNUMANodeIsReadFromSysfsByBusID(t *testing.T) {
 	sysfs := t.TempDir()
 	dir := filepath.Join(sysfs, "bus/pci/devices/0000:17:00.0")
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -157,9 +158,9 @@ func TestNUMANodeOfABusID(t *testing.T) {
 	}
 }
 
-// TestRealLibrary asks the NVML of this host, if any: it must answer or say that there is
-// none, and never end the process.
-func TestRealLibrary(t *testing.T) {
+// TestHostNVMLRespondsOrReportsNoDriver queries this host's real NVML library, if there is one. The
+// query must return data or report that there is no driver, and must never crash the process.
+func TestHostNVMLRespondsOrReportsNoDriver(t *testing.T) {
 	a := askNVML(t, nvml.New(), "/sys", 1)[0]
 	if a.NoDriver && (a.Error != "" || len(a.Devices) > 0) {
 		t.Errorf("%+v is absent and more", a)

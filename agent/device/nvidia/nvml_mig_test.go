@@ -17,7 +17,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// slice is a MIG slice as NVML shows it.
+// slice returns a mock NVML device that represents a MIG slice.
 func slice(uuid, name string, mib uint64) *mock.Device {
 	return &mock.Device{
 		GetUUIDFunc:       func() (string, nvml.Return) { return uuid, nvml.SUCCESS },
@@ -26,7 +26,8 @@ func slice(uuid, name string, mib uint64) *mock.Device {
 	}
 }
 
-// divide puts a mocked GPU into MIG mode; a nil slice is an index without one.
+// divide puts mock GPU i into MIG mode with the given slices. A nil element represents an unused
+// MIG index.
 func divide(t *testing.T, lib *server.Server, i int, slices ...*mock.Device) {
 	t.Helper()
 	g := gpu(t, lib, i)
@@ -42,7 +43,7 @@ func divide(t *testing.T, lib *server.Server, i int, slices ...*mock.Device) {
 	}
 }
 
-func TestSlicesOfAGPU(t *testing.T) {
+func TestMIGSlicesAreListedAsDevices(t *testing.T) {
 	lib := dgxh100.New()
 	whole := askNVML(t, lib, t.TempDir(), 1)[0].toDevices()[1]
 	divide(t, lib, 1, slice("MIG-a", "NVIDIA H100 80GB HBM3 MIG 1g.10gb", 9728), nil, slice("MIG-b", "NVIDIA H100 80GB HBM3 MIG 3g.40gb", 40448),
@@ -72,8 +73,7 @@ func TestSlicesOfAGPU(t *testing.T) {
 	}
 }
 
-// TestSlicesOfALostGPU: slices that were there stay, failed, when their GPU is lost.
-func TestSlicesOfALostGPU(t *testing.T) {
+func TestMIGSlicesOfLostGPUStayListedAsFailed(t *testing.T) {
 	lib := dgxh100.New()
 	a := slice("MIG-a", "NVIDIA H100 80GB HBM3 MIG 1g.10gb", 9728)
 	divide(t, lib, 0, a)
@@ -87,12 +87,12 @@ func TestSlicesOfALostGPU(t *testing.T) {
 	answers := askNVML(t, lib, t.TempDir(), 2)
 	first, second := answers[0].toDevices(), answers[1].toDevices()
 	if len(second) != 8 || first[0].Health != pb.DeviceHealth_DEVICE_HEALTH_OK || second[0].Id != "MIG-a" || second[0].MigProfile != "1g.10gb" ||
-		second[0].Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || !strings.HasPrefix(second[0].Reason, "memory of MIG slice 0 of device 0: ") {
+		second[0].Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || !strings.HasPrefix(second[0].Reason, "cannot read the memory size of MIG slice 0 of device 0: ") {
 		t.Errorf("%v, then %v", first[0], second[0])
 	}
 }
 
-func TestIslandsOfNVLink(t *testing.T) {
+func TestGPUsAreGroupedIntoNVLinkIslands(t *testing.T) {
 	lib := dgxh100.New()
 	asked := 0
 	join := func(joined func(a, b int) bool) {
@@ -151,7 +151,7 @@ func TestIslandsOfNVLink(t *testing.T) {
 	}
 }
 
-func TestUsesOfDevices(t *testing.T) {
+func TestChildReportsProcessMemoryAndUtilization(t *testing.T) {
 	lib := dgxh100.New()
 	list := func(infos ...nvml.ProcessInfo) func() ([]nvml.ProcessInfo, nvml.Return) {
 		return func() ([]nvml.ProcessInfo, nvml.Return) { return infos, nvml.SUCCESS }
@@ -179,7 +179,7 @@ func TestUsesOfDevices(t *testing.T) {
 	}
 }
 
-func TestProfileOfAName(t *testing.T) {
+func TestParseMIGProfile(t *testing.T) {
 	for name, want := range map[string]string{"NVIDIA A100-SXM4-40GB MIG 1g.5gb": "1g.5gb", "NVIDIA H100 MIG 1g.10gb+me": "1g.10gb+me",
 		"NVIDIA A100 MIG 1c.3g.20gb": "1c.3g.20gb", "NVIDIA A100-SXM4-40GB": "", "": ""} {
 		if got := parseMIGProfile(name); got != want {

@@ -14,7 +14,7 @@ import (
 	"github.com/NVIDIA/go-nvml/pkg/nvml/mock/server"
 )
 
-// shapes is a mocked server whose GPU 0 is divided by orders.
+// shapes is a mock GPU server whose GPU 0 the test partitions into MIG slices.
 type shapes struct {
 	t   *testing.T
 	lib *server.Server
@@ -28,7 +28,8 @@ func newShapes(t *testing.T) *shapes {
 	return s
 }
 
-// order sends an order through the child's protocol and gives its complaint.
+// order sends a partition request through the NVML child protocol, and returns the error text from
+// the response.
 func (s *shapes) order(profiles ...string) string {
 	s.t.Helper()
 	uuid, _ := s.gpu.GetUUID()
@@ -46,7 +47,7 @@ func (s *shapes) order(profiles ...string) string {
 	return a.Error
 }
 
-// shape lists the slices by the number of the GPU's parts that they take.
+// shape describes the GPU's current MIG slices, each by the number of GPU parts that it occupies.
 func (s *shapes) shape() string {
 	var out []string
 	for gi := range s.gpu.GpuInstances {
@@ -57,7 +58,7 @@ func (s *shapes) shape() string {
 	return fmt.Sprintf("mig=%d %s", s.gpu.MigMode, strings.Join(out, " "))
 }
 
-func TestDivide(t *testing.T) {
+func TestPartitionCreatesRequestedMIGSlices(t *testing.T) {
 	s := newShapes(t)
 	for _, c := range []struct {
 		profiles []string
@@ -65,9 +66,9 @@ func TestDivide(t *testing.T) {
 		shape    string
 	}{
 		{[]string{"1g.5gb", "3g.20gb", "1g.5gb"}, "", "mig=1 1:1 1:1 3:1"},
-		{[]string{"9g.5gb"}, `the GPU has no profile "9g.5gb"; it has 1g.5gb, `, "mig=1 1:1 1:1 3:1"},
-		{[]string{"7g.40gb", "1g.5gb"}, "the profiles take 8 slices, and the GPU has 7", "mig=1 1:1 1:1 3:1"},
-		{[]string{"7g.40gb", "7g.40gb"}, "2 slices of 7g.40gb do not fit on the GPU, at most 1 do", "mig=1 1:1 1:1 3:1"},
+		{[]string{"9g.5gb"}, `the GPU has no MIG profile "9g.5gb"; the available profiles are 1g.5gb, `, "mig=1 1:1 1:1 3:1"},
+		{[]string{"7g.40gb", "1g.5gb"}, "the MIG profiles need 8 compute slices, but the GPU has only 7", "mig=1 1:1 1:1 3:1"},
+		{[]string{"7g.40gb", "7g.40gb"}, "2 MIG slices of profile 7g.40gb do not fit on the GPU; the limit is 1", "mig=1 1:1 1:1 3:1"},
 		{[]string{"3g.20gb", "3g.20gb", "1g.5gb"}, "slices of 3g.20gb, 3g.20gb, 1g.5gb do not fit on the GPU beside each other", "mig=1 1:1 1:1 3:1"},
 		{[]string{"4g.20gb", "2g.10gb", "1g.5gb"}, "", "mig=1 1:1 2:1 4:1"},
 		{[]string{"7g.40gb"}, "", "mig=1 7:1"},
@@ -82,7 +83,7 @@ func TestDivide(t *testing.T) {
 	}
 }
 
-func TestDivideWhatCannotBe(t *testing.T) {
+func TestPartitionReportsMIGFailures(t *testing.T) {
 	s := newShapes(t)
 	s.gpu.SetMigModeFunc = func(int) (nvml.Return, nvml.Return) { return nvml.ERROR_RESET_REQUIRED, nvml.SUCCESS }
 	if failure := s.order("7g.40gb"); !strings.Contains(failure, "takes effect at the next reset of the GPU") || s.shape() != "mig=0 " {

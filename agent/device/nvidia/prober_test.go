@@ -13,7 +13,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// rig is a prober with a played child and a clock that the test moves.
+// rig is a test harness for nvmlProber, with a fake NVML child process and a clock that the test
+// advances.
 type rig struct {
 	*nvmlProber
 	flag  string
@@ -63,12 +64,12 @@ func (r *rig) wantError(t *testing.T, part string) {
 	}
 }
 
-func TestChildThatCrashesIsStartedAgain(t *testing.T) {
+func TestCrashedChildIsRestartedWithBackoff(t *testing.T) {
 	r := newRig(t, "crash")
 	r.wantDevices(t, 1)
 	r.raise(t)
 	r.wantError(t, "symbol lookup error: undefined symbol: nvmlDeviceGetCount_v2")
-	r.wantError(t, "waits 1s before it starts the NVML child again: the NVML child broke off (exit status 127)")
+	r.wantError(t, "waiting 1s before restarting the NVML helper process: the NVML child broke off (exit status 127)")
 	r.clock = r.clock.Add(time.Second)
 	r.wantError(t, "broke off")
 	r.wantError(t, "waits 2s")
@@ -77,16 +78,16 @@ func TestChildThatCrashesIsStartedAgain(t *testing.T) {
 	r.wantDevices(t, 1)
 	r.raise(t)
 	r.wantError(t, "broke off")
-	r.wantError(t, "waits 1s") // a success ends the growing of the pause
+	r.wantError(t, "waits 1s") // A successful probe resets the backoff.
 }
 
-func TestChildThatHangsIsKilled(t *testing.T) {
+func TestHungChildIsKilled(t *testing.T) {
 	r := newRig(t, "hang")
 	r.wantDevices(t, 1)
 	r.raise(t)
 	hung := r.child
 	r.within(100 * time.Millisecond)
-	r.wantError(t, "the NVML child did not answer within 100ms")
+	r.wantError(t, "the NVML helper process did not respond within 100ms")
 	select {
 	case <-hung.exited:
 	case <-time.After(time.Minute):
@@ -98,14 +99,15 @@ func TestChildThatHangsIsKilled(t *testing.T) {
 	r.wantDevices(t, 1)
 }
 
-// A child that is stuck in the driver cannot be ended. No other is started beside it, or a
-// wedged driver would fill the machine with them, and the inventory heals when it has gone.
-func TestChildThatCannotBeEndedHasNoSuccessor(t *testing.T) {
+// A child that is stuck in the driver cannot be killed. The prober must not start another child, or
+// a wedged driver would fill the machine with stuck processes. Probing resumes once the stuck child
+// exits.
+func TestUnkillableChildIsNotReplaced(t *testing.T) {
 	r := newRig(t, "good")
 	r.wantDevices(t, 1)
 	real := r.child
 	stuck := *real
-	stuck.exited = make(chan struct{}) // as if the kernel had not let it go
+	stuck.exited = make(chan struct{}) // simulates a process that is stuck in the kernel
 	r.child = &stuck
 	r.stopChild()
 	<-real.exited
@@ -123,22 +125,22 @@ func TestChildThatCannotBeEndedHasNoSuccessor(t *testing.T) {
 	r.wantDevices(t, 1)
 }
 
-func TestDriverThatComesLateIsFound(t *testing.T) {
+func TestProberDetectsDriverLoadedAfterStartup(t *testing.T) {
 	r := newRig(t, "late")
 	r.wantDevices(t, 0)
 	r.raise(t)
-	r.wantDevices(t, 0) // not looked for again so soon
+	r.wantDevices(t, 0) // The retry interval has not passed yet.
 	r.clock = r.clock.Add(driverRetryInterval)
 	r.wantDevices(t, 1)
 	r.lower(t)
-	r.wantError(t, "the NVIDIA driver is not there any more")
+	r.wantError(t, "the NVIDIA driver is not loaded any more")
 	r.wantError(t, "waits 30s")
 	r.raise(t)
 	r.clock = r.clock.Add(driverRetryInterval)
 	r.wantDevices(t, 1)
 }
 
-func TestChildThatTalksNonsense(t *testing.T) {
+func TestProberRejectsInvalidChildResponses(t *testing.T) {
 	newRig(t, "garbage").wantError(t, "want 1 to 524288")
 	newRig(t, "twice").wantError(t, "answered nonsense: device GPU-1 is listed twice")
 	missing := newNVMLProber([]string{"/does/not/exist"}, nil, slog.New(slog.DiscardHandler))
@@ -154,9 +156,10 @@ func TestChildThatTalksNonsense(t *testing.T) {
 	r.wantDevices(t, 1)
 }
 
-// TestInventoryTurnsStaleAndHeals runs the whole chain: a child that crashes must leave its
-// devices in the inventory, STALE after two failures, and OK again later.
-func TestInventoryTurnsStaleAndHeals(t *testing.T) {
+// TestChildCrashMarksInventoryStaleUntilRecovery runs a Poller against a crashing NVML child. The
+// devices must stay in the inventory, become STALE after two failed probes, and return to OK when
+// the child recovers.
+func TestChildCrashMarksInventoryStaleUntilRecovery(t *testing.T) {
 	r := newRig(t, "crash")
 	w := device.NewPoller("n-1", []device.Prober{r}, slog.New(slog.DiscardHandler))
 	health := func() pb.DeviceHealth {
@@ -189,7 +192,8 @@ func TestInventoryTurnsStaleAndHeals(t *testing.T) {
 	want(pb.DeviceHealth_DEVICE_HEALTH_OK)
 }
 
-// usedRig is a rig that sees the host's processes.
+// usedRig returns a rig whose prober acts as if it ran in the host's PID namespace, so that it
+// reports GPU processes.
 func usedRig(t *testing.T, mode string) *rig {
 	r := newRig(t, mode)
 	r.inPIDNamespace = func() bool { return false }
@@ -204,9 +208,9 @@ func (r *rig) wantUseError(t *testing.T, part string) {
 	}
 }
 
-func TestUseOfTheChild(t *testing.T) {
+func TestProberReadsUsageFromRunningChild(t *testing.T) {
 	r := usedRig(t, "used")
-	r.wantUseError(t, "the NVML child does not run") // a look starts nothing
+	r.wantUseError(t, "the NVML helper process is not running") // Usage does not start the child.
 	r.wantDevices(t, 1)
 	u, err := r.Usage(context.Background())
 	if err != nil || len(u.Processes) != 1 || u.Processes[0] != (device.ProcessUsage{DeviceID: "GPU-1", PID: 42, MemoryBytes: 5 << 30}) || u.Metrics["GPU-1"].UtilizationPercent != 70 {
@@ -214,12 +218,12 @@ func TestUseOfTheChild(t *testing.T) {
 	}
 	r.raise(t)
 	r.wantUseError(t, "NVML: the driver is busy")
-	r.wantDevices(t, 1) // the child lives on
+	r.wantDevices(t, 1) // The child is still running.
 	r.inPIDNamespace = func() bool { return true }
 	r.wantUseError(t, "host's PID namespace")
 }
 
-func TestUseThatHangsOrTalksNonsenseEndsTheChild(t *testing.T) {
+func TestHungOrInvalidUsageResponseStopsChild(t *testing.T) {
 	r := usedRig(t, "used-nonsense")
 	r.wantDevices(t, 1)
 	r.wantUseError(t, "answered nonsense: the use of device \"GPU-1\" by process 42")
@@ -235,8 +239,9 @@ func TestUseThatHangsOrTalksNonsenseEndsTheChild(t *testing.T) {
 	r.wantDevices(t, 1)
 }
 
-// TestProbeAndUseTakeTurns: the two loops that ask the child never mix their answers.
-func TestProbeAndUseTakeTurns(t *testing.T) {
+// TestConcurrentProbeAndUsageCallsAreSerialized checks that concurrent Probe and Usage calls never
+// receive each other's responses from the NVML child.
+func TestConcurrentProbeAndUsageCallsAreSerialized(t *testing.T) {
 	r := usedRig(t, "used")
 	r.wantDevices(t, 1)
 	done := make(chan error, 1)

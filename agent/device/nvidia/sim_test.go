@@ -23,17 +23,17 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// simState is what ails the simulated NVML. A real child process reads it from a file at each
-// call, as a driver changes under a program that uses it.
+// simState describes the faults of the simulated NVML library. A real child process reads the state
+// from a file on each call, so a test can change the driver's behavior while the child runs.
 type simState struct {
 	Outage bool             // every call fails
-	Hang   bool             // counting the devices never ends
-	Order  []int            // the GPUs by index; one that is not in it has vanished
-	Lost   []int            // GPUs that do not answer
-	XIDs   []simXID         // each is heard once
-	Slices map[int][]string // of a GPU: UUID and profile of its MIG slices
-	Update bool             // the driver's files were replaced, and its module is the old one
-	Fabric map[int]int      // of a GPU: the state of its NVLink fabric
+	Hang   bool             // the device count call never returns
+	Order  []int            // GPU numbers in index order; an omitted GPU has vanished
+	Lost   []int            // GPUs that do not respond
+	XIDs   []simXID         // XID errors, each delivered once
+	Slices map[int][]string // UUID and profile of each MIG slice, by GPU
+	Update bool             // the driver's files were updated, but the old module is still loaded
+	Fabric map[int]int      // NVLink fabric state, by GPU
 	Lazy   bool             // persistence mode is off
 }
 
@@ -46,7 +46,7 @@ func readSim() (s simState) {
 	return s
 }
 
-// simulatedNVML is a library of eight GPUs with what readSim says.
+// simulatedNVML returns a mock NVML library with eight GPUs whose faults come from readSim.
 func simulatedNVML() nvml.Interface {
 	machine := dgxa100.New()
 	lib := &mock.Interface{
@@ -98,7 +98,7 @@ func simulatedNVML() nvml.Interface {
 	return lib
 }
 
-// simGPU is a GPU with the slices that it has now.
+// simGPU returns simulated GPU i with its current MIG slices.
 func simGPU(machine *server.Server, i int) nvml.Device {
 	d := &machine.Devices[i].(*server.Device).Device
 	d.GetUUIDFunc = func() (string, nvml.Return) { return fmt.Sprintf("GPU-simulated-%d", i), nvml.SUCCESS }
@@ -130,7 +130,8 @@ func simGPU(machine *server.Server, i int) nvml.Device {
 	return d
 }
 
-// sim is an agent's half against a real child with the simulated NVML, with a clock of its own.
+// sim is a test harness that runs the agent's prober and poller, on a fake clock, against a real
+// child process that uses the simulated NVML library.
 type sim struct {
 	t     *testing.T
 	path  string
@@ -138,7 +139,7 @@ type sim struct {
 	watch *device.Poller
 	nv    *nvmlProber
 	clock time.Time
-	ids   []string // of the GPUs, by number
+	ids   []string // device IDs, by GPU number
 }
 
 func newSim(t *testing.T) *sim {
@@ -181,13 +182,14 @@ func (s *sim) set(change func(*simState)) {
 	}
 }
 
-// look is one probe, fifteen seconds after the one before.
+// look advances the clock by 15 seconds, polls once and returns the devices.
 func (s *sim) look() []*pb.Device {
 	s.clock = s.clock.Add(15 * time.Second)
 	return s.watch.Poll(context.Background()).Devices
 }
 
-// text writes devices by their number, health and index: 3 ok at 2.
+// text formats each device as its GPU number, its health unless OK, and its index if that differs
+// from the number. An example is "6 failed at 1".
 func (s *sim) text(devices []*pb.Device) string {
 	var out []string
 	for _, d := range devices {
@@ -215,9 +217,9 @@ func (s *sim) want(what, want string) {
 
 const allWell = "0, 1, 2, 3, 4, 5, 6, 7"
 
-// TestSimulatedOutage: for 60 s every call of NVML fails. The devices turn stale at the second
-// look, and heal at the first that succeeds.
-func TestSimulatedOutage(t *testing.T) {
+// TestNVMLOutageMarksGPUsStaleUntilRecovery makes every NVML call fail for 60 seconds. The devices
+// must become stale at the second failed probe and recover at the first successful probe.
+func TestNVMLOutageMarksGPUsStaleUntilRecovery(t *testing.T) {
 	s := newSim(t)
 	s.set(func(x *simState) { x.Outage = true })
 	s.want("after 15 s", allWell)
@@ -226,7 +228,7 @@ func TestSimulatedOutage(t *testing.T) {
 		s.want(fmt.Sprintf("after %d s", second), stale)
 	}
 	s.set(func(x *simState) { x.Outage = false })
-	for range 8 { // the child is started again after a pause that has grown, and listens anew
+	for range 8 { // The child restarts after a backoff and subscribes to events again.
 		if s.text(s.look()) == allWell {
 			return
 		}
@@ -234,9 +236,9 @@ func TestSimulatedOutage(t *testing.T) {
 	s.want("long after the outage", allWell)
 }
 
-// TestSimulatedXIDs: errors are heard once, in order and of the right GPU, also after the set
-// of GPUs has changed and after a restart of the child.
-func TestSimulatedXIDs(t *testing.T) {
+// TestXIDEventsAreDeliveredOnceAndInOrder checks that each XID error is reported once, in order and
+// for the right GPU, even after the set of GPUs changes or the child restarts.
+func TestXIDEventsAreDeliveredOnceAndInOrder(t *testing.T) {
 	s := newSim(t)
 	hear := func(want ...simXID) {
 		t.Helper()
@@ -264,9 +266,10 @@ func TestSimulatedXIDs(t *testing.T) {
 	hear(simXID{7, 94})
 }
 
-// TestSimulatedVanishedGPU: a GPU that does not answer, and one that is no longer counted, are
-// shown failed; the others are untouched, at whatever index they are now.
-func TestSimulatedVanishedGPU(t *testing.T) {
+// TestLostAndVanishedGPUsAreReportedAsFailed checks that a GPU is reported as failed if it stops
+// responding or NVML no longer lists it. The other GPUs must stay healthy even if their indexes
+// change.
+func TestLostAndVanishedGPUsAreReportedAsFailed(t *testing.T) {
 	s := newSim(t)
 	s.set(func(x *simState) { x.Lost = []int{3} })
 	s.want("a lost GPU", "0, 1, 2, 3 failed, 4, 5, 6, 7")
@@ -280,8 +283,7 @@ func TestSimulatedVanishedGPU(t *testing.T) {
 	s.want("all lost", "0 failed, 1 failed, 2 failed, 3 failed, 4 failed, 5 failed, 6 failed, 7 failed")
 }
 
-// TestSimulatedFirstLook: a GPU that is lost already when the agent starts hides no other.
-func TestSimulatedFirstLook(t *testing.T) {
+func TestGPULostAtStartupDoesNotHideOtherGPUs(t *testing.T) {
 	s := newSim(t)
 	s.nv.stopChild()
 	s.nv.knownGPUs = nil
@@ -291,14 +293,15 @@ func TestSimulatedFirstLook(t *testing.T) {
 	s.want("when it answers", allWell)
 }
 
-// TestSimulatedReorder: UUIDs are what a device is known by; where it is listed means nothing.
-func TestSimulatedReorder(t *testing.T) {
+// TestGPUsKeepIdentityWhenIndexesChange checks that the prober identifies a GPU by its UUID and not
+// by its NVML index.
+func TestGPUsKeepIdentityWhenIndexesChange(t *testing.T) {
 	s := newSim(t)
 	s.set(func(x *simState) { x.Order = []int{7, 6, 5, 4, 3, 2, 1, 0} })
 	s.want("reversed", "7 at 0, 6 at 1, 5 at 2, 4 at 3, 3 at 4, 2 at 5, 1 at 6, 0 at 7")
 	s.set(func(x *simState) { x.Lost = []int{6} })
 	s.want("and one lost", "7 at 0, 6 failed at 1, 5 at 2, 4 at 3, 3 at 4, 2 at 5, 1 at 6, 0 at 7")
-	// Now a GPU answers at the index of the lost one, whose own index is not known any more.
+	// Another GPU now responds at the lost GPU's index, so the lost GPU's index is unknown.
 	s.set(func(x *simState) { x.Order = []int{6, 7, 5, 4, 3, 2, 1, 0} })
 	devices := s.look()
 	seen := map[string]bool{}
@@ -318,8 +321,9 @@ func TestSimulatedReorder(t *testing.T) {
 	}
 }
 
-// TestSimulatedReshaping: slices come and go with their GPU's shape, and none is missed as vanished.
-func TestSimulatedReshaping(t *testing.T) {
+// TestRemovedMIGSlicesAreNotReportedAsVanished checks that the inventory follows a GPU's
+// repartitioning, and does not report the removed slices as failed devices.
+func TestRemovedMIGSlicesAreNotReportedAsVanished(t *testing.T) {
 	s := newSim(t)
 	const rest = ", 1, 2, 3, 4, 5, 6, 7"
 	shape := func(want string, slices ...string) {
@@ -343,9 +347,9 @@ func TestSimulatedReshaping(t *testing.T) {
 	}
 }
 
-// TestSimulatedHang: a child that hangs in the driver is killed, the devices turn stale, and a
-// new child heals them.
-func TestSimulatedHang(t *testing.T) {
+// TestNVMLHangMarksGPUsStaleUntilChildRestart checks that a child that hangs in the driver is
+// killed, and that the devices are stale until a new child responds.
+func TestNVMLHangMarksGPUsStaleUntilChildRestart(t *testing.T) {
 	s := newSim(t)
 	child := s.nv.child.cmd.Process.Pid
 	s.nv.within(300 * time.Millisecond)

@@ -11,7 +11,8 @@ import (
 	"llmos/agent/device"
 )
 
-// host makes the files of a fixture: lines `path = text` and `path -> target`.
+// host builds a fake root file system from a fixture. A fixture line is either `path = text` for a
+// file or `path -> target` for a symlink.
 func host(t *testing.T, fixture string) string {
 	t.Helper()
 	root := t.TempDir()
@@ -46,7 +47,7 @@ func host(t *testing.T, fixture string) string {
 	return root
 }
 
-// listed writes what a prober finds as text.
+// listed probes p and formats the devices as text, one per line.
 func listed(t *testing.T, p device.Prober) string {
 	t.Helper()
 	devices, err := p.Probe(context.Background())
@@ -67,7 +68,7 @@ func listed(t *testing.T, p device.Prober) string {
 	return strings.Join(out, "\n")
 }
 
-func TestProbers(t *testing.T) {
+func TestSysfsProbersFindOnlyOwnVendorDevices(t *testing.T) {
 	for _, c := range []struct {
 		fixture string
 		make    func(root string) device.Prober
@@ -94,7 +95,8 @@ func TestProbers(t *testing.T) {
 		if got := listed(t, c.make(host(t, c.fixture))); got != c.want {
 			t.Errorf("%s:\n%s\nwant\n%s", c.fixture, got, c.want)
 		}
-		// A host with none of it, such as one of Apple's, whose kernel has no such files at all.
+		// The prober must find nothing on another vendor's host, or on a host without sysfs such as
+		// a Mac.
 		for _, other := range []string{"", "intel", "amd-mi300x", "tpu"} {
 			if other != c.fixture && !(other == "intel" && strings.HasPrefix(c.fixture, "intel")) {
 				if got := listed(t, c.make(host(t, other))); got != "" {
@@ -105,8 +107,9 @@ func TestProbers(t *testing.T) {
 	}
 }
 
-// TestPartsOfAMD: each part of a divided GPU is a device, with its own ID, file and share of the memory.
-func TestPartsOfAMD(t *testing.T) {
+// TestAMDPartitionsAreListedAsSeparateDevices checks that each partition of an AMD GPU has its own
+// ID, device file and share of the memory.
+func TestAMDPartitionsAreListedAsSeparateDevices(t *testing.T) {
 	a := NewAMDProber(host(t, "amd-mi300x-cpx"))
 	lines := strings.Split(listed(t, a), "\n")
 	if len(lines) != 16 {
@@ -130,7 +133,7 @@ func TestPartsOfAMD(t *testing.T) {
 	}
 }
 
-func TestUseOfAMD(t *testing.T) {
+func TestAMDUsageReportsProcessesAndMetrics(t *testing.T) {
 	use, err := NewAMDProber(host(t, "amd-mi300x")).Usage(context.Background())
 	if err != nil {
 		t.Fatal(err)
@@ -151,7 +154,7 @@ func TestUseOfAMD(t *testing.T) {
 	}
 }
 
-func TestAMDThatMayNotBeRead(t *testing.T) {
+func TestAMDProbeFailsWithoutKFDProperties(t *testing.T) {
 	root := host(t, "amd-mi300x")
 	if err := os.Remove(filepath.Join(root, kfdNodes, "1/properties")); err != nil {
 		t.Fatal(err)

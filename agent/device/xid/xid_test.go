@@ -8,13 +8,15 @@ import (
 	"testing"
 )
 
-// usualActions are what xids.txt says follows from NVIDIA's advice.
+// usualActions maps each of NVIDIA's recommendations to the default llmos action, as xids.txt
+// documents.
 var usualActions = map[string]Action{"restart app": ActionStopTask, "ignore": ActionIgnore, "reset": ActionNeedsReset, "reboot": ActionDrainNode,
 	"support": ActionDrainDevice, "workflow": ActionDrainDevice, "none": ActionIgnore, "check": ActionDrainDevice, "update": ActionDrainDevice}
 
-// TestXIDTable: every code that NVIDIA lists has a row, and what is not as NVIDIA's advice has it says why.
-func TestXIDTable(t *testing.T) {
-	const listed = 172 // by the catalogue of October 2025
+// TestXIDTableIsCompleteAndExplainsDeviations checks that the table has a row for every XID that
+// NVIDIA lists, and that each row that deviates from NVIDIA's advice has a rationale.
+func TestXIDTableIsCompleteAndExplainsDeviations(t *testing.T) {
+	const listed = 172 // according to NVIDIA's XID catalog of October 2025
 	if len(builtinEntries()) != listed {
 		t.Errorf("%d codes, want %d", len(builtinEntries()), listed)
 	}
@@ -41,10 +43,10 @@ func TestXIDTable(t *testing.T) {
 	}
 }
 
-// TestXIDsOfASecondSource: the codes by what NVIDIA's own NVSentinel does about them
-// (distros/kubernetes/nvsentinel/charts/gpu-health-monitor/xiderrorsmapping.csv). Later entries of the catalogue
-// say otherwise of 108 and 160.
-func TestXIDsOfASecondSource(t *testing.T) {
+// TestXIDAdviceMatchesNVSentinel compares the table with the mapping in NVIDIA's NVSentinel
+// (distros/kubernetes/nvsentinel/charts/gpu-health-monitor/xiderrorsmapping.csv). Later versions of
+// NVIDIA's catalog give different advice for XIDs 108 and 160.
+func TestXIDAdviceMatchesNVSentinel(t *testing.T) {
 	for advice, codes := range map[string][]uint32{
 		"restart app": {8, 11, 13, 25, 31, 32, 39, 40, 41, 60, 68, 69, 70, 71, 72, 75, 76, 77, 80, 82, 83, 84, 85, 86, 88, 89, 94, 96, 97, 98, 99, 100, 101, 102,
 			103, 104, 105, 126, 127, 128, 129, 130, 131, 132, 133, 134, 135, 139},
@@ -64,7 +66,7 @@ func TestXIDsOfASecondSource(t *testing.T) {
 	}
 }
 
-func TestXIDRowsThatAreNotUnderstood(t *testing.T) {
+func TestMalformedXIDTableRowsAreRejected(t *testing.T) {
 	for _, line := range []string{"1 | reset | needs reset | a", "2-1 | reset | needs reset | a |", "x | reset | needs reset | a |", "1 | reset | explode | a |"} {
 		if _, _, _, err := parseBuiltinLine(line); err == nil {
 			t.Errorf("%q is read", line)
@@ -72,7 +74,7 @@ func TestXIDRowsThatAreNotUnderstood(t *testing.T) {
 	}
 }
 
-func TestXIDActionsOfAnOperator(t *testing.T) {
+func TestParseOverridesReplacesXIDActions(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "xid.yaml")
 	if err := os.WriteFile(path, []byte("# ours\n---\n79: needs reset  # we reset them over IPMI\n31: \"restart-task\"\n\n777=ignore\nunknown: ignore\n"), 0o600); err != nil {
 		t.Fatal(err)
