@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-func TestFinished(t *testing.T) {
+func TestFinishedSaveDetectionAndNameRules(t *testing.T) {
 	base := time.Unix(1_000_000, 0)
 	at := func(s int) time.Time { return base.Add(time.Duration(s) * time.Second) }
 	file := Entry{Name: "step-1.pt", ChangeTime: at(8), WriteTime: at(8), Shape: Shape{1, 1000}}
@@ -92,7 +92,7 @@ func TestFinished(t *testing.T) {
 	}
 }
 
-// task is a working directory and a store.
+// task is a test fixture with a task's working directory and a checkpoint store.
 type task struct {
 	t     testing.TB
 	dir   string
@@ -145,10 +145,10 @@ func (t *task) mustTake(path string) Ref {
 	return ref
 }
 
-// object is the folder of content.
+// object returns the directory in which the store keeps the content with digest d.
 func (s *Store) object(d Digest) string { return filepath.Join(s.dir, "objects", d.String()) }
 
-// carry copies content to another store, chunk by chunk.
+// carry copies content to another store, one chunk at a time.
 func carry(t *testing.T, from, to *Store, d Digest) {
 	t.Helper()
 	source, err := from.Open(d)
@@ -172,7 +172,7 @@ func carry(t *testing.T, from, to *Store, d Digest) {
 	}
 }
 
-// tree reads a folder as path -> mode and content.
+// tree returns the mode and content of every entry under dir, keyed by path.
 func tree(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	out := map[string]string{}
@@ -201,8 +201,9 @@ func tree(t *testing.T, dir string) map[string]string {
 	return out
 }
 
-// TestThereAndBack takes checkpoints, carries them to another store, and stages them there.
-func TestThereAndBack(t *testing.T) {
+// TestCheckpointRoundTripsThroughSecondStore stores checkpoints, copies them to a second store,
+// stages them from that store and compares the result with the original files.
+func TestCheckpointRoundTripsThroughSecondStore(t *testing.T) {
 	k := newTask(t)
 	k.write("ckpt/step-5/model.bin", "weights")
 	k.write("ckpt/step-5/opt/state", strings.Repeat("m", 3<<20))
@@ -222,7 +223,7 @@ func TestThereAndBack(t *testing.T) {
 		far := newStore(t, t.TempDir())
 		carry(t, k.store, far, ref.Digest)
 		destDir := filepath.Join(t.TempDir(), "resume")
-		for range 2 { // the second in the place of the first
+		for range 2 { // The second staging replaces the first.
 			got, err := far.Stage(context.Background(), ref.Digest, destDir, -1, -1)
 			if err != nil || got != filepath.Join(destDir, filepath.Base(path)) {
 				t.Fatalf("staged at %s: %v", got, err)
@@ -240,8 +241,9 @@ func TestThereAndBack(t *testing.T) {
 	}
 }
 
-// TestRefused names what cannot be a checkpoint in whole sentences, and leaves nothing of it.
-func TestRefused(t *testing.T) {
+// TestInvalidCheckpointPathsAreRejected checks that the store rejects each path that cannot be a
+// checkpoint with a clear error, and leaves no partial content behind.
+func TestInvalidCheckpointPathsAreRejected(t *testing.T) {
 	k := newTask(t)
 	outside := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(outside, []byte("secret"), 0o644); err != nil {
@@ -262,11 +264,11 @@ func TestRefused(t *testing.T) {
 	link(filepath.Dir(outside), "out")
 	link("missing", "ckpt/d/dangling")
 	for path, want := range map[string]string{
-		"ckpt/a":     "a/passwd is a symbolic link out of the working directory",
-		"ckpt/b":     "b is a symbolic link out of the working directory",
-		"ckpt/c":     "c/up is a symbolic link to a folder that is not part of it",
-		"out/secret": "secret is a symbolic link out of the working directory",
-		"ckpt/none":  "there is no ckpt/none in the working directory",
+		"ckpt/a":     "a/passwd is a symbolic link that points outside the working directory",
+		"ckpt/b":     "b is a symbolic link that points outside the working directory",
+		"ckpt/c":     "c/up is a symbolic link to a directory outside the stored directory",
+		"out/secret": "secret is a symbolic link that points outside the working directory",
+		"ckpt/none":  "ckpt/none does not exist in the working directory",
 	} {
 		if _, err := k.take(path); !errors.Is(err, ErrRejected) || err.Error() != ErrRejected.Error()+": "+want {
 			t.Errorf("%s: %v, want %s", path, err, want)
@@ -287,12 +289,12 @@ func TestRefused(t *testing.T) {
 	if _, err := ScanDir(k.root, "shut", nil); os.Getuid() > 0 && (!errors.Is(err, ErrRejected) || !strings.Contains(err.Error(), "the folder shut may not be read; chmod u+rwx opens it")) {
 		t.Errorf("a folder that may not be read: %v", err)
 	}
-	for _, pipe := range []string{"ckpt/step-7", "ckpt/commands"} { // only one is called as a checkpoint
+	for _, pipe := range []string{"ckpt/step-7", "ckpt/commands"} { // Only one pipe is named like a checkpoint.
 		if err := syscall.Mkfifo(filepath.Join(k.dir, pipe), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if w, err := WatchRenames(k.root, "ckpt/step-7"); err == nil { // neither waits for who writes into the pipe
+	if w, err := WatchRenames(k.root, "ckpt/step-7"); err == nil { // Neither call may block on the pipe.
 		w.Close()
 	}
 	if _, err := ScanDir(k.root, "ckpt/step-7", nil); !errors.Is(err, ErrRejected) {
@@ -302,7 +304,9 @@ func TestRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !slices.ContainsFunc(seen, func(s Entry) bool { return s.Name == "step-7" && s.RejectReason == "it is neither a file nor a folder" }) {
+	if !slices.ContainsFunc(seen, func(s Entry) bool {
+		return s.Name == "step-7" && s.RejectReason == "the checkpoint is not a regular file or a directory"
+	}) {
 		t.Errorf("a pipe is not refused: %+v", seen)
 	}
 	for _, s := range seen {
@@ -323,8 +327,9 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// TestBroken truncates and changes what a store holds: whoever reads it is told, and gets nothing.
-func TestBroken(t *testing.T) {
+// TestCorruptContentIsDetectedAndNotStaged truncates or modifies stored content. A reader must get
+// an error and no data.
+func TestCorruptContentIsDetectedAndNotStaged(t *testing.T) {
 	ctx := context.Background()
 	for _, damage := range []struct {
 		name string
@@ -355,8 +360,9 @@ func TestBroken(t *testing.T) {
 	}
 }
 
-// TestStoreSurvives opens a store again as a crash may leave it.
-func TestStoreSurvives(t *testing.T) {
+// TestStoreRecoversAfterCrash reopens a store whose directory is in a state that a crash can leave
+// behind.
+func TestStoreRecoversAfterCrash(t *testing.T) {
 	k := newTask(t)
 	k.write("s-1", "one")
 	k.write("s-2", "two")
@@ -370,7 +376,7 @@ func TestStoreSurvives(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.RemoveAll(k.store.object(two.Digest)); err != nil { // its ref is of nothing now
+	if err := os.RemoveAll(k.store.object(two.Digest)); err != nil { // The ref now points to missing content.
 		t.Fatal(err)
 	}
 	stray := Digest{1}
@@ -386,7 +392,7 @@ func TestStoreSurvives(t *testing.T) {
 	if got := s.Refs(); len(got) != 2 || got[0] != same || got[1] != one {
 		t.Errorf("the store holds %v", got)
 	}
-	if remaining := tree(t, s.dir); len(remaining) != 3+2+1+2 { // three folders, two refs, one content of two files
+	if remaining := tree(t, s.dir); len(remaining) != 3+2+1+2 { // three directories, two refs, and one object with two files
 		t.Errorf("left: %v", remaining)
 	}
 	s.DropRef(one.Key)
@@ -402,8 +408,9 @@ func TestStoreSurvives(t *testing.T) {
 	}
 }
 
-// TestWatch sees a rename at once, and that what was renamed is gone or another.
-func TestWatch(t *testing.T) {
+// TestWatchRenamesTracksRenamedEntries checks that the watcher reports a rename immediately, and
+// forgets an entry that is then removed or replaced.
+func TestWatchRenamesTracksRenamedEntries(t *testing.T) {
 	k := newTask(t)
 	k.write("ckpt/x.tmp", "x")
 	w, err := WatchRenames(k.root, "ckpt")

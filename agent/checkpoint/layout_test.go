@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// tensors is a file as torch.save writes it: a zip archive, which begins with a pickle.
+// tensors returns a file in the format of torch.save: a zip archive whose first entry is a pickle.
 func tensors(t testing.TB, pickle string) string {
 	t.Helper()
 	var buf bytes.Buffer
@@ -29,7 +29,7 @@ func tensors(t testing.TB, pickle string) string {
 	return buf.String()
 }
 
-// one looks at the only entry of a folder.
+// one scans dir and returns its only entry.
 func (t *task) one(dir string) Entry {
 	t.t.Helper()
 	seen, err := ScanDir(t.root, dir, nil)
@@ -44,16 +44,17 @@ func killedAfter(s Entry, d time.Duration) Evidence {
 	return Evidence{Task: TaskInterrupted, Now: s.LastChange().Add(d)}
 }
 
-// TestKilledInTheMiddle writes a checkpoint file after file, as each framework does, and kills the task in the middle of
-// each file and behind it: it is taken from the file on that makes it whole, and never before.
-func TestKilledInTheMiddle(t *testing.T) {
+// TestFrameworkCheckpointIsStoredOnlyWhenComplete writes a checkpoint file by file, in each
+// framework's layout, and simulates a kill during and after each file. The checkpoint must count as
+// finished only once its last required file is complete.
+func TestFrameworkCheckpointIsStoredOnlyWhenComplete(t *testing.T) {
 	torch, state := tensors(t, "weights"), "{\n  \"best_metric\": null,\n  \"log_history\": [\n    {\n      \"step\": 10\n    }\n  ],\n  \"global_step\": 10\n}\n"
 	for _, c := range []struct {
 		name   string
 		folder string
 		step   int64
 		files  []string
-		after  time.Duration // for which the task lived on behind the last file
+		after  time.Duration // how long the task keeps running after it writes the last file
 	}{
 		{"Trainer", "checkpoint-10", 10, []string{"config.json", "generation_config.json", "model.safetensors", "tokenizer.json", "training_args.bin",
 			"optimizer.pt", "scheduler.pt", "rng_state.pth", "trainer_state.json"}, 0},
@@ -90,8 +91,9 @@ func TestKilledInTheMiddle(t *testing.T) {
 	}
 }
 
-// TestFilesInPlace: a file of PyTorch's shows whether it is whole, and one of Lightning's which step it is of.
-func TestFilesInPlace(t *testing.T) {
+// TestTorchFileRevealsCompletenessAndStep checks that a truncated PyTorch file does not count as
+// finished, and that the step is read from a Lightning checkpoint's content.
+func TestTorchFileRevealsCompletenessAndStep(t *testing.T) {
 	lightning := func(step string) string {
 		return tensors(t, "\x80\x02}q\x00(X\x05\x00\x00\x00epochq\x01K\x03X\x0b\x00\x00\x00global_stepq\x02"+step+"X\x19\x00\x00\x00pytorch-lightning_versionq\x03")
 	}

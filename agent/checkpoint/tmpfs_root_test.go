@@ -10,8 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestOrphans: the folder of an agent that does not run goes only when its data folder is gone for sure.
-func TestOrphans(t *testing.T) {
+// TestOrphanedTmpfsDirIsRemovedOnlyIfDataDirIsGone checks that a stopped agent's tmpfs directory is
+// deleted only when that agent's data directory has definitely been deleted.
+func TestOrphanedTmpfsDirIsRemovedOnlyIfDataDirIsGone(t *testing.T) {
 	for _, c := range []struct {
 		name, mounts string
 		idle         time.Duration

@@ -211,9 +211,9 @@ func modelObjects() map[string]string {
 	return map[string]string{"model/a": alphabet, "model/b": alphabet[5:], "model/c/d": alphabet[10:]}
 }
 
-// TestImportFromFaultySource checks that an import yields one complete version of the source. An
+// TestImportFromFaultySourceYieldsOneVersion checks that an import yields one complete version of the source. An
 // import may fail only if the objects under a prefix change.
-func TestImportFromFaultySource(t *testing.T) {
+func TestImportFromFaultySourceYieldsOneVersion(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs hundreds of imports")
 	}
@@ -250,7 +250,7 @@ func TestImportFromFaultySource(t *testing.T) {
 	}
 }
 
-func TestImportResumesToTheFullLength(t *testing.T) {
+func TestImportResumesToFullLength(t *testing.T) {
 	useMockS3(t)
 	for _, ranges := range []string{"ignored", "capped", "capped without size", "early", "late", "invalid", "as 200"} {
 		for _, isS3 := range []bool{false, true} {
@@ -271,7 +271,7 @@ func TestImportResumesToTheFullLength(t *testing.T) {
 	}
 }
 
-func TestImportNamesChangedObject(t *testing.T) {
+func TestImportErrorNamesChangedObject(t *testing.T) {
 	useMockS3(t)
 	// The requests are a listing, the only object and the second listing.
 	for want, script := range map[string][]misbehavior{
@@ -311,7 +311,7 @@ func TestImportAbandonsStalledResponses(t *testing.T) {
 	}
 }
 
-func TestImportRetryLimits(t *testing.T) {
+func TestImportGivesUpAfterRetryLimit(t *testing.T) {
 	useMockS3(t)
 	for name, c := range map[string]struct {
 		then     misbehavior
@@ -337,7 +337,7 @@ func TestImportRetryLimits(t *testing.T) {
 	}
 }
 
-func TestImportContinuesWhileItProgresses(t *testing.T) {
+func TestImportKeepsRetryingWhileMakingProgress(t *testing.T) {
 	data := strings.Repeat(alphabet, 2)
 	s := newFaultySource(map[string]string{"a": data}, misbehavior{}, slices.Repeat([]misbehavior{{Body: "broken", Range: "capped"}}, 2*maxDownloadAttempts)...)
 	defer s.Close()

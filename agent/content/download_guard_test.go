@@ -71,7 +71,7 @@ func blockedReason(t *testing.T, client *http.Client, address string) string {
 func TestProxiedTargetIsRejectedBeforeConnecting(t *testing.T) {
 	const (
 		linkLocal = "169.254.0.9 is a link-local address"
-		ownHost   = " is an address of the node itself, which takes the role operator at /"
+		ownHost   = " is an address of the node itself; downloading from the node requires the operator role for the whole cluster (/)"
 		notation  = " is neither a host name nor an IP address in standard notation"
 	)
 	client, proxy := newProxiedClient(t, rejectOwnHostAddr)
@@ -99,7 +99,7 @@ func TestProxiedRedirectIsChecked(t *testing.T) {
 	}
 }
 
-func TestProxyOnTheNodeIsExemptOnlyAsProxy(t *testing.T) {
+func TestLocalProxyIsAllowedAsProxyButNotAsTarget(t *testing.T) {
 	client, proxy := newProxiedClient(t, rejectOwnHostAddr)
 	if got := blockedReason(t, client, "http://files.test/file"); got != "" {
 		t.Errorf("a request through the proxy was rejected: %s", got)

@@ -17,8 +17,9 @@ import (
 	"llmos/transport/objstore"
 )
 
-// TestFile fetches over a connection that breaks, through redirects, with its sum and its bounds.
-func TestFile(t *testing.T) {
+// TestHTTPImportResumesAndEnforcesChecksumAndLimits downloads a file through redirects and over a
+// connection that breaks, and checks that the checksum and the limits are enforced.
+func TestHTTPImportResumesAndEnforcesChecksumAndLimits(t *testing.T) {
 	data := strings.Repeat("0123456789", 10_000)
 	corruptErr := false
 	mux := http.NewServeMux()
@@ -31,7 +32,7 @@ func TestFile(t *testing.T) {
 		} else {
 			w.Header().Set("Content-Length", strconv.Itoa(len(data)))
 		}
-		if !corruptErr { // half of it, the first time
+		if !corruptErr { // The first response breaks off halfway.
 			corruptErr = true
 			_, _ = w.Write([]byte(data[:len(data)/2]))
 			panic(http.ErrAbortHandler)
@@ -72,7 +73,7 @@ func TestFile(t *testing.T) {
 	}
 }
 
-func TestLinkLocal(t *testing.T) {
+func TestRejectLinkLocalAddr(t *testing.T) {
 	for address, refused := range map[string]bool{"169.254.169.254:80": true, "[fe80::1]:80": true, "127.0.0.1:80": false, "10.0.0.1:443": false} {
 		if err := rejectLinkLocalAddr(netip.MustParseAddrPort(address).Addr()); (err != nil) != refused {
 			t.Errorf("%s: %v", address, err)
@@ -80,14 +81,15 @@ func TestLinkLocal(t *testing.T) {
 	}
 }
 
-func TestShown(t *testing.T) {
+func TestRedactURLRemovesCredentialsAndQuery(t *testing.T) {
 	if got := redactURL("https://user:secret@host/a/b?signature=secret"); got != "https://host/a/b" {
 		t.Error(got)
 	}
 }
 
-// TestBucket fetches what lies below a prefix, and the one object that is called so.
-func TestBucket(t *testing.T) {
+// TestS3ImportFetchesPrefixOrSingleObject imports all objects under a prefix, and a single object
+// by its exact key.
+func TestS3ImportFetchesPrefixOrSingleObject(t *testing.T) {
 	location := fakes3.NewBucket(t)
 	store, err := objstore.Open(location)
 	if err != nil {
@@ -122,8 +124,9 @@ func TestBucket(t *testing.T) {
 	}
 }
 
-// TestKeys: every key that S3 allows arrives, or the import fails by its name.
-func TestKeys(t *testing.T) {
+// TestS3ImportHandlesUnusualObjectKeys checks that each valid S3 key is either imported or causes
+// an error that names the key.
+func TestS3ImportHandlesUnusualObjectKeys(t *testing.T) {
 	all := map[string]string{"img (1).jpg": "a", "café.txt": "b", ".gitattributes": "c", "a+b=c&d%20e?f#g": "d", "deep/ x /'y\".bin": "e", "日本/*": "f", "empty": "", "folder/": ""}
 	objects := map[string]string{"set one-more": "x"}
 	for key, text := range all {
@@ -148,8 +151,8 @@ func TestKeys(t *testing.T) {
 			t.Errorf("%s holds %q: %v", key, got, err)
 		}
 	}
-	for key, says := range map[string]string{"a//b": `object "set/a//b" cannot be a file`, "../b": `object "set/../b" cannot be a file`, "file/below": `object "set/file" cannot be a file: there are others below`,
-		"f/": `object "set/f/" has the name of a folder, and 1 bytes`, strings.Repeat("n", 256): "no file can be called by"} {
+	for key, says := range map[string]string{"a//b": `object "set/a//b" cannot be a file`, "../b": `object "set/../b" cannot be a file`, "file/below": `cannot create a file for object "set/file": there are others below`,
+		"f/": `object "set/f/" has a directory name, but contains 1 bytes`, strings.Repeat("n", 256): "no file can be called by"} {
 		dir := t.TempDir()
 		_, err := download(t.Context(), downloadRequest{URL: at(fakes3.NewBucketWithObjects(t, map[string]string{"set/file": "x", "set/" + key: "y"}), "set"), maxBytes: 100}, dir)
 		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID || !strings.Contains(err.Error(), says) {
@@ -161,12 +164,13 @@ func TestKeys(t *testing.T) {
 	}
 }
 
-// TestGoesOn: a download that broke off goes on only while the file is the one that it began with.
-func TestGoesOn(t *testing.T) {
+// TestDownloadResumesOnlyIfFileIsUnchanged checks that an interrupted download resumes only if the
+// remote file has not changed since the download began.
+func TestDownloadResumesOnlyIfFileIsUnchanged(t *testing.T) {
 	texts := []string{strings.Repeat("old", 100_000), strings.Repeat("new!", 90_000)}
 	for _, c := range []struct {
 		name, etag, changed string
-		replaced            bool // between the tries
+		replaced            bool // whether the file is replaced between the attempts
 		from                string
 	}{
 		{"the same", `"1"`, "", false, "bytes=150000-"},
@@ -200,7 +204,7 @@ func TestGoesOn(t *testing.T) {
 					_, _ = w.Write([]byte(text[:150_000]))
 					panic(http.ErrAbortHandler)
 				}
-				http.ServeContent(w, r, "", changed, strings.NewReader(text)) // it knows If-Range
+				http.ServeContent(w, r, "", changed, strings.NewReader(text)) // ServeContent implements If-Range.
 			}))
 			dir := t.TempDir()
 			_, err := download(t.Context(), downloadRequest{retrier: instantRetrier(), URL: server.URL + "/f", maxBytes: 1 << 20}, dir)

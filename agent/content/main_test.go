@@ -15,7 +15,8 @@ import (
 
 var quiet = slog.New(slog.DiscardHandler)
 
-// rig is a vault that fetches from other vaults of the test, and what it has told the servers.
+// rig is a test harness for one Manager. The Manager fetches content directly from other Managers
+// in the test, and the rig records the reports that it sends to the servers.
 type rig struct {
 	vault  *Manager
 	others map[string]*Manager // by node ID
@@ -35,7 +36,7 @@ func newRig(t *testing.T) *rig {
 	return r
 }
 
-// said gives what the servers were told, and has them record it.
+// said returns the reports sent since the last call, and acknowledges them as the servers would.
 func (r *rig) said() []*pb.CheckpointReport {
 	sent := r.sent
 	r.sent = nil
@@ -43,7 +44,7 @@ func (r *rig) said() []*pb.CheckpointReport {
 	return sent
 }
 
-// fetch copies content from the first of the other vaults that has it.
+// fetch copies content from the first of the other nodes' Managers that has it.
 func (r *rig) fetch(ctx context.Context, through string, p FetchRequest) error {
 	err := error(fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no node answers"))
 	for _, from := range p.FallbackSources {

@@ -14,7 +14,7 @@ import (
 	"llmos/transport/swarm"
 )
 
-// aVault is a vault of another node, with a checkpoint of a key in it.
+// aVault returns a Manager that represents another node and stores one checkpoint under key.
 func aVault(t *testing.T, key checkpoint.Key, content string) (*Manager, *pb.Checkpoint) {
 	t.Helper()
 	v, err := NewManager(ManagerOptions{Dir: t.TempDir(), Report: func(*pb.CheckpointReport) {}, Log: quiet})
@@ -57,9 +57,10 @@ func sources(ids ...string) (out []*pb.CheckpointSource) {
 
 var oneKey = checkpoint.Key{Job: "j-1", Epoch: 1, Step: 5}
 
-// TestHoldings follows what the servers want held: copies are fetched and reported, what is recorded
-// and not wanted goes, what is not recorded yet stays.
-func TestHoldings(t *testing.T) {
+// TestManagerReconcilesStoreWithWantedHoldings checks that the Manager fetches and reports the
+// replicas that the servers request, deletes acknowledged content that is no longer listed, and
+// keeps unacknowledged content.
+func TestManagerReconcilesStoreWithWantedHoldings(t *testing.T) {
 	r := newRig(t)
 	v := r.vault
 	other, far := aVault(t, checkpoint.Key{Job: "far-1", Epoch: 2, Step: 9}, "far")
@@ -87,7 +88,8 @@ func TestHoldings(t *testing.T) {
 	if refs := v.Store.Refs(); len(refs) != 1 || refs[0].Job != "far-1" {
 		t.Errorf("held: %v", refs)
 	}
-	// What the servers believe to be here and is not is told, and fetched if it can be.
+	// If the servers list content that this node lacks, the node reports the loss and tries to
+	// fetch the content.
 	v.Store.DropRef(checkpoint.Key{Job: "far-1", Epoch: 2, Step: 9})
 	v.fetchMissingHoldings(context.Background())
 	if got := r.said(); len(got) != 1 || !got[0].Lost {
@@ -99,8 +101,9 @@ func TestHoldings(t *testing.T) {
 	}
 }
 
-// TestWhatIsNotWantedAnyMoreIsNotFetched: the list changes during a fetch, and nothing is remembered of copies that have left it.
-func TestWhatIsNotWantedAnyMoreIsNotFetched(t *testing.T) {
+// TestReplicaRemovedFromHoldingsIsNotFetched changes the holdings list during a fetch. The Manager
+// must neither fetch the removed replicas nor keep retry state for them.
+func TestReplicaRemovedFromHoldingsIsNotFetched(t *testing.T) {
 	v := newRig(t).vault
 	_, older := aVault(t, oneKey, "older")
 	_, newer := aVault(t, checkpoint.Key{Job: "j-1", Epoch: 1, Step: 6}, "newer")
@@ -121,9 +124,10 @@ func TestWhatIsNotWantedAnyMoreIsNotFetched(t *testing.T) {
 	}
 }
 
-// TestListOlderThanAnswer: memory is also tidied by the clock, which may strike between the servers' answer to a save and the list that
-// knows of it.
-func TestListOlderThanAnswer(t *testing.T) {
+// TestStaleHoldingsListKeepsNewMemoryCheckpoint covers the periodic cleanup of the memory tier. The
+// cleanup can run after the servers acknowledge a save but before a holdings list includes that
+// save.
+func TestStaleHoldingsListKeepsNewMemoryCheckpoint(t *testing.T) {
 	r := newRig(t)
 	v := r.vault
 	v.SetWantedHoldings(&pb.Holdings{})
@@ -145,8 +149,7 @@ func TestListOlderThanAnswer(t *testing.T) {
 	v.memory.CollectGarbage()
 }
 
-// TestHopeless tells answers that stay from those that may change.
-func TestHopeless(t *testing.T) {
+func TestFetchErrorsAreClassifiedAsPermanentOrTransient(t *testing.T) {
 	gone := fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "gone")
 	away := fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "away")
 	for _, c := range []struct {

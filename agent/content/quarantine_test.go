@@ -8,7 +8,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// refuse has the servers answer that they do not know ref, and then omit ref from the holdings.
+// refuse simulates servers that reject ref as unknown and then omit ref from the holdings list.
 func (r *rig) refuse(ref checkpoint.Ref) {
 	r.vault.reportStored(ref)
 	r.vault.MarkAcked(r.sent, refToProto(ref))
@@ -16,7 +16,7 @@ func (r *rig) refuse(ref checkpoint.Ref) {
 	r.vault.SetWantedHoldings(&pb.Holdings{})
 }
 
-func TestQuarantineSurvivesARestartAndExpires(t *testing.T) {
+func TestQuarantineSurvivesRestartAndExpires(t *testing.T) {
 	r := newRig(t)
 	ref := takeInto(t, r.vault.Store, oneKey, "weights")
 	r.refuse(ref)
@@ -52,7 +52,7 @@ func TestUnknownCheckpointInMemoryIsQuarantinedOnDisk(t *testing.T) {
 	v.memory.CollectGarbage()
 }
 
-func TestAdoptedContentLeavesTheQuarantine(t *testing.T) {
+func TestAdoptedContentLeavesQuarantine(t *testing.T) {
 	r := newRig(t)
 	ref := takeInto(t, r.vault.Store, oneKey, "weights")
 	r.refuse(ref)
@@ -62,7 +62,7 @@ func TestAdoptedContentLeavesTheQuarantine(t *testing.T) {
 	}
 }
 
-func TestNewSessionReportsUnlistedContentBeforeDeletingIt(t *testing.T) {
+func TestNewSessionReportsUnlistedContentBeforeDeletion(t *testing.T) {
 	r := newRig(t)
 	ref := takeInto(t, r.vault.Store, oneKey, "weights")
 	r.vault.reportStored(ref)
@@ -74,7 +74,7 @@ func TestNewSessionReportsUnlistedContentBeforeDeletingIt(t *testing.T) {
 	}
 }
 
-func TestQuarantineKeepsTheNewestStepsOfARank(t *testing.T) {
+func TestQuarantineKeepsNewestStepsPerRank(t *testing.T) {
 	r := newRig(t)
 	for step := range int64(maxQuarantinedSteps + 2) {
 		r.refuse(takeInto(t, r.vault.Store, checkpoint.Key{Job: "j-1", Epoch: 1, Step: step}, "weights"))

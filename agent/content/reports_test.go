@@ -11,9 +11,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestLossReportNamesTheCorruption truncates a replica. The first report must name the damage,
-// whichever goroutine sends the report.
-func TestLossReportNamesTheCorruption(t *testing.T) {
+// TestLossReportDescribesCorruption truncates a replica. The first loss report must describe the
+// damage, whichever goroutine sends the report.
+func TestLossReportDescribesCorruption(t *testing.T) {
 	for name, report := range map[string]func(*Manager, *pb.Checkpoint){
 		"repair loop": func(v *Manager, _ *pb.Checkpoint) { v.reportDamagedRefs() },
 		"second reader": func(v *Manager, c *pb.Checkpoint) {
@@ -39,7 +39,7 @@ func TestLossReportNamesTheCorruption(t *testing.T) {
 				t.Fatalf("Verify returned %v", err)
 			}
 			report(v, c)
-			const want = "the copy is corrupt: its content is not what its digest says: a file has 7 of 10 bytes"
+			const want = "the copy is corrupt: the content is corrupt: a file has 7 of 10 bytes"
 			if got := r.said(); len(got) != 1 || !got[0].Lost || got[0].Reason != want {
 				t.Errorf("the reports are %v; want one loss with the reason %q", got, want)
 			}

@@ -20,7 +20,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// The ways in which a script shows that a save is finished.
+// These constants name the ways in which a training script signals that a save is finished.
 const (
 	byRename   = "rename"
 	byMarker   = "marker"
@@ -29,7 +29,7 @@ const (
 	byNoSignal = "no signal"
 )
 
-// saveStyle is the way in which a script saves.
+// saveStyle describes how a simulated training script writes its checkpoints.
 type saveStyle struct {
 	signal   string
 	isDir    bool
@@ -42,8 +42,8 @@ type finishedSave struct {
 	files map[string]string // content by path within the entry
 }
 
-// savingScript plays a training script against a real saver and store. The test calls the saver
-// between the script's file operations, so no goroutine is involved.
+// savingScript simulates a training script that writes checkpoints for a real saver and store. The
+// test calls the saver between the script's file operations, so no goroutine is involved.
 type savingScript struct {
 	t          *rapid.T
 	style      saveStyle
@@ -90,8 +90,8 @@ func (s *savingScript) scan(pause time.Duration, ended bool) {
 	s.saver.scanAndStore(ended)
 }
 
-// interleave follows each file operation. The script may be killed or pause, and the agent may scan
-// or restart.
+// interleave runs after each file operation and draws a random event. The script may be killed or
+// pause, and the agent may scan or restart.
 func (s *savingScript) interleave() {
 	if s.killIn--; s.killIn == 0 {
 		panic(killed{})
@@ -149,7 +149,7 @@ func (s *savingScript) save(n int, step int64) {
 		if i > 0 {
 			s.interleave()
 		}
-		// Accelerate's files are zip archives, in which a cut is visible.
+		// Accelerate's files are zip archives, so truncation is detectable.
 		content := strings.Repeat(fmt.Sprintf("%s of save %d\n", file, n), 20)
 		if s.style.signal == byLayout {
 			content = "PK\x03\x04" + content + "PK\x05\x06" + strings.Repeat("\x00", 18)
@@ -282,10 +282,10 @@ func (s *savingScript) requireNewest(want int) {
 	}
 }
 
-// TestCheckpointIsOneFinishedSave draws how a script saves, where it pauses and where it is killed.
+// TestStoredCheckpointMatchesOneFinishedSave draws how a script saves, where it pauses and where it is killed.
 // Every stored checkpoint must be exactly one finished save of the step under which it is stored, and
 // the job must resume from the newest stored save.
-func TestCheckpointIsOneFinishedSave(t *testing.T) {
+func TestStoredCheckpointMatchesOneFinishedSave(t *testing.T) {
 	base := t.TempDir()
 	rapid.Check(t, func(t *rapid.T) {
 		dir, err := os.MkdirTemp(base, "")

@@ -8,9 +8,10 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestDivide: every file is in exactly one part, in order; no part is empty while there are files
-// enough; and none has more than its share and the largest file.
-func TestDivide(t *testing.T) {
+// TestShardAssignmentIsOrderedAndBalanced checks that files are assigned to shards in order, that
+// no shard is empty if there are enough files, and that no shard exceeds its fair share by more
+// than the largest file.
+func TestShardAssignmentIsOrderedAndBalanced(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		sizes := rapid.SliceOfN(rapid.Int64Range(0, 1000), 0, 40).Draw(t, "sizes")
 		parts := rapid.IntRange(1, 12).Draw(t, "parts")
@@ -40,7 +41,7 @@ func TestDivide(t *testing.T) {
 	})
 }
 
-func TestEven(t *testing.T) {
+func TestEqualSizedFilesAreShardedEvenly(t *testing.T) {
 	files := make([]inputFile, 8)
 	for i := range files {
 		files[i] = inputFile{Path: fmt.Sprint(i), Size: 100}
@@ -52,8 +53,9 @@ func TestEven(t *testing.T) {
 	}
 }
 
-// TestSafetensors divides the weights that the index lists, and gives everybody the rest.
-func TestSafetensors(t *testing.T) {
+// TestShardingSplitsOnlyIndexedSafetensorsFiles checks that the weight files listed in a
+// safetensors index are split across the shards, and that every shard receives all other files.
+func TestShardingSplitsOnlyIndexedSafetensorsFiles(t *testing.T) {
 	files := []inputFile{{"m/config.json", 10}, {"m/model-1.safetensors", 500}, {"m/model-2.safetensors", 500}, {"m/model-3.safetensors", 500},
 		{"m/model-4.safetensors", 300}, {"m/model.safetensors.index.json", 50}, {"m/tokenizer.json", 900}}
 	index := []byte(`{"metadata": {}, "weight_map": {"a": "model-1.safetensors", "b": "model-2.safetensors", "c": "model-2.safetensors",

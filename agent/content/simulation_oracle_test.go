@@ -18,8 +18,9 @@ import (
 	"llmos/transport/chunk"
 )
 
-// oracle checks the durability guarantees against the files on the nodes. The cluster owes its users
-// each job's last replicated step and every published artifact, until faults destroy all copies.
+// oracle checks the durability guarantees against the files on the nodes. The cluster must keep
+// each job's last replicated step and every published artifact, unless injected faults destroy all
+// copies.
 type oracle struct {
 	w          *world
 	replicated map[string]*state.SavedStep // last replicated step, by job ID
@@ -201,7 +202,8 @@ func (o *oracle) findIntactCopy(n *node, d chunk.Digest) bool {
 	return len(files) > 0
 }
 
-// checkContent checks that the cluster has not deleted the last intact copy of anything that it owes.
+// checkContent checks that the cluster has not deleted the last intact copy of any content that it
+// must keep.
 func (o *oracle) checkContent() {
 	if !o.w.oneIn(8) {
 		return
@@ -234,8 +236,8 @@ func (o *oracle) exceedsQuarantine(job string) bool {
 	return o.unlisted[job] && slices.ContainsFunc(slices.Collect(maps.Values(later)), func(n int) bool { return n >= content.MaxQuarantinedSteps })
 }
 
-// destroy runs a fault that destroys files. The cluster no longer owes an artifact without an intact
-// copy, or a step whose holders have no intact copy.
+// destroy runs a fault that destroys files. Afterwards the oracle no longer requires an artifact
+// without an intact copy, or a step whose holders have no intact copy.
 func (o *oracle) destroy(fault func()) {
 	o.requireContent()
 	fault()

@@ -33,7 +33,7 @@ const (
 	reproduceEvery = 8 // every eighth seed runs twice
 )
 
-func TestSimulation(t *testing.T) {
+func TestContentSurvivesSimulatedClusterFaults(t *testing.T) {
 	totals, seeds := map[string]int{}, 0
 	run := func(seed int64) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -175,7 +175,7 @@ func (w *world) now() time.Duration { return time.Since(w.start) }
 // oneIn returns true with a probability of 1/n.
 func (w *world) oneIn(n int) bool { return w.rng.IntN(n) == 0 }
 
-// every returns true in one tick per mean on average.
+// every returns true at random, on average once per mean interval of simulated time.
 func (w *world) every(mean time.Duration) bool { return w.oneIn(int(mean / tickInterval)) }
 
 func pick[T any](w *world, choices ...T) T { return choices[w.rng.IntN(len(choices))] }

@@ -48,7 +48,7 @@ func newSharedHost(t *testing.T) *sharedHost {
 	return h
 }
 
-func TestOutputsExcludeOtherTasks(t *testing.T) {
+func TestOutputCannotIncludeOtherTasksFiles(t *testing.T) {
 	for _, c := range []struct {
 		name, workdir, output string
 		wantStored            bool
@@ -76,7 +76,7 @@ func TestOutputsExcludeOtherTasks(t *testing.T) {
 	}
 }
 
-func TestCheckpointsExcludeOtherTasks(t *testing.T) {
+func TestCheckpointCannotIncludeOtherTasksFiles(t *testing.T) {
 	for _, c := range []struct{ name, workdir, path, announced string }{
 		{"checkpoint path", "", neighborDir, ""},
 		{"working directory", neighborDir, ".", ""},
@@ -113,7 +113,7 @@ func TestRetryLeavesOtherTasksUnchanged(t *testing.T) {
 	}
 }
 
-func TestOutputNeedsTheUsersPermission(t *testing.T) {
+func TestOutputRequiresTaskUserReadPermission(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
