@@ -8,8 +8,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestHosts: a task whose queue bounds its network is given addresses, and the name servers only where a host has a name.
-func TestHosts(t *testing.T) {
+// TestAllowedHostsFollowQueueNetworkPolicy checks the addresses that a task may reach if its queue
+// restricts the network. DNS servers are allowed only if an allowed host is given by name.
+func TestAllowedHostsFollowQueueNetworkPolicy(t *testing.T) {
 	s := Site{Host: "10.0.0.7"}
 	attempt := &pb.Attempt{RendezvousHost: "10.0.0.1:7301"}
 	for _, c := range []struct {

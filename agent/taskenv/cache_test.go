@@ -23,7 +23,7 @@ func cacheSite(t *testing.T, bytes int64) Site {
 	return Site{TasksDir: t.TempDir(), Caches: c}
 }
 
-// cacheFor prepares a task of a queue and gives where its libraries keep what they download.
+// cacheFor prepares a task in the given queue, and returns the task's download cache directory.
 func cacheFor(t *testing.T, s Site, id, queue string, env map[string]string) string {
 	t.Helper()
 	a := shellTask(t, id, "true")
@@ -38,7 +38,7 @@ func cacheFor(t *testing.T, s Site, id, queue string, env map[string]string) str
 	return spec.CacheDir
 }
 
-func TestCachesAreOfOneQueue(t *testing.T) {
+func TestDownloadCacheIsSharedOnlyWithinQueue(t *testing.T) {
 	s := cacheSite(t, gib)
 	vision := cacheFor(t, s, "j-1.e1.r0", "vision/detection", nil)
 	if again := cacheFor(t, s, "j-1.e2.r0", "vision/detection", nil); vision == "" || again != vision {
@@ -70,8 +70,9 @@ func TestCachesAreOfOneQueue(t *testing.T) {
 	}
 }
 
-// TestCachesAreTrimmed: the oldest go, each model as a whole, but nothing that a task uses or that a link leads to.
-func TestCachesAreTrimmed(t *testing.T) {
+// TestCacheTrimEvictsOldestUnusedModels checks that trimming deletes whole models, oldest first. It
+// must not touch a cache that a task is using or follow symlinks.
+func TestCacheTrimEvictsOldestUnusedModels(t *testing.T) {
 	const size = 1 << 20
 	s := cacheSite(t, 5*size/2)
 	outside := filepath.Join(t.TempDir(), "precious")

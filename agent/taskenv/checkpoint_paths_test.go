@@ -6,8 +6,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSavedInTheImage: where the node finds a checkpoint that a task in a container has named.
-func TestSavedInTheImage(t *testing.T) {
+func TestContainerCheckpointPathMapsToHostPath(t *testing.T) {
 	s := Site{TasksDir: "/data/tasks"}
 	const own = "/data/tasks/t/work/checkpoints"
 	for _, c := range []struct{ image, path, workdir, named, want string }{

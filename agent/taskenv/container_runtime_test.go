@@ -17,11 +17,12 @@ import (
 	"llmos/agent/exec/docker"
 )
 
-// playedEngine answers a shim as an engine that knows CDI, and runs what a container would as a process of this host, with the container's
-// variables and the device files that it would have. Real engines have no way to get a GPU into a container on a host without one.
+// playedEngine is a fake container runtime with CDI support. It runs each container's command as a
+// host process, with the container's environment and list of device files. A real runtime cannot
+// pass a GPU into a container on a host without GPUs.
 type playedEngine struct {
 	socket string
-	cdi    map[string][]string // device files that CDI brings, by the name of the device
+	cdi    map[string][]string // device files, by CDI device name
 
 	mu   sync.Mutex
 	made map[string]*played
@@ -29,7 +30,7 @@ type playedEngine struct {
 
 type played struct {
 	config docker.ContainerConfig
-	output chan net.Conn // holds the one that is attached
+	output chan net.Conn // holds the attached connection
 	ended  chan struct{}
 	code   int
 }
@@ -105,11 +106,12 @@ func (e *playedEngine) attach(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		return
 	}
-	e.of(r).output <- conn // before the shim hears that it is attached, and starts the container
+	e.of(r).output <- conn // before the shim learns that it is attached and starts the container
 	_, _ = io.WriteString(conn, "HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n")
 }
 
-// start runs the container's program to its end. One that holds what others share has none to run here.
+// start runs the container's program until it exits. The container that only holds a gang's shared
+// namespaces runs nothing in this fake.
 func (e *playedEngine) start(w http.ResponseWriter, r *http.Request) {
 	p := e.of(r)
 	var output net.Conn

@@ -12,8 +12,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// host writes the part of sysfs that a host has with so many NUMA nodes and cores of two threads each. As on most
-// hosts, the second threads are numbered after all of the first.
+// host writes the sysfs CPU topology of a host with numa NUMA nodes, each with perNode cores of two
+// threads. As on most hosts, the second threads are numbered after all of the first threads.
 func host(t testing.TB, dir string, numa, perNode int) {
 	t.Helper()
 	write := func(path, text string) {
@@ -43,7 +43,7 @@ func every() *unix.CPUSet {
 	return &set
 }
 
-func TestBeside(t *testing.T) {
+func TestCPUAffinityFollowsGPUNUMANode(t *testing.T) {
 	dir, one := t.TempDir(), t.TempDir()
 	host(t, dir, 2, 8)
 	host(t, one, 1, 8)
@@ -80,8 +80,9 @@ func TestBeside(t *testing.T) {
 	}
 }
 
-// TestNobodySharesACore: tasks that hold different GPUs run on different cores, and together on all of them.
-func TestNobodySharesACore(t *testing.T) {
+// TestTasksOnDifferentGPUsGetDisjointCores checks that tasks with different GPUs never share a
+// core, and that together they use all cores.
+func TestTasksOnDifferentGPUsGetDisjointCores(t *testing.T) {
 	hosts := map[[2]int]string{}
 	for _, size := range [][2]int{{2, 4}, {2, 7}, {4, 5}} {
 		hosts[size] = t.TempDir()

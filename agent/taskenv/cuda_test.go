@@ -12,31 +12,34 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file plays the drivers for a task: what CUDA and ROCm find of a host's GPUs from within, by their documents, and what
-// frameworks make of it. A task of TestGPUs runs it in place of a training.
+// This file simulates the GPU drivers inside a task. It models which GPUs CUDA and ROCm would find,
+// according to their documentation, and which GPU each framework would choose. The tasks of
+// TestTasksSeeOnlyGrantedGPUs run this code instead of a training program.
 
-// hostGPU is a GPU or a slice of one.
+// hostGPU is a GPU or a MIG slice.
 type hostGPU struct {
 	ID, File, Bus string
 	Slice         bool
 }
 
-// machine is what the task's program is told of the host: what the drivers know of themselves.
+// machine describes the host's GPUs to the task's program. A real driver would get this information
+// from the hardware.
 type machine struct {
 	Vendor string
-	GPUs   []hostGPU // in no order that a driver would have
-	Inside []string  // files that a container has; nil: it is a process, and sees all
+	GPUs   []hostGPU // deliberately not in any driver's order
+	Inside []string  // device files in the container; nil for a process task, which sees all
 }
 
-// seen is what the program tells.
+// seen is the result that the task's program reports to the test.
 type seen struct {
-	Opens   []string // files
-	Finds   []string // IDs, by the numbers that a program has for them
+	Opens   []string // device files that the program can open
+	Finds   []string // device IDs, in the order of the program's device indexes
 	Chooses map[string]string
 	Env     []string
 }
 
-// canOpen asks the kernel. Behind the test's device files is no driver, which the kernel finds only after it has allowed the task to ask.
+// canOpen reports whether the task may open a device file. The test's device files have no driver,
+// but the kernel checks access before it looks for the driver.
 func (m machine) canOpen(file string) bool {
 	if m.Inside != nil && !slices.Contains(m.Inside, file) {
 		return false
@@ -48,7 +51,7 @@ func (m machine) canOpen(file string) bool {
 	return err == nil || err == unix.ENXIO || err == unix.ENODEV
 }
 
-// look is the task's program; its argument is the machine.
+// look is the main function of the task's program. Its argument is a machine in JSON.
 func look(argument string) int {
 	var m machine
 	if err := json.Unmarshal([]byte(argument), &m); err != nil {
@@ -84,14 +87,15 @@ func look(argument string) int {
 	return 0
 }
 
-// cuda lists what a program finds, by the CUDA Programming Guide, "CUDA Environment Variables": an entry is a number in the order of
-// CUDA_DEVICE_ORDER, or the beginning of a UUID that fits one device alone; the first that is wrong hides all after it. Slices have UUIDs
-// and no numbers.
+// cuda returns the GPUs that a CUDA program would find, following "CUDA Environment Variables" in
+// the CUDA Programming Guide. An entry of CUDA_VISIBLE_DEVICES is an index in CUDA_DEVICE_ORDER or
+// a unique UUID prefix. An invalid entry hides all later entries. MIG slices have UUIDs but no
+// indexes.
 func cuda(open []hostGPU) (found []hostGPU) {
 	counted := slices.DeleteFunc(slices.Clone(open), func(g hostGPU) bool { return g.Slice })
 	slices.SortFunc(counted, func(a, b hostGPU) int { return strings.Compare(a.Bus, b.Bus) })
 	if os.Getenv("CUDA_DEVICE_ORDER") != "PCI_BUS_ID" {
-		slices.Reverse(counted) // the fastest first: any order at all
+		slices.Reverse(counted) // The default order, fastest first, can be any order.
 	}
 	list, set := os.LookupEnv("CUDA_VISIBLE_DEVICES")
 	if !set {
@@ -116,8 +120,9 @@ func cuda(open []hostGPU) (found []hostGPU) {
 	return found
 }
 
-// rocm lists what a program finds, by ROCm's "GPU isolation techniques": ROCR_VISIBLE_DEVICES chooses by number or UUID, and
-// HIP_VISIBLE_DEVICES, or else CUDA_VISIBLE_DEVICES, chooses by number among those.
+// rocm returns the GPUs that a ROCm program would find, following ROCm's "GPU isolation
+// techniques". ROCR_VISIBLE_DEVICES selects GPUs by index or UUID. HIP_VISIBLE_DEVICES, or else
+// CUDA_VISIBLE_DEVICES, then selects among those by index.
 func rocm(open []hostGPU) []hostGPU {
 	choose := func(among []hostGPU, names ...string) (found []hostGPU) {
 		for _, name := range names {
@@ -142,7 +147,8 @@ func rocm(open []hostGPU) []hostGPU {
 	return choose(choose(open, "ROCR_VISIBLE_DEVICES"), "HIP_VISIBLE_DEVICES", "CUDA_VISIBLE_DEVICES")
 }
 
-// frameworks notes which device each would take, as their sources have it in 2026: what is written here are their rules, in our words.
+// frameworks records which device each framework would choose. The rules are reimplemented from the
+// frameworks' source code as of 2026.
 func (s *seen) frameworks(m machine, open []hostGPU) {
 	device := func(n int, err error) string {
 		if err != nil || n < 0 || n >= len(s.Finds) {
@@ -150,7 +156,8 @@ func (s *seen) frameworks(m machine, open []hostGPU) {
 		}
 		return s.Finds[n]
 	}
-	// Scripts for DistributedDataParallel, and torchrun, which sets LOCAL_RANK where the task starts its own processes.
+	// DistributedDataParallel scripts use LOCAL_RANK. If the task starts its own processes,
+	// torchrun sets that variable.
 	local, set := os.LookupEnv("LOCAL_RANK")
 	if !set {
 		local = strconv.Itoa(len(s.Finds) - 1)
@@ -162,7 +169,8 @@ func (s *seen) frameworks(m machine, open []hostGPU) {
 	}
 	// SGLang's engine counts its tensor-parallel ranks up from --base-gpu-id, which is 0.
 	s.Chooses["SGLang"] = device(len(s.Finds)-1, nil)
-	// vLLM's Platform looks its last rank up in CUDA_VISIBLE_DEVICES, wants a number there, and asks NVML for the GPU of that number.
+	// vLLM looks up its last rank in CUDA_VISIBLE_DEVICES, requires an index there, and queries
+	// NVML for the GPU with that index.
 	list := os.Getenv("CUDA_VISIBLE_DEVICES")
 	if m.Vendor == vendorAMD || list == "" {
 		s.Chooses["vLLM"] = device(len(s.Finds)-1, nil)

@@ -13,7 +13,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// nodeOf gives a node with two GPUs of each vendor, one at each NUMA node, and a site on it.
+// nodeOf returns a Site and its node. The node has two GPUs of each vendor, one per NUMA node.
 func nodeOf(t *testing.T) (Site, *pb.Node) {
 	node := &pb.Node{Addr: "127.0.0.1:7000"}
 	for i := range int32(2) {
@@ -26,8 +26,9 @@ func nodeOf(t *testing.T) (Site, *pb.Node) {
 		Device: func(id string) *pb.Device { return append(findDevices(node, []string{id}), nil)[0] }}, node
 }
 
-// TestNumbersOfDevices: which variables the shim numbers, and what a task finds that can open its own device alone.
-func TestNumbersOfDevices(t *testing.T) {
+// TestVisibleDeviceIndexIsRelativeToTask checks which environment variables the shim converts to
+// device indexes, and their values for a task that can open only its own device.
+func TestVisibleDeviceIndexIsRelativeToTask(t *testing.T) {
 	for _, c := range []struct {
 		device, name string
 		change       func(*Site, *pb.Assignment)
@@ -65,8 +66,9 @@ func TestNumbersOfDevices(t *testing.T) {
 	}
 }
 
-// TestNeighboursOfAnOlderServer: one that does not say what the others hold gives a task its own device alone.
-func TestNeighboursOfAnOlderServer(t *testing.T) {
+// TestPeerGPUsAreExposedOnlyIfServerListsPeers checks that a rank gets the device files of its
+// local peers. An older server does not list those devices, and the rank then gets only its own.
+func TestPeerGPUsAreExposedOnlyIfServerListsPeers(t *testing.T) {
 	s, _ := nodeOf(t)
 	a := shellTask(t, first, "")
 	a.Role.Image, a.Attempt.WorldSize = "trainer", 2
@@ -74,7 +76,7 @@ func TestNeighboursOfAnOlderServer(t *testing.T) {
 	for _, c := range []struct{ neighbours, files, gang string }{
 		{"", "/dev/nvidia0", ""},
 		{"GPU-1", "/dev/nvidia0 /dev/nvidia1", "j-1.e1"},
-		{"GPU-0", "/dev/nvidia0", "j-1.e1"}, // two ranks with a part each
+		{"GPU-0", "/dev/nvidia0", "j-1.e1"}, // two ranks that share one GPU
 		{"gone", "/dev/nvidia0", "j-1.e1"},
 	} {
 		a.NeighbourDevices = strings.Fields(c.neighbours)
@@ -88,7 +90,7 @@ func TestNeighboursOfAnOlderServer(t *testing.T) {
 	}
 }
 
-func TestProcessorsBesideGPUs(t *testing.T) {
+func TestTaskIsPinnedToCPUsNearGPUs(t *testing.T) {
 	var all unix.CPUSet
 	if err := unix.SchedGetaffinity(0, &all); err != nil || !all.IsSet(0) {
 		t.Skip("processor 0 is not for this process")
@@ -123,8 +125,9 @@ func TestProcessorsBesideGPUs(t *testing.T) {
 	}
 }
 
-// TestNetworkOfRanks: the interface of the node's address, unless the job or the node's environment names another.
-func TestNetworkOfRanks(t *testing.T) {
+// TestNCCLAndGlooInterfaceMatchesNodeAddress checks that ranks use the network interface that has
+// the node's address, unless the job or the node's environment specifies another interface.
+func TestNCCLAndGlooInterfaceMatchesNodeAddress(t *testing.T) {
 	s, node := nodeOf(t)
 	a := shellTask(t, first, "")
 	names := func() string {
@@ -138,7 +141,7 @@ func TestNetworkOfRanks(t *testing.T) {
 	if got := names(); got != "lo =lo" {
 		t.Errorf("a rank: %q", got)
 	}
-	node.Addr = "192.0.2.1:7000" // of no host
+	node.Addr = "192.0.2.1:7000" // not an address of this host
 	if got := names(); got != " " {
 		t.Errorf("behind a NAT: %q", got)
 	}

@@ -7,8 +7,9 @@ import (
 	"llmos/agent/exec"
 )
 
-// TestReferences holds a task's command to the values that llmos chose, without a shell.
-func TestReferences(t *testing.T) {
+// TestEnvReferencesAreExpandedWithoutShell checks that references such as ${LLMOS_HOST} in a task's
+// command and environment are replaced with the values that llmos sets.
+func TestEnvReferencesAreExpandedWithoutShell(t *testing.T) {
 	env := []string{"HOME=/home/x", "RANK=1", "LLMOS_PORT_HTTP=20001", "LLMOS_HOST=127.0.0.1", "LLMOS_NODE_NAME=${RANK}",
 		"URL=http://${LLMOS_HOST}:${LLMOS_PORT_HTTP}/${HOME}", "LLMOS_INPUTS=/in"}
 	for _, c := range []struct {

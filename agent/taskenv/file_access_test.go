@@ -21,7 +21,7 @@ func newSiteInMountDir(t *testing.T) (Site, string) {
 	return Site{TasksDir: dir + "/agent/tasks", PrivatePaths: []string{dir + "/agent"}, Node: func() *pb.Node { return node }}, dir
 }
 
-func TestConfinedMountsExcludeTheAgentsDirectories(t *testing.T) {
+func TestConfinedMountsExcludeAgentDirectories(t *testing.T) {
 	s, dir := newSiteInMountDir(t)
 	for source, wantConfined := range map[string]bool{"/datasets": true, "": false, "/agent/tasks/other": false, "/link": false} {
 		for _, confined := range []bool{false, true} {
@@ -34,7 +34,7 @@ func TestConfinedMountsExcludeTheAgentsDirectories(t *testing.T) {
 	}
 }
 
-func TestContainerWorkdirStaysInTheAllowedDirectory(t *testing.T) {
+func TestContainerWorkdirCannotEscapeAllowedDirectory(t *testing.T) {
 	s, dir := newSiteInMountDir(t)
 	if err := os.Symlink(t.TempDir(), dir+"/datasets/outside"); err != nil {
 		t.Fatal(err)
@@ -52,7 +52,7 @@ func TestContainerWorkdirStaysInTheAllowedDirectory(t *testing.T) {
 	}
 }
 
-func TestImageFileOfAnotherTaskIsRejected(t *testing.T) {
+func TestImageFileInOtherTaskDirIsRejected(t *testing.T) {
 	s, dir := newSiteInMountDir(t)
 	for image, want := range map[string]error{"/datasets/image.sif": nil, "/link/other/image.sif": taskfs.ErrHidden} {
 		_, err := s.Prepare(&pb.Assignment{Task: &pb.Task{Id: "t-1.e1.r0"}, Role: &pb.RoleSpec{Image: dir + image}}, 1)
@@ -96,7 +96,7 @@ func TestReplaceableJobDirIsPinned(t *testing.T) {
 }
 
 // A job can be named so that its ID equals the name of an existing directory, such as imagenet-2012.
-func TestExistingDataIsNotGivenToAJob(t *testing.T) {
+func TestMakeJobDirDoesNotClaimExistingData(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(dir+"/data", nil, 0o600); err != nil {
 		t.Fatal(err)

@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// ofFramework is the assignment of rank 1 of 2.
+// ofFramework returns the assignment of rank 1 in a two-rank job that uses the framework f.
 func ofFramework(f pb.Framework) *pb.Assignment {
 	return &pb.Assignment{
 		Task:       &pb.Task{Id: "t-1.e2.r1", JobId: "t-1", Epoch: 2, Rank: 1, LocalRank: 1, Role: "worker", Index: 1},
@@ -18,8 +18,9 @@ func ofFramework(f pb.Framework) *pb.Assignment {
 	}
 }
 
-// TestFrameworks holds what each framework finds beside the plain variables.
-func TestFrameworks(t *testing.T) {
+// TestFrameworkSpecificEnvAndCommand checks each framework's command, and the environment variables
+// that the framework adds to the common ones.
+func TestFrameworkSpecificEnvAndCommand(t *testing.T) {
 	s := Site{TasksDir: "/data/tasks", Executable: "/usr/bin/llmos"}
 	plain := map[string]bool{}
 	for _, v := range s.buildEnv(ofFramework(pb.Framework_FRAMEWORK_UNSPECIFIED), 2) {
@@ -60,7 +61,7 @@ LLMOS_MPI_PEERS=[fd00::1]:20002,10.0.0.2:21001`, "/usr/bin/llmos mpi-task -- pyt
 		a := ofFramework(c.framework)
 		var got []string
 		for _, v := range s.buildEnv(a, 2) {
-			if !plain[v] && !strings.HasPrefix(v, "LOCAL_") { // these are in testdata/shapes.txt
+			if !plain[v] && !strings.HasPrefix(v, "LOCAL_") { // testdata/shapes.txt covers the LOCAL_ variables.
 				got = append(got, v)
 			}
 		}
@@ -73,8 +74,9 @@ LLMOS_MPI_PEERS=[fd00::1]:20002,10.0.0.2:21001`, "/usr/bin/llmos mpi-task -- pyt
 	}
 }
 
-// TestTorchrunAlone: a task alone meets nobody, and does not take torchrun's one default port.
-func TestTorchrunAlone(t *testing.T) {
+// TestSingleTaskTorchrunUsesStandaloneMode checks that a job with one task needs no rendezvous, and
+// so does not occupy torchrun's fixed default port.
+func TestSingleTaskTorchrunUsesStandaloneMode(t *testing.T) {
 	a := ofFramework(pb.Framework_FRAMEWORK_PYTORCH)
 	a.Task.Rank, a.Attempt = 0, &pb.Attempt{WorldSize: 1, RendezvousHost: "10.0.0.1"}
 	got := strings.Join(Site{}.buildEnv(a, 1), "\n")
@@ -83,8 +85,9 @@ func TestTorchrunAlone(t *testing.T) {
 	}
 }
 
-// TestTensorFlowRoles: an evaluator is told the cluster and is no part of it.
-func TestTensorFlowRoles(t *testing.T) {
+// TestTFConfigOmitsEvaluatorFromCluster checks that an evaluator's TF_CONFIG describes the cluster
+// but does not list the evaluator in it.
+func TestTFConfigOmitsEvaluatorFromCluster(t *testing.T) {
 	a := ofFramework(pb.Framework_FRAMEWORK_TENSORFLOW)
 	a.Task.Role, a.Task.Index = "evaluator", 0
 	a.Peers = []*pb.Peer{{Role: "chief", Host: "a", Port: 1}, {Role: "ps", Host: "b", Port: 2}, {Role: "worker", Host: "c", Port: 3},

@@ -17,7 +17,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestMain lets the test binary be the shim of its tasks, and their program.
+// TestMain lets the test binary act as the shim and as the program of the test's tasks.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "shim" {
 		os.Exit(exec.ShimMain(os.Args[2:]))
@@ -39,7 +39,7 @@ func write(t *testing.T, path, text string) {
 	}
 }
 
-// gpuHost is a host with ten GPUs, or ten slices of two.
+// gpuHost is a simulated host with ten GPUs, or with ten MIG slices on two GPUs.
 type gpuHost struct {
 	node    *pb.Node
 	machine machine
@@ -49,8 +49,8 @@ type gpuHost struct {
 	self    string
 }
 
-// hostOfGPUs makes the device files, by the numbers of NVIDIA's and of the kernel's graphics. On HGX boards the numbers of NVIDIA's files are
-// not in the order of the PCI bus.
+// hostOfGPUs creates a simulated host whose device files have the major numbers of NVIDIA or DRM
+// devices. As on HGX boards, the NVIDIA files are not numbered in PCI bus order.
 func hostOfGPUs(t *testing.T, kind string) *gpuHost {
 	t.Helper()
 	self, err := os.Executable()
@@ -88,7 +88,8 @@ func hostOfGPUs(t *testing.T, kind string) *gpuHost {
 	return h
 }
 
-// task gives one task of a job that has so many with so many GPUs each, of 4 processors for each GPU. Others hold the rest.
+// task returns the assignment of one rank of a job with the shape s. The task has 4 CPUs per GPU,
+// and other jobs have the remaining GPUs.
 func (h *gpuHost) task(s shape, rank int, image string) *pb.Assignment {
 	a := &pb.Assignment{Role: &pb.RoleSpec{Name: "worker", Count: int32(s.tasks)},
 		Attempt: &pb.Attempt{WorldSize: int32(s.tasks), RendezvousHost: "127.0.0.1", Counts: []int32{int32(s.tasks)}}}
@@ -120,7 +121,7 @@ func (h *gpuHost) task(s shape, rank int, image string) *pb.Assignment {
 	return a
 }
 
-// run starts the task as an agent does and gives what its program has seen.
+// run starts the task as an agent would, and returns what the task's program found.
 func (h *gpuHost) run(t *testing.T, a *pb.Assignment, localWorld int) (s seen) {
 	t.Helper()
 	spec, err := h.site.Prepare(a, localWorld)
@@ -146,9 +147,9 @@ func (h *gpuHost) run(t *testing.T, a *pb.Assignment, localWorld int) (s seen) {
 	return s
 }
 
-// TestGPUs holds what tasks see of a host's GPUs: which they can open, by which variables they find theirs, and which a framework
-// takes. Each finds the devices that it was granted and no others.
-func TestGPUs(t *testing.T) {
+// TestTasksSeeOnlyGrantedGPUs checks which GPUs a task can open, which environment variables select
+// them, and which GPU each framework chooses. Every task must find exactly its granted devices.
+func TestTasksSeeOnlyGrantedGPUs(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can hold tasks to devices")
 	}
@@ -168,7 +169,7 @@ func TestGPUs(t *testing.T) {
 					way := map[string]string{"": "process", "trainer": "container"}[image]
 					fmt.Fprintf(w, "%s\t%d x %d\t%s\t%d\t%s\t%s\t%s\t%s %s %s %s\n", kind, job.tasks, job.devices, way, rank, h.opened(s.Opens), told(s.Env), strings.Join(s.Finds, ","),
 						s.Chooses["PyTorch"], s.Chooses["Accelerate"], s.Chooses["SGLang"], s.Chooses["vLLM"])
-					variables.add(kind+", "+way, fmt.Sprintf("%d x %d", job.tasks, job.devices), s.Env, h.site.TasksDir) // the last rank's stay
+					variables.add(kind+", "+way, fmt.Sprintf("%d x %d", job.tasks, job.devices), s.Env, h.site.TasksDir) // The last rank's values overwrite the others.
 				}
 			}
 		}
@@ -178,7 +179,7 @@ func TestGPUs(t *testing.T) {
 	golden(t, "gpus.txt", "GPUs", b.String())
 }
 
-// opened numbers the GPUs of these files by the PCI bus.
+// opened returns the GPUs that have the given device files, as indexes in PCI bus order.
 func (h *gpuHost) opened(files []string) string {
 	var all []string
 	for _, g := range h.machine.GPUs {
@@ -195,9 +196,10 @@ func (h *gpuHost) opened(files []string) string {
 	return text
 }
 
-// TestGPUsOfATaskThatIsNotHeld: an agent without root's rights keeps no task from the GPUs of others, so its tasks are told the
-// numbers of the host; or UUIDs, where a GPU has failed and may be counted or not.
-func TestGPUsOfATaskThatIsNotHeld(t *testing.T) {
+// TestUnrestrictedTaskGetsHostGPUIndexes covers an agent without root, which cannot hide other
+// tasks' GPUs. Its tasks get host-wide indexes, or UUIDs if a failed GPU makes the indexes
+// unreliable.
+func TestUnrestrictedTaskGetsHostGPUIndexes(t *testing.T) {
 	h := hostOfGPUs(t, "NVIDIA")
 	h.driver = exec.NewDriver(exec.DriverConfig{Self: h.self, Args: []string{"shim"}, WarmShims: 1, Log: slog.New(slog.DiscardHandler)})
 	t.Cleanup(h.driver.Close)
@@ -212,7 +214,7 @@ func TestGPUsOfATaskThatIsNotHeld(t *testing.T) {
 	}
 }
 
-// told is the variable that chooses the devices.
+// told returns the entry of env that selects the visible GPUs.
 func told(env []string) string {
 	for _, v := range env {
 		if name, _, _ := strings.Cut(v, "="); name == cudaVisibleEnvVar || name == rocmVisibleEnvVar {
@@ -222,8 +224,8 @@ func told(env []string) string {
 	return "-"
 }
 
-// check wants the granted devices and no others, and that every framework takes one of them. vLLM takes no slice of a GPU
-// (vllm-project/vllm#41848).
+// check verifies that a task found exactly its granted devices, and that every framework chooses
+// one of them. vLLM does not support MIG slices (vllm-project/vllm#41848).
 func (h *gpuHost) check(t *testing.T, kind string, a *pb.Assignment, s seen) {
 	t.Helper()
 	if want := DeviceIDs(a); !slices.Equal(s.Finds, want) {

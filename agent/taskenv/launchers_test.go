@@ -8,8 +8,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestLaunchers: those that read no variables are told where their task stands, before what their user tells them.
-func TestLaunchers(t *testing.T) {
+// TestLauncherCommandsGetRankAndAddressFlags covers launchers that do not read environment
+// variables. The agent inserts the rank and rendezvous flags before the user's own flags.
+func TestLauncherCommandsGetRankAndAddressFlags(t *testing.T) {
 	const place = "--num-nodes=2 --node-rank=1 --main-address=fd00::1 --main-port=20000"
 	const shells = "--num-nodes=${WORLD_SIZE} --node-rank=${RANK} --main-address=${MASTER_ADDR} --main-port=${MASTER_PORT}"
 	shell := func(text string) []string { return []string{"/bin/sh", "-c", text} }

@@ -10,7 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestParseFolder(t *testing.T) {
+func TestParseMountDir(t *testing.T) {
 	for text, want := range map[string]string{
 		"/datasets": "/datasets", "/datasets/:ro": "/datasets ro", "datasets=/mnt/nfs:ro": "datasets /mnt/nfs ro", "/a=b": "/a=b",
 		"": "", "datasets": "", "=/x": "", "a/b=/x": "", "/a:/b": "",
@@ -24,13 +24,14 @@ func TestParseFolder(t *testing.T) {
 			t.Errorf("%q is %q (%v), want %q", text, got, err, want)
 		}
 	}
-	if err := CheckMountDirs([]*pb.HostFolder{{Path: "/no/such"}}); err == nil || !strings.Contains(err.Error(), "/no/such is not a folder of this node") {
+	if err := CheckMountDirs([]*pb.HostFolder{{Path: "/no/such"}}); err == nil || !strings.Contains(err.Error(), "/no/such is not a directory on this node") {
 		t.Errorf("a folder that is not there: %v", err)
 	}
 }
 
-// TestMounts: a container gets what the node's owner allows, and nothing to which a link in it leads.
-func TestMounts(t *testing.T) {
+// TestMountsAreLimitedToAllowedDirectories checks that a container can mount only the directories
+// that the node allows, and cannot escape them through a symlink.
+func TestMountsAreLimitedToAllowedDirectories(t *testing.T) {
 	dir := t.TempDir()
 	for _, name := range []string{"data/imagenet", "private", "data/more"} {
 		if err := os.MkdirAll(filepath.Join(dir, name), 0o755); err != nil {
@@ -70,7 +71,8 @@ func TestMounts(t *testing.T) {
 			t.Errorf("%s: %q (%v), want %q", c.source, got, err, c.want+c.says)
 		}
 	}
-	// What a task saves is looked for where it lies on the node, or where it is brought from its image.
+	// The agent looks for a task's saves in the mounted host directory, or else in the task's home,
+	// to which files from the image are copied.
 	home := exec.HomeDir(s.TaskDir("t-1.e1.r0"))
 	for workdir, want := range map[string]string{"": home, "/workspace": home, "/seen/run": dir + "/data/imagenet/run"} {
 		if got := s.Workdir(task(workdir, "sets/imagenet", "/seen")); got != want {

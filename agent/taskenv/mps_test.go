@@ -13,9 +13,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// control makes a folder in which a control daemon of MPS seems to listen.
+// control creates a directory that looks like the pipe directory of a running MPS control daemon.
 func control(t *testing.T) string {
-	dir, err := os.MkdirTemp("/tmp", "mps") // a test's own folder is closed above
+	dir, err := os.MkdirTemp("/tmp", "mps") // Other users cannot enter t.TempDir.
 	if err == nil {
 		t.Cleanup(func() { _ = os.RemoveAll(dir) })
 		err = errors.Join(os.Chmod(dir, 0o777), os.WriteFile(filepath.Join(dir, mpsControlPipe), nil, 0o666))
@@ -26,7 +26,7 @@ func control(t *testing.T) string {
 	return dir
 }
 
-func TestEnvironmentOfAPartUnderMPS(t *testing.T) {
+func TestFractionalGPUGetsMPSLimitsInEnv(t *testing.T) {
 	dir := control(t)
 	s := Site{TasksDir: t.TempDir(), MPSPipeDir: func() string { return dir }, Device: func(string) *pb.Device { return &pb.Device{MemoryBytes: 80 * gib} }}
 	of := func(grants ...*pb.DeviceGrant) string {
@@ -60,7 +60,7 @@ func TestEnvironmentOfAPartUnderMPS(t *testing.T) {
 	}
 }
 
-// mpsSite is a node on which an MPS listens, and whose tasks run as nobody unless they name a user.
+// mpsSite returns a node with an MPS pipe directory. Its tasks run as the user nobody by default.
 func mpsSite(t *testing.T) (s Site, dir string) {
 	if os.Geteuid() != 0 {
 		t.Skip("tasks of several users need root")
@@ -73,14 +73,15 @@ func assigned(user string, grants ...*pb.DeviceGrant) *pb.Assignment {
 	return &pb.Assignment{Task: &pb.Task{Id: "t-1"}, Role: &pb.RoleSpec{User: user, Env: map[string]string{}}, Allocation: &pb.Allocation{Devices: grants}}
 }
 
-// TestMPSServesOneUser has tasks of two users share a GPU: a server of MPS would let one of them wait for ever.
-func TestMPSServesOneUser(t *testing.T) {
+// TestMPSIsOfferedToOnlyOneUser shares a GPU between the tasks of two users. An MPS server accepts
+// only one user, so the other user's task would wait forever.
+func TestMPSIsOfferedToOnlyOneUser(t *testing.T) {
 	s, dir := mpsSite(t)
 	for _, c := range []struct {
 		name       string
 		a          *pb.Assignment
 		own        string
-		want, uses string // the variable, and the directory that a container would see
+		want, uses string // the environment variable, and the directory mounted in a container
 	}{
 		{"a part", assigned("", part("g", gib)), "", dir, dir},
 		{"a part, for the same user by name", assigned("nobody", part("g", gib)), "", dir, dir},
@@ -110,8 +111,9 @@ func TestMPSServesOneUser(t *testing.T) {
 	}
 }
 
-// TestPipesAreClosedToOthers has processes of two users look for the control daemon, once a task has a GPU.
-func TestPipesAreClosedToOthers(t *testing.T) {
+// TestMPSPipesAreHiddenFromOtherUsers checks that, once a task has a GPU, the task user can see the
+// MPS control pipe and another user cannot.
+func TestMPSPipesAreHiddenFromOtherUsers(t *testing.T) {
 	s, dir := mpsSite(t)
 	sees := func(uid uint32) bool {
 		cmd := exec.Command("test", "-e", filepath.Join(dir, mpsControlPipe))
@@ -128,7 +130,7 @@ func TestPipesAreClosedToOthers(t *testing.T) {
 	}
 }
 
-func TestPipeDirectoryOfMPS(t *testing.T) {
+func TestFindMPSPipeDirRequiresTrustedControlPipe(t *testing.T) {
 	t.Setenv(mpsPipeDirEnvVar, t.TempDir())
 	if got := FindMPSPipeDir(); got != "" {
 		t.Errorf("an empty directory is taken for MPS: %s", got)

@@ -10,7 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// clusters stands for JAX's classes, as jax/_src/clusters/cluster.py describes them.
+// clusters is a stub of JAX's cluster detection classes in jax/_src/clusters/cluster.py.
 const clusters = `class ClusterEnv:
     known = []
 
@@ -18,9 +18,9 @@ const clusters = `class ClusterEnv:
         cls.known.append(cls)
 `
 
-// TestJAXFindsTheOtherRanks: a program that imports JAX's classes finds one for llmos among them, and all else
-// as it would be.
-func TestJAXFindsTheOtherRanks(t *testing.T) {
+// TestJAXDiscoversRanksThroughClusterPlugin checks that importing JAX's cluster classes also
+// registers a class for llmos, and changes nothing else for the program.
+func TestJAXDiscoversRanksThroughClusterPlugin(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -47,7 +47,8 @@ func TestJAXFindsTheOtherRanks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The job's own folder comes first, and with it what Python is to import: the class is not there then.
+	// If the job's own directory takes precedence, Python imports the job's module instead, and the
+	// llmos class is not registered.
 	for _, c := range []struct{ path, want string }{
 		{filepath.Join(s.TaskDir(a.GetTask().GetId()), pythonDirName) + ":" + own, "by the job [fd00::1]:20000 [fd00::1]:7 4 3 False\n"},
 		{"", "by the job none\n"},
@@ -70,8 +71,7 @@ print(env.get_coordinator_address(), env.get_coordinator_address(9, "7"), env.ge
 	}
 }
 
-// TestPythonPath: an image has one of its own, which is not replaced unless the job is JAX's.
-func TestPythonPath(t *testing.T) {
+func TestImagePythonPathIsOverriddenOnlyForJAX(t *testing.T) {
 	for _, c := range []struct {
 		framework   pb.Framework
 		image, want string

@@ -15,10 +15,10 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write the tables in testdata")
 
-// shape is a number of tasks with so many devices each, four devices to a host.
+// shape is a job's number of tasks and of devices per task. Each host has four devices.
 type shape struct{ tasks, devices int }
 
-// last is the assignment of the shape's last task.
+// last returns the assignment of the last task of a job with this shape.
 func (s shape) last(f pb.Framework) *pb.Assignment {
 	rank := int32(s.tasks - 1)
 	a := &pb.Assignment{Framework: f,
@@ -38,14 +38,15 @@ func (s shape) last(f pb.Framework) *pb.Assignment {
 	return a
 }
 
-// TestShapes holds what tells a program its place, and who started it, for every framework and shape: a variable that is
-// there or missing changes what a program takes itself for.
-func TestShapes(t *testing.T) {
+// TestRankEnvMatchesGoldenFileForEveryJobShape checks the rank and launcher environment variables
+// for every framework and job shape. Frameworks infer their role from whether each variable is set.
+// Use -rewrite to update testdata/shapes.txt.
+func TestRankEnvMatchesGoldenFileForEveryJobShape(t *testing.T) {
 	shapes := []shape{{1, 1}, {1, 4}, {4, 1}, {2, 4}}
 	var b strings.Builder
 	b.WriteString("What the last task of a job finds, by the job's framework and its tasks x the devices of each.\n")
-	plain := map[string]bool{} // lines of the first table, which are not repeated
-	var names []string         // that it has
+	plain := map[string]bool{} // lines of the first table, which later tables omit
+	var names []string         // variable names in the first table
 	for _, f := range []pb.Framework{pb.Framework_FRAMEWORK_UNSPECIFIED, pb.Framework_FRAMEWORK_NONE, pb.Framework_FRAMEWORK_PYTORCH,
 		pb.Framework_FRAMEWORK_JAX, pb.Framework_FRAMEWORK_TENSORFLOW, pb.Framework_FRAMEWORK_MPI} {
 		title := "no framework"
@@ -87,7 +88,8 @@ func TestShapes(t *testing.T) {
 	golden(t, "shapes.txt", "Shapes", b.String())
 }
 
-// placeOf gives the variables of a shape's last task that say what it is, as they are shown.
+// placeOf returns the rank and launcher environment variables of a job's last task, formatted for
+// the golden file.
 func placeOf(t *testing.T, of shape, f pb.Framework) map[string]string {
 	alone := NewSoloPortAllocator(filepath.Join(t.TempDir(), "ports"), t.TempDir(), 0, 0)
 	defer alone.close()
@@ -113,8 +115,7 @@ func placeOf(t *testing.T, of shape, f pb.Framework) map[string]string {
 	return found
 }
 
-// TestReferencesToWhatIsLeftOut: a command that refers to LOCAL_RANK gets its value where the variable is left out.
-func TestReferencesToWhatIsLeftOut(t *testing.T) {
+func TestLocalRankReferenceExpandsEvenIfVariableIsUnset(t *testing.T) {
 	a := shape{1, 4}.last(pb.Framework_FRAMEWORK_UNSPECIFIED)
 	spec := exec.Spec{Command: []string{"python", "train.py", "--local_rank=${LOCAL_RANK}/${LOCAL_WORLD_SIZE}"}, Env: Site{}.buildEnv(a, 1)}
 	ExpandEnvReferences(&spec)

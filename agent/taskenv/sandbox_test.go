@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestRanksShareTheTemporaryDirectory(t *testing.T) {
+func TestLocalRanksShareTempDir(t *testing.T) {
 	s := Site{TasksDir: t.TempDir(), Attempts: &AttemptDirs{Dir: t.TempDir()}, ShortLinkDir: t.TempDir()}
 	prepare := func(id string, localWorld int) string {
 		spec, err := s.Prepare(shellTask(t, id, "true"), localWorld)
@@ -65,7 +65,7 @@ func TestOnlyPrivateJobDirectoriesAreHidden(t *testing.T) {
 	}
 }
 
-func TestIsolatedQueue(t *testing.T) {
+func TestIsolatedQueueTasksGetPrivateAttemptDirs(t *testing.T) {
 	node := &pb.Node{}
 	s := Site{TasksDir: t.TempDir(), Attempts: &AttemptDirs{Dir: t.TempDir()}, Node: func() *pb.Node { return node }}
 	prepare := func(id, image string) (exec.Spec, error) {
@@ -74,7 +74,7 @@ func TestIsolatedQueue(t *testing.T) {
 		return s.Prepare(a, 1)
 	}
 	for image, want := range map[string]string{
-		"":       "queue red is isolated, which requires an agent that runs as root on Linux 5.8 or later with cgroup v2; run `llmos agent --check` on the node",
+		"":       "queue red is isolated, which requires an agent that runs as root on Linux 5.8 or later with cgroup v2; on the node, run: llmos agent --check",
 		"debian": "queue red is isolated, and llmos cannot isolate Docker or Podman containers; run the image with Apptainer, or use another queue",
 	} {
 		if _, err := prepare("j-1.e1.r0", image); err == nil || err.Error() != want {

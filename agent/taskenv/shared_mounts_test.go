@@ -12,7 +12,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestMountOfTheSharedDirectoryHidesOtherJobs(t *testing.T) {
+func TestSharedDirMountHidesOtherJobs(t *testing.T) {
 	nfs, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {
 		t.Fatal(err)

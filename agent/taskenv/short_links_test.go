@@ -12,7 +12,8 @@ import (
 	"llmos/agent/exec/processsetup"
 )
 
-// shortSite is a node whose data folder has a path of 120 characters.
+// shortSite returns a node whose data directory has a 120-character path, so that its tasks need
+// short links.
 func shortSite(t *testing.T) Site {
 	t.Helper()
 	dir := t.TempDir()
@@ -29,8 +30,9 @@ func shortSite(t *testing.T) Site {
 	return s
 }
 
-// TestSocketsHaveRoom makes the deepest sockets that programs are known to make below TMPDIR and HOME.
-func TestSocketsHaveRoom(t *testing.T) {
+// TestShortPathsFitUnixSocketLimit creates the longest socket paths that known programs use under
+// TMPDIR and HOME.
+func TestShortPathsFitUnixSocketLimit(t *testing.T) {
 	s := shortSite(t)
 	spec, err := s.Prepare(shellTask(t, first, "true"), 1)
 	if err != nil {
@@ -57,8 +59,10 @@ func TestSocketsHaveRoom(t *testing.T) {
 	}
 }
 
-// TestShortLinks are there as long as their tasks run, also when somebody deletes old files; a place that is taken is left alone.
-func TestShortLinks(t *testing.T) {
+// TestShortLinksLastAsLongAsTask checks that a running task's short link is recreated if something
+// deletes it, and is removed when the task ends. A link that belongs to another task is left
+// unchanged.
+func TestShortLinksLastAsLongAsTask(t *testing.T) {
 	s := shortSite(t)
 	dir := s.TaskDir(first)
 	if _, err := s.Prepare(shellTask(t, first, "true"), 1); err != nil {
@@ -102,8 +106,9 @@ func TestShortLinks(t *testing.T) {
 	}
 }
 
-// TestTasksShareThePythonFolder: it is made again when somebody has deleted it, and no task is given it as its own.
-func TestTasksShareThePythonFolder(t *testing.T) {
+// TestSharedPythonDirIsRecreatedIfDeleted checks that all tasks share one directory for the agent's
+// Python module. The directory is recreated if it is deleted, and no task owns it.
+func TestSharedPythonDirIsRecreatedIfDeleted(t *testing.T) {
 	s := shortSite(t)
 	for _, id := range []string{first, "j-1.e1.r2"} {
 		spec, err := s.Prepare(shellTask(t, id, "true"), 1)

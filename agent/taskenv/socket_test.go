@@ -10,9 +10,10 @@ import (
 	"llmos/agent/exec/processsetup"
 )
 
-// TestSocketIsReached: the path that a task is told leads to its socket, also from its container; where none would be short
-// enough for a socket the task is told nothing.
-func TestSocketIsReached(t *testing.T) {
+// TestAPISocketPathIsUsableByTask checks that the socket path in a task's environment leads to the
+// task's API socket, also inside a container. If no path is short enough for a Unix socket, the
+// task gets no path.
+func TestAPISocketPathIsUsableByTask(t *testing.T) {
 	s := shortSite(t)
 	a := shellTask(t, first, "true")
 	a.Role.Image = "trainer"

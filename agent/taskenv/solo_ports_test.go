@@ -12,7 +12,8 @@ import (
 	"llmos/agent/exec"
 )
 
-// lonely makes a node with tasks, whose ports for tasks alone are the ten from first on.
+// lonely returns a SoloPortAllocator for the ten ports that start at first. The again function
+// simulates an agent restart, and begin creates a task.
 func lonely(t *testing.T, first int) (a *SoloPortAllocator, again func() *SoloPortAllocator, begin func(n int) string) {
 	t.Helper()
 	dir := t.TempDir()
@@ -33,7 +34,7 @@ func lonely(t *testing.T, first int) (a *SoloPortAllocator, again func() *SoloPo
 	}
 }
 
-// close ends the agent, as far as ports go.
+// close releases the allocator's port locks, as an agent's exit would.
 func (a *SoloPortAllocator) close() {
 	for _, g := range a.claims {
 		if g.lockFD != 0 {
@@ -42,7 +43,7 @@ func (a *SoloPortAllocator) close() {
 	}
 }
 
-// tenPorts finds ten free ports in a row, below those that Linux and other tests take.
+// tenPorts finds ten consecutive free ports below the ranges that Linux and other tests use.
 func tenPorts(t *testing.T) (first int) {
 	t.Helper()
 	for first = 4000; first < 11000; first += 10 {
@@ -60,8 +61,9 @@ func tenPorts(t *testing.T) (first int) {
 	return 0
 }
 
-// TestPortsOfTasksAlone: ten ports, of which the ledger has two, somebody's program one, and another agent's task one.
-func TestPortsOfTasksAlone(t *testing.T) {
+// TestSoloPortAllocatorSkipsPortsInUse allocates from ten ports. Two are in the range that the
+// servers allocate, an unrelated program uses one, and another agent's task has one.
+func TestSoloPortAllocatorSkipsPortsInUse(t *testing.T) {
 	first := tenPorts(t)
 	l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", first+3))
 	if err != nil {
@@ -86,7 +88,7 @@ func TestPortsOfTasksAlone(t *testing.T) {
 		take(a, id)
 	}
 	a.close()
-	a = again() // the agent is started again; its tasks live, and may not listen yet
+	a = again() // The agent restarts. Its tasks are running but may not be listening yet.
 	for n := range 3 {
 		take(a, begin(10+n))
 	}

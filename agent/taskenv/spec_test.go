@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestEnvironment(t *testing.T) {
+func TestTaskEnvCombinesJobAndLlmosVariables(t *testing.T) {
 	s := Site{NodeID: "n-1", NodeName: "host1", TasksDir: "/data/tasks", SharedDir: "/shared", TaskUser: "work", Executable: "/usr/bin/llmos"}
 	a := &pb.Assignment{
 		Task: &pb.Task{Id: "t-1.e2.r3", JobId: "t-1", Epoch: 2, Rank: 3, LocalRank: 1, Role: "worker", Index: 2},
@@ -75,8 +75,9 @@ PYTHONPATH=/data/tasks/t-1.e2.r3/python`
 	}
 }
 
-// A copy of an array knows its index and the others'; an older server tells only how many there are.
-func TestArrayEnvironment(t *testing.T) {
+// An array job's task gets its own index and the array's index range. An older server sends only
+// the count.
+func TestArrayJobEnvHasIndexAndRange(t *testing.T) {
 	for want, a := range map[string]*pb.Assignment{
 		"":                              {},
 		"INDEX=7 COUNT=3 MIN=3 MAX=10":  {ArrayIndex: 7, ArrayCount: 3, ArrayMin: 3, ArrayMax: 10},
@@ -91,8 +92,9 @@ func TestArrayEnvironment(t *testing.T) {
 	}
 }
 
-// A role's limits, devices and image reach the shim; an image has a PATH of its own unless the role sets one.
-func TestSpecOfATask(t *testing.T) {
+// The shim's spec contains the role's limits, devices and image. An image keeps its own PATH unless
+// the role sets one.
+func TestShimSpecHasLimitsDevicesAndImage(t *testing.T) {
 	s := Site{NodeID: "n-1", NodeName: "host1", TasksDir: t.TempDir(), HiddenDir: "/data", RuntimeSocket: "/run/e.sock", AllowedDevices: []string{"/dev/fuse"},
 		Device: func(id string) *pb.Device {
 			return map[string]*pb.Device{"GPU-a": {Id: "GPU-a", Path: "/dev/nvidia3"}}[id]
@@ -122,8 +124,9 @@ func TestSpecOfATask(t *testing.T) {
 	}
 }
 
-// TestWhoRunsAnImage: files are Apptainer's, and so is every image where no engine is.
-func TestWhoRunsAnImage(t *testing.T) {
+// TestImageRunsWithApptainerOrContainerRuntime checks that Apptainer runs image files, and runs all
+// images on a node without Docker or Podman.
+func TestImageRunsWithApptainerOrContainerRuntime(t *testing.T) {
 	const apptainer = "/usr/bin/apptainer"
 	for _, c := range []struct {
 		image, want, fault string
@@ -134,7 +137,7 @@ func TestWhoRunsAnImage(t *testing.T) {
 		{"/x.sif", apptainer, "", &pb.ContainerEngine{Socket: "/s", FileRunner: apptainer}},
 		{"python", apptainer, "", &pb.ContainerEngine{Kind: "apptainer", FileRunner: apptainer}},
 		{"python", "", "", nil},
-		{"/x.sif", "", "image /x.sif is a file, and node host1 has no Apptainer that could run it", &pb.ContainerEngine{Kind: "docker", Socket: "/s"}},
+		{"/x.sif", "", "image /x.sif is an image file, which requires Apptainer, but node host1 has no Apptainer", &pb.ContainerEngine{Kind: "docker", Socket: "/s"}},
 	} {
 		s := Site{NodeName: "host1", Node: func() *pb.Node { return &pb.Node{Engine: c.engine} }}
 		got, err := s.apptainerForImage(c.image)
@@ -144,9 +147,10 @@ func TestWhoRunsAnImage(t *testing.T) {
 	}
 }
 
-// The job's folder is made by the agent and given away by the shim: a node that finds it
-// between the two, or after a crash there, has to give it away as well.
-func TestJobFolderIsGivenAwayUntilItIs(t *testing.T) {
+// The agent creates the job's directory, and the shim transfers it to the task's user. An agent
+// that finds the directory between those steps, possibly after a crash, must request the transfer
+// too.
+func TestJobDirOwnershipTransferIsRetried(t *testing.T) {
 	s := Site{TasksDir: t.TempDir(), NodeName: "n1", SharedDir: t.TempDir()}
 	dirPath := filepath.Join(s.SharedDir, "j-1")
 	for _, id := range []string{first, second} {

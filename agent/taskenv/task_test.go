@@ -13,7 +13,7 @@ const (
 	second = "j-1.e2.r0"
 )
 
-// shellTask makes an assignment that runs a script.
+// shellTask returns an assignment that runs a shell script.
 func shellTask(t *testing.T, id, script string) *pb.Assignment {
 	t.Helper()
 	task := &pb.Task{Id: id, JobId: "j-1"}

@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// person gives an account of this host, other than root, that has a home folder of its own.
+// person returns a non-root account of this host that has its own home directory.
 func person(t *testing.T) (name, uid, home string) {
 	t.Helper()
 	table, err := os.ReadFile("/etc/passwd")
@@ -31,8 +31,9 @@ func person(t *testing.T) (name, uid, home string) {
 	return "", "", ""
 }
 
-// TestHome: the home folder of an account is for those whose account it is; every other task has one of its own.
-func TestHome(t *testing.T) {
+// TestAccountHomeIsUsedOnlyByAccountOwner checks that a task gets a Unix account's home directory
+// only if the job's owner owns that account. Every other task gets a private home directory.
+func TestAccountHomeIsUsedOnlyByAccountOwner(t *testing.T) {
 	name, uid, home := person(t)
 	s := Site{TasksDir: "/data/tasks"}
 	private := "/data/tasks/j-1.e1.r0/work"
@@ -67,8 +68,10 @@ func TestHome(t *testing.T) {
 	}
 }
 
-// TestTokenAtHome: a person's token of Hugging Face is found where they have left it, and what a killed task may leave behind stays with the task.
-func TestTokenAtHome(t *testing.T) {
+// TestHuggingFaceTokenIsReadFromAccountHome checks that a task that runs in its user's home
+// directory finds the user's Hugging Face token there. Files that a killed task could leave behind
+// stay in the task's directory.
+func TestHuggingFaceTokenIsReadFromAccountHome(t *testing.T) {
 	name, _, home := person(t)
 	s := Site{TasksDir: t.TempDir(), TaskUser: name}
 	a := &pb.Assignment{Task: &pb.Task{Id: "j-1.e1.r0"}, Role: &pb.RoleSpec{}, Standing: &pb.Standing{AtHome: true}}

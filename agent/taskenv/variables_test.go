@@ -11,7 +11,8 @@ import (
 	"text/tabwriter"
 )
 
-// sources say why a task with GPUs gets a variable: who reads it, and where that is written. One without a source is a mistake.
+// sources documents, for each environment variable of a GPU task, which software reads it and where
+// that is specified. A variable without an entry fails the test.
 var sources = map[string]string{
 	"PATH, HOME, USER, LANG, TMPDIR":             "POSIX.1-2017, Base Definitions, 8 Environment Variables",
 	"PYTHONUNBUFFERED, PYTHONPATH":               "Python, Command line and environment; agent/taskenv/DESIGN.md, JAX",
@@ -35,7 +36,8 @@ var sources = map[string]string{
 	"device 0 is the task's own, and the others are not visible": "NCCL, src/transport/p2p.cc: from CUDA 10.1 on peers need not be visible",
 }
 
-// table has the variables of a job's last task by the kind of its host and its way, by its shape, and by name.
+// table holds the environment of a job's last task. Its keys are the host kind with the run mode,
+// the job shape, and the variable name.
 type table map[string]map[string]map[string]string
 
 func (tb table) add(kind, job string, env []string, tasks string) {
@@ -44,7 +46,7 @@ func (tb table) add(kind, job string, env []string, tasks string) {
 		name, value, _ := strings.Cut(entry, "=")
 		found[name] = strings.NewReplacer(tasks, "TASKS", "process-", "", "container-", "").Replace(value)
 	}
-	if strings.HasPrefix(job, "1 x") { // on a port of its own
+	if strings.HasPrefix(job, "1 x") { // A single task gets a port that varies between runs.
 		found["MASTER_PORT"], found["PET_MASTER_PORT"] = "OWN", "OWN"
 	}
 	if tb[kind] == nil {
@@ -53,7 +55,8 @@ func (tb table) add(kind, job string, env []string, tasks string) {
 	tb[kind][job] = found
 }
 
-// write writes the first kind whole, and of the others the lines that differ, with the source of every variable.
+// write prints the full environment for the first host kind, and only the differences for the other
+// kinds. It includes the source of every variable.
 func (tb table) write(t *testing.T, b *strings.Builder) {
 	t.Helper()
 	known := map[string]bool{}
@@ -109,7 +112,7 @@ func (tb table) write(t *testing.T, b *strings.Builder) {
 	w.Flush()
 }
 
-// golden holds a text against its file, which -rewrite writes.
+// golden compares got with a golden file in testdata. With the -rewrite flag, it updates the file.
 func golden(t *testing.T, file, test, got string) {
 	t.Helper()
 	path := filepath.Join("testdata", file)

@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestVisibleDevices(t *testing.T) {
+func TestVisibleDevicesEnvDependsOnVendor(t *testing.T) {
 	devices := map[string]*pb.Device{
 		"GPU-n": {Vendor: "nvidia", Index: 3}, "GPU-a": {Vendor: "amd", Index: 1}, "amd-0000:05:00.0": {Vendor: "amd", Index: 2},
 		"intel-0000:1a:00.0": {Vendor: "intel", Index: 4}, "tpu-0000:00:04.0": {Vendor: "google", Index: 5},
