@@ -21,7 +21,8 @@ import (
 	"llmos/transport/datadir"
 )
 
-// cluster is one scripted server with a real authority, port and certificates.
+// cluster is a test cluster that consists of one scripted server with a real CA, listener and
+// certificates.
 type cluster struct {
 	pb.UnimplementedJoinServiceServer
 	*scripted
@@ -80,7 +81,7 @@ func (c *cluster) issue(csr []byte, role pb.MemberRole, member string) ([]byte, 
 	return c.authority.IssueCertificate(csr, transport.Identity{ClusterID: c.id, Role: role, MemberID: member}, []string{"127.0.0.1"}, time.Hour, time.Now())
 }
 
-// Join admits everybody: whom to admit is the server's business, and tested there.
+// Join admits every node. The server's own tests cover admission.
 func (c *cluster) Join(_ context.Context, r *pb.JoinRequest) (*pb.JoinResponse, error) {
 	der, err := c.issue(r.GetCsrDer(), r.GetRole(), r.GetMemberId())
 	if err != nil {
@@ -106,7 +107,8 @@ func (c *cluster) config(t *testing.T, dir string) Config {
 	return cfg
 }
 
-// launch runs an agent; stop ends it and checks that it ended well.
+// launch starts an agent. The returned stop function shuts the agent down and checks that it exited
+// without an error.
 func launch(t *testing.T, cfg Config) (a *Agent, stop func()) {
 	t.Helper()
 	a, err := New(cfg)
@@ -156,7 +158,7 @@ func readLogs(c *cluster, creds *transport.Credentials, addr string, req *pb.Rea
 	}
 }
 
-func TestAgentFromJoinToRestart(t *testing.T) {
+func TestAgentJoinsRunsTaskAndRestarts(t *testing.T) {
 	c := newCluster(t, "c-00000000000a")
 	dir := filepath.Join(t.TempDir(), "data")
 	a, stop := launch(t, c.config(t, dir))
@@ -177,7 +179,7 @@ func TestAgentFromJoinToRestart(t *testing.T) {
 	id := a.ID()
 	stop()
 
-	// The next run needs no token, is the same node, and finds the task.
+	// After a restart, the agent needs no join token, keeps its node ID and finds its task.
 	cfg := c.config(t, dir)
 	cfg.Token, cfg.Join = "", nil
 	a, _ = launch(t, cfg)
@@ -207,7 +209,8 @@ func TestAgentFromJoinToRestart(t *testing.T) {
 	checkLogAccess(t, c, a.Addr())
 }
 
-// checkLogAccess reads the ended task's log in other ways, and as other callers.
+// checkLogAccess reads a finished task's log with different request options and with other callers'
+// credentials.
 func checkLogAccess(t *testing.T, c *cluster, addr string) {
 	t.Helper()
 	if data, end, err := readLogs(c, c.creds, addr, &pb.ReadLogsRequest{TaskId: first, TailLines: 1}); err != nil || data != "three\n" || !end {
@@ -226,7 +229,7 @@ func checkLogAccess(t *testing.T, c *cluster, addr string) {
 	}
 }
 
-func TestDataDirectoryIsRefused(t *testing.T) {
+func TestAgentRejectsLockedOrForeignDataDir(t *testing.T) {
 	c, other := newCluster(t, "c-00000000000a"), newCluster(t, "c-00000000000b")
 	dir := filepath.Join(t.TempDir(), "data")
 	a, stop := launch(t, c.config(t, dir))
@@ -269,7 +272,7 @@ func TestDataDirectoryIsRefused(t *testing.T) {
 	}
 }
 
-func TestFirstStartNeedsAToken(t *testing.T) {
+func TestFirstStartRequiresJoinToken(t *testing.T) {
 	c := newCluster(t, "c-00000000000a")
 	cfg := c.config(t, t.TempDir())
 	cfg.Token = ""
@@ -284,7 +287,7 @@ func TestFirstStartNeedsAToken(t *testing.T) {
 	}
 }
 
-func TestConfigFaults(t *testing.T) {
+func TestInvalidConfigIsRejected(t *testing.T) {
 	for _, c := range []struct {
 		field  string
 		change func(*Config)
@@ -316,7 +319,7 @@ func TestConfigFaults(t *testing.T) {
 	}
 }
 
-func TestWhoRunsTasksAsRoot(t *testing.T) {
+func TestConfigRunsTasksAsRoot(t *testing.T) {
 	root := os.Geteuid() == 0
 	if got := (Config{}).RunsTasksAsRoot(); got != root {
 		t.Errorf("without a task user: %v, want %v", got, root)

@@ -12,7 +12,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// boxed makes a task of an image that an engine, played here, fetches as the answers say, one after another.
+// boxed returns an assignment for a container task. A fake container runtime responds to successive
+// image pulls with the given answers.
 func boxed(t *testing.T, r *rig, answers ...string) *pb.Assignment {
 	t.Helper()
 	l, err := net.Listen("unix", filepath.Join(t.TempDir(), "sock"))
@@ -43,8 +44,9 @@ func boxed(t *testing.T, r *rig, answers ...string) *pb.Assignment {
 	return a
 }
 
-// TestWhoIsToBlameIsReported: what the node has broken costs the job no retry, and what it has itself does.
-func TestWhoIsToBlameIsReported(t *testing.T) {
+// TestPullFailureBlamesNodeOrJob checks that a failed image pull uses up one of the job's retries
+// only if the job, and not the node, caused the failure.
+func TestPullFailureBlamesNodeOrJob(t *testing.T) {
 	for _, c := range []struct {
 		name, says, want string
 		blameless        bool
@@ -52,7 +54,7 @@ func TestWhoIsToBlameIsReported(t *testing.T) {
 		{"a full disk", "write /var/lib/docker/tmp/GetImageBlob1: no space left on device",
 			"node n1 has no room left for image r.example/a:1 (llmos removes only images that it has fetched and that nobody uses: make room there)", true},
 		{"no such image", "manifest for r.example/a:1 not found: manifest unknown", "registry r.example has no image r.example/a:1 (look at its name and its tag)", false},
-		{"an answer that is not known", "the moon is in the way", "image r.example/a:1 is not on node n1 and could not be fetched: the moon is in the way", false},
+		{"an answer that is not known", "the moon is in the way", "image r.example/a:1 is not on node n1 and could not be pulled: the moon is in the way", false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := newRig(t, t.TempDir())
@@ -64,8 +66,9 @@ func TestWhoIsToBlameIsReported(t *testing.T) {
 	}
 }
 
-// TestWaitingIsTold: a task says what it waits for while its registry is away, and no more when that is back.
-func TestWaitingIsTold(t *testing.T) {
+// TestRegistryOutageWarningClears checks that a task reports a warning while its image registry is
+// unavailable, and clears the warning when the registry responds again.
+func TestRegistryOutageWarningClears(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	r.desire(boxed(t, r, "received unexpected HTTP status: 503 Service Unavailable", "manifest unknown"))
 	var warnings []string

@@ -20,15 +20,16 @@ import (
 	"llmos/transport/swarm"
 )
 
-// savingTask is a task that saves itself below its private working directory.
+// savingTask returns a shell task that saves checkpoints under its private working directory.
 func savingTask(id, script string) *pb.Assignment {
 	a := shellTask(id, script)
 	a.Checkpoint = &pb.CheckpointSpec{Path: "ckpt"}
 	return a
 }
 
-// TestEndWaitsForTheRecord: what a task saved last is reported, and its end only when that is recorded.
-func TestEndWaitsForTheRecord(t *testing.T) {
+// TestTaskExitReportWaitsForCheckpointAck checks that the agent reports a task's final checkpoint
+// first, and reports the task's exit only after the servers acknowledge that checkpoint.
+func TestTaskExitReportWaitsForCheckpointAck(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	r.desire(savingTask("j-1.e1.r0", `trap 'n=7; `+saveOne+`exit 0' TERM; touch ready; while :; do sleep 0.02; done`))
 	r.await("j-1.e1.r0", pb.TaskState_TASK_STATE_RUNNING)
@@ -59,8 +60,9 @@ func TestEndWaitsForTheRecord(t *testing.T) {
 	r.await("j-1.e1.r0", pb.TaskState_TASK_STATE_STOPPED)
 }
 
-// TestSavedWhileAway: what a task saved and told while no agent ran is found by the next one.
-func TestSavedWhileAway(t *testing.T) {
+// TestRestartedAgentFindsNewCheckpoints checks that a restarted agent finds the checkpoints that a
+// task saved while no agent was running.
+func TestRestartedAgentFindsNewCheckpoints(t *testing.T) {
 	dir := t.TempDir()
 	gate := filepath.Join(dir, "gate")
 	r := newRig(t, dir)
@@ -86,14 +88,15 @@ func TestSavedWhileAway(t *testing.T) {
 		}
 		return steps[1] && steps[2] && refused != ""
 	})
-	if len(steps) != 2 || refused != "step-3: it is a symbolic link out of the working directory" {
+	if len(steps) != 2 || refused != "step-3: it is a symbolic link that points outside the working directory" {
 		t.Errorf("saved %v, refused %s", steps, refused)
 	}
 }
 
-// TestSharedWorkdir: of tasks in one working directory the first looks, what lies there from before is
-// not taken, and what another announces is.
-func TestSharedWorkdir(t *testing.T) {
+// TestSharedWorkdirIsScannedByFirstTaskOnly runs several tasks in one working directory. Only the
+// first task's saver scans the directory. Existing checkpoints are ignored, and checkpoints that
+// another task announces are stored.
+func TestSharedWorkdirIsScannedByFirstTaskOnly(t *testing.T) {
 	shared := t.TempDir()
 	for _, name := range []string{"ckpt/step-1", "elsewhere/two.pt"} {
 		if err := os.MkdirAll(filepath.Dir(filepath.Join(shared, name)), 0o755); err != nil {
@@ -121,23 +124,25 @@ func TestSharedWorkdir(t *testing.T) {
 		return len(got) == 3
 	})
 	for _, want := range []string{"step 5 of rank 0 of j-1 step-5 ", "step 6 of rank 1 of j-1 two.pt ",
-		"step 0 of rank 1 of j-1 passwd the task called it finished, and /etc/passwd is not below the working directory"} {
+		"step 0 of rank 1 of j-1 passwd the task announced a checkpoint, but the path /etc/passwd is outside the working directory"} {
 		if !got[want] {
 			t.Errorf("no %q in %v", want, got)
 		}
 	}
 }
 
-// resumes is a task that shows what it goes on from.
+// resumes returns a task that succeeds only if its environment points to the expected resume
+// checkpoint.
 func resumes(c *pb.Checkpoint, from ...string) *pb.Assignment {
 	a := shellTask("j-1.e2.r0", `test "$(cat "$LLMOS_RESUME")" = weights && test "$LLMOS_RESUME_STEP.$LLMOS_RESUME_RANK" = 5.0`)
 	a.Resume = &pb.Holding{Checkpoint: c, Sources: sources(from...)}
 	return a
 }
 
-// TestResume stages from another node, from the next one when a copy is broken, and from the node's
-// own store; when no copy is good the task never starts, and says so.
-func TestResume(t *testing.T) {
+// TestResumeStagesFirstIntactCheckpointReplica stages a checkpoint from another node, from the next
+// node if a replica is corrupt, and from the local store. If no replica is intact, the task must
+// not start and must report why.
+func TestResumeStagesFirstIntactCheckpointReplica(t *testing.T) {
 	good, c := aVault(t, oneKey, "weights")
 	truncated := func(t *testing.T) *content.Manager {
 		t.Helper()
@@ -168,7 +173,7 @@ func TestResume(t *testing.T) {
 			t.Errorf("a container would be shown %v, and not its checkpoint: %v", spec.OwnedPaths, err)
 		}
 	})
-	t.Run("another user", func(t *testing.T) { // reads the store's own file, and cannot write it
+	t.Run("another user", func(t *testing.T) { // The task can read the store's file but cannot write it.
 		if os.Geteuid() != 0 {
 			t.Skip("only root can run tasks as others")
 		}
@@ -200,8 +205,8 @@ func TestResume(t *testing.T) {
 		r.others["n-bad"] = truncated(t)
 		r.desire(resumes(c, "n-bad"))
 		report := r.await("j-1.e2.r0", pb.TaskState_TASK_STATE_STOPPED)
-		want := fmt.Sprintf("its checkpoint cannot be had: step 5 of rank 0: no source gives it\nno good copy: read chunk 0 of %x: "+
-			"its content is not what its digest says: a file has 1 of 7 bytes", c.ManifestSha256)
+		want := fmt.Sprintf("cannot load the checkpoint to resume from: step 5 of rank 0: no source gives it\nno good copy: read chunk 0 of %x: "+
+			"the content is corrupt: a file has 1 of 7 bytes", c.ManifestSha256)
 		if !report.ResumeFailed || report.Reason != want || !slices.Contains(report.BadCopyNodeIds, "n-bad") {
 			t.Errorf("reported: %v", report)
 		}
@@ -236,7 +241,8 @@ func TestResume(t *testing.T) {
 	})
 }
 
-// fromOthers fetches from the vaults of the test, as a courier does from other nodes.
+// fromOthers fetches content from the test's other content managers, in place of a network transfer
+// between nodes.
 func (r *rig) fromOthers(ctx context.Context, p content.FetchRequest) error {
 	if r.fetch != nil {
 		return r.fetch(ctx, p)
@@ -285,7 +291,7 @@ func copyContent(ctx context.Context, from, to *chunk.Store, d chunk.Digest) err
 	return nil
 }
 
-// truncate cuts all content of a checkpoint in a store short.
+// truncate truncates every data file of a stored checkpoint.
 func truncate(t *testing.T, v *content.Manager, dir string, c *pb.Checkpoint) {
 	t.Helper()
 	d, _ := checkpoint.ParseDigest(c.ManifestSha256)
@@ -300,7 +306,8 @@ func truncate(t *testing.T, v *content.Manager, dir string, c *pb.Checkpoint) {
 	}
 }
 
-// said gives what the outbox tells next of checkpoints, and acknowledges it when it is to.
+// said returns the pending checkpoint reports from the outbox, and acknowledges them if ack is
+// true.
 func (r *rig) said(ack bool) (out []*pb.CheckpointReport) {
 	for m := r.outbox.TakeReports(); m != nil; m = r.outbox.TakeReports() {
 		out = append(out, m.GetCheckpoints()...)
@@ -313,7 +320,8 @@ func (r *rig) said(ack bool) (out []*pb.CheckpointReport) {
 
 const saveOne = `echo x > "$LLMOS_CHECKPOINT_DIR/.s" && sleep 0.02 && mv "$LLMOS_CHECKPOINT_DIR/.s" ckpt/step-$n; `
 
-// aVault is a vault of another node, with a checkpoint of a key in it.
+// aVault returns a content.Manager that represents another node and stores one checkpoint under
+// key.
 func aVault(t *testing.T, key checkpoint.Key, text string) (*content.Manager, *pb.Checkpoint) {
 	t.Helper()
 	v, err := content.NewManager(content.ManagerOptions{Dir: t.TempDir(), Report: serverconn.NewOutbox().PutCheckpointReport, Log: quiet})

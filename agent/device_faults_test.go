@@ -17,7 +17,7 @@ import (
 	"llmos/transport/datadir"
 )
 
-// faulty is a driver whose errors a test sets.
+// faulty is a fake GPU driver that reports the XID errors that a test injects.
 type faulty struct {
 	mu     sync.Mutex
 	events []device.XIDEvent
@@ -35,7 +35,7 @@ func (f *faulty) Events(context.Context) ([]device.XIDEvent, error) {
 	return out, nil
 }
 
-// occur has the driver tell of an error at its next question.
+// occur queues an XID error, which the driver reports at the next poll.
 func (f *faulty) occur(id string, xid uint32, at time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -48,7 +48,7 @@ func holding(id string) *pb.Assignment {
 	return a
 }
 
-// newFaultyRig is a rig whose tasks' devices, g0 and g1, have a driver.
+// newFaultyRig returns a rig with the devices g0 and g1, and the fake driver of those devices.
 func newFaultyRig(t *testing.T) (*rig, *faulty) {
 	t.Helper()
 	dir, err := datadir.Open(t.TempDir(), 0o700)
@@ -63,8 +63,9 @@ func newFaultyRig(t *testing.T) (*rig, *faulty) {
 	return newRigWith(t, t.TempDir(), devices, mail), driver
 }
 
-// TestErrorStopsTheTask: the task is stopped with its grace and reported as stopped, not failed.
-func TestErrorStopsTheTask(t *testing.T) {
+// TestHardwareXIDStopsTaskGracefully checks that a hardware XID error stops the GPU's task with its
+// grace period, and that the task is reported as stopped rather than failed.
+func TestHardwareXIDStopsTaskGracefully(t *testing.T) {
 	r, driver := newFaultyRig(t)
 	a := holding("g0")
 	a.Role.Command[2] = "trap 'echo saved; exit 0' TERM; while :; do sleep 0.05; done"
@@ -78,8 +79,9 @@ func TestErrorStopsTheTask(t *testing.T) {
 	}
 }
 
-// TestErrorOfTheProgramFailsItsTask: the device is kept, and the task has failed by its own doing.
-func TestErrorOfTheProgramFailsItsTask(t *testing.T) {
+// TestApplicationXIDFailsTask checks that an XID error caused by the task's program counts as a
+// failure of the task.
+func TestApplicationXIDFailsTask(t *testing.T) {
 	r, driver := newFaultyRig(t)
 	r.desire(holding("g0"))
 	r.await(first, running)
@@ -91,16 +93,16 @@ func TestErrorOfTheProgramFailsItsTask(t *testing.T) {
 	}
 }
 
-// TestFailureOfADeviceIsNoFailureOfTheTask: a task that fails by itself just after an error of
-// its device is excused, and one that fails for another reason is not.
-func TestFailureOfADeviceIsNoFailureOfTheTask(t *testing.T) {
+// TestTaskFailureAfterXIDIsBlamedOnDevice checks that a task is not blamed if it fails right after
+// an XID error on its device, but is blamed for an unrelated failure.
+func TestTaskFailureAfterXIDIsBlamedOnDevice(t *testing.T) {
 	r, driver := newFaultyRig(t)
 	end := filepath.Join(t.TempDir(), "end")
 	a := holding("g0")
 	a.Role.Command[2] = "while [ ! -e " + end + " ]; do sleep 0.02; done; exit 3"
 	r.desire(a)
 	r.await(first, running)
-	driver.occur("g0", 74, time.Now()) // drains the device and leaves the task alone
+	driver.occur("g0", 74, time.Now()) // XID 74 drains the device but does not stop the task.
 	touch(t, end)
 	report := r.await(first, stopped, failed)
 	if report.GetState() != stopped || !strings.HasSuffix(report.GetReason(), "on device g0, and it failed: exit 3") {
@@ -115,8 +117,9 @@ func TestFailureOfADeviceIsNoFailureOfTheTask(t *testing.T) {
 	}
 }
 
-// TestErrorOnASharedDeviceStopsNobody: nobody knows which of two programs has made it.
-func TestErrorOnASharedDeviceStopsNobody(t *testing.T) {
+// TestXIDOnSharedGPUStopsNoTask covers a GPU that two tasks share. The agent cannot determine which
+// task caused the error.
+func TestXIDOnSharedGPUStopsNoTask(t *testing.T) {
 	r, driver := newFaultyRig(t)
 	dir := t.TempDir()
 	a, b := holding("g0"), holding("g0")
@@ -141,9 +144,9 @@ func TestErrorOnASharedDeviceStopsNobody(t *testing.T) {
 	}
 }
 
-// TestDriverTroubleHarmsNoRunningTask: a driver that is updated, silent or gone changes what the node offers, and a task
-// that has its device goes on to its end.
-func TestDriverTroubleHarmsNoRunningTask(t *testing.T) {
+// TestDriverFailureSparesRunningTasks checks that a running task completes normally when the GPU
+// driver is updated, stops responding or disappears.
+func TestDriverFailureSparesRunningTasks(t *testing.T) {
 	r, _ := newFaultyRig(t)
 	end := filepath.Join(t.TempDir(), "end")
 	a := holding("g0")
@@ -163,8 +166,9 @@ func TestDriverTroubleHarmsNoRunningTask(t *testing.T) {
 	}
 }
 
-// TestGoneDeviceStartsNoTask: a task whose device has gone is not started, which costs no retry.
-func TestGoneDeviceStartsNoTask(t *testing.T) {
+// TestTaskWithMissingDeviceIsNotStarted checks that a task whose allocated device has disappeared
+// is reported as stopped, so the job does not use up a retry.
+func TestTaskWithMissingDeviceIsNotStarted(t *testing.T) {
 	r, _ := newFaultyRig(t)
 	r.desire(holding("g7"))
 	if report := r.await(first, stopped, failed, running); report.GetState() != stopped || report.GetReason() != "node n1 no longer has device g7" {

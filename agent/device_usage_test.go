@@ -26,7 +26,7 @@ func whole(id string) *pb.DeviceGrant {
 	return &pb.DeviceGrant{DeviceId: id, ShareMilli: 1000, MemoryBytes: 80 * gib}
 }
 
-// watched is a fractions whose world a test sets.
+// watched is a deviceUsageMonitor whose tasks and device usage the test controls.
 type watched struct {
 	*deviceUsageMonitor
 	tasks    []sampleTarget
@@ -44,7 +44,7 @@ func newWatched(tasks ...sampleTarget) *watched {
 		targets:   func() []sampleTarget { return w.tasks },
 		readUsage: func(context.Context) (device.Usage, error) { w.looks++; return w.use, w.fails },
 		ownerLookup: func(dirs []string) func(int) (string, bool) {
-			return func(pid int) (string, bool) { // process n hundred and something is of dir n
+			return func(pid int) (string, bool) { // PIDs 100 to 199 belong to task directory /1, and so on.
 				dir := "/" + strconv.Itoa(pid/100)
 				return dir, slices.Contains(dirs, dir)
 			}
@@ -68,7 +68,7 @@ func (w *watched) step(n int) {
 	}
 }
 
-func TestWatchEndsWhoTakesTooMuch(t *testing.T) {
+func TestMonitorStopsTaskOverGPUMemoryLimit(t *testing.T) {
 	w := newWatched(sampleTarget{id: "a", dir: "/1", grants: []*pb.DeviceGrant{part("g", 10*gib)}},
 		sampleTarget{id: "b", dir: "/2", grants: []*pb.DeviceGrant{part("g", 10*gib)}}, sampleTarget{id: "c", dir: "/3"})
 	w.use.Processes = []device.ProcessUsage{{DeviceID: "g", PID: 100, MemoryBytes: 6 * gib}, {DeviceID: "g", PID: 101, MemoryBytes: 6 * gib},
@@ -96,8 +96,7 @@ func TestWatchEndsWhoTakesTooMuch(t *testing.T) {
 	}
 }
 
-// TestLooksAreSpared: nobody asks the driver without need.
-func TestLooksAreSpared(t *testing.T) {
+func TestMonitorPollsGPUUsageOnlyAsNeeded(t *testing.T) {
 	w := newWatched(sampleTarget{id: "c", dir: "/3"})
 	w.step(10)
 	if w.looks != 0 {
@@ -127,8 +126,9 @@ func TestLooksAreSpared(t *testing.T) {
 	}
 }
 
-// TestExcessEndsATaskAsFailed runs a real task and a real look at its processes.
-func TestExcessEndsATaskAsFailed(t *testing.T) {
+// TestGPUMemoryOveruseFailsTask runs a real task, so the monitor has to attribute a real child
+// process to that task.
+func TestGPUMemoryOveruseFailsTask(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	pidFile := filepath.Join(t.TempDir(), "pid")
 	a := shellTask(first, "sh -c 'echo $$ > "+pidFile+".new; mv "+pidFile+".new "+pidFile+"; exec sleep 60' & wait")

@@ -11,12 +11,12 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestBetween(t *testing.T) {
+func TestUnreachableRankZeroProducesFirewallHint(t *testing.T) {
 	node := &pb.Node{Name: "b", Addr: "10.0.0.2:7301", PortMin: 20000, PortMax: 29999}
 	gang := func(rank, world int32, host string) *pb.Assignment {
 		return &pb.Assignment{Task: &pb.Task{Rank: rank}, Attempt: &pb.Attempt{WorldSize: world, RendezvousHost: host, RendezvousPort: 20007}}
 	}
-	const want = "node b cannot reach rank 0 at 10.0.0.1:20007; if a firewall is between the hosts, it must let through TCP ports 20000 to 29999, both ways"
+	const want = "node b cannot reach rank 0 at 10.0.0.1:20007; if there is a firewall between the hosts, allow TCP ports 20000 to 29999 in both directions"
 	for _, c := range []struct {
 		what string
 		a    *pb.Assignment

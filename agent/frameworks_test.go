@@ -11,15 +11,18 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// asFrameworks saves checkpoints as frameworks do: it copies the files that are named in $FILES, in their order, from the
-// folder $PARTS into the folder that is its argument. In the middle of the file $CUT of the second save it is killed.
+// asFrameworks defines the shell function save, which writes a checkpoint as a training framework
+// would. The function copies the files named in $FILES, in order, from the directory $PARTS to the
+// directory in its first argument. If the second argument is "cut", the script kills itself partway
+// through the file $CUT.
 const asFrameworks = `save() { mkdir -p $1; for f in $FILES; do
   [ "$2 $f" = "cut $CUT" ] && { head -c 50 $PARTS/$f > $1/$f; kill -9 $$; }
   cat $PARTS/$f > $1/$f
 done; }
 `
 
-// written gives a folder with the files of a checkpoint as a framework writes them: PyTorch's are zip archives.
+// written returns a directory with the named checkpoint files in their framework's format. PyTorch
+// files are zip archives.
 func written(t *testing.T, names []string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -43,9 +46,10 @@ func written(t *testing.T, names []string) string {
 	return dir
 }
 
-// TestKilledWhileSaving kills a task in the middle of each file of its second checkpoint: the first is taken, the
-// second is named with the reason, and the next attempt finds the first alone where Trainer looks for it.
-func TestKilledWhileSaving(t *testing.T) {
+// TestKillDuringSaveKeepsPreviousCheckpoint kills a task partway through each file of its second
+// checkpoint. The first checkpoint must be stored and the second rejected with a reason. The next
+// attempt must find only the first checkpoint where Hugging Face Trainer looks for it.
+func TestKillDuringSaveKeepsPreviousCheckpoint(t *testing.T) {
 	files := []string{"config.json", "model.safetensors", "training_args.bin", "optimizer.pt", "scheduler.pt", "rng_state.pth", "trainer_state.json"}
 	dir := written(t, files)
 	for _, cut := range files {
@@ -81,9 +85,10 @@ func TestKilledWhileSaving(t *testing.T) {
 	}
 }
 
-// TestFoundByFrameworks: the next attempt runs on another node, and its framework finds the checkpoint there by itself. It
-// is not taken for one of the new attempt.
-func TestFoundByFrameworks(t *testing.T) {
+// TestFrameworkFindsCheckpointStagedOnNewNode checks that the next attempt, on another node, finds
+// the checkpoint where its framework expects it. The staged checkpoint must not be stored again as
+// a save of the new attempt.
+func TestFrameworkFindsCheckpointStagedOnNewNode(t *testing.T) {
 	for _, c := range []struct {
 		name, folder, finds string
 		files               []string
@@ -113,9 +118,10 @@ func TestFoundByFrameworks(t *testing.T) {
 	}
 }
 
-// TestWorkdirForCheckpoints: in a working directory that is also the checkpoint folder, only what is named like a
-// checkpoint is one, or is said to be; a folder that should have been named instead is told.
-func TestWorkdirForCheckpoints(t *testing.T) {
+// TestWorkdirAsCheckpointDirIgnoresOtherFiles uses the working directory as the checkpoint
+// directory. An entry then counts as a checkpoint only if it is named like one or has a marker. A
+// subdirectory that contains checkpoints is reported with a hint to configure it as the path.
+func TestWorkdirAsCheckpointDirIgnoresOtherFiles(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	files := []string{"training_args.bin", "trainer_state.json"}
 	a := shellTask("j-1.e1.r0", asFrameworks+`echo x > log.txt; echo x > .m; mv .m metrics.json; mkdir runs run-7; touch runs/events run-7/log

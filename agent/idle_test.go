@@ -10,8 +10,9 @@ import (
 	"llmos/agent/interactive"
 )
 
-// TestSilentWorkIsWork: a task that nobody uses is not ended while it uses the processor or its devices.
-func TestSilentWorkIsWork(t *testing.T) {
+// TestCPUOrGPUActivityPreventsIdleTimeout checks that a task without user interaction is not
+// stopped as idle while it uses the CPU or its devices.
+func TestCPUOrGPUActivityPreventsIdleTimeout(t *testing.T) {
 	now, used, percent, ended := time.Unix(1000, 0), exec.Usage{}, int32(0), ""
 	visits := interactive.NewIdleTracker(func() time.Time { return now })
 	s := usageSampler{readUsage: func(string, string) (exec.Usage, bool) { return used, true }, forget: func(string) {}, states: map[string]*taskSampleState{}, diskQuotaUsed: new(atomic.Int64),

@@ -38,7 +38,9 @@ const testTimeout = time.Minute
 
 var quiet = slog.New(slog.DiscardHandler)
 
-// rig is a supervisor with a journal and real shims, and no session.
+// rig is a test harness that runs a supervisor with a real journal and real shims, but without a
+// session to the servers. The test plays the servers: desire sends assignments, and await receives
+// reports.
 type rig struct {
 	t          *testing.T
 	dir        string
@@ -47,18 +49,20 @@ type rig struct {
 	supervisor *supervisor
 	outbox     *serverconn.Outbox
 	vault      *content.Manager
-	others     map[string]*content.Manager                       // where its vault fetches from, by node ID
-	fetch      func(context.Context, content.FetchRequest) error // nil: from the others
+	others     map[string]*content.Manager                       // other nodes' content managers, by node ID
+	fetch      func(context.Context, content.FetchRequest) error // if nil, content is fetched from others
 	journal    *journal.Journal
 	cancel     context.CancelFunc
 	ended      chan struct{}
 	index      uint64
 }
 
-// newRig starts a supervisor on the data directory dir, which may hold an earlier one's.
+// newRig starts a supervisor on the data directory dir. Reusing an earlier rig's directory
+// simulates an agent restart.
 func newRig(t *testing.T, dir string) *rig { return newRigWith(t, dir, nil, newEventQueue()) }
 
-// newRigWith is newRig with the status of the node's devices, whose news come by mail.
+// newRigWith is like newRig, but also takes the monitor of the node's devices and the event queue
+// to which that monitor posts.
 func newRigWith(t *testing.T, dir string, devices *nodestatus.Monitor, mail *eventQueue) *rig {
 	t.Helper()
 	for _, name := range []string{journalDirName, tasksDirName} {
@@ -91,8 +95,8 @@ func newRigWith(t *testing.T, dir string, devices *nodestatus.Monitor, mail *eve
 	return r
 }
 
-// endTasks kills the tasks that a test has left and waits for their shims: what they write would come back into folders
-// that are being removed.
+// endTasks kills a test's remaining tasks and waits for their shims to exit. The shims would
+// otherwise write to directories that the test is removing.
 func (r *rig) endTasks() {
 	driver := exec.NewDriver(exec.DriverConfig{NodeID: "n-agenttest", Log: quiet})
 	defer driver.Close()
@@ -105,14 +109,14 @@ func (r *rig) endTasks() {
 		if err != nil {
 			continue
 		}
-		if err := unix.Flock(int(f.Fd()), unix.LOCK_EX); err != nil { // a shim holds it for as long as it lives
+		if err := unix.Flock(int(f.Fd()), unix.LOCK_EX); err != nil { // A shim holds this lock until it exits.
 			r.t.Error(err)
 		}
 		_ = f.Close()
 	}
 }
 
-// close ends the supervisor as a kill would: the tasks run on.
+// close stops the supervisor as if the agent had been killed. The tasks keep running.
 func (r *rig) close() {
 	r.cancel()
 	<-r.ended
@@ -121,7 +125,7 @@ func (r *rig) close() {
 	r.driver.RemoveStaleResources()
 }
 
-// shellTask makes an assignment that runs a script.
+// shellTask returns an assignment that runs a shell script.
 func shellTask(id, script string) *pb.Assignment {
 	var job string
 	var epoch uint64
@@ -137,7 +141,7 @@ func shellTask(id, script string) *pb.Assignment {
 	}
 }
 
-// desire sends a full desired set.
+// desire sends the supervisor a full desired state that consists of the given assignments.
 func (r *rig) desire(assignments ...*pb.Assignment) {
 	r.index++
 	r.supervisor.post(desiredStateEvent{&pb.Desired{Index: r.index, Full: true, Assignments: assignments}})
@@ -148,14 +152,16 @@ func (r *rig) forget(ids ...string) {
 	r.supervisor.post(desiredStateEvent{&pb.Desired{Index: r.index, Forget: ids}})
 }
 
-// acknowledge does what a session does when the servers have recorded what was sent up to seq.
+// acknowledge simulates the servers' acknowledgment of all reports up to seq, and returns the
+// acknowledged task reports.
 func (r *rig) acknowledge(seq uint64) []*pb.TaskReport {
 	tasks, saved := r.outbox.Acknowledge(seq)
 	r.vault.MarkAcked(saved)
 	return tasks
 }
 
-// await waits for a report of the task in one of the states, acknowledging what comes.
+// await waits for a report that the task is in one of the given states. It acknowledges every
+// report that it receives.
 func (r *rig) await(id string, states ...pb.TaskState) *pb.TaskReport {
 	r.t.Helper()
 	timeout := time.After(testTimeout)
@@ -182,7 +188,8 @@ func (r *rig) await(id string, states ...pb.TaskState) *pb.TaskReport {
 	}
 }
 
-// eventually polls a condition that has no event of its own.
+// eventually polls ok until it returns true, and fails the test on timeout. Use it only for
+// conditions that have no event to wait for.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	deadline := time.After(testTimeout)

@@ -11,9 +11,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestEndOfOutputs: the servers record what a task leaves and want it under another name, or elsewhere,
-// before the task's end has looked. It ends well all the same.
-func TestEndOfOutputs(t *testing.T) {
+// TestTaskSucceedsIfAckedOutputsAreEvictedEarly covers servers that acknowledge a task's outputs
+// and drop them from the node's holdings before the task's exit is processed. The task must still
+// succeed.
+func TestTaskSucceedsIfAckedOutputsAreEvictedEarly(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	a := shellTask("j-1.e1.r0", `echo one > a; echo two > b`)
 	a.Outputs = []*pb.OutputSpec{{Path: "a", Artifact: "first"}, {Path: "b", Artifact: "second"}}
@@ -36,8 +37,10 @@ func TestEndOfOutputs(t *testing.T) {
 	}
 }
 
-// TestBrokenOutput: a copy that is found broken before it is recorded is no output. What the task has left is there.
-func TestBrokenOutput(t *testing.T) {
+// TestOutputCorruptedBeforeAckIsKeptInWorkdir checks that a stored output that turns out to be
+// corrupt before the servers record it counts as not stored. The task's original file must stay on
+// the node.
+func TestOutputCorruptedBeforeAckIsKeptInWorkdir(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	a := shellTask("j-1.e1.r0", `echo one > a`)
 	a.Outputs = []*pb.OutputSpec{{Path: "a", Artifact: "first"}}
@@ -52,17 +55,18 @@ func TestBrokenOutput(t *testing.T) {
 		}
 		return false
 	})
-	r.awaitUnkept("a", "its output a, for artifact first, could not be kept: its copy was found broken before the servers had recorded it")
+	r.awaitUnkept("a", "cannot store output a as artifact first: the stored copy was found to be corrupt before the servers recorded it")
 }
 
-// TestUnkeptOutput: a task that did well stays so when nobody can keep what it has left; that stays on the node when the
-// task is retired. Without the output the task has not kept its word.
-func TestUnkeptOutput(t *testing.T) {
+// TestUnstorableOutputStaysOnNodeAndTaskSucceeds checks that a successful task stays successful if
+// its output cannot be stored, and that the output survives the cleanup of the task's directory. A
+// task that never wrote its output fails.
+func TestUnstorableOutputStaysOnNodeAndTaskSucceeds(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	a := shellTask("j-1.e1.r0", `mkdir out; echo one > out/a; ln -s /etc/hostname out/link`)
 	a.Outputs = []*pb.OutputSpec{{Path: "out", Artifact: "made"}}
 	r.desire(a)
-	r.awaitUnkept("out", "its output out, for artifact made, could not be kept: out/link is a symbolic link out of the working directory")
+	r.awaitUnkept("out", "cannot store output out as artifact made: out/link is a symbolic link that points outside the working directory")
 	if err := exec.PruneTaskDir(r.site.TaskDir("j-1.e1.r0")); err != nil {
 		t.Fatal(err)
 	}
@@ -72,12 +76,13 @@ func TestUnkeptOutput(t *testing.T) {
 	b := shellTask("j-2.e1.r0", `true`)
 	b.Outputs = a.Outputs
 	r.desire(b)
-	if report := r.await("j-2.e1.r0", pb.TaskState_TASK_STATE_FAILED); !strings.Contains(report.GetReason(), "there is no out in the working directory") {
+	if report := r.await("j-2.e1.r0", pb.TaskState_TASK_STATE_FAILED); !strings.Contains(report.GetReason(), "out does not exist in the working directory") {
 		t.Error("a missing output:", report.GetReason())
 	}
 }
 
-// awaitUnkept waits for the end of the first task, which did well, and holds what it says of an output against why.
+// awaitUnkept waits for the first task to succeed, and checks that its report gives reason for not
+// storing the output out.
 func (r *rig) awaitUnkept(out, reason string) {
 	r.t.Helper()
 	report := r.await("j-1.e1.r0", pb.TaskState_TASK_STATE_SUCCEEDED)

@@ -12,7 +12,8 @@ import (
 	"llmos/agent/exec"
 )
 
-// listen listens, tells the test on which port, and stays until the test has heard enough.
+// listen is the program of a test task. It listens on a port, reports the port to the test, and
+// keeps running until the test is done.
 func listen(tell string) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -27,8 +28,9 @@ func listen(tell string) {
 	os.Exit(0)
 }
 
-// TestStrangers tells the task's own port from one that somebody else had before it.
-func TestStrangers(t *testing.T) {
+// TestTaskPortIsDistinguishedFromForeignPort checks that the agent can distinguish a port on which
+// the task listens from a port that another process took first.
+func TestTaskPortIsDistinguishedFromForeignPort(t *testing.T) {
 	stranger, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -10,7 +10,7 @@ import (
 	"llmos/agent/probe"
 )
 
-// BenchmarkGet is one question by HTTP, with what the server of the same process does for it.
+// BenchmarkGet measures one HTTP probe, including the work of the in-process server.
 func BenchmarkGet(b *testing.B) {
 	server := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	defer server.Close()

@@ -28,8 +28,9 @@ func portOf(t *testing.T, addr string) int {
 	return port
 }
 
-// TestAnswers puts each kind of question to what answers well and badly.
-func TestAnswers(t *testing.T) {
+// TestProberReportsHTTPAndTCPResults runs each kind of network probe against healthy and unhealthy
+// servers.
+func TestProberReportsHTTPAndTCPResults(t *testing.T) {
 	held := make(chan struct{})
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
@@ -49,7 +50,7 @@ func TestAnswers(t *testing.T) {
 	}))
 	defer server.Close()
 	defer close(held)
-	mute, err := net.Listen("tcp", "127.0.0.1:0") // accepts and says nothing
+	mute, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections but never responds
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -64,7 +65,7 @@ func TestAnswers(t *testing.T) {
 	for _, c := range []struct {
 		path string
 		port int
-		want string // empty: good
+		want string // empty if the probe succeeds
 	}{
 		{"/fine", web, ""},
 		{"/moved", web, ""},
@@ -75,7 +76,7 @@ func TestAnswers(t *testing.T) {
 		{"", portOf(t, mute.Addr().String()), ""},
 		{"", closed, "accepted no connection"},
 		{"/fine", closed, fmt.Sprintf("found no connection on port %d", closed)},
-		{"/fine", 0, "is no port of the task's role"},
+		{"/fine", 0, "is not a port of the task's role"},
 	} {
 		timeout := 10 * time.Second
 		if c.path == "/slow" {
@@ -88,14 +89,15 @@ func TestAnswers(t *testing.T) {
 	}
 }
 
-// TestLoopbackAloneIsNamed: a server that only its own host reaches is the mistake that people make.
-func TestLoopbackAloneIsNamed(t *testing.T) {
+// TestProbeExplainsLoopbackOnlyListener covers a common mistake: a server that listens only on
+// loopback, where other hosts cannot reach it.
+func TestProbeExplainsLoopbackOnlyListener(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	k := newProber("127.0.0.2") // another address of this host, where nobody listens
+	k := newProber("127.0.0.2") // another local address, on which nothing listens
 	q := probe.Spec{Port: portOf(t, l.Addr().String()), Timeout: 10 * time.Second}
 	if a := k.runProbe(t.Context(), "", q); !strings.HasPrefix(a.Message, "accepted no connection") {
 		t.Errorf("within the host: %+v", a)
@@ -106,9 +108,10 @@ func TestLoopbackAloneIsNamed(t *testing.T) {
 	}
 }
 
-// TestManyThatHang: tasks that do not answer wait for each other and for nobody else's good: at most
-// maxConcurrentProbes are asked at a time, each once at a time, and each is heard.
-func TestManyThatHang(t *testing.T) {
+// TestProbeSchedulerLimitsConcurrentHungProbes probes many unresponsive tasks. At most
+// maxConcurrentProbes probes may run at once, at most one per task, and every task must eventually
+// get a result.
+func TestProbeSchedulerLimitsConcurrentHungProbes(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const tasks = 3*maxConcurrentProbes + 5
 		var mu sync.Mutex

@@ -11,7 +11,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// awaitAnswers waits for a report that says whether the task answers, acknowledging what comes.
+// awaitAnswers waits for a report in which the running task's readiness equals want. It
+// acknowledges every report that it receives.
 func (r *rig) awaitAnswers(id string, want bool) *pb.TaskReport {
 	r.t.Helper()
 	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); {
@@ -23,7 +24,7 @@ func (r *rig) awaitAnswers(id string, want bool) *pb.TaskReport {
 	return nil
 }
 
-// serviceTask is a shellTask of a replica, which is ready while the file is there.
+// serviceTask returns a shell task for a service replica. The replica is ready while file exists.
 func serviceTask(id, script, file string) *pb.Assignment {
 	a := shellTask(id, script)
 	a.Role.Env = map[string]string{"PATH": "/usr/bin:/bin"}
@@ -31,9 +32,10 @@ func serviceTask(id, script, file string) *pb.Assignment {
 	return a
 }
 
-// TestReadinessOutlivesTheAgent: a replica that answers is reported so, at the first word of the next
-// agent too, and unready as soon as it is told to stop, long before it ends.
-func TestReadinessOutlivesTheAgent(t *testing.T) {
+// TestReadinessSurvivesAgentRestart checks that a ready replica is still ready in a restarted
+// agent's first report. The replica must become unready as soon as it is ordered to stop, before it
+// exits.
+func TestReadinessSurvivesAgentRestart(t *testing.T) {
 	dir, file := t.TempDir(), filepath.Join(t.TempDir(), "ready")
 	r := newRig(t, dir)
 	task := serviceTask(first, "trap 'echo stopping; while [ -e "+file+" ]; do sleep 0.02; done; exit 0' TERM; while :; do sleep 0.02; done", file)
@@ -69,7 +71,7 @@ func TestReadinessOutlivesTheAgent(t *testing.T) {
 	stop := serviceTask(first, "", file)
 	stop.Task.Desired = pb.TaskDesired_TASK_DESIRED_STOP
 	again.desire(stop)
-	if report := again.awaitAnswers(first, false); report.GetReason() != "it is being stopped" { // and it still runs, for the file is there
+	if report := again.awaitAnswers(first, false); report.GetReason() != "it is being stopped" { // The task keeps running while the file exists.
 		t.Fatalf("unready because %q", report.GetReason())
 	}
 	if err := os.Remove(file); err != nil {
@@ -78,8 +80,9 @@ func TestReadinessOutlivesTheAgent(t *testing.T) {
 	again.await(first, stopped)
 }
 
-// TestLivenessEndsATaskWithItsGrace: it is asked to stop, may clean up, and has failed all the same.
-func TestLivenessEndsATaskWithItsGrace(t *testing.T) {
+// TestLivenessFailureStopsTaskGracefully checks that a task that fails its liveness probe gets its
+// grace period to clean up, and counts as failed even if it exits with code 0.
+func TestLivenessFailureStopsTaskGracefully(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	task := serviceTask(first, "trap 'echo cleaned up; exit 0' TERM; echo up; while :; do sleep 0.02; done", "/")
 	task.Service.Liveness = &pb.Probe{Command: []string{"sh", "-c", "echo no database; exit 3"}, PeriodMs: 200, TimeoutMs: 10_000}
@@ -94,8 +97,9 @@ func TestLivenessEndsATaskWithItsGrace(t *testing.T) {
 	}
 }
 
-// TestOtherRanksAnswerAsLongAsTheyRun: they have no port that takes requests.
-func TestOtherRanksAnswerAsLongAsTheyRun(t *testing.T) {
+// TestNonzeroRanksAreReadyWhileRunning checks that ranks other than rank 0 are not probed, because
+// they do not serve requests.
+func TestNonzeroRanksAreReadyWhileRunning(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	second := serviceTask("j-1.e1.r1", "sleep 1000", "/no/such")
 	r.desire(second)

@@ -10,9 +10,9 @@ import (
 	"llmos/agent/exec"
 )
 
-// TestSampler: rates come from two looks, folders are walked now and then, and tasks that
-// have gone are forgotten.
-func TestSampler(t *testing.T) {
+// TestUsageSamplerReportsCPUDiskAndDeviceUsage checks that rates need two samples, that task
+// directories are scanned only periodically, and that finished tasks are forgotten.
+func TestUsageSamplerReportsCPUDiskAndDeviceUsage(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "a"), make([]byte, 1000), 0o600); err != nil {
 		t.Fatal(err)
@@ -65,13 +65,14 @@ func TestSampler(t *testing.T) {
 	}
 }
 
-// TestRates: unknown is no 0, a sum that falls for one look was a process that moved into its
-// parent's account, and one that stays smaller begins anew.
-func TestRates(t *testing.T) {
+// TestIORateTrackerHandlesUnknownAndResetCounters checks that an unknown counter is not treated as
+// zero. A counter that drops for one sample means that an exited process's usage is moving to its
+// parent. A counter that stays lower has been reset.
+func TestIORateTrackerHandlesUnknownAndResetCounters(t *testing.T) {
 	var f ioRateTracker
 	for i, step := range []struct {
 		now     exec.IOCounters
-		in, out int64 // -1: unknown
+		in, out int64 // -1 means unknown
 	}{
 		{exec.IOCounters{}, -1, -1},
 		{exec.IOCounters{In: 1000, Out: 50, Known: true}, -1, -1},

@@ -9,9 +9,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSavesApart: ranks in one working directory whose job names no folder for checkpoints save
-// themselves in folders of their own, and what one announces is taken from either place.
-func TestSavesApart(t *testing.T) {
+// TestRanksInSharedWorkdirGetOwnCheckpointDirs covers ranks that share a working directory in a job
+// without a checkpoint path. Each rank gets a private checkpoint directory, and a checkpoint that a
+// rank announces may be in either directory.
+func TestRanksInSharedWorkdirGetOwnCheckpointDirs(t *testing.T) {
 	shared := t.TempDir()
 	if err := os.WriteFile(filepath.Join(shared, "told.pt"), []byte("told"), 0o644); err != nil {
 		t.Fatal(err)

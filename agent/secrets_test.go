@@ -17,10 +17,11 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// keeper is a server that first does not lead, and then gives what it has.
+// keeper is a fake secrets server. It fails the first calls as if the cluster had no leader, and
+// then returns its secrets.
 type keeper struct {
 	pb.UnimplementedSecretKeeperServer
-	away    int // calls to come without a leader
+	away    int // number of remaining calls that find no leader
 	refusal error
 	asked   []*pb.GetSecretsRequest
 }
@@ -52,8 +53,10 @@ func assignment(secrets ...*pb.SecretUse) *pb.Assignment {
 	return &pb.Assignment{Task: &pb.Task{Id: "a-1.e2.r0", Epoch: 2}, Role: &pb.RoleSpec{Secrets: secrets}}
 }
 
-// TestGiveWaitsForALeader: it says why it waits, and that it does no more; the task finds the file by its variable.
-func TestGiveWaitsForALeader(t *testing.T) {
+// TestInjectSecretsWaitsForLeader checks that injectSecrets reports a wait reason while there is no
+// leader and clears it afterwards. The task must find the secret's file through an environment
+// variable.
+func TestInjectSecretsWaitsForLeader(t *testing.T) {
 	k := &keeper{away: 2}
 	c := serve(t, k)
 	var progress []string
@@ -62,7 +65,7 @@ func TestGiveWaitsForALeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer spec.Secrets.Remove()
-	const reason = "waits for its secrets, which no server gives: server s-1 does not lead the cluster"
+	const reason = "waiting for a server to provide the task's secrets: server s-1 does not lead the cluster"
 	if strings.Join(progress, "|") != reason+"|"+reason+"|" || len(k.asked) != 3 || k.asked[2].TaskId != "a-1.e2.r0" || k.asked[2].Epoch != 2 {
 		t.Errorf("said %q, asked %v", progress, k.asked)
 	}
@@ -70,14 +73,15 @@ func TestGiveWaitsForALeader(t *testing.T) {
 	if err != nil || string(text) != "hf_0123456789" || strings.Join(spec.Env, " ") != "LLMOS_SECRETS="+spec.Secrets.Dir || len(spec.OwnedPaths) != 2 {
 		t.Errorf("%q, %v, in %+v", text, err, spec)
 	}
-	c.removeStaleSecrets() // the task has no folder, so it has gone
+	c.removeStaleSecrets() // The task has no directory, so its secrets are stale.
 	if _, err := os.Stat(spec.Secrets.Dir); !os.IsNotExist(err) {
 		t.Errorf("what a task has left is there: %v", err)
 	}
 }
 
-// TestGiveEndsWhereAskingAgainIsNoUse: a secret that was removed fails the task; a task that is to stop waits no longer.
-func TestGiveEndsWhereAskingAgainIsNoUse(t *testing.T) {
+// TestInjectSecretsStopsOnPermanentErrorOrCancel checks that a deleted secret fails the task
+// without retries, and that stopping the task ends the wait.
+func TestInjectSecretsStopsOnPermanentErrorOrCancel(t *testing.T) {
 	k := &keeper{refusal: fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "secret hf-token of queue vision was removed")}
 	c := serve(t, k)
 	spec := exec.Spec{}
@@ -89,7 +93,7 @@ func TestGiveEndsWhereAskingAgainIsNoUse(t *testing.T) {
 	if err := c.injectSecrets(ctx, assignment(&pb.SecretUse{Name: "TOKEN"}), &spec, func(string) { cancel() }); err != context.Canceled {
 		t.Errorf("the task was to stop: %v", err)
 	}
-	if err := (*secretProvider)(nil).injectSecrets(t.Context(), assignment(), &spec, nil); err != nil || len(spec.Env) > 0 { // a task without secrets asks nobody
+	if err := (*secretProvider)(nil).injectSecrets(t.Context(), assignment(), &spec, nil); err != nil || len(spec.Env) > 0 { // A task without secrets makes no request.
 		t.Errorf("%v, %v", err, spec.Env)
 	}
 }

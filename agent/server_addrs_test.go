@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestCandidatesComeOnceAndTheLeaderFirst(t *testing.T) {
+func TestServerCandidatesAreUniqueWithLeaderFirst(t *testing.T) {
 	var saver int
 	b := &serverAddrBook{joinAddrs: []string{"a", "b"}, gossipAddrs: func() []string { return []string{"b", "c"} }, log: quiet,
 		save: func([]string) error { saver++; return nil }}

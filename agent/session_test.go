@@ -19,17 +19,18 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// scripted is a server whose sessions the test plays itself.
+// scripted is a fake server that hands each agent session to the test, which then acts as the
+// leader.
 type scripted struct {
 	pb.UnimplementedSessionServiceServer
-	refuse func() error // not nil: the answer to every session
-	mute   bool         // repeats no acknowledgement, and takes one session alone
-	count  atomic.Int32 // of sessions
+	refuse func() error // if set, returns the error for every session
+	mute   bool         // ignores empty reports and accepts only one session
+	count  atomic.Int32 // number of sessions
 	opened chan *played
-	bereft chan string // takes which servers an agent names that waits for a leader
+	bereft chan string // receives the servers that the agent reports as unreachable
 }
 
-// played is one session in the hands of the test.
+// played is the server side of one agent session, which the test controls.
 type played struct {
 	hello *pb.Hello
 	in    chan *pb.AgentMessage
@@ -65,7 +66,7 @@ func (s *scripted) Connect(stream pb.SessionService_ConnectServer) error {
 				return
 			}
 			if r := m.GetReports(); r != nil && len(r.GetReports()) == 0 && !s.mute {
-				p.acknowledge(r.GetSeq()) // as a server answers what it has acknowledged before
+				p.acknowledge(r.GetSeq()) // A real server acknowledges an empty report too.
 				continue
 			}
 			select {
@@ -145,7 +146,7 @@ func (p *played) report(t *testing.T, id string, state pb.TaskState) *pb.Reports
 	}).GetReports()
 }
 
-// connected runs a rig's session against the addresses.
+// connected starts a session manager that connects the rig to the servers in addrBook.
 func connected(t *testing.T, r *rig, addrBook *serverAddrBook, silence ...time.Duration) *sessionManager {
 	t.Helper()
 	addrBook.log = quiet
@@ -177,7 +178,7 @@ func opened(t *testing.T, s *scripted) *played {
 	}
 }
 
-func TestSessionRunsATaskAndRepeatsUntilAcknowledged(t *testing.T) {
+func TestSessionResendsReportsUntilAcknowledged(t *testing.T) {
 	server, addr := serveScripted(t)
 	r := newRig(t, t.TempDir())
 	s := connected(t, r, &serverAddrBook{joinAddrs: []string{addr}})
@@ -189,7 +190,7 @@ func TestSessionRunsATaskAndRepeatsUntilAcknowledged(t *testing.T) {
 	p.desire(101, true)
 	p.receive(t, "heartbeat", func(m *pb.AgentMessage) bool { return m.GetHeartbeat() != nil })
 	p.desire(102, false, shellTask(first, "echo '@llmos step=3 steps=9 loss=0.5'; read x < /dev/null; exit 5"))
-	// What the task said last comes before the word that it has ended.
+	// The task's last progress must arrive before its exit report.
 	p.receive(t, "progress", func(m *pb.AgentMessage) bool {
 		for _, x := range m.GetTelemetry().GetProgress() {
 			if x.GetTaskId() == first && x.GetStep() == 3 && x.GetSteps() == 9 && x.GetValues()["loss"] == 0.5 {
@@ -219,7 +220,7 @@ func TestSessionRunsATaskAndRepeatsUntilAcknowledged(t *testing.T) {
 	p.receive(t, "inventory", func(m *pb.AgentMessage) bool { return m.GetInventory().GetCpuMilli() == 7000 })
 }
 
-func TestSessionFollowsTheLeader(t *testing.T) {
+func TestSessionFollowsLeaderRedirect(t *testing.T) {
 	leader, leaderAddr := serveScripted(t)
 	follower, followerAddr := serveScripted(t)
 	follower.refuse = func() error {
@@ -246,8 +247,9 @@ func TestSessionFollowsTheLeader(t *testing.T) {
 	}
 }
 
-// TestSessionWaitsForTheNextLeader has the last server that answers told whom it need not name: it can then wait for another.
-func TestSessionWaitsForTheNextLeader(t *testing.T) {
+// TestSessionReportsDeadLeaderToFollower checks that the agent tells a follower which servers are
+// unreachable. The follower can then wait for a new leader instead of redirecting to the dead one.
+func TestSessionReportsDeadLeaderToFollower(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -273,8 +275,8 @@ func TestSessionWaitsForTheNextLeader(t *testing.T) {
 	}
 }
 
-// A leader that has been deposed and does not know it must not stop what it never heard of.
-func TestStaleDesiredSetStopsNothing(t *testing.T) {
+// A deposed leader with a stale state must not be able to stop tasks that were assigned later.
+func TestStaleDesiredStateStopsNoTasks(t *testing.T) {
 	server, addr := serveScripted(t)
 	r := newRig(t, t.TempDir())
 	connected(t, r, &serverAddrBook{joinAddrs: []string{addr}})
@@ -285,7 +287,7 @@ func TestStaleDesiredSetStopsNothing(t *testing.T) {
 	p.end <- nil
 	p = opened(t, server)
 	p.welcome()
-	p.desire(400, true) // knows nothing of the task
+	p.desire(400, true) // an older state without the task
 	p = opened(t, server)
 	if len(p.hello.GetTasks()) != 1 || p.hello.GetTasks()[0].GetState() != running {
 		t.Fatalf("hello %v", p.hello)
@@ -297,7 +299,7 @@ func TestStaleDesiredSetStopsNothing(t *testing.T) {
 	p.report(t, first, stopped)
 }
 
-func TestSessionRefusesAnotherCluster(t *testing.T) {
+func TestSessionRejectsServerOfOtherCluster(t *testing.T) {
 	server, addr := serveScripted(t)
 	r := newRig(t, t.TempDir())
 	connected(t, r, &serverAddrBook{joinAddrs: []string{addr}})
@@ -310,8 +312,8 @@ func TestSessionRefusesAnotherCluster(t *testing.T) {
 	}
 }
 
-// A server that hangs with its connections open is left for another.
-func TestSilentServerIsLeft(t *testing.T) {
+// If a server hangs but keeps its connections open, the agent must switch to another server.
+func TestSessionFailsOverFromUnresponsiveServer(t *testing.T) {
 	mute, muteAddr := serveScripted(t)
 	mute.mute = true
 	other, otherAddr := serveScripted(t)

@@ -6,8 +6,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestStopOfABereftRank: the grace of a rank that hangs since another was lost ends before its time.
-func TestStopOfABereftRank(t *testing.T) {
+// TestHungRankIsKilledEarlyAfterPeerIsLost checks that the grace period is cut short for a rank
+// that hangs because another rank was lost.
+func TestHungRankIsKilledEarlyAfterPeerIsLost(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	a := shellTask("j-1.e1.r1", `trap "" TERM; echo up; while :; do sleep 1; done`)
 	a.Role.GraceMs, a.Checkpoint = 24*3600*1000, &pb.CheckpointSpec{}

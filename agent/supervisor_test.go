@@ -45,7 +45,7 @@ func (r *rig) logOf(id string) string {
 	}
 }
 
-func TestTaskFromAssignmentToForgetting(t *testing.T) {
+func TestTaskIsRunReportedAndForgotten(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	r.desire(shellTask(first, "echo hello; exit 4"))
 	report := r.await(first, failed)
@@ -66,7 +66,7 @@ func TestTaskFromAssignmentToForgetting(t *testing.T) {
 	}
 }
 
-func TestStopIsReportedAsStopped(t *testing.T) {
+func TestStoppedTaskIsReportedAsStopped(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	a := shellTask(first, "trap 'exit 0' TERM; echo up; while :; do sleep 0.05; done")
 	r.desire(a)
@@ -80,7 +80,7 @@ func TestStopIsReportedAsStopped(t *testing.T) {
 	}
 }
 
-func TestStopBeforeStartNeverStarts(t *testing.T) {
+func TestTaskStoppedBeforeStartNeverRuns(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	a := shellTask(first, "echo ran")
 	a.Task.Desired = pb.TaskDesired_TASK_DESIRED_STOP
@@ -96,7 +96,7 @@ func TestStopBeforeStartNeverStarts(t *testing.T) {
 	}
 }
 
-func TestTasksOutliveTheAgentAndAreAdopted(t *testing.T) {
+func TestRestartedAgentAdoptsRunningTask(t *testing.T) {
 	dir := t.TempDir()
 	gate := filepath.Join(t.TempDir(), "gate")
 	if err := syscall.Mkfifo(gate, 0o600); err != nil {
@@ -126,9 +126,10 @@ func TestTasksOutliveTheAgentAndAreAdopted(t *testing.T) {
 	}
 }
 
-// A task that was getting ready when its agent ended begins anew. After a start of the host nobody can know that it has not
-// run: it is reported lost then and never started, however often the servers want it.
-func TestJournaledButNotStarted(t *testing.T) {
+// A task that was being prepared when its agent exited is started by the next agent. After a
+// reboot, the agent cannot know whether the task ran, so it reports the task as lost and never
+// starts it.
+func TestUnstartedTaskRestartsUnlessHostRebooted(t *testing.T) {
 	for _, stage := range []string{"no directory", "directory", "spec"} {
 		for _, boot := range []string{procfs.BootID(), "an earlier boot"} {
 			t.Run(stage+", "+boot, func(t *testing.T) {
@@ -166,7 +167,8 @@ func TestJournaledButNotStarted(t *testing.T) {
 	}
 }
 
-// journalOf leaves the journal of an agent that ended in a boot right after it had been given a task.
+// journalOf writes the journal of an agent that exited, during the given boot, right after it
+// received the task.
 func journalOf(t *testing.T, dir, boot string, task *pb.Assignment) {
 	t.Helper()
 	j, err := journal.Open(mkdir(t, filepath.Join(dir, journalDirName)))
@@ -178,7 +180,8 @@ func journalOf(t *testing.T, dir, boot string, task *pb.Assignment) {
 	}
 }
 
-// await2 lets the loop take one more round.
+// await2 sends the task as the desired state again, and waits until the supervisor has processed
+// that state.
 func (r *rig) await2(task *pb.Assignment) {
 	r.desire(task)
 	index := r.index
@@ -193,7 +196,7 @@ func mkdir(t *testing.T, dir string) string {
 	return dir
 }
 
-func TestOlderAttemptIsFencedFirst(t *testing.T) {
+func TestOldAttemptExitsBeforeNewAttemptStarts(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	evidence := filepath.Join(t.TempDir(), "evidence")
 	old := shellTask(first, "trap 'sleep 0.2; echo old-end >> "+evidence+"; exit 0' TERM; echo up; while :; do sleep 0.05; done")
@@ -208,7 +211,7 @@ func TestOlderAttemptIsFencedFirst(t *testing.T) {
 	}
 }
 
-func TestUnknownTaskOfAFullSetIsStopped(t *testing.T) {
+func TestTaskMissingFromFullDesiredStateIsStopped(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	r.desire(shellTask(first, "sleep 60"))
 	r.await(first, running)
@@ -216,7 +219,7 @@ func TestUnknownTaskOfAFullSetIsStopped(t *testing.T) {
 	r.await(first, stopped)
 }
 
-func TestUnstartableIsReportedWithItsReason(t *testing.T) {
+func TestTaskStartFailureIsReportedWithReason(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	a := shellTask(first, "")
 	a.Role.Workdir = "/no/such/folder"
@@ -227,9 +230,9 @@ func TestUnstartableIsReportedWithItsReason(t *testing.T) {
 	}
 }
 
-// A shim that is suspended says nothing to the next run of the agent; its task can be
-// stopped all the same.
-func TestTaskOfASuspendedShimIsStopped(t *testing.T) {
+// A suspended shim does not respond to a restarted agent. The agent must still be able to stop the
+// shim's task.
+func TestRestartedAgentStopsTaskOfSuspendedShim(t *testing.T) {
 	dir := t.TempDir()
 	r := newRig(t, dir)
 	r.desire(shellTask(first, "sleep 1000"))

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestZeroedEntryOfARunningTaskIsCorruption(t *testing.T) {
+func TestZeroedJournalWithRunningTaskIsRejected(t *testing.T) {
 	dir := t.TempDir()
 	r := newRig(t, dir)
 	r.desire(shellTask(first, "sleep 1000"))

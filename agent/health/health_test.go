@@ -18,7 +18,7 @@ func node() []*pb.Device {
 	return []*pb.Device{{Id: "g0", Health: ok}, {Id: "g1", Health: ok}, {Id: "m1", Parent: "g2", Health: ok}, {Id: "m2", Parent: "g2", Health: ok}}
 }
 
-// told writes orders as text: the devices, and the reason.
+// told formats stop orders as text, with the devices and the reason of each order.
 func told(orders []StopOrder) string {
 	var out []string
 	for _, o := range orders {
@@ -45,8 +45,7 @@ func shown(b *FaultTracker, blocked map[string]string) string {
 	return strings.TrimSpace(out)
 }
 
-// TestTableIsObeyed: what each action does to the tasks, the device and the node.
-func TestTableIsObeyed(t *testing.T) {
+func TestXIDActionsApplyToTasksDeviceAndNode(t *testing.T) {
 	const none = "ok ok ok ok"
 	for _, c := range []struct {
 		id     string
@@ -84,7 +83,7 @@ func TestTableIsObeyed(t *testing.T) {
 	}
 }
 
-func TestFaultsLastUntilRepaired(t *testing.T) {
+func TestDeviceFaultsPersistUntilRepaired(t *testing.T) {
 	b := &FaultTracker{}
 	b.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 74, At: noon}, {DeviceID: "g0", XID: 74, At: noon.Add(time.Hour)}, {DeviceID: "g0", XID: 79, At: noon},
 		{DeviceID: "m2", XID: 48, At: noon}}, node())
@@ -92,12 +91,12 @@ func TestFaultsLastUntilRepaired(t *testing.T) {
 		t.Fatalf("%+v", f)
 	}
 	devices, unfit := b.ApplyHealth(node(), nil)
-	want := "XID 79 (the GPU has fallen off the bus) at 2026-11-29T12:00:00Z; the host needs a restart, or llmos repair"
+	want := "XID 79 (the GPU has fallen off the bus) at 2026-11-29T12:00:00Z; reboot the host, or run llmos repair"
 	if devices[0].Reason != want || unfit != "device g0: "+want {
 		t.Errorf("%q, unfit %q", devices[0].Reason, unfit)
 	}
 	xid48 := xid.Table{}.Lookup(48).String()
-	next := &FaultTracker{} // of the agent's next run
+	next := &FaultTracker{} // the tracker after an agent restart
 	next.RestoreFaults(b.Faults())
 	if got := shown(next, nil); got != "failed ok failed failed unfit" {
 		t.Error(got)
@@ -113,8 +112,9 @@ func TestFaultsLastUntilRepaired(t *testing.T) {
 	}
 }
 
-// TestBlame: a task that fails just after an error of its device did not fail by itself.
-func TestBlame(t *testing.T) {
+// TestRecentXIDExcusesTaskFailure checks that a task is not blamed for a failure that closely
+// follows a hardware error on its device.
+func TestRecentXIDExcusesTaskFailure(t *testing.T) {
 	b := &FaultTracker{}
 	at := func(s int) time.Time { return noon.Add(time.Duration(s) * time.Second) }
 	b.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 74, At: at(100)}, {DeviceID: "m1", XID: 94, At: at(100)}, {DeviceID: "g1", XID: 31, At: at(100)}}, node())
@@ -141,7 +141,7 @@ func TestBlame(t *testing.T) {
 	}
 }
 
-func TestStrangersBlock(t *testing.T) {
+func TestForeignProcessesBlockGPU(t *testing.T) {
 	b, blocks := &FaultTracker{}, &DeviceBlocker{}
 	look := func(use device.Usage) string {
 		return shown(b, blocks.UpdateBlocked(ForeignUsageByDevice(use, func(pid int) bool { return pid < 100 })))
@@ -154,7 +154,7 @@ func TestStrangersBlock(t *testing.T) {
 		use  device.Usage
 		want string
 	}{
-		{process(50, 40), free}, {process(500, 40), free}, {process(50, 40), free}, // one that is just ending
+		{process(50, 40), free}, {process(500, 40), free}, {process(50, 40), free}, // a process that is just exiting
 		{process(500, 40), free}, {process(500, 41), blocked}, {process(500, 42), blocked},
 		{process(50, 1), blocked}, {process(500, 42), blocked}, {process(50, 1), blocked}, {process(50, 1), free},
 		{process(500, 0), free}, {process(500, 0), free},
@@ -172,7 +172,7 @@ func TestStrangersBlock(t *testing.T) {
 	}
 	look(four)
 	blocked2 := blocks.UpdateBlocked(ForeignUsageByDevice(four, func(int) bool { return false }))
-	if want := "4.0 GiB of its memory are held by processes 501, 502, 503 and 1 more, of no task of this node"; blocked2["g0"] != want {
+	if want := "4.0 GiB of GPU memory is in use by processes 501, 502, 503 and 1 more, outside this node's tasks"; blocked2["g0"] != want {
 		t.Errorf("%q", blocked2["g0"])
 	}
 	b.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 79, At: noon}}, node())
@@ -187,7 +187,7 @@ func TestStrangersBlock(t *testing.T) {
 	}
 }
 
-func TestTroubles(t *testing.T) {
+func TestDescribeDeviceProblems(t *testing.T) {
 	ok, stale := pb.DeviceHealth_DEVICE_HEALTH_OK, pb.DeviceHealth_DEVICE_HEALTH_STALE
 	n := &pb.Node{Name: "n1", Devices: []*pb.Device{{Id: "a", Kind: "gpu", Health: stale, Reason: "updated"}, {Id: "b", Kind: "gpu", Index: 1, Health: ok}, {Id: "c", Kind: "gpu", Index: 2, Health: stale, Reason: "updated"},
 		{Id: "d", Index: 3, Health: pb.DeviceHealth_DEVICE_HEALTH_GONE}, {Id: "e", Kind: "gpu", Index: 4, Health: ok, Reason: "slow"}}}

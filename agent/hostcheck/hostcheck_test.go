@@ -17,7 +17,8 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what is said of the recorded hosts into testdata")
 
-// record lays a recorded host out in a folder. Its file `calls` has what files do not tell: owners, disks, users.
+// record unpacks the recorded host testdata/NAME.txtar into a directory. The archive's `calls` file
+// holds the facts that do not come from file contents: file owners, disk sizes and users.
 func record(t *testing.T, name string, change ...string) Host {
 	t.Helper()
 	archive, err := txtar.ParseFile(filepath.Join("testdata", name+".txtar"))
@@ -38,7 +39,7 @@ func record(t *testing.T, name string, change ...string) Host {
 		}
 		write(t, h, f.Name, string(f.Data))
 	}
-	for i := 0; i+1 < len(change); i += 2 { // what is otherwise than recorded: a file and its text; - removes those that match
+	for i := 0; i+1 < len(change); i += 2 { // change holds pairs of a path and its new text; the text "-" deletes matching files.
 		if change[i+1] != "-" {
 			write(t, h, change[i], change[i+1])
 			continue
@@ -65,7 +66,7 @@ func write(t *testing.T, h Host, path, text string) {
 	}
 }
 
-// answer has the host answer as its file `calls` says.
+// answer makes the host's lookup functions return the facts in the `calls` file.
 func answer(t *testing.T, h *Host, calls string) {
 	t.Helper()
 	files, users, disks := map[string]FilePermissions{}, map[string]User{}, map[string][2]int64{}
@@ -114,13 +115,14 @@ func answer(t *testing.T, h *Host, calls string) {
 	h.LookupUser = func(name string) (User, bool) { u, ok := users[name]; return u, ok }
 }
 
-// settings are those of an agent without flags, but for the user of tasks.
+// settings returns the default agent settings, with user as the task user.
 func settings(user string) AgentSettings {
 	return AgentSettings{DataDir: "/var/lib/llmos/agent", Listen: ":7301", PortMin: 20000, PortMax: 29999, User: user}
 }
 
-// TestRecordedHosts holds what is said of whole hosts, and whether a job could run there.
-func TestRecordedHosts(t *testing.T) {
+// TestRecordedHostReportsMatchGoldenFiles checks each recorded host's full report and whether the
+// host is ready for jobs. To update the golden files, run `go test ./agent/hostcheck -rewrite`.
+func TestRecordedHostReportsMatchGoldenFiles(t *testing.T) {
 	laptop := settings("")
 	laptop.DataDir = "/home/ann/.local/share/llmos/agent"
 	for _, c := range []struct {
@@ -146,7 +148,7 @@ func TestRecordedHosts(t *testing.T) {
 
 const guide = "../../docs/admin/nodes.md"
 
-// replace writes a golden file, and puts its text in place of the old one in the guide.
+// replace rewrites a golden file, and replaces the copy of its old text in the guide.
 func replace(t *testing.T, golden, text string) {
 	t.Helper()
 	page, err := os.ReadFile(guide)
@@ -159,8 +161,7 @@ func replace(t *testing.T, golden, text string) {
 	}
 }
 
-// TestGuideShowsWhatIsPrinted holds the guide's page to the recorded hosts.
-func TestGuideShowsWhatIsPrinted(t *testing.T) {
+func TestGuideExamplesMatchGoldenFiles(t *testing.T) {
 	page, err := os.ReadFile(guide)
 	if err != nil {
 		t.Fatal(err)
@@ -173,7 +174,7 @@ func TestGuideShowsWhatIsPrinted(t *testing.T) {
 	}
 }
 
-// said gives what is said below a name, worst last.
+// said returns the findings of the named check, each as its severity and message.
 func said(list []Finding, name string) (out []string) {
 	for _, f := range list {
 		if f.Name == name {
@@ -186,8 +187,9 @@ func said(list []Finding, name string) (out []string) {
 	return out
 }
 
-// TestWhatGoesWrong changes one thing of a good host at a time.
-func TestWhatGoesWrong(t *testing.T) {
+// TestEachHostMisconfigurationIsReported changes one aspect of a healthy recorded host at a time,
+// and checks the resulting finding.
+func TestEachHostMisconfigurationIsReported(t *testing.T) {
 	const built = "lib/modules/6.8.0-55-generic/modules.dep"
 	const module = "updates/dkms/nvidia.ko.zst: kernel/drivers/video/backlight.ko\n"
 	noModule := func(more ...string) []string { return append([]string{"proc/driver/nvidia", "-"}, more...) }
@@ -200,51 +202,51 @@ func TestWhatGoesWrong(t *testing.T) {
 		change []string
 		want   string
 	}{
-		{"driver", noModule(), "fault 8 GPUs of NVIDIA and no driver for them"},
-		{"driver", noModule(built, module), "fault NVIDIA's driver is installed for 8 GPUs and not loaded"},
+		{"driver", noModule(), "fault 8 found GPUs from NVIDIA, but no driver is installed for them"},
+		{"driver", noModule(built, module), "fault the NVIDIA driver is installed for 8 GPUs, but is not loaded"},
 		{"driver", noModule(built, module, "sys/firmware/efi/efivars/SecureBoot-8be4df61", "\x06\x00\x00\x00\x01"),
-			"fault NVIDIA's driver is installed and not loaded; Secure Boot is on, and refuses modules whose key it does not know"},
-		{"driver", noModule(built, module, "sys/firmware/efi/efivars/SecureBoot-8be4df61", "\x06\x00\x00\x00\x00"), "fault NVIDIA's driver is installed for 8 GPUs and not loaded"},
-		{"driver", noModule("lib/modules/6.8.0-51-generic/modules.dep", module), "fault NVIDIA's driver is built for kernel 6.8.0-51-generic, and 6.8.0-55-generic runs"},
-		{"driver", nouveau, "fault nouveau drives 8 GPUs in place of NVIDIA's driver, and knows no CUDA"},
-		{"driver", []string{"usr/lib/x86_64-linux-gnu/libcuda.so.550.54.15", ""}, "ok NVIDIA 570.124.06 for 8 GPUs (H100 80GB HBM3)"}, // left over
+			"fault the NVIDIA driver is installed but not loaded; Secure Boot is enabled and rejects modules whose signing key is not enrolled"},
+		{"driver", noModule(built, module, "sys/firmware/efi/efivars/SecureBoot-8be4df61", "\x06\x00\x00\x00\x00"), "fault the NVIDIA driver is installed for 8 GPUs, but is not loaded"},
+		{"driver", noModule("lib/modules/6.8.0-51-generic/modules.dep", module), "fault the NVIDIA driver is built for kernel 6.8.0-51-generic, but the running kernel is 6.8.0-55-generic"},
+		{"driver", nouveau, "fault the nouveau driver, which does not support CUDA, is loaded for 8 GPUs instead of the NVIDIA driver"},
+		{"driver", []string{"usr/lib/x86_64-linux-gnu/libcuda.so.550.54.15", ""}, "ok NVIDIA 570.124.06 for 8 GPUs (H100 80GB HBM3)"}, // a leftover from an older driver
 		{"driver", []string{"usr/lib/x86_64-linux-gnu/lib*", "-", "usr/lib64/libcuda.so.570.133.20", ""},
-			"fault the kernel runs NVIDIA's driver 570.124.06, and its libraries are of 570.133.20: they were updated since the host started"},
-		{"driver", []string{"usr/lib/x86_64-linux-gnu/lib*", "-"}, "ok NVIDIA 570.124.06 for 8 GPUs (H100 80GB HBM3)"}, // they are somewhere else
-		{"driver", []string{"usr/lib/x86_64-linux-gnu/lib*", "-", "nvidia-smi.xml", ""}, "fault the kernel runs NVIDIA's driver 570.124.06, and libcuda and libnvidia-ml are not installed"},
+			"fault the loaded NVIDIA driver is version 570.124.06, but its libraries are version 570.133.20: the libraries were updated after the host booted"},
+		{"driver", []string{"usr/lib/x86_64-linux-gnu/lib*", "-"}, "ok NVIDIA 570.124.06 for 8 GPUs (H100 80GB HBM3)"}, // The libraries are installed elsewhere.
+		{"driver", []string{"usr/lib/x86_64-linux-gnu/lib*", "-", "nvidia-smi.xml", ""}, "fault NVIDIA driver 570.124.06 is loaded, but libcuda and libnvidia-ml are not installed"},
 		{"driver", []string{"nvidia-smi.xml", "<l><gpu><product_name>NVIDIA L40S</product_name></gpu><gpu><product_name>NVIDIA L40S</product_name></gpu><gpu><product_name>Tesla T4</product_name></gpu></l>"},
 			"ok NVIDIA 570.124.06 for 8 GPUs (L40S and Tesla T4)"},
-		{"device files", []string{"dev/nvidia-uvm", "-"}, "warning /dev/nvidia-uvm is missing, and CUDA does not start without it"},
+		{"device files", []string{"dev/nvidia-uvm", "-"}, "warning /dev/nvidia-uvm, which CUDA requires, is missing"},
 		{"device files", []string{"dev/nvidia7", "-"}, "warning 7 files of 8 GPUs in /dev"},
-		{"fabric manager", []string{"proc/2214", "-"}, "fault the host has 4 NVSwitches and no fabric manager runs: CUDA ends with error 802, system not yet initialized"},
+		{"fabric manager", []string{"proc/2214", "-"}, "fault the host has 4 NVSwitches, but the fabric manager is not running, so CUDA fails with error 802 (system not yet initialized)"},
 		{"fabric manager", []string{"sys/bus/pci/devices/0000:0*", "-", "nvidia-smi.xml", `<l><gpu><fabric><state>In Progress</state></fabric></gpu></l>`},
-			"fault 1 GPU has not joined the NVLink fabric: CUDA ends with error 802, system not yet initialized"},
-		{"GPU state", []string{"nvidia-smi.xml", "Unable to determine the device handle"}, "warning nvidia-smi does not answer, so the GPUs' memory errors and modes are not known"},
-		{"GPU state", []string{"nvidia-smi.xml", "<nvidia_smi_log></nvidia_smi_log>"}, "fault the driver sees none of the 8 GPUs on the PCI bus"},
+			"fault 1 GPU has not joined the NVLink fabric, so CUDA fails with error 802 (system not yet initialized)"},
+		{"GPU state", []string{"nvidia-smi.xml", "Unable to determine the device handle"}, "warning nvidia-smi failed or did not respond, so GPU memory errors and modes were not checked"},
+		{"GPU state", []string{"nvidia-smi.xml", "<nvidia_smi_log></nvidia_smi_log>"}, "fault the PCI bus has 8 GPUs, but the driver detects none"},
 		{"GPU memory", []string{"nvidia-smi.xml", `<l><gpu><remapped_rows><remapped_row_failure>Yes</remapped_row_failure></remapped_rows></gpu>` +
 			`<gpu><ecc_errors><volatile><dram_uncorrectable>2</dram_uncorrectable></volatile></ecc_errors></gpu></l>`},
-			"warning GPU 0 has no spare rows left for memory that failed\nwarning GPU 1 has had memory errors that could not be corrected since the driver was loaded"},
+			"warning GPU 0 has no spare rows left to remap failed memory\nwarning GPU 1 has had uncorrectable ECC errors since the driver was loaded"},
 		{"MIG", []string{"nvidia-smi.xml", `<l><gpu><mig_mode><current_mig>Enabled</current_mig></mig_mode></gpu>` +
 			`<gpu><mig_mode><current_mig>Enabled</current_mig></mig_mode><mig_devices><mig_device><index>0</index></mig_device></mig_devices></gpu></l>`},
-			"ok GPU 1 is divided; the slices are devices of their own\nwarning GPU 0 is in MIG mode without slices, so nobody can use what is there"},
-		{"compute mode", []string{"nvidia-smi.xml", `<l><gpu><compute_mode>Exclusive_Process</compute_mode></gpu></l>`}, "warning GPU 0 serves one process at a time or none: tasks have parts of a GPU through MPS alone"},
-		{"InfiniBand", []string{"sys/class/infiniband/*/ports/1/state", "-"}, "warning 8 adapters and no port that is active, so ranks speak over TCP"},
-		{"containers", []string{"etc/cdi/nvidia.yaml", "-"}, "warning the engine knows neither a CDI file of the GPUs nor NVIDIA's runtime, so jobs with an image get no GPU here"},
-		{"containers", []string{"etc/cdi/nvidia.yaml", "-", "etc/docker/daemon.json", `{"runtimes": {"nvidia": {"path": "nvidia-container-runtime"}}}`}, "ok an engine listens at /run/docker.sock, and knows the GPUs by NVIDIA's runtime"},
-		{"cgroups", []string{"sys/fs/cgroup/cgroup.controllers", "cpu io pids"}, "warning tasks are not held by memory: the kernel does not hand it down"},
-		{"cgroups", []string{"sys/fs/cgroup/cgroup.type", "domain", "sys/fs/cgroup/cgroup.procs", "1"}, "warning tasks are not held by cpu, memory and pids: the kernel does not hand them down"},
-		{"locked memory", []string{"proc/self/limits", "Max locked memory  8388608  unlimited  bytes"}, "warning a process started here may lock 8 MiB, and NCCL fails over InfiniBand: cannot allocate memory"},
+			"ok GPU 1 is partitioned; each MIG slice is a separate device\nwarning GPU 0 is unusable: MIG mode is enabled, but there are no MIG slices"},
+		{"compute mode", []string{"nvidia-smi.xml", `<l><gpu><compute_mode>Exclusive_Process</compute_mode></gpu></l>`}, "warning GPU 0 serves in exclusive or prohibited compute mode, so tasks can share a GPU only through MPS"},
+		{"InfiniBand", []string{"sys/class/infiniband/*/ports/1/state", "-"}, "warning 8 found adapters but no active port, so ranks communicate over TCP"},
+		{"containers", []string{"etc/cdi/nvidia.yaml", "-"}, "warning the container runtime has neither a CDI specification for the GPUs nor the NVIDIA runtime, so jobs with an image cannot use GPUs on this host"},
+		{"containers", []string{"etc/cdi/nvidia.yaml", "-", "etc/docker/daemon.json", `{"runtimes": {"nvidia": {"path": "nvidia-container-runtime"}}}`}, "ok a container runtime is listening at /run/docker.sock, and supports GPUs through NVIDIA's runtime"},
+		{"cgroups", []string{"sys/fs/cgroup/cgroup.controllers", "cpu io pids"}, "warning task limits are not enforced for memory, because the cgroup it not available"},
+		{"cgroups", []string{"sys/fs/cgroup/cgroup.type", "domain", "sys/fs/cgroup/cgroup.procs", "1"}, "warning task limits are not enforced for cpu, memory and pids, because the cgroup them not available"},
+		{"locked memory", []string{"proc/self/limits", "Max locked memory  8388608  unlimited  bytes"}, "warning the locked memory limit is 8 MiB, so NCCL over InfiniBand fails with \"cannot allocate memory\""},
 		{"GPUDirect", []string{"proc/driver/nvidia/version", "NVRM version: NVIDIA UNIX x86_64 Kernel Module  570.124.06  Tue"},
-			"warning nvidia-peermem is not loaded, so what GPUs send to other hosts goes by way of the host's memory"},
-		{"persistence", []string{"nvidia-smi.xml", `<l><gpu><persistence_mode>Disabled</persistence_mode></gpu></l>`}, "warning the driver lets go of GPUs that nobody uses, and the next job waits for them for seconds"},
-		{"shared memory", []string{"proc/self/mountinfo", "29 30 0:26 / /dev/shm rw - tmpfs tmpfs rw,size=65536k\n"}, "warning /dev/shm has 64 MiB: PyTorch's loaders end with a bus error when it is full"},
-		{"/tmp", []string{"proc/self/mountinfo", "31 30 0:27 / /tmp rw,nosuid,noexec - tmpfs tmpfs rw\n"}, "warning it is mounted noexec: installers and compilers that unpack themselves there fail"},
+			"warning nvidia-peermem is not loaded, so GPU traffic to other hosts is copied through host memory"},
+		{"persistence", []string{"nvidia-smi.xml", `<l><gpu><persistence_mode>Disabled</persistence_mode></gpu></l>`}, "warning persistence mode is off, so a job waits several seconds for an idle GPU to initialize"},
+		{"shared memory", []string{"proc/self/mountinfo", "29 30 0:26 / /dev/shm rw - tmpfs tmpfs rw,size=65536k\n"}, "warning /dev/shm has only 64 MiB; PyTorch data loaders fail with a bus error when it is full"},
+		{"/tmp", []string{"proc/self/mountinfo", "31 30 0:27 / /tmp rw,nosuid,noexec - tmpfs tmpfs rw\n"}, "warning /tmp is mounted noexec, so installers and compilers that run programs from /tmp fail"},
 		{"data folder", []string{"proc/self/mountinfo", "31 30 0:27 / /var rw,noexec - ext4 /dev/sda2 rw\n"}, "ok /var/lib/llmos/agent, with 2980 GiB free\n" +
-			"warning /var/lib/llmos/agent lies on a file system without programs (noexec), where tasks cannot load what Triton and PyTorch compile"},
-		{"open files", []string{"proc/self/limits", "Max open files 1024 4096 files"}, "warning a process started here may open 4096 at most, and loaders and servers need more"},
-		{"task ports", []string{"proc/net/tcp", " 0: 0100007F:5BA0 00000000:0000 0A\n 1: 0100007F:5BA1 0100007F:0016 01\n"}, "warning 23456 of 20000-29999 is in use, and a task that is given one fails"},
-		{"port 7301", []string{"proc/net/tcp6", " 0: 00000000000000000000000000000000:1C85 0:0 0A\n"}, "warning somebody listens there: this host's agent, if it runs already"},
-		{"task ports", []string{"proc/sys/net/ipv4/ip_local_port_range", "1024 65535"}, "warning the kernel takes ports of 20000-29999 for connections to other hosts (1024-65535)"},
+			"warning /var/lib/llmos/agent is on a file system that is mounted noexec, so tasks cannot load the code that Triton and PyTorch compile"},
+		{"open files", []string{"proc/self/limits", "Max open files 1024 4096 files"}, "warning the open file limit is 4096, which is too low for data loaders and servers"},
+		{"task ports", []string{"proc/net/tcp", " 0: 0100007F:5BA0 00000000:0000 0A\n 1: 0100007F:5BA1 0100007F:0016 01\n"}, "warning 23456 in the task port range 20000-29999 is in use; a task that is assigned such a port fails"},
+		{"port 7301", []string{"proc/net/tcp6", " 0: 00000000000000000000000000000000:1C85 0:0 0A\n"}, "warning the port is in use, possibly by an agent that is already running on this host"},
+		{"task ports", []string{"proc/sys/net/ipv4/ip_local_port_range", "1024 65535"}, "warning the task port range 20000-29999 overlaps the kernel's ephemeral port range (1024-65535)"},
 	} {
 		s := settings("train")
 		got := strings.Join(said(Evaluate(s, record(t, "h100", c.change...).CollectFacts(context.Background(), s)), c.name), "\n")
@@ -254,11 +256,11 @@ func TestWhatGoesWrong(t *testing.T) {
 	}
 }
 
-// TestSettings judges one host for agents that would run in other ways.
-// TestApptainer: it stands in for an engine where users have namespaces.
-func TestApptainer(t *testing.T) {
-	for count, want := range map[string]string{"63000": "ok no engine listens, and /usr/bin/apptainer runs images",
-		"0": "warning the kernel gives users no namespaces of their own, so /usr/bin/apptainer runs no images"} {
+// TestApptainerCheckRequiresUserNamespaces checks that Apptainer counts as a container runtime only
+// if the kernel allows user namespaces.
+func TestApptainerCheckRequiresUserNamespaces(t *testing.T) {
+	for count, want := range map[string]string{"63000": "ok no Docker or Podman is running; images run with /usr/bin/apptainer",
+		"0": "warning unprivileged user namespaces are disabled, so /usr/bin/apptainer cannot run images"} {
 		s := AgentSettings{NoDevices: true}
 		h := record(t, "laptop", "usr/bin/apptainer", "", "proc/sys/user/max_user_namespaces", count+"\n")
 		if got := strings.Join(said(Evaluate(s, h.CollectFacts(context.Background(), s)), "containers"), "\n"); got != want {
@@ -267,7 +269,7 @@ func TestApptainer(t *testing.T) {
 	}
 }
 
-func TestSettings(t *testing.T) {
+func TestFindingsDependOnAgentSettings(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		change func(s *AgentSettings)
@@ -275,7 +277,7 @@ func TestSettings(t *testing.T) {
 		want   string
 	}{
 		{"configuration", func(s *AgentSettings) { s.ConfigError, s.ConfigHint = "no such folder", "make it" }, "", "fault no such folder"},
-		{"devices", func(s *AgentSettings) { s.NoDevices = true }, "", "ok not looked at, for the agent is told by --devices what there is"},
+		{"devices", func(s *AgentSettings) { s.NoDevices = true }, "", "ok not checked, because --devices specifies the devices"},
 		{"Landlock", func(*AgentSettings) {}, "landlock 1\nfile / 0755 0 0", "warning on kernel 6.8.0-55-generic, tasks of one Unix user can signal and trace each other, and can access each other's files through /proc"},
 		{"Landlock", func(*AgentSettings) {}, "landlock 4", "warning on kernel 6.8.0-55-generic, tasks of one Unix user can signal each other, and all tasks can connect to each other's abstract Unix sockets"},
 		{"Landlock", func(s *AgentSettings) { s.NoLandlock = true }, "", "warning the sandbox is disabled, so tasks of one Unix user are not isolated from each other"},
@@ -283,11 +285,11 @@ func TestSettings(t *testing.T) {
 		{"queue isolation", func(*AgentSettings) {}, "me ann 1001 1001", "warning isolated queues cannot use this host, because the agent does not run as root"},
 		{"data folder", func(*AgentSettings) {}, "file / 0755 0 0\ndisk / 21000000000 98000000000", "warning /var/lib/llmos/agent has 19 GiB free of 91 GiB"},
 		{"server", func(s *AgentSettings) { s.Join = []string{"10.0.0.1:7300", "10.0.0.2:7300"} }, "", "ok 1 server of --join answers\nfault 10.0.0.2:7300 does not answer"},
-		{"user", func(s *AgentSettings) { s.User = "" }, "", "warning tasks that name no user run as root"},
-		{"containers", func(s *AgentSettings) { s.RuntimeSocket = "/run/other.sock" }, "", "warning /run/other.sock is no socket, so jobs with an image run on other hosts"},
-		{"device files", func(*AgentSettings) {}, "me ann 1001 1001", "fault /dev/nvidia-uvm is missing, and CUDA does not start without it"},
-		{"data folder", func(s *AgentSettings) { s.DataDir = "/root/llmos" }, "file / 0755 0 0\nfile /root 0700 0 0", "fault tasks run as train, who cannot pass through /root to /root/llmos"},
-		{"data folder", func(*AgentSettings) {}, "me ann 1001 1001\nfile / 0755 0 0\nfile /var 0755 0 0", "fault /var/lib/llmos/agent cannot be made: /var does not let this user write"},
+		{"user", func(s *AgentSettings) { s.User = "" }, "", "warning tasks that do not specify a user run as root"},
+		{"containers", func(s *AgentSettings) { s.RuntimeSocket = "/run/other.sock" }, "", "warning /run/other.sock is not a socket, so jobs with an image cannot run on this host"},
+		{"device files", func(*AgentSettings) {}, "me ann 1001 1001", "fault /dev/nvidia-uvm, which CUDA requires, is missing"},
+		{"data folder", func(s *AgentSettings) { s.DataDir = "/root/llmos" }, "file / 0755 0 0\nfile /root 0700 0 0", "fault tasks run as user train, which has no permission to traverse /root to reach /root/llmos"},
+		{"data folder", func(*AgentSettings) {}, "me ann 1001 1001\nfile / 0755 0 0\nfile /var 0755 0 0", "fault cannot create /var/lib/llmos/agent: this user has no permission to write to /var"},
 		{"data folder", func(*AgentSettings) {}, "file / 0755 0 0\ndisk / 1000000 9000000000", "fault /var/lib/llmos/agent has 976 KiB free"},
 	} {
 		h, s := record(t, "h100"), settings("train")
@@ -304,8 +306,7 @@ func TestSettings(t *testing.T) {
 	}
 }
 
-// TestReadingChangesNothing looks at a host's files before and after.
-func TestReadingChangesNothing(t *testing.T) {
+func TestHostCheckModifiesNoFiles(t *testing.T) {
 	h := record(t, "h100")
 	files := func() (out []string) {
 		err := filepath.WalkDir(h.Root, func(path string, d fs.DirEntry, err error) error {

@@ -6,8 +6,9 @@ import (
 	"time"
 )
 
-// TestVisits: a task in which nothing happens says so before it ends, once, and goes on when something happens.
-func TestVisits(t *testing.T) {
+// TestIdleTrackerWarnsOnceBeforeTimeout checks that an idle task gets one warning before its idle
+// timeout, and that activity resets the timeout.
+func TestIdleTrackerWarnsOnceBeforeTimeout(t *testing.T) {
 	now := time.Unix(1000, 0)
 	v, said := NewIdleTracker(func() time.Time { return now }), ""
 	v.warn = func(id, text string) { said += id + ": " + text + "\n" }
@@ -17,7 +18,7 @@ func TestVisits(t *testing.T) {
 		note  bool
 		over  string
 	}{{0, false, "map[]"}, {26 * time.Minute, true, "map[]"}, {28 * time.Minute, false, "map[]"}, {time.Minute, false, "map[]"},
-		{2 * time.Minute, false, "map[a:nobody has used it and nothing has run in it for 30m]"}} {
+		{2 * time.Minute, false, "map[a:idle timeout: no user activity and no running command for 30m]"}} {
 		now = now.Add(step.after)
 		if step.note {
 			v.MarkActive("a")
@@ -26,7 +27,7 @@ func TestVisits(t *testing.T) {
 			t.Errorf("%s later: %s", step.after, expired)
 		}
 	}
-	if said != "a: llmos: nobody has used this and nothing has run in it for 28m: it ends in 2m. Any key keeps it\n" {
+	if said != "a: llmos: this session has been idle for 28m and will be stopped in 2m. Press any key to keep it running.\n" {
 		t.Errorf("it has said:\n%s", said)
 	}
 }

@@ -8,8 +8,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestRedraw: who comes to a terminal sees its last lines and gets its modes, but is asked no question a second time.
-func TestRedraw(t *testing.T) {
+// TestRedrawRestoresScreenWithoutRepeatingQueries checks that a client that attaches to a terminal
+// receives the last lines and the terminal modes, but none of the escape sequences that request a
+// reply.
+func TestRedrawRestoresScreenWithoutRepeatingQueries(t *testing.T) {
 	const first = "\x1b[!p\x1b[H\x1b[2J"
 	for written, want := range map[string]string{
 		"one\r\ntwo $ ": first + "one\r\ntwo $ ",
@@ -37,7 +39,7 @@ func TestRedraw(t *testing.T) {
 	}
 }
 
-// command is one that ends when its terminal hangs up.
+// command is a fake command that exits when its terminal hangs up.
 type command struct{ hungUp chan struct{} }
 
 func (c command) Resize(uint16, uint16) error { return nil }
@@ -50,9 +52,10 @@ func (c command) Close() {
 	}
 }
 
-// TestWhoLeaves: a command without an ID ends with its caller, one with an ID waits for it, and does not go back to a
-// caller whose place another has taken.
-func TestWhoLeaves(t *testing.T) {
+// TestOnlyNamedTerminalSurvivesClientDisconnect checks that a terminal without an ID ends when its
+// client disconnects, and that a terminal with an ID keeps running. A client that another client
+// has replaced cannot reattach automatically.
+func TestOnlyNamedTerminalSurvivesClientDisconnect(t *testing.T) {
 	begin := func(id string) (*terminal, *attachment, command) {
 		c := command{make(chan struct{})}
 		term := startTerminal(id, false, c, io.Discard, strings.NewReader("hello"))
@@ -69,7 +72,7 @@ func TestWhoLeaves(t *testing.T) {
 	if !v.writeInput([]byte("abc")) {
 		t.Error("what was typed was not taken")
 	}
-	for written := false; !written; { // until it has said hello
+	for written := false; !written; { // Wait until the command has printed "hello".
 		_, written = v.nextOutput()
 	}
 	v.detach()

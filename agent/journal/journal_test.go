@@ -15,8 +15,8 @@ func numbered(n int) *pb.Assignment {
 	return &pb.Assignment{Task: &pb.Task{Id: fmt.Sprintf("j-%d.e1.r0", n), JobId: fmt.Sprintf("j-%d", n), Epoch: 1}}
 }
 
-// written gives the bytes of a journal with a few of every kind of record, and how many
-// bytes each step has reached.
+// written returns the bytes of a journal that has a few records of every kind, and the journal's
+// size after each write.
 func written(t testing.TB) (data []byte, steps []int64) {
 	t.Helper()
 	dir := t.TempDir()
@@ -62,9 +62,10 @@ func names(j *Journal) string {
 	return fmt.Sprintf("%s @%d", strings.Join(out, " "), index)
 }
 
-// TestJournalSurvivesEveryTornEnd cuts the journal at every byte: what was synced before
-// the cut is there, the torn rest is gone, and the journal can be written again.
-func TestJournalSurvivesEveryTornEnd(t *testing.T) {
+// TestJournalToleratesTornTailAtEveryByte truncates the journal at every byte. The writes that
+// completed before the cut must survive, the torn tail must be dropped, and the journal must accept
+// new writes.
+func TestJournalToleratesTornTailAtEveryByte(t *testing.T) {
 	data, steps := written(t)
 	want := []string{"j-1 j-2 @5", "j-1 j-2 j-3 @6", "j-2 j-3 @6", "j-2 j-3 j-4 @9"}
 	for cut := range len(data) + 1 {
@@ -92,7 +93,7 @@ func TestJournalSurvivesEveryTornEnd(t *testing.T) {
 	}
 }
 
-func TestJournalRefusesDamageBeforeTheEnd(t *testing.T) {
+func TestJournalRejectsCorruptionBeforeTail(t *testing.T) {
 	data, steps := written(t)
 	damaged := bytes.Clone(data)
 	damaged[steps[0]/2] ^= 0x10
@@ -102,7 +103,7 @@ func TestJournalRefusesDamageBeforeTheEnd(t *testing.T) {
 	}
 }
 
-func TestJournalZeroTailIsTorn(t *testing.T) {
+func TestJournalIgnoresZeroFilledTail(t *testing.T) {
 	data, _ := written(t)
 	j, err := reopen(t, append(bytes.Clone(data), make([]byte, 500)...))
 	if err != nil || names(j) != "j-2 j-3 j-4 @9" {
@@ -111,7 +112,7 @@ func TestJournalZeroTailIsTorn(t *testing.T) {
 	j.Close()
 }
 
-func TestJournalIsCompacted(t *testing.T) {
+func TestJournalCompactionBoundsFileSize(t *testing.T) {
 	j, err := Open(t.TempDir())
 	if err != nil {
 		t.Fatal(err)
@@ -143,8 +144,8 @@ func TestJournalIsCompacted(t *testing.T) {
 	}
 }
 
-// FuzzJournal: whatever the file holds, opening it either refuses it or gives a journal
-// that reads back as it was after a write.
+// FuzzJournal opens a journal file with arbitrary content. Open must either reject the file or
+// return a journal that reads back correctly after another write.
 func FuzzJournal(f *testing.F) {
 	data, _ := written(f)
 	f.Add(data)

@@ -60,7 +60,7 @@ func largeJournal(t *testing.T) (data []byte, synced int) {
 	return data, synced
 }
 
-func TestAnyUnwrittenSectorsAreATornWrite(t *testing.T) {
+func TestUnwrittenSectorsCountAsTornWrite(t *testing.T) {
 	data, synced := largeJournal(t)
 	first := synced / sectorBytes
 	sectors := (len(data)-1)/sectorBytes - first + 1
@@ -78,7 +78,7 @@ func TestAnyUnwrittenSectorsAreATornWrite(t *testing.T) {
 	}
 }
 
-func TestZerosInASyncedWriteAreRejected(t *testing.T) {
+func TestZerosInSyncedWriteAreRejected(t *testing.T) {
 	data, synced := largeJournal(t)
 	for start := 0; start < synced; start += sectorBytes {
 		damaged := bytes.Clone(data)
@@ -89,7 +89,7 @@ func TestZerosInASyncedWriteAreRejected(t *testing.T) {
 	}
 }
 
-func TestUnconfirmedTornWriteLeavesTheFile(t *testing.T) {
+func TestFailedTornWriteCheckLeavesFileUnchanged(t *testing.T) {
 	data, _ := written(t)
 	data, path := data[:len(data)-3], filepath.Join(t.TempDir(), journalFile)
 	if err := os.WriteFile(path, data, 0o600); err != nil {
@@ -103,7 +103,7 @@ func TestUnconfirmedTornWriteLeavesTheFile(t *testing.T) {
 
 // A release without frames accepts only the three kinds of records, and reads a uvarint at the start
 // of an index record.
-func TestEarlierReleasesShareTheJournal(t *testing.T) {
+func TestJournalFormatIsCompatibleWithOlderReleases(t *testing.T) {
 	data, _ := written(t)
 	for rest := data; len(rest) > 0; {
 		n, record, ok := parseRecord(rest)

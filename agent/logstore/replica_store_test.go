@@ -16,7 +16,8 @@ import (
 	"llmos/transport/objstore"
 )
 
-// keepers gives one of each kind; again gives what a restart finds.
+// keepers returns one replica store of each kind, keyed by kind. A second call with the same dir
+// simulates a restart.
 func keepers(t interface{ Fatal(...any) }, dir string) map[string]*replicaStore {
 	disk, err := newDiskReplicaStore(filepath.Join(dir, "disk"))
 	if err != nil {
@@ -29,7 +30,8 @@ func keepers(t interface{ Fatal(...any) }, dir string) map[string]*replicaStore 
 	return map[string]*replicaStore{"disk": disk, "store": newExternalReplicaStore(store)}
 }
 
-// pieceOf makes a piece of text, in chunks of a few bytes, that follows on an offset.
+// pieceOf returns a LogPiece that contains text, split into small chunks, and starts at the offset
+// after.
 func pieceOf(t interface{ Fatal(...any) }, after int64, text string, end bool) *pb.LogPiece {
 	var chunks []*pb.LogChunk
 	at := after
@@ -60,9 +62,10 @@ func readAll(k *replicaStore, from readPosition) (text string, ended bool, err e
 	return text, ended, err
 }
 
-// TestKeepsExactly: whatever is sent twice, comes too early, or is cut by a restart, a copy has every
-// byte once, and gives it back from any offset and by lines.
-func TestKeepsExactly(t *testing.T) {
+// TestReplicaStoresEveryByteExactlyOnce sends duplicate and out-of-order pieces, and restarts the
+// store. The replica must contain every byte once, and must be readable from any offset and by line
+// count.
+func TestReplicaStoresEveryByteExactlyOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		dir, err := os.MkdirTemp("", "logkeep-")
 		if err != nil {
@@ -75,7 +78,7 @@ func TestKeepsExactly(t *testing.T) {
 				add := rapid.StringMatching(`([a-c]{0,3}\n?){0,6}`).Draw(t, "text")
 				after := int64(len(text))
 				switch rapid.IntRange(0, 5).Draw(t, "what") {
-				case 0: // sent twice, or too early: not taken
+				case 0: // A duplicate or premature piece is ignored.
 					wrong := after + int64(rapid.SampledFrom([]int{-1, 1, 3}).Draw(t, "off"))
 					if wrong >= 0 && after > 0 {
 						if kept, err := k.appendPiece(context.Background(), "n-1", pieceOf(t, wrong, "x"+add, false)); err != nil || kept != after {
@@ -110,8 +113,7 @@ func TestKeepsExactly(t *testing.T) {
 	})
 }
 
-// TestKeepsTheNewest: of a log without end the newest part stays, in a bounded number of bytes.
-func TestKeepsTheNewest(t *testing.T) {
+func TestReplicaKeepsNewestBytesWithinSizeLimit(t *testing.T) {
 	for kind, k := range keepers(t, t.TempDir()) {
 		line := strings.Repeat("0123456789abcdef", 4096) + "\n" // 64 KiB
 		at := int64(0)
@@ -129,9 +131,9 @@ func TestKeepsTheNewest(t *testing.T) {
 	}
 }
 
-// TestTailBeforeALoneEnd: where the newest segment was full, the task's end stands alone in one of its own, and the last
-// lines are those before it.
-func TestTailBeforeALoneEnd(t *testing.T) {
+// TestTailSkipsSegmentWithOnlyEndMarker covers a log whose end marker is alone in a new segment
+// because the previous segment was full. A tail read must return the lines of the previous segment.
+func TestTailSkipsSegmentWithOnlyEndMarker(t *testing.T) {
 	for kind, k := range keepers(t, t.TempDir()) {
 		p := pieceOf(t, 0, "one\ntwo\n", false)
 		if _, err := k.appendPiece(t.Context(), "n-1", p); err != nil {
@@ -147,8 +149,9 @@ func TestTailBeforeALoneEnd(t *testing.T) {
 	}
 }
 
-// TestDamagedCopy: what a crash has cut is written again, and what is there is read.
-func TestDamagedCopy(t *testing.T) {
+// TestTruncatedReplicaIsRepairedByResend checks that a replica that a crash truncated accepts the
+// lost data again and remains readable.
+func TestTruncatedReplicaIsRepairedByResend(t *testing.T) {
 	dir := t.TempDir()
 	k := keepers(t, dir)["disk"]
 	for _, p := range []*pb.LogPiece{pieceOf(t, 0, "one\n", false), pieceOf(t, 4, "two\n", false)} {
@@ -176,8 +179,9 @@ func TestDamagedCopy(t *testing.T) {
 	}
 }
 
-// TestTidy holds queues to their age, size and number, and a disk to its need, oldest first.
-func TestTidy(t *testing.T) {
+// TestPruneEnforcesRetentionLimitsOldestFirst checks that pruning enforces each queue's limits on
+// log age, size and count, and frees the requested disk space, deleting the oldest logs first.
+func TestPruneEnforcesRetentionLimitsOldestFirst(t *testing.T) {
 	now := time.Now()
 	rules := &pb.LogRules{Queues: map[string]*pb.LogBounds{"a/b": {KeepMs: time.Hour.Milliseconds()}, "c": {SizeBytes: 250}}}
 	for _, c := range []struct {
@@ -216,8 +220,9 @@ func TestTidy(t *testing.T) {
 	}
 }
 
-// TestALogThatComesWhole is one file, which a restart finds, a repeated piece leaves as it is, and tidying deletes.
-func TestALogThatComesWhole(t *testing.T) {
+// TestCompleteLogIsStoredAsSingleFile covers a log that arrives in one piece. The file must survive
+// a restart, be unaffected by a duplicate piece, and be deleted by pruning.
+func TestCompleteLogIsStoredAsSingleFile(t *testing.T) {
 	dir, ctx := t.TempDir(), context.Background()
 	const text = "one\ntwo\n"
 	for range 2 {

@@ -14,7 +14,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestOnlyTheLastEndedTasksAreKept(t *testing.T) {
+func TestRetentionKeepsOnlyNewestFinishedTasks(t *testing.T) {
 	s := taskenv.Site{TasksDir: t.TempDir()}
 	const limit = 200
 	c := NewTaskDirRetention(s, slog.New(slog.DiscardHandler))
@@ -40,14 +40,15 @@ func TestOnlyTheLastEndedTasksAreKept(t *testing.T) {
 	}
 }
 
-// TestEndedTasksAreKeptAsTheirQueueSays: by age and size of the queue's logs, and beyond that while the
-// disk has room; the newest few stay in any case.
-func TestEndedTasksAreKeptAsTheirQueueSays(t *testing.T) {
+// TestRetentionFollowsQueueLogLimits checks that the directories of finished tasks are deleted
+// according to their queue's limits on log age and size, and when the disk needs space. The newest
+// few directories always stay.
+func TestRetentionFollowsQueueLogLimits(t *testing.T) {
 	rules := &pb.LogRules{Queues: map[string]*pb.LogBounds{"brief": {KeepMs: 60_000}, "small": {SizeBytes: 5000}}}
 	for _, c := range []struct {
 		need int64
 		left int
-		want string // the oldest that stays
+		want string // the oldest remaining task
 	}{{0, 12 + 5 + 15, "brief-08"}, {1 << 40, minEndedTasks, "other-10"}} {
 		s := taskenv.Site{TasksDir: t.TempDir()}
 		clean := NewTaskDirRetention(s, slog.New(slog.DiscardHandler))
@@ -74,8 +75,9 @@ func TestEndedTasksAreKeptAsTheirQueueSays(t *testing.T) {
 	}
 }
 
-// TestResultsThatCouldNotBeKept: they stay for their time, whatever the disk needs, and go then.
-func TestResultsThatCouldNotBeKept(t *testing.T) {
+// TestUnstoredResultsAreRetainedUntilExpiry checks that task results that could not be stored stay
+// on the node even under disk pressure, and are deleted when their retention period ends.
+func TestUnstoredResultsAreRetainedUntilExpiry(t *testing.T) {
 	s := taskenv.Site{TasksDir: t.TempDir()}
 	clean := NewTaskDirRetention(s, slog.New(slog.DiscardHandler))
 	retire := func(id string, ended time.Time) string {

@@ -17,7 +17,7 @@ import (
 	"llmos/transport/objstore"
 )
 
-// chunks takes what an agent sends.
+// chunks is a fake gRPC stream that collects the log chunks that an agent sends.
 type chunks struct {
 	grpc.ServerStreamingServer[pb.LogChunk]
 	text string
@@ -34,9 +34,10 @@ func (c *chunks) Send(chunk *pb.LogChunk) error {
 	return nil
 }
 
-// TestNotesGoWithTheLog: what a task used is written over restarts of the agent, read beside the task's log, shipped to who
-// keeps that, and ended with the task.
-func TestNotesGoWithTheLog(t *testing.T) {
+// TestUsageLogIsServedAndReplicatedWithTaskLog checks that a task's usage log continues across
+// agent restarts, can be read like the task's log, is replicated with that log, and ends with the
+// task.
+func TestUsageLogIsServedAndReplicatedWithTaskLog(t *testing.T) {
 	site := taskenv.Site{TasksDir: t.TempDir(), NodeID: "n-1"}
 	const id = "j-1.e1.r0"
 	dir := site.TaskDir(id)
@@ -80,8 +81,9 @@ func TestNotesGoWithTheLog(t *testing.T) {
 	}
 }
 
-// TestChosen: of a log that is cut anywhere, who asks for progress gets those lines alone, and can go on behind the last one.
-func TestChosen(t *testing.T) {
+// TestProgressFilterSendsOnlyProgressLines splits a log into chunks of every size. A client that
+// requests progress must receive only the progress lines, with offsets from which it can resume.
+func TestProgressFilterSendsOnlyProgressLines(t *testing.T) {
 	const text = "noise\n@llmos step=1\nmore @llmos step=2\n@llmos step=3\r\nend\n"
 	for size := 1; size <= len(text); size++ {
 		var got chunks

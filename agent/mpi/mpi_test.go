@@ -18,7 +18,7 @@ import (
 	"llmos/test/rig"
 )
 
-// TestMain lets the test's program stand for llmos: it runs the hidden verbs.
+// TestMain lets the test binary run the hidden MPI subcommands of the llmos binary.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 {
 		switch os.Args[1] {
@@ -29,14 +29,15 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// gang is an attempt whose tasks run as processes of this test.
+// gang is an MPI job attempt whose tasks run as child processes of the test.
 type gang struct {
 	tasks  []*exec.Cmd
 	dirs   []string
-	hungUp chan struct{} // has a token when a task with another key has ended a connection
+	hungUp chan struct{} // signaled when a task with a different key closes a connection
 }
 
-// through gives an address that leads to a task, and sees that the task hangs up.
+// through starts a TCP proxy to the task at the address to, and returns the proxy's address. The
+// proxy signals hungUp when the task closes a connection.
 func (g *gang) through(t *testing.T, to string) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -52,7 +53,7 @@ func (g *gang) through(t *testing.T, to string) string {
 			}
 			up, err := net.Dial("tcp", to)
 			if err != nil {
-				down.Close() // it does not listen yet
+				down.Close() // The task is not listening yet.
 				continue
 			}
 			go func() {
@@ -78,7 +79,7 @@ func start(t *testing.T, world int, otherKey int, command ...string) *gang {
 	}
 	ports := make([]string, world+1)
 	for i := range ports {
-		port, err := rig.FreePort() // nobody else's outgoing connection takes it before the task listens
+		port, err := rig.FreePort() // No outgoing connection can take this port before the task listens.
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -124,7 +125,7 @@ func start(t *testing.T, world int, otherKey int, command ...string) *gang {
 	return g
 }
 
-// end waits for a task and gives its exit code.
+// end waits for a rank's task to exit and returns its exit code.
 func (g *gang) end(rank int) int {
 	_ = g.tasks[rank].Wait()
 	return shellExitCode(g.tasks[rank].ProcessState)
@@ -135,7 +136,7 @@ func (g *gang) log(rank int) string {
 	return string(b)
 }
 
-// await waits until every rank has written a line.
+// await waits until every rank's log contains line.
 func (g *gang) await(t *testing.T, line string) {
 	t.Helper()
 	for rank, dir := range g.dirs {
@@ -145,7 +146,7 @@ func (g *gang) await(t *testing.T, line string) {
 	}
 }
 
-// program writes a shell script and gives its path.
+// program writes a shell script to a file and returns the file's path.
 func program(t *testing.T, text string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "program")
@@ -155,7 +156,7 @@ func program(t *testing.T, text string) string {
 	return path
 }
 
-func TestEachRankRunsInItsTask(t *testing.T) {
+func TestEachMPIRankRunsInOwnTask(t *testing.T) {
 	g := start(t, 3, -1, program(t, "echo rank $RANK of $WORLD_SIZE in $TMPDIR: $1\n"), "word")
 	for rank := range g.tasks {
 		code := g.end(rank)
@@ -165,9 +166,9 @@ func TestEachRankRunsInItsTask(t *testing.T) {
 	}
 }
 
-// TestMPIRunOfTheJobsOwn: a command that is mpirun already. Its ranks write to their own tasks' logs as well, unless a shell
-// sends its output elsewhere.
-func TestMPIRunOfTheJobsOwn(t *testing.T) {
+// TestExplicitMPIRunLogsEachRankToOwnTask covers a job whose command is mpirun. Each rank must
+// still write to its own task's log, unless a shell redirects mpirun's output.
+func TestExplicitMPIRunLogsEachRankToOwnTask(t *testing.T) {
 	say := program(t, "echo rank $RANK, bound to $OMPI_MCA_hwloc_base_binding_policy and $PRTE_MCA_hwloc_default_binding_policy\n")
 	g := start(t, 3, -1, "mpirun", "-np", "3", say)
 	for rank := range g.tasks {
@@ -186,9 +187,9 @@ func TestMPIRunOfTheJobsOwn(t *testing.T) {
 	}
 }
 
-// TestTasksThatMPIRunLeavesOut: a command that starts mpirun itself, here by a shell, for fewer ranks
-// than there are tasks. The others end as well.
-func TestTasksThatMPIRunLeavesOut(t *testing.T) {
+// TestTasksUnusedByMPIRunExitSuccessfully runs mpirun from a shell, with fewer ranks than the job
+// has tasks. The unused tasks must exit too.
+func TestTasksUnusedByMPIRunExitSuccessfully(t *testing.T) {
 	g := start(t, 3, -1, "/bin/sh", "-c", "exec mpirun -np 1 true")
 	for rank := range g.tasks {
 		if code := g.end(rank); code != 0 || g.log(rank) != "" {
@@ -197,7 +198,8 @@ func TestTasksThatMPIRunLeavesOut(t *testing.T) {
 	}
 }
 
-// sleepers runs ranks that say that they are there, and end with 3 on SIGTERM.
+// sleepers starts a gang whose ranks print "here" and then wait. Each rank exits with code 3 on
+// SIGTERM.
 func sleepers(t *testing.T) *gang {
 	t.Helper()
 	g := start(t, 3, -1, program(t, "trap 'exit 3' TERM\necho $$ > $TMPDIR/pid\necho here\nwhile :; do sleep 0.05; done\n"))
@@ -205,7 +207,7 @@ func sleepers(t *testing.T) *gang {
 	return g
 }
 
-func TestTheFirstToFailIsNamed(t *testing.T) {
+func TestFailedRankExitsBeforeOtherRanks(t *testing.T) {
 	g := sleepers(t)
 	b, err := os.ReadFile(filepath.Join(g.dirs[1], "pid"))
 	if err != nil {
@@ -221,7 +223,7 @@ func TestTheFirstToFailIsNamed(t *testing.T) {
 	if code := g.end(1); code != exitKilled {
 		t.Errorf("rank 1: exit %d, want %d: %s", code, exitKilled, g.log(1))
 	}
-	for _, rank := range []int{0, 2} { // as llmos stops the others
+	for _, rank := range []int{0, 2} { // Stop the other ranks, as llmos would.
 		if err := g.tasks[rank].Process.Signal(syscall.SIGTERM); err != nil {
 			t.Errorf("rank %d has ended before it was stopped: %s", rank, g.log(rank))
 		}
@@ -231,8 +233,9 @@ func TestTheFirstToFailIsNamed(t *testing.T) {
 	}
 }
 
-// TestMPIRunThatFailsIsNamed: a task whose mpirun has gone says nothing before the one in which mpirun has failed.
-func TestMPIRunThatFailsIsNamed(t *testing.T) {
+// TestMPIRunFailureEndsRankZeroFirst checks that the task in which mpirun fails exits before the
+// other tasks, so that the job reports mpirun's exit code.
+func TestMPIRunFailureEndsRankZeroFirst(t *testing.T) {
 	folder := t.TempDir()
 	mpirun, there := filepath.Join(folder, "mpirun"), filepath.Join(folder, "there")
 	text := fmt.Sprintf("#!/bin/sh\n$OMPI_MCA_plm_rsh_agent rank1 'trap \"rm %[1]s; exit 1\" TERM; echo > %[1]s; while :; do sleep 0.05; done' &\n"+
@@ -255,7 +258,7 @@ func TestMPIRunThatFailsIsNamed(t *testing.T) {
 	}
 }
 
-func TestEachRankIsAskedToStop(t *testing.T) {
+func TestSIGTERMIsForwardedToEveryRank(t *testing.T) {
 	g := sleepers(t)
 	for _, task := range g.tasks {
 		if err := task.Process.Signal(syscall.SIGTERM); err != nil {
@@ -269,7 +272,7 @@ func TestEachRankIsAskedToStop(t *testing.T) {
 	}
 }
 
-func TestAnotherAttemptCannotStartAnything(t *testing.T) {
+func TestTaskRejectsLaunchWithWrongAttemptKey(t *testing.T) {
 	g := start(t, 2, 1, "true")
 	<-g.hungUp
 	_ = g.tasks[0].Process.Signal(syscall.SIGTERM)
@@ -282,7 +285,7 @@ func TestAnotherAttemptCannotStartAnything(t *testing.T) {
 	}
 }
 
-func TestHosts(t *testing.T) {
+func TestHostFileNamesMapToRanks(t *testing.T) {
 	if got := formatHostFile(3); got != "localhost slots=1\nrank1 slots=1\nrank2 slots=1\n" {
 		t.Errorf("the host file is %q", got)
 	}
@@ -297,7 +300,7 @@ func TestHosts(t *testing.T) {
 		}
 	}
 	_, err := rankFromHostname("gpu-1", 3)
-	if want := `mpirun asks for host "gpu-1", and the hosts of this job are rank1 to rank2: leave its host file to llmos`; err.Error() != want {
+	if want := `mpirun requested host "gpu-1", but the hosts of this job are rank1 to rank2; do not override the host file that llmos provides`; err.Error() != want {
 		t.Errorf("got %q, want %q", err, want)
 	}
 }

@@ -16,7 +16,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// play is an engine that says what it is.
+// play starts a fake container runtime on socket that responds to version requests.
 func play(t *testing.T, socket string) (stop func()) {
 	t.Helper()
 	l, err := net.Listen("unix", socket)
@@ -31,9 +31,10 @@ func play(t *testing.T, socket string) (stop func()) {
 	return func() { server.Close() }
 }
 
-// TestEngineGoesAndReturns: the node says at once that its engine is away, though nobody looks for it for an
-// hour, and that it is back.
-func TestEngineGoesAndReturns(t *testing.T) {
+// TestRuntimeOutageAndRecoveryAreReported checks that the node reports the loss of its container
+// runtime immediately, although the poll interval is an hour, and also reports the runtime's
+// return.
+func TestRuntimeOutageAndRecoveryAreReported(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "sock")
 	stop := play(t, socket)
 	node := NewNodeRecord(&pb.Node{})
@@ -62,9 +63,10 @@ func TestEngineGoesAndReturns(t *testing.T) {
 	<-onRecovered
 }
 
-// TestApptainerBesideAndAlone: where no engine is the node says that Apptainer runs images, and beside one, or while that is
-// away, only those that are files.
-func TestApptainerBesideAndAlone(t *testing.T) {
+// TestApptainerIsFallbackRuntime checks that a node without Docker or Podman advertises Apptainer
+// for all images. A node that has such a runtime, even one that is down, advertises Apptainer only
+// for image files.
+func TestApptainerIsFallbackRuntime(t *testing.T) {
 	bin := t.TempDir()
 	program := filepath.Join(bin, "apptainer")
 	if err := os.WriteFile(program, []byte("#!/bin/sh\necho apptainer version 1.4.5\n"), 0o755); err != nil {

@@ -22,8 +22,9 @@ func open(t *testing.T, path string) *datadir.Dir {
 	return d
 }
 
-// A directory remembers its host from the first start on, and a copy is refused only while its original is used.
-func TestSettle(t *testing.T) {
+// A data directory records its host at the first start. A copy of the directory is rejected only
+// while the original is in use.
+func TestCopiedDataDirIsRejectedWhileOriginalIsInUse(t *testing.T) {
 	dir := t.TempDir()
 	d := open(t, filepath.Join(dir, "a"))
 	for range 2 {
@@ -50,7 +51,7 @@ func TestSettle(t *testing.T) {
 	}
 }
 
-func TestTheHostThatUsesADirectoryIsNamed(t *testing.T) {
+func TestDataDirLockErrorNamesOtherHost(t *testing.T) {
 	dir := t.TempDir()
 	d := open(t, dir)
 	_, locked := datadir.Open(dir, 0o700)

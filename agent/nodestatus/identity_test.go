@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestCheck(t *testing.T) {
+func TestDataDirFromOtherHostIsDetected(t *testing.T) {
 	home := DataDirLocation{Host: "h1", MachineID: "m1", ProductID: "p1", BootID: "b1", Path: "/d", FileID: "fs1:7"}
 	peerName := func(change func(*DataDirLocation)) DataDirLocation { p := home; change(&p); return p }
 	rootless := peerName(func(p *DataDirLocation) { p.ProductID = "" })
@@ -14,7 +14,7 @@ func TestCheck(t *testing.T) {
 		what     string
 		was, now DataDirLocation
 		seen     dataDirEvidence
-		want     string // part of the sentence; empty: it may go on
+		want     string // part of the error, or empty if the agent may start
 	}{
 		{"the first start, or the first after an upgrade", DataDirLocation{}, home, dataDirEvidence{}, ""},
 		{"the agent is started again", home, home, dataDirEvidence{}, ""},
@@ -33,7 +33,7 @@ func TestCheck(t *testing.T) {
 		{"one home folder for all hosts", rootless, peerName(func(p *DataDirLocation) { p.Host, p.MachineID, p.ProductID, p.BootID = "h2", "m2", "", "b2" }), dataDirEvidence{}, foreign + "h2"},
 		{"one home folder, and hosts that were installed from one image", peerName(func(p *DataDirLocation) { p.ProductID, p.Shared = "", true }),
 			peerName(func(p *DataDirLocation) { p.Host, p.ProductID, p.BootID, p.Shared = "h2", "", "b2", true }), dataDirEvidence{}, foreign + "h2"},
-		{"another host of the same name", home, peerName(func(p *DataDirLocation) { p.MachineID, p.ProductID, p.BootID = "m2", "p2", "b2" }), dataDirEvidence{}, foreign + "h1 (another one of that name)"},
+		{"another host of the same name", home, peerName(func(p *DataDirLocation) { p.MachineID, p.ProductID, p.BootID = "m2", "p2", "b2" }), dataDirEvidence{}, foreign + "h1 (a different host with the same name)"},
 		{"nothing but a task that the other host still runs", home, peerName(func(p *DataDirLocation) { p.Host, p.BootID = "h2", "b2" }), dataDirEvidence{HeldElsewhere: true}, foreign + "h2"},
 		{"a copy beside its original", home, peerName(func(p *DataDirLocation) { p.Path, p.FileID = "/e", "fs1:8" }), dataDirEvidence{OriginalInUse: true},
 			"/e on host h1 is a copy of /d, in which an agent of the same host works"},

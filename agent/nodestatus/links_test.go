@@ -9,9 +9,10 @@ import (
 	"llmos/transport/swarm"
 )
 
-// TestLinks: what content reached counts more than probes, several sources say nothing, and who is known
-// least is probed first.
-func TestLinks(t *testing.T) {
+// TestLinkRatesPreferTransfersAndProbeUnknownPeers checks that a rate measured from a real transfer
+// overrides a probed rate, that transfers from several sources are ignored, and that the peer with
+// the oldest measurement is probed first.
+func TestLinkRatesPreferTransfersAndProbeUnknownPeers(t *testing.T) {
 	now := time.UnixMilli(1_700_000_000_000)
 	l := NewLinkRates(func() time.Time { return now })
 	l.recordRate("n-a", 100e6, true)

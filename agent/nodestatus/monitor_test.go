@@ -18,7 +18,7 @@ import (
 	"llmos/transport/datadir"
 )
 
-// driver is a prober whose devices, errors and shape a test sets.
+// driver is a fake Prober whose devices, XID errors and MIG partitioning the test controls.
 type driver struct {
 	mu      sync.Mutex
 	devices []*pb.Device
@@ -53,7 +53,7 @@ func (d *driver) PartitionMIG(_ context.Context, gpu string, profiles []string) 
 	return d.fails
 }
 
-// occur has the driver tell of an error at its next question.
+// occur queues an XID error, which the driver reports at the next poll.
 func (d *driver) occur(id string, xid uint32, at time.Time) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -66,7 +66,7 @@ func gpuNamed(id, parent string) *pb.Device {
 
 var quiet = slog.New(slog.DiscardHandler)
 
-// kept is the status of a node's devices with their driver.
+// kept is a test harness that consists of a Monitor and its fake GPU driver.
 type kept struct {
 	*Monitor
 	driver *driver
@@ -90,7 +90,7 @@ func newKept(t *testing.T, o MonitorOptions) *kept {
 	return &kept{Monitor: NewMonitor(o), driver: d}
 }
 
-// stored is what a restart of the agent would find.
+// stored returns the device faults that are saved on disk, which a restarted agent would load.
 func (k *kept) stored(t *testing.T) (s storedFaults) {
 	t.Helper()
 	if _, err := datadir.ReadJSON(k.Dir.Path(faultsFile), &s); err != nil {
@@ -111,7 +111,7 @@ func (k *kept) shown() string {
 	return strings.Join(out, ", ")
 }
 
-func TestFaultsAreRemembered(t *testing.T) {
+func TestDeviceFaultsSurviveAgentRestart(t *testing.T) {
 	k := newKept(t, MonitorOptions{})
 	k.driver.occur("g1", 79, time.Now())
 	k.PollDeviceErrors(context.Background(), time.Second)
@@ -138,7 +138,7 @@ func TestFaultsAreRemembered(t *testing.T) {
 	}
 }
 
-func TestStrangersBlockDevices(t *testing.T) {
+func TestForeignGPUProcessesBlockDevice(t *testing.T) {
 	k := newKept(t, MonitorOptions{})
 	use := device.Usage{Processes: []device.ProcessUsage{{DeviceID: "g0", PID: 7, MemoryBytes: 9 << 30}, {DeviceID: "g1", PID: 8, MemoryBytes: 9 << 30}}}
 	ours := func(pid int) bool { return pid == 8 }
@@ -170,11 +170,11 @@ func TestStrangersBlockDevices(t *testing.T) {
 	}
 }
 
-func TestDivideIsRefused(t *testing.T) {
+func TestPartitionGPURequiresAllowMIGAndIdleGPU(t *testing.T) {
 	nobody := func(context.Context, map[string]bool) (string, error) { return "", nil }
 	k := newKept(t, MonitorOptions{})
 	_, err := k.partitionGPU(context.Background(), "g0", []string{"1g.10gb"}, nobody)
-	if err == nil || err.Error() != "the agent of node n1 does not divide GPUs (hint: start it with --allow-mig)" {
+	if err == nil || err.Error() != "MIG partitioning is disabled on node n1 (hint: start the node's agent with --allow-mig)" {
 		t.Errorf("%v", err)
 	}
 	k = newKept(t, MonitorOptions{AllowMIG: true})
@@ -193,7 +193,7 @@ func TestDivideIsRefused(t *testing.T) {
 	if _, err := k.partitionGPU(context.Background(), "g0", nil, held); err == nil || !strings.Contains(err.Error(), "task j-1.e1.r0 holds GPU g0 of node n1") {
 		t.Errorf("%v", err)
 	}
-	if during != "g0 blocked, g1 ok: device g0 of node n1 is being divided" || k.shown() != "g0 ok, g1 ok" || len(k.driver.divided) != 0 {
+	if during != "g0 blocked, g1 ok: device g0 of node n1 is being partitioned" || k.shown() != "g0 ok, g1 ok" || len(k.driver.divided) != 0 {
 		t.Errorf("during: %s, afterwards: %s, %v", during, k.shown(), k.driver.divided)
 	}
 	devices, err := k.partitionGPU(context.Background(), "g0", []string{"1g.10gb"}, nobody)
@@ -213,14 +213,15 @@ func granted(id string) *pb.Assignment {
 	return &pb.Assignment{Allocation: &pb.Allocation{Devices: []*pb.DeviceGrant{{DeviceId: id}}}}
 }
 
-// A node whose disk is full says so and starts nothing, and takes work again when there is room.
-func TestFullDiskTakesNoWork(t *testing.T) {
+// A node with a full disk reports itself as unfit and starts no tasks. It accepts tasks again once
+// there is free space.
+func TestNodeRejectsTasksWhileDiskIsFull(t *testing.T) {
 	k := newKept(t, MonitorOptions{})
 	k.updateDiskStatus(device.DiskStats{Bytes: 100 << 30})
 	if got := k.shown(); got != "g0 ok, g1 ok, unfit" {
 		t.Errorf("with a full disk: %s", got)
 	}
-	want := "node n1 takes no new work: its disk is full: 0 MiB of 102400 MiB are free, and it needs 256; free some space in the agent's data directory"
+	want := "node n1 takes no new work: the disk is full: 0 MiB of 102400 MiB are free, but 256 MiB are required; free space in the agent's data directory"
 	if got := k.RejectionReason(granted("g0")); got != want {
 		t.Errorf("a task is refused with %q, want %q", got, want)
 	}

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestNames(t *testing.T) {
+func TestNodeNameIsDerivedFromHostname(t *testing.T) {
 	long := strings.Repeat("a", 80)
 	for _, c := range []struct{ host, name, other string }{
 		{"gpu-1", "gpu-1", "gpu-1-9e4f"},

@@ -9,16 +9,16 @@ import (
 	"llmos/transport/gossip"
 )
 
-func TestNeighbour(t *testing.T) {
+func TestSlowLinkIsConfirmedAgainstSecondPeer(t *testing.T) {
 	for _, c := range []struct {
-		rates []float64 // now, of nodes that gave 1e9; 0: it does not answer
+		rates []float64 // each peer's current rate, previously 1e9; 0 means unreachable
 		want  string
 	}{
 		{nil, "0 of 0, it knows no other node"},
 		{[]float64{2e7}, "2e+07 of 1e+08, <nil>"},
 		{[]float64{1e6, 0, 5e8}, "5e+08 of 1e+08, <nil>"},
 		{[]float64{1e6, 1e6}, "1e+06 of 1e+08, <nil>"},
-		{[]float64{1e6, 0}, "0 of 0, bytes come slowly from node n0, and no other can say whose fault that is"},
+		{[]float64{1e6, 0}, "0 of 0, the link from node n0 is slow, but no second node is available to determine which node is the cause"},
 		{[]float64{0}, "0 of 0, node n0 sends nothing: refused"},
 	} {
 		l, now := NewLinkRates(time.Now), map[string]float64{}

@@ -21,10 +21,11 @@ var rewrite = flag.Bool("rewrite", false, "rewrite the expected parts of testdat
 
 var dawn = time.Unix(1_000_000, 0)
 
-// ports are those of every task here.
+// ports returns the number of a named port. All tasks in these tests use the same ports.
 func ports(name string) int { return map[string]int{"http": 8000, "admin": 8001}[name] }
 
-// scene is one task that is asked, in a time that passes with its questions alone.
+// scene runs a scenario against the probe tracker of one task. Its fake clock advances only when a
+// probe is due or answered.
 type scene struct {
 	t     *testing.T
 	spec  *pb.ServiceSpec
@@ -32,11 +33,12 @@ type scene struct {
 	now   time.Time
 }
 
-// do runs one command and gives what came of it:
+// do runs one scenario command and returns its result. The commands are:
 //
-//	service SPEC             what follows is asked of a task of this service, as prototext
-//	begin [started] [ready]  it runs; the words are what an earlier agent knew
+//	service SPEC             probe a task of this service, given as prototext
+//	begin [started] [ready]  start tracking, with the status known to an earlier agent
 //	answer [N times] good | void TEXT | TEXT
+//	                         answer the next probe with success, no result or failure
 func (s *scene) do(line string) string {
 	verb, rest, _ := strings.Cut(line, " ")
 	switch verb {
@@ -71,7 +73,7 @@ func (s *scene) do(line string) string {
 	return ""
 }
 
-// answer puts the next question and answers it a hundredth of a second later.
+// answer takes the next probe from the tracker and records its result 10 ms later.
 func (s *scene) answer(text string) string {
 	q, at, ok := s.watch.NextProbe()
 	if !ok {
@@ -107,9 +109,9 @@ func (s *scene) standing() string {
 	return word + "\n"
 }
 
-// TestConversations runs testdata/*.txt: commands up to a line "----", then what came of them up to an
-// empty line. scene.do lists the commands.
-func TestConversations(t *testing.T) {
+// TestProbeTrackerScenarios runs the scenarios in testdata/*.txt. Each block consists of commands,
+// a line "----", and the expected output up to an empty line. See scene.do for the commands.
+func TestProbeTrackerScenarios(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)
@@ -142,9 +144,10 @@ func TestConversations(t *testing.T) {
 	}
 }
 
-// TestReadinessNeverFlaps: whatever a task answers, it turns unready only after as many bad answers in a
-// row as its probe names, nothing else is asked before it has started, and no question comes early.
-func TestReadinessNeverFlaps(t *testing.T) {
+// TestReadinessHonorsFailureThresholdAndPeriod feeds random probe results to a tracker. A task may
+// become unready only after the configured number of consecutive failures. Only the startup probe
+// may run before the task has started, and no probe may run early.
+func TestReadinessHonorsFailureThresholdAndPeriod(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		failures := rapid.Int32Range(1, 4).Draw(t, "failures")
 		spec := &pb.ServiceSpec{Readiness: &pb.Probe{HttpPath: "/health", Failures: failures, Successes: rapid.Int32Range(0, 3).Draw(t, "successes")}}
@@ -195,8 +198,9 @@ func TestReadinessNeverFlaps(t *testing.T) {
 	})
 }
 
-// TestSGLangHasItsTimeToAnswer: its /health generates a token, behind all that it works on.
-func TestSGLangHasItsTimeToAnswer(t *testing.T) {
+// TestSGLangProbesGetLongerDefaultTimeout covers SGLang, whose /health endpoint generates a token
+// and therefore queues behind running requests.
+func TestSGLangProbesGetLongerDefaultTimeout(t *testing.T) {
 	for timeout, want := range map[int64]time.Duration{0: 20 * time.Second, 3000: 3 * time.Second} {
 		p := probe.NewPlan(&pb.ServiceSpec{Engine: "sglang", Readiness: &pb.Probe{HttpPath: "/health", TimeoutMs: timeout}}, ports)
 		if p.Readiness.Timeout != want || p.Startup.Timeout != want {

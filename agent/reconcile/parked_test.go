@@ -6,14 +6,14 @@ import (
 	"time"
 )
 
-func TestParked(t *testing.T) {
+func TestPlanParksReusesAndDismissesProcesses(t *testing.T) {
 	listens := func(o *ObservedTask) { o.Parkable = true }
 	called := func(o *ObservedTask) { o.ParkRequestedAt = epoch0 }
 	parked := func(o *ObservedTask) { o.Parked = true }
 	spareOf := func(job string) func(*ObservedTask) {
 		return func(o *ObservedTask) { o.Parked, o.Assignment.SpareOf = true, job }
 	}
-	const older = "task a.e1.r0 of an older attempt has not ended yet"
+	const older = "task a.e1.r0 of an earlier attempt has not exited yet"
 	for _, c := range []struct {
 		name       string
 		want, seen []string
@@ -48,9 +48,9 @@ func TestParked(t *testing.T) {
 				}
 			}},
 		{name: "and no other's", want: []string{"b.e1.r2 keep dev=g1"}, seen: []string{"ended a.e1.r0 dev=g1"}, as: spareOf("c"),
-			get: "wait b.e1.r2: task a.e1.r0 still holds device g1"},
+			get: "wait b.e1.r2: task a.e1.r0 is still using device g1"},
 		{name: "another job waits until it has gone", want: []string{"b.e1.r0 keep dev=g1"}, seen: []string{"ended a.e1.r0 dev=g1"}, as: parked, forget: "a.e1.r0",
-			get: "dismiss a.e1.r0\nwait b.e1.r0: task a.e1.r0 still holds device g1"},
+			get: "dismiss a.e1.r0\nwait b.e1.r0: task a.e1.r0 is still using device g1"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			desired := DesiredState{Complete: true, Forget: map[string]bool{c.forget: true}, LastServerContact: epoch0}

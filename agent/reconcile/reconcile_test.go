@@ -15,7 +15,7 @@ import (
 
 var epoch0 = time.Unix(1_700_000_000, 0)
 
-// want makes an assignment from words: "a.e1.r0 stop hold dev=g1:500 port=20001".
+// want builds an assignment from a description such as "a.e1.r0 stop hold dev=g1:500 port=20001".
 func want(text string) *pb.Assignment {
 	words := strings.Fields(text)
 	a := &pb.Assignment{Task: &pb.Task{Id: words[0], Desired: pb.TaskDesired_TASK_DESIRED_RUN},
@@ -58,7 +58,8 @@ func want(text string) *pb.Assignment {
 	return a
 }
 
-// sees makes an observation: "running! a.e1.r0 dev=g1"; the mark means unreported, none acknowledged.
+// sees builds an observed task from a description such as "running! a.e1.r0 dev=g1". A "!" after
+// the phase marks the task as unreported. Without it, the task's report is acknowledged.
 func sees(text string) ObservedTask {
 	phase, rest, _ := strings.Cut(text, " ")
 	o := ObservedTask{Assignment: want(rest), Unreported: strings.HasSuffix(phase, "!")}
@@ -88,10 +89,10 @@ func describe(r PlanResult) string {
 	return strings.Join(append(out, waiting...), "\n")
 }
 
-func TestPlan(t *testing.T) {
+func TestPlanChoosesActionsForDesiredState(t *testing.T) {
 	for _, c := range []struct {
 		name    string
-		unknown bool // no full set has arrived
+		unknown bool // no full desired state has arrived yet
 		want    []string
 		seen    []string
 		forget  string
@@ -121,21 +122,21 @@ func TestPlan(t *testing.T) {
 		{name: "unknown to the servers", seen: []string{"running a.e1.r0"}, get: "stop a.e1.r0"},
 		{name: "unknown to the servers, and left alone", strays: "a.e1.r0", seen: []string{"running a.e1.r0"}},
 		{name: "left alone until a later attempt comes", strays: "a.e1.r0", want: []string{"a.e2.r0"}, seen: []string{"running a.e1.r0"},
-			get: "stop a.e1.r0\nwait a.e2.r0: task a.e1.r0 of an older attempt has not ended yet"},
+			get: "stop a.e1.r0\nwait a.e2.r0: task a.e1.r0 of an earlier attempt has not exited yet"},
 		{name: "servers not heard yet", unknown: true, seen: []string{"running a.e1.r0"}},
 		{name: "older epoch is fenced first", want: []string{"a.e2.r0"}, seen: []string{"running a.e1.r0"},
-			get: "stop a.e1.r0\nwait a.e2.r0: task a.e1.r0 of an older attempt has not ended yet"},
+			get: "stop a.e1.r0\nwait a.e2.r0: task a.e1.r0 of an earlier attempt has not exited yet"},
 		{name: "older epoch wanted too", want: []string{"a.e1.r0", "a.e2.r0"}, seen: []string{"running a.e1.r0"},
-			get: "stop a.e1.r0\nwait a.e2.r0: task a.e1.r0 of an older attempt has not ended yet"},
+			get: "stop a.e1.r0\nwait a.e2.r0: task a.e1.r0 of an earlier attempt has not exited yet"},
 		{name: "unproven older epoch is waited for", want: []string{"a.e2.r0"}, seen: []string{"unproven a.e1.r0"},
-			get: "wait a.e2.r0: task a.e1.r0 of an older attempt has not ended yet"},
+			get: "wait a.e2.r0: task a.e1.r0 of an earlier attempt has not exited yet"},
 		{name: "older epoch has ended", want: []string{"a.e2.r0"}, seen: []string{"ended a.e1.r0"}, get: "start a.e2.r0\nclean a.e1.r0"},
 		{name: "older epoch never starts", want: []string{"a.e1.r0"}, seen: []string{"ended a.e2.r0"}, get: "void a.e1.r0\nclean a.e2.r0"},
 		{name: "device held", want: []string{"a.e1.r0 stop dev=g", "b.e1.r0 dev=g"}, seen: []string{"stopping a.e1.r0 dev=g"},
-			get: "wait b.e1.r0: task a.e1.r0 still holds device g"},
+			get: "wait b.e1.r0: task a.e1.r0 is still using device g"},
 		{name: "shares fit", want: []string{"a.e1.r0 dev=g:400", "b.e1.r0 dev=g:600"}, seen: []string{"running a.e1.r0 dev=g:400"}, get: "start b.e1.r0"},
 		{name: "shares do not fit", want: []string{"a.e1.r0 dev=g:500", "b.e1.r0 dev=g:600"},
-			get: "start a.e1.r0\nwait b.e1.r0: task a.e1.r0 still holds device g"},
+			get: "start a.e1.r0\nwait b.e1.r0: task a.e1.r0 is still using device g"},
 		{name: "held and ready", want: []string{"a.e1.r0 hold"}, seen: []string{"ready! a.e1.r0"}, get: "report a.e1.r0"},
 		{name: "held, ready and reported", want: []string{"a.e1.r0 hold"}, seen: []string{"ready a.e1.r0"}},
 		{name: "held no longer", want: []string{"a.e1.r0"}, seen: []string{"ready a.e1.r0"}, get: "begin a.e1.r0"},
@@ -166,21 +167,22 @@ func TestPlan(t *testing.T) {
 	}
 }
 
-func TestNextIsTheEndOfTheGrace(t *testing.T) {
+func TestNextDeadlineIsEndOfGracePeriod(t *testing.T) {
 	r := Plan(DesiredState{Complete: true}, []ObservedTask{sees("stopping a.e1.r0")}, epoch0)
 	if want := epoch0.Add(time.Second + KillMargin); !r.NextDeadline.Equal(want) {
 		t.Errorf("next %v, want %v", r.NextDeadline, want)
 	}
 }
 
-func TestNextIsTheEndOfTheHold(t *testing.T) {
+func TestNextDeadlineIsGangHoldTimeout(t *testing.T) {
 	held := DesiredState{Complete: true, LastServerContact: epoch0, Assignments: []*pb.Assignment{want("a.e1.r0 hold")}}
 	if r := Plan(held, []ObservedTask{sees("ready a.e1.r0")}, epoch0.Add(time.Second)); !r.NextDeadline.Equal(epoch0.Add(GangHoldTimeout)) {
 		t.Errorf("next %v, want %v", r.NextDeadline, epoch0.Add(GangHoldTimeout))
 	}
 }
 
-// model is a node whose agent obeys Plan, and the servers that command it.
+// model simulates a node whose agent executes the actions of Plan, and the servers that send it
+// assignments.
 type model struct {
 	now     time.Time
 	known   bool
@@ -188,7 +190,7 @@ type model struct {
 	forget  map[string]bool
 	seen    map[string]*ObservedTask
 	starts  map[string]int
-	running map[string]*pb.Assignment // trees that exist
+	running map[string]*pb.Assignment // tasks whose processes exist
 	newest  map[string]uint64
 }
 
@@ -215,7 +217,7 @@ func sortedKeys[V any](m map[string]V) []string {
 	return keys
 }
 
-// obey carries the actions out, and fails the test on one that breaks a promise.
+// obey executes the planned actions, and fails the test if an action violates an invariant.
 func (m *model) obey(t *rapid.T, r PlanResult) {
 	for _, a := range r.Actions {
 		o := m.seen[a.TaskID]
@@ -254,7 +256,7 @@ func (m *model) obey(t *rapid.T, r PlanResult) {
 	}
 }
 
-// mayRun checks fencing and the devices of what is about to run.
+// mayRun checks that starting a task violates neither attempt fencing nor the device allocations.
 func (m *model) mayRun(t *rapid.T, a *pb.Assignment) {
 	held := map[string]int32{}
 	for id, other := range m.running {
@@ -279,11 +281,11 @@ func (m *model) end(id string) {
 	}
 }
 
-// disturb is one thing that happens to the node.
+// disturb applies one random event to the node.
 func (m *model) disturb(t *rapid.T) {
 	job := rapid.SampledFrom([]string{"a", "b", "c"}).Draw(t, "job")
 	switch rapid.IntRange(0, 7).Draw(t, "what") {
-	case 0: // a new attempt
+	case 0: // a new attempt is assigned
 		m.newest[job]++
 		dev := rapid.SampledFrom(devices).Draw(t, "device")
 		share := rapid.SampledFrom([]string{"", ":400", ":600"}).Draw(t, "share")
@@ -292,20 +294,20 @@ func (m *model) disturb(t *rapid.T) {
 			id := fmt.Sprintf("%s.e%d.r%d", job, m.newest[job], rank)
 			m.wanted[id] = want(id + " dev=" + dev + share + hold)
 		}
-	case 1: // stop whatever the job has
+	case 1: // all of the job's tasks are ordered to stop
 		for id, a := range m.wanted {
 			if a.Task.JobId == job {
 				m.wanted[id] = want(id + " stop")
 				m.wanted[id].Allocation = a.Allocation
 			}
 		}
-	case 2: // a task ends by itself
+	case 2: // a task exits by itself
 		for _, id := range sortedKeys(m.running) {
 			if rapid.Bool().Draw(t, "ends") {
 				m.end(id)
 			}
 		}
-	case 3: // the servers record ends
+	case 3: // the servers acknowledge task exits
 		for id, o := range m.seen {
 			if o.Phase == Ended && !o.Unreported {
 				m.forget[id] = true
@@ -321,13 +323,13 @@ func (m *model) disturb(t *rapid.T) {
 				o.Unreported, o.Acknowledged = true, false
 			}
 		}
-	case 5: // what was unproven is found, or shown to be gone
+	case 5: // tasks of unknown state are found or confirmed gone
 		for _, id := range sortedKeys(m.seen) {
 			m.prove(id, rapid.Bool().Draw(t, "alive"))
 		}
-	case 6: // the session is back
+	case 6: // the session reconnects
 		m.known = true
-	case 7: // all of an attempt are ready
+	case 7: // all ranks of an attempt are ready
 		for id, a := range m.wanted {
 			if a.Task.JobId == job {
 				m.wanted[id] = proto.CloneOf(a)
@@ -350,9 +352,10 @@ func (m *model) prove(id string, alive bool) {
 	}
 }
 
-// TestPromises runs random histories: nothing is started twice, fencing and devices hold
-// at every start, and when the servers want nothing the node becomes empty.
-func TestPromises(t *testing.T) {
+// TestPlanKeepsInvariantsInRandomHistories checks that no task starts twice, that every start
+// respects fencing and device allocations, and that the node becomes empty when the desired state
+// is empty.
+func TestPlanKeepsInvariantsInRandomHistories(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &model{now: epoch0, wanted: map[string]*pb.Assignment{}, forget: map[string]bool{}, seen: map[string]*ObservedTask{},
 			starts: map[string]int{}, running: map[string]*pb.Assignment{}, newest: map[string]uint64{}}
@@ -381,8 +384,7 @@ func TestPromises(t *testing.T) {
 	})
 }
 
-// TestPlanIsSteady: without a change, the same call gives the same actions.
-func TestPlanIsSteady(t *testing.T) {
+func TestPlanIsDeterministic(t *testing.T) {
 	w := DesiredState{Complete: true, Assignments: []*pb.Assignment{want("a.e2.r0 dev=g"), want("b.e1.r0 stop")}}
 	seen := []ObservedTask{sees("running! a.e1.r0 dev=g"), sees("ended! c.e1.r0")}
 	first := describe(Plan(w, seen, epoch0))

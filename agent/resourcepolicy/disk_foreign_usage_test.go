@@ -2,8 +2,9 @@ package resourcepolicy
 
 import "testing"
 
-// TestTaken: each row is what one disk of 1,000 GiB is like at a look after those above it. Tasks are promised 800 GiB.
-func TestTaken(t *testing.T) {
+// TestForeignDiskUsageIsEstimatedFromFreeSpace uses a 1,000 GiB disk, of which 800 GiB are offered
+// to tasks. The rows are successive measurements of that disk.
+func TestForeignDiskUsageIsEstimatedFromFreeSpace(t *testing.T) {
 	const gib = 1 << 30
 	previous := int64(0)
 	for _, c := range []struct {

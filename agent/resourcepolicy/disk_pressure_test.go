@@ -2,8 +2,8 @@ package resourcepolicy
 
 import "testing"
 
-// Each row is what one disk is like at a look after those above it.
-func TestLook(t *testing.T) {
+// The rows are successive measurements of one disk.
+func TestDiskPressureTracksFullAndRecoveredDisk(t *testing.T) {
 	const gib = 1 << 30
 	var w DiskPressure
 	for _, c := range []struct {
@@ -14,17 +14,17 @@ func TestLook(t *testing.T) {
 		{"nothing is known", DiskStats{}, ""},
 		{"room", DiskStats{Bytes: 1000 * gib, FreeBytes: gib}, ""},
 		{"a little less than it needs", DiskStats{Bytes: 1000 * gib, FreeBytes: 255 << 20},
-			"its disk is full: 255 MiB of 1024000 MiB are free, and it needs 256; free some space in the agent's data directory"},
+			"the disk is full: 255 MiB of 1024000 MiB are free, but 256 MiB are required; free space in the agent's data directory"},
 		{"a little more, which is not enough yet", DiskStats{Bytes: 1000 * gib, FreeBytes: 257 << 20},
-			"its disk is full: 257 MiB of 1024000 MiB are free, and it needs 512; free some space in the agent's data directory"},
+			"the disk is full: 257 MiB of 1024000 MiB are free, but 512 MiB are required; free space in the agent's data directory"},
 		{"twice as much", DiskStats{Bytes: 1000 * gib, FreeBytes: 512 << 20}, ""},
 		{"a little more than it needs, from above", DiskStats{Bytes: 1000 * gib, FreeBytes: 257 << 20}, ""},
 		{"a small disk needs less", DiskStats{Bytes: 40 << 20, FreeBytes: 1 << 20}, ""},
 		{"a small one that is full", DiskStats{Bytes: 40 << 20},
-			"its disk is full: 0 MiB of 40 MiB are free, and it needs 1; free some space in the agent's data directory"},
-		{"room, and no files", DiskStats{Bytes: gib, FreeBytes: gib, Files: 1 << 20, FreeFiles: 0}, "its disk can hold only 0 more files, and it needs 2000; delete some"},
+			"the disk is full: 0 MiB of 40 MiB are free, but 1 MiB are required; free space in the agent's data directory"},
+		{"room, and no files", DiskStats{Bytes: gib, FreeBytes: gib, Files: 1 << 20, FreeFiles: 0}, "the disk has only 0 free inodes, but 2000 are required; delete files to free inodes"},
 		{"a file system that counts no files", DiskStats{Bytes: gib, FreeBytes: gib}, ""},
-		{"read-only", DiskStats{Bytes: gib, FreeBytes: gib, ReadOnly: true}, "its disk is read-only: look into the kernel log, mend it and mount it again"},
+		{"read-only", DiskStats{Bytes: gib, FreeBytes: gib, ReadOnly: true}, "the disk is read-only; check the kernel log, repair the file system and remount it"},
 	} {
 		if got := w.Evaluate(c.disk); got != c.want {
 			t.Errorf("%s: %q, want %q", c.what, got, c.want)
@@ -32,8 +32,9 @@ func TestLook(t *testing.T) {
 	}
 }
 
-// TestShort: whatever a disk's size, room is made before it is too full, and enough for one that was to be fit again.
-func TestShort(t *testing.T) {
+// TestDiskBytesToFreeClearsDiskPressure checks, for disks of every size, that freeing the requested
+// number of bytes is enough for a full disk to become usable again.
+func TestDiskBytesToFreeClearsDiskPressure(t *testing.T) {
 	for size := int64(16 << 20); size < 1<<46; size += size / 2 {
 		for free := int64(1); free < size; free += free/4 + 1 {
 			d := DiskStats{Bytes: size, FreeBytes: free}

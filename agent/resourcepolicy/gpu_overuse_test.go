@@ -10,7 +10,7 @@ import (
 
 const gib = 1 << 30
 
-func TestJudge(t *testing.T) {
+func TestGPUOveruseRequiresConsecutiveSamples(t *testing.T) {
 	a, b := TaskDevice{"a.e1.r0", "GPU-1"}, TaskDevice{"b.e1.r0", "GPU-1"}
 	other := TaskDevice{"a.e1.r0", "GPU-2"}
 	grants := []MemoryGrant{{a, 10 * gib}, {b, 10 * gib}}
@@ -19,7 +19,7 @@ func TestJudge(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		grants []MemoryGrant
-		looks  [][]MemoryUsage // nil: the look failed
+		looks  [][]MemoryUsage // successive samples; nil means that sampling failed
 		want   string
 	}{
 		{"the sum of its processes, seen twice", grants, [][]MemoryUsage{over, over}, "; a.e1.r0: used 12 GiB of device GPU-1, 10 GiB were granted"},
@@ -61,16 +61,17 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-func TestReasonOfSmallSizes(t *testing.T) {
+func TestOveruseReasonFormatsFractionalSizes(t *testing.T) {
 	e := Overuse{TaskDevice: TaskDevice{"t", "d"}, Used: 1288490188, Granted: 256<<20 + 1<<19}
 	if got, want := e.Reason(), "used 1.2 GiB of device d, 256.5 MiB were granted"; got != want {
 		t.Errorf("%q, want %q", got, want)
 	}
 }
 
-// TestNobodyIsEndedWithinHisGrant: whatever the looks say, only tasks that were beyond
-// their own grant in the last MinConsecutiveOveruses looks are ended, and the order of a look is nothing.
-func TestNobodyIsEndedWithinHisGrant(t *testing.T) {
+// TestTaskWithinGPUMemoryGrantIsNeverStopped checks with random samples that a task is stopped only
+// if it exceeded its own grant in the last MinConsecutiveOveruses samples. The order of the entries
+// in a sample must not matter.
+func TestTaskWithinGPUMemoryGrantIsNeverStopped(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		key := rapid.Custom(func(t *rapid.T) TaskDevice {
 			return TaskDevice{fmt.Sprint("t", rapid.IntRange(0, 3).Draw(t, "task")), fmt.Sprint("d", rapid.IntRange(0, 1).Draw(t, "device"))}

@@ -9,8 +9,9 @@ import (
 	"llmos/proto/limits"
 )
 
-// TestReportKeepsTheBounds: the Python package refuses what servers would drop, and nothing else.
-func TestReportKeepsTheBounds(t *testing.T) {
+// TestPythonReportLimitsMatchServerLimits checks that the Python SDK rejects exactly the progress
+// values that the servers would drop.
+func TestPythonReportLimitsMatchServerLimits(t *testing.T) {
 	source, err := os.ReadFile("python/src/llmos/_report.py")
 	if err != nil {
 		t.Fatal(err)

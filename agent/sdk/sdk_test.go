@@ -1,5 +1,5 @@
-// Package sdk holds what tasks import to speak to llmos. Its tests run those of the Python
-// package, which need Python alone.
+// Package sdk contains the Python SDK that tasks import to communicate with llmos. The Go tests run
+// the SDK's own test suite, which needs only Python.
 package sdk
 
 import (
@@ -17,10 +17,11 @@ import (
 	"llmos/transport/collective/hosthub"
 )
 
-// isolated says that this process has network namespaces of its own; see TestHosts.
+// isolated reports whether this process has its own network namespaces. See
+// TestPythonCollectivesRunAcrossTwoHosts.
 var isolated bool
 
-// TestMain lets the test binary be the llmos program that runs a hub.
+// TestMain lets the test binary run the hub subcommand of the llmos binary.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == hosthub.Subcommand {
 		os.Exit(hosthub.Main(os.Args[2:]))
@@ -31,7 +32,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// python gives a Python that the package supports, or skips.
+// python returns the path of a Python interpreter that the SDK supports, or skips the test.
 func python(t *testing.T) string {
 	t.Helper()
 	path, err := exec.LookPath("python3")
@@ -44,7 +45,7 @@ func python(t *testing.T) string {
 	return path
 }
 
-func TestPython(t *testing.T) {
+func TestPythonSDKUnitTests(t *testing.T) {
 	source, err := filepath.Abs("python/src")
 	if err != nil {
 		t.Fatal(err)
@@ -58,8 +59,9 @@ func TestPython(t *testing.T) {
 	}
 }
 
-// TestCollective runs real ranks, with numpy and torch where a Python has them.
-func TestCollective(t *testing.T) {
+// TestPythonCollectivesRunAcrossLocalRanks runs real rank processes, and also covers NumPy and
+// PyTorch if they are installed.
+func TestPythonCollectivesRunAcrossLocalRanks(t *testing.T) {
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -85,9 +87,10 @@ func TestCollective(t *testing.T) {
 	t.Skip("no Python here has numpy")
 }
 
-// TestReleasedSDK runs the collective tests with the SDK of each release, because users keep old SDKs
-// in their environments. The first release starts a hub in every rank whose LOCAL_RANK is 0.
-func TestReleasedSDK(t *testing.T) {
+// TestReleasedSDKsWorkWithCurrentHub runs the collective tests with the SDK of each release,
+// because users keep old SDKs in their environments. The first release starts a hub in every rank
+// whose LOCAL_RANK is 0.
+func TestReleasedSDKsWorkWithCurrentHub(t *testing.T) {
 	for _, commit := range []string{"5384be4", "16a3ba5"} {
 		t.Run(commit, func(t *testing.T) { testReleasedSDK(t, commit) })
 	}
@@ -120,9 +123,9 @@ func testReleasedSDK(t *testing.T, released string) {
 	}
 }
 
-// TestHosts runs four ranks on two hosts, which are namespaces: gradients in every form, and the
-// death of a rank on the other host.
-func TestHosts(t *testing.T) {
+// TestPythonCollectivesRunAcrossTwoHosts runs four ranks in two network namespaces that act as
+// hosts. It covers every gradient format and the death of a rank on the other host.
+func TestPythonCollectivesRunAcrossTwoHosts(t *testing.T) {
 	const python, key = "/usr/bin/python3", "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff"
 	if err := wires.CheckSupport(); err != nil {
 		t.Skip(err)
@@ -135,7 +138,7 @@ func TestHosts(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !isolated {
-		cmd := exec.Command(self, "-test.run=^TestHosts$", "-test.v", wires.Flag)
+		cmd := exec.Command(self, "-test.run=^TestPythonCollectivesRunAcrossTwoHosts$", "-test.v", wires.Flag)
 		cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS}
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%v\n%s", err, out)
@@ -160,7 +163,7 @@ func TestHosts(t *testing.T) {
 		all.Go(func() {
 			out, err := cmd.CombinedOutput()
 			if rank == 3 && strings.Contains(string(out), "well\n") {
-				return // it killed itself, as it should
+				return // This rank kills itself on purpose.
 			}
 			if err != nil || !strings.Contains(string(out), "well\nrank 3 is to blame\n") {
 				t.Errorf("rank %d: %v\n%s", rank, err, out)
@@ -170,9 +173,9 @@ func TestHosts(t *testing.T) {
 	all.Wait()
 }
 
-// TestTypes holds the package to mypy's strict mode, where mypy is: in the environment that
-// make frameworks makes, or beside the Python in PATH.
-func TestTypes(t *testing.T) {
+// TestPythonSDKPassesStrictMypy type-checks the SDK in mypy's strict mode. It uses the mypy from
+// the environment that `make frameworks` creates, or else from the Python in PATH.
+func TestPythonSDKPassesStrictMypy(t *testing.T) {
 	path := "../../bin/frameworks/wheels/bin/python"
 	if _, err := os.Stat(path); err != nil {
 		path = python(t)

@@ -7,8 +7,7 @@ import (
 	"testing"
 )
 
-// TestEveryWrongBitShows flips each bit of a result in turn.
-func TestEveryWrongBitShows(t *testing.T) {
+func TestMatmulCheckDetectsEveryBitFlip(t *testing.T) {
 	p, c := newMatmulProblem(8), make([]float32, 64)
 	multiplyOnCPU(p, c)
 	if row := p.findWrongRow(c); row != -1 {
@@ -24,7 +23,7 @@ func TestEveryWrongBitShows(t *testing.T) {
 	}
 }
 
-func TestProcessors(t *testing.T) {
+func TestCPUCheckDetectsWrongProducts(t *testing.T) {
 	runtime.LockOSThread()
 	if o := testCPUs(multiplyOnCPU); o.Summary != fmt.Sprintf("products are right on each of %d", runtime.NumCPU()) || o.Speed > o.ExpectedSpeed {
 		t.Errorf("%+v", o)
@@ -34,12 +33,12 @@ func TestProcessors(t *testing.T) {
 	}
 }
 
-func TestMemory(t *testing.T) {
+func TestMemoryCheckDetectsStuckBit(t *testing.T) {
 	if o := testMemory(memoryChunkBytes, func([]uint64) {}); o.Summary != "32 MiB keep two patterns" {
 		t.Errorf("%+v", o)
 	}
-	// The first pattern has a 0 there anyway.
-	if o := testMemory(memoryChunkBytes, func(words []uint64) { words[0] &^= 4 }); o.Mismatch != "a word that was written as 0xffffffffffffffff is read as 0xfffffffffffffffb" {
+	// The first pattern has a 0 in that bit, so only the second pattern detects the fault.
+	if o := testMemory(memoryChunkBytes, func(words []uint64) { words[0] &^= 4 }); o.Mismatch != "memory corruption: wrote 0xffffffffffffffff, but read back 0xfffffffffffffffb" {
 		t.Errorf("%+v", o)
 	}
 	if o := testMemory(memoryChunkBytes-1, nil); o.SkipReason != "too little is free" {

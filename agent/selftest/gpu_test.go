@@ -9,17 +9,17 @@ import (
 	"time"
 )
 
-func TestGPU(t *testing.T) {
+func TestGPUCheckDetectsComputeAndMemoryFaults(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
 	for fault, want := range map[string]CheckResult{
-		"none":    {Summary: "1 products are right, 128 MiB keep two patterns"},
-		"product": {Mismatch: "it computes row 7 of a product wrongly"},
-		"bit":     {Mismatch: "1 words of its memory are not read as they were written"},
-		"ecc":     {Mismatch: "cuCtxSynchronize: CUDA's error 214, an error of its memory that cannot be corrected"},
+		"none":    {Summary: "1 products are right, 128 MiB verified with two bit patterns"},
+		"product": {Mismatch: "the GPU computed an incorrect result in row 7 of a matrix multiplication"},
+		"bit":     {Mismatch: "GPU memory corruption: 1 words differ from the values that were written"},
+		"ecc":     {Mismatch: "cuCtxSynchronize: CUDA's error 214, uncorrectable ECC error"},
 		"busy":    {SkipReason: "cuInit: CUDA's error 46"},
-		"stuck":   {Stuck: "it has not ended the work of a few seconds in 1ms"},
+		"stuck":   {Stuck: "the GPU did not finish within 1ms a test that normally takes a few seconds"},
 	} {
 		library := filepath.Join(t.TempDir(), "libcuda.so")
 		if out, err := exec.Command("gcc", "-O3", "-shared", "-fPIC", "-o", library, `-DFAULT="`+fault+`"`, "testdata/libcuda.c").CombinedOutput(); err != nil {

@@ -16,17 +16,19 @@ import (
 	"llmos/transport/datadir"
 )
 
-// partTakes is how long each part of a scripted host takes; three of them come in turn.
+// partTakes is the duration of each check on the fake host. A self-test runs three checks in
+// sequence.
 const partTakes = time.Second
 
-// scene is a keeper of a scripted host with the GPUs g0 and g1, in virtual time.
+// scene is a test harness for a Manager on a fake host with the GPUs g0 and g1. It runs on the
+// simulated clock of testing/synctest.
 type scene struct {
 	*Manager
 	t    *testing.T
 	stop func()
 
 	lock     sync.Mutex
-	outcomes map[string]CheckResult // by part, or GPU; others pass
+	outcomes map[string]CheckResult // results by check or GPU; all other checks pass
 	did      []string
 	why      string
 }
@@ -89,7 +91,8 @@ func (s *scene) shows(part string, o CheckResult) {
 	s.outcomes[part] = o
 }
 
-// after lets time pass, and wants so many tests to have begun in all, and the node to be so unfit.
+// after advances the clock by duration. It then checks the total number of self-tests that have
+// started, and the reason why the node is unfit.
 func (s *scene) after(duration time.Duration, tests int, unfit string) {
 	s.t.Helper()
 	<-time.After(duration)
@@ -106,7 +109,7 @@ func task(job string, epoch uint64, gpu string) *pb.Assignment {
 		Allocation: &pb.Allocation{Devices: []*pb.DeviceGrant{{DeviceId: gpu}}}}
 }
 
-// admit gives how long a task has waited, and why it is refused.
+// admit calls AdmitTask, and returns the wait time and the error as text.
 func (s *scene) admit(a *pb.Assignment) string {
 	start := time.Now()
 	err := s.AdmitTask(s.t.Context(), a, func(string) {})
@@ -124,7 +127,7 @@ func crashAfter(duration time.Duration) exec.Exit {
 	return exec.Exit{State: exec.Failed, Code: 139, Signal: 11, StartedMS: time.Now().Add(-duration).UnixMilli()}
 }
 
-func TestWhatIsUnexplained(t *testing.T) {
+func TestSuspiciousExitReason(t *testing.T) {
 	now := time.Now()
 	duration := now.Add(-time.Hour).UnixMilli()
 	a, replaced := task("j", 1, "g0"), task("j", 1, "g0")
@@ -136,14 +139,14 @@ func TestWhatIsUnexplained(t *testing.T) {
 	}{
 		{a, crashAfter(time.Hour), "task j.e1 was ended by SIGSEGV"},
 		{a, exec.Exit{State: exec.Failed, Code: 135, StartedMS: duration}, "task j.e1 was ended by SIGBUS"},
-		{a, exec.Exit{State: exec.Lost}, "task j.e1 was lost with its host"},
-		{replaced, exec.Exit{State: exec.Stopped, StartedMS: duration}, "the host did not answer while task j.e1 ran"},
+		{a, exec.Exit{State: exec.Lost}, "task j.e1 was lost when the host went down"},
+		{replaced, exec.Exit{State: exec.Stopped, StartedMS: duration}, "the host was unreachable while task j.e1 was running"},
 		{a, crashAfter(time.Minute), ""},
 		{a, exec.Exit{State: exec.Failed, Code: 1, StartedMS: duration}, ""},
 		{a, exec.Exit{State: exec.Failed, Code: 134, Signal: 6, StartedMS: duration}, ""},
 		{a, exec.Exit{State: exec.Failed, Code: 137, Signal: 9, StartedMS: duration}, ""},
 		{a, exec.Exit{State: exec.Failed, Code: 135, Blameless: true, StartedMS: duration}, ""}, // a full disk
-		{a, exec.Exit{State: exec.Stopped, Code: 139, StartedMS: duration}, ""},                 // excused by a device, or at its stop
+		{a, exec.Exit{State: exec.Stopped, Code: 139, StartedMS: duration}, ""},                 // excused by a device fault, or crashed while stopping
 		{a, exec.Exit{State: exec.Failed, Code: 139}, ""},
 	} {
 		if got := suspiciousExitReason(c.a, c.e, now); got != c.want {
@@ -152,15 +155,16 @@ func TestWhatIsUnexplained(t *testing.T) {
 	}
 }
 
-func TestOthersWaitAndAreRefused(t *testing.T) {
+func TestNewTasksWaitForSelfTestAndAreRejectedOnFailure(t *testing.T) {
 	play(t, func(s *scene) {
-		const reason = "it has failed a test, until llmos repair (device g0: 2 x 2 = 5)"
+		const reason = "failed a hardware test and accepts no new tasks until llmos repair (device g0: 2 x 2 = 5)"
 		s.shows("gpug0", CheckResult{Mismatch: "2 x 2 = 5"})
 		s.RecordTaskExit(task("train", 1, "g0"), crashAfter(time.Hour))
 		other := task("other", 1, "g0")
 		s.admits(other, "3s "+reason)
 		s.RecordTaskExit(other, exec.Exit{State: exec.Failed})
-		// Neither a test that passes, nor time, nor a restart makes up for a wrong result.
+		// A wrong result keeps the node unfit despite a later passing test, the passage of time or
+		// a restart.
 		s.shows("gpug0", CheckResult{Summary: "right", Speed: 10e9})
 		if r, err := s.RunTest(s.t.Context()); err != nil || r.Unfit != reason {
 			t.Fatal(r, err)
@@ -176,13 +180,13 @@ func TestOthersWaitAndAreRefused(t *testing.T) {
 	})
 }
 
-func TestItsOwnJobNeverWaits(t *testing.T) {
+func TestRetryOfCrashedJobPreemptsSelfTest(t *testing.T) {
 	play(t, func(s *scene) {
 		s.RecordTaskExit(task("train", 1, "g0"), crashAfter(time.Hour))
 		s.after(postFailureDelay-time.Second, 0, "")
 		s.after(time.Second, 1, "")
 		again := task("train", 2, "g0")
-		s.admits(again, "0s <nil>") // and the test gives way
+		s.admits(again, "0s <nil>") // The self-test is canceled.
 		s.after(24*time.Hour, 1, "")
 		s.RecordTaskExit(again, exec.Exit{State: exec.Succeeded})
 		s.admits(task("other", 1, "g0"), "3s <nil>")
@@ -190,8 +194,9 @@ func TestItsOwnJobNeverWaits(t *testing.T) {
 	})
 }
 
-// TestASweepThatCrashes has one crash each ten minutes for a day.
-func TestASweepThatCrashes(t *testing.T) {
+// TestRepeatedCrashesTriggerFewSelfTests simulates a sweep in which a task crashes every ten
+// minutes for a day.
+func TestRepeatedCrashesTriggerFewSelfTests(t *testing.T) {
 	play(t, func(s *scene) {
 		for i := range 144 {
 			a := task(fmt.Sprint("sweep-", i), 1, "g0")
@@ -203,7 +208,7 @@ func TestASweepThatCrashes(t *testing.T) {
 	})
 }
 
-func TestTasksAreLeftAlone(t *testing.T) {
+func TestSelfTestSkipsResourcesUsedByTasks(t *testing.T) {
 	play(t, func(s *scene) {
 		s.AdoptTask(task("busy", 1, "g0"))
 		s.shows("processors", CheckResult{Summary: "right", Speed: 1, ExpectedSpeed: 100})
@@ -212,8 +217,8 @@ func TestTasksAreLeftAlone(t *testing.T) {
 		for _, p := range r.GetParts() {
 			result = append(result, p.Says)
 		}
-		const unjudged = "right; the speed is not judged"
-		if want := fmt.Sprint([]string{unjudged, unjudged, "tasks run, and may need it", "task busy.e1 holds it", unjudged}); err != nil || fmt.Sprint(result) != want {
+		const unjudged = "right; speed not evaluated"
+		if want := fmt.Sprint([]string{unjudged, unjudged, "running tasks may be using the network", "task busy.e1 holds it", unjudged}); err != nil || fmt.Sprint(result) != want {
 			t.Error(result, err)
 		}
 		if did := strings.Join(s.did, ", "); len(s.did) != 3 || strings.Contains(did, "false") || !strings.Contains(did, "memory 64 true") {
@@ -222,9 +227,9 @@ func TestTasksAreLeftAlone(t *testing.T) {
 	})
 }
 
-func TestWhoIsSlowComesBack(t *testing.T) {
+func TestSlowNodeRecoversAfterPassingRetest(t *testing.T) {
 	play(t, func(s *scene) {
-		const reason = "it has failed a test, until a test passes (device g1: 4 GFLOP/s, where 10 GFLOP/s are usual)"
+		const reason = "failed a hardware test and accepts no new tasks until a test passes (device g1: 4 GFLOP/s, where 10 GFLOP/s are usual)"
 		s.shows("gpug1", CheckResult{Speed: 4e9})
 		if r, err := s.RunTest(s.t.Context()); err != nil || r.Unfit != reason {
 			t.Fatal(r, err)
@@ -233,14 +238,14 @@ func TestWhoIsSlowComesBack(t *testing.T) {
 		s.shows("gpug1", CheckResult{Speed: 6e9})
 		s.after(10*time.Minute, 3, "")
 		s.after(time.Hour, 3, "")
-		s.shows("memory", CheckResult{Speed: 1e9}) // beside what it was itself
+		s.shows("memory", CheckResult{Speed: 1e9}) // slow compared with its own earlier result
 		if r, err := s.RunTest(s.t.Context()); err != nil || !strings.Contains(r.Unfit, "(memory: 1 GB/s, where 10 GB/s are usual)") {
 			t.Fatal(r, err)
 		}
 	})
 }
 
-func TestATestEndsWithinAMinute(t *testing.T) {
+func TestHungSelfTestDelaysTasksUnderOneMinute(t *testing.T) {
 	play(t, func(s *scene) {
 		s.shows("gpug1", CheckResult{SkipReason: "never ends"})
 		s.RecordTaskExit(task("train", 1, "g0"), crashAfter(time.Hour))
@@ -249,10 +254,10 @@ func TestATestEndsWithinAMinute(t *testing.T) {
 	})
 }
 
-func TestChildren(t *testing.T) {
+func TestCheckProcessReportsHangCrashAndTimeout(t *testing.T) {
 	for script, want := range map[string]CheckResult{
 		`echo '{"stuck": "so"}'; exec sleep 1000`: {Stuck: "so"},
-		`exit 2`: {SkipReason: "its program has ended without an answer: exit status 2"},
+		`exit 2`: {SkipReason: "the test process exited without a result: exit status 2"},
 	} {
 		if got := runCheckProcess(t.Context(), osexec.Command("sh", "-c", script)); got != want {
 			t.Errorf("%s: %+v", script, got)

@@ -19,7 +19,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// scene is an agent and servers a, b and c in memory, of which a leads. Server d is away.
+// scene is a test harness with an agent's ConnPool and the in-memory servers a, b and c. Server a
+// is the leader, and a fourth server, d, is unreachable.
 type scene struct {
 	*ConnPool
 	servers map[string]*grpc.Server
@@ -27,7 +28,7 @@ type scene struct {
 	shown   atomic.Value
 }
 
-const round = 3 * minWarmDelay // in which Keep has looked once at least
+const round = 3 * minWarmDelay // long enough for at least one pass of KeepWarm
 
 func newScene(t *testing.T, nodes uint32) *scene {
 	s, ports := &scene{servers: map[string]*grpc.Server{}}, map[string]*bufconn.Listener{}
@@ -52,7 +53,8 @@ func newScene(t *testing.T, nodes uint32) *scene {
 	return s
 }
 
-// after lets time of the test's own pass, and wants connections to these servers then.
+// after advances the simulated clock by d, and checks that the pool then has connections to exactly
+// the servers in want.
 func (s *scene) after(t *testing.T, d time.Duration, want ...string) {
 	t.Helper()
 	<-time.After(d)
@@ -72,10 +74,10 @@ func (s *scene) stands(t *testing.T, addr string) bool {
 	return conn.GetState() == connectivity.Ready
 }
 
-func TestASessionFindsItsConnectionMade(t *testing.T) {
+func TestPoolKeepsWarmConnectionsToFollowers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, MinNodesForWarmConns)
-		s.after(t, minWarmDelay-time.Millisecond) // while the others may still be coming back
+		s.after(t, minWarmDelay-time.Millisecond) // Other agents may still be reconnecting.
 		s.after(t, round, "b", "c")
 		if got := s.SortConnectedFirst([]string{"a", "name-of-b", "c", "d", "b"}); !slices.Equal(got, []string{"a", "c", "b", "name-of-b", "d"}) {
 			t.Errorf("servers are asked in the order %v", got)
@@ -87,7 +89,7 @@ func TestASessionFindsItsConnectionMade(t *testing.T) {
 	})
 }
 
-func TestWhatNoLongerServesIsNotGiven(t *testing.T) {
+func TestPoolDropsBrokenOrOldCertificateConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, MinNodesForWarmConns)
 		s.after(t, round, "b", "c")
@@ -106,7 +108,7 @@ func TestWhatNoLongerServesIsNotGiven(t *testing.T) {
 	})
 }
 
-func TestOneThatIsSilentTakesTheOthersAlong(t *testing.T) {
+func TestTimeoutOnWarmConnectionClosesAllOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, MinNodesForWarmConns)
 		s.after(t, round, "b", "c")
@@ -125,7 +127,7 @@ func TestOneThatIsSilentTakesTheOthersAlong(t *testing.T) {
 	})
 }
 
-func TestAServerThatDoesNotLeadIsAskedAgainByTheSameConnection(t *testing.T) {
+func TestConnectionIsReusedAfterNotLeaderError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, MinNodesForWarmConns)
 		s.after(t, round, "b", "c")
@@ -140,6 +142,6 @@ func TestAServerThatDoesNotLeadIsAskedAgainByTheSameConnection(t *testing.T) {
 	})
 }
 
-func TestASmallClusterKeepsNone(t *testing.T) {
+func TestSmallClusterKeepsNoWarmConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { newScene(t, MinNodesForWarmConns-1).after(t, round) })
 }

@@ -9,8 +9,9 @@ import (
 	"llmos/transport/datadir"
 )
 
-// TestWhoIsObeyed meets one server after the other, with a restart of the agent before each.
-func TestWhoIsObeyed(t *testing.T) {
+// TestGenerationFenceRejectsOlderOrForkedServers connects to a series of servers with different
+// generations, and restarts the agent before each one.
+func TestGenerationFenceRejectsOlderOrForkedServers(t *testing.T) {
 	path := t.TempDir()
 	for _, row := range []struct {
 		number uint64
@@ -21,7 +22,7 @@ func TestWhoIsObeyed(t *testing.T) {
 		{2, "a", "later"},
 		{2, "a", "obeyed"},
 		{1, "", "refused"},
-		{2, "b", "refused"}, // another restore of the same backup: the first that was met counts
+		{2, "b", "refused"}, // a second restore of the same backup; the first one seen wins
 		{3, "b", "later"},
 		{2, "a", "refused"},
 	} {

@@ -10,8 +10,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestRound plays what servers answer: "-" is no answer, "?" that of a server which knows no leader, and anything else whom it names.
-func TestRound(t *testing.T) {
+// TestLeaderSearchFollowsHintsAndSkipsUnreachable replays the servers' responses. In answers, "-"
+// is an unreachable server, "?" is a server that knows no leader, and any other word is the leader
+// that the server names. In want, parentheses list the servers reported as unreachable.
+func TestLeaderSearchFollowsHintsAndSkipsUnreachable(t *testing.T) {
 	for _, c := range []struct{ what, candidates, answers, want string }{
 		{"nobody knows a leader", "a b c", "? ? ?", "a b c"},
 		{"the second names it", "a b c", "? c", "a b c"},
@@ -28,7 +30,7 @@ func TestRound(t *testing.T) {
 				addr = fmt.Sprintf("%s(%s)", addr, strings.Join(unreachable, " "))
 			}
 			if got = append(got, addr); len(got) > len(answers) {
-				break // this one has a session
+				break // This server accepts the session.
 			}
 			err := errors.New("connection refused")
 			if message := answers[len(got)-1]; message != "-" {

@@ -8,8 +8,9 @@ import (
 	"testing"
 )
 
-// TestWayBack: who is kept out by a certificate is told to get a new one, and others to look for the servers.
-func TestWayBack(t *testing.T) {
+// TestOutageHintDependsOnConnectionError checks that the hint for a certificate error is to get a
+// new join token, and that the hint for other errors is to check the server addresses.
+func TestOutageHintDependsOnConnectionError(t *testing.T) {
 	for _, c := range []struct {
 		err  error
 		want string

@@ -24,7 +24,7 @@ func shown(m *pb.Reports) string {
 	return out
 }
 
-func TestOutboxKeepsUntilAcknowledged(t *testing.T) {
+func TestOutboxKeepsReportsUntilAcknowledged(t *testing.T) {
 	o := NewOutbox()
 	expect := func(what, want string) {
 		t.Helper()
@@ -61,7 +61,7 @@ func TestOutboxKeepsUntilAcknowledged(t *testing.T) {
 	}
 }
 
-func TestOutboxLimitsWhatIsUnacknowledged(t *testing.T) {
+func TestOutboxLimitsUnacknowledgedMessages(t *testing.T) {
 	o := NewOutbox()
 	for i := range maxUnackedMessages {
 		o.PutTaskReport(reported(fmt.Sprint("t", i), running))
@@ -86,7 +86,7 @@ func TestOutboxLimitsWhatIsUnacknowledged(t *testing.T) {
 	if got := shown(o.TakeReports()); got != fmt.Sprintf("%d late:2", maxUnackedMessages+1) {
 		t.Fatalf("then %s", got)
 	}
-	// An acknowledgement of what was never sent confirms nothing that comes later.
+	// An acknowledgment of a sequence number that was never sent must not confirm later reports.
 	o.Acknowledge(1 << 40)
 	o.PutTaskReport(reported("later", running))
 	if o.TakeReports() == nil || o.UnackedCount() != 1 {
@@ -94,7 +94,7 @@ func TestOutboxLimitsWhatIsUnacknowledged(t *testing.T) {
 	}
 }
 
-func TestReportsOfTheSameStepFromTwoAttemptsAreBothSent(t *testing.T) {
+func TestOutboxSendsSameStepOncePerAttempt(t *testing.T) {
 	o := NewOutbox()
 	for epoch := range uint64(2) {
 		o.PutCheckpointReport(&pb.CheckpointReport{Checkpoint: &pb.Checkpoint{JobId: "train-1", Epoch: epoch + 1, Step: 100, ManifestSha256: []byte{1}}})
@@ -104,7 +104,7 @@ func TestReportsOfTheSameStepFromTwoAttemptsAreBothSent(t *testing.T) {
 	}
 }
 
-func TestOutboxKeepsTheFirstReasonForALoss(t *testing.T) {
+func TestOutboxKeepsFirstReasonForContentLoss(t *testing.T) {
 	lost := func(digest, reason string) *pb.CheckpointReport {
 		return &pb.CheckpointReport{Checkpoint: &pb.Checkpoint{JobId: "j-1", ManifestSha256: []byte(digest)}, Lost: true, Reason: reason}
 	}

@@ -19,9 +19,9 @@ func packed(binary string) []byte {
 	return b.Bytes()
 }
 
-// TestLay: the program is laid out once, again when it is damaged, and takes the place of another version. One that does not start is
-// an error, and the agent does without it.
-func TestLay(t *testing.T) {
+// TestInstallReplacesDamagedOrOutdatedShim checks that the shim binary is written once, rewritten
+// if it is damaged, and replaces other versions. A binary that does not start is an error.
+func TestInstallReplacesDamagedOrOutdatedShim(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "shim")
 	first, err := installCompressed(t.Context(), dir, packed("#!/bin/sh\nexit 0\n"))
 	if err != nil {
@@ -45,8 +45,9 @@ func TestLay(t *testing.T) {
 	}
 }
 
-// TestTheShimItself: what this tree has built starts here, and ends when its agent lets go of it before there is a task.
-func TestTheShimItself(t *testing.T) {
+// TestEmbeddedShimStartsAndExitsWithoutTask checks that the shim built from this tree runs on this
+// host, and exits if its agent disconnects before assigning a task.
+func TestEmbeddedShimStartsAndExitsWithoutTask(t *testing.T) {
 	path, err := Install(t.Context(), filepath.Join(t.TempDir(), "shim"))
 	if err != nil {
 		t.Fatal(err)

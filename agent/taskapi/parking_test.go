@@ -12,11 +12,12 @@ import (
 
 const join = 30 * time.Second
 
-// TestWhoIsBlamed: a program that has lost its peers has failed only if nobody says that its attempt is over.
-func TestWhoIsBlamed(t *testing.T) {
+// TestLostPeersFailTaskUnlessAttemptIsRecalled checks that a program that reports lost peers counts
+// as stopped if the servers end its attempt, and as failed otherwise.
+func TestLostPeersFailTaskUnlessAttemptIsRecalled(t *testing.T) {
 	for recalled, want := range map[bool]exec.Exit{
-		true:  {State: exec.Stopped, Reason: "its process waits for the next attempt"},
-		false: {State: exec.Failed, Code: 1, Reason: "it has lost the other ranks: reset"},
+		true:  {State: exec.Stopped, Reason: "the process is waiting for the next attempt"},
+		false: {State: exec.Failed, Code: 1, Reason: "lost the connection to the other ranks: reset"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s, resp := new(ParkingRegistry).Register("a", t.TempDir(), join), make(chan error)
@@ -36,8 +37,10 @@ func TestWhoIsBlamed(t *testing.T) {
 	}
 }
 
-// TestTheWord: processes get their variables when the shim has turned to their task, and are late unless they take them up.
-func TestTheWord(t *testing.T) {
+// TestParkedProcessGetsNextAttemptEnvAndMustJoin checks that a parked process receives the next
+// attempt's environment once the shim has switched to the new task. The attempt times out unless
+// the process then joins it.
+func TestParkedProcessGetsNextAttemptEnvAndMustJoin(t *testing.T) {
 	for _, joins := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			recordDir := t.TempDir()

@@ -35,7 +35,7 @@ import (
 	"llmos/transport"
 )
 
-// leader stands in for the servers: it notes what it is asked.
+// leader is a fake cluster leader that records the requests that it receives.
 type leader struct {
 	pb.UnimplementedTaskServiceServer
 	mu    sync.Mutex
@@ -70,7 +70,8 @@ func (l *leader) GetForTask(_ context.Context, req *pb.GetForTaskRequest) (*pb.G
 	return &pb.GetForTaskResponse{JobId: req.JobId, State: pb.JobState_JOB_STATE_FAILED, Reason: "exit 3", ExitCode: 3}, nil
 }
 
-// node has tasks whose shim is the process that is named; the test's own makes its calls those of the task.
+// node is a test harness for a task API Server and its fake leader. If a task's shim is the test
+// process, the server treats the test's requests as coming from that task.
 type node struct {
 	t        *testing.T
 	sockets  *Server
@@ -97,7 +98,8 @@ func newNode(t *testing.T) *node {
 	return n
 }
 
-// run makes a task of a job with world tasks whose shim is a process, and opens its socket.
+// run creates a task of a job with the given world size, records the PID shim as the task's shim,
+// and opens the task's socket.
 func (n *node) run(id string, world int32, shim int) *TaskSocket {
 	n.t.Helper()
 	dir := n.sockets.Site.TaskDir(id)
@@ -122,7 +124,7 @@ func (n *node) run(id string, world int32, shim int) *TaskSocket {
 	return s
 }
 
-// client speaks on the socket of a task.
+// client returns an HTTP client that connects to the socket of the task id.
 func (n *node) client(id string) *http.Client {
 	transport := &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		dir, err := os.Open(filepath.Dir(n.sockets.Site.APISocketPath(id)))
@@ -136,7 +138,8 @@ func (n *node) client(id string) *http.Client {
 	return &http.Client{Transport: transport}
 }
 
-// say makes a request and gives the status and the body without spaces.
+// say sends a request, and returns the status code and the response body with its whitespace
+// removed.
 func say(t *testing.T, c *http.Client, method, path, body string, header ...string) string {
 	t.Helper()
 	req, err := http.NewRequest(method, "http://llmos"+path, strings.NewReader(body))
@@ -164,8 +167,9 @@ func say(t *testing.T, c *http.Client, method, path, body string, header ...stri
 	return strings.TrimSpace(fmt.Sprintf("%d %s", resp.StatusCode, text.String()))
 }
 
-// TestConversation holds every answer whole.
-func TestConversation(t *testing.T) {
+// TestTaskAPIReturnsExpectedResponses sends a series of valid and invalid requests, and compares
+// each complete response.
+func TestTaskAPIReturnsExpectedResponses(t *testing.T) {
 	n := newNode(t)
 	n.run("train-1.e2.r0", 2, os.Getpid())
 	c := n.client("train-1.e2.r0")
@@ -182,10 +186,10 @@ func TestConversation(t *testing.T) {
 		{"POST", "/v1/jobs", strings.Repeat("x", limits.SpecBytes+1), refused(429, "LIMIT", fmt.Sprintf("the body has more than %d bytes", limits.SpecBytes), "", "", 0)},
 		{"GET", "/v1/jobs", "", refused(404, "NOT_FOUND", fmt.Sprintf(others, "GET", "/v1/jobs"), "a task has "+supportedRoutes, "", 0)},
 		{"DELETE", "/v1/jobs/step-1", "", refused(404, "NOT_FOUND", fmt.Sprintf(others, "DELETE", "/v1/jobs/step-1"), "a task has "+supportedRoutes, "", 0)},
-		{"POST", "/v1/progress", `{"step": -1}`, refused(400, "INVALID", `"-1" is no number of steps`, "count whole steps from 0", "step", 0)},
+		{"POST", "/v1/progress", `{"step": -1}`, refused(400, "INVALID", `"-1" is no number of steps`, "use an integer that is 0 or greater", "step", 0)},
 		{"POST", "/v1/progress", `{"loss": 1e999}`, refused(400, "INVALID", `"1e999" is no finite number`, "", "loss", 0)},
-		{"POST", "/v1/progress", `{"a b": 1}`, refused(400, "INVALID", "a value's name has 1 to 64 bytes, and neither spaces nor =", "", "a b", 0)},
-		{"POST", "/v1/progress", `step=1`, refused(400, "INVALID", "progress is a JSON object of numbers", `such as {"step": 120, "steps": 400, "loss": 1.83}`, "", 0)},
+		{"POST", "/v1/progress", `{"a b": 1}`, refused(400, "INVALID", "a metric name must be 1 to 64 bytes long and must not contain whitespace or =", "", "a b", 0)},
+		{"POST", "/v1/progress", `step=1`, refused(400, "INVALID", "a progress report must be a non-empty JSON object with numeric values", `for example, send {"step": 120, "steps": 400, "loss": 1.83}`, "", 0)},
 	} {
 		if got := say(t, c, x.method, x.path, x.body); got != x.want {
 			t.Errorf("%s %s %.40s\ngot  %s\nwant %s", x.method, x.path, x.body, got, x.want)
@@ -200,12 +204,13 @@ func TestConversation(t *testing.T) {
 }
 
 func quote(text string) string {
-	raw, _ := json.Marshal(text) // a string always can be
+	raw, _ := json.Marshal(text) // Marshaling a string cannot fail.
 	return string(raw)
 }
 
-// TestWhatTheLeaderHears: a request goes out with the task's attempt, and with an ID by which it is done once.
-func TestWhatTheLeaderHears(t *testing.T) {
+// TestForwardedRequestHasAttemptAndRequestID checks that a request to the leader identifies the
+// task's attempt and has an ID that makes it idempotent.
+func TestForwardedRequestHasAttemptAndRequestID(t *testing.T) {
 	n := newNode(t)
 	n.run("train-1.e2.r0", 1, os.Getpid())
 	c := n.client("train-1.e2.r0")
@@ -228,8 +233,10 @@ func TestWhatTheLeaderHears(t *testing.T) {
 	}
 }
 
-// TestOtherProcess: a process of the same user that belongs to another task is refused, and takes no room from the task.
-func TestOtherProcess(t *testing.T) {
+// TestSocketRejectsProcessOfOtherTask checks that a task's socket rejects a process of another
+// task, even of the same user, and that the rejected requests do not count toward the task's
+// limits.
+func TestSocketRejectsProcessOfOtherTask(t *testing.T) {
 	n := newNode(t)
 	shim := osexec.Command("sleep", "600")
 	if err := shim.Start(); err != nil {
@@ -237,8 +244,8 @@ func TestOtherProcess(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = shim.Process.Kill(); _ = shim.Wait() })
 	n.run("other-1.e1.r0", 1, shim.Process.Pid)
-	want := `403 {"error":{"kind":"ERROR_KIND_DENIED","message":"this is the socket of task other-1.e1.r0, and the process that calls is not one of its own",` +
-		`"hint":"each task has its own in $LLMOS_API","field":"","line":0,"leader_addr":""}}`
+	want := `403 {"error":{"kind":"ERROR_KIND_DENIED","message":"this socket belongs to task other-1.e1.r0, and the calling process is not part of that task",` +
+		`"hint":"use your own task's socket, whose path is in $LLMOS_API","field":"","line":0,"leader_addr":""}}`
 	for range 2 * maxForeignConns {
 		if got := say(t, n.client("other-1.e1.r0"), "GET", "/v1/task", ""); got != want {
 			t.Fatalf("got  %s\nwant %s", got, want)
@@ -246,8 +253,9 @@ func TestOtherProcess(t *testing.T) {
 	}
 }
 
-// TestNextAgent: the socket that an agent leaves behind is replaced by the next one's, and the client goes on.
-func TestNextAgent(t *testing.T) {
+// TestClientReconnectsAfterAgentRestart checks that a restarted agent replaces the old socket, and
+// that an existing client keeps working.
+func TestClientReconnectsAfterAgentRestart(t *testing.T) {
 	n := newNode(t)
 	first := n.run("train-1.e2.r0", 1, os.Getpid())
 	c := n.client("train-1.e2.r0")
@@ -262,8 +270,7 @@ func TestNextAgent(t *testing.T) {
 	}
 }
 
-// TestLimits: a task that asks too often is told so.
-func TestLimits(t *testing.T) {
+func TestTaskAPIRateLimitsRequests(t *testing.T) {
 	n := newNode(t)
 	n.run("train-1.e2.r0", 1, os.Getpid())
 	c := n.client("train-1.e2.r0")
@@ -286,7 +293,8 @@ func processorTime(b *testing.B) int64 {
 	return used.Utime.Nano() + used.Stime.Nano()
 }
 
-// BenchmarkOpen is what a task costs its agent that never speaks: time once, and memory for as long as it runs.
+// BenchmarkOpen measures the agent's cost for a task that never uses the API: the time to open the
+// socket, and the memory held while the task runs.
 func BenchmarkOpen(b *testing.B) {
 	site := taskenv.Site{TasksDir: b.TempDir()}
 	sockets := NewServer(Config{Site: site, Log: slog.New(slog.NewTextHandler(io.Discard, nil))})
@@ -316,8 +324,9 @@ func BenchmarkOpen(b *testing.B) {
 	}
 }
 
-// TestRelay: what a task asks of the cluster comes to a server in the task's own name, whatever it says of itself.
-func TestRelay(t *testing.T) {
+// TestProxyForwardsRequestsAsCallingTask checks that the proxy forwards a task's cluster requests
+// under that task's identity, whatever identity the request claims.
+func TestProxyForwardsRequestsAsCallingTask(t *testing.T) {
 	n := newNode(t)
 	asked := make(chan *http.Request, 1)
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { asked <- r }))

@@ -69,7 +69,7 @@ func TestReadRejectsHiddenPaths(t *testing.T) {
 	}
 }
 
-func TestProcIsRejected(t *testing.T) {
+func TestProcPathsAreRejected(t *testing.T) {
 	host, access := newHost(t)
 	other, err := os.Open(host + "/data/other")
 	must(t, err)
@@ -103,7 +103,7 @@ func TestWritesRejectHiddenPaths(t *testing.T) {
 	}
 }
 
-func TestRemoveAll(t *testing.T) {
+func TestRemoveAllDeletesTreeWithoutFollowingLinks(t *testing.T) {
 	host, access := newHost(t)
 	d := open(t, access, host)
 	must(t, d.MkdirAll("project/a/b", 0o755), d.Symlink("../../database", "project/a/link"))
@@ -119,7 +119,7 @@ func TestRemoveAll(t *testing.T) {
 	}
 }
 
-func TestSwappedDirectoryRevealsNothing(t *testing.T) {
+func TestSymlinkSwapRaceCannotExposeHiddenFiles(t *testing.T) {
 	host, access := newHost(t)
 	must(t, os.Symlink("data/other", host+"/link"))
 	d := open(t, access, host)
@@ -144,7 +144,7 @@ func TestSwappedDirectoryRevealsNothing(t *testing.T) {
 	}
 }
 
-func TestOperationsHaveTheUsersPermissions(t *testing.T) {
+func TestOperationsUseTaskUserPermissions(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
