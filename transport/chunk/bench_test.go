@@ -15,7 +15,7 @@ import (
 
 const benchBytes = 256 << 20
 
-// cpuSeconds is what this process and its children have used of all cores.
+// cpuSeconds returns the total CPU time that this process and its children have used.
 func cpuSeconds() (s float64) {
 	for _, who := range []int{unix.RUSAGE_SELF, unix.RUSAGE_CHILDREN} {
 		var r unix.Rusage
@@ -25,9 +25,8 @@ func cpuSeconds() (s float64) {
 	return s
 }
 
-// BenchmarkStore measures what a store does with one large file, on the disk of the folder for temporary
-// files, with cp and a sync beside it, and
-// the sums alone.
+// BenchmarkStore measures the store's operations on one large file in the temporary directory. For
+// comparison, it also measures cp followed by a sync, and hashing alone.
 func BenchmarkStore(b *testing.B) {
 	ctx := context.Background()
 	dir := b.TempDir()
@@ -111,7 +110,8 @@ func BenchmarkStore(b *testing.B) {
 	})
 }
 
-// BenchmarkBeginBesideTiB begins content of 1 GiB in a store with 1 TiB of others, whose sums are compared.
+// BenchmarkBeginBesideTiB measures starting a 1 GiB download in a store that holds 1 TiB of other
+// content, whose chunk hashes are searched for duplicates.
 func BenchmarkBeginBesideTiB(b *testing.B) {
 	s := newStore(b, b.TempDir())
 	made := func(size int64, seed uint64) *Manifest {

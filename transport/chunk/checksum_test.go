@@ -6,9 +6,10 @@ import (
 	"testing"
 )
 
-// TestMarks carries chunks by their marks alone: what is not what the mark says does not land, and what
-// changes on the disk later is found by the sum.
-func TestMarks(t *testing.T) {
+// TestChunkChecksumRejectsCorruptTransfer copies chunks that are verified only by their transfer
+// checksum. A chunk that does not match its checksum must be rejected, and later corruption on disk
+// must be detected by the chunk's hash.
+func TestChunkChecksumRejectsCorruptTransfer(t *testing.T) {
 	near, far := newStore(t, t.TempDir()), newStore(t, t.TempDir())
 	m := addFiles(t, near, "step-5", map[string][]byte{"model.bin": noise(1, 2<<20)})
 	from, err := near.Open(m.Digest())

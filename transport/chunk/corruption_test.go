@@ -12,7 +12,8 @@ import (
 	"testing"
 )
 
-// fetch completes content from another store, and gives the chunks that it had to write.
+// fetch copies the missing chunks of m from one store to another, and returns the indexes of the
+// chunks that it wrote.
 func fetch(t testing.TB, to, from *Store, m *Manifest) (written []int) {
 	t.Helper()
 	a, err := from.Open(m.Digest())
@@ -59,13 +60,14 @@ func flip(t *testing.T, path string, at int64) {
 	}
 }
 
-// TestDamage harms the files of a store. Whoever reads or stages them is told, nothing is staged, and
-// a fetch brings what was harmed alone. The files were checked a moment before: that must not help.
-func TestDamage(t *testing.T) {
+// TestCorruptFilesAreDetectedAndRefetched damages a store's files right after they were verified.
+// Reading and staging must still fail and leave nothing behind, and a fetch must transfer only the
+// damaged chunks.
+func TestCorruptFilesAreDetectedAndRefetched(t *testing.T) {
 	ctx := context.Background()
 	good := newStore(t, t.TempDir())
 	m := addFiles(t, good, "s", map[string][]byte{"a": noise(1, 3<<20), "b": []byte("b"), "c": nil})
-	const a, b, c = 1, 2, 3 // the files' numbers
+	const a, b, c = 1, 2, 3 // the files' indexes in the manifest
 	for _, damage := range []struct {
 		name string
 		do   func(dir string)
@@ -100,8 +102,7 @@ func TestDamage(t *testing.T) {
 	}
 }
 
-// TestReadTellsDamage: a chunk that does not fit its sum is not given away.
-func TestReadTellsDamage(t *testing.T) {
+func TestReadChunkRejectsHashMismatch(t *testing.T) {
 	s := newStore(t, t.TempDir())
 	m := addFiles(t, s, "s", map[string][]byte{"a": noise(1, 3<<20)})
 	flip(t, filepath.Join(s.contentDir(m.Digest(), true), "1"), 2<<20)
@@ -123,8 +124,9 @@ func TestReadTellsDamage(t *testing.T) {
 	}
 }
 
-// TestNotWritten: what the kernel could not bring to the disk counts as missing, though it can be read.
-func TestNotWritten(t *testing.T) {
+// TestChunksLostInWritebackCountAsMissing checks that chunks that the kernel failed to write to
+// disk count as missing, even though they are still readable from the page cache.
+func TestChunksLostInWritebackCountAsMissing(t *testing.T) {
 	far := newStore(t, t.TempDir())
 	near := newStore(t, t.TempDir())
 	m := addFiles(t, near, "s", map[string][]byte{"a": noise(1, 3<<20), "b": noise(2, 2<<20)})
@@ -160,8 +162,7 @@ func TestNotWritten(t *testing.T) {
 	}
 }
 
-// TestEarlierVersions reads stores as versions before this one have left them.
-func TestEarlierVersions(t *testing.T) {
+func TestStoreReadsOlderFormatVersions(t *testing.T) {
 	big, small := noise(1, 2<<20+1), []byte("small")
 	first := fmt.Appendf(nil, "llmos-checkpoint 1\nd 755 \"s-1\"\nf 640 %d %x \"s-1/big\"\nf 644 5 %x \"s-1/small\"\n", len(big), sha256.Sum256(big), sha256.Sum256(small))
 	second := fmt.Appendf(nil, "llmos-content 2 4\nd 755 \"s-1\"\nf 640 0:%d \"s-1/big\"\nf 644 0:5 \"s-1/small\"\n", len(big))
@@ -172,7 +173,7 @@ func TestEarlierVersions(t *testing.T) {
 	for _, version := range []struct {
 		name     string
 		manifest []byte
-		harmed   int // chunks that a wrong bit costs
+		harmed   int // number of chunks that one flipped bit invalidates
 	}{{"first", first, 3}, {"second", second, 1}} {
 		t.Run(version.name, func(t *testing.T) { readsEarlier(t, version.manifest, version.harmed, big, small) })
 	}

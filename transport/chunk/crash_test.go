@@ -18,14 +18,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Variables by which the test binary is told to fetch or add content as another process.
+// These environment variables make the test binary fetch or add content as a child process.
 const (
-	otherDoes = "LLMOS_TEST_DOES" // a key of others
+	otherDoes = "LLMOS_TEST_DOES" // a key of the map others
 	otherFrom = "LLMOS_TEST_FROM"
 	otherTo   = "LLMOS_TEST_TO"
 )
 
-// others are what another process does: from a store to another.
+// others maps the name of each child process action to its function. An action copies content from
+// the path from into the store at to.
 var others = map[string]func(from, to string) error{"fetch": fetchAll, "add": addAll}
 
 func TestMain(m *testing.M) {
@@ -70,7 +71,7 @@ func fetchAll(from, to string) error {
 				return err
 			}
 			if i%5 == 0 {
-				err = b.syncProgress(true) // else it is done each 256 MiB
+				err = b.syncProgress(true) // Progress is otherwise synced only every 256 MiB.
 			}
 			if err != nil {
 				return err
@@ -162,7 +163,8 @@ func entersWrite(thread int) bool {
 	return errno == 0 && info.op == unix.PTRACE_SYSCALL_INFO_ENTRY && slices.Contains(writeCalls, info.call)
 }
 
-// sound opens a store as a crash has left it: whatever it says to have is right.
+// sound opens a store after a crash, and checks that every chunk that the store claims to have is
+// correct. It returns the number of those chunks.
 func sound(t *testing.T, dir string, m *Manifest) (have int) {
 	t.Helper()
 	s := newStore(t, dir)
@@ -186,7 +188,7 @@ func sound(t *testing.T, dir string, m *Manifest) (have int) {
 	return have
 }
 
-// crashFiles are long and short files, of 24 chunks together.
+// crashFiles returns a mix of large and small files that have 24 chunks in total.
 func crashFiles() map[string][]byte {
 	files := map[string][]byte{"long": noise(1, 8<<20), "longer": noise(2, 9<<20)}
 	for i := range 7 {
@@ -199,9 +201,9 @@ func crashFiles() map[string][]byte {
 // always finishes.
 func crashPoint(round int) int { return 1 + 3*round + rand.IntN(3) }
 
-// TestKilled kills a fetching process repeatedly, a little later each time. Each process resumes
-// from the store that the previous one left.
-func TestKilled(t *testing.T) {
+// TestFetchResumesAfterProcessIsKilled kills a fetching process repeatedly, a little later each
+// time. Each process resumes from the store that the previous one left.
+func TestFetchResumesAfterProcessIsKilled(t *testing.T) {
 	near, far := t.TempDir(), t.TempDir()
 	m := addFiles(t, newStore(t, near), "s", crashFiles())
 	for round, have := 0, 0; ; round++ {
@@ -220,16 +222,17 @@ func TestKilled(t *testing.T) {
 	}
 }
 
-// ext4Shutdown stops a file system at once: what is not on the disk is lost, as by a power cut.
+// ext4Shutdown is the ioctl that shuts down an ext4 file system. With the flag withoutFlush,
+// unsynced data is lost, as in a power failure.
 const ext4Shutdown, withoutFlush = 0x8004587d, 2
 
-// ownMounts is set for a test that sees mounts of its own.
+// ownMounts is the environment variable that is set when the test runs in its own mount namespace.
 const ownMounts = "LLMOS_TEST_OWN_MOUNTS"
 
-// TestPowerCut loses all that was not synced, by a file system of its own that is shut down. It runs in a
-// process that has its mounts for itself: a container that started meanwhile, in another test, would
-// take a copy of them along and keep the old file system alive.
-func TestPowerCut(t *testing.T) {
+// TestStoreStaysConsistentAfterPowerLoss discards all unsynced data by shutting down a scratch file
+// system. The test runs in a private mount namespace, because a container that another test starts
+// could otherwise inherit the mount and keep the old file system alive.
+func TestStoreStaysConsistentAfterPowerLoss(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}

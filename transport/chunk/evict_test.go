@@ -11,10 +11,11 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestEvictionSpares does anything to a store with little room. What is pinned or open stays, whole and
-// readable; what does not fit is refused, and then nothing was evicted for it in vain.
-func TestEvictionSpares(t *testing.T) {
-	inMemory := "/dev/shm" // where syncs cost nothing
+// TestEvictionSparesPinnedAndOpenContent runs random operations on a small store. Pinned or open
+// content must stay complete and readable. Content that cannot fit must be rejected without
+// evicting anything.
+func TestEvictionSparesPinnedAndOpenContent(t *testing.T) {
+	inMemory := "/dev/shm" // syncs are free on a tmpfs
 	if _, err := os.Stat(inMemory); err != nil {
 		inMemory = t.TempDir()
 	}
@@ -101,8 +102,8 @@ func TestEvictionSpares(t *testing.T) {
 	})
 }
 
-// TestEvictionOrder: the least recently used goes first, also after a restart.
-func TestEvictionOrder(t *testing.T) {
+// TestEvictionRemovesLeastRecentlyUsedFirst also checks that the eviction order survives a restart.
+func TestEvictionRemovesLeastRecentlyUsedFirst(t *testing.T) {
 	dir := t.TempDir()
 	src, s := newStore(t, t.TempDir()), newStore(t, dir)
 	var all []*Manifest

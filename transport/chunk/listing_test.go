@@ -12,7 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// made makes files, and links where a text begins with an arrow.
+// made creates a temporary directory with the given files. A value that starts with "->" creates a
+// symlink instead.
 func made(t *testing.T, files map[string]string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -31,7 +32,7 @@ func made(t *testing.T, files map[string]string) string {
 	return dir
 }
 
-// shown writes a listing as a line for each entry.
+// shown formats the entries of a listing as text.
 func shown(l *Listing) string {
 	var text strings.Builder
 	for i := range l.Len() {
@@ -51,8 +52,9 @@ func shown(l *Listing) string {
 	return strings.TrimSpace(text.String())
 }
 
-// TestLinks follows links to files and folders anywhere, and keeps those to a folder of the same tree.
-func TestLinks(t *testing.T) {
+// TestListingFollowsLinksExceptToInternalDirs checks that a listing follows symlinks to files and
+// to outside directories, but keeps a symlink to a directory within the listed tree.
+func TestListingFollowsLinksExceptToInternalDirs(t *testing.T) {
 	dir := made(t, map[string]string{
 		"cache/blobs/aa": "weights", "cache/snapshots/01/model": "-> ../../blobs/aa", "cache/snapshots/01/onnx/model": "-> ../../../blobs/aa",
 		"other/sub/f": "far", "other/back": "-> sub", "other/wide": "-> ../cache/snapshots",
@@ -74,15 +76,14 @@ func TestLinks(t *testing.T) {
 	}
 }
 
-// TestRefused names what cannot be pushed.
-func TestRefused(t *testing.T) {
+func TestListingRejectsBrokenLinksAndSpecialFiles(t *testing.T) {
 	dir := made(t, map[string]string{"a/nothing": "-> ../gone", "b/one": "-> two", "b/two": "-> one", "c/d/round": "-> DIR/links", "links/back": "-> DIR/c", "p/x": "", "e/f/up": "-> ..", "s/x": ""})
 	if err := errors.Join(unix.Mkfifo(filepath.Join(dir, "p/pipe"), 0o600), unix.Mknod(filepath.Join(dir, "s/sock"), unix.S_IFSOCK|0o600, 0)); err != nil {
 		t.Fatal(err)
 	}
 	for top, want := range map[string]string{
-		"a": "a/nothing is a symbolic link to ../gone, where nothing is", "b": "b/one is a symbolic link in a circle",
-		"c": "c/d/round/back is a symbolic link in a circle: to a folder that it lies in", "e": "e/f/up is a symbolic link in a circle: to a folder that it lies in", "p": "p/pipe is a named pipe", "s": "s/sock is a socket", "q": "q is not there",
+		"a": "a/nothing is a symbolic link to ../gone, where nothing is", "b": "b/one is a symbolic link that creates a loop",
+		"c": "c/d/round/back is a symbolic link to one of its parent directories, which creates a loop", "e": "e/f/up is a symbolic link to one of its parent directories, which creates a loop", "p": "p/pipe is a named pipe", "s": "s/sock is a socket", "q": "q is not there",
 	} {
 		if _, err := ListTree(t.Context(), filepath.Join(dir, top), "m", nil); err == nil || err.Error() != dir+"/"+want {
 			t.Errorf("%s: %v", top, err)
@@ -90,8 +91,7 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// TestExcluding leaves out what patterns name, as git does.
-func TestExcluding(t *testing.T) {
+func TestExcludeFilterUsesGitignorePatterns(t *testing.T) {
 	dir := made(t, map[string]string{"a.bin": "", "keep.bin": "", "sub/b.bin": "", "sub/c": "", "raw/x": "", "sub/raw/y": "", ".git/HEAD": ""})
 	for _, c := range []struct{ patterns, want string }{
 		{"", "m/ m/.git/ m/.git/HEAD= m/a.bin= m/keep.bin= m/raw/ m/raw/x= m/sub/ m/sub/b.bin= m/sub/c= m/sub/raw/ m/sub/raw/y="},

@@ -10,8 +10,7 @@ import (
 	"time"
 )
 
-// TestChangedMeanwhile names the file that somebody writes while a person pushes it.
-func TestChangedMeanwhile(t *testing.T) {
+func TestFileModifiedDuringPushIsNamedInError(t *testing.T) {
 	for kind, link := range map[string]bool{"listed": false, "packed": true} {
 		dir := t.TempDir()
 		put(t, filepath.Join(dir, "a"), []byte("stays"), 0o644)

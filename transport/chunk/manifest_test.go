@@ -14,8 +14,7 @@ import (
 	"llmos/transport/codec"
 )
 
-// TestEncoding shows a manifest as it is written, in all versions.
-func TestEncoding(t *testing.T) {
+func TestManifestEncodingMatchesEveryFormatVersion(t *testing.T) {
 	one, two := sha256.Sum256([]byte("one")), sha256.Sum256([]byte("two"))
 	m := &Manifest{Entries: []Entry{{Path: "s", Dir: true, Mode: 0o755}, {Path: "s/a \"b\"", Mode: 0o644, Size: 96,
 		spans: []codec.Span{{Size: 32}, {Offset: 32, Size: 64, DType: codec.BF16}}}, {Path: "s/empty", Mode: 0o600}}}
@@ -38,9 +37,9 @@ func TestEncoding(t *testing.T) {
 	}
 }
 
-// TestChunksCover: chunks cover every file without a gap, none is too long or of two types, and each
-// byte is found in its chunk.
-func TestChunksCover(t *testing.T) {
+// TestChunksCoverEveryFileWithoutGaps also checks that no chunk exceeds the maximum size or spans
+// two data types, and that each byte offset maps to its chunk.
+func TestChunksCoverEveryFileWithoutGaps(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := &Manifest{Entries: []Entry{{Path: "s", Dir: true}}}
 		for i := range rapid.IntRange(0, 5).Draw(t, "files") {
@@ -83,8 +82,7 @@ func TestChunksCover(t *testing.T) {
 	})
 }
 
-// TestBitmap holds the ranges of missing chunks against the plain way to find them.
-func TestBitmap(t *testing.T) {
+func TestBitmapMissingRangesMatchLinearScan(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 300).Draw(t, "n")
 		b := newBitmap(n)
@@ -118,7 +116,8 @@ func TestBitmap(t *testing.T) {
 	})
 }
 
-// FuzzDecode decodes anything: what is taken is safe to build and encodes to the same bytes.
+// FuzzDecode decodes arbitrary input as a manifest. An accepted manifest must be safe to extract
+// and must encode to the same bytes.
 func FuzzDecode(f *testing.F) {
 	sum := strings.Repeat("0a", 32)
 	for _, text := range []string{"", "d 755 \"s\"\n", "d 755 \"s\"\nf 644 5 " + sum + " \"s/a\"\n", "f 600 0 " + sum + " \"s.pt\"\n",

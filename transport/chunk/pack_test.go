@@ -12,8 +12,9 @@ import (
 	"testing"
 )
 
-// TestManyFiles keeps a folder with more files than one could have, in the same manifest as ever.
-func TestManyFiles(t *testing.T) {
+// TestTenThousandFilesAreListedWithoutPacking checks that a directory with just over 10,000 files
+// still gets an ordinary manifest with one entry per file.
+func TestTenThousandFilesAreListedWithoutPacking(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -32,14 +33,15 @@ func TestManyFiles(t *testing.T) {
 	}
 }
 
-// TestPacks keeps what a manifest cannot list, here for its depth: it comes back as it was, to a task and to a person,
-// and the same files have the same digest wherever they are packed.
-func TestPacks(t *testing.T) {
+// TestPackedContentRoundTripsWithStableDigest stores a tree that is too deep for a manifest, so it
+// is packed into tar archives. Staging and pulling must restore the tree, and packing the same
+// files elsewhere must yield the same digest.
+func TestPackedContentRoundTripsWithStableDigest(t *testing.T) {
 	dir := t.TempDir()
 	deep := filepath.Join("out", strings.Repeat("d/", maxManifestDepth+3))
 	large := bytes.Repeat([]byte("0123456789abcdef"), smallPackBytes/16)
 	put(t, filepath.Join(dir, "out", "a", "large"), large, 0o640)
-	put(t, filepath.Join(dir, "out", "a", "next"), []byte("next"), 0o600) // begins the second pack
+	put(t, filepath.Join(dir, "out", "a", "next"), []byte("next"), 0o600) // starts the second pack
 	put(t, filepath.Join(dir, deep, "file"), []byte("deep"), 0o755)
 	put(t, filepath.Join(dir, "out", "closed", "file"), []byte("x"), 0o400)
 	put(t, filepath.Join(dir, "out", ".done"), nil, 0o600)
@@ -89,8 +91,9 @@ func TestPacks(t *testing.T) {
 	}
 }
 
-// TestPacksOfPacks: a folder that looks like packs comes back as it was.
-func TestPacksOfPacks(t *testing.T) {
+// TestDirectoryNamedLikePackRoundTrips checks that a user's directory that looks like packed
+// content is restored unchanged.
+func TestDirectoryNamedLikePackRoundTrips(t *testing.T) {
 	dir := t.TempDir()
 	put(t, filepath.Join(dir, "out", packDirPrefix+"1", "000001.tar"), []byte("no archive"), 0o644)
 	s := openedStore(t)
@@ -107,8 +110,7 @@ func TestPacksOfPacks(t *testing.T) {
 	}
 }
 
-// TestBadPacks refuses packs that would write elsewhere.
-func TestBadPacks(t *testing.T) {
+func TestPackEntriesOutsideDestinationAreRejected(t *testing.T) {
 	for _, h := range []tar.Header{
 		{Typeflag: tar.TypeReg, Name: "out/../../x"}, {Typeflag: tar.TypeReg, Name: "/x"}, {Typeflag: tar.TypeReg, Name: "x"},
 		{Typeflag: tar.TypeSymlink, Name: "out/x", Linkname: "/etc"},

@@ -10,9 +10,10 @@ import (
 	"testing"
 )
 
-// TestRelay: three fetch content at a time while others read it as it arrives, and content around it
-// is added, staged and evicted.
-func TestRelay(t *testing.T) {
+// TestContentIsReadableDuringConcurrentFetch has three goroutines fetch the same content while
+// others read its chunks as they arrive. Other content is added, staged and evicted at the same
+// time.
+func TestContentIsReadableDuringConcurrentFetch(t *testing.T) {
 	ctx := context.Background()
 	near, far := newStore(t, t.TempDir()), newStore(t, t.TempDir())
 	m := addFiles(t, near, "s", map[string][]byte{"a": noise(1, 20<<20+5), "b": noise(2, 9<<20), "c": []byte("c")})
@@ -100,8 +101,9 @@ func TestRelay(t *testing.T) {
 	}
 }
 
-// TestGather: chunks that other content has are not fetched, and whole files lie on the disk once.
-func TestGather(t *testing.T) {
+// TestFetchDeduplicatesChunksAndFiles checks that chunks that the store already has in other
+// content are not fetched, and that identical files are stored on disk once.
+func TestFetchDeduplicatesChunksAndFiles(t *testing.T) {
 	near, far := newStore(t, t.TempDir()), newStore(t, t.TempDir())
 	same, half := noise(1, 3<<20), noise(2, 4<<20)
 	before := addFiles(t, near, "step-1", map[string][]byte{"same": same, "half": half, "zeros": make([]byte, 4<<20)})

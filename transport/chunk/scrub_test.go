@@ -55,7 +55,7 @@ func TestStagingFindsAllSilentCorruption(t *testing.T) {
 	}
 }
 
-func TestStagingTrustPeriod(t *testing.T) {
+func TestStagingTrustPeriodGrowsWithContentSize(t *testing.T) {
 	for _, c := range []struct {
 		inMemory bool
 		size     int64
@@ -80,7 +80,7 @@ func TestAddDoesNotKeepCorruptData(t *testing.T) {
 	}
 }
 
-func TestScrub(t *testing.T) {
+func TestScrubberFindsSilentCorruptionOncePerInterval(t *testing.T) {
 	ctx, dir := context.Background(), t.TempDir()
 	s := newStore(t, dir)
 	intact := addFiles(t, s, "intact", map[string][]byte{"a": make([]byte, scrubStepBytes+MaxSize)})

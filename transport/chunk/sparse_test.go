@@ -6,7 +6,8 @@ import (
 	"testing"
 )
 
-// sparse makes a file of 1 GiB that has three bytes, and a longer one without a hole.
+// sparse creates a directory with a 1 GiB sparse file that has three bytes of data, and a small
+// file without holes.
 func sparse(t *testing.T) (dir string) {
 	t.Helper()
 	dir = t.TempDir()
@@ -25,7 +26,7 @@ func sparse(t *testing.T) (dir string) {
 	return dir
 }
 
-// hollow fails unless a file has its bytes, and its holes.
+// hollow checks that a copy of the sparse file has the right data and is still sparse.
 func hollow(t *testing.T, path string) {
 	t.Helper()
 	f, err := os.Open(path)
@@ -45,8 +46,7 @@ func hollow(t *testing.T, path string) {
 	}
 }
 
-// TestHoles: a sparse file stays one wherever it comes to, and its holes are not sent.
-func TestHoles(t *testing.T) {
+func TestSparseFileStaysSparseAndHolesAreNotSent(t *testing.T) {
 	dir := sparse(t)
 	near, far := openedStore(t), openedStore(t)
 	m, err := near.Add(t.Context(), Source{Root: rootOf(t, dir), Path: "data", OwnerUID: -1})

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// mountOn gives a folder with a file system of its own, in memory; the test is skipped where that
-// cannot be.
+// mountOn returns a directory with a new tmpfs mounted on it. It skips the test if mounting is not
+// possible.
 func mountOn(t *testing.T, options string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -24,9 +24,10 @@ func mountOn(t *testing.T, options string) string {
 	return dir
 }
 
-// TestLinksHoldTheStore: a task reads the store's own files by links, can remove and rename them, and
-// cannot change them. A user who could gets copies.
-func TestLinksHoldTheStore(t *testing.T) {
+// TestTaskCannotModifyStoreThroughHardLinks stages content as hard links to the store's files. A
+// task can read, delete and rename the links, but cannot modify the files. A user who could modify
+// them gets copies instead.
+func TestTaskCannotModifyStoreThroughHardLinks(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can give files to others")
 	}
@@ -70,7 +71,7 @@ func TestLinksHoldTheStore(t *testing.T) {
 	if err := run("cat weights > mine && echo x >> mine && mv weights other && rm mine run"); err != nil {
 		t.Errorf("the task cannot work with its folder: %v", err)
 	}
-	// What it saves with such a file in it is taken.
+	// A checkpoint that contains such a link can be stored.
 	root, err := os.OpenRoot(filepath.Join(dir, "resume"))
 	if err != nil {
 		t.Fatal(err)
@@ -90,9 +91,9 @@ func TestLinksHoldTheStore(t *testing.T) {
 	}
 }
 
-// TestPrivateStaysPrivate: what only its owner may read is below a folder that only he may enter when
-// it is linked.
-func TestPrivateStaysPrivate(t *testing.T) {
+// TestLinkedPrivateFileStaysPrivate checks that a hard link to an owner-only file is staged in a
+// directory that only the task's user can enter.
+func TestLinkedPrivateFileStaysPrivate(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can give files to others")
 	}
@@ -124,8 +125,9 @@ func free(s *Store) int64 {
 	return n
 }
 
-// TestTrim gives room back to others on the disk, but not of what is pinned, new or on its way.
-func TestTrim(t *testing.T) {
+// TestTrimFreesDiskButKeepsPinnedAndNewContent checks that the store evicts content when the disk
+// runs low, except for content that is pinned, new or still being fetched.
+func TestTrimFreesDiskButKeepsPinnedAndNewContent(t *testing.T) {
 	dir := mountOn(t, "size=8m")
 	s, src := newStore(t, filepath.Join(dir, "store")), newStore(t, t.TempDir())
 	var all []*Manifest
@@ -164,8 +166,9 @@ func TestTrim(t *testing.T) {
 	}
 }
 
-// TestFullDisk fills a small disk: everything is refused whole, and leaves no trace.
-func TestFullDisk(t *testing.T) {
+// TestFullDiskRejectsWritesWithoutLeftovers checks that fetching or staging on a full disk fails
+// completely, leaves no partial files and evicts no other content.
+func TestFullDiskRejectsWritesWithoutLeftovers(t *testing.T) {
 	ctx := context.Background()
 	dir := mountOn(t, "size=8m")
 	s := newStore(t, filepath.Join(dir, "store"))
@@ -193,7 +196,8 @@ func TestFullDisk(t *testing.T) {
 	if _, err := os.Stat(dst); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("staged a part: %v", err)
 	}
-	// Another program takes the room between the look and the use: the file system says so.
+	// Simulate another program that takes the space after the store's check, so that the error
+	// comes from the file system.
 	s.Reserve = -1 << 40
 	if _, err := s.OpenForWrite(ctx, big); !errors.Is(err, ErrNoSpace) {
 		t.Errorf("begun without a look: %v", err)
@@ -210,8 +214,8 @@ func TestFullDisk(t *testing.T) {
 	empty("added")
 }
 
-// TestReflinks: where the file system can share blocks, neither adding nor staging takes room.
-func TestReflinks(t *testing.T) {
+// TestReflinkedAddAndStageUseNoExtraSpace uses an XFS file system, on which files can share blocks.
+func TestReflinkedAddAndStageUseNoExtraSpace(t *testing.T) {
 	image, dir := filepath.Join(t.TempDir(), "disk"), t.TempDir()
 	if err := errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, 512<<20)); err != nil {
 		t.Fatal(err)

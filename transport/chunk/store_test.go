@@ -18,7 +18,7 @@ func newStore(t testing.TB, dir string) *Store {
 	return s
 }
 
-// noise is n bytes that nothing else is like.
+// noise returns n pseudorandom bytes that are determined by seed.
 func noise(seed uint64, n int) []byte {
 	out := make([]byte, n)
 	r := rand.NewChaCha8([32]byte{byte(seed), byte(seed >> 8)})
@@ -26,7 +26,7 @@ func noise(seed uint64, n int) []byte {
 	return out
 }
 
-// addFiles adds a folder called name with files in it.
+// addFiles adds a directory with the given name and files to the store.
 func addFiles(t testing.TB, s *Store, name string, files map[string][]byte) *Manifest {
 	t.Helper()
 	dir := t.TempDir()
@@ -51,8 +51,9 @@ func addFiles(t testing.TB, s *Store, name string, files map[string][]byte) *Man
 	return m
 }
 
-// TestThereAndBack adds content, carries its chunks to another store in a mixed order, and stages it.
-func TestThereAndBack(t *testing.T) {
+// TestContentRoundTripsWithChunksOutOfOrder adds content, copies its chunks to a second store out
+// of order, and stages the content from that store.
+func TestContentRoundTripsWithChunksOutOfOrder(t *testing.T) {
 	ctx := context.Background()
 	files := map[string][]byte{"model.bin": noise(1, 5<<20+77), "opt/state": noise(2, 3<<20), "opt/empty": nil, "small": []byte("x")}
 	near, far := newStore(t, t.TempDir()), newStore(t, t.TempDir())

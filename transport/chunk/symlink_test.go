@@ -8,11 +8,12 @@ import (
 	"testing"
 )
 
-// TestLinksInContent keeps the links that programs leave among their results: they are the same afterwards, wherever they are.
-func TestLinksInContent(t *testing.T) {
+// TestSymlinksSurviveAddAndStage checks that symlinks in a task's results still resolve to the same
+// targets after the results are staged in another place.
+func TestSymlinksSurviveAddAndStage(t *testing.T) {
 	dir := t.TempDir()
 	put(t, filepath.Join(dir, "out", "runs", "7", "model"), []byte("seven"), 0o644)
-	links := map[string]string{ // what a program writes, and what it is afterwards
+	links := map[string]string{ // the links that a program creates, with their targets
 		"out/latest":            "runs/7",
 		"out/runs/first":        "7",
 		"out/runs/7/up":         "../..",

@@ -61,7 +61,7 @@ func TestUploadOfStoredContentNeedsEveryChunk(t *testing.T) {
 	beginUpload(t, s, m, rita, Range{0, 3})
 }
 
-func TestUploadSkipsOnlyReadableChunks(t *testing.T) {
+func TestUploadSkipsOnlyChunksReadableByUploader(t *testing.T) {
 	s, own, secret := newStore(t, t.TempDir()), noise(1, MaxSize), noise(2, MaxSize)
 	readable := addFiles(t, s, "own", map[string][]byte{"a": own})
 	addFiles(t, s, "secret", map[string][]byte{"a": secret})

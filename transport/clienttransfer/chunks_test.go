@@ -21,11 +21,11 @@ import (
 	"llmos/transport/clienttransfer"
 )
 
-// node is an agent's end of the wire, with a store of its own.
+// node is a fake agent that serves content transfers from its own store.
 type node struct {
 	pb.UnimplementedAgentServiceServer
 	store    *chunk.Store
-	breakAt  atomic.Int64 // chunks after which the connection breaks; 0: never
+	breakAt  atomic.Int64 // the connection breaks after this many chunks; 0 means never
 	received atomic.Int64
 }
 
@@ -47,7 +47,8 @@ func (n *node) ReadContent(req *pb.ReadContentRequest, stream grpc.ServerStreami
 
 var errBroken = errors.New("the cable was pulled")
 
-// counted counts the chunks that come, and breaks the connection when it is time to.
+// counted is an upload stream that counts the received chunks, and fails when the count reaches the
+// node's breakAt.
 type counted struct {
 	grpc.BidiStreamingServer[pb.SendContentInput, pb.SendContentOutput]
 	n *node
@@ -63,12 +64,12 @@ func (c *counted) Recv() (*pb.SendContentInput, error) {
 	return in, err
 }
 
-// newNode serves a node in memory and gives a client of it.
+// newNode serves a node over an in-memory connection, and returns the node and a client for it.
 func newNode(t *testing.T) (*node, pb.AgentServiceClient) {
 	t.Helper()
 	n := &node{store: newStore(t, t.TempDir())}
 	listener := bufconn.Listen(1 << 20)
-	server := grpc.NewServer(grpc.WaitForHandlers(true)) // they write to the store until they end
+	server := grpc.NewServer(grpc.WaitForHandlers(true)) // Handlers write to the store until they return.
 	pb.RegisterAgentServiceServer(server, n)
 	go server.Serve(listener)
 	t.Cleanup(server.Stop)
@@ -90,7 +91,7 @@ func newStore(t *testing.T, dir string) *chunk.Store {
 	return s
 }
 
-// files makes a folder of so many MiB that shrinks to some of its size, and one empty file.
+// files creates a directory with mib MiB of partly compressible data and one empty file.
 func files(t *testing.T, mib int) (dir string, out *chunk.LocalFiles) {
 	t.Helper()
 	dir = t.TempDir()
@@ -135,9 +136,9 @@ func push(t *testing.T, api pb.AgentServiceClient, out *chunk.LocalFiles, onProg
 	return clienttransfer.SendContent(t.Context(), stream, "n-1", out, onProgress)
 }
 
-// TestThereAndBack pushes a folder, breaks the connection in the middle, goes on, pushes it again, and
-// pulls it elsewhere.
-func TestThereAndBack(t *testing.T) {
+// TestInterruptedPushResumesAndPullMatches pushes a directory, breaks the connection partway,
+// resumes the push, pushes the same content again, and then pulls it into another directory.
+func TestInterruptedPushResumesAndPullMatches(t *testing.T) {
 	n, api := newNode(t)
 	dir, out := files(t, 12)
 	n.breakAt.Store(5)
@@ -188,8 +189,7 @@ func TestThereAndBack(t *testing.T) {
 	}
 }
 
-// TestChanged has a file change after it was looked at: nothing wrong arrives.
-func TestChanged(t *testing.T) {
+func TestPushFailsIfFileChangesAfterHashing(t *testing.T) {
 	n, api := newNode(t)
 	dir, out := files(t, 2)
 	write(t, filepath.Join(dir, "model", "layer-00", "1"), make([]byte, 1<<20))
@@ -201,8 +201,7 @@ func TestChanged(t *testing.T) {
 	}
 }
 
-// TestLiars sends what no good client would.
-func TestLiars(t *testing.T) {
+func TestMalformedUploadStreamsAreRejected(t *testing.T) {
 	_, api := newNode(t)
 	_, out := files(t, 1)
 	d, text := out.Manifest().Digest(), out.Manifest().Encode()

@@ -10,8 +10,9 @@ import (
 	"llmos/transport/chunk"
 )
 
-// TestContentName: a snapshot of Hugging Face's cache is called as its artifact, and everything else as it was.
-func TestContentName(t *testing.T) {
+// TestHuggingFaceSnapshotIsNamedAfterArtifact checks that a snapshot directory from the Hugging
+// Face cache is pushed under the artifact's name. Any other directory keeps its own name.
+func TestHuggingFaceSnapshotIsNamedAfterArtifact(t *testing.T) {
 	dir := t.TempDir()
 	for _, folder := range []string{"models--org--big/blobs", "models--org--big/snapshots/0123abcd", "mine/snapshots/first"} {
 		if err := os.MkdirAll(filepath.Join(dir, folder), 0o755); err != nil {
@@ -25,11 +26,12 @@ func TestContentName(t *testing.T) {
 	}
 }
 
-// TestNoRoom says what is full, in a sentence that ends with a hint.
-func TestNoRoom(t *testing.T) {
+// TestPullErrorExplainsFullDisk checks that the error for a full disk names the destination and
+// ends with a hint.
+func TestPullErrorExplainsFullDisk(t *testing.T) {
 	o := PullRequest{DestDir: "/models", Name: "llama"}
 	for _, err := range []error{fmt.Errorf("begin 0123: %w", chunk.ErrNoSpace), &os.PathError{Op: "write", Path: "x", Err: syscall.ENOSPC}} {
-		const want = "there is no room for /models/llama: the disk is too full (hint: make room, and type the same again; what was there is as it was)"
+		const want = "there is no room for /models/llama: the disk is too full (hint: free disk space and run the command again; the existing files are unchanged)"
 		if got := wrapPullError(o, err); got.Error() != want {
 			t.Errorf("%v", got)
 		}

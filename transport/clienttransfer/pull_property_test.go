@@ -73,8 +73,8 @@ func snapshot(t rapid.TB, dir string) map[string]string {
 	return paths
 }
 
-// countdownContext is canceled by the given number of calls to Err. A test can therefore interrupt
-// a pull at each point where the pull checks for cancellation.
+// countdownContext is a context that is canceled after a given number of calls to Err. A test can
+// therefore interrupt a pull at each point where the pull checks for cancellation.
 type countdownContext struct {
 	context.Context
 	cancel    context.CancelFunc
@@ -131,9 +131,10 @@ func publish(t rapid.TB, dir string) (chunk.Digest, func(ctx context.Context, de
 	}
 }
 
-// TestPullOverAnyTree checks that a pull over any local tree, after any interruptions, equals a
-// fresh pull. The pull must keep the user's other files and change nothing outside the destination.
-func TestPullOverAnyTree(t *testing.T) {
+// TestPullOverAnyTreeMatchesFreshPull checks that a pull over any local tree, after any
+// interruptions, equals a fresh pull. The pull must keep the user's other files and change nothing
+// outside the destination.
+func TestPullOverAnyTreeMatchesFreshPull(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs hundreds of pulls")
 	}
@@ -145,7 +146,8 @@ func TestPullOverAnyTree(t *testing.T) {
 		source, fresh, work, outside := top+"/source", top+"/fresh", top+"/work", top+"/outside"
 		check(t, errors.Join(os.Mkdir(source, 0o755), os.Mkdir(work, 0o755)))
 
-		// Links make the content packed. The target "." is a directory and "missing" is dangling.
+		// Content with symlinks is stored as packs. The target "." is a directory and "missing" is
+		// dangling.
 		if targets := rapid.SampledFrom([][]string{nil, {".", "missing"}, {"missing"}, {}}).Draw(t, "links"); targets != nil && len(targets) == 0 {
 			check(t, os.WriteFile(source+"/model", []byte("one"), 0o644))
 		} else {
@@ -231,7 +233,7 @@ func TestPullOverAnyTree(t *testing.T) {
 	})
 }
 
-func TestPushSkipsInterruptedPull(t *testing.T) {
+func TestPushIgnoresStagingDirOfInterruptedPull(t *testing.T) {
 	source, work := t.TempDir(), t.TempDir()
 	write(t, source, map[string]string{"model/weights": "new"})
 	write(t, work, map[string]string{"model/weights": "old", "model/.llmos-notes": "mine"})
@@ -258,8 +260,9 @@ func TestPushSkipsInterruptedPull(t *testing.T) {
 	}
 }
 
-// TestPullAfterKillDuringExtraction simulates the staging directory of a killed process.
-func TestPullAfterKillDuringExtraction(t *testing.T) {
+// TestPullRecoversFromKillDuringExtraction pulls into a destination that still has the staging
+// directory of a killed pull.
+func TestPullRecoversFromKillDuringExtraction(t *testing.T) {
 	source := t.TempDir()
 	write(t, source, map[string]string{"model/weights": "new"})
 	digest, pull := publish(t, source)
@@ -276,7 +279,7 @@ func TestPullAfterKillDuringExtraction(t *testing.T) {
 	}
 }
 
-func TestPullIntoLinkedDestination(t *testing.T) {
+func TestPullFollowsSymlinkedDestination(t *testing.T) {
 	source, work := t.TempDir(), t.TempDir()
 	write(t, source, map[string]string{"model/weights": "new"})
 	write(t, work, map[string]string{"disk/weights": "old", "model": "-> disk"})

@@ -14,7 +14,8 @@ import (
 	"llmos/transport/clienttransfer"
 )
 
-// printed reads content of a store as one file. Chunks come in the order that shuffle gives them.
+// printed streams stored content as a single file with StreamFile. The shuffle function determines
+// the order in which the chunks arrive.
 func printed(t *testing.T, s *chunk.Store, d chunk.Digest, shuffle func([]*pb.ContentPart)) (name string, size int64, data []byte, err error) {
 	t.Helper()
 	var out bytes.Buffer
@@ -39,8 +40,9 @@ func printed(t *testing.T, s *chunk.Store, d chunk.Digest, shuffle func([]*pb.Co
 	return name, size, out.Bytes(), err
 }
 
-// TestPrint reads files of several lengths whose chunks come the wrong way round, and a folder, which is no file.
-func TestPrint(t *testing.T) {
+// TestStreamFileReordersChunksAndRejectsDirectory streams files of several sizes whose chunks
+// arrive in reverse order. Streaming a directory must fail.
+func TestStreamFileReordersChunksAndRejectsDirectory(t *testing.T) {
 	n, api := newNode(t)
 	for _, length := range []int{0, 1, 1 << 20, 11<<20 + 5} {
 		dir := t.TempDir()
@@ -62,13 +64,14 @@ func TestPrint(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, _, got, err := printed(t, n.store, folder.Manifest().Digest(), func([]*pb.ContentPart) {})
-	if err == nil || !strings.Contains(err.Error(), "model cannot be sent as one file: it is a folder (hint: llmos data pull fetches folders)") || len(got) > 0 {
+	if err == nil || !strings.Contains(err.Error(), "cannot download model as a single file: it is a folder (hint: to download a directory, use llmos data pull)") || len(got) > 0 {
 		t.Errorf("a folder: %d bytes, %v", len(got), err)
 	}
 }
 
-// TestPrintNoticesAnEnd has a node that ends before it has sent everything.
-func TestPrintNoticesAnEnd(t *testing.T) {
+// TestStreamFileFailsOnTruncatedStream simulates a node that ends the stream before it has sent
+// every chunk.
+func TestStreamFileFailsOnTruncatedStream(t *testing.T) {
 	n, api := newNode(t)
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "model"), make([]byte, 3<<20), 0o600); err != nil {
@@ -79,7 +82,7 @@ func TestPrintNoticesAnEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, size, got, err := printed(t, n.store, out.Manifest().Digest(), func(late []*pb.ContentPart) {
-		for i, p := range late { // the last ones are never sent: nothing is known of the first
+		for i, p := range late { // Replace the first chunk with an empty part.
 			if p.GetChunk().Number == 0 {
 				late[i] = &pb.ContentPart{}
 			}

@@ -14,7 +14,7 @@ import (
 	"llmos/transport/chunk"
 )
 
-// write makes files; a text that begins with an arrow is a link.
+// write creates the given files under dir. A value that starts with "->" creates a symlink instead.
 func write(t *testing.T, dir string, files map[string]string) {
 	t.Helper()
 	for name, text := range files {
@@ -31,7 +31,7 @@ func write(t *testing.T, dir string, files map[string]string) {
 	}
 }
 
-// read gives what write was given.
+// read returns the files and symlinks under dir, in the format that write accepts.
 func read(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	files := map[string]string{}
@@ -54,7 +54,8 @@ func read(t *testing.T, dir string) map[string]string {
 	return files
 }
 
-// update brings a folder up to date with another one, and gives how many chunks were asked for.
+// update pulls the content of the directory from into the directory to, and returns the number of
+// chunks that were requested.
 func update(t *testing.T, from, to string, remove bool) (asked int, err error) {
 	t.Helper()
 	list, err := chunk.ListTree(t.Context(), from, "model", nil)
@@ -85,8 +86,9 @@ func update(t *testing.T, from, to string, remove bool) (asked int, err error) {
 	return asked, errors.Join(u.Run(t.Context()))
 }
 
-// TestUpdate fetches what differs alone, leaves what is somebody's own, and keeps the folder that somebody may be in.
-func TestUpdate(t *testing.T) {
+// TestPullFetchesOnlyChangedChunksAndKeepsLocalFiles also checks that the destination directory is
+// updated in place, because it may be a user's working directory.
+func TestPullFetchesOnlyChangedChunksAndKeepsLocalFiles(t *testing.T) {
 	large := strings.Repeat("0123456789abcdef", 3<<20/16)
 	for kind, more := range map[string]map[string]string{"listed": {}, "packed": {"latest": "-> sub"}} {
 		from, to := t.TempDir(), t.TempDir()
@@ -108,14 +110,14 @@ func TestUpdate(t *testing.T) {
 			t.Fatal(err)
 		}
 		asked, err := update(t, from, to, false)
-		if err != nil || kind == "listed" && asked != 4 { // a third of the large file, and three small ones
+		if err != nil || kind == "listed" && asked != 4 { // one third of the large file, and three small files
 			t.Errorf("%s: %d chunks were asked for, %v", kind, asked, err)
 		}
 		got := read(t, to)
 		if got["own"] != "mine" || got["sub/own"] != "mine" {
 			t.Errorf("%s: what was there alone is gone", kind)
 		}
-		for _, most := range []int{asked, 0} { // the second time nothing differs
+		for _, most := range []int{asked, 0} { // Nothing differs the second time.
 			if recycle, err := update(t, from, to, true); err != nil || recycle > most {
 				t.Errorf("%s: %d chunks were asked for again, %v", kind, recycle, err)
 			}
@@ -146,14 +148,15 @@ func TestUpdate(t *testing.T) {
 	}
 }
 
-// TestInTheWay refuses, before it touches anything, to put a file in the place of a folder.
-func TestInTheWay(t *testing.T) {
+// TestPullRejectsFileOverDirectoryWithoutDelete checks that a pull that would replace a directory
+// with a file fails before it changes anything, unless --delete is set.
+func TestPullRejectsFileOverDirectoryWithoutDelete(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()
 	write(t, from, map[string]string{"a": "new", "b": "file"})
 	was := map[string]string{"a": "old", "b/own": "mine"}
 	write(t, to, was)
 	asked, err := update(t, from, to, false)
-	if err == nil || !strings.Contains(err.Error(), "b is a directory, and the artifact has a file of this name") || asked > 0 {
+	if err == nil || !strings.Contains(err.Error(), "b is a directory, but the artifact has a file with the same name") || asked > 0 {
 		t.Errorf("%d chunks, %v", asked, err)
 	}
 	if got := read(t, to); got["a"] != "old" || got["b/own"] != "mine" || len(got) != len(was) {
@@ -164,8 +167,7 @@ func TestInTheWay(t *testing.T) {
 	}
 }
 
-// TestOneFile brings a single file up to date, and leaves it when it is right.
-func TestOneFile(t *testing.T) {
+func TestPullUpdatesSingleFileOnlyIfChanged(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()
 	write(t, from, map[string]string{"words": "new"})
 	write(t, to, map[string]string{"words": "older", "own": "mine"})
@@ -179,8 +181,7 @@ func TestOneFile(t *testing.T) {
 	}
 }
 
-// TestPartialIsUsed goes on with what an earlier try has brought.
-func TestPartialIsUsed(t *testing.T) {
+func TestPullResumesFromPartialDownload(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()
 	write(t, from, map[string]string{"large": string(bytes.Repeat([]byte("ab"), 2<<20))})
 	list, err := chunk.ListTree(t.Context(), from, "model", nil)
