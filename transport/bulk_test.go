@@ -17,8 +17,8 @@ import (
 	"llmos/transport"
 )
 
-// choppy is a network that passes on at most a few bytes at a time, and merges what was written
-// apart: a connection that leaves TLS must not care how its bytes arrive.
+// choppy is a network that delivers a few bytes at a time and merges separate writes. A bulk
+// connection must leave TLS correctly however its bytes are segmented.
 type choppy struct{ net.Dialer }
 
 func (ch *choppy) WrapPacketConn(udp net.PacketConn) net.PacketConn { return udp }
@@ -46,9 +46,10 @@ func noise(n int, seed uint64) []byte {
 	return out
 }
 
-// TestBulkLosesNothing: both ends send as soon as they may, in pieces of every size, and each gets
-// what the other sent, from the first byte on.
-func TestBulkLosesNothing(t *testing.T) {
+// TestBulkConnDeliversAllBytesInBothDirections makes both ends send as early as the protocol
+// allows, in writes of many sizes. Each end must receive every byte, including the first bytes
+// after the handshake.
+func TestBulkConnDeliversAllBytesInBothDirections(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := openPort(t, member(t, authority, agent, "n-1"))
 	l := p.Listener(transport.ProtoBulk)
@@ -109,7 +110,7 @@ func TestBulkLosesNothing(t *testing.T) {
 	}
 }
 
-func TestBulkRefusal(t *testing.T) {
+func TestBulkRejectionReachesDialer(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := openPort(t, member(t, authority, agent, "n-1"))
 	l := p.Listener(transport.ProtoBulk)
@@ -128,9 +129,10 @@ func TestBulkRefusal(t *testing.T) {
 	}
 }
 
-// TestBulkHoldsItsTurns: who goes on in TLS after the answer, or sends too much, is sent away, and a
-// dialler's context ends its wait for an answer that does not come.
-func TestBulkHoldsItsTurns(t *testing.T) {
+// TestBulkHandshakeRejectsViolationsAndHonorsContext checks that a peer is rejected if it keeps
+// using TLS after the response or sends an oversized request. The dialer's context must end its
+// wait for a response.
+func TestBulkHandshakeRejectsViolationsAndHonorsContext(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := openPort(t, member(t, authority, agent, "n-1"))
 	l := p.Listener(transport.ProtoBulk)
@@ -158,7 +160,7 @@ func TestBulkHoldsItsTurns(t *testing.T) {
 	if _, err = c.Write([]byte("still in TLS")); err != nil {
 		t.Fatal(err)
 	}
-	if _, err = r.Accept(nil); err == nil || !strings.Contains(err.Error(), "it goes on with byte 0x17 in place of plain data") {
+	if _, err = r.Accept(nil); err == nil || !strings.Contains(err.Error(), "received byte 0x17 instead of the plaintext marker") {
 		t.Errorf("who stays in TLS gets %v", err)
 	}
 

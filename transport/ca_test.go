@@ -21,7 +21,7 @@ const (
 	anyRole = pb.MemberRole_MEMBER_ROLE_UNSPECIFIED
 )
 
-// mtuProbeTimeout bounds every wait for something that should happen at once.
+// mtuProbeTimeout limits every wait in these tests for something that should happen immediately.
 const mtuProbeTimeout = time.Minute
 
 func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
@@ -49,7 +49,7 @@ func issue(t testing.TB, a *keyring.CA, key crypto.Signer, role pb.MemberRole, m
 	return der
 }
 
-// member makes credentials that are good for an hour.
+// member returns credentials for a cluster member that are valid for an hour.
 func member(t testing.TB, a *keyring.CA, role pb.MemberRole, id string) *transport.Credentials {
 	t.Helper()
 	return memberAt(t, a, role, id, time.Now(), time.Hour)
@@ -68,7 +68,7 @@ func memberAt(t testing.TB, a *keyring.CA, role pb.MemberRole, id string, from t
 	return creds
 }
 
-// openPort serves a port on loopback until the test ends.
+// openPort serves a Port on loopback until the test ends.
 func openPort(t testing.TB, creds *transport.Credentials) *transport.Port {
 	t.Helper()
 	p, err := transport.Listen("127.0.0.1:0", creds, quiet())
@@ -88,7 +88,7 @@ func openPort(t testing.TB, creds *transport.Credentials) *transport.Port {
 	return p
 }
 
-// echo answers every connection of a listener with the listener's name and what it reads.
+// echo replies on each of the listener's connections with name and the data that it reads.
 func echo(l net.Listener, name string) {
 	for {
 		c, err := l.Accept()

@@ -13,7 +13,7 @@ import (
 	"llmos/transport"
 )
 
-// replaced gives two authorities of one cluster, the second made to replace the first.
+// replaced returns a cluster's CA and the successor that replaces it in a rotation.
 func replaced(t *testing.T) (old, next *keyring.CA) {
 	t.Helper()
 	old = newCA(t, cluster)
@@ -24,7 +24,7 @@ func replaced(t *testing.T) (old, next *keyring.CA) {
 	return old, next
 }
 
-// also gives a member a certificate of another authority beside the one that it has.
+// also adds a certificate from the CA a to a member's existing credentials.
 func also(t *testing.T, c *transport.Credentials, a *keyring.CA) *transport.Credentials {
 	t.Helper()
 	csr, err := c.CSR()
@@ -41,9 +41,9 @@ func also(t *testing.T, c *transport.Credentials, a *keyring.CA) *transport.Cred
 	return c
 }
 
-// TestMembersOfTwoAuthorities connects members that know the old authority, both, or the new one: whoever has one in
-// common goes on together.
-func TestMembersOfTwoAuthorities(t *testing.T) {
+// TestMembersConnectIfAnyCAIsShared connects members that have the old CA, the new CA or both. Two
+// members must connect exactly if they have a CA in common.
+func TestMembersConnectIfAnyCAIsShared(t *testing.T) {
 	old, next := replaced(t)
 	makers := map[string]func(role string) *transport.Credentials{
 		"old":  func(id string) *transport.Credentials { return member(t, old, server, id) },
@@ -65,8 +65,9 @@ func TestMembersOfTwoAuthorities(t *testing.T) {
 	}
 }
 
-// TestOlderProgramsSeeTheOldAuthority: they do not say whom they trust.
-func TestOlderProgramsSeeTheOldAuthority(t *testing.T) {
+// TestOlderClientsGetCertificateFromOldCA covers older releases, which do not state which CAs they
+// trust.
+func TestOlderClientsGetCertificateFromOldCA(t *testing.T) {
 	old, next := replaced(t)
 	port := serveAll(t, also(t, member(t, old, server, "s-1"), next))
 	cert := transport.CertificateOf(member(t, old, server, "s-2"))
@@ -78,8 +79,9 @@ func TestOlderProgramsSeeTheOldAuthority(t *testing.T) {
 	}
 }
 
-// TestOldAuthorityIsDropped: by a renewal that leaves it out, and not by one that has only the old one.
-func TestOldAuthorityIsDropped(t *testing.T) {
+// TestRenewalByNewCAOnlyDropsOldCA checks that a renewal that omits the old CA removes that CA, and
+// that a renewal by only the old CA keeps both.
+func TestRenewalByNewCAOnlyDropsOldCA(t *testing.T) {
 	old, next := replaced(t)
 	creds := also(t, member(t, old, agent, "n-1"), next)
 	renewed := func(a *keyring.CA) []byte {
@@ -101,8 +103,9 @@ func TestOldAuthorityIsDropped(t *testing.T) {
 	}
 }
 
-// TestSaveIsWholeAtAnyMoment cuts the replacing of the older authority's files off after each of them.
-func TestSaveIsWholeAtAnyMoment(t *testing.T) {
+// TestInterruptedCredentialSaveRemainsLoadable simulates a crash after each file that Save replaces
+// when the old CA is dropped.
+func TestInterruptedCredentialSaveRemainsLoadable(t *testing.T) {
 	old, next := replaced(t)
 	creds := also(t, member(t, old, agent, "n-1"), next)
 	before, after := t.TempDir(), t.TempDir()

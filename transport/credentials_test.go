@@ -39,7 +39,7 @@ func TestCredentialsSaveAndLoad(t *testing.T) {
 	}
 }
 
-func TestLoadCredentialsRefuses(t *testing.T) {
+func TestLoadCredentialsRejectsInvalidFiles(t *testing.T) {
 	if _, err := transport.LoadCredentials(t.TempDir()); !errors.Is(err, fs.ErrNotExist) {
 		t.Fatalf("an empty folder gives %v", err)
 	}
@@ -81,7 +81,7 @@ func TestLoadCredentialsRefuses(t *testing.T) {
 	}
 }
 
-func TestReplaceKeepsKeyAndIdentity(t *testing.T) {
+func TestReplacementCertificateMustKeepKeyAndIdentity(t *testing.T) {
 	authority := newCA(t, cluster)
 	key, err := transport.GenerateKey()
 	if err != nil {

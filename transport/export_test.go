@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// What tests outside the package, which may use server/keyring, need of its inside.
+// These declarations export internals to the external test package, which can import server/keyring
+// without an import cycle.
 const (
 	AnonymousMax            = maxAnonymousConns
 	AnonymousBytesMax       = maxAnonymousBytes
@@ -16,19 +17,20 @@ const (
 	TokenTextMax            = maxTokenBytes
 )
 
-// CertificateOf gives the chain and key, for clients that do not verify servers.
+// CertificateOf returns a member's certificate chain and key, for test clients that build their own
+// TLS configuration.
 func CertificateOf(c *Credentials) *tls.Certificate { return c.certs.Load().oldest().cert }
 
 var RenewAt = renewalTime
 
-// KeepFreshEvery is RunCertificateRenewal with a given pause and clock.
+// KeepFreshEvery is like RunCertificateRenewal, but takes the retry delay and the clock.
 func KeepFreshEvery(ctx context.Context, retry time.Duration, now func() time.Time, creds *Credentials,
 	renew func(context.Context, []byte) ([]byte, error), save func() error, log *slog.Logger) {
 	r := &certRenewer{creds: creds, renew: renew, save: save, log: log, minRetryDelay: retry, now: now, jitter: 0.5}
 	r.run(ctx)
 }
 
-// FailAccepts makes the first n accepts fail; it is called before Serve.
+// FailAccepts makes the first n accepts fail with err. Call it before Serve.
 func (p *Port) FailAccepts(n int, err error) {
 	next := p.accept
 	p.accept = func() (*net.TCPConn, error) {
@@ -40,24 +42,26 @@ func (p *Port) FailAccepts(n int, err error) {
 	}
 }
 
-// OffersWeb says whether the port serves HTTP by now.
+// OffersWeb reports whether the port has started serving HTTP.
 func OffersWeb(p *Port) bool { return p.servesHTTP.Load() }
 
-// Anonymous counts the connections without a certificate: of browsers, and of joining members.
+// Anonymous returns the numbers of open connections without a client certificate, from browsers and
+// from joining members.
 func Anonymous(p *Port) (web, joining int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.anonymousWebConns, p.anonymousConns
 }
 
-// Open counts the connections that the port knows.
+// Open returns the number of connections that the port tracks.
 func Open(p *Port) int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return len(p.conns)
 }
 
-// MessagesBegun counts the messages that have had their turn since everything else last ran.
+// MessagesBegun returns the number of messages that the port's limiter has admitted since it last
+// yielded to other goroutines.
 func MessagesBegun(p *Port) int {
 	p.messageLimiter.mu.Lock()
 	defer p.messageLimiter.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 	"llmos/test/synctrace"
 )
 
-func TestWriteFileAtomicSyncsBeforeAndAfterTheRename(t *testing.T) {
+func TestWriteFileAtomicSyncsBeforeAndAfterRename(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(path, []byte("old"), 0o600); err != nil {
 		t.Fatal(err)

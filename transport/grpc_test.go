@@ -17,7 +17,8 @@ import (
 	"llmos/transport"
 )
 
-// peers is a JoinService that answers Renew with who called, and records secrets.
+// peers is a fake JoinService. Renew returns the caller's identity, and Join calls the join
+// function.
 type peers struct {
 	pb.UnimplementedJoinServiceServer
 	join func(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error)
@@ -35,7 +36,7 @@ func (p *peers) Join(ctx context.Context, req *pb.JoinRequest) (*pb.JoinResponse
 	return p.join(ctx, req)
 }
 
-// serveGRPC serves the service on a port's h2 until the test ends.
+// serveGRPC serves the service on a new Port until the test ends, and returns the port's address.
 func serveGRPC(t *testing.T, creds *transport.Credentials, service pb.JoinServiceServer) string {
 	t.Helper()
 	p := openPort(t, creds)
@@ -58,7 +59,7 @@ func within(t *testing.T) context.Context {
 	return ctx
 }
 
-func TestGRPCKnowsItsPeers(t *testing.T) {
+func TestGRPCHandlerSeesCallerIdentity(t *testing.T) {
 	authority := newCA(t, cluster)
 	addr := serveGRPC(t, member(t, authority, server, "s-1"), &peers{})
 	for _, role := range []pb.MemberRole{server, agent, user} {
@@ -78,7 +79,7 @@ func TestGRPCKnowsItsPeers(t *testing.T) {
 	}
 }
 
-func TestGRPCChecksTheServer(t *testing.T) {
+func TestGRPCClientVerifiesServerRoleAndID(t *testing.T) {
 	authority := newCA(t, cluster)
 	addr := serveGRPC(t, member(t, authority, agent, "n-1"), &peers{})
 	creds := member(t, authority, server, "s-1")
@@ -107,7 +108,7 @@ func TestGRPCChecksTheServer(t *testing.T) {
 	}
 }
 
-func TestGRPCRefusesOtherListeners(t *testing.T) {
+func TestGRPCServerRejectsPlainListenerConnections(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -127,7 +128,7 @@ func TestGRPCRefusesOtherListeners(t *testing.T) {
 	}
 }
 
-func TestGRPCBoundsMessages(t *testing.T) {
+func TestGRPCEnforcesMessageSizeLimit(t *testing.T) {
 	authority := newCA(t, cluster)
 	addr := serveGRPC(t, member(t, authority, server, "s-1"), &peers{})
 	client, err := transport.NewGRPCClient(addr, member(t, authority, agent, "n-1"), server)
@@ -147,8 +148,7 @@ func TestGRPCBoundsMessages(t *testing.T) {
 	}
 }
 
-// TestGRPCComesBack restarts the server on its port: the client connects again by itself.
-func TestGRPCComesBack(t *testing.T) {
+func TestGRPCClientReconnectsAfterServerRestart(t *testing.T) {
 	authority := newCA(t, cluster)
 	creds := member(t, authority, server, "s-1")
 	start := func(addr string) (*transport.Port, func()) {
@@ -188,8 +188,9 @@ func TestGRPCComesBack(t *testing.T) {
 	eventually(t, "the second server answers", func() bool { return call() == nil })
 }
 
-// TestMemberThatStartsAgainIsAwaited: its port refuses connections at first, and a call would say so.
-func TestMemberThatStartsAgainIsAwaited(t *testing.T) {
+// TestClientWaitsForRestartingMember simulates a restarting member whose port refuses the first
+// connection. A call that did not wait would fail with that error.
+func TestClientWaitsForRestartingMember(t *testing.T) {
 	authority := newCA(t, cluster)
 	addr := serveGRPC(t, member(t, authority, server, "s-1"), &peers{})
 	creds, refused := member(t, authority, user, "m-1"), false

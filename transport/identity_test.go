@@ -9,7 +9,7 @@ import (
 	"llmos/transport"
 )
 
-func TestIdentityURI(t *testing.T) {
+func TestIdentityRoundTripsThroughSPIFFEURI(t *testing.T) {
 	id := transport.Identity{ClusterID: cluster, Role: agent, MemberID: "n-00ff"}
 	if got, want := id.URI().String(), "spiffe://c-0123456789ab/agent/n-00ff"; got != want {
 		t.Fatalf("URI is %s, want %s", got, want)
@@ -20,7 +20,7 @@ func TestIdentityURI(t *testing.T) {
 	}
 }
 
-func TestParseIdentityRefuses(t *testing.T) {
+func TestParseIdentityRejectsMalformedURIs(t *testing.T) {
 	for _, text := range []string{
 		"https://c-1/server/s-1",
 		"spiffe://c-1/server",

@@ -16,15 +16,16 @@ import (
 	"llmos/transport"
 )
 
-// admitter is a server's join as far as a joiner can see: one token, good once per member.
+// admitter is a fake of the server side of Join. It accepts one token, which only one member can
+// use.
 type admitter struct {
 	ca     *keyring.CA
 	record *pb.JoinToken
 
 	mu      sync.Mutex
-	secrets [][]byte // every secret that arrived
+	secrets [][]byte // every token secret received
 	spoil   func(*pb.JoinResponse)
-	refuse  []error // answered first, in order
+	refuse  []error // errors to return for the first requests, in order
 }
 
 func (a *admitter) join(_ context.Context, req *pb.JoinRequest) (*pb.JoinResponse, error) {
@@ -70,7 +71,7 @@ func (a *admitter) seen() int {
 	return len(a.secrets)
 }
 
-// newCluster serves an admitter and gives its address and a token for the role.
+// newCluster serves an admitter, and returns it with its address and a join token for the role.
 func newCluster(t *testing.T, role pb.MemberRole) (*admitter, string, transport.Token) {
 	t.Helper()
 	authority := newCA(t, cluster)
@@ -82,7 +83,7 @@ func newCluster(t *testing.T, role pb.MemberRole) (*admitter, string, transport.
 	return a, serveGRPC(t, member(t, authority, server, "s-1"), &peers{join: a.join}), token
 }
 
-// unused gives an address where nobody listens.
+// unused returns a loopback address on which nothing listens.
 func unused(t *testing.T) string {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -93,7 +94,7 @@ func unused(t *testing.T) string {
 	return l.Addr().String()
 }
 
-func TestJoin(t *testing.T) {
+func TestJoinIssuesCertificateForEveryRole(t *testing.T) {
 	for _, role := range []pb.MemberRole{server, agent, user} {
 		a, addr, token := newCluster(t, role)
 		req := transport.JoinRequest{Addrs: []string{unused(t), addr}, Token: token, Role: role, MemberID: "m-1", Hosts: []string{"127.0.0.1", "node.example"}}
@@ -107,7 +108,7 @@ func TestJoin(t *testing.T) {
 		if got.ClusterID != cluster || len(got.ServerAddrs) != 1 || (role == server) != (len(got.CAKeyDER) > 0) {
 			t.Errorf("%v joined with %+v", role, got)
 		}
-		// The certificate is good for the cluster's other services.
+		// The certificate must also work for the cluster's other services.
 		client, err := transport.NewGRPCClient(addr, got.Credentials, server)
 		if err != nil {
 			t.Fatal(err)
@@ -117,7 +118,7 @@ func TestJoin(t *testing.T) {
 			t.Errorf("%v: renew gives %q, %v", role, resp.GetCertificateDer(), err)
 		}
 		client.Close()
-		// The same member may repeat, another may not.
+		// The same member may reuse the token, but another member may not.
 		if _, err := transport.Join(within(t), req); err != nil {
 			t.Errorf("a repeated join: %v", err)
 		}
@@ -132,10 +133,11 @@ func TestJoin(t *testing.T) {
 	}
 }
 
-// TestJoinPinsTheAuthority: the secret must not leave when the server is not the token's.
-func TestJoinPinsTheAuthority(t *testing.T) {
+// TestJoinWithholdsSecretFromWrongCA checks that the client does not send the token's secret to a
+// server whose CA differs from the one that the token pins.
+func TestJoinWithholdsSecretFromWrongCA(t *testing.T) {
 	_, _, token := newCluster(t, agent)
-	impostor, addr, _ := newCluster(t, agent) // same cluster ID, its own authority
+	impostor, addr, _ := newCluster(t, agent) // same cluster ID, different CA
 	_, err := transport.Join(within(t), transport.JoinRequest{Addrs: []string{addr}, Token: token, Role: agent, MemberID: "n-1"})
 	f := fault.From(err)
 	want := "the cluster at " + addr + " does not have the certificate authority that the token names"
@@ -147,9 +149,9 @@ func TestJoinPinsTheAuthority(t *testing.T) {
 	}
 }
 
-// TestJoinTrustsServersAlone: a stolen agent's certificate must not collect secrets, even
-// with the right authority in its chain.
-func TestJoinTrustsServersAlone(t *testing.T) {
+// TestJoinWithholdsSecretFromNonServer checks that a stolen agent certificate cannot be used to
+// collect token secrets, even though the right CA signed it.
+func TestJoinWithholdsSecretFromNonServer(t *testing.T) {
 	authority := newCA(t, cluster)
 	token, record, err := authority.NewJoinToken(agent, 0, time.Now())
 	if err != nil {
@@ -166,7 +168,7 @@ func TestJoinTrustsServersAlone(t *testing.T) {
 	}
 }
 
-func TestJoinFollowsTheLeader(t *testing.T) {
+func TestJoinFollowsLeaderRedirect(t *testing.T) {
 	leader, leaderAddr, token := newCluster(t, agent)
 	follower := &admitter{ca: leader.ca, record: leader.record}
 	notLeader := fault.New(pb.ErrorKind_ERROR_KIND_NOT_LEADER, "s-2 is not the leader")
@@ -182,7 +184,7 @@ func TestJoinFollowsTheLeader(t *testing.T) {
 	}
 }
 
-func TestJoinSaysWhyNot(t *testing.T) {
+func TestJoinErrorsExplainCause(t *testing.T) {
 	_, _, token := newCluster(t, agent)
 	plain, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -222,12 +224,12 @@ func TestJoinSaysWhyNot(t *testing.T) {
 	}
 }
 
-func TestJoinGivesUpWithTheLastAnswer(t *testing.T) {
+func TestCanceledJoinReturnsLastServerError(t *testing.T) {
 	a, addr, token := newCluster(t, agent)
 	for range 100 {
 		a.refuse = append(a.refuse, fault.New(pb.ErrorKind_ERROR_KIND_NOT_LEADER, "there is no leader now"))
 	}
-	// The context ends when the server has refused twice: more attempts, but no wait for 30 s.
+	// Cancel after two rejections, to cover a retry without waiting for the 30-second timeout.
 	ctx, cancel := context.WithCancel(within(t))
 	defer cancel()
 	go func() {
@@ -240,7 +242,7 @@ func TestJoinGivesUpWithTheLastAnswer(t *testing.T) {
 	}
 }
 
-func TestJoinChecksTheAnswer(t *testing.T) {
+func TestJoinRejectsInvalidResponse(t *testing.T) {
 	for name, spoil := range map[string]func(*testing.T, *admitter, *pb.JoinResponse){
 		"foreign authority": func(t *testing.T, _ *admitter, r *pb.JoinResponse) {
 			r.CaCertificateDer = newCA(t, cluster).CertificateDER()

@@ -16,7 +16,8 @@ import (
 	"llmos/transport"
 )
 
-// bareCertificate is signed by the authority but not made by it: with any URIs.
+// bareCertificate returns a certificate with arbitrary URIs that is signed with the CA's key,
+// bypassing the CA's own validation.
 func bareCertificate(t *testing.T, authority *keyring.CA, uris ...string) *tls.Certificate {
 	t.Helper()
 	keyDER, err := authority.KeyDER()
@@ -51,7 +52,7 @@ func bareCertificate(t *testing.T, authority *keyring.CA, uris ...string) *tls.C
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
-func TestPortReadsTheWholeIdentity(t *testing.T) {
+func TestPortValidatesCertificateIdentityURI(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := serveAll(t, member(t, authority, server, "s-1"))
 	for _, c := range []struct {
@@ -75,9 +76,9 @@ func TestPortReadsTheWholeIdentity(t *testing.T) {
 	}
 }
 
-// TestMuteClientsDoNotStopOthers fills one address's share of handshakes: what is over it
-// is turned away, and once the mute ones are gone, clients are served again.
-func TestMuteClientsDoNotStopOthers(t *testing.T) {
+// TestPendingHandshakesAreLimitedPerAddress fills one address's handshake limit with clients that
+// send nothing. Further connections must be rejected until those clients disconnect.
+func TestPendingHandshakesAreLimitedPerAddress(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := serveAll(t, member(t, authority, server, "s-1"))
 	creds := member(t, authority, server, "s-2")
@@ -108,7 +109,7 @@ func TestMuteClientsDoNotStopOthers(t *testing.T) {
 	})
 }
 
-func TestAnonymousClientsAreFewAndSmall(t *testing.T) {
+func TestAnonymousClientsHaveConnectionAndByteLimits(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := serveAll(t, member(t, authority, server, "s-1"))
 	addr := p.Addr().String()
@@ -131,7 +132,7 @@ func TestAnonymousClientsAreFewAndSmall(t *testing.T) {
 	if _, err := visit(addr, transport.ProtoGRPC, member(t, authority, agent, "n-1"), server); err != nil {
 		t.Errorf("a member is kept out: %v", err)
 	}
-	// The echo reads until the budget is spent and then the connection ends.
+	// The echo server reads until the byte limit is reached, and then the connection closes.
 	c := open[0]
 	_ = c.SetDeadline(time.Now().Add(mtuProbeTimeout))
 	go func() {
@@ -160,7 +161,7 @@ func TestAnonymousClientsAreFewAndSmall(t *testing.T) {
 	})
 }
 
-func TestServeOutlivesAcceptErrors(t *testing.T) {
+func TestServeContinuesAfterAcceptErrors(t *testing.T) {
 	authority := newCA(t, cluster)
 	p, err := transport.Listen("127.0.0.1:0", member(t, authority, server, "s-1"), quiet())
 	if err != nil {
@@ -179,7 +180,7 @@ func TestServeOutlivesAcceptErrors(t *testing.T) {
 	}
 }
 
-// eventually polls until the condition holds.
+// eventually polls until holds returns true, and fails the test on timeout.
 func eventually(t *testing.T, label string, holds func() bool) {
 	t.Helper()
 	deadline := time.After(mtuProbeTimeout)

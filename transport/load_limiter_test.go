@@ -10,8 +10,9 @@ import (
 	"llmos/transport"
 )
 
-// TestCrowdTakesTurns: when thousands have something to do at once, one who stands beside them runs again after a few have done theirs.
-func TestCrowdTakesTurns(t *testing.T) {
+// TestLoadLimiterLetsOtherGoroutinesRun makes thousands of limited goroutines runnable at once. An
+// unrelated goroutine must get to run again after only a few of them have run.
+func TestLoadLimiterLetsOtherGoroutinesRun(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	const crowd, fewMost = 10_000, 200
 	var (
@@ -42,8 +43,9 @@ func TestCrowdTakesTurns(t *testing.T) {
 	}
 }
 
-// TestWhoTakesTurns: agents are the crowd, and Raft must never wait among them.
-func TestWhoTakesTurns(t *testing.T) {
+// TestLoadLimiterAppliesOnlyToAgents checks that messages from agents pass through the limiter, and
+// that Raft traffic and user requests never wait behind them.
+func TestLoadLimiterAppliesOnlyToAgents(t *testing.T) {
 	authority := newCA(t, cluster)
 	for _, c := range []struct {
 		role  pb.MemberRole

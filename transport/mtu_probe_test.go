@@ -9,11 +9,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestPath has a server behind a tunnel: it gives up connections whose segments are larger than the tunnel carries.
-func TestPath(t *testing.T) {
+// TestMTUProbeDetectsPathThatDropsLargeSegments puts a server behind a simulated tunnel, which
+// drops connections whose TCP segments are too large.
+func TestMTUProbeDetectsPathThatDropsLargeSegments(t *testing.T) {
 	for _, c := range []struct {
 		what    string
-		carries int // bytes of a segment
+		carries int // maximum segment size in bytes
 		want    bool
 	}{{"a tunnel", 1400, true}, {"a network as wide as the hosts'", 1 << 20, false}, {"nothing gets through", 0, false}} {
 		s := httptest.NewUnstartedServer(http.NotFoundHandler())

@@ -18,7 +18,7 @@ import (
 
 var protos = []string{transport.ProtoGRPC, transport.ProtoRaft, transport.ProtoGossip}
 
-// serveAll gives a port whose three protocols answer with their names.
+// serveAll returns a Port on which each of the three protocols responds with its own name.
 func serveAll(t *testing.T, creds *transport.Credentials) *transport.Port {
 	p := openPort(t, creds)
 	for _, alpn := range protos {
@@ -27,7 +27,7 @@ func serveAll(t *testing.T, creds *transport.Credentials) *transport.Port {
 	return p
 }
 
-// hello reads the name that the other end says first.
+// hello reads the protocol name that the other end sends first.
 func hello(c net.Conn) (string, error) {
 	if err := c.SetReadDeadline(time.Now().Add(mtuProbeTimeout)); err != nil {
 		return "", err
@@ -36,7 +36,8 @@ func hello(c net.Conn) (string, error) {
 	return strings.TrimSpace(line), err
 }
 
-// visit dials and reads the first line; a refused certificate shows in either step.
+// visit dials addr and reads the first line. A rejected certificate can cause an error in either
+// step.
 func visit(addr, alpn string, creds *transport.Credentials, want pb.MemberRole) (string, error) {
 	c, err := transport.Dial(context.Background(), addr, alpn, creds, want)
 	if err != nil {
@@ -64,7 +65,7 @@ func TestPortRoutesByProtocol(t *testing.T) {
 	wg.Wait()
 }
 
-func TestPortHandsOutPeers(t *testing.T) {
+func TestBothEndsOfConnectionSeePeerIdentity(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := openPort(t, member(t, authority, server, "s-1"))
 	l := p.Listener(transport.ProtoRaft)
@@ -86,7 +87,7 @@ func TestPortHandsOutPeers(t *testing.T) {
 	}
 }
 
-func TestPortRefusesClients(t *testing.T) {
+func TestPortAdmitsClientsByRoleAndCertificate(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := serveAll(t, member(t, authority, server, "s-1"))
 	past := time.Now().Add(-3 * time.Hour)
@@ -95,7 +96,7 @@ func TestPortRefusesClients(t *testing.T) {
 		"agent":         member(t, authority, agent, "n-1"),
 		"user":          member(t, authority, user, "u-1"),
 		"expired":       memberAt(t, authority, server, "s-3", past, time.Hour),
-		"made ahead":    memberAt(t, authority, server, "s-4", time.Now().Add(time.Hour), time.Hour), // by a wrong clock
+		"made ahead":    memberAt(t, authority, server, "s-4", time.Now().Add(time.Hour), time.Hour), // issued by a server with a wrong clock
 		"wrong CA":      member(t, newCA(t, cluster), server, "s-5"),
 		"other cluster": member(t, newCA(t, "c-other"), server, "s-6"),
 	}
@@ -116,7 +117,8 @@ func TestPortRefusesClients(t *testing.T) {
 	}
 }
 
-// dialAnyServer shows a certificate to whatever server is there, as an attacker would.
+// dialAnyServer connects with the given certificate and does not verify the server, as an attacker
+// would.
 func dialAnyServer(addr, alpn string, creds *transport.Credentials) (string, error) {
 	cert := transport.CertificateOf(creds)
 	cfg := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{alpn}}
@@ -152,7 +154,7 @@ func TestPortAdmitsAnonymousOnGRPCOnly(t *testing.T) {
 	}
 }
 
-func TestRefusedClientReadsWhy(t *testing.T) {
+func TestRejectedClientReceivesTLSAlert(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := serveAll(t, member(t, authority, server, "s-1"))
 	_, err := visit(p.Addr().String(), transport.ProtoRaft, member(t, authority, agent, "n-1"), server)
@@ -161,7 +163,7 @@ func TestRefusedClientReadsWhy(t *testing.T) {
 	}
 }
 
-func TestDialRefusesServers(t *testing.T) {
+func TestDialRejectsUntrustedOrWrongRolePeer(t *testing.T) {
 	authority := newCA(t, cluster)
 	creds := member(t, authority, agent, "n-1")
 	other := newCA(t, "c-other")
@@ -199,13 +201,13 @@ func TestDialRefusesServers(t *testing.T) {
 	conn.Close()
 }
 
-func TestReplaceWhileRunning(t *testing.T) {
+func TestReplacedCertificateIsUsedWithoutRestart(t *testing.T) {
 	authority := newCA(t, cluster)
 	key, err := transport.GenerateKey()
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The port begins with a certificate that has expired, so only a reload can help.
+	// The port starts with an expired certificate, so a dial succeeds only after the replacement.
 	old := issue(t, authority, key, server, "s-1", time.Now().Add(-2*time.Hour), time.Hour)
 	creds, err := transport.NewCredentials(old, key, authority.CertificateDER())
 	if err != nil {
@@ -222,14 +224,14 @@ func TestReplaceWhileRunning(t *testing.T) {
 	if _, err := visit(p.Addr().String(), transport.ProtoGRPC, client, server); err != nil {
 		t.Fatalf("the new certificate is not shown by the port: %v", err)
 	}
-	// The same credentials dial with the new certificate too.
+	// Outgoing connections must use the new certificate too.
 	other := serveAll(t, member(t, authority, server, "s-2"))
 	if _, err := visit(other.Addr().String(), transport.ProtoRaft, creds, server); err != nil {
 		t.Fatalf("the new certificate is not shown by a dial: %v", err)
 	}
 }
 
-func TestPortBindsBothOrNeither(t *testing.T) {
+func TestListenBindsBothTCPAndUDPOrNeither(t *testing.T) {
 	creds := member(t, newCA(t, cluster), server, "s-1")
 	p := openPort(t, creds)
 	if udp := p.PacketConn().LocalAddr().(*net.UDPAddr); udp.Port != p.Addr().Port || udp.Port == 0 {
@@ -239,7 +241,7 @@ func TestPortBindsBothOrNeither(t *testing.T) {
 	if f := fault.From(err); f == nil || f.Fault.Kind != pb.ErrorKind_ERROR_KIND_CONFLICT || f.Fault.Hint == "" {
 		t.Fatalf("a taken port gives %v", err)
 	}
-	// Anybody's connection may have the number for its TCP half, but not each time.
+	// Retry, because an unrelated connection may happen to use the same TCP port number.
 	free := false
 	for range 5 {
 		free = free || triesHalf(t, creds)
@@ -254,7 +256,8 @@ func TestPortBindsBothOrNeither(t *testing.T) {
 	}
 }
 
-// triesHalf listens on a port whose UDP half is taken, and says whether its TCP half is free then.
+// triesHalf calls Listen on a port whose UDP number is taken, and reports whether the TCP port is
+// free afterwards.
 func triesHalf(t *testing.T, creds *transport.Credentials) bool {
 	udp, err := net.ListenPacket("udp", "127.0.0.1:0")
 	if err != nil {
@@ -272,7 +275,7 @@ func triesHalf(t *testing.T, creds *transport.Credentials) bool {
 	return true
 }
 
-func TestListenerClosesAlone(t *testing.T) {
+func TestClosingOneListenerLeavesOthersOpen(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := serveAll(t, member(t, authority, server, "s-1"))
 	creds := member(t, authority, server, "s-2")
@@ -295,7 +298,7 @@ func TestListenerClosesAlone(t *testing.T) {
 	}
 }
 
-func TestPortCloseEndsEverything(t *testing.T) {
+func TestPortCloseClosesConnectionsAndListeners(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := serveAll(t, member(t, authority, server, "s-1"))
 	conn, err := transport.Dial(context.Background(), p.Addr().String(), transport.ProtoGossip, member(t, authority, agent, "n-1"), anyRole)

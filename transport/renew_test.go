@@ -9,7 +9,7 @@ import (
 	"llmos/transport"
 )
 
-func TestRenewAt(t *testing.T) {
+func TestRenewalIsDueNearTwoThirdsOfLifetime(t *testing.T) {
 	from := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	to := from.Add(100 * time.Hour)
 	for _, c := range []struct {
@@ -23,9 +23,10 @@ func TestRenewAt(t *testing.T) {
 	}
 }
 
-// TestKeepFresh: a failing cluster and a failing disk are tried again, and the certificate
-// that was got is saved without asking for another.
-func TestKeepFresh(t *testing.T) {
+// TestRenewalRetriesRequestAndSaveFailures checks that renewal retries after cluster errors and
+// disk errors. After a disk error, it must save the same certificate again instead of requesting
+// another.
+func TestRenewalRetriesRequestAndSaveFailures(t *testing.T) {
 	authority := newCA(t, cluster)
 	creds := memberAt(t, authority, agent, "n-1", time.Now().Add(-50*time.Minute), time.Hour)
 	old := creds.NotAfter()
@@ -58,7 +59,7 @@ func TestKeepFresh(t *testing.T) {
 	}
 }
 
-func TestKeepFreshLeavesAFreshCertificateAlone(t *testing.T) {
+func TestFreshCertificateIsNotRenewed(t *testing.T) {
 	creds := member(t, newCA(t, cluster), agent, "n-1")
 	ctx, cancel := context.WithCancel(context.Background())
 	looked := make(chan struct{})
@@ -83,12 +84,12 @@ func TestKeepFreshLeavesAFreshCertificateAlone(t *testing.T) {
 	<-done
 }
 
-// TestKeepFreshMendsWhatAWrongClockMade: a certificate whose life begins later is replaced at once, and one that has ended
-// is not taken in place of one that is good.
-func TestKeepFreshMendsWhatAWrongClockMade(t *testing.T) {
+// TestRenewalRecoversFromClockSkew checks that a certificate that is not yet valid is replaced
+// immediately, and that an expired certificate never replaces a valid one.
+func TestRenewalRecoversFromClockSkew(t *testing.T) {
 	authority := newCA(t, cluster)
 	for name, c := range map[string]struct {
-		made    time.Duration // ahead of now
+		made    time.Duration // issue time, relative to now
 		answers []time.Duration
 	}{
 		"made two months ahead":           {60 * 24 * time.Hour, []time.Duration{0}},

@@ -9,9 +9,11 @@ import (
 	"llmos/transport"
 )
 
-// TestShutOut: an agent neither answers nor asks a node that was shut out, and what such a node has open ends. With the key by
-// which it has joined again it is let in, and a server tells it why in its answer to the call.
-func TestShutOut(t *testing.T) {
+// TestAgentBlocksRevokedNodeUntilRejoin checks that an agent neither accepts nor dials a revoked
+// node, and closes that node's open connections. The node is accepted again once it rejoins with a
+// new key. A server still accepts the connection, so that it can explain the revocation in its
+// response.
+func TestAgentBlocksRevokedNodeUntilRejoin(t *testing.T) {
 	authority := newCA(t, cluster)
 	home, other := member(t, authority, agent, "n-1"), member(t, authority, server, "s-1")
 	agents, servers := serveAll(t, home), serveAll(t, other)

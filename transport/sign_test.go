@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestSignatures(t *testing.T) {
+func TestOnlyValidMemberSignaturesVerify(t *testing.T) {
 	authority := newCA(t, cluster)
 	signer, reader := member(t, authority, server, "s-1"), member(t, authority, agent, "n-1")
 	message := []byte("n-2 may read this")
@@ -35,8 +35,8 @@ func TestSignatures(t *testing.T) {
 		signature, cert []byte
 		want            string
 	}{
-		{"for something else", "orders", message, signature, cert, "the signature does not fit"},
-		{"another message", "tickets", []byte("n-3 may read this"), signature, cert, "the signature does not fit"},
+		{"for something else", "orders", message, signature, cert, "invalid signature"},
+		{"another message", "tickets", []byte("n-3 may read this"), signature, cert, "invalid signature"},
 		{"by an agent", "tickets", message, other, otherCert, "it was signed by agent n-3"},
 		{"by another authority's server", "tickets", message, strange, strangeCert, "certificate signed by unknown authority"},
 		{"by a certificate that has ended", "tickets", message, old, oldCert, "expired"},

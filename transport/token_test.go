@@ -38,7 +38,7 @@ func TestTokenRoundTrip(t *testing.T) {
 	}
 }
 
-func TestParseTokenSaysWhatIsWrong(t *testing.T) {
+func TestParseTokenExplainsInvalidInput(t *testing.T) {
 	parts := strings.Split(newToken(t).String(), ".")
 	with := func(i int, s string) string {
 		p := append([]string(nil), parts...)
@@ -49,13 +49,13 @@ func TestParseTokenSaysWhatIsWrong(t *testing.T) {
 		{"empty", "  ", "it is empty"},
 		{"long", strings.Repeat("x", transport.TokenTextMax+1), "at most 512"},
 		{"other version", with(0, "llmos2"), "does not begin with llmos1."},
-		{"cut", strings.Join(parts[:3], "."), "it has 3 parts between dots, not 5"},
+		{"cut", strings.Join(parts[:3], "."), "the token has 3 dot-separated parts, expected 5"},
 		{"no cluster", with(1, ""), "the cluster ID is empty"},
 		{"bad cluster", with(1, "C_1"), `the character 'C'`},
 		{"short pin", with(2, parts[2][:50]), "third part is not the fingerprint"},
 		{"bad pin", with(2, strings.Repeat("1", 52)), "third part is not the fingerprint"},
 		{"no id", with(3, ""), "the token ID is empty"},
-		{"cut secret", with(4, parts[4][:8]), "its secret has 5 bytes, not 16 to 64"},
+		{"cut secret", with(4, parts[4][:8]), "the secret is 5 bytes long, expected 16 to 64"},
 		{"secret with loss", with(4, parts[4][:30]), "its secret has characters"},
 		{"capital secret", with(4, strings.ToUpper(parts[4])), "its secret has characters"},
 	} {
@@ -74,7 +74,7 @@ func TestParseTokenSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-func TestTokenIsNotLogged(t *testing.T) {
+func TestTokenSecretIsNotLogged(t *testing.T) {
 	token := newToken(t)
 	var text, json bytes.Buffer
 	slog.New(slog.NewTextHandler(&text, nil)).Info("made", "token", token)

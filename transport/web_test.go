@@ -17,7 +17,8 @@ import (
 	"llmos/transport"
 )
 
-// serveWeb gives a port that answers gRPC by its name and HTTP by who asks, and the HTTP server.
+// serveWeb returns a Port and its HTTP server. The port's other protocols respond with their names,
+// and HTTP responds with the caller's identity.
 func serveWeb(t *testing.T, creds *transport.Credentials) (*transport.Port, *http.Server) {
 	p := serveAll(t, creds)
 	srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -37,11 +38,11 @@ func serveWeb(t *testing.T, creds *transport.Credentials) (*transport.Port, *htt
 	return p, srv
 }
 
-// browser is a client of HTTP, with a certificate if creds are given.
+// browser returns an HTTP client that presents a client certificate if creds is not nil.
 func browser(creds *transport.Credentials, http2 bool) *http.Client {
 	cfg := &tls.Config{InsecureSkipVerify: true}
 	if creds != nil {
-		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { // also where it is not asked for
+		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { // even if the server does not list its CA
 			return transport.CertificateOf(creds), nil
 		}
 	}
@@ -62,7 +63,7 @@ func ask(t *testing.T, c *http.Client, p *transport.Port) string {
 	return string(body)
 }
 
-func TestPortTellsBrowsersFromGRPC(t *testing.T) {
+func TestPortRoutesHTTPAndGRPCSeparately(t *testing.T) {
 	authority := newCA(t, cluster)
 	p, _ := serveWeb(t, member(t, authority, server, "s-1"))
 	bob := member(t, authority, user, "u-bob")
@@ -86,7 +87,7 @@ func TestPortTellsBrowsersFromGRPC(t *testing.T) {
 	}
 }
 
-func TestPortRefusesBrowsersOfAnotherCluster(t *testing.T) {
+func TestPortRejectsHTTPClientWithForeignCertificate(t *testing.T) {
 	p, _ := serveWeb(t, member(t, newCA(t, cluster), server, "s-1"))
 	stranger := browser(member(t, newCA(t, cluster), user, "u-eve"), true)
 	if resp, err := stranger.Get("https://" + p.Addr().String() + "/"); err == nil {
@@ -95,9 +96,10 @@ func TestPortRefusesBrowsersOfAnotherCluster(t *testing.T) {
 	}
 }
 
-// TestPortForgetsBrowsers holds the port to its books: what a browser has closed counts no longer, and browsers never
-// use up what joining members need.
-func TestPortForgetsBrowsers(t *testing.T) {
+// TestBrowsersDoNotUseUpJoinConnectionLimit checks that browser connections do not use up the
+// anonymous connection limit that joining members need, and that closed connections are no longer
+// counted.
+func TestBrowsersDoNotUseUpJoinConnectionLimit(t *testing.T) {
 	p, srv := serveWeb(t, member(t, newCA(t, cluster), server, "s-1"))
 	var open []*http.Client
 	for range transport.AnonymousMax + 5 {
@@ -120,8 +122,9 @@ func TestPortForgetsBrowsers(t *testing.T) {
 	})
 }
 
-// TestShownToBrowsers: a certificate of one's own is for those alone who come by a name in it.
-func TestShownToBrowsers(t *testing.T) {
+// TestCustomWebCertificateIsSelectedBySNI checks that the port presents a custom web certificate
+// only to clients that request one of that certificate's names.
+func TestCustomWebCertificateIsSelectedBySNI(t *testing.T) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
 		t.Fatal(err)

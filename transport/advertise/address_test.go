@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// addrsOf reads addresses with blanks between them; - is none.
+// addrsOf parses space-separated IP addresses. A "-" yields the zero address.
 func addrsOf(text string) (out []netip.Addr) {
 	for _, word := range strings.Fields(text) {
 		a, _ := netip.ParseAddr(word)
@@ -25,7 +25,7 @@ func textOf(addrs []netip.Addr) string {
 	return strings.Join(words, " ")
 }
 
-func TestOwn(t *testing.T) {
+func TestInterfaceAddressesAreRankedByUsability(t *testing.T) {
 	lo := NetworkInterface{"lo", true, addrsOf("127.0.0.1 ::1")}
 	for _, c := range []struct {
 		what string
@@ -47,7 +47,7 @@ func TestOwn(t *testing.T) {
 	}
 }
 
-func TestChoose(t *testing.T) {
+func TestAdvertisedAddressPrefersKnownOrRoutedAddress(t *testing.T) {
 	for _, c := range []struct{ what, last, own, toward, want string }{
 		{"two cards, the servers behind the second", "-", "10.0.2.15 192.168.56.12", "192.168.56.12", "192.168.56.12"},
 		{"it was known by one that it still has", "10.0.2.15", "10.0.2.15 192.168.56.12", "192.168.56.12", "10.0.2.15"},
@@ -64,7 +64,7 @@ func TestChoose(t *testing.T) {
 	}
 }
 
-func TestMoved(t *testing.T) {
+func TestAddressChangeIsDetected(t *testing.T) {
 	for _, c := range []struct {
 		what, now, last, own, toward string
 		want                         bool

@@ -7,8 +7,9 @@ import (
 	"llmos/transport/datadir"
 )
 
-// TestFlagsAlwaysWin holds what a person names to be what others are told.
-func TestFlagsAlwaysWin(t *testing.T) {
+// TestAddressFlagsOverrideDetection checks that a member advertises the address from its listen or
+// advertise flag if one is given.
+func TestAddressFlagsOverrideDetection(t *testing.T) {
 	dir, err := datadir.Open(t.TempDir(), 0o700)
 	if err != nil {
 		t.Fatal(err)
@@ -25,8 +26,9 @@ func TestFlagsAlwaysWin(t *testing.T) {
 	}
 }
 
-// TestFoundByTheWay holds a member that names nothing to be where its servers see it, and to keep that.
-func TestFoundByTheWay(t *testing.T) {
+// TestAddressIsDetectedFromRouteToServer checks that a member without address flags advertises the
+// address from which it reaches the servers, and saves that address.
+func TestAddressIsDetectedFromRouteToServer(t *testing.T) {
 	dir, err := datadir.Open(t.TempDir(), 0o700)
 	if err != nil {
 		t.Fatal(err)

@@ -11,7 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// threadTime is the work this thread has done: unlike the wall clock it does not count others'.
+// threadTime returns the current thread's CPU time, which, unlike wall time, excludes other work on
+// the machine.
 func threadTime() time.Duration {
 	var t unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &t); err != nil {
@@ -20,7 +21,7 @@ func threadTime() time.Duration {
 	return time.Duration(t.Nano())
 }
 
-// perCore runs op and reports bytes a second of one core's work.
+// perCore benchmarks op and reports its throughput in bytes per second of one core's CPU time.
 func perCore(b *testing.B, bytes int, op func()) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -33,7 +34,8 @@ func perCore(b *testing.B, bytes int, op func()) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// BenchmarkCodecs measures every codec on made-up weights; "size" is the encoded fraction.
+// BenchmarkCodecs measures every codec on synthetic weights. The metric "size" is the ratio of
+// encoded size to original size.
 func BenchmarkCodecs(b *testing.B) {
 	for t := range DType(numDTypes) {
 		for c := range Codec(numCodecs) {
@@ -62,7 +64,8 @@ func BenchmarkCodecs(b *testing.B) {
 	}
 }
 
-// BenchmarkKernels measures the steps of Pack on one plane that fits the cache.
+// BenchmarkKernels measures each step of the Pack codec on one byte plane that fits in the CPU
+// cache.
 func BenchmarkKernels(b *testing.B) {
 	const n = 128 << 10
 	src := syntheticWeights(BF16, 2*n, 7)

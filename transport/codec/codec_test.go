@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// roundTrip encodes and decodes a chunk, checks all that is promised, and returns the encoded length.
+// roundTrip encodes and decodes a chunk, checks the codec's guarantees, and returns the encoded
+// length.
 func roundTrip(t testing.TB, c Codec, dtype DType, base, chunk []byte) int {
 	t.Helper()
 	var (
@@ -22,7 +23,7 @@ func roundTrip(t testing.TB, c Codec, dtype DType, base, chunk []byte) int {
 	if string(out[:4]) != "head" || len(out)-4 > len(chunk) || !bytes.Equal(chunk, kept) {
 		t.Fatalf("%v %v: %d bytes became %d, or something else was changed", c, dtype, len(chunk), len(out)-4)
 	}
-	for _, room := range []int{0, len(out) / 2, 2 * MaxChunkBytes} { // dst moves when it grows
+	for _, room := range []int{0, len(out) / 2, 2 * MaxChunkBytes} { // A dst that is too small is reallocated.
 		if again, _, _ := encodeWithOptionalBase(&enc, make([]byte, 0, room), c, dtype, base, chunk); !bytes.Equal(again, out[4:]) {
 			t.Fatalf("%v %v: a second time, with room for %d bytes, makes something else", c, dtype, room)
 		}
@@ -43,7 +44,8 @@ func roundTrip(t testing.TB, c Codec, dtype DType, base, chunk []byte) int {
 	return len(out) - 4
 }
 
-// patterns fills chunks with the bit patterns that arithmetic would not survive.
+// patterns lists bit patterns that floating-point arithmetic would alter. A lossless codec must
+// preserve them.
 var patterns = []struct {
 	name string
 	bits func(i int) uint32
@@ -62,7 +64,7 @@ var patterns = []struct {
 	}},
 }
 
-func TestRoundTrip(t *testing.T) {
+func TestEveryCodecRoundTripsEveryDType(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -87,8 +89,9 @@ func TestRoundTrip(t *testing.T) {
 	}
 }
 
-// TestSizes holds the sizes that the codecs are chosen for.
-func TestSizes(t *testing.T) {
+// TestCodecsMeetCompressionRatioTargets checks each codec's compression ratio on synthetic weights
+// of each data type.
+func TestCodecsMeetCompressionRatioTargets(t *testing.T) {
 	want := map[DType]map[Codec]float64{
 		Bytes: {Zstd: 0.08},
 		BF16:  {Plain: 1, Zstd: 1, Huff: 0.662, Pack: 0.664},
@@ -107,8 +110,9 @@ func TestSizes(t *testing.T) {
 	}
 }
 
-// TestStructureIsFound encodes tensors that hold less than their type could.
-func TestStructureIsFound(t *testing.T) {
+// TestRoundedAndPrunedTensorsCompressBetter encodes tensors that carry less information than their
+// data type allows.
+func TestRoundedAndPrunedTensorsCompressBetter(t *testing.T) {
 	rounded := syntheticWeights(FP32, MaxChunkBytes, 7)
 	for i := 0; i < len(rounded); i += 4 {
 		rounded[i], rounded[i+1] = 0, 0
@@ -135,8 +139,9 @@ func TestStructureIsFound(t *testing.T) {
 	}
 }
 
-// TestChunkUnlikeItsSample hides noise where the sample does not look.
-func TestChunkUnlikeItsSample(t *testing.T) {
+// TestChunkWithUnrepresentativeSampleRoundTrips puts noise in every position that the encoder does
+// not sample.
+func TestChunkWithUnrepresentativeSampleRoundTrips(t *testing.T) {
 	const n = 100 << 10
 	chunk := make([]byte, 2*n)
 	noise := syntheticWeights(FP32, 2*n, 1)
@@ -157,9 +162,10 @@ func TestChunkUnlikeItsSample(t *testing.T) {
 	}
 }
 
-// TestFormatIsFixed holds what chunks are named by: the encoded bytes, which must be the same on every
-// processor and in every version, or a relayed chunk is not the one that was asked for.
-func TestFormatIsFixed(t *testing.T) {
+// TestEncodedBytesMatchGoldenValues checks that the encoding is identical on every CPU and in every
+// version. Chunks are identified by their encoded bytes, so a relayed chunk would otherwise not
+// match the request.
+func TestEncodedBytesMatchGoldenValues(t *testing.T) {
 	for _, c := range []struct {
 		codec Codec
 		t     DType

@@ -9,8 +9,9 @@ import (
 	"time"
 )
 
-// pipe works out when the last chunk arrives, from the work that each chunk has really been: one
-// stage sends, one is the link, one receives, and each takes the chunks in order.
+// pipe simulates a transfer and computes when the last chunk arrives, based on each chunk's
+// measured cost. Its three stages are the sender, the link and the receiver, and each stage
+// processes the chunks in order.
 type pipe struct {
 	link                 LinkStats
 	sent, across, opened float64
@@ -44,14 +45,16 @@ var benchLinks = []struct {
 	{"one host, sealed", LinkStats{IdleCores: 1, SharedCores: true, Encrypted: true}},
 }
 
-// cost is what a chunk costs one core with one codec, and its encoded length.
+// cost is the CPU time to encode and decode one chunk with one codec, and the chunk's encoded
+// length.
 type cost struct {
 	used           Codec
 	encode, decode time.Duration
 	bytes          int
 }
 
-// measure takes the best of several rounds: the machine may do other things meanwhile.
+// measure returns the cost of a chunk. It takes the best of several rounds to reduce noise from
+// other work on the machine.
 func measure(b *testing.B, c Codec, t DType, chunk []byte) cost {
 	var (
 		enc Encoder
@@ -73,14 +76,14 @@ func measure(b *testing.B, c Codec, t DType, chunk []byte) cost {
 		best.encode, best.decode = min(best.encode, encoded-start), min(best.decode, threadTime()-encoded)
 	}
 	best.bytes = len(out)
-	if c == Plain { // nothing is copied to send a plain chunk
+	if c == Plain { // Sending a plain chunk requires no copy.
 		best.encode, best.decode = 0, 0
 	}
 	return best
 }
 
-// transfer sends chunks again and again with codec c, or what a Chooser picks if c is negative, and
-// returns the rate.
+// transfer simulates sending the chunks repeatedly with codec c, or with the codec that a Selector
+// picks if c is negative. It returns the throughput and the codec.
 func transfer(b *testing.B, link LinkStats, t DType, rates Rates, c int, chunks [][]byte, costs *[numCodecs][]cost) (float64, Codec) {
 	const rounds = 64
 	p, chooser, chosen := pipe{link: link}, NewSelector(rates), Codec(max(c, 0))
@@ -93,7 +96,7 @@ func transfer(b *testing.B, link LinkStats, t DType, rates Rates, c int, chunks 
 			if chosen, err = chooser.Select(link, t, nil, chunk); err != nil {
 				b.Fatal(err)
 			}
-			choosing = min(threadTime()-start, 2*time.Millisecond) // whatever took longer was not ours
+			choosing = min(threadTime()-start, 2*time.Millisecond) // Anything longer is scheduling noise.
 		}
 		cost := costs[chosen][i%len(chunks)]
 		p.add(choosing+cost.encode, cost.decode, cost.bytes)
@@ -104,8 +107,9 @@ func transfer(b *testing.B, link LinkStats, t DType, rates Rates, c int, chunks 
 	return float64(total) / p.opened, chosen
 }
 
-// BenchmarkChooser measures what the choice loses to the best codec in hindsight, on links whose
-// speed is simulated and whose codecs are real. With -v it prints a line for each link.
+// BenchmarkChooser measures how much throughput the Selector loses compared with the best fixed
+// codec. The link speeds are simulated and the codecs are real. With -v, it prints one line per
+// link.
 func BenchmarkChooser(b *testing.B) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// moved returns two versions of the same weights: between them every weight has moved at random, by
-// the given part of the weights' deviation.
+// moved returns two versions of the same weights. In the second version, each weight has changed
+// randomly by the fraction by of the weights' standard deviation.
 func moved(t DType, size int, by float64) (base, next []byte) {
 	useAVX512, steps := syntheticWeights(FP32, size*4/t.Width(), 1), syntheticWeights(FP32, size*4/t.Width(), 2)
 	base, next = make([]byte, size), make([]byte, size)
@@ -30,8 +30,9 @@ func nearestBF16(f float32) uint16 {
 	return uint16((x + 0x7fff + x>>16&1) >> 16)
 }
 
-// TestDeltaSizes holds the sizes of deltas, by how far the weights have moved since the base.
-func TestDeltaSizes(t *testing.T) {
+// TestDeltaCodecMeetsCompressionRatioTargets checks the encoded size of a delta for several
+// magnitudes of change from the base weights.
+func TestDeltaCodecMeetsCompressionRatioTargets(t *testing.T) {
 	for _, c := range []struct{ by, bf16, fp32 float64 }{
 		{0.00005, 0.020, 0.394},
 		{0.0005, 0.068, 0.500},

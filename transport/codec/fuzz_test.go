@@ -5,11 +5,11 @@ import (
 	"testing"
 )
 
-// fuzzLen bounds the work for one input; chunks of several blocks are left to the other tests.
+// fuzzLen limits the size of a fuzzed chunk. Other tests cover chunks that span several blocks.
 const fuzzLen = 8 << 10
 
-// FuzzRoundTrip encodes what it is given, repeated so that there is something to save, and wants
-// it back.
+// FuzzRoundTrip repeats its input to make it compressible, encodes it, and checks that decoding
+// restores it.
 func FuzzRoundTrip(f *testing.F) {
 	for t := range byte(numDTypes) {
 		for c := range byte(numCodecs) {
@@ -47,8 +47,8 @@ func FuzzRoundTrip(f *testing.F) {
 	})
 }
 
-// FuzzDecode feeds decoders with what no encoder made: they may return an error, or anything that
-// fits the destination, and touch nothing else.
+// FuzzDecode feeds arbitrary input to the decoders. A decoder may return an error or any output
+// that fits the destination, but must not write outside the destination.
 func FuzzDecode(f *testing.F) {
 	var (
 		enc Encoder

@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// arena hands out buffers at odd places between guards, and notices writes beyond their ends.
+// arena allocates misaligned buffers with guard bytes around them, and detects writes outside the
+// buffers.
 type arena struct {
 	t    *testing.T
 	mem  []byte
@@ -48,11 +49,11 @@ func (a *arena) check(what string) {
 	}
 }
 
-// kernelCase runs a kernel on n elements with buffers from a; what it returns must not depend on
-// whether the vector form ran.
+// kernelCase runs one kernel on n elements, with buffers from an arena. The result must be the same
+// for the SIMD and the portable implementation.
 type kernelCase struct {
 	name  string
-	group int // the lengths it takes are multiples of this
+	group int // n must be a multiple of group
 	run   func(a *arena, in *rand.Rand, n, align int) []byte
 }
 
@@ -184,7 +185,8 @@ func kernelCases() []kernelCase {
 	return cases
 }
 
-// same checks that a way there and back ended where it began, and returns all that was made.
+// same checks that a round trip returned the original bytes, and returns the concatenation of the
+// intermediate results in made.
 func same(a *arena, want, got []byte, made ...[]byte) []byte {
 	a.t.Helper()
 	if !bytes.Equal(want, got) {
@@ -193,7 +195,7 @@ func same(a *arena, want, got []byte, made ...[]byte) []byte {
 	return bytes.Join(made, nil)
 }
 
-func TestVectorKernelsAgreeWithPortable(t *testing.T) {
+func TestSIMDKernelsMatchPortableKernels(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}

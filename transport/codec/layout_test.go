@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// piece is a part of a made-up file: numbers, or the bytes given.
+// piece is one part of a synthetic file. It holds either generated numbers of type t or literal
+// text.
 type piece struct {
 	t    DType
 	size int
@@ -94,7 +95,7 @@ func archiveFile(t *testing.T) []byte {
 	return file.Bytes()
 }
 
-// layoutOf writes a layout in a line, with sizes in KiB, rounded.
+// layoutOf detects a file's layout and formats it on one line, with sizes rounded to KiB.
 func layoutOf(file []byte) string {
 	line := ""
 	for _, s := range DetectLayout(bytes.NewReader(file), int64(len(file))) {
@@ -103,7 +104,7 @@ func layoutOf(file []byte) string {
 	return line
 }
 
-func TestLayout(t *testing.T) {
+func TestDetectLayoutFindsTensorTypesInModelFiles(t *testing.T) {
 	const header = `{"__metadata__":{"format":"pt"},` +
 		`"a":{"dtype":"BF16","shape":[1],"data_offsets":[0,204800]},` +
 		`"norm":{"dtype":"F32","shape":[1],"data_offsets":[204800,208896]},` +
@@ -136,7 +137,8 @@ func TestLayout(t *testing.T) {
 	}
 }
 
-// FuzzLayout wants a cover without holes for whatever a file says of itself.
+// FuzzLayout checks that the detected spans cover the whole file without gaps, whatever the file's
+// header claims.
 func FuzzLayout(f *testing.F) {
 	f.Add(safetensorsFile(`{"a":{"dtype":"F32","data_offsets":[0,90000]}}`, piece{t: FP32, size: 90000}))
 	f.Add([]byte("GGUF\x03\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\x00\x00"))

@@ -5,7 +5,8 @@ import (
 	"time"
 )
 
-// evenRates are those of a machine on which Huff does 1 GB/s a core, and everything else 5.
+// evenRates returns the codec rates of a machine on which Huff runs at 1 GB/s per core and every
+// other codec at 5 GB/s.
 func evenRates() Rates {
 	var r Rates
 	for c := range numCodecs {
@@ -28,7 +29,7 @@ func choose(t *testing.T, c *Selector, l LinkStats, dtype DType, base, chunk []b
 	return got
 }
 
-func TestChooserExplains(t *testing.T) {
+func TestSelectorPicksCodecForLinkAndExplainsChoice(t *testing.T) {
 	weights := syntheticWeights(BF16, 200<<10, 1)
 	next := perturbedCopy(weights, BF16)
 	noise := make([]byte, 200<<10)
@@ -43,11 +44,11 @@ func TestChooserExplains(t *testing.T) {
 		want        Codec
 		explained   string
 	}{
-		{slow, BF16, nil, weights, Pack, "bf16 goes as pack, 66 % of its size: 178 MB/s expected, 118 MB/s if sent plain (limit: link)"},
-		{slow, BF16, weights, next, Delta, "bf16 goes as delta, 7 % of its size: 1.7 GB/s expected, 118 MB/s if sent plain (limit: link)"},
-		{slow, BF16, nil, noise, Plain, "bf16 goes plain: no codec makes it smaller"},
-		{fast, BF16, nil, weights, Plain, "bf16 goes plain: 6.2 GB/s expected, 3.3 GB/s as pack, which would hold up the sender"},
-		{local, BF16, nil, weights, Plain, "bf16 goes plain: 3.1 GB/s expected, 1.6 GB/s as pack, which would hold up the cores"},
+		{slow, BF16, nil, weights, Pack, "sending bf16 data as pack at 66% of its size: expected throughput is 178 MB/s, compared with 118 MB/s uncompressed (bottleneck: link)"},
+		{slow, BF16, weights, next, Delta, "sending bf16 data as delta at 7% of its size: expected throughput is 1.7 GB/s, compared with 118 MB/s uncompressed (bottleneck: link)"},
+		{slow, BF16, nil, noise, Plain, "sending bf16 data uncompressed: no codec reduces its size"},
+		{fast, BF16, nil, weights, Plain, "sending bf16 data uncompressed: expected throughput is 6.2 GB/s, compared with 3.3 GB/s as pack (bottleneck: sender)"},
+		{local, BF16, nil, weights, Plain, "sending bf16 data uncompressed: expected throughput is 3.1 GB/s, compared with 1.6 GB/s as pack (bottleneck: cores)"},
 		{slow, Bytes, nil, syntheticWeights(Bytes, 200<<10, 1), Zstd, ""},
 	} {
 		chooser := NewSelector(evenRates())
@@ -60,8 +61,9 @@ func TestChooserExplains(t *testing.T) {
 	}
 }
 
-// TestChooserHesitates lets a link change its speed for a while, and then for good.
-func TestChooserHesitates(t *testing.T) {
+// TestSelectorIgnoresBriefLinkSpeedChanges changes a link's speed briefly and then permanently.
+// Only the permanent change may switch the codec.
+func TestSelectorIgnoresBriefLinkSpeedChanges(t *testing.T) {
 	weights := syntheticWeights(BF16, 200<<10, 1)
 	slow, fast := LinkStats{Goodput: 118e6}, LinkStats{Goodput: 118e8}
 	c := NewSelector(evenRates())
@@ -80,9 +82,9 @@ func TestChooserHesitates(t *testing.T) {
 	expect(fast, 100, Plain)
 }
 
-// TestChooserLearns finds out that a codec is slower than the self-test had promised, and that a
-// receiver without the base can be sent no delta.
-func TestChooserLearns(t *testing.T) {
+// TestSelectorAdaptsToObservedCodecSpeed checks that the selector abandons a codec that is slower
+// than its benchmark predicted, and never picks the delta codec without a base.
+func TestSelectorAdaptsToObservedCodecSpeed(t *testing.T) {
 	weights := syntheticWeights(BF16, 200<<10, 1)
 	link := LinkStats{Goodput: 118e7}
 	c := NewSelector(evenRates())
@@ -105,7 +107,7 @@ func TestChooserLearns(t *testing.T) {
 	}
 }
 
-func TestSelfTestMeasuresEveryCodec(t *testing.T) {
+func TestBenchmarkRatesMeasuresEveryCodec(t *testing.T) {
 	now := time.Duration(0)
 	rates, err := BenchmarkRates(func() time.Duration { now += time.Millisecond; return now })
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// testKey is an attempt key made of one byte.
+// testKey returns an attempt key that repeats the byte b.
 func testKey(b byte) []byte {
 	key := make([]byte, keyBytes)
 	for i := range key {
@@ -22,7 +22,7 @@ func testKey(b byte) []byte {
 	return key
 }
 
-// worldOf gives the configurations of a world over loopback.
+// worldOf returns one Config per rank for a group of the given size on loopback.
 func worldOf(t testing.TB, world int) []Config {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -39,7 +39,7 @@ func worldOf(t testing.TB, world int) []Config {
 	return configs
 }
 
-// joinAll makes the group of all configurations.
+// joinAll joins all ranks concurrently, and returns each rank's Group.
 func joinAll(t testing.TB, configs []Config) []*Group {
 	t.Helper()
 	groups := make([]*Group, len(configs))
@@ -52,7 +52,7 @@ func joinAll(t testing.TB, configs []Config) []*Group {
 	return groups
 }
 
-// each runs f for 0 to n-1 side by side.
+// each calls f concurrently for 0 to n-1, and waits for all calls to return.
 func each(n int, f func(i int)) {
 	var all sync.WaitGroup
 	for i := range n {
@@ -61,7 +61,8 @@ func each(n int, f func(i int)) {
 	all.Wait()
 }
 
-// vectors makes one vector a rank whose sum depends on the order of addition.
+// vectors returns one vector per rank. The floating-point sum of the vectors depends on the order
+// of addition.
 func vectors(seed uint64, world, n int) [][]float32 {
 	r := rand.New(rand.NewPCG(seed, 1))
 	out := make([][]float32, world)
@@ -97,7 +98,7 @@ func sameBits(a, b []float32) error {
 	return nil
 }
 
-func TestAllReduceIsTheSerialSum(t *testing.T) {
+func TestAllReduceMatchesSerialSum(t *testing.T) {
 	for world := 1; world <= 5; world++ {
 		t.Run(fmt.Sprintf("world %d", world), func(t *testing.T) {
 			t.Parallel()
@@ -119,7 +120,7 @@ func TestAllReduceIsTheSerialSum(t *testing.T) {
 	}
 }
 
-func TestBroadcastIsBitForBit(t *testing.T) {
+func TestBroadcastCopiesExactBits(t *testing.T) {
 	const world = 4
 	groups := joinAll(t, worldOf(t, world))
 	for root := range world {
@@ -140,12 +141,12 @@ func TestBroadcastIsBitForBit(t *testing.T) {
 			}
 		}
 	}
-	if err := groups[0].Broadcast(context.Background(), 4, nil); err == nil || err.Error() != "broadcast from rank 4: the ranks are 0 to 3" {
+	if err := groups[0].Broadcast(context.Background(), 4, nil); err == nil || err.Error() != "invalid broadcast root rank 4: must be from 0 to 3" {
 		t.Errorf("a root outside the world gives %v", err)
 	}
 }
 
-func TestAllGatherAndBarrier(t *testing.T) {
+func TestAllGatherAndBarrierSucceedOnAllRanks(t *testing.T) {
 	const world = 3
 	groups := joinAll(t, worldOf(t, world))
 	errs := make([]error, world)
@@ -175,9 +176,9 @@ func TestAllGatherAndBarrier(t *testing.T) {
 	}
 }
 
-// TestDeadRankIsNamedByAll kills one rank's connections in the middle of a run: every other
-// rank must name that rank, also one that hears of it from another first.
-func TestDeadRankIsNamedByAll(t *testing.T) {
+// TestEveryRankReportsWhichRankDied closes one rank's connections in the middle of a run. Every
+// other rank's error must name that rank, even if a third rank reported the failure first.
+func TestEveryRankReportsWhichRankDied(t *testing.T) {
 	const world, dead = 4, 2
 	groups := joinAll(t, worldOf(t, world))
 	errs := make([]error, world)
@@ -187,7 +188,7 @@ func TestDeadRankIsNamedByAll(t *testing.T) {
 			if i == dead && step == 5 {
 				for _, l := range groups[i].peers {
 					if l != nil {
-						l.raw.Close() // as the kernel does for a process that was killed
+						l.raw.Close() // The kernel does this when a process is killed.
 					}
 				}
 				return
@@ -215,14 +216,14 @@ func TestDeadRankIsNamedByAll(t *testing.T) {
 	}
 }
 
-func TestRankThatGivesUpIsNamed(t *testing.T) {
+func TestCanceledRankIsNamedInPeerErrors(t *testing.T) {
 	const world = 3
 	groups := joinAll(t, worldOf(t, world))
 	ctx, cancel := context.WithCancel(context.Background())
 	errs := make([]error, world)
 	each(world, func(i int) {
 		if i == 0 {
-			return // does not call at all
+			return // Rank 0 never joins the call.
 		}
 		local := context.Background()
 		if i == 1 {
@@ -238,7 +239,7 @@ func TestRankThatGivesUpIsNamed(t *testing.T) {
 	}
 }
 
-func TestSilentRankMeetsTheDeadline(t *testing.T) {
+func TestUnresponsiveRankCausesStallTimeout(t *testing.T) {
 	groups := joinAll(t, worldOf(t, 2))
 	groups[1].cfg.Stall = 50 * time.Millisecond
 	err := groups[1].AllReduce(context.Background(), make([]float32, 100))
@@ -247,7 +248,7 @@ func TestSilentRankMeetsTheDeadline(t *testing.T) {
 	}
 }
 
-func TestDisagreementIsExplained(t *testing.T) {
+func TestMismatchedCollectiveCallsAreExplained(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		call func(g *Group) error
@@ -274,7 +275,7 @@ func TestDisagreementIsExplained(t *testing.T) {
 	}
 }
 
-func TestConcurrentCallsAreRefused(t *testing.T) {
+func TestConcurrentCallsReturnErrBusy(t *testing.T) {
 	groups := joinAll(t, worldOf(t, 2))
 	done := make(chan error, 1)
 	go func() { done <- groups[0].Barrier(context.Background()) }()

@@ -14,15 +14,15 @@ import (
 	"time"
 )
 
-// wire stands between two ranks and does harm to the frames that the one which dialled sends. It
-// tells them from the records of TLS before them by their first byte.
+// wire is a proxy between two ranks that corrupts the frames that the dialing rank sends. It
+// distinguishes frames from the preceding TLS records by their first byte.
 type wire struct {
 	to   string
-	harm func(n int, frame []byte) [][]byte // what is sent in place of the n-th; nil: the connection ends
+	harm func(n int, frame []byte) [][]byte // returns what to send instead of frame n; nil closes the connection
 }
 
 const (
-	recordsFrom = 20 // the least type of a TLS record, and more than any kind of frame
+	recordsFrom = 20 // the lowest TLS record type, which is above every frame kind
 	recordHead  = 5
 )
 
@@ -41,8 +41,8 @@ func (w *wire) serve(l net.Listener) {
 	}
 }
 
-// join carries both directions until both have ended. One that ends leaves the other open, as a real wire does: what
-// a rank says before it goes still arrives.
+// join copies data in both directions until both have ended. Closing one direction leaves the other
+// open, as on a real network, so a rank's last message still arrives.
 func (w *wire) join(up, down *net.TCPConn) {
 	defer up.Close()
 	defer down.Close()
@@ -93,10 +93,11 @@ func (w *wire) pass(to io.Writer, from io.ReadCloser) {
 	}
 }
 
-// TestHarmOnTheWay: a frame that was changed, cut, repeated, left out or moved ends the collective with
-// the name of the rank whose words could not be understood. No sum is ever wrong.
-func TestHarmOnTheWay(t *testing.T) {
-	const at = 2 // the frame that is harmed: others follow it without waiting for an answer
+// TestTamperedFramesAbortCollective modifies, truncates, repeats, drops or reorders a frame. The
+// collective must fail with an error that names the sending rank, and must never return a wrong
+// sum.
+func TestTamperedFramesAbortCollective(t *testing.T) {
+	const at = 2 // the frame to corrupt; later frames follow without waiting for a response
 	flip := func(where func(frame []byte) int) func(int, []byte) [][]byte {
 		return func(n int, frame []byte) [][]byte {
 			if n == at {
@@ -192,9 +193,9 @@ func TestHarmOnTheWay(t *testing.T) {
 	}
 }
 
-// TestTricklingRankMeetsTheDeadline: a rank that sends byte by byte is not waited for any longer than one
-// that says nothing.
-func TestTricklingRankMeetsTheDeadline(t *testing.T) {
+// TestSlowlySendingRankCausesStallTimeout checks that a rank that sends one byte at a time times
+// out as quickly as a rank that sends nothing.
+func TestSlowlySendingRankCausesStallTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		here, there := net.Pipe()
 		ended := make(chan struct{})

@@ -25,7 +25,7 @@ func FuzzFrame(f *testing.F) {
 	})
 }
 
-func TestSlicesCoverTheVector(t *testing.T) {
+func TestRankSlicesPartitionVectorEvenly(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n, world := rapid.IntRange(0, 500_000).Draw(t, "n"), rapid.IntRange(1, 40).Draw(t, "world")
 		at := 0

@@ -9,7 +9,7 @@ import (
 	"llmos/transport/codec/gradient"
 )
 
-func TestChooseCodec(t *testing.T) {
+func TestChooseCodecCompressesMoreOnSlowerLinks(t *testing.T) {
 	const mbit = 1e6 / 8
 	for _, c := range []struct {
 		goodput float64
@@ -21,7 +21,7 @@ func TestChooseCodec(t *testing.T) {
 	}
 }
 
-func TestGoodputIsTheSameForAll(t *testing.T) {
+func TestAllRanksMeasureSameGoodput(t *testing.T) {
 	groups := joinAll(t, worldOf(t, 3))
 	rates, errs := make([]float64, 3), make([]error, 3)
 	each(3, func(i int) { rates[i], errs[i] = groups[i].Goodput(context.Background()) })

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// pair gives two configurations, the second of which has been changed.
+// pair returns the configurations of two ranks, with change applied to the second.
 func pair(t testing.TB, change func(c *Config)) []Config {
 	configs := worldOf(t, 2)
 	configs[0].JoinWithin, configs[1].JoinWithin = 4*time.Second, time.Hour
@@ -19,10 +19,10 @@ func pair(t testing.TB, change func(c *Config)) []Config {
 	return configs
 }
 
-// TestStrangersAreRefused lets a second rank come that does not belong: its own error must
-// say why, and rank 0's who is missing. The stranger would try for an hour: that the test
-// ends shows that one who can never succeed does not try on.
-func TestStrangersAreRefused(t *testing.T) {
+// TestJoinRejectsRankWithMismatchedConfig joins a second rank that does not belong to the group.
+// That rank's error must give the cause, and rank 0's error must name the missing rank. The second
+// rank's timeout is an hour, so the test hangs if it retries after a permanent error.
+func TestJoinRejectsRankWithMismatchedConfig(t *testing.T) {
 	t.Parallel()
 	cases := []struct {
 		name   string
@@ -31,22 +31,22 @@ func TestStrangersAreRefused(t *testing.T) {
 		first  string
 	}{
 		{"older epoch", func(c *Config) { c.Epoch = 0 },
-			"rank 1 of job charlm-1 has epoch 0, which has been replaced by epoch 1", "ranks [1] did not come within 4s; the last that was turned away: rank 1 of job charlm-1 has epoch 0"},
+			"rank 1 of job charlm-1 has epoch 0, which has been replaced by epoch 1", "ranks [1] did not connect within 4s; last rejected connection: rank 1 of job charlm-1 has epoch 0"},
 		{"older epoch with its own key", func(c *Config) { c.Epoch, c.Key = 0, testKey(9) },
-			"the other side does not hold the key of job charlm-1 (epoch 0); it says it is job charlm-1 (epoch 1)", "ranks [1] did not come"},
+			"the peer does not have the key of job charlm-1 (epoch 0); the peer identifies itself as job charlm-1 (epoch 1)", "ranks [1] did not come"},
 		{"newer epoch", func(c *Config) { c.Epoch, c.JoinWithin = 2, 3*time.Second },
 			"has epoch 2, and knocked at epoch 1, which it has replaced", "ranks [1] did not come"},
 		{"wrong key", func(c *Config) { c.Key = testKey(9) },
 			"does not hold the key of job charlm-1 (epoch 1)", "remote error: tls: bad certificate"},
 		{"other job", func(c *Config) { c.Job = "other-3" }, `rank 1 of job "other-3" knocked at job charlm-1 (epoch 1)`, "ranks [1]"},
-		{"other world", func(c *Config) { c.World = 3 }, "rank 1 says the world has 3 ranks, rank 0 says 2", "ranks [1]"},
+		{"other world", func(c *Config) { c.World = 3 }, "rank 1 has world size 3, but rank 0 has world size 2", "ranks [1]"},
 	}
 	errs := make([][2]error, len(cases))
 	pairs := make([][]Config, len(cases))
 	for n, c := range cases {
 		pairs[n] = pair(t, c.change)
 	}
-	each(len(cases), func(n int) { // all at once: most of the time is rank 0's waiting
+	each(len(cases), func(n int) { // Run the cases concurrently, because each waits for rank 0's timeout.
 		each(2, func(i int) { _, errs[n][i] = Join(context.Background(), pairs[n][i]) })
 	})
 	for n, c := range cases {
@@ -59,9 +59,9 @@ func TestStrangersAreRefused(t *testing.T) {
 	}
 }
 
-// TestNewerAttemptWaitsForTheOldPort has a newer rank meet an older attempt's rank 0 first:
-// it must go on trying until its own rank 0 is there.
-func TestNewerAttemptWaitsForTheOldPort(t *testing.T) {
+// TestJoinRetriesWhileOldAttemptHoldsPort makes a rank of a new attempt reach the previous
+// attempt's rank 0 first. The rank must keep retrying until its own rank 0 is listening.
+func TestJoinRetriesWhileOldAttemptHoldsPort(t *testing.T) {
 	old := worldOf(t, 2)
 	stop, cancel := context.WithCancel(context.Background())
 	oldDone := make(chan error, 1)
@@ -77,7 +77,7 @@ func TestNewerAttemptWaitsForTheOldPort(t *testing.T) {
 	errs := make([]error, 2)
 	each(2, func(i int) {
 		if i == 0 {
-			// The port is free again once the old rank 0 has ended; until then this one waits.
+			// The new rank 0 waits until the old rank 0 exits and frees the port.
 			time.AfterFunc(300*time.Millisecond, cancel)
 		}
 		var g *Group
@@ -94,9 +94,9 @@ func TestNewerAttemptWaitsForTheOldPort(t *testing.T) {
 	}
 }
 
-// TestJoinEndsWithItsContext has rank 1 wait for the welcome of a rank 0 that lacks others:
-// a task that is asked to stop meanwhile must not wait for rank 0's patience to end.
-func TestJoinEndsWithItsContext(t *testing.T) {
+// TestJoinReturnsWhenContextIsCanceled cancels rank 1 while rank 0 is still waiting for other
+// ranks. A task that is being stopped must not have to wait for rank 0's timeout.
+func TestJoinReturnsWhenContextIsCanceled(t *testing.T) {
 	t.Parallel()
 	configs := worldOf(t, 3)
 	configs[1].JoinWithin = time.Hour
@@ -130,7 +130,7 @@ func TestJoinEndsWithItsContext(t *testing.T) {
 	}
 }
 
-func TestMissingRankIsNamed(t *testing.T) {
+func TestJoinTimeoutNamesMissingRank(t *testing.T) {
 	t.Parallel()
 	configs := worldOf(t, 4)
 	for i := range configs {
@@ -142,7 +142,7 @@ func TestMissingRankIsNamed(t *testing.T) {
 			_, errs[i] = Join(context.Background(), configs[i])
 		}
 	})
-	want := "rank 0 joins job charlm-1 (epoch 1): ranks [2] did not come within 3s"
+	want := "rank 0 joins job charlm-1 (epoch 1): ranks [2] did not connect within 3s"
 	if errs[0] == nil || errs[0].Error() != want {
 		t.Errorf("%v, want %q", errs[0], want)
 	}
@@ -153,7 +153,7 @@ func TestMissingRankIsNamed(t *testing.T) {
 	}
 }
 
-func TestFromEnv(t *testing.T) {
+func TestConfigIsReadFromTaskEnv(t *testing.T) {
 	keyFile := filepath.Join(t.TempDir(), "key")
 	if err := os.WriteFile(keyFile, []byte(hex.EncodeToString(testKey(3))+"\n"), 0o400); err != nil {
 		t.Fatal(err)
@@ -167,13 +167,13 @@ func TestFromEnv(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		change map[string]string
-		want   string // of the error; empty: none
+		want   string // part of the error, or empty for success
 	}{
 		{"complete", nil, ""},
-		{"rank outside", map[string]string{"RANK": "4"}, "rank 4 in a world of 4: ranks are 0 to 3"},
+		{"rank outside", map[string]string{"RANK": "4"}, "invalid rank 4 for world size 4: must be from 0 to 3"},
 		{"not a number", map[string]string{"RANK": "x", "MASTER_PORT": "0"},
-			"the environment does not describe a rank: RANK is \"x\", want a number from 0 to 1023\nMASTER_PORT is \"0\", want a number from 1 to 65535"},
-		{"no job", map[string]string{"LLMOS_JOB_ID": "", "LLMOS_EPOCH": ""}, "the environment does not describe a rank: LLMOS_JOB_ID is not set\nLLMOS_EPOCH is not set"},
+			"the environment variables that identify the rank are missing or invalid: RANK is \"x\", but must be a number from 0 to 1023\nMASTER_PORT is \"0\", but must be a number from 1 to 65535"},
+		{"no job", map[string]string{"LLMOS_JOB_ID": "", "LLMOS_EPOCH": ""}, "the environment variables that identify the rank are missing or invalid: LLMOS_JOB_ID is not set\nLLMOS_EPOCH is not set"},
 		{"short key", map[string]string{"LLMOS_ATTEMPT_KEY_FILE": short}, "does not hold 32 bytes in hex"},
 		{"by hand", map[string]string{"RANK": "", "WORLD_SIZE": ""}, ""},
 		{"world of one", map[string]string{"RANK": "0", "WORLD_SIZE": "1", "MASTER_ADDR": "", "MASTER_PORT": "", "LLMOS_ATTEMPT_KEY_FILE": ""}, ""},

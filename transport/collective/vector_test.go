@@ -11,9 +11,9 @@ import (
 	"llmos/transport/codec/gradient"
 )
 
-// TestCodedSumsAreTheSameEverywhere: replicas must not drift apart, whatever is lost on the
-// way, and a repetition must give the same bits.
-func TestCodedSumsAreTheSameEverywhere(t *testing.T) {
+// TestCodedAllReduceIsIdenticalAcrossRanksAndRuns checks that all ranks get the same bits even with
+// a lossy codec, so that model replicas do not diverge. A repeated run must give the same bits too.
+func TestCodedAllReduceIsIdenticalAcrossRanksAndRuns(t *testing.T) {
 	const world, n = 3, 7*chunkElements + 11
 	groups := joinAll(t, worldOf(t, world))
 	for _, codec := range []gradient.Codec{gradient.Exact, gradient.BF16, gradient.Int8, gradient.TopK} {
@@ -41,9 +41,9 @@ func TestCodedSumsAreTheSameEverywhere(t *testing.T) {
 			}
 			before = data[0]
 			if codec == gradient.BF16 {
-				continue // it keeps no residual
+				continue // This codec keeps no residual.
 			}
-			for i, w := range want { // what did not arrive is in the residuals
+			for i, w := range want { // The residuals must account for the codec's error.
 				got := float64(before[i])
 				for _, r := range residuals {
 					got += float64(r[i])
@@ -56,8 +56,9 @@ func TestCodedSumsAreTheSameEverywhere(t *testing.T) {
 	}
 }
 
-// TestOneSpeaksForItsHost: ranks 0, 2 and 3 are on one host, 1 and 4 on another.
-func TestOneSpeaksForItsHost(t *testing.T) {
+// TestOneRankRepresentsAllRanksOfHost joins only one rank per host. Ranks 0, 2 and 3 are on one
+// host, and ranks 1 and 4 are on another.
+func TestOneRankRepresentsAllRanksOfHost(t *testing.T) {
 	all := worldOf(t, 5)
 	all[0].Also, all[1].Also = []int{2, 3}, []int{4}
 	groups := joinAll(t, all[:2])
@@ -96,16 +97,16 @@ func TestOneSpeaksForItsHost(t *testing.T) {
 	}
 }
 
-func TestExchangeIsChecked(t *testing.T) {
+func TestInvalidExchangeIsRejected(t *testing.T) {
 	groups := joinAll(t, worldOf(t, 2))
 	for _, c := range []struct {
 		x    Exchange
 		want string
 	}{
 		{Exchange{Length: -1}, "a vector of -1 elements"},
-		{Exchange{Length: 3, Residual: make([]float32, 2)}, "a residual of 2 elements for a vector of 3"},
+		{Exchange{Length: 3, Residual: make([]float32, 2)}, "the residual has 2 elements, but the vector has 3"},
 		{Exchange{Length: 3, Codec: 9}, "codec 9 is not known"},
-		{Exchange{Length: 3, Owned: []int{1, 1}}, "2 ranks own 2 elements, want 2 and 3"},
+		{Exchange{Length: 3, Owned: []int{1, 1}}, "the partition has 2 ranks and 2 elements, expected 2 ranks and 3 elements"},
 		{Exchange{Length: 3, Owned: []int{0, 0, 3}}, "rank 2 cannot own 3 elements"},
 	} {
 		if err := groups[0].Exchange(context.Background(), c.x); err == nil || !strings.Contains(err.Error(), c.want) {
@@ -117,7 +118,7 @@ func TestExchangeIsChecked(t *testing.T) {
 		errs[i] = groups[i].AllReduceCoded(context.Background(), make([]float32, 1000), gradient.Codec(i), nil)
 	})
 	for i, err := range errs {
-		if want := fmt.Sprintf("it sends %s, and this rank %s", gradient.Codec(1-i), gradient.Codec(i)); err == nil || !strings.Contains(err.Error(), "it sends") {
+		if want := fmt.Sprintf("that rank uses the codec %s, but this rank uses %s", gradient.Codec(1-i), gradient.Codec(i)); err == nil || !strings.Contains(err.Error(), "it sends") {
 			t.Errorf("rank %d: %v, want %q", i, err, want)
 		}
 	}

@@ -24,8 +24,9 @@ func agent(cluster, id string) transport.Identity {
 	return transport.Identity{ClusterID: cluster, Role: pb.MemberRole_MEMBER_ROLE_AGENT, MemberID: id}
 }
 
-// A join that is cut off is repeated as the same member; one of another cluster is not.
-func TestIdentityFromTheFirstJoinOn(t *testing.T) {
+// An interrupted join is retried with the same member identity, unless the new join is for another
+// cluster.
+func TestInterruptedJoinKeepsMemberIdentity(t *testing.T) {
 	path := t.TempDir()
 	for _, row := range []struct{ fresh, want transport.Identity }{
 		{agent("c-1", "n-1"), agent("c-1", "n-1")},
@@ -56,7 +57,7 @@ func TestIdentityFromTheFirstJoinOn(t *testing.T) {
 	}
 }
 
-func TestSecretsAreReadAsWritten(t *testing.T) {
+func TestSecretFileRoundTripsAndRejectsBadContent(t *testing.T) {
 	d := open(t, t.TempDir())
 	secret := bytes.Repeat([]byte{0, 255}, SecretBytes/2)
 	if err := d.WriteSecret("secret", secret); err != nil {

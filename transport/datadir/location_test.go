@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestPlaceholders(t *testing.T) {
+func TestIsPlaceholderUUID(t *testing.T) {
 	for id, want := range map[string]bool{"": true, "00000000-0000-0000-0000-000000000000": true, "ffffffff-ffff-ffff-ffff-ffffffffffff": true,
 		"03000200-0400-0500-0006-000700080009": true, "4c4c4544-0042-3010-8051-b4c04f4c4d32": false} {
 		if isPlaceholderUUID(id) != want {
@@ -14,8 +14,9 @@ func TestPlaceholders(t *testing.T) {
 	}
 }
 
-// A folder keeps its place when it is renamed, and a copy has another.
-func TestFolderIsKnownAgain(t *testing.T) {
+// A directory keeps its file ID when it is renamed. A new directory with the old name has a
+// different ID.
+func TestDirectoryFileIDSurvivesRename(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.Mkdir(dir+"/a", 0o700); err != nil {
 		t.Fatal(err)

@@ -16,7 +16,7 @@ func node(t *testing.T, id string, m wireMeta) *memberlist.Node {
 	return &memberlist.Node{Name: id, Meta: b}
 }
 
-func TestDelegateAdmitsItsCluster(t *testing.T) {
+func TestDelegateAdmitsOnlyOwnCluster(t *testing.T) {
 	d := &memberlistDelegate{members: map[string]Member{}, id: "n-1", cluster: "c-1"}
 	mine, other := node(t, "n-2", wireMeta{Cluster: "c-1"}), node(t, "n-3", wireMeta{Cluster: "c-2"})
 	garbage := &memberlist.Node{Name: "n-4", Meta: []byte("{")}
@@ -33,14 +33,14 @@ func TestDelegateAdmitsItsCluster(t *testing.T) {
 	}
 }
 
-func TestDelegateTellsLeavingFromFailing(t *testing.T) {
+func TestDelegateDistinguishesLeaveFromFailure(t *testing.T) {
 	e := newEventQueue()
 	defer e.close()
 	d := &memberlistDelegate{members: map[string]Member{}, id: "n-1", cluster: "c-1", events: e}
 	leaving := node(t, "n-2", wireMeta{Cluster: "c-1", Leaving: true})
-	d.NotifyJoin(node(t, "n-1", wireMeta{Cluster: "c-1"})) // itself: no event
+	d.NotifyJoin(node(t, "n-1", wireMeta{Cluster: "c-1"})) // The local member causes no event.
 	d.NotifyJoin(node(t, "n-2", wireMeta{Cluster: "c-1"}))
-	d.NotifyUpdate(leaving) // only the mark: no event
+	d.NotifyUpdate(leaving) // Setting only the Leaving flag causes no event.
 	d.NotifyLeave(leaving)
 	d.NotifyLeave(node(t, "n-3", wireMeta{Cluster: "c-1"}))
 	for _, want := range []Event{{Joined, Member{ID: "n-2"}}, {Left, Member{ID: "n-2"}}, {Failed, Member{ID: "n-3"}}} {

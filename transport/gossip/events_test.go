@@ -12,9 +12,9 @@ func number(i int) Event {
 	return Event{Kind: Joined, Member: Member{ID: fmt.Sprintf("n-%d", i)}}
 }
 
-// TestEventsBecomeResync: the writer is never blocked, and a reader that fell behind finds
-// a prefix, one Resync, and what came after, in order.
-func TestEventsBecomeResync(t *testing.T) {
+// TestEventQueueOverflowProducesResync checks that the writer never blocks. A reader that falls
+// behind must receive the earliest events, a Resync event, and then the later events in order.
+func TestEventQueueOverflowProducesResync(t *testing.T) {
 	e := newEventQueue()
 	defer e.close()
 	const written = 3*maxQueuedEvents + maxQueuedEvents/2
@@ -41,13 +41,13 @@ func TestEventsBecomeResync(t *testing.T) {
 		}
 		last = i
 	}
-	// One may have been taken out of the queue, unread, before the queue was full again.
+	// A first Resync may have left the queue before the queue overflowed again.
 	if resyncs < 1 || resyncs > 2 {
 		t.Fatalf("%d resyncs, want 1 or 2", resyncs)
 	}
 }
 
-func TestEventsInOrderWithoutLoss(t *testing.T) {
+func TestEventQueueDeliversAllEventsInOrder(t *testing.T) {
 	e := newEventQueue()
 	defer e.close()
 	for i := range 4 * maxQueuedEvents {
@@ -58,7 +58,7 @@ func TestEventsInOrderWithoutLoss(t *testing.T) {
 	}
 }
 
-func TestLoggerLevels(t *testing.T) {
+func TestMemberlistLoggerHidesDebugAndInfo(t *testing.T) {
 	var out bytes.Buffer
 	log := newMemberlistLogger(slog.New(slog.NewTextHandler(&out, &slog.HandlerOptions{Level: slog.LevelInfo})))
 	log.Printf("[DEBUG] memberlist: Stream connection from=x")
@@ -76,7 +76,7 @@ func TestLoggerLevels(t *testing.T) {
 	}
 }
 
-func TestEncodedMetaFits(t *testing.T) {
+func TestEncodeMetaEnforcesSizeLimit(t *testing.T) {
 	m := wireMeta{Cluster: "c-1", Role: 2, Name: strings.Repeat("x", 440), Addr: "10.0.0.1:7301"}
 	b, err := encodeMeta(m)
 	if err != nil || len(b) > MaxMetaBytes {

@@ -1,6 +1,6 @@
 package gossip
 
-// CountsItself says whether memberlist holds this member for alive.
+// CountsItself reports whether memberlist considers the local member alive.
 func (g *Gossip) CountsItself() bool {
 	for _, n := range g.list.Members() {
 		if n.Name == g.id {

@@ -23,7 +23,8 @@ const (
 	server  = pb.MemberRole_MEMBER_ROLE_SERVER
 	agent   = pb.MemberRole_MEMBER_ROLE_AGENT
 
-	// patience bounds every wait; suspicion alone takes seconds on a busy machine.
+	// patience is the timeout for every wait. Failure detection alone takes seconds on a busy
+	// machine.
 	patience = 60 * time.Second
 )
 
@@ -38,13 +39,13 @@ func newCA(t *testing.T, clusterID string) *keyring.CA {
 	return c
 }
 
-// peer is one member with its port.
+// peer is one gossip member and its port.
 type peer struct {
 	*gossip.Gossip
 	port *transport.Port
 	addr string
 	kept []gossip.Event
-	stop func() // as a killed process: no word to anybody
+	stop func() // stops the member without notifying others, as if killed
 }
 
 func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
@@ -109,8 +110,8 @@ func newPeer(t *testing.T, authority *keyring.CA, role pb.MemberRole, id string)
 	return start(t, cfg, closePort)
 }
 
-// expect gives the wanted event about the member, whether it has come or is to come.
-// Events about other members have no order between them, so they are kept for later.
+// expect returns the given event about the member id, waiting for it if necessary. Events about
+// different members are unordered, so expect saves the other events for later calls.
 func (p *peer) expect(t *testing.T, kind gossip.EventKind, id string) gossip.Event {
 	t.Helper()
 	for i, ev := range p.kept {
@@ -151,7 +152,7 @@ func ids(p *peer) string {
 	return strings.Join(out, " ")
 }
 
-func TestMembersSeeEachOtherAndTheFailed(t *testing.T) {
+func TestMembersDetectJoinsAndFailures(t *testing.T) {
 	authority := newCA(t, cluster)
 	a, b, c := newPeer(t, authority, server, "s-1"), newPeer(t, authority, agent, "n-1"), newPeer(t, authority, agent, "n-2")
 	join(t, b, a.addr)
@@ -176,10 +177,10 @@ func TestMembersSeeEachOtherAndTheFailed(t *testing.T) {
 	}
 }
 
-// TestEventsKeepTheirOrder: joined, updated, left, and joined again, as they happened.
-func TestEventsKeepTheirOrder(t *testing.T) {
+// TestMembershipEventsArriveInOrder has a member join, update its metadata, leave and rejoin.
+func TestMembershipEventsArriveInOrder(t *testing.T) {
 	authority := newCA(t, cluster)
-	calm := func(role pb.MemberRole, id string) *peer { // a busy machine must not look like a failure here
+	calm := func(role pb.MemberRole, id string) *peer { // slower timeouts, so that a busy machine causes no false failure
 		cfg, closePort := configure(t, authority, role, id)
 		cfg.Profile = gossip.LAN
 		return start(t, cfg, closePort)
@@ -237,8 +238,9 @@ func TestWrongKeyCannotJoin(t *testing.T) {
 	}
 }
 
-// TestOtherClusterCannotJoin: another authority, and the same one with another label. The
-// innermost guard, the cluster in the metadata, is tested beside the delegate.
+// TestOtherClusterCannotJoin tries a member with a different CA, and a member with the same CA but
+// a different gossip label. TestDelegateAdmitsOnlyOwnCluster covers the last check, of the cluster
+// ID in the metadata.
 func TestOtherClusterCannotJoin(t *testing.T) {
 	a := newPeer(t, newCA(t, cluster), server, "s-1")
 	other := newPeer(t, newCA(t, "c-other"), server, "s-2")
@@ -258,7 +260,7 @@ func TestOtherClusterCannotJoin(t *testing.T) {
 	}
 }
 
-func TestStartRefuses(t *testing.T) {
+func TestStartRejectsInvalidConfig(t *testing.T) {
 	cfg, closePort := configure(t, newCA(t, cluster), agent, "n-1")
 	defer closePort()
 	for name, change := range map[string]func(*gossip.Config){
@@ -277,7 +279,7 @@ func TestStartRefuses(t *testing.T) {
 			t.Errorf("%s: started", name)
 		}
 	}
-	// None of them kept the port busy.
+	// The failed starts must not have left the port in use.
 	g, err := gossip.Start(cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -291,8 +293,7 @@ func TestStartRefuses(t *testing.T) {
 	g.Close()
 }
 
-// TestCloseLeavesNothing: no goroutine outlives Close, and the port can gossip again.
-func TestCloseLeavesNothing(t *testing.T) {
+func TestCloseStopsGoroutinesAndFreesPort(t *testing.T) {
 	authority := newCA(t, cluster)
 	a := newPeer(t, authority, server, "s-1")
 	cfg, closePort := configure(t, authority, agent, "n-1")

@@ -8,10 +8,10 @@ import (
 	"llmos/transport/gossip"
 )
 
-// A member that starts anew finds packets in its socket that speak of its former life. One that
-// memberlist reads while it still enters the member leaves it dead in its own list, and its next
-// word of itself ends the process.
-func TestRumoursOfAFormerLifeWaitAtTheStart(t *testing.T) {
+// A restarted member may find queued packets about its previous instance. If memberlist reads such
+// a packet before it has registered the local member, it considers that member dead, and the
+// member's next update crashes the process.
+func TestRestartToleratesQueuedPacketsAboutOldInstance(t *testing.T) {
 	authority := newCA(t, cluster)
 	cfg, closePort := configure(t, authority, server, "s-1")
 	former, other := start(t, cfg, closePort), newPeer(t, authority, server, "s-2")
@@ -40,14 +40,15 @@ func TestRumoursOfAFormerLifeWaitAtTheStart(t *testing.T) {
 	}
 }
 
-// overhear ends the listener's gossip, and gives the packets by which the speaker then tells it of a change.
+// overhear stops the listener's gossip, and returns the packets in which the speaker then announces
+// a metadata change to it.
 func overhear(t *testing.T, speaker, listener *peer) (packets [][]byte) {
 	t.Helper()
 	if err := listener.Close(); err != nil {
 		t.Fatal(err)
 	}
 	const mark = "a name long enough that no probe is as large as the packet that carries it, which is how it is found"
-	_ = speaker.UpdateMeta(gossip.Meta{Role: server, Name: mark}, time.Nanosecond) // it is sent although nobody waits for that
+	_ = speaker.UpdateMeta(gossip.Meta{Role: server, Name: mark}, time.Nanosecond) // The update is sent even though the wait times out.
 	socket, buf := listener.port.PacketConn(), make([]byte, 2048)
 	if err := socket.SetReadDeadline(time.Now().Add(patience)); err != nil {
 		t.Fatal(err)

@@ -41,7 +41,7 @@ func accessKey(t *testing.T, creds *credentials.Credentials) string {
 	return value.AccessKeyID
 }
 
-func TestMissingCredentialsAreRemembered(t *testing.T) {
+func TestMissingCredentialsResultIsCached(t *testing.T) {
 	var hasRole atomic.Bool
 	requests := mockMetadataService(t, func(w http.ResponseWriter, r *http.Request) {
 		switch {
@@ -62,7 +62,8 @@ func TestMissingCredentialsAreRemembered(t *testing.T) {
 		t.Errorf("got key %q after %d and %d requests, want one search and no key", key, first, requests.Load())
 	}
 	now = now.Add(credentialSearchInterval)
-	// The role's credentials have always expired. A failed refresh must not be remembered.
+	// The role's credentials are always expired, so each call refreshes them. A failed refresh must
+	// not be cached.
 	for _, want := range []string{"dummy", "", "dummy"} {
 		hasRole.Store(want != "")
 		if key := accessKey(t, creds); key != want {

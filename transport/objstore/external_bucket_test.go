@@ -9,8 +9,7 @@ import (
 	"testing"
 )
 
-// TestPublic: a bucket that is opened as anybody may sees nothing of this host's credentials.
-func TestPublic(t *testing.T) {
+func TestAnonymousBucketSendsNoHostCredentials(t *testing.T) {
 	t.Setenv("AWS_ACCESS_KEY_ID", "AKIDNODE")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "node-secret")
 	var shown string
@@ -77,7 +76,7 @@ func TestParseExternalAddress(t *testing.T) {
 	}
 }
 
-func TestCanceledListingIsAnError(t *testing.T) {
+func TestCanceledListingReturnsError(t *testing.T) {
 	bucket, err := OpenExternalBucket(ExternalAddress{Bucket: "team", Anonymous: true, endpoint: "http://127.0.0.1:1"}, http.DefaultTransport)
 	if err != nil {
 		t.Fatal(err)

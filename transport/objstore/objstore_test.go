@@ -17,7 +17,7 @@ import (
 	"llmos/test/fakes3"
 )
 
-// stores gives one store of each kind.
+// stores returns one Store of each kind, keyed by kind.
 func stores(t *testing.T) map[string]Store {
 	t.Helper()
 	out := map[string]Store{}
@@ -56,8 +56,7 @@ func names(s Store, prefix string) string {
 	return strings.Join(out, " ")
 }
 
-// TestStores holds every kind of store to the same words.
-func TestStores(t *testing.T) {
+func TestEveryStoreSupportsPutGetListAndDelete(t *testing.T) {
 	for kind, s := range stores(t) {
 		t.Run(kind, func(t *testing.T) {
 			for _, name := range []string{"a/b/1", "a/b/2", "a-b/3", "a/c", "a=b@c+d_e.f"} {
@@ -99,8 +98,9 @@ func TestStores(t *testing.T) {
 	}
 }
 
-// TestBadNames: no name leads out of the store or to what is half written.
-func TestBadNames(t *testing.T) {
+// TestInvalidObjectNamesAreRejected checks that no object name can refer to a path outside the
+// store or to a partially written file.
+func TestInvalidObjectNamesAreRejected(t *testing.T) {
 	for kind, s := range stores(t) {
 		for _, name := range []string{"", "/", "a//b", "../a", "a/..", "a/", "/a", ".put-1", "a b", "ä", "a\x00", strings.Repeat("a", maxNameSegmentBytes+1), strings.Repeat("a/", maxNameBytes)} {
 			if err := put(s, name, "x"); err == nil {
@@ -116,9 +116,9 @@ func TestBadNames(t *testing.T) {
 	}
 }
 
-// TestWhole: an object that does not come whole is not there, and readers of one that is replaced
-// see one of the two.
-func TestWhole(t *testing.T) {
+// TestPutIsAtomic checks that an incomplete Put creates no object, and that a reader of an object
+// that is being replaced sees either the old or the new version.
+func TestPutIsAtomic(t *testing.T) {
 	for kind, s := range stores(t) {
 		if err := s.Put(context.Background(), "short", strings.NewReader("abc"), 5); err == nil {
 			t.Errorf("%s: 3 bytes were taken as 5", kind)
@@ -147,8 +147,7 @@ func TestWhole(t *testing.T) {
 	}
 }
 
-// TestSameOrder writes arbitrary names to both kinds, which list them alike.
-func TestSameOrder(t *testing.T) {
+func TestDirectoryAndS3StoresListInSameOrder(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -176,18 +175,18 @@ func TestSameOrder(t *testing.T) {
 	})
 }
 
-func TestOpenSaysWhatIsWrong(t *testing.T) {
+func TestOpenExplainsInvalidLocation(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for location, want := range map[string]string{
-		"relative":                    `"relative" is no place for objects`,
-		"gs://bucket":                 `"gs://bucket" is no place for objects`,
+		"relative":                    `invalid storage location "relative"`,
+		"gs://bucket":                 `invalid storage location "gs://bucket"`,
 		"s3://":                       "s3: is no place for objects",
 		"s3://b?endpoint=ftp://x":     `"ftp://x" is no endpoint of S3`,
-		"s3://b?endpiont=https://x:1": "s3://b?endpiont=https://x:1 says endpiont=, which means nothing",
-		"s3://b/../c":                 `"../c" cannot be the name of an object`,
+		"s3://b?endpiont=https://x:1": "s3://b?endpiont=https://x:1 has the unknown option endpiont",
+		"s3://b/../c":                 `invalid object name "../c"`,
 		file:                          "objects cannot be kept in " + file,
 	} {
 		if s, err := Open(location); err == nil || !strings.Contains(err.Error(), want) {
@@ -196,8 +195,9 @@ func TestOpenSaysWhatIsWrong(t *testing.T) {
 	}
 }
 
-// TestLargeObject travels in parts.
-func TestLargeObject(t *testing.T) {
+// TestLargeObjectCanBeWrittenAndRead uses an object that is large enough for a multipart upload to
+// S3.
+func TestLargeObjectCanBeWrittenAndRead(t *testing.T) {
 	data := bytes.Repeat([]byte("0123456789abcdef"), 20<<20/16)
 	for kind, s := range stores(t) {
 		if err := s.Put(context.Background(), "large", bytes.NewReader(data), int64(len(data))); err != nil {

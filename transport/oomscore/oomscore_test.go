@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestOffer(t *testing.T) {
+func TestOOMScoreIsRaisedForChildAndThenRestored(t *testing.T) {
 	before, ok := readScore()
 	if !ok {
 		t.Skip("this system has no scores")

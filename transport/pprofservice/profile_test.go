@@ -17,7 +17,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// serve starts the service, and gives a connection to it.
+// serve starts the profiling service and returns a client connection to it.
 func serve(t *testing.T, dialMember MemberDialer) *grpc.ClientConn {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -60,8 +60,9 @@ func fetch(t *testing.T, conn *grpc.ClientConn, req *pb.TakeProfileRequest) (str
 	return string(text), err
 }
 
-// TestTakeProfile: a server shows its own, and passes on what is asked of another member. Agents answer servers alone.
-func TestTakeProfile(t *testing.T) {
+// TestProfileIsServedLocallyOrForwardedToMember checks that a server returns its own profile and
+// forwards a request for another member's profile. Agents accept requests only from servers.
+func TestProfileIsServedLocallyOrForwardedToMember(t *testing.T) {
 	other := serve(t, func(context.Context, string) (grpc.ClientConnInterface, error) { return nil, nil })
 	conn := serve(t, func(_ context.Context, member string) (grpc.ClientConnInterface, error) {
 		if member == "other" {

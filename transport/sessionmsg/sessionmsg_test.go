@@ -44,7 +44,7 @@ func split(t *testing.T, s *DesiredSplitter, d *pb.Desired) []*pb.Desired {
 	return parts
 }
 
-func TestJoinedPartsEqualTheDesiredState(t *testing.T) {
+func TestSplitDesiredStateRejoinsToOriginal(t *testing.T) {
 	withoutHoldings := largeDesired(30, 0)
 	withoutHoldings.Holdings = nil
 	splitter, joiner := NewDesiredSplitter(&pb.Hello{AcceptsDesiredParts: true}), DesiredJoiner{}
@@ -59,7 +59,7 @@ func TestJoinedPartsEqualTheDesiredState(t *testing.T) {
 	}
 }
 
-func TestOldAgentKeepsItsTasksAndStartsOnlyCompleteAssignments(t *testing.T) {
+func TestSplitForOldAgentKeepsTasksAndAssignmentsIntact(t *testing.T) {
 	d, hello := largeDesired(60, 20000), &pb.Hello{}
 	running := map[string]bool{}
 	for _, a := range d.Assignments[:40] {
@@ -94,7 +94,7 @@ func TestOldAgentKeepsItsTasksAndStartsOnlyCompleteAssignments(t *testing.T) {
 	}
 }
 
-func TestAgentMessagesFit(t *testing.T) {
+func TestLargeAgentMessagesStayWithinSizeLimit(t *testing.T) {
 	const count = 20000
 	text := strings.Repeat("€", 400)
 	hello, telemetry, transfers := &pb.Hello{ClusterId: "c"}, &pb.Telemetry{Node: &pb.NodeSample{}}, &pb.Transfers{}

@@ -6,7 +6,8 @@ import (
 	"time"
 )
 
-// processorTime is what this process has used: on a busy machine it says more than the clock.
+// processorTime returns the CPU time that this process has used. CPU time is more reliable than
+// wall time on a busy machine.
 func processorTime(b *testing.B) time.Duration {
 	b.Helper()
 	var u syscall.Rusage
@@ -16,8 +17,8 @@ func processorTime(b *testing.B) time.Duration {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
-// BenchmarkFetch moves 64 MiB of weights from one node to another on loopback, both in this process, from
-// store to store.
+// BenchmarkFetch transfers 64 MiB of weights over loopback between the stores of two nodes in this
+// process.
 func BenchmarkFetch(b *testing.B) {
 	const size = 64 << 20
 	for _, c := range []struct {

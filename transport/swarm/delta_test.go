@@ -10,7 +10,8 @@ import (
 	"llmos/transport/swarm"
 )
 
-// moved is a later version of weights: some numbers are one step of their type further.
+// moved returns a later version of bf16 weights in which some values have changed by one unit in
+// the last place. The argument every is the interval between changed values.
 func moved(data []byte, every int) []byte {
 	out := bytes.Clone(data)
 	for i := 0; i+2 <= len(out); i += 2 * every {
@@ -19,11 +20,12 @@ func moved(data []byte, every int) []byte {
 	return out
 }
 
-// TestDelta: of a later checkpoint only what has changed travels to a node that holds the one before,
-// and that node passes it on to others, whether they hold it too or not.
-func TestDelta(t *testing.T) {
+// TestNextCheckpointIsSentAndRelayedAsDelta checks that a node that has the previous checkpoint
+// receives only the changes. That node must be able to relay the new checkpoint both to nodes with
+// and to nodes without the previous one.
+func TestNextCheckpointIsSentAndRelayedAsDelta(t *testing.T) {
 	r := newRig(t)
-	slow := func(c *swarm.Config) { c.PeerBytesPerSecond = 30e6 } // on a fast connection deltas do not pay
+	slow := func(c *swarm.Config) { c.PeerBytesPerSecond = 30e6 } // Deltas are not worthwhile on a fast connection.
 	a, b, c, d := r.node("n-a", slow), r.node("n-b", slow), r.node("n-c"), r.node("n-d")
 	before := weights(12<<20, 11)
 	old := a.add("step-1", map[string][]byte{"w.safetensors": safetensors(before), "n": []byte("1")})
@@ -44,7 +46,7 @@ func TestDelta(t *testing.T) {
 	go func() { done <- fetch(b, a.through(fromA), old.Digest()) }()
 	eventually(t, "the first node's fetch", func() bool { return b.store.Has(next.Digest()) || len(b.FetchProgress()) > 0 })
 	go func() { done <- fetch(c, b.through(fromB), old.Digest()) }()
-	go func() { done <- fetch(d, b.through(fromC), old.Digest()) }() // it does not hold it
+	go func() { done <- fetch(d, b.through(fromC), old.Digest()) }() // d lacks the base checkpoint.
 	for range 3 {
 		if err := <-done; err != nil {
 			t.Fatal(err)

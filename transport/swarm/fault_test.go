@@ -17,16 +17,17 @@ import (
 	"llmos/transport/swarm"
 )
 
-const chunkKind = 1 // of frames
+const chunkKind = 1 // the frame kind of a chunk
 
-// resum makes a header fit its sum again, as somebody would who means harm.
+// resum recomputes a modified frame header's checksum, as an attacker would.
 func resum(frame []byte) {
 	const at = 28
 	binary.LittleEndian.PutUint32(frame[at:], crc32.Checksum(frame[:at], crc32.MakeTable(crc32.Castagnoli)))
 }
 
-// TestHarmOnTheWay: whatever happens to frames, the content comes whole and right, or not at all.
-func TestHarmOnTheWay(t *testing.T) {
+// TestTamperedFramesNeverCorruptContent corrupts frames in transit in several ways. A fetch must
+// deliver the complete, correct content or fail.
+func TestTamperedFramesNeverCorruptContent(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -90,9 +91,9 @@ func TestHarmOnTheWay(t *testing.T) {
 	}
 }
 
-// TestResume: a receiver that dies half way goes on from there in its next life, and gets no chunk that
-// it had.
-func TestResume(t *testing.T) {
+// TestFetchResumesAfterReceiverRestart stops a receiver halfway through a fetch. After a restart,
+// the receiver must fetch only the missing chunks.
+func TestFetchResumesAfterReceiverRestart(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -139,9 +140,9 @@ func TestResume(t *testing.T) {
 	}
 }
 
-// TestSourceDies: when the first source dies after another node has all of it, the others finish, from
-// that one and from each other.
-func TestSourceDies(t *testing.T) {
+// TestFetchCompletesFromPeersAfterSourceDies stops the original source once a second node has all
+// of the content. The remaining nodes must finish by fetching from that node and from each other.
+func TestFetchCompletesFromPeersAfterSourceDies(t *testing.T) {
 	r := newRig(t)
 	a, b, c := r.node("n-a"), r.node("n-b"), r.node("n-c")
 	m := a.add("w", map[string][]byte{"noise": noise(30<<20, 5)})
@@ -171,8 +172,7 @@ func TestSourceDies(t *testing.T) {
 	c.holds(m)
 }
 
-// TestSpare: without anybody who names other sources, the spare ones are asked when the first fails.
-func TestSpare(t *testing.T) {
+func TestFetchUsesFallbackSourceWhenFirstFails(t *testing.T) {
 	r := newRig(t)
 	a, b, c := r.node("n-a"), r.node("n-b"), r.node("n-c")
 	m := a.add("w", map[string][]byte{"noise": noise(3<<20, 5)})
@@ -184,8 +184,9 @@ func TestSpare(t *testing.T) {
 	c.holds(m)
 }
 
-// TestSlowSource: a source that trickles holds nobody up when another one has the content too.
-func TestSlowSource(t *testing.T) {
+// TestSlowSourceDoesNotDelayFetch checks that a fetch does not wait for a stalled source if another
+// source has the content.
+func TestSlowSourceDoesNotDelayFetch(t *testing.T) {
 	r := newRig(t)
 	a, b, c := r.node("n-a"), r.node("n-b"), r.node("n-c")
 	files := map[string][]byte{"noise": noise(20<<20, 6)}
@@ -194,7 +195,7 @@ func TestSlowSource(t *testing.T) {
 	slow := &wire{harm: func(_ int, frame []byte) ([][]byte, error) { return [][]byte{frame[:100], frame[100:]}, nil },
 		pace: func(bytes int) {
 			if bytes > 100 {
-				time.Sleep(time.Hour) // the test ends before, and the rest of the frame never comes
+				time.Sleep(time.Hour) // The test ends first, so the rest of the frame never arrives.
 			}
 		}}
 	ctx, cancel := context.WithTimeout(context.Background(), frameTimeout)
@@ -205,11 +206,10 @@ func TestSlowSource(t *testing.T) {
 	c.holds(m)
 }
 
-// TestStalledReader: one who takes nothing more holds up neither the source nor those who read beside it.
-func TestStalledReader(t *testing.T) {
+func TestStalledReaderDoesNotBlockOtherReaders(t *testing.T) {
 	r := newRig(t)
 	a, stalled, other := r.node("n-a"), r.node("n-stalled"), r.node("n-other")
-	m := a.add("w", map[string][]byte{"noise": noise(24<<20, 5)}) // more than buffers hold
+	m := a.add("w", map[string][]byte{"noise": noise(24<<20, 5)}) // larger than the socket buffers
 	ctx, cancel := context.WithCancel(context.Background())
 	start := make(chan struct{})
 	wall := &wire{harm: func(_ int, frame []byte) ([][]byte, error) { return [][]byte{frame}, nil },
@@ -235,11 +235,12 @@ func TestStalledReader(t *testing.T) {
 	}
 }
 
-// frameTimeout is less than the time after which a connection is given up that trickles.
+// frameTimeout is shorter than the timeout after which a receiver abandons a slow connection.
 const frameTimeout = 25 * time.Second
 
-// TestDamagedSource: bytes that are wrong at their source are found there, and come from elsewhere.
-func TestDamagedSource(t *testing.T) {
+// TestCorruptSourceIsReportedAndOtherSourceIsUsed checks that a source detects corruption in its
+// own copy, and that the receiver gets the affected chunks from another source.
+func TestCorruptSourceIsReportedAndOtherSourceIsUsed(t *testing.T) {
 	r := newRig(t)
 	a, b, c := r.node("n-a"), r.node("n-b"), r.node("n-c")
 	files := map[string][]byte{"noise": noise(8<<20, 7)}
@@ -265,7 +266,7 @@ func TestDamagedSource(t *testing.T) {
 	}
 }
 
-func TestNoRoom(t *testing.T) {
+func TestFetchFailsWhenStoreIsTooSmall(t *testing.T) {
 	r := newRig(t)
 	a, b := r.node("n-a"), r.node("n-b")
 	store, err := chunk.OpenStore(t.TempDir(), chunk.Limits{Bytes: 1 << 20})
@@ -282,8 +283,9 @@ func TestNoRoom(t *testing.T) {
 	}
 }
 
-// TestWhoMayRead: only the reader that a server has named, for as long as it said, and only that content.
-func TestWhoMayRead(t *testing.T) {
+// TestTicketIsValidOnlyForReaderContentAndPeriod checks that a source serves only the reader and
+// the content that a server's ticket names, and only until the ticket expires.
+func TestTicketIsValidOnlyForReaderContentAndPeriod(t *testing.T) {
 	r := newRig(t)
 	a, b := r.node("n-a"), r.node("n-b")
 	m := a.add("w", map[string][]byte{"noise": noise(100, 9)})
@@ -303,7 +305,7 @@ func TestWhoMayRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	changed := with(func(*pb.Ticket) {})
-	changed.Ticket = append(changed.Ticket, 0x28, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f) // another end
+	changed.Ticket = append(changed.Ticket, 0x28, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f) // a forged expiry time
 	for _, c := range []struct {
 		name   string
 		ticket *pb.SignedTicket
@@ -314,7 +316,7 @@ func TestWhoMayRead(t *testing.T) {
 		{"an old one", with(func(k *pb.Ticket) { k.ExpiresMs = time.Now().Add(-time.Hour).UnixMilli() }), pb.ErrorKind_ERROR_KIND_DENIED, "its ticket ended at"},
 		{"for a user of that name", with(func(k *pb.Ticket) { k.Role = pb.MemberRole_MEMBER_ROLE_USER }), pb.ErrorKind_ERROR_KIND_DENIED, "its ticket is for user n-b"},
 		{"signed by an agent", forged, pb.ErrorKind_ERROR_KIND_DENIED, "it was signed by agent n-b"},
-		{"changed", changed, pb.ErrorKind_ERROR_KIND_DENIED, "the signature does not fit"},
+		{"changed", changed, pb.ErrorKind_ERROR_KIND_DENIED, "invalid signature"},
 		{"for what is not there", r.ticket(chunk.Digest{1}, b.id), pb.ErrorKind_ERROR_KIND_NOT_FOUND, "is not here"},
 	} {
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
@@ -329,7 +331,7 @@ func TestWhoMayRead(t *testing.T) {
 	}
 }
 
-// hasKind looks for a fault of a kind among joined errors.
+// hasKind reports whether err wraps a fault.Error of the given kind.
 func hasKind(err error, kind pb.ErrorKind) bool {
 	var f *fault.Error
 	return errors.As(err, &f) && f.Fault.Kind == kind

@@ -28,9 +28,9 @@ func seal(s *frameSealer, h frameHeader, base chunk.Digest, body []byte) []byte 
 	return s.seal(buf, h, base)
 }
 
-// TestSealProperty: a frame opens to what was sealed, leaves itself as it was, and opens to nothing once
-// any bit of it has changed.
-func TestSealProperty(t *testing.T) {
+// TestSealedFrameRoundTripsAndDetectsBitFlips checks that opening a frame returns the original
+// payload without modifying the frame, and fails if any bit of the frame has changed.
+func TestSealedFrameRoundTripsAndDetectsBitFlips(t *testing.T) {
 	for name, s := range sealers(t) {
 		t.Run(name, func(t *testing.T) {
 			rapid.Check(t, func(t *rapid.T) {
@@ -62,8 +62,8 @@ func TestSealProperty(t *testing.T) {
 	}
 }
 
-// FuzzHeader: no bytes make a header that asks for more than there can be, and what is a header is
-// written so again.
+// FuzzHeader checks that no input parses as a frame header with out-of-range sizes, and that a
+// valid header encodes to the same bytes.
 func FuzzHeader(f *testing.F) {
 	for _, s := range sealers(f) {
 		f.Add(seal(s, frameHeader{kind: kindChunk, index: 7, size: 9}, chunk.Digest{}, []byte("some text"))[:headerBytes])
@@ -84,7 +84,7 @@ func FuzzHeader(f *testing.F) {
 	})
 }
 
-func TestRelayIsBounded(t *testing.T) {
+func TestFrameCacheStaysWithinByteLimit(t *testing.T) {
 	r := newFrameCache(40 << 10)
 	for i := range 10 {
 		f := newFrame(frameKey{index: i}, frameHeader{}, chunk.Digest{}, getBuffer(100))

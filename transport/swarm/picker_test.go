@@ -9,9 +9,10 @@ import (
 	"llmos/transport/chunk"
 )
 
-// TestPickerProperty: whatever sources do, every chunk that is not there is either open or asked of
-// exactly one source, and in the end all have come, each wanted once.
-func TestPickerProperty(t *testing.T) {
+// TestPickerAssignsEachMissingChunkToOneSource simulates random source behavior. Every missing
+// chunk must be either unassigned or assigned to exactly one source, and every chunk must
+// eventually be accepted exactly once.
+func TestPickerAssignsEachMissingChunkToOneSource(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 200).Draw(t, "chunks")
 		sizes := rapid.SliceOfN(rapid.IntRange(1, 1000), n, n).Draw(t, "sizes")
@@ -139,9 +140,9 @@ func TestPickerProperty(t *testing.T) {
 	})
 }
 
-// TestPickerTakesOver: a source that is much faster gets the end of what the slow one was asked for,
-// and not what that one is about to send.
-func TestPickerTakesOver(t *testing.T) {
+// TestPickerReassignsChunksToFasterSource checks that a much faster source takes over the end of a
+// slow source's queue, but not the chunks that the slow source is about to send.
+func TestPickerReassignsChunksToFasterSource(t *testing.T) {
 	p := newChunkPicker([]chunk.Range{{From: 0, To: 10}}, func(int) int { return 100 })
 	p.addSource(1)
 	p.addSource(2)

@@ -26,18 +26,19 @@ const (
 	cluster = "c-0123456789ab"
 	server  = pb.MemberRole_MEMBER_ROLE_SERVER
 	agent   = pb.MemberRole_MEMBER_ROLE_AGENT
-	// patience bounds every wait for something that should happen soon.
+	// patience is the timeout for every wait for something that should happen soon.
 	patience = time.Minute
 )
 
 var contentKey = []byte("0123456789abcdef")
 
-// rig is a cluster of nodes that move content between each other, on loopback.
+// rig is a test cluster whose nodes transfer content to each other over loopback. The rig provides
+// the CA, and signs tickets as a server would.
 type rig struct {
 	testing.TB
 	authority *keyring.CA
 	server    *transport.Credentials
-	key       []byte // of all content
+	key       []byte // encryption key for all content
 }
 
 func newRig(t testing.TB) *rig {
@@ -72,7 +73,8 @@ func (r *rig) credentials(role pb.MemberRole, id string) *transport.Credentials 
 	return creds
 }
 
-// ticket lets a node read content.
+// ticket returns a signed ticket that allows the node reader to fetch the content d, optionally as
+// a delta from bases.
 func (r *rig) ticket(d chunk.Digest, reader string, bases ...chunk.Digest) *pb.SignedTicket {
 	r.Helper()
 	t := &pb.Ticket{ClusterId: cluster, ContentSha256: d[:], Role: agent, ReaderId: reader, ExpiresMs: time.Now().Add(time.Hour).UnixMilli(), Key: r.key}
@@ -86,7 +88,7 @@ func (r *rig) ticket(d chunk.Digest, reader string, bases ...chunk.Digest) *pb.S
 	return signed
 }
 
-// node is one of the rig, with a port, a store and a swarm of its own.
+// node is one node of a rig, with its own port, store and Swarm.
 type node struct {
 	*swarm.Swarm
 	rig    *rig
@@ -162,7 +164,7 @@ func sources(nodes ...*node) (out []swarm.Source) {
 	return out
 }
 
-// add puts files into a node's store, as content of a name.
+// add stores the files in the node's store as content with the given name.
 func (n *node) add(name string, files map[string][]byte) *chunk.Manifest {
 	n.rig.Helper()
 	dir := n.rig.TempDir()
@@ -187,14 +189,15 @@ func (n *node) add(name string, files map[string][]byte) *chunk.Manifest {
 	return m
 }
 
-// fetch fetches content from sources in the foreground.
+// fetch fetches content from the given nodes at foreground priority.
 func (n *node) fetch(d chunk.Digest, from ...*node) error {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
 	return n.Fetch(ctx, swarm.FetchRequest{Ticket: n.rig.ticket(d, n.id), Sources: sources(from...)})
 }
 
-// holds fails the test unless a node holds content whole and as the manifest says, byte by byte.
+// holds fails the test unless the node has the complete content and every byte matches the
+// manifest.
 func (n *node) holds(m *chunk.Manifest) {
 	n.rig.Helper()
 	if !n.store.Has(m.Digest()) {
@@ -212,7 +215,7 @@ func (n *node) holds(m *chunk.Manifest) {
 	}
 }
 
-// weights gives numbers in bf16 that are distributed as a trained layer's.
+// weights returns bf16 values that are distributed like the weights of a trained layer.
 func weights(bytes int, seed uint64) []byte {
 	random := rand.New(rand.NewPCG(seed, 1))
 	out := make([]byte, bytes)
@@ -222,7 +225,7 @@ func weights(bytes int, seed uint64) []byte {
 	return out
 }
 
-// safetensors is a file of one tensor in bf16.
+// safetensors returns a safetensors file that contains data as a single bf16 tensor.
 func safetensors(data []byte) []byte {
 	head := fmt.Appendf(nil, `{"w":{"dtype":"BF16","shape":[%d],"data_offsets":[0,%d]}}`, len(data)/2, len(data))
 	head = append(head, bytes.Repeat([]byte(" "), (8-len(head)%8)%8)...)

@@ -18,14 +18,15 @@ import (
 	"llmos/transport/chunk"
 )
 
-// TestTricklingSource: a source that sends byte by byte, so that it is never silent, is given up all
-// the same: by the time that a header may take, and that a frame may.
-func TestTricklingSource(t *testing.T) {
+// TestSlowlySendingSourceTimesOut covers a source that sends one byte at a time, so that its
+// connection is never idle. The deadlines for a frame's header and payload must still end the
+// connection.
+func TestSlowlySendingSourceTimesOut(t *testing.T) {
 	sealer := sealers(t)["sealed"]
 	frame := seal(sealer, frameHeader{kind: kindChunk, size: 1000}, chunk.Digest{}, make([]byte, 1000))
 	for _, c := range []struct {
 		name   string
-		atOnce int // bytes
+		atOnce int // bytes sent before the source slows down
 		within time.Duration
 	}{{"its header", 0, idleTimeout}, {"its payload", headerBytes, frameTimeout}} {
 		t.Run(c.name, func(t *testing.T) {
@@ -51,11 +52,12 @@ func TestTricklingSource(t *testing.T) {
 	}
 }
 
-// TestReaderThatTakesNothing: a reader that wants everything and takes nothing is given up, and what was
-// held for it is let go. Until then few chunks are made ready for it.
-func TestReaderThatTakesNothing(t *testing.T) {
+// TestStalledReaderIsDroppedAndBuffersAreFreed covers a reader that requests all chunks but reads
+// none. The source must prepare only a few chunks for it, then drop the connection and free those
+// chunks.
+func TestStalledReaderIsDroppedAndBuffersAreFreed(t *testing.T) {
 	dir, data := t.TempDir(), make([]byte, 24<<20)
-	_, _ = rand.NewChaCha8([32]byte{}).Read(data) // that no codec makes smaller
+	_, _ = rand.NewChaCha8([32]byte{}).Read(data) // incompressible data
 	if err := os.WriteFile(filepath.Join(dir, "w"), data, 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -93,7 +95,7 @@ func TestReaderThatTakesNothing(t *testing.T) {
 		if _, err := there.Write(want[:]); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := io.ReadFull(there, want[:]); err != nil { // the beginning of a frame, and no more
+		if _, err := io.ReadFull(there, want[:]); err != nil { // Read only the start of a frame.
 			t.Fatal(err)
 		}
 		synctest.Wait()

@@ -8,8 +8,7 @@ import (
 	"llmos/transport/swarm"
 )
 
-// TestOneToOne: files of every kind come over as they are, sealed and not.
-func TestOneToOne(t *testing.T) {
+func TestFetchCopiesFilesWithAndWithoutEncryption(t *testing.T) {
 	for name, key := range map[string][]byte{"sealed": contentKey, "with checksums": nil} {
 		t.Run(name, func(t *testing.T) {
 			r := newRig(t)
@@ -28,8 +27,9 @@ func TestOneToOne(t *testing.T) {
 	}
 }
 
-// TestChain: each node fetches from the one before it, all at the same time.
-func TestChain(t *testing.T) {
+// TestNodesRelayContentAlongChainWhileFetching has each node fetch from the previous node, all at
+// the same time.
+func TestNodesRelayContentAlongChainWhileFetching(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -52,9 +52,9 @@ func TestChain(t *testing.T) {
 	}
 }
 
-// TestTwoWantIt: who wants content that is being fetched already waits for that, and takes it out of the
-// background; who gives up takes nothing from the other.
-func TestTwoWantIt(t *testing.T) {
+// TestConcurrentFetchesShareOneTransfer checks that a foreground fetch joins a running background
+// fetch of the same content and raises its priority. Canceling one fetch must not affect the other.
+func TestConcurrentFetchesShareOneTransfer(t *testing.T) {
 	r := newRig(t)
 	a, b := r.node("n-a", func(c *swarm.Config) { c.PeerBytesPerSecond = 20 << 20 }), r.node("n-b")
 	m := a.add("w", map[string][]byte{"noise": noise(24<<20, 12)})

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// TestBackgroundYields: while somebody is in a hurry, the others together get a twentieth, and all as
-// soon as nobody is.
-func TestBackgroundYields(t *testing.T) {
+// TestBackgroundTransfersYieldToForeground checks that background transfers together get 5% of the
+// bandwidth while a foreground transfer runs, and are unthrottled as soon as it ends.
+func TestBackgroundTransfersYieldToForeground(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		y := newBackgroundThrottle()
 		for range 10 {
@@ -16,7 +16,7 @@ func TestBackgroundYields(t *testing.T) {
 				t.Fatal("a background transfer waits for nobody")
 			}
 		}
-		const hurried, span = 1000 << 20, 20 * time.Second // 1000 MiB a second
+		const hurried, span = 1000 << 20, 20 * time.Second // 1000 MiB per second
 		passed := 0
 		for start := time.Now(); time.Since(start) < span; time.Sleep(10 * time.Millisecond) {
 			y.recordForegroundBytes(hurried / 100)

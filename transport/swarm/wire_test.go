@@ -16,32 +16,34 @@ import (
 )
 
 const (
-	plainMark  = 0x4c // the first byte after TLS
-	headBytes  = 32   // of a frame
-	lengthAt   = 12   // in it: the length of its payload
-	recordHead = 5    // of TLS
-	noteKind   = 8    // frames that may come or not
+	plainMark  = 0x4c // the first byte after the connection leaves TLS
+	headBytes  = 32   // size of a frame header
+	lengthAt   = 12   // offset of the payload length in a frame header
+	recordHead = 5    // size of a TLS record header
+	noteKind   = 8    // the kind of the optional note frames
 )
 
-// wire stands between a source and those who fetch from it, and does harm to the frames that pass.
+// wire is a proxy between a source and its readers that can corrupt or delay the frames that pass
+// through it.
 type wire struct {
 	net.Listener
 	to string
-	// harm gets the frames of all connections, counted from 0, and gives what is sent in place of
-	// one. After an error the connection is cut, behind what was given.
+	// harm receives each frame, numbered from 0 across all connections, and returns the data to
+	// send instead. If harm returns an error, the proxy sends that data and then closes the
+	// connection.
 	harm func(n int, frame []byte) ([][]byte, error)
-	// pace waits before anything is sent; may be nil.
+	// pace, if not nil, is called before each write and may block to slow the connection.
 	pace func(bytes int)
 
 	frames atomic.Int64
 	bytes  atomic.Int64
 	conns  atomic.Int64
-	mu     sync.Mutex // held by harm
+	mu     sync.Mutex // held while harm runs
 }
 
 var errCut = errors.New("the wire is cut")
 
-// through gives a source that is reached through a wire.
+// through returns a Source that reaches the node through the proxy w.
 func (n *node) through(w *wire) swarm.Source {
 	n.rig.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -80,7 +82,8 @@ func (w *wire) serve() {
 	}
 }
 
-// passRequests passes on what the receiver sends, and sees where TLS ends.
+// passRequests forwards the receiver's data to the source, and sets plain when the receiver leaves
+// TLS.
 func passRequests(up, down net.Conn, plain *atomic.Bool) {
 	in := bufio.NewReader(down)
 	for {
@@ -103,8 +106,8 @@ func passRequests(up, down net.Conn, plain *atomic.Bool) {
 	}
 }
 
-// passFrames passes on what the source sends. All that comes after the receiver's mark is plain, for
-// the source has waited for that.
+// passFrames forwards the source's data to the receiver. The source waits for the receiver's
+// plainMark, so all data after that mark consists of frames instead of TLS records.
 func (w *wire) passFrames(down, up net.Conn, plain *atomic.Bool) {
 	buf := make([]byte, 64<<10)
 	for {
@@ -159,7 +162,7 @@ func (w *wire) next(in io.Reader) ([]byte, error) {
 	return frame, err
 }
 
-// eventually waits for what should come soon.
+// eventually polls f until it returns true, and fails the test on timeout.
 func eventually(t testing.TB, what string, f func() bool) {
 	t.Helper()
 	for end := time.Now().Add(patience); !f(); time.Sleep(10 * time.Millisecond) {

@@ -8,7 +8,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// portable runs f without the assembly.
+// portable runs f with the AVX2 assembly disabled.
 func portable(f func()) {
 	was := useAVX2
 	useAVX2 = false
@@ -16,9 +16,9 @@ func portable(f func()) {
 	f()
 }
 
-// TestAssemblyAgreesWithGo holds the assembly to the bits of the portable loops, for every
-// codec, with what is no finite number among the values.
-func TestAssemblyAgreesWithGo(t *testing.T) {
+// TestAVX2AssemblyMatchesPortableGo checks that the assembly and the portable Go code produce
+// identical bits for every codec, including for inputs with NaN and infinity.
+func TestAVX2AssemblyMatchesPortableGo(t *testing.T) {
 	if !useAVX2 {
 		t.Skip("this processor has no AVX2")
 	}
@@ -53,7 +53,7 @@ func TestAssemblyAgreesWithGo(t *testing.T) {
 	})
 }
 
-// sameNumbers wants equal bits; what is no number may be any such.
+// sameNumbers checks that a and b have identical bits, except that any NaN matches any other NaN.
 func sameNumbers(t *rapid.T, what string, a, b []float32) {
 	for i := range a {
 		if math.Float32bits(a[i]) != math.Float32bits(b[i]) && (a[i] == a[i] || b[i] == b[i]) {

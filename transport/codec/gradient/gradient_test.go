@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// vector draws values of very different sizes, and now and then one that is no finite number.
+// vector draws n values of widely varying magnitude, occasionally including NaN or infinity.
 func vector(t *rapid.T, name string, n int) []float32 {
 	r := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, name), 1))
 	odd := rapid.SampledFrom([]float64{0, 0, 0.001, 0.2}).Draw(t, name+" odd")
@@ -32,9 +32,9 @@ func normal(seed uint64, n int) []float32 {
 	return v
 }
 
-// TestNothingIsLost sends a constant gradient again and again: what arrives must add up to
-// what was sent, but for the residual.
-func TestNothingIsLost(t *testing.T) {
+// TestResidualPreservesGradientSumOverRounds encodes a constant gradient repeatedly with a lossy
+// codec. The decoded values plus the final residual must add up to the sum of the inputs.
+func TestResidualPreservesGradientSumOverRounds(t *testing.T) {
 	const n, rounds = 5000, 300
 	v := normal(3, n)
 	for _, c := range []Codec{Int8, TopK} {
@@ -57,12 +57,12 @@ func TestNothingIsLost(t *testing.T) {
 	}
 }
 
-func TestSizesAndErrors(t *testing.T) {
+func TestCodecsMeetSizeAndErrorBounds(t *testing.T) {
 	const n = 100_000
 	v := normal(4, n)
 	for _, c := range []struct {
 		codec       Codec
-		share, most float64 // size of the code, and largest error against the largest value of a block
+		share, most float64 // relative encoded size, and maximum error relative to a block's largest value
 	}{{Exact, 1, 0}, {BF16, 0.5, 1.0 / 256}, {Int8, 0.26, 0.5 / 127}, {TopK, 0.011, 1}} {
 		code := c.codec.Encode(nil, v, nil)
 		if share := float64(len(code)) / (4 * n); share > c.share || len(code) > c.codec.EncodedMax(n) {
@@ -80,12 +80,12 @@ func TestSizesAndErrors(t *testing.T) {
 	}
 }
 
-// TestBrokenGradientIsSeen: a value that is no finite number must not be made one, or a loss
-// scaler would go on as if nothing had happened.
-func TestBrokenGradientIsSeen(t *testing.T) {
+// TestNaNAndInfStayNonFiniteAfterDecoding checks that no codec turns NaN or infinity into a finite
+// value, which would hide an overflow from a loss scaler.
+func TestNaNAndInfStayNonFiniteAfterDecoding(t *testing.T) {
 	for c := Exact; c <= lastCodec; c++ {
 		for i, bad := range []float32{float32(math.Inf(-1)), float32(math.NaN()), float32(math.Inf(1)), float32(math.NaN())} {
-			all := i >= 2 // values are broken, not one
+			all := i >= 2 // whether all values are non-finite, or only one
 			v := normal(5, 3000)
 			v[1234] = bad
 			if all {
@@ -110,18 +110,18 @@ func TestBrokenGradientIsSeen(t *testing.T) {
 	}
 }
 
-func TestNames(t *testing.T) {
+func TestParseCodecName(t *testing.T) {
 	for c := Exact; c <= lastCodec; c++ {
 		if got, err := Parse(c.String()); err != nil || got != c {
 			t.Errorf("%s is read as %v, %v", c, got, err)
 		}
 	}
-	if _, err := Parse("zip"); err == nil || err.Error() != `there is no gradient codec "zip": write none, bf16, int8 or topk` {
+	if _, err := Parse("zip"); err == nil || err.Error() != `unknown gradient codec "zip": must be none, bf16, int8 or topk` {
 		t.Error(err)
 	}
 }
 
-// FuzzDecode: no bytes may do harm, and what is refused must be so with an error.
+// FuzzDecode checks that Decode returns an error for invalid input and never panics.
 func FuzzDecode(f *testing.F) {
 	for c := Exact; c <= lastCodec; c++ {
 		f.Add(uint8(c), uint16(600), c.Encode(nil, normal(1, 600), nil))

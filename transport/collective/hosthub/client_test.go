@@ -17,22 +17,22 @@ import (
 	"llmos/transport/collective"
 )
 
-// Client is a rank's side of its hub. Its vectors lie in memory that it shares with the hub
-// (Floats), so that nothing is copied. Calls are made one at a time, in the same order on
-// every rank; after a call has failed the Member is of no use.
+// Client is a rank's connection to its host's hub. AllocateVector returns vectors in memory that is
+// shared with the hub, so no data is copied. Every rank must make the same calls in the same order,
+// one at a time. A Client is unusable after a call fails.
 type Client struct {
 	Ready readyMessage
 
 	conn     *net.UnixConn
 	rank     int
 	world    int
-	hubDone  chan error // of the hub in this process; nil elsewhere
+	hubDone  chan error // result of the hub in this process, or nil if another rank runs the hub
 	segments []*sharedSegment
 	err      error
 }
 
-// newClient gives a rank its place. The lowest rank of a host (LOCAL_RANK 0) leads: it runs the hub
-// inside its own process.
+// newClient connects a rank to its host's hub. If runsHub is true, the rank first starts the hub in
+// its own process.
 func newClient(ctx context.Context, c config, runsHub bool) (*Client, error) {
 	m := &Client{rank: c.Group.Rank, world: c.Group.World}
 	if runsHub {
@@ -50,7 +50,8 @@ func newClient(ctx context.Context, c config, runsHub bool) (*Client, error) {
 	return m, nil
 }
 
-// connect reaches the hub, which may not be there yet, and waits until all ranks are.
+// connect dials the hub, retrying until the hub is listening, and waits until all ranks have
+// joined.
 func (cl *Client) connect(ctx context.Context, c config) error {
 	name, err := socketName(c.Group.Key, c.Node)
 	if err != nil {
@@ -85,7 +86,7 @@ func (cl *Client) connect(ctx context.Context, c config) error {
 	return json.Unmarshal(body, &cl.Ready)
 }
 
-// awaitReply reads the next packet of the hub.
+// awaitReply reads the next packet from the hub.
 func (cl *Client) awaitReply(ctx context.Context, want replyStatus) ([]byte, error) {
 	stop := context.AfterFunc(ctx, func() { cl.conn.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
@@ -111,16 +112,16 @@ func (cl *Client) awaitReply(ctx context.Context, want replyStatus) ([]byte, err
 	return body, nil
 }
 
-// AbortError is why a hub has ended.
+// AbortError is the reason why a hub aborted.
 type AbortError struct {
-	Rank int // whose fault it was, or -1
+	Rank int // the rank that caused the abort, or -1
 	Text string
 }
 
-// Error gives the hub's words.
+// Error returns the hub's message.
 func (e *AbortError) Error() string { return e.Text }
 
-// AllocateVector gives n elements, all 0, in memory that the hub shares.
+// AllocateVector returns a zeroed vector of n elements in memory that is shared with the hub.
 func (cl *Client) AllocateVector(n int) ([]float32, error) {
 	if n < 1 || n > collective.ElementsMax {
 		return nil, fmt.Errorf("a vector of %d elements, want 1 to %d", n, uint64(collective.ElementsMax))
@@ -143,16 +144,17 @@ func (cl *Client) AllocateVector(n int) ([]float32, error) {
 	return s.floatsAt(0, uint64(n))
 }
 
-// createSharedMemory gives memory as a file that has no name.
+// createSharedMemory returns the file descriptor of an anonymous memory file.
 func createSharedMemory() (int, error) {
 	fd, err := unix.MemfdCreate("llmos-collective", unix.MFD_CLOEXEC)
-	if err == unix.ENOSYS || err == unix.EPERM { // before Linux 3.17, or refused by a runtime of containers
+	if err == unix.ENOSYS || err == unix.EPERM { // before Linux 3.17, or blocked by a container runtime
 		return createUnlinkedShmFile()
 	}
 	return fd, err
 }
 
-// createUnlinkedShmFile gives the same by a file of /dev/shm that is deleted at once.
+// createUnlinkedShmFile creates a file in /dev/shm, unlinks it, and returns its file descriptor. It
+// is the fallback for memfd_create.
 func createUnlinkedShmFile() (int, error) {
 	f, err := os.CreateTemp("/dev/shm", "llmos-collective-")
 	if err != nil {
@@ -165,7 +167,7 @@ func createUnlinkedShmFile() (int, error) {
 	return unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 }
 
-// locateVector finds the segment in which v lies.
+// locateVector returns the shared memory segment that contains v, and the offset of v in it.
 func (cl *Client) locateVector(v []float32) (segment uint32, offset uint64, err error) {
 	at := uintptr(unsafe.Pointer(unsafe.SliceData(v)))
 	for i, s := range cl.segments {
@@ -177,7 +179,7 @@ func (cl *Client) locateVector(v []float32) (segment uint32, offset uint64, err 
 	return 0, 0, errors.New("the vector does not lie in memory that Floats gave")
 }
 
-// requestCollective asks for a collective and waits for its end.
+// requestCollective sends a collective request to the hub and waits for the collective to finish.
 func (cl *Client) requestCollective(ctx context.Context, r request, v, residual []float32) (err error) {
 	if cl.err != nil {
 		return cl.err
@@ -196,30 +198,30 @@ func (cl *Client) requestCollective(ctx context.Context, r request, v, residual 
 	if _, err = cl.conn.Write(r.encode()); err == nil {
 		_, err = cl.awaitReply(ctx, statusDone)
 	} else if _, cause := cl.awaitReply(ctx, statusDone); cause != nil {
-		err = cause // why the hub has gone
+		err = cause // the reason why the hub exited
 	}
 	cl.err = err
 	return err
 }
 
-// AllReduce replaces v, on every rank, by the sum of all ranks' v. Between hosts it travels by
-// the codec; the residual is as for collective.Group.AllReduceCoded.
+// AllReduce replaces v on every rank with the sum of all ranks' vectors. Data between hosts is
+// encoded with codec, and residual accumulates the error of a lossy codec.
 func (cl *Client) AllReduce(ctx context.Context, v []float32, codec gradient.Codec, residual []float32) error {
 	return cl.requestCollective(ctx, request{Operation: opAllReduce, Codec: uint8(codec), Scale: 1}, v, residual)
 }
 
-// ReduceScatter divides v into equal parts, one a rank, and replaces the rank's own by the sum
-// of all ranks'. What the others hold then is of no use.
+// ReduceScatter splits v into one equal part per rank, and replaces this rank's part with the sum
+// of that part over all ranks. The other parts are undefined afterwards.
 func (cl *Client) ReduceScatter(ctx context.Context, v []float32) error {
 	return cl.requestCollective(ctx, request{Operation: opReduceScatter, Scale: 1}, v, nil)
 }
 
-// AllGather divides v into equal parts, one a rank, and gives every rank's own to all.
+// AllGather splits v into one equal part per rank, and copies each rank's part to all ranks.
 func (cl *Client) AllGather(ctx context.Context, v []float32) error {
 	return cl.requestCollective(ctx, request{Operation: opAllGather}, v, nil)
 }
 
-// Broadcast replaces v by the root's.
+// Broadcast replaces v with the root rank's vector.
 func (cl *Client) Broadcast(ctx context.Context, root int, v []float32) error {
 	return cl.requestCollective(ctx, request{Operation: opBroadcast, Root: uint32(root)}, v, nil)
 }
@@ -229,10 +231,10 @@ func (cl *Client) Barrier(ctx context.Context) error {
 	return cl.requestCollective(ctx, request{Operation: opBarrier}, nil, nil)
 }
 
-// leaveTimeout is how long a rank waits for the others to leave too.
+// leaveTimeout is how long a closing rank waits for the other ranks to disconnect.
 const leaveTimeout = time.Second
 
-// Close leaves the hub; vectors from Floats must not be used any more.
+// Close disconnects from the hub. Vectors from AllocateVector must not be used afterwards.
 func (cl *Client) Close() error {
 	if cl.conn != nil {
 		if cl.err == nil {

@@ -18,7 +18,7 @@ import (
 	"llmos/transport/collective"
 )
 
-// place is where each rank of a test runs: hosts[i] are the ranks of host i.
+// place is a test's assignment of ranks to hosts. hosts[i] lists the ranks on host i.
 type place struct {
 	t     testing.TB
 	hosts [][]int
@@ -27,7 +27,8 @@ type place struct {
 	key   []byte
 }
 
-// hostsOf makes configurations for ranks on several nodes, whose agents share this machine.
+// hostsOf returns a placement of ranks on several simulated hosts, all of which run on this
+// machine.
 func hostsOf(t testing.TB, hosts ...[]int) place {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -54,7 +55,8 @@ func (p place) config(host, rank int) config {
 	return c
 }
 
-// run joins every rank and runs f for each, side by side; errors by rank.
+// run connects every rank and calls f for all ranks concurrently. It returns the errors, indexed by
+// rank.
 func (p place) run(f func(m *Client) error) []error {
 	errs := make([]error, p.world)
 	var all sync.WaitGroup
@@ -75,7 +77,8 @@ func (p place) run(f func(m *Client) error) []error {
 	return errs
 }
 
-// values are what a rank contributes: their sum depends on the order of addition.
+// values returns a rank's input vector. The floating-point sum of the ranks' vectors depends on the
+// order of addition.
 func values(rank, n int) []float32 {
 	r := rand.New(rand.NewPCG(uint64(rank), 7))
 	v := make([]float32, n)
@@ -85,7 +88,8 @@ func values(rank, n int) []float32 {
 	return v
 }
 
-// sum adds the ranks' values as the hosts do: those of a host first, then the hosts'.
+// sum adds the ranks' vectors in the same order as the hubs: first within each host, then across
+// hosts.
 func (p place) sum(n int) []float32 {
 	var total []float32
 	for _, ranks := range p.hosts {
@@ -115,7 +119,7 @@ func equal(got, want []float32) error {
 	return nil
 }
 
-func TestCollectives(t *testing.T) {
+func TestCollectivesAreCorrectForEveryHostLayout(t *testing.T) {
 	for _, hosts := range [][][]int{{{0}}, {{0, 1, 2, 3, 4}}, {{0, 1}, {2, 3}}, {{0, 3}, {1}, {2, 4, 5}}} {
 		t.Run(fmt.Sprint(hosts), func(t *testing.T) {
 			p := hostsOf(t, hosts...)
@@ -134,7 +138,7 @@ func TestCollectives(t *testing.T) {
 	}
 }
 
-// each tries every collective with n elements, of which each rank has an equal part.
+// each runs and checks every collective on a vector of n elements, split equally among the ranks.
 func (p place) each(m *Client, n int) error {
 	ctx, want, part := context.Background(), p.sum(n), n/p.world
 	v, err := m.AllocateVector(n)
@@ -164,8 +168,9 @@ func (p place) each(m *Client, n int) error {
 	return nil
 }
 
-// TestLossyBetweenHosts: all ranks see the same bits, and what is lost is in the residuals.
-func TestLossyBetweenHosts(t *testing.T) {
+// TestLossyAllReduceIsIdenticalOnAllRanks uses a lossy codec between hosts. All ranks must get
+// identical bits, and the residuals must account for the error.
+func TestLossyAllReduceIsIdenticalOnAllRanks(t *testing.T) {
 	p := hostsOf(t, []int{0, 1}, []int{2, 3})
 	const n = 300_000
 	results, residuals := make([][]float32, p.world), make([][]float32, p.world)
@@ -198,8 +203,9 @@ func TestLossyBetweenHosts(t *testing.T) {
 	}
 }
 
-// TestDeadRankIsNamedAtOnce: a rank of another host dies while the others wait for it.
-func TestDeadRankIsNamedAtOnce(t *testing.T) {
+// TestDeadRankIsReportedImmediately kills a rank, on the same host or on another one, while the
+// other ranks wait for it.
+func TestDeadRankIsReportedImmediately(t *testing.T) {
 	for _, c := range []struct {
 		hosts [][]int
 		dead  int
@@ -210,7 +216,7 @@ func TestDeadRankIsNamedAtOnce(t *testing.T) {
 			for step := 0; err == nil; step++ {
 				if m.rank == dead && step == 3 {
 					m.err = errors.New("killed")
-					unix.Shutdown(int(fdOf(m.conn)), unix.SHUT_RDWR) // as the kernel does for a process that was killed
+					unix.Shutdown(int(fdOf(m.conn)), unix.SHUT_RDWR) // The kernel does this when a process is killed.
 					return nil
 				}
 				err = m.AllReduce(context.Background(), v, gradient.Exact, nil)
@@ -229,9 +235,9 @@ func TestDeadRankIsNamedAtOnce(t *testing.T) {
 	}
 }
 
-// TestReasonComesBeforeTheEnd: a rank whose requests the hub has not read yet is told why the
-// hub ends, like the others.
-func TestReasonComesBeforeTheEnd(t *testing.T) {
+// TestAbortReasonReachesRankWithUnreadRequests checks that a rank learns why the hub aborted even
+// if the hub has not yet read that rank's requests.
+func TestAbortReasonReachesRankWithUnreadRequests(t *testing.T) {
 	p, requested := hostsOf(t, []int{0, 1}), make(chan struct{})
 	errs := p.run(func(m *Client) error {
 		if m.rank == 1 {
@@ -251,8 +257,9 @@ func TestReasonComesBeforeTheEnd(t *testing.T) {
 	}
 }
 
-// TestMemoryIsGivenBackBetweenCollectives: a rank may ask for several things before the others ask for the first.
-func TestMemoryIsGivenBackBetweenCollectives(t *testing.T) {
+// TestMemoryCanBeReleasedBetweenQueuedCollectives covers a rank that queues several requests before
+// the other ranks have made their first.
+func TestMemoryCanBeReleasedBetweenQueuedCollectives(t *testing.T) {
 	p, requested := hostsOf(t, []int{0, 1}), make(chan struct{})
 	barrier := request{Kind: kindCollective, Operation: opBarrier}.encode()
 	err := errors.Join(p.run(func(m *Client) error {
@@ -284,7 +291,7 @@ func fdOf(c *net.UnixConn) (fd uintptr) {
 	return fd
 }
 
-func TestDisagreementIsNamed(t *testing.T) {
+func TestMismatchedVectorLengthsAreReported(t *testing.T) {
 	p := hostsOf(t, []int{0, 1})
 	for _, err := range p.run(func(m *Client) error {
 		v, err := m.AllocateVector(10)
@@ -299,8 +306,9 @@ func TestDisagreementIsNamed(t *testing.T) {
 	}
 }
 
-// TestStrangersAreTurnedAway: the socket's name can be seen by everybody on the host.
-func TestStrangersAreTurnedAway(t *testing.T) {
+// TestHubRejectsUnauthenticatedClients checks that knowing the name of the hub's socket is not
+// enough to join, because every process on the host can see that name.
+func TestHubRejectsUnauthenticatedClients(t *testing.T) {
 	p := hostsOf(t, []int{0, 1})
 	c := p.config(0, 0)
 	c.Group.JoinWithin = 300 * time.Millisecond
@@ -360,8 +368,8 @@ func BenchmarkAllReduce(b *testing.B) {
 	}
 }
 
-// TestMemoryOfOldKernels: where no file without a name can be made, a deleted one is shared.
-func TestMemoryOfOldKernels(t *testing.T) {
+// TestUnlinkedShmFileWorksAsSharedMemory covers the fallback for kernels without memfd_create.
+func TestUnlinkedShmFileWorksAsSharedMemory(t *testing.T) {
 	fd, err := createUnlinkedShmFile()
 	if err != nil {
 		t.Fatal(err)
