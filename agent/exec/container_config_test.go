@@ -7,7 +7,9 @@ import (
 	"testing"
 )
 
-func TestContainerGetsShortPathsImagePATHAndCache(t *testing.T) { eachEngine(t, checkContainerHasItsSurroundings) }
+func TestContainerGetsShortPathsImagePATHAndCache(t *testing.T) {
+	eachEngine(t, checkContainerHasItsSurroundings)
+}
 
 // checkContainerHasItsSurroundings checks that a container sees the task's directories under their
 // short paths, that the task's PATH can extend the image's, and that files in the download cache

@@ -59,7 +59,9 @@ func TestExitedContainerIsNotReattached(t *testing.T) {
 	}
 }
 
-func TestContainerTaskGetsUserEnvAndDirectories(t *testing.T) { eachEngine(t, checkContainerRunsTheTask) }
+func TestContainerTaskGetsUserEnvAndDirectories(t *testing.T) {
+	eachEngine(t, checkContainerRunsTheTask)
+}
 
 func checkContainerRunsTheTask(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)
@@ -97,7 +99,9 @@ func checkContainerRunsTheTask(t *testing.T, e *testEngine) {
 	}
 }
 
-func TestContainerEnforcesMemoryPIDAndDiskLimits(t *testing.T) { eachEngine(t, checkContainerIsHeldToItsLimits) }
+func TestContainerEnforcesMemoryPIDAndDiskLimits(t *testing.T) {
+	eachEngine(t, checkContainerIsHeldToItsLimits)
+}
 
 func checkContainerIsHeldToItsLimits(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)
@@ -156,7 +160,9 @@ func checkContainerIsStopped(t *testing.T, e *testEngine) {
 	})
 }
 
-func TestContainerStartFailureReportsCodeAndReason(t *testing.T) { eachEngine(t, checkContainerCannotStart) }
+func TestContainerStartFailureReportsCodeAndReason(t *testing.T) {
+	eachEngine(t, checkContainerCannotStart)
+}
 
 func checkContainerCannotStart(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)

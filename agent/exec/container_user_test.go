@@ -11,7 +11,9 @@ import (
 	"llmos/test/rig"
 )
 
-func TestContainerDefaultsToImageUserAndWorkdir(t *testing.T) { eachEngine(t, checkContainerIsAsItsImageMeans) }
+func TestContainerDefaultsToImageUserAndWorkdir(t *testing.T) {
+	eachEngine(t, checkContainerIsAsItsImageMeans)
+}
 
 // checkContainerIsAsItsImageMeans checks that a task uses the image's user, working directory and
 // home directory unless the job overrides them.
@@ -43,7 +45,9 @@ func checkContainerIsAsItsImageMeans(t *testing.T, e *testEngine) {
 	}
 }
 
-func TestContainerResultsAndCheckpointsReachTaskDir(t *testing.T) { eachEngine(t, checkContainerLeavesItsResults) }
+func TestContainerResultsAndCheckpointsReachTaskDir(t *testing.T) {
+	eachEngine(t, checkContainerLeavesItsResults)
+}
 
 // checkContainerLeavesItsResults checks that files written to the image's working directory appear
 // in the task's directory: checkpoints immediately, and results when the task exits. It also checks
