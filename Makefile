@@ -146,7 +146,7 @@ chaos: programs ## inject faults into a real cluster for MINUTES and check its i
 	$(BIN)/chaos -bin $(BIN) -minutes $(MINUTES)
 
 simulate: ## run the deterministic simulation of checkpoints and artifacts with random seeds for MINUTES, or print the trace of one seed (ONLY=seed)
-	go test -count=1 -timeout 0 -v ./agent/content -run 'TestSimulation$$' $(if $(ONLY),-simulation.seed=$(ONLY),-simulation.duration=$(MINUTES)m) | \
+	go test -count=1 -timeout 0 -v ./agent/content -run 'TestContentSurvivesSimulatedClusterFaults$$' $(if $(ONLY),-simulation.seed=$(ONLY),-simulation.duration=$(MINUTES)m) | \
 		awk '/^FAIL/ { failed = 1 } !/=== RUN|--- PASS/; END { exit failed }'
 
 healthy: build ## check that partitions, paused agents, lost servers, slow disks, debuggers and evaluations never stop a healthy gang; needs root (RUNS=200 ILLS=n ONLY=NAME)
@@ -275,13 +275,13 @@ e2e-lightning: programs ## run Lightning on several devices and nodes; installs 
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_LIGHTNING=1 go test -count=1 -v -timeout 25m -run Lightning ./test/frameworks
 
 e2e-engines: programs ## stop, kill and upgrade Docker and Podman while a training job, a service and a shell run, BREAKS times each
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINE_BREAKS=$(or $(BREAKS),10) go test -count=1 -v -timeout 2h -run TestEngineBreaks ./test/e2e
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_ENGINE_BREAKS=$(or $(BREAKS),10) go test -count=1 -v -timeout 2h -run TestJobsSurviveContainerRuntimeRestart ./test/e2e
 
 e2e-client: programs ## generate a Python client from the OpenAPI document and run a job with it; installs the generator from PyPI
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_CLIENT=1 go test -count=1 -v -run TestGeneratedClient ./test/e2e
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_CLIENT=1 go test -count=1 -v -run TestGeneratedOpenAPIClientRunsJob ./test/e2e
 
 e2e-requests: programs ## send generated valid and invalid requests to the HTTP API for ten minutes (FOR=TIME)
-	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_REQUESTS=$(or $(FOR),10m) go test -count=1 -v -timeout 2h -run TestGeneratedRequests ./test/e2e
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_REQUESTS=$(or $(FOR),10m) go test -count=1 -v -timeout 2h -run TestFuzzedAPIRequestsCauseNoServerError ./test/e2e
 
 examples: build ## run the frameworks' unmodified example scripts in three cluster shapes each (FROM=DIR with clones, ONLY=a,b SHAPES=4x1 LOGS=DIR)
 	@go build -o $(BIN)/examples ./test/frameworks/examples && $(BIN)/examples -bin $(BIN) -from "$(FROM)" -only "$(ONLY)" -shapes "$(SHAPES)" -logs "$(LOGS)"

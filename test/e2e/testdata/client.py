@@ -1,4 +1,4 @@
-"""Submits a job by a client that was generated from the OpenAPI document, and waits for it. TestGeneratedClient runs it."""
+"""Submits a job by a client that was generated from the OpenAPI document, and waits for it. TestGeneratedOpenAPIClientRunsJob runs it."""
 
 import ssl
 import sys

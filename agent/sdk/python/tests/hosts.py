@@ -1,4 +1,4 @@
-"""One rank of TestHosts in sdk_test.go: four ranks on two hosts, with a real network between."""
+"""One rank of TestPythonCollectivesRunAcrossTwoHosts in sdk_test.go: four ranks on two hosts, with a real network between."""
 
 import os
 import signal

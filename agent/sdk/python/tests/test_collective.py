@@ -1,5 +1,5 @@
 """Collectives of real processes, by the hub of the llmos program. They need that program
-(LLMOS_PROGRAM) and numpy or torch; TestCollective in sdk_test.go runs them with all three."""
+(LLMOS_PROGRAM) and numpy or torch; TestPythonCollectivesRunAcrossLocalRanks in sdk_test.go runs them with all three."""
 
 from __future__ import annotations
 
