@@ -54,7 +54,8 @@ const labelsRemedy = "to see the labels of each node, run: llmos nodes"
 func (fc *freeCapacity) checkWhereFeasible(job *Job) (*freeCapacity, PendingReason) {
 	if part := findUnsatisfiableTerm(job.Where, fc.specs); part != nil {
 		return nil, PendingReason{Cause: CauseConstraint, Field: fieldWhere,
-			Text: fmt.Sprintf("no eligible nodes: the job requires nodes where %s%s", part, fc.describeLabelValues(part)), Remedy: labelsRemedy}
+			Text:   fmt.Sprintf("no eligible nodes: the job requires nodes where %s%s", part, fc.describeLabelValues(part)),
+			Remedy: strings.Join(part.remedies(), "; ")}
 	}
 	var some []Node
 	for i := range fc.specs {
@@ -64,7 +65,8 @@ func (fc *freeCapacity) checkWhereFeasible(job *Job) (*freeCapacity, PendingReas
 	}
 	if len(some) == 0 {
 		return nil, PendingReason{Cause: CauseConstraint, Field: fieldWhere,
-			Text: fmt.Sprintf("no eligible nodes: the job requires nodes where %s, but no single node meets all of these conditions", job.Where), Remedy: labelsRemedy}
+			Text:   fmt.Sprintf("no eligible nodes: the job requires nodes where %s, but no single node meets all of these conditions", job.Where),
+			Remedy: strings.Join(job.Where.remedies(), "; ")}
 	}
 	sub := newFreeCapacity(some, ScoreWeights{}, 0, modeRegistered)
 	reason := sub.checkResourcesFeasible(job)
@@ -130,8 +132,7 @@ func (fc *freeCapacity) domainWithMostCapacity(domains *topologyDomains, s *task
 }
 
 func (fc *freeCapacity) missingLabelReason(label, field, request string) PendingReason {
-	return PendingReason{Cause: CauseConstraint, Field: field, Text: fmt.Sprintf("%s, but no node has the label %s", request, label),
-		Remedy: "to see the labels of each node, run: llmos nodes"}
+	return PendingReason{Cause: CauseConstraint, Field: field, Text: fmt.Sprintf("%s, but no node has the label %s", request, label), Remedy: labelsRemedy}
 }
 
 // checkSpreadFeasible returns a reason if some role cannot be spread over the domains of

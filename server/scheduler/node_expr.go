@@ -13,6 +13,7 @@ type NodeExpr struct {
 	Not         *NodeExpr
 	Match       *LabelMatch
 	Description string
+	Remedy      string // what to do if no node satisfies a condition that has a Description
 }
 
 // LabelMatch matches a node whose label Key has one of Values. If Values is empty, the label only
@@ -53,6 +54,25 @@ func (e *NodeExpr) String() string {
 		return fmt.Sprintf("%s is %s", e.Match.Key, strings.Join(e.Match.Values, " or "))
 	}
 	return "any node"
+}
+
+// remedies returns the distinct remedies for the conjuncts of e. A conjunct without its own remedy
+// comes from the job's placement, and tests labels that the user can list.
+func (e *NodeExpr) remedies() (all []string) {
+	if e.Remedy != "" {
+		return []string{e.Remedy}
+	}
+	if len(e.All) == 0 {
+		return []string{labelsRemedy}
+	}
+	for i := range e.All {
+		for _, remedy := range e.All[i].remedies() {
+			if !slices.Contains(all, remedy) {
+				all = append(all, remedy)
+			}
+		}
+	}
+	return all
 }
 
 // evaluateCondition returns the nodes that satisfy e. Results are cached by pointer and by text, so

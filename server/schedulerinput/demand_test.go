@@ -84,7 +84,7 @@ func TestJobFitsOnlyNodesThatAllowMountedPaths(t *testing.T) {
 			reason := scheduler.CheckFeasible(job, []scheduler.Node{{ID: n.Id, Name: n.Id, Labels: NodeLabels(n), CPU: 1}})
 			if reason.Cause == scheduler.CauseNone {
 				fits += " " + n.Id
-			} else if !strings.HasPrefix(reason.Text, "asks for nodes where tasks may mount "+source+"; no node is so") {
+			} else if reason.Text != "no eligible nodes: the job requires nodes where tasks are allowed to mount "+source {
 				t.Errorf("%s on %s: %s", source, n.Id, reason.Text)
 			}
 		}

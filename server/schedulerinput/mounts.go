@@ -36,10 +36,12 @@ func withHostRequirements(where *scheduler.NodeExpr, roles []*pb.RoleSpec) *sche
 	var all []scheduler.NodeExpr
 	for _, r := range roles {
 		if taskconventions.IsImageFile(r.GetImage()) {
-			all = append(all, scheduler.NodeExpr{Any: []scheduler.NodeExpr{{Match: &scheduler.LabelMatch{Key: labelRunsImageFiles}}}, Description: "Apptainer can run " + r.GetImage()})
+			all = append(all, scheduler.NodeExpr{Any: []scheduler.NodeExpr{{Match: &scheduler.LabelMatch{Key: labelRunsImageFiles}}}, Description: "Apptainer can run " + r.GetImage(),
+				Remedy: "use an image from a registry, or ask a cluster operator to install Apptainer on a node"})
 		}
 		for _, m := range r.GetMounts() {
-			all = append(all, scheduler.NodeExpr{Any: mountSourceMatchers(m.GetSource()), Description: "tasks are allowed to mount " + m.GetSource()})
+			all = append(all, scheduler.NodeExpr{Any: mountSourceMatchers(m.GetSource()), Description: "tasks are allowed to mount " + m.GetSource(),
+				Remedy: "correct or remove the mount, or ask a cluster operator to allow the directory with llmos agent --allow-mount"})
 		}
 	}
 	if len(all) == 0 {

@@ -18,15 +18,21 @@ const labelNoNetworkIsolation, labelNoContainerNetworkIsolation = "tasks reach e
 // labelIsolatesQueues marks nodes that can run the tasks of an isolated queue.
 const labelIsolatesQueues = "isolates queues"
 
+// These remedies apply when no node can enforce a queue's network policy or isolation.
+const (
+	agentRemedy     = "use another queue, or ask a cluster operator to add a node whose agent can enforce the queue's restrictions"
+	containerRemedy = "use another queue, run the job without an image, or ask a cluster operator to add a node that runs images with Apptainer"
+)
+
 // networkConstraints returns the node constraints needed to enforce a queue's network policy and
 // isolation for a job.
 func networkConstraints(rules state.QueueRules, spec *pb.JobSpec) (all []scheduler.NodeExpr) {
 	if rules.Isolated != "" {
 		all = append(all, scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelIsolatesQueues},
-			Description: "the agent can isolate queue " + rules.Isolated + " (see llmos agent --check)"})
+			Description: "the agent can isolate queue " + rules.Isolated + " (see llmos agent --check)", Remedy: agentRemedy})
 		if usesContainerRuntime(spec) {
 			all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoContainerNetworkIsolation}},
-				Description: "images run with Apptainer, because Docker and Podman cannot isolate queue " + rules.Isolated})
+				Description: "images run with Apptainer, because Docker and Podman cannot isolate queue " + rules.Isolated, Remedy: containerRemedy})
 		}
 	}
 	if rules.Network == pb.NetworkReach_NETWORK_REACH_ALL {
@@ -34,10 +40,10 @@ func networkConstraints(rules state.QueueRules, spec *pb.JobSpec) (all []schedul
 	}
 	rule := "the agent can enforce the network policy of queue " + rules.NetworkFrom
 	all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoNetworkIsolation}},
-		Description: rule + " (the agent must run as root, on Linux 4.18 or later)"})
+		Description: rule + " (the agent must run as root, on Linux 4.18 or later)", Remedy: agentRemedy})
 	if usesContainerRuntime(spec) {
 		all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelNoContainerNetworkIsolation}},
-			Description: rule + " in containers (only Apptainer supports this, not Docker or Podman)"})
+			Description: rule + " in containers (only Apptainer supports this, not Docker or Podman)", Remedy: containerRemedy})
 	}
 	return all
 }

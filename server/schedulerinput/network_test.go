@@ -30,16 +30,16 @@ func TestQueueNetworkPolicyIsInheritedAndEnforced(t *testing.T) {
 		waits        string
 	}{
 		{"vision", "", &pb.Node{BoundsNetwork: true}, ""},
-		{"vision", "", &pb.Node{}, "the agent can enforce the network policy of queue vision gives them (the agent must run as root, on Linux 4.18 or later)"},
-		{"vision/small", "", &pb.Node{}, "queue vision gives them"},
-		{"vision/web", "", &pb.Node{}, "queue vision gives them"},
+		{"vision", "", &pb.Node{}, "the agent can enforce the network policy of queue vision (the agent must run as root, on Linux 4.18 or later)"},
+		{"vision/small", "", &pb.Node{}, "the network policy of queue vision ("},
+		{"vision/web", "", &pb.Node{}, "the network policy of queue vision ("},
 		{"private/lab", "", &pb.Node{}, "the agent can isolate queue private"},
 		{"private/lab", "", &pb.Node{IsolatesQueues: true}, ""},
 		{"private", "python:3.12", &pb.Node{IsolatesQueues: true, BoundsNetwork: true, Engine: docker}, "Docker and Podman cannot isolate queue private"},
 		{"private", "python:3.12", &pb.Node{IsolatesQueues: true, BoundsNetwork: true, Engine: apptainer}, ""},
 		{"free", "", &pb.Node{}, ""},
 		{"vision", "", &pb.Node{BoundsNetwork: true, Engine: docker}, ""},
-		{"vision", "python:3.12", &pb.Node{BoundsNetwork: true, Engine: docker}, "not possible in containers of an engine"},
+		{"vision", "python:3.12", &pb.Node{BoundsNetwork: true, Engine: docker}, "in containers (only Apptainer supports this"},
 		{"vision", "python:3.12", &pb.Node{BoundsNetwork: true, Engine: apptainer}, ""},
 		{"free", "python:3.12", &pb.Node{Engine: docker}, ""},
 	} {

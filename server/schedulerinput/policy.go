@@ -23,7 +23,8 @@ func (e *PolicyEnforcer) ConstrainJob(st *state.State, job scheduler.Job, spec *
 	runAs := RunAsPolicyFor(st, table, table.Actor(job.User, limit), job.Queue)
 	all := append(networkConstraints(runAs.rules, spec), runAs.nodeConstraints(spec)...)
 	if name := spec.GetReservation(); name != "" && !access.CanUseReservation(runAs.user, job.Queue, st.Reservation(name)) {
-		all = append(all, unsatisfiable("the job is allowed to use reservation "+name+" (the reservation belongs to another queue)"))
+		all = append(all, unsatisfiable("the job is allowed to use reservation "+name+" (the reservation belongs to another queue)",
+			"resubmit the job to the reservation's queue, or without the reservation; to list the reservations, run: llmos reserve ls"))
 	}
 	if len(all) == 0 {
 		return job
@@ -36,8 +37,8 @@ func (e *PolicyEnforcer) ConstrainJob(st *state.State, job scheduler.Job, spec *
 }
 
 // unsatisfiable returns a constraint that no node meets, so that a job stays pending with a reason.
-func unsatisfiable(description string) scheduler.NodeExpr {
-	return scheduler.NodeExpr{Any: []scheduler.NodeExpr{{Match: &scheduler.LabelMatch{Key: "denied by policy"}}}, Description: description}
+func unsatisfiable(description, remedy string) scheduler.NodeExpr {
+	return scheduler.NodeExpr{Any: []scheduler.NodeExpr{{Match: &scheduler.LabelMatch{Key: "denied by policy"}}}, Description: description, Remedy: remedy}
 }
 
 // TaskPrivileges returns the privileges of a task on a node. A task is confined unless the job has

@@ -18,7 +18,8 @@ var (
 )
 
 func requireInbound(description string) *scheduler.NodeExpr {
-	return &scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelOutboundOnly}}, Description: description}
+	return &scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelOutboundOnly}}, Description: description,
+		Remedy: "ask a cluster operator to add a node that accepts inbound connections, or to allow inbound connections to an existing node"}
 }
 
 // WithReachabilityConstraints returns jobs with outbound-only nodes excluded for services and

@@ -26,7 +26,7 @@ func TestGangsAndServicesAvoidNonConnectableNodes(t *testing.T) {
 		{"a gang on one node", together, false, ""},
 		{"a gang, reached", gang, true, ""},
 		{"a service", service, false, "no eligible nodes: the job requires nodes where tasks accept inbound connections from gateways"},
-		{"a gang with a condition", condition, false, "asks for nodes where ranks on other nodes"},
+		{"a gang with a condition", condition, false, "no eligible nodes: the job requires nodes where tasks accept inbound connections from ranks on other nodes"},
 	} {
 		node := &pb.Node{Id: "n", Labels: map[string]string{"rack": "r1"}}
 		if !c.reach {

@@ -59,6 +59,18 @@ func (p RunAsPolicy) denialReason(account string) string {
 	return "the run_as list of queue " + p.rules.RunAsFrom + " does not include that account"
 }
 
+// denialHint describes how to change a job that requests a denied account.
+func (p RunAsPolicy) denialHint() string {
+	shared := slices.DeleteFunc(slices.Clone(p.rules.RunAs), func(account string) bool { return !p.allows(account) })
+	switch {
+	case p.rules.Account != "":
+		return "submit the job to this queue without a user"
+	case len(shared) == 0:
+		return "omit the user field; a cluster operator can add a shared account to the queue's run_as, and an administrator can set your own account with llmos user account"
+	}
+	return "omit the user field, or use " + strings.Join(shared, " or ")
+}
+
 // SetDefaultAccount sets the user of each role that names none to the queue's forced account, or
 // else to the user's own account. Without either, the tasks run as each node's default user.
 func (p RunAsPolicy) SetDefaultAccount(spec *pb.JobSpec) {
@@ -79,15 +91,8 @@ func (p RunAsPolicy) CheckRoles(spec *pb.JobSpec) error {
 		if p.allowsRole(r) {
 			continue
 		}
-		denied := fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the job is not allowed to run as %s: %s", describeAccount(r.User), p.denialReason(r.User)).At(fmt.Sprintf("roles[%d].user", i), 0)
-		shared := slices.DeleteFunc(slices.Clone(p.rules.RunAs), func(account string) bool { return !p.allows(account) })
-		switch {
-		case p.rules.Account != "":
-			return denied.Hint("submit the job to this queue without a user")
-		case len(shared) == 0:
-			return denied.Hint("omit the user field; a cluster operator can add a shared account to the queue's run_as, and an administrator can set your own account with llmos user account")
-		}
-		return denied.Hint("omit the user field, or use %s", strings.Join(shared, " or "))
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "the job is not allowed to run as %s: %s", describeAccount(r.User), p.denialReason(r.User)).
+			Hint("%s", p.denialHint()).At(fmt.Sprintf("roles[%d].user", i), 0)
 	}
 	return nil
 }
@@ -123,10 +128,12 @@ func (p RunAsPolicy) nodeConstraints(spec *pb.JobSpec) (all []scheduler.NodeExpr
 	for _, r := range spec.GetRoles() {
 		switch {
 		case !p.allowsRole(r):
-			all = append(all, unsatisfiable(fmt.Sprintf("tasks are allowed to run as %s (%s)", cmp.Or(r.User, describeAccount("")), p.denialReason(r.User))))
+			all = append(all, unsatisfiable(fmt.Sprintf("tasks are allowed to run as %s (%s)", cmp.Or(r.User, describeAccount("")), p.denialReason(r.User)),
+				"stop the job and resubmit it with an allowed account: "+p.denialHint()))
 		case r.User == "" && !p.allows(state.RootAccount):
 			all = append(all, scheduler.NodeExpr{Not: &scheduler.NodeExpr{Match: &scheduler.LabelMatch{Key: labelRunsAsRoot}},
-				Description: "the default task user is not root (running as root is not allowed: " + p.denialReason(state.RootAccount) + ")"})
+				Description: "the default task user is not root (running as root is not allowed: " + p.denialReason(state.RootAccount) + ")",
+				Remedy:      "resubmit the job with the user field set to an allowed account, or ask a cluster operator to set a default user other than root with llmos agent --user"})
 		}
 	}
 	return all

@@ -33,19 +33,19 @@ func TestRunAsAccountMustBeAllowedByAllAncestors(t *testing.T) {
 		{"vision", "train", "root", "", ""},
 		{"vision", "1000", "root", "", ""},
 		{"vision", "", "train", "", ""},
-		{"vision", "", "root", "", "the default task user is not root (running as root is not allowed: run_as of queue vision does not include that account"},
-		{"vision", "", "0", "", "tasks that name no user do not run as root"},
-		{"vision", "", "", "", "tasks that name no user do not run as root"}, // An older agent does not report its task user.
-		{"vision/small", "root", "train", `the job is not allowed to run as "root": run_as of queue vision does not list`, "tasks may run as root: run_as of queue vision"},
-		{"vision/small", "00", "train", `the job may not run as "00"`, "tasks may run as 00"},
+		{"vision", "", "root", "", "the default task user is not root (running as root is not allowed: the run_as list of queue vision does not include that account"},
+		{"vision", "", "0", "", "the default task user is not root"},
+		{"vision", "", "", "", "the default task user is not root"}, // An older agent does not report its task user.
+		{"vision/small", "root", "train", `the job is not allowed to run as "root": the run_as list of queue vision does not include`, "tasks are allowed to run as root (the run_as list of queue vision"},
+		{"vision/small", "00", "train", `the job is not allowed to run as "00"`, "tasks are allowed to run as 00"},
 		{"ops", "0", "train", "", ""},
 		{"ops", "", "root", "", ""},
 		{"vision/ops", "1000", "root", "", ""},
-		{"vision/ops", "0", "train", `may not run as "0"`, "tasks may run as 0"},
-		{"vision/ops", "", "root", "", "tasks that name no user do not run as root"},
+		{"vision/ops", "0", "train", `is not allowed to run as "0"`, "tasks are allowed to run as 0"},
+		{"vision/ops", "", "root", "", "the default task user is not root"},
 		{"forced", "svc", "root", "", ""},
 		{"forced", "", "train", "queue forced runs all tasks as svc", "queue forced runs all tasks as svc"},
-		{"vision/ops", "train", "root", `may not run as "train": run_as of queue vision/ops`, "tasks may run as train: run_as of queue vision/ops"},
+		{"vision/ops", "train", "root", `is not allowed to run as "train": the run_as list of queue vision/ops`, "tasks are allowed to run as train (the run_as list of queue vision/ops"},
 		{"free", "root", "root", "", ""},
 		{"free", "", "", "", ""},
 	} {
@@ -143,9 +143,9 @@ func TestExecCannotUseAccountDeniedToOwnJobs(t *testing.T) {
 	}{
 		{"free", "", "n-tasks", ""},
 		{"free", "", "n-root", `cannot access the task, because you are not allowed to use its Unix account "root": choosing a Unix account requires the cluster operator role`},
-		{"free", "0", "n-tasks", `the task runs as "0"`},
+		{"free", "0", "n-tasks", `not allowed to use its Unix account "0"`},
 		{"vision", "train", "n-root", ""},
-		{"vision", "deploy", "n-tasks", `cannot access the task, because you are not allowed to use its Unix account "deploy": run_as of queue vision does not include that account`},
+		{"vision", "deploy", "n-tasks", `cannot access the task, because you are not allowed to use its Unix account "deploy": the run_as list of queue vision does not include that account`},
 	} {
 		job := &pb.Job{Spec: &pb.JobSpec{Queue: c.queue, Roles: []*pb.RoleSpec{{Name: "worker", User: c.user}}}}
 		task := &pb.Task{Role: "worker", NodeId: c.node}
