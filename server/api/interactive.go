@@ -167,7 +167,7 @@ func findRunningTask(ctx context.Context, st *state.State, name string, rank int
 	}
 	if state.IsParentJob(job) {
 		return nil, true, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is a job array, cron job or service, and has no tasks of its own", job.Id).
-			Hint("specify an array job, run or replica, such as %s_0", job.Id)
+			Hint("%s", runningChildHint(st, job))
 	}
 	worldSize := int32(0)
 	for t := range st.JobTasks(job.Id, job.Epoch) {

@@ -14,7 +14,6 @@ import (
 	"llmos/proto/ctxtime"
 	"llmos/proto/fault"
 	"llmos/proto/humanize"
-	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobreport"
 )
@@ -112,7 +111,7 @@ func (s *clusterService) resolveLogRequest(ctx context.Context, now *state.State
 	}
 	if state.IsParentJob(job) {
 		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "%s is a job array, cron job or service, and has no log of its own", job.Id).
-			Hint("to see the log of its first child job, run: llmos logs %s_%d", job.Id, indices.Of(job.Spec.GetArray()).Min())
+			Hint("%s", childLogHint(st, job))
 	}
 	return b, job, validateLogsRequest(req, job)
 }

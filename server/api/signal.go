@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"llmos/fsm/access"
+	"llmos/fsm/state"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -77,7 +78,7 @@ func signalJobRanks(ctx context.Context, c Backend, req *pb.SignalJobRequest) (*
 	}
 	all.Wait()
 	slices.SortFunc(resp.Ranks, func(a, b *pb.SignalledRank) int { return int(a.Rank - b.Rank) })
-	return resp, undeliveredSignalError(resp, req)
+	return resp, undeliveredSignalError(st, job, resp, req)
 }
 
 func signalTask(ctx context.Context, c Backend, node *pb.Node, req *pb.SignalTaskRequest) (processes int32, err error) {
@@ -95,7 +96,7 @@ func signalTask(ctx context.Context, c Backend, node *pb.Node, req *pb.SignalTas
 }
 
 // undeliveredSignalError explains why no rank received the signal. It returns nil if any rank did.
-func undeliveredSignalError(resp *pb.SignalJobResponse, req *pb.SignalJobRequest) error {
+func undeliveredSignalError(st *state.State, job *pb.Job, resp *pb.SignalJobResponse, req *pb.SignalJobRequest) error {
 	if slices.ContainsFunc(resp.Ranks, func(r *pb.SignalledRank) bool { return r.Processes > 0 }) {
 		return nil
 	}
@@ -104,7 +105,11 @@ func undeliveredSignalError(resp *pb.SignalJobResponse, req *pb.SignalJobRequest
 		if req.Rank != nil {
 			which = fmt.Sprintf("rank %d of job %s", *req.Rank, resp.JobId)
 		}
-		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the signal was not delivered: %s has no running task", which).Hint("check the job's state with llmos ps %s; to signal an array job, add its index, such as %s_0", resp.JobId, resp.JobId)
+		hint := "to see the job's state, run: llmos ps " + job.Id
+		if state.IsParentJob(job) {
+			hint = runningChildHint(st, job)
+		}
+		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the signal was not delivered: %s has no running task", which).Hint("%s", hint)
 	}
 	return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the signal was not delivered to job %s: rank %d: %s", resp.JobId, resp.Ranks[0].Rank, resp.Ranks[0].Problem).
 		Hint("an unhandled signal terminates the process; to send the signal anyway, add --force")
