@@ -1,0 +1,32 @@
+package api
+
+import (
+	"maps"
+	"slices"
+	"testing"
+
+	"llmos/proto/limits"
+	pb "llmos/proto/llmos/v1"
+)
+
+func TestListPeopleResolvesUserIDsToNames(t *testing.T) {
+	c := newTeams(t)
+	// User rita is a member of queue red, and user bea is a member of queue blue.
+	bea := c.mustSubmit("bea", teamJob("train", "blue")).User
+	lookUp := func(ids ...string) (*pb.ListPeopleResponse, error) {
+		return c.access("rita").ListPeople(c.ctx, &pb.ListPeopleRequest{NameIds: ids})
+	}
+	want := map[string]string{bea: "bea"}
+	for name, ids := range map[string][]string{
+		"one ID":             {bea},
+		"with an unknown ID": {bea, "u-unknown"},
+		"at the limit":       slices.Repeat([]string{bea}, limits.NameLookups),
+	} {
+		resp, err := lookUp(ids...)
+		if err != nil || !maps.Equal(resp.Names, want) || len(resp.People) != 0 {
+			t.Errorf("%s: got %v, %v; want the names %v and no people", name, resp, err, want)
+		}
+	}
+	_, err := lookUp(slices.Repeat([]string{bea}, limits.NameLookups+1)...)
+	c.wantError(err, invalid, "name_ids: the request has 1001 user IDs; the limit is 1000")
+}
