@@ -66,7 +66,7 @@ func TestOpenDataDirRejectsUnusableDirectories(t *testing.T) {
 				t.Fatal(err)
 			}
 			return cfg
-		}, "no identity.json"},
+		}, "identity.json is missing"},
 		{"another cluster's", func(t *testing.T) Config {
 			cfg, other := bootstrapped(t), bootstrapped(t)
 			h, err := openDataDir(context.Background(), other)
@@ -80,7 +80,7 @@ func TestOpenDataDirRejectsUnusableDirectories(t *testing.T) {
 			}
 			cfg.Bootstrap, cfg.Token = false, token.String()
 			return cfg
-		}, "and the token to cluster"},
+		}, "but the join token is for cluster"},
 		{"a file", func(t *testing.T) Config {
 			path := filepath.Join(t.TempDir(), "file")
 			if err := os.WriteFile(path, nil, 0o600); err != nil {
@@ -101,7 +101,7 @@ func TestOpenDataDirRejectsUnusableDirectories(t *testing.T) {
 			}
 			write(t, cfg, datadir.IdentityFile, string(id))
 			return cfg
-		}, "its certificate is of"},
+		}, "its certificate is for"},
 	} {
 		t.Run(row.name, func(t *testing.T) {
 			h, err := openDataDir(context.Background(), row.prepare(t))
@@ -141,7 +141,7 @@ func TestDataDirIsLockedAgainstSecondServer(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := openDataDir(context.Background(), cfg); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT || !strings.Contains(err.Error(), "another llmos is running on data directory") {
+	if _, err := openDataDir(context.Background(), cfg); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT || !strings.Contains(err.Error(), "another llmos process is using data directory") {
 		t.Errorf("the second: %v", err)
 	}
 	first := h.id

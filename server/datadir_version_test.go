@@ -70,7 +70,7 @@ func TestDataDirOfNewerReleaseIsRejectedUnmodified(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = openDataDir(context.Background(), cfg)
-	want := "the state in data directory " + cfg.DataDir + " has version 99, and this llmos knows up to 7; nothing was changed (hint: use llmos 1.5 or later)"
+	want := "data directory " + cfg.DataDir + " has state version 99, but this llmos binary supports only versions up to 7; nothing was changed (hint: use llmos 1.5 or later)"
 	if err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}

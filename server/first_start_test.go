@@ -87,7 +87,7 @@ func TestOpenDataDirErrorNamesMissingFile(t *testing.T) {
 		}
 		_, err := openDataDir(context.Background(), cfg)
 		f := fault.From(err)
-		if err == nil || !strings.Contains(f.Error(), name) || !strings.Contains(f.Fault.Hint, "join again") {
+		if err == nil || !strings.Contains(f.Error(), name) || !strings.Contains(f.Fault.Hint, "join the cluster again") {
 			t.Errorf("without %s: %q, hint %q", name, f.Error(), f.Fault.Hint)
 		}
 	}

@@ -18,7 +18,7 @@ func TestRaftTransportVerifiesPeerServerID(t *testing.T) {
 	ask := &raft.RequestVoteRequest{RPCHeader: raft.RPCHeader{ProtocolVersion: 3, ID: []byte(s.ServerID()), Addr: []byte(s.addr)},
 		Term: 1, LeadershipTransfer: true}
 	err := s.raft.Transport.RequestVote("s-000000000001", raft.ServerAddress(s.addr), ask, &resp)
-	if err == nil || !strings.Contains(err.Error(), "want member s-000000000001") {
+	if err == nil || !strings.Contains(err.Error(), "expected member s-000000000001") {
 		t.Fatalf("another server answered in its place: %+v, %v", resp, err)
 	}
 	if err := s.raft.Transport.RequestVote("s-000000000002", raft.ServerAddress(s.addr), ask, &resp); err == nil {

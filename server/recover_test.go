@@ -21,7 +21,7 @@ func TestRecoveredClusterWorksAfterIndexJump(t *testing.T) {
 		t.Fatal(err)
 	}
 	was := s.LocalState().Index()
-	if _, err := OpenOffline(s.cfg.DataDir); err == nil || !strings.Contains(err.Error(), "another llmos is running") {
+	if _, err := OpenOffline(s.cfg.DataDir); err == nil || !strings.Contains(err.Error(), "another llmos process is using") {
 		t.Errorf("a running server was opened: %v", err)
 	}
 	if err := s.Close(); err != nil {

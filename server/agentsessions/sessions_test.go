@@ -119,7 +119,7 @@ func (s *Session) awaited() bool {
 func TestAgentWithoutSessionIsCheckedAgainstNodeRecord(t *testing.T) {
 	first := AgentLocation{Host: "h1", Addr: "10.0.0.1:7301", BootID: "b1", DataDirID: "f1"}
 	with := func(change func(*AgentLocation)) AgentLocation { p := first; change(&p); return p }
-	const waits, ready, given = "node gpu-1 was last heard from host h1 (10.0.0.1:7301)", 0, 2
+	const waits, ready, given = "node gpu-1 last connected from host h1 (10.0.0.1:7301)", 0, 2
 	for _, c := range []struct {
 		what string
 		next AgentLocation

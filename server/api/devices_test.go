@@ -48,8 +48,8 @@ func TestDivideGPUAndRepairNodeAreForwardedToAgent(t *testing.T) {
 		{"7", "divide g-whole 1g.10gb", "", []string{"1g.10gb"}},
 		{"m-2", "divide g-whole 1g.10gb", "", []string{"1g.10gb"}},
 		{"0", "divide " + first + " ", "a task holds it", nil},
-		{"9", "", `device_id: node gpu-1 has no device "9" (hint: llmos devices gpu-1 lists them)`, []string{"1g.10gb"}},
-		{"0", "", `profiles: "" is not a MIG profile (hint: use a profile such as 1g.10gb)`, []string{""}},
+		{"9", "", `device_id: node gpu-1 has no device "9" (hint: to list the devices, run: llmos devices gpu-1)`, []string{"1g.10gb"}},
+		{"0", "", `profiles: invalid MIG profile "" (hint: use a profile such as 1g.10gb)`, []string{""}},
 	} {
 		agent.asked = ""
 		resp, err := c.DivideGPU(ctx, &pb.DivideGPURequest{NodeId: "gpu-1", DeviceId: x.gpu, Profiles: x.profiles})
@@ -73,7 +73,7 @@ func TestDivideGPUAndRepairNodeAreForwardedToAgent(t *testing.T) {
 		t.Errorf("%v, %v", nodes, err)
 	}
 	agent.stop()
-	if _, err := c.RepairNode(ctx, &pb.RepairNodeRequest{NodeId: "n-a"}); err == nil || !strings.Contains(fault.From(err).Error(), "node gpu-1 ("+agent.addr+") does not answer") {
+	if _, err := c.RepairNode(ctx, &pb.RepairNodeRequest{NodeId: "n-a"}); err == nil || !strings.Contains(fault.From(err).Error(), "node gpu-1 ("+agent.addr+") did not respond") {
 		t.Errorf("%v", err)
 	}
 }

@@ -34,7 +34,7 @@ func (s *clusterService) ExplainJob(ctx context.Context, req *pb.ExplainJobReque
 	} else if why := s.serviceExplanation(job); why != nil {
 		x.Reason, x.Remedy, x.Details, x.ExpectedStartMs = why.Reason, why.Remedy, why.Details, why.ExpectedStartMs
 	} else if job.Spec.GetArray() != nil {
-		jobreport.ExplainArray(st, job, jobreport.AllArrayTasks(s.b.Archive(), st, job.Id), s.pendingExplanation, x)
+		jobreport.ExplainArray(st, job, jobreport.AllArrayTasks(s.b.Archive(), st, job.Id), s.explainPendingArrayJob, x)
 	} else if state.IsParentJob(job) {
 		s.explainParentJob(job, x)
 	} else {
@@ -64,6 +64,13 @@ func fillPendingExplanation(why, x *pb.Explanation) {
 	}
 	x.Reason, x.Remedy, x.Details = why.Reason, why.Remedy, why.Details
 	x.ExpectedStartMs, x.WouldStart, x.Position = why.ExpectedStartMs, why.WouldStart, why.Position
+}
+
+// explainPendingArrayJob is like pendingExplanation, but the reason is never empty.
+func (s *clusterService) explainPendingArrayJob(job *pb.Job) *pb.Explanation {
+	x := &pb.Explanation{}
+	fillPendingExplanation(s.pendingExplanation(job), x)
+	return x
 }
 
 // pendingExplanation returns the reason why a job is pending: the job's unfinished dependencies if

@@ -32,16 +32,16 @@ func TestSubmitDistinguishesGPUsFromTPUsAndMIGSlices(t *testing.T) {
 		words string // expected error text; empty if the job is accepted
 	}{
 		{"a GPU of TPUs", tpu, &pb.Resources{Gpus: 1},
-			"roles[0].resources: asks 1 GPU, but all matching devices are TPUs (hint: to use the TPUs, list only TPU models in gpu_model; otherwise, add a node with GPUs)"},
+			"roles[0].resources: the task needs 1 GPU, but all matching devices are TPUs (hint: to use the TPUs, list only TPU models in gpu_model; otherwise, add a node with GPUs)"},
 		{"a GPU or a TPU of TPUs", tpu, &pb.Resources{Gpus: 1, GpuModels: []string{"L4-24GB", "TPU-v5e-16GB"}},
-			"roles[0].resources: asks 1 L4-24GB or TPU-v5e-16GB GPU, but all matching devices are TPUs (hint: to use the TPUs, list only TPU models in gpu_model; otherwise, add a node with GPUs)"},
+			"roles[0].resources: the task needs 1 L4-24GB or TPU-v5e-16GB GPU, but all matching devices are TPUs (hint: to use the TPUs, list only TPU models in gpu_model; otherwise, add a node with GPUs)"},
 		{"a TPU", tpu, &pb.Resources{Gpus: 4, GpuModel: "TPU-v5e-16GB"}, ""},
 		{"too many TPUs", tpu, &pb.Resources{Gpus: 8, GpuModel: "TPU-v5e-16GB"},
-			"roles[0].resources: asks 8 TPU-v5e-16GB GPUs, but the largest node has 4 (4 in the whole cluster) (hint: ask for at most 4 a task, and spread the work over more tasks)"},
+			"roles[0].resources: the task needs 8 TPU-v5e-16GB GPUs, but the largest node has 4 (4 in the whole cluster) (hint: request at most 4 GPUs per task and split the work across more tasks)"},
 		{"another model than the TPUs'", tpu, &pb.Resources{Gpus: 1, GpuModel: "L4-24GB"},
-			"roles[0].resources: asks 1 L4-24GB GPU, but no node has that model; the cluster has 4 TPU-v5e-16GB (hint: request an available model, or omit gpu_model; to list the models, run: llmos nodes)"},
+			"roles[0].resources: the task needs 1 L4-24GB GPU, but no node has that model; the cluster has 4 TPU-v5e-16GB (hint: request an available model, or omit gpu_model; to list the models, run: llmos nodes)"},
 		{"a GPU of slices", slice, &pb.Resources{Gpus: 1},
-			"roles[0].resources: asks 1 GPU, but all matching GPUs are partitioned into MIG instances (hint: request a MIG instance with resources.mig, or add a node with whole GPUs; to list the profiles, run: llmos nodes)"},
+			"roles[0].resources: the task needs 1 GPU, but all matching GPUs are partitioned into MIG instances (hint: request a MIG instance with resources.mig, or add a node with whole GPUs; to list the profiles, run: llmos nodes)"},
 		{"a slice", slice, &pb.Resources{Gpus: 1, MigProfile: "1g.10gb"}, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {

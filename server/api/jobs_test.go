@@ -47,12 +47,12 @@ func TestSubmitRejectsJobThatCanNeverRun(t *testing.T) {
 		kind  pb.ErrorKind
 		words string
 	}{
-		{"16 GPUs", &pb.SubmitJobRequest{Spec: ask("x", 16)}, kindNoCapacity, "asks 16 GPUs, but the largest node has 8 (24 in the whole cluster)"},
-		{"9 CPUs", &pb.SubmitJobRequest{Spec: both}, kindNoCapacity, "asks 9 CPUs, but the largest node has 8 CPUs (24 in the whole cluster)"},
+		{"16 GPUs", &pb.SubmitJobRequest{Spec: ask("x", 16)}, kindNoCapacity, "the task needs 16 GPUs, but the largest node has 8 (24 in the whole cluster)"},
+		{"9 CPUs", &pb.SubmitJobRequest{Spec: both}, kindNoCapacity, "the task needs 9 CPUs, but the largest node has 8 CPUs (24 CPUs in the whole cluster)"},
 		{"a model that is not there", &pb.SubmitJobRequest{Spec: model}, kindNoCapacity, "no node has that model"},
 		{"no job", &pb.SubmitJobRequest{}, kindInvalid, "spec"},
 		{"no roles", &pb.SubmitJobRequest{Spec: &pb.JobSpec{Name: "x"}}, kindInvalid, "role"},
-		{"a long spec", &pb.SubmitJobRequest{Spec: long}, kindLimit, "the most is 786432"},
+		{"a long spec", &pb.SubmitJobRequest{Spec: long}, kindLimit, "the limit is 786432"},
 		{"many tasks", &pb.SubmitJobRequest{Spec: simpleSpec("x", limits.Tasks+1)}, kindInvalid, "the job has 4097 tasks; the limit is 4096"},
 		{"a long key", &pb.SubmitJobRequest{Spec: simpleSpec("x", 1), RequestId: strings.Repeat("k", 200)}, kindLimit, "request_id"},
 	} {
@@ -165,13 +165,13 @@ func TestExplainDescribesEachJobState(t *testing.T) {
 			t.Errorf("%s: details %q, want %q", stage, x.Details, detail)
 		}
 	}
-	explain("at once", pb.JobState_JOB_STATE_PENDING, "not looked", "")
+	explain("at once", pb.JobState_JOB_STATE_PENDING, "has not evaluated the job", "")
 	r.say("all CPUs are taken")
 	explain("waiting", pb.JobState_JOB_STATE_PENDING, "all CPUs are taken", "")
 	r.place(id, node)
 	explain("placed", pb.JobState_JOB_STATE_RUNNING, "", "")
-	r.say("", &pb.Progress{Rank: 1, Warning: "waits for registry r.example, which does not answer"})
-	explain("not yet ready", pb.JobState_JOB_STATE_RUNNING, "; rank 1 waits for registry r.example, which does not answer", "")
+	r.say("", &pb.Progress{Rank: 1, Warning: "waiting for registry r.example, which is unreachable"})
+	explain("not yet ready", pb.JobState_JOB_STATE_RUNNING, "; rank 1: waiting for registry r.example, which is unreachable", "")
 	r.say("all CPUs are taken")
 	r.report(id, node, 0, taskRunning, 0)
 	r.report(id, node, 0, taskFailed, 3)
@@ -247,8 +247,8 @@ func TestSubmitJobsValidatesBatchAndKeepsOrder(t *testing.T) {
 		{jobs("a", "c"), "a-1 c-1"}, // Job a was already submitted.
 		{jobs("d", ""), "jobs[1].name: "},
 		{jobs("e", "after-nobody", "f"), `e-1 (after[0].job: there is no job "nobody" to wait for) f-1`},
-		{jobs(), "jobs: the request has 0 jobs"},
-		{jobs(slices.Repeat([]string{"x"}, maxJobsPerSubmit+1)...), "jobs: the request has 257 jobs"},
+		{jobs(), "jobs: the request contains 0 jobs"},
+		{jobs(slices.Repeat([]string{"x"}, maxJobsPerSubmit+1)...), "jobs: the request contains 257 jobs"},
 	} {
 		resp, err := api.SubmitJobs(testContext(t), c.req)
 		var got []string

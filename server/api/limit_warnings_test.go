@@ -32,9 +32,9 @@ func TestLimitWarningsNameNodesThatCannotEnforceLimit(t *testing.T) {
 		want      []string
 	}{
 		{"no limit", &pb.Resources{CpuMilli: 1000}, "", nil},
-		{"memory", &pb.Resources{MemoryBytes: 4 << 30}, "", []string{"role w: its memory limit of 4 GiB is not held on free, whose agent"}},
-		{"little memory", &pb.Resources{MemoryBytes: 1 << 29}, "", []string{"role w: its memory limit of 512 MiB is not held on free, small, whose agent"}},
-		{"processes", &pb.Resources{Pids: 64}, "", []string{"role w: its limit of 64 processes and threads is not held on free, whose agent"}},
+		{"memory", &pb.Resources{MemoryBytes: 4 << 30}, "", []string{"role w: the memory limit of 4 GiB is not enforced on free, because the agent"}},
+		{"little memory", &pb.Resources{MemoryBytes: 1 << 29}, "", []string{"role w: the memory limit of 512 MiB is not enforced on free, small, because the agent"}},
+		{"processes", &pb.Resources{Pids: 64}, "", []string{"role w: the limit of 64 processes and threads is not enforced on free, because the agent"}},
 		{"another node", &pb.Resources{MemoryBytes: 4 << 30, Pids: 64}, "held", nil},
 	} {
 		spec := &pb.JobSpec{Roles: []*pb.RoleSpec{{Name: "w", Count: 2, Resources: c.resources}}}

@@ -12,10 +12,10 @@ func TestTruncatedLogReportsMissingBytes(t *testing.T) {
 		name, kept, shown, missing string
 		asked                      int64
 	}{
-		{name: "the beginning is gone", kept: "ep 41\nstep 42\n", shown: "step 42\n", missing: "106 bytes that rank 3 "},
-		{name: "the last line is all there is", kept: "ep 41\n", shown: "ep 41\n", missing: "100 bytes "},
-		{name: "a line without an end", kept: "\r97 %\r98 %", shown: "\r97 %\r98 %", missing: "100 bytes "},
-		{name: "a reader that fell behind needs the end of its line", asked: 60, kept: "ep 41\nstep 42\n", shown: "ep 41\nstep 42\n", missing: "40 bytes "},
+		{name: "the beginning is gone", kept: "ep 41\nstep 42\n", shown: "step 42\n", missing: "106 earlier bytes of output from rank 3 "},
+		{name: "the last line is all there is", kept: "ep 41\n", shown: "ep 41\n", missing: "100 earlier bytes "},
+		{name: "a line without an end", kept: "\r97 %\r98 %", shown: "\r97 %\r98 %", missing: "100 earlier bytes "},
+		{name: "a reader that fell behind needs the end of its line", asked: 60, kept: "ep 41\nstep 42\n", shown: "ep 41\nstep 42\n", missing: "40 earlier bytes "},
 	} {
 		chunk := &pb.LogChunk{Rank: 3, Offset: 100, Data: []byte(c.kept)}
 		note := truncationNotice(chunk, c.asked)

@@ -44,12 +44,12 @@ func TestLoginReportsUnreachableOIDCProvider(t *testing.T) {
 	if err != nil || resp.Name != "carol" || len(resp.Roles) != 1 {
 		t.Fatalf("logged in as %v, %v", resp, err)
 	}
-	if _, err := cluster.Login(testContext(t), &pb.LoginRequest{IdToken: token, CsrDer: []byte("junk")}); err == nil || !strings.Contains(err.Error(), "the certificate request cannot be used") {
+	if _, err := cluster.Login(testContext(t), &pb.LoginRequest{IdToken: token, CsrDer: []byte("junk")}); err == nil || !strings.Contains(err.Error(), "invalid certificate signing request") {
 		t.Errorf("without a request: %v", err)
 	}
 	p.Close()
 	index := server.LocalState().Index()
-	want := "server s-000000000001 cannot verify your login with the identity provider: the identity provider at " + p.URL + " cannot be asked"
+	want := "server s-000000000001 cannot verify your login with the identity provider: cannot reach the identity provider at " + p.URL
 	if _, err := cluster.Login(testContext(t), &pb.LoginRequest{IdToken: token, CsrDer: csr}); err == nil || !strings.Contains(err.Error(), want) {
 		t.Errorf("said %v, want %s", err, want)
 	}

@@ -176,7 +176,7 @@ func TestReadLogsFallsBackToReplicas(t *testing.T) {
 	if err := <-last.done; err != nil || last.text[task] != "two\nthree\n" {
 		t.Errorf("without a leader: %q, %v", last.text, err)
 	}
-	if len(last.notes) != 1 || !strings.Contains(last.notes[0], "rank 0 was read from a copy") {
+	if len(last.notes) != 1 || !strings.Contains(last.notes[0], "rank 0 was read from a replica") {
 		t.Errorf("it says %q", last.notes)
 	}
 }
@@ -254,7 +254,7 @@ func TestReadLogsReportsRanksOnDeadNode(t *testing.T) {
 		tr := r.read(c, &pb.ReadLogsRequest{JobId: "two", Rank: allRanks, Follow: follow})
 		err := <-tr.done
 		wantKind(t, "a dead node", err, kindNotFound)
-		if words := fault.From(err).Error(); !strings.Contains(words, "rank 0") || !strings.Contains(words, "node b") || !strings.Contains(words, "does not answer") {
+		if words := fault.From(err).Error(); !strings.Contains(words, "rank 0") || !strings.Contains(words, "node b") || !strings.Contains(words, "is unreachable") {
 			t.Errorf("follow %v: the fault says %q", follow, words)
 		}
 		if tr.text[taskID(two, 1, 1)] != "alive\n" {

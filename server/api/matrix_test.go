@@ -149,7 +149,7 @@ func keyAbout(job, caller string) string { return "key-" + job + "-by-" + caller
 // notThere reports whether err is a not-found error for one of the names.
 func notThere(err error, names ...string) bool {
 	return err != nil && slices.ContainsFunc(names, func(name string) bool {
-		return slices.ContainsFunc([]string{"job", "artifact", "access key"}, func(kind string) bool {
+		return slices.ContainsFunc([]string{"job", "artifact", "API key"}, func(kind string) bool {
 			return strings.Contains(err.Error(), fmt.Sprintf("there is no %s %q", kind, name))
 		})
 	})

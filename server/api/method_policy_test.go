@@ -33,7 +33,7 @@ func TestEveryRPCHasAccessPolicy(t *testing.T) {
 	left := maps.Clone(methodPolicies)
 	forEachRPCMethod(func(full string, _ protoreflect.MethodDescriptor) {
 		if _, ok := methodPolicies[full]; !ok {
-			t.Errorf("%s has no rule: add it to the table in access.go", full)
+			t.Errorf("%s has no rule: add it to the table in method_policy.go", full)
 		}
 		delete(left, full)
 	})

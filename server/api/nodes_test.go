@@ -37,7 +37,7 @@ func TestNodeAndClusterEventsAreReturnedOnRequest(t *testing.T) {
 		t.Errorf("the list of all nodes is %v, %v", all, err)
 	}
 	_, err = api.ListNodes(testContext(t), &pb.ListNodesRequest{Node: "c"})
-	const want = `there is no node "c" (hint: llmos nodes lists them)`
+	const want = `there is no node "c" (hint: to list the nodes, run: llmos nodes)`
 	if err == nil || fault.From(err).Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}

@@ -35,12 +35,12 @@ func TestSubmitRejectsUnsatisfiablePlacement(t *testing.T) {
 		field string
 		words string
 	}{
-		{"rack", 0, &pb.PlacementSpec{Where: match("rack", "r7")}, "placement.where", "no eligible nodes: the job requires nodes where rack is r7, and none has a label rack"},
+		{"rack", 0, &pb.PlacementSpec{Where: match("rack", "r7")}, "placement.where", "no eligible nodes: the job requires nodes where rack is r7; no node has the label rack"},
 		{"none", 0, &pb.PlacementSpec{Where: both(match("node", "a"), match("node", "b"))}, "placement.where",
 			"no eligible nodes: the job requires nodes where node is a and node is b, but no single node meets all of these conditions"},
-		{"small", 8, &pb.PlacementSpec{Where: not(match("node", "a"))}, "placement.where", "asks 8 GPUs, but the largest node has 2 (2 in the whole cluster) (of 1 node where not (node is a))"},
-		{"row", 0, &pb.PlacementSpec{Within: "row"}, "placement.within", "requires all tasks within one row; no node has a label row"},
-		{"over", 0, &pb.PlacementSpec{Spread: "row"}, "placement.spread", "asks to be spread over row; no node has a label row"},
+		{"small", 8, &pb.PlacementSpec{Where: not(match("node", "a"))}, "placement.where", "needs 8 GPUs, but the largest node has 2 (2 in the whole cluster) (counting only the 1 node where not (node is a))"},
+		{"row", 0, &pb.PlacementSpec{Within: "row"}, "placement.within", "requires all tasks within one row, but no node has the label row"},
+		{"over", 0, &pb.PlacementSpec{Spread: "row"}, "placement.spread", "requires tasks to be spread by row, but no node has the label row"},
 		{"fine", 8, &pb.PlacementSpec{Where: match("gpu_model", "H100-80GB"), Within: "node"}, "", ""},
 	} {
 		err := submit(c.name, c.gpus, c.place)

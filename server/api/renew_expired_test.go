@@ -69,14 +69,14 @@ func TestExpiredCertRenewalRequiresAgentKeySignature(t *testing.T) {
 		want string // substring of the expected error; empty if the request is accepted
 	}{
 		"an agent's":               {cond, ""},
-		"a person's":               {request(authority, user, nil), "only an agent's"},
-		"a server's":               {request(authority, server, nil), "only an agent's"},
+		"a person's":               {request(authority, user, nil), "only agent certificates"},
+		"a server's":               {request(authority, server, nil), "only agent certificates"},
 		"another cluster's":        {request(newCA(t, "c-other"), agent, nil), "did not issue"},
 		"a forged authority's":     {request(newCA(t, "c-1"), agent, nil), "did not issue"},
 		"with another key":         {request(authority, agent, member(t, authority, agent, past)), "not signed with the key"},
 		"without a certificate":    {&pb.RenewLapsedRequest{CsrDer: cond.CsrDer}, "parse the expired certificate"},
-		"without a request":        {&pb.RenewLapsedRequest{CertificateDer: cond.CertificateDer}, "cannot be used"},
-		"with more than any needs": {&pb.RenewLapsedRequest{CsrDer: make([]byte, 1<<20)}, "at most"},
+		"without a request":        {&pb.RenewLapsedRequest{CertificateDer: cond.CertificateDer}, "invalid certificate signing request"},
+		"with more than any needs": {&pb.RenewLapsedRequest{CsrDer: make([]byte, 1<<20)}, "the limit is 16384"},
 	} {
 		id, key, err := verifyExpiredCertRequest(authority.CertificateDER(), c.req)
 		switch {

@@ -43,7 +43,7 @@ func TestJobReportCountsStepsRepeatedAfterFailure(t *testing.T) {
 	if resp.HeldMs > 0 && (share < 0.999 || share > 1.001) {
 		t.Errorf("the shares are together %v", share)
 	}
-	if len(resp.Losses) != 1 || resp.Losses[0].Epoch != 1 || resp.Losses[0].Cause != "rank 1: exit 1" || resp.Losses[0].Node != testNode {
+	if len(resp.Losses) != 1 || resp.Losses[0].Epoch != 1 || resp.Losses[0].Cause != "rank 1 exited with code 1" || resp.Losses[0].Node != testNode {
 		t.Errorf("it lost %v", resp.Losses)
 	}
 }

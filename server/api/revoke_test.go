@@ -91,7 +91,7 @@ func TestNamedTokenIsReusableUntilExpiredOrRevoked(t *testing.T) {
 			t.Errorf("submit: %v", err)
 		}
 		_, err = api.DrainNode(ctx, &pb.DrainNodeRequest{NodeId: "n-1"})
-		if wantKind(t, "drain", err, pb.ErrorKind_ERROR_KIND_DENIED); !strings.Contains(err.Error(), "ci is not allowed to handle nodes: this requires the role operator in the whole cluster (hint: jane can give it") {
+		if wantKind(t, "drain", err, pb.ErrorKind_ERROR_KIND_DENIED); !strings.Contains(err.Error(), "ci is not allowed to manage nodes: this requires the role operator in the whole cluster (hint: ask jane to grant the role") {
 			t.Errorf("the denial says %v", err)
 		}
 	}

@@ -38,7 +38,7 @@ func TestSetQueuesBuildsTreeAndRejectsInvalidChanges(t *testing.T) {
 		says(t, action, err, kind, words)
 	}
 	a, ab := &pb.Queue{Name: "a", Weight: 2}, &pb.Queue{Name: "a/b", Parent: "a", Weight: 1}
-	set("nothing", kindInvalid, "changes no queue", nil)
+	set("nothing", kindInvalid, "contains no queue changes", nil)
 	set("no weight", kindInvalid, "queues[0].weight", nil, &pb.Queue{Name: "a"})
 	set("an orphan", kindNotFound, "does not exist", nil, ab)
 	set("a tree", 0, "", nil, a, ab, &pb.Queue{Name: "a-c", Weight: 1})
@@ -90,17 +90,17 @@ func TestReservationsAreValidatedListedAndRemoved(t *testing.T) {
 		{"", 0, span("later", func(x *pb.Reservation) { x.StartMs, x.EndMs = now+5*hour, now+6*hour })},
 		{"", 0, span("soon", func(x *pb.Reservation) { x.Nodes, x.NodeIds = 0, []string{"gpu-2", "n-000000000002"} })},
 		{"", 0, span("now", func(x *pb.Reservation) { x.StartMs = now - 1000 })},
-		{"has passed", kindInvalid, span("past", func(x *pb.Reservation) { x.StartMs = now - hour })},
+		{"is in the past", kindInvalid, span("past", func(x *pb.Reservation) { x.StartMs = now - hour })},
 		{"ends before it starts", kindInvalid, span("back", func(x *pb.Reservation) { x.EndMs = now })},
-		{"a reservation's name", kindInvalid, span("No!", func(*pb.Reservation) {})},
-		{"neither which nodes nor how many", kindInvalid, span("none", func(x *pb.Reservation) { x.Nodes = 0 })},
-		{"in more than one way", kindInvalid, span("both", func(x *pb.Reservation) { x.Gpus = 3 })},
+		{"invalid reservation name", kindInvalid, span("No!", func(*pb.Reservation) {})},
+		{"does not specify what to reserve", kindInvalid, span("none", func(x *pb.Reservation) { x.Nodes = 0 })},
+		{"combines node names, a node count or a GPU count", kindInvalid, span("both", func(x *pb.Reservation) { x.Gpus = 3 })},
 		{"the cluster has 2", kindNoCapacity, span("many", func(x *pb.Reservation) { x.Nodes = 3 })},
 		{"the cluster has 8", kindNoCapacity, span("gpus", func(x *pb.Reservation) { x.Nodes, x.Gpus = 0, 9 })},
 		{`there is no node "gpu-9"`, kindNotFound, span("where", func(x *pb.Reservation) { x.Nodes, x.NodeIds = 0, []string{"gpu-9"} })},
 		{`there is no queue "nlp"`, kindNotFound, span("queue", func(x *pb.Reservation) { x.Queue = "nlp" })},
 		{"reservation later already exists", kindConflict, span("later", func(*pb.Reservation) {})},
-		{"there is no reservation", kindInvalid, nil},
+		{"the reservation is missing", kindInvalid, nil},
 	} {
 		_, err := api.CreateReservation(testContext(t), &pb.CreateReservationRequest{Reservation: c.r})
 		says(t, c.r.GetName(), err, c.kind, c.words)
@@ -154,12 +154,12 @@ func TestSchedulerConfigRejectsConflictingUpdate(t *testing.T) {
 	mine.Order = "fifo"
 	theirs.MinRunMs = 5000
 	says(t, "mine", set(mine), 0, "")
-	says(t, "theirs, read before", set(theirs), kindConflict, "changed meanwhile")
+	says(t, "theirs, read before", set(theirs), kindConflict, "changed by another request")
 	if c := get(); c.Order != "fifo" || c.Backfill != "conservative" || c.MinRunMs != 0 {
 		t.Errorf("the policy is %v", c)
 	}
 	says(t, "no such word", set(&pb.SchedulerConfig{Order: "random"}), kindInvalid, "scheduler.order")
-	says(t, "none", set(nil), kindInvalid, "no policy")
+	says(t, "none", set(nil), kindInvalid, "the scheduler configuration is missing")
 }
 
 func TestDrainNodeDrainsAndUndrainsByName(t *testing.T) {
@@ -265,8 +265,8 @@ func TestExplainCoversArrayCronAndDependentJobs(t *testing.T) {
 	array := submit("sweep", func(s *pb.JobSpec) { s.Array = &pb.ArraySpec{Count: 3, Parallel: 2} })
 	submit("tick", func(s *pb.JobSpec) { s.Cron = &pb.CronSpec{Schedule: "0 3 * * *", TimeZone: "Europe/Berlin"} })
 	submit("last", func(s *pb.JobSpec) { s.After = []*pb.Dependency{{Job: "sweep"}} })
-	for job, want := range map[string]string{"sweep": "3 of its 3 copies have not ended", "tick": "0 3 * * * (Europe/Berlin)",
-		"last": "waits for " + array, "sweep_2": "not looked", array + "_0": "not looked"} {
+	for job, want := range map[string]string{"sweep": "3 of 3 array jobs are unfinished; 3 pending: the scheduler has not evaluated the job", "tick": "0 3 * * * (Europe/Berlin)",
+		"last": "waiting for " + array, "sweep_2": "has not evaluated the job", array + "_0": "has not evaluated the job"} {
 		x, err := api.ExplainJob(testContext(t), &pb.ExplainJobRequest{JobId: job})
 		if err != nil || !strings.Contains(x.GetReason(), want) {
 			t.Errorf("%s: %v, %v; want %q", job, x, err, want)

@@ -108,9 +108,9 @@ func TestSecretAccessFollowsQueueRoles(t *testing.T) {
 		{"u-ann", "/", "hf-token", value, "ann is not allowed to set secrets: this requires the role member in the whole cluster"},
 		{"u-eve", "vision", "hf-token", value, "eve is not allowed to set secrets: this requires the role member in queue vision"},
 		{"u-ann", "vision", "hf token", value, `invalid secret name "vision/hf token"`},
-		{"u-ann", "vision", "hf-token", "", "the value is empty"},
+		{"u-ann", "vision", "hf-token", "", "the secret's value is empty"},
 		{"u-ann", "vision", "hf-token", strings.Repeat("x", limits.SecretBytes), ""},
-		{"u-ann", "vision", "hf-token", strings.Repeat("x", limits.SecretBytes+1), "the secret's value is 65537 bytes, more than; the limit is 65536 bytes"},
+		{"u-ann", "vision", "hf-token", strings.Repeat("x", limits.SecretBytes+1), "the secret's value is 65537 bytes long; the limit is 65536 bytes"},
 		{"u-root", "nowhere", "hf-token", value, `there is no queue "nowhere"`},
 	} {
 		_, err := s.SetSecret(c.as(try.who), &pb.SetSecretRequest{Queue: try.queue, Name: try.name, Value: []byte(try.value)})

@@ -48,7 +48,7 @@ func TestMetricSeriesSpanAttemptsAndSurviveNodeLoss(t *testing.T) {
 	if got, want := ask(&pb.GetSeriesRequest{Epoch: 2, Names: []string{"loss"}}), "loss 2:[6] "; got != want {
 		t.Errorf("of attempt 2: %s, want %s", got, want)
 	}
-	if got, want := ask(&pb.GetSeriesRequest{Epoch: 3}), "epoch: job "+id+" has had no attempt 3 yet"; got != want {
+	if got, want := ask(&pb.GetSeriesRequest{Epoch: 3}), "epoch: job "+id+" has no attempt 3 yet"; got != want {
 		t.Errorf("of attempt 3: %s, want %s", got, want)
 	}
 	task, copies := taskID(id, 2, 0), hosts["n-000000000002"]
@@ -82,7 +82,7 @@ func TestMetricSeriesCanSelectRankBeyondTaskLimit(t *testing.T) {
 	}{
 		{0, "0:[0]"},
 		{maxSeriesTasks + 5, "69:[69]"},
-		{ranks, "rank: job " + id + " has no rank 70 (hint: its ranks are 0 to 69)"},
+		{ranks, "rank: job " + id + " has no rank 70 (hint: use a rank from 0 to 69)"},
 		{-1, "the rank and the attempt number must not be negative (hint: ranks start at 0 and attempts start at 1; omit a field to select all)"},
 	} {
 		resp, err := r.client("jane", leader).GetSeries(testContext(t), &pb.GetSeriesRequest{JobId: id, Rank: &c.rank})

@@ -74,11 +74,11 @@ func TestServiceSubmitUpdateAndScale(t *testing.T) {
 		{"scale a replica", func() error {
 			_, err := api.ScaleService(ctx, &pb.ScaleServiceRequest{JobId: first.JobId + "_0", ReplicasMin: 1, ReplicasMax: 1})
 			return err
-		}, kindInvalid, "one replica of the service " + first.JobId},
+		}, kindInvalid, "is a replica of service " + first.JobId},
 		{"scale to nothing", func() error {
 			_, err := api.ScaleService(ctx, &pb.ScaleServiceRequest{JobId: "chat"})
 			return err
-		}, kindInvalid, "0 to 0 replicas"},
+		}, kindInvalid, "invalid replica range 0..0"},
 	} {
 		err := c.call()
 		wantKind(t, c.name, err, c.kind)

@@ -74,13 +74,13 @@ func TestTaskServiceEnforcesTaskPermissions(t *testing.T) {
 	try("without the right", here, attempted(plain, 1), file,
 		"the tasks of plain-1 are not allowed to submit jobs (hint: add may: [submit] to the job file, or pass --may submit to llmos run)")
 	try("another queue", here, attempted(line, 1), file+"queue: language\n",
-		"queue: the tasks of line-1 can submit jobs only to their own queue vision, not to language (hint: leave queue out)")
+		"queue: the tasks of line-1 can submit jobs only to their own queue vision, not to language (hint: omit the queue field)")
 	try("the right handed on", here, attempted(line, 1), file+"may: [submit]\n",
 		"may: a job that is submitted by a task cannot have permission to submit jobs (hint: omit the may field, and submit all jobs from this task)")
 	try("another user", here, attempted(line, 1), file+"user: root\n",
-		`roles[0].user: a job that is submitted by a task must run as the same user as the task, not as "root" (hint: leave user out)`)
-	try("a fault in the file", here, attempted(line, 1), file+"retries: many\n", "line 3: retries: must be a whole number, not text")
-	try("a relative folder", here, attempted(line, 1), file+"workdir: data\n", `line 3: workdir: "data" is relative, and the job file has no folder (hint: write an absolute path)`)
+		`roles[0].user: a job that is submitted by a task must run as the same user as the task, not as "root" (hint: omit the user field)`)
+	try("a fault in the file", here, attempted(line, 1), file+"retries: many\n", "line 3: retries: must be an integer, not a string")
+	try("a relative folder", here, attempted(line, 1), file+"workdir: data\n", `line 3: workdir: cannot resolve the relative workdir "data", because the job file was not read from a directory (hint: use an absolute path)`)
 
 	get := func(of *pb.Attempted, job string) (*pb.GetForTaskResponse, error) {
 		return here.GetForTask(testContext(t), &pb.GetForTaskRequest{Task: of, JobId: job})
@@ -102,11 +102,11 @@ func TestTaskServiceEnforcesTaskPermissions(t *testing.T) {
 	}
 	for _, foreign := range []string{"vision-of-member-1", plain, "language-of-somebody-1", "nothing"} {
 		_, err := get(attempted(line, 1), foreign)
-		refused(foreign, `line-1 has submitted no job "`+foreign+`" (hint: a task can access only the jobs that its own job submitted; use the job ID that the submission returned)`, err)
+		refused(foreign, `job line-1 did not submit a job with ID "`+foreign+`" (hint: a task can access only the jobs that its own job submitted; use the job ID that the submission returned)`, err)
 	}
 
 	r.report(line, "n-1", 0, pb.TaskState_TASK_STATE_FAILED, 1)
-	try("an attempt that has ended", here, attempted(line, 1), file, "task line-1.e1.r0 has ended")
+	try("an attempt that has ended", here, attempted(line, 1), file, "task line-1.e1.r0 has finished")
 	r.report(line, "n-1", 1, pb.TaskState_TASK_STATE_STOPPED, 0)
 	r.place(line, "n-1")
 	try("an older epoch", here, attempted(line, 1), file, "attempt 1 of job line-1 has ended; the latest attempt is 2")
@@ -122,10 +122,10 @@ func TestTaskHasCurrentPermissionsOfJobOwner(t *testing.T) {
 	c := pb.NewTaskServiceClient(r.conn(server, roleAgent, "n-1"))
 	for _, owner := range []struct{ name, refusal string }{
 		{"member", ""},
-		{"viewer", "viewer may not submit jobs"},
+		{"viewer", "viewer is not allowed to submit jobs"},
 		{"revoked", "the access of the owner revoked was revoked"},
 		{"expired", ""}, // The certificate has expired, but the user still exists.
-		{"stranger", `there is no record of the owner, "stranger"`},
+		{"stranger", `the owner "stranger" is not a registered user`},
 	} {
 		job := r.pipeline("of-"+owner.name, owner.name, "submit")
 		_, err := c.SubmitForTask(testContext(t), &pb.SubmitForTaskRequest{Task: attempted(job, 1), File: []byte("command: [\"true\"]")})
@@ -180,8 +180,8 @@ func TestTaskCallsClusterAPIAsJobOwner(t *testing.T) {
 	}
 	_, person := pb.NewClusterServiceClient(r.conn(leader, roleUser, "u-viewer")).StopJob(as(own), &pb.StopJobRequest{JobId: line})
 	for entry, err := range map[string]error{
-		"agent n-1 may not call": byAgent, "a task may not call": keys, "the tasks of plain-1 are not allowed to submit jobs": without,
-		"runs on another node than n-2": elsewhere, "viewer may not stop": person,
+		"agent n-1 is not allowed to call": byAgent, "a task is not allowed to call": keys, "the tasks of plain-1 are not allowed to submit jobs": without,
+		"is not assigned to node n-2": elsewhere, "viewer is not allowed to stop": person,
 	} {
 		if got := fault.From(err); got == nil || got.Fault.Kind != pb.ErrorKind_ERROR_KIND_DENIED || !strings.Contains(got.Fault.Message, entry) {
 			t.Errorf("got %v, want a refusal: %s", err, entry)

@@ -36,7 +36,7 @@ func TestDependencyNameResolvesToUsersOwnJobFirst(t *testing.T) {
 	resume := teamJob("resume", "red")
 	resume.Resume = &pb.ResumeSpec{Job: "prepare"}
 	_, err := c.submitAs("rita", resume)
-	c.wantError(err, notFound, "job "+own.Id+" has no good checkpoint")
+	c.wantError(err, notFound, "job "+own.Id+" has no usable checkpoint")
 }
 
 func TestIdempotencyKeysAreScopedPerUser(t *testing.T) {

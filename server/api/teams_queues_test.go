@@ -16,18 +16,18 @@ func TestTeamOperatorCannotWidenChildQueueLimits(t *testing.T) {
 	for _, q := range []*pb.Queue{{RunAs: []string{"root"}}, {RunAs: []string{"train"}}, {Account: "root"}, {Limits: gpus(8)}} {
 		q.Name = "red/lab"
 		_, err := c.setQueues("olga", q)
-		c.wantError(err, denied, "no queue above it")
+		c.wantError(err, denied, "because no parent queue")
 	}
 	c.setAccount("rita", "rita")
 	c.ok(c.setQueues("nina", &pb.Queue{Name: "red", RunAs: []string{"train", "eval", "rita"}, Network: pb.NetworkReach_NETWORK_REACH_CLUSTER, PriorityMax: 50,
 		Limits: gpus(4), Logs: &pb.LogBounds{SizeBytes: 1 << 30}}))
 	for cause, q := range map[string]*pb.Queue{
-		"run_as of queue red":           {RunAs: []string{"train", "0"}},
-		"does not allow that account":   {Account: "root"},
-		"belongs to a user":             {Account: "rita"},
-		"queue red has network cluster": {Network: pb.NetworkReach_NETWORK_REACH_ALL},
-		"queue red has priority_max 50": {PriorityMax: 90},
-		"queue red keeps fewer logs":    {Logs: &pb.LogBounds{SizeBytes: 2 << 30}},
+		"run_as of queue red":                 {RunAs: []string{"train", "0"}},
+		"does not allow that account":         {Account: "root"},
+		"belongs to a user":                   {Account: "rita"},
+		"queue red has network cluster":       {Network: pb.NetworkReach_NETWORK_REACH_ALL},
+		"queue red has priority_max 50":       {PriorityMax: 90},
+		"queue red has a lower log retention": {Logs: &pb.LogBounds{SizeBytes: 2 << 30}},
 	} {
 		q.Name = "red/lab"
 		_, err := c.setQueues("olga", q)
@@ -55,13 +55,13 @@ func TestAncestorLimitsApplyToChildQueues(t *testing.T) {
 	asRoot, urgent := teamJob("as-root", "red/a"), teamJob("urgent", "red/b")
 	asRoot.Roles[0].User, urgent.Priority = "root", 90
 	_, err = c.submitAs("olga", asRoot)
-	c.wantError(err, denied, `may not run as "root"`)
+	c.wantError(err, denied, `is not allowed to run as "root"`)
 	_, err = c.submitAs("olga", urgent)
-	c.wantError(err, invalid, "more than queue red allows")
+	c.wantError(err, invalid, "exceeds the maximum priority of queue red")
 	c.mustSubmit("rita", teamJob("one", "red/a"))
 	c.mustSubmit("rita", teamJob("two", "red/b"))
 	_, err = c.submitAs("rita", teamJob("three", "red/b"))
-	c.wantError(err, pb.ErrorKind_ERROR_KIND_LIMIT, "queue red may have 2 jobs waiting")
+	c.wantError(err, pb.ErrorKind_ERROR_KIND_LIMIT, "queue red allows 2 pending jobs")
 }
 
 func TestJobRunsAsUnixAccountOfUserOrQueue(t *testing.T) {
@@ -77,7 +77,7 @@ func TestJobRunsAsUnixAccountOfUserOrQueue(t *testing.T) {
 		{user: "rita", queue: "red", named: "shared", want: "shared"},
 		{user: "ralf", queue: "red", want: ""},
 		{user: "ralf", queue: "red", named: "rita", denial: "belongs to another user"},
-		{user: "ralf", queue: "red", named: "bea", denial: "does not list that user"},
+		{user: "ralf", queue: "red", named: "bea", denial: "does not include that account"},
 		{user: "bea", queue: "blue", want: "blue"},
 		{user: "bea", queue: "blue", named: "bea", denial: "queue blue runs all tasks as blue"},
 		{user: "admin", queue: "blue", named: "root", denial: "queue blue runs all tasks as blue"},
@@ -92,7 +92,7 @@ func TestJobRunsAsUnixAccountOfUserOrQueue(t *testing.T) {
 		}
 	}
 	_, err = c.access("rita").GiveJob(c.ctx, &pb.GiveJobRequest{JobId: "joba", Person: "ralf"})
-	c.wantError(err, conflict, "runs as the owner's Unix account rita")
+	c.wantError(err, conflict, "runs as the current owner's Unix account rita")
 
 	c.start(c.f.State().Job("joba-1"))
 	ctx, _ := c.authorize("olga", pb.ClusterService_Exec_FullMethodName)

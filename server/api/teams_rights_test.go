@@ -147,12 +147,12 @@ func TestCredentialsAreListedAndRevoked(t *testing.T) {
 	}
 	c.ok(c.access("ralf").RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{Id: "u-" + kept}))
 	_, err := c.cluster(kept).ListJobs(c.ctx, &pb.ListJobsRequest{})
-	c.wantError(err, denied, "opens nothing")
+	c.wantError(err, denied, "of user ralf was revoked")
 	c.ok(c.access("ralf").RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{}))
 	_, err = c.cluster("ralf").ListJobs(c.ctx, &pb.ListJobsRequest{})
-	c.wantError(err, denied, "opens nothing")
+	c.wantError(err, denied, "of user ralf was revoked")
 	_, err = c.access("admin").RevokeCredential(c.ctx, &pb.RevokeCredentialRequest{})
-	c.wantError(err, conflict, "nobody would be left")
+	c.wantError(err, conflict, "would leave the cluster without an administrator")
 }
 
 func TestRevokeUserListsCredentialsCreatedByUser(t *testing.T) {
@@ -171,7 +171,7 @@ func TestRevokeUserListsCredentialsCreatedByUser(t *testing.T) {
 		}
 	}
 	_, err := c.cluster(kept).ListJobs(c.ctx, &pb.ListJobsRequest{})
-	c.wantError(err, denied, "opens nothing")
+	c.wantError(err, denied, "of user ralf was revoked")
 	c.ok(c.cluster("ralf").ListJobs(c.ctx, &pb.ListJobsRequest{}))
 	if keys := slices.Collect(c.f.State().AccessKeys()); len(keys) != 1 || keys[0].Queue != "blue" {
 		t.Errorf("the remaining keys are %v", keys)
@@ -181,7 +181,7 @@ func TestRevokeUserListsCredentialsCreatedByUser(t *testing.T) {
 func TestAnonymousUserTokenWarns(t *testing.T) {
 	r := newRig(t)
 	resp, err := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "u-first")).CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{Role: roleUser})
-	if err != nil || len(resp.Warnings) != 1 || !strings.Contains(resp.Warnings[0], "creates an administrator") {
+	if err != nil || len(resp.Warnings) != 1 || !strings.Contains(resp.Warnings[0], "grants the administrator role") {
 		t.Errorf("got %v, %v", resp, err)
 	}
 }

@@ -19,9 +19,9 @@ func TestExplainDescribesServiceAndReplicas(t *testing.T) {
 		Roles: []*pb.RoleSpec{{Name: "replica", Count: 1, Command: []string{"x"}, Ports: []string{"http"}, Resources: &pb.Resources{CpuMilli: 1000, MemoryBytes: 1}}}}
 	r.must(&pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{Spec: spec, User: "jane"}}},
 		&pb.Command{Op: &pb.Command_ChangeReplicas{ChangeReplicas: &pb.ChangeReplicas{JobId: "chat-1", Revision: 1, Replicas: -1, Start: 1}}})
-	r.say("0 of 1 replica answer")
+	r.say("0 of 1 replica ready")
 	x, err := api.ExplainJob(testContext(t), &pb.ExplainJobRequest{JobId: "chat"})
-	if err != nil || x.Reason != "0 of 1 replica answer" {
+	if err != nil || x.Reason != "0 of 1 replica ready" {
 		t.Errorf("the service: %v, %v", x, err)
 	}
 	v, err := api.GetJob(testContext(t), &pb.GetJobRequest{JobId: "chat"})
@@ -33,7 +33,7 @@ func TestExplainDescribesServiceAndReplicas(t *testing.T) {
 	r.report("chat-1_0", node, 0, taskRunning, 0)
 	r.say("")
 	x, err = api.ExplainJob(testContext(t), &pb.ExplainJobRequest{JobId: "chat-1_0"})
-	if err != nil || !strings.Contains(x.Reason, "it takes no requests") {
+	if err != nil || !strings.Contains(x.Reason, "the replica is not ready yet") {
 		t.Errorf("its replica: %v, %v", x, err)
 	}
 }

@@ -49,7 +49,7 @@ func TestPolicyFileRoundTrips(t *testing.T) {
 
 func TestPolicyFileErrorsNameLocationAndFix(t *testing.T) {
 	for src, want := range map[string]string{
-		"grants:\n- {to: [ann], role: king}\n":              `grants[0].role: "king" is no role (hint: use viewer, member, operator, admin or gateway)`,
+		"grants:\n- {to: [ann], role: king}\n":              `grants[0].role: unknown role "king" (hint: use viewer, member, operator, admin or gateway)`,
 		"grants:\n- {to: [ann], roll: admin}\n":             `line 2: access.yaml is not a valid access policy: unknown field "roll" (hint: to see the expected format, run: llmos access show)`,
 		"grants: {to: [ann]}\n":                             "",
 		"grants:\n- {to: [ann], role: admin\n":              "",

@@ -76,10 +76,10 @@ func TestBackupRoundTrips(t *testing.T) {
 		t.Errorf("the keys: %v, %v", keys, err)
 	}
 	next, _ := DeriveRecoveryKey(s.Keys.TaskSecret, 1)
-	if _, err := f.DecryptKeys(next); err == nil || !strings.Contains(err.Error(), "does not open") {
+	if _, err := f.DecryptKeys(next); err == nil || !strings.Contains(err.Error(), "wrong recovery key") {
 		t.Errorf("another key: %v", err)
 	}
-	if _, err := SaveAndVerify(path, false, s.Write); err == nil || !strings.Contains(err.Error(), "exists already") {
+	if _, err := SaveAndVerify(path, false, s.Write); err == nil || !strings.Contains(err.Error(), "already exists") {
 		t.Errorf("over an old one: %v", err)
 	}
 }

@@ -18,9 +18,9 @@ func TestUndecodableEntryHaltsStateMachine(t *testing.T) {
 		data []byte
 		says string
 	}{
-		"garbage":             {[]byte{0xff, 0xff, 0xff}, "cannot be decoded"},
-		"a newer version's":   {entry, "does not know (field 999)"},
-		"one without command": {protowire.AppendBytes(protowire.AppendTag(nil, 3, protowire.BytesType), nil), "does not know"},
+		"garbage":             {[]byte{0xff, 0xff, 0xff}, "cannot decode"},
+		"a newer version's":   {entry, "does not support (field 999)"},
+		"one without command": {protowire.AppendBytes(protowire.AppendTag(nil, 3, protowire.BytesType), nil), "does not support"},
 	} {
 		var told []error
 		a := &fsmAdapter{fsm: fsm.New(), beforeVersionRaise: func(uint32) error { return nil }, fatal: func(err error) { told = append(told, err) }}

@@ -33,8 +33,8 @@ func TestBaselineVersionAcceptsExistingCommands(t *testing.T) {
 // newer array job fields with an error that names the field, and proposes nothing.
 func TestOldStateVersionRejectsNewArrayFieldsByName(t *testing.T) {
 	for want, spec := range map[string]*pb.JobSpec{
-		"array.indices needs state version 6": {Name: "a", Array: &pb.ArraySpec{Count: 2, Indices: "3,7"}},
-		"after.each needs state version 6":    {Name: "a", After: []*pb.Dependency{{Job: "b", Each: true}}},
+		"array.indices requires state version 6": {Name: "a", Array: &pb.ArraySpec{Count: 2, Indices: "3,7"}},
+		"after.each requires state version 6":    {Name: "a", After: []*pb.Dependency{{Job: "b", Each: true}}},
 	} {
 		s, p := newScript(t)
 		s.version.Store(autopilot.BaselineStateVersion)

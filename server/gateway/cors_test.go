@@ -38,7 +38,7 @@ func TestCORSOriginListMatchesAllowedOrigins(t *testing.T) {
 		}
 	}
 	for _, bad := range []string{"chat.example.org", "https://example.org/page", "https://*.*.org", "https://"} {
-		if _, err := parseCORSPolicy([]string{bad}); err == nil || !strings.Contains(err.Error(), "is no origin of pages") {
+		if _, err := parseCORSPolicy([]string{bad}); err == nil || !strings.Contains(err.Error(), "invalid CORS origin") {
 			t.Errorf("%s: %v", bad, err)
 		}
 	}

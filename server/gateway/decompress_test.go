@@ -40,8 +40,8 @@ func TestRequestBodyIsDecompressedForEngine(t *testing.T) {
 		{"gzip", fold(plain), plain, 200},
 		{"identity", plain, plain, 200},
 		{"gzip", fold(strings.Repeat(" ", defaultMaxBodyBytes+1)), "the request body is larger than the limit of 67108864 bytes", 413},
-		{"gzip", plain, "the body is not gzip, as its Content-Encoding says", 400},
-		{"br", plain, "send it as it is, or in one of gzip, deflate, zstd", 415},
+		{"gzip", plain, "cannot decompress the request body with Content-Encoding gzip", 400},
+		{"br", plain, "send the body uncompressed, or use one of gzip, deflate, zstd", 415},
 	} {
 		if status, _, body := r.with("POST", "/v1/completions", c.body, "Content-Encoding", c.coding); status != c.status || !strings.Contains(body, c.want) {
 			t.Errorf("%s: %d %.100q, want %d %.100q", c.coding, status, body, c.status, c.want)

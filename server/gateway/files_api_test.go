@@ -153,7 +153,7 @@ func TestBatchAPIWorksViaAnyGatewayAndIsolatesKeys(t *testing.T) {
 			t.Errorf("somebody else is shown %+v", list)
 		}
 		long, kind := form("other", strings.Repeat("x", 1<<20))
-		if status, _, text := r.with("POST", "/v1/files", long, "Authorization", "Bearer "+ann, "Content-Type", kind); status != 400 || !strings.Contains(text, "the purpose is") {
+		if status, _, text := r.with("POST", "/v1/files", long, "Authorization", "Bearer "+ann, "Content-Type", kind); status != 400 || !strings.Contains(text, "unsupported purpose") {
 			t.Errorf("a file for something else: %d %s", status, text)
 		}
 		if status := r.ask(ann, "DELETE", "/v1/files/"+in.ID, "", nil); status != 200 {
@@ -192,7 +192,7 @@ func TestInterruptedOrRejectedUploadLeavesNoFiles(t *testing.T) {
 	_ = nc.(interface{ CloseWrite() error }).CloseWrite()
 	_, _ = io.Copy(io.Discard, nc) // Wait until the gateway closes the connection.
 	_ = nc.Close()
-	for _, bad := range [][2]string{{"POST", "the form ends"}, {"", "purpose"}} {
+	for _, bad := range [][2]string{{"POST", "the multipart form is incomplete"}, {"", "purpose"}} {
 		text, kind := form("fine-tune", "x")
 		if bad[0] != "" {
 			text = text[:len(text)-20]

@@ -19,10 +19,10 @@ func TestUnsupportedOpenAIEndpointsReturnClearError(t *testing.T) {
 		status             int
 		want               string
 	}{
-		{"POST", "/v1/uploads", `{"bytes":1}`, 404, "/v1/uploads of OpenAI's API is not offered here"},
-		{"GET", "/v1/vector_stores", "", 404, "/v1/vector_stores of OpenAI's API is not offered here"},
-		{"GET", "/v1/fine_tuning/jobs?limit=1", "", 404, "/v1/fine_tuning of OpenAI's API is not offered here"},
-		{"POST", "/v1/conversations", "{}", 404, "/v1/conversations of OpenAI's API is not offered here"},
+		{"POST", "/v1/uploads", `{"bytes":1}`, 404, "/v1/uploads is not supported by this gateway"},
+		{"GET", "/v1/vector_stores", "", 404, "/v1/vector_stores is not supported by this gateway"},
+		{"GET", "/v1/fine_tuning/jobs?limit=1", "", 404, "/v1/fine_tuning is not supported by this gateway"},
+		{"POST", "/v1/conversations", "{}", 404, "/v1/conversations is not supported by this gateway"},
 		{"POST", "/v1/conversations", `{"model":"m"}`, 200, "/v1/conversations"}, // An engine may implement this endpoint.
 		{"GET", "/v1/chat/completions", "", 405, "POST"},
 		{"POST", "/v1/chat/completions", "{}", 400, "model"},

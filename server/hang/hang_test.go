@@ -116,11 +116,11 @@ func (g *gang) why() string { return g.watch.Explain(g.log.State().Job("train-1"
 
 func TestHangReasonNamesBlockingRank(t *testing.T) {
 	for want, doing := range map[string][4]pb.Doing{
-		"rank 2 on n-2 is stopped by a signal; the other ranks are waiting for this rank":              {waiting, waiting, stopped, waiting},
-		"rank 1 on n-1 is held in the kernel, like 1 more; the other ranks are waiting for this rank":  {waiting, kernel, waiting, kernel},
-		"rank 3 on n-3 is busy; the other ranks are waiting for this rank":                             {waiting, waiting, waiting, busy},
-		"rank 0 on n-0 sleeps; the other ranks are busy, which is typical of ranks that wait on a GPU": {waiting, busy, busy, busy},
-		"all 4 ranks are waiting, either for each other or for an external event":                      {waiting, waiting, waiting, waiting},
+		"rank 2 on n-2 is stopped by a signal; the other ranks are waiting for this rank":                            {waiting, waiting, stopped, waiting},
+		"rank 1 on n-1 is blocked in the kernel, along with 1 other rank; the other ranks are waiting for this rank": {waiting, kernel, waiting, kernel},
+		"rank 3 on n-3 is busy; the other ranks are waiting for this rank":                                           {waiting, waiting, waiting, busy},
+		"rank 0 on n-0 is sleeping; the other ranks are busy, which is typical of ranks that wait on a GPU":          {waiting, busy, busy, busy},
+		"all 4 ranks are waiting, either for each other or for an external event":                                    {waiting, waiting, waiting, waiting},
 		"all 4 ranks are busy":                 {busy, busy, busy, busy},
 		"rank 1 on n-1 is stopped by a signal": {moving, stopped, waiting, waiting},
 	} {
@@ -143,7 +143,7 @@ func TestDiagnoseStallNamesRankWithLowestStep(t *testing.T) {
 	for i, step := range []int64{8, 8, 7, 8} {
 		all = append(all, TaskObservation{st.Task(g.taskID(i)), &pb.Progress{Step: step, Sample: &pb.Sample{Doing: waiting}}})
 	}
-	if said, busiest := DiagnoseStall(st, all); said != "rank 2 on n-2 sleeps; the other ranks are waiting for this rank" || busiest.GetRank() != 2 {
+	if said, busiest := DiagnoseStall(st, all); said != "rank 2 on n-2 is sleeping; the other ranks are waiting for this rank" || busiest.GetRank() != 2 {
 		t.Errorf("%q, of %v", said, busiest)
 	}
 }
@@ -155,11 +155,11 @@ func TestExpectedPausesAreNotTreatedAsHangs(t *testing.T) {
 		begin func(*gang)
 		lasts time.Duration // time until the attempt is aborted; 0 means never
 	}{
-		{"rank 2 on n-2 is held by a debugger", func(g *gang) { g.doing[2] = debugged }, 0},
+		{"rank 2 on n-2 is paused by a debugger", func(g *gang) { g.doing[2] = debugged }, 0},
 		{"rank 0 on n-0 is saving", func(g *gang) { g.pause[0], g.doing[0] = "saving", kernel }, maxSaveDuration},
 		{"rank 3 on n-3 is evaluating", func(g *gang) { g.pause[3] = "evaluating" }, maxEvalDuration},
-		{"rank 1 on n-1 reads or writes much", func(g *gang) { g.doing[1] = moving }, maxHeavyIODuration},
-		{"nothing is known of rank 1 on n-1 is unknown, because the node is unreachable", func(g *gang) {
+		{"rank 1 on n-1 is doing heavy I/O", func(g *gang) { g.doing[1] = moving }, maxHeavyIODuration},
+		{"the state of rank 1 on n-1 is unknown, because the node is unreachable", func(g *gang) {
 			g.mute[1] = true
 			g.apply(&pb.Command{Op: &pb.Command_SetNodeState{SetNodeState: &pb.SetNodeState{NodeId: "n-1", State: pb.NodeState_NODE_STATE_SILENT}}})
 		}, maxUnobservedDuration},

@@ -33,7 +33,7 @@ func slowGang(t *testing.T) *gang {
 func TestJobLeavesSlowNodeAtNextCheckpoint(t *testing.T) {
 	g := slowGang(t)
 	g.slowFor(8*time.Minute, 2)
-	if g.save(); g.slowFor(time.Minute, 2) != "" || !strings.Contains(g.remedy(), "after 10m0s of this") {
+	if g.save(); g.slowFor(time.Minute, 2) != "" || !strings.Contains(g.remedy(), "after the slowdown has lasted 10m0s") {
 		t.Fatalf("it has no patience: %s", g.remedy())
 	}
 	if g.slowFor(time.Hour, 2) != "" || !strings.Contains(g.remedy(), "at its next checkpoint") {
@@ -82,9 +82,9 @@ func TestIneffectiveStragglerMoveIsNotRepeated(t *testing.T) {
 		leaves bool
 		remedy string
 	}{
-		{"n-0 n-1 n-4 n-3", 2, false, "slow on another node too"},
-		{"n-0 n-2 n-1 n-3", 1, false, "found no other"},
-		{"n-0 n-1 n-4 n-3", 3, true, "leaves that node"},
+		{"n-0 n-1 n-4 n-3", 2, false, "also slow on another node"},
+		{"n-0 n-2 n-1 n-3", 1, false, "no other node was available"},
+		{"n-0 n-1 n-4 n-3", 3, true, "will move off the slow node"},
 	} {
 		g := slowGang(t)
 		g.apply(&pb.Command{Op: &pb.Command_ApplyPlan{ApplyPlan: &pb.ApplyPlan{Evictions: []*pb.Eviction{

@@ -32,8 +32,8 @@ func TestExplainArraySummarizesMembersByState(t *testing.T) {
 	for n, c := range []*pb.Job{
 		{State: pb.JobState_JOB_STATE_RUNNING},
 		{State: pb.JobState_JOB_STATE_FAILED, Reason: "rank 0: exit 1"},
-		{State: pb.JobState_JOB_STATE_PENDING, BlockedBy: []string{"align-1_2"}, Reason: "waits for job align-1_2 to end"},
-		{State: pb.JobState_JOB_STATE_PENDING, BlockedBy: []string{"align-1_3"}, Reason: "waits for job align-1_3 to end"},
+		{State: pb.JobState_JOB_STATE_PENDING, BlockedBy: []string{"align-1_2"}, Reason: "waiting for job align-1_2 to finish"},
+		{State: pb.JobState_JOB_STATE_PENDING, BlockedBy: []string{"align-1_3"}, Reason: "waiting for job align-1_3 to finish"},
 		{State: pb.JobState_JOB_STATE_CANCELLED, Reason: "dependency not met: job align-1_4 failed"},
 		{State: pb.JobState_JOB_STATE_CANCELLED, Reason: "dependency not met: job align-1_5 failed"},
 		{State: pb.JobState_JOB_STATE_PENDING},
@@ -44,9 +44,9 @@ func TestExplainArraySummarizesMembersByState(t *testing.T) {
 	reason := &pb.Explanation{}
 	st := x.Commit()
 	ExplainArray(st, array, st.Children(array.Id), func(*pb.Job) *pb.Explanation { return &pb.Explanation{Reason: "needs 1 GPU"} }, reason)
-	const want = "4 of its 7 copies have not ended; 1 run; 3 wait: each for its copy of align-1 to end; " +
-		"4-5 cancelled: its copy of align-1, for which it waited, failed; 1 failed: rank 0: exit 1"
-	if reason.Reason != want || reason.FailedIndices != "1,4-5" || reason.Details[2] != "6 wait: needs 1 GPU" {
+	const want = "4 of 7 array jobs are unfinished; 1 running; 3 pending: waiting for align-1 (same index) to finish; " +
+		"indices 4-5 cancelled: dependency not met: job align-1 (same index) failed; index 1 failed: rank 0: exit 1"
+	if reason.Reason != want || reason.FailedIndices != "1,4-5" || reason.Details[2] != "index 6 pending: needs 1 GPU" {
 		t.Errorf("got %q, failed %s, %q\nwant %q", reason.Reason, reason.FailedIndices, reason.Details, want)
 	}
 }

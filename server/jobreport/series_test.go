@@ -98,8 +98,8 @@ func TestSeriesCollectorRejectsInvalidPointCount(t *testing.T) {
 		req  *pb.GetSeriesRequest
 		want string
 	}{
-		{&pb.GetSeriesRequest{Points: 2001}, "points: the number of points per series must be from 2 to 2000, not 2001 (hint: leave it out to get 500)"},
-		{&pb.GetSeriesRequest{Points: -1}, "points: the number of points per series must be from 2 to 2000, not -1 (hint: leave it out to get 500)"},
+		{&pb.GetSeriesRequest{Points: 2001}, "points: the number of points per series must be from 2 to 2000, not 2001 (hint: omit the field to get 500 points)"},
+		{&pb.GetSeriesRequest{Points: -1}, "points: the number of points per series must be from 2 to 2000, not -1 (hint: omit the field to get 500 points)"},
 	} {
 		if _, err := NewSeriesCollector(c.req); err == nil || fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID || err.Error() != c.want {
 			t.Errorf("%v: %v", c.req, err)

@@ -14,13 +14,13 @@ func TestContainerMountsAreParsedAndValidated(t *testing.T) {
 		{"/datasets:/data:ro", ""},
 		{"datasets:/data", ""},
 		{"datasets/imagenet:/data:ro", ""},
-		{"datasets", `"datasets" has no path in the container`},
-		{":/data", `":/data" is no mount`},
-		{"/a:/b:/c", `"/a:/b:/c" is no mount`},
-		{"/a::ro", `"/a::ro" is no mount`},
-		{"/a/../etc:/data", `"/a/../etc" leads through . or ..`},
-		{"/a:data", `"data" is no folder for a mount`},
-		{"/a:/", `"/" is no folder for a mount`},
+		{"datasets", `"datasets" has no target path in the container`},
+		{":/data", `invalid mount ":/data"`},
+		{"/a:/b:/c", `invalid mount "/a:/b:/c"`},
+		{"/a::ro", `invalid mount "/a::ro"`},
+		{"/a/../etc:/data", `"/a/../etc" must not contain . or ..`},
+		{"/a:data", `invalid mount target "data"`},
+		{"/a:/", `invalid mount target "/"`},
 	} {
 		m, err := parseMount(c.text)
 		if err == nil {
@@ -48,7 +48,7 @@ func TestMountWithoutImageMustKeepHostPath(t *testing.T) {
 		}
 	}
 	isRange := []*pb.MountSpec{{Source: "/a", Target: "/data"}, {Source: "/b", Target: "/data/"}}
-	if found := validateContainer(&pb.RoleSpec{Image: "x", Mounts: isRange}); len(found) != 1 || !strings.Contains(found[0].Error(), "mounts[0] lies at /data too") {
+	if found := validateContainer(&pb.RoleSpec{Image: "x", Mounts: isRange}); len(found) != 1 || !strings.Contains(found[0].Error(), "mounts[0] already uses the target path /data") {
 		t.Errorf("two at one path: %v", found)
 	}
 }
@@ -77,8 +77,8 @@ func TestArgumentsRequireCommandOrImage(t *testing.T) {
 
 func TestImageReferencesAreValidated(t *testing.T) {
 	for image, hintText := range map[string]string{
-		"python:3.12": "", "/shared/images/train.sif": "", "/shared/My Images/train 1.sif": "", "Python": `"Python" is not an image`,
-		"/shared/../etc/x.sif": `"/shared/../etc/x.sif" is no path of an image`, "/": `"/" is no path of an image`, "/a\nb": "is no path of an image", "/a\x00.sif": "is no path of an image",
+		"python:3.12": "", "/shared/images/train.sif": "", "/shared/My Images/train 1.sif": "", "Python": `invalid image reference "Python"`,
+		"/shared/../etc/x.sif": `invalid image file path "/shared/../etc/x.sif"`, "/": `invalid image file path "/"`, "/a\nb": "invalid image file path", "/a\x00.sif": "invalid image file path",
 	} {
 		found := validateContainer(&pb.RoleSpec{Image: image})
 		if hintText == "" && len(found) > 0 || hintText != "" && (len(found) != 1 || !strings.Contains(found[0].Error(), hintText)) {

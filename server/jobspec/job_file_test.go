@@ -158,15 +158,15 @@ func TestQueueFilesMatchGoldenOutput(t *testing.T) {
 
 func TestValidateQueues(t *testing.T) {
 	for want, queues := range map[string][]*pb.Queue{
-		"queues[0]: the queue is empty":                                    {nil},
-		`queues[0].name: "a/b" names another parent than ""`:               {{Name: "a/b", Weight: 1}},
-		"queues[0].weight: 10001 is out of range":                          {{Name: "a", Weight: 10001}},
-		"queues[0].name: \"a/a/a/a/a/a/a/a/a\" is 9 levels deep":           {{Name: "a/a/a/a/a/a/a/a/a", Parent: "a/a/a/a/a/a/a/a", Weight: 1}},
-		"queues[0].quota.tpu: there is no resource":                        {{Name: "a", Weight: 1, Limits: []*pb.QuotaLimit{{Resource: "tpu"}}}},
-		"queues[0].quota.gpu: the gpu quota is set twice":                  {{Name: "a", Weight: 1, Limits: []*pb.QuotaLimit{{Resource: "gpu"}, {Resource: "gpu"}}}},
-		"queues[0].user_running_max: -1 is out of range":                   {{Name: "a", Weight: 1, UserRunningMax: -1}},
-		"queues[0].quota.memory: -5 is out of range":                       {{Name: "a", Weight: 1, Limits: []*pb.QuotaLimit{{Resource: "memory", Nominal: -5, Lend: -1}}}},
-		"queues[1].name: \"b/x\" names another parent than \"a\" (hint: a": {{Name: "a", Weight: 1}, {Name: "b/x", Parent: "a", Weight: 1}},
+		"queues[0]: the queue definition is empty":                                                                                {nil},
+		`queues[0].name: queue name "a/b" does not match its parent queue "" (hint: set the parent to a,`:                         {{Name: "a/b", Weight: 1}},
+		"queues[0].weight: 10001 is out of range":                                                                                 {{Name: "a", Weight: 10001}},
+		"queues[0].name: queue \"a/a/a/a/a/a/a/a/a\" is nested 9 levels deep":                                                     {{Name: "a/a/a/a/a/a/a/a/a", Parent: "a/a/a/a/a/a/a/a", Weight: 1}},
+		"queues[0].quota.tpu: unknown resource":                                                                                   {{Name: "a", Weight: 1, Limits: []*pb.QuotaLimit{{Resource: "tpu"}}}},
+		"queues[0].quota.gpu: the gpu quota is set twice":                                                                         {{Name: "a", Weight: 1, Limits: []*pb.QuotaLimit{{Resource: "gpu"}, {Resource: "gpu"}}}},
+		"queues[0].user_running_max: -1 is out of range":                                                                          {{Name: "a", Weight: 1, UserRunningMax: -1}},
+		"queues[0].quota.memory: quota -5 is out of range":                                                                        {{Name: "a", Weight: 1, Limits: []*pb.QuotaLimit{{Resource: "memory", Nominal: -5, Lend: -1}}}},
+		`queues[1].name: queue name "b/x" does not match its parent queue "a" (hint: start the name with the parent's name: a/x)`: {{Name: "a", Weight: 1}, {Name: "b/x", Parent: "a", Weight: 1}},
 	} {
 		err := ValidateQueues(queues)
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -48,12 +48,12 @@ func TestSchedulerSettingsRoundTripAndReset(t *testing.T) {
 		t.Errorf("set back, the policy is %v", config)
 	}
 	for assignment, want := range map[string]string{"bakfill=easy": "did you mean scheduler.backfill?", "hold_after=soon": "scheduler.hold_after: ", "order=": "has no value",
-		"reservations_max=0": "from 1 to 1000", "preemption=no": "neither on nor off", "hold_after=off": "not a duration", "claim=999d": "use at most", "order=fiar": "did you mean fair?"} {
+		"reservations_max=0": "from 1 to 1000", "preemption=no": "must be on or off", "hold_after=off": "invalid duration", "claim=999d": "use at most", "order=fiar": "did you mean fair?"} {
 		if err := SetSchedulerSetting(config, assignment); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", assignment, err, want)
 		}
 	}
-	for want, c := range map[string]*pb.SchedulerConfig{"no policy": nil, "scheduler.order": {Order: "x"}, "scheduler.hold_after": {HoldAfterMs: -5}, "scheduler.reservations_max": {ReservationsMax: -1}} {
+	for want, c := range map[string]*pb.SchedulerConfig{"configuration is missing": nil, "scheduler.order": {Order: "x"}, "scheduler.hold_after": {HoldAfterMs: -5}, "scheduler.reservations_max": {ReservationsMax: -1}} {
 		if err := ValidateSchedulerConfig(c); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v: %v, want %q", c, err, want)
 		}

@@ -22,8 +22,8 @@ func TestParseTime(t *testing.T) {
 		{"2026-12-01T08:00Z", nil, "2026-12-01T08:00:00Z"}, {"2026-12-01T08:00:30Z", nil, "2026-12-01T08:00:30Z"},
 		{"2026-12-01 09:00+01:00", nil, "2026-12-01T08:00:00Z"}, {"2026-12-01T09:00", berlin, "2026-12-01T08:00:00Z"},
 		{"2026-07-01 10:00", berlin, "2026-07-01T08:00:00Z"}, {"2026-12-01", berlin, "2026-11-30T23:00:00Z"},
-		{"2026-12-01T08:00", nil, "has no time zone (hint: write 2026-12-01T08:00Z for UTC"}, {"2026-13-01T08:00Z", nil, "is not a time"},
-		{"soon", berlin, "is not a time"}, {"0026-12-01T08:00Z", nil, "use a year from 2000 to 2200"}, {"", nil, "is not a time"},
+		{"2026-12-01T08:00", nil, "has no time zone (hint: use 2026-12-01T08:00Z for UTC"}, {"2026-13-01T08:00Z", nil, "invalid timestamp"},
+		{"soon", berlin, "invalid timestamp"}, {"0026-12-01T08:00Z", nil, "use a year from 2000 to 2200"}, {"", nil, "invalid timestamp"},
 	} {
 		ms, err := ParseTime(c.text, c.zone)
 		got := time.UnixMilli(ms).UTC().Format(time.RFC3339)
@@ -42,12 +42,12 @@ func TestParsePriorityAndDependency(t *testing.T) {
 			t.Errorf("priority %s is %d (%v), want %d", text, got, err, want)
 		}
 	}
-	for text, want := range map[string]string{"hihg": "did you mean high?", "1..3": "is not a priority", "": "is not a priority", "top": "write low, normal"} {
+	for text, want := range map[string]string{"hihg": "did you mean high?", "1..3": "invalid priority", "": "invalid priority", "top": "use low, normal"} {
 		if _, err := ParsePriority(text); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("priority %q: %v, want %q", text, err, want)
 		}
 	}
-	for text, want := range map[string]string{"a": "OK", "a:ok": "OK", "a:any": "ANY", "a:failed": "FAILED", "a:never": "none of ok, any, failed"} {
+	for text, want := range map[string]string{"a": "OK", "a:ok": "OK", "a:any": "ANY", "a:failed": "FAILED", "a:never": "must be ok, any, failed"} {
 		dep, err := ParseDependency(text)
 		got := dep.GetKind().String()
 		if err != nil {
@@ -62,9 +62,9 @@ func TestParsePriorityAndDependency(t *testing.T) {
 // TestParseCronScheduleRejectsInvalidInput checks the errors for invalid schedules, and the
 // suggestions for misspelled time zones.
 func TestParseCronScheduleRejectsInvalidInput(t *testing.T) {
-	for schedule, want := range map[string]string{"": "has 0 fields", "TZ=UTC": "1 fields", "CRON_TZ=UTC * * * *": "is not a minute", ", * * * *": "is not a minute",
-		"* * * * 8": "is not a day of week", "* * * * 5-8": "is not a day of week", "* * * * fri-mon": "is not a day of week", "1-0 * * * *": "is not a minute", "*/0 * * * *": "is not a minute", "* 24 * * *": "is not a hour",
-		"0 0 31 4 *": "matches no day", "0 0 31 2 *": "matches no day", "@every 1ms": "not a span of a second", strings.Repeat("1,", 300) + "1 * * * *": "bytes long"} {
+	for schedule, want := range map[string]string{"": "must have 5 fields, not 0", "TZ=UTC": "must have 5 fields, not 1", "CRON_TZ=UTC * * * *": "is not a valid minute", ", * * * *": "is not a valid minute",
+		"* * * * 8": "is not a valid day of week", "* * * * 5-8": "is not a valid day of week", "* * * * fri-mon": "is not a valid day of week", "1-0 * * * *": "is not a valid minute", "*/0 * * * *": "is not a valid minute", "* 24 * * *": "is not a valid hour",
+		"0 0 31 4 *": "never matches a date", "0 0 31 2 *": "never matches a date", "@every 1ms": "must be a duration of at least 1s", strings.Repeat("1,", 300) + "1 * * * *": "bytes long"} {
 		if _, err := ParseCronSchedule(&pb.CronSpec{Schedule: schedule}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, want %q", schedule, err, want)
 		}
@@ -74,9 +74,9 @@ func TestParseCronScheduleRejectsInvalidInput(t *testing.T) {
 		_, err := ParseCronSchedule(&pb.CronSpec{Schedule: "* * * * *", TimeZone: zone})
 		hint := "use an IANA name such as Europe/Berlin, or omit the time zone to use UTC"
 		if suggestion != "" {
-			hint = "write " + suggestion + " if you mean that, or leave it out for UTC"
+			hint = "did you mean " + suggestion + "? Omit the time zone to use UTC"
 		}
-		if err == nil || !strings.Contains(err.Error(), "is not a time zone") || fault.From(err).Fault.Field != "time_zone" || fault.From(err).Fault.Hint != hint {
+		if err == nil || !strings.Contains(err.Error(), "unknown time zone") || fault.From(err).Fault.Field != "time_zone" || fault.From(err).Fault.Hint != hint {
 			t.Errorf("%q: %v, want the hint %q", zone, err, hint)
 		}
 	}

@@ -281,7 +281,7 @@ func (vl *validator) checkByteRange(field string, value, low, high int64) {
 	case value < 0:
 		vl.addErrorf(field, "invalid size %d: must not be negative", value)
 	case value < low:
-		vl.addErrorf(field, "a size of %d bytes is too small; the minimum is %s", value, humanize.CompactBytes(low)).Hint("a number without a unit means bytes; add a unit, such as 512Mi")
+		vl.addErrorf(field, "a size of %s is too small; the minimum is %s", humanize.Plural(value, "byte"), humanize.CompactBytes(low)).Hint("a number without a unit means bytes; add a unit, such as 512Mi")
 	case value > high:
 		vl.addErrorf(field, "size %s is too large; the limit is %s", humanize.CompactBytes(value), humanize.CompactBytes(high))
 	}

@@ -84,8 +84,12 @@ func (v *queueValidator) checkName(i int, q *pb.Queue) {
 	case len(parts) > limits.QueueDepth:
 		v.addErrorf(i, "name", "queue %s is nested %d levels deep; the limit is %d", quoteInput(q.Name), len(parts), limits.QueueDepth)
 	case q.Parent != prefix:
+		hint := "start the name with the parent's name: " + q.Parent + "/" + parts[len(parts)-1]
+		if q.Parent == "" {
+			hint = "set the parent to " + prefix + ", or use a name without a slash"
+		}
 		v.addErrorf(i, "name", "queue name %s does not match its parent queue %s", quoteInput(q.Name), quoteInput(q.Parent)).
-			Hint("start the name with the parent's name: %s/%s", q.Parent, parts[len(parts)-1])
+			Hint("%s", hint)
 	case taken:
 		v.addErrorf(i, "name", "queue %s is defined twice", quoteInput(q.Name)).Hint("remove the duplicate")
 	default:

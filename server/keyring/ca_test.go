@@ -156,19 +156,19 @@ func TestIssueCertificateRejectsInvalidRequests(t *testing.T) {
 		says  string
 	}{
 		{"garbage", []byte("garbage"), nodeID, nil, time.Hour, "parse the certificate request"},
-		{"huge", make([]byte, 17<<10), nodeID, nil, time.Hour, "at most"},
-		{"broken signature", broken, nodeID, nil, time.Hour, "check the signature"},
-		{"RSA", request(t, rsaKey, x509.CertificateRequest{}), nodeID, nil, time.Hour, "not ECDSA P-256"},
-		{"Ed25519", request(t, edKey, x509.CertificateRequest{}), nodeID, nil, time.Hour, "not ECDSA P-256"},
-		{"P-384", request(t, p384, x509.CertificateRequest{}), nodeID, nil, time.Hour, "not ECDSA P-256"},
+		{"huge", make([]byte, 17<<10), nodeID, nil, time.Hour, "the limit is 16384"},
+		{"broken signature", broken, nodeID, nil, time.Hour, "invalid signature"},
+		{"RSA", request(t, rsaKey, x509.CertificateRequest{}), nodeID, nil, time.Hour, "must use an ECDSA P-256 key"},
+		{"Ed25519", request(t, edKey, x509.CertificateRequest{}), nodeID, nil, time.Hour, "must use an ECDSA P-256 key"},
+		{"P-384", request(t, p384, x509.CertificateRequest{}), nodeID, nil, time.Hour, "must use an ECDSA P-256 key"},
 		{"other cluster", good, transport.Identity{ClusterID: "c-2", Role: nodeID.Role, MemberID: "n-1"}, nil, time.Hour, "does not belong to cluster"},
-		{"no role", good, transport.Identity{ClusterID: cluster, MemberID: "n-1"}, nil, time.Hour, "none of server, agent, user"},
+		{"no role", good, transport.Identity{ClusterID: cluster, MemberID: "n-1"}, nil, time.Hour, "must be server, agent or user"},
 		{"path in ID", good, transport.Identity{ClusterID: cluster, Role: nodeID.Role, MemberID: "../s-1"}, nil, time.Hour, "character"},
-		{"no life", good, nodeID, nil, 0, "is not positive"},
-		{"bad host", good, nodeID, []string{"a b"}, time.Hour, "neither an IP address nor a host name"},
-		{"wildcard", good, nodeID, []string{"*.example"}, time.Hour, "neither an IP address nor a host name"},
-		{"empty host", good, nodeID, []string{""}, time.Hour, "neither an IP address nor a host name"},
-		{"many hosts", good, nodeID, make([]string, 33), time.Hour, "at most 32"},
+		{"no life", good, nodeID, nil, 0, "must be greater than 0"},
+		{"bad host", good, nodeID, []string{"a b"}, time.Hour, "not a valid IP address or hostname"},
+		{"wildcard", good, nodeID, []string{"*.example"}, time.Hour, "not a valid IP address or hostname"},
+		{"empty host", good, nodeID, []string{""}, time.Hour, "not a valid IP address or hostname"},
+		{"many hosts", good, nodeID, make([]string, 33), time.Hour, "the limit is 32"},
 	} {
 		_, err := c.IssueCertificate(tc.csr, tc.id, tc.hosts, tc.ttl, now)
 		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID || !strings.Contains(err.Error(), tc.says) {

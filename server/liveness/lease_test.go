@@ -126,7 +126,7 @@ func TestLeaseStatusAndEventsDescribeFaults(t *testing.T) {
 		{w, 25 * second, "node n-1 has been unreachable from both the servers and the job's other nodes for 15s / the node's ranks will be replaced after 1m0s; with lease: act in the job file, they would be replaced after 9s"},
 		{w, 39 * second, " / "},
 		{w, 55 * second, "node n-2 has been unreachable from the servers for 15s, but the job's other nodes still receive heartbeats from rank 4 on that node / the node's ranks will still be replaced after 1m0s; with lease: act in the job file, they would keep running"},
-		{unbound, 40 * second, "2 of its ranks have no lease, such as rank 0 on n-0: the gang's other hosts do not answer them / " +
+		{unbound, 40 * second, "fast failure detection (lease) is inactive for 2 ranks, such as rank 0 on n-0: the job's other nodes do not respond to heartbeats / " +
 			"allow UDP traffic between the nodes, and upgrade older agents; until then, llmos waits for the lost_after timeout before replacing an unreachable node"},
 	} {
 		if c.w.run(c.at); c.w.why() != c.want {

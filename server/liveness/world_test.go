@@ -152,7 +152,7 @@ func (w *world) run(until time.Duration) {
 			if t.State == pb.TaskState_TASK_STATE_LOST && w.lostAt == 0 {
 				w.lostAt = w.now
 			}
-			if s.Member != nil && strings.Contains(t.Reason, "other hosts") && s.Deadline()+time.Second > w.now+s.skew {
+			if s.Member != nil && strings.Contains(t.Reason, "the job's other nodes") && s.Deadline()+time.Second > w.now+s.skew {
 				w.t.Fatalf("at %s %s is replaced, and has a lease until %s", w.now, s.task, s.Deadline()-s.skew)
 			}
 		}

@@ -212,7 +212,7 @@ func TestLinesAreTimestampedAndFilteredBySince(t *testing.T) {
 	if err := v.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if want := "20 [0] begun then\n20 [0] new\nllmos: this log was kept without times\n30 [0] half a line\n"; out.String() != want {
+	if want := "20 [0] begun then\n20 [0] new\nllmos: this log was stored without timestamps\n30 [0] half a line\n"; out.String() != want {
 		t.Errorf("it shows\n%s\nand not\n%s", out.String(), want)
 	}
 }

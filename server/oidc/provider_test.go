@@ -33,15 +33,15 @@ func TestIDTokenIsVerifiedAndClaimsAreExtracted(t *testing.T) {
 		{"one group, and an e-mail address for a name", sso.Behavior{Claims: map[string]any{"groups": "vision", "preferred_username": "", "email": "c@example.org"}}, "7 c@example.org [vision]"},
 		{"clocks that differ a little", sso.Behavior{ClockSkew: time.Minute}, "7 carol []"},
 		{"another issuer", sso.Behavior{Claims: map[string]any{"iss": "https://evil.example.org"}},
-			"the ID token was issued by https://evil.example.org, but this cluster's identity provider is URL (hint: log in again: llmos login)"},
+			"the ID token was issued by https://evil.example.org, but this cluster's identity provider is URL (hint: to log in again, run: llmos login)"},
 		{"another audience", sso.Behavior{Claims: map[string]any{"aud": []string{"wiki", "mail"}}},
-			"the ID token was issued for wiki, mail, but this cluster's client ID is llmos (hint: log in again: llmos login)"},
+			"the ID token was issued for wiki, mail, but this cluster's client ID is llmos (hint: to log in again, run: llmos login)"},
 		{"given to another program", sso.Behavior{Claims: map[string]any{"azp": "wiki"}},
-			"the ID token was issued for llmos, but this cluster's client ID is llmos (hint: log in again: llmos login)"},
-		{"nobody", sso.Behavior{Claims: map[string]any{"sub": ""}}, "the ID token has no subject (sub) claim (hint: log in again: llmos login)"},
+			"the ID token was issued to the client wiki, but this cluster's client ID is llmos (hint: to log in again, run: llmos login)"},
+		{"nobody", sso.Behavior{Claims: map[string]any{"sub": ""}}, "the ID token has no subject (sub) claim (hint: to log in again, run: llmos login)"},
 		{"another key", sso.Behavior{Forged: true},
-			"the ID token has no valid signature from the identity provider at URL: failed to verify signature: failed to verify id token signature (hint: log in again: llmos login)"},
-		{"expired", sso.Behavior{Expired: true}, "the ID token expired 1h0m0s ago (hint: log in again: llmos login)"},
+			"the ID token has no valid signature from the identity provider at URL: failed to verify signature: failed to verify id token signature (hint: to log in again, run: llmos login)"},
+		{"expired", sso.Behavior{Expired: true}, "the ID token expired 1h0m0s ago (hint: to log in again, run: llmos login)"},
 		{"too many groups", sso.Behavior{Claims: map[string]any{"_claim_names": map[string]string{"groups": "src1"}, "_claim_sources": map[string]any{"src1": map[string]string{"endpoint": "https://example.org"}}}},
 			"the identity provider omitted your groups from the ID token, because you belong to too many groups (hint: configure the identity provider to include only the groups that are assigned to llmos)"},
 	} {
@@ -114,7 +114,7 @@ func TestDiscoverReportsMisconfiguredProvider(t *testing.T) {
 	if want := []string{
 		"the identity provider at URL/ reports a different issuer URL, URL (hint: ask an administrator to set provider.issuer in the access policy to the provider's exact issuer URL; to see the policy, run: llmos access show)",
 		"the identity provider at URL/nothing returned an invalid OIDC discovery response: 404 Not Found: 404 page not found (hint: try again; while the identity provider is down, administrators can log in with a token)",
-		`the identity provider at DOWN cannot be asked: Get "DOWN/.well-known/openid-configuration": dial tcp DOWN: connect: connection refused (hint: try again; while the identity provider is down, administrators can log in with a token)`,
+		`cannot reach the identity provider at DOWN: Get "DOWN/.well-known/openid-configuration": dial tcp DOWN: connect: connection refused (hint: try again; while the identity provider is down, administrators can log in with a token)`,
 	}; !slices.Equal(said, want) {
 		t.Errorf("said\n%s\nwant\n%s", strings.Join(said, "\n"), strings.Join(want, "\n"))
 	}

@@ -52,8 +52,10 @@ func (p *Provider) VerifyIDToken(ctx context.Context, raw, accessToken string, n
 	switch client := p.settings.ClientId; {
 	case token.Issuer != p.settings.Issuer:
 		return nil, tokenDeniedError("the ID token was issued by %s, but this cluster's identity provider is %s", SanitizeForTerminal(token.Issuer), p.settings.Issuer)
-	case !slices.Contains(token.Audience, client) || azp != "" && azp != client:
+	case !slices.Contains(token.Audience, client):
 		return nil, tokenDeniedError("the ID token was issued for %s, but this cluster's client ID is %s", SanitizeForTerminal(strings.Join(token.Audience, ", ")), client)
+	case azp != "" && azp != client:
+		return nil, tokenDeniedError("the ID token was issued to the client %s, but this cluster's client ID is %s", SanitizeForTerminal(azp), client)
 	case token.Subject == "":
 		return nil, tokenDeniedError("the ID token has no subject (sub) claim")
 	}

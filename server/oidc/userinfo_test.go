@@ -13,7 +13,7 @@ func TestGroupsFromUserInfo(t *testing.T) {
 	type claims = map[string]any
 	provider, settings := running(t)
 	vision := claims{"groups": []string{"vision"}}
-	const otherUser = "the access token and the ID token belong to different users (hint: log in again: llmos login)"
+	const otherUser = "the access token and the ID token belong to different users (hint: to log in again, run: llmos login)"
 	for _, c := range []struct {
 		name, accessToken, groupsClaim string
 		behavior                       sso.Behavior

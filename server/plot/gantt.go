@@ -7,6 +7,8 @@ import (
 
 	"gonum.org/v1/plot/vg"
 	"gonum.org/v1/plot/vg/draw"
+
+	"llmos/proto/humanize"
 )
 
 // Dimensions of a Gantt chart's rows, in points.
@@ -53,7 +55,7 @@ func validateGanttBars(title string, rows []string, bars []GanttBar) error {
 	for i, b := range bars {
 		switch {
 		case b.Row < 0 || b.Row >= len(rows):
-			return invalidf("%s: bar %d is in row %d, but the chart has %d rows", title, i, b.Row, len(rows))
+			return invalidf("%s: bar %d is in row %d, but the chart has %s", title, i, b.Row, humanize.Plural(len(rows), "row"))
 		case !isFinite(b.From) || !isFinite(b.To) || b.To < b.From:
 			return invalidf("%s: bar %d has an invalid time range of %g to %g hours", title, i, b.From, b.To)
 		}

@@ -19,6 +19,7 @@ import (
 	"gonum.org/v1/plot/vg/vgsvg"
 
 	"llmos/proto/fault"
+	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -89,7 +90,7 @@ func validateSeries(title string, series []Series) error {
 	points := 0
 	for _, s := range series {
 		if len(s.X) != len(s.Y) {
-			return invalidf("%s: the series %q has %d X values but %d Y values", title, s.Name, len(s.X), len(s.Y))
+			return invalidf("%s: the series %q has %s but %s", title, s.Name, humanize.Plural(len(s.X), "X value"), humanize.Plural(len(s.Y), "Y value"))
 		}
 		points += len(s.Y)
 	}

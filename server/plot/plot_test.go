@@ -185,17 +185,17 @@ func TestInvalidChartInputIsRejectedWithoutOutput(t *testing.T) {
 		name, want string
 		err        error
 	}{
-		{"kind of file", `kind ".pdf"`, plot.WriteStepChart("t", "y", one, filepath.Join(dir, "x.pdf"))},
-		{"no folder", "write the drawing", plot.WriteStepChart("t", "y", one, filepath.Join(dir, "none", "x.svg"))},
-		{"nothing", "nothing to draw", plot.WriteStepChart("t", "y", nil, file)},
-		{"unequal", "2 X for 1 Y", plot.WriteStepChart("t", "y", []plot.Series{{X: []float64{0, 1}, Y: []float64{1}}}, file)},
-		{"back in time", "goes back in time", plot.WriteStepChart("t", "y", []plot.Series{{X: []float64{1, 0}, Y: []float64{1, 2}}}, file)},
+		{"kind of file", `format ".pdf"`, plot.WriteStepChart("t", "y", one, filepath.Join(dir, "x.pdf"))},
+		{"no folder", "cannot write the chart", plot.WriteStepChart("t", "y", one, filepath.Join(dir, "none", "x.svg"))},
+		{"nothing", "the chart has no data", plot.WriteStepChart("t", "y", nil, file)},
+		{"unequal", "2 X values but 1 Y value", plot.WriteStepChart("t", "y", []plot.Series{{X: []float64{0, 1}, Y: []float64{1}}}, file)},
+		{"back in time", "is not sorted by time", plot.WriteStepChart("t", "y", []plot.Series{{X: []float64{1, 0}, Y: []float64{1, 2}}}, file)},
 		{"no number", "finite", plot.WriteStepChart("t", "y", []plot.Series{{X: []float64{1}, Y: []float64{math.NaN()}}}, file)},
-		{"log of zero", "above zero", plot.WriteCDFChart("t", "x", []plot.Series{{Y: []float64{0, -1}}}, file)},
-		{"row", "row 3 of 1", plot.WriteGanttChart("t", []string{"n"}, []plot.GanttBar{{Row: 3, To: 1}}, file)},
-		{"backward bar", "from 2 to 1", plot.WriteGanttChart("t", []string{"n"}, []plot.GanttBar{{From: 2, To: 1}}, file)},
+		{"log of zero", "greater than 0", plot.WriteCDFChart("t", "x", []plot.Series{{Y: []float64{0, -1}}}, file)},
+		{"row", "row 3, but the chart has 1 row", plot.WriteGanttChart("t", []string{"n"}, []plot.GanttBar{{Row: 3, To: 1}}, file)},
+		{"backward bar", "range of 2 to 1", plot.WriteGanttChart("t", []string{"n"}, []plot.GanttBar{{From: 2, To: 1}}, file)},
 		{"no rows", "not 0", plot.WriteGanttChart("t", nil, []plot.GanttBar{{To: 1}}, file)},
-		{"below zero", "the value -1", plot.WriteGroupedBarChart("t", "y", []string{"g"}, []plot.Series{{Y: []float64{-1}}}, file)},
+		{"below zero", "the invalid value -1", plot.WriteGroupedBarChart("t", "y", []string{"g"}, []plot.Series{{Y: []float64{-1}}}, file)},
 		{"groups", "2 values for 1", plot.WriteGroupedBarChart("t", "y", []string{"g"}, []plot.Series{{Y: []float64{1, 2}}}, file)},
 		{"band", "unequal length", plot.WriteBandChart("t", "x", "y", []plot.Band{{X: []float64{1}}}, nil, file)},
 	} {

@@ -132,11 +132,11 @@ func verifyLogEntries(store raft.LogStore, snapshotIndex uint64) (err error) {
 		if errors.Is(err, raft.ErrLogNotFound) && i <= snapshotIndex {
 			continue // a snapshot installed by the leader leaves a gap below its index
 		}
-		if err == nil {
-			err = verifyAndStripChecksum(i, &l)
-		}
 		if err != nil {
 			return fmt.Errorf("entry %d: %w", i, err)
+		}
+		if err := verifyAndStripChecksum(i, &l); err != nil {
+			return err
 		}
 	}
 	return nil

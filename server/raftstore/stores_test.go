@@ -217,7 +217,7 @@ func TestCorruptBoltFileReturnsErrorWithoutPanic(t *testing.T) {
 				bolt.Close()
 				t.Fatal("a damaged file was opened")
 			}
-			if f := fault.From(err); f.Fault.Hint == "" || !strings.Contains(f.Error(), "join again with a token") || strings.Contains(f.Error(), "\n") {
+			if f := fault.From(err); f.Fault.Hint == "" || !strings.Contains(f.Error(), "join the cluster again with a new token") || strings.Contains(f.Error(), "\n") {
 				t.Errorf("told as %q", f.Error())
 			}
 		})

@@ -103,7 +103,7 @@ func (w *world) endsWell(t *rapid.T) {
 		return
 	}
 	x := w.service.Explain(w.scene(), func(string) *pb.Explanation { return &pb.Explanation{Reason: "no device is free", Remedy: "free one"} })
-	if !strings.Contains(x.Reason, "waits for a place: no device is free") && !strings.Contains(x.Reason, "ended: ") || x.Remedy == "" {
+	if !strings.Contains(x.Reason, "is pending: no device is free") && !strings.Contains(x.Reason, "exited: ") || x.Remedy == "" {
 		t.Fatalf("%d of %d replicas answer, %d are there, and why says %q (%s)\n%s", w.ready(), v.Replicas, len(w.replicas), x.Reason, x.Remedy, w.story())
 	}
 }

@@ -106,8 +106,8 @@ func TestExecWebSocketRelaysDataAndControlMessages(t *testing.T) {
 		{talk(shell+"?command=ps&command=-e&tty&rows=24&cols=80", "ls\n", `{"rows": 30, "cols": 90}`, `{"end": true}`),
 			`["ps" "-e"] 2 true 24|LS` + "\n" + `|30x90|{"exit_code":3}`},
 		{talk(shell+"?command=echo%20a", `{"end":true}`), `["/bin/sh" "-c" "echo a"] 2 false 0|{"exit_code":3}`},
-		{talk(shell, `{"columns": 3}`), `[] 2 false 0|{"error":{"kind":"ERROR_KIND_INVALID","message":"\"{\\\"columns\\\": 3}\" is nothing that a shell is told",` +
-			`"hint":"text is {\"rows\": 24, \"cols\": 80} or {\"end\": true}; what is typed goes as binary messages","field":"","line":0,"leader_addr":""}}`},
+		{talk(shell, `{"columns": 3}`), `[] 2 false 0|{"error":{"kind":"ERROR_KIND_INVALID","message":"invalid shell control message \"{\\\"columns\\\": 3}\"",` +
+			`"hint":"send {\"rows\": 24, \"cols\": 80} or {\"end\": true} as a text message, and send keyboard input as binary messages","field":"","line":0,"leader_addr":""}}`},
 		{talk("/api/v1/jobs/nobody/ranks/0:exec"), `{"error":{"kind":"ERROR_KIND_NOT_FOUND","message":"there is no job \"nobody\"","hint":"","field":"","line":0,"leader_addr":""}}`},
 	} {
 		if got := strings.Join(e.got, "|"); got != e.want {
@@ -132,10 +132,10 @@ func TestExecWebSocketRelaysDataAndControlMessages(t *testing.T) {
 func TestExecRejectsInvalidRequestBeforeUpgrade(t *testing.T) {
 	site := newSite(&cluster{})
 	for path, want := range map[string]string{
-		"ranks/x:exec":              `400 rank: "x" is no rank (hint: ranks count from 0)`,
-		"ranks/0:exec?rows=-1":      `400 rows: rows cannot be "-1" (hint: set tty to true or false, and set rows and cols to integers up to 65535)`,
+		"ranks/x:exec":              `400 rank: invalid rank "x" (hint: use an integer; ranks start at 0)`,
+		"ranks/0:exec?rows=-1":      `400 rows: parameter rows has the invalid value "-1" (hint: set tty to true or false, and set rows and cols to integers up to 65535)`,
 		"ranks/0:exec?shell=fish":   `400 shell: there is no parameter "shell" (hint: the valid parameters are cols, command, rows and tty)`,
-		"ranks/0:exec?command=true": `426 a shell is a WebSocket (hint: connect with a WebSocket client over HTTP/1.1, or use llmos exec)`,
+		"ranks/0:exec?command=true": `426 this endpoint requires a WebSocket connection (hint: connect with a WebSocket client over HTTP/1.1, or use llmos exec)`,
 	} {
 		w := answer(site, request("GET", "/api/v1/jobs/x/"+path, ""))
 		if got := fmt.Sprint(w.Code, " ", fault.Of(said(t, w))); got != want {

@@ -19,9 +19,9 @@ func TestInvalidSessionCookieGetsClearError(t *testing.T) {
 		t.Errorf("a cookie of ours is read as %v, %t", g, ok)
 	}
 	for _, c := range []struct{ why, cookie, want string }{
-		{"it is over", s.signSession(browserSession{"p-1", "web-1", now}), "your session has ended (hint: ask for a new login link, or run this command on a machine where you are logged in: llmos console)"},
-		{"somebody else's", strings.Replace(good, "p-1", "p-2", 1), "your session has ended (hint: ask for a new login link, or run this command on a machine where you are logged in: llmos console)"},
-		{"no cookie of ours", "x", "your session has ended (hint: ask for a new login link, or run this command on a machine where you are logged in: llmos console)"},
+		{"it is over", s.signSession(browserSession{"p-1", "web-1", now}), "your session has expired (hint: ask for a new login link, or run this command on a machine where you are logged in: llmos console)"},
+		{"somebody else's", strings.Replace(good, "p-1", "p-2", 1), "your session has expired (hint: ask for a new login link, or run this command on a machine where you are logged in: llmos console)"},
+		{"no cookie of ours", "x", "your session has expired (hint: ask for a new login link, or run this command on a machine where you are logged in: llmos console)"},
 		{"revoked, or of a later state", good, "your access to this cluster has expired or was revoked (hint: contact the user who sent you the login link)"},
 	} {
 		r := httptest.NewRequest("GET", "/api/v1/jobs", nil)
@@ -40,7 +40,7 @@ func TestInvalidLoginLinkIsRejected(t *testing.T) {
 		want   string
 	}{
 		{"", 400, "code: cannot read the login code from the request: EOF"},
-		{`{"code": "ABC"}`, 403, "this link is not whole (hint: copy the entire link, including the part after the #)"},
+		{`{"code": "ABC"}`, 403, "this login link is incomplete (hint: copy the entire link, including the part after the #)"},
 		{`{"code": "llmos1.` + testCluster + "." + strings.Repeat("a", 52) + ".t-1." + strings.Repeat("a", 32) + `"}`, 403, "this login link has expired or was already used (hint: ask the sender for a new link)"},
 		{`{"code": "` + strings.Repeat("a", maxLoginBodyBytes) + `"}`, 400, "code: cannot read the login code from the request: http: request body too large"},
 	} {

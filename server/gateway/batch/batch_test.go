@@ -218,7 +218,7 @@ func TestRunStopsEarlyOnFatalErrors(t *testing.T) {
 		t.Errorf("a model that is gone: %v", err)
 	}
 	cfg.Model = "other"
-	if _, err = Run(t.Context(), cfg); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND || !strings.Contains(fault.From(err).Fault.Hint, "there are m") {
+	if _, err = Run(t.Context(), cfg); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND || !strings.Contains(fault.From(err).Fault.Hint, "the available models are m") {
 		t.Errorf("a model that was never there: %v", err)
 	}
 	cfg.Model, cfg.Gateways, cfg.UnreachableTimeout = "", []string{"http://127.0.0.1:1"}, time.Millisecond
@@ -269,12 +269,12 @@ func TestInvalidInputLinesAreReportedWithLineNumber(t *testing.T) {
 	const good = `{"custom_id": "a", "method": "POST", "url": "/v1/embeddings", "body": {"model": "m", "input": "x"}}`
 	for text, want := range map[string]string{
 		good + "\n" + good:                                             `line 2: duplicate custom_id "a": already used on line 1`,
-		"\n\n{]":                                                       "line 3: it is no request in JSON",
+		"\n\n{]":                                                       "line 3: the line is not a valid JSON request",
 		`{"url": "/v1/completions", "body": {}}`:                       "line 1: the request has no custom_id",
-		strings.Replace(good, "POST", "GET", 1):                        `line 1: the method is "GET"`,
-		strings.Replace(good, "/v1/", "http://elsewhere/", 1):          "line 1: the url",
+		strings.Replace(good, "POST", "GET", 1):                        `line 1: invalid method "GET"`,
+		strings.Replace(good, "/v1/", "http://elsewhere/", 1):          "line 1: invalid url",
 		strings.Replace(good, `"model": "m", `, "", 1):                 "line 1: the request body does not specify a model",
-		strings.Replace(good, `"input"`, `"stream": true, "input"`, 1): "line 1: the answer of a batch comes as a whole",
+		strings.Replace(good, `"input"`, `"stream": true, "input"`, 1): "line 1: batch requests do not support streaming",
 		`{"custom_id": "a", "url": "/v1/completions"}`:                 "line 1: the request has no body",
 		"": "the input file contains no requests",
 	} {

@@ -41,8 +41,8 @@ func TestFileStorageLimitsApplyPerAPIKey(t *testing.T) {
 		bytes int
 		want  string
 	}{
-		{"ann", 101, "larger than 100 bytes"}, {"ann", 100, ""}, {"ann", 100, ""}, {"ann", 60, "250 bytes here together"}, {"ann", 50, ""},
-		{"bob", 100, ""}, {"bob", 1, ""}, {"bob", 1, ""}, {"bob", 1, ""}, {"bob", 1, "at most 4 files"},
+		{"ann", 101, "larger than the limit of 100 bytes"}, {"ann", 100, ""}, {"ann", 100, ""}, {"ann", 60, "storage limit of 250 bytes"}, {"ann", 50, ""},
+		{"bob", 100, ""}, {"bob", 1, ""}, {"bob", 1, ""}, {"bob", 1, ""}, {"bob", 1, "limit of 4 files"},
 	} {
 		if err := send(d, c.owner, c.bytes); (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%d: %v, want %q", i, err, c.want)

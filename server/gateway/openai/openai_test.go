@@ -28,16 +28,16 @@ func TestParseJSONRequestFindsTopLevelModel(t *testing.T) {
 
 func TestParseJSONRequestRejectsInvalidBodies(t *testing.T) {
 	for body, want := range map[string]string{
-		``:                               "the request body is not valid JSON: an object should begin at byte 0",
-		`[]`:                             "the request body is not valid JSON: an object should begin at byte 0",
-		`{"model":"m"`:                   "the request body is not valid JSON: a comma or } is missing at byte 12",
+		``:                               "the request body is not valid JSON: expected an object at byte 0",
+		`[]`:                             "the request body is not valid JSON: expected an object at byte 0",
+		`{"model":"m"`:                   "the request body is not valid JSON: expected a comma or } at byte 12",
 		`{"model":"m"} x`:                "the request body is not valid JSON: unexpected data after the object at byte 14",
 		`{"model":"m",}`:                 "the request body is not valid JSON: expected a quoted object key at byte 13",
 		`{"a":1}`:                        "you must provide a model parameter",
 		`{"model":7}`:                    "model must be a string",
-		`{"model":"a","model":"b"}`:      "model is there twice",
-		`{"model":"a","mode\u006c":"b"}`: "model is there twice",
-		`{"model":"a","stream":true,"stream":false}`:  "stream is there twice",
+		`{"model":"a","model":"b"}`:      "the model parameter appears more than once",
+		`{"model":"a","mode\u006c":"b"}`: "the model parameter appears more than once",
+		`{"model":"a","stream":true,"stream":false}`:  "the stream parameter appears more than once",
 		`{"a":` + strings.Repeat("[", maxJSONDepth+1): "the request body is not valid JSON: nesting exceeds 200 levels at byte 204",
 	} {
 		_, err := ParseJSONRequest([]byte(body))
@@ -70,7 +70,7 @@ func FuzzRead(f *testing.F) {
 		})
 		var there struct{ Model any }
 		valid := json.Valid(body) && json.Unmarshal(body, &map[string]json.RawMessage{}) == nil && strings.HasPrefix(strings.TrimLeft(string(body), " \t\r\n"), "{")
-		if valid != (err == nil) && !(err != nil && strings.Contains(err.Error(), "deep")) {
+		if valid != (err == nil) && !(err != nil && strings.Contains(err.Error(), "nesting exceeds")) {
 			t.Fatalf("%q: %v here, valid=%v there", body, err, valid)
 		}
 		var members map[string]json.RawMessage

@@ -85,7 +85,7 @@ func TestPredictRuntimeUsesReportedProgress(t *testing.T) {
 	h.Observe(k, minute)
 	p := predict.Progress{Done: 1000, Total: 4000, PerSecond: 10}
 	got := h.PredictRuntime(k, 2*minute, p, 0)
-	if want := 2*minute + 300_000; got.Q50 != want || got.Q90 <= want || got.Q90 > want+60_000 || got.Source != "its reported progress" {
+	if want := 2*minute + 300_000; got.Q50 != want || got.Q90 <= want || got.Q90 > want+60_000 || got.Source != "the job's reported progress" {
 		t.Errorf("3,000 steps at 10 a second: %+v, want %d", got, want)
 	}
 	p.Error = 0.5
