@@ -95,8 +95,8 @@ func (s *clusterService) SetQueues(ctx context.Context, req *pb.SetQueuesRequest
 	return &pb.SetQueuesResponse{Index: res.Index, Warnings: warnings}, nil
 }
 
-// ListUsage returns resource usage by queue, user and day, oldest first. Today's usage by live
-// allocations is not yet included.
+// ListUsage returns resource usage by queue, user and day, oldest first. The usage of running
+// jobs is included up to the current time.
 func (s *clusterService) ListUsage(ctx context.Context, req *pb.ListUsageRequest) (*pb.ListUsageResponse, error) {
 	if req.GetFromDay() < 0 || req.GetToDay() < 0 {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the date range must not include days before 1970").At("from_day", 0)
@@ -113,10 +113,7 @@ func (s *clusterService) ListUsage(ctx context.Context, req *pb.ListUsageRequest
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the start date is after the end date").At("from_day", 0)
 	}
 	resp := &pb.ListUsageResponse{}
-	for day := range st.UsageDays(req.GetFromDay()) {
-		if day.Day > to {
-			break
-		}
+	for _, day := range usageDays(st, req.GetFromDay(), to, s.nowMS(st)) {
 		if !auth.FromContext(ctx).IsAllowed(access.ViewJobs, day.Queue, day.User) {
 			continue
 		}

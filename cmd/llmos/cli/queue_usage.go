@@ -27,7 +27,7 @@ func (a *app) queueUsageCommand() *cobra.Command {
 		Long: `Show resource usage by queue and user: GPU hours, CPU core hours and the number of finished jobs.
 For services, the table also shows the number of requests, prompt tokens and completion tokens.
 
-The usage of running jobs is counted up to the most recent midnight UTC.`,
+The usage of running jobs is counted up to the current time.`,
 		Example: "  llmos queue usage\n  llmos queue usage --days 7\n  llmos queue usage -o json",
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if days < 0 {

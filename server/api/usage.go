@@ -1,0 +1,66 @@
+package api
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+)
+
+// maxLiveUsageDays limits how many past days the usage of a live allocation is spread over. The
+// state machine retains usage records for the same number of days.
+const maxLiveUsageDays = 400
+
+// usageDays returns the usage in a range of days, sorted by day, queue and user. The state has only
+// the usage of released allocations, so usageDays adds the usage of live allocations up to nowMS.
+func usageDays(st *state.State, fromDay, toDay, nowMS int64) []*pb.UsageDay {
+	type key struct {
+		day         int64
+		queue, user string
+	}
+	rows := map[key]*pb.UsageDay{}
+	today := nowMS / dayMS
+	for held := range st.Allocations() {
+		job := st.Job(held.JobId)
+		gpuMilli := held.GpusBlockedMilli
+		for _, g := range held.Devices {
+			gpuMilli += int64(g.ShareMilli)
+		}
+		if job == nil || gpuMilli == 0 && held.CpuMilli == 0 {
+			continue
+		}
+		for day := max(fromDay, held.GrantedMs/dayMS, today-maxLiveUsageDays); day <= min(toDay, today); day++ {
+			ms := min(nowMS, (day+1)*dayMS) - max(held.GrantedMs, day*dayMS)
+			if ms <= 0 {
+				continue
+			}
+			k := key{day, state.JobQueue(job.Spec), job.User}
+			if rows[k] == nil {
+				rows[k] = &pb.UsageDay{Day: day, Queue: k.queue, User: k.user}
+			}
+			addResourceTime(rows[k], state.SaturatingMul(gpuMilli, ms), state.SaturatingMul(held.CpuMilli, ms))
+		}
+	}
+	for stored := range st.UsageDays(fromDay) {
+		if stored.Day > toDay {
+			break
+		}
+		k := key{stored.Day, stored.Queue, stored.User}
+		if live := rows[k]; live != nil {
+			stored = proto.CloneOf(stored) // records in the state must not be modified
+			addResourceTime(stored, live.GpuMilliMs, live.CpuMilliMs)
+		}
+		rows[k] = stored
+	}
+	return slices.SortedFunc(maps.Values(rows), func(a, b *pb.UsageDay) int {
+		return cmp.Or(cmp.Compare(a.Day, b.Day), cmp.Compare(a.Queue, b.Queue), cmp.Compare(a.User, b.User))
+	})
+}
+
+func addResourceTime(u *pb.UsageDay, gpuMilliMS, cpuMilliMS int64) {
+	u.GpuMilliMs, u.CpuMilliMs = state.SaturatingAdd(u.GpuMilliMs, gpuMilliMS), state.SaturatingAdd(u.CpuMilliMs, cpuMilliMS)
+}
