@@ -31,6 +31,15 @@ func (s *Server) ServiceView(jobID string) (view *pb.ServiceView) {
 	return view
 }
 
+// ServiceSeries returns the recent latency and request rate of a service. It works only on the
+// leader.
+func (s *Server) ServiceSeries(jobID string) (resp *pb.GetSeriesResponse, err error) {
+	if !s.queryController(func(c *controller.Controller) { resp = c.ServiceSeries(jobID) }) {
+		return nil, s.notLeaderError()
+	}
+	return resp, nil
+}
+
 // flushServiceUsage commits the service usage accumulated since the last per-minute charge. It runs
 // before a leadership transfer.
 func (s *Server) flushServiceUsage() {

@@ -19,6 +19,8 @@ type controllerQueries interface {
 	// ServiceView returns a service's traffic and scaling status, or nil if the job is not a
 	// service. It must be fast.
 	ServiceView(jobID string) *pb.ServiceView
+	// ServiceSeries returns the recent latency and request rate of a service.
+	ServiceSeries(jobID string) (*pb.GetSeriesResponse, error)
 	// ExpectedEndMS returns the median predicted end time of a running job in Unix milliseconds, or
 	// 0 if there is no prediction. It must be fast.
 	ExpectedEndMS(jobID string) int64

@@ -23,7 +23,8 @@ const (
 )
 
 // GetSeries reads a job's metric series from the task logs or their replicas. Tasks with unreadable
-// logs are skipped. That is an error only if no series was found at all.
+// logs are skipped. That is an error only if no series was found at all. For a service,
+// GetSeries returns the traffic series that the request names.
 func (s *clusterService) GetSeries(ctx context.Context, req *pb.GetSeriesRequest) (*pb.GetSeriesResponse, error) {
 	defer s.activeSeriesReads.Add(-1)
 	if s.activeSeriesReads.Add(1) > maxSeriesRequests {
@@ -32,6 +33,9 @@ func (s *clusterService) GetSeries(ctx context.Context, req *pb.GetSeriesRequest
 	curves, err := jobreport.NewSeriesCollector(req)
 	if err != nil {
 		return nil, err
+	}
+	if resp, err := s.serviceSeries(ctx, req); resp != nil || err != nil {
+		return resp, err
 	}
 	rank := jobreport.RequestedRankOr(req, allRanks)
 	b, job, err := s.waitForLogJob(ctx, &pb.ReadLogsRequest{JobId: req.GetJobId(), Rank: rank, Epoch: uint64(req.GetEpoch())})

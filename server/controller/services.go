@@ -252,6 +252,11 @@ func (c *Controller) ServiceView(jobID string) *pb.ServiceView {
 	return k.View(c.serviceSnapshot(job))
 }
 
+// ServiceSeries returns the recent latency and request rate of a service.
+func (c *Controller) ServiceSeries(jobID string) *pb.GetSeriesResponse {
+	return c.services.traffic.ServiceSeries(jobID, c.now, c.wallClockMS())
+}
+
 // explainService describes the status of a service. It returns nil if the service is not running.
 func (c *Controller) explainService(job *pb.Job) *pb.Explanation {
 	k := c.services.byID[job.Id]

@@ -13,6 +13,7 @@ type serviceTraffic struct {
 	startedAt  time.Duration
 	total      requestCounts
 	lastMinute slidingSum[requestCounts]
+	history    trafficHistory
 	replicas   []string // sorted job IDs
 }
 
@@ -67,6 +68,7 @@ func (t *TrafficTable) applyReport(g *gatewayState, r *pb.ReportTrafficRequest, 
 				continue
 			}
 			u.addReport(reported)
+			f.history.at(now).firstByte += time.Duration(reported.FirstByteMs) * time.Millisecond
 			sum = sum.plus(requestCounts{ended: reported.Ended, failed: reported.Failed, completion: reported.CompletionTokens})
 		}
 		if duplicate {
@@ -74,6 +76,9 @@ func (t *TrafficTable) applyReport(g *gatewayState, r *pb.ReportTrafficRequest, 
 		}
 		f.total = f.total.plus(sum)
 		f.lastMinute.add(sum, now)
+		interval := f.history.at(now)
+		interval.arrived += sum.arrived
+		interval.ended += sum.ended
 	}
 	if duplicate {
 		return
