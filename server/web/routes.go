@@ -129,6 +129,8 @@ func (ah *apiHandler) registerRoutes() {
 	ah.mux.HandleFunc("GET "+apiPrefix+"/openapi.json", ah.serveOpenAPI)
 	ah.mux.HandleFunc("GET "+apiPrefix+"/v1/jobs/{job_id}/ranks/{rank}", ah.serveExec)
 	ah.mux.HandleFunc("GET "+apiPrefix+"/v1/jobs/{job_id}/outputs/{artifact...}", ah.serveJobOutput)
+	ah.mux.HandleFunc("GET "+apiPrefix+"/v1/jobs/{job_id}/file", ah.serveJobFile)
+	ah.mux.HandleFunc("GET "+apiPrefix+"/v1/users:names", ah.serveUserNames)
 }
 
 // serveNotFound responds with 404, or with 405 if only the HTTP method is wrong. The hint lists
