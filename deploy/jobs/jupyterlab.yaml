@@ -14,14 +14,14 @@ command:
   - /bin/sh
   - -c
   - |
-    # Who has the token gets in. It is made from the secret that this attempt's tasks share, and stands in no command line.
+    # The token grants access to Jupyter. It is derived from the attempt's key, so it appears in no command line.
     export JUPYTER_TOKEN="$({ echo notebook; cat "$LLMOS_ATTEMPT_KEY_FILE"; } | sha256sum | cut -c1-48)"
     if command -v jupyter-lab >/dev/null; then
       set -- jupyter-lab
     elif command -v jupyter-notebook >/dev/null; then
       set -- jupyter-notebook
     else
-      echo "JupyterLab is not installed on node $LLMOS_NODE_NAME: pip install jupyterlab there, or run it in an image that has it (--image)" >&2
+      echo "JupyterLab is not installed on node $LLMOS_NODE_NAME; run pip install jupyterlab on that node, or use --image with an image that includes JupyterLab" >&2
       exit 127
     fi
     [ "$(id -u)" != 0 ] || set -- "$@" --allow-root

@@ -50,11 +50,11 @@ func TestBatchCommandUsesTemporaryAPIKey(t *testing.T) {
 		out   string
 		err   string
 	}{
-		{[]string{ask("1", "x"), ask("2", "x")}, "batch FILE", exitNotFound, "", "no service serves the model gpt\nhint: there are smollm2"},
-		{[]string{ask("1", "x"), ask("2", "x")}, "batch FILE --model smollm2", exitOK, "2 of 2 requests are answered after 0s, using 3k prompt tokens and 40 completion tokens\n", ""},
-		{[]string{ask("1", "x"), ask("2", "x")}, "batch FILE --model smollm2", exitOK, "2 of 2 requests are answered, as they were before\n", ""},
+		{[]string{ask("1", "x"), ask("2", "x")}, "batch FILE", exitNotFound, "", "no service serves the model gpt\nhint: the available models are smollm2"},
+		{[]string{ask("1", "x"), ask("2", "x")}, "batch FILE --model smollm2", exitOK, "2 of 2 requests succeeded in 0s, using 3k prompt tokens and 40 completion tokens\n", ""},
+		{[]string{ask("1", "x"), ask("2", "x")}, "batch FILE --model smollm2", exitOK, "2 of 2 requests succeeded (all results are from an earlier run)\n", ""},
 		{[]string{ask("1", "x"), ask("2", "x"), ask("3", "bad")}, "batch FILE --model smollm2 -o json", exitFailed, `{"requests":3,"answered":2,"failed":1,`, ""},
-		{[]string{ask("1", "x"), "", "hello", ask("1", "x")}, "batch FILE", exitInvalid, "", "ask.jsonl:4: duplicate custom_id \"1\": already used on line 1\nllmos: nothing was sent: its file has 2 faults"},
+		{[]string{ask("1", "x"), "", "hello", ask("1", "x")}, "batch FILE", exitInvalid, "", "ask.jsonl:4: duplicate custom_id \"1\": already used on line 1\nllmos: no requests were sent: the file has 2 errors"},
 		{[]string{ask("1", "x")}, "batch missing.jsonl", exitInvalid, "", "no such file"},
 	} {
 		write(c.lines...)
@@ -75,9 +75,9 @@ func TestBatchProgressStatusAndSummaryLines(t *testing.T) {
 	at := batch.Progress{Requests: 1000, Resumed: 100, Succeeded: 398, Failed: 2, InFlight: 16}
 	later := noon.Add(10 * time.Second)
 	for want, got := range map[string]string{
-		"ask.jsonl: 400/1000, 30/s, eta 20s, 16 at a time, 2 failed":                          n.statusLine(at, later, 0),
-		"ask.jsonl  40%  ━━━━━━━━━───────────────  400/1000  30/s  eta 20s  16 at a time  2…": n.statusLine(at, later, 84),
-		"398 of 1000 requests are answered, 2 failed after 10s":                               n.summaryLine(at, later),
+		"ask.jsonl: 400/1000, 30/s, eta 20s, 16 in flight, 2 failed":                          n.statusLine(at, later, 0),
+		"ask.jsonl  40%  ━━━━━━━━━───────────────  400/1000  30/s  eta 20s  16 in flight  2…": n.statusLine(at, later, 84),
+		"398 of 1000 requests succeeded, 2 failed in 10s":                                     n.summaryLine(at, later),
 	} {
 		if got != want {
 			t.Errorf("got  %s\nwant %s", got, want)

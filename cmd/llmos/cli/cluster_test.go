@@ -200,12 +200,12 @@ func TestCommandOutputAndExitCodes(t *testing.T) {
 		{"ps", 0, "train-1  running  default  2/2    2", ""},
 		{"ps -o json", 0, `"jobs":[{`, ""},
 		{"nodes", 0, "gpu-1  ready", ""},
-		{"nodes rm gpu-2", 0, "node gpu-2 is forgotten", "the node rejoins the cluster if its agent reconnects; to prevent a node from rejoining, use: llmos nodes rm NODE --revoke"},
+		{"nodes rm gpu-2", 0, "removed node gpu-2", "the node rejoins the cluster if its agent reconnects; to prevent a node from rejoining, use: llmos nodes rm NODE --revoke"},
 		{"nodes rm gpu-9", exitNotFound, "", "llmos: there is no node gpu-9"},
 		{"status", 0, "cluster   c-1", ""},
 		{"why train", 0, "train-1 is pending: no node has 9 devices", ""},
 		{"why -o json train", 0, `"reason":"no node has 9 devices"`, ""},
-		{"stop train --reason enough", 0, "train-1 is asked to stop", ""},
+		{"stop train --reason enough", 0, "stop requested for train-1", ""},
 		{"stop nobody", exitNotFound, "", "llmos: there is no job nobody\nhint: llmos ps -a lists all"},
 		{"logs train", 0, "[1] hello\n", ""},
 		{"__complete logs train-", 0, "train-1\trunning", "ShellCompDirectiveNoFileComp"},
@@ -240,6 +240,7 @@ func TestRunFollowPrintsLogsAndReturnsJobExitCode(t *testing.T) {
 	failed := story()
 	end := failed[len(failed)-1]
 	end.Job.State, end.Job.ExitCode, end.Job.Reason = pb.JobState_JOB_STATE_FAILED, 42, "rank 0: exit 42"
+	end.Attempt.Cause, end.Attempt.CauseTask, end.Attempt.ExitCode = end.Job.Reason, "train-1.e2.r0", 42
 	s := &fakeServer{views: failed, logs: []*pb.LogChunk{{Data: []byte("out\n")}, {Offset: 4, Data: []byte("err\n"), Stderr: true, End: true}}}
 	a, out, errOut, _ := startFakeServer(t, s)
 	if code := a.run(t.Context(), []string{"run", "--follow", "--", "x"}); code != 42 {
@@ -248,7 +249,7 @@ func TestRunFollowPrintsLogsAndReturnsJobExitCode(t *testing.T) {
 	if out.String() != "out\n" {
 		t.Errorf("standard output %q", out)
 	}
-	for _, want := range []string{"train-1 runs: 2 tasks", "err\n", "attempt 1 ends: rank 1: exit 3", "train-1 failed after 1m15s: rank 0: exit 42; others were stopped (2 attempts)"} {
+	for _, want := range []string{"train-1 is running: 2 tasks", "err\n", "attempt 1 ended: rank 1: exit 3", "train-1 failed after 1m15s: rank 0: exit 42; the other ranks were stopped (2 attempts)"} {
 		if !strings.Contains(errOut.String(), want) {
 			t.Errorf("standard error lacks %q:\n%s", want, errOut)
 		}
@@ -317,22 +318,22 @@ func TestUnreachableClusterExitsAsUnavailable(t *testing.T) {
 	if code := a.run(t.Context(), []string{"ps", "--timeout", "300ms"}); code != exitUnavailable {
 		t.Errorf("exit code %d", code)
 	}
-	if got := errOut.String(); !strings.Contains(got, "127.0.0.1:1") || !strings.Contains(got, "hint: start the servers there") {
+	if got := errOut.String(); !strings.Contains(got, "127.0.0.1:1") || !strings.Contains(got, "hint: start llmos server") {
 		t.Errorf("printed %s", got)
 	}
 	errOut.Reset()
 	if err := (&credentials.ClientConfig{ClusterID: "c-2", Servers: []string{"127.0.0.1:1"}}).Write(dir); err != nil {
 		t.Fatal(err)
 	}
-	if code := a.run(t.Context(), []string{"ps"}); code != exitInvalid || !strings.Contains(errOut.String(), "names cluster c-2, and the certificate beside it cluster c-1") {
+	if code := a.run(t.Context(), []string{"ps"}); code != exitInvalid || !strings.Contains(errOut.String(), "is for cluster c-2, but the saved certificate is for cluster c-1") {
 		t.Errorf("exit code %d, printed %s", code, errOut)
 	}
 }
 
 func TestExpiredCertificateErrorExplainsRenewal(t *testing.T) {
 	for member, want := range map[string]string{
-		"u-1":     "llmos: your certificate for cluster c-1 expired on .*\nhint: ask for a new token .*",
-		"login-1": "llmos: your login to cluster c-1 expired on .*\nhint: log in again: llmos login\n",
+		"u-1":     "llmos: your certificate for cluster c-1 expired on .*\nhint: ask an administrator for a new token .*",
+		"login-1": "llmos: your login to cluster c-1 expired on .*\nhint: to log in again, run: llmos login\n",
 	} {
 		a, _, errOut, _ := startFakeServer(t, &fakeServer{member: member})
 		a.now = func() time.Time { return time.Now().Add(1000 * time.Hour) }

@@ -10,7 +10,7 @@ import (
 
 func TestFormatTransferProgress(t *testing.T) {
 	for want, p := range map[string]clienttransfer.Progress{
-		"━━━━──── 1Gi of 2Gi, 256Mi/s, 50 % on the wire, 4s left": {Bytes: 1 << 30, Total: 2 << 30, Moved: 1 << 30, Wire: 1 << 29},
+		"━━━━──── 1Gi of 2Gi, 256Mi/s, compressed to 50%, 4s left": {Bytes: 1 << 30, Total: 2 << 30, Moved: 1 << 30, Wire: 1 << 29},
 		"0": {},
 	} {
 		if got := formatTransferProgress(p, 4*time.Second); got != want {

@@ -35,9 +35,9 @@ func TestClusterOutageDiagnosisNamesCauseAndFix(t *testing.T) {
 			"the cluster currently has no leader, although 2 of its 3 servers are up | try again shortly; if the problem persists, check that the servers can reach each other"},
 		"somebody leads": {[]*pb.ClusterStatus{status("1", ""), status("2", "s-3"), nil}, false, " | "},
 		"nobody": {make([]*pb.ClusterStatus, 3), false,
-			"no server answers at 10.0.0.1:7300, 10.0.0.2:7300, 10.0.0.3:7300 | start llmos server (or its systemd unit) on those hosts, or specify another server with --server; running tasks are not affected"},
+			"cannot reach any llmos server at 10.0.0.1:7300, 10.0.0.2:7300, 10.0.0.3:7300 | start llmos server (or its systemd unit) on those hosts, or specify another server with --server; running tasks are not affected"},
 		"nobody on a machine of its own": {make([]*pb.ClusterStatus, 3), true,
-			"no server answers at 10.0.0.1:7300, 10.0.0.2:7300, 10.0.0.3:7300 | specify another server with --server, or restart the local cluster with: llmos dev"},
+			"cannot reach any llmos server at 10.0.0.1:7300, 10.0.0.2:7300, 10.0.0.3:7300 | specify another server with --server, or restart the local cluster with: llmos dev"},
 	} {
 		if missing, remedy := diagnoseQuorum(addrs, c.answers, c.dev); missing+" | "+remedy != c.want {
 			t.Errorf("%s: %s | %s", name, missing, remedy)
@@ -51,7 +51,7 @@ func TestOutageDiagnosisKeepsUnknownWriteWarning(t *testing.T) {
 	nobody := func(string) (*grpc.ClientConn, error) { return nil, errors.New("nobody is there") }
 	unsure := fault.New(pb.ErrorKind_ERROR_KIND_UNKNOWN, "given up").Hint("the same command submits it once")
 	f := fault.From(explainClusterUnavailable(context.Background(), unsure, []string{"10.0.0.1:7300"}, nobody, false)).Fault
-	if f.Kind != pb.ErrorKind_ERROR_KIND_UNKNOWN || !strings.HasSuffix(f.Message, "whether this was done is not known") || !strings.HasSuffix(f.Hint, "the same command submits it once") {
+	if f.Kind != pb.ErrorKind_ERROR_KIND_UNKNOWN || !strings.HasSuffix(f.Message, "the request may or may not have been applied") || !strings.HasSuffix(f.Hint, "the same command submits it once") {
 		t.Errorf("%s (hint: %s)", f.Message, f.Hint)
 	}
 	other := fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "there is no job x")

@@ -25,7 +25,7 @@ func TestNodeAndClusterOutputListsEvents(t *testing.T) {
 	a.showStatus(status)
 	golden(t, "events.golden", out.String())
 
-	const want = `there is no node "gpu-9" (hint: llmos nodes lists them)`
+	const want = `there is no node "gpu-9" (hint: to list the nodes, run: llmos nodes)`
 	if err := filterToNode(nodes, "gpu-9"); err == nil || fault.From(err).Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}

@@ -67,8 +67,8 @@ func TestJobStatusIgnoresRanksWithoutProgress(t *testing.T) {
 		v           *pb.JobView
 		plain, live string
 	}{
-		{transient, "train-1 runs: 2 tasks", "⠋ train-1 0s 2 of 2 tasks run"},
-		{one, "train-1 runs: 2 tasks\ntrain-1 step 7", "⠋ train-1  step 7"},
+		{transient, "train-1 is running: 2 tasks", "⠋ train-1 0s 2 of 2 tasks running"},
+		{one, "train-1 is running: 2 tasks\ntrain-1 step 7", "⠋ train-1  step 7"},
 	} {
 		n := &jobStatusFormatter{}
 		if got := strings.Join(n.observe(c.v, noon), "\n"); got != c.plain {
@@ -91,7 +91,7 @@ func TestPendingReasonUpdatesAreRateLimited(t *testing.T) {
 			reported += fmt.Sprintf("%d %s\n", second, line)
 		}
 	}
-	if strings.Count(reported, "waits") != 3 {
+	if strings.Count(reported, "fetches an image") != 3 {
 		t.Errorf("it said\n%s", reported)
 	}
 }

@@ -1,4 +1,4 @@
-# Who has the token gets in. It is made from the secret that this attempt's tasks share, and stands in no command line.
+# The token grants access to Jupyter. It is derived from the attempt's key, so it appears in no command line.
 export JUPYTER_TOKEN="$({ echo notebook; cat "$LLMOS_ATTEMPT_KEY_FILE"; } | sha256sum | cut -c1-48)"
 if command -v jupyter-lab >/dev/null; then
   set -- jupyter-lab

@@ -47,7 +47,7 @@ func TestLogsPrintsJSONLinesAndCursor(t *testing.T) {
 	}
 	for _, bad := range []string{"x", "0.1", "1.x", "1.-2", "1..2"} {
 		errOut.Reset()
-		if code := a.run(t.Context(), []string{"logs", "--cursor", bad, "train-1"}); code == 0 || !strings.Contains(errOut.String(), "is no cursor") {
+		if code := a.run(t.Context(), []string{"logs", "--cursor", bad, "train-1"}); code == 0 || !strings.Contains(errOut.String(), "invalid log cursor") {
 			t.Errorf("cursor %q: exit code %d, %s", bad, code, errOut)
 		}
 	}

@@ -64,7 +64,7 @@ func TestNotebookScriptPassesTokenInEnvironment(t *testing.T) {
 		out, _ := cmd.CombinedOutput() // the script fails when Jupyter is missing
 		return string(out)
 	}
-	if got, want := run(jupyterStartScript), "JupyterLab is not installed on node gpu-1: pip install jupyterlab there, or run it in an image that has it (--image)\n"; got != want {
+	if got, want := run(jupyterStartScript), "JupyterLab is not installed on node gpu-1; run pip install jupyterlab on that node, or use --image with an image that includes JupyterLab\n"; got != want {
 		t.Errorf("without Jupyter: %q, want %q", got, want)
 	}
 	if err := os.WriteFile(filepath.Join(programs, "jupyter-lab"), []byte("#!/bin/sh\necho \"$@\"\nenv\n"), 0o755); err != nil {

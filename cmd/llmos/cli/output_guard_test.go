@@ -34,6 +34,8 @@ wait -o json done
 logs done
 logs --follow box
 plan -- true
+whoami
+ps -o wide box
 update box --priority high
 signal box CONT --force
 exec box -- echo hello
@@ -154,6 +156,7 @@ var notInFullDiskScript = map[string]string{
 	"forward":                "prints only to standard error",
 	"server":                 "prints only to standard error",
 	"gateway":                "prints only to standard error",
+	"service uninstall":      "would remove a systemd unit from the test host",
 	"service install agent":  "would install a systemd unit on the test host",
 	"service install server": "would install a systemd unit on the test host",
 }

@@ -38,7 +38,7 @@ type psFlags struct {
 func (a *app) psCommand() *cobra.Command {
 	o := &psFlags{output: outputFormat{hasWide: true}}
 	cmd := &cobra.Command{
-		Use: "ps [JOB...]", Short: "List jobs and services",
+		Use: "ps [JOB...]", Short: "List jobs and services", Args: cobra.ArbitraryArgs,
 		Long: `List pending and running jobs and services. Each row shows a job's progress, and either its nodes or
 the reason why the job is pending. Use -a to include finished jobs, with the newest job last.
 

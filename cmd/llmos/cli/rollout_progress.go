@@ -133,7 +133,7 @@ func (f *rolloutStatusFormatter) evaluateOutcome(v *pb.JobView) {
 	case client.Finished(job.GetState()) || job.GetState() == pb.JobState_JOB_STATE_STOPPING:
 		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s was stopped before it was ready", job.GetId())
 	case status.GetFailedRevision() == f.revision && f.revision > 0:
-		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "revision %d of %s was rolled back: %s", f.revision, job.GetId(), cmp.Or(sanitizeLine(status.GetReason()), "the rollout failed")).
+		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the update of %s to revision %d failed: %s", job.GetId(), f.revision, cmp.Or(sanitizeLine(status.GetReason()), "the revision was rolled back")).
 			Hint("the previous revision is serving requests; for details, run: llmos why -v %s", job.GetId())
 	case status.GetRevision() > f.revision:
 		f.failure = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "revision %d of %s was replaced by revision %d before it was ready", f.revision, job.GetId(), status.GetRevision())

@@ -92,12 +92,12 @@ func TestServiceUpdatePredictsDowntime(t *testing.T) {
 
 func TestUpdateWithDowntimeRequiresConfirmation(t *testing.T) {
 	g := &updateDowntime{Service: "chat-1", Revision: 4, Duration: 40 * time.Second}
-	const cost = "the cluster has no capacity for a second replica of chat-1, so the only replica must stop first, and the service will be unavailable until the new replica is ready, about 40s"
+	const cost = "the cluster has no capacity for a second replica of chat-1, so the only replica must stop first, and the service will be unavailable until the new replica is ready (about 40s)"
 	var out strings.Builder
-	if err := g.confirmWithUser(strings.NewReader("Yes\n"), &out, true); err != nil || out.String() != cost+".\nGo on? [y/N] " {
+	if err := g.confirmWithUser(strings.NewReader("Yes\n"), &out, true); err != nil || out.String() != cost+".\nContinue? [y/N] " {
 		t.Errorf("%v: %q", err, out.String())
 	}
-	for reported, want := range map[string]string{"n\n": "chat-1 stays at revision 4", "": "chat-1 stays at revision 4"} {
+	for reported, want := range map[string]string{"n\n": "the update was cancelled; chat-1 stays at revision 4", "": "the update was cancelled; chat-1 stays at revision 4"} {
 		if err := g.confirmWithUser(strings.NewReader(reported), &out, true); err == nil || !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("%q: %v", reported, err)
 		}
@@ -121,7 +121,7 @@ func TestFetchPreviousServiceSpec(t *testing.T) {
 	v.Job.Serving.FailedRevision = 3
 	says("service chat-1 has no revision to roll back to: revision 3 was already rolled back, and the previous revision is serving requests")
 	v.Job.Serving.Previous, v.EnvHidden = spec("0"), true
-	says("the environment of chat-1 is for its owner and operators alone")
+	says("cannot roll back service chat-1: its environment variables are visible only to its owner and to operators")
 	v.EnvHidden = false
 	want := spec("0")
 	want.Service.ReplicasMin, want.Service.ReplicasMax = 0, 0
@@ -129,7 +129,7 @@ func TestFetchPreviousServiceSpec(t *testing.T) {
 		t.Errorf("%v, %v", got, err)
 	}
 	v.Job.State = pb.JobState_JOB_STATE_CANCELLED
-	says("the service chat-1 has ended")
+	says("service chat-1 is no longer running")
 	k.jobs["chat"] = &pb.JobView{Job: &pb.Job{Id: "train-1", Spec: &pb.JobSpec{}}}
 	says("train-1 is not a service, so there is no revision to roll back to")
 	k.jobs = nil

@@ -8,7 +8,7 @@ import (
 )
 
 func TestSignalRankErrorQuotesJobArgument(t *testing.T) {
-	const want = `"train.x" names no task`
+	const want = `invalid task "train.x"`
 	for _, args := range [][]string{{"train.x", "USR1"}, {"USR1", "train.x"}} {
 		if _, err := parseSignalArgs(&pb.SignalJobRequest{}, "", args); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got error %v, want %s", args, err, want)

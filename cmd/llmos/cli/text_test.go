@@ -88,7 +88,7 @@ func TestEveryErrorKindHasExitCode(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancelCause(context.Background())
 	cancel(signalError{Signal: os.Interrupt})
-	if got := a.reportError(ctx, context.Canceled); got != exitInterrupted || errOut.String() != "llmos: stopped by interrupt\n" {
+	if got := a.reportError(ctx, context.Canceled); got != exitInterrupted || errOut.String() != "llmos: stopped by signal: interrupt\n" {
 		t.Errorf("an interrupt: %d, printed %q", got, errOut)
 	}
 	errOut.Reset()

@@ -26,7 +26,7 @@ func TestUpdateFlagsBuildJobChange(t *testing.T) {
 		{updateFlags{after: []string{clearFlagValue}, release: true, first: true}, []string{"after"}, &pb.JobChange{After: &pb.Dependencies{}, Held: proto.Bool(false), First: true}, ""},
 		{updateFlags{}, nil, nil, "no change was specified"},
 		{updateFlags{hold: true, release: true}, nil, nil, "--hold: a job cannot be held and released at the same time"},
-		{updateFlags{timeLimit: "soon"}, []string{"time-limit"}, nil, `--time-limit: "soon" is not a duration`},
+		{updateFlags{timeLimit: "soon"}, []string{"time-limit"}, nil, `--time-limit: invalid duration "soon"`},
 	} {
 		got, err := c.terms.buildJobChange(func(name string) bool { return slices.Contains(c.given, name) }, time.UTC)
 		reported := ""

@@ -29,7 +29,8 @@ func (a *app) whoamiCommand() *cobra.Command {
 				me = resp.People[i]
 			}
 			return a.printResult(&output, me, func() {
-				a.printf("user:     %s (%s)\n", me.Person.Name, me.Person.Id)
+				a.printf("user:     %s\n", me.Person.Name)
+				a.printf("id:       %s\n", me.Person.Id)
 				a.printf("roles:    %s\n", formatUserRoles(me))
 				if me.Person.Account != "" {
 					a.printf("account:  %s\n", me.Person.Account)

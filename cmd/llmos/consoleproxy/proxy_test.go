@@ -41,7 +41,7 @@ func enter(t *testing.T, d *Proxy) string {
 	if w.Code != http.StatusNoContent || len(cookies) != 1 || !cookies[0].HttpOnly || !cookies[0].Secure || cookies[0].SameSite != http.SameSiteStrictMode {
 		t.Fatalf("%d %s %v", w.Code, w.Body, cookies)
 	}
-	if again := ask(d, "POST", home+"/session", `{"code":"`+code+`"}`); again.Code != http.StatusForbidden || !strings.Contains(again.Body.String(), "was used already") {
+	if again := ask(d, "POST", home+"/session", `{"code":"`+code+`"}`); again.Code != http.StatusForbidden || !strings.Contains(again.Body.String(), "was already used") {
 		t.Errorf("the link works twice: %d %s", again.Code, again.Body)
 	}
 	return "Cookie: " + cookies[0].Name + "=" + cookies[0].Value
@@ -50,7 +50,7 @@ func enter(t *testing.T, d *Proxy) string {
 func TestProxyRequiresValidLoginCode(t *testing.T) {
 	now := time.UnixMilli(0)
 	d := newDoor(&now)
-	if w := ask(d, "GET", home+"/api/v1/jobs", ""); w.Code != http.StatusUnauthorized || !strings.Contains(w.Body.String(), "type llmos console") {
+	if w := ask(d, "GET", home+"/api/v1/jobs", ""); w.Code != http.StatusUnauthorized || !strings.Contains(w.Body.String(), "run llmos console") {
 		t.Errorf("a stranger gets %d %s", w.Code, w.Body)
 	}
 	cookie := enter(t, d)

@@ -74,15 +74,15 @@ func TestSettingPrecedenceFlagEnvFileDefault(t *testing.T) {
 
 func TestInvalidSettingsFileErrorHasLineAndHint(t *testing.T) {
 	for _, c := range []struct{ file, want string }{
-		{"name: a\nnaem: b", `F:2: there is no setting "naem" (hint: did you mean name?)`},
-		{"shared_dir: /srv", `F:1: there is no setting "shared_dir" (hint: did you mean shared-dir?)`},
-		{"check: true", `F:1: there is no setting "check" (hint: use the flag names that --help lists, without the leading dashes)`},
+		{"name: a\nnaem: b", `F:2: unknown setting "naem" (hint: did you mean name?)`},
+		{"shared_dir: /srv", `F:1: unknown setting "shared_dir" (hint: did you mean shared-dir?)`},
+		{"check: true", `F:1: unknown setting "check" (hint: use the flag names that --help lists, without the leading dashes)`},
 		{"\n\nname:", "F:3: the setting name has a missing or invalid value (hint: use the form name: VALUE, or remove the line)"},
 		{"name: [a]", "F:1: the setting name has a missing or invalid value (hint: use the form name: VALUE, or remove the line)"},
 		{"label: {rack: r7}", "F:1: the setting label has a missing or invalid value (hint: use a list, such as label: [first, second])"},
 		{"name: a\nallow-mig: perhaps", `F:2: the setting allow-mig must be true or false, not "perhaps"`},
 		{"just words", "F:1: the settings file must be a single YAML mapping of settings (hint: write each setting as KEY: VALUE, such as name: gpu-1)"},
-		{"name: a\nname: b", `F:2: the file is not YAML: mapping key "name" already defined at [1:1] (hint: write each setting as KEY: VALUE, such as name: gpu-1)`},
+		{"name: a\nname: b", `F:2: the settings file is not valid YAML: mapping key "name" already defined at [1:1] (hint: write each setting as KEY: VALUE, such as name: gpu-1)`},
 		{strings.Repeat("#", MaxFileBytes+1), "F:1: the settings file is larger than the limit of 16384 bytes (hint: check that this is a settings file, with one line for each setting)"},
 	} {
 		f := flagsOf(t)
@@ -118,7 +118,7 @@ func TestSavedSettingsRoundTripAndDiff(t *testing.T) {
 		t.Errorf("read again: %v (%v)", entries, err)
 	}
 	later := PersistableEntries(flagsOf(t, "--name", "yes", "--listen", ":1"), nil)
-	if got := DescribeChanges(entries, later); got != "listen is :1; name is yes, not no" {
+	if got := DescribeChanges(entries, later); got != "listen=:1; name=yes (settings file: no)" {
 		t.Errorf("difference: %s", got)
 	}
 	if got := DescribeChanges(MergeEntries(entries, later), later); got != "" {
@@ -135,7 +135,7 @@ func TestAddErrorLocationPointsToSettingsFile(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, _, parseErr := ParsePortRange("many")
-	if got := AddErrorLocation(f, parseErr).Error(); got != `F:2: invalid port range "many" (hint: write it as 20000-29999)` {
+	if got := AddErrorLocation(f, parseErr).Error(); got != `F:2: port-range: invalid port range "many" (hint: use the form FIRST-LAST, such as 20000-29999)` {
 		t.Errorf("a flag in the sentence: %s", got)
 	}
 	if got := AddErrorLocation(f, invalidInputf("it is odd").At("name", 0)).Error(); got != "F:1: name: it is odd" {
@@ -148,7 +148,7 @@ func TestAddErrorLocationPointsToSettingsFile(t *testing.T) {
 
 func TestParsePortRange(t *testing.T) {
 	for _, text := range []string{"", "1", "5-2", "0-9", "1-70000", "a-b"} {
-		if _, _, err := ParsePortRange(text); err == nil || !strings.Contains(err.Error(), "is not a range of ports") {
+		if _, _, err := ParsePortRange(text); err == nil || !strings.Contains(err.Error(), "invalid port range") {
 			t.Errorf("PortRange(%q): %v", text, err)
 		}
 	}

@@ -61,16 +61,16 @@ func TestSettingsPersistAcrossDaemonRestarts(t *testing.T) {
 		{nil, []string{"--name", "one"}, "one", "saved flags to the settings file for later starts"},
 		{nil, nil, "one", ""},
 		{nil, []string{"--name", "one"}, "one", ""},
-		{nil, []string{"--name", "two"}, "two", "name is two, not one"},
+		{nil, []string{"--name", "two"}, "two", "name=two (settings file: one)"},
 		{nil, nil, "one", ""},
-		{nil, []string{"--name", "two", "--save"}, "two", "finds these again"},
+		{nil, []string{"--name", "two", "--save"}, "two", "saved flags to the settings file"},
 		{nil, nil, "two", ""},
 		{func() { write("etc/agent.yaml", "name: site") }, nil, "site", ""},
-		{nil, []string{"--name", "three"}, "three", "name is three, not site"},
-		{nil, []string{"--name", "three", "--save"}, "", "--save would have no effect: it writes to /data/config.yaml, but /etc/agent.yaml is used instead of that file (hint: write them to /etc/agent.yaml yourself)"},
+		{nil, []string{"--name", "three"}, "three", "name=three (settings file: site)"},
+		{nil, []string{"--name", "three", "--save"}, "", "--save would have no effect: it writes to /data/config.yaml, but /etc/agent.yaml is used instead of that file (hint: add the settings to /etc/agent.yaml manually)"},
 		{nil, []string{"--config", other}, "", "no such file or directory (hint: choose another file with --config)"},
 		{func() { write("other.yaml", "name: other") }, []string{"--config", other}, "other", ""},
-		{func() { write("other.yaml", "nome: other") }, []string{"--config", other}, "", `/other.yaml:1: there is no setting "nome" (hint: did you mean name?)`},
+		{func() { write("other.yaml", "nome: other") }, []string{"--config", other}, "", `/other.yaml:1: unknown setting "nome" (hint: did you mean name?)`},
 	} {
 		if c.do != nil {
 			c.do()

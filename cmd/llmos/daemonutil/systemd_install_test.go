@@ -46,8 +46,8 @@ func TestInstallWritesAndEnablesSystemdUnit(t *testing.T) {
 			unit:  ` server --data-dir "/srv/our llmos/100%%"` + "\n", said: "journalctl -u llmos-server"},
 		{name: "a start that fails", what: "agent", folder: "/var/lib/llmos/agent", start: "fails", booted: true,
 			asked: "is-active --quiet llmos-agent.service", said: "the token is unknown\n! the first start of the agent failed with exit code 2, so the systemd unit was not installed"},
-		{name: "runs already", what: "agent", start: "joins", booted: true, active: true, asked: "is-active --quiet llmos-agent.service", said: "! llmos-agent.service runs already"},
-		{name: "no systemd", what: "agent", start: "joins", said: "! this host was not started by systemd"},
+		{name: "runs already", what: "agent", start: "joins", booted: true, active: true, asked: "is-active --quiet llmos-agent.service", said: "! llmos-agent.service is already running"},
+		{name: "no systemd", what: "agent", start: "joins", said: "this host does not run systemd"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Setenv(pretendVariable, c.start)

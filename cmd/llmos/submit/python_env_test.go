@@ -60,7 +60,7 @@ func TestJobInheritsActiveVenvOrCondaEnvironment(t *testing.T) {
 		}
 	}
 	said := DetectPythonEnv(func(name string) (string, bool) { v, set := both[name]; return v, set }).ApplyToSpec(&pb.JobSpec{Roles: []*pb.RoleSpec{{}}})
-	if want := fmt.Sprintf("the virtual environment /v and the conda environment %s, active here, go along", conda); said != want {
+	if want := fmt.Sprintf("the tasks use your active virtual environment /v and conda environment %s", conda); said != want {
 		t.Errorf("people are told %q, want %q", said, want)
 	}
 }

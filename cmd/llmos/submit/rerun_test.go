@@ -54,11 +54,11 @@ func TestBuildRerunSpec(t *testing.T) {
 		"sweep-1_5": `parallel:2 indices:"5" whole:"0-11"`,
 		"tick-1_0":  `generate_name:"tick"`,
 		"train-1":   `name:"train" after:{job:"good-1"}`,
-		"good-1":    "no copy of good-1 has failed",
+		"good-1":    "job array good-1 has no failed jobs to rerun",
 		"mute-1":    "the server did not report which indices of job array mute-1 failed",
 		"tick-1":    "cannot rerun tick-1, which is a cron job",
 		"chat-1":    "cannot rerun chat-1, which is a service or a replica of a service",
-		"runs-1":    "runs-1 has not ended",
+		"runs-1":    "cannot rerun job runs-1, which has not finished",
 		"nobody-1":  `there is no job "nobody-1"`,
 	} {
 		spec, err := BuildRerunSpec(t.Context(), k, id, time.UnixMilli(5))
