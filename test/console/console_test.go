@@ -19,7 +19,7 @@ import (
 	"llmos/test/rig"
 )
 
-const patience = 5 * time.Minute // timeout for all browser actions in one test
+const patience = 8 * time.Minute // timeout for all browser actions in one test
 
 var linkForm = regexp.MustCompile(`http://llmos\.localhost:\d+/#[A-Z0-9]+`)
 
@@ -112,9 +112,26 @@ func TestConsoleInBrowserOnDevCluster(t *testing.T) {
 	f := find(t)
 	t.Parallel()
 	dir := t.TempDir()
-	cmd := exec.Command(filepath.Join(f.bin, "llmos"), "dev", "--data-dir", filepath.Join(dir, "dev"), "--client-dir", filepath.Join(dir, "client"), "--devices", "8xH100-80GB",
-		"--listen", freeAddr(t), "--agent-listen", freeAddr(t), "--gateway", freeAddr(t), "--console", freeAddr(t))
-	f.browse(t, "dev", open(t, cmd))
+	binary, server := filepath.Join(f.bin, "llmos"), freeAddr(t)
+	adminDir, userDir := filepath.Join(dir, "admin"), filepath.Join(dir, "alice")
+	devLink := open(t, exec.Command(binary, "dev", "--data-dir", filepath.Join(dir, "dev"), "--client-dir", adminDir, "--devices", "8xH100-80GB",
+		"--listen", server, "--agent-listen", freeAddr(t), "--gateway", freeAddr(t), "--console", freeAddr(t)))
+
+	// Most of the test runs as a user whose name differs from the generated user ID.
+	llmos := func(clientDir string, args ...string) string {
+		cmd := exec.Command(binary, append(args, "--client-dir", clientDir)...)
+		cmd.Stderr = os.Stderr
+		out, err := cmd.Output()
+		if err != nil {
+			t.Fatalf("llmos %s: %v", args[0], err)
+		}
+		return strings.TrimSpace(string(out))
+	}
+	llmos(userDir, "login", llmos(adminDir, "token", "create", "--role", "user", "--quiet"), "--server", server)
+	userID := regexp.MustCompile(`u-[0-9a-f]{12}`).FindString(llmos(userDir, "user", "ls", "--output", "json"))
+	llmos(adminDir, "user", "role", userID, "admin", "--name", "alice")
+	link := open(t, exec.Command(binary, "console", "--listen", freeAddr(t), "--client-dir", userDir))
+	f.browse(t, "dev", link, "DEV_LINK="+devLink, "LLMOS_CLIENT_DIR="+userDir, "PATH="+f.bin+string(os.PathListSeparator)+os.Getenv("PATH"))
 }
 
 func TestConsoleInBrowserOnThreeServerCluster(t *testing.T) {

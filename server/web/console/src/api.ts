@@ -18,7 +18,7 @@ export class Refused extends Error {
   }
 }
 
-const silence: Fault = { kind: '', message: 'no server answers', hint: 'the page goes on by itself', field: '', line: 0 };
+const silence: Fault = { kind: '', message: 'cannot reach any server', hint: 'check your connection to the cluster, and try again', field: '', line: 0 };
 
 /** Who looks at the page; null: not known yet, or there is no door that would know. */
 export const session = signal<Session | null>(null);
@@ -37,12 +37,13 @@ export const late = signal(0);
 
 const lateAfter = 700; // milliseconds; no election is shorter
 
-interface Wish { body?: string; type?: string; key?: string; accept?: string; patience?: number; signal?: AbortSignal }
+interface Wish { body?: string; type?: string; key?: string; file?: string; accept?: string; patience?: number; signal?: AbortSignal }
 
 async function ask(method: string, path: string, wish: Wish): Promise<Response> {
   const headers: Record<string, string> = {};
   if (wish.body !== undefined) headers['Content-Type'] = wish.type ?? 'application/json';
   if (wish.key) headers['Idempotency-Key'] = wish.key;
+  if (wish.file) headers['Content-Disposition'] = `attachment; filename="${wish.file}"`; // names a job that has no name field
   if (wish.accept) headers['Accept'] = wish.accept;
   const limits = [AbortSignal.timeout(wish.patience ?? patience)];
   if (wish.signal) limits.push(wish.signal);
@@ -62,7 +63,7 @@ async function ask(method: string, path: string, wish: Wish): Promise<Response> 
     heard.value = Date.now();
     return answer;
   }
-  let fault: Fault = { ...silence, message: `the server answered ${answer.status}`, hint: '' };
+  let fault: Fault = { ...silence, message: `the server returned HTTP status ${answer.status}`, hint: '' };
   try {
     fault = ((await answer.json()) as { error: Fault }).error ?? fault;
   } catch { /* a proxy in between has its own words */ }
@@ -75,6 +76,11 @@ async function ask(method: string, path: string, wish: Wish): Promise<Response> 
 export async function call<T>(method: string, path: string, wish: Wish = {}): Promise<T> {
   const answer = await ask(method, '/api/v1' + path, wish);
   return (await answer.json()) as T;
+}
+
+/** Returns a text response of the API, below /api/v1. */
+export async function getText(path: string): Promise<string> {
+  return (await ask('GET', '/api/v1' + path, {})).text();
 }
 
 let parts = true; // the servers give parts of answers; those of an older release do not

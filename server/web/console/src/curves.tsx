@@ -4,7 +4,7 @@ import { useEffect, useRef, useState } from 'preact/hooks';
 import type uPlot from 'uplot';
 
 import { Refused, call, path } from './api';
-import { measured, span } from './format';
+import { measured, moment, span } from './format';
 import { front, isParent } from './model';
 import { Text } from './parts';
 import { choose, chosen } from './route';
@@ -18,9 +18,10 @@ const keptMost = 2000; // values that a page remembers of a job, where the clust
 
 type Values = (number | null)[]; // null parts one attempt from the next
 
-export interface Curve { name: string; unit: string; from: number; at: number[]; value: Values; least: Values; most: Values }
+export interface Curve { name: string; unit: string; from: number; at: number[]; value: Values; least: Values; most: Values; traffic?: boolean }
 
-const titles: Record<string, string> = { loss: 'Loss', tokens_per_s: 'Tokens a second', gpu: 'GPU use', gpu_memory: 'GPU memory', memory: 'Memory', cpu: 'CPU' };
+const titles: Record<string, string> = { loss: 'Loss', tokens_per_s: 'Tokens per second', gpu: 'GPU utilization', gpu_memory: 'GPU memory', memory: 'Memory', cpu: 'CPU',
+  'traffic.requests_per_s': 'Requests per second', 'traffic.first_byte_ms': 'Latency (mean time to first byte)' };
 
 /** A curve for each name: of the first rank that has it, over all attempts. */
 function drawn(answer: SeriesAnswer): Curve[] {
@@ -106,7 +107,8 @@ function Plot({ curve }: { curve: Curve }): JSX.Element {
   const plot = useRef<uPlot | null>(null);
   const isDark = useDark();
   const banded = curve.least.length === curve.at.length && curve.most.length === curve.at.length;
-  const data = (banded ? [curve.at, curve.value, curve.least, curve.most] : [curve.at, curve.value]) as uPlot.AlignedData;
+  const at = curve.traffic ? curve.at.map((s) => s + curve.from / 1000) : curve.at;
+  const data = (banded ? [at, curve.value, curve.least, curve.most] : [at, curve.value]) as uPlot.AlignedData;
   const newest = useRef(data);
   newest.current = data;
   useEffect(() => {
@@ -114,7 +116,7 @@ function Plot({ curve }: { curve: Curve }): JSX.Element {
     let gone = false;
     void import('./plot').then(({ draw }) => {
       if (gone || !box.current) return;
-      const made = draw(box.current, newest.current, height, curve.unit, banded);
+      const made = draw(box.current, newest.current, height, curve.unit, banded, !!curve.traffic);
       plot.current = made;
       resize = new ResizeObserver(([entry]) => { if (entry) made.setSize({ width: Math.floor(entry.contentRect.width), height }); });
       resize.observe(box.current);
@@ -126,16 +128,16 @@ function Plot({ curve }: { curve: Curve }): JSX.Element {
 }
 
 /** A curve with its newest value, and the same as a table for those who do not see it. */
-function Figure({ curve }: { curve: Curve }): JSX.Element {
+export function Figure({ curve }: { curve: Curve }): JSX.Element {
   const said = (v: number | null | undefined): string => (v === null || v === undefined ? '–' : measured(v, curve.unit));
   const name = titles[curve.name] ?? curve.name;
   const every = Math.ceil(curve.at.length / 20);
   return <figure>
-    <figcaption>{name} <b>{said(curve.value.at(-1))}</b> <span class="faint">from {said(curve.value[0])}</span></figcaption>
+    <figcaption>{name} <b>{said(curve.value.findLast((v) => v !== null))}</b> {!curve.traffic && <span class="faint">first value: {said(curve.value[0])}</span>}</figcaption>
     <Plot curve={curve} />
-    <details><summary>as a table</summary>
-      <table><thead><tr><th scope="col">After</th><th scope="col" class="number">{name}</th></tr></thead>
-        <tbody>{curve.at.filter((_, i) => i % every === 0).map((at, i) => <tr key={at}><td>{span(at * 1000)}</td><td class="number">{said(curve.value[i * every])}</td></tr>)}</tbody>
+    <details><summary>Show as table</summary>
+      <table><thead><tr><th scope="col">{curve.traffic ? 'Time' : 'Elapsed time'}</th><th scope="col" class="number">{name}</th></tr></thead>
+        <tbody>{curve.at.filter((_, i) => i % every === 0).map((at, i) => <tr key={at}><td>{curve.traffic ? moment(curve.from + at * 1000, true) : span(at * 1000)}</td><td class="number">{said(curve.value[i * every])}</td></tr>)}</tbody>
       </table>
     </details>
   </figure>;
@@ -155,9 +157,9 @@ function Drawn({ view }: { view: JobView }): JSX.Element | null {
   const curves = (kept?.curves.length ? kept.curves : one ? [] : seen).sort((a, b) => order(a.name) - order(b.name)).slice(0, 6);
   if (curves.length === 0 && !one) return null;
   return <section>
-    <h2>Curves {one ? <span class="faint">of rank <Text of={one} /></span> : view.tasks.length > 1 && <span class="faint">of the first rank that has each; choose another below</span>}</h2>
-    {one && <p><a href={choose({ rank: '' })}>Of the first rank that has each</a></p>}
-    {curves.length === 0 && <p class="faint">{kept ? <Text of={kept.why || 'It has measured nothing yet.'} /> : 'asking for them …'}</p>}
+    <h2>Metrics {one ? <span class="faint">for rank <Text of={one} /></span> : view.tasks.length > 1 && <span class="faint">from the lowest rank that reports each metric; select another rank below</span>}</h2>
+    {one && <p><a href={choose({ rank: '' })}>Clear rank selection</a></p>}
+    {curves.length === 0 && <p class="faint">{kept ? <Text of={kept.why || 'No metrics reported yet.'} /> : 'Loading metrics…'}</p>}
     <div class="curves">{curves.map((c) => <Figure key={c.name} curve={c} />)}</div>
   </section>;
 }

@@ -26,6 +26,7 @@ export function value(n: number): string {
 /** A measured value in its unit. */
 export function measured(n: number, unit: string): string {
   if (unit === 'bytes') return bytes(n);
+  if (unit === '%') return `${value(n)}%`;
   return unit ? `${value(n)} ${unit}` : value(n);
 }
 
@@ -61,6 +62,9 @@ export function moment(ms: number | string, seconds = false): string {
 
 /** An enumeration's value in the words of the command line. */
 export const word = (name: string, prefix: string): string => name.replace(prefix, '').toLowerCase().replaceAll('_', ' ');
+
+/** Returns text with an upper-case first letter. */
+export const capitalize = (text: string): string => text.charAt(0).toUpperCase() + text.slice(1);
 
 const controls = /[\u0000-\u0008\u000b-\u001f\u007f-\u009f]/g;
 const turners = /[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]/g;

@@ -1,46 +1,51 @@
 // Job: is it getting anywhere, and if not, why?
+import { signal } from '@preact/signals';
 import type { JSX } from 'preact';
 import { useEffect, useRef } from 'preact/hooks';
 
 import { change, only, path } from './api';
+import { ChildJobs } from './child_jobs';
 import { ago, bytes, count, now, span, whole, word } from './format';
 import { anything, hurry, oneJob, slowly, useLive } from './live';
 import { Curves } from './curves';
-import { JobTable } from './jobs';
-import { ended, front, gpusOf, isParent, isService, modelOf, part, rankOf, rowFields, stallText, stateOf, stepText, tasksOf } from './model';
+import { arrayText, ended, front, gpusOf, isParent, isReplica, isService, modelOf, part, rankOf, sentence, stallText, stateOf, stepText, tasksOf } from './model';
 import { Ago, Bar, Command, Missing, Moment, State, Text, mayChange, propose, quoted } from './parts';
 import { Ranks } from './ranks';
 import { LastWords } from './logs';
 import { go } from './route';
+import { RollbackButton } from './service_details';
 import { Scale, ServicePanel, standing } from './services';
 import { Timeline } from './timeline';
-import type { Checkpoint, Explanation, JobView, Jobs, NodeView } from './types';
+import type { Checkpoint, Explanation, JobView, NodeView } from './types';
+import { Message, User } from './users';
 
 /** Asks whether a job is to be stopped. */
 export function proposeStop(view: JobView): void {
   const { job } = view;
   const running = view.tasks.filter((t) => t.state === 'TASK_STATE_RUNNING' || t.state === 'TASK_STATE_ASSIGNED').length;
-  const saved = Number(job.saved_ms) ? `Its last checkpoint is ${span(now() - Number(job.saved_ms))} old, at step ${whole(Number(job.saved_step))}.` : 'It has saved no checkpoint.';
-  const ends = isService(job.spec) ? `Stops the service and its ${count(view.replicas.length, 'replica')}: requests to it fail from then on.`
-    : running > 0 ? `Stops ${count(running, 'task')} on ${count(new Set(view.tasks.map((t) => t.node_id)).size, 'node')}. ${saved}`
-      : 'It waits; it leaves the queue and will not run.';
-  propose({ title: `Stop ${job.id}?`, ends: <p>{ends}</p>, line: `llmos stop ${quoted(job.id)}`, verb: 'Stop it', danger: true,
+  const saved = Number(job.saved_ms) ? `The last checkpoint was saved ${ago(job.saved_ms)}, at step ${whole(Number(job.saved_step))}.` : 'The job has no checkpoint.';
+  const ends = isService(job.spec) ? `This stops the service and its ${count(view.replicas.length, 'replica')}. New requests to the service will fail.`
+    : job.spec.cron ? 'This stops the schedule. Runs that have already started continue.'
+    : job.spec.array ? `This stops ${count(job.copies_unfinished, 'unfinished array job')}.`
+    : running > 0 ? `This stops ${count(running, 'task')} on ${count(new Set(view.tasks.map((t) => t.node_id)).size, 'node')}. ${saved}`
+      : 'This removes the job from the queue. The job will not run.';
+  propose({ title: `Stop ${job.id}?`, ends: <p>{ends}</p>, line: `llmos stop ${quoted(job.id)}`, verb: isService(job.spec) ? 'Stop service' : 'Stop job', danger: true,
     run: () => change(`/jobs/${path(job.id)}:stop`, { reason: 'from the console' }) });
 }
 
-const Details = ({ list }: { list: string[] }): JSX.Element | null => (list.length > 0 ? <ul>{list.slice(0, 50).map((d) => <li key={d}><Text of={d} /></li>)}</ul> : null);
+const Details = ({ list }: { list: string[] }): JSX.Element | null => (list.length > 0 ? <ul>{list.slice(0, 50).map((d) => <li key={d}><Message of={d} /></li>)}</ul> : null);
 
 /** Why a job waits, and what would change that. */
 function Why({ view }: { view: JobView }): JSX.Element {
   const { data, error } = useLive<Explanation>(`/jobs/${path(view.job.id)}:explain`, anything);
-  if (!data) return <Missing error={error} what="the reason" />;
+  if (!data) return <Missing error={error} what="the pending reason" />;
   const start = Number(data.expected_start_ms);
   return <div class="note warn">
-    <p class="lead"><Text of={data.reason} /></p>
-    {data.remedy && <p><Text of={data.remedy} /></p>}
-    {data.would_start.length > 0 && <p>It would start at once {data.would_start.map((w, i) => <>{i > 0 && (i === data.would_start.length - 1 ? ' or ' : ', ')}<b><Text of={w} /></b></>)}.</p>}
+    <p class="lead"><Message of={data.reason} /></p>
+    {data.remedy && <p><Message of={data.remedy} /></p>}
+    {data.would_start.length > 0 && <p>The job could start now {data.would_start.map((w, i) => <>{i > 0 && (i === data.would_start.length - 1 ? ' or ' : ', ')}<b><Text of={w} /></b></>)}.</p>}
     {(start > 0 || !!data.position) && <p>
-      {!!data.position && <>Place <b>{data.position}</b> in its queue. </>}{start > 0 && !data.remedy.includes('expected to start') && <>Expected to start at <b><Moment ms={start} /></b>.</>}</p>}
+      {!!data.position && <>Position in the queue: <b>{data.position}</b>. </>}{start > 0 && <>Expected start: <b><Moment ms={start} /></b>.</>}</p>}
     {data.details.length > 3 ? <details><summary>{count(data.details.length, 'detail')}</summary><Details list={data.details} /></details> : <Details list={data.details} />}
   </div>;
 }
@@ -53,8 +58,8 @@ function Standing({ view }: { view: JobView }): JSX.Element | null {
   if (state === 'failed') {
     const rank = rankOf(view.attempt?.cause_task ?? '');
     return <div class="note bad">
-      <p class="lead"><Text of={job.reason} /></p>
-      <p>Failed <Ago ms={job.finished_ms} />{Number(job.epoch) > 1 && <>, after {count(Number(job.epoch), 'attempt')}</>}. {rank >= 0 && <a href={`/jobs/${path(job.id)}/logs?rank=${rank}`}>The log of rank {rank}</a>}</p>
+      <p class="lead"><Message of={job.reason} /></p>
+      <p>Failed <Ago ms={job.finished_ms} />{Number(job.epoch) > 1 && <>, after {count(Number(job.epoch), 'attempt')}</>}. {rank >= 0 && <a href={`/jobs/${path(job.id)}/logs?rank=${rank}`}>View the log of rank {rank}</a>}</p>
       {!isParent(job.spec) && <LastWords id={job.id} rank={Math.max(0, rank)} />}
     </div>;
   }
@@ -65,24 +70,24 @@ function Standing({ view }: { view: JobView }): JSX.Element | null {
   const begun = Number(view.attempt?.running_ms) || Number(job.started_ms);
   const end = Number(view.expected_end_ms);
   if (state === 'running') return <div class={`note ${stalled ? 'bad' : ''}`}>
-    <p class="lead">{stalled ? <Text of={stalled} /> : stepText(said) || 'It runs, and does not say how far it is.'}</p>
-    {done >= 0 && <Bar part={done} label={`${Math.round(done * 100)} % done`} kind={stalled ? 'warn' : ''} />}
-    <p>Runs since <Moment ms={begun} />{end > now() && !stalled && <>, probably until <b><Moment ms={end} /></b></>}.
-      {Number(job.saved_ms) > 0 && <> Last checkpoint <Ago ms={job.saved_ms} />, at step {whole(Number(job.saved_step))}.</>}</p>
+    <p class="lead">{stalled ? <Text of={stalled} /> : (job.spec.array ? arrayText(job) : stepText(said)) || 'Running. No progress reported.'}</p>
+    {done >= 0 && <Bar part={done} label={`${Math.round(done * 100)}% complete`} kind={stalled ? 'warn' : ''} />}
+    <p>{begun > 0 && <>Started at <Moment ms={begun} />.</>}{end > now() && !stalled && <> Expected to finish at <b><Moment ms={end} /></b>.</>}
+      {Number(job.saved_ms) > 0 && <> Last checkpoint saved <Ago ms={job.saved_ms} />, at step {whole(Number(job.saved_step))}.</>}</p>
   </div>;
   if (ended(job)) return <div class="note"><p class="lead">{word(job.state, 'JOB_STATE_')} <Ago ms={job.finished_ms} />{Number(job.started_ms) > 0 && <> after {span(Number(job.finished_ms) - Number(job.started_ms))}</>}</p>
-    {job.reason && job.reason !== state && <p><Text of={job.reason} /></p>}{job.unkept && <p class="bad-text"><Text of={job.unkept} /></p>}</div>;
-  return <div class="note"><p class="lead"><Text of={job.reason || state} /></p></div>;
+    {job.reason && job.reason !== state && <p><Message of={job.reason} /></p>}{job.unkept && <p class="bad-text"><Text of={job.unkept} /></p>}</div>;
+  return <div class="note"><p class="lead"><Message of={job.spec.cron ? sentence(view) : job.reason || state} /></p></div>;
 }
 
 function Actions({ view }: { view: JobView }): JSX.Element {
   const { job } = view;
   const running = stateOf(job) === 'running' && !isParent(job.spec);
   return <div class="actions">
-    {!isParent(job.spec) && <a class="button" href={`/jobs/${path(job.id)}/logs`}>Log</a>}
+    {!isParent(job.spec) && <a class="button" href={`/jobs/${path(job.id)}/logs`}>Logs</a>}
     {mayChange() && running && <a class="button" href={`/shell/${path(job.id)}`} target="_blank" rel="noopener">Shell</a>}
-    {mayChange() && isService(job.spec) && !ended(job) && <Scale view={view} />}
-    {mayChange() && <button type="button" onClick={() => go(`/new?from=${path(job.id)}`)}>Edit and run again</button>}
+    {mayChange() && isService(job.spec) && !ended(job) && <><Scale view={view} /><RollbackButton view={view} /></>}
+    {mayChange() && !isReplica(job) && <button type="button" onClick={() => go(`/new?from=${path(job.id)}`)}>Edit and run again</button>}
     {mayChange() && !ended(job) && <button type="button" class="danger" onClick={() => proposeStop(view)}>Stop</button>}
   </div>;
 }
@@ -92,10 +97,10 @@ function Facts({ view }: { view: JobView }): JSX.Element {
   const { spec } = job;
   const gpus = gpusOf(spec);
   const facts: [string, JSX.Element | string][] = [
-    ['asks for', `${count(tasksOf(spec), 'task')}${gpus ? `, ${count(gpus, 'GPU')}${modelOf(spec) ? ` ${modelOf(spec)}` : ''}` : ''}`],
-    ['queue', <Text of={spec.queue || 'default'} />], ['user', <Text of={job.user} />], ['priority', String(spec.priority)],
-    ['submitted', <Moment ms={job.submitted_ms} />], ...(Number(job.epoch) ? [['attempt', `${job.epoch}${job.retries_left ? `, ${count(job.retries_left, 'retry', 'retries')} left` : ''}`] as [string, string]] : []),
-    ...(job.parent ? [['part of', <a href={`/jobs/${path(job.parent)}`}><Text of={job.parent} /></a>] as [string, JSX.Element]] : []),
+    [spec.array ? 'Resources per array job' : spec.cron ? 'Resources per run' : isService(spec) ? 'Resources per replica' : 'Resources', `${count(tasksOf(spec), 'task')}${gpus ? `, ${count(gpus, 'GPU')}${modelOf(spec) ? ` (${modelOf(spec)})` : ''}` : ''}`],
+    ['Queue', <Text of={spec.queue || 'default'} />], ['User', <User id={job.user} />], ['Priority', String(spec.priority)],
+    ['Submitted', <Moment ms={job.submitted_ms} />], ...(Number(job.epoch) ? [['Attempt', `${job.epoch}${job.retries_left ? ` (${count(job.retries_left, 'retry', 'retries')} left)` : ''}`] as [string, string]] : []),
+    ...(job.parent ? [['Parent job', <a href={`/jobs/${path(job.parent)}`}><Text of={job.parent} /></a>] as [string, JSX.Element]] : []),
     ...Object.entries(spec.labels).slice(0, 20).map(([k, v]): [string, JSX.Element] => [k, <Text of={v} />]),
   ];
   return <dl class="facts">{facts.map(([name, text]) => <div key={name}><dt><Text of={name} /></dt><dd>{text}</dd></div>)}</dl>;
@@ -117,19 +122,6 @@ function Checkpoints({ list }: { list: Checkpoint[] }): JSX.Element | null {
       <td class="number">{bytes(c.size_bytes)}</td><td class="number">{ago(c.saved_ms)}</td></tr>)}</tbody></table></section>;
 }
 
-const copiesMost = 25;
-
-/** The copies of an array or of a cron job. */
-function Copies({ view }: { view: JobView }): JSX.Element | null {
-  const asked = view.job.spec.array || view.job.spec.cron;
-  const { data } = useLive<Jobs>(asked ? only(`/jobs?all=true&newest=true&brief=true&limit=200&name=${path(view.job.spec.name)}`, ...rowFields) : null, oneJob(view.job.id));
-  const copies = (data?.jobs ?? []).filter((v) => v.job.parent === view.job.id).reverse();
-  const failed = copies.filter((v) => stateOf(v.job) === 'failed');
-  if (!asked || copies.length === 0) return null;
-  return <section><h2>Copies</h2><JobTable jobs={[...failed, ...copies.filter((v) => !failed.includes(v))].slice(0, copiesMost)} caption="Copies, failed ones first" />
-    {copies.length > copiesMost && <p class="faint">These are {copiesMost} of {whole(view.job.copies)}, failed ones first.</p>}</section>;
-}
-
 /** Looks often where a job that runs is measured no longer: another server leads, and its agents are on their way there. */
 function useMeasured(view: JobView | null): void {
   const measured = !!view && view.progress.length > 0;
@@ -140,9 +132,17 @@ function useMeasured(view: JobView | null): void {
   }, [measured]);
 }
 
+/** Whether the open job page is that of a service, which belongs to the Services tab. */
+export const showsService = signal(false);
+
 export function JobPage({ id }: { id: string }): JSX.Element {
   const { data: view, error } = useLive<JobView>(`/jobs/${path(id)}`, oneJob(id));
   useMeasured(view);
+  const ofService = !!view && isService(view.job.spec);
+  useEffect(() => {
+    showsService.value = ofService;
+    return () => { showsService.value = false; };
+  }, [ofService]);
   const saves = view && Number(view.job.saved_ms) > 0;
   const checkpoints = useLive<{ checkpoints: Checkpoint[] }>(saves ? `/jobs/${path(id)}/checkpoints` : null, oneJob(id)).data?.checkpoints ?? [];
   const nodes = useLive<{ nodes: NodeView[] }>(view && view.tasks.length + view.replicas.length > 0 ? only('/nodes', 'nodes.node.id', 'nodes.node.name') : null, slowly).data?.nodes ?? [];
@@ -157,12 +157,12 @@ export function JobPage({ id }: { id: string }): JSX.Element {
     {service && <ServicePanel view={view} names={names} />}
     <Curves view={view} />
     {view.tasks.length > 0 && <Ranks view={view} names={names} />}
-    <Copies view={view} />
+    {(view.job.spec.array || view.job.spec.cron) && <ChildJobs parent={view.job} />}
     <Timeline view={view} checkpoints={checkpoints} names={names} />
     <Checkpoints list={checkpoints} />
-    <section><h2>What was asked for</h2><Facts view={view} />
-      <details><summary>The job as JSON</summary><pre tabIndex={0}><Text of={JSON.stringify(bare(view.job.spec), null, 2)} /></pre></details>
+    <section><h2>Details</h2><Facts view={view} />
+      <details><summary>Job spec (JSON)</summary><pre tabIndex={0}><Text of={JSON.stringify(bare(view.job.spec), null, 2)} /></pre></details>
     </section>
-    <section class="byhand"><h2>By hand</h2><Command line={`llmos why ${quoted(view.job.id)}`} /> <Command line={`llmos logs -f ${quoted(view.job.id)}`} /></section>
+    <section class="byhand"><h2>CLI commands</h2><Command line={`llmos why ${quoted(view.job.id)}`} /> <Command line={`llmos logs -f ${quoted(view.job.id)}`} /></section>
   </main>;
 }

@@ -1,31 +1,58 @@
 // Jobs: what runs, what waits, and is mine all right?
 import type { JSX } from 'preact';
+import { useRef } from 'preact/hooks';
 
-import { only, path, session } from './api';
-import { count } from './format';
-import { anyJob, status, useLive } from './live';
+import { only, path } from './api';
+import { capitalize, count, whole } from './format';
+import { anyJob, slowly, status, useLive } from './live';
 import { ended, front, gpusText, isReplica, isService, part, rowFields, sentence, stateOf, tone, when } from './model';
 import { Bar, Choice, Filter, Missing, Moment, State, Text } from './parts';
 import { choose, chosen } from './route';
 import type { JobView, Jobs, QueueView } from './types';
+import { Message, User, currentUser, userName } from './users';
 
 const page = 100; // rows; the server has the rest
 
-const states: Record<string, string[]> = {
+export const states: Record<string, string[]> = {
   unfinished: ['PENDING', 'RUNNING', 'STOPPING', 'SCHEDULED'],
   pending: ['PENDING'], running: ['RUNNING'], failed: ['FAILED'], succeeded: ['SUCCEEDED'], cancelled: ['CANCELLED'],
 };
 
+export const stateOptions: [string, string][] = [['', 'All states'], ...Object.keys(states).map((s): [string, string] => [s, capitalize(s)])];
+
+/** Returns the ListJobs parameters for the name, queue and user filters. */
+function filters(more: Record<string, string>): URLSearchParams {
+  const q = new URLSearchParams({ brief: 'true', gathered: 'true', ...more });
+  const user = chosen('user');
+  if (user) q.set('user', user === 'me' ? currentUser() || user : user);
+  for (const name of ['name', 'queue']) if (chosen(name)) q.set(name, chosen(name));
+  return q;
+}
+
 /** The question to the server, from what the address says. */
 function query(): string {
-  const q = new URLSearchParams({ newest: 'true', brief: 'true', gathered: 'true', limit: String(page) });
+  const q = filters({ newest: 'true', limit: String(page) });
   const wanted = states[chosen('state')];
   if (wanted) for (const s of wanted) q.append('state', 'JOB_STATE_' + s);
   else q.set('all', 'true');
-  const user = chosen('user');
-  if (user) q.set('user', user === 'me' ? session.value?.user ?? user : user);
-  for (const name of ['name', 'queue', 'before']) if (chosen(name)) q.set(name, chosen(name));
+  if (chosen('before')) q.set('before', chosen('before'));
   return only(`/jobs?${q}`, ...rowFields);
+}
+
+const countedMost = 1000;
+
+/**
+ * Counts the rows that the list shows for a state, with the other filters unchanged. The cluster status cannot provide
+ * these counts, because it includes every array job, every replica and the jobs that the user may not see.
+ */
+function StateCounts(): JSX.Element | null {
+  const q = filters({ limit: String(countedMost) });
+  const partial = useRef(false);
+  const { data } = useLive<Jobs>(only(`/jobs?${q}`, 'more', 'jobs.job.state', 'jobs.job.parent', 'jobs.job.spec.service'), (c) => (partial.current ? slowly(c) : anyJob(c)));
+  partial.current = !!data?.more;
+  if (!data) return null;
+  return <>{['running', 'pending'].map((state) => <a key={state} href={choose({ state, before: '' })}>
+    <b>{whole(data.jobs.filter((v) => stateOf(v.job) === state && !isReplica(v.job)).length)}{data.more && '+'}</b> {state}</a>)}</>;
 }
 
 /** Devices free and held, in one line. */
@@ -36,10 +63,9 @@ function Room(): JSX.Element | null {
   return <div class="room">
     {data.devices_total > 0 && <>
       <span><b>{data.devices_free}</b> of {count(data.devices_total, 'GPU')} free</span>
-      <Bar part={held / data.devices_total} label={`${held} of ${data.devices_total} GPUs held`} />
+      <Bar part={held / data.devices_total} label={`${held} of ${data.devices_total} GPUs allocated or unavailable`} />
     </>}
-    <a href="/?state=running"><b>{data.jobs_running}</b> running</a>
-    <a href="/?state=pending"><b>{data.jobs_pending}</b> pending</a>
+    <StateCounts />
     <a href="/nodes" class={data.nodes_ready < data.nodes_total ? 'bad-text' : ''}><b>{data.nodes_ready}</b> of {count(data.nodes_total, 'node')} ready</a>
   </div>;
 }
@@ -54,12 +80,12 @@ export function JobRow({ view }: { view: JobView }): JSX.Element {
     <td><State name={stalled ? 'stalled' : state} /></td>
     <td class="wide">
       <a class="row" href={`/jobs/${path(job.id)}`}><Text of={job.id} /></a>
-      {done >= 0 && state === 'running' && <Bar part={done} label={`${Math.round(done * 100)} % of ${job.id} done`} />}
-      <div class="why"><Text of={sentence(view)} /></div>
+      {done >= 0 && state === 'running' && <Bar part={done} label={`${Math.round(done * 100)}% of ${job.id} complete`} />}
+      <div class="why"><Message of={sentence(view)} /></div>
     </td>
     <td class="number" data-label="GPUs">{gpusText(job.spec)}</td>
     <td class="some"><Text of={job.spec.queue || 'default'} /></td>
-    <td class="some"><Text of={job.user} /></td>
+    <td class="some"><User id={job.user} /></td>
     <td class="number time"><span class="faint">{at.label}</span> <Moment ms={at.ms} /></td>
   </tr>;
 }
@@ -83,15 +109,15 @@ export function JobsPage(): JSX.Element {
     <h1>Jobs</h1>
     <Room />
     <div class="filters">
-      <Filter name="name" label="Part of a name" />
-      <Choice name="state" label="State" options={[['', 'every state'], ...Object.keys(states).map((s): [string, string] => [s, s])]} />
-      <Choice name="user" label="User" options={[['', 'everybody'], ['me', 'mine'], ...(user && user !== 'me' ? [[user, user] as [string, string]] : [])]} />
-      {(queues.length > 1 || chosen('queue')) && <Choice name="queue" label="Queue" options={[['', 'every queue'], ...queues.map((q): [string, string] => [q.queue.name, q.queue.name])]} />}
+      <Filter name="name" label="Filter by name" />
+      <Choice name="state" label="State" options={stateOptions} />
+      <Choice name="user" label="User" options={[['', 'All users'], ['me', 'My jobs'], ...(user && user !== 'me' ? [[user, userName(user)] as [string, string]] : [])]} />
+      {(queues.length > 1 || chosen('queue')) && <Choice name="queue" label="Queue" options={[['', 'All queues'], ...queues.map((q): [string, string] => [q.queue.name, q.queue.name])]} />}
     </div>
     {!data ? <Missing error={error} what="jobs" />
       : data.jobs.length === 0 ? <div class="empty">
-        {filtered ? <p>No job is like that. <a href="/">Show all</a></p>
-          : <><p>No job yet.</p><p><a class="button main" href="/new">Submit the first one</a></p><p class="faint">or type <code>llmos run -- echo hello</code></p></>}
+        {filtered ? <p>No jobs match the filters. <a href="/">Clear filters</a></p>
+          : <><p>No jobs yet.</p><p><a class="button main" href="/new">Submit a job</a></p><p class="faint">Or run: <code>llmos run -- echo hello</code></p></>}
       </div>
       : <JobTable jobs={jobs} caption="Jobs, newest first" />}
     {data?.more && <p class="more"><a href={choose({ before: oldest })}>Older jobs</a></p>}

@@ -3,7 +3,7 @@ import type { JSX } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 
 import { Refused, lines, path } from './api';
-import { count, printed, whole } from './format';
+import { count, printed } from './format';
 import { oneJob, useLive } from './live';
 import { ended, rankOf, tasksOf } from './model';
 import { Choice, Command, Failure, Filter, Missing, Text, quoted } from './parts';
@@ -38,7 +38,7 @@ export function LastWords({ id, rank }: { id: string; rank: number }): JSX.Eleme
       .then(() => setSaid(got.filter(Boolean).slice(-12)), () => { /* the link to the log says why there is none */ });
     return () => gone.abort();
   }, [id, rank]);
-  return said.length === 0 ? null : <pre class="words" tabIndex={0} aria-label={`the last lines of rank ${rank}`}>{said.map((l) => <span class={alarming.test(l) ? 'bad-text' : ''}>{printed(l)}{'\n'}</span>)}</pre>;
+  return said.length === 0 ? null : <pre class="words" tabIndex={0} aria-label={`Last log lines of rank ${rank}`}>{said.map((l) => <span class={alarming.test(l) ? 'bad-text' : ''}>{printed(l)}{'\n'}</span>)}</pre>;
 }
 
 interface Log { all: LogLine[]; cut: boolean; fault: Fault | null; loading: boolean }
@@ -125,7 +125,7 @@ function Lines({ log, find, labels }: { log: Log; find: string; labels: boolean 
   };
   const first = Math.max(0, Math.floor(top / rowHeight) - spare);
   const shown = log.all.slice(first, first + Math.ceil(tall / rowHeight) + 2 * spare);
-  return <div class="log" ref={box} onScroll={scroll} tabIndex={0} role="region" aria-label="Lines of the log">
+  return <div class="log" ref={box} onScroll={scroll} tabIndex={0} role="region" aria-label="Log output">
     <div style={{ height: `${log.all.length * rowHeight}px` }}><div class="window" style={{ transform: `translateY(${first * rowHeight}px)` }}>
       {shown.map((l, i) => {
         const text = printed(l.text ?? l.note ?? '');
@@ -135,6 +135,13 @@ function Lines({ log, find, labels }: { log: Log; find: string; labels: boolean 
       })}
     </div></div>
   </div>;
+}
+
+/** Follows the log of an unfinished job inside another page. */
+export function LogTail({ id, ranks }: { id: string; ranks: number }): JSX.Element {
+  const log = useLog(id, 'all', '', '', ranks, true);
+  if (log.fault) return <Failure fault={log.fault} />;
+  return log.all.length > 0 ? <Lines log={log} find="" labels={ranks > 1} /> : <p class="faint">{log.loading ? 'Loading logs…' : 'No output yet.'}</p>;
 }
 
 export function LogPage({ id }: { id: string }): JSX.Element {
@@ -156,18 +163,18 @@ function Shown({ view }: { view: JobView }): JSX.Element {
   const address = `/api/v1/jobs/${path(id)}/logs?${query(rank, find, epoch)}`;
   return <main class="full">
     <p class="crumbs"><a href="/">Jobs</a> / <a href={`/jobs/${path(id)}`}><Text of={id} /></a></p>
-    <h1 class="hidden">Log of <Text of={id} /></h1>
+    <h1 class="hidden">Logs of <Text of={id} /></h1>
     <div class="filters">
-      <Filter name="find" label="Find in all ranks" />
-      {ranks > 1 && <label>Rank <input type="number" min={0} max={ranks - 1} value={rank === 'all' ? '' : rank} placeholder="all" onChange={(e) => go(choose({ rank: e.currentTarget.value || 'all' }), true)} /></label>}
-      {attempts > 1 && <Choice name="attempt" label="Attempt" options={[['', `attempt ${attempts}, the newest`], ...Array.from({ length: Math.min(50, attempts - 1) }, (_, i): [string, string] => [String(attempts - 1 - i), `attempt ${attempts - 1 - i}`])]} />}
+      <Filter name="find" label="Search logs" />
+      {ranks > 1 && <label>Rank <input type="number" min={0} max={ranks - 1} value={rank === 'all' ? '' : rank} placeholder="All" onChange={(e) => go(choose({ rank: e.currentTarget.value || 'all' }), true)} /></label>}
+      {attempts > 1 && <Choice name="attempt" label="Attempt" options={[['', `Attempt ${attempts} (latest)`], ...Array.from({ length: Math.min(50, attempts - 1) }, (_, i): [string, string] => [String(attempts - 1 - i), `Attempt ${attempts - 1 - i}`])]} />}
       <a class="button" href={address} download={`${id}.log`}>Download</a>
     </div>
-    {failed && !chosen('rank') && <p class="faint">Rank {first} failed first, so its log is shown. <a href={choose({ rank: 'all' })}>Show all ranks</a></p>}
+    {failed && !chosen('rank') && <p class="faint">Showing rank {first}, which failed first. <a href={choose({ rank: 'all' })}>Show all ranks</a></p>}
     {log.fault && <Failure fault={log.fault} />}
     {log.all.length > 0 ? <Lines log={log} find={find} labels={ranks > 1 && rank === 'all'} />
-      : log.fault ? null : <p class="empty">{log.loading ? 'reading …' : find ? 'No line has that in it.' : ended(view.job) ? 'It has printed nothing.' : 'It has printed nothing yet.'}</p>}
-    <p class="faint foot">{count(log.all.length, 'line')}{log.cut && `, the last ${whole(keptMost)}`}{!ended(view.job) && !epoch && ', and it goes on'}
+      : log.fault ? null : <p class="empty">{log.loading ? 'Loading logs…' : find ? 'No lines match the search.' : ended(view.job) ? 'The job produced no output.' : 'No output yet.'}</p>}
+    <p class="faint foot">{count(log.all.length, 'line')}{log.cut && ' (older lines are not shown)'}{!ended(view.job) && !epoch && ', following new output'}
       {' '}<Command line={`llmos logs ${rank === 'all' ? '' : `--rank ${rank} `}${ended(view.job) ? '' : '-f '}${quoted(id)}`} /></p>
   </main>;
 }

@@ -9,7 +9,7 @@ import 'uplot/dist/uPlot.min.css';
 import './style.css';
 import { session, signIn, signedOut } from './api';
 import { setClock, span } from './format';
-import { JobPage } from './job';
+import { JobPage, showsService } from './job';
 import { JobsPage } from './jobs';
 import { anything, clock, follow, keepTime, silentSince, status, useLive } from './live';
 import { LogPage } from './logs';
@@ -21,6 +21,7 @@ import { followLinks, place } from './route';
 import { ServicesPage } from './services';
 import { ShellPage } from './shell';
 import type { Status } from './types';
+import { User, currentUser } from './users';
 
 const pages: [path: string, name: string][] = [['/', 'Jobs'], ['/nodes', 'Nodes'], ['/queues', 'Queues'], ['/services', 'Services'], ['/new', 'New job']];
 
@@ -28,31 +29,31 @@ const pages: [path: string, name: string][] = [['/', 'Jobs'], ['/nodes', 'Nodes'
 function found(): { name: string; tab: string; page: JSX.Element } {
   const [first = '', id = '', tab = ''] = place.value.path.split('/').slice(1).map((p) => { try { return decodeURIComponent(p); } catch { return p; } });
   if (first === '') return { name: 'Jobs', tab: '/', page: <JobsPage /> };
-  if (first === 'jobs' && id && tab === 'logs') return { name: `${id}: log`, tab: '/', page: <LogPage key={id} id={id} /> };
-  if (first === 'jobs' && id) return { name: id, tab: '/', page: <JobPage key={id} id={id} /> };
+  if (first === 'jobs' && id && tab === 'logs') return { name: `${id}: logs`, tab: '/', page: <LogPage key={id} id={id} /> };
+  if (first === 'jobs' && id) return { name: id, tab: showsService.value ? '/services' : '/', page: <JobPage key={id} id={id} /> };
   if (first === 'nodes' && id) return { name: id, tab: '/nodes', page: <NodePage key={id} id={id} /> };
   if (first === 'nodes') return { name: 'Nodes', tab: '/nodes', page: <NodesPage /> };
   if (first === 'queues') return { name: 'Queues', tab: '/queues', page: <QueuesPage /> };
   if (first === 'services') return { name: 'Services', tab: '/services', page: <ServicesPage /> };
   if (first === 'new') return { name: 'New job', tab: '/new', page: <NewPage /> };
   if (first === 'shell' && id) return { name: `${id}: shell`, tab: '/', page: <ShellPage key={id} id={id} /> };
-  return { name: 'Not found', tab: '', page: <main><h1>There is no such page</h1><p><a href="/">All jobs</a></p></main> };
+  return { name: 'Page not found', tab: '', page: <main><h1>Page not found</h1><p><a href="/">Go to the job list</a></p></main> };
 }
 
 /** Says when nobody answers, and for how long. */
 function Silence(): JSX.Element | null {
   const since = silentSince.value;
-  return since ? <p class="lost" role="status">No server has answered for {span(clock.value - since)}. This is how things stood then; the page goes on by itself.</p> : null;
+  return since ? <p class="lost" role="status">No response from the cluster for {span(clock.value - since)}. The data on this page may be out of date. Reconnecting…</p> : null;
 }
 
 function SignedOut(): JSX.Element {
   const fault = signedOut.value;
   return <main class="out">
     <h1>Sign in</h1>
-    <p><Text of={fault?.message ?? ''} /></p>
-    <p>Who uses llmos types this, and opens the link that it prints:</p>
+    {fault && <p class="note warn"><Text of={fault.message} /></p>}
+    <p>To sign in, run this command and open the link that it prints:</p>
     <p><code class="big">llmos console</code></p>
-    <p>For somebody else they type <code>llmos console link</code>, so ask whoever gave you yours for another.</p>
+    <p>If you do not have the llmos CLI, ask an administrator to create a sign-in link with <code>llmos console link</code>.</p>
   </main>;
 }
 
@@ -66,13 +67,13 @@ function Frame(): JSX.Element {
   }, [data]);
   return <>
     <header>
-      <a class="hidden" href="#content">Skip to the page</a>
+      <a class="hidden" href="#content">Skip to main content</a>
       <a class="mark" href="/"><img src="/icon.svg" alt="" width="18" height="18" /> <Text of={data?.name || 'llmos'} /></a>
-      <nav aria-label="Pages">{pages.map(([path, text]) => <a key={path} href={path} aria-current={path === tab ? 'page' : undefined}>{text}</a>)}</nav>
-      {session.value && <span class="user faint"><Text of={session.value.user} />{session.value.read_only && ', read-only'}</span>}
+      <nav aria-label="Main navigation">{pages.map(([path, text]) => <a key={path} href={path} aria-current={path === tab ? 'page' : undefined}>{text}</a>)}</nav>
+      {session.value && <span class="user faint"><User id={currentUser()} />{session.value.read_only && ' (read-only)'}</span>}
     </header>
     <Silence />
-    {data?.invariant_fault && <p class="lost" role="alert">The ledger is wrong: <Text of={data.invariant_fault} /></p>}
+    {data?.invariant_fault && <p class="lost" role="alert">The cluster state failed a consistency check: <Text of={data.invariant_fault} /></p>}
     <div id="content" tabIndex={-1}>{page}</div>
     <Dialog />
   </>;

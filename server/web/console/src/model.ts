@@ -31,7 +31,7 @@ export function tone(state: string): string {
   switch (state) {
     case 'running': case 'ready': case 'live': case 'good': case 'ok': return 'good';
     case 'failed': case 'stalled': case 'lost': case 'broken': case 'gone': return 'bad';
-    case 'pending': case 'stopping': case 'silent': case 'assigned': case 'ending': case 'draining': case 'unfit': case 'blocked': case 'stale': return 'warn';
+    case 'pending': case 'stopping': case 'unreachable': case 'assigned': case 'ending': case 'draining': case 'unhealthy': case 'blocked': case 'stale': return 'warn';
     case 'succeeded': case 'scheduled': return 'done';
   }
   return 'quiet';
@@ -72,10 +72,15 @@ export function stallText(view: JobView): string {
   const first = view.stalls?.[0];
   if (!first) return '';
   const since = span(now() - Number(first.since_ms));
-  if (first.rank < 0) return `no rank has made progress for ${since}, since step ${whole(Number(first.step))}`;
-  const others = view.stalls.length > 1 ? ` and ${count(view.stalls.length - 1, 'other')}` : '';
-  return `rank ${first.rank}${others} made no progress for ${since}: step ${whole(Number(first.step))}, the others are at ${whole(Number(first.front_step))}`;
+  if (first.rank < 0) return `no rank has made progress for ${since} (stalled at step ${whole(Number(first.step))})`;
+  const others = view.stalls.length > 1 ? ` and ${count(view.stalls.length - 1, 'other rank')}` : '';
+  return `rank ${first.rank}${others} made no progress for ${since} (stalled at step ${whole(Number(first.step))}; other ranks reached step ${whole(Number(first.front_step))})`;
 }
+
+export const arrayText = (job: Job): string =>
+  `${whole(job.copies - job.copies_unfinished)} of ${count(job.copies, 'array job')} finished${job.copies_failed ? ` (${whole(job.copies_failed)} failed or cancelled)` : ''}`;
+
+export const rolloutText = (state: string): string => (state === 'ROLLOUT_STATE_CANARY' ? 'canary rollout' : 'rolling update');
 
 /** One sentence for a row: why it waits, how far it is, or how it ended. */
 export function sentence(view: JobView): string {
@@ -83,20 +88,19 @@ export function sentence(view: JobView): string {
   const state = stateOf(job);
   if (isService(job.spec) && job.serving) {
     const ready = view.service ? `${view.service.ready} of ${count(job.serving.replicas, 'replica')} ready` : count(job.serving.replicas, 'replica');
-    return job.serving.rollout === 'ROLLOUT_STATE_DONE' || !job.serving.rollout ? ready : `${ready}, ${word(job.serving.rollout, 'ROLLOUT_STATE_')}`;
+    return job.serving.rollout === 'ROLLOUT_STATE_DONE' || !job.serving.rollout ? ready : `${ready}, ${rolloutText(job.serving.rollout)} in progress`;
   }
   if (job.spec.array && job.copies > 0) {
     const left = job.copies_unfinished - view.copies_running;
-    const bits = [`${whole(job.copies - job.copies_unfinished)} of ${count(job.copies, 'copy', 'copies')} ended`];
+    const bits = [arrayText(job)];
     if (view.copies_running) bits.push(`${whole(view.copies_running)} running`);
-    if (left > 0 && !ended(job)) bits.push(`${whole(left)} waiting`);
-    if (job.copies_failed) bits.push(`${whole(job.copies_failed)} failed`);
+    if (left > 0 && !ended(job)) bits.push(`${whole(left)} pending`);
     return bits.join(', ');
   }
   switch (state) {
     case 'pending': return view.waiting_reason || job.reason;
     case 'running': return stallText(view) || stepText(front(view.progress)) || '';
-    case 'scheduled': return `at ${job.spec.cron?.schedule ?? ''}`;
+    case 'scheduled': return `schedule: ${job.spec.cron?.schedule ?? ''}`;
     case 'succeeded': return job.unkept;
   }
   return job.reason === state ? '' : job.reason;
@@ -105,9 +109,9 @@ export function sentence(view: JobView): string {
 /** When it is likely to start or to end, or when it did. */
 export function when(view: JobView): { label: string; ms: number } {
   const { job } = view;
-  if (ended(job)) return { label: 'ended', ms: Number(job.finished_ms) };
-  if (stateOf(job) === 'pending' && Number(view.expected_start_ms)) return { label: 'starts', ms: Number(view.expected_start_ms) };
-  if (Number(view.expected_end_ms)) return { label: 'ends', ms: Number(view.expected_end_ms) };
+  if (ended(job)) return { label: 'finished', ms: Number(job.finished_ms) };
+  if (stateOf(job) === 'pending' && Number(view.expected_start_ms)) return { label: 'expected start', ms: Number(view.expected_start_ms) };
+  if (Number(view.expected_end_ms)) return { label: 'expected end', ms: Number(view.expected_end_ms) };
   if (Number(job.started_ms) && stateOf(job) !== 'pending') return { label: 'started', ms: Number(job.started_ms) };
   return { label: 'submitted', ms: Number(job.submitted_ms) };
 }
@@ -123,9 +127,9 @@ export const taskState = (t: Task): string => word(t.state, 'TASK_STATE_');
 /** How a node stands, in one word. */
 export function nodeState(view: NodeView): string {
   const state = word(view.node.state, 'NODE_STATE_');
-  if (state !== 'ready') return state;
+  if (state !== 'ready') return state === 'silent' ? 'unreachable' : state;
   if (view.node.drain) return 'draining';
-  return view.node.unfit ? 'unfit' : state;
+  return view.node.unfit ? 'unhealthy' : state;
 }
 
 export interface DeviceLook { device: Device; state: 'free' | 'held' | 'idle' | 'ill' | 'away'; share: number; percent: number; celsius: number; usedBytes: number; jobs: { id: string; rank: number }[] }

@@ -26,21 +26,21 @@ export const Text = ({ of }: { of: string }): JSX.Element => <bdi>{plain(of)}</b
 
 export function Failure({ fault }: { fault: Fault }): JSX.Element {
   return <div class="note bad" role="alert">
-    <p>{fault.line > 0 && <>line {fault.line}: </>}{fault.field && <code>{fault.field}</code>}{fault.field && ': '}<Text of={fault.message} /></p>
+    <p>{fault.line > 0 && <>Line {fault.line}: </>}{fault.field && <code>{fault.field}</code>}{fault.field && ': '}<Text of={fault.message} /></p>
     {fault.hint && <p class="faint"><Text of={fault.hint} /></p>}
   </div>;
 }
 
 /** What stands where an answer is missing: nothing for the first moment, or why there is none. */
 export function Missing({ error, what }: { error: Refused | null; what: string }): JSX.Element {
-  return error ? <Failure fault={error.fault} /> : <p class="faint loading" aria-live="polite">asking for {what} …</p>;
+  return error ? <Failure fault={error.fault} /> : <p class="faint loading" aria-live="polite">Loading {what}…</p>;
 }
 
 /** A command that does the same as the page, ready to be copied. */
 export function Command({ line }: { line: string }): JSX.Element {
   const [done, setDone] = useState(false);
   const copy = (): void => { void navigator.clipboard?.writeText(line).then(() => setDone(true)); };
-  return <span class="command"><code tabIndex={0}>{line}</code><button type="button" class="small" onClick={copy} aria-label={`copy ${line}`}>{done ? 'copied' : 'copy'}</button></span>;
+  return <span class="command"><code tabIndex={0}>{line}</code><button type="button" class="small" onClick={copy} aria-label={`Copy command: ${line}`}>{done ? 'Copied' : 'Copy'}</button></span>;
 }
 
 /** Text as a word of a shell's command line. */
@@ -90,11 +90,11 @@ export function Dialog(): JSX.Element | null {
     <form onSubmit={run}>
       <h2 id="deed"><Text of={deed.title} /></h2>
       <div>{deed.ends}</div>
-      <p class="faint">The same by hand:</p>
+      <p class="faint">Equivalent CLI command:</p>
       <Command line={deed.line} />
       {fault && <Failure fault={fault} />}
       <div class="buttons">
-        <button type="button" onClick={close}>Leave it</button>
+        <button type="button" onClick={close}>Cancel</button>
         <button type="submit" class={deed.danger ? 'danger' : 'main'} disabled={busy}>{deed.verb}</button>
       </div>
     </form>
@@ -112,12 +112,12 @@ export function Filter({ name, label }: { name: string; label: string }): JSX.El
     clearTimeout(timer.current);
     timer.current = window.setTimeout(() => go(choose({ [name]: text, before: '' }), true), 150);
   };
-  return <input type="search" id="filter" aria-label={label} placeholder={`${label}  ( / )`} value={chosen(name)} onInput={type} maxLength={200} autocomplete="off" spellcheck={false} />;
+  return <input type="search" id="filter" aria-label={label} placeholder={`${label} (press /)`} value={chosen(name)} onInput={type} maxLength={200} autocomplete="off" spellcheck={false} />;
 }
 
 /** A choice of few that stands in the address. */
 export function Choice({ name, label, options }: { name: string; label: string; options: [value: string, text: string][] }): JSX.Element {
-  return <select aria-label={label} value={chosen(name)} onChange={(e) => go(choose({ [name]: e.currentTarget.value, before: '' }), true)}>
+  return <select aria-label={label} value={chosen(name)} onChange={(e) => go(choose({ [name]: e.currentTarget.value, before: '', cursor: '' }), true)}>
     {options.map(([value, text]) => <option key={value} value={value}>{text}</option>)}
   </select>;
 }

@@ -1,7 +1,7 @@
 // Draws a curve; loaded when the first one is shown.
 import uPlot from 'uplot';
 
-import { measured, span } from './format';
+import { measured, moment, span } from './format';
 
 const css = (name: string): string => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
 
@@ -9,8 +9,8 @@ const steps = [1, 2, 5, 10, 30, 60, 120, 300, 600, 1800, 3600, 7200, 21_600, 43_
 
 const powers = Array.from({ length: 50 }, (_, i) => 2 ** i); // between marks of bytes
 
-/** A curve over seconds, with the band between its least and greatest values where points stand for many. */
-export function draw(box: HTMLElement, data: uPlot.AlignedData, height: number, unit: string, banded: boolean): uPlot {
+/** A curve over seconds, with the band between its least and greatest values where points stand for many. A traffic chart shows the time of day and starts at zero. */
+export function draw(box: HTMLElement, data: uPlot.AlignedData, height: number, unit: string, banded: boolean, traffic: boolean): uPlot {
   const [line, faint, grid, band] = ['--line', '--faint', '--edge', '--band'].map((name) => {
     const probe = document.createElement('i'); // resolves light-dark(), which a canvas does not know
     probe.style.color = css(name);
@@ -23,9 +23,9 @@ export function draw(box: HTMLElement, data: uPlot.AlignedData, height: number, 
   const edge: uPlot.Series = { stroke: 'transparent', points: { show: false } };
   return new uPlot({
     width: Math.max(100, Math.floor(box.clientWidth)), height, legend: { show: false }, cursor: { y: false, drag: { x: true, y: false } },
-    scales: { x: { time: false } },
-    axes: [{ ...axis, values: (_, at) => at.map((s) => span(s * 1000)), incrs: steps, space: 80, size: 26 }, { ...axis, values: (_, at) => at.map((v) => measured(v, unit === 'bytes' || unit === '%' ? unit : '')), size: 52, space: 26, ...(unit === 'bytes' ? { incrs: powers } : {}) }],
-    series: [{}, { stroke: line, width: 1.5, points: { show: false } }, ...(banded ? [edge, edge] : [])],
+    scales: { x: { time: false }, ...(traffic ? { y: { range: (_, _min, max): uPlot.Range.MinMax => [0, max * 1.1 || 1] } } : {}) },
+    axes: [{ ...axis, values: (_, at) => at.map((s) => (traffic ? moment(s * 1000, true) : span(s * 1000))), incrs: steps, space: 80, size: 26 }, { ...axis, values: (_, at) => at.map((v) => measured(v, ['bytes', '%', 'ms'].includes(unit) ? unit : '')), size: 52, space: 26, ...(unit === 'bytes' ? { incrs: powers } : {}) }],
+    series: [{}, { stroke: line, width: 1.5, points: { show: traffic, size: 4, fill: line } }, ...(banded ? [edge, edge] : [])],
     ...(banded ? { bands: [{ series: [3, 2] as uPlot.Band.Bounds, fill: band }] } : {}),
   }, data, box);
 }

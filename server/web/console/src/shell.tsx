@@ -33,7 +33,7 @@ export function ShellPage({ id }: { id: string }): JSX.Element {
         if (typeof e.data === 'string') said = JSON.parse(e.data) as Last;
         else made.terminal.write(new Uint8Array(e.data));
       };
-      s.onclose = () => { if (!gone) setLast(said ?? { error: { ...faultOf(new Error('the connection to the task has ended')), hint: 'load the page again for another shell' } }); };
+      s.onclose = () => { if (!gone) setLast(said ?? { error: { ...faultOf(new Error('the connection to the task was closed')), hint: 'reload the page to open a new shell' } }); };
       s.onopen = () => made.terminal.focus();
       const send = (data: string | Uint8Array<ArrayBuffer>): void => { if (s.readyState === WebSocket.OPEN) s.send(data); };
       const encoder = new TextEncoder();
@@ -46,10 +46,10 @@ export function ShellPage({ id }: { id: string }): JSX.Element {
     return () => { gone = true; watch?.disconnect(); socket?.close(); terminal?.dispose(); };
   }, [id, rank]);
   return <main class="full">
-    <p class="crumbs"><a href={`/jobs/${path(id)}`}><Text of={id} /></a> / shell in rank {rank}</p>
+    <p class="crumbs"><a href={`/jobs/${path(id)}`}><Text of={id} /></a> / Shell in rank {rank}</p>
     <h1 class="hidden">Shell in rank {rank} of <Text of={id} /></h1>
     {last?.error && <Failure fault={last.error} />}
-    {last?.exit_code !== undefined && <p class="note" role="status">The shell has ended with code {last.exit_code}.</p>}
+    {last?.exit_code !== undefined && <p class="note" role="status">The shell exited with code {last.exit_code}.</p>}
     <div class="shell" ref={box} />
     <p class="foot"><Command line={`llmos exec ${quoted(id)}${rank === '0' ? '' : `.${rank}`}`} /></p>
   </main>;

@@ -3,8 +3,9 @@ import type { JSX } from 'preact';
 
 import { moment, now, plain, span, whole } from './format';
 import { ended, isParent } from './model';
-import { Moment, Text } from './parts';
+import { Moment } from './parts';
 import type { Checkpoint, Event, JobView } from './types';
+import { Message, withUserNames } from './users';
 
 interface Piece { from: number; to: number; kind: 'wait' | 'run' | 'bad' | 'open'; title: string }
 
@@ -17,9 +18,10 @@ function pieces(view: JobView): Piece[] {
   const end = ended(view.job) ? Number(view.job.finished_ms) : now();
   let from = Number(view.job.submitted_ms);
   let runs = false;
-  let attempt = 0;
+  // Events have no attempt number, and the oldest events may have been deleted, so count back from the latest attempt.
+  let attempt = Number(view.job.epoch) - view.events.filter((e) => e.kind === 'job.placed').length;
   const close = (to: number, kind: Piece['kind']): void => {
-    if (to > from) out.push({ from, to, kind, title: `${kind === 'wait' ? 'waited' : `attempt ${attempt}`}, ${span(to - from)}` });
+    if (to > from) out.push({ from, to, kind, title: `${kind === 'wait' ? 'Pending' : `Attempt ${attempt}`}: ${span(to - from)}` });
     from = to;
   };
   for (const e of view.events) {
@@ -27,7 +29,7 @@ function pieces(view: JobView): Piece[] {
     if (e.kind === 'job.placed') {
       close(at, runs ? 'run' : 'wait');
       runs = true;
-      attempt = Number(/attempt (\d+)/.exec(e.message)?.[1] ?? attempt + 1);
+      attempt++;
     } else if (runs && over[e.kind]) {
       close(at, over[e.kind] ?? 'run');
       runs = false;
@@ -46,13 +48,13 @@ export function Timeline({ view, checkpoints, names }: { view: JobView; checkpoi
   const said = (e: Event): string => (e.node_id && names.has(e.node_id) ? e.message.replaceAll(e.node_id, names.get(e.node_id) ?? '') : e.message);
   const bad = (e: Event): boolean => /failed|lost|requeued|broken/.test(e.kind);
   return <section>
-    <h2>What happened</h2>
-    {runs && <><div class="timeline" role="img" aria-label={parts.map((p) => p.title).join('; ') || 'it has just been submitted'}>
+    <h2>Events</h2>
+    {runs && parts.length > 0 && <><div class="timeline" role="img" aria-label={parts.map((p) => p.title).join('; ')}>
       {parts.map((p) => <span key={p.from} class={`piece ${p.kind}`} style={{ left: `${x(p.from)}%`, width: `${Math.max(0.3, x(p.to) - x(p.from))}%` }} title={p.title} />)}
-      {checkpoints.map((c) => <span key={`${c.epoch}.${c.step}`} class="saved" style={{ left: `${x(Number(c.saved_ms))}%` }} title={`checkpoint of step ${whole(Number(c.step))}, ${moment(c.saved_ms)}`} />)}
-      {view.events.filter(bad).map((e) => <span key={e.index} class="event" style={{ left: `${x(Number(e.time_ms))}%` }} title={plain(e.message)} />)}
+      {checkpoints.map((c) => <span key={`${c.epoch}.${c.step}`} class="saved" style={{ left: `${x(Number(c.saved_ms))}%` }} title={`Checkpoint at step ${whole(Number(c.step))}, ${moment(c.saved_ms)}`} />)}
+      {view.events.filter(bad).map((e) => <span key={e.index} class="event" style={{ left: `${x(Number(e.time_ms))}%` }} title={plain(withUserNames(e.message))} />)}
     </div>
     <div class="ends faint"><Moment ms={begin} /><span>{span(end - begin)}</span><Moment ms={end} /></div></>}
-    <ol class="events">{[...view.events].reverse().slice(0, eventsMost).map((e) => <li key={`${e.index}.${e.time_ms}.${e.message}`} class={bad(e) ? 'bad-text' : ''}><Moment ms={e.time_ms} seconds /> <Text of={said(e)} /></li>)}</ol>
+    <ol class="events">{[...view.events].reverse().slice(0, eventsMost).map((e) => <li key={`${e.index}.${e.time_ms}.${e.message}`} class={bad(e) ? 'bad-text' : ''}><Moment ms={e.time_ms} seconds /> <Message of={said(e)} /></li>)}</ol>
   </section>;
 }

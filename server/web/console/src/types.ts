@@ -16,7 +16,7 @@ export interface JobSpec {
   labels: Record<string, string>; array: { count: number } | null; cron: { schedule: string } | null; service: ServiceSpec | null;
 }
 
-export interface ServiceStatus { replicas: number; revision: string; rollout: string; reason: string; failed_revision: string }
+export interface ServiceStatus { replicas: number; revision: string; rollout: string; reason: string; failed_revision: string; previous: JobSpec | null; previous_revision: string }
 
 export interface Job {
   id: string; spec: JobSpec; state: string; user: string; submitted_ms: string; started_ms: string; finished_ms: string;
@@ -53,12 +53,12 @@ export interface ServiceView {
   outstanding: number; waiting: number; requests_per_s: number; tokens_per_s: number; failed_share: number; ready: number; next: string;
 }
 
-export interface ReplicaView { job_id: string; state: string; status: { revision: string; ready: boolean } | null; reason: string; node_ids: string[] }
+export interface ReplicaView { job_id: string; state: string; status: { revision: string; ready: boolean } | null; reason: string; node_ids: string[]; epoch: string }
 
 export interface JobView {
   job: Job; attempt: Attempt | null; tasks: Task[]; allocations: Allocation[]; progress: Progress[]; events: Event[]; index: string;
   waiting_reason: string; expected_start_ms: string; expected_end_ms: string; service: ServiceView | null; replicas: ReplicaView[];
-  stalls: Stall[]; copies_running: number;
+  stalls: Stall[]; copies_running: number; env_hidden?: boolean;
 }
 
 export interface Jobs { jobs: JobView[]; more: boolean }

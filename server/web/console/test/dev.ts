@@ -1,7 +1,10 @@
 // Somebody's first hour with the console, against llmos dev.
+import { join } from 'node:path';
+
 import type { Page } from 'playwright-core';
 
-import { ask, check, enter, env, judge, launch, listen, portray } from './browser';
+import { ask, check, enter, env, judge, launch, listen, pictures, portray } from './browser';
+import { checkArrayPages, checkEditAndRunAgain, checkHeaderCounts, checkQueuePositions, checkRollback, checkRunningGPUHours, checkServiceTraffic, checkUserNames } from './page_checks';
 
 const link = env('LINK');
 const home = new URL('/', link).href;
@@ -13,7 +16,7 @@ roles:
   - name: worker
     count: 4
     command: |
-      i=0; while [ $i -lt 2000 ]; do i=$((i+1)); echo "@llmos step=$i steps=2000 loss=$((900/(i+9))).$((i%10))"; echo "needle $i of $RANK"; sleep 0.2; done
+      i=0; while [ $i -lt 2000 ]; do i=$((i+1)); echo "@llmos step=$i steps=2000 loss=$((900/(i+9))).$((i%10))"; echo "needle $i of $RANK"; sleep 0.25; done
     resources: {gpus: 1, cpu: 0.1, memory: 64Mi}
 `;
 
@@ -32,7 +35,7 @@ retries: 0
 async function submit(page: Page, file: string): Promise<string> {
   await page.getByRole('link', { name: 'New job' }).click();
   await page.getByLabel('Job file').fill(file);
-  await page.getByText(/It would start now|It would wait/).waitFor();
+  await page.getByText(/The job would (start now|be pending)/).waitFor();
   await page.getByRole('button', { name: 'Submit' }).click();
   await page.waitForURL('**/jobs/*');
   return decodeURIComponent(new URL(page.url()).pathname.split('/')[2] ?? '');
@@ -57,6 +60,7 @@ async function confirm(page: Page, verb: string, command: string): Promise<void>
 }
 
 const browser = await launch();
+await (await enter(browser, env('DEV_LINK'))).context.close();
 const { context, page } = await enter(browser, link);
 let signedIn = true;
 listen(page, (url) => !signedIn || url.includes('nobody') || url.includes('before=x') || url.includes(':plan'));
@@ -65,12 +69,12 @@ page.on('dialog', (d) => { check(false, `a text has run as a script: ${d.message
 // A link that is opened by somebody else later lets nobody in, and says so.
 const stranger = await (await browser.newContext()).newPage();
 await stranger.goto(link);
-await stranger.getByText('was used already').waitFor();
+await stranger.getByText('was already used').waitFor();
 await portray(stranger, 'signin');
 await stranger.context().close();
 
 await page.goto(home);
-await page.getByText('No job yet').waitFor();
+await page.getByText('No jobs yet').waitFor();
 await portray(page, 'jobs-none', ['light']);
 
 // By a form, and by a dropped file: a fault names its line, then the plan, then the job.
@@ -79,13 +83,13 @@ await page.getByLabel('Job file').fill('name: x\ncommand: [true]\nresources: {gp
 await page.getByText('line 3').waitFor();
 await portray(page, 'new-fault', ['light']);
 await drop(page, 'charts.yaml', training);
-await page.getByText('It would start now').waitFor();
+await page.getByText('The job would start now').waitFor();
 await portray(page, 'new');
 await page.getByRole('button', { name: 'Submit' }).click();
 await page.waitForURL('**/jobs/charts-1');
 const bad = await submit(page, hostile);
 const waits = await submit(page, 'name: fine-tune-of-the-8b-model-lr-0-0003-batch-512-ab\ncommand: [sleep, 60]\nresources: {gpus: 6}\n');
-await page.getByText(/needs 6 free GPUs/i).first().waitFor();
+await page.getByText(/needs 6 GPUs/i).first().waitFor();
 await portray(page, 'job-waits');
 
 // It trains: the step grows by itself, and what it measures is drawn.
@@ -96,17 +100,18 @@ const before = await lead.textContent();
 await page.waitForFunction((old) => document.querySelector('.lead')?.textContent !== old, before);
 await page.locator('.plot canvas').first().waitFor();
 check((await page.getByText('<b>bold</b> "quoted" ⟨U+202E⟩right to left').count()) === 1, 'a label is not shown as it was typed');
+check((await page.locator('.timeline [title^="Attempt 1:"]').count()) === 1, 'the timeline does not show attempt 1');
 await portray(page, 'job-runs');
 
 // The curves of one rank, which stand in the address.
-await page.getByRole('link', { name: 'curves of rank 3' }).click();
-await page.getByRole('heading', { name: 'Curves of rank 3' }).waitFor();
+await page.getByRole('link', { name: 'Metrics for rank 3' }).click();
+await page.getByRole('heading', { name: 'Metrics for rank 3' }).waitFor();
 await page.locator('.plot canvas').first().waitFor();
 const drawn = await ask<{ series: { rank: number }[] }>(page, '/api/v1/jobs/charts-1/series?rank=3');
 check(drawn.series.length > 0 && drawn.series.every((s) => s.rank === 3), 'the curves of rank 3 are of others');
 
 // A word in the logs of all ranks.
-await page.getByRole('link', { name: 'Log', exact: true }).click();
+await page.getByRole('link', { name: 'Logs', exact: true }).click();
 await page.locator('.log .line').first().waitFor();
 await page.keyboard.press('/');
 await page.keyboard.type('needle 7 of 3');
@@ -132,25 +137,28 @@ await shell.keyboard.type('echo rank=$RANK.\n');
 await shell.locator('.xterm-rows').getByText('rank=2.').waitFor();
 await portray(shell, 'shell', ['light']);
 await shell.keyboard.type('exit 3\n');
-await shell.getByText('The shell has ended with code 3').waitFor();
+await shell.getByText('The shell exited with code 3').waitFor();
 await shell.close();
 
 // A service answers, and is scaled.
 const service = await submit(page, `name: web
 service: {replicas: 1}
 command: python3 -m http.server $LLMOS_PORT_HTTP
+env: {VERSION: one}
 resources: {cpu: 0.1, memory: 64Mi}
 `);
 await page.getByText('1 of 1').waitFor();
 await page.getByRole('button', { name: 'Scale' }).click();
-await page.getByLabel('At least').fill('2');
-await page.getByLabel('at most').fill('2');
-await confirm(page, 'Scale it', `llmos scale ${service} 2`);
+await page.getByLabel('Minimum replicas').fill('2');
+await page.getByLabel('Maximum replicas').fill('2');
+await confirm(page, 'Scale', `llmos scale ${service} 2`);
 await page.getByText('2 of 2').waitFor();
+await checkServiceTraffic(page);
 await portray(page, 'service');
 await page.goto(home + 'services');
 await page.getByText('2 of 2').waitFor();
 await portray(page, 'services');
+await checkRollback(page, home, service);
 
 // A node is drained, and takes work again.
 await page.goto(home + 'nodes');
@@ -159,26 +167,36 @@ await portray(page, 'nodes');
 await page.keyboard.press('j');
 await page.keyboard.press('Enter');
 await page.getByRole('button', { name: 'Drain' }).click();
-await confirm(page, 'Drain it', 'llmos drain ');
+await confirm(page, 'Drain node', 'llmos drain ');
 await page.getByText('drained: from the console').waitFor();
 await portray(page, 'node');
-await page.getByRole('button', { name: 'Take work again' }).click();
-await confirm(page, 'Take work', 'llmos drain ');
+await page.getByRole('button', { name: 'Undo drain' }).click();
+await confirm(page, 'Undo drain', 'llmos drain ');
 await page.getByRole('button', { name: 'Drain' }).waitFor();
+
+await checkArrayPages(page, home);
+await checkQueuePositions(page, home);
+await checkHeaderCounts(page, home);
+await checkUserNames(page, home, 'charts-1');
+await checkEditAndRunAgain(page, home, bad);
 
 await page.goto(home);
 await page.getByRole('link', { name: waits }).waitFor();
 await portray(page, 'jobs');
 await page.goto(home + 'queues');
 await page.getByRole('link', { name: waits }).waitFor();
+await checkRunningGPUHours(page);
+await page.getByRole('cell', { name: '…' }).first().waitFor({ state: 'hidden' });
 await portray(page, 'queues');
 
 // Stopped, by a dialog that says what ends.
 await page.goto(home + 'jobs/charts-1');
+await page.locator('.plot canvas').nth(1).waitFor();
+await page.screenshot({ path: join(pictures, 'job-overview.png') }); // for the manual
 await page.getByRole('button', { name: 'Stop' }).click();
 await page.getByText('Stops 4 tasks on 1 node').waitFor();
 await portray(page, 'stop', ['light']);
-await confirm(page, 'Stop it', 'llmos stop charts-1');
+await confirm(page, 'Stop job', 'llmos stop charts-1');
 await page.getByText('cancelled').first().waitFor();
 
 // Wrong input gets a sentence, and the page stays usable.
@@ -187,15 +205,15 @@ await page.getByRole('alert').waitFor();
 await page.goto(home + '?state=sideways&name=%00%ff&queue=../..&before=x');
 await page.locator('[role=alert], .empty, table').first().waitFor();
 await page.goto(home + 'new');
-await page.getByText('It would start now').waitFor();
+await page.getByText('The job would start now').waitFor();
 await page.evaluate(() => {
   const d = new DataTransfer();
   d.items.add(new File([new Uint8Array(100 << 20)], 'data.bin'));
   document.querySelector('main')?.dispatchEvent(new DragEvent('drop', { dataTransfer: d, bubbles: true, cancelable: true }));
 });
-await page.getByText('data.bin has 100Mi').waitFor();
+await page.getByText('data.bin is 100Mi').waitFor();
 await page.getByLabel('Job file').fill('name: y\ncommand: [true]\n');
-await page.getByText('It would start now').waitFor();
+await page.getByText('The job would start now').waitFor();
 signedIn = false;
 await context.clearCookies();
 await page.goto(home);
