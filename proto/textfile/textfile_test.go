@@ -70,9 +70,9 @@ func TestNonUTF8ErrorNamesLineAndLikelyEncoding(t *testing.T) {
 		"name: latin1\ncommand: [echo, \"caf\xe9\"]\n": `line 2: the file is not valid UTF-8; it appears to be Latin-1, in which the invalid text reads "café" (hint: save the file as UTF-8, or convert it: iconv -f ISO-8859-1 -t UTF-8 FILE)`,
 		windows:                `line 3: the file is not valid UTF-8; it appears to be Windows-1252, in which the invalid text reads "“café”" (hint: save the file as UTF-8, or convert it: iconv -f WINDOWS-1252 -t UTF-8 FILE)`,
 		far + "caf\xe9":        `line 20001: the file is not valid UTF-8; it appears to be Latin-1, in which the invalid text reads "café" (hint: save the file as UTF-8, or convert it: iconv -f ISO-8859-1 -t UTF-8 FILE)`,
-		"\x81\x8d":             "line 1: the file is not valid UTF-8 (hint: save it as UTF-8)",
+		"\x81\x8d":             "line 1: the file is not valid UTF-8 (hint: save the file as UTF-8)",
 		"a\nb\x00c":            "line 2: the file is not a text file: it contains a null byte (hint: provide a UTF-8 text file)",
-		"\xff\xfea\x00\n\x00b": "line 2: the file is UTF-16, and contains an invalid character (hint: save it as UTF-8)",
+		"\xff\xfea\x00\n\x00b": "line 2: the file is UTF-16, and contains an invalid character (hint: save the file as UTF-8)",
 		"```yaml\na: 1\n```\n": "the file starts with a Markdown code fence (```) (hint: remove the lines that contain the code fence)",
 		"PK\x03\x04 and more":  "the file is a spreadsheet workbook or another ZIP archive (hint: save the sheet as CSV, or extract the archive)",
 	} {

@@ -21,9 +21,9 @@ func TestYAMLRejectsLookalikeSpacesAndQuotes(t *testing.T) {
 		"a: b\n  c\n  d\u202fe\n":                      "line 3: a narrow no-break space" + space,
 		"a: 1\n\ufeffb: 2\n":                           "line 2: a byte-order mark" + space,
 		"command: |\n  if x; then\n  \u00a0\u00a0y\n":  "line 3: a no-break space" + space,
-		"command: “echo hello”\n":                      "line 1: typographic quotes (“) are no quotes in YAML (hint: use \" or ' instead; if the typographic quotes are part of the value, enclose the value in \" or ')",
-		"a: b\ncommand: [python, ‘train.py’]\n":        "line 2: typographic quotes (‘) are no quotes in YAML (hint: use \" or ' instead; if the typographic quotes are part of the value, enclose the value in \" or ')",
-		"resources:\n\tcpu: 1\n":                       "line 2: the file is not YAML: found a tab where YAML requires spaces (hint: indent with spaces)",
+		"command: “echo hello”\n":                      "line 1: typographic quotes (“) are not valid quotes in YAML (hint: use \" or ' instead; if the typographic quotes are part of the value, enclose the value in \" or ')",
+		"a: b\ncommand: [python, ‘train.py’]\n":        "line 2: typographic quotes (‘) are not valid quotes in YAML (hint: use \" or ' instead; if the typographic quotes are part of the value, enclose the value in \" or ')",
+		"resources:\n\tcpu: 1\n":                       "line 2: the file is not valid YAML: found a tab where YAML requires spaces (hint: indent with spaces)",
 		"a: 1\nname: caf\ufffd\n":                      "line 2: the line contains a Unicode replacement character (U+FFFD), which an editor inserts for a character that it cannot decode (hint: retype the original character, and save the file as UTF-8)",
 		"a: 1\rb: caf\xe9\r":                           `line 2: the file is not valid UTF-8; it appears to be Latin-1, in which the invalid text reads "café" (hint: save the file as UTF-8, or convert it: iconv -f ISO-8859-1 -t UTF-8 FILE)`,
 		"# caf\ufffd, “so” and\u00a0so\na: 1\n":        "",
@@ -52,7 +52,7 @@ func TestUnmarshalYAMLReportsErrorsWithLine(t *testing.T) {
 			t.Errorf("%q: line %d: %s, want %s", src, line, decoded, want)
 		}
 	}
-	if _, decoded := textfile.RunYAMLParser(func() error { panic("index out of range") }); decoded != "the parser gave up" {
+	if _, decoded := textfile.RunYAMLParser(func() error { panic("index out of range") }); decoded != "the YAML parser failed on this input" {
 		t.Errorf("a parser that panics: %q", decoded)
 	}
 }
