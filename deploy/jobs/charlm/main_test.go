@@ -125,7 +125,7 @@ func TestGangResumesAfterStopAndRankLoss(t *testing.T) {
 	}
 
 	ranks = gang(t, 3, 2, append(args, "1000000")...)
-	ranks[0].until(t, "resumed from the checkpoint of step ")
+	ranks[0].until(t, "resumed from the checkpoint at step ")
 	ranks[0].until(t, "@llmos ")
 	ranks[2].cmd.Process.Kill()
 	for i, r := range ranks[:2] {
@@ -145,7 +145,7 @@ func TestGangResumesAfterStopAndRankLoss(t *testing.T) {
 	}
 	ranks = gang(t, 2, 3, append(args, fmt.Sprint(step+25))...)
 	code, rest := ranks[0].end(t)
-	if code != 0 || !strings.Contains(rest, "a sample of what was learned:\n# The ") {
+	if code != 0 || !strings.Contains(rest, "sample text from the trained model:\n# The ") {
 		t.Fatalf("exit %d: %s%s", code, rest, ranks[0].errors.String())
 	}
 	if code, rest := ranks[1].end(t); code != 0 || strings.Contains(rest, "@llmos") {
@@ -170,7 +170,7 @@ func TestInvalidArgumentsExitWithError(t *testing.T) {
 		{[]string{"-steps", "0"}, exitUsage, "charlm: invalid step count 0: must be from 1 to 1,000,000,000\n"},
 		{[]string{"more"}, exitUsage, "charlm: unexpected argument \"more\"\n"},
 		{[]string{"-nothing"}, exitUsage, "flag provided but not defined: -nothing"},
-		{[]string{"-corpus", "/does/not/exist"}, exitFailed, "charlm: read the corpus /does/not/exist: file does not exist\n"},
+		{[]string{"-corpus", "/does/not/exist"}, exitFailed, "charlm: cannot read the corpus /does/not/exist: file does not exist\n"},
 	} {
 		t.Setenv("RANK", "")
 		t.Setenv("WORLD_SIZE", "")

@@ -47,7 +47,7 @@ func TestLoadLatestReturnsNewestCheckpoint(t *testing.T) {
 	if names, err := s.listNewestFirst(); err != nil || len(names) != checkpointsToKeep {
 		t.Errorf("%v are kept (%v), want %d", names, err, checkpointsToKeep)
 	}
-	if _, _, _, err := s.LoadLatest("other"); err == nil || !strings.Contains(err.Error(), "is of a model s, this run's is other") {
+	if _, _, _, err := s.LoadLatest("other"); err == nil || !strings.Contains(err.Error(), "has model shape s, but this run has shape other") {
 		t.Errorf("another shape gives %v", err)
 	}
 }
@@ -87,7 +87,7 @@ func TestStaleEpochCannotSaveCheckpoint(t *testing.T) {
 	mustSave(t, old, 10)
 	now := mustOpen(t, dir, 2)
 	err := old.Save(state(20))
-	if !errors.Is(err, errStaleEpoch) || !strings.Contains(err.Error(), "they belong to epoch 2, this is epoch 1") {
+	if !errors.Is(err, errStaleEpoch) || !strings.Contains(err.Error(), "the checkpoints belong to attempt 2, but this is attempt 1") {
 		t.Errorf("the older epoch saves: %v", err)
 	}
 	if _, err := openCheckpointStore(dir, 1); !errors.Is(err, errStaleEpoch) {

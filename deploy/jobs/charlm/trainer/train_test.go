@@ -175,7 +175,7 @@ func TestResumedRunMatchesUninterruptedRun(t *testing.T) {
 	if d := apart(t, whole, second); d != 0 || len(second.losses) == 0 || second.result.HeldOutLoss != whole.result.HeldOutLoss {
 		t.Errorf("the resumed run differs by %g", d)
 	}
-	if len(second.notes) == 0 || !strings.HasSuffix(second.notes[0], ", saved by epoch 1") {
+	if len(second.notes) == 0 || !strings.HasSuffix(second.notes[0], ", saved by attempt 1") {
 		t.Errorf("notes %q", second.notes)
 	}
 	text, err := os.ReadFile(filepath.Join(o.Dir, resultFileName))
