@@ -168,7 +168,7 @@ func TestBulkHandshakeRejectsViolationsAndHonorsContext(t *testing.T) {
 	if _, err = c.Write([]byte{0xff, 0, 0, 1, 'x'}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err = transport.ReadBulkRequest(got); err == nil || !strings.Contains(err.Error(), "at most 65536") {
+	if _, err = transport.ReadBulkRequest(got); err == nil || !strings.Contains(err.Error(), "the limit is 65536") {
 		t.Errorf("a request of 4 GiB gives %v", err)
 	}
 

@@ -21,8 +21,8 @@ const (
 	anyRole = pb.MemberRole_MEMBER_ROLE_UNSPECIFIED
 )
 
-// mtuProbeTimeout limits every wait in these tests for something that should happen immediately.
-const mtuProbeTimeout = time.Minute
+// testTimeout limits every wait in these tests for something that should happen immediately.
+const testTimeout = time.Minute
 
 func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
 

@@ -112,7 +112,7 @@ func (c *Credentials) CertificatesDER() (der []byte) {
 func parseCertificateBundle(der []byte, key crypto.Signer, known []*x509.Certificate) (pairs []certWithCA, id Identity, err error) {
 	certs, err := x509.ParseCertificates(der)
 	if err != nil || len(certs) == 0 || len(certs) > 2*maxAuthorities {
-		return nil, id, fmt.Errorf("parse the certificate: %w", cmp.Or(err, errors.New("the bundle has no certificates, or too many")))
+		return nil, id, fmt.Errorf("cannot parse the certificate: %w", cmp.Or(err, errors.New("the bundle has no certificates, or too many")))
 	}
 	for _, cert := range certs {
 		if cert.IsCA {

@@ -62,10 +62,10 @@ func TestLoadCredentialsRejectsInvalidFiles(t *testing.T) {
 	}{
 		{"cut certificate", transport.CertificateFile, foreign(transport.CertificateFile)[:100], "no PEM block"},
 		{"key for certificate", transport.CertificateFile, foreign(transport.KeyFile), "no PEM block of type CERTIFICATE"},
-		{"foreign key", transport.KeyFile, foreign(transport.KeyFile), "does not belong to the private key"},
-		{"foreign authority", transport.CAFile, foreign(transport.CAFile), "was not issued by its authority"},
+		{"foreign key", transport.KeyFile, foreign(transport.KeyFile), "does not match the private key"},
+		{"foreign authority", transport.CAFile, foreign(transport.CAFile), "was not issued by a known certificate authority"},
 		{"two authorities", transport.CAFile, append(foreign(transport.CAFile), foreign(transport.CAFile)...), "more than one"},
-		{"huge", transport.KeyFile, make([]byte, 65<<10), "at most"},
+		{"huge", transport.KeyFile, make([]byte, 65<<10), "the limit is"},
 	} {
 		dir := t.TempDir()
 		if err := member(t, authority, agent, "n-1").Save(dir); err != nil {

@@ -54,7 +54,7 @@ func serveGRPC(t *testing.T, creds *transport.Credentials, service pb.JoinServic
 
 func within(t *testing.T) context.Context {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), mtuProbeTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	t.Cleanup(cancel)
 	return ctx
 }
@@ -88,8 +88,8 @@ func TestGRPCClientVerifiesServerRoleAndID(t *testing.T) {
 		member string
 		says   string
 	}{
-		{server, "", "want role server"},
-		{agent, "n-2", "want member n-2"},
+		{server, "", "expected role server"},
+		{agent, "n-2", "expected member n-2"},
 		{agent, "n-1", ""},
 		{anyRole, "", ""},
 	} {

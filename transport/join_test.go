@@ -140,7 +140,7 @@ func TestJoinWithholdsSecretFromWrongCA(t *testing.T) {
 	impostor, addr, _ := newCluster(t, agent) // same cluster ID, different CA
 	_, err := transport.Join(within(t), transport.JoinRequest{Addrs: []string{addr}, Token: token, Role: agent, MemberID: "n-1"})
 	f := fault.From(err)
-	want := "the cluster at " + addr + " does not have the certificate authority that the token names"
+	want := "the certificate authority of the cluster at " + addr + " does not match the token"
 	if f == nil || f.Fault.Kind != pb.ErrorKind_ERROR_KIND_DENIED || f.Fault.Message != want || f.Fault.Hint == "" {
 		t.Errorf("error is %v, want %q", err, want)
 	}
@@ -160,7 +160,7 @@ func TestJoinWithholdsSecretFromNonServer(t *testing.T) {
 	thief := &admitter{ca: authority, record: record}
 	addr := serveGRPC(t, member(t, authority, agent, "n-9"), &peers{join: thief.join})
 	_, err = transport.Join(within(t), transport.JoinRequest{Addrs: []string{addr}, Token: token, Role: agent, MemberID: "n-1"})
-	if f := fault.From(err); f == nil || f.Fault.Kind != pb.ErrorKind_ERROR_KIND_DENIED || !strings.Contains(f.Fault.Message, "want a server") {
+	if f := fault.From(err); f == nil || f.Fault.Kind != pb.ErrorKind_ERROR_KIND_DENIED || !strings.Contains(f.Fault.Message, "expected a server") {
 		t.Errorf("error is %v", err)
 	}
 	if n := thief.seen(); n != 0 {
@@ -209,11 +209,11 @@ func TestJoinErrorsExplainCause(t *testing.T) {
 		kind   pb.ErrorKind
 		says   string
 	}{
-		{"nobody", func(*transport.JoinRequest) {}, pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "nobody answers at " + nobody},
+		{"nobody", func(*transport.JoinRequest) {}, pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "no server is reachable at " + nobody},
 		{"not llmos", func(r *transport.JoinRequest) { r.Addrs = []string{plain.Addr().String()} }, pb.ErrorKind_ERROR_KIND_DENIED, "cannot verify the server at " + plain.Addr().String()},
 		{"no address", func(r *transport.JoinRequest) { r.Addrs = nil }, pb.ErrorKind_ERROR_KIND_INVALID, "no server address"},
 		{"no member", func(r *transport.JoinRequest) { r.MemberID = "" }, pb.ErrorKind_ERROR_KIND_INVALID, "the member ID is empty"},
-		{"no role", func(r *transport.JoinRequest) { r.Role = anyRole }, pb.ErrorKind_ERROR_KIND_INVALID, "none of server, agent, user"},
+		{"no role", func(r *transport.JoinRequest) { r.Role = anyRole }, pb.ErrorKind_ERROR_KIND_INVALID, "must be server, agent or user"},
 	} {
 		req := good
 		c.change(&req)
@@ -261,7 +261,7 @@ func TestJoinRejectsInvalidResponse(t *testing.T) {
 		a, addr, token := newCluster(t, agent)
 		a.spoil = func(r *pb.JoinResponse) { spoil(t, a, r) }
 		_, err := transport.Join(within(t), transport.JoinRequest{Addrs: []string{addr}, Token: token, Role: agent, MemberID: "n-1"})
-		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INTERNAL || !strings.Contains(err.Error(), "the answer of "+addr+" is wrong") {
+		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INTERNAL || !strings.Contains(err.Error(), "invalid response from "+addr+": ") {
 			t.Errorf("%s: error is %v", name, err)
 		}
 	}

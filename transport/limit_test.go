@@ -134,7 +134,7 @@ func TestAnonymousClientsHaveConnectionAndByteLimits(t *testing.T) {
 	}
 	// The echo server reads until the byte limit is reached, and then the connection closes.
 	c := open[0]
-	_ = c.SetDeadline(time.Now().Add(mtuProbeTimeout))
+	_ = c.SetDeadline(time.Now().Add(testTimeout))
 	go func() {
 		block := make([]byte, 16<<10)
 		for range 2 * transport.AnonymousBytesMax / len(block) {
@@ -183,13 +183,13 @@ func TestServeContinuesAfterAcceptErrors(t *testing.T) {
 // eventually polls until holds returns true, and fails the test on timeout.
 func eventually(t *testing.T, label string, holds func() bool) {
 	t.Helper()
-	deadline := time.After(mtuProbeTimeout)
+	deadline := time.After(testTimeout)
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for !holds() {
 		select {
 		case <-deadline:
-			t.Fatalf("not in %s: %s", mtuProbeTimeout, label)
+			t.Fatalf("not in %s: %s", testTimeout, label)
 		case <-tick.C:
 		}
 	}

@@ -29,7 +29,7 @@ func serveAll(t *testing.T, creds *transport.Credentials) *transport.Port {
 
 // hello reads the protocol name that the other end sends first.
 func hello(c net.Conn) (string, error) {
-	if err := c.SetReadDeadline(time.Now().Add(mtuProbeTimeout)); err != nil {
+	if err := c.SetReadDeadline(time.Now().Add(testTimeout)); err != nil {
 		return "", err
 	}
 	line, err := bufio.NewReader(c).ReadString('\n')
@@ -127,7 +127,7 @@ func dialAnyServer(addr, alpn string, creds *transport.Credentials) (string, err
 }
 
 func helloTLS(addr string, cfg *tls.Config) (string, error) {
-	c, err := tls.DialWithDialer(&net.Dialer{Timeout: mtuProbeTimeout}, "tcp", addr, cfg)
+	c, err := tls.DialWithDialer(&net.Dialer{Timeout: testTimeout}, "tcp", addr, cfg)
 	if err != nil {
 		return "", err
 	}
@@ -174,8 +174,8 @@ func TestDialRejectsUntrustedOrWrongRolePeer(t *testing.T) {
 		member string
 		says   string
 	}{
-		{"wrong role", member(t, authority, agent, "n-2"), server, "", "want role server"},
-		{"wrong member", member(t, authority, server, "s-1"), server, "s-2", "want member s-2"},
+		{"wrong role", member(t, authority, agent, "n-2"), server, "", "expected role server"},
+		{"wrong member", member(t, authority, server, "s-1"), server, "s-2", "expected member s-2"},
 		{"user serves", member(t, authority, user, "u-1"), anyRole, "", "verify the peer's certificate"},
 		{"wrong CA", member(t, newCA(t, cluster), server, "s-1"), server, "", "verify the peer's certificate"},
 		{"other cluster", member(t, other, server, "s-1"), server, "", "verify the peer's certificate"},
@@ -319,7 +319,7 @@ func TestPortCloseClosesConnectionsAndListeners(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, c := range map[string]net.Conn{"an open connection": conn, "a handshake": mute} {
-		_ = c.SetReadDeadline(time.Now().Add(mtuProbeTimeout))
+		_ = c.SetReadDeadline(time.Now().Add(testTimeout))
 		if _, err := c.Read(make([]byte, 1)); err == nil || errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("%s outlives the port: %v", name, err)
 		}

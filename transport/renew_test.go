@@ -41,7 +41,7 @@ func TestRenewalRetriesRequestAndSaveFailures(t *testing.T) {
 		}
 		return authority.IssueCertificate(csr, creds.Identity(), nil, 24*time.Hour, time.Now())
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), mtuProbeTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
 	save := func() error {
 		if saved++; saved == 1 {
@@ -96,7 +96,7 @@ func TestRenewalRecoversFromClockSkew(t *testing.T) {
 		"the first server's clock is off": {-50 * time.Minute, []time.Duration{-48 * time.Hour, 0}},
 	} {
 		creds := memberAt(t, authority, agent, "n-1", time.Now().Add(c.made), time.Hour)
-		ctx, cancel := context.WithTimeout(context.Background(), mtuProbeTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 		tried := 0
 		transport.KeepFreshEvery(ctx, time.Millisecond, time.Now, creds, func(_ context.Context, csr []byte) ([]byte, error) {
 			if tried++; tried > len(c.answers) {

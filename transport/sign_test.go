@@ -37,10 +37,10 @@ func TestOnlyValidMemberSignaturesVerify(t *testing.T) {
 	}{
 		{"for something else", "orders", message, signature, cert, "invalid signature"},
 		{"another message", "tickets", []byte("n-3 may read this"), signature, cert, "invalid signature"},
-		{"by an agent", "tickets", message, other, otherCert, "it was signed by agent n-3"},
+		{"by an agent", "tickets", message, other, otherCert, "unexpected signer agent n-3"},
 		{"by another authority's server", "tickets", message, strange, strangeCert, "certificate signed by unknown authority"},
 		{"by a certificate that has ended", "tickets", message, old, oldCert, "expired"},
-		{"by no certificate", "tickets", message, signature, nil, "parse its signer's certificate"},
+		{"by no certificate", "tickets", message, signature, nil, "cannot parse the signer's certificate"},
 	} {
 		if _, err := reader.VerifySigned(c.purpose, c.message, c.signature, c.cert, server); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v", c.name, err)

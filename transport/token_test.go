@@ -46,18 +46,18 @@ func TestParseTokenExplainsInvalidInput(t *testing.T) {
 		return strings.Join(p, ".")
 	}
 	for _, c := range []struct{ name, text, want string }{
-		{"empty", "  ", "it is empty"},
-		{"long", strings.Repeat("x", transport.TokenTextMax+1), "at most 512"},
-		{"other version", with(0, "llmos2"), "does not begin with llmos1."},
+		{"empty", "  ", "the token is empty"},
+		{"long", strings.Repeat("x", transport.TokenTextMax+1), "the limit is 512"},
+		{"other version", with(0, "llmos2"), `does not start with "llmos1."`},
 		{"cut", strings.Join(parts[:3], "."), "the token has 3 dot-separated parts, expected 5"},
 		{"no cluster", with(1, ""), "the cluster ID is empty"},
-		{"bad cluster", with(1, "C_1"), `the character 'C'`},
-		{"short pin", with(2, parts[2][:50]), "third part is not the fingerprint"},
-		{"bad pin", with(2, strings.Repeat("1", 52)), "third part is not the fingerprint"},
+		{"bad cluster", with(1, "C_1"), `the invalid character 'C'`},
+		{"short pin", with(2, parts[2][:50]), "third part is not a valid CA fingerprint"},
+		{"bad pin", with(2, strings.Repeat("1", 52)), "third part is not a valid CA fingerprint"},
 		{"no id", with(3, ""), "the token ID is empty"},
 		{"cut secret", with(4, parts[4][:8]), "the secret is 5 bytes long, expected 16 to 64"},
-		{"secret with loss", with(4, parts[4][:30]), "its secret has characters"},
-		{"capital secret", with(4, strings.ToUpper(parts[4])), "its secret has characters"},
+		{"secret with loss", with(4, parts[4][:30]), "the secret is truncated or contains invalid characters"},
+		{"capital secret", with(4, strings.ToUpper(parts[4])), "the secret is truncated or contains invalid characters"},
 	} {
 		_, err := transport.ParseToken(c.text)
 		if err == nil {

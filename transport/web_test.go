@@ -46,7 +46,7 @@ func browser(creds *transport.Credentials, http2 bool) *http.Client {
 			return transport.CertificateOf(creds), nil
 		}
 	}
-	return &http.Client{Transport: &http.Transport{TLSClientConfig: cfg, ForceAttemptHTTP2: http2}, Timeout: mtuProbeTimeout}
+	return &http.Client{Transport: &http.Transport{TLSClientConfig: cfg, ForceAttemptHTTP2: http2}, Timeout: testTimeout}
 }
 
 func ask(t *testing.T, c *http.Client, p *transport.Port) string {

@@ -66,7 +66,7 @@ var (
 	ErrSourceChanged = errors.New("the files are still being written")
 	// ErrCorrupt means that data does not match its hash, or that a manifest does not match its
 	// digest.
-	ErrCorrupt = errors.New("the content is corrupt")
+	ErrCorrupt = errors.New("integrity check failed")
 	// ErrNotFound means that the store does not have the content, or does not have the requested
 	// chunk yet.
 	ErrNotFound = errors.New("the content is not in the store")

@@ -82,8 +82,8 @@ func TestListingRejectsBrokenLinksAndSpecialFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	for top, want := range map[string]string{
-		"a": "a/nothing is a symbolic link to ../gone, where nothing is", "b": "b/one is a symbolic link that creates a loop",
-		"c": "c/d/round/back is a symbolic link to one of its parent directories, which creates a loop", "e": "e/f/up is a symbolic link to one of its parent directories, which creates a loop", "p": "p/pipe is a named pipe", "s": "s/sock is a socket", "q": "q is not there",
+		"a": "a/nothing is a symbolic link to ../gone, which does not exist", "b": "b/one is a symbolic link that creates a loop",
+		"c": "c/d/round/back is a symbolic link to one of its parent directories, which creates a loop", "e": "e/f/up is a symbolic link to one of its parent directories, which creates a loop", "p": "p/pipe is a named pipe", "s": "s/sock is a socket", "q": "q does not exist",
 	} {
 		if _, err := ListTree(t.Context(), filepath.Join(dir, top), "m", nil); err == nil || err.Error() != dir+"/"+want {
 			t.Errorf("%s: %v", top, err)

@@ -39,7 +39,7 @@ func TestFileModifiedDuringPushIsNamedInError(t *testing.T) {
 			_, rerr := files.ReadChunk(i, nil)
 			err = errors.Join(err, rerr)
 		}
-		if !errors.Is(err, ErrSourceChanged) || !strings.Contains(err.Error(), filepath.Join(dir, "sub", "log")+" has changed") {
+		if !errors.Is(err, ErrSourceChanged) || !strings.Contains(err.Error(), filepath.Join(dir, "sub", "log")+" has changed since its checksum was computed") {
 			t.Errorf("%s, while it is sent: %v", kind, err)
 		}
 		if list, err = ListTree(t.Context(), dir, "data", nil); err != nil {
@@ -47,7 +47,7 @@ func TestFileModifiedDuringPushIsNamedInError(t *testing.T) {
 		}
 		var once sync.Once
 		_, err = HashListing(t.Context(), list, func(int64) { once.Do(func() { change("later!", time.Now().Add(2*time.Hour)) }) })
-		if !errors.Is(err, ErrSourceChanged) || !strings.Contains(err.Error(), filepath.Join(dir, "sub", "log")+" has changed") {
+		if !errors.Is(err, ErrSourceChanged) || !strings.Contains(err.Error(), filepath.Join(dir, "sub", "log")+" changed while llmos was reading it") {
 			t.Errorf("%s, while it is read: %v", kind, err)
 		}
 	}

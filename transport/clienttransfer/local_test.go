@@ -31,7 +31,7 @@ func TestHuggingFaceSnapshotIsNamedAfterArtifact(t *testing.T) {
 func TestPullErrorExplainsFullDisk(t *testing.T) {
 	o := PullRequest{DestDir: "/models", Name: "llama"}
 	for _, err := range []error{fmt.Errorf("begin 0123: %w", chunk.ErrNoSpace), &os.PathError{Op: "write", Path: "x", Err: syscall.ENOSPC}} {
-		const want = "there is no room for /models/llama: the disk is too full (hint: free disk space and run the command again; the existing files are unchanged)"
+		const want = "cannot write /models/llama: not enough disk space (hint: free disk space and run the command again; the existing files are unchanged)"
 		if got := wrapPullError(o, err); got.Error() != want {
 			t.Errorf("%v", got)
 		}

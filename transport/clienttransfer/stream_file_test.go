@@ -64,7 +64,7 @@ func TestStreamFileReordersChunksAndRejectsDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, _, got, err := printed(t, n.store, folder.Manifest().Digest(), func([]*pb.ContentPart) {})
-	if err == nil || !strings.Contains(err.Error(), "cannot download model as a single file: it is a folder (hint: to download a directory, use llmos data pull)") || len(got) > 0 {
+	if err == nil || !strings.Contains(err.Error(), "cannot download model as a single file: the content is a directory (hint: to download a directory, use llmos data pull)") || len(got) > 0 {
 		t.Errorf("a folder: %d bytes, %v", len(got), err)
 	}
 }

@@ -9,10 +9,10 @@ import (
 // moved returns two versions of the same weights. In the second version, each weight has changed
 // randomly by the fraction by of the weights' standard deviation.
 func moved(t DType, size int, by float64) (base, next []byte) {
-	useAVX512, steps := syntheticWeights(FP32, size*4/t.Width(), 1), syntheticWeights(FP32, size*4/t.Width(), 2)
+	weights, steps := syntheticWeights(FP32, size*4/t.Width(), 1), syntheticWeights(FP32, size*4/t.Width(), 2)
 	base, next = make([]byte, size), make([]byte, size)
 	for i := range size / t.Width() {
-		w := math.Float32frombits(binary.LittleEndian.Uint32(useAVX512[4*i:]))
+		w := math.Float32frombits(binary.LittleEndian.Uint32(weights[4*i:]))
 		m := w + float32(by)*math.Float32frombits(binary.LittleEndian.Uint32(steps[4*i:]))
 		if t == FP32 {
 			le.PutUint32(base[4*i:], math.Float32bits(w))

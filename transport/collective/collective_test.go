@@ -243,7 +243,7 @@ func TestUnresponsiveRankCausesStallTimeout(t *testing.T) {
 	groups := joinAll(t, worldOf(t, 2))
 	groups[1].cfg.Stall = 50 * time.Millisecond
 	err := groups[1].AllReduce(context.Background(), make([]float32, 100))
-	if want := "rank 0 of job charlm-1 (epoch 1) was silent for 50ms during all-reduce 1"; err == nil || err.Error() != want {
+	if want := "rank 0 of job charlm-1 (epoch 1) did not respond for 50ms during all-reduce 1"; err == nil || err.Error() != want {
 		t.Errorf("%v, want %q", err, want)
 	}
 }
@@ -260,7 +260,7 @@ func TestMismatchedCollectiveCallsAreExplained(t *testing.T) {
 				return g.Barrier(context.Background())
 			}
 			return g.AllReduce(context.Background(), make([]float32, 100))
-		}, "broke step during"},
+		}, "was out of sync during"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			groups := joinAll(t, worldOf(t, 2))

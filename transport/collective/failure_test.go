@@ -107,7 +107,7 @@ func TestTamperedFramesAbortCollective(t *testing.T) {
 		}
 	}
 	var buffer []byte
-	const damaged = "could not be understood during all-reduce "
+	const damaged = "sent invalid data during all-reduce "
 	for _, c := range []struct {
 		name string
 		harm func(n int, frame []byte) [][]byte
@@ -119,7 +119,7 @@ func TestTamperedFramesAbortCollective(t *testing.T) {
 				frame[16] = 0xff
 			}
 			return [][]byte{frame}
-		}, damaged + "1: a frame is damaged: it has 42"},
+		}, damaged + "1: corrupt frame: the payload is 42"},
 		{"a bit of a value", flip(func([]byte) int { return headerBytes + 1000 }), damaged},
 		{"a bit of the seal", flip(func(frame []byte) int { return len(frame) - 1 }), damaged},
 		{"twice", func(n int, frame []byte) [][]byte {
@@ -218,7 +218,7 @@ func TestSlowlySendingRankCausesStallTimeout(t *testing.T) {
 		if _, _, ok := trial.readFrame(&peerConn{raw: here, rank: 1, decrypter: seal}, opAllReduce, 0); ok || time.Since(begun) != defaultStallTimeout {
 			t.Errorf("a frame came: %v, after %s", ok, time.Since(begun))
 		}
-		if err := trial.rootCause(); err == nil || err.Error() != "rank 1 of job charlm-1 (epoch 1) was silent for 2m0s during all-reduce 0" {
+		if err := trial.rootCause(); err == nil || err.Error() != "rank 1 of job charlm-1 (epoch 1) did not respond for 2m0s during all-reduce 0" {
 			t.Error(err)
 		}
 	})

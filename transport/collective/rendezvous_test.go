@@ -33,12 +33,12 @@ func TestJoinRejectsRankWithMismatchedConfig(t *testing.T) {
 		{"older epoch", func(c *Config) { c.Epoch = 0 },
 			"rank 1 of job charlm-1 has epoch 0, which has been replaced by epoch 1", "ranks [1] did not connect within 4s; last rejected connection: rank 1 of job charlm-1 has epoch 0"},
 		{"older epoch with its own key", func(c *Config) { c.Epoch, c.Key = 0, testKey(9) },
-			"the peer does not have the key of job charlm-1 (epoch 0); the peer identifies itself as job charlm-1 (epoch 1)", "ranks [1] did not come"},
+			"the peer does not have the key of job charlm-1 (epoch 0); the peer identifies itself as job charlm-1 (epoch 1)", "ranks [1] did not connect"},
 		{"newer epoch", func(c *Config) { c.Epoch, c.JoinWithin = 2, 3*time.Second },
-			"has epoch 2, and knocked at epoch 1, which it has replaced", "ranks [1] did not come"},
+			"has epoch 2, but tried to connect to the older epoch 1", "ranks [1] did not connect"},
 		{"wrong key", func(c *Config) { c.Key = testKey(9) },
-			"does not hold the key of job charlm-1 (epoch 1)", "remote error: tls: bad certificate"},
-		{"other job", func(c *Config) { c.Job = "other-3" }, `rank 1 of job "other-3" knocked at job charlm-1 (epoch 1)`, "ranks [1]"},
+			"does not have the key of job charlm-1 (epoch 1)", "remote error: tls: bad certificate"},
+		{"other job", func(c *Config) { c.Job = "other-3" }, `rank 1 of job "other-3" tried to connect to job charlm-1 (epoch 1)`, "ranks [1]"},
 		{"other world", func(c *Config) { c.World = 3 }, "rank 1 has world size 3, but rank 0 has world size 2", "ranks [1]"},
 	}
 	errs := make([][2]error, len(cases))
@@ -142,7 +142,7 @@ func TestJoinTimeoutNamesMissingRank(t *testing.T) {
 			_, errs[i] = Join(context.Background(), configs[i])
 		}
 	})
-	want := "rank 0 joins job charlm-1 (epoch 1): ranks [2] did not connect within 3s"
+	want := "rank 0 cannot join job charlm-1 (epoch 1): ranks [2] did not connect within 3s"
 	if errs[0] == nil || errs[0].Error() != want {
 		t.Errorf("%v, want %q", errs[0], want)
 	}
@@ -174,7 +174,7 @@ func TestConfigIsReadFromTaskEnv(t *testing.T) {
 		{"not a number", map[string]string{"RANK": "x", "MASTER_PORT": "0"},
 			"the environment variables that identify the rank are missing or invalid: RANK is \"x\", but must be a number from 0 to 1023\nMASTER_PORT is \"0\", but must be a number from 1 to 65535"},
 		{"no job", map[string]string{"LLMOS_JOB_ID": "", "LLMOS_EPOCH": ""}, "the environment variables that identify the rank are missing or invalid: LLMOS_JOB_ID is not set\nLLMOS_EPOCH is not set"},
-		{"short key", map[string]string{"LLMOS_ATTEMPT_KEY_FILE": short}, "does not hold 32 bytes in hex"},
+		{"short key", map[string]string{"LLMOS_ATTEMPT_KEY_FILE": short}, "does not contain a hex-encoded key of 32 bytes"},
 		{"by hand", map[string]string{"RANK": "", "WORLD_SIZE": ""}, ""},
 		{"world of one", map[string]string{"RANK": "0", "WORLD_SIZE": "1", "MASTER_ADDR": "", "MASTER_PORT": "", "LLMOS_ATTEMPT_KEY_FILE": ""}, ""},
 	} {

@@ -103,9 +103,9 @@ func TestInvalidExchangeIsRejected(t *testing.T) {
 		x    Exchange
 		want string
 	}{
-		{Exchange{Length: -1}, "a vector of -1 elements"},
+		{Exchange{Length: -1}, "invalid vector length -1"},
 		{Exchange{Length: 3, Residual: make([]float32, 2)}, "the residual has 2 elements, but the vector has 3"},
-		{Exchange{Length: 3, Codec: 9}, "codec 9 is not known"},
+		{Exchange{Length: 3, Codec: 9}, "unknown gradient codec 9"},
 		{Exchange{Length: 3, Owned: []int{1, 1}}, "the partition has 2 ranks and 2 elements, expected 2 ranks and 3 elements"},
 		{Exchange{Length: 3, Owned: []int{0, 0, 3}}, "rank 2 cannot own 3 elements"},
 	} {
@@ -118,7 +118,7 @@ func TestInvalidExchangeIsRejected(t *testing.T) {
 		errs[i] = groups[i].AllReduceCoded(context.Background(), make([]float32, 1000), gradient.Codec(i), nil)
 	})
 	for i, err := range errs {
-		if want := fmt.Sprintf("that rank uses the codec %s, but this rank uses %s", gradient.Codec(1-i), gradient.Codec(i)); err == nil || !strings.Contains(err.Error(), "it sends") {
+		if want := fmt.Sprintf("that rank uses the codec %s, but this rank uses %s", gradient.Codec(1-i), gradient.Codec(i)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("rank %d: %v, want %q", i, err, want)
 		}
 	}

@@ -67,8 +67,8 @@ func TestSecretFileRoundTripsAndRejectsBadContent(t *testing.T) {
 		t.Errorf("%x, %v", got, err)
 	}
 	for content, says := range map[string]string{
-		"00ff":                              "does not hold 32 bytes",
-		strings.Repeat("zz", 32):            "does not hold 32 bytes",
+		"00ff":                              "does not contain 32 hex-encoded bytes",
+		strings.Repeat("zz", 32):            "does not contain 32 hex-encoded bytes",
 		strings.Repeat("0", maxFileBytes+1): "longer than",
 	} {
 		if err := d.WriteFile("secret", []byte(content)); err != nil {

@@ -183,11 +183,11 @@ func TestOpenExplainsInvalidLocation(t *testing.T) {
 	for location, want := range map[string]string{
 		"relative":                    `invalid storage location "relative"`,
 		"gs://bucket":                 `invalid storage location "gs://bucket"`,
-		"s3://":                       "s3: is no place for objects",
-		"s3://b?endpoint=ftp://x":     `"ftp://x" is no endpoint of S3`,
+		"s3://":                       `invalid storage location "s3:"`,
+		"s3://b?endpoint=ftp://x":     `invalid S3 endpoint "ftp://x"`,
 		"s3://b?endpiont=https://x:1": "s3://b?endpiont=https://x:1 has the unknown option endpiont",
 		"s3://b/../c":                 `invalid object name "../c"`,
-		file:                          "objects cannot be kept in " + file,
+		file:                          "cannot create the storage directory " + file,
 	} {
 		if s, err := Open(location); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, %v", location, s, err)

@@ -36,7 +36,7 @@ func openS3Store(u *url.URL) (Store, error) {
 		prefix += "/"
 	}
 	if u.Host == "" {
-		return nil, invalidArgumentError("invalid storage location %s: the bucket name is missing", u).Hint(locationHint)
+		return nil, invalidArgumentError("invalid storage location %q: the bucket name is missing", u).Hint(locationHint)
 	}
 	query := u.Query()
 	for key := range query {

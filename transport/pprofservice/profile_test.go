@@ -82,9 +82,9 @@ func TestProfileIsServedLocallyOrForwardedToMember(t *testing.T) {
 		req  *pb.TakeProfileRequest
 		want string
 	}{
-		{conn, &pb.TakeProfileRequest{Kind: "cmdline"}, "is no kind of profile"},
-		{conn, &pb.TakeProfileRequest{Kind: "cpu", SpanMs: 3_600_000}, "is no time for a profile"},
-		{serve(t, nil), &pb.TakeProfileRequest{Kind: "heap"}, "to servers alone"},
+		{conn, &pb.TakeProfileRequest{Kind: "cmdline"}, "unknown profile type"},
+		{conn, &pb.TakeProfileRequest{Kind: "cpu", SpanMs: 3_600_000}, "invalid profile duration"},
+		{serve(t, nil), &pb.TakeProfileRequest{Kind: "heap"}, "only a server can request"},
 	} {
 		if _, err := fetch(t, c.at, c.req); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%v: %v, want %q", c.req, err, c.want)

@@ -312,12 +312,12 @@ func TestTicketIsValidOnlyForReaderContentAndPeriod(t *testing.T) {
 		kind   pb.ErrorKind
 		want   string
 	}{
-		{"another node's", r.ticket(d, "n-c"), pb.ErrorKind_ERROR_KIND_DENIED, "its ticket is for agent n-c"},
-		{"an old one", with(func(k *pb.Ticket) { k.ExpiresMs = time.Now().Add(-time.Hour).UnixMilli() }), pb.ErrorKind_ERROR_KIND_DENIED, "its ticket ended at"},
-		{"for a user of that name", with(func(k *pb.Ticket) { k.Role = pb.MemberRole_MEMBER_ROLE_USER }), pb.ErrorKind_ERROR_KIND_DENIED, "its ticket is for user n-b"},
-		{"signed by an agent", forged, pb.ErrorKind_ERROR_KIND_DENIED, "it was signed by agent n-b"},
+		{"another node's", r.ticket(d, "n-c"), pb.ErrorKind_ERROR_KIND_DENIED, "the transfer ticket was issued to agent n-c"},
+		{"an old one", with(func(k *pb.Ticket) { k.ExpiresMs = time.Now().Add(-time.Hour).UnixMilli() }), pb.ErrorKind_ERROR_KIND_DENIED, "the transfer ticket expired at"},
+		{"for a user of that name", with(func(k *pb.Ticket) { k.Role = pb.MemberRole_MEMBER_ROLE_USER }), pb.ErrorKind_ERROR_KIND_DENIED, "the transfer ticket was issued to user n-b"},
+		{"signed by an agent", forged, pb.ErrorKind_ERROR_KIND_DENIED, "unexpected signer agent n-b"},
 		{"changed", changed, pb.ErrorKind_ERROR_KIND_DENIED, "invalid signature"},
-		{"for what is not there", r.ticket(chunk.Digest{1}, b.id), pb.ErrorKind_ERROR_KIND_NOT_FOUND, "is not here"},
+		{"for what is not there", r.ticket(chunk.Digest{1}, b.id), pb.ErrorKind_ERROR_KIND_NOT_FOUND, "this node does not have content"},
 	} {
 		ctx, cancel := context.WithTimeout(context.Background(), patience)
 		err := b.Fetch(ctx, swarm.FetchRequest{Ticket: c.ticket, Sources: sources(a)})

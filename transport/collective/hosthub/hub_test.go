@@ -300,7 +300,7 @@ func TestMismatchedVectorLengthsAreReported(t *testing.T) {
 		}
 		return m.AllReduce(context.Background(), v[:10-m.rank], gradient.Exact, nil)
 	}) {
-		if want := "rank 1 of job train-1 (epoch 3) broke step during collective 0: it is in all-reduce of 9 elements (codec 0, root 0, scale 1); rank 0 is in all-reduce of 10 elements (codec 0, root 0, scale 1)"; err == nil || err.Error() != want {
+		if want := "rank 1 of job train-1 (epoch 3) was out of sync during collective 0: that rank is in all-reduce of 9 elements (codec 0, root 0, scale 1), but rank 0 is in all-reduce of 10 elements (codec 0, root 0, scale 1)"; err == nil || err.Error() != want {
 			t.Errorf("%v, want %q", err, want)
 		}
 	}
@@ -324,10 +324,10 @@ func TestHubRejectsUnauthenticatedClients(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	if err := clientHandshake(conn, p.key[:31], 1); err == nil || !strings.Contains(err.Error(), "does not hold the attempt's key") {
+	if err := clientHandshake(conn, p.key[:31], 1); err == nil || !strings.Contains(err.Error(), "does not have the attempt's key") {
 		t.Errorf("a stranger is greeted with %v", err)
 	}
-	if err := <-ended; err == nil || !strings.Contains(err.Error(), "only [] came within 300ms") {
+	if err := <-ended; err == nil || !strings.Contains(err.Error(), "only ranks [] connected within 300ms") {
 		t.Errorf("the hub ends with %v", err)
 	}
 }
