@@ -234,13 +234,13 @@ func TestAgentRejectsLockedOrForeignDataDir(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "data")
 	a, stop := launch(t, c.config(t, dir))
 	opened(t, c.scripted)
-	if _, err := New(c.config(t, dir)); err == nil || !strings.Contains(err.Error(), "another llmos is running on data directory "+dir) {
+	if _, err := New(c.config(t, dir)); err == nil || !strings.Contains(err.Error(), "another llmos process is using data directory "+dir) {
 		t.Errorf("started twice: %v", err)
 	}
 	id := a.ID()
 	stop()
 	foreign := other.config(t, dir)
-	if _, err := New(foreign); err == nil || !strings.Contains(err.Error(), "belongs to cluster c-00000000000a, and the token admits to cluster c-00000000000b") {
+	if _, err := New(foreign); err == nil || !strings.Contains(err.Error(), "belongs to cluster c-00000000000a, but the token is for cluster c-00000000000b") {
 		t.Errorf("another cluster's token: %v", err)
 	}
 	identity := filepath.Join(dir, datadir.IdentityFile)
@@ -251,8 +251,8 @@ func TestAgentRejectsLockedOrForeignDataDir(t *testing.T) {
 	for _, change := range []struct{ name, content, want string }{
 		{"a server's", strings.Replace(string(prev), "agent", "server", 1), "belongs to server " + id},
 		{"broken", "{", "identity.json in data directory"},
-		{"another member's", strings.Replace(string(prev), id, "n-ffffffffffff", 1), "but its certificate is of"},
-		{"gone", "", "has a folder journal but no identity.json"},
+		{"another member's", strings.Replace(string(prev), id, "n-ffffffffffff", 1), "but its certificate is for"},
+		{"gone", "", "contains the directory journal, but identity.json is missing"},
 	} {
 		if err := os.WriteFile(identity, []byte(change.content), 0o600); err != nil {
 			t.Fatal(err)
@@ -282,7 +282,7 @@ func TestFirstStartRequiresJoinToken(t *testing.T) {
 	}
 	defer a.Close()
 	err = a.Run(context.Background())
-	if err == nil || !strings.Contains(err.Error(), "no join token is given") || fault.From(err).Fault.GetHint() == "" {
+	if err == nil || !strings.Contains(err.Error(), "no join token was provided") || fault.From(err).Fault.GetHint() == "" {
 		t.Fatalf("got %v", err)
 	}
 }

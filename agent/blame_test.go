@@ -52,8 +52,8 @@ func TestPullFailureBlamesNodeOrJob(t *testing.T) {
 		blameless        bool
 	}{
 		{"a full disk", "write /var/lib/docker/tmp/GetImageBlob1: no space left on device",
-			"node n1 has no room left for image r.example/a:1 (llmos removes only images that it has fetched and that nobody uses: make room there)", true},
-		{"no such image", "manifest for r.example/a:1 not found: manifest unknown", "registry r.example has no image r.example/a:1 (look at its name and its tag)", false},
+			"node n1 does not have enough disk space for image r.example/a:1 (free space on the node; llmos removes only unused images that it pulled itself)", true},
+		{"no such image", "manifest for r.example/a:1 not found: manifest unknown", "image r.example/a:1 was not found in registry r.example (check the image name and tag)", false},
 		{"an answer that is not known", "the moon is in the way", "image r.example/a:1 is not on node n1 and could not be pulled: the moon is in the way", false},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -80,7 +80,7 @@ func TestRegistryOutageWarningClears(t *testing.T) {
 		}
 		return len(warnings) == 2
 	})
-	if warnings[0] != "waits for registry r.example, which does not answer" || warnings[1] != "" {
+	if warnings[0] != "waiting for registry r.example, which is not responding" || warnings[1] != "" {
 		t.Errorf("it says %q", warnings)
 	}
 	r.await(first, failed)

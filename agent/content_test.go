@@ -88,7 +88,7 @@ func TestRestartedAgentFindsNewCheckpoints(t *testing.T) {
 		}
 		return steps[1] && steps[2] && refused != ""
 	})
-	if len(steps) != 2 || refused != "step-3: it is a symbolic link that points outside the working directory" {
+	if len(steps) != 2 || refused != "step-3: the checkpoint is a symbolic link that points outside the working directory" {
 		t.Errorf("saved %v, refused %s", steps, refused)
 	}
 }
@@ -205,8 +205,8 @@ func TestResumeStagesFirstIntactCheckpointReplica(t *testing.T) {
 		r.others["n-bad"] = truncated(t)
 		r.desire(resumes(c, "n-bad"))
 		report := r.await("j-1.e2.r0", pb.TaskState_TASK_STATE_STOPPED)
-		want := fmt.Sprintf("cannot load the checkpoint to resume from: step 5 of rank 0: no source gives it\nno good copy: read chunk 0 of %x: "+
-			"the content is corrupt: a file has 1 of 7 bytes", c.ManifestSha256)
+		want := fmt.Sprintf("cannot load the checkpoint to resume from: step 5 of rank 0: no source node can provide the content\nno good copy: read chunk 0 of %x: "+
+			"integrity check failed: a data file is 1 bytes long, expected 7", c.ManifestSha256)
 		if !report.ResumeFailed || report.Reason != want || !slices.Contains(report.BadCopyNodeIds, "n-bad") {
 			t.Errorf("reported: %v", report)
 		}

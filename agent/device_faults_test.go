@@ -105,7 +105,7 @@ func TestTaskFailureAfterXIDIsBlamedOnDevice(t *testing.T) {
 	driver.occur("g0", 74, time.Now()) // XID 74 drains the device but does not stop the task.
 	touch(t, end)
 	report := r.await(first, stopped, failed)
-	if report.GetState() != stopped || !strings.HasSuffix(report.GetReason(), "on device g0, and it failed: exit 3") {
+	if report.GetState() != stopped || !strings.HasSuffix(report.GetReason(), "on device g0, and the task failed: exit 3") {
 		t.Errorf("%v", report)
 	}
 	other := holding("g1")

@@ -85,7 +85,7 @@ func TestMonitorStopsTaskOverGPUMemoryLimit(t *testing.T) {
 		t.Fatalf("looks that are not in a row end %v", w.ended)
 	}
 	w.step(1)
-	if want := (taskViolationEvent{"a", "used 12 GiB of device g, 10 GiB were granted"}); len(w.ended) != 1 || w.ended[0] != want {
+	if want := (taskViolationEvent{"a", "used 12 GiB of memory on device g, but only 10 GiB was allocated"}); len(w.ended) != 1 || w.ended[0] != want {
 		t.Fatalf("%v, want %v", w.ended, want)
 	}
 	if u, ok := w.deviceUsageMonitor.latestUsage("b", w.clock); !ok || u.memoryBytes != 9*gib || u.percent != percentUnknown {
@@ -155,7 +155,7 @@ func TestGPUMemoryOveruseFailsTask(t *testing.T) {
 	}
 	r.supervisor.post(taskViolationEvent{"nobody", "no such task"})
 	report := r.await(first, failed, stopped, succeeded)
-	if report.GetState() != failed || report.GetReason() != "used 3 GiB of device g, 1 GiB were granted" || report.GetExitCode() != 137 {
+	if report.GetState() != failed || report.GetReason() != "used 3 GiB of memory on device g, but only 1 GiB was allocated" || report.GetExitCode() != 137 {
 		t.Errorf("report %v", report)
 	}
 }

@@ -71,7 +71,7 @@ func TestKillDuringSaveKeepsPreviousCheckpoint(t *testing.T) {
 				return saved != nil && refused != nil
 			})
 			if saved.Step != 10 || saved.Name != "checkpoint-10" || int(saved.Files) != len(files) || refused.Name != "checkpoint-20" ||
-				!strings.HasPrefix(refused.Fault, "it is not whole: ") && !strings.HasPrefix(refused.Fault, "the task ended before it was clear") {
+				!strings.HasPrefix(refused.Fault, "the checkpoint is incomplete: ") && !strings.HasPrefix(refused.Fault, "the task exited before llmos could confirm") {
 				t.Errorf("saved %v, refused %v", saved, refused)
 			}
 			next := shellTask("j-1.e2.r0", `test "$(ls out)" = checkpoint-10 && grep -q global_step out/checkpoint-10/trainer_state.json`)
@@ -146,7 +146,7 @@ save checkpoint-10; for d in final run-8; do mkdir $d; touch $d/weights $d/.done
 	})
 	// The marker makes run-8 a checkpoint. final has no step, so the numbered checkpoints outrank it.
 	if len(names) != 3 || !names["checkpoint-10"] || !names["run-8"] ||
-		!names["outit holds checkpoints, and is none itself; write checkpoint: {path: out}"] {
+		!names["outthe directory is not a checkpoint, but contains checkpoints; in the job file, set checkpoint: {path: out}"] {
 		t.Errorf("checkpoints are %v", names)
 	}
 }

@@ -39,7 +39,7 @@ func TestCPUOrGPUActivityPreventsIdleTimeout(t *testing.T) {
 		t.Errorf("a task that worked was ended: %s", ended)
 	}
 	look(sampleInterval/100, 1)
-	if !strings.Contains(ended, "nothing has run in it for 3s") {
+	if !strings.Contains(ended, "no running command for 3s") {
 		t.Errorf("a task that did next to nothing was ended for %q", ended)
 	}
 }

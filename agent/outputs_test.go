@@ -87,7 +87,7 @@ func (r *rig) awaitUnkept(out, reason string) {
 	r.t.Helper()
 	report := r.await("j-1.e1.r0", pb.TaskState_TASK_STATE_SUCCEEDED)
 	path := filepath.Join(r.site.TaskDir("j-1.e1.r0"), "work", out)
-	if want := reason + "; it stays on node " + r.site.NodeName + " for 7 days, in " + path; report.GetUnkept() != want {
+	if want := reason + "; the data remains on node " + r.site.NodeName + " for 7 days, in " + path; report.GetUnkept() != want {
 		r.t.Errorf("said\n%q, not\n%q", report.GetUnkept(), want)
 	}
 }

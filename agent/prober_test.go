@@ -70,12 +70,12 @@ func TestProberReportsHTTPAndTCPResults(t *testing.T) {
 		{"/fine", web, ""},
 		{"/moved", web, ""},
 		{"/endless", web, ""},
-		{"/bad", web, "answered 503"},
-		{"/cut", web, fmt.Sprintf("gave no answer on port %d: EOF", web)},
-		{"/slow", web, fmt.Sprintf("did not answer on port %d within 300ms", web)},
+		{"/bad", web, "returned status 503"},
+		{"/cut", web, fmt.Sprintf("failed on port %d: EOF", web)},
+		{"/slow", web, fmt.Sprintf("did not respond on port %d within 300ms", web)},
 		{"", portOf(t, mute.Addr().String()), ""},
-		{"", closed, "accepted no connection"},
-		{"/fine", closed, fmt.Sprintf("found no connection on port %d", closed)},
+		{"", closed, "refused the connection"},
+		{"/fine", closed, fmt.Sprintf("could not connect on port %d", closed)},
 		{"/fine", 0, "is not a port of the task's role"},
 	} {
 		timeout := 10 * time.Second
@@ -99,11 +99,11 @@ func TestProbeExplainsLoopbackOnlyListener(t *testing.T) {
 	defer l.Close()
 	k := newProber("127.0.0.2") // another local address, on which nothing listens
 	q := probe.Spec{Port: portOf(t, l.Addr().String()), Timeout: 10 * time.Second}
-	if a := k.runProbe(t.Context(), "", q); !strings.HasPrefix(a.Message, "accepted no connection") {
+	if a := k.runProbe(t.Context(), "", q); !strings.HasPrefix(a.Message, "refused the connection") {
 		t.Errorf("within the host: %+v", a)
 	}
 	k.isExternal = true
-	if a := k.runProbe(t.Context(), "", q); a.OK || !strings.Contains(a.Message, "let it listen on 0.0.0.0") {
+	if a := k.runProbe(t.Context(), "", q); a.OK || !strings.Contains(a.Message, "make the program listen on 0.0.0.0") {
 		t.Errorf("%+v", a)
 	}
 }

@@ -60,7 +60,7 @@ func TestReadinessSurvivesAgentRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	// The probe keeps failing, so the latest report can count more than the two required failures.
-	wantReason := regexp.MustCompile("^readiness: command `test -e .* ended with 1 (twice|[a-z0-9]+ times)$")
+	wantReason := regexp.MustCompile("^readiness probe: command `test -e .* exited with code 1 (twice|[a-z0-9]+ times)$")
 	if report := again.awaitAnswers(first, false); !wantReason.MatchString(report.GetReason()) {
 		t.Fatalf("unready because %q", report.GetReason())
 	}
@@ -71,7 +71,7 @@ func TestReadinessSurvivesAgentRestart(t *testing.T) {
 	stop := serviceTask(first, "", file)
 	stop.Task.Desired = pb.TaskDesired_TASK_DESIRED_STOP
 	again.desire(stop)
-	if report := again.awaitAnswers(first, false); report.GetReason() != "it is being stopped" { // The task keeps running while the file exists.
+	if report := again.awaitAnswers(first, false); report.GetReason() != "the task is stopping" { // The task keeps running while the file exists.
 		t.Fatalf("unready because %q", report.GetReason())
 	}
 	if err := os.Remove(file); err != nil {
@@ -88,7 +88,7 @@ func TestLivenessFailureStopsTaskGracefully(t *testing.T) {
 	task.Service.Liveness = &pb.Probe{Command: []string{"sh", "-c", "echo no database; exit 3"}, PeriodMs: 200, TimeoutMs: 10_000}
 	r.desire(task)
 	report := r.await(first, failed, stopped, succeeded)
-	const reason = "liveness: command `sh -c echo no database; exit 3` ended with 3 (no database) three times"
+	const reason = "liveness probe: command `sh -c echo no database; exit 3` exited with code 3 (no database) three times"
 	if report.GetState() != failed || report.GetReason() != reason || report.GetExitCode() != 1 || report.GetAnswers() {
 		t.Fatalf("report %v, want %q", report, reason)
 	}

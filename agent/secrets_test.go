@@ -29,7 +29,7 @@ type keeper struct {
 func (k *keeper) GetSecrets(_ context.Context, req *pb.GetSecretsRequest) (*pb.GetSecretsResponse, error) {
 	k.asked = append(k.asked, req)
 	if len(k.asked) <= k.away {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_LEADER, "server s-1 does not lead the cluster")
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_LEADER, "server s-1 is not the leader")
 	}
 	return &pb.GetSecretsResponse{Values: []*pb.SecretValue{{Name: "TOKEN", Value: []byte("hf_0123456789"), Env: true}}}, k.refusal
 }
@@ -65,7 +65,7 @@ func TestInjectSecretsWaitsForLeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer spec.Secrets.Remove()
-	const reason = "waiting for a server to provide the task's secrets: server s-1 does not lead the cluster"
+	const reason = "waiting for a server to provide the task's secrets: server s-1 is not the leader"
 	if strings.Join(progress, "|") != reason+"|"+reason+"|" || len(k.asked) != 3 || k.asked[2].TaskId != "a-1.e2.r0" || k.asked[2].Epoch != 2 {
 		t.Errorf("said %q, asked %v", progress, k.asked)
 	}

@@ -280,13 +280,13 @@ func TestInvalidCheckpointPathsAreRejected(t *testing.T) {
 	if _, err := ScanDir(k.root, "out", nil); !errors.Is(err, ErrRejected) {
 		t.Errorf("the folder leads out: %v", err)
 	}
-	if _, err := ScanDir(k.root, "ckpt/a/good", nil); !errors.Is(err, ErrRejected) || !strings.Contains(err.Error(), "ckpt/a/good is no folder; checkpoint.path names") {
+	if _, err := ScanDir(k.root, "ckpt/a/good", nil); !errors.Is(err, ErrRejected) || !strings.Contains(err.Error(), "ckpt/a/good is not a directory; set checkpoint.path to") {
 		t.Errorf("a file in place of the folder: %v", err)
 	}
 	if err := os.Mkdir(filepath.Join(k.dir, "shut"), 0); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := ScanDir(k.root, "shut", nil); os.Getuid() > 0 && (!errors.Is(err, ErrRejected) || !strings.Contains(err.Error(), "the folder shut may not be read; chmod u+rwx opens it")) {
+	if _, err := ScanDir(k.root, "shut", nil); os.Getuid() > 0 && (!errors.Is(err, ErrRejected) || !strings.Contains(err.Error(), "no permission to read the directory shut; grant access with chmod u+rwx")) {
 		t.Errorf("a folder that may not be read: %v", err)
 	}
 	for _, pipe := range []string{"ckpt/step-7", "ckpt/commands"} { // Only one pipe is named like a checkpoint.

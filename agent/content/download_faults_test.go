@@ -284,7 +284,7 @@ func TestImportErrorNamesChangedObject(t *testing.T) {
 		s := newFaultySource(map[string]string{"model/b": alphabet}, misbehavior{}, script...)
 		_, err := importFiles(t.TempDir(), s.s3Address("model/"), instantRetrier())
 		s.Close()
-		want = "fetch s3://bucket/model/: " + strings.TrimSpace(want) + " during the import"
+		want = "cannot download s3://bucket/model/: " + strings.TrimSpace(want) + " during the import"
 		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT || !strings.HasPrefix(err.Error(), want) {
 			t.Errorf("got %v, want %s", err, want)
 		}

@@ -59,12 +59,12 @@ func TestHTTPImportResumesAndEnforcesChecksumAndLimits(t *testing.T) {
 		kind    pb.ErrorKind
 		says    string
 	}{
-		{downloadRequest{URL: server.URL + "/moved", SHA256: make([]byte, 32), maxBytes: 1 << 20}, pb.ErrorKind_ERROR_KIND_INVALID, "the SHA-256 of"},
-		{downloadRequest{URL: server.URL + "/file.bin", maxBytes: 100}, pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "room for 100"},
-		{downloadRequest{URL: server.URL + "/nothing", maxBytes: 100}, pb.ErrorKind_ERROR_KIND_INVALID, "it answers 404"},
+		{downloadRequest{URL: server.URL + "/moved", SHA256: make([]byte, 32), maxBytes: 1 << 20}, pb.ErrorKind_ERROR_KIND_INVALID, "the SHA-256 checksum of"},
+		{downloadRequest{URL: server.URL + "/file.bin", maxBytes: 100}, pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "space for only 100"},
+		{downloadRequest{URL: server.URL + "/nothing", maxBytes: 100}, pb.ErrorKind_ERROR_KIND_INVALID, "the server responded with 404"},
 		{downloadRequest{URL: server.URL + "/file.bin", maxBytes: 1 << 20, externalOnly: true}, pb.ErrorKind_ERROR_KIND_DENIED, "127.0.0.1 is an address of the node itself"},
-		{downloadRequest{URL: "ftp://host/x"}, pb.ErrorKind_ERROR_KIND_INVALID, "cannot be fetched by ftp"},
-		{downloadRequest{URL: "here"}, pb.ErrorKind_ERROR_KIND_INVALID, "is no address"},
+		{downloadRequest{URL: "ftp://host/x"}, pb.ErrorKind_ERROR_KIND_INVALID, "unsupported URL scheme ftp"},
+		{downloadRequest{URL: "here"}, pb.ErrorKind_ERROR_KIND_INVALID, "invalid URL"},
 	} {
 		_, err := download(t.Context(), bad.request, t.TempDir())
 		if fault.Kind(err) != bad.kind || !strings.Contains(err.Error(), bad.says) {
@@ -151,8 +151,8 @@ func TestS3ImportHandlesUnusualObjectKeys(t *testing.T) {
 			t.Errorf("%s holds %q: %v", key, got, err)
 		}
 	}
-	for key, says := range map[string]string{"a//b": `object "set/a//b" cannot be a file`, "../b": `object "set/../b" cannot be a file`, "file/below": `cannot create a file for object "set/file": there are others below`,
-		"f/": `object "set/f/" has a directory name, but contains 1 bytes`, strings.Repeat("n", 256): "no file can be called by"} {
+	for key, says := range map[string]string{"a//b": `cannot import object "set/a//b"`, "../b": `cannot import object "set/../b"`, "file/below": `cannot import object "set/file" as a file, because other objects have the prefix`,
+		"f/": `object "set/f/" has a directory name, but contains 1 bytes`, strings.Repeat("n", 256): "which is not a valid file name"} {
 		dir := t.TempDir()
 		_, err := download(t.Context(), downloadRequest{URL: at(fakes3.NewBucketWithObjects(t, map[string]string{"set/file": "x", "set/" + key: "y"}), "set"), maxBytes: 100}, dir)
 		if fault.Kind(err) != pb.ErrorKind_ERROR_KIND_INVALID || !strings.Contains(err.Error(), says) {

@@ -39,7 +39,7 @@ func TestLossReportDescribesCorruption(t *testing.T) {
 				t.Fatalf("Verify returned %v", err)
 			}
 			report(v, c)
-			const want = "the copy is corrupt: the content is corrupt: a file has 7 of 10 bytes"
+			const want = "the copy is corrupt: integrity check failed: a data file is 7 bytes long, expected 10"
 			if got := r.said(); len(got) != 1 || !got[0].Lost || got[0].Reason != want {
 				t.Errorf("the reports are %v; want one loss with the reason %q", got, want)
 			}

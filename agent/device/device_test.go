@@ -65,7 +65,7 @@ func TestSimulatedProberRejectsInvalidSpecs(t *testing.T) {
 		{"200xH100-80GB,100xH100-80GB", "devices[1].count: too many devices: a node can have at most 256 (hint: " + simSpecHint + ")"},
 		{"1xL4-99999GB", "devices[0].memory_gb: invalid memory size 99999 GiB: must be from 1 to 4096 (hint: " + simSpecHint + ")"},
 		{dir + "/none.yaml", "cannot read the simulated devices file: stat " + dir + "/none.yaml"},
-		{file("unknown.yaml", "devices:\n  - {model: L4-24GB, helth: bad}\n"), `line 2: devices: the script of devices ` + dir + `/unknown.yaml: unknown field "helth"`},
+		{file("unknown.yaml", "devices:\n  - {model: L4-24GB, helth: bad}\n"), `line 2: devices: invalid simulated devices file ` + dir + `/unknown.yaml: unknown field "helth"`},
 		{file("health.yaml", "devices: [{model: L4-24GB, health: bad}]\n"), `invalid health "bad": must be ok, stale, failed or gone`},
 		{file("twice.yaml", "devices: [{model: L4-24GB, id: a}, {model: L4-24GB, id: a}]\n"), `device ID "a" is used twice`},
 	} {
@@ -119,7 +119,7 @@ func TestSimulatedDeviceFileIsReloadedOnEdit(t *testing.T) {
 	write("error: the script says so")
 	inv := next()
 	if len(inv.Devices) != 2 || inv.Devices[0].Health != pb.DeviceHealth_DEVICE_HEALTH_STALE ||
-		inv.Devices[0].Reason != "prober scripted is silent: the script says so" || inv.Devices[1].Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED {
+		inv.Devices[0].Reason != "scripted device discovery is failing: the script says so" || inv.Devices[1].Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED {
 		t.Errorf("%v", inv.Devices)
 	}
 	write("devices: [{model: H100-80GB, count: 3}]")

@@ -66,7 +66,7 @@ func TestProbeHostReadsCPUMemoryAndOS(t *testing.T) {
 			}
 		})
 	}
-	if _, err := probeHost(fakeRoot(t, map[string]string{"proc/meminfo": "MemTotal: lots\n"}), 1); err == nil || !strings.Contains(err.Error(), `MemTotal is "lots"`) {
+	if _, err := probeHost(fakeRoot(t, map[string]string{"proc/meminfo": "MemTotal: lots\n"}), 1); err == nil || !strings.Contains(err.Error(), `invalid MemTotal "lots"`) {
 		t.Errorf("a host without memory gives %v", err)
 	}
 }

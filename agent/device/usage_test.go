@@ -58,11 +58,11 @@ func TestSimulatedProberRejectsInvalidUsageConfig(t *testing.T) {
 		"devices: [{model: L4-24GB, mig: 9x}]":                                                    `devices[0].mig: "9x" is not a MIG profile such as 1g.10gb`,
 		"devices: [{model: L4-24GB, percent: 101}]":                                               "devices[0].percent: invalid utilization 101%: must be from 0 to 100",
 		"devices: [{model: L4-24GB, id: a}]\nuses: [{device: b, pid: 1}]":                         `uses[0].device: no device has the ID "b"`,
-		"devices: [{model: L4-24GB, id: a}]\nuses: [{device: a}]":                                 "uses[0].pid: a use has either",
-		"devices: [{model: L4-24GB, id: a}]\nuses: [{device: a, pid: 1, pid_file: /x}]":           "uses[0].pid: a use has either",
+		"devices: [{model: L4-24GB, id: a}]\nuses: [{device: a}]":                                 "uses[0].pid: each entry of uses must set either",
+		"devices: [{model: L4-24GB, id: a}]\nuses: [{device: a, pid: 1, pid_file: /x}]":           "uses[0].pid: each entry of uses must set either",
 		"devices: [{model: L4-24GB, id: a}]\nuses: [{device: a, pid_file: x}]":                    `uses[0].pid_file: "x" is not an absolute path`,
-		"devices: [{model: L4-24GB, id: a}]\nuses: [{device: a, pid: 1, memory_mb: -1}]":          "uses[0].memory_mb: -1 MiB, want 0 to 4194304",
-		"devices: [{model: L4-24GB, id: a}]\nuses: [{device: a, pid: 99999999999, memory_mb: 1}]": "uses[0].pid: a use has either",
+		"devices: [{model: L4-24GB, id: a}]\nuses: [{device: a, pid: 1, memory_mb: -1}]":          "uses[0].memory_mb: invalid memory size -1 MiB: must be from 0 to 4194304",
+		"devices: [{model: L4-24GB, id: a}]\nuses: [{device: a, pid: 99999999999, memory_mb: 1}]": "uses[0].pid: each entry of uses must set either",
 	} {
 		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 			t.Fatal(err)

@@ -174,9 +174,9 @@ func TestApptainerReportsUnusableImageFile(t *testing.T) {
 	}
 	for _, c := range []struct{ image, user, want string }{
 		{"/no/such.sif", "", "image /no/such.sif does not exist on node n1"},
-		{dir, "", "image " + dir + " is a folder on node n1"},
+		{dir, "", "image " + dir + " is a directory on node n1"},
 		{text, "", "image " + text + " is not a SIF or SquashFS file on node n1 (create an image file with apptainer build)"},
-		{secret, "nobody", "image " + secret + " may not be read by user nobody on node n1"},
+		{secret, "nobody", "image " + secret + " is not readable by user nobody on node n1"},
 	} {
 		if c.user != "" && os.Geteuid() != 0 {
 			continue
@@ -220,7 +220,7 @@ func TestApptainerPullsRegistryImageOnce(t *testing.T) {
 		h.Release()
 		return awaitExit(t, h), output(t, dir)
 	}
-	for _, want := range []string{"image\nllmos: fetching image team/train:1.2\n", "image\n"} {
+	for _, want := range []string{"image\nllmos: pulling image team/train:1.2\n", "image\n"} {
 		e, out := run("team/train:1.2", func() {
 			if files, err := filepath.Glob(cache + "/images/*.sif"); len(files) != 1 {
 				t.Errorf("when it is held there are %v, %v", files, err)

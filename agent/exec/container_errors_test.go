@@ -50,13 +50,13 @@ func checkEngineIsUnderstood(t *testing.T, e *testEngine, registry *rig.Registry
 		change       func(*Spec)
 		reason       string
 	}{
-		{"absent", "", image(registry.Addr + "/team/trian:1"), "registry " + registry.Addr + " has no image " + registry.Addr + "/team/trian:1 (look at"},
-		{"damaged", "", image(damaged + "/team/train:1"), "registry " + damaged + " sends image " + damaged + "/team/train:1 damaged"},
-		{"no login", "/no/such", image(locked + "/team/train:1"), "registry " + locked + " wants a login for image " + locked + "/team/train:1, and node n1 has none"},
-		{"an old login", logins, image(locked + "/team/train:1"), "registry " + locked + " does not take the login that node n1 has for it"},
-		{"no name", "", image(registry.Addr + "/team//train:1"), registry.Addr + "/team//train:1 is not the name of an image"},
-		{"mounted at the kernel's", "", mount(logins, "/proc/x"), "folder " + logins + " of node n1 cannot be mounted at /proc/x in image " + rig.EngineImage + ": the target path is reserved by the kernel"},
-		{"a file for a folder", "", mount(file, "/bin"), "folder " + file + " of node n1 cannot be mounted at /bin in image " + rig.EngineImage + ": one of them is a file"},
+		{"absent", "", image(registry.Addr + "/team/trian:1"), "image " + registry.Addr + "/team/trian:1 was not found in registry " + registry.Addr + " (check"},
+		{"damaged", "", image(damaged + "/team/train:1"), "registry " + damaged + " sent a corrupt copy of image " + damaged + "/team/train:1"},
+		{"no login", "/no/such", image(locked + "/team/train:1"), "registry " + locked + " requires authentication for image " + locked + "/team/train:1, but node n1 has no credentials"},
+		{"an old login", logins, image(locked + "/team/train:1"), "registry " + locked + " rejected the credentials of node n1"},
+		{"no name", "", image(registry.Addr + "/team//train:1"), "invalid image name " + registry.Addr + "/team//train:1"},
+		{"mounted at the kernel's", "", mount(logins, "/proc/x"), "directory " + logins + " on node n1 cannot be mounted at /proc/x in image " + rig.EngineImage + ": the target path is reserved by the kernel"},
+		{"a file for a folder", "", mount(file, "/bin"), "directory " + file + " on node n1 cannot be mounted at /bin in image " + rig.EngineImage + ": one path is a file"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Setenv("HOME", t.TempDir())

@@ -118,12 +118,12 @@ func TestPullRetriesWhileRegistryIsDown(t *testing.T) {
 		_, _ = io.WriteString(w, `{"message": "manifest for r.example/a:1 not found: manifest unknown"}`)
 	})
 	h := fetching(t, socket, 0)
-	if s := await(t, h, "waiting", func(s Status) bool { return s.WaitReason != "" }); s.WaitReason != "waits for registry r.example, which does not answer" {
+	if s := await(t, h, "waiting", func(s Status) bool { return s.WaitReason != "" }); s.WaitReason != "waiting for registry r.example, which is not responding" {
 		t.Errorf("it says %q", s.WaitReason)
 	}
 	close(received)
 	s := await(t, h, "exit", func(s Status) bool { return s.Exit != nil })
-	want := "registry r.example has no image r.example/a:1 (look at its name and its tag)"
+	want := "image r.example/a:1 was not found in registry r.example (check the image name and tag)"
 	if s.Exit.Reason != want || s.Exit.Blameless || s.WaitReason != "" || asked.Load() != 2 {
 		t.Errorf("an image that does not exist is the job's own fault, at once: %+v after %d tries, waits %q", s.Exit, asked.Load(), s.WaitReason)
 	}

@@ -180,7 +180,7 @@ func checkContainerCannotStart(t *testing.T, e *testEngine) {
 	}{
 		{"no engine", func(s *Spec) { s.RuntimeSocket = "/no/such.sock" }, 125, "node n1 has no container runtime: no socket was found at /no/such.sock (start Docker or Podman, or select the socket with llmos agent --engine)"},
 		{"no image", func(s *Spec) { s.Image = "localhost:9/no/such:1" }, 125, "registry localhost:9 is unreachable, and image localhost:9/no/such:1 is not on node n1: "},
-		{"no command", func(s *Spec) { s.Command = nil }, 125, "the task has no command, and image " + rig.EngineImage + " names none"},
+		{"no command", func(s *Spec) { s.Command = nil }, 125, "the task has no command, and image " + rig.EngineImage + " has no default command"},
 		{"command", func(s *Spec) { s.Command = []string{"pyhton"} }, 127, `command "pyhton" was not found in image ` + rig.EngineImage + ` on node n1`},
 		{"path", func(s *Spec) { s.Command = []string{"/no/such"} }, 127, `command "/no/such" was not found in image ` + rig.EngineImage + ` on node n1`},
 		{"not executable", func(s *Spec) { s.Command = []string{"/bin/plain"} }, 126, `command "/bin/plain" is not executable in image ` + rig.EngineImage + ` on node n1`},
@@ -188,8 +188,8 @@ func checkContainerCannotStart(t *testing.T, e *testEngine) {
 		{"llmos", func(s *Spec) {
 			s.Env, s.Command = append(s.Env, "LLMOS_PROGRAM="+foreign), []string{foreign, "mpi-task"}
 		}, 127,
-			"the llmos program, which starts the ranks of MPI, does not run in image " + rig.EngineImage + ": it has no glibc (/lib"},
-		{"device", func(s *Spec) { s.Devices, s.DeviceIDs = []string{"/dev/nvidia0"}, []string{"GPU-1"} }, 125, "node n1 cannot give device GPU-1 to a container: "},
+			"the llmos binary, which launches the MPI ranks, cannot run in image " + rig.EngineImage + ", because the image has no glibc (/lib"},
+		{"device", func(s *Spec) { s.Devices, s.DeviceIDs = []string{"/dev/nvidia0"}, []string{"GPU-1"} }, 125, "node n1 cannot attach device GPU-1 to a container: "},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := taskDir(t, d)
@@ -241,7 +241,7 @@ func checkContainerOutlivesItsDriverAndItsEngine(t *testing.T, e *testEngine) {
 	if owner, ok := LoadProcessOwners([]string{dir}).TaskDir(id.PID); !ok || owner != dir {
 		t.Errorf("process %d of the container belongs to %q", id.PID, owner)
 	}
-	waitOutput(t, dir, "let go of the task's output")
+	waitOutput(t, dir, "closed the task's output stream")
 	if err := os.WriteFile(filepath.Join(HomeDir(dir), "go"), nil, 0o644); err != nil {
 		t.Fatal(err)
 	}

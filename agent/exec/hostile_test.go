@@ -66,7 +66,7 @@ func TestForkBombIsContained(t *testing.T) {
 	spec := shell(dir, "bomb() { bomb | bomb & bomb; }; bomb")
 	spec.PIDLimit = 64
 	e := awaitExit(t, start(t, d, dir, spec))
-	if e.State != Failed || !strings.HasPrefix(e.Reason, "met its limit of 64 processes and threads (") {
+	if e.State != Failed || !strings.HasPrefix(e.Reason, "reached its limit of 64 processes and threads (") {
 		t.Errorf("got %+v", e)
 	}
 	gone(t, d, dir)

@@ -33,7 +33,7 @@ all_reduce()'`)
 	h := start(t, d, dir, spec)
 	waitOutput(t, dir, "up")
 	h.StopHung()
-	for _, text := range []string{"the stacks of its processes here (1):", " (python", "  1 x ", "all_reduce"} {
+	for _, text := range []string{"stack traces of this task's processes (1):", " (python", "  1 x ", "all_reduce"} {
 		waitOutput(t, dir, text)
 	}
 	h.Kill()

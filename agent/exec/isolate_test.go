@@ -177,7 +177,7 @@ func TestWorkdirSymlinkIntoDataDirIsRejected(t *testing.T) {
 	}
 	spec := shell(dir, "true")
 	spec.Workdir, spec.HiddenDir = link, home
-	want := "working directory " + link + " leads to " + other + " on node n1, which is the agent's own"
+	want := "working directory " + link + " resolves to " + other + " on node n1, which is private to the agent"
 	if e := awaitExit(t, start(t, d, dir, spec)); e.Code != ExitCannotStart || e.Reason != want {
 		t.Errorf("got %+v, want %q", e, want)
 	}
@@ -185,7 +185,7 @@ func TestWorkdirSymlinkIntoDataDirIsRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	dir2 := filepath.Join(home, "tasks")
-	if e := awaitExit(t, start(t, d, dir2, shell(dir2, "true"))); e.Code != ExitCannotStart || !strings.Contains(e.Reason, "is no folder of the task's own") {
+	if e := awaitExit(t, start(t, d, dir2, shell(dir2, "true"))); e.Code != ExitCannotStart || !strings.Contains(e.Reason, "is not a private directory of the task") {
 		t.Errorf("a link in the place of the private folder: %+v", e)
 	}
 }

@@ -243,8 +243,8 @@ func TestStartFailureReportsExitCodeAndReason(t *testing.T) {
 		{"path", func(s *Spec) { s.Command = []string{"/no/such"} }, 127, `command "/no/such" was not found on node n1`},
 		{"not executable", func(s *Spec) { s.Command = []string{plain} }, 126, `command "` + plain + `" is not executable on node n1`},
 		{"interpreter", func(s *Spec) { s.Command = []string{orphan} }, 127,
-			`command "` + orphan + `" on node n1 names an interpreter that does not exist (see the first line of ` + orphan + ")"},
-		{"no program", func(s *Spec) { s.Command = []string{text} }, 126, `command "` + text + `" on node n1 is not a program for this machine; a script must begin with #!`},
+			`command "` + orphan + `" on node n1 requires an interpreter that does not exist (see the first line of ` + orphan + ")"},
+		{"no program", func(s *Spec) { s.Command = []string{text} }, 126, `command "` + text + `" on node n1 is not a valid executable for this machine; a script must start with #!`},
 		{"user", func(s *Spec) { s.User = "nobody-here" }, 125, `user "nobody-here" does not exist on node n1`},
 		{"no command", func(s *Spec) { s.Command = nil }, 125, "the task has no command"},
 	} {

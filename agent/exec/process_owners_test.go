@@ -32,14 +32,14 @@ func TestKillAndFailRecordsFailureReason(t *testing.T) {
 	dir := taskDir(t, d)
 	h := start(t, d, dir, shell(dir, "trap '' TERM; while :; do sleep 0.05; done"))
 	awaitStart(t, h)
-	const reason = "used 12.3 GiB of device GPU-1234, 10 GiB were granted"
+	const reason = "used 12.3 GiB of memory on device GPU-1234, but only 10 GiB was allocated"
 	h.KillAndFail(reason)
 	h.Stop()
 	h.Kill()
 	if e := awaitExit(t, h); e.State != Failed || e.Reason != reason || e.Code != 137 || e.Signal != 9 {
 		t.Errorf("%+v, want failed: %s", e, reason)
 	}
-	if log := output(t, dir); !strings.Contains(log, "llmos: ended: "+reason) {
+	if log := output(t, dir); !strings.Contains(log, "llmos: task terminated: "+reason) {
 		t.Errorf("log %q", log)
 	}
 }

@@ -53,10 +53,10 @@ func TestHeldTaskCanBeStoppedBeforeRelease(t *testing.T) {
 		state  ExitState
 		reason string
 	}{
-		{"stopped", (*Handle).Stop, Stopped, "stopped before it ran"},
-		{"killed", (*Handle).Kill, Stopped, "stopped before it ran"},
+		{"stopped", (*Handle).Stop, Stopped, "stopped before it was started"},
+		{"killed", (*Handle).Kill, Stopped, "stopped before it was started"},
 		{"blamed", func(h *Handle) { h.KillAndFail("it holds too much") }, Failed, "it holds too much"},
-		{"stopped, and a late word to begin", func(h *Handle) { h.Stop(); h.Release() }, Stopped, "stopped before it ran"},
+		{"stopped, and a late word to begin", func(h *Handle) { h.Stop(); h.Release() }, Stopped, "stopped before it was started"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			dir := taskDir(t, d)

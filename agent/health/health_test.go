@@ -57,16 +57,16 @@ func TestXIDActionsApplyToTasksDeviceAndNode(t *testing.T) {
 		{"g0", 11, "g0 for " + xid.Table{}.Lookup(11).String() + " on device g0", none},
 		{"m1", 157, "", none},
 		{"g0", 109, "g0 for " + xid.Table{}.Lookup(109).String() + " on device g0", "failed ok ok ok"},
-		{"g0", 8, "g0 for XID 8 (the GPU stopped working on a channel) on device g0", none},
+		{"g0", 8, "g0 for XID 8 (GPU stopped processing a channel) on device g0", none},
 		{"m1", 94, "m1 for " + xid.Table{}.Lookup(94).String() + " on device m1", none},
 		{"g2", 94, "m1 m2 for " + xid.Table{}.Lookup(94).String() + " on device g2", none},
 		{"g0", 74, "", "failed ok ok ok"},
 		{"m1", 74, "", "ok ok failed failed"},
 		{"g1", 48, "g1 for " + xid.Table{}.Lookup(48).String() + " on device g1", "ok failed ok ok"},
 		{"m1", 95, "m1 m2 for " + xid.Table{}.Lookup(95).String() + " on device m1", "ok ok failed failed"},
-		{"g0", 79, "g0 for XID 79 (the GPU has fallen off the bus) on device g0", "failed ok ok ok unfit"},
+		{"g0", 79, "g0 for XID 79 (GPU has fallen off the bus) on device g0", "failed ok ok ok unfit"},
 		{"g0", 999, "", "failed ok ok ok"},
-		{"gone", 79, "for XID 79 (the GPU has fallen off the bus) on device gone", none + " unfit"},
+		{"gone", 79, "for XID 79 (GPU has fallen off the bus) on device gone", none + " unfit"},
 	} {
 		b := &FaultTracker{}
 		orders, log := b.RecordEvents([]device.XIDEvent{{DeviceID: c.id, XID: c.xid, At: noon}}, node())
@@ -91,7 +91,7 @@ func TestDeviceFaultsPersistUntilRepaired(t *testing.T) {
 		t.Fatalf("%+v", f)
 	}
 	devices, unfit := b.ApplyHealth(node(), nil)
-	want := "XID 79 (the GPU has fallen off the bus) at 2026-11-29T12:00:00Z; reboot the host, or run llmos repair"
+	want := "XID 79 (GPU has fallen off the bus) at 2026-11-29T12:00:00Z; reboot the host, or run llmos repair"
 	if devices[0].Reason != want || unfit != "device g0: "+want {
 		t.Errorf("%q, unfit %q", devices[0].Reason, unfit)
 	}

@@ -83,7 +83,7 @@ func (f *findings) checkNVIDIADeviceFiles(r Facts) {
 	case !slices.Contains(n.Files, "nvidia-uvm"):
 		add("device files", remedy, "/dev/nvidia-uvm, which CUDA requires, is missing")
 	case single < len(n.GPUs):
-		f.addWarning("device files", remedy, "/dev has only %s for %d GPUs", humanize.Plural(single, "file"), len(n.GPUs))
+		f.addWarning("device files", remedy, "/dev has only %s for %d GPUs", humanize.Plural(single, "device file"), len(n.GPUs))
 	default:
 		f.addOK("device files", "/dev/nvidiactl, /dev/nvidia-uvm and a device file for each GPU exist")
 	}

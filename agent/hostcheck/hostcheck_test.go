@@ -202,7 +202,7 @@ func TestEachHostMisconfigurationIsReported(t *testing.T) {
 		change []string
 		want   string
 	}{
-		{"driver", noModule(), "fault 8 found GPUs from NVIDIA, but no driver is installed for them"},
+		{"driver", noModule(), "fault found 8 GPUs from NVIDIA, but no driver is installed for them"},
 		{"driver", noModule(built, module), "fault the NVIDIA driver is installed for 8 GPUs, but is not loaded"},
 		{"driver", noModule(built, module, "sys/firmware/efi/efivars/SecureBoot-8be4df61", "\x06\x00\x00\x00\x01"),
 			"fault the NVIDIA driver is installed but not loaded; Secure Boot is enabled and rejects modules whose signing key is not enrolled"},
@@ -217,7 +217,7 @@ func TestEachHostMisconfigurationIsReported(t *testing.T) {
 		{"driver", []string{"nvidia-smi.xml", "<l><gpu><product_name>NVIDIA L40S</product_name></gpu><gpu><product_name>NVIDIA L40S</product_name></gpu><gpu><product_name>Tesla T4</product_name></gpu></l>"},
 			"ok NVIDIA 570.124.06 for 8 GPUs (L40S and Tesla T4)"},
 		{"device files", []string{"dev/nvidia-uvm", "-"}, "warning /dev/nvidia-uvm, which CUDA requires, is missing"},
-		{"device files", []string{"dev/nvidia7", "-"}, "warning 7 files of 8 GPUs in /dev"},
+		{"device files", []string{"dev/nvidia7", "-"}, "warning /dev has only 7 device files for 8 GPUs"},
 		{"fabric manager", []string{"proc/2214", "-"}, "fault the host has 4 NVSwitches, but the fabric manager is not running, so CUDA fails with error 802 (system not yet initialized)"},
 		{"fabric manager", []string{"sys/bus/pci/devices/0000:0*", "-", "nvidia-smi.xml", `<l><gpu><fabric><state>In Progress</state></fabric></gpu></l>`},
 			"fault 1 GPU has not joined the NVLink fabric, so CUDA fails with error 802 (system not yet initialized)"},
@@ -229,12 +229,12 @@ func TestEachHostMisconfigurationIsReported(t *testing.T) {
 		{"MIG", []string{"nvidia-smi.xml", `<l><gpu><mig_mode><current_mig>Enabled</current_mig></mig_mode></gpu>` +
 			`<gpu><mig_mode><current_mig>Enabled</current_mig></mig_mode><mig_devices><mig_device><index>0</index></mig_device></mig_devices></gpu></l>`},
 			"ok GPU 1 is partitioned; each MIG slice is a separate device\nwarning GPU 0 is unusable: MIG mode is enabled, but there are no MIG slices"},
-		{"compute mode", []string{"nvidia-smi.xml", `<l><gpu><compute_mode>Exclusive_Process</compute_mode></gpu></l>`}, "warning GPU 0 serves in exclusive or prohibited compute mode, so tasks can share a GPU only through MPS"},
-		{"InfiniBand", []string{"sys/class/infiniband/*/ports/1/state", "-"}, "warning 8 found adapters but no active port, so ranks communicate over TCP"},
+		{"compute mode", []string{"nvidia-smi.xml", `<l><gpu><compute_mode>Exclusive_Process</compute_mode></gpu></l>`}, "warning GPU 0 is in exclusive or prohibited compute mode, so tasks can share a GPU only through MPS"},
+		{"InfiniBand", []string{"sys/class/infiniband/*/ports/1/state", "-"}, "warning found 8 adapters but no active port, so ranks communicate over TCP"},
 		{"containers", []string{"etc/cdi/nvidia.yaml", "-"}, "warning the container runtime has neither a CDI specification for the GPUs nor the NVIDIA runtime, so jobs with an image cannot use GPUs on this host"},
-		{"containers", []string{"etc/cdi/nvidia.yaml", "-", "etc/docker/daemon.json", `{"runtimes": {"nvidia": {"path": "nvidia-container-runtime"}}}`}, "ok a container runtime is listening at /run/docker.sock, and supports GPUs through NVIDIA's runtime"},
-		{"cgroups", []string{"sys/fs/cgroup/cgroup.controllers", "cpu io pids"}, "warning task limits are not enforced for memory, because the cgroup it not available"},
-		{"cgroups", []string{"sys/fs/cgroup/cgroup.type", "domain", "sys/fs/cgroup/cgroup.procs", "1"}, "warning task limits are not enforced for cpu, memory and pids, because the cgroup them not available"},
+		{"containers", []string{"etc/cdi/nvidia.yaml", "-", "etc/docker/daemon.json", `{"runtimes": {"nvidia": {"path": "nvidia-container-runtime"}}}`}, "ok a container runtime is listening at /run/docker.sock, and supports GPUs through the NVIDIA runtime"},
+		{"cgroups", []string{"sys/fs/cgroup/cgroup.controllers", "cpu io pids"}, "warning task limits are not enforced for memory, because the cgroup controller is not available"},
+		{"cgroups", []string{"sys/fs/cgroup/cgroup.type", "domain", "sys/fs/cgroup/cgroup.procs", "1"}, "warning task limits are not enforced for cpu, memory and pids, because the cgroup controllers are not available"},
 		{"locked memory", []string{"proc/self/limits", "Max locked memory  8388608  unlimited  bytes"}, "warning the locked memory limit is 8 MiB, so NCCL over InfiniBand fails with \"cannot allocate memory\""},
 		{"GPUDirect", []string{"proc/driver/nvidia/version", "NVRM version: NVIDIA UNIX x86_64 Kernel Module  570.124.06  Tue"},
 			"warning nvidia-peermem is not loaded, so GPU traffic to other hosts is copied through host memory"},
@@ -283,14 +283,14 @@ func TestFindingsDependOnAgentSettings(t *testing.T) {
 		{"Landlock", func(s *AgentSettings) { s.NoLandlock = true }, "", "warning the sandbox is disabled, so tasks of one Unix user are not isolated from each other"},
 		{"Landlock", func(*AgentSettings) {}, "landlock 6", "ok isolates the tasks of different jobs, even under one Unix user"},
 		{"queue isolation", func(*AgentSettings) {}, "me ann 1001 1001", "warning isolated queues cannot use this host, because the agent does not run as root"},
-		{"data folder", func(*AgentSettings) {}, "file / 0755 0 0\ndisk / 21000000000 98000000000", "warning /var/lib/llmos/agent has 19 GiB free of 91 GiB"},
-		{"server", func(s *AgentSettings) { s.Join = []string{"10.0.0.1:7300", "10.0.0.2:7300"} }, "", "ok 1 server of --join answers\nfault 10.0.0.2:7300 does not answer"},
+		{"data folder", func(*AgentSettings) {}, "file / 0755 0 0\ndisk / 21000000000 98000000000", "warning /var/lib/llmos/agent has only 19 GiB free of 91 GiB"},
+		{"server", func(s *AgentSettings) { s.Join = []string{"10.0.0.1:7300", "10.0.0.2:7300"} }, "", "ok 1 server in --join is reachable\nfault 10.0.0.2:7300 is unreachable"},
 		{"user", func(s *AgentSettings) { s.User = "" }, "", "warning tasks that do not specify a user run as root"},
 		{"containers", func(s *AgentSettings) { s.RuntimeSocket = "/run/other.sock" }, "", "warning /run/other.sock is not a socket, so jobs with an image cannot run on this host"},
 		{"device files", func(*AgentSettings) {}, "me ann 1001 1001", "fault /dev/nvidia-uvm, which CUDA requires, is missing"},
 		{"data folder", func(s *AgentSettings) { s.DataDir = "/root/llmos" }, "file / 0755 0 0\nfile /root 0700 0 0", "fault tasks run as user train, which has no permission to traverse /root to reach /root/llmos"},
 		{"data folder", func(*AgentSettings) {}, "me ann 1001 1001\nfile / 0755 0 0\nfile /var 0755 0 0", "fault cannot create /var/lib/llmos/agent: this user has no permission to write to /var"},
-		{"data folder", func(*AgentSettings) {}, "file / 0755 0 0\ndisk / 1000000 9000000000", "fault /var/lib/llmos/agent has 976 KiB free"},
+		{"data folder", func(*AgentSettings) {}, "file / 0755 0 0\ndisk / 1000000 9000000000", "fault /var/lib/llmos/agent has only 976 KiB free"},
 	} {
 		h, s := record(t, "h100"), settings("train")
 		if c.name == "device files" {

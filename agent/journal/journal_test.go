@@ -98,7 +98,7 @@ func TestJournalRejectsCorruptionBeforeTail(t *testing.T) {
 	damaged := bytes.Clone(data)
 	damaged[steps[0]/2] ^= 0x10
 	_, err := reopen(t, damaged)
-	if err == nil || !strings.Contains(err.Error(), "is damaged") {
+	if err == nil || !strings.Contains(err.Error(), "is corrupt") {
 		t.Fatalf("got %v", err)
 	}
 }

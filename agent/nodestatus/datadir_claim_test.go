@@ -61,7 +61,7 @@ func TestDataDirLockErrorNamesOtherHost(t *testing.T) {
 	if err := d.WriteJSON(locationFile, DataDirLocation{Host: "h1", BootID: "another"}); err != nil {
 		t.Fatal(err)
 	}
-	if err := ExplainDataDirConflict(dir, locked); !strings.Contains(err.Error(), "is that of host h1, and this is host ") {
+	if err := ExplainDataDirConflict(dir, locked); !strings.Contains(err.Error(), "belongs to host h1, but this host is ") {
 		t.Errorf("%v", err)
 	}
 	if err := d.WriteJSON(locationFile, datadir.CurrentLocation(dir)); err != nil {

@@ -9,7 +9,7 @@ func TestDataDirFromOtherHostIsDetected(t *testing.T) {
 	home := DataDirLocation{Host: "h1", MachineID: "m1", ProductID: "p1", BootID: "b1", Path: "/d", FileID: "fs1:7"}
 	peerName := func(change func(*DataDirLocation)) DataDirLocation { p := home; change(&p); return p }
 	rootless := peerName(func(p *DataDirLocation) { p.ProductID = "" })
-	const foreign = "is that of host h1, and this is host "
+	const foreign = "belongs to host h1, but this host is "
 	for _, c := range []struct {
 		what     string
 		was, now DataDirLocation
@@ -36,7 +36,7 @@ func TestDataDirFromOtherHostIsDetected(t *testing.T) {
 		{"another host of the same name", home, peerName(func(p *DataDirLocation) { p.MachineID, p.ProductID, p.BootID = "m2", "p2", "b2" }), dataDirEvidence{}, foreign + "h1 (a different host with the same name)"},
 		{"nothing but a task that the other host still runs", home, peerName(func(p *DataDirLocation) { p.Host, p.BootID = "h2", "b2" }), dataDirEvidence{HeldElsewhere: true}, foreign + "h2"},
 		{"a copy beside its original", home, peerName(func(p *DataDirLocation) { p.Path, p.FileID = "/e", "fs1:8" }), dataDirEvidence{OriginalInUse: true},
-			"/e on host h1 is a copy of /d, in which an agent of the same host works"},
+			"/e on host h1 is a copy of /d, which another agent on the same host is using"},
 	} {
 		got := checkDataDirOwner(c.was, c.now, c.seen)
 		if (got == nil) != (c.want == "") || got != nil && !strings.Contains(got.Error(), c.want) {

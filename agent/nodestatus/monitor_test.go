@@ -190,7 +190,7 @@ func TestPartitionGPURequiresAllowMIGAndIdleGPU(t *testing.T) {
 		during = k.shown() + ": " + k.RejectionReason(granted("g0"))
 		return "j-1.e1.r0", nil
 	}
-	if _, err := k.partitionGPU(context.Background(), "g0", nil, held); err == nil || !strings.Contains(err.Error(), "task j-1.e1.r0 holds GPU g0 of node n1") {
+	if _, err := k.partitionGPU(context.Background(), "g0", nil, held); err == nil || !strings.Contains(err.Error(), "task j-1.e1.r0 is using GPU g0 of node n1") {
 		t.Errorf("%v", err)
 	}
 	if during != "g0 blocked, g1 ok: device g0 of node n1 is being partitioned" || k.shown() != "g0 ok, g1 ok" || len(k.driver.divided) != 0 {
@@ -221,7 +221,7 @@ func TestNodeRejectsTasksWhileDiskIsFull(t *testing.T) {
 	if got := k.shown(); got != "g0 ok, g1 ok, unfit" {
 		t.Errorf("with a full disk: %s", got)
 	}
-	want := "node n1 takes no new work: the disk is full: 0 MiB of 102400 MiB are free, but 256 MiB are required; free space in the agent's data directory"
+	want := "node n1 accepts no new tasks: the disk is full: 0 MiB of 102400 MiB are free, but 256 MiB are required; free space in the agent's data directory"
 	if got := k.RejectionReason(granted("g0")); got != want {
 		t.Errorf("a task is refused with %q, want %q", got, want)
 	}

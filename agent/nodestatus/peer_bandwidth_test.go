@@ -14,12 +14,12 @@ func TestSlowLinkIsConfirmedAgainstSecondPeer(t *testing.T) {
 		rates []float64 // each peer's current rate, previously 1e9; 0 means unreachable
 		want  string
 	}{
-		{nil, "0 of 0, it knows no other node"},
+		{nil, "0 of 0, no other node is known to test the network against"},
 		{[]float64{2e7}, "2e+07 of 1e+08, <nil>"},
 		{[]float64{1e6, 0, 5e8}, "5e+08 of 1e+08, <nil>"},
 		{[]float64{1e6, 1e6}, "1e+06 of 1e+08, <nil>"},
 		{[]float64{1e6, 0}, "0 of 0, the link from node n0 is slow, but no second node is available to determine which node is the cause"},
-		{[]float64{0}, "0 of 0, node n0 sends nothing: refused"},
+		{[]float64{0}, "0 of 0, cannot measure the bandwidth from node n0: refused"},
 	} {
 		l, now := NewLinkRates(time.Now), map[string]float64{}
 		var others []gossip.Member

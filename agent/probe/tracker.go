@@ -15,7 +15,7 @@ const minStartupInterval = 50 * time.Millisecond
 type Result struct {
 	OK           bool
 	Inconclusive bool // the probe could not run through no fault of the task, and is not counted
-	// Describes the failure as a phrase that follows the target, such as "answered 503".
+	// Describes the failure as a phrase that follows the target, such as "returned status 503".
 	Message string
 }
 
@@ -99,7 +99,7 @@ func (t *Tracker) RecordResult(k Kind, a Result, probedAt, now time.Time) {
 	t.due[k] = probedAt.Add(q.Period)
 	if a.Inconclusive {
 		if !t.status.Ready {
-			t.status.UnreadyReason = q.Kind.String() + ": " + q.describeTarget() + " " + a.Message
+			t.status.UnreadyReason = q.Kind.String() + " probe: " + q.describeTarget() + " " + a.Message
 		}
 		return
 	}

@@ -149,7 +149,7 @@ func TestPlanChoosesActionsForDesiredState(t *testing.T) {
 		{name: "ready, and no server is heard after a restart", unknown: true, seen: []string{"ready a.e1.r0"}, at: GangHoldTimeout, get: "stop a.e1.r0"},
 		{name: "running without a server", want: []string{"a.e1.r0"}, seen: []string{"running a.e1.r0"}, at: 100 * GangHoldTimeout},
 		{name: "port held", want: []string{"b.e1.r0 port=7"}, seen: []string{"running a.e1.r0 port=7"},
-			get: "stop a.e1.r0\nwait b.e1.r0: task a.e1.r0 still holds port 7"},
+			get: "stop a.e1.r0\nwait b.e1.r0: task a.e1.r0 is still using port 7"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			w := DesiredState{Complete: !c.unknown, LastServerContact: epoch0, Forget: map[string]bool{c.forget: c.forget != ""}, Orphans: map[string]bool{c.strays: c.strays != ""}}

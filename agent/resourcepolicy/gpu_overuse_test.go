@@ -22,20 +22,20 @@ func TestGPUOveruseRequiresConsecutiveSamples(t *testing.T) {
 		looks  [][]MemoryUsage // successive samples; nil means that sampling failed
 		want   string
 	}{
-		{"the sum of its processes, seen twice", grants, [][]MemoryUsage{over, over}, "; a.e1.r0: used 12 GiB of device GPU-1, 10 GiB were granted"},
+		{"the sum of its processes, seen twice", grants, [][]MemoryUsage{over, over}, "; a.e1.r0: used 12 GiB of memory on device GPU-1, but only 10 GiB was allocated"},
 		{"once is not enough", grants, [][]MemoryUsage{over, {{a, 9 * gib}}, over}, "; ; "},
 		{"a look that failed begins anew", grants, [][]MemoryUsage{over, nil, over}, "; ; "},
 		{"a look that saw nothing begins anew", grants, [][]MemoryUsage{over, {}, over}, "; ; "},
 		{"within the slack", grants, [][]MemoryUsage{{{a, 10*gib + gpuMemorySlackBytes}}, {{a, 10*gib + gpuMemorySlackBytes}}}, "; "},
 		{"a byte beyond the slack", grants, [][]MemoryUsage{{{a, 10*gib + gpuMemorySlackBytes + 1}}, {{a, 10*gib + gpuMemorySlackBytes + 1}}},
-			"; a.e1.r0: used 10.5 GiB of device GPU-1, 10 GiB were granted"},
+			"; a.e1.r0: used 10.5 GiB of memory on device GPU-1, but only 10 GiB was allocated"},
 		{"neighbours apart", grants, [][]MemoryUsage{{{a, 6 * gib}, {b, 6 * gib}}, {{a, 6 * gib}, {b, 6 * gib}}}, "; "},
 		{"another device", grants, [][]MemoryUsage{{{other, 70 * gib}}, {{other, 70 * gib}}}, "; "},
 		{"a stranger", grants, [][]MemoryUsage{{{TaskDevice{"", "GPU-1"}, 70 * gib}}, {{TaskDevice{"", "GPU-1"}, 70 * gib}}}, "; "},
 		{"no grant", nil, [][]MemoryUsage{over, over}, "; "},
 		{"a grant that says nothing", []MemoryGrant{{a, 0}}, [][]MemoryUsage{over, over}, "; "},
 		{"two devices, once", both, [][]MemoryUsage{append([]MemoryUsage{{other, 20 * gib}}, over...), append([]MemoryUsage{{other, 20 * gib}}, over...)},
-			"; a.e1.r0: used 12 GiB of device GPU-1, 10 GiB were granted"},
+			"; a.e1.r0: used 12 GiB of memory on device GPU-1, but only 10 GiB was allocated"},
 		{"first on one device, then on the other", both, [][]MemoryUsage{over, {{other, 20 * gib}}}, "; "},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -63,7 +63,7 @@ func TestGPUOveruseRequiresConsecutiveSamples(t *testing.T) {
 
 func TestOveruseReasonFormatsFractionalSizes(t *testing.T) {
 	e := Overuse{TaskDevice: TaskDevice{"t", "d"}, Used: 1288490188, Granted: 256<<20 + 1<<19}
-	if got, want := e.Reason(), "used 1.2 GiB of device d, 256.5 MiB were granted"; got != want {
+	if got, want := e.Reason(), "used 1.2 GiB of memory on device d, but only 256.5 MiB was allocated"; got != want {
 		t.Errorf("%q, want %q", got, want)
 	}
 }

@@ -1,10 +1,11 @@
 package selftest
 
 import (
-	"fmt"
 	"math"
 	"runtime"
 	"testing"
+
+	"llmos/proto/humanize"
 )
 
 func TestMatmulCheckDetectsEveryBitFlip(t *testing.T) {
@@ -25,7 +26,7 @@ func TestMatmulCheckDetectsEveryBitFlip(t *testing.T) {
 
 func TestCPUCheckDetectsWrongProducts(t *testing.T) {
 	runtime.LockOSThread()
-	if o := testCPUs(multiplyOnCPU); o.Summary != fmt.Sprintf("products are right on each of %d", runtime.NumCPU()) || o.Speed > o.ExpectedSpeed {
+	if o := testCPUs(multiplyOnCPU); o.Summary != "matrix multiplication is correct on "+humanize.Plural(runtime.NumCPU(), "CPU") || o.Speed > o.ExpectedSpeed {
 		t.Errorf("%+v", o)
 	}
 	if o := testCPUs(func(p *matmulProblem, c []float32) { multiplyOnCPU(p, c); c[3*p.n]++ }); o.Mismatch == "" || o.Summary != "" {
@@ -34,14 +35,14 @@ func TestCPUCheckDetectsWrongProducts(t *testing.T) {
 }
 
 func TestMemoryCheckDetectsStuckBit(t *testing.T) {
-	if o := testMemory(memoryChunkBytes, func([]uint64) {}); o.Summary != "32 MiB keep two patterns" {
+	if o := testMemory(memoryChunkBytes, func([]uint64) {}); o.Summary != "32 MiB verified with two bit patterns" {
 		t.Errorf("%+v", o)
 	}
 	// The first pattern has a 0 in that bit, so only the second pattern detects the fault.
 	if o := testMemory(memoryChunkBytes, func(words []uint64) { words[0] &^= 4 }); o.Mismatch != "memory corruption: wrote 0xffffffffffffffff, but read back 0xfffffffffffffffb" {
 		t.Errorf("%+v", o)
 	}
-	if o := testMemory(memoryChunkBytes-1, nil); o.SkipReason != "too little is free" {
+	if o := testMemory(memoryChunkBytes-1, nil); o.SkipReason != "not enough free memory to test" {
 		t.Errorf("%+v", o)
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"runtime"
 	"time"
+
+	"llmos/proto/humanize"
 )
 
 const (
@@ -42,7 +44,7 @@ func testGPU(library string, duration, timeout time.Duration) CheckResult {
 	case o := <-done:
 		return o
 	case <-time.After(timeout):
-		return CheckResult{Stuck: fmt.Sprintf("the GPU did not finish within %v a test that normally takes a few seconds", timeout)}
+		return CheckResult{Stuck: fmt.Sprintf("the GPU test did not finish within %v; the test normally takes a few seconds", timeout)}
 	}
 }
 
@@ -63,7 +65,7 @@ func testGPUMatmul(g *cudaGPU, duration time.Duration) (CheckResult, error) {
 		}
 		fastest = min(fastest, took)
 	}
-	return CheckResult{Summary: fmt.Sprintf("%d matrix multiplications are correct", rounds), Speed: ratePerSecond(p.flopCount(), fastest)}, nil
+	return CheckResult{Summary: "matrix multiplication is correct in " + humanize.Plural(rounds, "round"), Speed: ratePerSecond(p.flopCount(), fastest)}, nil
 }
 
 // testGPUMemory tests GPU memory for about duration and adds the result to o.

@@ -14,12 +14,12 @@ func TestGPUCheckDetectsComputeAndMemoryFaults(t *testing.T) {
 		t.Skip("slow test; run make test-all")
 	}
 	for fault, want := range map[string]CheckResult{
-		"none":    {Summary: "1 products are right, 128 MiB verified with two bit patterns"},
+		"none":    {Summary: "matrix multiplication is correct in 1 round, 128 MiB verified with two bit patterns"},
 		"product": {Mismatch: "the GPU computed an incorrect result in row 7 of a matrix multiplication"},
 		"bit":     {Mismatch: "GPU memory corruption: 1 words differ from the values that were written"},
-		"ecc":     {Mismatch: "cuCtxSynchronize: CUDA's error 214, uncorrectable ECC error"},
-		"busy":    {SkipReason: "cuInit: CUDA's error 46"},
-		"stuck":   {Stuck: "the GPU did not finish within 1ms a test that normally takes a few seconds"},
+		"ecc":     {Mismatch: "cuCtxSynchronize: CUDA error 214 (uncorrectable ECC error)"},
+		"busy":    {SkipReason: "cuInit: CUDA error 46"},
+		"stuck":   {Stuck: "the GPU test did not finish within 1ms; the test normally takes a few seconds"},
 	} {
 		library := filepath.Join(t.TempDir(), "libcuda.so")
 		if out, err := exec.Command("gcc", "-O3", "-shared", "-fPIC", "-o", library, `-DFAULT="`+fault+`"`, "testdata/libcuda.c").CombinedOutput(); err != nil {
@@ -34,7 +34,7 @@ func TestGPUCheckDetectsComputeAndMemoryFaults(t *testing.T) {
 			t.Errorf("%s: %+v", fault, got)
 		}
 	}
-	if got := testGPU("/nowhere/libcuda.so.1", 0, time.Hour); got.SkipReason != "/nowhere/libcuda.so.1 cannot be loaded" {
+	if got := testGPU("/nowhere/libcuda.so.1", 0, time.Hour); got.SkipReason != "cannot load /nowhere/libcuda.so.1" {
 		t.Errorf("%+v", got)
 	}
 }

@@ -76,7 +76,7 @@ func (s *scene) work(ctx context.Context, part, gpu string, bytes int64, lowPrio
 	}
 	select {
 	case <-ctx.Done():
-		return CheckResult{SkipReason: "the time was over"}
+		return CheckResult{SkipReason: "the test timed out"}
 	case <-time.After(takes):
 	}
 	if !scripted {
@@ -137,8 +137,8 @@ func TestSuspiciousExitReason(t *testing.T) {
 		e    exec.Exit
 		want string
 	}{
-		{a, crashAfter(time.Hour), "task j.e1 was ended by SIGSEGV"},
-		{a, exec.Exit{State: exec.Failed, Code: 135, StartedMS: duration}, "task j.e1 was ended by SIGBUS"},
+		{a, crashAfter(time.Hour), "task j.e1 crashed with SIGSEGV"},
+		{a, exec.Exit{State: exec.Failed, Code: 135, StartedMS: duration}, "task j.e1 crashed with SIGBUS"},
 		{a, exec.Exit{State: exec.Lost}, "task j.e1 was lost when the host went down"},
 		{replaced, exec.Exit{State: exec.Stopped, StartedMS: duration}, "the host was unreachable while task j.e1 was running"},
 		{a, crashAfter(time.Minute), ""},
@@ -157,7 +157,7 @@ func TestSuspiciousExitReason(t *testing.T) {
 
 func TestNewTasksWaitForSelfTestAndAreRejectedOnFailure(t *testing.T) {
 	play(t, func(s *scene) {
-		const reason = "failed a hardware test and accepts no new tasks until llmos repair (device g0: 2 x 2 = 5)"
+		const reason = "failed a hardware test and accepts no new tasks until you run llmos repair (device g0: 2 x 2 = 5)"
 		s.shows("gpug0", CheckResult{Mismatch: "2 x 2 = 5"})
 		s.RecordTaskExit(task("train", 1, "g0"), crashAfter(time.Hour))
 		other := task("other", 1, "g0")
@@ -218,7 +218,7 @@ func TestSelfTestSkipsResourcesUsedByTasks(t *testing.T) {
 			result = append(result, p.Says)
 		}
 		const unjudged = "right; speed not evaluated"
-		if want := fmt.Sprint([]string{unjudged, unjudged, "running tasks may be using the network", "task busy.e1 holds it", unjudged}); err != nil || fmt.Sprint(result) != want {
+		if want := fmt.Sprint([]string{unjudged, unjudged, "running tasks may be using the network", "in use by task busy.e1", unjudged}); err != nil || fmt.Sprint(result) != want {
 			t.Error(result, err)
 		}
 		if did := strings.Join(s.did, ", "); len(s.did) != 3 || strings.Contains(did, "false") || !strings.Contains(did, "memory 64 true") {
@@ -229,7 +229,7 @@ func TestSelfTestSkipsResourcesUsedByTasks(t *testing.T) {
 
 func TestSlowNodeRecoversAfterPassingRetest(t *testing.T) {
 	play(t, func(s *scene) {
-		const reason = "failed a hardware test and accepts no new tasks until a test passes (device g1: 4 GFLOP/s, where 10 GFLOP/s are usual)"
+		const reason = "failed a hardware test and accepts no new tasks until a test passes (device g1: too slow: measured 4 GFLOP/s, expected 10 GFLOP/s)"
 		s.shows("gpug1", CheckResult{Speed: 4e9})
 		if r, err := s.RunTest(s.t.Context()); err != nil || r.Unfit != reason {
 			t.Fatal(r, err)
@@ -239,7 +239,7 @@ func TestSlowNodeRecoversAfterPassingRetest(t *testing.T) {
 		s.after(10*time.Minute, 3, "")
 		s.after(time.Hour, 3, "")
 		s.shows("memory", CheckResult{Speed: 1e9}) // slow compared with its own earlier result
-		if r, err := s.RunTest(s.t.Context()); err != nil || !strings.Contains(r.Unfit, "(memory: 1 GB/s, where 10 GB/s are usual)") {
+		if r, err := s.RunTest(s.t.Context()); err != nil || !strings.Contains(r.Unfit, "(memory: too slow: measured 1 GB/s, expected 10 GB/s)") {
 			t.Fatal(r, err)
 		}
 	})
@@ -265,7 +265,7 @@ func TestCheckProcessReportsHangCrashAndTimeout(t *testing.T) {
 	}
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	if got := runCheckProcess(ended, osexec.Command("sleep", "1000")); got.SkipReason != "the time was over" {
+	if got := runCheckProcess(ended, osexec.Command("sleep", "1000")); got.SkipReason != "the test timed out" {
 		t.Errorf("%+v", got)
 	}
 }

@@ -176,18 +176,18 @@ func TestTaskAPIReturnsExpectedResponses(t *testing.T) {
 	refused := func(status int, kind, message, hint, field string, line int) string {
 		return fmt.Sprintf(`%d {"error":{"kind":"ERROR_KIND_%s","message":%s,"hint":%s,"field":%q,"line":%d,"leader_addr":""}}`, status, kind, quote(message), quote(hint), field, line)
 	}
-	const others = `there is no %s "%s" here`
+	const others = `the task API has no endpoint %s "%s"`
 	for _, x := range []struct{ method, path, body, want string }{
 		{"GET", "/v1/task", "", `200 {"task_id":"train-1.e2.r0","job_id":"train-1","job_name":"train","queue":"default","epoch":"2","role":"worker","index":0,"rank":0,"world_size":2,"node":"gpu-1",` +
 			`"peers":[{"rank":0,"role":"worker","index":0,"host":"a"},{"rank":1,"role":"worker","index":1,"host":"b"}],"inputs":[{"artifact":"corpus@7","path":"corpus"}]}`},
 		{"GET", "/v1/jobs/step-1", "", `200 {"job_id":"step-1","state":"JOB_STATE_FAILED","reason":"exit 3","exit_code":3,"peers":[]}`},
 		{"POST", "/v1/jobs", "command: x", `200 {"job_id":"step-1","repeated_request":false,"warnings":[]}`},
 		{"POST", "/v1/jobs", "bad", refused(400, "INVALID", "this is no job", "write one", "roles", 3)},
-		{"POST", "/v1/jobs", strings.Repeat("x", limits.SpecBytes+1), refused(429, "LIMIT", fmt.Sprintf("the body has more than %d bytes", limits.SpecBytes), "", "", 0)},
-		{"GET", "/v1/jobs", "", refused(404, "NOT_FOUND", fmt.Sprintf(others, "GET", "/v1/jobs"), "a task has "+supportedRoutes, "", 0)},
-		{"DELETE", "/v1/jobs/step-1", "", refused(404, "NOT_FOUND", fmt.Sprintf(others, "DELETE", "/v1/jobs/step-1"), "a task has "+supportedRoutes, "", 0)},
-		{"POST", "/v1/progress", `{"step": -1}`, refused(400, "INVALID", `"-1" is no number of steps`, "use an integer that is 0 or greater", "step", 0)},
-		{"POST", "/v1/progress", `{"loss": 1e999}`, refused(400, "INVALID", `"1e999" is no finite number`, "", "loss", 0)},
+		{"POST", "/v1/jobs", strings.Repeat("x", limits.SpecBytes+1), refused(429, "LIMIT", fmt.Sprintf("the request body is larger than %d bytes", limits.SpecBytes), "", "", 0)},
+		{"GET", "/v1/jobs", "", refused(404, "NOT_FOUND", fmt.Sprintf(others, "GET", "/v1/jobs"), "the endpoints are "+supportedRoutes, "", 0)},
+		{"DELETE", "/v1/jobs/step-1", "", refused(404, "NOT_FOUND", fmt.Sprintf(others, "DELETE", "/v1/jobs/step-1"), "the endpoints are "+supportedRoutes, "", 0)},
+		{"POST", "/v1/progress", `{"step": -1}`, refused(400, "INVALID", `invalid step count "-1"`, "use an integer that is 0 or greater", "step", 0)},
+		{"POST", "/v1/progress", `{"loss": 1e999}`, refused(400, "INVALID", `"1e999" is not a finite number`, "", "loss", 0)},
 		{"POST", "/v1/progress", `{"a b": 1}`, refused(400, "INVALID", "a metric name must be 1 to 64 bytes long and must not contain whitespace or =", "", "a b", 0)},
 		{"POST", "/v1/progress", `step=1`, refused(400, "INVALID", "a progress report must be a non-empty JSON object with numeric values", `for example, send {"step": 120, "steps": 400, "loss": 1.83}`, "", 0)},
 	} {

@@ -52,10 +52,10 @@ func TestMountsAreLimitedToAllowedDirectories(t *testing.T) {
 		{"sets/imagenet", dir + "/data/imagenet ro", ""},
 		{"sets", dir + "/data ro", ""},
 		{dir + "/data/absent", "", "no such file"},
-		{dir + "/data/out", "", "leads to " + dir + "/private, which its owner lets no task mount"},
-		{dir + "/private", "", "its owner lets no task mount " + dir + "/private"},
-		{dir + "/data2", "", "its owner lets no task mount"},
-		{"others/x", "", "its owner lets no task mount others/x"},
+		{dir + "/data/out", "", "resolves to " + dir + "/private, which the node does not allow tasks to mount"},
+		{dir + "/private", "", "the node does not allow tasks to mount " + dir + "/private"},
+		{dir + "/data2", "", "the node does not allow tasks to mount"},
+		{"others/x", "", "the node does not allow tasks to mount others/x"},
 	} {
 		all, err := s.resolveMounts(task("", c.source, "/seen"))
 		got := ""

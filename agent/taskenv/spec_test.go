@@ -168,7 +168,7 @@ func TestJobDirOwnershipTransferIsRetried(t *testing.T) {
 	if err := os.Symlink(t.TempDir(), dirPath); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.Prepare(shellTask(t, "j-1.e3.r0", "true"), 1); err == nil || !strings.Contains(err.Error(), "is no folder") {
+	if _, err := s.Prepare(shellTask(t, "j-1.e3.r0", "true"), 1); err == nil || !strings.Contains(err.Error(), "is not a directory") {
 		t.Errorf("a link in the folder's place gives %v", err)
 	}
 }

@@ -70,7 +70,7 @@ func TestIncompleteNVLinkFabricMarksGPUFailed(t *testing.T) {
 		x.Fabric = map[int]int{0: nvml.GPU_FABRIC_STATE_COMPLETED, 1: nvml.GPU_FABRIC_STATE_IN_PROGRESS, 2: nvml.GPU_FABRIC_STATE_NOT_STARTED}
 	})
 	s.want("while it is set up", "0, 1 failed, 2 failed, 3, 4, 5, 6, 7")
-	if reason := s.reasons(); !strings.Contains(reason, "* failed: its NVLink fabric is not set up: start the service nvidia-fabricmanager") {
+	if reason := s.reasons(); !strings.Contains(reason, "* failed: the GPU's NVLink fabric is not initialized; start the nvidia-fabricmanager service") {
 		t.Error(reason)
 	}
 	s.set(func(x *simState) { x.Fabric = nil })
@@ -115,7 +115,7 @@ func TestPendingMIGModeChangeIsReported(t *testing.T) {
 		return nvml.DEVICE_MIG_DISABLE, nvml.DEVICE_MIG_ENABLE, nvml.SUCCESS
 	}
 	devices := askNVML(t, lib, t.TempDir(), 1)[0].toDevices()
-	if d := devices[0]; d.Health != pb.DeviceHealth_DEVICE_HEALTH_OK || !strings.HasPrefix(d.Reason, "its MIG mode changes at its next reset: ") || devices[1].Reason != "" {
+	if d := devices[0]; d.Health != pb.DeviceHealth_DEVICE_HEALTH_OK || !strings.HasPrefix(d.Reason, "a MIG mode change is pending until the GPU is reset; ") || devices[1].Reason != "" {
 		t.Errorf("%v, %v", devices[0], devices[1])
 	}
 }
@@ -136,7 +136,7 @@ func TestGPUUnsupportedByDriverIsReportedAsFailed(t *testing.T) {
 	}
 	devices := s.nv.driver.reconcileDevices([]*pb.Device{{Id: "GPU-new", BusId: "0000:17:00.0", Model: "H100-80GB", Health: pb.DeviceHealth_DEVICE_HEALTH_OK}}, "590.1")
 	if len(devices) != 2 || devices[0].Reason != "" || devices[1].Id != "nvidia-0000:65:00.0" || devices[1].Model != "V100" ||
-		devices[1].Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || !strings.Contains(devices[1].Reason, "driver 590.1 does not offer it: dmesg | grep NVRM says why") {
+		devices[1].Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || !strings.Contains(devices[1].Reason, "driver 590.1 does not list it; check that the driver supports this GPU generation; for the cause, run: dmesg | grep NVRM") {
 		t.Errorf("%v", devices)
 	}
 }
@@ -166,7 +166,7 @@ func TestGPUsAreListedBeforeDriverLoads(t *testing.T) {
 			t.Errorf("%v, want %s: %s", devices, id, reason)
 		}
 	}
-	want("nvidia-0000:17:00.0", "the NVIDIA driver is not loaded: run nvidia-modprobe")
+	want("nvidia-0000:17:00.0", "the NVIDIA driver is not loaded; start the agent as root, or run as root: nvidia-modprobe")
 	state = DriverState{}
 	r.raise(t)
 	r.clock = r.clock.Add(driverRetryInterval)
@@ -183,7 +183,7 @@ func TestGPUWithMissingDeviceFileIsReported(t *testing.T) {
 	}}
 	ok := pb.DeviceHealth_DEVICE_HEALTH_OK
 	devices := k.reconcileDevices([]*pb.Device{{Id: "0", Path: "/dev/nvidia0", BusId: "a", Health: ok}, {Id: "1", Path: "/dev/nvidia1", BusId: "b", Health: ok}}, "580.1")
-	if len(devices) != 2 || devices[0].Health != ok || !strings.HasPrefix(devices[1].Reason, "the device file /dev/nvidia1 is missing; run nvidia-modprobe") {
+	if len(devices) != 2 || devices[0].Health != ok || !strings.HasPrefix(devices[1].Reason, "the device file /dev/nvidia1 is missing; start the agent as root, or run as root: nvidia-modprobe") {
 		t.Errorf("%v", devices)
 	}
 }

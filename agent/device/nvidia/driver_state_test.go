@@ -131,7 +131,7 @@ func TestEnsureReadySkipsUnmanagedGPUsAndFiles(t *testing.T) {
 		}
 	}
 	h := newHost(t, "nouveau")
-	if err := h.preparer().EnsureReady(context.Background()); err == nil || !strings.Contains(err.Error(), "nouveau has the GPU") || h.ran != nil {
+	if err := h.preparer().EnsureReady(context.Background()); err == nil || !strings.Contains(err.Error(), "the GPU uses the nouveau driver") || h.ran != nil {
 		t.Errorf("beside nouveau: %v, ran %v", err, h.ran)
 	}
 	h = newHost(t, "")
@@ -179,15 +179,15 @@ func TestEnsureReadyErrorsStateProblemAndRemedy(t *testing.T) {
 			t.Errorf("%v\nwant %s", err, text)
 		}
 	}
-	want("the NVIDIA driver is not loaded: " + modprobeHint)
+	want("the NVIDIA driver is not loaded; " + modprobeHint)
 	h.loaded(236)
-	want("the device file /dev/nvidiactl is missing, and 6 more: " + modprobeHint)
+	want("the device file /dev/nvidiactl is missing, along with 6 more; " + modprobeHint)
 	h.write("proc/devices", "Character devices:\n195 nvidia\n")
-	want("the kernel module nvidia-uvm, which CUDA requires, is not loaded: " + modprobeHint)
+	want("the kernel module nvidia-uvm, which CUDA requires, is not loaded; " + modprobeHint)
 	if h.ran != nil {
 		t.Errorf("one who is not root has run %v", h.ran)
 	}
 	needsMknod(t)
 	p.isRoot = true
-	want("the kernel module nvidia-uvm, which CUDA requires, is not loaded: " + modprobeHint + " (neither nvidia-modprobe nor modprobe is installed)")
+	want("the kernel module nvidia-uvm, which CUDA requires, is not loaded; " + modprobeHint + " (neither nvidia-modprobe nor modprobe is installed)")
 }

@@ -86,7 +86,7 @@ func playChild(mode string) int {
 	case "error":
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse {
 			if flagSet() {
-				return childResponse{Error: "count the devices: Unknown Error"}
+				return childResponse{Error: "cannot count the GPUs: Unknown Error"}
 			}
 			return one
 		})

@@ -92,7 +92,7 @@ func TestChildReportsOnlyLostGPUAsFailed(t *testing.T) {
 	if len(second) != 8 || second[3].Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || second[3].Id != first[3].Id {
 		t.Fatalf("device 3 is %v, want the same one, failed", second[3])
 	}
-	if want := "memory of device 3: "; !strings.HasPrefix(second[3].Reason, want) {
+	if want := "cannot read the memory size of device 3: "; !strings.HasPrefix(second[3].Reason, want) {
 		t.Errorf("reason %q, want one that begins with %q", second[3].Reason, want)
 	}
 	if second[4].Health != pb.DeviceHealth_DEVICE_HEALTH_OK {

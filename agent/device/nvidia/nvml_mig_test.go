@@ -65,7 +65,7 @@ func TestMIGSlicesAreListedAsDevices(t *testing.T) {
 	if len(devices) != 10 || devices[1].Health != pb.DeviceHealth_DEVICE_HEALTH_OK || devices[1].Index != 1 {
 		t.Errorf("%d devices, slice %v", len(devices), devices[1])
 	}
-	if d := devices[3]; d.Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || !strings.Contains(d.Reason, "which MIG profile") {
+	if d := devices[3]; d.Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || !strings.Contains(d.Reason, "cannot determine the MIG profile") {
 		t.Errorf("a slice without a profile is %v", d)
 	}
 	if d := devices[4]; d.Health != pb.DeviceHealth_DEVICE_HEALTH_FAILED || d.Reason != reasonNoMIGDevices || d.MigProfile != "" {

@@ -69,11 +69,11 @@ func TestPartitionCreatesRequestedMIGSlices(t *testing.T) {
 		{[]string{"9g.5gb"}, `the GPU has no MIG profile "9g.5gb"; the available profiles are 1g.5gb, `, "mig=1 1:1 1:1 3:1"},
 		{[]string{"7g.40gb", "1g.5gb"}, "the MIG profiles need 8 compute slices, but the GPU has only 7", "mig=1 1:1 1:1 3:1"},
 		{[]string{"7g.40gb", "7g.40gb"}, "2 MIG slices of profile 7g.40gb do not fit on the GPU; the limit is 1", "mig=1 1:1 1:1 3:1"},
-		{[]string{"3g.20gb", "3g.20gb", "1g.5gb"}, "slices of 3g.20gb, 3g.20gb, 1g.5gb do not fit on the GPU beside each other", "mig=1 1:1 1:1 3:1"},
+		{[]string{"3g.20gb", "3g.20gb", "1g.5gb"}, "the MIG profiles 3g.20gb, 3g.20gb, 1g.5gb do not fit on the GPU together", "mig=1 1:1 1:1 3:1"},
 		{[]string{"4g.20gb", "2g.10gb", "1g.5gb"}, "", "mig=1 1:1 2:1 4:1"},
 		{[]string{"7g.40gb"}, "", "mig=1 7:1"},
 		{nil, "", "mig=0 "},
-		{[]string{"3g.20gb", "3g.20gb", "1g.5gb"}, "do not fit on the GPU beside each other", "mig=0 "},
+		{[]string{"3g.20gb", "3g.20gb", "1g.5gb"}, "do not fit on the GPU together", "mig=0 "},
 		{nil, "", "mig=0 "},
 	} {
 		failure := s.order(c.profiles...)
@@ -86,7 +86,7 @@ func TestPartitionCreatesRequestedMIGSlices(t *testing.T) {
 func TestPartitionReportsMIGFailures(t *testing.T) {
 	s := newShapes(t)
 	s.gpu.SetMigModeFunc = func(int) (nvml.Return, nvml.Return) { return nvml.ERROR_RESET_REQUIRED, nvml.SUCCESS }
-	if failure := s.order("7g.40gb"); !strings.Contains(failure, "takes effect at the next reset of the GPU") || s.shape() != "mig=0 " {
+	if failure := s.order("7g.40gb"); !strings.Contains(failure, "takes effect only after a GPU reset") || s.shape() != "mig=0 " {
 		t.Errorf("%q, %s", failure, s.shape())
 	}
 	s = newShapes(t)
@@ -98,7 +98,7 @@ func TestPartitionReportsMIGFailures(t *testing.T) {
 			ci.DestroyFunc = func() nvml.Return { return nvml.ERROR_IN_USE }
 		}
 	}
-	if failure := s.order("7g.40gb"); !strings.Contains(failure, "destroy a slice of profile 3g.20gb: ") || s.shape() != "mig=1 3:1" {
+	if failure := s.order("7g.40gb"); !strings.Contains(failure, "cannot destroy a compute instance in a MIG slice of profile 3g.20gb: ") || s.shape() != "mig=1 3:1" {
 		t.Errorf("%q, %s", failure, s.shape())
 	}
 	var in, out bytes.Buffer

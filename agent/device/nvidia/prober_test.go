@@ -69,16 +69,16 @@ func TestCrashedChildIsRestartedWithBackoff(t *testing.T) {
 	r.wantDevices(t, 1)
 	r.raise(t)
 	r.wantError(t, "symbol lookup error: undefined symbol: nvmlDeviceGetCount_v2")
-	r.wantError(t, "waiting 1s before restarting the NVML helper process: the NVML child broke off (exit status 127)")
+	r.wantError(t, "waiting 1s before restarting the NVML helper process: the NVML helper process exited unexpectedly (exit status 127)")
 	r.clock = r.clock.Add(time.Second)
-	r.wantError(t, "broke off")
-	r.wantError(t, "waits 2s")
+	r.wantError(t, "exited unexpectedly")
+	r.wantError(t, "waiting 2s")
 	r.lower(t)
 	r.clock = r.clock.Add(2 * time.Second)
 	r.wantDevices(t, 1)
 	r.raise(t)
-	r.wantError(t, "broke off")
-	r.wantError(t, "waits 1s") // A successful probe resets the backoff.
+	r.wantError(t, "exited unexpectedly")
+	r.wantError(t, "waiting 1s") // A successful probe resets the backoff.
 }
 
 func TestHungChildIsKilled(t *testing.T) {
@@ -133,24 +133,24 @@ func TestProberDetectsDriverLoadedAfterStartup(t *testing.T) {
 	r.clock = r.clock.Add(driverRetryInterval)
 	r.wantDevices(t, 1)
 	r.lower(t)
-	r.wantError(t, "the NVIDIA driver is not loaded any more")
-	r.wantError(t, "waits 30s")
+	r.wantError(t, "the NVIDIA driver is no longer loaded")
+	r.wantError(t, "waiting 30s")
 	r.raise(t)
 	r.clock = r.clock.Add(driverRetryInterval)
 	r.wantDevices(t, 1)
 }
 
 func TestProberRejectsInvalidChildResponses(t *testing.T) {
-	newRig(t, "garbage").wantError(t, "want 1 to 524288")
-	newRig(t, "twice").wantError(t, "answered nonsense: device GPU-1 is listed twice")
+	newRig(t, "garbage").wantError(t, "must be from 1 to 524288")
+	newRig(t, "twice").wantError(t, "invalid response from the NVML helper process: device GPU-1 is listed twice")
 	missing := newNVMLProber([]string{"/does/not/exist"}, nil, slog.New(slog.DiscardHandler))
-	if _, err := missing.Probe(context.Background()); err == nil || !strings.Contains(err.Error(), "start the NVML child") {
+	if _, err := missing.Probe(context.Background()); err == nil || !strings.Contains(err.Error(), "cannot start the NVML helper process") {
 		t.Errorf("a program that is not there gives %v", err)
 	}
 	r := newRig(t, "error")
 	r.wantDevices(t, 1)
 	r.raise(t)
-	r.wantError(t, "NVML: count the devices: Unknown Error")
+	r.wantError(t, "NVML: cannot count the GPUs: Unknown Error")
 	r.lower(t)
 	r.clock = r.clock.Add(maxRestartDelay)
 	r.wantDevices(t, 1)
@@ -184,7 +184,7 @@ func TestChildCrashMarksInventoryStaleUntilRecovery(t *testing.T) {
 	if after := w.Poll(context.Background()); !after.Equal(before) {
 		t.Errorf("an inventory that stays stale changes: %v, then %v", before, after)
 	}
-	if reason := before.Devices[0].Reason; !strings.HasPrefix(reason, "prober nvml is silent: ") {
+	if reason := before.Devices[0].Reason; !strings.HasPrefix(reason, "nvml device discovery is failing: ") {
 		t.Errorf("reason %q", reason)
 	}
 	r.lower(t)
@@ -226,14 +226,14 @@ func TestProberReadsUsageFromRunningChild(t *testing.T) {
 func TestHungOrInvalidUsageResponseStopsChild(t *testing.T) {
 	r := usedRig(t, "used-nonsense")
 	r.wantDevices(t, 1)
-	r.wantUseError(t, "answered nonsense: the use of device \"GPU-1\" by process 42")
+	r.wantUseError(t, "invalid response from the NVML helper process: the usage record of device \"GPU-1\" for process 42")
 	if r.child != nil {
 		t.Error("a child that talks nonsense is kept")
 	}
 	r = usedRig(t, "used-hang")
 	r.wantDevices(t, 1)
 	r.within(100 * time.Millisecond)
-	r.wantUseError(t, "did not answer within 100ms")
+	r.wantUseError(t, "did not respond within 100ms")
 	r.within(20 * time.Second)
 	r.clock = r.clock.Add(maxRestartDelay)
 	r.wantDevices(t, 1)

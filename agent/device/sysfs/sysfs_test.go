@@ -159,7 +159,7 @@ func TestAMDProbeFailsWithoutKFDProperties(t *testing.T) {
 	if err := os.Remove(filepath.Join(root, kfdNodes, "1/properties")); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := NewAMDProber(root).Probe(context.Background()); err == nil || !strings.Contains(err.Error(), "GPU 28851 of KFD has no properties") {
+	if _, err := NewAMDProber(root).Probe(context.Background()); err == nil || !strings.Contains(err.Error(), "cannot read the KFD properties of AMD GPU 28851") {
 		t.Errorf("%v", err)
 	}
 }

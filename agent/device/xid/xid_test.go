@@ -38,7 +38,7 @@ func TestXIDTableIsCompleteAndExplainsDeviations(t *testing.T) {
 			t.Errorf("XID %d: %v, want %v", code, got.Action, want)
 		}
 	}
-	if got := none.Lookup(79).String(); got != "XID 79 (the GPU has fallen off the bus)" {
+	if got := none.Lookup(79).String(); got != "XID 79 (GPU has fallen off the bus)" {
 		t.Error(got)
 	}
 }
@@ -102,13 +102,13 @@ func TestParseOverridesReplacesXIDActions(t *testing.T) {
 		t.Fatal(err)
 	}
 	for spec, want := range map[string]string{
-		"/no/such/file":     `xid-actions: there is no file "/no/such/file" (hint: ` + overrideHint + ")",
-		bad:                 "line 2: xid-actions: " + bad + `:2: "explode" is no action (hint: ` + overrideHint + ")",
-		"79=":               `"" is no action`,
-		"x=ignore":          `"x" is no XID code`,
-		"0=ignore":          `"0" is no XID code`,
+		"/no/such/file":     `xid-actions: the file "/no/such/file" does not exist (hint: ` + overrideHint + ")",
+		bad:                 "line 2: xid-actions: " + bad + `:2: unknown XID action "explode" (hint: ` + overrideHint + ")",
+		"79=":               `unknown XID action ""`,
+		"x=ignore":          `invalid XID code "x"`,
+		"0=ignore":          `invalid XID code "0"`,
 		"5=ignore,79":       `"79" has no action`,
-		"5=ignore,5=ignore": "XID 5 is there twice",
+		"5=ignore,5=ignore": "XID 5 is listed twice",
 	} {
 		if _, err := ParseOverrides(t.Context(), spec); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %s", spec, err, want)

@@ -16,8 +16,8 @@ func TestApptainerLookupDetectsKindAndVersion(t *testing.T) {
 		{"apptainer singularity", "apptainer version 1.4.5-1.el9", apptainerName, "1.4.5-1.el9", ""},
 		{"singularity", "apptainer version 1.1.0", apptainerName, "1.1.0", ""},
 		{"singularity", "singularity-ce version 4.1.2-jammy", singularityName, "4.1.2-jammy", ""},
-		{"singularity", "singularity version 3.8.7", "", "", "has version 3.8.7, and images need 3.10 or newer"},
-		{"apptainer", "what?", "", "", "does not say its version"},
+		{"singularity", "singularity version 3.8.7", "", "", "is version 3.8.7, but running images requires 3.10 or later"},
+		{"apptainer", "what?", "", "", "cannot parse the version output"},
 	} {
 		dir := t.TempDir()
 		t.Setenv("PATH", dir)

@@ -12,45 +12,45 @@ import (
 // The error texts in these tests come from Docker 20.10, Podman 4.3, their registries and runc 1.1.
 func TestImagePullErrorsAreExplained(t *testing.T) {
 	for _, c := range []struct{ name, answer, want string }{
-		{"absent, of Docker", "manifest for r.example/trian:1 not found: manifest unknown: manifest unknown", "registry r.example has no image r.example/trian:1 (look at its name and its tag)"},
+		{"absent, of Docker", "manifest for r.example/trian:1 not found: manifest unknown: manifest unknown", "image r.example/trian:1 was not found in registry r.example (check the image name and tag)"},
 		{"absent, of Podman", "initializing source docker://r.example/trian:1: reading manifest 1 in r.example/trian: manifest unknown: manifest unknown",
-			"registry r.example has no image r.example/trian:1 (look at its name and its tag)"},
+			"image r.example/trian:1 was not found in registry r.example (check the image name and tag)"},
 		{"absent or private", "pull access denied for trian, repository does not exist or may require 'docker login': denied: requested access to the resource is denied",
-			"registry r.example has no image r.example/trian:1 that node n1 may fetch (look at its name; if it is private, run `docker login r.example` there)"},
+			"image r.example/trian:1 does not exist in registry r.example, or node n1 has no access to it (check the image name; for a private image, run on the node: docker login r.example)"},
 		{"no login, of Docker", `Head "http://r.example/v2/trian/manifests/1": no basic auth credentials`,
-			"registry r.example wants a login for image r.example/trian:1, and node n1 has none (run `docker login r.example` there, as the agent's user)"},
+			"registry r.example requires authentication for image r.example/trian:1, but node n1 has no credentials (on the node, run as the agent's user: docker login r.example)"},
 		{"no login, of Podman", "initializing source docker://r.example/trian:1: reading manifest 1 in r.example/trian: unauthorized: authentication required",
-			"registry r.example wants a login for image r.example/trian:1, and node n1 has none (run `docker login r.example` there, as the agent's user)"},
+			"registry r.example requires authentication for image r.example/trian:1, but node n1 has no credentials (on the node, run as the agent's user: docker login r.example)"},
 		{"an old login", "unauthorized: authentication required",
-			"registry r.example does not take the login that node n1 has for it; it may have expired (run `docker login r.example` there again, as the agent's user)"},
+			"registry r.example rejected the credentials of node n1, which may have expired (on the node, run as the agent's user: docker login r.example)"},
 		{"half a layer", `writing blob: storing blob to file "/var/tmp/storage4199696455/1": happened during read: unexpected EOF`,
-			"registry r.example sends only a part of image r.example/trian:1 and hangs up (look at it, or at what lies between it and node n1)"},
+			"registry r.example closed the connection after sending only part of image r.example/trian:1 (check the registry and the network between the registry and node n1)"},
 		{"other bytes, of Docker", "filesystem layer verification failed for digest sha256:b34049ed437d0122a22de0e209ae51877e7b053e9b5039bde9173a6f0f851381",
-			"registry r.example sends image r.example/trian:1 damaged (push it again, or look at what lies between it and node n1)"},
+			"registry r.example sent a corrupt copy of image r.example/trian:1 (push the image again, or check the network between the registry and node n1)"},
 		{"other bytes, of Podman", `writing blob: storing blob to file "/var/tmp/storage1554830994/1": happened during read: Digest did not match, expected sha256:b3, got sha256:ef`,
-			"registry r.example sends image r.example/trian:1 damaged (push it again, or look at what lies between it and node n1)"},
+			"registry r.example sent a corrupt copy of image r.example/trian:1 (push the image again, or check the network between the registry and node n1)"},
 		{"another description, of Docker", "error pulling image configuration: image config verification failed for digest sha256:570d",
-			"registry r.example sends image r.example/trian:1 damaged (push it again, or look at what lies between it and node n1)"},
+			"registry r.example sent a corrupt copy of image r.example/trian:1 (push the image again, or check the network between the registry and node n1)"},
 		{"another description, of Podman", "parsing image configuration: Download config.json digest sha256:50 does not match expected sha256:d9",
-			"registry r.example sends image r.example/trian:1 damaged (push it again, or look at what lies between it and node n1)"},
-		{"a word alone", "unauthorized", "registry r.example wants a login for image r.example/trian:1, and node n1 has none (run `docker login r.example` there, as the agent's user)"},
+			"registry r.example sent a corrupt copy of image r.example/trian:1 (push the image again, or check the network between the registry and node n1)"},
+		{"a word alone", "unauthorized", "registry r.example requires authentication for image r.example/trian:1, but node n1 has no credentials (on the node, run as the agent's user: docker login r.example)"},
 		{"no name, of Docker", "invalid reference format: repository name must be lowercase",
-			"r.example/trian:1 is not the name of an image (write such as docker.io/library/python:3.12, all in lower case)"},
+			"invalid image name r.example/trian:1 (use a lowercase name such as docker.io/library/python:3.12)"},
 		{"no name, of Podman", "normalizing image: normalizing name for compat API: repository name must be lowercase",
-			"r.example/trian:1 is not the name of an image (write such as docker.io/library/python:3.12, all in lower case)"},
+			"invalid image name r.example/trian:1 (use a lowercase name such as docker.io/library/python:3.12)"},
 		{"a full disk", "failed to register layer: Error processing tar file(exit status 1): write /bulk: no space left on device",
-			"node n1 has no room left for image r.example/trian:1 (llmos removes only images that it has fetched and that nobody uses: make room there)"},
+			"node n1 does not have enough disk space for image r.example/trian:1 (free space on the node; llmos removes only unused images that it pulled itself)"},
 		{"no registry", `Get "https://r.example/v2/": dial tcp: lookup r.example on 127.0.0.53:53: no such host`,
-			"there is no registry r.example, so image r.example/trian:1 cannot be fetched (look at its name, or at the name servers of node n1)"},
+			"cannot pull image r.example/trian:1, because the host name of registry r.example does not resolve (check the image name and the DNS configuration of node n1)"},
 		{"HTTP alone", `pinging container registry r.example: Get "https://r.example/v2/": http: server gave HTTP response to HTTPS client`,
-			"registry r.example speaks HTTP alone, which the container engine of node n1 does not trust (name it in the engine's insecure registries, or give it a certificate)"},
+			"registry r.example supports only plain HTTP, which the container runtime on node n1 rejects (add the registry to the runtime's insecure registries, or enable TLS on the registry)"},
 		{"its own authority", `Get "https://r.example/v2/": x509: certificate signed by unknown authority`,
-			"the container engine of node n1 does not trust the certificate of registry r.example (put the authority's into /etc/docker/certs.d/r.example/ca.crt there)"},
-		{"too many", "toomanyrequests: You have reached your pull rate limit", "registry r.example gives node n1 no more images for now (a login there may have a higher limit)"},
+			"the container runtime on node n1 does not trust the certificate of registry r.example (copy the CA certificate to /etc/docker/certs.d/r.example/ca.crt on the node)"},
+		{"too many", "toomanyrequests: You have reached your pull rate limit", "node n1 has reached the pull rate limit of registry r.example (logging in to the registry on the node may raise the limit)"},
 		{"another processor", "no matching manifest for linux/amd64 in the manifest list entries",
-			"image r.example/trian:1 is not made for linux/" + runtime.GOARCH + ", which node n1 has (build it for that too)"},
+			"image r.example/trian:1 is not built for linux/" + runtime.GOARCH + ", the architecture of node n1 (build the image for that architecture too)"},
 		{"forbidden", "denied: requested access to the resource is denied",
-			"registry r.example does not let node n1 fetch image r.example/trian:1 (ask its owner, or run `docker login r.example` there as somebody who may)"},
+			"registry r.example denied node n1 access to image r.example/trian:1 (ask the image's owner for access, or log in on the node with an account that has access: docker login r.example)"},
 		{"something new", "the moon is in the way", ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -66,7 +66,7 @@ func TestImagePullErrorsAreExplained(t *testing.T) {
 func TestContainerMountErrorsAreExplained(t *testing.T) {
 	const runc = "failed to create shim task: OCI runtime create failed: runc create failed: unable to start container process: error during container init: "
 	for _, c := range []struct{ source, target, answer, reason string }{
-		{"/no/such", "/data", `invalid mount config for type "bind": bind source path does not exist: /no/such`, "it is not there"},
+		{"/no/such", "/data", `invalid mount config for type "bind": bind source path does not exist: /no/such`, "the path does not exist"},
 		{"/set", "/data", "Duplicate mount point: /data", "another mount already uses the target path"},
 		{"/set", "/data", "fill out specgen: /data: duplicate mount destination", "another mount already uses the target path"},
 		{"/set", "/bin/sh", runc + `error mounting "/set" to rootfs at "/bin/sh": mount /set:/bin/sh (via /proc/self/fd/6), flags: 0x5000: not a directory: unknown`, "one path is a file and the other is a directory"},
@@ -77,7 +77,7 @@ func TestContainerMountErrorsAreExplained(t *testing.T) {
 	} {
 		want := ""
 		if c.reason != "" {
-			want = "folder " + c.source + " of node n1 cannot be mounted at " + c.target + " in image py: " + c.reason
+			want = "directory " + c.source + " on node n1 cannot be mounted at " + c.target + " in image py: " + c.reason
 		}
 		if got, ok := (ErrorContext{Image: "py", Node: "n1"}).ExplainMountError(errors.New(c.answer), c.source, c.target); got != want || ok != (want != "") {
 			t.Errorf("%s\ngot  %s\nwant %s", c.answer, got, want)

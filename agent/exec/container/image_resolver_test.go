@@ -114,7 +114,7 @@ func TestResolverUsesImagePinnedByOtherRank(t *testing.T) {
 		{"it was dropped, and the tag leads elsewhere", map[string]string{"team/train:1": "three", "team/train@three": "three"}, 1, "{three team/train@three 2 false}"},
 		{"a node's old one was dropped", map[string]string{"team/train:1": "three", "team/train@three": "three"}, 0, "{three team/train@three 1 false}"},
 		{"no registry ever had it", nil, 0, "{one  0 true}"},
-		{"it was dropped, and the tag with it", nil, 1, "registry docker.io has no image team/train:1 (look at its name and its tag)"},
+		{"it was dropped, and the tag with it", nil, 1, "image team/train:1 was not found in registry docker.io (check the image name and tag)"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			f := finderAt(t, &played{here: map[string]string{"team/train:1": "one"}, there: c.there})
@@ -141,7 +141,7 @@ func TestFullDiskEvictsOnlyImagesLlmosPulled(t *testing.T) {
 	next := *f
 	next.Name, next.pin = "team/train:2", nil
 	defer next.Close()
-	want := "node n1 has no room left for image team/train:2 (llmos removes only images that it has fetched and that nobody uses: make room there)"
+	want := "node n1 does not have enough disk space for image team/train:2 (free space on the node; llmos removes only unused images that it pulled itself)"
 	if _, _, err := next.Resolve(t.Context()); err == nil || err.Error() != want {
 		t.Errorf("while a task is about to use the other image: %v", err)
 	}

@@ -127,7 +127,7 @@ func TestSeccompProgramMatchesSyscallListOnEveryArch(t *testing.T) {
 // TestParseSyscallListRejectsMalformedLines checks that a malformed allowlist is an error, so that
 // a partial filter is never installed.
 func TestParseSyscallListRejectsMalformedLines(t *testing.T) {
-	for text, want := range map[string]string{"read 0": `"read" has no number for each architecture`, "read 0 3 63 x": "read: \"x\" is no condition", "read 0 3 63 0=zz": "read: strconv"} {
+	for text, want := range map[string]string{"read 0": `"read" needs a number for every architecture`, "read 0 3 63 x": "read: invalid argument condition \"x\"", "read 0 3 63 0=zz": "read: strconv"} {
 		if _, err := parseSyscallList(text, false); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v", text, err)
 		}

@@ -106,7 +106,7 @@ class Checkpoints(unittest.TestCase):
     def test_a_replaced_attempt_is_refused(self) -> None:
         with self.at(epoch=2):
             self.save(10)
-        with self.at(epoch=1), self.assertRaisesRegex(llmos.StaleAttemptError, "attempt 1 has been replaced: attempt 2 has saved already"):
+        with self.at(epoch=1), self.assertRaisesRegex(llmos.StaleAttemptError, "in attempt 1: the newer attempt 2 has already saved"):
             self.save(10)
         with self.at(epoch=3):
             self.assertEqual(self.found(), "0:10")

@@ -15,7 +15,7 @@ FAKE = """#!/bin/sh
 echo "$@" >> {log}
 case "$1" in
 run)  [ "$2 $3" = "-o json" ] && [ "$4" != bad.yaml ] && echo '{{"job_id": "train-1", "index": "7"}}' && exit 0
-      echo "bad.yaml:3: count: the role has 0 tasks, at least 1" >&2; exit 2;;
+      echo "bad.yaml:3: count: invalid task count 0: must be at least 1" >&2; exit 2;;
 wait) echo '{{"job": {{"id": "train-1", "state": "JOB_STATE_FAILED", "exit_code": 3, "reason": "rank 1: exit 3", "epoch": "2"}}}}'
       exit 3;;
 logs) printf '[0] hello\\377\\n'; echo "[1] sorry" >&2;;
@@ -69,13 +69,13 @@ class Client(unittest.TestCase):
         self.assertEqual(self.asked(), "logs train-1 --failed")
 
     def test_nothing_to_run(self) -> None:
-        with self.assertRaisesRegex(ValueError, "the command is empty"):
+        with self.assertRaisesRegex(ValueError, "nothing to run"):
             llmos.run()
-        with self.assertRaisesRegex(ValueError, "the command is empty"):
+        with self.assertRaisesRegex(ValueError, "nothing to run"):
             llmos.run([], again="sweep")
 
     def test_a_refusal(self) -> None:
-        with self.assertRaisesRegex(llmos.LlmosError, "bad.yaml:3: count: the role has 0 tasks") as caught:
+        with self.assertRaisesRegex(llmos.LlmosError, "bad.yaml:3: count: invalid task count 0") as caught:
             llmos.run("bad.yaml")
         self.assertEqual(caught.exception.code, 2)
         with self.assertRaisesRegex(llmos.LlmosError, "there is no job"):
@@ -93,7 +93,7 @@ class Client(unittest.TestCase):
         self.assertEqual(job.wait(timeout=0).reason, "rank 1: exit 3")
 
     def test_a_function_needs_the_servers(self) -> None:
-        with self.assertRaisesRegex(llmos.LlmosError, "^no cluster is known here: .*client.json.*\nhint: llmos login"):
+        with self.assertRaisesRegex(llmos.LlmosError, "^cannot load the cluster credentials: .*client.json.*\nhint: log in with llmos login"):
             llmos.submit(print)
 
     def test_logs(self) -> None:
@@ -103,7 +103,7 @@ class Client(unittest.TestCase):
         self.assertEqual(sorted(job.follow()), ["[0] hello\ufffd", "[1] sorry"])
 
     def test_without_the_program(self) -> None:
-        with mock.patch.dict(os.environ, {"LLMOS_PROGRAM": "/nowhere/llmos"}), self.assertRaisesRegex(llmos.LlmosError, "put llmos in PATH"):
+        with mock.patch.dict(os.environ, {"LLMOS_PROGRAM": "/nowhere/llmos"}), self.assertRaisesRegex(llmos.LlmosError, "add llmos to PATH"):
             llmos.run("train.yaml")
 
 

@@ -91,10 +91,10 @@ class Hook(unittest.TestCase):
         return said[0][1]
 
     def test_one_host(self) -> None:
-        self.assertIn("gradients are summed exactly, in the shared memory of this host", self.run_ranks(TRAINING))
+        self.assertIn("summing gradients in this host's shared memory, without compression", self.run_ranks(TRAINING))
 
     def test_without_the_program_torch_sums(self) -> None:
-        self.assertIn("torch sums the gradients itself: the llmos program is not there for rank 0", self.run_ranks(WITHOUT_PROGRAM))
+        self.assertIn("using PyTorch's all-reduce for gradients, without compression: rank 0 cannot find the llmos binary", self.run_ranks(WITHOUT_PROGRAM))
 
 
 if __name__ == "__main__":

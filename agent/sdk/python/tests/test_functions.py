@@ -187,7 +187,9 @@ class There(unittest.TestCase):
     def test_a_value_that_cannot_be_sent(self) -> None:
         error = self.raised(self.work(threading.Lock))
         self.assertIsInstance(error, llmos.LlmosError)
-        self.assertRegex(str(error), r"^the value cannot be sent back: TypeError: cannot pickle '_thread.lock' object\nhint: return numbers, ")
+        self.assertRegex(
+            str(error), r"^cannot pickle the function's return value: TypeError: cannot pickle '_thread.lock' object\nhint: return a picklable value, ",
+        )
 
     def test_modules_of_the_caller(self) -> None:
         (self.folder / "of_the_notebook.py").write_text("def twice(x):\n    return 2 * x\n")
@@ -203,22 +205,23 @@ class There(unittest.TestCase):
         own = ".".join(str(part) for part in sys.version_info[:3])
         self.assertEqual(
             str(self.raised(done)),
-            f"the function is of Python 3.1.4, and {sys.executable} on node n1 is {own}\nhint: submit from the Python version that the nodes have",
+            f"the function was submitted from Python 3.1.4, but {sys.executable} on node n1 is Python {own}"
+            "\nhint: submit from the same Python version that the nodes use",
         )
 
     def test_a_node_without_cloudpickle(self) -> None:
         (self.folder / "cloudpickle.py").write_text("raise ImportError\n")
         done = self.work(os.getpid, PYTHONPATH=f"{self.folder}{os.pathsep}{os.environ.get('PYTHONPATH', '')}")
-        self.assertEqual(str(self.raised(done)), f"cloudpickle is missing in {sys.executable} on the node\nhint: pip install cloudpickle")
+        self.assertEqual(str(self.raised(done)), f"cloudpickle is not installed for {sys.executable} on the node\nhint: run: pip install cloudpickle")
 
     def test_what_cannot_go(self) -> None:
         lock = threading.Lock()
-        with self.assertRaisesRegex(llmos.LlmosError, "^call 1 of square cannot be sent: TypeError: cannot pickle '_thread.lock' object\nhint: open files"):
+        with self.assertRaisesRegex(llmos.LlmosError, "^cannot pickle call 1 of square: TypeError: cannot pickle '_thread.lock' object\nhint: create files"):
             _packing.pack(io.BytesIO(), square, [((1,), {}), ((lock,), {})])
 
 
     def test_inputs_without_an_end(self) -> None:
-        refusal = "^square has more than 10000 inputs\nhint: give each call several$"
+        refusal = "^cannot map square over more than 10000 inputs\nhint: pass a batch of inputs to each call$"
         with mock.patch.object(_functions, "found"), self.assertRaisesRegex(llmos.LlmosError, refusal):
             llmos.map(square, itertools.count())
 
@@ -259,14 +262,14 @@ class Here(unittest.TestCase):
         self.assertEqual((len(results), list(results), results[:], results.jobs), (0, [], [], []))
 
     def test_without_cloudpickle(self) -> None:
-        with mock.patch.dict(sys.modules, {"cloudpickle": None}), self.assertRaisesRegex(llmos.LlmosError, "hint: pip install cloudpickle$"):
+        with mock.patch.dict(sys.modules, {"cloudpickle": None}), self.assertRaisesRegex(llmos.LlmosError, "hint: run: pip install cloudpickle$"):
             _packing.pack(io.BytesIO(), square, [])
 
     def test_words_of_both(self) -> None:
         def train(name: str, gpus: int) -> None:
             """Takes a word that says where it runs."""
 
-        refusal = r"^gpus is for the cluster, and train has an argument of that name: give it by functools.partial\(train, gpus=...\)$"
+        refusal = r"^gpus is both an llmos job option and a parameter of train; to pass it to the function, use functools.partial\(train, gpus=...\)$"
         with self.assertRaisesRegex(TypeError, refusal):
             llmos.submit(train, "a", gpus=1)
         self.assertEqual(_functions._options(square, gpus=1, cpu=None), {"gpus": 1})
@@ -285,8 +288,8 @@ class Here(unittest.TestCase):
         ):  # fmt: skip
             servers: Any = SimpleNamespace(ask=lambda method, path, log=log: log.encode())
             error = _outcome._failure(servers, {"id": "f-1_0", "state": "JOB_STATE_FAILED", "reason": reason, "exit_code": 1})
-            hint = "hint: nodes need the Python environment from which you submit, at the same path"
-            self.assertEqual(str(error), f"job f-1_0 failed: {missing} is not on its node\n{hint}")
+            hint = "hint: make the Python environment from which you submit available on the nodes, at the same path"
+            self.assertEqual(str(error), f"job f-1_0 failed: {missing} was not found on the job's node\n{hint}")
 
     def test_log_line_of_an_earlier_sdk(self) -> None:
         line = "@llmos raised " + base64.b64encode(zlib.compress(pickle.dumps((KeyError("k"), "Traceback")))).decode()

@@ -57,9 +57,9 @@ class Place(unittest.TestCase):
             self.assertEqual((llmos.rank(), llmos.world_size()), (1, 2))
 
     def test_nonsense_is_named(self) -> None:
-        with place({"RANK": "x"}), self.assertRaisesRegex(ValueError, "RANK is 'x', want a number"):
+        with place({"RANK": "x"}), self.assertRaisesRegex(ValueError, "RANK is 'x', but must be an integer"):
             llmos.task()
-        with place({"RANK": "4", "WORLD_SIZE": "4"}), self.assertRaisesRegex(ValueError, "RANK is 4 and WORLD_SIZE 4"):
+        with place({"RANK": "4", "WORLD_SIZE": "4"}), self.assertRaisesRegex(ValueError, "invalid RANK 4 for WORLD_SIZE 4"):
             llmos.task()
 
 
@@ -109,9 +109,9 @@ class Report(unittest.TestCase):
     def test_refusals(self) -> None:
         with self.assertRaises(ValueError):
             llmos.report(step=-1)
-        with self.assertRaisesRegex(ValueError, "'a b' is not a value's name"):
+        with self.assertRaisesRegex(ValueError, "invalid metric name 'a b'"):
             llmos.report(step=1, **{"a b": 1.0})  # type: ignore[arg-type]
-        with self.assertRaisesRegex(ValueError, "33 values are too many"):
+        with self.assertRaisesRegex(ValueError, "cannot report 33 metrics"):
             llmos.report(step=1, **{f"v{i}": 1.0 for i in range(33)})  # type: ignore[arg-type]
 
     def test_needs_no_framework(self) -> None:

@@ -149,7 +149,9 @@ def _options(function: Callable[..., Any], **given: Any) -> Dict[str, Any]:
     for word in given:
         if word in own and own[word].kind is not inspect.Parameter.POSITIONAL_ONLY and not hasattr(function, "func"):
             called = name_of(function)
-            raise TypeError(f"{word} is both an llmos job option and a parameter of {called}; to pass it to the function, use functools.partial({called}, {word}=...)")
+            raise TypeError(
+                f"{word} is both an llmos job option and a parameter of {called}; to pass it to the function, use functools.partial({called}, {word}=...)",
+            )
     return given
 
 

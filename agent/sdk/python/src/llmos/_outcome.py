@@ -80,7 +80,9 @@ def _value(servers: Servers, job: Dict[str, Any]) -> Any:
         held, pickled = servers.file(f"/jobs/{quote(name, safe='')}/outputs/", VALUE_FILE, _LOADED_MOST)
     except LlmosError as e:
         if e.code == 3:
-            raise LlmosError(f"job {name} has no return value: the job ran a command, or the value was deleted\nhint: use llmos.Job({name!r}).wait() or .logs()", 3) from None
+            raise LlmosError(
+                f"job {name} has no return value: the job ran a command, or the value was deleted\nhint: use llmos.Job({name!r}).wait() or .logs()", 3,
+            ) from None
         raise
     if pickled is None:
         raise LlmosError(

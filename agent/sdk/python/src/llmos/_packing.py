@@ -59,7 +59,9 @@ def _dump(what: Any, to: BinaryIO, name: str) -> bool:
     try:
         return dump_with_definitions(what, to)
     except Exception as e:  # of any object's own methods
-        raise LlmosError(f"cannot pickle {name}: {type(e).__name__}: {e}\nhint: create files, locks and connections inside the function instead of passing them in", 2) from e
+        raise LlmosError(
+            f"cannot pickle {name}: {type(e).__name__}: {e}\nhint: create files, locks and connections inside the function instead of passing them in", 2,
+        ) from e
 
 
 class Packed:

@@ -207,7 +207,9 @@ def found(patience: float = _PATIENCE_S) -> Servers:
                 _known[key] = (times, servers)
             return _known[key][1]
         except (OSError, ValueError, KeyError, AttributeError) as e:
-            raise LlmosError(f"cannot load the cluster credentials: {e}\nhint: log in with llmos login TOKEN --server ADDR, or start a local cluster with llmos dev", 5) from None
+            raise LlmosError(
+                f"cannot load the cluster credentials: {e}\nhint: log in with llmos login TOKEN --server ADDR, or start a local cluster with llmos dev", 5,
+            ) from None
 
 
 def _of_task(path: str, patience: float) -> Servers:

@@ -75,7 +75,10 @@ def _settle(packed: Packed) -> None:
     try:
         os.chdir(packed.about["folder"])
     except OSError as e:
-        print(f"llmos: running the function in an empty directory, because {packed.about['folder']} is not accessible on this node: {e.strerror}", file=sys.stderr)
+        print(
+            f"llmos: running the function in an empty directory, because {packed.about['folder']} is not accessible on this node: {e.strerror}",
+            file=sys.stderr,
+        )
 
 
 def _leave(cloudpickle: Any, value: Any, path: str) -> None:
@@ -85,7 +88,10 @@ def _leave(cloudpickle: Any, value: Any, path: str) -> None:
     except OSError:
         raise  # a full disk, for one
     except Exception as e:  # of any object's own methods
-        raise LlmosError(f"cannot pickle the function's return value: {type(e).__name__}: {e}\nhint: return a picklable value, such as a number, a string, an array or a file path", 2) from e
+        raise LlmosError(
+            f"cannot pickle the function's return value: {type(e).__name__}: {e}"
+            "\nhint: return a picklable value, such as a number, a string, an array or a file path", 2,
+        ) from e
     os.rename(path + ".part", path)
 
 
