@@ -243,7 +243,7 @@ func newJobFilter(st *state.State, req *pb.ListJobsRequest, visible func(*pb.Job
 		return (len(req.GetState()) == 0 || slices.Contains(req.GetState(), job.State)) &&
 			(user == "" || job.User == user) &&
 			state.IsQueueWithin(state.JobQueue(job.Spec), req.GetQueue()) &&
-			strings.Contains(job.Spec.GetName(), req.GetName()) &&
+			strings.Contains(state.JobName(job.Spec), req.GetName()) &&
 			visible(job)
 	}
 }
