@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import type { Page } from 'playwright-core';
 
 import { ask, check, enter, env, judge, launch, listen, pictures, portray } from './browser';
-import { checkArrayPages, checkEditAndRunAgain, checkHeaderCounts, checkQueuePositions, checkRollback, checkRunningGPUHours, checkServiceTraffic, checkUserNames } from './page_checks';
+import { checkArrayPages, checkCronPage, checkEditAndRunAgain, checkGeneratedNameFilter, checkHeaderCounts, checkQueuePositions, checkRollback, checkRunningGPUHours, checkServiceTraffic, checkUserNames } from './page_checks';
 
 const link = env('LINK');
 const home = new URL('/', link).href;
@@ -21,7 +21,7 @@ roles:
 `;
 
 // What a task may print: markup, a terminal's codes, a title, a turned line, a progress bar, and bytes that are no text.
-const hostile = `name: hostile
+const hostile = `name: preprocess
 command: |
   printf '<img src=x onerror=alert(1)> "quotes" &amp;\\n'
   printf '\\033[31mred\\033[0m \\033]0;title\\007 plain\\n'
@@ -178,7 +178,6 @@ await checkArrayPages(page, home);
 await checkQueuePositions(page, home);
 await checkHeaderCounts(page, home);
 await checkUserNames(page, home, 'charts-1');
-await checkEditAndRunAgain(page, home, bad);
 
 await page.goto(home);
 await page.getByRole('link', { name: waits }).waitFor();
@@ -188,6 +187,9 @@ await page.getByRole('link', { name: waits }).waitFor();
 await checkRunningGPUHours(page);
 await page.getByRole('cell', { name: '…' }).first().waitFor({ state: 'hidden' });
 await portray(page, 'queues');
+await checkEditAndRunAgain(page, home, bad);
+await checkGeneratedNameFilter(page, home);
+await checkCronPage(page, home);
 
 // Stopped, by a dialog that says what ends.
 await page.goto(home + 'jobs/charts-1');

@@ -132,6 +132,19 @@ export async function checkEditAndRunAgain(page: Page, home: string, finishedID:
   }
 }
 
+export async function checkGeneratedNameFilter(page: Page, home: string): Promise<void> {
+  const id = await run('--cpu 0.1 -- uname');
+  await page.goto(`${home}?name=unam`);
+  await page.getByRole('link', { name: id }).waitFor();
+}
+
+export async function checkCronPage(page: Page, home: string): Promise<void> {
+  const id = await run('--name yearly --cron "0 0 1 1 *" --cpu 0.1 -- true');
+  await page.goto(`${home}jobs/${id}`);
+  await page.getByText('No runs found').waitFor();
+  await portray(page, 'cron', ['light']);
+}
+
 /** Expects the Queues page, and that no job with GPUs has finished yet. */
 export async function checkRunningGPUHours(page: Page): Promise<void> {
   const hours = await page.locator('section', { hasText: 'GPU usage by user' }).locator('td.number').first().innerText();
