@@ -70,7 +70,7 @@ func (in *injector) fillDisk(p *rig.Process) (func() error, error) {
 // exhaustMemory submits a task that exceeds its memory limit, or a task without a limit that
 // exceeds the memory available on the host.
 func (in *injector) exhaustMemory(p *rig.Process) (func() error, error) {
-	hog, ends := in.load.hogSpec(p.Name, "memory", hostMemory/4*5), "OOM killed: it names no memory limit"
+	hog, ends := in.load.hogSpec(p.Name, "memory", hostMemory/4*5), "OOM killed: the task sets no memory limit"
 	if in.rng.IntN(2) == 0 {
 		hog, ends = in.load.hogSpec(p.Name, "memory", 2*hogMemory), "OOM killed: 64 MiB limit"
 		hog.Roles[0].Resources.MemoryBytes = hogMemory
@@ -177,7 +177,9 @@ func (in *injector) cloneHost(p *rig.Process) (func() error, error) {
 		defer os.RemoveAll(dir)
 		code, ended := waitForCloneExit(twin, func() bool { return caRotated(filepath.Join(dir, "data"), p.DataDir) })
 		twin.Kill()
-		if words := twin.LogTail(); !logShowsRejection(words) && (!ended || code == 0 || !strings.Contains(words, "host copied")) {
+		words := twin.LogTail()
+		namesHost := strings.Contains(words, "host copied") || strings.Contains(words, "this host is copied")
+		if !logShowsRejection(words) && (!ended || code == 0 || !namesHost) {
 			in.addViolation("a copy of %s on another host did not end with its sentence (ended: %t, exit %d): %s", p.Name, ended, code, words)
 		}
 		return nil

@@ -22,7 +22,7 @@ func (in *injector) rotateKeys() (func() error, error) {
 	for {
 		_, err := in.cluster.Run(ctx, "keys", "rotate", key, "--keep", "0s")
 		switch {
-		case err == nil || strings.Contains(err.Error(), "is being rotated already"):
+		case err == nil || strings.Contains(err.Error(), "is already being rotated"):
 			return noopHeal, nil
 		case ctx.Err() != nil:
 			return nil, err
@@ -36,7 +36,7 @@ func (c *checker) checkKeyRotation(ctx context.Context) []string {
 	last := errors.New("nobody was asked")
 	for ctx.Err() == nil {
 		out, err := c.cluster.Run(ctx, "keys")
-		if err == nil && !strings.Contains(out, "being rotated") {
+		if err == nil && !strings.Contains(out, "rotating the ") {
 			return nil
 		}
 		if last = err; err == nil {

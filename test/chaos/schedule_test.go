@@ -114,12 +114,12 @@ func TestCheckerDetectsHostFailureViolations(t *testing.T) {
 		l.history = append(l.history, op{kind: "submit", request: "r-" + id, job: id, wantFailure: ends})
 	}
 	put("good", ok, "0", "", "")
-	put("program", failed, "7", "rank 0: exit 7", "")
-	put("held", failed, "0", "rank 0: signal 9 (OOM killed: 64 MiB limit)", "OOM killed: 64 MiB limit")
-	put("neighbour", failed, "0", "rank 0: signal 9 (OOM killed: 32 MiB limit)", "")
+	put("program", failed, "7", "rank 0 exited with code 7", "")
+	put("held", failed, "0", "rank 0 was killed by signal 9 (OOM killed: 64 MiB limit)", "OOM killed: 64 MiB limit")
+	put("neighbour", failed, "0", "rank 0 was killed by signal 9 (OOM killed: 32 MiB limit)", "")
 	put("free", ok, "0", "", "OOM killed: 64 MiB limit")
 	lines := []journalEntry{{kind: "start", job: "good", epoch: "1", rank: "0", extra: "devices= groups=cpu+memory"}, {kind: "end", job: "good", extra: "ok"},
 		{kind: "start", job: "free", epoch: "1", rank: "0", extra: "devices= groups=cpu"}}
-	wantSeen(t, (&checker{load: l}).checkResourceFaults(jobs, lines), "neighbour failed, although its program did not: rank 0: signal 9",
+	wantSeen(t, (&checker{load: l}).checkResourceFaults(jobs, lines), "neighbour failed, although its program did not: rank 0 was killed by signal 9",
 		`free must fail with "OOM killed: 64 MiB limit", and is JOB_STATE_SUCCEEDED`, `free epoch 1 rank 0 was in the cgroups "cpu", but the first task was in "cpu+memory"`)
 }

@@ -96,7 +96,7 @@ func checkResumedSteps(replicated []replicatedStep, lines []journalEntry, damage
 func checkTrainingJobs(jobs map[string]*pb.JobView, lines []journalEntry, r *report) (out []string) {
 	for id, view := range jobs {
 		switch {
-		case strings.HasPrefix(view.Job.Reason, "it has become a rank"):
+		case strings.HasPrefix(view.Job.Reason, "the spare replaced a rank"):
 			r.Spares++
 		case view.Job.Spec.GetGenerateName() != trainingName:
 		case view.Job.State == pb.JobState_JOB_STATE_SUCCEEDED:

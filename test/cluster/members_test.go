@@ -67,7 +67,7 @@ func TestRemoveServerRemovesAllButLastServer(t *testing.T) {
 		t.Error("the one that remains does not lead")
 	}
 	if _, err := remove(c, &pb.RemoveServerRequest{Server: other.ServerID()}); err == nil ||
-		!strings.Contains(err.Error(), "server "+other.ServerID()+" stays, for without it nobody could decide anything: it is the only voter; nothing was changed") {
+		!strings.Contains(err.Error(), "cannot remove server "+other.ServerID()+", because the cluster would lose quorum: the server is the only voter; nothing was changed") {
 		t.Errorf("the last server: %v", err)
 	}
 
@@ -144,7 +144,7 @@ func TestCopiedServerJoinsOnlyAfterOriginalStops(t *testing.T) {
 	c.WaitVoters(3)
 	err := twin.TryStart()
 	wantKind(t, "beside its original", err, conflict)
-	if err == nil || !strings.Contains(err.Error(), "is a copy of "+original.Config.DataDir) || !strings.Contains(err.Error(), "and server "+old+" runs at") {
+	if err == nil || !strings.Contains(err.Error(), "is a copy of "+original.Config.DataDir) || !strings.Contains(err.Error(), "but server "+old+" is still running at") {
 		t.Errorf("beside its original: %v", err)
 	}
 	_ = original.Stop()
@@ -183,7 +183,7 @@ func TestCopiedServerIsRejectedWithoutQuorum(t *testing.T) {
 	}
 	err := c.Servers[0].TryStart()
 	wantKind(t, "without a majority", err, pb.ErrorKind_ERROR_KIND_UNAVAILABLE)
-	if err == nil || !strings.Contains(err.Error(), "no majority of its cluster answers to take it in; nothing was changed") || !strings.Contains(err.Error(), "llmos server recover") || !strings.Contains(err.Error(), "--moved") {
+	if err == nil || !strings.Contains(err.Error(), "no quorum of servers is reachable to admit the server; nothing was changed") || !strings.Contains(err.Error(), "llmos server recover") || !strings.Contains(err.Error(), "--moved") {
 		t.Errorf("without a majority: %v", err)
 	}
 	for _, s := range c.Servers {

@@ -56,7 +56,7 @@ func TestServerRejectsDataDirectoryInUse(t *testing.T) {
 	second.Config.Listen = "127.0.0.1:0"
 	err := second.TryStart()
 	wantKind(t, "the second server", err, conflict)
-	if err == nil || !strings.Contains(err.Error(), "another llmos is running on data directory "+second.Config.DataDir) {
+	if err == nil || !strings.Contains(err.Error(), "another llmos process is using data directory "+second.Config.DataDir) {
 		t.Errorf("the second server: %v", err)
 	}
 	submit(t, c, job("unharmed", 1, 1, 0), "")

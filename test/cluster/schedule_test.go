@@ -304,7 +304,7 @@ func TestCronFiresOncePerDueTimeAcrossFailovers(t *testing.T) {
 	s := fired(6)
 	dues := map[string]bool{}
 	for _, text := range ran(s, id, "cron.fired") {
-		_, due, found := strings.Cut(text, " was started for ")
+		_, due, found := strings.Cut(text, ", scheduled for ")
 		if !found || dues[due] {
 			t.Errorf("two copies for one due time, or none said: %s", text)
 		}

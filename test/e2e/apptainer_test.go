@@ -36,7 +36,9 @@ func TestApptainerJobRunsFromImageFile(t *testing.T) {
 		return spec
 	}
 	waits := d.submit(filed("waits", "true"))
-	d.see(waits, "waiting for Apptainer", func(v *pb.JobView) bool { return strings.Contains(v.WaitingReason, "no node has a container engine") })
+	d.see(waits, "waiting for Apptainer", func(v *pb.JobView) bool {
+		return strings.Contains(v.WaitingReason, "no node has a working container runtime")
+	})
 	if _, err := apptainer.Install(dir); err != nil {
 		t.Fatal(err)
 	}

@@ -48,9 +48,9 @@ func TestInvalidSubmitFailsWithClearError(t *testing.T) {
 	}
 	for _, tc := range []struct{ name, text, line, fault, hint string }{
 		{"unknown field", "name: x\ncommand: [true]\nreplcas: 3\n", "job.yaml:3: replcas: ", "unknown field", "did you mean"},
-		{"wrong unit", "name: x\ncommand: [true]\nresources: {memory: 10 GBs}\n", "job.yaml:3: resources.memory: ", `no unit "GBs"`, "write 10GB"},
-		{"negative", "name: x\ncommand: [true]\nresources: {gpus: -1}\n", "job.yaml:3: resources.gpus: ", "-1 is negative", "use a number from"},
-		{"duplicate role", "name: x\nroles:\n- {name: a, command: [true]}\n- {name: a, command: [true]}\n", "job.yaml:4: roles[1].name: ", "is taken by roles[0]", "another name"},
+		{"wrong unit", "name: x\ncommand: [true]\nresources: {memory: 10 GBs}\n", "job.yaml:3: resources.memory: ", `unknown unit "GBs"`, "did you mean 10GB?"},
+		{"negative", "name: x\ncommand: [true]\nresources: {gpus: -1}\n", "job.yaml:3: resources.gpus: ", "invalid value -1: must not be negative", "use a number from"},
+		{"duplicate role", "name: x\nroles:\n- {name: a, command: [true]}\n- {name: a, command: [true]}\n", "job.yaml:4: roles[1].name: ", "is already used by roles[0]", "a unique name"},
 	} {
 		t.Run(tc.name, func(t *testing.T) { refused(t, llmos(t, c, "run", file(tc.text)), tc.line, tc.fault, tc.hint) })
 	}
@@ -60,7 +60,7 @@ func TestInvalidSubmitFailsWithClearError(t *testing.T) {
 		words []string
 	}{
 		{"no such file", []string{"run", "nowhere.yaml"}, []string{"nowhere.yaml"}},
-		{"impossible for a node", []string{"run", "--gpus", "16", "--", "true"}, []string{"asks 16 GPUs", "the largest node has 4", "the cluster 8"}},
+		{"impossible for a node", []string{"run", "--gpus", "16", "--", "true"}, []string{"needs 16 GPUs", "the largest node has 4", "8 in the whole cluster"}},
 		{"no such job", []string{"why", "nothing"}, []string{"nothing"}},
 		{"no such verb", []string{"rnu"}, []string{"rnu"}},
 	}
@@ -165,7 +165,7 @@ func TestDaemonRejectsBadDataDirOrBusyPort(t *testing.T) {
 			append([]string{"server", "--listen", "127.0.0.1:0", "--data-dir", dir}, args...)...)
 	}
 	t.Run("started twice", func(t *testing.T) {
-		clear(t, server(c.Servers[0].DataDir), "another llmos is running on")
+		clear(t, server(c.Servers[0].DataDir), "another llmos process is using data directory")
 	})
 	t.Run("an agent's", func(t *testing.T) {
 		c.Agents[0].Kill()

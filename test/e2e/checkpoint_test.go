@@ -150,7 +150,7 @@ func TestTruncatedCheckpointFallsBackOneStep(t *testing.T) {
 	victim.KillHost()
 	v = d.runsAgain(id, 3)
 	d.began(id, 0, 10)
-	if !happened(v, "checkpoint.copy_lost", "step 20", "the copy is corrupt", "7 of 100000 bytes") || v.Job.RetriesLeft != v.Job.Spec.Retries {
+	if !happened(v, "checkpoint.copy_lost", "step 20", "the copy is corrupt", "is 7 bytes long, expected 100000") || v.Job.RetriesLeft != v.Job.Spec.Retries {
 		t.Errorf("events %v", v.Events)
 	}
 	// The third attempt may already have saved its own step 20, which replaces the corrupt

@@ -84,7 +84,7 @@ func containerJob(t *testing.T, kind string) {
 	absent.Roles[0].Image = "localhost:9/no/such@sha256:" + strings.Repeat("0", 64)
 	id = d.submit(absent)
 	d.see(id, "waiting for its registry", func(v *pb.JobView) bool {
-		return v.WaitingReason == "rank 0 waits for registry localhost:9, which does not answer"
+		return v.WaitingReason == "rank 0: waiting for registry localhost:9, which is not responding"
 	})
 	llmos(t, d.c, "stop", id)
 	d.see(id, "cancelled", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })
@@ -93,7 +93,9 @@ func containerJob(t *testing.T, kind string) {
 	waits.Roles[0].Image, waits.Roles[0].Command = rig.EngineImage, []string{"true"}
 	d.seeNode("no engine", func(n *pb.Node) bool { return n.Engine != nil && n.Engine.Kind == "" })
 	id = d.submit(waits)
-	d.see(id, "waiting for an engine", func(v *pb.JobView) bool { return strings.Contains(v.WaitingReason, "no node has a container engine") })
+	d.see(id, "waiting for an engine", func(v *pb.JobView) bool {
+		return strings.Contains(v.WaitingReason, "no node has a working container runtime")
+	})
 	if s := llmos(t, d.c, "why", id); !strings.Contains(s.out, "install or start Docker, Podman or Apptainer") {
 		t.Errorf("why: %+v", s)
 	}

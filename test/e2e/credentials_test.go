@@ -25,7 +25,7 @@ func TestCredentialsCanBeListedAndRevoked(t *testing.T) {
 	newToken := func(args ...string) string {
 		return strings.TrimSpace(must(t, c, append([]string{"token", "create", "--quiet"}, args...)...))
 	}
-	want(llmos(t, c, "token", "create", "--role", "user"), 0, "warning: this token creates an administrator")
+	want(llmos(t, c, "token", "create", "--role", "user"), 0, "warning: this token grants the administrator role")
 	want(llmos(t, c, "token", "create", "--expire-login"), 2, "--for NAME")
 
 	login := newToken("--for", "ann", "--role", "operator", "--queue", "default", "--ttl", "2h", "--expire-login")
@@ -57,7 +57,7 @@ func TestCredentialsCanBeListedAndRevoked(t *testing.T) {
 		t.Fatal(err)
 	}
 	want(asAnn("logout"), 0, "Logged out")
-	want(asAnn("ps"), 5, "no cluster is known")
+	want(asAnn("ps"), 5, "you are not logged in to a cluster")
 	want(call(t, []string{"LLMOS_CLIENT_DIR=" + stolen}, c.LLMOS(), "ps"), 4, "certificate")
 	want(llmos(t, c, "logout"), 6, "You are still logged in")
 

@@ -112,7 +112,7 @@ command: |
 	if err := os.WriteFile(filepath.Join(out, "out/copy", paths[0]), []byte("other"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if s := llmos(t, c, "data", "pull", "model:best", out); s.code != 6 || !strings.Contains(s.err, "--force brings it up to date") {
+	if s := llmos(t, c, "data", "pull", "model:best", out); s.code != 6 || !strings.Contains(s.err, "add --force to update the local copy") {
 		t.Errorf("over what is there: %d %s", s.code, s.err)
 	}
 	must(t, c, "data", "pull", "--force", "model:best", out)
@@ -220,10 +220,10 @@ func TestPushFromURLVerifiesChecksum(t *testing.T) {
 		code int
 		says string
 	}{
-		{[]string{"--from", address, "--sha256", strings.Repeat("00", 32), "words"}, 2, "the SHA-256 of"},
-		{[]string{dir, "data"}, 2, "link is a symbolic link to /nowhere, where nothing is"},
-		{[]string{dir, "da ta"}, 2, "is not the name of an artifact"},
-		{[]string{dir + "/nothing", "data"}, 2, "/nothing is not there"},
+		{[]string{"--from", address, "--sha256", strings.Repeat("00", 32), "words"}, 2, "the SHA-256 checksum of"},
+		{[]string{dir, "data"}, 2, "link is a symbolic link to /nowhere, which does not exist"},
+		{[]string{dir, "da ta"}, 2, "invalid artifact name"},
+		{[]string{dir + "/nothing", "data"}, 2, "/nothing does not exist"},
 	} {
 		if s := llmos(t, c, append([]string{"data", "push"}, bad.args...)...); s.code != bad.code || !strings.Contains(s.err, bad.says) {
 			t.Errorf("push %v: %d %s", bad.args, s.code, s.err)

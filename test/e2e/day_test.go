@@ -149,8 +149,8 @@ func TestEverydayWorkflowExamplesRun(t *testing.T) {
 		"llmos why train":                 "train-1 succeeded",
 		"llmos logs -t --since 12h train": "Z @llmos step=400",
 		`llmos shell --gpus 1 -- python3 -c "print(6 * 7)"`: "\n42\n",
-		"llmos notebook --gpus 1":                           "notebook-1 still runs",
-		"llmos stop notebook-1":                             "notebook-1 is asked to stop",
+		"llmos notebook --gpus 1":                           "notebook-1 is still running",
+		"llmos stop notebook-1":                             "stop requested for notebook-1",
 		"llmos logs sweep_2":                                "learning at 0.3",
 	} {
 		if got := "\n" + strings.ReplaceAll(outputs[command], "+00:00", "Z"); !strings.Contains(got, want) {

@@ -35,8 +35,8 @@ func TestDemoRunsToCompletion(t *testing.T) {
 		t.Fatalf("the demo failed: %v\n%s", err, out)
 	}
 	t.Logf("%.0f s\n%s", time.Since(began).Seconds(), out)
-	for _, word := range []string{"kill -9 the leader", "leads after", "the ranks never stopped", "a sample of what was learned",
-		"every invariant holds", "nothing is left running"} {
+	for _, word := range []string{"Killing the leader", "became the new leader after", "training was not interrupted",
+		"sample text from the trained model", "consistency checks passed", "stopped all of its processes"} {
 		if !strings.Contains(string(out), word) {
 			t.Errorf("the demo does not tell of %q", word)
 		}

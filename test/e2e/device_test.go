@@ -145,9 +145,9 @@ func TestXID48MovesTaskAndDisablesGPU(t *testing.T) {
 	if n.Node.Unfit != "" {
 		t.Errorf("the node is unfit: %s", n.Node.Unfit)
 	}
-	b.says("is failed: XID 48 (an error of two bits", "nodes")
+	b.says("is failed: XID 48 (uncorrectable double-bit ECC error", "nodes")
 	third := b.submit(b.job("third", 1, 1))
-	b.says("forgotten: device "+device+": XID 48", "repair", n.Node.Name, device)
+	b.says("cleared: device "+device+": XID 48", "repair", n.Node.Name, device)
 	b.seeRunning(third)
 	if got := b.deviceOf(third); got != device {
 		t.Errorf("the third job runs on %s, repaired was %s", got, device)
@@ -163,12 +163,12 @@ func TestXID79StopsTaskAndMarksNodeUnfit(t *testing.T) {
 	device := b.deviceOf(hurt)
 	b.write(threeGPUs + "xids: [{device: " + device + ", xid: 79}]\n")
 	v := b.see(hurt, "waiting", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_PENDING })
-	if !strings.Contains(v.Job.Reason, "XID 79 (the GPU has fallen off the bus) on device "+device) {
+	if !strings.Contains(v.Job.Reason, "XID 79 (GPU has fallen off the bus) on device "+device) {
 		t.Errorf("the job says %q", v.Job.Reason)
 	}
 	untouched(t, b.view(other))
 	name := b.seeNode("unfit", func(n *pb.NodeView) bool { return n.Node.Unfit != "" }).Node.Name
-	b.says("takes no new work: device "+device+": XID 79", "nodes")
+	b.says("not accepting new tasks: device "+device+": XID 79", "nodes")
 	b.says("unfit", "nodes")
 	agent := b.c.Agents[0]
 	agent.Stop(patience)
@@ -177,11 +177,11 @@ func TestXID79StopsTaskAndMarksNodeUnfit(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Repairing a healthy device changes nothing, but shows that the restarted agent is reachable.
-	b.repaired("nothing was held", name, b.deviceOf(other))
+	b.repaired("has no recorded errors to clear", name, b.deviceOf(other))
 	if v := b.view(hurt); v.Job.State != pb.JobState_JOB_STATE_PENDING {
 		t.Errorf("an unfit node was given work: %v", v.Job)
 	}
-	b.repaired("forgotten: device "+device, name)
+	b.repaired("cleared: device "+device, name)
 	b.see(hurt, "running again", func(v *pb.JobView) bool { return running(v) && v.Job.Epoch == 2 })
 	untouched(t, b.view(other))
 }
@@ -236,7 +236,7 @@ func TestGPUIsSplitIntoMIGSlicesOnlyWhenIdle(t *testing.T) {
 	b := sitAtBench(t, "devices: [{model: A100-80GB, id: gpu-a}]\n")
 	holder := b.on("holder")
 	name := b.node().Node.Name
-	b.says("holds device gpu-a", "mig", name, "gpu-a", "2x1g.10gb,3g.40gb")
+	b.says("is using device gpu-a", "mig", name, "gpu-a", "2x1g.10gb,3g.40gb")
 	b.end("holder")
 	b.seeDone(holder)
 	b.says("gpu-a-s2 A100-80GB 3g.40gb", "mig", name, "0", "2x1g.10gb,3g.40gb")
@@ -248,7 +248,7 @@ func TestGPUIsSplitIntoMIGSlicesOnlyWhenIdle(t *testing.T) {
 	if got := b.deviceOf(sliced); got != "gpu-a-s2" {
 		t.Errorf("it runs on %s", got)
 	}
-	b.says("holds device gpu-a-s2", "mig", name, "gpu-a", "whole")
+	b.says("is using device gpu-a-s2", "mig", name, "gpu-a", "whole")
 	b.says("gpu-a-s2", "devices")
 	b.end("sliced")
 	b.seeDone(sliced)

@@ -247,7 +247,7 @@ func (w *work) isCut(v *visit) {
 	w.t.Helper()
 	_, _ = io.Copy(io.Discard, v.said)
 	_ = v.cmd.Wait()
-	if said := v.errs.String(); !strings.Contains(said, "was stopped or restarted, and let go of the command") && !strings.Contains(said, "the task has ended") {
+	if said := v.errs.String(); !strings.Contains(said, "was stopped or restarted") && !strings.Contains(said, "the task has exited") {
 		w.t.Errorf("the shell ended and said %q", said)
 	}
 }

@@ -38,7 +38,7 @@ func TestFractionalGPUMemoryLimitIsEnforced(t *testing.T) {
 	d.seeRunning(modest)
 	greedy := d.submit(d.shared("greedy", greedyPID, 10<<30))
 	v := d.see(greedy, "failed", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_FAILED })
-	const why = "used 12.3 GiB of device gpu-shared, 10 GiB were granted"
+	const why = "used 12.3 GiB of memory on device gpu-shared, but only 10 GiB was allocated"
 	task := v.Tasks[0]
 	if task.State != pb.TaskState_TASK_STATE_FAILED || task.Reason != why || !strings.Contains(v.Job.Reason, why) {
 		t.Errorf("job %v, task %v, want failed: %s", v.Job, task, why)

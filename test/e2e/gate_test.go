@@ -59,7 +59,7 @@ func TestRanksStartOnlyWhenAllAreReady(t *testing.T) {
 	if s := llmos(t, c, "why", "--server", c.ServerAddrs(), "pair"); s.code != 0 || !strings.Contains(s.out, v.WaitingReason) {
 		t.Errorf("llmos why: %d %s%s", s.code, s.out, s.err)
 	}
-	if s := llmos(t, c, "ps", "--server", c.ServerAddrs()); s.code != 0 || !strings.Contains(s.out, "1 of 2 ranks are ready to begin") {
+	if s := llmos(t, c, "ps", "--server", c.ServerAddrs()); s.code != 0 || !strings.Contains(s.out, "1 of 2 ranks are ready to start") {
 		t.Errorf("llmos ps: %d %s%s", s.code, s.out, s.err)
 	}
 	if began, _ := filepath.Glob(d.endFile("pair") + ".*"); len(began) > 0 {
@@ -82,7 +82,7 @@ func TestNoRankStartsIfOneCommandIsMissing(t *testing.T) {
 	spec.Roles = append(spec.Roles, bad)
 	id := d.submit(spec)
 	v := d.see(id, "failed", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_FAILED })
-	if !strings.Contains(v.Job.Reason, `rank 1: exit 127 (command "pyhton" was not found`) {
+	if !strings.Contains(v.Job.Reason, `rank 1 exited with code 127 (command "pyhton" was not found`) {
 		t.Errorf("the reason is %q", v.Job.Reason)
 	}
 	if _, err := os.Stat(d.endFile("began")); err == nil {

@@ -34,7 +34,7 @@ func TestHostileTasksHitResourceLimits(t *testing.T) {
 	keep := func(*pb.RoleSpec) {}
 	ends := map[string]string{ // job ID to the platform-independent part of the failure reason
 		hostile("memory", "tail /dev/zero", keep): "OOM killed: 64 MiB limit",
-		hostile("bomb", "bomb() { bomb | bomb & bomb; }; bomb", func(r *pb.RoleSpec) { r.Resources.Pids = 64 }):                   "met its limit of 64 processes and threads (",
+		hostile("bomb", "bomb() { bomb | bomb & bomb; }; bomb", func(r *pb.RoleSpec) { r.Resources.Pids = 64 }):                   "reached its limit of 64 processes and threads (",
 		hostile("disk", "head -c 30000000 /dev/zero > big; sleep 600", func(r *pb.RoleSpec) { r.Resources.DiskBytes = 16 << 20 }): "exceeded its disk limit of 16 MiB",
 	}
 	loud := hostile("loud", "head -c 1000000000 /dev/zero; echo done", func(r *pb.RoleSpec) { r.LogMaxBytes = 1 << 20 })

@@ -37,7 +37,7 @@ func TestExecForwardsStdioAndExitCode(t *testing.T) {
 	refused(t, llmos(t, d.c, "exec", "nobody", "--", "true"), `there is no job "nobody"`)
 	d.end("held")
 	d.seeDone(id)
-	refused(t, llmos(t, d.c, "exec", id, "--", "true"), "does not run", "succeeded")
+	refused(t, llmos(t, d.c, "exec", id, "--", "true"), "is not running", "succeeded")
 }
 
 // ask returns the value of an environment variable in a task, using llmos exec.
@@ -76,7 +76,7 @@ func TestShellJobEndsOnExitOrIdleTimeout(t *testing.T) {
 		t.Errorf("%+v", left)
 	}
 	kept := llmos(t, d.c, "shell", "--keep", "--idle", "1s", "--name", "kept", "--gpus", "1", "--", "true")
-	if kept.code != 0 || !strings.Contains(kept.err, "still runs") {
+	if kept.code != 0 || !strings.Contains(kept.err, "is still running") {
 		t.Fatalf("%+v", kept)
 	}
 	v := d.see("kept", "ended since nobody uses it", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_FAILED })
@@ -137,7 +137,7 @@ func TestForwardReachesOnlyTargetTaskPorts(t *testing.T) {
 		answer.Body.Close()
 		t.Errorf("rank 0's port was reached through rank 1: %s", answer.Status)
 	}
-	readMatch(t, said, regexp.MustCompile(`no process of task .* listens on port \d+ .*somebody else`))
+	readMatch(t, said, regexp.MustCompile(`no process of task .* is listening on port \d+ .*a process outside the task is using the port`))
 }
 
 // readMatch reads from a stream until the text read so far matches pattern.

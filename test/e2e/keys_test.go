@@ -12,12 +12,15 @@ import (
 	"llmos/test/rig"
 )
 
+// noDelay ends the output of a dry run if all servers and agents are reachable.
+const noDelay = "no server or agent would delay the rotation\ndry run: no changes were applied"
+
 // rotated waits until no key rotation is in progress.
 func rotated(t *testing.T, c *rig.Cluster) {
 	t.Helper()
 	ended := func() bool {
 		s := llmos(t, c, "keys")
-		return s.code == 0 && !strings.Contains(s.out, "being rotated")
+		return s.code == 0 && !strings.Contains(s.out, "rotating the ")
 	}
 	for range 2 { // wait twice as long, because members restart during the rotation
 		if eventually(ended) {
@@ -42,7 +45,7 @@ func gossipKey(t *testing.T, p *rig.Process) string {
 func TestGossipKeyRotationSurvivesOutages(t *testing.T) {
 	_, c := start(t, 3, 2, "1xH100-80GB")
 	old := gossipKey(t, c.Servers[0])
-	if plan := did(t, c, "keys", "rotate", "gossip", "--dry-run"); !strings.Contains(plan, "nobody is missing; nothing was changed") || strings.Contains(did(t, c, "keys"), "being rotated") {
+	if plan := did(t, c, "keys", "rotate", "gossip", "--dry-run"); !strings.Contains(plan, noDelay) || strings.Contains(did(t, c, "keys"), "rotating the ") {
 		t.Errorf("a dry run said %q", plan)
 	}
 	refuses(t, c, `unknown cluster key "raft"`, "keys", "rotate", "raft")
@@ -52,7 +55,7 @@ func TestGossipKeyRotationSurvivesOutages(t *testing.T) {
 	killed.Kill()
 	waitFor(t, "a rotation to begin", func() bool { return llmos(t, c, "keys", "rotate", "gossip").code == 0 })
 	waitFor(t, "the killed server to be waited for", func() bool {
-		return strings.Contains(llmos(t, c, "keys").out, "at "+killed.Addr+": it does not answer")
+		return strings.Contains(llmos(t, c, "keys").out, "at "+killed.Addr+": the server is unreachable")
 	})
 	refuses(t, c, "the gossip key is already being rotated", "keys", "rotate", "gossip")
 	if err := killed.Start(); err != nil {
@@ -140,7 +143,7 @@ func TestCARotationKeepsClusterAvailable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if plan := did(t, c, "keys", "rotate", "ca", "--dry-run"); !strings.Contains(plan, "nobody is missing; nothing was changed") {
+	if plan := did(t, c, "keys", "rotate", "ca", "--dry-run"); !strings.Contains(plan, noDelay) {
 		t.Errorf("a dry run said %q", plan)
 	}
 	answers := asking(t, c)

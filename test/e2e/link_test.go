@@ -23,7 +23,7 @@ func TestConsoleLinkLogsInViewerOnce(t *testing.T) {
 	}
 	link, _, _ := strings.Cut(said, "\n")
 	home, code, found := strings.Cut(link, "/#")
-	if !found || !strings.HasPrefix(home, "https://127.0.0.1:") || !strings.Contains(said, "leads to this machine alone") {
+	if !found || !strings.HasPrefix(home, "https://127.0.0.1:") || !strings.Contains(said, "works only on this machine") {
 		t.Fatalf("the link is %s", said)
 	}
 	ca, err := os.ReadFile(filepath.Join(c.ClientDir(), "tls", "ca.crt"))
@@ -61,12 +61,12 @@ func TestConsoleLinkLogsInViewerOnce(t *testing.T) {
 			}
 		}
 	}
-	want(401, "does not say who you are")(ask("GET", home+"/api/v1/jobs", ""))
+	want(401, "the request has no credentials")(ask("GET", home+"/api/v1/jobs", ""))
 	status, text, resp := ask("POST", home+"/session", `{"code":"`+code+`"}`)
 	if status != 204 || len(resp.Cookies()) != 1 {
 		t.Fatalf("%d %s", status, text)
 	}
-	want(403, "this link was used already")(ask("POST", home+"/session", `{"code":"`+code+`"}`))
+	want(403, "this login link has expired or was already used")(ask("POST", home+"/session", `{"code":"`+code+`"}`))
 	cookie = resp.Cookies()[0].Name + "=" + resp.Cookies()[0].Value
 	for _, s := range c.Servers { // every server accepts a session that another server created
 		home = "https://" + s.Addr
@@ -83,7 +83,7 @@ func TestConsoleLinkLogsInViewerOnce(t *testing.T) {
 	if status, text, _ := ask("GET", home+"/api/v1/jobs", ""); status != 401 && status != 403 || !strings.Contains(text, "access") {
 		t.Errorf("a guest who was shut out gets %d %s", status, text)
 	}
-	if said, err := c.Run(ctx, "console", "link", "--for", "alice"); err == nil || !strings.Contains(err.Error(), "nobody is called alice yet") {
+	if said, err := c.Run(ctx, "console", "link", "--for", "alice"); err == nil || !strings.Contains(err.Error(), "user alice does not exist yet") {
 		t.Errorf("somebody new without a role is let in: %s %v", said, err)
 	}
 	if again, err := c.Run(ctx, "console", "link"); err != nil || !strings.Contains(again, "/#") {

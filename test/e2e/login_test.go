@@ -18,7 +18,7 @@ import (
 	"llmos/transport"
 )
 
-var asksForCode = regexp.MustCompile(`open (\S+) in any browser and type the code`)
+var asksForCode = regexp.MustCompile(`open (\S+) in any browser and enter this code`)
 
 // browse runs llmos login and acts as the user, who opens the printed URL and enters the device
 // code.
@@ -74,10 +74,10 @@ func provided(t *testing.T, c *rig.Cluster) *sso.Provider {
 	did(t, c, "queue", "apply", queues)
 	me, _, _ := strings.Cut(strings.Split(did(t, c, "user", "ls"), "\n")[1], " ")
 	did(t, c, "user", "role", me, "--name", "ann")
-	if dry := llmos(t, c, "access", "apply", file, "--dry-run"); !strings.Contains(dry.err, `careful: nobody of group "vision" has logged in yet`) {
+	if dry := llmos(t, c, "access", "apply", file, "--dry-run"); !strings.Contains(dry.err, `warning: no member of group "vision" has logged in yet`) {
 		t.Errorf("a dry run says nothing of a group that nobody has seen: %s%s", dry.out, dry.err)
 	}
-	if out := did(t, c, "access", "apply", file); !strings.Contains(out, "people log in through "+p.URL) {
+	if out := did(t, c, "access", "apply", file); !strings.Contains(out, "users log in through "+p.URL) {
 		t.Errorf("the policy was applied with %q", out)
 	}
 	return p
@@ -86,7 +86,7 @@ func provided(t *testing.T, c *rig.Cluster) *sso.Provider {
 // entrance returns the login address that llmos status prints.
 func entrance(t *testing.T, c *rig.Cluster) string {
 	t.Helper()
-	_, address, found := strings.Cut(did(t, c, "status"), "people enter by llmos login ")
+	_, address, found := strings.Cut(did(t, c, "status"), "to log in with single sign-on, run: llmos login ")
 	if !found {
 		t.Fatal("the status does not say how people enter")
 	}
@@ -113,7 +113,7 @@ func TestOIDCLoginGrantsRolesFromGroups(t *testing.T) {
 	p := provided(t, c)
 	p.Set(sso.Behavior{UserInfo: map[string]any{"groups": []string{"vision"}}}) // the ID token has no groups
 	carol := filepath.Join(t.TempDir(), "carol")
-	if s := browse(t, c, address, "--client-dir", carol); s.code != 0 || !strings.Contains(s.out, "you are carol in cluster ") || !strings.Contains(s.out, ": member in vision\n") {
+	if s := browse(t, c, address, "--client-dir", carol); s.code != 0 || !strings.Contains(s.out, "logged in as carol to cluster ") || !strings.Contains(s.out, "; roles: member in vision\n") {
 		t.Fatalf("logged in: %s%s", s.out, s.err)
 	}
 	did(t, c, "run", "--queue", "vision", "--client-dir", carol, "--", "true")
@@ -125,11 +125,11 @@ func TestOIDCLoginGrantsRolesFromGroups(t *testing.T) {
 
 	// A second login maps to the same user, with the roles from the provider's current groups.
 	p.Set(sso.Behavior{Claims: map[string]any{"preferred_username": "caroline\x1b[31m"}})
-	if s := browse(t, c, "--client-dir", carol); s.code != 0 || !strings.Contains(s.out, "you are carol in cluster ") || !strings.Contains(s.out, ": without a role\n") {
+	if s := browse(t, c, "--client-dir", carol); s.code != 0 || !strings.Contains(s.out, "logged in as carol to cluster ") || !strings.Contains(s.out, "; roles: none\n") {
 		t.Fatalf("logged in again: %s%s", s.out, s.err)
 	}
-	refuses(t, c, "carol may not submit jobs", "run", "--queue", "vision", "--client-dir", carol, "--", "true")
-	refuses(t, c, "holds credentials by a token, which last", "login", address)
+	refuses(t, c, "carol is not allowed to submit jobs", "run", "--queue", "vision", "--client-dir", carol, "--", "true")
+	refuses(t, c, "contains long-lived credentials from a token", "login", address)
 
 	did(t, c, "user", "revoke", "carol")
 	refuses(t, c, "the access of carol was revoked", "ps", "--client-dir", carol)
@@ -175,10 +175,10 @@ func TestOIDCLoginFailureReportsCause(t *testing.T) {
 		want   string
 	}{
 		{sso.Behavior{Claims: map[string]any{"aud": "wiki"}}, "llmos: the ID token was issued for wiki, but this cluster's client ID is llmos"},
-		{sso.Behavior{Forged: true}, "llmos: the identity provider at " + p.URL + " has not signed the ID token"},
+		{sso.Behavior{Forged: true}, "llmos: the ID token has no valid signature from the identity provider at " + p.URL},
 		{sso.Behavior{Expired: true}, "llmos: the ID token expired 1h0m"},
 		{sso.Behavior{ClockSkew: time.Hour}, "llmos: the identity provider's clock is 1h0m0s ahead of this server's"},
-		{sso.Behavior{Denied: true}, "llmos: the login was denied on the identity provider's page\nhint: llmos login asks again"},
+		{sso.Behavior{Denied: true}, "llmos: the login was denied on the identity provider's page\nhint: to try again, run: llmos login"},
 	} {
 		p.Set(r.answer)
 		if s := browse(t, c, address, "--client-dir", folder); s.code == 0 || !strings.Contains(s.err, r.want) {
@@ -186,12 +186,12 @@ func TestOIDCLoginFailureReportsCause(t *testing.T) {
 		}
 	}
 	other := address[:len(address)-4] + "aaaa"
-	if s := browse(t, c, other, "--client-dir", folder); s.code != 4 || !strings.Contains(s.err, "does not have the fingerprint that you gave") {
+	if s := browse(t, c, other, "--client-dir", folder); s.code != 4 || !strings.Contains(s.err, "does not match the fingerprint in the address") {
 		t.Errorf("another cluster: exit %d, %s", s.code, s.err)
 	}
-	refuses(t, c, "is not the fingerprint of a cluster", "login", "127.0.0.1:1#short", "--client-dir", folder)
+	refuses(t, c, "invalid cluster fingerprint", "login", "127.0.0.1:1#short", "--client-dir", folder)
 	p.Close()
-	if s := browse(t, c, address, "--client-dir", folder); s.code != 5 || !strings.Contains(s.err, "llmos: the identity provider at "+p.URL+" cannot be asked") {
+	if s := browse(t, c, address, "--client-dir", folder); s.code != 5 || !strings.Contains(s.err, "llmos: cannot reach the identity provider at "+p.URL) {
 		t.Errorf("without the provider: exit %d, %s", s.code, s.err)
 	}
 	if _, err := os.Stat(folder); err == nil {

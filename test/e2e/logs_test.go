@@ -172,7 +172,7 @@ func TestLogsSurviveHostLoss(t *testing.T) {
 	if got, want := f.counted(t, 2), written(c, job, 2); got != want {
 		t.Errorf("of the %d lines of attempt 2 %d are read", want, got)
 	}
-	if said := f.errs.String(); !strings.Contains(said, "attempt 1 lost a node") || !strings.Contains(said, "was read from a copy") {
+	if said := f.errs.String(); !strings.Contains(said, "attempt 1 lost a node") || !strings.Contains(said, "was read from a replica") {
 		t.Errorf("it said %q", said)
 	}
 	s := llmos(t, c, "logs", "--attempt", "1", "--tail", "2", job)

@@ -120,7 +120,7 @@ save 10; `
 		onDisk             bool
 	}{
 		{"half", `mkdir ckpt/checkpoint-20; echo x > ckpt/checkpoint-20/training_args.bin; kill -9 $$`,
-			"checkpoint checkpoint-20 of rank 0 was rejected: it is not whole: the file trainer_state.json, which Trainer writes last, is missing", 1, 1, 16, false},
+			"checkpoint checkpoint-20 of rank 0 was rejected: the checkpoint is incomplete: the file trainer_state.json, which Trainer writes last, is missing", 1, 1, 16, false},
 		{"apart", `if [ $RANK = 1 ]; then touch "$END"; exec sleep 600; fi; until [ -e "$END" ]; do sleep 0.05; done; save 20; exit 1`,
 			"skipped the incomplete checkpoint at step 20: rank 0 has saved it, but rank 1 has not; the newest complete step is 10", 2, 1, 16, false},
 		{"full", `head -c 200M /dev/zero > ckpt/.big`,

@@ -27,7 +27,7 @@ func TestQueueNetworkNoneIsolatesTasks(t *testing.T) {
 	if !cgroup.DetectHierarchies().CanRestrictEgress(cgroup.RootName) {
 		must(t, c, "run", "--queue", "closed/inner", "--name", "waits", "--", "true")
 		waitFor(t, "the reason", func() bool {
-			return strings.Contains(llmos(t, c, "why", "waits").out, "the agent can enforce the network policy of queue closed gives them")
+			return strings.Contains(llmos(t, c, "why", "waits").out, "the agent can enforce the network policy of queue closed (the agent must run as root")
 		})
 		return
 	}

@@ -64,7 +64,7 @@ func TestDisasterRecoveryKeepsTasksRunning(t *testing.T) {
 	ctx, c := start(t, 3, 2, "2xH100-80GB")
 	did(t, c, "run", "--name", "gang", "--tasks", "2", "--gpus", "1", "--", "sleep", "1000")
 	did(t, c, "serve", "--name", "echo", "--replicas", "1", "--env", "WORD=one", "--cpu", "100m", "--workdir", "/", "--", "python3", "-c", echo)
-	waitFor(t, "1 of 1 replica answer", func() bool { return strings.Contains(llmos(t, c, "why", "-v", "echo").out, "1 of 1 replica answer") })
+	waitFor(t, "1 of 1 replica ready", func() bool { return strings.Contains(llmos(t, c, "why", "-v", "echo").out, "1 of 1 replica ready") })
 	waitFor(t, "the gang to run", func() bool { return strings.Contains(llmos(t, c, "ps").out, "gang-1") && len(c.TaskProcesses()) >= 3 })
 	tasks := c.TaskProcesses()
 
@@ -82,12 +82,12 @@ func majorityLost(t *testing.T, c *rig.Cluster) {
 	if err := os.RemoveAll(c.Servers[2].DataDir); err != nil {
 		t.Fatal(err)
 	}
-	refuses(t, c, "another llmos is running", "server", "recover", "--data-dir", left.DataDir)
+	refuses(t, c, "another llmos process is using", "server", "recover", "--data-dir", left.DataDir)
 	left.Kill()
 	c.Servers = c.Servers[:1]
 	began := time.Now()
 	position, _, _ := strings.Cut(did(t, c, "server", "recover", "--look", "--data-dir", left.DataDir), "\n")
-	refuses(t, c, "another one is ahead at 999/1", "server", "recover", "--data-dir", left.DataDir, "--seen", "999/1")
+	refuses(t, c, "another server is ahead at position 999/1", "server", "recover", "--data-dir", left.DataDir, "--seen", "999/1")
 	did(t, c, "server", "recover", "--data-dir", left.DataDir, "--seen", position)
 	if err := left.Start(); err != nil {
 		t.Fatal(err)
@@ -137,9 +137,9 @@ func allLost(ctx context.Context, t *testing.T, c *rig.Cluster) {
 	file, end := filepath.Join(dir, "cluster.backup"), filepath.Join(dir, "end")
 	until(t, c, "ended-since", end)
 	did(t, c, "backup", file)
-	refuses(t, c, "exists already", "backup", file)
+	refuses(t, c, "already exists", "backup", file)
 	t.Setenv("LLMOS_RECOVERY_KEY", strings.TrimSpace(did(t, c, "backup", "key")))
-	refuses(t, c, "still runs", "server", "restore", file, "--data-dir", filepath.Join(dir, "second"))
+	refuses(t, c, "is still running", "server", "restore", file, "--data-dir", filepath.Join(dir, "second"))
 	if err := os.WriteFile(end, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -159,9 +159,9 @@ func allLost(ctx context.Context, t *testing.T, c *rig.Cluster) {
 		t.Helper()
 		waitFor(t, found, func() bool { return strings.Contains(did(t, c, "resume", "--look"), found) })
 	}
-	sees("gang-1  runs\n")
+	sees("gang-1  is running\n")
 	sees("is no longer running and will restart")
-	sees("is not in the backup, and runs on")
+	sees("is not in the backup but is still running on")
 	did(t, c, "stop", "ended-since")
 	did(t, c, "resume")
 	runsNext(t, c, "after-restore")
@@ -174,7 +174,7 @@ func allLost(ctx context.Context, t *testing.T, c *rig.Cluster) {
 	did(t, c, "run", "--name", "two", "--tasks", "2", "--gpus", "1", "--", "true")
 	waitFor(t, "the second job to wait", func() bool {
 		why := llmos(t, c, "why", "two").out
-		return why != "" && !strings.Contains(why, "about to look") && shown(t, c, "two", "pending")
+		return why != "" && !strings.Contains(why, "waiting for the next scheduling pass") && shown(t, c, "two", "pending")
 	})
 	did(t, c, "stop", "--stray")
 	did(t, c, "wait", "two")

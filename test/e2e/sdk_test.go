@@ -69,7 +69,7 @@ func TestSDKJobResumesAfterRankFailure(t *testing.T) {
 		t.Fatal(err)
 	}
 	out, err := submits(ctx, t, c, python, submitter, rank, source, filepath.Join(t.TempDir(), "following"))
-	want := fmt.Sprintf("True succeeded 2 2 True\nFalse 7 rank 0: exit 7\n2 --framework: unknown framework %q; did you mean pytorch?\n", "torch")
+	want := fmt.Sprintf("True succeeded 2 2 True\nFalse 7 rank 0 exited with code 7\n2 --framework: unknown framework %q; did you mean pytorch?\n", "torch")
 	if err != nil || out != want {
 		logs, _ := c.Command(ctx, "why", "-v", "sdk").CombinedOutput()
 		t.Fatalf("%v: got\n%s\nwant\n%s\n%s", err, strings.TrimSpace(out), want, logs)

@@ -24,7 +24,7 @@ func TestSecretsAreVisibleOnlyToTasks(t *testing.T) {
 	slow(t)
 	ctx, c := start(t, 3, 1, "none")
 	keep(t, c)
-	refuses(t, c, "queue default has no secret other", "run", "--secret", "OTHER=other", "--", "true")
+	refuses(t, c, "queue default and its parent queues have no secret other", "run", "--secret", "OTHER=other", "--", "true")
 
 	dir := t.TempDir()
 	runs, end, backup := filepath.Join(dir, "runs"), filepath.Join(dir, "end"), filepath.Join(dir, "cluster.backup")

@@ -19,15 +19,15 @@ func TestFailedGPUSelfTestDrainsNode(t *testing.T) {
 		free = node.Devices[1].Id
 	}
 	b.write(threeGPUs + "tests: [{device: " + free + ", wrong: it computes 2 x 2 = 5}]\n")
-	why := "takes no new work: it has failed a test, until llmos repair (device " + free + ": it computes 2 x 2 = 5)"
+	why := "not accepting new tasks: failed a hardware test and accepts no new tasks until you run llmos repair (device " + free + ": it computes 2 x 2 = 5)"
 	out, err := b.c.Command(b.ctx, "test", node.Name).CombinedOutput()
-	if err == nil || !strings.Contains(string(out), why) || !strings.Contains(string(out), " holds it\n") {
+	if err == nil || !strings.Contains(string(out), why) || !strings.Contains(string(out), "in use by task "+busy) {
 		t.Fatalf("%v\n%s", err, out)
 	}
 	b.seeNode("unfit", func(n *pb.NodeView) bool { return n.Node.Unfit != "" })
 	b.says(why, "nodes")
 	next := b.submit(b.job("next", 1, 1))
-	b.says("forgotten: device "+free, "repair", node.Name)
+	b.says("cleared: device "+free, "repair", node.Name)
 	b.seeRunning(next)
 	untouched(t, b.view(busy))
 }

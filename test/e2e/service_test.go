@@ -176,8 +176,8 @@ func TestServiceRolloutDropsNoRequests(t *testing.T) {
 	}
 
 	killed := killReplica(t, c)
-	why("replica " + killed + " ended")
-	why("2 of 2 replicas answer")
+	why("replica " + killed + " exited")
+	why("2 of 2 replicas ready")
 	sees("one")
 
 	if s := serve("two"); s.code != 0 {
@@ -186,17 +186,17 @@ func TestServiceRolloutDropsNoRequests(t *testing.T) {
 	sees("one", "two")
 
 	serve("broken")
-	why("revision 3 was taken back")
-	why("2 of 2 replicas answer")
+	why("revision 3 was rolled back")
+	why("2 of 2 replicas ready")
 	sees("two")
 
 	if s := llmos(t, c, "scale", "echo", "3"); s.code != 0 {
 		t.Fatal(s.out, s.err)
 	}
-	why("3 of 3 replicas answer")
+	why("3 of 3 replicas ready")
 	if s := llmos(t, c, "scale", "echo", "1"); s.code != 0 {
 		t.Fatal(s.out, s.err)
 	}
-	why("1 of 1 replica answer")
+	why("1 of 1 replica ready")
 	sees("two")
 }

@@ -18,7 +18,7 @@ func (d *desk) spare(name string, n int) string {
 	waitFor(d.t, id+" to stand by", func() bool {
 		log := llmos(d.t, d.c, "logs", id)
 		found = said.FindStringSubmatch(log.out)
-		return found != nil && strings.Contains(log.err, "waits to take the place")
+		return found != nil && strings.Contains(log.err, "is waiting to replace a failed rank")
 	})
 	return found[1]
 }

@@ -30,7 +30,7 @@ func TestJobUsesSubmittersVirtualEnv(t *testing.T) {
 			t.Errorf("llmos run %v: %+v", args, s)
 		}
 	}
-	if s := call(t, shell, d.c.LLMOS(), "plan", file); !strings.Contains(s.out, "the virtual environment "+venv+", active here, goes along") {
+	if s := call(t, shell, d.c.LLMOS(), "plan", file); !strings.Contains(s.out, "the tasks use your active virtual environment "+venv) {
 		t.Errorf("the plan does not say what goes along: %+v", s)
 	}
 	if err := os.RemoveAll(venv); err != nil {
@@ -40,7 +40,7 @@ func TestJobUsesSubmittersVirtualEnv(t *testing.T) {
 		return // the remaining checks need a system Python
 	}
 	if s := call(t, shell, d.c.LLMOS(), "run", "--follow", "--", "python3", "-c", "print('another')"); s.code != 127 || strings.Contains(s.out, "another") ||
-		!strings.Contains(s.err, "VIRTUAL_ENV: the environment "+venv+" does not exist on node") {
+		!strings.Contains(s.err, "VIRTUAL_ENV: the Python environment "+venv+" does not exist on node") {
 		t.Errorf("without its folder: %+v", s)
 	}
 	if s := call(t, shell, d.c.LLMOS(), "run", "--follow", "--no-environment", "--", "python3", "-c", "print('another')"); s.code != 0 || !strings.Contains(s.out, "another") {

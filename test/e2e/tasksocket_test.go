@@ -75,14 +75,14 @@ func TestTaskAPISocketServesOnlyOwnTask(t *testing.T) {
 	if said := refusal(d.curl(plain, ownSocket, "/v1/jobs", "--data-binary", step)); said != "the tasks of plain-1 are not allowed to submit jobs" {
 		t.Errorf("without the right: %q", said)
 	}
-	if said := refusal(d.curl(rank, ownSocket, "/v1/jobs", "--data-binary", step+"queue: elsewhere\n")); !strings.Contains(said, "and not to elsewhere") {
+	if said := refusal(d.curl(rank, ownSocket, "/v1/jobs", "--data-binary", step+"queue: elsewhere\n")); !strings.Contains(said, "not to elsewhere") {
 		t.Errorf("to another queue: %q", said)
 	}
-	if said := refusal(d.curl(rank, ownSocket, "/v1/jobs/"+plain)); said != `line-1 has submitted no job "plain-1"` {
+	if said := refusal(d.curl(rank, ownSocket, "/v1/jobs/"+plain)); said != `job line-1 did not submit a job with ID "plain-1"` {
 		t.Errorf("about another job: %q", said)
 	}
 	of := d.ask(line+".0", "LLMOS_API")
-	if said := refusal(d.curl(plain, of, "/v1/task")); !strings.HasPrefix(said, "this is the socket of task line-1.e1.r0,") {
+	if said := refusal(d.curl(plain, of, "/v1/task")); !strings.HasPrefix(said, "this socket belongs to task line-1.e1.r0,") {
 		t.Errorf("another task's socket: %q", said)
 	}
 

@@ -65,7 +65,7 @@ func TestUserGuideRolesLimitPermissions(t *testing.T) {
 ! LLMOS_CLIENT_DIR=laptop llmos run --queue vision/detection --user root -- true
 ! LLMOS_TOKEN="$(cat ci.token)" LLMOS_SERVER="$SERVER" llmos user revoke bob
 `)
-	for _, want := range []string{"dave is not allowed to submit jobs: this requires the role member in queue language", "dave may not handle nodes", "may not run as \"root\": choosing a Unix account requires the cluster operator role", "ci may not administer the cluster"} {
+	for _, want := range []string{"dave is not allowed to submit jobs: this requires the role member in queue language", "dave is not allowed to manage nodes", "is not allowed to run as \"root\": choosing a Unix account requires the cluster operator role", "ci is not allowed to administer the cluster"} {
 		if !strings.Contains(refused, want) {
 			t.Errorf("nobody said %q", want)
 		}
@@ -84,7 +84,7 @@ llmos user add frank --role admin --as-server "` + "$(dirname \"$(find \"$HOME\"
 LLMOS_CLIENT_DIR=frank llmos login "$(cat frank.token)" --server "$SERVER"
 LLMOS_CLIENT_DIR=frank llmos access show
 `)
-	for _, want := range []string{"ci is shut out", "this change would remove your own admin role", "- frank\n", "role: operator"} {
+	for _, want := range []string{"revoked all access for ci", "this change would remove your own admin role", "- frank\n", "role: operator"} {
 		if !strings.Contains(strings.ReplaceAll(out, "to: [frank]", "- frank\n"), want) {
 			t.Errorf("nobody said %q", want)
 		}

@@ -121,7 +121,7 @@ func TestTerminalSessionSurvivesDisconnect(t *testing.T) {
 	first.until("got one")
 	w.cut()
 	first.write("two\n") // typed while disconnected
-	first.until("there is no connection")
+	first.until("connection lost, reconnecting")
 	lay(t, w.l.Addr().String(), d.c.ServerAddrs())
 	first.until("got two")
 	first.write("three\n")
@@ -131,7 +131,7 @@ func TestTerminalSessionSurvivesDisconnect(t *testing.T) {
 	}
 	second := d.open("attach", id)
 	second.until("got three") // the earlier output is replayed
-	first.until("another program has taken this terminal")
+	first.until("another client has taken over this terminal session")
 	second.write("end\n")
 	second.until("got end")
 	_, _ = io.Copy(io.Discard, second.tty)
@@ -156,7 +156,7 @@ func TestSignalReachesHandlerBehindShell(t *testing.T) {
 	}
 	says("0", "up", 1)
 	says("1", "up", 1)
-	if sent := llmos(t, d.c, "signal", id+".1", "USR1"); sent.code != 0 || sent.out != id+" got SIGUSR1: 1 of its processes, in 1 of 1 ranks that run\n" {
+	if sent := llmos(t, d.c, "signal", id+".1", "USR1"); sent.code != 0 || sent.out != id+": sent SIGUSR1 to 1 process in 1 of 1 running rank\n" {
 		t.Errorf("%+v", sent)
 	}
 	says("1", "saved", 1)
@@ -166,10 +166,10 @@ func TestSignalReachesHandlerBehindShell(t *testing.T) {
 	says("1", "saved", 2)
 	says("0", "saved", 1)
 	refused(t, llmos(t, d.c, "signal", id, "SIGUSR2"), "no process of the task handles SIGUSR2", "--force")
-	refused(t, llmos(t, d.c, "signal", id, "USR9"), `there is no signal "USR9"`)
+	refused(t, llmos(t, d.c, "signal", id, "USR9"), `unknown signal "USR9"`)
 	d.end("saving")
 	d.seeDone(id)
-	refused(t, llmos(t, d.c, "signal", id, "USR1"), "does not run")
+	refused(t, llmos(t, d.c, "signal", id, "USR1"), "has no running task")
 }
 
 // TestForwardSurvivesLoadAndDisconnect checks that llmos forward serves 100 concurrent connections,
@@ -186,7 +186,7 @@ func TestForwardSurvivesLoadAndDisconnect(t *testing.T) {
 	d.seeRunning(id)
 	w := lay(t, "127.0.0.1:0", d.c.ServerAddrs())
 	f := d.open("forward", id, "0:"+d.ask(id, "LLMOS_PORT_HTTP"), "--server", w.l.Addr().String())
-	f.until(" goes to port ")
+	f.until(" to port ")
 	address := regexp.MustCompile(`http://([0-9.:]+)`).FindStringSubmatch(f.seen)[1]
 	waitFor(t, "the task to listen", func() bool { return answers(address, 1) })
 	if !answers(address, 100) {
@@ -194,14 +194,14 @@ func TestForwardSurvivesLoadAndDisconnect(t *testing.T) {
 	}
 	w.cut()
 	go answers(address, 1) // a request arrives during the outage
-	f.until("there is no connection to the cluster")
+	f.until("lost the connection to the cluster")
 	lay(t, w.l.Addr().String(), d.c.ServerAddrs())
 	f.until("reconnected to the cluster")
 	if !answers(address, 1) {
 		t.Error("a connection after the cut was not answered")
 	}
 	llmos(t, d.c, "stop", id)
-	f.until(id + " has ended")
+	f.until(id + " has finished")
 	_, _ = io.Copy(io.Discard, f.tty)
 	if _ = f.cmd.Wait(); f.cmd.ProcessState.ExitCode() != 1 {
 		t.Errorf("it ended with %v", f.cmd.ProcessState)
@@ -247,8 +247,10 @@ func TestSSHAndSCPReachTask(t *testing.T) {
 	host := id + ".0.llmos"
 	cmd := exec.CommandContext(d.ctx, "ssh", "-F", config, host, `cat; echo "rank $RANK" >&2; exit 5`)
 	cmd.Stdin = strings.NewReader("typed")
-	if said, _ := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != 5 || string(said) != "typedrank 0\n" {
-		t.Errorf("%v: %s", cmd.ProcessState, said)
+	var stderr strings.Builder // SSH does not preserve the order between the two streams
+	cmd.Stderr = &stderr
+	if out, _ := cmd.Output(); cmd.ProcessState.ExitCode() != 5 || string(out) != "typed" || stderr.String() != "rank 0\n" {
+		t.Errorf("%v: stdout %q, stderr %q", cmd.ProcessState, out, stderr.String())
 	}
 	cmd = exec.CommandContext(d.ctx, "ssh", "-F", config, host, `set -o pipefail; [[ $# = 0 ]] && echo rank{0,1} 'a  "b"'`)
 	if out, err := cmd.CombinedOutput(); err != nil || string(out) != "rank0 rank1 a  \"b\"\n" {

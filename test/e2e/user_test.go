@@ -20,7 +20,7 @@ func TestQueueRunAsRestrictsTaskUsers(t *testing.T) {
 	}
 	must(t, c, "queue", "apply", file)
 	if s := llmos(t, c, "run", "--queue", "vision", "--user", "root", "--", "id", "-u"); s.code != 4 ||
-		!strings.Contains(s.err, `--user: the job is not allowed to run as "root": run_as of queue vision does not include that account`) || !strings.Contains(s.err, "leave it out, or take nobody") {
+		!strings.Contains(s.err, `--user: the job is not allowed to run as "root": the run_as list of queue vision does not include that account`) || !strings.Contains(s.err, "omit the user field, or use nobody") {
 		t.Errorf("as root: %d %s", s.code, s.err)
 	}
 	if out := must(t, c, "run", "--queue", "vision", "--user", "nobody", "--workdir", "/", "--follow", "--", "id", "-un"); !strings.Contains(out, "nobody") {
@@ -28,6 +28,6 @@ func TestQueueRunAsRestrictsTaskUsers(t *testing.T) {
 	}
 	must(t, c, "run", "--queue", "vision", "--name", "waits", "--", "id", "-u") // the agent runs as root and has no default task user
 	waitFor(t, "the reason", func() bool {
-		return strings.Contains(llmos(t, c, "why", "waits").out, "the default task user is not root (running as root is not allowed: run_as of queue vision does not include that account")
+		return strings.Contains(llmos(t, c, "why", "waits").out, "the default task user is not root (running as root is not allowed: the run_as list of queue vision does not include that account")
 	})
 }

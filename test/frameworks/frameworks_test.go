@@ -96,7 +96,7 @@ func (e example) spec(t *testing.T) *pb.JobSpec {
 }
 
 var (
-	beginning = regexp.MustCompile(`(?m)^\[(\d+)\] rank (\d+) of (\d+), attempt (\d+): .* begins at step (\d+)$`)
+	beginning = regexp.MustCompile(`(?m)^\[(\d+)\] rank (\d+) of (\d+), attempt (\d+): .* starting at step (\d+)$`)
 	reported  = regexp.MustCompile(`(?m)^\[0\] @llmos step=1 steps=\d+ loss=([0-9.]+)$`)
 	ending    = regexp.MustCompile(`(?m)^\[\d+\] held-out loss ([0-9.]+) after (\d+) steps`)
 )

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -126,8 +127,8 @@ func (s *story) play() {
 	s.untilSafe(1)
 	s.killProgram(s.view().GetTasks()[killRank].GetId())
 	s.until("second attempt", func(v *pb.JobView) bool { return v.GetJob().GetEpoch() == 2 && step(v) > 0 })
-	if want := fmt.Sprintf("rank %d: ", killRank); !strings.Contains(s.causes(), want) {
-		s.t.Errorf("the cause of the first end does not begin with %q: %s", want, s.causes())
+	if want := fmt.Sprintf("rank %d (exited with code|was killed by signal) ", killRank); !regexp.MustCompile(want).MatchString(s.causes()) {
+		s.t.Errorf("the cause of the first end does not match %q: %s", want, s.causes())
 	}
 	s.first = s.said(1) // read the log now, before one of its hosts is lost
 	s.note()

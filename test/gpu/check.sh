@@ -180,7 +180,7 @@ watchdog() {
   local id
   id=$(hold greedy 6000000000 120 --gpus 1 --gpu-share 0.25 --gpu-memory 2Gi)
   verdict "a job beyond its part of a GPU is ended" soon 60 is "$id" FAILED
-  reason() { "$llmos" why "$id" | grep -q 'were granted'; }
+  reason() { "$llmos" why "$id" | grep -q 'but only .* was allocated'; }
   verdict "and the reason says so" reason
 }
 

@@ -33,7 +33,7 @@ var failures = []failure{
 		func(s *testbed, _ *pb.Task, _ *rig.Process) error { return s.net.Heal() }, "lost a node", "this rank is suspended"},
 	{"rank stopped", 30 * time.Second,
 		func(_ *testbed, t *pb.Task, h *rig.Process) error { return h.SignalTask(t.Id, syscall.SIGSTOP) },
-		func(*testbed, *pb.Task, *rig.Process) error { return nil }, "is stopped by a signal", "stacks of its processes"},
+		func(*testbed, *pb.Task, *rig.Process) error { return nil }, "is stopped by a signal", "stack traces of this task's processes"},
 }
 
 // runFailures injects each failure into a gang and prints how long training stalled.

@@ -192,7 +192,7 @@ func TestCertificateCannotActInAnotherRole(t *testing.T) {
 	denied("a person asks an agent for logs", err)
 	_, err = pb.NewClusterServiceClient(dial(t, c.Servers[0].Addr, agent, pb.MemberRole_MEMBER_ROLE_SERVER)).CreateJoinToken(c.ctx, &pb.CreateJoinTokenRequest{Role: pb.MemberRole_MEMBER_ROLE_SERVER})
 	denied("an agent makes a token for a server", err)
-	refused(t, "may not admit people")(c.as(c.member, "token", "create", "--role", "server"))
+	refused(t, "is not allowed to add users")(c.as(c.member, "token", "create", "--role", "server"))
 }
 
 func load(t *testing.T, dir string) *transport.Credentials {
@@ -292,7 +292,7 @@ func TestTaskCannotReadCAPrivateKey(t *testing.T) {
 			t.Errorf("its results hold the key: %s %s", found, out)
 		}
 	}
-	refused(t, `may not run as "root"`)(c.as(c.member, "run", "--queue", "vision", "--user", "root", "--", "cat", key))
+	refused(t, `is not allowed to run as "root"`)(c.as(c.member, "run", "--queue", "vision", "--user", "root", "--", "cat", key))
 	refused(t, "")(c.as(c.member, "plan", "--queue", "vision", "--mount", filepath.Dir(key)+":/data", "--", "cat", "/data/ca.key"))
 }
 

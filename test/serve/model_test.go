@@ -50,7 +50,7 @@ func TestRealModelAnswersOpenAIClients(t *testing.T) {
 		t.Errorf("texts that mean the same are %.2f alike, others %.2f", byPython.Alike, byPython.Unlike)
 	}
 	for _, told := range []string{byPython.Unknown, byNode.Unknown} {
-		if !strings.Contains(told, "there are: smollm2") {
+		if !strings.Contains(told, "available models: smollm2") {
 			t.Errorf("who asks for an unknown model is told %q, want the names of those that there are", told)
 		}
 	}

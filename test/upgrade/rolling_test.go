@@ -193,14 +193,14 @@ func (r *rolling) finish() {
 	away := r.c.Servers[rand.IntN(len(r.c.Servers))]
 	away.Stop(patience)
 	if r.base.needsRaise() {
-		untilSays(r.t, r.c, "does not answer", "upgrade")
-		r.refusedFinish("does not answer")
+		untilSays(r.t, r.c, "is unreachable", "upgrade")
+		r.refusedFinish("is unreachable")
 	}
 	r.start(away)
 	if r.base.needsRaise() {
-		untilSays(r.t, r.c, "every server is ready for", "upgrade")
+		untilSays(r.t, r.c, "all servers support version", "upgrade")
 		must(r.t, r.c, "upgrade", "hold")
-		untilSays(r.t, r.c, "held", "upgrade")
+		untilSays(r.t, r.c, "the upgrade is on hold", "upgrade")
 	}
 	must(r.t, r.c, "upgrade", "finish")
 	r.atVersion(fsm.StateVersion)
@@ -248,7 +248,7 @@ func (r *rolling) refuseNewerFolder() {
 	if err := os.WriteFile(identity, []byte(later), 0o600); err != nil || later == string(text) {
 		r.t.Fatalf("%s: %v", text, err)
 	}
-	r.refused(p, fmt.Sprintf("has version 99, and this llmos knows up to %d; nothing was changed", fsm.StateVersion), 78, "")
+	r.refused(p, fmt.Sprintf("has state version 99, but this llmos binary supports only versions up to %d; nothing was changed", fsm.StateVersion), 78, "")
 }
 
 // refused starts a process that must exit with the given message and exit code. Its data directory

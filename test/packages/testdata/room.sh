@@ -31,5 +31,5 @@ finish_long() {
 train() {
   sed 's/"400"/"40"/' "$root$1/charlm.yaml" >"$root$1/short.yaml"
   inside llmos run --wait "$1/short.yaml"
-  inside llmos logs charlm | grep -A 2 "a sample of what was learned"
+  inside llmos logs charlm | grep -A 2 "sample text from the trained model"
 }
