@@ -96,7 +96,7 @@ test-others:
 	@$(GO_TEST) $(filter-out %/test/e2e,$(PACKAGES))
 
 test-docs: ## run the examples of the manual with the binaries in bin (PAGES=docs/jobs selects pages by prefix)
-	@LLMOS_TEST_PAGES=$(PAGES) $(GO_TEST) -v -run TestManualExamples ./test/e2e
+	@LLMOS_TEST_PAGES=$(PAGES) $(GO_TEST) -v -run TestUserManualExamplesRunSuccessfully ./test/e2e
 
 properties: ## run the packages that have property tests, with DRAWS random cases per property
 	@go test -count=1 -timeout 60m $(PROPERTIES) -rapid.checks=$(DRAWS)

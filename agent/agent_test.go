@@ -287,7 +287,7 @@ func TestFirstStartRequiresJoinToken(t *testing.T) {
 	}
 }
 
-func TestInvalidConfigIsRejected(t *testing.T) {
+func TestInvalidAgentConfigIsRejected(t *testing.T) {
 	for _, c := range []struct {
 		field  string
 		change func(*Config)
@@ -319,7 +319,7 @@ func TestInvalidConfigIsRejected(t *testing.T) {
 	}
 }
 
-func TestConfigRunsTasksAsRoot(t *testing.T) {
+func TestConfigDetectsWhenTasksRunAsRoot(t *testing.T) {
 	root := os.Geteuid() == 0
 	if got := (Config{}).RunsTasksAsRoot(); got != root {
 		t.Errorf("without a task user: %v, want %v", got, root)

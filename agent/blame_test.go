@@ -44,9 +44,9 @@ func boxed(t *testing.T, r *rig, answers ...string) *pb.Assignment {
 	return a
 }
 
-// TestPullFailureBlamesNodeOrJob checks that a failed image pull uses up one of the job's retries
+// TestOnlyJobCausedPullFailureUsesRetry checks that a failed image pull uses up one of the job's retries
 // only if the job, and not the node, caused the failure.
-func TestPullFailureBlamesNodeOrJob(t *testing.T) {
+func TestOnlyJobCausedPullFailureUsesRetry(t *testing.T) {
 	for _, c := range []struct {
 		name, says, want string
 		blameless        bool

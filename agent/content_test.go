@@ -93,10 +93,10 @@ func TestRestartedAgentFindsNewCheckpoints(t *testing.T) {
 	}
 }
 
-// TestSharedWorkdirIsScannedByFirstTaskOnly runs several tasks in one working directory. Only the
+// TestOnlyOneTaskScansSharedDirForCheckpoints runs several tasks in one working directory. Only the
 // first task's saver scans the directory. Existing checkpoints are ignored, and checkpoints that
 // another task announces are stored.
-func TestSharedWorkdirIsScannedByFirstTaskOnly(t *testing.T) {
+func TestOnlyOneTaskScansSharedDirForCheckpoints(t *testing.T) {
 	shared := t.TempDir()
 	for _, name := range []string{"ckpt/step-1", "elsewhere/two.pt"} {
 		if err := os.MkdirAll(filepath.Dir(filepath.Join(shared, name)), 0o755); err != nil {
@@ -139,10 +139,10 @@ func resumes(c *pb.Checkpoint, from ...string) *pb.Assignment {
 	return a
 }
 
-// TestResumeStagesFirstIntactCheckpointReplica stages a checkpoint from another node, from the next
+// TestResumeUsesFirstIntactCheckpointReplica stages a checkpoint from another node, from the next
 // node if a replica is corrupt, and from the local store. If no replica is intact, the task must
 // not start and must report why.
-func TestResumeStagesFirstIntactCheckpointReplica(t *testing.T) {
+func TestResumeUsesFirstIntactCheckpointReplica(t *testing.T) {
 	good, c := aVault(t, oneKey, "weights")
 	truncated := func(t *testing.T) *content.Manager {
 		t.Helper()

@@ -144,9 +144,9 @@ func TestXIDOnSharedGPUStopsNoTask(t *testing.T) {
 	}
 }
 
-// TestDriverFailureSparesRunningTasks checks that a running task completes normally when the GPU
+// TestGPUDriverFailureKeepsTasksRunning checks that a running task completes normally when the GPU
 // driver is updated, stops responding or disappears.
-func TestDriverFailureSparesRunningTasks(t *testing.T) {
+func TestGPUDriverFailureKeepsTasksRunning(t *testing.T) {
 	r, _ := newFaultyRig(t)
 	end := filepath.Join(t.TempDir(), "end")
 	a := holding("g0")

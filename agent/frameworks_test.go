@@ -118,10 +118,10 @@ func TestFrameworkFindsCheckpointStagedOnNewNode(t *testing.T) {
 	}
 }
 
-// TestWorkdirAsCheckpointDirIgnoresOtherFiles uses the working directory as the checkpoint
+// TestOrdinaryWorkdirFilesAreNotCheckpoints uses the working directory as the checkpoint
 // directory. An entry then counts as a checkpoint only if it is named like one or has a marker. A
 // subdirectory that contains checkpoints is reported with a hint to configure it as the path.
-func TestWorkdirAsCheckpointDirIgnoresOtherFiles(t *testing.T) {
+func TestOrdinaryWorkdirFilesAreNotCheckpoints(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	files := []string{"training_args.bin", "trainer_state.json"}
 	a := shellTask("j-1.e1.r0", asFrameworks+`echo x > log.txt; echo x > .m; mv .m metrics.json; mkdir runs run-7; touch runs/events run-7/log

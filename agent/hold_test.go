@@ -14,9 +14,9 @@ func heldTask(id, script string) *pb.Assignment {
 	return a
 }
 
-// TestHeldTaskReportsReadyAndRunsOnRelease checks that a held task is reported as ready but not as
+// TestReadyTaskWaitsForServersStartSignal checks that a held task is reported as ready but not as
 // running, even after an agent restart, and that it runs once the servers release it.
-func TestHeldTaskReportsReadyAndRunsOnRelease(t *testing.T) {
+func TestReadyTaskWaitsForServersStartSignal(t *testing.T) {
 	dir := t.TempDir()
 	r := newRig(t, dir)
 	r.desire(heldTask(first, "echo ran"))

@@ -11,10 +11,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestTaskSucceedsIfAckedOutputsAreEvictedEarly covers servers that acknowledge a task's outputs
+// TestEarlyEvictionOfOutputsDoesNotFailTask covers servers that acknowledge a task's outputs
 // and drop them from the node's holdings before the task's exit is processed. The task must still
 // succeed.
-func TestTaskSucceedsIfAckedOutputsAreEvictedEarly(t *testing.T) {
+func TestEarlyEvictionOfOutputsDoesNotFailTask(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	a := shellTask("j-1.e1.r0", `echo one > a; echo two > b`)
 	a.Outputs = []*pb.OutputSpec{{Path: "a", Artifact: "first"}, {Path: "b", Artifact: "second"}}
@@ -37,10 +37,10 @@ func TestTaskSucceedsIfAckedOutputsAreEvictedEarly(t *testing.T) {
 	}
 }
 
-// TestOutputCorruptedBeforeAckIsKeptInWorkdir checks that a stored output that turns out to be
+// TestOutputStaysInWorkdirIfCopyIsCorrupt checks that a stored output that turns out to be
 // corrupt before the servers record it counts as not stored. The task's original file must stay on
 // the node.
-func TestOutputCorruptedBeforeAckIsKeptInWorkdir(t *testing.T) {
+func TestOutputStaysInWorkdirIfCopyIsCorrupt(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	a := shellTask("j-1.e1.r0", `echo one > a`)
 	a.Outputs = []*pb.OutputSpec{{Path: "a", Artifact: "first"}}
@@ -58,10 +58,10 @@ func TestOutputCorruptedBeforeAckIsKeptInWorkdir(t *testing.T) {
 	r.awaitUnkept("a", "cannot store output a as artifact first: the stored copy was found to be corrupt before the servers recorded it")
 }
 
-// TestUnstorableOutputStaysOnNodeAndTaskSucceeds checks that a successful task stays successful if
+// TestTaskSucceedsEvenIfOutputCannotBeStored checks that a successful task stays successful if
 // its output cannot be stored, and that the output survives the cleanup of the task's directory. A
 // task that never wrote its output fails.
-func TestUnstorableOutputStaysOnNodeAndTaskSucceeds(t *testing.T) {
+func TestTaskSucceedsEvenIfOutputCannotBeStored(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	a := shellTask("j-1.e1.r0", `mkdir out; echo one > out/a; ln -s /etc/hostname out/link`)
 	a.Outputs = []*pb.OutputSpec{{Path: "out", Artifact: "made"}}

@@ -28,9 +28,9 @@ func listen(tell string) {
 	os.Exit(0)
 }
 
-// TestTaskPortIsDistinguishedFromForeignPort checks that the agent can distinguish a port on which
+// TestAgentDetectsIfTaskOwnsListeningPort checks that the agent can distinguish a port on which
 // the task listens from a port that another process took first.
-func TestTaskPortIsDistinguishedFromForeignPort(t *testing.T) {
+func TestAgentDetectsIfTaskOwnsListeningPort(t *testing.T) {
 	stranger, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -9,9 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestFindForeignPorts checks that a listening port in the node's range is reported as foreign
+// TestPortsOfUnmanagedProcessesAreFound checks that a listening port in the node's range is reported as foreign
 // unless it is allocated to a task or appeared only in the latest scan.
-func TestFindForeignPorts(t *testing.T) {
+func TestPortsOfUnmanagedProcessesAreFound(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -10,7 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestActivityIsClassifiedFromCPUAndIO(t *testing.T) {
+func TestTaskActivityIsClassifiedFromCPUAndIO(t *testing.T) {
 	for want, s := range map[pb.Doing]*pb.Sample{
 		pb.Doing_DOING_WAITING: {CpuMilli: 20, Network: &pb.Rate{InBytesPerS: 2000}},
 		pb.Doing_DOING_BUSY:    {CpuMilli: 1000},
@@ -22,7 +22,7 @@ func TestActivityIsClassifiedFromCPUAndIO(t *testing.T) {
 	}
 }
 
-func TestSuspendedProcessActivityIsStopped(t *testing.T) {
+func TestSuspendedProcessIsReportedAsStopped(t *testing.T) {
 	cmd := exec.Command("sh", "-c", "kill -STOP $$")
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

@@ -53,10 +53,10 @@ func assignment(secrets ...*pb.SecretUse) *pb.Assignment {
 	return &pb.Assignment{Task: &pb.Task{Id: "a-1.e2.r0", Epoch: 2}, Role: &pb.RoleSpec{Secrets: secrets}}
 }
 
-// TestInjectSecretsWaitsForLeader checks that injectSecrets reports a wait reason while there is no
+// TestSecretInjectionWaitsForRaftLeader checks that injectSecrets reports a wait reason while there is no
 // leader and clears it afterwards. The task must find the secret's file through an environment
 // variable.
-func TestInjectSecretsWaitsForLeader(t *testing.T) {
+func TestSecretInjectionWaitsForRaftLeader(t *testing.T) {
 	k := &keeper{away: 2}
 	c := serve(t, k)
 	var progress []string
@@ -79,9 +79,9 @@ func TestInjectSecretsWaitsForLeader(t *testing.T) {
 	}
 }
 
-// TestInjectSecretsStopsOnPermanentErrorOrCancel checks that a deleted secret fails the task
+// TestSecretFetchEndsOnFatalErrorOrCancel checks that a deleted secret fails the task
 // without retries, and that stopping the task ends the wait.
-func TestInjectSecretsStopsOnPermanentErrorOrCancel(t *testing.T) {
+func TestSecretFetchEndsOnFatalErrorOrCancel(t *testing.T) {
 	k := &keeper{refusal: fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "secret hf-token of queue vision was removed")}
 	c := serve(t, k)
 	spec := exec.Spec{}

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestServerCandidatesAreUniqueWithLeaderFirst(t *testing.T) {
+func TestServerListIsUniqueWithLeaderFirst(t *testing.T) {
 	var saver int
 	b := &serverAddrBook{joinAddrs: []string{"a", "b"}, gossipAddrs: func() []string { return []string{"b", "c"} }, log: quiet,
 		save: func([]string) error { saver++; return nil }}
@@ -26,7 +26,7 @@ func TestServerCandidatesAreUniqueWithLeaderFirst(t *testing.T) {
 	}
 }
 
-func TestFailedServerAddrsWriteIsRetried(t *testing.T) {
+func TestSavingServerAddressesIsRetried(t *testing.T) {
 	writes := 0
 	b := &serverAddrBook{log: quiet, save: func([]string) error {
 		if writes++; writes == 1 {

@@ -178,7 +178,7 @@ func opened(t *testing.T, s *scripted) *played {
 	}
 }
 
-func TestSessionResendsReportsUntilAcknowledged(t *testing.T) {
+func TestAgentResendsReportsUntilAcknowledged(t *testing.T) {
 	server, addr := serveScripted(t)
 	r := newRig(t, t.TempDir())
 	s := connected(t, r, &serverAddrBook{joinAddrs: []string{addr}})
@@ -220,7 +220,7 @@ func TestSessionResendsReportsUntilAcknowledged(t *testing.T) {
 	p.receive(t, "inventory", func(m *pb.AgentMessage) bool { return m.GetInventory().GetCpuMilli() == 7000 })
 }
 
-func TestSessionFollowsLeaderRedirect(t *testing.T) {
+func TestAgentFollowsLeaderRedirect(t *testing.T) {
 	leader, leaderAddr := serveScripted(t)
 	follower, followerAddr := serveScripted(t)
 	follower.refuse = func() error {
@@ -247,9 +247,9 @@ func TestSessionFollowsLeaderRedirect(t *testing.T) {
 	}
 }
 
-// TestSessionReportsDeadLeaderToFollower checks that the agent tells a follower which servers are
+// TestAgentReportsDeadLeaderToFollower checks that the agent tells a follower which servers are
 // unreachable. The follower can then wait for a new leader instead of redirecting to the dead one.
-func TestSessionReportsDeadLeaderToFollower(t *testing.T) {
+func TestAgentReportsDeadLeaderToFollower(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -276,7 +276,7 @@ func TestSessionReportsDeadLeaderToFollower(t *testing.T) {
 }
 
 // A deposed leader with a stale state must not be able to stop tasks that were assigned later.
-func TestStaleDesiredStateStopsNoTasks(t *testing.T) {
+func TestStaleLeaderCannotStopNewerTasks(t *testing.T) {
 	server, addr := serveScripted(t)
 	r := newRig(t, t.TempDir())
 	connected(t, r, &serverAddrBook{joinAddrs: []string{addr}})
@@ -299,7 +299,7 @@ func TestStaleDesiredStateStopsNoTasks(t *testing.T) {
 	p.report(t, first, stopped)
 }
 
-func TestSessionRejectsServerOfOtherCluster(t *testing.T) {
+func TestAgentRejectsServerOfOtherCluster(t *testing.T) {
 	server, addr := serveScripted(t)
 	r := newRig(t, t.TempDir())
 	connected(t, r, &serverAddrBook{joinAddrs: []string{addr}})
@@ -313,7 +313,7 @@ func TestSessionRejectsServerOfOtherCluster(t *testing.T) {
 }
 
 // If a server hangs but keeps its connections open, the agent must switch to another server.
-func TestSessionFailsOverFromUnresponsiveServer(t *testing.T) {
+func TestAgentFailsOverFromUnresponsiveServer(t *testing.T) {
 	mute, muteAddr := serveScripted(t)
 	mute.mute = true
 	other, otherAddr := serveScripted(t)

@@ -45,7 +45,7 @@ func (r *rig) logOf(id string) string {
 	}
 }
 
-func TestTaskIsRunReportedAndForgotten(t *testing.T) {
+func TestAgentRunsTaskAndReportsItsResult(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	r.desire(shellTask(first, "echo hello; exit 4"))
 	report := r.await(first, failed)
@@ -211,7 +211,7 @@ func TestOldAttemptExitsBeforeNewAttemptStarts(t *testing.T) {
 	}
 }
 
-func TestTaskMissingFromFullDesiredStateIsStopped(t *testing.T) {
+func TestTaskNoLongerAssignedToNodeIsStopped(t *testing.T) {
 	r := newRig(t, t.TempDir())
 	r.desire(shellTask(first, "sleep 60"))
 	r.await(first, running)

@@ -27,7 +27,7 @@ func TestZeroedJournalWithRunningTaskIsRejected(t *testing.T) {
 	j.Close()
 }
 
-func TestNewTaskStartsAfterUnjournaledTaskEnded(t *testing.T) {
+func TestNewTaskWaitsForTaskMissingFromJournal(t *testing.T) {
 	dir := t.TempDir()
 	r := newRig(t, dir)
 	r.desire(shellTask(first, "sleep 1000"))

@@ -9,9 +9,9 @@ import (
 	"llmos/agent/exec/tasklog"
 )
 
-// TestUsageLogRecordsEverySecondSample checks that the first sample is logged immediately and then
+// TestUsageLogRecordsAlternateSamples checks that the first sample is logged immediately and then
 // every second sample, and that the new usage log is announced only once.
-func TestUsageLogRecordsEverySecondSample(t *testing.T) {
+func TestUsageLogRecordsAlternateSamples(t *testing.T) {
 	target := sampleTarget{id: "job.e1.r0", cgroup: "slot", recordDir: t.TempDir()}
 	targets, told := []sampleTarget{target}, 0
 	s := usageSampler{readUsage: func(string, string) (exec.Usage, bool) { return exec.Usage{MemoryBytes: 7}, true }, forget: func(string) {},

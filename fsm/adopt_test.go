@@ -23,7 +23,7 @@ func restoredTalk(t *testing.T, lines ...string) *talk {
 	return k
 }
 
-func TestRestoredClusterAdoptsCheckpoints(t *testing.T) {
+func TestClusterRestoredFromBackupAdoptsCheckpointsOnNodes(t *testing.T) {
 	k := restoredTalk(t, "submit train cpu=1000 keep=2", "plan train-1 1 n-a", "save n-a train-1.e1.r0 3")
 	k.line("report n-a LOST train-1.e1.r0")
 	k.line("save n-b train-1.e3.r0 20")
@@ -36,7 +36,7 @@ func TestRestoredClusterAdoptsCheckpoints(t *testing.T) {
 	}
 }
 
-func TestRestoredClusterAdoptsArtifactVersions(t *testing.T) {
+func TestClusterRestoredFromBackupAdoptsArtifactsOnNodes(t *testing.T) {
 	k := restoredTalk(t)
 	hold := func(name string, version uint64, content byte, from *pb.ArtifactProvenance) (refused bool) {
 		digest := [32]byte{content}

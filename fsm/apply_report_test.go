@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestEndCauseNamesExitStatusOnce(t *testing.T) {
+func TestFailureMessageMentionsExitStatusOnlyOnce(t *testing.T) {
 	for _, c := range []struct {
 		version      uint32
 		code, signal int32

@@ -16,13 +16,13 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what the state machine answers into testdata; commit it only when you understand every change")
 
-// TestStateMachineScripts runs the scripts ("conversations") in testdata/*.txt. Blank lines
+// TestStateMachineMatchesScenarioFiles runs the scripts ("conversations") in testdata/*.txt. Blank lines
 // separate the blocks of a script. A block has command lines, a line of dashes and the expected
 // output. A block without dashes is a comment, and so is a line that starts with #.
 //
 // The test checks every invariant after every command. A rejected command must leave the state hash
 // unchanged. Run the test with -rewrite to update the expected output.
-func TestStateMachineScripts(t *testing.T) {
+func TestStateMachineMatchesScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)

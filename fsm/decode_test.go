@@ -28,7 +28,7 @@ func recordOf(t testing.TB, j *pb.Job) []byte {
 	return encoded(t, &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Job{Job: j}})
 }
 
-func TestDecodedEqualSpecsSharePointer(t *testing.T) {
+func TestEqualJobSpecsShareMemoryAfterDecoding(t *testing.T) {
 	var k specCache
 	read := func(id, name string) *pb.JobSpec {
 		rec, err := k.decodeRecord(recordOf(t, job(id, name)))

@@ -20,9 +20,9 @@ func closed(ch <-chan struct{}) bool {
 	}
 }
 
-// TestStateChangedFiresOnApplyAndRestore also checks that the new state is visible by the time the
+// TestChangeNotificationFiresOnApplyAndSnapshotRestore also checks that the new state is visible by the time the
 // channel is closed.
-func TestStateChangedFiresOnApplyAndRestore(t *testing.T) {
+func TestChangeNotificationFiresOnApplyAndSnapshotRestore(t *testing.T) {
 	k := newTalk(t)
 	changed := k.fsm.StateChanged()
 	if closed(changed) {
@@ -70,9 +70,9 @@ func TestWatchJobFiresOnlyForWatchedJob(t *testing.T) {
 	}
 }
 
-// TestRestoreFiresAllJobWatches also checks that two state machines restored from the same state do
+// TestSnapshotRestoreNotifiesAllJobWatchers also checks that two state machines restored from the same state do
 // not share their watches.
-func TestRestoreFiresAllJobWatches(t *testing.T) {
+func TestSnapshotRestoreNotifiesAllJobWatchers(t *testing.T) {
 	e := &pb.Entry{TimeMs: 1}
 	for range 9000 {
 		e.Commands = append(e.Commands, submitCommand(words{set: map[string]string{"generate": "g"}}))
@@ -95,9 +95,9 @@ func TestRestoreFiresAllJobWatches(t *testing.T) {
 	}
 }
 
-// TestHashAtKeepsRecentAppliedIndexes checks that hashes are available only for the last
+// TestStateHashIsKeptOnlyForRecentLogIndexes checks that hashes are available only for the last
 // hashHistoryLen applied entries.
-func TestHashAtKeepsRecentAppliedIndexes(t *testing.T) {
+func TestStateHashIsKeptOnlyForRecentLogIndexes(t *testing.T) {
 	f := New()
 	for i := range uint64(hashHistoryLen) {
 		f.Apply(2*i+1, &pb.Entry{TimeMs: int64(i)})
@@ -177,9 +177,9 @@ func TestJobFailsAfterTooManyLostAttempts(t *testing.T) {
 	}
 }
 
-// TestCommandsBeyondStateLimitsAreRejected covers the limits that are too large to reach in a
+// TestCommandsThatExceedStateSizeLimitsAreRejected covers the limits that are too large to reach in a
 // testdata script.
-func TestCommandsBeyondStateLimitsAreRejected(t *testing.T) {
+func TestCommandsThatExceedStateSizeLimitsAreRejected(t *testing.T) {
 	many := func(n int, make func(i int) *pb.Command) *pb.Entry {
 		e := &pb.Entry{TimeMs: 1}
 		for i := range n {
@@ -252,9 +252,9 @@ func TestPartiallyAppliedCommandIsRolledBack(t *testing.T) {
 	}
 }
 
-// TestOldFinishedReplicasArePruned checks that a service whose replicas keep failing retains only
+// TestOldFinishedServiceReplicasArePruned checks that a service whose replicas keep failing retains only
 // the most recent ones.
-func TestOldFinishedReplicasArePruned(t *testing.T) {
+func TestOldFinishedServiceReplicasArePruned(t *testing.T) {
 	k := newTalk(t)
 	k.line("init c-1")
 	k.line("node n-a")

@@ -11,9 +11,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestRandomArrayJobLogsKeepInvariants runs the checks of TestRandomLogsKeepInvariantsAndReplay on
+// TestRandomArrayJobCommandsPreserveInvariants runs the checks of TestRandomRaftLogsPreserveInvariantsAndReplayIdentically on
 // logs that mostly contain array jobs with explicit indices and per-index dependencies.
-func TestRandomArrayJobLogsKeepInvariants(t *testing.T) {
+func TestRandomArrayJobCommandsPreserveInvariants(t *testing.T) {
 	checkLogs(t, drawIndices, "array", "array ended", "blocked", "unblocked", "copy placed")
 }
 

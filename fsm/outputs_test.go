@@ -6,10 +6,10 @@ import (
 	"testing"
 )
 
-// TestArrayOutputsAreExemptFromVersionLimit checks that an artifact keeps the output of every index
+// TestArrayJobOutputsAreExemptFromArtifactVersionLimit checks that an artifact keeps the output of every index
 // of an array job, in addition to the newest other versions. State version 5 prunes the oldest
 // versions regardless of their source.
-func TestArrayOutputsAreExemptFromVersionLimit(t *testing.T) {
+func TestArrayJobOutputsAreExemptFromArtifactVersionLimit(t *testing.T) {
 	const copies = maxArtifactVersions + 5
 	for version, want := range map[int]int{5: maxArtifactVersions, versionResults: copies + maxArtifactVersions} {
 		k := newTalk(t)

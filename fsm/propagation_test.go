@@ -81,9 +81,9 @@ func TestDependencyChainIsCanceledInBoundedBatches(t *testing.T) {
 	}
 }
 
-// TestDependentsAreUnblockedInBoundedBatches checks that when a job with many dependents succeeds,
+// TestDependentJobsAreUnblockedInBoundedBatches checks that when a job with many dependents succeeds,
 // each log entry updates a limited number of them.
-func TestDependentsAreUnblockedInBoundedBatches(t *testing.T) {
+func TestDependentJobsAreUnblockedInBoundedBatches(t *testing.T) {
 	k := newTalk(t)
 	const n = 2*maxPropagationsPerEntry + 500
 	k.line("node n-a")
@@ -159,9 +159,9 @@ func TestOversizedArrayJobIsRejected(t *testing.T) {
 	}
 }
 
-// TestResizedJobRetainsBoundedAttempts checks that a job can be resized any number of times while
+// TestRepeatedlyResizedJobKeepsOnlyRecentAttempts checks that a job can be resized any number of times while
 // the state keeps only its recent attempts.
-func TestResizedJobRetainsBoundedAttempts(t *testing.T) {
+func TestRepeatedlyResizedJobKeepsOnlyRecentAttempts(t *testing.T) {
 	k := newTalk(t)
 	k.line("node n-a")
 	k.line("submit a min=1 count=2")

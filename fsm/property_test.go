@@ -71,17 +71,17 @@ func accepted(entry *pb.Entry, results []*pb.Result) *pb.Entry {
 	return out
 }
 
-// TestRandomLogsKeepInvariantsAndReplay generates random logs and checks that every invariant holds
+// TestRandomRaftLogsPreserveInvariantsAndReplayIdentically generates random logs and checks that every invariant holds
 // after every entry. The state hashes must be the same when the log is replayed, when rejected
 // commands are omitted, and when replay starts from a snapshot at any index.
-func TestRandomLogsKeepInvariantsAndReplay(t *testing.T) {
+func TestRandomRaftLogsPreserveInvariantsAndReplayIdentically(t *testing.T) {
 	checkLogs(t, drawCommand, "placed", "finished", "lost", "preempted", "claimed", "blocked", "array", "copy placed", "cron copy", "avoids", "used",
 		"waits in a queue", "saved", "takes over")
 }
 
-// TestRandomServiceLogsKeepInvariants runs the checks of TestRandomLogsKeepInvariantsAndReplay on
+// TestRandomServiceCommandsPreserveInvariants runs the checks of TestRandomRaftLogsPreserveInvariantsAndReplayIdentically on
 // logs that mostly contain service commands.
-func TestRandomServiceLogsKeepInvariants(t *testing.T) {
+func TestRandomServiceCommandsPreserveInvariants(t *testing.T) {
 	checkLogs(t, drawServing, "ready", "retires", "revised", "goes back", "replica ended", "lost")
 }
 

@@ -21,19 +21,19 @@ import (
 
 var storeRelease = flag.String("store-release", "", "write this commit's logs, snapshots and schema to `DIRECTORY`")
 
-// releaseConversations are the conversations in testdata that TestStoreRelease records. Together they
+// releaseConversations are the conversations in testdata that TestGenerateCompatibilityTestdataForRelease records. Together they
 // use every command that state version 6 added.
 var releaseConversations = []string{"access", "across", "artifact", "blocked", "change", "checkpoint", "give", "indices",
 	"pause", "remark", "results", "room", "secret", "slow", "spares", "totals"}
 
-// TestStoreRelease writes the test data of a release. To regenerate testdata/v6, copy this file into a
+// TestGenerateCompatibilityTestdataForRelease writes the test data of a release. To regenerate testdata/v6, copy this file into a
 // checkout of commit 16a3ba5 and run there:
 //
-//	go test ./fsm -run TestStoreRelease -store-release /path/to/fsm/testdata/v6
+//	go test ./fsm -run TestGenerateCompatibilityTestdataForRelease -store-release /path/to/fsm/testdata/v6
 //
 // A log is a sequence of Entry messages, each preceded by its length as a big-endian uint32. A snapshot
 // contains the state at the end of the log of the same name. released.binpb is the schema of Entry.
-func TestStoreRelease(t *testing.T) {
+func TestGenerateCompatibilityTestdataForRelease(t *testing.T) {
 	if *storeRelease == "" {
 		t.Skip("-store-release is not set")
 	}

@@ -15,10 +15,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestNewLogFieldsDeclareStateVersion compares the schema of log entries with the schema of each
+// TestNewRaftLogFieldsDeclareMinimumStateVersion compares the schema of log entries with the schema of each
 // release. A released field must not change, and any other field must declare a later state
 // version.
-func TestNewLogFieldsDeclareStateVersion(t *testing.T) {
+func TestNewRaftLogFieldsDeclareMinimumStateVersion(t *testing.T) {
 	for _, version := range []uint32{5, 6} {
 		t.Run(fmt.Sprintf("v%d", version), func(t *testing.T) { compareWithReleasedSchema(t, version) })
 	}
@@ -84,7 +84,7 @@ func fieldsOf(t *testing.T, files interface {
 	return out
 }
 
-func TestNewerFieldsAreDetectedAndTrimmed(t *testing.T) {
+func TestFieldsNewerThanStateVersionAreDetectedAndRemoved(t *testing.T) {
 	raise := &pb.Command{Op: &pb.Command_RaiseVersion{RaiseVersion: &pb.RaiseVersion{Version: 7}}}
 	entry := &pb.Entry{Commands: []*pb.Command{{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: "a-1"}}}, raise}}
 	if name, brought := compat.FindNewerField(entry, 6); name != "" || brought != 0 {

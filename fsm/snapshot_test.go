@@ -48,9 +48,9 @@ func written(t *testing.T, s *state.State) []byte {
 	return out.Bytes()
 }
 
-// TestSnapshotRoundTrip also checks that equal records produce identical bytes, and that
+// TestStateIsUnchangedAfterSnapshotAndRestore also checks that equal records produce identical bytes, and that
 // idempotency keys and job name counters survive a restore.
-func TestSnapshotRoundTrip(t *testing.T) {
+func TestStateIsUnchangedAfterSnapshotAndRestore(t *testing.T) {
 	for _, name := range []string{"seed", "submit", "gang", "lost", "node", "share", "token", "checkpoint"} {
 		t.Run(name, func(t *testing.T) {
 			s := told(t, name).fsm.State()

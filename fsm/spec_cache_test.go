@@ -6,9 +6,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSpecCacheReusesSpecsAndStaysBounded checks that a recently used spec stays cached, that the
+// TestJobSpecCacheReusesSpecsWithinSizeLimit checks that a recently used spec stays cached, that the
 // cache size is limited, and that large specs are not cached.
-func TestSpecCacheReusesSpecsAndStaysBounded(t *testing.T) {
+func TestJobSpecCacheReusesSpecsWithinSizeLimit(t *testing.T) {
 	var k specCache
 	first := &pb.JobSpec{}
 	for i := range 10 * specCacheSize {

@@ -13,10 +13,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestOlderVersionLogsReplayToSameHashes replays logs written by the releases with state versions 1
+// TestRaftLogsOfOlderReleasesReplayToSameStateHashes replays logs written by the releases with state versions 1
 // to 6. Their VerifyHash entries contain the original hashes. A server that computed different
 // hashes could not join a cluster of those releases.
-func TestOlderVersionLogsReplayToSameHashes(t *testing.T) {
+func TestRaftLogsOfOlderReleasesReplayToSameStateHashes(t *testing.T) {
 	files, err := filepath.Glob("testdata/v*/*.log")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no logs: %v", err)
@@ -107,10 +107,10 @@ func TestVersion1SnapshotsRestoreAndUpgrade(t *testing.T) {
 	}
 }
 
-// TestDiskAccountingAfterVersion3Upgrade restores a snapshot that predates disk accounting. Tasks
+// TestOnlyNewTasksGetDiskAllocationAfterUpgradeToVersion3 restores a snapshot that predates disk accounting. Tasks
 // that were already running have no disk allocation. New tasks get one after their node reports its
 // disk capacity.
-func TestDiskAccountingAfterVersion3Upgrade(t *testing.T) {
+func TestOnlyNewTasksGetDiskAllocationAfterUpgradeToVersion3(t *testing.T) {
 	data, err := os.ReadFile("testdata/v3/gang.snapshot")
 	if err != nil {
 		t.Fatal(err)
@@ -130,9 +130,9 @@ func TestDiskAccountingAfterVersion3Upgrade(t *testing.T) {
 	}
 }
 
-// TestSnapshotMinReaderFollowsStateVersion checks that a cluster at an older state version writes
+// TestSnapshotsStayReadableByServersAtClusterStateVersion checks that a cluster at an older state version writes
 // snapshots that servers of that version can read.
-func TestSnapshotMinReaderFollowsStateVersion(t *testing.T) {
+func TestSnapshotsStayReadableByServersAtClusterStateVersion(t *testing.T) {
 	for line, want := range map[string]uint32{"init c-1 version=2": 2, "init c-1 version=3": 3, "init c-1 version=4": 4, "init c-1 version=5": 5, "init c-1 version=6": 6, "init c-1": StateVersion} {
 		k := newTalk(t)
 		k.line(line)

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// TestSkewedServerUsesMajorityTime uses a server whose clock is a day behind two other members. The
+// TestServerWithSkewedClockUsesMajorityTime uses a server whose clock is a day behind two other members. The
 // server must timestamp entries with the majority's time and report the skew in its status.
-func TestSkewedServerUsesMajorityTime(t *testing.T) {
+func TestServerWithSkewedClockUsesMajorityTime(t *testing.T) {
 	s := alone(t)
 	const day = 24 * time.Hour
 	for start := time.Now(); s.fsm.State().TimeMS() < start.Add(day-time.Minute).UnixMilli(); {

@@ -42,7 +42,7 @@ func write(t *testing.T, cfg Config, name, text string) {
 	}
 }
 
-func TestOpenDataDirRejectsUnusableDirectories(t *testing.T) {
+func TestServerRejectsUnusableDataDirectories(t *testing.T) {
 	for _, row := range []struct {
 		name    string
 		prepare func(t *testing.T) Config

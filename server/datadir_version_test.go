@@ -79,9 +79,9 @@ func TestDataDirOfNewerReleaseIsRejectedUnmodified(t *testing.T) {
 	}
 }
 
-// TestUpgradedDataDirGivesOldReleaseUpgradeHint checks the role field of the directory's identity
+// TestOldReleaseShowsUpgradeHintForUpgradedDataDir checks the role field of the directory's identity
 // file. An older release prints that field in its error, so the field tells the user what to do.
-func TestUpgradedDataDirGivesOldReleaseUpgradeHint(t *testing.T) {
+func TestOldReleaseShowsUpgradeHintForUpgradedDataDir(t *testing.T) {
 	cfg := bootstrapped(t)
 	h, err := openDataDir(context.Background(), cfg)
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestLowDiskSpaceRejectsNewJobs(t *testing.T) {
+func TestServerRejectsNewJobsWhenDiskSpaceIsLow(t *testing.T) {
 	submit := &pb.Command{Op: &pb.Command_SubmitJob{SubmitJob: &pb.SubmitJob{}}}
 	stop := &pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{}}}
 	const sentence = "the leader, server s-1, has only 100 MiB of free disk space in /data; new jobs are rejected below 128 MiB"

@@ -231,9 +231,9 @@ func TestStuckBackgroundWorkDoesNotBlockFatalExit(t *testing.T) {
 	}
 }
 
-// TestTokensCanBeCreatedAfterClusterTimeRanAhead commits an entry whose timestamp is a year in the
+// TestTokensCanBeCreatedAfterClusterClockJumpsAhead commits an entry whose timestamp is a year in the
 // future.
-func TestTokensCanBeCreatedAfterClusterTimeRanAhead(t *testing.T) {
+func TestTokensCanBeCreatedAfterClusterClockJumpsAhead(t *testing.T) {
 	s := alone(t)
 	data, err := proto.Marshal(&pb.Entry{TimeMs: time.Now().AddDate(1, 0, 0).UnixMilli(), Commands: []*pb.Command{job("ahead")}})
 	if err != nil {

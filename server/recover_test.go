@@ -12,10 +12,10 @@ import (
 	"llmos/server/raftrecovery"
 )
 
-// TestRecoveredClusterWorksAfterIndexJump recovers a cluster from its last server and joins a
+// TestRecoveredClusterWorksAfterRaftIndexJump recovers a cluster from its last server and joins a
 // second server. Raft must accept a first entry after index 2^40, keep that entry across a restart,
 // and send the preceding snapshot to the new server.
-func TestRecoveredClusterWorksAfterIndexJump(t *testing.T) {
+func TestRecoveredClusterWorksAfterRaftIndexJump(t *testing.T) {
 	s := alone(t)
 	if _, err := s.Propose(context.Background(), job("before")); err != nil {
 		t.Fatal(err)

@@ -8,7 +8,7 @@ import (
 	"llmos/transport/datadir"
 )
 
-func TestFullRosterSavesNewestRemovals(t *testing.T) {
+func TestFullMemberListKeepsMostRecentlyRemovedServers(t *testing.T) {
 	dir, err := datadir.Open(t.TempDir(), 0o700)
 	if err != nil {
 		t.Fatal(err)

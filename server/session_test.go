@@ -66,7 +66,7 @@ func hello(cluster, node string) *pb.AgentMessage {
 		Id: node, Name: node, Addr: "127.0.0.1:1", CpuMilli: 1000, MemoryBytes: 1 << 30, PortMin: 20000, PortMax: 20010}}}}
 }
 
-func TestAgentSessionHandshakeAndTermination(t *testing.T) {
+func TestAgentSessionOpensAndClosesAsProtocolRequires(t *testing.T) {
 	s := alone(t)
 	refused := func(name string, m *pb.AgentMessage, creds *transport.Credentials, kind pb.ErrorKind) {
 		t.Helper()

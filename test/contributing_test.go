@@ -21,9 +21,9 @@ func readContributing(t *testing.T) string {
 	return string(text)
 }
 
-// TestContributingWalkthroughFunctionsExist checks that each file in the walkthrough in
+// TestFunctionsNamedInContributingGuideExist checks that each file in the walkthrough in
 // CONTRIBUTING.md declares the functions that are listed next to the file.
-func TestContributingWalkthroughFunctionsExist(t *testing.T) {
+func TestFunctionsNamedInContributingGuideExist(t *testing.T) {
 	declared := map[string][]string{}
 	for _, s := range sources(t) {
 		for _, decl := range s.file.Decls {

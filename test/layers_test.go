@@ -37,7 +37,7 @@ func topLevel(path string) string {
 	return top
 }
 
-func TestNoUnknownTopLevelDirectories(t *testing.T) {
+func TestRepositoryHasOnlyKnownTopLevelDirectories(t *testing.T) {
 	entries, err := os.ReadDir("..")
 	if err != nil {
 		t.Fatal(err)
@@ -50,7 +50,7 @@ func TestNoUnknownTopLevelDirectories(t *testing.T) {
 	}
 }
 
-func TestImportsRespectLayering(t *testing.T) {
+func TestImportsRespectPackageLayering(t *testing.T) {
 	for _, s := range sources(t) {
 		if s.test {
 			continue

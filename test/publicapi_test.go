@@ -25,9 +25,9 @@ var publicPackages = []string{
 
 var extendAPI = flag.Bool("extend-api", false, "add new exported names to the lists in testdata/api")
 
-// TestPublicAPI compares each public package with its list in testdata/api. The lists only grow:
+// TestPublicGoAPIStaysCompatible compares each public package with its list in testdata/api. The lists only grow:
 // -extend-api adds lines and never removes any.
-func TestPublicAPI(t *testing.T) {
+func TestPublicGoAPIStaysCompatible(t *testing.T) {
 	for _, p := range loadPackages(t, packages.NeedTypes, publicPackages...) {
 		file := "testdata/api/" + strings.ReplaceAll(dirOf(p), "/", "_") + ".txt"
 		text, err := os.ReadFile(file)
@@ -46,7 +46,7 @@ func TestPublicAPI(t *testing.T) {
 			}
 		} else if len(added) > 0 {
 			t.Errorf("%s has new exported names. To support them in every later release, run\n"+
-				"go test ./test -run TestPublicAPI -extend-api\n%s", dirOf(p), strings.Join(added, ""))
+				"go test ./test -run TestPublicGoAPIStaysCompatible -extend-api\n%s", dirOf(p), strings.Join(added, ""))
 		}
 	}
 }

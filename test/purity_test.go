@@ -94,7 +94,7 @@ func isPure(file string) bool {
 	return slices.Contains(purePackages, path.Dir(file)) || slices.Contains(pureFiles, file)
 }
 
-func TestPurePackagesAvoidNondeterminismAndIO(t *testing.T) {
+func TestDeterministicPackagesAvoidNondeterminismAndIO(t *testing.T) {
 	dirs := slices.Clone(purePackages)
 	for _, file := range pureFiles {
 		if _, err := os.Stat(filepath.Join("..", file)); err != nil {
@@ -114,9 +114,9 @@ func TestPurePackagesAvoidNondeterminismAndIO(t *testing.T) {
 	}
 }
 
-// TestPurePackagesImportOnlyPurePackages checks that pure code cannot reach I/O through another
+// TestDeterministicPackagesImportOnlyDeterministicPackages checks that pure code cannot reach I/O through another
 // package of this module.
-func TestPurePackagesImportOnlyPurePackages(t *testing.T) {
+func TestDeterministicPackagesImportOnlyDeterministicPackages(t *testing.T) {
 	for _, s := range sources(t) {
 		if s.test || !isPure(s.path) {
 			continue

@@ -46,10 +46,10 @@ func noise(n int, seed uint64) []byte {
 	return out
 }
 
-// TestBulkConnDeliversAllBytesInBothDirections makes both ends send as early as the protocol
+// TestBulkTransferConnectionDeliversAllBytesBothWays makes both ends send as early as the protocol
 // allows, in writes of many sizes. Each end must receive every byte, including the first bytes
 // after the handshake.
-func TestBulkConnDeliversAllBytesInBothDirections(t *testing.T) {
+func TestBulkTransferConnectionDeliversAllBytesBothWays(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := openPort(t, member(t, authority, agent, "n-1"))
 	l := p.Listener(transport.ProtoBulk)
@@ -110,7 +110,7 @@ func TestBulkConnDeliversAllBytesInBothDirections(t *testing.T) {
 	}
 }
 
-func TestBulkRejectionReachesDialer(t *testing.T) {
+func TestDialerLearnsWhyBulkConnectionWasRejected(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := openPort(t, member(t, authority, agent, "n-1"))
 	l := p.Listener(transport.ProtoBulk)
@@ -129,10 +129,10 @@ func TestBulkRejectionReachesDialer(t *testing.T) {
 	}
 }
 
-// TestBulkHandshakeRejectsViolationsAndHonorsContext checks that a peer is rejected if it keeps
+// TestBulkHandshakeRejectsProtocolViolations checks that a peer is rejected if it keeps
 // using TLS after the response or sends an oversized request. The dialer's context must end its
 // wait for a response.
-func TestBulkHandshakeRejectsViolationsAndHonorsContext(t *testing.T) {
+func TestBulkHandshakeRejectsProtocolViolations(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := openPort(t, member(t, authority, agent, "n-1"))
 	l := p.Listener(transport.ProtoBulk)

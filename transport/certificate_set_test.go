@@ -79,9 +79,9 @@ func TestOlderClientsGetCertificateFromOldCA(t *testing.T) {
 	}
 }
 
-// TestRenewalByNewCAOnlyDropsOldCA checks that a renewal that omits the old CA removes that CA, and
+// TestOldCAIsDroppedOnlyWhenRenewalCarriesOnlyNewCA checks that a renewal that omits the old CA removes that CA, and
 // that a renewal by only the old CA keeps both.
-func TestRenewalByNewCAOnlyDropsOldCA(t *testing.T) {
+func TestOldCAIsDroppedOnlyWhenRenewalCarriesOnlyNewCA(t *testing.T) {
 	old, next := replaced(t)
 	creds := also(t, member(t, old, agent, "n-1"), next)
 	renewed := func(a *keyring.CA) []byte {
@@ -103,9 +103,9 @@ func TestRenewalByNewCAOnlyDropsOldCA(t *testing.T) {
 	}
 }
 
-// TestInterruptedCredentialSaveRemainsLoadable simulates a crash after each file that Save replaces
+// TestCredentialsStayLoadableAfterInterruptedSave simulates a crash after each file that Save replaces
 // when the old CA is dropped.
-func TestInterruptedCredentialSaveRemainsLoadable(t *testing.T) {
+func TestCredentialsStayLoadableAfterInterruptedSave(t *testing.T) {
 	old, next := replaced(t)
 	creds := also(t, member(t, old, agent, "n-1"), next)
 	before, after := t.TempDir(), t.TempDir()

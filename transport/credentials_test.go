@@ -14,7 +14,7 @@ import (
 	"llmos/transport"
 )
 
-func TestCredentialsSaveAndLoad(t *testing.T) {
+func TestSavedCredentialsLoadUnchanged(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "tls")
 	creds := member(t, newCA(t, cluster), agent, "n-1")
 	for range 2 { // a second save replaces the first

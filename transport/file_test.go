@@ -35,7 +35,7 @@ func TestWriteFileAtomicSyncsBeforeAndAfterRename(t *testing.T) {
 	}
 }
 
-func TestMkdirAllSyncedSyncsEachParent(t *testing.T) {
+func TestCreatingDirectoriesSyncsEachParent(t *testing.T) {
 	root := t.TempDir()
 	var syncs []string
 	err := synctrace.Run(t, func() error { return MkdirAllSynced(filepath.Join(root, "a", "b"), 0o700) }, func(path string) unix.Errno {

@@ -108,7 +108,7 @@ func TestGRPCClientVerifiesServerRoleAndID(t *testing.T) {
 	}
 }
 
-func TestGRPCServerRejectsPlainListenerConnections(t *testing.T) {
+func TestGRPCServerRejectsNonTLSConnections(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

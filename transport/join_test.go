@@ -133,9 +133,9 @@ func TestJoinIssuesCertificateForEveryRole(t *testing.T) {
 	}
 }
 
-// TestJoinWithholdsSecretFromWrongCA checks that the client does not send the token's secret to a
+// TestJoinTokenIsNotSentToServerWithWrongCA checks that the client does not send the token's secret to a
 // server whose CA differs from the one that the token pins.
-func TestJoinWithholdsSecretFromWrongCA(t *testing.T) {
+func TestJoinTokenIsNotSentToServerWithWrongCA(t *testing.T) {
 	_, _, token := newCluster(t, agent)
 	impostor, addr, _ := newCluster(t, agent) // same cluster ID, different CA
 	_, err := transport.Join(within(t), transport.JoinRequest{Addrs: []string{addr}, Token: token, Role: agent, MemberID: "n-1"})
@@ -149,9 +149,9 @@ func TestJoinWithholdsSecretFromWrongCA(t *testing.T) {
 	}
 }
 
-// TestJoinWithholdsSecretFromNonServer checks that a stolen agent certificate cannot be used to
+// TestJoinTokenIsNotSentToPeerThatIsNotServer checks that a stolen agent certificate cannot be used to
 // collect token secrets, even though the right CA signed it.
-func TestJoinWithholdsSecretFromNonServer(t *testing.T) {
+func TestJoinTokenIsNotSentToPeerThatIsNotServer(t *testing.T) {
 	authority := newCA(t, cluster)
 	token, record, err := authority.NewJoinToken(agent, 0, time.Now())
 	if err != nil {

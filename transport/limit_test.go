@@ -52,7 +52,7 @@ func bareCertificate(t *testing.T, authority *keyring.CA, uris ...string) *tls.C
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
-func TestPortValidatesCertificateIdentityURI(t *testing.T) {
+func TestListenerValidatesIdentityURIInCertificate(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := serveAll(t, member(t, authority, server, "s-1"))
 	for _, c := range []struct {

@@ -43,9 +43,9 @@ func TestLoadLimiterLetsOtherGoroutinesRun(t *testing.T) {
 	}
 }
 
-// TestLoadLimiterAppliesOnlyToAgents checks that messages from agents pass through the limiter, and
+// TestLoadLimiterAppliesOnlyToAgentMessages checks that messages from agents pass through the limiter, and
 // that Raft traffic and user requests never wait behind them.
-func TestLoadLimiterAppliesOnlyToAgents(t *testing.T) {
+func TestLoadLimiterAppliesOnlyToAgentMessages(t *testing.T) {
 	authority := newCA(t, cluster)
 	for _, c := range []struct {
 		role  pb.MemberRole

@@ -47,7 +47,7 @@ func visit(addr, alpn string, creds *transport.Credentials, want pb.MemberRole) 
 	return hello(c)
 }
 
-func TestPortRoutesByProtocol(t *testing.T) {
+func TestSharedPortRoutesConnectionsByProtocol(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := serveAll(t, member(t, authority, server, "s-1"))
 	creds := member(t, authority, server, "s-2")
@@ -87,7 +87,7 @@ func TestBothEndsOfConnectionSeePeerIdentity(t *testing.T) {
 	}
 }
 
-func TestPortAdmitsClientsByRoleAndCertificate(t *testing.T) {
+func TestSharedPortAdmitsClientsByRoleAndCertificate(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := serveAll(t, member(t, authority, server, "s-1"))
 	past := time.Now().Add(-3 * time.Hour)
@@ -135,7 +135,7 @@ func helloTLS(addr string, cfg *tls.Config) (string, error) {
 	return hello(c)
 }
 
-func TestPortAdmitsAnonymousOnGRPCOnly(t *testing.T) {
+func TestAnonymousClientsMayConnectOnlyOverGRPC(t *testing.T) {
 	p := serveAll(t, member(t, newCA(t, cluster), server, "s-1"))
 	for _, alpn := range protos {
 		got, err := helloTLS(p.Addr().String(), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{alpn}})
@@ -298,7 +298,7 @@ func TestClosingOneListenerLeavesOthersOpen(t *testing.T) {
 	}
 }
 
-func TestPortCloseClosesConnectionsAndListeners(t *testing.T) {
+func TestClosingSharedPortClosesConnectionsAndListeners(t *testing.T) {
 	authority := newCA(t, cluster)
 	p := serveAll(t, member(t, authority, server, "s-1"))
 	conn, err := transport.Dial(context.Background(), p.Addr().String(), transport.ProtoGossip, member(t, authority, agent, "n-1"), anyRole)

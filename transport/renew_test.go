@@ -9,7 +9,7 @@ import (
 	"llmos/transport"
 )
 
-func TestRenewalIsDueNearTwoThirdsOfLifetime(t *testing.T) {
+func TestCertificateRenewalIsDueNearTwoThirdsOfLifetime(t *testing.T) {
 	from := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	to := from.Add(100 * time.Hour)
 	for _, c := range []struct {
@@ -23,10 +23,10 @@ func TestRenewalIsDueNearTwoThirdsOfLifetime(t *testing.T) {
 	}
 }
 
-// TestRenewalRetriesRequestAndSaveFailures checks that renewal retries after cluster errors and
+// TestCertificateRenewalRetriesAfterRequestOrSaveFails checks that renewal retries after cluster errors and
 // disk errors. After a disk error, it must save the same certificate again instead of requesting
 // another.
-func TestRenewalRetriesRequestAndSaveFailures(t *testing.T) {
+func TestCertificateRenewalRetriesAfterRequestOrSaveFails(t *testing.T) {
 	authority := newCA(t, cluster)
 	creds := memberAt(t, authority, agent, "n-1", time.Now().Add(-50*time.Minute), time.Hour)
 	old := creds.NotAfter()
@@ -84,9 +84,9 @@ func TestFreshCertificateIsNotRenewed(t *testing.T) {
 	<-done
 }
 
-// TestRenewalRecoversFromClockSkew checks that a certificate that is not yet valid is replaced
+// TestCertificateRenewalRecoversFromClockSkew checks that a certificate that is not yet valid is replaced
 // immediately, and that an expired certificate never replaces a valid one.
-func TestRenewalRecoversFromClockSkew(t *testing.T) {
+func TestCertificateRenewalRecoversFromClockSkew(t *testing.T) {
 	authority := newCA(t, cluster)
 	for name, c := range map[string]struct {
 		made    time.Duration // issue time, relative to now

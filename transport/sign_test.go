@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestOnlyValidMemberSignaturesVerify(t *testing.T) {
+func TestOnlyValidClusterMemberSignaturesAreAccepted(t *testing.T) {
 	authority := newCA(t, cluster)
 	signer, reader := member(t, authority, server, "s-1"), member(t, authority, agent, "n-1")
 	message := []byte("n-2 may read this")

@@ -21,7 +21,7 @@ func newToken(t testing.TB) transport.Token {
 	return token
 }
 
-func TestTokenRoundTrip(t *testing.T) {
+func TestJoinTokenSurvivesFormatAndParse(t *testing.T) {
 	want := newToken(t)
 	got, err := transport.ParseToken("  " + want.String() + "\n")
 	if err != nil {

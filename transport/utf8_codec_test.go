@@ -8,7 +8,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestCodecReplacesInvalidUTF8(t *testing.T) {
+func TestGRPCCodecReplacesInvalidUTF8(t *testing.T) {
 	for _, build := range []func(string) proto.Message{
 		func(s string) proto.Message {
 			return &pb.AgentMessage{Message: &pb.AgentMessage_Telemetry{Telemetry: &pb.Telemetry{Progress: []*pb.Progress{{Values: map[string]float64{s: 1, "loss": 2}}}}}}

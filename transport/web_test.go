@@ -63,7 +63,7 @@ func ask(t *testing.T, c *http.Client, p *transport.Port) string {
 	return string(body)
 }
 
-func TestPortRoutesHTTPAndGRPCSeparately(t *testing.T) {
+func TestSharedPortRoutesHTTPAndGRPCSeparately(t *testing.T) {
 	authority := newCA(t, cluster)
 	p, _ := serveWeb(t, member(t, authority, server, "s-1"))
 	bob := member(t, authority, user, "u-bob")
@@ -87,7 +87,7 @@ func TestPortRoutesHTTPAndGRPCSeparately(t *testing.T) {
 	}
 }
 
-func TestPortRejectsHTTPClientWithForeignCertificate(t *testing.T) {
+func TestHTTPClientWithCertificateFromOtherCAIsRejected(t *testing.T) {
 	p, _ := serveWeb(t, member(t, newCA(t, cluster), server, "s-1"))
 	stranger := browser(member(t, newCA(t, cluster), user, "u-eve"), true)
 	if resp, err := stranger.Get("https://" + p.Addr().String() + "/"); err == nil {
@@ -96,10 +96,10 @@ func TestPortRejectsHTTPClientWithForeignCertificate(t *testing.T) {
 	}
 }
 
-// TestBrowsersDoNotUseUpJoinConnectionLimit checks that browser connections do not use up the
+// TestBrowsersDoNotUseUpConnectionLimitForJoiningNodes checks that browser connections do not use up the
 // anonymous connection limit that joining members need, and that closed connections are no longer
 // counted.
-func TestBrowsersDoNotUseUpJoinConnectionLimit(t *testing.T) {
+func TestBrowsersDoNotUseUpConnectionLimitForJoiningNodes(t *testing.T) {
 	p, srv := serveWeb(t, member(t, newCA(t, cluster), server, "s-1"))
 	var open []*http.Client
 	for range transport.AnonymousMax + 5 {

@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-func TestFinishedSaveDetectionAndNameRules(t *testing.T) {
+func TestFinishedCheckpointsAreRecognizedByFilesAndNames(t *testing.T) {
 	base := time.Unix(1_000_000, 0)
 	at := func(s int) time.Time { return base.Add(time.Duration(s) * time.Second) }
 	file := Entry{Name: "step-1.pt", ChangeTime: at(8), WriteTime: at(8), Shape: Shape{1, 1000}}
@@ -201,9 +201,9 @@ func tree(t *testing.T, dir string) map[string]string {
 	return out
 }
 
-// TestCheckpointRoundTripsThroughSecondStore stores checkpoints, copies them to a second store,
+// TestCheckpointIsUnchangedAfterCopyToAnotherStore stores checkpoints, copies them to a second store,
 // stages them from that store and compares the result with the original files.
-func TestCheckpointRoundTripsThroughSecondStore(t *testing.T) {
+func TestCheckpointIsUnchangedAfterCopyToAnotherStore(t *testing.T) {
 	k := newTask(t)
 	k.write("ckpt/step-5/model.bin", "weights")
 	k.write("ckpt/step-5/opt/state", strings.Repeat("m", 3<<20))
@@ -360,9 +360,9 @@ func TestCorruptContentIsDetectedAndNotStaged(t *testing.T) {
 	}
 }
 
-// TestStoreRecoversAfterCrash reopens a store whose directory is in a state that a crash can leave
+// TestCheckpointStoreRecoversAfterCrash reopens a store whose directory is in a state that a crash can leave
 // behind.
-func TestStoreRecoversAfterCrash(t *testing.T) {
+func TestCheckpointStoreRecoversAfterCrash(t *testing.T) {
 	k := newTask(t)
 	k.write("s-1", "one")
 	k.write("s-2", "two")
@@ -408,9 +408,9 @@ func TestStoreRecoversAfterCrash(t *testing.T) {
 	}
 }
 
-// TestWatchRenamesTracksRenamedEntries checks that the watcher reports a rename immediately, and
+// TestDirectoryWatcherReportsRenamedEntries checks that the watcher reports a rename immediately, and
 // forgets an entry that is then removed or replaced.
-func TestWatchRenamesTracksRenamedEntries(t *testing.T) {
+func TestDirectoryWatcherReportsRenamedEntries(t *testing.T) {
 	k := newTask(t)
 	k.write("ckpt/x.tmp", "x")
 	w, err := WatchRenames(k.root, "ckpt")

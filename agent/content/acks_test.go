@@ -6,7 +6,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestUnacknowledgedContentIsKept(t *testing.T) {
+func TestContentIsKeptUntilServersAcknowledgeIt(t *testing.T) {
 	v, c := aVault(t, oneKey, "mine")
 	v.reportStored(v.Store.Refs()[0])
 	if v.SetWantedHoldings(&pb.Holdings{}); len(v.Store.Refs()) != 1 {

@@ -9,9 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestArtifactReplicaLifecycle follows a task's output as it becomes an artifact version, then a
+// TestNodeKeepsArtifactReplicaWhileServersRequireIt follows a task's output as it becomes an artifact version, then a
 // surplus replica, then a required replica again, and finally goes missing.
-func TestArtifactReplicaLifecycle(t *testing.T) {
+func TestNodeKeepsArtifactReplicaWhileServersRequireIt(t *testing.T) {
 	r := newRig(t)
 	v := r.vault
 	left := checkpoint.Key{Artifact: "model", Job: "j-1", Epoch: 1}
@@ -54,9 +54,9 @@ func TestArtifactReplicaLifecycle(t *testing.T) {
 	}
 }
 
-// TestInputIsStagedFromPeerNode fetches an input from another node and stages it in a directory
+// TestJobInputIsFetchedFromPeerNode fetches an input from another node and stages it in a directory
 // that does not exist yet.
-func TestInputIsStagedFromPeerNode(t *testing.T) {
+func TestJobInputIsFetchedFromPeerNode(t *testing.T) {
 	r := newRig(t)
 	other, c := aVault(t, checkpoint.Key{Artifact: "data", Epoch: 1}, "words")
 	r.others["n-other"] = other

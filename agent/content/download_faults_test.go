@@ -211,9 +211,9 @@ func modelObjects() map[string]string {
 	return map[string]string{"model/a": alphabet, "model/b": alphabet[5:], "model/c/d": alphabet[10:]}
 }
 
-// TestImportFromFaultySourceYieldsOneVersion checks that an import yields one complete version of the source. An
+// TestImportFromFlakySourceNeverMixesFileVersions checks that an import yields one complete version of the source. An
 // import may fail only if the objects under a prefix change.
-func TestImportFromFaultySourceYieldsOneVersion(t *testing.T) {
+func TestImportFromFlakySourceNeverMixesFileVersions(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs hundreds of imports")
 	}
@@ -250,7 +250,7 @@ func TestImportFromFaultySourceYieldsOneVersion(t *testing.T) {
 	}
 }
 
-func TestImportResumesToFullLength(t *testing.T) {
+func TestInterruptedImportResumesUntilFileIsComplete(t *testing.T) {
 	useMockS3(t)
 	for _, ranges := range []string{"ignored", "capped", "capped without size", "early", "late", "invalid", "as 200"} {
 		for _, isS3 := range []bool{false, true} {
@@ -271,7 +271,7 @@ func TestImportResumesToFullLength(t *testing.T) {
 	}
 }
 
-func TestImportErrorNamesChangedObject(t *testing.T) {
+func TestImportErrorNamesObjectThatChangedDuringDownload(t *testing.T) {
 	useMockS3(t)
 	// The requests are a listing, the only object and the second listing.
 	for want, script := range map[string][]misbehavior{
@@ -366,7 +366,7 @@ func TestImportHonorsRetryAfter(t *testing.T) {
 	}
 }
 
-func TestImportTakesKeysLiterally(t *testing.T) {
+func TestS3ImportHandlesSpecialCharactersInObjectKeys(t *testing.T) {
 	useMockS3(t)
 	s := newFaultySource(map[string]string{"t=10%3A00/a": "literal", "t=10:00/a": "decoded", "run#1/a": "hash", "100%/a": "percent", "why?/a": "question",
 		"two words/a": "space", "one file": "file", "up/../a": "dots"}, misbehavior{})

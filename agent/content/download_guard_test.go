@@ -68,7 +68,7 @@ func blockedReason(t *testing.T, client *http.Client, address string) string {
 	return ""
 }
 
-func TestProxiedTargetIsRejectedBeforeConnecting(t *testing.T) {
+func TestImportViaProxyRejectsForbiddenHostBeforeConnecting(t *testing.T) {
 	const (
 		linkLocal = "169.254.0.9 is a link-local address"
 		ownHost   = " is an address of the node itself; downloading from the node requires the operator role for the whole cluster (/)"
@@ -91,7 +91,7 @@ func TestProxiedTargetIsRejectedBeforeConnecting(t *testing.T) {
 	}
 }
 
-func TestProxiedRedirectIsChecked(t *testing.T) {
+func TestImportViaProxyRejectsRedirectToForbiddenHost(t *testing.T) {
 	client, proxy := newProxiedClient(t, rejectLinkLocalAddr)
 	got := blockedReason(t, client, "http://files.test/?redirect=http://169.254.0.9/")
 	if n := proxy.requests.Load(); got != "169.254.0.9 is a link-local address" || n != 1 {
@@ -99,7 +99,7 @@ func TestProxiedRedirectIsChecked(t *testing.T) {
 	}
 }
 
-func TestLocalProxyIsAllowedAsProxyButNotAsTarget(t *testing.T) {
+func TestImportMayUseLocalProxyButNotDownloadFromItsAddress(t *testing.T) {
 	client, proxy := newProxiedClient(t, rejectOwnHostAddr)
 	if got := blockedReason(t, client, "http://files.test/file"); got != "" {
 		t.Errorf("a request through the proxy was rejected: %s", got)

@@ -73,7 +73,7 @@ func TestHTTPImportResumesAndEnforcesChecksumAndLimits(t *testing.T) {
 	}
 }
 
-func TestRejectLinkLocalAddr(t *testing.T) {
+func TestLinkLocalAddressesAreRejected(t *testing.T) {
 	for address, refused := range map[string]bool{"169.254.169.254:80": true, "[fe80::1]:80": true, "127.0.0.1:80": false, "10.0.0.1:443": false} {
 		if err := rejectLinkLocalAddr(netip.MustParseAddrPort(address).Addr()); (err != nil) != refused {
 			t.Errorf("%s: %v", address, err)

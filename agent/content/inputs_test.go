@@ -10,10 +10,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestUnreachableInputHoldersAreNotBlamedOnJob checks that a staging failure is not the job's fault
+// TestJobIsNotBlamedWhenNodesStoringItsInputAreUnreachable checks that a staging failure is not the job's fault
 // if the nodes that store the input are unreachable, but is the job's fault if no node stores the
 // input.
-func TestUnreachableInputHoldersAreNotBlamedOnJob(t *testing.T) {
+func TestJobIsNotBlamedWhenNodesStoringItsInputAreUnreachable(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		from []*pb.CheckpointSource

@@ -57,10 +57,10 @@ func sources(ids ...string) (out []*pb.CheckpointSource) {
 
 var oneKey = checkpoint.Key{Job: "j-1", Epoch: 1, Step: 5}
 
-// TestManagerReconcilesStoreWithWantedHoldings checks that the Manager fetches and reports the
+// TestNodeStoresExactlyTheReplicasThatServersRequest checks that the Manager fetches and reports the
 // replicas that the servers request, deletes acknowledged content that is no longer listed, and
 // keeps unacknowledged content.
-func TestManagerReconcilesStoreWithWantedHoldings(t *testing.T) {
+func TestNodeStoresExactlyTheReplicasThatServersRequest(t *testing.T) {
 	r := newRig(t)
 	v := r.vault
 	other, far := aVault(t, checkpoint.Key{Job: "far-1", Epoch: 2, Step: 9}, "far")
@@ -101,9 +101,9 @@ func TestManagerReconcilesStoreWithWantedHoldings(t *testing.T) {
 	}
 }
 
-// TestReplicaRemovedFromHoldingsIsNotFetched changes the holdings list during a fetch. The Manager
+// TestReplicaIsNotFetchedOnceServersStopRequestingIt changes the holdings list during a fetch. The Manager
 // must neither fetch the removed replicas nor keep retry state for them.
-func TestReplicaRemovedFromHoldingsIsNotFetched(t *testing.T) {
+func TestReplicaIsNotFetchedOnceServersStopRequestingIt(t *testing.T) {
 	v := newRig(t).vault
 	_, older := aVault(t, oneKey, "older")
 	_, newer := aVault(t, checkpoint.Key{Job: "j-1", Epoch: 1, Step: 6}, "newer")
@@ -124,10 +124,10 @@ func TestReplicaRemovedFromHoldingsIsNotFetched(t *testing.T) {
 	}
 }
 
-// TestStaleHoldingsListKeepsNewMemoryCheckpoint covers the periodic cleanup of the memory tier. The
+// TestCleanupWithStaleReplicaListKeepsNewInMemoryCheckpoint covers the periodic cleanup of the memory tier. The
 // cleanup can run after the servers acknowledge a save but before a holdings list includes that
 // save.
-func TestStaleHoldingsListKeepsNewMemoryCheckpoint(t *testing.T) {
+func TestCleanupWithStaleReplicaListKeepsNewInMemoryCheckpoint(t *testing.T) {
 	r := newRig(t)
 	v := r.vault
 	v.SetWantedHoldings(&pb.Holdings{})

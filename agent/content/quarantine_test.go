@@ -16,7 +16,7 @@ func (r *rig) refuse(ref checkpoint.Ref) {
 	r.vault.SetWantedHoldings(&pb.Holdings{})
 }
 
-func TestQuarantineSurvivesRestartAndExpires(t *testing.T) {
+func TestQuarantinedContentIsKeptAcrossRestartUntilItExpires(t *testing.T) {
 	r := newRig(t)
 	ref := takeInto(t, r.vault.Store, oneKey, "weights")
 	r.refuse(ref)
@@ -33,7 +33,7 @@ func TestQuarantineSurvivesRestartAndExpires(t *testing.T) {
 	}
 }
 
-func TestUnknownCheckpointInMemoryIsQuarantinedOnDisk(t *testing.T) {
+func TestInMemoryCheckpointUnknownToServersIsQuarantinedOnDisk(t *testing.T) {
 	r := newRig(t)
 	v := r.vault
 	store, release, err := v.memory.AcquireStore(oneKey.Job)
@@ -52,7 +52,7 @@ func TestUnknownCheckpointInMemoryIsQuarantinedOnDisk(t *testing.T) {
 	v.memory.CollectGarbage()
 }
 
-func TestAdoptedContentLeavesQuarantine(t *testing.T) {
+func TestContentLeavesQuarantineOnceServersRecordIt(t *testing.T) {
 	r := newRig(t)
 	ref := takeInto(t, r.vault.Store, oneKey, "weights")
 	r.refuse(ref)
@@ -62,7 +62,7 @@ func TestAdoptedContentLeavesQuarantine(t *testing.T) {
 	}
 }
 
-func TestNewSessionReportsUnlistedContentBeforeDeletion(t *testing.T) {
+func TestReconnectedAgentReportsUnknownContentBeforeDeletingIt(t *testing.T) {
 	r := newRig(t)
 	ref := takeInto(t, r.vault.Store, oneKey, "weights")
 	r.vault.reportStored(ref)
@@ -74,7 +74,7 @@ func TestNewSessionReportsUnlistedContentBeforeDeletion(t *testing.T) {
 	}
 }
 
-func TestQuarantineKeepsNewestStepsPerRank(t *testing.T) {
+func TestQuarantineKeepsNewestCheckpointsOfEachRank(t *testing.T) {
 	r := newRig(t)
 	for step := range int64(maxQuarantinedSteps + 2) {
 		r.refuse(takeInto(t, r.vault.Store, checkpoint.Key{Job: "j-1", Epoch: 1, Step: step}, "weights"))
@@ -85,7 +85,7 @@ func TestQuarantineKeepsNewestStepsPerRank(t *testing.T) {
 	}
 }
 
-func TestNewSessionReportsQuarantinedContent(t *testing.T) {
+func TestReconnectedAgentReportsQuarantinedContent(t *testing.T) {
 	r := newRig(t)
 	ref := takeInto(t, r.vault.Store, oneKey, "weights")
 	r.refuse(ref)

@@ -11,9 +11,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestLossReportDescribesCorruption truncates a replica. The first loss report must describe the
+// TestLostReplicaReportDescribesCorruption truncates a replica. The first loss report must describe the
 // damage, whichever goroutine sends the report.
-func TestLossReportDescribesCorruption(t *testing.T) {
+func TestLostReplicaReportDescribesCorruption(t *testing.T) {
 	for name, report := range map[string]func(*Manager, *pb.Checkpoint){
 		"repair loop": func(v *Manager, _ *pb.Checkpoint) { v.reportDamagedRefs() },
 		"second reader": func(v *Manager, c *pb.Checkpoint) {

@@ -15,7 +15,7 @@ import (
 	"llmos/transport/swarm"
 )
 
-func TestResumeFailsOnlyOnDefiniteFetchErrors(t *testing.T) {
+func TestCheckpointRestoreFailsOnlyOnPermanentFetchErrors(t *testing.T) {
 	notFound := fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "not found")
 	fetchError := func(errs ...error) error { return fmt.Errorf("fetch: %w", errors.Join(errs...)) }
 	for name, c := range map[string]struct {

@@ -282,10 +282,10 @@ func (s *savingScript) requireNewest(want int) {
 	}
 }
 
-// TestStoredCheckpointMatchesOneFinishedSave draws how a script saves, where it pauses and where it is killed.
+// TestStoredCheckpointNeverMixesFilesOfDifferentSaves draws how a script saves, where it pauses and where it is killed.
 // Every stored checkpoint must be exactly one finished save of the step under which it is stored, and
 // the job must resume from the newest stored save.
-func TestStoredCheckpointMatchesOneFinishedSave(t *testing.T) {
+func TestStoredCheckpointNeverMixesFilesOfDifferentSaves(t *testing.T) {
 	base := t.TempDir()
 	rapid.Check(t, func(t *rapid.T) {
 		dir, err := os.MkdirTemp(base, "")

@@ -13,9 +13,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestScanStoresOnlyLowestFinishedFallbackLevel checks that the result of a scan depends neither on
+// TestCheckpointScanStoresOnlyMostPreferredKindOfFinishedSave checks that the result of a scan depends neither on
 // the order of the saves nor on whether the scan is the saver's last.
-func TestScanStoresOnlyLowestFinishedFallbackLevel(t *testing.T) {
+func TestCheckpointScanStoresOnlyMostPreferredKindOfFinishedSave(t *testing.T) {
 	for _, c := range []struct {
 		files []string
 		want  string

@@ -8,10 +8,10 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestShardAssignmentIsOrderedAndBalanced checks that files are assigned to shards in order, that
+// TestFilesAreAssignedToBalancedShardsInOrder checks that files are assigned to shards in order, that
 // no shard is empty if there are enough files, and that no shard exceeds its fair share by more
 // than the largest file.
-func TestShardAssignmentIsOrderedAndBalanced(t *testing.T) {
+func TestFilesAreAssignedToBalancedShardsInOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		sizes := rapid.SliceOfN(rapid.Int64Range(0, 1000), 0, 40).Draw(t, "sizes")
 		parts := rapid.IntRange(1, 12).Draw(t, "parts")

@@ -8,10 +8,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSpareTaskIgnoresCheckpointsInSharedWorkdir checks that a spare task that shares its gang's
+// TestStandbyTaskIgnoresCheckpointsInSharedWorkdir checks that a spare task that shares its gang's
 // working directory neither stores checkpoints nor cleans up a checkpoint that is still being
 // written.
-func TestSpareTaskIgnoresCheckpointsInSharedWorkdir(t *testing.T) {
+func TestStandbyTaskIgnoresCheckpointsInSharedWorkdir(t *testing.T) {
 	v, _ := aVault(t, oneKey, "x")
 	v.site.TasksDir = t.TempDir()
 	for spareOf, stays := range map[string]bool{"gang-1": true, "": false} {

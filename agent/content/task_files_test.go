@@ -48,7 +48,7 @@ func newSharedHost(t *testing.T) *sharedHost {
 	return h
 }
 
-func TestOutputCannotIncludeOtherTasksFiles(t *testing.T) {
+func TestTaskOutputCannotIncludeOtherTasksFiles(t *testing.T) {
 	for _, c := range []struct {
 		name, workdir, output string
 		wantStored            bool
@@ -99,7 +99,7 @@ func TestCheckpointCannotIncludeOtherTasksFiles(t *testing.T) {
 }
 
 // A retry renames partial checkpoints, which must not affect a neighbor's save in progress.
-func TestRetryLeavesOtherTasksUnchanged(t *testing.T) {
+func TestTaskRetryDoesNotTouchOtherTasksCheckpoints(t *testing.T) {
 	h := newSharedHost(t)
 	partial := filepath.Join(h.dir, neighborDir, "checkpoint-5")
 	if err := os.Mkdir(partial, 0o755); err != nil {
@@ -113,7 +113,7 @@ func TestRetryLeavesOtherTasksUnchanged(t *testing.T) {
 	}
 }
 
-func TestOutputRequiresTaskUserReadPermission(t *testing.T) {
+func TestTaskOutputMustBeReadableByTaskUser(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}

@@ -138,7 +138,7 @@ type listed []*pb.Device
 func (l listed) Name() string                                { return "listed" }
 func (l listed) Probe(context.Context) ([]*pb.Device, error) { return l, nil }
 
-func TestMergeKeepsOneDevicePerID(t *testing.T) {
+func TestMergingDeviceListsRemovesDuplicateIDs(t *testing.T) {
 	a := listed{{Id: "x", Vendor: "nvidia", Index: 1}, {Id: "y", Vendor: "nvidia"}}
 	b := listed{{Id: "x", Vendor: "other"}, {Id: "a", Vendor: "amd", Index: 7}}
 	w := &Poller{probers: []*proberState{{prober: a}, {prober: b}}, log: slog.New(slog.DiscardHandler)}
@@ -186,7 +186,7 @@ func (g gated) Probe(context.Context) ([]*pb.Device, error) {
 	return []*pb.Device{{Id: "GPU-1", Health: pb.DeviceHealth_DEVICE_HEALTH_OK}}, nil
 }
 
-func TestParseMIGProfiles(t *testing.T) {
+func TestMIGProfileListIsParsed(t *testing.T) {
 	for spec, want := range map[string]string{"1g.10gb": "[1g.10gb]", "2x1g.5gb, 3G.20GB": "[1g.5gb 1g.5gb 3g.20gb]", "1g.10gb+me": "[1g.10gb+me]"} {
 		if got, err := ParseMIGProfiles(spec); err != nil || fmt.Sprint(got) != want {
 			t.Errorf("%s: %v, %v", spec, got, err)

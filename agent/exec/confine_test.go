@@ -43,10 +43,10 @@ ctypes.set_errno(0)
 tell("a namespace", libc.unshare(CLONE_NEWUSER) == 0)
 `
 
-// TestConfinedTaskIsDeniedOnlyRiskyCalls checks the confinement that applies to users who are not
+// TestSandboxBlocksOnlyRiskySyscalls checks the confinement that applies to users who are not
 // node operators. The task must start inside its cgroup, ordinary operations must work, and
 // privileged operations must be denied.
-func TestConfinedTaskIsDeniedOnlyRiskyCalls(t *testing.T) {
+func TestSandboxBlocksOnlyRiskySyscalls(t *testing.T) {
 	if !sandbox.SeccompSupported() {
 		t.Skip("this machine filters no system calls")
 	}

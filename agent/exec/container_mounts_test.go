@@ -27,7 +27,7 @@ func newAllowedDir(t *testing.T) string {
 	return dir
 }
 
-func TestPinnedMountKeepsValidatedSource(t *testing.T) {
+func TestBindMountKeepsValidatedSource(t *testing.T) {
 	allowed, dir := newAllowedDir(t), t.TempDir()
 	// Make the source a shared mount with a submount, as on a host with systemd.
 	if err := errors.Join(unix.Mount(allowed, allowed, "", unix.MS_BIND, ""), unix.Mount("", allowed, "", unix.MS_SHARED, "")); err != nil {
@@ -57,7 +57,7 @@ func TestPinnedMountKeepsValidatedSource(t *testing.T) {
 	}
 }
 
-func TestPinMountsRejectsUnsafeSource(t *testing.T) {
+func TestBindMountRejectsUnsafeSource(t *testing.T) {
 	allowed := newAllowedDir(t)
 	if err := errors.Join(os.Symlink("/etc", allowed+"/link"), os.Symlink("mine", allowed+"/alias")); err != nil {
 		t.Fatal(err)
@@ -72,7 +72,7 @@ func TestPinMountsRejectsUnsafeSource(t *testing.T) {
 }
 
 // The runtime copies results as root, so it must not be used for files of the host.
-func TestConfinedResultsExcludeRootOnlyFiles(t *testing.T) {
+func TestTaskResultsExcludeRootOnlyHostFiles(t *testing.T) {
 	eachEngine(t, func(t *testing.T, e *testEngine) {
 		allowed, d := newAllowedDir(t), containerDriver(t, e)
 		dir := taskDir(t, d)

@@ -71,9 +71,9 @@ func TestStopLetsContainerSaveCheckpoint(t *testing.T) {
 	})
 }
 
-// TestStopSignalsHiddenProcessesViaRuntime checks that the shim lists and signals a container's
+// TestRuntimeSignalsProcessesShimCannotSee checks that the shim lists and signals a container's
 // processes through the runtime if the shim cannot see those processes.
-func TestStopSignalsHiddenProcessesViaRuntime(t *testing.T) {
+func TestRuntimeSignalsProcessesShimCannotSee(t *testing.T) {
 	eachEngine(t, func(t *testing.T, e *testEngine) {
 		d := containerDriver(t, e)
 		dir := taskDir(t, d)

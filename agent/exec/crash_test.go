@@ -17,7 +17,7 @@ import (
 
 // After a power loss shortly after a task starts, the task's unsynced files may be empty or contain
 // only zeros. The agent must detect that such a task is not running.
-func TestTornTaskFilesAreReportedAsDeadShim(t *testing.T) {
+func TestCorruptTaskFilesCountAsDeadShim(t *testing.T) {
 	d := testDriver(t)
 	for _, damage := range []struct {
 		name    string
@@ -87,7 +87,7 @@ func TestStopWorksOnSuspendedShim(t *testing.T) {
 
 // A task that runs as root may exit with a data set still mounted in its home directory. Cleaning
 // up the task must not delete the data set.
-func TestTaskCleanupSparesMountedData(t *testing.T) {
+func TestTaskCleanupKeepsMountedData(t *testing.T) {
 	data, dir := t.TempDir(), t.TempDir()
 	kept := filepath.Join(data, "precious")
 	if err := os.WriteFile(kept, nil, 0o600); err != nil {

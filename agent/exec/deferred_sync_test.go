@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestDeferredSyncerSyncsEachExitOnceOnTime(t *testing.T) {
+func TestTaskExitRecordsAreSyncedOnceOnTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		settled := make(chan string, 4)
 		l := &deferredSyncer{syncExit: func(dir string) { settled <- dir }}

@@ -50,7 +50,7 @@ func TestExitRecordIsWrittenOnFullDisk(t *testing.T) {
 	}
 }
 
-func TestExitRecordNeedsLargeEnoughReservation(t *testing.T) {
+func TestExitRecordMustFitReservedDiskSpace(t *testing.T) {
 	dir := t.TempDir()
 	if err := writeToReservedSpace(dir, "exit.json", []byte("{}")); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("without room: %v", err)

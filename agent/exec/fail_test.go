@@ -2,10 +2,10 @@ package exec
 
 import "testing"
 
-// TestFailOrderStopsTaskWithGracePeriod checks that a task that is ordered to fail is stopped
+// TestFailCommandStopsTaskGracefully checks that a task that is ordered to fail is stopped
 // gracefully and counts as failed, whatever its exit code. A later kill cuts the grace period
 // short.
-func TestFailOrderStopsTaskWithGracePeriod(t *testing.T) {
+func TestFailCommandStopsTaskGracefully(t *testing.T) {
 	d := testDriver(t)
 	const reason = "liveness: GET /health answered 500 three times"
 	for _, c := range []struct {

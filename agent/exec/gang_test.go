@@ -82,11 +82,11 @@ func checkRanksInContainersReachEachOther(t *testing.T, e *testEngine) {
 	}
 }
 
-// TestRanksShareShmAfterHolderContainerExits covers a runtime restart between creating and starting
+// TestRanksShareShmAfterOwnerContainerExits covers a runtime restart between creating and starting
 // the ranks' containers. The container that holds the attempt's shared memory has then exited, or
 // has been removed as unused. One rank must bring the holder back, and the other ranks must find it
 // running.
-func TestRanksShareShmAfterHolderContainerExits(t *testing.T) {
+func TestRanksShareShmAfterOwnerContainerExits(t *testing.T) {
 	eachEngine(t, func(t *testing.T, e *testEngine) {
 		t.Run("ended", func(t *testing.T) {
 			ranksLoseHolder(t, e, func(ctx context.Context, holder string) error {

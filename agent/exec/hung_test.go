@@ -42,7 +42,7 @@ all_reduce()'`)
 	}
 }
 
-func TestProgressPauseLastsUntilNextStep(t *testing.T) {
+func TestReportedPauseEndsAtNextTrainingStep(t *testing.T) {
 	var now *Progress
 	s := &progressScanner{onProgress: func(p Progress) { now = p.mergeWithPrevious(now) }}
 	for _, c := range []struct {

@@ -95,7 +95,7 @@ func orphan(t *testing.T, acts bool) (*rank, time.Duration) {
 	return ward, ward.await(func(r LeaseReport) bool { return r.RequestedAt > 0 }).RequestedAt
 }
 
-func TestTaskIsSuspendedWhileLeaseIsExpired(t *testing.T) {
+func TestTaskIsSuspendedWhileGangLeaseIsExpired(t *testing.T) {
 	t.Parallel()
 	ward, asks := orphan(t, true)
 	if ward.awaitProcess(unix.WUNTRACED); !ward.Expired() {
@@ -107,7 +107,7 @@ func TestTaskIsSuspendedWhileLeaseIsExpired(t *testing.T) {
 	}
 }
 
-func TestReportOnlyLeaseDoesNotSuspendTask(t *testing.T) {
+func TestReportOnlyGangLeaseDoesNotSuspendTask(t *testing.T) {
 	t.Parallel()
 	ward, _ := orphan(t, false)
 	if stat, err := procfs.ReadStat(ward.pid); err != nil || stat.State == 'T' || ward.Expired() {
@@ -115,7 +115,7 @@ func TestReportOnlyLeaseDoesNotSuspendTask(t *testing.T) {
 	}
 }
 
-func TestNewEpochResumesTaskAndResetsLease(t *testing.T) {
+func TestNewAttemptResumesSuspendedTask(t *testing.T) {
 	t.Parallel()
 	ward, _ := orphan(t, true)
 	ward.awaitProcess(unix.WUNTRACED)

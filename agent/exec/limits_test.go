@@ -52,7 +52,7 @@ func TestOOMExitReasonStatesMemoryLimit(t *testing.T) {
 	}
 }
 
-func TestDriverCloseRemovesWarmShimCgroups(t *testing.T) {
+func TestClosingDriverRemovesIdleShimCgroups(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	awaitExit(t, start(t, d, dir, shell(dir, "true")))

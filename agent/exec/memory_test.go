@@ -24,7 +24,7 @@ func TestTaskWithoutMemoryLimitGetsFallbackLimit(t *testing.T) {
 
 // When the host runs out of memory, the kernel must kill tasks without a limit first, then other
 // tasks, and shims last.
-func TestOOMScoreRanksUnlimitedTasksFirstShimLast(t *testing.T) {
+func TestOOMKillerPrefersUnlimitedTasksOverShims(t *testing.T) {
 	d := testDriver(t)
 	score := func(pid int) int {
 		data, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/oom_score_adj")

@@ -21,7 +21,7 @@ import (
 // starts in its cgroup and is stopped or killed completely, even after an agent restart or the
 // death of its shim.
 var onOldKernels = []string{"TestTaskExitStateAndOutputAreRecorded", "TestStopKillsWholeProcessTree", "TestLeftoverProcessesAreKilledAfterMainExits", "TestTaskIsKilledAfterGracePeriod",
-	"TestKillSkipsGracePeriod", "TestTaskSurvivesDriverRestart", "TestShimCompletesStopWithoutAgent", "TestShimDeathKillsTask",
+	"TestKillSkipsGracePeriod", "TestTaskSurvivesExecDriverRestart", "TestShimCompletesStopWithoutAgent", "TestShimDeathKillsTask",
 	"TestStopWorksOnSuspendedShim", "TestReapCollectsChildExitStatus", "TestExecHasTaskEnvStdioAndExitCode", "TestDaemonizedChildrenIgnoringSignalsAreKilled",
 	"TestOOMExitReasonStatesMemoryLimit", "TestTaskStartsInsideCgroup"}
 

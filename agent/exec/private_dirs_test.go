@@ -9,7 +9,7 @@ import (
 
 // A task can replace a private directory with a link at any time, even between the shim's check of
 // the directory and its use.
-func TestPrivateDirsDoNotFollowLinks(t *testing.T) {
+func TestTaskDirSetupDoesNotFollowSymlinks(t *testing.T) {
 	home, outside := t.TempDir(), t.TempDir()
 	if err := errors.Join(os.Symlink(outside, home+"/out"), os.Mkdir(outside+"/dir", 0o755), os.WriteFile(outside+"/file", nil, 0o600),
 		os.Link(outside+"/file", home+"/file")); err != nil {

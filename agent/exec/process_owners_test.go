@@ -25,9 +25,9 @@ func pidIn(t *testing.T, path string) int {
 	return pid
 }
 
-// TestKillAndFailRecordsFailureReason checks that KillAndFail fails the task even if Stop follows,
+// TestForcedFailureRecordsItsReason checks that KillAndFail fails the task even if Stop follows,
 // and that the reason appears in the task's log.
-func TestKillAndFailRecordsFailureReason(t *testing.T) {
+func TestForcedFailureRecordsItsReason(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	h := start(t, d, dir, shell(dir, "trap '' TERM; while :; do sleep 0.05; done"))
@@ -44,7 +44,7 @@ func TestKillAndFailRecordsFailureReason(t *testing.T) {
 	}
 }
 
-func TestKillAndFailAfterStopCountsAsStopped(t *testing.T) {
+func TestForcedFailureAfterStopCountsAsStopped(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	ready := filepath.Join(dir, "ready")
@@ -59,9 +59,9 @@ func TestKillAndFailAfterStopCountsAsStopped(t *testing.T) {
 	}
 }
 
-// TestKillAndFailReasonSurvivesAgentRestart checks that the shim records the failure reason, so
+// TestForcedFailureReasonSurvivesAgentRestart checks that the shim records the failure reason, so
 // that a new driver that adopts the task can read it.
-func TestKillAndFailReasonSurvivesAgentRestart(t *testing.T) {
+func TestForcedFailureReasonSurvivesAgentRestart(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	h := start(t, d, dir, shell(dir, "sleep 60"))

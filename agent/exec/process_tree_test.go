@@ -152,7 +152,7 @@ func TestKillSkipsGracePeriod(t *testing.T) {
 	}
 }
 
-func TestTaskSurvivesDriverRestart(t *testing.T) {
+func TestTaskSurvivesExecDriverRestart(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	gate := fifo(t)

@@ -51,7 +51,7 @@ for family, host in (socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"):
     if select.select([udp], [], [], wait)[0]: print("udp", end=" ")
 `
 
-func TestIsolatedQueuesCannotConnect(t *testing.T) {
+func TestTasksOfIsolatedQueuesCannotInterconnect(t *testing.T) {
 	h := newSandboxHost(t)
 	type task struct {
 		name, dir, port string

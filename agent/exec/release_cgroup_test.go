@@ -9,7 +9,7 @@ import (
 
 // A task that is waiting for release must keep its cgroup across an agent restart, even though the
 // cgroup is still empty.
-func TestHeldTaskKeepsCgroupAcrossAgentRestart(t *testing.T) {
+func TestWaitingTaskKeepsCgroupOnAgentRestart(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	spec := shell(dir, "cat /proc/self/cgroup")

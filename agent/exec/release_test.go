@@ -18,9 +18,9 @@ func awaitReady(t *testing.T, h *Handle) {
 	}
 }
 
-// TestHeldTaskRunsOnceAfterRelease checks that a task with WaitForRelease keeps waiting across an
+// TestTaskRunsOnceAfterGangStartBarrier checks that a task with WaitForRelease keeps waiting across an
 // agent restart, and runs exactly once when it is released.
-func TestHeldTaskRunsOnceAfterRelease(t *testing.T) {
+func TestTaskRunsOnceAfterGangStartBarrier(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	h := start(t, d, dir, heldTask(dir, "echo ran"))
@@ -45,7 +45,7 @@ func TestHeldTaskRunsOnceAfterRelease(t *testing.T) {
 	}
 }
 
-func TestHeldTaskCanBeStoppedBeforeRelease(t *testing.T) {
+func TestTaskCanBeStoppedAtGangStartBarrier(t *testing.T) {
 	d := testDriver(t)
 	for _, c := range []struct {
 		name   string
@@ -73,7 +73,7 @@ func TestHeldTaskCanBeStoppedBeforeRelease(t *testing.T) {
 	}
 }
 
-func TestSetupFailureEndsHeldTaskBeforeRelease(t *testing.T) {
+func TestSetupFailureEndsTaskBeforeGangStarts(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	spec := heldTask(dir, "true")
@@ -83,9 +83,9 @@ func TestSetupFailureEndsHeldTaskBeforeRelease(t *testing.T) {
 	}
 }
 
-// TestHeldContainerRunsOnlyAfterRelease checks that the shim creates a held task's container and
+// TestContainerWaitsForGangStartBarrier checks that the shim creates a held task's container and
 // looks up the command in it, but runs nothing until the task is released.
-func TestHeldContainerRunsOnlyAfterRelease(t *testing.T) { eachEngine(t, checkContainerIsHeld) }
+func TestContainerWaitsForGangStartBarrier(t *testing.T) { eachEngine(t, checkContainerIsHeld) }
 
 func checkContainerIsHeld(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)

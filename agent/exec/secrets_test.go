@@ -70,9 +70,9 @@ func TestRedactionHandlesSecretsSplitAcrossReads(t *testing.T) {
 	})
 }
 
-// TestSecretsAreWrittenLoadedRedactedAndRemoved follows a task's secrets through their lifecycle.
+// TestTaskSecretsAreStoredThenRemoved follows a task's secrets through their lifecycle.
 // Secrets that an earlier start of the same task left behind must be removed too.
-func TestSecretsAreWrittenLoadedRedactedAndRemoved(t *testing.T) {
+func TestTaskSecretsAreStoredThenRemoved(t *testing.T) {
 	memory := t.TempDir()
 	values := []Secret{{Name: "TOKEN", Value: []byte("hf_0123456789\n"), Env: true, Redact: true}, {Name: "KEY", Value: []byte("-----BEGIN\nKEY\n"), Redact: true}, {Name: "PIN", Value: []byte("1234"), Env: true, Redact: true}, {Name: "SHOWN", Value: []byte("a value that is shown")}}
 	if _, err := WriteSecrets(memory, "n-1", "a-1.e1.r0", values[:1]); err != nil {

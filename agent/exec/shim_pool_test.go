@@ -64,9 +64,9 @@ func back(s *shimPool, w *shimConn, group string) {
 	s.wg.Wait()
 }
 
-// TestPoolReusesIdleShim checks that a recycled shim is reused with its next cgroup, and that
+// TestShimPoolReusesIdleShim checks that a recycled shim is reused with its next cgroup, and that
 // pending messages about its previous task are discarded.
-func TestPoolReusesIdleShim(t *testing.T) {
+func TestShimPoolReusesIdleShim(t *testing.T) {
 	h := newHouse(t)
 	s := h.shims()
 	w, err := s.Get()
@@ -90,7 +90,7 @@ func TestPoolReusesIdleShim(t *testing.T) {
 	s.Close()
 }
 
-func TestPoolDropsExitedOrSingleUseShim(t *testing.T) {
+func TestShimPoolDropsExitedOrSingleUseShim(t *testing.T) {
 	h := newHouse(t)
 	s := h.shims()
 	defer s.Close()
@@ -115,9 +115,9 @@ func TestPoolDropsExitedOrSingleUseShim(t *testing.T) {
 	}
 }
 
-// TestPoolWaitsForShimBeingRecycled checks that a task waits for a shim that is about to become
+// TestShimPoolWaitsForShimBeingRecycled checks that a task waits for a shim that is about to become
 // idle, and gets a new shim if that one exits instead.
-func TestPoolWaitsForShimBeingRecycled(t *testing.T) {
+func TestShimPoolWaitsForShimBeingRecycled(t *testing.T) {
 	h := newHouse(t)
 	s := h.shims()
 	defer s.Close()
@@ -150,9 +150,9 @@ func TestPoolWaitsForShimBeingRecycled(t *testing.T) {
 	}
 }
 
-// TestPoolCapsAndExpiresIdleShims checks that the pool keeps at most maxIdleShims, releases the
+// TestShimPoolCapsAndExpiresIdleShims checks that the pool keeps at most maxIdleShims, releases the
 // idle shims above its minimum one at a time, and releases all shims on Close.
-func TestPoolCapsAndExpiresIdleShims(t *testing.T) {
+func TestShimPoolCapsAndExpiresIdleShims(t *testing.T) {
 	h := newHouse(t)
 	s := h.shims()
 	var made []*shimConn
@@ -190,9 +190,9 @@ func TestPoolCapsAndExpiresIdleShims(t *testing.T) {
 	}
 }
 
-// TestPoolPrestartsMinimumIdleShims checks that the pool starts its minimum number of shims in
+// TestShimPoolPrestartsMinimumIdleShims checks that the pool starts its minimum number of shims in
 // advance, and reports a start error only to a caller that needs a shim.
-func TestPoolPrestartsMinimumIdleShims(t *testing.T) {
+func TestShimPoolPrestartsMinimumIdleShims(t *testing.T) {
 	h := newHouse(t)
 	s := newShimPool(1, h.start, slog.New(slog.DiscardHandler))
 	s.wg.Wait()

@@ -173,7 +173,7 @@ func TestTaskDoesNotInheritShimTimerSlackOrGOMAXPROCS(t *testing.T) {
 	}
 }
 
-func TestLateKillOrderDoesNotAffectNextTask(t *testing.T) {
+func TestLateKillDoesNotAffectShimsNextTask(t *testing.T) {
 	d := testDriver(t)
 	l := newLone(t, d)
 	dir := taskDir(t, d)
@@ -202,10 +202,10 @@ func TestIdleShimExitsWhenAgentDisconnects(t *testing.T) {
 	waitGone(t, shimThat(t, dir).PID)
 }
 
-// TestReusedShimCanBeAdoptedForSecondTask checks that a reused shim's processes are attributed only
+// TestRestartedAgentAdoptsReusedShim checks that a reused shim's processes are attributed only
 // to its second task, which survives an agent restart and dies with the shim. The first task's exit
 // record must remain readable.
-func TestReusedShimCanBeAdoptedForSecondTask(t *testing.T) {
+func TestRestartedAgentAdoptsReusedShim(t *testing.T) {
 	d := testDriver(t)
 	l := newLone(t, d)
 	old, before := taskDir(t, d), l.cgroup

@@ -191,9 +191,9 @@ func TestStopSignalNamesMapToSignals(t *testing.T) {
 	}
 }
 
-// TestHungTaskOfBrokenGangIsKilledBeforeGraceEnds checks that a task that hangs because its gang
+// TestHungTaskIsKilledEarlyAfterGangLosesRank checks that a task that hangs because its gang
 // has lost a member does not use its whole grace period.
-func TestHungTaskOfBrokenGangIsKilledBeforeGraceEnds(t *testing.T) {
+func TestHungTaskIsKilledEarlyAfterGangLosesRank(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)
 	spec := shell(dir, `trap "" TERM; echo up; while :; do sleep 1; done`)

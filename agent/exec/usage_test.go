@@ -13,10 +13,10 @@ import (
 	"llmos/agent/exec/cgroup"
 )
 
-// TestMeterCountsDiskAndNetworkUsage checks that a task's usage includes the bytes that its
+// TestUsageMeterCountsDiskAndNetworkBytes checks that a task's usage includes the bytes that its
 // processes wrote and sent, even after those processes exit. Network usage is measured both per
 // cgroup and per connection.
-func TestMeterCountsDiskAndNetworkUsage(t *testing.T) {
+func TestUsageMeterCountsDiskAndNetworkBytes(t *testing.T) {
 	t.Run("by group", func(t *testing.T) { checkMeter(t, true) })
 	t.Run("by connection", func(t *testing.T) { checkMeter(t, false) })
 }
@@ -94,8 +94,8 @@ func checkMeter(t *testing.T, byGroup bool) {
 	}
 }
 
-// TestMeterReadsCgroupV2Files reads usage from files that mimic a host with only cgroup v2.
-func TestMeterReadsCgroupV2Files(t *testing.T) {
+// TestUsageMeterReadsCgroupV2Files reads usage from files that mimic a host with only cgroup v2.
+func TestUsageMeterReadsCgroupV2Files(t *testing.T) {
 	root := t.TempDir()
 	dir := filepath.Join(root, "llmos/n/slot-1")
 	if err := os.MkdirAll(dir, 0o755); err != nil {

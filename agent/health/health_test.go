@@ -45,7 +45,7 @@ func shown(b *FaultTracker, blocked map[string]string) string {
 	return strings.TrimSpace(out)
 }
 
-func TestXIDActionsApplyToTasksDeviceAndNode(t *testing.T) {
+func TestXIDErrorTriggersConfiguredActionOnTasksGPUAndNode(t *testing.T) {
 	const none = "ok ok ok ok"
 	for _, c := range []struct {
 		id     string
@@ -112,9 +112,9 @@ func TestDeviceFaultsPersistUntilRepaired(t *testing.T) {
 	}
 }
 
-// TestRecentXIDExcusesTaskFailure checks that a task is not blamed for a failure that closely
+// TestTaskIsNotBlamedForFailureSoonAfterXIDError checks that a task is not blamed for a failure that closely
 // follows a hardware error on its device.
-func TestRecentXIDExcusesTaskFailure(t *testing.T) {
+func TestTaskIsNotBlamedForFailureSoonAfterXIDError(t *testing.T) {
 	b := &FaultTracker{}
 	at := func(s int) time.Time { return noon.Add(time.Duration(s) * time.Second) }
 	b.RecordEvents([]device.XIDEvent{{DeviceID: "g0", XID: 74, At: at(100)}, {DeviceID: "m1", XID: 94, At: at(100)}, {DeviceID: "g1", XID: 31, At: at(100)}}, node())
@@ -141,7 +141,7 @@ func TestRecentXIDExcusesTaskFailure(t *testing.T) {
 	}
 }
 
-func TestForeignProcessesBlockGPU(t *testing.T) {
+func TestGPUUsedByUnmanagedProcessIsUnavailable(t *testing.T) {
 	b, blocks := &FaultTracker{}, &DeviceBlocker{}
 	look := func(use device.Usage) string {
 		return shown(b, blocks.UpdateBlocked(ForeignUsageByDevice(use, func(pid int) bool { return pid < 100 })))
@@ -187,7 +187,7 @@ func TestForeignProcessesBlockGPU(t *testing.T) {
 	}
 }
 
-func TestDescribeDeviceProblems(t *testing.T) {
+func TestDeviceProblemsHaveReadableDescriptions(t *testing.T) {
 	ok, stale := pb.DeviceHealth_DEVICE_HEALTH_OK, pb.DeviceHealth_DEVICE_HEALTH_STALE
 	n := &pb.Node{Name: "n1", Devices: []*pb.Device{{Id: "a", Kind: "gpu", Health: stale, Reason: "updated"}, {Id: "b", Kind: "gpu", Index: 1, Health: ok}, {Id: "c", Kind: "gpu", Index: 2, Health: stale, Reason: "updated"},
 		{Id: "d", Index: 3, Health: pb.DeviceHealth_DEVICE_HEALTH_GONE}, {Id: "e", Kind: "gpu", Index: 4, Health: ok, Reason: "slow"}}}

@@ -161,7 +161,7 @@ func replace(t *testing.T, golden, text string) {
 	}
 }
 
-func TestGuideExamplesMatchGoldenFiles(t *testing.T) {
+func TestHostCheckExamplesInDocsMatchGoldenFiles(t *testing.T) {
 	page, err := os.ReadFile(guide)
 	if err != nil {
 		t.Fatal(err)
@@ -269,7 +269,7 @@ func TestApptainerCheckRequiresUserNamespaces(t *testing.T) {
 	}
 }
 
-func TestFindingsDependOnAgentSettings(t *testing.T) {
+func TestHostCheckFindingsDependOnAgentSettings(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		change func(s *AgentSettings)

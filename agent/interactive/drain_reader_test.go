@@ -12,9 +12,9 @@ import (
 
 // These tests run on the simulated clock of testing/synctest, so a sleep takes no real time.
 
-// TestDrainReaderDeliversAllOutputThenEnds checks that a slow reader gets all output of an exited
+// TestSlowReaderGetsAllOutputOfExitedCommand checks that a slow reader gets all output of an exited
 // command, and that a background process cannot keep the stream open.
-func TestDrainReaderDeliversAllOutputThenEnds(t *testing.T) {
+func TestSlowReaderGetsAllOutputOfExitedCommand(t *testing.T) {
 	output := bytes.Repeat([]byte("x"), 8*maxMessageBytes)
 	writeEvery := func(pause time.Duration, size int) func(*io.PipeWriter) {
 		return func(w *io.PipeWriter) {

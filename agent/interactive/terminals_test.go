@@ -8,10 +8,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestRedrawRestoresScreenWithoutRepeatingQueries checks that a client that attaches to a terminal
+// TestReattachRedrawsScreenWithoutResendingTerminalQueries checks that a client that attaches to a terminal
 // receives the last lines and the terminal modes, but none of the escape sequences that request a
 // reply.
-func TestRedrawRestoresScreenWithoutRepeatingQueries(t *testing.T) {
+func TestReattachRedrawsScreenWithoutResendingTerminalQueries(t *testing.T) {
 	const first = "\x1b[!p\x1b[H\x1b[2J"
 	for written, want := range map[string]string{
 		"one\r\ntwo $ ": first + "one\r\ntwo $ ",

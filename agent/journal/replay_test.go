@@ -25,7 +25,7 @@ func withoutFrames(data []byte) (out []byte) {
 	return out
 }
 
-func TestEveryBitFlipIsRejected(t *testing.T) {
+func TestJournalRejectsEveryBitFlip(t *testing.T) {
 	framed, _ := written(t)
 	for _, data := range [][]byte{framed, withoutFrames(framed)} {
 		for bit := range 8 * len(data) {
@@ -78,7 +78,7 @@ func TestUnwrittenSectorsCountAsTornWrite(t *testing.T) {
 	}
 }
 
-func TestZerosInSyncedWriteAreRejected(t *testing.T) {
+func TestJournalRejectsZerosInSyncedData(t *testing.T) {
 	data, synced := largeJournal(t)
 	for start := 0; start < synced; start += sectorBytes {
 		damaged := bytes.Clone(data)
@@ -89,7 +89,7 @@ func TestZerosInSyncedWriteAreRejected(t *testing.T) {
 	}
 }
 
-func TestFailedTornWriteCheckLeavesFileUnchanged(t *testing.T) {
+func TestJournalRejectedAsCorruptIsNotModified(t *testing.T) {
 	data, _ := written(t)
 	data, path := data[:len(data)-3], filepath.Join(t.TempDir(), journalFile)
 	if err := os.WriteFile(path, data, 0o600); err != nil {

@@ -12,7 +12,7 @@ import (
 )
 
 // The agent starts a task as soon as RecordAssignments returns without an error.
-func TestRecordAssignmentsSyncsBeforeReturning(t *testing.T) {
+func TestTaskAssignmentsAreSyncedToDiskBeforeCallReturns(t *testing.T) {
 	j, err := Open(t.TempDir())
 	if err != nil {
 		t.Fatal(err)

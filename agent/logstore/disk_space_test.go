@@ -17,10 +17,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestDiskFullOfFinishedTasksIsReclaimed fills a disk's blocks or inodes with the directories of
+// TestFinishedTaskDirsAreDeletedWhenDiskIsFull fills a disk's blocks or inodes with the directories of
 // finished tasks that printed nothing. The node must free enough space to work again, and keep most
 // of the directories.
-func TestDiskFullOfFinishedTasksIsReclaimed(t *testing.T) {
+func TestFinishedTaskDirsAreDeletedWhenDiskIsFull(t *testing.T) {
 	for name, options := range map[string]string{"blocks": "size=4m,nr_inodes=100000", "files": "size=1g,nr_inodes=2000"} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()

@@ -12,7 +12,7 @@ import (
 	"llmos/agent/exec/tasklog"
 )
 
-func TestLostOutputIsReported(t *testing.T) {
+func TestLostTaskOutputIsReportedToLogReaders(t *testing.T) {
 	const short = "the log of rank 0 is incomplete: the task printed 11 bytes, but the end was lost, probably because the node lost power"
 	const unknown = "the log of rank 0 may be incomplete: the node lost power or crashed, and output that had not reached the disk was lost"
 	for name, c := range map[string]struct {

@@ -62,10 +62,10 @@ func readAll(k *replicaStore, from readPosition) (text string, ended bool, err e
 	return text, ended, err
 }
 
-// TestReplicaStoresEveryByteExactlyOnce sends duplicate and out-of-order pieces, and restarts the
+// TestLogReplicaStoresEveryByteExactlyOnce sends duplicate and out-of-order pieces, and restarts the
 // store. The replica must contain every byte once, and must be readable from any offset and by line
 // count.
-func TestReplicaStoresEveryByteExactlyOnce(t *testing.T) {
+func TestLogReplicaStoresEveryByteExactlyOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		dir, err := os.MkdirTemp("", "logkeep-")
 		if err != nil {
@@ -113,7 +113,7 @@ func TestReplicaStoresEveryByteExactlyOnce(t *testing.T) {
 	})
 }
 
-func TestReplicaKeepsNewestBytesWithinSizeLimit(t *testing.T) {
+func TestLogReplicaKeepsNewestBytesWithinSizeLimit(t *testing.T) {
 	for kind, k := range keepers(t, t.TempDir()) {
 		line := strings.Repeat("0123456789abcdef", 4096) + "\n" // 64 KiB
 		at := int64(0)
@@ -131,9 +131,9 @@ func TestReplicaKeepsNewestBytesWithinSizeLimit(t *testing.T) {
 	}
 }
 
-// TestTailSkipsSegmentWithOnlyEndMarker covers a log whose end marker is alone in a new segment
+// TestLogTailSkipsSegmentThatHasOnlyEndMarker covers a log whose end marker is alone in a new segment
 // because the previous segment was full. A tail read must return the lines of the previous segment.
-func TestTailSkipsSegmentWithOnlyEndMarker(t *testing.T) {
+func TestLogTailSkipsSegmentThatHasOnlyEndMarker(t *testing.T) {
 	for kind, k := range keepers(t, t.TempDir()) {
 		p := pieceOf(t, 0, "one\ntwo\n", false)
 		if _, err := k.appendPiece(t.Context(), "n-1", p); err != nil {
@@ -149,9 +149,9 @@ func TestTailSkipsSegmentWithOnlyEndMarker(t *testing.T) {
 	}
 }
 
-// TestTruncatedReplicaIsRepairedByResend checks that a replica that a crash truncated accepts the
+// TestTruncatedLogReplicaIsRepairedByResendingData checks that a replica that a crash truncated accepts the
 // lost data again and remains readable.
-func TestTruncatedReplicaIsRepairedByResend(t *testing.T) {
+func TestTruncatedLogReplicaIsRepairedByResendingData(t *testing.T) {
 	dir := t.TempDir()
 	k := keepers(t, dir)["disk"]
 	for _, p := range []*pb.LogPiece{pieceOf(t, 0, "one\n", false), pieceOf(t, 4, "two\n", false)} {
@@ -179,9 +179,9 @@ func TestTruncatedReplicaIsRepairedByResend(t *testing.T) {
 	}
 }
 
-// TestPruneEnforcesRetentionLimitsOldestFirst checks that pruning enforces each queue's limits on
+// TestOldestLogsArePrunedFirstToMeetRetentionLimits checks that pruning enforces each queue's limits on
 // log age, size and count, and frees the requested disk space, deleting the oldest logs first.
-func TestPruneEnforcesRetentionLimitsOldestFirst(t *testing.T) {
+func TestOldestLogsArePrunedFirstToMeetRetentionLimits(t *testing.T) {
 	now := time.Now()
 	rules := &pb.LogRules{Queues: map[string]*pb.LogBounds{"a/b": {KeepMs: time.Hour.Milliseconds()}, "c": {SizeBytes: 250}}}
 	for _, c := range []struct {

@@ -75,9 +75,9 @@ func TestRetentionFollowsQueueLogLimits(t *testing.T) {
 	}
 }
 
-// TestUnstoredResultsAreRetainedUntilExpiry checks that task results that could not be stored stay
+// TestTaskResultsThatFailedToUploadAreKeptUntilExpiry checks that task results that could not be stored stay
 // on the node even under disk pressure, and are deleted when their retention period ends.
-func TestUnstoredResultsAreRetainedUntilExpiry(t *testing.T) {
+func TestTaskResultsThatFailedToUploadAreKeptUntilExpiry(t *testing.T) {
 	s := taskenv.Site{TasksDir: t.TempDir()}
 	clean := NewTaskDirRetention(s, slog.New(slog.DiscardHandler))
 	retire := func(id string, ended time.Time) string {

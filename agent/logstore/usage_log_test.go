@@ -34,10 +34,10 @@ func (c *chunks) Send(chunk *pb.LogChunk) error {
 	return nil
 }
 
-// TestUsageLogIsServedAndReplicatedWithTaskLog checks that a task's usage log continues across
+// TestResourceUsageLogIsReplicatedWithTaskLog checks that a task's usage log continues across
 // agent restarts, can be read like the task's log, is replicated with that log, and ends with the
 // task.
-func TestUsageLogIsServedAndReplicatedWithTaskLog(t *testing.T) {
+func TestResourceUsageLogIsReplicatedWithTaskLog(t *testing.T) {
 	site := taskenv.Site{TasksDir: t.TempDir(), NodeID: "n-1"}
 	const id = "j-1.e1.r0"
 	dir := site.TaskDir(id)

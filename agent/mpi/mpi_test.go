@@ -233,9 +233,9 @@ func TestFailedRankExitsBeforeOtherRanks(t *testing.T) {
 	}
 }
 
-// TestMPIRunFailureEndsRankZeroFirst checks that the task in which mpirun fails exits before the
+// TestTaskRunningFailedMPIRunExitsFirst checks that the task in which mpirun fails exits before the
 // other tasks, so that the job reports mpirun's exit code.
-func TestMPIRunFailureEndsRankZeroFirst(t *testing.T) {
+func TestTaskRunningFailedMPIRunExitsFirst(t *testing.T) {
 	folder := t.TempDir()
 	mpirun, there := filepath.Join(folder, "mpirun"), filepath.Join(folder, "there")
 	text := fmt.Sprintf("#!/bin/sh\n$OMPI_MCA_plm_rsh_agent rank1 'trap \"rm %[1]s; exit 1\" TERM; echo > %[1]s; while :; do sleep 0.05; done' &\n"+
@@ -272,7 +272,7 @@ func TestSIGTERMIsForwardedToEveryRank(t *testing.T) {
 	}
 }
 
-func TestTaskRejectsLaunchWithWrongAttemptKey(t *testing.T) {
+func TestMPILaunchWithWrongAuthKeyIsRejected(t *testing.T) {
 	g := start(t, 2, 1, "true")
 	<-g.hungUp
 	_ = g.tasks[0].Process.Signal(syscall.SIGTERM)

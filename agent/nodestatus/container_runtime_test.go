@@ -31,10 +31,10 @@ func play(t *testing.T, socket string) (stop func()) {
 	return func() { server.Close() }
 }
 
-// TestRuntimeOutageAndRecoveryAreReported checks that the node reports the loss of its container
+// TestContainerRuntimeOutageIsReported checks that the node reports the loss of its container
 // runtime immediately, although the poll interval is an hour, and also reports the runtime's
 // return.
-func TestRuntimeOutageAndRecoveryAreReported(t *testing.T) {
+func TestContainerRuntimeOutageIsReported(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "sock")
 	stop := play(t, socket)
 	node := NewNodeRecord(&pb.Node{})

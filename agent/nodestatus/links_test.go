@@ -9,10 +9,10 @@ import (
 	"llmos/transport/swarm"
 )
 
-// TestLinkRatesPreferTransfersAndProbeUnknownPeers checks that a rate measured from a real transfer
+// TestBandwidthFromRealTransfersOverridesProbedBandwidth checks that a rate measured from a real transfer
 // overrides a probed rate, that transfers from several sources are ignored, and that the peer with
 // the oldest measurement is probed first.
-func TestLinkRatesPreferTransfersAndProbeUnknownPeers(t *testing.T) {
+func TestBandwidthFromRealTransfersOverridesProbedBandwidth(t *testing.T) {
 	now := time.UnixMilli(1_700_000_000_000)
 	l := NewLinkRates(func() time.Time { return now })
 	l.recordRate("n-a", 100e6, true)

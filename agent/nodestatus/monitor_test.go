@@ -138,7 +138,7 @@ func TestDeviceFaultsSurviveAgentRestart(t *testing.T) {
 	}
 }
 
-func TestForeignGPUProcessesBlockDevice(t *testing.T) {
+func TestGPUUsedByUnmanagedProcessIsUnavailable(t *testing.T) {
 	k := newKept(t, MonitorOptions{})
 	use := device.Usage{Processes: []device.ProcessUsage{{DeviceID: "g0", PID: 7, MemoryBytes: 9 << 30}, {DeviceID: "g1", PID: 8, MemoryBytes: 9 << 30}}}
 	ours := func(pid int) bool { return pid == 8 }
@@ -170,7 +170,7 @@ func TestForeignGPUProcessesBlockDevice(t *testing.T) {
 	}
 }
 
-func TestPartitionGPURequiresAllowMIGAndIdleGPU(t *testing.T) {
+func TestMIGPartitioningRequiresOptInAndIdleGPU(t *testing.T) {
 	nobody := func(context.Context, map[string]bool) (string, error) { return "", nil }
 	k := newKept(t, MonitorOptions{})
 	_, err := k.partitionGPU(context.Background(), "g0", []string{"1g.10gb"}, nobody)

@@ -9,7 +9,7 @@ import (
 	"llmos/transport/gossip"
 )
 
-func TestSlowLinkIsConfirmedAgainstSecondPeer(t *testing.T) {
+func TestSlowNetworkLinkIsConfirmedAgainstSecondPeer(t *testing.T) {
 	for _, c := range []struct {
 		rates []float64 // each peer's current rate, previously 1e9; 0 means unreachable
 		want  string

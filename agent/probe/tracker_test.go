@@ -109,9 +109,9 @@ func (s *scene) standing() string {
 	return word + "\n"
 }
 
-// TestProbeTrackerScenarios runs the scenarios in testdata/*.txt. Each block consists of commands,
+// TestHealthProbeTrackerMatchesScenarioFiles runs the scenarios in testdata/*.txt. Each block consists of commands,
 // a line "----", and the expected output up to an empty line. See scene.do for the commands.
-func TestProbeTrackerScenarios(t *testing.T) {
+func TestHealthProbeTrackerMatchesScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)

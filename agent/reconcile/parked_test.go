@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestPlanParksReusesAndDismissesProcesses(t *testing.T) {
+func TestPlanKeepsProcessesForReuseByNextAttempt(t *testing.T) {
 	listens := func(o *ObservedTask) { o.Parkable = true }
 	called := func(o *ObservedTask) { o.ParkRequestedAt = epoch0 }
 	parked := func(o *ObservedTask) { o.Parked = true }

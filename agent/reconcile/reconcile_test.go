@@ -89,7 +89,7 @@ func describe(r PlanResult) string {
 	return strings.Join(append(out, waiting...), "\n")
 }
 
-func TestPlanChoosesActionsForDesiredState(t *testing.T) {
+func TestPlanChoosesActionsThatReachDesiredState(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		unknown bool // no full desired state has arrived yet
@@ -167,14 +167,14 @@ func TestPlanChoosesActionsForDesiredState(t *testing.T) {
 	}
 }
 
-func TestNextDeadlineIsEndOfGracePeriod(t *testing.T) {
+func TestNextReconcileIsDueWhenGracePeriodEnds(t *testing.T) {
 	r := Plan(DesiredState{Complete: true}, []ObservedTask{sees("stopping a.e1.r0")}, epoch0)
 	if want := epoch0.Add(time.Second + KillMargin); !r.NextDeadline.Equal(want) {
 		t.Errorf("next %v, want %v", r.NextDeadline, want)
 	}
 }
 
-func TestNextDeadlineIsGangHoldTimeout(t *testing.T) {
+func TestNextReconcileIsDueWhenGangStartWaitTimesOut(t *testing.T) {
 	held := DesiredState{Complete: true, LastServerContact: epoch0, Assignments: []*pb.Assignment{want("a.e1.r0 hold")}}
 	if r := Plan(held, []ObservedTask{sees("ready a.e1.r0")}, epoch0.Add(time.Second)); !r.NextDeadline.Equal(epoch0.Add(GangHoldTimeout)) {
 		t.Errorf("next %v, want %v", r.NextDeadline, epoch0.Add(GangHoldTimeout))
@@ -395,7 +395,7 @@ func TestPlanIsDeterministic(t *testing.T) {
 	}
 }
 
-func TestUnjournaledTaskDelaysPossibleConflicts(t *testing.T) {
+func TestTaskMissingFromJournalDelaysTasksThatMayConflict(t *testing.T) {
 	for text, starts := range map[string]bool{"b.e1.r0 dev=g1:500": false, "b.e1.r0 port=20001": false, "a.e2.r0": false, "ab.e1.r0": true} {
 		desired := DesiredState{Complete: true, Assignments: []*pb.Assignment{want(text)}, Unjournaled: []string{"a.e1.r0"}}
 		if got := Plan(desired, nil, epoch0); (len(got.Actions) == 1) != starts {

@@ -2,9 +2,9 @@ package resourcepolicy
 
 import "testing"
 
-// TestForeignDiskUsageIsEstimatedFromFreeSpace uses a 1,000 GiB disk, of which 800 GiB are offered
+// TestDiskUsageOfOtherProgramsIsEstimatedFromFreeSpace uses a 1,000 GiB disk, of which 800 GiB are offered
 // to tasks. The rows are successive measurements of that disk.
-func TestForeignDiskUsageIsEstimatedFromFreeSpace(t *testing.T) {
+func TestDiskUsageOfOtherProgramsIsEstimatedFromFreeSpace(t *testing.T) {
 	const gib = 1 << 30
 	previous := int64(0)
 	for _, c := range []struct {

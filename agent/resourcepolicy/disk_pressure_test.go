@@ -3,7 +3,7 @@ package resourcepolicy
 import "testing"
 
 // The rows are successive measurements of one disk.
-func TestDiskPressureTracksFullAndRecoveredDisk(t *testing.T) {
+func TestDiskPressureIsSetWhenFullAndClearedOnRecovery(t *testing.T) {
 	const gib = 1 << 30
 	var w DiskPressure
 	for _, c := range []struct {
@@ -32,9 +32,9 @@ func TestDiskPressureTracksFullAndRecoveredDisk(t *testing.T) {
 	}
 }
 
-// TestDiskBytesToFreeClearsDiskPressure checks, for disks of every size, that freeing the requested
+// TestFreeingRequestedBytesClearsDiskPressure checks, for disks of every size, that freeing the requested
 // number of bytes is enough for a full disk to become usable again.
-func TestDiskBytesToFreeClearsDiskPressure(t *testing.T) {
+func TestFreeingRequestedBytesClearsDiskPressure(t *testing.T) {
 	for size := int64(16 << 20); size < 1<<46; size += size / 2 {
 		for free := int64(1); free < size; free += free/4 + 1 {
 			d := DiskStats{Bytes: size, FreeBytes: free}

@@ -10,7 +10,7 @@ import (
 
 const gib = 1 << 30
 
-func TestGPUOveruseRequiresConsecutiveSamples(t *testing.T) {
+func TestGPUMemoryOveruseCountsOnlyAfterConsecutiveSamples(t *testing.T) {
 	a, b := TaskDevice{"a.e1.r0", "GPU-1"}, TaskDevice{"b.e1.r0", "GPU-1"}
 	other := TaskDevice{"a.e1.r0", "GPU-2"}
 	grants := []MemoryGrant{{a, 10 * gib}, {b, 10 * gib}}
@@ -61,7 +61,7 @@ func TestGPUOveruseRequiresConsecutiveSamples(t *testing.T) {
 	}
 }
 
-func TestOveruseReasonFormatsFractionalSizes(t *testing.T) {
+func TestGPUMemoryOveruseMessageShowsFractionalSizes(t *testing.T) {
 	e := Overuse{TaskDevice: TaskDevice{"t", "d"}, Used: 1288490188, Granted: 256<<20 + 1<<19}
 	if got, want := e.Reason(), "used 1.2 GiB of memory on device d, but only 256.5 MiB was allocated"; got != want {
 		t.Errorf("%q, want %q", got, want)

@@ -2,7 +2,7 @@ package resourcepolicy
 
 import "testing"
 
-func TestReservedMemory(t *testing.T) {
+func TestMemoryReservedForSystemDependsOnHostSize(t *testing.T) {
 	const mib, gib = 1 << 20, 1 << 30
 	for total, want := range map[int64]int64{0: 0, 700 * mib: 175 * mib, 4 * gib: 320 * mib, 64 * gib: 1280 * mib, 2048 * gib: 2 * gib} {
 		if got := ReservedMemory(total); got != want {
@@ -11,7 +11,7 @@ func TestReservedMemory(t *testing.T) {
 	}
 }
 
-func TestDefaultMemoryLimit(t *testing.T) {
+func TestDefaultMemoryLimitIsMemoryLeftByOtherTasks(t *testing.T) {
 	for _, c := range []struct {
 		given  int64
 		limits []int64

@@ -9,9 +9,9 @@ import (
 	"llmos/proto/limits"
 )
 
-// TestPythonReportLimitsMatchServerLimits checks that the Python SDK rejects exactly the progress
+// TestPythonSDKProgressLimitsMatchServerLimits checks that the Python SDK rejects exactly the progress
 // values that the servers would drop.
-func TestPythonReportLimitsMatchServerLimits(t *testing.T) {
+func TestPythonSDKProgressLimitsMatchServerLimits(t *testing.T) {
 	source, err := os.ReadFile("python/src/llmos/_report.py")
 	if err != nil {
 		t.Fatal(err)

@@ -45,7 +45,7 @@ func python(t *testing.T) string {
 	return path
 }
 
-func TestPythonSDKUnitTests(t *testing.T) {
+func TestPythonSDKUnitTestsPass(t *testing.T) {
 	source, err := filepath.Abs("python/src")
 	if err != nil {
 		t.Fatal(err)
@@ -87,10 +87,10 @@ func TestPythonCollectivesRunAcrossLocalRanks(t *testing.T) {
 	t.Skip("no Python here has numpy")
 }
 
-// TestReleasedSDKsWorkWithCurrentHub runs the collective tests with the SDK of each release,
+// TestOldSDKsWorkWithCurrentCollectiveHub runs the collective tests with the SDK of each release,
 // because users keep old SDKs in their environments. The first release starts a hub in every rank
 // whose LOCAL_RANK is 0.
-func TestReleasedSDKsWorkWithCurrentHub(t *testing.T) {
+func TestOldSDKsWorkWithCurrentCollectiveHub(t *testing.T) {
 	for _, commit := range []string{"5384be4", "16a3ba5"} {
 		t.Run(commit, func(t *testing.T) { testReleasedSDK(t, commit) })
 	}

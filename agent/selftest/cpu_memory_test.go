@@ -24,7 +24,7 @@ func TestMatmulCheckDetectsEveryBitFlip(t *testing.T) {
 	}
 }
 
-func TestCPUCheckDetectsWrongProducts(t *testing.T) {
+func TestCPUCheckDetectsWrongMatrixProducts(t *testing.T) {
 	runtime.LockOSThread()
 	if o := testCPUs(multiplyOnCPU); o.Summary != "matrix multiplication is correct on "+humanize.Plural(runtime.NumCPU(), "CPU") || o.Speed > o.ExpectedSpeed {
 		t.Errorf("%+v", o)

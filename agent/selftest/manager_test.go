@@ -127,7 +127,7 @@ func crashAfter(duration time.Duration) exec.Exit {
 	return exec.Exit{State: exec.Failed, Code: 139, Signal: 11, StartedMS: time.Now().Add(-duration).UnixMilli()}
 }
 
-func TestSuspiciousExitReason(t *testing.T) {
+func TestExitsThatSuggestHardwareFaultsAreRecognized(t *testing.T) {
 	now := time.Now()
 	duration := now.Add(-time.Hour).UnixMilli()
 	a, replaced := task("j", 1, "g0"), task("j", 1, "g0")
@@ -155,7 +155,7 @@ func TestSuspiciousExitReason(t *testing.T) {
 	}
 }
 
-func TestNewTasksWaitForSelfTestAndAreRejectedOnFailure(t *testing.T) {
+func TestNewTasksStartOnlyIfNodeSelfTestPasses(t *testing.T) {
 	play(t, func(s *scene) {
 		const reason = "failed a hardware test and accepts no new tasks until you run llmos repair (device g0: 2 x 2 = 5)"
 		s.shows("gpug0", CheckResult{Mismatch: "2 x 2 = 5"})
@@ -194,9 +194,9 @@ func TestRetryOfCrashedJobPreemptsSelfTest(t *testing.T) {
 	})
 }
 
-// TestRepeatedCrashesTriggerFewSelfTests simulates a sweep in which a task crashes every ten
+// TestRepeatedTaskCrashesTriggerOnlyFewSelfTests simulates a sweep in which a task crashes every ten
 // minutes for a day.
-func TestRepeatedCrashesTriggerFewSelfTests(t *testing.T) {
+func TestRepeatedTaskCrashesTriggerOnlyFewSelfTests(t *testing.T) {
 	play(t, func(s *scene) {
 		for i := range 144 {
 			a := task(fmt.Sprint("sweep-", i), 1, "g0")
@@ -254,7 +254,7 @@ func TestHungSelfTestDelaysTasksUnderOneMinute(t *testing.T) {
 	})
 }
 
-func TestCheckProcessReportsHangCrashAndTimeout(t *testing.T) {
+func TestSelfTestSubprocessHangOrCrashIsReported(t *testing.T) {
 	for script, want := range map[string]CheckResult{
 		`echo '{"stuck": "so"}'; exec sleep 1000`: {Stuck: "so"},
 		`exit 2`: {SkipReason: "the test process exited without a result: exit status 2"},

@@ -108,7 +108,7 @@ func TestPoolDropsBrokenOrOldCertificateConnections(t *testing.T) {
 	})
 }
 
-func TestTimeoutOnWarmConnectionClosesAllOthers(t *testing.T) {
+func TestTimeoutOnPooledConnectionClosesAllPooledConnections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScene(t, MinNodesForWarmConns)
 		s.after(t, round, "b", "c")
@@ -142,6 +142,6 @@ func TestConnectionIsReusedAfterNotLeaderError(t *testing.T) {
 	})
 }
 
-func TestSmallClusterKeepsNoWarmConnections(t *testing.T) {
+func TestAgentKeepsNoStandbyConnectionsInSmallCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { newScene(t, MinNodesForWarmConns-1).after(t, round) })
 }

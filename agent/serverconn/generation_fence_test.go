@@ -9,9 +9,9 @@ import (
 	"llmos/transport/datadir"
 )
 
-// TestGenerationFenceRejectsOlderOrForkedServers connects to a series of servers with different
+// TestAgentRejectsServersFromOlderOrForkedClusterGeneration connects to a series of servers with different
 // generations, and restarts the agent before each one.
-func TestGenerationFenceRejectsOlderOrForkedServers(t *testing.T) {
+func TestAgentRejectsServersFromOlderOrForkedClusterGeneration(t *testing.T) {
 	path := t.TempDir()
 	for _, row := range []struct {
 		number uint64

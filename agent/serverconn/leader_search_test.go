@@ -10,10 +10,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestLeaderSearchFollowsHintsAndSkipsUnreachable replays the servers' responses. In answers, "-"
+// TestLeaderSearchFollowsRedirectsAndSkipsUnreachableServers replays the servers' responses. In answers, "-"
 // is an unreachable server, "?" is a server that knows no leader, and any other word is the leader
 // that the server names. In want, parentheses list the servers reported as unreachable.
-func TestLeaderSearchFollowsHintsAndSkipsUnreachable(t *testing.T) {
+func TestLeaderSearchFollowsRedirectsAndSkipsUnreachableServers(t *testing.T) {
 	for _, c := range []struct{ what, candidates, answers, want string }{
 		{"nobody knows a leader", "a b c", "? ? ?", "a b c"},
 		{"the second names it", "a b c", "? c", "a b c"},

@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// TestOutageHintDependsOnConnectionError checks that the hint for a certificate error is to get a
+// TestTroubleshootingHintDependsOnConnectionError checks that the hint for a certificate error is to get a
 // new join token, and that the hint for other errors is to check the server addresses.
-func TestOutageHintDependsOnConnectionError(t *testing.T) {
+func TestTroubleshootingHintDependsOnConnectionError(t *testing.T) {
 	for _, c := range []struct {
 		err  error
 		want string

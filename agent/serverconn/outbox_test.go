@@ -94,7 +94,7 @@ func TestOutboxLimitsUnacknowledgedMessages(t *testing.T) {
 	}
 }
 
-func TestOutboxSendsSameStepOncePerAttempt(t *testing.T) {
+func TestOutboxReportsSameCheckpointStepOncePerAttempt(t *testing.T) {
 	o := NewOutbox()
 	for epoch := range uint64(2) {
 		o.PutCheckpointReport(&pb.CheckpointReport{Checkpoint: &pb.Checkpoint{JobId: "train-1", Epoch: epoch + 1, Step: 100, ManifestSha256: []byte{1}}})

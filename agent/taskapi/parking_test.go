@@ -12,9 +12,9 @@ import (
 
 const join = 30 * time.Second
 
-// TestLostPeersFailTaskUnlessAttemptIsRecalled checks that a program that reports lost peers counts
+// TestPeerLossFailsTaskUnlessServerEndsAttempt checks that a program that reports lost peers counts
 // as stopped if the servers end its attempt, and as failed otherwise.
-func TestLostPeersFailTaskUnlessAttemptIsRecalled(t *testing.T) {
+func TestPeerLossFailsTaskUnlessServerEndsAttempt(t *testing.T) {
 	for recalled, want := range map[bool]exec.Exit{
 		true:  {State: exec.Stopped, Reason: "the process is waiting for the next attempt"},
 		false: {State: exec.Failed, Code: 1, Reason: "lost the connection to the other ranks: reset"},
@@ -37,10 +37,10 @@ func TestLostPeersFailTaskUnlessAttemptIsRecalled(t *testing.T) {
 	}
 }
 
-// TestParkedProcessGetsNextAttemptEnvAndMustJoin checks that a parked process receives the next
+// TestReusedProcessGetsNextAttemptsEnvironment checks that a parked process receives the next
 // attempt's environment once the shim has switched to the new task. The attempt times out unless
 // the process then joins it.
-func TestParkedProcessGetsNextAttemptEnvAndMustJoin(t *testing.T) {
+func TestReusedProcessGetsNextAttemptsEnvironment(t *testing.T) {
 	for _, joins := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			recordDir := t.TempDir()

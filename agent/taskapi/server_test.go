@@ -324,9 +324,9 @@ func BenchmarkOpen(b *testing.B) {
 	}
 }
 
-// TestProxyForwardsRequestsAsCallingTask checks that the proxy forwards a task's cluster requests
+// TestProxyForwardsRequestsWithTaskIdentity checks that the proxy forwards a task's cluster requests
 // under that task's identity, whatever identity the request claims.
-func TestProxyForwardsRequestsAsCallingTask(t *testing.T) {
+func TestProxyForwardsRequestsWithTaskIdentity(t *testing.T) {
 	n := newNode(t)
 	asked := make(chan *http.Request, 1)
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { asked <- r }))

@@ -70,9 +70,9 @@ func TestDownloadCacheIsSharedOnlyWithinQueue(t *testing.T) {
 	}
 }
 
-// TestCacheTrimEvictsOldestUnusedModels checks that trimming deletes whole models, oldest first. It
+// TestModelCacheEvictsOldestUnusedModels checks that trimming deletes whole models, oldest first. It
 // must not touch a cache that a task is using or follow symlinks.
-func TestCacheTrimEvictsOldestUnusedModels(t *testing.T) {
+func TestModelCacheEvictsOldestUnusedModels(t *testing.T) {
 	const size = 1 << 20
 	s := cacheSite(t, 5*size/2)
 	outside := filepath.Join(t.TempDir(), "precious")

@@ -66,9 +66,9 @@ func TestVisibleDeviceIndexIsRelativeToTask(t *testing.T) {
 	}
 }
 
-// TestPeerGPUsAreExposedOnlyIfServerListsPeers checks that a rank gets the device files of its
+// TestLocalPeerGPUsAreExposedOnlyIfServerListsThem checks that a rank gets the device files of its
 // local peers. An older server does not list those devices, and the rank then gets only its own.
-func TestPeerGPUsAreExposedOnlyIfServerListsPeers(t *testing.T) {
+func TestLocalPeerGPUsAreExposedOnlyIfServerListsThem(t *testing.T) {
 	s, _ := nodeOf(t)
 	a := shellTask(t, first, "")
 	a.Role.Image, a.Attempt.WorldSize = "trainer", 2

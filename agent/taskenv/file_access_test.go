@@ -21,7 +21,7 @@ func newSiteInMountDir(t *testing.T) (Site, string) {
 	return Site{TasksDir: dir + "/agent/tasks", PrivatePaths: []string{dir + "/agent"}, Node: func() *pb.Node { return node }}, dir
 }
 
-func TestConfinedMountsExcludeAgentDirectories(t *testing.T) {
+func TestSandboxedTaskCannotMountAgentDirectories(t *testing.T) {
 	s, dir := newSiteInMountDir(t)
 	for source, wantConfined := range map[string]bool{"/datasets": true, "": false, "/agent/tasks/other": false, "/link": false} {
 		for _, confined := range []bool{false, true} {
@@ -84,7 +84,7 @@ func TestOtherJobsSharedDirectoriesAreHidden(t *testing.T) {
 	}
 }
 
-func TestReplaceableJobDirIsPinned(t *testing.T) {
+func TestJobDirMountIsPinnedIfItsPathCouldBeSwapped(t *testing.T) {
 	s := Site{TasksDir: t.TempDir(), SharedDir: t.TempDir()}
 	if err := os.Chmod(s.SharedDir, 0o777); err != nil {
 		t.Fatal(err)
@@ -96,7 +96,7 @@ func TestReplaceableJobDirIsPinned(t *testing.T) {
 }
 
 // A job can be named so that its ID equals the name of an existing directory, such as imagenet-2012.
-func TestMakeJobDirDoesNotClaimExistingData(t *testing.T) {
+func TestCreatingJobDirDoesNotTakeOverExistingDirectory(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(dir+"/data", nil, 0o600); err != nil {
 		t.Fatal(err)

@@ -18,9 +18,9 @@ func ofFramework(f pb.Framework) *pb.Assignment {
 	}
 }
 
-// TestFrameworkSpecificEnvAndCommand checks each framework's command, and the environment variables
+// TestEachFrameworkGetsItsOwnEnvAndCommand checks each framework's command, and the environment variables
 // that the framework adds to the common ones.
-func TestFrameworkSpecificEnvAndCommand(t *testing.T) {
+func TestEachFrameworkGetsItsOwnEnvAndCommand(t *testing.T) {
 	s := Site{TasksDir: "/data/tasks", Executable: "/usr/bin/llmos"}
 	plain := map[string]bool{}
 	for _, v := range s.buildEnv(ofFramework(pb.Framework_FRAMEWORK_UNSPECIFIED), 2) {

@@ -196,10 +196,10 @@ func (h *gpuHost) opened(files []string) string {
 	return text
 }
 
-// TestUnrestrictedTaskGetsHostGPUIndexes covers an agent without root, which cannot hide other
+// TestTaskGetsHostGPUIndexesWithoutDeviceIsolation covers an agent without root, which cannot hide other
 // tasks' GPUs. Its tasks get host-wide indexes, or UUIDs if a failed GPU makes the indexes
 // unreliable.
-func TestUnrestrictedTaskGetsHostGPUIndexes(t *testing.T) {
+func TestTaskGetsHostGPUIndexesWithoutDeviceIsolation(t *testing.T) {
 	h := hostOfGPUs(t, "NVIDIA")
 	h.driver = exec.NewDriver(exec.DriverConfig{Self: h.self, Args: []string{"shim"}, WarmShims: 1, Log: slog.New(slog.DiscardHandler)})
 	t.Cleanup(h.driver.Close)

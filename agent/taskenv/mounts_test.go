@@ -10,7 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestParseMountDir(t *testing.T) {
+func TestAllowedMountDirSettingIsParsed(t *testing.T) {
 	for text, want := range map[string]string{
 		"/datasets": "/datasets", "/datasets/:ro": "/datasets ro", "datasets=/mnt/nfs:ro": "datasets /mnt/nfs ro", "/a=b": "/a=b",
 		"": "", "datasets": "", "=/x": "", "a/b=/x": "", "/a:/b": "",

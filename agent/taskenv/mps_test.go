@@ -73,9 +73,9 @@ func assigned(user string, grants ...*pb.DeviceGrant) *pb.Assignment {
 	return &pb.Assignment{Task: &pb.Task{Id: "t-1"}, Role: &pb.RoleSpec{User: user, Env: map[string]string{}}, Allocation: &pb.Allocation{Devices: grants}}
 }
 
-// TestMPSIsOfferedToOnlyOneUser shares a GPU between the tasks of two users. An MPS server accepts
+// TestCUDAMPSIsOfferedToOnlyOneUserPerGPU shares a GPU between the tasks of two users. An MPS server accepts
 // only one user, so the other user's task would wait forever.
-func TestMPSIsOfferedToOnlyOneUser(t *testing.T) {
+func TestCUDAMPSIsOfferedToOnlyOneUserPerGPU(t *testing.T) {
 	s, dir := mpsSite(t)
 	for _, c := range []struct {
 		name       string
@@ -130,7 +130,7 @@ func TestMPSPipesAreHiddenFromOtherUsers(t *testing.T) {
 	}
 }
 
-func TestFindMPSPipeDirRequiresTrustedControlPipe(t *testing.T) {
+func TestMPSIsUsedOnlyIfItsControlPipeIsTrusted(t *testing.T) {
 	t.Setenv(mpsPipeDirEnvVar, t.TempDir())
 	if got := FindMPSPipeDir(); got != "" {
 		t.Errorf("an empty directory is taken for MPS: %s", got)

@@ -85,7 +85,7 @@ func TestRankEnvMatchesGoldenFileForEveryJobShape(t *testing.T) {
 		}
 		w.Flush()
 	}
-	golden(t, "shapes.txt", "Shapes", b.String())
+	golden(t, "shapes.txt", "EveryJobShape", b.String())
 }
 
 // placeOf returns the rank and launcher environment variables of a job's last task, formatted for

@@ -52,7 +52,7 @@ func TestLocalRanksShareTempDir(t *testing.T) {
 	}
 }
 
-func TestOnlyPrivateJobDirectoriesAreHidden(t *testing.T) {
+func TestOnlyPrivateJobDirectoriesAreHiddenFromTasks(t *testing.T) {
 	dir := t.TempDir()
 	for name, mode := range map[string]os.FileMode{"train-12": 0o750, "sweep-7_3": 0o770, "llama-3": 0o755, "project": 0o700} {
 		if err := os.Mkdir(filepath.Join(dir, name), mode); err != nil {
@@ -65,7 +65,7 @@ func TestOnlyPrivateJobDirectoriesAreHidden(t *testing.T) {
 	}
 }
 
-func TestIsolatedQueueTasksGetPrivateAttemptDirs(t *testing.T) {
+func TestTasksInIsolatedQueueGetPrivateDirsPerAttempt(t *testing.T) {
 	node := &pb.Node{}
 	s := Site{TasksDir: t.TempDir(), Attempts: &AttemptDirs{Dir: t.TempDir()}, Node: func() *pb.Node { return node }}
 	prepare := func(id, image string) (exec.Spec, error) {

@@ -30,9 +30,9 @@ func shortSite(t *testing.T) Site {
 	return s
 }
 
-// TestShortPathsFitUnixSocketLimit creates the longest socket paths that known programs use under
+// TestTaskDirPathsFitUnixSocketLengthLimit creates the longest socket paths that known programs use under
 // TMPDIR and HOME.
-func TestShortPathsFitUnixSocketLimit(t *testing.T) {
+func TestTaskDirPathsFitUnixSocketLengthLimit(t *testing.T) {
 	s := shortSite(t)
 	spec, err := s.Prepare(shellTask(t, first, "true"), 1)
 	if err != nil {
@@ -59,10 +59,10 @@ func TestShortPathsFitUnixSocketLimit(t *testing.T) {
 	}
 }
 
-// TestShortLinksLastAsLongAsTask checks that a running task's short link is recreated if something
+// TestTaskDirSymlinkExistsWhileTaskRuns checks that a running task's short link is recreated if something
 // deletes it, and is removed when the task ends. A link that belongs to another task is left
 // unchanged.
-func TestShortLinksLastAsLongAsTask(t *testing.T) {
+func TestTaskDirSymlinkExistsWhileTaskRuns(t *testing.T) {
 	s := shortSite(t)
 	dir := s.TaskDir(first)
 	if _, err := s.Prepare(shellTask(t, first, "true"), 1); err != nil {

@@ -61,9 +61,9 @@ func tenPorts(t *testing.T) (first int) {
 	return 0
 }
 
-// TestSoloPortAllocatorSkipsPortsInUse allocates from ten ports. Two are in the range that the
+// TestPortAllocatorForSingleTaskJobsSkipsPortsInUse allocates from ten ports. Two are in the range that the
 // servers allocate, an unrelated program uses one, and another agent's task has one.
-func TestSoloPortAllocatorSkipsPortsInUse(t *testing.T) {
+func TestPortAllocatorForSingleTaskJobsSkipsPortsInUse(t *testing.T) {
 	first := tenPorts(t)
 	l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", first+3))
 	if err != nil {

@@ -31,9 +31,9 @@ func person(t *testing.T) (name, uid, home string) {
 	return "", "", ""
 }
 
-// TestAccountHomeIsUsedOnlyByAccountOwner checks that a task gets a Unix account's home directory
+// TestTaskGetsUnixHomeDirOnlyIfJobOwnerOwnsAccount checks that a task gets a Unix account's home directory
 // only if the job's owner owns that account. Every other task gets a private home directory.
-func TestAccountHomeIsUsedOnlyByAccountOwner(t *testing.T) {
+func TestTaskGetsUnixHomeDirOnlyIfJobOwnerOwnsAccount(t *testing.T) {
 	name, uid, home := person(t)
 	s := Site{TasksDir: "/data/tasks"}
 	private := "/data/tasks/j-1.e1.r0/work"

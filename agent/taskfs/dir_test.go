@@ -50,7 +50,7 @@ func read(d *Dir, name string) (string, error) {
 	return string(data), err
 }
 
-func TestReadRejectsHiddenPaths(t *testing.T) {
+func TestReadingPathsHiddenFromTaskIsRejected(t *testing.T) {
 	host, access := newHost(t)
 	for link, target := range map[string]string{"to-file": "../data/other/file", "to-dir": "../data/other", "to-own": "../data/own",
 		"absolute": host + "/project/file", "up": "../..", "loop": "loop"} {
@@ -69,7 +69,7 @@ func TestReadRejectsHiddenPaths(t *testing.T) {
 	}
 }
 
-func TestProcPathsAreRejected(t *testing.T) {
+func TestOpeningPathsUnderProcIsRejected(t *testing.T) {
 	host, access := newHost(t)
 	other, err := os.Open(host + "/data/other")
 	must(t, err)
@@ -84,7 +84,7 @@ func TestProcPathsAreRejected(t *testing.T) {
 	}
 }
 
-func TestWritesRejectHiddenPaths(t *testing.T) {
+func TestWritingPathsHiddenFromTaskIsRejected(t *testing.T) {
 	host, access := newHost(t)
 	d := open(t, access, host)
 	_, createErr := d.OpenFile("data/other/new", os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
@@ -144,7 +144,7 @@ func TestSymlinkSwapRaceCannotExposeHiddenFiles(t *testing.T) {
 	}
 }
 
-func TestOperationsUseTaskUserPermissions(t *testing.T) {
+func TestFileOperationsUseTaskUserPermissions(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}

@@ -16,11 +16,11 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what is answered into testdata; commit it only when you understand every change")
 
-// TestAccessControlScripts runs the scripts in testdata/*.txt. Each block of a script has command
+// TestAccessControlMatchesScenarioFiles runs the scripts in testdata/*.txt. Each block of a script has command
 // lines, a line of dashes and the expected output. The output of a change lists who gains or loses
 // access. A rejected change must leave the state unchanged. Run the test with -rewrite to update
 // the expected output.
-func TestAccessControlScripts(t *testing.T) {
+func TestAccessControlMatchesScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)

@@ -11,10 +11,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSecretCommandsScript runs testdata/secrets/conversation.txt. Each block has command lines, a
+// TestSecretCommandsMatchScenarioFile runs testdata/secrets/conversation.txt. Each block has command lines, a
 // line of dashes and the expected output. After each block, the test checks the invariants and a
 // snapshot round trip.
-func TestSecretCommandsScript(t *testing.T) {
+func TestSecretCommandsMatchScenarioFile(t *testing.T) {
 	src, err := os.ReadFile("testdata/secrets/conversation.txt")
 	if err != nil {
 		t.Fatal(err)

@@ -44,9 +44,9 @@ func TestDiffSkipsSharedSubtrees(t *testing.T) {
 	}
 }
 
-// TestMergeValuesIteratesTwoTreesInOrder checks merged iteration from any start key and in both
+// TestMergedIterationOverTwoTreesIsOrdered checks merged iteration from any start key and in both
 // directions.
-func TestMergeValuesIteratesTwoTreesInOrder(t *testing.T) {
+func TestMergedIterationOverTwoTreesIsOrdered(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		key := func(n int) []byte { return fmt.Appendf(nil, "%04d", n) }
 		from, reverse := rapid.IntRange(-1, 300).Draw(t, "from"), rapid.Bool().Draw(t, "back")

@@ -16,10 +16,10 @@ type version struct {
 	want map[string]int
 }
 
-// TestTreeMatchesMapAndKeepsOldVersions applies random transactions to a tree and to a reference
+// TestTreeMatchesReferenceMapUnderRandomTransactions applies random transactions to a tree and to a reference
 // map. The tree must have the same entries in sorted order, and earlier versions of the tree must
 // not change.
-func TestTreeMatchesMapAndKeepsOldVersions(t *testing.T) {
+func TestTreeMatchesReferenceMapUnderRandomTransactions(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		versions := []version{{New[int](), map[string]int{}}}
 		for round := range rapid.IntRange(1, 8).Draw(t, "transactions") {

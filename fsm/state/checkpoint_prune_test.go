@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestResumeStepIsNotPrunedUntilAttemptEnds(t *testing.T) {
+func TestCheckpointUsedForResumeIsNotPrunedUntilAttemptEnds(t *testing.T) {
 	job := &pb.Job{Spec: &pb.JobSpec{Checkpoint: &pb.CheckpointSpec{Keep: 1}}}
 	steps := []SavedStep{{Epoch: 2, Step: 30, Usable: true}, {Epoch: 1, Step: 20, Usable: true}, {Epoch: 1, Step: 10, Usable: true}}
 	for attemptState, want := range map[pb.AttemptState][]int64{

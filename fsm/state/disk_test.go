@@ -6,7 +6,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestTaskDiskBytesIncludesOutputs(t *testing.T) {
+func TestTaskDiskRequestIncludesSpaceForOutputs(t *testing.T) {
 	const gib, each = 1 << 30, pb.OutputRanks_OUTPUT_RANKS_EACH
 	for _, c := range []struct {
 		what    string

@@ -105,9 +105,9 @@ func replicate(x *Txn, r *pb.ReplicaStatus) {
 	edited(&x.jobs, []byte("run-1"), func(j *pb.Job) { j.Parent, j.Replica = "wait-1", r })
 }
 
-// TestCheckInvariantsDetectsEachViolation violates each invariant in turn and checks that the error
+// TestInvariantCheckerDetectsEachViolation violates each invariant in turn and checks that the error
 // identifies it.
-func TestCheckInvariantsDetectsEachViolation(t *testing.T) {
+func TestInvariantCheckerDetectsEachViolation(t *testing.T) {
 	task := func(jobID string) []byte { return taskKey(jobID, 1, 0) }
 	for _, c := range []struct {
 		want   string

@@ -6,7 +6,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestLastReplicatedStepSurvivesReplicaLoss(t *testing.T) {
+func TestLastReplicatedCheckpointIsKeptAfterReplicaLoss(t *testing.T) {
 	step := func(n int64, peak int32, nodes ...string) SavedStep {
 		return SavedStep{Epoch: 1, Step: n, Usable: true, RequiredRanks: []int32{0}, Ranks: []*pb.Checkpoint{{Step: n, NodeIds: nodes, PeakCopies: peak}}}
 	}

@@ -15,9 +15,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestReleasedWordingKeysAreUsed fails if stored text was reworded without updating its key in
+// TestEveryLegacyMessageMappingMatchesCurrentMessage fails if stored text was reworded without updating its key in
 // releasedWording. Older state versions would then store the new wording.
-func TestReleasedWordingKeysAreUsed(t *testing.T) {
+func TestEveryLegacyMessageMappingMatchesCurrentMessage(t *testing.T) {
 	literals := map[string]bool{}
 	err := filepath.WalkDir("..", func(path string, _ fs.DirEntry, err error) error {
 		if err != nil || filepath.Ext(path) != ".go" || strings.HasSuffix(path, "_test.go") || filepath.Base(path) == "released_wording.go" {
@@ -48,8 +48,8 @@ func TestReleasedWordingKeysAreUsed(t *testing.T) {
 	}
 }
 
-// TestReleasedWordingTakesSameArguments formats each released format with the arguments of its key.
-func TestReleasedWordingTakesSameArguments(t *testing.T) {
+// TestLegacyMessageFormatsTakeSameArgumentsAsCurrentOnes formats each released format with the arguments of its key.
+func TestLegacyMessageFormatsTakeSameArgumentsAsCurrentOnes(t *testing.T) {
 	verb := regexp.MustCompile(`%[^a-z]*[a-z]`)
 	for current, released := range releasedWording {
 		var args []any
@@ -68,7 +68,7 @@ func TestReleasedWordingTakesSameArguments(t *testing.T) {
 	}
 }
 
-func TestStoredTextFollowsStateVersion(t *testing.T) {
+func TestStoredMessageWordingDependsOnStateVersion(t *testing.T) {
 	const released, current = "rank 0: exit 1 by u-1", "rank 0 exited with code 1 by ann"
 	for version, want := range map[uint32]string{0: released, 6: released, 7: current} {
 		txn := New().Begin(1, 1)

@@ -7,9 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestJobIDsAreNotReusedAfterNameIsPruned checks that job numbers stay unique after a name's
+// TestJobIDsAreNotReusedAfterNameCounterIsPruned checks that job numbers stay unique after a name's
 // counter is removed, and that the counter of a name still in use is kept.
-func TestJobIDsAreNotReusedAfterNameIsPruned(t *testing.T) {
+func TestJobIDsAreNotReusedAfterNameCounterIsPruned(t *testing.T) {
 	x := New().Begin(1, 1)
 	guaranteed := map[string]bool{}
 	for round := range 3 {
@@ -38,9 +38,9 @@ func TestJobIDsAreNotReusedAfterNameIsPruned(t *testing.T) {
 	}
 }
 
-// TestSurplusRequestsSkipsUnfinishedJobs checks that the oldest idempotency keys are selected for
+// TestIdempotencyKeysOfUnfinishedJobsAreNotEvicted checks that the oldest idempotency keys are selected for
 // removal, except for the keys of unfinished jobs.
-func TestSurplusRequestsSkipsUnfinishedJobs(t *testing.T) {
+func TestIdempotencyKeysOfUnfinishedJobsAreNotEvicted(t *testing.T) {
 	x := New().Begin(1, 1)
 	for n := range 10 {
 		id := fmt.Sprintf("job-%d", n)

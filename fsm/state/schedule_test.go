@@ -9,9 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestUsageDaysAreOrderedAndDoNotOverflow checks that usage records are returned in order from any
+// TestDailyUsageRecordsAreOrderedAndDoNotOverflow checks that usage records are returned in order from any
 // start day, that user names may contain any byte, and that sums do not overflow.
-func TestUsageDaysAreOrderedAndDoNotOverflow(t *testing.T) {
+func TestDailyUsageRecordsAreOrderedAndDoNotOverflow(t *testing.T) {
 	x := New().Begin(1, 9*DayMS)
 	add := func(day int64, user string, gpu, cpu, jobs int64) {
 		x.AddUsage(&pb.UsageDay{Day: day, Queue: "q", User: user, GpuMilliMs: gpu, CpuMilliMs: cpu, Jobs: jobs})

@@ -8,9 +8,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSameRoutesDetectsOnlyRoutingChanges checks that SameRoutes distinguishes the changes that
+// TestRouteComparisonIgnoresChangesUnrelatedToRouting checks that SameRoutes distinguishes the changes that
 // affect gateway routing from all other changes.
-func TestSameRoutesDetectsOnlyRoutingChanges(t *testing.T) {
+func TestRouteComparisonIgnoresChangesUnrelatedToRouting(t *testing.T) {
 	x := sample(t).Begin(2, 2000)
 	spec := &pb.JobSpec{Name: "chat", Service: &pb.ServiceSpec{ReplicasMax: 2}}
 	must(t, x.PutJob(&pb.Job{Id: "chat-1", Spec: spec, State: pb.JobState_JOB_STATE_RUNNING, SubmitIndex: 2, Copies: 1, CopiesUnfinished: 1,

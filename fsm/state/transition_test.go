@@ -26,9 +26,9 @@ func legal[S interface {
 	return strings.Join(out, " ")
 }
 
-// TestTransitionTablesMatchExpectedLists pins the allowed state transitions, so that any change to
+// TestAllowedStateTransitionsMatchExpectedLists pins the allowed state transitions, so that any change to
 // them is deliberate.
-func TestTransitionTablesMatchExpectedLists(t *testing.T) {
+func TestAllowedStateTransitionsMatchExpectedLists(t *testing.T) {
 	for _, c := range []struct{ what, got, want string }{
 		{"job", legal(jobTransitions), "pending>cancelled pending>failed pending>running running>failed running>pending running>stopping " +
 			"running>succeeded scheduled>cancelled scheduled>failed stopping>cancelled stopping>failed stopping>succeeded " +
@@ -47,9 +47,9 @@ func TestTransitionTablesMatchExpectedLists(t *testing.T) {
 	}
 }
 
-// TestIllegalTransitionsAreRejected checks that writes are validated against the transition tables,
+// TestIllegalStateTransitionsAreRejected checks that writes are validated against the transition tables,
 // and that a rejected write changes nothing.
-func TestIllegalTransitionsAreRejected(t *testing.T) {
+func TestIllegalStateTransitionsAreRejected(t *testing.T) {
 	s := sample(t)
 	for name, write := range map[string]func(*Txn) *pb.Fault{
 		"job": func(x *Txn) *pb.Fault {

@@ -63,7 +63,7 @@ func TestStateHashDependsOnlyOnRecords(t *testing.T) {
 	}
 }
 
-func TestTaskIDKeyRejectsMalformedIDs(t *testing.T) {
+func TestMalformedTaskIDsAreRejected(t *testing.T) {
 	for _, id := range []string{"a-1.e1.r0", "x.e2-1.e18446744073709551615.r2147483647"} {
 		if _, ok := taskIDKey(id); !ok {
 			t.Errorf("%s is a task's ID", id)
@@ -77,7 +77,7 @@ func TestTaskIDKeyRejectsMalformedIDs(t *testing.T) {
 	}
 }
 
-func TestIsValidID(t *testing.T) {
+func TestOnlyWellFormedIDsAreValid(t *testing.T) {
 	for id, want := range map[string]bool{"a": true, "n-0123456789ab": true, "": false, "a b": false, "a\x00": false, "é": false, "\x7f": false,
 		fmt.Sprintf("%0*d", MaxIDBytes, 1): true, fmt.Sprintf("%0*d", MaxIDBytes+1, 1): false} {
 		if IsValidID(id) != want {
@@ -86,7 +86,7 @@ func TestIsValidID(t *testing.T) {
 	}
 }
 
-func TestStateLookupsAndIterators(t *testing.T) {
+func TestStateLookupsAndIteratorsReturnStoredRecords(t *testing.T) {
 	s := sample(t)
 	if s.FindJob("run") != s.Job("run-1") || s.FindJob("run-1") == nil || s.FindJob("nobody") != nil || s.Task("nobody") != nil || s.Allocation("x") != nil {
 		t.Error("jobs are found by name and ID")

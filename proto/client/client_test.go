@@ -97,9 +97,9 @@ func TestNonIdempotentCallIsRetriedOnlyWhenSafe(t *testing.T) {
 	}
 }
 
-// TestInterruptedWriteReturnsUnknownWithoutRetry cuts the connection during a write. The write may
+// TestInterruptedWriteReportsUnknownOutcomeWithoutRetry cuts the connection during a write. The write may
 // have been applied, so the client must not repeat it.
-func TestInterruptedWriteReturnsUnknownWithoutRetry(t *testing.T) {
+func TestInterruptedWriteReportsUnknownOutcomeWithoutRetry(t *testing.T) {
 	f, r := &fake{}, newRig(t)
 	f.addr = "server-0"
 	f.token = func() (*pb.CreateJoinTokenResponse, error) {
@@ -213,9 +213,9 @@ func TestExpiredContextReportsLastErrorKind(t *testing.T) {
 	}
 }
 
-// TestAttemptTimeoutSkipsHungServer checks that the client abandons a server that never responds
+// TestClientSkipsHungServerAfterTimeout checks that the client abandons a server that never responds
 // and tries the next one.
-func TestAttemptTimeoutSkipsHungServer(t *testing.T) {
+func TestClientSkipsHungServerAfterTimeout(t *testing.T) {
 	hung := &fake{addr: "hung", get: func(ctx context.Context, _ *pb.GetJobRequest) (*pb.JobView, error) {
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -234,9 +234,9 @@ func TestAttemptTimeoutSkipsHungServer(t *testing.T) {
 	}
 }
 
-// TestStopJobResolvesNameOnceAcrossRetries checks that a retry does not stop a newer job that has
+// TestRetriedStopDoesNotStopNewerJobWithSameName checks that a retry does not stop a newer job that has
 // taken the same name.
-func TestStopJobResolvesNameOnceAcrossRetries(t *testing.T) {
+func TestRetriedStopDoesNotStopNewerJobWithSameName(t *testing.T) {
 	newest := "x-1"
 	var stopped []string
 	f := &fake{
@@ -277,9 +277,9 @@ func TestClientFailsWithoutServersOrAfterClose(t *testing.T) {
 	}
 }
 
-// TestGeneratedStreamingStubFindsLiveServer opens a stream through the embedded generated stub
+// TestStreamingRPCFailsOverToLiveServer opens a stream through the embedded generated stub
 // while the first server is down.
-func TestGeneratedStreamingStubFindsLiveServer(t *testing.T) {
+func TestStreamingRPCFailsOverToLiveServer(t *testing.T) {
 	f := &fake{addr: "b", watch: func(_ *pb.WatchJobRequest, s grpc.ServerStreamingServer[pb.JobView]) error {
 		return s.Send(&pb.JobView{Index: 5})
 	}}

@@ -10,9 +10,9 @@ func drawn(t *rapid.T, name string) Generation {
 	return NewGeneration(rapid.Uint64Range(0, 4).Draw(t, name), rapid.SampledFrom([]string{"a", "b"}).Draw(t, name+" tag"))
 }
 
-// TestGenerationCompareIsAntisymmetric checks a property that agents rely on. An agent that has
+// TestClusterGenerationComparisonIsAntisymmetric checks a property that agents rely on. An agent that has
 // seen two different generations follows at most one of them, whichever it saw first.
-func TestGenerationCompareIsAntisymmetric(t *testing.T) {
+func TestClusterGenerationComparisonIsAntisymmetric(t *testing.T) {
 	opposite := map[GenerationRelation]GenerationRelation{SameGeneration: SameGeneration, OlderGeneration: NewerGeneration, NewerGeneration: OlderGeneration, DivergedGeneration: DivergedGeneration}
 	rapid.Check(t, func(t *rapid.T) {
 		a, b := drawn(t, "a"), drawn(t, "b")
@@ -34,9 +34,9 @@ func TestGenerationCompareIsAntisymmetric(t *testing.T) {
 	})
 }
 
-// TestNewGenerationNeverReusesNumbers checks that a restored cluster issues no number that the old
+// TestRestoredClusterNeverReusesNumbersIssuedAfterBackup checks that a restored cluster issues no number that the old
 // cluster could have issued after the backup.
-func TestNewGenerationNeverReusesNumbers(t *testing.T) {
+func TestRestoredClusterNeverReusesNumbersIssuedAfterBackup(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := NewGeneration(rapid.Uint64Range(1, 9).Draw(t, "generation"), "")
 		last := uint64(0)

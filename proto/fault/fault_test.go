@@ -36,7 +36,7 @@ func TestEveryErrorKindSurvivesGRPCRoundTrip(t *testing.T) {
 	}
 }
 
-func TestTransportErrorKindForReadsAndWrites(t *testing.T) {
+func TestTransportErrorKindDependsOnWhetherCallIsWrite(t *testing.T) {
 	lost := status.Error(codes.Unavailable, "transport is closing")
 	for _, c := range []struct {
 		err         error

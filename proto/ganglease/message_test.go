@@ -6,10 +6,10 @@ import (
 	"time"
 )
 
-// TestDecodeMessageRejectsWrongKeyOrCorruption covers only the message encoding. The tests in
+// TestLeaseMessageWithWrongKeyOrCorruptionIsRejected covers only the message encoding. The tests in
 // server/liveness cover the whole lease protocol together with the leader.
 
-func TestDecodeMessageRejectsWrongKeyOrCorruption(t *testing.T) {
+func TestLeaseMessageWithWrongKeyOrCorruptionIsRejected(t *testing.T) {
 	word := Message{Kind: KindRequest, Bound: true, From: 4095, To: 1, Stamp: 400 * 24 * time.Hour}
 	sealed := word.Encode([]byte("this"))
 	if got, ok := DecodeMessage([]byte("this"), sealed); !ok || got != word {
@@ -29,7 +29,7 @@ func TestDecodeMessageRejectsWrongKeyOrCorruption(t *testing.T) {
 	}
 }
 
-func TestReplayedRequestDoesNotRefreshLiveness(t *testing.T) {
+func TestReplayedLeaseRequestDoesNotRefreshLiveness(t *testing.T) {
 	m, ask := NewMember(0, time.Second), Message{Kind: KindRequest, Bound: true, From: 1, Stamp: time.Hour}
 	if _, ok := m.HandleMessage(ask, time.Second); !ok {
 		t.Fatal("no answer")

@@ -2,7 +2,7 @@ package humanize
 
 import "testing"
 
-func TestByteSizeFormatting(t *testing.T) {
+func TestByteSizesAreFormattedWithUnits(t *testing.T) {
 	for _, tt := range []struct {
 		n    int64
 		want [5]string // Bytes, CompactBytes, WholeBytes, LimitBytes, UsageBytes

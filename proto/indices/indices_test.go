@@ -8,9 +8,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSetRoundTripsRandomIndices builds sets from random indices, formats and parses them, and
+// TestRandomIndexSetsSurviveFormatAndParse builds sets from random indices, formats and parses them, and
 // compares the elements, count, minimum and maximum with the input.
-func TestSetRoundTripsRandomIndices(t *testing.T) {
+func TestRandomIndexSetsSurviveFormatAndParse(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 2000 {
 		var numbers []int32
@@ -33,7 +33,7 @@ func TestSetRoundTripsRandomIndices(t *testing.T) {
 	}
 }
 
-func TestSetStoredAndDisplayFormats(t *testing.T) {
+func TestIndexSetHasSeparateStorageAndDisplayFormats(t *testing.T) {
 	for _, c := range []struct {
 		numbers       []int32
 		stored, shown string
@@ -55,7 +55,7 @@ func TestSetStoredAndDisplayFormats(t *testing.T) {
 	}
 }
 
-func TestIndicesOfArraySpec(t *testing.T) {
+func TestIndicesAreDerivedFromArrayJobSpec(t *testing.T) {
 	for _, c := range []struct {
 		array     *pb.ArraySpec
 		of, whole string

@@ -6,7 +6,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestHostPrefersRanksHostOverNodeAddr(t *testing.T) {
+func TestAddressForRankTrafficTakesPrecedenceOverNodeAddress(t *testing.T) {
 	for _, c := range []struct{ addr, host, want string }{
 		{"10.0.0.1:7301", "", "10.0.0.1"}, {"[fd00::1]:7301", "", "fd00::1"}, {"gpu-1:7301", "", "gpu-1"}, {"", "", ""},
 		{"10.0.0.1:7301", "10.9.0.1", "10.9.0.1"}, {"10.0.0.1:7301", "fd00::9", "fd00::9"},

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestExpandReplacesOnlyLlmosVariables(t *testing.T) {
+func TestEnvExpansionReplacesOnlyLlmosVariables(t *testing.T) {
 	values := map[string]string{"LLMOS_PORT_HTTP": "20001", "RANK": "3", "HOME": "/root", "LLMOS_ODD": "${RANK}"}
 	for text, want := range map[string]string{
 		"":                                    "",
@@ -32,7 +32,7 @@ func TestEnvReferencesListsOnlyLlmosVariables(t *testing.T) {
 	}
 }
 
-func TestPortEnvName(t *testing.T) {
+func TestPortNameMapsToEnvironmentVariableName(t *testing.T) {
 	if got := PortEnvName("my-debug2"); got != "LLMOS_PORT_MY_DEBUG2" || !IsPortEnv(got) || !IsReservedEnv(got) {
 		t.Errorf("got %s", got)
 	}

@@ -8,7 +8,7 @@ import (
 
 const gib = 1 << 30
 
-func TestEffectiveGPUShareIncludesMemoryRequest(t *testing.T) {
+func TestGPUShareGrowsToCoverRequestedGPUMemory(t *testing.T) {
 	for _, c := range []struct {
 		share            int32
 		memory, capacity int64
@@ -26,7 +26,7 @@ func TestEffectiveGPUShareIncludesMemoryRequest(t *testing.T) {
 	}
 }
 
-func TestCPUAndMemoryRequestsBlockGPUs(t *testing.T) {
+func TestLargeCPUOrMemoryRequestCountsAsOccupyingGPUs(t *testing.T) {
 	host, laptop := taskconventions.NodeCapacity{CPU: 128_000, Memory: 1024 * gib, GPUs: 8}, taskconventions.NodeCapacity{CPU: 2000, Memory: 4 * gib, GPUs: 8}
 	for _, c := range []struct {
 		name        string

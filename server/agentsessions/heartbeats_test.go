@@ -9,7 +9,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestHubReportsLatestHeartbeatOncePerNode(t *testing.T) {
+func TestLatestHeartbeatIsReportedOncePerNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := NewHub(nobody)
 		one, two := open(t, h, "n-1", AgentLocation{}), open(t, h, "n-2", AgentLocation{})
@@ -35,9 +35,9 @@ func TestHubReportsLatestHeartbeatOncePerNode(t *testing.T) {
 	})
 }
 
-// TestResendAckRepeatsLastAckForEmptyReport checks that the session answers an empty report, which
+// TestEmptyAgentReportIsAnsweredWithLastAck checks that the session answers an empty report, which
 // an agent sends to check that the leader is alive, by resending the last acknowledgement.
-func TestResendAckRepeatsLastAckForEmptyReport(t *testing.T) {
+func TestEmptyAgentReportIsAnsweredWithLastAck(t *testing.T) {
 	h := NewHub(nobody)
 	s := open(t, h, "n-1", AgentLocation{})
 	h.Send("n-1", s.Number, &pb.ServerMessage{Message: &pb.ServerMessage_Acknowledge{Acknowledge: &pb.Acknowledge{Seq: 7}}})

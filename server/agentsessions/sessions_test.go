@@ -31,7 +31,7 @@ func isCut(s *Session) bool {
 	}
 }
 
-func TestHubClosesReplacedSession(t *testing.T) {
+func TestNewAgentSessionClosesOldSession(t *testing.T) {
 	h := NewHub(nobody)
 	first, second := open(t, h, "n-1", AgentLocation{}), open(t, h, "n-1", AgentLocation{})
 	if !isCut(first) || fault.Kind(first.Err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
@@ -113,10 +113,10 @@ func (s *Session) awaited() bool {
 	return s.nextMessage != nil
 }
 
-// TestAgentWithoutSessionIsCheckedAgainstNodeRecord covers a node that has no session, as after a
+// TestDuplicateAgentIsDetectedFromNodeRecordWithoutSession covers a node that has no session, as after a
 // leader change or a broken connection. The hub compares the connecting agent's location with the
 // node's record to detect a cloned identity.
-func TestAgentWithoutSessionIsCheckedAgainstNodeRecord(t *testing.T) {
+func TestDuplicateAgentIsDetectedFromNodeRecordWithoutSession(t *testing.T) {
 	first := AgentLocation{Host: "h1", Addr: "10.0.0.1:7301", BootID: "b1", DataDirID: "f1"}
 	with := func(change func(*AgentLocation)) AgentLocation { p := first; change(&p); return p }
 	const waits, ready, given = "node gpu-1 last connected from host h1 (10.0.0.1:7301)", 0, 2

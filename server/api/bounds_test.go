@@ -10,10 +10,10 @@ import (
 	"llmos/server/jobspec"
 )
 
-// TestSubmitAcceptsSpecAtLimitAndRejectsAbove checks that job validation and the state machine
+// TestSubmitAcceptsSpecAtSizeLimitButNotAbove checks that job validation and the state machine
 // agree on size limits. Both must accept a job at each limit, and validation must reject a job that
 // exceeds the limit by one.
-func TestSubmitAcceptsSpecAtLimitAndRejectsAbove(t *testing.T) {
+func TestSubmitAcceptsSpecAtSizeLimitButNotAbove(t *testing.T) {
 	words := func(n int) (out []string) {
 		for i := range n {
 			out = append(out, fmt.Sprintf("w%d", i))

@@ -7,10 +7,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestWatchChangesReportsOnlyVisibleChanges checks that a new watcher first receives one message
+// TestWatcherReceivesOnlyChangesItMayView checks that a new watcher first receives one message
 // that marks everything as changed, and then only actual changes. Jobs that the watcher may not
 // view are omitted.
-func TestWatchChangesReportsOnlyVisibleChanges(t *testing.T) {
+func TestWatcherReceivesOnlyChangesItMayView(t *testing.T) {
 	r := newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
 	r.setLeader(leader.id)

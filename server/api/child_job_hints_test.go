@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestHintsNameOnlyExistingChildJobs(t *testing.T) {
+func TestErrorHintsSuggestOnlyChildJobsThatExist(t *testing.T) {
 	const pending, running, failed = pb.JobState_JOB_STATE_PENDING, pb.JobState_JOB_STATE_RUNNING, pb.JobState_JOB_STATE_FAILED
 	array := &pb.JobSpec{Name: "x", Array: &pb.ArraySpec{Count: 2, Indices: "3,7"}}
 	cron := &pb.JobSpec{Name: "x", Cron: &pb.CronSpec{Schedule: "@daily"}}

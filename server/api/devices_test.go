@@ -25,7 +25,7 @@ func (a *fakeAgent) RepairNode(_ context.Context, req *pb.RepairNodeRequest) (*p
 	return &pb.RepairNodeResponse{Cleared: []string{"XID 79"}}, nil
 }
 
-func TestDivideGPUAndRepairNodeAreForwardedToAgent(t *testing.T) {
+func TestGPUPartitionAndNodeRepairRequestsReachAgent(t *testing.T) {
 	r := newRig(t)
 	srv := r.server("s-1")
 	r.setLeader("s-1")

@@ -11,9 +11,9 @@ import (
 	"llmos/server/auth"
 )
 
-// TestHiddenJobLooksLikeMissingJob checks that every RPC returns the same error for a job in a
+// TestJobThatCallerMayNotViewLooksNonexistent checks that every RPC returns the same error for a job in a
 // queue that the caller may not view as for a job that does not exist.
-func TestHiddenJobLooksLikeMissingJob(t *testing.T) {
+func TestJobThatCallerMayNotViewLooksNonexistent(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -65,9 +65,9 @@ func TestHiddenJobLooksLikeMissingJob(t *testing.T) {
 	}
 }
 
-// TestHiddenArtifactsAndAPIKeysLookMissing checks that an artifact or API key that the caller may
+// TestArtifactsAndAPIKeysThatCallerMayNotViewLookNonexistent checks that an artifact or API key that the caller may
 // not view produces the same error as one that does not exist.
-func TestHiddenArtifactsAndAPIKeysLookMissing(t *testing.T) {
+func TestArtifactsAndAPIKeysThatCallerMayNotViewLookNonexistent(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	r.populate()

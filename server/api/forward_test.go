@@ -78,8 +78,8 @@ func TestForwardingPreservesErrorDetails(t *testing.T) {
 	wantKind(t, "an error that is no fault", err, pb.ErrorKind_ERROR_KIND_INTERNAL)
 }
 
-// TestForwardingDoesNotLoop uses two servers that each consider the other the leader.
-func TestForwardingDoesNotLoop(t *testing.T) {
+// TestRequestForwardingBetweenServersDoesNotLoop uses two servers that each consider the other the leader.
+func TestRequestForwardingBetweenServersDoesNotLoop(t *testing.T) {
 	r := newRig(t)
 	a, b := r.server("s-000000000001"), r.server("s-000000000002")
 	a.thinks, b.thinks = b.id, a.id
@@ -119,9 +119,9 @@ func TestCallWaitsForLeaderElection(t *testing.T) {
 	}
 }
 
-// TestInterruptedForwardedWriteReturnsUnknown stops the leader while it handles a write that a
+// TestInterruptedForwardedWriteReportsUnknownOutcome stops the leader while it handles a write that a
 // follower forwarded.
-func TestInterruptedForwardedWriteReturnsUnknown(t *testing.T) {
+func TestInterruptedForwardedWriteReportsUnknownOutcome(t *testing.T) {
 	r := newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
 	r.script(func(ctx context.Context, apply func() []*pb.Result) ([]*pb.Result, error) {

@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestGiveJobTransfersOwnerPermissions(t *testing.T) {
+func TestTransferringJobGivesNewOwnerPermissions(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	r.populate()

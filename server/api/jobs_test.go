@@ -82,7 +82,7 @@ func TestSubmitGeneratesMissingRequestID(t *testing.T) {
 	}
 }
 
-func TestListJobsPaginatesWhileJobsFinish(t *testing.T) {
+func TestJobListPaginationStaysCorrectWhileJobsFinish(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	var want []string
@@ -183,7 +183,7 @@ func TestExplainDescribesEachJobState(t *testing.T) {
 	explain("stopped", pb.JobState_JOB_STATE_CANCELLED, "", "attempt 1 ended")
 }
 
-func TestListNodesAndGetStatusCountResources(t *testing.T) {
+func TestNodeListAndClusterStatusReportResourceCounts(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	const node = "n-000000000001"

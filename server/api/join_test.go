@@ -12,9 +12,9 @@ import (
 	"llmos/transport"
 )
 
-// TestJoinAcceptsOnlyValidTokens creates join tokens through the API and uses them to join through
+// TestClusterJoinAcceptsOnlyValidTokens creates join tokens through the API and uses them to join through
 // a follower. It then tries each kind of join that the server must reject.
-func TestJoinAcceptsOnlyValidTokens(t *testing.T) {
+func TestClusterJoinAcceptsOnlyValidTokens(t *testing.T) {
 	r := newRig(t)
 	r.server("s-000000000001")
 	follower := r.server("s-000000000002")
@@ -86,7 +86,7 @@ func TestJoinAcceptsOnlyValidTokens(t *testing.T) {
 	}
 }
 
-func TestJoinValidatesTokenRequestsAndLimitsRate(t *testing.T) {
+func TestJoinTokenRequestsAreValidatedAndJoinsAreRateLimited(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	api := pb.NewClusterServiceClient(r.conn(server, roleUser, "jane"))
@@ -112,9 +112,9 @@ func TestJoinValidatesTokenRequestsAndLimitsRate(t *testing.T) {
 	}
 }
 
-// TestRenewKeepsCallerIdentityWithoutLeader checks that any server can renew a certificate, and
+// TestCertificateRenewalWorksWithoutLeader checks that any server can renew a certificate, and
 // that the new certificate has the caller's identity.
-func TestRenewKeepsCallerIdentityWithoutLeader(t *testing.T) {
+func TestCertificateRenewalWorksWithoutLeader(t *testing.T) {
 	r := newRig(t)
 	r.server("s-000000000001")
 	follower := r.server("s-000000000002")
@@ -141,10 +141,10 @@ func TestRenewKeepsCallerIdentityWithoutLeader(t *testing.T) {
 	wantKind(t, "junk", err, kindInvalid)
 }
 
-// TestRenewLapsedRequiresRegisteredNodeKey checks that any server renews an expired agent
+// TestExpiredCertificateRenewalRequiresRegisteredNodeKey checks that any server renews an expired agent
 // certificate if the node is registered with the same key. The expired certificate grants no other
 // access.
-func TestRenewLapsedRequiresRegisteredNodeKey(t *testing.T) {
+func TestExpiredCertificateRenewalRequiresRegisteredNodeKey(t *testing.T) {
 	r := newRig(t)
 	r.server("s-000000000001")
 	follower := r.server("s-000000000002")

@@ -8,9 +8,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestLimitWarningsNameNodesThatCannotEnforceLimit checks that a job with a resource limit gets a
+// TestSubmitWarnsAboutNodesThatCannotEnforceResourceLimit checks that a job with a resource limit gets a
 // warning that lists exactly the eligible nodes that cannot enforce the limit.
-func TestLimitWarningsNameNodesThatCannotEnforceLimit(t *testing.T) {
+func TestSubmitWarnsAboutNodesThatCannotEnforceResourceLimit(t *testing.T) {
 	f := fsm.New()
 	commands := []*pb.Command{{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{Meta: &pb.ClusterMeta{ClusterId: "c-000000000001", Name: "t", StateVersion: fsm.StateVersion}}}}}
 	for _, n := range []*pb.Node{

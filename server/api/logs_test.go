@@ -105,9 +105,9 @@ func TestReadLogsReturnsRanksInOrder(t *testing.T) {
 	}
 }
 
-// TestReadLogsNotesTruncationExceptForTail checks that a note reports the truncated start of a log,
+// TestReadLogsReportsTruncationUnlessOnlyTailIsRequested checks that a note reports the truncated start of a log,
 // unless the client requested only the last lines.
-func TestReadLogsNotesTruncationExceptForTail(t *testing.T) {
+func TestReadLogsReportsTruncationUnlessOnlyTailIsRequested(t *testing.T) {
 	r, a, c, id := running(t)
 	task := taskID(id, 1, 0)
 	a.write(task, "first\nlast\n")
@@ -145,9 +145,9 @@ func TestReadLogsMergesRanksByTimestamp(t *testing.T) {
 	}
 }
 
-// TestReadLogsFallsBackToReplicas reads the log of a lost node from two replicas of different
+// TestReadLogsUsesLogReplicasWhenNodeIsLost reads the log of a lost node from two replicas of different
 // lengths. Any server must be able to do so, even without a leader.
-func TestReadLogsFallsBackToReplicas(t *testing.T) {
+func TestReadLogsUsesLogReplicasWhenNodeIsLost(t *testing.T) {
 	r := newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
 	hosts := map[string]*fakeAgent{}
@@ -230,9 +230,9 @@ func TestFollowLogsSurvivesFailoverAndJobRestart(t *testing.T) {
 	}
 }
 
-// TestReadLogsReportsRanksOnDeadNode checks that the stream returns the logs of the reachable
+// TestReadLogsReportsMissingLogsOfRanksOnDeadNode checks that the stream returns the logs of the reachable
 // ranks, and then an error that names the missing logs.
-func TestReadLogsReportsRanksOnDeadNode(t *testing.T) {
+func TestReadLogsReportsMissingLogsOfRanksOnDeadNode(t *testing.T) {
 	for _, follow := range []bool{false, true} {
 		r, a, c, id := running(t)
 		b := r.agent("n-000000000002")
@@ -314,7 +314,7 @@ func TestReadLogsRejectsInvalidRequests(t *testing.T) {
 	}
 }
 
-func TestReadLogsNotesIncompleteLogAfterPowerLoss(t *testing.T) {
+func TestReadLogsWarnsOfIncompleteLogAfterPowerLoss(t *testing.T) {
 	const keeper, note = "n-000000000002", "the log of rank 0 is incomplete"
 	r := newRig(t)
 	leader := r.server("s-000000000001")

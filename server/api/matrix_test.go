@@ -26,7 +26,7 @@ var rights = map[string][2]string{
 	"WatchChanges": {"viewer", "anywhere"}, "ListNodes": {"viewer", "anywhere"}, "ListQueues": {"viewer", "anywhere"}, "ListReservations": {"viewer", "anywhere"}, "GetSchedulerConfig": {"viewer", "anywhere"},
 	"GetJob": {"viewer", "queue"}, "WatchJob": {"viewer", "queue"}, "ExplainJob": {"viewer", "queue"}, "GetForecast": {"viewer", "queue"},
 	"ReadLogs": {"viewer", "queue"}, "ListCheckpoints": {"viewer", "queue"}, "GetSeries": {"viewer", "queue"}, "GetReport": {"viewer", "queue"},
-	// List RPCs omit objects that the caller may not view; see TestListRPCsOmitHiddenObjects.
+	// List RPCs omit objects that the caller may not view; see TestListRPCsOmitObjectsThatCallerMayNotView.
 	"ListJobs": {"viewer", "anywhere"}, "ListUsage": {"viewer", "anywhere"}, "ListTransfers": {"viewer", "anywhere"},
 	"ListArtifacts": {"viewer", "anywhere"}, "ListAccessKeys": {"operator", "anywhere"},
 	"SubmitJob": {"member", "queue"}, "SubmitJobs": {"member", "queue"}, "PlanJob": {"member", "queue"},
@@ -215,9 +215,9 @@ func (r *rig) admit(c caller) {
 	}
 }
 
-// TestListRPCsOmitHiddenObjects checks that a list contains only objects that the caller may view,
+// TestListRPCsOmitObjectsThatCallerMayNotView checks that a list contains only objects that the caller may view,
 // and that filtering does not shorten its pages.
-func TestListRPCsOmitHiddenObjects(t *testing.T) {
+func TestListRPCsOmitObjectsThatCallerMayNotView(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	r.populate()

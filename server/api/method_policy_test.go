@@ -103,10 +103,10 @@ func TestRPCWithoutPolicyIsDenied(t *testing.T) {
 	wantKind(t, "unlisted", authorizeMethod("/llmos.v1.ClusterService/DropEverything", c), pb.ErrorKind_ERROR_KIND_DENIED)
 }
 
-// TestCallerMetadataIsTrustedOnlyFromServers sends the metadata that identifies the caller of a
+// TestForwardedCallerIdentityIsTrustedOnlyFromServers sends the metadata that identifies the caller of a
 // forwarded call from every member role. The metadata is accepted only from a server, and only if
 // it names a valid caller.
-func TestCallerMetadataIsTrustedOnlyFromServers(t *testing.T) {
+func TestForwardedCallerIdentityIsTrustedOnlyFromServers(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	for _, c := range []struct {

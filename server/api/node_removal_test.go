@@ -47,7 +47,7 @@ func wantContent(t *testing.T, what string, got *pb.ContentSummary, want string)
 
 const weightsSummary = "1 artifact version (5 bytes): artifact weights@1"
 
-func TestDrainReportsContentToCopy(t *testing.T) {
+func TestNodeDrainReportsDataThatMustBeCopiedOffNode(t *testing.T) {
 	r, api := newLastCopyRig(t)
 	for _, c := range []struct{ node, want string }{{"a", ""}, {"b", weightsSummary}} {
 		resp, err := api.DrainNode(testContext(t), &pb.DrainNodeRequest{NodeId: c.node})
@@ -66,7 +66,7 @@ func TestDrainReportsContentToCopy(t *testing.T) {
 	}
 }
 
-func TestRemovalOfLastCopyNeedsForce(t *testing.T) {
+func TestRemovingNodeWithLastCopyOfDataRequiresForce(t *testing.T) {
 	r, api := newLastCopyRig(t)
 	ctx := testContext(t)
 	health := func() *pb.ContentHealth {
@@ -113,7 +113,7 @@ func TestRemovalOfLastCopyNeedsForce(t *testing.T) {
 }
 
 // The other copy is lost after the server's check and before the removal is applied.
-func TestRemovalRacesWithLossOfOtherCopy(t *testing.T) {
+func TestNodeRemovalFailsIfOtherDataCopyIsLostMeanwhile(t *testing.T) {
 	r, api := newLastCopyRig(t)
 	r.disconnect(nodeA)
 	r.script(func(_ context.Context, apply func() []*pb.Result) ([]*pb.Result, error) {

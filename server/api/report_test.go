@@ -8,9 +8,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestJobReportCountsStepsRepeatedAfterFailure uses a training job that repeats two steps after a
+// TestJobReportCountsTrainingStepsRepeatedAfterFailure uses a training job that repeats two steps after a
 // rank fails.
-func TestJobReportCountsStepsRepeatedAfterFailure(t *testing.T) {
+func TestJobReportCountsTrainingStepsRepeatedAfterFailure(t *testing.T) {
 	r := newRig(t)
 	leader, host := r.server("s-000000000001"), r.agent(testNode)
 	r.node(testNode, testNode, host.addr, 0)

@@ -13,10 +13,10 @@ import (
 	"llmos/transport"
 )
 
-// TestRevocationClosesUserStreams checks that a user's streams are closed when the user is revoked
+// TestRevokingUserClosesTheirOpenStreams checks that a user's streams are closed when the user is revoked
 // or loses permission to view the data, also on a follower that only forwards the stream. The
 // streams of other users stay open.
-func TestRevocationClosesUserStreams(t *testing.T) {
+func TestRevokingUserClosesTheirOpenStreams(t *testing.T) {
 	r := newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
 	r.populate()
@@ -59,7 +59,7 @@ func TestRevocationClosesUserStreams(t *testing.T) {
 	}
 }
 
-func TestNamedTokenIsReusableUntilExpiredOrRevoked(t *testing.T) {
+func TestNamedLoginTokenIsReusableUntilExpiredOrRevoked(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	ctx := testContext(t)
@@ -217,10 +217,10 @@ func TestJobEnvIsHiddenFromUsersWithoutExecAccess(t *testing.T) {
 	}
 }
 
-// TestIsolatedServerDeniesExecWhenRolesExist checks that a server that has lost contact with the
+// TestPartitionedServerDeniesExecIfAccessControlIsEnabled checks that a server that has lost contact with the
 // leader denies access to tasks, because it may have missed a revocation. A cluster without user
 // roles is not affected.
-func TestIsolatedServerDeniesExecWhenRolesExist(t *testing.T) {
+func TestPartitionedServerDeniesExecIfAccessControlIsEnabled(t *testing.T) {
 	for _, divided := range []bool{true, false} {
 		r := newRig(t)
 		server := r.server("s-000000000001")

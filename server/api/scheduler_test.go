@@ -70,7 +70,7 @@ func TestSetQueuesBuildsTreeAndRejectsInvalidChanges(t *testing.T) {
 	}
 }
 
-func TestReservationsAreValidatedListedAndRemoved(t *testing.T) {
+func TestReservationsCanBeCreatedListedAndRemoved(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	r.node("n-000000000001", "gpu-1", "127.0.0.1:1", 4)
@@ -162,7 +162,7 @@ func TestSchedulerConfigRejectsConflictingUpdate(t *testing.T) {
 	says(t, "none", set(nil), kindInvalid, "the scheduler configuration is missing")
 }
 
-func TestDrainNodeDrainsAndUndrainsByName(t *testing.T) {
+func TestNodeCanBeDrainedAndUndrainedUsingItsName(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	r.node("n-000000000001", "gpu-1", "127.0.0.1:1", 1)
@@ -188,9 +188,9 @@ func TestDrainNodeDrainsAndUndrainsByName(t *testing.T) {
 	says(t, "a long reason", drain(&pb.DrainNodeRequest{NodeId: "gpu-1", Reason: strings.Repeat("x", 2000)}), kindLimit, "reason")
 }
 
-// TestPlanJobValidatesLikeSubmit checks that a dry run returns the leader's plan, and rejects the
+// TestDryRunRejectsSameJobsAsSubmit checks that a dry run returns the leader's plan, and rejects the
 // same jobs as SubmitJob.
-func TestPlanJobValidatesLikeSubmit(t *testing.T) {
+func TestDryRunRejectsSameJobsAsSubmit(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	r.must(&pb.Command{Op: &pb.Command_SetQueues{SetQueues: &pb.SetQueues{Queues: []*pb.Queue{

@@ -142,9 +142,9 @@ func TestSecretAccessFollowsQueueRoles(t *testing.T) {
 	}
 }
 
-// TestConcurrentSetSecretRetriesWithNextVersion checks that the call that loses the race encrypts
+// TestConcurrentSecretWriteRetriesWithNextVersion checks that the call that loses the race encrypts
 // its value again under the next version.
-func TestConcurrentSetSecretRetriesWithNextVersion(t *testing.T) {
+func TestConcurrentSecretWriteRetriesWithNextVersion(t *testing.T) {
 	c := newCluster(t)
 	s := &secretService{server: c}
 	set := func(value string) *pb.SetSecretResponse {

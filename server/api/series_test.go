@@ -8,10 +8,10 @@ import (
 	"llmos/proto/taskconventions"
 )
 
-// TestMetricSeriesSpanAttemptsAndSurviveNodeLoss reads the metrics and resource usage of tasks
+// TestJobMetricsRemainReadableAcrossAttemptsAndNodeLoss reads the metrics and resource usage of tasks
 // across attempts, through any server. After the tasks' node is lost, the series come from
 // replicas.
-func TestMetricSeriesSpanAttemptsAndSurviveNodeLoss(t *testing.T) {
+func TestJobMetricsRemainReadableAcrossAttemptsAndNodeLoss(t *testing.T) {
 	r := newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
 	hosts := map[string]*fakeAgent{}
@@ -62,9 +62,9 @@ func TestMetricSeriesSpanAttemptsAndSurviveNodeLoss(t *testing.T) {
 	}
 }
 
-// TestMetricSeriesCanSelectRankBeyondTaskLimit requests the series of a single rank in a job that
+// TestMetricsOfAnyRankCanBeRequestedInVeryLargeJob requests the series of a single rank in a job that
 // has more than maxSeriesTasks tasks.
-func TestMetricSeriesCanSelectRankBeyondTaskLimit(t *testing.T) {
+func TestMetricsOfAnyRankCanBeRequestedInVeryLargeJob(t *testing.T) {
 	r := newRig(t)
 	leader, host := r.server("s-000000000001"), r.agent(testNode)
 	r.node(testNode, testNode, host.addr, 0)

@@ -12,7 +12,7 @@ func (b *backend) ServiceSeries(string) (*pb.GetSeriesResponse, error) {
 	return &pb.GetSeriesResponse{Series: []*pb.Series{{Name: serving.FirstByteSeries, Unit: b.id}, {Name: serving.RequestRateSeries, Unit: b.id}}}, nil
 }
 
-func TestGetSeriesReadsServiceTrafficFromLeader(t *testing.T) {
+func TestServiceTrafficMetricsAreReadFromLeader(t *testing.T) {
 	r := newRig(t)
 	leader, follower := r.server("s-000000000001"), r.server("s-000000000002")
 	r.setLeader(leader.id)

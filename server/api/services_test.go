@@ -16,9 +16,9 @@ func serviceSpec(name string) *pb.JobSpec {
 	return s
 }
 
-// TestServiceSubmitUpdateAndScale submits a service, adds a revision, scales the service and lists
+// TestServiceCanBeSubmittedUpdatedAndScaled submits a service, adds a revision, scales the service and lists
 // its replicas.
-func TestServiceSubmitUpdateAndScale(t *testing.T) {
+func TestServiceCanBeSubmittedUpdatedAndScaled(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	ctx := testContext(t)

@@ -34,9 +34,9 @@ func attempted(job string, epoch uint64) *pb.Attempted {
 	return &pb.Attempted{TaskId: taskID(job, epoch, 0), Epoch: epoch}
 }
 
-// TestTaskServiceEnforcesTaskPermissions makes agents call the API on behalf of tasks, and checks
+// TestCallsOnBehalfOfTaskAreLimitedToTaskPermissions makes agents call the API on behalf of tasks, and checks
 // the full message of each rejection.
-func TestTaskServiceEnforcesTaskPermissions(t *testing.T) {
+func TestCallsOnBehalfOfTaskAreLimitedToTaskPermissions(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	r.populate()

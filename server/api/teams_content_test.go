@@ -119,7 +119,7 @@ func (t *teams) pushModel(user, name, letters string, wantBytes int64) []byte {
 	return digest
 }
 
-func TestKnownDigestGrantsNoAccessToOtherTeamsContent(t *testing.T) {
+func TestKnowingDigestDoesNotGrantAccessToOtherTeamsData(t *testing.T) {
 	c := newTeams(t)
 	c.contentAgent()
 	digest := c.pushModel("bea", "secret", "ab", 200)
@@ -142,7 +142,7 @@ func TestKnownDigestGrantsNoAccessToOtherTeamsContent(t *testing.T) {
 	}
 }
 
-func TestManifestOnlyUploadGrantsNoContentAccess(t *testing.T) {
+func TestUploadingOnlyManifestDoesNotGrantAccessToData(t *testing.T) {
 	c := newTeams(t)
 	c.contentAgent()
 	secret := c.pushModel("bea", "secret", "ab", 200)
@@ -167,7 +167,7 @@ func TestManifestOnlyUploadGrantsNoContentAccess(t *testing.T) {
 	}
 }
 
-func TestPushSendsOnlyUnreadableOrCorruptChunks(t *testing.T) {
+func TestPushSendsOnlyChunksThatAreCorruptOrUnreadableByUser(t *testing.T) {
 	c := newTeams(t)
 	agent := c.contentAgent()
 	digest := c.pushModel("bea", "blue-model", "abc", 300)
@@ -184,7 +184,7 @@ func TestPushSendsOnlyUnreadableOrCorruptChunks(t *testing.T) {
 	c.pushModel("olga", "red-model", "abc", 100)
 }
 
-func TestPublishRequiresUploadBySameUserAndRights(t *testing.T) {
+func TestPublishingArtifactRequiresUploadWithSameIdentity(t *testing.T) {
 	c := newTeams(t)
 	c.contentAgent()
 	files, digest := c.localModel("a")
@@ -195,7 +195,7 @@ func TestPublishRequiresUploadBySameUserAndRights(t *testing.T) {
 	c.pushModel(limited, "model", "a", 100)
 }
 
-func TestTaskPushesContent(t *testing.T) {
+func TestTaskCanPushArtifactContent(t *testing.T) {
 	c := newTeams(t)
 	c.contentAgent()
 	secret := c.pushModel("bea", "secret", "a", 100)
@@ -223,7 +223,7 @@ func TestOnlyImporterCanPublishImportedContent(t *testing.T) {
 	c.ok(nil, c.publish("bea", "model", last.ManifestSha256))
 }
 
-func TestPublishArtifactWithOlderAgentOrServer(t *testing.T) {
+func TestArtifactCanBePublishedWithOlderAgentOrServer(t *testing.T) {
 	for _, old := range []string{"agent", "server"} {
 		t.Run(old, func(t *testing.T) {
 			c := newTeams(t)

@@ -100,7 +100,7 @@ func TestArtifactCannotBePlacedInOtherTeamsQueue(t *testing.T) {
 	c.ok(nil, move(""))
 }
 
-func TestTransferredJobCanStillPublishOutputs(t *testing.T) {
+func TestJobCanPublishOutputsAfterOwnershipTransfer(t *testing.T) {
 	c := newTeams(t)
 	c.push("rita", "model", "")
 	spec := withOutput(teamJob("train", "red"), "model")

@@ -60,7 +60,7 @@ func TestIdempotencyKeysAreScopedPerUser(t *testing.T) {
 	}
 }
 
-func TestNewerServiceLosesModelNameConflict(t *testing.T) {
+func TestOlderServiceKeepsModelNameWhenTwoServicesUseIt(t *testing.T) {
 	c := newTeams(t)
 	conflicts := func(job *pb.Job) (names []string) {
 		for _, k := range c.f.State().Job(job.Id).Serving.Conflicts {
@@ -91,7 +91,7 @@ func TestNewerServiceLosesModelNameConflict(t *testing.T) {
 	want(c.mustSubmit("nina", teamService("moved", "red", "assistant"))) // User nina is a member of both queues.
 }
 
-func TestRollbackDoesNotReclaimModelName(t *testing.T) {
+func TestServiceRollbackDoesNotTakeModelNameFromOtherService(t *testing.T) {
 	c := newTeams(t)
 	red := c.mustSubmit("rita", teamService("old", "red", "assistant"))
 	changed := teamService("old", "red", "other")

@@ -44,7 +44,7 @@ func TestTeamOperatorCannotWidenChildQueueLimits(t *testing.T) {
 	}
 }
 
-func TestAncestorLimitsApplyToChildQueues(t *testing.T) {
+func TestParentQueueLimitsApplyToChildQueues(t *testing.T) {
 	c := newTeams(t)
 	resp, err := c.setQueues("admin", &pb.Queue{Name: "red", RunAs: []string{"eval"}, PriorityMax: 50, PendingMax: 2},
 		&pb.Queue{Name: "red/a", RunAs: []string{"eval", "root"}}, &pb.Queue{Name: "red/b"})

@@ -18,7 +18,7 @@ func pipeline(name, queue string) *pb.JobSpec {
 	return spec
 }
 
-func TestTransferredJobIsLimitedToSubmitterRights(t *testing.T) {
+func TestJobGivenToNewOwnerKeepsSubmittersPermissionLimits(t *testing.T) {
 	c := newTeams(t)
 	c.push("bea", "corpus", "blue")
 	c.push("nina", "base", "")
@@ -46,7 +46,7 @@ func TestTransferredJobIsLimitedToSubmitterRights(t *testing.T) {
 	}
 }
 
-func TestUpdatedServiceIsLimitedToUpdaterRights(t *testing.T) {
+func TestUpdatedServiceGetsNoMorePermissionsThanItsUpdater(t *testing.T) {
 	c := newTeams(t)
 	c.mustSubmit("nina", teamService("chat", "red"))
 	changed := teamService("chat", "red")
@@ -57,7 +57,7 @@ func TestUpdatedServiceIsLimitedToUpdaterRights(t *testing.T) {
 	}
 }
 
-func TestTaskUpdatesOnlyServicesFromSameJob(t *testing.T) {
+func TestTaskCanUpdateOnlyServicesThatItsJobSubmitted(t *testing.T) {
 	c := newTeams(t)
 	c.mustSubmit("rita", teamService("chat", "red"))
 	task, ctx := c.start(c.mustSubmit("rita", pipeline("driver", "red")))
@@ -68,7 +68,7 @@ func TestTaskUpdatesOnlyServicesFromSameJob(t *testing.T) {
 	}
 }
 
-func TestExecDoesNotGrantJobOwnerRights(t *testing.T) {
+func TestExecIntoTaskDoesNotGrantJobOwnersPermissions(t *testing.T) {
 	c := newTeams(t)
 	c.setRole("ralf", memberRole, "blue")
 	for _, owner := range []string{"rita", "ralf"} {
@@ -86,7 +86,7 @@ func TestExecDoesNotGrantJobOwnerRights(t *testing.T) {
 	}
 }
 
-func TestOperatorIssuedTokenGainsNoRightsOnPromotion(t *testing.T) {
+func TestPromotingUserDoesNotElevateTokenIssuedByOperator(t *testing.T) {
 	c := newTeams(t)
 	c.mustSubmit("bea", teamJob("work", "blue"))
 	kept := c.login(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "ralf"}))
@@ -155,7 +155,7 @@ func TestCredentialsAreListedAndRevoked(t *testing.T) {
 	c.wantError(err, conflict, "would leave the cluster without an administrator")
 }
 
-func TestRevokeUserListsCredentialsCreatedByUser(t *testing.T) {
+func TestRevokingUserListsCredentialsTheyCreated(t *testing.T) {
 	c := newTeams(t)
 	kept := c.login(c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "ralf"}))
 	c.createToken("olga", &pb.CreateJoinTokenRequest{Person: "rita"})
@@ -178,7 +178,7 @@ func TestRevokeUserListsCredentialsCreatedByUser(t *testing.T) {
 	}
 }
 
-func TestAnonymousUserTokenWarns(t *testing.T) {
+func TestCreatingUnnamedUserTokenWarnsThatItGrantsAdmin(t *testing.T) {
 	r := newRig(t)
 	resp, err := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "u-first")).CreateJoinToken(testContext(t), &pb.CreateJoinTokenRequest{Role: roleUser})
 	if err != nil || len(resp.Warnings) != 1 || !strings.Contains(resp.Warnings[0], "grants the administrator role") {

@@ -38,7 +38,7 @@ func TestExplainDescribesServiceAndReplicas(t *testing.T) {
 	}
 }
 
-func TestReportTrafficValidatesGatewayIDAndLimits(t *testing.T) {
+func TestGatewayTrafficReportsAreValidated(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	if got, err := api.ReportTraffic(testContext(t), &pb.ReportTrafficRequest{GatewayId: "abc"}); err != nil || got.Gateways != 3 {

@@ -84,7 +84,7 @@ func TestWatchJobSurvivesLeaderChange(t *testing.T) {
 	}
 }
 
-func TestWatchJobSendsOnlyViewsAfterGivenIndex(t *testing.T) {
+func TestWatchJobSendsOnlyUpdatesAfterGivenIndex(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	const node = "n-000000000001"
@@ -127,9 +127,9 @@ func TestWatchJobSendsOnlyViewsAfterGivenIndex(t *testing.T) {
 	wantKind(t, "a job that is not there", err, kindNotFound)
 }
 
-// TestSlowWatcherSkipsToLatestView blocks a watcher while a job changes 100 times. The missed views
+// TestSlowWatcherSkipsToLatestJobState blocks a watcher while a job changes 100 times. The missed views
 // must not be queued for the watcher.
-func TestSlowWatcherSkipsToLatestView(t *testing.T) {
+func TestSlowWatcherSkipsToLatestJobState(t *testing.T) {
 	r := newRig(t)
 	server := r.server("s-000000000001")
 	s := &clusterService{b: server, log: r.log}

@@ -7,9 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestPlanSuggestsChangesThatWouldStartJob uses a fake scheduler that decides which job specs would
+// TestDryRunSuggestsChangesThatWouldLetJobStart uses a fake scheduler that decides which job specs would
 // start, and checks the alternatives that PlanJob suggests.
-func TestPlanSuggestsChangesThatWouldStartJob(t *testing.T) {
+func TestDryRunSuggestsChangesThatWouldLetJobStart(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))
 	tries, remedy := 0, ""

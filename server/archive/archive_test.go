@@ -101,9 +101,9 @@ func TestArchiveFindsJobsByIDNameAndArrayIndex(t *testing.T) {
 	}
 }
 
-// TestReplayedEntriesDoNotDuplicateArchivedJobs adds the same Raft entries twice, as a server does
+// TestReplayedRaftEntriesDoNotDuplicateArchivedJobs adds the same Raft entries twice, as a server does
 // after a restart.
-func TestReplayedEntriesDoNotDuplicateArchivedJobs(t *testing.T) {
+func TestReplayedRaftEntriesDoNotDuplicateArchivedJobs(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "archive.db")
 	for range 2 {
 		a, err := Open(path, DefaultRetention, failOnDamage(t))
@@ -200,9 +200,9 @@ func TestSizeLimitEvictsOldestJobs(t *testing.T) {
 	}
 }
 
-// TestExportStopsAtIndexAndImportIsAtomic copies the jobs up to a Raft index into another archive.
+// TestArchiveExportStopsAtRaftIndexAndImportsAtomically copies the jobs up to a Raft index into another archive.
 // A truncated export must fail to import and leave the destination's jobs in place.
-func TestExportStopsAtIndexAndImportIsAtomic(t *testing.T) {
+func TestArchiveExportStopsAtRaftIndexAndImportsAtomically(t *testing.T) {
 	from, to := open(t, DefaultRetention), open(t, DefaultRetention)
 	add(t, from, 5, ended("old-1", 0, 0, 9))
 	add(t, from, 10, array("sweep-1", 1, 2000)...)
@@ -274,10 +274,10 @@ func BenchmarkNewest(b *testing.B) {
 	}
 }
 
-// TestArchiveIsIdenticalForSharedAndCopiedSpecs checks that the archived bytes do not depend on
+// TestArchivedBytesDoNotDependOnSpecSharingInMemory checks that the archived bytes do not depend on
 // whether array members share one spec in memory. They do not share it on a server that was
 // restored from a snapshot.
-func TestArchiveIsIdenticalForSharedAndCopiedSpecs(t *testing.T) {
+func TestArchivedBytesDoNotDependOnSpecSharingInMemory(t *testing.T) {
 	written := func(jobs []state.ArchivedJob) string {
 		a := open(t, DefaultRetention)
 		add(t, a, 12, jobs...)

@@ -100,7 +100,7 @@ func transfer(t *testing.T, from, to *Archive) {
 	must(t, to.CommitImport())
 }
 
-func TestBitFlipLosesAtMostOneBlock(t *testing.T) {
+func TestBitFlipLosesAtMostOneBlockOfArchivedJobs(t *testing.T) {
 	whole, random := sampleFile(t), rand.New(rand.NewPCG(1, 2))
 	var offsets []int
 	for at, b := range whole {
@@ -127,7 +127,7 @@ func TestBitFlipLosesAtMostOneBlock(t *testing.T) {
 	}
 }
 
-func TestRecoveryFromLostPageKeepsRemainingJobs(t *testing.T) {
+func TestArchiveKeepsRemainingJobsAfterLosingDatabasePage(t *testing.T) {
 	whole, size := sampleFile(t), os.Getpagesize()
 	for at := 0; at < len(whole); at += size {
 		zeroed := slices.Clone(whole)
@@ -229,7 +229,7 @@ func TestWriteByOlderReleaseIsNotReportedAsCorruption(t *testing.T) {
 	}
 }
 
-func TestOpenKeepsArchiveFileOnResourceError(t *testing.T) {
+func TestArchiveIsNotDiscardedWhenFileDescriptorsRunOut(t *testing.T) {
 	a, _ := openBytes(t, sampleFile(t))
 	must(t, a.Close())
 	var limit syscall.Rlimit

@@ -19,9 +19,9 @@ func addFinishedJob(t *testing.T, a *Archive, index uint64, name string) {
 	}
 }
 
-// TestSnapshotTransferIncludesArchive sends a Raft snapshot in chunks of several sizes. A canceled
+// TestRaftSnapshotTransferIncludesJobArchive sends a Raft snapshot in chunks of several sizes. A canceled
 // or truncated transfer must not change the receiver's archive.
-func TestSnapshotTransferIncludesArchive(t *testing.T) {
+func TestRaftSnapshotTransferIncludesJobArchive(t *testing.T) {
 	const text = "llmos\x00s\nthe state"
 	for _, filled := range []bool{false, true} {
 		for _, piece := range []int{1, 7, 1000} {

@@ -14,7 +14,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestFailedCallsAreClassified(t *testing.T) {
+func TestFailedRPCsAreLoggedWithFailureCategory(t *testing.T) {
 	join := &pb.JoinRequest{TokenId: "hunter2", Secret: []byte("hunter2"), MemberId: "hunter2"}
 	for _, c := range []struct {
 		method string

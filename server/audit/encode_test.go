@@ -14,10 +14,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestLineEncodingMatchesEncodingJSON compares the line encoder with encoding/json for every pair
+// TestAuditLineEncoderMatchesStandardJSONEncoder compares the line encoder with encoding/json for every pair
 // of fields. The output must be identical, because servers of different releases compare their
 // lines byte by byte.
-func TestLineEncodingMatchesEncodingJSON(t *testing.T) {
+func TestAuditLineEncoderMatchesStandardJSONEncoder(t *testing.T) {
 	request, _ := encodeRedactedRequest(submit(1))
 	for _, text := range []string{"train-1", "<a> & \"b\"\\\n\x7f é \u2028 \xff"} {
 		values := map[reflect.Type]any{}
@@ -40,9 +40,9 @@ func TestLineEncodingMatchesEncodingJSON(t *testing.T) {
 	}
 }
 
-// TestEveryPopulatedProtoFieldIsDetected sets one field at a time in every llmos message, and
+// TestAuditEncoderDetectsEveryPopulatedProtoField sets one field at a time in every llmos message, and
 // checks that the encoder finds exactly that field.
-func TestEveryPopulatedProtoFieldIsDetected(t *testing.T) {
+func TestAuditEncoderDetectsEveryPopulatedProtoField(t *testing.T) {
 	tried := 0
 	protoregistry.GlobalTypes.RangeMessages(func(kind protoreflect.MessageType) bool {
 		if kind.Descriptor().ParentFile().Package() != pb.File_llmos_v1_command_proto.Package() {

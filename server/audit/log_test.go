@@ -255,9 +255,9 @@ func TestSnapshotRestoreIsRecordedAsGap(t *testing.T) {
 	}
 }
 
-// TestUnwritableDirectoryCountsLostLines checks that write errors do not block the caller, that
+// TestLostAuditLinesAreCountedWhenDirectoryIsUnwritable checks that write errors do not block the caller, that
 // lost lines are counted, and that the gap is recorded once writing works again.
-func TestUnwritableDirectoryCountsLostLines(t *testing.T) {
+func TestLostAuditLinesAreCountedWhenDirectoryIsUnwritable(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "audit")
 	if err := os.WriteFile(dir, nil, 0o600); err != nil { // A file in place of the directory makes writes fail even for root.
 		t.Fatal(err)
@@ -288,9 +288,9 @@ func TestLinesAreFlushedUnderContinuousLoad(t *testing.T) {
 	}
 }
 
-// TestFullQueueDropsLinesWithoutBlocking records entries while no writer drains the queue. The
+// TestFullWriteQueueDropsAuditLinesWithoutBlocking records entries while no writer drains the queue. The
 // queue must stay bounded, and the dropped lines must be recorded as a gap.
-func TestFullQueueDropsLinesWithoutBlocking(t *testing.T) {
+func TestFullWriteQueueDropsAuditLinesWithoutBlocking(t *testing.T) {
 	l := &Log{queue: make(chan queueItem, 3)}
 	e := &pb.Entry{Commands: []*pb.Command{submit(1)}}
 	for i := range uint64(10) {
@@ -354,7 +354,7 @@ func TestRepeatedDenialsAreAggregated(t *testing.T) {
 	}
 }
 
-func TestSearchFiltersChangesAndCalls(t *testing.T) {
+func TestAuditSearchFiltersStateChangesAndRPCCalls(t *testing.T) {
 	l := open(t, t.TempDir())
 	apply(l, 1, 40)
 	l.RecordCall(&Line{Time: formatTimestamp(50_000), Actor: "u-eve", Method: "Exec", Job: "train-3_7", Outcome: "begun"})
@@ -408,9 +408,9 @@ func TestSearchDetectsTamperedLines(t *testing.T) {
 	}
 }
 
-// TestLinesAreForwardedToFileAndJournal forwards audit lines to a temporary file and to a fake
+// TestAuditLinesReachFileAndJournald forwards audit lines to a temporary file and to a fake
 // systemd journal socket.
-func TestLinesAreForwardedToFileAndJournal(t *testing.T) {
+func TestAuditLinesReachFileAndJournald(t *testing.T) {
 	dir := t.TempDir()
 	l := Open(Config{Dir: filepath.Join(dir, "audit"), ForwardTo: filepath.Join(dir, "copy"), Log: slog.New(slog.DiscardHandler)})
 	apply(l, 1, 6)

@@ -34,7 +34,7 @@ func reply(server string, first, last uint64, words ...string) ServerReply {
 	return r
 }
 
-func TestMergeCombinesRepliesAndReportsMismatches(t *testing.T) {
+func TestMergingServersAuditLogsReportsMismatches(t *testing.T) {
 	gap := reply("s-2", 0, 9, "8", "9")
 	gap.Result.Gaps = []Gap{{From: 1, To: 7}}
 	gone := ServerReply{Server: "s-3", UnreachableReason: "it is off"}

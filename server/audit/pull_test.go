@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestCallsAreGroupedIntoPulls(t *testing.T) {
+func TestRelatedDownloadCallsAreAuditedAsOneArtifactPull(t *testing.T) {
 	var pulls pullTracker
 	now := time.Unix(0, 0)
 	for _, c := range []struct {

@@ -47,9 +47,9 @@ type server struct{ st *state.State }
 func (s server) LocalState() *state.State { return s.st }
 func (s server) ServerID() string         { return "s-1" }
 
-// TestSetCommandCallerRequiresStateVersion6 checks that the caller is omitted from a command while
+// TestCallerIsOmittedFromRaftCommandsBeforeStateVersion6 checks that the caller is omitted from a command while
 // older servers may still have to decode it.
-func TestSetCommandCallerRequiresStateVersion6(t *testing.T) {
+func TestCallerIsOmittedFromRaftCommandsBeforeStateVersion6(t *testing.T) {
 	for version, want := range map[uint32]bool{5: false, 6: true} {
 		f := fsm.New()
 		f.Apply(1, &pb.Entry{Commands: []*pb.Command{{Op: &pb.Command_InitCluster{InitCluster: &pb.InitCluster{

@@ -37,7 +37,7 @@ func world(text string) Observation {
 	return s
 }
 
-func TestNextMembershipChange(t *testing.T) {
+func TestAutopilotChoosesNextRaftMembershipChange(t *testing.T) {
 	for _, row := range []struct{ name, world, want string }{
 		{"nothing to do", "a:v+0@a1 b:v+9@b1 c:v+9@c1", "nothing"},
 		{"a new server comes in without a vote", "a:v+0@a1 b:-+0@b1", "set b b1 nonvoter"},
@@ -67,7 +67,7 @@ func TestNextMembershipChange(t *testing.T) {
 	}
 }
 
-func TestLaggingServerIsNotPromoted(t *testing.T) {
+func TestLaggingServerIsNotPromotedToVoter(t *testing.T) {
 	s := world("a:v+0@a1 b:n+60@b1")
 	s.LastIndex = 990 + maxPromotionLag + 1
 	if c := NextMembershipChange(s); c != nil {
@@ -91,7 +91,7 @@ func told(c *MembershipChange) string {
 	return "remove " + c.Remove
 }
 
-func TestOtherVotersExcludesSelfAndNonVoters(t *testing.T) {
+func TestPeerVoterListExcludesSelfAndNonVoters(t *testing.T) {
 	members := []Member{{ID: "leader", Voter: true}, {ID: "joins"}, {ID: "votes", Voter: true}}
 	if got := OtherVoters(members, "leader"); !slices.Equal(got, []string{"votes"}) {
 		t.Errorf("got %v, want the other voter alone", got)

@@ -8,7 +8,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestPlanUpgrade(t *testing.T) {
+func TestUpgradePlanWaitsUntilAllServersSupportNewVersion(t *testing.T) {
 	server := func(id string, change func(*ServerVersion)) ServerVersion {
 		s := ServerVersion{ID: id, Addr: id + ":7300", BinaryVersion: "1.1", Reachable: true, MaxStateVersion: 6, SupportedFor: 30 * time.Hour}
 		if change != nil {

@@ -52,7 +52,7 @@ func save(t *testing.T, s Contents) (path string, f *File) {
 	return path, f
 }
 
-func TestBackupRoundTrips(t *testing.T) {
+func TestBackupIsReadBackUnchanged(t *testing.T) {
 	s := source(t)
 	path, f := save(t, s)
 	got, err := f.ReadState()
@@ -107,9 +107,9 @@ func TestCorruptBackupIsDetected(t *testing.T) {
 	})
 }
 
-// TestSchedulerPrunesOldBackups writes more than maxPeriodicBackups backups, and checks how many
+// TestPeriodicBackupPrunesOldBackups writes more than maxPeriodicBackups backups, and checks how many
 // remain and when the next backup is due.
-func TestSchedulerPrunesOldBackups(t *testing.T) {
+func TestPeriodicBackupPrunesOldBackups(t *testing.T) {
 	s := source(t)
 	k := NewScheduler(t.TempDir(), func(*state.State) (Contents, error) { return s, nil }, slog.New(slog.DiscardHandler))
 	if newest := k.LastBackupTime(); !newest.IsZero() {

@@ -119,7 +119,7 @@ func (l *leader) answered() (raft.ApplyFuture, uint64) {
 	return future, index
 }
 
-func TestEntryReplicatesDuringWriteAndCommitsAfter(t *testing.T) {
+func TestEntryReplicatesDuringLeaderDiskWriteButCommitsAfterIt(t *testing.T) {
 	l := newLeader(t, raft.Voter)
 	for range 3 {
 		future, index := l.answered()

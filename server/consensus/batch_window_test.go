@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-func TestBatchWindowComputesDelayForExpectedWriters(t *testing.T) {
+func TestWriteBatchDelayDependsOnExpectedWriters(t *testing.T) {
 	const ms = time.Millisecond
 	for _, c := range []struct {
 		why               string

@@ -10,9 +10,9 @@ import (
 	"llmos/server/autopilot"
 )
 
-// TestLeaderCheckIgnoresStaleHeartbeatResponses delivers the response to a heartbeat that was sent
+// TestLeadershipCheckIgnoresStaleHeartbeatResponses delivers the response to a heartbeat that was sent
 // before the quorum check began. Such a response does not prove current leadership.
-func TestLeaderCheckIgnoresStaleHeartbeatResponses(t *testing.T) {
+func TestLeadershipCheckIgnoresStaleHeartbeatResponses(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

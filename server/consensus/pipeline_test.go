@@ -48,9 +48,9 @@ func pipelineTo(t *testing.T, later raft.AppendEntriesResponse) raft.AppendPipel
 	return p
 }
 
-// TestPipelineClosesAfterRejectedAppend stops reading responses after a rejection, as Raft does.
+// TestReplicationPipelineClosesAfterRejectedAppend stops reading responses after a rejection, as Raft does.
 // Further sends must return an error instead of blocking forever.
-func TestPipelineClosesAfterRejectedAppend(t *testing.T) {
+func TestReplicationPipelineClosesAfterRejectedAppend(t *testing.T) {
 	for name, refusal := range map[string]raft.AppendEntriesResponse{"another log": {Term: 1}, "a newer term": {Term: 2, Success: true}} {
 		t.Run(name, func(t *testing.T) {
 			p := pipelineTo(t, refusal)

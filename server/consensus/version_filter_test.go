@@ -10,9 +10,9 @@ import (
 	"llmos/server/autopilot"
 )
 
-// TestBaselineVersionAcceptsExistingCommands checks that a cluster at the baseline state version
+// TestOldestStateVersionAcceptsCommandsOfItsRelease checks that a cluster at the baseline state version
 // accepts the commands of that release, and also RaiseVersion.
-func TestBaselineVersionAcceptsExistingCommands(t *testing.T) {
+func TestOldestStateVersionAcceptsCommandsOfItsRelease(t *testing.T) {
 	s, p := newScript(t)
 	s.version.Store(autopilot.BaselineStateVersion)
 	for _, command := range []*pb.Command{
@@ -29,9 +29,9 @@ func TestBaselineVersionAcceptsExistingCommands(t *testing.T) {
 	}
 }
 
-// TestOldStateVersionRejectsNewArrayFieldsByName checks that a cluster at state version 5 rejects
+// TestOldStateVersionRejectsNewArrayJobFields checks that a cluster at state version 5 rejects
 // newer array job fields with an error that names the field, and proposes nothing.
-func TestOldStateVersionRejectsNewArrayFieldsByName(t *testing.T) {
+func TestOldStateVersionRejectsNewArrayJobFields(t *testing.T) {
 	for want, spec := range map[string]*pb.JobSpec{
 		"array.indices requires state version 6": {Name: "a", Array: &pb.ArraySpec{Count: 2, Indices: "3,7"}},
 		"after.each requires state version 6":    {Name: "a", After: []*pb.Dependency{{Job: "b", Each: true}}},

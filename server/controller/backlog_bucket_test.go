@@ -9,9 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestJobBucketKeepsOrderAndCountsRanges adds and removes jobs at random. The bucket must keep its
+// TestBacklogBucketKeepsJobsInOrder adds and removes jobs at random. The bucket must keep its
 // jobs in order and correctly count the jobs between any two.
-func TestJobBucketKeepsOrderAndCountsRanges(t *testing.T) {
+func TestBacklogBucketKeepsJobsInOrder(t *testing.T) {
 	const limit = 3 * maxJobsPerChunk
 	jobs := make([]*pb.Job, limit)
 	for i := range jobs {
@@ -54,9 +54,9 @@ func TestJobBucketKeepsOrderAndCountsRanges(t *testing.T) {
 	})
 }
 
-// TestSchedulingEquivalentJobsShareBucket checks that two jobs share a backlog bucket only if they
+// TestJobsWithSameSchedulingFieldsShareBacklogBucket checks that two jobs share a backlog bucket only if they
 // differ solely in fields that the scheduler ignores.
-func TestSchedulingEquivalentJobsShareBucket(t *testing.T) {
+func TestJobsWithSameSchedulingFieldsShareBacklogBucket(t *testing.T) {
 	job := func(at uint64) *pb.Job {
 		return &pb.Job{SubmitIndex: at, User: "u", Spec: &pb.JobSpec{Name: "run-1", Roles: []*pb.RoleSpec{{Count: 1, Resources: &pb.Resources{Gpus: 1}}}}}
 	}

@@ -43,10 +43,10 @@ func TestLongBacklogStartsJobsInOrder(t *testing.T) {
 	}
 }
 
-// TestDifferentJobStartsFromBehindLongBacklog checks that a job with different resource requests
+// TestJobWithDifferentRequestsCanStartBehindLongBacklog checks that a job with different resource requests
 // can start behind a long backlog. A job that no pass has seen must report its pending reason and
 // position without triggering a pass.
-func TestDifferentJobStartsFromBehindLongBacklog(t *testing.T) {
+func TestJobWithDifferentRequestsCanStartBehindLongBacklog(t *testing.T) {
 	r := newRig(t)
 	r.do("hello n-a/1 gpus=2")
 	r.submitMany("many", 6000, "gpus=2")

@@ -8,9 +8,9 @@ import (
 	"llmos/server/controller"
 )
 
-// TestControllerBacksOffAfterRejectedStops rejects every eviction and every timer-driven command
+// TestControllerBacksOffWhenItsStopCommandsAreRejected rejects every eviction and every timer-driven command
 // for ten seconds. The controller must not repeat the proposals in a tight loop.
-func TestControllerBacksOffAfterRejectedStops(t *testing.T) {
+func TestControllerBacksOffWhenItsStopCommandsAreRejected(t *testing.T) {
 	for name, prepare := range map[string]string{
 		"eviction": `submit_job{request_id:"r2" user:"u" spec{name:"urgent" priority:90 kind:JOB_KIND_BATCH roles{name:"w" count:1 command:"x" resources{gpus:2}}}}`,
 		"drain":    `drain_node{node_id:"n-a" drain{since_ms:1700000000000 stop_at_ms:1700000000001 reason:"new disks"}}`,

@@ -8,10 +8,10 @@ import (
 	"llmos/server/scheduler"
 )
 
-// TestCanSkipPassComparesEverySchedulingField checks that a job that differs from a blocked job in
+// TestJobDifferingInAnySchedulingFieldTriggersSchedulingPass checks that a job that differs from a blocked job in
 // any scheduling field triggers a pass. A new field of scheduler.Job fails this test until it is
 // either compared or listed here as irrelevant.
-func TestCanSkipPassComparesEverySchedulingField(t *testing.T) {
+func TestJobDifferingInAnySchedulingFieldTriggersSchedulingPass(t *testing.T) {
 	job := func() scheduler.Job {
 		return scheduler.Job{ID: "a-1", Queue: "q", Roles: []scheduler.Role{{Name: "w", Count: 1}}}
 	}
@@ -67,9 +67,9 @@ func differ(v reflect.Value) bool {
 	return true
 }
 
-// TestPassIsNotSkippedAfterInconclusivePass covers passes that placed a job, were truncated or left
+// TestSchedulingPassIsNotSkippedAfterInconclusivePass covers passes that placed a job, were truncated or left
 // elastic jobs running. Such a pass does not prove that an identical new job would be blocked.
-func TestPassIsNotSkippedAfterInconclusivePass(t *testing.T) {
+func TestSchedulingPassIsNotSkippedAfterInconclusivePass(t *testing.T) {
 	job := scheduler.Job{Roles: []scheduler.Role{{Count: 1}}}
 	for _, plan := range []*scheduler.Plan{{Placements: make([]scheduler.Placement, 1)}, {PreemptionLimited: true}, {Truncated: true}} {
 		if w := blockedKindsAfterPass(plan, []scheduler.Job{job}, false); w.canSkipPass(&job) {

@@ -54,7 +54,7 @@ func TestJobCleanupKeepsJobsWithRetainedCheckpoints(t *testing.T) {
 	}
 }
 
-func TestCheckpointRetentionEvictsHeaviestUserFirst(t *testing.T) {
+func TestCheckpointsOfUserWithMostStorageAreEvictedFirst(t *testing.T) {
 	sweep := &pb.JobSpec{Array: &pb.ArraySpec{Count: 4}}
 	jobs := []*pb.Job{{Id: "train", User: "ann"}, {Id: "sweep-1", User: "bob", Spec: sweep}, {Id: "sweep-2", User: "bob", Spec: sweep}}
 	if got, want := retainCheckpointedJobs(jobs, 0, 8), map[string]bool{"train": true, "sweep-1": false, "sweep-2": true}; !maps.Equal(got, want) {

@@ -78,7 +78,7 @@ func (w *world) is(t *testing.T, want string) {
 	}
 }
 
-func TestCheckpointsGoToPeerAndEveryTwentiethToDisk(t *testing.T) {
+func TestCheckpointsAreCopiedToPeerAndEveryTwentiethIsPersisted(t *testing.T) {
 	w := newWorld()
 	w.train(30, 1860)
 	if len(w.sent) != 62 || !slices.Equal(w.written, []int64{600, 1200, 1800}) {
@@ -87,7 +87,7 @@ func TestCheckpointsGoToPeerAndEveryTwentiethToDisk(t *testing.T) {
 	w.is(t, "1860 memory [a b], 1800 disk [a b], 1200 disk [a b]")
 }
 
-func TestCheckpointReplicationMeetsJobLossLimit(t *testing.T) {
+func TestCheckpointsAreReplicatedOftenEnoughToBoundLostWork(t *testing.T) {
 	for every := int64(1); every <= 30; every++ {
 		w := newWorld()
 		w.train(every, 300)
@@ -112,7 +112,7 @@ func TestLastCheckpointIsReplicatedAndPersistedOnTime(t *testing.T) {
 	w.is(t, "4 both [a b]")
 }
 
-func TestSlowCheckpointCopyIsNotReplacedByNewerStep(t *testing.T) {
+func TestNewerCheckpointDoesNotCancelSlowCheckpointCopy(t *testing.T) {
 	w := newWorld()
 	w.train(30, 30)
 	for range 5 {
@@ -179,9 +179,9 @@ func TestSharedCheckpointIsPrefetchedToAllRanks(t *testing.T) {
 	}
 }
 
-// TestReplicaRingPrefersPeerInOtherRack checks that each node of a gang copies its checkpoints to
+// TestCheckpointReplicationPrefersPeerInOtherRack checks that each node of a gang copies its checkpoints to
 // one other node, in another rack if possible.
-func TestReplicaRingPrefersPeerInOtherRack(t *testing.T) {
+func TestCheckpointReplicationPrefersPeerInOtherRack(t *testing.T) {
 	for _, c := range []struct{ gang, others, want string }{
 		{"a1 a2 a3", "", "a2 a3 a1"},
 		{"a1 a2 a3", "a4", "a2 a3 a1"},
@@ -210,7 +210,7 @@ func peersOf(gang, others string) (out []string) {
 	return out
 }
 
-func TestLastReplicatedStepSurvivesMissingSessions(t *testing.T) {
+func TestLastReplicatedCheckpointIsKeptWhileAgentsAreDisconnected(t *testing.T) {
 	for _, connected := range [][]string{nil, {"a"}, {"b"}, {"a", "c"}} {
 		w := newWorld()
 		w.train(2, 4)
@@ -226,7 +226,7 @@ func TestLastReplicatedStepSurvivesMissingSessions(t *testing.T) {
 	}
 }
 
-func TestNewLeaderPrunesNoStepBeforeNodesConnect(t *testing.T) {
+func TestNewLeaderKeepsCheckpointsUntilAgentsConnect(t *testing.T) {
 	w := newWorld()
 	for range 3 {
 		w.NowMS += 1000

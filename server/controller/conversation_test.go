@@ -16,10 +16,10 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected parts of testdata")
 
-// TestControllerScenarioFiles runs the scenarios in testdata/*.txt. Each block has commands, a line
+// TestControllerMatchesScenarioFiles runs the scenarios in testdata/*.txt. Each block has commands, a line
 // "----", and the expected effects up to an empty line. See rig.do for the commands. The scenarios
 // use the real state machine, and all state invariants are checked after each command.
-func TestControllerScenarioFiles(t *testing.T) {
+func TestControllerMatchesScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)

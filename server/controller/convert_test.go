@@ -7,9 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestAvoidedNodesExpire checks that a job stops avoiding a node at the expiry time, although the
+// TestJobStopsAvoidingNodeAfterExpiryTime checks that a job stops avoiding a node at the expiry time, although the
 // entry remains in the job's record.
-func TestAvoidedNodesExpire(t *testing.T) {
+func TestJobStopsAvoidingNodeAfterExpiryTime(t *testing.T) {
 	j := &pb.Job{Avoid: []*pb.AvoidedNode{{NodeId: "n-a", UntilMs: 10}, {NodeId: "n-b", UntilMs: 20}}}
 	for now, want := range map[int64][]string{9: {"n-a", "n-b"}, 10: {"n-b"}, 20: nil} {
 		if got := avoidedNodeIDs(j, now); !slices.Equal(got, want) {
@@ -18,9 +18,9 @@ func TestAvoidedNodesExpire(t *testing.T) {
 	}
 }
 
-// TestPortsInUseIncludesPortsOfOtherProcesses checks that a port on which an unrelated process
+// TestPortsOfUnmanagedProcessesCountAsInUse checks that a port on which an unrelated process
 // listens is as unavailable as a port that is allocated to a task.
-func TestPortsInUseIncludesPortsOfOtherProcesses(t *testing.T) {
+func TestPortsOfUnmanagedProcessesCountAsInUse(t *testing.T) {
 	account := &pb.NodeAccount{PortsAllocated: []int32{20001, 20003}}
 	if got := portsInUse(&pb.Node{PortsTaken: []int32{20000, 20003}}, account); !slices.Equal(got, []int32{20000, 20001, 20003}) {
 		t.Errorf("got %v", got)

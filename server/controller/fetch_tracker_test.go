@@ -74,10 +74,10 @@ func (f *fetchSimulation) leads(node string, seen map[string]bool) bool {
 	return !slices.ContainsFunc(f.sources[node], func(s string) bool { return !f.leads(s, seen) })
 }
 
-// TestEveryFetchHasAcyclicPathToCompleteCopy applies random events to a FetchTracker. While a
+// TestEveryDownloadingNodeHasAcyclicPathToCompleteCopy applies random events to a FetchTracker. While a
 // complete copy exists, every downloading node must have a path to one, and no nodes may wait for
 // each other.
-func TestEveryFetchHasAcyclicPathToCompleteCopy(t *testing.T) {
+func TestEveryDownloadingNodeHasAcyclicPathToCompleteCopy(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newFetchSimulation("h-0")
 		name := rapid.Custom(func(t *rapid.T) string { return fmt.Sprintf("n-%02d", rapid.IntRange(0, 40).Draw(t, "node")) })
@@ -122,9 +122,9 @@ func TestEveryFetchHasAcyclicPathToCompleteCopy(t *testing.T) {
 	})
 }
 
-// TestFetchTrackerChainsNodesBehindOneSource checks that the source sends the content only once,
+// TestDownloadingNodesFormChainBehindSingleSource checks that the source sends the content only once,
 // and that the other nodes download it from each other.
-func TestFetchTrackerChainsNodesBehindOneSource(t *testing.T) {
+func TestDownloadingNodesFormChainBehindSingleSource(t *testing.T) {
 	w := newFetchSimulation("h-0")
 	for i := range 16 {
 		w.report(fmt.Sprintf("n-%02d", i), 0)
@@ -151,7 +151,7 @@ func TestFetchTrackerChainsNodesBehindOneSource(t *testing.T) {
 	}
 }
 
-func TestFetchTrackerStartsNewChainAfter32Nodes(t *testing.T) {
+func TestNewDownloadChainStartsAfter32Nodes(t *testing.T) {
 	w := newFetchSimulation("h-0")
 	for i := range 100 {
 		w.report(fmt.Sprintf("n-%03d", i), 0)
@@ -167,9 +167,9 @@ func TestFetchTrackerStartsNewChainAfter32Nodes(t *testing.T) {
 	}
 }
 
-// TestFetchTrackerSplitsSourcesAmongFetchers checks that a single node downloads from all complete
+// TestSourcesAreDividedAmongDownloadingNodes checks that a single node downloads from all complete
 // copies, and gives up some of these sources when a second node starts to download.
-func TestFetchTrackerSplitsSourcesAmongFetchers(t *testing.T) {
+func TestSourcesAreDividedAmongDownloadingNodes(t *testing.T) {
 	w := newFetchSimulation("h-0", "h-1", "h-2")
 	w.report("n-0", 0)
 	if got := w.sources["n-0"]; len(got) != 3 {
@@ -182,9 +182,9 @@ func TestFetchTrackerSplitsSourcesAmongFetchers(t *testing.T) {
 	}
 }
 
-// TestFetchTrackerMovesSlowNodeToEndOfChain checks that a node that slows down its successors is
+// TestSlowNodeIsMovedToEndOfDownloadChain checks that a node that slows down its successors is
 // moved, and is moved only once.
-func TestFetchTrackerMovesSlowNodeToEndOfChain(t *testing.T) {
+func TestSlowNodeIsMovedToEndOfDownloadChain(t *testing.T) {
 	w := newFetchSimulation("h-0")
 	for _, n := range []string{"n-0", "n-1", "n-2", "n-3"} {
 		w.report(n, 0)
@@ -198,7 +198,7 @@ func TestFetchTrackerMovesSlowNodeToEndOfChain(t *testing.T) {
 	}
 }
 
-func TestFetchTrackerReplacesUnreachableSource(t *testing.T) {
+func TestUnreachableDownloadSourceIsReplaced(t *testing.T) {
 	w := newFetchSimulation("h-0")
 	for _, n := range []string{"n-0", "n-1", "n-2"} {
 		w.report(n, 0)
@@ -209,9 +209,9 @@ func TestFetchTrackerReplacesUnreachableSource(t *testing.T) {
 	}
 }
 
-// TestFetchChainsSurviveLeaderChange checks that a new, empty tracker keeps the existing download
+// TestDownloadChainsSurviveLeaderChange checks that a new, empty tracker keeps the existing download
 // chains, in whatever order the nodes report them.
-func TestFetchChainsSurviveLeaderChange(t *testing.T) {
+func TestDownloadChainsSurviveLeaderChange(t *testing.T) {
 	old := newFetchSimulation("h-0")
 	for i := range 8 {
 		old.report(fmt.Sprintf("n-%d", i), 0)

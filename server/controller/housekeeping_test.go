@@ -10,10 +10,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestJobCleanupRemovesOldArraysBeforeSingleJobs exceeds the limit on finished jobs with array
+// TestCleanupRemovesOldArrayJobsBeforeSingleJobs exceeds the limit on finished jobs with array
 // members. Cleanup must remove older arrays, and keep both the earlier single jobs and the newest
 // array, whatever its size.
-func TestJobCleanupRemovesOldArraysBeforeSingleJobs(t *testing.T) {
+func TestCleanupRemovesOldArrayJobsBeforeSingleJobs(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		version uint32

@@ -64,9 +64,9 @@ func holdingText(h *pb.Holding) string {
 	return text
 }
 
-// TestCheckpointReportsAreIgnoredBelowVersion3 checks that the controller acknowledges checkpoint
+// TestCheckpointReportsAreIgnoredBeforeStateVersion3 checks that the controller acknowledges checkpoint
 // reports at state version 2, but proposes no command that an older server could not apply.
-func TestCheckpointReportsAreIgnoredBelowVersion3(t *testing.T) {
+func TestCheckpointReportsAreIgnoredBeforeStateVersion3(t *testing.T) {
 	r := newRigOf(t, 2)
 	r.do("hello n-a/1")
 	r.do("settle")

@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestRejectedContentIsMarkedUnknownUnlessObsolete(t *testing.T) {
+func TestRejectedContentReportIsMarkedUnknownUnlessObsolete(t *testing.T) {
 	x := state.New().Begin(1, 1)
 	x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: 7, Generation: 2})
 	x.PutJob(&pb.Job{Id: "train-1", Spec: &pb.JobSpec{Name: "train"}, SubmitIndex: 1, State: pb.JobState_JOB_STATE_PENDING})

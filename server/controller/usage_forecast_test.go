@@ -6,10 +6,10 @@ import (
 	"testing"
 )
 
-// TestPredictedOOMRestartHasCooldown runs a job whose memory use grows toward its request in every
+// TestRestartsToPreventPredictedOOMAreRateLimited runs a job whose memory use grows toward its request in every
 // attempt. The controller stops the first attempt before it runs out of memory. It must not stop
 // the second attempt for ten minutes, even after a leader change.
-func TestPredictedOOMRestartHasCooldown(t *testing.T) {
+func TestRestartsToPreventPredictedOOMAreRateLimited(t *testing.T) {
 	r := newRig(t)
 	r.do("hello n-a/1")
 	r.do("settle")

@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestUpdateSortedMaintainsSortedSet(t *testing.T) {
+func TestSortedSetStaysSortedAfterUpdates(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var list []int
 		want := map[int]bool{}

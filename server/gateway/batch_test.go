@@ -33,9 +33,9 @@ func TestBatchBacklogIsIncludedInTrafficReport(t *testing.T) {
 	}
 }
 
-// TestBusyServiceRejectsBatchButQueuesInteractive checks that a batch-priority request is rejected
+// TestBusyServiceRejectsBatchRequestsButQueuesInteractiveOnes checks that a batch-priority request is rejected
 // while all replicas are busy, whereas a normal request waits in the queue.
-func TestBusyServiceRejectsBatchButQueuesInteractive(t *testing.T) {
+func TestBusyServiceRejectsBatchRequestsButQueuesInteractiveOnes(t *testing.T) {
 	r := newRig(t)
 	taken, release := make(chan string, 2), make(chan struct{})
 	addr := engineOf(t, func(w http.ResponseWriter, req *http.Request) {

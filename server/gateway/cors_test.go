@@ -90,10 +90,10 @@ func TestCORSPreflightNeedsNoAPIKey(t *testing.T) {
 	}
 }
 
-// TestServiceCORSHeadersOverrideGatewayLocally covers local requests, which need no API key. The
+// TestServiceCORSHeadersTakePrecedenceForLocalRequests covers local requests, which need no API key. The
 // service's own CORS headers are passed through, and the gateway adds its headers only if the
 // service sets none.
-func TestServiceCORSHeadersOverrideGatewayLocally(t *testing.T) {
+func TestServiceCORSHeadersTakePrecedenceForLocalRequests(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
 		if req.URL.Path == "/own" {

@@ -76,9 +76,9 @@ func TestRequestThatCrashesReplicasIsQuarantined(t *testing.T) {
 	}
 }
 
-// TestSuspectRequestIsNotSentToLastHealthyReplica checks that a request that crashed one of two
+// TestRequestThatCrashedReplicaIsNotSentToLastHealthyOne checks that a request that crashed one of two
 // replicas waits for a replacement, and is rejected when its queue timeout expires.
-func TestSuspectRequestIsNotSentToLastHealthyReplica(t *testing.T) {
+func TestRequestThatCrashedReplicaIsNotSentToLastHealthyOne(t *testing.T) {
 	r := newRig(t)
 	addrs, died := mortals(t, 2)
 	r.service("m", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{QueueMs: 300}}, addrs...)
@@ -90,9 +90,9 @@ func TestSuspectRequestIsNotSentToLastHealthyReplica(t *testing.T) {
 	}
 }
 
-// TestSuspectRequestLeavesUnresponsiveReplica checks that a request that is suspected of causing
+// TestRequestSuspectedOfCrashesMovesOffHungReplica checks that a request that is suspected of causing
 // crashes, and so runs on only one replica at a time, moves to another replica if the first hangs.
-func TestSuspectRequestLeavesUnresponsiveReplica(t *testing.T) {
+func TestRequestSuspectedOfCrashesMovesOffHungReplica(t *testing.T) {
 	r := newRig(t)
 	over := make(chan struct{})
 	defer close(over)
@@ -123,9 +123,9 @@ func TestSuspectRequestLeavesUnresponsiveReplica(t *testing.T) {
 	wg.Wait()
 }
 
-// TestSuspectRequestWaitsForReplicaToReturn briefly removes one of two replicas. A request that is
+// TestRequestSuspectedOfCrashesWaitsForReplicaToReturn briefly removes one of two replicas. A request that is
 // suspected of causing the crash may be harmless, so it must wait instead of failing.
-func TestSuspectRequestWaitsForReplicaToReturn(t *testing.T) {
+func TestRequestSuspectedOfCrashesWaitsForReplicaToReturn(t *testing.T) {
 	r := newRig(t)
 	good := []string{script(t, answers(ok200)), script(t, answers(ok200))}
 	route := r.service("m", &pb.ServiceSpec{ReplicasMin: 2}, good...)
@@ -155,9 +155,9 @@ func TestSuspectRequestWaitsForReplicaToReturn(t *testing.T) {
 	}
 }
 
-// TestIsListenerGoneDetectsClosedListener includes a listener that closes only after the connection
+// TestClosedReplicaListenerIsDetected includes a listener that closes only after the connection
 // is established.
-func TestIsListenerGoneDetectsClosedListener(t *testing.T) {
+func TestClosedReplicaListenerIsDetected(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -16,9 +16,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestRequestBodyIsDecompressedForEngine checks that engines, which cannot decompress requests,
+// TestRequestBodyIsDecompressedForInferenceEngine checks that engines, which cannot decompress requests,
 // receive a plain body. A body that would expand beyond the size limit is rejected.
-func TestRequestBodyIsDecompressedForEngine(t *testing.T) {
+func TestRequestBodyIsDecompressedForInferenceEngine(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
 		body, _ := io.ReadAll(req.Body)

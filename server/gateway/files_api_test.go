@@ -117,9 +117,9 @@ func (r *rig) ended(key, id string) (b openai.Batch) {
 	return b
 }
 
-// TestBatchAPIWorksViaAnyGatewayAndIsolatesKeys runs an OpenAI-style batch through each of three
+// TestBatchIsAccessibleViaAnyGatewayOnlyWithItsAPIKey runs an OpenAI-style batch through each of three
 // gateways, and checks that another API key cannot see the batch or its files.
-func TestBatchAPIWorksViaAnyGatewayAndIsolatesKeys(t *testing.T) {
+func TestBatchIsAccessibleViaAnyGatewayOnlyWithItsAPIKey(t *testing.T) {
 	home, ann, bob := keeps(t, t.TempDir())
 	other, _, _ := keeps(t, t.TempDir(), home)
 	bare, _, _ := keeps(t, "", home)
@@ -239,9 +239,9 @@ func TestBatchResumesAfterGatewayRestart(t *testing.T) {
 	}
 }
 
-// TestCanceledBatchKeepsResultsAndReportsRest cancels a batch while an engine is processing it.
+// TestCanceledBatchKeepsResultsAndListsUnfinishedRequests cancels a batch while an engine is processing it.
 // Completed results are kept, and each remaining request gets an error that gives the reason.
-func TestCanceledBatchKeepsResultsAndReportsRest(t *testing.T) {
+func TestCanceledBatchKeepsResultsAndListsUnfinishedRequests(t *testing.T) {
 	r, ann, _ := keeps(t, t.TempDir())
 	taken, release := make(chan struct{}, 1), make(chan struct{})
 	r.service("slow", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{Concurrency: 1}}, script(t, func(nc net.Conn, in *bufio.Reader) {
@@ -274,7 +274,7 @@ func TestCanceledBatchKeepsResultsAndReportsRest(t *testing.T) {
 	}
 }
 
-func TestBatchOutputExpiryAndTokenDetails(t *testing.T) {
+func TestBatchOutputFileExpiresAtRequestedTime(t *testing.T) {
 	r, key, _ := keeps(t, t.TempDir())
 	in := r.upload(key, requests("one", "wrong", "two"))
 	for expiry, want := range map[string]openai.NullableInt{ // 0 means that the request is rejected

@@ -97,9 +97,9 @@ func TestRequestIsRetriedIfReplicaDiesBeforeResponse(t *testing.T) {
 	}
 }
 
-// TestFastFailingReplicaIsExcluded covers a replica that returns errors immediately. Such a replica
+// TestReplicaThatFailsInstantlyIsExcludedFromRouting covers a replica that returns errors immediately. Such a replica
 // always has the lowest load, and would otherwise attract nearly all requests.
-func TestFastFailingReplicaIsExcluded(t *testing.T) {
+func TestReplicaThatFailsInstantlyIsExcludedFromRouting(t *testing.T) {
 	r := newRig(t)
 	failed := atomic.Int32{}
 	fails := engineOf(t, func(w http.ResponseWriter, _ *http.Request) {

@@ -58,9 +58,9 @@ func TestOneEmptyLineBeforeRequestIsIgnored(t *testing.T) {
 	}
 }
 
-// TestInvalidBodyKeepsConnectionOpen checks that a connection can be reused after a rejected body,
+// TestInvalidRequestBodyDoesNotCloseConnection checks that a connection can be reused after a rejected body,
 // because the body's length is known.
-func TestInvalidBodyKeepsConnectionOpen(t *testing.T) {
+func TestInvalidRequestBodyDoesNotCloseConnection(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{Traffic: &pb.TrafficSpec{BodyBytes: 50}}, script(t, answers(ok200)))
 	last := ask(`{"model":"m"}`, "Connection: close")

@@ -9,9 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestModelListIncludesContextLengthAndAdapters checks that /v1/models shows the context length and
+// TestModelListIncludesContextLengthAndLoRAAdapters checks that /v1/models shows the context length and
 // the adapters that an engine reports, and that a client can request an adapter as a model.
-func TestModelListIncludesContextLengthAndAdapters(t *testing.T) {
+func TestModelListIncludesContextLengthAndLoRAAdapters(t *testing.T) {
 	r := newRig(t)
 	r.service("chat", &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
 		if req.URL.Path == "/v1/models" {

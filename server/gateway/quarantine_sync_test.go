@@ -42,9 +42,9 @@ func count(t *testing.T, books []quarantine, pickReq ...int) {
 	}
 }
 
-// TestCrashCountsAddUpAcrossGateways checks that a request that crashed a replica is also a suspect
+// TestReplicaCrashesCausedByRequestAreSummedAcrossGateways checks that a request that crashed a replica is also a suspect
 // on other gateways, so that retries cannot crash a third replica.
-func TestCrashCountsAddUpAcrossGateways(t *testing.T) {
+func TestReplicaCrashesCausedByRequestAreSummedAcrossGateways(t *testing.T) {
 	books := make([]quarantine, 3)
 	books[0].blameCrash(1, fall("a", 0, 2))
 	books[1].blameCrash(2, fall("a", 0, 200))
@@ -60,9 +60,9 @@ func TestCrashCountsAddUpAcrossGateways(t *testing.T) {
 	}
 }
 
-// TestCrashesDoNotAddUpForRequestThatAlsoSucceeds covers a very common request. It is in flight
+// TestRequestThatSucceedsBetweenCrashesIsNotQuarantined covers a very common request. It is in flight
 // during every crash, but succeeds between crashes, so it must not be quarantined.
-func TestCrashesDoNotAddUpForRequestThatAlsoSucceeds(t *testing.T) {
+func TestRequestThatSucceedsBetweenCrashesIsNotQuarantined(t *testing.T) {
 	books := make([]quarantine, 2)
 	for i, replica := range []string{"a", "b"} {
 		books[0].blameCrash(1, fall(replica, i, 2))
@@ -104,7 +104,7 @@ func TestCrashIsBlamedOnRequestWithConsistentTiming(t *testing.T) {
 	}
 }
 
-func TestSoleGatewayQuarantinesWithoutDelay(t *testing.T) {
+func TestSoleGatewayQuarantinesCrashingRequestImmediately(t *testing.T) {
 	var b quarantine
 	b.blameCrash(1, fall("a", 0, 2))
 	if b.blameCrash(1, fall("b", 0, 2)) != quarantineCrashCount || b.verdictDelay(1, t0) != 0 {

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-func TestQuarantineCountsDistinctCrashesUntilExpiry(t *testing.T) {
+func TestRequestQuarantineCountsEachCrashOnceUntilExpiry(t *testing.T) {
 	var b quarantine
 	first := crash{replicaID: "a", at: t0}
 	if n := b.blameCrash(7, first); n != 1 || b.isEmpty() {
@@ -32,9 +32,9 @@ func TestQuarantineCountsDistinctCrashesUntilExpiry(t *testing.T) {
 	}
 }
 
-// TestQuarantiningRequestClearsOtherSuspects checks that once a crash is attributed to one request,
+// TestBlamingOneRequestForCrashClearsOtherSuspects checks that once a crash is attributed to one request,
 // no other request is blamed for it, even if that request observes the crash later.
-func TestQuarantiningRequestClearsOtherSuspects(t *testing.T) {
+func TestBlamingOneRequestForCrashClearsOtherSuspects(t *testing.T) {
 	var b quarantine
 	first, second := crash{replicaID: "a", at: t0}, crash{replicaID: "b", at: t0.Add(time.Second)}
 	for request := range uint64(4) {

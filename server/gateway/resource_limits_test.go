@@ -40,7 +40,7 @@ func TestRequestBodiesShareOneMemoryBudget(t *testing.T) {
 	}
 }
 
-func TestIdleConnectionsAreEvictedAtClientLimit(t *testing.T) {
+func TestIdleConnectionsAreClosedAtConnectionLimit(t *testing.T) {
 	r := newRig(t, func(c *Config) { c.MaxClients = 3 })
 	r.service("m", &pb.ServiceSpec{}, script(t, answers(ok200)))
 	for range 10 {

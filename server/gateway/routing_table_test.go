@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestConflictingNameRoutesToOriginalOwner(t *testing.T) {
+func TestModelNameUsedByTwoServicesRoutesToOriginalOwner(t *testing.T) {
 	conflicts := []*pb.NameConflict{{Name: "assistant", Model: true, Queue: "blue"}, {Name: "chat", Queue: "blue"}}
 	red := &pb.ServiceRoute{JobId: "chat-1", Name: "chat", Queue: "red", Models: []string{"assistant", "other"}, SubmittedMs: 1, Conflicts: conflicts}
 	impostor := &pb.ServiceRoute{JobId: "chat-2-1", Name: "chat-2", Queue: "red", Models: []string{"third"}, SubmittedMs: 1}

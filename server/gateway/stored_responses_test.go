@@ -38,9 +38,9 @@ func memories(t *testing.T, n int) (addrs []string) {
 	return addrs
 }
 
-// TestStoredResponseIsRoutedToOriginalReplica looks up stored responses through the gateway that
+// TestStoredResponseLookupGoesToReplicaThatCreatedIt looks up stored responses through the gateway that
 // created them, and through a gateway that has never seen them.
-func TestStoredResponseIsRoutedToOriginalReplica(t *testing.T) {
+func TestStoredResponseLookupGoesToReplicaThatCreatedIt(t *testing.T) {
 	addrs := memories(t, 3)
 	made, other := newRig(t), newRig(t)
 	for _, r := range []*rig{made, other} {
@@ -94,9 +94,9 @@ func TestAlternativeAPIPathsAreMappedToEnginePaths(t *testing.T) {
 	}
 }
 
-// TestResponsesUtilityEndpointsAreRoutedByModel covers paths under /v1/responses that do not refer
+// TestResponsesAPIHelperEndpointsAreRoutedByModel covers paths under /v1/responses that do not refer
 // to a stored response. They are routed by the model in the request body.
-func TestResponsesUtilityEndpointsAreRoutedByModel(t *testing.T) {
+func TestResponsesAPIHelperEndpointsAreRoutedByModel(t *testing.T) {
 	r := newRig(t)
 	for _, name := range []string{"m", "n"} {
 		r.service(name, &pb.ServiceSpec{}, engineOf(t, func(w http.ResponseWriter, req *http.Request) { fmt.Fprintf(w, "%s by %s", req.URL.Path, name) }))

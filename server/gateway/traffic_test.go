@@ -90,9 +90,9 @@ func TestAPIKeyGrantsAccessOnlyToServicesInOwnQueue(t *testing.T) {
 	}
 }
 
-// TestRequestWaitsForNewKeyAndServiceToPropagate covers a client that uses a new API key or service
+// TestRequestWaitsForNewAPIKeyAndServiceToPropagate covers a client that uses a new API key or service
 // before the gateway has received the updated routes.
-func TestRequestWaitsForNewKeyAndServiceToPropagate(t *testing.T) {
+func TestRequestWaitsForNewAPIKeyAndServiceToPropagate(t *testing.T) {
 	r := newRig(t, func(c *Config) { c.AllowLocalWithoutKey = false })
 	response, record := routes.NewAccessKey(make([]byte, routes.KeyIDBytes+routes.KeySecretBytes))
 	record.Queue = "default"
@@ -108,9 +108,9 @@ func TestRequestWaitsForNewKeyAndServiceToPropagate(t *testing.T) {
 	}
 }
 
-// TestKeylessAccessRequiresLocalHostAndOrigin checks that a third-party web page in a local browser
+// TestAccessWithoutAPIKeyRequiresLocalHostAndOrigin checks that a third-party web page in a local browser
 // cannot use the gateway without an API key.
-func TestKeylessAccessRequiresLocalHostAndOrigin(t *testing.T) {
+func TestAccessWithoutAPIKeyRequiresLocalHostAndOrigin(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, script(t, answers(ok200)))
 	for field, pickReq := range map[string]int{"Host: localhost": 200, "Host: evil.example": 401, "Origin: http://localhost:3000": 200, "Origin: https://evil.example": 401, "Origin: null": 401} {
@@ -211,7 +211,7 @@ func TestRequestWaitsForServiceToScaleFromZero(t *testing.T) {
 	}
 }
 
-func TestTokenUsageIsReportedDespiteLostReports(t *testing.T) {
+func TestTokenUsageIsCountedEvenIfTrafficReportsAreLost(t *testing.T) {
 	r := newRig(t)
 	r.service("m", &pb.ServiceSpec{}, script(t, answers(fmt.Sprintf("HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", len(completion), completion))))
 	r.refuse = true // The first reports fail, and their usage must be reported again later.
@@ -344,9 +344,9 @@ func TestShutdownDrainsStreamsAndNotifiesLeader(t *testing.T) {
 	}
 }
 
-// TestHedgedRequestCancelsSlowReplica checks that a slow request is also sent to a second replica
+// TestHedgingCancelsRequestToSlowerReplica checks that a slow request is also sent to a second replica
 // if the service and the client allow hedging. The request to the slow replica is then canceled.
-func TestHedgedRequestCancelsSlowReplica(t *testing.T) {
+func TestHedgingCancelsRequestToSlowerReplica(t *testing.T) {
 	r := newRig(t)
 	asked, stopped := make(chan struct{}, 10), make(chan struct{}, 10)
 	slow := script(t, func(nc net.Conn, in *bufio.Reader) {

@@ -82,9 +82,9 @@ func TestUnhealthyReplicasAreUsedAsLastResort(t *testing.T) {
 	}
 }
 
-// TestHungRequestTriesNextReplicaIfFallbackDies covers a request that hangs on one replica and
+// TestHungRequestTriesThirdReplicaIfSecondCrashes covers a request that hangs on one replica and
 // whose second replica crashes. The gateway must try a third replica.
-func TestHungRequestTriesNextReplicaIfFallbackDies(t *testing.T) {
+func TestHungRequestTriesThirdReplicaIfSecondCrashes(t *testing.T) {
 	r := newRig(t)
 	over := make(chan struct{})
 	defer close(over)

@@ -136,7 +136,7 @@ func TestHangReasonNamesBlockingRank(t *testing.T) {
 	}
 }
 
-func TestDiagnoseStallNamesRankWithLowestStep(t *testing.T) {
+func TestStallDiagnosisNamesRankWithLowestTrainingStep(t *testing.T) {
 	g := newGang(t, 0)
 	st := g.log.State()
 	var all []TaskObservation
@@ -194,7 +194,7 @@ func TestHangDetectionResumesAfterPauseEnds(t *testing.T) {
 	}
 }
 
-func TestSlowFirstStepsAreNotTreatedAsHang(t *testing.T) {
+func TestSlowFirstTrainingStepsAreNotTreatedAsHang(t *testing.T) {
 	g := newGang(t, 20*time.Second)
 	g.run(15*time.Second, 1)
 	if after := g.run(time.Hour, 0); after != 0 {

@@ -44,7 +44,7 @@ func TestJobLeavesSlowNodeAtNextCheckpoint(t *testing.T) {
 	}
 }
 
-func TestJobStaysWithoutOptInOrPersistentStraggler(t *testing.T) {
+func TestJobIsMovedOnlyIfOptedInAndStragglerPersists(t *testing.T) {
 	g := newGang(t, 0)
 	g.slowFor(time.Hour, 2)
 	if g.save(); g.slowFor(time.Minute, 2) != "" {
@@ -73,9 +73,9 @@ func TestSlowHostIsDetectedWhenSlowestRankAlternates(t *testing.T) {
 	}
 }
 
-// TestIneffectiveStragglerMoveIsNotRepeated moves slow rank 2 off node n-2, and checks the
+// TestStragglerIsNotMovedAgainIfMovingDidNotHelp moves slow rank 2 off node n-2, and checks the
 // detector's decision when a rank is slow again in the next attempt.
-func TestIneffectiveStragglerMoveIsNotRepeated(t *testing.T) {
+func TestStragglerIsNotMovedAgainIfMovingDidNotHelp(t *testing.T) {
 	for _, c := range []struct {
 		nodes  string
 		slow   int

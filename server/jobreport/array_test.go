@@ -7,9 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestExplainArraySummarizesMembersByState uses an array job whose members are running, pending or
+// TestArrayJobExplanationSummarizesChildJobsByState uses an array job whose members are running, pending or
 // failed for different reasons.
-func TestExplainArraySummarizesMembersByState(t *testing.T) {
+func TestArrayJobExplanationSummarizesChildJobsByState(t *testing.T) {
 	x := state.New().Begin(1, 1)
 	put := func(j *pb.Job) {
 		j.SubmitIndex, j.SubmitOrdinal = 1, x.NextSubmitOrdinal()

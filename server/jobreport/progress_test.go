@@ -7,9 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestProgressCollectorUsesRankWithMostSteps collects from two ranks, of which the second reports
+// TestJobProgressComesFromRankWithMostTrainingSteps collects from two ranks, of which the second reports
 // more steps. Output that is not a step report is ignored.
-func TestProgressCollectorUsesRankWithMostSteps(t *testing.T) {
+func TestJobProgressComesFromRankWithMostTrainingSteps(t *testing.T) {
 	collector := NewProgressCollector()
 	if collector.Task(1, 0, true) != nil {
 		t.Error("what a task uses is read for its steps")
@@ -29,9 +29,9 @@ func TestProgressCollectorUsesRankWithMostSteps(t *testing.T) {
 	}
 }
 
-// TestStepSamplesAreBoundedForLongRuns checks that downsampling keeps fewer than maxStepSamples
+// TestTrainingStepSamplesAreBoundedForLongRuns checks that downsampling keeps fewer than maxStepSamples
 // samples, including a recent step.
-func TestStepSamplesAreBoundedForLongRuns(t *testing.T) {
+func TestTrainingStepSamplesAreBoundedForLongRuns(t *testing.T) {
 	one := &taskProgress{sampleEvery: 1}
 	const steps = 5 * maxStepSamples
 	for step := range steps {

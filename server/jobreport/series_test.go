@@ -49,9 +49,9 @@ func TestDownsamplingPreservesRangeAndMean(t *testing.T) {
 	})
 }
 
-// TestSeriesResponseIsBoundedForManySeries checks that many long series stay within the limits of
+// TestMetricsResponseSizeIsBoundedForManySeries checks that many long series stay within the limits of
 // one response, and that further metric names are dropped.
-func TestSeriesResponseIsBoundedForManySeries(t *testing.T) {
+func TestMetricsResponseSizeIsBoundedForManySeries(t *testing.T) {
 	c, err := NewSeriesCollector(&pb.GetSeriesRequest{Points: maxPointsPerSeries})
 	if err != nil {
 		t.Fatal(err)
@@ -93,7 +93,7 @@ func TestMeasuredUsageIsSeparateFromTaskMetrics(t *testing.T) {
 	}
 }
 
-func TestSeriesCollectorRejectsInvalidPointCount(t *testing.T) {
+func TestMetricsQueryRejectsInvalidPointCount(t *testing.T) {
 	for _, c := range []struct {
 		req  *pb.GetSeriesRequest
 		want string

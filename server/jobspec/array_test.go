@@ -7,7 +7,7 @@ import (
 	"llmos/proto/fault"
 )
 
-func TestArraySyntaxParsesCountsRangesAndLimits(t *testing.T) {
+func TestArrayJobSyntaxAcceptsCountsRangesAndLimits(t *testing.T) {
 	for text, want := range map[string]string{
 		"100":                   "100 copies, 0 at a time",
 		"100:10":                "100 copies, 10 at a time",

@@ -37,7 +37,7 @@ func TestContainerMountsAreParsedAndValidated(t *testing.T) {
 	}
 }
 
-func TestMountWithoutImageMustKeepHostPath(t *testing.T) {
+func TestJobWithoutImageCannotMountAtDifferentPath(t *testing.T) {
 	for text, fine := range map[string]bool{"/data": true, "/data:/data:ro": true, "/data:/other": false, "data:/data": false} {
 		m, err := parseMount(text)
 		if err != nil {
@@ -87,7 +87,7 @@ func TestImageReferencesAreValidated(t *testing.T) {
 	}
 }
 
-func TestCommandOrImageName(t *testing.T) {
+func TestDefaultJobNameComesFromCommandOrImage(t *testing.T) {
 	for image, want := range map[string]string{"": "--model x", "python": "python", "nvcr.io/nvidia/pytorch:24.01-py3": "pytorch", "localhost:5000/a/b@sha256:12": "b", "x:1@sha256:12": "x", "/shared/train.v2.sif": "train.v2"} {
 		if got := CommandOrImageName(image, []string{"--model", "x"}); strings.Join(got, " ") != want {
 			t.Errorf("%s is named %s, want %s", image, got, want)

@@ -94,7 +94,7 @@ func fieldNames(mapping []fields.Field) (names []string) {
 	return names
 }
 
-func TestEveryParsedFieldIsDocumented(t *testing.T) {
+func TestEveryJobFileFieldIsDocumented(t *testing.T) {
 	for _, kind := range fileKinds {
 		compare := func(file, path string, described []fields.Field) {
 			if accepted := kind.acceptedKeys(t, file, path); !slices.Equal(accepted, fieldNames(described)) {
@@ -228,7 +228,7 @@ func enumValues(t fields.Type) []string {
 	return values
 }
 
-func TestFieldExamplesAreValid(t *testing.T) {
+func TestDocumentedFieldExamplesAreValid(t *testing.T) {
 	for _, kind := range fileKinds {
 		validate := compileSchema(t, kind.root)
 		for _, f := range kind.fields() {

@@ -12,7 +12,7 @@ import (
 	"llmos/server/jobspec/fields"
 )
 
-func TestFormatWritesHandwrittenStyle(t *testing.T) {
+func TestFormattedJobFileLooksHandwritten(t *testing.T) {
 	const file = `name: train
 priority: 0
 labels:
@@ -74,9 +74,9 @@ func TestFormatRoundTripsValidJobFiles(t *testing.T) {
 	}
 }
 
-// TestFormatWritesEveryDocumentedField fails if a new field of job files is missing from Format. It
+// TestJobFileFormatterWritesEveryDocumentedField fails if a new field of job files is missing from Format. It
 // skips validation, because many fields are valid only together with other fields.
-func TestFormatWritesEveryDocumentedField(t *testing.T) {
+func TestJobFileFormatterWritesEveryDocumentedField(t *testing.T) {
 	decode := func(text string) *pb.JobSpec {
 		d := &decoder{path: "/jobs/job.yaml", lines: map[string]int{}}
 		root := d.parseTree([]byte(text))
@@ -117,7 +117,7 @@ func TestFormatWritesEveryDocumentedField(t *testing.T) {
 	}
 }
 
-func TestFormatPreservesArbitraryText(t *testing.T) {
+func TestJobFileFormatterPreservesArbitraryText(t *testing.T) {
 	pieces := rapid.SampledFrom([]string{"a", "true", "null", "1", " ", "\n", "\t", "\r", "#", ":", "-", "--", "'", `"`, `\`, "$", "{", "[", ",", "&", "*", "|", ">", "~", "=", "@", "/", "é", "“", "\u202e", "\x1b", "😀"})
 	rapid.Check(t, func(t *rapid.T) {
 		text := ""
@@ -131,7 +131,7 @@ func TestFormatPreservesArbitraryText(t *testing.T) {
 	})
 }
 
-func TestFormatRejectsSubsetOfJobArray(t *testing.T) {
+func TestJobFileFormatterRejectsSubsetOfJobArray(t *testing.T) {
 	spec := &pb.JobSpec{Name: "part", Array: &pb.ArraySpec{Indices: "3", Whole: "0-9"}, Roles: []*pb.RoleSpec{{Name: DefaultRoleName, Count: 1, Command: []string{"true"}}}}
 	if _, text, err := Format(spec); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_CONFLICT {
 		t.Errorf("got %v:\n%s", err, text)

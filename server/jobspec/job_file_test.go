@@ -46,7 +46,7 @@ func conversation(t *testing.T, name string, isWant func(string) bool, answer fu
 	}
 }
 
-func TestJobFileSetsMatchGoldenOutput(t *testing.T) {
+func TestParsedSetsOfJobFilesMatchGoldenOutput(t *testing.T) {
 	conversation(t, "testdata/sets/all.txt", func(n string) bool { return n == "want" }, func(present []txtar.File) string {
 		var files []*File
 		for _, g := range present {
@@ -156,7 +156,7 @@ func TestQueueFilesMatchGoldenOutput(t *testing.T) {
 	})
 }
 
-func TestValidateQueues(t *testing.T) {
+func TestInvalidQueueDefinitionsAreRejected(t *testing.T) {
 	for want, queues := range map[string][]*pb.Queue{
 		"queues[0]: the queue definition is empty":                                                                                {nil},
 		`queues[0].name: queue name "a/b" does not match its parent queue "" (hint: set the parent to a,`:                         {{Name: "a/b", Weight: 1}},

@@ -9,9 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestSchedulerSettingsRoundTripAndReset sets every setting, reads it back, and resets it to its
+// TestSchedulerSettingsCanBeSetReadAndReset sets every setting, reads it back, and resets it to its
 // default.
-func TestSchedulerSettingsRoundTripAndReset(t *testing.T) {
+func TestSchedulerSettingsCanBeSetReadAndReset(t *testing.T) {
 	values := map[string]string{"order": "las", "backfill": "none", "hold_after": "1m30s", "reservations_max": "7", "usage_half_life": "off",
 		"preemption": "off", "min_run": "off", "restart": "5s", "elastic_every": "off", "avoid": "off", "checkpoint_retention": "720h", "claim": "3m"}
 	config := &pb.SchedulerConfig{}

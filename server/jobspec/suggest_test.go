@@ -2,7 +2,7 @@ package jobspec
 
 import "testing"
 
-func TestSuggestFieldCorrectsTypos(t *testing.T) {
+func TestMisspelledFieldNameGetsSuggestion(t *testing.T) {
 	known := []string{"name", "count", "command", "env", "workdir", "resources", "retries"}
 	for word, want := range map[string]string{"replcas": "count", "replicas": "count", "comand": "command", "nmae": "name",
 		"working_dirs": "workdir", "xyz": "", "resource": "resources", "e": ""} {

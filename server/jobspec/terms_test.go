@@ -9,7 +9,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestParseTime(t *testing.T) {
+func TestTimeExpressionsAreParsedIntoTimestamps(t *testing.T) {
 	berlin, err := time.LoadLocation("Europe/Berlin")
 	if err != nil {
 		t.Fatal(err)
@@ -36,7 +36,7 @@ func TestParseTime(t *testing.T) {
 	}
 }
 
-func TestParsePriorityAndDependency(t *testing.T) {
+func TestPriorityAndDependencyStringsAreParsed(t *testing.T) {
 	for text, want := range map[string]int32{"low": 25, "normal": 50, "high": 75, "urgent": 90, "LOW": 25, "0": 0, "100": 100, "7": 7} {
 		if got, err := ParsePriority(text); err != nil || got != want {
 			t.Errorf("priority %s is %d (%v), want %d", text, got, err, want)

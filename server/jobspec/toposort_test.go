@@ -7,7 +7,7 @@ import (
 	"llmos/server/jobspec"
 )
 
-func TestTopologicalOrder(t *testing.T) {
+func TestTopologicalSortPutsDependenciesFirst(t *testing.T) {
 	for _, c := range []struct {
 		waits [][]int
 		want  []int

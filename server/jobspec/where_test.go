@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestParseWhere(t *testing.T) {
+func TestNodeConstraintExpressionsAreParsed(t *testing.T) {
 	for text, want := range map[string]string{
 		"gpu_model in (A100, H100) and not rack = r7": "gpu_model in (A100, H100) and rack != r7",
 		"a = 1 or b = 2 and c = 3":                    "a = 1 or b = 2 and c = 3",
@@ -101,7 +101,7 @@ func genExpr(depth int) *rapid.Generator[*pb.Expr] {
 	})
 }
 
-func TestFormatWhereAndParseWhereRoundTrip(t *testing.T) {
+func TestNodeConstraintsSurviveFormatAndParse(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		e := genExpr(3).Draw(t, "condition")
 		text := FormatWhere(e)
@@ -137,7 +137,7 @@ func FuzzWhere(f *testing.F) {
 	})
 }
 
-func TestMalformedWhereExpressionsAreRejected(t *testing.T) {
+func TestMalformedNodeConstraintsAreRejected(t *testing.T) {
 	match := func(key string, values ...string) *pb.Expr {
 		return &pb.Expr{Expr: &pb.Expr_Match{Match: &pb.ExprMatch{Key: key, Values: values}}}
 	}

@@ -189,7 +189,7 @@ func TestCertificateExpiresNoLaterThanCA(t *testing.T) {
 	}
 }
 
-func TestParseCARestoresValidCAAndRejectsInvalid(t *testing.T) {
+func TestStoredCAIsLoadedOnlyIfValid(t *testing.T) {
 	c := newCA(t)
 	keyDER, err := c.KeyDER()
 	if err != nil {

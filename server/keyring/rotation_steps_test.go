@@ -28,9 +28,9 @@ func show(ring *pb.KeyRing) string {
 	return strings.TrimSpace(fmt.Sprintf("%d %v %v %v", ring.Revision, names(ring.Authorities), names(ring.Gossip), ring.GetRotation().GetStep()))
 }
 
-// TestKeyRotationAdvancesThroughEachStep rotates the gossip key and then the CA, and checks the
+// TestKeyRotationAdvancesThroughEachPhase rotates the gossip key and then the CA, and checks the
 // keyring after every step.
-func TestKeyRotationAdvancesThroughEachStep(t *testing.T) {
+func TestKeyRotationAdvancesThroughEachPhase(t *testing.T) {
 	ring := ringWithRotationStarted(nil, &pb.Rotation{Kind: gossip, BegunMs: 1}, sealedAs("old"), sealedAs("new"))
 	var got []string
 	for got = append(got, show(ring)); ring.Rotation != nil; got = append(got, show(ring)) {
@@ -49,9 +49,9 @@ func TestKeyRotationAdvancesThroughEachStep(t *testing.T) {
 	}
 }
 
-// TestRotationStepWaitsForPendingMembers checks which up-to-date, lagging and unreachable members
+// TestKeyRotationPhaseWaitsForLaggingMembers checks which up-to-date, lagging and unreachable members
 // each rotation step waits for.
-func TestRotationStepWaitsForPendingMembers(t *testing.T) {
+func TestKeyRotationPhaseWaitsForLaggingMembers(t *testing.T) {
 	servers := []ServerKeyStatus{{ID: "followed", Reachable: true, Revision: 9}, {ID: "behind", Reachable: true, Revision: 8}, {ID: "down"}, {ID: "down-since", Revision: 9}}
 	node := func(name string, revision uint64, s pb.NodeState) *pb.Node {
 		return &pb.Node{Name: name, Host: "h", KeysRevision: revision, State: s}
@@ -84,9 +84,9 @@ func TestRotationStepWaitsForPendingMembers(t *testing.T) {
 	}
 }
 
-// TestEncryptedKeyIsBoundToSecretKindAndName checks that decryption fails with a different secret,
+// TestEncryptedKeyDecryptsOnlyWithSameSecretKindAndName checks that decryption fails with a different secret,
 // key kind or key name.
-func TestEncryptedKeyIsBoundToSecretKindAndName(t *testing.T) {
+func TestEncryptedKeyDecryptsOnlyWithSameSecretKindAndName(t *testing.T) {
 	secret, other := bytes.Repeat([]byte{1}, 32), bytes.Repeat([]byte{2}, 32)
 	k, err := encryptKey(secret, []byte("a key"), gossip, sealedAs("name"))
 	if err != nil {

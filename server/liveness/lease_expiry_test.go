@@ -6,7 +6,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestExitedWithoutReleaseChecksExitCodeSource(t *testing.T) {
+func TestOnlyProgramFailureCountsAsExitWithoutReleasingLease(t *testing.T) {
 	const failed = pb.TaskState_TASK_STATE_FAILED
 	for _, c := range []struct {
 		task *pb.Task

@@ -82,7 +82,7 @@ func TestUnreachableHostsAreMarkedLostInTenSeconds(t *testing.T) {
 	})
 }
 
-func TestRankLossTimeDependsOnFaultAndLeaseMode(t *testing.T) {
+func TestTimeToDetectLostRankDependsOnFaultAndLeaseMode(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		mode     pb.LeaseMode
@@ -140,9 +140,9 @@ func TestLeaseStatusAndEventsDescribeFaults(t *testing.T) {
 	}
 }
 
-// TestLeaseTrafficPerRankIsConstant checks that each rank of a large gang sends only a few messages
+// TestLeaseMessagesPerRankDoNotGrowWithGangSize checks that each rank of a large gang sends only a few messages
 // per second. A gang on a single host, or with leases turned off, has no lease.
-func TestLeaseTrafficPerRankIsConstant(t *testing.T) {
+func TestLeaseMessagesPerRankDoNotGrowWithGangSize(t *testing.T) {
 	w := newWorld(t, 1, act, 256, 1)
 	w.run(6 * second)
 	w.sent = 0

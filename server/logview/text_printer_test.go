@@ -195,10 +195,10 @@ func TestSingleRankOutputIsPrintedVerbatim(t *testing.T) {
 	}
 }
 
-// TestLinesAreTimestampedAndFilteredBySince checks that a line's timestamp is the time at which the
+// TestLogLinesAreTimestampedAndFilteredByStartTime checks that a line's timestamp is the time at which the
 // line ended. Lines that ended before SinceMS are omitted, as are progress bars that last changed
 // before then.
-func TestLinesAreTimestampedAndFilteredBySince(t *testing.T) {
+func TestLogLinesAreTimestampedAndFilteredByStartTime(t *testing.T) {
 	var out strings.Builder
 	v := NewTextPrinter(Options{Out: &out, Err: &out, Labels: true, Times: TimeOptions{SinceMS: 20, FormatTimestamp: func(ms int64) string { return strconv.FormatInt(ms, 10) }}})
 	for _, c := range []struct {

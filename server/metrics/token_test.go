@@ -15,7 +15,7 @@ import (
 
 const testToken = "0123456789abcdef"
 
-func TestServeChecksToken(t *testing.T) {
+func TestMetricsEndpointRequiresValidToken(t *testing.T) {
 	for _, c := range []struct {
 		token, path, header string
 		want                int
@@ -47,7 +47,7 @@ func TestServeChecksToken(t *testing.T) {
 	}
 }
 
-func TestReadTokenFile(t *testing.T) {
+func TestMetricsTokenIsReadFromFile(t *testing.T) {
 	name := filepath.Join(t.TempDir(), "token")
 	invalid := name + " must contain one token of 16 to 4096 printable ASCII characters without spaces"
 	for content, want := range map[string]string{testToken + "\r\n": testToken, "\n": invalid, "short": invalid,

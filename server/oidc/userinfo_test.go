@@ -9,7 +9,7 @@ import (
 	"llmos/test/rig/sso"
 )
 
-func TestGroupsFromUserInfo(t *testing.T) {
+func TestGroupsAreReadFromUserInfoEndpoint(t *testing.T) {
 	type claims = map[string]any
 	provider, settings := running(t)
 	vision := claims{"groups": []string{"vision"}}

@@ -41,7 +41,7 @@ func (g restartedGate) forwarded() bool {
 	}
 }
 
-func TestGateRejectsEntriesFromDeposedLeader(t *testing.T) {
+func TestRecoveringServerRejectsEntriesFromDeposedLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRestartedGate(t)
 		response := g.sendEntries(5, 1)
@@ -62,7 +62,7 @@ func TestGateRejectsEntriesFromDeposedLeader(t *testing.T) {
 	})
 }
 
-func TestGateForwardsEntriesAfterPeerTimeout(t *testing.T) {
+func TestRecoveringServerAcceptsEntriesAfterPeerTimeout(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := newRestartedGate(t)
 		g.RecordPeerStatus("b", PeerStatus{Term: 5})

@@ -18,7 +18,7 @@ import (
 // (package raftrecovery) and which are members (package autopilot).
 
 var (
-	runs = flag.Int("rejoin.runs", 500, "how many random histories TestNoAcknowledgedJobIsLost goes through")
+	runs = flag.Int("rejoin.runs", 500, "how many random histories TestRecoveryNeverLosesAcknowledgedJob goes through")
 	seed = flag.Uint64("rejoin.seed", 5384, "the seed of the first history; 0 picks a random seed")
 )
 
@@ -414,9 +414,9 @@ func (w *world) run() string {
 	return ""
 }
 
-// TestNoAcknowledgedJobIsLost runs random histories. Every leader must have all jobs that were
+// TestRecoveryNeverLosesAcknowledgedJob runs random histories. Every leader must have all jobs that were
 // acknowledged before its election.
-func TestNoAcknowledgedJobIsLost(t *testing.T) {
+func TestRecoveryNeverLosesAcknowledgedJob(t *testing.T) {
 	first := *seed
 	if first == 0 {
 		first = uint64(time.Now().UnixNano())
@@ -451,9 +451,9 @@ func TestDeposedLeaderCannotCommitThroughRestoredServer(t *testing.T) {
 	}
 }
 
-// TestModelLosesJobsWhenSafetyRuleIsDisabled disables each safety rule in turn, to prove that the
+// TestSimulationLosesJobsIfAnySafetyRuleIsDisabled disables each safety rule in turn, to prove that the
 // random histories exercise that rule.
-func TestModelLosesJobsWhenSafetyRuleIsDisabled(t *testing.T) {
+func TestSimulationLosesJobsIfAnySafetyRuleIsDisabled(t *testing.T) {
 	for _, rule := range []string{"places", "return"} {
 		lost := 0
 		for i := range uint64(500) {

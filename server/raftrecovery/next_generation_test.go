@@ -9,9 +9,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestNextGenerationExceedsHighestSeen checks the generation and index of a restored cluster.
+// TestRestoredClusterGenerationExceedsHighestSeen checks the generation and index of a restored cluster.
 // Agents and clients reject values that are lower than those they have already seen.
-func TestNextGenerationExceedsHighestSeen(t *testing.T) {
+func TestRestoredClusterGenerationExceedsHighestSeen(t *testing.T) {
 	txn := state.New().Begin(70, 1000)
 	txn.PutCluster(&pb.ClusterMeta{ClusterId: "c-1", Generation: 2, StateVersion: 6})
 	saved := txn.Commit()

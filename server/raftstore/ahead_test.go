@@ -27,7 +27,7 @@ only because of library internals. Check in the new version that:
 
 Then run the Raft transport's tests and make chaos, and update reviewedRaftVersion.`
 
-func TestRaftVersionIsReviewed(t *testing.T) {
+func TestRaftLibraryVersionMatchesReviewedVersion(t *testing.T) {
 	// Read go.mod so that a change to it invalidates the test cache. go test tracks the files that
 	// a test opens, but not the files that go list opens.
 	if _, err := os.ReadFile("../../go.mod"); err != nil {

@@ -8,9 +8,9 @@ import (
 	"llmos/fsm/state"
 )
 
-// TestVerifiedSnapshotStateIsReusedOnce checks that the state that was decoded during verification
+// TestStateDecodedDuringSnapshotVerificationIsReusedOnce checks that the state that was decoded during verification
 // is returned only once, and only for the same snapshot.
-func TestVerifiedSnapshotStateIsReusedOnce(t *testing.T) {
+func TestStateDecodedDuringSnapshotVerificationIsReusedOnce(t *testing.T) {
 	snapshot := func(index uint64) *bytes.Buffer {
 		var b bytes.Buffer
 		if err := fsm.WriteSnapshot(&b, state.New().Begin(index, 1).Commit()); err != nil {

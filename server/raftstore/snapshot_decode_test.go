@@ -11,9 +11,9 @@ func numbered(n int) *pb.SnapshotRecord {
 	return &pb.SnapshotRecord{Record: &pb.SnapshotRecord_Job{Job: &pb.Job{SubmitIndex: uint64(n)}}}
 }
 
-// TestDecodeInBackgroundPreservesOrder checks that the records, and any error after them, arrive in
+// TestBackgroundDecodingPreservesRecordOrder checks that the records, and any error after them, arrive in
 // order for record counts around the batch size.
-func TestDecodeInBackgroundPreservesOrder(t *testing.T) {
+func TestBackgroundDecodingPreservesRecordOrder(t *testing.T) {
 	broken := errors.New("the snapshot is truncated")
 	for _, count := range []int{0, 1, recordsPerBatch - 1, recordsPerBatch, recordsPerBatch + 1, 3 * maxBufferedBatches * recordsPerBatch} {
 		for _, end := range []error{nil, broken} {
@@ -43,9 +43,9 @@ func TestDecodeInBackgroundPreservesOrder(t *testing.T) {
 	}
 }
 
-// TestDecodeInBackgroundStopsWhenCallerStops checks that reading has ended when the caller leaves
+// TestBackgroundDecodingStopsWhenCallerStops checks that reading has ended when the caller leaves
 // the loop, because the caller then closes the file.
-func TestDecodeInBackgroundStopsWhenCallerStops(t *testing.T) {
+func TestBackgroundDecodingStopsWhenCallerStops(t *testing.T) {
 	ended := false
 	endless := func(yield func(*pb.SnapshotRecord, error) bool) {
 		for yield(numbered(0), nil) {

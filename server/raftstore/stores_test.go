@@ -144,7 +144,7 @@ func TestVoteIsStoredAtomically(t *testing.T) {
 	}
 }
 
-func TestBoltOptionsSyncDataButNotFreelist(t *testing.T) {
+func TestBoltDBSyncsDataButNotFreelist(t *testing.T) {
 	p, _ := testPoison(t)
 	_, _, bolt, err := Open(t.TempDir(), p, 0)
 	if err != nil {

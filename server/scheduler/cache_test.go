@@ -13,9 +13,9 @@ import (
 	"llmos/server/scheduler"
 )
 
-// TestPassCacheMatchesUncachedSchedule changes a cluster at random, and checks that a PassCache
+// TestCachedSchedulingMatchesUncachedScheduling changes a cluster at random, and checks that a PassCache
 // always produces the same plan as Schedule.
-func TestPassCacheMatchesUncachedSchedule(t *testing.T) {
+func TestCachedSchedulingMatchesUncachedScheduling(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var cache scheduler.PassCache
 		d := drawDice(t)
@@ -44,9 +44,9 @@ func TestPassCacheMatchesUncachedSchedule(t *testing.T) {
 	})
 }
 
-// TestPassCacheStaysCorrectOverManyPasses runs enough passes over identical nodes that the cache
+// TestSchedulerCacheStaysCorrectOverManyPasses runs enough passes over identical nodes that the cache
 // trims and reuses its node classes and change logs. Its plans must still equal those of Schedule.
-func TestPassCacheStaysCorrectOverManyPasses(t *testing.T) {
+func TestSchedulerCacheStaysCorrectOverManyPasses(t *testing.T) {
 	var cache scheduler.PassCache
 	d := dice{rand.New(rand.NewSource(1))}
 	var s scheduler.Snapshot

@@ -216,12 +216,12 @@ func TestBackfillNeverDelaysFirstPendingJob(t *testing.T) {
 	})
 }
 
-// TestConservativeBackfillMeetsExpectedStarts checks that no job starts later than its expected
+// TestConservativeBackfillStartsJobsByPredictedTime checks that no job starts later than its expected
 // start time, provided that all predictions are exact and no job starts early. A job can start
 // early because the forecast counts an overlapping reservation in full, while the real placement
 // may fit beside it. The test uses one node, because with several nodes a job may start on an
 // unexpected node and delay the next job.
-func TestConservativeBackfillMeetsExpectedStarts(t *testing.T) {
+func TestConservativeBackfillStartsJobsByPredictedTime(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := drawWorld(rt)
 		w.nodes = w.nodes[:1]

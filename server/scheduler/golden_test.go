@@ -15,9 +15,9 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected parts of testdata")
 
-// TestSchedulerScenarioFiles runs the scenarios in testdata/*.txt. Each block has commands, a line
+// TestSchedulerMatchesScenarioFiles runs the scenarios in testdata/*.txt. Each block has commands, a line
 // "----", and the expected output up to an empty line. See world.do for the commands.
-func TestSchedulerScenarioFiles(t *testing.T) {
+func TestSchedulerMatchesScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)

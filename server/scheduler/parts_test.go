@@ -50,10 +50,10 @@ func hold(s *scheduler.Snapshot, slot *scheduler.Slot, sign int64) {
 	}
 }
 
-// TestPreemptionClaimsAreUsableWithFractionalGPUs uses GPU shares, GPU memory, MIG slices and
+// TestPreemptionFreesUsableCapacityWithFractionalGPUs uses GPU shares, GPU memory, MIG slices and
 // constraints. Once the victims have stopped, the claimed capacity must be free and the preempting
 // job must be placed.
-func TestPreemptionClaimsAreUsableWithFractionalGPUs(t *testing.T) {
+func TestPreemptionFreesUsableCapacityWithFractionalGPUs(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := drawDice(t)
 		s := d.demanding()

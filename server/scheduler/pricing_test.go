@@ -37,7 +37,7 @@ func learned(nodes []scheduler.Node, times int, tasks ...scheduler.TaskRequest) 
 	return scheduler.Snapshot{Nodes: nodes, Packing: l.Prices(nodes)}
 }
 
-func TestSchedulerChoosesDeviceByLearnedPrices(t *testing.T) {
+func TestSchedulerChoosesGPUByLearnedScarcityPrices(t *testing.T) {
 	any := scheduler.TaskRequest{CPU: 8000, GPUs: 1}
 	pinned := scheduler.TaskRequest{CPU: 8000, GPUs: 1, Model: "rare"}
 	part := func(share int32) scheduler.TaskRequest {
@@ -80,10 +80,10 @@ func TestSchedulerChoosesDeviceByLearnedPrices(t *testing.T) {
 	}
 }
 
-// TestPlansWithPricesAreValidAndDeterministic checks that with learned prices no resource is
+// TestPlansUsingScarcityPricesAreValidAndDeterministic checks that with learned prices no resource is
 // allocated twice, gangs are placed completely, equal snapshots produce equal plans, and a cache
 // does not change the plan.
-func TestPlansWithPricesAreValidAndDeterministic(t *testing.T) {
+func TestPlansUsingScarcityPricesAreValidAndDeterministic(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawSnapshot(t)
 		var l scheduler.PriceLearner
@@ -110,7 +110,7 @@ func TestPlansWithPricesAreValidAndDeterministic(t *testing.T) {
 	})
 }
 
-func TestPriceLearnerTracksDemandAndClusterSize(t *testing.T) {
+func TestScarcityPricesTrackDemandAndClusterSize(t *testing.T) {
 	var l scheduler.PriceLearner
 	nodes := []scheduler.Node{gpuNode("a", "large", 64_000, 1000, 1000), gpuNode("b", "small", 64_000, 1000, 1000)}
 	for i := range nodes[1].Devices {

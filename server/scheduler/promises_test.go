@@ -255,10 +255,10 @@ func TestReservedNodesAreVacatedAtReservationStart(t *testing.T) {
 	})
 }
 
-// TestPreemptionShortcutsMatchFullSearch checks that skipping a search for victims never changes
+// TestOptimizedPreemptionSearchMatchesFullSearch checks that skipping a search for victims never changes
 // the evictions. The scheduler skips a search if an earlier one failed, or if all candidates
 // together use too few GPUs.
-func TestPreemptionShortcutsMatchFullSearch(t *testing.T) {
+func TestOptimizedPreemptionSearchMatchesFullSearch(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := drawWorld(rt)
 		var leaves []string

@@ -149,9 +149,9 @@ func TestIdenticalJobsArePlacedInQueueOrder(t *testing.T) {
 	})
 }
 
-// TestNoPendingSingleTaskJobFitsAfterPass checks that, if no capacity is reserved, a single-task
+// TestSingleTaskJobStaysPendingOnlyIfItFitsNowhere checks that, if no capacity is reserved, a single-task
 // job stays pending only if it fits on no node after the plan is applied.
-func TestNoPendingSingleTaskJobFitsAfterPass(t *testing.T) {
+func TestSingleTaskJobStaysPendingOnlyIfItFitsNowhere(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawSnapshot(t)
 		for i := range s.Pending {
@@ -177,9 +177,9 @@ func TestNoPendingSingleTaskJobFitsAfterPass(t *testing.T) {
 	})
 }
 
-// TestFeasibilityMatchesPlacementOnEmptyCluster compares the feasibility check with the scheduler's
+// TestFeasibilityCheckAgreesWithSchedulerOnEmptyCluster compares the feasibility check with the scheduler's
 // result on an empty cluster.
-func TestFeasibilityMatchesPlacementOnEmptyCluster(t *testing.T) {
+func TestFeasibilityCheckAgreesWithSchedulerOnEmptyCluster(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := drawSnapshot(t)
 		for i := range s.Nodes {

@@ -44,10 +44,10 @@ func TestJobStartsOnGPUModelWithRemainingQuota(t *testing.T) {
 	}
 }
 
-// TestPlansNeverExceedPerModelQuota measures a queue's usage as the GPU capacity that other jobs
+// TestPlansNeverExceedQuotaPerGPUModel measures a queue's usage as the GPU capacity that other jobs
 // can no longer use. It covers GPU shares, GPU memory, CPU requests that strand other GPUs, whole
 // GPUs, elastic sizes and lists of models.
-func TestPlansNeverExceedPerModelQuota(t *testing.T) {
+func TestPlansNeverExceedQuotaPerGPUModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := drawDice(t)
 		var s scheduler.Snapshot
@@ -130,10 +130,10 @@ func devicesWithoutCPU(n *scheduler.Node, devices int, cpu int64) (without int64
 	return without
 }
 
-// TestJobBlockedByModelQuotaReportsQuota covers a job for which GPUs are free, but only of a model
+// TestJobBlockedByGPUModelQuotaGetsQuotaAsPendingReason covers a job for which GPUs are free, but only of a model
 // whose quota is too small. The pending reason must be the quota, and no capacity may be reserved
 // for the job.
-func TestJobBlockedByModelQuotaReportsQuota(t *testing.T) {
+func TestJobBlockedByGPUModelQuotaGetsQuotaAsPendingReason(t *testing.T) {
 	s := scheduler.Snapshot{Nodes: twoModels(2)[:1],
 		Queues: []scheduler.Queue{{Name: "a", Weight: 1, Limits: []scheduler.QuotaLimit{{Resource: "gpu:" + someModels[0].name, Nominal: 1000}}}},
 		Pending: []scheduler.Job{{ID: "j", Queue: "a", WaitedMS: 1_000_000,
@@ -162,9 +162,9 @@ func full(nodes []scheduler.Node, kept string) []scheduler.RunningAttempt {
 	return running
 }
 
-// TestPreemptionRespectsPerModelQuota checks that no job is preempted to free GPUs of a model for
+// TestPreemptionRespectsQuotaPerGPUModel checks that no job is preempted to free GPUs of a model for
 // which the pending job's queue has no quota.
-func TestPreemptionRespectsPerModelQuota(t *testing.T) {
+func TestPreemptionRespectsQuotaPerGPUModel(t *testing.T) {
 	for i := range someModels {
 		forbidden, other := someModels[i].name, someModels[1-i].name
 		for _, kept := range []string{"", other} {

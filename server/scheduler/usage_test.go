@@ -11,9 +11,9 @@ import (
 	"llmos/server/scheduler/fairshare"
 )
 
-// TestUsageCacheMatchesRecount adds, removes, changes and reorders running attempts at random. The
+// TestCachedResourceUsageMatchesFullRecount adds, removes, changes and reorders running attempts at random. The
 // cached sums must equal a full recount, and must lead to the same quota decisions.
-func TestUsageCacheMatchesRecount(t *testing.T) {
+func TestCachedResourceUsageMatchesFullRecount(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		random := rand.New(rand.NewSource(rapid.Int64().Draw(t, "seed")))
 		var u usageCache

@@ -8,9 +8,9 @@ import (
 	"llmos/server/scheduler"
 )
 
-// TestChooseCheapestVictimsMatchesBruteForce compares the chosen victims with all subsets. The set
+// TestPreemptionVictimChoiceMatchesBruteForce compares the chosen victims with all subsets. The set
 // must be sufficient and minimal and, if there are few candidates, the cheapest.
-func TestChooseCheapestVictimsMatchesBruteForce(t *testing.T) {
+func TestPreemptionVictimChoiceMatchesBruteForce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 9).Draw(t, "candidates")
 		candidates := make([]scheduler.VictimCandidate, n)
@@ -64,9 +64,9 @@ func TestChooseCheapestVictimsMatchesBruteForce(t *testing.T) {
 	})
 }
 
-// TestChooseCheapestVictimsShrinksBeforeStopping checks that jobs that can shrink are chosen before
+// TestPreemptionShrinksElasticJobsBeforeStoppingAnyJob checks that jobs that can shrink are chosen before
 // any job is stopped, even at a higher cost.
-func TestChooseCheapestVictimsShrinksBeforeStopping(t *testing.T) {
+func TestPreemptionShrinksElasticJobsBeforeStoppingAnyJob(t *testing.T) {
 	candidates := []scheduler.VictimCandidate{{Cost: 1, Tier: 1}, {Cost: 5}, {Cost: 7}}
 	set, ok := scheduler.ChooseCheapestVictims(candidates, [][]int{{0, 1, 2}}, func(set []int) bool { return len(set) >= 2 })
 	if !ok || len(set) != 2 || set[0] != 1 || set[1] != 2 {
@@ -74,9 +74,9 @@ func TestChooseCheapestVictimsShrinksBeforeStopping(t *testing.T) {
 	}
 }
 
-// TestChooseCheapestVictimsBoundsSearchEffort checks that the number of evaluated sets stays small
+// TestPreemptionVictimSearchIsBounded checks that the number of evaluated sets stays small
 // with 5,000 candidates.
-func TestChooseCheapestVictimsBoundsSearchEffort(t *testing.T) {
+func TestPreemptionVictimSearchIsBounded(t *testing.T) {
 	candidates := make([]scheduler.VictimCandidate, 5000)
 	order := make([]int, len(candidates))
 	for i := range candidates {

@@ -8,7 +8,7 @@ import (
 	"llmos/server/scheduler"
 )
 
-func TestJobGetsTPUOnlyIfRequestedByModel(t *testing.T) {
+func TestJobGetsTPUOnlyIfItRequestsTPUModel(t *testing.T) {
 	for _, c := range []struct {
 		model  string
 		models []string

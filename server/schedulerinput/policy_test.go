@@ -8,7 +8,7 @@ import (
 	"llmos/server/scheduler"
 )
 
-func TestPolicyConstraintsHaveTheirOwnRemedy(t *testing.T) {
+func TestUnmetQueuePolicyConstraintsGetSpecificHints(t *testing.T) {
 	txn := stateWith(t, &pb.Queue{Name: "free", Weight: 1}, &pb.Queue{Name: "shared", Weight: 1, RunAs: []string{"train"}},
 		&pb.Queue{Name: "offline", Weight: 1, Network: pb.NetworkReach_NETWORK_REACH_NONE}, &pb.Queue{Name: "private", Weight: 1, Isolated: true}).Begin(2, 0)
 	txn.PutReservation(&pb.Reservation{Name: "demo", Queue: "private"})

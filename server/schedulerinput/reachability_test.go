@@ -8,9 +8,9 @@ import (
 	"llmos/server/scheduler"
 )
 
-// TestGangsAndServicesAvoidNonConnectableNodes checks that a job that needs inbound connections is
+// TestGangsAndServicesAvoidNodesWithoutInboundConnectivity checks that a job that needs inbound connections is
 // not placed on a node that cannot accept them.
-func TestGangsAndServicesAvoidNonConnectableNodes(t *testing.T) {
+func TestGangsAndServicesAvoidNodesWithoutInboundConnectivity(t *testing.T) {
 	gang, service := &pb.JobSpec{Roles: []*pb.RoleSpec{{Count: 2}}}, &pb.JobSpec{Service: &pb.ServiceSpec{}, Roles: []*pb.RoleSpec{{Count: 1}}}
 	single := &pb.JobSpec{Roles: []*pb.RoleSpec{{Count: 1}}}
 	together := &pb.JobSpec{Placement: &pb.PlacementSpec{Within: "node"}, Roles: gang.Roles}

@@ -19,9 +19,9 @@ func policyFor(st *state.State, queue string, operator bool) RunAsPolicy {
 	return RunAsPolicyFor(st, access.NewTable(st), user, queue)
 }
 
-// TestRunAsAccountMustBeAllowedByAllAncestors checks that an account must be in every run_as list from the queue up to the root, both
+// TestUnixAccountMustBeAllowedByAllParentQueues checks that an account must be in every run_as list from the queue up to the root, both
 // at submission and for pending jobs.
-func TestRunAsAccountMustBeAllowedByAllAncestors(t *testing.T) {
+func TestUnixAccountMustBeAllowedByAllParentQueues(t *testing.T) {
 	st := stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train", "1000"}}, &pb.Queue{Name: "vision/small", Parent: "vision", Weight: 1},
 		&pb.Queue{Name: "vision/ops", Parent: "vision", Weight: 1, RunAs: []string{"root", "1000"}}, &pb.Queue{Name: "free", Weight: 1},
 		&pb.Queue{Name: "ops", Weight: 1, RunAs: []string{"root"}}, &pb.Queue{Name: "forced", Weight: 1, Account: "svc"})
@@ -127,9 +127,9 @@ func stateWith(t *testing.T, queues ...*pb.Queue) *state.State {
 	return txn.Commit()
 }
 
-// TestExecCannotUseAccountDeniedToOwnJobs checks that a user cannot open a shell in a task whose
+// TestUserCannotExecIntoTaskWithForbiddenUnixAccount checks that a user cannot open a shell in a task whose
 // Unix account the user's own jobs may not use.
-func TestExecCannotUseAccountDeniedToOwnJobs(t *testing.T) {
+func TestUserCannotExecIntoTaskWithForbiddenUnixAccount(t *testing.T) {
 	txn := stateWith(t, &pb.Queue{Name: "vision", Weight: 1, RunAs: []string{"train"}}, &pb.Queue{Name: "free", Weight: 1}).Begin(2, 0)
 	for _, user := range []string{"root", "tasks"} {
 		if f := txn.PutNode(&pb.Node{Id: "n-" + user, Name: user, TaskUser: user, State: pb.NodeState_NODE_STATE_READY}); f != nil {

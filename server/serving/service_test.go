@@ -17,9 +17,9 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "rewrite the expected parts of testdata")
 
-// TestReconcilerScenarioFiles runs the scenarios in testdata/*.txt. Each block has commands, a line
+// TestServiceReconcilerMatchesScenarioFiles runs the scenarios in testdata/*.txt. Each block has commands, a line
 // "----", and the expected decisions up to an empty line. See do for the commands.
-func TestReconcilerScenarioFiles(t *testing.T) {
+func TestServiceReconcilerMatchesScenarioFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no conversations: %v", err)

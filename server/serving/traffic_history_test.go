@@ -8,7 +8,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestServiceSeriesReportsRateAndMeanLatency(t *testing.T) {
+func TestServiceMetricsReportRequestRateAndMeanLatency(t *testing.T) {
 	table := NewTrafficTable(0)
 	send := func(seq uint64, at time.Duration, requests, firstByteMS int64) {
 		table.HandleReport(&pb.ReportTrafficRequest{GatewayId: "g", Seq: seq, Services: []*pb.ServiceTraffic{{JobId: "web-1", Arrived: requests,

@@ -53,10 +53,10 @@ func TestReplicaIsDrainedOnlyAfterAllGatewaysConfirm(t *testing.T) {
 	}
 }
 
-// TestTrafficTableSumsGatewaysAndIgnoresDuplicates checks that a repeated report counts once, that
+// TestTrafficIsSummedOverGatewaysWithoutDuplicateReports checks that a repeated report counts once, that
 // load is summed over all gateways, and that each gateway receives the rate limit usage of the
 // others.
-func TestTrafficTableSumsGatewaysAndIgnoresDuplicates(t *testing.T) {
+func TestTrafficIsSummedOverGatewaysWithoutDuplicateReports(t *testing.T) {
 	table := serving.NewTrafficTable(0)
 	report := `gateway_id: "a" seq: 1 index: 1
 		services { job_id: "chat-1" arrived: 6 waiting: 2 longest_wait_ms: 1500

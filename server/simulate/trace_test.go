@@ -67,7 +67,7 @@ share-1 user=bob queue=default submit=30000 run=10000 tasks=1 gpus=1/250 cpu=100
 	}
 }
 
-func TestExportedHistoryReadsSameAsJSONAndCSV(t *testing.T) {
+func TestJSONAndCSVExportsOfJobHistoryReadBackIdentically(t *testing.T) {
 	records := []simulate.HistoryRecord{
 		{ID: "train-1", User: "ann", Queue: "vision", Submit: 1.7e9, Start: 1.7e9 + 5.25, End: 1.7e9 + 105.25, Run: 90, Tasks: 4, GPUs: 8,
 			CPUMilli: 16000, MemoryBytes: 32 << 30, Model: "A|B", State: "succeeded", Attempts: 2},
@@ -88,9 +88,9 @@ func TestExportedHistoryReadsSameAsJSONAndCSV(t *testing.T) {
 	}
 }
 
-// TestReadTraceAcceptsHistoryResavedByOtherTools covers integers with a decimal point, reformatted
+// TestTraceReaderAcceptsCSVResavedByOtherTools covers integers with a decimal point, reformatted
 // column names, and semicolons or tabs as separators.
-func TestReadTraceAcceptsHistoryResavedByOtherTools(t *testing.T) {
+func TestTraceReaderAcceptsCSVResavedByOtherTools(t *testing.T) {
 	want := "llmos history\na-1 user= queue= submit=0 run=2500 tasks=2 gpus=1/1000 cpu=500 memory=1024 [] \n"
 	for _, text := range []string{
 		`{"id":"a-1","user":null,"submit":5.0,"start":6.5,"end":9.0,"tasks":2.0,"gpus":1.0,"cpu_milli":500.0,"memory_bytes":1.024e3}`,
@@ -187,7 +187,7 @@ func TestNodeListIsParsedAndScaled(t *testing.T) {
 	}
 }
 
-func TestParseClusterShape(t *testing.T) {
+func TestClusterSizeDescriptionIsParsed(t *testing.T) {
 	nodes, err := simulate.ParseClusterShape("64x8xH100-80GB")
 	if err != nil || len(nodes) != 64 || nodes[63].GPUs != 8 || nodes[0].Model != "H100-80GB" {
 		t.Errorf("%d nodes, %v", len(nodes), err)
@@ -199,9 +199,9 @@ func TestParseClusterShape(t *testing.T) {
 	}
 }
 
-// TestCheckRowLimitRejectsOversizedTrace checks that a file with too many rows is rejected before
+// TestTraceWithTooManyRowsIsRejected checks that a file with too many rows is rejected before
 // any row is loaded into memory.
-func TestCheckRowLimitRejectsOversizedTrace(t *testing.T) {
+func TestTraceWithTooManyRowsIsRejected(t *testing.T) {
 	for rows, fits := range map[int64]bool{3: true, simulate.MaxTraceRows + 1: true, 2 * simulate.MaxTraceRows: false} {
 		err := simulate.CheckRowLimit("long.csv", io.LimitReader(emptyRows{}, rows))
 		if (err == nil) != fits || err != nil && !strings.Contains(err.Error(), "the file has more than 5000000 rows") {

@@ -33,9 +33,9 @@ func noise(seed uint64) func() float64 {
 	return r.NormFloat64
 }
 
-// TestSeriesExtrapolatesNoiselessLines fits three exact lines, which must predict 110 cores, 110 GB
+// TestForecastExtrapolatesNoiselessLinearTrend fits three exact lines, which must predict 110 cores, 110 GB
 // and 15 scheduling units at T = 100.
-func TestSeriesExtrapolatesNoiselessLines(t *testing.T) {
+func TestForecastExtrapolatesNoiselessLinearTrend(t *testing.T) {
 	for _, c := range []struct {
 		zero, slope, want float64
 	}{{10, 1, 110}, {10, 1, 110}, {10, 0.05, 15}} {
@@ -53,7 +53,7 @@ func TestSeriesExtrapolatesNoiselessLines(t *testing.T) {
 	}
 }
 
-func TestSeriesRecoversLinearTrendFromNoise(t *testing.T) {
+func TestForecastRecoversLinearTrendFromNoise(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		zero := rapid.Float64Range(1, 1e12).Draw(t, "zero")
 		growth := rapid.Float64Range(0.5, 50).Draw(t, "growth per hour, of zero")
@@ -73,7 +73,7 @@ func TestSeriesRecoversLinearTrendFromNoise(t *testing.T) {
 	})
 }
 
-func TestSeriesFitsTrendAtAnySampleInterval(t *testing.T) {
+func TestForecastFitsTrendAtAnySampleInterval(t *testing.T) {
 	for _, gap := range []float64{0.01, 1, minute, hour, 24 * hour, 30 * 24 * hour} {
 		s := usageforecast.NewSeries(usageforecast.Prior{})
 		for i := range 60 {
@@ -141,7 +141,7 @@ func TestSingleOutlierDoesNotChangeForecast(t *testing.T) {
 	}
 }
 
-func TestSeriesDetectsEndOfWarmUp(t *testing.T) {
+func TestForecastDetectsEndOfWarmUp(t *testing.T) {
 	draw := noise(3)
 	s := usageforecast.NewSeries(usageforecast.Prior{})
 	end := feed(&s, 400, func(x float64) float64 {
@@ -159,9 +159,9 @@ func TestSeriesDetectsEndOfWarmUp(t *testing.T) {
 	}
 }
 
-// TestSeriesForecastsStepwiseGrowth models disk usage that grows by a checkpoint of size 20 every
+// TestForecastHandlesStepwiseGrowth models disk usage that grows by a checkpoint of size 20 every
 // ten minutes, and is flat in between.
-func TestSeriesForecastsStepwiseGrowth(t *testing.T) {
+func TestForecastHandlesStepwiseGrowth(t *testing.T) {
 	draw := noise(5)
 	stairs := func(x float64) float64 { return 5 + 20*math.Floor(x/(10*minute)) }
 	s := usageforecast.NewSeries(usageforecast.Prior{})
@@ -177,7 +177,7 @@ func TestSeriesForecastsStepwiseGrowth(t *testing.T) {
 	}
 }
 
-func TestSeriesUsesPriorWithFewSamples(t *testing.T) {
+func TestForecastUsesPriorWhenSamplesAreFew(t *testing.T) {
 	s := usageforecast.NewSeries(usageforecast.Prior{Level: 8, Slope: 2, Spread: 1, Jobs: 5, Request: 32})
 	if got := s.Predict(2 * hour); got.Mean != 12 || got.Hi != 32 {
 		t.Errorf("before any sample: %+v, want 8 + 2*2 under the request of 32", got)

@@ -42,7 +42,7 @@ func demand(t *rapid.T, name string) usageforecast.JobDemand {
 	return d
 }
 
-func TestPredictExhaustionFindsTimeAndJobsToMove(t *testing.T) {
+func TestForecastPredictsWhenResourceRunsOutAndWhichJobsToMove(t *testing.T) {
 	base := []usageforecast.JobDemand{
 		{Job: "flat", Curve: usageforecast.Flat(50), Finish: never, Lost: 1000},
 		{Job: "leak", Curve: usageforecast.Growing{Intercept: 20, Slope: 30 / hour}, Finish: never, Lost: 40},
@@ -70,10 +70,10 @@ func TestPredictExhaustionFindsTimeAndJobsToMove(t *testing.T) {
 	}
 }
 
-// TestPredictExhaustionMovesCheapSufficientSet checks that moving the chosen jobs prevents
+// TestCheapestJobsThatPreventResourceExhaustionAreMoved checks that moving the chosen jobs prevents
 // exhaustion, and that no cheaper choice would. The greedy choice for more than twelve jobs only
 // has to be sufficient.
-func TestPredictExhaustionMovesCheapSufficientSet(t *testing.T) {
+func TestCheapestJobsThatPreventResourceExhaustionAreMoved(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		all := demands(t)
 		for range rapid.SampledFrom([]int{0, 12}).Draw(t, "more") {
@@ -118,7 +118,7 @@ func TestFreeCapacityAccountsForGrowingJob(t *testing.T) {
 	}
 }
 
-func TestMaxBatchWithinFitsTimeBudget(t *testing.T) {
+func TestChosenBatchSizeFitsTimeBudget(t *testing.T) {
 	draw := noise(1)
 	var w usageforecast.PassCostModel
 	if got := usageforecast.MaxBatchWithin(&w, 0.05, 5000); got != 5000 {

@@ -46,7 +46,7 @@ func (b *consoleBackend) handler() http.Handler {
 	return newHandler(services, source{fsm.New()})
 }
 
-func TestJobFileRouteReturnsFileThatSubmitsSameJob(t *testing.T) {
+func TestDownloadedJobFileSubmitsSameJob(t *testing.T) {
 	spec := &pb.JobSpec{GenerateName: "echo", Kind: pb.JobKind_JOB_KIND_BATCH, Priority: 70, Roles: []*pb.RoleSpec{{Name: "worker", Count: 2, Command: []string{"echo", "a: b"}}}}
 	b := &consoleBackend{view: &pb.JobView{Job: &pb.Job{Spec: spec}, EnvHidden: true}}
 	site := b.handler()
@@ -60,7 +60,7 @@ func TestJobFileRouteReturnsFileThatSubmitsSameJob(t *testing.T) {
 	}
 }
 
-func TestUserNamesRouteReturnsOnlyRequestedNames(t *testing.T) {
+func TestUserNamesEndpointReturnsOnlyRequestedNames(t *testing.T) {
 	site := (&consoleBackend{}).handler()
 	w := answer(site, request("GET", "/api/v1/users:names?name_ids=u-ann&name_ids=u-joe", ""))
 	if want := `{"caller":"u-bob","names":{"u-ann":"ann","u-joe":"joe"}}` + "\n"; w.Body.String() != want {

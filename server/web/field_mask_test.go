@@ -19,7 +19,7 @@ func nodes() *pb.ListNodesResponse {
 	}}
 }
 
-func TestUnmaskedResponseMatchesProtojson(t *testing.T) {
+func TestResponseWithoutFieldMaskMatchesProtojson(t *testing.T) {
 	rank := int32(0)
 	for _, m := range []proto.Message{nodes(), &pb.GetSeriesRequest{}, &pb.GetSeriesRequest{Rank: &rank}, &pb.GetSeriesResponse{Series: []*pb.Series{{AtS: []float64{0.1, 1e300}}}},
 		&pb.ServerMessage{Message: &pb.ServerMessage_Welcome{}}, &pb.JobView{Job: &pb.Job{Spec: &pb.JobSpec{Roles: []*pb.RoleSpec{{Env: map[string]string{"A": "é"}}}}}}} {

@@ -41,9 +41,9 @@ func TestShortChaosRunFindsNoViolations(t *testing.T) {
 	}
 }
 
-// TestRunWithInsufficientCoverageFails checks that a chaos run with too few operations or injected
+// TestChaosRunWithTooFewFaultsFails checks that a chaos run with too few operations or injected
 // faults does not pass.
-func TestRunWithInsufficientCoverageFails(t *testing.T) {
+func TestChaosRunWithTooFewFaultsFails(t *testing.T) {
 	o := options{minutes: fullRunMinutes, isolated: true}
 	full := func() *report {
 		r := &report{AckedOps: 500, LeaderChanges: 5, TasksStarted: 1, TasksReplaced: 9, Faults: map[string]int{},

@@ -61,9 +61,9 @@ func TestCheckerDetectsSchedulingViolations(t *testing.T) {
 	wantSeen(t, checkNoPreempt("firm", firm), "firm must not be stopped for another job: attempt 2")
 }
 
-// TestObserverDetectsExceededLimits checks that the observer reports forbidden states, such as an
+// TestObserverDetectsExceededQuotaAndParallelismLimits checks that the observer reports forbidden states, such as an
 // array job above its parallelism limit or a queue above its quota.
-func TestObserverDetectsExceededLimits(t *testing.T) {
+func TestObserverDetectsExceededQuotaAndParallelismLimits(t *testing.T) {
 	array := &pb.JobView{Job: &pb.Job{Id: "a", Spec: &pb.JobSpec{Array: &pb.ArraySpec{Count: 9, Parallel: 1}}}}
 	copied := &pb.JobView{Job: &pb.Job{Parent: "a", State: pb.JobState_JOB_STATE_RUNNING}}
 	wantSeen(t, checkArrayParallelism([]*pb.JobView{array, copied}))

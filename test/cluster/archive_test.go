@@ -13,10 +13,10 @@ import (
 	"llmos/test/cluster"
 )
 
-// TestArchiveIsTransferredWithSnapshot archives jobs while one server is down for so long that it
+// TestJobArchiveIsTransferredWithRaftSnapshot archives jobs while one server is down for so long that it
 // needs a snapshot. Another server joins later. Every server must find every job, and replaying the
 // log after a restart must not archive a job twice.
-func TestArchiveIsTransferredWithSnapshot(t *testing.T) {
+func TestJobArchiveIsTransferredWithRaftSnapshot(t *testing.T) {
 	t.Parallel()
 	timing := server.FastTiming()
 	timing.SnapshotThreshold, timing.SnapshotInterval, timing.TrailingLogs = 20, 50*time.Millisecond, 5

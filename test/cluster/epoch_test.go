@@ -8,11 +8,11 @@ import (
 	"llmos/test/cluster"
 )
 
-// TestStaleEpochReportsOnlyReleaseAllocations loses a node that runs a two-task gang, which
+// TestReportsFromSupersededAttemptOnlyReleaseAllocations loses a node that runs a two-task gang, which
 // restarts on another node as epoch 2. Later reports from the first node about epoch 1 must not
 // affect the job. Each old task keeps its allocation until the node reports that the task has
 // ended.
-func TestStaleEpochReportsOnlyReleaseAllocations(t *testing.T) {
+func TestReportsFromSupersededAttemptOnlyReleaseAllocations(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3, cluster.WithTiming(steady()))
 	one := c.Agent("one", 4, 2)

@@ -29,10 +29,10 @@ func configured(c *cluster.Cluster) (ids, voters []string) {
 	return ids, voters
 }
 
-// TestRemoveServerRemovesAllButLastServer removes a stopped server, which must detect its removal
+// TestAnyServerExceptLastOneCanBeRemoved removes a stopped server, which must detect its removal
 // when it restarts, and then the leader. Removing the last server must fail. One removed server
 // joins again.
-func TestRemoveServerRemovesAllButLastServer(t *testing.T) {
+func TestAnyServerExceptLastOneCanBeRemoved(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3)
 	kept := submit(t, c, job("kept", 1, 1, 0), "r-kept")
@@ -99,9 +99,9 @@ func TestRemoveServerRefusesToBreakQuorum(t *testing.T) {
 	}
 }
 
-// TestRemoveServerWaitsForReplacement checks that a removal with Replace set completes only after a
+// TestServerRemovalWaitsForReplacementToJoin checks that a removal with Replace set completes only after a
 // new server has joined.
-func TestRemoveServerWaitsForReplacement(t *testing.T) {
+func TestServerRemovalWaitsForReplacementToJoin(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3)
 	old := followers(c, c.Leader())[0]
@@ -122,10 +122,10 @@ func TestRemoveServerWaitsForReplacement(t *testing.T) {
 	}
 }
 
-// TestCopiedServerJoinsOnlyAfterOriginalStops starts a server from a copy of another server's data
+// TestClonedServerJoinsOnlyAfterOriginalStops starts a server from a copy of another server's data
 // directory. The copy is rejected while the original runs. After the original stops, the copy
 // replaces it under a new server ID.
-func TestCopiedServerJoinsOnlyAfterOriginalStops(t *testing.T) {
+func TestClonedServerJoinsOnlyAfterOriginalStops(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -163,9 +163,9 @@ func TestCopiedServerJoinsOnlyAfterOriginalStops(t *testing.T) {
 	c.Leader()
 }
 
-// TestCopiedServerIsRejectedWithoutQuorum also checks that the error lists the recovery options,
+// TestClonedServerIsRejectedWithoutQuorum also checks that the error lists the recovery options,
 // including the one for when no other copy exists.
-func TestCopiedServerIsRejectedWithoutQuorum(t *testing.T) {
+func TestClonedServerIsRejectedWithoutQuorum(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -201,9 +201,9 @@ func TestCopiedServerIsRejectedWithoutQuorum(t *testing.T) {
 	c.Leader()
 }
 
-// TestCopiedSingleServerKeepsServerID checks that the data directory of a single-server cluster can
+// TestCopiedDataDirOfSoleServerKeepsServerID checks that the data directory of a single-server cluster can
 // be copied or moved freely.
-func TestCopiedSingleServerKeepsServerID(t *testing.T) {
+func TestCopiedDataDirOfSoleServerKeepsServerID(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 1)
 	s := c.Servers[0]

@@ -53,10 +53,10 @@ func TestFollowersRedirectAgentsToLeader(t *testing.T) {
 	}
 }
 
-// TestReportsAreAcknowledgedAfterCommit partitions the leader while an agent is connected to it.
+// TestAgentReportsAreAcknowledgedOnlyAfterRaftCommit partitions the leader while an agent is connected to it.
 // The leader cannot commit, so it must not acknowledge the agent's report. The new leader receives
 // the report only when the agent sends it again.
-func TestReportsAreAcknowledgedAfterCommit(t *testing.T) {
+func TestAgentReportsAreAcknowledgedOnlyAfterRaftCommit(t *testing.T) {
 	t.Parallel()
 	c := cluster.Start(t, 3, cluster.WithTiming(steady()))
 	agent := c.Agent("node", 4, 0)

@@ -108,7 +108,7 @@ func freeAddr(t *testing.T) string {
 	return fmt.Sprintf("127.0.0.1:%d", port)
 }
 
-func TestConsoleInBrowserOnDevCluster(t *testing.T) {
+func TestWebConsoleWorksInBrowserOnDevCluster(t *testing.T) {
 	f := find(t)
 	t.Parallel()
 	dir := t.TempDir()
@@ -134,7 +134,7 @@ func TestConsoleInBrowserOnDevCluster(t *testing.T) {
 	f.browse(t, "dev", link, "DEV_LINK="+devLink, "LLMOS_CLIENT_DIR="+userDir, "PATH="+f.bin+string(os.PathListSeparator)+os.Getenv("PATH"))
 }
 
-func TestConsoleInBrowserOnThreeServerCluster(t *testing.T) {
+func TestWebConsoleWorksInBrowserOnThreeServers(t *testing.T) {
 	f := find(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -60,10 +60,10 @@ func (d *desk) runOnBoth(name string) {
 	d.seeDone(id)
 }
 
-// TestRestartAfterCertificatesExpire checks that a cluster recovers automatically after being down
+// TestRestartRecoversFromExpiredCertificates checks that a cluster recovers automatically after being down
 // for longer than its certificates are valid. An agent whose node was removed in the meantime needs
 // a new token. It then rejoins with its old data directory and node ID.
-func TestRestartAfterCertificatesExpire(t *testing.T) {
+func TestRestartRecoversFromExpiredCertificates(t *testing.T) {
 	slow(t)
 	d := sit(t, 2, "1xH100-80GB")
 	all := []*rig.Process{d.c.Servers[0], d.c.Agents[0], d.c.Agents[1]}

@@ -126,10 +126,10 @@ func storedContent(t *testing.T, a *rig.Process, c *pb.Checkpoint) []string {
 	return files
 }
 
-// TestTruncatedCheckpointFallsBackOneStep truncates the only reachable replica of the latest
+// TestTruncatedCheckpointFallsBackToOlderOne truncates the only reachable replica of the latest
 // checkpoint. The digest check must reject it, and the next attempt must resume from the previous
 // checkpoint. The replica on the unreachable host stays valid.
-func TestTruncatedCheckpointFallsBackOneStep(t *testing.T) {
+func TestTruncatedCheckpointFallsBackToOlderOne(t *testing.T) {
 	slow(t)
 	d := sit(t, 2, "1xH100-80GB")
 	spec := d.training("train", 1, 1)
@@ -214,9 +214,9 @@ func TestPreemptedJobResumesFromCheckpoint(t *testing.T) {
 	d.began(lowID, 1, 1)
 }
 
-// TestTaskAnnouncedCheckpointIsStored checks that a task can register any path under its working
+// TestTaskCanRegisterAnyPathAsCheckpoint checks that a task can register any path under its working
 // directory as a checkpoint by printing an "@llmos checkpoint" line.
-func TestTaskAnnouncedCheckpointIsStored(t *testing.T) {
+func TestTaskCanRegisterAnyPathAsCheckpoint(t *testing.T) {
 	d := sit(t, 1, "1xH100-80GB")
 	spec := d.job("train", 1, 1)
 	spec.CheckpointEveryMs = 60_000

@@ -10,11 +10,11 @@ import (
 	"llmos/test/rig"
 )
 
-// TestContainerJobLifecycle checks, for each container runtime, that a job with an image runs in a
+// TestContainerJobRunsOnEveryRuntime checks, for each container runtime, that a job with an image runs in a
 // container, survives an agent restart, supports exec and leaves nothing behind. MPI ranks must
 // reach each other, and GPU ranks on one node must share memory. A missing image must be reported.
 // The agent must detect a stopped runtime, and pending jobs must start when the runtime returns.
-func TestContainerJobLifecycle(t *testing.T) {
+func TestContainerJobRunsOnEveryRuntime(t *testing.T) {
 	slow(t)
 	for _, kind := range rig.EngineKinds {
 		t.Run(kind, func(t *testing.T) { containerJob(t, kind) })

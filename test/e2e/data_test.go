@@ -55,9 +55,9 @@ func jobFile(t *testing.T, text string) string {
 	return path
 }
 
-// TestArtifactPushShardedReadAndPull pushes a data set and runs three ranks on three nodes, which
+// TestArtifactCanBePushedShardedAndPulled pushes a data set and runs three ranks on three nodes, which
 // read it both whole and in shards. It then pulls the job's outputs.
-func TestArtifactPushShardedReadAndPull(t *testing.T) {
+func TestArtifactCanBePushedShardedAndPulled(t *testing.T) {
 	slow(t)
 	_, c := start(t, 1, 3, "1xH100-80GB")
 	dir, files := dataSet(t, "corpus", 3_000_000, 10, 2_000_000, 1_000_000, 0, 700_000, 1_500_000)
@@ -151,9 +151,9 @@ func TestLostArtifactBlocksJobUntilRepushed(t *testing.T) {
 	must(t, d.c, "wait", "read")
 }
 
-// TestArtifactIsPrivateToQueue checks that jobs in another queue can neither read nor write a
+// TestArtifactIsPrivateToItsQueue checks that jobs in another queue can neither read nor write a
 // queue's artifact.
-func TestArtifactIsPrivateToQueue(t *testing.T) {
+func TestArtifactIsPrivateToItsQueue(t *testing.T) {
 	ctx, c := start(t, 1, 1, "none")
 	queues := filepath.Join(t.TempDir(), "queues.yaml")
 	if err := os.WriteFile(queues, []byte("queues: [{name: vision}, {name: text}]\n"), 0o644); err != nil {

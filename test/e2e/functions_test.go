@@ -196,9 +196,9 @@ except concurrent.futures.CancelledError as e:
     print(str(e).partition(":")[0])
 `
 
-// TestFunctionCanSubmitNestedFunctions checks that a function running on a node can submit other
+// TestFunctionJobCanSubmitNestedFunctions checks that a function running on a node can submit other
 // functions without a login. It also checks that jobs work with concurrent.futures on the client.
-func TestFunctionCanSubmitNestedFunctions(t *testing.T) {
+func TestFunctionJobCanSubmitNestedFunctions(t *testing.T) {
 	slow(t)
 	python := withCloudpickle(t)
 	ctx, c := start(t, 1, 1, "")
@@ -238,7 +238,7 @@ except llmos.LlmosError as e:
     print(e.code)
 `
 
-func TestFunctionExceptionOrCrashIsReported(t *testing.T) {
+func TestFunctionJobExceptionOrCrashIsReported(t *testing.T) {
 	slow(t)
 	python := withCloudpickle(t)
 	ctx, c := start(t, 1, 1, "")

@@ -46,7 +46,7 @@ func (d *desk) ask(task, variable string) string {
 	return strings.TrimSpace(llmos(d.t, d.c, "exec", task, "--", "printenv", variable).out)
 }
 
-func TestExecForwardsKeysAndTerminalSize(t *testing.T) {
+func TestExecForwardsKeystrokesAndTerminalSize(t *testing.T) {
 	d := sit(t, 1, "none")
 	id := d.submit(d.job("held", 1, 0))
 	d.seeRunning(id)
@@ -92,9 +92,9 @@ class H(http.server.BaseHTTPRequestHandler):
         self.send_response(200); self.end_headers(); self.wfile.write(("hello from rank " + os.environ["RANK"]).encode())
 http.server.ThreadingHTTPServer(("127.0.0.1", int(os.environ["LLMOS_PORT_HTTP"])), H).serve_forever()`
 
-// TestForwardReachesOnlyTargetTaskPorts checks that llmos forward connects a local port to a task's
+// TestForwardedPortReachesOnlyTargetTask checks that llmos forward connects a local port to a task's
 // port, but not to a port of another task.
-func TestForwardReachesOnlyTargetTaskPorts(t *testing.T) {
+func TestForwardedPortReachesOnlyTargetTask(t *testing.T) {
 	if _, err := exec.LookPath("python3"); err != nil {
 		t.Skip("the test's server is written in Python, and there is none")
 	}

@@ -11,10 +11,10 @@ import (
 	"testing"
 )
 
-// TestConsoleLinkLogsInViewerOnce checks that a single-use link gives a browser without a client
+// TestConsoleLoginLinkWorksOnlyOnce checks that a single-use link gives a browser without a client
 // certificate a viewer session. The session works on every server until the user's access is
 // revoked.
-func TestConsoleLinkLogsInViewerOnce(t *testing.T) {
+func TestConsoleLoginLinkWorksOnlyOnce(t *testing.T) {
 	slow(t)
 	ctx, c := start(t, 2, 1, "2xA100-40GB")
 	said, err := c.Run(ctx, "console", "link")

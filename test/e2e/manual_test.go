@@ -13,9 +13,9 @@ import (
 	"llmos/test/rig"
 )
 
-// TestManualExamples runs the blocks of the manual that are marked with "run". Each page gets its own
+// TestUserManualExamplesRunSuccessfully runs the blocks of the manual that are marked with "run". Each page gets its own
 // llmos dev cluster and working directory. LLMOS_TEST_PAGES selects pages by a prefix of their path.
-func TestManualExamples(t *testing.T) {
+func TestUserManualExamplesRunSuccessfully(t *testing.T) {
 	slow(t)
 	pages, err := manual.ReadAll()
 	if err != nil {

@@ -9,9 +9,9 @@ import (
 	"llmos/agent/exec/cgroup"
 )
 
-// TestQueueNetworkNoneIsolatesTasks checks that tasks in a queue with `network: none` can reach
+// TestQueueWithoutNetworkIsolatesTasks checks that tasks in a queue with `network: none` can reach
 // only themselves. The probe connects a UDP socket, which sends no packets.
-func TestQueueNetworkNoneIsolatesTasks(t *testing.T) {
+func TestQueueWithoutNetworkIsolatesTasks(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("an agent without root cannot bound whom its tasks reach")
 	}

@@ -118,9 +118,9 @@ func (d *desk) noProcessIsLeft() {
 	waitFor(d.t, "all processes to end", func() bool { return len(d.c.TaskProcesses()) == 0 })
 }
 
-// TestRankReplacementKeepsOtherProcesses injects several kinds of failure into one rank. The other
+// TestReplacingRankKeepsOtherRanksRunning injects several kinds of failure into one rank. The other
 // ranks must keep their processes and resume from the latest checkpoint.
-func TestRankReplacementKeepsOtherProcesses(t *testing.T) {
+func TestReplacingRankKeepsOtherRanksRunning(t *testing.T) {
 	slow(t)
 	d := sit(t, 4, "1xH100-80GB")
 	spec := d.replacing("kept", 3)
@@ -153,9 +153,9 @@ func TestRankReplacementKeepsOtherProcesses(t *testing.T) {
 	d.noProcessIsLeft()
 }
 
-// TestParkedProcessesExitWhenJobEnds checks that processes kept for the next attempt exit when
+// TestProcessesKeptForReuseExitWhenJobEnds checks that processes kept for the next attempt exit when
 // there will be no next attempt, and that another job can use their devices.
-func TestParkedProcessesExitWhenJobEnds(t *testing.T) {
+func TestProcessesKeptForReuseExitWhenJobEnds(t *testing.T) {
 	slow(t)
 	d := sit(t, 2, "1xH100-80GB")
 	spec := d.replacing("last", 2)
@@ -191,9 +191,9 @@ func TestParkedProcessesExitWhenJobEnds(t *testing.T) {
 	runsNext(t, d.c, "next")
 }
 
-// TestCharlmLossUnchangedByRankReplacement checks that the charlm example reports the same training
+// TestCrashedRankDoesNotChangeTrainingLoss checks that the charlm example reports the same training
 // loss with and without the replacement of a failed rank.
-func TestCharlmLossUnchangedByRankReplacement(t *testing.T) {
+func TestCrashedRankDoesNotChangeTrainingLoss(t *testing.T) {
 	slow(t)
 	d := sit(t, 1, "2xH100-80GB")
 	root, err := rig.Root()

@@ -40,9 +40,9 @@ func TestUrgentJobPreemptsLowerPriorityJob(t *testing.T) {
 	}
 }
 
-// TestQueueReclaimsOnlyLentQuota checks that a queue preempts only as many borrowing jobs as it
+// TestQueueReclaimsOnlyQuotaItLent checks that a queue preempts only as many borrowing jobs as it
 // needs to get its quota back.
-func TestQueueReclaimsOnlyLentQuota(t *testing.T) {
+func TestQueueReclaimsOnlyQuotaItLent(t *testing.T) {
 	d := sit(t, 2, "2xH100-80GB")
 	d.configure(func(c *pb.SchedulerConfig) { c.MinRunMs = 1 })
 	if _, err := d.api().SetQueues(d.ctx, &pb.SetQueuesRequest{Queues: []*pb.Queue{gpuQueue("red", 2, -1), gpuQueue("blue", 2, -1)}}); err != nil {
@@ -229,9 +229,9 @@ func TestCronJobFiresUntilStopped(t *testing.T) {
 	d.see(id, "stopped", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })
 }
 
-// TestGangKeepsSurvivingSlotsOnHostLoss checks that the slots on a gang's surviving hosts are
+// TestGangKeepsHealthyNodesAfterHostLoss checks that the slots on a gang's surviving hosts are
 // reserved for its next attempt. Another job that could use them must stay pending.
-func TestGangKeepsSurvivingSlotsOnHostLoss(t *testing.T) {
+func TestGangKeepsHealthyNodesAfterHostLoss(t *testing.T) {
 	slow(t)
 	d := sit(t, 3, "2xH100-80GB")
 	spec := d.job("gang", 2, 2)
@@ -257,7 +257,7 @@ func TestGangKeepsSurvivingSlotsOnHostLoss(t *testing.T) {
 	}
 }
 
-func TestStopListsAndStopsCronRuns(t *testing.T) {
+func TestStopCommandListsAndStopsCronJobRuns(t *testing.T) {
 	slow(t)
 	d := sit(t, 1, "4xH100-80GB")
 	spec := d.job("nightly", 1, 1)
@@ -273,7 +273,7 @@ func TestStopListsAndStopsCronRuns(t *testing.T) {
 	d.see(run, "cancelled", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })
 }
 
-func TestNodeAssignmentsCanExceedOneMessage(t *testing.T) {
+func TestNodeTaskListCanSpanSeveralMessages(t *testing.T) {
 	slow(t)
 	d := sit(t, 1, "none")
 	role := &pb.RoleSpec{Name: "main", Count: 30, Workdir: "/", Command: []string{"sh", "-c", `test ${#V11} = 60000`},

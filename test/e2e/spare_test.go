@@ -23,10 +23,10 @@ func (d *desk) spare(name string, n int) string {
 	return found[1]
 }
 
-// TestSpareProcessReplacesFailedRank checks that a spare's process takes over from a rank that
+// TestStandbyProcessReplacesFailedRank checks that a spare's process takes over from a rank that
 // crashed and from a rank whose host was lost. A new spare starts if there is capacity, and ends
 // with the gang.
-func TestSpareProcessReplacesFailedRank(t *testing.T) {
+func TestStandbyProcessReplacesFailedRank(t *testing.T) {
 	slow(t)
 	d := sit(t, 4, "1xH100-80GB")
 	spec := d.replacing("warm", 2)

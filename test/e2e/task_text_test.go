@@ -10,7 +10,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestTaskEscapesAreFilteredOnlyOnTerminal(t *testing.T) {
+func TestTaskEscapeCodesAreFilteredOnlyOnTTY(t *testing.T) {
 	const (
 		printf   = `printf '\033[32mgreen\033[0m\033]52;c;aGk=\007\033[6n\rbar\n'`
 		written  = "\x1b[32mgreen\x1b[0m\x1b]52;c;aGk=\a\x1b[6n\rbar\n"

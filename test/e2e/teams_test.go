@@ -11,9 +11,9 @@ import (
 	"llmos/test/rig"
 )
 
-// TestUserGuideRolesLimitPermissions runs the commands of docs/admin/users.md, and then checks that
+// TestUserRolesLimitPermissionsAsDocumented runs the commands of docs/admin/users.md, and then checks that
 // each user has only the permissions of their role. The user dave is logged in on the host laptop.
-func TestUserGuideRolesLimitPermissions(t *testing.T) {
+func TestUserRolesLimitPermissionsAsDocumented(t *testing.T) {
 	slow(t)
 	bin, err := rig.BinDir()
 	if err != nil {

@@ -140,10 +140,10 @@ func TestTerminalSessionSurvivesDisconnect(t *testing.T) {
 	}
 }
 
-// TestSignalReachesHandlerBehindShell sends a signal to one rank and to all ranks. It must reach
+// TestSignalReachesProcessUnderWrapperShell sends a signal to one rank and to all ranks. It must reach
 // the process that handles it without killing the parent shell. A signal that no process handles is
 // not sent.
-func TestSignalReachesHandlerBehindShell(t *testing.T) {
+func TestSignalReachesProcessUnderWrapperShell(t *testing.T) {
 	slow(t)
 	d := sit(t, 1, "none")
 	job := d.job("saving", 2, 0)
@@ -172,9 +172,9 @@ func TestSignalReachesHandlerBehindShell(t *testing.T) {
 	refused(t, llmos(t, d.c, "signal", id, "USR1"), "has no running task")
 }
 
-// TestForwardSurvivesLoadAndDisconnect checks that llmos forward serves 100 concurrent connections,
+// TestForwardedPortSurvivesLoadAndDisconnect checks that llmos forward serves 100 concurrent connections,
 // accepts new ones after the cluster is reachable again, and exits when the job ends.
-func TestForwardSurvivesLoadAndDisconnect(t *testing.T) {
+func TestForwardedPortSurvivesLoadAndDisconnect(t *testing.T) {
 	slow(t)
 	if _, err := exec.LookPath("python3"); err != nil {
 		t.Skip("the test's server is written in Python, and there is none")

@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// TestQueueRunAsRestrictsTaskUsers checks that a queue's tasks run only as the users in its run_as
+// TestQueueRestrictsUnixUsersOfItsTasks checks that a queue's tasks run only as the users in its run_as
 // list. A job that names no user must not run as root.
-func TestQueueRunAsRestrictsTaskUsers(t *testing.T) {
+func TestQueueRestrictsUnixUsersOfItsTasks(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("other users' tasks need root")
 	}

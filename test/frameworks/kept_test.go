@@ -24,10 +24,10 @@ roles:
     resources: {gpus: 1}
 `
 
-// TestDDPRankReplacementKeepsOtherProcesses kills the rank that hosts the rendezvous store of a
+// TestReplacingDDPRankKeepsOtherRanksRunning kills the rank that hosts the rendezvous store of a
 // DistributedDataParallel job on Gloo. The other ranks must keep their processes, and the final
 // loss must equal that of a run without failures.
-func TestDDPRankReplacementKeepsOtherProcesses(t *testing.T) {
+func TestReplacingDDPRankKeepsOtherRanksRunning(t *testing.T) {
 	if os.Getenv(installed) == "" {
 		t.Skip("make e2e-frameworks installs the frameworks and runs this")
 	}

@@ -110,9 +110,9 @@ func check(t *testing.T, env []string, parts ...string) (table string, good bool
 	return table, err == nil
 }
 
-// TestCheckScriptPassesOnSimulatedGPUs runs every part of check.sh that needs neither PyTorch nor a
+// TestGPUCheckScriptPassesOnSimulatedGPUs runs every part of check.sh that needs neither PyTorch nor a
 // model.
-func TestCheckScriptPassesOnSimulatedGPUs(t *testing.T) {
+func TestGPUCheckScriptPassesOnSimulatedGPUs(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -136,9 +136,9 @@ func TestCheckScriptPassesOnSimulatedGPUs(t *testing.T) {
 	}
 }
 
-// TestCheckScriptDetectsInventoryMismatch makes nvidia-smi list a GPU that the agent does not
+// TestGPUCheckScriptDetectsUndiscoveredGPU makes nvidia-smi list a GPU that the agent does not
 // detect.
-func TestCheckScriptDetectsInventoryMismatch(t *testing.T) {
+func TestGPUCheckScriptDetectsUndiscoveredGPU(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}

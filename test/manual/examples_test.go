@@ -19,7 +19,7 @@ import (
 )
 
 // TestManualCodeBlocksAreValid validates every code block of the manual, and every command that a
-// sentence mentions. TestManualExamples in test/e2e also runs the blocks that are marked with
+// sentence mentions. TestUserManualExamplesRunSuccessfully in test/e2e also runs the blocks that are marked with
 // "run".
 func TestManualCodeBlocksAreValid(t *testing.T) {
 	root, tree := repositoryRoot(t), cli.CommandTree()

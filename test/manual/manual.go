@@ -3,7 +3,7 @@
 //
 // The info string of a fenced code block has a language and optional attributes:
 //
-//	```sh run                TestManualExamples in test/e2e runs the block.
+//	```sh run                TestUserManualExamplesRunSuccessfully in test/e2e runs the block.
 //	```sh host=10.0.0.1      A test of several hosts runs the block on that host.
 //	```sh test=NAME          A test that needs a special setup selects the block by this name.
 //	```yaml file=train.yaml  The block is written to that file before later blocks run.

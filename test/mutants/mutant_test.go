@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// TestMutantsApplyAndNameExistingTests checks that each mutant still matches the source code and
+// TestEveryMutantMatchesSourceAndNamesExistingTest checks that each mutant still matches the source code and
 // names a test that exists.
-func TestMutantsApplyAndNameExistingTests(t *testing.T) {
+func TestEveryMutantMatchesSourceAndNamesExistingTest(t *testing.T) {
 	const root = "../.."
 	all, err := loadMutants(root)
 	if err != nil || len(all) == 0 {
@@ -30,7 +30,7 @@ func TestMutantsApplyAndNameExistingTests(t *testing.T) {
 	}
 }
 
-func TestClassifyParsesGoTestOutput(t *testing.T) {
+func TestMutantOutcomeIsClassifiedFromGoTestOutput(t *testing.T) {
 	for output, want := range map[string]outcome{
 		"=== RUN   TestA\n--- PASS: TestA (0.00s)\n":                                  passed,
 		"=== RUN   TestA\n--- FAIL: TestA (0.00s)\n    --- PASS: TestA/b (0.00s)\n":   failed,

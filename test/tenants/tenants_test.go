@@ -14,7 +14,7 @@ import (
 
 const marker = "bluemarker"
 
-func TestTeamsAreIsolated(t *testing.T) {
+func TestTeamsCannotAccessEachOthersData(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}

@@ -48,7 +48,7 @@ func endsInReleasedCrash(log string) bool {
 	return at >= 0 && strings.HasPrefix(log[at+len(running):], releasedCrash) && !strings.Contains(log[at:], " level=")
 }
 
-func TestOnlyKnownFirstReleasePanicIsTolerated(t *testing.T) {
+func TestOnlyKnownPanicOfFirstReleaseIsIgnored(t *testing.T) {
 	const (
 		begins = "panic: runtime error: invalid memory address or nil pointer dereference\n\ngoroutine 45 [running]:\n"
 		known  = releasedCrash + "0x36b1783c9808)\n\tllmos/server/controller/transfers.go:154 +0x83\n"

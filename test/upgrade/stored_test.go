@@ -21,7 +21,7 @@ import (
 )
 
 const (
-	// storeEnv is the environment variable that names the archive that TestStore writes.
+	// storeEnv is the environment variable that names the archive that TestGenerateDataDirFixtureForRelease writes.
 	storeEnv = "LLMOS_TEST_STORE"
 	// patience is the timeout for an expected event.
 	patience = 2 * time.Minute
@@ -68,11 +68,11 @@ func writeJobFile(t *testing.T, script, fields string) string {
 	return file
 }
 
-// TestStore runs a cluster of a release, creates one object of each kind, and archives the data directories. To
+// TestGenerateDataDirFixtureForRelease runs a cluster of a release, creates one object of each kind, and archives the data directories. To
 // regenerate an archive in testdata, run this in test/upgrade:
 //
-//	LLMOS_TEST_BASE=16a3ba5 LLMOS_TEST_STORE=testdata/16a3ba5.tar.gz go test -run 'TestStore$'
-func TestStore(t *testing.T) {
+//	LLMOS_TEST_BASE=16a3ba5 LLMOS_TEST_STORE=testdata/16a3ba5.tar.gz go test -run 'TestGenerateDataDirFixtureForRelease$'
+func TestGenerateDataDirFixtureForRelease(t *testing.T) {
 	file := os.Getenv(storeEnv)
 	if file == "" {
 		t.Skip("the folders are stored already; this test made them")
@@ -160,9 +160,9 @@ func certify(t *testing.T, dir string) {
 	}
 }
 
-// TestReleasedDataDirectoriesLoadCompletely starts a cluster on the stored data directories of each
+// TestDataDirsOfOldReleasesLoadCompletely starts a cluster on the stored data directories of each
 // release. Every object must be present, and the jobs must continue.
-func TestReleasedDataDirectoriesLoadCompletely(t *testing.T) {
+func TestDataDirsOfOldReleasesLoadCompletely(t *testing.T) {
 	for _, r := range releases {
 		t.Run(r.commit, func(t *testing.T) { openStored(t, r) })
 	}

@@ -124,9 +124,9 @@ func TestReadChunkRejectsHashMismatch(t *testing.T) {
 	}
 }
 
-// TestChunksLostInWritebackCountAsMissing checks that chunks that the kernel failed to write to
+// TestChunksThatKernelFailedToWriteCountAsMissing checks that chunks that the kernel failed to write to
 // disk count as missing, even though they are still readable from the page cache.
-func TestChunksLostInWritebackCountAsMissing(t *testing.T) {
+func TestChunksThatKernelFailedToWriteCountAsMissing(t *testing.T) {
 	far := newStore(t, t.TempDir())
 	near := newStore(t, t.TempDir())
 	m := addFiles(t, near, "s", map[string][]byte{"a": noise(1, 3<<20), "b": noise(2, 2<<20)})

@@ -11,10 +11,10 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestEvictionSparesPinnedAndOpenContent runs random operations on a small store. Pinned or open
+// TestEvictionKeepsPinnedAndOpenContent runs random operations on a small store. Pinned or open
 // content must stay complete and readable. Content that cannot fit must be rejected without
 // evicting anything.
-func TestEvictionSparesPinnedAndOpenContent(t *testing.T) {
+func TestEvictionKeepsPinnedAndOpenContent(t *testing.T) {
 	inMemory := "/dev/shm" // syncs are free on a tmpfs
 	if _, err := os.Stat(inMemory); err != nil {
 		inMemory = t.TempDir()

@@ -52,9 +52,9 @@ func shown(l *Listing) string {
 	return strings.TrimSpace(text.String())
 }
 
-// TestListingFollowsLinksExceptToInternalDirs checks that a listing follows symlinks to files and
+// TestFileListingFollowsSymlinksExceptToDirsInsideTree checks that a listing follows symlinks to files and
 // to outside directories, but keeps a symlink to a directory within the listed tree.
-func TestListingFollowsLinksExceptToInternalDirs(t *testing.T) {
+func TestFileListingFollowsSymlinksExceptToDirsInsideTree(t *testing.T) {
 	dir := made(t, map[string]string{
 		"cache/blobs/aa": "weights", "cache/snapshots/01/model": "-> ../../blobs/aa", "cache/snapshots/01/onnx/model": "-> ../../../blobs/aa",
 		"other/sub/f": "far", "other/back": "-> sub", "other/wide": "-> ../cache/snapshots",
@@ -76,7 +76,7 @@ func TestListingFollowsLinksExceptToInternalDirs(t *testing.T) {
 	}
 }
 
-func TestListingRejectsBrokenLinksAndSpecialFiles(t *testing.T) {
+func TestFileListingRejectsBrokenSymlinksAndSpecialFiles(t *testing.T) {
 	dir := made(t, map[string]string{"a/nothing": "-> ../gone", "b/one": "-> two", "b/two": "-> one", "c/d/round": "-> DIR/links", "links/back": "-> DIR/c", "p/x": "", "e/f/up": "-> ..", "s/x": ""})
 	if err := errors.Join(unix.Mkfifo(filepath.Join(dir, "p/pipe"), 0o600), unix.Mknod(filepath.Join(dir, "s/sock"), unix.S_IFSOCK|0o600, 0)); err != nil {
 		t.Fatal(err)

@@ -82,7 +82,7 @@ func TestChunksCoverEveryFileWithoutGaps(t *testing.T) {
 	})
 }
 
-func TestBitmapMissingRangesMatchLinearScan(t *testing.T) {
+func TestMissingChunkRangesFromBitmapMatchLinearScan(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 300).Draw(t, "n")
 		b := newBitmap(n)

@@ -12,9 +12,9 @@ import (
 	"testing"
 )
 
-// TestTenThousandFilesAreListedWithoutPacking checks that a directory with just over 10,000 files
+// TestTenThousandFilesAreNotPackedIntoTarArchives checks that a directory with just over 10,000 files
 // still gets an ordinary manifest with one entry per file.
-func TestTenThousandFilesAreListedWithoutPacking(t *testing.T) {
+func TestTenThousandFilesAreNotPackedIntoTarArchives(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -33,10 +33,10 @@ func TestTenThousandFilesAreListedWithoutPacking(t *testing.T) {
 	}
 }
 
-// TestPackedContentRoundTripsWithStableDigest stores a tree that is too deep for a manifest, so it
+// TestTarPackedContentRoundTripsWithStableDigest stores a tree that is too deep for a manifest, so it
 // is packed into tar archives. Staging and pulling must restore the tree, and packing the same
 // files elsewhere must yield the same digest.
-func TestPackedContentRoundTripsWithStableDigest(t *testing.T) {
+func TestTarPackedContentRoundTripsWithStableDigest(t *testing.T) {
 	dir := t.TempDir()
 	deep := filepath.Join("out", strings.Repeat("d/", maxManifestDepth+3))
 	large := bytes.Repeat([]byte("0123456789abcdef"), smallPackBytes/16)
@@ -91,9 +91,9 @@ func TestPackedContentRoundTripsWithStableDigest(t *testing.T) {
 	}
 }
 
-// TestDirectoryNamedLikePackRoundTrips checks that a user's directory that looks like packed
+// TestDirectoryNamedLikeInternalTarPackIsRestoredUnchanged checks that a user's directory that looks like packed
 // content is restored unchanged.
-func TestDirectoryNamedLikePackRoundTrips(t *testing.T) {
+func TestDirectoryNamedLikeInternalTarPackIsRestoredUnchanged(t *testing.T) {
 	dir := t.TempDir()
 	put(t, filepath.Join(dir, "out", packDirPrefix+"1", "000001.tar"), []byte("no archive"), 0o644)
 	s := openedStore(t)
@@ -110,7 +110,7 @@ func TestDirectoryNamedLikePackRoundTrips(t *testing.T) {
 	}
 }
 
-func TestPackEntriesOutsideDestinationAreRejected(t *testing.T) {
+func TestTarEntriesOutsideDestinationAreRejected(t *testing.T) {
 	for _, h := range []tar.Header{
 		{Typeflag: tar.TypeReg, Name: "out/../../x"}, {Typeflag: tar.TypeReg, Name: "/x"}, {Typeflag: tar.TypeReg, Name: "x"},
 		{Typeflag: tar.TypeSymlink, Name: "out/x", Linkname: "/etc"},

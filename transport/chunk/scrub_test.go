@@ -27,7 +27,7 @@ func corruptSilently(t *testing.T, s *Store, m *Manifest, file int, chunks ...in
 	}
 }
 
-func TestStagingFindsAllSilentCorruption(t *testing.T) {
+func TestStagingFilesDetectsAllSilentCorruption(t *testing.T) {
 	good := newStore(t, t.TempDir())
 	m := addFiles(t, good, "s", map[string][]byte{"a": noise(1, 3<<20), "b": noise(2, 1<<20)})
 	for _, access := range []AccessMode{ReadWrite, ReadOnly, Shared} {
@@ -55,7 +55,7 @@ func TestStagingFindsAllSilentCorruption(t *testing.T) {
 	}
 }
 
-func TestStagingTrustPeriodGrowsWithContentSize(t *testing.T) {
+func TestLargerContentIsReverifiedLessOftenWhenStaged(t *testing.T) {
 	for _, c := range []struct {
 		inMemory bool
 		size     int64
@@ -68,7 +68,7 @@ func TestStagingTrustPeriodGrowsWithContentSize(t *testing.T) {
 }
 
 // An intact file must replace a corrupt stored file, and must not be deduplicated against one.
-func TestAddDoesNotKeepCorruptData(t *testing.T) {
+func TestAddingIntactFileReplacesCorruptStoredCopy(t *testing.T) {
 	files := map[string][]byte{"a": noise(1, 2<<20)}
 	for _, name := range []string{"same", "other"} {
 		s := newStore(t, t.TempDir())

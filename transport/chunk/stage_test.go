@@ -91,9 +91,9 @@ func TestTaskCannotModifyStoreThroughHardLinks(t *testing.T) {
 	}
 }
 
-// TestLinkedPrivateFileStaysPrivate checks that a hard link to an owner-only file is staged in a
+// TestHardLinkedPrivateFileStaysPrivate checks that a hard link to an owner-only file is staged in a
 // directory that only the task's user can enter.
-func TestLinkedPrivateFileStaysPrivate(t *testing.T) {
+func TestHardLinkedPrivateFileStaysPrivate(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can give files to others")
 	}
@@ -125,9 +125,9 @@ func free(s *Store) int64 {
 	return n
 }
 
-// TestTrimFreesDiskButKeepsPinnedAndNewContent checks that the store evicts content when the disk
+// TestLowDiskEvictionKeepsPinnedAndNewContent checks that the store evicts content when the disk
 // runs low, except for content that is pinned, new or still being fetched.
-func TestTrimFreesDiskButKeepsPinnedAndNewContent(t *testing.T) {
+func TestLowDiskEvictionKeepsPinnedAndNewContent(t *testing.T) {
 	dir := mountOn(t, "size=8m")
 	s, src := newStore(t, filepath.Join(dir, "store")), newStore(t, t.TempDir())
 	var all []*Manifest
@@ -214,8 +214,8 @@ func TestFullDiskRejectsWritesWithoutLeftovers(t *testing.T) {
 	empty("added")
 }
 
-// TestReflinkedAddAndStageUseNoExtraSpace uses an XFS file system, on which files can share blocks.
-func TestReflinkedAddAndStageUseNoExtraSpace(t *testing.T) {
+// TestReflinkCopiesUseNoExtraDiskSpace uses an XFS file system, on which files can share blocks.
+func TestReflinkCopiesUseNoExtraDiskSpace(t *testing.T) {
 	image, dir := filepath.Join(t.TempDir(), "disk"), t.TempDir()
 	if err := errors.Join(os.WriteFile(image, nil, 0o600), os.Truncate(image, 512<<20)); err != nil {
 		t.Fatal(err)

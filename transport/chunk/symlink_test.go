@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// TestSymlinksSurviveAddAndStage checks that symlinks in a task's results still resolve to the same
+// TestSymlinksKeepTargetsAfterStoreAndRestore checks that symlinks in a task's results still resolve to the same
 // targets after the results are staged in another place.
-func TestSymlinksSurviveAddAndStage(t *testing.T) {
+func TestSymlinksKeepTargetsAfterStoreAndRestore(t *testing.T) {
 	dir := t.TempDir()
 	put(t, filepath.Join(dir, "out", "runs", "7", "model"), []byte("seven"), 0o644)
 	links := map[string]string{ // the links that a program creates, with their targets

@@ -24,7 +24,7 @@ func beginUpload(t *testing.T, s *Store, m *Manifest, by Uploader, want ...Range
 	return u
 }
 
-func TestUploadOfStoredContentNeedsEveryChunk(t *testing.T) {
+func TestUploaderMustSendEveryChunkEvenIfContentIsStored(t *testing.T) {
 	dir, data, rita := t.TempDir(), noise(1, 3*MaxSize), Uploader{ID: "rita"}
 	s := newStore(t, dir)
 	m := addFiles(t, s, "model", map[string][]byte{"a": data, "zeros": make([]byte, MaxSize)})
@@ -85,7 +85,7 @@ func TestUploadRejectsManifestWithoutChunkHashes(t *testing.T) {
 	}
 }
 
-func TestUploadRecordsAreBounded(t *testing.T) {
+func TestNumberOfRememberedUploadsIsBounded(t *testing.T) {
 	s := newStore(t, t.TempDir())
 	d := addFiles(t, s, "model", map[string][]byte{"a": []byte("x")}).Digest()
 	for i := range maxUploadRecords + 5 {

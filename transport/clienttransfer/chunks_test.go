@@ -136,9 +136,9 @@ func push(t *testing.T, api pb.AgentServiceClient, out *chunk.LocalFiles, onProg
 	return clienttransfer.SendContent(t.Context(), stream, "n-1", out, onProgress)
 }
 
-// TestInterruptedPushResumesAndPullMatches pushes a directory, breaks the connection partway,
+// TestInterruptedPushResumesWithoutCorruptingData pushes a directory, breaks the connection partway,
 // resumes the push, pushes the same content again, and then pulls it into another directory.
-func TestInterruptedPushResumesAndPullMatches(t *testing.T) {
+func TestInterruptedPushResumesWithoutCorruptingData(t *testing.T) {
 	n, api := newNode(t)
 	dir, out := files(t, 12)
 	n.breakAt.Store(5)

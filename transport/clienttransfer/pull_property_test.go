@@ -131,10 +131,10 @@ func publish(t rapid.TB, dir string) (chunk.Digest, func(ctx context.Context, de
 	}
 }
 
-// TestPullOverAnyTreeMatchesFreshPull checks that a pull over any local tree, after any
+// TestPullOverExistingDirectoryMatchesFreshPull checks that a pull over any local tree, after any
 // interruptions, equals a fresh pull. The pull must keep the user's other files and change nothing
 // outside the destination.
-func TestPullOverAnyTreeMatchesFreshPull(t *testing.T) {
+func TestPullOverExistingDirectoryMatchesFreshPull(t *testing.T) {
 	if testing.Short() {
 		t.Skip("runs hundreds of pulls")
 	}

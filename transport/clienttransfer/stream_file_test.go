@@ -40,9 +40,9 @@ func printed(t *testing.T, s *chunk.Store, d chunk.Digest, shuffle func([]*pb.Co
 	return name, size, out.Bytes(), err
 }
 
-// TestStreamFileReordersChunksAndRejectsDirectory streams files of several sizes whose chunks
+// TestStreamedFileIsReassembledFromOutOfOrderChunks streams files of several sizes whose chunks
 // arrive in reverse order. Streaming a directory must fail.
-func TestStreamFileReordersChunksAndRejectsDirectory(t *testing.T) {
+func TestStreamedFileIsReassembledFromOutOfOrderChunks(t *testing.T) {
 	n, api := newNode(t)
 	for _, length := range []int{0, 1, 1 << 20, 11<<20 + 5} {
 		dir := t.TempDir()

@@ -148,9 +148,9 @@ func TestPullFetchesOnlyChangedChunksAndKeepsLocalFiles(t *testing.T) {
 	}
 }
 
-// TestPullRejectsFileOverDirectoryWithoutDelete checks that a pull that would replace a directory
+// TestPullReplacesDirectoryWithFileOnlyWithDeleteFlag checks that a pull that would replace a directory
 // with a file fails before it changes anything, unless --delete is set.
-func TestPullRejectsFileOverDirectoryWithoutDelete(t *testing.T) {
+func TestPullReplacesDirectoryWithFileOnlyWithDeleteFlag(t *testing.T) {
 	from, to := t.TempDir(), t.TempDir()
 	write(t, from, map[string]string{"a": "new", "b": "file"})
 	was := map[string]string{"a": "old", "b/own": "mine"}

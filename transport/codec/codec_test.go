@@ -139,9 +139,9 @@ func TestRoundedAndPrunedTensorsCompressBetter(t *testing.T) {
 	}
 }
 
-// TestChunkWithUnrepresentativeSampleRoundTrips puts noise in every position that the encoder does
+// TestChunkRoundTripsEvenIfEncoderSampleIsMisleading puts noise in every position that the encoder does
 // not sample.
-func TestChunkWithUnrepresentativeSampleRoundTrips(t *testing.T) {
+func TestChunkRoundTripsEvenIfEncoderSampleIsMisleading(t *testing.T) {
 	const n = 100 << 10
 	chunk := make([]byte, 2*n)
 	noise := syntheticWeights(FP32, 2*n, 1)

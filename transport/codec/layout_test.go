@@ -104,7 +104,7 @@ func layoutOf(file []byte) string {
 	return line
 }
 
-func TestDetectLayoutFindsTensorTypesInModelFiles(t *testing.T) {
+func TestTensorTypesAreDetectedInModelFiles(t *testing.T) {
 	const header = `{"__metadata__":{"format":"pt"},` +
 		`"a":{"dtype":"BF16","shape":[1],"data_offsets":[0,204800]},` +
 		`"norm":{"dtype":"F32","shape":[1],"data_offsets":[204800,208896]},` +

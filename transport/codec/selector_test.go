@@ -29,7 +29,7 @@ func choose(t *testing.T, c *Selector, l LinkStats, dtype DType, base, chunk []b
 	return got
 }
 
-func TestSelectorPicksCodecForLinkAndExplainsChoice(t *testing.T) {
+func TestSelectorPicksCodecForLinkSpeed(t *testing.T) {
 	weights := syntheticWeights(BF16, 200<<10, 1)
 	next := perturbedCopy(weights, BF16)
 	noise := make([]byte, 200<<10)
@@ -107,7 +107,7 @@ func TestSelectorAdaptsToObservedCodecSpeed(t *testing.T) {
 	}
 }
 
-func TestBenchmarkRatesMeasuresEveryCodec(t *testing.T) {
+func TestSpeedBenchmarkMeasuresEveryCodec(t *testing.T) {
 	now := time.Duration(0)
 	rates, err := BenchmarkRates(func() time.Duration { now += time.Millisecond; return now })
 	if err != nil {

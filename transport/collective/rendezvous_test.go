@@ -59,9 +59,9 @@ func TestJoinRejectsRankWithMismatchedConfig(t *testing.T) {
 	}
 }
 
-// TestJoinRetriesWhileOldAttemptHoldsPort makes a rank of a new attempt reach the previous
+// TestJoinRetriesWhilePreviousJobAttemptStillUsesPort makes a rank of a new attempt reach the previous
 // attempt's rank 0 first. The rank must keep retrying until its own rank 0 is listening.
-func TestJoinRetriesWhileOldAttemptHoldsPort(t *testing.T) {
+func TestJoinRetriesWhilePreviousJobAttemptStillUsesPort(t *testing.T) {
 	old := worldOf(t, 2)
 	stop, cancel := context.WithCancel(context.Background())
 	oldDone := make(chan error, 1)

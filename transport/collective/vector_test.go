@@ -11,9 +11,9 @@ import (
 	"llmos/transport/codec/gradient"
 )
 
-// TestCodedAllReduceIsIdenticalAcrossRanksAndRuns checks that all ranks get the same bits even with
+// TestCompressedAllReduceIsIdenticalAcrossRanksAndRuns checks that all ranks get the same bits even with
 // a lossy codec, so that model replicas do not diverge. A repeated run must give the same bits too.
-func TestCodedAllReduceIsIdenticalAcrossRanksAndRuns(t *testing.T) {
+func TestCompressedAllReduceIsIdenticalAcrossRanksAndRuns(t *testing.T) {
 	const world, n = 3, 7*chunkElements + 11
 	groups := joinAll(t, worldOf(t, world))
 	for _, codec := range []gradient.Codec{gradient.Exact, gradient.BF16, gradient.Int8, gradient.TopK} {
@@ -56,9 +56,9 @@ func TestCodedAllReduceIsIdenticalAcrossRanksAndRuns(t *testing.T) {
 	}
 }
 
-// TestOneRankRepresentsAllRanksOfHost joins only one rank per host. Ranks 0, 2 and 3 are on one
+// TestCollectiveWorksWithOneRepresentativeRankPerHost joins only one rank per host. Ranks 0, 2 and 3 are on one
 // host, and ranks 1 and 4 are on another.
-func TestOneRankRepresentsAllRanksOfHost(t *testing.T) {
+func TestCollectiveWorksWithOneRepresentativeRankPerHost(t *testing.T) {
 	all := worldOf(t, 5)
 	all[0].Also, all[1].Also = []int{2, 3}, []int{4}
 	groups := joinAll(t, all[:2])
@@ -97,7 +97,7 @@ func TestOneRankRepresentsAllRanksOfHost(t *testing.T) {
 	}
 }
 
-func TestInvalidExchangeIsRejected(t *testing.T) {
+func TestCollectiveCallWithInvalidArgumentsIsRejected(t *testing.T) {
 	groups := joinAll(t, worldOf(t, 2))
 	for _, c := range []struct {
 		x    Exchange

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestIsPlaceholderUUID(t *testing.T) {
+func TestPlaceholderHardwareUUIDsAreRecognized(t *testing.T) {
 	for id, want := range map[string]bool{"": true, "00000000-0000-0000-0000-000000000000": true, "ffffffff-ffff-ffff-ffff-ffffffffffff": true,
 		"03000200-0400-0500-0006-000700080009": true, "4c4c4544-0042-3010-8051-b4c04f4c4d32": false} {
 		if isPlaceholderUUID(id) != want {

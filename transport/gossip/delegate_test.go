@@ -16,7 +16,7 @@ func node(t *testing.T, id string, m wireMeta) *memberlist.Node {
 	return &memberlist.Node{Name: id, Meta: b}
 }
 
-func TestDelegateAdmitsOnlyOwnCluster(t *testing.T) {
+func TestGossipAdmitsOnlyMembersOfOwnCluster(t *testing.T) {
 	d := &memberlistDelegate{members: map[string]Member{}, id: "n-1", cluster: "c-1"}
 	mine, other := node(t, "n-2", wireMeta{Cluster: "c-1"}), node(t, "n-3", wireMeta{Cluster: "c-2"})
 	garbage := &memberlist.Node{Name: "n-4", Meta: []byte("{")}
@@ -33,7 +33,7 @@ func TestDelegateAdmitsOnlyOwnCluster(t *testing.T) {
 	}
 }
 
-func TestDelegateDistinguishesLeaveFromFailure(t *testing.T) {
+func TestGossipDistinguishesGracefulLeaveFromFailure(t *testing.T) {
 	e := newEventQueue()
 	defer e.close()
 	d := &memberlistDelegate{members: map[string]Member{}, id: "n-1", cluster: "c-1", events: e}

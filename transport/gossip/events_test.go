@@ -12,9 +12,9 @@ func number(i int) Event {
 	return Event{Kind: Joined, Member: Member{ID: fmt.Sprintf("n-%d", i)}}
 }
 
-// TestEventQueueOverflowProducesResync checks that the writer never blocks. A reader that falls
+// TestEventQueueOverflowTellsReaderToResync checks that the writer never blocks. A reader that falls
 // behind must receive the earliest events, a Resync event, and then the later events in order.
-func TestEventQueueOverflowProducesResync(t *testing.T) {
+func TestEventQueueOverflowTellsReaderToResync(t *testing.T) {
 	e := newEventQueue()
 	defer e.close()
 	const written = 3*maxQueuedEvents + maxQueuedEvents/2
@@ -76,7 +76,7 @@ func TestMemberlistLoggerHidesDebugAndInfo(t *testing.T) {
 	}
 }
 
-func TestEncodeMetaEnforcesSizeLimit(t *testing.T) {
+func TestMemberMetadataEncodingEnforcesSizeLimit(t *testing.T) {
 	m := wireMeta{Cluster: "c-1", Role: 2, Name: strings.Repeat("x", 440), Addr: "10.0.0.1:7301"}
 	b, err := encodeMeta(m)
 	if err != nil || len(b) > MaxMetaBytes {

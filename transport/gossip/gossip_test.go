@@ -224,7 +224,7 @@ func TestMembershipEventsArriveInOrder(t *testing.T) {
 	}
 }
 
-func TestWrongKeyCannotJoin(t *testing.T) {
+func TestMemberWithWrongGossipKeyCannotJoin(t *testing.T) {
 	authority := newCA(t, cluster)
 	a := newPeer(t, authority, server, "s-1")
 	cfg, closePort := configure(t, authority, agent, "n-1")
@@ -238,10 +238,10 @@ func TestWrongKeyCannotJoin(t *testing.T) {
 	}
 }
 
-// TestOtherClusterCannotJoin tries a member with a different CA, and a member with the same CA but
-// a different gossip label. TestDelegateAdmitsOnlyOwnCluster covers the last check, of the cluster
+// TestMemberOfOtherClusterCannotJoin tries a member with a different CA, and a member with the same CA but
+// a different gossip label. TestGossipAdmitsOnlyMembersOfOwnCluster covers the last check, of the cluster
 // ID in the metadata.
-func TestOtherClusterCannotJoin(t *testing.T) {
+func TestMemberOfOtherClusterCannotJoin(t *testing.T) {
 	a := newPeer(t, newCA(t, cluster), server, "s-1")
 	other := newPeer(t, newCA(t, "c-other"), server, "s-2")
 	if n, err := other.Join([]string{a.addr}); err == nil {

@@ -41,7 +41,7 @@ func accessKey(t *testing.T, creds *credentials.Credentials) string {
 	return value.AccessKeyID
 }
 
-func TestMissingCredentialsResultIsCached(t *testing.T) {
+func TestFailedCredentialLookupIsCached(t *testing.T) {
 	var hasRole atomic.Bool
 	requests := mockMetadataService(t, func(w http.ResponseWriter, r *http.Request) {
 		switch {
@@ -72,14 +72,14 @@ func TestMissingCredentialsResultIsCached(t *testing.T) {
 	}
 }
 
-func TestUnresponsiveMetadataServiceTimesOut(t *testing.T) {
+func TestUnresponsiveCloudMetadataServiceTimesOut(t *testing.T) {
 	mockMetadataService(t, func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 	if key := accessKey(t, credentials.New(newCredentialChain(time.Millisecond, time.Now))); key != "" {
 		t.Errorf("got key %q, want none", key)
 	}
 }
 
-func TestMetadataServiceCanBeDisabled(t *testing.T) {
+func TestCloudMetadataServiceCanBeDisabled(t *testing.T) {
 	requests := mockMetadataService(t, http.NotFound)
 	t.Setenv("AWS_EC2_METADATA_DISABLED", "True")
 	if key := accessKey(t, defaultCredentials()); key != "" || requests.Load() != 0 {

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestAnonymousBucketSendsNoHostCredentials(t *testing.T) {
+func TestAnonymousBucketAccessDoesNotSendHostCredentials(t *testing.T) {
 	t.Setenv("AWS_ACCESS_KEY_ID", "AKIDNODE")
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "node-secret")
 	var shown string
@@ -53,7 +53,7 @@ func TestAnonymousBucketSendsNoHostCredentials(t *testing.T) {
 	}
 }
 
-func TestParseExternalAddress(t *testing.T) {
+func TestExternalStorageURLsAreParsed(t *testing.T) {
 	for address, want := range map[string]ExternalAddress{
 		"s3://b":                                   {Bucket: "b"},
 		"S3://user:secret@b?region=r":              {Bucket: "b", region: "r"},

@@ -56,7 +56,7 @@ func names(s Store, prefix string) string {
 	return strings.Join(out, " ")
 }
 
-func TestEveryStoreSupportsPutGetListAndDelete(t *testing.T) {
+func TestEveryBackendSupportsPutGetListAndDelete(t *testing.T) {
 	for kind, s := range stores(t) {
 		t.Run(kind, func(t *testing.T) {
 			for _, name := range []string{"a/b/1", "a/b/2", "a-b/3", "a/c", "a=b@c+d_e.f"} {
@@ -175,7 +175,7 @@ func TestDirectoryAndS3StoresListInSameOrder(t *testing.T) {
 	})
 }
 
-func TestOpenExplainsInvalidLocation(t *testing.T) {
+func TestInvalidStoreLocationGetsClearError(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestOOMScoreIsRaisedForChildAndThenRestored(t *testing.T) {
+func TestOOMScoreIsRaisedForChildProcessAndThenRestored(t *testing.T) {
 	before, ok := readScore()
 	if !ok {
 		t.Skip("this system has no scores")

@@ -60,9 +60,9 @@ func fetch(t *testing.T, conn *grpc.ClientConn, req *pb.TakeProfileRequest) (str
 	return string(text), err
 }
 
-// TestProfileIsServedLocallyOrForwardedToMember checks that a server returns its own profile and
+// TestProfileRequestIsServedLocallyOrForwardedToTargetNode checks that a server returns its own profile and
 // forwards a request for another member's profile. Agents accept requests only from servers.
-func TestProfileIsServedLocallyOrForwardedToMember(t *testing.T) {
+func TestProfileRequestIsServedLocallyOrForwardedToTargetNode(t *testing.T) {
 	other := serve(t, func(context.Context, string) (grpc.ClientConnInterface, error) { return nil, nil })
 	conn := serve(t, func(_ context.Context, member string) (grpc.ClientConnInterface, error) {
 		if member == "other" {

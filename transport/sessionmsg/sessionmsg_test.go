@@ -44,7 +44,7 @@ func split(t *testing.T, s *DesiredSplitter, d *pb.Desired) []*pb.Desired {
 	return parts
 }
 
-func TestSplitDesiredStateRejoinsToOriginal(t *testing.T) {
+func TestDesiredStateSplitIntoMessagesReassemblesToOriginal(t *testing.T) {
 	withoutHoldings := largeDesired(30, 0)
 	withoutHoldings.Holdings = nil
 	splitter, joiner := NewDesiredSplitter(&pb.Hello{AcceptsDesiredParts: true}), DesiredJoiner{}
@@ -59,7 +59,7 @@ func TestSplitDesiredStateRejoinsToOriginal(t *testing.T) {
 	}
 }
 
-func TestSplitForOldAgentKeepsTasksAndAssignmentsIntact(t *testing.T) {
+func TestMessageSplitForOldAgentKeepsTasksAndAssignmentsIntact(t *testing.T) {
 	d, hello := largeDesired(60, 20000), &pb.Hello{}
 	running := map[string]bool{}
 	for _, a := range d.Assignments[:40] {

@@ -283,9 +283,9 @@ func TestFetchFailsWhenStoreIsTooSmall(t *testing.T) {
 	}
 }
 
-// TestTicketIsValidOnlyForReaderContentAndPeriod checks that a source serves only the reader and
+// TestDownloadTicketIsLimitedToOneReaderContentAndPeriod checks that a source serves only the reader and
 // the content that a server's ticket names, and only until the ticket expires.
-func TestTicketIsValidOnlyForReaderContentAndPeriod(t *testing.T) {
+func TestDownloadTicketIsLimitedToOneReaderContentAndPeriod(t *testing.T) {
 	r := newRig(t)
 	a, b := r.node("n-a"), r.node("n-b")
 	m := a.add("w", map[string][]byte{"noise": noise(100, 9)})

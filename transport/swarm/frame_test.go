@@ -28,9 +28,9 @@ func seal(s *frameSealer, h frameHeader, base chunk.Digest, body []byte) []byte 
 	return s.seal(buf, h, base)
 }
 
-// TestSealedFrameRoundTripsAndDetectsBitFlips checks that opening a frame returns the original
+// TestAuthenticatedFrameRoundTripsAndDetectsBitFlips checks that opening a frame returns the original
 // payload without modifying the frame, and fails if any bit of the frame has changed.
-func TestSealedFrameRoundTripsAndDetectsBitFlips(t *testing.T) {
+func TestAuthenticatedFrameRoundTripsAndDetectsBitFlips(t *testing.T) {
 	for name, s := range sealers(t) {
 		t.Run(name, func(t *testing.T) {
 			rapid.Check(t, func(t *rapid.T) {

@@ -9,10 +9,10 @@ import (
 	"llmos/transport/chunk"
 )
 
-// TestPickerAssignsEachMissingChunkToOneSource simulates random source behavior. Every missing
+// TestEachMissingChunkIsAssignedToOneSource simulates random source behavior. Every missing
 // chunk must be either unassigned or assigned to exactly one source, and every chunk must
 // eventually be accepted exactly once.
-func TestPickerAssignsEachMissingChunkToOneSource(t *testing.T) {
+func TestEachMissingChunkIsAssignedToOneSource(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 200).Draw(t, "chunks")
 		sizes := rapid.SliceOfN(rapid.IntRange(1, 1000), n, n).Draw(t, "sizes")
@@ -140,9 +140,9 @@ func TestPickerAssignsEachMissingChunkToOneSource(t *testing.T) {
 	})
 }
 
-// TestPickerReassignsChunksToFasterSource checks that a much faster source takes over the end of a
+// TestChunksAreReassignedToFasterSource checks that a much faster source takes over the end of a
 // slow source's queue, but not the chunks that the slow source is about to send.
-func TestPickerReassignsChunksToFasterSource(t *testing.T) {
+func TestChunksAreReassignedToFasterSource(t *testing.T) {
 	p := newChunkPicker([]chunk.Range{{From: 0, To: 10}}, func(int) int { return 100 })
 	p.addSource(1)
 	p.addSource(2)

@@ -7,9 +7,9 @@ import (
 	"llmos/transport"
 )
 
-// TestRateLimitIsSharedPerPeer checks that all connections from one member share a rate limit, and
+// TestConnectionsFromOnePeerShareRateLimit checks that all connections from one member share a rate limit, and
 // that each member has its own limit.
-func TestRateLimitIsSharedPerPeer(t *testing.T) {
+func TestConnectionsFromOnePeerShareRateLimit(t *testing.T) {
 	s := New(Config{PeerBytesPerSecond: 5e6})
 	peer := func(id string) transport.Identity {
 		return transport.Identity{ClusterID: "c", Role: pb.MemberRole_MEMBER_ROLE_AGENT, MemberID: id}

@@ -101,7 +101,7 @@ func TestA100FabricReadinessIsInferredFromNVLinkState(t *testing.T) {
 	want("when they are", "")
 }
 
-func TestDisabledPersistenceModeIsReported(t *testing.T) {
+func TestDisabledGPUPersistenceModeIsReported(t *testing.T) {
 	s := newSim(t)
 	s.set(func(x *simState) { x.Lazy = true })
 	if reason := s.reasons(); !strings.HasPrefix(reason, "******** ok: persistence mode is off") || !strings.HasSuffix(reason, "nvidia-smi -pm 1") {
@@ -120,7 +120,7 @@ func TestPendingMIGModeChangeIsReported(t *testing.T) {
 	}
 }
 
-func TestLostGPUFailsWithRemedyAndOthersStayHealthy(t *testing.T) {
+func TestLostGPUIsMarkedFailedWhileOthersStayHealthy(t *testing.T) {
 	s := newSim(t)
 	s.set(func(x *simState) { x.Lost = []int{3} })
 	s.wantReasons("******* ok: \n* failed: device 3: " + errorRemedies[nvml.ERROR_GPU_IS_LOST])
@@ -224,9 +224,9 @@ func TestXID154IsIgnoredWhenNoRecoveryIsNeeded(t *testing.T) {
 	}
 }
 
-// TestEventPollDuringProbeReturnsNoError checks that Events does not report an error merely because
+// TestPollingGPUEventsDuringProbeDoesNotFail checks that Events does not report an error merely because
 // the NVML child is busy reading the GPUs.
-func TestEventPollDuringProbeReturnsNoError(t *testing.T) {
+func TestPollingGPUEventsDuringProbeDoesNotFail(t *testing.T) {
 	r := newRig(t, "good")
 	if err := r.lock(context.Background()); err != nil {
 		t.Fatal(err)

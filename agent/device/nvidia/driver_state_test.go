@@ -93,9 +93,9 @@ nvidia-uvm-tools 236:1 666
 nvidia-caps-imex-channels/channel0 238:0 666
 nvidia-caps/nvidia-cap1 239:1 400`
 
-// TestEnsureReadyLoadsModulesAndCreatesDeviceFiles prepares a freshly booted host. EnsureReady must
+// TestDriverSetupLoadsModulesAndCreatesDeviceFiles prepares a freshly booted host. EnsureReady must
 // use nvidia-modprobe if it is installed, and modprobe otherwise.
-func TestEnsureReadyLoadsModulesAndCreatesDeviceFiles(t *testing.T) {
+func TestDriverSetupLoadsModulesAndCreatesDeviceFiles(t *testing.T) {
 	needsMknod(t)
 	for program, want := range map[string]string{"usr/bin/nvidia-modprobe": "[nvidia-modprobe -u -c 0]", "sbin/modprobe": "[modprobe nvidia modprobe nvidia-uvm]"} {
 		h := newHost(t, "", "")
@@ -124,7 +124,7 @@ func TestEnsureReadyLoadsModulesAndCreatesDeviceFiles(t *testing.T) {
 	}
 }
 
-func TestEnsureReadySkipsUnmanagedGPUsAndFiles(t *testing.T) {
+func TestDriverSetupSkipsUnmanagedGPUsAndFiles(t *testing.T) {
 	for name, h := range map[string]*host{"no GPU": newHost(t), "lent to virtual machines": newHost(t, "vfio-pci", "vfio-pci")} {
 		if err := h.preparer().EnsureReady(context.Background()); err != nil || h.ran != nil {
 			t.Errorf("%s: %v, ran %v", name, err, h.ran)
@@ -158,7 +158,7 @@ func TestEnsureReadySkipsUnmanagedGPUsAndFiles(t *testing.T) {
 	}
 }
 
-func TestHasNVSwitches(t *testing.T) {
+func TestNVSwitchesAreDetectedByPCIDeviceClass(t *testing.T) {
 	h := newHost(t, "nvidia")
 	if !HasNVSwitches(h.root) || HasNVSwitches(t.TempDir()) {
 		t.Error("NVSwitches are known by the class of their devices")
@@ -169,7 +169,7 @@ func TestHasNVSwitches(t *testing.T) {
 	}
 }
 
-func TestEnsureReadyErrorsStateProblemAndRemedy(t *testing.T) {
+func TestDriverSetupErrorsStateProblemAndRemedy(t *testing.T) {
 	h := newHost(t, "", "")
 	p := h.preparer()
 	p.isRoot = false

@@ -15,9 +15,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestChildLoadsOldNVMLLibraryAndDetectsUpdate makes a real NVML child process load a stub of an
+// TestNVMLHelperDetectsDriverLibraryUpdate makes a real NVML child process load a stub of an
 // older driver's library, and then replaces that library as a driver update would.
-func TestChildLoadsOldNVMLLibraryAndDetectsUpdate(t *testing.T) {
+func TestNVMLHelperDetectsDriverLibraryUpdate(t *testing.T) {
 	compiler, err := exec.LookPath("gcc")
 	if err != nil {
 		t.Skip("the library is made with gcc")

@@ -50,7 +50,7 @@ func askNVMLFor(t *testing.T, lib nvml.Interface, sysfs string, questions int, u
 	return answers
 }
 
-func TestChildListsAllEightGPUsOfMockDGX(t *testing.T) {
+func TestNVMLHelperListsAllEightGPUsOfMockDGX(t *testing.T) {
 	for model, lib := range map[string]nvml.Interface{"Mock-A100-40GB": dgxa100.New(), "H100-80GB": dgxh100.New()} {
 		a := askNVML(t, lib, t.TempDir(), 1)[0]
 		devices := a.toDevices()
@@ -78,7 +78,7 @@ func gpu(t *testing.T, lib *server.Server, i int) *mock.Device {
 	return &d.Device
 }
 
-func TestChildReportsOnlyLostGPUAsFailed(t *testing.T) {
+func TestNVMLHelperReportsOnlyLostGPUAsFailed(t *testing.T) {
 	lib := dgxh100.New()
 	calls := 0
 	gpu(t, lib, 3).GetMemoryInfoFunc = func() (nvml.Memory, nvml.Return) {
@@ -100,7 +100,7 @@ func TestChildReportsOnlyLostGPUAsFailed(t *testing.T) {
 	}
 }
 
-func TestChildSurvivesMissingNVMLFunctions(t *testing.T) {
+func TestNVMLHelperToleratesMissingLibraryFunctions(t *testing.T) {
 	lib := dgxh100.New()
 	gpu(t, lib, 0).GetMinorNumberFunc = nil // The mock panics when a nil function is called.
 	gpu(t, lib, 0).GetPciInfoFunc = nil
@@ -120,7 +120,7 @@ func TestChildSurvivesMissingNVMLFunctions(t *testing.T) {
 	}
 }
 
-func TestChildMakesNoNVMLCallsAfterFailedInit(t *testing.T) {
+func TestNVMLHelperDoesNotCallLibraryAfterFailedInit(t *testing.T) {
 	for _, c := range []struct {
 		ret    nvml.Return
 		absent bool
@@ -158,9 +158,9 @@ func TestGPUNUMANodeIsReadFromSysfsByBusID(t *testing.T) {
 	}
 }
 
-// TestHostNVMLRespondsOrReportsNoDriver queries this host's real NVML library, if there is one. The
+// TestRealNVMLReturnsDataOrReportsMissingDriver queries this host's real NVML library, if there is one. The
 // query must return data or report that there is no driver, and must never crash the process.
-func TestHostNVMLRespondsOrReportsNoDriver(t *testing.T) {
+func TestRealNVMLReturnsDataOrReportsMissingDriver(t *testing.T) {
 	a := askNVML(t, nvml.New(), "/sys", 1)[0]
 	if a.NoDriver && (a.Error != "" || len(a.Devices) > 0) {
 		t.Errorf("%+v is absent and more", a)

@@ -151,7 +151,7 @@ func TestGPUsAreGroupedIntoNVLinkIslands(t *testing.T) {
 	}
 }
 
-func TestChildReportsProcessMemoryAndUtilization(t *testing.T) {
+func TestNVMLHelperReportsProcessMemoryAndUtilization(t *testing.T) {
 	lib := dgxh100.New()
 	list := func(infos ...nvml.ProcessInfo) func() ([]nvml.ProcessInfo, nvml.Return) {
 		return func() ([]nvml.ProcessInfo, nvml.Return) { return infos, nvml.SUCCESS }
@@ -179,7 +179,7 @@ func TestChildReportsProcessMemoryAndUtilization(t *testing.T) {
 	}
 }
 
-func TestParseMIGProfile(t *testing.T) {
+func TestMIGProfileIsParsedFromDeviceName(t *testing.T) {
 	for name, want := range map[string]string{"NVIDIA A100-SXM4-40GB MIG 1g.5gb": "1g.5gb", "NVIDIA H100 MIG 1g.10gb+me": "1g.10gb+me",
 		"NVIDIA A100 MIG 1c.3g.20gb": "1c.3g.20gb", "NVIDIA A100-SXM4-40GB": "", "": ""} {
 		if got := parseMIGProfile(name); got != want {

@@ -58,7 +58,7 @@ func (s *shapes) shape() string {
 	return fmt.Sprintf("mig=%d %s", s.gpu.MigMode, strings.Join(out, " "))
 }
 
-func TestPartitionCreatesRequestedMIGSlices(t *testing.T) {
+func TestPartitioningGPUCreatesRequestedMIGSlices(t *testing.T) {
 	s := newShapes(t)
 	for _, c := range []struct {
 		profiles []string
@@ -83,7 +83,7 @@ func TestPartitionCreatesRequestedMIGSlices(t *testing.T) {
 	}
 }
 
-func TestPartitionReportsMIGFailures(t *testing.T) {
+func TestPartitioningGPUReportsMIGFailures(t *testing.T) {
 	s := newShapes(t)
 	s.gpu.SetMigModeFunc = func(int) (nvml.Return, nvml.Return) { return nvml.ERROR_RESET_REQUIRED, nvml.SUCCESS }
 	if failure := s.order("7g.40gb"); !strings.Contains(failure, "takes effect only after a GPU reset") || s.shape() != "mig=0 " {

@@ -64,7 +64,7 @@ func (r *rig) wantError(t *testing.T, part string) {
 	}
 }
 
-func TestCrashedChildIsRestartedWithBackoff(t *testing.T) {
+func TestCrashedNVMLHelperIsRestartedWithBackoff(t *testing.T) {
 	r := newRig(t, "crash")
 	r.wantDevices(t, 1)
 	r.raise(t)
@@ -81,7 +81,7 @@ func TestCrashedChildIsRestartedWithBackoff(t *testing.T) {
 	r.wantError(t, "waiting 1s") // A successful probe resets the backoff.
 }
 
-func TestHungChildIsKilled(t *testing.T) {
+func TestHungNVMLHelperIsKilled(t *testing.T) {
 	r := newRig(t, "hang")
 	r.wantDevices(t, 1)
 	r.raise(t)
@@ -102,7 +102,7 @@ func TestHungChildIsKilled(t *testing.T) {
 // A child that is stuck in the driver cannot be killed. The prober must not start another child, or
 // a wedged driver would fill the machine with stuck processes. Probing resumes once the stuck child
 // exits.
-func TestUnkillableChildIsNotReplaced(t *testing.T) {
+func TestUnkillableNVMLHelperIsNotReplaced(t *testing.T) {
 	r := newRig(t, "good")
 	r.wantDevices(t, 1)
 	real := r.child
@@ -140,7 +140,7 @@ func TestProberDetectsDriverLoadedAfterStartup(t *testing.T) {
 	r.wantDevices(t, 1)
 }
 
-func TestProberRejectsInvalidChildResponses(t *testing.T) {
+func TestProberRejectsInvalidNVMLHelperResponses(t *testing.T) {
 	newRig(t, "garbage").wantError(t, "must be from 1 to 524288")
 	newRig(t, "twice").wantError(t, "invalid response from the NVML helper process: device GPU-1 is listed twice")
 	missing := newNVMLProber([]string{"/does/not/exist"}, nil, slog.New(slog.DiscardHandler))
@@ -156,10 +156,10 @@ func TestProberRejectsInvalidChildResponses(t *testing.T) {
 	r.wantDevices(t, 1)
 }
 
-// TestChildCrashMarksInventoryStaleUntilRecovery runs a Poller against a crashing NVML child. The
+// TestNVMLHelperCrashMarksGPUsStaleUntilRecovery runs a Poller against a crashing NVML child. The
 // devices must stay in the inventory, become STALE after two failed probes, and return to OK when
 // the child recovers.
-func TestChildCrashMarksInventoryStaleUntilRecovery(t *testing.T) {
+func TestNVMLHelperCrashMarksGPUsStaleUntilRecovery(t *testing.T) {
 	r := newRig(t, "crash")
 	w := device.NewPoller("n-1", []device.Prober{r}, slog.New(slog.DiscardHandler))
 	health := func() pb.DeviceHealth {
@@ -208,7 +208,7 @@ func (r *rig) wantUseError(t *testing.T, part string) {
 	}
 }
 
-func TestProberReadsUsageFromRunningChild(t *testing.T) {
+func TestProberReadsGPUUsageFromNVMLHelper(t *testing.T) {
 	r := usedRig(t, "used")
 	r.wantUseError(t, "the NVML helper process is not running") // Usage does not start the child.
 	r.wantDevices(t, 1)
@@ -223,7 +223,7 @@ func TestProberReadsUsageFromRunningChild(t *testing.T) {
 	r.wantUseError(t, "host's PID namespace")
 }
 
-func TestHungOrInvalidUsageResponseStopsChild(t *testing.T) {
+func TestNVMLHelperIsStoppedIfUsageQueryHangsOrIsInvalid(t *testing.T) {
 	r := usedRig(t, "used-nonsense")
 	r.wantDevices(t, 1)
 	r.wantUseError(t, "invalid response from the NVML helper process: the usage record of device \"GPU-1\" for process 42")

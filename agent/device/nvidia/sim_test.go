@@ -347,9 +347,9 @@ func TestRemovedMIGSlicesAreNotReportedAsVanished(t *testing.T) {
 	}
 }
 
-// TestNVMLHangMarksGPUsStaleUntilChildRestart checks that a child that hangs in the driver is
+// TestNVMLHangMarksGPUsStaleUntilHelperRestarts checks that a child that hangs in the driver is
 // killed, and that the devices are stale until a new child responds.
-func TestNVMLHangMarksGPUsStaleUntilChildRestart(t *testing.T) {
+func TestNVMLHangMarksGPUsStaleUntilHelperRestarts(t *testing.T) {
 	s := newSim(t)
 	child := s.nv.child.cmd.Process.Pid
 	s.nv.within(300 * time.Millisecond)

@@ -13,9 +13,9 @@ import (
 var usualActions = map[string]Action{"restart app": ActionStopTask, "ignore": ActionIgnore, "reset": ActionNeedsReset, "reboot": ActionDrainNode,
 	"support": ActionDrainDevice, "workflow": ActionDrainDevice, "none": ActionIgnore, "check": ActionDrainDevice, "update": ActionDrainDevice}
 
-// TestXIDTableIsCompleteAndExplainsDeviations checks that the table has a row for every XID that
+// TestXIDTableCoversEveryXIDThatNVIDIALists checks that the table has a row for every XID that
 // NVIDIA lists, and that each row that deviates from NVIDIA's advice has a rationale.
-func TestXIDTableIsCompleteAndExplainsDeviations(t *testing.T) {
+func TestXIDTableCoversEveryXIDThatNVIDIALists(t *testing.T) {
 	const listed = 172 // according to NVIDIA's XID catalog of October 2025
 	if len(builtinEntries()) != listed {
 		t.Errorf("%d codes, want %d", len(builtinEntries()), listed)
@@ -74,7 +74,7 @@ func TestMalformedXIDTableRowsAreRejected(t *testing.T) {
 	}
 }
 
-func TestParseOverridesReplacesXIDActions(t *testing.T) {
+func TestConfiguredOverridesReplaceDefaultXIDActions(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "xid.yaml")
 	if err := os.WriteFile(path, []byte("# ours\n---\n79: needs reset  # we reset them over IPMI\n31: \"restart-task\"\n\n777=ignore\nunknown: ignore\n"), 0o600); err != nil {
 		t.Fatal(err)

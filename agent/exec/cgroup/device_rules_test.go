@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestDeviceRulesCoverDriversAndGrantedDevices(t *testing.T) {
+func TestCgroupDeviceRulesCoverDriverFilesAndGrantedDevices(t *testing.T) {
 	dir := t.TempDir()
 	table := filepath.Join(dir, "devices")
 	if err := os.WriteFile(table, []byte("Character devices:\n  1 mem\n511 nvidia-uvm\n\nBlock devices:\n  7 nvidia-uvm\n"), 0o600); err != nil {
@@ -23,7 +23,7 @@ func TestDeviceRulesCoverDriversAndGrantedDevices(t *testing.T) {
 	}
 }
 
-func TestDeviceRulesDecideWhetherFileCanBeOpened(t *testing.T) {
+func TestCgroupDeviceRulesControlAccessToDeviceFiles(t *testing.T) {
 	some := BuildDeviceRules([]string{"/dev/full"}, nil)
 	for _, c := range []struct {
 		rules []DeviceRule

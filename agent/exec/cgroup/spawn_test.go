@@ -63,7 +63,7 @@ func TestEverySpawnMethodPlacesProcessInCgroup(t *testing.T) {
 	}
 }
 
-func TestPtraceSpawnOfMissingProgramReturnsENOENT(t *testing.T) {
+func TestSpawningMissingProgramViaPtraceReturnsENOENT(t *testing.T) {
 	group := makeGroup(t)
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()

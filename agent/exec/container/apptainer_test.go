@@ -8,9 +8,9 @@ import (
 	"testing"
 )
 
-// TestApptainerLookupDetectsKindAndVersion checks that the PATH search prefers Apptainer to
+// TestApptainerOrSingularityIsFoundWithItsVersion checks that the PATH search prefers Apptainer to
 // Singularity, recognizes Apptainer under either name, and reports a version that is too old.
-func TestApptainerLookupDetectsKindAndVersion(t *testing.T) {
+func TestApptainerOrSingularityIsFoundWithItsVersion(t *testing.T) {
 	for _, c := range []struct{ programs, says, kind, version, fault string }{
 		{"", "", "", "", ""},
 		{"apptainer singularity", "apptainer version 1.4.5-1.el9", apptainerName, "1.4.5-1.el9", ""},
@@ -36,7 +36,7 @@ func TestApptainerLookupDetectsKindAndVersion(t *testing.T) {
 	}
 }
 
-func TestApptainerCommandArgv(t *testing.T) {
+func TestApptainerCommandHasExpectedArguments(t *testing.T) {
 	c := ApptainerCommand{Binary: "/usr/bin/apptainer", Image: "/shared/train.sif", Command: []string{"python", "train.py"}, Workdir: "/workspace",
 		Env: []string{"HOME=/short/work"}, Home: "/data/work", Temp: "/data/tmp",
 		Binds: []BindMount{{"/data/work", "/short/work", false}, {`/mnt/a "b", c`, "/data", true}}, NVIDIA: true}
@@ -48,10 +48,10 @@ func TestApptainerCommandArgv(t *testing.T) {
 	}
 }
 
-// TestApptainerCommandPrefixesContainerEnv checks the environment of Apptainer and Singularity.
+// TestContainerEnvVarsGetApptainerPrefix checks the environment of Apptainer and Singularity.
 // Variables that override the image's get the runtime's prefix, and defaults and the runtime's own
 // settings do not.
-func TestApptainerCommandPrefixesContainerEnv(t *testing.T) {
+func TestContainerEnvVarsGetApptainerPrefix(t *testing.T) {
 	for runner, want := range map[string]string{
 		"/usr/bin/apptainer": "HOME=/t|TMPDIR=/t|PATH=/bin|HF_HOME=/cache/hf|" +
 			"APPTAINERENV_RANK=1|APPTAINERENV_PREPEND_PATH=/opt/bin|APPTAINERENV_APPEND_PATH=/last|APPTAINERENV_APPTAINER_BIND=/etc",

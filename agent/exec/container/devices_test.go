@@ -49,7 +49,7 @@ func TestGPUsResolveToCDIDeviceNames(t *testing.T) {
 	}
 }
 
-func TestNonNVIDIADeviceFilesAreSelected(t *testing.T) {
+func TestContainerGetsDeviceFilesOfNonNVIDIAAccelerators(t *testing.T) {
 	if got := strings.Join(nonNVIDIADeviceFiles([]string{"/dev/nvidia0", "/dev/dri/renderD128"}), " "); got != "/dev/dri/renderD128 /dev/kfd /dev/vfio/vfio" {
 		t.Errorf("an AMD device beside one of NVIDIA: %s", got)
 	}

@@ -101,9 +101,9 @@ func finderAt(t *testing.T, p *played) *ImageResolver {
 	return f
 }
 
-// TestResolverUsesImagePinnedByOtherRank checks how a node obtains the exact image that another
+// TestNodeUsesImageDigestPinnedByAnotherRank checks how a node obtains the exact image that another
 // rank has already resolved.
-func TestResolverUsesImagePinnedByOtherRank(t *testing.T) {
+func TestNodeUsesImageDigestPinnedByAnotherRank(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		there   map[string]string
@@ -130,9 +130,9 @@ func TestResolverUsesImagePinnedByOtherRank(t *testing.T) {
 	}
 }
 
-// TestFullDiskEvictsOnlyImagesLlmosPulled checks that a pull on a full disk removes an unused
+// TestFullDiskEvictsOnlyImagesPulledByLlmos checks that a pull on a full disk removes an unused
 // image that llmos pulled, and never an image that a user pulled.
-func TestFullDiskEvictsOnlyImagesLlmosPulled(t *testing.T) {
+func TestFullDiskEvictsOnlyImagesPulledByLlmos(t *testing.T) {
 	p := &played{here: map[string]string{"mine:1": "mine"}, there: map[string]string{"team/train:1": "one", "team/train:2": "two"}, room: 2}
 	f := finderAt(t, p)
 	if _, found, err := f.Resolve(t.Context()); err != nil || found.ID != "one" || found.Lookups != 1 {

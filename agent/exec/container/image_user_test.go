@@ -28,7 +28,7 @@ func image(t *testing.T, files map[string]string) OpenArchiveFunc {
 	}
 }
 
-func TestLookupImageUser(t *testing.T) {
+func TestImageUserLookupDetectsRoot(t *testing.T) {
 	full := image(t, map[string]string{"/etc/passwd": "root:x:0:0::/root:/bin/sh\napp:x:1001:50::/home/app:/bin/sh\n", "/etc/group": "staff:x:50:\nvideo:x:44:app\n"})
 	bare := image(t, nil)
 	for _, c := range []struct {

@@ -79,10 +79,10 @@ func TestExecutableLookupUsesTopmostImageLayer(t *testing.T) {
 	}
 }
 
-// TestParseOverlayUpperDir covers Docker with the containerd image store, which does not report the
+// TestOverlayUpperDirIsParsedFromMountTable covers Docker with the containerd image store, which does not report the
 // upper directory, so the agent reads it from the container's mount table. The sample comes from
 // the overlayfs snapshotter of containerd 1.6.20.
-func TestParseOverlayUpperDir(t *testing.T) {
+func TestOverlayUpperDirIsParsedFromMountTable(t *testing.T) {
 	mounts := `79 52 0:41 / / rw,relatime - overlay overlay rw,lowerdir=/c/snapshots/1/fs,upperdir=/c/snapshots/2/fs,workdir=/c/snapshots/2/work
 80 79 0:42 / /proc rw,nosuid - proc proc rw
 81 79 0:43 / /data rw - overlay overlay rw,lowerdir=/l,upperdir=/other,workdir=/w

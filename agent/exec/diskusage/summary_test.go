@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// TestSummaryCoversNestedDirsAndHonorsEntryLimit summarizes nested directories with more entries
+// TestDiskUsageScanCoversNestedDirsUpToEntryLimit summarizes nested directories with more entries
 // than one read batch, and checks that the scan stops at the entry limit.
-func TestSummaryCoversNestedDirsAndHonorsEntryLimit(t *testing.T) {
+func TestDiskUsageScanCoversNestedDirsUpToEntryLimit(t *testing.T) {
 	dir := t.TempDir()
 	newest := time.Unix(4_000_000_000, 0)
 	for i := range 2 * readDirBatchSize {

@@ -47,7 +47,7 @@ func text(status int, body string) http.HandlerFunc {
 	}
 }
 
-func TestAPIVersionNegotiation(t *testing.T) {
+func TestClientNegotiatesAPIVersion(t *testing.T) {
 	for _, c := range []struct {
 		newest, oldest, wrong string
 		want                  int
@@ -149,7 +149,7 @@ func TestAttachSplitsStdoutAndStderr(t *testing.T) {
 	}
 }
 
-func TestRegistryHost(t *testing.T) {
+func TestRegistryHostIsParsedFromImage(t *testing.T) {
 	for image, want := range map[string]string{"busybox": "docker.io", "a/b:1": "docker.io", "localhost/a": "localhost",
 		"127.0.0.1:5000/a:1": "127.0.0.1:5000", "ghcr.io/a/b@sha256:00": "ghcr.io"} {
 		if got := RegistryHost(image); got != want {

@@ -72,7 +72,7 @@ func TestMonitorDetectsDaemonState(t *testing.T) {
 	}
 }
 
-func TestWatchDisconnectFiresOnDaemonExit(t *testing.T) {
+func TestWatcherDetectsDockerDaemonExit(t *testing.T) {
 	e := engineThatLeaves(t, `{}`)
 	gone, err := e.client.WatchDisconnect(context.Background())
 	if err != nil {

@@ -2,7 +2,7 @@ package docker
 
 import "testing"
 
-func TestRootlessUserMappingRequiresPodman43(t *testing.T) {
+func TestRootlessUserMapNeedsPodman4_3(t *testing.T) {
 	for about, want := range map[RuntimeVersion]bool{
 		{Kind: "podman", Version: "4.3.1"}:     true,
 		{Kind: "podman", Version: "5.0.0-dev"}: true,

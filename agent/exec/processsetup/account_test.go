@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// TestResolveAccountFindsUserOrReportsError looks up users by name and by UID. An unknown user must
+// TestUnixAccountLookupFindsUserOrReturnsError looks up users by name and by UID. An unknown user must
 // yield an error and not a nil account, which would run the task as the agent's user.
-func TestResolveAccountFindsUserOrReportsError(t *testing.T) {
+func TestUnixAccountLookupFindsUserOrReturnsError(t *testing.T) {
 	if a := ResolveAccount("", "gpu-1"); a != nil || a.Credential() != nil {
 		t.Errorf("no user is %+v", a)
 	}

@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// TestCacheEnvDefaultsYieldToJobSettings checks that a cache variable that the job or image sets
+// TestJobEnvOverridesDefaultCacheVariables checks that a cache variable that the job or image sets
 // overrides the default, including the defaults for paths that libraries derive from that variable.
-func TestCacheEnvDefaultsYieldToJobSettings(t *testing.T) {
+func TestJobEnvOverridesDefaultCacheVariables(t *testing.T) {
 	const all = "XDG_CACHE_HOME=/c HF_HUB_CACHE=/c/huggingface/hub HF_TOKEN_PATH=/h/.cache/huggingface/token TORCH_HOME=/c/torch " +
 		"TORCH_EXTENSIONS_DIR=/t/.cache/torch_extensions TORCHINDUCTOR_CACHE_DIR=/c/inductor TRITON_CACHE_DIR=/c/triton VLLM_CACHE_ROOT=/c/vllm CUDA_CACHE_PATH=/c/cuda"
 	for _, c := range []struct {

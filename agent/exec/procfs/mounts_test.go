@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestFindMountUnder(t *testing.T) {
+func TestMountPointIsFoundBelowDirectory(t *testing.T) {
 	const table = `22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw
 30 22 0:26 / /data/tasks/a/work/my\040set rw - nfs4 filer:/x rw
 31 22 0:27 / /data/tasks/ab rw - tmpfs tmpfs rw
@@ -53,7 +53,7 @@ func TestMountTableCacheTracksMountsAndUnmounts(t *testing.T) {
 	}
 }
 
-func TestParseMounts(t *testing.T) {
+func TestMountTableIsParsedIntoMountPoints(t *testing.T) {
 	const root = "22 1 254:0 / / rw shared:1 - ext4 /dev/vda rw\n"
 	const data = "23 22 0:40 / /data rw - tmpfs tmpfs rw\n"
 	for _, tt := range []struct {

@@ -63,10 +63,10 @@ func runApart(t *testing.T) {
 
 const apart = "LLMOS_TEST_APART"
 
-// TestSignalWithoutPidfdSparesReusedPID checks that, without pidfds, a process that reuses a PID
+// TestSignalWithoutPidfdSkipsProcessThatReusedPID checks that, without pidfds, a process that reuses a PID
 // between the check and the signal is not signaled. A reuse within the same clock tick cannot be
 // detected, so the test runs in its own PID namespace, away from other tests' processes.
-func TestSignalWithoutPidfdSparesReusedPID(t *testing.T) {
+func TestSignalWithoutPidfdSkipsProcessThatReusedPID(t *testing.T) {
 	if os.Getenv(apart) == "" {
 		runApart(t)
 		return

@@ -10,9 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestUnscopedLandlockDomainHidesOtherProcesses covers the Landlock domain that is used on kernels
+// TestLandlockHidesOtherProcessesOnOldKernels covers the Landlock domain that is used on kernels
 // before 6.12, which have no Landlock scopes.
-func TestUnscopedLandlockDomainHidesOtherProcesses(t *testing.T) {
+func TestLandlockHidesOtherProcessesOnOldKernels(t *testing.T) {
 	if !LandlockSupported() {
 		t.Skip("the test needs Landlock")
 	}

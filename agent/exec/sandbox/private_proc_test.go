@@ -2,9 +2,9 @@ package sandbox
 
 import "testing"
 
-// TestHasProcSubmounts checks that mounts with which a container runtime masks parts of /proc are
+// TestMountsThatMaskPartsOfProcAreDetected checks that mounts with which a container runtime masks parts of /proc are
 // detected, and that the usual binfmt_misc mount is ignored.
-func TestHasProcSubmounts(t *testing.T) {
+func TestMountsThatMaskPartsOfProcAreDetected(t *testing.T) {
 	const host = `22 1 254:0 / / rw,relatime shared:1 - ext4 /dev/vda rw
 23 22 0:21 / /proc rw,nosuid - proc proc rw
 24 23 0:22 / /proc/sys/fs/binfmt_misc rw - autofs systemd-1 rw

@@ -12,7 +12,7 @@ import (
 )
 
 // The error texts in these tests come from Docker 20.10 and 27, Podman 4.3 and their registries.
-func TestClassifyAttributesErrorsToFaultSource(t *testing.T) {
+func TestStartErrorsAreClassifiedByWhoIsAtFault(t *testing.T) {
 	refused := Class{Registry, true}
 	for text, want := range map[string]Class{
 		`Get "http://127.0.0.1:5058/v2/": dial tcp 127.0.0.1:5058: connect: connection refused`:                                            refused,

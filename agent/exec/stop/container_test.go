@@ -6,9 +6,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestParseContainerProcesses parses the /proc/PID/status files that a shell prints inside a
+// TestContainerProcessesAreParsedFromProcStatus parses the /proc/PID/status files that a shell prints inside a
 // container.
-func TestParseContainerProcesses(t *testing.T) {
+func TestContainerProcessesAreParsedFromProcStatus(t *testing.T) {
 	const catches, nothing = "SigCgt:\t0000000000004000\n", "SigCgt:\t0000000000000000\n"
 	status := func(name, pid, parent, state, signals string) string {
 		return "Name:\t" + name + "\nState:\t" + state + "\nPid:\t" + pid + "\nPPid:\t" + parent + "\nThreads:\t1\n" + signals

@@ -46,7 +46,7 @@ func readAll(t interface {
 	}
 }
 
-func TestLogRotationPreservesOffsets(t *testing.T) {
+func TestLogRotationPreservesByteOffsets(t *testing.T) {
 	dir := t.TempDir()
 	w, err := NewWriter(filepath.Join(dir, DirName), 0, fixed)
 	if err != nil {

@@ -70,7 +70,7 @@ func TestBatchCommandUsesTemporaryAPIKey(t *testing.T) {
 	}
 }
 
-func TestBatchProgressStatusAndSummaryLines(t *testing.T) {
+func TestBatchCommandFormatsProgressAndSummary(t *testing.T) {
 	n := &batchProgress{name: "ask.jsonl", startTime: noon}
 	at := batch.Progress{Requests: 1000, Resumed: 100, Succeeded: 398, Failed: 2, InFlight: 16}
 	later := noon.Add(10 * time.Second)

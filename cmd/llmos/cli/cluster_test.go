@@ -184,9 +184,9 @@ func serveOverTLS(t *testing.T, server *grpc.Server, member string, setAddr func
 	return a, out, errOut, dir
 }
 
-// TestCommandOutputAndExitCodes runs the commands that send a request and print the response
+// TestCommandsGiveExpectedOutputAndExitCode runs the commands that send a request and print the response
 // against a fakeServer.
-func TestCommandOutputAndExitCodes(t *testing.T) {
+func TestCommandsGiveExpectedOutputAndExitCode(t *testing.T) {
 	s := &fakeServer{logs: []*pb.LogChunk{{Rank: 1, Data: []byte("hello\n"), End: true}}}
 	a, out, errOut, _ := startFakeServer(t, s)
 	for _, c := range []struct {

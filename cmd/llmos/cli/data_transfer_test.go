@@ -8,7 +8,7 @@ import (
 	"llmos/transport/clienttransfer"
 )
 
-func TestFormatTransferProgress(t *testing.T) {
+func TestTransferProgressIsFormatted(t *testing.T) {
 	for want, p := range map[string]clienttransfer.Progress{
 		"━━━━──── 1Gi of 2Gi, 256Mi/s, compressed to 50%, 4s left": {Bytes: 1 << 30, Total: 2 << 30, Moved: 1 << 30, Wire: 1 << 29},
 		"0": {},
@@ -19,7 +19,7 @@ func TestFormatTransferProgress(t *testing.T) {
 	}
 }
 
-func TestFindArtifactVersion(t *testing.T) {
+func TestArtifactVersionIsFoundByReference(t *testing.T) {
 	v := &pb.ArtifactView{Artifact: &pb.Artifact{Tags: []*pb.ArtifactTag{{Name: "v1", Version: 1}}}, Versions: []*pb.ArtifactVersion{
 		{Version: 2, ManifestSha256: []byte{2, 9}}, {Version: 1, ManifestSha256: []byte{1, 9}}}}
 	for want, ref := range map[uint64]*pb.ArtifactRef{2: {}, 1: {Tag: "v1"}, 0: {Tag: "v2"}} {

@@ -10,9 +10,9 @@ import (
 	"llmos/transport/clienttransfer"
 )
 
-// TestComputeDiskUsage checks that a file shared by several versions or artifacts is counted once
+// TestDiskUsageCountsSharedFilesOnce checks that a file shared by several versions or artifacts is counted once
 // per disk.
-func TestComputeDiskUsage(t *testing.T) {
+func TestDiskUsageCountsSharedFilesOnce(t *testing.T) {
 	file := func(sum byte, size int64) clienttransfer.FileFingerprint {
 		return clienttransfer.FileFingerprint{Sum: [16]byte{sum}, Size: size}
 	}

@@ -45,9 +45,9 @@ func TestClusterOutageDiagnosisNamesCauseAndFix(t *testing.T) {
 	}
 }
 
-// TestOutageDiagnosisKeepsUnknownWriteWarning checks that explainClusterUnavailable keeps the
+// TestOutageErrorWarnsWriteMayHaveSucceeded checks that explainClusterUnavailable keeps the
 // warning that a write may have succeeded, and returns unrelated errors unchanged.
-func TestOutageDiagnosisKeepsUnknownWriteWarning(t *testing.T) {
+func TestOutageErrorWarnsWriteMayHaveSucceeded(t *testing.T) {
 	nobody := func(string) (*grpc.ClientConn, error) { return nil, errors.New("nobody is there") }
 	unsure := fault.New(pb.ErrorKind_ERROR_KIND_UNKNOWN, "given up").Hint("the same command submits it once")
 	f := fault.From(explainClusterUnavailable(context.Background(), unsure, []string{"10.0.0.1:7300"}, nobody, false)).Fault

@@ -17,7 +17,7 @@ import (
 )
 
 // This file checks that every flag of a command that changes something has an effect or is rejected
-// by name. TestFlagEffects runs each command line with and without each flag against a stubServer.
+// by name. TestEveryFlagHasEffectOrIsRejected runs each command line with and without each flag against a stubServer.
 // testdata/flag_effects.golden records the differences. After you add a flag, add a value to
 // flagValues, run the test with -rewrite, and check that the recorded effect is the intended one.
 
@@ -74,7 +74,7 @@ var unobservedFlags = map[string]string{
 	"serve --no-environment": "a service file never inherits the environment",
 }
 
-// commandsWithoutFlagModes lists the commands that TestFlagEffects does not run.
+// commandsWithoutFlagModes lists the commands that TestEveryFlagHasEffectOrIsRejected does not run.
 var commandsWithoutFlagModes = []string{
 	// These commands change nothing in the cluster.
 	"access show", "attach", "audit", "checkpoints", "config get", "console", "data du", "data ls", "data pull", "data quarantine",
@@ -244,7 +244,7 @@ func describeEffect(flag string, without, with observation) string {
 	return ""
 }
 
-func TestFlagEffects(t *testing.T) {
+func TestEveryFlagHasEffectOrIsRejected(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -299,7 +299,7 @@ func TestFlagEffects(t *testing.T) {
 	golden(t, "flag_effects.golden", report.String())
 }
 
-func TestFlagModesCoverEveryCommand(t *testing.T) {
+func TestFlagEffectTestCoversEveryCommand(t *testing.T) {
 	root, covered := CommandTree(), map[*cobra.Command]bool{}
 	for _, mode := range flagModes {
 		cmd, _, _ := root.Find(strings.Fields(mode))
@@ -312,8 +312,8 @@ func TestFlagModesCoverEveryCommand(t *testing.T) {
 	}
 }
 
-// TestFlagCombinations checks flags whose effect depends on another flag or on existing data.
-func TestFlagCombinations(t *testing.T) {
+// TestDependentFlagsTakeEffectWhenCombined checks flags whose effect depends on another flag or on existing data.
+func TestDependentFlagsTakeEffectWhenCombined(t *testing.T) {
 	const checksum = "982d9e3eb996f559e633f4d194def3761d909f5a3b647d1a851fead67c32c9d1" // of run.log
 	rig := newFlagRig(t, "")
 	rig.server.responses["ListArtifacts"] = `artifacts {artifact {name: "file" queue: "vision"}}`

@@ -29,7 +29,7 @@ func usage(samples int) []usageSample {
 	return out
 }
 
-func TestForecastOutputMatchesGoldenFile(t *testing.T) {
+func TestUsageForecastOutputMatchesGoldenFile(t *testing.T) {
 	a, out, _ := testApp()
 	a.showForecast("train-1", fitResourceForecasts(usage(361), 0))
 	golden(t, "forecast.golden", out.String())
@@ -52,9 +52,9 @@ func TestForecastChartFitsTerminalWidth(t *testing.T) {
 	}
 }
 
-// TestForecastRendersArbitrarySamples checks that random samples always produce a chart with the
+// TestForecastChartRendersArbitrarySamples checks that random samples always produce a chart with the
 // expected rows and never cause a panic.
-func TestForecastRendersArbitrarySamples(t *testing.T) {
+func TestForecastChartRendersArbitrarySamples(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var samples []usageSample
 		at := 0.0
@@ -70,9 +70,9 @@ func TestForecastRendersArbitrarySamples(t *testing.T) {
 	})
 }
 
-// TestReadSamplesCSV checks that every well-formed file is accepted, and that the error for an
+// TestUsageSamplesAreParsedFromCSV checks that every well-formed file is accepted, and that the error for an
 // invalid field has the right line number.
-func TestReadSamplesCSV(t *testing.T) {
+func TestUsageSamplesAreParsedFromCSV(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var text strings.Builder
 		lines := rapid.IntRange(1, 30).Draw(t, "lines")

@@ -33,9 +33,9 @@ func story() []*pb.JobView {
 	return []*pb.JobView{pending, pending, step(1, 0), step(1, 10), step(1, 120), ending, again, step(2, 0), step(2, 100), step(2, 300), done}
 }
 
-// TestJobStatusOutputOnPipeAndTerminal formats the same sequence of job views for a pipe and for a
+// TestJobStatusIsFormattedForPipeAndTerminal formats the same sequence of job views for a pipe and for a
 // terminal. The views arrive six seconds apart.
-func TestJobStatusOutputOnPipeAndTerminal(t *testing.T) {
+func TestJobStatusIsFormattedForPipeAndTerminal(t *testing.T) {
 	var b strings.Builder
 	for _, tty := range []bool{false, true} {
 		n := &jobStatusFormatter{tty: tty}
@@ -114,7 +114,7 @@ func TestJobStatusLineFitsTerminalWidth(t *testing.T) {
 	}
 }
 
-func TestFinishedJobSummaryAndExitCode(t *testing.T) {
+func TestFinishedJobGivesSummaryAndExitCode(t *testing.T) {
 	failed := jobView("a-1", pb.JobState_JOB_STATE_FAILED, 1, 0)
 	failed.Job.StartedMs, failed.Job.FinishedMs, failed.Job.ExitCode, failed.Job.Reason = 1000, 13_000, 3, "rank 0: exit 3"
 	stopped := jobView("a-1", pb.JobState_JOB_STATE_CANCELLED, 1, 0)

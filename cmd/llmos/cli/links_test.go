@@ -6,7 +6,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestLinkBandwidthMatrixRendering(t *testing.T) {
+func TestNodeBandwidthIsRenderedAsMatrix(t *testing.T) {
 	node := func(name string, links ...*pb.LinkSample) *pb.NodeView {
 		return &pb.NodeView{Node: &pb.Node{Id: "n-" + name, Name: name}, Sample: &pb.NodeSample{Links: links}}
 	}

@@ -174,7 +174,7 @@ func allCommands(parent *cobra.Command) (all []*cobra.Command) {
 
 func commandName(cmd *cobra.Command) string { return strings.TrimPrefix(cmd.CommandPath(), "llmos ") }
 
-func TestFullDiskScriptCoversEveryCommand(t *testing.T) {
+func TestFullDiskTestCoversEveryCommand(t *testing.T) {
 	root, covered := CommandTree(), map[string]bool{}
 	for line := range strings.Lines(fullDiskScript) {
 		if cmd, _, err := root.Find(strings.Fields(strings.TrimPrefix(line, "stub:"))); err == nil {

@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestJobReportTextOutput(t *testing.T) {
+func TestJobReportIsPrintedAsText(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		report *pb.JobReport

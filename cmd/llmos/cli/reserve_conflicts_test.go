@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestFindReservationConflicts(t *testing.T) {
+func TestConflictingReservationsAreFound(t *testing.T) {
 	ready := pb.NodeState_NODE_STATE_READY
 	var nodes []*pb.Node
 	for _, id := range []string{"a", "b", "c"} {

@@ -219,7 +219,7 @@ func TestSchedulingCommandsSendExpectedRequests(t *testing.T) {
 	}
 }
 
-func TestFormatLocalTime(t *testing.T) {
+func TestTimesAreFormattedInLocalZone(t *testing.T) {
 	a, _, _ := testApp()
 	for want, at := range map[string]time.Time{"13:30": noon.Add(90 * time.Minute), "Mar 2 12:00": noon.Add(24 * time.Hour), "2027-03-01 12:00": noon.AddDate(1, 0, 0)} {
 		if got := a.formatLocalTime(at.UnixMilli()); got != want {

@@ -17,8 +17,8 @@ func TestMain(m *testing.M) {
 	testscript.Main(m, map[string]func(){"llmos": func() { Main("") }, "jupyter-lab": fakeJupyterMain})
 }
 
-// TestCLIScripts runs the testscript files in testdata/script, which start llmos as a process.
-func TestCLIScripts(t *testing.T) {
+// TestCLIBehaviorMatchesTestScripts runs the testscript files in testdata/script, which start llmos as a process.
+func TestCLIBehaviorMatchesTestScripts(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}

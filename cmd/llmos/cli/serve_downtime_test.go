@@ -48,7 +48,7 @@ func running() fakeServiceQuerier {
 	}}
 }
 
-func TestServiceUpdatePredictsDowntime(t *testing.T) {
+func TestServiceUpdateDowntimeIsPredicted(t *testing.T) {
 	many := spec("1")
 	many.Service = &pb.ServiceSpec{ReplicasMin: 2, ReplicasMax: 4, Models: []string{"other"}}
 	elsewhere := spec("2")
@@ -108,7 +108,7 @@ func TestUpdateWithDowntimeRequiresConfirmation(t *testing.T) {
 	}
 }
 
-func TestFetchPreviousServiceSpec(t *testing.T) {
+func TestPreviousServiceSpecIsFetched(t *testing.T) {
 	k := running()
 	v := k.jobs["chat"]
 	says := func(want string) {

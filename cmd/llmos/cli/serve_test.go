@@ -54,9 +54,9 @@ const (
 	jobRuns  = pb.JobState_JOB_STATE_RUNNING
 )
 
-// TestServiceRolloutProgressOutput checks the progress messages for services that become ready and
+// TestServiceRolloutPrintsProgress checks the progress messages for services that become ready and
 // for services that do not.
-func TestServiceRolloutProgressOutput(t *testing.T) {
+func TestServiceRolloutPrintsProgress(t *testing.T) {
 	back := serviceView(1, replicaView(1, jobRuns, false, ""))
 	back.Job.Serving.FailedRevision, back.Job.Serving.Revision, back.Job.Serving.Reason = 1, 2, "31 % of its requests failed"
 	canary := serviceView(2, replicaView(0, jobRuns, true, ""))
@@ -104,9 +104,9 @@ func TestServiceRolloutProgressOutput(t *testing.T) {
 	golden(t, "unfolding.golden", b.String())
 }
 
-// TestServiceCommandsOutputAndRequests runs llmos serve and the related commands against a
+// TestServiceCommandsSendExpectedRequests runs llmos serve and the related commands against a
 // fakeServer.
-func TestServiceCommandsOutputAndRequests(t *testing.T) {
+func TestServiceCommandsSendExpectedRequests(t *testing.T) {
 	s := &fakeServer{views: []*pb.JobView{serviceView(1), serviceView(1, replicaView(0, jobRuns, true, ""))},
 		status: &pb.ClusterStatus{Gateways: []string{"http://10.0.0.1:7380", "http://127.0.0.1:7380"}}}
 	a, out, errOut, _ := startFakeServer(t, s)

@@ -7,7 +7,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestSignalRankErrorQuotesJobArgument(t *testing.T) {
+func TestBadRankErrorOfSignalCommandQuotesJob(t *testing.T) {
 	const want = `invalid task "train.x"`
 	for _, args := range [][]string{{"train.x", "USR1"}, {"USR1", "train.x"}} {
 		if _, err := parseSignalArgs(&pb.SignalJobRequest{}, "", args); err == nil || !strings.Contains(err.Error(), want) {

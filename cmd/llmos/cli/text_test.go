@@ -121,7 +121,7 @@ func TestEveryCommandHasHelpExampleAndArgCheck(t *testing.T) {
 	walk(a.rootCommand())
 }
 
-func TestFormatDuration(t *testing.T) {
+func TestDurationsAreFormattedCompactly(t *testing.T) {
 	for want, d := range map[string]time.Duration{"0s": -time.Second, "12s": 12 * time.Second, "3m": 3 * time.Minute, "3m5s": 185 * time.Second,
 		"45m": 45*time.Minute + 9*time.Second, "2h5m": 125 * time.Minute, "30h": 30 * time.Hour, "4d": 100 * time.Hour} {
 		if got := formatDuration(d); got != want {
@@ -130,7 +130,7 @@ func TestFormatDuration(t *testing.T) {
 	}
 }
 
-func TestFormatMetricValue(t *testing.T) {
+func TestMetricValuesAreFormattedForDisplay(t *testing.T) {
 	for want, v := range map[string]float64{"1.831": 1.83112, "5400": 5400.4, "54.0k": 54000, "0.0003": 0.0003, "0": 0, "-12.5": -12.5} {
 		if got := formatMetricValue(v); got != want {
 			t.Errorf("valueText(%v) = %s, want %s", v, got, want)
@@ -138,7 +138,7 @@ func TestFormatMetricValue(t *testing.T) {
 	}
 }
 
-func TestMergeServerAddrs(t *testing.T) {
+func TestServerAddressListsAreMerged(t *testing.T) {
 	for _, c := range []struct{ known, named, want string }{
 		{"a b", "", "a b"}, {"a", "b c a", "a b c"}, {"a b", "b c", "b c"}, {"", "x", "x"},
 	} {
@@ -148,7 +148,7 @@ func TestMergeServerAddrs(t *testing.T) {
 	}
 }
 
-func TestResolveClientDirPrecedence(t *testing.T) {
+func TestClientDirSourcesFollowPrecedenceOrder(t *testing.T) {
 	a, _, _ := testApp()
 	vars := map[string]string{}
 	a.lookupEnv = func(name string) (string, bool) { v, ok := vars[name]; return v, ok }

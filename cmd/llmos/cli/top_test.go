@@ -26,9 +26,9 @@ func someUse() topSnapshot {
 	return topSnapshot{nodes: someNodes().Nodes, jobs: jobs}
 }
 
-// TestTopRendersJobsAndRanks checks the job list and the per-rank view of llmos top without a
+// TestTopCommandRendersJobsAndRanks checks the job list and the per-rank view of llmos top without a
 // terminal.
-func TestTopRendersJobsAndRanks(t *testing.T) {
+func TestTopCommandRendersJobsAndRanks(t *testing.T) {
 	a, _, _ := testApp()
 	b := newTopDashboard(a)
 	for range 3 {
@@ -39,7 +39,7 @@ func TestTopRendersJobsAndRanks(t *testing.T) {
 	golden(t, "top.golden", text+"\nwith the ranks of the first job:\n"+b.render(0, 0))
 }
 
-func TestTopKeyboardNavigation(t *testing.T) {
+func TestTopCommandRespondsToNavigationKeys(t *testing.T) {
 	a, _, _ := testApp()
 	b := newTopDashboard(a)
 	b.applySnapshot(someUse())
@@ -72,7 +72,7 @@ func TestTopKeyboardNavigation(t *testing.T) {
 	}
 }
 
-func TestDecodeKeystrokes(t *testing.T) {
+func TestTerminalInputIsDecodedIntoKeys(t *testing.T) {
 	for typed, want := range map[string]string{"q": "q", "\x1b[A\x1b[Bs": "up down s", "\x1bOB": "down", "\x1b": "esc", "\r": "enter", "\x03": "ctrl+c", "\x1b[15~": "", "j\x1b[A": "j up"} {
 		if got := strings.Join(decodeKeystrokes([]byte(typed)), " "); got != want {
 			t.Errorf("%q is %q, want %q", typed, got, want)
@@ -80,9 +80,9 @@ func TestDecodeKeystrokes(t *testing.T) {
 	}
 }
 
-// TestTopFitsTerminalAndSurvivesFailedPoll checks that the dashboard fits the terminal's width and
+// TestTopCommandFitsTerminalSize checks that the dashboard fits the terminal's width and
 // height, and that a failed poll leaves the previous data on the screen.
-func TestTopFitsTerminalAndSurvivesFailedPoll(t *testing.T) {
+func TestTopCommandFitsTerminalSize(t *testing.T) {
 	a, _, _ := testApp()
 	b := newTopDashboard(a)
 	b.applySnapshot(someUse())

@@ -11,7 +11,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-func TestUpdateFlagsBuildJobChange(t *testing.T) {
+func TestUpdateFlagsBuildJobUpdateRequest(t *testing.T) {
 	for _, c := range []struct {
 		terms updateFlags
 		given []string

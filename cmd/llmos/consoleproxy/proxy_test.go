@@ -117,7 +117,7 @@ func TestReadOnlyProxyRejectsWrites(t *testing.T) {
 	}
 }
 
-func TestListenLoopbackRejectsPublicOrBusyAddress(t *testing.T) {
+func TestConsoleProxyRefusesToListenOnPublicOrBusyAddress(t *testing.T) {
 	for _, addr := range []string{"0.0.0.0:7382", "10.0.0.1:7382", ":7382", "7382"} {
 		if l, err := ListenLoopback(addr); err == nil {
 			l.Close()

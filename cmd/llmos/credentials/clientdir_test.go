@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestRenameToBackupPicksUnusedName(t *testing.T) {
+func TestCredentialBackupGetsUnusedName(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "llmos")
 	for _, want := range []string{".c-1", ".c-1.2", ".c-1.3"} {
 		if err := (&ClientConfig{ClusterID: "c-1"}).Write(dir); err != nil {

@@ -32,9 +32,9 @@ func flagsOf(t *testing.T, args ...string) *pflag.FlagSet {
 	return f
 }
 
-// TestSettingPrecedenceFlagEnvFileDefault checks the order of precedence: flags, environment
+// TestFlagsOverrideEnvWhichOverridesSettingsFile checks the order of precedence: flags, environment
 // variables, the settings file, defaults.
-func TestSettingPrecedenceFlagEnvFileDefault(t *testing.T) {
+func TestFlagsOverrideEnvWhichOverridesSettingsFile(t *testing.T) {
 	for _, c := range []struct {
 		args                 []string
 		variable, file, want string // want has the form "NAME=VALUE SOURCE"
@@ -96,9 +96,9 @@ func TestInvalidSettingsFileErrorHasLineAndHint(t *testing.T) {
 	}
 }
 
-// TestSavedSettingsRoundTripAndDiff checks that saved flags are read back unchanged at the next
+// TestSavedSettingsAreReadBackUnchanged checks that saved flags are read back unchanged at the next
 // start, and that differences between the flags and the file are reported.
-func TestSavedSettingsRoundTripAndDiff(t *testing.T) {
+func TestSavedSettingsAreReadBackUnchanged(t *testing.T) {
 	f := flagsOf(t, "--name", "no", "--label", "a=b, c", "--label", "d=#e", "--token", "secret", "--shared-dir", "srv", "--check")
 	kept := PersistableEntries(f, func(path string) string { return "/" + path })
 	text, err := MarshalFile("two\nlines", kept)
@@ -126,9 +126,9 @@ func TestSavedSettingsRoundTripAndDiff(t *testing.T) {
 	}
 }
 
-// TestAddErrorLocationPointsToSettingsFile checks that a validation error found after parsing gets
+// TestValidationErrorNamesLineInSettingsFile checks that a validation error found after parsing gets
 // the file name and line number of the setting.
-func TestAddErrorLocationPointsToSettingsFile(t *testing.T) {
+func TestValidationErrorNamesLineInSettingsFile(t *testing.T) {
 	f := flagsOf(t)
 	entries, err := ParseFile(f, "F", []byte("name: a\nport-range: many"))
 	if err != nil || ApplyFileEntries(f, "F", entries) != nil {
@@ -146,7 +146,7 @@ func TestAddErrorLocationPointsToSettingsFile(t *testing.T) {
 	}
 }
 
-func TestParsePortRange(t *testing.T) {
+func TestPortRangeSettingIsParsed(t *testing.T) {
 	for _, text := range []string{"", "1", "5-2", "0-9", "1-70000", "a-b"} {
 		if _, _, err := ParsePortRange(text); err == nil || !strings.Contains(err.Error(), "invalid port range") {
 			t.Errorf("PortRange(%q): %v", text, err)

@@ -28,9 +28,9 @@ func growth() uint64 {
 	return set[0].Value.Uint64()
 }
 
-// TestDelayFirstGCRestoresGCPercent checks that the original GOGC value is restored after the first
+// TestGOGCIsRestoredAfterDelayedFirstCollection checks that the original GOGC value is restored after the first
 // collection.
-func TestDelayFirstGCRestoresGCPercent(t *testing.T) {
+func TestGOGCIsRestoredAfterDelayedFirstCollection(t *testing.T) {
 	t.Setenv("GOGC", "")
 	defaultPercent := debug.SetGCPercent(70)
 	defer debug.SetGCPercent(defaultPercent)
@@ -43,9 +43,9 @@ func TestDelayFirstGCRestoresGCPercent(t *testing.T) {
 	}
 }
 
-// TestDelayFirstGCKeepsExplicitGCPercent checks that the first collection does not undo a
+// TestDelayedFirstCollectionKeepsExplicitlySetGOGC checks that the first collection does not undo a
 // SetGCPercent call by a command, even if the value equals initialGCPercent.
-func TestDelayFirstGCKeepsExplicitGCPercent(t *testing.T) {
+func TestDelayedFirstCollectionKeepsExplicitlySetGOGC(t *testing.T) {
 	t.Setenv("GOGC", "")
 	defaultPercent := debug.SetGCPercent(70)
 	defer debug.SetGCPercent(defaultPercent)

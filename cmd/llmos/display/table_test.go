@@ -2,7 +2,7 @@ package display
 
 import "testing"
 
-func TestSanitizeLine(t *testing.T) {
+func TestControlCharactersAreRemovedFromDisplayedLine(t *testing.T) {
 	for text, want := range map[string]string{
 		"a\tb\r\nc":            "a b  c",
 		"a\x00\x1b[2J\x7fb":    "a[2Jb",

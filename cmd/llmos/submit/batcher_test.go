@@ -60,9 +60,9 @@ func (d *desk) SubmitJobs(_ context.Context, req *pb.SubmitJobsRequest, _ ...grp
 	return resp, nil
 }
 
-// TestBatcherSplitsBatchesAtDependencies checks that consecutive jobs share a request unless one of
+// TestJobBatchesAreSplitAtDependencies checks that consecutive jobs share a request unless one of
 // them depends on another. An error must identify the invalid job by its index.
-func TestBatcherSplitsBatchesAtDependencies(t *testing.T) {
+func TestJobBatchesAreSplitAtDependencies(t *testing.T) {
 	for _, c := range []struct {
 		jobs string // NAME<INDEX depends on the job at INDEX
 		old  bool

@@ -31,7 +31,7 @@ func (k known) ExplainJob(_ context.Context, req *pb.ExplainJobRequest, _ ...grp
 	return &pb.Explanation{FailedIndices: k.failed[req.JobId]}, nil
 }
 
-func TestBuildRerunSpec(t *testing.T) {
+func TestRerunSpecIsBuiltFromOriginalJob(t *testing.T) {
 	const ended = pb.JobState_JOB_STATE_FAILED
 	array := func(a *pb.ArraySpec) *pb.JobSpec { return &pb.JobSpec{Name: "sweep", Array: a} }
 	k := known{failed: map[string]string{"sweep-1": "3,7", "part-1": "7", "all-1": "0-1"}, jobs: map[string]*pb.Job{
@@ -74,7 +74,7 @@ func TestBuildRerunSpec(t *testing.T) {
 	}
 }
 
-func TestApplyRoleOverrides(t *testing.T) {
+func TestFlagsOverrideResourcesAndEnvOfJobRole(t *testing.T) {
 	given := &pb.RoleSpec{Count: 1, Resources: &pb.Resources{MemoryBytes: 32, Gpus: 9}, Env: map[string]string{"A": "1"}}
 	changed := func(flag string) bool { return flag == "memory" || flag == "env" }
 	spec := &pb.JobSpec{Roles: []*pb.RoleSpec{{Name: "w", Count: 4, Resources: &pb.Resources{MemoryBytes: 1, Gpus: 2}, Env: map[string]string{"B": "2"}}}}

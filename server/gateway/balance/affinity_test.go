@@ -62,7 +62,7 @@ func TestConversationStaysOnReplicaWithCachedPrefix(t *testing.T) {
 	}
 }
 
-func TestPrefillBacklogOverridesPrefixAffinity(t *testing.T) {
+func TestReplicaWithCachedPrefixIsSkippedIfPrefillBacklogIsLong(t *testing.T) {
 	g := fleet(3, 1)
 	talk := text(1, 4000)
 	first := answer(t, g, ask(t0, talk))
@@ -227,9 +227,9 @@ func hasRoom(g *Balancer, room, model map[string]int, now time.Time) bool {
 	return inUse || leftOut && !works
 }
 
-// TestBalancerRequestCountsMatchModel applies random operations to a Balancer and compares it with
+// TestBalancerRequestCountsMatchReferenceModel applies random operations to a Balancer and compares it with
 // a simple model.
-func TestBalancerRequestCountsMatchModel(t *testing.T) {
+func TestBalancerRequestCountsMatchReferenceModel(t *testing.T) {
 	type given struct {
 		id string
 		r  Request

@@ -17,7 +17,7 @@ func group(ids ...string) *Balancer {
 	return g
 }
 
-func TestPickSpreadsEvenlyAndFailsWhenFull(t *testing.T) {
+func TestBalancerSpreadsRequestsEvenlyUntilReplicasAreFull(t *testing.T) {
 	g := group("a", "b", "c")
 	for i := range 6 {
 		if _, ok := g.Pick(Request{Now: t0}); !ok {
@@ -38,7 +38,7 @@ func TestPickSpreadsEvenlyAndFailsWhenFull(t *testing.T) {
 	}
 }
 
-func TestPickSkipsAlreadyTriedReplicas(t *testing.T) {
+func TestBalancerSkipsReplicasAlreadyTriedForRequest(t *testing.T) {
 	g := group("a", "b")
 	if r, ok := g.Pick(Request{Now: t0}, "a"); !ok || r.ID != "b" {
 		t.Errorf("picked %q, want b", r.ID)
@@ -48,7 +48,7 @@ func TestPickSkipsAlreadyTriedReplicas(t *testing.T) {
 	}
 }
 
-func TestCircuitBreakerClosesAfterSuccessfulTrial(t *testing.T) {
+func TestCircuitBreakerClosesAfterSuccessfulTrialRequest(t *testing.T) {
 	g := group("a", "b")
 	for range maxConsecutiveFailures {
 		if r, ok := g.Pick(Request{Now: t0}, "b"); !ok || r.ID != "a" {

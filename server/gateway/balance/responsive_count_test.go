@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// TestCountResponsiveExcludesUnprovenReplicas counts the replicas that respond. It also checks that
+// TestReplicaCountsAsResponsiveOnlyAfterItResponds counts the replicas that respond. It also checks that
 // a retried request is not used as the trial request for a replica that may be down.
-func TestCountResponsiveExcludesUnprovenReplicas(t *testing.T) {
+func TestReplicaCountsAsResponsiveOnlyAfterItResponds(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	g := New(Policy{})
 	g.SetReplicas([]Replica{{ID: "a"}, {ID: "b"}, {ID: "c"}})
@@ -39,10 +39,10 @@ func TestCountResponsiveExcludesUnprovenReplicas(t *testing.T) {
 	}
 }
 
-// TestPickWaitsForFullReplicaInsteadOfFailingOne checks that a request waits if the only healthy
+// TestRequestWaitsForBusyReplicaRatherThanUseFailingOne checks that a request waits if the only healthy
 // replica is full. A request that is stuck on an unresponsive replica is reassigned without
 // waiting.
-func TestPickWaitsForFullReplicaInsteadOfFailingOne(t *testing.T) {
+func TestRequestWaitsForBusyReplicaRatherThanUseFailingOne(t *testing.T) {
 	r := Request{Now: time.Unix(1_800_000_000, 0)}
 	g := New(Policy{})
 	g.SetReplicas([]Replica{{ID: "fails", Concurrency: 1}, {ID: "works", Concurrency: 1}})
@@ -60,9 +60,9 @@ func TestPickWaitsForFullReplicaInsteadOfFailingOne(t *testing.T) {
 	}
 }
 
-// TestRecentRequestsSinceSelectsNewestQuarter checks the cutoff time that selects the newest
+// TestRecencyCutoffSelectsNewestQuarterOfRequests checks the cutoff time that selects the newest
 // quarter of a replica's requests, or more if they arrived recently.
-func TestRecentRequestsSinceSelectsNewestQuarter(t *testing.T) {
+func TestRecencyCutoffSelectsNewestQuarterOfRequests(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	g := New(Policy{})
 	g.SetReplicas([]Replica{{ID: "a"}})

@@ -109,9 +109,9 @@ func answers(t interface{ Fatalf(string, ...any) }, path string) map[string]resu
 	return out
 }
 
-// TestRunRetriesGatewayErrorsWithoutDuplicates checks that every request gets exactly one result,
+// TestBatchRetriesGatewayErrorsWithoutDuplicateResults checks that every request gets exactly one result,
 // although the gateway rejects requests, returns errors and drops connections.
-func TestRunRetriesGatewayErrorsWithoutDuplicates(t *testing.T) {
+func TestBatchRetriesGatewayErrorsWithoutDuplicateResults(t *testing.T) {
 	d := &door{room: 8, answer: func(w http.ResponseWriter, prompt string, times int) bool {
 		switch {
 		case strings.HasSuffix(prompt, "7") && times == 1:
@@ -152,9 +152,9 @@ func TestRunRetriesGatewayErrorsWithoutDuplicates(t *testing.T) {
 	}
 }
 
-// TestRunResumesFromTruncatedOutput truncates the output file at random offsets, as a killed
+// TestBatchResumesFromTruncatedOutputFile truncates the output file at random offsets, as a killed
 // process might. The next run must send only the requests that have no result.
-func TestRunResumesFromTruncatedOutput(t *testing.T) {
+func TestBatchResumesFromTruncatedOutputFile(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}
@@ -185,7 +185,7 @@ func TestRunResumesFromTruncatedOutput(t *testing.T) {
 	})
 }
 
-func TestCanceledRunKeepsInFlightResultsAndResumes(t *testing.T) {
+func TestCanceledBatchKeepsInFlightResultsForResume(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	stop := errors.New("enough")
 	d := &door{}
@@ -205,9 +205,9 @@ func TestCanceledRunKeepsInFlightResultsAndResumes(t *testing.T) {
 	}
 }
 
-// TestRunStopsEarlyOnFatalErrors covers a missing model, an unreachable gateway, a concurrent run
+// TestBatchStopsEarlyOnFatalErrors covers a missing model, an unreachable gateway, a concurrent run
 // and an unrelated output file. Each must stop the batch before any data is lost.
-func TestRunStopsEarlyOnFatalErrors(t *testing.T) {
+func TestBatchStopsEarlyOnFatalErrors(t *testing.T) {
 	gone := &door{answer: func(w http.ResponseWriter, prompt string, _ int) bool {
 		http.Error(w, `{"error": {"message": "the model \"m\" does not exist", "code": "model_not_found"}}`, http.StatusNotFound)
 		return true
@@ -244,7 +244,7 @@ func TestRunStopsEarlyOnFatalErrors(t *testing.T) {
 	}
 }
 
-func TestRunRefreshesRejectedAPIKeyOnce(t *testing.T) {
+func TestBatchRefreshesRejectedAPIKeyOnce(t *testing.T) {
 	d := &door{key: "new"}
 	cfg := asks(t, d, 20)
 	keys := []string{"old", "new"}

@@ -62,9 +62,9 @@ func TestFileStorageLimitsApplyPerAPIKey(t *testing.T) {
 	}
 }
 
-// TestBatchSchedulerRunsOneBatchPerKeyInOrder checks that each API key runs one batch at a time,
+// TestEachAPIKeyRunsOneBatchAtATimeInOrder checks that each API key runs one batch at a time,
 // oldest first, and that at most maxConcurrentBatches run in total.
-func TestBatchSchedulerRunsOneBatchPerKeyInOrder(t *testing.T) {
+func TestEachAPIKeyRunsOneBatchAtATimeInOrder(t *testing.T) {
 	ts := newBatchScheduler()
 	for i := range maxConcurrentBatches {
 		if !ts.acquire(t.Context(), "batch_1", fmt.Sprint(i)) {
@@ -93,9 +93,9 @@ func TestBatchSchedulerRunsOneBatchPerKeyInOrder(t *testing.T) {
 	}
 }
 
-// TestNewServerLoadsFilesAndSkipsCorruptRecords checks that an unreadable record stays on disk and
+// TestBatchServerSkipsCorruptRecordsAtStartup checks that an unreadable record stays on disk and
 // does not prevent the server from starting.
-func TestNewServerLoadsFilesAndSkipsCorruptRecords(t *testing.T) {
+func TestBatchServerSkipsCorruptRecordsAtStartup(t *testing.T) {
 	d := opened(t)
 	if err := send(d, "ann", 7); err != nil {
 		t.Fatal(err)

@@ -56,7 +56,7 @@ func mutate(random *rand.Rand, text string) string {
 	return before + insertedText[random.IntN(len(insertedText))] + after
 }
 
-func TestMutatedRequestsMatchNetHTTP(t *testing.T) {
+func TestParserAgreesWithNetHTTPOnMutatedRequests(t *testing.T) {
 	for _, text := range validRequests {
 		if !compareWithNetHTTP(t, []byte(text)) {
 			t.Errorf("the valid request %q was not compared", text)

@@ -97,7 +97,7 @@ func TestParseAcceptsValidRequests(t *testing.T) {
 	}
 }
 
-func TestFindHeadEndHandlesByteByByteInput(t *testing.T) {
+func TestEndOfHeadersIsFoundInByteByByteInput(t *testing.T) {
 	text := "GET / HTTP/1.1\r\nHost: a\r\n\r\nrest"
 	looked := 0
 	for n := range len(text) {

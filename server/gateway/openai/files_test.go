@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// TestListPaginationSpansStoresAndDeletedCursor pages through objects from several gateways'
+// TestListPaginatesAcrossGatewaysEvenIfCursorObjectIsDeleted pages through objects from several gateways'
 // stores, and continues after a cursor whose object was deleted.
-func TestListPaginationSpansStoresAndDeletedCursor(t *testing.T) {
+func TestListPaginatesAcrossGatewaysEvenIfCursorObjectIsDeleted(t *testing.T) {
 	var all []ListItem
 	for i := range 7 {
 		id := NewObjectID(FileIDPrefix, int64(100+i), []string{"aaaaaa", "bbbbbb"}[i%2], uint64(i))
@@ -65,9 +65,9 @@ func TestInvalidBatchAndListParametersAreRejected(t *testing.T) {
 	}
 }
 
-// TestBatchStatusKeepsCancellationAndFinalState checks that a batch that is being canceled ends
+// TestCanceledOrFinalBatchStatusIsNeverOverwritten checks that a batch that is being canceled ends
 // with the status "cancelled", and that a final status never changes.
-func TestBatchStatusKeepsCancellationAndFinalState(t *testing.T) {
+func TestCanceledOrFinalBatchStatusIsNeverOverwritten(t *testing.T) {
 	b, err := ParseCreateBatchRequest([]byte(`{"input_file_id":"file-0000000000000123450000000000abcd","endpoint":"/v1/embeddings","completion_window":"24h"}`))
 	if err != nil {
 		t.Fatal(err)

@@ -114,7 +114,7 @@ func FuzzForm(f *testing.F) {
 	})
 }
 
-func TestUsageMeterHandlesSplitAndStreamedResponses(t *testing.T) {
+func TestTokenUsageIsReadFromSplitAndStreamedResponses(t *testing.T) {
 	answer := `{"choices":[{"message":{"content":"say \"usage\": {\"prompt_tokens\": 9}"}}],"usage": {"prompt_tokens":11,"prompt_tokens_details":{"cached_tokens":3},"completion_tokens":22}, "id":"` + strings.Repeat("x", 3000) + `"}`
 	for _, size := range []int{1, 7, 100, 1000, len(answer)} {
 		var m UsageMeter
@@ -138,7 +138,7 @@ func TestUsageMeterHandlesSplitAndStreamedResponses(t *testing.T) {
 	}
 }
 
-func TestCompleteEventsLen(t *testing.T) {
+func TestEndOfLastCompleteServerSentEventIsFound(t *testing.T) {
 	for text, want := range map[string]int{"": 0, "data: 1": 0, "data: 1\n": 0, "data: 1\n\n": 9, "data: 1\n\ndata: 2\n": 9, "data: 1\r\n\r\nx": 11, "a\r\rb": 3} {
 		if got := CompleteEventsLen([]byte(text)); got != want {
 			t.Errorf("%q: %d, want %d", text, got, want)
@@ -156,9 +156,9 @@ func TestErrorJSONMatchesOpenAIFormat(t *testing.T) {
 	}
 }
 
-// TestWordwiseStringScanMatchesBytewiseScan compares hasNoSpecialBytes, which checks eight bytes at
+// TestEightByteStringScanMatchesBytewiseScan compares hasNoSpecialBytes, which checks eight bytes at
 // once, with the lookup table for every pair of bytes at every position.
-func TestWordwiseStringScanMatchesBytewiseScan(t *testing.T) {
+func TestEightByteStringScanMatchesBytewiseScan(t *testing.T) {
 	for at := range 7 {
 		for two := range 1 << 16 {
 			b := []byte("abcdefgh")

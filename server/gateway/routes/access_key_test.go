@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestAccessKeySecretMatchesOnlyOwnRecord(t *testing.T) {
+func TestAPIKeySecretMatchesOnlyItsOwnRecord(t *testing.T) {
 	key, record := NewAccessKey(bytes.Repeat([]byte{0xab}, KeyIDBytes+KeySecretBytes))
 	id, secret, ok := ParseAccessKey(key)
 	if !ok || id != record.Id || !SecretMatches(record, secret) {
@@ -16,7 +16,7 @@ func TestAccessKeySecretMatchesOnlyOwnRecord(t *testing.T) {
 	}
 }
 
-func TestParseAccessKeyRejectsForeignFormats(t *testing.T) {
+func TestAPIKeysInOtherFormatsAreRejected(t *testing.T) {
 	for _, key := range []string{"", "sk-", "sk-proj-abc-def", "sk-llmos-", "sk-llmos-abc", "sk-llmos--abc", "sk-llmos-abc-", " sk-llmos-a-b"} {
 		if id, secret, ok := ParseAccessKey(key); ok {
 			t.Errorf("%q is taken for key %q with secret %q", key, id, secret)

@@ -7,7 +7,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestRateWindowAllowsBurstUpToMinuteLimit(t *testing.T) {
+func TestRateLimiterAllowsBurstUpToPerMinuteLimit(t *testing.T) {
 	var w RateWindow
 	most := Usage{Requests: 3}
 	for i := range int64(3) {
@@ -24,7 +24,7 @@ func TestRateWindowAllowsBurstUpToMinuteLimit(t *testing.T) {
 	}
 }
 
-func TestRateWindowCountsRemoteUsageUntilExpiry(t *testing.T) {
+func TestRateLimiterCountsOtherGatewaysUsageUntilItExpires(t *testing.T) {
 	var w RateWindow
 	w.SetRemoteUsage(100, Usage{Tokens: 50})
 	w.AddUsage(100, Usage{Tokens: 40})
@@ -39,9 +39,9 @@ func TestRateWindowCountsRemoteUsageUntilExpiry(t *testing.T) {
 	}
 }
 
-// TestRateWindowNeverExceedsPerMinuteLimit sends requests at random times whenever the limit
+// TestRateLimiterNeverExceedsPerMinuteLimit sends requests at random times whenever the limit
 // allows. It also checks that RetryDelay returns the shortest sufficient delay.
-func TestRateWindowNeverExceedsPerMinuteLimit(t *testing.T) {
+func TestRateLimiterNeverExceedsPerMinuteLimit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var w RateWindow
 		most := Usage{Requests: rapid.Int64Range(1, 20).Draw(t, "bound")}

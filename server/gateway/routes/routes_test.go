@@ -58,7 +58,7 @@ func TestRoutesPointToFirstTaskOfReplica(t *testing.T) {
 	}
 }
 
-func TestRoutesMarkRetiringReplica(t *testing.T) {
+func TestRoutesMarkReplicaThatIsBeingRetired(t *testing.T) {
 	st := scene(t)
 	x := st.Begin(8, 2000)
 	j := state.CopyJob(x.Job("chat-1_1"))

@@ -42,7 +42,7 @@ func try(bids []jobBid, left int) float64 {
 	return best
 }
 
-func TestKnapsackSizingMatchesBruteForce(t *testing.T) {
+func TestKnapsackJobSizingMatchesBruteForce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		bids, total := drawOffers(t)
 		chooseSizesByKnapsack(bids, total)
@@ -53,10 +53,10 @@ func TestKnapsackSizingMatchesBruteForce(t *testing.T) {
 	})
 }
 
-// TestGreedySizingIsCloseToOptimal bounds the loss of the greedy algorithm that large clusters use.
+// TestGreedyJobSizingIsCloseToOptimal bounds the loss of the greedy algorithm that large clusters use.
 // Each step takes the best gain per GPU, so the algorithm loses at most the gain of the first step
 // that does not fit. That gain is at most the largest value of one job.
-func TestGreedySizingIsCloseToOptimal(t *testing.T) {
+func TestGreedyJobSizingIsCloseToOptimal(t *testing.T) {
 	sum, all := 0.0, 0.0
 	rapid.Check(t, func(t *rapid.T) {
 		bids, total := drawOffers(t)

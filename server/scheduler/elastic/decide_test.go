@@ -114,7 +114,7 @@ func TestAllocateGPUsRespectsCapacityAndJobLimits(t *testing.T) {
 	})
 }
 
-func TestOnlyJobRunsIfAnySizeFits(t *testing.T) {
+func TestSoleElasticJobStartsAtAnySizeThatFits(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes := uniform(rapid.IntRange(1, 4).Draw(t, "nodes"), rapid.IntRange(1, 8).Draw(t, "per"))
 		jobs := drawJobs(t, nodes, 1)

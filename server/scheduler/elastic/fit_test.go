@@ -21,7 +21,7 @@ func measure(t ThroughputModel, nodes, gpus, local int) Observation {
 // GPU to four nodes.
 var ran = [][3]int{{1, 1, 16}, {1, 1, 32}, {1, 2, 32}, {1, 4, 32}, {1, 4, 64}, {2, 8, 32}, {2, 8, 64}, {4, 16, 32}, {4, 16, 128}}
 
-func TestFitRecoversTrueThroughputModel(t *testing.T) {
+func TestFittingRecoversTrueThroughputModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		within := func(name string, lo, hi float64) float64 {
 			return math.Exp(rapid.Float64Range(math.Log(lo), math.Log(hi)).Draw(t, name))
@@ -43,7 +43,7 @@ func TestFitRecoversTrueThroughputModel(t *testing.T) {
 	})
 }
 
-func TestFitUsesPriorsForUnmeasuredConfigurations(t *testing.T) {
+func TestThroughputModelUsesPriorsForUnmeasuredConfigurations(t *testing.T) {
 	var p ThroughputProfile
 	p = p.Observe(Observation{Nodes: 1, GPUs: 1, Local: 32, StepS: 1, SyncS: 0})
 	if g := p.Fit.computeTime(64); g < 1.4 || g > 1.6 {
@@ -55,7 +55,7 @@ func TestFitUsesPriorsForUnmeasuredConfigurations(t *testing.T) {
 	}
 }
 
-func TestObserveAveragesRepeatedMeasurements(t *testing.T) {
+func TestThroughputProfileAveragesRepeatedMeasurements(t *testing.T) {
 	var p ThroughputProfile
 	for _, s := range []float64{1, 2, 3} {
 		p = p.Observe(Observation{Nodes: 1, GPUs: 2, Local: 8, StepS: s, SyncS: s / 2})

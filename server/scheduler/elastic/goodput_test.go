@@ -21,9 +21,9 @@ func profiled(t ThroughputModel) ThroughputProfile {
 	return p
 }
 
-// TestBestBatchSplitIsCloseToExhaustiveSearch compares BestBatchSplit with the best result over
+// TestChosenBatchSizeIsCloseToExhaustiveSearchOptimum compares BestBatchSplit with the best result over
 // every total batch size.
-func TestBestBatchSplitIsCloseToExhaustiveSearch(t *testing.T) {
+func TestChosenBatchSizeIsCloseToExhaustiveSearchOptimum(t *testing.T) {
 	p := profiled(typical)
 	rapid.Check(t, func(t *rapid.T) {
 		noise := GradientNoise{Sqr: 1, Var: math.Exp(rapid.Float64Range(-2, 6).Draw(t, "log noise"))}
@@ -79,7 +79,7 @@ func TestTotalBatchIsSplitAcrossGPUsWithinLimits(t *testing.T) {
 	}
 }
 
-func TestCandidateGPUCountsFollowNodesAndLimits(t *testing.T) {
+func TestCandidateGPUCountsRespectNodeSizesAndJobLimits(t *testing.T) {
 	for _, c := range []struct {
 		per, nodes int
 		lim        JobLimits
@@ -96,9 +96,9 @@ func TestCandidateGPUCountsFollowNodesAndLimits(t *testing.T) {
 	}
 }
 
-// TestFixedBatchSpeedCurveFollowsObservations builds the speed curve of a job that reports only its
+// TestSpeedCurveOfFixedBatchJobFollowsMeasuredStepTimes builds the speed curve of a job that reports only its
 // step times.
-func TestFixedBatchSpeedCurveFollowsObservations(t *testing.T) {
+func TestSpeedCurveOfFixedBatchJobFollowsMeasuredStepTimes(t *testing.T) {
 	lim := FixedBatchLimits(2, 8)
 	var p ThroughputProfile
 	p = p.Observe(FixedBatchObservation(1, 2, 1.0))

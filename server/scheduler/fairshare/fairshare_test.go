@@ -132,7 +132,7 @@ func TestJobsAreOrderedByPriorityThenFairShare(t *testing.T) {
 	}
 }
 
-func TestJobsWithinGuaranteeAreOrderedFirst(t *testing.T) {
+func TestJobsWithinGuaranteedQuotaAreOrderedFirst(t *testing.T) {
 	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "a", Weight: 100}, {Name: "b", Weight: 1, Limits: limit(8, -1, -1)}}, nil, gpus(16))
 	a, b := tree.LeafIndex("a"), tree.LeafIndex("b")
 	items := []fairshare.PendingJob{{Leaf: a, Demand: gpus(4)}, {Leaf: b, Demand: gpus(4)}, {Leaf: b, Demand: gpus(4)}, {Leaf: b, Demand: gpus(4)}}
@@ -141,7 +141,7 @@ func TestJobsWithinGuaranteeAreOrderedFirst(t *testing.T) {
 	}
 }
 
-func TestPastUsageLowersUserPosition(t *testing.T) {
+func TestPastUsageMovesUsersJobsBackInQueue(t *testing.T) {
 	tree := fairshare.NewQueueTree([]fairshare.Queue{{Name: "q", Weight: 1}}, []fairshare.PastUsage{{Queue: "q", User: "ann", Fraction: 0.5}}, gpus(10))
 	q := tree.LeafIndex("q")
 	items := []fairshare.PendingJob{{Leaf: q, User: "ann", Demand: gpus(1)}, {Leaf: q, User: "bob", Demand: gpus(1)}, {Leaf: q, User: "bob", Demand: gpus(1)}}
@@ -202,10 +202,10 @@ func TestAdmittedJobsNeverExceedQuotaPlusBorrowing(t *testing.T) {
 	})
 }
 
-// TestReclaimBetweenQueuesTerminates checks that queues cannot preempt each other forever. After
+// TestQueuesCannotPreemptEachOtherForever checks that queues cannot preempt each other forever. After
 // each reclaim the reclaiming queue is within its guarantee, so the total usage above guarantees
 // only falls.
-func TestReclaimBetweenQueuesTerminates(t *testing.T) {
+func TestQueuesCannotPreemptEachOtherForever(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		queues, leaves := randomTree(t)
 		tree := fairshare.NewQueueTree(queues, nil, gpus(1000))

@@ -15,10 +15,10 @@ func opening(p *packing.Prices, model int) int64 {
 	return full - part
 }
 
-// TestIdleNodeHasOpeningCostAtLowUtilization checks that using an idle node has a small cost while
+// TestUsingIdleNodeIsPenalizedAtLowUtilization checks that using an idle node has a small cost while
 // the cluster is mostly empty, even before any multi-GPU task has arrived. The cost is zero once
 // half of the GPUs are allocated, or if tasks request only GPU shares.
-func TestIdleNodeHasOpeningCostAtLowUtilization(t *testing.T) {
+func TestUsingIdleNodeIsPenalizedAtLowUtilization(t *testing.T) {
 	one := packing.TaskShape{CPU: 8000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
 	half := packing.TaskShape{CPU: 4000, GPUs: 1, Share: 500, Models: packing.AllModels}
 	for _, c := range []struct {

@@ -53,9 +53,9 @@ func drawNode(t *rapid.T) (packing.Node, packing.TaskShape) {
 	return n, s
 }
 
-// TestPackingLossIsFiniteAndDeterministic checks that the loss is finite, repeatable and
+// TestPackingCostIsFiniteAndDeterministic checks that the loss is finite, repeatable and
 // independent of device order. The returned device must be the best one that fits the task.
-func TestPackingLossIsFiniteAndDeterministic(t *testing.T) {
+func TestPackingCostIsFiniteAndDeterministic(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		fleet, mix := drawFleet(t), drawMix(t)
 		prices := packing.ComputePrices(mix, fleet)
@@ -99,7 +99,7 @@ func TestPackingLossIsFiniteAndDeterministic(t *testing.T) {
 	})
 }
 
-func TestLossAndDeviceSkipsDisallowedDevices(t *testing.T) {
+func TestPackingSkipsDisallowedDevices(t *testing.T) {
 	var mix packing.WorkloadMix
 	s := packing.TaskShape{CPU: 1000, GPUs: 1, Share: 500, Models: packing.AllModels}
 	mix.RecordArrivals(s, 10)
@@ -113,9 +113,9 @@ func TestLossAndDeviceSkipsDisallowedDevices(t *testing.T) {
 	}
 }
 
-// TestGPUShareGoesToFullestDeviceThatFits checks that the choice of device does not depend on the
+// TestFractionalGPUTaskGoesToFullestDeviceThatFits checks that the choice of device does not depend on the
 // value of the capacity that remains.
-func TestGPUShareGoesToFullestDeviceThatFits(t *testing.T) {
+func TestFractionalGPUTaskGoesToFullestDeviceThatFits(t *testing.T) {
 	small, large := packing.TaskShape{CPU: 1000, GPUs: 1, Share: 300, Models: packing.AllModels}, packing.TaskShape{CPU: 1000, GPUs: 1, Share: 600, Models: packing.AllModels}
 	n := packing.Node{CPU: 64_000, Free: []int32{700, 600, 200, 1000}}
 	var mix packing.WorkloadMix
@@ -130,9 +130,9 @@ func TestGPUShareGoesToFullestDeviceThatFits(t *testing.T) {
 	}
 }
 
-// TestAllNodesHaveEqualLossWithoutHistory checks that all placements are equally good before any
+// TestAllNodesHaveEqualPackingCostWithoutHistory checks that all placements are equally good before any
 // task has arrived, also in a fleet without GPUs.
-func TestAllNodesHaveEqualLossWithoutHistory(t *testing.T) {
+func TestAllNodesHaveEqualPackingCostWithoutHistory(t *testing.T) {
 	for _, fleet := range []packing.Fleet{nil, {{Name: "A", GPUs: 8, CPU: 64_000}}, {{Name: "A"}}} {
 		prices := packing.ComputePrices(&packing.WorkloadMix{}, fleet)
 		s := packing.TaskShape{CPU: 1000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
@@ -144,9 +144,9 @@ func TestAllNodesHaveEqualLossWithoutHistory(t *testing.T) {
 	}
 }
 
-// TestEachLossTermPrefersIntendedNode has one case for each term of the loss function, in which
+// TestEachPackingCostTermPrefersIntendedNode has one case for each term of the loss function, in which
 // only that term decides between two nodes.
-func TestEachLossTermPrefersIntendedNode(t *testing.T) {
+func TestEachPackingCostTermPrefersIntendedNode(t *testing.T) {
 	fleet := packing.Fleet{{Name: "common", GPUs: 100, CPU: 800_000, Memory: 1}, {Name: "scarce", GPUs: 10, CPU: 80_000, Memory: 1}}
 	any := packing.TaskShape{CPU: 8000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
 	half := packing.TaskShape{CPU: 4000, GPUs: 1, Share: 500, Models: packing.AllModels}
@@ -196,7 +196,7 @@ func TestEachLossTermPrefersIntendedNode(t *testing.T) {
 	}
 }
 
-func TestLossAndDeviceDoesNotAllocate(t *testing.T) {
+func TestPackingCostCalculationDoesNotAllocateMemory(t *testing.T) {
 	var mix packing.WorkloadMix
 	s := packing.TaskShape{CPU: 4000, GPUs: 1, Share: 500, Models: packing.AllModels}
 	mix.RecordArrivals(s, 100)

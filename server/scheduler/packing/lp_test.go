@@ -153,9 +153,9 @@ func TestSimplexMatchesBruteForceOptimum(t *testing.T) {
 	})
 }
 
-// TestLPBoundIsAtLeastBestIntegerPacking checks that no packing of whole tasks on one node
+// TestLinearProgramBoundIsAtLeastBestIntegerPacking checks that no packing of whole tasks on one node
 // allocates more than the LP bound. If all tasks fit, the bound must equal the demand.
-func TestLPBoundIsAtLeastBestIntegerPacking(t *testing.T) {
+func TestLinearProgramBoundIsAtLeastBestIntegerPacking(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		devices := rapid.IntRange(1, 3).Draw(t, "devices")
 		cpu := int64(rapid.IntRange(1, 12).Draw(t, "cpu")) * 1000
@@ -215,9 +215,9 @@ func packed(tasks []TaskShape, free []int32, cpu int64) float64 {
 	return best
 }
 
-// TestResidualGPUValueIsMonotonicAndSuperadditive checks that a larger free share of a GPU is never
+// TestFreeGPUFractionIsWorthMoreWhenLargerOrCombined checks that a larger free share of a GPU is never
 // worth less, and that two free shares are never worth more apart than combined.
-func TestResidualGPUValueIsMonotonicAndSuperadditive(t *testing.T) {
+func TestFreeGPUFractionIsWorthMoreWhenLargerOrCombined(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var mix WorkloadMix
 		for range rapid.IntRange(1, 6).Draw(t, "shapes") {
@@ -234,9 +234,9 @@ func TestResidualGPUValueIsMonotonicAndSuperadditive(t *testing.T) {
 	})
 }
 
-// TestScarcityPricesBalanceDemandAcrossModels checks that demand for a set of GPU models is spread
+// TestScarcityPricesBalanceDemandAcrossGPUModels checks that demand for a set of GPU models is spread
 // so that no shift within the set would lower the highest load.
-func TestScarcityPricesBalanceDemandAcrossModels(t *testing.T) {
+func TestScarcityPricesBalanceDemandAcrossGPUModels(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		fleet := Fleet{{GPUs: int64(rapid.IntRange(1, 50).Draw(t, "A"))}, {GPUs: int64(rapid.IntRange(1, 50).Draw(t, "B"))}, {GPUs: int64(rapid.IntRange(1, 50).Draw(t, "C"))}}
 		shapes := []weightedShape{{TaskShape{GPUs: 1, Share: WholeDeviceShare, Models: 3}, 0.2}, {TaskShape{GPUs: 1, Share: WholeDeviceShare, Models: 6}, 0.3}, {TaskShape{GPUs: 1, Share: WholeDeviceShare, Models: AllModels}, 0.5}}

@@ -26,7 +26,7 @@ func drawShape(t *rapid.T, models int) packing.TaskShape {
 	return s
 }
 
-func TestWorkloadMixRefreshesAtGrowingIntervals(t *testing.T) {
+func TestWorkloadStatisticsRefreshAtGrowingIntervals(t *testing.T) {
 	var m packing.WorkloadMix
 	s := packing.TaskShape{CPU: 1000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
 	if m.NeedsRefresh() {
@@ -60,7 +60,7 @@ func TestWorkloadMixRefreshesAtGrowingIntervals(t *testing.T) {
 	}
 }
 
-func TestTurnoverTracksDeparturesPerArrival(t *testing.T) {
+func TestTurnoverIsRatioOfTaskDeparturesToArrivals(t *testing.T) {
 	var m packing.WorkloadMix
 	s := packing.TaskShape{CPU: 1000}
 	if m.Turnover() != 0 {
@@ -89,7 +89,7 @@ func TestTurnoverTracksDeparturesPerArrival(t *testing.T) {
 	}
 }
 
-func TestWorkloadMixDecaysOldDemand(t *testing.T) {
+func TestWorkloadStatisticsDiscountOldDemand(t *testing.T) {
 	fleet := packing.Fleet{{Name: "A", GPUs: 1000, CPU: 8_000_000, Memory: 64_000}, {Name: "B", GPUs: 1000, CPU: 8_000_000, Memory: 64_000}}
 	old := packing.TaskShape{CPU: 1000, GPUs: 1, Share: packing.WholeDeviceShare, Models: 1}
 	young := packing.TaskShape{CPU: 1000, GPUs: 1, Share: packing.WholeDeviceShare, Models: 2}
@@ -106,9 +106,9 @@ func TestWorkloadMixDecaysOldDemand(t *testing.T) {
 	}
 }
 
-// TestWorkloadMixKeepsFrequentShapesWhenFull records far more than MaxShapes task shapes, and
+// TestFullWorkloadHistoryKeepsFrequentTaskShapes records far more than MaxShapes task shapes, and
 // checks that a frequent shape is not evicted.
-func TestWorkloadMixKeepsFrequentShapesWhenFull(t *testing.T) {
+func TestFullWorkloadHistoryKeepsFrequentTaskShapes(t *testing.T) {
 	fleet := packing.Fleet{{Name: "A", GPUs: 100, CPU: 800_000, Memory: 6400}, {Name: "B", GPUs: 100, CPU: 800_000, Memory: 6400}}
 	var m packing.WorkloadMix
 	frequent := packing.TaskShape{CPU: 12_000, GPUs: 1, Share: packing.WholeDeviceShare, Models: 2}

@@ -45,9 +45,9 @@ func TestGittinsIndexPrefersLikelyShortJobs(t *testing.T) {
 	}
 }
 
-// TestGittinsIndexWithoutHistoryPenalizesAge checks that, without any history, the index is defined
+// TestGittinsIndexRanksOlderJobsLowerWithoutHistory checks that, without any history, the index is defined
 // at every age and ranks old jobs lower.
-func TestGittinsIndexWithoutHistoryPenalizesAge(t *testing.T) {
+func TestGittinsIndexRanksOlderJobsLowerWithoutHistory(t *testing.T) {
 	r := &predict.GittinsRanker{}
 	k := predict.RankerKey{Group: "new", Width: 1}
 	for age := int64(0); age < 4_000_000*second; age = predict.NextIndexChangeAge(age) {
@@ -60,9 +60,9 @@ func TestGittinsIndexWithoutHistoryPenalizesAge(t *testing.T) {
 	}
 }
 
-// TestGittinsIndexChangesOnlyAtPredictedAges checks that the index is constant between the ages
+// TestGittinsIndexChangesOnlyAtPredictedJobAges checks that the index is constant between the ages
 // that NextIndexChangeAge returns.
-func TestGittinsIndexChangesOnlyAtPredictedAges(t *testing.T) {
+func TestGittinsIndexChangesOnlyAtPredictedJobAges(t *testing.T) {
 	r := taught(map[string][]int64{"mixed": {60 * second, 5000 * second}})
 	k := predict.RankerKey{Group: "mixed", Width: 2}
 	rapid.Check(t, func(t *rapid.T) {

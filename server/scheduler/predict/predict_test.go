@@ -13,7 +13,7 @@ const minute = int64(60_000)
 
 var nothing predict.Progress
 
-func TestJobKeyIgnoresNumericNameSuffix(t *testing.T) {
+func TestJobsDifferingOnlyInNumericSuffixShareRuntimeHistory(t *testing.T) {
 	for _, c := range []struct{ a, b string }{{"train-17", "train-18"}, {"sweep_003", "sweep_4"}, {"eval.1", "eval"}} {
 		if predict.NewJobKey("u", c.a, 8) != predict.NewJobKey("u", c.b, 8) {
 			t.Errorf("%s and %s are one job's runs", c.a, c.b)
@@ -24,9 +24,9 @@ func TestJobKeyIgnoresNumericNameSuffix(t *testing.T) {
 	}
 }
 
-// TestPredictRuntimeFallsBackToBroaderGroups has one case per fallback level, each with a job for
+// TestRuntimePredictionFallsBackToBroaderJobGroups has one case per fallback level, each with a job for
 // which the narrower groups have no history.
-func TestPredictRuntimeFallsBackToBroaderGroups(t *testing.T) {
+func TestRuntimePredictionFallsBackToBroaderJobGroups(t *testing.T) {
 	var h predict.RuntimeHistory
 	if got := h.PredictRuntime(predict.NewJobKey("ann", "train", 8), 0, nothing, 0); got != (predict.Prediction{}) {
 		t.Fatalf("nothing is known: %+v", got)
@@ -59,7 +59,7 @@ func TestPredictRuntimeFallsBackToBroaderGroups(t *testing.T) {
 	}
 }
 
-func TestPredictRuntimeIsConditionedOnJobAge(t *testing.T) {
+func TestRuntimePredictionAccountsForElapsedTime(t *testing.T) {
 	var h predict.RuntimeHistory
 	k := predict.NewJobKey("ann", "mix", 8)
 	for range 15 { // Half of the runs fail within a minute, and half run for two hours.
@@ -111,7 +111,7 @@ func history(t *rapid.T) (*predict.RuntimeHistory, predict.JobKey) {
 	return h, key("asked")
 }
 
-func TestRuntimeQuantilesAreOrderedAndAtLeastJobAge(t *testing.T) {
+func TestRuntimeQuantilesAreOrderedAndNotBelowElapsedTime(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h, k := history(t)
 		age := rapid.Int64Range(0, 3e9).Draw(t, "age")
@@ -164,7 +164,7 @@ func TestPredictionConvergesForConstantRuntime(t *testing.T) {
 	})
 }
 
-func TestRuntimeHistoryEvictsUnusedKeys(t *testing.T) {
+func TestRuntimeHistoryEvictsUnusedJobGroups(t *testing.T) {
 	var h predict.RuntimeHistory
 	keep := predict.NewJobKey("kept", "job", 1)
 	for i := range 60_000 {

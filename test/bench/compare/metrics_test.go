@@ -72,7 +72,7 @@ func TestOccasionalOutliersAreNotRegressions(t *testing.T) {
 	}
 }
 
-func TestRegressionMustRepeatToBeConfirmed(t *testing.T) {
+func TestRegressionIsConfirmedOnlyIfItRepeats(t *testing.T) {
 	f := metrics(cpuEvents[1], false)[0]
 	good, bad := f.compare(both(effortOf, 1, 1, 1)), f.compare(both(effortOf, 1.15, 1, 1))
 	if got := confirmedRegressions([]comparison{bad, good}, []comparison{good, bad}); got != nil {

@@ -19,7 +19,7 @@ func toy(t *testing.T) *application {
 	return a
 }
 
-func TestApplicationProfileLimitsAndStepTimes(t *testing.T) {
+func TestApplicationProfileProvidesLimitsAndStepTimes(t *testing.T) {
 	a := toy(t)
 	if a.minBatch != 10 || a.maxBatch != 200 || a.minLocal != 5 || a.maxLocal != 10 || a.epochs != 2 {
 		t.Errorf("limits %d..%d, %d..%d, %d epochs", a.minBatch, a.maxBatch, a.minLocal, a.maxLocal, a.epochs)
@@ -43,7 +43,7 @@ func TestApplicationProfileLimitsAndStepTimes(t *testing.T) {
 	}
 }
 
-func TestSmallestRotation(t *testing.T) {
+func TestPlacementIsNormalizedToSmallestRotation(t *testing.T) {
 	for _, c := range []struct {
 		place []int
 		want  string
@@ -81,9 +81,9 @@ func TestSimulationMatchesHandComputedTimes(t *testing.T) {
 	}
 }
 
-// TestStrictFIFOBlocksButBackfillDoesNot queues a small job behind a large job that does not fit.
+// TestLargeJobBlocksSmallJobUnderFIFOButNotUnderBackfill queues a small job behind a large job that does not fit.
 // Only backfill may start the small job first.
-func TestStrictFIFOBlocksButBackfillDoesNot(t *testing.T) {
+func TestLargeJobBlocksSmallJobUnderFIFOButNotUnderBackfill(t *testing.T) {
 	a := toy(t)
 	requests := []request{{"big", 0, a, 8, 40}, {"all", 1, a, 20, 100}, {"one", 2, a, 1, 10}}
 	requests[1].gpus = 60 // too many GPUs to run at the same time as job "big"
@@ -182,7 +182,7 @@ func TestInvalidWorkloadCSVIsRejected(t *testing.T) {
 	}
 }
 
-func TestPercentile(t *testing.T) {
+func TestPercentilesMatchExpectedValues(t *testing.T) {
 	values := []float64{4, 1, 3, 2}
 	for q, want := range map[float64]float64{0: 1, 0.5: 2.5, 1: 4} {
 		if got := percentile(values, q); got != want {
@@ -191,9 +191,9 @@ func TestPercentile(t *testing.T) {
 	}
 }
 
-// TestFinishTimeFairnessRatio lets two equal jobs share the cluster. The ratio rho is 1 for a job
+// TestFinishTimeFairnessComparesJobWithEqualClusterShare lets two equal jobs share the cluster. The ratio rho is 1 for a job
 // that takes as long as it would on half of the GPUs, and 2 for a job that takes twice as long.
-func TestFinishTimeFairnessRatio(t *testing.T) {
+func TestFinishTimeFairnessComparesJobWithEqualClusterShare(t *testing.T) {
 	a := toy(t)
 	a.bestTimeS = make([]float64, clusterGPUs+1)
 	for k := range a.bestTimeS {

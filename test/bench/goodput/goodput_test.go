@@ -18,7 +18,7 @@ func TestRecordedFailuresAndMeasurementsParse(t *testing.T) {
 	}
 }
 
-func TestRecoveryAndCheckpointCostCalculation(t *testing.T) {
+func TestRecoveryAndCheckpointCostsMatchExpectedValues(t *testing.T) {
 	st := runResult{checkpointInterval: 10 * time.Second, recoveries: []recovery{{name: "rank killed", epoch: 1, downtime: time.Second}, {name: "rank slow"}}}
 	for i, at := range []int64{100, 200, 350, 450, 550} {
 		st.steps = append(st.steps, training.StepRecord{AtMS: at, Epoch: 1, Step: i + 1, Saved: (i + 1) / 3 * 3})
@@ -32,7 +32,7 @@ func TestRecoveryAndCheckpointCostCalculation(t *testing.T) {
 	}
 }
 
-func TestCheckLossesMatchDetectsDivergence(t *testing.T) {
+func TestDivergingTrainingLossesAreDetected(t *testing.T) {
 	want := []loss{{1, 3}, {2, 2}, {3, 1}}
 	if _, err := checkLossesMatch(want, []loss{{1, 3}, {2, 2}, {2, 2}, {3, 1 + 1e-9}}); err != nil {
 		t.Error(err)

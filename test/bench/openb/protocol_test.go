@@ -139,7 +139,7 @@ func TestBaselineScoresMatchHandComputedValues(t *testing.T) {
 	}
 }
 
-func TestReplayReleasesPodsAndRejectsWhenFull(t *testing.T) {
+func TestTraceReplayFreesFinishedPodsAndRejectsPodsWhenFull(t *testing.T) {
 	tr := &trace{models: []string{"a"}, hosts: []host{{name: "n", cpu: 100_000, memory: 1000, gpus: 2}}}
 	whole := packing.TaskShape{CPU: 1000, GPUs: 1, Share: packing.WholeDeviceShare, Models: packing.AllModels}
 	stays := []podInterval{{whole, 0, 10}, {whole, 0, 20}, {whole, 5, 15}, {whole, 10, 30}}
@@ -237,9 +237,9 @@ func TestLlmosIsComparedWithBestBaselinePerSeed(t *testing.T) {
 	}
 }
 
-// TestAllocatedPlusLostEqualsOfferedLoad checks that the accounting balances, including pods that
+// TestAllocatedPlusRejectedLoadEqualsOfferedLoad checks that the accounting balances, including pods that
 // were already running when the measurement began.
-func TestAllocatedPlusLostEqualsOfferedLoad(t *testing.T) {
+func TestAllocatedPlusRejectedLoadEqualsOfferedLoad(t *testing.T) {
 	tr, l := sample(t, "sample")
 	for _, draw := range []func([]pod, int64, int64) ([]podInterval, float64, float64){steadyStateWorkload, traceTimeWorkload} {
 		stays, begin, end := draw(l.pods, tr.capacity(), 42)

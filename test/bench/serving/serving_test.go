@@ -29,7 +29,7 @@ func TestSimulatedLatencyMatchesStepDurations(t *testing.T) {
 	}
 }
 
-func TestFollowUpTurnHitsPrefixCache(t *testing.T) {
+func TestFollowUpChatTurnHitsPrefixCache(t *testing.T) {
 	f := alone([]request{{at: 0, prompt: 640, answer: 64, text: 1}, {at: 60, prompt: 1000, answer: 10, text: 1, turn: 1},
 		{at: 120, prompt: 1000, answer: 10, text: 3}}, 1, policies[0])
 	for i, want := range []int{0, 704, 0} {
@@ -39,9 +39,9 @@ func TestFollowUpTurnHitsPrefixCache(t *testing.T) {
 	}
 }
 
-// TestCacheBlockCountIsConserved runs random operations on a small cache and checks that the total
+// TestTotalKVCacheBlockCountNeverChanges runs random operations on a small cache and checks that the total
 // number of blocks never changes.
-func TestCacheBlockCountIsConserved(t *testing.T) {
+func TestTotalKVCacheBlockCountNeverChanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		const blocks = 50
 		c := newCache(blocks)
@@ -108,10 +108,10 @@ func TestFollowUpPromptsExtendPreviousTurn(t *testing.T) {
 	}
 }
 
-// TestLlmosRoutingBeatsBaselinesOnFirstToken checks on a small workload that llmos routing has a
+// TestLlmosRoutingBeatsBaselinesOnTimeToFirstToken checks on a small workload that llmos routing has a
 // lower time to first token than round robin and least outstanding requests. The run uses virtual
 // time, so it is deterministic.
-func TestLlmosRoutingBeatsBaselinesOnFirstToken(t *testing.T) {
+func TestLlmosRoutingBeatsBaselinesOnTimeToFirstToken(t *testing.T) {
 	requests := overlayTraces(sample(900), 6, sharingLevels[2], 1)
 	by := map[string]runResult{}
 	for _, r := range policies {

@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// TestUpstreamScriptListIsValid checks that each listed script has a repository, a commit, a
+// TestListOfThirdPartyTrainingScriptsIsValid checks that each listed script has a repository, a commit, a
 // command and a first-step pattern, and that none is listed twice.
-func TestUpstreamScriptListIsValid(t *testing.T) {
+func TestListOfThirdPartyTrainingScriptsIsValid(t *testing.T) {
 	all, err := parseScripts()
 	if err != nil {
 		t.Fatal(err)

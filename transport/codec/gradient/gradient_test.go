@@ -32,9 +32,9 @@ func normal(seed uint64, n int) []float32 {
 	return v
 }
 
-// TestResidualPreservesGradientSumOverRounds encodes a constant gradient repeatedly with a lossy
+// TestErrorFeedbackPreservesGradientSumOverRounds encodes a constant gradient repeatedly with a lossy
 // codec. The decoded values plus the final residual must add up to the sum of the inputs.
-func TestResidualPreservesGradientSumOverRounds(t *testing.T) {
+func TestErrorFeedbackPreservesGradientSumOverRounds(t *testing.T) {
 	const n, rounds = 5000, 300
 	v := normal(3, n)
 	for _, c := range []Codec{Int8, TopK} {
@@ -110,7 +110,7 @@ func TestNaNAndInfStayNonFiniteAfterDecoding(t *testing.T) {
 	}
 }
 
-func TestParseCodecName(t *testing.T) {
+func TestCodecNamesAreParsed(t *testing.T) {
 	for c := Exact; c <= lastCodec; c++ {
 		if got, err := Parse(c.String()); err != nil || got != c {
 			t.Errorf("%s is read as %v, %v", c, got, err)

@@ -31,7 +31,7 @@ func mustSave(t *testing.T, s *checkpointStore, steps ...int) {
 	}
 }
 
-func TestLoadLatestReturnsNewestCheckpoint(t *testing.T) {
+func TestNewestCheckpointIsLoaded(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "job", "x")
 	s := mustOpen(t, dir, 4)
 	if _, found, notes, err := s.LoadLatest("s"); found || notes != nil || err != nil {
@@ -81,7 +81,7 @@ func TestCorruptCheckpointFallsBackToPrevious(t *testing.T) {
 	}
 }
 
-func TestStaleEpochCannotSaveCheckpoint(t *testing.T) {
+func TestSupersededAttemptCannotSaveCheckpoint(t *testing.T) {
 	dir := t.TempDir()
 	old := mustOpen(t, dir, 1)
 	mustSave(t, old, 10)
@@ -98,10 +98,10 @@ func TestStaleEpochCannotSaveCheckpoint(t *testing.T) {
 	}
 }
 
-// TestLateCheckpointFromStaleEpochIsIgnored simulates a process of epoch 9 that passes the fence
+// TestLateCheckpointFromSupersededAttemptIsIgnored simulates a process of epoch 9 that passes the fence
 // check, pauses while epoch 10 starts, and then writes a checkpoint. That file must not be loaded
 // or cause the checkpoints of epoch 10 to be pruned.
-func TestLateCheckpointFromStaleEpochIsIgnored(t *testing.T) {
+func TestLateCheckpointFromSupersededAttemptIsIgnored(t *testing.T) {
 	dir := t.TempDir()
 	old := mustOpen(t, dir, 9)
 	mustSave(t, old, 10, 20, 30)
@@ -127,7 +127,7 @@ func TestLateCheckpointFromStaleEpochIsIgnored(t *testing.T) {
 	}
 }
 
-func TestStaleEpochCannotWriteResult(t *testing.T) {
+func TestSupersededAttemptCannotWriteResult(t *testing.T) {
 	dir := t.TempDir()
 	old := mustOpen(t, dir, 1)
 	if err := old.WriteResult("result.json", []byte("1")); err != nil {

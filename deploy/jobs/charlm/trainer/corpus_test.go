@@ -62,7 +62,7 @@ func TestLoadCorpusRejectsShortOrMissingInput(t *testing.T) {
 	}
 }
 
-func TestSamplesDependOnlyOnSeedAndStep(t *testing.T) {
+func TestTrainingSamplesDependOnlyOnSeedAndStep(t *testing.T) {
 	c := &Corpus{Text: slices.Repeat(encodeSymbols("abcdefghij klmnop\nqrstuvw. "), 4000)}
 	starts := map[string]int{}
 	for step := range 40 {

@@ -103,7 +103,7 @@ func TestAdamConvergesOnQuadratic(t *testing.T) {
 	}
 }
 
-func TestNewNetRejectsInvalidShapes(t *testing.T) {
+func TestNeuralNetRejectsInvalidLayerSizes(t *testing.T) {
 	for _, s := range []Shape{{}, {Vocab: 300, Context: 1, Embed: 1, Hidden: 1}, {Vocab: 96, Context: 60000, Embed: 60000, Hidden: 60000}} {
 		if _, err := NewNet(s, 1); err == nil {
 			t.Errorf("shape %+v is accepted", s)

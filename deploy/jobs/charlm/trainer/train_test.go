@@ -125,7 +125,7 @@ func apart(t *testing.T, a, b outcome) float64 {
 	return worst
 }
 
-func TestLossIsIndependentOfWorldSize(t *testing.T) {
+func TestTrainingLossIsIndependentOfWorldSize(t *testing.T) {
 	one := mustWorld(t, 1, small)
 	if first, last := one.losses[1], one.losses[30]; math.Abs(first-math.Log(VocabSize)) > 0.3 || last > first-1 {
 		t.Errorf("the loss goes from %v to %v: nothing was learned", first, last)
@@ -189,9 +189,9 @@ func TestResumedRunMatchesUninterruptedRun(t *testing.T) {
 	}
 }
 
-// TestRankLossSavesLastCompletedStep stops one rank during training. The other ranks' errors must
+// TestLastCompletedStepIsCheckpointedWhenRankDies stops one rank during training. The other ranks' errors must
 // name that rank, and rank 0 must have saved the last completed step.
-func TestRankLossSavesLastCompletedStep(t *testing.T) {
+func TestLastCompletedStepIsCheckpointedWhenRankDies(t *testing.T) {
 	o := small
 	o.Dir, o.SaveEvery = t.TempDir(), 1000
 	ctx, cancel := context.WithCancel(context.Background())

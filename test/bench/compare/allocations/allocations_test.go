@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestReadParsesAllocationCountFile(t *testing.T) {
+func TestAllocationCountFileIsParsed(t *testing.T) {
 	dir := t.TempDir()
 	file := []byte{2, 1, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 1}
 	if err := os.WriteFile(filepath.Join(dir, "17"), file, 0o644); err != nil {

@@ -36,7 +36,7 @@ func TestSimulationMatchesGoodputFormula(t *testing.T) {
 	}
 }
 
-func TestSampleFailuresKeepsKindProportions(t *testing.T) {
+func TestSampledFailuresKeepProportionsOfFailureTypes(t *testing.T) {
 	var count [numKinds]int
 	for _, f := range Llama(llamaDevices).SampleFailures(1) {
 		count[f.Kind]++
@@ -46,7 +46,7 @@ func TestSampleFailuresKeepsKindProportions(t *testing.T) {
 	}
 }
 
-func TestMeasurementsFormatAndParse(t *testing.T) {
+func TestMeasurementsSurviveFormatAndParse(t *testing.T) {
 	parts := Measurements{}.With(Measurement{Restart, "host killed", 64, 3, "once"}).With(Measurement{Release, "host killed", 64, 60, "a | b"}).With(Measurement{Restart, "host killed", 64, 2, "again"})
 	again, err := ParseMeasurements(parts.String())
 	if err != nil || !slices.Equal(again, Measurements{{Release, "host killed", 64, 60, "a | b"}, {Restart, "host killed", 64, 2, "again"}}) {

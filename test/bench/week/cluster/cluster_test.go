@@ -28,10 +28,10 @@ func TestGPUsDoNotIdleWhileRunnableJobIsPending(t *testing.T) {
 	}
 }
 
-// TestAvoidableIdleDetectionFindsRunnableJobs checks the idle detection on cases that can be
+// TestIdleGPUsAreFlaggedIfPendingJobCouldUseThem checks the idle detection on cases that can be
 // verified by hand. Node 0 is free, node 1 has 4 free GPUs and node 2 has none. Each pending job is
 // described by its GPUs per task, its duration in minutes and the nodes reserved for it.
-func TestAvoidableIdleDetectionFindsRunnableJobs(t *testing.T) {
+func TestIdleGPUsAreFlaggedIfPendingJobCouldUseThem(t *testing.T) {
 	for _, c := range []struct {
 		what    string
 		busy    int64 // minutes until node 2 is free; 0 means unknown, negative means never
