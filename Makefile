@@ -65,6 +65,12 @@ export LLMOS_TEST_CLOUDPICKLE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/cl
 $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle:
 	-python3 -m pip install -q --disable-pip-version-check --root-user-action ignore --no-compile --upgrade --target $(LLMOS_TEST_CLOUDPICKLE) cloudpickle==$(lastword $(subst -, ,$(notdir $(LLMOS_TEST_CLOUDPICKLE))))
 
+# The tests of environment builds use uv. They are skipped if pip cannot install it.
+export LLMOS_TEST_UV := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/uv-0.13.15
+
+$(LLMOS_TEST_UV)/bin/uv:
+	-python3 -m pip install -q --disable-pip-version-check --root-user-action ignore --no-compile --upgrade --target $(LLMOS_TEST_UV) uv==$(lastword $(subst -, ,$(notdir $(LLMOS_TEST_UV))))
+
 # test/isolate gives each test binary its own namespaces, with no network except loopback.
 # Targets whose tests download packages must not use GO_TEST. `make test-all` and `make check` run vet.
 # TEST_WRAPPER is an optional command that runs each test binary inside those namespaces.
@@ -82,7 +88,7 @@ test-unprivileged: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle ## like make t
 # The tests in test/e2e run one at a time and mostly wait, so two halves run next to the other packages.
 E2E_HALF := '^Test[A-K]'
 
-test-all: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle ## run vet and all tests, including the slow tests and a short chaos run
+test-all: programs $(LLMOS_TEST_CLOUDPICKLE)/cloudpickle $(LLMOS_TEST_UV)/bin/uv ## run vet and all tests, including the slow tests and a short chaos run
 	go vet ./...
 	@$(MAKE) --no-print-directory -k -j3 test-e2e-1 test-e2e-2 test-others
 

@@ -41,7 +41,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	}
 	next := state.CopyArtifactVersion(input)
 	next.User, next.NodeIds, next.Pin, next.Array = c.User, []string{c.NodeId}, nil, ""
-	by := artifactWriter{actor: actor{user: c.User, queue: queueOrDefault(c.AsQueue)}, scope: c.Queue}
+	by := artifactWriter{actor: actor{user: c.User, queue: queueOrDefault(c.AsQueue)}, scope: c.Queue, keepMS: input.KeepMs}
 	if input.JobId != "" {
 		task, f := a.findReportingTask(a.txn.Job(input.JobId), c.NodeId, &pb.Checkpoint{JobId: input.JobId, Epoch: input.Epoch, Rank: input.Rank})
 		if f != nil {
@@ -56,6 +56,10 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	if f != nil {
 		return f
 	}
+	a.setRetention(next, by.keepMS)
+	if f := checkTemporaryScope(artifact, next, by.scope); f != nil {
+		return f
+	}
 	// Also restores older, lost versions with this content.
 	for _, v := range a.txn.ArtifactVersions(artifact.Name) {
 		if bytes.Equal(v.ManifestSha256, next.ManifestSha256) {
@@ -64,6 +68,7 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 	}
 	if known := a.findDuplicateVersion(artifact, next); known != nil {
 		r.Version = known.Version
+		a.recordUse(known)
 		return a.putArtifactWithTag(state.CopyArtifact(artifact), c.Tag, known.Version)
 	}
 	if f := a.evictOldestVersionIfFull(artifact, next); f != nil {
@@ -80,10 +85,11 @@ func (a *applier) publishArtifact(c *pb.PublishArtifact, r *pb.Result) *pb.Fault
 }
 
 // artifactWriter is an actor that publishes a version. scope is the queue to which a newly created
-// artifact is restricted.
+// artifact is restricted. A positive keepMS makes the version temporary.
 type artifactWriter struct {
 	actor
-	scope string
+	scope  string
+	keepMS int64
 }
 
 func queueOrDefault(name string) string {
@@ -124,10 +130,13 @@ func (a *applier) checkArtifactAccess(existing *pb.Artifact, by actor) *pb.Fault
 
 // findDuplicateVersion returns the existing version that next duplicates, or nil if next is new. A
 // task output duplicates an earlier report from the same task. Any other upload duplicates the
-// newest version if the content is identical.
+// newest version if the content is identical. A temporary upload can duplicate any version.
 func (a *applier) findDuplicateVersion(artifact *pb.Artifact, next *pb.ArtifactVersion) *pb.ArtifactVersion {
+	if next.JobId == "" && next.KeepMs > 0 {
+		return a.findTemporaryCopy(next)
+	}
 	if next.JobId == "" {
-		if newest := a.txn.ArtifactVersion(artifact.Name, artifact.Newest); newest != nil && bytes.Equal(newest.ManifestSha256, next.ManifestSha256) {
+		if newest := a.txn.ArtifactVersion(artifact.Name, artifact.Newest); newest != nil && newest.KeepMs == 0 && bytes.Equal(newest.ManifestSha256, next.ManifestSha256) {
 			return newest
 		}
 		return nil

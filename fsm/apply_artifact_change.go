@@ -80,16 +80,22 @@ func (a *applier) removeArtifact(c *pb.RemoveArtifact, r *pb.Result) *pb.Fault {
 	if !c.All {
 		r.Version = v.Version
 	}
+	a.updateArtifactAfterRemoval(v)
+	return nil
+}
+
+// updateArtifactAfterRemoval updates the newest version and the tags of the artifact from which v
+// was deleted. It deletes an artifact that has no versions left.
+func (a *applier) updateArtifactAfterRemoval(v *pb.ArtifactVersion) {
 	left := a.txn.ArtifactVersions(v.Artifact)
 	if len(left) == 0 {
 		a.txn.DeleteArtifact(v.Artifact)
-		return nil
+		return
 	}
 	artifact := state.CopyArtifact(a.txn.Artifact(v.Artifact))
 	artifact.Newest = left[len(left)-1].Version
 	artifact.Tags = slices.DeleteFunc(slices.Clone(artifact.Tags), func(t *pb.ArtifactTag) bool { return t.Version == v.Version })
 	a.txn.PutArtifact(artifact)
-	return nil
 }
 
 func (a *applier) formatRemovedVersions(all []*pb.ArtifactVersion) string {

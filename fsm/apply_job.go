@@ -243,6 +243,7 @@ func (a *applier) finishJob(job *pb.Job, final pb.JobState, exitCode int32, reas
 		return f
 	}
 	a.addEvent(finalStateEventKinds[final], job.Id, "", "", "%s", job.Reason)
+	a.recordInputUse(job)
 	if job.Standby != nil {
 		if f := a.handleStandbyEnd(job); f != nil {
 			return f

@@ -55,6 +55,9 @@ func (a *applier) registerNode(c *pb.RegisterNode) *pb.Fault {
 	if a.stateVersion() < versionTenants {
 		next.IsolatesQueues = false
 	}
+	if next.TaskPlatform = truncateText(next.TaskPlatform); a.stateVersion() < versionUploadedCode {
+		next.TaskPlatform = ""
+	}
 	if a.stateVersion() < versionNodeKeys || len(next.KeySha256) != sha256.Size {
 		next.KeySha256 = nil
 	}

@@ -87,7 +87,7 @@ func refOf(text string) *pb.ArtifactRef {
 func publishOf(w words) *pb.PublishArtifact {
 	name, tag, _ := strings.Cut(w.arg(1), ":")
 	v := &pb.ArtifactVersion{Artifact: name, ManifestSha256: contentOf(w.arg(2))[:w.n("digest", 32)], ContentName: "model", SizeBytes: w.n("size", 100), Files: 2,
-		Source: "a_folder"}
+		Source: "a_folder", KeepMs: w.n("keep", 0)}
 	if task := strings.ReplaceAll(w.set["task"], " ", "_"); task != "" { // undo the parser's replacement of underscores with spaces
 		c := checkpointOf(words{args: []string{"", task, "0"}})
 		v.JobId, v.Epoch, v.Rank = c.JobId, c.Epoch, c.Rank

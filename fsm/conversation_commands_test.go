@@ -108,9 +108,13 @@ var commands = map[string]func(*talk, words) *pb.Command{
 			Role: roleOf(w.set["role"]), MemberId: w.set["member"]}}}
 	},
 	"collect": func(_ *talk, w words) *pb.Command {
+		var expired []*pb.ArtifactRef
+		for _, text := range list(w.set["versions"]) {
+			expired = append(expired, refOf(text))
+		}
 		return &pb.Command{Op: &pb.Command_Collect{Collect: &pb.Collect{JobIds: list(w.set["of"]), JobsFinishedBeforeMs: w.n("jobs", 0), RequestsBeforeMs: w.n("requests", 0),
 			TokensExpiredBeforeMs: w.n("tokens", 0), Limit: w.n32("limit", 0), RequestsMost: w.n32("keys", 0), UsageBeforeDay: w.n("day", 0),
-			ReservationsEndedBeforeMs: w.n("reservations", 0)}}}
+			ReservationsEndedBeforeMs: w.n("reservations", 0), ExpiredVersions: expired}}}
 	},
 	"verify": func(k *talk, w words) *pb.Command {
 		index := uint64(w.number("", 0, w.arg(0)))

@@ -87,7 +87,10 @@ func (a *applier) authorizeOutput(task *pb.Task, name string) (artifactWriter, s
 	for out, names := range a.declaredOutputs(job, task) {
 		if slices.Contains(names, name) {
 			by := artifactWriter{actor: jobActor(job), scope: state.JobQueue(job.Spec)}
-			if by.scope == state.DefaultQueue {
+			if a.stateVersion() >= versionUploadedCode {
+				by.keepMS = out.KeepMs
+			}
+			if by.scope == state.DefaultQueue && by.keepMS <= 0 {
 				by.scope = "" // outputs of jobs in the default queue are visible to all queues
 			}
 			var f *pb.Fault

@@ -58,6 +58,7 @@ const (
 	// versionPipelines binds inputs to the outputs of dependencies, added skipped jobs, and makes a
 	// cron run wait for the run that it replaces.
 	versionPipelines     = 7
+	versionUploadedCode  = 7 // temporary artifact versions and Node.task_platform
 	versionProgramFailed = 7 // Task.program_failed
 )
 

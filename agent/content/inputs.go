@@ -98,9 +98,13 @@ func (mgr *Manager) stageInputOnce(ctx context.Context, in *pb.AssignedInput, d 
 	// Stage under a temporary name, because the parent directories of the final path may not exist
 	// yet.
 	path, tmp := "", filepath.Join(dir, ".staged-"+strings.ReplaceAll(in.GetPath(), "/", "%"))
+	mode := chunk.ReadOnly
+	if in.GetUse() == pb.InputUse_INPUT_USE_CODE {
+		mode = chunk.ReadWrite
+	}
 	wanted, err := mgr.shardFileFilter(in, d)
 	if err == nil {
-		path, err = mgr.Store.StageSubset(ctx, d, tmp, uid, gid, chunk.ReadOnly, wanted)
+		path, err = mgr.Store.StageSubset(ctx, d, tmp, uid, gid, mode, wanted)
 	}
 	if errors.Is(err, checkpoint.ErrCorrupt) {
 		mgr.ReportCorrupt(d, err.Error())

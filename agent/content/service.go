@@ -26,6 +26,7 @@ const (
 type Service struct {
 	manager   *Manager
 	transfers atomic.Int32 // number of active transfers
+	probes    atomic.Int32 // number of active directory probes
 }
 
 // NewService returns a Service backed by v.
@@ -107,8 +108,8 @@ func (s *Service) toAPIError(err error) error {
 // StatContent returns the name, size and file count of content that is complete on this node. If
 // the request names an uploader, the uploader must have uploaded or imported the content.
 func (s *Service) StatContent(ctx context.Context, req *pb.StatContentRequest) (*pb.ContentStat, error) {
-	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can query the content that an agent stores")
+	if err := requireServer(ctx); err != nil {
+		return nil, err
 	}
 	d, err := checkpoint.ParseDigest(req.GetManifestSha256())
 	if err != nil {

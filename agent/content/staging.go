@@ -28,6 +28,9 @@ func (mgr *Manager) StageTaskContent(ctx context.Context, a *pb.Assignment, spec
 	} else if err != nil {
 		return err
 	}
+	if err := mgr.installProject(a, inputs, spec); err != nil {
+		return err
+	}
 	mgr.prepareCheckpointDir(ctx, a)
 	spec.Env = append(spec.Env, resume...)
 	// A container sees only the parts of the task directory that spec lists.

@@ -50,7 +50,7 @@ func (t *containerTask) buildConfig(ctx context.Context, finder *container.Image
 		c.Entrypoint = []string{""} // bypass the image's entrypoint, so the command runs as it would on the host
 	}
 	setContainerEnv(&c, image.Config.Env, spec)
-	if spec.Workdir == "" && (c.WorkingDir == "" || c.WorkingDir == "/" || spec.CheckpointDir == ".") {
+	if spec.Workdir == "" && (c.WorkingDir == "" || c.WorkingDir == "/" || spec.CheckpointDir == "." || spec.HasCode) {
 		c.WorkingDir = HomeDir(s.dir)
 	}
 	credential, startErr := t.chooseUser(&c, image.Config.User)

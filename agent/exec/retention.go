@@ -32,3 +32,23 @@ func IsWorkdirRetained(dir string, now time.Time) bool {
 	}
 	return now.Before(from.Add(WorkdirRetention))
 }
+
+// writtenFilesMark is the content of retainMarkerFile after RetainWrittenFiles.
+const writtenFilesMark = "written files"
+
+// RetainWrittenFiles is like RetainWorkdir, but lets ReleaseWrittenFiles end the retention early. It
+// does not weaken an earlier RetainWorkdir.
+func RetainWrittenFiles(dir string) error {
+	if IsWorkdirRetained(dir, time.Now()) {
+		return nil
+	}
+	return os.WriteFile(filepath.Join(dir, retainMarkerFile), []byte(writtenFilesMark), 0o600)
+}
+
+// ReleaseWrittenFiles undoes a RetainWrittenFiles from before the given time, and reports whether it
+// did so.
+func ReleaseWrittenFiles(dir string, before time.Time) bool {
+	marker := filepath.Join(dir, retainMarkerFile)
+	info, err := os.Stat(marker)
+	return err == nil && info.Size() > 0 && info.ModTime().Before(before) && os.Remove(marker) == nil
+}

@@ -142,6 +142,8 @@ type Spec struct {
 	Leased       bool                       `json:"leased,omitempty"` // the task holds a gang lease; see package ganglease
 	Gang         string                     `json:"gang,omitempty"`   // identifies the attempt whose containers share namespaces; empty if none
 
+	HasCode bool `json:"code,omitempty"` // HomeDir contains uploaded code, so it overrides an image's working directory
+
 	OtherHiddenDirs []string `json:"hidden_dirs,omitempty"`   // hidden like HiddenDir, because they hold other jobs' files
 	VisiblePaths    []string `json:"visible_paths,omitempty"` // additional paths that stay available in hidden directories
 	AttemptDir      string   `json:"attempt_dir,omitempty"`   // optional directory that the attempt's tasks on the node share

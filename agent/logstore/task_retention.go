@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"llmos/agent/codecopy"
 	"llmos/agent/exec"
 	"llmos/agent/exec/tasklog"
 	"llmos/agent/resourcepolicy"
@@ -114,6 +115,9 @@ func (tdr *TaskDirRetention) RetireTask(id, queue string) {
 	}
 	tdr.site.RemoveShortLink(id)
 	tdr.site.ReleaseAttemptDir(id)
+	if err := codecopy.KeepWrittenFiles(tdr.site.TaskDir(id)); err != nil {
+		tdr.log.Warn("failed to clean up the working directory of a finished task", "task", id, "error", err)
+	}
 	err := exec.PruneTaskDir(tdr.site.TaskDir(id))
 	if err == nil {
 		err = os.WriteFile(filepath.Join(tdr.site.TaskDir(id), queueFile), []byte(queue), 0o600)
@@ -142,11 +146,21 @@ func (tdr *TaskDirRetention) removeTaskDir(id string) {
 	}
 }
 
+// minWrittenFilesRetention is how long the files that a task wrote into its copy of uploaded code are
+// kept even if the disk is nearly full.
+const minWrittenFilesRetention = 24 * time.Hour
+
 // Prune deletes the logs that exceed their queue's retention limits, and then the oldest logs until
 // bytesToFree bytes are freed.
 func (tdr *TaskDirRetention) Prune(rules *pb.LogRules, bytesToFree int64) {
 	tdr.mu.Lock()
 	defer tdr.mu.Unlock()
+	// The size of a directory is unknown, so each pass releases only the oldest one.
+	if bytesToFree > 0 {
+		_ = slices.ContainsFunc(tdr.held, func(id string) bool {
+			return exec.ReleaseWrittenFiles(tdr.site.TaskDir(id), time.Now().Add(-minWrittenFilesRetention))
+		})
+	}
 	tdr.releaseExpiredHolds()
 	held := map[string]int64{} // log bytes of the newer tasks, by queue
 	var remaining []string

@@ -56,6 +56,7 @@ func (m *Monitor) processMemoryOnDevice(id string) (sum int64) {
 // fillHostInfo writes the host properties other than devices into n.
 func fillHostInfo(n *pb.Node, h device.HostInfo) {
 	n.NumaNodes, n.CpuModel, n.Os = int32(h.NUMANodes), h.CPUModel, h.OS
+	n.TaskPlatform = taskPlatform()
 	n.Interfaces, n.HugePages = nil, nil
 	for _, i := range h.Interfaces {
 		n.Interfaces = append(n.Interfaces, &pb.NetworkInterface{Name: i.Name, SpeedMbit: i.SpeedMbit, NumaNode: i.NUMANode, BusId: i.BusID})

@@ -57,6 +57,8 @@ var retryPolicies = map[string]retryPolicy{
 	pb.ClusterService_ListCheckpoints_FullMethodName:    {idempotent: true},
 	pb.ClusterService_ListTransfers_FullMethodName:      {idempotent: true},
 	pb.ClusterService_ListArtifacts_FullMethodName:      {idempotent: true},
+	pb.ClusterService_InspectWorkdir_FullMethodName:     {idempotent: true},
+	pb.ClusterService_CollectFiles_FullMethodName:       {idempotent: true},
 	pb.ClusterService_PreparePush_FullMethodName:        {idempotent: true},
 	pb.ClusterService_PublishArtifact_FullMethodName:    {write: true, idempotent: true}, // deduplicated by content digest
 	pb.ClusterService_ChangeArtifact_FullMethodName:     {write: true, idempotent: true}, // sets the desired state

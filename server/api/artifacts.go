@@ -138,6 +138,9 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 			}
 		}
 	}
+	if n := nodeWithNewestVersion(st, known); req.Incremental && n != nil && s.hasDiskSpace(n, req.SizeBytes) {
+		return &pb.PreparePushResponse{NodeId: n.Id, NodeName: n.Name}, nil
+	}
 	best, maxFreeBytes, rank := (*pb.Node)(nil), int64(0), uint64(0)
 	for n := range st.Nodes() {
 		if n.State != pb.NodeState_NODE_STATE_READY || n.Drain != nil {
@@ -157,6 +160,23 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 		return nil, f.Hint("the most free space on one node is %d bytes; check the nodes with llmos nodes, or free space with llmos data rm", maxFreeBytes)
 	}
 	return &pb.PreparePushResponse{NodeId: best.Id, NodeName: best.Name}, nil
+}
+
+// nodeWithNewestVersion returns a ready, undrained node that stores the newest version of an
+// artifact, or nil. The artifact may be nil.
+func nodeWithNewestVersion(st *state.State, a *pb.Artifact) *pb.Node {
+	for _, id := range st.ArtifactVersion(a.GetName(), a.GetNewest()).GetNodeIds() {
+		if n := st.Node(id); n.GetState() == pb.NodeState_NODE_STATE_READY && n.Drain == nil {
+			return n
+		}
+	}
+	return nil
+}
+
+// hasDiskSpace reports whether a node has the given free space, or has not reported its free space.
+func (s *clusterService) hasDiskSpace(n *pb.Node, bytes int64) bool {
+	free := s.b.NodeSample(n.Id).GetDiskFreeBytes()
+	return free <= 0 || free >= bytes
 }
 
 // PublishArtifact creates an artifact version from content that is stored on a node. The size and
@@ -182,11 +202,13 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 	res, err := s.proposeCommand(ctx, &pb.Command{Op: &pb.Command_PublishArtifact{PublishArtifact: &pb.PublishArtifact{
 		NodeId: node.Id, Tag: req.Tag, User: callerUserID(ctx), AsQueue: queue, Queue: auth.QueueForNewArtifact(ctx, req.Queue, queue),
 		Version: &pb.ArtifactVersion{Artifact: req.Name, ManifestSha256: req.ManifestSha256, ContentName: stat.Name, SizeBytes: stat.SizeBytes,
-			Files: stat.Files, Source: req.Source, Copies: req.Copies}}}})
+			Files: stat.Files, Source: req.Source, Copies: req.Copies, KeepMs: req.KeepMs}}}})
 	if err != nil {
 		return nil, err
 	}
-	s.verifyOtherCopies(ctx, before, req.Name, req.ManifestSha256, node.Id)
+	if req.KeepMs == 0 { // a snapshot is published again with every job
+		s.verifyOtherCopies(ctx, before, req.Name, req.ManifestSha256, node.Id)
+	}
 	return &pb.PublishArtifactResponse{Index: res.Index, Version: res.Version}, nil
 }
 

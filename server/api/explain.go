@@ -79,7 +79,7 @@ func (s *clusterService) pendingExplanation(job *pb.Job) *pb.Explanation {
 	if len(job.BlockedBy) == 0 {
 		return addDeadlineWarning(s.b.Now().UnixMilli(), job.Spec, s.b.ExplainPending(job.Id))
 	}
-	return &pb.Explanation{Reason: jobreport.DependencyWaitReason(job.BlockedBy),
+	return &pb.Explanation{Reason: jobreport.DependencyWaitReason(job),
 		Remedy: "the job is scheduled after its dependencies are satisfied; to check a dependency, run: llmos why " + job.BlockedBy[0]}
 }
 

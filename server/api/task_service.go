@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/fsm/state"
 	"llmos/proto/fault"
 	"llmos/proto/limits"
@@ -90,9 +92,14 @@ func (s *taskService) SubmitForTask(ctx context.Context, req *pb.SubmitForTaskRe
 	spec := req.Spec
 	if spec == nil {
 		// The file name has no directory, because relative paths cannot be resolved on the server.
-		if spec, err = jobspec.Parse(state.JobName(a.job.Spec)+".yaml", req.File); err != nil {
+		file, err := jobspec.ParseFile("the job file", state.JobName(a.job.Spec)+".yaml", req.File)
+		if err == nil {
+			err = file.RejectProjects()
+		}
+		if err != nil {
 			return nil, fault.From(err)
 		}
+		spec = file.Spec
 	}
 	if err := a.confineSubmittedSpec(spec); err != nil {
 		return nil, err
@@ -156,7 +163,32 @@ func (c callingTask) confineSubmittedSpec(spec *pb.JobSpec) error {
 			r.User = user
 		}
 	}
+	c.inheritProject(spec)
 	return nil
+}
+
+// inheritProject gives the task's uploaded code and environment to each role of spec that has the
+// task's image and names neither a working directory nor a project of its own.
+func (c callingTask) inheritProject(spec *pb.JobSpec) {
+	i := slices.IndexFunc(c.job.Spec.Roles, func(r *pb.RoleSpec) bool { return r.Name == c.task.Role })
+	if i < 0 {
+		return
+	}
+	own, inherited := c.job.Spec.Roles[i], false
+	isProject := func(in *pb.InputSpec) bool { return in.GetUse() != pb.InputUse_INPUT_USE_UNSPECIFIED }
+	for _, r := range spec.Roles {
+		if r == nil || r.Image != own.Image || slices.ContainsFunc(r.Inputs, isProject) {
+			continue
+		}
+		for _, in := range own.Inputs {
+			if isProject(in) && (r.Workdir == "" || r.Workdir == own.Workdir) {
+				r.Inputs, inherited = append(r.Inputs, proto.CloneOf(in)), true
+			}
+		}
+	}
+	if inherited {
+		jobspec.RequirePlatform(spec, c.st.Node(c.task.NodeId).GetTaskPlatform())
+	}
 }
 
 // runAsUser returns the OS user of the task's role, or "" for the node's default user.

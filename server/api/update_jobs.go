@@ -177,7 +177,7 @@ func (r *updateReporter) describeEffect(job *pb.Job) string {
 	case job.State != pb.JobState_JOB_STATE_PENDING:
 		return name + r.describeRunningJob(job)
 	case len(job.BlockedBy) > 0:
-		return name + " is " + jobreport.DependencyWaitReason(job.BlockedBy)
+		return name + " is " + jobreport.DependencyWaitReason(job)
 	case state.IsJobHeld(r.st, job):
 		return name + " is pending: " + state.ExplainHold(r.st, job).Reason
 	}

@@ -113,7 +113,7 @@ func (c *Controller) taskInputs(t *pb.Task, j *pb.Job, a *pb.Attempt) (out []*pb
 		}
 		for _, in := range role.Inputs {
 			ref := in.Artifact
-			assigned := &pb.AssignedInput{Path: in.Path, Name: fmt.Sprintf("%s@%d", ref.GetName(), ref.GetVersion())}
+			assigned := &pb.AssignedInput{Path: in.Path, Name: fmt.Sprintf("%s@%d", ref.GetName(), ref.GetVersion()), Use: in.Use}
 			if in.Shard == pb.InputShard_INPUT_SHARD_BY_RANK {
 				assigned.Part, assigned.Parts = t.Index, state.AttemptRoleCounts(j.Spec, a)[i]
 			}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -62,9 +63,12 @@ func (c *Controller) runHousekeeping() {
 		before, old, named := c.findExpiredJobs()
 		h.finishedJobs, h.moreToCollect = finished, old > maxRecordsPerCollect
 		overdue := index > h.quietIndex && c.now-h.lastCollectAt >= c.cfg.VerifyInterval
-		if old > 0 || verify || overdue {
+		versions := c.findExpiredVersions()
+		if old > 0 || len(versions) > 0 || verify || overdue {
 			h.lastCollectAt = c.now
-			commands = append(commands, &pb.Command{Op: &pb.Command_Collect{Collect: c.buildCollectCommand(before, named)}})
+			collect := c.buildCollectCommand(before, named)
+			collect.ExpiredVersions = versions
+			commands = append(commands, &pb.Command{Op: &pb.Command_Collect{Collect: collect}})
 		}
 	}
 	if len(commands) > 0 {
@@ -120,6 +124,25 @@ func (c *Controller) findExpiredJobs() (beforeMS int64, old int, named []string)
 		}
 	}
 	return before, old, named
+}
+
+// maxExpiredVersionsPerCollect is lower than maxRecordsPerCollect, because deleting a version reads
+// all versions of its artifact.
+const maxExpiredVersionsPerCollect = 128
+
+// findExpiredVersions returns the temporary artifact versions that can be deleted.
+func (c *Controller) findExpiredVersions() (refs []*pb.ArtifactRef) {
+	now := c.wallClockMS()
+	for v := range c.st.ArtifactVersions("") {
+		if !state.IsVersionExpired(v, now) || v.Pin != nil || c.st.IsVersionInUse(v) ||
+			slices.ContainsFunc(c.st.Artifact(v.Artifact).GetTags(), func(t *pb.ArtifactTag) bool { return t.Version == v.Version }) {
+			continue
+		}
+		if refs = append(refs, &pb.ArtifactRef{Name: v.Artifact, Version: v.Version}); len(refs) == maxExpiredVersionsPerCollect {
+			break
+		}
+	}
+	return refs
 }
 
 // jobRecordCount returns the number of job records that a job and its array tasks occupy.

@@ -3,12 +3,14 @@ package jobreport
 import (
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
 
 	"llmos/fsm/state"
 	"llmos/proto/humanize"
 	"llmos/proto/indices"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/jobspec"
 )
 
 const (
@@ -81,7 +83,7 @@ func ExplainArray(st *state.State, array *pb.Job, tasks iter.Seq[*pb.Job], waiti
 		default:
 			pending++
 			if len(c.BlockedBy) > 0 {
-				waits.add(c.ArrayIndex, "pending", withoutDependencyIndex(array, c, DependencyWaitReason(c.BlockedBy)),
+				waits.add(c.ArrayIndex, "pending", withoutDependencyIndex(array, c, DependencyWaitReason(c)),
 					"to check the dependency, run: llmos why "+parentOrOwnID(st, c.BlockedBy[0]))
 			} else if asked++; asked <= maxExplainedPending {
 				reason := waiting(c)
@@ -137,9 +139,12 @@ func countRunningArrayTasks(st *state.State, array *pb.Job) (n int32) {
 	return n
 }
 
-// DependencyWaitReason returns the pending reason of a job that is blocked by the given jobs.
-func DependencyWaitReason(blockedBy []string) string {
-	return "waiting for " + humanize.TruncatedList(blockedBy, maxBlockersListed) + " to finish"
+// DependencyWaitReason returns the pending reason of a job that is blocked by other jobs.
+func DependencyWaitReason(job *pb.Job) string {
+	if len(job.BlockedBy) == 1 && slices.Contains(jobspec.EnvironmentBuilds(job.Spec), job.BlockedBy[0]) {
+		return "building the environment in job " + job.BlockedBy[0]
+	}
+	return "waiting for " + humanize.TruncatedList(job.BlockedBy, maxBlockersListed) + " to finish"
 }
 
 // withoutDependencyIndex replaces the ID of each per-index dependency of array job c in text with

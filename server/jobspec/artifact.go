@@ -99,12 +99,14 @@ func (d *decoder) decodeInputs(n *yamlNode, field string, into *[]*pb.InputSpec)
 			d.decodeArtifactRef(n, at, &in.Artifact)
 			return
 		}
-		shard := ""
+		shard, use := "", ""
 		d.decodeMapping(n, at+".", []fieldRule{
 			{"artifact", func(n *yamlNode, field string) { d.decodeArtifactRef(n, field, &in.Artifact) }},
 			{"path", d.stringReader(&in.Path)},
 			{"shard", d.enumReader(&shard, "by-rank", "none")},
+			{"use", d.enumReader(&use, inputUseNames...)},
 		})
+		in.Use = pb.InputUse(max(slices.Index(inputUseNames, use), 0))
 		in.Path = strings.TrimPrefix(in.Path, inputsRoot)
 		if shard == "by-rank" {
 			in.Shard = pb.InputShard_INPUT_SHARD_BY_RANK
@@ -138,7 +140,8 @@ func (d *decoder) decodeOutputs(n *yamlNode, field string, r *pb.RoleSpec) {
 			return
 		}
 		d.decodeMapping(n, at+".", []fieldRule{{"path", d.stringReader(&out.Path)}, {"artifact", d.stringReader(&out.Artifact)}, {"tag", d.stringReader(&out.Tag)},
-			{"ranks", d.enumReader(&ranks, "first", "each")}, {"copies", d.enumReader(&copies, "together", "each")}, {"size", d.quantityReader(&out.SizeBytes, ParseBytes)}})
+			{"ranks", d.enumReader(&ranks, "first", "each")}, {"copies", d.enumReader(&copies, "together", "each")}, {"size", d.quantityReader(&out.SizeBytes, ParseBytes)},
+			{"keep", d.quantityReader(&out.KeepMs, ParseDuration)}})
 		out.ByCopy = copies == "each"
 		if name, tag, tagged := strings.Cut(out.Artifact, ":"); tagged && out.Tag == "" {
 			out.Artifact, out.Tag = name, tag
@@ -162,6 +165,7 @@ func (vl *validator) checkInputsAndOutputs(field string, r *pb.RoleSpec) {
 			vl.addErrorf(at+".artifact", "invalid artifact reference %s", quoteInput(FormatArtifact(in.GetArtifact()))).Hint(artifactHint)
 			continue
 		}
+		vl.checkInputUse(at+".use", r, in)
 		where := inputRelativePath(in)
 		if !isLocalSubpath(where) {
 			vl.addErrorf(at+".path", "input path %s is outside the inputs directory", quoteInput(in.Path)).
@@ -190,6 +194,9 @@ func (vl *validator) checkInputsAndOutputs(field string, r *pb.RoleSpec) {
 		names[out.Artifact] = true
 		if out.SizeBytes != 0 {
 			vl.checkByteRange(at+".size", out.SizeBytes, 0, maxMemoryBytes)
+		}
+		if out.KeepMs != 0 {
+			vl.checkDurationRange(at+".keep", out.KeepMs, minDurationMS, maxDurationMS)
 		}
 		if out.Tag != "" && !tagPattern().MatchString(out.Tag) {
 			vl.addErrorf(at+".tag", "invalid artifact tag %s", quoteInput(out.Tag)).Hint("use letters, digits and . _ -, such as best")

@@ -130,13 +130,3 @@ type relativeWorkdir struct {
 	field string
 	line  int
 }
-
-// rejectRelativeImageWorkdirs reports an error for each role with an image and a relative workdir.
-// The job file's directory does not exist inside the image.
-func (d *decoder) rejectRelativeImageWorkdirs() {
-	for _, w := range d.relativeWorkdirs {
-		if w.role.Image != "" {
-			d.addErrorf(w.field, w.line, "workdir cannot be a relative path when the role has an image").Hint("use an absolute path in the image, or omit workdir")
-		}
-	}
-}

@@ -16,12 +16,13 @@ import (
 type decoder struct {
 	path             string
 	errs             ErrorList
-	lines            map[string]int    // line number of each field, by field path
-	invalidFields    []string          // paths with an error, so that validation does not report them again
-	singleRole       bool              // the fields of the only role are at the top level
-	sourceLines      []string          // lines of the file, for computing columns
-	sections         []nestedSection   // sections whose fields users often put one level too high
-	gpuRanges        []gpuRange        // GPU ranges that applyGPURanges converts to task counts
+	lines            map[string]int  // line number of each field, by field path
+	invalidFields    []string        // paths with an error, so that validation does not report them again
+	singleRole       bool            // the fields of the only role are at the top level
+	sourceLines      []string        // lines of the file, for computing columns
+	sections         []nestedSection // sections whose fields users often put one level too high
+	gpuRanges        []gpuRange      // GPU ranges that applyGPURanges converts to task counts
+	projects         map[*pb.RoleSpec]*Project
 	relativeWorkdirs []relativeWorkdir // workdirs resolved against the file's directory
 	sharedInputs     []*pb.InputSpec   // top-level inputs, which apply to all roles
 	hasReplicas      bool              // the file sets the service's replica count
@@ -98,7 +99,7 @@ func (d *decoder) decodeJob(root *yamlNode) *pb.JobSpec {
 		d.invalidFields = append(d.invalidFields, "roles")
 	}
 	d.applyGPURanges()
-	d.rejectRelativeImageWorkdirs()
+	d.resolveProjects(spec)
 	for _, r := range spec.Roles {
 		r.Inputs = append(r.Inputs, d.sharedInputs...)
 	}
@@ -192,7 +193,7 @@ func (d *decoder) jobRules(s *pb.JobSpec) []fieldRule {
 }
 
 func (d *decoder) roleRules(r *pb.RoleSpec) []fieldRule {
-	return []fieldRule{
+	return append([]fieldRule{
 		{"count", func(n *yamlNode, field string) {
 			d.decodeTaskCount(n, field, strings.TrimSuffix(field, "count")+"tasks", r)
 		}},
@@ -222,7 +223,7 @@ func (d *decoder) roleRules(r *pb.RoleSpec) []fieldRule {
 		{"args", d.stringListReader(&r.Args)},
 		{"mounts", func(n *yamlNode, field string) { d.decodeMounts(n, field, r) }},
 		{"secrets", func(n *yamlNode, field string) { d.decodeSecrets(n, field, r) }},
-	}
+	}, d.projectRules(r)...)
 }
 
 // decodeTaskCount decodes "count" or its synonym "tasks". alias is the path of the other spelling,

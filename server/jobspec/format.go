@@ -281,6 +281,9 @@ func inputMapping(in *pb.InputSpec) (m yamlMapping) {
 	if in.Shard == pb.InputShard_INPUT_SHARD_BY_RANK {
 		m.text("shard", "by-rank")
 	}
+	if in.Use > 0 && int(in.Use) < len(inputUseNames) {
+		m.text("use", inputUseNames[in.Use])
+	}
 	return m
 }
 
@@ -295,6 +298,7 @@ func outputMapping(out *pb.OutputSpec) (m yamlMapping) {
 		m.text("copies", "each")
 	}
 	m.size("size", out.SizeBytes)
+	m.duration("keep", out.KeepMs)
 	return m
 }
 

@@ -198,7 +198,7 @@ func (vl *validator) checkCommand(path string, r *pb.RoleSpec) {
 		vl.checkString(fmt.Sprintf("%s[%d]", field, i), arg, maxArgBytes)
 	}
 	program := r.Command[0]
-	if r.Workdir == "" && r.Image == "" && strings.Contains(program, "/") && !strings.HasPrefix(program, "/") {
+	if r.Workdir == "" && r.Image == "" && FindInput(r, pb.InputUse_INPUT_USE_CODE) == nil && strings.Contains(program, "/") && !strings.HasPrefix(program, "/") {
 		vl.addErrorf(field, "program path %s is relative, but workdir is not set", quoteInput(program)).
 			Hint("set workdir, or use the program's absolute path")
 	}

@@ -141,3 +141,12 @@ func findWhereMatchProblem(m *pb.ExprMatch, size *whereSize) string {
 	}
 	return ""
 }
+
+// ValidateWhere returns an error if a node condition is malformed or too large. e may be nil.
+func ValidateWhere(e *pb.Expr) error {
+	vl := &validator{}
+	if e != nil {
+		vl.checkWhere("where", e)
+	}
+	return vl.errs.errOrNil()
+}

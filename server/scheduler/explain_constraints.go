@@ -59,7 +59,7 @@ func (fc *freeCapacity) checkWhereFeasible(job *Job) (*freeCapacity, PendingReas
 	}
 	var some []Node
 	for i := range fc.specs {
-		if fc.specs[i].satisfies(job.Where) {
+		if fc.specs[i].Satisfies(job.Where) {
 			some = append(some, fc.specs[i])
 		}
 	}

@@ -90,7 +90,7 @@ func (fc *freeCapacity) evaluateCondition(e *NodeExpr) *evaluatedCondition {
 	if c == nil {
 		c = &evaluatedCondition{nodes: fc.emptyNodeSet()}
 		for node := range fc.specs {
-			if fc.specs[node].satisfies(e) {
+			if fc.specs[node].Satisfies(e) {
 				c.nodes.add(fc, node)
 			}
 		}
@@ -100,17 +100,17 @@ func (fc *freeCapacity) evaluateCondition(e *NodeExpr) *evaluatedCondition {
 	return c
 }
 
-// satisfies reports whether the node satisfies e. Every node satisfies a nil or empty expression.
-func (n *Node) satisfies(e *NodeExpr) bool {
+// Satisfies reports whether the node satisfies e. Every node satisfies a nil or empty expression.
+func (n *Node) Satisfies(e *NodeExpr) bool {
 	switch {
 	case e == nil:
 		return true
 	case e.All != nil:
-		return !slices.ContainsFunc(e.All, func(one NodeExpr) bool { return !n.satisfies(&one) })
+		return !slices.ContainsFunc(e.All, func(one NodeExpr) bool { return !n.Satisfies(&one) })
 	case e.Any != nil:
-		return slices.ContainsFunc(e.Any, func(one NodeExpr) bool { return n.satisfies(&one) })
+		return slices.ContainsFunc(e.Any, func(one NodeExpr) bool { return n.Satisfies(&one) })
 	case e.Not != nil:
-		return !n.satisfies(e.Not)
+		return !n.Satisfies(e.Not)
 	case e.Match != nil:
 		return n.matchesLabel(e.Match)
 	}
@@ -131,7 +131,7 @@ func (n *Node) matchesLabel(m *LabelMatch) bool {
 // findUnsatisfiableTerm returns the first conjunct of e that no node satisfies. It returns nil if
 // each conjunct is satisfied by some node, even if no node satisfies all conjuncts together.
 func findUnsatisfiableTerm(e *NodeExpr, nodes []Node) *NodeExpr {
-	if slices.ContainsFunc(nodes, func(n Node) bool { return n.satisfies(e) }) {
+	if slices.ContainsFunc(nodes, func(n Node) bool { return n.Satisfies(e) }) {
 		return nil
 	}
 	for i := range e.All {

@@ -85,7 +85,7 @@ func (sp *schedulingPass) pickReservationNodes(v *Reservation, taken map[int32]b
 	var choices []choice
 	for node := range capacity.specs {
 		n := &capacity.specs[node]
-		if taken[int32(node)] || n.Status != NodeReady || n.Drained || (v.Where != nil && !n.satisfies(v.Where)) {
+		if taken[int32(node)] || n.Status != NodeReady || n.Drained || (v.Where != nil && !n.Satisfies(v.Where)) {
 			continue
 		}
 		if v.Nodes <= 0 && len(n.Devices) == 0 {

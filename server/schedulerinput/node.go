@@ -5,6 +5,7 @@ import (
 
 	"llmos/fsm/state"
 	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
 	"llmos/server/scheduler"
 )
 
@@ -21,11 +22,7 @@ func NodesAtFullCapacity(st *state.State) []scheduler.Node {
 	for n := range st.Nodes() {
 		v := scheduler.Node{ID: n.Id, Name: n.Name, Labels: NodeLabels(n), NoContainerRuntime: LacksContainerRuntime(n), CPU: n.CpuMilli, CPUFree: n.CpuMilli,
 			Memory: n.MemoryBytes, MemFree: n.MemoryBytes, MemReserved: n.MemoryKeptBytes, Disk: n.TaskDiskBytes, DiskFree: n.TaskDiskBytes, PortMin: n.PortMin, PortMax: n.PortMax}
-		for _, d := range n.Devices {
-			if d.Health != pb.DeviceHealth_DEVICE_HEALTH_GONE {
-				v.Devices = append(v.Devices, DeviceFromProto(d))
-			}
-		}
+		v.Devices = devicesFromProto(n)
 		nodes = append(nodes, v)
 	}
 	return nodes
@@ -66,6 +63,10 @@ func NodeLabels(n *pb.Node) map[string]string {
 			labels[l.key] = l.value
 		}
 	}
+	delete(labels, taskconventions.PlatformLabel)
+	if n.TaskPlatform != "" {
+		labels[taskconventions.PlatformLabel] = n.TaskPlatform
+	}
 	addMountLabels(n, labels)
 	if n.GetEngine().GetFileRunner() != "" {
 		labels[labelRunsImageFiles] = ""
@@ -85,4 +86,25 @@ func NodeLabels(n *pb.Node) map[string]string {
 		labels[labelOutboundOnly] = ""
 	}
 	return labels
+}
+
+// MatchingNodes returns the nodes that satisfy a condition. A nil condition matches every node.
+func MatchingNodes(st *state.State, where *pb.Expr) (nodes []*pb.Node) {
+	condition := ExprFromProto(where)
+	for n := range st.Nodes() {
+		if condition == nil || (&scheduler.Node{ID: n.Id, Name: n.Name, Labels: NodeLabels(n), Devices: devicesFromProto(n)}).Satisfies(condition) {
+			nodes = append(nodes, n)
+		}
+	}
+	return nodes
+}
+
+// devicesFromProto converts a node's devices, except those that are gone.
+func devicesFromProto(n *pb.Node) (devices []scheduler.Device) {
+	for _, d := range n.Devices {
+		if d.Health != pb.DeviceHealth_DEVICE_HEALTH_GONE {
+			devices = append(devices, DeviceFromProto(d))
+		}
+	}
+	return devices
 }

@@ -133,6 +133,9 @@ func (a *apiRequest) parseJobFile(to protoreflect.Message) error {
 		name = path.Base(payload["filename"]) // provides the default job name
 	}
 	file, err := jobspec.ParseFile("the job file", name, a.body)
+	if err == nil {
+		err = file.RejectProjects()
+	}
 	if err != nil {
 		return fault.From(err)
 	}

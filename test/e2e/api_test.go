@@ -197,6 +197,8 @@ var requests = []struct {
 	{"CreateAccessKey", request{"", "", `{"queue": "vision"}`, 200}},
 	{"ListAccessKeys", request{"", "", "", 200}},
 	{"RemoveAccessKey", request{"nothing", "", "", 404}},
+	{"InspectWorkdir", request{"", "", `{"probe": {"path": "/nowhere"}}`, 200}},
+	{"CollectFiles", request{"nothing", "", `{}`, 404}},
 	{"PreparePush", request{"", "", `{"name": "weights"}`, 400}},
 	{"PublishArtifact", request{"", "", `{"name": "weights"}`, 404}},
 	{"ChangeArtifact", request{"", "", `{}`, 400}},

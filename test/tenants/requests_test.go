@@ -51,6 +51,7 @@ func ownRequests(node string) map[string]proto.Message {
 		"ListReservations": &pb.ListReservationsRequest{}, "GetSchedulerConfig": &pb.GetSchedulerConfigRequest{}, "ListTransfers": &pb.ListTransfersRequest{},
 
 		"ListArtifacts": &pb.ListArtifactsRequest{}, "ReadContent": &pb.ReadContentRequest{Artifact: own, Manifest: true, Chunks: &pb.ContentRanges{Ranges: []*pb.ContentRange{{To: 1}}}},
+		"InspectWorkdir": &pb.InspectWorkdirRequest{Queue: "red", Probe: &pb.DirectoryProbe{Path: "/"}}, "CollectFiles": &pb.CollectFilesRequest{JobId: "wide"},
 		"PreparePush":     &pb.PreparePushRequest{Name: "pushed", ManifestSha256: make([]byte, 32)},
 		"PublishArtifact": &pb.PublishArtifactRequest{Name: "pushed", NodeId: node, ManifestSha256: make([]byte, 32)},
 		"SendContent":     &pb.SendContentInput{Input: &pb.SendContentInput_Start{Start: &pb.SendContentStart{NodeId: node, ManifestSha256: make([]byte, 32), ManifestBytes: 1}}},
@@ -74,7 +75,7 @@ var deniedRPCs = strings.Fields(`
 	GetSecrets Connect CallBack SubmitForTask GetForTask
 	AgentService.ReadLogs AgentService.Exec AgentService.Forward AgentService.SignalTask AgentService.SendContent AgentService.ReadContent
 	AgentService.StatContent AgentService.ListQuarantine AgentService.FetchContent AgentService.Probe AgentService.DivideGPU AgentService.RepairNode
-	AgentService.TestNode AgentService.KeepLogs AgentService.Summon
+	AgentService.TestNode AgentService.KeepLogs AgentService.Summon AgentService.ProbeDirectory AgentService.StoreWrittenFiles
 `)
 
 // endlessRPCs are read only up to their first message.

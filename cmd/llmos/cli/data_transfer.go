@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -124,8 +125,7 @@ func (a *app) uploadLocalFiles(ctx context.Context, s *session, p *dataPushFlags
 		return err
 	}
 	path = filepath.Clean(path)
-	read := int64(0)
-	files, err := clienttransfer.PreparePush(ctx, path, req.Name, p.exclude, func(n int64) { read += n; bar.setText("reading: " + humanize.CompactBytes(read)) })
+	files, err := clienttransfer.PreparePush(ctx, path, req.Name, p.exclude, bar.readCounter())
 	if err != nil {
 		return err
 	}
@@ -135,23 +135,37 @@ func (a *app) uploadLocalFiles(ctx context.Context, s *session, p *dataPushFlags
 	if err := verifyLocalChecksum(ctx, path, files, p.sha256); err != nil {
 		return err
 	}
+	_, err = sendLocalFiles(ctx, s, path, files, req, bar)
+	return err
+}
+
+// sendLocalFiles sends the files that were read from path to a node, and records the node, manifest
+// digest and source in req. It returns the number of bytes of file data that it sent.
+func sendLocalFiles(ctx context.Context, s *session, path string, files *chunk.LocalFiles, req *pb.PublishArtifactRequest, bar *transferProgressBar) (sent int64, err error) {
 	d := files.Manifest().Digest()
 	host, _ := os.Hostname()
 	req.ManifestSha256, req.Source = d[:], strings.ToValidUTF8(host+":"+path, "?")
-	return clienttransfer.RetryTransient(ctx, func() error {
-		to, err := s.PreparePush(ctx, &pb.PreparePushRequest{Name: req.Name, AsQueue: req.AsQueue, ManifestSha256: d[:], SizeBytes: files.Manifest().DiskUsage()})
+	isSnapshot := req.KeepMs > 0
+	err = clienttransfer.RetryTransient(ctx, func() error {
+		to, err := s.PreparePush(ctx, &pb.PreparePushRequest{Name: req.Name, AsQueue: req.AsQueue, ManifestSha256: d[:], SizeBytes: files.Manifest().DiskUsage(), Incremental: isSnapshot})
 		if err != nil {
 			return err
 		}
 		// A node that already stores the content verifies its copy and requests only the corrupt chunks.
-		req.NodeId = to.NodeId
+		// A snapshot skips that, because the job's tasks verify it.
+		if req.NodeId = to.NodeId; to.Held && isSnapshot {
+			return nil
+		}
 		stream, err := s.SendContent(ctx)
 		if err != nil {
 			return err
 		}
-		_, err = clienttransfer.SendContent(ctx, stream, to.NodeId, files, bar.update)
+		var moved atomic.Int64
+		_, err = clienttransfer.SendContent(ctx, stream, to.NodeId, files, func(p clienttransfer.Progress) { moved.Store(p.Moved); bar.update(p) })
+		sent += moved.Load()
 		return clienttransfer.WrapPushError(path, err)
 	})
+	return sent, err
 }
 
 // importArtifactFromURL makes a node download the --from URL, and records the node, manifest digest
@@ -224,6 +238,7 @@ files that differ. Local files that are not part of the artifact are kept, unles
 type dataPullFlags struct {
 	asQueueFlag
 	force, delete bool
+	name          string // name of an existing destination; empty means the content's name
 }
 
 func (a *app) pullArtifact(ctx context.Context, c *connectionFlags, p *dataPullFlags, ref *pb.ArtifactRef, dest string) error {
@@ -232,7 +247,12 @@ func (a *app) pullArtifact(ctx context.Context, c *connectionFlags, p *dataPullF
 		return err
 	}
 	defer s.close()
-	callCtx, cancel := context.WithTimeout(ctx, c.timeout) // the transfer itself has no time limit
+	return a.downloadArtifact(ctx, s, c.timeout, p, ref, dest)
+}
+
+// downloadArtifact downloads an artifact version into the directory dest, and prints the new path.
+func (a *app) downloadArtifact(ctx context.Context, s *session, timeout time.Duration, p *dataPullFlags, ref *pb.ArtifactRef, dest string) error {
+	callCtx, cancel := context.WithTimeout(ctx, timeout) // the transfer itself has no time limit
 	list, err := s.ListArtifacts(callCtx, &pb.ListArtifactsRequest{Name: ref.Name, AsQueue: p.queue})
 	cancel()
 	if err != nil {
@@ -246,7 +266,7 @@ func (a *app) pullArtifact(ctx context.Context, c *connectionFlags, p *dataPullF
 	if err != nil {
 		return err
 	}
-	to := filepath.Join(dest, v.ContentName)
+	to := filepath.Join(dest, cmp.Or(p.name, v.ContentName))
 	_, err = os.Lstat(to)
 	if err == nil && !p.force {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists", to).
@@ -259,7 +279,7 @@ func (a *app) pullArtifact(ctx context.Context, c *connectionFlags, p *dataPullF
 		return s.ReadContent(ctx, &pb.ReadContentRequest{Artifact: exact, AsQueue: p.queue, Index: list.Index, Manifest: manifest, Chunks: chunks})
 	}
 	compared := int64(0)
-	err = clienttransfer.Pull(ctx, clienttransfer.PullRequest{Digest: d, DestDir: dest, Name: v.ContentName, Update: err == nil, Delete: p.delete, OpenStream: read, OnProgress: bar.update,
+	err = clienttransfer.Pull(ctx, clienttransfer.PullRequest{Digest: d, DestDir: dest, Name: filepath.Base(to), Update: err == nil, Delete: p.delete, OpenStream: read, OnProgress: bar.update,
 		OnCompared: func(n int64) { bar.setText("comparing: " + humanize.CompactBytes(atomic.AddInt64(&compared, n))) }})
 	if err != nil {
 		return s.diagnoseError(err)
@@ -307,6 +327,12 @@ func (b *transferProgressBar) update(p clienttransfer.Progress) {
 	took := b.a.now().Sub(b.startTime)
 	b.mu.Unlock()
 	b.setText(formatTransferProgress(p, took))
+}
+
+// readCounter returns a function that adds to the shown number of bytes that were read from disk.
+func (b *transferProgressBar) readCounter() func(bytes int64) {
+	var read atomic.Int64
+	return func(n int64) { b.setText("reading: " + humanize.CompactBytes(read.Add(n))) }
 }
 
 func (b *transferProgressBar) setText(text string) {

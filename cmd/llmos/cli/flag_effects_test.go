@@ -44,6 +44,7 @@ var flagValues = map[string]string{
 	"client-dir": "missing", "server": "localhost:PORT", "timeout": "1ns", "output": "json", "request-id": "key", "again": "other",
 	"name": "other", "tasks": "3", "gpus": "2", "gpu-model": "H100-80GB", "gpu-share": "0.5", "gpu-memory": "1Gi", "cpu": "3",
 	"memory": "2Gi", "disk": "3Gi", "image": "python:3", "mount": "/new:/data", "secret": "TOKEN=new", "env": "A=new",
+	"code": "upload", "code-limit": "1", "requirements": "run.log", "setup": "true",
 	"workdir": "/work", "user": "daemon", "retries": "4", "framework": "jax", "grace": "7s", "stop-signal": "INT",
 	"queue": "vision", "priority": "high", "after": "first", "array": "5", "cron": "@daily", "time-zone": "Europe/Berlin",
 	"overlap": "allow", "time-limit": "1h", "expected": "2h", "deadline": "2030-01-01T00:00", "checkpoint": "5m",
@@ -60,7 +61,7 @@ var flagValues = map[string]string{
 // the flag is checked without them.
 var flagPrerequisites = map[string]string{
 	"mount": "--image=base", "time-zone": "--cron=@hourly", "overlap": "--cron=@hourly", "gpu-model": "--gpus=1", "gpu-memory": "--gpus=1",
-	"checkpoint-memory": "--checkpoint-path=base",
+	"checkpoint-memory": "--checkpoint-path=base", "code-limit": "--code=upload",
 }
 
 // unobservedFlags lists the flags whose effect a stubServer cannot show.
@@ -78,13 +79,13 @@ var unobservedFlags = map[string]string{
 var commandsWithoutFlagModes = []string{
 	// These commands change nothing in the cluster.
 	"access show", "attach", "audit", "checkpoints", "config get", "console", "data du", "data ls", "data pull", "data quarantine",
-	"debug profile", "devices", "exec", "forecast", "forward", "history export", "key ls", "keys", "links", "logs", "nodes", "ps",
+	"debug profile", "devices", "exec", "forecast", "forward", "history export", "key ls", "keys", "links", "logs", "nodes", "ps", "pull", "prepare-project",
 	"queue ls", "queue usage", "report", "reserve ls", "secret ls", "simulate", "ssh-proxy", "status", "token ls", "top", "transfers",
 	"upgrade", "user ls", "version", "wait", "whoami", "why", "xid", "completion bash", "completion fish", "completion powershell", "completion zsh",
 	// The flags of these commands are daemon settings.
 	"agent", "agent config", "dev", "gateway", "server", "server config", "service install agent", "service install server",
 	// These commands do not use the cluster API for their work.
-	"batch", "login", "server recover", "server restore",
+	"batch", "build-env", "login", "server recover", "server restore",
 }
 
 var flagTestFiles = map[string]string{
@@ -121,7 +122,8 @@ func newFlagRig(t *testing.T, command string) *flagRig {
 	s := &stubServer{responses: map[string]string{
 		"GetJob": stubFinishedJob, "WatchJob": stubFinishedJob, "SubmitJob": `job_id: "new-1"`, "Resume": stubQuarantine,
 		"RevokeCredential": `credential {id: "t-1"}`, "FetchContent": `whole {}`, "SendContent": `whole {}`,
-		"ListQueues": `queues {queue {name: "old"}}`, "RotateKey": `rotation {kind: KEY_KIND_GOSSIP}`,
+		"InspectWorkdir": `sharing: DIRECTORY_SHARING_SHARED platform: "amd64"`,
+		"ListQueues":     `queues {queue {name: "old"}}`, "RotateKey": `rotation {kind: KEY_KIND_GOSSIP}`,
 	}}
 	switch command {
 	case "rollback":

@@ -117,6 +117,9 @@ func (a *app) runLogs(cmd *cobra.Command, c *connectionFlags, req *pb.ReadLogsRe
 		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "%s has no rank %d: its ranks are 0 to %d", view.GetJob().GetId(), req.Rank, tasks-1)
 	}
 	req.JobId = view.GetJob().GetId()
+	if view.Job.Epoch == 0 && !asJSON && !raw { // after the start, only the job's own output is of interest
+		a.printBuildLogs(ctx, s, view.Job.Spec, req)
+	}
 	if array != nil {
 		err = a.printArrayLogs(ctx, s, view.Job, req, failed)
 	} else {

@@ -81,7 +81,7 @@ func (a *app) notebookCommand() *cobra.Command {
 			}
 			v.cluster = s.Client
 			if len(args) == 0 {
-				return s.diagnoseError(v.submitAndConnect(cmd))
+				return s.diagnoseError(v.submitAndConnect(cmd, a.newJobPreparer(s, &v.flags, true)))
 			}
 			v.job = args[0]
 			return s.diagnoseError(v.connectToExisting(cmd.Context()))
@@ -99,13 +99,16 @@ func (s *notebookSession) logf(format string, args ...any) { s.a.eprintf(format+
 
 // submitAndConnect submits a notebook job and connects to it. If the wait for Jupyter fails or is
 // interrupted, the job is stopped.
-func (s *notebookSession) submitAndConnect(cmd *cobra.Command) error {
+func (s *notebookSession) submitAndConnect(cmd *cobra.Command, preparer *jobPreparer) error {
 	spec, err := s.a.specForInteractiveJob(cmd.Flags(), &s.flags.spec, "notebook", []string{"/bin/sh", "-c", jupyterStartScript})
 	if err != nil {
 		return err
 	}
 	spec.Roles[0].Ports, spec.Roles[0].IdleAfterMs = []string{notebookPortName}, s.idleTimeout.Milliseconds()
 	ctx := cmd.Context()
+	if err := preparer.prepareJobs(ctx, spec); err != nil {
+		return err
+	}
 	submitted, err := s.cluster.SubmitJob(ctx, &pb.SubmitJobRequest{Spec: spec})
 	if err != nil {
 		return err

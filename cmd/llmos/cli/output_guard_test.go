@@ -35,6 +35,9 @@ logs done
 logs --follow box
 plan -- true
 whoami
+prepare-project
+until: mkdir -p project && cd project && llmos run --wait --code upload --name wrote -- sh -c "echo x > result"
+pull wrote
 ps -o wide box
 update box --priority high
 signal box CONT --force
@@ -152,6 +155,7 @@ completion zsh
 var notInFullDiskScript = map[string]string{
 	"dev":                    "TestCLIHandlesFullDiskClosedPipeAndInterrupt runs its cluster with /dev/full as the output",
 	"attach":                 "requires a terminal as its output",
+	"build-env":              "prints only the output of installers, into a task's log",
 	"sftp-server":            "writes only responses to a connected client",
 	"forward":                "prints only to standard error",
 	"server":                 "prints only to standard error",

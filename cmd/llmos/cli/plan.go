@@ -41,11 +41,15 @@ The command accepts the same job file and job flags as "llmos run".`,
 				return err
 			}
 			return a.withSession(cmd, &c, func(ctx context.Context, s *session) error {
+				p := &jobPreparer{a: a, s: s, flags: &spec, timeout: c.timeout, dryRun: true}
+				if err := p.prepareJobs(ctx, b.specs[0]); err != nil {
+					return err
+				}
 				resp, err := s.PlanJob(ctx, &pb.PlanJobRequest{Spec: b.specs[0]})
 				if err != nil {
 					return b.addErrorLocation(err, 0)
 				}
-				return a.printResult(&f, resp, func() { a.showPlan(b.specs[0], resp, spec.pythonEnvNote) })
+				return a.printResult(&f, resp, func() { a.showPlan(b.specs[0], resp, p.notes...) })
 			})
 		},
 	}
@@ -56,7 +60,7 @@ The command accepts the same job file and job flags as "llmos run".`,
 	return cmd
 }
 
-func (a *app) showPlan(spec *pb.JobSpec, p *pb.PlanJobResponse, pythonEnvNote string) {
+func (a *app) showPlan(spec *pb.JobSpec, p *pb.PlanJobResponse, notes ...string) {
 	t := a.stdoutColorizer()
 	name := t.colorize(styleBold, cmp.Or(spec.GetName(), spec.GetGenerateName()))
 	if which := indices.Of(spec.GetArray()); spec.GetArray().GetIndices() != "" {
@@ -87,8 +91,8 @@ func (a *app) showPlan(spec *pb.JobSpec, p *pb.PlanJobResponse, pythonEnvNote st
 		}
 		a.printf("%s\n", text)
 	}
-	if pythonEnvNote != "" {
-		a.printf("%s; to disable this, use --no-environment\n", pythonEnvNote)
+	for _, note := range notes {
+		a.printf("%s\n", note)
 	}
 	if len(p.Evicts) > 0 {
 		a.printf("the job would preempt and requeue %s: %s\n", humanize.Plural(len(p.Evicts), "job"), joinWithAnd(p.Evicts))

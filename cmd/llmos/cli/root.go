@@ -35,9 +35,10 @@ func (a *app) commandsByGroup() map[string][]commandFactory {
 			{"wait", a.waitCommand}, {"signal", a.signalCommand}, {"give", a.giveCommand}, {"shell", a.shellCommand},
 			{"notebook", a.notebookCommand}, {"exec", a.execCommand}, {"attach", a.attachCommand}, {"forward", a.forwardCommand},
 			{"ssh-config", a.sshConfigCommand}, {"ssh-proxy", a.sshProxyCommand}, {"sftp-server", a.sftpServerCommand},
+			{"build-env", a.buildEnvCommand}, {"prepare-project", a.prepareProjectCommand},
 		},
 		"inspect": {
-			{"ps", a.psCommand}, {"logs", a.logsCommand}, {"why", a.whyCommand}, {"top", a.topCommand},
+			{"ps", a.psCommand}, {"logs", a.logsCommand}, {"why", a.whyCommand}, {"pull", a.pullCommand}, {"top", a.topCommand},
 			{"report", a.reportCommand}, {"forecast", a.forecastCommand}, {"history", a.historyCommand}, {"console", a.consoleCommand},
 		},
 		"serve": {

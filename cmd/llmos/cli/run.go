@@ -59,8 +59,9 @@ Other job file fields include queue, priority, after, array, cron, time_limit, e
 preemptible, checkpoint, resume, where, within, spread, near, apart, reservation and may. To run
 different commands in one job, define each command as a named entry under "roles".
 
-llmos does not upload your code. The code must be on a filesystem that the nodes share, or in a
-container image.`
+If the nodes do not share your working directory, llmos uploads the directory, except for the files in
+.gitignore and .llmosignore. llmos then installs the dependencies from uv.lock, pyproject.toml or
+requirements.txt. To download the files that the job wrote, use "llmos pull".`
 
 func (a *app) runCommand() *cobra.Command {
 	r := &runFlags{}
@@ -137,6 +138,9 @@ func (a *app) runJobs(cmd *cobra.Command, r *runFlags, args []string) error {
 		return err
 	}
 	defer s.close()
+	if err := a.newJobPreparer(s, r, false).prepareJobs(cmd.Context(), b.specs...); err != nil {
+		return err
+	}
 	if s.taskSocket != "" {
 		clearPrivateWorkdirs(a.getenv("HOME"), b.specs)
 	}

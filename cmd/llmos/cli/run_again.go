@@ -16,6 +16,9 @@ func (a *app) resubmitJob(cmd *cobra.Command, r *runFlags) error {
 	if err := rejectFlags(cmd.Flags(), "with --again, which keeps the earlier job's environment", "submit the command or the job file again with --no-environment", "no-environment"); err != nil {
 		return err
 	}
+	if err := rejectFlags(cmd.Flags(), "with --again, which keeps the earlier job's code and dependencies", "submit the command or the job file again", projectFlagNames...); err != nil {
+		return err
+	}
 	s, err := a.openSession(cmd.Context(), &r.conn)
 	if err != nil {
 		return err

@@ -88,7 +88,10 @@ func (a *app) loadJobFile(ctx context.Context, set changedFlags, flags *specFlag
 		return nil, err
 	}
 	errs = flags.overrideSpec(a, set, f.Spec)
-	flags.applyActivePythonEnv(a, f.Spec, true)
+	flags.fromFile = true
+	for _, role := range f.Spec.Roles {
+		errs = append(errs, flags.setProject(role, f.Project(role), filepath.Dir(path))...)
+	}
 	return f, validateSpec(f.Spec, errs)
 }
 
@@ -175,6 +178,9 @@ func (a *app) waitForSubmittedJobs(ctx context.Context, s *session, r *runFlags,
 		tasks := 0
 		for _, role := range spec.Roles {
 			tasks += int(role.Count)
+		}
+		if r.follow {
+			a.printBuildLogs(ctx, s, spec, &pb.ReadLogsRequest{Follow: true})
 		}
 		err := a.waitForJob(ctx, s, ids[i], tasks > 1 || spec.Array != nil, r.follow, r.output.json)
 		if first == nil {

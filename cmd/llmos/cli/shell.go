@@ -71,6 +71,9 @@ func (a *app) runShell(cmd *cobra.Command, f *shellFlags, args []string) error {
 		return err
 	}
 	defer s.close()
+	if err := a.newJobPreparer(s, &f.run, true).prepareJobs(ctx, spec); err != nil {
+		return err
+	}
 	f.run.requestID = newRequestID()
 	resp, err := a.submitJob(ctx, s, &f.run, f.run.requestID, spec)
 	if err != nil {

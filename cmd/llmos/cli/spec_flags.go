@@ -1,13 +1,11 @@
 package cli
 
 import (
-	"cmp"
 	"errors"
 	"strings"
 
 	"github.com/spf13/pflag"
 
-	"llmos/cmd/llmos/submit"
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/proto/taskconventions"
@@ -38,9 +36,14 @@ type specFlags struct {
 	stopSignal    string
 	noEnvironment bool
 	shared        bool
-	pythonEnvNote string // describes the inherited Python environment, if any
+	project       projectFlags
 	schedule      scheduleFlags
 	service       *serviceSpecFlags // set only for `llmos serve`
+
+	// These fields are set while the specs are built, and used by prepareJobs.
+	projects     map[*pb.RoleSpec]jobspec.Project
+	maxCodeBytes int64
+	fromFile     bool
 }
 
 // changedFlags reports whether the user set a flag. *pflag.FlagSet implements it.
@@ -61,6 +64,7 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	f.StringArrayVar(&s.secrets, "secret", nil, "provide a secret to the tasks as a file (repeatable); `NAME=SECRET` writes the secret SECRET to $LLMOS_SECRETS/NAME; to also set the environment variable NAME, use NAME=SECRET:env")
 	f.StringArrayVarP(&s.env, "env", "e", nil, "set an environment variable in the tasks, given as `NAME=VALUE`; pass only NAME to copy the value from your shell (repeatable)")
 	f.StringVar(&s.workdir, "workdir", "", "run the tasks in the working directory `DIR` (default: your current directory, or the image's working directory with --image)")
+	s.project.addFlags(f)
 	f.StringVar(&s.user, "user", "", "run the tasks as this Unix `USER` (default: the node's default Unix user)")
 	f.Int32Var(&s.retries, "retries", 0, "restart the job up to `N` times after a failure (default: 0)")
 	f.StringVar(&s.framework, "framework", "", "set up distributed training for `FRAMEWORK`: pytorch, tensorflow, jax, mpi or none (default: detected from the command)")
@@ -109,15 +113,6 @@ func specFlagNames() (names []string) {
 	new(specFlags).addFlags(f)
 	f.VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
 	return names
-}
-
-// applyActivePythonEnv makes the job's tasks use the Python environment that is active in the
-// user's shell. A service defined by a file is exempt, so that an update does not depend on who
-// runs it.
-func (s *specFlags) applyActivePythonEnv(a *app, spec *pb.JobSpec, file bool) {
-	if !s.noEnvironment && !(file && spec.Kind == pb.JobKind_JOB_KIND_SERVICE) {
-		s.pythonEnvNote = cmp.Or(submit.DetectPythonEnv(a.lookupEnv).ApplyToSpec(spec), s.pythonEnvNote)
-	}
 }
 
 // commandOnlyFlags lists the flags that are valid only with a command after "--". All other flags
@@ -183,11 +178,20 @@ func (a *app) specFromCommandLine(set changedFlags, s *specFlags, command []stri
 	if err != nil {
 		return nil, err
 	}
-	if s.workdir == "" && s.image == "" {
-		if role.Workdir, err = a.getwd(); err != nil {
+	var local jobspec.Project
+	var cwd string
+	if s.workdir == "" && (s.image == "" || s.project.code != "") {
+		if cwd, err = a.getwd(); err != nil {
 			return nil, invalidInputf("cannot determine the working directory: %w", err)
 		}
 	}
+	if s.workdir == "" && s.image == "" {
+		role.Workdir = cwd
+	}
+	if !strings.HasPrefix(s.workdir, "/") {
+		local.Dir = role.Workdir
+	}
+	errs = append(errs, s.setProject(role, local, cwd)...)
 	role.Command = command
 	spec := &pb.JobSpec{Name: s.name, Kind: pb.JobKind_JOB_KIND_BATCH, Priority: jobspec.DefaultPriority, Retries: s.retries, Roles: []*pb.RoleSpec{role}}
 	if s.name == "" && !set.Changed("name") {
@@ -201,7 +205,6 @@ func (a *app) specFromCommandLine(set changedFlags, s *specFlags, command []stri
 		spec.Kind = pb.JobKind_JOB_KIND_SERVICE
 	}
 	errs = append(errs, s.overrideSpec(a, set, spec)...)
-	s.applyActivePythonEnv(a, spec, false)
 	return spec, validateSpec(spec, errs)
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"llmos/proto/client"
 	pb "llmos/proto/llmos/v1"
+	"llmos/server/jobspec"
 )
 
 const waitLong = `Wait for jobs to finish. For a job array, the command waits for all jobs of the array. For a
@@ -212,7 +213,7 @@ func (w *jobWaiter) reportResult(asJSON, follow bool) error {
 	job := w.status.last.GetJob()
 	w.a.eprintf("%s\n", w.status.summaryLine())
 	code := jobExitCode(job)
-	if code != exitOK && !follow && job.GetEpoch() > 0 {
+	if code != exitOK && !follow && (job.GetEpoch() > 0 || len(jobspec.EnvironmentBuilds(job.GetSpec())) > 0) {
 		w.a.eprintf("%s to see the job's output, run: llmos logs %s\n", w.a.stderrColorizer().colorize(styleFaint, "hint:"), job.GetId())
 	}
 	if asJSON {

@@ -5334,7 +5334,7 @@ var File_llmos_v1_api_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_api_proto_rawDesc = "" +
 	"\n" +
-	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x17llmos/v1/transfer.proto\"p\n" +
+	"\x12llmos/v1/api.proto\x12\bllmos.v1\x1a\x1cgoogle/api/annotations.proto\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x1allmos/v1/interactive.proto\x1a\x16llmos/v1/session.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\"p\n" +
 	"\x10SubmitJobRequest\x12\x1d\n" +
 	"\n" +
 	"request_id\x18\x01 \x01(\tR\trequestId\x12%\n" +
@@ -5749,7 +5749,7 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x15CHECKPOINT_STATE_GOOD\x10\x01\x12\x1c\n" +
 	"\x18CHECKPOINT_STATE_PARTIAL\x10\x02\x12 \n" +
 	"\x1cCHECKPOINT_STATE_UNREACHABLE\x10\x03\x12\x1b\n" +
-	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xe6(\n" +
+	"\x17CHECKPOINT_STATE_BROKEN\x10\x042\xd5*\n" +
 	"\x0eClusterService\x12Y\n" +
 	"\tSubmitJob\x12\x1a.llmos.v1.SubmitJobRequest\x1a\x1b.llmos.v1.SubmitJobResponse\"\x13\x82\xd3\xe4\x93\x02\r:\x01*\"\b/v1/jobs\x12c\n" +
 	"\n" +
@@ -5794,7 +5794,9 @@ const file_llmos_v1_api_proto_rawDesc = "" +
 	"\x0fListCheckpoints\x12 .llmos.v1.ListCheckpointsRequest\x1a!.llmos.v1.ListCheckpointsResponse\"%\x82\xd3\xe4\x93\x02\x1f\x12\x1d/v1/jobs/{job_id}/checkpoints\x12g\n" +
 	"\rListArtifacts\x12\x1e.llmos.v1.ListArtifactsRequest\x1a\x1f.llmos.v1.ListArtifactsResponse\"\x15\x82\xd3\xe4\x93\x02\x0f\x12\r/v1/artifacts\x12l\n" +
 	"\vPreparePush\x12\x1c.llmos.v1.PreparePushRequest\x1a\x1d.llmos.v1.PreparePushResponse\" \x82\xd3\xe4\x93\x02\x1a:\x01*\"\x15/v1/artifacts:prepare\x12p\n" +
-	"\x0fPublishArtifact\x12 .llmos.v1.PublishArtifactRequest\x1a!.llmos.v1.PublishArtifactResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1/artifacts\x12J\n" +
+	"\x0fPublishArtifact\x12 .llmos.v1.PublishArtifactRequest\x1a!.llmos.v1.PublishArtifactResponse\"\x18\x82\xd3\xe4\x93\x02\x12:\x01*\"\r/v1/artifacts\x12s\n" +
+	"\x0eInspectWorkdir\x12\x1f.llmos.v1.InspectWorkdirRequest\x1a .llmos.v1.InspectWorkdirResponse\"\x1e\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/v1/workdir:inspect\x12x\n" +
+	"\fCollectFiles\x12\x1d.llmos.v1.CollectFilesRequest\x1a\x1e.llmos.v1.CollectFilesResponse\")\x82\xd3\xe4\x93\x02#:\x01*\"\x1e/v1/jobs/{job_id}:collectFiles\x12J\n" +
 	"\vSendContent\x12\x1a.llmos.v1.SendContentInput\x1a\x1b.llmos.v1.SendContentOutput(\x010\x01\x12D\n" +
 	"\vReadContent\x12\x1c.llmos.v1.ReadContentRequest\x1a\x15.llmos.v1.ContentPart0\x01\x12h\n" +
 	"\fFetchContent\x12\x1d.llmos.v1.FetchContentRequest\x1a\x17.llmos.v1.FetchProgress\"\x1e\x82\xd3\xe4\x93\x02\x18:\x01*\"\x13/v1/artifacts:fetch0\x01\x12m\n" +
@@ -5935,42 +5937,46 @@ var file_llmos_v1_api_proto_goTypes = []any{
 	(*ListArtifactsRequest)(nil),       // 101: llmos.v1.ListArtifactsRequest
 	(*PreparePushRequest)(nil),         // 102: llmos.v1.PreparePushRequest
 	(*PublishArtifactRequest)(nil),     // 103: llmos.v1.PublishArtifactRequest
-	(*SendContentInput)(nil),           // 104: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),         // 105: llmos.v1.ReadContentRequest
-	(*FetchContentRequest)(nil),        // 106: llmos.v1.FetchContentRequest
-	(*ChangeArtifactRequest)(nil),      // 107: llmos.v1.ChangeArtifactRequest
-	(*RemoveArtifactRequest)(nil),      // 108: llmos.v1.RemoveArtifactRequest
-	(*DivideGPURequest)(nil),           // 109: llmos.v1.DivideGPURequest
-	(*RepairNodeRequest)(nil),          // 110: llmos.v1.RepairNodeRequest
-	(*TestNodeRequest)(nil),            // 111: llmos.v1.TestNodeRequest
-	(*ScaleServiceRequest)(nil),        // 112: llmos.v1.ScaleServiceRequest
-	(*CreateAccessKeyRequest)(nil),     // 113: llmos.v1.CreateAccessKeyRequest
-	(*ListAccessKeysRequest)(nil),      // 114: llmos.v1.ListAccessKeysRequest
-	(*RemoveAccessKeyRequest)(nil),     // 115: llmos.v1.RemoveAccessKeyRequest
-	(*WatchRoutesRequest)(nil),         // 116: llmos.v1.WatchRoutesRequest
-	(*ReportTrafficRequest)(nil),       // 117: llmos.v1.ReportTrafficRequest
-	(*SignalJobResponse)(nil),          // 118: llmos.v1.SignalJobResponse
-	(*LogChunk)(nil),                   // 119: llmos.v1.LogChunk
-	(*ExecOutput)(nil),                 // 120: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),              // 121: llmos.v1.ForwardOutput
-	(*ListTransfersResponse)(nil),      // 122: llmos.v1.ListTransfersResponse
-	(*ListArtifactsResponse)(nil),      // 123: llmos.v1.ListArtifactsResponse
-	(*PreparePushResponse)(nil),        // 124: llmos.v1.PreparePushResponse
-	(*PublishArtifactResponse)(nil),    // 125: llmos.v1.PublishArtifactResponse
-	(*SendContentOutput)(nil),          // 126: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),                // 127: llmos.v1.ContentPart
-	(*FetchProgress)(nil),              // 128: llmos.v1.FetchProgress
-	(*ChangeArtifactResponse)(nil),     // 129: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactResponse)(nil),     // 130: llmos.v1.RemoveArtifactResponse
-	(*DivideGPUResponse)(nil),          // 131: llmos.v1.DivideGPUResponse
-	(*RepairNodeResponse)(nil),         // 132: llmos.v1.RepairNodeResponse
-	(*TestNodeResponse)(nil),           // 133: llmos.v1.TestNodeResponse
-	(*ScaleServiceResponse)(nil),       // 134: llmos.v1.ScaleServiceResponse
-	(*CreateAccessKeyResponse)(nil),    // 135: llmos.v1.CreateAccessKeyResponse
-	(*ListAccessKeysResponse)(nil),     // 136: llmos.v1.ListAccessKeysResponse
-	(*RemoveAccessKeyResponse)(nil),    // 137: llmos.v1.RemoveAccessKeyResponse
-	(*ServiceRoutes)(nil),              // 138: llmos.v1.ServiceRoutes
-	(*ReportTrafficResponse)(nil),      // 139: llmos.v1.ReportTrafficResponse
+	(*InspectWorkdirRequest)(nil),      // 104: llmos.v1.InspectWorkdirRequest
+	(*CollectFilesRequest)(nil),        // 105: llmos.v1.CollectFilesRequest
+	(*SendContentInput)(nil),           // 106: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),         // 107: llmos.v1.ReadContentRequest
+	(*FetchContentRequest)(nil),        // 108: llmos.v1.FetchContentRequest
+	(*ChangeArtifactRequest)(nil),      // 109: llmos.v1.ChangeArtifactRequest
+	(*RemoveArtifactRequest)(nil),      // 110: llmos.v1.RemoveArtifactRequest
+	(*DivideGPURequest)(nil),           // 111: llmos.v1.DivideGPURequest
+	(*RepairNodeRequest)(nil),          // 112: llmos.v1.RepairNodeRequest
+	(*TestNodeRequest)(nil),            // 113: llmos.v1.TestNodeRequest
+	(*ScaleServiceRequest)(nil),        // 114: llmos.v1.ScaleServiceRequest
+	(*CreateAccessKeyRequest)(nil),     // 115: llmos.v1.CreateAccessKeyRequest
+	(*ListAccessKeysRequest)(nil),      // 116: llmos.v1.ListAccessKeysRequest
+	(*RemoveAccessKeyRequest)(nil),     // 117: llmos.v1.RemoveAccessKeyRequest
+	(*WatchRoutesRequest)(nil),         // 118: llmos.v1.WatchRoutesRequest
+	(*ReportTrafficRequest)(nil),       // 119: llmos.v1.ReportTrafficRequest
+	(*SignalJobResponse)(nil),          // 120: llmos.v1.SignalJobResponse
+	(*LogChunk)(nil),                   // 121: llmos.v1.LogChunk
+	(*ExecOutput)(nil),                 // 122: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),              // 123: llmos.v1.ForwardOutput
+	(*ListTransfersResponse)(nil),      // 124: llmos.v1.ListTransfersResponse
+	(*ListArtifactsResponse)(nil),      // 125: llmos.v1.ListArtifactsResponse
+	(*PreparePushResponse)(nil),        // 126: llmos.v1.PreparePushResponse
+	(*PublishArtifactResponse)(nil),    // 127: llmos.v1.PublishArtifactResponse
+	(*InspectWorkdirResponse)(nil),     // 128: llmos.v1.InspectWorkdirResponse
+	(*CollectFilesResponse)(nil),       // 129: llmos.v1.CollectFilesResponse
+	(*SendContentOutput)(nil),          // 130: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),                // 131: llmos.v1.ContentPart
+	(*FetchProgress)(nil),              // 132: llmos.v1.FetchProgress
+	(*ChangeArtifactResponse)(nil),     // 133: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactResponse)(nil),     // 134: llmos.v1.RemoveArtifactResponse
+	(*DivideGPUResponse)(nil),          // 135: llmos.v1.DivideGPUResponse
+	(*RepairNodeResponse)(nil),         // 136: llmos.v1.RepairNodeResponse
+	(*TestNodeResponse)(nil),           // 137: llmos.v1.TestNodeResponse
+	(*ScaleServiceResponse)(nil),       // 138: llmos.v1.ScaleServiceResponse
+	(*CreateAccessKeyResponse)(nil),    // 139: llmos.v1.CreateAccessKeyResponse
+	(*ListAccessKeysResponse)(nil),     // 140: llmos.v1.ListAccessKeysResponse
+	(*RemoveAccessKeyResponse)(nil),    // 141: llmos.v1.RemoveAccessKeyResponse
+	(*ServiceRoutes)(nil),              // 142: llmos.v1.ServiceRoutes
+	(*ReportTrafficResponse)(nil),      // 143: llmos.v1.ReportTrafficResponse
 }
 var file_llmos_v1_api_proto_depIdxs = []int32{
 	73,  // 0: llmos.v1.SubmitJobRequest.spec:type_name -> llmos.v1.JobSpec
@@ -6069,78 +6075,82 @@ var file_llmos_v1_api_proto_depIdxs = []int32{
 	101, // 93: llmos.v1.ClusterService.ListArtifacts:input_type -> llmos.v1.ListArtifactsRequest
 	102, // 94: llmos.v1.ClusterService.PreparePush:input_type -> llmos.v1.PreparePushRequest
 	103, // 95: llmos.v1.ClusterService.PublishArtifact:input_type -> llmos.v1.PublishArtifactRequest
-	104, // 96: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
-	105, // 97: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	106, // 98: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	107, // 99: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
-	108, // 100: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
-	40,  // 101: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
-	109, // 102: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	110, // 103: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	111, // 104: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	112, // 105: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
-	113, // 106: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
-	114, // 107: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
-	115, // 108: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
-	67,  // 109: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
-	70,  // 110: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
-	68,  // 111: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
-	116, // 112: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
-	117, // 113: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
-	2,   // 114: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
-	4,   // 115: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
-	7,   // 116: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
-	11,  // 117: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
-	13,  // 118: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
-	118, // 119: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
-	47,  // 120: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
-	15,  // 121: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
-	7,   // 122: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
-	45,  // 123: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
-	119, // 124: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
-	49,  // 125: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
-	52,  // 126: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
-	120, // 127: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
-	121, // 128: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
-	58,  // 129: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
-	60,  // 130: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
-	65,  // 131: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
-	72,  // 132: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
-	17,  // 133: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
-	20,  // 134: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
-	23,  // 135: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
-	25,  // 136: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
-	27,  // 137: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
-	29,  // 138: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
-	31,  // 139: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
-	88,  // 140: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
-	34,  // 141: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
-	36,  // 142: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
-	122, // 143: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
-	38,  // 144: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
-	123, // 145: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
-	124, // 146: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
-	125, // 147: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
-	126, // 148: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
-	127, // 149: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
-	128, // 150: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
-	129, // 151: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
-	130, // 152: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
-	41,  // 153: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
-	131, // 154: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	132, // 155: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	133, // 156: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	134, // 157: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
-	135, // 158: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
-	136, // 159: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
-	137, // 160: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
-	66,  // 161: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
-	66,  // 162: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
-	69,  // 163: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
-	138, // 164: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
-	139, // 165: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
-	114, // [114:166] is the sub-list for method output_type
-	62,  // [62:114] is the sub-list for method input_type
+	104, // 96: llmos.v1.ClusterService.InspectWorkdir:input_type -> llmos.v1.InspectWorkdirRequest
+	105, // 97: llmos.v1.ClusterService.CollectFiles:input_type -> llmos.v1.CollectFilesRequest
+	106, // 98: llmos.v1.ClusterService.SendContent:input_type -> llmos.v1.SendContentInput
+	107, // 99: llmos.v1.ClusterService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	108, // 100: llmos.v1.ClusterService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	109, // 101: llmos.v1.ClusterService.ChangeArtifact:input_type -> llmos.v1.ChangeArtifactRequest
+	110, // 102: llmos.v1.ClusterService.RemoveArtifact:input_type -> llmos.v1.RemoveArtifactRequest
+	40,  // 103: llmos.v1.ClusterService.GetForecast:input_type -> llmos.v1.GetForecastRequest
+	111, // 104: llmos.v1.ClusterService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	112, // 105: llmos.v1.ClusterService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	113, // 106: llmos.v1.ClusterService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	114, // 107: llmos.v1.ClusterService.ScaleService:input_type -> llmos.v1.ScaleServiceRequest
+	115, // 108: llmos.v1.ClusterService.CreateAccessKey:input_type -> llmos.v1.CreateAccessKeyRequest
+	116, // 109: llmos.v1.ClusterService.ListAccessKeys:input_type -> llmos.v1.ListAccessKeysRequest
+	117, // 110: llmos.v1.ClusterService.RemoveAccessKey:input_type -> llmos.v1.RemoveAccessKeyRequest
+	67,  // 111: llmos.v1.ClusterService.FinishUpgrade:input_type -> llmos.v1.FinishUpgradeRequest
+	70,  // 112: llmos.v1.ClusterService.HoldUpgrade:input_type -> llmos.v1.HoldUpgradeRequest
+	68,  // 113: llmos.v1.ClusterService.RemoveServer:input_type -> llmos.v1.RemoveServerRequest
+	118, // 114: llmos.v1.ClusterService.WatchRoutes:input_type -> llmos.v1.WatchRoutesRequest
+	119, // 115: llmos.v1.ClusterService.ReportTraffic:input_type -> llmos.v1.ReportTrafficRequest
+	2,   // 116: llmos.v1.ClusterService.SubmitJob:output_type -> llmos.v1.SubmitJobResponse
+	4,   // 117: llmos.v1.ClusterService.SubmitJobs:output_type -> llmos.v1.SubmitJobsResponse
+	7,   // 118: llmos.v1.ClusterService.GetJob:output_type -> llmos.v1.JobView
+	11,  // 119: llmos.v1.ClusterService.ListJobs:output_type -> llmos.v1.ListJobsResponse
+	13,  // 120: llmos.v1.ClusterService.StopJob:output_type -> llmos.v1.StopJobResponse
+	120, // 121: llmos.v1.ClusterService.SignalJob:output_type -> llmos.v1.SignalJobResponse
+	47,  // 122: llmos.v1.ClusterService.UpdateJobs:output_type -> llmos.v1.UpdateJobsResponse
+	15,  // 123: llmos.v1.ClusterService.ExplainJob:output_type -> llmos.v1.Explanation
+	7,   // 124: llmos.v1.ClusterService.WatchJob:output_type -> llmos.v1.JobView
+	45,  // 125: llmos.v1.ClusterService.WatchChanges:output_type -> llmos.v1.Changes
+	121, // 126: llmos.v1.ClusterService.ReadLogs:output_type -> llmos.v1.LogChunk
+	49,  // 127: llmos.v1.ClusterService.GetSeries:output_type -> llmos.v1.GetSeriesResponse
+	52,  // 128: llmos.v1.ClusterService.GetReport:output_type -> llmos.v1.JobReport
+	122, // 129: llmos.v1.ClusterService.Exec:output_type -> llmos.v1.ExecOutput
+	123, // 130: llmos.v1.ClusterService.Forward:output_type -> llmos.v1.ForwardOutput
+	58,  // 131: llmos.v1.ClusterService.ListNodes:output_type -> llmos.v1.ListNodesResponse
+	60,  // 132: llmos.v1.ClusterService.RemoveNode:output_type -> llmos.v1.RemoveNodeResponse
+	65,  // 133: llmos.v1.ClusterService.GetStatus:output_type -> llmos.v1.ClusterStatus
+	72,  // 134: llmos.v1.ClusterService.CreateJoinToken:output_type -> llmos.v1.CreateJoinTokenResponse
+	17,  // 135: llmos.v1.ClusterService.PlanJob:output_type -> llmos.v1.PlanJobResponse
+	20,  // 136: llmos.v1.ClusterService.ListQueues:output_type -> llmos.v1.ListQueuesResponse
+	23,  // 137: llmos.v1.ClusterService.SetQueues:output_type -> llmos.v1.SetQueuesResponse
+	25,  // 138: llmos.v1.ClusterService.ListUsage:output_type -> llmos.v1.ListUsageResponse
+	27,  // 139: llmos.v1.ClusterService.CreateReservation:output_type -> llmos.v1.CreateReservationResponse
+	29,  // 140: llmos.v1.ClusterService.RemoveReservation:output_type -> llmos.v1.RemoveReservationResponse
+	31,  // 141: llmos.v1.ClusterService.ListReservations:output_type -> llmos.v1.ListReservationsResponse
+	88,  // 142: llmos.v1.ClusterService.GetSchedulerConfig:output_type -> llmos.v1.SchedulerConfig
+	34,  // 143: llmos.v1.ClusterService.SetSchedulerConfig:output_type -> llmos.v1.SetSchedulerConfigResponse
+	36,  // 144: llmos.v1.ClusterService.DrainNode:output_type -> llmos.v1.DrainNodeResponse
+	124, // 145: llmos.v1.ClusterService.ListTransfers:output_type -> llmos.v1.ListTransfersResponse
+	38,  // 146: llmos.v1.ClusterService.ListCheckpoints:output_type -> llmos.v1.ListCheckpointsResponse
+	125, // 147: llmos.v1.ClusterService.ListArtifacts:output_type -> llmos.v1.ListArtifactsResponse
+	126, // 148: llmos.v1.ClusterService.PreparePush:output_type -> llmos.v1.PreparePushResponse
+	127, // 149: llmos.v1.ClusterService.PublishArtifact:output_type -> llmos.v1.PublishArtifactResponse
+	128, // 150: llmos.v1.ClusterService.InspectWorkdir:output_type -> llmos.v1.InspectWorkdirResponse
+	129, // 151: llmos.v1.ClusterService.CollectFiles:output_type -> llmos.v1.CollectFilesResponse
+	130, // 152: llmos.v1.ClusterService.SendContent:output_type -> llmos.v1.SendContentOutput
+	131, // 153: llmos.v1.ClusterService.ReadContent:output_type -> llmos.v1.ContentPart
+	132, // 154: llmos.v1.ClusterService.FetchContent:output_type -> llmos.v1.FetchProgress
+	133, // 155: llmos.v1.ClusterService.ChangeArtifact:output_type -> llmos.v1.ChangeArtifactResponse
+	134, // 156: llmos.v1.ClusterService.RemoveArtifact:output_type -> llmos.v1.RemoveArtifactResponse
+	41,  // 157: llmos.v1.ClusterService.GetForecast:output_type -> llmos.v1.Forecast
+	135, // 158: llmos.v1.ClusterService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	136, // 159: llmos.v1.ClusterService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	137, // 160: llmos.v1.ClusterService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	138, // 161: llmos.v1.ClusterService.ScaleService:output_type -> llmos.v1.ScaleServiceResponse
+	139, // 162: llmos.v1.ClusterService.CreateAccessKey:output_type -> llmos.v1.CreateAccessKeyResponse
+	140, // 163: llmos.v1.ClusterService.ListAccessKeys:output_type -> llmos.v1.ListAccessKeysResponse
+	141, // 164: llmos.v1.ClusterService.RemoveAccessKey:output_type -> llmos.v1.RemoveAccessKeyResponse
+	66,  // 165: llmos.v1.ClusterService.FinishUpgrade:output_type -> llmos.v1.Upgrade
+	66,  // 166: llmos.v1.ClusterService.HoldUpgrade:output_type -> llmos.v1.Upgrade
+	69,  // 167: llmos.v1.ClusterService.RemoveServer:output_type -> llmos.v1.RemoveServerResponse
+	142, // 168: llmos.v1.ClusterService.WatchRoutes:output_type -> llmos.v1.ServiceRoutes
+	143, // 169: llmos.v1.ClusterService.ReportTraffic:output_type -> llmos.v1.ReportTrafficResponse
+	116, // [116:170] is the sub-list for method output_type
+	62,  // [62:116] is the sub-list for method input_type
 	62,  // [62:62] is the sub-list for extension type_name
 	62,  // [62:62] is the sub-list for extension extendee
 	0,   // [0:62] is the sub-list for field type_name
@@ -6159,6 +6169,7 @@ func file_llmos_v1_api_proto_init() {
 	file_llmos_v1_interactive_proto_init()
 	file_llmos_v1_session_proto_init()
 	file_llmos_v1_transfer_proto_init()
+	file_llmos_v1_workdir_proto_init()
 	file_llmos_v1_api_proto_msgTypes[47].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

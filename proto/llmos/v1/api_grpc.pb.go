@@ -56,6 +56,8 @@ const (
 	ClusterService_ListArtifacts_FullMethodName      = "/llmos.v1.ClusterService/ListArtifacts"
 	ClusterService_PreparePush_FullMethodName        = "/llmos.v1.ClusterService/PreparePush"
 	ClusterService_PublishArtifact_FullMethodName    = "/llmos.v1.ClusterService/PublishArtifact"
+	ClusterService_InspectWorkdir_FullMethodName     = "/llmos.v1.ClusterService/InspectWorkdir"
+	ClusterService_CollectFiles_FullMethodName       = "/llmos.v1.ClusterService/CollectFiles"
 	ClusterService_SendContent_FullMethodName        = "/llmos.v1.ClusterService/SendContent"
 	ClusterService_ReadContent_FullMethodName        = "/llmos.v1.ClusterService/ReadContent"
 	ClusterService_FetchContent_FullMethodName       = "/llmos.v1.ClusterService/FetchContent"
@@ -153,6 +155,11 @@ type ClusterServiceClient interface {
 	PreparePush(ctx context.Context, in *PreparePushRequest, opts ...grpc.CallOption) (*PreparePushResponse, error)
 	// PublishArtifact creates an artifact version from content that is already stored on a node.
 	PublishArtifact(ctx context.Context, in *PublishArtifactRequest, opts ...grpc.CallOption) (*PublishArtifactResponse, error)
+	// InspectWorkdir reports whether the nodes that could run a job share a directory with the caller.
+	InspectWorkdir(ctx context.Context, in *InspectWorkdirRequest, opts ...grpc.CallOption) (*InspectWorkdirResponse, error)
+	// CollectFiles stores the files that a task wrote into its copy of uploaded code as a temporary
+	// artifact version.
+	CollectFiles(ctx context.Context, in *CollectFilesRequest, opts ...grpc.CallOption) (*CollectFilesResponse, error)
 	// SendContent uploads content to a node through a server.
 	SendContent(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SendContentInput, SendContentOutput], error)
 	// ReadContent downloads an artifact's content from a node through a server.
@@ -572,6 +579,26 @@ func (c *clusterServiceClient) PublishArtifact(ctx context.Context, in *PublishA
 	return out, nil
 }
 
+func (c *clusterServiceClient) InspectWorkdir(ctx context.Context, in *InspectWorkdirRequest, opts ...grpc.CallOption) (*InspectWorkdirResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(InspectWorkdirResponse)
+	err := c.cc.Invoke(ctx, ClusterService_InspectWorkdir_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) CollectFiles(ctx context.Context, in *CollectFilesRequest, opts ...grpc.CallOption) (*CollectFilesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CollectFilesResponse)
+	err := c.cc.Invoke(ctx, ClusterService_CollectFiles_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterServiceClient) SendContent(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SendContentInput, SendContentOutput], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &ClusterService_ServiceDesc.Streams[5], ClusterService_SendContent_FullMethodName, cOpts...)
@@ -859,6 +886,11 @@ type ClusterServiceServer interface {
 	PreparePush(context.Context, *PreparePushRequest) (*PreparePushResponse, error)
 	// PublishArtifact creates an artifact version from content that is already stored on a node.
 	PublishArtifact(context.Context, *PublishArtifactRequest) (*PublishArtifactResponse, error)
+	// InspectWorkdir reports whether the nodes that could run a job share a directory with the caller.
+	InspectWorkdir(context.Context, *InspectWorkdirRequest) (*InspectWorkdirResponse, error)
+	// CollectFiles stores the files that a task wrote into its copy of uploaded code as a temporary
+	// artifact version.
+	CollectFiles(context.Context, *CollectFilesRequest) (*CollectFilesResponse, error)
 	// SendContent uploads content to a node through a server.
 	SendContent(grpc.BidiStreamingServer[SendContentInput, SendContentOutput]) error
 	// ReadContent downloads an artifact's content from a node through a server.
@@ -1006,6 +1038,12 @@ func (UnimplementedClusterServiceServer) PreparePush(context.Context, *PreparePu
 }
 func (UnimplementedClusterServiceServer) PublishArtifact(context.Context, *PublishArtifactRequest) (*PublishArtifactResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PublishArtifact not implemented")
+}
+func (UnimplementedClusterServiceServer) InspectWorkdir(context.Context, *InspectWorkdirRequest) (*InspectWorkdirResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method InspectWorkdir not implemented")
+}
+func (UnimplementedClusterServiceServer) CollectFiles(context.Context, *CollectFilesRequest) (*CollectFilesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CollectFiles not implemented")
 }
 func (UnimplementedClusterServiceServer) SendContent(grpc.BidiStreamingServer[SendContentInput, SendContentOutput]) error {
 	return status.Error(codes.Unimplemented, "method SendContent not implemented")
@@ -1651,6 +1689,42 @@ func _ClusterService_PublishArtifact_Handler(srv interface{}, ctx context.Contex
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ClusterService_InspectWorkdir_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(InspectWorkdirRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).InspectWorkdir(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_InspectWorkdir_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).InspectWorkdir(ctx, req.(*InspectWorkdirRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_CollectFiles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CollectFilesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).CollectFiles(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_CollectFiles_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).CollectFiles(ctx, req.(*CollectFilesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ClusterService_SendContent_Handler(srv interface{}, stream grpc.ServerStream) error {
 	return srv.(ClusterServiceServer).SendContent(&grpc.GenericServerStream[SendContentInput, SendContentOutput]{ServerStream: stream})
 }
@@ -2065,6 +2139,14 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "PublishArtifact",
 			Handler:    _ClusterService_PublishArtifact_Handler,
+		},
+		{
+			MethodName: "InspectWorkdir",
+			Handler:    _ClusterService_InspectWorkdir_Handler,
+		},
+		{
+			MethodName: "CollectFiles",
+			Handler:    _ClusterService_CollectFiles_Handler,
 		},
 		{
 			MethodName: "ChangeArtifact",

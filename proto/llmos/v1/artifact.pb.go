@@ -71,6 +71,57 @@ func (InputShard) EnumDescriptor() ([]byte, []int) {
 	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{0}
 }
 
+// InputUse selects how a task receives an input.
+type InputUse int32
+
+const (
+	InputUse_INPUT_USE_UNSPECIFIED InputUse = 0 // Read-only data in the input directory.
+	InputUse_INPUT_USE_CODE        InputUse = 1 // A writable copy in the task's private working directory.
+	// An environment that llmos built. The environment's programs come first in the task's PATH.
+	InputUse_INPUT_USE_ENVIRONMENT InputUse = 2
+)
+
+// Enum value maps for InputUse.
+var (
+	InputUse_name = map[int32]string{
+		0: "INPUT_USE_UNSPECIFIED",
+		1: "INPUT_USE_CODE",
+		2: "INPUT_USE_ENVIRONMENT",
+	}
+	InputUse_value = map[string]int32{
+		"INPUT_USE_UNSPECIFIED": 0,
+		"INPUT_USE_CODE":        1,
+		"INPUT_USE_ENVIRONMENT": 2,
+	}
+)
+
+func (x InputUse) Enum() *InputUse {
+	p := new(InputUse)
+	*p = x
+	return p
+}
+
+func (x InputUse) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (InputUse) Descriptor() protoreflect.EnumDescriptor {
+	return file_llmos_v1_artifact_proto_enumTypes[1].Descriptor()
+}
+
+func (InputUse) Type() protoreflect.EnumType {
+	return &file_llmos_v1_artifact_proto_enumTypes[1]
+}
+
+func (x InputUse) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use InputUse.Descriptor instead.
+func (InputUse) EnumDescriptor() ([]byte, []int) {
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{1}
+}
+
 // OutputRanks selects the tasks whose output is published.
 type OutputRanks int32
 
@@ -105,11 +156,11 @@ func (x OutputRanks) String() string {
 }
 
 func (OutputRanks) Descriptor() protoreflect.EnumDescriptor {
-	return file_llmos_v1_artifact_proto_enumTypes[1].Descriptor()
+	return file_llmos_v1_artifact_proto_enumTypes[2].Descriptor()
 }
 
 func (OutputRanks) Type() protoreflect.EnumType {
-	return &file_llmos_v1_artifact_proto_enumTypes[1]
+	return &file_llmos_v1_artifact_proto_enumTypes[2]
 }
 
 func (x OutputRanks) Number() protoreflect.EnumNumber {
@@ -118,7 +169,7 @@ func (x OutputRanks) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use OutputRanks.Descriptor instead.
 func (OutputRanks) EnumDescriptor() ([]byte, []int) {
-	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{1}
+	return file_llmos_v1_artifact_proto_rawDescGZIP(), []int{2}
 }
 
 // Artifact is a named, versioned set of files.
@@ -313,7 +364,12 @@ type ArtifactVersion struct {
 	// retained in addition to the newest versions.
 	Array string `protobuf:"bytes,130,opt,name=array,proto3" json:"array,omitempty"`
 	// True if the version was missing from a restored state and was recovered from a node.
-	Adopted       bool `protobuf:"varint,910,opt,name=adopted,proto3" json:"adopted,omitempty"`
+	Adopted bool `protobuf:"varint,910,opt,name=adopted,proto3" json:"adopted,omitempty"`
+	// If positive, the version is temporary. It is deleted this long after used_ms, unless the version
+	// is tagged, pinned or an input of an unfinished job.
+	KeepMs int64 `protobuf:"varint,960,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	// For a temporary version, when it was last published or an input of a job, to within an hour.
+	UsedMs        int64 `protobuf:"varint,961,opt,name=used_ms,json=usedMs,proto3" json:"used_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -467,6 +523,20 @@ func (x *ArtifactVersion) GetAdopted() bool {
 	return false
 }
 
+func (x *ArtifactVersion) GetKeepMs() int64 {
+	if x != nil {
+		return x.KeepMs
+	}
+	return 0
+}
+
+func (x *ArtifactVersion) GetUsedMs() int64 {
+	if x != nil {
+		return x.UsedMs
+	}
+	return 0
+}
+
 // ArtifactPin protects an artifact version from removal.
 type ArtifactPin struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -607,6 +677,7 @@ type InputSpec struct {
 	// Path relative to the input directory. Empty means the artifact's name.
 	Path          string     `protobuf:"bytes,2,opt,name=path,proto3" json:"path,omitempty"`
 	Shard         InputShard `protobuf:"varint,3,opt,name=shard,proto3,enum=llmos.v1.InputShard" json:"shard,omitempty"`
+	Use           InputUse   `protobuf:"varint,960,opt,name=use,proto3,enum=llmos.v1.InputUse" json:"use,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -662,6 +733,13 @@ func (x *InputSpec) GetShard() InputShard {
 	return InputShard_INPUT_SHARD_UNSPECIFIED
 }
 
+func (x *InputSpec) GetUse() InputUse {
+	if x != nil {
+		return x.Use
+	}
+	return InputUse_INPUT_USE_UNSPECIFIED
+}
+
 // OutputSpec is a file or directory that is published as a new artifact version when a role's tasks
 // succeed.
 type OutputSpec struct {
@@ -677,7 +755,10 @@ type OutputSpec struct {
 	ByCopy bool `protobuf:"varint,130,opt,name=by_copy,json=byCopy,proto3" json:"by_copy,omitempty"`
 	// Disk space to reserve on the node for the output before the task starts. 0 reserves a small
 	// default amount.
-	SizeBytes     int64 `protobuf:"varint,351,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	SizeBytes int64 `protobuf:"varint,351,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// If positive, the new version is temporary and belongs to the job's queue. See
+	// ArtifactVersion.keep_ms.
+	KeepMs        int64 `protobuf:"varint,960,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -750,6 +831,13 @@ func (x *OutputSpec) GetByCopy() bool {
 func (x *OutputSpec) GetSizeBytes() int64 {
 	if x != nil {
 		return x.SizeBytes
+	}
+	return 0
+}
+
+func (x *OutputSpec) GetKeepMs() int64 {
+	if x != nil {
+		return x.KeepMs
 	}
 	return 0
 }
@@ -1586,7 +1674,9 @@ type PreparePushRequest struct {
 	// content.
 	ManifestSha256 []byte `protobuf:"bytes,3,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"`
 	// Size of the content. 0 if unknown.
-	SizeBytes     int64 `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	SizeBytes int64 `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
+	// Prefer a node that stores the artifact's newest version, so that only changed files are sent.
+	Incremental   bool `protobuf:"varint,960,opt,name=incremental,proto3" json:"incremental,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1647,6 +1737,13 @@ func (x *PreparePushRequest) GetSizeBytes() int64 {
 		return x.SizeBytes
 	}
 	return 0
+}
+
+func (x *PreparePushRequest) GetIncremental() bool {
+	if x != nil {
+		return x.Incremental
+	}
+	return false
 }
 
 type PreparePushResponse struct {
@@ -1724,8 +1821,10 @@ type PublishArtifactRequest struct {
 	NodeId         string                 `protobuf:"bytes,6,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"` // Node that stores the content.
 	Source         string                 `protobuf:"bytes,7,opt,name=source,proto3" json:"source,omitempty"`
 	Copies         int32                  `protobuf:"varint,8,opt,name=copies,proto3" json:"copies,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// If positive, the version is temporary. See ArtifactVersion.keep_ms.
+	KeepMs        int64 `protobuf:"varint,960,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *PublishArtifactRequest) Reset() {
@@ -1810,6 +1909,13 @@ func (x *PublishArtifactRequest) GetSource() string {
 func (x *PublishArtifactRequest) GetCopies() int32 {
 	if x != nil {
 		return x.Copies
+	}
+	return 0
+}
+
+func (x *PublishArtifactRequest) GetKeepMs() int64 {
+	if x != nil {
+		return x.KeepMs
 	}
 	return 0
 }
@@ -3000,7 +3106,7 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04made\x18\b \x01(\x04R\x04made\";\n" +
 	"\vArtifactTag\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\xee\x03\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\xae\x04\n" +
 	"\x0fArtifactVersion\x12\x1a\n" +
 	"\bartifact\x18\x01 \x01(\tR\bartifact\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12'\n" +
@@ -3021,7 +3127,9 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x05epoch\x18\x0e \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04rank\x18\x0f \x01(\x05R\x04rank\x12\x1b\n" +
 	"\x05array\x18\x82\x01 \x01(\tB\x04\xc0\xf3\x18\x06R\x05array\x12\x1f\n" +
-	"\aadopted\x18\x8e\a \x01(\bB\x04\xc0\xf3\x18\aR\aadopted\"R\n" +
+	"\aadopted\x18\x8e\a \x01(\bB\x04\xc0\xf3\x18\aR\aadopted\x12\x1e\n" +
+	"\akeep_ms\x18\xc0\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06keepMs\x12\x1e\n" +
+	"\aused_ms\x18\xc1\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06usedMs\"R\n" +
 	"\vArtifactPin\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x17\n" +
 	"\atime_ms\x18\x02 \x01(\x03R\x06timeMs\x12\x16\n" +
@@ -3030,11 +3138,12 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\x04R\aversion\x12'\n" +
-	"\x0fmanifest_sha256\x18\x04 \x01(\fR\x0emanifestSha256\"~\n" +
+	"\x0fmanifest_sha256\x18\x04 \x01(\fR\x0emanifestSha256\"\xab\x01\n" +
 	"\tInputSpec\x121\n" +
 	"\bartifact\x18\x01 \x01(\v2\x15.llmos.v1.ArtifactRefR\bartifact\x12\x12\n" +
 	"\x04path\x18\x02 \x01(\tR\x04path\x12*\n" +
-	"\x05shard\x18\x03 \x01(\x0e2\x14.llmos.v1.InputShardR\x05shard\"\xc1\x01\n" +
+	"\x05shard\x18\x03 \x01(\x0e2\x14.llmos.v1.InputShardR\x05shard\x12+\n" +
+	"\x03use\x18\xc0\a \x01(\x0e2\x12.llmos.v1.InputUseB\x04\xc0\xf3\x18\aR\x03use\"\xe1\x01\n" +
 	"\n" +
 	"OutputSpec\x12\x1a\n" +
 	"\bartifact\x18\x01 \x01(\tR\bartifact\x12\x12\n" +
@@ -3043,7 +3152,8 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x05ranks\x18\x04 \x01(\x0e2\x15.llmos.v1.OutputRanksR\x05ranks\x12\x1e\n" +
 	"\aby_copy\x18\x82\x01 \x01(\bB\x04\xc0\xf3\x18\x06R\x06byCopy\x12$\n" +
 	"\n" +
-	"size_bytes\x18\xdf\x02 \x01(\x03B\x04\xc0\xf3\x18\x06R\tsizeBytes\"\xb6\x01\n" +
+	"size_bytes\x18\xdf\x02 \x01(\x03B\x04\xc0\xf3\x18\x06R\tsizeBytes\x12\x1e\n" +
+	"\akeep_ms\x18\xc0\a \x01(\x03B\x04\xc0\xf3\x18\aR\x06keepMs\"\xb6\x01\n" +
 	"\x0fPublishArtifact\x123\n" +
 	"\aversion\x18\x01 \x01(\v2\x19.llmos.v1.ArtifactVersionR\aversion\x12\x17\n" +
 	"\anode_id\x18\x02 \x01(\tR\x06nodeId\x12\x10\n" +
@@ -3103,17 +3213,18 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\bas_queue\x18\x03 \x01(\tR\aasQueue\"H\n" +
 	"\x16RemoveArtifactResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\x8b\x01\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\xae\x01\n" +
 	"\x12PreparePushRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bas_queue\x18\x02 \x01(\tR\aasQueue\x12'\n" +
 	"\x0fmanifest_sha256\x18\x03 \x01(\fR\x0emanifestSha256\x12\x1d\n" +
 	"\n" +
-	"size_bytes\x18\x04 \x01(\x03R\tsizeBytes\"_\n" +
+	"size_bytes\x18\x04 \x01(\x03R\tsizeBytes\x12!\n" +
+	"\vincremental\x18\xc0\a \x01(\bR\vincremental\"_\n" +
 	"\x13PreparePushResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1b\n" +
 	"\tnode_name\x18\x02 \x01(\tR\bnodeName\x12\x12\n" +
-	"\x04held\x18\x03 \x01(\bR\x04held\"\xe1\x01\n" +
+	"\x04held\x18\x03 \x01(\bR\x04held\"\xfb\x01\n" +
 	"\x16PublishArtifactRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x19\n" +
@@ -3122,7 +3233,8 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x0fmanifest_sha256\x18\x05 \x01(\fR\x0emanifestSha256\x12\x17\n" +
 	"\anode_id\x18\x06 \x01(\tR\x06nodeId\x12\x16\n" +
 	"\x06source\x18\a \x01(\tR\x06source\x12\x16\n" +
-	"\x06copies\x18\b \x01(\x05R\x06copies\"I\n" +
+	"\x06copies\x18\b \x01(\x05R\x06copies\x12\x18\n" +
+	"\akeep_ms\x18\xc0\a \x01(\x03R\x06keepMs\"I\n" +
 	"\x17PublishArtifactResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\"\x9d\x01\n" +
@@ -3206,7 +3318,11 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\n" +
 	"InputShard\x12\x1b\n" +
 	"\x17INPUT_SHARD_UNSPECIFIED\x10\x00\x12\x17\n" +
-	"\x13INPUT_SHARD_BY_RANK\x10\x01*Z\n" +
+	"\x13INPUT_SHARD_BY_RANK\x10\x01*T\n" +
+	"\bInputUse\x12\x19\n" +
+	"\x15INPUT_USE_UNSPECIFIED\x10\x00\x12\x12\n" +
+	"\x0eINPUT_USE_CODE\x10\x01\x12\x19\n" +
+	"\x15INPUT_USE_ENVIRONMENT\x10\x02*Z\n" +
 	"\vOutputRanks\x12\x1c\n" +
 	"\x18OUTPUT_RANKS_UNSPECIFIED\x10\x00\x12\x16\n" +
 	"\x12OUTPUT_RANKS_FIRST\x10\x01\x12\x15\n" +
@@ -3224,84 +3340,86 @@ func file_llmos_v1_artifact_proto_rawDescGZIP() []byte {
 	return file_llmos_v1_artifact_proto_rawDescData
 }
 
-var file_llmos_v1_artifact_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_llmos_v1_artifact_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
 var file_llmos_v1_artifact_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_llmos_v1_artifact_proto_goTypes = []any{
 	(InputShard)(0),                 // 0: llmos.v1.InputShard
-	(OutputRanks)(0),                // 1: llmos.v1.OutputRanks
-	(*Artifact)(nil),                // 2: llmos.v1.Artifact
-	(*ArtifactTag)(nil),             // 3: llmos.v1.ArtifactTag
-	(*ArtifactVersion)(nil),         // 4: llmos.v1.ArtifactVersion
-	(*ArtifactPin)(nil),             // 5: llmos.v1.ArtifactPin
-	(*ArtifactRef)(nil),             // 6: llmos.v1.ArtifactRef
-	(*InputSpec)(nil),               // 7: llmos.v1.InputSpec
-	(*OutputSpec)(nil),              // 8: llmos.v1.OutputSpec
-	(*PublishArtifact)(nil),         // 9: llmos.v1.PublishArtifact
-	(*HoldArtifact)(nil),            // 10: llmos.v1.HoldArtifact
-	(*ChangeArtifact)(nil),          // 11: llmos.v1.ChangeArtifact
-	(*ArtifactScope)(nil),           // 12: llmos.v1.ArtifactScope
-	(*RemoveArtifact)(nil),          // 13: llmos.v1.RemoveArtifact
-	(*ListArtifactsRequest)(nil),    // 14: llmos.v1.ListArtifactsRequest
-	(*ListArtifactsResponse)(nil),   // 15: llmos.v1.ListArtifactsResponse
-	(*ArtifactView)(nil),            // 16: llmos.v1.ArtifactView
-	(*ChangeArtifactRequest)(nil),   // 17: llmos.v1.ChangeArtifactRequest
-	(*ChangeArtifactResponse)(nil),  // 18: llmos.v1.ChangeArtifactResponse
-	(*RemoveArtifactRequest)(nil),   // 19: llmos.v1.RemoveArtifactRequest
-	(*RemoveArtifactResponse)(nil),  // 20: llmos.v1.RemoveArtifactResponse
-	(*PreparePushRequest)(nil),      // 21: llmos.v1.PreparePushRequest
-	(*PreparePushResponse)(nil),     // 22: llmos.v1.PreparePushResponse
-	(*PublishArtifactRequest)(nil),  // 23: llmos.v1.PublishArtifactRequest
-	(*PublishArtifactResponse)(nil), // 24: llmos.v1.PublishArtifactResponse
-	(*SendContentInput)(nil),        // 25: llmos.v1.SendContentInput
-	(*SendContentStart)(nil),        // 26: llmos.v1.SendContentStart
-	(*ContentUploader)(nil),         // 27: llmos.v1.ContentUploader
-	(*SendContentOutput)(nil),       // 28: llmos.v1.SendContentOutput
-	(*ContentRanges)(nil),           // 29: llmos.v1.ContentRanges
-	(*ContentRange)(nil),            // 30: llmos.v1.ContentRange
-	(*ContentChunk)(nil),            // 31: llmos.v1.ContentChunk
-	(*ContentStat)(nil),             // 32: llmos.v1.ContentStat
-	(*StatContentRequest)(nil),      // 33: llmos.v1.StatContentRequest
-	(*ReadContentRequest)(nil),      // 34: llmos.v1.ReadContentRequest
-	(*ContentPart)(nil),             // 35: llmos.v1.ContentPart
-	(*ContentFiles)(nil),            // 36: llmos.v1.ContentFiles
-	(*FetchContentRequest)(nil),     // 37: llmos.v1.FetchContentRequest
-	(*FetchProgress)(nil),           // 38: llmos.v1.FetchProgress
-	(*ArtifactProvenance)(nil),      // 39: llmos.v1.ArtifactProvenance
+	(InputUse)(0),                   // 1: llmos.v1.InputUse
+	(OutputRanks)(0),                // 2: llmos.v1.OutputRanks
+	(*Artifact)(nil),                // 3: llmos.v1.Artifact
+	(*ArtifactTag)(nil),             // 4: llmos.v1.ArtifactTag
+	(*ArtifactVersion)(nil),         // 5: llmos.v1.ArtifactVersion
+	(*ArtifactPin)(nil),             // 6: llmos.v1.ArtifactPin
+	(*ArtifactRef)(nil),             // 7: llmos.v1.ArtifactRef
+	(*InputSpec)(nil),               // 8: llmos.v1.InputSpec
+	(*OutputSpec)(nil),              // 9: llmos.v1.OutputSpec
+	(*PublishArtifact)(nil),         // 10: llmos.v1.PublishArtifact
+	(*HoldArtifact)(nil),            // 11: llmos.v1.HoldArtifact
+	(*ChangeArtifact)(nil),          // 12: llmos.v1.ChangeArtifact
+	(*ArtifactScope)(nil),           // 13: llmos.v1.ArtifactScope
+	(*RemoveArtifact)(nil),          // 14: llmos.v1.RemoveArtifact
+	(*ListArtifactsRequest)(nil),    // 15: llmos.v1.ListArtifactsRequest
+	(*ListArtifactsResponse)(nil),   // 16: llmos.v1.ListArtifactsResponse
+	(*ArtifactView)(nil),            // 17: llmos.v1.ArtifactView
+	(*ChangeArtifactRequest)(nil),   // 18: llmos.v1.ChangeArtifactRequest
+	(*ChangeArtifactResponse)(nil),  // 19: llmos.v1.ChangeArtifactResponse
+	(*RemoveArtifactRequest)(nil),   // 20: llmos.v1.RemoveArtifactRequest
+	(*RemoveArtifactResponse)(nil),  // 21: llmos.v1.RemoveArtifactResponse
+	(*PreparePushRequest)(nil),      // 22: llmos.v1.PreparePushRequest
+	(*PreparePushResponse)(nil),     // 23: llmos.v1.PreparePushResponse
+	(*PublishArtifactRequest)(nil),  // 24: llmos.v1.PublishArtifactRequest
+	(*PublishArtifactResponse)(nil), // 25: llmos.v1.PublishArtifactResponse
+	(*SendContentInput)(nil),        // 26: llmos.v1.SendContentInput
+	(*SendContentStart)(nil),        // 27: llmos.v1.SendContentStart
+	(*ContentUploader)(nil),         // 28: llmos.v1.ContentUploader
+	(*SendContentOutput)(nil),       // 29: llmos.v1.SendContentOutput
+	(*ContentRanges)(nil),           // 30: llmos.v1.ContentRanges
+	(*ContentRange)(nil),            // 31: llmos.v1.ContentRange
+	(*ContentChunk)(nil),            // 32: llmos.v1.ContentChunk
+	(*ContentStat)(nil),             // 33: llmos.v1.ContentStat
+	(*StatContentRequest)(nil),      // 34: llmos.v1.StatContentRequest
+	(*ReadContentRequest)(nil),      // 35: llmos.v1.ReadContentRequest
+	(*ContentPart)(nil),             // 36: llmos.v1.ContentPart
+	(*ContentFiles)(nil),            // 37: llmos.v1.ContentFiles
+	(*FetchContentRequest)(nil),     // 38: llmos.v1.FetchContentRequest
+	(*FetchProgress)(nil),           // 39: llmos.v1.FetchProgress
+	(*ArtifactProvenance)(nil),      // 40: llmos.v1.ArtifactProvenance
 }
 var file_llmos_v1_artifact_proto_depIdxs = []int32{
-	3,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
-	5,  // 1: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
-	6,  // 2: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
+	4,  // 0: llmos.v1.Artifact.tags:type_name -> llmos.v1.ArtifactTag
+	6,  // 1: llmos.v1.ArtifactVersion.pin:type_name -> llmos.v1.ArtifactPin
+	7,  // 2: llmos.v1.InputSpec.artifact:type_name -> llmos.v1.ArtifactRef
 	0,  // 3: llmos.v1.InputSpec.shard:type_name -> llmos.v1.InputShard
-	1,  // 4: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
-	4,  // 5: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
-	4,  // 6: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
-	39, // 7: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
-	6,  // 8: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	5,  // 9: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
-	12, // 10: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
-	6,  // 11: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
-	16, // 12: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
-	2,  // 13: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
-	4,  // 14: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
-	11, // 15: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
-	6,  // 16: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	26, // 17: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
-	31, // 18: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
-	27, // 19: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
-	29, // 20: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
-	32, // 21: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
-	30, // 22: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
-	6,  // 23: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
-	29, // 24: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
-	31, // 25: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
-	36, // 26: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
-	32, // 27: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
-	28, // [28:28] is the sub-list for method output_type
-	28, // [28:28] is the sub-list for method input_type
-	28, // [28:28] is the sub-list for extension type_name
-	28, // [28:28] is the sub-list for extension extendee
-	0,  // [0:28] is the sub-list for field type_name
+	1,  // 4: llmos.v1.InputSpec.use:type_name -> llmos.v1.InputUse
+	2,  // 5: llmos.v1.OutputSpec.ranks:type_name -> llmos.v1.OutputRanks
+	5,  // 6: llmos.v1.PublishArtifact.version:type_name -> llmos.v1.ArtifactVersion
+	5,  // 7: llmos.v1.HoldArtifact.content:type_name -> llmos.v1.ArtifactVersion
+	40, // 8: llmos.v1.HoldArtifact.provenance:type_name -> llmos.v1.ArtifactProvenance
+	7,  // 9: llmos.v1.ChangeArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	6,  // 10: llmos.v1.ChangeArtifact.pin:type_name -> llmos.v1.ArtifactPin
+	13, // 11: llmos.v1.ChangeArtifact.scope:type_name -> llmos.v1.ArtifactScope
+	7,  // 12: llmos.v1.RemoveArtifact.artifact:type_name -> llmos.v1.ArtifactRef
+	17, // 13: llmos.v1.ListArtifactsResponse.artifacts:type_name -> llmos.v1.ArtifactView
+	3,  // 14: llmos.v1.ArtifactView.artifact:type_name -> llmos.v1.Artifact
+	5,  // 15: llmos.v1.ArtifactView.versions:type_name -> llmos.v1.ArtifactVersion
+	12, // 16: llmos.v1.ChangeArtifactRequest.change:type_name -> llmos.v1.ChangeArtifact
+	7,  // 17: llmos.v1.RemoveArtifactRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	27, // 18: llmos.v1.SendContentInput.start:type_name -> llmos.v1.SendContentStart
+	32, // 19: llmos.v1.SendContentInput.chunk:type_name -> llmos.v1.ContentChunk
+	28, // 20: llmos.v1.SendContentStart.uploader:type_name -> llmos.v1.ContentUploader
+	30, // 21: llmos.v1.SendContentOutput.chunks_wanted:type_name -> llmos.v1.ContentRanges
+	33, // 22: llmos.v1.SendContentOutput.whole:type_name -> llmos.v1.ContentStat
+	31, // 23: llmos.v1.ContentRanges.ranges:type_name -> llmos.v1.ContentRange
+	7,  // 24: llmos.v1.ReadContentRequest.artifact:type_name -> llmos.v1.ArtifactRef
+	30, // 25: llmos.v1.ReadContentRequest.chunks:type_name -> llmos.v1.ContentRanges
+	32, // 26: llmos.v1.ContentPart.chunk:type_name -> llmos.v1.ContentChunk
+	37, // 27: llmos.v1.ContentPart.files:type_name -> llmos.v1.ContentFiles
+	33, // 28: llmos.v1.FetchProgress.whole:type_name -> llmos.v1.ContentStat
+	29, // [29:29] is the sub-list for method output_type
+	29, // [29:29] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_artifact_proto_init() }
@@ -3330,7 +3448,7 @@ func file_llmos_v1_artifact_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_llmos_v1_artifact_proto_rawDesc), len(file_llmos_v1_artifact_proto_rawDesc)),
-			NumEnums:      2,
+			NumEnums:      3,
 			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   0,

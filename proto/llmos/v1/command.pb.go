@@ -2140,9 +2140,11 @@ type Collect struct {
 	JobIds []string `protobuf:"bytes,170,rep,name=job_ids,json=jobIds,proto3" json:"job_ids,omitempty"`
 	// Maximum number of idempotency keys to keep. Excess keys are deleted regardless of the cutoff.
 	// 0 means no limit.
-	RequestsMost  int32 `protobuf:"varint,320,opt,name=requests_most,json=requestsMost,proto3" json:"requests_most,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	RequestsMost int32 `protobuf:"varint,320,opt,name=requests_most,json=requestsMost,proto3" json:"requests_most,omitempty"`
+	// Temporary artifact versions to delete. A version that has not expired is kept.
+	ExpiredVersions []*ArtifactRef `protobuf:"bytes,960,rep,name=expired_versions,json=expiredVersions,proto3" json:"expired_versions,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Collect) Reset() {
@@ -2229,6 +2231,13 @@ func (x *Collect) GetRequestsMost() int32 {
 		return x.RequestsMost
 	}
 	return 0
+}
+
+func (x *Collect) GetExpiredVersions() []*ArtifactRef {
+	if x != nil {
+		return x.ExpiredVersions
+	}
+	return nil
 }
 
 // SetQueues changes the queue tree atomically. Each queue in queues is added or replaced, and then
@@ -3810,7 +3819,7 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x04role\x18\x03 \x01(\x0e2\x14.llmos.v1.MemberRoleR\x04role\x12\x1b\n" +
 	"\tmember_id\x18\x04 \x01(\tR\bmemberId\x12$\n" +
 	"\n" +
-	"key_sha256\x18\xb5\x04 \x01(\fB\x04\xc0\xf3\x18\x06R\tkeySha256\"\xf4\x02\n" +
+	"key_sha256\x18\xb5\x04 \x01(\fB\x04\xc0\xf3\x18\x06R\tkeySha256\"\xbd\x03\n" +
 	"\aCollect\x125\n" +
 	"\x17jobs_finished_before_ms\x18\x01 \x01(\x03R\x14jobsFinishedBeforeMs\x12,\n" +
 	"\x12requests_before_ms\x18\x02 \x01(\x03R\x10requestsBeforeMs\x127\n" +
@@ -3819,7 +3828,8 @@ const file_llmos_v1_command_proto_rawDesc = "" +
 	"\x10usage_before_day\x18\x05 \x01(\x03R\x0eusageBeforeDay\x12?\n" +
 	"\x1creservations_ended_before_ms\x18\x06 \x01(\x03R\x19reservationsEndedBeforeMs\x12\x1e\n" +
 	"\ajob_ids\x18\xaa\x01 \x03(\tB\x04\xc0\xf3\x18\x06R\x06jobIds\x12*\n" +
-	"\rrequests_most\x18\xc0\x02 \x01(\x05B\x04\xc0\xf3\x18\x06R\frequestsMost\"`\n" +
+	"\rrequests_most\x18\xc0\x02 \x01(\x05B\x04\xc0\xf3\x18\x06R\frequestsMost\x12G\n" +
+	"\x10expired_versions\x18\xc0\a \x03(\v2\x15.llmos.v1.ArtifactRefB\x04\xc0\xf3\x18\aR\x0fexpiredVersions\"`\n" +
 	"\tSetQueues\x12'\n" +
 	"\x06queues\x18\x01 \x03(\v2\x0f.llmos.v1.QueueR\x06queues\x12\x16\n" +
 	"\x06remove\x18\x02 \x03(\tR\x06remove\x12\x12\n" +
@@ -4004,27 +4014,28 @@ var file_llmos_v1_command_proto_goTypes = []any{
 	(*FoundImage)(nil),         // 65: llmos.v1.FoundImage
 	(*JoinToken)(nil),          // 66: llmos.v1.JoinToken
 	(MemberRole)(0),            // 67: llmos.v1.MemberRole
-	(*Queue)(nil),              // 68: llmos.v1.Queue
-	(*SchedulerConfig)(nil),    // 69: llmos.v1.SchedulerConfig
-	(*Reservation)(nil),        // 70: llmos.v1.Reservation
-	(*Drain)(nil),              // 71: llmos.v1.Drain
-	(*Checkpoint)(nil),         // 72: llmos.v1.Checkpoint
-	(*ResumePoint)(nil),        // 73: llmos.v1.ResumePoint
-	(*Fault)(nil),              // 74: llmos.v1.Fault
-	(*Job)(nil),                // 75: llmos.v1.Job
-	(*Attempt)(nil),            // 76: llmos.v1.Attempt
-	(*Task)(nil),               // 77: llmos.v1.Task
-	(*NodeAccount)(nil),        // 78: llmos.v1.NodeAccount
-	(*Allocation)(nil),         // 79: llmos.v1.Allocation
-	(*RequestRecord)(nil),      // 80: llmos.v1.RequestRecord
-	(*Event)(nil),              // 81: llmos.v1.Event
-	(*UsageDay)(nil),           // 82: llmos.v1.UsageDay
-	(*Artifact)(nil),           // 83: llmos.v1.Artifact
-	(*ArtifactVersion)(nil),    // 84: llmos.v1.ArtifactVersion
-	(*AccessKey)(nil),          // 85: llmos.v1.AccessKey
-	(*Person)(nil),             // 86: llmos.v1.Person
-	(*AccessPolicy)(nil),       // 87: llmos.v1.AccessPolicy
-	(*Secret)(nil),             // 88: llmos.v1.Secret
+	(*ArtifactRef)(nil),        // 68: llmos.v1.ArtifactRef
+	(*Queue)(nil),              // 69: llmos.v1.Queue
+	(*SchedulerConfig)(nil),    // 70: llmos.v1.SchedulerConfig
+	(*Reservation)(nil),        // 71: llmos.v1.Reservation
+	(*Drain)(nil),              // 72: llmos.v1.Drain
+	(*Checkpoint)(nil),         // 73: llmos.v1.Checkpoint
+	(*ResumePoint)(nil),        // 74: llmos.v1.ResumePoint
+	(*Fault)(nil),              // 75: llmos.v1.Fault
+	(*Job)(nil),                // 76: llmos.v1.Job
+	(*Attempt)(nil),            // 77: llmos.v1.Attempt
+	(*Task)(nil),               // 78: llmos.v1.Task
+	(*NodeAccount)(nil),        // 79: llmos.v1.NodeAccount
+	(*Allocation)(nil),         // 80: llmos.v1.Allocation
+	(*RequestRecord)(nil),      // 81: llmos.v1.RequestRecord
+	(*Event)(nil),              // 82: llmos.v1.Event
+	(*UsageDay)(nil),           // 83: llmos.v1.UsageDay
+	(*Artifact)(nil),           // 84: llmos.v1.Artifact
+	(*ArtifactVersion)(nil),    // 85: llmos.v1.ArtifactVersion
+	(*AccessKey)(nil),          // 86: llmos.v1.AccessKey
+	(*Person)(nil),             // 87: llmos.v1.Person
+	(*AccessPolicy)(nil),       // 88: llmos.v1.AccessPolicy
+	(*Secret)(nil),             // 89: llmos.v1.Secret
 }
 var file_llmos_v1_command_proto_depIdxs = []int32{
 	1,  // 0: llmos.v1.Entry.commands:type_name -> llmos.v1.Command
@@ -4088,44 +4099,45 @@ var file_llmos_v1_command_proto_depIdxs = []int32{
 	65, // 58: llmos.v1.TaskReport.image:type_name -> llmos.v1.FoundImage
 	66, // 59: llmos.v1.CreateToken.token:type_name -> llmos.v1.JoinToken
 	67, // 60: llmos.v1.ConsumeToken.role:type_name -> llmos.v1.MemberRole
-	68, // 61: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
-	69, // 62: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
-	70, // 63: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
-	71, // 64: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
-	72, // 65: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	72, // 66: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
-	73, // 67: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
-	74, // 68: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
-	35, // 69: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
-	74, // 70: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
-	74, // 71: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
-	55, // 72: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
-	75, // 73: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
-	76, // 74: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
-	77, // 75: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
-	59, // 76: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
-	78, // 77: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
-	79, // 78: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
-	68, // 79: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
-	66, // 80: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
-	80, // 81: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
-	81, // 82: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
-	38, // 83: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
-	82, // 84: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
-	70, // 85: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
-	69, // 86: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
-	72, // 87: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
-	83, // 88: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
-	84, // 89: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
-	85, // 90: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
-	86, // 91: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
-	87, // 92: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
-	88, // 93: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
-	94, // [94:94] is the sub-list for method output_type
-	94, // [94:94] is the sub-list for method input_type
-	94, // [94:94] is the sub-list for extension type_name
-	94, // [94:94] is the sub-list for extension extendee
-	0,  // [0:94] is the sub-list for field type_name
+	68, // 61: llmos.v1.Collect.expired_versions:type_name -> llmos.v1.ArtifactRef
+	69, // 62: llmos.v1.SetQueues.queues:type_name -> llmos.v1.Queue
+	70, // 63: llmos.v1.SetSchedulerConfig.config:type_name -> llmos.v1.SchedulerConfig
+	71, // 64: llmos.v1.CreateReservation.reservation:type_name -> llmos.v1.Reservation
+	72, // 65: llmos.v1.DrainNode.drain:type_name -> llmos.v1.Drain
+	73, // 66: llmos.v1.RegisterCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	73, // 67: llmos.v1.LoseCheckpoint.checkpoint:type_name -> llmos.v1.Checkpoint
+	74, // 68: llmos.v1.PruneCheckpoints.steps:type_name -> llmos.v1.ResumePoint
+	75, // 69: llmos.v1.Result.fault:type_name -> llmos.v1.Fault
+	35, // 70: llmos.v1.Result.gangs:type_name -> llmos.v1.GangResult
+	75, // 71: llmos.v1.Result.evictions:type_name -> llmos.v1.Fault
+	75, // 72: llmos.v1.GangResult.fault:type_name -> llmos.v1.Fault
+	55, // 73: llmos.v1.SnapshotRecord.cluster:type_name -> llmos.v1.ClusterMeta
+	76, // 74: llmos.v1.SnapshotRecord.job:type_name -> llmos.v1.Job
+	77, // 75: llmos.v1.SnapshotRecord.attempt:type_name -> llmos.v1.Attempt
+	78, // 76: llmos.v1.SnapshotRecord.task:type_name -> llmos.v1.Task
+	59, // 77: llmos.v1.SnapshotRecord.node:type_name -> llmos.v1.Node
+	79, // 78: llmos.v1.SnapshotRecord.account:type_name -> llmos.v1.NodeAccount
+	80, // 79: llmos.v1.SnapshotRecord.allocation:type_name -> llmos.v1.Allocation
+	69, // 80: llmos.v1.SnapshotRecord.queue:type_name -> llmos.v1.Queue
+	66, // 81: llmos.v1.SnapshotRecord.token:type_name -> llmos.v1.JoinToken
+	81, // 82: llmos.v1.SnapshotRecord.request:type_name -> llmos.v1.RequestRecord
+	82, // 83: llmos.v1.SnapshotRecord.event:type_name -> llmos.v1.Event
+	38, // 84: llmos.v1.SnapshotRecord.name_sequence:type_name -> llmos.v1.NameSequence
+	83, // 85: llmos.v1.SnapshotRecord.usage_day:type_name -> llmos.v1.UsageDay
+	71, // 86: llmos.v1.SnapshotRecord.reservation:type_name -> llmos.v1.Reservation
+	70, // 87: llmos.v1.SnapshotRecord.scheduler_config:type_name -> llmos.v1.SchedulerConfig
+	73, // 88: llmos.v1.SnapshotRecord.checkpoint:type_name -> llmos.v1.Checkpoint
+	84, // 89: llmos.v1.SnapshotRecord.artifact:type_name -> llmos.v1.Artifact
+	85, // 90: llmos.v1.SnapshotRecord.artifact_version:type_name -> llmos.v1.ArtifactVersion
+	86, // 91: llmos.v1.SnapshotRecord.access_key:type_name -> llmos.v1.AccessKey
+	87, // 92: llmos.v1.SnapshotRecord.person:type_name -> llmos.v1.Person
+	88, // 93: llmos.v1.SnapshotRecord.access_policy:type_name -> llmos.v1.AccessPolicy
+	89, // 94: llmos.v1.SnapshotRecord.secret:type_name -> llmos.v1.Secret
+	95, // [95:95] is the sub-list for method output_type
+	95, // [95:95] is the sub-list for method input_type
+	95, // [95:95] is the sub-list for extension type_name
+	95, // [95:95] is the sub-list for extension extendee
+	0,  // [0:95] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_command_proto_init() }

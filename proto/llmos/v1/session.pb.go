@@ -1738,6 +1738,7 @@ type AssignedInput struct {
 	Content       *Holding               `protobuf:"bytes,3,opt,name=content,proto3" json:"content,omitempty"`
 	Part          int32                  `protobuf:"varint,4,opt,name=part,proto3" json:"part,omitempty"`   // Index of the shard that the task receives.
 	Parts         int32                  `protobuf:"varint,5,opt,name=parts,proto3" json:"parts,omitempty"` // Number of shards. 0 means that the task receives the entire content.
+	Use           InputUse               `protobuf:"varint,960,opt,name=use,proto3,enum=llmos.v1.InputUse" json:"use,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1805,6 +1806,13 @@ func (x *AssignedInput) GetParts() int32 {
 		return x.Parts
 	}
 	return 0
+}
+
+func (x *AssignedInput) GetUse() InputUse {
+	if x != nil {
+		return x.Use
+	}
+	return InputUse_INPUT_USE_UNSPECIFIED
 }
 
 // Peer is the network address of a task in the same attempt.
@@ -3174,7 +3182,7 @@ var File_llmos_v1_session_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x17llmos/v1/transfer.proto\x1a\x14llmos/v1/watch.proto\"&\n" +
+	"\x16llmos/v1/session.proto\x12\bllmos.v1\x1a\x14llmos/v1/types.proto\x1a\x15llmos/v1/access.proto\x1a\x17llmos/v1/artifact.proto\x1a\x16llmos/v1/command.proto\x1a\x1allmos/v1/interactive.proto\x1a\x13llmos/v1/keys.proto\x1a\x17llmos/v1/recovery.proto\x1a\x17llmos/v1/selftest.proto\x1a\x16llmos/v1/service.proto\x1a\x17llmos/v1/transfer.proto\x1a\x16llmos/v1/workdir.proto\x1a\x14llmos/v1/watch.proto\"&\n" +
 	"\x0fCallBackRequest\x12\x13\n" +
 	"\x04addr\x18\x8e\x02 \x01(\tR\x04addr\"1\n" +
 	"\x10CallBackResponse\x12\x1d\n" +
@@ -3315,13 +3323,14 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\x0eisolated_queue\x18\xa2\a \x01(\tR\risolatedQueue\"?\n" +
 	"\bStanding\x12\x1a\n" +
 	"\bconfined\x18\x01 \x01(\bR\bconfined\x12\x17\n" +
-	"\aat_home\x18\x02 \x01(\bR\x06atHome\"\x8e\x01\n" +
+	"\aat_home\x18\x02 \x01(\bR\x06atHome\"\xb5\x01\n" +
 	"\rAssignedInput\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12+\n" +
 	"\acontent\x18\x03 \x01(\v2\x11.llmos.v1.HoldingR\acontent\x12\x12\n" +
 	"\x04part\x18\x04 \x01(\x05R\x04part\x12\x14\n" +
-	"\x05parts\x18\x05 \x01(\x05R\x05parts\"X\n" +
+	"\x05parts\x18\x05 \x01(\x05R\x05parts\x12%\n" +
+	"\x03use\x18\xc0\a \x01(\x0e2\x12.llmos.v1.InputUseR\x03use\"X\n" +
 	"\x04Peer\x12\x12\n" +
 	"\x04role\x18\x01 \x01(\tR\x04role\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x05R\x05index\x12\x12\n" +
@@ -3432,7 +3441,7 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\tTIER_BOTH\x10\x022\x93\x01\n" +
 	"\x0eSessionService\x12>\n" +
 	"\aConnect\x12\x16.llmos.v1.AgentMessage\x1a\x17.llmos.v1.ServerMessage(\x010\x01\x12A\n" +
-	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse2\x8a\b\n" +
+	"\bCallBack\x12\x19.llmos.v1.CallBackRequest\x1a\x1a.llmos.v1.CallBackResponse2\xb6\t\n" +
 	"\fAgentService\x12;\n" +
 	"\bReadLogs\x12\x19.llmos.v1.ReadLogsRequest\x1a\x12.llmos.v1.LogChunk0\x01\x125\n" +
 	"\x04Exec\x12\x13.llmos.v1.ExecInput\x1a\x14.llmos.v1.ExecOutput(\x010\x01\x12>\n" +
@@ -3440,7 +3449,9 @@ const file_llmos_v1_session_proto_rawDesc = "" +
 	"\n" +
 	"SignalTask\x12\x1b.llmos.v1.SignalTaskRequest\x1a\x1c.llmos.v1.SignalTaskResponse\x12J\n" +
 	"\vSendContent\x12\x1a.llmos.v1.SendContentInput\x1a\x1b.llmos.v1.SendContentOutput(\x010\x01\x12D\n" +
-	"\vReadContent\x12\x1c.llmos.v1.ReadContentRequest\x1a\x15.llmos.v1.ContentPart0\x01\x12B\n" +
+	"\vReadContent\x12\x1c.llmos.v1.ReadContentRequest\x1a\x15.llmos.v1.ContentPart0\x01\x12L\n" +
+	"\x0eProbeDirectory\x12\x18.llmos.v1.DirectoryProbe\x1a .llmos.v1.ProbeDirectoryResponse\x12\\\n" +
+	"\x11StoreWrittenFiles\x12\".llmos.v1.StoreWrittenFilesRequest\x1a#.llmos.v1.StoreWrittenFilesResponse\x12B\n" +
 	"\vStatContent\x12\x1c.llmos.v1.StatContentRequest\x1a\x15.llmos.v1.ContentStat\x12S\n" +
 	"\x0eListQuarantine\x12\x1f.llmos.v1.ListQuarantineRequest\x1a .llmos.v1.ListQuarantineResponse\x12H\n" +
 	"\fFetchContent\x12\x1d.llmos.v1.FetchContentRequest\x1a\x17.llmos.v1.FetchProgress0\x01\x126\n" +
@@ -3471,90 +3482,95 @@ func file_llmos_v1_session_proto_rawDescGZIP() []byte {
 var file_llmos_v1_session_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
 var file_llmos_v1_session_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_llmos_v1_session_proto_goTypes = []any{
-	(Tier)(0),                      // 0: llmos.v1.Tier
-	(*CallBackRequest)(nil),        // 1: llmos.v1.CallBackRequest
-	(*CallBackResponse)(nil),       // 2: llmos.v1.CallBackResponse
-	(*AgentMessage)(nil),           // 3: llmos.v1.AgentMessage
-	(*Hello)(nil),                  // 4: llmos.v1.Hello
-	(*Reports)(nil),                // 5: llmos.v1.Reports
-	(*CheckpointReport)(nil),       // 6: llmos.v1.CheckpointReport
-	(*Heartbeat)(nil),              // 7: llmos.v1.Heartbeat
-	(*Telemetry)(nil),              // 8: llmos.v1.Telemetry
-	(*ServerMessage)(nil),          // 9: llmos.v1.ServerMessage
-	(*ShutNodes)(nil),              // 10: llmos.v1.ShutNodes
-	(*Welcome)(nil),                // 11: llmos.v1.Welcome
-	(*Desired)(nil),                // 12: llmos.v1.Desired
-	(*LogRules)(nil),               // 13: llmos.v1.LogRules
-	(*Holdings)(nil),               // 14: llmos.v1.Holdings
-	(*Holding)(nil),                // 15: llmos.v1.Holding
-	(*CheckpointSource)(nil),       // 16: llmos.v1.CheckpointSource
-	(*Assignment)(nil),             // 17: llmos.v1.Assignment
-	(*Standing)(nil),               // 18: llmos.v1.Standing
-	(*AssignedInput)(nil),          // 19: llmos.v1.AssignedInput
-	(*Peer)(nil),                   // 20: llmos.v1.Peer
-	(*Acknowledge)(nil),            // 21: llmos.v1.Acknowledge
-	(*SummonRequest)(nil),          // 22: llmos.v1.SummonRequest
-	(*SummonResponse)(nil),         // 23: llmos.v1.SummonResponse
-	(*KeepLogsRequest)(nil),        // 24: llmos.v1.KeepLogsRequest
-	(*LogPiece)(nil),               // 25: llmos.v1.LogPiece
-	(*KeepLogsResponse)(nil),       // 26: llmos.v1.KeepLogsResponse
-	(*ProbeRequest)(nil),           // 27: llmos.v1.ProbeRequest
-	(*ProbeData)(nil),              // 28: llmos.v1.ProbeData
-	(*DivideGPURequest)(nil),       // 29: llmos.v1.DivideGPURequest
-	(*DivideGPUResponse)(nil),      // 30: llmos.v1.DivideGPUResponse
-	(*RepairNodeRequest)(nil),      // 31: llmos.v1.RepairNodeRequest
-	(*RepairNodeResponse)(nil),     // 32: llmos.v1.RepairNodeResponse
-	(*ReadLogsRequest)(nil),        // 33: llmos.v1.ReadLogsRequest
-	(*LogChunk)(nil),               // 34: llmos.v1.LogChunk
-	(*JoinRequest)(nil),            // 35: llmos.v1.JoinRequest
-	(*JoinResponse)(nil),           // 36: llmos.v1.JoinResponse
-	(*RenewRequest)(nil),           // 37: llmos.v1.RenewRequest
-	(*RenewLapsedRequest)(nil),     // 38: llmos.v1.RenewLapsedRequest
-	(*RenewResponse)(nil),          // 39: llmos.v1.RenewResponse
-	nil,                            // 40: llmos.v1.LogRules.QueuesEntry
-	(*Node)(nil),                   // 41: llmos.v1.Node
-	(*Transfers)(nil),              // 42: llmos.v1.Transfers
-	(*TaskReport)(nil),             // 43: llmos.v1.TaskReport
-	(*Checkpoint)(nil),             // 44: llmos.v1.Checkpoint
-	(*Progress)(nil),               // 45: llmos.v1.Progress
-	(*NodeSample)(nil),             // 46: llmos.v1.NodeSample
-	(*LeaseReport)(nil),            // 47: llmos.v1.LeaseReport
-	(*Route)(nil),                  // 48: llmos.v1.Route
-	(*MemberKeys)(nil),             // 49: llmos.v1.MemberKeys
-	(*LeaseOrder)(nil),             // 50: llmos.v1.LeaseOrder
-	(*ShutNode)(nil),               // 51: llmos.v1.ShutNode
-	(*Task)(nil),                   // 52: llmos.v1.Task
-	(*RoleSpec)(nil),               // 53: llmos.v1.RoleSpec
-	(*Allocation)(nil),             // 54: llmos.v1.Allocation
-	(*Attempt)(nil),                // 55: llmos.v1.Attempt
-	(*CheckpointSpec)(nil),         // 56: llmos.v1.CheckpointSpec
-	(Framework)(0),                 // 57: llmos.v1.Framework
-	(*OutputSpec)(nil),             // 58: llmos.v1.OutputSpec
-	(*ServiceSpec)(nil),            // 59: llmos.v1.ServiceSpec
-	(*FoundImage)(nil),             // 60: llmos.v1.FoundImage
-	(NetworkReach)(0),              // 61: llmos.v1.NetworkReach
-	(LeaseMode)(0),                 // 62: llmos.v1.LeaseMode
-	(*Device)(nil),                 // 63: llmos.v1.Device
-	(MemberRole)(0),                // 64: llmos.v1.MemberRole
-	(*LogBounds)(nil),              // 65: llmos.v1.LogBounds
-	(*ExecInput)(nil),              // 66: llmos.v1.ExecInput
-	(*ForwardInput)(nil),           // 67: llmos.v1.ForwardInput
-	(*SignalTaskRequest)(nil),      // 68: llmos.v1.SignalTaskRequest
-	(*SendContentInput)(nil),       // 69: llmos.v1.SendContentInput
-	(*ReadContentRequest)(nil),     // 70: llmos.v1.ReadContentRequest
-	(*StatContentRequest)(nil),     // 71: llmos.v1.StatContentRequest
-	(*ListQuarantineRequest)(nil),  // 72: llmos.v1.ListQuarantineRequest
-	(*FetchContentRequest)(nil),    // 73: llmos.v1.FetchContentRequest
-	(*TestNodeRequest)(nil),        // 74: llmos.v1.TestNodeRequest
-	(*ExecOutput)(nil),             // 75: llmos.v1.ExecOutput
-	(*ForwardOutput)(nil),          // 76: llmos.v1.ForwardOutput
-	(*SignalTaskResponse)(nil),     // 77: llmos.v1.SignalTaskResponse
-	(*SendContentOutput)(nil),      // 78: llmos.v1.SendContentOutput
-	(*ContentPart)(nil),            // 79: llmos.v1.ContentPart
-	(*ContentStat)(nil),            // 80: llmos.v1.ContentStat
-	(*ListQuarantineResponse)(nil), // 81: llmos.v1.ListQuarantineResponse
-	(*FetchProgress)(nil),          // 82: llmos.v1.FetchProgress
-	(*TestNodeResponse)(nil),       // 83: llmos.v1.TestNodeResponse
+	(Tier)(0),                         // 0: llmos.v1.Tier
+	(*CallBackRequest)(nil),           // 1: llmos.v1.CallBackRequest
+	(*CallBackResponse)(nil),          // 2: llmos.v1.CallBackResponse
+	(*AgentMessage)(nil),              // 3: llmos.v1.AgentMessage
+	(*Hello)(nil),                     // 4: llmos.v1.Hello
+	(*Reports)(nil),                   // 5: llmos.v1.Reports
+	(*CheckpointReport)(nil),          // 6: llmos.v1.CheckpointReport
+	(*Heartbeat)(nil),                 // 7: llmos.v1.Heartbeat
+	(*Telemetry)(nil),                 // 8: llmos.v1.Telemetry
+	(*ServerMessage)(nil),             // 9: llmos.v1.ServerMessage
+	(*ShutNodes)(nil),                 // 10: llmos.v1.ShutNodes
+	(*Welcome)(nil),                   // 11: llmos.v1.Welcome
+	(*Desired)(nil),                   // 12: llmos.v1.Desired
+	(*LogRules)(nil),                  // 13: llmos.v1.LogRules
+	(*Holdings)(nil),                  // 14: llmos.v1.Holdings
+	(*Holding)(nil),                   // 15: llmos.v1.Holding
+	(*CheckpointSource)(nil),          // 16: llmos.v1.CheckpointSource
+	(*Assignment)(nil),                // 17: llmos.v1.Assignment
+	(*Standing)(nil),                  // 18: llmos.v1.Standing
+	(*AssignedInput)(nil),             // 19: llmos.v1.AssignedInput
+	(*Peer)(nil),                      // 20: llmos.v1.Peer
+	(*Acknowledge)(nil),               // 21: llmos.v1.Acknowledge
+	(*SummonRequest)(nil),             // 22: llmos.v1.SummonRequest
+	(*SummonResponse)(nil),            // 23: llmos.v1.SummonResponse
+	(*KeepLogsRequest)(nil),           // 24: llmos.v1.KeepLogsRequest
+	(*LogPiece)(nil),                  // 25: llmos.v1.LogPiece
+	(*KeepLogsResponse)(nil),          // 26: llmos.v1.KeepLogsResponse
+	(*ProbeRequest)(nil),              // 27: llmos.v1.ProbeRequest
+	(*ProbeData)(nil),                 // 28: llmos.v1.ProbeData
+	(*DivideGPURequest)(nil),          // 29: llmos.v1.DivideGPURequest
+	(*DivideGPUResponse)(nil),         // 30: llmos.v1.DivideGPUResponse
+	(*RepairNodeRequest)(nil),         // 31: llmos.v1.RepairNodeRequest
+	(*RepairNodeResponse)(nil),        // 32: llmos.v1.RepairNodeResponse
+	(*ReadLogsRequest)(nil),           // 33: llmos.v1.ReadLogsRequest
+	(*LogChunk)(nil),                  // 34: llmos.v1.LogChunk
+	(*JoinRequest)(nil),               // 35: llmos.v1.JoinRequest
+	(*JoinResponse)(nil),              // 36: llmos.v1.JoinResponse
+	(*RenewRequest)(nil),              // 37: llmos.v1.RenewRequest
+	(*RenewLapsedRequest)(nil),        // 38: llmos.v1.RenewLapsedRequest
+	(*RenewResponse)(nil),             // 39: llmos.v1.RenewResponse
+	nil,                               // 40: llmos.v1.LogRules.QueuesEntry
+	(*Node)(nil),                      // 41: llmos.v1.Node
+	(*Transfers)(nil),                 // 42: llmos.v1.Transfers
+	(*TaskReport)(nil),                // 43: llmos.v1.TaskReport
+	(*Checkpoint)(nil),                // 44: llmos.v1.Checkpoint
+	(*Progress)(nil),                  // 45: llmos.v1.Progress
+	(*NodeSample)(nil),                // 46: llmos.v1.NodeSample
+	(*LeaseReport)(nil),               // 47: llmos.v1.LeaseReport
+	(*Route)(nil),                     // 48: llmos.v1.Route
+	(*MemberKeys)(nil),                // 49: llmos.v1.MemberKeys
+	(*LeaseOrder)(nil),                // 50: llmos.v1.LeaseOrder
+	(*ShutNode)(nil),                  // 51: llmos.v1.ShutNode
+	(*Task)(nil),                      // 52: llmos.v1.Task
+	(*RoleSpec)(nil),                  // 53: llmos.v1.RoleSpec
+	(*Allocation)(nil),                // 54: llmos.v1.Allocation
+	(*Attempt)(nil),                   // 55: llmos.v1.Attempt
+	(*CheckpointSpec)(nil),            // 56: llmos.v1.CheckpointSpec
+	(Framework)(0),                    // 57: llmos.v1.Framework
+	(*OutputSpec)(nil),                // 58: llmos.v1.OutputSpec
+	(*ServiceSpec)(nil),               // 59: llmos.v1.ServiceSpec
+	(*FoundImage)(nil),                // 60: llmos.v1.FoundImage
+	(NetworkReach)(0),                 // 61: llmos.v1.NetworkReach
+	(LeaseMode)(0),                    // 62: llmos.v1.LeaseMode
+	(InputUse)(0),                     // 63: llmos.v1.InputUse
+	(*Device)(nil),                    // 64: llmos.v1.Device
+	(MemberRole)(0),                   // 65: llmos.v1.MemberRole
+	(*LogBounds)(nil),                 // 66: llmos.v1.LogBounds
+	(*ExecInput)(nil),                 // 67: llmos.v1.ExecInput
+	(*ForwardInput)(nil),              // 68: llmos.v1.ForwardInput
+	(*SignalTaskRequest)(nil),         // 69: llmos.v1.SignalTaskRequest
+	(*SendContentInput)(nil),          // 70: llmos.v1.SendContentInput
+	(*ReadContentRequest)(nil),        // 71: llmos.v1.ReadContentRequest
+	(*DirectoryProbe)(nil),            // 72: llmos.v1.DirectoryProbe
+	(*StoreWrittenFilesRequest)(nil),  // 73: llmos.v1.StoreWrittenFilesRequest
+	(*StatContentRequest)(nil),        // 74: llmos.v1.StatContentRequest
+	(*ListQuarantineRequest)(nil),     // 75: llmos.v1.ListQuarantineRequest
+	(*FetchContentRequest)(nil),       // 76: llmos.v1.FetchContentRequest
+	(*TestNodeRequest)(nil),           // 77: llmos.v1.TestNodeRequest
+	(*ExecOutput)(nil),                // 78: llmos.v1.ExecOutput
+	(*ForwardOutput)(nil),             // 79: llmos.v1.ForwardOutput
+	(*SignalTaskResponse)(nil),        // 80: llmos.v1.SignalTaskResponse
+	(*SendContentOutput)(nil),         // 81: llmos.v1.SendContentOutput
+	(*ContentPart)(nil),               // 82: llmos.v1.ContentPart
+	(*ProbeDirectoryResponse)(nil),    // 83: llmos.v1.ProbeDirectoryResponse
+	(*StoreWrittenFilesResponse)(nil), // 84: llmos.v1.StoreWrittenFilesResponse
+	(*ContentStat)(nil),               // 85: llmos.v1.ContentStat
+	(*ListQuarantineResponse)(nil),    // 86: llmos.v1.ListQuarantineResponse
+	(*FetchProgress)(nil),             // 87: llmos.v1.FetchProgress
+	(*TestNodeResponse)(nil),          // 88: llmos.v1.TestNodeResponse
 }
 var file_llmos_v1_session_proto_depIdxs = []int32{
 	4,  // 0: llmos.v1.AgentMessage.hello:type_name -> llmos.v1.Hello
@@ -3604,56 +3620,61 @@ var file_llmos_v1_session_proto_depIdxs = []int32{
 	62, // 44: llmos.v1.Assignment.lease:type_name -> llmos.v1.LeaseMode
 	18, // 45: llmos.v1.Assignment.standing:type_name -> llmos.v1.Standing
 	15, // 46: llmos.v1.AssignedInput.content:type_name -> llmos.v1.Holding
-	44, // 47: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
-	25, // 48: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
-	63, // 49: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
-	64, // 50: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
-	65, // 51: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
-	3,  // 52: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
-	1,  // 53: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
-	33, // 54: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
-	66, // 55: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
-	67, // 56: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
-	68, // 57: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
-	69, // 58: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
-	70, // 59: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
-	71, // 60: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
-	72, // 61: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
-	73, // 62: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
-	27, // 63: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
-	29, // 64: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
-	31, // 65: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
-	74, // 66: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
-	24, // 67: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
-	22, // 68: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
-	35, // 69: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
-	37, // 70: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
-	38, // 71: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
-	9,  // 72: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
-	2,  // 73: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
-	34, // 74: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
-	75, // 75: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
-	76, // 76: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
-	77, // 77: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
-	78, // 78: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
-	79, // 79: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
-	80, // 80: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
-	81, // 81: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
-	82, // 82: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
-	28, // 83: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
-	30, // 84: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
-	32, // 85: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
-	83, // 86: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
-	26, // 87: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
-	23, // 88: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
-	36, // 89: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
-	39, // 90: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
-	39, // 91: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
-	72, // [72:92] is the sub-list for method output_type
-	52, // [52:72] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	63, // 47: llmos.v1.AssignedInput.use:type_name -> llmos.v1.InputUse
+	44, // 48: llmos.v1.Acknowledge.unknown:type_name -> llmos.v1.Checkpoint
+	25, // 49: llmos.v1.KeepLogsRequest.pieces:type_name -> llmos.v1.LogPiece
+	64, // 50: llmos.v1.DivideGPUResponse.devices:type_name -> llmos.v1.Device
+	65, // 51: llmos.v1.JoinRequest.role:type_name -> llmos.v1.MemberRole
+	66, // 52: llmos.v1.LogRules.QueuesEntry.value:type_name -> llmos.v1.LogBounds
+	3,  // 53: llmos.v1.SessionService.Connect:input_type -> llmos.v1.AgentMessage
+	1,  // 54: llmos.v1.SessionService.CallBack:input_type -> llmos.v1.CallBackRequest
+	33, // 55: llmos.v1.AgentService.ReadLogs:input_type -> llmos.v1.ReadLogsRequest
+	67, // 56: llmos.v1.AgentService.Exec:input_type -> llmos.v1.ExecInput
+	68, // 57: llmos.v1.AgentService.Forward:input_type -> llmos.v1.ForwardInput
+	69, // 58: llmos.v1.AgentService.SignalTask:input_type -> llmos.v1.SignalTaskRequest
+	70, // 59: llmos.v1.AgentService.SendContent:input_type -> llmos.v1.SendContentInput
+	71, // 60: llmos.v1.AgentService.ReadContent:input_type -> llmos.v1.ReadContentRequest
+	72, // 61: llmos.v1.AgentService.ProbeDirectory:input_type -> llmos.v1.DirectoryProbe
+	73, // 62: llmos.v1.AgentService.StoreWrittenFiles:input_type -> llmos.v1.StoreWrittenFilesRequest
+	74, // 63: llmos.v1.AgentService.StatContent:input_type -> llmos.v1.StatContentRequest
+	75, // 64: llmos.v1.AgentService.ListQuarantine:input_type -> llmos.v1.ListQuarantineRequest
+	76, // 65: llmos.v1.AgentService.FetchContent:input_type -> llmos.v1.FetchContentRequest
+	27, // 66: llmos.v1.AgentService.Probe:input_type -> llmos.v1.ProbeRequest
+	29, // 67: llmos.v1.AgentService.DivideGPU:input_type -> llmos.v1.DivideGPURequest
+	31, // 68: llmos.v1.AgentService.RepairNode:input_type -> llmos.v1.RepairNodeRequest
+	77, // 69: llmos.v1.AgentService.TestNode:input_type -> llmos.v1.TestNodeRequest
+	24, // 70: llmos.v1.AgentService.KeepLogs:input_type -> llmos.v1.KeepLogsRequest
+	22, // 71: llmos.v1.AgentService.Summon:input_type -> llmos.v1.SummonRequest
+	35, // 72: llmos.v1.JoinService.Join:input_type -> llmos.v1.JoinRequest
+	37, // 73: llmos.v1.JoinService.Renew:input_type -> llmos.v1.RenewRequest
+	38, // 74: llmos.v1.JoinService.RenewLapsed:input_type -> llmos.v1.RenewLapsedRequest
+	9,  // 75: llmos.v1.SessionService.Connect:output_type -> llmos.v1.ServerMessage
+	2,  // 76: llmos.v1.SessionService.CallBack:output_type -> llmos.v1.CallBackResponse
+	34, // 77: llmos.v1.AgentService.ReadLogs:output_type -> llmos.v1.LogChunk
+	78, // 78: llmos.v1.AgentService.Exec:output_type -> llmos.v1.ExecOutput
+	79, // 79: llmos.v1.AgentService.Forward:output_type -> llmos.v1.ForwardOutput
+	80, // 80: llmos.v1.AgentService.SignalTask:output_type -> llmos.v1.SignalTaskResponse
+	81, // 81: llmos.v1.AgentService.SendContent:output_type -> llmos.v1.SendContentOutput
+	82, // 82: llmos.v1.AgentService.ReadContent:output_type -> llmos.v1.ContentPart
+	83, // 83: llmos.v1.AgentService.ProbeDirectory:output_type -> llmos.v1.ProbeDirectoryResponse
+	84, // 84: llmos.v1.AgentService.StoreWrittenFiles:output_type -> llmos.v1.StoreWrittenFilesResponse
+	85, // 85: llmos.v1.AgentService.StatContent:output_type -> llmos.v1.ContentStat
+	86, // 86: llmos.v1.AgentService.ListQuarantine:output_type -> llmos.v1.ListQuarantineResponse
+	87, // 87: llmos.v1.AgentService.FetchContent:output_type -> llmos.v1.FetchProgress
+	28, // 88: llmos.v1.AgentService.Probe:output_type -> llmos.v1.ProbeData
+	30, // 89: llmos.v1.AgentService.DivideGPU:output_type -> llmos.v1.DivideGPUResponse
+	32, // 90: llmos.v1.AgentService.RepairNode:output_type -> llmos.v1.RepairNodeResponse
+	88, // 91: llmos.v1.AgentService.TestNode:output_type -> llmos.v1.TestNodeResponse
+	26, // 92: llmos.v1.AgentService.KeepLogs:output_type -> llmos.v1.KeepLogsResponse
+	23, // 93: llmos.v1.AgentService.Summon:output_type -> llmos.v1.SummonResponse
+	36, // 94: llmos.v1.JoinService.Join:output_type -> llmos.v1.JoinResponse
+	39, // 95: llmos.v1.JoinService.Renew:output_type -> llmos.v1.RenewResponse
+	39, // 96: llmos.v1.JoinService.RenewLapsed:output_type -> llmos.v1.RenewResponse
+	75, // [75:97] is the sub-list for method output_type
+	53, // [53:75] is the sub-list for method input_type
+	53, // [53:53] is the sub-list for extension type_name
+	53, // [53:53] is the sub-list for extension extendee
+	0,  // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_llmos_v1_session_proto_init() }
@@ -3671,6 +3692,7 @@ func file_llmos_v1_session_proto_init() {
 	file_llmos_v1_selftest_proto_init()
 	file_llmos_v1_service_proto_init()
 	file_llmos_v1_transfer_proto_init()
+	file_llmos_v1_workdir_proto_init()
 	file_llmos_v1_watch_proto_init()
 	file_llmos_v1_session_proto_msgTypes[2].OneofWrappers = []any{
 		(*AgentMessage_Hello)(nil),

@@ -169,21 +169,23 @@ var SessionService_ServiceDesc = grpc.ServiceDesc{
 }
 
 const (
-	AgentService_ReadLogs_FullMethodName       = "/llmos.v1.AgentService/ReadLogs"
-	AgentService_Exec_FullMethodName           = "/llmos.v1.AgentService/Exec"
-	AgentService_Forward_FullMethodName        = "/llmos.v1.AgentService/Forward"
-	AgentService_SignalTask_FullMethodName     = "/llmos.v1.AgentService/SignalTask"
-	AgentService_SendContent_FullMethodName    = "/llmos.v1.AgentService/SendContent"
-	AgentService_ReadContent_FullMethodName    = "/llmos.v1.AgentService/ReadContent"
-	AgentService_StatContent_FullMethodName    = "/llmos.v1.AgentService/StatContent"
-	AgentService_ListQuarantine_FullMethodName = "/llmos.v1.AgentService/ListQuarantine"
-	AgentService_FetchContent_FullMethodName   = "/llmos.v1.AgentService/FetchContent"
-	AgentService_Probe_FullMethodName          = "/llmos.v1.AgentService/Probe"
-	AgentService_DivideGPU_FullMethodName      = "/llmos.v1.AgentService/DivideGPU"
-	AgentService_RepairNode_FullMethodName     = "/llmos.v1.AgentService/RepairNode"
-	AgentService_TestNode_FullMethodName       = "/llmos.v1.AgentService/TestNode"
-	AgentService_KeepLogs_FullMethodName       = "/llmos.v1.AgentService/KeepLogs"
-	AgentService_Summon_FullMethodName         = "/llmos.v1.AgentService/Summon"
+	AgentService_ReadLogs_FullMethodName          = "/llmos.v1.AgentService/ReadLogs"
+	AgentService_Exec_FullMethodName              = "/llmos.v1.AgentService/Exec"
+	AgentService_Forward_FullMethodName           = "/llmos.v1.AgentService/Forward"
+	AgentService_SignalTask_FullMethodName        = "/llmos.v1.AgentService/SignalTask"
+	AgentService_SendContent_FullMethodName       = "/llmos.v1.AgentService/SendContent"
+	AgentService_ReadContent_FullMethodName       = "/llmos.v1.AgentService/ReadContent"
+	AgentService_ProbeDirectory_FullMethodName    = "/llmos.v1.AgentService/ProbeDirectory"
+	AgentService_StoreWrittenFiles_FullMethodName = "/llmos.v1.AgentService/StoreWrittenFiles"
+	AgentService_StatContent_FullMethodName       = "/llmos.v1.AgentService/StatContent"
+	AgentService_ListQuarantine_FullMethodName    = "/llmos.v1.AgentService/ListQuarantine"
+	AgentService_FetchContent_FullMethodName      = "/llmos.v1.AgentService/FetchContent"
+	AgentService_Probe_FullMethodName             = "/llmos.v1.AgentService/Probe"
+	AgentService_DivideGPU_FullMethodName         = "/llmos.v1.AgentService/DivideGPU"
+	AgentService_RepairNode_FullMethodName        = "/llmos.v1.AgentService/RepairNode"
+	AgentService_TestNode_FullMethodName          = "/llmos.v1.AgentService/TestNode"
+	AgentService_KeepLogs_FullMethodName          = "/llmos.v1.AgentService/KeepLogs"
+	AgentService_Summon_FullMethodName            = "/llmos.v1.AgentService/Summon"
 )
 
 // AgentServiceClient is the client API for AgentService service.
@@ -205,6 +207,11 @@ type AgentServiceClient interface {
 	SendContent(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[SendContentInput, SendContentOutput], error)
 	// ReadContent streams content that the node stores.
 	ReadContent(ctx context.Context, in *ReadContentRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ContentPart], error)
+	// ProbeDirectory reports whether the node has a client's directory.
+	ProbeDirectory(ctx context.Context, in *DirectoryProbe, opts ...grpc.CallOption) (*ProbeDirectoryResponse, error)
+	// StoreWrittenFiles adds the files that a finished task wrote into its copy of uploaded code to the
+	// node's content store.
+	StoreWrittenFiles(ctx context.Context, in *StoreWrittenFilesRequest, opts ...grpc.CallOption) (*StoreWrittenFilesResponse, error)
 	// StatContent returns the name, size and file count of stored content.
 	StatContent(ctx context.Context, in *StatContentRequest, opts ...grpc.CallOption) (*ContentStat, error)
 	// ListQuarantine lists the content that the node keeps although the servers have no record of it.
@@ -319,6 +326,26 @@ func (c *agentServiceClient) ReadContent(ctx context.Context, in *ReadContentReq
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AgentService_ReadContentClient = grpc.ServerStreamingClient[ContentPart]
+
+func (c *agentServiceClient) ProbeDirectory(ctx context.Context, in *DirectoryProbe, opts ...grpc.CallOption) (*ProbeDirectoryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ProbeDirectoryResponse)
+	err := c.cc.Invoke(ctx, AgentService_ProbeDirectory_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *agentServiceClient) StoreWrittenFiles(ctx context.Context, in *StoreWrittenFilesRequest, opts ...grpc.CallOption) (*StoreWrittenFilesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StoreWrittenFilesResponse)
+	err := c.cc.Invoke(ctx, AgentService_StoreWrittenFiles_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
 
 func (c *agentServiceClient) StatContent(ctx context.Context, in *StatContentRequest, opts ...grpc.CallOption) (*ContentStat, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
@@ -447,6 +474,11 @@ type AgentServiceServer interface {
 	SendContent(grpc.BidiStreamingServer[SendContentInput, SendContentOutput]) error
 	// ReadContent streams content that the node stores.
 	ReadContent(*ReadContentRequest, grpc.ServerStreamingServer[ContentPart]) error
+	// ProbeDirectory reports whether the node has a client's directory.
+	ProbeDirectory(context.Context, *DirectoryProbe) (*ProbeDirectoryResponse, error)
+	// StoreWrittenFiles adds the files that a finished task wrote into its copy of uploaded code to the
+	// node's content store.
+	StoreWrittenFiles(context.Context, *StoreWrittenFilesRequest) (*StoreWrittenFilesResponse, error)
 	// StatContent returns the name, size and file count of stored content.
 	StatContent(context.Context, *StatContentRequest) (*ContentStat, error)
 	// ListQuarantine lists the content that the node keeps although the servers have no record of it.
@@ -492,6 +524,12 @@ func (UnimplementedAgentServiceServer) SendContent(grpc.BidiStreamingServer[Send
 }
 func (UnimplementedAgentServiceServer) ReadContent(*ReadContentRequest, grpc.ServerStreamingServer[ContentPart]) error {
 	return status.Error(codes.Unimplemented, "method ReadContent not implemented")
+}
+func (UnimplementedAgentServiceServer) ProbeDirectory(context.Context, *DirectoryProbe) (*ProbeDirectoryResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ProbeDirectory not implemented")
+}
+func (UnimplementedAgentServiceServer) StoreWrittenFiles(context.Context, *StoreWrittenFilesRequest) (*StoreWrittenFilesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method StoreWrittenFiles not implemented")
 }
 func (UnimplementedAgentServiceServer) StatContent(context.Context, *StatContentRequest) (*ContentStat, error) {
 	return nil, status.Error(codes.Unimplemented, "method StatContent not implemented")
@@ -601,6 +639,42 @@ func _AgentService_ReadContent_Handler(srv interface{}, stream grpc.ServerStream
 
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type AgentService_ReadContentServer = grpc.ServerStreamingServer[ContentPart]
+
+func _AgentService_ProbeDirectory_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(DirectoryProbe)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServiceServer).ProbeDirectory(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AgentService_ProbeDirectory_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServiceServer).ProbeDirectory(ctx, req.(*DirectoryProbe))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AgentService_StoreWrittenFiles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StoreWrittenFilesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AgentServiceServer).StoreWrittenFiles(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AgentService_StoreWrittenFiles_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AgentServiceServer).StoreWrittenFiles(ctx, req.(*StoreWrittenFilesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
 
 func _AgentService_StatContent_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(StatContentRequest)
@@ -760,6 +834,14 @@ var AgentService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "SignalTask",
 			Handler:    _AgentService_SignalTask_Handler,
+		},
+		{
+			MethodName: "ProbeDirectory",
+			Handler:    _AgentService_ProbeDirectory_Handler,
+		},
+		{
+			MethodName: "StoreWrittenFiles",
+			Handler:    _AgentService_StoreWrittenFiles_Handler,
 		},
 		{
 			MethodName: "StatContent",

@@ -4618,8 +4618,12 @@ type Node struct {
 	BoundsNetwork bool `protobuf:"varint,522,opt,name=bounds_network,json=boundsNetwork,proto3" json:"bounds_network,omitempty"`
 	// Whether the node can run the tasks of an isolated queue. See Queue.isolated.
 	IsolatesQueues bool `protobuf:"varint,930,opt,name=isolates_queues,json=isolatesQueues,proto3" json:"isolates_queues,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// CPU architecture, Linux distribution and Python version, such as amd64-debian-12-python3.11.
+	// Nodes with the same value can share a built environment. Empty if the agent is too old to run
+	// uploaded code.
+	TaskPlatform  string `protobuf:"bytes,960,opt,name=task_platform,json=taskPlatform,proto3" json:"task_platform,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
@@ -4944,6 +4948,13 @@ func (x *Node) GetIsolatesQueues() bool {
 		return x.IsolatesQueues
 	}
 	return false
+}
+
+func (x *Node) GetTaskPlatform() string {
+	if x != nil {
+		return x.TaskPlatform
+	}
+	return ""
 }
 
 // Stray is an orphaned task: a task that started before the cluster was restored and is missing
@@ -8190,7 +8201,7 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"migProfile\x12\x16\n" +
 	"\x06parent\x18\x0e \x01(\tR\x06parent\x12\x1b\n" +
 	"\tpcie_path\x18\x0f \x01(\tR\bpciePath\x12\x18\n" +
-	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\"\xc7\f\n" +
+	"\anvlinks\x18\x10 \x01(\x05R\anvlinks\"\xf3\f\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -8242,7 +8253,8 @@ const file_llmos_v1_types_proto_rawDesc = "" +
 	"\ttask_user\x18\xa4\x03 \x01(\tB\x04\xc0\xf3\x18\x06R\btaskUser\x12*\n" +
 	"\rkeys_revision\x18\xb9\x03 \x01(\x04B\x04\xc0\xf3\x18\x06R\fkeysRevision\x12,\n" +
 	"\x0ebounds_network\x18\x8a\x04 \x01(\bB\x04\xc0\xf3\x18\x06R\rboundsNetwork\x12.\n" +
-	"\x0fisolates_queues\x18\xa2\a \x01(\bB\x04\xc0\xf3\x18\aR\x0eisolatesQueues\x1a9\n" +
+	"\x0fisolates_queues\x18\xa2\a \x01(\bB\x04\xc0\xf3\x18\aR\x0eisolatesQueues\x12*\n" +
+	"\rtask_platform\x18\xc0\a \x01(\tB\x04\xc0\xf3\x18\aR\ftaskPlatform\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"A\n" +

@@ -12,7 +12,13 @@ var Role = []Field{
 	{"secrets", mapOf(anyOf(text, secret)), "none", "{HF_TOKEN: hf-token}",
 		"The secrets that each task receives. Each key is a file name in the directory `$LLMOS_SECRETS`. Each value is the name of a secret, or a mapping with options."},
 	{"workdir", text, "a new private directory for each task", "/srv/shared/project",
-		"The working directory, which must exist on every node that runs the job. A relative path is relative to the job file. With an `image`, the path must be an absolute path in the container."},
+		"The working directory. A relative path is relative to the job file, and is uploaded unless the nodes share it. An absolute path must exist on every node, or in the `image`."},
+	{"code", enum("auto", "upload", "shared"), "`auto`", "upload",
+		"Selects whether the CLI uploads a relative `workdir`. `auto` uploads the directory unless the nodes share it. `upload` implies `workdir: .`, and also works with an `image`."},
+	{"requirements", text, "with uploaded code, `uv.lock`, `pyproject.toml` or `requirements.txt`", "none",
+		"The file that lists the Python dependencies, relative to `workdir`. llmos installs the dependencies once and caches the result. `none` installs nothing."},
+	{"setup", text, "none", "cp -r tools/. $LLMOS_ENV/bin",
+		"A shell script that installs further dependencies into `$LLMOS_ENV`. The script runs once, after the Python dependencies are installed, and llmos caches the result."},
 	{"user", scalar, "your own account if you have one, otherwise the user from `llmos agent --user`", "train",
 		"The Unix user that runs the tasks, as a name or a numeric ID. Unless you are a cluster operator, the user must be your own account or a shared account in the queue's `run_as`."},
 	{"image", text, "none", "python:3.12", "A container image reference, or the path of an Apptainer image file. Each task runs in a container of this image."},
@@ -54,6 +60,8 @@ var input = mapping(
 	Field{"artifact", text, Required, "llama:v3", "The artifact, as `NAME` for the latest version, `NAME:TAG`, `NAME@VERSION` or `NAME@sha256:DIGEST`."},
 	Field{"path", text, "the name of the artifact", "model", "The location of the artifact, relative to `$LLMOS_INPUTS`."},
 	Field{"shard", enum("none", "by-rank"), "`none`", "by-rank", "With `by-rank`, llmos divides the artifact's files among the tasks. With `none`, every task receives all files."},
+	Field{"use", enum("data", "code", "environment"), "`data`", "code",
+		"With `code`, each task gets a writable copy of the artifact as its working directory. With `environment`, the tasks run in an environment that llmos has built."},
 )
 
 var output = mapping(
@@ -65,4 +73,5 @@ var output = mapping(
 	Field{"copies", enum("together", "each"), "`together`", "each",
 		"For an array job, `together` stores the outputs of all indices as versions of one artifact. `each` creates a separate artifact for each index."},
 	Field{"size", size, "`64Mi`", "20Gi", "The disk space to reserve on the node for storing the output."},
+	Field{"keep", duration, "forever", "7d", "Makes the new version temporary and restricts it to the job's queue. llmos deletes the version when no job has used it for this long."},
 )

@@ -19,6 +19,7 @@ from ._client import Job
 from ._error import LlmosError
 from ._packing import FILE, FOLDER, SHORT, VALUE_FILE, WORKER_ARGUMENTS, Call, name_of, pack
 from ._program import checked
+from ._project import project_fields
 from ._servers import Servers, found
 
 _SHORT_BYTES = 48 << 10  # of a job with its copies: what is sent in its description, which every server keeps
@@ -167,12 +168,13 @@ def _start(function: Callable[..., Any], calls: Iterable[Call], options: Dict[st
         own = _own(servers) if servers.by_agent else {"may": ["submit"]}
         queue = str(options.get("queue") or own.get("queue") or "default")
         job = {**own, **_described(options, queue, count)}
+        job.update(project_fields(queue, bool(options.get("gpus")), in_task=servers.by_agent))
         short = base64.b64encode(zlib.compress(path.read_bytes())).decode() if path.stat().st_size * count <= 4 * _SHORT_BYTES else ""
         if short and len(short) * count <= _SHORT_BYTES:
             job["env"][SHORT] = short
         else:
             pushed = json.loads(checked(["data", "push", "-o", "json", "--as-queue", queue, "--queue", queue, str(path), f"{queue}/functions"]))
-            job["inputs"] = [{"artifact": f"{queue}/functions@{pushed['version']}", "path": FOLDER}]
+            job["inputs"] = [*job.get("inputs", []), {"artifact": f"{queue}/functions@{pushed['version']}", "path": FOLDER}]
         return _post(servers, job, name_of(function)), count
 
 

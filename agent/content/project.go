@@ -1,0 +1,124 @@
+package content
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"llmos/agent/codecopy"
+	"llmos/agent/envbuild"
+	"llmos/agent/exec"
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/transport"
+	"llmos/transport/chunk"
+)
+
+// This file handles the code and the environment that a user uploaded with a job.
+
+// installProject moves a task's staged code into its working directory, and activates its staged
+// environment.
+func (mgr *Manager) installProject(a *pb.Assignment, inputsDir string, spec *exec.Spec) error {
+	for _, in := range a.GetInputs() {
+		staged := filepath.Join(inputsDir, filepath.FromSlash(in.GetPath()))
+		switch in.GetUse() {
+		case pb.InputUse_INPUT_USE_CODE:
+			spec.HasCode = true
+			if err := errors.Join(codecopy.Install(mgr.site.TaskDir(a.GetTask().GetId()), staged, spec.CreateCheckpointDir), os.RemoveAll(staged)); err != nil {
+				return fmt.Errorf("cannot install the code from %s: %w", in.GetName(), err)
+			}
+		case pb.InputUse_INPUT_USE_ENVIRONMENT:
+			if err := envbuild.Relocate(staged, mgr.site.Workdir(a)); err != nil {
+				return fmt.Errorf("cannot install the environment from %s: %w", in.GetName(), err)
+			}
+			spec.Env = envbuild.Activate(spec.Env, staged)
+		}
+	}
+	return nil
+}
+
+func requireServer(ctx context.Context) error {
+	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can query the files of an agent")
+	}
+	return nil
+}
+
+// maxConcurrentProbes limits the calls that a hung network file system can block forever.
+const maxConcurrentProbes = 64
+
+// ProbeDirectory reports whether this node has the same directory as a client.
+func (s *Service) ProbeDirectory(ctx context.Context, probe *pb.DirectoryProbe) (*pb.ProbeDirectoryResponse, error) {
+	if err := requireServer(ctx); err != nil {
+		return nil, err
+	}
+	defer s.probes.Add(-1)
+	if s.probes.Add(1) > maxConcurrentProbes {
+		return &pb.ProbeDirectoryResponse{}, nil
+	}
+	return &pb.ProbeDirectoryResponse{Sharing: probeDirectory(probe)}, nil
+}
+
+// probeDirectory looks for the client's probe file, or compares the directory's identity if there is
+// no such file. Both values are hard to guess, so a user learns nothing about other directories.
+func probeDirectory(probe *pb.DirectoryProbe) pb.DirectorySharing {
+	path := probe.GetPath()
+	if token, err := hex.DecodeString(probe.GetToken()); err == nil && len(token) == taskconventions.ProbeTokenBytes {
+		path = filepath.Join(path, taskconventions.ProbeFilePrefix+probe.Token)
+	}
+	info, err := os.Stat(path)
+	switch {
+	case !filepath.IsAbs(path), errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ENOTDIR):
+		return pb.DirectorySharing_DIRECTORY_SHARING_NOT_SHARED
+	case err != nil: // for example, NFS denies root access to a private directory
+		return pb.DirectorySharing_DIRECTORY_SHARING_UNSPECIFIED
+	case path != probe.Path, info.Sys().(*syscall.Stat_t).Ino == probe.Inode && info.ModTime().UnixNano() == probe.ModifiedNs:
+		return pb.DirectorySharing_DIRECTORY_SHARING_SHARED
+	}
+	return pb.DirectorySharing_DIRECTORY_SHARING_NOT_SHARED
+}
+
+// StoreWrittenFiles adds the files that a finished task wrote into its copy of uploaded code to the
+// store. The content stays pinned for uploadRetention.
+func (s *Service) StoreWrittenFiles(ctx context.Context, req *pb.StoreWrittenFilesRequest) (*pb.StoreWrittenFilesResponse, error) {
+	if err := requireServer(ctx); err != nil {
+		return nil, err
+	}
+	site := s.manager.site
+	dir, found := site.FindTaskDir(req.GetTaskId())
+	exit, _ := exec.ReadExit(dir) // an unreadable record is reported like a missing one
+	if found && exit == nil {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "task %s is still stopping on node %s", req.GetTaskId(), site.NodeName).Hint("try again in a moment")
+	}
+	if !found || time.Since(time.UnixMilli(exit.EndedMS)) > exec.WorkdirRetention {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "node %s no longer has the files of task %s", site.NodeName, req.GetTaskId()).
+			Hint("to keep a file permanently, list it in the job's outputs")
+	}
+	if err := codecopy.KeepWrittenFiles(dir); err != nil {
+		return nil, err
+	}
+	info, err := os.Lstat(exec.HomeDir(dir))
+	if err != nil || !exec.IsWorkdirRetained(dir, time.Now()) {
+		return &pb.StoreWrittenFilesResponse{}, nil
+	}
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return nil, err
+	}
+	defer root.Close()
+	// A task can hard-link another user's file, so only the task's own files are read.
+	m, err := s.manager.Store.Add(ctx, chunk.Source{Root: root, Path: info.Name(), OwnerUID: int(info.Sys().(*syscall.Stat_t).Uid), Quiescent: true})
+	if err != nil {
+		return nil, s.toAPIError(err)
+	}
+	d := m.Digest()
+	s.scheduleUnpin(d)
+	return &pb.StoreWrittenFilesResponse{ManifestSha256: d[:], Content: manifestToStat(m)}, nil
+}

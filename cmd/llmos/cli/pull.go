@@ -1,0 +1,66 @@
+package cli
+
+import (
+	"os"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"llmos/proto/fault"
+	pb "llmos/proto/llmos/v1"
+)
+
+func (a *app) pullCommand() *cobra.Command {
+	var c connectionFlags
+	var rank int32
+	p := dataPullFlags{}
+	cmd := &cobra.Command{
+		Use: "pull JOB [DIR]", Short: "Download the files that a job wrote into its working directory", Args: requireArgCount(1, 2, "a job and an optional directory"),
+		Long: `Download the files that a finished job created or changed in its copy of your uploaded code. The
+files go into DIR, or into a new directory that is named after the job's ID.
+
+The node keeps the files of the job's last attempt for 7 days. If the node's disk is nearly full, the
+node keeps the files for at least 1 day. To keep a result permanently, declare it as an output of the
+job, and download it with "llmos data pull".`,
+		Example: "  llmos pull train\n  llmos pull --rank 1 train-1 results\n  llmos pull --force train .",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ctx := cmd.Context()
+			s, err := a.openSession(ctx, &c)
+			if err != nil {
+				return err
+			}
+			defer s.close()
+			if err := s.checkReachable(ctx, c.timeout); err != nil {
+				return err
+			}
+			files, err := s.CollectFiles(ctx, &pb.CollectFilesRequest{JobId: args[0], Rank: rank})
+			if err != nil {
+				return s.diagnoseError(err)
+			}
+			if files.Artifact == nil {
+				return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "the node has no files that rank %d of %s wrote into its working directory", rank, files.JobId).
+					Hint("to see the job's output, run: llmos logs %s", files.JobId)
+			}
+			dest := files.JobId
+			if len(args) == 2 {
+				dest = args[1]
+			}
+			if dest, err = a.absPath(dest); err != nil {
+				return err
+			}
+			dest = filepath.Clean(dest)
+			if entries, _ := os.ReadDir(dest); len(entries) > 0 && !p.force {
+				return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s already exists and is not empty", dest).Hint("add --force to overwrite the files that differ, or name another directory")
+			}
+			if err := os.MkdirAll(dest, 0o755); err != nil {
+				return invalidInputf("cannot create the destination: %w", err).Hint("choose a directory that you can write to")
+			}
+			p.force, p.queue, p.name = true, files.Queue, filepath.Base(dest)
+			return a.downloadArtifact(ctx, s, c.timeout, &p, files.Artifact, filepath.Dir(dest))
+		},
+	}
+	c.addFlags(cmd)
+	cmd.Flags().Int32Var(&rank, "rank", 0, "download the files of rank `N` (default: 0)")
+	cmd.Flags().BoolVar(&p.force, "force", false, "download into a directory that is not empty, and overwrite the files that differ")
+	return cmd
+}

@@ -1,0 +1,21 @@
+package state
+
+import pb "llmos/proto/llmos/v1"
+
+// UseResolutionMS is how often the last use of a temporary artifact version is recorded. Each change
+// of a version makes the leader plan the replication of all artifacts again.
+const UseResolutionMS = 3600 * 1000
+
+// IsVersionExpired reports whether a temporary artifact version has been unused for longer than its
+// retention period.
+func IsVersionExpired(v *pb.ArtifactVersion, nowMS int64) bool {
+	return v.GetKeepMs() > 0 && nowMS-v.UsedMs-UseResolutionMS > v.KeepMs
+}
+
+// IsVersionInUse reports whether an artifact version is an input of an unfinished job.
+func (s *State) IsVersionInUse(v *pb.ArtifactVersion) bool {
+	for range s.inputJobs.Root().WithPrefix(artifactVersionKey(v.Artifact, v.Version)) {
+		return true
+	}
+	return false
+}

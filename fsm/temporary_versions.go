@@ -1,0 +1,70 @@
+package fsm
+
+import (
+	"bytes"
+
+	"llmos/fsm/state"
+	pb "llmos/proto/llmos/v1"
+)
+
+// This file manages temporary artifact versions, such as code snapshots and built environments. A
+// temporary version is deleted when no job has used it for its retention period.
+
+// setRetention makes a version that is about to be published temporary if keepMS is positive.
+func (a *applier) setRetention(v *pb.ArtifactVersion, keepMS int64) {
+	v.KeepMs, v.UsedMs = 0, 0
+	if keepMS > 0 && a.stateVersion() >= versionUploadedCode {
+		v.KeepMs, v.UsedMs = min(keepMS, maxTimeMS), a.txn.TimeMS()
+	}
+}
+
+// checkTemporaryScope returns an error if a temporary version would be readable outside its queue.
+// The names of such artifacts are predictable, so another user could have created the artifact.
+func checkTemporaryScope(artifact *pb.Artifact, v *pb.ArtifactVersion, queue string) *pb.Fault {
+	if v.KeepMs == 0 || artifact.Queue == queue {
+		return nil
+	}
+	return conflictError("remove the artifact with: llmos data rm --all "+artifact.Name,
+		"artifact %s already exists, and is not restricted to queue %s", artifact.Name, truncateText(queue))
+}
+
+// findTemporaryCopy returns a temporary version that the same user pushed with the same content as
+// next, or nil.
+func (a *applier) findTemporaryCopy(next *pb.ArtifactVersion) *pb.ArtifactVersion {
+	for _, v := range a.txn.ArtifactVersions(next.Artifact) {
+		if v.KeepMs > 0 && v.User == next.User && bytes.Equal(v.ManifestSha256, next.ManifestSha256) {
+			return v
+		}
+	}
+	return nil
+}
+
+// recordUse restarts the retention period of a version if the version is temporary. v may be nil.
+func (a *applier) recordUse(v *pb.ArtifactVersion) {
+	if v.GetKeepMs() > 0 && a.txn.TimeMS()-v.UsedMs >= state.UseResolutionMS {
+		next := state.CopyArtifactVersion(v)
+		next.UsedMs = a.txn.TimeMS()
+		a.txn.PutArtifactVersion(next)
+	}
+}
+
+// recordInputUse restarts the retention period of a finished job's inputs, so that the job can be
+// submitted again.
+func (a *applier) recordInputUse(job *pb.Job) {
+	for _, role := range job.Spec.GetRoles() {
+		for _, in := range role.Inputs {
+			a.recordUse(a.txn.ArtifactVersion(in.Artifact.GetName(), in.Artifact.GetVersion()))
+		}
+	}
+}
+
+// deleteExpiredVersions deletes the listed versions that have expired and are not needed.
+func (a *applier) deleteExpiredVersions(refs []*pb.ArtifactRef) {
+	for _, ref := range refs {
+		v := a.txn.ArtifactVersion(ref.GetName(), ref.GetVersion())
+		if state.IsVersionExpired(v, a.txn.TimeMS()) && a.retentionReason(a.txn.Artifact(v.Artifact), v) == "" {
+			a.txn.DeleteArtifactVersion(v)
+			a.updateArtifactAfterRemoval(v)
+		}
+	}
+}

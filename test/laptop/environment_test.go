@@ -1,0 +1,115 @@
+package laptop
+
+import (
+	"cmp"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+
+	"llmos/test/rig"
+)
+
+// agentCount returns the size of the cluster that shares one build. `make e2e-laptop` uses 16 agents.
+func agentCount() int {
+	n, _ := strconv.Atoi(os.Getenv("LLMOS_TEST_AGENTS"))
+	return cmp.Or(n, 3)
+}
+
+func TestEnvironmentIsBuiltOnceForAllNodes(t *testing.T) {
+	index := startIndex(t, nil)
+	agents := agentCount()
+	l := start(t, agents)
+	l.write("requirements.txt", "-r base.txt\n", "base.txt", "greet\n", "venv/pyvenv.cfg", "",
+		"job.yaml", "command: greet && tool\nworkdir: .\nsecrets: {PIP_INDEX_URL: {secret: index, env: true}}\nspread: node\ncount: "+strconv.Itoa(agents)+`
+setup: |
+  printf '#!/bin/sh\necho tool in %s\n' "$LLMOS_ENV" > "$LLMOS_ENV/bin/tool"
+  chmod +x "$LLMOS_ENV/bin/tool"
+`)
+	l.useIndex(index)
+	l.env = append(l.env, "VIRTUAL_ENV="+l.dir+"/venv", "PATH="+l.dir+"/venv/bin:"+os.Getenv("PATH"))
+	l.llmos("plan", "job.yaml").expect(0, "would install the dependencies from requirements.txt", "!your active")
+	l.llmos("run", "--name", "early", "job.yaml").expect(0, "installing the dependencies")
+	out := l.llmos("run", "--follow", "job.yaml").expect(0, "Successfully installed greet", "!"+indexPassword).stdout
+	for _, agent := range l.cluster.Agents {
+		for _, text := range []string{"hello from ", "tool in "} {
+			if !strings.Contains(out, text+agent.DataDir+"/") {
+				t.Errorf("no task printed %q with a path on %s:\n%s", text, agent.Name, out)
+			}
+		}
+	}
+	l.llmos("wait", "early").expect(0)
+	l.write("train.py", "print('an edit needs no build')")
+	l.llmos("run", "--follow", "job.yaml").expect(0, "hello from", "!installing")
+	if n := index.downloads.Load(); n != 1 {
+		t.Errorf("the wheel was downloaded %d times, want 1", n)
+	}
+
+	l.write("base.txt", "no-such-package\n")
+	l.llmos("run", "--follow", "--name", "broken", "--retries", "3", "job.yaml").expect(1, "No matching distribution found for no-such-package", "!attempt 2")
+	l.llmos("logs", "broken").expect(0, "cannot install the dependencies from requirements.txt")
+}
+
+func TestBuildMovesToAnotherNodeIfItsNodeFails(t *testing.T) {
+	started := make(chan struct{})
+	index := startIndex(t, func(n int32, r *http.Request) {
+		if n == 1 {
+			close(started)
+			<-r.Context().Done()
+		}
+	})
+	l := start(t, 2)
+	l.write("requirements.txt", "greet\n", "job.yaml", "command: greet\nworkdir: .\nlost_after: 1s\nsecrets: {PIP_INDEX_URL: {secret: index, env: true}}\n")
+	l.useIndex(index)
+	notices := l.llmos("run", "job.yaml").expect(0).stderr
+	_, build, _ := strings.Cut(notices, " in job ")
+	build = strings.Fields(build)[0]
+	select {
+	case <-started:
+	case <-l.ctx.Done():
+		t.Fatal("the build downloaded nothing")
+	}
+	l.llmos("ps").expect(0, "building the environment in job "+build)
+	for _, agent := range l.cluster.Agents {
+		if agent.HasTask(build + ".e1.r0") {
+			agent.KillHost()
+		}
+	}
+	l.llmos("logs", "--follow", "job").expect(0, "hello from")
+}
+
+func TestUVInstallsALockedProject(t *testing.T) {
+	index := startIndex(t, nil)
+	uv, err := os.ReadFile(filepath.Join(os.Getenv("LLMOS_TEST_UV"), "bin", "uv"))
+	if err != nil {
+		t.Skip("uv is not installed; make test-all installs it")
+	}
+	tools := publicDir(t)
+	if err := os.WriteFile(filepath.Join(tools, "uv"), uv, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	l := start(t, 1)
+	flags := []string{"run", "--follow", l.useIndex(index), "-e", "PATH=" + tools + ":${PATH}"}
+	l.write("requirements.txt", "greet\n")
+	l.llmos(append(flags, "--", "greet")...).expect(0, "+ uv pip install", "hello from")
+
+	l.write("pyproject.toml", "[project]\nname = \"demo\"\nversion = \"1\"\nrequires-python = \">=3.8\"\ndependencies = [\"greet\"]\n")
+	l.run("", filepath.Join(tools, "uv"), "lock", "--no-config", "--no-cache", "--python", "/usr/bin/python3", "--default-index", index.url).expect(0)
+	l.llmos(append(flags, "--", "uv", "run", "greet")...).expect(0, "from uv.lock", "+ uv sync", "hello from")
+}
+
+func TestPythonFunctionRunsInUploadedCode(t *testing.T) {
+	startIndex(t, nil) // skips the test if Python is unusable
+	root, err := rig.Root()
+	cloudpickle := filepath.Join(os.Getenv("LLMOS_TEST_CLOUDPICKLE"), "cloudpickle")
+	if _, statErr := os.Stat(cloudpickle); err != nil || statErr != nil {
+		t.Skip("cloudpickle is not installed; make test-all installs it")
+	}
+	l := start(t, 1)
+	// The function's task imports both packages from its working directory.
+	l.run("", "cp", "-r", filepath.Join(root, "agent/sdk/python/src/llmos"), cloudpickle, ".").expect(0)
+	l.write("answer.txt", "42", "main.py", "import llmos\nprint('the answer is', llmos.submit(lambda: open('answer.txt').read()).result())\n")
+	l.run("", "/usr/bin/python3", "main.py").expect(0, "the answer is 42")
+}

@@ -1,0 +1,181 @@
+package laptop
+
+import (
+	"archive/zip"
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"llmos/test/rig"
+)
+
+// laptop is a project directory and a cluster that cannot see it.
+type laptop struct {
+	t       *testing.T
+	ctx     context.Context
+	cluster *rig.Cluster
+	dir     string
+	env     []string // additional variables of the CLI
+}
+
+// start starts a cluster. If the test runs as root, tasks run as nobody.
+func start(t *testing.T, agents int) *laptop {
+	t.Helper()
+	bin, err := rig.BinDir()
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
+	t.Cleanup(cancel)
+	cfg := rig.Config{Bin: bin, Dir: publicDir(t), Servers: 1, Agents: agents, Timing: "fast", NoSharedDir: true, CopyBinaries: os.Geteuid() == 0}
+	if os.Geteuid() == 0 {
+		cfg.AgentArgs = func(int) []string { return []string{"--user", "nobody"} }
+	}
+	c, err := rig.Start(ctx, cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { c.Close() })
+	// The CLI takes the path of its working directory from PWD. For an agent, this path exists too, but
+	// has other content.
+	return &laptop{t: t, ctx: ctx, cluster: c, dir: publicDir(t), env: []string{"PWD=/proc/self/cwd"}}
+}
+
+// publicDir returns a temporary directory that every user can read.
+func publicDir(t *testing.T) string {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "laptop")
+	if err = errors.Join(err, os.Chmod(dir, 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	return dir
+}
+
+// write creates files in the project from pairs of a name and a content.
+func (l *laptop) write(pairs ...string) {
+	l.t.Helper()
+	for i := 0; i < len(pairs); i += 2 {
+		path := filepath.Join(l.dir, pairs[i])
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(pairs[i+1]), 0o755)); err != nil {
+			l.t.Fatal(err)
+		}
+	}
+}
+
+type result struct {
+	t              *testing.T
+	command        string
+	stdout, stderr string
+	code           int
+}
+
+// run runs a program in the project directory.
+func (l *laptop) run(stdin, program string, args ...string) result {
+	l.t.Helper()
+	cmd := exec.CommandContext(l.ctx, program, args...)
+	var stdout, stderr bytes.Buffer
+	cmd.Dir, cmd.Stdin, cmd.Stdout, cmd.Stderr = l.dir, strings.NewReader(stdin), &stdout, &stderr
+	cmd.Env = append(append(os.Environ(), "LLMOS_CLIENT_DIR="+l.cluster.ClientDir(), "LLMOS_PROGRAM="+l.cluster.LLMOS()), l.env...)
+	if err := cmd.Run(); cmd.ProcessState == nil {
+		l.t.Fatal(err)
+	}
+	return result{l.t, filepath.Base(program) + " " + strings.Join(args, " "), stdout.String(), stderr.String(), cmd.ProcessState.ExitCode()}
+}
+
+func (l *laptop) llmos(args ...string) result {
+	l.t.Helper()
+	return l.run("", l.cluster.LLMOS(), args...)
+}
+
+// expect checks the exit code, and that the output contains each text. A text that starts with "!" must
+// be absent.
+func (r result) expect(code int, texts ...string) result {
+	r.t.Helper()
+	if r.code != code {
+		r.t.Fatalf("%s: exit code %d, want %d\n%s%s", r.command, r.code, code, r.stdout, r.stderr)
+	}
+	for _, text := range texts {
+		if want, absent := strings.CutPrefix(text, "!"); strings.Contains(r.stdout+r.stderr, want) == absent {
+			r.t.Errorf("%s: the output does not match %q:\n%s%s", r.command, text, r.stdout, r.stderr)
+		}
+	}
+	return r
+}
+
+// packageIndex is a private Python package index with one package, greet.
+type packageIndex struct {
+	url       string // includes the password
+	downloads atomic.Int32
+	// beforeDownload, if set, is called with the number of each download before the wheel is sent.
+	beforeDownload func(n int32, r *http.Request)
+}
+
+const (
+	wheelName     = "greet-1.0-py3-none-any.whl"
+	indexPassword = "correct-horse-battery"
+)
+
+func startIndex(t *testing.T, beforeDownload func(int32, *http.Request)) *packageIndex {
+	t.Helper()
+	if testing.Short() {
+		t.Skip("creating a virtual environment takes several seconds")
+	}
+	if exec.Command("/usr/bin/python3", "-c", "import ensurepip").Run() != nil {
+		t.Skip("the system's Python has no venv module")
+	}
+	var wheel bytes.Buffer
+	w := zip.NewWriter(&wheel)
+	for name, text := range map[string]string{
+		"greet.py":                             "import sys\ndef main():\n    print('hello from', sys.prefix)\n",
+		"greet-1.0.dist-info/METADATA":         "Metadata-Version: 2.1\nName: greet\nVersion: 1.0\n",
+		"greet-1.0.dist-info/WHEEL":            "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+		"greet-1.0.dist-info/entry_points.txt": "[console_scripts]\ngreet = greet:main\n",
+		"greet-1.0.dist-info/RECORD":           "",
+	} {
+		f, _ := w.Create(name)
+		_, _ = f.Write([]byte(text))
+	}
+	if err := w.Close(); err != nil {
+		t.Fatal(err)
+	}
+	x := &packageIndex{beforeDownload: beforeDownload}
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch _, password, _ := r.BasicAuth(); {
+		case password != indexPassword:
+			w.WriteHeader(http.StatusUnauthorized)
+		case r.URL.Path == "/greet/":
+			w.Header().Set("Content-Type", "text/html")
+			fmt.Fprintf(w, `<!DOCTYPE html><a href="/%s">%[1]s</a>`, wheelName)
+		case r.URL.Path == "/"+wheelName:
+			if r.Method == http.MethodGet && r.Header.Get("Range") == "" {
+				if n := x.downloads.Add(1); x.beforeDownload != nil {
+					x.beforeDownload(n, r)
+				}
+			}
+			http.ServeContent(w, r, wheelName, time.Time{}, bytes.NewReader(wheel.Bytes()))
+		default:
+			http.NotFound(w, r)
+		}
+	}))
+	t.Cleanup(server.Close)
+	x.url = strings.Replace(server.URL, "//", "//user:"+indexPassword+"@", 1)
+	return x
+}
+
+// useIndex stores the index's URL as a secret, and returns the flag that passes the secret to a job.
+func (l *laptop) useIndex(x *packageIndex) string {
+	l.t.Helper()
+	l.run(x.url, l.cluster.LLMOS(), "secret", "set", "default/index").expect(0)
+	return "--secret=PIP_INDEX_URL=index:env"
+}
