@@ -160,5 +160,5 @@ func (f findings) unfitReason() string {
 	if f.needsRepair() {
 		until = "you run llmos repair"
 	}
-	return fmt.Sprintf("failed a hardware test and accepts no new tasks until %s (%s)", until, strings.Join(f.failureMessages(), "; "))
+	return fmt.Sprintf("failed a hardware test, and stays unschedulable until %s (%s)", until, strings.Join(f.failureMessages(), "; "))
 }

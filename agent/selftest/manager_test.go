@@ -157,7 +157,7 @@ func TestExitsThatSuggestHardwareFaultsAreRecognized(t *testing.T) {
 
 func TestNewTasksStartOnlyIfNodeSelfTestPasses(t *testing.T) {
 	play(t, func(s *scene) {
-		const reason = "failed a hardware test and accepts no new tasks until you run llmos repair (device g0: 2 x 2 = 5)"
+		const reason = "failed a hardware test, and stays unschedulable until you run llmos repair (device g0: 2 x 2 = 5)"
 		s.shows("gpug0", CheckResult{Mismatch: "2 x 2 = 5"})
 		s.RecordTaskExit(task("train", 1, "g0"), crashAfter(time.Hour))
 		other := task("other", 1, "g0")
@@ -229,7 +229,7 @@ func TestSelfTestSkipsResourcesUsedByTasks(t *testing.T) {
 
 func TestSlowNodeRecoversAfterPassingRetest(t *testing.T) {
 	play(t, func(s *scene) {
-		const reason = "failed a hardware test and accepts no new tasks until a test passes (device g1: too slow: measured 4 GFLOP/s, expected 10 GFLOP/s)"
+		const reason = "failed a hardware test, and stays unschedulable until a test passes (device g1: too slow: measured 4 GFLOP/s, expected 10 GFLOP/s)"
 		s.shows("gpug1", CheckResult{Speed: 4e9})
 		if r, err := s.RunTest(s.t.Context()); err != nil || r.Unfit != reason {
 			t.Fatal(r, err)

@@ -168,7 +168,7 @@ func (s *ParkingSlot) emitParkExit(reason string) {
 	select {
 	case <-s.rejected.done:
 	case <-s.attemptEnded.done:
-		s.parkRequests <- exec.Exit{State: exec.Stopped, Reason: "the process is waiting for the next attempt"}
+		s.parkRequests <- exec.Exit{State: exec.Stopped, Reason: "the task's process keeps running and will join the job's next attempt"}
 	case <-timer.C:
 		s.parkRequests <- exec.Exit{State: exec.Failed, Code: 1, Reason: "lost the connection to the other ranks: " + reason}
 	}

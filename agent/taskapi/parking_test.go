@@ -16,7 +16,7 @@ const join = 30 * time.Second
 // as stopped if the servers end its attempt, and as failed otherwise.
 func TestPeerLossFailsTaskUnlessServerEndsAttempt(t *testing.T) {
 	for recalled, want := range map[bool]exec.Exit{
-		true:  {State: exec.Stopped, Reason: "the process is waiting for the next attempt"},
+		true:  {State: exec.Stopped, Reason: "the task's process keeps running and will join the job's next attempt"},
 		false: {State: exec.Failed, Code: 1, Reason: "lost the connection to the other ranks: reset"},
 	} {
 		synctest.Test(t, func(t *testing.T) {

@@ -146,7 +146,7 @@ func checkTokens(c *invariantChecker) {
 			c.fail("token %s has an invalid role (%s) or secret hash (%d bytes)", k.Id, EnumText(k.Role), len(k.SecretSha256))
 		}
 		if (k.UsedBy != "") != (k.UsedMs != 0) {
-			c.fail("token %s has an inconsistent user (%q) and time of use (%d)", k.Id, k.UsedBy, k.UsedMs)
+			c.fail("token %s must record both or neither of its user (%q) and its time of use (%d)", k.Id, k.UsedBy, k.UsedMs)
 		}
 	}
 }

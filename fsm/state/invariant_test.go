@@ -210,7 +210,7 @@ func TestInvariantCheckerDetectsEachViolation(t *testing.T) {
 				x.events.PutRecord(eventKey(e), e)
 			}
 		}},
-		{`I16: token t1 has an inconsistent user ("n-b") and time of use (0)`, func(x *Txn) {
+		{`I16: token t1 must record both or neither of its user ("n-b") and its time of use (0)`, func(x *Txn) {
 			edited(&x.tokens, []byte("t1"), func(k *pb.JoinToken) { k.UsedBy = "n-b" })
 		}},
 		{"I17: unfinished jobs wait-1 and run-1 have the same name", func(x *Txn) {

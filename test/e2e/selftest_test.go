@@ -19,7 +19,7 @@ func TestFailedGPUSelfTestDrainsNode(t *testing.T) {
 		free = node.Devices[1].Id
 	}
 	b.write(threeGPUs + "tests: [{device: " + free + ", wrong: it computes 2 x 2 = 5}]\n")
-	why := "not accepting new tasks: failed a hardware test and accepts no new tasks until you run llmos repair (device " + free + ": it computes 2 x 2 = 5)"
+	why := "not accepting new tasks: failed a hardware test, and stays unschedulable until you run llmos repair (device " + free + ": it computes 2 x 2 = 5)"
 	out, err := b.c.Command(b.ctx, "test", node.Name).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), why) || !strings.Contains(string(out), "in use by task "+busy) {
 		t.Fatalf("%v\n%s", err, out)

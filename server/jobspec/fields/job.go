@@ -74,7 +74,7 @@ var cron = mapping(
 // Placement lists the top-level fields that constrain on which nodes a job runs.
 var Placement = []Field{
 	{"where", text, "any node", "gpu_model in (A100-80GB, H100-80GB) and not rack = r7",
-		"A condition that selects the eligible nodes. The condition can test node labels, `node`, `gpu_model`, `cpu_model` and `os`. The operators are `=`, `!=`, `in`, `not in`, `exists`, `and`, `or` and `not`."},
+		"A condition that selects the eligible nodes. The condition can test node labels, `node`, `gpu_model`, `cpu_model`, `os` and `task_platform`. The operators are `=`, `!=`, `in`, `not in`, `exists`, `and`, `or` and `not`."},
 	{"within", text, "none", "rack", "Places all tasks on nodes that have the same value of this node label. `node` places all tasks on one node."},
 	{"prefer_within", text, "none", "rack", "A node label, such as `rack`. llmos tries to place all tasks on nodes that have the same value for the label, and starts the job on other nodes if the tasks do not fit."},
 	{"spread", text, "none", "rack", "Spreads the tasks of each role evenly across the values of this node label. `node` spreads the tasks across nodes."},

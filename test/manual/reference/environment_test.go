@@ -29,6 +29,7 @@ const (
 	inPyTorch     = "The framework is `pytorch`."
 	inPyTorchGang = "The framework is `pytorch`, and the job has several tasks."
 	inJAX         = "The framework is `jax`."
+	inBuiltEnv    = "llmos has installed the job's dependencies."
 	withCache     = "The task has a cache."
 	withCacheXDG  = "The task has a cache, and the job does not set `XDG_CACHE_HOME`."
 )
@@ -73,6 +74,8 @@ var taskVariables = map[string][]envRow{
 	"files": {
 		{"LLMOS_TASK_DIR", inEveryTask, "The task's private directory on the node."},
 		{"LLMOS_JOB_DIR", "The agent runs with `--shared-dir`.", "The job's directory on the shared filesystem. All tasks and attempts of the job use the same directory."},
+		{"LLMOS_ENV", inBuiltEnv, "The directory of the [built environment](../jobs/code.md#python-dependencies). Its `bin` directory is first in `PATH`, and `VIRTUAL_ENV` has the same value."},
+		{"UV_PROJECT_ENVIRONMENT UV_NO_SYNC", inBuiltEnv, "Settings that make `uv run` use the built environment without changing it."},
 		{"LLMOS_INPUTS", "The role has `inputs`.", "The directory that contains the task's [input artifacts](../jobs/data.md)."},
 		{"LLMOS_SECRETS", "The role has `secrets`.", "The directory that contains one file for each [secret](../jobs/secrets.md)."},
 		{"LLMOS_PROGRAM", inEveryTask, "The path of the `llmos` binary."},
@@ -159,6 +162,8 @@ var taskVariables = map[string][]envRow{
 
 // jobVariables describes the variables that change the behavior of llmos when a job sets them.
 var jobVariables = []envRow{
+	{"PIP_INDEX_URL UV_DEFAULT_INDEX", "", "llmos installs the job's dependencies from this package index, with either pip or uv."},
+	{"PIP_EXTRA_INDEX_URL UV_INDEX", "", "llmos also searches this package index, with either pip or uv."},
 	{"OMP_PROC_BIND OMP_PLACES GOMP_CPU_AFFINITY KMP_AFFINITY", "", "llmos does not pin the task to the CPUs that are closest to the task's GPUs."},
 	{"HF_HOME HUGGINGFACE_HUB_CACHE TRITON_HOME", "", "llmos does not redirect the variable's library (Hugging Face or Triton) to the [shared cache](#caches)."},
 }
@@ -197,12 +202,14 @@ var programVariables = []envRow{
 var undocumentedNames = strings.Fields(strings.Join([]string{
 	// Variables that one llmos process passes to another.
 	"LLMOS_MPI_STATE LLMOS_MPI_OUT OMPI_COMM_WORLD_LOCAL_SIZE GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL",
+	// Settings of the installers that build an environment.
+	"PIP_DISABLE_PIP_VERSION_CHECK UV_LINK_MODE UV_PYTHON_INSTALL_DIR",
 	// Suffixes of the variables that configure Apptainer.
 	"PREPEND_PATH APPEND_PATH DOCKER_USERNAME DOCKER_PASSWORD",
 	// An instance of LLMOS_PORT_NAME.
 	"LLMOS_PORT_MPI",
 	// Strings that are not environment variables.
-	"PRETTY_NAME PCI_CLASS PCI_ID SIF_MAGIC SYSLOG_IDENTIFIER F8_E4M3 F8_E5M2 READY STOPPING",
+	"PRETTY_NAME ID VERSION_ID PCI_CLASS PCI_ID SIF_MAGIC SYSLOG_IDENTIFIER F8_E4M3 F8_E5M2 READY STOPPING",
 	"JOB_KIND_SERVICE JOB_STATE_CANCELLED JOB_STATE_SCHEDULED JOB_STATE_SUCCEEDED PCI_BUS_ID",
 }, " "))
 

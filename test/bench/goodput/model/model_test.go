@@ -15,7 +15,7 @@ func TestSimulationMatchesHandComputedGoodput(t *testing.T) {
 		{205, Process},     // checkpoint 2 is not replicated yet; repeats 105 s, resumes at 225
 		{210, Unreachable}, // waits for that recovery; loses no work, resumes at 256
 		{386, Hang},        // repeats 30 s, resumes at 435
-		{990, Unreachable}, // repeats 55 s; the run ends during the recovery
+		{990, Unreachable}, // the job repeats 55 s of work; the run ends during the recovery
 	}, 1000)
 	want := Breakdown{Useful: 693, Checkpointing: 7, Downtime: 53, Restore: 12, Start: 45, Repeated: 190}
 	if got != want || got.Goodput() != 69.3 {
