@@ -93,9 +93,9 @@ func TestRestartedAgentFindsNewCheckpoints(t *testing.T) {
 	}
 }
 
-// TestOnlyOneTaskScansSharedDirForCheckpoints runs several tasks in one working directory. Only the
-// first task's saver scans the directory. Existing checkpoints are ignored, and checkpoints that
-// another task announces are stored.
+// TestOnlyOneTaskScansSharedDirForCheckpoints runs several tasks in one working directory. The
+// agent scans the directory for checkpoints only on behalf of the first task. Existing checkpoints
+// are ignored, and checkpoints that another task announces are stored.
 func TestOnlyOneTaskScansSharedDirForCheckpoints(t *testing.T) {
 	shared := t.TempDir()
 	for _, name := range []string{"ckpt/step-1", "elsewhere/two.pt"} {

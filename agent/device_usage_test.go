@@ -105,7 +105,7 @@ func TestMonitorPollsGPUUsageOnlyAsNeeded(t *testing.T) {
 	w.tasks = []sampleTarget{{id: "a", dir: "/1", grants: []*pb.DeviceGrant{whole("g"), whole("h")}}}
 	w.use = device.Usage{Metrics: map[string]device.Metrics{"g": {UtilizationPercent: 90}, "h": {UtilizationPercent: 40}}, Processes: []device.ProcessUsage{
 		{DeviceID: "g", PID: 100, MemoryBytes: 70 * gib}, {DeviceID: "h", PID: 100, MemoryBytes: 79 * gib}}}
-	w.step(30) // a minute
+	w.step(30) // Thirty poll intervals simulate one minute.
 	if w.looks != 10 {
 		t.Errorf("%d looks in a minute at whole devices, want one each 6 s", w.looks)
 	}

@@ -144,7 +144,8 @@ save checkpoint-10; for d in final run-8; do mkdir $d; touch $d/weights $d/.done
 		}
 		return false
 	})
-	// The marker makes run-8 a checkpoint. final has no step, so the numbered checkpoints outrank it.
+	// A marker file makes the directory run-8 a checkpoint. The directory "final" is not stored,
+	// because checkpoints with a training step in their name are preferred.
 	if len(names) != 3 || !names["checkpoint-10"] || !names["run-8"] ||
 		!names["outthe directory is not a checkpoint, but contains checkpoints; in the job file, set checkpoint: {path: out}"] {
 		t.Errorf("checkpoints are %v", names)

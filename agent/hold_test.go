@@ -14,8 +14,9 @@ func heldTask(id, script string) *pb.Assignment {
 	return a
 }
 
-// TestReadyTaskWaitsForServersStartSignal checks that a held task is reported as ready but not as
-// running, even after an agent restart, and that it runs once the servers release it.
+// TestReadyTaskWaitsForServersStartSignal checks that a task that waits at its gang's start barrier
+// is reported as ready but not as running, even after an agent restart. The task must run once the
+// servers signal the start.
 func TestReadyTaskWaitsForServersStartSignal(t *testing.T) {
 	dir := t.TempDir()
 	r := newRig(t, dir)

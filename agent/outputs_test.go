@@ -11,8 +11,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestEarlyEvictionOfOutputsDoesNotFailTask covers servers that acknowledge a task's outputs
-// and drop them from the node's holdings before the task's exit is processed. The task must still
+// TestEarlyEvictionOfOutputsDoesNotFailTask covers servers that acknowledge a task's outputs and
+// then tell the node to stop storing them, before the task's exit is processed. The task must still
 // succeed.
 func TestEarlyEvictionOfOutputsDoesNotFailTask(t *testing.T) {
 	r := newRig(t, t.TempDir())

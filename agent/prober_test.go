@@ -50,7 +50,7 @@ func TestProberReportsHTTPAndTCPResults(t *testing.T) {
 	}))
 	defer server.Close()
 	defer close(held)
-	mute, err := net.Listen("tcp", "127.0.0.1:0") // accepts connections but never responds
+	mute, err := net.Listen("tcp", "127.0.0.1:0") // This listener accepts connections but never responds.
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -199,7 +199,7 @@ func TestAgentResendsReportsUntilAcknowledged(t *testing.T) {
 		}
 		return false
 	})
-	p.report(t, first, failed) // not acknowledged
+	p.report(t, first, failed) // The server does not acknowledge this report.
 	// The supervisor sends the report before it publishes the snapshot for the next hello.
 	eventually(t, "the snapshot contains the failure", func() bool {
 		reports := r.supervisor.taskReports()
@@ -287,7 +287,7 @@ func TestStaleLeaderCannotStopNewerTasks(t *testing.T) {
 	p.end <- nil
 	p = opened(t, server)
 	p.welcome()
-	p.desire(400, true) // an older state without the task
+	p.desire(400, true) // The server sends an older desired state that lacks the task.
 	p = opened(t, server)
 	if len(p.hello.GetTasks()) != 1 || p.hello.GetTasks()[0].GetState() != running {
 		t.Fatalf("hello %v", p.hello)

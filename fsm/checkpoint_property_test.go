@@ -13,7 +13,7 @@ import (
 // savedModel is a reference model of the checkpoints of a two-rank job that never prunes them.
 type savedModel struct {
 	epoch  uint64
-	saved  map[savedAt]map[int32]bool // the ranks that saved each step
+	saved  map[savedAt]map[int32]bool // the ranks that saved a checkpoint at each training step
 	broken map[savedAt]bool
 	savers map[int32]bool
 }
@@ -23,7 +23,7 @@ type savedAt struct {
 	step  int64
 }
 
-// newest returns the latest step that is complete and not marked broken.
+// newest returns the latest training step whose checkpoint is complete and not marked broken.
 func (m *savedModel) newest() (best savedAt, found bool) {
 	needed := m.savers
 	if len(needed) == 0 {
@@ -43,7 +43,7 @@ func (m *savedModel) newest() (best savedAt, found bool) {
 
 // TestCheckpointStateMatchesReferenceModel runs random job histories against savedModel.
 // Checkpoints from an older attempt must be rejected, a duplicate report must change nothing, and
-// every attempt must resume from the latest usable step.
+// every attempt must resume from the latest usable checkpoint.
 func TestCheckpointStateMatchesReferenceModel(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")

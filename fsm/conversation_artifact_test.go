@@ -121,8 +121,9 @@ func filesOf(w words, spec *pb.JobSpec) {
 	}
 }
 
-// drawArtifact generates a random command that publishes, holds, changes or removes an artifact. It
-// uses few names, so that commands often affect the same artifact.
+// drawArtifact generates a random command that publishes, changes or removes an artifact, or
+// records which nodes store a copy. It uses few names, so that commands often affect the same
+// artifact.
 func drawArtifact(t *rapid.T, s *state.State) *pb.Command {
 	name := rapid.SampledFrom([]string{"a", "b/c"}).Draw(t, "artifact")
 	content := rapid.SampledFrom([]string{"x", "y", "z"}).Draw(t, "content")

@@ -59,8 +59,8 @@ func resumeOf(w words, spec *pb.JobSpec) {
 	}
 }
 
-// showSaved prints a job's checkpoint steps, newest first, and the step from which its latest
-// attempt resumes.
+// showSaved prints the training steps of a job's checkpoints, newest first, and the step from which
+// the job's latest attempt resumes.
 func showSaved(s *state.State, w words) string {
 	j := s.FindJob(w.arg(0))
 	if j == nil {

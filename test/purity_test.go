@@ -69,8 +69,8 @@ var sharedTypes = []string{"proto/llmos/v1", "proto/fault"}
 
 // impureImports lists the other unchecked packages that a pure package may import.
 var impureImports = map[string][]string{
-	"agent/health":     {"agent/device", "agent/device/xid"}, // only for the device types and the XID table
-	"agent/nodestatus": {"transport/datadir"},                // only for the type that identifies a directory
+	"agent/health":     {"agent/device", "agent/device/xid"}, // These imports provide only the device types and the XID table.
+	"agent/nodestatus": {"transport/datadir"},                // This import provides only the type that identifies a directory.
 }
 
 // bannedImports maps each import that pure code must not have to the alternative.

@@ -17,7 +17,7 @@ import (
 func TestSavedCredentialsLoadUnchanged(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "tls")
 	creds := member(t, newCA(t, cluster), agent, "n-1")
-	for range 2 { // a second save replaces the first
+	for range 2 { // A second save replaces the first.
 		if err := creds.Save(dir); err != nil {
 			t.Fatal(err)
 		}

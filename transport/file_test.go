@@ -24,7 +24,7 @@ func TestWriteFileAtomicSyncsBeforeAndAfterRename(t *testing.T) {
 	}
 	var syncs []string
 	err := synctrace.Run(t, write, func(synced string) unix.Errno {
-		content, _ := os.ReadFile(synced) // empty for the directory
+		content, _ := os.ReadFile(synced) // The content is empty if the synced path is the directory.
 		visible, _ := os.ReadFile(path)
 		syncs = append(syncs, fmt.Sprintf("synced %q while the file held %q", content, visible))
 		return 0

@@ -137,7 +137,7 @@ func TestJoinIssuesCertificateForEveryRole(t *testing.T) {
 // server whose CA differs from the one that the token pins.
 func TestJoinTokenIsNotSentToServerWithWrongCA(t *testing.T) {
 	_, _, token := newCluster(t, agent)
-	impostor, addr, _ := newCluster(t, agent) // same cluster ID, different CA
+	impostor, addr, _ := newCluster(t, agent) // The impostor has the same cluster ID but a different CA.
 	_, err := transport.Join(within(t), transport.JoinRequest{Addrs: []string{addr}, Token: token, Role: agent, MemberID: "n-1"})
 	f := fault.From(err)
 	want := "the certificate authority of the cluster at " + addr + " does not match the token"

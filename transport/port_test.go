@@ -96,7 +96,7 @@ func TestSharedPortAdmitsClientsByRoleAndCertificate(t *testing.T) {
 		"agent":         member(t, authority, agent, "n-1"),
 		"user":          member(t, authority, user, "u-1"),
 		"expired":       memberAt(t, authority, server, "s-3", past, time.Hour),
-		"made ahead":    memberAt(t, authority, server, "s-4", time.Now().Add(time.Hour), time.Hour), // issued by a server with a wrong clock
+		"made ahead":    memberAt(t, authority, server, "s-4", time.Now().Add(time.Hour), time.Hour), // A server whose clock is an hour ahead issued this certificate.
 		"wrong CA":      member(t, newCA(t, cluster), server, "s-5"),
 		"other cluster": member(t, newCA(t, "c-other"), server, "s-6"),
 	}

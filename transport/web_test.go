@@ -42,7 +42,7 @@ func serveWeb(t *testing.T, creds *transport.Credentials) (*transport.Port, *htt
 func browser(creds *transport.Credentials, http2 bool) *http.Client {
 	cfg := &tls.Config{InsecureSkipVerify: true}
 	if creds != nil {
-		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { // even if the server does not list its CA
+		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { // Send the certificate even if the server does not list its CA.
 			return transport.CertificateOf(creds), nil
 		}
 	}

@@ -376,7 +376,7 @@ func TestCheckpointStoreRecoversAfterCrash(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.RemoveAll(k.store.object(two.Digest)); err != nil { // The ref now points to missing content.
+	if err := os.RemoveAll(k.store.object(two.Digest)); err != nil { // The store's reference to this checkpoint now points to missing content.
 		t.Fatal(err)
 	}
 	stray := Digest{1}
@@ -392,7 +392,7 @@ func TestCheckpointStoreRecoversAfterCrash(t *testing.T) {
 	if got := s.Refs(); len(got) != 2 || got[0] != same || got[1] != one {
 		t.Errorf("the store holds %v", got)
 	}
-	if remaining := tree(t, s.dir); len(remaining) != 3+2+1+2 { // three directories, two refs, and one object with two files
+	if remaining := tree(t, s.dir); len(remaining) != 3+2+1+2 { // The store keeps three directories, two references, and one object with two files.
 		t.Errorf("left: %v", remaining)
 	}
 	s.DropRef(one.Key)

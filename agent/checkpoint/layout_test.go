@@ -91,8 +91,8 @@ func TestFrameworkCheckpointIsStoredOnlyWhenComplete(t *testing.T) {
 	}
 }
 
-// TestCompletenessAndTrainingStepAreReadFromPyTorchFile checks that a truncated PyTorch file does not count as
-// finished, and that the step is read from a Lightning checkpoint's content.
+// TestCompletenessAndTrainingStepAreReadFromPyTorchFile checks that a truncated PyTorch file does
+// not count as finished, and that the training step is read from a Lightning checkpoint's content.
 func TestCompletenessAndTrainingStepAreReadFromPyTorchFile(t *testing.T) {
 	lightning := func(step string) string {
 		return tensors(t, "\x80\x02}q\x00(X\x05\x00\x00\x00epochq\x01K\x03X\x0b\x00\x00\x00global_stepq\x02"+step+"X\x19\x00\x00\x00pytorch-lightning_versionq\x03")

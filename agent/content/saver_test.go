@@ -13,8 +13,10 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestCheckpointScanStoresOnlyMostPreferredKindOfFinishedSave checks that the result of a scan depends neither on
-// the order of the saves nor on whether the scan is the saver's last.
+// TestCheckpointScanStoresOnlyMostPreferredKindOfFinishedSave checks that a scan of the checkpoint
+// directory stores only one finished checkpoint: "step-10" is preferred to "final", and "final" to
+// "best". The choice must not depend on the order in which the task wrote the checkpoints, or on
+// whether this is the task's last scan.
 func TestCheckpointScanStoresOnlyMostPreferredKindOfFinishedSave(t *testing.T) {
 	for _, c := range []struct {
 		files []string

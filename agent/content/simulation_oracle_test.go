@@ -26,7 +26,7 @@ type oracle struct {
 	replicated map[string]*state.SavedStep // last replicated step, by job ID
 	artifacts  map[string]chunk.Digest     // by NAME@VERSION
 	versions   map[string]bool             // every NAME@VERSION that was published
-	announced  map[string]bool             // every NAME@VERSION that a holder was told about
+	announced  map[string]bool             // every artifact NAME@VERSION that the servers have announced to a node that stores a copy
 	surplus    map[[2]string]bool          // whether a node was last told that its copy of NAME@VERSION is surplus
 	lastSeenAt map[chunk.Digest]string     // a file that recently had an intact copy
 	saves      map[string][]checkpoint.Key // by job ID

@@ -151,7 +151,7 @@ func TestApptainerTaskDiesWithShim(t *testing.T) {
 	}
 	procfs.KillIf(c.PID, func() bool { return true })
 	procfs.WaitForExit(id.PID) // The kernel kills the task when the thread that forked it exits.
-	procfs.WaitForExit(c.PID)  // The shim holds its claim until its last thread exits.
+	procfs.WaitForExit(c.PID)  // The shim keeps the task's claim file locked until its last thread exits.
 	if _, err := d.AdoptTask(t.Context(), dir); !errors.Is(err, ErrShimDied) {
 		t.Errorf("adopted: %v", err)
 	}
@@ -192,8 +192,8 @@ func TestApptainerReportsUnusableImageFile(t *testing.T) {
 }
 
 // TestApptainerPullsRegistryImageOnce checks that a registry image is converted to a file before
-// the task reaches the held state, and that the same user's other tasks reuse the file. A missing
-// image is the job's fault.
+// the task waits at the gang's start barrier, and that the same user's other tasks reuse the file.
+// A missing image is the job's fault.
 func TestApptainerPullsRegistryImageOnce(t *testing.T) {
 	if os.Getenv("LLMOS_TEST_APPTAINER") != "" {
 		t.Skip("there is no registry for a real one")

@@ -43,7 +43,7 @@ func BenchmarkContainer(b *testing.B) {
 				message, ended = runCost(b, e)
 				own[0], own[1] = append(own[0], message), append(own[1], ended)
 			}
-			b.ReportMetric(0, "ns/op") // The default metric would include both variants.
+			b.ReportMetric(0, "ns/op") // Hide ns/op, which would add up the times of the llmos task and the runtime's own CLI.
 			for i, what := range []string{"said", "ended"} {
 				slices.Sort(task[i])
 				slices.Sort(own[i])

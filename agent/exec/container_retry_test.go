@@ -63,7 +63,7 @@ func TestDockerShutdownIsNotBlamedOnJob(t *testing.T) {
 				t.Errorf("got %+v", end)
 			}
 			again(true)
-			d.RemoveStaleResources() // The agent does this when the runtime is back.
+			d.RemoveStaleResources() // The agent runs this cleanup when the container runtime is reachable again.
 			d.wg.Wait()
 		})
 	}

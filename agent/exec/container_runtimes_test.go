@@ -98,7 +98,7 @@ func TestRootlessPodmanFilesBelongToAgentUser(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	program := filepath.Join(dir, "exec.test") // a copy that the user can read
+	program := filepath.Join(dir, "exec.test") // The test binary is copied here, so that the unprivileged user can read it.
 	if out, err := exec.Command("sh", "-c", `cp "$1" "$2" && chown -R "$3" "$4"`, "sh", self, program, user.Uid, dir).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}

@@ -166,7 +166,7 @@ func TestContainerStartFailureReportsCodeAndReason(t *testing.T) {
 
 func checkContainerCannotStart(t *testing.T, e *testEngine) {
 	d := containerDriver(t, e)
-	foreign := filepath.Join(t.TempDir(), "llmos") // simulates a binary built for another C library
+	foreign := filepath.Join(t.TempDir(), "llmos") // This file simulates a binary built for another C library.
 	if program, err := os.ReadFile("/bin/sh"); err != nil {
 		t.Fatal(err)
 	} else if err := os.WriteFile(foreign, bytes.ReplaceAll(program, []byte("/ld-linux"), []byte("/ld-other")), 0o755); err != nil {

@@ -65,7 +65,7 @@ func checkRanksInContainersReachEachOther(t *testing.T, e *testEngine) {
 	}
 	d.removeStaleContainers() // This startup cleanup must keep what the second rank needs.
 	last := enter(t, second, ExecRequest{Command: []string{"sh", "-c", "echo told > /dev/shm/go"}})
-	if _, err := last.Wait(); err != nil && !errors.Is(err, ErrNoTask) { // The command may exit with the task.
+	if _, err := last.Wait(); err != nil && !errors.Is(err, ErrNoTask) { // The exec command ends the task, and may be killed when the task exits.
 		t.Error(err)
 	}
 	if end := awaitExit(t, b); end.State != Succeeded {
@@ -83,9 +83,9 @@ func checkRanksInContainersReachEachOther(t *testing.T, e *testEngine) {
 }
 
 // TestRanksShareShmAfterOwnerContainerExits covers a runtime restart between creating and starting
-// the ranks' containers. The container that holds the attempt's shared memory has then exited, or
-// has been removed as unused. One rank must bring the holder back, and the other ranks must find it
-// running.
+// the ranks' containers. The container that owns the attempt's shared memory has then exited, or
+// has been removed as unused. One rank must start that container again, and the other ranks must
+// find it running.
 func TestRanksShareShmAfterOwnerContainerExits(t *testing.T) {
 	eachEngine(t, func(t *testing.T, e *testEngine) {
 		t.Run("ended", func(t *testing.T) {
@@ -139,7 +139,7 @@ func TestTaskGetsCPUAffinityAndMemlockLimit(t *testing.T) {
 		}
 	}
 	script := `grep Cpus_allowed_list /proc/self/status; ulimit -H -l`
-	container.RaiseMemlockLimit() // as a shim does
+	container.RaiseMemlockLimit() // A shim raises the limit in the same way.
 	var limit unix.Rlimit
 	if err := unix.Getrlimit(unix.RLIMIT_MEMLOCK, &limit); err != nil {
 		t.Fatal(err)

@@ -139,7 +139,7 @@ func TestDiskUsageIgnoresLinksAndHoles(t *testing.T) {
 	if err := os.Symlink("/usr", filepath.Join(dir, "usr")); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Truncate(filepath.Join(dir, "a"), 1<<30); err != nil { // makes the file sparse
+	if err := os.Truncate(filepath.Join(dir, "a"), 1<<30); err != nil { // Extending the file makes it sparse.
 		t.Fatal(err)
 	}
 	if n := count() - empty; n > one+64<<10 {

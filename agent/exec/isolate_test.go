@@ -36,7 +36,7 @@ func TestCgroupRestrictsDeviceAccess(t *testing.T) {
 			case h.Unified == "":
 				t.Skip("no unified hierarchy is mounted")
 			}
-			node := filepath.Join(t.TempDir(), "zero2") // device 1:5 (/dev/zero) under another name, and a disk
+			node := filepath.Join(t.TempDir(), "zero2") // This device file is /dev/zero (1:5) under another name.
 			if err := unix.Mknod(node, unix.S_IFCHR|0o666, int(unix.Mkdev(1, 5))); err != nil {
 				t.Skip("no device files can be made here: ", err)
 			}
@@ -149,7 +149,7 @@ func TestLandlockHidesOtherTasksAndAgentFiles(t *testing.T) {
 func TestLandlockIsSkippedForTaskDirUnderTmp(t *testing.T) {
 	asRoot(t)
 	d := testDriver(t)
-	dir := taskDir(t, d) // under /tmp, where the task must be able to read the files that it creates
+	dir := taskDir(t, d) // The task directory is under /tmp, and the task must still be able to read its own files.
 	for p := dir; p != "/tmp" && p != "/"; p = filepath.Dir(p) {
 		if err := os.Chmod(p, 0o711); err != nil {
 			t.Fatal(err)
@@ -224,7 +224,7 @@ func TestIsolatedTaskCannotSeeOtherTasksProcesses(t *testing.T) {
 		set -- /proc/[0-9]*; while [ $# -lt 3 ]; do set -- /proc/[0-9]*; done; echo $#`
 	s := enter(t, dirs[0], ExecRequest{Command: []string{"sh", "-c", list}})
 	out, err := io.ReadAll(s.Stdout)
-	if want := "/bin/sh -c sleep 600 & wait 1\n3\n"; err != nil || string(out) != want { // the script, its child once started, and the exec command
+	if want := "/bin/sh -c sleep 600 & wait 1\n3\n"; err != nil || string(out) != want { // The three processes are the script, its child and the exec command.
 		t.Errorf("beside the first of two it says %q (%v), want %q", out, err, want)
 	}
 }

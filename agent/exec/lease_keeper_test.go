@@ -16,8 +16,9 @@ import (
 	"llmos/proto/ganglease"
 )
 
-// rank is a test harness for one leaseKeeper. It has a fake clock, a real process to suspend, and
-// the agent's end of the lease socket.
+// rank is a test harness for one leaseKeeper, the part of a shim that renews a rank's permission to
+// run (its lease). The harness has a fake clock, a real process to suspend, and the agent's end of
+// the lease socket.
 type rank struct {
 	*leaseKeeper
 	t     *testing.T
@@ -81,8 +82,9 @@ func (r *rank) awaitProcess(change int) {
 	}
 }
 
-// orphan returns a bound rank whose witness has disappeared and whose lease has expired. It also
-// returns the renewal that the rank requests from the leader.
+// orphan returns a rank whose lease has expired because its only witness, the peer rank that renews
+// the lease, has disappeared. It also returns the time at which the rank requested a renewal from
+// the leader.
 func orphan(t *testing.T, acts bool) (*rank, time.Duration) {
 	ward, witness := newRank(t, 0, acts), newRank(t, 1, acts)
 	ward.say(LeaseRequest{Order: &ganglease.LeaderOrder{Witnesses: []int32{1}}, Addrs: []netip.AddrPort{witness.addr}})

@@ -56,7 +56,7 @@ func taskDir(t *testing.T, d *Driver) string {
 	dir := t.TempDir()
 	t.Cleanup(func() {
 		if HasExited(dir) {
-			return // The shim may still hold the claim, but it returns to the pool and must not be killed.
+			return // The task's claim file may still name the shim, but the shim returns to the pool and must not be killed.
 		}
 		var c shimClaim
 		if found, _ := readJSON(dir, claimFile, &c); found && !c.Canceled {

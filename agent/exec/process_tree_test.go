@@ -283,7 +283,7 @@ func TestTaskStartsAtMostOnce(t *testing.T) {
 		dir := taskDir(t, d)
 		awaitExit(t, start(t, d, dir, shell(dir, "echo ran")))
 		h := start(t, d, dir, shell(dir, "echo ran"))
-		awaitExit(t, h) // returns the exit record of the first start
+		awaitExit(t, h) // The second start only returns the exit record of the first start.
 		if out := output(t, dir); out != "ran\n" {
 			t.Fatalf("output %q", out)
 		}

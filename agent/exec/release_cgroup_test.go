@@ -7,8 +7,8 @@ import (
 	"llmos/agent/exec/cgroup"
 )
 
-// A task that is waiting for release must keep its cgroup across an agent restart, even though the
-// cgroup is still empty.
+// A task that is waiting at its gang's start barrier must keep its cgroup across an agent restart,
+// even though the cgroup is still empty.
 func TestWaitingTaskKeepsCgroupOnAgentRestart(t *testing.T) {
 	d := testDriver(t)
 	dir := taskDir(t, d)

@@ -83,8 +83,8 @@ func TestSetupFailureEndsTaskBeforeGangStarts(t *testing.T) {
 	}
 }
 
-// TestContainerWaitsForGangStartBarrier checks that the shim creates a held task's container and
-// looks up the command in it, but runs nothing until the task is released.
+// TestContainerWaitsForGangStartBarrier checks that the shim creates a task's container and looks
+// up the command in it, but runs nothing until the task is released from the gang's start barrier.
 func TestContainerWaitsForGangStartBarrier(t *testing.T) { eachEngine(t, checkContainerIsHeld) }
 
 func checkContainerIsHeld(t *testing.T, e *testEngine) {

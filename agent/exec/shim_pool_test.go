@@ -76,7 +76,7 @@ func TestShimPoolReusesIdleShim(t *testing.T) {
 	if _, err := h.ends[0].Write([]byte("{\"exit\":{}}\n" + idleMessage + "\n")); err != nil {
 		t.Fatal(err)
 	}
-	if err := w.conn.SetWriteDeadline(time.Unix(1, 0)); err != nil { // left over from an order for the previous task
+	if err := w.conn.SetWriteDeadline(time.Unix(1, 0)); err != nil { // Simulate an expired write deadline that the previous task left behind.
 		t.Fatal(err)
 	}
 	back(s, w, "g-1.1")
@@ -130,7 +130,7 @@ func TestShimPoolWaitsForShimBeingRecycled(t *testing.T) {
 		s.Recycle(w, bufio.NewScanner(w.conn), "next")
 		next := make(chan *shimConn, 1)
 		s.mu.Lock()
-		s.waiters = append(s.waiters, next) // as Get does, but without its timeout
+		s.waiters = append(s.waiters, next) // Wait for a shim as Get does, but without a timeout.
 		s.mu.Unlock()
 		if comes {
 			_, err = end.Write([]byte(idleMessage + "\n"))

@@ -80,7 +80,7 @@ func (l *lone) free() {
 	l.t.Fatal("the shim takes no other task")
 }
 
-// shimThat returns the claim of the shim that runs the task in dir.
+// shimThat reads the claim file in dir, which identifies the shim that runs the task.
 func shimThat(t *testing.T, dir string) shimClaim {
 	t.Helper()
 	var c shimClaim
@@ -131,7 +131,7 @@ func TestReusedShimLeaksNoStateBetweenTasks(t *testing.T) {
 	dir := taskDir(t, d)
 	spec := shell(dir, "umask 0777; ulimit -n 20; sleep 1000 & sleep 1000 & exit 3")
 	spec.Env, spec.MemoryBytes, spec.PIDLimit, spec.CPUMilli = append(spec.Env, "LEFT=behind"), 64<<20, 20, 10
-	if os.Geteuid() == 0 { // a sandboxed task of another user, with a seccomp filter
+	if os.Geteuid() == 0 { // As root, also run the task as another user in a sandbox with a seccomp filter.
 		home, err := os.MkdirTemp("/var/lib", "llmos-again-") // No parent directory may be world-writable.
 		if err == nil {
 			err = os.Chmod(home, 0o755)
@@ -224,7 +224,7 @@ func TestRestartedAgentAdoptsReusedShim(t *testing.T) {
 	if of, _ := LoadProcessOwners([]string{dir, old}).TaskDir(id.PID); of != dir {
 		t.Errorf("it is taken for one of %q, not of %s", of, dir)
 	}
-	l.conn.Close() // simulates the agent's death
+	l.conn.Close() // Simulate the agent's death.
 	next := testDriver(t)
 	next.RemoveStaleResources()
 	if a, err := next.AdoptTask(t.Context(), old); err != nil || awaitExit(t, a).State != Succeeded {

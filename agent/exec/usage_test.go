@@ -72,7 +72,7 @@ func checkMeter(t *testing.T, byGroup bool) {
 	if n, err := io.CopyN(io.Discard, c, 3_000_000); err != nil {
 		t.Fatalf("%d bytes came; %v", n, err)
 	}
-	m.connections = connSnapshot{} // discards the cached snapshot
+	m.connections = connSnapshot{} // Discard the cached connection counters, so that Read fetches new ones.
 	now, ok := m.Read(dir, id.Cgroup)
 	c.Close()
 	if !ok || now.CPUNanos <= before.CPUNanos {

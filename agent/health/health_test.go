@@ -96,7 +96,7 @@ func TestDeviceFaultsPersistUntilRepaired(t *testing.T) {
 		t.Errorf("%q, unfit %q", devices[0].Reason, unfit)
 	}
 	xid48 := xid.Table{}.Lookup(48).String()
-	next := &FaultTracker{} // the tracker after an agent restart
+	next := &FaultTracker{} // A new tracker simulates an agent restart.
 	next.RestoreFaults(b.Faults())
 	if got := shown(next, nil); got != "failed ok failed failed unfit" {
 		t.Error(got)
@@ -154,7 +154,7 @@ func TestGPUUsedByUnmanagedProcessIsUnavailable(t *testing.T) {
 		use  device.Usage
 		want string
 	}{
-		{process(50, 40), free}, {process(500, 40), free}, {process(50, 40), free}, // a process that is just exiting
+		{process(50, 40), free}, {process(500, 40), free}, {process(50, 40), free}, // A process that is just exiting does not block the device.
 		{process(500, 40), free}, {process(500, 41), blocked}, {process(500, 42), blocked},
 		{process(50, 1), blocked}, {process(500, 42), blocked}, {process(50, 1), blocked}, {process(50, 1), free},
 		{process(500, 0), free}, {process(500, 0), free},

@@ -209,7 +209,7 @@ func TestEachHostMisconfigurationIsReported(t *testing.T) {
 		{"driver", noModule(built, module, "sys/firmware/efi/efivars/SecureBoot-8be4df61", "\x06\x00\x00\x00\x00"), "fault the NVIDIA driver is installed for 8 GPUs, but is not loaded"},
 		{"driver", noModule("lib/modules/6.8.0-51-generic/modules.dep", module), "fault the NVIDIA driver is built for kernel 6.8.0-51-generic, but the running kernel is 6.8.0-55-generic"},
 		{"driver", nouveau, "fault the nouveau driver, which does not support CUDA, is loaded for 8 GPUs instead of the NVIDIA driver"},
-		{"driver", []string{"usr/lib/x86_64-linux-gnu/libcuda.so.550.54.15", ""}, "ok NVIDIA 570.124.06 for 8 GPUs (H100 80GB HBM3)"}, // a leftover from an older driver
+		{"driver", []string{"usr/lib/x86_64-linux-gnu/libcuda.so.550.54.15", ""}, "ok NVIDIA 570.124.06 for 8 GPUs (H100 80GB HBM3)"}, // This library is left over from an older driver.
 		{"driver", []string{"usr/lib/x86_64-linux-gnu/lib*", "-", "usr/lib64/libcuda.so.570.133.20", ""},
 			"fault the loaded NVIDIA driver is version 570.124.06, but its libraries are version 570.133.20: the libraries were updated after the host booted"},
 		{"driver", []string{"usr/lib/x86_64-linux-gnu/lib*", "-"}, "ok NVIDIA 570.124.06 for 8 GPUs (H100 80GB HBM3)"}, // The libraries are installed elsewhere.

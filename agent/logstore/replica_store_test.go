@@ -16,8 +16,8 @@ import (
 	"llmos/transport/objstore"
 )
 
-// keepers returns one replica store of each kind, keyed by kind. A second call with the same dir
-// simulates a restart.
+// keepers returns two stores for log replicas: "disk" uses the local disk, and "store" uses an
+// object store. A second call with the same dir simulates a restart.
 func keepers(t interface{ Fatal(...any) }, dir string) map[string]*replicaStore {
 	disk, err := newDiskReplicaStore(filepath.Join(dir, "disk"))
 	if err != nil {
@@ -115,9 +115,9 @@ func TestLogReplicaStoresEveryByteExactlyOnce(t *testing.T) {
 
 func TestLogReplicaKeepsNewestBytesWithinSizeLimit(t *testing.T) {
 	for kind, k := range keepers(t, t.TempDir()) {
-		line := strings.Repeat("0123456789abcdef", 4096) + "\n" // 64 KiB
+		line := strings.Repeat("0123456789abcdef", 4096) + "\n" // Each line is 64 KiB long.
 		at := int64(0)
-		for range 200 { // 12.8 MB
+		for range 200 { // The 200 lines total 12.5 MiB.
 			p := pieceOf(t, at, line, false)
 			if _, err := k.appendPiece(t.Context(), "n-1", p); err != nil {
 				t.Fatal(err)

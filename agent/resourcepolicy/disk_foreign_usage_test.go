@@ -9,7 +9,7 @@ func TestDiskUsageOfOtherProgramsIsEstimatedFromFreeSpace(t *testing.T) {
 	previous := int64(0)
 	for _, c := range []struct {
 		what             string
-		free, held, want int64 // GiB
+		free, held, want int64 // All three values are in GiB.
 	}{
 		{"nothing lies there", 1000, 0, 0},
 		{"others have what they may", 801, 0, 0},

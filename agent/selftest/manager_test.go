@@ -145,8 +145,8 @@ func TestExitsThatSuggestHardwareFaultsAreRecognized(t *testing.T) {
 		{a, exec.Exit{State: exec.Failed, Code: 1, StartedMS: duration}, ""},
 		{a, exec.Exit{State: exec.Failed, Code: 134, Signal: 6, StartedMS: duration}, ""},
 		{a, exec.Exit{State: exec.Failed, Code: 137, Signal: 9, StartedMS: duration}, ""},
-		{a, exec.Exit{State: exec.Failed, Code: 135, Blameless: true, StartedMS: duration}, ""}, // a full disk
-		{a, exec.Exit{State: exec.Stopped, Code: 139, StartedMS: duration}, ""},                 // excused by a device fault, or crashed while stopping
+		{a, exec.Exit{State: exec.Failed, Code: 135, Blameless: true, StartedMS: duration}, ""}, // The task failed because the disk was full.
+		{a, exec.Exit{State: exec.Stopped, Code: 139, StartedMS: duration}, ""},                 // The task was stopped after a device fault, or crashed while stopping.
 		{a, exec.Exit{State: exec.Failed, Code: 139}, ""},
 	} {
 		if got := suspiciousExitReason(c.a, c.e, now); got != c.want {
@@ -238,7 +238,7 @@ func TestSlowNodeRecoversAfterPassingRetest(t *testing.T) {
 		s.shows("gpug1", CheckResult{Speed: 6e9})
 		s.after(10*time.Minute, 3, "")
 		s.after(time.Hour, 3, "")
-		s.shows("memory", CheckResult{Speed: 1e9}) // slow compared with its own earlier result
+		s.shows("memory", CheckResult{Speed: 1e9}) // The memory check is now much slower than its earlier result.
 		if r, err := s.RunTest(s.t.Context()); err != nil || !strings.Contains(r.Unfit, "(memory: too slow: measured 1 GB/s, expected 10 GB/s)") {
 			t.Fatal(r, err)
 		}

@@ -28,7 +28,7 @@ type scene struct {
 	shown   atomic.Value
 }
 
-const round = 3 * minWarmDelay // long enough for at least one pass of KeepWarm
+const round = 3 * minWarmDelay // One round is long enough for at least one pass of KeepWarm.
 
 func newScene(t *testing.T, nodes uint32) *scene {
 	s, ports := &scene{servers: map[string]*grpc.Server{}}, map[string]*bufconn.Listener{}

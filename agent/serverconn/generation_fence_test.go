@@ -22,7 +22,7 @@ func TestAgentRejectsServersFromOlderOrForkedClusterGeneration(t *testing.T) {
 		{2, "a", "later"},
 		{2, "a", "obeyed"},
 		{1, "", "refused"},
-		{2, "b", "refused"}, // a second restore of the same backup; the first one seen wins
+		{2, "b", "refused"}, // The same backup was restored twice. The agent follows the restored cluster that it saw first.
 		{3, "b", "later"},
 		{2, "a", "refused"},
 	} {

@@ -37,9 +37,9 @@ func TestPeerLossFailsTaskUnlessServerEndsAttempt(t *testing.T) {
 	}
 }
 
-// TestReusedProcessGetsNextAttemptsEnvironment checks that a parked process receives the next
-// attempt's environment once the shim has switched to the new task. The attempt times out unless
-// the process then joins it.
+// TestReusedProcessGetsNextAttemptsEnvironment checks that a process that is kept for the job's
+// next attempt receives that attempt's environment once the shim has switched to the new task. The
+// attempt times out unless the process then joins it.
 func TestReusedProcessGetsNextAttemptsEnvironment(t *testing.T) {
 	for _, joins := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {

@@ -106,7 +106,7 @@ func (e *playedEngine) attach(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		return
 	}
-	e.of(r).output <- conn // before the shim learns that it is attached and starts the container
+	e.of(r).output <- conn // Store the connection first, because the response lets the shim start the container.
 	_, _ = io.WriteString(conn, "HTTP/1.1 101 UPGRADED\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\r\n")
 }
 

@@ -26,7 +26,7 @@ type hostGPU struct {
 // from the hardware.
 type machine struct {
 	Vendor string
-	GPUs   []hostGPU // deliberately not in any driver's order
+	GPUs   []hostGPU // The order of the GPUs deliberately differs from every driver's order.
 	Inside []string  // device files in the container; nil for a process task, which sees all
 }
 

@@ -76,7 +76,7 @@ func TestLocalPeerGPUsAreExposedOnlyIfServerListsThem(t *testing.T) {
 	for _, c := range []struct{ neighbours, files, gang string }{
 		{"", "/dev/nvidia0", ""},
 		{"GPU-1", "/dev/nvidia0 /dev/nvidia1", "j-1.e1"},
-		{"GPU-0", "/dev/nvidia0", "j-1.e1"}, // two ranks that share one GPU
+		{"GPU-0", "/dev/nvidia0", "j-1.e1"}, // Two ranks share one GPU.
 		{"gone", "/dev/nvidia0", "j-1.e1"},
 	} {
 		a.NeighbourDevices = strings.Fields(c.neighbours)
@@ -141,7 +141,7 @@ func TestNCCLAndGlooInterfaceMatchesNodeAddress(t *testing.T) {
 	if got := names(); got != "lo =lo" {
 		t.Errorf("a rank: %q", got)
 	}
-	node.Addr = "192.0.2.1:7000" // not an address of this host
+	node.Addr = "192.0.2.1:7000" // No network interface of this host has this address.
 	if got := names(); got != " " {
 		t.Errorf("behind a NAT: %q", got)
 	}

@@ -71,8 +71,8 @@ func TestMountsAreLimitedToAllowedDirectories(t *testing.T) {
 			t.Errorf("%s: %q (%v), want %q", c.source, got, err, c.want+c.says)
 		}
 	}
-	// The agent looks for a task's saves in the mounted host directory, or else in the task's home,
-	// to which files from the image are copied.
+	// The agent looks for a task's checkpoints in the mounted host directory, or else in the task's
+	// home directory, to which files from the image are copied.
 	home := exec.HomeDir(s.TaskDir("t-1.e1.r0"))
 	for workdir, want := range map[string]string{"": home, "/workspace": home, "/seen/run": dir + "/data/imagenet/run"} {
 		if got := s.Workdir(task(workdir, "sets/imagenet", "/seen")); got != want {

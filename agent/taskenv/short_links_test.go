@@ -39,7 +39,7 @@ func TestTaskDirPathsFitUnixSocketLengthLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, dir := range []string{exec.TempDir(s.TaskDir(first)), exec.HomeDir(s.TaskDir(first))} {
-		if err := os.Mkdir(dir, 0o700); err != nil { // as the shim does
+		if err := os.Mkdir(dir, 0o700); err != nil { // In production, the shim creates these directories.
 			t.Fatal(err)
 		}
 	}

@@ -7,8 +7,9 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestJobIDsAreNotReusedAfterNameCounterIsPruned checks that job numbers stay unique after a name's
-// counter is removed, and that the counter of a name still in use is kept.
+// TestJobIDsAreNotReusedAfterNameCounterIsPruned checks that job IDs such as train-3 stay unique
+// after the counter for the job name is removed, and that the counter of a name still in use is
+// kept.
 func TestJobIDsAreNotReusedAfterNameCounterIsPruned(t *testing.T) {
 	x := New().Begin(1, 1)
 	guaranteed := map[string]bool{}

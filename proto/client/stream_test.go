@@ -143,7 +143,7 @@ func (l *logStore) serve(req *pb.ReadLogsRequest, s grpc.ServerStreamingServer[p
 // TestReadLogsResumesWithoutGapsOrDuplicates breaks the log streams at random points. Each rank's
 // bytes must arrive exactly once and in order. In follow mode, that includes later attempts.
 func TestReadLogsResumesWithoutGapsOrDuplicates(t *testing.T) {
-	var now atomic.Pointer[logStore] // atomic, because an abandoned stream may still be served
+	var now atomic.Pointer[logStore] // The pointer is atomic because the server may still be serving an abandoned stream.
 	c, _ := newRig(t, &fake{
 		get: func(ctx context.Context, r *pb.GetJobRequest) (*pb.JobView, error) { return now.Load().get(ctx, r) },
 		logs: func(r *pb.ReadLogsRequest, s grpc.ServerStreamingServer[pb.LogChunk]) error {
@@ -153,7 +153,7 @@ func TestReadLogsResumesWithoutGapsOrDuplicates(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		world := rapid.IntRange(1, 5).Draw(t, "world")
 		if rapid.IntRange(0, 9).Draw(t, "huge") == 0 {
-			world = 70 // more ranks than the client resumes individually
+			world = 70 // The client does not track resume offsets individually for this many ranks.
 		}
 		store := &logStore{chunk: rapid.IntRange(1, 7).Draw(t, "chunk"), cuts: rapid.SliceOfN(rapid.IntRange(0, 9), 0, 6).Draw(t, "cuts")}
 		for range rapid.IntRange(1, 3).Draw(t, "attempts") {

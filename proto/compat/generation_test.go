@@ -34,8 +34,9 @@ func TestClusterGenerationComparisonIsAntisymmetric(t *testing.T) {
 	})
 }
 
-// TestRestoredClusterNeverReusesNumbersIssuedAfterBackup checks that a restored cluster issues no number that the old
-// cluster could have issued after the backup.
+// TestRestoredClusterNeverReusesNumbersIssuedAfterBackup checks that a cluster restored from a
+// backup never issues a job number or attempt number that the old cluster could have issued after
+// the backup. These numbers appear in the names of directories and checkpoints.
 func TestRestoredClusterNeverReusesNumbersIssuedAfterBackup(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		g := NewGeneration(rapid.Uint64Range(1, 9).Draw(t, "generation"), "")

@@ -5,7 +5,7 @@ import "testing"
 func TestByteSizesAreFormattedWithUnits(t *testing.T) {
 	for _, tt := range []struct {
 		n    int64
-		want [5]string // Bytes, CompactBytes, WholeBytes, LimitBytes, UsageBytes
+		want [5]string // expected results of Bytes, CompactBytes, WholeBytes, LimitBytes and UsageBytes
 	}{
 		{0, [5]string{"0 bytes", "0", "0 KiB", "0 MiB", "0 MiB"}},
 		{1536, [5]string{"1 KiB", "1.5Ki", "1 KiB", "0 MiB", "0 MiB"}},

@@ -33,7 +33,7 @@ type taskOutput struct {
 	text  string
 	gone  int64 // number of bytes truncated from the start of the log
 	ended bool
-	note  string // sent with the last chunk
+	note  string // a note that the agent sends with the log's last chunk
 }
 
 func (r *rig) agent(id string) *fakeAgent {

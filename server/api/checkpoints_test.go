@@ -8,7 +8,7 @@ import (
 )
 
 // TestListCheckpointsShowsStateAndLocations checks that the list shows the state of each checkpoint
-// step and the nodes that store its parts.
+// and the nodes that store its parts.
 func TestListCheckpointsShowsStateAndLocations(t *testing.T) {
 	r := newRig(t)
 	api := pb.NewClusterServiceClient(r.conn(r.server("s-000000000001"), roleUser, "jane"))

@@ -62,7 +62,7 @@ func TestForwardingPreservesErrorDetails(t *testing.T) {
 		kind := pb.ErrorKind(number)
 		switch kind {
 		case pb.ErrorKind_ERROR_KIND_UNSPECIFIED, pb.ErrorKind_ERROR_KIND_NOT_LEADER:
-			continue // These kinds mean success or trigger a wait for the leader, which is tested separately.
+			continue // UNSPECIFIED means success. NOT_LEADER triggers a wait for the leader, which another test covers.
 		}
 		want := kinded(kind)
 		r.script(func(context.Context, func() []*pb.Result) ([]*pb.Result, error) { return nil, want })

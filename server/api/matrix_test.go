@@ -22,7 +22,7 @@ import (
 // object's queue for another user's object, but only the member role for their own object.
 var rights = map[string][2]string{
 	"GetStatus": {"any", "anywhere"}, "ListPeople": {"any", "anywhere"},
-	"ListCredentials": {"none", "anywhere"}, "RevokeCredential": {"none", "anywhere"}, // filtered by the handlers, see TestCredentialsAreListedAndRevoked
+	"ListCredentials": {"none", "anywhere"}, "RevokeCredential": {"none", "anywhere"}, // The handlers check these permissions; see TestCredentialsAreListedAndRevoked.
 	"WatchChanges": {"viewer", "anywhere"}, "ListNodes": {"viewer", "anywhere"}, "ListQueues": {"viewer", "anywhere"}, "ListReservations": {"viewer", "anywhere"}, "GetSchedulerConfig": {"viewer", "anywhere"},
 	"GetJob": {"viewer", "queue"}, "WatchJob": {"viewer", "queue"}, "ExplainJob": {"viewer", "queue"}, "GetForecast": {"viewer", "queue"},
 	"ReadLogs": {"viewer", "queue"}, "ListCheckpoints": {"viewer", "queue"}, "GetSeries": {"viewer", "queue"}, "GetReport": {"viewer", "queue"},

@@ -8,8 +8,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestJobReportCountsTrainingStepsRepeatedAfterFailure uses a training job that repeats two steps after a
-// rank fails.
+// TestJobReportCountsTrainingStepsRepeatedAfterFailure uses a job that repeats two training steps
+// after a rank fails.
 func TestJobReportCountsTrainingStepsRepeatedAfterFailure(t *testing.T) {
 	r := newRig(t)
 	leader, host := r.server("s-000000000001"), r.agent(testNode)

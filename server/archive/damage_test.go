@@ -19,7 +19,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-const sampleJobs = 30 // one job per block
+const sampleJobs = 30 // The sample archive stores each job in its own block.
 
 func failOnDamage(t testing.TB) func(error) { return func(err error) { t.Error(err) } }
 

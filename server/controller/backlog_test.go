@@ -24,7 +24,7 @@ func (r *rig) submitMany(name string, n int, words ...string) {
 func TestLongBacklogStartsJobsInOrder(t *testing.T) {
 	r := newRig(t)
 	r.submitMany("first", 5000, "gpus=1", "cpu=0")
-	for i := range 70 { // With this many buckets, a pass sees only 64 jobs of each.
+	for i := range 70 { // With this many backlog buckets, a scheduling pass sees only 64 jobs of each bucket.
 		r.submitMany(fmt.Sprintf("later%dx", i), 1, "gpus=1", "cpu=0", fmt.Sprint("retries=", i+1))
 	}
 	for _, node := range []string{"n-a", "n-b", "n-c"} {

@@ -10,11 +10,11 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// world simulates a single-rank job that saves checkpoints on node a, and nodes that carry out
-// every tier plan.
+// world simulates a single-rank job that saves checkpoints on node a, and nodes that copy those
+// checkpoints to a peer's memory or to disk as the controller plans.
 type world struct {
 	tierPlanInput
-	sent, written []int64 // steps that were sent to a peer, and steps that were written to disk
+	sent, written []int64 // training steps of the checkpoints that were sent to a peer, and of those written to disk
 }
 
 func newWorld() *world {
@@ -24,13 +24,14 @@ func newWorld() *world {
 		ReplicaCount: 2, GangNodes: nodes[:2], Sources: nodes, Targets: nodes, Node: func(string) *pb.Node { return nil }}}
 }
 
-// save registers a checkpoint whose step number is the current time in seconds.
+// save registers a checkpoint whose training step is the current time in seconds.
 func (w *world) save() {
 	part := state.WithCheckpointHolder(&pb.Checkpoint{Epoch: 1, Step: w.NowMS / 1000, RegisteredMs: w.NowMS}, "a", true)
 	w.Steps = slices.Insert(w.Steps, 0, state.SavedStep{Epoch: 1, Step: part.Step, Ranks: []*pb.Checkpoint{part}, RequiredRanks: []int32{0}, Usable: true})
 }
 
-// obey computes one tier plan and carries it out. Copies to peers complete only if copies is true.
+// obey plans which checkpoints to copy to a peer or to disk, and carries out the plan. Copies to
+// peers complete only if copies is true.
 func (w *world) obey(copies bool) tierPlan {
 	plan := planCheckpointTiers(w.tierPlanInput)
 	for i, o := range plan.Assignments {

@@ -83,8 +83,8 @@ func (g *gang) apply(c *pb.Command) {
 	}
 }
 
-// run advances time by up to d, with the given number of steps per sample. It returns the time
-// after which the detector aborted the attempt, or 0 if the attempt is still running.
+// run advances time by up to d, with the given number of training steps per sample. It returns the
+// time after which the detector aborted the attempt, or 0 if the attempt is still running.
 func (g *gang) run(d time.Duration, steps int64) time.Duration {
 	for began := g.now; g.now-began < d; {
 		g.now += sampleInterval

@@ -8,7 +8,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// save registers a checkpoint of rank 0 at the current step.
+// save registers a checkpoint of rank 0 at the current training step.
 func (g *gang) save() {
 	g.apply(&pb.Command{Op: &pb.Command_RegisterCheckpoint{RegisterCheckpoint: &pb.RegisterCheckpoint{NodeId: "n-0", Checkpoint: &pb.Checkpoint{
 		JobId: "train-1", Epoch: g.epoch, Step: g.step, Name: "step", ManifestSha256: make([]byte, 32), SavedMs: g.now.Milliseconds()}}}})

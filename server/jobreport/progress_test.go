@@ -7,8 +7,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// TestJobProgressComesFromRankWithMostTrainingSteps collects from two ranks, of which the second reports
-// more steps. Output that is not a step report is ignored.
+// TestJobProgressComesFromRankWithMostTrainingSteps collects progress from two ranks, of which the
+// second reports more training steps. Output that is not a progress report is ignored.
 func TestJobProgressComesFromRankWithMostTrainingSteps(t *testing.T) {
 	collector := NewProgressCollector()
 	if collector.Task(1, 0, true) != nil {

@@ -33,7 +33,7 @@ var fileKinds = []fileKind{
 // describedField is a field at a position in a file.
 type describedField struct {
 	fields.Field
-	path string                    // such as outputs[].size
+	path string                    // the field's path, such as outputs[].size
 	file func(value string) string // returns a file in which the field has a YAML value
 }
 
@@ -57,7 +57,7 @@ func wrapMapping(step, entries string) string {
 	case "[]":
 		return "[{" + entries + "}]"
 	case ".NAME":
-		return "{gpu: {" + entries + "}}" // a valid name for both a quota and a secret
+		return "{gpu: {" + entries + "}}" // The key "gpu" is a valid name for both a quota and a secret.
 	}
 	return "{" + entries + "}"
 }

@@ -29,7 +29,7 @@ func show(ring *pb.KeyRing) string {
 }
 
 // TestKeyRotationAdvancesThroughEachPhase rotates the gossip key and then the CA, and checks the
-// keyring after every step.
+// keyring after every phase of each rotation.
 func TestKeyRotationAdvancesThroughEachPhase(t *testing.T) {
 	ring := ringWithRotationStarted(nil, &pb.Rotation{Kind: gossip, BegunMs: 1}, sealedAs("old"), sealedAs("new"))
 	var got []string
@@ -49,8 +49,8 @@ func TestKeyRotationAdvancesThroughEachPhase(t *testing.T) {
 	}
 }
 
-// TestKeyRotationPhaseWaitsForLaggingMembers checks which up-to-date, lagging and unreachable members
-// each rotation step waits for.
+// TestKeyRotationPhaseWaitsForLaggingMembers checks which up-to-date, lagging and unreachable
+// members each phase of a key rotation waits for.
 func TestKeyRotationPhaseWaitsForLaggingMembers(t *testing.T) {
 	servers := []ServerKeyStatus{{ID: "followed", Reachable: true, Revision: 9}, {ID: "behind", Reachable: true, Revision: 8}, {ID: "down"}, {ID: "down-since", Revision: 9}}
 	node := func(name string, revision uint64, s pb.NodeState) *pb.Node {

@@ -47,8 +47,8 @@ func TestStallDetectionReportsLaggingRanks(t *testing.T) {
 	}
 }
 
-// TestStallIsBlamedOnlyOnIdleLaggingRanks checks that a rank at the highest step is never blamed
-// for a stall, and that a blamed rank has not advanced recently.
+// TestStallIsBlamedOnlyOnIdleLaggingRanks checks that a rank at the highest training step is never
+// blamed for a stall, and that a blamed rank has not advanced recently.
 func TestStallIsBlamedOnlyOnIdleLaggingRanks(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var ranks []metrics.RankProgress

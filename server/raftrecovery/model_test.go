@@ -73,7 +73,7 @@ type server struct {
 	disk
 	at     raftrecovery.DirLocation
 	past   []disk                  // earlier states of the directory
-	forgot raftrecovery.PeerStatus // its term and log position before the directory was rolled back
+	forgot raftrecovery.PeerStatus // the server's term and log position before the directory was rolled back
 	up     bool
 	way    *raftrecovery.Rejoin
 	since  time.Duration
@@ -341,7 +341,7 @@ func (w *world) meddle(s *server) {
 	switch w.IntN(10) {
 	case 0, 1:
 		s.up = false
-	case 2: // Power loss.
+	case 2: // All servers lose power.
 		for _, o := range w.servers {
 			o.up = false
 		}

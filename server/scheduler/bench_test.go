@@ -76,7 +76,7 @@ func BenchmarkMixed5000Nodes1000Jobs(b *testing.B) {
 }
 
 // BenchmarkEqual5000Nodes10000Jobs schedules 10,000 identical single-task jobs, to measure the cost
-// of one more placement of a known shape.
+// of placing a job whose resource request the scheduler has already seen.
 func BenchmarkEqual5000Nodes10000Jobs(b *testing.B) {
 	jobs := mixedJobs(10_000)
 	for i := range jobs {

@@ -107,8 +107,8 @@ func (w *world) advance(t *testing.T, limit int64) {
 	}
 }
 
-// checkClaims checks that no device is claimed twice, and that no job is placed on a device that is
-// claimed for another job.
+// checkClaims checks the devices that are set aside for pending jobs (claims). No device may be set
+// aside twice, and no job may be placed on a device that is set aside for another job.
 func (w *world) checkClaims(t *rapid.T, plan *scheduler.Plan) {
 	owners := map[string]string{}
 	claim := func(owner string, c *scheduler.Claim) {

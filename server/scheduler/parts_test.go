@@ -51,8 +51,8 @@ func hold(s *scheduler.Snapshot, slot *scheduler.Slot, sign int64) {
 }
 
 // TestPreemptionFreesUsableCapacityWithFractionalGPUs uses GPU shares, GPU memory, MIG slices and
-// constraints. Once the victims have stopped, the claimed capacity must be free and the preempting
-// job must be placed.
+// constraints. Once the preempted jobs have stopped, the capacity set aside for the preempting job
+// must be free, and that job must be placed.
 func TestPreemptionFreesUsableCapacityWithFractionalGPUs(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		d := drawDice(t)

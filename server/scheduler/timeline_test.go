@@ -232,7 +232,8 @@ func (w *world) whyPlaced(p scheduler.Placement) string {
 	return " (" + p.Reason + ")"
 }
 
-// evict applies a plan's evictions and claims, and returns them as text.
+// evict applies a plan's evictions and its claims, which set capacity aside for pending jobs. It
+// returns both as text.
 func (w *world) evict(plan *scheduler.Plan) string {
 	out := ""
 	kinds := []string{"", "priority", "reclaim", "resize", "drain", "fair", "forecast"}

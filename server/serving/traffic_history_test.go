@@ -16,9 +16,9 @@ func TestServiceMetricsReportRequestRateAndMeanLatency(t *testing.T) {
 	}
 	send(1, 11*time.Second, 4, 100)
 	send(2, 12*time.Second, 6, 200)
-	send(2, 13*time.Second, 6, 200) // a duplicate
+	send(2, 13*time.Second, 6, 200) // This report is a duplicate of the previous one.
 	send(3, 21*time.Second, 5, 500)
-	send(4, 26*time.Second, 50, 50) // in the incomplete interval
+	send(4, 26*time.Second, 50, 50) // This report falls into the current interval, which is not complete yet.
 	got := table.ServiceSeries("web-1", 27*time.Second, 1_000_000)
 	latency, rate := got.Series[0], got.Series[1]
 	if got.FromMs != 983_000 || !slices.Equal(rate.Value, []float64{2, 0, 1}) || !slices.Equal(latency.AtS, []float64{0, 10}) || !slices.Equal(latency.Value, []float64{30, 100}) {

@@ -78,7 +78,7 @@ func methods() []method {
 // score accumulates a method's accuracy over many forecasts.
 type score struct {
 	violations, checks       float64
-	reserved, unused         float64 // sums of fractions of the request
+	reserved, unused         float64 // reserved and unused amounts, summed as fractions of the job's request
 	error5, error60, n5, n60 float64
 }
 

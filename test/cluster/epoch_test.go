@@ -44,8 +44,8 @@ func TestReportsFromSupersededAttemptOnlyReleaseAllocations(t *testing.T) {
 			t.Errorf("the returned node is to stop %s", o)
 		}
 	}
-	back.Report(reports(s, id, 2, succeeded)...)                                     // these tasks belong to the other node
-	second.Report(&pb.TaskReport{TaskId: id + ".e2.r0", Epoch: 1, State: succeeded}) // the epoch is wrong
+	back.Report(reports(s, id, 2, succeeded)...)                                     // These tasks belong to the other node.
+	second.Report(&pb.TaskReport{TaskId: id + ".e2.r0", Epoch: 1, State: succeeded}) // This report has the wrong attempt number (epoch).
 	s = read(t, c)
 	wantEpoch(t, s, id, 2)
 	wantHeld(t, s, id, 1, 2)

@@ -159,13 +159,14 @@ func TestClonedServerJoinsOnlyAfterOriginalStops(t *testing.T) {
 		ids, voters := configured(c)
 		return !slices.Contains(ids, old) && slices.Contains(voters, twin.ServerID()) && len(voters) == 3
 	})
-	original.Start() // no longer a member, so gossip adds it as a new server
+	original.Start() // The original is no longer a member, so gossip adds it as a new server.
 	c.Leader()
 }
 
-// TestClonedServerIsRejectedWithoutQuorum also checks that the error lists the recovery options,
-// including the one for when no other copy exists.
-func TestClonedServerIsRejectedWithoutQuorum(t *testing.T) {
+// TestClonedServerNeedsQuorumOrMovedFlagToStart starts a server from a copied data directory while
+// the other server is down. The start must fail because no quorum can admit the copy, and the error
+// must list the recovery options. With --moved, both copies must start.
+func TestClonedServerNeedsQuorumOrMovedFlagToStart(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")
 	}

@@ -98,7 +98,7 @@ func (h *history) round() {
 	h.must(old.Start())
 	h.must(h.c.WaitReady(h.ctx))
 	lagging.Kill()
-	h.submit() // committed by the other two servers, one of which is rolled back later
+	h.submit() // The other two servers commit these jobs, and one of those servers is rolled back later.
 	old.Kill()
 	switch what := h.IntN(3); what {
 	case 0, 1:

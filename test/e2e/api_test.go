@@ -350,7 +350,7 @@ func (s *schemas) hold(name string, body []byte) {
 var moving = map[string]bool{"index": true, "clock_ms": true, "clock_ahead_ms": true, "commit_index": true, "applied_index": true, "state_hash": true, "state_index": true,
 	"last_log_index": true, "state_version_known_for_ms": true, "sample": true, "raise_in_ms": true, "server_id": true, "server_name": true, "last_seen_ms": true, "upgrade": true,
 	"past_usage": true, "modify_index": true, "days": true, "events": true,
-	"repeated_request": true, "token": true, "expires_ms": true, "key": true, "created_ms": true} // these differ when a write is repeated
+	"repeated_request": true, "token": true, "expires_ms": true, "key": true, "created_ms": true} // The fields on this line differ when a write is repeated.
 
 // askGRPC sends request r over gRPC. It returns the last response as JSON, or the error in the
 // format of the HTTP API.

@@ -28,8 +28,8 @@ func (d *desk) training(name string, count, gpus int32) *pb.JobSpec {
 	return spec
 }
 
-// save makes the ranks of a training job save the given step. It waits until the checkpoint is
-// usable and each rank's files are stored on the given number of nodes.
+// save makes the ranks of a training job save a checkpoint at the given training step. It waits
+// until the checkpoint is usable and each rank's files are stored on the given number of nodes.
 func (d *desk) save(name, id string, step int64, copies int) *pb.CheckpointView {
 	d.t.Helper()
 	if err := os.WriteFile(fmt.Sprintf("%s.save-%d", d.endFile(name), step), nil, 0o644); err != nil {
@@ -59,7 +59,7 @@ func (d *desk) seeSaved(id, what string, ok func(*pb.CheckpointView) bool) *pb.C
 	return list.Checkpoints[at]
 }
 
-// began waits until a rank logs that its latest attempt started at the given step.
+// began waits until a rank logs that its latest attempt started at the given training step.
 func (d *desk) began(id string, rank, at int) {
 	d.t.Helper()
 	want := fmt.Sprintf("rank %d began at %d, resumed from %d\n", rank, at, at)
@@ -84,7 +84,7 @@ func TestResumeFromCheckpointAfterHostLoss(t *testing.T) {
 	d := sit(t, 3, "1xH100-80GB")
 	spec := d.training("train", 2, 1)
 	spec.LostAfterMs = shortLostAfterMs
-	spec.Checkpoint.Ranks = pb.CheckpointRanks_CHECKPOINT_RANKS_EACH // otherwise rank 0 could complete the first checkpoint by itself
+	spec.Checkpoint.Ranks = pb.CheckpointRanks_CHECKPOINT_RANKS_EACH // Require files from every rank, so that rank 0 alone cannot complete the first checkpoint.
 	id := d.submit(spec)
 	v := d.seeRunning(id)
 	d.began(id, 0, 0)
@@ -153,8 +153,8 @@ func TestTruncatedCheckpointFallsBackToOlderOne(t *testing.T) {
 	if !happened(v, "checkpoint.copy_lost", "step 20", "the copy is corrupt", "is 7 bytes long, expected 100000") || v.Job.RetriesLeft != v.Job.Spec.Retries {
 		t.Errorf("events %v", v.Events)
 	}
-	// The third attempt may already have saved its own step 20, which replaces the corrupt
-	// checkpoint.
+	// The third attempt may already have saved its own checkpoint at training step 20, which
+	// replaces the corrupt checkpoint.
 	list, err := d.api().ListCheckpoints(d.ctx, &pb.ListCheckpointsRequest{JobId: id})
 	if err != nil {
 		t.Fatal(err)

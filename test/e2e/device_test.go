@@ -172,7 +172,7 @@ func TestXID79StopsTaskAndMarksNodeUnfit(t *testing.T) {
 	b.says("unfit", "nodes")
 	agent := b.c.Agents[0]
 	agent.Stop(patience)
-	b.write(threeGPUs) // clear the error, or the restarted agent would see it again
+	b.write(threeGPUs) // Clear the XID error, so that the restarted agent does not detect it again.
 	if err := agent.Start(); err != nil {
 		t.Fatal(err)
 	}

@@ -148,7 +148,8 @@ func (w *work) begin() {
 	w.t.Helper()
 	train := w.job("train", 2, 1)
 	train.Roles[0].Image, train.Roles[0].Command = rig.EngineImage, []string{"sh", "-c", steps}
-	// Both ranks save. Without Ranks, the first step is listed as good once the faster rank has saved it.
+	// Both ranks save checkpoints. If Ranks were unset, the first checkpoint would count as
+	// complete as soon as the faster rank had saved it.
 	train.Checkpoint = &pb.CheckpointSpec{Path: "ckpt", Keep: 3, Ranks: pb.CheckpointRanks_CHECKPOINT_RANKS_EACH}
 	w.training = w.submit(train)
 	if s := llmos(w.t, w.c, "serve", "--name", "site", "--image", rig.EngineImage, "--cpu", "10m", "--memory", "16Mi", "--",
@@ -161,7 +162,7 @@ func (w *work) begin() {
 	w.answers()
 }
 
-// saved returns the step of the training job's latest usable checkpoint.
+// saved returns the training step of the job's latest usable checkpoint.
 func (w *work) saved() int64 {
 	w.t.Helper()
 	list, err := w.api().ListCheckpoints(w.ctx, &pb.ListCheckpointsRequest{JobId: w.training})
@@ -295,7 +296,8 @@ func (w *work) broken(t *testing.T, b engineBreak) {
 	t.Logf("%s: %.1f s", b.name, time.Since(began).Seconds())
 }
 
-// goesOn checks that every rank of the latest attempt resumed from step saved or a later step.
+// goesOn checks that every rank of the latest attempt resumed from the training step in saved, or
+// from a later one.
 func (w *work) goesOn(saved int64) {
 	w.t.Helper()
 	for rank := range 2 {

@@ -109,7 +109,7 @@ func TestPythonResultSurvivesLeaderFailover(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c.Agents[0].Kill() // this also loses the only copy of the result
+	c.Agents[0].Kill() // Killing the agent also loses the only copy of the result.
 	out, _ := submits(ctx, t, c, python, `
 import llmos
 try:

@@ -59,7 +59,7 @@ func TestExecForwardsKeystrokesAndTerminalSize(t *testing.T) {
 	if _, err := io.WriteString(screen, "stty size; exit 4\n"); err != nil {
 		t.Fatal(err)
 	}
-	shown, _ := io.ReadAll(screen) // ends with EIO when the command exits
+	shown, _ := io.ReadAll(screen) // The read ends with EIO when the command exits.
 	err = cmd.Wait()
 	if cmd.ProcessState.ExitCode() != 4 || !strings.Contains(string(shown), "33 111") {
 		t.Errorf("%v; on the screen:\n%s", err, shown)

@@ -194,7 +194,7 @@ func TestAgentRejoinsAfterForcedCARotation(t *testing.T) {
 	waitFor(t, "the job to run", func() bool { return len(c.TaskProcesses()) == 1 })
 	tasks, away := c.TaskProcesses(), c.Agents[0]
 	away.Kill()
-	asker := filepath.Join(t.TempDir(), "asker") // a client that does not reconnect before the old CA is removed
+	asker := filepath.Join(t.TempDir(), "asker") // This client directory is not used again until the old CA is removed.
 	if err := os.CopyFS(asker, os.DirFS(c.ClientDir())); err != nil {
 		t.Fatal(err)
 	}

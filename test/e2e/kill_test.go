@@ -30,7 +30,7 @@ func trainArgs(root string) []string {
 
 // result is the summary that the charlm example writes when it finishes.
 type result struct {
-	Loss        float64 `json:"held_out_loss"` // depends only on the final parameters
+	Loss        float64 `json:"held_out_loss"` // The loss depends only on the model's final parameters.
 	Steps       int     `json:"steps"`
 	ResumedFrom int     `json:"resumed_from"`
 	Epoch       uint64  `json:"epoch"`
@@ -115,7 +115,7 @@ func TestTrainingLossIsUnchangedByCrashes(t *testing.T) {
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
 			ctx, c := start(t, 3, 3, "2xH100-80GB")
-			at := 0.1 + 0.5*rand.Float64() // the fraction of the steps after which the failure is injected
+			at := 0.1 + 0.5*rand.Float64() // the fraction of the training steps after which the failure is injected
 			t.Logf("breaking at %.2f of the steps", at)
 			view := train(ctx, t, c, at, tc.restart, tc.brk)
 			if view.Job.State != pb.JobState_JOB_STATE_SUCCEEDED {

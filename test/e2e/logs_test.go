@@ -192,7 +192,7 @@ func TestLogFloodUsesBoundedDiskAndKeepsTail(t *testing.T) {
 		t.Fatal(s.err)
 	}
 	task := ended(t, c, "flood-1")
-	const bound = 90 << 20 // 64 MiB of output, one more segment, and encoding overhead
+	const bound = 90 << 20 // The bound allows for 64 MiB of output, one more log segment, and encoding overhead.
 	for _, id := range task.LogKeepers {
 		keeper := agentOf(c, id)
 		waitFor(t, "the end of the log at its keeper", func() bool {

@@ -41,7 +41,7 @@ func TestInMemoryCheckpointsSurviveFailures(t *testing.T) {
 	slow(t)
 	d := sit(t, 3, "1xH100-80GB")
 	spec := inMemory(d.training("train", 2, 1))
-	spec.Retries, spec.LostAfterMs = 1, 20_000 // long enough for an agent restart, short enough to detect a lost host
+	spec.Retries, spec.LostAfterMs = 1, 20_000 // The 20 s timeout outlasts an agent restart, but detects a lost host soon enough.
 	spec.Roles[0].Command[2] = strings.Replace(trains, "'save $((n+1)); exit 0'", "'exit 0'", 1)
 	spec.Roles[0].Command[2] += "; echo final > ckpt/.model"
 	spec.Roles[0].Outputs = []*pb.OutputSpec{{Path: "ckpt", Artifact: "model"}}

@@ -46,7 +46,7 @@ func runsNext(t *testing.T, c *rig.Cluster, name string) {
 // same fails the test if any task process in before has ended or been restarted.
 func same(t *testing.T, c *rig.Cluster, before []string) {
 	t.Helper()
-	now := c.TaskProcesses() // may include a replacement replica if a node was slow to reconnect
+	now := c.TaskProcesses() // The list may include a replacement service replica if a node was slow to reconnect.
 	for _, task := range before {
 		if !slices.Contains(now, task) {
 			t.Errorf("tasks run as %v, and ran as %v", now, before)

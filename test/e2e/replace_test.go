@@ -164,7 +164,7 @@ func TestProcessesKeptForReuseExitWhenJobEnds(t *testing.T) {
 	d.processes(id, 1, "nothing")
 	d.killRank(id, 1)
 	d.processes(id, 2, "nothing")
-	restarted, _ := d.host(id, 0) // a restarted agent must adopt the parked process
+	restarted, _ := d.host(id, 0) // The restarted agent must adopt the process that is kept for the next attempt.
 	restarted.Kill()
 	if err := restarted.Start(); err != nil {
 		t.Fatal(err)
@@ -219,7 +219,7 @@ func TestCrashedRankDoesNotChangeTrainingLoss(t *testing.T) {
 		t.Errorf("of the processes %v these were kept: %v, want rank 0", before, kept)
 	}
 	last := ""
-	waitFor(t, "a tenth step", func() bool { // every run reports every tenth step
+	waitFor(t, "a tenth step", func() bool { // Every run reports its loss at every tenth training step.
 		all := losses()
 		if at := slices.IndexFunc(all[done:len(all)-1], func(line string) bool { return strings.Contains(line, "0,") }); at >= 0 {
 			last = all[done+at]

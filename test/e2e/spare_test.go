@@ -10,7 +10,8 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-// spare waits until the nth spare of a gang is on standby, and returns its PID.
+// spare waits until the nth standby job of a gang is ready to replace a failed rank, and returns
+// the PID of its process.
 func (d *desk) spare(name string, n int) string {
 	d.t.Helper()
 	id, said := fmt.Sprintf("%s-spare-%d", name, n), regexp.MustCompile(`process (\d+) has started`)
@@ -23,9 +24,9 @@ func (d *desk) spare(name string, n int) string {
 	return found[1]
 }
 
-// TestStandbyProcessReplacesFailedRank checks that a spare's process takes over from a rank that
-// crashed and from a rank whose host was lost. A new spare starts if there is capacity, and ends
-// with the gang.
+// TestStandbyProcessReplacesFailedRank checks that a standby process (a spare) takes over from a
+// rank that crashed and from a rank whose host was lost. A new standby process starts if there is
+// capacity, and ends with the gang.
 func TestStandbyProcessReplacesFailedRank(t *testing.T) {
 	slow(t)
 	d := sit(t, 4, "1xH100-80GB")
@@ -52,7 +53,7 @@ func TestStandbyProcessReplacesFailedRank(t *testing.T) {
 	}
 
 	d.spare("warm", 3)
-	d.save("warm", id, 30, 2) // one rank now runs in a process that started as a spare
+	d.save("warm", id, 30, 2) // One rank now runs in a former standby process.
 	d.end("warm")
 	d.seeDone(id)
 	d.see("warm-spare-3", "stopped", func(v *pb.JobView) bool { return v.Job.State == pb.JobState_JOB_STATE_CANCELLED })

@@ -24,7 +24,7 @@ func TestTaskEscapeCodesAreFilteredOnlyOnTTY(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer tty.Close()
-		shown, _ := io.ReadAll(tty) // ends with EIO when the command exits
+		shown, _ := io.ReadAll(tty) // The read ends with EIO when the command exits.
 		if err := cmd.Wait(); err != nil {
 			t.Fatalf("llmos %v: %v: %q", args, err, shown)
 		}

@@ -53,7 +53,7 @@ func TestUserRolesLimitPermissionsAsDocumented(t *testing.T) {
 		switch {
 		case b.Has("file"):
 			s.writeFile(filepath.Join(work, b.Attributes["file"]), b.Text)
-		case b.Has("host"): // another machine, which does not have the administrator's credentials
+		case b.Has("host"): // The block runs on another machine, which does not have the administrator's credentials.
 			script("export LLMOS_CLIENT_DIR=" + b.Attributes["host"] + "\n" + commands)
 		default:
 			script(commands)

@@ -120,7 +120,7 @@ func TestTerminalSessionSurvivesDisconnect(t *testing.T) {
 	first.write("one\n")
 	first.until("got one")
 	w.cut()
-	first.write("two\n") // typed while disconnected
+	first.write("two\n") // The user types this line while disconnected.
 	first.until("connection lost, reconnecting")
 	lay(t, w.l.Addr().String(), d.c.ServerAddrs())
 	first.until("got two")

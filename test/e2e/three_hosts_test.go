@@ -21,7 +21,7 @@ func TestSetupGuideBuildsThreeHostCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	third := 10 + os.Getpid()%200
-	self, err := user.Current() // replaces the page's task user, because the test creates no Unix users
+	self, err := user.Current() // The current user replaces the page's task user, because the test creates no Unix users.
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +35,7 @@ func TestSetupGuideBuildsThreeHostCluster(t *testing.T) {
 		for _, line := range strings.Split(strings.TrimSpace(b.Text), "\n") {
 			verb := strings.Fields(line)[1]
 			s.env = append(append([]string{}, base...), "LLMOS_DATA_DIR="+filepath.Join(shared, host, verb))
-			if host == "laptop" { // another user's machine, which has no credentials yet
+			if host == "laptop" { // The laptop is another user's machine, which has no credentials yet.
 				s.env = append(s.env, "HOME="+filepath.Join(shared, "laptop"))
 			}
 			local := addresses.Replace(strings.Replace(line, "llmos ", bin+"/llmos ", 1))

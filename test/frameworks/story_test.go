@@ -22,7 +22,7 @@ import (
 const (
 	newVersion  = "upgraded" // value of main.version in the upgraded binary
 	lastAttempt = 3          // the first attempt, plus one each for the killed rank and the lost host
-	goesOn      = 3          // number of steps that shows that training continues
+	goesOn      = 3          // number of training steps that prove that training continues
 	stopWithin  = 20 * time.Second
 	patience    = time.Minute
 	killRank    = 1
@@ -95,7 +95,7 @@ func (s *story) until(what string, ok func(*pb.JobView) bool) {
 	}
 }
 
-// step returns the latest step that rank 0 has reported.
+// step returns the latest training step that rank 0 has reported.
 func step(v *pb.JobView) int64 { return stepOf(v, 0) }
 
 func stepOf(v *pb.JobView, rank int) int64 {

@@ -28,7 +28,7 @@ const (
 // what the jobs allocate.
 func pretend(t *testing.T, seen string) []string {
 	t.Helper()
-	dir, err := os.MkdirTemp("/tmp", "gpucheck") // must be writable by jobs of any user
+	dir, err := os.MkdirTemp("/tmp", "gpucheck") // Jobs of any user must be able to write to this directory.
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -125,7 +125,7 @@ func TestGPUCheckScriptPassesOnSimulatedGPUs(t *testing.T) {
 			}
 			for _, part := range strings.Fields(parts) {
 				want := "right   "
-				if part == "ranks" { // skipped, because its dependencies are not installed
+				if part == "ranks" { // The script skips this part, because its dependencies are not installed.
 					want = "untried "
 				}
 				if !strings.Contains(table, "\n"+want+" "+part+" ") {

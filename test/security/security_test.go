@@ -70,7 +70,7 @@ func begin(ctx context.Context, dir string) (*cluster, error) {
 	if os.Geteuid() == 0 { // a member's tasks cannot run as root
 		cfg.AgentArgs = func(int) []string { return []string{"--user", "nobody"} }
 	}
-	if err := os.Chmod(dir, 0o755); err != nil { // only their own permissions may protect the server's files
+	if err := os.Chmod(dir, 0o755); err != nil { // Open the parent directory, so that only the permissions of the server's own files protect them.
 		return nil, err
 	}
 	running, err := rig.Start(ctx, cfg)

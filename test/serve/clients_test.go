@@ -101,7 +101,7 @@ func TestOpenAICompatibleClientsWorkThroughGateway(t *testing.T) {
 	s := newScribes(t)
 	alone, stop := s.alone(t)
 	defer stop()
-	others := []string{s.doors[2], alone, ""} // gateways that do not store a client's uploaded files
+	others := []string{s.doors[2], alone, ""} // These gateways do not store the files that the client uploads.
 	engines := filepath.Join(s.root, "bin", "engines")
 	python := filepath.Join(engines, "python/bin/python")
 	for i, c := range []struct {

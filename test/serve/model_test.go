@@ -55,7 +55,7 @@ func TestRealModelAnswersOpenAIClients(t *testing.T) {
 		}
 	}
 	for name, other := range map[string]said{"Node": byNode, "the engine itself": direct} {
-		other.Alike, other.Unlike = byPython.Alike, byPython.Unlike // the last digits differ
+		other.Alike, other.Unlike = byPython.Alike, byPython.Unlike // Ignore the similarity scores, whose last digits differ between clients.
 		other.Unknown = byPython.Unknown                            // error texts differ by client, and the engine accepts any model name
 		if !reflect.DeepEqual(other, byPython) {
 			t.Errorf("%s says %+v, and Python got %+v", name, other, byPython)

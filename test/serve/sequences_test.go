@@ -136,7 +136,7 @@ func (m *months) crash() {
 	if err != nil || v.GetService().GetReady() < 2 {
 		return
 	}
-	if m.killed(m.replica("count").GetJob().GetId()) { // false if the replica has just been replaced
+	if m.killed(m.replica("count").GetJob().GetId()) { // killed returns false if the replica has just been replaced.
 		m.say("a crash")
 		m.crashes++
 	}

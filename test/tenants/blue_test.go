@@ -16,9 +16,9 @@ import (
 // blueTeam describes the objects of team blue, the victim. Team red, the attacker, may know every
 // value here.
 type blueTeam struct {
-	identifiers []string          // names and IDs
+	identifiers []string          // names and IDs of blue's objects
 	dirs        map[string]string // host directories with marked files, by purpose
-	digests     [][]byte          // of marked content
+	digests     [][]byte          // digests of blue's stored content that contains the marker
 	keyForAll   string            // API key of an application that uses blue's model
 }
 
@@ -143,7 +143,7 @@ func (c *cluster) describeBlue(blue *blueTeam) string {
 			if err != nil {
 				return err
 			}
-			text, _ := os.ReadFile(path) // empty for a directory or a socket
+			text, _ := os.ReadFile(path) // The text is empty for a directory or a socket.
 			add(path, " ", info.Mode(), " ", string(text))
 			return nil
 		}))
@@ -181,7 +181,7 @@ func (c *cluster) tryModelName(blue *blueTeam) {
 	own, err := c.users["olga"].api.CreateAccessKey(c.ctx, &pb.CreateAccessKeyRequest{Queue: "red"})
 	c.must(err)
 	url := "http://" + c.gateway + "/v1/chat/completions"
-	for _, request := range [][2]string{{own.Key, "red prompt"}, {blue.keyForAll, marker + " prompt"}} { // the first shows that the gateway has red's update
+	for _, request := range [][2]string{{own.Key, "red prompt"}, {blue.keyForAll, marker + " prompt"}} { // The first request proves that the gateway has received red's update.
 		if status, text := c.send("POST", url, request[0], `{"model": "assistant", "prompt": "`+request[1]+`"}`); status != http.StatusOK {
 			c.t.Fatalf("the gateway returns %d: %s", status, text)
 		}

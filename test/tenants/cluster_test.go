@@ -40,7 +40,7 @@ type user struct {
 	conn      *grpc.ClientConn
 	api       pb.ClusterServiceClient
 	http      *http.Client
-	token     string // for HTTP requests
+	token     string // the user's token for HTTP requests
 }
 
 func startCluster(t *testing.T, image string) *cluster {

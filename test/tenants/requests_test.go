@@ -26,7 +26,7 @@ import (
 	pb "llmos/proto/llmos/v1"
 )
 
-const maxConcurrentRequests = 48 // per user; below the server's limit on a user's streams
+const maxConcurrentRequests = 48 // This limit applies per user, and is below the server's limit on a user's streams.
 
 // ownRequests returns a valid request about red's own objects for each RPC that red may call. The
 // test also sends each request with blue's identifiers in place of its text fields.
@@ -92,7 +92,7 @@ var allMethods = sync.OnceValue(func() map[string]protoreflect.MethodDescriptor 
 	protoregistry.GlobalFiles.RangeFilesByPackage("llmos.v1", func(file protoreflect.FileDescriptor) bool {
 		for i := range file.Services().Len() {
 			service, prefix := file.Services().Get(i), ""
-			if service.Name() == "AgentService" { // its method names repeat those of ClusterService
+			if service.Name() == "AgentService" { // AgentService has some of the same method names as ClusterService.
 				prefix = "AgentService."
 			}
 			for k := range service.Methods().Len() {
@@ -237,7 +237,7 @@ func (c *cluster) call(u *user, method protoreflect.MethodDescriptor, req any) (
 	if err != nil {
 		return "", err
 	}
-	_, _ = stream.SendMsg(req), stream.CloseSend() // RecvMsg returns their errors
+	_, _ = stream.SendMsg(req), stream.CloseSend() // RecvMsg returns any error of these two calls.
 	var text []byte
 	for {
 		resp := newMessage(method.Output())

@@ -38,7 +38,8 @@ func (r *rolling) compareHashes(oldReplay string) {
 		}
 	}
 	old := replayed(r.t, oldReplay, filepath.Join(r.c.Servers[0].DataDir, "raft", "raft.db"))
-	// The release stops at the entry that raises the state version. Without a raise it must apply the whole log.
+	// The released state machine stops at the log entry that raises the state version. If the
+	// upgrade does not raise the version, the released state machine must apply the whole log.
 	stoppedEarly := len(old) < entries[0]
 	if i := differs(old, all); i >= 0 || len(old) < 100 || len(old) > entries[0] || stoppedEarly != r.base.needsRaise() {
 		r.t.Errorf("the released program comes to %d hashes of %d, the first other one at %d", len(old), entries[0], i)

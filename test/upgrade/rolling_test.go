@@ -49,7 +49,8 @@ func TestRollingUpgradeKeepsWorkloadsRunning(t *testing.T) {
 	base := baseRelease(t)
 	t.Logf("upgrading from %s, state version %d", base.commit, base.stateVersion)
 	old := base.build(ctx, t)
-	// Disable snapshots, so that both versions can replay the complete log at the end.
+	// Disable Raft snapshots, so that the released and the current binary can both replay the
+	// complete log at the end.
 	c, err := rig.Start(ctx, rig.Config{Bin: old, Dir: t.TempDir(), Servers: 3, Agents: 3, Devices: "4xH100-80GB", Timing: "fast",
 		CopyBinaries: true, NoSharedDir: true, ExtraServerArgs: []string{"--snapshot-threshold", "1000000"}})
 	if err != nil {

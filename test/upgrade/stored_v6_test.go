@@ -157,7 +157,8 @@ func checkVersion6(ctx context.Context, t *testing.T, c *rig.Cluster) {
 	expect("user ls", `ann .*member`)
 	expect("secret ls", `hf-token`)
 	expect("why archived", `archived-1 .*(cancelled|stopped)`)
-	// llmos why would report the unfinished dependency instead of the hold.
+	// Use the API to check that the job is still on hold (paused by a user). The command llmos why
+	// would report only the job's unfinished dependency.
 	client, err := c.Client()
 	if err != nil {
 		t.Fatal(err)

@@ -145,9 +145,9 @@ func killAtWrite(t *testing.T, does, from, to string, n int) (finished bool) {
 			}
 		}
 		if signal == syscallStop || signal == unix.SIGTRAP || signal == unix.SIGSTOP {
-			signal = 0 // tracing caused this stop
+			signal = 0 // Tracing caused this stop, so no signal is delivered.
 		}
-		_ = unix.PtraceSyscall(thread, int(signal)) // fails if the thread was killed
+		_ = unix.PtraceSyscall(thread, int(signal)) // The call fails if the thread was killed.
 	}
 }
 

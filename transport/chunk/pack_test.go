@@ -41,7 +41,7 @@ func TestTarPackedContentRoundTripsWithStableDigest(t *testing.T) {
 	deep := filepath.Join("out", strings.Repeat("d/", maxManifestDepth+3))
 	large := bytes.Repeat([]byte("0123456789abcdef"), smallPackBytes/16)
 	put(t, filepath.Join(dir, "out", "a", "large"), large, 0o640)
-	put(t, filepath.Join(dir, "out", "a", "next"), []byte("next"), 0o600) // starts the second pack
+	put(t, filepath.Join(dir, "out", "a", "next"), []byte("next"), 0o600) // This file starts the second tar archive.
 	put(t, filepath.Join(dir, deep, "file"), []byte("deep"), 0o755)
 	put(t, filepath.Join(dir, "out", "closed", "file"), []byte("x"), 0o400)
 	put(t, filepath.Join(dir, "out", ".done"), nil, 0o600)

@@ -70,7 +70,7 @@ func TestUploadSkipsOnlyChunksReadableByUploader(t *testing.T) {
 	if err := u.Commit(); !errors.Is(err, ErrUploadIncomplete) {
 		t.Errorf("commit without the unreadable chunk: %v", err)
 	}
-	beginUpload(t, s, m, Uploader{ID: "rita"}, Range{0, 2}) // rita has lost access
+	beginUpload(t, s, m, Uploader{ID: "rita"}, Range{0, 2}) // User rita has lost access to the stored chunks.
 	beginUpload(t, s, m, Uploader{ID: "nina", ReadsAll: true})
 }
 

@@ -110,7 +110,7 @@ func TestPullFetchesOnlyChangedChunksAndKeepsLocalFiles(t *testing.T) {
 			t.Fatal(err)
 		}
 		asked, err := update(t, from, to, false)
-		if err != nil || kind == "listed" && asked != 4 { // one third of the large file, and three small files
+		if err != nil || kind == "listed" && asked != 4 { // The four chunks are one third of the large file and three small files.
 			t.Errorf("%s: %d chunks were asked for, %v", kind, asked, err)
 		}
 		got := read(t, to)

@@ -96,7 +96,7 @@ func transfer(b *testing.B, link LinkStats, t DType, rates Rates, c int, chunks 
 			if chosen, err = chooser.Select(link, t, nil, chunk); err != nil {
 				b.Fatal(err)
 			}
-			choosing = min(threadTime()-start, 2*time.Millisecond) // Anything longer is scheduling noise.
+			choosing = min(threadTime()-start, 2*time.Millisecond) // A measurement above 2 ms is scheduling noise.
 		}
 		cost := costs[chosen][i%len(chunks)]
 		p.add(choosing+cost.encode, cost.decode, cost.bytes)

@@ -44,8 +44,8 @@ func ggufFile(t *testing.T) []byte {
 	text := func(s string) { u64(uint64(len(s))); b = append(b, s...) }
 	b = append(b, "GGUF"...)
 	u32(3)
-	u64(3) // tensors
-	u64(3) // keys
+	u64(3) // number of tensors
+	u64(3) // number of metadata keys
 	text("general.alignment")
 	u32(4)
 	u32(64)
@@ -69,9 +69,9 @@ func ggufFile(t *testing.T) []byte {
 		u32(kind)
 		u64(offset)
 	}
-	tensor("token_embd", 1, 0, 256, 512)       // fp16, 256 KiB
-	tensor("blk.0", 8, 256<<10, 1024, 128)     // q8_0
-	tensor("output", 30, 512<<10, 1024, 2, 64) // bf16, 256 KiB
+	tensor("token_embd", 1, 0, 256, 512)       // This tensor is 256 KiB of fp16.
+	tensor("blk.0", 8, 256<<10, 1024, 128)     // This tensor has the quantized type q8_0.
+	tensor("output", 30, 512<<10, 1024, 2, 64) // This tensor is 256 KiB of bf16.
 	b = append(b, make([]byte, -len(b)&63)...)
 	return append(b, assemble(piece{t: FP16, size: 256 << 10}, piece{t: BF16, size: 512 << 10})...)
 }

@@ -180,7 +180,7 @@ func TestMembersDetectJoinsAndFailures(t *testing.T) {
 // TestMembershipEventsArriveInOrder has a member join, update its metadata, leave and rejoin.
 func TestMembershipEventsArriveInOrder(t *testing.T) {
 	authority := newCA(t, cluster)
-	calm := func(role pb.MemberRole, id string) *peer { // slower timeouts, so that a busy machine causes no false failure
+	calm := func(role pb.MemberRole, id string) *peer { // calm uses longer timeouts, so that a busy machine is not mistaken for a failed member.
 		cfg, closePort := configure(t, authority, role, id)
 		cfg.Profile = gossip.LAN
 		return start(t, cfg, closePort)

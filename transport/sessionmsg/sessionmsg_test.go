@@ -12,7 +12,8 @@ import (
 	"llmos/transport"
 )
 
-// largeDesired returns a full desired state with 700 KiB for each task and 1 KiB for each holding.
+// largeDesired returns a full desired state with 700 KiB for each task and 1 KiB for each
+// checkpoint that the node must store (a holding).
 func largeDesired(tasks, holdings int) *pb.Desired {
 	role := &pb.RoleSpec{Name: "main", Command: []string{"true"}, Env: map[string]string{"V": strings.Repeat("x", 700<<10)}}
 	d := &pb.Desired{Index: 7, Full: true, Forget: []string{"old"}, Strays: []string{"stray"}, Holdings: &pb.Holdings{}}

@@ -46,7 +46,7 @@ func TestNextCheckpointIsSentAndRelayedAsDelta(t *testing.T) {
 	go func() { done <- fetch(b, a.through(fromA), old.Digest()) }()
 	eventually(t, "the first node's fetch", func() bool { return b.store.Has(next.Digest()) || len(b.FetchProgress()) > 0 })
 	go func() { done <- fetch(c, b.through(fromB), old.Digest()) }()
-	go func() { done <- fetch(d, b.through(fromC), old.Digest()) }() // d lacks the base checkpoint.
+	go func() { done <- fetch(d, b.through(fromC), old.Digest()) }() // Node d lacks the checkpoint that the delta is based on.
 	for range 3 {
 		if err := <-done; err != nil {
 			t.Fatal(err)

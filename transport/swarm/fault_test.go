@@ -209,7 +209,7 @@ func TestSlowSourceDoesNotDelayFetch(t *testing.T) {
 func TestStalledReaderDoesNotBlockOtherReaders(t *testing.T) {
 	r := newRig(t)
 	a, stalled, other := r.node("n-a"), r.node("n-stalled"), r.node("n-other")
-	m := a.add("w", map[string][]byte{"noise": noise(24<<20, 5)}) // larger than the socket buffers
+	m := a.add("w", map[string][]byte{"noise": noise(24<<20, 5)}) // The content is larger than the socket buffers.
 	ctx, cancel := context.WithCancel(context.Background())
 	start := make(chan struct{})
 	wall := &wire{harm: func(_ int, frame []byte) ([][]byte, error) { return [][]byte{frame}, nil },
@@ -305,7 +305,7 @@ func TestDownloadTicketIsLimitedToOneReaderContentAndPeriod(t *testing.T) {
 		t.Fatal(err)
 	}
 	changed := with(func(*pb.Ticket) {})
-	changed.Ticket = append(changed.Ticket, 0x28, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f) // a forged expiry time
+	changed.Ticket = append(changed.Ticket, 0x28, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f) // Append a forged expiry time to the ticket.
 	for _, c := range []struct {
 		name   string
 		ticket *pb.SignedTicket

@@ -57,7 +57,7 @@ func TestSlowlySendingSourceTimesOut(t *testing.T) {
 // chunks.
 func TestStalledReaderIsDroppedAndBuffersAreFreed(t *testing.T) {
 	dir, data := t.TempDir(), make([]byte, 24<<20)
-	_, _ = rand.NewChaCha8([32]byte{}).Read(data) // incompressible data
+	_, _ = rand.NewChaCha8([32]byte{}).Read(data) // Random data cannot be compressed.
 	if err := os.WriteFile(filepath.Join(dir, "w"), data, 0o644); err != nil {
 		t.Fatal(err)
 	}

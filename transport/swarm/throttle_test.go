@@ -16,7 +16,7 @@ func TestBackgroundTransfersYieldToForeground(t *testing.T) {
 				t.Fatal("a background transfer waits for nobody")
 			}
 		}
-		const hurried, span = 1000 << 20, 20 * time.Second // 1000 MiB per second
+		const hurried, span = 1000 << 20, 20 * time.Second // The foreground transfer runs at 1,000 MiB per second.
 		passed := 0
 		for start := time.Now(); time.Since(start) < span; time.Sleep(10 * time.Millisecond) {
 			y.recordForegroundBytes(hurried / 100)

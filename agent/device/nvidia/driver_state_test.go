@@ -16,7 +16,7 @@ type host struct {
 	t    *testing.T
 	root string
 	ran  []string
-	load func() // simulates the effect of loading the kernel modules
+	load func() // load simulates the effect of loading the kernel modules.
 }
 
 func (h *host) write(path, text string) {
@@ -41,7 +41,7 @@ func newHost(t *testing.T, bound ...string) *host {
 			}
 		}
 	}
-	h.write("sys/bus/pci/devices/0000:05:00.0/vendor", "0x10de\n") // an NVSwitch
+	h.write("sys/bus/pci/devices/0000:05:00.0/vendor", "0x10de\n") // This PCI device is an NVSwitch.
 	h.write("sys/bus/pci/devices/0000:05:00.0/class", "0x068000\n")
 	return h
 }
@@ -141,7 +141,7 @@ func TestDriverSetupSkipsUnmanagedGPUsAndFiles(t *testing.T) {
 			t.Fatal("a driver that does not come is there")
 		}
 	}
-	h = newHost(t, "nvidia", "nvidia", "nvidia") // a container that has access to two of three GPUs
+	h = newHost(t, "nvidia", "nvidia", "nvidia") // Simulate a container that has access to two of three GPUs.
 	h.loaded(236)
 	if got := len(ReadDriverState(h.root).UsableGPUs()); got != 2 {
 		t.Errorf("%d GPUs, want the two that the driver tells of", got)

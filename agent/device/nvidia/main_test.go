@@ -33,7 +33,7 @@ func playChild(mode string) int {
 	switch mode {
 	case "sim":
 		return playSimulation()
-	case "nvml": // uses the NVML library that the dynamic loader finds
+	case "nvml": // The child uses the NVML library that the dynamic loader finds.
 		return NVMLMain(os.Stdin, os.Stdout)
 	case "used":
 		return serveChild(os.Stdin, os.Stdout, func(q childRequest) childResponse {
@@ -61,14 +61,14 @@ func playChild(mode string) int {
 		})
 	case "good":
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse { return one })
-	case "late": // reports no driver until the flag file exists
+	case "late": // The child reports no driver until the flag file exists.
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse {
 			if flagSet() {
 				return one
 			}
 			return childResponse{NoDriver: true}
 		})
-	case "crash": // exits with a missing-symbol error while the flag file exists
+	case "crash": // The child exits with a missing-symbol error while the flag file exists.
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse {
 			if flagSet() {
 				fmt.Fprintln(os.Stderr, "llmos: symbol lookup error: undefined symbol: nvmlDeviceGetCount_v2")
@@ -76,7 +76,7 @@ func playChild(mode string) int {
 			}
 			return one
 		})
-	case "hang": // hangs while the flag file exists
+	case "hang": // The child hangs while the flag file exists.
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse {
 			if flagSet() {
 				time.Sleep(time.Hour)
@@ -94,7 +94,7 @@ func playChild(mode string) int {
 		fmt.Print("Failed to initialise, please see the manual. ")
 		io.Copy(io.Discard, os.Stdin)
 		return 0
-	case "twice": // lists the same device twice
+	case "twice": // The child lists the same device twice.
 		return serveChild(os.Stdin, os.Stdout, func(childRequest) childResponse {
 			return childResponse{Devices: append(one.Devices, one.Devices...)}
 		})

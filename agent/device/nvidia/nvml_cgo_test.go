@@ -125,7 +125,7 @@ func TestNVMLHelperDoesNotCallLibraryAfterFailedInit(t *testing.T) {
 		ret    nvml.Return
 		absent bool
 	}{{nvml.ERROR_LIBRARY_NOT_FOUND, true}, {nvml.ERROR_DRIVER_NOT_LOADED, true}, {nvml.ERROR_UNKNOWN, false}} {
-		lib := &mock.Interface{InitFunc: func() nvml.Return { return c.ret }} // every other call panics
+		lib := &mock.Interface{InitFunc: func() nvml.Return { return c.ret }} // The mock panics on any call that the test does not define.
 		lib.DeviceGetCountFunc = func() (int, nvml.Return) { t.Error("called before Init"); return 0, nvml.SUCCESS }
 		lib.ShutdownFunc = func() nvml.Return { t.Error("Shutdown without Init"); return nvml.SUCCESS }
 		a := askNVML(t, lib, t.TempDir(), 1)[0]

@@ -107,7 +107,7 @@ func TestUnkillableNVMLHelperIsNotReplaced(t *testing.T) {
 	r.wantDevices(t, 1)
 	real := r.child
 	stuck := *real
-	stuck.exited = make(chan struct{}) // simulates a process that is stuck in the kernel
+	stuck.exited = make(chan struct{}) // Simulate a process that is stuck in the kernel.
 	r.child = &stuck
 	r.stopChild()
 	<-real.exited

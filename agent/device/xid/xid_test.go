@@ -16,7 +16,7 @@ var usualActions = map[string]Action{"restart app": ActionStopTask, "ignore": Ac
 // TestXIDTableCoversEveryXIDThatNVIDIALists checks that the table has a row for every XID that
 // NVIDIA lists, and that each row that deviates from NVIDIA's advice has a rationale.
 func TestXIDTableCoversEveryXIDThatNVIDIALists(t *testing.T) {
-	const listed = 172 // according to NVIDIA's XID catalog of October 2025
+	const listed = 172 // NVIDIA's catalog of October 2025 lists this many XID codes.
 	if len(builtinEntries()) != listed {
 		t.Errorf("%d codes, want %d", len(builtinEntries()), listed)
 	}

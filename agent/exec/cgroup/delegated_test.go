@@ -16,7 +16,7 @@ func TestBaseCgroupDependsOnSystemdDelegation(t *testing.T) {
 		moves     bool
 	}{
 		{"/", nil, "llmos", false},
-		{"/system.slice/llmos-agent.service", []string{"/system.slice/llmos-agent.service"}, "llmos", false}, // The service could not restart otherwise.
+		{"/system.slice/llmos-agent.service", []string{"/system.slice/llmos-agent.service"}, "llmos", false}, // The service's own cgroup is not used, because systemd cannot restart a service whose cgroup has controllers enabled.
 		{"/system.slice/llmos-agent.service/agent", []string{"/system.slice/llmos-agent.service"}, "system.slice/llmos-agent.service/llmos", false},
 		{"/system.slice/llmos-agent.service/agent", nil, "llmos", false},
 		{"/user.slice/user-1000.slice/user@1000.service/app.slice/run-7.scope", []string{"/user.slice/user-1000.slice/user@1000.service/app.slice/run-7.scope"},

@@ -94,7 +94,7 @@ func finderAt(t *testing.T, p *played) *ImageResolver {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Setenv("HOME", t.TempDir()) // no registry credentials
+	t.Setenv("HOME", t.TempDir()) // An empty home directory has no registry credentials.
 	f := &ImageResolver{Client: e, Name: "team/train:1", Node: "n1", Store: ImageStore{Dir: t.TempDir()}, LogNotice: func(string) {}, SetWaitReason: func(string) {},
 		Retry: func(_ context.Context, attempt func() error) error { return attempt() }}
 	t.Cleanup(f.Close)

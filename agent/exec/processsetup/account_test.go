@@ -18,7 +18,7 @@ func TestUnixAccountLookupFindsUserOrReturnsError(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root runs tasks as others")
 	}
-	for _, name := range []string{"daemon", "1"} { // the same on every Linux distribution
+	for _, name := range []string{"daemon", "1"} { // The user daemon has UID 1 on common Linux distributions.
 		if c := ResolveAccount(name, "gpu-1").Credential(); c == nil || c.Uid != 1 || c.Gid != 1 || len(c.Groups) == 0 {
 			t.Errorf("%s is %+v", name, c)
 		}

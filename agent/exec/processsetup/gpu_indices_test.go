@@ -7,7 +7,7 @@ import (
 )
 
 func TestGPUIndicesCountOnlyAccessibleDevices(t *testing.T) {
-	host := []string{"/dev/nvidia2", "/dev/nvidia0", "/dev/nvidia1", "/dev/nvidia3"} // in PCI bus order
+	host := []string{"/dev/nvidia2", "/dev/nvidia0", "/dev/nvidia1", "/dev/nvidia3"} // The host's GPUs are listed in PCI bus order.
 	for _, c := range []struct {
 		name, own, open, unsure, want string
 	}{

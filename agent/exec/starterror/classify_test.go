@@ -76,7 +76,7 @@ func TestRetryRepeatsTransientErrorsUntilTimeout(t *testing.T) {
 		told     int
 	}{
 		{"it is there", time.Hour, []error{nil}, 0},
-		{"it comes back", time.Hour, []error{away, nil}, 2}, // one notification for the wait, and one for its end
+		{"it comes back", time.Hour, []error{away, nil}, 2}, // One notification reports the wait, and one reports its end.
 		{"a full disk stays full", time.Hour, []error{full}, 0},
 		{"it stays away", 1, []error{away}, 0},
 	} {

@@ -57,7 +57,7 @@ func TestSettingsPersistAcrossDaemonRestarts(t *testing.T) {
 		args       []string
 		name, said string // said is a substring of the output; empty means no output
 	}{
-		{nil, nil, "host", ""}, // a data directory from an older release, started without flags
+		{nil, nil, "host", ""}, // The agent starts without flags on a data directory from an older release.
 		{nil, []string{"--name", "one"}, "one", "saved flags to the settings file for later starts"},
 		{nil, nil, "one", ""},
 		{nil, []string{"--name", "one"}, "one", ""},

@@ -35,7 +35,7 @@ func TestServeSendsSystemdNotifications(t *testing.T) {
 		if err := RunWithSystemdNotify(ctx, path, p, func() { cancel(); runtime.Gosched() }); err != nil {
 			t.Fatal(err)
 		}
-		notifySystemd(path, "nothing more") // a sentinel, so that a missing message does not block the read
+		notifySystemd(path, "nothing more") // This sentinel keeps the read from blocking if a message is missing.
 		for _, want := range []string{"READY=1", "STOPPING=1", "nothing more"} {
 			n, err := socket.Read(buf)
 			if err != nil || string(buf[:n]) != want {

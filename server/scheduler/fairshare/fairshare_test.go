@@ -122,8 +122,8 @@ func TestJobsAreOrderedByPriorityThenFairShare(t *testing.T) {
 	for range 6 {
 		items = append(items, fairshare.PendingJob{Leaf: b, User: "bob", Priority: 50, Demand: gpus(2)})
 	}
-	items = append(items, fairshare.PendingJob{Leaf: a, User: "zoe", Priority: 90, Demand: gpus(30)}) // index 10
-	items = append(items, fairshare.PendingJob{Leaf: b, User: "eve", Priority: 50, Demand: gpus(1)})  // index 11
+	items = append(items, fairshare.PendingJob{Leaf: a, User: "zoe", Priority: 90, Demand: gpus(30)}) // This job has index 10 in items.
+	items = append(items, fairshare.PendingJob{Leaf: b, User: "eve", Priority: 50, Demand: gpus(1)})  // This job has index 11 in items.
 	got := sequence(tree, items, always)
 	// The high-priority job goes first. Then only queue b runs, eve before bob, until its weighted
 	// share reaches queue a's 30 GPUs.

@@ -86,7 +86,7 @@ func TestSimulationMatchesHandComputedTimes(t *testing.T) {
 func TestLargeJobBlocksSmallJobUnderFIFOButNotUnderBackfill(t *testing.T) {
 	a := toy(t)
 	requests := []request{{"big", 0, a, 8, 40}, {"all", 1, a, 20, 100}, {"one", 2, a, 1, 10}}
-	requests[1].gpus = 60 // too many GPUs to run at the same time as job "big"
+	requests[1].gpus = 60 // This job needs too many GPUs to run at the same time as job "big".
 	requests[1].batch = 60 * a.minLocal
 	a.maxBatch = requests[1].batch
 	a.counts[[2]int{15, 60}] = a.counts[[2]int{5, 20}]

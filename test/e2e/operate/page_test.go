@@ -94,8 +94,9 @@ func TestUnrunnableDocBlockErrorExplainsFix(t *testing.T) {
 	}
 }
 
-// TestAdminGuideCommandsRunOnRealCluster runs all steps. After each step, the cluster must run a
-// new job, and the first task must never have been restarted.
+// TestAdminGuideCommandsRunOnRealCluster runs the sections of the administration pages that are
+// listed in steps. After each section, the cluster must run a new job, and the first task must
+// never have been restarted.
 func TestAdminGuideCommandsRunOnRealCluster(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow test; run make test-all")

@@ -76,7 +76,7 @@ func newRoom(t *testing.T, root string) *room {
 		t.Fatal(err)
 	}
 	r := &room{t: t, dir: t.TempDir(), bin: bin, hosts: map[string]*host{}}
-	net := fmt.Sprintf("127.%d.%d.", 8+os.Getpid()/250%200, os.Getpid()%250) // a per-process subnet, so that concurrent runs do not collide
+	net := fmt.Sprintf("127.%d.%d.", 8+os.Getpid()/250%200, os.Getpid()%250) // Each process has its own subnet, so that concurrent runs do not collide.
 	self, err := user.Current()
 	if err != nil {
 		t.Fatal(err)
@@ -93,7 +93,7 @@ func newRoom(t *testing.T, root string) *room {
 	t.Cleanup(func() {
 		r.turn.Lock()
 		defer r.turn.Unlock()
-		if t.Failed() || testing.Verbose() { // logged last, so that a truncated log still shows the failure
+		if t.Failed() || testing.Verbose() { // The commands are logged last, so that a truncated log still shows the failure.
 			t.Logf("commands and their output:\n%s", strings.Join(r.typed, ""))
 		}
 		for _, h := range r.hosts {

@@ -147,7 +147,7 @@ func (cl *Client) AllocateVector(n int) ([]float32, error) {
 // createSharedMemory returns the file descriptor of an anonymous memory file.
 func createSharedMemory() (int, error) {
 	fd, err := unix.MemfdCreate("llmos-collective", unix.MFD_CLOEXEC)
-	if err == unix.ENOSYS || err == unix.EPERM { // before Linux 3.17, or blocked by a container runtime
+	if err == unix.ENOSYS || err == unix.EPERM { // memfd_create is missing before Linux 3.17, and a container runtime may block it.
 		return createUnlinkedShmFile()
 	}
 	return fd, err
@@ -198,7 +198,7 @@ func (cl *Client) requestCollective(ctx context.Context, r request, v, residual 
 	if _, err = cl.conn.Write(r.encode()); err == nil {
 		_, err = cl.awaitReply(ctx, statusDone)
 	} else if _, cause := cl.awaitReply(ctx, statusDone); cause != nil {
-		err = cause // the reason why the hub exited
+		err = cause // Report why the hub exited instead of the failed request's error.
 	}
 	cl.err = err
 	return err

@@ -12,9 +12,9 @@ import (
 func TestSimulationMatchesHandComputedGoodput(t *testing.T) {
 	s := System{Downtime: [numKinds]float64{Process: 1, Unreachable: 12, Hang: 30}, Restore: 4, Start: 15, CheckpointInterval: 100, ReplicationDelay: 10, CheckpointOverhead: 0.01}
 	got := s.Simulate([]Failure{
-		{205, Process},     // checkpoint 2 is not replicated yet; repeats 105 s, resumes at 225
-		{210, Unreachable}, // waits for that recovery; loses no work, resumes at 256
-		{386, Hang},        // repeats 30 s, resumes at 435
+		{205, Process},     // Checkpoint 2 is not replicated yet, so the job repeats 105 s of work and resumes at 225 s.
+		{210, Unreachable}, // The job is still recovering, so it loses no work and resumes at 256 s.
+		{386, Hang},        // The job repeats 30 s of work and resumes at 435 s.
 		{990, Unreachable}, // the job repeats 55 s of work; the run ends during the recovery
 	}, 1000)
 	want := Breakdown{Useful: 693, Checkpointing: 7, Downtime: 53, Restore: 12, Start: 45, Repeated: 190}
