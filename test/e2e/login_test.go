@@ -86,7 +86,7 @@ func provided(t *testing.T, c *rig.Cluster) *sso.Provider {
 // entrance returns the login address that llmos status prints.
 func entrance(t *testing.T, c *rig.Cluster) string {
 	t.Helper()
-	_, address, found := strings.Cut(did(t, c, "status"), "to log in with single sign-on, run: llmos login ")
+	_, address, found := strings.Cut(did(t, c, "status"), "if the cluster uses single sign-on, log in with: llmos login ")
 	if !found {
 		t.Fatal("the status does not say how people enter")
 	}

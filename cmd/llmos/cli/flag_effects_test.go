@@ -107,7 +107,7 @@ type observation struct {
 	errors   string
 }
 
-var randomTextPattern = regexp.MustCompile(`\b[0-9a-f]{32}\b`)
+var randomTextPattern = regexp.MustCompile(`\b[0-9a-f]{32}\b|\b\d+-[0-9a-f]{8}\b`) // request IDs and snapshot names
 
 // flagRig runs command lines against one stubServer.
 type flagRig struct {
@@ -130,6 +130,7 @@ func newFlagRig(t *testing.T, command string) *flagRig {
 		s.responses["GetJob"] = stubService
 	case "shell":
 		s.responses["WatchJob"], s.responses["Exec"] = `job {state: JOB_STATE_RUNNING started_ms: 1}`, `end {}`
+		s.responses["ListArtifacts"] = `artifacts {versions {version: 1 node_ids: "n-1"}}` // a build job would never finish
 	}
 	r := &flagRig{server: s}
 	r.app, r.out, r.errOut, r.clientDir = s.start(t)

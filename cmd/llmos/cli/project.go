@@ -58,7 +58,7 @@ func (s *specFlags) setProject(role *pb.RoleSpec, p jobspec.Project, defaultDir 
 		p.Dir = defaultDir
 	}
 	if f := p.Check(role); f != nil {
-		return jobspec.ErrorList{f.At("--"+f.Fault.Field, 0)}
+		return jobspec.ErrorList{f.At("roles[0]."+f.Fault.Field, 0)}
 	}
 	if p.Code == jobspec.CodeUpload {
 		p.ApplyWorkdir(role)
@@ -67,7 +67,7 @@ func (s *specFlags) setProject(role *pb.RoleSpec, p jobspec.Project, defaultDir 
 	if s.project.codeLimit != "" {
 		var err error
 		if s.maxCodeBytes, err = jobspec.ParseBytes(s.project.codeLimit); err != nil {
-			return jobspec.ErrorList{errorAtField(err, "--code-limit")}
+			return jobspec.ErrorList{errorAtField(err, "roles[0].code_limit")}
 		}
 	}
 	if s.projects == nil {

@@ -33,7 +33,7 @@ The exit code is 1 if the cluster state fails an internal consistency check.`,
 				}
 				if err := a.printResult(&f, status, func() {
 					if a.showStatus(status); s.taskSocket == "" {
-						a.printf("\nto log in with single sign-on, run: llmos login %s\n", s.loginAddress())
+						a.printf("\nif the cluster uses single sign-on, log in with: llmos login %s\n", s.loginAddress())
 					}
 				}); err != nil {
 					return err
