@@ -198,6 +198,9 @@ bench-revoke: build ## measure how long revoked access still works on any of thr
 bench-files: build ## measure saving, pulling and resuming from outputs of 10,000 to 1,000,000 files (FILES=a,b; FLAT=1 uses one directory)
 	@go build -o $(BIN)/bench-files ./test/bench/files && $(BIN)/bench-files -bin $(BIN) $(if $(FILES),-files $(FILES)) $(if $(FLAT),-flat)
 
+bench-code: build ## measure the start of a job after a one-line edit of a project with 5,000 files and 200 MB
+	@go build -o $(BIN)/bench-code ./test/bench/code && $(BIN)/bench-code -bin $(BIN)
+
 bench-inputs: build ## measure CLI time and memory at 1, 10 and 100 times the typical input size, and above each limit (ONLY=WORD)
 	@go build -o $(BIN)/bench-inputs ./test/bench/inputs && $(BIN)/bench-inputs -bin $(BIN) $(if $(ONLY),-only "$(ONLY)")
 

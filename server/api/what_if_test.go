@@ -29,8 +29,7 @@ func TestDryRunSuggestsChangesThatWouldLetJobStart(t *testing.T) {
 	}
 	gang := func(count, gpus int32) *pb.JobSpec {
 		s := simpleSpec("x", count)
-		s.Priority = urgentPriority // The priority cannot be raised further.
-		s.Priority--
+		s.Priority = urgentPriority - 1 // so that the search also suggests a higher priority
 		s.Roles[0].Resources.Gpus = gpus
 		return s
 	}

@@ -265,14 +265,19 @@ func (c *Content) writeChunkData(k Chunk, raw []byte) error {
 
 // recordChunkArrival marks chunk i as present. The content is synced after the last chunk and after
 // every syncThresholdBytes.
-func (c *Content) recordChunkArrival(i int, k Chunk) error {
+func (c *Content) recordChunkArrival(i int, k Chunk) error { return c.markPresent(i, k, true) }
+
+// markPresent implements recordChunkArrival. dirty is false if the chunk's data is already on disk.
+func (c *Content) markPresent(i int, k Chunk, dirty bool) error {
 	c.mu.Lock()
 	if !c.present.has(i) {
 		c.present.set(i)
 		c.missing--
 		c.arrived = append(c.arrived, int32(i))
-		c.dirtyFiles[k.File] = true
-		c.dirtyBytes += int64(k.Size)
+		if dirty {
+			c.dirtyFiles[k.File] = true
+			c.dirtyBytes += int64(k.Size)
+		}
 		c.notifyWaiters()
 	}
 	last, due := c.missing == 0 && !c.complete, c.dirtyBytes >= syncThresholdBytes

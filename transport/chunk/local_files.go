@@ -30,9 +30,20 @@ type LocalFiles struct {
 // is not nil, onRead is called with the size of each chunk that has been read. The error wraps
 // ErrUnsupportedSource or ErrSourceChanged where applicable.
 func HashListing(ctx context.Context, list *Listing, onRead func(bytes int64)) (*LocalFiles, error) {
+	return hashListing(ctx, list, false, onRead)
+}
+
+// HashEditedListing is like HashListing, for a tree that is uploaded again after small edits. A tree
+// with many files becomes small packs, of which an edit changes only one or two. A node then handles a
+// tenth as many files for each version.
+func HashEditedListing(ctx context.Context, list *Listing, onRead func(bytes int64)) (*LocalFiles, error) {
+	return hashListing(ctx, list, list.Len() > maxUnpackedEditedEntries, onRead)
+}
+
+func hashListing(ctx context.Context, list *Listing, smallPacks bool, onRead func(bytes int64)) (*LocalFiles, error) {
 	o := &LocalFiles{manifest: &Manifest{}, listing: list}
-	if !o.tryUnpackedManifest() {
-		if err := o.planPacks(); err != nil {
+	if smallPacks || !o.tryUnpackedManifest() {
+		if err := o.planPacks(smallPacks); err != nil {
 			return nil, err
 		}
 	}

@@ -1,7 +1,9 @@
 package chunk
 
 import (
+	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -50,5 +52,36 @@ func TestFileModifiedDuringPushIsNamedInError(t *testing.T) {
 		if !errors.Is(err, ErrSourceChanged) || !strings.Contains(err.Error(), filepath.Join(dir, "sub", "log")+" changed while llmos was reading it") {
 			t.Errorf("%s, while it is read: %v", kind, err)
 		}
+	}
+}
+
+func TestEditOfLargeTreeChangesOnlyNearbyPacks(t *testing.T) {
+	dir := t.TempDir()
+	for i := range 2 * maxUnpackedEditedEntries {
+		put(t, filepath.Join(dir, fmt.Sprint("file", i)), bytes.Repeat(fmt.Appendf(nil, "%09d\n", i), 2000), 0o644)
+	}
+	seen := map[Sum]bool{}
+	countNewChunks := func() (n int) {
+		list, err := ListTree(t.Context(), dir, "code", nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		files, err := HashEditedListing(t.Context(), list, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, sum := range files.Manifest().sums {
+			if !seen[sum] {
+				seen[sum], n = true, n+1
+			}
+		}
+		return n
+	}
+	if n := countNewChunks(); n < 16 || n > 64 {
+		t.Errorf("10 MB in 512 files became %d chunks, want 16 to 64", n)
+	}
+	put(t, filepath.Join(dir, "file1-new"), bytes.Repeat([]byte("x"), 30_000), 0o644)
+	if n := countNewChunks(); n == 0 || n > 4 {
+		t.Errorf("a new file changed %d chunks, want 1 to 4", n)
 	}
 }

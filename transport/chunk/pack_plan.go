@@ -2,6 +2,7 @@ package chunk
 
 import (
 	"fmt"
+	"hash/crc32"
 	"slices"
 )
 
@@ -19,20 +20,33 @@ type cachedPack struct {
 	file int // index in Manifest.Entries
 }
 
-// planPacks divides the listing into packs. The division must match packWriter, so that the same
-// files produce the same digest.
-func (l *LocalFiles) planPacks() error {
+// Parameters of HashEditedListing.
+const (
+	maxUnpackedEditedEntries = 256
+	editedPackBytes          = 512 << 10 // a larger file gets its own pack
+	editedPackEntries        = 32        // average distance between the boundaries that depend only on a path
+)
+
+// startsEditedPack reports whether an entry starts a new pack after one of the given size. Some
+// boundaries depend only on the entry's path, so an edit does not shift all later boundaries.
+func startsEditedPack(at ListingEntry, size int64) bool {
+	return size+at.Size > editedPackBytes || crc32.ChecksumIEEE([]byte(at.Path))%editedPackEntries == 0
+}
+
+// planPacks divides the listing into packs. Unless small is true, the division must match packWriter,
+// so that the same files produce the same digest.
+func (l *LocalFiles) planPacks(small bool) error {
 	name := l.listing.EntryAt(0).Path
 	files, size, packs, limit := 0, int64(-1), []plannedPack{}, int64(smallPackBytes)
 	for i := range l.listing.Len() {
 		if len(packs) > maxSmallPacks {
 			limit = largePackBytes
 		}
-		if size < 0 || size >= limit {
+		at := l.listing.EntryAt(i)
+		if size < 0 || size >= limit || small && startsEditedPack(at, size) {
 			packs = append(packs, plannedPack{first: int32(i)})
 			size = 0
 		}
-		at := l.listing.EntryAt(i)
 		if size += tarBlockSize; at.Mode.IsRegular() {
 			size += tarPaddedSize(at.Size)
 			files++

@@ -198,7 +198,11 @@ func (c *Content) syncProgress(wait bool) error {
 	if all {
 		return c.markComplete()
 	}
-	err := WriteSynced(filepath.Join(c.store.contentDir(c.object.digest, false), bitmapFile), have.encode())
+	dir := c.store.contentDir(c.object.digest, false)
+	err := syncDir(dir) // the bitmap can include files that were just linked from other content
+	if err == nil {
+		err = WriteSynced(filepath.Join(dir, bitmapFile), have.encode())
+	}
 	if err != nil {
 		c.mu.Lock()
 		defer c.mu.Unlock()

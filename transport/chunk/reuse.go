@@ -184,7 +184,7 @@ func (c *Content) linkIdenticalFile(ctx context.Context, to int, from *Content, 
 		return false, ctx.Err()
 	}
 	for i := mine.From; i < mine.To; i++ {
-		if err := c.recordChunkArrival(i, c.manifest.Chunk(i)); err != nil {
+		if err := c.markPresent(i, c.manifest.Chunk(i), false); err != nil { // complete content has been synced
 			return false, err
 		}
 	}

@@ -264,7 +264,7 @@ func (p *jobPreparer) uploadCode(ctx context.Context, spec *pb.JobSpec, dir stri
 	defer func() { <-gitDone }()
 	bar := p.a.newTransferProgressBar()
 	defer bar.clear()
-	files, err := chunk.HashListing(ctx, snapshot.Listing, bar.readCounter())
+	files, err := chunk.HashEditedListing(ctx, snapshot.Listing, bar.readCounter())
 	if err != nil {
 		return nil, clienttransfer.WrapPushError(dir, err)
 	}
