@@ -28,11 +28,11 @@ func checkTemporaryScope(artifact *pb.Artifact, v *pb.ArtifactVersion, queue str
 		"artifact %s already exists, and is not restricted to queue %s", artifact.Name, truncateText(queue))
 }
 
-// findTemporaryCopy returns a temporary version that the same user pushed with the same content as
-// next, or nil.
+// findTemporaryCopy returns a temporary version that the same user pushed with the same content and
+// source as next, or nil. Clients find an imported input by its source.
 func (a *applier) findTemporaryCopy(next *pb.ArtifactVersion) *pb.ArtifactVersion {
 	for _, v := range a.txn.ArtifactVersions(next.Artifact) {
-		if v.KeepMs > 0 && v.User == next.User && bytes.Equal(v.ManifestSha256, next.ManifestSha256) {
+		if v.KeepMs > 0 && v.User == next.User && v.Source == next.Source && bytes.Equal(v.ManifestSha256, next.ManifestSha256) {
 			return v
 		}
 	}

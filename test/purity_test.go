@@ -28,6 +28,7 @@ var purePackages = []string{
 	"fsm/state",
 	"proto/compat",
 	"proto/humanize",
+	"proto/importsource",
 	"proto/indices",
 	"proto/lazyregexp",
 	"proto/ganglease",

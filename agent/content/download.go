@@ -1,6 +1,7 @@
 package content
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -11,6 +12,8 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"llmos/proto/fault"
@@ -40,6 +43,12 @@ type downloadRequest struct {
 	// unknown.
 	onProgress func(bytes, total int64)
 	retrier    *retrier // nil selects the default timing
+
+	hubEndpoint, hubToken string // for an hf:// URL; both are optional
+	// transport, if not nil, replaces the transport that externalOnly selects.
+	transport http.RoundTripper
+	// explainStatus, if not nil, may return a specific error for a response that is not a success.
+	explainStatus func(*http.Response) error
 }
 
 // download downloads r.URL into destDir and returns the name of the new file or directory. Errors
@@ -61,7 +70,7 @@ func download(ctx context.Context, r downloadRequest, destDir string) (name stri
 	if u.Scheme == "http" || u.Scheme == "https" {
 		return r.downloadHTTP(ctx, u, destDir)
 	}
-	return "", invalidArgumentError("cannot download %s: unsupported URL scheme %s", redactURL(r.URL), u.Scheme).Hint("use an http, https or s3 URL")
+	return "", invalidArgumentError("cannot download %s: unsupported URL scheme %s", redactURL(r.URL), u.Scheme).Hint("use an http, https, s3 or hf URL")
 }
 
 // redactURL returns address without its user info, query and fragment, which may contain secrets.
@@ -106,10 +115,14 @@ func newDownloadClient(transport http.RoundTripper) *http.Client {
 }
 
 func (r downloadRequest) httpClient() *http.Client {
-	if r.externalOnly {
-		return newDownloadClient(r.retrier.watch(externalTransport))
+	return newDownloadClient(r.retrier.watch(cmp.Or(r.transport, selectTransport(r.externalOnly))))
+}
+
+func selectTransport(externalOnly bool) http.RoundTripper {
+	if externalOnly {
+		return externalTransport
 	}
-	return newDownloadClient(r.retrier.watch(operatorTransport))
+	return operatorTransport
 }
 
 // downloadHTTP downloads one file over HTTP and returns its name.
@@ -151,16 +164,9 @@ func (r downloadRequest) openHTTPRange(ctx context.Context, from int64, validato
 		req.Header.Set("Range", fmt.Sprintf("bytes=%d-", from))
 		req.Header.Set("If-Range", validator)
 	}
-	resp, err := r.httpClient().Do(req)
-	if no := blockedAddrError(""); errors.As(err, &no) {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s", no).Hint("download the file yourself, and upload it with llmos data push")
-	}
+	resp, err := r.send(req)
 	if err != nil {
-		var urlErr *url.Error
-		if errors.As(err, &urlErr) {
-			err = urlErr.Err // drop the URL, which may contain a secret
-		}
-		return nil, retryableError{error: fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%w", err).Hint("a node downloads the file, not your machine; check that the node can reach the URL")}
+		return nil, err
 	}
 	switch status := resp.StatusCode; {
 	case status == http.StatusOK: // the whole file, even if a range was requested
@@ -181,6 +187,59 @@ func (r downloadRequest) openHTTPRange(ctx context.Context, from int64, validato
 		return nil, errPastEnd
 	}
 	return nil, fmt.Errorf("%w: the status is %s", errBadRange, resp.Status)
+}
+
+// send sends a request, and classifies the errors that are the same for every kind of request.
+func (r downloadRequest) send(req *http.Request) (*http.Response, error) {
+	resp, err := r.httpClient().Do(req)
+	if no := blockedAddrError(""); errors.As(err, &no) {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "%s", no).Hint("download the file yourself, and upload it with llmos data push")
+	}
+	if err != nil {
+		var urlErr *url.Error
+		if errors.As(err, &urlErr) {
+			err = urlErr.Err // drop the URL, which may contain a secret
+		}
+		return nil, retryableError{error: fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "%w", err).Hint("a node downloads the file, not your machine; check that the node can reach the URL")}
+	}
+	if r.explainStatus != nil {
+		if err := r.explainStatus(resp); err != nil {
+			resp.Body.Close()
+			return nil, err
+		}
+	}
+	return resp, nil
+}
+
+// downloadInParallel calls downloadFile for each of count files, and reports the combined progress.
+// The first error stops all downloads.
+func (r downloadRequest) downloadInParallel(ctx context.Context, count int, totalBytes int64, downloadFile func(ctx context.Context, i int, onProgress func(have, total int64)) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var mu sync.Mutex
+	var next atomic.Int64
+	var workers sync.WaitGroup
+	downloaded := int64(0)
+	for range min(maxConcurrentObjects, count) {
+		workers.Go(func() {
+			for i := int(next.Add(1)) - 1; i < count && ctx.Err() == nil; i = int(next.Add(1)) - 1 {
+				last := int64(0)
+				err := downloadFile(ctx, i, func(have, _ int64) {
+					mu.Lock()
+					defer mu.Unlock()
+					downloaded, last = downloaded+have-last, have
+					if r.onProgress != nil {
+						r.onProgress(downloaded, totalBytes)
+					}
+				})
+				if err != nil {
+					cancel(err)
+				}
+			}
+		})
+	}
+	workers.Wait()
+	return context.Cause(ctx)
 }
 
 func tooLargeError(size, limit int64) error {

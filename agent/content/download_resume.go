@@ -179,13 +179,22 @@ func contradictsValidator(h http.Header, validator string) bool {
 	return current != "" && current != validator
 }
 
-// retryAfter returns the delay in a response's Retry-After header (RFC 9110, 10.2.3), or 0.
+// exhaustedRateLimitPattern matches a RateLimit header without remaining requests, and captures the
+// seconds until the limit is reset. Hugging Face sends this header instead of Retry-After.
+var exhaustedRateLimitPattern = regexp.MustCompile(`;\s*r=0\s*;\s*t=(\d{1,9})`)
+
+// retryAfter returns the delay in a response's Retry-After header (RFC 9110, 10.2.3) or RateLimit
+// header, or 0.
 func retryAfter(h http.Header) time.Duration {
 	if seconds, err := strconv.ParseInt(h.Get("Retry-After"), 10, 32); err == nil {
 		return time.Duration(seconds) * time.Second
 	}
 	if at, err := http.ParseTime(h.Get("Retry-After")); err == nil {
 		return time.Until(at)
+	}
+	if match := exhaustedRateLimitPattern.FindStringSubmatch(h.Get("RateLimit")); match != nil {
+		seconds, _ := strconv.Atoi(match[1])
+		return time.Duration(seconds) * time.Second
 	}
 	return 0
 }

@@ -3,6 +3,7 @@ package content
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"net/http"
@@ -12,9 +13,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 
 	"llmos/proto/fault"
+	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/objstore"
 )
@@ -31,9 +32,15 @@ type s3Import struct {
 	bucket  *objstore.ExternalBucket
 }
 
-// downloadS3 downloads the objects at an s3:// address. The key is literal. If the literal key
-// yields nothing, downloadS3 tries the percent-decoded key, so that the address can also be a URL.
+// downloadS3 downloads the objects at an s3:// address.
 func (r downloadRequest) downloadS3(ctx context.Context, destDir string) (string, error) {
+	return r.withS3Key(func(s s3Import, key string) (string, error) { return s.downloadKey(ctx, key, destDir) })
+}
+
+// withS3Key opens the bucket of an s3:// address, and calls use with the address's key. The key is
+// literal. If use returns no result for the literal key, withS3Key tries the percent-decoded key, so
+// that the address can also be a URL.
+func (r downloadRequest) withS3Key(use func(s s3Import, key string) (string, error)) (string, error) {
 	address, err := objstore.ParseExternalAddress(r.URL)
 	if err != nil {
 		return "", err
@@ -57,15 +64,58 @@ func (r downloadRequest) downloadS3(ctx context.Context, destDir string) (string
 		return "", err
 	}
 	s := s3Import{r, address, bucket}
-	name, err := s.downloadKey(ctx, address.Key, destDir)
+	name, err := use(s, address.Key)
 	decoded, decodeErr := url.PathUnescape(address.Key)
 	if name == "" && decodeErr == nil && decoded != address.Key && (errors.Is(err, objstore.ErrNotFound) || errors.Is(err, objstore.ErrForbidden)) {
 		var decodedErr error
-		if name, decodedErr = s.downloadKey(ctx, decoded, destDir); !errors.Is(decodedErr, objstore.ErrNotFound) {
+		if name, decodedErr = use(s, decoded); !errors.Is(decodedErr, objstore.ErrNotFound) {
 			err = decodedErr
 		}
 	}
 	return name, s.describeError(err)
+}
+
+// resolveS3 identifies the current objects at an s3:// address by a hash of their listing.
+func (r downloadRequest) resolveS3(ctx context.Context) (*remoteContent, error) {
+	c := &remoteContent{}
+	var err error
+	c.source, err = r.withS3Key(func(s s3Import, key string) (string, error) {
+		prefix := key
+		if prefix != "" && !strings.HasSuffix(prefix, "/") {
+			prefix += "/"
+		}
+		t, err := s.listTree(ctx, prefix)
+		if err == nil && len(t.files) == 0 && key != prefix {
+			err = s.list(ctx, key, func(k objstore.BucketObject) bool { // an exact match sorts first
+				if k.Name == key {
+					t.files, t.totalBytes = append(t.files, k), k.Bytes
+				}
+				return false
+			})
+		}
+		if err != nil || len(t.files) == 0 {
+			return "", cmp.Or(err, objstore.ErrNotFound)
+		}
+		sum := sha256.New()
+		fmt.Fprintf(sum, "%q\n", r.URL) // includes the endpoint
+		for _, k := range t.files {
+			fmt.Fprintf(sum, "%q %q %d %d\n", k.Name, k.ETag, k.Bytes, k.Modified.Unix())
+		}
+		c.bytes = t.totalBytes
+		return fmt.Sprintf("%s%.200s with listing %x", importsource.VerifiedPrefix, strings.ToValidUTF8(s.address.String(), "?"), sum.Sum(nil)[:16]), nil
+	})
+	c.download = func(ctx context.Context, destDir string) (string, error) {
+		name, err := r.downloadS3(ctx, destDir)
+		if err != nil {
+			return "", err
+		}
+		after, err := r.resolveS3(ctx)
+		if err == nil && after.source != c.source {
+			err = fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "the objects changed during the import").Hint("wait until nothing writes to the prefix, and run the command again")
+		}
+		return name, err
+	}
+	return c, err
 }
 
 // downloadKey downloads all objects under a prefix into a directory named after the prefix's last
@@ -227,8 +277,6 @@ func (t *objectTree) checkNameConflicts() error {
 
 // downloadObjectTree downloads the objects of t into destDir in parallel.
 func (s s3Import) downloadObjectTree(ctx context.Context, t *objectTree, destDir string) error {
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
 	if err := os.MkdirAll(destDir, 0o755); err != nil {
 		return err
 	}
@@ -237,39 +285,10 @@ func (s s3Import) downloadObjectTree(ctx context.Context, t *objectTree, destDir
 			return err
 		}
 	}
-	var mu sync.Mutex
-	downloaded := int64(0)
-	next := make(chan objstore.BucketObject)
-	var workers sync.WaitGroup
-	for range min(maxConcurrentObjects, len(t.files)) {
-		workers.Go(func() {
-			for k := range next {
-				last := int64(0)
-				err := s.downloadObject(ctx, k.Name, &k, filepath.Join(destDir, strings.TrimPrefix(k.Name, t.prefix)), func(have, _ int64) {
-					mu.Lock()
-					defer mu.Unlock()
-					downloaded, last = downloaded+have-last, have
-					if s.onProgress != nil {
-						s.onProgress(downloaded, t.totalBytes)
-					}
-				})
-				if err != nil {
-					cancel(err)
-				}
-			}
-		})
-	}
-	for _, k := range t.files {
-		select {
-		case next <- k:
-			continue
-		case <-ctx.Done():
-		}
-		break
-	}
-	close(next)
-	workers.Wait()
-	return context.Cause(ctx)
+	return s.downloadInParallel(ctx, len(t.files), t.totalBytes, func(ctx context.Context, i int, onProgress func(have, total int64)) error {
+		k := t.files[i]
+		return s.downloadObject(ctx, k.Name, &k, filepath.Join(destDir, strings.TrimPrefix(k.Name, t.prefix)), onProgress)
+	})
 }
 
 // describeError adds the address or a hint to the error of an import.

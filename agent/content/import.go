@@ -1,68 +1,150 @@
 package content
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 
+	"llmos/proto/ctxtime"
+	"llmos/proto/fault"
+	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/chunk"
+	"llmos/transport/objstore"
 )
 
 const (
 	// prefix of temporary download directories inside the store's directory
 	downloadDirPrefix        = ".download-"
 	downloadProgressInterval = 500 * time.Millisecond
+	// maxImportCalls limits the calls that resolve a URL, download it or wait for a download.
+	maxImportCalls = 256
 )
 
+// remoteContent is content that an import can download.
+type remoteContent struct {
+	// source identifies the exact content, and starts with importsource.VerifiedPrefix. It is empty
+	// if the content is not known before the download.
+	source string
+	bytes  int64
+	// download creates a file or directory in destDir, and returns its name.
+	download func(ctx context.Context, destDir string) (name string, err error)
+}
+
 // FetchContent downloads a URL into the store, so that the user can create an artifact version from
-// the content. Every call downloads all bytes into a new directory, so an import never yields data
-// from another call.
+// the content. Only the imports of job inputs share downloads. Every other call downloads all bytes
+// into a new directory.
 func (s *Service) FetchContent(req *pb.FetchContentRequest, stream grpc.ServerStreamingServer[pb.FetchProgress]) error {
-	done, err := s.admitTransfer(stream)
+	ctx := stream.Context()
+	if err := requireTransferServer(ctx); err != nil {
+		return err
+	}
+	defer s.imports.calls.Add(-1)
+	if s.imports.calls.Add(1) > maxImportCalls {
+		return fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "node %s has reached its limit of %d concurrent imports", s.manager.site.NodeName, maxImportCalls).Hint("try again in a moment")
+	}
+	var progress atomic.Pointer[importProgress] // replaced if the call joins a shared download
+	progress.Store(&importProgress{})
+	remote, err := resolveImport(ctx, req, downloadRequest{URL: req.GetUrl(), SHA256: req.GetSha256(), maxBytes: usableDiskBytes(s.manager.dir), externalOnly: req.GetOutside(),
+		hubEndpoint: req.GetHubEndpoint(), hubToken: string(req.GetHubToken()), retrier: newRetrier(), onProgress: func(bytes, total int64) { progress.Load().set(bytes, total) }})
 	if err != nil {
 		return err
+	}
+	if req.GetAsInput() && req.GetResolveOnly() {
+		return stream.Send(&pb.FetchProgress{BytesTotal: remote.bytes, Source: remote.source})
+	}
+	var m *chunk.Manifest
+	add := func() (*chunk.Manifest, error) { return s.addRemoteContent(stream, remote) }
+	stopReports := reportProgress(stream, &progress)
+	if req.GetAsInput() {
+		// The queue is part of the key, because another queue may lack access to the remote content.
+		m, err = s.imports.run(ctx, req.GetAsQueue()+" "+remote.source, &progress, s.manager.Store.Has, add)
+	} else {
+		m, err = add()
+	}
+	stopReports()
+	if err != nil {
+		return err
+	}
+	d := m.Digest()
+	err = s.manager.Store.RecordProof(d, req.GetUploaderId())
+	if err == nil && req.GetAsInput() {
+		err = s.manager.Store.RecordProof(d, importsource.ProofID(req.GetUploaderId(), remote.source))
+	}
+	if err != nil {
+		return s.toAPIError(err)
+	}
+	return stream.Send(&pb.FetchProgress{Bytes: m.TotalSize(), BytesTotal: m.TotalSize(), Whole: manifestToStat(m), ManifestSha256: d[:], Source: remote.source})
+}
+
+// resolveImport determines what a request would download.
+func resolveImport(ctx context.Context, req *pb.FetchContentRequest, r downloadRequest) (*remoteContent, error) {
+	switch {
+	case importsource.IsHub(r.URL):
+		return r.resolveHub(ctx, os.Getenv(importsource.EndpointEnv))
+	case !req.GetAsInput():
+		return &remoteContent{download: func(ctx context.Context, dir string) (string, error) { return download(ctx, r, dir) }}, nil
+	case objstore.IsExternalAddress(r.URL):
+		return r.resolveS3(ctx)
+	}
+	return nil, invalidArgumentError("%s cannot be a job input", redactURL(r.URL)).Hint("use an hf or s3 URL, or import the file with llmos data push --from")
+}
+
+// addRemoteContent downloads content into the store. The content stays pinned for uploadRetention.
+func (s *Service) addRemoteContent(stream grpc.ServerStream, remote *remoteContent) (*chunk.Manifest, error) {
+	done, err := s.admitTransfer(stream)
+	if err != nil {
+		return nil, err
 	}
 	defer done()
 	dir, err := os.MkdirTemp(s.manager.dir, downloadDirPrefix)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer os.RemoveAll(dir)
-	var mu sync.Mutex
-	last := time.Time{}
-	onProgress := func(bytes, total int64) {
-		mu.Lock()
-		defer mu.Unlock()
-		if now := time.Now(); now.Sub(last) >= downloadProgressInterval {
-			last = now
-			// A closed stream also cancels the download.
-			_ = stream.Send(&pb.FetchProgress{Bytes: bytes, BytesTotal: total})
-		}
-	}
-	name, err := download(stream.Context(), downloadRequest{URL: req.GetUrl(), SHA256: req.GetSha256(), maxBytes: usableDiskBytes(dir), externalOnly: req.GetOutside(), onProgress: onProgress}, dir)
+	name, err := remote.download(stream.Context(), dir)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	root, err := os.OpenRoot(dir)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer root.Close()
 	m, err := s.manager.Store.Add(stream.Context(), chunk.Source{Root: root, Path: name, OwnerUID: -1})
 	if err != nil {
-		return s.toAPIError(err)
+		return nil, s.toAPIError(err)
 	}
-	d := m.Digest()
-	s.scheduleUnpin(d)
-	if err := s.manager.Store.RecordProof(d, req.GetUploaderId()); err != nil {
-		return s.toAPIError(err)
-	}
-	return stream.Send(&pb.FetchProgress{Bytes: m.TotalSize(), BytesTotal: m.TotalSize(), Whole: manifestToStat(m), ManifestSha256: d[:]})
+	s.scheduleUnpin(m.Digest())
+	return m, nil
+}
+
+// importProgress is the progress of one download.
+type importProgress struct{ bytes, total atomic.Int64 }
+
+func (p *importProgress) set(bytes, total int64) {
+	p.bytes.Store(bytes)
+	p.total.Store(total)
+}
+
+// reportProgress periodically sends the progress to stream until stop is called.
+func reportProgress(stream grpc.ServerStreamingServer[pb.FetchProgress], progress *atomic.Pointer[importProgress]) (stop func()) {
+	ctx, cancel := context.WithCancel(stream.Context())
+	var sender sync.WaitGroup
+	sender.Go(func() {
+		for ctxtime.Sleep(ctx, downloadProgressInterval) == nil {
+			p := progress.Load()
+			// A closed stream also cancels the download.
+			_ = stream.Send(&pb.FetchProgress{Bytes: p.bytes.Load(), BytesTotal: p.total.Load()})
+		}
+	})
+	return func() { cancel(); sender.Wait() }
 }
 
 // usableDiskBytes returns 90% of the free space on the file system of dir.

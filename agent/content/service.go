@@ -27,6 +27,7 @@ type Service struct {
 	manager   *Manager
 	transfers atomic.Int32 // number of active transfers
 	probes    atomic.Int32 // number of active directory probes
+	imports   sharedImports
 }
 
 // NewService returns a Service backed by v.
@@ -35,14 +36,21 @@ func NewService(v *Manager) *Service { return &Service{manager: v} }
 // admitTransfer checks that the caller is a server and reserves a transfer slot, which done
 // releases.
 func (s *Service) admitTransfer(stream grpc.ServerStream) (done func(), err error) {
-	if id, ok := transport.PeerIdentity(stream.Context()); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
-		return nil, fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can transfer content to or from an agent through this API").Hint("connect to a server instead; to list the commands, run: llmos data --help")
+	if err := requireTransferServer(stream.Context()); err != nil {
+		return nil, err
 	}
 	if s.transfers.Add(1) > maxConcurrentTransfers {
 		s.transfers.Add(-1)
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_LIMIT, "node %s has reached its limit of %d concurrent transfers", s.manager.site.NodeName, maxConcurrentTransfers).Hint("try again in a moment")
 	}
 	return func() { s.transfers.Add(-1) }, nil
+}
+
+func requireTransferServer(ctx context.Context) error {
+	if id, ok := transport.PeerIdentity(ctx); !ok || id.Role != pb.MemberRole_MEMBER_ROLE_SERVER {
+		return fault.New(pb.ErrorKind_ERROR_KIND_DENIED, "only a server can transfer content to or from an agent through this API").Hint("connect to a server instead; to list the commands, run: llmos data --help")
+	}
+	return nil
 }
 
 // SendContent receives an upload. The content stays pinned for uploadRetention, so that the user

@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"crypto/sha256"
+	"slices"
 
 	"llmos/fsm/access"
 	"llmos/fsm/state"
@@ -133,7 +134,7 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 	}
 	for v := range readableVersionsWithContent(ctx, st, req.ManifestSha256) {
 		for _, id := range v.NodeIds {
-			if n := st.Node(id); n.GetState() == pb.NodeState_NODE_STATE_READY {
+			if n := st.Node(id); n.GetState() == pb.NodeState_NODE_STATE_READY && !slices.Contains(req.AvoidNodeIds, id) {
 				return &pb.PreparePushResponse{NodeId: id, NodeName: n.Name, Held: true}, nil
 			}
 		}
@@ -151,7 +152,11 @@ func (s *clusterService) PreparePush(ctx context.Context, req *pb.PreparePushReq
 				continue
 			}
 		}
-		if r := state.RendezvousScore(req.ManifestSha256, n.Id); best == nil || r > rank {
+		r := state.RendezvousScore(req.ManifestSha256, n.Id)
+		if slices.Contains(req.AvoidNodeIds, n.Id) {
+			r = 0
+		}
+		if best == nil || r > rank {
 			best, rank = n, r
 		}
 	}
@@ -195,6 +200,9 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 		return nil, err
 	}
 	stat, err := statPublishableContent(ctx, s.b.LocalState(), agent, node, req.ManifestSha256)
+	if err == nil {
+		err = verifyImportSource(ctx, agent, req)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -46,6 +46,9 @@ func (s *clusterService) FetchContent(req *pb.FetchContentRequest, caller grpc.S
 	if err != nil {
 		return err
 	}
+	if err := s.authorizeImport(ctx, req); err != nil {
+		return err
+	}
 	req.Outside, req.UploaderId = !isClusterOperator(ctx), uploaderID(ctx)
 	stream, err := agent.FetchContent(ctx, req)
 	if err != nil {

@@ -19,8 +19,8 @@ import (
 
 // This file implements SecretService, with which users store secrets in a queue, and SecretKeeper,
 // from which agents fetch the secrets of their tasks. A value is encrypted before it enters the
-// Raft log, and is decrypted only for a node that runs a task that uses it. No method returns a
-// value to a user.
+// Raft log, and is decrypted only for a node that runs a task or an import that uses it. No method
+// returns a value to a user.
 //
 // Package access resolves a job's secret references and defines the stored record.
 
@@ -206,13 +206,21 @@ func (s *secretService) decryptTaskSecrets(st *state.State, node string, req *pb
 				return nil, fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "secret %s of queue %s was removed", use.Secret, state.JobQueue(job.Spec)).
 					Hint("to create the secret again, run: llmos secret set %s < FILE", access.SecretPath(state.JobQueue(job.Spec), use.Secret))
 			}
-			value, err := s.server.KeyManager().DecryptSecret(k.Sealed, secretAssociatedData(k))
+			value, err := decryptSecret(s.server.KeyManager(), k)
 			if err != nil {
-				return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot decrypt secret %s: %w", access.SecretPath(k.Queue, k.Name), err).
-					Hint("to set the secret again, run: llmos secret set %s < FILE", access.SecretPath(k.Queue, k.Name))
+				return nil, err
 			}
 			resp.Values = append(resp.Values, &pb.SecretValue{Name: use.Name, Value: value, Env: use.Env, Hide: use.Hide})
 		}
 	}
 	return resp, nil
+}
+
+func decryptSecret(keys *keyring.Manager, k *pb.Secret) ([]byte, error) {
+	value, err := keys.DecryptSecret(k.Sealed, secretAssociatedData(k))
+	if err != nil {
+		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "cannot decrypt secret %s: %w", access.SecretPath(k.Queue, k.Name), err).
+			Hint("to set the secret again, run: llmos secret set %s < FILE", access.SecretPath(k.Queue, k.Name))
+	}
+	return value, nil
 }

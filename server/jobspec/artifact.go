@@ -1,6 +1,7 @@
 package jobspec
 
 import (
+	"cmp"
 	"encoding/hex"
 	"fmt"
 	"path"
@@ -96,18 +97,18 @@ func (d *decoder) decodeInputs(n *yamlNode, field string, into *[]*pb.InputSpec)
 		in := &pb.InputSpec{}
 		*into = append(*into, in)
 		if n.kind != kindMapping {
-			d.decodeArtifactRef(n, at, &in.Artifact)
+			d.decodeInputSource(n, at, in)
 			return
 		}
-		shard, use := "", ""
+		dir, shard, use := "", "", ""
 		d.decodeMapping(n, at+".", []fieldRule{
-			{"artifact", func(n *yamlNode, field string) { d.decodeArtifactRef(n, field, &in.Artifact) }},
-			{"path", d.stringReader(&in.Path)},
+			{"artifact", func(n *yamlNode, field string) { d.decodeInputSource(n, field, in) }},
+			{"path", d.stringReader(&dir)},
 			{"shard", d.enumReader(&shard, "by-rank", "none")},
 			{"use", d.enumReader(&use, inputUseNames...)},
 		})
 		in.Use = pb.InputUse(max(slices.Index(inputUseNames, use), 0))
-		in.Path = strings.TrimPrefix(in.Path, inputsRoot)
+		in.Path = cmp.Or(strings.TrimPrefix(dir, inputsRoot), in.Path)
 		if shard == "by-rank" {
 			in.Shard = pb.InputShard_INPUT_SHARD_BY_RANK
 		}
@@ -117,18 +118,17 @@ func (d *decoder) decodeInputs(n *yamlNode, field string, into *[]*pb.InputSpec)
 	})
 }
 
-func (d *decoder) decodeArtifactRef(n *yamlNode, field string, into **pb.ArtifactRef) {
+func (d *decoder) decodeInputSource(n *yamlNode, field string, in *pb.InputSpec) {
 	var text string
 	d.stringReader(&text)(n, field)
 	if text == "" {
 		return
 	}
-	ref, err := ParseArtifact(text)
+	imports, err := setInputSource(in, text)
 	if err != nil {
 		d.addParseError(n, field, err)
-		return
 	}
-	*into = ref
+	d.imports = append(d.imports, imports...)
 }
 
 func (d *decoder) decodeOutputs(n *yamlNode, field string, r *pb.RoleSpec) {

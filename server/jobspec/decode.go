@@ -24,6 +24,7 @@ type decoder struct {
 	gpuRanges        []gpuRange      // GPU ranges that applyGPURanges converts to task counts
 	projects         map[*pb.RoleSpec]*Project
 	relativeWorkdirs []relativeWorkdir // workdirs resolved against the file's directory
+	imports          []Import          // inputs that name a URL
 	sharedInputs     []*pb.InputSpec   // top-level inputs, which apply to all roles
 	hasReplicas      bool              // the file sets the service's replica count
 

@@ -69,6 +69,10 @@ func (f *File) Project(r *pb.RoleSpec) Project { return *f.d.project(r) }
 
 // RejectProjects returns an error if the file has a field that only the CLI can apply.
 func (f *File) RejectProjects() error {
+	if len(f.d.imports) > 0 {
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only the llmos command can import an hf:// or s3:// input").
+			Hint("submit the job with llmos run or llmos serve, or import the data with llmos data push --from and use the artifact")
+	}
 	for _, r := range f.Spec.Roles {
 		if p := f.Project(r); p.Code == CodeUpload || p.NamesDependencies() {
 			return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "the fields setup, requirements and code: upload need files from your machine").

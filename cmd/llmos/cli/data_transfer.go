@@ -3,10 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
-	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -19,6 +16,7 @@ import (
 
 	"llmos/proto/fault"
 	"llmos/proto/humanize"
+	"llmos/proto/importsource"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 	"llmos/transport/chunk"
@@ -31,6 +29,7 @@ const transferRedrawInterval = 100 * time.Millisecond
 type dataPushFlags struct {
 	asQueueFlag
 	queue, sourceURL string
+	secret           string
 	sha256           sha256Flag
 	exclude          []string
 	replicaCount     int32
@@ -51,6 +50,8 @@ interrupted upload, run the same command again.
 With --from, you omit PATH, and a node downloads the data directly from one of these sources:
   https://HOST/FILE                               a single file, over HTTP or HTTPS
   s3://BUCKET/PREFIX?endpoint=https://HOST:PORT   all objects under an S3 prefix
+  hf://ORG/NAME[@REVISION]                        a Hugging Face model, without duplicate weights
+  hf://datasets/ORG/NAME[@REVISION]               a Hugging Face dataset
 
 S3 downloads use the node's credentials if you are an operator of the whole cluster. If you are not
 a cluster operator, the S3 objects must be public.`,
@@ -60,6 +61,9 @@ a cluster operator, the S3 objects must be public.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if p.sourceURL != "" && len(p.exclude) > 0 {
 				return invalidInputf("--exclude applies only to local files and cannot be used with --from").Hint("to download fewer objects, use a longer prefix in the --from URL")
+			}
+			if p.secret != "" && !importsource.IsHub(p.sourceURL) {
+				return invalidInputf("--secret applies only to a Hugging Face import").Hint("omit --secret, or use --from hf://ORG/NAME")
 			}
 			if p.sourceURL != "" {
 				return requireArgCount(1, 1, "only the artifact name when --from is set")(cmd, args)
@@ -72,7 +76,8 @@ a cluster operator, the S3 objects must be public.`,
 	f.addFlag(cmd)
 	p.addFlag(cmd)
 	cmd.Flags().StringVar(&p.queue, "queue", "", "restrict a new artifact to jobs in `QUEUE` and its child queues (default: allow all jobs)")
-	cmd.Flags().StringVar(&p.sourceURL, "from", "", "have a node download the data from this HTTP, HTTPS or S3 `URL` instead of uploading local files")
+	cmd.Flags().StringVar(&p.sourceURL, "from", "", "have a node download the data from this HTTP, HTTPS, S3 or Hugging Face `URL` instead of uploading local files")
+	cmd.Flags().StringVar(&p.secret, "secret", "", "with --from hf://..., authenticate with the access token in the secret `NAME`")
 	cmd.Flags().Var(&p.sha256, "sha256", "push a single local or downloaded file only if the file has this SHA-256 `CHECKSUM`")
 	cmd.Flags().Int32Var(&p.replicaCount, "copies", 0, "store the artifact version on `N` nodes (default: 2)")
 	cmd.Flags().StringArrayVar(&p.exclude, "exclude", nil, "skip files that match `PATTERN`, in .gitignore syntax (repeatable)")
@@ -166,34 +171,6 @@ func sendLocalFiles(ctx context.Context, s *session, path string, files *chunk.L
 		return clienttransfer.WrapPushError(path, err)
 	})
 	return sent, err
-}
-
-// importArtifactFromURL makes a node download the --from URL, and records the node, manifest digest
-// and source in req.
-func (a *app) importArtifactFromURL(ctx context.Context, s *session, p *dataPushFlags, req *pb.PublishArtifactRequest, bar *transferProgressBar) error {
-	at := sha256.Sum256([]byte(p.sourceURL))
-	to, err := s.PreparePush(ctx, &pb.PreparePushRequest{Name: req.Name, AsQueue: req.AsQueue, ManifestSha256: at[:]})
-	if err != nil {
-		return err
-	}
-	stream, err := s.FetchContent(ctx, &pb.FetchContentRequest{NodeId: to.NodeId, Url: p.sourceURL, Sha256: p.sha256})
-	if err != nil {
-		return err
-	}
-	for {
-		reported, err := stream.Recv()
-		if errors.Is(err, io.EOF) {
-			err = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s closed the connection before the download was complete", to.NodeName)
-		}
-		if err != nil {
-			return fault.Crossed(err, false)
-		}
-		if reported.Whole != nil {
-			req.NodeId, req.ManifestSha256, req.Source = to.NodeId, reported.ManifestSha256, redactURL(p.sourceURL)
-			return nil
-		}
-		bar.update(clienttransfer.Progress{Bytes: reported.Bytes, Total: reported.BytesTotal, Moved: reported.Bytes, Wire: reported.Bytes})
-	}
 }
 
 func (a *app) dataPullCommand() *cobra.Command {

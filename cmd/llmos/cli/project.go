@@ -91,6 +91,7 @@ type jobPreparer struct {
 	notes     []string
 	inspected map[string]*pb.InspectWorkdirResponse // by request, without the probe
 	uploaded  map[[2]string]*uploadedCode           // by queue and directory
+	imported  map[string]*pb.ArtifactRef            // by request
 }
 
 type uploadedCode struct {
@@ -108,6 +109,9 @@ func (a *app) newJobPreparer(s *session, r *runFlags, waitForBuilds bool) *jobPr
 func (p *jobPreparer) prepareJobs(ctx context.Context, specs ...*pb.JobSpec) error {
 	p.inspected, p.uploaded = map[string]*pb.InspectWorkdirResponse{}, map[[2]string]*uploadedCode{}
 	for _, spec := range specs {
+		if err := p.prepareInputs(ctx, spec); err != nil {
+			return p.s.diagnoseError(err)
+		}
 		var inPlace []*pb.RoleSpec
 		platform := ""
 		for _, role := range spec.Roles {

@@ -88,7 +88,7 @@ func (a *app) loadJobFile(ctx context.Context, set changedFlags, flags *specFlag
 		return nil, err
 	}
 	errs = flags.overrideSpec(a, set, f.Spec)
-	flags.fromFile = true
+	flags.fromFile, flags.imports = true, append(flags.imports, f.Imports()...)
 	for _, role := range f.Spec.Roles {
 		errs = append(errs, flags.setProject(role, f.Project(role), filepath.Dir(path))...)
 	}

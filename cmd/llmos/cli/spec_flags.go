@@ -27,6 +27,7 @@ type specFlags struct {
 	image         string
 	mounts        []string
 	secrets       []string
+	inputs        []string
 	env           []string
 	workdir       string
 	user          string
@@ -42,6 +43,7 @@ type specFlags struct {
 
 	// These fields are set while the specs are built, and used by prepareJobs.
 	projects     map[*pb.RoleSpec]jobspec.Project
+	imports      []jobspec.Import
 	maxCodeBytes int64
 	fromFile     bool
 }
@@ -62,6 +64,7 @@ func (s *specFlags) addFlags(f *pflag.FlagSet) {
 	addImageFlag(f, &s.image, "run the tasks in a container `IMAGE`: a registry reference such as python:3.12, or an Apptainer file such as train.sif")
 	f.StringArrayVar(&s.mounts, "mount", nil, "mount a directory of the node into the container, given as `SOURCE[:TARGET][:ro]`, such as /datasets:/data:ro (repeatable)")
 	f.StringArrayVar(&s.secrets, "secret", nil, "provide a secret to the tasks as a file (repeatable); `NAME=SECRET` writes the secret SECRET to $LLMOS_SECRETS/NAME; to also set the environment variable NAME, use NAME=SECRET:env")
+	f.StringArrayVar(&s.inputs, "input", nil, "provide `[PATH=]SOURCE` to the tasks in $LLMOS_INPUTS (repeatable); SOURCE is an artifact, hf://ORG/NAME, s3://BUCKET/PREFIX or a checkpoint JOB@STEP")
 	f.StringArrayVarP(&s.env, "env", "e", nil, "set an environment variable in the tasks, given as `NAME=VALUE`; pass only NAME to copy the value from your shell (repeatable)")
 	f.StringVar(&s.workdir, "workdir", "", "run the tasks in the working directory `DIR` (default: your current directory, or the image's working directory with --image)")
 	s.project.addFlags(f)
@@ -117,7 +120,7 @@ func specFlagNames() (names []string) {
 
 // commandOnlyFlags lists the flags that are valid only with a command after "--". All other flags
 // can override a job file.
-var commandOnlyFlags = []string{"tasks", "gpus", "gpu-model", "gpu-share", "gpu-memory", "cpu", "memory", "disk", "image", "mount", "secret", "env", "workdir", "user"}
+var commandOnlyFlags = []string{"tasks", "gpus", "gpu-model", "gpu-share", "gpu-memory", "cpu", "memory", "disk", "image", "mount", "secret", "input", "env", "workdir", "user"}
 
 // firstCommandOnlyFlag returns the first of commandOnlyFlags that the user set, or "".
 func (s *specFlags) firstCommandOnlyFlag(set changedFlags) string {
@@ -220,6 +223,7 @@ func (a *app) roleFromFlags(set changedFlags, s *specFlags) (role *pb.RoleSpec, 
 	if role.Secrets, err = jobspec.ParseSecretUses(s.secrets); err != nil {
 		errs = append(errs, errorAtField(err, "roles[0].secrets"))
 	}
+	errs = append(errs, s.addInputs(role)...)
 	role.Env, role.User, role.Image = env, s.user, s.image
 	role.Workdir, err = a.absPath(s.workdir)
 	return role, errs, err

@@ -1676,7 +1676,9 @@ type PreparePushRequest struct {
 	// Size of the content. 0 if unknown.
 	SizeBytes int64 `protobuf:"varint,4,opt,name=size_bytes,json=sizeBytes,proto3" json:"size_bytes,omitempty"`
 	// Prefer a node that stores the artifact's newest version, so that only changed files are sent.
-	Incremental   bool `protobuf:"varint,960,opt,name=incremental,proto3" json:"incremental,omitempty"`
+	Incremental bool `protobuf:"varint,960,opt,name=incremental,proto3" json:"incremental,omitempty"`
+	// Nodes on which the transfer has failed. They are selected only if no other node qualifies.
+	AvoidNodeIds  []string `protobuf:"bytes,970,rep,name=avoid_node_ids,json=avoidNodeIds,proto3" json:"avoid_node_ids,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1744,6 +1746,13 @@ func (x *PreparePushRequest) GetIncremental() bool {
 		return x.Incremental
 	}
 	return false
+}
+
+func (x *PreparePushRequest) GetAvoidNodeIds() []string {
+	if x != nil {
+		return x.AvoidNodeIds
+	}
+	return nil
 }
 
 type PreparePushResponse struct {
@@ -1819,12 +1828,17 @@ type PublishArtifactRequest struct {
 	Queue          string                 `protobuf:"bytes,4,opt,name=queue,proto3" json:"queue,omitempty"`                    // The artifact's queue. Used only if the artifact is new.
 	ManifestSha256 []byte                 `protobuf:"bytes,5,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"`
 	NodeId         string                 `protobuf:"bytes,6,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"` // Node that stores the content.
-	Source         string                 `protobuf:"bytes,7,opt,name=source,proto3" json:"source,omitempty"`
-	Copies         int32                  `protobuf:"varint,8,opt,name=copies,proto3" json:"copies,omitempty"`
+	// A source that starts with "import " must be the FetchProgress.source of the caller's import.
+	Source string `protobuf:"bytes,7,opt,name=source,proto3" json:"source,omitempty"`
+	Copies int32  `protobuf:"varint,8,opt,name=copies,proto3" json:"copies,omitempty"`
 	// If positive, the version is temporary. See ArtifactVersion.keep_ms.
-	KeepMs        int64 `protobuf:"varint,960,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	KeepMs int64 `protobuf:"varint,960,opt,name=keep_ms,json=keepMs,proto3" json:"keep_ms,omitempty"`
+	// If set, the content is a checkpoint of this job, and manifest_sha256, node_id and source are
+	// ignored. The caller must be allowed to resume from the job in as_queue.
+	CheckpointJob  string `protobuf:"bytes,970,opt,name=checkpoint_job,json=checkpointJob,proto3" json:"checkpoint_job,omitempty"`
+	CheckpointStep int64  `protobuf:"varint,971,opt,name=checkpoint_step,json=checkpointStep,proto3" json:"checkpoint_step,omitempty"` // Step of the checkpoint.
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *PublishArtifactRequest) Reset() {
@@ -1916,6 +1930,20 @@ func (x *PublishArtifactRequest) GetCopies() int32 {
 func (x *PublishArtifactRequest) GetKeepMs() int64 {
 	if x != nil {
 		return x.KeepMs
+	}
+	return 0
+}
+
+func (x *PublishArtifactRequest) GetCheckpointJob() string {
+	if x != nil {
+		return x.CheckpointJob
+	}
+	return ""
+}
+
+func (x *PublishArtifactRequest) GetCheckpointStep() int64 {
+	if x != nil {
+		return x.CheckpointStep
 	}
 	return 0
 }
@@ -2856,7 +2884,7 @@ type FetchContentRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Node that downloads the content. Used in requests to a server.
 	NodeId string `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
-	// An http, https or s3 URL.
+	// An http, https, s3 or hf URL.
 	Url string `protobuf:"bytes,2,opt,name=url,proto3" json:"url,omitempty"`
 	// Expected SHA-256, if the URL refers to a single file. Empty skips the check.
 	Sha256 []byte `protobuf:"bytes,3,opt,name=sha256,proto3" json:"sha256,omitempty"`
@@ -2864,7 +2892,21 @@ type FetchContentRequest struct {
 	// to the node itself, and does not use the node's S3 credentials.
 	Outside bool `protobuf:"varint,365,opt,name=outside,proto3" json:"outside,omitempty"`
 	// Set by the server, which discards the client's value. See ContentUploader.id.
-	UploaderId    string `protobuf:"bytes,940,opt,name=uploader_id,json=uploaderId,proto3" json:"uploader_id,omitempty"`
+	UploaderId string `protobuf:"bytes,940,opt,name=uploader_id,json=uploaderId,proto3" json:"uploader_id,omitempty"`
+	// Queue on whose behalf the request is made. Used only with secret or as_input.
+	AsQueue string `protobuf:"bytes,970,opt,name=as_queue,json=asQueue,proto3" json:"as_queue,omitempty"`
+	// Base URL of the hub for an hf URL. Empty selects the agent's HF_ENDPOINT, or else Hugging Face.
+	HubEndpoint string `protobuf:"bytes,971,opt,name=hub_endpoint,json=hubEndpoint,proto3" json:"hub_endpoint,omitempty"`
+	// Name of the secret that holds the hub's access token. The caller must be allowed to submit jobs
+	// to as_queue.
+	Secret string `protobuf:"bytes,972,opt,name=secret,proto3" json:"secret,omitempty"`
+	// The value of secret. Set by the server, which discards the client's value.
+	HubToken []byte `protobuf:"bytes,973,opt,name=hub_token,json=hubToken,proto3" json:"hub_token,omitempty"`
+	// Import an hf or s3 URL as a job input. The node reports the source, and concurrent requests of
+	// one queue share a download.
+	AsInput bool `protobuf:"varint,974,opt,name=as_input,json=asInput,proto3" json:"as_input,omitempty"`
+	// With as_input, report only the source and the size, and download no files.
+	ResolveOnly   bool `protobuf:"varint,975,opt,name=resolve_only,json=resolveOnly,proto3" json:"resolve_only,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2934,6 +2976,48 @@ func (x *FetchContentRequest) GetUploaderId() string {
 	return ""
 }
 
+func (x *FetchContentRequest) GetAsQueue() string {
+	if x != nil {
+		return x.AsQueue
+	}
+	return ""
+}
+
+func (x *FetchContentRequest) GetHubEndpoint() string {
+	if x != nil {
+		return x.HubEndpoint
+	}
+	return ""
+}
+
+func (x *FetchContentRequest) GetSecret() string {
+	if x != nil {
+		return x.Secret
+	}
+	return ""
+}
+
+func (x *FetchContentRequest) GetHubToken() []byte {
+	if x != nil {
+		return x.HubToken
+	}
+	return nil
+}
+
+func (x *FetchContentRequest) GetAsInput() bool {
+	if x != nil {
+		return x.AsInput
+	}
+	return false
+}
+
+func (x *FetchContentRequest) GetResolveOnly() bool {
+	if x != nil {
+		return x.ResolveOnly
+	}
+	return false
+}
+
 // FetchProgress reports the progress of a FetchContent download.
 type FetchProgress struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
@@ -2941,8 +3025,11 @@ type FetchProgress struct {
 	BytesTotal     int64                  `protobuf:"varint,2,opt,name=bytes_total,json=bytesTotal,proto3" json:"bytes_total,omitempty"`            // Total size. 0 if unknown.
 	Whole          *ContentStat           `protobuf:"bytes,3,opt,name=whole,proto3" json:"whole,omitempty"`                                         // Set in the last message, after the download is complete.
 	ManifestSha256 []byte                 `protobuf:"bytes,4,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"` // Digest of the content's manifest. Set together with whole.
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Identifies the exact remote content, such as a commit. Set in the last message for an hf URL or
+	// a job input.
+	Source        string `protobuf:"bytes,970,opt,name=source,proto3" json:"source,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FetchProgress) Reset() {
@@ -3001,6 +3088,13 @@ func (x *FetchProgress) GetManifestSha256() []byte {
 		return x.ManifestSha256
 	}
 	return nil
+}
+
+func (x *FetchProgress) GetSource() string {
+	if x != nil {
+		return x.Source
+	}
+	return ""
 }
 
 // ArtifactProvenance is stored with each copy of an artifact version. A restored cluster uses the
@@ -3093,7 +3187,7 @@ var File_llmos_v1_artifact_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\n" +
-	"\x17llmos/v1/artifact.proto\x12\bllmos.v1\x1a\x14llmos/v1/since.proto\"\xe3\x01\n" +
+	"\x17llmos/v1/artifact.proto\x12\bllmos.v1\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\"\xe3\x01\n" +
 	"\bArtifact\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12\x14\n" +
@@ -3213,18 +3307,19 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\bas_queue\x18\x03 \x01(\tR\aasQueue\"H\n" +
 	"\x16RemoveArtifactResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
-	"\aversion\x18\x02 \x01(\x04R\aversion\"\xae\x01\n" +
+	"\aversion\x18\x02 \x01(\x04R\aversion\"\xd5\x01\n" +
 	"\x12PreparePushRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bas_queue\x18\x02 \x01(\tR\aasQueue\x12'\n" +
 	"\x0fmanifest_sha256\x18\x03 \x01(\fR\x0emanifestSha256\x12\x1d\n" +
 	"\n" +
 	"size_bytes\x18\x04 \x01(\x03R\tsizeBytes\x12!\n" +
-	"\vincremental\x18\xc0\a \x01(\bR\vincremental\"_\n" +
+	"\vincremental\x18\xc0\a \x01(\bR\vincremental\x12%\n" +
+	"\x0eavoid_node_ids\x18\xca\a \x03(\tR\favoidNodeIds\"_\n" +
 	"\x13PreparePushResponse\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1b\n" +
 	"\tnode_name\x18\x02 \x01(\tR\bnodeName\x12\x12\n" +
-	"\x04held\x18\x03 \x01(\bR\x04held\"\xfb\x01\n" +
+	"\x04held\x18\x03 \x01(\bR\x04held\"\xcd\x02\n" +
 	"\x16PublishArtifactRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x10\n" +
 	"\x03tag\x18\x02 \x01(\tR\x03tag\x12\x19\n" +
@@ -3234,7 +3329,9 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\anode_id\x18\x06 \x01(\tR\x06nodeId\x12\x16\n" +
 	"\x06source\x18\a \x01(\tR\x06source\x12\x16\n" +
 	"\x06copies\x18\b \x01(\x05R\x06copies\x12\x18\n" +
-	"\akeep_ms\x18\xc0\a \x01(\x03R\x06keepMs\"I\n" +
+	"\akeep_ms\x18\xc0\a \x01(\x03R\x06keepMs\x12&\n" +
+	"\x0echeckpoint_job\x18\xca\a \x01(\tR\rcheckpointJob\x12(\n" +
+	"\x0fcheckpoint_step\x18\xcb\a \x01(\x03R\x0echeckpointStep\"I\n" +
 	"\x17PublishArtifactResponse\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\"\x9d\x01\n" +
@@ -3292,20 +3389,27 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x04part\"8\n" +
 	"\fContentFiles\x12\x12\n" +
 	"\x04sums\x18\x01 \x03(\fR\x04sums\x12\x14\n" +
-	"\x05sizes\x18\x02 \x03(\x03R\x05sizes\"\x95\x01\n" +
+	"\x05sizes\x18\x02 \x03(\x03R\x05sizes\"\xd2\x02\n" +
 	"\x13FetchContentRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x10\n" +
 	"\x03url\x18\x02 \x01(\tR\x03url\x12\x16\n" +
 	"\x06sha256\x18\x03 \x01(\fR\x06sha256\x12\x19\n" +
 	"\aoutside\x18\xed\x02 \x01(\bR\aoutside\x12 \n" +
 	"\vuploader_id\x18\xac\a \x01(\tR\n" +
-	"uploaderId\"\x9c\x01\n" +
+	"uploaderId\x12\x1a\n" +
+	"\bas_queue\x18\xca\a \x01(\tR\aasQueue\x12\"\n" +
+	"\fhub_endpoint\x18\xcb\a \x01(\tR\vhubEndpoint\x12\x17\n" +
+	"\x06secret\x18\xcc\a \x01(\tR\x06secret\x12\"\n" +
+	"\thub_token\x18\xcd\a \x01(\fB\x04\xc0\x8c\x19\x01R\bhubToken\x12\x1a\n" +
+	"\bas_input\x18\xce\a \x01(\bR\aasInput\x12\"\n" +
+	"\fresolve_only\x18\xcf\a \x01(\bR\vresolveOnly\"\xb5\x01\n" +
 	"\rFetchProgress\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vbytes_total\x18\x02 \x01(\x03R\n" +
 	"bytesTotal\x12+\n" +
 	"\x05whole\x18\x03 \x01(\v2\x15.llmos.v1.ContentStatR\x05whole\x12'\n" +
-	"\x0fmanifest_sha256\x18\x04 \x01(\fR\x0emanifestSha256\"\xa4\x01\n" +
+	"\x0fmanifest_sha256\x18\x04 \x01(\fR\x0emanifestSha256\x12\x17\n" +
+	"\x06source\x18\xca\a \x01(\tR\x06source\"\xa4\x01\n" +
 	"\x12ArtifactProvenance\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
@@ -3427,6 +3531,7 @@ func file_llmos_v1_artifact_proto_init() {
 	if File_llmos_v1_artifact_proto != nil {
 		return
 	}
+	file_llmos_v1_sensitive_proto_init()
 	file_llmos_v1_since_proto_init()
 	file_llmos_v1_artifact_proto_msgTypes[23].OneofWrappers = []any{
 		(*SendContentInput_Start)(nil),

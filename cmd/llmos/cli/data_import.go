@@ -1,0 +1,86 @@
+package cli
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"io"
+	"strings"
+
+	"llmos/proto/fault"
+	"llmos/proto/importsource"
+	pb "llmos/proto/llmos/v1"
+	"llmos/transport/clienttransfer"
+)
+
+// This file makes a node download remote content.
+
+// maxImportAttempts limits the nodes that an import tries.
+const maxImportAttempts = 3
+
+// importArtifactFromURL makes a node download the --from URL, and records the node, manifest digest
+// and source in req.
+func (a *app) importArtifactFromURL(ctx context.Context, s *session, p *dataPushFlags, req *pb.PublishArtifactRequest, bar *transferProgressBar) error {
+	fetch := &pb.FetchContentRequest{Url: p.sourceURL, Sha256: p.sha256, Secret: p.secret, AsQueue: req.AsQueue}
+	use := func(last *pb.FetchProgress) error {
+		req.NodeId, req.ManifestSha256, req.Source = fetch.NodeId, last.ManifestSha256, redactURL(p.sourceURL)
+		if last.Source != "" {
+			req.Source = strings.TrimPrefix(last.Source, importsource.VerifiedPrefix)
+		}
+		return nil
+	}
+	if !importsource.IsHub(p.sourceURL) {
+		return a.fetchOnNode(ctx, s, req.Name, fetch, 1, bar, use)
+	}
+	fetch.HubEndpoint = a.getenv(importsource.EndpointEnv)
+	return a.fetchOnNode(ctx, s, req.Name, fetch, maxImportAttempts, bar, use)
+}
+
+// fetchOnNode runs fetch for an artifact on a node, and passes the node's last message to use. If the node
+// fails or cannot reach the source, another node is tried. Equal requests select the same nodes in the
+// same order, so that they can share a download.
+func (a *app) fetchOnNode(ctx context.Context, s *session, artifact string, fetch *pb.FetchContentRequest, attempts int, bar *transferProgressBar, use func(*pb.FetchProgress) error) error {
+	key := sha256.Sum256([]byte(fetch.Url))
+	choose := &pb.PreparePushRequest{Name: artifact, AsQueue: fetch.AsQueue, ManifestSha256: key[:]}
+	for attempt := 1; ; attempt++ {
+		to, err := s.PreparePush(ctx, choose)
+		if err != nil {
+			return err
+		}
+		fetch.NodeId = to.NodeId
+		last, err := receiveFetchResult(ctx, s, fetch, to.NodeName, bar)
+		if err == nil {
+			err = use(last)
+		}
+		kind := fault.Kind(err)
+		if err == nil || attempt == attempts || ctx.Err() != nil || exitCodeByKind[kind] != exitUnavailable && kind != pb.ErrorKind_ERROR_KIND_NO_CAPACITY {
+			return err
+		}
+		bar.clear()
+		a.eprintf("the import failed on node %s; retrying: %s\n", sanitizeLine(to.NodeName), sanitizeLine(fault.From(err).Fault.Message))
+		choose.AvoidNodeIds = append(choose.AvoidNodeIds, to.NodeId)
+	}
+}
+
+// receiveFetchResult runs fetch, shows its progress, and returns the last message.
+func receiveFetchResult(ctx context.Context, s *session, fetch *pb.FetchContentRequest, nodeName string, bar *transferProgressBar) (*pb.FetchProgress, error) {
+	stream, err := s.FetchContent(ctx, fetch)
+	if err != nil {
+		return nil, err
+	}
+	for {
+		reported, err := stream.Recv()
+		if errors.Is(err, io.EOF) {
+			err = fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "node %s closed the connection before the download was complete", nodeName)
+		}
+		switch {
+		case err != nil:
+			return nil, fault.Crossed(err, false)
+		case reported.Source != "", reported.Whole != nil && !fetch.AsInput:
+			return reported, nil
+		case reported.Whole != nil, fetch.ResolveOnly:
+			return nil, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "node %s runs an older version of llmos that cannot import job inputs", nodeName).Hint("upgrade every server, then the agents")
+		}
+		bar.update(clienttransfer.Progress{Bytes: reported.Bytes, Total: reported.BytesTotal, Moved: reported.Bytes, Wire: reported.Bytes})
+	}
+}

@@ -1,0 +1,165 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"llmos/proto/fault"
+	"llmos/proto/humanize"
+	"llmos/proto/importsource"
+	pb "llmos/proto/llmos/v1"
+	"llmos/proto/taskconventions"
+	"llmos/server/jobspec"
+)
+
+// This file turns the inputs that are not artifacts into temporary artifact versions of the job's queue.
+
+// addInputs adds the values of --input to a role.
+func (s *specFlags) addInputs(role *pb.RoleSpec) (errs jobspec.ErrorList) {
+	for _, text := range s.inputs {
+		in, imports, err := jobspec.ParseInput(text)
+		if err != nil {
+			errs = append(errs, errorAtField(err, "--input"))
+			continue
+		}
+		role.Inputs, s.imports = append(role.Inputs, in), append(s.imports, imports...)
+	}
+	return errs
+}
+
+// prepareInputs pins the inputs of a job that are not artifacts. A dry run instead removes the inputs that
+// the cluster does not store as artifacts yet.
+func (p *jobPreparer) prepareInputs(ctx context.Context, spec *pb.JobSpec) error {
+	queue := cmp.Or(spec.Queue, defaultQueueName)
+	prepared := map[*pb.InputSpec]bool{} // roles can share an input
+	for _, role := range spec.Roles {
+		for _, in := range role.Inputs {
+			if prepared[in] {
+				continue
+			}
+			prepared[in] = true
+			var err error
+			if i := slices.IndexFunc(p.flags.imports, func(m jobspec.Import) bool { return m.Input == in }); i >= 0 {
+				in.Artifact, err = p.importInput(ctx, spec, role, queue, p.flags.imports[i])
+			}
+			if err != nil {
+				return err
+			}
+		}
+		if p.dryRun {
+			removeMissingInputs(role)
+		}
+	}
+	return nil
+}
+
+// removeMissingInputs removes the inputs without an artifact, and keeps the role valid.
+func removeMissingInputs(role *pb.RoleSpec) {
+	if role.Inputs = slices.DeleteFunc(role.Inputs, func(in *pb.InputSpec) bool { return in.Artifact == nil }); len(role.Inputs) > 0 {
+		return
+	}
+	references := strings.NewReplacer("${"+taskconventions.EnvInputs+"}", "/inputs")
+	for i, arg := range role.Command {
+		role.Command[i] = references.Replace(arg)
+	}
+	for name, value := range role.Env {
+		role.Env[name] = references.Replace(value)
+	}
+}
+
+// newInputFetch returns the request that imports url for a role. The hub's address and token come from the
+// same role, so that a token never goes to a hub that only another role names.
+func (p *jobPreparer) newInputFetch(spec *pb.JobSpec, role *pb.RoleSpec, queue string, m jobspec.Import) *pb.FetchContentRequest {
+	fetch := &pb.FetchContentRequest{Url: m.URL, AsQueue: queue, AsInput: true}
+	if !importsource.IsHub(m.URL) {
+		return fetch
+	}
+	isToken := func(use *pb.SecretUse) bool { return use.Name == importsource.TokenSecret }
+	for _, r := range spec.Roles {
+		if i := slices.IndexFunc(r.Secrets, isToken); i >= 0 && slices.Contains(r.Inputs, m.Input) {
+			role, fetch.Secret = r, r.Secrets[i].Secret
+			break
+		}
+	}
+	fetch.HubEndpoint = cmp.Or(role.Env[importsource.EndpointEnv], p.a.getenv(importsource.EndpointEnv))
+	return fetch
+}
+
+// importInput returns the artifact version with the current content of a URL. It imports the content if the
+// queue has no such version. In a dry run, it returns nil instead.
+func (p *jobPreparer) importInput(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec, queue string, m jobspec.Import) (ref *pb.ArtifactRef, err error) {
+	if p.s.taskSocket != "" {
+		return nil, invalidInputf("a task cannot import an hf:// or s3:// input").Hint("import the data with llmos data push --from, and use the artifact as the input")
+	}
+	fetch, name := p.newInputFetch(spec, role, queue, m), jobspec.QueueArtifactName(queue, m.Input.Artifact.Name)
+	key := fmt.Sprint(fetch)
+	if ref, done := p.imported[key]; done {
+		return &pb.ArtifactRef{Name: ref.Name, Version: ref.Version, ManifestSha256: ref.ManifestSha256}, nil
+	}
+	bar := p.a.newTransferProgressBar()
+	defer bar.clear()
+	var remote *pb.FetchProgress
+	fetch.ResolveOnly = true
+	if err := p.a.fetchOnNode(ctx, p.s, name, fetch, maxImportAttempts, bar, func(last *pb.FetchProgress) error { remote = last; return nil }); err != nil {
+		return nil, err
+	}
+	if ref, err = p.findImport(ctx, queue, name, remote.Source); err != nil {
+		return nil, err
+	}
+	what := fmt.Sprintf("%s (%s)", strings.TrimPrefix(remote.Source, importsource.VerifiedPrefix), humanize.CompactBytes(remote.BytesTotal))
+	switch {
+	case ref != nil && p.dryRun:
+		p.notify("the cluster already stores %s, so llmos would download nothing", what)
+	case p.dryRun:
+		p.notify("llmos would download %s", what)
+		return nil, nil
+	case ref == nil:
+		p.notify("downloading %s", what)
+		fetch.ResolveOnly = false
+		err = p.a.fetchOnNode(ctx, p.s, name, fetch, maxImportAttempts, bar, func(last *pb.FetchProgress) (err error) {
+			ref, err = p.publishInput(ctx, queue, &pb.PublishArtifactRequest{Name: name, NodeId: fetch.NodeId, ManifestSha256: last.ManifestSha256, Source: last.Source})
+			return err
+		})
+	}
+	if err == nil {
+		if p.imported == nil {
+			p.imported = map[string]*pb.ArtifactRef{}
+		}
+		p.imported[key] = ref
+	}
+	return ref, err
+}
+
+// findImport returns a stored version that a node imported from source, or nil. Servers verify such a
+// source, so the version can come from any user of the queue.
+func (p *jobPreparer) findImport(ctx context.Context, queue, name, source string) (*pb.ArtifactRef, error) {
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
+	defer cancel()
+	list, err := p.s.ListArtifacts(ctx, &pb.ListArtifactsRequest{Name: name, AsQueue: queue})
+	if err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
+		return nil, err
+	}
+	for _, artifact := range list.GetArtifacts() {
+		for _, v := range artifact.Versions {
+			if v.Source == source && v.KeepMs > 0 && len(v.NodeIds) > 0 {
+				return &pb.ArtifactRef{Name: name, Version: v.Version, ManifestSha256: v.ManifestSha256}, nil
+			}
+		}
+	}
+	return nil, nil
+}
+
+// publishInput creates a temporary artifact version in queue.
+func (p *jobPreparer) publishInput(ctx context.Context, queue string, req *pb.PublishArtifactRequest) (*pb.ArtifactRef, error) {
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
+	defer cancel()
+	req.AsQueue, req.Queue, req.KeepMs = queue, queue, taskconventions.SnapshotRetention.Milliseconds()
+	resp, err := p.s.PublishArtifact(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	return &pb.ArtifactRef{Name: req.Name, Version: resp.Version, ManifestSha256: req.ManifestSha256}, nil
+}

@@ -1,0 +1,63 @@
+package api
+
+import (
+	"context"
+	"strings"
+
+	"llmos/fsm/access"
+	"llmos/proto/fault"
+	"llmos/proto/importsource"
+	pb "llmos/proto/llmos/v1"
+	"llmos/server/auth"
+)
+
+// This file authorizes imports, and verifies the source that a caller claims for imported content.
+
+// authorizeImport checks the queue of an import, and sets the hub token from the named secret. A secret
+// needs the right to submit jobs, because a job of the queue could read the secret anyway.
+func (s *clusterService) authorizeImport(ctx context.Context, req *pb.FetchContentRequest) (err error) {
+	req.HubToken = nil
+	if req.AsInput {
+		if req.AsQueue, err = auth.ResolveActingQueue(ctx, req.AsQueue, access.UseData); err != nil {
+			return err
+		}
+	}
+	if req.Secret == "" {
+		return nil
+	}
+	if req.AsQueue, err = auth.ResolveActingQueue(ctx, req.AsQueue, access.SubmitJobs); err != nil {
+		return err
+	}
+	backend, hasKeys := s.b.(SecretsBackend)
+	switch {
+	case !hasKeys || !importsource.IsHub(req.Url):
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "only a Hugging Face import can use a secret").Hint("omit the secret")
+	case !access.IsValidSecretName(req.Secret):
+		return fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "invalid secret name %.80q", req.Secret).Hint("use the secret's name without the queue, such as hf-token; select the queue with --as-queue")
+	}
+	secret := access.FindSecret(s.b.LocalState(), req.AsQueue, req.Secret)
+	if secret == nil {
+		return fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "queue %s and its parent queues have no secret %s", req.AsQueue, req.Secret).
+			Hint("to create the secret, run: llmos secret set %s < FILE", access.SecretPath(req.AsQueue, req.Secret))
+	}
+	req.HubToken, err = decryptSecret(backend.KeyManager(), secret)
+	return err
+}
+
+// verifyImportSource returns an error if req claims a verified source that the node does not confirm.
+// Jobs reuse a version by its source, so a push must not be able to imitate an import.
+func verifyImportSource(ctx context.Context, agent pb.AgentServiceClient, req *pb.PublishArtifactRequest) error {
+	if !strings.HasPrefix(req.Source, importsource.VerifiedPrefix) {
+		return nil
+	}
+	callCtx, cancel := context.WithTimeout(ctx, statTimeout)
+	defer cancel()
+	stat, err := agent.StatContent(callCtx, &pb.StatContentRequest{ManifestSha256: req.ManifestSha256, UploaderId: importsource.ProofID(uploaderID(ctx), req.Source)})
+	if err != nil && fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
+		return fault.Crossed(err, false)
+	}
+	if !stat.GetUploaderVerified() {
+		return permissionDenied("the node did not import this content from the given source").Hint("use a source that does not start with %q", importsource.VerifiedPrefix)
+	}
+	return nil
+}
