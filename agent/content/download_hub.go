@@ -76,7 +76,7 @@ func (r downloadRequest) resolveHub(ctx context.Context, operatorEndpoint string
 	}
 	pinned := h.repo
 	pinned.Revision = info.SHA
-	c := &remoteContent{source: importsource.VerifiedPrefix + pinned.String()}
+	c := &remoteContent{source: importsource.VerifiedPrefix + pinned.String(), ggufFile: findGGUFModel(files)}
 	if h.endpoint.String() != defaultHubEndpoint { // another hub can claim any commit
 		c.source += " from " + h.endpoint.String()
 	}

@@ -107,3 +107,16 @@ func findGGUFVariant(files []hubFile, quantization string) string {
 func keepGGUFVariant(files []hubFile, variant string) []hubFile {
 	return slices.DeleteFunc(files, func(f hubFile) bool { return ggufVariant(f) != "" && ggufVariant(f) != variant })
 }
+
+// findGGUFModel returns the first GGUF file of a model, or "" if the model has a preferred format.
+func findGGUFModel(files []hubFile) (first string) {
+	for _, f := range files {
+		if format := weightFormat(f.Path); path.Dir(f.Path) == "." && format >= 0 && format < weightFormat("model.gguf") {
+			return ""
+		}
+		if ggufVariant(f) != "" && (first == "" || f.Path < first) {
+			first = f.Path
+		}
+	}
+	return first
+}

@@ -31,8 +31,9 @@ const (
 type remoteContent struct {
 	// source identifies the exact content, and starts with importsource.VerifiedPrefix. It is empty
 	// if the content is not known before the download.
-	source string
-	bytes  int64
+	source   string
+	bytes    int64
+	ggufFile string // see FetchProgress.gguf_file
 	// download creates a file or directory in destDir, and returns its name.
 	download func(ctx context.Context, destDir string) (name string, err error)
 }
@@ -57,7 +58,7 @@ func (s *Service) FetchContent(req *pb.FetchContentRequest, stream grpc.ServerSt
 		return err
 	}
 	if req.GetAsInput() && req.GetResolveOnly() {
-		return stream.Send(&pb.FetchProgress{BytesTotal: remote.bytes, Source: remote.source})
+		return stream.Send(&pb.FetchProgress{BytesTotal: remote.bytes, Source: remote.source, GgufFile: remote.ggufFile})
 	}
 	var m *chunk.Manifest
 	add := func() (*chunk.Manifest, error) { return s.addRemoteContent(stream, remote) }

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/proto"
+
 	"llmos/proto/fault"
 	"llmos/proto/humanize"
 	"llmos/proto/importsource"
@@ -91,19 +93,13 @@ func (p *jobPreparer) newInputFetch(spec *pb.JobSpec, role *pb.RoleSpec, queue s
 // importInput returns the artifact version with the current content of a URL. It imports the content if the
 // queue has no such version. In a dry run, it returns nil instead.
 func (p *jobPreparer) importInput(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec, queue string, m jobspec.Import) (ref *pb.ArtifactRef, err error) {
-	if p.s.taskSocket != "" {
-		return nil, invalidInputf("a task cannot import an hf:// or s3:// input").Hint("import the data with llmos data push --from, and use the artifact as the input")
-	}
 	fetch, name := p.newInputFetch(spec, role, queue, m), jobspec.QueueArtifactName(queue, m.Input.Artifact.Name)
 	key := fmt.Sprint(fetch)
 	if ref, done := p.imported[key]; done {
 		return &pb.ArtifactRef{Name: ref.Name, Version: ref.Version, ManifestSha256: ref.ManifestSha256}, nil
 	}
-	bar := p.a.newTransferProgressBar()
-	defer bar.clear()
-	var remote *pb.FetchProgress
-	fetch.ResolveOnly = true
-	if err := p.a.fetchOnNode(ctx, p.s, name, fetch, maxImportAttempts, bar, func(last *pb.FetchProgress) error { remote = last; return nil }); err != nil {
+	remote, err := p.resolveImport(ctx, name, fetch)
+	if err != nil {
 		return nil, err
 	}
 	if ref, err = p.findImport(ctx, queue, name, remote.Source); err != nil {
@@ -118,7 +114,8 @@ func (p *jobPreparer) importInput(ctx context.Context, spec *pb.JobSpec, role *p
 		return nil, nil
 	case ref == nil:
 		p.notify("downloading %s", what)
-		fetch.ResolveOnly = false
+		bar := p.a.newTransferProgressBar()
+		defer bar.clear()
 		err = p.a.fetchOnNode(ctx, p.s, name, fetch, maxImportAttempts, bar, func(last *pb.FetchProgress) (err error) {
 			ref, err = p.publishInput(ctx, queue, &pb.PublishArtifactRequest{Name: name, NodeId: fetch.NodeId, ManifestSha256: last.ManifestSha256, Source: last.Source})
 			return err
@@ -131,6 +128,17 @@ func (p *jobPreparer) importInput(ctx context.Context, spec *pb.JobSpec, role *p
 		p.imported[key] = ref
 	}
 	return ref, err
+}
+
+// resolveImport describes the content that fetch would download for an artifact.
+func (p *jobPreparer) resolveImport(ctx context.Context, artifact string, fetch *pb.FetchContentRequest) (remote *pb.FetchProgress, err error) {
+	if p.s.taskSocket != "" {
+		return nil, invalidInputf("a task cannot import an hf:// or s3:// input").Hint("import the data with llmos data push --from, and use the artifact as the input")
+	}
+	fetch = proto.CloneOf(fetch)
+	fetch.ResolveOnly = true
+	err = p.a.fetchOnNode(ctx, p.s, artifact, fetch, maxImportAttempts, p.a.newTransferProgressBar(), func(last *pb.FetchProgress) error { remote = last; return nil })
+	return remote, err
 }
 
 // findImport returns a stored version that a node imported from source, or nil. Servers verify such a

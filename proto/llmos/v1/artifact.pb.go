@@ -3027,7 +3027,9 @@ type FetchProgress struct {
 	ManifestSha256 []byte                 `protobuf:"bytes,4,opt,name=manifest_sha256,json=manifestSha256,proto3" json:"manifest_sha256,omitempty"` // Digest of the content's manifest. Set together with whole.
 	// Identifies the exact remote content, such as a commit. Set in the last message for an hf URL or
 	// a job input.
-	Source        string `protobuf:"bytes,970,opt,name=source,proto3" json:"source,omitempty"`
+	Source string `protobuf:"bytes,970,opt,name=source,proto3" json:"source,omitempty"`
+	// With resolve_only, the first file of a model whose weights are in the GGUF format.
+	GgufFile      string `protobuf:"bytes,971,opt,name=gguf_file,json=ggufFile,proto3" json:"gguf_file,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3093,6 +3095,13 @@ func (x *FetchProgress) GetManifestSha256() []byte {
 func (x *FetchProgress) GetSource() string {
 	if x != nil {
 		return x.Source
+	}
+	return ""
+}
+
+func (x *FetchProgress) GetGgufFile() string {
+	if x != nil {
+		return x.GgufFile
 	}
 	return ""
 }
@@ -3402,14 +3411,15 @@ const file_llmos_v1_artifact_proto_rawDesc = "" +
 	"\x06secret\x18\xcc\a \x01(\tR\x06secret\x12\"\n" +
 	"\thub_token\x18\xcd\a \x01(\fB\x04\xc0\x8c\x19\x01R\bhubToken\x12\x1a\n" +
 	"\bas_input\x18\xce\a \x01(\bR\aasInput\x12\"\n" +
-	"\fresolve_only\x18\xcf\a \x01(\bR\vresolveOnly\"\xb5\x01\n" +
+	"\fresolve_only\x18\xcf\a \x01(\bR\vresolveOnly\"\xd3\x01\n" +
 	"\rFetchProgress\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vbytes_total\x18\x02 \x01(\x03R\n" +
 	"bytesTotal\x12+\n" +
 	"\x05whole\x18\x03 \x01(\v2\x15.llmos.v1.ContentStatR\x05whole\x12'\n" +
 	"\x0fmanifest_sha256\x18\x04 \x01(\fR\x0emanifestSha256\x12\x17\n" +
-	"\x06source\x18\xca\a \x01(\tR\x06source\"\xa4\x01\n" +
+	"\x06source\x18\xca\a \x01(\tR\x06source\x12\x1c\n" +
+	"\tgguf_file\x18\xcb\a \x01(\tR\bggufFile\"\xa4\x01\n" +
 	"\x12ArtifactProvenance\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x04R\n" +
