@@ -78,3 +78,29 @@ func TestManyFinishedJobsTriggerImmediateCleanup(t *testing.T) {
 		}
 	}
 }
+
+func TestCleanupSelectsOnlyExpiredTemporaryVersions(t *testing.T) {
+	const now = 30 * dayMS
+	x := state.New().Begin(1, now)
+	x.PutCluster(&pb.ClusterMeta{ClusterId: "c", StateVersion: 7})
+	x.PutArtifact(&pb.Artifact{Name: "code", Tags: []*pb.ArtifactTag{{Name: "best", Version: 5}}})
+	for _, v := range []*pb.ArtifactVersion{
+		{Version: 1, KeepMs: dayMS},
+		{Version: 2}, // permanent
+		{Version: 3, KeepMs: dayMS, UsedMs: now - dayMS},
+		{Version: 4, KeepMs: dayMS, Pin: &pb.ArtifactPin{}},
+		{Version: 5, KeepMs: dayMS}, // tagged
+		{Version: 6, KeepMs: dayMS}, // input of a pending job
+	} {
+		v.Artifact = "code"
+		x.PutArtifactVersion(v)
+	}
+	role := &pb.RoleSpec{Inputs: []*pb.InputSpec{{Artifact: &pb.ArtifactRef{Name: "code", Version: 6}}}}
+	if f := x.PutJob(&pb.Job{Id: "train-1", Spec: &pb.JobSpec{Name: "train", Roles: []*pb.RoleSpec{role}},
+		SubmitIndex: 1, SubmitOrdinal: x.NextSubmitOrdinal(), State: pb.JobState_JOB_STATE_PENDING}); f != nil {
+		t.Fatal(f)
+	}
+	if got := New(Config{}, x.Commit(), 0).findExpiredVersions(); len(got) != 1 || got[0].Name != "code" || got[0].Version != 1 {
+		t.Errorf("expired versions: %v, want only code@1", got)
+	}
+}
