@@ -279,6 +279,12 @@ frameworks: ## install PyTorch, TensorFlow, JAX and MPI for the example jobs (2.
 e2e-frameworks: programs frameworks ## run the frameworks' unmodified examples, and train the four example jobs while injecting faults
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_FRAMEWORKS=1 go test -count=1 -v -timeout 25m ./test/frameworks ./agent/sdk
 
+LAPTOP_CACHE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/laptop
+
+e2e-laptop: programs $(LLMOS_TEST_UV)/bin/uv ## run the laptop quickstart with a real model, and share one download and one build among 16 agents; needs root
+	test/laptop/prefill.sh $(LAPTOP_CACHE)
+	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_PREFILLED=$(LAPTOP_CACHE) LLMOS_TEST_AGENTS=16 go test -count=1 -v -timeout 1h ./test/laptop
+
 e2e-lightning: programs ## run Lightning on several devices and nodes; installs Lightning and PyTorch from PyPI (6 GB in ~/.cache)
 	LIGHTNING=1 deploy/jobs/frameworks.sh $(FRAMEWORKS)
 	LLMOS_TEST_BIN=$(CURDIR)/$(BIN) LLMOS_TEST_LIGHTNING=1 go test -count=1 -v -timeout 25m -run Lightning ./test/frameworks

@@ -1,4 +1,4 @@
-// Package mockhub serves local directories as the repositories of a Hugging Face hub on loopback. Like
+// Package mockhub serves local directories as the repositories of a Hugging Face hub. Like
 // the real hub, it paginates listings and redirects the downloads of LFS files to another server.
 package mockhub
 
@@ -11,6 +11,7 @@ import (
 	"io"
 	"io/fs"
 	"maps"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -69,11 +70,24 @@ type lfsInfo struct {
 	PointerSize int    `json:"pointerSize"`
 }
 
-// Start starts a hub without repositories.
-func Start() *Hub {
+// Start starts a hub without repositories on loopback.
+func Start() *Hub { return StartOn("127.0.0.1") }
+
+// StartOn starts a hub without repositories on a local IP address. Like httptest.NewServer, it panics
+// if it cannot listen.
+func StartOn(ip string) *Hub {
 	h := &Hub{revisions: map[string]map[string]*commit{}, downloads: map[string]int{}}
-	h.cdn = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h.serve(w, r, true) }))
-	h.api = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h.serve(w, r, false) }))
+	listen := func(cdn bool) *httptest.Server {
+		l, err := net.Listen("tcp", net.JoinHostPort(ip, "0"))
+		if err != nil {
+			panic(err)
+		}
+		handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { h.serve(w, r, cdn) })
+		s := &httptest.Server{Listener: l, Config: &http.Server{Handler: handler}}
+		s.Start()
+		return s
+	}
+	h.cdn, h.api = listen(true), listen(false)
 	h.URL = h.api.URL
 	return h
 }
