@@ -134,6 +134,7 @@ func (a *app) dialForCompletion(cmd *cobra.Command) (pb.ClusterServiceClient, fu
 		return nil, nil, err
 	}
 	c.clientDir, _ = cmd.Flags().GetString("client-dir") // commands without these flags use the defaults
+	c.context, _ = cmd.Flags().GetString("context")
 	c.servers, _ = cmd.Flags().GetStringSlice("server")
 	s, err := quiet.openSession(cmd.Context(), c)
 	if err != nil {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -61,7 +62,8 @@ const devLong = `Run a single-machine cluster for development and testing. The c
 in one process. The server and the agent listen on the loopback interface and use mutual TLS.
 
 The command saves your credentials, so other llmos commands work immediately in another terminal.
-The cluster state persists in the data directory.
+If you are logged in to another cluster, that cluster stays selected, and the command adds the
+context "dev". The cluster state persists in the data directory.
 
 If the machine has no NVIDIA GPU, the agent simulates four GPUs so that you can try multi-GPU jobs
 and queues.
@@ -98,16 +100,16 @@ func (a *app) devCommand() *cobra.Command {
 
 // devCluster is the single-process cluster that `llmos dev` runs.
 type devCluster struct {
-	a                 *app
-	flags             *devFlags
-	dir               string
-	log               *slog.Logger
-	server            *server.Server
-	client            *client.Client
-	creds             *transport.Credentials
-	simulationReason  string // why the devices are simulated; empty for real devices
-	clientDirToExport string // LLMOS_CLIENT_DIR for other shells; empty if not needed
-	tasksRunAsRoot    bool   // applies to tasks that do not specify a user
+	a                *app
+	flags            *devFlags
+	dir              string
+	log              *slog.Logger
+	server           *server.Server
+	client           *client.Client
+	creds            *transport.Credentials
+	simulationReason string // why the devices are simulated; empty for real devices
+	contextToExport  string // LLMOS_CONTEXT for other shells; empty if not needed
+	tasksRunAsRoot   bool   // applies to tasks that do not specify a user
 }
 
 func (a *app) runDev(ctx context.Context, o *devFlags) error {
@@ -254,21 +256,31 @@ func (d *devCluster) hasNVIDIAGPUs(ctx context.Context) bool {
 	return nvidia.HasUsableGPU(ctx, self)
 }
 
-// installClientCredentials saves the credentials in the user's client directory. If that directory
-// belongs to another cluster, it is left unchanged and clientDirToExport is set instead.
+// installClientCredentials saves the credentials as a context in the user's client directory. It
+// replaces only the context of a development cluster, and never selects a context. If other commands
+// would use a different context, contextToExport is set.
 func (d *devCluster) installClientCredentials() error {
-	own := filepath.Join(d.dir, "client")
-	dir, err := credentials.ResolveClientDir(d.a.getenv, d.flags.clientDir)
+	contexts, err := d.a.listContexts(d.flags.clientDir)
 	if err != nil {
 		return err
 	}
-	have, err := credentials.ReadClientConfig(dir)
 	cluster := d.creds.Identity().ClusterID
-	if !errors.Is(err, fs.ErrNotExist) && (err != nil || !have.Dev && have.ClusterID != cluster) {
-		d.clientDirToExport = own
-		return nil
+	old := contexts.First(func(c *credentials.Context) bool { return c.Config.Dev })
+	if old == nil {
+		old = contexts.OfCluster(cluster)
 	}
-	return credentials.Save(dir, &credentials.ClientConfig{ClusterID: cluster, Servers: []string{d.server.Addr()}, Dev: true}, d.creds)
+	dir := contexts.NewDir(cluster)
+	name := contexts.UnusedName("dev", dir)
+	if old != nil {
+		dir, name = old.Dir, old.Name
+	}
+	if dir != contexts.CurrentDir || cmp.Or(d.a.getenv(contextEnvVar), name) != name {
+		d.contextToExport = name
+	}
+	if err := credentials.Save(dir, &credentials.ClientConfig{ClusterID: cluster, Servers: []string{d.server.Addr()}, Dev: true}, d.creds); err != nil {
+		return err
+	}
+	return credentials.SetContextName(dir, cluster, name)
 }
 
 // waitForNodeReady waits up to devStartTimeout for the node to become ready. It returns false only
@@ -326,8 +338,8 @@ func (d *devCluster) printBanner(ctx context.Context) {
 		line("warning", "tasks run as root because llmos dev runs as root; to use another Unix user, set --user")
 	}
 	a.printf("\nIn another terminal, try:\n")
-	if d.clientDirToExport != "" {
-		a.printf("  export LLMOS_CLIENT_DIR=%s   %s\n", d.clientDirToExport, t.colorize(styleFaint, "# needed because your client directory has credentials for another cluster"))
+	if d.contextToExport != "" {
+		a.printf("  export LLMOS_CONTEXT=%s   %s\n", d.contextToExport, t.colorize(styleFaint, "# needed because this cluster is not your current context"))
 	}
 	for _, next := range []string{"llmos run --follow -- echo hello", "llmos run -n 4 --gpus 1 --wait -- sleep 5", "llmos ps -a", "llmos nodes"} {
 		a.printf("  %s\n", next)

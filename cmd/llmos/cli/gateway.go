@@ -108,7 +108,7 @@ type standaloneGateway struct {
 }
 
 func (a *app) runGateway(ctx context.Context, c *connectionFlags, cfg gateway.Config) error {
-	dir, err := credentials.ResolveClientDir(a.getenv, c.clientDir)
+	dir, err := a.contextDir(c)
 	if err != nil {
 		return err
 	}

@@ -4,9 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
-	"errors"
-	"io/fs"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -14,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"llmos/cmd/llmos/credentials"
-	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport"
 )
@@ -34,9 +30,9 @@ prints. You can complete the login in a browser on any machine, so single sign-o
 SSH. A single sign-on session lasts 12 hours. To start a new session, run "llmos login" without
 arguments.
 
-The command does not overwrite the credentials of a different cluster. To use several clusters, set
-a separate --client-dir or LLMOS_CLIENT_DIR for each cluster. To replace the existing credentials,
-use --force.`
+The command saves the login as a context that is named after the cluster, and selects that context.
+Your logins to other clusters stay available; see "llmos context". To choose the name, or to keep
+two logins to one cluster, use --context.`
 
 // loginCommand returns the `llmos login` command.
 func (a *app) loginCommand() *cobra.Command {
@@ -46,7 +42,7 @@ func (a *app) loginCommand() *cobra.Command {
 		Use: "login [HOST:PORT#FINGERPRINT | TOKEN]", Short: "Log in to a cluster", Args: requireArgCount(0, 1, "at most one address or token"), Long: loginLong,
 		Example: "  llmos login 10.0.0.1:7300#FINGERPRINT\n  llmos login TOKEN --server 10.0.0.1:7300\n  llmos login",
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if e.clientDir, err = credentials.ResolveClientDir(a.getenv, dir); err != nil {
+			if e.contexts, err = a.listContexts(dir); err != nil {
 				return err
 			}
 			if len(args) == 0 {
@@ -58,20 +54,24 @@ func (a *app) loginCommand() *cobra.Command {
 			return e.loginWithToken(cmd.Context(), args[0])
 		},
 	}
-	cmd.Flags().StringVar(&dir, "client-dir", "", "save your credentials in `DIR` (default: ~/.config/llmos)")
+	cmd.Flags().StringVar(&dir, "client-dir", "", "save your credentials in `DIR` (default: "+credentials.DefaultClientDirHelp+")")
+	cmd.Flags().StringVar(&e.name, "context", "", "save the login as the context `NAME` (default: the cluster's name)")
 	cmd.Flags().StringSliceVar(&e.servers, "server", nil, "log in through the server at `HOST:PORT`; required when you log in with a token")
-	cmd.Flags().BoolVar(&e.force, "force", false, "back up and replace the existing credentials, even if they belong to a different cluster")
+	cmd.Flags().BoolVar(&e.force, "force", false, "back up and replace the credentials of the current or named context, even if they belong to a different cluster")
 	bindFlagToEnv(cmd.Flags(), "client-dir", "LLMOS_CLIENT_DIR")
+	bindFlagToEnv(cmd.Flags(), "context", contextEnvVar)
 	bindFlagToEnv(cmd.Flags(), "server", "LLMOS_SERVER")
 	return cmd
 }
 
 // loginFlow holds the state of one run of `llmos login`.
 type loginFlow struct {
-	a         *app
-	clientDir string
-	servers   []string
-	force     bool
+	a        *app
+	contexts *credentials.Contexts
+	name     string // of the context; empty until it is known
+	dir      string // of the context
+	servers  []string
+	force    bool
 }
 
 func (f *loginFlow) loginWithToken(ctx context.Context, text string) error {
@@ -92,58 +92,12 @@ func (f *loginFlow) loginWithToken(ctx context.Context, text string) error {
 	if err != nil {
 		return err
 	}
-	if err := f.saveCredentials(replace, &credentials.ClientConfig{ClusterID: joined.ClusterID, Servers: credentials.MergeServerAddrs(f.servers, joined.ServerAddrs)}, joined.Credentials); err != nil {
+	if err := f.saveCredentials(ctx, replace, &credentials.ClientConfig{ClusterID: joined.ClusterID, Servers: credentials.MergeServerAddrs(f.servers, joined.ServerAddrs)}, joined.Credentials); err != nil {
 		return err
 	}
 	f.a.printf("logged in to cluster %s\n", joined.ClusterID)
 	f.a.eprintf("  llmos status\n  llmos run --wait -- echo hello\n")
 	return nil
-}
-
-// checkExistingCredentials reports whether the client directory contains credentials that must be
-// backed up before the login. Replacing such credentials is an error without --force.
-//
-// ends is true for an SSO login, which expires. An SSO login does not silently replace a renewable
-// certificate, which may be the only way to reach the cluster while the identity provider is down.
-func (f *loginFlow) checkExistingCredentials(clusterID string, ends bool) (replace bool, err error) {
-	old, err := credentials.ReadClientConfig(f.clientDir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
-	}
-	if err != nil {
-		if f.force {
-			err = nil
-		}
-		return true, err
-	}
-	hint := "set LLMOS_CLIENT_DIR to another directory, or add --force to back up and replace the existing credentials"
-	if old.ClusterID != clusterID {
-		if !f.force {
-			return true, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s contains credentials for cluster %s, but you are logging in to cluster %s", f.clientDir, old.ClusterID, clusterID).Hint("%s", hint)
-		}
-		return true, nil
-	}
-	creds, err := transport.LoadCredentials(filepath.Join(f.clientDir, "tls"))
-	if err != nil || !ends || transport.IsSSOLogin(creds.Identity()) || f.a.now().After(creds.NotAfter()) {
-		return false, nil
-	}
-	if !f.force {
-		return true, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "%s contains long-lived credentials from a token, which this login would replace with a 12-hour single sign-on session", f.clientDir).Hint("%s", hint)
-	}
-	return true, nil
-}
-
-// saveCredentials writes the client directory. If replace is true, the old directory is first
-// renamed as a backup.
-func (f *loginFlow) saveCredentials(replace bool, file *credentials.ClientConfig, creds *transport.Credentials) error {
-	if replace {
-		kept, err := credentials.RenameToBackup(f.clientDir)
-		if err != nil {
-			return err
-		}
-		f.a.eprintf("moved the previous credentials from %s to %s\n", f.clientDir, kept)
-	}
-	return credentials.Save(f.clientDir, file, creds)
 }
 
 func newUserID() string {
@@ -152,9 +106,14 @@ func newUserID() string {
 	return "u-" + hex.EncodeToString(b)
 }
 
-// loginToSavedCluster starts an SSO login to the cluster recorded in the client directory.
+// loginToSavedCluster starts an SSO login to the cluster of the selected context.
 func (f *loginFlow) loginToSavedCluster(ctx context.Context) error {
-	file, creds, err := credentials.Load(f.clientDir)
+	saved, err := f.contexts.Find(f.name)
+	if err != nil {
+		return err
+	}
+	f.name = saved.Name
+	file, creds, err := credentials.Load(saved.Dir)
 	if err != nil {
 		return err
 	}

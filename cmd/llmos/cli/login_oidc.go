@@ -68,7 +68,7 @@ func (f *loginFlow) loginWithOIDC(ctx context.Context, pin transport.Pin) error 
 	if err != nil {
 		return fault.New(pb.ErrorKind_ERROR_KIND_INTERNAL, "invalid login response from the cluster: %w", err)
 	}
-	if err := f.saveCredentials(replace, &credentials.ClientConfig{ClusterID: clusterID, Servers: credentials.MergeServerAddrs(f.servers, resp.Joined.ServerAddrs)}, creds); err != nil {
+	if err := f.saveCredentials(ctx, replace, &credentials.ClientConfig{ClusterID: clusterID, Servers: credentials.MergeServerAddrs(f.servers, resp.Joined.ServerAddrs)}, creds); err != nil {
 		return err
 	}
 	f.printLoginSummary(resp, creds)

@@ -25,7 +25,7 @@ To log in again, you need a new token or single sign-on.`,
 		if a.getenv(tokenEnvVar) != "" {
 			return invalidInputf("cannot log out: %s is set, so the CLI uses that token instead of a login", tokenEnvVar).Hint("unset %s, or revoke the token with: llmos token revoke ID", tokenEnvVar)
 		}
-		dir, err := credentials.ResolveClientDir(a.getenv, c.clientDir)
+		dir, err := a.contextDir(&c)
 		if err != nil {
 			return err
 		}

@@ -141,6 +141,12 @@ agent --check --data-dir agent --listen 127.0.0.1:0 --devices none
 service
 service install
 login $(llmos token create --role user -q) --server $(llmos status -o json | grep -o '127.0.0.1:[0-9]*' | head -1) --client-dir second
+context
+context ls --client-dir second
+context set-servers $(llmos status -o json | grep -o '127.0.0.1:[0-9]*' | head -1) --client-dir second
+context rename $(llmos context ls --client-dir second | tail -1 | cut -d' ' -f1) other --client-dir second
+context use other --client-dir second
+context rm default --client-dir $(mkdir third && cp second/client.json third && echo third)
 logout --local --client-dir second
 version
 help

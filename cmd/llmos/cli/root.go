@@ -61,7 +61,7 @@ func (a *app) commandsByGroup() map[string][]commandFactory {
 			{"service", a.serviceCommand}, {"debug", a.debugCommand},
 		},
 		"": {
-			{"login", a.loginCommand}, {"logout", a.logoutCommand}, {"whoami", a.whoamiCommand}, {"version", a.versionCommand},
+			{"login", a.loginCommand}, {"logout", a.logoutCommand}, {"context", a.contextCommand}, {"whoami", a.whoamiCommand}, {"version", a.versionCommand},
 		},
 	}
 }

@@ -27,16 +27,21 @@ const (
 // connectionFlags holds the flags of every command that connects to a cluster.
 type connectionFlags struct {
 	clientDir string
+	context   string
 	servers   []string
 	timeout   time.Duration
+
+	ignoreCurrentContext bool // without --context, use the top-level login of the client directory
 }
 
 func (c *connectionFlags) addFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
-	flags.StringVar(&c.clientDir, "client-dir", "", "read your cluster credentials from `DIR` (default: ~/.config/llmos)")
+	flags.StringVar(&c.clientDir, "client-dir", "", "read your cluster credentials from `DIR` (default: "+credentials.DefaultClientDirHelp+")")
+	flags.StringVar(&c.context, "context", "", "connect to the cluster of the context `NAME` (default: the current context)")
 	flags.StringSliceVar(&c.servers, "server", nil, "connect to these comma-separated `HOST:PORT` server addresses instead of the addresses saved at login")
 	flags.DurationVar(&c.timeout, "timeout", defaultCallTimeout, "wait at most `DURATION` for the cluster to respond")
 	bindFlagToEnv(flags, "client-dir", "LLMOS_CLIENT_DIR")
+	bindFlagToEnv(flags, "context", contextEnvVar)
 	bindFlagToEnv(flags, "server", "LLMOS_SERVER")
 }
 
@@ -90,10 +95,14 @@ func (a *app) openSession(ctx context.Context, c *connectionFlags) (*session, er
 // otherwise the credentials in the client directory.
 func (a *app) loadCredentials(ctx context.Context, c *connectionFlags) (dir string, file *credentials.ClientConfig, creds *transport.Credentials, err error) {
 	if token, set := a.lookupEnv(tokenEnvVar); set && token != "" {
+		if c.context != "" {
+			return "", nil, nil, invalidInputf("cannot use context %s: %s is set, so the CLI uses that token instead of a login", fault.Quoted(c.context), tokenEnvVar).
+				Hint("unset %s, or omit --context and %s", tokenEnvVar, contextEnvVar)
+		}
 		file, creds, err = loginWithEnvToken(ctx, token, c.servers)
 		return "", file, creds, err
 	}
-	if dir, err = credentials.ResolveClientDir(a.getenv, c.clientDir); err == nil {
+	if dir, err = a.contextDir(c); err == nil {
 		file, creds, err = credentials.Load(dir)
 	}
 	return dir, file, creds, err

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"llmos/cmd/llmos/credentials"
 	"llmos/cmd/llmos/taskattach"
 	"llmos/proto/fault"
 )
@@ -30,11 +31,16 @@ For scp and sftp, relative paths start in the job's working directory. scp also 
 directory, so "scp FILE JOB` + taskattach.SSHHostSuffix + `:~/" can overwrite the job's files. To copy to the home
 directory, use its absolute path, which "ssh JOB` + taskattach.SSHHostSuffix + ` printenv HOME" prints.
 
+The configuration stays bound to the cluster for which you wrote it, even if you switch contexts.
+
 If you pass job names as arguments, you can connect to the named jobs without the ` + taskattach.SSHHostSuffix + ` suffix.`,
 		Example: "  llmos ssh-config --write\n  ssh train-1.llmos",
 		RunE: func(_ *cobra.Command, args []string) error {
 			self, err := os.Executable()
 			if err != nil {
+				return err
+			}
+			if err := a.pinCluster(&c); err != nil {
 				return err
 			}
 			text, err := taskattach.SSHConfigEntry(self, c.toArgs(), args)
@@ -63,7 +69,8 @@ If you pass job names as arguments, you can connect to the named jobs without th
 // sshProxyCommand returns the hidden `llmos ssh-proxy` command, which an SSH client runs as
 // ProxyCommand.
 func (a *app) sshProxyCommand() *cobra.Command {
-	var c connectionFlags
+	// A configuration without --context was written for the top-level login.
+	c := connectionFlags{ignoreCurrentContext: true}
 	cmd := &cobra.Command{Use: "ssh-proxy HOST", Short: "Connect an SSH client to a running task (used internally as ProxyCommand)", Hidden: true, Example: "  llmos ssh-proxy train-1.llmos", Args: requireArgCount(1, 1, "one hostname"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			job, number, ranked := strings.Cut(strings.TrimSuffix(args[0], taskattach.SSHHostSuffix), ".")
@@ -96,10 +103,34 @@ func (a *app) sftpServerCommand() *cobra.Command {
 		}}
 }
 
+// pinCluster changes the flags so that they select the same cluster from any working directory, and
+// after a context is selected or renamed. Without a login, there is no cluster to pin.
+func (a *app) pinCluster(c *connectionFlags) (err error) {
+	if c.clientDir, err = a.absPath(c.clientDir); err != nil || a.getenv(tokenEnvVar) != "" {
+		return err
+	}
+	contexts, err := a.listContexts(c.clientDir)
+	if err != nil || c.context == "" && len(contexts.All) == 0 {
+		return err
+	}
+	found, err := contexts.Find(c.context)
+	if err != nil {
+		return err
+	}
+	c.context = found.Config.ClusterID
+	if contexts.First(func(other *credentials.Context) bool { return other != found && other.Config.ClusterID == c.context }) != nil {
+		c.clientDir = found.Dir // the cluster ID alone would not select this login
+	}
+	return found.Err
+}
+
 // toArgs returns the connection flags that were given, as arguments for another llmos command.
 func (c *connectionFlags) toArgs() (args []string) {
 	if c.clientDir != "" {
 		args = append(args, "--client-dir="+c.clientDir)
+	}
+	if c.context != "" {
+		args = append(args, "--context="+c.context)
 	}
 	if len(c.servers) > 0 {
 		args = append(args, "--server="+strings.Join(c.servers, ","))

@@ -58,8 +58,7 @@ func (c *ClientConfig) Write(dir string) error {
 func Load(dir string) (*ClientConfig, *transport.Credentials, error) {
 	f, err := ReadClientConfig(dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil, fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "you are not logged in to a cluster: there is no %s in %s", clientConfigFile, dir).
-			Hint("start a local cluster with llmos dev, or log in to an existing cluster with: llmos login TOKEN --server ADDR")
+		return nil, nil, notLoggedInError(dir)
 	}
 	if err != nil {
 		return nil, nil, err
@@ -75,11 +74,19 @@ func Load(dir string) (*ClientConfig, *transport.Credentials, error) {
 	return f, creds, nil
 }
 
+func notLoggedInError(dir string) error {
+	return fault.New(pb.ErrorKind_ERROR_KIND_UNAVAILABLE, "you are not logged in to a cluster: there is no %s in %s", clientConfigFile, dir).
+		Hint("start a local cluster with llmos dev, or log in to an existing cluster with: llmos login TOKEN --server ADDR")
+}
+
 // Save writes the configuration and credentials to a client directory. The credentials are written
 // first, so that client.json never refers to a cluster without credentials.
 func Save(dir string, f *ClientConfig, creds *transport.Credentials) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("cannot create the client directory: %w", err)
+	}
+	if err := makePrivateDir(filepath.Join(dir, "tls")); err != nil {
+		return fmt.Errorf("cannot create the credentials directory: %w", err)
 	}
 	if err := creds.Save(filepath.Join(dir, "tls")); err != nil {
 		return fmt.Errorf("cannot save the credentials: %w", err)
@@ -87,9 +94,9 @@ func Save(dir string, f *ClientConfig, creds *transport.Credentials) error {
 	return f.Write(dir)
 }
 
-// Remove deletes the files that Save writes, and leaves any other files in dir.
+// Remove deletes the files that Save and SetContextName write, and leaves any other files in dir.
 func Remove(dir string) error {
-	if err := errors.Join(os.Remove(filepath.Join(dir, clientConfigFile)), os.RemoveAll(filepath.Join(dir, "tls"))); err != nil {
+	if err := errors.Join(os.Remove(filepath.Join(dir, clientConfigFile)), os.RemoveAll(filepath.Join(dir, "tls")), os.RemoveAll(filepath.Join(dir, contextNameFile))); err != nil {
 		return fmt.Errorf("cannot delete the credentials: %w", err)
 	}
 	return nil
@@ -115,19 +122,26 @@ func MergeServerAddrs(known, advertised []string) []string {
 	return out
 }
 
-// RenameToBackup renames a client directory to an unused sibling name that includes the cluster ID.
-func RenameToBackup(dir string) (backupDir string, err error) {
+// unusedBackupDir returns an unused sibling name of root that includes the cluster ID of the login
+// in dir.
+func unusedBackupDir(root, dir string) (backupDir string) {
 	id := "unknown"
-	if f, err := ReadClientConfig(dir); err == nil && f.ClusterID != "" && !strings.ContainsAny(f.ClusterID, "/.") {
+	if f, err := ReadClientConfig(dir); err == nil && f.ClusterID != "" && !strings.ContainsAny(f.ClusterID, `/\.:`) {
 		id = f.ClusterID
 	}
-	backupDir = filepath.Clean(dir) + "." + id
+	backupDir = filepath.Clean(root) + "." + id
 	for n := 2; ; n++ {
 		if _, err := os.Lstat(backupDir); errors.Is(err, fs.ErrNotExist) {
 			break
 		}
-		backupDir = fmt.Sprintf("%s.%s.%d", filepath.Clean(dir), id, n)
+		backupDir = fmt.Sprintf("%s.%s.%d", filepath.Clean(root), id, n)
 	}
+	return backupDir
+}
+
+// RenameToBackup renames a client directory to an unused sibling name that includes the cluster ID.
+func RenameToBackup(dir string) (backupDir string, err error) {
+	backupDir = unusedBackupDir(dir, dir)
 	if err := os.Rename(dir, backupDir); err != nil {
 		return "", fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot back up the client directory %s: %w", dir, err)
 	}

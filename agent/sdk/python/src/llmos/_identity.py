@@ -9,8 +9,11 @@ import json
 import os
 import socket
 import ssl
+import sys
 from pathlib import Path
 from typing import Any, Dict, List, NamedTuple, Optional, Tuple
+
+from ._error import LlmosError
 
 _CONNECT_S = 5.0
 
@@ -54,12 +57,45 @@ class ByAgent:
         return wire
 
 
-def folder() -> Optional[Path]:
-    """Where the program keeps a person's credentials."""
-    for variable, below in (("LLMOS_CLIENT_DIR", ""), ("XDG_CONFIG_HOME", "llmos"), ("HOME", ".config/llmos")):
+def _client_dir() -> Optional[Path]:
+    """Return the client directory, as cmd/llmos/credentials/paths.go does."""
+    defaults = {"win32": ("APPDATA", "llmos"), "darwin": ("HOME", "Library/Application Support/llmos")}
+    for variable, below in (("LLMOS_CLIENT_DIR", ""), ("XDG_CONFIG_HOME", "llmos"), defaults.get(sys.platform, ("HOME", ".config/llmos"))):
         if os.environ.get(variable):
             return Path(os.environ[variable]) / below
     return None
+
+
+def folder() -> Optional[Path]:
+    """Return the directory of the selected context. cmd/llmos/credentials/contexts.go describes the layout."""
+    root, wanted = _client_dir(), os.environ.get("LLMOS_CONTEXT", "")
+    if root is None:
+        return None
+    try:
+        current = root / "contexts" / (root / "current-context").read_text().strip()
+    except FileNotFoundError:
+        current = root
+    if not wanted:
+        return current
+    of_cluster = []
+    for at in (root, *sorted(root.glob("contexts/*"))):
+        cluster, saved = _read_object(at / "client.json").get("cluster_id"), _read_object(at / "context.json")
+        name = saved.get("name") if saved.get("cluster_id") == cluster else None
+        if cluster is not None and wanted == (name or ("default" if at == root else at.name)):
+            return at
+        if cluster == wanted:
+            of_cluster.append(at)
+    if not of_cluster:
+        raise LlmosError(f'there is no context "{wanted}" in {root}\nhint: to list the contexts, run: llmos context ls', 3)
+    return current if current in of_cluster else of_cluster[0]
+
+
+def _read_object(path: Path) -> Dict[str, object]:
+    """Return the JSON object in a file, or an empty object if the file is missing or damaged."""
+    try:
+        return dict(json.loads(path.read_text()))
+    except (OSError, ValueError, TypeError):
+        return {}
 
 
 def of_folder(at: Path) -> Identity:

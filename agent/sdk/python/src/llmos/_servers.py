@@ -188,11 +188,14 @@ def known() -> Optional[Servers]:
 
 def found(patience: float = _PATIENCE_S) -> Servers:
     """The same for those whom the program cannot help: it waits for a server, and raises what is wrong."""
-    token, at = os.environ.get("LLMOS_TOKEN", ""), folder()
-    key = f"{os.environ.get('LLMOS_SERVER', '')} {token or at}"
-    files = [at / name for name in ("client.json", "tls/ca.crt", "tls/node.crt", "tls/node.key")] if at and not token else []
+    token = os.environ.get("LLMOS_TOKEN", "")
+    if token and os.environ.get("LLMOS_CONTEXT"):
+        raise LlmosError("LLMOS_TOKEN and LLMOS_CONTEXT are both set\nhint: unset one of the variables", 2)
     with _known_lock:
         try:
+            at = None if token else folder()
+            key = f"{os.environ.get('LLMOS_SERVER', '')} {token or at}"
+            files = [at / name for name in ("client.json", "tls/ca.crt", "tls/node.crt", "tls/node.key")] if at else []
             if not token and os.environ.get("LLMOS_API") and not (files and files[0].exists()):
                 return _of_task(os.environ["LLMOS_API"], patience)
             if not files and not token:
