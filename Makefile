@@ -35,6 +35,7 @@ build: $(CONSOLE)/dist/index.html ## build bin/llmos and the example jobs' progr
 ZIG      := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/llmos/zig-0.17.1
 export NFPM := go run github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.46.3
 ARCHES   ?= amd64 arm64
+CLIENTS  ?= darwin/arm64 darwin/amd64 windows/amd64
 
 $(ZIG)/ziglang/zig:
 	python3 -m pip install -q --disable-pip-version-check --root-user-action ignore --no-compile --upgrade --target $(ZIG) ziglang==$(lastword $(subst -, ,$(notdir $(ZIG))))
@@ -43,8 +44,9 @@ release: $(ZIG)/ziglang/zig $(CONSOLE)/dist/index.html ## build x86-64 and arm64
 	@test -e $(CONSOLE)/dist/index.html || { echo "a release includes the web console; install npm to build it"; exit 1; }
 	@set -e; for arch in $(ARCHES); do ZIG=$< deploy/packages/release $$arch $(BIN)/release/linux-$$arch; done
 
-packages: release ## package the release binaries as .tar.gz, .deb, .rpm and wheel in bin/packages
+packages: release ## package the release binaries as .tar.gz, .deb, .rpm and wheel in bin/packages, and add the macOS and Windows clients (CLIENTS= skips them)
 	@set -e; for arch in $(ARCHES); do deploy/packages/pack $$arch $(BIN)/release/linux-$$arch $(BIN)/packages; done
+	@set -e; for platform in $(CLIENTS); do deploy/packages/client $$platform $(BIN)/packages; done
 
 # The binaries that tests and benchmarks run.
 programs: build
@@ -316,7 +318,7 @@ e2e-cgroup2: ## test task limits on an emulated kernel that has only cgroup v2 (
 
 e2e-packages: ## install the .deb and the wheel into empty root file systems, run jobs there, and upgrade during a job
 	rm -rf $(BIN)/packages
-	$(MAKE) packages ARCHES=amd64
+	$(MAKE) packages ARCHES=amd64 CLIENTS=
 	LLMOS_TEST_PACKAGES=$(CURDIR)/$(BIN)/packages go test -count=1 -v -timeout 15m ./test/packages
 
 docs: ## regenerate the generated parts of docs/reference

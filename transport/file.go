@@ -70,16 +70,3 @@ func MkdirAllSynced(path string, mode fs.FileMode) error {
 	}
 	return nil
 }
-
-// SyncDir calls fsync on a directory, which makes created, renamed and removed entries durable.
-func SyncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return fmt.Errorf("sync directory: %w", err)
-	}
-	if err := d.Sync(); err != nil {
-		_ = d.Close()
-		return fmt.Errorf("sync directory %s: %w", dir, err)
-	}
-	return d.Close()
-}

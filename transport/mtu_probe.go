@@ -6,8 +6,6 @@ import (
 	"net"
 	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // This file detects MTU black holes: paths that silently drop full-size packets, such as a tunnel
@@ -37,7 +35,7 @@ func canHandshakeWithMSS(ctx context.Context, addr, protocol string, maxSegment 
 		if maxSegment == 0 {
 			return nil
 		}
-		if controlErr := c.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, maxSegment) }); controlErr != nil {
+		if controlErr := c.Control(func(fd uintptr) { err = setMaxSegment(fd, maxSegment) }); controlErr != nil {
 			return controlErr
 		}
 		return err

@@ -28,8 +28,10 @@ class ProgramHook(BuildHookInterface):
         platform = os.environ.get("LLMOS_TAG") or sysconfig.get_platform().replace("-", "_").replace(".", "_")
         build_data["pure_python"] = False
         build_data["tag"] = f"py3-none-{platform}"
-        build_data["shared_scripts"][os.path.join(tree, "bin", "llmos")] = "llmos"
-        for name in ("README.md", "bin/charlm", "deploy", "docs"):
+        binary = "llmos.exe" if platform.startswith("win") else "llmos"
+        build_data["shared_scripts"][os.path.join(tree, "bin", binary)] = binary
+        linux_only = ("bin/charlm", "deploy") if "linux" in platform else ()
+        for name in ("README.md", "docs", *linux_only):
             build_data["shared_data"][os.path.join(tree, name)] = f"lib/llmos/{name}"
 
     def build(self) -> str:

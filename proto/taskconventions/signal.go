@@ -5,40 +5,30 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-
-	"golang.org/x/sys/unix"
 )
 
 // This file defines the signals that a job can use to stop its tasks. Job validation and agents use
 // the same table, so every accepted name can be delivered.
 
 // stopSignals lists the allowed stop signals in display order. The first entry is the default.
-var stopSignals = []struct {
-	name   string
-	signal syscall.Signal
-}{
-	{"SIGTERM", syscall.SIGTERM},
-	{"SIGINT", syscall.SIGINT},
-	{"SIGQUIT", syscall.SIGQUIT},
-	{"SIGHUP", syscall.SIGHUP},
-	{"SIGUSR1", syscall.SIGUSR1},
-	{"SIGUSR2", syscall.SIGUSR2},
-	{"SIGABRT", syscall.SIGABRT},
-	{"SIGALRM", syscall.SIGALRM},
-	{"SIGKILL", syscall.SIGKILL},
+var stopSignals = []string{"SIGTERM", "SIGINT", "SIGQUIT", "SIGHUP", "SIGUSR1", "SIGUSR2", "SIGABRT", "SIGALRM", "SIGKILL"}
+
+// linuxSignals lists the signals of Linux on x86-64 and arm64 by number. Tasks run on Linux, so a
+// client on another system must not use that system's signals.
+var linuxSignals = []string{1: "SIGHUP", "SIGINT", "SIGQUIT", "SIGILL", "SIGTRAP", "SIGABRT", "SIGBUS", "SIGFPE", "SIGKILL", "SIGUSR1",
+	"SIGSEGV", "SIGUSR2", "SIGPIPE", "SIGALRM", "SIGTERM", "SIGSTKFLT", "SIGCHLD", "SIGCONT", "SIGSTOP", "SIGTSTP", "SIGTTIN", "SIGTTOU",
+	"SIGURG", "SIGXCPU", "SIGXFSZ", "SIGVTALRM", "SIGPROF", "SIGWINCH", "SIGIO", "SIGPWR", "SIGSYS"}
+
+// signalNumber returns the Linux signal with the given name, or 0.
+func signalNumber(name string) syscall.Signal {
+	return syscall.Signal(max(0, slices.Index(linuxSignals, name)))
 }
 
 // StopSignalNames returns the names of the allowed stop signals.
-func StopSignalNames() []string {
-	names := make([]string, 0, len(stopSignals))
-	for _, s := range stopSignals {
-		names = append(names, s.name)
-	}
-	return names
-}
+func StopSignalNames() []string { return slices.Clone(stopSignals) }
 
 // IsStopSignal reports whether name is in StopSignalNames.
-func IsStopSignal(name string) bool { return slices.Contains(StopSignalNames(), name) }
+func IsStopSignal(name string) bool { return slices.Contains(stopSignals, name) }
 
 // CanonicalSignalName converts a name such as TERM or term to SIGTERM. It does not check that the
 // signal exists.
@@ -53,13 +43,10 @@ func CanonicalSignalName(text string) string {
 // StopSignal returns the named stop signal. It returns SIGTERM for an empty or unknown name,
 // because a task must be stoppable even if a newer release accepted the name.
 func StopSignal(name string) syscall.Signal {
-	name = CanonicalSignalName(name)
-	for _, s := range stopSignals {
-		if s.name == name {
-			return s.signal
-		}
+	if name = CanonicalSignalName(name); !IsStopSignal(name) {
+		name = stopSignals[0]
 	}
-	return stopSignals[0].signal
+	return signalNumber(name)
 }
 
 // maxSignal is the highest signal number on Linux.
@@ -74,5 +61,5 @@ func ParseSignal(text string) syscall.Signal {
 		}
 		return syscall.Signal(n)
 	}
-	return unix.SignalNum(CanonicalSignalName(text))
+	return signalNumber(CanonicalSignalName(text))
 }

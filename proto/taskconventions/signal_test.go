@@ -30,3 +30,11 @@ func TestStopSignalParsesNameOrDefaultsToSIGTERM(t *testing.T) {
 		}
 	}
 }
+
+func TestParseSignalMatchesKernelNumbers(t *testing.T) {
+	for want := syscall.Signal(1); want <= unix.SIGSYS; want++ {
+		if got := ParseSignal(unix.SignalName(want)); got != want {
+			t.Errorf("%s is signal %d, want %d", unix.SignalName(want), got, want)
+		}
+	}
+}

@@ -5,7 +5,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"path"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -234,5 +233,5 @@ func inputRelativePath(in *pb.InputSpec) string {
 }
 
 func isLocalSubpath(p string) bool {
-	return len(p) <= limits.TextBytes && filepath.IsLocal(p) && path.Clean(p) != "." && !strings.ContainsRune(p, 0)
+	return len(p) <= limits.TextBytes && isLocalPath(p) && path.Clean(p) != "." && !strings.ContainsRune(p, 0)
 }

@@ -109,7 +109,7 @@ func (vl *validator) checkCheckpointPath(s *pb.JobSpec, p string) {
 		return
 	}
 	vl.checkString(field, p, limits.TextBytes)
-	if !path.IsAbs(p) && !filepath.IsLocal(p) {
+	if !path.IsAbs(p) && !isLocalPath(p) {
 		vl.addErrorf(field, "checkpoint path %s is outside the working directory", quoteInput(p)).Hint("use a subdirectory of the working directory, such as ckpt")
 		return
 	}
@@ -124,7 +124,7 @@ func (vl *validator) checkCheckpointPath(s *pb.JobSpec, p string) {
 		within := fmt.Sprintf("the working directory %s", r.GetWorkdir())
 		if r.GetWorkdir() == "" {
 			within = "the task's private working directory"
-		} else if rel, err := filepath.Rel(r.Workdir, p); err == nil && filepath.IsLocal(rel) {
+		} else if rel, err := filepath.Rel(r.Workdir, p); err == nil && isLocalPath(filepath.ToSlash(rel)) {
 			continue
 		}
 		if path.IsAbs(p) {

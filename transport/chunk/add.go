@@ -12,8 +12,6 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"llmos/transport/codec"
 )
 
@@ -155,7 +153,7 @@ func (a *addOperation) canReflink() bool {
 	}
 	defer os.Remove(out.Name())
 	defer out.Close()
-	return unix.IoctlFileClone(int(out.Fd()), int(src.Fd())) == nil
+	return cloneFile(out, src) == nil
 }
 
 func (a *addOperation) cleanup() {
@@ -185,7 +183,7 @@ func (a *addOperation) copyFile(ctx context.Context, i int) ([]chunkHashes, erro
 	if err != nil || !before.Mode().IsRegular() || before.Size() != e.Size {
 		return nil, fmt.Errorf("%w: the size of %s has changed", ErrSourceChanged, e.Path)
 	}
-	if st, ok := before.Sys().(*syscall.Stat_t); ok && a.src.OwnerUID >= 0 && int(st.Uid) != a.src.OwnerUID && !hasStoreXattr(in) {
+	if uid, ok := fileOwner(before); ok && a.src.OwnerUID >= 0 && uid != a.src.OwnerUID && !hasStoreXattr(in) {
 		return nil, unsupportedSourceError("%s is not owned by the task's user", e.Path)
 	}
 	from, out := in, in
@@ -195,7 +193,7 @@ func (a *addOperation) copyFile(ctx context.Context, i int) ([]chunkHashes, erro
 		}
 		defer out.Close()
 	}
-	if a.moveFromDir != "" || unix.IoctlFileClone(int(out.Fd()), int(in.Fd())) == nil {
+	if a.moveFromDir != "" || cloneFile(out, in) == nil {
 		from = out
 	}
 	e.spans = codec.DetectLayout(from, e.Size)
@@ -208,15 +206,6 @@ func (a *addOperation) copyFile(ctx context.Context, i int) ([]chunkHashes, erro
 		return nil, fmt.Errorf("%w: %s changed while llmos was reading it", ErrSourceChanged, e.Path)
 	}
 	return sums, nil
-}
-
-// hardLinkOpenFile replaces dstPath with a hard link to f. The link is made through the file
-// descriptor, because the original path may have come to name a different file.
-func hardLinkOpenFile(f *os.File, dstPath string) error {
-	if err := unix.Linkat(unix.AT_FDCWD, fmt.Sprintf("/proc/self/fd/%d", f.Fd()), unix.AT_FDCWD, dstPath+".link", unix.AT_SYMLINK_FOLLOW); err != nil {
-		return err
-	}
-	return os.Rename(dstPath+".link", dstPath)
 }
 
 // chunkHashes holds the cryptographic hash and the fast checksum of a chunk.
@@ -383,7 +372,7 @@ func (c *Content) copyMissingChunks(ctx context.Context, root *os.Root) error {
 // by a named pipe.
 func (src *Source) openEntry(e *Entry) (*os.File, error) {
 	name := path.Join(path.Dir(src.Path), e.Path)
-	in, err := src.Root.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0)
+	in, err := src.Root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if IsSymlinkEscape(src.Root, name, err) {
 		return nil, unsupportedSourceError("%s is a symbolic link that points outside the working directory", e.Path)
 	}

@@ -8,9 +8,8 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // Content is an open handle to complete or incomplete content in a Store. Open content is not
@@ -96,12 +95,12 @@ func (c *Content) ensureLoaded() (*Content, error) {
 
 func (c *Content) loadState() error {
 	var data []byte
-	root, err := os.OpenRoot(c.store.contentDir(c.object.digest, c.complete))
+	root, err := openRenamableRoot(c.store.contentDir(c.object.digest, c.complete))
 	if err == nil {
 		c.root = root
 		data, err = root.ReadFile(manifestFile)
 	}
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.EIO) {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.EIO) {
 		return fmt.Errorf("%w: cannot read the manifest: %w", ErrCorrupt, err)
 	}
 	if err != nil {
@@ -199,7 +198,7 @@ func (c *Content) ReadChunk(i int, dst []byte) ([]byte, error) {
 // wrapIOErrorAsCorrupt treats EIO as corruption, so that the unreadable data is fetched again from
 // another node.
 func wrapIOErrorAsCorrupt(err error) error {
-	if errors.Is(err, unix.EIO) {
+	if errors.Is(err, syscall.EIO) {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	return err
@@ -258,7 +257,7 @@ func (c *Content) writeChunkData(k Chunk, raw []byte) error {
 	if _, err = f.WriteAt(raw, k.Offset); err == nil {
 		// Start writeback early so that the final sync has little left to do. Errors can be
 		// ignored, because syncProgress provides the durability.
-		_ = unix.SyncFileRange(int(f.Fd()), k.Offset, int64(len(raw)), unix.SYNC_FILE_RANGE_WRITE)
+		startWriteback(f, k.Offset, int64(len(raw)))
 	}
 	return errors.Join(err, f.Close())
 }

@@ -4,8 +4,6 @@ import (
 	"fmt"
 	"os"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 const (
@@ -134,13 +132,4 @@ func (s *Store) evictMatching(match func(*contentRecord) bool) {
 	for _, path := range rest {
 		_ = os.RemoveAll(path) // OpenStore removes any leftovers
 	}
-}
-
-// diskSpace returns the free and total bytes of the store's file system.
-func (s *Store) diskSpace() (free, all int64) {
-	var st unix.Statfs_t
-	if err := unix.Statfs(s.dir, &st); err != nil {
-		return 1 << 62, 0 // assume enough space; a later write reports any real problem
-	}
-	return int64(st.Bavail) * st.Bsize, int64(st.Blocks) * st.Bsize
 }

@@ -153,7 +153,7 @@ func (l *Listing) appendEntry(name, link string, e compactEntry) error {
 func (l *Listing) appendFile(at, name string, parent int32, info fs.FileInfo) error {
 	switch mode := info.Mode(); {
 	case mode.IsRegular():
-		return l.appendEntry(name, "", compactEntry{parent: parent, size: info.Size(), modified: info.ModTime().UnixNano(), mode: mode.Perm()})
+		return l.appendEntry(name, "", compactEntry{parent: parent, size: info.Size(), modified: info.ModTime().UnixNano(), mode: listedPerm(at, info)})
 	case mode&fs.ModeNamedPipe != 0:
 		return &UnsupportedFileError{at, "is a named pipe", "skip the file with --exclude"}
 	case mode&fs.ModeSocket != 0:
@@ -192,7 +192,7 @@ func (w *treeWalker) walkDir(at, name, below string, in int32, info fs.FileInfo,
 	defer func() { w.ancestors = w.ancestors[:len(w.ancestors)-1] }()
 	w.depth = max(w.depth, len(w.ancestors))
 	me := int32(len(w.entries))
-	if err := w.appendEntry(name, "", compactEntry{parent: in, modified: info.ModTime().UnixNano(), mode: info.Mode().Perm() | fs.ModeDir}); err != nil {
+	if err := w.appendEntry(name, "", compactEntry{parent: in, modified: info.ModTime().UnixNano(), mode: listedPerm(at, info) | fs.ModeDir}); err != nil {
 		return err
 	}
 	d, err := os.Open(at)

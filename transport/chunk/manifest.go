@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
-	"path/filepath"
 	"sort"
 	"strings"
 
@@ -144,7 +143,7 @@ func (m *Manifest) validateEntries() error {
 	dirs := map[string]bool{}
 	for i, e := range m.Entries {
 		switch parent := path.Dir(e.Path); {
-		case e.Path == "" || len(e.Path) > maxPathBytes || strings.ContainsRune(e.Path, 0) || path.Clean(e.Path) != e.Path || !filepath.IsLocal(e.Path) || e.Path == ".":
+		case e.Path == "" || len(e.Path) > maxPathBytes || strings.ContainsRune(e.Path, 0) || path.Clean(e.Path) != e.Path || !isLocalPath(e.Path) || e.Path == ".":
 			return fmt.Errorf("entry %d: invalid path %q", i+1, e.Path)
 		case i == 0 && parent != ".":
 			return fmt.Errorf("entry 1: %q is not the top-level file or directory", e.Path)

@@ -21,6 +21,9 @@ func (s *Store) MoveOut(d Digest, dst string) error {
 	if err := c.Close(); err != nil || !complete {
 		return errors.Join(err, fmt.Errorf("cannot move %s out of the content store: %w", d, ErrNotFound))
 	}
+	if err := m.CheckLocalNames(); err != nil {
+		return err
+	}
 	tmp := dst + ".moving"
 	if err := errors.Join(os.RemoveAll(tmp), os.Mkdir(tmp, 0o755)); err != nil {
 		return fmt.Errorf("cannot move %s out of the content store: %w", d, err)

@@ -14,8 +14,6 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-
-	"golang.org/x/sys/unix"
 )
 
 // A directory that is too large for a manifest is stored and transferred as packs. Packs are
@@ -87,7 +85,7 @@ func writePacks(ctx context.Context, src Source, dst string, ensureSpace func(in
 // writeDir writes a directory recursively. at is the directory's path relative to the source's
 // root, and dstPath is the path in the content.
 func (p *packWriter) writeDir(ctx context.Context, at, dstPath string) error {
-	dir, err := p.src.Root.OpenFile(at, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	dir, err := p.src.Root.OpenFile(at, os.O_RDONLY|openDirFlag, 0)
 	if err != nil {
 		return sourceReadError(dstPath, err)
 	}
@@ -137,7 +135,7 @@ func (p *packWriter) writeEntry(ctx context.Context, at, dstPath string) error {
 	case !info.Mode().IsRegular():
 		return unsupportedSourceError("%s is not a regular file or a directory", dstPath)
 	}
-	in, err := p.src.Root.OpenFile(at, os.O_RDONLY|unix.O_NONBLOCK, 0)
+	in, err := p.src.Root.OpenFile(at, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if IsSymlinkEscape(p.src.Root, at, err) {
 		return unsupportedSourceError("%s is a symbolic link that points outside the working directory", dstPath)
 	}
@@ -154,7 +152,7 @@ func (p *packWriter) writeFile(in *os.File, dstPath string) error {
 	if err != nil || !info.Mode().IsRegular() {
 		return unsupportedSourceError("%s is a special file or a symbolic link to a directory", dstPath)
 	}
-	if st, ok := info.Sys().(*syscall.Stat_t); ok && p.src.OwnerUID >= 0 && int(st.Uid) != p.src.OwnerUID && !hasStoreXattr(in) {
+	if uid, ok := fileOwner(info); ok && p.src.OwnerUID >= 0 && uid != p.src.OwnerUID && !hasStoreXattr(in) {
 		return unsupportedSourceError("%s is not owned by the task's user", dstPath)
 	}
 	if p.ensureSpace != nil && info.Size() > smallPackBytes {

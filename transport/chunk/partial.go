@@ -10,8 +10,6 @@ import (
 	"slices"
 	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 const (
@@ -120,10 +118,9 @@ func preallocateFile(f *os.File, size int64) error {
 	if size == 0 {
 		return nil
 	}
-	var fs unix.Statfs_t
-	if unix.Fstatfs(int(f.Fd()), &fs) == nil && fs.Type == unix.TMPFS_MAGIC {
-		if fs.Blocks > 0 && size > int64(fs.Bavail)*fs.Bsize {
-			return unix.ENOSPC
+	if free, ok := tmpfsFreeBytes(f); ok {
+		if size > free {
+			return syscall.ENOSPC
 		}
 		return f.Truncate(size)
 	}
@@ -164,7 +161,7 @@ func (c *Content) repairFileSize(file int) (changed bool, err error) {
 	size := c.manifest.Entries[file].Size
 	if info, err := c.root.Stat(dataFileName(file)); err == nil && info.Size() == size {
 		return false, nil
-	} else if err == nil && info.Sys().(*syscall.Stat_t).Nlink > 1 { // a task may be rewriting the file through another hard link
+	} else if err == nil && HasOtherLinks(info) { // a task may be rewriting the file through another hard link
 		_ = c.root.Remove(dataFileName(file))
 	}
 	f, err := c.root.OpenFile(dataFileName(file), os.O_WRONLY|os.O_CREATE, filePerm)
@@ -231,15 +228,11 @@ func (c *Content) resetFiles(files map[int]bool) (err error) {
 
 // syncFiles syncs the given data files to disk.
 func syncFiles(root *os.Root, files map[int]bool) error {
-	if len(files) > maxIndividualSyncs {
-		d, err := root.Open(".")
-		if err != nil {
-			return err
-		}
-		return errors.Join(unix.Syncfs(int(d.Fd())), d.Close())
+	if len(files) > maxIndividualSyncs && canSyncFileSystem {
+		return syncFileSystem(root)
 	}
 	for i := range files {
-		f, err := root.Open(dataFileName(i))
+		f, err := root.OpenFile(dataFileName(i), openForSyncFlag, 0)
 		if err != nil {
 			return err
 		}
@@ -361,7 +354,7 @@ func (c *Content) clearChunks(r Range) (lost bool) {
 }
 
 func wrapNoSpace(err error) error {
-	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
+	if IsDiskFull(err) {
 		return fmt.Errorf("%w: %w", ErrNoSpace, err)
 	}
 	return err

@@ -8,8 +8,6 @@ import (
 	"os"
 	"slices"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // reuseLocalChunks fills in missing chunks that need no fetch: all-zero chunks, chunks that were
@@ -52,7 +50,7 @@ func (c *Content) recoverWrittenChunks(ctx context.Context, file int) error {
 	defer f.Close()
 	var found []int
 	for at := int64(0); ; {
-		at, err = unix.Seek(int(f.Fd()), at, unix.SEEK_DATA)
+		at, err = seekData(f, at)
 		if err != nil {
 			break // no more data, or the file system does not support SEEK_DATA
 		}
@@ -218,7 +216,7 @@ func replaceWithHardLink(from *os.Root, name string, to *os.Root, dstPath string
 	}
 	defer out.Close()
 	const tmp = ".link"
-	if err := unix.Linkat(int(in.Fd()), name, int(out.Fd()), tmp, 0); err != nil {
+	if err := linkAt(in, name, out, tmp); err != nil {
 		return err
 	}
 	return to.Rename(tmp, dstPath)

@@ -3,12 +3,9 @@ package chunk
 import (
 	"errors"
 	"io"
-	"io/fs"
 	"os"
 	"sync"
 	"syscall"
-
-	"golang.org/x/sys/unix"
 )
 
 // fileWithFD is an open file on disk, as opposed to a generated pack.
@@ -23,8 +20,8 @@ var zeroChunkHashes = sync.OnceValue(func() chunkHashes {
 
 // isHole reports whether the size bytes of f at offset at are entirely within a hole.
 func isHole(f fileWithFD, at, size int64) bool {
-	data, err := unix.Seek(int(f.Fd()), at, unix.SEEK_DATA)
-	return errors.Is(err, unix.ENXIO) || err == nil && data >= at+size
+	data, err := seekData(f, at)
+	return errors.Is(err, syscall.ENXIO) || err == nil && data >= at+size
 }
 
 // isZeroChunk reports whether chunk i has the hash of MaxSize zero bytes.
@@ -82,8 +79,8 @@ func (m *Manifest) allocateFile(f *os.File, file int) error {
 // preallocateRange allocates disk space for a range of f. It does nothing if the file system does
 // not support fallocate.
 func preallocateRange(f *os.File, at, size int64) error {
-	err := unix.Fallocate(int(f.Fd()), 0, at, size)
-	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOSYS) {
+	err := allocateRange(f, at, size)
+	if errors.Is(err, errors.ErrUnsupported) {
 		return nil
 	}
 	return err
@@ -119,19 +116,11 @@ func (c *Content) punchHole(k Chunk) error {
 		return err
 	}
 	defer f.Close()
-	err = unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, k.Offset, int64(k.Size))
-	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOSYS) {
+	err = punchHole(f, k.Offset, int64(k.Size))
+	if errors.Is(err, errors.ErrUnsupported) {
 		_, err = f.WriteAt(make([]byte, k.Size), k.Offset)
 	}
 	return err
-}
-
-// allocatedBytes returns the disk usage of a file, capped at the file's size.
-func allocatedBytes(info fs.FileInfo) int64 {
-	if st, ok := info.Sys().(*syscall.Stat_t); ok {
-		return min(info.Size(), st.Blocks*512)
-	}
-	return info.Size()
 }
 
 // copySparse copies in to out, leaving a hole for each aligned block of MaxSize zero bytes.

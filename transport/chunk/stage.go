@@ -7,10 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // AccessMode determines how a task may access staged files.
@@ -182,7 +179,7 @@ func (o *stageOperation) tryHardLink(i int) bool {
 		return false
 	}
 	mode := 0o444 | o.content.manifest.Entries[i].Mode&0o111
-	if st, ok := info.Sys().(*syscall.Stat_t); !ok || int(st.Uid) == o.uid || info.Mode().Perm() != mode && info.Mode().Perm() != filePerm {
+	if uid, ok := fileOwner(info); !ok || uid == o.uid || info.Mode().Perm() != mode && info.Mode().Perm() != filePerm {
 		return false
 	}
 	if c.root.Chmod(dataFileName(i), mode) != nil || !setStoreXattr(c.root, dataFileName(i)) {
@@ -193,7 +190,7 @@ func (o *stageOperation) tryHardLink(i int) bool {
 		return false
 	}
 	defer dir.Close()
-	if unix.Linkat(int(dir.Fd()), dataFileName(i), unix.AT_FDCWD, o.entryPath(i), 0) != nil {
+	if linkToPath(dir, dataFileName(i), o.entryPath(i)) != nil {
 		return false
 	}
 	o.linked[i] = true
@@ -205,7 +202,7 @@ func (o *stageOperation) tryHardLink(i int) bool {
 func (o *stageOperation) copyFile(ctx context.Context, i int, out *os.File) error {
 	c := o.content
 	if in, err := c.root.Open(dataFileName(i)); err == nil {
-		err = unix.IoctlFileClone(int(out.Fd()), int(in.Fd()))
+		err = cloneFile(out, in)
 		in.Close()
 		if err == nil {
 			return c.verifyFile(ctx, i, o.trustSince)
@@ -221,17 +218,3 @@ func (o *stageOperation) copyFile(ctx context.Context, i int, out *os.File) erro
 // directory. Only root can set the attribute. A task may include a marked file in its output even
 // though the task does not own the file.
 const storeFileXattr = "trusted.llmos.content"
-
-func setStoreXattr(root *os.Root, name string) bool {
-	f, err := root.Open(name)
-	if err != nil {
-		return false
-	}
-	defer f.Close()
-	return unix.Fsetxattr(int(f.Fd()), storeFileXattr, []byte{1}, 0) == nil
-}
-
-func hasStoreXattr(f *os.File) bool {
-	_, err := unix.Fgetxattr(int(f.Fd()), storeFileXattr, nil)
-	return err == nil
-}

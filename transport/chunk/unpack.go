@@ -9,7 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
-	"path/filepath"
+	"runtime"
 	"strings"
 )
 
@@ -82,8 +82,11 @@ func (e *packExtractor) extractPack(ctx context.Context, in *tar.Reader) error {
 func (e *packExtractor) extractEntry(h *tar.Header, in io.Reader) error {
 	at := strings.TrimSuffix(h.Name, "/")
 	isDir := h.Typeflag == tar.TypeDir
-	if !filepath.IsLocal(at) || path.Clean(at) != at || at != e.name && !strings.HasPrefix(at, e.name+"/") || !isDir && h.Typeflag != tar.TypeReg && !isSafeSymlink(h) {
+	if !isLocalPath(at) || path.Clean(at) != at || at != e.name && !strings.HasPrefix(at, e.name+"/") || !isDir && h.Typeflag != tar.TypeReg && !isSafeSymlink(h) {
 		return fmt.Errorf("%w: the archive entry has an unsafe path or an unsupported type", ErrCorrupt)
+	}
+	if err := checkPathOn(runtime.GOOS, at); err != nil {
+		return err
 	}
 	mode := fs.FileMode(h.Mode) & fs.ModePerm
 	for _, f := range e.openDirs {
@@ -107,6 +110,9 @@ func (e *packExtractor) extractEntry(h *tar.Header, in io.Reader) error {
 		return err
 	}
 	if isSafeSymlink(h) {
+		if err := checkPathOn(runtime.GOOS, h.Linkname); err != nil {
+			return err
+		}
 		if err := above.Symlink(h.Linkname, name); err != nil || e.uid < 0 {
 			return err
 		}

@@ -9,11 +9,21 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
+	"syscall"
 
-	"golang.org/x/sys/unix"
+	"llmos/transport/chunk"
 )
 
 const compareBufferBytes = 256 << 10 // buffer size per file when comparing two files
+
+// hasUnixModes reports whether local files have permission bits that can match those of content.
+const hasUnixModes = runtime.GOOS != "windows"
+
+// permMatches reports whether a local file needs no change to have the given permissions.
+func permMatches(info fs.FileInfo, perm fs.FileMode) bool {
+	return !hasUnixModes || info.Mode().Perm() == perm
+}
 
 // isRealDir reports whether path is a directory and not a symbolic link to one.
 func isRealDir(path string) bool {
@@ -69,7 +79,7 @@ func (o *syncOperation) installTree(ctx context.Context, from, to string) error 
 		if err := os.Remove(to); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
-		if err := renameReadOnly(from, to); !errors.Is(err, unix.EXDEV) {
+		if err := renameReadOnly(from, to); !errors.Is(err, syscall.EXDEV) {
 			return err
 		}
 		if err := os.Mkdir(to, 0o700); err != nil {
@@ -99,7 +109,7 @@ func setDirPermissions(dir string, perm fs.FileMode) error {
 	if err != nil || info.Mode().Perm() == perm {
 		return err
 	}
-	if err := os.Chmod(dir, info.Mode()&^fs.ModePerm|perm); !errors.Is(err, unix.EPERM) {
+	if err := os.Chmod(dir, info.Mode()&^fs.ModePerm|perm); !errors.Is(err, syscall.EPERM) {
 		return err
 	}
 	return nil
@@ -130,9 +140,11 @@ func (o *syncOperation) installFile(from, to string, info fs.FileInfo) error {
 		}
 	case err == nil && o.Manifest.IsPacked() && filesEqual(from, to, info, existing):
 		return nil
+	case err == nil && !hasUnixModes && existing.Mode().IsRegular():
+		_ = os.Chmod(to, 0o600) // Windows does not replace a read-only file
 	}
 	err = os.Rename(from, to)
-	if !errors.Is(err, unix.EXDEV) {
+	if !errors.Is(err, syscall.EXDEV) {
 		return err
 	}
 	return copyAcrossFilesystems(from, filepath.Join(filepath.Dir(to), stagingName(o.Manifest.Digest())), to, info)
@@ -211,7 +223,7 @@ func removeUnlisted(top, relPath string, names map[string]bool) error {
 	for _, e := range entries {
 		path := filepath.Join(relPath, e.Name())
 		switch {
-		case !names[path]:
+		case !names[chunk.LocalNameKey(filepath.ToSlash(path))]:
 			err = withWritableDir(filepath.Join(top, relPath), func() error { return removeTree(filepath.Join(top, path)) })
 		case e.IsDir():
 			err = removeUnlisted(top, path, names)
@@ -255,18 +267,8 @@ func removeWithinMount(path string, mount uint64) error {
 		}
 	}
 	// The directory contains a mount point.
-	if err = os.Remove(path); errors.Is(err, unix.ENOTEMPTY) {
+	if err = os.Remove(path); errors.Is(err, syscall.ENOTEMPTY) {
 		return nil
 	}
 	return err
-}
-
-// mountID returns the ID of the mount that contains path, or 0 if the kernel does not report mount
-// IDs.
-func mountID(path string) uint64 {
-	var st unix.Statx_t
-	if unix.Statx(unix.AT_FDCWD, path, unix.AT_SYMLINK_NOFOLLOW, unix.STATX_MNT_ID, &st) != nil {
-		return 0
-	}
-	return st.Mnt_id
 }

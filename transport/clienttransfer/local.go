@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"syscall"
 	"time"
@@ -65,7 +66,7 @@ func isTransient(err error) bool {
 func contentName(path, artifact string) string {
 	parent := filepath.Dir(path)
 	_, err := os.Stat(filepath.Join(filepath.Dir(parent), "blobs"))
-	if path == "/" || filepath.Base(parent) == "snapshots" && err == nil {
+	if filepath.IsAbs(path) && path == parent || filepath.Base(parent) == "snapshots" && err == nil {
 		path = artifact
 	}
 	return filepath.Base(path)
@@ -110,6 +111,9 @@ type PullRequest struct {
 // Pull downloads content to DestDir/Name. Files are moved to the destination only after the
 // download is complete.
 func Pull(ctx context.Context, o PullRequest) error {
+	if err := chunk.CheckLocalName(o.Name); err != nil {
+		return wrapPullError(o, err)
+	}
 	if o.Update {
 		return wrapPullError(o, o.updateExisting(ctx))
 	}
@@ -118,6 +122,11 @@ func Pull(ctx context.Context, o PullRequest) error {
 
 // pullNew downloads content to a destination that does not exist yet.
 func (r *PullRequest) pullNew(ctx context.Context) error {
+	if runtime.GOOS != "linux" { // reject invalid names before the download
+		if _, err := r.fetchCheckedManifest(ctx); err != nil {
+			return err
+		}
+	}
 	if err := os.MkdirAll(r.DestDir, 0o755); err != nil {
 		return err
 	}
@@ -138,10 +147,17 @@ func (r *PullRequest) pullNew(ctx context.Context) error {
 	})
 }
 
+// fetchCheckedManifest returns the content's manifest if this platform can store its paths.
+func (r *PullRequest) fetchCheckedManifest(ctx context.Context) (m *chunk.Manifest, err error) {
+	if err := RetryTransient(ctx, func() (err error) { m, err = fetchManifest(ctx, r.Digest, r.OpenStream); return err }); err != nil {
+		return nil, err
+	}
+	return m, m.CheckLocalNames()
+}
+
 // updateExisting synchronizes an existing destination with the content.
 func (r *PullRequest) updateExisting(ctx context.Context) error {
-	var m *chunk.Manifest
-	err := RetryTransient(ctx, func() (err error) { m, err = fetchManifest(ctx, r.Digest, r.OpenStream); return err })
+	m, err := r.fetchCheckedManifest(ctx)
 	if err != nil {
 		return err
 	}
@@ -152,11 +168,14 @@ func (r *PullRequest) updateExisting(ctx context.Context) error {
 	return u.Run(ctx)
 }
 
-// wrapPullError converts out-of-space and permission errors into faults that name the destination.
+// wrapPullError converts name, out-of-space and permission errors into faults that name the destination.
 // Other errors are returned unchanged.
 func wrapPullError(o PullRequest, err error) error {
 	to := filepath.Join(o.DestDir, o.Name)
-	if errors.Is(err, chunk.ErrNoSpace) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+	if name, ok := errors.AsType[*chunk.LocalNameError](err); ok {
+		return invalidArgumentError("cannot write %s: %w", to, name).Hint("pull the artifact on Linux, or rename the file and push the artifact again; the existing files are unchanged")
+	}
+	if errors.Is(err, chunk.ErrNoSpace) || chunk.IsDiskFull(err) {
 		_, detail, _ := strings.Cut(err.Error(), chunk.ErrNoSpace.Error())
 		return fault.New(pb.ErrorKind_ERROR_KIND_NO_CAPACITY, "cannot write %s: %w%s", to, chunk.ErrNoSpace, detail).
 			Hint("free disk space and run the command again; the existing files are unchanged")

@@ -13,7 +13,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
@@ -208,10 +207,10 @@ func (o *syncOperation) isUpToDate(index int) bool {
 	case info == nil:
 		return false
 	case e.Dir:
-		return info.IsDir() && info.Mode().Perm() == e.Mode
+		return info.IsDir() && permMatches(info, e.Mode)
 	case !info.Mode().IsRegular() || info.Size() != e.Size:
 		return false
-	case info.Mode().Perm() != e.Mode && info.Sys().(*syscall.Stat_t).Nlink > 1:
+	case !permMatches(info, e.Mode) && chunk.HasOtherLinks(info):
 		return false // A chmod would also change the other hard links, which may be outside Dest.
 	}
 	for r := o.Manifest.FileChunks(index); r.From < r.To; r.From++ {
@@ -333,7 +332,7 @@ func (o *syncOperation) applyChanges(ctx context.Context, from string, upToDate 
 		}
 	}
 	for i, e := range o.Manifest.Entries {
-		if info := o.existing[i]; upToDate[i] && !e.Dir && info != nil && info.Mode().Perm() != e.Mode {
+		if info := o.existing[i]; upToDate[i] && !e.Dir && info != nil && !permMatches(info, e.Mode) {
 			if err := os.Chmod(o.localPath(e.Path), e.Mode); err != nil {
 				return fmt.Errorf("cannot set the permissions of %s: %w", o.localPath(e.Path), err)
 			}
@@ -351,7 +350,7 @@ func (o *syncOperation) contentPaths(from string) (map[string]bool, error) {
 	if !o.Manifest.IsPacked() {
 		for _, e := range o.Manifest.Entries {
 			_, relPath, _ := strings.Cut(e.Path, "/")
-			names[relPath] = true
+			names[chunk.LocalNameKey(relPath)] = true
 		}
 		return names, nil
 	}
@@ -361,14 +360,14 @@ func (o *syncOperation) contentPaths(from string) (map[string]bool, error) {
 		}
 		for _, path := range o.localFiles.PathsInPack(file) {
 			_, relPath, _ := strings.Cut(path, "/")
-			names[relPath] = true
+			names[chunk.LocalNameKey(relPath)] = true
 		}
 	}
 	if from == "" {
 		return names, nil
 	}
 	return names, filepath.WalkDir(from, func(path string, _ fs.DirEntry, err error) error {
-		names[strings.TrimPrefix(strings.TrimPrefix(path, from), "/")] = true
+		names[chunk.LocalNameKey(strings.TrimPrefix(filepath.ToSlash(strings.TrimPrefix(path, from)), "/"))] = true
 		return err
 	})
 }

@@ -1,3 +1,5 @@
+//go:build linux
+
 package datadir
 
 import "golang.org/x/sys/unix"

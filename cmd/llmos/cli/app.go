@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
+	"runtime"
 	"strings"
 	"time"
 
@@ -122,10 +124,13 @@ func stateColor(state string) string {
 	return ""
 }
 
-// absPath resolves a relative path against the working directory. An empty path stays empty.
+// absPath resolves a relative local path against the working directory. An empty path stays empty.
 func (a *app) absPath(path string) (string, error) {
-	if path == "" || strings.HasPrefix(path, "/") {
+	if path == "" || filepath.IsAbs(path) {
 		return path, nil
+	}
+	if runtime.GOOS == "windows" { // \dir and C:dir are relative to the state of a drive
+		return filepath.Abs(path)
 	}
 	wd, err := a.getwd()
 	if err != nil {

@@ -10,7 +10,6 @@ import (
 	"llmos/proto/fault"
 	"llmos/proto/humanize"
 	pb "llmos/proto/llmos/v1"
-	"llmos/server"
 	"llmos/server/jobspec"
 )
 
@@ -78,7 +77,7 @@ func (a *app) reportError(ctx context.Context, err error) int {
 	if f.Hint != "" {
 		a.eprintf("%s %s\n", t.colorize(styleFaint, "hint:"), f.Hint)
 	}
-	if errors.Is(err, server.ErrRemoved) {
+	if isServerRemoved(err) {
 		return exitOutdated
 	}
 	if code, known := exitCodeByKind[f.Kind]; known && code != exitOK {

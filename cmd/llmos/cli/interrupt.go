@@ -5,10 +5,7 @@ import (
 	"errors"
 	"os"
 	"os/signal"
-	"runtime"
 	"syscall"
-
-	"golang.org/x/sys/unix"
 )
 
 // newInterruptContext returns a context that is canceled by the first SIGINT or SIGTERM. A second
@@ -34,10 +31,7 @@ func exitProcess(ctx context.Context, code int) {
 	// The kernel does not apply the default action of a signal to process 1.
 	if code == exitInterrupted && errors.As(context.Cause(ctx), &cause) && cause.Signal == os.Interrupt && os.Getpid() != 1 {
 		signal.Reset(os.Interrupt)
-		// A signal to the calling thread arrives before the system call returns. The call returns
-		// only if the process started with SIGINT ignored.
-		runtime.LockOSThread()
-		_ = unix.Tgkill(os.Getpid(), unix.Gettid(), unix.SIGINT)
+		raiseInterrupt()
 	}
 	os.Exit(code)
 }

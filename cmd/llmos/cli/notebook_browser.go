@@ -53,6 +53,8 @@ func (s *notebookSession) findBrowserOpener() string {
 	name := "xdg-open"
 	if runtime.GOOS == "darwin" {
 		name = "open"
+	} else if runtime.GOOS == "windows" {
+		name = "rundll32"
 	} else if s.a.getenv("DISPLAY") == "" && s.a.getenv("WAYLAND_DISPLAY") == "" {
 		return ""
 	}
@@ -80,7 +82,11 @@ func openInBrowser(ctx context.Context, opener, address string) error {
 	}
 	opening, cancel := context.WithTimeout(ctx, browserOpenTimeout)
 	defer cancel()
-	if err := exec.CommandContext(opening, opener, page.Name()).Run(); err != nil && ctx.Err() == nil {
+	args := []string{page.Name()}
+	if runtime.GOOS == "windows" {
+		args = []string{"url.dll,FileProtocolHandler", page.Name()}
+	}
+	if err := exec.CommandContext(opening, opener, args...).Run(); err != nil && ctx.Err() == nil {
 		return err
 	}
 	<-ctx.Done() // keep the file, because the browser may read it late

@@ -225,7 +225,7 @@ func (a *app) roleFromFlags(set changedFlags, s *specFlags) (role *pb.RoleSpec, 
 	}
 	errs = append(errs, s.addInputs(role)...)
 	role.Env, role.User, role.Image = env, s.user, s.image
-	role.Workdir, err = a.absPath(s.workdir)
+	role.Workdir, err = a.nodeWorkdir(s.workdir)
 	return role, errs, err
 }
 

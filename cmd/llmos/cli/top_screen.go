@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/signal"
 	"strings"
-	"syscall"
 	"time"
 
 	"golang.org/x/term"
+
+	"llmos/cmd/llmos/taskattach"
 )
 
 // ANSI escape sequences for full-screen output. Entering the alternate screen also hides the
@@ -50,11 +50,15 @@ func (a *app) runInteractiveTop(ctx context.Context, b *topDashboard, fetchSnaps
 	keys, snapshots := make(chan string, 16), make(chan topSnapshot, 1)
 	go readKeystrokes(ctx, in, keys)
 	go pollTopSnapshots(ctx, fetchSnapshot, every, snapshots)
-	resized := make(chan os.Signal, 1)
-	signal.Notify(resized, syscall.SIGWINCH)
-	defer signal.Stop(resized)
+	resized := make(chan struct{}, 1)
+	defer taskattach.WatchWindowSize(func() {
+		select {
+		case resized <- struct{}{}:
+		default: // a redraw is already pending
+		}
+	})()
 	for {
-		a.drawTop(b, int(in.Fd()))
+		a.drawTop(b, in)
 		select {
 		case <-ctx.Done():
 			return nil
@@ -69,8 +73,8 @@ func (a *app) runInteractiveTop(ctx context.Context, b *topDashboard, fetchSnaps
 	}
 }
 
-func (a *app) drawTop(b *topDashboard, fd int) {
-	width, height, err := term.GetSize(fd)
+func (a *app) drawTop(b *topDashboard, tty *os.File) {
+	width, height, err := taskattach.WindowSize(tty)
 	if err != nil {
 		width, height = defaultTerminalWidth, 24
 	}

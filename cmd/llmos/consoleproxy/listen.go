@@ -3,6 +3,7 @@ package consoleproxy
 import (
 	"errors"
 	"net"
+	"runtime"
 	"syscall"
 
 	"llmos/proto/fault"
@@ -25,7 +26,7 @@ func ListenLoopback(addr string) (net.Listener, error) {
 			Hint("use an address such as 127.0.0.1:%s; on other addresses, the browser's traffic would be visible on the network", DefaultPort).At("--listen", 0)
 	}
 	l, err := net.Listen("tcp", addr)
-	if !explicit && errors.Is(err, syscall.EADDRINUSE) {
+	if !explicit && (errors.Is(err, syscall.EADDRINUSE) || err != nil && runtime.GOOS == "windows") { // Windows has other codes, and also reserves ports
 		l, err = net.Listen("tcp", net.JoinHostPort("127.0.0.1", "0"))
 	}
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 
@@ -45,6 +46,9 @@ type PythonEnv struct {
 // directory is in PATH, because a shell can inherit VIRTUAL_ENV or CONDA_PREFIX without using the
 // environment.
 func DetectPythonEnv(getenv func(name string) (string, bool)) PythonEnv {
+	if runtime.GOOS != "linux" { // the environment's programs cannot run on the nodes
+		return PythonEnv{}
+	}
 	path, _ := getenv("PATH")
 	a := PythonEnv{variables: map[string]string{}}
 	for _, dir := range filepath.SplitList(path) {

@@ -44,7 +44,7 @@ func InteractiveTTY(in io.Reader, outTTY bool) *os.File {
 
 // terminalSize returns the size of tty, or nil if the size is unavailable.
 func terminalSize(tty *os.File) *pb.TerminalSize {
-	columns, rows, err := term.GetSize(int(tty.Fd()))
+	columns, rows, err := WindowSize(tty)
 	if err != nil {
 		return nil
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"runtime"
 	"strings"
 
 	"github.com/pkg/sftp"
@@ -38,9 +39,18 @@ func SSHConfigEntry(self string, flags, jobs []string) (string, error) {
 	}
 	command := ""
 	for _, word := range append([]string{self, "ssh-proxy"}, flags...) {
-		command += "'" + strings.ReplaceAll(strings.ReplaceAll(word, "'", `'\''`), "%", "%%") + "' "
+		command += quoteProxyWord(runtime.GOOS, strings.ReplaceAll(word, "%", "%%")) + " "
 	}
-	return fmt.Sprintf("Host %s\n  ProxyCommand %s'%%n'\n  StrictHostKeyChecking no\n  UserKnownHostsFile /dev/null\n  LogLevel ERROR\n", hosts, command), nil
+	return fmt.Sprintf("Host %s\n  ProxyCommand %s%s\n  StrictHostKeyChecking no\n  UserKnownHostsFile /dev/null\n  LogLevel ERROR\n", hosts, command, quoteProxyWord(runtime.GOOS, "%n")), nil
+}
+
+// quoteProxyWord quotes one word of a ProxyCommand. On Windows, double quotes and forward slashes
+// work both in the system's OpenSSH, which uses no shell, and in Git's OpenSSH, which uses sh.
+func quoteProxyWord(goos, word string) string {
+	if goos == "windows" {
+		return `"` + strings.ReplaceAll(word, `\`, "/") + `"`
+	}
+	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }
 
 // ServeSSH serves one SSH client over in and out, as if a rank of the job were an SSH host.

@@ -26,7 +26,7 @@ func InstallSSHConfig(dir, text string) (file string, err error) {
 	}
 	const line = "Include " + SSHConfigFileName + "\n"
 	before, err := os.ReadFile(config)
-	if err != nil && !errors.Is(err, os.ErrNotExist) || strings.Contains("\n"+string(before), "\n"+line) {
+	if err != nil && !errors.Is(err, os.ErrNotExist) || strings.Contains("\n"+strings.ReplaceAll(string(before), "\r\n", "\n"), "\n"+line) {
 		return file, err
 	}
 	if err := os.WriteFile(config+".new", append([]byte(line), before...), 0o600); err != nil { // prepend, or the Include would be part of a Host block

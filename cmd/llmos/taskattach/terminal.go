@@ -5,8 +5,6 @@ import (
 	"errors"
 	"io"
 	"os"
-	"os/signal"
-	"syscall"
 	"time"
 
 	"golang.org/x/term"
@@ -59,7 +57,7 @@ func (t *Terminal) Attach(ctx context.Context, start *pb.ExecStart) (*pb.ExecEnd
 	t.start = proto.CloneOf(start)
 	t.input = newInputBuffer(func() { cancel(errDetached) })
 	defer t.input.close()
-	defer t.watchWindowSize()()
+	defer WatchWindowSize(t.input.markResized)()
 	for wait := minReconnectDelay; ; wait = min(2*wait, maxReconnectDelay) {
 		before := t.outputOffset
 		end, err := t.runConnection(ctx)
@@ -146,7 +144,7 @@ func (t *Terminal) handleStarted(stream pb.ClusterService_ExecClient, s *pb.Exec
 	t.start.Return = &pb.ExecReturn{Shown: t.outputOffset}
 	go t.sendInputLoop(stream, t.input.markConnected(s.Typed, first))
 	if first {
-		go t.input.readFromTTY(t.TTY)
+		go t.input.readFromTTY(keyboard(t.TTY))
 	}
 	return nil
 }
@@ -174,23 +172,12 @@ func (t *Terminal) sendInputLoop(stream pb.ClusterService_ExecClient, connID int
 	}
 }
 
-// watchWindowSize forwards changes of the terminal size to the command until stop is called.
-func (t *Terminal) watchWindowSize() (stop func()) {
-	changed := make(chan os.Signal, 1)
-	signal.Notify(changed, syscall.SIGWINCH)
-	go func() {
-		for range changed {
-			t.input.markResized()
-		}
-	}()
-	return func() { signal.Stop(changed); close(changed) }
-}
-
 // EnableRawMode puts tty into raw mode until restore is called.
 func EnableRawMode(tty *os.File) (restore func(), err error) {
 	before, err := term.MakeRaw(int(tty.Fd()))
 	if err != nil {
 		return nil, fault.New(pb.ErrorKind_ERROR_KIND_INVALID, "cannot switch the terminal to raw mode: %w", err).Hint("to run without a terminal, add -T")
 	}
-	return func() { _ = term.Restore(int(tty.Fd()), before) }, nil
+	restoreOutput := enableRawOutput()
+	return func() { restoreOutput(); _ = term.Restore(int(tty.Fd()), before) }, nil
 }

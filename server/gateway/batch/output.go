@@ -13,8 +13,6 @@ import (
 	"sync"
 	"unicode/utf8"
 
-	"golang.org/x/sys/unix"
-
 	"llmos/proto/fault"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/gateway/openai"
@@ -123,8 +121,8 @@ func openOutput(path string, ids map[string]int) (*outputFile, error) {
 }
 
 func lockOutputFile(f *os.File, path string) error {
-	err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-	if errors.Is(err, unix.EWOULDBLOCK) {
+	err := tryLock(f)
+	if errors.Is(err, errLocked) {
 		return fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "another llmos batch command is writing to %s", path).Hint("wait for that command to finish, or choose another output file with --answers")
 	}
 	if err != nil {
@@ -185,7 +183,7 @@ func (o *outputFile) compact(path string) error {
 	if err := o.copyFinalResults(old, next); err != nil {
 		return fmt.Errorf("cannot write %s: %w", temp, err)
 	}
-	return os.Rename(temp, path)
+	return o.replace(old, temp, path)
 }
 
 func (o *outputFile) copyFinalResults(from io.ReadSeeker, to *os.File) error {

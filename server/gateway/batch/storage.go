@@ -10,8 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"llmos/server/gateway/openai"
 	"llmos/transport"
 )
@@ -213,11 +211,6 @@ func (t *tempFile) commit(f openai.File, of string, ttl time.Duration) (*openai.
 }
 
 var _ io.Writer = (*tempFile)(nil)
-
-func hasFreeDiskSpace(dir string) bool {
-	var s unix.Statfs_t
-	return unix.Statfs(dir, &s) != nil || s.Bavail > min(s.Blocks/diskReserveDivisor, maxDiskReserveBytes/uint64(s.Bsize))
-}
 
 func diskFullError() error {
 	return &openai.Error{Status: 507, Type: openai.TypeServerError, Code: "no_room", NoRetry: true,

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
+import sysconfig
 from collections import deque
 from contextlib import contextmanager
 from typing import Any, Deque, Dict, Iterator, Optional, Sequence
@@ -12,8 +14,19 @@ from ._error import LlmosError
 
 
 def program() -> str:
-    """Its path, or its name in PATH."""
-    return os.environ.get("LLMOS_PROGRAM", "llmos")
+    """Return the llmos binary: LLMOS_PROGRAM, the binary in PATH, or the binary that the wheel installed."""
+    if "LLMOS_PROGRAM" in os.environ:
+        return os.environ["LLMOS_PROGRAM"]
+    if shutil.which("llmos"):
+        return "llmos"
+    # pip's script directories are often not in PATH on macOS and Windows.
+    name = "llmos.exe" if os.name == "nt" else "llmos"
+    user_schemes = ("nt_user",) if os.name == "nt" else ("osx_framework_user", "posix_user")
+    for scripts in (sysconfig.get_path("scripts"), *(sysconfig.get_path("scripts", s) for s in user_schemes if s in sysconfig.get_scheme_names())):
+        path = os.path.join(scripts, name)
+        if os.path.isfile(path):
+            return path
+    return "llmos"
 
 
 _TEXT: Dict[str, Any] = {"encoding": "utf-8", "errors": "replace"}  # of a task's log, which may be anything

@@ -1,0 +1,43 @@
+//go:build !linux
+
+package cli
+
+import (
+	"runtime"
+
+	"github.com/spf13/cobra"
+)
+
+// This file replaces the commands that run or install a daemon, because the daemons need Linux.
+
+func (a *app) devCommand() *cobra.Command {
+	return linuxOnlyCommand("dev", "Run a single-machine cluster for development")
+}
+
+func (a *app) agentCommand() *cobra.Command { return linuxOnlyCommand("agent", "Run a node agent") }
+
+func (a *app) gatewayCommand() *cobra.Command {
+	return linuxOnlyCommand("gateway", "Run a standalone model gateway")
+}
+
+func (a *app) serviceCommand() *cobra.Command {
+	return linuxOnlyCommand("service", "Install a server or agent as a systemd service")
+}
+
+// serverCommand keeps the subcommands that only send requests to a cluster.
+func (a *app) serverCommand() *cobra.Command {
+	cmd := linuxOnlyCommand("server", "Run a control plane server")
+	cmd.AddCommand(a.serverRemoveCommand(), a.serverReplaceCommand())
+	return cmd
+}
+
+// linuxOnlyCommand returns a command that accepts any arguments and reports that it needs Linux.
+func linuxOnlyCommand(name, short string) *cobra.Command {
+	return &cobra.Command{Use: name, Short: short + " (needs Linux)", Args: cobra.ArbitraryArgs, FParseErrWhitelist: cobra.FParseErrWhitelist{UnknownFlags: true},
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return invalidInputf("%s needs Linux; the %s build of llmos is only a client", cmd.CommandPath(), runtime.GOOS).
+				Hint("run the command on a Linux host or virtual machine, and then connect with: llmos login TOKEN --server ADDR")
+		}}
+}
+
+func isServerRemoved(error) bool { return false }

@@ -1,0 +1,45 @@
+package cli
+
+import (
+	"errors"
+	"os"
+	"runtime"
+
+	"golang.org/x/sys/unix"
+
+	"llmos/agent/device/nvidia"
+	"llmos/agent/exec"
+	"llmos/agent/mpi"
+	"llmos/agent/selftest"
+	"llmos/server"
+	"llmos/transport/collective/hosthub"
+)
+
+// prepareProcess runs the hidden subcommand in os.Args, if there is one, and then exits.
+func prepareProcess() {
+	// Hidden subcommands run for every task and every GPU driver query. Dispatch them before
+	// building the command tree, so that they start quickly.
+	if len(os.Args) > 1 {
+		switch os.Args[1] {
+		case "shim":
+			os.Exit(exec.ShimMain(os.Args[2:]))
+		case "nvml-probe":
+			os.Exit(nvidia.NVMLMain(os.Stdin, os.Stdout))
+		case selftest.Subcommand:
+			os.Exit(selftest.Main(os.Args[2:], os.Stdout))
+		case hosthub.Subcommand:
+			os.Exit(hosthub.Main(os.Args[2:]))
+		case mpi.TaskCommand, mpi.LauncherCommand, mpi.RankCommand:
+			os.Exit(mpi.Main(os.Args[1], os.Args[2:]))
+		}
+	}
+}
+
+// raiseInterrupt sends SIGINT to this process. A signal to the calling thread arrives before the
+// system call returns. The call returns only if the process started with SIGINT ignored.
+func raiseInterrupt() {
+	runtime.LockOSThread()
+	_ = unix.Tgkill(os.Getpid(), unix.Gettid(), unix.SIGINT)
+}
+
+func isServerRemoved(err error) bool { return errors.Is(err, server.ErrRemoved) }

@@ -1,0 +1,83 @@
+package chunk
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"os"
+
+	"golang.org/x/sys/unix"
+)
+
+// This file holds the file operations that only Linux offers.
+
+const canSyncFileSystem = true
+
+func syncFileSystem(root *os.Root) error {
+	d, err := root.Open(".")
+	if err != nil {
+		return err
+	}
+	return errors.Join(unix.Syncfs(int(d.Fd())), d.Close())
+}
+
+// cloneFile makes out a reflink of in.
+func cloneFile(out, in *os.File) error { return unix.IoctlFileClone(int(out.Fd()), int(in.Fd())) }
+
+func startWriteback(f *os.File, at, size int64) {
+	_ = unix.SyncFileRange(int(f.Fd()), at, size, unix.SYNC_FILE_RANGE_WRITE)
+}
+
+// seekData returns the offset of the first data at or after at.
+func seekData(f fileWithFD, at int64) (int64, error) {
+	return unix.Seek(int(f.Fd()), at, unix.SEEK_DATA)
+}
+
+func allocateRange(f *os.File, at, size int64) error { return unix.Fallocate(int(f.Fd()), 0, at, size) }
+
+func punchHole(f *os.File, at, size int64) error {
+	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at, size)
+}
+
+// tmpfsFreeBytes returns the free space of f's file system, and whether that is a tmpfs.
+func tmpfsFreeBytes(f *os.File) (free int64, isTmpfs bool) {
+	var st unix.Statfs_t
+	if unix.Fstatfs(int(f.Fd()), &st) != nil || st.Type != unix.TMPFS_MAGIC {
+		return 0, false
+	}
+	if st.Blocks == 0 { // no size limit
+		return math.MaxInt64, true
+	}
+	return int64(st.Bavail) * st.Bsize, true
+}
+
+func linkAt(fromDir *os.File, from string, toDir *os.File, to string) error {
+	return unix.Linkat(int(fromDir.Fd()), from, int(toDir.Fd()), to, 0)
+}
+
+func linkToPath(fromDir *os.File, from, to string) error {
+	return unix.Linkat(int(fromDir.Fd()), from, unix.AT_FDCWD, to, 0)
+}
+
+// hardLinkOpenFile replaces dstPath with a hard link to f. The link is made through the file
+// descriptor, because the original path may have come to name a different file.
+func hardLinkOpenFile(f *os.File, dstPath string) error {
+	if err := unix.Linkat(unix.AT_FDCWD, fmt.Sprintf("/proc/self/fd/%d", f.Fd()), unix.AT_FDCWD, dstPath+".link", unix.AT_SYMLINK_FOLLOW); err != nil {
+		return err
+	}
+	return os.Rename(dstPath+".link", dstPath)
+}
+
+func setStoreXattr(root *os.Root, name string) bool {
+	f, err := root.Open(name)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	return unix.Fsetxattr(int(f.Fd()), storeFileXattr, []byte{1}, 0) == nil
+}
+
+func hasStoreXattr(f *os.File) bool {
+	_, err := unix.Fgetxattr(int(f.Fd()), storeFileXattr, nil)
+	return err == nil
+}
