@@ -101,7 +101,7 @@ test-e2e-2:
 	@$(GO_TEST) -skip $(E2E_HALF) ./test/e2e
 
 test-others:
-	@$(GO_TEST) $(filter-out %/test/e2e,$(PACKAGES))
+	@$(GO_TEST) $(filter-out %/test/e2e %/test/crossbuild,$(PACKAGES))
 
 test-docs: ## run the examples of the manual with the binaries in bin (PAGES=docs/jobs selects pages by prefix)
 	@LLMOS_TEST_PAGES=$(PAGES) $(GO_TEST) -v -run TestUserManualExamplesRunSuccessfully ./test/e2e
@@ -126,10 +126,11 @@ check: $(RUFF)/bin/ruff $(MYPY)/bin/mypy ## run ruff, tsc, mypy, oxlint, vet, st
 	go vet ./...
 	go tool staticcheck ./...
 	@test -z "$$(gofmt -l $$(git ls-files '*.go' | grep -v '\.pb\.go$$'))" || { echo "not formatted:"; gofmt -l .; exit 1; }
+	go test -count=1 ./test/crossbuild
 	go test ./test
 
-# These packages only drive the binaries in bin/, which are built without the race detector.
-BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/chaos %/test/tenants
+# These packages only drive other programs, such as the binaries in bin/, which are built without the race detector.
+BLACK_BOX := %/test/e2e %/test/e2e/operate %/test/chaos %/test/tenants %/test/crossbuild
 
 # A pure package starts no goroutines (test/purity_test.go). If its tests start none either, it cannot have a data race.
 PURE       = $(shell sed -n '/^var purePackages/,/^}/s/.*"\(.*\)",/\1/p' test/purity_test.go)
@@ -320,6 +321,10 @@ e2e-packages: ## install the .deb and the wheel into empty root file systems, ru
 	rm -rf $(BIN)/packages
 	$(MAKE) packages ARCHES=amd64 CLIENTS=
 	LLMOS_TEST_PACKAGES=$(CURDIR)/$(BIN)/packages go test -count=1 -v -timeout 15m ./test/packages
+
+e2e-wine: build $(ZIG)/ziglang/zig ## run the Windows client under Wine against llmos dev; needs Debian's wine and wine64
+	CGO_ENABLED=0 GOOS=windows GOARCH=amd64 go build -o $(BIN)/ ./cmd/llmos
+	test/crossbuild/wine $(BIN) $(ZIG)/ziglang/zig
 
 docs: ## regenerate the generated parts of docs/reference
 	go test ./test/manual/reference -rewrite

@@ -18,6 +18,9 @@ import (
 // TestClientTypeChecksOnOtherPlatforms type-checks the llmos binary from source, without the
 // function bodies of dependencies. That takes seconds, whereas compiling takes minutes per platform.
 func TestClientTypeChecksOnOtherPlatforms(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow test; run make check")
+	}
 	for _, platform := range []string{"darwin/arm64", "darwin/amd64", "windows/amd64"} {
 		t.Run(platform, func(t *testing.T) {
 			goos, goarch, _ := strings.Cut(platform, "/")

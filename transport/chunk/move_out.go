@@ -65,8 +65,9 @@ func (s *Store) moveOutPacked(d Digest, tmp, dst string) error {
 	if err != nil {
 		return err
 	}
-	if err = c.root.Remove(manifestFile); err == nil {
-		err = c.extractPacks(context.Background(), tmp, -1, -1, nil, func(file int) error { return c.root.Remove(dataFileName(file)) })
+	dir := s.contentDir(d, true)
+	if err = os.Remove(filepath.Join(dir, manifestFile)); err == nil {
+		err = c.extractPacks(context.Background(), tmp, -1, -1, nil, func(file int) error { return os.Remove(filepath.Join(dir, dataFileName(file))) })
 	}
 	if err = errors.Join(err, c.Close()); err == nil {
 		err = os.Rename(tmp, dst)
