@@ -11,6 +11,7 @@ var ownFiles = map[string]string{
 	"cmd/llmos/submit/python_env.go":     "scripts of conda's environments",
 	"cmd/llmos/credentials/clientdir.go": "client.json, which llmos login writes",
 	"cmd/llmos/project/ignore.go":        "files that git and pip define; proto/textfile decodes them, and other encodings are used byte by byte, as git does",
+	"cmd/llmos/credentials/contexts.go":  "context.json and current-context, which llmos login and llmos context write",
 	"cmd/llmos/taskattach/ssh_config.go": "the SSH client's configuration, which gets one line and stays as it is, byte by byte",
 }
 
