@@ -302,12 +302,10 @@ func (d *decoder) decodeWorkdir(n *yamlNode, field string, r *pb.RoleSpec) {
 	case strings.HasPrefix(r.Workdir, "~"):
 		d.addErrorf(field, n.line, "invalid workdir %s: ~ is not expanded, because the task may run as another user on another host", quoteInput(r.Workdir)).
 			Hint("use an absolute path")
-	case path.IsAbs(d.path):
-		r.Workdir = path.Join(path.Dir(d.path), r.Workdir)
+	case path.IsAbs(d.path), IsWindowsPath(d.path):
+		dir := resolveLocalDir(d.path, r.Workdir)
+		d.project(r).Dir, r.Workdir = dir, WorkdirFor(dir)
 		d.relativeWorkdirs = append(d.relativeWorkdirs, relativeWorkdir{role: r, field: field, line: n.line})
-	case isWindowsPath(d.path):
-		d.addErrorf(field, n.line, "cannot use workdir %s, because the nodes cannot access a directory on a Windows machine", quoteInput(r.Workdir)).
-			Hint("use an absolute path on the nodes, such as /shared/project")
 	default:
 		d.addErrorf(field, n.line, "cannot resolve the relative workdir %s, because the job file was not read from a directory", quoteInput(r.Workdir)).Hint("use an absolute path")
 	}

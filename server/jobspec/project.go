@@ -104,8 +104,7 @@ func (d *decoder) projectRules(r *pb.RoleSpec) []fieldRule {
 // resolveProjects sets the directory of each role's project, and reports errors in the projects.
 func (d *decoder) resolveProjects(spec *pb.JobSpec) {
 	for _, w := range d.relativeWorkdirs {
-		p := d.project(w.role)
-		if p.Dir = w.role.Workdir; w.role.Image != "" && p.Code != CodeUpload {
+		if w.role.Image != "" && d.project(w.role).Code != CodeUpload {
 			d.addErrorf(w.field, w.line, "workdir cannot be a relative path when the role has an image").Hint("use an absolute path in the image, omit workdir, or set code: upload")
 		}
 	}
@@ -115,7 +114,7 @@ func (d *decoder) resolveProjects(spec *pb.JobSpec) {
 			prefix = ""
 		}
 		if p.Code == CodeUpload && r.Workdir == "" {
-			p.Dir = path.Dir(d.path)
+			p.Dir = resolveLocalDir(d.path, ".")
 		}
 		if f := p.Check(r); f != nil {
 			d.addErrorf(prefix+f.Fault.Field, d.lines[prefix+f.Fault.Field], "%s", f.Fault.Message).Hint("%s", f.Fault.Hint)
@@ -128,8 +127,8 @@ func (d *decoder) resolveProjects(spec *pb.JobSpec) {
 // ApplyWorkdir gives a role whose code will be uploaded a working directory that passes validation.
 // The upload replaces the directory with an input.
 func (p Project) ApplyWorkdir(r *pb.RoleSpec) {
-	if r.Workdir = ""; r.Image == "" && path.IsAbs(p.Dir) {
-		r.Workdir = p.Dir
+	if r.Workdir = ""; r.Image == "" && path.IsAbs(WorkdirFor(p.Dir)) {
+		r.Workdir = WorkdirFor(p.Dir)
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// This file replaces the commands that run or install a daemon, because the daemons need Linux.
+// This file replaces the commands that run or install a daemon or run on a node, which need Linux.
 
 func (a *app) devCommand() *cobra.Command {
 	return linuxOnlyCommand("dev", "Run a single-machine cluster for development")
@@ -22,6 +22,12 @@ func (a *app) gatewayCommand() *cobra.Command {
 
 func (a *app) serviceCommand() *cobra.Command {
 	return linuxOnlyCommand("service", "Install a server or agent as a systemd service")
+}
+
+func (a *app) buildEnvCommand() *cobra.Command {
+	cmd := linuxOnlyCommand("build-env", "Build a job's environment")
+	cmd.Hidden = true
+	return cmd
 }
 
 // serverCommand keeps the subcommands that only send requests to a cluster.

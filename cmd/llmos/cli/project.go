@@ -139,7 +139,12 @@ func (p *jobPreparer) prepareJobs(ctx context.Context, specs ...*pb.JobSpec) err
 // prepareRole prepares one role. usesLocalEnv is true if the role sees the user's own files.
 func (p *jobPreparer) prepareRole(ctx context.Context, spec *pb.JobSpec, role *pb.RoleSpec) (nodes *pb.InspectWorkdirResponse, usesLocalEnv bool, err error) {
 	local := p.flags.projects[role]
-	explicit := local.Code == jobspec.CodeUpload || local.NamesDependencies()
+	onWindows := jobspec.IsWindowsPath(local.Dir) // no node can share the directory
+	if onWindows && (local.Code == jobspec.CodeShared || role.Image != "" && local.Code != jobspec.CodeUpload) {
+		return nil, false, invalidInputf("the nodes cannot access %s, because it is a directory on a Windows machine", filepath.Clean(local.Dir)).
+			Hint("use --code upload, or set the working directory to an absolute path on the nodes, such as /shared/project")
+	}
+	explicit := onWindows || local.Code == jobspec.CodeUpload || local.NamesDependencies()
 	detect := local.Dir != "" && role.Image == "" && cmp.Or(local.Code, jobspec.CodeAuto) == jobspec.CodeAuto
 	switch {
 	case p.s.taskSocket != "" && explicit:
@@ -150,10 +155,10 @@ func (p *jobPreparer) prepareRole(ctx context.Context, spec *pb.JobSpec, role *p
 	if local.Dir != "" {
 		local.Dir = filepath.Clean(local.Dir)
 	}
-	if nodes, err = p.inspectNodes(ctx, spec, local.Dir, detect); err != nil {
+	if nodes, err = p.inspectNodes(ctx, spec, local.Dir, detect && !onWindows); err != nil {
 		return nil, false, err
 	}
-	upload := local.Code == jobspec.CodeUpload || nodes.GetSharing() == pb.DirectorySharing_DIRECTORY_SHARING_NOT_SHARED
+	upload := onWindows || local.Code == jobspec.CodeUpload || nodes.GetSharing() == pb.DirectorySharing_DIRECTORY_SHARING_NOT_SHARED
 	if explicit && nodes.GetPlatform() == "" {
 		return nil, false, fault.New(pb.ErrorKind_ERROR_KIND_CONFLICT, "no ready node that matches the job can run uploaded code").
 			Hint("check the nodes with llmos nodes; after an upgrade of the servers and agents, run: llmos upgrade finish")

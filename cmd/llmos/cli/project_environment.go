@@ -4,17 +4,11 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
-	"github.com/spf13/cobra"
-
-	"llmos/agent/envbuild"
 	"llmos/cmd/llmos/project"
 	"llmos/proto/client"
 	"llmos/proto/fault"
@@ -188,21 +182,4 @@ func (a *app) printBuildLogs(ctx context.Context, s *session, spec *pb.JobSpec, 
 		// The job's own log matters more, and the build's log may have been deleted.
 		_, _ = to.printJobLogs(ctx, s, &pb.ReadLogsRequest{JobId: id, Rank: allRanks, Follow: req.Follow, TailLines: req.TailLines, SinceMs: req.SinceMs}, false, false, false)
 	}
-}
-
-func (a *app) buildEnvCommand() *cobra.Command {
-	return &cobra.Command{Use: "build-env REQUIREMENTS SETUP", Short: "Build a job's environment (used internally by build jobs)", Hidden: true, DisableFlagParsing: true,
-		Example: "  llmos build-env requirements.txt ''", Args: requireArgCount(2, 2, "a requirements file and a setup script, which may be empty"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			dir, err := a.getwd()
-			if err == nil {
-				dir, err = filepath.EvalSymlinks(dir)
-			}
-			self, selfErr := os.Executable()
-			if err := errors.Join(err, selfErr); err != nil {
-				return err
-			}
-			return envbuild.Build(cmd.Context(), envbuild.Request{Workdir: dir, Requirements: args[0], Setup: args[1], Env: os.Environ(),
-				ToolDirs: append(filepath.SplitList(a.getenv("PATH")), filepath.Dir(self)), Log: a.out})
-		}}
 }

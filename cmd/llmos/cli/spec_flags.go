@@ -192,7 +192,7 @@ func (a *app) specFromCommandLine(set changedFlags, s *specFlags, command []stri
 		role.Workdir = cwd
 	}
 	if !strings.HasPrefix(s.workdir, "/") {
-		local.Dir = role.Workdir
+		local.Dir, role.Workdir = role.Workdir, jobspec.WorkdirFor(role.Workdir)
 	}
 	errs = append(errs, s.setProject(role, local, cwd)...)
 	role.Command = command
@@ -225,7 +225,9 @@ func (a *app) roleFromFlags(set changedFlags, s *specFlags) (role *pb.RoleSpec, 
 	}
 	errs = append(errs, s.addInputs(role)...)
 	role.Env, role.User, role.Image = env, s.user, s.image
-	role.Workdir, err = a.nodeWorkdir(s.workdir)
+	if role.Workdir = s.workdir; !strings.HasPrefix(s.workdir, "/") { // a POSIX path is on the nodes, on every platform
+		role.Workdir, err = a.absPath(s.workdir)
+	}
 	return role, errs, err
 }
 
