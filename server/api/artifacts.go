@@ -195,14 +195,11 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 	if err != nil {
 		return nil, err
 	}
-	agent, node, err := s.agentClientByName(s.b.LocalState(), req.GetNodeId())
-	if err != nil {
-		return nil, err
+	statContent := s.statUploadedContent
+	if req.CheckpointJob != "" {
+		statContent = s.statCheckpoint
 	}
-	stat, err := statPublishableContent(ctx, s.b.LocalState(), agent, node, req.ManifestSha256)
-	if err == nil {
-		err = verifyImportSource(ctx, agent, req)
-	}
+	node, stat, err := statContent(ctx, req, queue)
 	if err != nil {
 		return nil, err
 	}
@@ -218,6 +215,19 @@ func (s *clusterService) PublishArtifact(ctx context.Context, req *pb.PublishArt
 		s.verifyOtherCopies(ctx, before, req.Name, req.ManifestSha256, node.Id)
 	}
 	return &pb.PublishArtifactResponse{Index: res.Index, Version: res.Version}, nil
+}
+
+// statUploadedContent describes the content that req names by its node and digest.
+func (s *clusterService) statUploadedContent(ctx context.Context, req *pb.PublishArtifactRequest, _ string) (*pb.Node, *pb.ContentStat, error) {
+	agent, node, err := s.agentClientByName(s.b.LocalState(), req.GetNodeId())
+	if err != nil {
+		return nil, nil, err
+	}
+	stat, err := statPublishableContent(ctx, s.b.LocalState(), agent, node, req.ManifestSha256)
+	if err == nil {
+		err = verifyImportSource(ctx, agent, req)
+	}
+	return node, stat, err
 }
 
 // agentClientByName looks up a node by ID or name and returns a client for the node's agent.

@@ -46,6 +46,8 @@ func (p *jobPreparer) prepareInputs(ctx context.Context, spec *pb.JobSpec) error
 			var err error
 			if i := slices.IndexFunc(p.flags.imports, func(m jobspec.Import) bool { return m.Input == in }); i >= 0 {
 				in.Artifact, err = p.importInput(ctx, spec, role, queue, p.flags.imports[i])
+			} else {
+				in.Artifact, err = p.resolveCheckpointInput(ctx, queue, in.Artifact)
 			}
 			if err != nil {
 				return err
@@ -158,6 +160,33 @@ func (p *jobPreparer) findImport(ctx context.Context, queue, name, source string
 		}
 	}
 	return nil, nil
+}
+
+// resolveCheckpointInput returns ref, unless ref has the form JOB@STEP and no artifact has that name. It
+// then returns a version with the checkpoint's content, or nil in a dry run.
+func (p *jobPreparer) resolveCheckpointInput(ctx context.Context, queue string, ref *pb.ArtifactRef) (*pb.ArtifactRef, error) {
+	if ref.GetVersion() == 0 || len(ref.ManifestSha256) > 0 || p.s.taskSocket != "" {
+		return ref, nil
+	}
+	callCtx, cancel := context.WithTimeout(ctx, p.timeout)
+	defer cancel()
+	// If the name is neither an artifact nor a job, the submission reports the error with its location.
+	if _, err := p.s.ListArtifacts(callCtx, &pb.ListArtifactsRequest{Name: ref.Name, AsQueue: queue}); fault.Kind(err) != pb.ErrorKind_ERROR_KIND_NOT_FOUND {
+		return ref, nil
+	}
+	list, err := p.s.ListCheckpoints(callCtx, &pb.ListCheckpointsRequest{JobId: ref.Name})
+	if fault.Kind(err) == pb.ErrorKind_ERROR_KIND_NOT_FOUND {
+		return ref, nil
+	}
+	step := int64(ref.Version)
+	if !p.dryRun {
+		return p.publishInput(ctx, queue, &pb.PublishArtifactRequest{Name: jobspec.QueueArtifactName(queue, "checkpoints/"+ref.Name), CheckpointJob: ref.Name, CheckpointStep: step})
+	}
+	if err == nil && !slices.ContainsFunc(list.Checkpoints, func(c *pb.CheckpointView) bool { return c.Step == step }) {
+		err = fault.New(pb.ErrorKind_ERROR_KIND_NOT_FOUND, "job %s has no checkpoint at step %d", list.JobId, step).Hint("to list the checkpoints, run: llmos checkpoints %s", list.JobId)
+	}
+	p.notify("the job would read the checkpoint of %s at step %d", list.GetJobId(), step)
+	return nil, err
 }
 
 // publishInput creates a temporary artifact version in queue.
