@@ -104,12 +104,9 @@ func (p *jobPreparer) setModelCommand(ctx context.Context, spec *pb.JobSpec, def
 	if engine != "" && !slices.Contains(usable, engine) {
 		return invalidInputf("llmos cannot start the engine %s for %s", engine, input.URL).Hint("use --engine %s, or pass the engine's command after -- and the model with --input", strings.Join(usable, " or "))
 	}
-	// A probe without GPUs starts even if all GPUs are busy, but can run on a node that has none.
-	for _, gpus := range slices.Compact([]int32{0, min(role.Resources.Gpus, 1)}) {
-		if engine == "" {
-			if engine, err = p.findEngine(ctx, spec, gpus, usable); err != nil {
-				return err
-			}
+	if engine == "" {
+		if engine, err = p.findEngine(ctx, spec, usable); err != nil {
+			return err
 		}
 	}
 	if engine == "" {
@@ -122,14 +119,10 @@ func (p *jobPreparer) setModelCommand(ctx context.Context, spec *pb.JobSpec, def
 
 // findEngine returns the first of engines that a task of the service could start, or "". Only a job can
 // tell, because the answer depends on the task's user, image and environment.
-func (p *jobPreparer) findEngine(ctx context.Context, service *pb.JobSpec, gpus int32, engines []string) (string, error) {
+func (p *jobPreparer) findEngine(ctx context.Context, service *pb.JobSpec, engines []string) (string, error) {
 	own := proto.CloneOf(service.Roles[0])
 	role := &pb.RoleSpec{Name: own.Name, Count: 1, Command: []string{"/bin/sh", "-c", jobspec.FindEnginesScript}, Image: own.Image, Mounts: own.Mounts,
 		User: own.User, Workdir: own.Workdir, Env: own.Env, Secrets: own.Secrets}
-	if gpus > 0 {
-		role.Resources = own.Resources
-		role.Resources.Gpus = gpus
-	}
 	for name, value := range role.Env {
 		if name != "PATH" && strings.Contains(value, "${") { // the probe has no ports or inputs
 			delete(role.Env, name)
@@ -137,6 +130,9 @@ func (p *jobPreparer) findEngine(ctx context.Context, service *pb.JobSpec, gpus 
 	}
 	probe := &pb.JobSpec{GenerateName: "find-engine", Kind: pb.JobKind_JOB_KIND_BATCH, Queue: service.Queue, Priority: service.Priority, Reservation: service.Reservation,
 		Framework: pb.Framework_FRAMEWORK_NONE, TimeLimitMs: engineProbeTimeLimit.Milliseconds(), Placement: &pb.PlacementSpec{Where: service.GetPlacement().GetWhere()}, Roles: []*pb.RoleSpec{role}}
+	if own.Resources.Gpus > 0 { // the probe needs a node with GPUs, but must not wait for a free one
+		jobspec.AddNodeCondition(probe, "gpu_model")
+	}
 	p.flags.projects[role] = p.flags.projects[service.Roles[0]]
 	if err := p.prepareJobs(ctx, probe); err != nil {
 		return "", err
