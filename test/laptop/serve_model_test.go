@@ -25,6 +25,7 @@ func TestServeStartsTheInstalledEngineOnAHubModel(t *testing.T) {
 	if _, err := os.Stat("/usr/bin/python3"); err != nil {
 		t.Skip("the system has no Python")
 	}
+	t.Setenv("LLMOS_DEVICES_SPEC", "2xH100-80GB")
 	l, hub, _ := startWithHub(t, 1)
 	addRepo(t, hub, mockhub.Repo{ID: "acme/Small-GGUF"}, "small-Q4_K_M.gguf", "four bits", "small-Q8_0.gguf", "eight bits")
 	l.write("requirements.txt", "no-such-package\n")
@@ -38,6 +39,7 @@ func TestServeStartsTheInstalledEngineOnAHubModel(t *testing.T) {
 	tools.write("vllm", fakeEngine, "llama-server", fakeEngine)
 	l.llmos("serve", path, "hf://acme/tiny", "--", "--max-model-len", "64").expect(0, "acme/tiny", "!uploaded", "!installing")
 	l.llmos("logs", "tiny").expect(0, "vllm serve /", "--served-model-name acme/tiny", "--max-model-len 64", "first weights")
+	l.llmos("devices").expect(0, "tiny")
 	expectDownloads(t, hub, oneDownloadEach)
 
 	l.llmos("serve", path, "hf://acme/Small-GGUF").expect(0)

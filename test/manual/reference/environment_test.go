@@ -197,12 +197,15 @@ var programVariables = []envRow{
 	{"GOGC", "all", "The garbage collection target of the Go runtime. Setting this variable disables the garbage collector tuning of llmos."},
 	{"NOTIFY_SOCKET", "server, agent", "The socket on which the process reports readiness to systemd. systemd sets this variable."},
 	{"container KUBERNETES_SERVICE_HOST", "server, agent", "If either variable is set, the process assumes that it runs in a container when it checks whether its data directory was copied."},
+	{"HF_ENDPOINT", "CLI, agent", "The [Hugging Face hub](../jobs/data.md#use-a-mirror) from which nodes import `hf://` URLs."},
 }
 
 // undocumentedNames lists the names that the scan finds but that the page omits.
 var undocumentedNames = strings.Fields(strings.Join([]string{
 	// Variables that one llmos process passes to another.
 	"LLMOS_MPI_STATE LLMOS_MPI_OUT OMPI_COMM_WORLD_LOCAL_SIZE GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL",
+	// The name of a secret, and GGUF quantizations.
+	"HF_TOKEN Q4_K_M Q8_0",
 	// Settings of the installers that build an environment.
 	"PIP_DISABLE_PIP_VERSION_CHECK UV_LINK_MODE UV_PYTHON_INSTALL_DIR",
 	// Suffixes of the variables that configure Apptainer.
