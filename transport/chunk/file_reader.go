@@ -12,19 +12,25 @@ type fileReader struct {
 	content     *Content
 	remaining   Range
 	buf, unread []byte
+	err         error
+}
+
+// fill reads the next chunk if the previous chunk has been consumed.
+func (r *fileReader) fill() {
+	switch {
+	case len(r.unread) > 0 || r.err != nil:
+	case r.remaining.From == r.remaining.To:
+		r.err = io.EOF
+	default:
+		r.buf, r.err = r.content.ReadChunk(r.remaining.From, r.buf)
+		r.unread = r.buf
+		r.remaining.From++
+	}
 }
 
 func (r *fileReader) Read(b []byte) (int, error) {
-	if len(r.unread) == 0 {
-		if r.remaining.From == r.remaining.To {
-			return 0, io.EOF
-		}
-		data, err := r.content.ReadChunk(r.remaining.From, r.buf)
-		if err != nil {
-			return 0, err
-		}
-		r.buf, r.unread = data, data
-		r.remaining.From++
+	if r.fill(); r.err != nil {
+		return 0, r.err
 	}
 	n := copy(b, r.unread)
 	r.unread = r.unread[n:]

@@ -135,7 +135,10 @@ func copySparse(out *os.File, in io.Reader, buf []byte) error {
 			return err
 		}
 		if at += int64(n); errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			return out.Truncate(at)
+			if n == 0 { // the file may end with a hole
+				return out.Truncate(at)
+			}
+			return nil
 		}
 		if err != nil {
 			return err

@@ -7,10 +7,12 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"iter"
 	"os"
 	"path"
 	"runtime"
 	"strings"
+	"sync"
 )
 
 // packExtractor extracts packs into a directory.
@@ -41,12 +43,9 @@ func (c *Content) extractPacks(ctx context.Context, dst string, uid, gid int, in
 	defer top.Close()
 	u := &packExtractor{name: c.manifest.Name(), uid: uid, gid: gid, root: top, buf: make([]byte, MaxSize)}
 	defer func() { err = errors.Join(err, u.closeDirs(0)) }()
-	for i, e := range c.manifest.Entries {
-		if e.Dir || include != nil && !include(i) {
-			continue
-		}
-		if err := u.extractPack(ctx, tar.NewReader(c.FileReader(i))); err != nil {
-			return fmt.Errorf("%s: %w", e.Path, err)
+	for i, pack := range c.readPacksAhead(include) {
+		if err := u.extractPack(ctx, tar.NewReader(pack)); err != nil {
+			return fmt.Errorf("%s: %w", c.manifest.Entries[i].Path, err)
 		}
 		if done != nil {
 			if err := done(i); err != nil {
@@ -55,6 +54,31 @@ func (c *Content) extractPacks(ctx context.Context, dst string, uid, gid int, in
 		}
 	}
 	return nil
+}
+
+// readPacksAhead yields the index and a reader of each included pack. While the caller extracts one
+// pack, another goroutine reads and verifies the first chunk of the next pack. For the small packs of
+// a code snapshot, that chunk is the whole pack.
+func (c *Content) readPacksAhead(include func(file int) bool) iter.Seq2[int, io.Reader] {
+	return func(yield func(int, io.Reader) bool) {
+		current, next, index := &fileReader{}, &fileReader{}, -1
+		for i, e := range c.manifest.Entries {
+			if e.Dir || include != nil && !include(i) {
+				continue
+			}
+			*next = fileReader{content: c, remaining: c.manifest.chunksOf(i), buf: next.buf}
+			var reading sync.WaitGroup
+			reading.Go(next.fill)
+			more := index < 0 || yield(index, current)
+			if reading.Wait(); !more {
+				return
+			}
+			current, next, index = next, current, i
+		}
+		if index >= 0 {
+			yield(index, current)
+		}
+	}
 }
 
 func (e *packExtractor) extractPack(ctx context.Context, in *tar.Reader) error {
