@@ -29,7 +29,7 @@ type laptop struct {
 }
 
 // start starts a cluster. If the test runs as root, tasks run as nobody.
-func start(t *testing.T, agents int) *laptop {
+func start(t *testing.T, agents int, agentArgs ...string) *laptop {
 	t.Helper()
 	bin, err := rig.BinDir()
 	if err != nil {
@@ -39,8 +39,9 @@ func start(t *testing.T, agents int) *laptop {
 	t.Cleanup(cancel)
 	cfg := rig.Config{Bin: bin, Dir: publicDir(t), Servers: 1, Agents: agents, Timing: "fast", NoSharedDir: true, CopyBinaries: os.Geteuid() == 0}
 	if os.Geteuid() == 0 {
-		cfg.AgentArgs = func(int) []string { return []string{"--user", "nobody"} }
+		agentArgs = append(agentArgs, "--user", "nobody")
 	}
+	cfg.AgentArgs = func(int) []string { return agentArgs }
 	c, err := rig.Start(ctx, cfg)
 	if err != nil {
 		t.Fatal(err)
