@@ -119,7 +119,8 @@ func (e *exchangeState) receiveLoop(l *peerConn) {
 		var err error
 		switch {
 		case h.codec != e.Codec:
-			err = fmt.Errorf("that rank uses the codec %s, but this rank uses %s", h.codec, e.Codec)
+			// The other ranks receive this text too, so it names both ranks.
+			err = fmt.Errorf("rank %d uses the codec %s, but rank %d uses the codec %s", l.rank, h.codec, e.g.cfg.Rank, e.Codec)
 		case h.kind == kindPart && parts < partsWanted && e.isExpectedFrame(h, e.g.cfg.Rank, parts, e.ownSlice):
 			l.parts[parts], l.readBuf = body, l.parts[parts]
 			parts++

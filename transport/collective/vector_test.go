@@ -3,7 +3,6 @@ package collective
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math"
 	"strings"
 	"testing"
@@ -118,8 +117,10 @@ func TestCollectiveCallWithInvalidArgumentsIsRejected(t *testing.T) {
 		errs[i] = groups[i].AllReduceCoded(context.Background(), make([]float32, 1000), gradient.Codec(i), nil)
 	})
 	for i, err := range errs {
-		if want := fmt.Sprintf("that rank uses the codec %s, but this rank uses %s", gradient.Codec(1-i), gradient.Codec(i)); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("rank %d: %v, want %q", i, err, want)
+		for _, want := range []string{"rank 0 uses the codec none", "rank 1 uses the codec bf16"} {
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("rank %d: %v, want %q", i, err, want)
+			}
 		}
 	}
 }
