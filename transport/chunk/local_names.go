@@ -2,12 +2,12 @@ package chunk
 
 import (
 	"path"
-	"regexp"
 	"runtime"
 	"strconv"
 	"strings"
-	"sync"
 	"unicode/utf8"
+
+	"llmos/proto/lazyregexp"
 )
 
 // Content uses POSIX paths on every platform. This file detects the paths that macOS or Windows
@@ -60,9 +60,7 @@ func checkEntriesOn(goos string, entries []Entry) error {
 
 // invalidOnWindows matches a name with a forbidden character, a name that ends in a dot or a space,
 // and the name of a device.
-var invalidOnWindows = sync.OnceValue(func() *regexp.Regexp {
-	return regexp.MustCompile(`[<>:"\\|?*\x00-\x1f]|[. ]$|^(?i:con|prn|aux|nul|conin\$|conout\$|(com|lpt)[1-9¹²³]) *(\.|$)`)
-})
+var invalidOnWindows = lazyregexp.New(`[<>:"\\|?*\x00-\x1f]|[. ]$|^(?i:con|prn|aux|nul|conin\$|conout\$|(com|lpt)[1-9¹²³]) *(\.|$)`)
 
 func checkPathOn(goos, p string) error {
 	if goos != "windows" {
