@@ -167,7 +167,7 @@ func (c callingTask) confineSubmittedSpec(spec *pb.JobSpec) error {
 	return nil
 }
 
-// inheritProject gives the task's uploaded code and environment to each role of spec that has the
+// inheritProject copies the task's uploaded code and environment to each role of spec that has the
 // task's image and names neither a working directory nor a project of its own.
 func (c callingTask) inheritProject(spec *pb.JobSpec) {
 	i := slices.IndexFunc(c.job.Spec.Roles, func(r *pb.RoleSpec) bool { return r.Name == c.task.Role })

@@ -124,7 +124,7 @@ func (d *decoder) resolveProjects(spec *pb.JobSpec) {
 	}
 }
 
-// ApplyWorkdir gives a role whose code will be uploaded a working directory that passes validation.
+// ApplyWorkdir sets a working directory that passes validation if the role's code will be uploaded.
 // The upload replaces the directory with an input.
 func (p Project) ApplyWorkdir(r *pb.RoleSpec) {
 	if r.Workdir = ""; r.Image == "" && path.IsAbs(WorkdirFor(p.Dir)) {

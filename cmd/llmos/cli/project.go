@@ -199,8 +199,8 @@ func (p *jobPreparer) notify(format string, args ...any) {
 	}
 }
 
-// inspectNodes describes the nodes that could run a job. If probe is true, the result says whether they
-// share dir. The result is nil if the servers cannot answer, and the job is then submitted unchanged.
+// inspectNodes describes the nodes that could run a job. If probe is true, the result reports whether
+// they share dir. The result is nil if the servers cannot answer, and the job is then submitted unchanged.
 func (p *jobPreparer) inspectNodes(ctx context.Context, spec *pb.JobSpec, dir string, probe bool) (*pb.InspectWorkdirResponse, error) {
 	req := &pb.InspectWorkdirRequest{Queue: spec.Queue, Where: spec.GetPlacement().GetWhere(),
 		Gpus: slices.ContainsFunc(spec.Roles, func(r *pb.RoleSpec) bool { return r.GetResources().GetGpus() > 0 })}
