@@ -125,16 +125,16 @@ func (mgr *Manager) openCheckpointDir(a *pb.Assignment) (*checkpointDir, error) 
 	return &checkpointDir{root: root, dir: rel}, nil
 }
 
-// partialWritesSince returns the time after which earlier attempts may have written partial
-// checkpoints. That is when the resume checkpoint was saved, or else when the previous attempt
-// started on this node. It returns the zero time if neither applies.
+// partialWritesSince returns the time from which earlier attempts may have written partial
+// checkpoints. That is when the resume checkpoint was saved, or else when this node prepared the
+// previous attempt. It returns the zero time if neither applies.
 func (mgr *Manager) partialWritesSince(a *pb.Assignment) (since time.Time) {
 	task := a.GetTask()
 	if task.GetEpoch() < 2 {
 		return since
 	}
 	if c := a.GetResume().GetCheckpoint(); c.GetJobId() == task.GetJobId() && c.GetEpoch() > 0 {
-		return time.UnixMilli(c.GetSavedMs() + 1)
+		return time.UnixMilli(c.GetSavedMs())
 	}
 	earlier, _ := filepath.Glob(mgr.site.TaskDir(fmt.Sprintf("%s.e%d.r*", task.GetJobId(), task.GetEpoch()-1)))
 	for _, dir := range earlier {
@@ -142,11 +142,26 @@ func (mgr *Manager) partialWritesSince(a *pb.Assignment) (since time.Time) {
 		if err != nil || end == nil || end.StartedMS == 0 {
 			continue
 		}
-		if at := time.UnixMilli(end.StartedMS); since.IsZero() || at.Before(since) {
-			since = at
+		// The shim records StartedMS after the process has started, so the task can write earlier.
+		for _, at := range []time.Time{time.UnixMilli(end.StartedMS), mgr.site.PreparedAt(filepath.Base(dir))} {
+			if !at.IsZero() && (since.IsZero() || at.Before(since)) {
+				since = at
+			}
 		}
 	}
 	return since
+}
+
+// isWrittenSince reports whether an entry was written at or after since, and after the resume
+// checkpoint. File times can be as coarse as one second, so consecutive saves can have the same
+// time. The steps in the names then decide the order.
+func isWrittenSince(e checkpoint.Entry, since time.Time, resumeName string) bool {
+	if order := cmp.Compare(e.LastChange().UnixMilli(), since.UnixMilli()); order != 0 {
+		return order > 0
+	}
+	noStep := time.Unix(-1, 0)
+	step := checkpoint.StepFromName(e.Name, noStep)
+	return e.Name != resumeName && (step < 0 || step >= checkpoint.StepFromName(resumeName, noStep))
 }
 
 // accelerateDirName is the directory for Accelerate's numbered checkpoints. Accelerate treats every
@@ -175,7 +190,7 @@ func (d *checkpointDir) moveIncompleteAside(dir, keep string, since time.Time) e
 				return err
 			}
 		}
-		if s.Name == keep && s.IncompleteReason == "" && !s.Overwriting || !s.LastChange().After(since) || !checkpoint.IsPartiallyWritten(s) {
+		if s.Name == keep && s.IncompleteReason == "" && !s.Overwriting || !isWrittenSince(s, since, keep) || !checkpoint.IsPartiallyWritten(s) {
 			continue
 		}
 		to := path.Join(asideDir, "."+s.Name+incompleteSuffix)
