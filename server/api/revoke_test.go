@@ -1,6 +1,8 @@
 package api
 
 import (
+	"errors"
+	"io"
 	"slices"
 	"strings"
 	"testing"
@@ -205,16 +207,22 @@ func TestJobEnvIsHiddenFromUsersWithoutExecAccess(t *testing.T) {
 	_, err := pb.NewClusterServiceClient(member).StopJob(testContext(t), &pb.StopJobRequest{JobId: "common"})
 	wantKind(t, "a stop of a shared job", err, pb.ErrorKind_ERROR_KIND_DENIED)
 	for job, want := range map[string]pb.ErrorKind{"common": pb.ErrorKind_ERROR_KIND_CONFLICT, "secretive": pb.ErrorKind_ERROR_KIND_DENIED} {
-		stream, err := pb.NewClusterServiceClient(member).Exec(testContext(t))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := stream.Send(&pb.ExecInput{Input: &pb.ExecInput_Start{Start: &pb.ExecStart{JobId: job}}}); err != nil {
-			t.Fatal(err)
-		}
-		_, err = stream.Recv() // CONFLICT means that access is granted but the job is not running.
-		wantKind(t, "exec in "+job, err, want)
+		// CONFLICT means that access is granted but the job is not running.
+		wantKind(t, "exec in "+job, startExec(t, pb.NewClusterServiceClient(member), job), want)
 	}
+}
+
+// startExec opens an Exec stream to a job and returns the server's error.
+func startExec(t *testing.T, api pb.ClusterServiceClient, job string) error {
+	stream, err := api.Exec(testContext(t))
+	if err == nil {
+		err = stream.Send(&pb.ExecInput{Input: &pb.ExecInput_Start{Start: &pb.ExecStart{JobId: job}}})
+	}
+	// Send returns io.EOF if the server has already rejected the stream. Recv then returns the cause.
+	if err == nil || errors.Is(err, io.EOF) {
+		_, err = stream.Recv()
+	}
+	return err
 }
 
 // TestPartitionedServerDeniesExecIfAccessControlIsEnabled checks that a server that has lost contact with the
@@ -230,16 +238,7 @@ func TestPartitionedServerDeniesExecIfAccessControlIsEnabled(t *testing.T) {
 		id := r.submit("x", 1)
 		r.must(&pb.Command{Op: &pb.Command_StopJob{StopJob: &pb.StopJob{JobId: id}}})
 		api := pb.NewClusterServiceClient(r.conn(server, roleUser, "u-admin"))
-		exec := func() error {
-			stream, err := api.Exec(testContext(t))
-			if err == nil {
-				err = stream.Send(&pb.ExecInput{Input: &pb.ExecInput_Start{Start: &pb.ExecStart{JobId: id}}})
-			}
-			if err == nil {
-				_, err = stream.Recv()
-			}
-			return err
-		}
+		exec := func() error { return startExec(t, api, id) }
 		wantKind(t, "exec of an ended job", exec(), pb.ErrorKind_ERROR_KIND_CONFLICT)
 		r.setLeader("")
 		r.forward(3 * time.Hour)
