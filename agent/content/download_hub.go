@@ -13,11 +13,11 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
+	"llmos/proto/lazyregexp"
 	pb "llmos/proto/llmos/v1"
 	"llmos/transport/objstore"
 )
@@ -33,9 +33,9 @@ const (
 )
 
 var (
-	commitPattern   = regexp.MustCompile(`^[0-9a-f]{40}$`)
-	nextPagePattern = regexp.MustCompile(`<([^>]*)>\s*;\s*rel="?next\b`)
-	hubTokenPattern = regexp.MustCompile(`^[!-~]*$`)
+	commitPattern   = lazyregexp.New(`^[0-9a-f]{40}$`)
+	nextPagePattern = lazyregexp.New(`<([^>]*)>\s*;\s*rel="?next\b`)
+	hubTokenPattern = lazyregexp.New(`^[!-~]*$`)
 )
 
 // hubFile is an entry of the tree API.
@@ -64,7 +64,7 @@ func (r downloadRequest) resolveHub(ctx context.Context, operatorEndpoint string
 	if _, err := h.getJSON(ctx, h.apiURL("revision", url.PathEscape(cmp.Or(h.repo.Revision, "main"))), &info); err != nil {
 		return nil, h.describeError("", err)
 	}
-	if !commitPattern.MatchString(info.SHA) {
+	if !commitPattern().MatchString(info.SHA) {
 		return nil, h.describeError("", h.notAHubError())
 	}
 	files, err := h.listFiles(ctx, info.SHA)
@@ -109,7 +109,7 @@ func (r downloadRequest) newHubImport(operatorEndpoint string) (*hubImport, erro
 	if err != nil || len(address) > maxHubEndpointBytes || endpoint.Scheme != "http" && endpoint.Scheme != "https" || endpoint.Host == "" || endpoint.User != nil || strings.ContainsAny(address, "?#") {
 		return nil, invalidArgumentError("%s is not a valid hub address", importsource.EndpointEnv).Hint("use a URL such as https://hub.example.com, without a password or a query")
 	}
-	if r.hubToken = strings.TrimSpace(r.hubToken); !hubTokenPattern.MatchString(r.hubToken) {
+	if r.hubToken = strings.TrimSpace(r.hubToken); !hubTokenPattern().MatchString(r.hubToken) {
 		return nil, invalidArgumentError("the secret is not a Hugging Face access token").Hint("store only the token in the secret")
 	}
 	h := &hubImport{r, endpoint, repo}
@@ -213,7 +213,7 @@ func (h *hubImport) getJSON(ctx context.Context, address string, result any) (ne
 		if json.Unmarshal(body, result) != nil {
 			return false, h.notAHubError()
 		}
-		if link := nextPagePattern.FindStringSubmatch(strings.Join(resp.Header.Values("Link"), ",")); link != nil {
+		if link := nextPagePattern().FindStringSubmatch(strings.Join(resp.Header.Values("Link"), ",")); link != nil {
 			page, err := url.Parse(link[1])
 			if err != nil {
 				return false, h.notAHubError()

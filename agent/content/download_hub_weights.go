@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"llmos/proto/lazyregexp"
 )
 
 // This file selects one copy of the weights in a model repository that has several formats.
@@ -25,15 +27,15 @@ var defaultQuantizations = []string{"Q4_K_M", "Q8_0"}
 var (
 	// modelFilePattern matches the names that libraries give to the weights of a whole model. Other files
 	// with a generic extension, such as training_args.bin, are not copies of the model.
-	modelFilePattern = regexp.MustCompile(`^(.*pytorch_model|model|adapter_model|consolidated)([.-].*)?\.(bin|pt|pth|ckpt)$`)
-	ggufShardPattern = regexp.MustCompile(`(-\d+-of-\d+)?\.gguf$`)
+	modelFilePattern = lazyregexp.New(`^(.*pytorch_model|model|adapter_model|consolidated)([.-].*)?\.(bin|pt|pth|ckpt)$`)
+	ggufShardPattern = lazyregexp.New(`(-\d+-of-\d+)?\.gguf$`)
 )
 
 // weightFormat returns the index in weightFormats of a weight file or of its shard index, or -1.
 func weightFormat(file string) int {
 	name, _, _ := strings.Cut(path.Base(file), ".index.")
 	format := slices.IndexFunc(weightFormats, func(exts []string) bool { return slices.Contains(exts, path.Ext(name)) })
-	if slices.Contains([]string{".bin", ".pt", ".pth", ".ckpt"}, path.Ext(name)) && !modelFilePattern.MatchString(name) {
+	if slices.Contains([]string{".bin", ".pt", ".pth", ".ckpt"}, path.Ext(name)) && !modelFilePattern().MatchString(name) {
 		return -1
 	}
 	return format
@@ -90,7 +92,7 @@ func ggufVariant(f hubFile) string {
 	if path.Ext(f.Path) != ".gguf" || strings.Contains(path.Base(f.Path), "mmproj") {
 		return ""
 	}
-	return ggufShardPattern.ReplaceAllString(f.Path, "")
+	return ggufShardPattern().ReplaceAllString(f.Path, "")
 }
 
 // findGGUFVariant returns the first variant whose name ends with quantization, or "".

@@ -8,10 +8,11 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"regexp"
 	"strconv"
 	"strings"
 	"time"
+
+	"llmos/proto/lazyregexp"
 )
 
 // unknownSize is the value of a size or offset that the server did not report.
@@ -35,7 +36,7 @@ type rangeResponse struct {
 	validator string // identifies the file version for resuming; empty if unavailable
 }
 
-var contentRangePattern = regexp.MustCompile(`^(?i:bytes) (\d{1,18})-(\d{1,18})/(\d{1,18}|\*)$`)
+var contentRangePattern = lazyregexp.New(`^(?i:bytes) (\d{1,18})-(\d{1,18})/(\d{1,18}|\*)$`)
 
 func wholeResponse(body io.ReadCloser, length int64, validator string) *rangeResponse {
 	return &rangeResponse{body: body, end: length, total: length, validator: validator}
@@ -44,7 +45,7 @@ func wholeResponse(body io.ReadCloser, length int64, validator string) *rangeRes
 // partialResponse describes a response with a Content-Range header (RFC 9110, 14.4). If the header
 // is invalid, partialResponse closes body.
 func partialResponse(body io.ReadCloser, contentRange, validator string) (*rangeResponse, error) {
-	if match := contentRangePattern.FindStringSubmatch(contentRange); match != nil {
+	if match := contentRangePattern().FindStringSubmatch(contentRange); match != nil {
 		first, _ := strconv.ParseInt(match[1], 10, 64)
 		last, _ := strconv.ParseInt(match[2], 10, 64)
 		total, err := strconv.ParseInt(match[3], 10, 64)
@@ -181,7 +182,7 @@ func contradictsValidator(h http.Header, validator string) bool {
 
 // exhaustedRateLimitPattern matches a RateLimit header without remaining requests, and captures the
 // seconds until the limit is reset. Hugging Face sends this header instead of Retry-After.
-var exhaustedRateLimitPattern = regexp.MustCompile(`;\s*r=0\s*;\s*t=(\d{1,9})`)
+var exhaustedRateLimitPattern = lazyregexp.New(`;\s*r=0\s*;\s*t=(\d{1,9})`)
 
 // retryAfter returns the delay in a response's Retry-After header (RFC 9110, 10.2.3) or RateLimit
 // header, or 0.
@@ -192,7 +193,7 @@ func retryAfter(h http.Header) time.Duration {
 	if at, err := http.ParseTime(h.Get("Retry-After")); err == nil {
 		return time.Until(at)
 	}
-	if match := exhaustedRateLimitPattern.FindStringSubmatch(h.Get("RateLimit")); match != nil {
+	if match := exhaustedRateLimitPattern().FindStringSubmatch(h.Get("RateLimit")); match != nil {
 		seconds, _ := strconv.Atoi(match[1])
 		return time.Duration(seconds) * time.Second
 	}
