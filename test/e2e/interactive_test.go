@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"bytes"
-	"context"
 	"io"
 	"net/http"
 	"os/exec"
@@ -103,41 +102,47 @@ func TestForwardedPortReachesOnlyTargetTask(t *testing.T) {
 	job.Roles[0].Command, job.Roles[0].Ports = []string{"python3", "-c", server}, []string{"http"}
 	id := d.submit(job)
 	d.seeRunning(id)
-	ctx, cancel := context.WithCancel(d.ctx)
-	defer cancel()
-	cmd := d.c.Command(ctx, "forward", id+".1", "0:"+d.ask(id+".1", "LLMOS_PORT_HTTP"))
-	said, err := cmd.StderrPipe()
+	// A running task may not listen yet, so wait until each rank answers on its own port.
+	var ports []string
+	for _, rank := range []string{"0", "1"} {
+		port := d.ask(id+"."+rank, "LLMOS_PORT_HTTP")
+		ports = append(ports, port)
+		url, _ := d.startForward(id+"."+rank, port)
+		waitFor(t, "an answer from rank "+rank, func() bool {
+			answer, err := http.Get(url)
+			if err != nil {
+				return false
+			}
+			defer answer.Body.Close()
+			body, _ := io.ReadAll(answer.Body)
+			return string(body) == "hello from rank "+rank
+		})
+	}
+	url, stderr := d.startForward(id+".1", ports[0])
+	if answer, err := http.Get(url); err == nil {
+		answer.Body.Close()
+		t.Fatalf("rank 0's port was reached through rank 1: %s", answer.Status)
+	}
+	const want = "a process outside the task is using the port"
+	if got := readMatch(t, stderr, regexp.MustCompile(`no process of task .* is listening on port \d+ .*\n`)); !strings.Contains(got, want) {
+		t.Errorf("llmos forward printed %q, want the cause %q", got, want)
+	}
+}
+
+// startForward runs llmos forward to a port of a task until the test ends. It returns the local URL
+// and the rest of the command's standard error.
+func (d *desk) startForward(task, port string) (url string, stderr io.Reader) {
+	d.t.Helper()
+	cmd := d.c.Command(d.ctx, "forward", task, "0:"+port)
+	stderr, err := cmd.StderrPipe()
 	if err != nil {
-		t.Fatal(err)
+		d.t.Fatal(err)
 	}
 	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
+		d.t.Fatal(err)
 	}
-	defer func() { cancel(); _ = cmd.Wait() }()
-	address := readMatch(t, said, regexp.MustCompile(`http://[0-9.:]+`))
-	waitFor(t, "an answer from the task", func() bool {
-		answer, err := http.Get(address)
-		if err != nil {
-			return false
-		}
-		defer answer.Body.Close()
-		body, _ := io.ReadAll(answer.Body)
-		return string(body) == "hello from rank 1"
-	})
-	other := d.c.Command(ctx, "forward", id+".1", "0:"+d.ask(id+".0", "LLMOS_PORT_HTTP"))
-	if said, err = other.StderrPipe(); err != nil {
-		t.Fatal(err)
-	}
-	if err := other.Start(); err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = other.Process.Kill(); _ = other.Wait() }()
-	address = readMatch(t, said, regexp.MustCompile(`http://[0-9.:]+`))
-	if answer, err := http.Get(address); err == nil {
-		answer.Body.Close()
-		t.Errorf("rank 0's port was reached through rank 1: %s", answer.Status)
-	}
-	readMatch(t, said, regexp.MustCompile(`no process of task .* is listening on port \d+ .*a process outside the task is using the port`))
+	d.t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
+	return readMatch(d.t, stderr, regexp.MustCompile(`http://[0-9.:]+`)), stderr
 }
 
 // readMatch reads from a stream until the text read so far matches pattern.
