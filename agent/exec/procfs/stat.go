@@ -48,7 +48,11 @@ type Stat struct {
 	PPID       int
 	StartTicks uint64 // start time, in clock ticks since boot
 	State      byte
+	BeforeExec bool // the process was forked and has not called exec
 }
+
+// flagForkNoExec is the kernel's PF_FORKNOEXEC process flag.
+const flagForkNoExec = 0x40
 
 // IsAlive reports whether the process with the given PID and start time exists and has not exited.
 func IsAlive(pid int, startTicks uint64) bool {
@@ -71,7 +75,7 @@ func ReadStat(pid int) (Stat, error) {
 		return Stat{}, fmt.Errorf("the stat file of process %d has no command name", pid)
 	}
 	fields := strings.Fields(string(data[end+1:]))
-	const stateField, ppidField, startField = 0, 1, 19
+	const stateField, ppidField, flagsField, startField = 0, 1, 6, 19
 	if len(fields) <= startField {
 		return Stat{}, fmt.Errorf("the stat file of process %d has only %d fields", pid, len(fields))
 	}
@@ -83,5 +87,9 @@ func ReadStat(pid int) (Stat, error) {
 	if err != nil {
 		return Stat{}, fmt.Errorf("process %d: %w", pid, err)
 	}
-	return Stat{PPID: ppid, StartTicks: startTicks, State: fields[stateField][0]}, nil
+	flags, err := strconv.ParseUint(fields[flagsField], 10, 32)
+	if err != nil {
+		return Stat{}, fmt.Errorf("process %d: %w", pid, err)
+	}
+	return Stat{PPID: ppid, StartTicks: startTicks, State: fields[stateField][0], BeforeExec: flags&flagForkNoExec != 0}, nil
 }

@@ -2,9 +2,15 @@ package stop
 
 import (
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
+
+	"llmos/agent/exec/procfs"
 )
+
+// execTimeout limits how long ForwardSignal waits for the commands that shells are starting.
+const execTimeout = 2 * time.Second
 
 // nonFatalSignals are the signals that do not terminate a process by default. ForwardSignal sends
 // these signals to every process.
@@ -32,6 +38,7 @@ func ForwardSignal(roots []*Process, sig unix.Signal, force bool, send func(p *P
 		}
 	}
 	if !slices.Contains(nonFatalSignals, sig) {
+		dropInheritedHandlers(roots, sig)
 		for _, p := range roots {
 			first(p)
 		}
@@ -47,4 +54,40 @@ func ForwardSignal(roots []*Process, sig unix.Signal, force bool, send func(p *P
 		})
 	}
 	return signaled
+}
+
+// dropInheritedHandlers corrects the snapshot of commands that a shell was starting. Between fork
+// and exec, such a command has the shell's handlers and signal mask. It would receive sig in place
+// of the shell, and the shell's trap would not run.
+func dropInheritedHandlers(roots []*Process, sig unix.Signal) {
+	deadline := time.Now().Add(execTimeout)
+	for _, root := range roots {
+		root.walk(func(p *Process) {
+			if p.ContainerOnly || !slices.Contains(shellPrograms, p.program) {
+				return
+			}
+			for _, c := range p.children {
+				if c.handlesSignal() {
+					c.reloadAfterExec(sig, deadline)
+				}
+			}
+		})
+	}
+}
+
+// reloadAfterExec rereads the status of p once p has called exec, is asleep or has exited. A
+// subshell never calls exec, but it resets the inherited handlers before it first sleeps.
+func (p *Process) reloadAfterExec(sig unix.Signal, deadline time.Time) {
+	for ; time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+		stat, err := procfs.ReadStat(p.PID)
+		if err != nil || stat.StartTicks != p.StartTicks {
+			p.state = 'X'
+			return
+		}
+		if !stat.BeforeExec || stat.State != 'R' && stat.State != 'D' {
+			p.state = stat.State
+			p.loadStatus(sig)
+			return
+		}
+	}
 }
