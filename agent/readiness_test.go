@@ -84,11 +84,12 @@ func TestReadinessSurvivesAgentRestart(t *testing.T) {
 // grace period to clean up, and counts as failed even if it exits with code 0.
 func TestLivenessFailureStopsTaskGracefully(t *testing.T) {
 	r := newRig(t, t.TempDir())
-	task := serviceTask(first, "trap 'echo cleaned up; exit 0' TERM; echo up; while :; do sleep 0.02; done", "/")
-	task.Service.Liveness = &pb.Probe{Command: []string{"sh", "-c", "echo no database; exit 3"}, PeriodMs: 200, TimeoutMs: 10_000}
+	task := serviceTask(first, "trap 'echo cleaned up; exit 0' TERM; touch up; while :; do sleep 0.02; done", "/")
+	const probe = "test -e up || exit 0; echo no database; exit 3" // passes until the trap is set
+	task.Service.Liveness = &pb.Probe{Command: []string{"sh", "-c", probe}, PeriodMs: 200, TimeoutMs: 10_000}
 	r.desire(task)
 	report := r.await(first, failed, stopped, succeeded)
-	const reason = "liveness probe: command `sh -c echo no database; exit 3` exited with code 3 (no database) three times"
+	const reason = "liveness probe: command `sh -c " + probe + "` exited with code 3 (no database) three times"
 	if report.GetState() != failed || report.GetReason() != reason || report.GetExitCode() != 1 || report.GetAnswers() {
 		t.Fatalf("report %v, want %q", report, reason)
 	}
