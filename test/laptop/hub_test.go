@@ -14,6 +14,7 @@ import (
 
 	pb "llmos/proto/llmos/v1"
 	"llmos/test/fakes3"
+	"llmos/test/rig"
 	"llmos/test/rig/mockhub"
 )
 
@@ -134,11 +135,14 @@ func TestImportMovesToAnotherNodeIfItsNodeFails(t *testing.T) {
 	case r := <-done:
 		t.Fatalf("the command ended before the download: %s", r.stderr)
 	}
-	for _, agent := range l.cluster.Agents {
-		if l.run("", "find", agent.DataDir, "-name", ".download-*").stdout != "" {
-			agent.KillHost()
-		}
+	// Choose the node before the kill, because the download then moves to the other node.
+	downloading := slices.IndexFunc(l.cluster.Agents, func(agent *rig.Process) bool {
+		return l.run("", "find", agent.DataDir, "-name", ".download-*").stdout != ""
+	})
+	if downloading < 0 {
+		t.Fatal("no node has a download directory")
 	}
+	l.cluster.Agents[downloading].KillHost()
 	(<-done).expect(0, "the import failed on node", "first weights")
 }
 
