@@ -159,7 +159,7 @@ func isWrittenSince(e checkpoint.Entry, since time.Time, resumeName string) bool
 	if order := cmp.Compare(e.LastChange().UnixMilli(), since.UnixMilli()); order != 0 {
 		return order > 0
 	}
-	noStep := time.Unix(-1, 0)
+	noStep := time.Unix(-1, 0) // makes StepFromName return -1 for a name without a step
 	step := checkpoint.StepFromName(e.Name, noStep)
 	return e.Name != resumeName && (step < 0 || step >= checkpoint.StepFromName(resumeName, noStep))
 }

@@ -76,7 +76,7 @@ func dropInheritedHandlers(roots []*Process, sig unix.Signal) {
 }
 
 // reloadAfterExec rereads the status of p once p has called exec, is asleep or has exited. A
-// subshell never calls exec, but it resets the inherited handlers before it first sleeps.
+// subshell may never call exec, but it resets the inherited handlers before it first sleeps.
 func (p *Process) reloadAfterExec(sig unix.Signal, deadline time.Time) {
 	for ; time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		stat, err := procfs.ReadStat(p.PID)
