@@ -49,7 +49,38 @@ func (p *prober) runProbe(ctx context.Context, dir string, q probe.Spec) probe.R
 	if a.OK && q.Kind == probe.Startup && q.Port > 0 && isPortHeldByOlderProcess(dir, q.Port) {
 		return failedProbe("reached another program, which was listening on port %d before the task started", q.Port)
 	}
+	if a.OK && q.KeyCheck.Path != "" && p.rejectsGatewayKey(ctx, q) {
+		return failedProbe("passed, but the engine requires an API key that llmos does not know (set the key with --api-key in the service's command, or remove the key)")
+	}
 	return a
+}
+
+// rejectsGatewayKey reports whether the task's inference engine would answer every request of a
+// gateway with status 401.
+func (p *prober) rejectsGatewayKey(ctx context.Context, q probe.Spec) bool {
+	ctx, cancel := context.WithTimeout(ctx, q.Timeout)
+	defer cancel()
+	q.Path, q.Port = q.KeyCheck.Path, q.KeyCheck.Port
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+p.targetAddr(q)+q.Path, nil)
+	if err != nil {
+		return false
+	}
+	if q.KeyCheck.Key != "" {
+		request.Header.Set("Authorization", "Bearer "+q.KeyCheck.Key)
+	}
+	status, err := p.fetchStatus(request)
+	return err == nil && status == http.StatusUnauthorized
+}
+
+func (p *prober) fetchStatus(request *http.Request) (int, error) {
+	request.Header.Set("User-Agent", "llmos-probe")
+	resp, err := p.client.RoundTrip(request)
+	if err != nil {
+		return 0, err
+	}
+	defer resp.Body.Close()
+	_, _ = io.CopyN(io.Discard, resp.Body, maxProbeBodyBytes)
+	return resp.StatusCode, nil
 }
 
 func (p *prober) dispatchProbe(parent context.Context, dir string, q probe.Spec) probe.Result {
@@ -89,15 +120,12 @@ func (p *prober) probeHTTP(ctx context.Context, q probe.Spec) probe.Result {
 	if err != nil {
 		return failedProbe("is not a valid HTTP request: %v", err)
 	}
-	request.Header.Set("User-Agent", "llmos-probe")
-	resp, err := p.client.RoundTrip(request)
+	status, err := p.fetchStatus(request)
 	if err != nil {
 		return p.classifyConnError(ctx, q, err)
 	}
-	defer resp.Body.Close()
-	_, _ = io.CopyN(io.Discard, resp.Body, maxProbeBodyBytes)
-	if resp.StatusCode < 200 || resp.StatusCode > 399 {
-		return failedProbe("returned status %d", resp.StatusCode)
+	if status < 200 || status > 399 {
+		return failedProbe("returned status %d", status)
 	}
 	return probe.Result{OK: true}
 }

@@ -144,7 +144,7 @@ func TestProbeSchedulerLimitsConcurrentHungProbes(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		go func() { defer close(done); a.run(ctx) }()
-		plan := probe.NewPlan(&pb.ServiceSpec{}, func(string) int { return 8000 })
+		plan := probe.NewPlan(&pb.ServiceSpec{}, nil, func(string) int { return 8000 })
 		for i := range tasks {
 			id := strconv.Itoa(i)
 			mu.Lock()
@@ -170,4 +170,21 @@ func TestProbeSchedulerLimitsConcurrentHungProbes(t *testing.T) {
 		cancel()
 		<-done
 	})
+}
+
+func TestStartupProbeFailsIfEngineRejectsGatewayKey(t *testing.T) {
+	engine := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/health" && r.Header.Get("Authorization") != "Bearer right" {
+			w.WriteHeader(http.StatusUnauthorized)
+		}
+	}))
+	defer engine.Close()
+	const unknownKey = "passed, but the engine requires an API key that llmos does not know (set the key with --api-key in the service's command, or remove the key)"
+	for command, want := range map[string]string{"./start.sh": unknownKey, "vllm serve m --api-key right": ""} {
+		plan := probe.NewPlan(&pb.ServiceSpec{Engine: "vllm", Readiness: &pb.Probe{HttpPath: "/health", TimeoutMs: 60_000}}, &pb.RoleSpec{Command: strings.Fields(command)},
+			func(string) int { return portOf(t, engine.Listener.Addr().String()) })
+		if got := newProber(loopbackAddr).runProbe(t.Context(), t.TempDir(), plan.Startup); got.OK != (want == "") || got.Message != want {
+			t.Errorf("%s: got %+v, want the message %q", command, got, want)
+		}
+	}
 }

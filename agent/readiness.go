@@ -117,7 +117,7 @@ func (sup *supervisor) startProbes(t *task) {
 		return
 	}
 	ports := taskenv.NamedPorts(t.assignment)
-	plan := probe.NewPlan(t.assignment.GetService(), func(name string) int { return ports[name] })
+	plan := probe.NewPlan(t.assignment.GetService(), t.assignment.GetRole(), func(name string) int { return ports[name] })
 	sup.probes.addTask(t.id(), sup.site.TaskDir(t.id()), plan, t.probeStatus)
 }
 

@@ -30,6 +30,7 @@ var purePackages = []string{
 	"proto/humanize",
 	"proto/importsource",
 	"proto/indices",
+	"proto/inference",
 	"proto/lazyregexp",
 	"proto/ganglease",
 	"proto/limits",

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -18,9 +19,9 @@ const (
 	defaultStartupPeriod           = time.Second
 	defaultStartupFailureThreshold = 1800 // high, because models can take a long time to load
 
-	// sglangTimeout matches SGLang's own timeout for /health. That endpoint generates a token,
-	// which queues behind the current requests.
-	sglangTimeout = 20 * time.Second
+	// busyTimeout is how long a ready task may take to answer its readiness probe. A loaded server
+	// answers late, and taking it out of service would overload the other replicas.
+	busyTimeout = 30 * time.Second
 )
 
 // Kind is the purpose of a probe.
@@ -54,6 +55,16 @@ type Spec struct {
 	Timeout          time.Duration // timeout for a single probe
 	FailureThreshold int           // consecutive failures needed to fail; at least 1
 	SuccessThreshold int           // consecutive successes needed to pass; at least 1
+	KeyCheck         KeyCheck      // only for a startup probe
+	toleratesBusy    bool          // the probe waits for busyTimeout while the task is ready
+}
+
+// KeyCheck is a request that shows whether an inference engine accepts the API key that gateways
+// send. An engine's health path needs no key. Path is empty if there is no such request.
+type KeyCheck struct {
+	Path string
+	Port int
+	Key  string // empty if gateways send no key
 }
 
 // Plan holds all probes of a task.
@@ -63,18 +74,20 @@ type Plan struct {
 	startupIsReadiness bool  // Startup performs the same check as Readiness
 }
 
-// NewPlan returns a service's probes with defaults applied. port returns the task's port with the
-// given name, or 0 if there is none.
-func NewPlan(s *pb.ServiceSpec, port func(name string) int) Plan {
+// NewPlan returns the probes of a service's task with defaults applied. port returns the task's port
+// with the given name, or 0 if there is none.
+func NewPlan(s *pb.ServiceSpec, role *pb.RoleSpec, port func(name string) int) Plan {
+	engine := inference.ByName(s.GetEngine())
 	fill := func(kind Kind, p *pb.Probe) Spec {
 		q := Spec{Kind: kind, Path: p.GetHttpPath(), Command: p.GetCommand(), PortName: cmp.Or(p.GetPort(), s.GetPort(), defaultPortName),
 			Period: defaultPeriod, Timeout: defaultTimeout, FailureThreshold: defaultFailureThreshold, SuccessThreshold: int(max(p.GetSuccesses(), 1))}
 		if kind == Startup {
 			q.Period, q.FailureThreshold = defaultStartupPeriod, defaultStartupFailureThreshold
 		}
-		if s.GetEngine() == "sglang" && len(q.Command) == 0 {
-			q.Timeout = sglangTimeout
+		if len(q.Command) == 0 {
+			q.Timeout = max(q.Timeout, engine.HealthTimeout)
 		}
+		q.toleratesBusy = kind == Readiness && q.Path != "" && p.GetTimeoutMs() == 0
 		q.Port = port(q.PortName)
 		if ms := p.GetPeriodMs(); ms > 0 {
 			q.Period = time.Duration(ms) * time.Millisecond
@@ -92,6 +105,10 @@ func NewPlan(s *pb.ServiceSpec, port func(name string) int) Plan {
 		r := s.GetReadiness()
 		plan.startupIsReadiness = true
 		plan.Startup = fill(Startup, &pb.Probe{HttpPath: r.GetHttpPath(), Command: r.GetCommand(), Port: r.GetPort(), TimeoutMs: r.GetTimeoutMs()})
+	}
+	if engine.KeyCheckPath != "" {
+		key, _ := engine.ParseCommand(role).APIKey() // gateways send no key in case of an error
+		plan.Startup.KeyCheck = KeyCheck{Path: engine.KeyCheckPath, Port: port(cmp.Or(s.GetPort(), defaultPortName)), Key: key}
 	}
 	if s.GetLiveness() != nil {
 		q := fill(Liveness, s.GetLiveness())

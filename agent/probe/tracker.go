@@ -85,7 +85,10 @@ func (t *Tracker) NextProbe() (q Spec, at time.Time, ok bool) {
 	if t.plan.Liveness != nil && t.due[Liveness].Before(t.due[Readiness]) {
 		next = t.plan.Liveness
 	}
-	return *next, t.due[next.Kind], true
+	if q = *next; q.toleratesBusy && t.status.Ready && t.streaks[Readiness].failures == 0 {
+		q.Timeout = busyTimeout
+	}
+	return q, t.due[q.Kind], true
 }
 
 // RecordResult records the result of a probe from NextProbe that started at probedAt and finished

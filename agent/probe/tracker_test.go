@@ -51,7 +51,7 @@ func (s *scene) do(line string) string {
 	case "begin":
 		s.now = dawn
 		known := probe.Status{Started: strings.Contains(rest, "started"), Ready: strings.Contains(rest, "ready")}
-		s.watch = probe.NewTracker(probe.NewPlan(s.spec, ports), known, 0.5, dawn)
+		s.watch = probe.NewTracker(probe.NewPlan(s.spec, nil, ports), known, 0.5, dawn)
 		return s.standing()
 	case "answer":
 		times := 1
@@ -156,7 +156,7 @@ func TestReadinessHonorsFailureThresholdAndPeriod(t *testing.T) {
 		}
 		known := probe.Status{Started: rapid.Bool().Draw(t, "started"), Ready: rapid.Bool().Draw(t, "ready")}
 		now := dawn
-		w := probe.NewTracker(probe.NewPlan(spec, ports), known, rapid.Float64Range(0, 1).Draw(t, "spread"), now)
+		w := probe.NewTracker(probe.NewPlan(spec, nil, ports), known, rapid.Float64Range(0, 1).Draw(t, "spread"), now)
 		bad, last := map[probe.Kind]int32{}, map[probe.Kind]time.Time{}
 		for range rapid.IntRange(1, 60).Draw(t, "answers") {
 			q, at, ok := w.NextProbe()
@@ -202,9 +202,26 @@ func TestReadinessHonorsFailureThresholdAndPeriod(t *testing.T) {
 // and therefore queues behind running requests.
 func TestSGLangProbesGetLongerDefaultTimeout(t *testing.T) {
 	for timeout, want := range map[int64]time.Duration{0: 20 * time.Second, 3000: 3 * time.Second} {
-		p := probe.NewPlan(&pb.ServiceSpec{Engine: "sglang", Readiness: &pb.Probe{HttpPath: "/health", TimeoutMs: timeout}}, ports)
+		p := probe.NewPlan(&pb.ServiceSpec{Engine: "sglang", Readiness: &pb.Probe{HttpPath: "/health", TimeoutMs: timeout}}, nil, ports)
 		if p.Readiness.Timeout != want || p.Startup.Timeout != want {
 			t.Errorf("with %d ms: %s and %s, want %s", timeout, p.Readiness.Timeout, p.Startup.Timeout, want)
+		}
+	}
+}
+
+// TestReadyTaskMayAnswerReadinessProbeLate checks that only a ready task gets the long timeout, and only
+// until its first failure.
+func TestReadyTaskMayAnswerReadinessProbeLate(t *testing.T) {
+	for timeoutMs, want := range map[int64]string{0: "[2s 30s 30s 2s 2s 2s 30s]", 1000: "[1s 1s 1s 1s 1s 1s 1s]"} {
+		w := probe.NewTracker(probe.NewPlan(&pb.ServiceSpec{Readiness: &pb.Probe{HttpPath: "/health", TimeoutMs: timeoutMs}}, nil, ports), probe.Status{}, 0.5, dawn)
+		var timeouts []time.Duration
+		for _, ok := range []bool{true, true, false, false, false, true, true} {
+			q, at, _ := w.NextProbe()
+			timeouts = append(timeouts, q.Timeout)
+			w.RecordResult(q.Kind, probe.Result{OK: ok}, at, at)
+		}
+		if got := fmt.Sprint(timeouts); got != want {
+			t.Errorf("with timeout_ms %d, the timeouts are %s, want %s", timeoutMs, got, want)
 		}
 	}
 }

@@ -9,7 +9,6 @@ name: sglang
 service:
   replicas: 1
   models: [deepseek-v3]
-  health: {ready: {http: /health, timeout: 5s}}   # 503 until the model is loaded and has answered once
 count: 2                          # tasks of a replica
 spread: node
 within: rack                      # each token crosses the network

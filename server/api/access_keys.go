@@ -41,6 +41,7 @@ func (s *clusterService) CreateAccessKey(ctx context.Context, req *pb.CreateAcce
 	_, _ = rand.Read(random) // never fails: crypto/rand crashes the process instead
 	shown, key := routes.NewAccessKey(random)
 	key.Name, key.Queue, key.User, key.CreatedMs = strings.TrimSpace(req.GetName()), req.GetQueue(), callerUserID(ctx), s.nowMS(st)
+	key.Control = req.GetControl()
 	if req.GetTtlMs() > 0 {
 		key.ExpiresMs = key.CreatedMs + req.GetTtlMs()
 	}

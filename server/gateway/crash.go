@@ -125,8 +125,8 @@ func (ex *exchange) checkQuarantine() error {
 // shouldRetryServerError reports whether to retry a request on another replica after r returned a
 // server error. The request itself may be crashing engines. A retry is therefore allowed only if r
 // also failed the previous request, or if more than two replicas are working.
-func (s *service) shouldRetryServerError(r *replica, tried []string) bool {
-	if s.countUntriedReplicas(tried) < 2 {
+func (s *service) shouldRetryServerError(r *replica, tried []string, adapter string) bool {
+	if s.countUntriedReplicas(tried, adapter) < 2 {
 		return false
 	}
 	s.mu.Lock()

@@ -8,18 +8,19 @@ import (
 	"sync"
 	"time"
 
+	"llmos/proto/inference"
 	"llmos/server/gateway/balance"
 	"llmos/server/gateway/openai"
 )
 
 const (
 	engineScrapeInterval   = 1500 * time.Millisecond
-	engineRequestTimeout   = time.Second // for each metrics or model list request
+	engineRequestTimeout   = time.Second // for a metrics request, and for the model lists of a service
 	maxConcurrentScrapes   = 16          // concurrent requests to engines
 	maxEngineResponseBytes = 4 << 20     // size limit for a metrics or model list response
 )
 
-var errNoMetrics = errors.New("the inference engine exposes no metrics")
+var errEngineStatus = errors.New("the inference engine returned an error status")
 
 // engineMetrics is the result of the last metrics scrape of a replica's engine.
 type engineMetrics struct {
@@ -47,24 +48,32 @@ func (g *Gateway) pollEngineMetrics(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		var wg sync.WaitGroup
-		sem := make(chan struct{}, maxConcurrentScrapes)
+		var targets []scrapeTarget
 		for _, s := range g.allServices() {
-			for _, r := range s.scrapeTargets() {
-				sem <- struct{}{}
-				wg.Go(func() {
-					defer func() { <-sem }()
-					s.scrapeReplica(ctx, g.engineClient, r)
-				})
-			}
+			targets = append(targets, s.scrapeTargets()...)
 		}
-		wg.Wait()
+		forEachConcurrently(targets, func(t scrapeTarget) { t.svc.scrapeReplica(ctx, g.engineClient, t) })
 	}
+}
+
+// forEachConcurrently calls do for each item, with at most maxConcurrentScrapes calls at a time.
+func forEachConcurrently[T any](items []T, do func(T)) {
+	var wg sync.WaitGroup
+	sem := make(chan struct{}, maxConcurrentScrapes)
+	for _, item := range items {
+		sem <- struct{}{}
+		wg.Go(func() {
+			defer func() { <-sem }()
+			do(item)
+		})
+	}
+	wg.Wait()
 }
 
 // scrapeTarget is a replica whose metrics are scraped.
 type scrapeTarget struct {
-	id, addr, engine, metric string
+	svc                           *service
+	id, addr, key, engine, metric string
 }
 
 // scrapeTargets returns the replicas to scrape. The result is nil unless the service's engine
@@ -73,13 +82,13 @@ func (s *service) scrapeTargets() []scrapeTarget {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	spec := s.route.GetService()
-	if !openai.HasEngineMetrics(spec.GetEngine()) && spec.GetScale().GetMetric() == "" {
+	if inference.ByName(spec.GetEngine()).Metrics.Waiting == "" && spec.GetScale().GetMetric() == "" {
 		return nil
 	}
 	var out []scrapeTarget
 	for _, r := range s.replicas {
 		if !r.removed {
-			out = append(out, scrapeTarget{id: r.id, addr: r.metricsAddr, engine: spec.GetEngine(), metric: spec.GetScale().GetMetric()})
+			out = append(out, scrapeTarget{svc: s, id: r.id, addr: r.metricsAddr, key: r.endpoint.Load().EngineKey, engine: spec.GetEngine(), metric: spec.GetScale().GetMetric()})
 		}
 	}
 	return out
@@ -88,10 +97,12 @@ func (s *service) scrapeTargets() []scrapeTarget {
 // scrapeReplica fetches and stores the metrics of one replica. If the scrape fails, the metrics are
 // unknown until the next successful scrape.
 func (s *service) scrapeReplica(ctx context.Context, client *http.Client, t scrapeTarget) {
+	ctx, cancel := context.WithTimeout(ctx, engineRequestTimeout)
+	defer cancel()
 	m := engineMetrics{}
-	if text, err := fetchFromEngine(ctx, client, "http://"+t.addr+"/metrics"); err == nil {
+	if text, err := fetchFromEngine(ctx, client, t.addr, "/metrics", t.key); err == nil {
 		var found bool
-		m.load, found = openai.ParseEngineLoad(t.engine, text)
+		m.load, found = openai.ParseEngineLoad(inference.ByName(t.engine).Metrics, text)
 		value, has := openai.FindPrometheusMetric(text, t.metric)
 		m.scaleValue, m.known = value.Sum, found || has
 	}
@@ -105,18 +116,29 @@ func (s *service) scrapeReplica(ctx context.Context, client *http.Client, t scra
 	}
 }
 
-func fetchFromEngine(ctx context.Context, client *http.Client, url string) ([]byte, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+// sendToEngine sends the gateway's own request to the engine at addr. key is the engine's API key, or "".
+func sendToEngine(ctx context.Context, client *http.Client, method, addr, path, key string, body io.Reader) (*http.Response, error) {
+	req, err := http.NewRequestWithContext(ctx, method, "http://"+addr+path, body)
 	if err != nil {
 		return nil, err
 	}
-	resp, err := client.Do(req)
+	if key != "" {
+		req.Header.Set("Authorization", "Bearer "+key)
+	}
+	if method == http.MethodPost {
+		req.Header.Set("Content-Type", "application/json")
+	}
+	return client.Do(req)
+}
+
+func fetchFromEngine(ctx context.Context, client *http.Client, addr, path, key string) ([]byte, error) {
+	resp, err := sendToEngine(ctx, client, http.MethodGet, addr, path, key, nil)
 	if err != nil {
 		return nil, err
 	}
 	defer resp.Body.Close()
 	if resp.StatusCode != http.StatusOK {
-		return nil, errNoMetrics
+		return nil, errEngineStatus
 	}
 	return io.ReadAll(io.LimitReader(resp.Body, maxEngineResponseBytes))
 }

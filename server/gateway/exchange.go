@@ -37,7 +37,9 @@ type exchange struct {
 	storesResponse    bool   // the replica stores the response for later retrieval
 	tryNextOnNotFound bool   // on status 404, try the next candidate replica
 	pathPrefix        []byte // /services/NAME; stripped before forwarding to a plain service
+	endpoint          string // the engine's path of a model request
 	modelReq          openai.ModelRequest
+	engineModel       []byte  // if not nil, replaces the model in the body; see openai.ModelMember
 	pooledBody        *[]byte // from bodyBufferPool
 	body              []byte  // buffered request body
 	bodyComplete      bool    // body holds the entire request body
@@ -84,7 +86,7 @@ func (ex *exchange) serve() (keep bool) {
 	ex.body, ex.bodyComplete, ex.decompressed, ex.pickReq, ex.hedgedForStall, ex.failedReplica = nil, false, false, balance.Request{}, false, nil
 	ex.tries, ex.brokenConns, ex.replicaExits, ex.blamedCrashes, ex.cachedFingerprint, ex.tried, ex.firstByteAt, ex.crashedTryAt = 0, 0, 0, 0, 0, ex.tried[:0], time.Time{}, ex.c.requestStart
 	ex.responseStarted, ex.responseEnded, ex.status, ex.buffered = false, false, 0, ex.buffered[:0]
-	ex.arrived = ex.c.requestStart
+	ex.arrived, ex.endpoint, ex.engineModel, ex.replica = ex.c.requestStart, "", nil, nil
 	err := ex.routeRequest()
 	connected := ex.c.stopDisconnectWatch()
 	ex.recordStats(err)
@@ -229,6 +231,9 @@ func (ex *exchange) forwardWithRetries() error {
 		if ex.responseEnded {
 			return nil
 		}
+		if errors.Is(err, errAdapterNotLoaded) {
+			continue
+		}
 		var f *replicaError
 		if !errors.As(err, &f) {
 			return err
@@ -251,7 +256,7 @@ func (ex *exchange) isRetryable() bool {
 
 // remainingQueueTime returns how much longer the request may wait for a replica.
 func (ex *exchange) remainingQueueTime() time.Duration {
-	fallback := defaultQueueTimeout
+	fallback := ex.g.queueTimeout
 	if ex.route.Service.GetReplicasMin() == 0 {
 		fallback = coldStartQueueTimeout
 	}
@@ -264,7 +269,7 @@ func (ex *exchange) remainingQueueTime() time.Duration {
 func (ex *exchange) tryReplica(r *replica, started *upstreamConn) error {
 	ex.firstByteAt, ex.firstContentAt, ex.replica, ex.prefillDone = time.Time{}, time.Time{}, r, false
 	ex.buffered = ex.buffered[:0]
-	ex.meter.Reset()
+	ex.meter.Reset(openai.FormatOf(ex.endpoint))
 	err := ex.proxyViaPool(r.pool, started)
 	var f *replicaError
 	failed := errors.As(err, &f) || err == nil && isReplicaErrorStatus(ex.status)
@@ -311,7 +316,7 @@ func (ex *exchange) proxyViaPool(p *connPool, started *upstreamConn) error {
 		}
 		var err error
 		if started == nil {
-			err = ex.sendAndRelay(l, p.addr)
+			err = ex.sendAndRelay(l)
 		} else {
 			ex.firstByteAt = time.Now()
 			err = ex.readAndRelayResponse(l)
@@ -390,8 +395,8 @@ func (ex *exchange) fillUpstreamBuffer(l *upstreamConn) error {
 }
 
 // sendAndRelay sends the request to the replica and relays the response.
-func (ex *exchange) sendAndRelay(l *upstreamConn, addr string) error {
-	sendErr := ex.sendRequest(l, addr)
+func (ex *exchange) sendAndRelay(l *upstreamConn) error {
+	sendErr := ex.sendRequest(l)
 	var apiErr *openai.Error
 	if errors.Is(sendErr, errClientGone) || errors.As(sendErr, &apiErr) {
 		return sendErr

@@ -88,6 +88,12 @@ type Gateway struct {
 	rateLimits      rateLimitSet
 	reporter        trafficReporter
 
+	background      context.Context // canceled when the last request has ended
+	stopBackground  context.CancelFunc
+	progressChecks  sync.WaitGroup
+	progressTimeout time.Duration // if positive, replaces the timeouts of progress checks in tests
+	queueTimeout    time.Duration // defaultQueueTimeout, except in tests
+
 	routesMu        sync.Mutex
 	removedServices []*service // kept until their remaining traffic has been reported
 	readyOnce       sync.Once
@@ -123,10 +129,11 @@ func Listen(cfg Config) (*Gateway, error) {
 	cfg.MaxClients = positiveOrDefault(cfg.MaxClients, maxClientsForFDLimit(defaultMaxClients))
 	var random [16]byte
 	_, _ = rand.Read(random[:]) // never fails
-	g := &Gateway{cfg: cfg, listener: l, cors: cors, engineClient: newEngineClient(), bodyMemory: newMemoryBudget(cfg.MaxBodyMemory), seed: binary.LittleEndian.Uint64(random[:8]), ready: make(chan struct{}), conns: map[*clientConn]struct{}{},
+	g := &Gateway{cfg: cfg, listener: l, cors: cors, queueTimeout: defaultQueueTimeout, engineClient: newEngineClient(), bodyMemory: newMemoryBudget(cfg.MaxBodyMemory), seed: binary.LittleEndian.Uint64(random[:8]), ready: make(chan struct{}), conns: map[*clientConn]struct{}{},
 		rateLimits: rateLimitSet{byName: map[string]*rateLimit{}}}
 	g.reporter = trafficReporter{g: g, gatewayID: "g-" + hex.EncodeToString(random[8:]), trigger: make(chan struct{}, 1), charges: map[tokenChargeKey]*pb.TokenCharge{}}
 	g.table.Store(newRoutingTable(0))
+	g.background, g.stopBackground = context.WithCancel(context.Background())
 	g.batchServer = batch.NewServer(batch.ServerConfig{Dir: cfg.FilesDir, ListGateways: cfg.ListGateways, SelfURL: g.URL, PeerTLS: peerTLSConfig(cfg.TLS), Dial: g.dialInProcess, DrainTimeout: cfg.DrainTimeout, Log: cfg.Log})
 	return g, nil
 }
@@ -157,11 +164,9 @@ func (g *Gateway) markReady() { g.readyOnce.Do(func() { close(g.ready) }) }
 // Run serves requests until ctx is canceled. Run then stops accepting requests, waits up to
 // Config.DrainTimeout for requests in flight, and sends a final report to the leader.
 func (g *Gateway) Run(ctx context.Context) error {
-	background, stop := context.WithCancel(context.Background())
-	defer stop()
 	var work sync.WaitGroup
-	work.Go(func() { g.reporter.run(background) })
-	work.Go(func() { g.pollEngineMetrics(background) })
+	work.Go(func() { g.reporter.run(g.background) })
+	work.Go(func() { g.pollEngineMetrics(g.background) })
 	work.Go(func() {
 		select {
 		case <-g.ready:
@@ -176,8 +181,9 @@ func (g *Gateway) Run(ctx context.Context) error {
 	defer closing()
 	err := g.acceptLoop()
 	g.drainConns()
-	stop()
+	g.stopBackground()
 	work.Wait()
+	g.progressChecks.Wait()
 	g.reporter.sendFinalReport()
 	for _, s := range g.table.Load().services {
 		s.closeIdleConns(time.Now(), true)

@@ -85,7 +85,7 @@ func (ex *exchange) hedgeIfDue(first net.Conn, now time.Time) (next time.Time, e
 	if ex.hedge != nil || ex.hedgedForStall || !ex.isModelAPI || !ex.isRetryable() {
 		return next, nil
 	}
-	if now.Sub(ex.pickReq.Now) >= minStallCheckInterval && ex.route.svc.isReplicaStalled(ex.replica, ex.pickReq, now) {
+	if now.Sub(ex.pickReq.Now) >= minStallCheckInterval && ex.isReplicaStalled(ex.replica, ex.pickReq, now) {
 		if ex.blamedCrashes > 0 { // never send a crash suspect to two replicas at once
 			return next, errReplicaUnresponsive
 		}
@@ -96,13 +96,6 @@ func (ex *exchange) hedgeIfDue(first net.Conn, now time.Time) (next time.Time, e
 		next = checkAt
 	}
 	return next, nil
-}
-
-// isReplicaStalled reports whether r appears to have stopped answering requests.
-func (s *service) isReplicaStalled(r *replica, pickReq balance.Request, now time.Time) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.balancer.IsRequestStalled(r.id, pickReq, now)
 }
 
 // claimWin makes contender the winner if the race is undecided, and reports whether contender is
@@ -123,7 +116,7 @@ func (ex *exchange) startHedge(first net.Conn, stalled bool) {
 		return
 	}
 	ex.setHedge(s)
-	request := net.Buffers{ex.appendUpstreamHead(nil, s.replica.pool.addr), ex.body}
+	request := ex.requestBuffers(nil, s.replica)
 	go func() {
 		defer close(s.done)
 		l, err := s.replica.pool.get(true)
@@ -165,7 +158,7 @@ func (ex *exchange) dropFailedHedge(now time.Time) bool {
 		}
 		o = ex.unusedHedgeOutcome(s)
 	default:
-		if !v.isReplicaStalled(s.replica, s.pickReq, now) || !s.claimWin(primaryWon) {
+		if !ex.isReplicaStalled(s.replica, s.pickReq, now) || !s.claimWin(primaryWon) {
 			return false
 		}
 		s.winner.Store(0) // reopen the race, because the primary replica has not responded yet

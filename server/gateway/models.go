@@ -2,53 +2,149 @@ package gateway
 
 import (
 	"context"
+	"errors"
+	"maps"
 	"net/http"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"llmos/server/gateway/openai"
 )
 
-// modelCacheTTL is how long an engine's model list is cached. The list changes when the engine
-// loads or unloads adapters.
-const modelCacheTTL = 10 * time.Second
+// This file caches the model list of each replica. The lists of a service's replicas can differ,
+// because a client can load an adapter into a single replica.
 
-// engineModelCache caches the model list that a service's engines report.
-type engineModelCache struct {
-	mu        sync.Mutex // held during a fetch, so that concurrent callers wait for the result
-	expiresAt time.Time
-	models    []openai.EngineModel
+const (
+	// modelListTTL is how long a replica's model list is cached.
+	modelListTTL = 10 * time.Second
+	// minModelListAge limits how often requests for unknown models cause a new fetch.
+	minModelListAge = 250 * time.Millisecond
+)
+
+// modelList is the response of a replica to GET /v1/models. A list is immutable.
+type modelList struct {
+	models   []openai.EngineModel
+	adapters map[string]openai.EngineModel // the entries of models that have a parent
+}
+
+func newModelList(models []openai.EngineModel) *modelList {
+	l := &modelList{models: models, adapters: map[string]openai.EngineModel{}}
+	for _, m := range models {
+		if m.Parent != "" {
+			l.adapters[m.ID] = m
+		}
+	}
+	return l
+}
+
+// adapter returns the entry of the named adapter. l may be nil.
+func (l *modelList) adapter(name string) (m openai.EngineModel, ok bool) {
+	if l != nil {
+		m, ok = l.adapters[name]
+	}
+	return m, ok
+}
+
+// replicaModels is the cached model list of one replica. The service's mutex guards the fields.
+type replicaModels struct {
+	list        *modelList // nil until a fetch has succeeded
+	fetchedAt   time.Time  // when the last fetch started
+	notAnEngine bool       // the last response was not a model list
+}
+
+// serviceModels combines the model lists of a service's replicas.
+type serviceModels struct {
+	fetchMu sync.Mutex // held during a fetch, so that concurrent callers wait for the result
+	// combined has the base models of one replica and the adapters of all replicas. While the service
+	// has no replica, the last value is kept, so that a request for an adapter can start a replica.
+	combined atomic.Pointer[modelList]
 }
 
 func newEngineClient() *http.Client {
-	return &http.Client{Transport: &http.Transport{IdleConnTimeout: 10 * engineScrapeInterval, DisableCompression: true}, Timeout: engineRequestTimeout}
+	return &http.Client{Transport: &http.Transport{IdleConnTimeout: 10 * engineScrapeInterval, DisableCompression: true},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 }
 
-// engineModels returns the service's model list, and refreshes an expired list from a ready
-// replica. If the fetch fails, the old list is used for another modelCacheTTL.
-func (g *Gateway) engineModels(s *service) []openai.EngineModel {
-	s.modelCache.mu.Lock()
-	defer s.modelCache.mu.Unlock()
-	if now := time.Now(); now.Before(s.modelCache.expiresAt) {
-		return s.modelCache.models
+// refreshModelLists fetches the lists of the service's ready replicas that are older than maxAge. If a
+// fetch fails, the replica's old list stays in use.
+func (g *Gateway) refreshModelLists(s *service, maxAge time.Duration) {
+	s.models.fetchMu.Lock()
+	defer s.models.fetchMu.Unlock()
+	due := s.startModelListFetches(time.Now(), maxAge)
+	if len(due) == 0 {
+		return
 	}
-	addr := ""
+	ctx, cancel := context.WithTimeout(context.Background(), engineRequestTimeout)
+	defer cancel()
+	forEachConcurrently(due, func(r *replica) {
+		e := r.endpoint.Load()
+		text, err := fetchFromEngine(ctx, g.engineClient, e.Addr, modelsPath, e.EngineKey)
+		models := openai.ParseEngineModels(text)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		r.models.notAnEngine = len(models) == 0 && (err == nil || errors.Is(err, errEngineStatus))
+		if len(models) > 0 {
+			r.models.list = newModelList(models)
+		}
+	})
 	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.combineModelLists()
+	s.dispatchWaiters(time.Now()) // another replica may now have the adapter that a request waits for
+}
+
+// startModelListFetches returns the replicas whose list is due, and marks the lists as fetched.
+func (s *service) startModelListFetches(now time.Time, maxAge time.Duration) (due []*replica) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	for _, e := range s.route.GetEndpoints() {
-		if e.Ready && !e.Retires && !s.balancer.IsUnresponsive(e.JobId) {
-			addr = e.Addr
+		r := s.replicas[e.JobId]
+		if r == nil || !e.Ready || e.Retires || s.balancer.IsUnresponsive(e.JobId) {
+			continue
+		}
+		if age := now.Sub(r.models.fetchedAt); age >= modelListTTL || age >= maxAge && !r.models.notAnEngine {
+			r.models.fetchedAt = now
+			due = append(due, r)
 		}
 	}
-	s.mu.Unlock()
-	if addr == "" {
-		return s.modelCache.models
+	return due
+}
+
+// combineModelLists updates s.models.combined. s.mu must be held.
+func (s *service) combineModelLists() {
+	var combined *modelList
+	for _, e := range s.route.GetEndpoints() {
+		r := s.replicas[e.JobId]
+		if r == nil || r.models.list == nil || e.Retires {
+			continue
+		}
+		if combined == nil {
+			combined = &modelList{models: r.models.list.models, adapters: map[string]openai.EngineModel{}}
+		}
+		maps.Copy(combined.adapters, r.models.list.adapters)
 	}
-	if text, err := fetchFromEngine(context.Background(), g.engineClient, "http://"+addr+modelsPath); err == nil {
-		s.modelCache.models = openai.ParseEngineModels(text)
+	if combined != nil {
+		s.models.combined.Store(combined)
 	}
-	s.modelCache.expiresAt = time.Now().Add(modelCacheTTL)
-	return s.modelCache.models
+}
+
+// expireModelLists makes the next request that needs the service's model lists fetch the lists.
+func (s *service) expireModelLists() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, r := range s.replicas {
+		r.models.fetchedAt = time.Time{}
+	}
+}
+
+// refreshAllModelLists refreshes the lists of all services that client may use, and returns the
+// routes of those services.
+func (g *Gateway) refreshAllModelLists(t *routingTable, client caller, maxAge time.Duration) []*route {
+	usable := slices.DeleteFunc(slices.Clone(t.routes), func(w *route) bool { return !client.canUseQueue(w.Queue) })
+	forEachConcurrently(usable, func(w *route) { g.refreshModelLists(w.svc, maxAge) })
+	return usable
 }
 
 // availableModel is a model that a caller may request.
@@ -59,31 +155,31 @@ type availableModel struct {
 }
 
 // availableModels returns all models that client may use, keyed by name. The result includes the
-// models of the routes and the adapters that engines have loaded.
+// models of the routes, the adapters that engines have loaded, and the adapters that engines load at
+// startup.
 func (g *Gateway) availableModels(t *routingTable, client caller) map[string]availableModel {
-	lists := make([][]openai.EngineModel, len(t.routes))
-	var wg sync.WaitGroup
-	sem := make(chan struct{}, maxConcurrentScrapes)
-	for i, w := range t.routes {
-		if client.canUseQueue(w.Queue) {
-			sem <- struct{}{}
-			wg.Go(func() {
-				defer func() { <-sem }()
-				lists[i] = g.engineModels(w.svc)
-			})
+	usable := g.refreshAllModelLists(t, client, modelListTTL)
+	out := map[string]availableModel{}
+	add := func(name string, m availableModel) {
+		if _, taken := out[name]; !taken {
+			out[name] = m
 		}
 	}
-	wg.Wait()
-	out := map[string]availableModel{}
 	for _, name := range t.modelNames(client) {
-		w := t.routeForModel(name, client)
-		out[name] = availableModel{route: w, maxLen: openai.MaxContextLength(lists[slices.Index(t.routes, w)], name)}
+		m := availableModel{route: t.routeForModel(name, client)}
+		if l := m.route.svc.models.combined.Load(); l != nil {
+			m.maxLen = openai.MaxContextLength(l.models, name)
+		}
+		add(name, m)
 	}
-	for i, w := range t.routes {
-		for _, m := range lists[i] {
-			if _, known := out[m.ID]; !known && m.Parent != "" {
-				out[m.ID] = availableModel{route: w, maxLen: m.MaxLen, parent: m.Parent}
+	for _, w := range usable {
+		if l := w.svc.models.combined.Load(); l != nil {
+			for name, m := range l.adapters {
+				add(name, availableModel{route: w, maxLen: m.MaxLen, parent: m.Parent})
 			}
+		}
+		for _, name := range w.Adapters {
+			add(name, availableModel{route: w, parent: w.Models[0]})
 		}
 	}
 	return out

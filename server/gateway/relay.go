@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"errors"
+	"io"
 	"net/http"
 	"slices"
 	"strings"
@@ -26,8 +27,8 @@ const (
 	bufferWholeResponse            // JSON: forward the complete body
 )
 
-// chooseBufferMode returns the buffer mode for resp. Compressed responses and responses from plain
-// services are not buffered.
+// chooseBufferMode returns the buffer mode for resp. Only uncompressed responses to model requests are
+// buffered.
 func (ex *exchange) chooseBufferMode(resp *http1.Response) bufferMode {
 	mode := bufferNothing
 	for _, f := range resp.Fields {
@@ -49,13 +50,17 @@ func (ex *exchange) relayResponseBody(l *upstreamConn) error {
 	if ex.shouldRetryOverloaded(l.resp.Status) {
 		return &replicaError{message: "all replicas are overloaded"}
 	}
-	if isReplicaErrorStatus(l.resp.Status) && ex.isModelAPI && ex.isRetryable() && (ex.failedReplica == nil && ex.route.svc.shouldRetryServerError(ex.replica, ex.tried) || ex.failedReplica == ex.replica && ex.tries < maxSameReplicaTries) {
+	if isReplicaErrorStatus(l.resp.Status) && ex.isModelAPI && ex.isRetryable() && (ex.failedReplica == nil && ex.route.svc.shouldRetryServerError(ex.replica, ex.tried, ex.pickReq.Adapter) || ex.failedReplica == ex.replica && ex.tries < maxSameReplicaTries) {
 		ex.failedReplica = ex.replica
 		return &replicaError{status: l.resp.Status, message: "a replica failed, and no other replica was available"}
 	}
 	if ex.tryNextOnNotFound && l.resp.Status == http.StatusNotFound {
 		ex.firstContentAt = time.Now()
 		return errNotOnReplica
+	}
+	if adapter := ex.pickReq.Adapter; adapter != "" && l.resp.Status == http.StatusNotFound && ex.tries < maxSameReplicaTries && ex.route.svc.forgetAdapter(ex.replica, adapter) {
+		ex.firstContentAt = time.Now()
+		return errAdapterNotLoaded
 	}
 	if isPreflight(&ex.c.req) && !hasCORSHeaders(&l.resp) { // the service does not handle CORS
 		l.resp.Close, ex.status = true, http.StatusNoContent
@@ -99,6 +104,12 @@ func (ex *exchange) relayResponseBody(l *upstreamConn) error {
 				ex.g.storedResponses.add(part, responseLocation{serviceID: ex.route.JobId, replicaPin: balance.PinForReplica(ex.replica.id)})
 			}
 		}
+		if end && mode == bufferEvents && ex.status == http.StatusOK && ex.meter.IsStreamUnfinished() { // the client would take the answer for complete
+			if n = openai.CompleteEventsLen(part); n > 0 && ex.writeResponsePart(part[:n], false) != nil {
+				return errClientGone
+			}
+			return ex.abortResponse(mode, io.ErrUnexpectedEOF)
+		}
 		if n > 0 || end {
 			if err := ex.writeResponsePart(part[:n], end); err != nil {
 				return errClientGone
@@ -126,7 +137,7 @@ func flushableLen(part []byte, mode bufferMode, end bool) int {
 // shouldRetryOverloaded reports whether status indicates an overloaded replica and the request can
 // be retried on another replica.
 func (ex *exchange) shouldRetryOverloaded(status int) bool {
-	return ex.isModelAPI && (status == 503 || status == 429) && ex.isRetryable() && ex.route.svc.countUntriedReplicas(ex.tried) > 1
+	return ex.isModelAPI && (status == 503 || status == 429) && ex.isRetryable() && ex.route.svc.countUntriedReplicas(ex.tried, ex.pickReq.Adapter) > 1
 }
 
 // abortResponse handles a response body that the replica did not finish. A client that is reading
@@ -141,7 +152,7 @@ func (ex *exchange) abortResponse(mode bufferMode, err error) error {
 		apiErr = f.clientError()
 	}
 	if ex.responseStarted && mode == bufferEvents && ex.framing != framingContentLength && !ex.c.isDisconnected() {
-		if ex.writeResponsePart(apiErr.ServerSentEvent(), true) != nil {
+		if ex.writeResponsePart(apiErr.ServerSentEvent(openai.FormatOf(ex.endpoint)), true) != nil {
 			return errClientGone
 		}
 		ex.responseEnded = true

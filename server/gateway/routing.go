@@ -9,17 +9,22 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
+	"llmos/proto/inference"
 	"llmos/server/gateway/balance"
 	"llmos/server/gateway/batch"
 	"llmos/server/gateway/http1"
 	"llmos/server/gateway/openai"
+	"llmos/server/gateway/routes"
 )
 
 const (
 	apiPathPrefix     = "/v1/"
 	modelsPath        = "/v1/models"
 	responsesPath     = "/v1/responses"
+	realtimePath      = "/v1/realtime"
+	tokenizerInfoPath = "/tokenizer_info"
 	servicePathPrefix = "/services/"
 	healthPath        = "/health"
 	maxModelsInError  = 20 // model names listed in a model_not_found error
@@ -80,11 +85,11 @@ func (ex *exchange) serveModelRequest(path string, modelOptional bool) error {
 	if ex.caller, err = ex.g.authenticate(t, ex.c); err != nil {
 		return err
 	}
-	if string(ex.c.req.Method) == "GET" && len(ex.c.req.Upgrade) > 0 {
-		return ex.serveModelWebSocket(t)
-	}
 	if strings.Contains(path, "//") || strings.Contains(path, "/.") || strings.Contains(path, "%") {
 		return notFoundError("", "unknown path %s", path) // an engine could normalize this to a different path
+	}
+	if string(ex.c.req.Method) == "GET" && (len(ex.c.req.Upgrade) > 0 || path == tokenizerInfoPath) {
+		return ex.serveModelInQuery(t, path)
 	}
 	if id := responseIDFromPath(path); id != "" {
 		return ex.serveStoredResponse(t, id)
@@ -99,8 +104,10 @@ func (ex *exchange) serveModelRequest(path string, modelOptional bool) error {
 		return err
 	}
 	ex.modelReq, err = ex.parseModelRequest()
-	if soleModel := t.soleModel(ex.caller); modelOptional && soleModel != "" && errors.Is(err, openai.ErrNoModel) {
-		ex.modelReq.Model, err = soleModel, nil
+	if modelOptional && errors.Is(err, openai.ErrNoModel) {
+		if ex.modelReq.Model = t.soleModel(ex.caller, isOpenAICompatible); ex.modelReq.Model != "" {
+			err = nil
+		}
 	}
 	if errors.Is(err, openai.ErrNoModel) {
 		err = openai.UnsupportedEndpointErrorOr(path, err)
@@ -111,30 +118,63 @@ func (ex *exchange) serveModelRequest(path string, modelOptional bool) error {
 	if ex.route = ex.findModelRoute(t); ex.route == nil {
 		return ex.modelNotFoundError(t)
 	}
-	if err := ex.checkRateLimits(); err != nil {
-		return err
+	if ex.route.engine.IsControlRequest("POST", path) {
+		if err := ex.checkControlAccess(); err != nil {
+			return err
+		}
+		defer ex.route.svc.expireModelLists()
 	}
+	ex.endpoint = path
+	return ex.forwardModelRequest()
+}
+
+func isOpenAICompatible(e *inference.Engine) bool { return e.OpenAICompatible }
+
+// forwardModelRequest forwards a model request whose body has been parsed and whose route is known.
+func (ex *exchange) forwardModelRequest() error {
 	if limit := maxBodyBytes(ex.route.Service); int64(len(ex.body)) > limit {
 		return bodyTooLargeError(limit)
 	}
-	ex.pickReq = balance.Request{Tokens: openai.EstimateTokens(ex.modelReq.Prompt)}
-	ex.storesResponse = ex.modelReq.Store || path == responsesPath
+	ex.pickReq = balance.Request{Tokens: ex.modelReq.EstimatePromptTokens()}
+	if err := ex.selectAdapter(); err != nil {
+		return err
+	}
+	if err := ex.checkRateLimits(); err != nil {
+		return err
+	}
+	ex.storesResponse = ex.modelReq.Store || ex.endpoint == responsesPath
 	if at, ok := ex.g.storedResponses.lookup(ex.modelReq.PreviousResponseID); ok && at.serviceID == ex.route.JobId {
 		ex.pickReq.Pin = at.replicaPin
 	}
 	if usesPrefixAffinity(ex.route.Service) {
 		ex.pickReq.Blocks = balance.HashPromptBlocks(ex.modelReq.Prompt)
 	}
-	return ex.forwardWithRetries()
+	err := ex.forwardWithRetries()
+	if err != nil && ex.replica == nil { // no engine has seen the prompt
+		ex.chargeRateLimits(time.Now().Unix(), routes.Usage{Tokens: -int64(ex.pickReq.Tokens)})
+	}
+	return err
 }
 
-// serveModelWebSocket handles model endpoints that upgrade to a WebSocket, such as
-// /v1/realtime?model=NAME.
-func (ex *exchange) serveModelWebSocket(t *routingTable) error {
+// serveModelInQuery handles the model endpoints without a request body: WebSockets, such as
+// /v1/realtime?model=NAME, and the description of the tokenizer.
+func (ex *exchange) serveModelInQuery(t *routingTable, path string) error {
 	_, query, _ := strings.Cut(string(ex.c.req.Target), "?")
 	values, err := url.ParseQuery(query)
+	if err == nil && !values.Has("model") {
+		suitable := isOpenAICompatible
+		switch path {
+		case responsesPath:
+			return noResponsesWebSocketError()
+		case realtimePath: // vLLM's clients name the model only in their first message
+			suitable = func(e *inference.Engine) bool { return e.Realtime }
+		}
+		if model := t.soleModel(ex.caller, suitable); model != "" {
+			values.Set("model", model)
+		}
+	}
 	if err != nil || len(values["model"]) != 1 {
-		return &openai.Error{Status: 400, Type: openai.TypeInvalidRequest, Param: "model", Message: "the URL must specify exactly one model: ?model=NAME"}
+		return openai.InvalidRequestf("model", "the URL must select one model: add ?model=NAME, or use %sNAME%s", servicePathPrefix, path)
 	}
 	if err := ex.readFullBody(maxBufferedBytes); err != nil {
 		return err
@@ -143,18 +183,32 @@ func (ex *exchange) serveModelWebSocket(t *routingTable) error {
 	if ex.route = ex.findModelRoute(t); ex.route == nil {
 		return ex.modelNotFoundError(t)
 	}
+	if path == responsesPath && ex.route.engine.IsKnown() {
+		return noResponsesWebSocketError()
+	}
+	if ex.route.engine.IsControlRequest("GET", path) {
+		if err := ex.checkControlAccess(); err != nil {
+			return err
+		}
+	}
 	if err := ex.checkRateLimits(); err != nil {
 		return err
 	}
+	ex.pickReq.Adapter = ex.route.adapterForModel(ex.modelReq.Model)
 	return ex.forwardWithRetries()
+}
+
+// noResponsesWebSocketError has the status on which clients such as Codex fall back to HTTP at once.
+func noResponsesWebSocketError() error {
+	return &openai.Error{Status: 426, Type: openai.TypeInvalidRequest, Message: "the Responses API is not available over a WebSocket; use POST " + responsesPath}
 }
 
 func (ex *exchange) findModelRoute(t *routingTable) *route {
 	if w := t.routeForModel(ex.modelReq.Model, ex.caller); w != nil {
 		return w
 	}
-	if o := ex.g.availableModels(t, ex.caller)[ex.modelReq.Model]; o.route != nil { // an adapter that an engine has loaded
-		return o.route
+	if w := ex.g.routeForAdapter(t, ex.modelReq.Model, ex.caller); w != nil {
+		return w
 	}
 	return lookupOrWaitForRoutes(ex.g, t, ex.modelReq.Model, func(t *routingTable) *route { return t.routeForModel(ex.modelReq.Model, ex.caller) })
 }
@@ -215,39 +269,6 @@ func (ex *exchange) serveModelList(name string) error {
 		return err
 	}
 	return ex.c.writeResponse(200, "application/json", append(b, '\n'))
-}
-
-// servePlainService handles plain HTTP services. A request for /services/NAME/REST is forwarded to
-// the service NAME as /REST.
-func (ex *exchange) servePlainService(path string) error {
-	name, _, hasSlash := strings.Cut(path[len(servicePathPrefix):], "/")
-	ex.pathPrefix = ex.c.req.Target[:len(servicePathPrefix)+len(name)]
-	t := ex.g.table.Load()
-	var err error
-	if ex.caller, err = ex.g.authenticate(t, ex.c); err != nil {
-		return err
-	}
-	if ex.route = lookupOrWaitForRoutes(ex.g, t, name, func(t *routingTable) *route { return t.routeForService(name, ex.caller) }); ex.route == nil {
-		return notFoundError("service_not_found", "the service %q does not exist", name)
-	}
-	if !hasSlash { // redirect, so that relative links in the service's pages resolve correctly
-		target := append(ex.pathPrefix[:len(ex.pathPrefix):len(ex.pathPrefix)], '/')
-		target = append(target, ex.c.req.Target[len(ex.pathPrefix):]...)
-		return ex.c.writeResponse(308, "", nil, http1.Field{Name: []byte("Location"), Value: target})
-	}
-	if err := ex.checkRateLimits(); err != nil {
-		return err
-	}
-	limit := maxBodyBytes(ex.route.Service)
-	if ex.c.body.Length > limit {
-		return bodyTooLargeError(limit)
-	}
-	if !ex.c.body.Chunked && ex.c.body.Length <= maxBufferedBytes { // buffer a short body to allow retries
-		if err := ex.readFullBody(limit); err != nil {
-			return err
-		}
-	}
-	return ex.forwardWithRetries()
 }
 
 func bodyTooLargeError(limit int64) error {

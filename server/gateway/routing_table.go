@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"llmos/fsm/state"
+	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -31,6 +32,7 @@ func newRoutingTable(index uint64) *routingTable {
 type route struct {
 	*pb.ServiceRoute
 	svc        *service
+	engine     *inference.Engine
 	rateLimits []*rateLimit   // limits of the service's queue and all ancestor queues
 	affinity   clientAffinity // how clients are identified for session affinity
 }
@@ -57,7 +59,7 @@ func (g *Gateway) SetRoutes(routes *pb.ServiceRoutes) {
 			s = newService(r, g.seed, g.reportSoon)
 		}
 		s.updateRoute(r)
-		w := &route{ServiceRoute: r, svc: s, affinity: parseClientAffinity(r.GetService().GetTraffic().GetAffinity())}
+		w := &route{ServiceRoute: r, svc: s, engine: inference.ByName(r.GetService().GetEngine()), affinity: parseClientAffinity(r.GetService().GetTraffic().GetAffinity())}
 		for queue := r.Queue; queue != ""; queue = state.QueueParent(queue) {
 			if limit := routes.Queues[queue]; limit != nil {
 				w.rateLimits = append(w.rateLimits, g.rateLimits.getOrCreate(queue, "the queue "+queue, limit))
@@ -146,18 +148,25 @@ func (t *routingTable) modelNames(client caller) []string {
 	return slices.Compact(out)
 }
 
-// soleModel returns the first model name of the only service that client may use. It returns "" if
-// client may use no service or several services.
-func (t *routingTable) soleModel(client caller) string {
-	found := ""
+// soleModel returns the model for a request that names none: the first model of the only service that
+// client may use, or else of the only such service whose engine is suitable. It returns "" if there is
+// no such service.
+func (t *routingTable) soleModel(client caller, suitable func(*inference.Engine) bool) string {
+	var usable, engines int
+	var last, lastEngine string
 	for _, w := range t.routes {
-		if !client.canUseQueue(w.Queue) {
-			continue
+		if client.canUseQueue(w.Queue) {
+			usable, last = usable+1, w.Models[0]
+			if suitable(w.engine) {
+				engines, lastEngine = engines+1, last
+			}
 		}
-		if found != "" {
-			return ""
-		}
-		found = w.Models[0]
 	}
-	return found
+	switch {
+	case usable == 1:
+		return last
+	case engines == 1:
+		return lastEngine
+	}
+	return ""
 }

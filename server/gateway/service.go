@@ -3,10 +3,13 @@ package gateway
 import (
 	"container/list"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/gateway/balance"
 	"llmos/server/gateway/batch"
@@ -48,18 +51,22 @@ type service struct {
 
 	stats      RequestStats
 	quarantine quarantine
-	modelCache engineModelCache
+	models     serviceModels
 }
 
 // replica is this gateway's state for one replica of a service.
 type replica struct {
-	pool        *connPool // replaced when the replica's address changes
-	id          string
-	removed     bool // the replica has been removed from the route
-	wasReady    bool // the replica has passed a health check at this address
-	outstanding int  // requests in flight
-	counts      replicaCounters
-	crashes     crashTracker
+	pool         *connPool // replaced when the replica's address changes
+	id           string
+	removed      bool // the replica has been removed from the route
+	wasReady     bool // the replica has passed a health check at this address
+	outstanding  int  // requests in flight
+	counts       replicaCounters
+	crashes      crashTracker
+	endpoint     atomic.Pointer[pb.Endpoint] // from the most recent route that had the replica
+	models       replicaModels
+	progress     progressCheck
+	lastAnswerAt time.Time // when the replica last completed a request
 
 	metricsAddr string
 	metrics     engineMetrics
@@ -103,7 +110,7 @@ func usesPrefixAffinity(spec *pb.ServiceSpec) bool {
 	case "none":
 		return false
 	}
-	return spec.GetEngine() != "" && spec.GetEngine() != "none"
+	return spec.GetEngine() != "" && spec.GetEngine() != inference.None
 }
 
 // updateRoute applies a new version of the service's route.
@@ -126,8 +133,9 @@ func (s *service) updateRoute(route *pb.ServiceRoute) {
 		}
 		if r.pool.addr != e.Addr { // the replica restarted at a new address
 			r.pool.closeIdle(time.Time{}, true)
-			r.pool, r.wasReady = &connPool{addr: e.Addr}, false
+			r.pool, r.wasReady, r.models = &connPool{addr: e.Addr}, false, replicaModels{}
 		}
+		r.endpoint.Store(e)
 		if r.removed, r.metricsAddr = false, e.MetricsAddr; r.metricsAddr == "" {
 			r.metricsAddr = e.Addr
 		}
@@ -184,7 +192,7 @@ func (s *service) acquireReplica(x *exchange) (*replica, error) {
 			return r, nil
 		}
 	}
-	limit := positiveOrDefault(int(s.route.GetService().GetTraffic().GetQueueMax()), defaultMaxQueueLength)
+	limit := x.route.maxQueueLength()
 	switch {
 	case s.removed:
 		s.mu.Unlock()
@@ -222,6 +230,32 @@ func (s *service) acquireReplica(x *exchange) (*replica, error) {
 	return r, err
 }
 
+// maxQueueLength returns how many requests may wait for a replica. An engine queues any number of
+// requests, and trainers send thousands at once. The gateway's limits on clients and on the memory for
+// request bodies bound such a queue.
+func (w *route) maxQueueLength() int {
+	fallback := defaultMaxQueueLength
+	if w.engine.IsKnown() {
+		fallback = math.MaxInt
+	}
+	return positiveOrDefault(int(w.Service.GetTraffic().GetQueueMax()), fallback)
+}
+
+// mayKeepWaiting reports whether a request may stay in the queue after the default queue time. A request
+// for an engine waits until its deadline, as long as the replicas are busy with other requests. s.mu must
+// be held.
+func (s *service) mayKeepWaiting(x *exchange) bool {
+	if !x.route.engine.IsKnown() || x.route.Service.GetTraffic().GetQueueMs() > 0 || x.tries > maxSameReplicaTries || !time.Now().Before(x.deadline) {
+		return false
+	}
+	for _, r := range s.replicas {
+		if r.outstanding > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 func (s *service) waitForReplica(x *exchange, w *queuedRequest, place *list.Element) (*replica, error) {
 	x.c.watchDisconnect(x.abortUpstream)
 	end := time.NewTimer(min(x.remainingQueueTime(), time.Until(x.deadline)))
@@ -253,6 +287,11 @@ func (s *service) waitForReplica(x *exchange, w *queuedRequest, place *list.Elem
 			return nil, s.cancelWait(w, place, errClientGone)
 		case <-end.C:
 			s.mu.Lock()
+			if !w.suspect && s.mayKeepWaiting(x) {
+				s.mu.Unlock()
+				end.Reset(min(x.g.queueTimeout, time.Until(x.deadline)))
+				continue
+			}
 			ready := s.readyReplicas
 			s.rejected++
 			s.mu.Unlock()
@@ -294,6 +333,7 @@ func noReplicaError(format string, args ...any) error {
 // pickReplica reserves a replica that is not in tried, or returns nil if no replica is available.
 // suspect is true if the request may have crashed a replica. s.mu must be held.
 func (s *service) pickReplica(pickReq balance.Request, tried []string, suspect bool) *replica {
+	tried = s.appendReplicasWithoutAdapter(tried, pickReq.Adapter)
 	if suspect {
 		var more bool
 		if tried, more = s.exclusionsForSuspect(pickReq.Now, tried); !more {
@@ -317,13 +357,20 @@ func (s *service) pickReplica(pickReq balance.Request, tried []string, suspect b
 // held.
 func (s *service) dispatchWaiters(now time.Time) {
 	var next *list.Element
+	fullAdapters := map[string]bool{} // adapters whose replicas have no capacity
 	for e := s.waiting.Front(); e != nil; e = next {
 		next = e.Next()
 		w := e.Value.(*queuedRequest)
+		if w.pickReq.Adapter != "" && fullAdapters[w.pickReq.Adapter] {
+			continue
+		}
 		w.pickReq.Now = now
 		r := s.pickReplica(w.pickReq, w.tried, w.suspect)
 		if r == nil && len(w.tried) == 0 && !w.suspect && !w.pickReq.IsSticky() {
-			return // no replica has capacity
+			if w.pickReq.Adapter == "" {
+				return // no replica has capacity
+			}
+			fullAdapters[w.pickReq.Adapter] = true
 		}
 		if r == nil {
 			continue // the replicas that this request excludes may have capacity
@@ -346,6 +393,9 @@ func (s *service) releaseReplica(r *replica, pickReq balance.Request, o balance.
 func (s *service) releaseReplicaLocked(r *replica, pickReq balance.Request, o balance.Outcome) {
 	r.outstanding--
 	s.balancer.RecordOutcome(r.id, pickReq, o)
+	if o.Responded && !o.Failed {
+		r.lastAnswerAt = pickReq.Now.Add(o.Elapsed)
+	}
 	if s.waiting.Len() > 0 {
 		s.dispatchWaiters(pickReq.Now.Add(o.Elapsed))
 	}
@@ -359,9 +409,11 @@ func (s *service) recordFirstToken(r *replica, pickReq balance.Request) {
 }
 
 // countUntriedReplicas returns the number of ready, non-retiring replicas that are not in tried.
-func (s *service) countUntriedReplicas(tried []string) int {
+// If adapter is not empty, only the replicas with that adapter count.
+func (s *service) countUntriedReplicas(tried []string, adapter string) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	tried = s.appendReplicasWithoutAdapter(tried, adapter)
 	n := 0
 	for _, e := range s.route.Endpoints {
 		if e.Ready && !e.Retires && !slices.Contains(tried, e.JobId) {

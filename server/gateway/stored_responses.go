@@ -43,11 +43,11 @@ func (ex *exchange) serveStoredResponse(t *routingTable, id string) error {
 }
 
 // storedResponseCandidates returns the replicas that may have the stored response id and that the
-// caller may access.
+// caller may access. If the request names a service, only that service is considered.
 func (ex *exchange) storedResponseCandidates(t *routingTable, id string) (out []pinnedReplica) {
 	at, known := ex.g.storedResponses.lookup(id)
 	for _, w := range t.routes {
-		if !ex.caller.canUseQueue(w.Queue) {
+		if !ex.caller.canUseQueue(w.Queue) || ex.route != nil && w.JobId != ex.route.JobId {
 			continue
 		}
 		if known && at.serviceID == w.JobId {
@@ -134,7 +134,7 @@ func responseIDFromPath(path string) string {
 	for _, of := range []string{"/v1/responses/", "/v1/chat/completions/"} {
 		if rest, ok := strings.CutPrefix(path, of); ok {
 			id, _, _ := strings.Cut(rest, "/")
-			if id == "input_tokens" || id == "compact" {
+			if id == "input_tokens" || id == "compact" || id == "batch" || id == "render" || id == "derender" {
 				return ""
 			}
 			return id

@@ -280,7 +280,7 @@ func TestWebSocketUpgradeIsProxiedInBothDirections(t *testing.T) {
 		}
 		_, _ = io.Copy(nc, in)
 	}))
-	for path, pickReq := range map[string]string{"/v1/realtime?model=desk": "101", "/v1/realtime": "400", "/v1/realtime?model=other": "404"} {
+	for path, pickReq := range map[string]string{"/v1/realtime?model=desk": "101", "/v1/realtime": "101", "/v1/realtime?model=desk&model=other": "400", "/v1/realtime?model=other": "404"} {
 		if got := r.raw("GET " + path + " HTTP/1.1\r\nHost: localhost\r\nConnection: close, upgrade\r\nUpgrade: websocket\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 "+pickReq+" ") {
 			t.Errorf("%s: %q, want %s", path, got, pickReq)
 		}

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"sync"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -16,6 +17,7 @@ import (
 func TestRequestToHungReplicaIsServedByOtherReplica(t *testing.T) {
 	for kind, more := range map[string]string{"application/json": "", "text/event-stream": `,"stream":true`} {
 		r := newRig(t)
+		r.progressTimeout = 100 * time.Millisecond
 		over := make(chan struct{})
 		unresponsive := engineOf(t, func(w http.ResponseWriter, req *http.Request) {
 			_, _ = io.Copy(io.Discard, req.Body)
@@ -86,6 +88,7 @@ func TestUnhealthyReplicasAreUsedAsLastResort(t *testing.T) {
 // whose second replica crashes. The gateway must try a third replica.
 func TestHungRequestTriesThirdReplicaIfSecondCrashes(t *testing.T) {
 	r := newRig(t)
+	r.progressTimeout = 100 * time.Millisecond
 	over := make(chan struct{})
 	defer close(over)
 	unresponsive := engineOf(t, func(_ http.ResponseWriter, req *http.Request) {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"slices"
 	"strconv"
 	"time"
 
@@ -14,47 +15,78 @@ import (
 
 // Request headers that are dropped or rewritten before a request is forwarded to a replica.
 var (
-	modelAPIDroppedHeaders     = http1.HopByHopKinds | http1.NewKindSet(http1.FieldHost, http1.FieldExpect, http1.FieldAuthorization, http1.FieldAPIKey, http1.FieldAcceptEncoding, http1.FieldOrigin, http1.FieldRequestID)
+	modelAPIDroppedHeaders     = http1.HopByHopKinds | http1.NewKindSet(http1.FieldHost, http1.FieldExpect, http1.FieldAuthorization, http1.FieldAPIKey, http1.FieldOrigin, http1.FieldRequestID)
 	plainServiceDroppedHeaders = http1.HopByHopKinds | http1.NewKindSet(http1.FieldHost, http1.FieldExpect, http1.FieldForwardedFor, http1.FieldForwardedOther, http1.FieldRequestID)
 )
 
 // sendRequest sends the request to the replica. An *openai.Error or errClientGone indicates a
 // problem with the client. After any other error, the replica may still have sent a response.
-func (ex *exchange) sendRequest(l *upstreamConn, addr string) error {
-	b := ex.appendUpstreamHead(ex.c.out[:0], addr)
+func (ex *exchange) sendRequest(l *upstreamConn) error {
+	if ex.bodyComplete && (len(ex.body) > maxInlineBodyBytes || ex.modelForReplica(ex.replica) != nil) {
+		parts := ex.requestBuffers(ex.c.out[:0], ex.replica)
+		ex.c.out = parts[0][:0]
+		_ = l.nc.SetWriteDeadline(time.Now().Add(upstreamWriteTimeout))
+		_, err := parts.WriteTo(l.nc)
+		_ = l.nc.SetWriteDeadline(time.Time{})
+		return err
+	}
+	b := ex.appendUpstreamHead(ex.c.out[:0], ex.replica, len(ex.body))
 	ex.c.out = b[:0]
 	if !ex.bodyComplete {
 		return ex.streamRequestBody(l, b)
 	}
-	if len(ex.body) <= maxInlineBodyBytes {
-		b = append(b, ex.body...)
-		ex.c.out = b[:0]
-		_, err := l.nc.Write(b)
-		return err
-	}
-	_ = l.nc.SetWriteDeadline(time.Now().Add(upstreamWriteTimeout))
-	parts := net.Buffers{b, ex.body}
-	_, err := parts.WriteTo(l.nc)
-	_ = l.nc.SetWriteDeadline(time.Time{})
+	b = append(b, ex.body...)
+	ex.c.out = b[:0]
+	_, err := l.nc.Write(b)
 	return err
 }
 
-func (ex *exchange) appendUpstreamHead(b []byte, addr string) []byte {
-	req := &ex.c.req
+// requestBuffers returns the head and the buffered body of the request for r. The head is appended to b.
+func (ex *exchange) requestBuffers(b []byte, r *replica) net.Buffers {
+	model := ex.modelForReplica(r)
+	if model == nil {
+		return net.Buffers{ex.appendUpstreamHead(b, r, len(ex.body)), ex.body}
+	}
+	body, length := ex.modelReq.ReplaceModel(ex.body, model), 0
+	for _, part := range body {
+		length += len(part)
+	}
+	return append(net.Buffers{ex.appendUpstreamHead(b, r, length)}, body...)
+}
+
+// modelForReplica returns the encoded model name that r's engine needs instead of the client's name, or
+// nil.
+func (ex *exchange) modelForReplica(r *replica) []byte {
+	if name := r.endpoint.Load().EngineModel; name != "" && ex.pickReq.Adapter == "" && ex.modelReq.CanReplaceModel() && slices.Contains(ex.route.Models, ex.modelReq.Model) {
+		return openai.ModelMember(name)
+	}
+	return ex.engineModel
+}
+
+// appendUpstreamHead appends the head of the request for r. bodyLength applies to a buffered body.
+func (ex *exchange) appendUpstreamHead(b []byte, r *replica, bodyLength int) []byte {
+	req, to := &ex.c.req, r.endpoint.Load()
 	b = append(b, req.Method...)
 	b = append(b, ' ')
 	b = append(b, ex.stripPathPrefix(req.Target)...)
 	b = append(b, " HTTP/1.1\r\n"...)
-	if ex.isModelAPI {
-		b = http1.AppendField(b, "Host", addr)
-		dropped := modelAPIDroppedHeaders
-		if ex.decompressed {
-			dropped |= http1.NewKindSet(http1.FieldContentEncoding)
-		}
-		b = http1.AppendFields(b, req.Fields, dropped)
+	var dropped http1.KindSet
+	if ex.decompressed {
+		dropped |= http1.NewKindSet(http1.FieldContentEncoding)
+	}
+	if ex.isModelAPI { // the gateway reads the response
+		dropped |= http1.NewKindSet(http1.FieldAcceptEncoding)
+	}
+	if to.EngineKey != "" && !ex.hasServiceCredential() {
+		dropped |= http1.NewKindSet(http1.FieldAuthorization, http1.FieldAPIKey)
+		b = append(append(append(b, "Authorization: Bearer "...), to.EngineKey...), "\r\n"...)
+	}
+	if ex.isModelAPI && len(ex.pathPrefix) == 0 {
+		b = http1.AppendField(b, "Host", to.Addr)
+		b = http1.AppendFields(b, req.Fields, modelAPIDroppedHeaders|dropped)
 	} else {
 		b = http1.AppendField(b, "Host", req.Host)
-		b = ex.appendForwardedHeaders(b)
+		b = ex.appendForwardedHeaders(b, plainServiceDroppedHeaders|dropped)
 	}
 	b = ex.c.appendRequestID(b)
 	switch {
@@ -62,8 +94,8 @@ func (ex *exchange) appendUpstreamHead(b []byte, addr string) []byte {
 		b = append(b, "Transfer-Encoding: chunked\r\n"...)
 	case !ex.bodyComplete:
 		b = appendContentLength(b, req.Body.Length)
-	case len(ex.body) > 0 || !req.IsIdempotent():
-		b = appendContentLength(b, int64(len(ex.body)))
+	case bodyLength > 0 || !req.IsIdempotent():
+		b = appendContentLength(b, int64(bodyLength))
 	}
 	if len(req.Upgrade) > 0 && !ex.isModelAPI {
 		b = append(b, "Connection: Upgrade\r\n"...)
@@ -72,16 +104,23 @@ func (ex *exchange) appendUpstreamHead(b []byte, addr string) []byte {
 	return append(b, "\r\n"...)
 }
 
+// hasServiceCredential reports whether the client sent its own credential for the service with a request
+// other than a model request, such as SGLang's admin key.
+func (ex *exchange) hasServiceCredential() bool {
+	return !ex.isModelAPI && len(ex.pathPrefix) > 0 && ex.caller.keyHeader != http1.FieldAuthorization &&
+		slices.ContainsFunc(ex.c.req.Fields, func(f http1.Field) bool { return f.Kind == http1.FieldAuthorization })
+}
+
 // appendForwardedHeaders appends the client's headers and the X-Forwarded-* headers for a plain
 // service. The header that carried the llmos API key is omitted.
-func (ex *exchange) appendForwardedHeaders(b []byte) []byte {
+func (ex *exchange) appendForwardedHeaders(b []byte, dropped http1.KindSet) []byte {
 	req := &ex.c.req
 	from := ex.c.remoteHost
 	for _, f := range req.Fields {
 		switch {
 		case f.Kind == http1.FieldForwardedFor: // set by a load balancer in front of the gateway
 			from = string(f.Value) + ", " + ex.c.remoteHost
-		case plainServiceDroppedHeaders.Has(f.Kind), (f.Kind == http1.FieldAuthorization || f.Kind == http1.FieldAPIKey) && ex.caller.keyHeader == f.Kind:
+		case dropped.Has(f.Kind), (f.Kind == http1.FieldAuthorization || f.Kind == http1.FieldAPIKey) && ex.caller.keyHeader == f.Kind:
 		default:
 			b = http1.AppendField(b, f.Name, f.Value)
 		}

@@ -58,8 +58,8 @@ func (vl *validator) checkService(s *pb.JobSpec) {
 	vl.checkTraffic(v.Traffic)
 	vl.checkOptionalDuration("service.drain", v.DrainMs)
 	if len(s.Roles) > 0 && s.Roles[0] != nil {
-		if e := detectEngine(v, s.Roles[0].Command); e != nil {
-			vl.checkEnginePort(e, v, s.Roles[0])
+		if e := detectEngine(v, s.Roles[0].Command); e.IsKnown() {
+			vl.checkEngineCommand(e, s)
 		}
 	}
 }

@@ -36,7 +36,7 @@ type keyCreateFlags struct {
 	name, queue                  string
 	expires                      string
 	requestsPerMin, tokensPerMin string
-	quiet                        bool
+	control, quiet               bool
 }
 
 func (a *app) keyCreateCommand() *cobra.Command {
@@ -76,12 +76,13 @@ the cluster stores only its hash.`,
 	f.StringVar(&o.expires, "expires", "", "make the API key expire after `DURATION`, such as 30d (default: never)")
 	f.StringVar(&o.requestsPerMin, "requests-per-min", "", "limit the API key to `N` requests per minute (default: no limit)")
 	f.StringVar(&o.tokensPerMin, "tokens-per-min", "", "limit the API key to `N` prompt and completion tokens per minute, such as 100k (default: no limit)")
+	f.BoolVar(&o.control, "control", false, "also allow an inference engine's control endpoints, which load adapters, update weights or pause the engine")
 	f.BoolVarP(&o.quiet, "quiet", "q", false, "print only the API key")
 	return cmd
 }
 
 func (f *keyCreateFlags) buildRequest() (*pb.CreateAccessKeyRequest, error) {
-	req := &pb.CreateAccessKeyRequest{Name: f.name, Queue: f.queue, Limit: &pb.RateLimit{}}
+	req := &pb.CreateAccessKeyRequest{Name: f.name, Queue: f.queue, Control: f.control, Limit: &pb.RateLimit{}}
 	for _, n := range []struct {
 		flag, text string
 		into       *int64
@@ -112,10 +113,13 @@ func (a *app) formatAPIKeyScope(k *pb.AccessKey) string {
 	if k.GetQueue() != "" {
 		text = "the key grants access to the services in queue " + k.Queue
 	}
+	if k.GetControl() {
+		text += ", including their control endpoints,"
+	}
 	if k.GetExpiresMs() > 0 {
 		text += " and expires " + a.formatFutureTime(k.ExpiresMs)
 	}
-	return text
+	return strings.TrimSuffix(text, ",")
 }
 
 func (a *app) keyListCommand() *cobra.Command {
@@ -156,7 +160,11 @@ func (a *app) apiKeyTable(keys []*pb.AccessKey) *table {
 				expires = tableCell{"expired", colorRed}
 			}
 		}
-		t.addRow(plainCell(k.Id), plainCell(cmp.Or(k.Name, "-")), plainCell(cmp.Or(k.Queue, "all")), plainCell(cmp.Or(k.User, "-")), plainCell(formatDuration(a.sinceUnixMilli(k.CreatedMs))), expires,
+		scope := cmp.Or(k.Queue, "all")
+		if k.Control {
+			scope += " (control)"
+		}
+		t.addRow(plainCell(k.Id), plainCell(cmp.Or(k.Name, "-")), plainCell(scope), plainCell(cmp.Or(k.User, "-")), plainCell(formatDuration(a.sinceUnixMilli(k.CreatedMs))), expires,
 			plainCell(formatRateLimit(k.Limit)))
 	}
 	return t

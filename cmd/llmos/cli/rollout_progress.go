@@ -9,6 +9,7 @@ import (
 	"llmos/proto/client"
 	"llmos/proto/fault"
 	"llmos/proto/humanize"
+	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -224,9 +225,5 @@ func formatServiceUsage(t colorizer, spec *pb.JobSpec, s serviceEndpoints) strin
 
 // isOpenAICompatible reports whether a service is known to serve the OpenAI API.
 func isOpenAICompatible(v *pb.ServiceSpec) bool {
-	switch v.GetEngine() {
-	case "vllm", "sglang", "llama.cpp", "tgi":
-		return true
-	}
-	return len(v.GetModels()) > 0
+	return inference.ByName(v.GetEngine()).OpenAICompatible || len(v.GetModels()) > 0
 }

@@ -12,6 +12,7 @@ import (
 
 	"llmos/proto/fault"
 	"llmos/proto/importsource"
+	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
 	"llmos/server/jobspec"
 )
@@ -99,7 +100,7 @@ func (p *jobPreparer) setModelCommand(ctx context.Context, spec *pb.JobSpec, def
 			role.Resources.Gpus = 1
 		}
 	}
-	model := jobspec.StagedModel{Dir: servedModelDir, GGUFFile: remote.GgufFile, Names: spec.Service.Models}
+	model := inference.StagedModel{Dir: servedModelDir, GGUFFile: remote.GgufFile, Names: spec.Service.Models}
 	engine, usable := spec.Service.Engine, model.Engines()
 	if engine != "" && !slices.Contains(usable, engine) {
 		return invalidInputf("llmos cannot start the engine %s for %s", engine, input.URL).Hint("use --engine %s, or pass the engine's command after -- and the model with --input", strings.Join(usable, " or "))
@@ -121,7 +122,7 @@ func (p *jobPreparer) setModelCommand(ctx context.Context, spec *pb.JobSpec, def
 // tell, because the answer depends on the task's user, image and environment.
 func (p *jobPreparer) findEngine(ctx context.Context, service *pb.JobSpec, engines []string) (string, error) {
 	own := proto.CloneOf(service.Roles[0])
-	role := &pb.RoleSpec{Name: own.Name, Count: 1, Command: []string{"/bin/sh", "-c", jobspec.FindEnginesScript}, Image: own.Image, Mounts: own.Mounts,
+	role := &pb.RoleSpec{Name: own.Name, Count: 1, Command: []string{"/bin/sh", "-c", inference.FindEnginesScript()}, Image: own.Image, Mounts: own.Mounts,
 		User: own.User, Workdir: own.Workdir, Env: own.Env, Secrets: own.Secrets}
 	for name, value := range role.Env {
 		if name != "PATH" && strings.Contains(value, "${") { // the probe has no ports or inputs

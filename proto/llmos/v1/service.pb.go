@@ -232,10 +232,12 @@ type Probe struct {
 	Tcp      bool                   `protobuf:"varint,2,opt,name=tcp,proto3" json:"tcp,omitempty"`                          // The check passes if the port accepts a connection.
 	// The check passes if the command exits with code 0. The command runs in the task's environment,
 	// as with llmos exec.
-	Command   []string `protobuf:"bytes,3,rep,name=command,proto3" json:"command,omitempty"`
-	Port      string   `protobuf:"bytes,4,opt,name=port,proto3" json:"port,omitempty"`                             // Name of a port of the task's role. Empty means the service's port.
-	PeriodMs  int64    `protobuf:"varint,5,opt,name=period_ms,json=periodMs,proto3" json:"period_ms,omitempty"`    // Interval between checks. 0 means 5,000, or 1,000 for a startup probe.
-	TimeoutMs int64    `protobuf:"varint,6,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"` // Timeout of each check. 0 means 2,000.
+	Command  []string `protobuf:"bytes,3,rep,name=command,proto3" json:"command,omitempty"`
+	Port     string   `protobuf:"bytes,4,opt,name=port,proto3" json:"port,omitempty"`                          // Name of a port of the task's role. Empty means the service's port.
+	PeriodMs int64    `protobuf:"varint,5,opt,name=period_ms,json=periodMs,proto3" json:"period_ms,omitempty"` // Interval between checks. 0 means 5,000, or 1,000 for a startup probe.
+	// Timeout of each check. 0 means 2,000, and lets a ready replica answer its readiness probe up to
+	// 30,000 late.
+	TimeoutMs int64 `protobuf:"varint,6,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
 	// Consecutive failed checks after which the probe fails. 0 means 3, or 1,800 for a startup probe.
 	Failures      int32 `protobuf:"varint,7,opt,name=failures,proto3" json:"failures,omitempty"`
 	Successes     int32 `protobuf:"varint,8,opt,name=successes,proto3" json:"successes,omitempty"` // Consecutive passed checks after which the probe succeeds. 0 means 1.
@@ -540,10 +542,12 @@ func (x *ScaleSpec) GetAheadMs() int64 {
 // independently.
 type TrafficSpec struct {
 	state       protoimpl.MessageState `protogen:"open.v1"`
-	Concurrency int32                  `protobuf:"varint,1,opt,name=concurrency,proto3" json:"concurrency,omitempty"`           // Maximum number of concurrent requests per replica. 0 means no limit.
-	QueueMax    int32                  `protobuf:"varint,2,opt,name=queue_max,json=queueMax,proto3" json:"queue_max,omitempty"` // Maximum number of requests that wait for a replica. 0 means 1,000.
+	Concurrency int32                  `protobuf:"varint,1,opt,name=concurrency,proto3" json:"concurrency,omitempty"` // Maximum number of concurrent requests per replica. 0 means no limit.
+	// Maximum number of requests that wait for a replica. 0 means 1,000. For a service with an engine,
+	// 0 means that only the gateway's limits on clients and memory apply.
+	QueueMax int32 `protobuf:"varint,2,opt,name=queue_max,json=queueMax,proto3" json:"queue_max,omitempty"`
 	// Maximum time that a request waits for a replica. 0 means 60,000, or 900,000 for a service that
-	// scales to zero.
+	// scales to zero. For a service with an engine and a ready replica, 0 means request_ms.
 	QueueMs int64 `protobuf:"varint,3,opt,name=queue_ms,json=queueMs,proto3" json:"queue_ms,omitempty"`
 	// Timeout from the first byte of a request to the end of the response. 0 means 3,600,000.
 	RequestMs int64 `protobuf:"varint,4,opt,name=request_ms,json=requestMs,proto3" json:"request_ms,omitempty"`
@@ -927,11 +931,14 @@ type AccessKey struct {
 	SecretSha256 []byte                 `protobuf:"bytes,2,opt,name=secret_sha256,json=secretSha256,proto3" json:"secret_sha256,omitempty"`
 	Name         string                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"` // Display name.
 	// The key may use the services in this queue and in descendant queues. Empty means all queues.
-	Queue         string     `protobuf:"bytes,4,opt,name=queue,proto3" json:"queue,omitempty"`
-	User          string     `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"` // User that the key acts for. Usage is charged to the user and the queue.
-	CreatedMs     int64      `protobuf:"varint,6,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	ExpiresMs     int64      `protobuf:"varint,7,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // 0 means that the key never expires.
-	Limit         *RateLimit `protobuf:"bytes,8,opt,name=limit,proto3" json:"limit,omitempty"`
+	Queue     string     `protobuf:"bytes,4,opt,name=queue,proto3" json:"queue,omitempty"`
+	User      string     `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"` // User that the key acts for. Usage is charged to the user and the queue.
+	CreatedMs int64      `protobuf:"varint,6,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	ExpiresMs int64      `protobuf:"varint,7,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // 0 means that the key never expires.
+	Limit     *RateLimit `protobuf:"bytes,8,opt,name=limit,proto3" json:"limit,omitempty"`
+	// If true, the key may call an inference engine's control endpoints, such as those that load
+	// adapters, update weights or pause the engine.
+	Control       bool `protobuf:"varint,9,opt,name=control,proto3" json:"control,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1020,6 +1027,13 @@ func (x *AccessKey) GetLimit() *RateLimit {
 		return x.Limit
 	}
 	return nil
+}
+
+func (x *AccessKey) GetControl() bool {
+	if x != nil {
+		return x.Control
+	}
+	return false
 }
 
 // RateLimit limits requests across all gateways. The allowance refills at a constant rate, and a
@@ -1425,6 +1439,7 @@ type CreateAccessKeyRequest struct {
 	Queue         string                 `protobuf:"bytes,2,opt,name=queue,proto3" json:"queue,omitempty"`
 	TtlMs         int64                  `protobuf:"varint,3,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"` // Lifetime of the key. 0 means that the key never expires.
 	Limit         *RateLimit             `protobuf:"bytes,4,opt,name=limit,proto3" json:"limit,omitempty"`
+	Control       bool                   `protobuf:"varint,5,opt,name=control,proto3" json:"control,omitempty"` // See AccessKey.control.
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1485,6 +1500,13 @@ func (x *CreateAccessKeyRequest) GetLimit() *RateLimit {
 		return x.Limit
 	}
 	return nil
+}
+
+func (x *CreateAccessKeyRequest) GetControl() bool {
+	if x != nil {
+		return x.Control
+	}
+	return false
 }
 
 // CreateAccessKeyResponse returns a new API key.
@@ -1839,8 +1861,10 @@ type ServiceRoute struct {
 	// Sorted by the replica's job ID. Includes replicas that are not ready.
 	Endpoints []*Endpoint `protobuf:"bytes,6,rep,name=endpoints,proto3" json:"endpoints,omitempty"`
 	// If several services have the same model name, the oldest service receives the requests.
-	SubmittedMs   int64           `protobuf:"varint,85,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
-	Conflicts     []*NameConflict `protobuf:"bytes,930,rep,name=conflicts,proto3" json:"conflicts,omitempty"` // See ServiceStatus.conflicts.
+	SubmittedMs int64           `protobuf:"varint,85,opt,name=submitted_ms,json=submittedMs,proto3" json:"submitted_ms,omitempty"`
+	Conflicts   []*NameConflict `protobuf:"bytes,930,rep,name=conflicts,proto3" json:"conflicts,omitempty"` // See ServiceStatus.conflicts.
+	// Names of the LoRA adapters that the command of the latest revision loads.
+	Adapters      []string `protobuf:"bytes,7,rep,name=adapters,proto3" json:"adapters,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1931,6 +1955,13 @@ func (x *ServiceRoute) GetConflicts() []*NameConflict {
 	return nil
 }
 
+func (x *ServiceRoute) GetAdapters() []string {
+	if x != nil {
+		return x.Adapters
+	}
+	return nil
+}
+
 // Endpoint is the routing information for a service replica.
 type Endpoint struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
@@ -1941,7 +1972,12 @@ type Endpoint struct {
 	Retires  bool                   `protobuf:"varint,5,opt,name=retires,proto3" json:"retires,omitempty"` // If true, the replica is draining and gets no new requests.
 	NodeId   string                 `protobuf:"bytes,6,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
 	// host:port of the replica's port named "metrics". Empty means that metrics are served at addr.
-	MetricsAddr   string `protobuf:"bytes,86,opt,name=metrics_addr,json=metricsAddr,proto3" json:"metrics_addr,omitempty"`
+	MetricsAddr string `protobuf:"bytes,86,opt,name=metrics_addr,json=metricsAddr,proto3" json:"metrics_addr,omitempty"`
+	// API key that the replica's inference engine requires. Empty if the engine requires none.
+	EngineKey string `protobuf:"bytes,7,opt,name=engine_key,json=engineKey,proto3" json:"engine_key,omitempty"`
+	// Model name that the gateway sends to the replica, if the replica's engine accepts none of the
+	// service's model names. Otherwise, empty.
+	EngineModel   string `protobuf:"bytes,8,opt,name=engine_model,json=engineModel,proto3" json:"engine_model,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2021,6 +2057,20 @@ func (x *Endpoint) GetNodeId() string {
 func (x *Endpoint) GetMetricsAddr() string {
 	if x != nil {
 		return x.MetricsAddr
+	}
+	return ""
+}
+
+func (x *Endpoint) GetEngineKey() string {
+	if x != nil {
+		return x.EngineKey
+	}
+	return ""
+}
+
+func (x *Endpoint) GetEngineModel() string {
+	if x != nil {
+		return x.EngineModel
 	}
 	return ""
 }
@@ -2661,7 +2711,7 @@ var File_llmos_v1_service_proto protoreflect.FileDescriptor
 
 const file_llmos_v1_service_proto_rawDesc = "" +
 	"\n" +
-	"\x16llmos/v1/service.proto\x12\bllmos.v1\x1a\x18llmos/v1/sensitive.proto\"\xc6\x03\n" +
+	"\x16llmos/v1/service.proto\x12\bllmos.v1\x1a\x18llmos/v1/sensitive.proto\x1a\x14llmos/v1/since.proto\"\xc6\x03\n" +
 	"\vServiceSpec\x12!\n" +
 	"\freplicas_min\x18\x01 \x01(\x05R\vreplicasMin\x12!\n" +
 	"\freplicas_max\x18\x02 \x01(\x05R\vreplicasMax\x12\x12\n" +
@@ -2739,7 +2789,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12!\n" +
 	"\freplicas_min\x18\x02 \x01(\x05R\vreplicasMin\x12!\n" +
 	"\freplicas_max\x18\x03 \x01(\x05R\vreplicasMax\x12\x12\n" +
-	"\x04user\x18\x04 \x01(\tR\x04user\"\xed\x01\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\"\x8d\x02\n" +
 	"\tAccessKey\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12)\n" +
 	"\rsecret_sha256\x18\x02 \x01(\fB\x04\xc0\x8c\x19\x01R\fsecretSha256\x12\x12\n" +
@@ -2750,7 +2800,8 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x12\x1d\n" +
 	"\n" +
 	"expires_ms\x18\a \x01(\x03R\texpiresMs\x12)\n" +
-	"\x05limit\x18\b \x01(\v2\x13.llmos.v1.RateLimitR\x05limit\"[\n" +
+	"\x05limit\x18\b \x01(\v2\x13.llmos.v1.RateLimitR\x05limit\x12\x1e\n" +
+	"\acontrol\x18\t \x01(\bB\x04\xc0\xf3\x18\aR\acontrol\"[\n" +
 	"\tRateLimit\x12(\n" +
 	"\x10requests_per_min\x18\x01 \x01(\x03R\x0erequestsPerMin\x12$\n" +
 	"\x0etokens_per_min\x18\x02 \x01(\x03R\ftokensPerMin\"8\n" +
@@ -2774,12 +2825,13 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\freplicas_max\x18\x03 \x01(\x05R\vreplicasMax\"C\n" +
 	"\x14ScaleServiceResponse\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\x84\x01\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\x9e\x01\n" +
 	"\x16CreateAccessKeyRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05queue\x18\x02 \x01(\tR\x05queue\x12\x15\n" +
 	"\x06ttl_ms\x18\x03 \x01(\x03R\x05ttlMs\x12)\n" +
-	"\x05limit\x18\x04 \x01(\v2\x13.llmos.v1.RateLimitR\x05limit\"X\n" +
+	"\x05limit\x18\x04 \x01(\v2\x13.llmos.v1.RateLimitR\x05limit\x12\x18\n" +
+	"\acontrol\x18\x05 \x01(\bR\acontrol\"X\n" +
 	"\x17CreateAccessKeyResponse\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12+\n" +
 	"\x06record\x18\x02 \x01(\v2\x13.llmos.v1.AccessKeyR\x06record\"\x17\n" +
@@ -2800,7 +2852,7 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x06queues\x18\x04 \x03(\v2#.llmos.v1.ServiceRoutes.QueuesEntryR\x06queues\x1aN\n" +
 	"\vQueuesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12)\n" +
-	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\xa4\x02\n" +
+	"\x05value\x18\x02 \x01(\v2\x13.llmos.v1.RateLimitR\x05value:\x028\x01\"\xc0\x02\n" +
 	"\fServiceRoute\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -2809,7 +2861,8 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\aservice\x18\x05 \x01(\v2\x15.llmos.v1.ServiceSpecR\aservice\x120\n" +
 	"\tendpoints\x18\x06 \x03(\v2\x12.llmos.v1.EndpointR\tendpoints\x12!\n" +
 	"\fsubmitted_ms\x18U \x01(\x03R\vsubmittedMs\x125\n" +
-	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictR\tconflicts\"\xbd\x01\n" +
+	"\tconflicts\x18\xa2\a \x03(\v2\x16.llmos.v1.NameConflictR\tconflicts\x12\x1a\n" +
+	"\badapters\x18\a \x03(\tR\badapters\"\x85\x02\n" +
 	"\bEndpoint\x12\x15\n" +
 	"\x06job_id\x18\x01 \x01(\tR\x05jobId\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x1a\n" +
@@ -2817,7 +2870,10 @@ const file_llmos_v1_service_proto_rawDesc = "" +
 	"\x05ready\x18\x04 \x01(\bR\x05ready\x12\x18\n" +
 	"\aretires\x18\x05 \x01(\bR\aretires\x12\x17\n" +
 	"\anode_id\x18\x06 \x01(\tR\x06nodeId\x12!\n" +
-	"\fmetrics_addr\x18V \x01(\tR\vmetricsAddr\"\xa8\x03\n" +
+	"\fmetrics_addr\x18V \x01(\tR\vmetricsAddr\x12#\n" +
+	"\n" +
+	"engine_key\x18\a \x01(\tB\x04\xc0\x8c\x19\x01R\tengineKey\x12!\n" +
+	"\fengine_model\x18\b \x01(\tR\vengineModel\"\xa8\x03\n" +
 	"\x14ReportTrafficRequest\x12\x1d\n" +
 	"\n" +
 	"gateway_id\x18\x01 \x01(\tR\tgatewayId\x12\x14\n" +
@@ -2983,6 +3039,7 @@ func file_llmos_v1_service_proto_init() {
 		return
 	}
 	file_llmos_v1_sensitive_proto_init()
+	file_llmos_v1_since_proto_init()
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -31,6 +31,7 @@ type Request struct {
 	IsRetry          bool      // another replica had the request; do not use it as a circuit breaker trial
 	Stalled          bool      // the first replica stalled; may exceed the concurrency of a working replica
 	WasSuspected     bool      // for the caller only: suspected of a crash once, but has succeeded since
+	Adapter          string    // for the caller only: the LoRA adapter that the replica must have
 	ClientHash       uint64    // identifies the client for session affinity; 0 for none
 	Pin              uint64    // required replica, if working; see PinForReplica; overrides ClientHash; 0 for none
 }

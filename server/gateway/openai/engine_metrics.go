@@ -3,10 +3,11 @@ package openai
 import (
 	"bytes"
 	"strconv"
+
+	"llmos/proto/inference"
 )
 
-// This file parses the metrics of inference engines in the Prometheus text format. The metric names
-// come from each engine's documentation.
+// This file parses the metrics of inference engines in the Prometheus text format.
 
 // EngineLoad is the current load of an inference engine.
 type EngineLoad struct {
@@ -15,32 +16,13 @@ type EngineLoad struct {
 	KVCacheUsage float64 // fraction of the KV cache in use, from 0 to 1; 0 if unknown
 }
 
-// engineMetricNames holds the names of an engine's load metrics. The name of the cache metric
-// differs between engine versions, so the first name that is present is used.
-type engineMetricNames struct {
-	running, waiting string
-	cache            []string
-}
-
-var metricNamesByEngine = map[string]engineMetricNames{
-	"vllm":      {"vllm:num_requests_running", "vllm:num_requests_waiting", []string{"vllm:kv_cache_usage_perc", "vllm:gpu_cache_usage_perc"}},
-	"sglang":    {"sglang:num_running_reqs", "sglang:num_queue_reqs", []string{"sglang:token_usage"}},
-	"llama.cpp": {"llamacpp:requests_processing", "llamacpp:requests_deferred", []string{"llamacpp:kv_cache_usage_ratio"}},
-	"tgi":       {"tgi_batch_current_size", "tgi_queue_size", nil},
-	"triton":    {"", "nv_inference_pending_request_count", nil},
-}
-
-// HasEngineMetrics reports whether the load metrics of the named engine are supported.
-func HasEngineMetrics(name string) bool { return metricNamesByEngine[name].waiting != "" }
-
-// ParseEngineLoad extracts the load of the named engine from Prometheus text. It returns false if
-// the engine's queue metric is missing.
-func ParseEngineLoad(name string, text []byte) (EngineLoad, bool) {
-	n := metricNamesByEngine[name]
-	waiting, ok := FindPrometheusMetric(text, n.waiting)
-	running, _ := FindPrometheusMetric(text, n.running)
+// ParseEngineLoad extracts an engine's load from Prometheus text. It returns false if the engine's
+// queue metric is missing.
+func ParseEngineLoad(n inference.Metrics, text []byte) (EngineLoad, bool) {
+	waiting, ok := FindPrometheusMetric(text, n.Waiting)
+	running, _ := FindPrometheusMetric(text, n.Running)
 	l := EngineLoad{Running: int(running.Sum), Waiting: int(waiting.Sum)}
-	for _, cache := range n.cache {
+	for _, cache := range n.CacheUsage {
 		if v, has := FindPrometheusMetric(text, cache); has {
 			l.KVCacheUsage = v.Max
 			break

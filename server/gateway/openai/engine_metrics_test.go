@@ -3,6 +3,8 @@ package openai
 import (
 	"fmt"
 	"testing"
+
+	"llmos/proto/inference"
 )
 
 func TestEngineLoadIsParsedFromPrometheusMetrics(t *testing.T) {
@@ -17,7 +19,7 @@ func TestEngineLoadIsParsedFromPrometheusMetrics(t *testing.T) {
 		"tgi":       {"tgi_batch_current_size 6\ntgi_queue_size 1\n", EngineLoad{6, 1, 0}},
 		"triton":    {"nv_inference_pending_request_count{model=\"a\",version=\"1\"} 1\nnv_inference_pending_request_count{model=\"b\",version=\"1\"} 2\n", EngineLoad{0, 3, 0}},
 	} {
-		if got, ok := ParseEngineLoad(name, []byte(c.text)); !ok || got != c.want {
+		if got, ok := ParseEngineLoad(inference.ByName(name).Metrics, []byte(c.text)); !ok || got != c.want {
 			t.Errorf("%s: %+v %v, want %+v", name, got, ok, c.want)
 		}
 	}
@@ -30,15 +32,15 @@ func TestEngineLoadIsParsedFromPrometheusMetrics(t *testing.T) {
 			text += fmt.Sprintf("sglang:num_queue_reqs{dp_rank=\"%d\",model_name=\"m\",priority=\"7\",tp_rank=\"%d\"} 1\n", dp, tp)
 		}
 	}
-	if got, ok := ParseEngineLoad("sglang", []byte(text)); !ok || got.Waiting != 4 {
+	if got, ok := ParseEngineLoad(inference.ByName("sglang").Metrics, []byte(text)); !ok || got.Waiting != 4 {
 		t.Errorf("%+v %v, want 4 that wait", got, ok)
 	}
 	for _, text := range []string{"", "tgi_queue_size", "tgi_queue_size ", "tgi_queue_size{", "tgi_queue_size x\n", "tgi_queue_size NaN"} {
-		if got, ok := ParseEngineLoad("tgi", []byte(text)); ok {
+		if got, ok := ParseEngineLoad(inference.ByName("tgi").Metrics, []byte(text)); ok {
 			t.Errorf("%q is read as %+v", text, got)
 		}
 	}
-	if _, ok := ParseEngineLoad("other", []byte("a 1")); ok || HasEngineMetrics("other") {
+	if _, ok := ParseEngineLoad(inference.ByName("other").Metrics, []byte("a 1")); ok {
 		t.Error("an engine that nobody knows is read")
 	}
 }

@@ -3,6 +3,7 @@ package openai
 import (
 	"encoding/json"
 	"math"
+	"slices"
 	"time"
 )
 
@@ -57,8 +58,13 @@ func (e *Error) JSON() []byte {
 	return b
 }
 
-// ServerSentEvent encodes the error as an event, for ending a stream that has already started.
-func (e *Error) ServerSentEvent() []byte {
-	b := append([]byte("data: "), e.JSON()...)
-	return append(b, "\n\n"...)
+// ServerSentEvent encodes the error as an event, for ending a stream in format f that has already
+// started.
+func (e *Error) ServerSentEvent(f Format) []byte {
+	if f != FormatMessages {
+		return slices.Concat([]byte("data: "), e.JSON(), []byte("\n\n"))
+	}
+	// Anthropic's clients skip an event without a name.
+	data, _ := json.Marshal(map[string]any{"type": "error", "error": map[string]string{"type": "api_error", "code": e.Code, "message": e.Message}}) // cannot fail: only strings
+	return slices.Concat([]byte("event: error\ndata: "), data, []byte("\n\n"))
 }

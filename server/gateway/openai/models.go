@@ -23,9 +23,10 @@ const maxEngineModels = 1000
 
 // EngineModel is an entry in an engine's /v1/models response.
 type EngineModel struct {
-	ID     string `json:"id"`
-	MaxLen int64  `json:"max_model_len"` // context length in tokens, including the response; 0 if unknown
-	Parent string `json:"parent"`        // base model of an adapter; empty for a base model
+	ID      string `json:"id"`
+	MaxLen  int64  `json:"max_model_len"` // context length in tokens, including the response; 0 if unknown
+	Parent  string `json:"parent"`        // base model of an adapter; empty for a base model
+	OwnedBy string `json:"owned_by"`      // vLLM and SGLang report their own name
 }
 
 // ParseEngineModels parses an engine's /v1/models response. It returns nil if the response is

@@ -20,13 +20,48 @@ type ModelRequest struct {
 	Store              bool   // the replica stores the response for later retrieval
 	PreviousResponseID string // stored response that the request continues, if any
 	Prompt             []byte // raw JSON of the first member in promptKeys; nil if there is none
+	AdapterPath        string // SGLang's lora_path, which selects an adapter
+
+	preambleBytes      int // size of the system prompt and the tool definitions
+	modelFrom, modelTo int // position of the model's JSON string in the body; 0 if there is none
+}
+
+// bytesPerToken is the average size of a token in English text.
+const bytesPerToken = 4
+
+// EstimatePromptTokens returns the approximate number of input tokens.
+func (a *ModelRequest) EstimatePromptTokens() int {
+	if first := bytes.TrimLeft(a.Prompt, "[ \t\r\n"); len(first) > 0 && '0' <= first[0] && first[0] <= '9' { // token IDs
+		return bytes.Count(a.Prompt, []byte(",")) + 1
+	}
+	return (len(a.Prompt)+a.preambleBytes)/bytesPerToken + 1
+}
+
+// CanReplaceModel reports whether the request has a JSON body with a model.
+func (a *ModelRequest) CanReplaceModel() bool { return a.modelTo > 0 }
+
+// ReplaceModel returns the parts of a body in which member, from ModelMember, replaces the model. body
+// is the body that a was parsed from.
+func (a *ModelRequest) ReplaceModel(body, member []byte) [][]byte {
+	return [][]byte{body[:a.modelFrom], member, body[a.modelTo:]}
+}
+
+// ModelMember encodes a model name for ReplaceModel.
+func ModelMember(name string) []byte {
+	quoted, _ := json.Marshal(name) // cannot fail for a string
+	return quoted
+}
+
+// AppendAdapterPath extends the result of ModelMember with a lora_path member.
+func AppendAdapterPath(member []byte, adapter string) []byte {
+	return append(append(member, `,"lora_path":`...), ModelMember(adapter)...)
 }
 
 // ErrNoModel is returned for a request body without a model name.
 var ErrNoModel = invalidParamError("model", "you must provide a model parameter")
 
 // promptKeys are the request members that hold the model input, depending on the endpoint.
-var promptKeys = map[string]bool{"messages": true, "prompt": true, "input": true, "query": true, "text": true}
+var promptKeys = map[string]bool{"messages": true, "prompt": true, "input": true, "query": true, "text": true, "token_ids": true, "input_ids": true}
 
 // ParseJSONRequest validates a JSON request body and extracts a ModelRequest. It rejects a
 // duplicate "model" or "stream" member, because the gateway and the engine could each use a
@@ -46,6 +81,8 @@ func ParseJSONRequest(body []byte) (ModelRequest, error) {
 				return invalidParamError("model", "model must be a string")
 			}
 			a.Model = string(unquote(value))
+			a.modelFrom = cap(body) - cap(value)
+			a.modelTo = a.modelFrom + len(value)
 		case string(key) == "stream":
 			streams++
 			a.Stream = string(value) == "true"
@@ -53,7 +90,11 @@ func ParseJSONRequest(body []byte) (ModelRequest, error) {
 			a.Store = string(value) == "true"
 		case string(key) == "previous_response_id" && value[0] == '"':
 			a.PreviousResponseID = string(unquote(value))
-		case a.Prompt == nil && promptKeys[string(key)]:
+		case string(key) == "lora_path" && value[0] == '"':
+			a.AdapterPath = string(unquote(value))
+		case string(key) == "system", string(key) == "instructions", string(key) == "tools":
+			a.preambleBytes += len(value)
+		case a.Prompt == nil && value[0] != 'n' && promptKeys[string(key)]: // clients send unused members as null
 			a.Prompt = value
 		}
 		return nil

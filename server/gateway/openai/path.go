@@ -33,13 +33,13 @@ func ResolveEnginePath(path string) (enginePath string, modelOptional bool) {
 		return v1Prefix + path, modelOptional
 	}
 	switch first {
-	case "tokenize", "detokenize", "pooling", "classify", "generate", "encode", "completion", "embedding", "infill", "apply-template":
+	case "tokenize", "detokenize", "tokenizer_info", "pooling", "classify", "generate", "encode", "completion", "embedding", "infill", "apply-template":
 		return under, true
 	case "score", "rerank", "reranking":
 		return path, true
 	}
 	switch {
-	case path == "/v2/rerank":
+	case path == "/v2/rerank", path == "/inference/v1/generate":
 		return path, true
 	case len(under) < len(path):
 		return path, false

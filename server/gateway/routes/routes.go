@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"llmos/fsm/state"
+	"llmos/proto/inference"
 	pb "llmos/proto/llmos/v1"
 )
 
@@ -48,16 +49,32 @@ func buildServiceRoute(st *state.State, j *pb.Job) *pb.ServiceRoute {
 	if port == "" {
 		port = defaultPort
 	}
+	if command, ok := engineCommand(j.Spec); ok {
+		route.Adapters = command.Adapters()
+	}
 	for r := range st.Replicas(j.Id) {
 		e := &pb.Endpoint{JobId: r.Id, Revision: r.Replica.GetRevision(), Retires: r.Replica.GetRetireMs() != 0}
 		if t := rankZeroTask(st, r); t != nil {
 			e.NodeId, e.Addr, e.MetricsAddr = t.NodeId, namedPortAddr(st, r, t, port), namedPortAddr(st, r, t, metricsPort)
 			e.Retires = e.Retires || t.Desired == pb.TaskDesired_TASK_DESIRED_STOP // the task is being stopped, for example by preemption
 		}
+		if command, ok := engineCommand(r.Spec); ok { // the replica may run an older revision
+			e.EngineKey, _ = command.APIKey() // the agent does not report a replica as ready without the right key
+			e.EngineModel = command.SubstituteModel(state.ModelNames(r.Spec))
+		}
 		e.Ready = r.Replica.GetReady() && e.Addr != ""
 		route.Endpoints = append(route.Endpoints, e)
 	}
 	return route
+}
+
+// engineCommand returns the command of a service's inference engine, if the engine is known.
+func engineCommand(spec *pb.JobSpec) (inference.Command, bool) {
+	engine := inference.ByName(spec.GetService().GetEngine())
+	if !engine.IsKnown() || len(spec.Roles) == 0 {
+		return inference.Command{}, false
+	}
+	return engine.ParseCommand(spec.Roles[0]), true
 }
 
 func rankZeroTask(st *state.State, replica *pb.Job) *pb.Task {

@@ -35,7 +35,7 @@ var Probe = []Field{
 	{"command", command, "none", "[./healthy.sh]", "Checks the replica by running this command inside the task. Exit code 0 passes."},
 	{"port", text, "the value of `service.port`", "http", "The name of the port to check."},
 	{"every", duration, "`5s`; `1s` for `startup`", "10s", "The interval between checks."},
-	{"timeout", duration, "`2s`; `20s` for network checks of SGLang", "5s", "The timeout of one check."},
+	{"timeout", duration, "`2s`; `20s` for network checks of SGLang; `30s` for an HTTP readiness check of a ready replica", "5s", "The timeout of one check."},
 	{"failures", integer, "`3`; `1800` for `startup`", "5", "The probe fails after this many consecutive failed checks."},
 	{"successes", integer, "`1`", "2", "The probe passes after this many consecutive successful checks."},
 }
@@ -63,8 +63,8 @@ var rollout = mapping(
 
 var traffic = mapping(
 	Field{"concurrency", integer, "the limit of a known engine, otherwise no limit", "16", "The maximum number of concurrent requests for each replica. When all replicas are at the concurrency limit, new requests wait in the gateway."},
-	Field{"queue", integer, "`1000`", "100", "The maximum number of requests that wait in the gateway. When the gateway's queue is full, the gateway rejects new requests."},
-	Field{"queue_time", duration, "`1m`; `15m` if the service can scale to zero", "5m", "How long a request can wait in the gateway for a free replica."},
+	Field{"queue", integer, "`1000`; no limit for a known engine", "100", "The maximum number of requests that wait in the gateway. When the gateway's queue is full, the gateway rejects new requests."},
+	Field{"queue_time", duration, "`1m`; `15m` if the service can scale to zero; `request_time` while a known engine is busy", "5m", "How long a request can wait in the gateway for a free replica."},
 	Field{"request_time", duration, "`1h`", "10m", "The timeout of a request, until the end of the response."},
 	Field{"body", size, "`64Mi`", "256Mi", "The maximum size of a request body."},
 	Field{"hedge", duration, "disabled", "500ms",

@@ -206,6 +206,8 @@ var undocumentedNames = strings.Fields(strings.Join([]string{
 	"LLMOS_MPI_STATE LLMOS_MPI_OUT OMPI_COMM_WORLD_LOCAL_SIZE GOMAXPROCS CUDA_CACHE_DISABLE FUNCTION_CALL",
 	// The name of a secret, and GGUF quantizations.
 	"HF_TOKEN Q4_K_M Q8_0",
+	// Inference engines read these variables; see docs/serving/engines.md.
+	"LLAMA_API_KEY VLLM_API_KEY",
 	// Settings of the installers that build an environment.
 	"PIP_DISABLE_PIP_VERSION_CHECK UV_LINK_MODE UV_PYTHON_INSTALL_DIR",
 	// Suffixes of the variables that configure Apptainer.

@@ -1,4 +1,4 @@
-package jobspec
+package inference
 
 import (
 	"path"
@@ -10,11 +10,17 @@ import (
 
 // This file builds the command that serves a staged model with one of the known engines.
 
-// FindEnginesScript is a shell script that prints the name of each installed engine on its own line.
-const FindEnginesScript = `command -v vllm >/dev/null && echo vllm
-python3 -c 'import importlib.util, sys; sys.exit(not importlib.util.find_spec("sglang"))' 2>/dev/null && echo sglang
-command -v llama-server >/dev/null && echo llama.cpp
-exit 0`
+// FindEnginesScript returns a shell script that prints the name of each installed engine on its own
+// line.
+func FindEnginesScript() string {
+	var script strings.Builder
+	for _, e := range Engines {
+		if e.FindCommand != "" {
+			script.WriteString(e.FindCommand + " >/dev/null 2>&1 && echo " + e.Name + "\n")
+		}
+	}
+	return script.String() + "exit 0"
+}
 
 // StagedModel is a model in a task's inputs.
 type StagedModel struct {
@@ -32,7 +38,7 @@ func (m StagedModel) Engines() []string {
 }
 
 // Command returns the command that serves the model with one of Engines. The engine's arguments in extra
-// come last, so that they take precedence. ApplyDefaults adds the port.
+// come last, so that they take precedence. jobspec.ApplyDefaults adds the port.
 func (m StagedModel) Command(engine string, gpus int32, extra []string) (command []string) {
 	location := "${" + taskconventions.EnvInputs + "}/" + path.Join(m.Dir, m.GGUFFile)
 	switch engine {

@@ -1,0 +1,150 @@
+package gateway
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"llmos/proto/inference"
+	"llmos/server/gateway/openai"
+)
+
+// This file routes requests for LoRA adapters to the replicas that have loaded the adapters.
+
+// errAdapterNotLoaded means that the replica no longer has the requested adapter, but another replica
+// has the adapter.
+var errAdapterNotLoaded = errors.New("the replica has not loaded the adapter")
+
+// hasAdapter reports whether a replica of the service has the adapter, or loads the adapter at startup.
+func (w *route) hasAdapter(name string) bool {
+	_, loaded := w.svc.models.combined.Load().adapter(name)
+	return loaded || slices.Contains(w.Adapters, name)
+}
+
+// adapterForModel returns the service's adapter that a model name selects, or "". The name is either
+// the adapter's name or, for some engines, BASE:ADAPTER.
+func (w *route) adapterForModel(model string) string {
+	if w.hasAdapter(model) {
+		return model
+	}
+	if colon := strings.LastIndexByte(model, ':'); colon >= 0 && !slices.Contains(w.Models, model) {
+		base, name := model[:colon], model[colon+1:]
+		m, _ := w.svc.models.combined.Load().adapter(name)
+		if w.qualifiesAdapter(m) && w.hasAdapter(name) && (slices.Contains(w.Models, base) || base == m.Parent) {
+			return name
+		}
+	}
+	return ""
+}
+
+// qualifiesAdapter reports whether the engine expects the adapter m as BASE:ADAPTER. The model list
+// identifies an engine that a script starts.
+func (w *route) qualifiesAdapter(m openai.EngineModel) bool {
+	return w.engine.QualifiedAdapters || inference.ByName(m.OwnedBy).QualifiedAdapters
+}
+
+// routeForAdapter returns the service with the adapter that model selects, or nil. If no cached list
+// has the adapter, routeForAdapter fetches the lists, because the adapter may have just been loaded.
+func (g *Gateway) routeForAdapter(t *routingTable, model string, client caller) *route {
+	find := func() *route {
+		for _, w := range t.routes {
+			if client.canUseQueue(w.Queue) && w.adapterForModel(model) != "" {
+				return w
+			}
+		}
+		return nil
+	}
+	if w := find(); w != nil {
+		if g.refreshModelLists(w.svc, modelListTTL); w.adapterForModel(model) != "" {
+			return w
+		}
+	}
+	g.refreshAllModelLists(t, client, minModelListAge)
+	return find()
+}
+
+// selectAdapter sets the adapter that the request needs, if there is one.
+func (ex *exchange) selectAdapter() error {
+	w, req := ex.route, &ex.modelReq
+	if req.AdapterPath != "" || req.Model != "" && !slices.Contains(w.Models, req.Model) {
+		if ex.g.refreshModelLists(w.svc, modelListTTL); w.adapterForModel(req.Model) == "" && !w.hasAdapter(req.AdapterPath) && w.engine.QualifiedAdapters {
+			ex.g.refreshModelLists(w.svc, minModelListAge) // the engine would answer with the base model
+		}
+	}
+	name := w.adapterForModel(req.Model)
+	if name == "" {
+		ex.pickReq.Adapter = req.AdapterPath
+		return nil
+	}
+	ex.pickReq.Adapter = name
+	m, _ := w.svc.models.combined.Load().adapter(name)
+	if !w.qualifiesAdapter(m) {
+		return nil
+	}
+	base := m.Parent
+	if base == "" { // no replica has run yet; the engine ignores the part before the colon
+		base, _, _ = strings.Cut(w.Models[0], ":")
+	}
+	if !req.CanReplaceModel() {
+		if req.Model != name {
+			return nil
+		}
+		return openai.InvalidRequestf("model", "in a multipart form, select the adapter as %s:%s", base, name)
+	}
+	ex.engineModel = openai.ModelMember(base + ":" + name)
+	if req.AdapterPath == "" && openai.FormatOf(ex.endpoint) == openai.FormatNative { // these endpoints ignore the model
+		ex.engineModel = openai.AppendAdapterPath(ex.engineModel, name)
+	}
+	return nil
+}
+
+// appendReplicasWithoutAdapter appends the replicas that lack the adapter to a copy of ids. If no replica
+// has the adapter, it appends nothing, so that an engine answers the request with its own error. s.mu
+// must be held.
+func (s *service) appendReplicasWithoutAdapter(ids []string, adapter string) []string {
+	if adapter == "" || !s.hasReplicaWithAdapter(adapter) {
+		return ids
+	}
+	ids = slices.Clip(ids)
+	for _, e := range s.route.GetEndpoints() {
+		if !s.replicaHasAdapter(e.JobId, adapter) {
+			ids = append(ids, e.JobId)
+		}
+	}
+	return ids
+}
+
+// hasReplicaWithAdapter reports whether a replica that accepts requests has the adapter. s.mu must be
+// held.
+func (s *service) hasReplicaWithAdapter(adapter string) bool {
+	for _, e := range s.route.GetEndpoints() {
+		if (e.Ready || s.readyReplicas == 0) && !e.Retires && s.replicaHasAdapter(e.JobId, adapter) {
+			return true
+		}
+	}
+	return false
+}
+
+// replicaHasAdapter reports whether the replica has the adapter. Until its list is known, a replica is
+// assumed to have the adapters of the service's command. s.mu must be held.
+func (s *service) replicaHasAdapter(id, adapter string) bool {
+	r := s.replicas[id]
+	if r == nil || !r.wasReady {
+		return false
+	}
+	_, loaded := r.models.list.adapter(adapter)
+	return loaded || r.models.list == nil && slices.Contains(s.route.Adapters, adapter)
+}
+
+// forgetAdapter records that r lacks the adapter, and reports whether another replica has the adapter.
+func (s *service) forgetAdapter(r *replica, adapter string) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var models []openai.EngineModel
+	if r.models.list != nil {
+		models = slices.DeleteFunc(slices.Clone(r.models.list.models), func(m openai.EngineModel) bool { return m.ID == adapter })
+	}
+	r.models.list, r.models.fetchedAt = newModelList(models), time.Time{} // the status may have had another cause
+	return s.hasReplicaWithAdapter(adapter)
+}

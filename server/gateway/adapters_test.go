@@ -1,0 +1,133 @@
+package gateway
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"strings"
+	"sync"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// adapterEngine imitates how vLLM loads and selects LoRA adapters. It answers with the requested model.
+type adapterEngine struct{ adapters sync.Map }
+
+func (e *adapterEngine) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	var body struct {
+		Model string
+		Name  string `json:"lora_name"`
+	}
+	_ = json.NewDecoder(req.Body).Decode(&body)
+	switch req.URL.Path {
+	case "/v1/models":
+		list := `{"data":[{"id":"base"}`
+		for name := range e.adapters.Range {
+			list += fmt.Sprintf(`,{"id":%q,"parent":"base"}`, name)
+		}
+		_, _ = io.WriteString(w, list+"]}")
+	case "/v1/load_lora_adapter":
+		e.adapters.Store(body.Name, true)
+	default:
+		if _, loaded := e.adapters.Load(body.Model); !loaded && body.Model != "base" {
+			w.WriteHeader(http.StatusNotFound)
+		}
+		_, _ = io.WriteString(w, body.Model)
+	}
+}
+
+func TestAdapterRequestsGoToReplicasThatHaveAdapter(t *testing.T) {
+	r := newRig(t)
+	engines := make([]adapterEngine, 3)
+	var addrs []string
+	for i := range engines {
+		addrs = append(addrs, engineOf(t, engines[i].ServeHTTP))
+	}
+	r.service("base", &pb.ServiceSpec{Engine: "vllm", Traffic: &pb.TrafficSpec{Concurrency: 2}}, addrs...)
+	r.with("GET", "/v1/models", "") // caches the lists without the adapter
+	requireAnswers := func(when, path string) {
+		t.Helper()
+		var wg sync.WaitGroup
+		for range 12 {
+			wg.Go(func() {
+				if status, _, body := r.with("POST", path, `{"model":"sql"}`); status != 200 || body != "sql" {
+					t.Errorf("%s: %s: %d %s", when, path, status, body)
+				}
+			})
+		}
+		wg.Wait()
+	}
+	if status, _, body := r.with("POST", "/services/base/v1/load_lora_adapter", `{"lora_name":"sql"}`); status != 200 {
+		t.Fatalf("%d %s", status, body)
+	}
+	requireAnswers("on one replica", "/v1/completions")
+	requireAnswers("on one replica", "/services/base/v1/completions")
+
+	for i := range engines {
+		engines[i].adapters.Store("sql", true)
+	}
+	r.table.Load().services["base-1"].expireModelLists()
+	requireAnswers("on all replicas", "/v1/completions")
+	engines[0].adapters.Delete("sql")
+	engines[1].adapters.Delete("sql")
+	requireAnswers("unloaded without the gateway's knowledge", "/v1/completions")
+
+	engines[2].adapters.Delete("sql")
+	if resp, body := r.post("sql", ""); resp.StatusCode != 404 {
+		t.Errorf("unloaded everywhere: %d %s", resp.StatusCode, body)
+	}
+}
+
+// TestSGLangAdapterIsSelectedWithBaseModel checks that SGLang never gets an adapter's bare name, which it
+// would answer with the base model.
+func TestSGLangAdapterIsSelectedWithBaseModel(t *testing.T) {
+	for engine, owner := range map[string]string{"sglang": "", "": "sglang"} {
+		r := newRig(t)
+		r.service("chat", &pb.ServiceSpec{Engine: engine}, engineOf(t, func(w http.ResponseWriter, req *http.Request) {
+			if req.URL.Path == "/v1/models" {
+				fmt.Fprintf(w, `{"data":[{"id":"org/m:8b"},{"id":"sql","parent":"org/m:8b","owned_by":%q}]}`, owner)
+				return
+			}
+			body, _ := io.ReadAll(req.Body)
+			_, _ = w.Write(body)
+		}))
+		for _, c := range [][3]string{
+			{"/services/chat/v1/completions", `{"model":"sql"}`, `{"model":"org/m:8b:sql"}`},
+			{"/v1/chat/completions", `{"n": 1, "model": "sql" , "x":"sql"}`, `{"n": 1, "model": "org/m:8b:sql" , "x":"sql"}`},
+			{"/v1/completions", `{"model":"chat:sql"}`, `{"model":"org/m:8b:sql"}`},
+			{"/v1/completions", `{"model":"org/m:8b:sql"}`, `{"model":"org/m:8b:sql"}`},
+			{"/v1/completions", `{"model":"chat"}`, `{"model":"chat"}`},
+			{"/generate", `{"model":"sql"}`, `{"model":"org/m:8b:sql","lora_path":"sql"}`},
+			{"/generate", `{"lora_path":"sql"}`, `{"lora_path":"sql"}`},
+		} {
+			if status, _, got := r.with("POST", c[0], c[1]); status != 200 || got != c[2] {
+				t.Errorf("engine %q: %s %s: the engine got %s (status %d), want %s", engine, c[0], c[1], got, status, c[2])
+			}
+		}
+	}
+}
+
+func TestRequestForAdapterStartsServiceThatScaledToZero(t *testing.T) {
+	r := newRig(t)
+	r.routes.Routes = []*pb.ServiceRoute{{JobId: "m-1", Name: "m", Queue: "default", Models: []string{"base"}, Adapters: []string{"sql"}, Service: &pb.ServiceSpec{Engine: "vllm", ReplicasMax: 1}}}
+	r.publish()
+	if _, _, list := r.with("GET", "/v1/models", ""); !strings.Contains(list, `"id":"sql"`) {
+		t.Errorf("the adapter is not listed: %s", list)
+	}
+	answer := make(chan string)
+	go func() { _, body := r.post("sql", ""); answer <- body }()
+	r.awaitWaiting()
+	var engine adapterEngine
+	engine.adapters.Store("sql", true)
+	awake := proto.CloneOf(r.routes.Routes[0])
+	awake.Endpoints = []*pb.Endpoint{{JobId: "m-1_0", Addr: engineOf(t, engine.ServeHTTP), Ready: true}}
+	r.routes.Routes = []*pb.ServiceRoute{awake}
+	r.publish()
+	if got := <-answer; got != "sql" {
+		t.Errorf("got %q", got)
+	}
+}

@@ -1,0 +1,109 @@
+package gateway
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"strconv"
+	"time"
+
+	"llmos/proto/inference"
+	"llmos/server/gateway/balance"
+	"llmos/server/gateway/openai"
+)
+
+// A non-streamed answer arrives only when it is complete, so a long answer looks like a stalled
+// replica. If the gateway hedged such requests, the quicker of two samples would win, and clients would
+// get too few long answers. The gateway therefore asks the engine before it hedges.
+
+const (
+	// engineProgressTimeout exceeds the 20 s after which vLLM and SGLang report a failure themselves.
+	engineProgressTimeout = 25 * time.Second
+	// otherProgressTimeout applies to a server that is not known to have a progress endpoint.
+	otherProgressTimeout = 5 * time.Second
+	// progressCheckInterval is the time after a check during which a working replica is not asked again.
+	progressCheckInterval = 5 * time.Second
+)
+
+// progressCheck is the state of the checks of one replica. The service's mutex guards the fields.
+type progressCheck struct {
+	running bool
+	endedAt time.Time
+	stuck   bool // result of the last check
+}
+
+// isReplicaStalled reports whether r has stopped working on the attempt pickReq. It may start a check
+// of the engine, whose result a later call returns.
+func (ex *exchange) isReplicaStalled(r *replica, pickReq balance.Request, now time.Time) bool {
+	s := ex.route.svc
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.balancer.IsRequestStalled(r.id, pickReq, now) {
+		return false
+	}
+	if ex.modelReq.Stream || !openai.IsGeneration(ex.endpoint) { // the wait does not depend on the answer
+		return true
+	}
+	c := &r.progress
+	if r.removed || c.stuck && c.endedAt.After(pickReq.Now) && r.lastAnswerAt.Before(c.endedAt) {
+		return true
+	}
+	if !c.running && (c.stuck || now.Sub(c.endedAt) >= progressCheckInterval) {
+		c.running = true
+		limit := int(ex.route.Service.GetTraffic().GetConcurrency())
+		q := progressQuery{engine: ex.route.engine, endpoint: ex.endpoint, model: cmp.Or(r.endpoint.Load().EngineModel, ex.modelReq.Model), full: limit > 0 && r.outstanding >= limit}
+		g := ex.g
+		g.progressChecks.Go(func() {
+			stuck := g.isEngineStuck(r, q)
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			*c = progressCheck{endedAt: time.Now(), stuck: stuck && r.lastAnswerAt.Before(now)}
+		})
+	}
+	return false
+}
+
+// progressQuery describes the request that caused a check.
+type progressQuery struct {
+	engine          *inference.Engine
+	endpoint, model string
+	full            bool // the replica is at its concurrency limit, so any further request may have to wait
+}
+
+// isEngineStuck reports whether there is evidence that the replica's engine has stopped generating. It
+// asks the engine's progress endpoint. If there is no such endpoint, it asks for a single token.
+func (g *Gateway) isEngineStuck(r *replica, q progressQuery) bool {
+	path, timeout := q.engine.ProgressPath, engineProgressTimeout
+	if path == "" {
+		path, timeout = inference.ProgressPathOfMostEngines, otherProgressTimeout
+	}
+	status, err := g.askEngine(r, http.MethodGet, path, nil, timeout)
+	switch {
+	case err != nil: // a server with a single thread cannot answer while it generates
+		return q.engine.ProgressPath != "" || !q.full || !errors.Is(err, context.DeadlineExceeded)
+	case status == http.StatusOK:
+		return false
+	case isReplicaErrorStatus(status):
+		return true
+	case q.full:
+		return false
+	}
+	path, body := openai.SingleTokenRequest(q.endpoint, q.model, "llmos-check-"+strconv.FormatUint(g.requestCounter.Add(1), 10))
+	_, err = g.askEngine(r, http.MethodPost, path, body, timeout)
+	return err != nil
+}
+
+// askEngine sends the gateway's own request to a replica and returns the status.
+func (g *Gateway) askEngine(r *replica, method, path string, body []byte, timeout time.Duration) (int, error) {
+	ctx, cancel := context.WithTimeout(g.background, positiveOrDefault(g.progressTimeout, timeout))
+	defer cancel()
+	e := r.endpoint.Load()
+	resp, err := sendToEngine(ctx, g.engineClient, method, e.Addr, path, e.EngineKey, bytes.NewReader(body))
+	if err != nil {
+		return 0, err
+	}
+	defer resp.Body.Close()
+	return resp.StatusCode, nil
+}

@@ -1,0 +1,152 @@
+package gateway
+
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	pb "llmos/proto/llmos/v1"
+)
+
+// userOf returns the "user" member of a request's body.
+func userOf(req *http.Request) string {
+	var body struct{ User string }
+	text, _ := io.ReadAll(req.Body)
+	_ = json.Unmarshal(text, &body)
+	return body.User
+}
+
+// TestLongAnswerIsHedgedOnlyIfEngineIsStuck holds one request on a replica while another replica answers
+// a later request. The second sample of the held request would come back at once.
+func TestLongAnswerIsHedgedOnlyIfEngineIsStuck(t *testing.T) {
+	for _, c := range []struct {
+		name, engine, progressPath string
+		progressStatus             int
+		singleTokenFails           bool
+		want                       string
+	}{
+		{"vLLM works", "vllm", "/health_generate", 200, true, "first sample"},
+		{"llama.cpp works", "llama.cpp", "/slots", 200, true, "first sample"},
+		{"engine behind a script works", "", "/health_generate", 200, true, "first sample"},
+		{"other server generates a token", "", "", 0, false, "first sample"},
+		{"vLLM sleeps", "vllm", "/health_generate", 503, false, "second sample"},
+		{"other server generates nothing", "", "", 0, true, "second sample"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
+			r := newRig(t)
+			r.progressTimeout = testTime
+			var samples atomic.Int32
+			held, release, checked := make(chan struct{}), make(chan struct{}), make(chan struct{}, 100)
+			engine := func(w http.ResponseWriter, req *http.Request) {
+				switch user := userOf(req); {
+				case req.URL.Path == c.progressPath:
+					w.WriteHeader(c.progressStatus)
+					checked <- struct{}{}
+				case req.Method == "GET":
+					http.NotFound(w, req)
+				case strings.HasPrefix(user, "llmos-check-"):
+					if checked <- struct{}{}; c.singleTokenFails {
+						panic(http.ErrAbortHandler)
+					}
+				case user == "long" && samples.Add(1) == 1:
+					close(held)
+					select {
+					case <-release:
+						_, _ = io.WriteString(w, "first sample")
+					case <-req.Context().Done():
+					}
+				case user == "long":
+					_, _ = io.WriteString(w, "second sample")
+				}
+			}
+			r.service("m", &pb.ServiceSpec{Engine: c.engine}, engineOf(t, engine), engineOf(t, engine))
+			answer := make(chan string, 1)
+			go func() { _, body := r.post("m", `,"user":"long"`); answer <- body }()
+			<-held
+			r.post("m", `,"user":"short"`)
+			// A second check shows that the gateway has used the result of the first check.
+			for checks := 0; ; {
+				select {
+				case <-checked:
+					if checks++; checks == 2 && c.want == "first sample" {
+						close(release)
+					}
+					continue
+				case got := <-answer:
+					if got != c.want {
+						t.Errorf("the client got %q, want %q", got, c.want)
+					}
+				}
+				break
+			}
+		})
+	}
+}
+
+// TestLongTailedSamplesAreNotReplaced sends 2,000 requests to engines whose answer lengths have a Pareto
+// distribution. Each client must get the sample that an engine drew first.
+func TestLongTailedSamplesAreNotReplaced(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the engines generate for about 10 s")
+	}
+	const requests, replicas, tokenTime, maxTokens = 2000, 4, 2 * time.Millisecond, 1500
+	var mu sync.Mutex
+	random, drawn := rand.New(rand.NewPCG(1, 2)), map[string][]int{}
+	var checks atomic.Int32
+	engine := func(w http.ResponseWriter, req *http.Request) {
+		user := userOf(req)
+		if req.Method == "GET" {
+			if req.URL.Path == "/health_generate" {
+				checks.Add(1)
+			}
+			return
+		}
+		mu.Lock()
+		tokens := int(min(1/(1-random.Float64()), maxTokens))
+		drawn[user] = append(drawn[user], tokens)
+		mu.Unlock()
+		select {
+		case <-time.After(time.Duration(tokens) * tokenTime): // simulates generation
+			fmt.Fprint(w, tokens)
+		case <-req.Context().Done():
+		}
+	}
+	r := newRig(t)
+	r.progressTimeout = testTime
+	var addrs []string
+	for range replicas {
+		addrs = append(addrs, engineOf(t, engine))
+	}
+	r.service("m", &pb.ServiceSpec{Engine: "vllm"}, addrs...)
+	var next atomic.Int32
+	var clients sync.WaitGroup
+	answers := make([]string, requests)
+	for range replicas {
+		clients.Go(func() {
+			for i := next.Add(1) - 1; i < requests; i = next.Add(1) - 1 {
+				_, answers[i] = r.post("m", fmt.Sprintf(`,"user":"%d"`, i))
+			}
+		})
+	}
+	clients.Wait()
+	mu.Lock()
+	defer mu.Unlock()
+	long := 0
+	for i, got := range answers {
+		samples := drawn[fmt.Sprint(i)]
+		if len(samples) != 1 || got != fmt.Sprint(samples[0]) {
+			t.Errorf("request %d: the engines drew %v, and the client got %s", i, samples, got)
+		} else if samples[0] >= 500 {
+			long++
+		}
+	}
+	t.Logf("%d of %d samples had at least 500 tokens; the gateway checked an engine %d times", long, requests, checks.Load())
+}
